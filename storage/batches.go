@@ -13,14 +13,15 @@ import (
 // it has there. The entry of KindData has one batch, which belongs to partition 0. Batches returns nothing for a
 // control entry, or if the table is invalid, which is impossible after the entry's checksum was verified.
 //
-// In the log, the records have consecutive offsets, from e.Offset on.
+// In the log, the first batch starts at e.Offset, and each next one after the Count offsets of the row before it. If
+// batches were removed (see [Log.Clean]), there is a gap row without a body for them: see [batch.Row.IsGap].
 func (e *Entry) Batches() iter.Seq2[batch.Row, []byte] {
 	return func(yield func(batch.Row, []byte) bool) {
 		switch e.Kind {
 		case KindData:
 			yield(batch.Row{Count: e.Span, Offset: e.Offset, Length: uint32(len(e.Body)), Checksum: e.Checksum}, e.Body)
 		case KindBatches:
-			if t, err := batch.ParseTable(e.Body); err == nil {
+			if t, err := batch.ParseCleaned(e.Body); err == nil {
 				t.Batches(e.Body)(yield)
 			}
 		}
@@ -37,6 +38,9 @@ func (e *Entry) Records() (RecordReader, error) {
 	}
 	count := 0
 	for row, body := range e.Batches() {
+		if row.IsGap() {
+			continue
+		}
 		h, err := batch.ParseHeader(body)
 		// NewEntry does not set Span, and then row.Count is 0.
 		if err == nil && row.Count > 0 && int64(h.LastOffsetDelta)+1 != int64(row.Count) {
@@ -82,21 +86,18 @@ func (r *RecordReader) Next(rec *Record) (bool, error) {
 	}
 }
 
-// start makes r read a data entry whose first record has the offset first. r begins with the batch that holds the
-// record at offset from. r keeps its buffer.
+// start makes r read a data entry whose first record has the offset first. r begins with the first batch that has
+// records at or after offset from. r keeps its buffer.
 func (r *RecordReader) start(kind Kind, first uint64, body []byte, from uint64) (err error) {
 	r.table, r.row = nil, 0
 	if kind != KindBatches {
 		return r.open(body, first)
 	}
-	if r.table, err = batch.ParseTable(body); err != nil {
+	if r.table, err = batch.ParseCleaned(body); err != nil {
 		return err
 	}
-	r.rest, r.next = body[len(r.table):], first
-	ok, err := r.nextBatch(from)
-	if err == nil && !ok {
-		err = errNoRecord
-	}
+	r.batch, r.rest, r.next = batch.Reader{}, body[len(r.table):], first
+	_, err = r.nextBatch(from)
 	return err
 }
 
@@ -112,7 +113,7 @@ func (r *RecordReader) nextBatch(from uint64) (bool, error) {
 		row, first := r.table.Row(r.row), r.next
 		body := r.rest[:row.Length:row.Length]
 		r.row, r.rest, r.next = r.row+1, r.rest[row.Length:], first+uint64(row.Count)
-		if r.next > from {
+		if r.next > from && !row.IsGap() {
 			return true, r.open(body, first)
 		}
 	}
@@ -130,18 +131,24 @@ func (r *RecordReader) open(body []byte, first uint64) (err error) {
 }
 
 // batchWith returns the batch of a data entry that holds the record at offset, and the offset of the batch's first
-// record.
+// record. It returns errNoRecord if the entry does not have this batch.
 func batchWith(h *layout.EntryHeader, body []byte, offset uint64) (b []byte, first uint64, err error) {
+	if offset < h.Offset {
+		return nil, 0, errNoRecord
+	}
 	if h.Kind != layout.KindBatches {
 		return body, h.Offset, nil
 	}
-	t, err := batch.ParseTable(body)
+	t, err := batch.ParseCleaned(body)
 	if err != nil {
 		return nil, 0, err
 	}
 	first = h.Offset
 	for row, b := range t.Batches(body) {
 		if offset-first < uint64(row.Count) {
+			if row.IsGap() {
+				break
+			}
 			return b, first, nil
 		}
 		first += uint64(row.Count)

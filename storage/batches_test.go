@@ -240,30 +240,19 @@ func rawRecords(t *testing.T, l *Log, offset, limit uint64) (out []Record) {
 func TestKeep(t *testing.T) {
 	ex := executor.NewManual(time.Unix(1, 0))
 	l := open(t, "d", Options{FS: vfs.NewMem(), SegmentBytes: MinSegmentBytes, Executor: ex, RetentionBytes: 3 * MinSegmentBytes})
-	require.NoError(t, l.SetState(State{Topics: true, Keep: 20}))
-	grow := func() {
-		for range 100 {
-			appendParts(t, l, part{values: []string{string(make([]byte, 1000))}})
-		}
-		ex.Advance(0)
-	}
-	grow()
-	first := l.FirstPlace().Index + 1
-	require.LessOrEqual(t, first, uint64(20))
-	require.Greater(t, first, uint64(1), "segments before Keep are removed")
-	require.True(t, l.KeepBlocks())
-	require.NoError(t, l.TruncatePrefix(90))
-	require.Equal(t, first, l.FirstPlace().Index+1)
-
 	require.NoError(t, l.SetState(State{Topics: true, Keep: 60}))
+	for range 100 {
+		appendParts(t, l, part{values: []string{string(make([]byte, 1000))}})
+	}
 	ex.Advance(0)
-	require.Greater(t, l.FirstPlace().Index+1, first)
-	require.LessOrEqual(t, l.FirstPlace().Index+1, uint64(60))
+	require.Zero(t, l.FirstPlace().Index, "topics have their own retention")
+	require.NoError(t, l.TruncatePrefix(90))
+	first := l.FirstPlace().Index + 1
+	require.Greater(t, first, uint64(40))
+	require.LessOrEqual(t, first, uint64(60))
+
 	require.NoError(t, l.SetState(State{Keep: 60}))
-	ex.Advance(0)
-	require.False(t, l.KeepBlocks())
-	require.Greater(t, l.FirstPlace().Index+1, uint64(60))
-	grow()
-	require.False(t, l.KeepBlocks())
+	require.NoError(t, l.TruncatePrefix(90))
+	require.Greater(t, l.FirstPlace().Index+1, uint64(60), "Keep has no effect without topics")
 	require.NoError(t, l.Close())
 }

@@ -34,7 +34,8 @@
 // # Removing
 //
 // A log consists of segment files. [Log.TruncatePrefix], [Options.RetentionBytes] and [Options.RetentionAge] remove the
-// oldest segments. [Log.TruncateSuffix] removes the newest entries, and [Log.Reset] all entries. Leases stay valid.
+// oldest segments. [Log.Clean] removes single batches and records from old segments. [Log.TruncateSuffix] removes the
+// newest entries, and [Log.Reset] all entries. Leases stay valid.
 //
 // # Checking and repairing
 //
@@ -43,6 +44,6 @@
 // explains the damage.
 //
 // A replica can repair its log with entries of another replica: [Log.Damaged] returns which entries it needs, and
-// [Log.Repair] replaces the damaged ones. FORMAT.md describes the files byte by byte, and how recovery distinguishes
-// damage from a torn write.
+// [Log.Repair] replaces the damaged ones. [Log.ReadStored] and [Log.Extend] copy a log from which records were removed.
+// FORMAT.md describes the files byte by byte, and how recovery distinguishes damage from a torn write.
 package storage

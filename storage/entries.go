@@ -18,8 +18,8 @@ var ErrNoEntry = errors.New("entry is not in the log")
 // IndexError reports an entry that the log does not have.
 type IndexError struct {
 	Index uint64 // the index that was asked for
-	First uint64 // index of the first entry in the log, or of the next one if the log is empty
-	Last  uint64 // index of the last entry written; First-1 if the log is empty
+	First uint64 // index of the first entry after the base (see [Log.FirstPlace]), or of the next one if there is none
+	Last  uint64 // index of the last entry written; First-1 if there is none after the base
 }
 
 // Error implements error.
@@ -94,23 +94,31 @@ func (l *Log) ReadHeaders(dst []Header, first, last uint64, maxBytes int) ([]Hea
 	return out, err
 }
 
-// Starts returns the place at which each segment starts, oldest first. Retention and [Log.TruncatePrefix] can only move
-// the start of the log to one of these places, or to the start of a later segment. So a caller that keeps data for each
-// possible start of the log, such as the membership at that index, can delete the rest. Starts returns an empty slice
-// if the log has no segment.
+// Starts returns the place at which each segment after the base (see [Log.FirstPlace]) starts, oldest first. Retention,
+// [Log.TruncatePrefix] and [Log.Clean] can only move the base to one of these places, or to the start of a later
+// segment. So a caller that keeps data for each possible base, such as the membership at that index, can delete the
+// rest. Starts returns an empty slice if there is no such segment.
 func (l *Log) Starts() []Place {
 	segments := *l.segments.Load()
-	starts := make([]Place, len(segments))
-	for i, s := range segments {
-		starts[i] = s.before
+	base := l.base.Load().Index
+	starts := make([]Place, 0, len(segments))
+	for _, s := range segments {
+		if s.before.Index >= base {
+			starts = append(starts, s.before)
+		}
 	}
 	return starts
 }
 
-// StartBefore returns the start of the newest segment from which on the log has at least n bytes of entries. If the log
-// has fewer, it returns the start of the log.
+// StartBefore returns the start of the newest segment from which on the log has at least n bytes of entries. If there
+// are fewer after the base, it returns the base: see [Log.FirstPlace].
 func (l *Log) StartBefore(n int64) Place {
-	for _, s := range slices.Backward(*l.segments.Load()) {
+	segments := *l.segments.Load()
+	base := l.base.Load().Index
+	for _, s := range slices.Backward(segments) {
+		if s.before.Index < base {
+			break
+		}
 		if n -= s.end.Load() - layout.SegmentHeaderSize; n <= 0 {
 			return s.before
 		}
@@ -119,8 +127,8 @@ func (l *Log) StartBefore(n int64) Place {
 }
 
 // PlaceAfter returns the place after the entry with this index: the entry's index, term and chain, and the next offset.
-// The entry may be written but not yet visible to readers, or the last one before the log's first entry. PlaceAfter
-// reads and verifies only the entry's header.
+// The entry may be written but not yet visible to readers, or the last one before the base: see [Log.FirstPlace].
+// PlaceAfter reads and verifies only the entry's header.
 //
 // Errors: *IndexError if the log has no such entry; *CorruptionError; *FaultError; ErrClosed.
 func (l *Log) PlaceAfter(index uint64) (Place, error) {
@@ -137,10 +145,11 @@ func (l *Log) PlaceAfter(index uint64) (Place, error) {
 }
 
 func (l *Log) placeAfter(index uint64) (Place, *segment, error) {
-	if first := l.first.Load(); first.Index == index {
-		return *first, nil, nil
-	}
 	s, err := l.holderOf(index)
+	if base := l.base.Load(); base.Index == index && !errors.Is(err, ErrClosed) {
+		Lease{s}.Release()
+		return *base, nil, nil
+	}
 	if err != nil {
 		return Place{}, nil, err
 	}
@@ -148,7 +157,9 @@ func (l *Log) placeAfter(index uint64) (Place, *segment, error) {
 	return h.After(), s, err
 }
 
-// FindEntry returns the index of the entry that holds the record at offset. It verifies only the entry's header.
+// FindEntry returns the index of the entry that holds the record at offset. If this entry was removed (see
+// [Log.Clean]), it returns that of the next one in the same segment, or the index after the segment. It verifies only
+// the entry's header.
 //
 // Errors: *OffsetError if the log does not have the offset; *CorruptionError; *FaultError; ErrClosed.
 func (l *Log) FindEntry(offset uint64) (index uint64, err error) {
@@ -161,8 +172,7 @@ func (l *Log) FindEntry(offset uint64) (index uint64, err error) {
 	return index, err
 }
 
-// errNotInSegment says that the log does not have the entry: it comes after the last entry, or before the first
-// segment.
+// errNotInSegment says that the log does not have the entry: it comes after the last entry, or not after the base.
 var errNotInSegment = errors.New("no such entry")
 
 // entryError releases s, and returns err with the index that was read. s is nil if no segment was found.
@@ -182,9 +192,9 @@ func (l *Log) entryError(index uint64, s *segment, err error) error {
 // indexes returns the indexes of the first and the last entry in the log, for an error message. If the log is empty, or
 // the last entry cannot be read, last is the index before the last segment, or first-1.
 func (l *Log) indexes() (first, last uint64) {
-	first = l.first.Load().Index + 1
 	segments := *l.segments.Load()
-	if len(segments) == 0 {
+	first = l.base.Load().Index + 1
+	if len(segments) == 0 || segments[len(segments)-1].cleaned {
 		return first, first - 1
 	}
 	s := segments[len(segments)-1]
@@ -198,8 +208,19 @@ func (l *Log) indexes() (first, last uint64) {
 	return first, last
 }
 
-// holderOf returns the only segment that can hold the entry with this index. The caller must release it.
+// holderOf returns the only segment that can hold the entry with this index, which must be after the base. The caller
+// must release it.
 func (l *Log) holderOf(index uint64) (*segment, error) {
+	s, err := l.segmentHolding(index)
+	if err == nil && index <= l.base.Load().Index {
+		Lease{s}.Release()
+		return nil, errNotInSegment
+	}
+	return s, err
+}
+
+// segmentHolding is like holderOf, but also finds segments before the base, which may lack the entry.
+func (l *Log) segmentHolding(index uint64) (*segment, error) {
 	for {
 		if l.done.Load() {
 			return nil, ErrClosed
@@ -288,15 +309,20 @@ func (s *segment) header(index uint64) (h layout.EntryHeader, err error) {
 	return h, err
 }
 
-// headerOf returns the header of the entry that holds the record at offset.
+// headerOf returns the header of the entry that holds the record at offset. If a cleaned segment lacks this entry,
+// headerOf returns the next one, or only the index after the segment.
 func (s *segment) headerOf(offset uint64) (h layout.EntryHeader, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	pos, _, err := s.locate(offset, s.end.Load())
+	end := s.end.Load()
+	pos, _, err := s.locate(offset, end)
 	if err != nil {
 		return h, err
 	}
+	if s.cleaned && pos == end {
+		return layout.EntryHeader{Index: s.last.Index + 1}, nil
+	}
 	if h, err = layout.ParseEntryHeader(s.b[pos:], s.seed); err == nil {
-		err = h.Holds(offset)
+		err = s.reaches(&h, offset)
 	}
 	if err != nil {
 		return h, s.corrupt(pos, h.Index, offset, err)
@@ -319,11 +345,15 @@ func (s *segment) kindOfLast() (Kind, error) {
 	if s.last.Offset == s.before.Offset {
 		return 0, nil
 	}
+	if s.cleaned { // it has no control entries
+		h, err := s.lastHeader()
+		return Kind(h.Kind), err
+	}
 	h, err := s.headerOf(s.last.Offset - 1)
 	return Kind(h.Kind), err
 }
 
-// lastHeader returns the header of the segment's last entry.
+// lastHeader returns the header of the segment's last entry, or the zero header if there is none.
 func (s *segment) lastHeader() (h layout.EntryHeader, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	end := s.end.Load()

@@ -11,6 +11,8 @@ import (
 var (
 	// ErrOutOfRange is wrapped by [*OffsetError].
 	ErrOutOfRange = errors.New("offset out of range")
+	// ErrNoRecord says that the record at an offset was removed, although the log has records before it. See [Log.Clean].
+	ErrNoRecord = errors.New("the record was removed by retention or compaction")
 	// ErrCorrupt is wrapped by [*CorruptionError].
 	ErrCorrupt = errors.New("corrupt log")
 	// ErrVersion says that a file has a format version that this library does not know.

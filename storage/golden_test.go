@@ -161,3 +161,41 @@ func TestGolden(t *testing.T) {
 	require.EqualValues(t, 9, l.LastPlace().Term)
 	require.NoError(t, l.Close())
 }
+
+// writeGoldenCleaned creates a log that starts with a cleaned segment: some entries have all batches, some lack one, and
+// some lack records.
+func writeGoldenCleaned(t *testing.T) *vfs.Mem {
+	t.Helper()
+	mem := vfs.NewMem()
+	ex := executor.NewManual(time.UnixMilli(1_700_000_000_000))
+	l := open(t, "d", Options{FS: mem, Executor: ex, SegmentBytes: MinSegmentBytes, IndexInterval: 512})
+	for i := range uint64(24) {
+		appendParts(t, l, part{7, i, []string{"small"}}, part{0, 2 * i, []string{"a", strings.Repeat("b", 1000)}})
+	}
+	ex.Advance(0)
+	require.NoError(t, l.Clean(0, l.Sealed()[0].Last.Index, func(index uint64, r batch.Row, body []byte) ([]byte, error) {
+		switch {
+		case index == 3, index == 5 && r.Partition == 0:
+			return body, nil
+		case index == 6 && r.Partition == 0:
+			return thin(t, body, func(delta uint64) bool { return delta == 0 }), nil
+		}
+		return nil, nil
+	}))
+	ex.Advance(idleAfter)
+	return mem
+}
+
+func TestGoldenCleaned(t *testing.T) {
+	l := open(t, compareGolden(t, "golden-cleaned", writeGoldenCleaned(t)), Options{SegmentBytes: MinSegmentBytes, IndexInterval: 512})
+	require.True(t, l.Sealed()[0].Cleaned)
+	it, err := l.Iterate(0)
+	require.NoError(t, err)
+	var got []uint64
+	for it.Next() && it.Record().Offset < l.FirstPlace().Offset {
+		got = append(got, it.Record().Offset)
+	}
+	it.Close()
+	require.Equal(t, []uint64{6, 7, 8, 13, 14, 16}, got)
+	require.NoError(t, l.Close())
+}

@@ -206,10 +206,13 @@ func (ix *index) findTime(ms int64) layout.Point {
 // it ascends almost evenly. So search starts at the point where v would be then, which saves most cache misses of a
 // binary search.
 func (ix *index) search(field int, v uint32) int {
-	b := ix.b[layout.IndexHeaderSize+field:]
 	n := int(ix.count.Load())
+	if n == 0 {
+		return 0
+	}
+	b := ix.b[layout.IndexHeaderSize+field:]
 	at := func(i int) uint32 { return binary.LittleEndian.Uint32(b[i*layout.PointSize:]) }
-	if n == 0 || at(0) > v {
+	if at(0) > v {
 		return 0
 	}
 	first, last := at(0), at(n-1)

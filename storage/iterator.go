@@ -18,7 +18,7 @@ var errIteratorClosed = errors.New("iterator is closed")
 // readAhead is the number of records that an iterator decodes at a time.
 const readAhead = 32
 
-// Iterator returns the records of a log in order. [Log.Iterate] creates it:
+// Iterator returns the records of a log in order, without those that were removed. [Log.Iterate] creates it:
 //
 //	for it.Next() {
 //		use(it.Record())
@@ -184,6 +184,12 @@ func (it *Iterator) fill() error {
 			if ended, err = it.read(); err != nil && it.repaired() {
 				continue
 			}
+			if ended && it.s.cleaned { // nothing is left between the last entry and the end of the segment
+				it.place, it.next = it.s.last, max(it.next, it.s.last.Offset)
+			}
+			if ended && it.next >= it.log.end.Load() {
+				return nil
+			}
 		}
 		if ended && err == nil {
 			err = it.enter()
@@ -203,7 +209,10 @@ func (it *Iterator) repaired() bool {
 	}
 	s := it.log.copyOf(it.s)
 	if s == nil {
-		return false
+		// If a cleaned segment has replaced it, fill looks up the next record there.
+		if now := segmentOf(*it.log.segments.Load(), it.next); now == nil || now == it.s || !now.cleaned {
+			return false
+		}
 	}
 	it.leave()
 	it.s = s
@@ -226,7 +235,7 @@ func (it *Iterator) read() (ended bool, err error) {
 		}
 		h, body, err := layout.ParseEntry(it.s.b[it.pos:end], it.s.seed)
 		if err == nil {
-			err = h.Follows(it.place)
+			err = h.Continues(it.place, it.s.cleaned)
 		}
 		if err == nil {
 			err = it.begin(&h, body)
@@ -283,8 +292,8 @@ func (it *Iterator) decode() error {
 	return nil
 }
 
-// enter moves to the segment that holds the record at it.next. The log must have this record. If the iterator comes
-// from the segment before, it continues with the first entry, otherwise with the entry of the record.
+// enter moves to the segment that holds the record at it.next, which must be before the end offset. If the iterator
+// comes from the segment before, it continues with the first entry, otherwise with the entry of the record.
 func (it *Iterator) enter() error {
 	s, err := it.log.holder(it.next)
 	if err != nil {
@@ -294,10 +303,10 @@ func (it *Iterator) enter() error {
 	defer Lease{old}.Release()
 	it.s, it.open = s, false
 	switch {
-	case old == nil:
-		return it.seek()
 	case s == old:
 		return s.corrupt(it.pos, it.place.Index+1, it.place.Offset, layout.ErrShortEntry)
+	case old == nil || s.cleaned:
+		return it.seek()
 	case s.before.Offset == it.place.Offset && s.before.Index >= it.place.Index:
 		// Segments between the two have only control entries.
 		it.place, it.pos = s.before, layout.SegmentHeaderSize
@@ -307,7 +316,8 @@ func (it *Iterator) enter() error {
 	return nil
 }
 
-// seek moves to the record at it.next, which the segment must hold.
+// seek moves to the record at it.next. If a cleaned segment lacks it, seek moves to the next one, or to the end of the
+// segment.
 func (it *Iterator) seek() (err error) {
 	s := it.s
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
@@ -317,9 +327,13 @@ func (it *Iterator) seek() (err error) {
 		return err
 	}
 	it.pos = pos
+	if s.cleaned && pos == end {
+		it.place = s.before
+		return nil
+	}
 	h, body, err := s.entry(pos, end)
 	if err == nil {
-		err = h.Holds(it.next)
+		err = s.reaches(&h, it.next)
 	}
 	if err == nil {
 		err = it.begin(&h, body)

@@ -349,3 +349,20 @@ func TestTruncateWhileReading(t *testing.T) {
 	wg.Wait()
 	require.NoError(t, l.Close())
 }
+
+// TestIterateFullReadAhead iterates to the end of a log whose last entry has as many records as are decoded at a time.
+func TestIterateFullReadAhead(t *testing.T) {
+	l := open(t, "d", Options{FS: vfs.NewMem()})
+	_, err := l.Append(make([]Record, readAhead)...)
+	require.NoError(t, err)
+	it, err := l.Iterate(0)
+	require.NoError(t, err)
+	defer it.Close()
+	for range readAhead {
+		require.True(t, it.Next())
+	}
+	require.False(t, it.Next())
+	require.NoError(t, it.Err())
+	appendValue(t, l, "more")
+	require.True(t, it.Next())
+}

@@ -58,7 +58,6 @@ type Log struct {
 	scheduled struct{ sync, mark bool } // tasks that are waiting: see scheduleSync and scheduleMark
 	topics    atomic.Bool               // State.Topics, readable without the state's mutex
 	keep      atomic.Uint64             // State.Keep, or 0 if it has no effect
-	blocked   atomic.Bool               // see KeepBlocks
 	active    *segment                  // changed only by the goroutine that commits, while it holds mu
 }
 
@@ -66,7 +65,8 @@ type Log struct {
 type view struct {
 	segments atomic.Pointer[[]*segment] // replaced, never modified
 	end      atomic.Uint64
-	first    atomic.Pointer[Place] // before the first entry
+	first    atomic.Pointer[Place] // before the first entry: the origin in the state file
+	base     atomic.Pointer[Place] // see FirstPlace; changes before segments gets a cleaned segment
 	epoch    atomic.Uint64         // changes when the end of the log is truncated: see beginCut
 	grown    notifier              // signals changes of end, epoch and done
 	done     atomic.Bool           // Close was called
@@ -200,15 +200,21 @@ func (l *Log) openState() (err error) {
 
 func (l *Log) path(name string) string { return filepath.Join(l.dir, name) }
 
-// FirstOffset returns the offset of the first record in the log. If the log has no records, that is the end offset.
+// FirstOffset returns the first offset in the log. If the log has no records, that is the end offset. After [Log.Clean],
+// the record at the first offset may be missing, like others.
 func (l *Log) FirstOffset() uint64 { return l.first.Load().Offset }
 
 // EndOffset returns the offset after the last record that readers see. Under SyncAlways, readers see durable records
 // only. With Options.ManualCommit, they see committed records only.
 func (l *Log) EndOffset() uint64 { return l.end.Load() }
 
-// FirstPlace returns the place before the first entry in the log.
-func (l *Log) FirstPlace() Place { return *l.first.Load() }
+// FirstPlace returns the base: the place after which no entry is missing. That is the end of the newest cleaned segment
+// (see [Log.Clean]) or, if there is none, the place before the first entry in the log. All methods that find entries by
+// their indexes see only the entries after the base.
+func (l *Log) FirstPlace() Place { return *l.base.Load() }
+
+// Origin returns the place before the first segment, cleaned or not. Retention has removed everything before it.
+func (l *Log) Origin() Place { return *l.first.Load() }
 
 // LastPlace returns the place after the last written entry. It does not count pending appends. Under SyncAlways, all
 // entries before it are durable.
@@ -249,18 +255,16 @@ func (l *Log) SetState(s State) error {
 		return ErrClosed // release may have closed the file
 	}
 	err = l.state.change(func(next *layout.State) { next.User = s.clone() })
-	retain := err == nil && l.setKeep(&s) && l.blocked.Load()
+	if err == nil {
+		l.setKeep(&s)
+	}
 	l.state.mu.Unlock()
-	if err == nil && !retain {
+	if err == nil {
 		return nil
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err != nil {
-		return l.fail(fmt.Errorf("set state: %w", err))
-	}
-	l.background(0, l.retainNow)
-	return nil
+	return l.fail(fmt.Errorf("set state: %w", err))
 }
 
 // Sync returns when all records that were appended before the call are durable, including pending ones of AppendAsync,

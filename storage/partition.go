@@ -3,6 +3,7 @@ package storage
 import (
 	"fmt"
 	"runtime/debug"
+	"slices"
 	"sort"
 
 	"github.com/zue-log/zue/storage/batch"
@@ -36,11 +37,11 @@ const maxRead = 1000
 // unchanged and no lease. Errors: *CorruptionError if the first batch is damaged; its Offset is that of the damaged
 // entry in the log; *FaultError; ErrClosed.
 func (l *Log) ReadPartition(dst []PartitionBatch, partition uint32, offset, end uint64, maxBytes int) ([]PartitionBatch, Lease, error) {
+	r := partitionRead{dst: dst, partition: partition, offset: offset, end: end, maxBytes: maxBytes}
 	out := dst
-	s, err := l.consistent(func() (*segment, error) {
-		s, rows, err := l.holderOfPartition(partition, offset)
-		if out = dst; err == nil && s != nil {
-			out, err = s.readRows(dst, rows, partition, offset, end, maxBytes)
+	s, err := l.consistent(func() (s *segment, err error) {
+		for gone := true; gone; {
+			s, out, gone, err = l.readPartition(&r)
 		}
 		return s, err
 	})
@@ -55,17 +56,43 @@ func (l *Log) ReadPartition(dst []PartitionBatch, partition uint32, offset, end 
 	return out, Lease{s}, nil
 }
 
-// holderOfPartition returns the segment with the batch that holds the record at offset or, if there is none, with the
-// first batch after it, and the rows from this batch on. It returns nil if the partition has no batches. The caller
-// must release the segment.
-func (l *Log) holderOfPartition(partition uint32, offset uint64) (*segment, partitionRows, error) {
-	for !l.done.Load() {
-		s := partitionSearch{log: l, partition: partition, offset: offset}
-		if err := s.run(*l.segments.Load()); err != nil || !s.gone {
-			return s.best, s.rows, err
+// partitionRead has the arguments of ReadPartition.
+type partitionRead struct {
+	dst         []PartitionBatch
+	partition   uint32
+	offset, end uint64
+	maxBytes    int
+}
+
+// readPartition implements ReadPartition. It returns the segment that it has read last, which the caller must release.
+// It returns gone if a segment was removed before it could be searched; then the caller must try again.
+func (l *Log) readPartition(r *partitionRead) (s *segment, out []PartitionBatch, gone bool, err error) {
+	if l.done.Load() {
+		return nil, r.dst, false, ErrClosed
+	}
+	segments := *l.segments.Load()
+	search := partitionSearch{log: l, partition: r.partition, offset: r.offset}
+	if err := search.run(segments); err != nil || search.best == nil {
+		return nil, r.dst, search.gone, err
+	}
+	s, rows := search.best, search.rows
+	for i := slices.Index(segments, s); ; {
+		out, err = s.readRows(rows, r)
+		if err != nil || len(out) > len(r.dst) || r.offset >= r.end || len(rows) > 0 && rows.row(0).Offset >= r.end {
+			return s, out, false, err
+		}
+		// The batch with the record at offset was removed, with all later ones in this segment.
+		Lease{s}.Release()
+		if i++; i == len(segments) {
+			return nil, out, false, nil
+		}
+		if s = segments[i]; !s.acquire() {
+			return nil, out, true, nil
+		}
+		if rows, _, err = l.findRows(s, r.partition, r.offset); err != nil {
+			return s, out, false, err
 		}
 	}
-	return nil, nil, ErrClosed
 }
 
 // partitionSearch is a binary search for the last segment in which the partition starts at or before offset. If there
@@ -120,8 +147,9 @@ func (p *partitionSearch) try(s *segment) (before, found bool, err error) {
 }
 
 // readRows implements ReadPartition for a segment.
-func (s *segment) readRows(dst []PartitionBatch, rows partitionRows, partition uint32, offset, end uint64, maxBytes int) (out []PartitionBatch, err error) {
+func (s *segment) readRows(rows partitionRows, read *partitionRead) (out []PartitionBatch, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+	dst := read.dst
 	out = dst
 	limit, total := s.end.Load(), 0
 	if planted("stale partition index") {
@@ -130,7 +158,7 @@ func (s *segment) readRows(dst []PartitionBatch, rows partitionRows, partition u
 	for ; len(rows) > 0; rows = rows[layout.PartitionRowSize:] {
 		r := layout.ParsePartitionRow(rows)
 		total += int(r.Length)
-		if r.Partition != partition || r.Offset >= end || total > maxBytes && len(out) > len(dst) || len(out) == len(dst)+maxRead {
+		if r.Partition != read.partition || r.Offset >= read.end || total > read.maxBytes && len(out) > len(dst) || len(out) == len(dst)+maxRead {
 			break
 		}
 		body, err := s.batchAt(&r, limit)
@@ -140,9 +168,9 @@ func (s *segment) readRows(dst []PartitionBatch, rows partitionRows, partition u
 		if err != nil {
 			return dst, s.corruptBatch(&r, err)
 		}
-		if r.Offset < offset && !reaches(body, offset-r.Offset) {
+		if r.Offset < read.offset && !reaches(body, read.offset-r.Offset) {
 			total = 0
-			continue // the log does not have the record at offset
+			continue // the record at offset was removed
 		}
 		out = append(out, PartitionBatch{Offset: r.Offset, Checksum: r.Checksum, Body: body})
 	}
@@ -278,7 +306,8 @@ func (s *segment) firstRow(rows partitionRows, partition uint32, from int64) (of
 	return rows.row(i - 1).Offset, false, nil
 }
 
-// batchWith returns the position of the batch with the record that has this offset in the log.
+// batchWith returns the position of the batch with the record that has this offset in the log, or of the next batch if
+// that was removed.
 func (s *segment) batchWith(offset uint64) (pos int64, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	end := s.end.Load()
@@ -286,11 +315,14 @@ func (s *segment) batchWith(offset uint64) (pos int64, err error) {
 	if err != nil {
 		return 0, err
 	}
+	if s.cleaned && pos == end {
+		return end, nil
+	}
 	h, body, err := layout.SplitEntry(s.b[pos:end], s.seed)
 	if err == nil {
-		err = h.Holds(offset)
+		err = s.reaches(&h, offset)
 	}
-	if err == nil && h.Kind == layout.KindBatches {
+	if err == nil && h.Offset <= offset && h.Kind == layout.KindBatches {
 		var t batch.Table
 		if t, err = layout.ParseTable(body, h.BodyCRC); err == nil {
 			return pos + layout.EntryHeaderSize + batchPosition(t, offset-h.Offset), nil

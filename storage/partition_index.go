@@ -26,6 +26,7 @@ type partitionIndex struct {
 	sorted  atomic.Pointer[partitionRows]
 	loading sync.Mutex  // held while sorted and m are set
 	m       vfs.Mapping // of the file; nil if sorted is empty or on the heap
+	rebuilt bool        // sorted is on the heap, because the file was damaged after m was set
 }
 
 // close unmaps the file.
@@ -107,6 +108,9 @@ func (x *liveRows) add(pos int64, t batch.Table) {
 	at := uint32(pos) + layout.EntryHeaderSize + uint32(len(t))
 	for i := range t.Len() {
 		r := t.Row(i)
+		if r.IsGap() {
+			continue
+		}
 		if x.count%rowChunk == 0 {
 			x.chunks = append(x.chunks, make([]liveRow, rowChunk))
 		}
@@ -269,6 +273,30 @@ func (l *Log) loadPartitions(s *segment) (rows partitionRows, err error) {
 	return l.savePartitions(s, live.sort()), nil
 }
 
+// checkPartitions verifies the partition index of s again, and builds it again if it was damaged since it was loaded. Callers
+// that decide which records to remove need this: a wrong offset could remove all of them.
+func (l *Log) checkPartitions(s *segment) error {
+	x := &s.partitions
+	x.loading.Lock()
+	defer x.loading.Unlock()
+	if x.m == nil || x.rebuilt {
+		return nil
+	}
+	_, reason := s.parsePartitions(x.m.Bytes())
+	if reason == nil {
+		return nil
+	}
+	l.opts.Logger.Warn("building a partition index again", "file", s.partitionsPath(), "reason", reason)
+	live := newLiveRows(len(s.b))
+	if err := s.collectRows(live, s.end.Load()); err != nil {
+		return err
+	}
+	rows := live.sort()
+	x.sorted.Store(&rows) // readers may still use m
+	x.rebuilt = true
+	return nil
+}
+
 // openPartitions maps the file with the sorted rows of s. x.loading is held.
 func (l *Log) openPartitions(s *segment) (partitionRows, error) {
 	f, err := l.fs.Open(s.partitionsPath(), false)
@@ -351,7 +379,7 @@ func (s *segment) collectRows(live *liveRows, end int64) (err error) {
 	for pos := int64(layout.SegmentHeaderSize); pos < end; {
 		h, body, err := layout.SplitEntry(s.b[pos:end], s.seed)
 		if err == nil {
-			err = h.Follows(p)
+			err = h.Continues(p, s.cleaned)
 		}
 		if err == nil && h.Kind == layout.KindBatches {
 			var t batch.Table

@@ -304,7 +304,7 @@ func FuzzPartitionIndex(f *testing.F) {
 		}
 		s := &segment{b: make([]byte, 1000), ix: &index{b: make([]byte, 4096)}}
 		s.end.Store(1000)
-		got, err := s.readRows(nil, found, partition, 0, math.MaxUint64, 1000)
+		got, err := s.readRows(found, &partitionRead{partition: partition, end: math.MaxUint64, maxBytes: 1000})
 		require.True(t, err != nil || len(got) > 0 || len(found) == 0 || found.row(0).Offset == math.MaxUint64)
 		b[len(b)-1]++
 		_, _, err = layout.ParsePartitions(b)

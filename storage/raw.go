@@ -12,11 +12,17 @@ import (
 type RawEntries struct {
 	// Bytes holds complete entries, each followed by its padding.
 	Bytes []byte
-	// Format is the version of the segment's format.
+	// Format is the version of the segment's format, or FormatCleaned.
 	Format uint8
 	// Seed is the seed in the segment's header. The checksums of the entries' headers include it.
 	Seed uint32
+	// Next is the offset at which to continue. There are no records between the last entry in Bytes and Next.
+	Next uint64
 }
+
+// FormatCleaned is the Format of entries from a cleaned segment (see [Log.Clean]). They are stored in the same way, but
+// entries may be missing before, between and after them. (A server uses 2 for something else.)
+const FormatCleaned = 3
 
 // EndOffset returns the offset after the last record, or offset if there are no entries.
 func (r *RawEntries) EndOffset(offset uint64) uint64 {
@@ -28,29 +34,39 @@ func (r *RawEntries) EndOffset(offset uint64) uint64 {
 	return offset
 }
 
-// ReadRaw returns the entry that holds the record at offset, and the entries after it in the same segment, as they are
-// stored. An [EntryReader] decodes them, possibly on another machine. The entries have only records that are visible to
+// ReadRaw returns the entry that holds the record at offset or, if this entry was removed (see [Log.Clean]), the next
+// one, and the entries after it in the same segment, as they are stored. An [EntryReader] decodes them, possibly on another machine. The entries have only records that are visible to
 // readers, and come before offset limit, which must be the first offset of an entry. They take up at most maxBytes
 // together; but ReadRaw returns at least one entry, even if that is longer. Their checksums have been verified as
 // [Log.Read] does it. The bytes are in the mapped file and stay valid until the lease is released.
 //
-// If offset is the end offset, or at least limit, ReadRaw returns no entries, and the lease need not be released. If an
-// entry after the first one is damaged, ReadRaw returns the entries before it.
+// If offset is the end offset, or at least limit, ReadRaw returns no entries, and the lease need not be released. The
+// same holds if all entries from offset to limit were removed; then RawEntries.Next is limit, or the end offset if that
+// is lower. If an entry after the first one is damaged, ReadRaw returns the entries before it.
 //
 // Errors: *OffsetError if offset is before the first or after the end offset; *CorruptionError if the first entry is
 // damaged; *FaultError; ErrClosed.
 func (l *Log) ReadRaw(offset, limit uint64, maxBytes int) (RawEntries, Lease, error) {
 	var raw RawEntries
-	s, err := l.consistent(func() (s *segment, err error) {
+	s, err := l.consistent(func() (*segment, error) {
 		end := l.end.Load()
+		raw = RawEntries{Next: offset}
 		if offset >= min(end, limit) && offset <= end && offset >= l.FirstOffset() && !l.done.Load() {
-			raw = RawEntries{}
 			return nil, nil
 		}
-		if s, err = l.holder(offset); err == nil {
-			raw, err = s.raw(offset, min(end, limit), maxBytes)
+		for {
+			s, err := l.holder(raw.Next)
+			if err == nil {
+				raw, err = s.raw(raw.Next, min(end, limit), maxBytes)
+			}
+			if err != nil || len(raw.Bytes) > 0 {
+				return s, err
+			}
+			Lease{s}.Release()
+			if raw.Next >= min(end, limit) {
+				return nil, nil
+			}
 		}
-		return s, err
 	})
 	if err != nil {
 		return RawEntries{}, Lease{}, l.readError(offset, s, err)
@@ -58,7 +74,8 @@ func (l *Log) ReadRaw(offset, limit uint64, maxBytes int) (RawEntries, Lease, er
 	return raw, Lease{s}, nil
 }
 
-// raw implements ReadRaw for a segment. It returns entries before offset end.
+// raw implements ReadRaw for a segment. It returns entries before offset end. Only from a cleaned segment, it may return
+// none; then Next is larger than offset.
 func (s *segment) raw(offset, end uint64, maxBytes int) (raw RawEntries, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	limit := s.end.Load()
@@ -66,12 +83,18 @@ func (s *segment) raw(offset, end uint64, maxBytes int) (raw RawEntries, err err
 	if err != nil {
 		return raw, err
 	}
+	if s.cleaned && pos == limit {
+		return RawEntries{Next: min(s.last.Offset, end)}, nil
+	}
 	h, _, err := s.entry(pos, limit)
 	if err == nil {
-		err = h.Holds(offset)
+		err = s.reaches(&h, offset)
 	}
 	if err != nil {
 		return raw, s.corrupt(pos, h.Index, offset, err)
+	}
+	if h.Offset >= end {
+		return RawEntries{Next: end}, nil
 	}
 	stop := pos + layout.EntrySize(h.BodyLen)
 	for stop+layout.EntryHeaderSize <= limit {
@@ -80,12 +103,19 @@ func (s *segment) raw(offset, end uint64, maxBytes int) (raw RawEntries, err err
 			break
 		}
 		next, _, err := s.entry(stop, limit)
-		if err != nil || next.Follows(h.After()) != nil {
+		if err != nil || next.Continues(h.After(), s.cleaned) != nil {
 			break // a read that starts at this entry returns the error
 		}
 		h, stop = next, stop+layout.EntrySize(next.BodyLen)
 	}
-	return RawEntries{Bytes: s.b[pos:stop:stop], Format: layout.Version, Seed: s.stored}, nil
+	raw = RawEntries{Bytes: s.b[pos:stop:stop], Format: layout.Version, Seed: s.stored, Next: h.After().Offset}
+	if s.cleaned {
+		raw.Format = FormatCleaned
+		if stop == limit {
+			raw.Next = min(s.last.Offset, end)
+		}
+	}
+	return raw, nil
 }
 
 // WaitFor waits until the end offset is greater than offset. Otherwise it returns the error of ctx, or ErrClosed.
@@ -98,20 +128,22 @@ func (l *Log) WaitFor(ctx context.Context, offset uint64) error {
 }
 
 // EntryReader decodes the entries that [Log.ReadRaw] has returned. For each entry, it verifies the checksums of the
-// header and the body, and that the entry follows the one before it.
+// header and the body, and that the entry follows the one before it. Entries of a cleaned segment need only have
+// ascending offsets.
 type EntryReader struct {
 	b    []byte
 	seed layout.Seed
+	gaps bool
 	last Place
 	any  bool
 }
 
 // NewEntryReader returns a reader of raw. The error wraps ErrVersion if this library does not know the format.
 func NewEntryReader(raw RawEntries) (*EntryReader, error) {
-	if len(raw.Bytes) > 0 && raw.Format != layout.Version {
+	if len(raw.Bytes) > 0 && raw.Format != layout.Version && raw.Format != FormatCleaned {
 		return nil, fmt.Errorf("%w: the entries have format %d, but this library reads format %d", ErrVersion, raw.Format, layout.Version)
 	}
-	return &EntryReader{b: raw.Bytes, seed: layout.NewSeed(raw.Seed)}, nil
+	return &EntryReader{b: raw.Bytes, seed: layout.NewSeed(raw.Seed), gaps: raw.Format == FormatCleaned}, nil
 }
 
 // Next returns the next entry, or false after the last one. The entry's body points into the bytes that the reader was
@@ -122,7 +154,7 @@ func (r *EntryReader) Next() (Entry, bool, error) {
 	}
 	h, body, err := layout.ParseEntry(r.b, r.seed)
 	if err == nil && r.any {
-		err = h.Follows(r.last)
+		err = h.Continues(r.last, r.gaps)
 	}
 	if err == nil && layout.EntrySize(h.BodyLen) > int64(len(r.b)) {
 		err = layout.ErrShortEntry

@@ -63,8 +63,8 @@ func (l Lease) Append(dst, b []byte) (out []byte, err error) {
 // the slices, the process ends with a signal, except under debug.SetPanicOnFault. (A system call that gets such a slice
 // fails with EFAULT.) [Log.ReadInto] avoids this risk by copying.
 //
-// Errors: *OffsetError if the log does not have the offset; *CorruptionError if the record's entry is damaged;
-// *FaultError; ErrClosed.
+// Errors: *OffsetError if the log does not have the offset; ErrNoRecord if the record was removed; *CorruptionError if
+// the record's entry is damaged; *FaultError; ErrClosed.
 func (l *Log) Read(offset uint64) (Record, Lease, error) {
 	var rec Record
 	lease, err := l.readAt(offset, func(s *segment) error { return s.read(offset, &l.unzip, &rec) })
@@ -174,12 +174,12 @@ func segmentOf(segments []*segment, offset uint64) *segment {
 	return segments[n-1]
 }
 
-// copyOf returns the segment that has replaced s after a repair or truncation, or nil if s is still in the log or was
-// removed. The caller must release it.
+// copyOf returns the segment that has replaced s after a repair or truncation, or nil if s is still in the log, or was
+// removed or cleaned. The entries that both have are at the same positions. The caller must release it.
 func (l *Log) copyOf(s *segment) *segment {
 	for {
 		now := segmentWith(*l.segments.Load(), s.first())
-		if now == nil || now == s || now.before != s.before || l.done.Load() {
+		if now == nil || now == s || now.before != s.before || now.stored != s.stored || l.done.Load() {
 			return nil
 		}
 		if now.acquire() {
@@ -226,21 +226,27 @@ func copyRecord(rec *Record, dst []byte) []byte {
 	return dst
 }
 
-// find decodes the record at offset, which the segment holds.
+// find decodes the record at offset. Only a cleaned segment may lack it.
 func (s *segment) find(offset uint64, z *unzipped, rec *Record) error {
 	end := s.end.Load()
 	pos, record, err := s.locate(offset, end)
 	if err != nil {
 		return err
 	}
+	if s.cleaned && pos == end {
+		return ErrNoRecord
+	}
 	h, body, err := s.entry(pos, end)
 	if err == nil {
-		err = h.Holds(offset)
+		err = s.reaches(&h, offset)
 	}
 	if err != nil {
 		return s.corrupt(pos, h.Index, offset, err)
 	}
 	body, first, err := batchWith(&h, body, offset)
+	if s.cleaned && errors.Is(err, errNoRecord) {
+		return ErrNoRecord
+	}
 	if err != nil {
 		return s.corrupt(pos, h.Index, offset, err)
 	}
@@ -265,14 +271,18 @@ func (s *segment) find(offset uint64, z *unzipped, rec *Record) error {
 			}
 		}
 	}
+	if s.cleaned && errors.Is(err, errNoRecord) {
+		return ErrNoRecord // the checksum of the batch is right
+	}
 	return s.corrupt(pos, h.Index, offset, err)
 }
 
 // locate returns the position of the entry that holds the record at offset, and the position in its body at which to
-// start looking for the record; 0 stands for the first record.
+// start looking for the record; 0 stands for the first record. If this entry is missing in a cleaned segment, locate
+// returns the position of the next one, which is end if there is none.
 //
-// locate does not verify the lengths that it follows, so the caller must verify the entry. A wrong length leads to
-// bytes that are no valid entry for this offset.
+// locate does not verify the lengths that it follows, so the caller must verify the entry, and that it reaches the
+// offset. A wrong length leads to bytes that are no valid entry for this offset.
 func (s *segment) locate(offset uint64, end int64) (pos int64, record int, err error) {
 	at := uint32(offset - s.before.Offset)
 	n, p := s.ix.find(at)
@@ -288,6 +298,9 @@ func (s *segment) locate(offset uint64, end int64) (pos int64, record int, err e
 			return pos + ahead, 0, nil
 		}
 	}
+	if s.cleaned {
+		return s.locateNext(offset, &p, n > 0, end)
+	}
 	for pos+layout.EntryHeaderSize <= end {
 		bodyLen, first, span := layout.Hop(s.b[pos:])
 		if offset < first {
@@ -302,6 +315,38 @@ func (s *segment) locate(offset uint64, end int64) (pos int64, record int, err e
 		pos += layout.EntrySize(bodyLen)
 	}
 	return 0, 0, s.corrupt(pos, 0, offset, layout.ErrShortEntry)
+}
+
+// locateNext implements locate for a cleaned segment, from the index point p on. exact says that p is a point of the
+// index, so that its entry does not start after the offset. locateNext verifies the header of each entry, to tell a
+// missing entry from a damaged one.
+func (s *segment) locateNext(offset uint64, p *layout.Point, exact bool, end int64) (pos int64, record int, err error) {
+	start := int64(p.Entry)
+	for pos = start; pos < end; {
+		h, err := layout.ParseEntryHeader(s.b[pos:end], s.seed)
+		if err == nil && exact && pos == start && h.Offset > offset {
+			err = layout.ErrBreak
+		}
+		if err != nil {
+			return 0, 0, s.corrupt(pos, 0, offset, err)
+		}
+		if h.After().Offset > offset {
+			if pos == start && h.Offset <= offset {
+				record = int(p.Record)
+			}
+			return pos, record, nil
+		}
+		pos += layout.EntrySize(h.BodyLen)
+	}
+	return end, 0, nil
+}
+
+// reaches returns ErrBreak unless h has the record at offset or, in a cleaned segment, is the next entry after it.
+func (s *segment) reaches(h *layout.EntryHeader, offset uint64) error {
+	if s.cleaned && h.Offset > offset {
+		return nil
+	}
+	return h.Holds(offset)
 }
 
 // isEntry reports whether an entry that holds the record at offset starts at pos, which may be any position. Bytes

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"math"
 	"runtime/debug"
+	"slices"
 
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/internal/layout"
@@ -62,6 +63,12 @@ func (l *Log) recover() (err error) {
 			"end_offset", r.at.Offset)
 	}
 	l.first.Store(new(Place(r.state.now.Origin)))
+	l.base.Store(l.first.Load())
+	for _, s := range r.segments {
+		if s.cleaned {
+			l.raiseBase(&s.last)
+		}
+	}
 	l.written = r.at
 	l.term = standaloneTerm
 	if !l.opts.ManualCommit && len(l.state.now.User.Data) > 0 {
@@ -72,8 +79,9 @@ func (l *Log) recover() (err error) {
 	l.setKeep((*State)(&l.state.now.User))
 	l.end.Store(r.at.Offset)
 	if l.opts.ManualCommit {
-		l.visible.committed, l.visible.shown = r.state.now.Origin.Index, r.state.now.Origin.Index
-		l.end.Store(r.state.now.Origin.Offset)
+		base := l.base.Load()
+		l.visible.committed, l.visible.shown = base.Index, base.Index
+		l.end.Store(base.Offset)
 	}
 	n := len(r.segments)
 	if n == 0 {
@@ -206,7 +214,11 @@ func (r *recovering) dropBefore(first uint64) error {
 
 // removeFiles removes the files of the segment that starts with entry first.
 func (l *Log) removeFiles(first uint64) error {
-	err := l.fs.Remove(l.path(layout.SegmentName(first)))
+	return errors.Join(l.fs.Remove(l.path(layout.SegmentName(first))), l.removeIndexes(first))
+}
+
+// removeIndexes removes the indexes of the segment that starts with entry first, if it has any.
+func (l *Log) removeIndexes(first uint64) (err error) {
 	for _, name := range []string{layout.IndexName(first), layout.PartitionsName(first)} {
 		if e := l.fs.Remove(l.path(name)); e != nil && !errors.Is(e, fs.ErrNotExist) {
 			err = errors.Join(err, e)
@@ -234,7 +246,8 @@ func (r *recovering) badHeader(first uint64, err error) error {
 
 // openAll opens the segments in order, until the log ends.
 func (r *recovering) openAll() error {
-	for i, first := range r.starts {
+	for i := 0; i < len(r.starts); i++ {
+		first := r.starts[i]
 		r.limit = math.MaxUint64
 		if i+1 < len(r.starts) {
 			r.limit = r.starts[i+1] - 1
@@ -261,6 +274,11 @@ func (r *recovering) openAll() error {
 		if err := r.restoreFooter(s, i == len(r.starts)-1); err != nil {
 			return err
 		}
+		if s.cleaned {
+			if err := r.dropCovered(s, i+1); err != nil {
+				return err
+			}
+		}
 		r.at = s.last
 		if s.sealed {
 			if err := r.openSealed(s); err != nil {
@@ -280,6 +298,27 @@ func (r *recovering) openAll() error {
 		return &CorruptionError{Path: r.dir, Index: r.at.Index + 1, Offset: r.at.Offset,
 			Reason: fmt.Sprintf("entries up to %d are missing, although they were durable", r.mark)}
 	}
+	return nil
+}
+
+// dropCovered removes the segments from number i on that s, the cleaned segment before them, has replaced. The process
+// was killed before it removed them.
+func (r *recovering) dropCovered(s *segment, i int) error {
+	if !s.sealed {
+		return s.corrupt(int64(len(s.b)), s.first(), s.before.Offset, errors.New("the footer and the index of a cleaned segment are damaged"))
+	}
+	n := i
+	for ; n < len(r.starts) && r.starts[n] <= s.last.Index; n++ {
+		if r.opts.ReadOnly {
+			continue
+		}
+		if err := r.removeFiles(r.starts[n]); err != nil {
+			return err
+		}
+		r.dirty = true
+	}
+	r.starts = slices.Delete(r.starts, i, n)
+	r.limit = math.MaxUint64 // no truncated entries follow
 	return nil
 }
 
@@ -336,13 +375,13 @@ func (s *segment) footerBehind(pos int64) int64 {
 func (r *recovering) openSealed(s *segment) error {
 	ix, cov, err := openIndex(r.fs, s.indexPath(), !r.opts.ReadOnly)
 	if err == nil {
-		if cov.End == s.end.Load() && cov.Last == s.last {
+		if cov.Seed == s.stored && cov.End == s.end.Load() && cov.Last == s.last {
 			s.ix = ix
 			return r.cutToSize(s)
 		}
 		err = errors.Join(errors.New("the index belongs to another segment"), ix.close())
 	}
-	last := s.last
+	last, end := s.last, s.end.Load()
 	r.at = s.before
 	s.maxTime.Store(layout.NoTime)
 	if err := r.rebuild(s, err); err != nil {
@@ -352,12 +391,13 @@ func (r *recovering) openSealed(s *segment) error {
 	if err != nil {
 		return err
 	}
-	if r.at != last {
+	if s.end.Load() != end || layout.CanEnd(r.at, last, s.cleaned) != nil {
 		if stop == nil {
 			stop = layout.ErrBreak
 		}
 		return s.corrupt(s.end.Load(), r.at.Index+1, r.at.Offset, stop)
 	}
+	r.at, s.last = last, last
 	if !r.opts.ReadOnly {
 		if err := s.ix.seal(s.coverage()); err != nil {
 			return err
@@ -449,14 +489,20 @@ func (r *recovering) collectCovered(s *segment, cov layout.IndexHeader) {
 // checkIndex checks that an index belongs to the segment: the entries from its last point on must end where its header
 // says.
 func (r *recovering) checkIndex(s *segment, ix *index, cov layout.IndexHeader) error {
-	if cov.Last.Index > r.limit {
+	if cov.Seed != s.stored {
+		return errors.New("the index belongs to another segment")
+	}
+	if cov.Last.Index > r.limit && !s.cleaned {
 		return errors.New("the index covers truncated entries")
 	}
-	if cov.Count == 0 || cov.End > int64(len(s.b)) || int64(len(ix.b)) < indexCapacity(int64(len(s.b)), r.opts.IndexInterval) {
+	if cov.End > int64(len(s.b)) ||
+		!s.cleaned && (cov.Count == 0 || int64(len(ix.b)) < indexCapacity(int64(len(s.b)), r.opts.IndexInterval)) {
 		return errors.New("the index does not cover the segment")
 	}
-	pos := int64(ix.point(int(cov.Count) - 1).Entry)
-	var p Place
+	p, pos := s.before, int64(layout.SegmentHeaderSize)
+	if cov.Count > 0 {
+		pos = int64(ix.point(int(cov.Count) - 1).Entry)
+	}
 	for pos >= layout.SegmentHeaderSize && pos < cov.End {
 		h, err := layout.ParseEntryHeader(s.b[pos:], s.seed)
 		if err != nil {
@@ -464,7 +510,7 @@ func (r *recovering) checkIndex(s *segment, ix *index, cov layout.IndexHeader) e
 		}
 		p, pos = h.After(), pos+layout.EntrySize(h.BodyLen)
 	}
-	if pos != cov.End || p != cov.Last {
+	if pos != cov.End || layout.CanEnd(p, cov.Last, s.cleaned) != nil {
 		return errors.New("the index belongs to another segment")
 	}
 	return nil
@@ -474,7 +520,7 @@ func (r *recovering) checkIndex(s *segment, ix *index, cov layout.IndexHeader) e
 // access to a mapped page costs several times as much as copying it, and most pages are not needed again.
 func (r *recovering) walk(s *segment) *layout.Walk {
 	r.source.Reset(s.file)
-	w := &layout.Walk{Source: &r.source, Seed: s.seed, Limit: int64(len(s.b)), At: r.at, Known: true}
+	w := &layout.Walk{Source: &r.source, Seed: s.seed, Limit: int64(len(s.b)), Gaps: s.cleaned, At: r.at, Known: true}
 	if s.sealed {
 		w.Limit = s.end.Load()
 	}

@@ -26,7 +26,8 @@ type IndexRange struct{ First, Last uint64 }
 // [Log.Verify]. It ignores damage in the segment's header and footer, because an open log does not need them. Appends
 // and reads may run concurrently; but if the segment is not sealed, appends wait for a moment.
 //
-// Errors: ErrClosed.
+// Errors: ErrClosed; *IndexError if entries of a segment before the base (see [Log.FirstPlace]) are damaged. Its Index
+// is the segment's first one. [Log.Replace] replaces this segment.
 func (l *Log) Damaged(e *CorruptionError) ([]IndexRange, error) {
 	if e == nil {
 		return nil, nil
@@ -74,7 +75,11 @@ func (l *Log) damagedIn(s *segment, e *CorruptionError) (ranges []IndexRange, er
 		}
 	}
 	w := s.walk(end)
-	w.Damage = func(layout.Damage) error { return l.closing() }
+	damaged := false
+	w.Damage = func(layout.Damage) error {
+		damaged = true
+		return l.closing()
+	}
 	w.Entry = func(_ int64, h layout.EntryHeader, _ []byte) error {
 		until(h.Index - 1)
 		whole = h.Index
@@ -82,6 +87,12 @@ func (l *Log) damagedIn(s *segment, e *CorruptionError) (ranges []IndexRange, er
 	}
 	if _, _, err := w.Run(layout.SegmentHeaderSize); err != nil {
 		return nil, err
+	}
+	if base := l.base.Load().Index; last.Index <= base {
+		if damaged {
+			return nil, &IndexError{Index: s.first(), First: base + 1, Last: max(base, l.LastPlace().Index)}
+		}
+		return nil, nil
 	}
 	until(last.Index)
 	return ranges, nil
@@ -100,8 +111,9 @@ func (l *Log) extent(s *segment) (end int64, last Place) {
 // Repair replaces damaged entries with copies from another replica. The copies have the indexes first, first+1 and so
 // on. Nothing else in the log changes.
 //
-// Without entries, Repair rebuilds the index of the segment that holds entry first. While an index is damaged, reads of
-// undamaged records may fail. ([Log.Starts] returns the place before each segment's first entry.)
+// Without entries, Repair rebuilds the index of the segment that holds entry first, or held it before [Log.Clean]. While
+// an index is damaged, reads of undamaged records may fail. ([Log.Starts] and [Log.Sealed] return the place before each
+// segment's first entry.)
 //
 // The other replica need not be trusted: Repair accepts only the entries that the log had before the damage. It
 // computes their offsets and their chain, starting from the header of entry first-1. The result must match the header
@@ -157,6 +169,21 @@ func (l *Log) hold() (letGo func()) {
 	}
 }
 
+// holdOpen is like hold, but locks l.mu itself. It fails if the log cannot be changed.
+func (l *Log) holdOpen() (letGo func(), err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.usable(); err != nil {
+		return nil, err
+	}
+	let := l.hold()
+	return func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		let()
+	}, nil
+}
+
 // repair is one call of Repair.
 type repair struct {
 	log         *Log
@@ -175,12 +202,16 @@ func (r *repair) failed(err error) error {
 	return fmt.Errorf("repair entries %d to %d: %w", r.first, r.last, err)
 }
 
-// repairable returns the segment that holds the entry with this index. l.mu must be held.
-func (l *Log) repairable(index uint64) (*segment, error) {
+// repairable returns the segment to be repaired. l.mu must be held.
+func (r *repair) repairable() (*segment, error) {
+	l, index := r.log, r.first
 	if err := l.usable(); err != nil {
 		return nil, err
 	}
-	first, last := l.first.Load().Index+1, l.written.Index
+	first, last := l.base.Load().Index+1, l.written.Index
+	if len(r.want) == 0 {
+		first = l.first.Load().Index + 1
+	}
 	s := segmentWith(*l.segments.Load(), index)
 	if s == nil || index < first || index > last {
 		return nil, &IndexError{Index: index, First: first, Last: last}
@@ -192,7 +223,7 @@ func (l *Log) repairable(index uint64) (*segment, error) {
 // again. l.mu must be held; try releases it while it copies a sealed segment.
 func (r *repair) try() (again bool, err error) {
 	l := r.log
-	old, err := l.repairable(r.first)
+	old, err := r.repairable()
 	if err != nil {
 		return false, err
 	}
@@ -207,7 +238,7 @@ func (r *repair) try() (again bool, err error) {
 		defer Lease{old}.Release()
 	}
 	defer l.quiesce()()
-	now, gone := l.repairable(r.first)
+	now, gone := r.repairable()
 	if gone != nil || now != old {
 		// Ignore the error of build: the removal or replacement of old may have caused it.
 		if s != nil {

@@ -25,10 +25,12 @@ type segment struct {
 
 	partitions partitionIndex
 
-	stored uint32       // the seed in its header
-	seed   layout.Seed  // starts the checksums of its entries' headers
-	before Place        // before the first entry
-	end    atomic.Int64 // position after the last readable entry
+	stored uint32      // the seed in its header
+	seed   layout.Seed // starts the checksums of its entries' headers
+	// cleaned says that entries, batches and records may be missing: see [Log.Clean]. Such a segment is always sealed.
+	cleaned bool
+	before  Place        // before the first entry
+	end     atomic.Int64 // position after the last readable entry
 	// checked has the number of each block of checkedBlock bytes in which a long entry starts whose body was verified.
 	checked bitSet
 	// checkedBatches is like checked, for the long batches in entries of KindBatches.
@@ -101,12 +103,17 @@ func mappedSegment(f vfs.File, path string, m vfs.Mapping) *segment {
 // begin sets the fields that the segment's header determines.
 func (s *segment) begin(h layout.SegmentHeader) {
 	s.before, s.last, s.created, s.stored, s.seed = h.Before, h.Before, h.Created, h.Seed, layout.NewSeed(h.Seed)
+	s.cleaned = h.Flags&layout.FlagCleaned != 0
 	s.end.Store(layout.SegmentHeaderSize)
 }
 
 // ownHeader returns the segment's header, made from memory and not read from the file.
 func (s *segment) ownHeader() layout.SegmentHeader {
-	return layout.SegmentHeader{Before: s.before, Created: s.created, Seed: s.stored}
+	h := layout.SegmentHeader{Before: s.before, Created: s.created, Seed: s.stored}
+	if s.cleaned {
+		h.Flags = layout.FlagCleaned
+	}
+	return h
 }
 
 // indexPath returns the path of the segment's index file.
@@ -136,7 +143,10 @@ func (s *segment) release() error {
 }
 
 func (s *segment) close() error {
-	err := errors.Join(s.closeFiles(), s.m.Close(), s.partitions.close())
+	err := errors.Join(s.closeFiles(), s.partitions.close())
+	if s.m != nil {
+		err = errors.Join(err, s.m.Close())
+	}
 	if s.ix != nil {
 		err = errors.Join(err, s.ix.close())
 	}
@@ -185,7 +195,7 @@ func (s *segment) closeFiles() error {
 
 // coverage returns the index header that says that the index covers the whole segment.
 func (s *segment) coverage() layout.IndexHeader {
-	return layout.IndexHeader{End: s.end.Load(), Last: s.last, MaxTime: s.maxTime.Load()}
+	return layout.IndexHeader{Seed: s.stored, End: s.end.Load(), Last: s.last, MaxTime: s.maxTime.Load()}
 }
 
 // addPoints adds the index points for the entry at position pos: one at its start if a point is due, and more inside a

@@ -88,8 +88,10 @@ func firstSince(ms int64, h *layout.EntryHeader, body []byte, record int, z *unz
 	e := asEntry(h, body)
 	first := h.Offset
 	for row, b := range e.Batches() {
-		if offset, found, err = firstInBatch(ms, h, first, b, 0, z); found || err != nil {
-			return offset, found, err
+		if !row.IsGap() {
+			if offset, found, err = firstInBatch(ms, h, first, b, 0, z); found || err != nil {
+				return offset, found, err
+			}
 		}
 		first += uint64(row.Count)
 	}

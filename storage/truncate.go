@@ -18,8 +18,8 @@ import (
 // It copies no entries and needs no disk space. It takes as long as a few syncs. The next append starts a new segment.
 // The bytes of removed entries may stay in their segment's file, unreachable, until the segment is removed.
 //
-// Errors: after ErrCommitted (an entry to be removed is committed), *IndexError (last is before the first entry in the
-// log), ErrClosed, ErrReadOnly, and most others, nothing has changed. After ErrFailed, the log must be opened again,
+// Errors: after ErrCommitted (an entry to be removed is committed), *IndexError (last is before the base, see
+// [Log.FirstPlace]), ErrClosed, ErrReadOnly, and most others, nothing has changed. After ErrFailed, the log must be opened again,
 // and may still have some of the entries.
 func (l *Log) TruncateSuffix(last uint64) error {
 	l.mu.Lock()
@@ -125,26 +125,11 @@ func (l *Log) shorten(old *segment, p Place) (s *segment, err error) {
 
 // keepPoints removes all but the first n points from the index, and computes the largest timestamp before the segment's
 // end. Damaged entries may have had the timestamp most.
-func (s *segment) keepPoints(n int, most int64) (err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+func (s *segment) keepPoints(n int, most int64) error {
 	s.ix.count.Store(int64(n))
-	pos, end := int64(layout.SegmentHeaderSize), s.end.Load()
-	if n > 0 {
-		last := s.ix.point(n - 1)
-		pos = int64(last.Entry)
-		s.maxTime.Store(last.Before)
-	}
-	for pos < end {
-		h, body, err := layout.ParseEntry(s.b[pos:end], s.seed)
-		if errors.Is(err, layout.ErrBodyCRC) {
-			s.maxTime.Store(most)
-		} else if err != nil {
-			return s.corrupt(pos, h.Index, h.Offset, err)
-		}
-		s.maxTime.Store(max(s.maxTime.Load(), layout.MaxTime(h.Kind, body)))
-		pos += layout.EntrySize(h.BodyLen)
-	}
-	return nil
+	newest, err := s.maxTimeBefore(s.end.Load(), most)
+	s.maxTime.Store(newest)
+	return err
 }
 
 // replaceShortened replaces old with short, which shorten has made, and makes its end durable with a footer in the
@@ -158,15 +143,8 @@ func (l *Log) replaceShortened(old, short *segment) error {
 		short.foot = 0
 		return nil
 	}
-	for _, s := range *l.segments.Load() {
-		if s.sealed || s == short {
-			continue
-		}
-		if err := l.seal(s); err != nil {
-			return err
-		}
-		s.sealed = true
-		l.stats.counts.Seals++
+	if err := l.sealAllBut(short); err != nil {
+		return err
 	}
 	if l.durable.Load() < short.last.Index {
 		if err := short.file.Sync(); err != nil {
@@ -177,6 +155,21 @@ func (l *Log) replaceShortened(old, short *segment) error {
 		return err
 	}
 	return short.file.Sync()
+}
+
+// sealAllBut seals all segments except one, oldest first. l.mu is held all the time, and nothing else runs.
+func (l *Log) sealAllBut(except *segment) error {
+	for _, s := range *l.segments.Load() {
+		if s.sealed || s == except {
+			continue
+		}
+		if err := l.seal(s); err != nil {
+			return err
+		}
+		s.sealed = true
+		l.stats.counts.Seals++
+	}
+	return nil
 }
 
 // dropSegment removes the files of s, which readers no longer see, durably.
@@ -314,7 +307,7 @@ func (l *Log) reindex(s *segment, end int64, p Place, damaged func(layout.Damage
 func (s *segment) walk(end int64) *layout.Walk {
 	var src layout.Source
 	src.Reset(io.NewSectionReader(s, 0, end))
-	return &layout.Walk{Source: &src, Seed: s.seed, Limit: end, At: s.before, Known: true}
+	return &layout.Walk{Source: &src, Seed: s.seed, Limit: end, Gaps: s.cleaned, At: s.before, Known: true}
 }
 
 // positionAfter returns the position after the entry with that index. For a smaller index than the segment has, it
@@ -366,6 +359,7 @@ func (l *Log) Reset(p Place, state State) error {
 	l.publish(nil)
 	l.end.Store(p.Offset)
 	l.first.Store(&p)
+	l.base.Store(&p)
 	l.durable.Store(p.Index)
 	l.written, l.tail, l.active = p, tail{place: p}, nil
 	l.setKeep(&state)
@@ -398,8 +392,7 @@ func (p Place) reset(user State) func(s *layout.State) {
 
 // TruncatePrefix removes old segments, as long as all their entries are before index. So it may keep entries before
 // index, but removes none from index on. ([Log.FindEntry] returns the index for an offset.) It never removes the active
-// segment. With Options.ManualCommit, it removes only committed entries; otherwise, it removes no entry from
-// [State].Keep on. Leases stay valid; the disk space is free when the last of them is released. Appends continue.
+// segment, or an entry from [State].Keep on. With Options.ManualCommit, it removes only committed entries. Leases stay valid; the disk space is free when the last of them is released. Appends continue.
 //
 // After an error that wraps ErrFailed, the log must be opened again. After any other error, some files may be left,
 // which the next Open removes.
@@ -411,7 +404,7 @@ func (l *Log) TruncatePrefix(index uint64) error {
 		return err
 	}
 	segments, k := *l.segments.Load(), 0
-	for k < len(segments) && l.removable(segments[k]) && segments[k].last.Index < index && (l.opts.ManualCommit || !l.keeps(segments[k])) {
+	for k < len(segments) && l.removable(segments[k]) && segments[k].last.Index < index && !l.keeps(segments[k]) {
 		k++
 	}
 	if err := l.dropFirst(k); err != nil {
@@ -432,23 +425,19 @@ func (l *Log) keeps(s *segment) bool {
 }
 
 // setKeep applies State.Topics and State.Keep.
-func (l *Log) setKeep(s *State) (changed bool) {
+func (l *Log) setKeep(s *State) {
 	l.topics.Store(s.Topics)
 	keep := s.Keep
 	if !l.opts.ManualCommit && !s.Topics {
 		keep = 0
 	}
-	return l.keep.Swap(keep) != keep
+	l.keep.Store(keep)
 }
 
-// KeepBlocks reports whether retention would have removed a segment, the last time that it ran, but State.Keep
-// prevented it. SetState with another Keep makes retention run again.
-func (l *Log) KeepBlocks() bool { return l.blocked.Load() }
-
-// retain removes the segments that are beyond RetentionBytes or RetentionAge. l.mu is held, and released during system
-// calls. No sync is in progress.
+// retain removes the segments that are beyond RetentionBytes or RetentionAge. It does nothing in a log with topics, whose
+// settings say what expires. l.mu is held, and released during system calls. No sync is in progress.
 func (l *Log) retain() {
-	if l.closed || l.failed != nil || l.opts.ReadOnly || l.opts.RetentionBytes == 0 && l.opts.RetentionAge == 0 {
+	if l.closed || l.failed != nil || l.opts.ReadOnly || l.opts.RetentionBytes == 0 && l.opts.RetentionAge == 0 || l.topics.Load() {
 		return
 	}
 	segments := *l.segments.Load()
@@ -457,7 +446,7 @@ func (l *Log) retain() {
 		total += s.fileSize()
 	}
 	oldest := l.opts.Executor.Now().Add(-l.opts.RetentionAge).UnixMilli()
-	k, blocked := 0, false
+	k := 0
 	for k < len(segments) && l.removable(segments[k]) {
 		s := segments[k]
 		large := l.opts.RetentionBytes > 0 && total > l.opts.RetentionBytes
@@ -465,13 +454,9 @@ func (l *Log) retain() {
 		if !large && !old {
 			break
 		}
-		if blocked = l.keeps(s); blocked {
-			break
-		}
 		total -= s.fileSize()
 		k++
 	}
-	l.blocked.Store(blocked)
 	if err := l.dropFirst(k); err != nil {
 		l.opts.Logger.Warn("could not remove old segments", "dir", l.dir, "err", err)
 	}
@@ -507,37 +492,51 @@ func (l *Log) retainNow() {
 }
 
 // dropFirst removes the k oldest segments; at least one must stay. First it saves the new beginning of the log in the
-// state, so that recovery does not report the segments as missing. Then it removes their files, oldest first. l.mu is
-// held, and released during system calls. No sync is in progress.
+// state, so that recovery does not report the segments as missing, and removes files that a crash has left. Syncs do not
+// wait until the files are removed. l.mu is held, and released during system calls. No sync is in progress.
 func (l *Log) dropFirst(k int) error {
 	if k == 0 {
 		return nil
 	}
+	defer l.hold()()
 	segments := *l.segments.Load()
 	gone, origin := segments[:k], segments[k].before
 	l.syncing = true
 	l.mu.Unlock()
 	err := l.saveState(func(s *layout.State) { s.Origin = origin })
 	l.mu.Lock()
-	if err != nil {
-		// It is unknown where the log begins when it is opened again, so nothing may be appended until then.
-		err = l.fail(err)
-	} else {
+	var files []string
+	if err == nil {
 		l.first.Store(&origin)
+		l.raiseBase(&origin)
 		l.publish(slices.Clone((*l.segments.Load())[k:]))
 		l.stats.counts.RemovedSegments += uint64(k)
 		l.mu.Unlock()
-		for _, s := range gone {
-			err = errors.Join(err, l.dropSegment(s))
-		}
-		if hook := l.opts.Events.Removed; hook != nil {
-			hook(RemoveEvent{FirstOffset: gone[0].before.Offset, EndOffset: origin.Offset})
-		}
+		files, err = l.moveAside(gone)
 		l.mu.Lock()
+	} else {
+		// It is unknown where the log begins when it is opened again, so nothing may be appended until then.
+		err, gone = l.fail(err), nil
 	}
 	l.syncing = false
 	l.changed.Broadcast()
+	if gone == nil {
+		return err
+	}
+	l.mu.Unlock()
+	defer l.mu.Lock()
+	err = errors.Join(err, l.removeAside(gone, files))
+	if hook := l.opts.Events.Removed; hook != nil {
+		hook(RemoveEvent{FirstOffset: gone[0].before.Offset, EndOffset: origin.Offset})
+	}
 	return err
+}
+
+// raiseBase makes p the base, unless that is later already. l.mu is held.
+func (l *Log) raiseBase(p *Place) {
+	if p.Index > l.base.Load().Index {
+		l.base.Store(p)
+	}
 }
 
 // saveState changes the state, durably.

@@ -526,3 +526,24 @@ func TestReadDuringReset(t *testing.T) {
 	require.NoError(t, <-bad)
 	require.NoError(t, l.Close())
 }
+
+// TestSyncWhileTruncatingPrefix checks that syncs and appends do not wait until the segments are removed.
+func TestSyncWhileTruncatingPrefix(t *testing.T) {
+	ex := manual()
+	disk := &slowRemoveFS{Mem: vfs.NewMem()}
+	l := open(t, "d", Options{FS: disk, Executor: ex, SegmentBytes: MinSegmentBytes, Sync: SyncNever()})
+	for i := range 200 {
+		appendValue(t, l, recordValue(i))
+	}
+	ex.Advance(0)
+	removed := 0
+	disk.remove = func() {
+		removed++
+		disk.syncs(t, l)
+	}
+	require.NoError(t, l.TruncatePrefix(l.Sealed()[1].Last.Index+1))
+	require.Equal(t, 2, removed)
+	disk.remove = nil
+	require.NoError(t, l.Close())
+	require.Zero(t, disk.InUse())
+}

@@ -121,6 +121,12 @@ func (v *logVerify) walk(s *segment) error {
 	}
 	_, _, err := w.Run(layout.SegmentHeaderSize)
 	v.at, v.known = w.At, w.Known
+	if s.cleaned && err == nil {
+		if w.Known && layout.CanEnd(w.At, s.last, true) != nil {
+			v.damage(s.corrupt(end, w.At.Index, w.At.Offset, layout.ErrBreak))
+		}
+		v.at, v.known = s.last, true
+	}
 	return err
 }
 
@@ -137,7 +143,10 @@ func (l *Log) openAgain(s *segment) vfs.File {
 	if err != nil {
 		return nil
 	}
-	if l.epoch.Load() != epoch {
+	// Clean may have given the name to another segment, which has another seed.
+	var b [layout.SegmentHeaderSize]byte
+	_, err = f.ReadAt(b[:], 0)
+	if h, _ := layout.ParseSegmentHeader(b[:]); err != nil || h.Seed != s.stored || l.epoch.Load() != epoch {
 		_ = f.Close()
 		return nil
 	}

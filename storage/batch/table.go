@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"iter"
+	"math"
 )
 
 // Row describes one batch in a body with a [Table].
@@ -14,6 +15,13 @@ type Row struct {
 	Length    uint32 // length of the batch in bytes, from its attributes on
 	Checksum  uint32 // CRC-32C (Castagnoli) of the batch
 }
+
+// GapPartition is the partition number of a gap row. No partition has this number.
+const GapPartition = math.MaxUint32
+
+// IsGap reports whether the row is a gap row: it stands for batches that were removed. Count is the sum of their
+// counts, and all other fields are 0. Only [ParseCleaned] accepts gap rows.
+func (r Row) IsGap() bool { return r.Partition == GapPartition }
 
 // rowBytes is the length of an encoded row. The rows follow their number, which has 4 bytes.
 const rowBytes = 24
@@ -44,7 +52,13 @@ type Table []byte
 
 // ParseTable returns the table of a body. An error wraps [ErrMalformed]. A table without an error matches the length of
 // the body, and has at least one row. ParseTable does not read the batches.
-func ParseTable(body []byte) (Table, error) {
+func ParseTable(body []byte) (Table, error) { return parseTable(body, false) }
+
+// ParseCleaned is like [ParseTable], but the table may have gap rows, as in an entry from which batches were removed.
+// At least one batch remains, and no gap row follows another one.
+func ParseCleaned(body []byte) (Table, error) { return parseTable(body, true) }
+
+func parseTable(body []byte, gaps bool) (Table, error) {
 	if len(body) < TableBytes(1) {
 		return nil, fmt.Errorf("%w: %d bytes are too few for a table", ErrMalformed, len(body))
 	}
@@ -53,16 +67,21 @@ func ParseTable(body []byte) (Table, error) {
 		return nil, fmt.Errorf("%w: a table of %d rows in %d bytes", ErrMalformed, n, len(body))
 	}
 	t := Table(body[:TableBytes(n):TableBytes(n)])
-	size, span := int64(len(t)), uint64(0)
+	size, span, gap := int64(len(t)), uint64(0), false
 	for i := range n {
 		r := t.Row(i)
-		if r.Count == 0 || r.Offset > maxOffset || r.Length < HeaderSize {
+		if gaps && !gap && r.Count > 0 && r == (Row{Partition: GapPartition, Count: r.Count}) {
+			span, gap = span+uint64(r.Count), true
+			continue
+		}
+		gap = false
+		if r.Count == 0 || r.Offset > maxOffset || r.Length < HeaderSize || r.IsGap() {
 			return nil, fmt.Errorf("%w: row %d of the table: %d bytes with %d offsets from %d on", ErrMalformed, i, r.Length, r.Count, r.Offset)
 		}
 		size += int64(r.Length)
 		span += uint64(r.Count)
 	}
-	if size != int64(len(body)) || span > MaxRecords {
+	if size != int64(len(body)) || span > MaxRecords || size == int64(len(t)) {
 		return nil, fmt.Errorf("%w: a table of %d bytes with %d offsets, for a body of %d bytes", ErrMalformed, size, span, len(body))
 	}
 	return t, nil
@@ -91,7 +110,8 @@ func (t Table) Span() (span uint32) {
 	return span
 }
 
-// Batches returns the row and the bytes of each batch in body, which must be the body that ParseTable was given.
+// Batches returns the row and the bytes of each batch in body, which must be the body that ParseTable or ParseCleaned
+// was given. For a gap row, there are no bytes.
 func (t Table) Batches(body []byte) iter.Seq2[Row, []byte] {
 	return func(yield func(Row, []byte) bool) {
 		at := len(t)

@@ -72,3 +72,37 @@ func FuzzParseTable(f *testing.F) {
 		require.Equal(t, []byte(table), AppendTable(nil, rows))
 	})
 }
+
+func TestGapRows(t *testing.T) {
+	body, rows := tableBody()
+	data := body[TableBytes(3):]
+	gap := Row{Partition: GapPartition, Count: 7}
+	for _, test := range []struct {
+		rows []Row
+		ok   bool
+	}{
+		{[]Row{gap, rows[0], rows[1], gap, rows[2], gap}, true},
+		{[]Row{gap, gap, rows[0], rows[1], rows[2]}, false},
+		{[]Row{{Partition: GapPartition}, rows[0], rows[1], rows[2]}, false},
+		{[]Row{{Partition: GapPartition, Count: 1, Offset: 1}, rows[0], rows[1], rows[2]}, false},
+		{[]Row{{Partition: GapPartition, Count: 1, Checksum: 1}, rows[0], rows[1], rows[2]}, false},
+		{[]Row{{GapPartition, rows[0].Count, rows[0].Offset, rows[0].Length, rows[0].Checksum}, rows[1], rows[2]}, false},
+	} {
+		b := append(AppendTable(nil, test.rows), data...)
+		table, err := ParseCleaned(b)
+		require.Equal(t, test.ok, err == nil, "%v", test.rows)
+		_, strict := ParseTable(b)
+		require.ErrorIs(t, strict, ErrMalformed)
+		if test.ok {
+			var got []Row
+			for r, b := range table.Batches(b) {
+				require.Equal(t, r.Checksum, Checksum(b))
+				got = append(got, r)
+			}
+			require.Equal(t, test.rows, got)
+			require.EqualValues(t, 6+21, table.Span())
+		}
+	}
+	_, err := ParseCleaned(AppendTable(nil, []Row{gap}))
+	require.ErrorIs(t, err, ErrMalformed, "no batch is left")
+}

@@ -66,7 +66,7 @@ func TestWalkDuringRemoval(t *testing.T) {
 	reached, proceed, removed := make(chan struct{}), make(chan struct{}), make(chan error, 1)
 	var once sync.Once
 	mem.Inject(func(op vfs.Op, name string) error {
-		if op == vfs.OpRemove && name == second {
+		if op == vfs.OpRename && name == second { // it is moved aside, and then removed
 			once.Do(func() { close(reached); <-proceed })
 		}
 		return nil

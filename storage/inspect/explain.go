@@ -150,7 +150,7 @@ func footerDiagnosis(b []byte, pos int64, last storage.Place, known bool) diagno
 
 // entryDiagnosis explains the damage at pos, which w has reached and for which it returned the error bad.
 func entryDiagnosis(w *layout.Walk, pos int64, bad error) diagnosis {
-	at, known := w.At, w.Known
+	at, known := w.At, w.Known && !w.Gaps
 	return func() []Flaw {
 		var unreadable *layout.UnreadableError
 		if errors.As(bad, &unreadable) {
@@ -243,7 +243,7 @@ func bodyFlaws(src *layout.Source, pos int64, bad error) []Flaw {
 	if h.Kind != layout.KindBatches {
 		return changed("entry body", start, body, h.BodyCRC)
 	}
-	t, err := batch.ParseTable(body)
+	t, err := batch.ParseCleaned(body)
 	if err != nil {
 		return []Flaw{{"entry table", start, err.Error(), "a table of the batches"}}
 	}

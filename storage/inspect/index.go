@@ -19,6 +19,7 @@ type indexCheck struct {
 	cover   layout.IndexHeader
 	at      int  // the next point to compare
 	blind   bool // the segment's header is damaged, so the points cannot be compared
+	gaps    bool // entries of the segment may be missing
 	damaged bool // some entries are damaged, and points may refer to them
 }
 
@@ -31,13 +32,17 @@ func (d *dirWalk) openIndex(s *walkedSegment) *indexCheck {
 			base.Index = first - 1
 		}
 	}
-	x := &indexCheck{blind: s.err != nil}
+	x := &indexCheck{blind: s.err != nil, gaps: s.cleaned()}
 	for range 3 {
 		x.item = IndexItem{Path: filepath.Join(filepath.Dir(s.path), layout.IndexName(base.Index+1)), base: base}
 		x.read(d.fs, s.size)
 		if x.item.Health != IndexWrong {
 			break
 		}
+	}
+	if x.item.Health == IndexGood && s.err == nil && x.cover.Seed != s.header.Seed {
+		// A crash has interrupted Clean between two renames.
+		x.item.Health = IndexOpen
 	}
 	if x.item.Health == IndexGood && s.sealed && (x.cover.End != s.footer.End || x.cover.Last != s.footer.Last) {
 		x.wrong("it ends at position %d (offset %d), but the segment at %d (offset %d)", x.cover.End, x.cover.Last.Offset, s.footer.End, s.footer.Last.Offset)
@@ -112,7 +117,7 @@ func (x *indexCheck) entry(e *EntryItem, maxTime int64) {
 func (x *indexCheck) reach(e *EntryItem) {
 	stop := e.Position + e.Size
 	last := storage.Place{Index: e.Entry.Index, Term: e.Entry.Term, Offset: e.Entry.Offset + uint64(e.Entry.Span), Chain: e.Entry.Chain}
-	if stop > x.cover.End || stop == x.cover.End && last != x.cover.Last {
+	if stop > x.cover.End || stop == x.cover.End && layout.CanEnd(last, x.cover.Last, x.gaps) != nil {
 		x.wrong("it ends at position %d (offset %d), but no entry ends there", x.cover.End, x.cover.Last.Offset)
 	}
 }

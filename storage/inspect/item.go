@@ -44,8 +44,9 @@ type SegmentItem struct {
 	Before  storage.Place // the place before its first entry; zero if Err is set
 	Created time.Time     // with a precision of 1 ms
 	Sealed  bool          // it has a footer
-	// Void: the state file says that this segment does not belong to the log, or no longer does. The log will remove it
-	// when it is opened next. A walk does not visit its entries.
+	Cleaned bool          // entries may be missing: see [storage.Log.Clean]
+	// Void: the state file says that this segment does not belong to the log, or no longer does, or a cleaned segment has
+	// replaced it. The log will remove it when it is opened next. A walk does not visit its entries.
 	Void bool
 	// Beyond: the log ends before this segment, which was never durable. The log will remove it when it is opened next.
 	// A walk does not visit its entries.
@@ -145,7 +146,7 @@ type IndexHealth int
 // index of a sealed segment is wrong, a *DamageItem follows.
 const (
 	IndexGood    IndexHealth = iota // it matches the entries that it covers
-	IndexOpen                       // the log is open, or was not closed cleanly
+	IndexOpen                       // the log is open, or was not closed cleanly; or a crash has interrupted [storage.Log.Clean]
 	IndexMissing                    // the file does not exist
 	IndexWrong                      // it is damaged, or belongs to another segment
 )

@@ -52,7 +52,7 @@ func (t *tailWalk) mayEnd(pos int64, why error) (bool, error) {
 		t.d.mark.Index = min(t.d.mark.Index, now.Mark)
 	}
 	// A segment's file gets its name when the first entry is durable, so a segment cannot be empty.
-	return t.d.mark.Index <= w.At.Index && pos > layout.SegmentHeaderSize, nil
+	return t.d.mark.Index <= w.At.Index && pos > layout.SegmentHeaderSize && !w.Gaps, nil
 }
 
 // findFooter looks for a footer that follows entries that end at pos.
@@ -133,6 +133,7 @@ func (t *tailWalk) finish(stop int64, why error) error {
 	case t.footer != nil:
 		return t.finishFooter(t.footer, layout.FooterAt(t.footer.End))
 	case t.broken:
+		d.known = d.known && !w.Gaps // only the footer had the place at the end
 		at := s.size - layout.FooterSize
 		return d.visitor(&DamageItem{Path: s.path, From: at, To: s.size, Err: errFooter,
 			diagnosis: footerDiagnosis(s.foot[:layout.FooterUsed], at, w.At, w.Known)})
@@ -162,7 +163,7 @@ var (
 // entries.
 func (t *tailWalk) finishFooter(f *layout.Footer, at int64) error {
 	d, w := t.d, t.w
-	wrong := w.Known && (w.At != f.Last || !d.damaged && d.maxTime != f.MaxTime)
+	wrong := w.Known && (layout.CanEnd(w.At, f.Last, w.Gaps) != nil || !d.damaged && d.maxTime != f.MaxTime)
 	found := w.At
 	d.at, d.known = f.Last, true
 	if wrong {

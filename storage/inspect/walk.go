@@ -104,8 +104,9 @@ type dirWalk struct {
 	mark  DurableMark // the highest one in the parts read so far
 	// ended: the log may end at this place. lost: the bytes after it are damaged, and this has been reported.
 	ended, lost bool
-	beyond      bool // the log ended before the current segment
-	vanished    bool // the segment was removed after it was listed
+	beyond      bool   // the log ended before the current segment
+	cleaned     uint64 // index of the last entry of the newest cleaned segment so far; it has replaced the segments up to there
+	vanished    bool   // the segment was removed after it was listed
 	source      layout.Source
 	walk        *layout.Walk // through the current segment
 	item        EntryItem    // reused for each entry
@@ -126,6 +127,9 @@ type walkedSegment struct {
 	footer layout.Footer // valid if sealed
 	read   bool          // lookAhead has read its headers
 }
+
+// cleaned reports whether entries of the segment may be missing: see [storage.Log.Clean].
+func (s *walkedSegment) cleaned() bool { return s.header.Flags&layout.FlagCleaned != 0 }
 
 func (s *walkedSegment) footerMark() DurableMark {
 	if !s.sealed {
@@ -239,10 +243,11 @@ func (s *walkedSegment) first() (uint64, bool) {
 	return first, ok
 }
 
-// void reports whether the state file says that the segment does not belong to the log.
+// void reports whether the segment does not belong to the log: the state file says so, or a cleaned segment has
+// replaced it.
 func (d *dirWalk) void(s *walkedSegment) bool {
 	first, _ := s.first()
-	return !d.alone && (d.state.Reset || d.state.Sequence > 0 && first <= d.state.Origin.Index)
+	return !d.alone && (d.state.Reset || d.state.Sequence > 0 && first <= d.state.Origin.Index || first <= d.cleaned)
 }
 
 // begin visits the state and sets the place before the first entry.
@@ -281,7 +286,7 @@ func (d *dirWalk) segment() error {
 	if passed, err := d.removed(s); passed || err != nil {
 		return err
 	}
-	item := SegmentItem{Path: s.path, Size: s.size, Sealed: s.sealed, Err: s.err, Void: d.void(s)}
+	item := SegmentItem{Path: s.path, Size: s.size, Sealed: s.sealed, Cleaned: s.cleaned(), Err: s.err, Void: d.void(s)}
 	if s.err == nil {
 		item.Before, item.Created = s.header.Before, time.UnixMilli(s.header.Created).UTC()
 	}
@@ -339,8 +344,12 @@ func (d *dirWalk) walkEntries(s *walkedSegment, f vfs.File) error {
 	d.source.Reset(f)
 	w := &layout.Walk{Source: &d.source, Limit: s.size, Entry: d.entry, Damage: d.damage}
 	d.walk = w
+	w.Gaps = s.cleaned()
 	if s.sealed {
 		w.Limit = s.footer.End
+	}
+	if s.sealed && s.cleaned() {
+		defer func() { d.cleaned = s.footer.Last.Index }()
 	}
 	w.Check = func(h layout.EntryHeader, body []byte) error {
 		if !s.sealed && d.truncated(h.Index) {

@@ -34,6 +34,7 @@ var codes = []struct {
 	{context.DeadlineExceeded, C.ZUE_ETIMEDOUT},
 	{storage.ErrOutOfRange, C.ZUE_EOFFSET},
 	{storage.ErrTruncated, C.ZUE_EOFFSET},
+	{storage.ErrNoRecord, C.ZUE_EREMOVED},
 	{storage.ErrTooLarge, C.ZUE_ETOOLARGE},
 	{batch.ErrTooLarge, C.ZUE_ETOOLARGE},
 	{storage.ErrReadOnly, C.ZUE_EREADONLY},

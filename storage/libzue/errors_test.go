@@ -25,6 +25,7 @@ func TestCodeOfError(t *testing.T) {
 		{storage.ErrTooLarge, -1012},
 		{storage.ErrShared, -1024},
 		{storage.ErrTopics, -1025},
+		{storage.ErrNoRecord, -1026},
 		{vfs.ErrLocked, -1013},
 		{storage.ErrReadOnly, -1014},
 		{storage.ErrClosed, -1015},

@@ -186,9 +186,9 @@ func zueGoTruncatePrefix(handle C.zue_log, offset C.zue_u64) C.int {
 		return refuse(C.ZUE_EBADF)
 	}
 	index := uint64(0)
-	for _, start := range l.Starts() {
-		if start.Offset <= uint64(offset) {
-			index = start.Index + 1
+	for _, s := range l.Sealed() {
+		if s.Last.Offset <= uint64(offset) {
+			index = s.Last.Index + 1
 		}
 	}
 	return fail(l.TruncatePrefix(index))

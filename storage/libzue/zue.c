@@ -230,6 +230,7 @@ const char *zue_strerror(int code) {
     case ZUE_EACCES: return "no permission for a file or directory";
     case ZUE_EIO: return "operating system error";
     case ZUE_ESHARED: return "the log belongs to a node of a cluster with several members";
+    case ZUE_EREMOVED: return "the record was removed by retention or compaction";
     case ZUE_ETOPICS: return "the log has topics; only zue-server can append to it";
     default: return "unknown code";
     }

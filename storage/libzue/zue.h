@@ -151,7 +151,8 @@ enum {
     ZUE_EACCES = -1022,    /* no permission for a file or directory */
     ZUE_EIO = -1023,       /* another error of the operating system */
     ZUE_ESHARED = -1024,   /* the log belongs to a node of a cluster with several members */
-    ZUE_ETOPICS = -1025    /* the log has topics, so only zue-server can append to it */
+    ZUE_ETOPICS = -1025,   /* the log has topics, so only zue-server can append to it */
+    ZUE_EREMOVED = -1026   /* the record was removed, although the log has earlier ones */
 };
 
 /* Returns a static text for a code. It is never NULL, even if the code is unknown. */
@@ -335,6 +336,7 @@ int zue_drop(zue_pending pending);
  *   - ZUE_ESMALL: the buffer is too small. *needed is set, and so is *record, except its pointers,
  *     which are null. Call again with a larger buffer.
  *   - ZUE_EOFFSET: the log does not have the record yet, or no longer.
+ *   - ZUE_EREMOVED: a server has removed the record by retention or compaction. Iterators skip it.
  *   - ZUE_EINVAL, ZUE_EBADF, ZUE_ECORRUPT, ZUE_EFAULT, ZUE_ECLOSED.
  */
 int zue_read(zue_log log, zue_u64 offset, void *buffer, size_t capacity, zue_record *record,

@@ -10,7 +10,9 @@ import (
 	"math/rand/v2"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
+	"syscall"
 )
 
 // Op is an operation of a [Mem] or of its files, for fault injection.
@@ -20,6 +22,7 @@ type Op string
 const (
 	OpCreate   Op = "create"
 	OpOpen     Op = "open"
+	OpLink     Op = "link"
 	OpRename   Op = "rename"
 	OpRemove   Op = "remove"
 	OpSyncDir  Op = "syncdir"
@@ -39,28 +42,33 @@ const sectorSize = 512
 //
 //   - any sector that was written after the last Sync of its file,
 //   - any change of a file's length after the last Sync,
-//   - any creation, rename or removal after the last SyncDir.
+//   - any creation, link, rename or removal after the last SyncDir.
 //
 // A write that fails because of [Mem.Inject] has written the first half of its bytes. After a Sync that failed in this
 // way, the unsynced sectors count as clean, as on Linux: a later Sync makes them durable only if they were written
 // again.
 //
-// A file cannot grow while it is mapped. The methods of a Mem and of its files may be called concurrently.
+// A directory can be renamed only if its changes are durable, and changed again only when the rename is durable. A file
+// cannot grow while it is mapped. The methods of a Mem and of its files may be called concurrently.
 type Mem struct {
 	mu     sync.Mutex
-	dirs   map[string]bool
-	names  map[string]*inode
-	synced map[string]*inode
+	names  tree
+	synced tree
 	ops    []nameOp       // changes of names since the last SyncDir, oldest first
 	locked map[string]int // number of shared locks; -1: an exclusive lock
 	inUse  int            // number of open files and mapped regions
 	fault  func(op Op, name string) error
 }
 
-// nameOp removes the name drop, and then sets the name set to the file to. Either name may be empty.
+// tree has all files and directories by name. A directory has no inode.
+type tree map[string]*inode
+
+// nameOp removes the name drop, and then sets the name set to the file to. Either name may be empty. If dir is set, drop is
+// a directory, which goes with all that is in it, or is renamed to set.
 type nameOp struct {
 	drop, set string
 	to        *inode
+	dir       bool
 }
 
 type inode struct {
@@ -73,12 +81,7 @@ type inode struct {
 
 // NewMem returns an empty file system.
 func NewMem() *Mem {
-	return &Mem{
-		dirs:   map[string]bool{".": true, "/": true},
-		names:  map[string]*inode{},
-		synced: map[string]*inode{},
-		locked: map[string]int{},
-	}
+	return &Mem{names: tree{".": nil, "/": nil}, synced: tree{".": nil, "/": nil}, locked: map[string]int{}}
 }
 
 // Inject makes fault run before each operation. If fault returns an error, the operation fails with it. name is the
@@ -94,9 +97,7 @@ func (m *Mem) Inject(fault func(op Op, name string) error) {
 func (m *Mem) Crash(rng *rand.Rand) *Mem {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	after := NewMem()
-	after.dirs = maps.Clone(m.dirs)
-	names := maps.Clone(m.synced)
+	after, names := NewMem(), maps.Clone(m.synced)
 	if rng != nil {
 		// A journaling file system loses only the latest changes; others may lose any.
 		kept, any := rng.IntN(len(m.ops)+1), rng.IntN(2) == 0
@@ -106,12 +107,15 @@ func (m *Mem) Crash(rng *rand.Rand) *Mem {
 			}
 		}
 	}
+	files := map[*inode]*inode{nil: nil} // a file may have several names
 	// Sort the names, so that the same rng always gives the same result.
 	for _, name := range slices.Sorted(maps.Keys(names)) {
-		data := names[name].crash(rng)
-		n := &inode{data: data, synced: slices.Clone(data)}
-		after.names[name] = n
-		after.synced[name] = n
+		was := names[name]
+		if _, known := files[was]; !known {
+			data := was.crash(rng)
+			files[was] = &inode{data: data, synced: slices.Clone(data)}
+		}
+		after.names[name], after.synced[name] = files[was], files[was]
 	}
 	return after
 }
@@ -137,17 +141,29 @@ func (n *inode) crash(rng *rand.Rand) []byte {
 	return out
 }
 
-func (op nameOp) apply(names map[string]*inode) {
+func (op nameOp) apply(names tree) {
+	if op.dir {
+		for _, name := range slices.Collect(maps.Keys(names)) {
+			if rest, in := strings.CutPrefix(name, op.drop); in && (rest == "" || rest[0] == filepath.Separator) {
+				n := names[name]
+				delete(names, name)
+				if op.set != "" {
+					names[op.set+rest] = n
+				}
+			}
+		}
+		return
+	}
 	if op.drop != "" {
 		delete(names, op.drop)
 	}
-	if op.to != nil {
+	if _, exists := names[filepath.Dir(op.set)]; exists && op.to != nil {
 		names[op.set] = op.to
 	}
 }
 
-// dir returns the directory that op changes. A rename stays within one directory.
-func (op nameOp) dir() string {
+// parent returns the directory that op changes. A rename stays within one directory.
+func (op nameOp) parent() string {
 	if op.set != "" {
 		return filepath.Dir(op.set)
 	}
@@ -186,10 +202,16 @@ func (m *Mem) check(op Op, name string) error {
 func (m *Mem) MkdirAll(dir string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for d := filepath.Clean(dir); !m.dirs[d]; d = filepath.Dir(d) {
-		m.dirs[d] = true
+	for d := filepath.Clean(dir); !m.isDir(d); d = filepath.Dir(d) {
+		m.names[d], m.synced[d] = nil, nil
 	}
 	return nil
+}
+
+// isDir reports whether there is a directory with this name. m.mu must be held.
+func (m *Mem) isDir(name string) bool {
+	n, exists := m.names[name]
+	return exists && n == nil
 }
 
 // List implements [FS].
@@ -197,12 +219,12 @@ func (m *Mem) List(dir string) ([]string, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	dir = filepath.Clean(dir)
-	if !m.dirs[dir] {
+	if !m.isDir(dir) {
 		return nil, &fs.PathError{Op: "list", Path: dir, Err: fs.ErrNotExist}
 	}
 	var names []string
 	for name := range m.names {
-		if filepath.Dir(name) == dir {
+		if filepath.Dir(name) == dir && name != dir {
 			names = append(names, filepath.Base(name))
 		}
 	}
@@ -217,10 +239,10 @@ func (m *Mem) Create(name string) (File, error) {
 	}
 	defer m.mu.Unlock()
 	name = filepath.Clean(name)
-	if m.names[name] != nil {
+	if _, exists := m.names[name]; exists {
 		return nil, &fs.PathError{Op: "create", Path: name, Err: fs.ErrExist}
 	}
-	if !m.dirs[filepath.Dir(name)] {
+	if !m.isDir(filepath.Dir(name)) {
 		return nil, &fs.PathError{Op: "create", Path: name, Err: fs.ErrNotExist}
 	}
 	n := &inode{}
@@ -244,6 +266,24 @@ func (m *Mem) Open(name string, writable bool) (File, error) {
 	return &memFile{fs: m, inode: n, name: name, writable: writable}, nil
 }
 
+// Link implements [FS].
+func (m *Mem) Link(oldName, newName string) error {
+	if err := m.begin(OpLink, newName); err != nil {
+		return err
+	}
+	defer m.mu.Unlock()
+	oldName, newName = filepath.Clean(oldName), filepath.Clean(newName)
+	n := m.names[oldName]
+	if n == nil || !m.isDir(filepath.Dir(newName)) {
+		return &fs.PathError{Op: "link", Path: oldName, Err: fs.ErrNotExist}
+	}
+	if _, exists := m.names[newName]; exists {
+		return &fs.PathError{Op: "link", Path: newName, Err: fs.ErrExist}
+	}
+	m.do(nameOp{set: newName, to: n})
+	return nil
+}
+
 // Rename implements [FS].
 func (m *Mem) Rename(oldName, newName string) error {
 	if err := m.begin(OpRename, oldName); err != nil {
@@ -251,14 +291,19 @@ func (m *Mem) Rename(oldName, newName string) error {
 	}
 	defer m.mu.Unlock()
 	oldName, newName = filepath.Clean(oldName), filepath.Clean(newName)
-	n := m.names[oldName]
-	if n == nil {
+	n, exists := m.names[oldName]
+	_, taken := m.names[newName]
+	switch {
+	case !exists:
 		return &fs.PathError{Op: "rename", Path: oldName, Err: fs.ErrNotExist}
-	}
-	if filepath.Dir(oldName) != filepath.Dir(newName) {
+	case filepath.Dir(oldName) != filepath.Dir(newName):
 		return &fs.PathError{Op: "rename", Path: oldName, Err: errors.New("cannot rename to another directory")}
+	case n == nil && taken, m.isDir(newName):
+		return &fs.PathError{Op: "rename", Path: newName, Err: fs.ErrExist}
+	case n == nil && slices.ContainsFunc(m.ops, func(op nameOp) bool { return op.parent() == oldName }):
+		return &fs.PathError{Op: "rename", Path: oldName, Err: errors.New("the directory has changes that are not durable")}
 	}
-	m.do(nameOp{drop: oldName, set: newName, to: n})
+	m.do(nameOp{drop: oldName, set: newName, to: n, dir: n == nil})
 	return nil
 }
 
@@ -269,10 +314,16 @@ func (m *Mem) Remove(name string) error {
 	}
 	defer m.mu.Unlock()
 	name = filepath.Clean(name)
-	if m.names[name] == nil {
+	n, exists := m.names[name]
+	if !exists {
 		return &fs.PathError{Op: "remove", Path: name, Err: fs.ErrNotExist}
 	}
-	m.do(nameOp{drop: name})
+	for other := range m.names {
+		if n == nil && filepath.Dir(other) == name && other != name {
+			return &fs.PathError{Op: "remove", Path: name, Err: syscall.ENOTEMPTY}
+		}
+	}
+	m.do(nameOp{drop: name, dir: n == nil})
 	return nil
 }
 
@@ -283,9 +334,12 @@ func (m *Mem) SyncDir(dir string) error {
 	}
 	defer m.mu.Unlock()
 	dir = filepath.Clean(dir)
+	if slices.ContainsFunc(m.ops, func(op nameOp) bool { return op.dir && op.set == dir }) {
+		return &fs.PathError{Op: "sync", Path: dir, Err: errors.New("the rename of the directory is not durable")}
+	}
 	rest := m.ops[:0]
 	for _, op := range m.ops {
-		if op.dir() == dir {
+		if op.parent() == dir {
 			op.apply(m.synced)
 		} else {
 			rest = append(rest, op)

@@ -88,6 +88,9 @@ func openFile(name string, flag int) (*os.File, error) {
 	return os.NewFile(uintptr(fd), name), nil
 }
 
+// Link implements [FS].
+func (OS) Link(oldName, newName string) error { return os.Link(oldName, newName) }
+
 // Rename implements [FS].
 func (OS) Rename(oldName, newName string) error { return os.Rename(oldName, newName) }
 

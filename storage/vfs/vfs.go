@@ -25,9 +25,13 @@ type FS interface {
 	Create(name string) (File, error)
 	// Open opens an existing file for reading and, if writable is true, for writing.
 	Open(name string, writable bool) (File, error)
-	// Rename renames a file, and replaces an existing file with the new name. The change is durable after SyncDir.
+	// Link gives a file another name, which must not exist. The new name is durable after SyncDir. Some file systems have no
+	// links, and none has them from one file system to another.
+	Link(oldName, newName string) error
+	// Rename renames a file, and replaces an existing file with the new name. It also renames a directory if there is
+	// nothing with the new name. The change is durable after SyncDir of the directory above.
 	Rename(oldName, newName string) error
-	// Remove removes a file. The change is durable after SyncDir.
+	// Remove removes a file or an empty directory. The change is durable after SyncDir.
 	Remove(name string) error
 	// SyncDir makes all earlier creations, renames and removals in dir durable.
 	SyncDir(dir string) error

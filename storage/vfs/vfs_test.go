@@ -82,6 +82,32 @@ func contract(t *testing.T, fsys FS, root string) {
 	require.NoError(t, fsys.Remove(other))
 	require.ErrorIs(t, fsys.Remove(other), fs.ErrNotExist)
 
+	f, err = fsys.Create(other)
+	require.NoError(t, err)
+	_, err = f.WriteAt([]byte("shared"), 0)
+	require.NoError(t, err)
+	require.NoError(t, f.Close())
+	require.NoError(t, fsys.Link(other, name))
+	require.ErrorIs(t, fsys.Link(other, name), fs.ErrExist)
+	require.ErrorIs(t, fsys.Link(other+"x", name+"x"), fs.ErrNotExist)
+	require.NoError(t, fsys.Remove(other))
+	require.Equal(t, "shared", content(t, fsys, name))
+
+	require.Error(t, fsys.Remove(dir), "it has a file")
+	require.NoError(t, fsys.SyncDir(dir))
+	moved := dir + "2"
+	require.NoError(t, fsys.Rename(dir, moved))
+	require.NoError(t, fsys.SyncDir(filepath.Dir(dir)))
+	_, err = fsys.List(dir)
+	require.ErrorIs(t, err, fs.ErrNotExist)
+	require.Equal(t, "shared", content(t, fsys, filepath.Join(moved, "f")))
+	require.NoError(t, fsys.MkdirAll(dir))
+	require.ErrorIs(t, fsys.Rename(moved, dir), fs.ErrExist)
+	require.NoError(t, fsys.Remove(dir))
+	_, err = fsys.List(dir)
+	require.ErrorIs(t, err, fs.ErrNotExist)
+	require.NoError(t, fsys.MkdirAll(dir))
+
 	lock, err := fsys.Lock(filepath.Join(dir, "lock"), false)
 	require.NoError(t, err)
 	_, err = fsys.Lock(filepath.Join(dir, "lock"), false)
@@ -135,6 +161,32 @@ func TestMemCrashLosesUnsyncedData(t *testing.T) {
 		require.Equal(t, got, name(again)+content(t, again, "d/"+name(again)))
 	}
 	require.Equal(t, map[string]bool{"fone": true, "ftwo": true, "gone": true, "gtwo": true}, seen)
+}
+
+// TestMemRenamesDirectories checks that a crash leaves a directory with its old name or the new one.
+func TestMemRenamesDirectories(t *testing.T) {
+	m := NewMem()
+	require.NoError(t, m.MkdirAll("d/sub"))
+	f, err := m.Create("d/f")
+	require.NoError(t, err)
+	require.NoError(t, f.Close())
+	require.ErrorContains(t, m.Rename("d", "e"), "not durable")
+	require.NoError(t, m.SyncDir("d"))
+	require.NoError(t, m.Rename("d", "e"))
+	require.ErrorContains(t, m.SyncDir("e"), "not durable")
+	seen := map[string]bool{}
+	for seed := range uint64(20) {
+		after := m.Crash(rand.New(rand.NewPCG(seed, 0)))
+		names, err := after.List(".")
+		require.NoError(t, err)
+		files, err := after.List(names[0])
+		require.NoError(t, err)
+		seen[fmt.Sprint(names, files)] = true
+	}
+	require.Equal(t, map[string]bool{"[d] [f sub]": true, "[e] [f sub]": true}, seen)
+	require.NoError(t, m.SyncDir("."))
+	require.Equal(t, "", content(t, m.Crash(nil), "e/f"))
+	require.NoError(t, m.SyncDir("e"))
 }
 
 // TestMemWriteSync checks that WriteSync makes only its own sectors and the length durable, and that a failed WriteSync

@@ -98,6 +98,27 @@ func (h *EntryHeader) Follows(p Place) error {
 	return nil
 }
 
+// Continues returns ErrBreak unless h can be the next entry after p. If gaps is true, as in a cleaned segment, entries
+// between them may be missing.
+func (h *EntryHeader) Continues(p Place, gaps bool) error {
+	if !gaps || h.Index == p.Index+1 {
+		return h.Follows(p)
+	}
+	if h.Index <= p.Index || h.Offset < p.Offset || h.Term < p.Term {
+		return ErrBreak
+	}
+	return nil
+}
+
+// CanEnd returns ErrBreak unless a segment can end at last if p is the place after its last entry. If gaps is true, as
+// in a cleaned segment, entries between them may be missing.
+func CanEnd(p, last Place, gaps bool) error {
+	if p == last || gaps && p.Index < last.Index && p.Offset <= last.Offset && p.Term <= last.Term {
+		return nil
+	}
+	return ErrBreak
+}
+
 // Holds returns ErrBreak unless the entry contains the record at offset.
 func (h *EntryHeader) Holds(offset uint64) error {
 	if offset-h.Offset >= uint64(h.Span) {
@@ -238,10 +259,10 @@ func CheckBody(kind uint8, body []byte, sum uint32) error {
 	return nil
 }
 
-// ParseTable returns the table of an entry's body after verifying it. sum is the checksum in the entry's header. Errors
-// wrap ErrBodyCRC.
+// ParseTable returns the table of an entry's body after verifying it. The table may have gap rows. sum is the checksum
+// in the entry's header. Errors wrap ErrBodyCRC.
 func ParseTable(body []byte, sum uint32) (batch.Table, error) {
-	t, err := batch.ParseTable(body)
+	t, err := batch.ParseCleaned(body)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrBodyCRC, err)
 	}
@@ -279,7 +300,7 @@ func MaxTime(kind uint8, body []byte) int64 {
 }
 
 func maxTimeOf(body []byte) int64 {
-	t, err := batch.ParseTable(body)
+	t, err := batch.ParseCleaned(body)
 	if err != nil {
 		return NoTime
 	}

@@ -18,10 +18,10 @@ var indexMagic = magic("ZUEINDX\n")
 type IndexHeader struct {
 	Preamble        // its checksum covers the points, too
 	Count    uint32 // number of points
-	_        uint32
-	End      int64 // the index covers the segment's entries up to this position
-	Last     Place // the place after the last covered entry
-	MaxTime  int64 // the largest timestamp in the covered entries; NoTime if there are no records
+	Seed     uint32 // the seed in the segment's header
+	End      int64  // the index covers the segment's entries up to this position
+	Last     Place  // the place after the last covered entry
+	MaxTime  int64  // the largest timestamp in the covered entries; NoTime if there are no records
 	_        uint64
 }
 

@@ -22,8 +22,11 @@ type SegmentHeader struct {
 	Before  Place  `name:"index before,term before,first offset,#chain before"` // the place before the first entry
 	Created int64  `name:"creation time"`                                       // Unix milliseconds
 	Seed    uint32 `name:"#seed"`                                               // see NewSeed
-	Zeros   uint32 `name:"#zeros"`
+	Flags   uint32 `name:"flags"`
 }
+
+// FlagCleaned is the flag of a cleaned segment: entries, batches and records may be missing.
+const FlagCleaned = 1
 
 // Footer is the footer of a sealed segment.
 type Footer struct {
@@ -74,7 +77,11 @@ func ParseSegmentHeader(b []byte) (h SegmentHeader, err error) {
 	if _, err := binary.Decode(b, le, &h); err != nil || h.Magic != SegmentMagic {
 		return h, ErrNoSegment
 	}
-	return h, h.check(b[:SegmentHeaderSize], SegmentMagic, "segment", ErrSegmentHeader)
+	err = h.check(b[:SegmentHeaderSize], SegmentMagic, "segment", ErrSegmentHeader)
+	if err == nil && h.Flags&^FlagCleaned != 0 {
+		err = fmt.Errorf("%w: segment flags %#x", ErrVersion, h.Flags)
+	}
+	return h, err
 }
 
 // Encode returns the footer as it is stored in the file.
@@ -91,7 +98,7 @@ func ParseFooter(b []byte, at int64) (f Footer, err error) {
 		return f, errFooter
 	}
 	err = f.check(b[:FooterUsed], FooterMagic, "footer", errFooter)
-	if err == nil && (f.End <= SegmentHeaderSize || at%FooterSize != 0 || FooterAt(f.End) > at) {
+	if err == nil && (f.End < SegmentHeaderSize || at%FooterSize != 0 || FooterAt(f.End) > at) {
 		err = errFooter
 	}
 	return f, err

@@ -72,6 +72,16 @@ func (s *State) Encode() []byte {
 	return b
 }
 
+// EncodeFile returns a whole state file with s and the durable mark.
+func (s *State) EncodeFile(mark uint64) []byte {
+	b := make([]byte, StateFileSize)
+	state := s.Encode()
+	copy(b, state)
+	copy(b[StateSlot:], state)
+	copy(b[MarkAt:], EncodeMark(mark))
+	return b
+}
+
 var (
 	errStateSlot = errors.New("state slot is not valid")
 	errMark      = errors.New("durable mark is not valid")

@@ -7,6 +7,7 @@ type Walk struct {
 	Source *Source
 	Seed   Seed
 	Limit  int64 // entries end at this position at the latest
+	Gaps   bool  // entries may be missing, because the segment is a cleaned one
 	// At is the place that the walk has reached. After damage Known is false, and the next entry has a higher index
 	// than At, but not necessarily the next one. Entry and Damage see the values from before the entry or the damage.
 	At    Place
@@ -105,7 +106,7 @@ func (w *Walk) EntryAt(pos int64) (h EntryHeader, body []byte, err error) {
 // follows checks that h is the next entry, or a later one if Known is false.
 func (w *Walk) follows(h *EntryHeader) error {
 	if w.Known {
-		return h.Follows(w.At)
+		return h.Continues(w.At, w.Gaps)
 	}
 	if h.Index <= w.At.Index {
 		return ErrBreak

@@ -9,7 +9,7 @@ static void versions_and_texts(void) {
     CHECK(zue_abi_version() == ZUE_ABI_VERSION);
     CHECK(strcmp(zue_last_error(), "") == 0);
     CHECK(strcmp(zue_strerror(ZUE_OK), "success") == 0);
-    for (code = ZUE_ETOPICS; code <= ZUE_EINVAL; code++) {
+    for (code = ZUE_EREMOVED; code <= ZUE_EINVAL; code++) {
         CHECK(strcmp(zue_strerror(code), zue_strerror(1)) != 0); /* each code has its own text */
     }
 }

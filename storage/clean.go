@@ -1,0 +1,251 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+	"unsafe"
+
+	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/internal/layout"
+)
+
+// Segment describes a sealed segment.
+type Segment struct {
+	Before Place // the place before its first entry
+	Last   Place // the place after its last entry
+	Bytes  int64 // size of its entries, with their headers
+	// Cleaned says that entries, batches and records may be missing: see [Log.Clean].
+	Cleaned bool
+}
+
+// Sealed returns the sealed segments, oldest first. They are adjacent: each starts where the one before it ends.
+func (l *Log) Sealed() []Segment {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	var sealed []Segment
+	for _, s := range *l.segments.Load() {
+		if !s.sealed {
+			break
+		}
+		sealed = append(sealed, s.describe())
+	}
+	return sealed
+}
+
+// describe returns the Segment for s, which is sealed.
+func (s *segment) describe() Segment {
+	return Segment{Before: s.before, Last: s.last, Bytes: s.end.Load() - layout.SegmentHeaderSize, Cleaned: s.cleaned}
+}
+
+// KeepFunc decides what [Log.Clean] does with a batch, which is in the entry with this index. row says to which
+// partition the batch belongs, as in [Entry.Batches]. KeepFunc returns body to keep the batch, nil to remove it, or
+// another batch without some of the records. This one must have the same last offset delta; the offsets of the other
+// records do not change.
+//
+// body must not be modified, and is valid during the call. The result need only be valid until the next call.
+type KeepFunc func(index uint64, row batch.Row, body []byte) ([]byte, error)
+
+// Clean removes batches and records from old segments. It replaces the sealed segments with the entries after index
+// after, up to index last, by a single one, which is called a cleaned segment. keep decides about each batch, in the
+// order of the log. Control entries are always removed.
+//
+// The other records keep their offsets. [Log.Read] returns ErrNoRecord for the offset of a removed record, and all
+// methods that return several records skip it. Methods that find entries by their indexes see only those after the
+// newest cleaned segment: see [Log.FirstPlace].
+//
+// Clean reads and writes sequentially. It verifies what it reads. keep may wait, to limit the load on the disk. Appends
+// and reads do not wait for keep, and leases stay valid. Retention, [Log.Verify], [Log.Repair] and other calls of Clean
+// may run concurrently.
+//
+// These errors leave the log as it was: that of keep; ErrNotSealed if after and last are not the ends of sealed
+// segments (see [Log.Sealed]), or not any more when the new segment is complete; ErrTooLarge if the new segment would
+// span 2^32 offsets or entries, or exceed 4 GiB; *CorruptionError; ErrClosed; ErrReadOnly; a full disk (see [IsFull]);
+// and others if entry last is not committed, or protected by [State].Keep. After an error that wraps ErrFailed, the log
+// must be opened again, and may have the old segments or the new one.
+func (l *Log) Clean(after, last uint64, keep KeepFunc) error {
+	if err := l.clean(after, last, keep); err != nil {
+		l.report(err)
+		return fmt.Errorf("clean entries %d to %d: %w", after+1, last, err)
+	}
+	return nil
+}
+
+func (l *Log) clean(after, last uint64, keep KeepFunc) error {
+	letGo, err := l.holdOpen()
+	if err != nil {
+		return err
+	}
+	defer letGo()
+	l.mu.Lock()
+	old, err := l.cleanable(after, last)
+	if err != nil {
+		l.mu.Unlock()
+		return err
+	}
+	for _, s := range old {
+		s.acquire() // succeeds, because the log has a reference
+		defer Lease{s}.Release()
+	}
+	seed := l.seedAfter(old[0])
+	l.mu.Unlock()
+
+	newest := old[len(old)-1]
+	w, err := l.newCleaned(old[0].before, newest.created, seed)
+	if err != nil {
+		return err
+	}
+	c := cleaning{cleanedWriter: w, keep: keep}
+	if err = w.fits(0, newest.last); err == nil {
+		err = c.copyAll(old)
+	}
+	var s *segment
+	if err == nil {
+		s, err = w.finish(newest.last)
+	}
+	if err != nil {
+		return errors.Join(err, w.discard())
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.replaceSealed(old, s)
+}
+
+// cleanable returns the segments that Clean replaces. l.mu is held.
+func (l *Log) cleanable(after, last uint64) ([]*segment, error) {
+	if l.opts.ManualCommit && last > l.visible.committed {
+		return nil, fmt.Errorf("only entries up to %d are committed", l.visible.committed)
+	}
+	if keep := l.keep.Load(); keep > 0 && last >= keep {
+		return nil, fmt.Errorf("replication needs the entries from %d on", keep)
+	}
+	return l.sealedRange(after, last)
+}
+
+// cleaning is one call of Clean.
+type cleaning struct {
+	*cleanedWriter
+	keep   KeepFunc
+	source layout.Source
+
+	// The rest are buffers for an entry with a table.
+	rows    []batch.Row
+	batches []byte
+	body    []byte
+}
+
+func (c *cleaning) copyAll(old []*segment) error {
+	for _, s := range old {
+		if err := c.copy(s); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// copy copies the entries of s that remain.
+func (c *cleaning) copy(s *segment) error {
+	end := s.end.Load()
+	w := s.walk(end)
+	if f := c.log.openAgain(s); f != nil {
+		defer f.Close() // only read, so the error does not matter
+		c.source.Reset(f)
+		w.Source = &c.source
+	}
+	for pos := int64(layout.SegmentHeaderSize); pos < end; {
+		if err := c.log.closing(); err != nil {
+			return err
+		}
+		h, body, err := w.EntryAt(pos)
+		if err != nil {
+			return s.corrupt(pos, w.At.Index+1, w.At.Offset, err)
+		}
+		w.At = h.After()
+		pos += layout.EntrySize(h.BodyLen)
+		switch h.Kind {
+		case layout.KindData:
+			err = c.data(&h, body)
+		case layout.KindBatches:
+			err = c.table(&h, body)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if err := layout.CanEnd(w.At, s.last, s.cleaned); err != nil {
+		return s.corrupt(end, w.At.Index+1, w.At.Offset, err)
+	}
+	return nil
+}
+
+// data copies an entry of KindData, if its batch remains.
+func (c *cleaning) data(h *layout.EntryHeader, body []byte) error {
+	row := batch.Row{Count: h.Span, Offset: h.Offset, Length: uint32(len(body)), Checksum: h.BodyCRC}
+	left, err := c.ask(h.Index, &row, body)
+	if err != nil || left == nil {
+		return err
+	}
+	h.BodyCRC = row.Checksum
+	return c.add(h, left)
+}
+
+// table copies an entry of KindBatches with the batches that remain.
+func (c *cleaning) table(h *layout.EntryHeader, body []byte) error {
+	t, err := batch.ParseCleaned(body)
+	if err != nil {
+		return err // impossible, because the checksum is correct
+	}
+	c.rows, c.batches = c.rows[:0], c.batches[:0]
+	same := true
+	for row, b := range t.Batches(body) {
+		var left []byte
+		if !row.IsGap() {
+			was := row
+			if left, err = c.ask(h.Index, &row, b); err != nil {
+				return err
+			}
+			same = same && left != nil && row == was
+		}
+		n := len(c.rows)
+		switch {
+		case left != nil:
+			c.rows, c.batches = append(c.rows, row), append(c.batches, left...)
+		case n > 0 && c.rows[n-1].IsGap():
+			c.rows[n-1].Count += row.Count
+		default:
+			c.rows = append(c.rows, batch.Row{Partition: batch.GapPartition, Count: row.Count})
+		}
+	}
+	switch {
+	case same:
+		return c.add(h, body)
+	case len(c.batches) == 0:
+		return nil
+	}
+	c.body = batch.AppendTable(c.body[:0], c.rows)
+	h.BodyCRC = batch.Checksum(c.body)
+	c.body = append(c.body, c.batches...)
+	if len(c.body) > MaxBodyBytes {
+		return tooLarge(len(c.body))
+	}
+	return c.add(h, c.body)
+}
+
+// ask calls keep for a batch, and checks the result. If keep has changed the batch, ask updates the row.
+func (c *cleaning) ask(index uint64, row *batch.Row, body []byte) ([]byte, error) {
+	left, err := c.keep(index, *row, body)
+	if err != nil || left == nil || len(left) == len(body) && unsafe.SliceData(left) == unsafe.SliceData(body) {
+		return left, err
+	}
+	h, err := batch.ParseHeader(left)
+	if err == nil && int64(h.LastOffsetDelta)+1 != int64(row.Count) {
+		err = fmt.Errorf("%w: the last offset delta is %d", batch.ErrMalformed, h.LastOffsetDelta)
+	}
+	if err == nil && len(left) > MaxBodyBytes {
+		err = tooLarge(len(left))
+	}
+	if err != nil {
+		return nil, fmt.Errorf("replace the batch of partition %d at offset %d: %w", row.Partition, row.Offset, err)
+	}
+	row.Length, row.Checksum = uint32(len(left)), batch.Checksum(left)
+	return left, nil
+}

@@ -1,0 +1,299 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"math"
+	"slices"
+	"sync"
+
+	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/internal/layout"
+)
+
+// writeChunk is the number of bytes that a cleanedWriter writes at a time.
+const writeChunk = 1 << 20
+
+// cleanedWriter writes a cleaned segment from its beginning to its end. The files have temporary names.
+type cleanedWriter struct {
+	log  *Log
+	s    *segment // not mapped yet; its index is on the heap
+	buf  []byte   // the last bytes before pos, which are not written yet
+	pos  int64    // position of the next entry
+	at   Place    // after the last entry
+	rows *liveRows
+}
+
+// newCleaned creates the file of a segment that starts after the place before. The caller must call finish or discard.
+func (l *Log) newCleaned(before Place, created int64, seed uint32) (*cleanedWriter, error) {
+	path := l.tempName()
+	f, err := l.fs.Create(path)
+	if err != nil {
+		return nil, err
+	}
+	s := &segment{path: path, file: f, ix: &index{b: make([]byte, layout.IndexHeaderSize)}}
+	s.refs.Store(1)
+	s.maxTime.Store(layout.NoTime)
+	h := layout.SegmentHeader{Before: before, Created: created, Seed: seed, Flags: layout.FlagCleaned}
+	s.begin(h)
+	buf := h.Encode() // grows up to writeChunk
+	return &cleanedWriter{log: l, s: s, buf: buf, pos: int64(len(buf)), at: before, rows: newLiveRows(0)}, nil
+}
+
+// seedAfter returns the seed for a segment that replaces s. It differs from that of s, so that the old index does not
+// fit. l.mu is held.
+func (l *Log) seedAfter(s *segment) uint32 {
+	seed := l.generateSeed()
+	if seed == s.stored {
+		seed++
+	}
+	return seed
+}
+
+// fits returns an error that wraps ErrTooLarge unless the segment has room for size more bytes of entries, and for a
+// place p after them. Indexes have 32 bits for a position, and for an index or offset relative to the segment's first.
+func (w *cleanedWriter) fits(size int64, p Place) error {
+	before, end := &w.s.before, w.pos+size
+	if end <= math.MaxUint32-2*layout.FooterSize && max(p.Index-before.Index, p.Offset-before.Offset) <= math.MaxUint32 {
+		return nil
+	}
+	return fmt.Errorf("%w for one segment: entries %d to %d, %d bytes", ErrTooLarge, before.Index+1, p.Index, end)
+}
+
+// add adds an entry, which must come after the last one. It sets the length of the body, and the header's checksum.
+func (w *cleanedWriter) add(h *layout.EntryHeader, body []byte) error {
+	h.BodyLen = uint32(len(body))
+	size := layout.EntrySize(h.BodyLen)
+	if err := w.fits(size, h.After()); err != nil {
+		return err
+	}
+	if len(w.buf)+int(size) > writeChunk {
+		if err := w.flush(); err != nil {
+			return err
+		}
+	}
+	start := len(w.buf)
+	w.buf = slices.Grow(w.buf, int(size))[:start+int(size)]
+	entry := w.buf[start:]
+	h.Put(entry, w.s.seed)
+	clear(entry[layout.EntryHeaderSize+copy(entry[layout.EntryHeaderSize:], body):])
+
+	interval := int64(w.log.opts.IndexInterval)
+	ix := w.s.ix
+	if need := layout.IndexHeaderSize + int(ix.count.Load()+size/interval+2)*layout.PointSize; need > len(ix.b) {
+		ix.b = append(ix.b, make([]byte, max(need, 2*len(ix.b))-len(ix.b))...)
+	}
+	w.s.addPoints(w.pos, h, body, interval)
+	if h.Kind == layout.KindBatches {
+		if t, err := batch.ParseCleaned(body); err == nil {
+			w.rows.add(w.pos, t)
+		}
+	}
+	w.pos += size
+	w.at = h.After()
+	return nil
+}
+
+func (w *cleanedWriter) flush() error {
+	_, err := w.s.file.WriteAt(w.buf, w.pos-int64(len(w.buf)))
+	w.buf = w.buf[:0]
+	return err
+}
+
+// finish writes the rest of the segment, which ends at last, and its index. All but the names is durable afterwards.
+// After ErrTooLarge, nothing has changed; after other errors, the caller must call discard.
+func (w *cleanedWriter) finish(last Place) (*segment, error) {
+	s := w.s
+	if w.pos > layout.SegmentHeaderSize { // an empty segment may be longer, since its index has no points
+		if err := w.fits(0, last); err != nil {
+			return nil, err
+		}
+	}
+	s.last, s.sealed, s.foot = last, true, layout.FooterAt(w.pos)
+	s.end.Store(w.pos)
+	w.buf = append(w.buf, make([]byte, s.foot-w.pos)...)
+	w.pos = s.foot
+	if err := w.flush(); err != nil {
+		return nil, err
+	}
+	if err := s.writeFooter(s.foot); err != nil {
+		return nil, err
+	}
+	if err := w.log.timedSync(s, s.fileSize()); err != nil {
+		return nil, err
+	}
+	ix, err := w.log.saveIndex(s.ix, s.coverage())
+	if err != nil {
+		return nil, err
+	}
+	s.ix = ix
+	if s.m, err = s.file.Map(int(s.fileSize()), false); err != nil {
+		return nil, fmt.Errorf("map segment: %w", err)
+	}
+	s.b = s.m.Bytes()
+	rows := w.rows.sort()
+	s.partitions.sorted.Store(&rows)
+	return s, s.closeFiles()
+}
+
+// saveIndex writes an index that is on the heap to a file with a temporary name, durably, and maps it.
+func (l *Log) saveIndex(heap *index, c layout.IndexHeader) (*index, error) {
+	c.Count = uint32(heap.count.Load())
+	b := heap.b[:layout.IndexHeaderSize+int(c.Count)*layout.PointSize]
+	c.Put(b)
+	path := l.tempName()
+	f, err := l.fs.Create(path)
+	if err != nil {
+		return nil, fmt.Errorf("create index: %w", err)
+	}
+	if _, err = f.WriteAt(b, 0); err == nil {
+		err = f.Sync()
+	}
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("write index: %w", err), f.Close(), l.fs.Remove(path))
+	}
+	ix, err := mapIndex(f, path, int64(len(b)), false)
+	if err != nil {
+		return nil, errors.Join(err, l.fs.Remove(path))
+	}
+	ix.count.Store(int64(c.Count))
+	return ix, nil
+}
+
+// discard closes and removes the files.
+func (w *cleanedWriter) discard() error {
+	err := errors.Join(w.s.release(), w.log.fs.Remove(w.s.path))
+	if w.s.ix.path != "" {
+		err = errors.Join(err, w.log.fs.Remove(w.s.ix.path))
+	}
+	return err
+}
+
+// ErrNotSealed says that the log has no sealed segments with the given ends, or no longer has them. See [Log.Sealed].
+var ErrNotSealed = errors.New("no sealed segments have these ends")
+
+// sealedRange returns the sealed segments with the entries after index after, up to index last. l.mu is held.
+func (l *Log) sealedRange(after, last uint64) ([]*segment, error) {
+	segments := *l.segments.Load()
+	i := slices.IndexFunc(segments, func(s *segment) bool { return s.before.Index == after })
+	for k := max(i, 0); i >= 0 && k < len(segments) && segments[k].sealed; k++ {
+		if segments[k].last.Index == last {
+			return segments[i : k+1], nil
+		}
+	}
+	return nil, ErrNotSealed
+}
+
+// replaceSealed replaces old, adjacent sealed segments, by the cleaned segment s. Readers with leases keep the old ones.
+// After an error, s and its files are gone. l.mu is held, and released during system calls.
+func (l *Log) replaceSealed(old []*segment, s *segment) error {
+	l.awaitSync()
+	resume := func() {}
+	if l.active != nil && l.active.sealed { // old may include it, and the goroutine that commits uses it
+		resume = sync.OnceFunc(l.quiesce())
+	}
+	defer resume()
+	err := l.usable()
+	now, gone := l.sealedRange(s.before.Index, s.last.Index)
+	// A repaired copy of a segment has the same seed and the same entries.
+	same := func(a, b *segment) bool { return a.before == b.before && a.stored == b.stored }
+	if err == nil && (gone != nil || !slices.EqualFunc(now, old, same)) {
+		err = fmt.Errorf("%w any more", ErrNotSealed)
+	}
+	if err != nil {
+		return errors.Join(err, l.discard(s))
+	}
+	l.syncing = true
+	files, err := l.swap(now, s, resume)
+	l.syncing = false
+	l.changed.Broadcast()
+	if err != nil {
+		return err
+	}
+	l.mu.Unlock()
+	defer l.mu.Lock()
+	if err := l.removeAside(now, files); err != nil {
+		l.warnLeft(err)
+	}
+	return nil
+}
+
+// moveAside renames the files of segments that readers no longer see, and returns the new names. To remove a large file
+// takes long. Syncs need not wait for it, but no new segment may get the old name before.
+func (l *Log) moveAside(segments []*segment) (files []string, err error) {
+	for _, s := range segments {
+		path := l.tempName()
+		e := l.fs.Rename(l.path(layout.SegmentName(s.first())), path)
+		if e == nil {
+			files = append(files, path)
+		}
+		err = errors.Join(err, e, l.removeIndexes(s.first()))
+	}
+	return files, err
+}
+
+// removeAside removes the files that moveAside has returned, and releases the segments.
+func (l *Log) removeAside(segments []*segment, files []string) (err error) {
+	for _, s := range segments {
+		err = errors.Join(err, s.release())
+	}
+	for _, path := range files {
+		err = errors.Join(err, l.fs.Remove(path))
+	}
+	return err
+}
+
+// swap puts s into the log in place of old, and calls resume as soon as appends may continue. It returns the files to
+// remove: see moveAside. l.mu is held, and released during system calls. l.syncing is set.
+func (l *Log) swap(old []*segment, s *segment, resume func()) (files []string, err error) {
+	if err := l.nameCleaned(s); err != nil {
+		return nil, err
+	}
+	segments := *l.segments.Load()
+	i := slices.Index(segments, old[0])
+	l.raiseBase(new(Place(s.last)))
+	l.publish(slices.Concat(segments[:i], []*segment{s}, segments[i+len(old):]))
+	if slices.Contains(old, l.active) {
+		l.active = s
+	}
+	resume()
+	l.mu.Unlock()
+	defer l.mu.Lock()
+	l.saveCleanedPartitions(s)
+	if files, err = l.moveAside(old[1:]); err != nil { // s has the name of the first one
+		l.warnLeft(err)
+	}
+	return files, nil
+}
+
+func (l *Log) warnLeft(err error) {
+	l.opts.Logger.Warn("could not remove segments after cleaning; the next start removes them", "dir", l.dir, "err", err)
+}
+
+// nameCleaned gives s its final name, durably. If the disk is full, the log is unchanged; after other errors, it has
+// failed. Then s is gone. l.mu is held, and released during system calls. l.syncing is set.
+func (l *Log) nameCleaned(s *segment) error {
+	l.mu.Unlock()
+	named, err := l.name(s)
+	l.mu.Lock()
+	switch {
+	case err == nil:
+		return nil
+	case named || !IsFull(err):
+		return errors.Join(l.fail(fmt.Errorf("rename %s: %w", s.path, err)), s.release())
+	}
+	return errors.Join(err, l.discard(s))
+}
+
+// saveCleanedPartitions saves the partition index of s, which is on the heap, in a file.
+func (l *Log) saveCleanedPartitions(s *segment) {
+	x := &s.partitions
+	x.loading.Lock()
+	defer x.loading.Unlock()
+	if err := l.fs.Remove(s.partitionsPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		l.opts.Logger.Warn("could not remove an old partition index", "file", s.partitionsPath(), "err", err)
+	}
+	rows := l.savePartitions(s, *x.sorted.Load())
+	x.sorted.Store(&rows)
+}

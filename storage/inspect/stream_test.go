@@ -1,0 +1,81 @@
+package inspect
+
+import (
+	"math/rand/v2"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// segments returns the sealed segments of a log with entries of many sizes, as a snapshot has them.
+func segments(t *testing.T) map[string][]byte {
+	l, err := storage.Open("d", storage.Options{FS: vfs.NewMem(), SegmentBytes: storage.MinSegmentBytes})
+	require.NoError(t, err)
+	defer l.Close()
+	rng := rand.New(rand.NewPCG(1, 1))
+	for i := range 200 {
+		_, err := l.Append(storage.Record{Timestamp: int64(rng.IntN(1000)), Value: make([]byte, rng.IntN(500))})
+		require.NoError(t, err)
+		if i%50 == 0 {
+			_, err := l.Append(storage.Record{Timestamp: 1, Value: make([]byte, 40_000)})
+			require.NoError(t, err)
+		}
+	}
+	snap, err := l.Snapshot(func(b []byte) ([]byte, error) { return b, nil })
+	require.NoError(t, err)
+	defer snap.Release()
+	all := map[string][]byte{}
+	for i, f := range snap.Files() {
+		if f.ID == 0 || f.Name[len(f.Name)-4:] != ".log" {
+			continue
+		}
+		mapped, rest, lease, err := snap.Read(i, 0, f.Size)
+		require.NoError(t, err)
+		all[f.Name] = append(append([]byte(nil), mapped...), rest...)
+		lease.Release()
+	}
+	require.Greater(t, len(all), 5)
+	return all
+}
+
+// check passes b to a SegmentCheck in parts of at most widest bytes.
+func check(name string, b []byte, size int, widest int, rng *rand.Rand) error {
+	c := NewSegmentCheck(name, int64(size))
+	for len(b) > 0 {
+		n := min(1+rng.IntN(widest), len(b))
+		if _, err := c.Write(b[:n]); err != nil {
+			return err
+		}
+		b = b[n:]
+	}
+	return c.Close()
+}
+
+func TestSegmentCheck(t *testing.T) {
+	rng := rand.New(rand.NewPCG(2, 2))
+	damaged := 0
+	for name, b := range segments(t) {
+		for _, widest := range []int{1, 100, 5000, 1 << 20} {
+			require.NoError(t, check(name, b, len(b), widest, rng))
+			require.Error(t, check(name, b[:len(b)-1], len(b), widest, rng))
+			require.Error(t, check(name, append(b[:len(b):len(b)], 0), len(b), widest, rng))
+			require.Error(t, check("00000000000000099999.log", b, len(b), widest, rng))
+		}
+		for range 300 {
+			bad := append([]byte(nil), b...)
+			at := rng.IntN(len(b))
+			bad[at] ^= 1 << rng.IntN(8)
+			err := check(name, bad, len(b), 5000, rng)
+			if err == nil { // no checksum covers the zeros after an entry and within the footer
+				require.Zero(t, b[at], "%s at %d", name, at)
+				continue
+			}
+			require.ErrorIs(t, err, storage.ErrCorrupt)
+			damaged++
+		}
+	}
+	require.Greater(t, damaged, 1000)
+}

@@ -1,0 +1,430 @@
+package storage
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"runtime/debug"
+	"slices"
+	"sort"
+
+	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/internal/layout"
+)
+
+// The methods in this file read batches by segment, for retention and compaction. They never assume that entries or
+// batches are consecutive, because a cleaned segment lacks some.
+
+// PartitionEnds finds out where partitions end at a place in the log. It looks at the entries after index after, up to
+// index last. For each partition that has batches there and that wanted accepts, it calls visit with the offset after
+// the last of these batches. It calls visit once per partition and segment, so several times with ascending offsets if
+// the entries are in several segments. Batches in entries of KindData belong to partition 0.
+//
+// All these entries must be committed. PartitionEnds reads and verifies only the last batches, and the partition
+// indexes.
+//
+// Errors: *CorruptionError, *FaultError, ErrClosed.
+func (l *Log) PartitionEnds(after, last uint64, wanted func(partition uint32) bool, visit func(partition uint32, end uint64)) error {
+	for after < last {
+		s, end, err := l.acquireNext(after, last)
+		if err != nil || s == nil {
+			return err
+		}
+		err = l.partitionEnds(s, after, end, wanted, visit)
+		Lease{s}.Release()
+		if err != nil {
+			l.report(err)
+			return fmt.Errorf("find the ends of partitions: %w", err)
+		}
+		after = end
+	}
+	return nil
+}
+
+// acquireNext returns the first segment that can have entries after index after, and the index up to which it has them,
+// at most last. It returns nil if there is none. The caller must release the segment.
+func (l *Log) acquireNext(after, last uint64) (s *segment, end uint64, err error) {
+	for !l.done.Load() {
+		segments := *l.segments.Load()
+		n := max(0, sort.Search(len(segments), func(i int) bool { return segments[i].before.Index > after })-1)
+		if n == len(segments) || segments[n].before.Index >= last {
+			return nil, 0, nil
+		}
+		if n+1 < len(segments) {
+			last = min(last, segments[n+1].before.Index)
+		}
+		if segments[n].acquire() {
+			return segments[n], last, nil
+		} // otherwise the segment was just removed or replaced
+	}
+	return nil, 0, ErrClosed
+}
+
+func (l *Log) partitionEnds(s *segment, after, last uint64, wanted func(uint32) bool, visit func(uint32, uint64)) (err error) {
+	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+	rows, err := l.allRows(s)
+	if err != nil {
+		return err
+	}
+	from, first, err := s.entryAfter(after)
+	if err != nil {
+		return err
+	}
+	to, _, err := s.entryAfter(last)
+	if err != nil || from == to {
+		return err
+	}
+	plain, err := s.plainEnd(rows)
+	if err != nil {
+		return err
+	}
+	if plain = min(plain, to); from < plain && wanted(0) {
+		end := first.Offset
+		_, _, err := s.seek(s.ix.findEntry(uint32(plain-1)), func(pos int64, h *layout.EntryHeader) bool {
+			if pos < plain {
+				end = h.After().Offset
+			}
+			return pos >= plain
+		})
+		if err != nil {
+			return err
+		}
+		if end > first.Offset {
+			visit(0, end)
+		}
+	}
+	newest := rows.newest(from, to, wanted)
+	// Read the disk in order.
+	slices.SortFunc(newest, func(a, b layout.PartitionRow) int { return cmp.Compare(a.Position, b.Position) })
+	for _, r := range newest {
+		body, err := s.batchAt(&r, to)
+		var h batch.Header
+		if err == nil {
+			h, err = batch.ParseHeader(body)
+		}
+		if err != nil {
+			return s.corruptBatch(&r, err)
+		}
+		visit(r.Partition, r.Offset+uint64(h.LastOffsetDelta)+1)
+	}
+	return nil
+}
+
+// newest returns the last row of each wanted partition among the rows of batches between the positions from and to.
+func (r partitionRows) newest(from, to int64, wanted func(partition uint32) bool) (out []layout.PartitionRow) {
+	known, want := false, false // want is the answer for the partition of the previous row
+	var partition uint32
+	for ; len(r) > 0; r = r[layout.PartitionRowSize:] {
+		row := layout.ParsePartitionRow(r)
+		if at := int64(row.Position); at < from || at >= to {
+			continue
+		}
+		same := known && row.Partition == partition
+		if !same {
+			known, partition, want = true, row.Partition, wanted(row.Partition)
+		}
+		switch {
+		case want && same:
+			out[len(out)-1] = row
+		case want:
+			out = append(out, row)
+		}
+	}
+	return out
+}
+
+// StartForSize returns the smallest offset from which on the batches of a partition take up at most maxBytes together.
+// It is the offset of a batch: at least the last batch stays. StartForSize ignores batches from offset end on; the
+// caller must know that the records before end are committed. Batches in entries of KindData belong to partition 0, and
+// count with their entries' headers. If the log has no batch of the partition before end, StartForSize returns end.
+//
+// Errors: *CorruptionError, *FaultError, ErrClosed.
+func (l *Log) StartForSize(partition uint32, end uint64, maxBytes int64) (start uint64, err error) {
+	start = end
+	for err == nil && start > 0 {
+		var rows []layout.PartitionRow
+		if rows, err = l.rowsBefore(partition, start); len(rows) == 0 {
+			break
+		}
+		for _, r := range slices.Backward(rows) {
+			if maxBytes -= int64(r.Length); maxBytes < 0 && start < end {
+				return start, nil
+			}
+			start = r.Offset
+		}
+	}
+	if err == nil && partition == 0 {
+		start, err = l.plainStart(start, end, maxBytes)
+	}
+	if err != nil {
+		l.report(err)
+		return 0, fmt.Errorf("find the start of partition %d: %w", partition, err)
+	}
+	return start, nil
+}
+
+// rowsBefore returns the rows of a partition in the segment with its last batch that starts before offset end, up to
+// this batch. It returns nothing if there is none.
+func (l *Log) rowsBefore(partition uint32, end uint64) (out []layout.PartitionRow, err error) {
+	search := partitionSearch{gone: true}
+	for search.gone {
+		if l.done.Load() {
+			return nil, ErrClosed
+		}
+		search = partitionSearch{log: l, partition: partition, offset: end - 1}
+		if err := search.run(*l.segments.Load()); err != nil {
+			return nil, err
+		}
+	}
+	s := search.best
+	if s == nil {
+		return nil, nil
+	}
+	defer Lease{s}.Release()
+	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+	if err := l.checkPartitions(s); err != nil {
+		return nil, err
+	}
+	for next, more := uint64(0), true; more; {
+		rows, _, err := l.findRows(s, partition, next) // possibly only the first ones
+		if err != nil {
+			return nil, err
+		}
+		more = false
+		for ; len(rows) > 0; rows = rows[layout.PartitionRowSize:] {
+			r := layout.ParsePartitionRow(rows)
+			if r.Partition != partition || r.Offset >= end {
+				return out, nil
+			}
+			if r.Offset >= next {
+				out, next, more = append(out, r), r.Offset+1, true
+			}
+		}
+	}
+	return out, nil
+}
+
+// plainStart continues StartForSize with the entries of KindData before offset start.
+func (l *Log) plainStart(start, end uint64, maxBytes int64) (uint64, error) {
+	segments := *l.segments.Load()
+	for i := len(segments) - 1; i >= 0 && (maxBytes >= 0 || start == end); i-- {
+		s := segments[i]
+		if s.before.Offset >= start {
+			continue
+		}
+		if l.done.Load() {
+			return 0, ErrClosed
+		}
+		if !s.acquire() { // it was just removed or replaced
+			segments = *l.segments.Load()
+			i = len(segments)
+			continue
+		}
+		var err error
+		start, maxBytes, err = l.plainStartIn(s, start, start == end, maxBytes)
+		Lease{s}.Release()
+		if err != nil {
+			return 0, err
+		}
+	}
+	return start, nil
+}
+
+// plainStartIn returns the offset of the first entry of KindData in s from which on the entries before offset start
+// take up at most maxBytes, and what is left of maxBytes, or -1 if an older entry does not fit. If no entry fits, it
+// returns start, or, if one must stay, the last entry's offset.
+func (l *Log) plainStartIn(s *segment, start uint64, one bool, maxBytes int64) (first uint64, left int64, err error) {
+	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+	rows, err := l.allRows(s)
+	if err != nil {
+		return 0, 0, err
+	}
+	plain, err := s.plainEnd(rows)
+	if err != nil {
+		return 0, 0, err
+	}
+	_, p := s.ix.find(uint32(min(start-1-s.before.Offset, math.MaxUint32)))
+	if int64(p.Entry) >= plain {
+		p.Entry = layout.SegmentHeaderSize
+	}
+	newest := start
+	to, _, err := s.seek(int64(p.Entry), func(pos int64, h *layout.EntryHeader) bool {
+		if pos < plain && h.Offset < start && h.Kind == layout.KindData {
+			newest = h.Offset
+		}
+		return pos >= plain || h.Offset >= start
+	})
+	if err != nil || newest == start {
+		return start, maxBytes, err // there are only control entries
+	}
+	from := max(to-max(maxBytes, 0), layout.SegmentHeaderSize)
+	at, h, err := s.seek(s.ix.findEntry(uint32(from)), func(pos int64, h *layout.EntryHeader) bool {
+		return pos >= to || pos >= from && h.Kind == layout.KindData
+	})
+	switch {
+	case err != nil:
+		return 0, 0, err
+	case at < to:
+		start = h.Offset
+	case one:
+		start = newest
+	}
+	if left = maxBytes - (to - layout.SegmentHeaderSize); left < 0 {
+		left = -1
+	}
+	return start, left, nil
+}
+
+// VisitRows calls visit for each batch in the segment that holds the entry with this index, with the offset of its
+// first record and its length. The batches are sorted by partition and offset. VisitRows reads the partition index
+// only. Entries of KindData have no rows there, so for them visit gets partition 0 and, for each index point, the size
+// of the entries up to the next point.
+//
+// Errors: *IndexError if the log has no such segment; *CorruptionError, *FaultError, ErrClosed.
+func (l *Log) VisitRows(index uint64, visit func(partition uint32, offset uint64, bytes int)) error {
+	return l.scanSegment(index, func(s *segment) error { return l.visitRows(s, visit) })
+}
+
+// scanSegment calls scan with the segment that holds the entry with this index.
+func (l *Log) scanSegment(index uint64, scan func(s *segment) error) error {
+	s, _, err := l.acquireNext(max(index, 1)-1, index)
+	switch {
+	case err != nil:
+		return err
+	case s == nil:
+		first, last := l.indexes()
+		return &IndexError{Index: index, First: first, Last: last}
+	}
+	defer Lease{s}.Release()
+	if err := scan(s); err != nil {
+		l.report(err)
+		return fmt.Errorf("read the segment with entry %d: %w", index, err)
+	}
+	return nil
+}
+
+func (l *Log) visitRows(s *segment, visit func(partition uint32, offset uint64, bytes int)) (err error) {
+	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+	end := s.end.Load() // before the rows, so that there is a row for each batch before end
+	rows, err := l.allRows(s)
+	if err != nil {
+		return err
+	}
+	plain, err := s.plainEnd(rows)
+	if err != nil {
+		return err
+	}
+	if plain = min(plain, end); plain > layout.SegmentHeaderSize {
+		_, h, err := s.entryAfter(s.before.Index)
+		if err != nil {
+			return err
+		}
+		at := layout.Point{Entry: layout.SegmentHeaderSize, Offset: uint32(h.Offset - s.before.Offset)}
+		for i := range int(s.ix.count.Load()) {
+			p := s.ix.point(i)
+			if int64(p.Entry) >= plain {
+				break
+			}
+			if p.Entry > at.Entry {
+				visit(0, s.before.Offset+uint64(at.Offset), int(p.Entry-at.Entry))
+				at = p
+			}
+		}
+		visit(0, s.before.Offset+uint64(at.Offset), int(plain-int64(at.Entry)))
+	}
+	for ; len(rows) > 0; rows = rows[layout.PartitionRowSize:] {
+		if r := layout.ParsePartitionRow(rows); int64(r.Position) < end {
+			visit(r.Partition, r.Offset, int(r.Length))
+		}
+	}
+	return nil
+}
+
+// ReadBatches calls visit for each batch in the segment that holds the entry with this index, in the order of the log,
+// with the index of the batch's entry. It reads the file sequentially, and verifies all checksums. body is valid until
+// visit returns. An error of visit ends ReadBatches, which returns it.
+//
+// Errors: *IndexError if the log has no such segment; *CorruptionError for the first damage; *FaultError; ErrClosed.
+func (l *Log) ReadBatches(index uint64, visit func(index uint64, r batch.Row, body []byte) error) error {
+	return l.scanSegment(index, func(s *segment) error { return l.readBatches(s, visit) })
+}
+
+func (l *Log) readBatches(s *segment, visit func(index uint64, r batch.Row, body []byte) error) error {
+	w := s.walk(s.end.Load())
+	if f := l.openAgain(s); f != nil {
+		w.Source.Reset(f)
+		defer f.Close()
+	}
+	for pos := int64(layout.SegmentHeaderSize); pos < w.Limit; {
+		w.Known = false // entries may be missing
+		h, body, err := w.EntryAt(pos)
+		if err != nil {
+			return s.corrupt(pos, w.At.Index+1, w.At.Offset, err)
+		}
+		e := asEntry(&h, body)
+		for r, b := range e.Batches() {
+			if r.IsGap() {
+				continue
+			}
+			if err := visit(h.Index, r, b); err != nil {
+				return err
+			}
+		}
+		w.At = h.After()
+		pos += layout.EntrySize(h.BodyLen)
+	}
+	return nil
+}
+
+// allRows returns all rows of the partition index of s.
+func (l *Log) allRows(s *segment) (partitionRows, error) {
+	if err := l.checkPartitions(s); err != nil {
+		return nil, err
+	}
+	if sorted := s.partitions.sorted.Load(); sorted != nil {
+		return *sorted, nil
+	}
+	if live := s.partitions.live.Load(); live != nil {
+		return live.sort(), nil
+	}
+	return l.loadPartitions(s)
+}
+
+// seek returns the position and the header of the first entry from pos on for which found returns true. If there is
+// none, it returns the end of the entries. It verifies the headers.
+func (s *segment) seek(pos int64, found func(pos int64, h *layout.EntryHeader) bool) (int64, layout.EntryHeader, error) {
+	end := s.end.Load()
+	for pos < end {
+		h, err := layout.ParseEntryHeader(s.b[pos:end], s.seed)
+		if err != nil {
+			return 0, h, s.corrupt(pos, 0, 0, err)
+		}
+		if found(pos, &h) {
+			return pos, h, nil
+		}
+		pos += layout.EntrySize(h.BodyLen)
+	}
+	return end, layout.EntryHeader{}, nil
+}
+
+// entryAfter returns the position and the header of the first entry with a higher index. If there is none, it returns
+// the end of the entries.
+func (s *segment) entryAfter(index uint64) (int64, layout.EntryHeader, error) {
+	from := int64(layout.SegmentHeaderSize)
+	if index > s.before.Index {
+		from = s.ix.findIndex(uint32(min(index-s.before.Index-1, math.MaxUint32)))
+	}
+	return s.seek(from, func(_ int64, h *layout.EntryHeader) bool { return h.Index > index })
+}
+
+// plainEnd returns the position after the entries of KindData. In a log, entries of KindBatches come after them. rows
+// are all rows of the segment.
+func (s *segment) plainEnd(rows partitionRows) (int64, error) {
+	if len(rows) == 0 {
+		return s.end.Load(), nil
+	}
+	end, _, err := s.seek(layout.SegmentHeaderSize, func(_ int64, h *layout.EntryHeader) bool {
+		return h.Kind == layout.KindBatches
+	})
+	return end, err
+}

@@ -1,0 +1,360 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+	"runtime/debug"
+	"slices"
+
+	"github.com/zue-log/zue/storage/internal/layout"
+)
+
+// Stored are entries as a log has stored them, for a log on another node. See [Log.ReadStored].
+type Stored struct {
+	RawEntries // without Next
+	// Through is the index after which the next call of ReadStored continues. All other entries up to there were removed.
+	Through uint64
+	// Upto is the last place up to there that the log knows, at which a copy of the log can end. It is zero if the log knows
+	// none after the index that was asked for.
+	Upto Place
+}
+
+// ReadStored returns entries as they are stored, with all gaps, to copy them to another log: those after index after, up
+// to index last, until they would exceed maxBytes together. They come from one segment. It returns at least one entry,
+// even if that is longer, unless all were removed up to Stored.Through. Without entries, the lease need not be released.
+// Unlike other methods, ReadStored also finds entries before the base: see [Log.FirstPlace].
+//
+// ReadStored returns only committed entries. If there are none after index after, Through is after. Entries that
+// retention has removed count as a gap. The checksums are verified, as in [Log.ReadEntries].
+//
+// Errors: *CorruptionError if the first entry is damaged; *FaultError; ErrClosed.
+func (l *Log) ReadStored(after, last uint64, maxBytes int) (Stored, Lease, error) {
+	l.mu.Lock()
+	last = min(last, l.written.Index)
+	if l.opts.ManualCommit {
+		last = min(last, l.visible.committed)
+	}
+	l.mu.Unlock()
+	var out Stored
+	s, err := l.consistent(func() (s *segment, err error) {
+		first := l.first.Load()
+		switch {
+		case after >= last:
+			out = Stored{Through: after}
+		case last < first.Index:
+			out = Stored{Through: last}
+		case after < first.Index:
+			out = Stored{Through: first.Index, Upto: *first}
+		default:
+			if s, err = l.segmentHolding(after + 1); err == nil {
+				out, err = s.readStored(after, last, maxBytes)
+			}
+		}
+		return s, err
+	})
+	if err != nil {
+		return Stored{}, Lease{}, l.entryError(after+1, s, err)
+	}
+	if len(out.Bytes) == 0 {
+		Lease{s}.Release()
+		return out, Lease{}, nil
+	}
+	return out, Lease{s}, nil
+}
+
+// readStored implements ReadStored for the segment that holds the entry after index after, or would hold it.
+func (s *segment) readStored(after, last uint64, maxBytes int) (out Stored, err error) {
+	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+	end := s.end.Load()
+	p, whole := s.before, true                            // whole: the entries after p extend to the end of the segment
+	pos := s.ix.findIndex(uint32(after - s.before.Index)) // relative to the segment's first entry
+	from, to := int64(0), int64(0)                        // the entries to return
+	for pos < end {
+		h, body, err := layout.SplitEntry(s.b[pos:end], s.seed)
+		if err == nil && h.Index > after && h.Index <= last {
+			err = layout.CheckBody(h.Kind, body, h.BodyCRC)
+		}
+		if err == nil && to > 0 {
+			err = h.Continues(p, s.cleaned)
+		}
+		if err != nil && to == 0 {
+			return out, s.corrupt(pos, after+1, h.Offset, err)
+		}
+		next := pos + layout.EntrySize(h.BodyLen)
+		if err != nil || h.Index > last || to > 0 && next-from > int64(maxBytes) {
+			whole = err == nil && h.Index > last
+			break
+		}
+		if h.Index > after {
+			if to == 0 {
+				from = pos
+			}
+			to = next
+		}
+		p, pos = h.After(), next
+	}
+	out = Stored{RawEntries: RawEntries{Format: layout.Version, Seed: s.stored}, Through: p.Index, Upto: p}
+	if s.cleaned {
+		out.Format = FormatCleaned
+		if whole {
+			out.Through = min(last, s.last.Index)
+		}
+		if out.Through == s.last.Index {
+			out.Upto = s.last
+		}
+	}
+	if to > 0 {
+		out.Bytes = s.b[from:to:to]
+	}
+	if out.Upto.Index <= after {
+		out.Upto = Place{}
+	}
+	return out, nil
+}
+
+// SegmentWriter writes a cleaned segment with entries that another log has stored. Its methods must not be called
+// concurrently. The caller must call Finish or Discard at the end, before it closes the log.
+type SegmentWriter struct {
+	w   *cleanedWriter // nil after the end
+	old *segment       // the segment to be replaced, or nil
+}
+
+// Extend begins a segment after the last entry of the log, to which the caller adds entries that another log has stored
+// (see [Log.ReadStored]). They belong to this log when [SegmentWriter.Finish] returns. Extend seals the log's last
+// segment; appends wait for that. With Options.ManualCommit, all entries of the log must be committed.
+//
+// Errors: ErrClosed, ErrReadOnly, ErrFailed, and others, after which the log is unchanged.
+func (l *Log) Extend() (*SegmentWriter, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	defer l.quiesce()()
+	if err := l.usable(); err != nil {
+		return nil, fmt.Errorf("extend log: %w", err)
+	}
+	if l.opts.ManualCommit && l.written.Index > l.visible.committed {
+		return nil, fmt.Errorf("extend log: it has entry %d, but only entries up to %d are committed", l.written.Index,
+			l.visible.committed)
+	}
+	if err := l.sealAllBut(nil); err != nil {
+		return nil, l.fail(fmt.Errorf("extend log: %w", err))
+	}
+	l.tail = tail{place: l.written, kind: l.tail.kind}
+	l.markDurable(l.written.Index)
+	w, err := l.newCleaned(l.written, l.opts.Executor.Now().UnixMilli(), l.generateSeed())
+	if err != nil {
+		return nil, fmt.Errorf("extend log: %w", err)
+	}
+	return &SegmentWriter{w: w}, nil
+}
+
+// Replace begins a segment that replaces the one with the entry index, which must be sealed. Use it if [Log.Damaged]
+// returns an *IndexError with this index, or if other logs have cleaned the damaged entries. The caller adds what another
+// log has stored after Segment.Before, up to Segment.Last, and finishes at Segment.Last.
+//
+// Errors: *IndexError if there is no such segment; ErrClosed, ErrReadOnly, ErrFailed, and others, after which the log
+// is unchanged. As with [Log.Clean], the segment's last entry must be committed, and not protected by [State].Keep.
+func (l *Log) Replace(index uint64) (*SegmentWriter, Segment, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	err := l.usable()
+	s := segmentWith(*l.segments.Load(), index)
+	if err == nil && (s == nil || !s.sealed) {
+		err = &IndexError{Index: index, First: l.base.Load().Index + 1, Last: l.written.Index}
+	}
+	if err == nil {
+		_, err = l.cleanable(s.before.Index, s.last.Index)
+	}
+	var w *cleanedWriter
+	if err == nil {
+		w, err = l.newCleaned(s.before, s.created, l.seedAfter(s))
+	}
+	if err != nil {
+		return nil, Segment{}, fmt.Errorf("replace the segment of entry %d: %w", index, err)
+	}
+	return &SegmentWriter{w, s}, s.describe(), nil
+}
+
+// errFinished says that a SegmentWriter is used after Finish or Discard.
+var errFinished = errors.New("the segment was finished or discarded")
+
+// Bytes returns the size of the segment so far.
+func (w *SegmentWriter) Bytes() int64 {
+	if w.w == nil {
+		return 0
+	}
+	return w.w.pos
+}
+
+// Add adds entries, which must come after the ones added before. It verifies their checksums and their order, and leaves
+// out control entries. The caller may reuse s.Bytes afterwards.
+//
+// After these errors, nothing was added: ErrCorrupt if an entry is damaged or out of order; ErrVersion; ErrTooLarge if
+// the segment would become too large or span too many offsets: then finish it, and extend the log again; ErrClosed.
+// After other errors, such as that of a full disk, the caller must call Discard.
+func (w *SegmentWriter) Add(s *Stored) error {
+	if err := w.add(s); err != nil {
+		return fmt.Errorf("add stored entries: %w", err)
+	}
+	return nil
+}
+
+func (w *SegmentWriter) add(s *Stored) error {
+	if w.w == nil {
+		return errFinished
+	}
+	if err := w.w.log.closing(); err != nil {
+		return err
+	}
+	entries, err := NewEntryReader(s.RawEntries)
+	if err != nil {
+		return err
+	}
+	entries.gaps, entries.any, entries.last = true, true, w.w.at
+	for ok := true; ok; {
+		if _, ok, err = entries.Next(); err != nil {
+			return err
+		}
+	}
+	if s.Upto.Index > entries.last.Index {
+		if err := layout.CanEnd(entries.last, s.Upto, true); err != nil {
+			return fmt.Errorf("%w: place %+v after %+v: %w", ErrCorrupt, s.Upto, entries.last, err)
+		}
+		entries.last = s.Upto
+	}
+	if len(s.Bytes) > 0 || w.w.pos > layout.SegmentHeaderSize {
+		if err := w.w.fits(int64(len(s.Bytes)), entries.last); err != nil {
+			return err
+		}
+	}
+	for b := s.Bytes; len(b) > 0; {
+		h := layout.DecodeEntryHeader(b)
+		if h.Kind != layout.KindControl {
+			if err := w.w.add(&h, b[layout.EntryHeaderSize:][:h.BodyLen]); err != nil {
+				return err
+			}
+		}
+		b = b[layout.EntrySize(h.BodyLen):]
+	}
+	return nil
+}
+
+// AddEntry is like [SegmentWriter.Add], for one entry with all its fields, such as one that package inspect has found in
+// the files of another log. The caller may reuse e.Body afterwards.
+func (w *SegmentWriter) AddEntry(e *Entry) error {
+	if w.w == nil {
+		return errFinished
+	}
+	if err := w.w.log.closing(); err != nil {
+		return err
+	}
+	h := layout.EntryHeader{Index: e.Index, Offset: e.Offset, Term: e.Term, Chain: e.Chain, Mark: e.Mark, Span: e.Span,
+		BodyCRC: e.Checksum, BornCRC: e.Born, Kind: uint8(e.Kind)}
+	err := h.Continues(w.w.at, true)
+	if err == nil {
+		err = layout.CheckBody(h.Kind, e.Body, h.BodyCRC)
+	}
+	if err != nil {
+		return fmt.Errorf("add entry %d after entry %d: %w: %w", e.Index, w.w.at.Index, ErrCorrupt, err)
+	}
+	if h.Kind == layout.KindControl {
+		return nil
+	}
+	return w.w.add(&h, e.Body)
+}
+
+// Finish makes the segment durable and a part of the log. last is the place at which it ends, after the last entry or,
+// if later ones were removed, after these. If it extends the log, all its entries are committed and visible to readers
+// then, and the log ends at last.
+//
+// After ErrTooLarge, the segment would span too many offsets; call Finish again with an earlier place. After all other
+// errors, the segment was discarded. The log is unchanged, except after ErrFailed: then it must be opened again, and may
+// have the segment. ErrNotNext means that last is not possible, or that the end of the log has changed since Extend.
+// ErrNotSealed means that the segment to be replaced was removed or cleaned.
+func (w *SegmentWriter) Finish(last Place) error {
+	c := w.w
+	if c == nil {
+		return errFinished
+	}
+	before := c.s.before
+	err := w.finish(last)
+	if !errors.Is(err, ErrTooLarge) {
+		err = errors.Join(err, w.Discard())
+	}
+	if err != nil {
+		return fmt.Errorf("finish the segment after entry %d at entry %d: %w", before.Index, last.Index, err)
+	}
+	return nil
+}
+
+func (w *SegmentWriter) finish(last Place) error {
+	l, c := w.w.log, w.w
+	letGo, err := l.holdOpen()
+	if err != nil {
+		return err
+	}
+	defer letGo()
+	if layout.CanEnd(c.at, last, true) != nil || last == c.s.before || w.old != nil && last != w.old.last {
+		return fmt.Errorf("%w: it cannot end at %+v after %+v", ErrNotNext, last, c.at)
+	}
+	s, err := c.finish(last)
+	if err != nil {
+		return err
+	}
+	w.w = nil // from here on, the log removes the files after an error
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if w.old != nil {
+		return l.replaceSealed([]*segment{w.old}, s)
+	}
+	return l.extend(s)
+}
+
+// extend appends the cleaned segment s to the log. After an error, s and its files are gone. l.mu is held, and released
+// during system calls.
+func (l *Log) extend(s *segment) error {
+	defer l.quiesce()()
+	err := l.usable()
+	if err == nil && l.written != s.before {
+		err = fmt.Errorf("%w: it ends at %+v", ErrNotNext, l.written)
+	}
+	if err != nil {
+		return errors.Join(err, l.discard(s))
+	}
+	l.syncing = true
+	defer func() {
+		l.syncing = false
+		l.changed.Broadcast()
+	}()
+	if err := l.nameCleaned(s); err != nil {
+		return err
+	}
+	segments := append(slices.Clip(*l.segments.Load()), s)
+	l.raiseBase(new(Place(s.last)))
+	l.publish(segments)
+	l.active, l.written = s, s.last
+	l.tail = tail{place: s.last, kind: kindOfLast(segments)}
+	l.markDurable(s.last.Index)
+	if l.opts.ManualCommit {
+		l.visible.committed, l.visible.shown = max(l.visible.committed, s.last.Index), s.last.Index
+	}
+	l.end.Store(s.last.Offset)
+	l.grown.notify()
+	l.saveCleanedPartitions(s)
+	return nil
+}
+
+// Discard ends the writer and removes its files. After Finish, it does nothing.
+func (w *SegmentWriter) Discard() error {
+	c := w.w
+	if c == nil {
+		return nil
+	}
+	w.w = nil
+	l := c.log
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.closed { // another process may have files with these names; the next Open removes the ones of the writer
+		return c.s.release()
+	}
+	return c.discard()
+}
