@@ -55,16 +55,18 @@ func (t *Transport) Serve(conn net.Conn, dec *wire.Decoder, hello wire.Frame) er
 
 // serve receives frames after a successful handshake. Of two connections, the one with the higher seq is newer.
 func (t *Transport) serve(conn net.Conn, dec *wire.Decoder, h wire.PeerHello, seq uint64) error {
-	in := &t.peers[h.From].in[h.Priority]
 	replaced := make(chan struct{})
-	if !t.replace(in, h.From, conn, seq, replaced) {
-		return nil // a newer connection exists already
+	p := t.replace(h, conn, seq, replaced)
+	if p == nil {
+		return nil // a newer connection exists already, or the transport is closed
 	}
+	in := &p.in[h.Priority]
 	err := t.receiveExclusively(dec, h.From, in, replaced)
 	t.mu.Lock()
 	last := in.conn == conn
 	if last {
 		in.conn = nil
+		t.forgetUnused(p)
 	}
 	t.mu.Unlock()
 	switch {
@@ -79,21 +81,27 @@ func (t *Transport) serve(conn net.Conn, dec *wire.Decoder, h wire.PeerHello, se
 	return fmt.Errorf("receive from node %d: %w", h.From, err)
 }
 
-// replace makes conn the connection of a node and priority, and closes the old connection. It returns false if the
-// existing connection is newer. The channel replaced is closed when conn is itself replaced.
-func (t *Transport) replace(in *incoming, from uint16, conn net.Conn, seq uint64, replaced chan struct{}) bool {
+// replace makes conn the connection of a node and priority, closes the old connection, and returns the node. It returns
+// nil if the existing connection is newer. The channel replaced is closed when conn is itself replaced.
+func (t *Transport) replace(h wire.PeerHello, conn net.Conn, seq uint64, replaced chan struct{}) *peer {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	delete(t.refusals, from)
+	if t.closed {
+		return nil
+	}
+	delete(t.refusals, h.From)
+	p := t.peer(h.From)
+	in := &p.in[h.Priority]
 	if in.conn != nil {
 		if in.seq > seq {
-			return false
+			return nil
 		}
 		_ = in.conn.Close()
 		close(in.replaced)
 	}
-	in.conn, in.seq, in.replaced = conn, seq, replaced
-	return true
+	in.conn, in.address, in.seq, in.replaced = conn, h.Address, seq, replaced
+	p.said = h.Address
+	return p
 }
 
 // receiveExclusively waits until the old connection is no longer in Receive, and then receives. So frames stay in

@@ -47,7 +47,7 @@ func FuzzHandshake(f *testing.F) {
 	f.Add(append(hello, (&wire.Error{Message: "no"}).AppendTo(nil)...), true)
 	f.Fuzz(func(t *testing.T, send []byte, secret bool) {
 		o := Options{
-			Self: 2, Addresses: map[uint16]string{1: "1"},
+			Self: 2, Cluster: Cluster{Peers: map[uint16][]string{1: {"1"}}},
 			Dial: func(ctx context.Context, _ string) (net.Conn, error) { <-ctx.Done(); return nil, ctx.Err() },
 		}
 		if secret {

@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -94,7 +95,12 @@ func (t *Transport) dialHandshake(conn net.Conn, to uint16, priority Priority) (
 		return nil, err
 	}
 	dec := wire.NewDecoder(conn, maxHandshakeFrame)
-	hello := wire.PeerHello{Version: wire.PeerVersion, From: t.o.Self, To: to, Priority: priority, Nonce: nonce()}
+	t.mu.Lock()
+	hello := wire.PeerHello{
+		Version: wire.PeerVersion, From: t.o.Self, To: to, Priority: priority,
+		Cluster: t.cluster.ID, Address: t.cluster.Address, Nonce: nonce(),
+	}
+	t.mu.Unlock()
 	if _, err := conn.Write(hello.AppendTo(nil)); err != nil {
 		return nil, err
 	}
@@ -136,7 +142,7 @@ func (t *Transport) checkChallenge(dec *wire.Decoder, hello wire.PeerHello) (pro
 		return nil, err
 	}
 	if c.Node != hello.To {
-		return nil, refuse(t.o.Self, hello.To, fmt.Sprintf("the address of OTHER belongs to node %d: check the addresses in the configuration", c.Node))
+		return nil, refuse(t.o.Self, hello.To, fmt.Sprintf("the address of OTHER belongs to node %d: check the addresses of the nodes", c.Node))
 	}
 	dialer, acceptor := wire.PeerProofs(t.o.Secret, hello, c)
 	return dialer, t.checkProof(c.Proof, acceptor, hello.To)
@@ -190,7 +196,30 @@ func (t *Transport) acceptHandshake(conn net.Conn, dec *wire.Decoder, f wire.Fra
 	if err != nil {
 		return hello, malformed(err)
 	}
-	return hello, t.checkProof(p.Proof, dialer, hello.From)
+	if err := t.checkProof(p.Proof, dialer, hello.From); err != nil {
+		return hello, err
+	}
+	return hello, t.checkDialer(hello)
+}
+
+// checkDialer checks that both nodes are in the same cluster, unless one of them has not joined a cluster yet. It also
+// checks that no second machine uses the dialer's number.
+func (t *Transport) checkDialer(hello wire.PeerHello) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if own := t.cluster.ID; own != 0 && hello.Cluster != 0 && own != hello.Cluster {
+		return refuse(t.o.Self, hello.From, fmt.Sprintf("OTHER belongs to cluster %016x, and SELF to cluster %016x: "+
+			"if one of them should join the other's cluster, stop it, move its data directory away, and start it with --join", hello.Cluster, own))
+	}
+	p := t.peers[hello.From]
+	if p == nil {
+		return nil
+	}
+	// Otherwise, a node and the machine that replaces it would close each other's connections again and again.
+	if in := &p.in[hello.Priority]; in.conn != nil && slices.Contains(p.known, in.address) && !slices.Contains(p.known, hello.Address) {
+		return refuse(t.o.Self, hello.From, fmt.Sprintf("OTHER has the address %s, and a node with the same number is connected from %s: stop one of them", hello.Address, in.address))
+	}
+	return nil
 }
 
 // checkHello checks the dialer's version and number, and that the dialer expects this node.
@@ -201,11 +230,11 @@ func (t *Transport) checkHello(hello wire.PeerHello) error {
 	}
 	switch {
 	case hello.To != self:
-		return refuse(self, from, fmt.Sprintf("OTHER expected node %d, but this is node %d: check the addresses in the configuration", hello.To, self))
+		return refuse(self, from, fmt.Sprintf("OTHER expected node %d, but this is node %d: check the addresses of the nodes. A new server must be started with --join %d and an empty directory", hello.To, self, hello.To))
 	case from == self:
-		return refuse(self, from, "two nodes are configured as OTHER, or OTHER has its own address for another node: check the configuration")
-	case t.peers[from] == nil:
-		return refuse(self, from, "OTHER is not in the configuration of SELF: give both the same list of nodes")
+		return refuse(self, from, "two nodes have the number of OTHER, or OTHER has its own address for another node: check the numbers and addresses")
+	case from == 0:
+		return refuse(self, from, "OTHER is not a valid number: node numbers start at 1")
 	}
 	return nil
 }

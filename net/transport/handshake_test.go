@@ -36,14 +36,14 @@ func TestNodesWithDifferentConfigurationsRefuseEachOther(t *testing.T) {
 			acceptor: `node 1 closed the connection: \"node 1 has a cluster secret, but node 2 has none`,
 		},
 		"another node's address": {
-			change:   func(a, b *Options) { a.Addresses = map[uint16]string{3: "2"} },
+			change:   func(a, b *Options) { a.Cluster.Peers = map[uint16][]string{3: {"2"}} },
 			dialer:   `node 3 closed the connection: \"node 1 expected node 3, but this is node 2: check the addresses`,
 			acceptor: "node 1 expected node 3, but this is node 2: check the addresses",
 		},
-		"unknown": {
-			change:   func(a, b *Options) { b.Addresses = map[uint16]string{7: "7"} },
-			dialer:   `node 2 closed the connection: \"node 1 is not in the configuration of node 2: give both the same list`,
-			acceptor: "node 1 is not in the configuration of this node: give both the same list",
+		"different clusters": {
+			change:   func(a, b *Options) { a.Cluster.ID, b.Cluster.ID = 1, 2 },
+			dialer:   `node 2 closed the connection: \"node 1 belongs to cluster 0000000000000001, and node 2 to cluster 0000000000000002: if one`,
+			acceptor: "node 1 belongs to cluster 0000000000000001, and this node to cluster 0000000000000002: if one of them should join",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -67,7 +67,7 @@ func TestNodesWithDifferentConfigurationsRefuseEachOther(t *testing.T) {
 				}
 				require.Equal(t, 1, refused, b.log.String())
 				require.Greater(t, f.dialed("2"), 50, "node 1 keeps trying")
-				require.Positive(t, a.lost(sorted(oa.Addresses)[0]))
+				require.Positive(t, a.lost(sorted(oa.Cluster.Peers)[0]))
 			})
 		})
 	}
@@ -78,6 +78,8 @@ func TestMalformedHandshakes(t *testing.T) {
 	hello := wire.PeerHello{Version: wire.PeerVersion, From: 1, To: 2, Nonce: make([]byte, 16)}
 	later := hello
 	later.Version = 9
+	nobody := hello
+	nobody.From = 0
 	twin := hello
 	twin.From = 2
 	challenge := wire.PeerChallenge{Version: 1, Node: 2, Nonce: make([]byte, 16)}
@@ -91,7 +93,8 @@ func TestMalformedHandshakes(t *testing.T) {
 		dial bool // test the dialer, not the acceptor
 	}{
 		"later hello":      {later.AppendTo(nil), "node 1 uses version 9 of the protocol between nodes, this node uses version 1", false},
-		"own number":       {twin.AppendTo(nil), "two nodes are configured as node 2", false},
+		"own number":       {twin.AppendTo(nil), "two nodes have the number of node 2", false},
+		"node 0":           {nobody.AppendTo(nil), "node numbers start at 1", false},
 		"malformed hello":  {[]byte{2, 0, 0, 0, 0x22, 1}, "malformed peer_hello", false},
 		"no proof":         {append(hello.AppendTo(nil), welcome...), "unexpected peer_welcome from node 1", false},
 		"malformed proof":  {append(hello.AppendTo(nil), 1, 0, 0, 0, 0x24), "malformed peer_proof", false},
@@ -111,7 +114,7 @@ func TestMalformedHandshakes(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				x, y := net.Pipe()
 				result := make(chan error, 1)
-				tr, err := New(Options{Self: 2, Addresses: map[uint16]string{1: "1"}, Dial: nowhere, Receive: func(uint16, wire.Frame) error { return nil }})
+				tr, err := New(Options{Self: 2, Cluster: Cluster{Peers: map[uint16][]string{1: {"1"}}}, Dial: nowhere, Receive: func(uint16, wire.Frame) error { return nil }})
 				require.NoError(t, err)
 				go func() {
 					if c.dial {

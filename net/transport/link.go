@@ -3,10 +3,12 @@ package transport
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"net"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -39,6 +41,7 @@ type link struct {
 	partial   queued                          // the rest of a frame that writeDirect has written in part; size 0: none
 	closed    bool
 	connected bool
+	address   string // of the last connection
 	lastError string
 	sent      uint64
 	sentBytes uint64
@@ -140,13 +143,13 @@ func (l *link) signal() {
 	}
 }
 
-// run keeps the link up until the transport is closed.
+// run keeps the link up until the peer is forgotten or the transport is closed.
 func (l *link) run() {
 	o := &l.t.o
 	wait := o.Backoff
-	for l.t.ctx.Err() == nil {
+	for l.peer.ctx.Err() == nil {
 		up, err := l.connect()
-		if l.t.ctx.Err() != nil {
+		if l.peer.ctx.Err() != nil {
 			return
 		}
 		l.disconnected(err)
@@ -157,7 +160,7 @@ func (l *link) run() {
 		pause := time.NewTimer(wait/2 + rand.N(wait/2+1))
 		select {
 		case <-pause.C:
-		case <-l.t.ctx.Done():
+		case <-l.peer.ctx.Done():
 			pause.Stop()
 		}
 		wait = min(2*wait, max(o.MaxBackoff, o.Backoff))
@@ -167,25 +170,15 @@ func (l *link) run() {
 // connect makes a connection and writes frames to it until it ends. It returns how long the connection lasted, and why
 // it ended.
 func (l *link) connect() (up time.Duration, err error) {
-	ctx, cancel := context.WithTimeout(l.t.ctx, l.t.o.DialTimeout)
-	conn, err := l.t.o.Dial(ctx, l.peer.address)
-	cancel()
+	conn, dec, err := l.dialAny()
 	if err != nil {
 		return 0, err
-	}
-	if !l.t.track(conn) {
-		return 0, ErrClosed
 	}
 	defer l.t.release(conn)
-	tune(conn)
-	dec, err := l.t.dialHandshake(conn, l.peer.id, l.priority)
-	if err != nil {
-		return 0, err
+	if !slices.Contains(l.t.addresses(l.peer), l.lastAddress()) {
+		return 0, fmt.Errorf("node %d has another address now", l.peer.id)
 	}
 	since := time.Now()
-	l.mu.Lock()
-	l.connected, l.conn, l.tryWrite = true, conn, TryWriter(conn)
-	l.mu.Unlock()
 
 	var readErr error
 	ended := make(chan struct{})
@@ -204,6 +197,63 @@ func (l *link) connect() (up time.Duration, err error) {
 		return up, readErr
 	}
 	return up, writeErr
+}
+
+// dialAny connects to the first address of the peer that works.
+func (l *link) dialAny() (net.Conn, *wire.Decoder, error) {
+	addresses := l.t.addresses(l.peer)
+	var errs []string
+	for _, address := range addresses {
+		conn, dec, err := l.dial(address)
+		if err == nil || len(addresses) == 1 || l.peer.ctx.Err() != nil {
+			return conn, dec, err
+		}
+		errs = append(errs, address+": "+explain(err, l.peer.id))
+	}
+	slices.Sort(errs) // so that the same causes give the same text
+	return nil, nil, errors.New(strings.Join(errs, "; "))
+}
+
+// dial connects to an address.
+func (l *link) dial(address string) (net.Conn, *wire.Decoder, error) {
+	if address == "" {
+		return nil, nil, fmt.Errorf("the address of node %d is unknown: set --listen or --advertise there", l.peer.id)
+	}
+	ctx, cancel := context.WithTimeout(l.peer.ctx, l.t.o.DialTimeout)
+	conn, err := l.t.o.Dial(ctx, address)
+	cancel()
+	if err != nil {
+		return nil, nil, err
+	}
+	if !l.t.track(conn) {
+		return nil, nil, ErrClosed
+	}
+	tune(conn)
+	dec, err := l.t.dialHandshake(conn, l.peer.id, l.priority)
+	if err != nil {
+		l.t.release(conn)
+		return nil, nil, err
+	}
+	l.mu.Lock()
+	l.connected, l.address, l.conn, l.tryWrite = true, address, conn, TryWriter(conn)
+	l.mu.Unlock()
+	return conn, dec, nil
+}
+
+// lastAddress returns the address of the last connection.
+func (l *link) lastAddress() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.address
+}
+
+// leaveUnless closes the connection unless it is to one of these addresses.
+func (l *link) leaveUnless(addresses []string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.conn != nil && !slices.Contains(addresses, l.address) {
+		_ = l.conn.Close() // then the link's goroutine reconnects
+	}
 }
 
 // awaitEnd waits until the acceptor closes the connection. An acceptor sends nothing after the handshake, except a
@@ -230,7 +280,7 @@ func (l *link) writeFrames(conn net.Conn, ended <-chan struct{}) error {
 				l.logUp()
 			case <-ended:
 				return nil
-			case <-l.t.ctx.Done():
+			case <-l.peer.ctx.Done():
 				return nil
 			}
 			continue
@@ -315,7 +365,7 @@ func (l *link) writeParts(conn net.Conn) error {
 func (l *link) logUp() {
 	if l.lastLogged != stateUp {
 		l.lastLogged = stateUp
-		l.t.o.Logger.Info("link is up", "node", l.peer.id, "priority", l.priority, "address", l.peer.address)
+		l.t.o.Logger.Info("link is up", "node", l.peer.id, "priority", l.priority, "address", l.lastAddress())
 	}
 }
 
@@ -328,7 +378,7 @@ func (l *link) disconnected(err error) {
 	l.mu.Unlock()
 	if l.lastLogged != text {
 		l.lastLogged = text
-		l.t.o.Logger.Warn("link is down", "node", l.peer.id, "priority", l.priority, "address", l.peer.address, "err", text)
+		l.t.o.Logger.Warn("link is down", "node", l.peer.id, "priority", l.priority, "address", l.t.addresses(l.peer)[0], "err", text)
 	}
 	l.peer.notifyUnreachable()
 }

@@ -160,7 +160,7 @@ func TestStalledPeer(t *testing.T) {
 				a := &node{}
 				f := newFabric(t)
 				o := f.options(a, 1, 2)
-				o.Addresses[2] = "2"
+				o.Cluster.Peers[2] = []string{"2"}
 				ends := make(chan struct{})
 				o.Dial = func(context.Context, string) (net.Conn, error) {
 					select {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"slices"
 	"sync"
@@ -53,10 +54,10 @@ var ErrClosed = errors.New("transport is closed")
 
 // Options configure a [Transport].
 type Options struct {
-	// Self is this node's number, not 0. Addresses has the addresses of all other nodes, in the format that Dial
-	// expects.
-	Self      uint16
-	Addresses map[uint16]string
+	// Self is this node's number, not 0.
+	Self uint16
+	// Cluster is what the node knows about its cluster at first. [Transport.SetCluster] changes it.
+	Cluster Cluster
 	// Secret is the cluster's secret, the same on all nodes. It should be random and have at least 16 bytes. Without a
 	// secret, any host can connect. The package documentation says what the secret does not protect.
 	Secret []byte
@@ -97,11 +98,7 @@ func (o *Options) Validate() error {
 		}
 	}
 	check(o.Self != 0, "Self is 0: must be this node's number")
-	for _, id := range sorted(o.Addresses) {
-		check(id != 0, "Addresses has an address for node 0: node numbers start at 1")
-		check(id != o.Self || id == 0, "Addresses has an address for node %d, which is this node", id)
-		check(o.Addresses[id] != "", "the address of node %d is empty", id)
-	}
+	errs = append(errs, o.Cluster.validate(o.Self))
 	check(o.Receive != nil, "Receive is required")
 	check(o.MaxQueueBytes >= 0, "MaxQueueBytes is %d: must be positive, or 0 for %d", o.MaxQueueBytes, DefaultMaxQueueBytes)
 	check(o.DialTimeout >= 0, "DialTimeout is %v: must be positive, or 0 for %v", o.DialTimeout, DefaultDialTimeout)
@@ -144,31 +141,24 @@ func sorted[V any](m map[uint16]V) []uint16 {
 // Transport connects a node to all other nodes of its cluster. Its methods may be called concurrently.
 type Transport struct {
 	o     Options
-	peers map[uint16]*peer
 	ctx   context.Context // cancelled by Close
 	end   context.CancelFunc
 	tasks sync.WaitGroup // all goroutines, and the calls of Serve
 
 	mu       sync.Mutex
 	closed   bool
+	cluster  Cluster
+	peers    map[uint16]*peer
 	conns    map[net.Conn]struct{} // all open connections, for Close
 	accepted uint64                // number of connections that Serve was given
 	refusals refusals
-}
-
-// peer is another node.
-type peer struct {
-	id          uint16
-	address     string
-	out         [wire.Priorities]*link
-	in          [wire.Priorities]incoming
-	unreachable chan struct{} // holds a token while a call of Unreachable is due
 }
 
 // incoming receives the frames of one priority from a peer.
 type incoming struct {
 	// Guarded by Transport.mu.
 	conn     net.Conn      // nil: not connected
+	address  string        // the address in its hello
 	seq      uint64        // the connection's number, in the order of the calls of Serve
 	replaced chan struct{} // closed when a newer connection replaces this one
 
@@ -184,23 +174,7 @@ func New(o Options) (*Transport, error) {
 	o.setDefaults()
 	t := &Transport{o: o, peers: map[uint16]*peer{}, conns: map[net.Conn]struct{}{}, refusals: refusals{}}
 	t.ctx, t.end = context.WithCancel(context.Background())
-	for id, address := range o.Addresses {
-		p := &peer{id: id, address: address, unreachable: make(chan struct{}, 1)}
-		for priority := range Priority(wire.Priorities) {
-			p.out[priority] = newLink(t, p, priority)
-			p.in[priority].receiving = make(chan struct{}, 1)
-		}
-		t.peers[id] = p
-	}
-	for _, p := range t.peers {
-		for _, l := range p.out {
-			t.tasks.Go(l.run)
-		}
-		if o.Unreachable != nil {
-			t.tasks.Go(func() { t.callUnreachable(p) })
-		}
-	}
-	return t, nil
+	return t, t.SetCluster(o.Cluster)
 }
 
 // Send queues a frame for a node and never blocks. Frames of the same priority are sent in the order of the calls. Send
@@ -211,7 +185,9 @@ func New(o Options) (*Transport, error) {
 // then done is called once, possibly before Send returns, unless it is nil. Send does not call done if it returns
 // false. done must return quickly and must not call the transport.
 func (t *Transport) Send(to uint16, priority Priority, frame net.Buffers, done func()) bool {
+	t.mu.Lock()
 	p := t.peers[to]
+	t.mu.Unlock()
 	if p == nil || priority >= wire.Priorities {
 		return false
 	}
@@ -225,13 +201,13 @@ func (t *Transport) callUnreachable(p *peer) {
 	for {
 		select {
 		case <-pause.C:
-		case <-t.ctx.Done():
+		case <-p.ctx.Done():
 			return
 		}
 		select {
 		case <-p.unreachable:
 			t.o.Unreachable(p.id)
-		case <-t.ctx.Done():
+		case <-p.ctx.Done():
 			return
 		}
 		pause.Reset(reportPause)
@@ -248,7 +224,8 @@ func (p *peer) notifyUnreachable() {
 
 // Link is the status of the connections with another node, in both directions.
 type Link struct {
-	Node    uint16
+	Node uint16
+	// Address is the one to which this node is connected, or else the first that it tries; empty if it knows none.
 	Address string
 	Urgent  ConnStatus
 	Bulk    ConnStatus
@@ -270,10 +247,17 @@ type ConnStatus struct {
 
 // Links returns the status of the links to all other nodes, ordered by node.
 func (t *Transport) Links() []Link {
-	links := make([]Link, 0, len(t.peers))
-	for _, id := range sorted(t.peers) {
-		p := t.peers[id]
-		links = append(links, Link{Node: id, Address: p.address, Urgent: t.status(p, Urgent), Bulk: t.status(p, Bulk)})
+	t.mu.Lock()
+	peers := maps.Clone(t.peers)
+	t.mu.Unlock()
+	links := make([]Link, 0, len(peers))
+	for _, id := range sorted(peers) {
+		p := peers[id]
+		l := Link{Node: id, Address: t.addresses(p)[0], Urgent: t.status(p, Urgent), Bulk: t.status(p, Bulk)}
+		if l.Urgent.Connected {
+			l.Address = p.out[Urgent].lastAddress()
+		}
+		links = append(links, l)
 	}
 	return links
 }
@@ -299,11 +283,6 @@ func (t *Transport) Close() {
 	}
 	t.mu.Unlock()
 	t.tasks.Wait()
-	for _, p := range t.peers {
-		for _, l := range p.out {
-			l.close()
-		}
-	}
 }
 
 // track registers a connection, so that Close closes it. If the transport is closed already, track closes the

@@ -135,7 +135,7 @@ func serve(t *Transport, conn net.Conn) error {
 func (f *fabric) options(n *node, self uint16, others ...uint16) Options {
 	n.unreachable = map[uint16]int{}
 	o := Options{
-		Self: self, Addresses: map[uint16]string{}, Dial: f.dial,
+		Self: self, Cluster: Cluster{Peers: map[uint16][]string{}}, Dial: f.dial,
 		Logger: slog.New(slog.NewTextHandler(&n.log, nil)),
 		Receive: func(from uint16, fr wire.Frame) error {
 			n.mu.Lock()
@@ -150,7 +150,7 @@ func (f *fabric) options(n *node, self uint16, others ...uint16) Options {
 		},
 	}
 	for _, id := range others {
-		o.Addresses[id] = fmt.Sprint(id)
+		o.Cluster.Peers[id] = []string{fmt.Sprint(id)}
 	}
 	return o
 }
@@ -274,12 +274,12 @@ func TestSendReturnsFalse(t *testing.T) {
 
 func TestValidate(t *testing.T) {
 	_, err := New(Options{
-		Self: 0, Addresses: map[uint16]string{0: "x", 2: ""}, MaxQueueBytes: -1, DialTimeout: -1, Backoff: -1, MaxBackoff: -1,
+		Self: 0, Cluster: Cluster{Peers: map[uint16][]string{0: {"x"}, 2: {""}}}, MaxQueueBytes: -1, DialTimeout: -1, Backoff: -1, MaxBackoff: -1,
 	})
-	for _, want := range []string{"Self is 0", "node 0", "address of node 2 is empty", "Receive", "MaxQueueBytes", "DialTimeout", "Backoff is", "MaxBackoff is"} {
+	for _, want := range []string{"Self is 0", "node 0", "an address of node 2 is empty", "Receive", "MaxQueueBytes", "DialTimeout", "Backoff is", "MaxBackoff is"} {
 		require.ErrorContains(t, err, want)
 	}
-	_, err = New(Options{Self: 1, Addresses: map[uint16]string{1: "x"}, Receive: func(uint16, wire.Frame) error { return nil }})
+	_, err = New(Options{Self: 1, Cluster: Cluster{Peers: map[uint16][]string{1: {"x"}}}, Receive: func(uint16, wire.Frame) error { return nil }})
 	require.ErrorContains(t, err, "node 1, which is this node")
 }
 
@@ -350,7 +350,7 @@ func overTCP(t *testing.T, receive func(from uint16, f wire.Frame)) (nodes [2]*T
 	for i := range nodes {
 		var err error
 		nodes[i], err = New(Options{
-			Self: uint16(1 + i), Addresses: map[uint16]string{uint16(2 - i): listeners[1-i].Addr().String()}, Secret: []byte("secret"),
+			Self: uint16(1 + i), Cluster: Cluster{Peers: map[uint16][]string{uint16(2 - i): {listeners[1-i].Addr().String()}}}, Secret: []byte("secret"),
 			Receive: func(from uint16, f wire.Frame) error {
 				receive(from, f)
 				return nil

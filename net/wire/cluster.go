@@ -31,28 +31,43 @@ type ChainResponse struct {
 	Chain       uint64 // a hash of it and all entries before
 }
 
-// RemoveRequest asks the leader of a cluster to remove a node from the membership. The response is a [RemoveResponse]
-// or an [Error].
+const (
+	// MaxNodes is the maximum number of nodes in a [RemoveRequest].
+	MaxNodes = 31
+
+	// MaxAddress is the maximum length of a node's address in bytes: the longest host name, and a port.
+	MaxAddress = 253 + 6
+)
+
+// RemoveRequest asks the leader of a cluster to remove nodes from the membership, all in one step. The response is a
+// [RemoveResponse] or an [Error].
 type RemoveRequest struct {
-	Log  LogID
-	Node uint16
+	Log   LogID
+	Nodes []uint16 // 1 to [MaxNodes]
 }
 
 // RemoveResponse answers a [RemoveRequest]: the change has started. The status shows when it is complete.
 type RemoveResponse struct{}
 
-// AllowRequest asks the leader of a cluster to let a new node join. The response is an [AllowResponse] or an [Error].
-type AllowRequest struct {
+// AddNodeRequest asks the leader of a cluster, or a single server, to let a new node join, or to change the address of
+// a node. The response is an [AddNodeResponse] or an [Error].
+type AddNodeRequest struct {
 	Log  LogID
 	Node uint16
+	// Address is the host:port at which other nodes and clients reach the node: UTF-8, at most [MaxAddress] bytes.
+	Address string
+	// Leader is the host:port at which the client has reached the server. A server that has no address yet takes it as
+	// its own. It has the same limits as Address.
+	Leader string
 }
 
-// AllowResponse answers an [AllowRequest]: the node may join until the leader changes.
-type AllowResponse struct{}
+// AddNodeResponse answers an [AddNodeRequest]: the node may join. The status shows when it has.
+type AddNodeResponse struct{}
 
 // AppendTo appends the frame to dst and returns the longer slice.
 func (m TransferRequest) AppendTo(dst []byte) []byte {
-	return appendNodeRequest(dst, TypeTransferRequest, m.Log, m.Node)
+	dst = binary.LittleEndian.AppendUint32(appendHeader(dst, TypeTransferRequest, 4+2), uint32(m.Log))
+	return binary.LittleEndian.AppendUint16(dst, m.Node)
 }
 
 // AppendTo appends the frame to dst and returns the longer slice.
@@ -77,38 +92,40 @@ func (m ChainResponse) AppendTo(dst []byte) []byte {
 
 // AppendTo appends the frame to dst and returns the longer slice.
 func (m RemoveRequest) AppendTo(dst []byte) []byte {
-	return appendNodeRequest(dst, TypeRemoveRequest, m.Log, m.Node)
+	dst = binary.LittleEndian.AppendUint32(appendHeader(dst, TypeRemoveRequest, 4+4+2*len(m.Nodes)), uint32(m.Log))
+	dst = binary.LittleEndian.AppendUint32(dst, uint32(len(m.Nodes)))
+	for _, n := range m.Nodes {
+		dst = binary.LittleEndian.AppendUint16(dst, n)
+	}
+	return dst
 }
 
 // AppendTo appends the frame to dst and returns the longer slice.
 func (RemoveResponse) AppendTo(dst []byte) []byte { return appendHeader(dst, TypeRemoveResponse, 0) }
 
 // AppendTo appends the frame to dst and returns the longer slice.
-func (m AllowRequest) AppendTo(dst []byte) []byte {
-	return appendNodeRequest(dst, TypeAllowRequest, m.Log, m.Node)
+func (m AddNodeRequest) AppendTo(dst []byte) []byte {
+	dst = appendHeader(dst, TypeAddNodeRequest, 4+2+2*lengthSize+len(m.Address)+len(m.Leader))
+	dst = binary.LittleEndian.AppendUint16(binary.LittleEndian.AppendUint32(dst, uint32(m.Log)), m.Node)
+	return appendBytes(appendBytes(dst, []byte(m.Address)), []byte(m.Leader))
 }
 
 // AppendTo appends the frame to dst and returns the longer slice.
-func (AllowResponse) AppendTo(dst []byte) []byte { return appendHeader(dst, TypeAllowResponse, 0) }
-
-// appendNodeRequest appends the frame of a request that has a log and a node.
-func appendNodeRequest(dst []byte, t Type, log LogID, node uint16) []byte {
-	dst = binary.LittleEndian.AppendUint32(appendHeader(dst, t, 4+2), uint32(log))
-	return binary.LittleEndian.AppendUint16(dst, node)
-}
+func (AddNodeResponse) AppendTo(dst []byte) []byte { return appendHeader(dst, TypeAddNodeResponse, 0) }
 
 // ParseTransferRequest parses the payload of a frame of [TypeTransferRequest]. The error is a
 // [*MalformedError].
 func ParseTransferRequest(payload []byte) (TransferRequest, error) {
-	log, node, err := parseNodeRequest(TypeTransferRequest, payload)
-	return TransferRequest{log, node}, err
+	p := parser{t: TypeTransferRequest, b: payload}
+	m := TransferRequest{Log: LogID(p.uint32("log")), Node: p.uint16("node")}
+	return m, p.end()
 }
 
 // ParseTransferResponse parses the payload of a frame of [TypeTransferResponse]. The error is
 // a [*MalformedError].
 func ParseTransferResponse(payload []byte) (TransferResponse, error) {
 	p := parser{t: TypeTransferResponse, b: payload}
-	m := TransferResponse{p.node()}
+	m := TransferResponse{p.uint16("node")}
 	return m, p.end()
 }
 
@@ -132,8 +149,13 @@ func ParseChainResponse(payload []byte) (ChainResponse, error) {
 // ParseRemoveRequest parses the payload of a frame of [TypeRemoveRequest]. The error is a
 // [*MalformedError].
 func ParseRemoveRequest(payload []byte) (RemoveRequest, error) {
-	log, node, err := parseNodeRequest(TypeRemoveRequest, payload)
-	return RemoveRequest{log, node}, err
+	p := parser{t: TypeRemoveRequest, b: payload}
+	m := RemoveRequest{Log: LogID(p.uint32("log"))}
+	m.Nodes = make([]uint16, p.count("nodes", 1, MaxNodes, 2))
+	for i := range m.Nodes {
+		m.Nodes[i] = p.uint16("node")
+	}
+	return m, p.end()
 }
 
 // ParseRemoveResponse parses the payload of a frame of [TypeRemoveResponse], which is empty.
@@ -142,30 +164,17 @@ func ParseRemoveResponse(payload []byte) (RemoveResponse, error) {
 	return RemoveResponse{}, checkEnd(TypeRemoveResponse, payload)
 }
 
-// ParseAllowRequest parses the payload of a frame of [TypeAllowRequest]. The error is a
+// ParseAddNodeRequest parses the payload of a frame of [TypeAddNodeRequest]. The error is a
 // [*MalformedError].
-func ParseAllowRequest(payload []byte) (AllowRequest, error) {
-	log, node, err := parseNodeRequest(TypeAllowRequest, payload)
-	return AllowRequest{log, node}, err
+func ParseAddNodeRequest(payload []byte) (AddNodeRequest, error) {
+	p := parser{t: TypeAddNodeRequest, b: payload}
+	m := AddNodeRequest{Log: LogID(p.uint32("log")), Node: p.uint16("node")}
+	m.Address, m.Leader = p.text("address", MaxAddress), p.text("leader's address", MaxAddress)
+	return m, p.end()
 }
 
-// ParseAllowResponse parses the payload of a frame of [TypeAllowResponse], which is empty. The
+// ParseAddNodeResponse parses the payload of a frame of [TypeAddNodeResponse], which is empty. The
 // error is a [*MalformedError].
-func ParseAllowResponse(payload []byte) (AllowResponse, error) {
-	return AllowResponse{}, checkEnd(TypeAllowResponse, payload)
-}
-
-// parseNodeRequest parses a request that has a log and a node.
-func parseNodeRequest(t Type, payload []byte) (LogID, uint16, error) {
-	p := parser{t: t, b: payload}
-	log, node := LogID(p.uint32("log")), p.node()
-	return log, node, p.end()
-}
-
-// node parses a node number.
-func (p *parser) node() uint16 {
-	if b := p.take(2, "node"); b != nil {
-		return binary.LittleEndian.Uint16(b)
-	}
-	return 0
+func ParseAddNodeResponse(payload []byte) (AddNodeResponse, error) {
+	return AddNodeResponse{}, checkEnd(TypeAddNodeResponse, payload)
 }

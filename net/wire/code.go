@@ -11,7 +11,7 @@ const (
 	CodeUnknown Code = 0x00
 	// CodeInvalidOffset is for an offset beyond the end of the log, or before its first record.
 	CodeInvalidOffset Code = 0x01
-	// CodeRecordNotFound is for an offset within the log that has no record.
+	// CodeRecordNotFound is for an offset within the log that has no record: compaction has removed it.
 	CodeRecordNotFound Code = 0x02
 	// CodeIOError is for a failure of the server's disk.
 	CodeIOError Code = 0x03
@@ -50,7 +50,7 @@ const (
 	CodeUnknownTopic Code = 0x16
 	// CodeTopicExists is for a new topic whose name is taken.
 	CodeTopicExists Code = 0x17
-	// CodeInvalidTopic is for a topic with an invalid name or number of partitions.
+	// CodeInvalidTopic is for a topic with an invalid name, number of partitions, or setting.
 	CodeInvalidTopic Code = 0x18
 )
 

@@ -50,7 +50,7 @@ type FetchedPartition struct {
 	// Seed is the seed in the segment's header, for [FormatEntries]. The checksums of the entries' headers start with it.
 	Seed uint32
 	// Data has the records, in Format. The first entry or batch may start before the requested offset. Data is empty if
-	// the partition ends at that offset.
+	// the partition has no record from that offset up to End: it ends there, or its last records were removed.
 	Data []byte
 }
 
@@ -66,6 +66,8 @@ const (
 	FormatEntries Format = 1
 	// FormatBatches means Kafka record batches of the partition, each with its whole header.
 	FormatBatches Format = 2
+	// FormatCleaned is FormatEntries for a segment from which retention or compaction has removed entries or records.
+	FormatCleaned Format = 3
 )
 
 // Sizes of the fixed parts of payloads and of their elements.

@@ -99,10 +99,10 @@ const (
 	TypeRemoveRequest Type = 0x42
 	// TypeRemoveResponse marks a [RemoveResponse].
 	TypeRemoveResponse Type = 0x43
-	// TypeAllowRequest marks an [AllowRequest].
-	TypeAllowRequest Type = 0x44
-	// TypeAllowResponse marks an [AllowResponse].
-	TypeAllowResponse Type = 0x45
+	// TypeAddNodeRequest marks an [AddNodeRequest].
+	TypeAddNodeRequest Type = 0x44
+	// TypeAddNodeResponse marks an [AddNodeResponse].
+	TypeAddNodeResponse Type = 0x45
 	// TypePartitionAppendRequest marks a [PartitionAppendRequest].
 	TypePartitionAppendRequest Type = 0x46
 	// TypePartitionReadRequest marks a [PartitionReadRequest].
@@ -115,6 +115,18 @@ const (
 	TypeTopicsRequest Type = 0x4A
 	// TypeTopicsResponse marks a [TopicsResponse].
 	TypeTopicsResponse Type = 0x4B
+	// TypeTrimRequest marks a [TrimRequest].
+	TypeTrimRequest Type = 0x4C
+	// TypeTrimResponse marks a [TrimResponse].
+	TypeTrimResponse Type = 0x4D
+	// TypeSnapshotRequest marks a [SnapshotRequest].
+	TypeSnapshotRequest Type = 0x4E
+	// TypeSnapshotResponse marks a [SnapshotResponse].
+	TypeSnapshotResponse Type = 0x4F
+	// TypeSnapshotReadRequest marks a [SnapshotReadRequest].
+	TypeSnapshotReadRequest Type = 0x50
+	// TypeSnapshotReadResponse marks a [SnapshotReadResponse].
+	TypeSnapshotReadResponse Type = 0x51
 	// TypeRefusal marks a [Refusal].
 	TypeRefusal Type = 0xFE
 	// TypeError marks an [Error].
@@ -154,14 +166,20 @@ var typeNames = map[Type]string{
 	TypeChainResponse:          "chain_response",
 	TypeRemoveRequest:          "remove_request",
 	TypeRemoveResponse:         "remove_response",
-	TypeAllowRequest:           "allow_request",
-	TypeAllowResponse:          "allow_response",
+	TypeAddNodeRequest:         "add_node_request",
+	TypeAddNodeResponse:        "add_node_response",
 	TypePartitionAppendRequest: "partition_append_request",
 	TypePartitionReadRequest:   "partition_read_request",
 	TypeTopicChangeRequest:     "topic_change_request",
 	TypeTopicChangeResponse:    "topic_change_response",
 	TypeTopicsRequest:          "topics_request",
 	TypeTopicsResponse:         "topics_response",
+	TypeTrimRequest:            "trim_request",
+	TypeTrimResponse:           "trim_response",
+	TypeSnapshotRequest:        "snapshot_request",
+	TypeSnapshotResponse:       "snapshot_response",
+	TypeSnapshotReadRequest:    "snapshot_read_request",
+	TypeSnapshotReadResponse:   "snapshot_read_response",
 	TypeRefusal:                "refusal",
 	TypeError:                  "error",
 }

@@ -64,15 +64,27 @@ var golden = map[string]any{
 	"partition_append_request_null_key": PartitionAppendRequest{Partition: 4, Value: []byte("value")},
 	"partition_read_request":            PartitionReadRequest{Partition: 4, Offset: 5},
 	"topic_change_request": TopicChangeRequest{Changes: []TopicChange{
-		{Op: CreateTopic, Partitions: 4, Name: "orders"}, {Op: DeleteTopic, Name: "old"}, {Op: GrowTopic, Partitions: 8, Name: "events"},
+		{Op: CreateTopic, Partitions: 4, Name: "orders", Settings: []SettingChange{{"retention.ms", "60000"}}}, {Op: DeleteTopic, Name: "old"},
+		{Op: GrowTopic, Partitions: 8, Name: "events"}, {Op: AlterTopic, Name: "logs", Settings: []SettingChange{{"retention.ms", ""}}},
 	}},
 	"topic_change_response": TopicChangeResponse{[]*Error{nil, {Code: CodeTopicExists, Message: "topic exists"}}},
 	"topics_request":        TopicsRequest{Usage: true, Names: []string{"orders", "lost"}},
 	"topics_request_after":  TopicsRequest{Names: []string{}, After: "events"},
 	"topics_response": TopicsResponse{Topics: []Topic{
-		{Name: "orders", Partitions: []TopicPartition{{Number: 4, First: 2, End: 9, Bytes: 700}, {Number: 5}}}, {Name: "lost", Partitions: []TopicPartition{}},
+		{Name: "orders", Partitions: []TopicPartition{{Number: 4, First: 2, End: 9, Bytes: 700}, {Number: 5}},
+			Settings: []Setting{{"retention.ms", "60000", true}, {"retention.bytes", "-1", false}}},
+		{Name: "lost", Partitions: []TopicPartition{}},
 	}},
 	"topics_response_more": TopicsResponse{More: true, Topics: []Topic{}},
+	"trim_request":         TrimRequest{Partition: 4, Before: 7},
+	"trim_response":        TrimResponse{First: 7},
+
+	"snapshot_request": SnapshotRequest{},
+	"snapshot_response": SnapshotResponse{End: 9, Files: []SnapshotFile{
+		{Name: "00000000000000000001.log", Size: 66048, ID: 0x0123456789abcdef}, {Name: "state", Size: 8704},
+	}},
+	"snapshot_read_request":  SnapshotReadRequest{File: 1, Offset: 4096, Length: 8},
+	"snapshot_read_response": SnapshotReadResponse{Data: []byte("contents")},
 
 	"peer_hello":          peerHello,
 	"peer_hello_bulk":     PeerHello{Version: 1, From: 1, To: 0xFFFE, Priority: PriorityBulk, Nonce: count(0, 32)},
@@ -86,10 +98,10 @@ var golden = map[string]any{
 	"transfer_response": TransferResponse{Node: 2},
 	"chain_request":     ChainRequest{Offset: 5},
 	"chain_response":    ChainResponse{Index: 4, Term: 2, First: 3, Next: 7, Chain: 0x0123456789abcdef},
-	"remove_request":    RemoveRequest{Node: 3},
+	"remove_request":    RemoveRequest{Nodes: []uint16{3, 4}},
 	"remove_response":   RemoveResponse{},
-	"allow_request":     AllowRequest{Node: 4},
-	"allow_response":    AllowResponse{},
+	"add_node_request":  AddNodeRequest{Node: 4, Address: "10.0.0.4:9001", Leader: "10.0.0.1:9001"},
+	"add_node_response": AddNodeResponse{},
 }
 
 func TestGoldenFilesEncodeAndDecode(t *testing.T) {
@@ -208,10 +220,10 @@ func parse(f Frame) (any, error) {
 		return ParseRemoveRequest(f.Payload)
 	case TypeRemoveResponse:
 		return ParseRemoveResponse(f.Payload)
-	case TypeAllowRequest:
-		return ParseAllowRequest(f.Payload)
-	case TypeAllowResponse:
-		return ParseAllowResponse(f.Payload)
+	case TypeAddNodeRequest:
+		return ParseAddNodeRequest(f.Payload)
+	case TypeAddNodeResponse:
+		return ParseAddNodeResponse(f.Payload)
 	case TypePartitionAppendRequest:
 		return ParsePartitionAppendRequest(f.Payload)
 	case TypePartitionReadRequest:
@@ -224,6 +236,18 @@ func parse(f Frame) (any, error) {
 		return ParseTopicsRequest(f.Payload)
 	case TypeTopicsResponse:
 		return ParseTopicsResponse(f.Payload)
+	case TypeTrimRequest:
+		return ParseTrimRequest(f.Payload)
+	case TypeTrimResponse:
+		return ParseTrimResponse(f.Payload)
+	case TypeSnapshotRequest:
+		return ParseSnapshotRequest(f.Payload)
+	case TypeSnapshotResponse:
+		return ParseSnapshotResponse(f.Payload)
+	case TypeSnapshotReadRequest:
+		return ParseSnapshotReadRequest(f.Payload)
+	case TypeSnapshotReadResponse:
+		return ParseSnapshotReadResponse(f.Payload)
 	case TypeRefusal:
 		return ParseRefusal(f.Payload)
 	case TypeError:

@@ -59,6 +59,11 @@ type PeerHello struct {
 	Version  uint32 // PeerVersion
 	From, To uint16 // the numbers of the dialing node and of the node that it wants to reach
 	Priority Priority
+	// Cluster is the id of the dialer's cluster, or 0 if it is in none yet.
+	Cluster uint64
+	// Address is the host:port at which other nodes reach the dialer, or empty if it does not know: UTF-8, at most
+	// [MaxAddress] bytes.
+	Address string
 	// Nonce has [MinNonce] to [MaxNonce] random bytes, and is never reused.
 	Nonce []byte
 }
@@ -84,11 +89,12 @@ type PeerWelcome struct{}
 
 // AppendTo appends the frame to dst and returns the longer slice. The nonce must have a valid length.
 func (m PeerHello) AppendTo(dst []byte) []byte {
-	dst = appendHeader(dst, TypePeerHello, 4+2+2+1+lengthSize+len(m.Nonce))
+	dst = appendHeader(dst, TypePeerHello, 4+2+2+1+8+2*lengthSize+len(m.Address)+len(m.Nonce))
 	dst = binary.LittleEndian.AppendUint32(dst, m.Version)
 	dst = binary.LittleEndian.AppendUint16(dst, m.From)
 	dst = binary.LittleEndian.AppendUint16(dst, m.To)
-	return appendBytes(append(dst, byte(m.Priority)), m.Nonce)
+	dst = binary.LittleEndian.AppendUint64(append(dst, byte(m.Priority)), m.Cluster)
+	return appendBytes(appendBytes(dst, []byte(m.Address)), m.Nonce)
 }
 
 // AppendTo appends the frame to dst and returns the longer slice. Nonce and proof must have valid lengths.
@@ -115,7 +121,7 @@ func ParsePeerHello(payload []byte) (PeerHello, error) {
 	if m.Priority >= Priorities {
 		p.fail(fmt.Sprintf("priority is %d: must be 0 or 1", m.Priority))
 	}
-	m.Nonce = p.nonce()
+	m.Cluster, m.Address, m.Nonce = p.uint64("cluster"), p.text("address", MaxAddress), p.nonce()
 	return m, p.end()
 }
 
@@ -178,7 +184,8 @@ func PeerProofs(secret []byte, hello PeerHello, challenge PeerChallenge) (dialer
 	fields = binary.LittleEndian.AppendUint32(fields, challenge.Version)
 	fields = binary.LittleEndian.AppendUint16(fields, hello.From)
 	fields = binary.LittleEndian.AppendUint16(fields, hello.To)
-	fields = append(fields, byte(hello.Priority))
+	fields = binary.LittleEndian.AppendUint64(append(fields, byte(hello.Priority)), hello.Cluster)
+	fields = appendBytes(fields, []byte(hello.Address))
 	fields = appendBytes(appendBytes(fields, hello.Nonce), challenge.Nonce)
 	prove := func(role string) []byte {
 		h := hmac.New(sha256.New, secret)

@@ -13,9 +13,9 @@ import (
 const peerSecret = "the cluster's secret"
 
 var (
-	peerHello     = PeerHello{Version: 1, From: 1, To: 2, Priority: PriorityUrgent, Nonce: count(0, 16)}
-	peerChallenge = PeerChallenge{Version: 1, Node: 2, Nonce: count(0x10, 16), Proof: unhex("56ead1f1bf0f2384a4f7199443cc5c60d421095af64eea11c5d841781f0656fb")}
-	peerProof     = PeerProof{Proof: unhex("26da8ffeb3ad7d93939059ef48740519b4da475072b071f5818ebd1dbca9fb7a")}
+	peerHello     = PeerHello{Version: 1, From: 1, To: 2, Priority: PriorityUrgent, Cluster: 0x1122334455667788, Address: "10.0.0.1:9001", Nonce: count(0, 16)}
+	peerChallenge = PeerChallenge{Version: 1, Node: 2, Nonce: count(0x10, 16), Proof: unhex("642ff8e4e911dcb3251432efe8fba7fccfdb83e684da97f2991ceff2ee1aff0e")}
+	peerProof     = PeerProof{Proof: unhex("453b1a5b9ada03af4e8a81e38a66874a279d8ca9d0a37e7429fbbd9b7a93661e")}
 )
 
 // count returns n bytes with ascending values.
@@ -47,6 +47,8 @@ func TestPeerProofs(t *testing.T) {
 		"from":               func(_ *string, h *PeerHello, _ *PeerChallenge) { h.From = 3 },
 		"to":                 func(_ *string, h *PeerHello, _ *PeerChallenge) { h.To = 3 },
 		"priority":           func(_ *string, h *PeerHello, _ *PeerChallenge) { h.Priority = PriorityBulk },
+		"cluster":            func(_ *string, h *PeerHello, _ *PeerChallenge) { h.Cluster++ },
+		"address":            func(_ *string, h *PeerHello, _ *PeerChallenge) { h.Address = "10.0.0.2:9001" },
 		"dialer's nonce":     func(_ *string, h *PeerHello, _ *PeerChallenge) { h.Nonce = count(1, 16) },
 		"longer nonce":       func(_ *string, h *PeerHello, c *PeerChallenge) { h.Nonce, c.Nonce = count(0, 17), c.Nonce[1:] },
 		"acceptor's nonce":   func(_ *string, _ *PeerHello, c *PeerChallenge) { c.Nonce = count(1, 16) },

@@ -5,8 +5,8 @@ import "encoding/json"
 // Status is the state of a server, its log and its cluster: the JSON of a [StatusResponse]. Later versions may add
 // fields, but not change existing ones.
 type Status struct {
-	// Role is "standalone" for a single server. For a node of a cluster, it is "leader", "follower", "candidate",
-	// "joining", "waiting", "removed", or "stopped" if the node has failed or is stopping.
+	// Role is "standalone" for the only node of a cluster, such as a single server. Otherwise, it is "leader",
+	// "follower", "candidate", "joining", "waiting", "removed", or "stopped" if the node has failed or is stopping.
 	Role     string  `json:"role"`
 	Version  string  `json:"version"`
 	Storage  string  `json:"storage_version"`
@@ -18,17 +18,24 @@ type Status struct {
 
 	// FirstOffset is the first offset in the log. CommittedOffset is the end offset for readers. EndOffset is the
 	// offset that the next record will get. In a cluster, records between the last two are not committed yet.
-	FirstOffset     uint64 `json:"first_offset"`
-	CommittedOffset uint64 `json:"committed_offset"`
-	EndOffset       uint64 `json:"end_offset"`
-	LastIndex       uint64 `json:"last_index"`
-	DurableIndex    uint64 `json:"durable_index"`
-	Segments        int    `json:"segments"`
-	FileBytes       int64  `json:"file_bytes"`
+	FirstOffset uint64 `json:"first_offset"`
+	// FirstChainOffset is the first offset that a [ChainRequest] can ask for. Entries before it may have been removed.
+	FirstChainOffset uint64 `json:"first_chain_offset"`
+	CommittedOffset  uint64 `json:"committed_offset"`
+	EndOffset        uint64 `json:"end_offset"`
+	LastIndex        uint64 `json:"last_index"`
+	DurableIndex     uint64 `json:"durable_index"`
+	Segments         int    `json:"segments"`
+	FileBytes        int64  `json:"file_bytes"`
+	// LiveBytes is the size of the batches that readers can read. DeadBytes is the size of removed batches that still
+	// take disk space.
+	LiveBytes int64 `json:"live_bytes"`
+	DeadBytes int64 `json:"dead_bytes"`
 	// Failed is the error because of which the log accepts no appends until the server is restarted; empty if there is
 	// none.
 	Failed string `json:"failed,omitempty"`
 
+	Host   HostStatus   `json:"host"`
 	Topics TopicsStatus `json:"topics"`
 
 	Connections    int `json:"connections"`
@@ -37,8 +44,20 @@ type Status struct {
 	// Warnings are problems that need the attention of an operator, with what to do.
 	Warnings []string `json:"warnings,omitempty"`
 
-	// Cluster is the state of the cluster, as this node knows it; nil for a single server.
+	// Cluster is the state of the cluster, as this node knows it. A single server is a cluster with one node.
 	Cluster *ClusterStatus `json:"cluster,omitempty"`
+}
+
+// HostStatus describes the machine of a server, and settings that should be equal on all nodes.
+type HostStatus struct {
+	Now int64 `json:"now"` // Unix time in milliseconds
+	// FreeBytes and DiskBytes are the free space and the size of the disk with the log; 0: unknown.
+	FreeBytes int64 `json:"free_bytes"`
+	DiskBytes int64 `json:"disk_bytes"`
+	// MaxFiles is the number of files and connections that the server may open; 0: unknown.
+	MaxFiles uint64 `json:"max_files"`
+	// Settings has flags of the server by their names.
+	Settings map[string]string `json:"settings,omitempty"`
 }
 
 // TopicsStatus says which topics there are, and which of them are busy.
@@ -68,7 +87,7 @@ type ClusterStatus struct {
 	// Node is the number of this node. Incarnation, 12 hexadecimal digits, changes when the node may have lost data.
 	Node        uint16 `json:"node"`
 	Incarnation string `json:"incarnation,omitempty"`
-	Address     string `json:"address"` // host:port
+	Address     string `json:"address"` // host:port, or empty if a single server does not know it
 	Term        uint64 `json:"term"`
 	// Leader is the number of the leader, or 0 if it is unknown. LeaderAddress is its host:port, or empty.
 	Leader        uint16 `json:"leader"`
@@ -82,7 +101,7 @@ type ClusterStatus struct {
 	Changing bool `json:"changing,omitempty"`
 	// Missing has the nodes that the first start of the cluster is waiting for.
 	Missing []uint16 `json:"missing,omitempty"`
-	// Nodes are the nodes in cluster.conf.
+	// Nodes are the nodes of the cluster, members or not.
 	Nodes []NodeStatus `json:"nodes,omitempty"`
 	// Replicas are the other members. Only the leader reports them.
 	Replicas []ReplicaStatus `json:"replicas,omitempty"`
@@ -97,7 +116,7 @@ type ClusterStatus struct {
 	Repaired uint64 `json:"repaired,omitempty"`
 }
 
-// NodeStatus is the state of a node in cluster.conf.
+// NodeStatus is the state of a node of the cluster.
 type NodeStatus struct {
 	Node    uint16 `json:"node"`
 	Address string `json:"address"` // host:port
@@ -111,7 +130,7 @@ type NodeStatus struct {
 type ReplicaStatus struct {
 	Node        uint16 `json:"node"`
 	Incarnation string `json:"incarnation"`
-	Address     string `json:"address,omitempty"` // host:port, or empty if the node is not in cluster.conf
+	Address     string `json:"address,omitempty"` // host:port, or empty if it is unknown
 	// Kind is "voter" or "learner". A learner becomes a voter when it has caught up.
 	Kind string `json:"kind"`
 	// InSync reports that the member has reported recently and that its lag is small.

@@ -13,12 +13,18 @@ const (
 	// MaxTopics is the maximum number of changes in a [TopicChangeRequest], and of names in a [TopicsRequest].
 	MaxTopics = 10_000
 
+	// MaxSettings is the maximum number of settings in a [TopicChange].
+	MaxSettings = 32
+
+	// MaxSettingText is the maximum length of the name and of the value of a setting, in bytes.
+	MaxSettingText = 100
+
 	// MaxPartMessage is the maximum length in bytes of the message of an error that concerns only a part of a request.
 	MaxPartMessage = 1000
 )
 
-// TopicChangeRequest creates, deletes and grows topics. Each change succeeds or fails independently of the others. The
-// response is a [TopicChangeResponse] or an [Error].
+// TopicChangeRequest creates, deletes and changes topics. Each change succeeds or fails independently of the others.
+// The response is a [TopicChangeResponse] or an [Error].
 type TopicChangeRequest struct {
 	Log LogID
 	// Changes has 1 to [MaxTopics] changes, at most one for each topic.
@@ -28,9 +34,19 @@ type TopicChangeRequest struct {
 // TopicChange is a change of one topic.
 type TopicChange struct {
 	Op TopicOp
-	// Partitions is the number of partitions that the topic will have; 0 for [DeleteTopic].
+	// Partitions is the number of partitions that the topic will have; 0 for [DeleteTopic] and [AlterTopic].
 	Partitions uint32
 	Name       string // UTF-8, at most [MaxTopicName] bytes
+	// Settings are settings of the topic, at most [MaxSettings]. [AlterTopic] leaves the other settings as they are.
+	// Empty for [DeleteTopic] and [GrowTopic].
+	Settings []SettingChange
+}
+
+// SettingChange is a change of one setting of a topic.
+type SettingChange struct {
+	Name string // Kafka's name, such as "retention.ms": UTF-8, at most [MaxSettingText] bytes
+	// Value is the new value: UTF-8, at most [MaxSettingText] bytes. "" means that the topic uses the server's default.
+	Value string
 }
 
 // TopicOp says what a [TopicChange] does.
@@ -44,6 +60,8 @@ const (
 	DeleteTopic TopicOp = 2
 	// GrowTopic adds partitions to a topic.
 	GrowTopic TopicOp = 3
+	// AlterTopic changes settings of a topic.
+	AlterTopic TopicOp = 4
 )
 
 // TopicChangeResponse answers a [TopicChangeRequest].
@@ -56,7 +74,7 @@ type TopicChangeResponse struct {
 // TopicsRequest asks for the partitions of topics. The response is a [TopicsResponse] or an [Error].
 type TopicsRequest struct {
 	Log LogID
-	// Usage asks for the offsets and the size of each partition.
+	// Usage asks for the settings of each topic, and for the offsets and the size of each partition.
 	Usage bool
 	// Names has the wanted topics, at most [MaxTopics]. If it is empty, the response has the topics whose names are
 	// greater than After, in the order of their bytes.
@@ -77,6 +95,15 @@ type Topic struct {
 	Name string
 	// Partitions are in the order in which keys are assigned to them. Empty if the topic does not exist.
 	Partitions []TopicPartition
+	// Settings are all settings of the topic. Empty if the topic does not exist, or the request does not have Usage.
+	Settings []Setting
+}
+
+// Setting is a setting of a [Topic].
+type Setting struct {
+	Name  string // Kafka's name, such as "retention.ms"
+	Value string
+	Own   bool // the topic has this value itself; otherwise it is the server's default
 }
 
 // TopicPartition is a partition of a [Topic]. All fields except Number are 0 unless the request has Usage.
@@ -86,15 +113,29 @@ type TopicPartition struct {
 	Bytes      uint64 // length of all batches that were ever appended to it
 }
 
+// TrimRequest removes the records of a partition before an offset. The response is a [TrimResponse] or an [Error].
+type TrimRequest struct {
+	Log       LogID
+	Partition uint32
+	Before    uint64 // at most the end offset
+}
+
+// TrimResponse answers a [TrimRequest].
+type TrimResponse struct {
+	First uint64 // the first offset of the partition; above Before if older records had been removed already
+}
+
 // Sizes of the fixed parts of payloads and of their elements.
 const (
-	topicChangeFixed    = 1 + 4 + lengthSize
-	topicFixed          = lengthSize + countSize
+	topicChangeFixed    = 1 + 4 + lengthSize + countSize
+	settingChangeFixed  = 2 * lengthSize
+	topicFixed          = lengthSize + 2*countSize
+	settingFixed        = 2*lengthSize + 1
 	topicPartitionFixed = 4 + 8 + 8 + 8
 	partErrorFixed      = codeSize + lengthSize
 )
 
-// AppendTo appends the frame to dst and returns the longer slice. It truncates long names.
+// AppendTo appends the frame to dst and returns the longer slice. It truncates long names and values.
 func (m TopicChangeRequest) AppendTo(dst []byte) []byte {
 	start := len(dst)
 	dst = binary.LittleEndian.AppendUint32(appendHeader(dst, TypeTopicChangeRequest, 0), uint32(m.Log))
@@ -103,6 +144,15 @@ func (m TopicChangeRequest) AppendTo(dst []byte) []byte {
 		c := &m.Changes[i]
 		dst = binary.LittleEndian.AppendUint32(append(dst, byte(c.Op)), c.Partitions)
 		dst = appendBytes(dst, []byte(truncateText(c.Name, MaxTopicName)))
+		dst = binary.LittleEndian.AppendUint32(dst, uint32(len(c.Settings)))
+		for _, s := range c.Settings {
+			dst = appendBytes(dst, []byte(truncateText(s.Name, MaxSettingText)))
+			if s.Value == "" {
+				dst = binary.LittleEndian.AppendUint32(dst, ^uint32(0))
+			} else {
+				dst = appendBytes(dst, []byte(truncateText(s.Value, MaxSettingText)))
+			}
+		}
 	}
 	return setLength(dst, start)
 }
@@ -130,7 +180,13 @@ func (m TopicsRequest) AppendTo(dst []byte) []byte {
 }
 
 // Size returns the size of the encoded topic in bytes.
-func (t *Topic) Size() int { return topicFixed + len(t.Name) + len(t.Partitions)*topicPartitionFixed }
+func (t *Topic) Size() int {
+	n := topicFixed + len(t.Name) + len(t.Partitions)*topicPartitionFixed
+	for i := range t.Settings {
+		n += settingFixed + len(t.Settings[i].Name) + len(t.Settings[i].Value)
+	}
+	return n
+}
 
 // AppendTo appends the frame to dst and returns the longer slice. The topics must fit in a frame: [Topic.Size].
 func (m TopicsResponse) AppendTo(dst []byte) []byte {
@@ -147,8 +203,26 @@ func (m TopicsResponse) AppendTo(dst []byte) []byte {
 			dst = binary.LittleEndian.AppendUint64(dst, p.End)
 			dst = binary.LittleEndian.AppendUint64(dst, p.Bytes)
 		}
+		dst = binary.LittleEndian.AppendUint32(dst, uint32(len(t.Settings)))
+		for _, s := range t.Settings {
+			dst = appendBytes(dst, []byte(truncateText(s.Name, MaxSettingText)))
+			dst = appendBytes(dst, []byte(truncateText(s.Value, MaxSettingText)))
+			dst = appendBool(dst, s.Own)
+		}
 	}
 	return setLength(dst, start)
+}
+
+// AppendTo appends the frame to dst and returns the longer slice.
+func (m TrimRequest) AppendTo(dst []byte) []byte {
+	dst = binary.LittleEndian.AppendUint32(appendHeader(dst, TypeTrimRequest, 4+4+offsetSize), uint32(m.Log))
+	dst = binary.LittleEndian.AppendUint32(dst, m.Partition)
+	return binary.LittleEndian.AppendUint64(dst, m.Before)
+}
+
+// AppendTo appends the frame to dst and returns the longer slice.
+func (m TrimResponse) AppendTo(dst []byte) []byte {
+	return binary.LittleEndian.AppendUint64(appendHeader(dst, TypeTrimResponse, offsetSize), m.First)
 }
 
 // setLength sets the length field of the frame that starts at start and ends with dst.
@@ -180,15 +254,35 @@ func ParseTopicChangeRequest(payload []byte) (TopicChangeRequest, error) {
 	m.Changes = make([]TopicChange, p.count("changes", 1, MaxTopics, topicChangeFixed))
 	for i := range m.Changes {
 		c := TopicChange{Op: TopicOp(p.uint8("operation")), Partitions: p.uint32("number of partitions"), Name: p.text("name", MaxTopicName)}
-		if c.Op < CreateTopic || c.Op > GrowTopic {
-			p.fail(fmt.Sprintf("operation is %d: must be 1 to 3", c.Op))
-		}
-		if c.Op == DeleteTopic && c.Partitions != 0 {
-			p.fail("number of partitions for a topic to delete")
+		c.Settings = p.settingChanges()
+		switch {
+		case c.Op < CreateTopic || c.Op > AlterTopic:
+			p.fail(fmt.Sprintf("operation is %d: must be 1 to 4", c.Op))
+		case c.Partitions != 0 && (c.Op == DeleteTopic || c.Op == AlterTopic):
+			p.fail(fmt.Sprintf("number of partitions with operation %d", c.Op))
+		case len(c.Settings) > 0 && (c.Op == DeleteTopic || c.Op == GrowTopic):
+			p.fail(fmt.Sprintf("settings with operation %d", c.Op))
 		}
 		m.Changes[i] = c
 	}
 	return m, p.end()
+}
+
+// settingChanges parses the settings of a [TopicChange]. It returns nil if there are none.
+func (p *parser) settingChanges() []SettingChange {
+	n := p.count("settings", 0, MaxSettings, settingChangeFixed)
+	if n == 0 {
+		return nil
+	}
+	settings := make([]SettingChange, n)
+	for i := range settings {
+		name, value := p.text("name of the setting", MaxSettingText), p.bytes("value of the setting", MaxSettingText, true)
+		if value != nil && len(value) == 0 {
+			p.fail("value of the setting is empty: the length must be -1 for the default")
+		}
+		settings[i] = SettingChange{name, p.utf8(value, "value of the setting")}
+	}
+	return settings
 }
 
 // ParseTopicChangeResponse parses the payload of a frame of [TypeTopicChangeResponse]. The error is a
@@ -228,8 +322,27 @@ func ParseTopicsResponse(payload []byte) (TopicsResponse, error) {
 		for j := range t.Partitions {
 			t.Partitions[j] = TopicPartition{Number: p.partition(), First: p.uint64("first offset"), End: p.uint64("end offset"), Bytes: p.uint64("bytes")}
 		}
+		if n := p.count("settings", 0, MaxFrame, settingFixed); n > 0 {
+			t.Settings = make([]Setting, n)
+		}
+		for j := range t.Settings {
+			t.Settings[j] = Setting{p.text("name of the setting", MaxSettingText), p.text("value of the setting", MaxSettingText), p.bool("own")}
+		}
 	}
 	return m, p.end()
+}
+
+// ParseTrimRequest parses the payload of a frame of [TypeTrimRequest]. The error is a [*MalformedError].
+func ParseTrimRequest(payload []byte) (TrimRequest, error) {
+	p := parser{t: TypeTrimRequest, b: payload}
+	m := TrimRequest{Log: LogID(p.uint32("log")), Partition: p.partition(), Before: p.uint64("before")}
+	return m, p.end()
+}
+
+// ParseTrimResponse parses the payload of a frame of [TypeTrimResponse]. The error is a [*MalformedError].
+func ParseTrimResponse(payload []byte) (TrimResponse, error) {
+	offset, err := parseOffset(TypeTrimResponse, payload)
+	return TrimResponse{offset}, err
 }
 
 // partError parses an error that concerns only a part of a request. It returns nil if the part succeeded.

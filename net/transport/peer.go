@@ -1,0 +1,134 @@
+package transport
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/zue-log/zue/net/wire"
+)
+
+// Cluster is what a node knows about its cluster.
+type Cluster struct {
+	// ID is the id of the cluster, or 0 if the node is in none yet. Nodes of different clusters refuse each other.
+	ID uint64
+	// Address is the one at which other nodes reach this one; empty if it is unknown.
+	Address string
+	// Peers has the addresses of each other node, in the format that Options.Dial expects. The transport tries them in
+	// this order, and then the address that the node itself has sent.
+	Peers map[uint16][]string
+}
+
+func (c *Cluster) validate(self uint16) error {
+	var errs []error
+	for _, id := range sorted(c.Peers) {
+		switch {
+		case id == 0:
+			errs = append(errs, errors.New("addresses for node 0: node numbers start at 1"))
+		case id == self:
+			errs = append(errs, fmt.Errorf("addresses for node %d, which is this node", id))
+		case slices.Contains(c.Peers[id], ""):
+			errs = append(errs, fmt.Errorf("an address of node %d is empty", id))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// peer is another node. It exists while Cluster.Peers has it, or it is connected to this node. So a node can respond to
+// nodes that it did not know.
+type peer struct {
+	id          uint16
+	ctx         context.Context // ends when the peer is forgotten or the transport is closed
+	end         context.CancelFunc
+	out         [wire.Priorities]*link
+	in          [wire.Priorities]incoming
+	unreachable chan struct{} // holds a token while a call of Unreachable is due
+
+	// Guarded by Transport.mu.
+	listed bool     // Cluster.Peers has it
+	known  []string // its addresses there
+	said   string   // the address in its last hello
+}
+
+// SetCluster replaces what the node knows about its cluster. Connections to addresses that a node no longer has are
+// closed. Invalid addresses are the only error; then SetCluster changes nothing.
+func (t *Transport) SetCluster(c Cluster) error {
+	if err := c.validate(t.o.Self); err != nil {
+		return fmt.Errorf("nodes of the cluster: %w", err)
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.cluster = c
+	if t.closed {
+		return nil
+	}
+	for id, p := range t.peers {
+		if c.Peers[id] == nil {
+			p.listed, p.known = false, nil
+			t.forgetUnused(p)
+		}
+	}
+	for id, addresses := range c.Peers {
+		p := t.peer(id)
+		moved := p.listed && !slices.Equal(p.known, addresses)
+		p.listed, p.known = true, slices.Clone(addresses)
+		if moved {
+			p.said = "" // it may be that of the node's old machine
+			for _, l := range p.out {
+				l.leaveUnless(addresses)
+			}
+		}
+	}
+	return nil
+}
+
+// peer returns a peer, and starts to connect to it if it is new. The caller holds t.mu, and the transport is not
+// closed.
+func (t *Transport) peer(id uint16) *peer {
+	if p := t.peers[id]; p != nil {
+		return p
+	}
+	p := &peer{id: id, unreachable: make(chan struct{}, 1)}
+	p.ctx, p.end = context.WithCancel(t.ctx)
+	for priority := range Priority(wire.Priorities) {
+		l := newLink(t, p, priority)
+		p.out[priority] = l
+		p.in[priority].receiving = make(chan struct{}, 1)
+		t.tasks.Go(func() {
+			l.run()
+			l.close()
+		})
+	}
+	if t.o.Unreachable != nil {
+		t.tasks.Go(func() { t.callUnreachable(p) })
+	}
+	t.peers[id] = p
+	return p
+}
+
+// forgetUnused ends the connections to a peer that is neither listed nor connected to this node. The caller holds t.mu.
+func (t *Transport) forgetUnused(p *peer) {
+	if !p.listed && p.in[Urgent].conn == nil && p.in[Bulk].conn == nil && t.peers[p.id] == p {
+		delete(t.peers, p.id)
+		p.end()
+	}
+}
+
+// addresses returns the addresses of a peer in the order in which to try them. If none is known, it returns "".
+func (t *Transport) addresses(p *peer) []string {
+	t.mu.Lock()
+	all := slices.Clone(p.known)
+	if p.said != "" && !slices.Contains(all, p.said) {
+		all = append(all, p.said)
+	}
+	t.mu.Unlock()
+	if len(all) == 0 {
+		return []string{""}
+	}
+	// Start with the address that has worked last.
+	if i := slices.Index(all, p.out[Urgent].lastAddress()); i > 0 {
+		all[0], all[i] = all[i], all[0]
+	}
+	return all
+}
