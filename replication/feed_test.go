@@ -107,7 +107,7 @@ func TestFeed(t *testing.T) {
 	})
 }
 
-// Lagging followers get the configured rate, or 125% of the appended bytes if that is more, or everything if no client
+// Lagging followers get the configured rate, or twice the appended bytes if that is more, or everything if no client
 // appends.
 func TestLimiter(t *testing.T) {
 	const step, size = 10 * time.Millisecond, 100 << 10
@@ -117,8 +117,8 @@ func TestLimiter(t *testing.T) {
 	}{
 		{10 << 20, 1, 10 << 20},
 		{10 << 20, 2 << 20, 10 << 20},
-		{10 << 20, 20 << 20, 25 << 20},
-		{10 << 20, 200 << 20, 250 << 20},
+		{10 << 20, 20 << 20, 40 << 20},
+		{10 << 20, 200 << 20, 400 << 20},
 	} {
 		t.Run(fmt.Sprint(c.rate, c.appends), func(t *testing.T) {
 			p := limiter{rate: c.rate}

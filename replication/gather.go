@@ -56,7 +56,7 @@ type Done func(first uint64, leader core.NodeID, err error)
 // gathering holds the appends that were not passed to the core yet.
 type gathering struct {
 	unsynced bool           // writes do not wait for the disk
-	solo     bool           // this is the only node in the configuration
+	solo     bool           // the node leads without raft
 	sealed   []*core.Append // for the next round, in the order of the calls
 	open     *entry         // accepts more records; may be nil
 	since    time.Time      // when open got its first record
@@ -205,7 +205,7 @@ func (n *Node) seal() {
 	g.open = nil
 	g.inFlight++
 	g.size = max(e.parts[0].batch.Size(), g.size-g.size/8) // entries of a stream differ in size
-	e.append.Tag = e
+	e.append.Tag, e.append.Started = e, g.since
 	n.inFlight.Add(1)
 	g.sealed = append(g.sealed, &e.append)
 }
@@ -281,7 +281,7 @@ func (n *Node) AppendAsync(a *core.Append, done func(*core.Append)) {
 		return
 	}
 	n.seal() // its records were appended earlier
-	a.Tag = done
+	a.Tag, a.Started = done, time.Now()
 	n.inFlight.Add(1)
 	n.gathering.sealed = append(n.gathering.sealed, a)
 	n.mu.Unlock()
@@ -324,6 +324,7 @@ func (n *Node) countCompleted(appends []*core.Append) {
 	defer n.mu.Unlock()
 	now := time.Now()
 	for _, a := range appends {
+		n.report(a, now)
 		e, ok := a.Tag.(*entry)
 		if !ok {
 			continue
@@ -342,6 +343,19 @@ func (n *Node) countCompleted(appends []*core.Append) {
 	if g.open != nil && !g.due(now) {
 		g.timer.Reset(g.wait(now))
 	}
+}
+
+// report calls Options.Appended for a complete append.
+func (n *Node) report(a *core.Append, now time.Time) {
+	if n.opts.Appended == nil || a.Err != nil || len(a.Batches) == 0 {
+		return
+	}
+	records, bytes := 0, 0
+	for i := range a.Batches {
+		records += int(a.Batches[i].Count())
+		bytes += a.Batches[i].Length
+	}
+	n.opts.Appended(records, bytes, now.Sub(a.Started))
 }
 
 // answer calls the callbacks of appends and barriers.

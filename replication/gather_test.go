@@ -136,8 +136,9 @@ func TestRecycledEntriesAreSmall(t *testing.T) {
 	require.Less(t, size, 10*maxKept)
 }
 
-// An append can time out before its write has begun. Its memory is not used for other records then.
-func TestTimedOutRecordsAreWritten(t *testing.T) {
+// The appends of a server that leads alone wait as long as its disk needs. Their memory is not used for other records
+// meanwhile.
+func TestStalledRecordsAreWritten(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that sync.Pool returns the last entry
 	synctest.Test(t, func(t *testing.T) {
 		mem := vfs.NewMem()
@@ -157,7 +158,7 @@ func TestTimedOutRecordsAreWritten(t *testing.T) {
 		}
 		close(stalled)
 		for range 3 {
-			require.ErrorIs(t, <-answers, core.ErrReplicationTimeout)
+			require.NoError(t, <-answers)
 		}
 		_, err := n.Barrier(t.Context())
 		require.NoError(t, err)

@@ -12,13 +12,13 @@ const (
 	limiterInterval = 20 * time.Millisecond
 	// idleAfter is the time without appends after which there is no limit.
 	idleAfter = time.Second
-	// appendShare is the number of bytes that lagging followers may be sent for 100 appended bytes. It is more than
-	// 100, because they would never catch up otherwise.
-	appendShare = 125
+	// appendShare is the number of bytes that lagging followers may be sent for each appended byte. With 1, they would
+	// never catch up.
+	appendShare = 2
 )
 
 // limiter limits the bytes per second that are sent to lagging followers while clients are appending, because both
-// share disk, network and processors. The limit is rate, or appendShare of the appended bytes if that is more. So
+// share disk, network and processors. The limit is rate, or appendShare times the appended bytes if that is more. So
 // appends keep most of the capacity, and followers always catch up.
 type limiter struct {
 	rate     int64 // bytes per second
@@ -68,7 +68,7 @@ func (l *limiter) pause(now time.Time) time.Duration {
 		if since > idleAfter { // no follower was lagging
 			l.counted, since = appended, limiterInterval
 		}
-		more := max(int64(float64(l.rate)*since.Seconds()), (appended-l.counted)*appendShare/100)
+		more := max(int64(float64(l.rate)*since.Seconds()), (appended-l.counted)*appendShare)
 		// An unused budget expires. Otherwise followers could take too much from appends later.
 		l.budget = min(l.budget+more, more)
 		l.counted, l.updated, since = appended, now, 0

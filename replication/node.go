@@ -6,11 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/cleaner"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -33,16 +35,29 @@ type Transport interface {
 type Options struct {
 	// Core configures the core. Core.Log is the log that the node replicates.
 	Core core.Config
+	// Appended is called for each entry with records that this node has acknowledged as the leader. bytes is the size of its
+	// batches, and took the time since its first record arrived. StatusChanged is called when the status has changed. Both
+	// must return quickly, and must not call the node. Default: no calls.
+	Appended      func(records, bytes int, took time.Duration)
+	StatusChanged func(old, now core.BasicStatus)
 	// Tick is the duration of one tick of the core.
 	Tick time.Duration
 	// Transport sends messages to the other nodes.
 	Transport Transport
 	// CatchUpRate bounds the bytes per second that are sent to all lagging followers together while clients are
-	// appending. If clients append more than that, followers are sent up to 125% of the appended bytes, so that they
+	// appending. If clients append more than that, followers are sent up to twice the appended bytes, so that they
 	// catch up. After a second without appends, there is no bound. Default: DefaultCatchUpRate.
 	CatchUpRate int64
+	// CleanInterval is the time between two attempts to remove old records. Default: 10 s.
+	CleanInterval time.Duration
+	// Free returns the free space and the size of the log's disk, in bytes. If little is free, the node refuses appends of
+	// records, and removes old ones more eagerly. Default: unknown.
+	Free func() (free, size int64)
 	// Compression compresses the records of [Node.AppendRecords], if that makes them smaller. Default: batch.CodecNone.
 	Compression batch.Codec
+	// NodesChanged, if set, is called with the nodes with which this one may exchange messages: when the node starts, and
+	// when they change. See [core.Output.Nodes]. It must return quickly, and must not call the node.
+	NodesChanged func([]core.Node)
 	// Logger logs changes of the node's role, leader and membership, repairs, and failures. Default: no logging.
 	Logger *slog.Logger
 }
@@ -53,7 +68,7 @@ const DefaultCatchUpRate = 64 << 20
 // maxInputs bounds the number of queued inputs.
 const maxInputs = 1024
 
-// Node runs a [core.Core]. One goroutine does its writes, one does its repairs, and for each other node, one reads the
+// Node runs a [core.Core]. One goroutine does its writes, one does its repairs, one cleans its log, and for each other node, one reads the
 // entries that the other node lacks. Another goroutine, run, runs the core. Callers with new input run the core
 // themselves, unless it is already running: see runCore. All methods may be called concurrently.
 type Node struct {
@@ -64,8 +79,8 @@ type Node struct {
 	wake     chan struct{} // has a token when run must check for work
 	repairs  chan *core.Repair
 	repaired chan *core.Repair // finished steps of repairs
-	feeds    map[core.NodeID]*feed
 	limiter  limiter
+	cleaner  *cleaner.Cleaner
 
 	stop  chan struct{} // closed by Stop
 	once  sync.Once     // for stop
@@ -83,7 +98,9 @@ type Node struct {
 	// lock.
 	coreLock    chan struct{}
 	core        *core.Core
-	stopped     bool // the node rejects all requests
+	feeds       map[core.NodeID]*feed
+	feedContext context.Context // ends when the node stops
+	stopped     bool            // the node rejects all requests
 	closing     bool
 	writer      writer
 	delayed     delayed
@@ -97,8 +114,14 @@ func Start(o Options) (*Node, error) {
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
-	if o.CatchUpRate == 0 {
-		o.CatchUpRate = DefaultCatchUpRate
+	o.CatchUpRate = cmp.Or(o.CatchUpRate, DefaultCatchUpRate)
+	o.CleanInterval = cmp.Or(o.CleanInterval, 10*time.Second)
+	o.Core.SegmentBytes = cmp.Or(o.Core.SegmentBytes, storage.DefaultSegmentBytes)
+	if o.Free == nil {
+		o.Free = func() (free, size int64) { return 0, 0 }
+	}
+	if o.NodesChanged == nil {
+		o.NodesChanged = func([]core.Node) {}
 	}
 	if o.Tick <= 0 || o.Transport == nil || o.CatchUpRate < 0 {
 		return nil, errors.New("replication: Tick must be positive, CatchUpRate must not be negative, and Transport is required")
@@ -116,17 +139,14 @@ func Start(o Options) (*Node, error) {
 		feeds: map[core.NodeID]*feed{}, limiter: limiter{rate: o.CatchUpRate},
 	}
 	n.gathering.unsynced = o.Core.Unsynced
-	n.gathering.solo = len(o.Core.Nodes) == 1
+	n.gathering.solo = c.Solo()
 	n.gathering.timer = time.NewTimer(0)
-	ctx, endFeeds := context.WithCancel(context.Background())
-	for _, id := range o.Core.Nodes {
-		if id != o.Core.Self {
-			f := newFeed(n)
-			n.feeds[id] = f
-			n.tasks.Go(func() { f.run(ctx) })
-		}
-	}
-	n.tasks.Go(func() { n.run(endFeeds) })
+	ctx, endTasks := context.WithCancel(context.Background())
+	n.feedContext = ctx
+	n.cleaner = n.newCleaner(ctx)
+	n.tasks.Go(func() { n.run(endTasks) })
+	n.tasks.Go(func() { n.every(ctx, n.cleaner.Run) })
+	n.tasks.Go(func() { n.every(ctx, func() error { return n.expire(ctx) }) }) // cleaning can take hours
 	n.tasks.Go(func() { n.writer.run(n.runCore, n.wakeRun) })
 	n.tasks.Go(n.runRepairs)
 	go func() {
@@ -153,12 +173,13 @@ func (n *Node) Stop() {
 	<-n.ended
 }
 
-// run runs the core for ticks, timers, and input that callers have left. endFeeds makes the feeds drop their messages.
-func (n *Node) run(endFeeds func()) {
+// run runs the core for ticks, timers, and input that callers have left. endTasks ends the cleaner, and makes the feeds drop
+// their messages.
+func (n *Node) run(endTasks func()) {
 	defer n.writer.close()
 	defer close(n.repairs)
 	defer func() {
-		endFeeds()
+		endTasks()
 		for _, f := range n.feeds {
 			close(f.queue)
 		}
@@ -312,6 +333,7 @@ func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 	for n.gathering.solo && (n.gathering.unsynced || !streams) && n.writer.unfinished == 0 && len(out.Writes) > 0 {
 		for _, w := range out.Writes {
 			if c.Err() == nil {
+				n.limiter.appended.Add(int64(w.Bytes()))
 				c.Written(w, w.Do(n.log))
 			}
 		}
@@ -319,7 +341,16 @@ func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 		next.Appends = append(out.Appends, next.Appends...)
 		next.Barriers = append(out.Barriers, next.Barriers...)
 		next.Repairs = append(out.Repairs, next.Repairs...)
+		next.Messages = append(out.Messages, next.Messages...)
+		if next.Nodes == nil {
+			next.Nodes = out.Nodes
+		}
 		out = next
+	}
+	n.updateSolo(c.Solo())
+	if out.Nodes != nil {
+		n.updateFeeds(out.Nodes)
+		n.opts.NodesChanged(out.Nodes)
 	}
 	n.send(c, out.Messages)
 	for _, w := range out.Writes {
@@ -335,6 +366,32 @@ func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 		n.logStatus(c.BasicStatus())
 	}
 	return out
+}
+
+// updateSolo records whether the node leads without raft.
+func (n *Node) updateSolo(solo bool) {
+	if n.gathering.solo != solo { // only the holder of coreLock changes it
+		n.mu.Lock()
+		n.gathering.solo = solo
+		n.mu.Unlock()
+	}
+}
+
+// updateFeeds starts and ends feeds, so that each other node has one.
+func (n *Node) updateFeeds(nodes []core.Node) {
+	for id, f := range n.feeds {
+		if !slices.ContainsFunc(nodes, func(o core.Node) bool { return o.ID == id }) {
+			close(f.queue)
+			delete(n.feeds, id)
+		}
+	}
+	for _, o := range nodes {
+		if o.ID != n.opts.Core.Self && n.feeds[o.ID] == nil {
+			f := newFeed(n)
+			n.feeds[o.ID] = f
+			n.tasks.Go(func() { f.run(n.feedContext) })
+		}
+	}
 }
 
 // runRepairs does the repairs on its own goroutine.
@@ -417,6 +474,9 @@ func (n *Node) fail(err error) {
 // logStatus logs the node's basic status if it has changed.
 func (n *Node) logStatus(s core.BasicStatus) {
 	if s != n.logged {
+		if n.opts.StatusChanged != nil {
+			n.opts.StatusChanged(n.logged, s)
+		}
 		n.opts.Logger.Info("status changed", "node", s.Self.String(), "role", string(s.Role), "term", s.Term, "leader", uint16(s.Leader.Node()), "voters", s.Voters)
 	}
 	n.logged = s
@@ -559,13 +619,19 @@ func (n *Node) Transfer(ctx context.Context, to core.NodeID) (core.NodeID, error
 	return call(ctx, n, func(c *core.Core) (core.NodeID, error) { return c.Transfer(to) })
 }
 
-// Remove removes a node from the membership: see [core.Core.Remove].
-func (n *Node) Remove(ctx context.Context, id core.NodeID) error {
-	_, err := call(ctx, n, func(c *core.Core) (struct{}, error) { return struct{}{}, c.Remove(id) })
+// AddNode adds a node to the cluster, or changes its address: see [core.Core.AddNode].
+func (n *Node) AddNode(ctx context.Context, node core.Node, self string) error {
+	_, err := call(ctx, n, func(c *core.Core) (struct{}, error) { return struct{}{}, c.AddNode(node, self) })
 	return err
 }
 
-// Allow lets a node join that was never a member: see [core.Core.Allow].
-func (n *Node) Allow(ctx context.Context, id core.NodeID) error {
-	return n.submit(ctx, func(c *core.Core) { c.Allow(id) })
+// Remove removes nodes from the cluster: see [core.Core.Remove].
+func (n *Node) Remove(ctx context.Context, ids ...core.NodeID) error {
+	_, err := call(ctx, n, func(c *core.Core) (struct{}, error) { return struct{}{}, c.Remove(ids...) })
+	return err
+}
+
+// Nodes returns the list of the cluster's nodes: see [core.Core.Nodes].
+func (n *Node) Nodes(ctx context.Context) ([]core.Node, error) {
+	return call(ctx, n, func(c *core.Core) ([]core.Node, error) { return c.Nodes(), nil })
 }

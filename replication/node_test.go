@@ -65,19 +65,24 @@ type member struct {
 	log       *storage.Log
 	cancel    context.CancelFunc
 	receivers sync.WaitGroup
+	grown     bool // it begins as a single server, or is added later
 }
 
 func (m *member) start() {
 	var err error
 	m.log, err = storage.Open("log", storage.Options{ManualCommit: true, SegmentBytes: 1 << 20, FS: m.disk})
 	require.NoError(m.t, err)
-	m.Node, err = Start(Options{
+	o := Options{
 		Tick: 10 * time.Millisecond, Transport: port{m.hub},
 		Core: core.Config{
-			Self: m.id, Nodes: []core.NodeID{1, 2, 3}, Preferred: 1, Quorum: 2, MaxLag: 10_000, RecentBytes: 1 << 10,
+			Self: m.id, Nodes: []core.Node{{ID: 1}, {ID: 2}, {ID: 3}}, Preferred: 1, Quorum: 2, MaxLag: 10_000, RecentBytes: 1 << 10,
 			ElectionTicks: 500, ReportTicks: 20, TimeoutTicks: 1000, Log: m.log, Rand: rand.New(rand.NewPCG(rand.Uint64(), 1)),
 		},
-	})
+	}
+	if m.grown {
+		o.Core.Nodes, o.Core.Join, o.Core.Preferred, o.Core.Quorum = []core.Node{{ID: m.id}}, m.id > 1, m.id, 0
+	}
+	m.Node, err = Start(o)
 	require.NoError(m.t, err)
 	messages := make(chan *core.Message, 10_000)
 	m.hub.mu.Lock()
@@ -277,8 +282,8 @@ func newAppend(value []byte) *core.Append {
 func newSolo(t *testing.T, fs vfs.FS, tick time.Duration) (*Node, *storage.Log) {
 	log, err := storage.Open(t.TempDir(), storage.Options{ManualCommit: true, SegmentBytes: 1 << 20, FS: fs})
 	require.NoError(t, err)
-	n, err := Start(Options{Tick: tick, Transport: noNetwork{}, Core: core.Config{
-		Self: 1, Nodes: []core.NodeID{1}, Preferred: 1, Quorum: 1, MaxLag: 10, ElectionTicks: 3, ReportTicks: 1, TimeoutTicks: 10_000,
+	n, err := Start(Options{CleanInterval: 24 * time.Hour, Tick: tick, Transport: noNetwork{}, Core: core.Config{
+		Self: 1, Nodes: []core.Node{{ID: 1}}, Preferred: 1, Quorum: 1, MaxLag: 10, ElectionTicks: 3, ReportTicks: 1, TimeoutTicks: 10_000,
 		Log: log, Rand: rand.New(rand.NewPCG(1, 1)),
 	}})
 	require.NoError(t, err)

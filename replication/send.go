@@ -35,7 +35,10 @@ func (n *Node) send(c *core.Core, messages []*core.Message) {
 		case app:
 			delete(n.delayed.messages, m.To)
 		}
-		if f := n.feeds[m.To]; f != nil && !m.Urgent() && (m.NeedsLoad() || f.queued.Load() > 0) {
+		if f := n.feeds[m.To]; !m.Urgent() && (m.NeedsLoad() || f != nil && f.queued.Load() > 0) {
+			if f == nil { // the node was removed
+				continue
+			}
 			if !f.put(m) {
 				f.lost.Add(1)
 				c.Unreachable(m.To)

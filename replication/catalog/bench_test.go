@@ -16,14 +16,14 @@ import (
 func names(first, count int) []Change {
 	changes := make([]Change, count)
 	for i := range changes {
-		changes[i] = Change{Create, fmt.Sprintf("%08x-topic-%09d", uint32(first+i)*2654435761, first+i), 1}
+		changes[i] = Change{Create, fmt.Sprintf("%08x-topic-%09d", uint32(first+i)*2654435761, first+i), 1, nil}
 	}
 	return changes
 }
 
 // withTopics returns a catalog with this number of topics, besides the default one.
 func withTopics(t testing.TB, count int) *Catalog {
-	c := New(1 << 20)
+	c := New(1<<20, DefaultPolicy)
 	for first := 0; first < count; first += 10_000 {
 		body, _ := c.Change(names(first, min(10_000, count-first)))
 		applyControl(t, c, body)
@@ -33,6 +33,8 @@ func withTopics(t testing.TB, count int) *Catalog {
 
 // TestMemory measures the memory of an idle partition.
 func TestMemory(t *testing.T) {
+	// With one processor, the Go runtime starts no more threads. Each would add 5 KB to the heap.
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	heap := func() uint64 {
 		runtime.GC()
 		runtime.GC()
@@ -44,9 +46,29 @@ func TestMemory(t *testing.T) {
 	before := heap()
 	c := withTopics(t, topics)
 	perPartition := float64(heap()-before) / topics
-	runtime.KeepAlive(c)
 	t.Logf("%.1f bytes per partition", perPartition)
-	require.Less(t, perPartition, 110.0)
+	require.Less(t, perPartition, 90.0)
+
+	before = heap()
+	var starts []Start
+	for i := range uint32(topics) {
+		starts = append(starts, Start{i, 1})
+	}
+	applyControl(t, c, EncodeStarts(starts))
+	starts = nil
+	require.Less(t, float64(heap())-float64(before), 1000.0, "a start needs no more memory")
+
+	var changes []Change
+	for _, ch := range names(0, topics) {
+		changes = append(changes, Change{Alter, ch.Name, 0, []SettingValue{{RetentionMillis, 1000}}})
+	}
+	body, _ := c.Change(changes)
+	applyControl(t, c, body)
+	body, changes = nil, nil
+	perPartition = float64(heap()-before) / topics
+	runtime.KeepAlive(c)
+	t.Logf("%.1f bytes per partition with settings", perPartition)
+	require.Less(t, perPartition, 50.0)
 }
 
 // tables returns a function that returns the next entry with 64 batches of one record, which are for random ones of
@@ -68,7 +90,7 @@ func tables(c *Catalog) func() storage.Entry {
 }
 
 func BenchmarkAddData(b *testing.B) {
-	c := New(10)
+	c := New(10, DefaultPolicy)
 	e := storage.NewEntry(1, 1, storage.KindData, batch.Append(nil, []batch.Record{{Value: make([]byte, 100)}}, 1))
 	b.ReportAllocs()
 	offset := uint64(0)
@@ -132,7 +154,7 @@ func BenchmarkCreateOne(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		for _, op := range []Op{Create, Delete} {
-			body, errs := c.Change([]Change{{op, "new", 1}})
+			body, errs := c.Change([]Change{{op, "new", 1, nil}})
 			if errs[0] != nil {
 				b.Fatal(errs[0])
 			}
@@ -180,6 +202,39 @@ func BenchmarkLookup(b *testing.B) {
 			b.Fatal("unknown")
 		}
 		i++
+	}
+}
+
+func BenchmarkPolicy(b *testing.B) {
+	for _, settings := range []bool{false, true} {
+		b.Run(fmt.Sprintf("settings=%v", settings), func(b *testing.B) {
+			c := withTopics(b, 100_000)
+			if settings {
+				changes := names(0, 100_000)
+				for i := range changes {
+					changes[i].Op, changes[i].Settings = Alter, []SettingValue{{RetentionMillis, int64(i % 10)}}
+				}
+				change(b, c, changes...)
+			}
+			order := rand.New(rand.NewPCG(1, 1)).Perm(100_000)
+			b.ReportAllocs()
+			i := 0
+			for b.Loop() {
+				if _, _, exists := c.Policy(uint32(order[i%len(order)])); !exists {
+					b.Fatal("unknown")
+				}
+				i++
+			}
+		})
+	}
+}
+
+// BenchmarkOversized looks at 100,000 partitions without finding one.
+func BenchmarkOversized(b *testing.B) {
+	c := withTopics(b, 100_000)
+	c.policies.defaults.RetentionBytes = 1000
+	for b.Loop() {
+		c.Oversized()
 	}
 }
 

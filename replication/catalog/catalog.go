@@ -1,4 +1,5 @@
-// Package catalog knows the topics of a log, the end offset of each partition, and the last batches of each producer.
+// Package catalog knows the topics of a log with their settings, the start and the end offset of each partition, the
+// last batches of each producer, and when entries were appended.
 //
 // A [Catalog] is a function of the log: nodes with the same log have the same catalog. It needs no file. Control
 // entries describe changes of topics, and checkpoints, so that a log whose beginning was removed still has all topics.
@@ -23,11 +24,13 @@ import (
 const (
 	controlChange = 0x11 // changes of topics
 	controlPart   = 0x12 // part of a checkpoint
+	controlMark   = 0x13 // time, and limits of what nodes may remove
+	controlStarts = 0x14 // starts of partitions
 )
 
 // IsControl reports whether this package defines the control entry with this body.
 func IsControl(body []byte) bool {
-	return string(body) == ControlID || len(body) > 0 && (body[0] == controlChange || body[0] == controlPart)
+	return string(body) == ControlID || len(body) > 0 && controlChange <= body[0] && body[0] <= controlStarts
 }
 
 // Default is the name of the topic that always exists. Its first partition has number 0.
@@ -45,20 +48,23 @@ var (
 )
 
 // Catalog is the catalog of a log. Any goroutine may call the methods for readers: Complete, Lookup, List, Usage,
-// PlainEnd, Wait, Counts and Busiest. Only one goroutine at a time may call the other methods.
+// PlainEnd, Wait, Counts, HadTopics, Busiest, Settings, Policy, Policies, Oversized, Limits and OlderThan. Only one
+// goroutine at a time may call the other methods.
 //
-// A topic with one partition and a name of 24 characters takes about 75 bytes of memory, and no time while it is idle.
+// A topic with one partition and a name of 24 characters takes about 85 bytes of memory, and no time while it is idle.
 type Catalog struct {
 	maxPartitions int
 	maxProducers  int // MaxProducers, except in tests
 
 	// mu protects what readers use: applied, topics, and the fields below. Methods that are not for readers need it
 	// only to modify these. Readers do not use partition.end and partition.bytes.
-	mu      sync.RWMutex
-	applied summary
-	topics  topics
-	waiters map[uint32]*waiter // the first one of each partition
-	load    load
+	mu       sync.RWMutex
+	applied  summary
+	topics   topics
+	policies policies
+	marks    marks
+	waiters  map[uint32]*waiter // the first one of each partition
+	load     load
 
 	// The state after all added entries, and the changes that are not committed yet.
 	next      uint64 // index of the next entry
@@ -87,6 +93,9 @@ type summary struct {
 	plainEnd      uint64 // see PlainEnd
 	topics        int
 	partitions    int
+	limits        Limits
+	altered       uint64 // see SettingsIndex
+	idBase        int64  // see ProducerID
 }
 
 // addedBatch is a batch that is not committed yet.
@@ -104,6 +113,10 @@ type control struct {
 	after     summary  // after the entry
 	created   []uint32 // partitions
 	deleted   []uint32
+	altered   []alteration
+	starts    []Start    // at most the ends of the partitions
+	marked    bool       // the entry has a time: that of after.limits
+	marks     marks      // from a checkpoint; otherwise nil
 	producers []producer // from a checkpoint
 	completes bool       // an incomplete catalog becomes complete
 	// completeFrom is the producer id from which on the checkpoint has all producers.
@@ -111,36 +124,39 @@ type control struct {
 }
 
 // New returns the catalog of an empty log, which has only the topic "default" with partition 0. [Catalog.Change]
-// refuses to create more than maxPartitions partitions.
-func New(maxPartitions int) *Catalog {
+// refuses to create more than maxPartitions partitions. defaults is the policy of topics without settings.
+func New(maxPartitions int, defaults Policy) *Catalog {
 	c := &Catalog{maxPartitions: maxPartitions, maxProducers: MaxProducers, waiters: map[uint32]*waiter{}}
+	c.policies.defaults = defaults
 	c.Reset(storage.Place{})
 	return c
 }
 
 // Reset makes c the catalog of a log that begins after p, and has no entries yet. If records may have come before p,
 // the catalog is incomplete until a complete checkpoint was applied: see [Catalog.Complete].
-func (c *Catalog) Reset(p storage.Place) { c.reset(p, p.Offset == 0 && p.Index <= 1) }
+func (c *Catalog) Reset(p storage.Place) { c.reset(p, p.Offset == 0 && p.Index <= 1, 0) }
 
 // Adopt is like [Catalog.Reset] for a log without topics: all records before p are in partition 0, at their global
-// offsets. So the catalog is complete, but does not know the producers of these records.
-func (c *Catalog) Adopt(p storage.Place) {
-	c.reset(p, true)
+// offsets. The first one that the log still has is at offset start. So the catalog is complete, but does not know the
+// producers, marks and settings before p.
+func (c *Catalog) Adopt(p storage.Place, start uint64) {
+	c.reset(p, true, start)
 	c.grown = math.MaxInt64 / 2
 }
 
-func (c *Catalog) reset(p storage.Place, complete bool) {
+func (c *Catalog) reset(p storage.Place, complete bool, start uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.next, c.grown = p.Index+1, 0
 	c.added = summary{complete: complete, keep: c.next, nextPartition: 1, plainEnd: math.MaxUint64}
 	c.topics = topics{grown: map[uint32][]uint32{}}
+	c.policies, c.marks = newPolicies(c.policies.defaults), nil
 	c.batches, c.controls = queue[addedBatch]{}, queue[control]{}
 	c.producers = newProducers(c.maxProducers)
 	if complete {
 		c.added.topics, c.added.partitions = 1, 1
 		c.topics.insert([]newTopic{{Default, []uint32{0}}})
-		c.topics.create(0, Usage{End: p.Offset})
+		c.topics.create(0, Usage{Start: min(start, p.Offset), End: p.Offset})
 		c.topics.commit(0)
 		c.producers.finish(int64(p.Index)) // producers with greater ids, and this one, have appended nothing before p
 	}
@@ -174,6 +190,10 @@ func (c *Catalog) Add(e *storage.Entry, offset uint64) error {
 		err = c.addChange(e)
 	case len(e.Body) > 0 && e.Body[0] == controlPart:
 		err = c.addPart(e)
+	case len(e.Body) > 0 && e.Body[0] == controlMark:
+		err = c.addMark(e)
+	case len(e.Body) > 0 && e.Body[0] == controlStarts:
+		err = c.addStarts(e)
 	}
 	if err != nil {
 		c.Truncate(e.Index)
@@ -363,6 +383,7 @@ func (c *Catalog) Commit(index uint64) {
 		}
 		c.producers.commit(op.index)
 		c.commitControl(op)
+		*op = control{} // the queue may keep it in memory
 		c.controls.popFirst()
 	}
 	c.producers.commit(index)
@@ -372,11 +393,11 @@ func (c *Catalog) Commit(index uint64) {
 			break
 		}
 		c.load.add(b.number, b.partition)
-		b.partition.applied.End += uint64(b.count)
-		b.partition.applied.Bytes += uint64(b.bytes)
+		b.partition.applied.end += uint64(b.count)
+		b.partition.applied.bytes += uint64(b.bytes)
 		b.partition.bytes -= b.bytes
 		if len(c.waiters) > 0 {
-			c.wake(b.number, b.partition.applied.End)
+			c.wake(b.number, b.partition.applied.end)
 		}
 		c.batches.popFirst()
 	}
@@ -391,8 +412,17 @@ func (c *Catalog) commitControl(op *control) {
 	for _, n := range op.deleted {
 		c.topics.remove(n)
 		delete(c.topics.grown, n)
+		c.policies.set(n, settings{})
 		c.wake(n, math.MaxUint64)
 	}
+	for i := range op.altered {
+		c.policies.alter(&op.altered[i])
+	}
+	for _, s := range op.starts {
+		start := c.topics.start(s.Partition)
+		*start = max(*start, s.Offset)
+	}
+	op.updateMarks(&c.marks)
 	for i := range op.producers {
 		c.producers.set(&op.producers[i])
 	}

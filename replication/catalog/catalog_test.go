@@ -45,34 +45,34 @@ func appendTo(t testing.TB, c *Catalog, partitions ...uint32) (e storage.Entry) 
 }
 
 func TestChange(t *testing.T) {
-	c := New(20)
-	change(t, c, Change{Create, "b", 2}, Change{Create, "a", 1})
+	c := New(20, DefaultPolicy)
+	change(t, c, Change{Create, "b", 2, nil}, Change{Create, "a", 1, nil})
 	long := strings.Repeat("x", MaxName)
 	for _, test := range []struct {
 		change Change
 		want   error
 		text   string
 	}{
-		{Change{Create, long, 1}, nil, ""},
-		{Change{Create, "a-Z_0.9", 1}, nil, ""},
-		{Change{Grow, "a", 5}, nil, ""},
-		{Change{Grow, "b", 2}, nil, ""},
-		{Change{Delete, "a", 0}, nil, ""},
-		{Change{Create, "a", 1}, ErrExists, `topic exists: "a"`},
-		{Change{Create, Default, 1}, ErrExists, `topic exists: "default"`},
-		{Change{Delete, "c", 0}, ErrUnknown, `unknown topic or partition: "c"`},
-		{Change{Grow, "c", 1}, ErrUnknown, `unknown topic or partition: "c"`},
-		{Change{Delete, Default, 0}, ErrInvalid, `invalid topic: "default" cannot be deleted`},
-		{Change{Grow, "b", 1}, ErrInvalid, `invalid topic: "b" with 1 partitions: it has 2, and cannot shrink`},
-		{Change{Create, "c", 0}, ErrInvalid, `invalid topic: "c" with 0 partitions: 1 to 10000 are allowed`},
-		{Change{Create, "c", 10_001}, ErrInvalid, `invalid topic: "c" with 10001 partitions: 1 to 10000 are allowed`},
-		{Change{Create, "c", 17}, ErrInvalid, `invalid topic: "c" with 17 partitions: all topics have 4, and at most 20 are allowed`},
-		{Change{Create, "", 1}, ErrInvalid, `invalid topic: name "" has 0 characters: 1 to 249 are allowed`},
-		{Change{Create, long + "x", 1}, ErrInvalid, `invalid topic: name "` + long[:40] + `" has 250 characters: 1 to 249 are allowed`},
-		{Change{Create, ".", 1}, ErrInvalid, `invalid topic: name "." is not allowed`},
-		{Change{Create, "..", 1}, ErrInvalid, `invalid topic: name ".." is not allowed`},
-		{Change{Create, "a b", 1}, ErrInvalid, `invalid topic: name "a b": only a-z, A-Z, 0-9, '.', '_' and '-' are allowed`},
-		{Change{9, "a", 1}, ErrInvalid, `invalid topic: "a": unknown operation 9`},
+		{Change{Create, long, 1, nil}, nil, ""},
+		{Change{Create, "a-Z_0.9", 1, nil}, nil, ""},
+		{Change{Grow, "a", 5, nil}, nil, ""},
+		{Change{Grow, "b", 2, nil}, nil, ""},
+		{Change{Delete, "a", 0, nil}, nil, ""},
+		{Change{Create, "a", 1, nil}, ErrExists, `topic exists: "a"`},
+		{Change{Create, Default, 1, nil}, ErrExists, `topic exists: "default"`},
+		{Change{Delete, "c", 0, nil}, ErrUnknown, `unknown topic or partition: "c"`},
+		{Change{Grow, "c", 1, nil}, ErrUnknown, `unknown topic or partition: "c"`},
+		{Change{Delete, Default, 0, nil}, ErrInvalid, `invalid topic: "default" cannot be deleted`},
+		{Change{Grow, "b", 1, nil}, ErrInvalid, `invalid topic: "b" with 1 partitions: it has 2, and cannot shrink`},
+		{Change{Create, "c", 0, nil}, ErrInvalid, `invalid topic: "c" with 0 partitions: 1 to 10000 are allowed`},
+		{Change{Create, "c", 10_001, nil}, ErrInvalid, `invalid topic: "c" with 10001 partitions: 1 to 10000 are allowed`},
+		{Change{Create, "c", 17, nil}, ErrInvalid, `invalid topic: "c" with 17 partitions: all topics have 4, and at most 20 are allowed`},
+		{Change{Create, "", 1, nil}, ErrInvalid, `invalid topic: name "" has 0 characters: 1 to 249 are allowed`},
+		{Change{Create, long + "x", 1, nil}, ErrInvalid, `invalid topic: name "` + long[:40] + `" has 250 characters: 1 to 249 are allowed`},
+		{Change{Create, ".", 1, nil}, ErrInvalid, `invalid topic: name "." is not allowed`},
+		{Change{Create, "..", 1, nil}, ErrInvalid, `invalid topic: name ".." is not allowed`},
+		{Change{Create, "a b", 1, nil}, ErrInvalid, `invalid topic: name "a b": only a-z, A-Z, 0-9, '.', '_' and '-' are allowed`},
+		{Change{9, "a", 1, nil}, ErrInvalid, `invalid topic: "a": unknown operation 9`},
 	} {
 		_, errs := c.Change([]Change{test.change})
 		c.ForgetReserved()
@@ -86,11 +86,11 @@ func TestChange(t *testing.T) {
 }
 
 func TestSeveralChanges(t *testing.T) {
-	c := New(20)
-	body, errs := c.Change([]Change{{Grow, Default, 1}})
+	c := New(20, DefaultPolicy)
+	body, errs := c.Change([]Change{{Grow, Default, 1, nil}})
 	require.Nil(t, body, "nothing changes")
 	require.NoError(t, errs[0])
-	body, errs = c.Change([]Change{{Create, "b", 2}, {Create, "a", 1}, {Create, "b", 1}, {Delete, "a", 0}, {Grow, Default, 2}, {Grow, Default, 3}, {Create, "c", 18}})
+	body, errs = c.Change([]Change{{Create, "b", 2, nil}, {Create, "a", 1, nil}, {Create, "b", 1, nil}, {Delete, "a", 0, nil}, {Grow, Default, 2, nil}, {Grow, Default, 3, nil}, {Create, "c", 18, nil}})
 	require.NoError(t, errs[0])
 	require.NoError(t, errs[1])
 	require.ErrorIs(t, errs[2], ErrExists)
@@ -105,20 +105,20 @@ func TestSeveralChanges(t *testing.T) {
 
 // The log runs out of numbers before the last one, which means the whole log in net/PROTOCOL.md.
 func TestLastPartition(t *testing.T) {
-	c := New(20)
+	c := New(20, DefaultPolicy)
 	c.added.nextPartition = math.MaxUint32 - 1
 	c.applied = c.added
-	change(t, c, Change{Create, "a", 1})
+	change(t, c, Change{Create, "a", 1, nil})
 	require.Equal(t, []Topic{{"a", []uint32{math.MaxUint32 - 1}}}, c.List("", 1))
-	_, errs := c.Change([]Change{{Create, "b", 1}})
+	_, errs := c.Change([]Change{{Create, "b", 1, nil}})
 	require.ErrorIs(t, errs[0], ErrInvalid)
 	require.ErrorContains(t, errs[0], "the log has used all numbers of partitions")
 }
 
 // TestMalformed adds entries that contradict the catalog. They must have no effect.
 func TestMalformed(t *testing.T) {
-	c := New(20)
-	change(t, c, Change{Create, "a", 2})
+	c := New(20, DefaultPolicy)
+	change(t, c, Change{Create, "a", 2, nil})
 	appendTo(t, c, 1, 2, 1)
 	one := batch.Append(nil, []batch.Record{{Value: []byte("v")}}, 1)
 	table := func(rows ...batch.Row) []byte {
@@ -130,7 +130,7 @@ func TestMalformed(t *testing.T) {
 		return append(batch.AppendTable(nil, rows), batches...)
 	}
 	changes := func(next byte, op Op, name string, more int) []byte {
-		return appendChange([]byte{controlChange, next, 0, 0, 0}, op, name, more)
+		return appendChange([]byte{controlChange, next, 0, 0, 0}, op, name, more, settings{})
 	}
 	part := func(next uint32, topics ...partTopic) []byte {
 		p := part{last: true, nextPartition: next}
@@ -153,12 +153,17 @@ func TestMalformed(t *testing.T) {
 		{storage.KindControl, changes(2, Create, "b", 1), "new partition 2; the next one is 3"},
 		{storage.KindControl, changes(4, Create, "b", 1), "new partition 4; the next one is 3"},
 		{storage.KindControl, changes(3, Create, "a", 1), `operation 1 of topic "a"`},
-		{storage.KindControl, appendChange(changes(3, Delete, "a", 0), Delete, "b", 0), `operation 2 of topic "b"`},
-		{storage.KindControl, appendChange(changes(3, Grow, "a", 3), Grow, "b", 1), `operation 3 of topic "b"`},
+		{storage.KindControl, appendChange(changes(3, Delete, "a", 0), Delete, "b", 0, settings{}), `operation 2 of topic "b"`},
+		{storage.KindControl, appendChange(changes(3, Grow, "a", 3), Grow, "b", 1, settings{}), `operation 3 of topic "b"`},
+		{storage.KindControl, changes(3, Alter, "a", 0), "changes of topics"},
+		{storage.KindControl, appendChange(changes(3, Delete, "a", 0), Alter, "b", 0, altered), `operation 4 of topic "b"`},
+		{storage.KindControl, EncodeMark(Limits{})[:10], "time mark"},
+		{storage.KindControl, []byte{controlStarts}, "starts of partitions"},
+		{storage.KindControl, []byte{controlStarts, 2, 0, 1, 0}, "starts of partitions"},
 		{storage.KindControl, part(4), "checkpoint with next partition 4, not 3"},
-		{storage.KindControl, part(3, partTopic{"a", []uint32{1}, []Usage{{}}}), `checkpoint of topic "a" with partitions [1]`},
-		{storage.KindControl, part(3, partTopic{"b", []uint32{1}, []Usage{{}}}), `checkpoint of topic "b" with partitions [1]`},
-		{storage.KindControl, part(3, partTopic{"a", []uint32{1, 2}, []Usage{{2, 0}, {2, 0}}}), "checkpoint of partition 2 with end offset 2: it ends at 1"},
+		{storage.KindControl, part(3, partTopic{"a", settings{}, []uint32{1}, []Usage{{}}}), `checkpoint of topic "a" with partitions [1]`},
+		{storage.KindControl, part(3, partTopic{"b", settings{}, []uint32{1}, []Usage{{}}}), `checkpoint of topic "b" with partitions [1]`},
+		{storage.KindControl, part(3, partTopic{"a", settings{}, []uint32{1, 2}, []Usage{{0, 2, 0}, {0, 2, 0}}}), "checkpoint of partition 2 with end offset 2: it ends at 1"},
 	} {
 		e := storage.NewEntry(c.Next(), 1, test.kind, test.body)
 		err := c.Add(&e, 9)
@@ -180,8 +185,8 @@ func TestMalformed(t *testing.T) {
 
 // TestOldLog adopts a log without topics, and skips a damaged entry.
 func TestOldLog(t *testing.T) {
-	c := New(20)
-	c.Adopt(storage.Place{Index: 7, Offset: 100})
+	c := New(20, DefaultPolicy)
+	c.Adopt(storage.Place{Index: 7, Offset: 100}, 40)
 	require.True(t, c.Complete())
 	require.EqualValues(t, 8, c.Keep())
 	require.NoError(t, c.Skip(&storage.Entry{Index: 8, Kind: storage.KindData, Offset: 100, Span: 5}))
@@ -190,9 +195,9 @@ func TestOldLog(t *testing.T) {
 	c.Commit(9)
 	u, err := c.Usage(0)
 	require.NoError(t, err)
-	require.Equal(t, Usage{108, uint64(len(e.Body))}, u)
+	require.Equal(t, Usage{40, 108, uint64(len(e.Body))}, u)
 	require.ErrorIs(t, c.Skip(&storage.Entry{Index: 10, Kind: storage.KindData, Offset: 107, Span: 5}), ErrMalformed)
-	change(t, c, Change{Create, "a", 1})
+	change(t, c, Change{Create, "a", 1, nil})
 	table := batch.AppendTable(nil, []batch.Row{{Partition: 0, Offset: 108, Count: 2}, {Partition: 1, Count: 3}})
 	require.NoError(t, c.Skip(&storage.Entry{Index: 11, Kind: storage.KindBatches, Offset: 108, Span: 5, Body: table}))
 	appendTo(t, c, 0, 1)
@@ -206,8 +211,8 @@ func TestOldLog(t *testing.T) {
 }
 
 func TestBusiest(t *testing.T) {
-	c := New(20)
-	change(t, c, Change{Create, "a", 2}, Change{Create, "b", 1}, Change{Create, "c", 1})
+	c := New(20, DefaultPolicy)
+	change(t, c, Change{Create, "a", 2, nil}, Change{Create, "b", 1, nil}, Change{Create, "c", 1, nil})
 	e := appendTo(t, c, 1, 2, 2, 2, 3)
 	c.Commit(e.Index)
 	start := time.Now().Add(time.Hour)
@@ -235,7 +240,7 @@ func TestBusiest(t *testing.T) {
 
 // TestReaders calls all methods for readers while the catalog changes. It is for the race detector.
 func TestReaders(t *testing.T) {
-	c := New(1000)
+	c := New(1000, DefaultPolicy)
 	var readers sync.WaitGroup
 	ctx, cancel := context.WithCancel(t.Context())
 	for i := range 4 {
@@ -253,15 +258,20 @@ func TestReaders(t *testing.T) {
 				c.PlainEnd()
 				c.Complete()
 				c.Busiest(3, time.Now())
+				c.Policy(uint32(i))
+				c.Settings("a")
+				c.Policies()
+				c.Oversized()
+				c.OlderThan(c.Limits().Time, 10)
 				_ = c.Wait(ctx, Position{uint32(i), uint64(i)}, Position{uint32(i / 2), math.MaxUint64})
 			}
 		})
 	}
 	for i := range 300 {
 		name := fmt.Sprint(i)
-		change(t, c, Change{Create, name, 1 + uint32(i%20)})
+		change(t, c, Change{Create, name, 1 + uint32(i%20), nil})
 		if i%3 > 0 {
-			change(t, c, Change{Grow, name, 25})
+			change(t, c, Change{Grow, name, 25, nil})
 		}
 		if i%3 == 1 {
 			e := appendTo(t, c, 0)
@@ -271,7 +281,10 @@ func TestReaders(t *testing.T) {
 		applyControl(t, c, body)
 		e := appendTo(t, c, 0, 0)
 		c.Commit(e.Index)
-		change(t, c, Change{Delete, name, 0})
+		change(t, c, Change{Alter, name, 0, []SettingValue{{RetentionBytes, int64(i)}}})
+		applyControl(t, c, EncodeMark(Limits{Time: int64(i)}))
+		applyControl(t, c, EncodeStarts([]Start{{0, uint64(i)}}))
+		change(t, c, Change{Delete, name, 0, nil})
 		c.AdvanceLoad(time.Now().Add(time.Duration(i) * loadPeriod))
 	}
 	cancel()

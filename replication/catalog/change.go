@@ -20,8 +20,8 @@ const (
 var (
 	// ErrExists is wrapped by the error for a change that creates a topic that exists.
 	ErrExists = errors.New("topic exists")
-	// ErrInvalid is wrapped by the error for a change with an invalid name or number of partitions, and for one that is
-	// never possible.
+	// ErrInvalid is wrapped by the error for a change with an invalid name, number of partitions or setting, and for one
+	// that is never possible.
 	ErrInvalid = errors.New("invalid topic")
 )
 
@@ -33,6 +33,7 @@ const (
 	Create Op = 1 // create a topic
 	Delete Op = 2 // delete a topic and its records
 	Grow   Op = 3 // set the number of partitions; a topic cannot shrink
+	Alter  Op = 4 // change settings
 )
 
 // Change is a change of one topic.
@@ -40,7 +41,9 @@ type Change struct {
 	Op Op
 	// Name has 1 to 249 characters of a-zA-Z0-9._-, and is not "." or "..".
 	Name       string
-	Partitions uint32 // number of partitions after the change, 1 to 10,000; Delete ignores it
+	Partitions uint32 // number of partitions after the change, 1 to 10,000; Delete and Alter ignore it
+	// Settings are those to change, each at most once. Only Create and Alter use them.
+	Settings []SettingValue
 }
 
 // checkName returns an error unless the name is valid.
@@ -91,15 +94,23 @@ func (c *Catalog) Change(changes []Change) (body []byte, errs []error) {
 		}
 		last = ch
 		partitions, next = partitions+more, next+uint64(max(more, 0))
-		if ch.Op == Delete {
+		change, old := settings{}, c.policies.settings(first)
+		switch ch.Op {
+		case Create:
+			change, _ = newSettings(ch.Settings)
+			change = settings{}.with(change) // without those that are Unset
+		case Delete:
 			deleting = append(deleting, c.topics.numbers(first, added)...)
-		} else if more == 0 {
+		case Alter:
+			change, _ = newSettings(ch.Settings)
+		}
+		if ch.Op == Grow && more == 0 || ch.Op == Alter && old.with(change) == old {
 			continue
 		}
 		if body == nil {
 			body = binary.LittleEndian.AppendUint32([]byte{controlChange}, c.added.nextPartition)
 		}
-		body = appendChange(body, ch.Op, ch.Name, max(more, 0))
+		body = appendChange(body, ch.Op, ch.Name, max(more, 0), change)
 	}
 	c.setAdded(deleting, false)
 	c.changing, c.deleting = body != nil, deleting
@@ -117,9 +128,14 @@ func (c *Catalog) checkChange(ch *Change, partitions int, next uint64) (first ui
 	if found {
 		old = len(c.topics.numbers(first, added))
 	}
+	if ch.Op == Create || ch.Op == Alter {
+		if _, err := newSettings(ch.Settings); err != nil {
+			return 0, 0, err
+		}
+	}
 	more = int(ch.Partitions) - old
 	switch {
-	case ch.Op < Create || ch.Op > Grow:
+	case ch.Op < Create || ch.Op > Alter:
 		return 0, 0, fmt.Errorf("%w: %q: unknown operation %d", ErrInvalid, ch.Name, ch.Op)
 	case ch.Op == Create && found:
 		return 0, 0, fmt.Errorf("%w: %q", ErrExists, ch.Name)
@@ -129,6 +145,8 @@ func (c *Catalog) checkChange(ch *Change, partitions int, next uint64) (first ui
 		return 0, 0, fmt.Errorf("%w: %q cannot be deleted", ErrInvalid, ch.Name)
 	case ch.Op == Delete:
 		return first, -old, nil
+	case ch.Op == Alter:
+		return first, 0, nil
 	case ch.Partitions == 0 || ch.Partitions > MaxPartitions:
 		return 0, 0, fmt.Errorf("%w: %q with %d partitions: 1 to %d are allowed", ErrInvalid, ch.Name, ch.Partitions, MaxPartitions)
 	case more < 0:
@@ -194,15 +212,27 @@ func (c *Catalog) addChange(e *storage.Entry) error {
 			s.partitions -= len(numbers)
 			continue
 		}
+		if ch.Op == Alter {
+			s.altered = e.Index
+			if ch.settings.compacts() {
+				s.limits.compact(e.Index)
+			}
+			op.altered = append(op.altered, alteration{first, c.topics.numbers(first, added), ch.settings})
+			continue
+		}
 		if err := c.create(op, numbers, nil); err != nil {
 			return err
 		}
 		if ch.Op == Create {
+			first = numbers[0]
 			created = append(created, newTopic{ch.Name, numbers})
 		} else {
 			c.mu.Lock()
 			c.topics.grow(first, numbers)
 			c.mu.Unlock()
+		}
+		if ch.Op == Grow || ch.settings != (settings{}) {
+			op.altered = append(op.altered, alteration{first, numbers, ch.settings})
 		}
 	}
 	c.insert(created)
@@ -212,21 +242,45 @@ func (c *Catalog) addChange(e *storage.Entry) error {
 
 // appendChange appends a change to the body of a control entry. The body starts with its type, and the number of the
 // first new partition. more is the number of new partitions.
-func appendChange(dst []byte, op Op, name string, more int) []byte {
+func appendChange(dst []byte, op Op, name string, more int, change settings) []byte {
 	dst = append(dst, byte(op), byte(len(name)))
 	dst = append(dst, name...)
-	return binary.LittleEndian.AppendUint16(dst, uint16(more))
+	return change.appendTo(binary.LittleEndian.AppendUint16(dst, uint16(more)))
 }
 
-// parseChanges decodes the body of a control entry. It returns the number of the first new partition. Partitions of
-// each change is the number of new partitions. The changes are sorted by name.
-func parseChanges(body []byte) (first uint32, changes []Change, err error) {
+// loggedChange is a change in a control entry.
+type loggedChange struct {
+	Op         Op
+	Name       string
+	Partitions uint32 // number of new partitions
+	settings   settings
+}
+
+// valid reports whether the operation has the fields that it needs, and no others.
+func (ch *loggedChange) valid() bool {
+	altered := ch.settings != settings{}
+	switch ch.Op {
+	case Create:
+		return ch.Partitions > 0 && ch.Partitions <= MaxPartitions && !ch.settings.unsets()
+	case Delete:
+		return ch.Partitions == 0 && !altered
+	case Grow:
+		return ch.Partitions > 0 && ch.Partitions <= MaxPartitions && !altered
+	case Alter:
+		return ch.Partitions == 0 && altered
+	}
+	return false
+}
+
+// parseChanges decodes the body of a control entry. It returns the number of the first new partition. The changes are
+// sorted by name.
+func parseChanges(body []byte) (first uint32, changes []loggedChange, err error) {
 	d := decoder{rest: string(body[1:])}
 	first = d.uint32()
 	total, last := uint64(first), ""
 	for len(d.rest) > 0 && !d.failed {
-		ch := Change{Op: Op(d.byte()), Name: d.name(d.byte()), Partitions: uint32(d.uint16())}
-		if ch.Op < Create || ch.Op > Grow || (ch.Partitions == 0) != (ch.Op == Delete) || ch.Partitions > MaxPartitions || ch.Name <= last {
+		ch := loggedChange{Op(d.byte()), d.name(d.byte()), uint32(d.uint16()), d.settings()}
+		if !ch.valid() || ch.Name <= last {
 			d.failed = true
 		}
 		total, last = total+uint64(ch.Partitions), ch.Name

@@ -15,13 +15,17 @@ type part struct {
 	last          bool
 	nextPartition uint32
 	plainEnd      uint64
-	completeFrom  int64 // see producers
+	completeFrom  int64  // see producers
+	idBase        int64  // see ProducerID
+	limits        Limits // only in part 0, like marks; Time is that of the newest mark
+	marks         marks
 	topics        []partTopic
 	producers     []producer
 }
 
 type partTopic struct {
 	name       string
+	settings   settings
 	partitions []uint32
 	usage      []Usage // of the partitions
 }
@@ -36,15 +40,26 @@ func (p *part) appendHeader(dst []byte) []byte {
 	dst = binary.AppendUvarint(dst, p.number)
 	dst = binary.AppendUvarint(dst, uint64(p.nextPartition))
 	dst = binary.AppendUvarint(dst, p.plainEnd+1) // math.MaxUint64 becomes 0
-	return binary.AppendUvarint(dst, uint64(p.completeFrom))
+	dst = binary.AppendUvarint(dst, uint64(p.completeFrom))
+	dst = binary.AppendUvarint(dst, uint64(p.idBase))
+	if p.number == 0 {
+		l := &p.limits
+		for _, v := range []uint64{uint64(l.Time - l.Now), l.Clean, l.Tombstones, l.CompactSince, l.Moved} {
+			dst = binary.AppendUvarint(dst, v)
+		}
+		dst = p.marks.appendTo(dst)
+	}
+	return dst
 }
 
 // appendTopic appends a topic. After the last one comes an empty name.
 func appendTopic(dst []byte, t *partTopic) []byte {
 	dst = append(append(dst, byte(len(t.name))), t.name...)
+	dst = t.settings.appendTo(dst)
 	dst = binary.AppendUvarint(dst, uint64(len(t.partitions)))
 	for i, n := range t.partitions {
 		dst = binary.AppendUvarint(dst, uint64(n))
+		dst = binary.AppendUvarint(dst, t.usage[i].Start)
 		dst = binary.AppendUvarint(dst, t.usage[i].End)
 		dst = binary.AppendUvarint(dst, t.usage[i].Bytes)
 	}
@@ -70,12 +85,20 @@ func appendProducer(dst []byte, p *producer) []byte {
 func parsePart(body []byte) (*part, error) {
 	d := decoder{rest: string(body[1:])}
 	flags := d.byte()
-	p := &part{last: flags == 1, number: d.uvarint(math.MaxUint32), nextPartition: uint32(d.uvarint(math.MaxUint32)), plainEnd: d.uvarint(maxOffset) - 1, completeFrom: int64(d.uvarint(math.MaxInt64))}
+	p := &part{last: flags == 1, number: d.uvarint(math.MaxUint32), nextPartition: uint32(d.uvarint(math.MaxUint32)), plainEnd: d.uvarint(maxOffset) - 1, completeFrom: int64(d.uvarint(math.MaxInt64)), idBase: int64(d.uvarint(math.MaxInt64))}
+	if p.number == 0 {
+		l, uncertainty := &p.limits, int64(d.uvarint(math.MaxInt64))
+		l.Clean, l.Tombstones, l.CompactSince, l.Moved = d.uvarint(math.MaxUint64), d.uvarint(math.MaxUint64), d.uvarint(math.MaxUint64), d.uvarint(math.MaxUint64)
+		if p.marks = d.marks(); len(p.marks) > 0 {
+			l.Time = p.marks[len(p.marks)-1].time
+		}
+		l.Now = l.Time - uncertainty
+	}
 	last := ""
 	for length := d.byte(); length > 0 && !d.failed; length = d.byte() {
-		t := partTopic{name: d.name(length)}
+		t := partTopic{name: d.name(length), settings: d.settings()}
 		n := int(d.uvarint(MaxPartitions))
-		if n == 0 || n > len(d.rest) || t.name <= last {
+		if n == 0 || n > len(d.rest) || t.name <= last || t.settings.unsets() {
 			d.failed = true
 			break
 		}
@@ -83,7 +106,8 @@ func parsePart(body []byte) (*part, error) {
 		t.partitions, t.usage = make([]uint32, n), make([]Usage, n)
 		for i := range n {
 			t.partitions[i] = uint32(d.uvarint(math.MaxUint32))
-			t.usage[i] = Usage{d.uvarint(maxOffset), d.uvarint(maxOffset)}
+			t.usage[i] = Usage{d.uvarint(maxOffset), d.uvarint(maxOffset), d.uvarint(maxOffset)}
+			d.failed = d.failed || t.usage[i].Start > t.usage[i].End
 		}
 		p.topics = append(p.topics, t)
 	}
@@ -124,6 +148,12 @@ func (c *Catalog) Part(first bool, maxBytes int) (body []byte, last bool) {
 		c.cursor = cursor{}
 	}
 	at := &c.cursor
+	p := part{number: at.parts, nextPartition: c.added.nextPartition, plainEnd: c.added.plainEnd, idBase: c.added.idBase}
+	p.completeFrom = c.producers.completeFrom
+	later := c.notCommitted(p.number == 0)
+	if p.number == 0 {
+		p.limits, p.marks = c.added.limits, later.marks
+	}
 	var topics, producers []byte
 	if at.producers == nil {
 		i := c.topics.after(at.name)
@@ -133,9 +163,14 @@ func (c *Catalog) Part(first bool, maxBytes int) (body []byte, last bool) {
 			if c.topics.get(number, added) == nil {
 				continue
 			}
-			t = partTopic{string(c.topics.name(i)), c.topics.numbers(number, added), t.usage[:0]}
+			s, altered := later.settings[number]
+			if !altered {
+				s = c.policies.settings(number)
+			}
+			t = partTopic{string(c.topics.name(i)), s, c.topics.numbers(number, added), t.usage[:0]}
 			for _, n := range t.partitions {
-				t.usage = append(t.usage, c.topics.get(n, added).added())
+				u := c.topics.get(n, added).added()
+				t.usage = append(t.usage, Usage{max(*c.topics.start(n), later.starts[n]), u.end, u.bytes})
 			}
 			topics, at.name = appendTopic(topics, &t), t.name
 		}
@@ -149,15 +184,47 @@ func (c *Catalog) Part(first bool, maxBytes int) (body []byte, last bool) {
 		}
 		at.producers = at.producers[1:]
 	}
-	last = at.producers != nil && len(at.producers) == 0
-	p := part{number: at.parts, last: last, nextPartition: c.added.nextPartition, plainEnd: c.added.plainEnd, completeFrom: c.producers.completeFrom}
+	p.last = at.producers != nil && len(at.producers) == 0
 	at.parts++
-	return slices.Concat(p.appendHeader(nil), topics, []byte{0}, producers), last
+	return slices.Concat(p.appendHeader(nil), topics, []byte{0}, producers), p.last
+}
+
+// notCommitted has what added entries change when they are committed.
+type notCommitted struct {
+	settings map[uint32]settings // of topics that were altered, by their first partitions
+	starts   map[uint32]uint64
+	marks    marks // all marks after the added entries
+}
+
+// notCommitted returns what Part cannot find elsewhere. A leader has few entries that are not committed.
+func (c *Catalog) notCommitted(withMarks bool) notCommitted {
+	later := notCommitted{settings: map[uint32]settings{}, starts: map[uint32]uint64{}}
+	if withMarks {
+		later.marks = slices.Clone(c.marks)
+	}
+	for n := c.controls.first(); n <= c.controls.last(); n++ {
+		op := c.controls.at(n)
+		for _, a := range op.altered {
+			old, altered := later.settings[a.first]
+			if !altered {
+				old = c.policies.settings(a.first)
+			}
+			later.settings[a.first] = old.with(a.change)
+		}
+		for _, s := range op.starts {
+			later.starts[s.Partition] = max(later.starts[s.Partition], s.Offset)
+		}
+		if withMarks {
+			op.updateMarks(&later.marks)
+		}
+	}
+	return later
 }
 
 // Size returns the approximate length of a checkpoint in bytes.
 func (c *Catalog) Size() int {
-	return len(c.topics.names) + 12*c.added.partitions + 80*len(c.producers.known)
+	topics := len(c.topics.names) + 14*c.added.partitions + 7*len(c.policies.of)
+	return topics + 12*len(c.marks) + 80*len(c.producers.known)
 }
 
 // Grown returns how many bytes of entries were added after the newest complete checkpoint. It is very large after
@@ -178,13 +245,18 @@ func (c *Catalog) addPart(e *storage.Entry) error {
 		s.firstPart = 0
 	}
 	s.parts++
+	if p.number == 0 {
+		s.limits = p.limits
+		op.marks = p.marks
+	}
+	s.idBase = max(s.idBase, p.idBase) // it was raised: see Refound
 	if !s.complete {
 		s.nextPartition, s.plainEnd = p.nextPartition, min(s.plainEnd, p.plainEnd)
 		if s.firstPart != 0 { // otherwise they are sorted by appends of which the catalog may know only some
 			op.producers = p.producers
 		}
-	} else if p.nextPartition != s.nextPartition || p.plainEnd != s.plainEnd {
-		return fmt.Errorf("%w: checkpoint with next partition %d, not %d, and first table at offset %d, not %d", ErrMalformed, p.nextPartition, s.nextPartition, p.plainEnd, s.plainEnd)
+	} else if p.nextPartition != s.nextPartition || p.plainEnd != s.plainEnd || p.idBase != s.idBase {
+		return fmt.Errorf("%w: checkpoint with next partition %d, not %d, first table at offset %d, not %d, and producer ids from %d, not %d", ErrMalformed, p.nextPartition, s.nextPartition, p.plainEnd, s.plainEnd, p.idBase, s.idBase)
 	}
 	if err := c.addTopics(op, p.topics); err != nil {
 		return err
@@ -214,6 +286,7 @@ func (c *Catalog) addTopics(op *control, topics []partTopic) error {
 			if err := c.create(op, t.partitions, t.usage); err != nil {
 				return err
 			}
+			op.altered = append(op.altered, alteration{t.partitions[0], t.partitions, t.settings})
 			continue
 		}
 		if !found || !slices.Equal(t.partitions, c.topics.numbers(first, added)) {

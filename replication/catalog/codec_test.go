@@ -11,13 +11,20 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
+// altered are settings, with one that is removed.
+var altered = settings{has: 1<<(RetentionMillis-1) | 1<<(CleanupPolicy-1) | 1<<(DeleteRetentionMillis-1), values: [numSettings]int64{-1, 0, PolicyDelete + PolicyCompact, Unset}}
+
+var goldenChanges = []loggedChange{{Delete, "clicks", 0, settings{}}, {Create, "orders", 4, settings{}}, {Grow, "users", 1, settings{}}, {Alter, "views", 0, altered}}
+
+var goldenLimits = Limits{Now: 1_800_000_004_000, Time: 1_800_000_005_000, Clean: 150, Tombstones: 100, CompactSince: 30, Moved: 180}
+
 var update = flag.Bool("update", false, "write the golden files")
 
 // reencode encodes decoded changes again.
-func reencode(first uint32, changes []Change) []byte {
+func reencode(first uint32, changes []loggedChange) []byte {
 	body := []byte{controlChange, byte(first), byte(first >> 8), byte(first >> 16), byte(first >> 24)}
 	for i := range changes {
-		body = appendChange(body, changes[i].Op, changes[i].Name, int(changes[i].Partitions))
+		body = appendChange(body, changes[i].Op, changes[i].Name, int(changes[i].Partitions), changes[i].settings)
 	}
 	return body
 }
@@ -37,15 +44,18 @@ func (p *part) encode() []byte {
 
 // TestGolden pins the bytes that FORMAT.md describes, and checks that incomplete entries are rejected.
 func TestGolden(t *testing.T) {
-	changes := reencode(7, []Change{{Delete, "clicks", 0}, {Create, "orders", 4}, {Grow, "users", 1}})
-	first := part{nextPartition: 12, plainEnd: 1000, completeFrom: 3, topics: []partTopic{
-		{Default, []uint32{0}, []Usage{{1000, 70000}}},
-		{"orders", []uint32{7, 8, 9, 10}, []Usage{{300, 40000}, {}, {1, 100}, {}}},
-	}}
-	last := part{number: 1, last: true, nextPartition: 12, plainEnd: 1000, completeFrom: 3, producers: []producer{
+	changes := reencode(7, goldenChanges)
+	first := part{nextPartition: 12, plainEnd: 1000, completeFrom: 3, idBase: 1 << 42, limits: goldenLimits,
+		marks: marks{{20, 1_800_000_000_000, 0, 0}, {180, 1_800_000_005_000, 5000, 100}}, topics: []partTopic{
+			{Default, settings{}, []uint32{0}, []Usage{{400, 1000, 70000}}},
+			{"orders", settings{has: 1, values: [numSettings]int64{3_600_000}}, []uint32{7, 8, 9, 10}, []Usage{{0, 300, 40000}, {}, {1, 1, 100}, {}}},
+		}}
+	last := part{number: 1, last: true, nextPartition: 12, plainEnd: 1000, completeFrom: 3, idBase: 1 << 42, producers: []producer{
 		{pair: pair{3, 7}, epoch: 1, n: 2, batches: [MaxBatches]storedBatch{{0, 100, 0, 200}, {100, 200, 100, 201}}},
 	}}
-	for name, body := range map[string][]byte{"changes": changes, "first_part": first.encode(), "last_part": last.encode()} {
+	for name, body := range map[string][]byte{"changes": changes, "first_part": first.encode(), "last_part": last.encode(),
+		"mark": EncodeMark(goldenLimits), "starts": EncodeStarts([]Start{{7, 200}, {0, 400}, {7, 250}})} {
+		require.True(t, IsControl(body))
 		path := filepath.Join("testdata", "golden", name+".hex")
 		if *update {
 			require.NoError(t, os.WriteFile(path, []byte(hex.EncodeToString(body)+"\n"), 0o644))
@@ -66,7 +76,7 @@ func TestGolden(t *testing.T) {
 }
 
 func FuzzParseChanges(f *testing.F) {
-	f.Add(reencode(7, []Change{{Delete, "clicks", 0}, {Create, "orders", 4}, {Grow, "users", 1}})[1:])
+	f.Add(reencode(7, goldenChanges)[1:])
 	f.Fuzz(func(t *testing.T, body []byte) {
 		body = append([]byte{controlChange}, body...)
 		first, changes, err := parseChanges(body)
@@ -98,12 +108,40 @@ func FuzzParsePart(f *testing.F) {
 	})
 }
 
+func FuzzParseMark(f *testing.F) {
+	f.Add(EncodeMark(goldenLimits)[1:])
+	f.Fuzz(func(t *testing.T, body []byte) {
+		body = append([]byte{controlMark}, body...)
+		if l, err := parseMark(body); err != nil {
+			require.ErrorIs(t, err, ErrMalformed)
+		} else {
+			require.Equal(t, body, EncodeMark(l), "there is only one encoding")
+		}
+	})
+}
+
+func FuzzParseStarts(f *testing.F) {
+	f.Add(EncodeStarts([]Start{{0, 400}, {7, 250}})[1:])
+	f.Fuzz(func(t *testing.T, body []byte) {
+		body = append([]byte{controlStarts}, body...)
+		if starts, err := parseStarts(body); err != nil {
+			require.ErrorIs(t, err, ErrMalformed)
+		} else {
+			require.Equal(t, body, EncodeStarts(starts), "there is only one encoding")
+		}
+	})
+}
+
 // fuzzed returns a catalog with some topics, and the same catalog without its beginning.
 func fuzzed(t testing.TB) (whole, part *Catalog) {
-	whole, part = New(100), New(100)
-	change(t, whole, Change{Create, "a", 2}, Change{Create, "b", 1}, Change{Create, "c", 3})
+	whole, part = New(100, DefaultPolicy), New(100, DefaultPolicy)
+	change(t, whole, Change{Create, "a", 2, nil}, Change{Create, "b", 1, nil}, Change{Create, "c", 3, nil})
 	whole.Commit(appendTo(t, whole, 0, 2, 3, 2).Index)
 	part.Reset(storage.Place{Index: 2, Offset: 4})
+	for _, body := range [][]byte{EncodeMark(Limits{Now: 900, Time: 1000, Clean: 2, Tombstones: 1}), EncodeStarts([]Start{{2, 1}})} {
+		applyControl(t, whole, body)
+		applyControl(t, part, body)
+	}
 	body, _ := whole.Part(true, 1)
 	applyControl(t, whole, body)
 	applyControl(t, part, body)
@@ -115,9 +153,10 @@ func FuzzAdd(f *testing.F) {
 	whole, _ := fuzzed(f)
 	body, last := whole.Part(false, 1000)
 	require.True(f, last)
-	f.Add(reencode(7, []Change{{Delete, "a", 0}, {Create, "d", 4}, {Grow, "b", 3}}), body)
+	f.Add(reencode(7, []loggedChange{{Delete, "a", 0, settings{}}, {Create, "d", 4, settings{}}, {Grow, "b", 3, settings{}}}), body)
 	e := appendTo(f, whole, 2, 3)
 	f.Add(body, e.Body)
+	f.Add(EncodeMark(Limits{Now: 2000, Time: 2000, Clean: 2, Tombstones: 1}), EncodeStarts([]Start{{1, 1}, {2, 9}}))
 	f.Fuzz(func(t *testing.T, one, two []byte) {
 		whole, part := fuzzed(t)
 		for _, c := range []*Catalog{whole, part} {
@@ -141,8 +180,9 @@ func FuzzAdd(f *testing.F) {
 			c.Commit(c.Next())
 			for _, topic := range c.List("", 100) {
 				for _, n := range topic.Partitions {
-					_, err := c.Usage(n)
+					u, err := c.Usage(n)
 					require.NoError(t, err)
+					require.LessOrEqual(t, u.Start, u.End)
 				}
 			}
 			c.Part(true, 10)

@@ -15,6 +15,15 @@ func (c *Catalog) End(partition uint32) (uint64, error) {
 	return p.end, nil
 }
 
+// SettingsIndex returns the index of the last added entry that changed the settings of an existing topic, or 0 if the
+// catalog has seen none. It returns the index after the last entry while a change of topics is in flight.
+func (c *Catalog) SettingsIndex() uint64 {
+	if c.changing {
+		return c.next
+	}
+	return c.added.altered
+}
+
 // Reserve reserves offsets for a batch that the leader is about to append, and returns the first one. The partition
 // must exist: see [Catalog.End]. The reservation ends when the batch was added, or with [Catalog.ForgetReserved].
 func (c *Catalog) Reserve(partition uint32, count uint32) (first uint64) {

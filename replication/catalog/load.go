@@ -20,7 +20,7 @@ type load struct {
 // usedPartition is a partition with its usage before its first batch in a period.
 type usedPartition struct {
 	number uint32
-	before Usage
+	before appended
 }
 
 // add is called before a batch is committed.
@@ -69,7 +69,7 @@ func (c *Catalog) Busiest(n int, now time.Time) []Load {
 	c.mu.RLock()
 	l := c.load // the lists only grow
 	c.mu.RUnlock()
-	before := map[uint32]Usage{} // at the start of the previous period
+	before := map[uint32]appended{} // at the start of the previous period
 	for _, used := range [][]usedPartition{l.active, l.previous} {
 		for _, u := range used {
 			before[u.number] = u.before
@@ -104,7 +104,7 @@ func (c *Catalog) Busiest(n int, now time.Time) []Load {
 
 // load returns the load of the topic at this position, without its name. before has the usage of partitions at a time
 // that was this many seconds ago, unless it is still the same.
-func (s *topics) load(at int, before map[uint32]Usage, seconds float64) (l Load, exists bool) {
+func (s *topics) load(at int, before map[uint32]appended, seconds float64) (l Load, exists bool) {
 	first := s.sorted[at].first
 	numbers := s.grown[first]
 	if numbers == nil {
@@ -116,11 +116,11 @@ func (s *topics) load(at int, before map[uint32]Usage, seconds float64) (l Load,
 			continue // it is not committed yet
 		}
 		u := p.applied
-		l.Records += u.End
-		l.Bytes += u.Bytes
+		l.Records += u.end
+		l.Bytes += u.bytes
 		if b, used := before[number]; used {
-			l.RecordsPerSecond += float64(u.End-b.End) / seconds
-			l.BytesPerSecond += float64(u.Bytes-b.Bytes) / seconds
+			l.RecordsPerSecond += float64(u.end-b.end) / seconds
+			l.BytesPerSecond += float64(u.bytes-b.bytes) / seconds
 		}
 	}
 	return l, s.get(first, applied) != nil

@@ -17,6 +17,9 @@ import (
 type model struct {
 	topics       map[string][]uint32
 	usage        map[uint32]Usage
+	settings     map[string]map[Setting]int64 // of topics that have some
+	limits       Limits
+	marks        []mark
 	next         uint32
 	plainEnd     uint64
 	keep         uint64
@@ -29,13 +32,13 @@ type model struct {
 }
 
 func newModel(limit int) *model {
-	return &model{topics: map[string][]uint32{Default: {0}}, usage: map[uint32]Usage{0: {}}, next: 1, plainEnd: math.MaxUint64,
+	return &model{topics: map[string][]uint32{Default: {0}}, usage: map[uint32]Usage{0: {}}, settings: map[string]map[Setting]int64{}, next: 1, plainEnd: math.MaxUint64,
 		keep: 1, producers: map[pair]*producer{}, appended: map[pair]bool{}, maxProducers: limit}
 }
 
 func (m *model) batch(index uint64, r *batch.Row, h *batch.Header) {
 	u := m.usage[r.Partition]
-	m.usage[r.Partition] = Usage{u.End + uint64(r.Count), u.Bytes + uint64(r.Length)}
+	m.usage[r.Partition] = Usage{u.Start, u.End + uint64(r.Count), u.Bytes + uint64(r.Length)}
 	if h.ProducerID < 0 {
 		return
 	}
@@ -62,6 +65,8 @@ func (m *model) change(ch Change, maxPartitions int) error {
 	switch {
 	case ch.Name == "" || ch.Name == ".." || ch.Name == "ä":
 		return ErrInvalid
+	case (ch.Op == Create || ch.Op == Alter) && slices.Contains(ch.Settings, SettingValue{CleanupPolicy, 4}):
+		return ErrInvalid
 	case ch.Op == Create && old != nil:
 		return ErrExists
 	case ch.Op != Create && old == nil:
@@ -73,6 +78,10 @@ func (m *model) change(ch Change, maxPartitions int) error {
 			delete(m.usage, n)
 		}
 		delete(m.topics, ch.Name)
+		delete(m.settings, ch.Name)
+		return nil
+	case ch.Op == Alter:
+		m.alter(&ch)
 		return nil
 	case ch.Partitions == 0 || int(ch.Partitions) < len(old) || len(m.usage)+int(ch.Partitions)-len(old) > maxPartitions:
 		return ErrInvalid
@@ -84,7 +93,65 @@ func (m *model) change(ch Change, maxPartitions int) error {
 		m.next++
 	}
 	m.topics[ch.Name] = topic
+	if ch.Op == Create {
+		m.alter(&ch)
+	}
 	return nil
+}
+
+func (m *model) alter(ch *Change) {
+	altered := maps.Clone(m.settings[ch.Name])
+	if altered == nil {
+		altered = map[Setting]int64{}
+	}
+	for _, v := range ch.Settings {
+		if altered[v.Setting] = v.Value; v.Value == Unset {
+			delete(altered, v.Setting)
+		}
+	}
+	if m.settings[ch.Name] = altered; len(altered) == 0 {
+		delete(m.settings, ch.Name)
+	}
+}
+
+// policy returns the policy of a topic.
+func (m *model) policy(name string) Policy {
+	get := func(s Setting, otherwise int64) int64 {
+		if v, ok := m.settings[name][s]; ok {
+			return v
+		}
+		return otherwise
+	}
+	p := testPolicy
+	cleanup := get(CleanupPolicy, PolicyDelete)
+	p.Delete, p.Compact = cleanup == 1 || cleanup == 3, cleanup > 1
+	p.RetentionMillis, p.RetentionBytes = -1, -1
+	if p.Delete {
+		p.RetentionMillis, p.RetentionBytes = get(RetentionMillis, testPolicy.RetentionMillis), get(RetentionBytes, -1)
+	}
+	p.MaxMessageBytes = get(MaxMessageBytes, testPolicy.MaxMessageBytes)
+	return p
+}
+
+// olderThan is the rule of Catalog.OlderThan, without limits.
+func (m *model) olderThan(now, age int64) (found mark) {
+	for _, mark := range m.marks {
+		if mark.time <= now && mark.time > now-age {
+			break
+		}
+		if mark.time <= now {
+			found = mark
+		}
+	}
+	return found
+}
+
+// compacts is called when the entry with this index makes a topic compacted.
+func (m *model) compacts(index uint64) {
+	m.limits.Tombstones, m.limits.CompactSince, m.limits.Moved = 0, index, index
+	for i := range m.marks {
+		m.marks[i].tombstones = 0
+	}
 }
 
 // logged is an entry with its effect on the model.
@@ -110,8 +177,11 @@ type history struct {
 
 const testPartitions = 30
 
+// testPolicy differs from the default.
+var testPolicy = Policy{RetentionMillis: 7, RetentionBytes: -1, Delete: true, DeleteRetentionMillis: 3, MaxMessageBytes: 9}
+
 func (h *history) newCatalog() *Catalog {
-	c := New(testPartitions)
+	c := New(testPartitions, testPolicy)
 	c.maxProducers = h.limit
 	c.Reset(storage.Place{})
 	return c
@@ -218,7 +288,7 @@ func (h *history) appendChange() {
 	names := []string{Default, "a", "b", "c", "d", "e", "..", "ä", ""}
 	changes := make([]Change, 1+h.rng.IntN(4))
 	for i := range changes {
-		changes[i] = Change{Op(1 + h.rng.IntN(3)), names[h.rng.IntN(len(names))], uint32(h.rng.IntN(8))}
+		changes[i] = Change{Op(1 + h.rng.IntN(4)), names[h.rng.IntN(len(names))], uint32(h.rng.IntN(8)), h.newSettings()}
 	}
 	slices.SortFunc(changes, func(a, b Change) int { return cmp.Compare(a.Name, b.Name) })
 	changes = slices.CompactFunc(changes, func(a, b Change) bool { return a.Name == b.Name })
@@ -245,13 +315,69 @@ func (h *history) appendChange() {
 	default:
 		part, _ := h.c.Part(true, 100)
 		require.Nil(h, part, "a change is in flight")
-		h.changed = h.last() + 1
+		index := h.last() + 1
+		h.changed = index
 		h.append(storage.KindControl, body, 0, func(m *model) {
 			for _, ch := range changes {
-				_ = m.change(ch, testPartitions)
+				compacts := func(v SettingValue) bool { return v.Setting == CleanupPolicy && v.Value > 1 }
+				if m.change(ch, testPartitions) == nil && ch.Op == Alter && slices.ContainsFunc(ch.Settings, compacts) {
+					m.compacts(index)
+				}
 			}
 		})
 	}
+}
+
+// newSettings returns changes of settings, which are invalid now and then.
+func (h *history) newSettings() (changes []SettingValue) {
+	for _, s := range []Setting{MaxMessageBytes, RetentionMillis, CleanupPolicy, RetentionBytes} {
+		if h.rng.IntN(3) == 0 {
+			changes = append(changes, SettingValue{s, 1 + h.rng.Int64N(3)})
+			if h.rng.IntN(3) == 0 {
+				changes[len(changes)-1].Value = Unset
+			}
+		}
+	}
+	if h.rng.IntN(20) == 0 {
+		return []SettingValue{{CleanupPolicy, 4}}
+	}
+	return changes
+}
+
+func (h *history) appendStarts() {
+	var starts []Start
+	for range 1 + h.rng.IntN(4) {
+		starts = append(starts, Start{uint32(h.rng.IntN(12)), h.rng.Uint64N(20)})
+	}
+	h.append(storage.KindControl, EncodeStarts(starts), 0, func(m *model) {
+		for _, s := range starts {
+			if u, exists := m.usage[s.Partition]; exists {
+				u.Start = max(u.Start, min(s.Offset, u.End))
+				m.usage[s.Partition] = u
+			}
+		}
+	})
+}
+
+// someTimes are times of clocks, most of which are right.
+var someTimes = []int64{math.MinInt64, -1, 0, 5, 1000, 1010, 1020, 1030, 1040, 9000, math.MaxInt64}
+
+func (h *history) appendMark() {
+	l := Limits{Time: someTimes[h.rng.IntN(len(someTimes))], Clean: h.rng.Uint64N(100), Tombstones: h.rng.Uint64N(100)}
+	if l.Now = l.Time; l.Now > 0 {
+		l.Now -= h.rng.Int64N(3)
+	}
+	if l.CompactSince = h.model(h.last()).limits.CompactSince; h.rng.IntN(5) == 0 {
+		l.CompactSince = 1 // the leader did not know the last change yet
+	}
+	index := h.last() + 1
+	h.append(storage.KindControl, EncodeMark(l), 0, func(m *model) {
+		m.limits.Now, m.limits.Time, m.limits.Clean = l.Now, l.Time, max(l.Clean, m.limits.Clean)
+		if l.CompactSince == m.limits.CompactSince && l.Tombstones > m.limits.Tombstones {
+			m.limits.Tombstones, m.limits.Moved = l.Tombstones, index
+		}
+		m.marks = append(m.marks, mark{index: index, time: l.Time, tombstones: m.limits.Tombstones})
+	})
 }
 
 func (h *history) appendPart() {
@@ -292,11 +418,25 @@ func (h *history) compare(c *Catalog, committed uint64) {
 	m := h.model(committed)
 	require.True(h, c.Complete())
 	var topics []Topic
+	policies := []Policy{testPolicy}
 	for _, name := range slices.Sorted(maps.Keys(m.topics)) {
+		if p := m.policy(name); !slices.Contains(policies, p) {
+			policies = append(policies, p)
+		}
 		topics = append(topics, Topic{name, m.topics[name]})
 		found, ok := c.Lookup(name)
 		require.True(h, ok)
 		require.Equal(h, topics[len(topics)-1], found)
+		h.compareSettings(c, m, name)
+	}
+	require.ElementsMatch(h, policies, c.Policies())
+	require.Equal(h, m.limits, c.Limits())
+	for _, now := range someTimes[2:] {
+		for _, age := range []int64{0, 10, 25, 1000} {
+			want := m.olderThan(now, age)
+			require.Equal(h, want.index, c.OlderThan(now, age), "now %d, age %d", now, age)
+			require.Equal(h, want.tombstones, c.Tombstones(now, age), "now %d, age %d", now, age)
+		}
 	}
 	require.Equal(h, topics, c.List("", 100))
 	_, ok := c.Lookup("unknown")
@@ -316,6 +456,24 @@ func (h *history) compare(c *Catalog, committed uint64) {
 		require.Equal(h, want.End, offset)
 	}
 	require.Equal(h, end.next, c.added.nextPartition)
+}
+
+// compareSettings compares the settings and starts of a topic.
+func (h *history) compareSettings(c *Catalog, m *model, name string) {
+	values, exists := c.Settings(name)
+	require.True(h, exists)
+	require.Len(h, values, len(m.settings[name]))
+	for _, v := range values {
+		require.Equal(h, m.settings[name][v.Setting], v.Value)
+	}
+	for _, n := range m.topics[name] {
+		p, start, exists := c.Policy(n)
+		require.True(h, exists)
+		require.Equal(h, m.policy(name), p)
+		require.Equal(h, m.usage[n].Start, start)
+		require.Contains(h, c.Policies(), p)
+		require.Equal(h, p.RetentionBytes >= 0 && m.usage[n].Bytes > uint64(p.RetentionBytes), slices.Contains(c.Oversized(), n))
+	}
 }
 
 // compareProducers compares the producers after all entries.
@@ -367,6 +525,7 @@ func (h *history) replay() {
 		h.stats["incomplete"]++
 		for _, t := range c.List("", 100) {
 			require.Equal(h, m.topics[t.Name], t.Partitions)
+			h.compareSettings(c, m, t.Name)
 			for _, n := range t.Partitions {
 				u, err := c.Usage(n)
 				require.NoError(h, err)
@@ -394,7 +553,7 @@ func TestHistory(t *testing.T) {
 		h.c.Commit(1)
 		plain := rng.IntN(20)
 		for range 100 {
-			switch k := rng.IntN(20); {
+			switch k := rng.IntN(24); {
 			case k < 6 && h.last() < uint64(plain) && h.model(h.last()).plainEnd == math.MaxUint64:
 				h.appendData()
 			case k < 7:
@@ -407,6 +566,10 @@ func TestHistory(t *testing.T) {
 				h.commit()
 			case k < 19:
 				h.truncate()
+			case k < 21:
+				h.appendStarts()
+			case k < 23:
+				h.appendMark()
 			default:
 				h.replay()
 			}

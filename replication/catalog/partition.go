@@ -2,16 +2,20 @@ package catalog
 
 import "slices"
 
-// Usage counts the records and bytes of a partition.
+// Usage says which records a partition has.
 type Usage struct {
+	Start uint64 // offset from which on readers may read; at most End
 	End   uint64 // offset of the next record
 	Bytes uint64 // length of all batches that were ever appended
 }
 
+// appended counts all records and bytes that were ever appended to a partition: see [Usage].
+type appended struct{ end, bytes uint64 }
+
 // partition has 32 bytes, so that it is in a single line of the processor's cache.
 type partition struct {
-	applied Usage  // for readers
-	end     uint64 // offset of the next record after all added entries
+	applied appended // for readers
+	end     uint64   // offset of the next record after all added entries
 	// bytes is the length of the added batches that are not committed yet, modulo 2^32: there can be more only while a
 	// node reads its log.
 	bytes  uint32
@@ -19,8 +23,8 @@ type partition struct {
 	exists views
 }
 
-// added returns the usage after all added entries.
-func (p *partition) added() Usage { return Usage{p.end, p.applied.Bytes + uint64(p.bytes)} }
+// added returns the count after all added entries.
+func (p *partition) added() appended { return appended{p.end, p.applied.bytes + uint64(p.bytes)} }
 
 // views is a set of views of the catalog.
 type views uint8
@@ -40,7 +44,11 @@ const (
 )
 
 type (
-	page  [pagePartitions]partition
+	// page has the starts separately, because appends do not use them. Readers do not see uncommitted ones.
+	page struct {
+		partitions [pagePartitions]partition
+		starts     [pagePartitions]uint64
+	}
 	block [blockPages]*page
 )
 
@@ -54,10 +62,31 @@ func (s partitions) get(number uint32, in views) *partition {
 		return nil
 	}
 	page := s[at][number/pagePartitions%blockPages]
-	if page == nil || page[number%pagePartitions].exists&in == 0 {
+	if page == nil || page.partitions[number%pagePartitions].exists&in == 0 {
 		return nil
 	}
-	return &page[number%pagePartitions]
+	return &page.partitions[number%pagePartitions]
+}
+
+// start returns the start of an existing partition.
+func (s partitions) start(number uint32) *uint64 {
+	return &s[number/blockPartitions][number/pagePartitions%blockPages].starts[number%pagePartitions]
+}
+
+// visit calls f for each existing partition.
+func (s partitions) visit(f func(number uint32, p *partition)) {
+	for b, block := range s {
+		if block == nil {
+			continue
+		}
+		for i, page := range block {
+			for k := 0; page != nil && k < pagePartitions; k++ {
+				if p := &page.partitions[k]; p.exists != 0 {
+					f(uint32(b*blockPartitions+i*pagePartitions+k), p)
+				}
+			}
+		}
+	}
 }
 
 // create adds a partition that readers do not see yet.
@@ -73,7 +102,9 @@ func (s *partitions) create(number uint32, u Usage) {
 	if *p == nil {
 		*p = &page{}
 	}
-	(*p)[number%pagePartitions] = partition{applied: u, end: u.End, exists: pending | added}
+	at = int(number % pagePartitions)
+	(*p).partitions[at] = partition{applied: appended{u.End, u.Bytes}, end: u.End, exists: pending | added}
+	(*p).starts[at] = u.Start
 }
 
 // commit shows a partition to readers.
@@ -94,8 +125,8 @@ func (s partitions) setAdded(number uint32, exists bool) {
 func (s partitions) remove(number uint32) {
 	b := s[number/blockPartitions]
 	p := &b[number/pagePartitions%blockPages]
-	(*p)[number%pagePartitions].exists = 0
-	if !slices.ContainsFunc((*p)[:], func(p partition) bool { return p.exists != 0 }) {
+	(*p).partitions[number%pagePartitions].exists = 0
+	if !slices.ContainsFunc((*p).partitions[:], func(p partition) bool { return p.exists != 0 }) {
 		*p = nil
 		if *b == (block{}) {
 			s[number/blockPartitions] = nil

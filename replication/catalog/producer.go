@@ -10,9 +10,37 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// ControlID is the body of a control entry that creates a producer id. The id is the index of the entry, so it is
-// unique in the log.
+// ControlID is the body of a control entry that creates a producer id: see [Catalog.ProducerID].
 const ControlID = "\x10"
+
+// idRange is the number of producer ids of one life of a log: see [Catalog.Refound]. It exceeds the index of any
+// entry.
+const idRange = 1 << 42
+
+// ProducerID returns the producer id that the entry with this index has created. It is the index plus a base. So ids grow
+// with the log, and are unique in it. It is for readers.
+func (c *Catalog) ProducerID(index uint64) int64 {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return c.applied.idBase + int64(index)
+}
+
+// Refound is called when the log becomes that of a new cluster. All added entries must be committed. The next checkpoint
+// tells other nodes.
+//
+// It raises the base of producer ids by n+1 ranges of 2^42, where n is random: entries that the log has lost, and other logs
+// that began with a copy of it, may have created ids, too. It forgets up to where the former members had one record of each
+// key. And it lets nodes clean all entries so far, which new nodes get as one cleaned segment.
+func (c *Catalog) Refound(n uint16) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.added.idBase += (int64(n) + 1) * idRange
+	c.added.limits.Clean, c.added.limits.Tombstones, c.added.limits.Moved = c.next-1, 0, c.next
+	for i := range c.marks {
+		c.marks[i].tombstones = 0
+	}
+	c.applied = c.added
+}
 
 // Limits of the producers that the catalog remembers.
 const (

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -40,7 +41,7 @@ func (p *producing) check(want string, partition uint32, h *batch.Header) {
 }
 
 func TestCheckProducer(t *testing.T) {
-	p := &producing{T: t, Catalog: New(10)}
+	p := &producing{T: t, Catalog: New(10, DefaultPolicy)}
 	p.producers.completeFrom = 2 // older producers may have been forgotten
 	p.check("new", 0, header(1, 0, 70, 3))
 	p.check("producer 2, partition 0, sequence 70: an earlier batch of the producer is missing: the producer has appended nothing yet", 0, header(2, 0, 70, 3))
@@ -76,7 +77,7 @@ func TestCheckProducer(t *testing.T) {
 }
 
 func TestSequencesWrap(t *testing.T) {
-	p := &producing{T: t, Catalog: New(10)}
+	p := &producing{T: t, Catalog: New(10, DefaultPolicy)}
 	p.has(0, 0, header(1, 0, math.MaxInt32-1, 3)) // the last two, and 0
 	p.check("new", 0, header(1, 0, 1, 1))
 	p.check("duplicate of offset 0 in entry 1", 0, header(1, 0, math.MaxInt32-1, 3))
@@ -87,7 +88,7 @@ func TestSequencesWrap(t *testing.T) {
 }
 
 func TestOldProducersAreForgotten(t *testing.T) {
-	p := &producing{T: t, Catalog: New(10)}
+	p := &producing{T: t, Catalog: New(10, DefaultPolicy)}
 	for id := range int64(MaxProducers + 10) {
 		p.has(0, uint64(id), header(id, 0, 0, 1))
 		p.has(0, 0, header(0, 0, int32(id), 1)) // it appends again and again, so it is kept
@@ -103,4 +104,22 @@ func TestOldProducersAreForgotten(t *testing.T) {
 	p.has(0, 0, header(math.MaxInt64, 0, 0, 1))
 	p.producers.commit(p.index)
 	require.Len(t, p.producers.known, MaxProducers)
+}
+
+func TestProducerIDsAreNotUsedAgain(t *testing.T) {
+	whole, part := fuzzed(t)
+	whole.Commit(whole.Next())
+	require.EqualValues(t, 7, whole.ProducerID(7))
+	whole.Refound(0)
+	require.EqualValues(t, 1<<42+7, whole.ProducerID(7))
+	whole.Refound(math.MaxUint16)
+	require.EqualValues(t, (1<<16+1)<<42+7, whole.ProducerID(7))
+	body, last := whole.Part(true, 1000)
+	require.True(t, last)
+	applyControl(t, whole, body)
+	part.Reset(storage.Place{Index: whole.Next() - 2, Offset: 4})
+	applyControl(t, part, body)
+	part.Commit(part.Next())
+	require.True(t, part.Complete())
+	require.Equal(t, whole.ProducerID(100), part.ProducerID(100))
 }

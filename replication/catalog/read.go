@@ -55,7 +55,7 @@ func (c *Catalog) Usage(partition uint32) (Usage, error) {
 	p := c.topics.get(partition, applied)
 	switch {
 	case p != nil:
-		return p.applied, nil
+		return Usage{*c.topics.start(partition), p.applied.end, p.applied.bytes}, nil
 	case !c.applied.complete:
 		return Usage{}, fmt.Errorf("partition %d: %w", partition, ErrIncomplete)
 	}

@@ -46,7 +46,7 @@ func (c *Catalog) join(w *waiter) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	p := c.topics.get(w.Partition, applied)
-	if p == nil && c.applied.complete || p != nil && p.applied.End > w.Offset {
+	if p == nil && c.applied.complete || p != nil && p.applied.end > w.Offset {
 		return false
 	}
 	if w.next = c.waiters[w.Partition]; w.next != nil {

@@ -13,8 +13,8 @@ import (
 
 func TestWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := New(10)
-		change(t, c, Change{Create, "a", 3})
+		c := New(10, DefaultPolicy)
+		change(t, c, Change{Create, "a", 3, nil})
 		grow := func(partition uint32) {
 			e := appendTo(t, c, partition)
 			c.Commit(e.Index)
@@ -73,13 +73,13 @@ func TestWait(t *testing.T) {
 // A catalog without its beginning waits for partitions that it does not know yet.
 func TestWaitWhileIncomplete(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := New(10)
+		c := New(10, DefaultPolicy)
 		c.Reset(storage.Place{Index: 2, Offset: 1})
 		woken := false
 		go func() { woken = c.Wait(t.Context(), Position{5, 0}) == nil }()
 		synctest.Wait()
 		require.False(t, woken)
-		from := New(10)
+		from := New(10, DefaultPolicy)
 		for last := false; !last; {
 			var body []byte
 			body, last = from.Part(from.Next() == 1, 1000)
@@ -95,8 +95,8 @@ func TestWaitWhileIncomplete(t *testing.T) {
 }
 
 func BenchmarkWait(b *testing.B) {
-	c := New(MaxPartitions + 1)
-	change(b, c, Change{Create, "a", MaxPartitions})
+	c := New(MaxPartitions+1, DefaultPolicy)
+	change(b, c, Change{Create, "a", MaxPartitions, nil})
 	positions := make([]Position, MaxPartitions)
 	for i := range positions {
 		positions[i].Partition = uint32(i + 1)

@@ -125,11 +125,10 @@ func (p *parser) fault(format string, args ...any) {
 // defaults has the values of settings that the file does not have.
 var defaults = Conf{Timeout: 5 * time.Second, MaxLag: 1000, Heartbeat: 2 * time.Second, ElectionTimeout: time.Second}
 
-// Alone returns the configuration of a server without a cluster.conf: a cluster of one node, which has no address. Its
-// appends may take as long as its disk needs.
+// Alone returns the configuration of a server without a cluster.conf: a cluster of one node, which has no address.
 func Alone(id core.NodeID) Conf {
 	c := defaults
-	c.Nodes, c.Timeout = []Node{{ID: id, Preferred: true}}, maxMillis*time.Millisecond
+	c.Nodes = []Node{{ID: id, Preferred: true}}
 	return c
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/tracker"
@@ -32,25 +33,32 @@ var (
 	ErrStopped = errors.New("the node has stopped; the records may be in the log")
 )
 
-// Append is a request to append record batches, to change topics (if Changes is set), or to create a producer id (if
-// there are neither batches nor changes). The core uses it until it is in [Output.Appends].
+// Append is a request to append record batches, to change topics (if Changes is set), to remove records (if Starts is set),
+// or to create a producer id (if there is none of these). The core uses it until it is in [Output.Appends].
 type Append struct {
 	// Data begins with Headroom(len(Batches)) bytes, which the core fills in. The batches follow in their order. The
 	// caller may reuse Data when the append has succeeded. After an error, it may still be written.
 	Data []byte
-	// Batches are appended all or none, unless Independent is set: then batches of unknown partitions are left out, and
-	// their Err is set. Each batch must be of another partition.
+	// Batches are appended all or none, unless Independent is set: then each batch is appended, refused or found to be a
+	// duplicate by itself. A refused one has Err, and the append fails only if all are refused. Each batch must be of another
+	// partition.
 	Batches     []Batch
 	Independent bool
 	// Changes are independent of each other: ChangeErrors has an error for each one that was refused, otherwise nil.
 	Changes      []catalog.Change
 	ChangeErrors []error
-	// Tag is for the caller. The core does not use it.
-	Tag any
+	// Starts are new first offsets of partitions. Readers do not see earlier records any more. A smaller offset than the
+	// current one has no effect. If Settings is not 0, it is that of an [Expiry], and nothing happens if the settings of a
+	// topic have changed since.
+	Starts   []catalog.Start
+	Settings uint64
+	// Tag and Started are for the caller. The core does not use them.
+	Tag     any
+	Started time.Time
 
 	// Err is nil if the append succeeded. After an error of package catalog, nothing was appended, and nothing will be.
 	Err error
-	// Index is the index of the entry. For a new producer, it is also the producer's id.
+	// Index is the index of the entry. catalog.ProducerID returns the id of a new producer.
 	Index uint64
 	// Term is the term of the entry. Copies is the number of voters on which it is known to be durable.
 	Term   uint64
@@ -58,12 +66,12 @@ type Append struct {
 	// Leader is the current leader if Err is ErrNotLeader; 0 if unknown.
 	Leader NodeID
 
-	size       int    // bytes of MaxInFlightBytes that it uses
-	term       uint64 // in which it was proposed to raft
-	since      uint64 // tick
-	decideBy   uint64 // tick at which an append in doubt fails
-	minCopies  int    // see Core.minCopies
-	checkpoint []byte // a part of a checkpoint, which the core itself appends; otherwise nil
+	size      int    // bytes of MaxInFlightBytes that it uses
+	term      uint64 // in which it was proposed to raft
+	since     uint64 // tick
+	decideBy  uint64 // tick at which an append in doubt fails
+	minCopies int    // see Core.minCopies
+	control   []byte // the body of a control entry that the core itself appends; otherwise nil
 }
 
 // Batch is a record batch of an [Append], and its result.
@@ -79,7 +87,7 @@ type Batch struct {
 	First uint64
 	// Duplicate reports that the log already had the batch.
 	Duplicate bool
-	// Err is why the batch was left out.
+	// Err is why the batch was refused.
 	Err error
 
 	header batch.Header
@@ -144,8 +152,7 @@ func (c *Core) Append(a *Append) {
 	switch {
 	case c.err != nil || c.closing:
 		a.Err = fmt.Errorf("%w: it is shutting down", ErrNotLeader)
-	case len(c.others) == 0 && !c.leads() && !c.incomplete:
-		// This node will lead soon. The append is queued.
+	case c.willLead(): // the append is queued
 	case !c.leads() || c.interim():
 		a.Err, a.Leader = ErrNotLeader, c.leader.Node()
 		if c.interim() {
@@ -178,22 +185,27 @@ func (c *Core) leads() bool {
 	return c.solo != nil || c.rn != nil && c.rn.BasicStatus().RaftState == raft.StateLeader
 }
 
-// quorum returns the number of voters on which an append must be durable before it is acknowledged.
+// quorum returns the number of voters on which an append must be durable before it is acknowledged. A server that grows has
+// one voter until another node has caught up. Its clients need not wait for that.
 func (c *Core) quorum() int {
-	if c.cfg.Quorum > 0 {
-		return c.cfg.Quorum
+	if len(c.conf().GetVoters()) == 1 {
+		return 1
 	}
-	return len(c.conf().GetVoters())/2 + 1
+	return max(c.cfg.Quorum, len(c.conf().GetVoters())/2+1)
 }
 
 // propose proposes an append to raft, queues it for later, or completes it.
 func (c *Core) propose(a *Append) {
+	if c.err == nil && c.willLead() {
+		c.queue(a)
+		return
+	}
 	if c.err != nil || !c.leads() { // the node has lost its leadership while the append was queued
 		c.appends.reject(a, c.leader, ErrNotLeader)
 		return
 	}
 	if c.solo != nil {
-		if c.solo.writeError != nil {
+		if c.solo.writeError != nil || c.grow != nil {
 			c.queue(a)
 			return
 		}
@@ -205,6 +217,10 @@ func (c *Core) propose(a *Append) {
 		}
 		c.abortCheckpoint(a)
 		c.appends.complete(a, fmt.Errorf("%w: %d in sync, %d required", ErrInsufficientISR, n, c.quorum()))
+		return
+	}
+	if len(a.Batches) > 0 && c.full() {
+		c.appends.complete(a, ErrDiskFull)
 		return
 	}
 	if c.lostEnds != nil {
@@ -239,16 +255,16 @@ func (c *Core) propose(a *Append) {
 	}
 	// The catalog knows the entry only when raft has returned it.
 	for i := range a.Batches {
-		if b := &a.Batches[i]; b.Err == nil {
+		if b := &a.Batches[i]; !b.leftOut() {
 			c.catalog.Reserve(b.Partition, b.Count())
 		}
 	}
 }
 
-// queue makes an append wait until this node can propose it. A part of a checkpoint cannot wait, because it describes the
-// end of the log.
+// queue makes an append wait until this node can propose it. Control entries of the core cannot wait, because they describe
+// the end of the log.
 func (c *Core) queue(a *Append) {
-	if a.checkpoint != nil {
+	if a.control != nil {
 		c.abortCheckpoint(a)
 		c.appends.complete(a, nil)
 		return
@@ -259,10 +275,12 @@ func (c *Core) queue(a *Append) {
 // encode returns the data of the entry for an append. It returns nil if the append needs no entry, or must wait.
 func (c *Core) encode(a *Append) []byte {
 	switch {
-	case a.checkpoint != nil:
-		return control(a.checkpoint)
+	case a.control != nil:
+		return control(a.control)
 	case len(a.Changes) > 0:
 		return c.encodeChanges(a)
+	case len(a.Starts) > 0:
+		return c.encodeStarts(a)
 	case len(a.Batches) == 0:
 		return control([]byte(catalog.ControlID))
 	}
@@ -271,7 +289,7 @@ func (c *Core) encode(a *Append) []byte {
 	}
 	c.rows = c.rows[:0]
 	for i := range a.Batches {
-		if b := &a.Batches[i]; b.Err == nil {
+		if b := &a.Batches[i]; !b.leftOut() {
 			c.rows = append(c.rows, batch.Row{Partition: b.Partition, Count: b.Count(), Offset: b.First, Length: uint32(b.Length), Checksum: b.Checksum})
 		}
 	}
@@ -310,32 +328,30 @@ func (c *Core) assignOffsets(a *Append) bool {
 	if c.appends.mayRepeat(a) && !c.addProposed(a) {
 		return false
 	}
-	duplicates, index := 0, uint64(0)
-	var unknown error
+	leftOut, index := 0, uint64(0) // index is that of the last entry with a duplicate
+	var refused error
 	for i := range a.Batches {
 		b := &a.Batches[i]
-		err := c.assignOffset(b, &index)
-		if b.Err = nil; a.Independent && errors.Is(err, catalog.ErrUnknown) {
-			b.Err, unknown = err, err
-			continue
+		if b.Err = c.assignOffset(b, &index); b.leftOut() {
+			leftOut++
 		}
-		if b.Duplicate {
-			duplicates++
+		if b.Err == nil && !a.Independent && leftOut > 0 && leftOut <= i {
+			b.Err = fmt.Errorf("%w: only some of the batches were appended before", catalog.ErrGap)
 		}
-		if err == nil && duplicates > 0 && duplicates <= i {
-			err = fmt.Errorf("%w: only some of the batches were appended before", catalog.ErrGap)
-		}
-		if err != nil {
-			c.refuse(a, err)
+		if refused = cmp.Or(refused, b.Err); refused != nil && !a.Independent {
+			c.refuse(a, refused)
 			return false
 		}
 	}
-	if unknown != nil && !a.leaveOut() {
-		c.refuse(a, unknown)
-		return false
-	}
-	if duplicates == 0 {
+	switch {
+	case leftOut == 0:
 		return true
+	case leftOut < len(a.Batches):
+		a.leaveOut()
+		return true
+	case index == 0:
+		c.refuse(a, refused)
+		return false
 	}
 	p, err := c.tail.placeAfter(index)
 	switch {
@@ -353,20 +369,21 @@ func (c *Core) assignOffsets(a *Append) bool {
 	return false
 }
 
-// leaveOut removes the batches with errors from Data. It returns false if no other batch remains.
-func (a *Append) leaveOut() (remain bool) {
+// leftOut reports whether the entry does not get the batch.
+func (b *Batch) leftOut() bool { return b.Err != nil || b.Duplicate }
+
+// leaveOut removes the batches from Data that the entry does not get.
+func (a *Append) leaveOut() {
 	from := Headroom(len(a.Batches))
 	to := from
 	for i := range a.Batches {
 		b := &a.Batches[i]
-		if b.Err == nil {
-			remain = true
+		if !b.leftOut() {
 			to += copy(a.Data[to:], a.Data[from:from+b.Length])
 		}
 		from += b.Length
 	}
 	a.Data = a.Data[:to]
-	return remain
 }
 
 func (a *Append) hasProducer() bool {

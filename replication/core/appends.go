@@ -22,7 +22,7 @@ type appends struct {
 func (s *appends) complete(a *Append, err error) {
 	s.bytes -= a.size
 	a.Err = err
-	if a.checkpoint == nil {
+	if a.control == nil {
 		s.done = append(s.done, a)
 	}
 }

@@ -197,15 +197,7 @@ func TestJoinSingleServer(t *testing.T) {
 					s.tick(nil, 1)
 				}
 			}
-			n.stop()
-			s.nodes = append(s.nodes, &testNode{cluster: s, id: 2, disk: vfs.NewMem()}, &testNode{cluster: s, id: 3, disk: vfs.NewMem()})
-			for _, n := range s.nodes {
-				n.boot()
-			}
-			s.tick(nil, 5)
-			n.core.Allow(2)
-			n.core.Allow(3)
-			s.tick(nil, 60)
+			n.grow(2, 3)
 			led := s.leader()
 			led.create("b")
 			require.NoError(t, led.do(to(0, 1)).Err)
@@ -251,14 +243,15 @@ func TestCleanStopKeepsNewestCheckpoint(t *testing.T) {
 	require.Greater(t, n.log.State().Keep, uint64(20))
 }
 
-// A blocked retention asks for one checkpoint. While the log is idle, there are no further ones.
+// While a log is idle, the leader appends neither checkpoints nor marks.
 func TestIdleLogDoesNotGrow(t *testing.T) {
 	s, n := newSolo(t)
-	n.retention, n.unsynced = storage.MinSegmentBytes, true
+	n.checkpoint, n.unsynced = 1000, true
 	n.boot()
 	n.create("a")
 	n.fill(4, 0, 1)
 	s.tick(nil, 300)
+	require.Positive(t, n.core.Catalog().Limits().Time)
 	last := n.core.Status().Last
 	s.tick(nil, 1000)
 	require.Equal(t, last, n.core.Status().Last)

@@ -45,7 +45,7 @@ const (
 // Class returns the message's class.
 func (m *Message) Class() Class {
 	switch {
-	case m.Kind == KindEntries:
+	case m.Kind == KindEntries, m.Kind == KindStored:
 		return ClassReplicate
 	case m.Kind != KindRaft:
 		return ClassHeartbeat
@@ -130,12 +130,21 @@ func (m *Message) Encode(reserve int) [][]byte {
 		b = append(b, m.Phase)
 		b = binary.LittleEndian.AppendUint64(b, m.Nonce)
 		b = appendIDs(b, m.Founders)
+		b = appendIndexedList(b, &m.list)
 	case KindPromise, KindPromised:
 		b = appendIDs(b, m.Founders)
 	case KindReport:
-		b = appendUvarints(b, m.First, m.Commit, m.End)
+		r, full := &m.Report, uint64(0)
+		if r.Full {
+			full = 1
+		}
+		b = appendUvarints(b, r.First, r.Commit, r.End, r.Last, uint64(r.Clock), r.Compacted, r.Since, full)
 	case KindFetch:
 		b = appendUvarints(b, m.FirstIndex, m.LastIndex)
+	case KindCopy:
+		b = appendUvarints(b, m.FirstIndex, m.LastIndex, m.Tombstones)
+	case KindStored:
+		return m.appendStored(b)
 	case KindEntries:
 		b = appendUvarints(b, m.FirstIndex, m.LastIndex)
 		return appendEntries(b, entries, m.loaded, 0, m.FirstIndex-1)
@@ -332,13 +341,19 @@ func DecodeMessage(b []byte) (*Message, error) {
 	case KindHello, KindWelcome:
 		m.Phase, m.Nonce = r.byte("phase"), r.uint64("nonce")
 		m.Founders = readIDs[PeerID](&r, "founders")
+		m.list = r.list()
 	case KindPromise, KindPromised:
 		m.Founders = readIDs[PeerID](&r, "founders")
 	case KindJoin, KindCampaign:
 	case KindReport:
-		m.First, m.Commit, m.End = r.uvarint("first"), r.uvarint("commit"), r.uvarint("end")
+		m.Report = r.report()
 	case KindFetch:
 		m.FirstIndex, m.LastIndex = r.uvarint("first index"), r.uvarint("last index")
+	case KindCopy:
+		m.FirstIndex, m.LastIndex, m.Tombstones = r.uvarint("first index"), r.uvarint("last index"), r.uvarint("tombstones")
+	case KindStored:
+		m.FirstIndex, m.LastIndex = r.uvarint("first index"), r.uvarint("last index")
+		r.stored(m)
 	case KindEntries:
 		m.FirstIndex, m.LastIndex = r.uvarint("first index"), r.uvarint("last index")
 		m.Entries = r.entries(0, m.FirstIndex-1)
@@ -429,6 +444,16 @@ func readIDs[T ~uint64](r *messageReader, field string) (ids []T) {
 		ids = append(ids, T(r.uvarint(field)))
 	}
 	return ids
+}
+
+func (r *messageReader) list() nodeList {
+	l, rest, ok := takeIndexedList(r.b)
+	if !ok {
+		r.fail("its list of nodes is invalid")
+		return nodeList{}
+	}
+	r.b = rest
+	return l
 }
 
 // raftFields has a message of raft, and the values that it points to.
@@ -607,4 +632,51 @@ func (r *messageReader) entry(f *entryFields, term, index *uint64) {
 		}
 		f.length, f.e.Data = int(n), []byte{}
 	}
+}
+
+func (r *messageReader) report() Report {
+	s := Report{First: r.uvarint("first"), Commit: r.uvarint("commit"), End: r.uvarint("end"), Last: r.uvarint("last index"), Clock: int64(r.uvarint("clock"))}
+	s.Compacted, s.Since = r.uvarint("compacted"), r.uvarint("since")
+	full := r.byte("full")
+	if s.Full = full == 1; full > 1 {
+		r.fail("full is neither 0 nor 1")
+	}
+	return s
+}
+
+// appendStored appends the fields of a KindStored, and returns the parts of the message.
+func (m *Message) appendStored(b []byte) [][]byte {
+	b = appendUvarints(b, m.FirstIndex, m.LastIndex)
+	if m.Stored == nil {
+		return [][]byte{append(b, 0)}
+	}
+	s := m.Stored
+	b = appendUvarints(append(b, 1), m.Moved, s.Through)
+	b = appendPlace(appendPlace(b, &m.Origin), &s.Upto)
+	b = append(b, s.Format)
+	b = binary.LittleEndian.AppendUint32(b, s.Seed)
+	return [][]byte{binary.AppendUvarint(b, uint64(len(s.Bytes))), s.Bytes}
+}
+
+func appendPlace(b []byte, p *storage.Place) []byte {
+	return binary.LittleEndian.AppendUint64(appendUvarints(b, p.Index, p.Term, p.Offset), p.Chain)
+}
+
+func (r *messageReader) stored(m *Message) {
+	switch r.byte("stored") {
+	case 0:
+		return
+	case 1:
+	default:
+		r.fail("stored is neither 0 nor 1")
+	}
+	s := &storage.Stored{}
+	m.Stored, m.Moved, s.Through = s, r.uvarint("moved"), r.uvarint("through")
+	m.Origin, s.Upto = r.place(), r.place()
+	s.Format, s.Seed = r.byte("format"), uint32(r.uint16("seed"))|uint32(r.uint16("seed"))<<16
+	s.Bytes = r.long("entries")
+}
+
+func (r *messageReader) place() storage.Place {
+	return storage.Place{Index: r.uvarint("index"), Term: r.uvarint("term"), Offset: r.uvarint("offset"), Chain: r.uint64("chain")}
 }

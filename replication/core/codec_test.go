@@ -13,6 +13,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/zue-log/zue/storage"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -57,6 +59,7 @@ func goldenMessages() map[string]*Message {
 	}
 	hello := message(KindHello)
 	hello.Phase, hello.Nonce, hello.Founders = 2, 0x0102030405060708, []PeerID{other, 2}
+	hello.list = someState().list
 	welcome := message(KindWelcome)
 	welcome.Phase, welcome.Nonce = 2, 9
 	promise := message(KindPromise)
@@ -64,9 +67,20 @@ func goldenMessages() map[string]*Message {
 	promised := message(KindPromised)
 	promised.Founders = []PeerID{other, 2}
 	report := message(KindReport)
-	report.First, report.Commit, report.End = 10, 300, 301
+	report.Report = Report{First: 10, Commit: 300, End: 301, Last: 210, Clock: 1_800_000_005_000, Cleaned: Cleaned{Compacted: 150, Since: 30, Full: true}}
 	fetch := message(KindFetch)
 	fetch.FirstIndex, fetch.LastIndex = 200, 205
+	copyRequest := message(KindCopy)
+	copyRequest.FirstIndex, copyRequest.LastIndex, copyRequest.Tombstones = 101, 205, 150
+	stored := message(KindStored)
+	stored.FirstIndex, stored.LastIndex, stored.Moved = 101, 205, 180
+	stored.Origin = storage.Place{Index: 1, Term: 1, Chain: 0x1122334455667788}
+	stored.Stored = &storage.Stored{
+		RawEntries: storage.RawEntries{Format: 3, Seed: 0x5eed, Bytes: []byte("entries!")}, Through: 160,
+		Upto: storage.Place{Index: 155, Term: 6, Offset: 300, Chain: 0x1234},
+	}
+	cannotHelp := message(KindStored)
+	cannotHelp.FirstIndex, cannotHelp.LastIndex = 101, 205
 	entries := message(KindEntries)
 	entries.FirstIndex, entries.LastIndex = 200, 205
 	entries.Entries = []*pb.Entry{
@@ -76,6 +90,7 @@ func goldenMessages() map[string]*Message {
 	return map[string]*Message{
 		"hello": hello, "welcome": welcome, "promise": promise, "promised": promised,
 		"join": message(KindJoin), "campaign": message(KindCampaign), "report": report, "fetch": fetch, "entries": entries,
+		"copy": copyRequest, "stored": stored, "cannot_help": cannotHelp,
 		"raft_app": raft(&pb.Message{
 			Type: pb.MsgApp.Enum(), LogTerm: new(uint64(7)), Index: new(uint64(199)), Commit: new(uint64(198)),
 			Entries: []*pb.Entry{
@@ -139,7 +154,8 @@ func TestMessageFields(t *testing.T) {
 		}
 		return n
 	}
-	require.Equal(t, 15, count(reflect.TypeFor[Message]()))
+	require.Equal(t, 17, count(reflect.TypeFor[Message]()))
+	require.Equal(t, 7, count(reflect.TypeFor[Report]())+count(reflect.TypeFor[Cleaned]())-2)
 	require.Equal(t, 14, count(reflect.TypeFor[pb.Message]()))
 	require.Equal(t, 4, count(reflect.TypeFor[pb.Entry]()))
 	require.Equal(t, 2, count(reflect.TypeFor[pb.Snapshot]()))
@@ -219,6 +235,17 @@ func someRaft(rng *rand.Rand) *pb.Message {
 	return m
 }
 
+func someList(rng *rand.Rand) (l nodeList) {
+	l.index = random(rng)
+	for range rng.IntN(4) {
+		l = nodeList{l.index, l.with(Node{NodeID(1 + rng.IntN(MaxNodeID)), string(make([]byte, rng.IntN(20)))}).nodes, nil}
+		if n := len(l.nodes); rng.IntN(2) == 0 {
+			l.leaving = []NodeID{l.nodes[n-1].ID}
+		}
+	}
+	return l
+}
+
 func someMessage(rng *rand.Rand) *Message {
 	m := &Message{
 		Kind: KindRaft + Kind(rng.IntN(int(lastKind))), From: NodeID(rng.Uint32()), To: NodeID(rng.Uint32()), Cluster: random(rng), Peer: PeerID(random(rng)),
@@ -227,11 +254,22 @@ func someMessage(rng *rand.Rand) *Message {
 	case KindRaft:
 		m.Raft = someRaft(rng)
 	case KindHello, KindWelcome:
-		m.Phase, m.Nonce, m.Founders = byte(rng.Uint32()), random(rng), someIDs[PeerID](rng)
+		m.Phase, m.Nonce, m.Founders, m.list = byte(rng.Uint32()), random(rng), someIDs[PeerID](rng), someList(rng)
 	case KindPromise, KindPromised:
 		m.Founders = someIDs[PeerID](rng)
 	case KindReport:
-		m.First, m.Commit, m.End = random(rng), random(rng), random(rng)
+		m.Report = Report{random(rng), random(rng), random(rng), random(rng), int64(random(rng)), Cleaned{random(rng), random(rng), rng.IntN(2) == 0}}
+	case KindCopy:
+		m.FirstIndex, m.LastIndex, m.Tombstones = random(rng), random(rng), random(rng)
+	case KindStored:
+		m.FirstIndex, m.LastIndex = random(rng), random(rng)
+		if rng.IntN(2) == 0 {
+			place := func() storage.Place {
+				return storage.Place{Index: random(rng), Term: random(rng), Offset: random(rng), Chain: random(rng)}
+			}
+			m.Moved, m.Origin = random(rng), place()
+			m.Stored = &storage.Stored{RawEntries: storage.RawEntries{Format: byte(random(rng)), Seed: uint32(random(rng)), Bytes: make([]byte, rng.IntN(9))}, Through: random(rng), Upto: place()}
+		}
 	case KindFetch:
 		m.FirstIndex, m.LastIndex = random(rng), random(rng)
 	case KindEntries:
@@ -318,7 +356,7 @@ func TestMessageClass(t *testing.T) {
 	for name, m := range goldenMessages() {
 		class, urgent := ClassHeartbeat, true
 		switch name {
-		case "entries", "raft_app", "raft_snap":
+		case "entries", "stored", "cannot_help", "raft_app", "raft_snap":
 			class, urgent = ClassReplicate, false
 		case "raft_app_resp":
 			class = ClassReplicateResponse

@@ -1,25 +1,33 @@
 package core
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"time"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
 )
 
 // Config configures a [Core].
 type Config struct {
-	// Self is the number of this node. Nodes are the numbers of all nodes in cluster.conf, including Self.
+	// Self is the number of this node. Nodes are the founders of the cluster, as in cluster.conf, including Self. With one
+	// node, it is a single server. Nodes matters only until the node is in a cluster: see [Core.Nodes].
 	Self  NodeID
-	Nodes []NodeID
+	Nodes []Node
+	// Join makes a node without a state wait until the leader of a cluster writes to it, instead of founding a cluster. Nodes
+	// must have only this node then.
+	Join bool
 	// Preferred is the node that campaigns first. If Static is set, only the preferred node leads. While it lacks
 	// committed entries, another node leads for a short time, and sends them to it.
 	Preferred NodeID
 	Static    bool
 	// Quorum is the number of voters on which an append must be durable before it is acknowledged: at least a majority
-	// of Nodes. 0 means a majority of the current voters.
+	// of Nodes. It is never less than a majority of the current voters, which is the default. It has no effect with
+	// one voter.
 	Quorum int
 	// MaxLag is the number of records that a follower in sync may lack. Records that were appended during the last
 	// election timeout do not count.
@@ -44,6 +52,21 @@ type Config struct {
 	// restart reads the log from the newest checkpoint on, and retention removes nothing after it. 0 means
 	// DefaultCheckpointBytes.
 	CheckpointBytes int
+	// Defaults is how long records are kept in topics without settings of their own. The zero value means
+	// catalog.DefaultPolicy.
+	Defaults catalog.Policy
+	// RetentionTicks is the minimum time between two entries that tell all nodes the time and what they may remove. 0 means
+	// 100.
+	RetentionTicks int
+	// AwayTicks is how long the others keep the entries that a member lacks if it gets none. After that, it must copy what
+	// is left of them. 0 means 864,000: a day with 10 ticks per second.
+	AwayTicks int
+	// SegmentBytes is the size of the log's segments. It should be the same on all nodes. 0 means
+	// storage.DefaultSegmentBytes.
+	SegmentBytes int64
+	// Now returns the time since 1970, and the time of a clock that never jumps, which starts above 0. Default: the clocks of
+	// the machine.
+	Now func() (unix, uptime time.Duration)
 
 	// Log is the node's log, opened with ManualCommit. The core does not close it.
 	Log *storage.Log
@@ -64,7 +87,30 @@ const (
 const (
 	defaultMaxInFlightBytes = 64 << 20
 	defaultRecentBytes      = 4 << 20
+	defaultRetentionTicks   = 100
+	defaultAwayTicks        = 864_000
 )
+
+// withDefaults replaces zero fields with their defaults.
+func (c Config) withDefaults() Config {
+	c.MaxInFlightBytes = cmp.Or(c.MaxInFlightBytes, defaultMaxInFlightBytes)
+	c.RecentBytes = cmp.Or(c.RecentBytes, defaultRecentBytes)
+	c.MaxPartitions = cmp.Or(c.MaxPartitions, DefaultMaxPartitions)
+	c.CheckpointBytes = cmp.Or(c.CheckpointBytes, DefaultCheckpointBytes)
+	c.Defaults = cmp.Or(c.Defaults, catalog.DefaultPolicy)
+	c.RetentionTicks = cmp.Or(c.RetentionTicks, defaultRetentionTicks)
+	c.AwayTicks = cmp.Or(c.AwayTicks, defaultAwayTicks)
+	c.SegmentBytes = cmp.Or(c.SegmentBytes, storage.DefaultSegmentBytes)
+	if c.Now == nil {
+		start := time.Now()
+		c.Now = func() (unix, uptime time.Duration) {
+			now := time.Now()
+			return time.Duration(now.UnixNano()), now.Sub(start) + 1
+		}
+	}
+	c.Nodes = slices.SortedFunc(slices.Values(c.Nodes), compareNodes)
+	return c
+}
 
 // Validate returns all errors of the configuration, joined.
 func (c *Config) Validate() error {
@@ -74,20 +120,24 @@ func (c *Config) Validate() error {
 			errs = append(errs, fmt.Errorf(format, args...))
 		}
 	}
-	fault(!slices.Contains(c.Nodes, c.Self), "node %d is not among the nodes %v", c.Self, c.Nodes)
-	fault(!slices.Contains(c.Nodes, c.Preferred), "leader %d is not among the nodes %v", c.Preferred, c.Nodes)
 	seen := map[NodeID]bool{}
 	for _, n := range c.Nodes {
-		fault(n < 1 || n > MaxNodeID, "node %d: must be between 1 and %d", n, MaxNodeID)
-		fault(seen[n], "node %d is listed twice", n)
-		seen[n] = true
+		fault(n.ID < 1 || n.ID > MaxNodeID, "node %d: must be between 1 and %d", n.ID, MaxNodeID)
+		fault(len(n.Address) > maxAddress, "node %d: the address has more than %d bytes", n.ID, maxAddress)
+		fault(seen[n.ID], "node %d is listed twice", n.ID)
+		seen[n.ID] = true
 	}
+	fault(!seen[c.Self], "node %d is not among the nodes %v", c.Self, c.Nodes)
+	fault(!seen[c.Preferred], "leader %d is not among the nodes %v", c.Preferred, c.Nodes)
+	fault(len(appendList(nil, &nodeList{nodes: c.Nodes})) > maxListBytes, "%d nodes: their addresses are too long", len(c.Nodes))
+	fault(c.Join && len(c.Nodes) > 1, "Join: Nodes must have only this node")
 	majority := len(c.Nodes)/2 + 1
 	fault(c.Quorum != 0 && c.Quorum < majority || c.Quorum > len(c.Nodes), "quorum %d: must be between %d and %d", c.Quorum, majority, len(c.Nodes))
 	fault(c.ElectionTicks < 3 || c.ReportTicks < 1 || c.TimeoutTicks < 1, "ElectionTicks must be at least 3, ReportTicks and TimeoutTicks at least 1")
 	fault(c.MaxInFlightBytes < 0, "MaxInFlightBytes %d: must not be negative", c.MaxInFlightBytes)
 	fault(c.RecentBytes < 0, "RecentBytes %d: must not be negative", c.RecentBytes)
 	fault(c.MaxPartitions < 0 || c.CheckpointBytes < 0, "MaxPartitions %d, CheckpointBytes %d: must not be negative", c.MaxPartitions, c.CheckpointBytes)
+	fault(c.RetentionTicks < 0 || c.AwayTicks < 0 || c.SegmentBytes < 0, "RetentionTicks %d, AwayTicks %d, SegmentBytes %d: must not be negative", c.RetentionTicks, c.AwayTicks, c.SegmentBytes)
 	fault(c.Log == nil || c.Rand == nil, "Log and Rand must be set")
 	fault(len(c.BootID) > maxBoot, "BootID has %d bytes: must have at most %d", len(c.BootID), maxBoot)
 	return errors.Join(errs...)

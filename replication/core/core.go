@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"runtime/debug"
-	"slices"
 
 	"go.etcd.io/raft/v3"
 
@@ -16,7 +15,6 @@ import (
 // Core is one node's part of a replicated log. Its methods must not be called concurrently.
 type Core struct {
 	cfg     Config
-	others  []NodeID // cfg.Nodes without cfg.Self
 	log     *storage.Log
 	st      state // as it will be when all issued writes are done
 	raft    *raftLog
@@ -41,10 +39,15 @@ type Core struct {
 	catalog    *catalog.Catalog
 	changes    changes
 	checkpoint checkpoint
+	retention  retention
+	copier     *copier     // nil: no entries are being copied
 	rows       []batch.Row // reused by encode
 	lostEnds   error       // why a solo node refuses appends: see skipDamage
 	founding   founding
 	membership membership
+	strangers  []NodeID // nodes outside of the list that have written to this one
+	met        bool     // Output.Nodes has changed
+	grow       *growth  // nil: none
 	repairs    repairs
 
 	out Output
@@ -83,6 +86,9 @@ type Output struct {
 	// Appends and Barriers are complete; they contain their results.
 	Appends  []*Append
 	Barriers []*Barrier
+	// Nodes are all nodes with which this one may exchange messages, sorted by ID: those of [Core.Nodes], and others that
+	// have written to this node, without addresses. It is nil if they are the same as before.
+	Nodes []Node
 }
 
 // New creates the core of a node whose log was just opened. It returns the errors of [Config.Validate] and of the log,
@@ -91,19 +97,7 @@ func New(cfg Config) (*Core, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("replication: %w", err)
 	}
-	if cfg.MaxInFlightBytes == 0 {
-		cfg.MaxInFlightBytes = defaultMaxInFlightBytes
-	}
-	if cfg.RecentBytes == 0 {
-		cfg.RecentBytes = defaultRecentBytes
-	}
-	if cfg.MaxPartitions == 0 {
-		cfg.MaxPartitions = DefaultMaxPartitions
-	}
-	if cfg.CheckpointBytes == 0 {
-		cfg.CheckpointBytes = DefaultCheckpointBytes
-	}
-	cfg.Nodes = slices.Sorted(slices.Values(cfg.Nodes))
+	cfg = cfg.withDefaults()
 	st, err := decodeState(cfg.Log.State().Data)
 	if err != nil {
 		return nil, err
@@ -111,16 +105,20 @@ func New(cfg Config) (*Core, error) {
 	if st.self != 0 && st.self.Node() != cfg.Self {
 		return nil, fmt.Errorf("%w: it belongs to node %d, not to node %d", ErrState, st.self.Node(), cfg.Self)
 	}
-	topics := catalog.New(cfg.MaxPartitions)
+	topics := catalog.New(cfg.MaxPartitions, cfg.Defaults)
 	c := &Core{
 		cfg: cfg, log: cfg.Log, st: st, nonce: cfg.Rand.Uint64(), catalog: topics,
-		others: slices.DeleteFunc(slices.Clone(cfg.Nodes), func(n NodeID) bool { return n == cfg.Self }),
-		tail:   tail{log: cfg.Log, catalog: topics}, membership: membership{peers: map[PeerID]*peer{}, allowed: map[NodeID]bool{}},
-		founding: founding{contacts: map[NodeID]*contact{}, promised: map[NodeID]bool{}},
+		tail: tail{log: cfg.Log, catalog: topics}, membership: membership{peers: map[PeerID]*peer{}},
+		retention: retention{clock: clock{now: cfg.Now}, Cleaned: Cleaned{Compacted: st.compacted, Since: st.since}},
+		founding:  founding{contacts: map[NodeID]*contact{}, promised: map[NodeID]bool{}},
 	}
 	if c.st.self == 0 {
 		c.st.self = newPeerID(cfg.Self, cfg.Rand.Uint64())
 	}
+	if len(c.st.list.nodes) == 0 && st.phase >= phaseActive {
+		c.st.list.nodes = []Node{{ID: cfg.Self}} // the log was made from the files of another one
+	}
+	c.met = true
 	if err := c.startCatalog(); err != nil {
 		return nil, err
 	}
@@ -132,7 +130,7 @@ func New(cfg Config) (*Core, error) {
 		if c.rn == nil && len(c.tail.writes) == 0 {
 			c.startOrFail()
 		}
-	case len(c.others) == 0:
+	case c.single():
 		if err := c.foundSolo(); err != nil {
 			return nil, err
 		}
@@ -185,7 +183,13 @@ func (c *Core) Ready() Output {
 		c.issue(c.solo.write)
 		c.solo.write = nil
 	}
+	if c.solo != nil && c.grow != nil && len(c.tail.writes) == 0 {
+		c.leaveSolo()
+	}
 	out := c.out
+	if c.met {
+		out.Nodes, c.met = c.known(), false
+	}
 	out.Appends, out.Barriers = c.appends.done, c.barriers.done
 	c.out, c.appends.done, c.barriers.done = Output{}, nil, nil
 	return out
@@ -224,6 +228,9 @@ func (c *Core) Step(m *Message) error {
 	if c.err != nil {
 		return nil
 	}
+	if c.st.phase < phaseActive || m.Cluster == c.st.cluster || m.Kind == KindHello {
+		c.meet(m.From)
+	}
 	if m.Cluster != c.st.cluster && m.Kind != KindHello && m.Kind != KindWelcome && m.Kind != KindPromise {
 		return nil // from another cluster, or from one that was never founded
 	}
@@ -233,18 +240,23 @@ func (c *Core) Step(m *Message) error {
 	case KindJoin:
 		c.addLearner(m.Peer)
 	case KindCampaign:
-		if c.cfg.Static && m.From == c.cfg.Preferred && c.rn != nil && c.leaderless() {
+		if c.static() && m.From == c.cfg.Preferred && c.rn != nil && c.leaderless() {
 			_ = c.rn.Campaign()
 		}
 	case KindReport:
 		if c.rn != nil {
 			p := c.membership.peer(m.Peer)
-			p.heard, p.first, p.commit, p.end = c.ticks+1, m.First, m.Commit, m.End
+			p.heard, p.report = c.ticks+1, m.Report
+			_, p.reported = c.cfg.Now()
 		}
 	case KindFetch:
 		c.answerFetch(m)
 	case KindEntries:
 		return c.takeEntries(m)
+	case KindCopy:
+		c.answerCopy(m)
+	case KindStored:
+		c.takeStored(m)
 	default:
 		c.stepFounding(m)
 	}
@@ -271,17 +283,20 @@ func (c *Core) Tick() {
 			return
 		}
 	}
-	if c.solo != nil {
-		c.appends.expire(c.ticks, uint64(c.cfg.TimeoutTicks))
+	if c.solo != nil { // its appends may take as long as its disk needs
+		c.tickRetention()
 		c.tickCheckpoint()
 		c.saveLazily()
 		return
+	}
+	if c.copier != nil {
+		c.tickCopy()
 	}
 	if c.rn == nil {
 		c.tickFounding()
 		return
 	}
-	if c.cfg.Static && c.cfg.Self != c.cfg.Preferred && c.role == raft.StateFollower {
+	if c.interim() && c.role == raft.StateFollower {
 		c.rn.TickQuiesced() // it does not campaign
 	} else {
 		c.rn.Tick()
@@ -301,9 +316,10 @@ func (c *Core) Tick() {
 	switch {
 	case c.role == raft.StateLeader:
 		c.tickLeader()
+		c.tickRetention()
 		c.tickCheckpoint()
-	case c.ticks%uint64(c.cfg.ReportTicks) == 0 && c.leader != 0 && c.leader != c.st.self:
-		c.post(&Message{Kind: KindReport, To: c.leader.Node(), First: c.log.FirstOffset(), Commit: c.log.EndOffset(), End: c.tail.last.Offset})
+	default:
+		c.report()
 	}
 	if c.replaced() {
 		c.reincarnate()

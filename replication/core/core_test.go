@@ -13,14 +13,18 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// startThree starts a cluster of three nodes. Node 1 leads.
-func startThree(t *testing.T) *cluster {
+// startThree starts a cluster of three nodes. Node 1 leads. The functions in setUp are called for each node before it
+// boots.
+func startThree(t *testing.T, setUp ...func(*testNode)) *cluster {
 	cryptotest.SetGlobalRandom(t, 1)
 	s := &cluster{t: t, quorum: 2, cut: map[[2]core.NodeID]bool{}, names: map[core.PeerID]string{}, now: time.Unix(1, 0)}
 	for id := range 3 {
 		s.nodes = append(s.nodes, &testNode{cluster: s, id: core.NodeID(id + 1), disk: vfs.NewMem()})
 	}
 	for _, n := range s.nodes {
+		for _, f := range setUp {
+			f(n)
+		}
 		n.boot()
 	}
 	s.tick(nil, 10)

@@ -22,7 +22,7 @@ func idempotent(t *testing.T, id int64, seq int32, size int) *core.Append {
 
 // A batch that a producer sends again is a duplicate, even if retention has removed the first copy.
 func TestDuplicateOfRemovedBatch(t *testing.T) {
-	s := startThree(t)
+	s := startThree(t, func(n *testNode) { n.checkpoint = 50_000 })
 	n := s.nodes[0]
 	p := &core.Append{Tag: "producer"}
 	n.core.Append(p)
@@ -132,7 +132,7 @@ func TestPendingResetShowsNoEntries(t *testing.T) {
 	pending := out.Writes
 	// a leader of the next term whose log begins at last+20
 	step(&pb.Message{Type: pb.MsgSnap.Enum(), Term: new(term + 1), Snapshot: &pb.Snapshot{
-		Data:     []byte{100, 0, 0, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8},
+		Data:     []byte{100, 0, 0, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8, 100, 0, 0, 0, 0, 0, 0, 0},
 		Metadata: &pb.SnapshotMetadata{Index: new(last + 20), Term: new(term + 1), ConfState: &pb.ConfState{Voters: []uint64{uint64(one.Self), uint64(st.Self)}}},
 	}})
 	out = n.core.Ready()
@@ -373,7 +373,7 @@ func TestRemoveFailsDuringTransfer(t *testing.T) {
 	s.tick(nil, 1)
 	require.NoError(t, s.nodes[1].core.Remove(3))
 	require.ErrorIs(t, s.nodes[1].core.Remove(1), core.ErrChanging)
-	s.tick(nil, 1)
+	s.tick(nil, 2)
 	require.Len(t, s.nodes[1].core.Status().Voters, 2)
 }
 

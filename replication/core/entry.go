@@ -19,6 +19,7 @@ const (
 	controlNoop   = 0x01 // a leader's first entry
 	controlConf   = 0x02 // followed by a raftpb.ConfChange
 	controlConfV2 = 0x03 // followed by a raftpb.ConfChangeV2, which may be empty
+	controlNodes  = 0x04 // followed by the list of nodes
 )
 
 // EnvelopeBytes is the length of the envelope that precedes the body in the data of a raft entry. raft's entries have

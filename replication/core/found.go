@@ -18,7 +18,7 @@ import (
 //
 // A node that is not a member has never voted, so it may replace its promise by one for another cluster. If a node
 // without a promise hears from a member, it is no founder, or it has lost its log: no node becomes a member before all
-// founders have promised. Such a node joins in a new incarnation.
+// founders have promised. Such a node joins in a new incarnation, if the member has it in its list of nodes.
 
 // contact records the last message from another node.
 type contact struct {
@@ -44,17 +44,30 @@ func (c *Core) tickFounding() {
 	if c.st.phase >= phaseActive || len(c.tail.writes) > 0 || c.ticks%helloTicks != 0 {
 		return
 	}
-	for _, n := range c.others {
+	for _, n := range c.others() {
 		c.sendHello(n, KindHello, c.nonce^c.ticks)
 	}
-	if c.cfg.Self == c.cfg.Nodes[0] && len(c.missing()) == 0 {
+	if c.founds() && len(c.missing()) == 0 {
 		c.requestPromises()
 	}
 }
 
+// founds reports whether this node asks the others to found a cluster.
+func (c *Core) founds() bool { return c.cfg.Self == c.cfg.Nodes[0].ID && !c.cfg.Join }
+
+// founders returns the other nodes that must found the cluster.
+func (c *Core) founders() (ids []NodeID) {
+	for _, n := range c.cfg.Nodes {
+		if n.ID != c.cfg.Self {
+			ids = append(ids, n.ID)
+		}
+	}
+	return ids
+}
+
 // sendHello sends a KindHello or a KindWelcome.
 func (c *Core) sendHello(n NodeID, kind Kind, nonce uint64) {
-	c.post(&Message{Kind: kind, To: n, Phase: byte(c.st.phase), Founders: c.st.founders, Nonce: nonce})
+	c.post(&Message{Kind: kind, To: n, Phase: byte(c.st.phase), Founders: c.st.founders, Nonce: nonce, list: c.st.list})
 }
 
 // answersRecentHello reports whether m is a welcome to one of the last hellos of this node. An older welcome may come
@@ -65,7 +78,7 @@ func (c *Core) answersRecentHello(m *Message) bool {
 
 // missing returns the nodes that this node has not heard from recently.
 func (c *Core) missing() (missing []NodeID) {
-	for _, n := range c.others {
+	for _, n := range c.founders() {
 		if m := c.founding.contacts[n]; m == nil || c.ticks-m.at > 3*helloTicks {
 			missing = append(missing, n)
 		}
@@ -76,7 +89,7 @@ func (c *Core) missing() (missing []NodeID) {
 // requestPromises asks the other nodes to be founders, after this node has stored its own promise.
 func (c *Core) requestPromises() {
 	founders := []PeerID{c.st.self}
-	for _, n := range c.others {
+	for _, n := range c.founders() {
 		founders = append(founders, c.founding.contacts[n].peer)
 	}
 	if c.st.phase != phasePromised || !slices.Equal(c.st.founders, founders) {
@@ -84,7 +97,7 @@ func (c *Core) requestPromises() {
 		c.founding.promised = map[NodeID]bool{}
 		return // the next call asks the others
 	}
-	for _, n := range c.others {
+	for _, n := range c.founders() {
 		if !c.founding.promised[n] {
 			c.post(&Message{Kind: KindPromise, To: n, Founders: founders})
 		}
@@ -100,7 +113,7 @@ func (c *Core) promise(cluster uint64, founders []PeerID, then func()) {
 
 // foundIfPromised makes this node a member when all others have promised.
 func (c *Core) foundIfPromised() {
-	for _, n := range c.others {
+	for _, n := range c.founders() {
 		if !c.founding.promised[n] {
 			return
 		}
@@ -117,12 +130,18 @@ func (c *Core) found() {
 	place := origin(c.st.cluster)
 	c.st.phase, c.st.term, c.st.commit, c.st.applied = phaseActive, 1, place.Index, place.Index
 	c.st.confs = []confAt{{place.Index, pb.EnsureConfState(&pb.ConfState{Voters: voters})}}
+	c.st.list = nodeList{}
+	for _, p := range c.st.founders {
+		n, _ := (&nodeList{nodes: c.cfg.Nodes}).get(p.Node())
+		c.st.list = c.st.list.with(Node{p.Node(), n.Address})
+	}
+	c.met = true
 	if c.cfg.Unsynced {
 		c.st.boot = c.cfg.BootID
 	}
 	c.resetCatalog(place)
 	w := &Write{reset: &place, then: func() {
-		for _, n := range c.others { // they need not wait until their next hello is answered
+		for _, n := range c.others() { // they need not wait until their next hello is answered
 			c.sendHello(n, KindWelcome, 0)
 		}
 		c.startOrFail()
@@ -137,6 +156,10 @@ func (c *Core) stepFounding(m *Message) {
 		if m.Kind == KindHello && (len(c.tail.writes) == 0 || c.rn != nil) {
 			c.sendHello(m.From, KindWelcome, m.Nonce)
 		}
+		if m.Kind == KindHello && m.Cluster == c.st.cluster && c.leaderless() {
+			// A leader invites this node, which was removed and then added again.
+			c.post(&Message{Kind: KindJoin, To: m.From})
+		}
 		return
 	}
 	if len(c.tail.writes) > 0 {
@@ -149,15 +172,15 @@ func (c *Core) stepFounding(m *Message) {
 		}
 		c.founding.contacts[m.From] = &contact{m.Peer, c.ticks}
 		// A founder that has become a member sends a welcome to the other founders, even without a hello from them.
-		if own := c.st.phase == phasePromised && m.Cluster == c.st.cluster; phase(m.Phase) == phaseActive && (own || c.answersRecentHello(m)) {
+		if own := c.st.phase == phasePromised && m.Cluster == c.st.cluster; phase(m.Phase) == phaseActive && (own || c.answersRecentHello(m)) && m.list.mayJoin(c.cfg.Self) {
 			c.joinCluster(m)
 		}
 	case KindPromise:
-		if slices.Contains(m.Founders, c.st.self) && m.Cluster != 0 && c.cfg.Self != c.cfg.Nodes[0] {
+		if slices.Contains(m.Founders, c.st.self) && m.Cluster != 0 && !c.founds() && !c.cfg.Join {
 			c.answerPromise(m)
 		}
 	case KindPromised:
-		if c.cfg.Self == c.cfg.Nodes[0] && c.st.phase == phasePromised && m.Cluster == c.st.cluster && slices.Equal(m.Founders, c.st.founders) {
+		if c.founds() && c.st.phase == phasePromised && m.Cluster == c.st.cluster && slices.Equal(m.Founders, c.st.founders) {
 			c.founding.promised[m.From] = true
 			c.foundIfPromised()
 		}
@@ -185,6 +208,9 @@ func (c *Core) joinCluster(m *Message) {
 		return
 	}
 	c.st.cluster, c.st.founders = m.Cluster, m.Founders
+	if !planted("list lost at snapshot") {
+		c.learnList(m.list)
+	}
 	if planted("vote while blank") {
 		for _, p := range m.Founders {
 			if p.Node() == c.cfg.Self {
@@ -224,7 +250,7 @@ func (c *Core) nameVoter() {
 	}
 	last := c.log.LastPlace()
 	e := storage.NewEntry(last.Index+1, last.Term+1, storage.KindControl, append([]byte{controlConfV2}, data...))
-	c.st.phase, c.st.term, c.st.commit, c.st.applied = phaseActive, e.Term, e.Index, e.Index
+	c.st.phase, c.st.term, c.st.commit, c.st.applied, c.st.list = phaseActive, e.Term, e.Index, e.Index, nodeList{nodes: c.cfg.Nodes}
 	c.st.confs = []confAt{{c.log.FirstPlace().Index, pb.EnsureConfState(&pb.ConfState{Voters: []uint64{uint64(c.st.self)}})}}
 	w := &Write{entries: []storage.Entry{e}, then: c.startOrFail}
 	c.attachState(w, e.Index)

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"fmt"
 	"math/rand/v2"
 )
 
@@ -15,6 +16,10 @@ type Identity struct {
 	Member bool
 	// Alone reports whether the node is the only voter, so that its log is the only copy.
 	Alone bool
+	// Nodes are the nodes of the cluster with their addresses, as in [Core.Nodes].
+	Nodes []Node
+
+	list nodeList
 }
 
 // ReadIdentity decodes a log's state, as returned by storage.Log.State or inspect.Walk. Its errors wrap [ErrState].
@@ -23,10 +28,9 @@ func ReadIdentity(state []byte) (Identity, error) {
 	if err != nil {
 		return Identity{}, err
 	}
-	c := Core{st: st}
 	return Identity{
 		Peer: st.self, Cluster: st.cluster, Member: st.phase >= phaseActive,
-		Alone: st.phase == phaseActive && c.alone(),
+		Alone: st.phase == phaseActive && st.alone(), Nodes: st.list.nodes, list: st.list,
 	}, nil
 }
 
@@ -35,6 +39,24 @@ func ReadIdentity(state []byte) (Identity, error) {
 // draws it from rng. Without this state, nodes that have all lost their logs would found a new cluster, and the loss
 // would go unnoticed.
 func (id Identity) Rejoin(rng *rand.Rand) []byte {
-	st := state{phase: phaseJoining, cluster: id.Cluster, self: newPeerID(id.Peer.Node(), rng.Uint64())}
+	st := state{phase: phaseJoining, cluster: id.Cluster, self: newPeerID(id.Peer.Node(), rng.Uint64()), list: id.list}
 	return st.encode()
+}
+
+// ErrBackup says that a log is a backup, which no node may open. It wraps [ErrState].
+var ErrBackup = fmt.Errorf("%w: it is a backup: run \"zue-server restore <backup> <data_dir>\", and start the server with the new directory", ErrState)
+
+// BackupState returns the state for a backup of a log, made from that of the log: see storage.State. The storage state of
+// the backup must be Shared, so that the storage library does not append to it either. The errors wrap [ErrState]: the
+// node has no complete log yet, or the log is a backup itself.
+func BackupState(data []byte) ([]byte, error) {
+	st, err := decodeState(data)
+	if err != nil {
+		return nil, err
+	}
+	if st.phase < phaseActive || st.target.Index > 0 {
+		return nil, fmt.Errorf("%w: the node is still copying the log; make the backup from another node", ErrState)
+	}
+	backup := state{phase: phaseBackup, cluster: st.cluster, self: st.self, plain: st.plain, compacted: st.compacted, since: st.since}
+	return backup.encode(), nil
 }

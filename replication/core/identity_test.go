@@ -23,7 +23,12 @@ func TestIdentity(t *testing.T) {
 	st := n.core.Status()
 	id, err = core.ReadIdentity(n.log.State().Data)
 	require.NoError(t, err)
-	require.Equal(t, core.Identity{Peer: st.Self, Cluster: st.Cluster, Member: true}, id)
+	require.Equal(t, st.Self, id.Peer)
+	require.Equal(t, st.Cluster, id.Cluster)
+	require.True(t, id.Member)
+	require.False(t, id.Alone)
+	require.Equal(t, n.core.Nodes(), id.Nodes)
+	require.Len(t, id.Nodes, 3)
 
 	// With the state of Rejoin, the node gets a new incarnation in the same cluster.
 	s.nodes[0].core.Append(values("a"))
@@ -53,4 +58,27 @@ func TestIdentityOfOnlyVoter(t *testing.T) {
 	id, err := core.ReadIdentity(n.log.State().Data)
 	require.NoError(t, err)
 	require.True(t, id.Alone)
+}
+
+func TestBackupState(t *testing.T) {
+	s := startThree(t)
+	n := s.nodes[1]
+	saved := n.log.State().Data
+	backup, err := core.BackupState(saved)
+	require.NoError(t, err)
+	_, err = core.ReadIdentity(backup)
+	require.ErrorIs(t, err, core.ErrBackup)
+	require.ErrorIs(t, err, core.ErrState)
+	_, err = core.BackupState(backup)
+	require.ErrorIs(t, err, core.ErrBackup)
+	_, err = core.BackupState(nil)
+	require.ErrorIs(t, err, core.ErrState, "the log was never used by a node")
+
+	// A node does not open a backup.
+	log, err := storage.Open("backup", storage.Options{FS: vfs.NewMem(), ManualCommit: true, SegmentBytes: storage.MinSegmentBytes})
+	require.NoError(t, err)
+	defer log.Close()
+	require.NoError(t, log.SetState(storage.State{Data: backup, Shared: true}))
+	_, err = core.New(core.Config{Self: 2, Preferred: 1, Nodes: []core.Node{{ID: 1}, {ID: 2}, {ID: 3}}, Log: log, ElectionTicks: 10, ReportTicks: 1, TimeoutTicks: 100, Rand: rand.New(rand.NewPCG(1, 1))})
+	require.ErrorIs(t, err, core.ErrBackup)
 }

@@ -40,11 +40,14 @@ func (m *Message) entries() []*pb.Entry {
 
 // NeedsLoad reports whether the message has entries that [Message.Load] must read from the sender's log.
 func (m *Message) NeedsLoad() bool {
-	return len(m.loaded) == 0 && slices.ContainsFunc(m.entries(), isPlaceholder)
+	return m.topics != nil || len(m.loaded) == 0 && slices.ContainsFunc(m.entries(), isPlaceholder)
 }
 
 // Bytes returns the total length of the loaded bodies.
 func (m *Message) Bytes() (n int) {
+	if m.Stored != nil {
+		n = len(m.Stored.Bytes)
+	}
 	for i := range m.loaded {
 		n += len(m.loaded[i].Body)
 	}
@@ -58,6 +61,9 @@ func (m *Message) Bytes() (n int) {
 // If Load returns an error, pass it to [Core.LoadFailed], and drop the messages that are queued behind it for the same
 // node. loaded may still have the entries before the error; otherwise loaded and release are nil.
 func (m *Message) Load(log *storage.Log) (loaded *Message, release func(), err error) {
+	if m.topics != nil {
+		return m.loadStored(log)
+	}
 	entries := m.entries()
 	n := len(entries)
 	for !isPlaceholder(entries[n-1]) {
@@ -95,6 +101,19 @@ func (m *Message) Load(log *storage.Log) (loaded *Message, release func(), err e
 	}
 	whole.loaded = stored[:got]
 	return &whole, lease.Release, err
+}
+
+// loadStored implements Load for a KindStored.
+func (m *Message) loadStored(log *storage.Log) (loaded *Message, release func(), err error) {
+	whole := *m
+	whole.topics = nil
+	stored, lease, err := log.ReadStored(m.FirstIndex-1, m.LastIndex, maxCopyBytes)
+	if err != nil {
+		return &whole, lease.Release, err // without entries: the other node asks another member
+	}
+	// The limit is read last. So if it has moved since, the other node notices.
+	whole.Stored, whole.Origin, whole.Moved = &stored, log.Origin(), m.topics.Limits().Moved
+	return &whole, lease.Release, nil
 }
 
 // copySmall copies the bodies that Encode would copy, because Encode cannot report a disk error.
@@ -148,6 +167,10 @@ func (e *loadError) Unwrap() error { return e.err }
 // LoadFailed reports the error that [Message.Load] returned for a message of this core.
 func (c *Core) LoadFailed(m *Message, err error) {
 	defer c.guard()
+	if damage := storage.DamageIn(err); m.Kind == KindStored && damage != nil {
+		c.Damaged(damage)
+		return
+	}
 	var at *loadError
 	if c.err != nil || c.rn == nil || !errors.As(err, &at) {
 		return

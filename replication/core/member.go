@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
@@ -13,20 +14,26 @@ import (
 // membership is what a node knows about the members, in addition to raft's configuration.
 type membership struct {
 	peers        map[PeerID]*peer
-	allowed      map[NodeID]bool // nodes that may join although they were never members
-	formerVoters int             // number of voters in the previous membership; 1 if unknown
-	pending      uint64          // the log may have a change up to this index that is not applied
-	lastChange   uint64          // index of the last change in the log
-	unsaved      int             // unfinished writes of memberships
+	formerVoters int    // number of voters in the previous membership; 1 if unknown
+	pending      uint64 // the log may have a change up to this index that is not applied
+	lastChange   uint64 // index of the last change in the log
+	unsaved      int    // unfinished writes of memberships and lists
+	list         uint64 // index of the last entry with a list of nodes that this leader has appended
 }
 
 // peer is what a leader knows about another node.
 type peer struct {
-	heard    uint64 // tick of its last message, plus 1; 0: none in this term
-	snapshot uint64 // tick at which the last snapshot was sent
-	// offsets that it has reported:
-	first, commit, end uint64
+	heard    uint64        // tick of its last message, plus 1; 0: none in this term
+	snapshot uint64        // tick at which the last snapshot was sent
+	report   Report        // the last one; zero if there was none in this term
+	reported time.Duration // this node's uptime when it arrived
+	// progress was seen last when a limit had to wait for the node, and moved is the tick at which it has changed.
+	progress progress
+	moved    uint64
 }
+
+// progress says which entries a node has.
+type progress struct{ match, last uint64 } // raft's Progress.Match, and the last index that it has reported
 
 func (m *membership) peer(id PeerID) *peer {
 	p := m.peers[id]
@@ -40,7 +47,7 @@ func (m *membership) peer(id PeerID) *peer {
 // conf returns the membership that has been applied.
 func (c *Core) conf() *pb.ConfState {
 	if c.solo != nil {
-		return c.st.confs[len(c.st.confs)-1].conf
+		return c.st.latest()
 	}
 	return c.raft.confAt(c.raft.applied)
 }
@@ -53,6 +60,9 @@ func (c *Core) stepRaft(m *pb.Message) error {
 	switch m.GetType() {
 	case pb.MsgApp, pb.MsgSnap, pb.MsgHeartbeat:
 		c.leaderHeard = c.ticks
+		if c.copier != nil && c.rn == nil {
+			c.leader = PeerID(m.GetFrom())
+		}
 		if c.incomplete {
 			c.resetLog()
 		}
@@ -70,6 +80,12 @@ func (c *Core) stepRaft(m *pb.Message) error {
 		}
 		if err := verify(e); err != nil {
 			return fmt.Errorf("%w: %w", ErrMessage, err)
+		}
+	}
+	if m.GetType() == pb.MsgSnap {
+		if c.processReady(); c.rn != nil && c.needsCopy(m) {
+			c.startCopy(m.GetSnapshot())
+			return nil
 		}
 	}
 	if m.GetType() == pb.MsgReadIndex && !c.mayAnswerReadIndex() {
@@ -97,7 +113,7 @@ const lazyTicks = 50
 // other nodes in turn to campaign. The elected node accepts no appends. It sends the preferred node the missing
 // entries, and then transfers leadership to it.
 func (c *Core) requestCampaign() {
-	if !c.cfg.Static || c.cfg.Self != c.cfg.Preferred || c.st.phase < phaseActive {
+	if !c.static() || c.cfg.Self != c.cfg.Preferred || c.st.phase < phaseActive {
 		return
 	}
 	if c.role == raft.StateLeader || !c.leaderless() || c.leaderlessSince == 0 {
@@ -105,8 +121,8 @@ func (c *Core) requestCampaign() {
 	}
 	patience := uint64(3 * c.cfg.ElectionTicks)
 	if waited := c.ticks - c.leaderlessSince; waited >= patience && waited%patience == 0 {
-		if n := c.cfg.Nodes[int(waited/patience)%len(c.cfg.Nodes)]; n != c.cfg.Self {
-			c.post(&Message{Kind: KindCampaign, To: n})
+		if others := c.others(); len(others) > 0 {
+			c.post(&Message{Kind: KindCampaign, To: others[int(waited/patience)%len(others)]})
 		}
 	}
 }
@@ -116,8 +132,15 @@ func (c *Core) leaderless() bool {
 	return c.role != raft.StateLeader && c.ticks-c.leaderHeard > uint64(c.cfg.ElectionTicks)
 }
 
+// static reports whether elections are static. They are not while the preferred node is not a voter, because it was removed
+// or not added yet.
+func (c *Core) static() bool {
+	conf := c.st.latest()
+	return c.cfg.Static && (conf == nil || slices.ContainsFunc(conf.GetVoters(), func(id uint64) bool { return PeerID(id).Node() == c.cfg.Preferred }))
+}
+
 // interim reports whether this node may lead only until the preferred node can.
-func (c *Core) interim() bool { return c.cfg.Static && c.cfg.Self != c.cfg.Preferred }
+func (c *Core) interim() bool { return c.cfg.Self != c.cfg.Preferred && c.static() }
 
 // replaced reports whether an earlier incarnation of this node has replaced it in the membership. Delayed messages of
 // the earlier incarnation can cause this. It no longer exists, so this one must join again.
@@ -141,13 +164,10 @@ func (c *Core) requestJoin() {
 	if c.ticks%helloTicks != 0 {
 		return
 	}
-	for _, n := range c.others {
+	for _, n := range c.others() {
 		c.post(&Message{Kind: KindJoin, To: n})
 	}
 }
-
-// Allow lets a node join that was never a member. It has an effect only on the leader.
-func (c *Core) Allow(n NodeID) { c.membership.allowed[n] = true }
 
 // members returns all nodes of a membership.
 func members(conf *pb.ConfState) (ids []PeerID) {
@@ -161,21 +181,14 @@ func members(conf *pb.ConfState) (ids []PeerID) {
 	return ids
 }
 
-// addLearner makes a new incarnation of a node a learner. If an earlier incarnation is a learner, it is removed.
+// addLearner makes a new incarnation of a node in the list a learner. If an earlier incarnation is a learner, it is removed.
 func (c *Core) addLearner(p PeerID) {
 	c.processReady() // use the latest membership
 	if c.err != nil || c.rn == nil || c.role != raft.StateLeader {
 		return
 	}
 	conf := c.conf()
-	known := c.membership.allowed[p.Node()]
-	for _, m := range members(conf) {
-		if m == p {
-			return
-		}
-		known = known || m.Node() == p.Node()
-	}
-	if !known || p.Node() == c.cfg.Self {
+	if slices.Contains(members(conf), p) || !c.st.list.mayJoin(p.Node()) || p.Node() == c.cfg.Self {
 		return
 	}
 	changes := []*pb.ConfChangeSingle{{Type: pb.ConfChangeAddLearnerNode.Enum(), NodeId: new(uint64(p))}}
@@ -184,7 +197,23 @@ func (c *Core) addLearner(p PeerID) {
 			changes = append(changes, &pb.ConfChangeSingle{Type: pb.ConfChangeRemoveNode.Enum(), NodeId: new(id)})
 		}
 	}
+	c.membership.peer(p).heard = c.ticks + 1
 	_ = c.change(changes) // the node repeats its request
+}
+
+// dropStale removes a learner that no longer exists. A late message of a former incarnation can have added it after the
+// current one had become a voter. Until it is removed, the members keep entries for it.
+func (c *Core) dropStale() {
+	voters := c.conf().GetVoters()
+	for _, id := range c.conf().GetLearners() {
+		silent := c.ticks + 1 - max(c.membership.peer(PeerID(id)).heard, c.electedAt)
+		if silent > uint64(10*c.cfg.ElectionTicks) && slices.ContainsFunc(voters, func(v uint64) bool {
+			return PeerID(v).Node() == PeerID(id).Node() && c.heardRecently(PeerID(v))
+		}) {
+			_ = c.change([]*pb.ConfChangeSingle{{Type: pb.ConfChangeRemoveNode.Enum(), NodeId: new(id)}}) // the next tick tries again
+			return
+		}
+	}
 }
 
 // ErrChanging reports that the membership cannot be changed at the moment.
@@ -225,8 +254,10 @@ func (c *Core) tickLeader() {
 	if stuck != 0 {
 		c.rn.ReportSnapshot(uint64(stuck), raft.SnapshotFailure)
 	}
-	if i := slices.IndexFunc(learners, c.safeToPromote); i >= 0 {
-		c.promote(learners[i])
+	c.promote(learners)
+	c.dropStale()
+	if c.tickList(); c.err != nil || c.rn == nil || c.role != raft.StateLeader {
+		return
 	}
 	if c.interim() {
 		for _, p := range c.inSync() {
@@ -245,31 +276,50 @@ func (c *Core) caughtUp(p PeerID, match uint64) bool {
 	return ok && c.heardRecently(p) && lag <= c.cfg.MaxLag+c.tail.recentRecords()
 }
 
-// safeToPromote reports whether the cluster keeps its majority if this learner becomes a voter and then fails at once.
-// One more voter may raise the majority. So the current voters that are in sync must be a majority of the new
-// membership. If there are too few voters for that, all of them must be in sync. Otherwise the learner waits until the
-// missing voters are back or replaced. A learner that replaces another incarnation of its node does not raise the
-// majority.
-func (c *Core) safeToPromote(p PeerID) bool {
-	voters, inSync := c.conf().GetVoters(), c.inSync()
-	for _, id := range voters {
-		if PeerID(id).Node() == p.Node() {
-			return true // replaces this voter
-		}
+// promotable returns which of these learners the leader must make voters now. It adds voters only if their number is odd
+// then, two at once if necessary, because an even number tolerates no more failures than one voter less. It makes
+// exceptions if Config.Quorum needs more voters, and for the preferred node of static elections. A learner that replaces
+// another incarnation of its node changes nothing.
+//
+// The cluster must keep its majority if the new voters fail at once. So the current voters that are in sync must be a
+// majority of the new membership. If there are too few voters for that, all of them must be in sync. Otherwise the learners
+// wait until the missing voters are back or replaced.
+func (c *Core) promotable(learners []PeerID) []PeerID {
+	voters := c.conf().GetVoters()
+	replaces := func(p PeerID) bool {
+		return slices.ContainsFunc(voters, func(id uint64) bool { return PeerID(id).Node() == p.Node() })
 	}
-	majority := (len(voters)+1)/2 + 1
-	return len(inSync) >= min(majority, len(voters))
+	learners = slices.DeleteFunc(learners, func(p PeerID) bool { return slices.Contains(c.st.list.leaving, p.Node()) })
+	if i := slices.IndexFunc(learners, replaces); i >= 0 {
+		return learners[i : i+1]
+	}
+	add := 1 + len(voters)%2
+	if c.cfg.Quorum > len(voters) || planted("second voter alone") {
+		add = 1
+	}
+	if i := slices.IndexFunc(learners, func(p PeerID) bool { return p.Node() == c.cfg.Preferred }); i >= 0 && c.cfg.Static {
+		learners, add = learners[i:], 1
+	}
+	if len(learners) < add || len(c.inSync()) < min((len(voters)+add)/2+1, len(voters)) {
+		return nil
+	}
+	return learners[:add]
 }
 
-// promote makes a learner a voter, and removes other incarnations of its node.
-func (c *Core) promote(p PeerID) {
-	changes := []*pb.ConfChangeSingle{{Type: pb.ConfChangeAddNode.Enum(), NodeId: new(uint64(p))}}
-	for _, m := range members(c.conf()) {
-		if m != p && m.Node() == p.Node() {
-			changes = append(changes, &pb.ConfChangeSingle{Type: pb.ConfChangeRemoveNode.Enum(), NodeId: new(uint64(m))})
+// promote makes learners voters, and removes other incarnations of their nodes.
+func (c *Core) promote(learners []PeerID) {
+	var changes []*pb.ConfChangeSingle
+	for _, p := range c.promotable(learners) {
+		changes = append(changes, &pb.ConfChangeSingle{Type: pb.ConfChangeAddNode.Enum(), NodeId: new(uint64(p))})
+		for _, m := range members(c.conf()) {
+			if m != p && m.Node() == p.Node() {
+				changes = append(changes, &pb.ConfChangeSingle{Type: pb.ConfChangeRemoveNode.Enum(), NodeId: new(uint64(m))})
+			}
 		}
 	}
-	_ = c.change(changes) // if it fails, the next tick tries again
+	if len(changes) > 0 {
+		_ = c.change(changes) // if it fails, the next tick tries again
+	}
 }
 
 // lag returns the number of records that a node with this Progress.Match lacks; false if unknown.
@@ -316,7 +366,7 @@ func (c *Core) inSync() (peers []PeerID) {
 func (c *Core) transferIfStalled() {
 	patience := uint64(c.cfg.ElectionTicks)
 	writing := len(c.tail.writes) > 0 && c.ticks-c.tail.writes[0].issued >= patience
-	if c.cfg.Static || !writing && (c.settled() || c.ticks-c.electedAt < patience) {
+	if c.static() || !writing && (c.settled() || c.ticks-c.electedAt < patience) {
 		return
 	}
 	if to := c.successor(); to != 0 {
@@ -357,7 +407,7 @@ func (c *Core) Transfer(n NodeID) (NodeID, error) {
 			to = p
 		}
 	}
-	if to == 0 || c.cfg.Static {
+	if to == 0 || c.static() {
 		reason := fmt.Sprintf("node %d is not a voter", n)
 		if n == 0 {
 			reason = "no other voter is in sync"
@@ -366,40 +416,6 @@ func (c *Core) Transfer(n NodeID) (NodeID, error) {
 	}
 	c.rn.TransferLeader(uint64(to))
 	return to.Node(), nil
-}
-
-// Remove removes all incarnations of a node from the membership. Only the leader can do this.
-func (c *Core) Remove(n NodeID) error {
-	defer c.guard()
-	if c.err != nil || !c.leads() {
-		return ErrNotLeader
-	}
-	if c.solo != nil {
-		return errSolo
-	}
-	var changes []*pb.ConfChangeSingle
-	for _, m := range members(c.conf()) {
-		if m.Node() == n {
-			changes = append(changes, &pb.ConfChangeSingle{Type: pb.ConfChangeRemoveNode.Enum(), NodeId: new(uint64(m))})
-		}
-	}
-	if len(changes) == 0 {
-		return fmt.Errorf("remove node %d: it is not a member", n)
-	}
-	left := 0
-	for _, id := range c.conf().GetVoters() {
-		if PeerID(id).Node() != n {
-			left++
-		}
-	}
-	if left < max(c.cfg.Quorum, 1) {
-		return fmt.Errorf("remove node %d: %d voters would remain, but the configured quorum is %d", n, left, max(c.cfg.Quorum, 1))
-	}
-	if err := c.change(changes); err != nil {
-		return fmt.Errorf("remove node %d: %w", n, err)
-	}
-	delete(c.membership.allowed, n)
-	return nil
 }
 
 // Unreachable reports that messages to a node are being lost.

@@ -6,6 +6,7 @@ import (
 
 	pb "go.etcd.io/raft/v3/raftpb"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -37,7 +38,11 @@ const (
 	KindFetch
 	// KindEntries answers with some of these entries, beginning with the first.
 	KindEntries
-	lastKind = KindEntries
+	// KindCopy asks for the records that remain of a range of entries that members have cleaned.
+	KindCopy
+	// KindStored answers with some of it, beginning with the first, or with nothing if the sender cannot help.
+	KindStored
+	lastKind = KindStored
 )
 
 // Message is a message from the core of one node to that of another. Messages may be lost, duplicated and reordered,
@@ -59,17 +64,34 @@ type Message struct {
 	Founders []PeerID
 	// Nonce is chosen for each KindHello, and repeated in the KindWelcome that answers it.
 	Nonce uint64
-	// First, Commit and End are offsets of the sender, as in [Replica] (KindReport).
-	First, Commit, End uint64
-	// FirstIndex and LastIndex are the range of entries that was requested (KindFetch, KindEntries). An answer without
-	// entries may have a higher FirstIndex: the sender has removed all entries before it.
+	list  nodeList // of the sender (KindHello, KindWelcome)
+	// Report describes the sender (KindReport).
+	Report Report
+	// FirstIndex and LastIndex are the range of entries that was requested (KindFetch, KindEntries, KindCopy, KindStored).
+	// An answer without entries may have a higher FirstIndex: the sender has cleaned the entries before it (KindEntries).
 	FirstIndex, LastIndex uint64
+	// Tombstones is the limit for tombstones of the recipient's catalog (KindCopy).
+	Tombstones uint64
+	// Stored has the entries, Origin is where the sender's log begins, and Moved is that of its catalog.Limits
+	// (KindStored). Stored is nil if the sender cannot help.
+	Stored *storage.Stored
+	Origin storage.Place
+	Moved  uint64
 	// Entries begin at FirstIndex (KindEntries).
 	Entries []*pb.Entry
 
 	// These are not sent. See CatchUp and Load.
 	catchUp bool
-	loaded  []storage.Entry // the first entries, with the bodies that placeholders lack
+	loaded  []storage.Entry  // the first entries, with the bodies that placeholders lack
+	topics  *catalog.Catalog // of the sender, until Load has set Stored
+}
+
+// Report is what a follower reports to the leader.
+type Report struct {
+	First, Commit, End uint64 // offsets, as in [Replica]
+	Last               uint64 // index of the last entry
+	Clock              int64  // in Unix milliseconds; 0: the node does not know the time
+	Cleaned
 }
 
 // CatchUp reports whether the message brings old entries from the log, to a follower that is not in sync or for a

@@ -18,6 +18,7 @@ type raftLog struct {
 	log       *storage.Log
 	hardState *pb.HardState // initial state
 	confs     []confAt      // the last one is the membership at applied
+	list      *nodeList     // the current one
 	// applied is the index of the last applied entry.
 	applied uint64
 	// recent has the newest entries that raft has appended, without gaps. recentBytes is the total length of their
@@ -145,33 +146,54 @@ func (r *raftLog) LastIndex() (uint64, error) { return r.log.LastPlace().Index, 
 func (r *raftLog) FirstIndex() (uint64, error) { return r.log.FirstPlace().Index + 1, nil }
 
 // Snapshot implements raft.Storage. A snapshot has no data of a state machine. It consists of the place where the log
-// begins, and the membership at that place.
+// begins, the membership at that place, and the current list of nodes. To raft, the log begins after its last cleaned
+// segment. If there are records before that, a node that needs the snapshot copies them first: see copy.go.
 func (r *raftLog) Snapshot() (*pb.Snapshot, error) {
 	p := r.log.FirstPlace()
 	if p.Index == 0 || len(r.confAt(p.Index).GetVoters()) == 0 {
 		return nil, raft.ErrSnapshotTemporarilyUnavailable // no entries were removed, or boundConfs has dropped the membership
 	}
 	return &pb.Snapshot{
-		Data: binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(nil, p.Offset), p.Chain),
+		Data: appendIndexedList(appendFixed(nil, p.Offset, p.Chain, r.log.FirstOffset()), r.list),
 		Metadata: &pb.SnapshotMetadata{
 			Index: new(p.Index), Term: new(p.Term), ConfState: r.confAt(p.Index),
 		},
 	}, nil
 }
 
-// snapshotPlace returns the place at which a snapshot restarts a log.
-func snapshotPlace(s *pb.Snapshot) (storage.Place, error) {
+func appendFixed(b []byte, values ...uint64) []byte {
+	for _, v := range values {
+		b = binary.LittleEndian.AppendUint64(b, v)
+	}
+	return b
+}
+
+// snapshotPlace returns the place at which a snapshot restarts a log, and the offset of the first record that the
+// leader still has.
+func snapshotPlace(s *pb.Snapshot) (p storage.Place, first uint64, err error) {
 	b := s.GetData()
-	if len(b) != 16 {
-		return storage.Place{}, fmt.Errorf("snapshot of %d bytes: %w", len(b), ErrMessage)
+	if len(b) < snapshotPlaceBytes {
+		return p, 0, fmt.Errorf("snapshot of %d bytes: %w", len(b), ErrMessage)
 	}
 	if planted("chain lost at install") {
-		clear(b[8:])
+		clear(b[8:16])
 	}
 	return storage.Place{
 		Index: s.GetMetadata().GetIndex(), Term: s.GetMetadata().GetTerm(),
 		Offset: binary.LittleEndian.Uint64(b), Chain: binary.LittleEndian.Uint64(b[8:]),
-	}, nil
+	}, binary.LittleEndian.Uint64(b[16:]), nil
+}
+
+// snapshotPlaceBytes is the length of the place in a snapshot, before the list of nodes.
+const snapshotPlaceBytes = 24
+
+// snapshotList returns the list of nodes in a snapshot. It is empty if the snapshot is invalid.
+func snapshotList(s *pb.Snapshot) nodeList {
+	if planted("list lost at snapshot") {
+		return nodeList{}
+	}
+	l, _, _ := takeIndexedList(s.GetData()[snapshotPlaceBytes:])
+	return l
 }
 
 // confAt returns the membership at entry index. neededConfs must have kept it.

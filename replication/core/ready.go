@@ -79,9 +79,9 @@ func (c *Core) updateLeadership() {
 	c.role, c.term = role, term
 	if role == raft.StateLeader {
 		c.electedAt = c.ticks
-		c.membership.pending = c.tail.last.Index
+		c.membership.pending, c.membership.list = c.tail.last.Index, 0
 		clear(c.membership.peers) // what they reported in an earlier term is out of date
-	} else {
+	} else if !c.willLead() {
 		c.appends.rejectQueued(c.leader)
 	}
 }
@@ -96,12 +96,13 @@ func (c *Core) write(m *pb.Message) {
 		c.st.commit = max(c.st.commit, m.GetCommit())
 	}
 	if s := m.GetSnapshot(); !raft.IsEmptySnap(s) {
-		p, err := snapshotPlace(s)
+		p, _, err := snapshotPlace(s)
 		if err != nil {
 			c.fail(err)
 			return
 		}
 		c.restore(p, s.GetMetadata().GetConfState())
+		c.learnList(snapshotList(s))
 		w.reset = &p
 		w.then = func() { c.visible = max(c.visible, p.Index) } // Reset has made it visible
 		c.attachState(w, p.Index)
@@ -109,7 +110,7 @@ func (c *Core) write(m *pb.Message) {
 		w, mustSave = &Write{}, false
 	}
 	for _, e := range m.GetEntries() {
-		if e.GetType() != pb.EntryNormal {
+		if e.GetType() != pb.EntryNormal || listIn(e) != nil {
 			w = c.beforeChange(w, e.GetIndex())
 		}
 		if err := c.appendEntry(w, e); err != nil {
@@ -132,11 +133,11 @@ func (c *Core) write(m *pb.Message) {
 	}
 }
 
-// beforeChange returns the write to which the change of membership with this index must be added; w is the current
-// write. It makes sure that the commit of the previous change is durable first. Otherwise the node could restart with
-// several changes in its log, but use the membership from before all of them. A majority of the old voters could then
-// elect it, although this majority may include no current voter. (raft applies a change when it is committed, and
-// expects that the commit index is saved together with the entries.)
+// beforeChange returns the write to which the change of membership or of the list with this index must be added; w is
+// the current write. It makes sure that the commit of the previous change is durable first. Otherwise the node could
+// restart with several changes in its log, but use the membership from before all of them. A majority of the old voters
+// could then elect it, although this majority may include no current voter. (raft applies a change when it is committed,
+// and expects that the commit index is saved together with the entries.)
 //
 // The state that is saved here also marks the log as shared: see [storage.State].
 func (c *Core) beforeChange(w *Write, index uint64) *Write {
@@ -208,6 +209,10 @@ func (c *Core) attachState(w *Write, commit uint64) {
 		c.raft.confs = neededConfs(c.log.Starts(), c.raft.confs)
 		c.st.confs = c.raft.confs
 	}
+	if w.reset != nil {
+		c.retention.lower(w.reset.Index)
+	}
+	c.st.compacted, c.st.since = c.retention.Compacted, c.retention.Since
 	keep := c.keep() // changes c.st
 	st := c.st
 	st.commit, st.applied = commit, min(st.applied, commit)
@@ -222,8 +227,13 @@ func (c *Core) shared() bool {
 	if c.st.phase < phaseActive {
 		return false // its entries were never sent
 	}
-	n := len(c.st.confs)
-	return n == 0 || !slices.Equal(members(c.st.confs[n-1].conf), []PeerID{c.st.self}) || c.raft != nil && c.membership.lastChange > c.raft.applied
+	if !c.onlyMember() {
+		return true
+	}
+	if c.raft == nil && c.solo == nil {
+		return c.saved.shared // the log may have a change that is not applied yet
+	}
+	return c.raft != nil && c.membership.lastChange > c.raft.applied
 }
 
 // issue adds a write to the output.
@@ -258,10 +268,13 @@ func (c *Core) deliverResponses(w *Write) {
 func (c *Core) apply(m *pb.Message) {
 	entries := m.GetEntries()
 	for _, e := range entries {
-		if e.GetType() == pb.EntryNormal || planted("membership at append") {
-			continue
+		var err error
+		if list := listIn(e); list != nil {
+			err = c.applyList(e.GetIndex(), list)
+		} else if e.GetType() != pb.EntryNormal && !planted("membership at append") {
+			err = c.applyConf(e)
 		}
-		if err := c.applyConf(e); err != nil {
+		if err != nil {
 			c.fail(err)
 			return
 		}

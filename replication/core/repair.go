@@ -1,7 +1,9 @@
 package core
 
 import (
+	"errors"
 	"fmt"
+	"math"
 	"slices"
 
 	"github.com/zue-log/zue/storage"
@@ -12,8 +14,11 @@ import (
 // A second Repair writes the copies into the segment, if the chains before and after prove that they are the original
 // entries. No entry is lost in this way, so the node keeps its incarnation and goes on working.
 //
-// Only committed entries are repaired: other members may not have the rest, and raft may still replace it. If retention
-// has removed the damaged entries from all other members, this node removes them, too.
+// Only committed entries are repaired: other members may not have the rest, and raft may still replace it.
+//
+// A cleaned segment lacks entries, so nothing proves that a copy of a single entry is right. The same holds if the other
+// members have cleaned the damaged entries. Then the node replaces the whole segment with what another member has for its
+// entries: see copy.go.
 
 const (
 	// maxDamage bounds the number of places that wait for a repair. Damage beyond that will be found again.
@@ -30,7 +35,8 @@ type Repair struct {
 	damage  *storage.CorruptionError
 	first   uint64 // replace entries from this index on; 0: find the damaged entries
 	entries []storage.Entry
-	expired uint64 // if not 0, remove the segments with entries up to this index
+	copier  *copier // if not nil, write stored with it
+	stored  *storage.Stored
 
 	found []storage.IndexRange
 	err   error
@@ -39,8 +45,8 @@ type Repair struct {
 // Do executes the step.
 func (r *Repair) Do(log *storage.Log) {
 	switch {
-	case r.expired > 0:
-		r.err = log.TruncatePrefix(r.expired + 1)
+	case r.copier != nil:
+		r.err = r.copier.write(log, r.stored)
 		return
 	case r.first > 0:
 		r.err = log.Repair(r.first, r.entries)
@@ -77,11 +83,9 @@ type repairJob struct {
 	// entries are the copies received for the first range, and bytes is the total length of their bodies.
 	entries  []storage.Entry
 	bytes    int
-	attempts int // failed attempts for the first range
-	// expired has the index up to which retention has removed entries from a member, for each that has reported it.
-	expired map[NodeID]uint64
-	asked   uint64 // tick of the last request
-	step    *Repair
+	attempts int    // failed attempts for the first range
+	asked    uint64 // tick of the last request
+	step     *Repair
 }
 
 // postponed is damage that could not be repaired. The node ignores it for some time: until is the tick at which this
@@ -137,9 +141,44 @@ func (c *Core) startRepair() {
 	if c.repairs.current != nil || len(c.repairs.waiting) == 0 {
 		return
 	}
-	c.repairs.current = &repairJob{damage: c.repairs.waiting[0], expired: map[NodeID]uint64{}}
+	c.repairs.current = &repairJob{damage: c.repairs.waiting[0]}
 	c.repairs.waiting = slices.Delete(c.repairs.waiting, 0, 1)
 	c.issueRepair(&Repair{damage: c.repairs.current.damage})
+}
+
+// replaceSegment replaces the segment with an entry with what another member has for the same range of entries.
+func (c *Core) replaceSegment(index uint64) {
+	members, sealed := c.repairSources(), c.log.Sealed()
+	i := slices.IndexFunc(sealed, func(s storage.Segment) bool { return index <= s.Last.Index })
+	if i < 0 || len(members) == 0 {
+		c.postponeRepair()
+		return
+	}
+	s := &sealed[i]
+	c.copier = &copier{
+		after: s.Before.Index, finished: s.Before.Index, end: s.Last, size: math.MaxInt64, members: members, patience: 2 * len(members),
+		open: func(log *storage.Log, after uint64) (*storage.SegmentWriter, error) {
+			w, _, err := log.Replace(after + 1)
+			return w, err
+		},
+		ended: func() {
+			c.repairs.repaired++
+			c.endRepair()
+		},
+	}
+	if c.catalog.Next() <= s.Last.Index {
+		// The catalog cannot read the damaged entries. Since others have cleaned them, there is a checkpoint after them. The
+		// log protects entries that the catalog needs, so the state must say first that it does not need these.
+		c.resetCatalog(s.Last)
+	}
+	c.retention.lower(s.Before.Index) // the other member may have older records of a key
+	p := c.copier
+	p.asked = c.ticks
+	c.saveState(func() {
+		if c.copier == p {
+			c.requestCopy()
+		}
+	})
 }
 
 // issueRepair adds a step of the current repair to the output.
@@ -151,17 +190,24 @@ func (c *Core) issueRepair(r *Repair) {
 // Repaired reports that a step of a repair is done.
 func (c *Core) Repaired(r *Repair) {
 	defer c.guard()
+	if r.copier != nil && c.err == nil {
+		c.copied(r)
+		return
+	}
 	job := c.repairs.current
 	if c.err != nil || job == nil || job.step != r {
 		return
 	}
 	job.step = nil
+	var cleaned *storage.IndexError
 	switch {
-	case r.expired > 0 && c.log.FirstPlace().Index < job.ranges[0].Last || r.err != nil && r.first == 0:
+	case errors.As(r.err, &cleaned):
+		c.replaceSegment(cleaned.Index)
+	case r.err != nil && r.first == 0:
 		c.postponeRepair()
 	case r.err != nil:
 		c.retryRepair()
-	case r.expired > 0 || r.first == 0 && len(r.found) == 0:
+	case r.first == 0 && len(r.found) == 0:
 		c.endRepair()
 	case r.first == 0:
 		job.ranges = slices.DeleteFunc(r.found, func(r storage.IndexRange) bool { return r.Last > c.committed() })
@@ -195,32 +241,15 @@ func (c *Core) postponeRepair() {
 	c.endRepair()
 }
 
-// retryRepair requests the current range again, from another member. After too many attempts it gives up. If retention
-// has removed the range from all other members, this node then removes it, too.
+// retryRepair requests the current range again, from another member. After too many attempts it gives up.
 func (c *Core) retryRepair() {
 	job := c.repairs.current
 	job.entries, job.bytes = nil, 0
-	if job.attempts++; job.attempts < 2*len(c.others) {
+	if job.attempts++; job.attempts < 2*len(c.repairSources()) {
 		c.requestEntries()
 		return
 	}
-	if expired := c.expiredElsewhere(); expired >= job.ranges[0].Last {
-		c.issueRepair(&Repair{damage: job.damage, expired: expired})
-		return
-	}
 	c.postponeRepair()
-}
-
-// expiredElsewhere returns the index up to which retention has removed entries from all other members. It returns 0 if
-// one of them has not reported that: it may have a copy of the damaged entries, even if it does not answer now.
-func (c *Core) expiredElsewhere() uint64 {
-	expired := uint64(0)
-	for i, n := range c.repairSources() {
-		if at := c.repairs.current.expired[n]; i == 0 || at < expired {
-			expired = at
-		}
-	}
-	return expired
 }
 
 // requestEntries asks a member for the missing entries of the current range.
@@ -256,14 +285,14 @@ func (c *Core) repairSources() (nodes []NodeID) {
 
 // tickRepair asks another member if one does not answer.
 func (c *Core) tickRepair() {
-	if job := c.repairs.current; job != nil && job.step == nil && c.ticks-job.asked >= uint64(c.cfg.ElectionTicks) {
+	if job := c.repairs.current; job != nil && job.step == nil && c.copier == nil && c.ticks-job.asked >= uint64(c.cfg.ElectionTicks) {
 		c.retryRepair()
 	}
 }
 
 // answerFetch sends a node copies of entries that are damaged in its log. It sends as many of the requested entries as
-// are committed here and fit into a message, perhaps none. If they were removed here, FirstIndex of the answer is the
-// index of the log's first entry.
+// are committed here and fit into a message, perhaps none. If they were cleaned here, FirstIndex of the answer is the index
+// of the first entry after them.
 func (c *Core) answerFetch(m *Message) {
 	answer := &Message{Kind: KindEntries, To: m.From, FirstIndex: m.FirstIndex, LastIndex: m.LastIndex}
 	if last := min(m.LastIndex, c.committed()); c.raft != nil && m.FirstIndex > 0 && m.FirstIndex <= last {
@@ -282,16 +311,17 @@ func (c *Core) answerFetch(m *Message) {
 // takeEntries processes the copies that another member has sent for the current range.
 func (c *Core) takeEntries(msg *Message) error {
 	job := c.repairs.current
-	if job == nil || job.step != nil || len(job.ranges) == 0 {
+	if job == nil || job.step != nil || len(job.ranges) == 0 || c.copier != nil {
 		return nil // too late
 	}
 	next := job.ranges[0].First + uint64(len(job.entries))
-	removed := len(msg.Entries) == 0 && msg.FirstIndex > next
-	if msg.FirstIndex != next && !removed || msg.LastIndex != job.ranges[0].Last {
+	cleaned := len(msg.Entries) == 0 && msg.FirstIndex > next
+	if msg.FirstIndex != next && !cleaned || msg.LastIndex != job.ranges[0].Last {
 		return nil
 	}
-	if removed {
-		job.expired[msg.From] = msg.FirstIndex - 1
+	if cleaned {
+		c.replaceSegment(next)
+		return nil
 	}
 	if len(msg.Entries) == 0 {
 		c.retryRepair()
@@ -332,3 +362,7 @@ func (c *Core) reportDamage() {
 		c.Damaged(e)
 	}
 }
+
+// Copies reports whether the step writes entries that another member has stored, after removing entries that are not
+// committed.
+func (r *Repair) Copies() bool { return r.copier != nil }

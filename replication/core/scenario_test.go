@@ -15,6 +15,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/replication/cleaner"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -54,21 +55,22 @@ type cluster struct {
 // testNode is a node of a cluster.
 type testNode struct {
 	*cluster
-	id     core.NodeID
-	disk   *vfs.Mem
-	ex     *executor.Manual
-	log    *storage.Log
-	core   *core.Core // nil: the node is down
-	writes []*core.Write
-	begun  int
-	held   bool // the disk does not finish writes
-	recent int  // bytes of entries in memory, in addition to the newest entry
-	// retention and checkpoint are storage.Options.RetentionBytes and core.Config.CheckpointBytes.
-	retention  int64
-	checkpoint int
+	id         core.NodeID
+	disk       *vfs.Mem
+	ex         *executor.Manual
+	log        *storage.Log
+	core       *core.Core // nil: the node is down
+	cleaner    *cleaner.Cleaner
+	writes     []*core.Write
+	begun      int
+	held       bool          // the disk does not finish writes
+	recent     int           // bytes of entries in memory, in addition to the newest entry
+	checkpoint int           // core.Config.CheckpointBytes
+	wrong      time.Duration // how far the node's clock is ahead
 
 	unsynced bool
 	bootID   string
+	joins    bool // core.Config.Join
 }
 
 func (s *cluster) printf(format string, args ...any) { fmt.Fprintf(&s.out, format, args...) }
@@ -96,13 +98,20 @@ func (s *cluster) run(d *datadriven.TestData) {
 		d.MaybeScanArgs(s.t, "nodes", &n)
 		d.MaybeScanArgs(s.t, "quorum", &s.quorum)
 		s.static = d.HasArg("static")
+		checkpoint := 0
+		d.MaybeScanArgs(s.t, "checkpoint", &checkpoint)
 		for id := range n {
-			s.nodes = append(s.nodes, &testNode{cluster: s, id: core.NodeID(id + 1), disk: vfs.NewMem()})
+			s.nodes = append(s.nodes, &testNode{cluster: s, id: core.NodeID(id + 1), disk: vfs.NewMem(), checkpoint: checkpoint})
 		}
 	case "boot":
 		each((*testNode).boot)
 	case "crash":
 		each((*testNode).crash)
+	case "new": // boots new nodes, which wait until they are added
+		for _, id := range ids {
+			s.nodes = append(s.nodes, &testNode{cluster: s, id: id, disk: vfs.NewMem(), joins: true})
+			s.nodes[id-1].boot()
+		}
 	case "wipe":
 		each(func(n *testNode) {
 			n.crash()
@@ -121,11 +130,7 @@ func (s *cluster) run(d *datadriven.TestData) {
 		s.tick(ids, n)
 		return
 	case "isolate":
-		each(func(n *testNode) {
-			for _, o := range s.nodes {
-				s.cut[[2]core.NodeID{n.id, o.id}], s.cut[[2]core.NodeID{o.id, n.id}] = true, true
-			}
-		})
+		each((*testNode).isolate)
 	case "heal":
 		clear(s.cut)
 	case "hold":
@@ -142,16 +147,16 @@ func (s *cluster) run(d *datadriven.TestData) {
 		to, err := s.nodes[ids[0]-1].core.Transfer(ids[1])
 		s.printf("%d, %v\n", to, err)
 	case "remove":
-		s.printf("%v\n", s.nodes[ids[0]-1].core.Remove(ids[1]))
-	case "allow": // the last node may join on the others, which lead or will lead
-		for _, id := range ids[:len(ids)-1] {
-			s.nodes[id-1].core.Allow(ids[len(ids)-1])
-		}
-	case "truncate": // remove the oldest segments
+		s.printf("%v\n", s.nodes[ids[0]-1].core.Remove(ids[1:]...))
+	case "add": // the first node adds the second
+		s.printf("%v\n", s.nodes[ids[0]-1].add(ids[1]))
+	case "truncate": // remove the oldest segments, as when their records have expired
 		each(func(n *testNode) { require.NoError(s.t, n.log.TruncatePrefix(n.log.LastPlace().Index+1)) })
 	case "status":
 		s.status()
 		return
+	case "list":
+		each(func(n *testNode) { s.printf("%d: %v\n", n.id, n.core.Nodes()) })
 	case "log":
 		each((*testNode).entries)
 		return
@@ -187,6 +192,9 @@ func (s *cluster) settle() {
 		net := s.net
 		s.net = nil
 		for _, m := range net {
+			if int(m.To) > len(s.nodes) {
+				continue
+			}
 			n := s.nodes[m.To-1]
 			if n.core != nil && !s.cut[[2]core.NodeID{m.From, m.To}] && (s.intercept == nil || !s.intercept(m)) {
 				busy = true
@@ -266,6 +274,26 @@ func (n *testNode) load(m *core.Message) (onWire *core.Message) {
 	return onWire
 }
 
+func (n *testNode) address() string { return fmt.Sprintf("node%d:9000", n.id) }
+
+// add adds another node to the cluster.
+func (n *testNode) add(id core.NodeID) error {
+	return n.core.AddNode(core.Node{ID: id, Address: n.nodes[id-1].address()}, n.address())
+}
+
+// grow boots new nodes, and adds them to the cluster that n leads.
+func (n *testNode) grow(ids ...core.NodeID) {
+	n.t.Helper()
+	for _, id := range ids {
+		n.nodes = append(n.nodes, &testNode{cluster: n.cluster, id: id, disk: vfs.NewMem(), joins: true})
+		n.nodes[id-1].boot()
+		for errors.Is(n.add(id), core.ErrChanging) {
+			n.tick(nil, 1)
+		}
+		n.tick(nil, 20)
+	}
+}
+
 func (n *testNode) boot() {
 	n.ex = executor.NewManual(n.now)
 	sync := storage.SyncAlways()
@@ -273,28 +301,51 @@ func (n *testNode) boot() {
 		sync = storage.SyncNever()
 	}
 	log, err := storage.Open("log", storage.Options{
-		FS: n.disk, Executor: n.ex, ManualCommit: true, SegmentBytes: storage.MinSegmentBytes, RetentionBytes: n.retention, Sync: sync,
+		FS: n.disk, Executor: n.ex, ManualCommit: true, SegmentBytes: storage.MinSegmentBytes, Sync: sync,
 	})
 	require.NoError(n.t, err)
 	n.log = log
-	var nodes []core.NodeID
+	nodes := []core.Node{{ID: n.id, Address: n.address()}}
 	for _, o := range n.nodes {
-		nodes = append(nodes, o.id)
+		if o != n && !n.joins {
+			nodes = append(nodes, core.Node{ID: o.id, Address: o.address()})
+		}
+	}
+	preferred := core.NodeID(1)
+	if n.joins {
+		preferred = n.id
 	}
 	n.boots++
 	n.core, err = core.New(core.Config{
-		Self: n.id, Nodes: nodes, Preferred: 1, Static: n.static, Quorum: n.quorum,
+		Self: n.id, Nodes: nodes, Join: n.joins, Preferred: preferred, Static: n.static, Quorum: n.quorum,
 		MaxLag: 100, ElectionTicks: 10, ReportTicks: 5, TimeoutTicks: 30, RecentBytes: 1 + n.recent, CheckpointBytes: n.checkpoint,
 		Unsynced: n.unsynced, BootID: n.bootID,
+		RetentionTicks: 5, AwayTicks: 50, SegmentBytes: storage.MinSegmentBytes,
+		Now: func() (time.Duration, time.Duration) {
+			d := time.Duration(n.cluster.now.Unix()) * time.Second
+			return 60*365*24*time.Hour + d + n.wrong, d + 1
+		},
 		Log: log, Rand: rand.New(rand.NewPCG(uint64(n.id), n.boots)),
 	})
 	require.NoError(n.t, err)
+	done := n.core.Compacted()
+	n.cleaner = cleaner.New(cleaner.Options{
+		Log: log, Catalog: n.core.Catalog(), SegmentBytes: storage.MinSegmentBytes,
+		Compacted: cleaner.Compacted{Index: done.Compacted, Since: done.Since},
+	})
 }
 
 // crash simulates a power failure. Data that was not synced is lost.
 func (n *testNode) crash() {
 	n.disk = n.disk.Crash(nil)
 	n.core, n.log, n.writes, n.begun = nil, nil, nil, 0
+}
+
+// isolate cuts the node's connections.
+func (n *testNode) isolate() {
+	for _, o := range n.nodes {
+		n.cut[[2]core.NodeID{n.id, o.id}], n.cut[[2]core.NodeID{o.id, n.id}] = true, true
+	}
 }
 
 // append appends a batch with one record for each word.

@@ -8,12 +8,11 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// A node that is the only one in its configuration leads without raft, because no agreement is needed: all entries in
-// its log are committed. Entries and state have the same form as with raft. So the node can be restarted with a larger
-// configuration, and other nodes can join.
+// A node that is the only one of its cluster leads without raft, because no agreement is needed: all entries in its log are
+// committed. Entries and state have the same form as with raft. So when another node is added, the node goes on with raft.
 
 // errSolo rejects changes of leadership and membership.
-var errSolo = errors.New("this is the only node in the configuration")
+var errSolo = errors.New("this is the only node of the cluster")
 
 // solo is the state of a node that leads without raft.
 type solo struct {
@@ -21,6 +20,31 @@ type solo struct {
 	// writeError is the error with which the log rejected entries, for example because the disk is full. It is cleared
 	// when all writes that were in flight at that time have ended.
 	writeError error
+}
+
+// single reports whether this is the only node of its cluster, and no other node can have entries of the log. Such a node
+// leads without raft.
+func (c *Core) single() bool {
+	if c.st.phase < phaseActive {
+		return len(c.cfg.Nodes) == 1 && !c.cfg.Join
+	}
+	return c.st.alone() && c.grow == nil && (!c.saved.shared && len(c.st.list.nodes) == 1 || planted("grown server stays solo"))
+}
+
+// Solo reports whether this node leads without raft. Then it sends no messages, so its caller may wait for its writes.
+func (c *Core) Solo() bool { return c.solo != nil || c.rn == nil && c.single() }
+
+// willLead reports whether this node will lead soon, because no other node can. Appends wait for that.
+func (c *Core) willLead() bool {
+	return !c.leads() && !c.incomplete && !c.interim() && (c.single() || c.st.phase == phaseActive && c.st.alone())
+}
+
+// leaveSolo makes the node lead with raft, as the only voter, so that other nodes can join. All writes are done.
+func (c *Core) leaveSolo() {
+	c.solo = nil
+	c.st.commit, c.st.applied, c.applied = c.visible, c.visible, c.visible // raft must not apply these entries again
+	c.forgetReserved()
+	c.saveState(c.startOrFail)
 }
 
 // leadSolo makes the node the leader, in a new term. The log ends at last.

@@ -78,16 +78,8 @@ func TestLibraryAndServerShareLog(t *testing.T) {
 	require.NoError(t, b.Err)
 	require.Greater(t, b.Term, a.Term+1, "the library has started a term, too")
 	require.Equal(t, []string{"a", "b", "c", "d", "e"}, n.values())
-	n.stop()
 
-	s.nodes = append(s.nodes, &testNode{cluster: s, id: 2, disk: vfs.NewMem()}, &testNode{cluster: s, id: 3, disk: vfs.NewMem()})
-	for _, n := range s.nodes {
-		n.boot()
-	}
-	s.tick(nil, 5)
-	n.core.Allow(2)
-	n.core.Allow(3)
-	s.tick(nil, 60)
+	n.grow(2, 3)
 	for _, n := range s.nodes {
 		require.Len(t, n.core.Status().Voters, 3)
 		require.Equal(t, []string{"a", "b", "c", "d", "e"}, n.values())
@@ -119,7 +111,7 @@ func TestControlEntriesOfAnotherProgramAreRejected(t *testing.T) {
 	require.NoError(t, err)
 	_, err = log.AppendControl([]byte("\x03theirs")).Wait()
 	require.NoError(t, err)
-	_, err = core.New(core.Config{Self: 1, Nodes: []core.NodeID{1}, Preferred: 1, ElectionTicks: 10, ReportTicks: 5, TimeoutTicks: 30, Log: log, Rand: rand.New(rand.NewPCG(1, 1))})
+	_, err = core.New(core.Config{Self: 1, Nodes: []core.Node{{ID: 1}}, Preferred: 1, ElectionTicks: 10, ReportTicks: 5, TimeoutTicks: 30, Log: log, Rand: rand.New(rand.NewPCG(1, 1))})
 	require.ErrorIs(t, err, core.ErrState)
 	require.ErrorContains(t, err, "entry 1 is a control entry of another program")
 }
@@ -221,7 +213,9 @@ func TestLateMessagesOfFormerIncarnation(t *testing.T) {
 func TestLeaderWritesSecondChangeAfterCommitOfFirst(t *testing.T) {
 	s := startThree(t)
 	n := s.nodes[0]
-	first := n.core.Status().Last + 1
+	require.NoError(t, n.core.AddNode(core.Node{ID: 4}, ""))
+	s.settle()
+	first := n.core.Status().Last + 2 // after the list of nodes
 	s.intercept = func(m *core.Message) bool {
 		if m.To == 1 && m.Kind == core.KindRaft && m.Raft.GetType() == pb.MsgAppResp && m.Raft.GetIndex() >= first {
 			n.held = true
@@ -230,8 +224,8 @@ func TestLeaderWritesSecondChangeAfterCommitOfFirst(t *testing.T) {
 	}
 	require.NoError(t, n.core.Remove(3))
 	s.settle()
+	s.tick(nil, 1)
 	require.Len(t, n.core.Status().Voters, 2, "the first change is applied")
-	n.core.Allow(4)
 	join := &core.Message{Kind: core.KindJoin, From: 4, To: 1, Cluster: n.core.Status().Cluster, Peer: core.PeerID(4<<48 | 7)}
 	require.NoError(t, n.core.Step(join))
 	changes := 0

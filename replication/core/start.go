@@ -15,7 +15,7 @@ import (
 // in the last run, was not stopped cleanly, and the machine has restarted since. Then it takes a new incarnation,
 // unless it is the only voter.
 func (c *Core) recordBoot() {
-	lost := c.st.boot != "" && !c.st.clean && c.st.boot != c.cfg.BootID && !c.alone()
+	lost := c.st.boot != "" && !c.st.clean && c.st.boot != c.cfg.BootID && !c.st.alone()
 	c.st.clean, c.st.boot = false, ""
 	if c.cfg.Unsynced {
 		c.st.boot = c.cfg.BootID
@@ -38,29 +38,35 @@ func (c *Core) startOrFail() {
 	}
 }
 
-// start starts raft, or leads without raft if this is the only node in the configuration.
+// start starts raft, or leads without raft if this is the only node.
 func (c *Core) start() error {
+	if c.st.target.Index > 0 {
+		c.tail.reset(c.log.LastPlace())
+		c.continueCopy()
+		return nil
+	}
 	if err := c.loadCatalog(math.MaxInt); err != nil { // the log may have changed since New
 		return err
 	}
 	first, last := c.log.FirstPlace(), c.log.LastPlace()
-	if c.alone() {
+	if c.st.alone() {
 		if err := c.adoptLogTerm(last.Term); err != nil {
 			return err
 		}
-		if len(c.others) == 0 && !c.log.State().Shared {
+		c.st.list.index = min(c.st.list.index, last.Index) // later entries were lost
+		if c.single() {
 			c.leadSolo(last)
 			return nil
 		}
 	}
-	if c.st.commit > last.Index && !c.alone() {
+	if c.st.commit > last.Index && !c.st.alone() {
 		return c.startIncomplete(last.Index)
 	}
 	// Retention may have removed entries beyond the saved commit index.
 	commit := min(max(c.st.commit, first.Index), last.Index)
 	applied := min(max(c.st.applied, first.Index), commit)
 	c.raft = &raftLog{
-		log: c.log, applied: applied, maxRecent: c.cfg.RecentBytes,
+		log: c.log, applied: applied, maxRecent: c.cfg.RecentBytes, list: &c.st.list,
 		confs:     slices.DeleteFunc(slices.Clone(c.st.confs), func(conf confAt) bool { return conf.index > applied }),
 		hardState: &pb.HardState{Term: new(c.st.term), Vote: new(c.st.vote), Commit: new(commit)},
 	}
@@ -80,24 +86,15 @@ func (c *Core) start() error {
 		c.membership.formerVoters = len(c.conf().GetVoters()) // it is the first membership
 	}
 	c.rn, c.role, c.leader, c.term = rn, raft.StateFollower, 0, c.st.term
-	if c.saved.shared = c.log.State().Shared; c.saved.shared {
+	if c.saved.shared {
 		c.membership.lastChange = last.Index
 	}
 	c.applied = applied
 	c.makeVisible(applied)
-	if c.alone() && !c.interim() {
+	if c.st.alone() && !c.interim() {
 		return c.rn.Campaign() // the only voter
 	}
 	return nil
-}
-
-// alone reports whether the node is the only voter, so that its log is the only copy.
-func (c *Core) alone() bool {
-	if len(c.st.confs) == 0 {
-		return false
-	}
-	voters := c.st.confs[len(c.st.confs)-1].conf.GetVoters()
-	return len(voters) == 1 && voters[0] == uint64(c.st.self)
 }
 
 // startIncomplete is called if the log ends before the saved commit index: durable entries were lost. The node takes a

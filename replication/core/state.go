@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 
 	pb "go.etcd.io/raft/v3/raftpb"
 )
@@ -21,7 +22,8 @@ const (
 	phasePromised              // has promised to be a founder, and never voted
 	phaseActive                // is or was a member: raft runs
 	phaseJoining               // raft runs, but this incarnation was never a voter
-	lastPhase     = phaseJoining
+	phaseBackup                // no node uses this log: it is a backup
+	lastPhase     = phaseBackup
 )
 
 // state is what a node saves in addition to its entries. FORMAT.md describes the bytes.
@@ -36,8 +38,14 @@ type state struct {
 	commit, applied uint64
 	// plain reports that all records before State.Keep are in partition 0.
 	plain bool
+	// target is set while the node copies entries: see copy.go.
+	target target
+	// compacted and since are those of Cleaned. They may be too small.
+	compacted, since uint64
 	// confs has the memberships that are still needed: see neededConfs. The last one is the membership at applied.
 	confs []confAt
+	// list is the newest committed list of nodes that this node knows. It may be from an entry after applied.
+	list nodeList
 	// boot identifies the boot of the machine in which the node last ran. clean reports that the node was stopped
 	// cleanly after that. If it was not, and does not sync each append, entries may be lost after a reboot.
 	boot  string
@@ -49,6 +57,17 @@ type confAt struct {
 	index uint64
 	conf  *pb.ConfState
 }
+
+// latest returns the newest membership, or nil if no membership is known.
+func (s *state) latest() *pb.ConfState {
+	if len(s.confs) == 0 {
+		return nil
+	}
+	return s.confs[len(s.confs)-1].conf
+}
+
+// alone reports whether the node is the only voter, so that its log is the only copy.
+func (s *state) alone() bool { return slices.Equal(s.latest().GetVoters(), []uint64{uint64(s.self)}) }
 
 const (
 	stateVersion = 1
@@ -85,14 +104,29 @@ func (s *state) encode() []byte {
 		}
 		b = appendBool(b, c.conf.GetAutoLeave())
 	}
+	b = binary.AppendUvarint(b, s.target.Index)
+	if t := &s.target; t.Index > 0 {
+		b = appendUvarints(b, t.Term, t.Offset, t.moved)
+		b = binary.LittleEndian.AppendUint64(b, t.Chain)
+	}
+	b = appendIndexedList(b, &s.list)
+	b = appendUvarints(b, s.compacted, s.since)
 	b = appendBool(b, s.plain)
 	b = appendBool(b, s.clean)
 	b = binary.AppendUvarint(b, uint64(len(s.boot)))
 	return append(b, s.boot...)
 }
 
-// decodeState decodes a log's state, which is empty if the log is new. Errors wrap ErrState.
+// decodeState decodes a log's state, which is empty if the log is new. Errors wrap ErrState. A backup is an error, too.
 func decodeState(b []byte) (s state, err error) {
+	if s, err = decodeAnyState(b); s.phase == phaseBackup && err == nil {
+		err = ErrBackup
+	}
+	return s, err
+}
+
+// decodeAnyState is like decodeState, but also accepts a backup.
+func decodeAnyState(b []byte) (s state, err error) {
 	if len(b) == 0 {
 		return s, nil
 	}
@@ -112,6 +146,12 @@ func decodeState(b []byte) (s state, err error) {
 		c.conf.AutoLeave = new(d.bool())
 		s.confs = append(s.confs, c)
 	}
+	if s.target.Index = d.uvarint(); s.target.Index > 0 {
+		t := &s.target
+		t.Term, t.Offset, t.moved, t.Chain = d.uvarint(), d.uvarint(), d.uvarint(), d.uint64()
+	}
+	s.list = d.list()
+	s.compacted, s.since = d.uvarint(), d.uvarint()
 	s.plain = d.bool()
 	s.clean = d.bool()
 	if n := d.uvarint(); n > maxBoot || n != uint64(len(d.b)) {
@@ -163,6 +203,16 @@ func (d *decoder) uint64() uint64 {
 	v := binary.LittleEndian.Uint64(d.b)
 	d.b = d.b[8:]
 	return v
+}
+
+func (d *decoder) list() nodeList {
+	l, rest, ok := takeIndexedList(d.b)
+	if !ok {
+		d.fail()
+		return nodeList{}
+	}
+	d.b = rest
+	return l
 }
 
 func (d *decoder) uvarint() uint64 {

@@ -24,6 +24,9 @@ func someState() state {
 		phase: phaseActive, cluster: 0x1122334455667788, self: newPeerID(3, 0xa1b2c3d4e5f6),
 		founders: []PeerID{newPeerID(1, 1), newPeerID(2, 2)},
 		term:     7, vote: uint64(newPeerID(1, 1)), commit: 300, applied: 299, boot: "boot", clean: true, plain: true,
+		compacted: 290, since: 180,
+		list:   nodeList{250, []Node{{1, "a.example:9001"}, {3, "b.example:9001"}, {4, ""}}, []NodeID{4}},
+		target: target{storage.Place{Index: 400, Term: 6, Offset: 900, Chain: 0x1234}, 180},
 		confs: []confAt{
 			{1, &pb.ConfState{Voters: []uint64{1, 2}, AutoLeave: new(false)}},
 			{200, &pb.ConfState{Voters: []uint64{1, 3}, Learners: []uint64{4}, VotersOutgoing: []uint64{1, 2}, LearnersNext: []uint64{2}, AutoLeave: new(true)}},
@@ -178,8 +181,23 @@ func FuzzEntry(f *testing.F) {
 }
 
 func TestValidate(t *testing.T) {
-	_, err := New(Config{Self: 4, Nodes: []NodeID{1, 1, 0}, Preferred: 9, Quorum: 1, MaxInFlightBytes: -1, BootID: string(make([]byte, 65))})
+	_, err := New(Config{Self: 4, Nodes: []Node{{ID: 1}, {ID: 1}, {}}, Preferred: 9, Quorum: 1, MaxInFlightBytes: -1, BootID: string(make([]byte, 65))})
 	for _, want := range []string{"node 4 is not among", "leader 9", "node 1 is listed twice", "node 0", "quorum 1: must be between 2 and 3", "ElectionTicks", "MaxInFlightBytes", "Log and Rand", "BootID"} {
 		require.ErrorContains(t, err, want)
 	}
+}
+
+// TestBackupStateGolden pins the bytes of a backup's state.
+func TestBackupStateGolden(t *testing.T) {
+	path := filepath.Join("testdata", "golden", "state_backup.hex")
+	s := someState()
+	s.target = target{}
+	b, err := BackupState(s.encode())
+	require.NoError(t, err)
+	if *update {
+		require.NoError(t, os.WriteFile(path, []byte(hex.EncodeToString(b)+"\n"), 0o644))
+	}
+	want, err := os.ReadFile(path)
+	require.NoError(t, err)
+	require.Equal(t, string(want), hex.EncodeToString(b)+"\n")
 }

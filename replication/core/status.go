@@ -14,7 +14,7 @@ type Role string
 const (
 	// RoleWaiting: the node is in no cluster yet. See [Status.Missing].
 	RoleWaiting Role = "waiting"
-	// RoleJoining: the node is not a voter yet.
+	// RoleJoining: the node is not a voter yet, or was away for so long that it must copy the log before it votes again.
 	RoleJoining   Role = "joining"
 	RoleFollower  Role = "follower"
 	RoleCandidate Role = "candidate"
@@ -37,12 +37,16 @@ type Status struct {
 	// Voters and Learners are the membership. While it changes, Outgoing has the previous voters: a majority of them
 	// must agree, too.
 	Voters, Learners, Outgoing []PeerID
+	// Alone reports that this is the only node of the cluster, so that its log is the only copy.
+	Alone bool
 	// Quorum is the number of voters on which an append must be durable before it is acknowledged.
 	Quorum int
 	// Changing reports that a change of membership may be in progress.
 	Changing bool
 	// Missing has the nodes that the first start of the cluster is waiting for.
 	Missing []NodeID
+	// Writing is the number of ticks since the oldest unfinished write was issued; 0 if there is none.
+	Writing uint64
 	// Damage is the number of known damages that are not repaired yet. Repaired is the number of entries that
 	// were repaired since the core was created.
 	Damage   int
@@ -80,20 +84,24 @@ type BasicStatus struct {
 func (c *Core) BasicStatus() BasicStatus {
 	s := BasicStatus{Self: c.st.self, Role: RoleWaiting, Leader: c.leader}
 	switch {
-	case c.incomplete:
+	case c.incomplete, c.st.target.Index > 0:
 		s.Role = RoleJoining
 	case c.solo != nil:
 		s.Role, s.Term, s.Voters = RoleLeader, c.term, 1
 	}
 	if c.rn == nil {
+		if c.willLead() {
+			s.Role = RoleCandidate
+		}
 		return s
 	}
-	voters := c.conf().GetVoters()
+	conf := c.conf()
+	voters := conf.GetVoters()
 	s.Term, s.Voters = c.term, len(voters)
 	switch {
 	case c.role == raft.StateLeader:
 		s.Role = RoleLeader
-	case c.st.phase == phaseJoining:
+	case c.st.phase == phaseJoining, slices.Contains(conf.GetLearners(), uint64(c.st.self)):
 		s.Role = RoleJoining
 	case !slices.Contains(voters, uint64(c.st.self)):
 		s.Role = RoleRemoved
@@ -123,20 +131,27 @@ func (c *Core) Status() Status {
 		Last: c.tail.last.Index, Committed: c.visible, End: c.tail.last.Offset,
 		Damage: c.Damage(), Repaired: c.repairs.repaired,
 	}
+	if len(c.tail.writes) > 0 {
+		s.Writing = c.ticks - c.tail.writes[0].issued
+	}
 	if c.solo != nil {
-		s.Voters, s.Quorum = []PeerID{c.st.self}, 1
+		s.Voters, s.Quorum, s.Alone = []PeerID{c.st.self}, 1, c.grow == nil
 		return s
 	}
 	if c.rn == nil {
-		if c.st.phase < phaseActive {
+		switch {
+		case c.st.phase < phaseActive:
 			s.Missing = c.missing()
+		case c.st.alone():
+			s.Voters, s.Quorum = []PeerID{c.st.self}, 1
 		}
 		return s
 	}
 	conf := c.conf()
 	s.Voters, s.Outgoing, s.Learners = peerIDs(conf.GetVoters()), peerIDs(conf.GetVotersOutgoing()), peerIDs(conf.GetLearners())
 	s.Quorum = c.quorum()
-	s.Changing = c.membership.pending > c.raft.applied || len(s.Outgoing) > 0
+	s.Changing = c.membership.pending > c.raft.applied || len(s.Outgoing) > 0 || c.membership.list > c.visible || len(c.st.list.leaving) > 0
+	s.Alone = len(c.st.list.nodes) == 1 && c.onlyMember()
 	if s.Role == RoleLeader {
 		matches := map[PeerID]uint64{}
 		c.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) { matches[PeerID(id)] = pr.Match })
@@ -153,7 +168,7 @@ func (c *Core) replica(p PeerID, match uint64) Replica {
 	r := Replica{Peer: p, Silent: c.ticks - c.electedAt}
 	if known := c.membership.peers[p]; known != nil && known.heard > 0 {
 		r.Silent = c.ticks + 1 - known.heard
-		r.First, r.Commit, r.End = known.first, known.commit, known.end
+		r.First, r.Commit, r.End = known.report.First, known.report.Commit, known.report.End
 	}
 	r.Lag, r.Known = c.lag(match)
 	r.InSync = c.caughtUp(p, match)

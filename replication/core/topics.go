@@ -21,8 +21,6 @@ const (
 	maxPartBytes = 64 << 10
 	// checkpointFactor is the minimum number of bytes appended between two checkpoints, as a multiple of their size.
 	checkpointFactor = 16
-	// blockedTicks is the minimum time between checkpoints that retention waits for.
-	blockedTicks = 100
 	// maxLoadBytes is how much of the log a server reads at most to learn about producers.
 	maxLoadBytes = 1 << 30
 	// loadBytes is how much of the log is read at a time to load the catalog, and loadsPerTick is how often per tick.
@@ -41,7 +39,6 @@ type changes struct {
 // checkpoint is the state of the checkpoints of the catalog.
 type checkpoint struct {
 	running bool   // some parts were appended, but not the last one
-	started uint64 // tick
 	stale   []byte // used only by a planted bug
 	// keep is the first entry that retention must keep: the start of the newest complete checkpoint that is surely
 	// durable. next is the start of a newer one, which is durable when the log is durable up to index end.
@@ -55,9 +52,14 @@ func (c *Core) Catalog() *catalog.Catalog { return c.catalog }
 // beginning of the log, or a place before which all records are in partition 0.
 func (c *Core) startCatalog() error {
 	first, last, state := c.log.FirstPlace(), c.log.LastPlace(), c.log.State()
-	alone := c.alone()
+	c.saved.shared = state.Shared
+	if t := c.st.target; t.Index > 0 {
+		c.resetCatalog(t.Place)
+		return nil
+	}
+	alone := c.st.alone()
 	c.saved.topics = state.Topics
-	if c.st.phase < phaseActive && len(c.others) == 0 { // the state file may be lost
+	if c.st.phase < phaseActive && c.single() { // the state file may be lost
 		alone, c.saved.topics = true, !c.plainLog(first.Index+1, last.Index)
 	}
 	if alone && !c.saved.topics && last != first && (state.Keep <= first.Index || state.Keep <= c.log.StartBefore(maxLoadBytes).Index) {
@@ -71,7 +73,7 @@ func (c *Core) startCatalog() error {
 		}
 	}
 	if c.st.plain && from.Index < state.Keep {
-		c.catalog.Adopt(from)
+		c.catalog.Adopt(from, c.log.FirstOffset())
 	} else {
 		c.resetCatalog(from)
 	}
@@ -80,7 +82,7 @@ func (c *Core) startCatalog() error {
 
 // adoptLog lets the catalog begin at the end of a log without topics. It knows no producers then.
 func (c *Core) adoptLog() {
-	c.catalog.Adopt(c.log.LastPlace())
+	c.catalog.Adopt(c.log.LastPlace(), c.log.FirstOffset())
 	c.checkpoint, c.st.plain = checkpoint{}, true
 }
 
@@ -115,8 +117,8 @@ func (c *Core) loadCatalog(times int) error {
 	if first := c.log.FirstPlace(); c.catalog.Next() <= first.Index {
 		c.resetCatalog(first) // the next entry was damaged, and was removed
 	}
-	committed := cmp.Or(c.visible, c.st.commit)
-	if len(c.others) == 0 && !c.log.State().Shared {
+	committed := cmp.Or(c.visible, min(c.st.applied, c.st.commit)) // start makes the log visible up to there
+	if c.single() {
 		committed = written // see leadSolo
 	}
 	for ; times > 0 && c.lostEnds == nil && c.catalog.Next() <= written; times-- {
@@ -127,7 +129,7 @@ func (c *Core) loadCatalog(times int) error {
 			}
 		}
 		lease.Release()
-		if damage := storage.DamageIn(err); damage != nil && len(c.others) > 0 {
+		if damage := storage.DamageIn(err); damage != nil && !c.single() && !c.onlyMember() {
 			if c.catalog.Next() <= c.committed() { // otherwise it cannot be repaired yet
 				c.Damaged(damage)
 			}
@@ -153,7 +155,10 @@ func (c *Core) loadCatalog(times int) error {
 	return nil
 }
 
-// skipDamage lets the catalog of a solo node skip the next entry, which is damaged. If that is impossible, the node only
+// onlyMember reports whether the membership has only this node.
+func (c *Core) onlyMember() bool { return slices.Equal(members(c.st.latest()), []PeerID{c.st.self}) }
+
+// skipDamage lets the catalog of the only member skip the next entry, which is damaged. If that is impossible, the node only
 // serves reads from then on, because an append could get the offset of another record.
 func (c *Core) skipDamage() {
 	next := c.catalog.Next()
@@ -166,7 +171,7 @@ func (c *Core) skipDamage() {
 	case !c.saved.topics:
 		c.adoptLog()
 	default:
-		c.lostEnds = fmt.Errorf("%w: this server only serves reads: %w", ErrOverloaded, err)
+		c.lostEnds = fmt.Errorf("%w: this server only serves reads; stop it, and run \"zue-server salvage <data_dir>\": %w", ErrOverloaded, err)
 	}
 }
 
@@ -186,14 +191,12 @@ func (c *Core) settled() bool {
 // encodeChanges returns the data of an entry that changes topics. It returns nil if no change is possible, or if the
 // append must wait.
 func (c *Core) encodeChanges(a *Append) []byte {
-	if c.changes.inFlight || c.changes.marking {
+	if c.changes.inFlight {
 		c.appends.changes = append(c.appends.changes, a)
 		return nil
 	}
-	if !c.saved.topics { // from now on, the log must not lose its last checkpoint
-		c.saved.topics, c.changes.marking = true, true
+	if !c.markTopics() {
 		c.appends.changes = append(c.appends.changes, a)
-		c.saveState(func() { c.changes.marking = false })
 		return nil
 	}
 	if !c.addProposed(a) { // they may be for a partition that is about to be deleted
@@ -207,6 +210,16 @@ func (c *Core) encodeChanges(a *Append) []byte {
 	}
 	c.changes.inFlight = true
 	return control(body)
+}
+
+// markTopics reports whether State.Topics is durably set, and sets it if necessary. From then on, the log must not lose its
+// last checkpoint. That must be so before the first entry that only a catalog can remember.
+func (c *Core) markTopics() bool {
+	if !c.saved.topics {
+		c.saved.topics, c.changes.marking = true, true
+		c.saveState(func() { c.changes.marking = false })
+	}
+	return !c.changes.marking
 }
 
 // continueChanges proposes the next change of topics when the one before it is visible.
@@ -229,13 +242,11 @@ func (c *Core) forgetReserved() {
 }
 
 // tickCheckpoint lets a leader append a checkpoint of its catalog, one part per tick. A checkpoint starts when the log has
-// grown enough, so that a restart reads little, or when retention waits for one.
+// grown enough, so that a restart reads little, and nodes can clean what comes before.
 func (c *Core) tickCheckpoint() {
 	s := &c.checkpoint
 	size, grown := int64(c.catalog.Size()), c.catalog.Grown()
-	due := grown >= max(int64(c.cfg.CheckpointBytes), checkpointFactor*size) ||
-		c.log.KeepBlocks() && grown > 0 && (grown >= checkpointFactor*size || c.ticks-s.started >= blockedTicks)
-	if !s.running && !due || !c.settled() {
+	if !s.running && grown < max(int64(c.cfg.CheckpointBytes), checkpointFactor*size) || !c.settled() {
 		return
 	}
 	c.processReady() // so that the catalog has all proposed entries
@@ -246,9 +257,6 @@ func (c *Core) tickCheckpoint() {
 	if body == nil {
 		return
 	}
-	if !s.running {
-		s.started = c.ticks
-	}
 	s.running = !last
 	if planted("stale checkpoint") {
 		body, s.stale = s.stale, body
@@ -256,12 +264,13 @@ func (c *Core) tickCheckpoint() {
 			return
 		}
 	}
-	c.propose(&Append{checkpoint: body, since: c.ticks})
+	c.propose(&Append{control: body, since: c.ticks})
 }
 
-// abortCheckpoint is called when an append fails. If it was a part of a checkpoint, the next tick starts another one.
+// abortCheckpoint is called when an append fails. If it was a part of a checkpoint, or another control entry of the core,
+// the next tick starts another checkpoint.
 func (c *Core) abortCheckpoint(a *Append) {
-	if a.checkpoint != nil {
+	if a.control != nil {
 		c.checkpoint.running = false
 	}
 }

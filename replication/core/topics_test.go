@@ -191,15 +191,7 @@ func TestProducersHaveSequencesByPartition(t *testing.T) {
 // A node that restarts, and a node that joins, know all topics, although retention has removed the entries that created
 // them. A producer is remembered, too.
 func TestCheckpointsReplaceTheBeginning(t *testing.T) {
-	s := startThree(t)
-	for _, n := range s.nodes {
-		n.retention, n.checkpoint = 2*storage.MinSegmentBytes, 2000
-	}
-	for _, n := range s.nodes {
-		n.stop()
-		n.boot()
-	}
-	s.tick(nil, 40)
+	s := startThree(t, func(n *testNode) { n.checkpoint = 2000 })
 	led := s.leader()
 	led.create("a", "b", "c")
 	retried := to(2)
@@ -212,6 +204,9 @@ func TestCheckpointsReplaceTheBeginning(t *testing.T) {
 		require.Less(t, i, 10_000, "retention removes nothing")
 		require.NoError(t, led.do(to(1, 3)).Err)
 		s.tick(nil, 1)
+		for _, n := range s.nodes {
+			require.NoError(t, n.log.TruncatePrefix(n.log.State().Keep))
+		}
 	}
 	ends := []uint64{led.end(0), led.end(1), led.end(2), led.end(3)}
 

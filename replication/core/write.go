@@ -41,6 +41,10 @@ func (w *Write) Truncates() bool { return w.truncate || w.reset != nil }
 // Entries returns the entries that the write appends. They must not be changed.
 func (w *Write) Entries() []storage.Entry { return w.entries }
 
+// Changes reports whether the write changes the log or its state. Otherwise it only holds back messages until earlier writes
+// are finished.
+func (w *Write) Changes() bool { return len(w.entries) > 0 || w.state != nil || w.reset != nil }
+
 // Bytes returns the total length of the bodies that the write appends.
 func (w *Write) Bytes() int { return w.size }
 

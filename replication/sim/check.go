@@ -1,7 +1,9 @@
 package sim
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -11,23 +13,26 @@ import (
 
 // checker is what the simulator knows about the whole cluster.
 type checker struct {
-	// places are the places after each committed entry, by index, and values are the records, by global offset. Both are
+	// places are the places after each committed entry, by index, and records are by global offset. Both are
 	// recorded when the first node shows the entry as committed.
 	places        map[uint64]storage.Place
-	values        []string
+	records       []*record
 	lastCommitted uint64
 	leaders       map[uint64]core.PeerID // by term
 	// lastAcked is the place after the last acknowledged entry.
 	lastAcked storage.Place
 	probed    bool
-	unread    map[uint64]bool // indexes of acknowledged entries that no undamaged node has shown yet
+	sent      map[string]time.Duration // when clients have sent each record, by name
+	unread    map[uint64]bool          // indexes of acknowledged entries that no undamaged node has shown yet
+	// entries are the committed entries, if there will be a disaster.
+	entries []storage.Entry
 
 	topics
 }
 
 func newChecker() checker {
 	return checker{
-		places: map[uint64]storage.Place{}, leaders: map[uint64]core.PeerID{}, unread: map[uint64]bool{}, topics: newTopics(),
+		places: map[uint64]storage.Place{}, leaders: map[uint64]core.PeerID{}, unread: map[uint64]bool{}, sent: map[string]time.Duration{}, topics: newTopics(),
 	}
 }
 
@@ -45,6 +50,7 @@ type durableState struct {
 	damaged       bool   // a bit on this disk was flipped, so entries may be missing
 	flippedIn     uint64 // pid of the process during which the bit was flipped
 	checked       uint64 // index of the last committed entry that was checked
+	base          uint64 // the log has what is left of all entries up to this index
 }
 
 // writeStarted records the entries that a write will truncate, before the write starts.
@@ -124,7 +130,8 @@ func (n *node) markDurable(first, last uint64) {
 // entries durable.
 func (n *node) checkRecovery() {
 	first, last := n.log.FirstPlace(), n.log.LastPlace()
-	if n.last > 0 && !n.damaged {
+	n.base = first.Index
+	if n.last > n.base && !n.damaged {
 		p, err := n.log.PlaceAfter(n.last)
 		if err != nil || p.Chain != n.chains[n.last] {
 			n.violated("node %d has lost durable entry %d: its log has %+v to %+v, %v", n.id, n.last, first, last, err)
@@ -147,6 +154,21 @@ func (n *node) checkRecovery() {
 	n.markDurable(first.Index+1, last.Index)
 }
 
+// copying is called before a step in which the node copies entries. It may remove entries that are not committed.
+func (n *node) copying() {
+	n.stats.Copied++
+	n.truncatedFrom = 1
+	n.last = min(n.last, n.core.Status().Committed)
+}
+
+// copied is called after a step in which the node has copied entries.
+func (n *node) copied(err error) {
+	first, last := n.log.FirstPlace(), n.log.LastPlace()
+	if n.base = first.Index; err == nil && last.Index <= first.Index {
+		n.truncatedFrom, n.startedTerms, n.last = 0, nil, last.Index
+	}
+}
+
 // rememberFormer remembers the entries that were durable, because the node may have lost them.
 func (n *node) rememberFormer() {
 	if n.former == nil {
@@ -160,38 +182,32 @@ func (n *node) rememberFormer() {
 // diskLost records that the node has lost its disk.
 func (n *node) diskLost() {
 	n.rememberFormer()
-	n.chains, n.last, n.damaged, n.lostAt = nil, 0, false, n.now
+	n.chains, n.last, n.base, n.damaged, n.lostAt = nil, 0, 0, false, n.now
 	n.startedTerms, n.truncatedFrom = nil, 0
 }
 
 // durableOn returns the number of nodes on which an entry is durable, or was before they lost their disks.
 func (w *world) durableOn(p storage.Place) (count int) {
 	for _, n := range w.nodes {
-		if n.chains[p.Index] == p.Chain || n.former[p.Index] == p.Chain || n.damagedUpTo >= p.Index {
+		if p.Index <= n.base || n.chains[p.Index] == p.Chain || n.former[p.Index] == p.Chain || n.damagedUpTo >= p.Index {
 			count++
 		}
 	}
 	return count
 }
 
-// mayLose reports whether a node may lose its disk. Without it, a majority of the voters must be healthy and have all
-// acknowledged entries. The same must hold for the next membership, if the leader may promote a learner at any moment.
-func (w *world) mayLose(x *node) bool {
+// mayLose reports whether nodes may lose their disks. Without them, a majority of the voters must be healthy and have all
+// acknowledged entries. The same must hold for the next membership, if the leader may promote learners at any moment.
+func (w *world) mayLose(lost ...*node) bool {
 	_, leader, ok := w.leader()
 	if !ok || leader.Changing {
 		return false
 	}
-	memberships := [][]core.PeerID{leader.Voters, leader.Outgoing}
-	for _, p := range leader.Learners {
-		if w.mayPromote(leader.Voters, p) {
-			memberships = append(memberships, append(slices.Clone(leader.Voters), p))
-		}
-	}
-	for _, voters := range memberships {
+	for _, voters := range append(w.nextVoters(&leader), leader.Voters, leader.Outgoing) {
 		healthy := 0
 		for _, p := range voters {
 			n := w.nodes[p.Node()-1]
-			if n == x || n.core == nil {
+			if slices.Contains(lost, n) || n.core == nil {
 				continue
 			}
 			// A node that has not heard that a change of membership is complete still follows the old one.
@@ -206,27 +222,40 @@ func (w *world) mayLose(x *node) bool {
 	return true
 }
 
-// mayPromote reports whether the leader may promote a learner, considering what the leader may believe about its
-// voters: see core's canBeLost. The leader may count a lost node for a while, because messages of that node are still
-// in flight.
-func (w *world) mayPromote(voters []core.PeerID, learner core.PeerID) bool {
+// replaces reports whether a learner is another incarnation of a voter.
+func replaces(voters []core.PeerID, learner core.PeerID) bool {
+	return slices.ContainsFunc(voters, func(v core.PeerID) bool { return v.Node() == learner.Node() })
+}
+
+// nextVoters returns the memberships that the leader may choose next, considering what it may believe about its voters:
+// see core's promotable. The leader may count a lost node for a while, because messages of that node are still in flight.
+func (w *world) nextVoters(leader *core.Status) (next [][]core.PeerID) {
 	const longest = 3*time.Second + 2*reportTicks*tick + time.Second
 	believed := 0
-	for _, p := range voters {
-		if p.Node() == learner.Node() {
-			return false // it replaces that voter
-		}
-		n := w.nodes[p.Node()-1]
-		if n.core == nil || n.core.Status().Self == p || w.now-n.lostAt < longest {
+	for _, p := range leader.Voters {
+		if n := w.nodes[p.Node()-1]; n.core == nil || n.core.Status().Self == p || w.now-n.lostAt < longest {
 			believed++
 		}
 	}
-	return believed >= min((len(voters)+1)/2+1, len(voters))
+	size := len(leader.Voters)
+	learners := slices.DeleteFunc(slices.Clone(leader.Learners), func(p core.PeerID) bool { return replaces(leader.Voters, p) })
+	for i, p := range learners {
+		if (size%2 == 0 || w.plan.quorum > size || w.plan.static) && believed >= min((size+1)/2+1, size) {
+			next = append(next, append(slices.Clone(leader.Voters), p))
+		}
+		for _, q := range learners[i+1:] {
+			if believed >= min((size+2)/2+1, size) {
+				next = append(next, append(slices.Clone(leader.Voters), p, q))
+			}
+		}
+	}
+	return next
 }
 
-// healthy reports whether a node has all acknowledged entries and no damaged ones.
+// healthy reports whether a node has all committed entries and no damaged ones.
 func (n *node) healthy() bool {
-	return (n.lastAcked.Index == 0 || n.chains[n.lastAcked.Index] == n.lastAcked.Chain) && (!n.damaged || n.checkRepaired())
+	last := n.places[n.lastCommitted]
+	return (last.Index <= n.base || n.chains[last.Index] == last.Chain) && (!n.damaged || n.checkRepaired())
 }
 
 // checkRepaired reports whether a node has no damaged entry, and then clears its damaged flag.
@@ -258,6 +287,7 @@ func (n *node) checkNode() {
 			n.violated("%v and %v are both leaders in term %d", other, s.Self, s.Term)
 		}
 	}
+	n.checkMembers(&s)
 	if n.checked == 0 {
 		n.checked = n.log.FirstPlace().Index
 	}
@@ -283,21 +313,42 @@ func (n *node) checkNode() {
 	n.checked = max(n.checked, s.Committed)
 }
 
+// checkMembers checks that only nodes in the list are members, and that their number is odd if it always can be.
+func (n *node) checkMembers(s *core.Status) {
+	if n.plan.founders%2 == 1 && n.plan.removals == 0 && n.plan.quorum == 0 && !n.plan.static && len(s.Voters) > 0 && len(s.Voters)%2 == 0 {
+		n.violated("node %d has %d voters", n.id, len(s.Voters))
+	}
+	if s.Role != core.RoleLeader || s.Changing || s.Committed < s.Last {
+		return
+	}
+	for _, p := range slices.Concat(s.Voters, s.Learners) {
+		if !listed(n, p.Node()) {
+			n.violated("%v is a member, but the leader's list of nodes is %v", p, n.core.Nodes())
+		}
+	}
+}
+
 // majority returns the minimum number of nodes that must have a committed entry.
 func (w *world) majority() int {
-	voters := len(w.nodes) // some of them may have been removed
+	voters, known := len(w.nodes), false // some of them may have been removed
 	for _, n := range w.nodes {
 		if n.core == nil {
 			continue
 		}
-		if count := len(n.core.Status().Voters); count > 0 {
-			voters = min(voters, count)
+		s := n.core.Status()
+		for _, members := range [][]core.PeerID{s.Voters, s.Outgoing} { // the entry may be older than the change
+			if len(members) > 0 {
+				voters, known = min(voters, len(members)), true
+			}
 		}
 	}
-	if w.stats.Removals > 0 {
-		voters-- // a leader that has not applied the last change still uses the old membership
+	if !known { // all nodes are down or stopping, and the cluster may not have grown yet
+		voters = min(voters, w.plan.founders)
 	}
-	return voters/2 + 1
+	if w.stats.Removals > 0 || w.stats.Recovered > 0 {
+		voters -= 2 // a leader that has not applied the last change still uses the old membership
+	}
+	return max(voters, 1)/2 + 1
 }
 
 // addCommitted records an entry that is seen as committed for the first time. It returns false if the entry is damaged.
@@ -318,6 +369,11 @@ func (n *node) addCommitted(i uint64, p storage.Place) bool {
 	if err := n.addEntry(&entries[0]); err != nil {
 		n.violated("node %d: committed entry %d: %v", n.id, i, err)
 	}
+	if n.now < n.plan.disaster {
+		e := entries[0]
+		e.Body = bytes.Clone(e.Body)
+		n.entries = append(n.entries, e)
+	}
 	return true
 }
 
@@ -332,7 +388,7 @@ func (n *node) checkAppend(a *core.Append) {
 		return
 	}
 	if a.Index == 0 || a.Index <= n.log.FirstPlace().Index {
-		return // all changes of topics were refused, or retention has removed the batch, which a producer has sent again
+		return // all changes of topics were refused, or the batch is old, and a producer has sent it again
 	}
 	n.stats.Acknowledged++
 	n.note("%d: acknowledges entry %d: %v", n.id, a.Index, a.Batches)
@@ -356,11 +412,15 @@ func (n *node) checkAppend(a *core.Append) {
 func (w *world) checkEnd() {
 	for _, n := range w.nodes {
 		first, end := n.log.FirstOffset(), n.log.EndOffset()
-		if end != uint64(len(w.values)) {
-			w.violated("the log of node %d ends at %d, but %d records are committed", n.id, end, len(w.values))
+		if end != uint64(len(w.records)) {
+			w.violated("the log of node %d ends at %d, but %d records are committed", n.id, end, len(w.records))
 		}
 		for o := first; o < end; o++ {
 			rec, lease, err := n.log.Read(o)
+			r := w.records[o]
+			if errors.Is(err, storage.ErrNoRecord) && n.mayLack(r) {
+				continue
+			}
 			if err != nil {
 				if n.damaged {
 					break
@@ -368,10 +428,13 @@ func (w *world) checkEnd() {
 				w.violated("node %d: read offset %d: %v", n.id, o, err)
 			}
 			// Log.Read verifies a long entry only once after the log was opened.
-			if string(rec.Value) != w.values[o] && !n.damaged {
-				w.violated("node %d has %q at %d, not %q", n.id, rec.Value, o, w.values[o])
+			if name(&rec) != r.name && !n.damaged {
+				w.violated("node %d has %q at %d, not %q", n.id, name(&rec), o, r.name)
 			}
 			lease.Release()
+		}
+		if list := w.nodes[0].core.Nodes(); !slices.Equal(n.core.Nodes(), list) || len(list) != len(w.nodes) {
+			w.violated("node %d has the list of nodes %v, node 1 has %v", n.id, n.core.Nodes(), list)
 		}
 		n.checkTopics()
 	}

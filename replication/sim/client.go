@@ -25,6 +25,8 @@ type client struct {
 
 	producer  int64 // producer id; -1: none yet
 	sequences map[*partition]int32
+	// gone says that the client belongs to a cluster that does not exist any more.
+	gone bool
 	// afterRequest, if set, is called after a request instead of nextRequest.
 	afterRequest func()
 }
@@ -34,7 +36,7 @@ const clientTimeout = 4 * time.Second
 // nextRequest sends the next request, unless clients must stop.
 func (c *client) nextRequest() {
 	c.waiting = false
-	if c.stopClients {
+	if c.stopClients || c.gone {
 		return
 	}
 	c.waiting = true
@@ -43,6 +45,8 @@ func (c *client) nextRequest() {
 		c.append(false)
 	case k < 13:
 		c.idempotent()
+	case k < 14 && c.rng.IntN(5) == 0:
+		c.trim()
 	case k < 14:
 		c.changeTopics()
 	case k < 15:
@@ -70,6 +74,9 @@ func (c *client) node() *node { return c.nodes[c.target%len(c.nodes)] }
 // ask sends a request: it calls do at the client's node. do responds by passing a function to answer, which runs it at
 // the client. If no response arrives in time, ask calls timedOut.
 func (c *client) ask(do func(n *node, answer func(func())), timedOut func()) {
+	if c.gone {
+		return
+	}
 	c.requestID++
 	id, n := c.requestID, c.node()
 	c.after(clientTimeout, func() {
@@ -83,7 +90,7 @@ func (c *client) ask(do func(n *node, answer func(func())), timedOut func()) {
 		return
 	}
 	c.after(c.between(0, c.plan.delay), func() {
-		if n.core == nil {
+		if n.core == nil || c.gone {
 			return
 		}
 		n.ifRunning(n.pid, func() {
@@ -127,11 +134,18 @@ func (c *client) add(r *request, p *partition) {
 	for i := range records {
 		c.sent++
 		value := fmt.Sprintf("%d.%d", c.id, c.sent)
-		if c.rng.IntN(20) == 0 {
+		if c.rng.IntN(c.plan.large) == 0 {
 			value += fmt.Sprintf(":%0*d", c.rng.IntN(6000), 0)
 		}
 		b.values = append(b.values, value)
+		c.world.sent[value] = c.now
 		records[i].Value = []byte(value)
+		if c.rng.IntN(8) > 0 {
+			records[i].Key = fmt.Appendf(nil, "key %d", c.rng.IntN(1+c.rng.IntN(40))) // some are common, some rare
+			if c.rng.IntN(4) == 0 {
+				records[i].Value, records[i].Headers = nil, []batch.RecordHeader{{Key: []byte("name"), Value: []byte(value)}}
+			}
+		}
 	}
 	b.body = batch.Append(nil, records, 1+c.now.Milliseconds())
 	b.op = c.recordCall(p, history.Append, b.values)
@@ -154,7 +168,7 @@ func (c *client) append(conditional bool) {
 	c.addSome(r)
 	for i := range r.batches {
 		b := &r.batches[i]
-		b.conditional, b.endBefore = conditional, uint64(len(b.partition.values))
+		b.conditional, b.endBefore = conditional, uint64(len(b.partition.records))
 		b.end = b.endBefore - min(b.endBefore, c.rng.Uint64N(2))
 	}
 	if r.independent && c.rng.IntN(2) == 0 {
@@ -201,8 +215,11 @@ var errNoResponse = errors.New("no response")
 // checkRefusal checks whether a node may refuse batches with this error. Their conditions were true if all partitions had
 // their current end since the request was sent. A single node may refuse them because of records that it then loses.
 func (c *client) checkRefusal(batches []requestBatch, err error) {
-	if errors.Is(err, storage.ErrNotAtEnd) && len(c.nodes) > 1 && !slices.ContainsFunc(batches, func(b requestBatch) bool { return b.end != b.endBefore || b.end != uint64(len(b.partition.values)) }) {
+	if errors.Is(err, storage.ErrNotAtEnd) && c.plan.founders > 1 && !slices.ContainsFunc(batches, func(b requestBatch) bool { return b.end != b.endBefore || b.end != uint64(len(b.partition.records)) }) {
 		c.violated("client %d: %v, but the partitions end there: %v", c.id, err, batches)
+	}
+	if errors.Is(err, catalog.ErrGap) || errors.Is(err, catalog.ErrForgotten) || errors.Is(err, catalog.ErrFenced) {
+		c.violated("client %d: %v: %v", c.id, err, batches)
 	}
 	if errors.Is(err, catalog.ErrUnknown) && !slices.ContainsFunc(batches, func(b requestBatch) bool { return b.partition.dropping }) {
 		c.violated("client %d: %v, but no client has asked to delete a topic of %v", c.id, err, batches)
@@ -223,7 +240,7 @@ func (c *client) acknowledged(r *request, i int, a *core.Append) {
 	b, first := &r.batches[i], a.Batches[i].First
 	if err := a.Batches[i].Err; err != nil {
 		c.checkRefusal(r.batches[i:i+1], err)
-		b.partition.operations[b.op].Rejected = true
+		b.partition.operations[b.op].Rejected = !r.idempotent // an earlier attempt may have succeeded
 		return
 	}
 	if a.Batches[i].Duplicate {
@@ -250,14 +267,14 @@ func (c *client) idempotent() {
 	if c.producer < 0 {
 		c.ask(func(n *node, answer func(func())) {
 			n.core.Append(&core.Append{Tag: func(a *core.Append) {
+				id := n.core.Catalog().ProducerID(a.Index)
 				answer(func() {
 					if a.Err == nil {
-						c.producer, c.sequences = int64(a.Index), map[*partition]int32{}
-						for _, other := range c.clients {
-							if other != c && other.producer == c.producer {
-								c.violated("two clients got producer id %d", c.producer)
-							}
+						c.producer, c.sequences = id, map[*partition]int32{}
+						if c.producers[id] {
+							c.violated("client %d got producer id %d, which was given before", c.id, id)
 						}
+						c.producers[id] = true
 					} else {
 						c.followLeader(a)
 					}
@@ -267,28 +284,32 @@ func (c *client) idempotent() {
 		}, c.done)
 		return
 	}
-	r := &request{idempotent: true}
+	r := &request{idempotent: true, independent: c.rng.IntN(2) == 0}
+	c.addNext(r)
+	c.retry(r)
+}
+
+// addNext adds batches with the next sequence numbers of their partitions.
+func (c *client) addNext(r *request) {
+	n := len(r.batches)
 	c.addSome(r)
-	for _, b := range r.batches {
+	for _, b := range r.batches[n:] {
 		if err := batch.SetProducer(b.body, c.producer, 0, c.sequences[b.partition]); err != nil {
 			c.violated("%v", err)
 		}
 	}
-	c.retry(r)
 }
 
 func (c *client) retry(r *request) {
 	again := true
-	c.tryAppend(r, func(err error) {
-		if errors.Is(err, catalog.ErrGap) || errors.Is(err, catalog.ErrForgotten) || errors.Is(err, catalog.ErrFenced) {
-			c.violated("client %d, sequence %d: %v", c.id, c.sequences[r.batches[0].partition], err)
-		}
-		again = !errors.Is(err, catalog.ErrUnknown)
-	}, func() {
+	c.tryAppend(r, func(err error) { again = !errors.Is(err, catalog.ErrUnknown) }, func() {
 		if !again { // a topic was deleted; an earlier attempt may have succeeded, so the sequence numbers are unknown
 			c.producer = -1
 			c.done()
 			return
+		}
+		if r.independent && c.rng.IntN(2) == 0 { // like Kafka's clients, which combine old and new batches
+			c.addNext(r)
 		}
 		c.after(c.between(0, 500*time.Millisecond), func() { c.retry(r) })
 	})
@@ -297,25 +318,24 @@ func (c *client) retry(r *request) {
 // read reads a random offset of a partition from a random node, and checks the value.
 func (c *client) read() {
 	p := c.somePartition()
-	offset := uint64(c.rng.IntN(len(p.values) + 3))
+	offset := uint64(c.rng.IntN(len(p.records) + 3))
 	c.target = c.rng.IntN(len(c.nodes))
 	op := c.recordCall(p, history.Read, nil)
 	c.ask(func(n *node, answer func(func())) {
 		u, err := n.core.Catalog().Usage(p.number)
-		known := err == nil && offset < u.End
-		var read []string
+		known := err == nil && offset >= u.Start && offset < u.End
 		if known {
-			read, err = n.readPartition(p.number, offset, 1+n.rng.IntN(1000))
-			if err != nil && !n.expired(p.number, offset) && !n.damaged {
+			found, next, err := n.readPartition(p.number, offset, 1+n.rng.IntN(1000))
+			if err != nil && !n.damaged {
 				c.violated("node %d: read offset %d of partition %d: %v", n.id, offset, p.number, err)
+			}
+			if known = err == nil; known && !n.damaged {
+				n.checkRead(p, offset, next, found)
 			}
 		}
 		answer(func() {
 			c.stats.Reads++
-			if known && err == nil {
-				if want := p.values[offset:min(offset+uint64(len(read)), uint64(len(p.values)))]; !slices.Equal(read, want) && !n.damaged {
-					c.violated("client %d read %q from offset %d of partition %d on, but the records there are %q", c.id, read, offset, p.number, want)
-				}
+			if known {
 				c.recordResponse(p, op, offset)
 			}
 			c.done()

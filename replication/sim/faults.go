@@ -1,6 +1,8 @@
 package sim
 
 import (
+	"fmt"
+	"math/rand/v2"
 	"reflect"
 	"slices"
 	"time"
@@ -23,6 +25,13 @@ type Stats struct {
 	Elections, Removals, Truncations, Resets                  int
 	Appends, Acknowledged, Maybe, Rejected                    int
 	Duplicates, Reads, Barriers, Records, TopicChanges        int
+	// Expired and Missing count records that have expired, and those of compacted topics that readers did not find. Copied
+	// counts steps of copying.
+	Expired, Missing, Copied int
+	Added, Replaced          int // nodes
+	// Recovered counts clusters that began with the log of one node. Then LostEntries were lost.
+	Recovered, LostEntries int
+	Backups                int
 }
 
 // every calls do again and again until the faults are over, with random pauses whose mean is given.
@@ -57,6 +66,7 @@ func (w *world) everyRandomNode(mean time.Duration, do func(n *node)) {
 
 func (w *world) scheduleFaults() {
 	p := w.plan
+	w.scheduleBackups(rand.New(rand.NewPCG(w.opts.Seed, 5)))
 	w.everyRandomNode(p.crashes, func(n *node) {
 		if w.rng.IntN(2) == 0 {
 			n.crash()
@@ -98,8 +108,19 @@ func (w *world) scheduleFaults() {
 		}
 		n.handleReady()
 	})
-	w.every(p.removals, w.removeNode)
-	w.rejoin()
+	w.every(p.wrongClocks, func() {
+		wrong := len(w.nodes) / 2 // less than a majority
+		if p.removals > 0 {
+			wrong = min(wrong, 1)
+		}
+		if id := w.rng.IntN(len(w.nodes)); id < wrong && p.founders == p.nodes && w.stats.Recovered == 0 {
+			w.nodes[id].clockError = time.Duration(w.rng.Int64N(int64(20*year))) - 10*year
+			w.note("%d: its clock is wrong by %v", id+1, w.nodes[id].clockError)
+		}
+	})
+	w.every(p.removals, w.removeNodes)
+	w.every(p.replaced, w.replaceNode)
+	w.grow()
 	w.every(p.partitions, w.partition)
 	if p.blackout {
 		w.every(20*time.Second, func() {
@@ -126,42 +147,79 @@ func (w *world) leader() (leader *node, s core.Status, ok bool) {
 	return leader, s, ok
 }
 
-// removeNode removes a random node from the membership.
-func (w *world) removeNode() {
-	x := w.nodes[w.rng.IntN(len(w.nodes))]
+// correctClocks is called before there are fewer voters.
+func (w *world) correctClocks() {
+	for _, n := range w.nodes {
+		n.clockError = 0
+	}
+}
+
+// removeNodes removes one or two random nodes from the cluster.
+func (w *world) removeNodes() {
+	gone := []*node{w.nodes[w.rng.IntN(len(w.nodes))]}
+	if x := w.nodes[w.rng.IntN(len(w.nodes))]; w.rng.IntN(2) == 0 && x != gone[0] {
+		gone = append(gone, x)
+	}
 	leader, _, ok := w.leader()
-	if !ok || leader == x || w.now < leader.pausedUntil || !w.mayLose(x) || leader.core.Remove(x.id) != nil {
+	if !ok || w.now < leader.pausedUntil || !w.mayLose(gone...) {
 		return
 	}
-	w.stats.Removals++
-	w.note("%d: removes %d", leader.id, x.id)
-	x.removed = true
+	var ids []core.NodeID
+	for _, x := range gone {
+		ids = append(ids, x.id)
+	}
+	if leader.core.Remove(ids...) == nil {
+		w.stats.Removals++
+		w.note("%d: removes %v", leader.id, ids)
+	}
 	leader.handleReady()
 }
 
-// rejoin makes removed nodes join again, with empty disks.
-func (w *world) rejoin() {
-	w.after(time.Second, w.rejoin)
-	_, s, ok := w.leader()
-	if !ok || s.Changing {
+// replaceNode replaces a random machine with an empty one.
+func (w *world) replaceNode() {
+	x := w.nodes[w.rng.IntN(len(w.nodes))]
+	leader, _, ok := w.leader()
+	if !ok || leader == x || w.now < leader.pausedUntil || !w.mayLose(x) || !listed(leader, x.id) {
+		return
+	}
+	x.address = fmt.Sprintf("node%d:%d", x.id, w.count)
+	x.wipe()
+	w.stats.Replaced++
+	w.add(leader, x)
+}
+
+// listed reports whether a node has another one in its list.
+func listed(n *node, id core.NodeID) bool {
+	return slices.ContainsFunc(n.core.Nodes(), func(o core.Node) bool { return o.ID == id })
+}
+
+// add makes the leader add a node, or change its address.
+func (w *world) add(leader, x *node) {
+	err := leader.core.AddNode(core.Node{ID: x.id, Address: x.address}, leader.address)
+	w.note("%d: adds %d at %s: %v", leader.id, x.id, x.address, err)
+	if err == nil {
+		w.stats.Added++
+	}
+	leader.handleReady()
+}
+
+// grow adds the nodes that are not in the cluster, also after they were removed. Some of these have an empty disk then.
+func (w *world) grow() {
+	w.after(time.Second, w.grow)
+	leader, s, ok := w.leader()
+	if !ok || s.Changing || w.now < leader.pausedUntil {
 		return
 	}
 	for _, x := range w.nodes {
-		if !x.removed {
+		at := slices.IndexFunc(leader.core.Nodes(), func(o core.Node) bool { return o.ID == x.id })
+		if at >= 0 && leader.core.Nodes()[at].Address == x.address || !w.faultsOver && w.rng.IntN(3) > 0 {
 			continue
 		}
-		member := false
-		for _, p := range slices.Concat(s.Voters, s.Learners) {
-			member = member || p.Node() == x.id
-		}
-		for _, n := range w.nodes {
-			if n.core != nil {
-				n.core.Allow(x.id)
-			}
-		}
-		if !member && x.core != nil && x.core.Status().Role != core.RoleWaiting && x.core.Status().Role != core.RoleJoining && (w.faultsOver || w.rng.IntN(3) == 0) {
+		if at < 0 && w.rng.IntN(2) == 0 {
 			x.wipe()
 		}
+		w.add(leader, x)
+		return
 	}
 }
 

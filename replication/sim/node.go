@@ -4,11 +4,15 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
 
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/cleaner"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/executor"
@@ -22,6 +26,9 @@ const (
 	timeoutTicks  = 50
 	maxLag        = 200
 	dir           = "log"
+
+	year  = 365 * 24 * time.Hour
+	epoch = 60 * year // since 1970, when the simulation begins
 )
 
 var errPowerOff = errors.New("power is off")
@@ -40,17 +47,23 @@ type node struct {
 	id          core.NodeID
 	disk        *vfs.Mem
 	rate        float64 // speed of its clock; 1: exact
+	clockError  time.Duration
 	fault       fault
 	diskFailed  bool // a disk operation has failed since the process started
 	pausedUntil time.Duration
 	boots       int
-	removed     bool // has been removed from the membership at least once
+	joins       bool // waits until it is added to a cluster
+	address     string
+	known       []core.Node // with which the process may exchange messages
+	off         bool        // must not boot
 
 	// State of the process. pid is its number, so that events of earlier processes can be ignored.
 	pid     uint64
 	ex      *executor.Manual
 	log     *storage.Log
 	core    *core.Core
+	cleaner *cleaner.Cleaner
+	feeds   map[core.NodeID]*feed
 	writes  []*core.Write
 	started int // number of writes that have started
 
@@ -58,7 +71,7 @@ type node struct {
 }
 
 func (w *world) newNode(id core.NodeID) *node {
-	n := &node{world: w, id: id, disk: vfs.NewMem(), rate: 1}
+	n := &node{world: w, id: id, disk: vfs.NewMem(), rate: 1, joins: int(id) > w.plan.founders, address: fmt.Sprintf("node%d:1", id)}
 	if w.plan.drift > 0 {
 		n.rate += float64(w.rng.IntN(2*w.plan.drift+1)-w.plan.drift) / 100
 	}
@@ -111,18 +124,16 @@ func (n *node) inject(op vfs.Op, name string) error {
 
 // boot starts the process.
 func (n *node) boot() {
-	if n.core != nil {
+	if n.core != nil || n.off {
 		return
 	}
 	n.boots++
 	n.diskFailed = false
+	n.feeds = map[core.NodeID]*feed{}
 	n.ex = executor.NewManual(time.Unix(1, 0).Add(n.now))
 	n.disk.Inject(n.inject)
 	o := storage.Options{
 		FS: n.disk, Executor: n.ex, ManualCommit: true, SegmentBytes: storage.MinSegmentBytes, IndexInterval: 256,
-	}
-	if n.plan.retention {
-		o.RetentionBytes = 3 * storage.MinSegmentBytes
 	}
 	log, err := storage.Open(dir, o)
 	if err != nil {
@@ -131,14 +142,19 @@ func (n *node) boot() {
 	}
 	n.log = log
 	n.checkRecovery()
-	nodes := make([]core.NodeID, len(n.nodes))
-	for i := range nodes {
-		nodes[i] = core.NodeID(i + 1)
+	nodes, preferred := []core.Node{{ID: n.id, Address: n.address}}, n.id
+	if !n.joins {
+		nodes, preferred = nil, 1
+		for _, o := range n.nodes[:n.plan.founders] {
+			nodes = append(nodes, core.Node{ID: o.id, Address: fmt.Sprintf("node%d:1", o.id)})
+		}
 	}
 	n.core, err = core.New(core.Config{
-		Self: n.id, Nodes: nodes, Preferred: 1, Static: n.plan.static, Quorum: n.plan.quorum,
+		Self: n.id, Nodes: nodes, Join: n.joins, Preferred: preferred, Static: n.plan.static && !n.joins, Quorum: n.plan.quorum,
 		MaxLag: maxLag, RecentBytes: n.plan.recentBytes, CheckpointBytes: n.plan.checkpoint, ElectionTicks: electionTicks, ReportTicks: reportTicks, TimeoutTicks: timeoutTicks,
 		Log: log, Rand: rand.New(rand.NewPCG(n.rng.Uint64(), 2)),
+		Defaults: catalog.DefaultPolicy, RetentionTicks: 10, AwayTicks: n.plan.away, SegmentBytes: storage.MinSegmentBytes,
+		Now: func() (unix, uptime time.Duration) { return epoch + n.now + n.clockError, n.now + 1 },
 	})
 	if err != nil {
 		n.core = nil
@@ -148,12 +164,10 @@ func (n *node) boot() {
 	n.pid++
 	n.note("%d: boots, %+v to %+v, %+v, status %+v", n.id, log.FirstPlace(), log.LastPlace(), log.Recovery(), n.core.Status())
 	n.checked = 0
-	for _, o := range n.nodes {
-		if o.removed {
-			n.core.Allow(o.id)
-		}
-	}
+	n.cleaner = cleaner.New(cleaner.Options{Log: log, Catalog: n.core.Catalog(), SegmentBytes: storage.MinSegmentBytes, CompactionMemory: 10_000,
+		Compacted: cleaner.Compacted{Index: n.core.Compacted().Compacted, Since: n.core.Compacted().Since}})
 	n.later(n.period(), n.tick)
+	n.later(n.between(0, time.Second), n.clean)
 	if n.plan.bitFlips > 0 {
 		n.later(n.between(0, time.Second), n.scrub)
 	}
@@ -195,12 +209,15 @@ func (n *node) tick() {
 // handleReady carries out what the core requests, and checks the node.
 func (n *node) handleReady() {
 	out := n.core.Ready()
+	if out.Nodes != nil {
+		n.known = out.Nodes
+	}
 	for _, m := range out.Messages {
-		if m.NeedsLoad() {
-			n.later(n.between(0, n.plan.writeTime), func() { n.load(m) })
-		} else {
-			n.send(m)
+		if !slices.ContainsFunc(n.known, func(o core.Node) bool { return o.ID == m.To }) {
+			n.stats.Lost++ // the node was removed
+			continue
 		}
+		n.feed(m)
 	}
 	n.writes = append(n.writes, out.Writes...)
 	for _, r := range out.Repairs {
@@ -225,6 +242,48 @@ func (n *node) handleReady() {
 	n.startWrites()
 }
 
+// feed is the queue of messages to a node whose entries must be read from the log, and of the later messages to that node.
+// It follows the same rules as package replication's.
+type feed struct {
+	queued int
+	until  time.Duration // when the last message leaves
+	lost   int           // number of losses; messages that were queued before the last one are dropped
+}
+
+const maxFeed = 256 // as in package replication
+
+// feed sends a message, through its recipient's feed if necessary.
+func (n *node) feed(m *core.Message) {
+	f := n.feeds[m.To]
+	if f == nil {
+		f = &feed{}
+		n.feeds[m.To] = f
+	}
+	if !m.NeedsLoad() && (f.queued == 0 || m.Urgent()) {
+		n.send(m)
+		return
+	}
+	if f.queued == maxFeed {
+		f.lost++
+		n.core.Unreachable(m.To)
+		return
+	}
+	f.queued++
+	f.until = max(f.until, n.now) + n.between(0, n.plan.writeTime/10)
+	lost := f.lost
+	n.later(f.until-n.now, func() {
+		f.queued--
+		switch {
+		case lost != f.lost:
+			n.stats.Lost++
+		case m.NeedsLoad():
+			n.load(m)
+		default:
+			n.send(m)
+		}
+	})
+}
+
 // load reads the entries of a message from the log, and sends it.
 func (n *node) load(m *core.Message) {
 	loaded, release, err := m.Load(n.log)
@@ -241,14 +300,56 @@ func (n *node) load(m *core.Message) {
 	if err != nil {
 		n.note("%d: %v", n.id, err)
 		n.stats.FailedLoads++
+		n.feeds[m.To].lost++
 		n.core.LoadFailed(m, err)
 		n.handleReady()
 	}
 }
 
+// clean runs the cleaner, and carries out what the core asks of it.
+func (n *node) clean() {
+	if n.chance(10) && n.plan.crashes > 0 {
+		n.fault.countdown, n.fault.once = 1+n.rng.IntN(30), false
+	}
+	before := n.cleaner.Compacted()
+	err := n.cleaner.Run()
+	n.base = n.log.FirstPlace().Index
+	if n.cleaner.Compacted() != before && !n.fault.powerOff {
+		n.checkCompacted()
+	}
+	if err != nil {
+		n.note("%d: clean: %v", n.id, err)
+	}
+	if err != nil && !n.diskFailed && !n.damaged && !errors.Is(err, storage.ErrNotSealed) {
+		n.violated("node %d: clean: %v", n.id, err)
+	}
+	done := n.cleaner.Compacted()
+	e := n.core.Clean(core.Cleaned{Compacted: done.Index, Since: done.Since})
+	if e.Replaced > 0 {
+		n.cleaner.Replaced(e.Replaced)
+	}
+	if e.Now > 0 {
+		starts, err := n.cleaner.Expired(e.Now)
+		if err != nil && !n.diskFailed && !n.damaged {
+			n.violated("node %d: find expired records: %v", n.id, err)
+		}
+		if len(starts) > 0 {
+			n.core.Append(&core.Append{Starts: starts, Settings: e.Settings, Tag: func(*core.Append) {}})
+		}
+	}
+	n.later(n.between(0, 2*time.Second), n.clean)
+	n.handleReady()
+}
+
 // repair runs a repair and reports it to the core.
 func (n *node) repair(r *core.Repair) {
+	if r.Copies() {
+		n.copying()
+	}
 	r.Do(n.log)
+	if r.Copies() {
+		n.copied(r.Err())
+	}
 	n.note("%d: repair of %v: %d entries, %v", n.id, r.Damage(), r.Replaced(), r.Err())
 	if r.Replaced() > 0 && r.Err() == nil {
 		n.stats.Repaired += r.Replaced()
@@ -312,6 +413,9 @@ func (n *node) startWrites() {
 
 func (n *node) scheduleFinish() {
 	d := n.between(0, n.plan.writeTime)
+	if !n.writes[0].Changes() {
+		d = 0
+	}
 	if n.chance(n.plan.stall) {
 		d = n.between(0, 5*time.Second)
 		n.stats.Stalls++
@@ -342,7 +446,7 @@ func (n *node) finishWrite() {
 // endProcess ends the process and schedules the next boot.
 func (n *node) endProcess() {
 	n.pid++
-	n.core, n.log, n.ex, n.writes, n.started = nil, nil, nil, nil, 0
+	n.core, n.log, n.cleaner, n.ex, n.writes, n.started = nil, nil, nil, nil, nil, 0
 	n.fault.countdown, n.fault.powerOff = 0, false
 	n.after(n.between(0, 3*time.Second), n.boot)
 }
@@ -390,6 +494,7 @@ func (n *node) wipe() {
 	n.note("%d: loses its disk", n.id)
 	n.stats.Wipes++
 	n.disk = vfs.NewMem()
+	n.joins = n.joins || n.plan.founders == 1 // otherwise it would found another cluster
 	n.diskLost()
 	n.endProcess()
 }

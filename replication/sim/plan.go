@@ -1,12 +1,15 @@
 package sim
 
-import "time"
+import (
+	"math/rand/v2"
+	"time"
+)
 
 // plan is what a seed draws for its run: the cluster, the kinds of faults, and their frequencies. A frequency of 0
 // means never.
 type plan struct {
 	nodes, quorum, clients int
-	retention              bool
+	founders               int // the other nodes are added later
 	static                 bool
 	startWithin            time.Duration
 
@@ -28,7 +31,14 @@ type plan struct {
 	wipes      time.Duration // a node loses its disk
 	bitFlips   time.Duration // a bit on a disk flips
 	transfers  time.Duration // transfers of leadership
-	removals   time.Duration // a node is removed, and joins again later
+	removals   time.Duration // nodes are removed, and added again later
+	replaced   time.Duration // a machine is replaced with an empty one, at another address
+	disaster   time.Duration // when only one node's log survives; 0: never
+
+	wrongClocks time.Duration // steps of the clocks of less than a majority, by up to years
+	away        int           // core.Config.AwayTicks
+
+	large int // one in large records has up to 6,000 bytes
 
 	drift       int  // maximum deviation of the nodes' clocks, in per cent
 	blackout    bool // all nodes lose power at once, about every 20 s
@@ -53,7 +63,7 @@ func (w *world) drawPlan() plan {
 	}
 	p := plan{
 		nodes: []int{1, 2, 3, 3, 3, 3, 4, 5, 5, 7}[r.IntN(10)], clients: 1 + r.IntN(6),
-		retention: r.IntN(3) == 0, static: r.IntN(8) == 0, startWithin: time.Duration(r.IntN(3000)) * time.Millisecond,
+		static: r.IntN(8) == 0, startWithin: time.Duration(r.IntN(3000)) * time.Millisecond,
 		delay: time.Duration(1+r.IntN(50)) * time.Millisecond, loss: rate(), double: rate(), late: rate(),
 		writeTime: time.Duration(1+r.IntN(40)) * time.Millisecond, stall: rate(),
 		partitions: some(), crashes: some(), kills: some(), pauses: some(), diskErrors: some(), fullDisks: some(),
@@ -71,5 +81,23 @@ func (w *world) drawPlan() plan {
 	}
 	p.recentBytes = []int{1, 1, 300, 3000, 0}[r.IntN(5)]
 	p.checkpoint = []int{500, 5000, 50_000}[r.IntN(3)]
+	p.founders = p.nodes
+	if p.nodes > 1 && r.IntN(3) == 0 {
+		p.founders, p.quorum = min(1+2*r.IntN(2), p.nodes), 0
+	}
+	p.replaced = some()
+	p.wrongClocks, p.away, p.large = some(), []int{30, 100, 1000}[r.IntN(3)], []int{2, 5, 20}[r.IntN(3)]
+	if p.nodes > 1 || p.bitFlips == 0 { // otherwise the model does not know the entries that were damaged for good
+		p.disaster = drawDisaster(w.opts.Seed)
+	}
 	return p
+}
+
+// drawDisaster returns the time of the disaster in the run of a seed; 0: there is none.
+func drawDisaster(seed uint64) time.Duration {
+	r := rand.New(rand.NewPCG(seed, 4))
+	if r.IntN(4) > 0 {
+		return 0
+	}
+	return time.Duration(5+r.IntN(20)) * time.Second
 }

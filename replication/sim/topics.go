@@ -3,7 +3,9 @@ package sim
 import (
 	"errors"
 	"fmt"
+	"math"
 	"slices"
+	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
@@ -12,11 +14,34 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
+// record is a committed record.
+type record struct {
+	partition *partition
+	offset    uint64
+	name      string // unique
+	key       string // empty if it is null
+	tombstone bool
+}
+
+// name returns the unique name of a record: its value or, if that is null, its header.
+func name(rec *storage.Record) string {
+	if rec.Value == nil && len(rec.Headers) > 0 {
+		return string(rec.Headers[0].Value)
+	}
+	return string(rec.Value)
+}
+
 // partition is what the simulator knows about a partition.
 type partition struct {
 	number     uint32
-	values     []string          // the committed records
-	offsets    map[string]uint64 // offset of each value
+	records    []*record         // the committed records
+	offsets    map[string]uint64 // offset of each record, by name
+	latest     map[string]uint64 // offset of the last record of each key
+	lost       map[string]uint64 // latest, as it was in an old log whose end is lost
+	compacted  bool              // its topic is compacted, or was
+	tombstones time.Duration     // shortest delete.retention.ms that its topic has had
+	trimmed    uint64            // clients have asked to remove the records before this offset
+	expired    uint64            // earlier records had expired in an old log that was restored up to an earlier point
 	operations []*history.Operation
 	dropping   bool // a client has asked to delete its topic, perhaps before the partition was added
 }
@@ -31,12 +56,16 @@ type topics struct {
 	dropping   map[string]bool // topics that a client has asked to delete
 }
 
-func newTopics() topics { return topics{catalog: catalog.New(200_000), dropping: map[string]bool{}} }
+func newTopics() topics {
+	return topics{catalog: catalog.New(200_000, catalog.DefaultPolicy), dropping: map[string]bool{}}
+}
 
 // known returns the model of a partition, and creates it if necessary.
 func (t *topics) known(number uint32) *partition {
 	for len(t.partitions) <= int(number) {
-		t.partitions = append(t.partitions, &partition{number: uint32(len(t.partitions)), offsets: map[string]uint64{}})
+		t.partitions = append(t.partitions, &partition{
+			number: uint32(len(t.partitions)), offsets: map[string]uint64{}, latest: map[string]uint64{}, tombstones: math.MaxInt64,
+		})
 	}
 	return t.partitions[number]
 }
@@ -49,6 +78,9 @@ func (w *world) addEntry(e *storage.Entry) error {
 	if e.Index > 1 && w.catalog.Next() == 1 {
 		w.catalog.Reset(storage.Place{Index: e.Index - 1}) // entry 1 stands for the founders
 	}
+	if e.Kind == storage.KindControl {
+		defer w.checkExpiry(w.extents())
+	}
 	if err := w.catalog.Add(e, e.Offset); err != nil {
 		return err
 	}
@@ -59,6 +91,9 @@ func (w *world) addEntry(e *storage.Entry) error {
 			for _, number := range t.Partitions {
 				p := w.known(number)
 				p.dropping = w.dropping[t.Name]
+				policy, _, _ := w.catalog.Policy(number)
+				p.compacted = p.compacted || policy.Compact
+				p.tombstones = min(p.tombstones, time.Duration(policy.DeleteRetentionMillis)*time.Millisecond)
 				w.live = append(w.live, p)
 			}
 		}
@@ -67,8 +102,8 @@ func (w *world) addEntry(e *storage.Entry) error {
 	global := e.Offset
 	for row, body := range e.Batches() {
 		p := w.known(row.Partition)
-		if row.Offset != uint64(len(p.values)) {
-			return fmt.Errorf("partition %d has %d records, and the next batch starts at %d", row.Partition, len(p.values), row.Offset)
+		if row.Offset != uint64(len(p.records)) {
+			return fmt.Errorf("partition %d has %d records, and the next batch starts at %d", row.Partition, len(p.records), row.Offset)
 		}
 		r, err := batch.NewReader(body, row.Offset)
 		if err != nil {
@@ -81,15 +116,15 @@ func (w *world) addEntry(e *storage.Entry) error {
 				}
 				break
 			}
-			value := string(rec.Value)
-			if at, ok := p.offsets[value]; ok {
-				return fmt.Errorf("%s is at offset %d and at offset %d of partition %d", value, at, rec.Offset, p.number)
+			r := &record{p, rec.Offset, name(&rec), string(rec.Key), rec.Value == nil}
+			if at, ok := p.offsets[r.name]; ok {
+				return fmt.Errorf("%s is at offset %d and at offset %d of partition %d", r.name, at, rec.Offset, p.number)
 			}
-			p.values, p.offsets[value] = append(p.values, value), rec.Offset
-			if uint64(len(w.values)) != global {
-				return fmt.Errorf("global offset %d follows %d records", global, len(w.values))
+			p.records, p.offsets[r.name], p.latest[r.key] = append(p.records, r), r.offset, r.offset
+			if uint64(len(w.records)) != global {
+				return fmt.Errorf("global offset %d follows %d records", global, len(w.records))
 			}
-			w.values = append(w.values, value)
+			w.records = append(w.records, r)
 			w.stats.Records++
 		}
 	}
@@ -107,15 +142,55 @@ func (c *client) somePartition() *partition {
 	return c.live[c.rng.IntN(len(c.live))]
 }
 
+// someSettings returns random settings.
+func (c *client) someSettings() (settings []catalog.SettingValue) {
+	for _, s := range []struct {
+		setting catalog.Setting
+		values  []int64
+	}{
+		{catalog.RetentionMillis, []int64{-1, 15_000, 20_000, catalog.Unset}},
+		{catalog.RetentionBytes, []int64{-1, -1, 3000, catalog.Unset}},
+		{catalog.CleanupPolicy, []int64{1, 2, 2, 3, catalog.Unset}},
+		{catalog.DeleteRetentionMillis, []int64{0, 1000, 5000}},
+		{catalog.MinCompactionLagMillis, []int64{0, 0, 3000}},
+	} {
+		if c.rng.IntN(3) == 0 {
+			settings = append(settings, catalog.SettingValue{Setting: s.setting, Value: s.values[c.rng.IntN(len(s.values))]})
+		}
+	}
+	return settings
+}
+
+// trim removes records before a random offset of a partition.
+func (c *client) trim() {
+	p := c.somePartition()
+	offset := uint64(c.rng.IntN(len(p.records) + 2))
+	p.trimmed = max(p.trimmed, offset)
+	c.ask(func(n *node, answer func(func())) {
+		n.core.Append(&core.Append{Starts: []catalog.Start{{Partition: p.number, Offset: offset}}, Tag: func(a *core.Append) {
+			answer(func() {
+				if a.Err != nil {
+					c.followLeader(a)
+				} else if u, err := c.world.catalog.Usage(p.number); err == nil && u.Start < offset && a.Index <= c.lastCommitted { // else it is damaged on this node
+					c.violated("client %d has removed the records before offset %d of partition %d, which starts at %d", c.id, offset, p.number, u.Start)
+				}
+				c.done()
+			})
+		}})
+	}, c.done)
+}
+
 // changeTopics creates, extends or deletes a topic.
 func (c *client) changeTopics() {
-	change := catalog.Change{Op: catalog.Create, Partitions: uint32(1 + c.rng.IntN(3))}
+	change := catalog.Change{Op: catalog.Create, Partitions: uint32(1 + c.rng.IntN(3)), Settings: c.someSettings()}
 	existing := listTopics(c.world.catalog)
 	var topic catalog.Topic
 	if len(existing) > 0 {
 		topic = existing[c.rng.IntN(len(existing))]
 	}
-	switch k := c.rng.IntN(4); {
+	switch k := c.rng.IntN(6); {
+	case k > 3 && topic.Name != "":
+		change = catalog.Change{Op: catalog.Alter, Name: topic.Name, Settings: c.someSettings()}
 	case k == 0 && topic.Name != "" && topic.Name != catalog.Default:
 		change = catalog.Change{Op: catalog.Delete, Name: topic.Name}
 		c.dropping[topic.Name] = true
@@ -123,7 +198,7 @@ func (c *client) changeTopics() {
 			c.known(number).dropping = true
 		}
 	case k == 1 && topic.Name != "":
-		change.Op, change.Name, change.Partitions = catalog.Grow, topic.Name, uint32(len(topic.Partitions)+1)
+		change = catalog.Change{Op: catalog.Grow, Name: topic.Name, Partitions: uint32(len(topic.Partitions) + 1)}
 	default:
 		c.created++
 		change.Name = fmt.Sprintf("topic-%d", c.created)
@@ -157,62 +232,132 @@ func (c *client) changed(change catalog.Change, err error) {
 	}
 }
 
-// readPartition reads the records of a partition from an offset on, which must be below the partition's end. It returns
-// as many as one call of the log returns for maxBytes.
-func (n *node) readPartition(number uint32, offset uint64, maxBytes int) (values []string, err error) {
-	topics := n.core.Catalog()
-	if number == 0 && offset < topics.PlainEnd() {
-		rec, lease, err := n.log.Read(offset)
-		if err != nil {
-			return nil, err
-		}
-		defer lease.Release()
-		return []string{string(rec.Value)}, nil
+// extent is what the catalog says about a partition.
+type extent struct {
+	start  uint64
+	policy catalog.Policy
+}
+
+func (w *world) extents() map[*partition]extent {
+	extents := map[*partition]extent{}
+	for _, p := range w.live {
+		policy, start, _ := w.catalog.Policy(p.number)
+		extents[p] = extent{start, policy}
 	}
+	return extents
+}
+
+// clockTolerance is by how much records may expire too early: the leader knows the clocks of the others from their last
+// reports, and it may have been paused since.
+const clockTolerance = 12 * time.Second
+
+// checkExpiry checks the records that an entry has removed for readers. before was true before the entry.
+func (w *world) checkExpiry(before map[*partition]extent) {
+	for p, old := range before {
+		_, start, exists := w.catalog.Policy(p.number)
+		if !exists {
+			continue
+		}
+		for offset := old.start; offset < start; offset++ {
+			r := p.records[offset]
+			w.stats.Expired++
+			age, limit := w.now-w.sent[r.name], time.Duration(old.policy.RetentionMillis)*time.Millisecond
+			if offset >= p.trimmed && old.policy.RetentionBytes < 0 && (limit < 0 || age < limit-clockTolerance) {
+				w.violated("%s at offset %d of partition %d has expired after %v, but the policy is %+v", r.name, offset, p.number, age, old.policy)
+			}
+		}
+	}
+}
+
+// mayLack reports whether a node may lack a committed record: it is before the start of its partition, or a later record
+// has its key, or it is an old tombstone. A node that has copied the log may not have read yet that the record has expired.
+func (w *world) mayLack(r *record) bool {
+	p := r.partition
+	if _, start, exists := w.catalog.Policy(p.number); !exists || r.offset < max(start, p.expired) {
+		return true
+	}
+	old := r.tombstone && w.now-w.sent[r.name] > p.tombstones-clockTolerance
+	return p.compacted && r.key != "" && (old || max(p.latest[r.key], p.lost[r.key]) > r.offset)
+}
+
+// readPartition reads the records of a partition from an offset on, which must be below the partition's end. It returns
+// their offsets and names, as many as one call of the log returns for maxBytes. next is the offset at which to continue.
+func (n *node) readPartition(number uint32, offset uint64, maxBytes int) (found []readRecord, next uint64, err error) {
+	topics := n.core.Catalog()
 	u, err := topics.Usage(number)
 	if err != nil {
-		return nil, err
+		return nil, 0, err
+	}
+	if offset < u.Start {
+		return nil, 0, storage.ErrOutOfRange
+	}
+	if plain := topics.PlainEnd(); number == 0 && offset < plain {
+		if first := n.log.FirstOffset(); offset < first {
+			return nil, min(first, plain), nil // compaction has removed all earlier records
+		}
+		rec, lease, err := n.log.Read(offset)
+		if errors.Is(err, storage.ErrNoRecord) {
+			return nil, offset + 1, nil
+		}
+		if err != nil {
+			return nil, 0, err
+		}
+		defer lease.Release()
+		return []readRecord{{offset, name(&rec)}}, offset + 1, nil
 	}
 	batches, lease, err := n.log.ReadPartition(nil, number, offset, u.End, maxBytes)
-	if err != nil {
-		return nil, err
-	}
-	if len(batches) == 0 || batches[0].Offset > offset {
-		return nil, fmt.Errorf("partition %d has no record at offset %d", number, offset)
+	if err != nil || len(batches) == 0 {
+		return nil, u.End, err
 	}
 	defer lease.Release()
-	next := batches[0].Offset
+	next = offset
 	for _, b := range batches {
-		if b.Offset != next {
-			return nil, fmt.Errorf("a batch of partition %d starts at %d, not at %d", number, b.Offset, next)
+		if b.Offset < next && b.Offset >= offset {
+			return nil, 0, fmt.Errorf("a batch of partition %d starts at %d, not at %d or later", number, b.Offset, next)
+		}
+		h, err := batch.ParseHeader(b.Body)
+		if err != nil {
+			return nil, 0, err
 		}
 		r, err := batch.NewReader(b.Body, b.Offset)
-		for rec := (storage.Record{}); err == nil; next++ {
+		for rec := (storage.Record{}); err == nil; {
 			var more bool
 			if more, err = r.Next(&rec); err != nil || !more {
 				break
 			}
 			if rec.Offset >= offset {
-				values = append(values, string(rec.Value))
+				found = append(found, readRecord{rec.Offset, name(&rec)})
 			}
 		}
 		if err != nil {
-			return nil, err
+			return nil, 0, err
 		}
+		next = b.Offset + uint64(h.LastOffsetDelta) + 1
 	}
-	if len(values) == 0 {
-		return nil, fmt.Errorf("the batches of partition %d from offset %d to %d have no record at %d", number, batches[0].Offset, next, offset)
-	}
-	return values, nil
+	return found, next, nil
 }
 
-// expired reports whether retention has removed an offset of a partition.
-func (n *node) expired(number uint32, offset uint64) bool {
-	if first := n.log.FirstOffset(); number == 0 && offset < n.core.Catalog().PlainEnd() {
-		return offset < first
+type readRecord struct {
+	offset uint64
+	name   string
+}
+
+// checkRead checks what readPartition has returned for an offset.
+func (n *node) checkRead(p *partition, offset, next uint64, found []readRecord) {
+	for ; offset < next && offset < uint64(len(p.records)); offset++ {
+		r := p.records[offset]
+		switch {
+		case len(found) > 0 && found[0].offset == offset:
+			if found[0].name != r.name {
+				n.violated("node %d has %q at offset %d of partition %d, not %q", n.id, found[0].name, offset, p.number, r.name)
+			}
+			found = found[1:]
+		case n.mayLack(r):
+			n.stats.Missing++
+		default:
+			n.violated("node %d lacks %q at offset %d of partition %d", n.id, r.name, offset, p.number)
+		}
 	}
-	first, found, err := n.log.FindInPartition(number, 0)
-	return err == nil && (!found || first > offset)
 }
 
 // checkTopics checks the topics and all records of a node.
@@ -232,28 +377,57 @@ func (n *node) checkTopics() {
 		if err != nil || got != want {
 			n.violated("node %d has %+v in partition %d, not %+v: %v", n.id, got, p.number, want, err)
 		}
-		first := uint64(0)
-		if p.number > 0 || topics.PlainEnd() < n.log.FirstOffset() {
-			at, found, err := n.log.FindInPartition(p.number, 0)
-			if err != nil {
-				n.violated("node %d: first offset of partition %d: %v", n.id, p.number, err)
-			}
-			if first = at; !found {
-				first = got.End
-			}
-		} else {
-			first = n.log.FirstOffset()
+		n.checkPartition(p, got)
+	}
+}
+
+// checkPartition checks all records of a partition, and that the last record of each key is the right one, or a tombstone
+// has removed it.
+func (n *node) checkPartition(p *partition, u catalog.Usage) {
+	last, ok := n.checkRecords(p, u)
+	if !ok {
+		return
+	}
+	for key, offset := range p.latest {
+		want := p.records[offset]
+		if offset < max(u.Start, p.expired) || key == "" {
+			continue
 		}
-		for offset := first; offset < got.End; {
-			values, err := n.readPartition(p.number, offset, 1<<20)
-			want := p.values[offset:min(offset+uint64(len(values)), got.End)]
-			if err != nil || !slices.Equal(values, want) {
-				if n.damaged {
-					break
-				}
-				n.violated("node %d has %q from offset %d of partition %d on, not %q: %v", n.id, values, offset, p.number, want, err)
+		if got := last[key]; want.tombstone && got != "" || !want.tombstone && got != want.name {
+			n.violated("a reader of partition %d on node %d gets %q for key %s, not %q (tombstone: %t)", p.number, n.id, got, key, want.name, want.tombstone)
+		}
+	}
+}
+
+// checkRecords checks all records of a partition, and returns the name of the last one of each key. It returns false if it
+// could not read all of them.
+func (n *node) checkRecords(p *partition, u catalog.Usage) (last map[string]string, ok bool) {
+	last = map[string]string{}
+	for offset := u.Start; offset < u.End; {
+		found, next, err := n.readPartition(p.number, offset, 1<<20)
+		if n.damaged {
+			return nil, false // a partition index in use may be damaged
+		}
+		if err != nil {
+			n.violated("node %d: read offset %d of partition %d: %v", n.id, offset, p.number, err)
+		}
+		n.checkRead(p, offset, next, found)
+		for _, r := range found {
+			record := p.records[r.offset]
+			if last[record.key] = r.name; record.tombstone {
+				delete(last, record.key)
 			}
-			offset += uint64(len(values))
+		}
+		offset = next
+	}
+	return last, true
+}
+
+// checkCompacted checks the records of all compacted partitions, which a compaction has just changed.
+func (n *node) checkCompacted() {
+	for _, p := range n.live {
+		if u, err := n.core.Catalog().Usage(p.number); err == nil && p.compacted {
+			n.checkRecords(p, u)
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"hash/fnv"
 	"io"
 	mathrand "math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/zue-log/zue/replication/core"
@@ -59,7 +60,8 @@ type world struct {
 	blocked     map[[2]core.NodeID]bool // from and to: messages between these nodes are lost
 	clients     []*client
 	faultsOver  bool
-	stopClients bool // clients send no new requests
+	stopClients bool           // clients send no new requests
+	producers   map[int64]bool // all producer ids that were ever given
 
 	checker
 }
@@ -139,7 +141,7 @@ func Run(o Options) (r Result, err error) {
 	before := rand.Reader
 	rand.Reader = deterministic{mathrand.NewChaCha8(key)}
 	defer func() { rand.Reader = before }()
-	w := &world{opts: o, rng: mathrand.New(mathrand.NewPCG(o.Seed, 1)), blocked: map[[2]core.NodeID]bool{}}
+	w := &world{opts: o, rng: mathrand.New(mathrand.NewPCG(o.Seed, 1)), blocked: map[[2]core.NodeID]bool{}, producers: map[int64]bool{}}
 	w.checker = newChecker()
 	defer func() {
 		r = Result{w.trace, w.stats}
@@ -165,22 +167,35 @@ func (w *world) run() {
 	for _, n := range w.nodes {
 		w.after(w.between(0, w.plan.startWithin), n.boot)
 	}
-	for i := range w.plan.clients {
-		c := &client{world: w, id: i, producer: -1}
-		w.clients = append(w.clients, c)
-		w.after(w.between(0, time.Second), c.nextRequest)
-	}
+	w.startClients()
 	w.scheduleFaults()
+	if w.plan.disaster > 0 {
+		w.after(w.plan.disaster, w.disaster)
+	}
 	w.runUntil(w.opts.Duration)
 	w.converge()
 }
+
+// startClients starts new clients.
+func (w *world) startClients() {
+	for range w.plan.clients {
+		c := &client{world: w, id: len(w.clients), producer: -1}
+		w.clients = append(w.clients, c)
+		w.after(w.between(0, time.Second), c.nextRequest)
+	}
+}
+
+// maxEvents is far more than a run needs.
+const maxEvents = 500_000
 
 // runUntil runs all events up to time t.
 func (w *world) runUntil(t time.Duration) {
 	for len(w.queue.heap) > 0 && w.queue.heap[0].at <= t {
 		e := heap.Pop(&w.queue).(event)
 		w.now = e.at
-		w.count++
+		if w.count++; w.count > maxEvents {
+			w.violated("the nodes exchange messages without end")
+		}
 		e.do()
 	}
 	w.now = t
@@ -198,9 +213,16 @@ func (w *world) converge() {
 	const timeout = 120 * time.Second
 	deadline := w.now + timeout
 	w.probe()
+	// In almost every run, a node with an empty disk copies the log. It is impossible if too many others may be damaged.
+	copied := len(w.nodes) < 3
 	for w.now < deadline {
 		w.runUntil(w.now + 100*time.Millisecond)
-		if w.stopClients && w.idle() && w.agreed() {
+		if x := w.nodes[w.rng.IntN(len(w.nodes))]; !copied && w.probed && w.mayLose(x) {
+			x.wipe()
+			copied = true
+		}
+		copied = copied || w.now > deadline-timeout*3/4
+		if copied && w.stopClients && w.idle() && w.agreed() {
 			w.stats.Settled += w.now - (deadline - timeout)
 			w.stats.Simulated += w.now
 			w.checkEnd()
@@ -230,18 +252,27 @@ func (w *world) idle() bool {
 	return true
 }
 
-// agreed reports whether all nodes are running, are voters, and have committed and applied the same log.
+// agreed reports whether all nodes are running, are voters, and have committed and applied the same log. One node may be a
+// learner, so that the number of voters is odd.
 func (w *world) agreed() bool {
 	var last storage.Place
-	leaders, members := 0, 0
+	leaders, learners := 0, 0
 	for _, n := range w.nodes {
 		if n.core == nil {
 			return false
 		}
-		members++
 		s := n.core.Status()
 		p := n.log.LastPlace()
-		if s.Role != core.RoleLeader && s.Role != core.RoleFollower || s.Committed != p.Index || len(n.writes) > 0 {
+		switch s.Role {
+		case core.RoleLeader:
+			leaders++
+		case core.RoleFollower:
+		case core.RoleJoining:
+			learners++
+		default:
+			return false
+		}
+		if s.Changing || s.Committed != p.Index || len(n.writes) > 0 {
 			return false
 		}
 		if n.damaged && !n.undamaged() {
@@ -250,18 +281,17 @@ func (w *world) agreed() bool {
 		if n.core.Catalog().Next() <= p.Index {
 			return false // the next tick reads the repaired entries
 		}
-		if s.Role == core.RoleLeader {
-			leaders++
-		}
 		if last.Index != 0 && p != last {
 			return false
 		}
 		last = p
 	}
+	voters := len(w.nodes) - learners
 	for _, n := range w.nodes {
-		if len(n.core.Status().Voters) != members {
+		s := n.core.Status()
+		if len(s.Voters) != voters || len(s.Learners) != learners || !slices.EqualFunc(n.core.Nodes(), w.nodes, func(o core.Node, x *node) bool { return o == core.Node{ID: x.id, Address: x.address} }) {
 			return false
 		}
 	}
-	return leaders == 1 && last.Index >= w.lastCommitted
+	return leaders == 1 && last.Index >= w.lastCommitted && (learners == 0 || learners == 1 && voters%2 == 1)
 }

@@ -1,0 +1,167 @@
+package catalog
+
+import (
+	"math/rand/v2"
+	"sort"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/zue-log/zue/storage"
+)
+
+const (
+	hour = int64(time.Hour / time.Millisecond)
+	day  = 24 * hour
+	year = 365 * day
+)
+
+// marked is a log with nothing but marks. Its clock can be wrong.
+type marked struct {
+	*Catalog
+	times []int64 // the true times of the entries, from index 1 on
+}
+
+func newMarked() *marked { return &marked{Catalog: New(10, DefaultPolicy)} }
+
+// mark appends a mark at a true time, when the clock shows another one.
+func (m *marked) mark(now, clock int64) {
+	m.times = append(m.times, now)
+	m.Catalog.marks.add(uint64(len(m.times)), &Limits{Time: clock})
+}
+
+// requireOlder compares OlderThan with the truth. It may be wrong by a part of the age, and by an absolute time.
+func (m *marked) requireOlder(t *testing.T, age int64, early, late float64, slack int64) {
+	now := m.times[len(m.times)-1]
+	index := int(m.OlderThan(now, age))
+	if index > 0 {
+		require.GreaterOrEqual(t, now-m.times[index-1], age-int64(early*float64(age))-slack, "too early")
+	}
+	oldest := sort.Search(len(m.times), func(i int) bool { return now-m.times[i] < age+int64(late*float64(age))+slack })
+	require.GreaterOrEqual(t, index, oldest, "too late: age %v", time.Duration(age)*time.Millisecond)
+}
+
+// TestOlderThan has marks for ten years. Few of them stay in memory, but times are known to a few percent.
+func TestOlderThan(t *testing.T) {
+	m := newMarked()
+	start := 50 * year
+	for now := start; now < start+10*year; now += hour / 60 {
+		m.mark(now, now)
+	}
+	require.LessOrEqual(t, len(m.marks), maxMarks)
+	for age := hour / 60; age < 9*year; age += 1 + age/50 {
+		m.requireOlder(t, age, 0, 0.04, hour/60)
+	}
+	require.Greater(t, len(m.marks), 300)
+	require.Zero(t, m.OlderThan(start+10*year, 11*year))
+}
+
+// TestWrongClocks has clocks that are sometimes wrong by years. Marks are thinned out then, too.
+func TestWrongClocks(t *testing.T) {
+	for seed := range uint64(100) {
+		rng := rand.New(rand.NewPCG(seed, 2))
+		m := newMarked()
+		now, wrong, until := 50*year, int64(0), int64(0)
+		step := 1 + rng.Int64N(hour)
+		for range 20_000 {
+			now += 1 + rng.Int64N(2*step)
+			switch {
+			case now < until:
+			case rng.IntN(3000) == 0:
+				wrong, until = []int64{-now, -5 * year, 40 * year, -day}[rng.IntN(4)], now+rng.Int64N(2*day)
+			default:
+				wrong = 0
+			}
+			m.mark(now, now+wrong)
+		}
+		require.LessOrEqual(t, len(m.marks), maxMarks)
+		now = max(now, until) + 1
+		m.mark(now, now)
+		for age := hour; age < now-m.times[0]; age += 1 + age/5 {
+			m.requireOlder(t, age, 0.04, 0.08, 3*day)
+		}
+	}
+}
+
+// TestSlowClock has a clock that is often behind. So entries must not look old.
+func TestSlowClock(t *testing.T) {
+	m := newMarked()
+	rng := rand.New(rand.NewPCG(1, 5))
+	for now := 50 * year; now < 51*year; now += hour / 10 {
+		m.mark(now, now-rng.Int64N(2)*rng.Int64N(now))
+	}
+	for age := hour; age < year; age += 1 + age/50 {
+		m.requireOlder(t, age, 0, 0.04, 2*hour)
+	}
+}
+
+// TestRandomClocks has marks with any times. They must need little memory.
+func TestRandomClocks(t *testing.T) {
+	m := newMarked()
+	rng := rand.New(rand.NewPCG(1, 3))
+	for range 50_000 {
+		clock := int64(rng.Uint64() >> rng.IntN(64))
+		m.mark(0, clock)
+		require.LessOrEqual(t, len(m.marks), maxMarks)
+		require.Equal(t, clock, m.marks[len(m.marks)-1].time, "the newest one is in Limits")
+	}
+}
+
+// TestMarksOfCheckpoint compares catalogs that started with different checkpoints.
+func TestMarksOfCheckpoint(t *testing.T) {
+	whole := New(10, DefaultPolicy)
+	all := []*Catalog{whole}
+	rng := rand.New(rand.NewPCG(1, 4))
+	add := func(body []byte) {
+		e := storage.NewEntry(whole.Next(), 1, storage.KindControl, body)
+		for _, c := range all {
+			require.NoError(t, c.Add(&e, 5))
+		}
+	}
+	now := int64(0)
+	for range 5000 {
+		now += rng.Int64N(day) - hour
+		add(EncodeMark(Limits{Time: now}))
+		switch rng.IntN(100) {
+		case 0:
+			c := New(10, DefaultPolicy)
+			c.Reset(storage.Place{Index: whole.Next() - 1, Offset: 5})
+			all = append(all, c)
+			body, last := whole.Part(true, 1000)
+			require.True(t, last)
+			add(body)
+		case 1, 2, 3:
+			index := whole.Next() - rng.Uint64N(3)
+			for _, c := range all {
+				c.Commit(index)
+				c.Truncate(index + 1)
+			}
+		}
+	}
+	require.Greater(t, len(all), 20)
+	for _, c := range all {
+		c.Commit(whole.Next())
+		require.Equal(t, whole.marks, c.marks)
+		require.Equal(t, whole.Limits(), c.Limits())
+	}
+}
+
+func BenchmarkAddMark(b *testing.B) {
+	var l marks
+	index := uint64(0)
+	for b.Loop() {
+		index++
+		l.add(index, &Limits{Time: int64(index) * 5000})
+	}
+	b.ReportMetric(float64(len(l)), "marks")
+}
+
+func BenchmarkOlderThan(b *testing.B) {
+	m := newMarked()
+	for now := int64(0); now < 10*year; now += hour / 10 {
+		m.mark(now, now)
+	}
+	for b.Loop() {
+		m.OlderThan(10*year, day)
+	}
+}

@@ -1,0 +1,125 @@
+package catalog
+
+import "slices"
+
+// policies has the settings of topics. Topics without settings need no memory here, and equal settings are stored once.
+type policies struct {
+	defaults Policy // of topics without settings
+	distinct map[settings]*topicPolicy
+	of       map[uint32]*topicPolicy // by partition
+}
+
+// topicPolicy is the policy of all topics with the same settings.
+type topicPolicy struct {
+	settings
+	Policy
+	partitions int
+}
+
+func newPolicies(defaults Policy) policies {
+	return policies{settings{}.policy(defaults), map[settings]*topicPolicy{}, map[uint32]*topicPolicy{}}
+}
+
+// settings returns the settings of a partition's topic.
+func (p *policies) settings(partition uint32) settings {
+	if t := p.of[partition]; t != nil {
+		return t.settings
+	}
+	return settings{}
+}
+
+// set sets the settings of a partition's topic.
+func (p *policies) set(partition uint32, s settings) {
+	if old := p.of[partition]; old != nil {
+		if old.partitions--; old.partitions == 0 {
+			delete(p.distinct, old.settings)
+		}
+		delete(p.of, partition)
+	}
+	if s == (settings{}) {
+		return
+	}
+	t := p.distinct[s]
+	if t == nil {
+		t = &topicPolicy{settings: s, Policy: s.policy(p.defaults)}
+		p.distinct[s] = t
+	}
+	t.partitions++
+	p.of[partition] = t
+}
+
+// alteration changes the settings of partitions. Their topic is the one with partition first.
+type alteration struct {
+	first      uint32
+	partitions []uint32
+	change     settings
+}
+
+// alter applies an alteration.
+func (p *policies) alter(a *alteration) {
+	s := p.settings(a.first).with(a.change)
+	for _, n := range a.partitions {
+		p.set(n, s)
+	}
+}
+
+// Policy returns the policy of a partition, and its start: the first offset that readers may read. While the catalog is
+// incomplete, it may not find a partition that exists: see [Catalog.Complete]. Policy is fast enough for each batch.
+func (c *Catalog) Policy(partition uint32) (p Policy, start uint64, exists bool) {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	if c.topics.get(partition, applied) == nil {
+		return Policy{}, 0, false
+	}
+	if t := c.policies.of[partition]; t != nil {
+		return t.Policy, *c.topics.start(partition), true
+	}
+	return c.policies.defaults, *c.topics.start(partition), true
+}
+
+// Policies returns the different policies that partitions have. The first one is the default, even if no partition has
+// it.
+func (c *Catalog) Policies() []Policy {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	all := []Policy{c.policies.defaults}
+	for _, t := range c.policies.distinct {
+		if !slices.Contains(all, t.Policy) {
+			all = append(all, t.Policy)
+		}
+	}
+	return all
+}
+
+// Oversized returns the partitions to which more bytes were ever appended than RetentionBytes of their policy, in
+// ascending order. Their starts may have moved since, so compare Usage with that of the last time.
+func (c *Catalog) Oversized() []uint32 {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	var found []uint32
+	for n, t := range c.policies.of {
+		if t.RetentionBytes >= 0 && c.topics.get(n, applied).applied.bytes > uint64(t.RetentionBytes) {
+			found = append(found, n)
+		}
+	}
+	if limit := c.policies.defaults.RetentionBytes; limit >= 0 {
+		c.topics.visit(func(n uint32, p *partition) {
+			if p.exists&applied != 0 && p.applied.bytes > uint64(limit) && c.policies.of[n] == nil {
+				found = append(found, n)
+			}
+		})
+	}
+	slices.Sort(found)
+	return found
+}
+
+// Settings returns the settings of a topic that are not the default, in ascending order, and whether the topic exists.
+func (c *Catalog) Settings(topic string) (values []SettingValue, exists bool) {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	first, exists := c.topics.find(topic, applied)
+	if !exists {
+		return nil, false
+	}
+	return c.policies.settings(first).list(), true
+}

@@ -1,0 +1,146 @@
+package catalog
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// Salvager builds the catalog of a log that has lost entries, from the remaining entries. The lost ones may have created
+// partitions and added records. So it skips enough numbers and offsets that none is used twice.
+type Salvager struct {
+	c        *Catalog
+	complete bool   // the catalog was complete when the first entries were lost
+	hurt     bool   // entries were lost
+	lost     uint64 // number of records that were lost so far
+	// known has lost as it was at the last batch of each partition, since the first loss.
+	known map[uint32]uint64
+	// unknown are partitions with batches whose topics are unknown.
+	unknown map[uint32]*Usage
+	holes   []Hole
+}
+
+// Hole is a range of offsets of a partition whose records are lost.
+type Hole struct {
+	Partition  uint32
+	First, End uint64
+}
+
+// NewSalvager returns a Salvager that continues with c. The caller must not use c until Finish.
+func NewSalvager(c *Catalog) *Salvager {
+	return &Salvager{c: c, known: map[uint32]uint64{}, unknown: map[uint32]*Usage{}}
+}
+
+// Lose is called before Add if the entries before the next one are lost, and with them this many records.
+func (s *Salvager) Lose(records uint64) {
+	if !s.hurt {
+		s.hurt, s.complete = true, s.c.Complete()
+		s.c.setComplete(false) // so that it accepts changes after lost ones
+	}
+	s.lost += records
+}
+
+// setComplete changes whether the catalog is complete.
+func (c *Catalog) setComplete(complete bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.added.complete, c.applied.complete = complete, complete
+}
+
+// Add adds the next entry that remains. It ignores an entry that contradicts the ones before it.
+func (s *Salvager) Add(e *storage.Entry) {
+	c := s.c
+	c.next = e.Index
+	switch {
+	case s.hurt && e.Kind != storage.KindControl:
+		if e.Kind == storage.KindBatches {
+			c.startTables(e.Index, e.Offset)
+		}
+		for row, body := range e.Batches() {
+			s.addBatch(e.Index, &row, body)
+		}
+	case s.hurt && len(e.Body) > 0 && e.Body[0] == controlPart: // it would have to agree with the catalog
+	default:
+		if err := c.Add(e, e.Offset); err != nil && !s.hurt {
+			s.Lose(0)
+			s.Add(e)
+			return
+		}
+	}
+	c.next = e.Index + 1
+	c.Commit(e.Index)
+}
+
+// addBatch adds a batch after the first loss.
+func (s *Salvager) addBatch(index uint64, r *batch.Row, body []byte) {
+	c := s.c
+	end := r.Offset + uint64(r.Count)
+	if h, err := batch.ParseHeader(body); err == nil && h.ProducerID >= 0 {
+		c.producers.add(r, &h, index)
+	}
+	if p := c.topics.get(r.Partition, added); p != nil {
+		if r.Offset > p.end {
+			s.holes = append(s.holes, Hole{r.Partition, p.end, r.Offset})
+		}
+		s.known[r.Partition] = s.lost
+		p.end = max(p.end, end)
+		p.applied = appended{p.end, p.applied.bytes + uint64(r.Length)}
+		return
+	}
+	u := s.unknown[r.Partition]
+	if u == nil {
+		u = &Usage{Start: r.Offset}
+		s.unknown[r.Partition] = u
+	}
+	u.End, u.Bytes = max(u.End, end), u.Bytes+uint64(r.Length)
+	s.known[r.Partition] = s.lost
+}
+
+// Finish makes the catalog complete. next is the index of the next entry. ends are the ends of the last batches of all
+// partitions that still have any. Partitions whose topics are unknown get topics with names such as "recovered-17", which
+// Finish returns. It also returns the holes that it has found.
+func (s *Salvager) Finish(next uint64, ends map[uint32]uint64) (unnamed []string, holes []Hole) {
+	c := s.c
+	if !s.hurt {
+		s.Lose(0)
+	}
+	for n, end := range ends {
+		c.added.nextPartition = max(c.added.nextPartition, n+1)
+		if !s.complete && s.unknown[n] == nil && c.topics.get(n, added) == nil {
+			s.unknown[n] = &Usage{End: end}
+		}
+	}
+	if _, found := c.topics.find(Default, added); !found && s.unknown[0] == nil {
+		s.unknown[0] = &Usage{}
+	}
+	c.added.nextPartition += MaxPartitions // lost entries may have created some
+	c.topics.visit(func(n uint32, p *partition) {
+		p.end += s.lost - s.known[n]
+		p.applied.end = p.end
+	})
+	op := c.addControl(next - 1)
+	var created []newTopic
+	for _, n := range slices.Sorted(maps.Keys(s.unknown)) {
+		name := Default
+		if n > 0 {
+			name = fmt.Sprintf("recovered-%d", n)
+			unnamed = append(unnamed, name)
+		}
+		u := *s.unknown[n]
+		u.End += s.lost - s.known[n]
+		if err := c.create(op, []uint32{n}, []Usage{u}); err == nil {
+			created = append(created, newTopic{name, []uint32{n}})
+		}
+	}
+	slices.SortFunc(created, func(a, b newTopic) int { return cmp.Compare(a.name, b.name) })
+	c.insert(created)
+	c.added.complete = true
+	op.completes, op.completeFrom, op.after = true, c.producers.completeFrom, c.added
+	c.next = next
+	c.Commit(next)
+	return unnamed, s.holes
+}

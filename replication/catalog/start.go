@@ -1,0 +1,72 @@
+package catalog
+
+import (
+	"encoding/binary"
+	"fmt"
+	"math"
+	"slices"
+
+	"github.com/zue-log/zue/storage"
+)
+
+// Start is the first offset of a partition that readers may read. Earlier records can be removed.
+type Start struct {
+	Partition uint32
+	Offset    uint64
+}
+
+// EncodeStarts returns the body of a control entry that moves the starts of partitions. It returns nil if there are
+// none. A start that is less than the current one has no effect. A start beyond the end of the partition, as it is
+// before the entry, counts as the end. Partitions that do not exist are ignored.
+func EncodeStarts(starts []Start) []byte {
+	if len(starts) == 0 {
+		return nil
+	}
+	starts = slices.Clone(starts)
+	slices.SortFunc(starts, func(a, b Start) int {
+		if a.Partition == b.Partition && a.Offset > b.Offset || a.Partition < b.Partition {
+			return -1
+		}
+		return 1
+	})
+	starts = slices.CompactFunc(starts, func(a, b Start) bool { return a.Partition == b.Partition })
+	body := []byte{controlStarts}
+	for _, s := range starts {
+		body = binary.AppendUvarint(body, uint64(s.Partition))
+		body = binary.AppendUvarint(body, min(s.Offset, maxOffset))
+	}
+	return body
+}
+
+// parseStarts decodes the body of a control entry.
+func parseStarts(body []byte) (starts []Start, err error) {
+	d := decoder{rest: string(body[1:])}
+	for len(d.rest) > 0 && !d.failed {
+		s := Start{uint32(d.uvarint(math.MaxUint32)), d.uvarint(maxOffset)}
+		if len(starts) > 0 && s.Partition <= starts[len(starts)-1].Partition {
+			d.failed = true
+		}
+		starts = append(starts, s)
+	}
+	if d.failed || len(starts) == 0 {
+		return nil, fmt.Errorf("%w: starts of partitions", ErrMalformed)
+	}
+	return starts, nil
+}
+
+// addStarts adds an entry that moves the starts of partitions.
+func (c *Catalog) addStarts(e *storage.Entry) error {
+	starts, err := parseStarts(e.Body)
+	if err != nil {
+		return err
+	}
+	known := starts[:0]
+	for _, s := range starts {
+		if p := c.topics.get(s.Partition, added); p != nil { // otherwise it was deleted, or the next checkpoint has it
+			known = append(known, Start{s.Partition, min(s.Offset, p.end)})
+		}
+	}
+	op := c.addControl(e.Index)
+	op.starts, op.after = known, c.added
+	return nil
+}

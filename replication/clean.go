@@ -1,0 +1,98 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/zue-log/zue/replication/cleaner"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/storage"
+)
+
+const (
+	// cleanRate is how much the cleaner reads and writes per second while clients are appending, or twice what they append
+	// if that is more.
+	cleanRate = 16 << 20
+	// fullSegments is how many segments must fit on the disk. If there is less room, appends of records are refused, so that
+	// old records can still be removed.
+	fullSegments = 2
+	// maxReserve limits the room that is kept free in this way, as a part of the disk.
+	maxReserve = 20
+)
+
+// every calls do from time to time, until ctx ends, and logs its errors.
+func (n *Node) every(ctx context.Context, do func() error) {
+	ticks := time.NewTicker(n.opts.CleanInterval)
+	defer ticks.Stop()
+	known := "" // the last problem that was logged
+	for {
+		select {
+		case <-ticks.C:
+		case <-ctx.Done():
+			return
+		}
+		err := do()
+		problem := ""
+		if err != nil && ctx.Err() == nil && !errors.Is(err, storage.ErrClosed) && !errors.Is(err, ErrStopped) {
+			problem = err.Error()
+		}
+		if problem != known && problem != "" {
+			n.opts.Logger.Warn("cannot remove old records", "node", n.opts.Core.Self, "err", err)
+		}
+		known = problem
+	}
+}
+
+// expire reports to the core. If this node leads, it removes the records that have expired since the last call.
+func (n *Node) expire(ctx context.Context) error {
+	done := n.cleaner.Compacted()
+	e, err := call(ctx, n, func(c *core.Core) (core.Expiry, error) {
+		return c.Clean(core.Cleaned{Compacted: done.Index, Since: done.Since, Full: n.diskFull()}), nil
+	})
+	if err != nil {
+		return err
+	}
+	if e.Replaced > 0 {
+		n.cleaner.Replaced(e.Replaced)
+	}
+	if e.Now == 0 {
+		return nil
+	}
+	starts, err := n.cleaner.Expired(e.Now)
+	if err != nil || len(starts) == 0 {
+		return err
+	}
+	// If it fails, the next call finds the same records again.
+	_ = n.Append(ctx, &core.Append{Starts: starts, Settings: e.Settings})
+	return nil
+}
+
+// diskFull reports whether there is too little room for more records.
+func (n *Node) diskFull() bool { return n.hasLess(1) }
+
+// DiskTight reports whether the disk is almost full: it has less than twice the room below which appends are refused. What
+// keeps the disk space of removed records must let go of it then.
+func (n *Node) DiskTight() bool { return n.hasLess(2) }
+
+// hasLess compares the free space with a multiple of the room that diskFull wants.
+func (n *Node) hasLess(times int64) bool {
+	free, size := n.opts.Free()
+	return size > 0 && free < times*min(fullSegments*n.opts.Core.SegmentBytes, size/maxReserve)
+}
+
+// Usage returns how many bytes of records readers can still read, and how many more the log has until it is cleaned. Both
+// are estimates.
+func (n *Node) Usage() (live, dead int64) { return n.cleaner.Usage() }
+
+func (n *Node) newCleaner(ctx context.Context) *cleaner.Cleaner {
+	pace, done := limiter{rate: cleanRate}, n.core.Compacted()
+	return cleaner.New(cleaner.Options{
+		Log: n.log, Catalog: n.catalog, Compacted: cleaner.Compacted{Index: done.Compacted, Since: done.Since}, SegmentBytes: n.opts.Core.SegmentBytes, Free: n.opts.Free, Logger: n.opts.Logger,
+		Pace: func(bytes int) error {
+			pace.appended.Store(n.limiter.appended.Load())
+			pace.spend(bytes)
+			return pace.wait(ctx)
+		},
+	})
+}

@@ -1,0 +1,249 @@
+// Package cleaner removes from a node's log what readers do not need any more: records before the start of their
+// partition, records of deleted topics, and, in compacted topics, records for whose key there is a later one.
+//
+// Entries of the log say what may go: see package catalog. Each node decides when to remove it. The cleaner rewrites
+// sealed segments without it. Offsets do not change.
+package cleaner
+
+import (
+	"cmp"
+	"errors"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// DefaultCompactionMemory is the default of Options.CompactionMemory.
+const DefaultCompactionMemory = 128 << 20
+
+// Options has the options of New. Log and Catalog are required.
+type Options struct {
+	Log     *storage.Log
+	Catalog *catalog.Catalog
+	// Pace is called with the number of bytes that were read or written since the last call, about once per MiB. It may
+	// wait, to limit the load on the disk. Its error ends Run. It may be nil.
+	Pace func(bytes int) error
+	// Free returns the free space and the size of the log's disk, in bytes. If less than a tenth is free, Run removes
+	// what it can, even if that is little for the work. It may be nil.
+	Free func() (free, size int64)
+	// SegmentBytes is the size up to which segments are merged. Default: storage.DefaultSegmentBytes.
+	SegmentBytes int64
+	// CompactionMemory is the number of bytes of memory for keys while Run compacts topics. A key takes 43 to 85 bytes,
+	// and its length if that exceeds 16. Default: DefaultCompactionMemory.
+	CompactionMemory int64
+	// Compacted is what Cleaner.Compacted returned before a restart, for the same log. It saves Run from compacting the
+	// log from its beginning. The zero value is always right.
+	Compacted Compacted
+	Logger    *slog.Logger // nil discards messages
+}
+
+// Compacted says how far the log of a node is compacted.
+type Compacted struct {
+	// Index is the index of an entry. Up to there, the log has at most one record of each key in compacted topics.
+	Index uint64
+	// Since is catalog.Limits.CompactSince when Index was determined. If CompactSince is greater now, Index is
+	// obsolete, and counts as 0.
+	Since uint64
+}
+
+// Cleaner cleans one log. Only one call of Run at a time is allowed, and only one of Expired. The other methods may be
+// called at any time.
+type Cleaner struct {
+	log     *storage.Log
+	catalog *catalog.Catalog
+	o       Options
+
+	mu        sync.Mutex
+	compacted Compacted
+	replaced  uint64 // lowest index that Replaced got, and that c.last does not exclude yet; or none
+
+	live, dead atomic.Int64
+
+	// The rest belongs to Run.
+	view
+	urgent  bool // disk space is short
+	known   map[span]content
+	next    uint64          // look continues with the segment after this entry
+	failed  map[uint64]bool // the last entries of the segments that could not be cleaned in this call
+	problem error           // the first reason for that
+	moved   int             // bytes since the last call of Pace
+	stopped error           // of Pace
+	last    compaction      // the last finished one
+	current *compaction     // the unfinished one, or nil
+	// restarted says that last was not finished by this Cleaner.
+	restarted bool
+	runs      int // calls of Run since the last compaction began
+
+	expiry expiry
+}
+
+// New returns the cleaner of a log.
+func New(o Options) *Cleaner {
+	o.SegmentBytes = cmp.Or(o.SegmentBytes, storage.DefaultSegmentBytes)
+	o.CompactionMemory = cmp.Or(o.CompactionMemory, DefaultCompactionMemory)
+	if o.Logger == nil {
+		o.Logger = slog.New(slog.DiscardHandler)
+	}
+	return &Cleaner{
+		log:       o.Log,
+		catalog:   o.Catalog,
+		o:         o,
+		compacted: o.Compacted,
+		replaced:  none,
+		view:      view{catalog: o.Catalog, since: o.Compacted.Since},
+		known:     map[span]content{},
+		last:      *newCompaction(o.Compacted.Index, 0),
+		restarted: true,
+	}
+}
+
+// Run removes what can go now: the beginning of the log if it is dead, and dead batches and records from other segments
+// if there are enough to make that worth it. It compacts topics if enough was appended to them. Run can be called at
+// any time, for example once a minute; the next call continues unfinished work.
+//
+// If a segment is damaged, or the disk is too full to clean it, Run goes on with the others, and returns the first of
+// these errors at the end. It returns early with an error of Options.Pace, and with storage.ErrClosed and
+// storage.ErrFailed.
+func (c *Cleaner) Run() error {
+	c.failed, c.problem, c.stopped = map[uint64]bool{}, nil, nil
+	if c.view.refresh() {
+		c.restart()
+	}
+	err := c.run()
+	if errors.Is(err, errEnabled) {
+		err = nil // the next call starts again
+	}
+	c.count()
+	return cmp.Or(err, c.problem)
+}
+
+func (c *Cleaner) run() error {
+	c.urgent = false
+	if c.o.Free != nil {
+		free, size := c.o.Free()
+		c.urgent = free < size/10
+	}
+	limit := c.limit()
+	if err := c.look(); err != nil {
+		return err
+	}
+	if err := c.removeBeginning(limit); err != nil {
+		return err
+	}
+	before := limit
+	if c.current != nil {
+		before = min(before, c.current.limit) // no segment may have entries from before and after the limit
+	}
+	if err := c.rewrite(before); err != nil {
+		return err
+	}
+	if err := c.compact(limit); err != nil {
+		return err
+	}
+	return c.rewrite(limit)
+}
+
+// restart forgets all compactions, because a topic is compacted now that was not compacted before.
+func (c *Cleaner) restart() {
+	c.last, c.current, c.restarted = *newCompaction(0, 0), nil, false
+	clear(c.known)
+	c.finish()
+}
+
+// limit returns the index up to which the log may be cleaned.
+func (c *Cleaner) limit() uint64 {
+	limit := c.catalog.Limits().Clean
+	if keep := c.log.State().Keep; keep > 0 {
+		limit = min(limit, keep-1)
+	}
+	return min(limit, c.log.Metrics().CommittedIndex)
+}
+
+// rewrite cleans segments up to index limit for as long as that is worth it.
+func (c *Cleaner) rewrite(limit uint64) error {
+	for {
+		segments, err := c.segments(limit)
+		if err != nil {
+			return err
+		}
+		from, to := choose(segments, c.o.SegmentBytes, c.urgent)
+		if from == to {
+			return nil
+		}
+		failed, err := c.tolerate(c.clean(segments[from].Before.Index, segments[to-1].Last.Index, nil))
+		if err != nil {
+			return err
+		}
+		for i := from; failed && i < to; i++ {
+			c.failed[segments[i].Last.Index] = true
+		}
+	}
+}
+
+// removeBeginning removes the oldest segments if nothing in them is live.
+func (c *Cleaner) removeBeginning(limit uint64) error {
+	segments, err := c.segments(limit)
+	if err != nil {
+		return err
+	}
+	n := slices.IndexFunc(segments, func(s segment) bool { return s.live > 0 })
+	if n < 0 {
+		n = len(segments)
+	}
+	if n == 0 {
+		return nil
+	}
+	return c.log.TruncatePrefix(segments[n-1].Last.Index + 1)
+}
+
+// clean replaces the segments with the entries after index after, up to index last, by one without the dead batches.
+// retain may remove records from the others, or be nil.
+func (c *Cleaner) clean(after, last uint64, retain storage.KeepFunc) error {
+	defer delete(c.known, span{after, last})
+	return c.log.Clean(after, last, func(index uint64, row batch.Row, body []byte) ([]byte, error) {
+		out := body
+		if retain != nil {
+			var err error
+			if out, err = retain(index, row, body); err != nil {
+				return nil, err
+			}
+		}
+		if _, dead := c.policy(row); dead {
+			out = nil
+		}
+		return out, c.pace(len(body) + len(out))
+	})
+}
+
+// tolerate returns err if Run must end with it. Otherwise, it reports whether there was an error, and Run goes on.
+func (c *Cleaner) tolerate(err error) (failed bool, fatal error) {
+	switch {
+	case err == nil:
+		return false, nil
+	case c.stopped != nil, errors.Is(err, errEnabled), errors.Is(err, storage.ErrClosed), errors.Is(err, storage.ErrFailed),
+		errors.Is(err, storage.ErrReadOnly):
+		return true, err
+	}
+	c.o.Logger.Warn("could not clean a part of the log", "err", err)
+	c.problem = cmp.Or(c.problem, err)
+	return true, nil
+}
+
+// pace calls Options.Pace if enough bytes were read or written.
+func (c *Cleaner) pace(n int) error {
+	if c.moved += n; c.moved < 1<<20 || c.o.Pace == nil {
+		return nil
+	}
+	n, c.moved = c.moved, 0
+	c.stopped = c.o.Pace(n)
+	return c.stopped
+}
+
+// Usage returns the number of bytes that the last call of Run has left in the log's sealed segments, and has found in
+// the active one: live ones, and dead ones that will go later.
+func (c *Cleaner) Usage() (live, dead int64) { return c.live.Load(), c.dead.Load() }

@@ -1,0 +1,355 @@
+package cleaner
+
+import (
+	"bytes"
+	"encoding/binary"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/executor"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+var compact = catalog.SettingValue{Setting: catalog.CleanupPolicy, Value: catalog.PolicyCompact}
+
+// testNode returns a node whose log is in memory.
+func testNode(t *testing.T) (*node, *vfs.Mem) {
+	disk := vfs.NewMem()
+	return newNode(t, "d", storage.Options{FS: disk, Executor: executor.NewManual(time.Unix(1, 0)), SegmentBytes: storage.MinSegmentBytes}), disk
+}
+
+// fill appends n batches of 10 records of 100 bytes, with the given number of different keys.
+func (n *node) fill(partition uint32, batches, keys int) {
+	n.t.Helper()
+	for i := range batches {
+		p := part{partition: partition}
+		for k := range 10 {
+			p.records = append(p.records, storage.Record{Timestamp: 1, Key: fmt.Appendf(nil, "%d", (i*10+k)%keys), Value: make([]byte, 100)})
+		}
+		n.append(storage.KindBatches, n.body(p))
+	}
+}
+
+// allow lets the cleaner clean everything before now.
+func (n *node) allow(tombstones uint64) {
+	n.t.Helper()
+	n.checkpoint()
+	n.settle()
+	n.mark(n.catalog.Keep()-1, tombstones)
+}
+
+// sealedBytes returns the size of the segments that could be cleaned.
+func (n *node) sealedBytes() (size int64) {
+	for _, s := range n.log.Sealed() {
+		size += s.Bytes
+	}
+	return size
+}
+
+// TestBeginning removes a log whose records have all expired, and keeps a batch that is partly before its start.
+func TestBeginning(t *testing.T) {
+	n, _ := testNode(t)
+	n.fill(0, 100, 10)
+	n.allow(0)
+	c := New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes})
+	before := n.log.Metrics().Segments
+	require.NoError(t, c.Run())
+	require.Equal(t, before, n.log.Metrics().Segments)
+	live, dead := c.Usage()
+	require.Zero(t, dead)
+	require.Equal(t, n.sealedBytes(), live)
+
+	n.append(storage.KindControl, catalog.EncodeStarts([]catalog.Start{{Partition: 0, Offset: 495}}))
+	require.NoError(t, c.Run())
+	got, lease, err := n.log.ReadPartition(nil, 0, 0, 1000, 1)
+	require.NoError(t, err)
+	require.LessOrEqual(t, got[0].Offset, uint64(490))
+	require.Greater(t, got[0].Offset, uint64(300))
+	lease.Release()
+	require.Less(t, n.log.Metrics().Segments, before)
+
+	n.append(storage.KindControl, catalog.EncodeStarts([]catalog.Start{{Partition: 0, Offset: 1000}}))
+	require.NoError(t, c.Run())
+	require.LessOrEqual(t, len(n.log.Sealed()), 1)
+	require.NoError(t, n.log.Close())
+}
+
+// TestTombstonesGo deletes all keys of a topic. In the end, nothing is left of them, although nothing more is appended.
+func TestTombstonesGo(t *testing.T) {
+	n, _ := testNode(t)
+	partition := n.change(catalog.Create, "t", 1, compact, catalog.SettingValue{Setting: catalog.DeleteRetentionMillis, Value: 1000})[0]
+	n.fill(partition, 100, 500)
+	for i := range 50 {
+		p := part{partition: partition}
+		for k := range 10 {
+			p.records = append(p.records, storage.Record{Timestamp: 1, Key: fmt.Appendf(nil, "%d", i*10+k)})
+		}
+		n.append(storage.KindBatches, n.body(p))
+	}
+	n.fill(0, 20, 1)
+	o := Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes}
+	c := New(o)
+	count := func() (records int) {
+		for _, s := range n.log.Sealed() {
+			require.NoError(t, n.log.VisitRows(s.Last.Index, func(p uint32, _ uint64, _ int) {
+				if p == partition {
+					records++
+				}
+			}))
+		}
+		return records
+	}
+	n.allow(0)
+	require.NoError(t, c.Run())
+	compacted := c.Compacted().Index
+	require.Positive(t, compacted)
+	require.Equal(t, 50, count(), "batches with tombstones")
+	n.now += 10_000
+	n.mark(0, compacted)
+	require.NoError(t, c.Run())
+	require.Equal(t, 50, count(), "the limit is too young")
+	n.now += 10_000
+	n.mark(0, compacted)
+
+	c = New(o) // a restart: the first call compacts the log again
+	require.NoError(t, c.Run())
+	require.NoError(t, c.Run())
+	require.Zero(t, count())
+	require.NoError(t, n.log.Close())
+}
+
+// TestEnabled enables compaction for an existing topic, also in the middle of a compaction.
+func TestEnabled(t *testing.T) {
+	n, _ := testNode(t)
+	one := n.change(catalog.Create, "one", 1, compact)[0]
+	two := n.change(catalog.Create, "two", 1)[0]
+	for range 100 {
+		n.fill(two, 5, 10)
+		n.fill(one, 5, 10)
+	}
+	n.allow(0)
+	var during func()
+	c := New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes, Pace: func(int) error {
+		if during != nil {
+			during()
+			during = nil
+		}
+		return nil
+	}})
+	during = func() { n.change(catalog.Alter, "two", 0, compact) }
+	require.NoError(t, c.Run())
+	require.Nil(t, during)
+	require.Less(t, c.Compacted().Since, n.catalog.Limits().CompactSince)
+	require.NoError(t, c.Run())
+	require.Equal(t, n.catalog.Limits().CompactSince, c.Compacted().Since)
+	require.Positive(t, c.Compacted().Index)
+	require.Less(t, n.sealedBytes(), int64(storage.MinSegmentBytes))
+	require.NoError(t, n.log.Close())
+}
+
+// TestReplaced compacts a part of the log again after Replaced.
+func TestReplaced(t *testing.T) {
+	n, _ := testNode(t)
+	partition := n.change(catalog.Create, "t", 1, compact)[0]
+	n.fill(partition, 100, 10)
+	n.allow(0)
+	c := New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes})
+	require.NoError(t, c.Run())
+	all := c.Compacted().Index
+	require.Greater(t, all, uint64(50))
+	c.Replaced(50)
+	require.EqualValues(t, 49, c.Compacted().Index)
+	n.now++
+	n.mark(0, 0)
+	require.NoError(t, c.Run())
+	require.Equal(t, all, c.Compacted().Index)
+	require.NoError(t, n.log.Close())
+}
+
+// TestOutdatedIndex restarts a node that has saved a smaller index than the one it had reported. The cluster relies on the
+// larger one, so the node cannot help others until it has compacted its log again, although little was appended.
+func TestOutdatedIndex(t *testing.T) {
+	n, _ := testNode(t)
+	partition := n.change(catalog.Create, "t", 1, compact)[0]
+	n.fill(partition, 1000, 10_000)
+	n.allow(0)
+	c := New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes})
+	require.NoError(t, c.Run())
+	reported := c.Compacted()
+	n.mark(0, reported.Index)
+	c = New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes, Compacted: Compacted{Index: reported.Index - 1, Since: reported.Since}})
+	require.NoError(t, c.Run())
+	require.Equal(t, reported, c.Compacted())
+	require.NoError(t, n.log.Close())
+}
+
+// TestCompactionIsRepeated compacts again after the disk was full, although nothing was appended since.
+func TestCompactionIsRepeated(t *testing.T) {
+	n, disk := testNode(t)
+	partition := n.change(catalog.Create, "t", 1, compact)[0]
+	n.fill(partition, 100, 10)
+	n.allow(0)
+	c := New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes})
+	disk.Inject(func(op vfs.Op, _ string) error {
+		if op == vfs.OpCreate || op == vfs.OpAllocate {
+			return syscall.ENOSPC
+		}
+		return nil
+	})
+	require.ErrorIs(t, c.Run(), syscall.ENOSPC)
+	disk.Inject(nil)
+	n.mark(0, 50)
+	for range retryRuns + 1 {
+		require.NoError(t, c.Run())
+	}
+	require.Greater(t, c.Compacted().Index, uint64(50))
+	require.NoError(t, n.log.Close())
+}
+
+// TestReplacedAndDeleted replaces a part of a log whose compacted topic is then deleted. There is nothing left to compact, so
+// the whole log counts as compacted.
+func TestReplacedAndDeleted(t *testing.T) {
+	n, _ := testNode(t)
+	compacted, other := n.change(catalog.Create, "t", 1, compact)[0], n.change(catalog.Create, "other", 1)[0]
+	n.fill(compacted, 50, 10)
+	n.fill(other, 100, 10)
+	n.allow(0)
+	c := New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes})
+	require.NoError(t, c.Run())
+	all := c.Compacted().Index
+	c.Replaced(10)
+	n.change(catalog.Delete, "t", 0)
+	n.mark(0, 0)
+	for range 3 {
+		require.NoError(t, c.Run())
+	}
+	require.Equal(t, all, c.Compacted().Index)
+	require.NoError(t, n.log.Close())
+}
+
+// TestDamage cleans the other segments if one is damaged.
+func TestDamage(t *testing.T) {
+	n, disk := testNode(t)
+	partition := n.change(catalog.Create, "t", 1, compact)[0]
+	n.fill(partition, 200, 10)
+	n.allow(0)
+	sealed := n.log.Sealed()
+	require.Greater(t, len(sealed), 6)
+	s := sealed[len(sealed)/2]
+	f, err := disk.Open(fmt.Sprintf("d/%020d.log", s.Before.Index+1), true)
+	require.NoError(t, err)
+	_, err = f.WriteAt([]byte("damage"), s.Bytes/2)
+	require.NoError(t, err)
+	require.NoError(t, f.Close())
+
+	c := New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes})
+	require.ErrorIs(t, c.Run(), storage.ErrCorrupt)
+	require.Equal(t, s.Before.Index, c.Compacted().Index)
+	require.Less(t, n.sealedBytes(), s.Bytes+3000)
+	require.NoError(t, n.log.Close())
+}
+
+// TestUrgent cleans a little if disk space is short.
+func TestUrgent(t *testing.T) {
+	n, _ := testNode(t)
+	other := n.change(catalog.Create, "t", 1)[0]
+	for range 50 {
+		n.fill(0, 5, 1)
+		n.fill(other, 1, 1)
+	}
+	n.append(storage.KindControl, catalog.EncodeStarts([]catalog.Start{{Partition: other, Offset: 500}}))
+	n.allow(0)
+	free := int64(500)
+	c := New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes, Free: func() (int64, int64) { return free, 1000 }})
+	require.NoError(t, c.Run())
+	_, dead := c.Usage()
+	require.Positive(t, dead)
+	before := n.sealedBytes()
+	free = 50
+	require.NoError(t, c.Run())
+	_, dead = c.Usage()
+	require.Less(t, dead, before/20)
+	require.Less(t, n.sealedBytes(), before*9/10)
+	require.NoError(t, n.log.Close())
+}
+
+// TestHugeEntry has an entry with more keys than memory allows. It stays as it is, and the rest is compacted.
+func TestHugeEntry(t *testing.T) {
+	n, _ := testNode(t)
+	partition := n.change(catalog.Create, "t", 1, compact)[0]
+	n.fill(partition, 50, 10)
+	p := part{partition: partition}
+	for i := range 30_000 {
+		p.records = append(p.records, storage.Record{Timestamp: 1, Key: fmt.Appendf(nil, "a long key, so that there is no room: %d", i)})
+	}
+	huge := n.append(storage.KindBatches, n.body(p))
+	n.fill(partition, 50, 10)
+	n.allow(0)
+	c := New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes, CompactionMemory: 1})
+	require.NoError(t, c.Run())
+	require.Equal(t, huge-1, c.Compacted().Index)
+	batches := 0
+	for _, s := range n.log.Sealed() {
+		require.NoError(t, n.log.VisitRows(s.Last.Index, func(uint32, uint64, int) { batches++ }))
+	}
+	require.LessOrEqual(t, batches, 3)
+	require.NoError(t, n.log.Close())
+}
+
+// compressFar compresses a batch with references to equal bytes at one distance, which is too far for the cleaner.
+func compressFar(body []byte, distance int) []byte {
+	out, plain := slices.Clone(body[:batch.HeaderSize]), body[batch.HeaderSize:]
+	out[1] |= byte(batch.CodecSnappy)
+	out = binary.AppendUvarint(out, uint64(len(plain)))
+	for at := 0; at < len(plain); {
+		n := min(64, len(plain)-at)
+		if at >= distance && bytes.Equal(plain[at:at+n], plain[at-distance:][:n]) {
+			out = binary.LittleEndian.AppendUint32(append(out, byte(n-1)<<2|3), uint32(distance))
+		} else {
+			out = append(append(out, 60<<2, byte(n-1)), plain[at:at+n]...)
+		}
+		at += n
+	}
+	return out
+}
+
+// TestBetterCompressed has an entry that would be too large if the cleaner compressed its batches again. It stays as it
+// is, and the rest is compacted.
+func TestBetterCompressed(t *testing.T) {
+	n, _ := testNode(t)
+	partition := n.change(catalog.Create, "t", 1, compact)[0]
+	n.fill(partition, 50, 10)
+	value := make([]byte, 2_000_000)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(value)
+	parts := make([]part, 4)
+	for i := range parts {
+		p := part{partition: partition, records: []storage.Record{{Timestamp: 1, Key: []byte("1"), Value: []byte("old")}}}
+		for k := range 5 {
+			p.records = append(p.records, storage.Record{Timestamp: 1, Key: fmt.Appendf(nil, "%d %d", i, k), Value: value})
+		}
+		one := len(batch.Append(nil, p.records[2:3], 1)) - batch.HeaderSize
+		p.encoded = compressFar(batch.Append(nil, p.records, 1), one)
+		parts[i] = p
+	}
+	large := n.append(storage.KindBatches, n.body(parts...))
+	n.fill(partition, 50, 10)
+	n.allow(0)
+	c := New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes})
+	require.NoError(t, c.Run())
+	require.Equal(t, large-1, c.Compacted().Index)
+	batches := 0
+	for _, s := range n.log.Sealed() {
+		require.NoError(t, n.log.VisitRows(s.Last.Index, func(uint32, uint64, int) { batches++ }))
+	}
+	require.LessOrEqual(t, batches, len(parts)+2)
+	require.NoError(t, n.log.Close())
+}

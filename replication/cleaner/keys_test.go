@@ -1,0 +1,69 @@
+package cleaner
+
+import (
+	"encoding/binary"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// TestKeyTable compares a keyTable with a map, until its memory is used up.
+func TestKeyTable(t *testing.T) {
+	rng := rand.New(rand.NewPCG(1, 1))
+	for _, long := range []int{1, 1000, 2 * chunkBytes} {
+		table := newKeyTable(2 << 20)
+		want := map[string]uint32{}
+		for record, full := uint32(1), false; !full; record++ {
+			key := strings.Repeat("x", rng.IntN(3))
+			if rng.IntN(10) > 0 {
+				key = fmt.Sprintf("%s%d", key, rng.IntN(1<<rng.IntN(24)))
+			}
+			if rng.IntN(200) == 0 {
+				key = strings.Repeat(key+"-", 1+rng.IntN(long)/(len(key)+1))
+			}
+			partition := uint32(rng.IntN(3))
+			k := []keyed{{key: []byte(key)}}
+			table.prepare(partition, k)
+			s := table.find(partition, &k[0])
+			name := fmt.Sprintf("%d/%s", partition, key)
+			old, ok := want[name]
+			require.Equal(t, ok, s.size != 0)
+			require.Equal(t, old, s.record)
+			if !ok {
+				s = table.insert(partition, &k[0], s)
+				full = s == nil
+			}
+			require.LessOrEqual(t, table.size, table.limit)
+			if !full {
+				s.record = record
+				want[name] = record
+			}
+		}
+		require.Greater(t, len(want), 1000/long)
+		require.Equal(t, len(want), table.count)
+	}
+}
+
+// BenchmarkKeyTable looks up 1,000,000 different keys of 16 bytes, and adds them. ns/op is the time for a record.
+func BenchmarkKeyTable(b *testing.B) {
+	table := newKeyTable(128 << 20)
+	rng := rand.New(rand.NewPCG(1, 1))
+	records := make([]keyed, group)
+	buf := make([]byte, 16*len(records))
+	for i := 0; i < b.N; i += len(records) {
+		for k := range records {
+			key := buf[k*16:][:16]
+			binary.LittleEndian.PutUint64(key, rng.Uint64N(1_000_000))
+			records[k] = keyed{key: key}
+		}
+		table.prepare(1, records)
+		for k := range records {
+			if s := table.find(1, &records[k]); s.size == 0 && table.insert(1, &records[k], s) == nil {
+				b.Fatal("full")
+			}
+		}
+	}
+}

@@ -1,0 +1,260 @@
+package core
+
+import (
+	"errors"
+	"fmt"
+
+	"go.etcd.io/raft/v3"
+	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/zue-log/zue/storage"
+)
+
+// How a node gets entries that raft cannot send. Members clean their segments: they remove old records, and with them
+// entries. To raft, the log of a member begins after its last cleaned segment. A node that lacks earlier entries asks any
+// member for the records that remain, and writes whole cleaned segments.
+//
+// There are two reasons to do so. A segment may be damaged that other members have cleaned. Or the node was away for too
+// long, or is new. Then the leader sends raft's snapshot, which is a place, the target, and the membership there. The
+// node saves both, stops raft, so that it neither votes nor acknowledges, and copies until its log ends at the target.
+// After a restart, it continues where its log ends.
+//
+// A tombstone may be gone elsewhere although this node still has an older record of its key. So it begins with an empty
+// log unless the cluster has never removed tombstones, and begins again if the limit for tombstones has moved. Members
+// answer only if they have no such records themselves.
+
+// maxCopyBytes bounds the entries of one answer. A single entry may exceed it. Only one request is in flight while the
+// answer before it is written, so a smaller value would make the copy slow if the members are far from each other.
+const maxCopyBytes = 4 << 20
+
+// target is what the state has about a node that copies entries until its log ends at a place. Index is 0 if it does not.
+type target struct {
+	storage.Place
+	moved uint64 // catalog.Limits.Moved of the members that it copies from
+}
+
+// copier copies the entries of a range of indexes from other members. Only the goroutine that does its step uses writer.
+type copier struct {
+	after  uint64                                                     // entries up to this index were received
+	end    storage.Place                                              // of the range
+	size   int64                                                      // at which a segment is finished
+	open   func(*storage.Log, uint64) (*storage.SegmentWriter, error) // begins a segment after this index
+	writer *storage.SegmentWriter                                     // nil: the next answer begins a segment
+	// finished is the index up to which entries are in finished segments.
+	finished uint64
+	upto     storage.Place // the last place that was added
+
+	members []NodeID // to ask; the first one comes first
+	tries   int
+	// patience is the number of tries after which a repair is postponed; 0: no limit.
+	patience int
+	asked    uint64   // tick
+	step     *Repair  // being done; nil: none
+	next     *Message // an answer that waits for it
+	ended    func()   // called when the log has the whole range
+}
+
+// needsCopy reports whether this node must copy entries before it can use a leader's snapshot.
+func (c *Core) needsCopy(m *pb.Message) bool {
+	p, first, err := snapshotPlace(m.GetSnapshot())
+	if err != nil || first == p.Offset || m.GetTerm() < c.term || p.Index <= c.applied {
+		return false // there are no records before it, or raft ignores it
+	}
+	own, err := c.tail.placeAfter(p.Index)
+	return err != nil || own.Term != p.Term // otherwise the log has all entries
+}
+
+// startCopy stops raft, and copies the entries before a leader's snapshot.
+func (c *Core) startCopy(s *pb.Snapshot) {
+	p, _, _ := snapshotPlace(s)
+	c.completeAll(ErrQuorumFailed)
+	c.repairs = repairs{repaired: c.repairs.repaired}
+	c.role, c.rn, c.raft = raft.StateFollower, nil, nil
+	c.st.commit, c.st.applied, c.st.target = c.applied, c.applied, target{Place: p}
+	c.st.confs = []confAt{{p.Index, s.GetMetadata().GetConfState()}}
+	c.updatePhase(s.GetMetadata().GetConfState())
+	c.learnList(snapshotList(s))
+	c.resetCatalog(p)
+	c.saveState(c.startOrFail)
+}
+
+// continueCopy copies the entries up to the target in the state. Entries after the commit index may differ from the ones
+// that were committed, unless they were copied.
+func (c *Core) continueCopy() {
+	from := max(c.log.FirstPlace().Index, min(c.st.commit, c.log.LastPlace().Index))
+	if from == c.st.target.Index { // the node has stopped after the last step
+		c.endCopy()
+		return
+	}
+	if err := c.log.Commit(from); err != nil && storage.DamageIn(err) == nil { // damage is repaired later
+		c.fail(err)
+		return
+	}
+	c.copier = &copier{
+		after: from, finished: from, end: c.st.target.Place, size: c.cfg.SegmentBytes, members: c.others(),
+		open: func(log *storage.Log, after uint64) (*storage.SegmentWriter, error) {
+			if err := log.TruncateSuffix(after); err != nil {
+				return nil, err
+			}
+			return log.Extend()
+		},
+		ended: c.endCopy,
+	}
+	c.requestCopy()
+}
+
+// endCopy starts raft when the log ends at the target.
+func (c *Core) endCopy() {
+	c.st.commit, c.st.applied, c.st.target = c.st.target.Index, c.st.target.Index, target{}
+	c.saveState(c.startOrFail)
+}
+
+// requestCopy asks a member for the next entries.
+func (c *Core) requestCopy() {
+	p := c.copier
+	p.asked = c.ticks
+	c.post(&Message{
+		Kind: KindCopy, To: p.members[p.tries%len(p.members)], FirstIndex: p.after + 1, LastIndex: p.end.Index,
+		Tombstones: c.catalog.Limits().Tombstones,
+	})
+}
+
+// tickCopy asks another member if one does not answer. It also reports to the leader, which otherwise would not wait for
+// this node.
+func (c *Core) tickCopy() {
+	p := c.copier
+	if p.step == nil && c.ticks-p.asked >= uint64(c.cfg.ElectionTicks) {
+		if planted("unfinished copy") {
+			p.next = &Message{Stored: &storage.Stored{Through: p.end.Index}, Moved: c.st.target.moved}
+			c.useStored()
+			return
+		}
+		if p.tries++; p.patience > 0 && p.tries >= p.patience {
+			p.discard()
+			c.copier = nil
+			c.postponeRepair()
+			return
+		}
+		c.requestCopy()
+	}
+	if c.rn == nil {
+		c.report()
+	}
+}
+
+// answerCopy answers a KindCopy, unless this node may have older records of a key whose tombstone is gone elsewhere.
+func (c *Core) answerCopy(m *Message) {
+	answer := &Message{Kind: KindStored, To: m.From, FirstIndex: m.FirstIndex, LastIndex: m.LastIndex}
+	limits := c.catalog.Limits()
+	if c.raft != nil && m.FirstIndex <= c.visible && m.FirstIndex <= m.LastIndex &&
+		c.retention.compacted(limits.CompactSince) >= max(limits.Tombstones, m.Tombstones) {
+		answer.topics, answer.catchUp = c.catalog, true
+	}
+	c.post(answer)
+}
+
+// takeStored processes an answer to a KindCopy.
+func (c *Core) takeStored(m *Message) {
+	p := c.copier
+	if p == nil || p.next != nil || m.FirstIndex != p.after+1 || m.LastIndex != p.end.Index {
+		return // too late
+	}
+	if m.Stored == nil || m.Stored.Through <= p.after {
+		return // the next tick asks another member
+	}
+	p.next = m
+	c.useStored()
+}
+
+// useStored writes the next answer, and asks for the one after it in the meantime.
+func (c *Core) useStored() {
+	p := c.copier
+	m := p.next
+	if m == nil || p.step != nil {
+		return
+	}
+	if t := &c.st.target; t.Index > 0 && (m.Moved != t.moved || m.Origin.Index > p.after) {
+		p.discard()
+		c.copier = nil
+		if m.Origin.Index > t.Index { // everything up to the target has expired since, so a new snapshot is needed
+			c.st.target = target{}
+			if err := c.startIncomplete(min(c.st.commit, c.log.LastPlace().Index)); err != nil {
+				c.fail(err)
+			}
+			return
+		}
+		c.st.commit, c.st.applied, t.moved = m.Origin.Index, m.Origin.Index, m.Moved
+		c.visible, c.applied = 0, 0
+		w := &Write{reset: &m.Origin, then: c.startOrFail}
+		c.attachState(w, m.Origin.Index)
+		c.issue(w)
+		return
+	}
+	p.after, p.next = m.Stored.Through, nil
+	p.step = &Repair{copier: p, stored: m.Stored}
+	c.out.Repairs = append(c.out.Repairs, p.step)
+	if p.after < p.end.Index {
+		c.requestCopy()
+	}
+}
+
+// copied reports that a step of copying is done.
+func (c *Core) copied(r *Repair) {
+	p := c.copier
+	if p == nil || p.step != r {
+		return
+	}
+	p.step = nil
+	switch {
+	case errors.Is(r.err, storage.ErrFailed):
+		c.fail(r.err)
+	case r.err != nil:
+		p.after, p.next, p.asked = p.finished, nil, c.ticks // the next tick but one asks another member
+	case r.stored.Through >= p.end.Index:
+		c.copier = nil
+		p.ended()
+	default:
+		c.useStored()
+	}
+}
+
+// write writes entries that another member has stored.
+func (p *copier) write(log *storage.Log, s *storage.Stored) (err error) {
+	if p.writer == nil {
+		if p.writer, err = p.open(log, p.finished); err != nil {
+			return fmt.Errorf("copy entries after %d: %w", p.finished, err)
+		}
+	}
+	end := s.Upto
+	if s.Through >= p.end.Index {
+		end = p.end
+	}
+	err = p.writer.Add(s)
+	if errors.Is(err, storage.ErrTooLarge) && p.upto.Index > p.finished {
+		if err = p.writer.Finish(p.upto); err == nil {
+			p.finished, p.writer = p.upto.Index, nil
+			return p.write(log, s)
+		}
+	}
+	if s.Upto.Index > 0 {
+		p.upto = s.Upto
+	}
+	if err == nil && (end == p.end || end.Index > 0 && p.writer.Bytes() >= p.size) {
+		if err = p.writer.Finish(end); err == nil {
+			p.finished, p.writer = end.Index, nil
+		}
+	}
+	if err != nil {
+		p.discard()
+		return fmt.Errorf("copy entries %d to %d: %w", p.finished+1, s.Through, err)
+	}
+	return nil
+}
+
+// discard removes the unfinished segment.
+func (p *copier) discard() {
+	if p.writer != nil {
+		p.writer.Discard()
+		p.writer = nil
+	}
+}

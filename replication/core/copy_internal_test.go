@@ -1,0 +1,67 @@
+package core
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/executor"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// The others do not wait for a node that was away for too long. When it is back and copies the log, perhaps from the
+// beginning, they must wait. Otherwise they clean what it still lacks, and it starts again.
+func TestAway(t *testing.T) {
+	c := &Core{cfg: Config{AwayTicks: 100}, membership: membership{peers: map[PeerID]*peer{}}}
+	const id, match = PeerID(2), 50
+	p := c.membership.peer(id)
+	p.report.Last = match
+	require.False(t, c.away(id, match))
+	c.ticks += 99
+	require.False(t, c.away(id, match))
+	c.ticks++
+	require.True(t, c.away(id, match))
+	for p.report.Last = range uint64(match) {
+		c.ticks += 99
+		require.False(t, c.away(id, match), "it has copied entries up to %d", p.report.Last)
+	}
+	c.ticks += 100
+	require.True(t, c.away(id, match))
+}
+
+// A segment with records spans fewer than 2^32 offsets. If one record is left of more than that, the copy needs a
+// second segment although it has few bytes.
+func TestCopyOfManyOffsets(t *testing.T) {
+	open := func() *storage.Log {
+		ex := executor.NewManual(time.Unix(1, 0))
+		log, err := storage.Open("log", storage.Options{FS: vfs.NewMem(), Executor: ex, ManualCommit: true})
+		require.NoError(t, err)
+		return log
+	}
+	from, to := open(), open()
+	body := batch.Append(nil, []batch.Record{{Value: []byte("v")}}, 1)
+	require.NoError(t, from.WriteEntries(storage.NewEntry(1, 1, storage.KindData, body)))
+	require.NoError(t, from.Commit(1))
+	first, lease, err := from.ReadStored(0, 1, maxCopyBytes)
+	require.NoError(t, err)
+	defer lease.Release()
+
+	answers := []storage.Stored{first}
+	nothing := storage.RawEntries{Format: storage.FormatCleaned}
+	for i := range uint64(6) { // 2^31 offsets each
+		end := storage.Place{Index: 100 * (i + 1), Term: 1, Offset: (i + 1) << 31, Chain: i}
+		answers = append(answers, storage.Stored{RawEntries: nothing, Through: end.Index, Upto: end})
+	}
+	p := &copier{
+		end: answers[6].Upto, size: 64 << 20,
+		open: func(log *storage.Log, _ uint64) (*storage.SegmentWriter, error) { return log.Extend() },
+	}
+	for i := range answers {
+		require.NoError(t, p.write(to, &answers[i]))
+	}
+	require.Equal(t, p.end, to.LastPlace())
+	require.Len(t, to.Sealed(), 2)
+}

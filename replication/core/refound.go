@@ -1,0 +1,103 @@
+package core
+
+import (
+	"cmp"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+
+	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/storage"
+)
+
+// Former is what the state of a log that no node uses says about its node.
+type Former struct {
+	// Cluster is the id of the cluster, and Peer the incarnation of the node. Both are 0 if no node has used the log.
+	Cluster uint64
+	Peer    PeerID
+	// Voters are the nodes whose majority decided, as far as this node knew, and Nodes are all nodes with their addresses. A
+	// backup does not have them.
+	Voters []PeerID
+	Nodes  []Node
+	// Alone reports that the node can continue without any other node.
+	Alone bool
+	// Backup reports that the log is a backup.
+	Backup bool
+	// Incomplete reports that the node had only a part of the log, because it was still copying or joining.
+	Incomplete bool
+	// Committed is an index up to which the entries were surely committed.
+	Committed uint64
+
+	state state
+}
+
+// ReadFormer decodes a log's state, as returned by inspect.Walk. Its errors wrap [ErrState].
+func ReadFormer(data []byte) (Former, error) {
+	st, err := decodeAnyState(data)
+	if err != nil {
+		return Former{}, err
+	}
+	f := Former{Cluster: st.cluster, Peer: st.self, Nodes: st.list.nodes, Backup: st.phase == phaseBackup, Committed: st.commit, state: st}
+	f.Incomplete = st.target.Index > 0 || st.phase == phasePromised
+	f.Alone = st.phase == phaseActive && st.alone()
+	f.Voters = peerIDs(slices.Concat(st.latest().GetVoters(), st.latest().GetVotersOutgoing()))
+	slices.Sort(f.Voters)
+	f.Voters = slices.Compact(f.Voters)
+	return f, nil
+}
+
+// StartCatalog lets a catalog begin at the place after which the log has all entries. keep is the log's State.Keep, and
+// start the offset of its first record.
+func (f *Former) StartCatalog(c *catalog.Catalog, p storage.Place, keep, start uint64) {
+	if f.state.plain && p.Index < keep {
+		c.Adopt(p, start)
+	} else {
+		c.Reset(p)
+	}
+}
+
+// Refound makes a log that of a new cluster. Its only member is a new incarnation of the former node, or of node 1. The log
+// must be open with ManualCommit, and end with a cleaned segment, because to raft it begins there. topics is the complete
+// catalog of all entries. Refound appends a checkpoint of it, in which producer ids have a new base, and sets the log's
+// state. So the two logs share no history that raft, or a producer, could confuse.
+//
+// After an error, the log must not be used.
+func Refound(log *storage.Log, f *Former, topics *catalog.Catalog, rng *rand.Rand) (Identity, error) {
+	last := log.LastPlace()
+	if log.FirstPlace() != last || topics.Next() != last.Index+1 || !topics.Complete() {
+		return Identity{}, fmt.Errorf("found a new cluster after entry %d: the log has uncleaned entries from %d on, and its catalog ends before entry %d (complete: %t)",
+			last.Index, log.FirstPlace().Index+1, topics.Next(), topics.Complete())
+	}
+	if !planted("same producer ids") {
+		topics.Refound(uint16(rng.IntN(1 << 11)))
+	}
+	term, end := max(f.state.term, last.Term)+1, last.Index
+	for first, done := true, false; !done; first = false {
+		var body []byte
+		if body, done = topics.Part(first, maxPartBytes); body == nil {
+			return Identity{}, fmt.Errorf("found a new cluster after entry %d: the catalog has changes in flight", last.Index)
+		}
+		end++
+		e := storage.NewEntry(end, term, storage.KindControl, body)
+		if err := topics.Add(&e, last.Offset); err != nil {
+			return Identity{}, fmt.Errorf("checkpoint the catalog: %w", err)
+		}
+		if err := log.WriteEntries(e); err != nil {
+			return Identity{}, fmt.Errorf("checkpoint the catalog: %w", err)
+		}
+		topics.Commit(end)
+	}
+	self := newPeerID(cmp.Or(f.Peer.Node(), 1), rng.Uint64())
+	st := state{
+		phase: phaseActive, cluster: rng.Uint64() | 1, self: self, term: term, commit: end, applied: end, list: nodeList{nodes: []Node{{ID: self.Node()}}},
+		compacted: min(f.state.compacted, last.Index), since: f.state.since,
+		confs: []confAt{{last.Index, pb.EnsureConfState(&pb.ConfState{Voters: []uint64{uint64(self)}})}},
+	}
+	// From here on, only a catalog remembers the base of producer ids, so the log must not lose its last checkpoint.
+	if err := log.SetState(storage.State{Data: st.encode(), Topics: true, Keep: last.Index + 1}); err != nil {
+		return Identity{}, fmt.Errorf("found a new cluster: %w", err)
+	}
+	return Identity{Peer: self, Cluster: st.cluster, Member: true, Alone: true}, nil
+}

@@ -1,0 +1,219 @@
+package core
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/tracker"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/storage"
+)
+
+// Old records go in three steps. The leader decides which records expire, and appends the new first offsets of their
+// partitions. It also decides up to which index the members may clean their segments, and up to which they may remove
+// tombstones. Each node then cleans its segments when it suits it: see package cleaner.
+
+// ErrDiskFull reports that the disks of too many voters are almost full. Appends of records are refused while there is
+// still room for the entries and files with which old records are removed.
+var ErrDiskFull = errors.New("the disks of too many nodes are almost full; nothing was appended")
+
+// retention is the state of a node's part in removing old records.
+type retention struct {
+	clock clock
+	Cleaned
+	// replaced is the index from which on entries were replaced with those of another member, since the cleaner's last
+	// report. They may have older records of a key. 0: none were.
+	replaced uint64
+	marked   uint64 // tick of this leader's last mark
+	end      uint64 // end of the log at that time
+}
+
+// Cleaned is what a node's cleaner reports.
+type Cleaned struct {
+	// Compacted is the index up to which the node's log has at most one record of each key of a compacted topic. It is
+	// valid for the topics that were compacted at index Since: see catalog.Limits.
+	Compacted, Since uint64
+	// Full reports that the disk is almost full.
+	Full bool
+}
+
+// lower is called when the entries after an index were replaced with those of another member.
+func (r *retention) lower(index uint64) {
+	if r.replaced == 0 || index < r.replaced {
+		r.replaced = max(index, 1)
+	}
+	r.Compacted = min(r.Compacted, index)
+}
+
+// Expiry is what the node's cleaner must do next.
+type Expiry struct {
+	// Replaced is the index from which on the log must be compacted again, or 0.
+	Replaced uint64
+	// Now is not 0 if this node leads. Then the cleaner must find the records that have expired at this time, in Unix
+	// milliseconds, and append the result with Settings: see [Append.Starts].
+	Now      int64
+	Settings uint64
+}
+
+// Compacted returns the part of the last report that is still valid after a restart.
+func (c *Core) Compacted() Cleaned {
+	return Cleaned{Compacted: c.retention.Compacted, Since: c.retention.Since}
+}
+
+// Clean records the report of the node's cleaner.
+func (c *Core) Clean(r Cleaned) (e Expiry) {
+	e.Replaced = c.retention.replaced
+	c.retention.Cleaned = r
+	if e.Replaced > 0 {
+		c.retention.Compacted = min(r.Compacted, e.Replaced-1)
+	}
+	if c.copier == nil { // otherwise entries are still being replaced
+		c.retention.replaced = 0
+	}
+	if c.err == nil && c.leads() && c.settled() {
+		e.Now, _, _ = c.clocks()
+		e.Settings = c.catalog.AppliedSettings() + 1
+	}
+	return e
+}
+
+// full reports whether fewer than a quorum of the voters have room on their disks. Appends of records are refused then.
+func (c *Core) full() bool {
+	if c.solo != nil {
+		return c.retention.Full
+	}
+	room := 0
+	for _, id := range c.conf().GetVoters() {
+		if p := PeerID(id); p == c.st.self && !c.retention.Full || p != c.st.self && !c.membership.peer(p).report.Full {
+			room++
+		}
+	}
+	return room < c.quorum()
+}
+
+// encodeStarts returns the data of an entry that moves the starts of partitions. It returns nil if it is refused.
+func (c *Core) encodeStarts(a *Append) []byte {
+	if !c.markTopics() {
+		c.appends.changes = append(c.appends.changes, a)
+		return nil
+	}
+	if !c.addProposed(a) {
+		return nil
+	}
+	if a.Settings > 0 && a.Settings != c.catalog.SettingsIndex()+1 {
+		c.refuse(a, errSettings)
+		return nil
+	}
+	for _, s := range a.Starts {
+		end, err := c.catalog.End(s.Partition)
+		if err == nil && s.Offset > end {
+			err = &storage.OffsetError{Offset: s.Offset, End: end}
+		}
+		if err != nil && a.Settings == 0 {
+			c.refuse(a, err)
+			return nil
+		}
+	}
+	return control(catalog.EncodeStarts(a.Starts))
+}
+
+// errSettings refuses expiry that was computed with earlier settings.
+var errSettings = fmt.Errorf("%w: the settings of a topic have changed", ErrOverloaded)
+
+// tickRetention lets a leader append a mark, which tells all nodes what time it is and what they may remove. An idle log
+// gets no marks. Neither does one from which nothing can be removed yet, so that the storage library can append to it.
+func (c *Core) tickRetention() {
+	r := &c.retention
+	if c.ticks-r.marked < uint64(c.cfg.RetentionTicks) || !c.settled() {
+		return
+	}
+	policies := c.catalog.Policies()
+	expires := func(p catalog.Policy) bool { return p.RetentionMillis >= 0 || p.RetentionBytes >= 0 || p.Compact }
+	now, high, ok := c.clocks()
+	if !ok || !c.saved.topics && !slices.ContainsFunc(policies, expires) || !c.markTopics() {
+		return
+	}
+	old := c.catalog.Limits()
+	clean, tombstones := c.limits()
+	if !slices.ContainsFunc(policies, func(p catalog.Policy) bool { return p.Compact }) {
+		tombstones = 0
+	}
+	if c.tail.last.Offset == r.end && clean <= old.Clean && tombstones <= old.Tombstones {
+		return
+	}
+	r.marked, r.end = c.ticks, c.tail.last.Offset
+	c.propose(&Append{control: catalog.EncodeMark(catalog.Limits{Now: now, Time: high, Clean: clean, Tombstones: tombstones, CompactSince: old.CompactSince}), since: c.ticks})
+}
+
+// limits returns the index up to which the members may clean their segments, and the index up to which they may remove
+// tombstones.
+func (c *Core) limits() (clean, tombstones uint64) {
+	since := c.catalog.Limits().CompactSince
+	clean, tombstones = c.cleanable(), c.retention.compacted(since)
+	if c.solo != nil {
+		return clean, tombstones
+	}
+	c.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
+		p := PeerID(id)
+		if p == c.st.self || pr.Match < clean && c.away(p, pr.Match) {
+			return
+		}
+		clean = min(clean, pr.Match)
+		tombstones = min(tombstones, c.membership.peer(p).report.compacted(since))
+	})
+	return clean, tombstones
+}
+
+// compacted returns Compacted, or 0 if a topic was compacted for the first time after the report.
+func (r *Cleaned) compacted(since uint64) uint64 {
+	if r.Since != since {
+		return 0
+	}
+	return r.Compacted
+}
+
+// away reports whether nodes may clean entries that this member lacks: it has not received entries for AwayTicks, or this
+// node's disk is almost full. The member must then copy the log: see copy.go.
+func (c *Core) away(id PeerID, match uint64) bool {
+	p := c.membership.peer(id)
+	// A node that copies the log may have to begin with an empty one, so its last index can also fall.
+	if at := (progress{match, p.report.Last}); at != p.progress {
+		p.progress, p.moved = at, c.ticks
+	}
+	return c.retention.Full || c.ticks-max(p.moved, c.electedAt) >= uint64(c.cfg.AwayTicks)
+}
+
+// cleanable returns the last index that every node could clean. It leaves one segment before the entries that the
+// catalog needs. So on each node, an entry up to this index is in a segment that ends before these entries.
+func (c *Core) cleanable() uint64 {
+	keep, size := c.catalog.Keep(), int64(0)
+	sealed := c.log.Sealed()
+	for i := len(sealed) - 1; i >= 0; i-- {
+		s := &sealed[i]
+		if s.Last.Index >= keep {
+			continue
+		}
+		if size += s.Bytes; size >= c.cfg.SegmentBytes {
+			return s.Before.Index
+		}
+	}
+	return 0
+}
+
+// report reports to the leader.
+func (c *Core) report() {
+	if c.ticks%uint64(c.cfg.ReportTicks) != 0 || c.leader == 0 || c.leader == c.st.self {
+		return
+	}
+	last := c.log.LastPlace().Index
+	if c.rn == nil && c.copier != nil {
+		last = c.copier.after // so that the leader sees progress within a segment
+	}
+	c.post(&Message{Kind: KindReport, To: c.leader.Node(), Report: Report{
+		First: c.log.FirstOffset(), Commit: c.log.EndOffset(), End: c.tail.last.Offset, Last: last,
+		Clock: c.retention.clock.read(), Cleaned: c.retention.Cleaned,
+	}})
+}

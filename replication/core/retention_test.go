@@ -1,0 +1,75 @@
+package core_test
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+)
+
+// Appends of records are refused while fewer than a quorum have room on their disks. Old records can still be removed.
+func TestFullDisks(t *testing.T) {
+	s := startThree(t)
+	led := s.nodes[0]
+	led.create("a")
+	require.NoError(t, led.do(to(1)).Err)
+	for full := range 8 { // a bit for each node
+		count := 0
+		for i, n := range s.nodes {
+			isFull := full>>i&1 == 1
+			n.core.Clean(core.Cleaned{Full: isFull})
+			if isFull {
+				count++
+			}
+		}
+		s.tick(nil, 5) // until the followers have reported it
+		a := led.do(to(1))
+		if count < 2 {
+			require.NoError(t, a.Err, "full: %03b", full)
+		} else {
+			require.ErrorIs(t, a.Err, core.ErrDiskFull, "full: %03b", full)
+		}
+		require.NoError(t, led.do(&core.Append{Starts: []catalog.Start{{Partition: 1, Offset: led.end(1)}}}).Err)
+	}
+}
+
+// Records expire when they are old enough by the clocks of a majority. It does not matter that a node starts with a
+// wrong clock after they were appended, even if it leads.
+func TestOneWrongClock(t *testing.T) {
+	const year = 365 * 24 * time.Hour
+	for _, wrong := range []time.Duration{-2 * year, 2 * year} {
+		for _, leads := range []bool{false, true} {
+			s := startThree(t)
+			led, n := s.nodes[0], s.nodes[1]
+			retention := []catalog.SettingValue{{Setting: catalog.RetentionMillis, Value: 60_000}}
+			topic := catalog.Change{Op: catalog.Create, Name: "a", Partitions: 1, Settings: retention}
+			a := led.do(&core.Append{Changes: []catalog.Change{topic}})
+			require.NoError(t, errors.Join(a.Err, a.ChangeErrors[0]))
+			require.NoError(t, led.do(to(1)).Err)
+			s.tick(nil, 10)
+			n.crash()
+			n.wrong = wrong
+			n.boot()
+			s.tick(nil, 10)
+			if leads {
+				_, err := led.core.Transfer(n.id)
+				require.NoError(t, err)
+				led = n
+			}
+			expired := func() []catalog.Start {
+				starts, err := led.cleaner.Expired(led.core.Clean(core.Cleaned{}).Now)
+				require.NoError(t, err)
+				return starts
+			}
+			s.tick(nil, 480)
+			require.Equal(t, core.RoleLeader, led.core.Status().Role)
+			require.Empty(t, expired(), "after 50 seconds; clock ahead by %v, leads: %t", wrong, leads)
+			s.tick(nil, 150)
+			require.Len(t, expired(), 1, "after 65 seconds; clock ahead by %v, leads: %t", wrong, leads)
+		}
+	}
+}

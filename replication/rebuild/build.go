@@ -1,0 +1,216 @@
+package rebuild
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"path/filepath"
+	"strings"
+
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/inspect"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// copyBytes is how much of a file is copied at a time.
+const copyBytes = 1 << 20
+
+// build makes the log of a new cluster in the directory dir, which gets the entries of s. What dir had before is lost.
+func (s *Source) build(ctx context.Context, dir string) (id core.Identity, err error) {
+	if err := removeDir(s.o.FS, dir); err != nil {
+		return id, err
+	}
+	if err := s.o.FS.MkdirAll(dir); err != nil {
+		return id, err
+	}
+	shared, err := s.share(ctx, dir)
+	if err != nil {
+		return id, err
+	}
+	log, err := storage.Open(dir, storage.Options{ManualCommit: true, SegmentBytes: s.o.SegmentBytes, FS: s.o.FS, Executor: s.o.Executor})
+	if err != nil {
+		return id, err
+	}
+	if shared == 0 && s.First != (storage.Place{}) {
+		err = log.Reset(s.First, storage.State{})
+	}
+	if err == nil {
+		err = log.Commit(log.LastPlace().Index)
+	}
+	if err == nil {
+		err = s.rewrite(ctx, log, s.segments[shared:])
+	}
+	if err == nil && !s.library() {
+		id, err = core.Refound(log, &s.Former, s.catalog, s.o.Rand)
+	}
+	if err = errors.Join(err, log.Close()); err != nil {
+		return id, err
+	}
+	return id, s.o.FS.SyncDir(dir)
+}
+
+// library reports whether only the storage library has used the log. Then it stays so.
+func (s *Source) library() bool { return s.Peer == 0 && !s.noState() && !s.state.Topics }
+
+// share gives the first segments to the new log, as links or as copies, and returns their number. They must be sealed,
+// undamaged and committed, so that neither log ever changes them. The last segment is never shared.
+func (s *Source) share(ctx context.Context, dir string) (n int, err error) {
+	for ; n < len(s.segments); n++ {
+		seg := &s.segments[n]
+		committed := s.Alone || s.Backup || seg.last.Index <= s.Committed
+		if !seg.sealed || seg.damaged || !committed || seg.last.Index >= s.End.Index {
+			break
+		}
+		to := filepath.Join(dir, filepath.Base(seg.path))
+		if s.o.Copy || s.o.FS.Link(seg.path, to) != nil {
+			if err := s.copyFile(ctx, seg.path, to); err != nil {
+				return n, err
+			}
+		}
+		// Indexes are caches. The new log writes to them.
+		for _, ext := range []string{".index", ".partitions"} {
+			err := s.copyFile(ctx, strings.TrimSuffix(seg.path, ".log")+ext, strings.TrimSuffix(to, ".log")+ext)
+			if err != nil && !errors.Is(err, fs.ErrNotExist) {
+				return n, err
+			}
+		}
+	}
+	return n, s.o.FS.SyncDir(dir)
+}
+
+// copyFile copies a file durably, except for its name.
+func (s *Source) copyFile(ctx context.Context, from, to string) (err error) {
+	src, err := s.o.FS.Open(from, false)
+	if err != nil {
+		return err
+	}
+	defer src.Close() // only read, so the error does not matter
+	dst, err := s.o.FS.Create(to)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, dst.Close()) }()
+	b := make([]byte, copyBytes)
+	for at := int64(0); ; {
+		n, err := src.ReadAt(b, at)
+		if err != nil && !errors.Is(err, io.EOF) {
+			return err
+		}
+		if n == 0 {
+			return dst.Sync()
+		}
+		if _, err := dst.WriteAt(b[:n], at); err != nil {
+			return err
+		}
+		at += int64(n)
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+	}
+}
+
+// rewriter appends entries to the new log, as cleaned segments.
+type rewriter struct {
+	log   *storage.Log
+	w     *storage.SegmentWriter
+	at    storage.Place // after the last entry
+	bytes int64         // size of a segment
+}
+
+// add adds an entry.
+func (r *rewriter) add(e *storage.Entry) error {
+	err := r.w.AddEntry(e)
+	if errors.Is(err, storage.ErrTooLarge) {
+		if err = r.next(); err == nil {
+			err = r.w.AddEntry(e)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	if r.at = after(e); r.w.Bytes() >= r.bytes {
+		return r.next()
+	}
+	return nil
+}
+
+// next begins another segment.
+func (r *rewriter) next() error {
+	if err := r.w.Finish(r.at); err != nil {
+		return err
+	}
+	w, err := r.log.Extend()
+	if err == nil {
+		r.w = w
+	}
+	return err
+}
+
+// finish lets the log end at a place.
+func (r *rewriter) finish(end storage.Place) error {
+	if end == r.log.LastPlace() {
+		return r.w.Discard()
+	}
+	err := r.w.Finish(end)
+	if errors.Is(err, storage.ErrTooLarge) { // an empty segment may span more
+		if err = r.next(); err == nil {
+			err = r.w.Finish(end)
+		}
+	}
+	return err
+}
+
+// rewrite appends the entries of segments to the new log, as cleaned segments, so that to raft the log begins after them.
+func (s *Source) rewrite(ctx context.Context, log *storage.Log, segments []segment) error {
+	w, err := log.Extend()
+	if err != nil {
+		return err
+	}
+	r := &rewriter{log, w, log.LastPlace(), s.o.SegmentBytes}
+	first := r.at.Index
+	visit := func(item inspect.Item) error {
+		if e, ok := item.(*inspect.EntryItem); ok && (e.Entry.Index > s.End.Index || planted("end not recovered") && e.Entry.Index > s.Committed) {
+			return errEnd
+		} else if ok && e.Entry.Index > first {
+			return errors.Join(r.add(&e.Entry), ctx.Err())
+		}
+		return ctx.Err()
+	}
+	if len(s.Damage) > 0 { // a walk through a single segment would find fewer entries after damage
+		err = inspect.Walk(s.o.FS, s.dir, inspect.Options{}, visit)
+		segments = nil
+	}
+	for _, seg := range segments {
+		if err = inspect.WalkSegment(s.o.FS, seg.path, inspect.Options{}, visit); err != nil {
+			break
+		}
+	}
+	if err == nil || errors.Is(err, errEnd) {
+		err = r.finish(s.End)
+	}
+	if err != nil {
+		return errors.Join(fmt.Errorf("copy entries after %d: %w", r.at.Index, err), r.w.Discard())
+	}
+	return nil
+}
+
+// removeDir removes a directory with its files, if it exists.
+func removeDir(fsys vfs.FS, dir string) error {
+	names, err := fsys.List(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	for _, name := range names {
+		err = errors.Join(err, fsys.Remove(filepath.Join(dir, name)))
+	}
+	if err != nil {
+		return err
+	}
+	if err := fsys.Remove(dir); err != nil {
+		return err
+	}
+	return fsys.SyncDir(filepath.Dir(dir))
+}

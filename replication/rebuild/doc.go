@@ -1,0 +1,10 @@
+// Package rebuild makes the log in a directory that no process uses the log of a new cluster with one member. Restoring a
+// backup, recovering from the loss of a majority, and salvaging a damaged log all do this:
+//
+//	source, err := rebuild.Open(ctx, "data", rebuild.Options{})
+//	defer source.Close()
+//	id, err := source.Replace(ctx, "data.before")
+//
+// The files of the old log do not change. The new log is built in another directory, which gets its final name when it is
+// complete. So after a crash, the old directory is in place, or [Resume] finishes the work.
+package rebuild

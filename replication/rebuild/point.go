@@ -1,0 +1,139 @@
+package rebuild
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/inspect"
+)
+
+// Point is a point of a log, between two entries. The zero Point is the end.
+type Point struct {
+	// Time ends the log at the last mark of the time that is not later. Servers write one every few seconds. If there is
+	// none, the log ends before the first record with a later timestamp.
+	Time time.Time
+	// Before ends the log after the last entry that only has records before this global offset, if Time is zero.
+	Before uint64
+}
+
+// cut lets the source end at Options.Until. It has been read to its end.
+func (s *Source) cut(ctx context.Context) error {
+	if len(s.Damage) > 0 {
+		return nil
+	}
+	index, err := s.find(ctx)
+	if err != nil {
+		return err
+	}
+	base, clean := s.First, s.catalog.Limits().Clean
+	for i := range s.segments {
+		if s.segments[i].cleaned {
+			base = s.segments[i].last
+		}
+	}
+	if index < base.Index || index == s.First.Index {
+		return fmt.Errorf("%w: it has lost records from before offset %d, so it cannot end earlier; use an older backup", ErrIncomplete, base.Offset)
+	}
+	end := s.catalog
+	s.last = index
+	if err := s.load(ctx); err != nil {
+		return err
+	}
+	return s.compare(end, clean)
+}
+
+// find returns the index of the last entry before Options.Until.
+func (s *Source) find(ctx context.Context) (uint64, error) {
+	until := s.o.Until
+	if until.Time.IsZero() && until.Before > s.End.Offset {
+		return s.End.Index, nil
+	}
+	var marked, last uint64 // indexes of the last mark that is not later, and of the last entry with such records
+	passed := false
+	err := inspect.Walk(s.o.FS, s.dir, inspect.Options{}, func(item inspect.Item) error {
+		e, ok := item.(*inspect.EntryItem)
+		switch {
+		case !ok:
+		case e.Entry.Kind == storage.KindControl:
+			at, ok := catalog.MarkTime(e.Entry.Body)
+			if ok && at <= until.Time.UnixMilli() {
+				marked = e.Entry.Index
+			}
+			passed = passed || ok && at > until.Time.UnixMilli() && !until.Time.IsZero()
+		case passed:
+		case until.includes(&e.Entry):
+			last = e.Entry.Index
+		case until.Time.IsZero():
+			return errEnd
+		default:
+			passed = true // but a later mark may prove that the entry is old enough
+		}
+		return ctx.Err()
+	})
+	if errors.Is(err, errEnd) {
+		err = nil
+	}
+	if marked > 0 {
+		return marked, err
+	}
+	return last, err
+}
+
+// includes reports whether an entry with records comes before p, without considering marks.
+func (p *Point) includes(e *storage.Entry) bool {
+	if p.Time.IsZero() {
+		return e.Offset+uint64(e.Span) <= p.Before
+	}
+	for row, body := range e.Batches() {
+		if h, err := batch.ParseHeader(body); !row.IsGap() && err == nil && h.MaxTimestamp > p.Time.UnixMilli() {
+			return false
+		}
+	}
+	return true
+}
+
+// has notes that the log has a batch. whole has the offset from which on a partition has all batches.
+func (s *Source) has(r *batch.Row) {
+	if end, ok := s.ends[r.Partition]; !ok || end != r.Offset {
+		s.whole[r.Partition] = r.Offset
+	}
+	s.ends[r.Partition] = r.Offset + uint64(r.Count)
+}
+
+// compare checks that the log still has the records that it had at Options.Until. Later entries may be the reason why
+// earlier records were removed. end is the catalog at the end of the log. Segments up to index clean may have been cleaned.
+func (s *Source) compare(end *catalog.Catalog, clean uint64) error {
+	if clean > 0 && end.Limits().CompactSince > s.End.Index && !planted("later records ignored") {
+		return fmt.Errorf("%w: a topic was compacted since, and may have lost records; use an older backup", ErrIncomplete)
+	}
+	for _, t := range s.catalog.List("", math.MaxInt) {
+		for i, n := range t.Partitions {
+			policy, _, _ := s.catalog.Policy(n)
+			u, err := s.catalog.Usage(n)
+			if err != nil {
+				return err
+			}
+			if policy.Compact && s.End.Index < clean && !planted("later records ignored") {
+				return fmt.Errorf("%w: topic %q was compacted since, so the log cannot end before entry %d; use an older backup", ErrIncomplete, t.Name, clean)
+			}
+			if first, found := s.whole[n]; u.Start == u.End || found && first <= u.Start {
+				continue
+			}
+			_, err = end.Usage(n)
+			switch {
+			case err == nil && policy.Compact:
+				continue
+			case err != nil:
+				return fmt.Errorf("%w: topic %q was deleted since, and its records were removed; use an older backup", ErrIncomplete, t.Name)
+			}
+			s.Expired = append(s.Expired, fmt.Sprintf("topic %s, partition %d", t.Name, i))
+		}
+	}
+	return nil
+}

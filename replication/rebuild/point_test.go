@@ -1,0 +1,78 @@
+package rebuild
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/cleaner"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// clean runs the cleaner until it has nothing left to do.
+func (s *server) clean() {
+	c := cleaner.New(cleaner.Options{Log: s.log, Catalog: s.Catalog(), SegmentBytes: storage.MinSegmentBytes})
+	for range 5 {
+		s.tick(3)
+		require.NoError(s, c.Run())
+		s.Core.Clean(core.Cleaned{Compacted: c.Compacted().Index, Since: c.Compacted().Since})
+	}
+}
+
+// until restores the log in "data" up to a point, and returns the records.
+func until(t *testing.T, disk vfs.FS, p Point) string {
+	o := options(disk, 1)
+	o.Until = p
+	src, err := Open(context.Background(), "data", o)
+	require.NoError(t, err)
+	_, err = src.Install(context.Background(), "restored")
+	require.NoError(t, err)
+	s := start(t, disk, "restored")
+	defer func() {
+		s.stop()
+		require.NoError(t, removeDir(disk, "restored"))
+	}()
+	return s.records()
+}
+
+func TestUntil(t *testing.T) {
+	disk := vfs.NewMem()
+	s := start(t, disk, "data")
+	s.write(3, 0)
+	s.create("orders", 2)
+	s.write(20, 0, 1, 2)
+	s.tick(10)
+	before, end, at := s.records(), s.log.EndOffset(), now
+	s.tick(10)
+	s.write(1, 1)
+	between := s.records()
+	s.do(&core.Append{Changes: []catalog.Change{{Op: catalog.Delete, Name: "orders"}}})
+	s.write(5, 0)
+	s.tick(10)
+	after := s.records()
+	s.stop()
+	require.Equal(t, before, until(t, disk, Point{Before: end}))
+	require.Equal(t, between, until(t, disk, Point{Before: end + 1}))
+	require.Equal(t, before, until(t, disk, Point{Time: time.Unix(0, int64(at)).Add(5 * time.Second)}))
+	require.Equal(t, after, until(t, disk, Point{Before: 1000}), "the log ends earlier")
+	require.Equal(t, after, until(t, disk, Point{}))
+
+	// When the records of the deleted topic are gone, the log cannot end before the deletion.
+	s = start(t, disk, "data")
+	s.write(300, 0)
+	s.clean()
+	require.True(t, s.log.Sealed()[0].Cleaned)
+	s.stop()
+	for _, p := range []Point{{Before: end}, {Time: time.Unix(0, int64(at))}, {Before: 1}} {
+		o := options(disk, 1)
+		o.Until = p
+		_, err := Open(context.Background(), "data", o)
+		require.ErrorIs(t, err, ErrIncomplete)
+		require.ErrorContains(t, err, "use an older backup")
+	}
+}

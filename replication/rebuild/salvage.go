@@ -1,0 +1,114 @@
+package rebuild
+
+import (
+	"fmt"
+	"math"
+	"slices"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/storage"
+)
+
+// Losses are records that a damaged log has lost.
+type Losses struct {
+	// Lost are the ranges of global offsets. Records of them that had been removed before are not lost.
+	Lost []Range
+	// LostEnd is the global offset after which records are lost at the end of the log. Their number is unknown. It is nil if
+	// there are none.
+	LostEnd *uint64
+	// Holes are the lost ranges of partitions, as far as they are known. A partition whose last records are lost has none.
+	Holes []catalog.Hole
+	// Unnamed are new topics with the records of partitions whose topics are unknown.
+	Unnamed []string
+}
+
+// Range is a range of offsets. End comes after the last one.
+type Range struct{ First, End uint64 }
+
+// salvage is the state of reading a damaged log. There are two catalogs. That of Source forgets everything when entries are
+// lost, and is complete at the end if a checkpoint follows. The other one guesses.
+type salvage struct {
+	guess    *catalog.Catalog
+	salvager *catalog.Salvager
+	pending  bool   // there is damage after the last entry
+	bytes    int64  // of this damage
+	mark     uint64 // entries up to this index were durable
+}
+
+// Bounds of what the damaged end of a log can have had.
+const (
+	minEntryBytes   = 104             // headers of the entry and of its batch
+	maxEntryRecords = 32 << 20 / 7    // of at least 7 bytes each, after decompression
+	maxLostEntries  = uint64(1 << 40) // so that a wrong mark does not use up all indexes
+)
+
+// PartitionName returns the topic and the number of a partition in it, as text.
+func (s *Source) PartitionName(partition uint32) string {
+	for _, t := range s.catalog.List("", math.MaxInt) {
+		if i := slices.Index(t.Partitions, partition); i >= 0 {
+			return fmt.Sprintf("topic %s, partition %d", t.Name, i)
+		}
+	}
+	return fmt.Sprintf("a deleted topic, partition number %d in the log", partition)
+}
+
+func (s *Source) startSalvage(p storage.Place) {
+	s.salvage.guess = catalog.New(core.DefaultMaxPartitions, catalog.DefaultPolicy)
+	s.StartCatalog(s.salvage.guess, p, s.state.Keep, s.First.Offset)
+	s.salvage.salvager = catalog.NewSalvager(s.salvage.guess)
+}
+
+// reach is called when the log has reached the place after entry index, where the next record has this offset. If there was
+// damage before, the records in between are lost.
+func (s *Source) reach(index, offset uint64) {
+	if !s.salvage.pending {
+		return
+	}
+	s.salvage.pending, s.salvage.bytes = false, 0
+	if !s.o.Salvage || index == s.End.Index {
+		return
+	}
+	if offset > s.End.Offset {
+		s.Lost = append(s.Lost, Range{s.End.Offset, offset})
+	}
+	s.lose(index, offset-s.End.Offset)
+}
+
+// lose tells the catalogs that entries up to this index are lost, with this many records.
+func (s *Source) lose(index, records uint64) {
+	s.salvage.salvager.Lose(records)
+	s.catalog.Reset(storage.Place{Index: index, Offset: 1}) // incomplete until the next checkpoint
+}
+
+// salvageEntry adds an entry to the catalogs.
+func (s *Source) salvageEntry(seg *segment, e *storage.Entry) {
+	if seg.cleaned {
+		return
+	}
+	s.salvage.salvager.Add(e)
+	if err := s.catalog.Add(e, e.Offset); err != nil {
+		s.lose(e.Index, 0)
+	}
+	s.catalog.Commit(e.Index)
+}
+
+// finishSalvage decides where the log ends, and which catalog it has.
+func (s *Source) finishSalvage() {
+	if s.salvage.pending && (s.salvage.bytes > 0 || s.salvage.mark > s.End.Index) {
+		end := s.End.Offset
+		entries := uint64(s.salvage.bytes)/minEntryBytes + 1
+		if s.salvage.mark > s.End.Index {
+			entries = max(entries, min(s.salvage.mark-s.End.Index, maxLostEntries))
+		}
+		s.LostEnd = &end
+		s.End.Index += entries
+		s.End.Offset += entries * maxEntryRecords
+		s.lose(s.End.Index, entries*maxEntryRecords)
+	}
+	unnamed, holes := s.salvage.salvager.Finish(s.End.Index+1, s.ends)
+	s.Holes = holes
+	if !s.catalog.Complete() {
+		s.catalog, s.Unnamed = s.salvage.guess, unnamed
+	}
+}

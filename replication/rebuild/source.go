@@ -1,0 +1,289 @@
+package rebuild
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"math"
+	"math/rand/v2"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/executor"
+	"github.com/zue-log/zue/storage/inspect"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+var (
+	// ErrIncomplete says that a directory does not have all that a log needs to continue.
+	ErrIncomplete = errors.New("the log is incomplete")
+	// ErrDamaged says that a log has damaged entries.
+	ErrDamaged = errors.New("the log is damaged")
+)
+
+// Options configure how a log is read and built.
+type Options struct {
+	// Until is the point at which the new log ends. Default: the end of the old one.
+	Until Point
+	// Salvage lets the new log begin with the undamaged records of a damaged one.
+	Salvage bool
+	// Copy makes the new log independent of the files of the old one. Otherwise it shares most segments with it, as hard
+	// links, if the file system has them.
+	Copy bool
+	// SegmentBytes is the size of new segments. Default: storage.DefaultSegmentBytes.
+	SegmentBytes int64
+	// FS, Executor and Rand are for simulations. Default: the file system, processors and random numbers of the machine.
+	FS       vfs.FS
+	Executor executor.Executor
+	Rand     *rand.Rand
+}
+
+func (o Options) withDefaults() Options {
+	o.SegmentBytes = cmp.Or(o.SegmentBytes, storage.DefaultSegmentBytes)
+	if o.FS == nil {
+		o.FS = vfs.OS{}
+	}
+	if o.Rand == nil {
+		o.Rand = rand.New(rand.NewPCG(rand.Uint64(), rand.Uint64()))
+	}
+	return o
+}
+
+// Source is the log in a directory that no process uses. Its methods must not be called concurrently.
+type Source struct {
+	// Former says to which node the log belonged.
+	core.Former
+	// First and End are the places at which the log begins and ends. With Options.Until, End is that point.
+	First, End storage.Place
+	// Newest is the largest timestamp of the records before End. It is zero if there are none.
+	Newest time.Time
+	// Damage are the damaged ranges.
+	Damage []*storage.CorruptionError
+	// Losses are the records that are lost, if Options.Salvage is set.
+	Losses
+	// Expired are partitions that lack records that they had at Options.Until, because these have expired since.
+	Expired []string
+
+	dir      string
+	o        Options
+	lock     io.Closer // nil if there is no lock file
+	state    inspect.StateItem
+	segments []segment
+	catalog  *catalog.Catalog
+	salvage  salvage
+	last     uint64 // index at which to end
+	// ends has the end of the last batch of each partition, and whole the offset from which on it has all batches.
+	ends, whole map[uint32]uint64
+}
+
+// segment is a segment of the old log.
+type segment struct {
+	path            string
+	last            storage.Place // after its last entry
+	sealed, cleaned bool
+	damaged         bool
+}
+
+// Open reads and verifies the whole log in dir, and changes nothing. dir can also be a tar archive of a log. The caller must
+// call Close.
+//
+// The error wraps vfs.ErrLocked if a process uses the directory, core.ErrState if its state is invalid, ErrIncomplete if the
+// log cannot end at Options.Until, and [fs.ErrNotExist] if there is no such directory. Damage is in the result, and is no
+// error.
+func Open(ctx context.Context, dir string, o Options) (*Source, error) {
+	s := &Source{dir: filepath.Clean(dir), o: o.withDefaults(), last: math.MaxUint64}
+	_, err := s.o.FS.List(s.dir)
+	if errors.Is(err, syscall.ENOTDIR) {
+		s.o.FS, err = openArchive(s.o.FS, s.dir)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if s.lock, err = s.o.FS.Lock(filepath.Join(s.dir, "lock"), true); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	if err = s.load(ctx); err == nil && s.o.Until != (Point{}) {
+		err = s.cut(ctx)
+	}
+	if err == nil && s.o.Salvage && len(s.Damage) > 0 {
+		s.finishSalvage()
+	}
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("read the log in %s: %w", s.dir, err), s.Close())
+	}
+	return s, nil
+}
+
+// Close lets other processes use the directory again.
+func (s *Source) Close() error {
+	if s.lock == nil {
+		return nil
+	}
+	lock := s.lock
+	s.lock = nil
+	return lock.Close()
+}
+
+// errEnd ends a walk.
+var errEnd = errors.New("end")
+
+// load reads the log up to index s.last.
+func (s *Source) load(ctx context.Context) error {
+	s.catalog = catalog.New(core.DefaultMaxPartitions, catalog.DefaultPolicy)
+	s.segments, s.Damage, s.Newest, s.ends, s.whole = nil, nil, time.Time{}, map[uint32]uint64{}, map[uint32]uint64{}
+	err := inspect.Walk(s.o.FS, s.dir, inspect.Options{}, func(item inspect.Item) error {
+		if err := s.visit(item); err != nil {
+			return err
+		}
+		return ctx.Err()
+	})
+	if errors.Is(err, errEnd) {
+		err = nil
+	}
+	return err
+}
+
+// visit adds an item of the old log.
+func (s *Source) visit(item inspect.Item) (err error) {
+	now := len(s.segments) - 1
+	switch item := item.(type) {
+	case *inspect.StateItem:
+		s.state = *item
+		s.state.Data = append([]byte(nil), item.Data...)
+		if s.Former, err = core.ReadFormer(s.state.Data); err != nil {
+			return err
+		}
+		s.begin(item.Origin)
+	case *inspect.SegmentItem:
+		switch {
+		case item.Void || item.Beyond:
+			return nil
+		case s.End.Index >= s.last:
+			return errEnd
+		case now < 0 && s.noState():
+			s.begin(item.Before)
+		}
+		s.segments = append(s.segments, segment{path: item.Path, last: item.Before, sealed: item.Sealed, cleaned: item.Cleaned})
+	case *inspect.EntryItem:
+		if item.Entry.Index > s.last {
+			return errEnd
+		}
+		return s.entry(&s.segments[now], &item.Entry)
+	case *inspect.FooterItem:
+		if seg := &s.segments[now]; item.Last.Index <= s.last {
+			s.reach(item.Last.Index, item.Last.Offset)
+			seg.last, s.End = item.Last, item.Last
+			if seg.cleaned { // no entries after it are missing
+				s.startCatalog(item.Last)
+			}
+		}
+	case *inspect.SpaceItem:
+		if item.Next.Index > s.End.Index {
+			s.reach(item.Next.Index, item.Next.Offset)
+			s.segments[now].last, s.End = item.Next, item.Next
+		}
+	case *inspect.DamageItem:
+		if !strings.HasSuffix(item.Path, ".index") { // it will be built again
+			bytes := item.To - item.From
+			if item.Index == 0 && !s.salvage.pending {
+				bytes = 0 // a footer
+			}
+			s.damaged(item.Corruption(), bytes, item.Mark.Index)
+		}
+	case *inspect.GapItem:
+		s.damaged(item.Corruption(), 0, item.Mark.Index)
+	}
+	return nil
+}
+
+// begin notes where the log begins.
+func (s *Source) begin(p storage.Place) {
+	s.First, s.End = p, p
+	s.startCatalog(p)
+}
+
+// noState reports whether the state file does not say where the log begins.
+func (s *Source) noState() bool {
+	return s.state.Missing || s.state.Copies[0] != nil && s.state.Copies[1] != nil
+}
+
+// startCatalog lets the catalog begin at a place after which no entries are missing.
+func (s *Source) startCatalog(p storage.Place) {
+	s.StartCatalog(s.catalog, p, s.state.Keep, s.First.Offset)
+	if s.o.Salvage {
+		s.startSalvage(p)
+	}
+}
+
+// damaged adds a damaged range of this many bytes. Entries up to index mark were durable.
+func (s *Source) damaged(d *storage.CorruptionError, bytes int64, mark uint64) {
+	s.Damage = append(s.Damage, d)
+	s.salvage.pending, s.salvage.bytes, s.salvage.mark = true, s.salvage.bytes+bytes, max(s.salvage.mark, mark)
+	if n := len(s.segments); n > 0 {
+		s.segments[n-1].damaged = true
+	}
+}
+
+// entry adds an entry.
+func (s *Source) entry(seg *segment, e *storage.Entry) error {
+	s.reach(e.Index-1, e.Offset)
+	s.End = after(e)
+	seg.last = s.End
+	for row, body := range e.Batches() {
+		if row.IsGap() {
+			continue
+		}
+		if h, err := batch.ParseHeader(body); err == nil && h.MaxTimestamp > s.Newest.UnixMilli() {
+			s.Newest = time.UnixMilli(h.MaxTimestamp).UTC()
+		}
+		s.has(&row)
+	}
+	if s.o.Salvage {
+		s.salvageEntry(seg, e)
+		return nil
+	}
+	if seg.cleaned || len(s.Damage) > 0 {
+		return nil
+	}
+	if err := s.catalog.Add(e, e.Offset); err != nil {
+		return fmt.Errorf("list of topics: %w", err)
+	}
+	s.catalog.Commit(e.Index)
+	return nil
+}
+
+// after returns the place after an entry.
+func after(e *storage.Entry) storage.Place {
+	return storage.Place{Index: e.Index, Term: e.Term, Offset: e.Offset + uint64(e.Span), Chain: e.Chain}
+}
+
+// check returns an error if the log cannot be that of a new cluster.
+func (s *Source) check() error {
+	salvaged := s.o.Salvage && len(s.Damage) > 0
+	switch {
+	case len(s.Damage) > 0 && !salvaged:
+		return fmt.Errorf("%s: %w: %w", s.dir, ErrDamaged, s.Damage[0])
+	case s.Peer == 0 && !salvaged:
+		return fmt.Errorf("%s: %w: no server has used it", s.dir, ErrIncomplete)
+	case s.Incomplete:
+		return fmt.Errorf("%s: %w: its node was still copying it from another node", s.dir, ErrIncomplete)
+	case s.End == s.First:
+		return fmt.Errorf("%s: %w: it has no entries", s.dir, ErrIncomplete)
+	}
+	if !s.catalog.Complete() && s.Alone && !s.state.Topics { // then all records are in partition 0; a follower may not know yet
+		s.catalog.Adopt(s.End, s.First.Offset)
+	}
+	if !s.catalog.Complete() {
+		return fmt.Errorf("%s: %w: it does not have the list of all topics", s.dir, ErrIncomplete)
+	}
+	return nil
+}

@@ -1,0 +1,31 @@
+package rebuild
+
+import "math"
+
+// Topic is a topic of a log.
+type Topic struct {
+	Name       string
+	Partitions int
+	Records    uint64 // that readers can see, or that compaction has removed among them
+}
+
+// Topics returns the topics at the end of the log, sorted by name. The error says why the log cannot be that of a new
+// cluster: it wraps ErrDamaged or ErrIncomplete.
+func (s *Source) Topics() ([]Topic, error) {
+	if err := s.check(); err != nil {
+		return nil, err
+	}
+	var topics []Topic
+	for _, t := range s.catalog.List("", math.MaxInt) {
+		topic := Topic{Name: t.Name, Partitions: len(t.Partitions)}
+		for _, n := range t.Partitions {
+			u, err := s.catalog.Usage(n)
+			if err != nil {
+				return nil, err
+			}
+			topic.Records += u.End - u.Start
+		}
+		topics = append(topics, topic)
+	}
+	return topics, nil
+}

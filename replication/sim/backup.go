@@ -1,0 +1,82 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/rebuild"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// backupPause is the time between two backups.
+const backupPause = 3 * time.Second
+
+// scheduleBackups backs up random nodes. It does not use w.rng, so that the rest of the run does not depend on it.
+func (w *world) scheduleBackups(rng *rand.Rand) {
+	w.after(backupPause, func() {
+		if n := w.nodes[rng.IntN(len(w.nodes))]; n.core != nil && !n.damaged {
+			if err := n.backup(); err != nil {
+				w.violated("node %d: backup: %v", n.id, err)
+			}
+		}
+		if !w.faultsOver {
+			w.scheduleBackups(rng)
+		}
+	})
+}
+
+// backup takes a snapshot of the node's log, and checks that a new cluster can begin with it, and that it has committed
+// entries only.
+func (n *node) backup() error {
+	if !n.core.Catalog().Complete() {
+		return nil
+	}
+	snap, err := n.log.Snapshot(core.BackupState)
+	if errors.Is(err, core.ErrState) || errors.Is(err, storage.ErrClosed) {
+		return nil // it is still copying the log, or has stopped
+	}
+	if err != nil {
+		return err
+	}
+	defer snap.Release()
+	disk := vfs.NewMem()
+	if err := disk.MkdirAll(dir); err != nil {
+		return err
+	}
+	for i, f := range snap.Files() {
+		mapped, rest, lease, err := snap.Read(i, 0, f.Size)
+		if err != nil {
+			return err
+		}
+		to, err := disk.Create(dir + "/" + f.Name)
+		if err == nil {
+			_, err = to.WriteAt(append(append([]byte(nil), mapped...), rest...), 0)
+			err = errors.Join(err, to.Close())
+		}
+		lease.Release()
+		if err != nil {
+			return err
+		}
+	}
+	src, err := rebuild.Open(context.Background(), dir, rebuild.Options{FS: disk})
+	if err != nil {
+		return err
+	}
+	defer src.Close()
+	n.stats.Backups++
+	if src.End == src.First {
+		return nil
+	}
+	if _, err := src.Topics(); err != nil {
+		return err
+	}
+	if p, known := n.places[src.End.Index]; src.End.Index > n.lastCommitted || known && p != src.End {
+		return fmt.Errorf("it ends at %+v, but only entries up to %d are committed, and the place there is %+v", src.End, n.lastCommitted, p)
+	}
+	return nil
+}

@@ -1,0 +1,200 @@
+package sim
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io/fs"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/replication/history"
+	"github.com/zue-log/zue/replication/rebuild"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/inspect"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// oldDir is where the log of a node is after it became that of a new cluster.
+const oldDir = "old"
+
+// disaster lets a new cluster begin with the log of one node. All other disks are lost.
+func (w *world) disaster() {
+	for _, n := range w.nodes {
+		if n.off = true; n.core != nil {
+			n.crash()
+		}
+	}
+	for _, i := range w.rng.Perm(len(w.nodes)) {
+		if n := w.nodes[i]; !n.damaged && n.rebuild() {
+			w.restart(n)
+			return
+		}
+	}
+	for _, n := range w.nodes { // no node has a complete log, so the operator starts them again
+		n.off = false
+		w.after(w.between(0, time.Second), n.boot)
+	}
+}
+
+// rebuild makes the node's log that of a new cluster, as "zue-server recover" does, or "restore" with any point at which the
+// log can end. The power may fail in the meantime. It returns false if the log is incomplete. Then nothing has changed.
+func (n *node) rebuild() bool {
+	n.fault = fault{}
+	n.disk.Inject(nil)
+	o := rebuild.Options{FS: n.disk, SegmentBytes: storage.MinSegmentBytes, Rand: rand.New(rand.NewPCG(n.rng.Uint64(), 3))}
+	from := dir
+	if o.Copy = n.rng.IntN(2) == 0; o.Copy {
+		from = oldDir
+		n.rename(dir, oldDir)
+		// A backup has all records that were acknowledged before it. Otherwise, it might not know how far it is compacted.
+		if n.last >= n.lastCommitted && n.rng.IntN(4) > 0 {
+			o.Until.Before = 1 + n.rng.Uint64N(uint64(len(n.records)+1))
+		}
+	}
+	for {
+		off, err := n.tryRebuild(from, o)
+		n.note("%d: new cluster from %s, until %d, power failure %t: %v", n.id, from, o.Until.Before, off, err)
+		switch {
+		case off:
+			n.disk = n.disk.Crash(n.rng)
+			o.FS = n.disk
+			if _, err := rebuild.Resume(n.disk, dir); err != nil {
+				n.violated("node %d: resume: %v", n.id, err)
+			}
+			if n.has(dir) && n.has(oldDir) {
+				return true
+			}
+		case err == nil:
+			return true
+		case !errors.Is(err, rebuild.ErrIncomplete) && !errors.Is(err, fs.ErrNotExist):
+			n.violated("node %d: new cluster: %v", n.id, err)
+		case o.Until.Before > 0:
+			o.Until.Before = 0 // the log cannot end there
+		default:
+			if o.Copy && n.has(oldDir) {
+				n.rename(oldDir, dir)
+			}
+			return false
+		}
+	}
+}
+
+// tryRebuild tries it once. It reports whether the power has failed.
+func (n *node) tryRebuild(from string, o rebuild.Options) (off bool, err error) {
+	src, err := rebuild.Open(context.Background(), from, o)
+	if err != nil {
+		return false, err
+	}
+	if n.rng.IntN(2) == 0 {
+		n.fault.countdown = 1 + n.rng.IntN(100)
+	}
+	n.disk.Inject(n.inject)
+	if o.Copy {
+		_, err = src.Install(context.Background(), dir)
+	} else {
+		_, err = src.Replace(context.Background(), oldDir)
+	}
+	off, n.fault = n.fault.powerOff, fault{}
+	n.disk.Inject(nil)
+	return off, err
+}
+
+func (n *node) has(name string) bool {
+	_, err := n.disk.List(name)
+	return err == nil
+}
+
+func (n *node) rename(from, to string) {
+	if !n.has(from) {
+		return // the node has never booted
+	}
+	if err := errors.Join(n.disk.SyncDir(from), n.disk.Rename(from, to), n.disk.SyncDir(".")); err != nil {
+		n.violated("node %d: %v", n.id, err)
+	}
+}
+
+// restart starts a cluster with the new log of node n. The model forgets all records that are not in this log. All clients
+// are new.
+func (w *world) restart(n *node) {
+	log, err := storage.Open(dir, storage.Options{FS: n.disk, ReadOnly: true, ManualCommit: true})
+	if err != nil {
+		w.violated("node %d: open the new log: %v", n.id, err)
+	}
+	end := log.FirstPlace()
+	if err := log.Close(); err != nil {
+		w.violated("node %d: %v", n.id, err)
+	}
+	old := w.checker
+	entries := n.oldEntries(end.Index)
+	w.stats.Recovered++
+	w.correctClocks()
+	w.stats.LostEntries += max(0, int(old.lastCommitted)-int(end.Index))
+	w.checker = newChecker()
+	w.sent, w.created, w.topics.dropping = old.sent, old.created, old.topics.dropping
+	for _, p := range old.partitions {
+		w.known(p.number).trimmed = math.MaxUint64 // the expired records were checked before
+	}
+	for i := range entries {
+		if err := w.addEntry(&entries[i]); err != nil {
+			w.violated("node %d: entry %d of the old log: %v", n.id, entries[i].Index, err)
+		}
+	}
+	if uint64(len(w.records)) != end.Offset {
+		w.violated("node %d: the new log begins at offset %d, after %d records", n.id, end.Offset, len(w.records))
+	}
+	w.lastCommitted, w.places[end.Index] = end.Index, end
+	for i, p := range old.partitions {
+		now := w.partitions[i]
+		_, now.expired, _ = old.topics.catalog.Policy(p.number)
+		now.trimmed, now.dropping = p.trimmed, p.dropping || !slices.Contains(w.live, now) // the new log may not have it yet
+		// The node may have copied segments that others had compacted because of later entries, which are lost.
+		now.compacted, now.tombstones = now.compacted || p.compacted, min(now.tombstones, p.tombstones)
+		now.lost = p.latest
+	}
+	for _, p := range w.partitions {
+		if len(p.records) > 0 {
+			names := make([]string, len(p.records))
+			for i, r := range p.records {
+				names[i] = r.name
+			}
+			p.operations = []*history.Operation{{Client: -1, Kind: history.Append, Values: names, Called: w.now - 1, Returned: w.now}}
+		}
+	}
+	for _, c := range w.clients {
+		c.gone, c.waiting = true, false
+		c.requestID++
+	}
+	w.plan.founders, w.plan.quorum, w.plan.static = 1, 0, false
+	for _, x := range w.nodes {
+		x.durableState, x.off, x.joins = durableState{truncatedFrom: 1}, false, true
+		if x != n {
+			x.disk = vfs.NewMem()
+		}
+		w.after(w.between(0, 2*time.Second), x.boot)
+	}
+	w.startClients()
+}
+
+// oldEntries returns all entries of the node's old log up to index last. Entries that the node has cleaned come from the model.
+func (n *node) oldEntries(last uint64) []storage.Entry {
+	var own []storage.Entry // entries that were not committed
+	err := inspect.Walk(n.disk, oldDir, inspect.Options{}, func(item inspect.Item) error {
+		if e, ok := item.(*inspect.EntryItem); ok && e.Entry.Index <= last && n.places[e.Entry.Index].Chain != e.Entry.Chain {
+			entry := e.Entry
+			entry.Body = bytes.Clone(entry.Body)
+			own = append(own, entry)
+		}
+		return nil
+	})
+	if err != nil {
+		n.violated("node %d: %v", n.id, err)
+	}
+	if len(own) > 0 {
+		last = own[0].Index - 1
+	}
+	committed := slices.DeleteFunc(slices.Clone(n.entries), func(e storage.Entry) bool { return e.Index > last })
+	return append(committed, own...)
+}
