@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage/batch"
@@ -30,7 +31,8 @@ type Client struct {
 	Partition
 	log Log
 
-	addresses atomic.Pointer[[]string] // never empty; learnCluster may replace the list once
+	given     []string                 // addresses passed to Dial
+	addresses atomic.Pointer[[]string] // the given ones, and the addresses of the cluster's other nodes
 	opts      Options
 	main      *link // for requests that any server answers
 	lead      *link // for requests that only the leader answers
@@ -67,6 +69,7 @@ func Dial(ctx context.Context, addresses []string, opts Options) (*Client, error
 	c.Partition.client, c.Partition.topic = c, "default"
 	c.log.all.client, c.log.all.number = c, wire.WholeLog
 	addresses = slices.Clone(addresses)
+	c.given = addresses
 	c.addresses.Store(&addresses)
 	c.closed, c.cancel = context.WithCancel(context.Background())
 	c.main = c.newLink()
@@ -267,16 +270,18 @@ func (c *Client) worthRetrying(err error) bool {
 type Status struct {
 	wire.Status
 
-	// Address is the server's address. JSON is its complete response, which may have more fields than Status.
-	Address string `json:"-"`
-	JSON    []byte `json:"-"`
+	// Received is the time at which the status arrived. Address is the server's address. JSON is its complete response, which
+	// may have more fields than Status.
+	Received time.Time `json:"-"`
+	Address  string    `json:"-"`
+	JSON     []byte    `json:"-"`
 }
 
 // Status returns the status of the server to which the client is connected, and the cluster's as this node sees it. All
 // errors are [*OpError]s.
 func (c *Client) Status(ctx context.Context) (Status, error) {
 	st, err := do(ctx, c.main, statusRequest(), parseStatus)
-	st.Address = c.Address()
+	st.Address, st.Received = c.Address(), time.Now()
 	return st, err
 }
 

@@ -31,7 +31,7 @@ func (c *Client) Chain(ctx context.Context, offset uint64) (Place, error) {
 	})
 }
 
-// Transfer asks the leader to transfer leadership to a node, by its number in cluster.conf. 0 selects the node with the
+// Transfer asks the leader to transfer leadership to a node, by its number. 0 selects the node with the
 // longest log. It returns the number of the new leader as soon as the transfer has started. The transfer may still
 // fail; [Client.Status] returns the current leader. Appends wait in the meantime, and are sent to the new leader.
 //
@@ -45,22 +45,28 @@ func (c *Client) Transfer(ctx context.Context, node uint16) (uint16, error) {
 	})
 }
 
-// Remove asks the leader to remove a node permanently from the cluster, by its number. It returns as soon as the
-// removal has started; [Client.Status] shows when it is complete. If the client loses the connection, it retries, and
-// may then find that the node is no longer a member.
+// Remove asks the leader to remove nodes permanently from the cluster, by their numbers, all in one step. It returns as
+// soon as the removal has started; [Client.Status] shows when it is complete. If the client loses the connection, it
+// retries, and may then find that the nodes are no longer members.
 //
-// All errors are [*OpError]s. If the node is not a member, or too few nodes would be left, the cause is a *wire.Error
-// of code [wire.CodeChangeRefused].
-func (c *Client) Remove(ctx context.Context, node uint16) error {
-	r := &request{subject: subject{op: OpRemove}, want: wire.TypeRemoveResponse, size: smallRequest, encode: infallible(wire.RemoveRequest{Node: node})}
+// All errors are [*OpError]s. If a node is not in the cluster, or too few nodes would be left, the cause is a
+// *wire.Error of code [wire.CodeChangeRefused].
+func (c *Client) Remove(ctx context.Context, nodes ...uint16) error {
+	r := &request{subject: subject{op: OpRemove}, want: wire.TypeRemoveResponse, size: smallRequest, encode: infallible(wire.RemoveRequest{Nodes: nodes})}
 	_, err := do(ctx, c.lead, r, wire.ParseRemoveResponse)
 	return err
 }
 
-// Allow asks the leader to let a new node join the cluster, by its number. The next leader does not know about it:
-// after a change of leader, call Allow again. All errors are [*OpError]s.
-func (c *Client) Allow(ctx context.Context, node uint16) error {
-	r := &request{subject: subject{op: OpAllow}, want: wire.TypeAllowResponse, size: smallRequest, encode: infallible(wire.AllowRequest{Node: node})}
-	_, err := do(ctx, c.lead, r, wire.ParseAllowResponse)
+// AddNode asks the leader of a cluster, or a single server, to let a new node join, or changes the address of a node.
+// address is the host:port at which clients and other nodes reach it. [Client.Status] shows when the node has joined.
+// If the leader fails soon after AddNode has returned, the change can be lost: then call AddNode again.
+//
+// All errors are [*OpError]s. If the node cannot join, the cause is a *wire.Error of code [wire.CodeChangeRefused].
+func (c *Client) AddNode(ctx context.Context, node uint16, address string) error {
+	r := &request{
+		subject: subject{op: OpAddNode}, want: wire.TypeAddNodeResponse, size: smallRequest,
+		encode: infallible(wire.AddNodeRequest{Node: node, Address: address, Leader: c.LeaderAddress()}),
+	}
+	_, err := do(ctx, c.lead, r, wire.ParseAddNodeResponse)
 	return err
 }

@@ -314,7 +314,7 @@ func TestClusterRequests(t *testing.T) {
 	require.ErrorContains(t, err, "transfer leadership via "+cluster.Addresses()[0]+": change_refused: node 9")
 	require.NotErrorIs(t, err, ErrNotApplied, "only appends have an outcome")
 	require.NoError(t, c.Remove(ctx, 3))
-	require.NoError(t, c.Allow(ctx, 4))
+	require.NoError(t, c.AddNode(ctx, 4, "127.0.0.1:1"))
 
 	at, err := c.Chain(ctx, 5)
 	require.NoError(t, err)

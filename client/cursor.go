@@ -2,6 +2,7 @@ package client
 
 import (
 	"fmt"
+	"math"
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage"
@@ -11,6 +12,7 @@ import (
 // cursor decodes and verifies fetched records, from an offset on. The offsets of the whole log are global.
 type cursor struct {
 	entries *storage.EntryReader // nil for [wire.FormatBatches]
+	gaps    bool                 // entries come from a cleaned segment, so records may be missing
 	rest    []byte               // unread batches of the current entry, or of the whole response if it has no entries
 	table   batch.Table          // of the current entry, or nil
 	row     int                  // the row of the first batch in rest
@@ -22,22 +24,26 @@ type cursor struct {
 	dense     bool   // the current batch has a record at each of its offsets
 	end       uint64 // offset after the current batch
 	offset    uint64 // the lowest valid offset of the next record
+	limit     uint64 // end before this offset
+	last      uint64 // end offset of the partition
 	partition uint32 // partition of the current batch, if the whole log was fetched
 	shift     uint64 // difference between offsets in this partition and global offsets, modulo 2^64
 	err       error
 }
 
-func newCursor(raw storage.RawEntries, offset uint64) *cursor {
-	if wire.Format(raw.Format) == wire.FormatBatches {
-		return &cursor{rest: raw.Bytes, offset: offset}
+func newCursor(f *Fetched) *cursor {
+	c := &cursor{offset: f.Offset, limit: math.MaxUint64, last: f.End, gaps: wire.Format(f.Raw.Format) == wire.FormatCleaned}
+	if wire.Format(f.Raw.Format) == wire.FormatBatches {
+		c.rest = f.Raw.Bytes
+	} else {
+		c.entries, c.err = storage.NewEntryReader(f.Raw)
 	}
-	entries, err := storage.NewEntryReader(raw)
-	return &cursor{entries: entries, err: err, offset: offset}
+	return c
 }
 
 // next decodes the next record. It returns false after the last one. An error is final.
 func (c *cursor) next(rec *Record) (bool, error) {
-	for c.err == nil {
+	for c.err == nil && c.offset < c.limit {
 		if !c.inBatch {
 			ok, err := c.open()
 			if c.err = err; !ok || err != nil {
@@ -54,6 +60,8 @@ func (c *cursor) next(rec *Record) (bool, error) {
 			c.inBatch, c.offset = false, c.end
 		case rec.Offset < c.offset:
 			// The batch starts before the requested offset.
+		case rec.Offset >= c.limit:
+			c.offset = c.limit
 		case c.dense && rec.Offset != c.offset:
 			c.err = fmt.Errorf("%w: expected the record at offset %d, but got offset %d", ErrCorrupt, c.offset, rec.Offset)
 		default:
@@ -75,7 +83,7 @@ func (c *cursor) open() (bool, error) {
 			r := c.table.Row(c.row)
 			body, first := c.rest[:r.Length], c.first
 			c.row, c.rest, c.first = c.row+1, c.rest[r.Length:], first+uint64(r.Count)
-			if c.first > c.offset {
+			if c.first > c.offset && !r.IsGap() {
 				c.partition, c.shift = r.Partition, r.Offset-first
 				records, err := batch.Open(body, first, storage.MaxBodyBytes)
 				return true, c.enter(records, err, first, r.Count)
@@ -102,7 +110,7 @@ func (c *cursor) open() (bool, error) {
 			records, err := batch.Open(e.Body, e.Offset, storage.MaxBodyBytes)
 			return true, c.enter(records, err, e.Offset, e.Span)
 		}
-		if c.table, err = batch.ParseTable(e.Body); err != nil {
+		if c.table, err = batch.ParseCleaned(e.Body); err != nil {
 			return false, fmt.Errorf("%w: records %d to %d: %w", ErrCorrupt, e.Offset, e.Offset+uint64(e.Span)-1, err)
 		}
 		c.row, c.rest, c.first = 0, e.Body[len(c.table):], e.Offset
@@ -111,7 +119,7 @@ func (c *cursor) open() (bool, error) {
 
 // checkRange returns an error unless the next record is among those from first to before end.
 func (c *cursor) checkRange(first, end uint64) error {
-	if c.offset < first || c.offset >= end {
+	if c.offset < first && !c.gaps || c.offset >= end {
 		return fmt.Errorf("%w: expected offset %d, but got records %d to %d", ErrCorrupt, c.offset, first, end-1)
 	}
 	return nil
@@ -125,6 +133,9 @@ func (c *cursor) enter(records batch.Reader, err error, first uint64, count uint
 	h := records.Header()
 	if int64(h.LastOffsetDelta)+1 != int64(count) {
 		return fmt.Errorf("%w: records %d to %d are in a batch of %d", ErrCorrupt, first, first+uint64(count)-1, int64(h.LastOffsetDelta)+1)
+	}
+	if c.gaps {
+		c.offset = max(c.offset, first)
 	}
 	c.records, c.end = records, first+uint64(count)
 	c.inBatch, c.dense, c.started = true, int64(h.Count) == int64(count), true
@@ -141,16 +152,13 @@ func (c *cursor) openFramed() (bool, error) {
 	case err != nil:
 	case batch.Checksum(b.Body) != b.Checksum:
 		err = fmt.Errorf("the batch at offset %d has a wrong checksum", b.Offset)
-	case c.started && b.Offset != c.offset:
-		err = fmt.Errorf("expected a batch at offset %d, but got one at offset %d", c.offset, b.Offset)
+	case b.end <= c.offset, c.started && b.Offset < c.offset, b.end > c.last:
+		err = fmt.Errorf("expected records from offset %d to before %d, but got %d to %d", c.offset, c.last, b.Offset, b.end-1)
 	}
 	if err != nil {
 		return false, fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
-	if err := c.checkRange(b.Offset, b.end); err != nil {
-		return false, err
-	}
-	c.rest = rest
+	c.rest, c.offset = rest, max(c.offset, b.Offset) // the records in between were removed
 	records, err := batch.Open(b.Body, b.Offset, storage.MaxBodyBytes)
 	return true, c.enter(records, err, b.Offset, uint32(b.end-b.Offset))
 }

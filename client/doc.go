@@ -31,6 +31,9 @@
 // to several partitions, all or nothing. [Client.Log] returns the whole log, with the records of all topics in the
 // order in which they were committed.
 //
+// [Client.AlterTopics] changes how long records are kept, and [Partition.Trim] removes the first records of a
+// partition. A tail that has not read records in time goes on after them: see [TailOptions.Skipped].
+//
 // # Clusters
 //
 // Give the client the address of any node, or of several, in case one is down at the start. If you give only one
@@ -42,7 +45,7 @@
 // A follower may get a record a little later than the leader. If the follower lacks a record that this client has
 // appended, or that is below an offset returned by [Partition.Barrier], the client reads it from the leader.
 //
-// [Client.Status] describes the cluster, [Client.Transfer], [Client.Remove] and [Client.Allow] change it, and
+// [Client.Status] describes the cluster, [Client.Transfer], [Client.Remove] and [Client.AddNode] change it, and
 // [Client.Chain] compares the logs of its nodes.
 //
 // # Retries

@@ -67,8 +67,8 @@ const (
 	OpTransfer Op = "transfer leadership"
 	// OpRemove removes a node from the cluster.
 	OpRemove Op = "remove node"
-	// OpAllow allows a node to join the cluster.
-	OpAllow Op = "allow node"
+	// OpAddNode adds a node to the cluster, or changes its address.
+	OpAddNode Op = "add node"
 	// OpTopics looks up topics.
 	OpTopics Op = "get topics"
 	// OpCreateTopics creates topics.
@@ -77,6 +77,12 @@ const (
 	OpDeleteTopics Op = "delete topic"
 	// OpSetPartitions sets the number of partitions of a topic.
 	OpSetPartitions Op = "add partitions to topic"
+	// OpAlterTopics changes settings of topics.
+	OpAlterTopics Op = "change topic"
+	// OpBackup reads the files of a log.
+	OpBackup Op = "back up"
+	// OpTrim removes the records of a partition before an offset.
+	OpTrim Op = "remove records before"
 )
 
 // OpError is the error of all requests. It unwraps to its cause; for appends also to [ErrNotApplied] or
@@ -86,7 +92,7 @@ type OpError struct {
 	Op Op
 	// Address is the server's address.
 	Address string
-	// Offset is the requested offset, for OpRead, OpFetch and OpChain only.
+	// Offset is the requested offset, for OpRead, OpFetch, OpChain and OpTrim only.
 	Offset uint64
 	// Partition is the partition that the request concerns, such as "orders/2". It is "" for partition 0 of the topic
 	// "default", and for requests that do not concern a single partition.
@@ -104,7 +110,7 @@ type OpError struct {
 type subject struct {
 	op        Op
 	partition *Partition // nil: the request concerns no partition, or several
-	offset    uint64     // for OpRead, OpFetch and OpChain
+	offset    uint64     // for OpRead, OpFetch, OpChain and OpTrim
 }
 
 // newOpError returns the error of a request. outcome is used for appends only.
@@ -126,7 +132,8 @@ func newOpError(s subject, address string, outcome, err error) *OpError {
 // Error returns the operation, the server's address, the outcome and the cause.
 func (e *OpError) Error() string {
 	text := string(e.Op)
-	if e.Op == OpRead || e.Op == OpFetch || e.Op == OpChain {
+	switch e.Op {
+	case OpRead, OpFetch, OpChain, OpTrim:
 		text += fmt.Sprintf(" offset %d", e.Offset)
 	}
 	if e.Partition != "" {
@@ -145,7 +152,7 @@ func preposition(op Op) string {
 	switch op {
 	case OpDial, OpAppend:
 		return " to "
-	case OpTransfer, OpRemove, OpAllow, OpCreateTopics, OpDeleteTopics, OpSetPartitions:
+	case OpTransfer, OpRemove, OpAddNode, OpCreateTopics, OpDeleteTopics, OpSetPartitions, OpAlterTopics, OpTrim:
 		return " via "
 	}
 	return " from "

@@ -22,6 +22,8 @@ const (
 	// learnDelay is the time after connecting at which a client asks the server about its cluster. Short-lived clients
 	// never ask.
 	learnDelay = 250 * time.Millisecond
+	// learnInterval is the mean time between two such questions. Nodes can be added while a client is connected.
+	learnInterval = 10 * time.Second
 )
 
 // nextCheck returns the time until the next check of a connection that has been silent for silentFor. The longer the
@@ -30,28 +32,39 @@ func nextCheck(silentFor time.Duration) time.Duration {
 	return min(max(checkInterval, silentFor/8), silence)
 }
 
-// learnCluster asks the server of a new connection about its cluster. If the client was given only one address, it also
-// learns the addresses of the other nodes.
+// followCluster asks the server of a connection about its cluster: soon after connecting, and, if again is set,
+// regularly until the connection is lost.
+func (c *Client) followCluster(cn *conn, again bool) {
+	learn := func() { c.learnCluster(cn) }
+	var next func()
+	next = func() {
+		if cn.usable() && c.spawn(learn) && again {
+			time.AfterFunc(learnInterval/2+rand.N(learnInterval), next)
+		}
+	}
+	time.AfterFunc(learnDelay, next)
+}
+
+// learnCluster asks the server of a connection about its cluster, and learns the addresses of the other nodes.
 func (c *Client) learnCluster(cn *conn) {
 	st, err := roundTrip(c.closed, cn, statusRequest(), parseStatus)
 	if err != nil || st.Cluster == nil {
 		return // a server without a cluster, or the connection was lost
 	}
 	cn.cluster.Store(st.Cluster)
-	given := c.addresses.Load()
-	if len(*given) > 1 || c.opts.NoRetry {
+	if c.opts.NoRetry {
 		return
 	}
-	all := slices.Clone(*given)
+	all := slices.Clone(c.given)
 	for _, n := range st.Cluster.Nodes {
 		if n.Node == st.Cluster.Node {
 			n.Address = cn.address
 		}
-		if !slices.Contains(all, n.Address) {
+		if n.Address != "" && !slices.Contains(all, n.Address) {
 			all = append(all, n.Address)
 		}
 	}
-	c.addresses.CompareAndSwap(given, &all)
+	c.addresses.Store(&all)
 }
 
 // findNewLeader asks another node which node leads. If there is a new leader, it closes the connection to the old one.

@@ -2,8 +2,10 @@ package client
 
 import (
 	"context"
+	"net"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -51,6 +53,35 @@ func TestOneAddress(t *testing.T) {
 	_, err = c.Append(ctx, nil, nil)
 	require.NoError(t, err)
 	require.Equal(t, m.Addresses()[2], c.LeaderAddress())
+}
+
+// A client learns the addresses of nodes that are added while it is connected, and forgets the addresses of removed ones.
+func TestClientFollowsTheNodes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var nodes atomic.Pointer[[]wire.NodeStatus]
+		s := wiretest.StartPiped(t, wiretest.Options{Cluster: func() *wire.ClusterStatus {
+			return &wire.ClusterStatus{Node: 1, Nodes: *nodes.Load()}
+		}})
+		nodes.Store(&[]wire.NodeStatus{{Node: 1}}) // a single server does not know its address
+		c, err := Dial(t.Context(), []string{"first"}, Options{Dial: func(context.Context, string) (net.Conn, error) {
+			client, server := net.Pipe()
+			s.Serve(server)
+			return client, nil
+		}})
+		require.NoError(t, err)
+		defer c.Close()
+		for _, others := range [][]string{nil, {"second", "third"}, {"third"}} {
+			all := []wire.NodeStatus{{Node: 1, Address: "its own"}}
+			for i, address := range others {
+				all = append(all, wire.NodeStatus{Node: uint16(2 + i), Address: address})
+			}
+			nodes.Store(&all)
+			<-time.After(2 * learnInterval)
+			synctest.Wait()
+			require.Equal(t, append([]string{"first"}, others...), *c.addresses.Load())
+			require.Equal(t, "first", c.Address())
+		}
+	})
 }
 
 // If the leader has not responded for a while, and another node leads, the client closes the connection.

@@ -30,14 +30,17 @@ type Fetched struct {
 	Offset uint64 // the requested offset
 	First  uint64 // the first offset of the partition
 	End    uint64 // the end offset of the partition
-	// Raw has the records as the server sent them, and is empty at the end of the partition. If Raw.Format is
+	// Raw has the records as the server sent them, and is empty if there are none up to End. If Raw.Format is
 	// [wire.FormatBatches], Raw.Bytes has Kafka record batches. Otherwise it has entries of the log. The first batch or
-	// entry may start before Offset.
+	// entry may start before Offset. Records that compaction has removed are missing.
 	Raw storage.RawEntries
 }
 
-// Next returns the offset after the fetched records. Fetch from there to continue.
+// Next returns the offset after the fetched records, or End if there are none. Fetch from there to continue.
 func (f *Fetched) Next() uint64 {
+	if len(f.Raw.Bytes) == 0 {
+		return max(f.Offset, f.End)
+	}
 	if wire.Format(f.Raw.Format) != wire.FormatBatches {
 		return f.Raw.EndOffset(f.Offset)
 	}
@@ -53,12 +56,12 @@ func (f *Fetched) Next() uint64 {
 	return next
 }
 
-// Records returns the records from Offset on. It verifies all checksums, and that no offset is missing. After an error
+// Records returns the records from Offset on. It verifies all checksums, and the order of the records. After an error
 // there are no further records. The error wraps [ErrCorrupt], or [storage.ErrVersion] if Raw has an unknown format.
 // Unless they were compressed, the records are slices of Raw.
 func (f *Fetched) Records() iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
-		cur := newCursor(f.Raw, f.Offset)
+		cur := newCursor(f)
 		var rec Record
 		for {
 			ok, err := cur.next(&rec)
@@ -77,8 +80,8 @@ func (f *Fetched) Records() iter.Seq2[Record, error] {
 // stores them. With [FetchOptions.Wait], it uses its own connection, so that it delays no other request. If the
 // client's server is a lagging follower, the client may fetch from the leader, as described for [Partition.Read].
 //
-// All errors are [*OpError]s. If the partition neither has the offset nor ends there, the cause is a *wire.Error of
-// code [wire.CodeInvalidOffset].
+// All errors are [*OpError]s. If the offset is beyond the end of the partition, or before its first record, the cause
+// is a *wire.Error of code [wire.CodeInvalidOffset]. [Topic.Usage] returns the first offsets.
 func (p *Partition) Fetch(ctx context.Context, offset uint64, o FetchOptions) (*Fetched, error) {
 	f, err := p.fetchHere(ctx, offset, o)
 	if err != nil && p.mayLag(err, offset) {

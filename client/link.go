@@ -20,7 +20,7 @@ type link struct {
 
 	mu     sync.Mutex
 	conn   *conn     // the last connection, which may be lost; nil if there was none
-	next   int       // index of the next address to try
+	next   int       // index of the next address to try, modulo their number, which can change
 	leader string    // address to try before that; "" if there is none
 	since  time.Time // time of the first failure since the last connection; zero: no failure
 }
@@ -49,6 +49,9 @@ func (l *link) current() *conn {
 func (l *link) address() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if l.conn != nil {
+		return l.conn.address
+	}
 	return l.targets()[0].address
 }
 
@@ -230,7 +233,7 @@ func (l *link) dial(ctx context.Context, target int, address string) dialResult 
 		err = ErrClosed
 	}
 	if err == nil {
-		time.AfterFunc(learnDelay, func() { l.client.spawn(func() { l.client.learnCluster(c) }) })
+		l.client.followCluster(c, l == l.client.main)
 	}
 	return dialResult{target: target, conn: c, err: err}
 }
@@ -303,7 +306,7 @@ func (l *link) leave(c *conn, err error) (soon bool) {
 		l.next, l.leader = i, ""
 		return true
 	}
-	if c.address == addresses[l.next] {
+	if c.address == addresses[l.next%len(addresses)] {
 		l.advance() // if the leader cannot be reached, do not return to this server at once
 	}
 	l.leader = leader

@@ -113,8 +113,9 @@ func parseOffset(payload []byte) (uint64, error) {
 // lacks a record which was appended through this Partition, or which is below an offset that [Partition.Barrier] has
 // returned, the client reads it from the leader.
 //
-// All errors are [*OpError]s. If the partition does not have the offset, the cause is a *wire.Error of code
-// [wire.CodeInvalidOffset].
+// All errors are [*OpError]s. If the offset is beyond the end of the partition, or before its first record, the cause
+// is a *wire.Error of code [wire.CodeInvalidOffset]. If compaction has removed the record, the code is
+// [wire.CodeRecordNotFound].
 func (p *Partition) Read(ctx context.Context, offset uint64) (Record, error) {
 	r := &request{subject: subject{op: OpRead, partition: p, offset: offset}, want: wire.TypeReadResponse, size: smallRequest}
 	if r.encode = infallible(wire.ReadRequest{Offset: offset}); p.number != 0 {
@@ -164,6 +165,20 @@ func (p *Partition) OffsetForTime(ctx context.Context, t time.Time) (uint64, err
 	return ask(ctx, p.client.main, r, func(payload []byte) (uint64, error) {
 		m, err := wire.ParseOffsetForTimeResponse(payload)
 		return m.Offset, err
+	})
+}
+
+// Trim removes the records before an offset, which must be at most the end offset. It returns the first offset that the
+// partition has then. That is above the given one if the records after it had been removed already. All errors are
+// [*OpError]s; after an error, the records may be removed nevertheless.
+func (p *Partition) Trim(ctx context.Context, before uint64) (first uint64, err error) {
+	r := &request{
+		subject: subject{op: OpTrim, partition: p, offset: before}, want: wire.TypeTrimResponse, size: smallRequest,
+		encode: infallible(wire.TrimRequest{Partition: p.number, Before: before}),
+	}
+	return do(ctx, p.client.lead, r, func(payload []byte) (uint64, error) {
+		m, err := wire.ParseTrimResponse(payload)
+		return m.First, err
 	})
 }
 

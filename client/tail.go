@@ -2,6 +2,8 @@ package client
 
 import (
 	"context"
+	"math"
+	"slices"
 	"time"
 )
 
@@ -15,13 +17,24 @@ type TailOptions struct {
 	// Wait is how long one request waits at the end of the log; 0 means 10 s. It is limited to half of
 	// Options.StallTimeout.
 	Wait time.Duration
+	// To has the offset for each partition at which the tail ends, such as the current end offset: [Topic.Barrier].
+	// When all records before these offsets were read, Next returns false, and Err nil. nil: the tail waits for new
+	// records.
+	To []uint64
+	// Skipped is called when records were removed before the tail has read them: those from offset first to before
+	// next. The tail continues with next. Next calls Skipped; it must not call methods of the tail. nil: no call.
+	Skipped func(p *Partition, first, next uint64)
+	// Waiting is called before Next waits for the server, because all fetched records were read. A program can flush
+	// its output then. An error ends the tail. Next calls Waiting; it must not call methods of the tail. nil: no call.
+	Waiting func() error
 }
 
 const defaultTailWait = 10 * time.Second
 
 // Tail reads records from an offset on, and waits at the end for new ones. It has its own connection, reconnects when
 // that is lost, and fetches the next records while the current ones are read. It verifies checksums, and returns each
-// record exactly once. The records of a partition are in order.
+// record exactly once. The records of a partition are in order. Offsets are missing if compaction has removed their
+// records.
 //
 // [Partition.Tail] reads one partition, [Topic.Tail] all partitions of a topic, and [Log.Tail] all topics.
 //
@@ -30,6 +43,10 @@ type Tail struct {
 	client *Client
 	link   *link
 	fetch  FetchOptions
+	// skipped and waiting are the functions of TailOptions, or do nothing. bounded reports that TailOptions.To is set.
+	skipped func(p *Partition, first, next uint64)
+	waiting func() error
+	bounded bool
 
 	topic     *Topic     // nil unless the tail reads all partitions of a topic
 	positions []position // one for each partition, in the order of the topic; Log.Tail has one for the whole log
@@ -58,12 +75,14 @@ type Tail struct {
 type position struct {
 	partition *Partition
 	from      uint64 // the offset of the next fetch
+	to        uint64 // end before this offset
 	atStart   bool   // start with the first record, whatever its offset is
 }
 
 // fetchedPartition has records of one partition.
 type fetchedPartition struct {
 	partition *Partition
+	to        uint64 // ignore records from this offset on
 	*Fetched
 }
 
@@ -84,7 +103,19 @@ func (p *Partition) Tail(offset uint64, o TailOptions) *Tail {
 func (c *Client) tail(o TailOptions, positions ...position) *Tail {
 	t := &Tail{
 		client: c, link: c.borrow(), positions: positions,
-		fetch: FetchOptions{MaxBytes: o.MaxBytes, MinBytes: o.MinBytes, Wait: orDefault(max(o.Wait, 0), defaultTailWait)},
+		fetch:   FetchOptions{MaxBytes: o.MaxBytes, MinBytes: o.MinBytes, Wait: orDefault(max(o.Wait, 0), defaultTailWait)},
+		bounded: o.To != nil, skipped: o.Skipped, waiting: o.Waiting,
+	}
+	if t.waiting == nil {
+		t.waiting = func() error { return nil }
+	}
+	if t.skipped == nil {
+		t.skipped = func(*Partition, uint64, uint64) {}
+	}
+	for i := range positions {
+		if positions[i].to = math.MaxUint64; i < len(o.To) {
+			positions[i].to = o.To[i]
+		}
 	}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	return t
@@ -94,8 +125,9 @@ func (c *Client) tail(o TailOptions, positions ...position) *Tail {
 //
 //   - when the context ends: call Next again to continue
 //   - when the tail or its client is closed
-//   - after an error: a partition does not have the offset, a record is damaged, or the topic was deleted, which is
-//     [ErrUnknownTopic]
+//   - at the offsets of [TailOptions.To]
+//   - after an error: an offset is beyond the end of its partition, a record is damaged, or the topic was deleted, which
+//     is [ErrUnknownTopic]
 //
 // [Tail.Err] returns the reason. Next reconnects silently when the connection is lost, unless Options.NoRetry is set.
 func (t *Tail) Next(ctx context.Context) bool {
@@ -114,18 +146,24 @@ func (t *Tail) Next(ctx context.Context) bool {
 		case t.err != nil:
 		case len(t.fetched) > 0:
 			f := &t.fetched[0]
-			t.cur, t.of, t.end = newCursor(f.Raw, f.Offset), f.partition, f.End
+			t.cur, t.of, t.end = newCursor(f.Fetched), f.partition, f.End
+			t.cur.limit = f.to
 			t.fetched = t.fetched[1:]
 			if t.names != nil {
 				t.names.fresh = false
 			}
 		case t.ctx.Err() != nil:
 			t.fail(ctx, ErrClosed)
-		case !t.refill(ctx):
+		case t.ended(), !t.refill(ctx):
 			return false
 		}
 	}
 	return false
+}
+
+// ended reports whether all records before [TailOptions.To] were fetched.
+func (t *Tail) ended() bool {
+	return !slices.ContainsFunc(t.positions, func(p position) bool { return p.from < p.to })
 }
 
 // Record returns the current record, with its offset in its partition. Its slices stay valid, but each one keeps a
@@ -147,8 +185,9 @@ func (t *Tail) GlobalOffset() uint64 {
 // lags. For [Log.Tail], it is a global offset.
 func (t *Tail) End() uint64 { return t.end }
 
-// Err returns why Next returned false: the context's error, [ErrClosed], an [*OpError], or an error that wraps
-// [ErrCorrupt]. It returns nil after Next has returned true.
+// Err returns why Next returned false: the context's error, [ErrClosed], an [*OpError], an error that wraps
+// [ErrCorrupt], or the error of [TailOptions.Waiting]. It returns nil after Next has returned true, and at the offsets
+// of [TailOptions.To].
 func (t *Tail) Err() error {
 	if t.err != nil {
 		return t.err

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"math"
 	"time"
 
 	"github.com/zue-log/zue/net/wire"
@@ -25,6 +26,9 @@ type fetchAnswer struct {
 
 // refill waits for the next response. If it returns false, it has set err or ctxErr.
 func (t *Tail) refill(ctx context.Context) bool {
+	if t.err = t.waiting(); t.err != nil {
+		return false
+	}
 	// Close also ends the waits for a connection and for a retry.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -72,15 +76,16 @@ func (p *position) subject() subject {
 
 // request sends a fetch.
 func (t *Tail) request(ctx context.Context, c *conn) error {
-	if t.topic != nil {
+	if t.topic != nil && !t.bounded {
 		for _, p := range t.topic.current(tailRefresh)[len(t.positions):] { // partitions that were added
-			t.positions = append(t.positions, position{partition: p, atStart: true})
+			t.positions = append(t.positions, position{partition: p, to: math.MaxUint64, atStart: true})
 		}
 	}
-	partitions := make([]wire.FetchPartition, len(t.positions))
-	for i := range partitions {
-		p := t.position(i)
-		partitions[i] = wire.FetchPartition{Partition: p.partition.number, Offset: p.from}
+	partitions := make([]wire.FetchPartition, 0, len(t.positions))
+	for i := range t.positions {
+		if p := t.position(i); p.from < p.to {
+			partitions = append(partitions, wire.FetchPartition{Partition: p.partition.number, Offset: p.from})
+		}
 	}
 	answer := make(chan fetchAnswer, 1)
 	w := &waiting[wire.FetchResponse]{parseFetches, func(r wire.FetchResponse, err error) { answer <- fetchAnswer{r, err} }}
@@ -114,14 +119,17 @@ func (t *Tail) take(ctx context.Context, fetch *pendingFetch, response []wire.Fe
 		}
 		p := t.position(at)
 		if f.Error != nil {
-			if !p.atStart || f.Error.Code != wire.CodeInvalidOffset || f.First <= p.from {
+			if f.Error.Code != wire.CodeInvalidOffset || f.First <= p.from {
 				return t.recover(ctx, fetch.conn, p, newOpError(p.subject(), fetch.conn.address, nil, f.Error))
 			}
-			p.from, empty = f.First, false // retention has removed the records before
+			if !p.atStart { // the tail should have read these records, but they were removed
+				t.skipped(p.partition, p.from, min(f.First, p.to))
+			}
+			p.from, empty = f.First, false
 			continue
 		}
 		got := newFetched(p.from, f)
-		t.fetched = append(t.fetched, fetchedPartition{p.partition, got})
+		t.fetched = append(t.fetched, fetchedPartition{p.partition, p.to, got})
 		p.from, p.atStart = got.Next(), p.atStart && len(f.Data) == 0
 		p.partition.learnEnd(f.End)
 		empty = empty && len(f.Data) == 0
@@ -139,7 +147,7 @@ func (t *Tail) take(ctx context.Context, fetch *pendingFetch, response []wire.Fe
 	} else {
 		t.emptySince = time.Time{}
 	}
-	if c := t.link.current(); c != nil {
+	if c := t.link.current(); c != nil && !t.ended() {
 		// This does not wait, because no other request is in flight. After an error, the next refill retries.
 		_ = t.request(context.Background(), c)
 	}

@@ -158,6 +158,13 @@ func (t *Topic) Usage(ctx context.Context) ([]Usage, error) {
 	return usage, nil
 }
 
+// Settings returns all settings of the topic, and the defaults for settings that it does not have itself. All errors are
+// [*OpError]s.
+func (t *Topic) Settings(ctx context.Context) ([]wire.Setting, error) {
+	found, err := t.find(ctx, true)
+	return found.Settings, err
+}
+
 // Barrier returns the current end offset of each partition, like [Partition.Barrier]. To read only new records, pass it
 // to [Topic.Tail].
 func (t *Topic) Barrier(ctx context.Context) ([]uint64, error) {
@@ -174,7 +181,8 @@ func (t *Topic) Barrier(ctx context.Context) ([]uint64, error) {
 
 // Tail returns an iterator over the records of all partitions. offsets has the offset at which to start in each
 // partition; partitions without an offset start with their first record. [Tail.Partition] returns the partition of each
-// record. Tail also reads partitions that are added later. The rest is as described for [Partition.Tail].
+// record. Tail also reads partitions that are added later, unless [TailOptions.To] is set. The rest is as described for
+// [Partition.Tail].
 func (t *Topic) Tail(offsets []uint64, o TailOptions) *Tail {
 	partitions := t.Partitions()
 	positions := make([]position, len(partitions))

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -57,6 +58,51 @@ func TestTopicsOnARealServer(t *testing.T) {
 	require.False(t, tail.Next(ctx))
 	require.ErrorIs(t, tail.Err(), ErrUnknownTopic)
 	expect(t, early, 40, 40)
+}
+
+// Records are trimmed while a tail reads them. The tail reports each missing one.
+func TestTrimOnARealServer(t *testing.T) {
+	s := startReal(t)
+	c := dialClient(t, quick, s.address)
+	ctx := within(t, time.Minute)
+	s.fill(0, 100) // sent as entries
+	topic := topicOf(t, c, "orders", 1)
+	p := topic.Partitions()[0]
+	for i := range 100 {
+		_, err := p.Append(ctx, nil, fmt.Append(nil, "record ", i))
+		require.NoError(t, err)
+	}
+	for _, p := range []*Partition{&c.Partition, p} {
+		next := uint64(0)
+		tail := p.Tail(0, TailOptions{MaxBytes: 300, To: []uint64{100}, Skipped: func(of *Partition, first, to uint64) {
+			require.Same(t, p, of)
+			require.Equal(t, next, first)
+			next = to
+		}})
+		for tail.Next(ctx) {
+			require.Equal(t, next, tail.Record().Offset)
+			require.Equal(t, fmt.Sprintf("record %d", next), string(tail.Record().Value))
+			if next++; next == 20 {
+				first, err := p.Trim(ctx, 60)
+				require.NoError(t, err)
+				require.EqualValues(t, 60, first)
+			}
+		}
+		require.NoError(t, tail.Err())
+		require.EqualValues(t, 100, next)
+		require.NoError(t, tail.Close())
+		_, err := p.Read(ctx, 59)
+		requireCode(t, wire.CodeInvalidOffset, err)
+	}
+	require.NoError(t, c.AlterTopics(ctx, Settings{"cleanup.policy": "compact"}, "orders"))
+	s.stop()
+	s.start()
+	settings, err := topic.Settings(ctx)
+	require.NoError(t, err)
+	require.Contains(t, settings, wire.Setting{Name: "cleanup.policy", Value: "compact", Own: true})
+	usage, err := topic.Usage(ctx)
+	require.NoError(t, err)
+	require.Equal(t, []uint64{60, 100}, []uint64{usage[0].First, usage[0].End})
 }
 
 // checkTopic reads the records of a topic in all ways. The default topic has 40 test records.

@@ -427,12 +427,113 @@ func TestTailStartsAfterRetention(t *testing.T) {
 		require.Equal(t, fmt.Sprintf("t/%d: seven", i), got)
 	}
 	require.LessOrEqual(t, fetches.Load(), int32(3))
-	topic, err := dialClient(t, Options{NoRetry: true}, s.Address()).Topic(t.Context(), "t")
-	require.NoError(t, err)
-	named := topic.Tail([]uint64{3}, TailOptions{})
+
+	// A tail that starts at an offset reports which records were removed before it has read them.
+	var skipped []string
+	named := topic.Tail([]uint64{3, 7}, TailOptions{Skipped: func(p *Partition, first, next uint64) {
+		skipped = append(skipped, fmt.Sprintf("%s: %d to before %d", p, first, next))
+	}})
 	defer named.Close()
-	require.False(t, named.Next(t.Context()))
-	requireCode(t, wire.CodeInvalidOffset, named.Err())
+	require.Len(t, collect(t, named, 50), 50)
+	require.Equal(t, []string{"t/0: 3 to before 7"}, skipped)
+}
+
+// A tail ends at the offsets of TailOptions.To, also if the last records before them were removed.
+func TestTailEnds(t *testing.T) {
+	s := wiretest.Start(t, wiretest.Options{})
+	c := dialClient(t, Options{}, s.Address())
+	topic := topicOf(t, c, "t", 2)
+	for i := range 20 {
+		_, _, err := topic.Append(t.Context(), nil, fmt.Append(nil, i))
+		require.NoError(t, err)
+	}
+	for _, offset := range []uint64{0, 4, 5, 8, 9} {
+		s.Compact("t", 1, offset)
+	}
+	ends, err := topic.Barrier(t.Context())
+	require.NoError(t, err)
+	_, _, err = topic.Append(t.Context(), nil, []byte("later"))
+	require.NoError(t, err)
+	for _, o := range []TailOptions{{To: ends}, {To: ends, MaxBytes: 1}, {To: []uint64{7, 9}}, {To: []uint64{0, 0}}} {
+		waits := 0
+		o.Waiting = func() error { waits++; return nil }
+		tail := topic.Tail(nil, o)
+		count := [2]uint64{}
+		for tail.Next(within(t, time.Minute)) {
+			count[tail.Partition().Index()]++
+			require.Less(t, tail.Record().Offset, o.To[tail.Partition().Index()])
+		}
+		require.NoError(t, tail.Err())
+		require.False(t, tail.Next(t.Context()), "it stays at the end")
+		require.NoError(t, tail.Err())
+		require.Equal(t, [2]uint64{o.To[0], min(o.To[1], 5)}, count)
+		require.Equal(t, o.To[0] > 0, waits > 0)
+		require.NoError(t, tail.Close())
+	}
+
+	failed := errors.New("cannot print")
+	tail := topic.Tail(nil, TailOptions{Waiting: func() error { return failed }})
+	defer tail.Close()
+	require.False(t, tail.Next(t.Context()))
+	require.ErrorIs(t, tail.Err(), failed)
+	_, err = topic.Partitions()[1].Read(t.Context(), 4)
+	requireCode(t, wire.CodeRecordNotFound, err)
+}
+
+func TestSettingsAndTrim(t *testing.T) {
+	var action *wiretest.Action
+	s := wiretest.Start(t, wiretest.Options{Script: func(_ int, f wire.Frame) (a *wiretest.Action) {
+		if f.Type == wire.TypeTopicChangeRequest || f.Type == wire.TypeTrimRequest {
+			a, action = action, nil
+		}
+		return a
+	}})
+	c := dialClient(t, quick, s.Address())
+	ctx := within(t, time.Minute)
+	week := Settings{"retention.ms": "604800000"}
+	action = &wiretest.Action{ApplyAndHang: true} // the repeated request finds the topic
+	require.NoError(t, c.CreateTopicsWith(ctx, 1, week, "a"))
+	action = &wiretest.Action{ApplyAndHang: true}
+	requireCode(t, wire.CodeTopicExists, c.CreateTopicsWith(ctx, 1, Settings{"retention.ms": "1"}, "a"))
+	require.NoError(t, c.AlterTopics(ctx, Settings{"retention.ms": "", "cleanup.policy": "compact"}, "a"))
+	topic, err := c.Topic(ctx, "a")
+	require.NoError(t, err)
+	settings, err := topic.Settings(ctx)
+	require.NoError(t, err)
+	require.Equal(t, []wire.Setting{{Name: "retention.ms", Value: "-1"}, {Name: "cleanup.policy", Value: "compact", Own: true}}, settings)
+	err = c.AlterTopics(ctx, Settings{"x": "1"}, "a", "lost")
+	require.ErrorContains(t, err, `change topic "a": unknown setting "x"`)
+	require.ErrorIs(t, err, ErrUnknownTopic)
+
+	// With long names, the requests still fit into frames.
+	names := make([]string, wire.MaxTopics)
+	for i := range names {
+		names[i] = fmt.Sprintf("%0240d", i)
+	}
+	many := Settings{}
+	for i := range wire.MaxSettings {
+		many[fmt.Sprintf("%0100d", i)] = strings.Repeat("v", wire.MaxSettingText)
+	}
+	requireCode(t, wire.CodeUnknownTopic, c.AlterTopics(ctx, many, names...))
+
+	p := topic.Partitions()[0]
+	for range 5 {
+		_, err := p.Append(ctx, nil, nil)
+		require.NoError(t, err)
+	}
+	action = &wiretest.Action{ApplyAndHang: true}
+	first, err := p.Trim(ctx, 3)
+	require.NoError(t, err)
+	require.EqualValues(t, 3, first)
+	first, err = p.Trim(ctx, 1)
+	require.NoError(t, err)
+	require.EqualValues(t, 3, first)
+	_, err = p.Trim(ctx, 6)
+	requireCode(t, wire.CodeInvalidOffset, err)
+	require.ErrorContains(t, err, "remove records before offset 6 of a/0 via "+s.Address())
+	usage, err := topic.Usage(ctx)
+	require.NoError(t, err)
+	require.Equal(t, Usage{First: 3, End: 5, Bytes: 500}, usage[0])
 }
 
 func TestTailOfTheWholeLog(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"iter"
+	"maps"
 	"slices"
 	"strings"
 
@@ -53,6 +54,10 @@ func unknownTopic(name string) error {
 	return &wire.Error{Code: wire.CodeUnknownTopic, Message: fmt.Sprintf("topic %q does not exist: create it first", name)}
 }
 
+// Settings are settings of a topic, by Kafka's names, such as "retention.ms". The empty value "" is the server's
+// default. PROTOCOL.md lists all settings.
+type Settings map[string]string
+
 func topicsRequest(m wire.TopicsRequest) *request {
 	size := smallRequest
 	for _, name := range m.Names {
@@ -70,7 +75,26 @@ func topicsRequest(m wire.TopicsRequest) *request {
 // If the response is lost, the client tries again. Then it cannot know whether it has created a topic itself, so it
 // accepts topics that exist with this number of partitions.
 func (c *Client) CreateTopics(ctx context.Context, partitions int, names ...string) error {
-	return c.changeTopics(ctx, OpCreateTopics, wire.TopicChange{Op: wire.CreateTopic, Partitions: clampUint32(partitions)}, names)
+	return c.CreateTopicsWith(ctx, partitions, nil, names...)
+}
+
+// CreateTopicsWith is like [Client.CreateTopics], for topics with settings.
+func (c *Client) CreateTopicsWith(ctx context.Context, partitions int, s Settings, names ...string) error {
+	return c.changeTopics(ctx, OpCreateTopics, wire.TopicChange{Op: wire.CreateTopic, Partitions: clampUint32(partitions), Settings: s.changes()}, names)
+}
+
+// AlterTopics changes settings of topics. Other settings keep their values. Errors are like those of
+// [Client.CreateTopics].
+func (c *Client) AlterTopics(ctx context.Context, s Settings, names ...string) error {
+	return c.changeTopics(ctx, OpAlterTopics, wire.TopicChange{Op: wire.AlterTopic, Settings: s.changes()}, names)
+}
+
+// changes returns the settings in the order of their names.
+func (s Settings) changes() (changes []wire.SettingChange) {
+	for _, name := range slices.Sorted(maps.Keys(s)) {
+		changes = append(changes, wire.SettingChange{Name: name, Value: s[name]})
+	}
+	return changes
 }
 
 // DeleteTopics deletes topics with all their records. The topic "default" cannot be deleted. Errors are like those of
@@ -89,9 +113,16 @@ func (c *Client) SetPartitions(ctx context.Context, name string, partitions int)
 // changeTopics makes the same change to all named topics.
 func (c *Client) changeTopics(ctx context.Context, op Op, change wire.TopicChange, names []string) error {
 	var refused TopicErrors
-	for part := range slices.Chunk(names, wire.MaxTopics) {
+	inRequest, settings := wire.MaxTopics, 0
+	for _, s := range change.Settings {
+		settings += smallRequest + len(s.Name) + len(s.Value)
+	}
+	if settings > 0 {
+		inRequest /= 10 // so that the request fits in a frame
+	}
+	for part := range slices.Chunk(names, inRequest) {
 		m := wire.TopicChangeRequest{Changes: make([]wire.TopicChange, len(part))}
-		size := smallRequest
+		size := smallRequest + len(part)*settings
 		for i, name := range part {
 			m.Changes[i] = change
 			m.Changes[i].Name = name
@@ -124,7 +155,7 @@ func (c *Client) changeTopics(ctx context.Context, op Op, change wire.TopicChang
 }
 
 // acceptRepeated removes the errors of changes that an earlier attempt may have made: topics that are gone, or that
-// exist with the wanted number of partitions.
+// exist with the wanted number of partitions and the wanted settings.
 func (c *Client) acceptRepeated(ctx context.Context, change wire.TopicChange, names []string, errs []*wire.Error) error {
 	var exist []int // indexes in names
 	for i, e := range errs {
@@ -137,7 +168,7 @@ func (c *Client) acceptRepeated(ctx context.Context, change wire.TopicChange, na
 		}
 	}
 	for len(exist) > 0 {
-		var m wire.TopicsRequest
+		m := wire.TopicsRequest{Usage: len(change.Settings) > 0}
 		for _, i := range exist {
 			m.Names = append(m.Names, names[i])
 		}
@@ -152,7 +183,9 @@ func (c *Client) acceptRepeated(ctx context.Context, change wire.TopicChange, na
 			return err
 		}
 		for k, t := range topics {
-			if len(t.Partitions) == int(change.Partitions) {
+			if len(t.Partitions) == int(change.Partitions) && !slices.ContainsFunc(change.Settings, func(s wire.SettingChange) bool {
+				return s.Value != "" && !slices.Contains(t.Settings, wire.Setting{Name: s.Name, Value: s.Value, Own: true})
+			}) {
 				errs[exist[k]] = nil
 			}
 		}
@@ -190,7 +223,7 @@ func (e TopicErrors) Unwrap() []error {
 
 // TopicError says why a topic could not be changed.
 type TopicError struct {
-	Op    Op // [OpCreateTopics], [OpDeleteTopics] or [OpSetPartitions]
+	Op    Op // [OpCreateTopics], [OpDeleteTopics], [OpSetPartitions] or [OpAlterTopics]
 	Topic string
 	// Err is the server's reason. Its code is [wire.CodeTopicExists], [wire.CodeUnknownTopic] or
 	// [wire.CodeInvalidTopic].

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"path/filepath"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -84,7 +85,7 @@ func TestWaitingConnectionsOutliveAnInstance(t *testing.T) {
 	defer l.Close()
 	lent, err := newInstanceListener(l)
 	require.NoError(t, err)
-	s := newService(nil, storage.SyncAlways(), nil, Options{ScrubInterval: -1})
+	s := newService(nil, storage.SyncAlways(), nil, &cluster{}, Options{ScrubInterval: -1})
 	served := make(chan error, 1)
 	go func() { served <- s.Serve(lent) }()
 	s.awaitServe(t)
@@ -172,12 +173,14 @@ type fullDisk struct{ vfs.OS }
 
 func (fullDisk) Create(string) (vfs.File, error) { return nil, syscall.ENOSPC }
 
-// A server that starts for the first time on a full disk answers reads.
+// A server that starts for the first time on a full disk answers reads. It is in no cluster yet, but if its log is damaged,
+// it does not start with an empty one.
 func TestFirstStartOnAFullDisk(t *testing.T) {
 	dir := t.TempDir()
 	log, err := storage.Open(dir, storage.Options{SegmentBytes: storage.MinSegmentBytes})
 	require.NoError(t, err)
-	_, err = log.Append(storage.Record{Value: []byte("v")})
+	value := strings.Repeat("a", 100)
+	_, err = log.Append(storage.Record{Value: []byte(value)})
 	require.NoError(t, errors.Join(err, log.Close()))
 	o := storage.Options{SegmentBytes: storage.MinSegmentBytes, FS: fullDisk{}}
 	log, err = storage.Open(dir, o)
@@ -190,6 +193,11 @@ func TestFirstStartOnAFullDisk(t *testing.T) {
 	}
 	require.NoError(t, log.Close())
 	m := startSingle(t, programs.Listen(t).(*net.TCPListener), dir, o)
-	require.Equal(t, "v", newPeer(t, m.Addr().String()).value(0))
+	require.Equal(t, value, newPeer(t, m.Addr().String()).value(0))
 	require.NoError(t, m.Stop(t.Context()))
+
+	damageScanned(t, dir)
+	_, err = StartMember(MemberOptions{Dir: dir, Listener: programs.Listen(t).(*net.TCPListener), Storage: storage.Options{SegmentBytes: storage.MinSegmentBytes}})
+	require.ErrorIs(t, err, storage.ErrCorrupt)
+	require.ErrorContains(t, err, "zue-server salvage "+dir)
 }

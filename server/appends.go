@@ -2,12 +2,15 @@ package server
 
 import (
 	"errors"
+	"fmt"
+	"math"
 	"sync"
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
 )
 
 const (
@@ -38,6 +41,7 @@ type pendingAppend struct {
 
 	complete bool
 	append   core.Append // holds the outcome once complete is set
+	produced *producing  // the answer to a Kafka client, or nil
 
 	// Callbacks for the node. They are allocated once, because pendingAppends are reused.
 	onBatch   func(*core.Append)
@@ -70,30 +74,57 @@ func (p *pendingAppend) release() {
 // takeRecord takes the record of an original append request, which is for partition 0.
 func (c *session) takeRecord(payload []byte) error {
 	m, err := wire.ParseAppendRequest(payload)
-	if err == nil {
-		c.addRecord(0, storage.Record{Key: m.Key, Value: m.Value}, len(payload))
+	if err != nil {
+		return err
 	}
-	return err
+	return c.addRecord(0, storage.Record{Key: m.Key, Value: m.Value}, len(payload))
 }
 
 // takePartitionRecord takes the record of an append request for any partition.
 func (c *session) takePartitionRecord(m wire.PartitionAppendRequest) error {
-	c.addRecord(m.Partition, storage.Record{Key: m.Key, Value: m.Value}, len(m.Key)+len(m.Value))
-	return nil
+	return c.addRecord(m.Partition, storage.Record{Key: m.Key, Value: m.Value}, len(m.Key)+len(m.Value))
 }
 
 // addRecord adds a record to those for the next call of the node, which are all of one partition. n is the size of its
-// request.
-func (c *session) addRecord(partition uint32, r storage.Record, n int) {
+// request. The record counts as a batch of its own for the limit of the topic.
+func (c *session) addRecord(partition uint32, r storage.Record, n int) error {
 	if len(c.records) > 0 && (partition != c.partition || c.recordBytes+n > maxRunBytes) {
 		c.submitRecords(false) // so that each entry fits in a frame
 	}
-	c.partition = partition
+	if len(c.records) == 0 {
+		c.partition, c.maxMessage = partition, c.server.maxMessage(partition)
+	}
+	if n+maxRecordOverhead > c.maxMessage {
+		if err := checkMessage(batch.Size([]storage.Record{r}, 0), c.maxMessage); err != nil {
+			return err
+		}
+	}
 	c.records = append(c.records, r)
 	c.recordBytes += n
 	if len(c.records) >= maxRunRecords || c.recordBytes >= maxRunBytes {
 		c.submitRecords(false)
 	}
+	return nil
+}
+
+// maxRecordOverhead is the maximum difference, in bytes, between a record and a batch that has only this record.
+const maxRecordOverhead = 128
+
+// maxMessage returns the maximum length of a batch for a partition, as Kafka counts it.
+func (s *service) maxMessage(partition uint32) int {
+	if p, _, exists := s.node.Catalog().Policy(partition); exists && p.MaxMessageBytes < storage.MaxBodyBytes {
+		return int(p.MaxMessageBytes)
+	}
+	return math.MaxInt // other limits apply, or the core refuses the append
+}
+
+// checkMessage returns an error if a batch whose body has size bytes is longer than limit.
+func checkMessage(size, limit int) error {
+	if size += batch.FrameSize; size <= limit {
+		return nil
+	}
+	return &wire.Error{Code: wire.CodeSerialization, Message: fmt.Sprintf(
+		"record too large: its batch has %d bytes, but max.message.bytes of the topic is %d", size, limit)}
 }
 
 // submitRecords passes the records to the node. last reports that no further request has arrived.
@@ -125,6 +156,9 @@ func (c *session) takeBatches(m wire.BatchAppendRequest) error {
 		if _, err := storage.CheckBatch(b.Body, b.Checksum); err != nil {
 			return err
 		}
+		if err := checkMessage(len(b.Body), c.server.maxMessage(b.Partition)); err != nil {
+			return err
+		}
 		batches[i] = core.Batch{Partition: b.Partition, Checksum: b.Checksum, Conditional: b.Conditional, EndOffset: b.EndOffset}
 		bodies[i] = b.Body
 		size += len(b.Body)
@@ -140,7 +174,7 @@ func (c *session) takeBatches(m wire.BatchAppendRequest) error {
 func (c *session) addAppend(n int) (_ *pendingAppend, alone bool) {
 	_ = c.flush() // the answers to earlier requests; write keeps the error
 	p := c.newPendingAppend(n)
-	if !c.server.appendMemory.TryAcquire(p.held) && c.server.appendMemory.Acquire(c.server.aborted, p.held) != nil {
+	if !c.server.appendMemory.tryTake(p.held) && c.server.appendMemory.take(c.server.aborted, p.held) != nil {
 		p.held = 0 // Shutdown is closing the connections
 	}
 	c.mu.Lock()
@@ -157,7 +191,7 @@ func (c *session) addAppend(n int) (_ *pendingAppend, alone bool) {
 
 // completed marks an append as complete, and answers it if it is the oldest. It does not wait for the client.
 func (c *session) completed(p *pendingAppend) {
-	c.server.appendMemory.Release(p.held)
+	c.server.appendMemory.giveBack(p.held)
 	c.mu.Lock()
 	p.complete, p.append.Data = true, nil
 	if c.first != p || c.answering {
@@ -235,6 +269,9 @@ func (c *session) encodeCompleted(out []byte) []byte {
 // appendAnswer appends the answers to the requests of a complete append.
 func (s *service) appendAnswer(out []byte, p *pendingAppend) []byte {
 	a := &p.append
+	if p.produced != nil {
+		return p.produced.appendTo(out, p.session, a)
+	}
 	if a.Err != nil {
 		refusal := s.refusal(a.Err, a.Leader)
 		for range max(p.singles, 1) {
@@ -261,7 +298,7 @@ func (s *service) appendAnswer(out []byte, p *pendingAppend) []byte {
 
 // window returns the size of the appends in flight at which a session stops reading.
 func (s *service) window() int {
-	if s.cluster == nil {
+	if s.cluster.alone() {
 		return singleWindow
 	}
 	return clusterWindow
@@ -300,18 +337,24 @@ func (c *session) awaitAnswers() bool {
 	return c.awaitWindow(0)
 }
 
-// newProducer answers a producer request. The id is the index of a new control entry.
+// newProducer answers a producer request.
 func (c *session) newProducer(wire.ProducerRequest) error {
-	a := &core.Append{}
-	err := c.server.node.Append(c.server.aborted, a)
-	if err == nil && c.server.sync != storage.SyncAlways() {
-		err = c.server.log.Sync() // or another producer could get the same id after a crash
-	}
-	switch {
-	case err == nil:
-		c.out = wire.ProducerResponse{ID: int64(a.Index)}.AppendTo(c.out)
-	case errors.Is(err, core.ErrNotLeader): // the leader has changed since checkLeader
-		return c.server.refusal(err, a.Leader)
+	id, err := c.server.newProducerID()
+	if err == nil {
+		c.out = wire.ProducerResponse{ID: id}.AppendTo(c.out)
 	}
 	return err
+}
+
+// newProducerID creates a producer id on the leader. The id follows from the index of a new control entry.
+func (s *service) newProducerID() (int64, error) {
+	a := &core.Append{}
+	err := s.node.Append(s.aborted, a)
+	if err == nil && s.sync != storage.SyncAlways() {
+		err = s.log.Sync() // or another producer could get the same id after a crash
+	}
+	if errors.Is(err, core.ErrNotLeader) { // the leader has changed since checkLeader
+		return 0, s.refusal(err, a.Leader)
+	}
+	return s.node.Catalog().ProducerID(a.Index), err
 }

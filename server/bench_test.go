@@ -73,29 +73,6 @@ func BenchmarkFetch(b *testing.B) {
 	}
 }
 
-// BenchmarkFetchAfterRetention fetches the last record of a partition that begins in the last segment, after retention
-// has removed the beginning of the log.
-func BenchmarkFetchAfterRetention(b *testing.B) {
-	const segment = 8 << 20
-	addr, _, log := start(b, storage.Options{Sync: storage.SyncNever(), SegmentBytes: segment, RetentionBytes: 2 * segment})
-	p := newPeer(b, addr)
-	a := p.create("a", 2)
-	for log.FirstPlace().Index == 0 {
-		p.appendTo(a[0], strings.Repeat("v", 1<<20))
-	}
-	const records = 4000
-	for range records {
-		p.appendTo(a[1], "v")
-	}
-	b.ReportAllocs()
-	for b.Loop() {
-		p.send(fetchOne{Partition: a[1], Offset: records - 1})
-		if f := p.frame(); f.Type != wire.TypeFetchResponse {
-			b.Fatal(f.Type)
-		}
-	}
-}
-
 // BenchmarkAppendWithConsumers appends records to a partition for which 100 consumers wait: some for the next record,
 // others for a megabyte of records.
 func BenchmarkAppendWithConsumers(b *testing.B) {

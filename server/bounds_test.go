@@ -25,9 +25,9 @@ func large(n int) []byte {
 
 // hasMemory reports whether n bytes of the memory for requests are free.
 func (s *service) hasMemory(n int64) bool {
-	ok := s.memory.TryAcquire(n)
+	ok := s.memory.tryTake(n)
 	if ok {
-		s.memory.Release(n)
+		s.memory.giveBack(n)
 	}
 	return ok
 }

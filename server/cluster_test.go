@@ -155,7 +155,7 @@ func (c *testCluster) leader() (led *testNode) {
 			}
 			led = c.nodes[st.Cluster.Leader-1]
 		}
-		if led.Member == nil || led.Status().Role != "leader" {
+		if led.Member == nil || led.Status().Role != "leader" && len(c.nodes) > 1 {
 			return errors.New("the node no longer leads")
 		}
 		return nil
@@ -281,7 +281,7 @@ func TestCluster(t *testing.T) {
 			_, err = q.c.Write(b)
 			require.NoError(t, err)
 			require.Equal(t, led.addr, q.refusal().Leader)
-			q.send(wire.AllowRequest{Node: 9})
+			q.send(wire.AddNodeRequest{Node: 9, Address: "127.0.0.1:1"})
 			require.Equal(t, led.addr, q.refusal().Leader)
 		}
 		require.NotEmpty(t, q.fetch(fetchOne{Offset: 2, MaxBytes: 1 << 20}).Data)
@@ -499,7 +499,7 @@ func TestOnlyMemberKeepsDamagedLog(t *testing.T) {
 	damageScanned(t, n.dir)
 	_, err := StartMember(n.options(n.listen()))
 	require.ErrorIs(t, err, storage.ErrCorrupt)
-	require.ErrorContains(t, err, "it is the only member of its cluster")
+	require.ErrorContains(t, err, "zue-server salvage "+n.dir)
 	aside, err := filepath.Glob(n.dir + ".damaged-*")
 	require.NoError(t, err)
 	require.Empty(t, aside)
@@ -512,15 +512,13 @@ func TestDataDirs(t *testing.T) {
 	n.dial().append("a")
 	cluster := n.Status().Cluster.ID
 	n.stop()
-	_, err := StartMember(MemberOptions{Dir: n.dir, Listener: n.listen().(Listener)})
-	require.ErrorIs(t, err, ErrDataDir)
-	require.ErrorContains(t, err, fmt.Sprintf("has the log of node %d of cluster %s, which has other members", n.id, cluster))
-
 	o := n.options(n.listen())
 	o.Self = 3 - n.id
-	_, err = StartMember(o)
+	_, err := StartMember(o)
 	require.ErrorIs(t, err, ErrDataDir)
-	require.ErrorContains(t, err, fmt.Sprintf("has the log of node %d", n.id))
+	require.ErrorContains(t, err, fmt.Sprintf("has the log of node %d of cluster %s, not of node %d", n.id, cluster, o.Self))
+	_, err = StartMember(MemberOptions{Dir: n.dir, Listener: n.listen().(Listener), Join: true, Self: 3 - n.id})
+	require.ErrorIs(t, err, ErrDataDir)
 
 	o = n.options(n.listen())
 	o.Dir = t.TempDir()
@@ -531,40 +529,8 @@ func TestDataDirs(t *testing.T) {
 	require.NoError(t, log.Close())
 	_, err = StartMember(o)
 	require.ErrorIs(t, err, ErrDataDir)
-	require.ErrorContains(t, err, "start a server with it once without cluster.conf")
+	require.ErrorContains(t, err, "start a single server with it, and add the other nodes")
 	n.start()
-}
-
-// A log of the storage library becomes that of a single server, which then becomes a cluster of three nodes.
-func TestGrow(t *testing.T) {
-	dir := filepath.Join(t.TempDir(), "data")
-	log, err := storage.Open(dir, storage.Options{})
-	require.NoError(t, err)
-	_, err = log.Append(storage.Record{Value: []byte("from the library")})
-	require.NoError(t, err)
-	require.NoError(t, log.Close())
-	m := startSingle(t, programs.Listen(t).(*net.TCPListener), dir, storage.Options{})
-	require.EqualValues(t, 1, newPeer(t, m.Addr().String()).append("alone"))
-	require.NoError(t, m.Stop(t.Context()))
-
-	c := startCluster(t, 3, func(o *MemberOptions) {
-		if o.Self == 1 {
-			o.Dir = dir
-		}
-	})
-	p := c.nodes[0].dial()
-	for id := range uint16(2) {
-		p.send(wire.AllowRequest{Node: id + 2})
-		require.Equal(t, wire.TypeAllowResponse, p.frame().Type)
-	}
-	c.eventually("three voters", func() error {
-		if st := c.nodes[0].Status(); len(st.Cluster.Voters) < 3 {
-			return fmt.Errorf("%+v", st.Cluster)
-		}
-		return nil
-	})
-	require.EqualValues(t, 2, p.append("together"))
-	c.whole(3)
 }
 
 func TestClusterStatus(t *testing.T) {
@@ -670,20 +636,26 @@ func TestManage(t *testing.T) {
 		if n != led {
 			q.send(wire.TransferRequest{Node: uint16(n.id)})
 			require.Contains(t, q.refused(wire.CodeNotLeader), led.addr)
-			q.send(wire.AllowRequest{Node: 4})
+			q.send(wire.AddNodeRequest{Node: 4, Address: "127.0.0.1:1"})
 			require.Contains(t, q.refused(wire.CodeNotLeader), led.addr)
 		}
 	}
 	require.Equal(t, chains[0], chains[1])
 	require.Equal(t, chains[0], chains[2])
-	p.send(wire.AllowRequest{Node: 4})
-	require.Contains(t, p.refused(wire.CodeChangeRefused), "node 4 is not in the cluster.conf")
-	p.send(wire.AllowRequest{Node: uint16(led.id)})
-	require.Contains(t, p.refused(wire.CodeChangeRefused), "already a member")
+	for address, want := range map[string]string{
+		"":             "must be host:port",
+		"h:0":          "the port must be a number from 1 to 65535",
+		"0.0.0.0:9001": "other machines can reach it",
+		led.addr:       fmt.Sprintf("%s is the address of node %d", led.addr, led.id),
+		"10.0.0.4:1":   "node 4 at 10.0.0.4:1 cannot reach this server at " + led.addr + ": name this server by an address that other machines can reach",
+	} {
+		p.send(wire.AddNodeRequest{Node: 4, Address: address})
+		require.Contains(t, p.refused(wire.CodeChangeRefused), want)
+	}
 	p.send(wire.TransferRequest{Node: 9})
-	require.Contains(t, p.refused(wire.CodeChangeRefused), "node 9 is not in cluster.conf")
-	p.send(wire.RemoveRequest{Node: 9})
-	require.Contains(t, p.refused(wire.CodeChangeRefused), "it is not a member")
+	require.Contains(t, p.refused(wire.CodeChangeRefused), "node 9 is not in the cluster")
+	p.send(wire.RemoveRequest{Nodes: []uint16{9}})
+	require.Contains(t, p.refused(wire.CodeChangeRefused), "it is not in the cluster")
 	next := c.followers(led)[1]
 	p.send(wire.TransferRequest{Node: uint16(next.id)})
 	m, err := wire.ParseTransferResponse(p.frame().Payload)
@@ -697,14 +669,12 @@ func TestManage(t *testing.T) {
 	})
 }
 
-// A single server refuses requests that need a cluster.
-func TestSingleServerRefusesClusterRequests(t *testing.T) {
+// A single server refuses to transfer leadership.
+func TestSingleServerRefusesTransfer(t *testing.T) {
 	addr, _, _ := start(t, storage.Options{})
 	p := newPeer(t, addr)
 	p.send(wire.TransferRequest{})
-	require.Contains(t, p.refused(wire.CodeChangeRefused), "not a node of a cluster")
-	send(t, p.c, "01000000 22")
-	require.Contains(t, p.refused(wire.CodeInvalidMessage), "without a cluster.conf")
+	require.Contains(t, p.refused(wire.CodeChangeRefused), "the only node")
 	send(t, p.c, "0a000000 01 ffffffff 01000000 76")
 	require.EqualValues(t, 0, p.offset())
 }

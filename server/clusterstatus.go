@@ -15,15 +15,20 @@ import (
 // statusTimeout limits how long a status request waits for the node's goroutine.
 const statusTimeout = 2 * time.Second
 
+// roleAlone is the role of the only node of a cluster.
+const roleAlone = "standalone"
+
 // fill adds the state of the cluster to a status.
 func (k *cluster) fill(st *wire.Status, node *replication.Node, sync storage.SyncPolicy) {
 	c := &wire.ClusterStatus{Node: uint16(k.self), Address: k.address(k.self), Voters: []uint16{}}
-	st.Cluster, st.SyncMeaning = c, k.meaning(sync)
-	c.InSyncChanges = k.inSyncChanges()
+	st.Cluster, c.InSyncChanges = c, k.inSyncChanges()
 	ctx, cancel := context.WithTimeout(context.Background(), statusTimeout)
 	defer cancel()
 	s, err := node.Status(ctx)
-	if err != nil {
+	if err != nil && k.alone() {
+		return // the reason is in st.Failed
+	}
+	if st.SyncMeaning = k.meaning(sync); err != nil {
 		st.Role = "stopped"
 		if ctx.Err() != nil {
 			st.Warnings = append(st.Warnings, fmt.Sprintf("this node is busy: the cluster part of this status is missing, because it took longer than %v", statusTimeout))
@@ -44,6 +49,10 @@ func (k *cluster) fill(st *wire.Status, node *replication.Node, sync storage.Syn
 	k.fillReplicas(c, &s)
 	links := k.peers.links()
 	k.fillNodes(c, links)
+	if s.Alone {
+		st.Role, st.SyncMeaning = roleAlone, meaning(sync)
+		return
+	}
 	st.Warnings = append(st.Warnings, k.warnings(st, &s, links, sync)...)
 }
 
@@ -84,8 +93,8 @@ func (k *cluster) fillReplicas(c *wire.ClusterStatus, s *core.Status) {
 }
 
 func (k *cluster) fillNodes(c *wire.ClusterStatus, links []peerLink) {
-	for _, n := range k.conf.Nodes {
-		to := wire.NodeStatus{Node: uint16(n.ID), Address: n.Address(), Connected: n.ID == k.self}
+	for _, n := range k.list() {
+		to := wire.NodeStatus{Node: uint16(n.ID), Address: n.Address, Connected: n.ID == k.self}
 		for i := range links {
 			if l := &links[i]; l.node == n.ID {
 				to.Connected = l.up
@@ -109,17 +118,24 @@ func (k *cluster) warnings(st *wire.Status, s *core.Status, links []peerLink, sy
 	c := st.Cluster
 	warn(s.Role == core.RoleWaiting && len(s.Missing) > 0,
 		"the cluster has not started yet: its first start needs all nodes of cluster.conf; start %s", k.nodeList(s.Missing))
-	warn(s.Role == core.RoleJoining, "this node is joining: until it has caught up, it does not vote and does not count for the quorum")
+	warn(s.Role == core.RoleWaiting && len(s.Missing) == 0,
+		"this node waits until it is added to a cluster: zue-client cluster add <host> <port> %d <address of this node>", k.self)
+	warn(s.Role == core.RoleJoining && !slices.ContainsFunc(s.Learners, func(p core.PeerID) bool { return p == s.Self }),
+		"this node is joining, and has not heard from a leader that accepts it: if this lasts, add it again (zue-client cluster add)")
+	warn(s.Role == core.RoleJoining, "this node does not vote yet, and does not count for the quorum: it becomes a voter when it has caught up, "+
+		"and together with another new node if the number of voters would be even")
 	warn(s.Role == core.RoleRemoved, "this node was removed from the cluster and gets no new records: stop it")
 	warn(s.Role != core.RoleWaiting && s.Role != core.RoleRemoved && s.Leader == 0, "no leader is known, so appends are refused: if this lasts, start more nodes")
 	warn(s.Role == core.RoleLeader && c.InSync < c.Quorum,
 		"only %d voters are in sync, and the quorum is %d, so appends are refused: start more nodes", c.InSync, c.Quorum)
-	if len(s.Voters) > 0 {
-		k.compareConf(s, warn)
+	members := append(numbers(s.Voters), numbers(s.Learners)...)
+	for _, n := range k.list() {
+		warn(s.Role == core.RoleLeader && !slices.Contains(members, uint16(n.ID)),
+			"%s was added, but has not joined: start it there with zue-server --join %d <port> <data_dir>", k.nodeList([]core.NodeID{n.ID}), n.ID)
 	}
 	for i := range links {
 		l := &links[i]
-		if l.up {
+		if l.up || !k.knows(l.node) {
 			continue
 		}
 		trouble := ""
@@ -131,20 +147,6 @@ func (k *cluster) warnings(st *wire.Status, s *core.Status, links []peerLink, sy
 	warn(s.Damage > 0, "the log is damaged in %d places: the node is repairing it with copies from other nodes", s.Damage)
 	warn(sync != storage.SyncAlways(), "--sync is %s: acknowledged records can be lost if several machines lose power at once; --sync always prevents this", sync)
 	return append(w, k.memberWarnings()...)
-}
-
-// compareConf warns of differences between cluster.conf and the membership. Only the membership determines which nodes
-// vote.
-func (k *cluster) compareConf(s *core.Status, warn func(bool, string, ...any)) {
-	members := append(numbers(s.Voters), numbers(s.Learners)...)
-	for _, n := range k.conf.Nodes {
-		warn(!slices.Contains(members, uint16(n.ID)),
-			"node %d is in cluster.conf, but is not a member: delete its line, or let it join (zue-client cluster allow)", n.ID)
-	}
-	for _, n := range members {
-		_, ok := k.conf.Node(core.NodeID(n))
-		warn(!ok, "node %d is a member, but is not in cluster.conf: add its line, or remove it from the cluster (zue-client cluster remove)", n)
-	}
 }
 
 // meaning explains what an acknowledgement guarantees in the cluster with a sync policy.

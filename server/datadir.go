@@ -15,8 +15,7 @@ import (
 
 // ErrDataDir is wrapped by the error of a server whose data directory belongs to another server:
 //   - the directory has the log of another node;
-//   - a node of a cluster was started with a log that only the storage library has used, or that has lost its state file;
-//   - a single server was started with the log of a cluster that has other members.
+//   - a node of a cluster was started with a log that only the storage library has used, or that has lost its state file.
 //
 // The directory is not changed.
 var ErrDataDir = errors.New("data directory belongs to another server")
@@ -25,6 +24,21 @@ var ErrDataDir = errors.New("data directory belongs to another server")
 type dirContents struct {
 	entries bool // the log has entries, or had some
 	member  core.Identity
+}
+
+// Address returns the host:port that the node of a data directory has in its cluster. It is empty if the directory is
+// new, belongs to a single server, or cannot be read; then [StartMember] reports the error.
+func Address(dir string) string {
+	held, err := inspectDir(dir)
+	if err != nil || len(held.member.Nodes) < 2 {
+		return ""
+	}
+	for _, n := range held.member.Nodes {
+		if n.ID == held.member.Peer.Node() {
+			return n.Address
+		}
+	}
+	return ""
 }
 
 var errInspected = errors.New("inspected")
@@ -60,19 +74,6 @@ func inspectDir(dir string) (dirContents, error) {
 	return h, nil
 }
 
-// checkSingleServer checks that a single server can use a data directory: no other node may have a copy of its log. h
-// and err are the results of inspectDir.
-func checkSingleServer(dir string, h dirContents, err error) error {
-	switch {
-	case errors.Is(err, core.ErrState):
-		return fmt.Errorf("%w: %w", ErrDataDir, err)
-	case h.member.Member && !h.member.Alone:
-		return fmt.Errorf("%w: %s has the log of node %d of cluster %016x, which has other members: start the node with its cluster.conf, or choose another directory",
-			ErrDataDir, dir, h.member.Peer.Node(), h.member.Cluster)
-	}
-	return nil // storage.Open describes other errors better
-}
-
 // checkMember checks that a node of a cluster can use a data directory.
 func checkMember(dir string, self core.NodeID, h dirContents) error {
 	switch node := h.member.Peer.Node(); {
@@ -83,24 +84,28 @@ func checkMember(dir string, self core.NodeID, h dirContents) error {
 			ErrDataDir, dir, node, h.member.Cluster, self)
 	case h.entries:
 		return fmt.Errorf("%w: %s has a log that was never in a cluster, or has lost its state file. To found a cluster with this log, "+
-			"start a server with it once without cluster.conf. To join an existing cluster, start with an empty directory", ErrDataDir, dir)
+			"start a single server with it, and add the other nodes (zue-client cluster add). To join an existing cluster, start with an empty directory", ErrDataDir, dir)
 	}
 	return nil
 }
 
-// timeFormat is the format of the time in the name of a renamed directory.
-const timeFormat = "20060102T150405Z"
+// OldName returns a free name for a data directory that is replaced, next to it. why is a part of this name, and so is the
+// time: data.damaged-20270115T080000Z.
+func OldName(dir, why string, now time.Time) string {
+	name := fmt.Sprintf("%s.%s-%s", filepath.Clean(dir), why, now.UTC().Format("20060102T150405Z"))
+	free := name
+	for n := 2; ; n++ {
+		if _, err := os.Lstat(free); errors.Is(err, fs.ErrNotExist) {
+			return free
+		}
+		free = fmt.Sprintf("%s-%d", name, n)
+	}
+}
 
 // renameDamaged renames a damaged data directory, and returns its new name.
 func renameDamaged(dir string, now time.Time) (to string, err error) {
 	dir = filepath.Clean(dir)
-	to = dir + ".damaged-" + now.UTC().Format(timeFormat)
-	for n := 2; ; n++ {
-		if _, err := os.Lstat(to); errors.Is(err, fs.ErrNotExist) {
-			break
-		}
-		to = fmt.Sprintf("%s.damaged-%s-%d", dir, now.UTC().Format(timeFormat), n)
-	}
+	to = OldName(dir, "damaged", now)
 	if err := os.Rename(dir, to); err != nil {
 		return "", fmt.Errorf("rename the damaged data directory: %w; move its files to another directory, and start the node again", err)
 	}

@@ -34,6 +34,9 @@ type fetching struct {
 	session            *session
 	partitions         []wire.FetchPartition
 	maxBytes, minBytes int
+	// limits is set for Kafka's clients. It has the maximum length of the records for each partition. The answer then has
+	// all partitions, and only batches.
+	limits []int
 
 	answer  []fetched
 	batches []storage.PartitionBatch // of all partitions in answer
@@ -49,19 +52,26 @@ type fetching struct {
 // fetched is a partition in the answer to a fetch. Its records are either Data or batches.
 type fetched struct {
 	wire.FetchedPartition
-	batches int // number of elements of fetching.batches
-	length  int // of the records in bytes
+	batches int    // number of elements of fetching.batches
+	length  int    // of the records in bytes
+	records uint64 // number of records; in plain entries, also of removed ones between them
+	gap     []byte // see addGap
 }
 
 var fetchings = sync.Pool{New: func() any { return new(fetching) }}
 
+func newFetching(c *session, partitions []wire.FetchPartition, maxBytes, minBytes int) *fetching {
+	f := fetchings.Get().(*fetching)
+	f.session, f.partitions, f.next = c, partitions, slices.Grow(f.next, len(partitions))[:len(partitions)]
+	f.maxBytes, f.minBytes = maxBytes, min(minBytes, maxBytes)
+	return f
+}
+
 // fetch answers a fetch request when there are enough records, or its time is up.
 func (c *session) fetch(m wire.FetchRequest) error {
 	return c.withMemory(len(m.Partitions)*partitionMemory, func() error {
-		f := fetchings.Get().(*fetching)
-		f.session, f.partitions, f.next = c, m.Partitions, slices.Grow(f.next, len(m.Partitions))[:len(m.Partitions)]
-		f.maxBytes = int(min(max(m.MaxBytes, 1), wire.MaxFetchData)) // if there are records, the answer has some
-		f.minBytes = min(int(m.MinBytes), f.maxBytes)
+		// If there are records, the answer has some.
+		f := newFetching(c, m.Partitions, int(min(max(m.MaxBytes, 1), wire.MaxFetchData)), int(m.MinBytes))
 		defer f.recycle()
 		if f.read(); m.WaitMillis > 0 && !f.enough() {
 			if err := f.await(min(time.Duration(m.WaitMillis)*time.Millisecond, maxWait)); err != nil {
@@ -111,7 +121,7 @@ func (f *fetching) await(timeout time.Duration) error {
 // recycle releases the records, and keeps the memory for another request unless it is much.
 func (f *fetching) recycle() {
 	f.release()
-	f.session, f.partitions, f.next, f.repaired = nil, nil, f.next[:0], false
+	f.session, f.partitions, f.limits, f.next, f.repaired = nil, nil, nil, f.next[:0], false
 	if cap(f.next)*partitionMemory <= smallFrame {
 		fetchings.Put(f)
 	}
@@ -130,34 +140,58 @@ func (f *fetching) release() {
 }
 
 // read reads the partitions in order, until the answer is full. The answer has the partitions with records or an error,
-// or else the first one.
+// and those whose last records were removed, so that the client goes on at their ends. Without any, it has the first
+// one.
 func (f *fetching) read() {
 	var first fetched
 	for i := range f.partitions {
-		if len(f.answer) > 0 && f.size >= f.maxBytes || len(f.answer) == maxFetched || len(f.batches) >= maxBatches {
-			f.final = true
-			return
+		if f.some() && f.size >= f.maxBytes || f.limits == nil && len(f.answer) == maxFetched || len(f.leases) >= maxFetched || len(f.batches) >= maxBatches {
+			if f.final = true; f.limits == nil {
+				return
+			}
+			f.answer = append(f.answer, f.unread(i))
+			continue
 		}
 		p := f.readPartition(i)
 		if i == 0 {
 			first = p
 		}
 		f.final = f.final || p.Error != nil || f.next[i].Offset < p.End
-		if p.length == 0 && p.Error == nil {
+		if p.length == 0 && p.Error == nil && f.partitions[i].Offset == p.End && f.limits == nil {
 			continue
 		}
-		size := p.Size() - len(p.Data) + p.length
-		if len(f.answer) > 0 && f.size+size > f.maxBytes {
+		size := p.length
+		if f.limits == nil {
+			size += p.Size() - len(p.Data)
+		}
+		if f.some() && f.size+size > f.maxBytes {
 			// The records stay leased until the answer was sent, but are not a part of it.
 			f.batches = f.batches[:len(f.batches)-p.batches]
-			f.final = true
-			return
+			if f.final = true; f.limits == nil {
+				return
+			}
+			p, size = f.unread(i), 0
 		}
 		f.answer, f.size, f.records = append(f.answer, p), f.size+size, f.records+p.length
 	}
 	if len(f.answer) == 0 {
 		f.answer = append(f.answer, first)
 	}
+}
+
+// some reports whether the answer has something for the client, so that a later partition can wait for the next request.
+func (f *fetching) some() bool { return f.records > 0 || f.limits == nil && len(f.answer) > 0 }
+
+// unread returns a partition without records, because the answer has no room for them.
+func (f *fetching) unread(i int) fetched {
+	from := f.partitions[i]
+	f.next[i] = catalog.Position(from)
+	e, err := f.session.server.extent(from.Partition)
+	p := fetched{FetchedPartition: wire.FetchedPartition{Partition: from.Partition, First: e.Start, End: e.End}}
+	if err != nil {
+		p.Error = f.session.server.refusal(err, 0)
+	}
+	return p
 }
 
 // readPartition reads records of a partition. If that fails, the answer has the reason.
@@ -180,48 +214,78 @@ func (f *fetching) tryPartition(i int) (p fetched, err error) {
 	p.Partition = from.Partition
 	f.next[i] = catalog.Position(from)
 	maxBytes := f.maxBytes - f.size
+	if f.limits != nil {
+		maxBytes = min(maxBytes, f.limits[i])
+	}
 	if from.Partition == wire.WholeLog {
 		p.First, p.End = s.log.FirstOffset(), s.log.EndOffset()
 		return p, f.readEntries(&p, i, math.MaxUint64, maxBytes)
 	}
 	e, err := s.extent(from.Partition)
-	if p.End = e.End; err != nil {
+	if p.First, p.End = e.Start, e.End; err != nil || from.Offset == e.End {
 		return p, err
 	}
-	if from.Offset == e.End && i > 0 {
-		return p, nil // it is not in the answer
+	if err = e.check(from.Offset); err == nil && from.Offset < e.plain {
+		if err = f.readEntries(&p, i, e.plain, maxBytes); err == nil && f.limits != nil {
+			err = f.splitEntries(&p)
+		}
 	}
-	if p.First, err = s.firstOffset(from.Partition, e); err != nil {
-		return p, err
+	if err == nil && p.length == 0 && e.End > e.plain {
+		err = f.readBatches(&p, i, maxBytes)
 	}
-	switch {
-	case from.Offset < p.First || from.Offset > p.End:
-		return p, &storage.OffsetError{Offset: from.Offset, First: p.First, End: p.End}
-	case from.Offset < e.plain:
-		return p, f.readEntries(&p, i, e.plain, maxBytes)
-	case from.Offset < e.End:
-		return p, f.readBatches(&p, i, maxBytes)
+	if err == nil && p.length == 0 {
+		f.next[i].Offset = e.End // compaction has removed the last records
 	}
-	return p, nil
+	return p, err
 }
 
 // readEntries reads entries whose records come before the global offset limit.
 func (f *fetching) readEntries(p *fetched, i int, limit uint64, maxBytes int) error {
-	from := f.partitions[i].Offset
-	raw, lease, err := f.session.server.log.ReadRaw(from, limit, maxBytes)
-	if err != nil || len(raw.Bytes) == 0 {
+	from, log := f.partitions[i].Offset, f.session.server.log
+	raw, lease, err := log.ReadRaw(from, limit, maxBytes)
+	for p.Partition != wire.WholeLog && errors.Is(err, storage.ErrOutOfRange) && from < log.FirstOffset() {
+		if from = log.FirstOffset(); from >= limit { // compaction has removed the first records of the log
+			return nil
+		}
+		raw, lease, err = log.ReadRaw(from, limit, maxBytes)
+	}
+	if err != nil {
 		return err
+	}
+	if len(raw.Bytes) == 0 {
+		f.next[i].Offset = raw.Next // the records up to there were removed
+		return nil
 	}
 	f.leases = append(f.leases, lease)
 	if len(raw.Bytes) > wire.MaxFetchData {
 		return fmt.Errorf("fetch from offset %d: %w: the entry of %d bytes does not fit in a frame; read its records one by one",
 			from, storage.ErrTooLarge, len(raw.Bytes))
 	}
-	p.Format, p.Seed, p.Data, p.length = wire.FormatEntries, raw.Seed, raw.Bytes, len(raw.Bytes)
+	p.Format, p.Seed, p.Data, p.length = wire.Format(raw.Format), raw.Seed, raw.Bytes, len(raw.Bytes)
+	p.records = raw.Next - from
 	if len(raw.Bytes) < f.minBytes { // otherwise the answer need not wait
-		f.next[i].Offset = raw.EndOffset(from)
+		f.next[i].Offset = raw.Next
 	}
 	return nil
+}
+
+// splitEntries replaces the entries of a partition with their batches.
+func (f *fetching) splitEntries(p *fetched) error {
+	entries, err := storage.NewEntryReader(storage.RawEntries{Bytes: p.Data, Format: uint8(p.Format), Seed: p.Seed})
+	p.FetchedPartition.Data, p.Format, p.length, p.records = nil, wire.FormatBatches, 0, 0
+	for err == nil && p.batches < maxBatches {
+		e, ok, next := entries.Next()
+		if err = next; !ok {
+			break
+		}
+		if e.Kind == storage.KindData {
+			f.batches = append(f.batches, storage.PartitionBatch{Offset: e.Offset, Checksum: e.Checksum, Body: e.Body})
+			p.batches++
+			p.length += batch.FrameSize + len(e.Body)
+			p.records += uint64(e.Span)
+		}
+	}
+	return err
 }
 
 // readBatches reads batches.
@@ -231,6 +295,9 @@ func (f *fetching) readBatches(p *fetched, i int, maxBytes int) error {
 	if err != nil {
 		return err
 	}
+	if len(batches) == before {
+		f.next[i].Offset = p.End // the records up to there were removed
+	}
 	f.batches, f.leases = batches, append(f.leases, lease)
 	for _, b := range batches[before:] {
 		h, err := batch.ParseHeader(b.Body)
@@ -239,6 +306,7 @@ func (f *fetching) readBatches(p *fetched, i int, maxBytes int) error {
 		}
 		f.next[i].Offset = b.Offset + uint64(h.LastOffsetDelta) + 1
 		p.length += batch.FrameSize + len(b.Body)
+		p.records += uint64(h.Count)
 	}
 	p.Format, p.batches = wire.FormatBatches, len(batches)-before
 	return nil
@@ -255,20 +323,29 @@ func (f *fetching) send() error {
 	for i := range f.answer {
 		p := &f.answer[i]
 		c.out = p.AppendHeaderTo(c.out, p.length)
+		c.server.sentRecords.Add(p.records)
 		if err := c.send(p.Data); err != nil {
 			return err
 		}
-		for _, b := range rest[:p.batches] {
-			c.out = batch.AppendFrame(c.out, b.Offset, b.Checksum, len(b.Body))
-			err := c.send(b.Body)
-			if err == nil && len(c.out) >= flushBytes {
-				err = c.flush()
-			}
-			if err != nil {
-				return err
-			}
+		if err := c.sendBatches(rest[:p.batches]); err != nil {
+			return err
 		}
 		rest = rest[p.batches:]
+	}
+	return nil
+}
+
+// sendBatches sends batches as in Kafka's protocol.
+func (c *session) sendBatches(batches []storage.PartitionBatch) error {
+	for _, b := range batches {
+		c.out = batch.AppendFrame(c.out, b.Offset, b.Checksum, len(b.Body))
+		err := c.send(b.Body)
+		if err == nil && len(c.out) >= flushBytes {
+			err = c.flush()
+		}
+		if err != nil {
+			return err
+		}
 	}
 	return nil
 }

@@ -36,6 +36,8 @@ func startMonitor(in *instance) *monitor {
 			if err != nil {
 				return // the node has stopped
 			}
+			in.cluster.observe(&st)
+			in.server.groups.observe(&st)
 			w.update(&st)
 			w.logMissing(&st)
 			in.peers.links() // notes since when links are down
@@ -56,7 +58,7 @@ func (w *monitor) logMissing(st *core.Status) {
 	}
 	w.missing = st.Missing
 	if m := w.instance.member; len(st.Missing) > 0 {
-		m.logger.Info("the first start of the cluster is waiting for other nodes", "node", m.opts.Self, "missing", w.instance.server.cluster.nodeList(st.Missing))
+		m.logger.Info("the first start of the cluster is waiting for other nodes", "node", m.opts.Self, "missing", w.instance.cluster.nodeList(st.Missing))
 	}
 }
 

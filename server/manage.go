@@ -11,6 +11,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/storage"
 )
 
 // manageTimeout limits how long a request that concerns the cluster waits for the node's goroutine.
@@ -21,13 +22,12 @@ var errUnavailable = &wire.Error{Code: wire.CodeNotLeader, Message: "this node i
 
 // checkLeader returns nil if this node leads, and a refusal if not.
 func (s *service) checkLeader() error {
-	if s.cluster == nil {
-		return nil
-	}
 	ctx, cancel := context.WithTimeout(s.aborted, manageTimeout)
 	defer cancel()
 	st, err := s.node.Status(ctx)
 	switch {
+	case err != nil && s.cluster.alone():
+		return nil // no other node leads, and the request itself fails with the reason
 	case err != nil:
 		return errUnavailable
 	case st.Role != core.RoleLeader:
@@ -72,7 +72,10 @@ func (c *session) chain(m wire.ChainRequest) error {
 	}
 	before, err := log.PlaceAfter(index - 1)
 	place, failed := log.PlaceAfter(index)
-	if err = cmp.Or(err, failed); err != nil {
+	if err = cmp.Or(err, failed); errors.Is(err, storage.ErrNoEntry) { // compaction has removed entries around it
+		return &storage.OffsetError{Offset: m.Offset, First: log.FirstPlace().Offset, End: log.EndOffset()}
+	}
+	if err != nil {
 		return err
 	}
 	c.out = wire.ChainResponse{Index: place.Index, Term: place.Term, First: before.Offset, Next: place.Offset, Chain: place.Chain}.AppendTo(c.out)
@@ -85,9 +88,6 @@ type response interface{ AppendTo([]byte) []byte }
 // change is like onLog, for requests that change the leader or the membership.
 func change[M any](parse func([]byte) (M, error), do func(*service, context.Context, M) (response, error)) handler {
 	return onLog(parse, func(c *session, m M) error {
-		if c.server.cluster == nil {
-			return &wire.Error{Code: wire.CodeChangeRefused, Message: "this server is not a node of a cluster: it was started without a cluster.conf"}
-		}
 		ctx, cancel := context.WithTimeout(c.server.waits, manageTimeout)
 		defer cancel()
 		r, err := do(c.server, ctx, m)
@@ -97,6 +97,7 @@ func change[M any](parse func([]byte) (M, error), do func(*service, context.Cont
 			return nil
 		case errors.Is(err, core.ErrNotLeader):
 			return cmp.Or(c.server.checkLeader(), err) // the leader has changed since the last check
+		case errors.Is(err, core.ErrChanging):
 		case errors.Is(err, replication.ErrStopped), ctx.Err() != nil:
 			return errUnavailable
 		}
@@ -113,25 +114,57 @@ func (s *service) transfer(ctx context.Context, m wire.TransferRequest) (respons
 	return wire.TransferResponse{Node: uint16(to)}, err
 }
 
-// remove removes a node from the membership.
+// remove removes nodes from the cluster.
 func (s *service) remove(ctx context.Context, m wire.RemoveRequest) (response, error) {
-	return wire.RemoveResponse{}, s.node.Remove(ctx, core.NodeID(m.Node))
+	ids := make([]core.NodeID, len(m.Nodes))
+	for i, n := range m.Nodes {
+		ids[i] = core.NodeID(n)
+	}
+	return wire.RemoveResponse{}, whenStable(ctx, func() error { return s.node.Remove(ctx, ids...) })
 }
 
-// allow lets a new node join.
-func (s *service) allow(ctx context.Context, m wire.AllowRequest) (response, error) {
-	id := core.NodeID(m.Node)
-	if _, known := s.cluster.conf.Node(id); !known {
-		return nil, fmt.Errorf("node %d is not in the cluster.conf of node %d, the leader: add it to the cluster.conf of all nodes, restart them one after the other, and try again", id, s.cluster.self)
-	}
-	st, err := s.node.Status(ctx)
+// addNode lets a new node join, or changes the address of a node.
+func (s *service) addNode(ctx context.Context, m wire.AddNodeRequest) (response, error) {
+	n := core.Node{ID: core.NodeID(m.Node), Address: m.Address}
+	own, err := s.cluster.checkNew(n, m.Leader)
 	if err != nil {
 		return nil, err
 	}
-	if slices.ContainsFunc(st.Voters, func(p core.PeerID) bool { return p.Node() == id }) {
-		return nil, fmt.Errorf("node %d is already a member", id)
+	return wire.AddNodeResponse{}, whenStable(ctx, func() error {
+		// The server may have got another address since it was added, or since it was alone.
+		if self := (core.Node{ID: s.cluster.self, Address: own}); n.ID != self.ID {
+			nodes, err := s.node.Nodes(ctx)
+			if err != nil {
+				return err
+			}
+			if !slices.Contains(nodes, self) {
+				if err := s.node.AddNode(ctx, self, ""); err != nil {
+					return err
+				}
+			}
+		}
+		return s.node.AddNode(ctx, n, own)
+	})
+}
+
+// changePoll is the time between two attempts to change the nodes while another change is in progress.
+const changePoll = 20 * time.Millisecond
+
+// whenStable repeats a change as long as another one is in progress, until ctx ends.
+func whenStable(ctx context.Context, change func() error) error {
+	poll := time.NewTicker(changePoll)
+	defer poll.Stop()
+	for {
+		err := change()
+		if !errors.Is(err, core.ErrChanging) {
+			return err
+		}
+		select {
+		case <-poll.C:
+		case <-ctx.Done():
+			return err
+		}
 	}
-	return wire.AllowResponse{}, s.node.Allow(ctx, id)
 }
 
 // reachable returns an error if a node is known to be unable to become the leader.
@@ -139,8 +172,8 @@ func (k *cluster) reachable(id core.NodeID) error {
 	if id == 0 || id == k.self {
 		return nil
 	}
-	if _, known := k.conf.Node(id); !known {
-		return fmt.Errorf("node %d is not in cluster.conf", id)
+	if !k.knows(id) {
+		return fmt.Errorf("node %d is not in the cluster", id)
 	}
 	for _, l := range k.peers.links() {
 		if l.node == id && !l.up && l.trouble != "" {

@@ -20,9 +20,17 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/web"
 	"github.com/zue-log/zue/storage"
+)
+
+// Defaults of [MemberOptions].
+const (
+	DefaultCleanInterval = 10 * time.Second
+	DefaultMaxDowntime   = 24 * time.Hour
 )
 
 const (
@@ -46,10 +54,17 @@ type Listener interface {
 type MemberOptions struct {
 	// Dir is the data directory. It is created if it does not exist.
 	Dir string
-	// Conf is the configuration of the cluster, and Self the number of this node in it. If Conf has no nodes, the
-	// member is a single server. It can be restarted with a cluster.conf later, and other nodes can join it.
+	// Conf is the configuration of the cluster, and Self the number of this node in it. If Conf has no nodes, the data
+	// directory determines the number and the cluster. A new directory makes the member a single server, to which other
+	// nodes can be added.
 	Conf conf.Conf
 	Self core.NodeID
+	// Join makes a member with a new data directory wait until a cluster adds it as node Self. Conf has no nodes then.
+	// If the member has joined before, it has no effect.
+	Join bool
+	// Advertise is the host:port at which other nodes and clients reach this one. Default: the address that it has in
+	// Conf, or else in the cluster.
+	Advertise string
 	// Secret is the cluster's secret, the same on all nodes. Without a secret, any host can connect as a node.
 	Secret []byte
 	// Listener accepts the connections of clients and of other nodes, at the address that Conf has for this node. It is
@@ -58,11 +73,26 @@ type MemberOptions struct {
 	// CatchUpRate limits the bytes per second that are sent to lagging followers while clients are appending. Default:
 	// [replication.DefaultCatchUpRate].
 	CatchUpRate int64
-	// Storage configures the log; the member sets ManualCommit and Preallocate. Logger and Compression also apply to the
-	// member. With a Sync other than storage.SyncAlways, an append is acknowledged when a quorum has it in memory.
+	// RetentionAge and RetentionBytes are the defaults of retention.ms and retention.bytes, for topics without these
+	// settings. 0: no limit.
+	RetentionAge   time.Duration
+	RetentionBytes int64
+	// CleanInterval is the time between two decisions on which records to remove. Default: [DefaultCleanInterval].
+	CleanInterval time.Duration
+	// MaxDowntime is how long the other nodes keep removed records for a node that is down. After that, it copies what
+	// is left of the log. Default: [DefaultMaxDowntime].
+	MaxDowntime time.Duration
+	// Storage configures the log; the member sets ManualCommit and Preallocate. It must have no retention of its own,
+	// which does not know topics. Logger and Compression also apply to the member. With a Sync other than
+	// storage.SyncAlways, an append is acknowledged when a quorum has it in memory.
 	Storage storage.Options
 	// Server configures the sessions.
 	Server Options
+	// NoHTTP turns off the page, the metrics and the health checks, which the listener also serves. HTTPHosts are names under
+	// which browsers reach this server; IP addresses, localhost and Advertise need not be in it. Pprof adds Go's profiles.
+	NoHTTP    bool
+	HTTPHosts []string
+	Pprof     bool
 
 	// For tests: bootID replaces the contents of bootIDFile, and tune changes the service before it starts.
 	bootID string
@@ -73,11 +103,12 @@ type MemberOptions struct {
 // nodes, and the sessions of its clients. Its methods may be called concurrently.
 type Member struct {
 	opts     MemberOptions
-	alone    bool // a single server, without a cluster.conf
 	logger   *slog.Logger
 	stopping chan struct{} // closed by Stop
 	// inSyncChanges counts how often a replica got in sync or fell out of sync.
 	inSyncChanges atomic.Uint64
+	metrics       *web.Metrics
+	lastLeader    core.PeerID // used only by the node
 	once          sync.Once
 	done          chan struct{}
 	closeListener func() error // closes the listener once, and returns the result to each caller
@@ -98,6 +129,7 @@ type instance struct {
 	member   *Member
 	log      *storage.Log
 	node     *replication.Node
+	cluster  *cluster
 	peers    *peerNetwork
 	server   *service
 	listener *instanceListener
@@ -133,25 +165,37 @@ func newMember(o MemberOptions) (*Member, error) {
 	if o.Server.Logger == nil {
 		o.Server.Logger = o.Storage.Logger
 	}
-	alone := len(o.Conf.Nodes) == 0
-	if _, ok := o.Conf.Node(o.Self); !ok && !alone {
+	o.CleanInterval = cmp.Or(o.CleanInterval, DefaultCleanInterval)
+	o.MaxDowntime = cmp.Or(o.MaxDowntime, DefaultMaxDowntime)
+	switch n, ok := o.Conf.Node(o.Self); {
+	case len(o.Conf.Nodes) > 0 && o.Join:
+		return nil, errors.New("join: Conf must have no nodes")
+	case len(o.Conf.Nodes) > 0 && !ok:
 		return nil, fmt.Errorf("node %d is not in cluster.conf", o.Self)
+	case o.Advertise != "":
+		if _, err := checkAddress(o.Advertise); err != nil {
+			return nil, fmt.Errorf("address %q of this node: %w", o.Advertise, err)
+		}
+	case ok:
+		o.Advertise = n.Address()
 	}
 	if err := errors.Join(o.Storage.Validate(), o.Server.Validate()); err != nil {
 		return nil, err
 	}
-	if o.Storage.Sync != storage.SyncAlways() && o.bootID == "" && !alone {
+	if o.Storage.RetentionAge != 0 || o.Storage.RetentionBytes != 0 || o.RetentionAge < 0 || o.RetentionBytes < 0 {
+		return nil, errors.New("retention: set RetentionAge and RetentionBytes of MemberOptions, not of Storage, to 0 or more")
+	}
+	if o.Storage.Sync != storage.SyncAlways() && o.bootID == "" {
 		b, err := os.ReadFile(bootIDFile)
-		if err != nil {
-			return nil, fmt.Errorf("sync policy %s: the node cannot detect restarts of the machine: %w; use sync policy always", o.Storage.Sync, err)
+		if o.bootID = strings.TrimSpace(string(b)); err != nil { // not Linux
+			o.bootID = crand.Text() // as if the machine had restarted each time
 		}
-		o.bootID = strings.TrimSpace(string(b))
 	}
 	if dir, err := filepath.EvalSymlinks(o.Dir); err == nil {
 		o.Dir = dir // so that renameDamaged renames the directory and not the link
 	}
 	return &Member{
-		opts: o, alone: alone, logger: o.Server.Logger, stopping: make(chan struct{}), done: make(chan struct{}),
+		opts: o, logger: o.Server.Logger, metrics: web.NewMetrics(Version), stopping: make(chan struct{}), done: make(chan struct{}),
 		closeListener: sync.OnceValue(func() error {
 			if err := o.Listener.Close(); err != nil {
 				return fmt.Errorf("close the listener: %w", err)
@@ -167,7 +211,7 @@ func (m *Member) start() (*instance, error) {
 		return nil, err
 	}
 	in, err := m.open()
-	if m.alone || !errors.Is(err, storage.ErrCorrupt) { // a single server has no other copy
+	if !errors.Is(err, storage.ErrCorrupt) {
 		return in, err
 	}
 	if err := m.moveAside(err); err != nil {
@@ -176,19 +220,24 @@ func (m *Member) start() (*instance, error) {
 	return m.open()
 }
 
-// checkDir checks that the data directory belongs to this node. A single server takes its node number from there.
+// checkDir checks that the data directory belongs to this node. Without a cluster.conf, the directory determines the
+// number of the node.
 func (m *Member) checkDir() error {
 	o := &m.opts
 	held, err := inspectDir(o.Dir)
-	if !m.alone {
-		return cmp.Or(err, checkMember(o.Dir, o.Self, held))
+	if len(o.Conf.Nodes) > 0 || o.Join {
+		err = cmp.Or(err, checkMember(o.Dir, o.Self, held))
+	} else {
+		if errors.Is(err, core.ErrState) {
+			return fmt.Errorf("%w: %w", ErrDataDir, err)
+		}
+		err = nil // storage.Open describes other errors better
+		o.Self = max(held.member.Peer.Node(), 1)
 	}
-	if err := checkSingleServer(o.Dir, held, err); err != nil {
-		return err
+	if len(o.Conf.Nodes) == 0 {
+		o.Conf = conf.Alone(o.Self)
 	}
-	o.Self = max(held.member.Peer.Node(), 1)
-	o.Conf = conf.Alone(o.Self)
-	return nil
+	return err
 }
 
 // moveAside renames the data directory of a damaged log, so that the node can start with an empty one. The log must be
@@ -201,11 +250,9 @@ func (m *Member) moveAside(cause error) error {
 	}
 	switch {
 	case err != nil:
-		return refuse(fmt.Sprintf("it cannot tell whether another node has a copy (%v). If the other nodes work, move %s away and start the node again", err, m.opts.Dir))
-	case held.member.Peer == 0:
-		return refuse("its log was never in a cluster")
-	case held.member.Alone:
-		return refuse("it is the only member of its cluster, and no other node has a copy. Check the log with zuedump, and look for a backup")
+		return refuse(fmt.Sprintf("it cannot tell whether another node has a copy (%v). If it has other nodes that work, move %s away, and start the node again with --join or its cluster.conf", err, m.opts.Dir))
+	case held.member.Peer == 0, held.member.Alone, held.entries && !held.member.Member: // there is no other copy
+		return fmt.Errorf("%w; run \"zue-server salvage %s\" to keep all undamaged records", cause, m.opts.Dir)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -230,6 +277,7 @@ func (m *Member) open() (_ *instance, err error) {
 	o := &m.opts
 	options := o.Storage
 	options.ManualCommit, options.Preallocate = true, true
+	m.countSyncs(&options)
 	in := &instance{member: m, served: make(chan error, 1)}
 	if in.log, err = storage.Open(o.Dir, options); err != nil {
 		return nil, err
@@ -243,6 +291,10 @@ func (m *Member) open() (_ *instance, err error) {
 	recovery := in.log.Recovery()
 	m.logger.Info("log opened", "node", o.Self, "data_dir", o.Dir, "first_offset", in.log.FirstOffset(), "end_offset", in.log.LastPlace().Offset,
 		"sync", o.Storage.Sync.String(), "bytes_scanned", recovery.Scanned, "torn_bytes_cut", recovery.Torn)
+	identity, err := core.ReadIdentity(in.log.State().Data)
+	if err != nil {
+		return nil, errors.Join(err, in.log.Close())
+	}
 	in.ctx, in.end = context.WithCancel(context.Background())
 	defer func() {
 		if err != nil {
@@ -251,8 +303,8 @@ func (m *Member) open() (_ *instance, err error) {
 		}
 	}()
 	started := make(chan struct{}) // closed when in.node can receive messages
-	in.peers, err = connectPeers(networkOptions{
-		conf: &o.Conf, self: o.Self, secret: o.Secret, logger: m.logger,
+	in.peers, err = newPeerNetwork(networkOptions{
+		self: o.Self, secret: o.Secret, logger: m.logger,
 		receive: func(msg *core.Message) error {
 			select {
 			case <-started:
@@ -272,13 +324,22 @@ func (m *Member) open() (_ *instance, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("connect to other nodes: %w", err)
 	}
+	in.cluster = &cluster{
+		self: o.Self, conf: &o.Conf, advertised: o.Advertise, peers: in.peers, memberWarnings: m.warnings, inSyncChanges: m.inSyncChanges.Load,
+	}
+	in.cluster.only.Store(identity.Alone || !identity.Member && !o.Join && len(o.Conf.Nodes) == 1)
+	if identity.Member {
+		in.cluster.id = identity.Cluster
+	}
 	if in.node, err = replication.Start(m.nodeOptions(in)); err != nil {
 		return nil, fmt.Errorf("start node %d: %w", o.Self, err)
 	}
 	close(started)
-	if m.alone {
+	if in.cluster.alone() {
 		// The log is visible to readers once the node leads. If the node has failed, the server still answers reads.
-		_, _ = in.node.Barrier(in.ctx)
+		for err := error(core.ErrNoLeader); errors.Is(err, core.ErrNoLeader); {
+			_, err = in.node.Barrier(in.ctx)
+		}
 	}
 	return in, in.serve()
 }
@@ -300,42 +361,49 @@ func (m *Member) nodeOptions(in *instance) replication.Options {
 	o := &m.opts
 	tick := tickOf(o.Conf.ElectionTimeout)
 	ticks := func(d time.Duration) int { return max(int((d+tick-1)/tick), 1) }
-	nodes := make([]core.NodeID, len(o.Conf.Nodes))
+	nodes := make([]core.Node, len(o.Conf.Nodes))
 	for i, n := range o.Conf.Nodes {
-		nodes[i] = n.ID
+		nodes[i] = core.Node{ID: n.ID, Address: n.Address()}
+		if n.ID == o.Self {
+			nodes[i].Address = o.Advertise
+		}
 	}
 	c := core.Config{
-		Self: o.Self, Nodes: nodes, Preferred: o.Conf.Preferred(), Static: o.Conf.Static, Quorum: o.Conf.Quorum, MaxLag: o.Conf.MaxLag,
+		Self: o.Self, Nodes: nodes, Join: o.Join, Preferred: o.Conf.Preferred(), Static: o.Conf.Static, Quorum: o.Conf.Quorum, MaxLag: o.Conf.MaxLag,
 		ElectionTicks: electionTicks, ReportTicks: ticks(o.Conf.Heartbeat), TimeoutTicks: ticks(o.Conf.Timeout),
-		MaxPartitions: o.Server.MaxPartitions, Log: in.log, Rand: newRand(),
+		MaxPartitions: o.Server.MaxPartitions, Log: in.log, Rand: newRand(), Defaults: catalog.DefaultPolicy,
+		SegmentBytes: o.Storage.SegmentBytes, RetentionTicks: ticks(o.CleanInterval), AwayTicks: ticks(o.MaxDowntime),
 	}
-	if retention := o.Storage.RetentionBytes; retention > 0 { // it must not wait long for a checkpoint
-		c.CheckpointBytes = int(min(retention/4, core.DefaultCheckpointBytes))
+	if o.RetentionAge > 0 {
+		c.Defaults.RetentionMillis = o.RetentionAge.Milliseconds()
+	}
+	if o.RetentionBytes > 0 {
+		c.Defaults.RetentionBytes = o.RetentionBytes
+		c.CheckpointBytes = int(min(o.RetentionBytes/4, core.DefaultCheckpointBytes)) // retention must not wait long for one
 	}
 	if o.Storage.Sync != storage.SyncAlways() {
 		c.Unsynced, c.BootID = true, o.bootID
 	}
-	return replication.Options{Core: c, Tick: tick, Transport: in.peers, CatchUpRate: o.CatchUpRate, Compression: o.Storage.Compression, Logger: m.logger}
+	return replication.Options{
+		Core: c, Tick: tick, Transport: in.peers, CatchUpRate: o.CatchUpRate, CleanInterval: o.CleanInterval,
+		Free: func() (free, size int64) { return diskSpace(o.Dir) }, Compression: o.Storage.Compression, Logger: m.logger,
+		NodesChanged: in.cluster.setNodes, StatusChanged: m.statusChanged, Appended: m.metrics.Appended,
+	}
 }
 
 // serve starts to accept connections.
 func (in *instance) serve() (err error) {
 	m := in.member
-	in.server = newService(in.log, m.opts.Storage.Sync, in.node, m.opts.Server)
-	if !m.alone {
-		in.server.cluster = &cluster{
-			self: m.opts.Self, conf: &m.opts.Conf, peers: in.peers, memberWarnings: m.warnings, inSyncChanges: m.inSyncChanges.Load,
-		}
-	}
+	in.server = newService(in.log, m.opts.Storage.Sync, in.node, in.cluster, m.opts.Server)
+	in.server.host = m.hostStatus
 	if m.opts.tune != nil {
 		m.opts.tune(in.server)
 	}
 	if in.listener, err = newInstanceListener(m.opts.Listener); err != nil {
 		return err
 	}
-	if !m.alone {
-		in.monitor = startMonitor(in)
-	}
+	in.monitor = startMonitor(in)
+	in.startWeb()
 	go func() { in.served <- in.server.Serve(in.listener) }()
 	m.logger.Info("listening", "address", m.opts.Listener.Addr().String(), "node", m.opts.Self)
 	return nil
@@ -368,26 +436,29 @@ func (m *Member) run(in *instance) {
 // nil and the error that ended the member.
 func (m *Member) await(in *instance) (*instance, error) {
 	failed := in.node.Done()
-	if m.alone {
-		failed = nil // a single server whose node has failed still answers reads
+	for stopping := false; !stopping; {
+		select {
+		case <-m.stopping:
+			stopping = true
+		case <-failed:
+			if !in.cluster.alone() {
+				return m.restart(in)
+			}
+			failed = nil // no other node has the records, so the server still answers reads
+		case err := <-in.served:
+			in.served <- err // stop receives it
+			grace, cancel := context.WithTimeout(context.Background(), failedDrain)
+			defer cancel()
+			return nil, errors.Join(err, in.stop(grace))
+		}
 	}
-	select {
-	case <-m.stopping:
-		m.mu.Lock()
-		grace := m.grace
-		m.mu.Unlock()
-		in.listener.closeWith(m.closeListener)
-		in.server.stopAccepting()
-		in.transferLeadership(grace)
-		return nil, in.stop(grace)
-	case <-failed:
-		return m.restart(in)
-	case err := <-in.served:
-		in.served <- err // stop receives it
-		grace, cancel := context.WithTimeout(context.Background(), failedDrain)
-		defer cancel()
-		return nil, errors.Join(err, in.stop(grace))
-	}
+	m.mu.Lock()
+	grace := m.grace
+	m.mu.Unlock()
+	in.listener.closeWith(m.closeListener)
+	in.server.stopAccepting()
+	in.transferLeadership(grace)
+	return nil, in.stop(grace)
 }
 
 // restart ends an instance whose node has failed. If the log is damaged, it starts a new instance with an empty log.
@@ -495,6 +566,7 @@ func (in *instance) stop(ctx context.Context) error {
 
 // close stops everything that open has started, except the server's sessions.
 func (in *instance) close() error {
+	in.stopWeb()
 	if in.node != nil {
 		in.node.Stop()
 	}

@@ -282,10 +282,9 @@ func TestPeerHelloMustBeFirst(t *testing.T) {
 	p.send(hello)
 	require.Contains(t, p.refused(wire.CodeInvalidMessage), "must be the first frame")
 	require.EqualValues(t, 1, p.append("b"))
-	// A hello from an unknown node.
 	p = n.dial()
 	p.send(hello)
-	require.Equal(t, wire.TypeError, p.frame().Type)
+	require.Equal(t, wire.TypePeerChallenge, p.frame().Type)
 }
 
 // Invalid options and data directories are rejected, and the listener is closed.

@@ -9,7 +9,6 @@ import (
 
 	"github.com/zue-log/zue/net/transport"
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
 )
 
@@ -33,7 +32,6 @@ type peerLink struct {
 
 // networkOptions configure a peerNetwork.
 type networkOptions struct {
-	conf   *conf.Conf
 	self   core.NodeID
 	secret []byte
 	logger *slog.Logger
@@ -43,16 +41,10 @@ type networkOptions struct {
 	unreachable func(core.NodeID)
 }
 
-// connectPeers starts to connect to the other nodes.
-func connectPeers(o networkOptions) (*peerNetwork, error) {
-	addresses := map[uint16]string{}
-	for _, n := range o.conf.Nodes {
-		if n.ID != o.self {
-			addresses[uint16(n.ID)] = n.Address()
-		}
-	}
+// newPeerNetwork returns a network that connects to no node until SetCluster is called.
+func newPeerNetwork(o networkOptions) (*peerNetwork, error) {
 	t, err := transport.New(transport.Options{
-		Self: uint16(o.self), Addresses: addresses, Secret: o.secret, Logger: o.logger,
+		Self: uint16(o.self), Secret: o.secret, Logger: o.logger,
 		Receive: func(from uint16, f wire.Frame) error {
 			m, err := core.DecodeMessage(f.Payload)
 			if err != nil {

@@ -1,13 +1,14 @@
 package server
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
-	"sync"
 	"time"
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -38,80 +39,25 @@ func (s *service) extent(partition uint32) (extent, error) {
 	return e, err
 }
 
-// firstOffset returns the first offset of a partition. It is the end offset if retention has removed all records.
-func (s *service) firstOffset(partition uint32, e extent) (uint64, error) {
-	first := s.log.FirstPlace()
-	switch {
-	case first.Index == 0, e.End == 0: // nothing was removed
-		return 0, nil
-	case partition == 0 && (first.Offset < e.plain || e.plain == e.End):
-		return min(first.Offset, e.End), nil
+// record returns a record of a partition. If compaction has removed it, the error has [wire.CodeRecordNotFound].
+func (s *service) record(partition uint32, offset uint64) (rec storage.Record, lease storage.Lease, err error) {
+	e, err := s.extent(partition)
+	if err == nil {
+		err = e.check(offset)
 	}
-	c := &s.firstOffsets
-	c.RLock()
-	offset, known := c.offsets[partition]
-	known = known && c.after == first.Index
-	c.RUnlock()
-	if known {
-		return offset, nil
-	}
-	offset, found, err := s.log.FindInPartition(partition, 0)
 	if err != nil {
-		return e.End, err
+		return rec, lease, err
 	}
-	if !found || offset > e.End {
-		offset = e.End // the next record will be the first one
+	if offset < e.plain {
+		if rec, lease, err = s.log.Read(offset); errors.Is(err, storage.ErrOutOfRange) || errors.Is(err, storage.ErrNoRecord) {
+			err = s.removed(partition, offset)
+		}
+		return rec, lease, err
 	}
-	c.Lock()
-	defer c.Unlock()
-	if c.after != first.Index {
-		c.after, c.offsets = first.Index, map[uint32]uint64{}
-	}
-	c.offsets[partition] = offset
-	return offset, nil
-}
-
-// firstOffsets has the first offsets of partitions that were read since retention has last removed records. Finding one
-// can take a look at each segment.
-type firstOffsets struct {
-	sync.RWMutex
-	after   uint64 // the log begins after this index
-	offsets map[uint32]uint64
-}
-
-// record returns a record of a partition.
-func (c *session) record(partition uint32, offset uint64) (rec storage.Record, lease storage.Lease, err error) {
-	if partition == 0 && offset < c.plain {
-		rec, lease, err = c.server.log.Read(offset)
-	} else {
-		rec, lease, err = c.newRecord(partition, offset)
-	}
-	if errors.Is(err, storage.ErrOutOfRange) {
-		err = c.server.outOfRange(partition, offset)
-	}
-	return rec, lease, err
-}
-
-// newRecord returns a record that may have been appended since c.plain was set.
-func (c *session) newRecord(partition uint32, offset uint64) (storage.Record, storage.Lease, error) {
-	e, err := c.server.extent(partition)
-	if err != nil {
-		return storage.Record{}, storage.Lease{}, err
-	}
-	if partition == 0 {
-		c.plain = e.plain
-	}
-	switch {
-	case offset < e.plain:
-		return c.server.log.Read(offset)
-	case offset >= e.End:
-		return storage.Record{}, storage.Lease{}, storage.ErrOutOfRange
-	}
-	batches, lease, err := c.server.log.ReadPartition(nil, partition, offset, e.End, 1)
+	batches, lease, err := s.log.ReadPartition(nil, partition, offset, e.End, 1)
 	if err == nil && (len(batches) == 0 || batches[0].Offset > offset) {
-		err = storage.ErrOutOfRange // retention has removed it
+		err = s.removed(partition, offset)
 	}
-	var rec storage.Record
 	if err == nil {
 		rec, err = recordIn(&batches[0], offset)
 	}
@@ -122,6 +68,27 @@ func (c *session) newRecord(partition uint32, offset uint64) (storage.Record, st
 	return rec, lease, nil
 }
 
+// check returns an error unless readers may read the record at offset.
+func (e *extent) check(offset uint64) error {
+	if offset < e.Start || offset >= e.End {
+		return &storage.OffsetError{Offset: offset, First: e.Start, End: e.End}
+	}
+	return nil
+}
+
+// removed returns the error for a record that the log does not have any more.
+func (s *service) removed(partition uint32, offset uint64) error {
+	e, err := s.extent(partition) // the start may have moved since the last call
+	if err == nil {
+		err = e.check(offset)
+	}
+	return cmp.Or(err, error(noRecord(offset)))
+}
+
+func noRecord(offset uint64) *wire.Error {
+	return &wire.Error{Code: wire.CodeRecordNotFound, Message: fmt.Sprintf("offset %d has no record: compaction has removed it", offset)}
+}
+
 // recordIn returns a record of a batch.
 func recordIn(b *storage.PartitionBatch, offset uint64) (rec storage.Record, err error) {
 	records, err := batch.Open(b.Body, b.Offset, storage.MaxBodyBytes)
@@ -129,7 +96,7 @@ func recordIn(b *storage.PartitionBatch, offset uint64) (rec storage.Record, err
 		at := records.Position()
 		next, ok, skipErr := records.Skip()
 		if err = skipErr; err == nil && (!ok || next > offset) {
-			return rec, &wire.Error{Code: wire.CodeRecordNotFound, Message: fmt.Sprintf("offset %d has no record", offset)}
+			return rec, noRecord(offset)
 		}
 		if err == nil && next == offset {
 			if err = records.Seek(at); err == nil {
@@ -141,17 +108,21 @@ func recordIn(b *storage.PartitionBatch, offset uint64) (rec storage.Record, err
 	return rec, err
 }
 
-// outOfRange returns the error for an offset that a partition does not have.
-func (s *service) outOfRange(partition uint32, offset uint64) error {
-	e, err := s.extent(partition)
+// trim answers a trim request.
+func (c *session) trim(m wire.TrimRequest) error {
+	a := &core.Append{Starts: []catalog.Start{{Partition: m.Partition, Offset: m.Before}}}
+	err := c.server.node.Append(c.server.aborted, a)
+	if errors.Is(err, core.ErrNotLeader) { // the leader has changed since checkLeader
+		return c.server.refusal(err, a.Leader)
+	}
 	if err != nil {
 		return err
 	}
-	first, err := s.firstOffset(partition, e)
-	if err != nil {
-		return err
+	e, err := c.server.extent(m.Partition)
+	if err == nil {
+		c.out = wire.TrimResponse{First: e.Start}.AppendTo(c.out)
 	}
-	return &storage.OffsetError{Offset: offset, First: first, End: e.End}
+	return err
 }
 
 // offsetForTime answers an offset for time request.
@@ -177,13 +148,14 @@ func (s *service) offsetForTime(partition uint32, ms int64) (uint64, error) {
 	}
 	e, err := s.extent(partition)
 	if err != nil || global < e.plain {
-		return global, err
+		return max(global, e.Start), err
 	}
 	// All records of the partition with such a timestamp come after the global offset, or have it.
 	offset, found, err := s.log.FindInPartition(partition, global)
 	if !found {
 		return e.End, err
 	}
+	offset = max(offset, e.Start)
 	var batches []storage.PartitionBatch
 	for end := time.Now().Add(s.searchTime); offset < e.End; {
 		if s.waits.Err() != nil {
@@ -197,7 +169,10 @@ func (s *service) offsetForTime(partition uint32, ms int64) (uint64, error) {
 		if batches, lease, err = s.log.ReadPartition(batches[:0], partition, offset, e.End, searchBytes); err != nil {
 			return 0, err
 		}
-		found, offset, err = findTime(batches, ms)
+		if len(batches) == 0 { // compaction has removed the last records
+			break
+		}
+		found, offset, err = findTime(batches, offset, ms)
 		lease.Release()
 		if found || err != nil {
 			return offset, err
@@ -206,8 +181,9 @@ func (s *service) offsetForTime(partition uint32, ms int64) (uint64, error) {
 	return e.End, nil
 }
 
-// findTime returns the offset of the first record with a timestamp of at least ms, or else the offset after the batches.
-func findTime(batches []storage.PartitionBatch, ms int64) (found bool, offset uint64, err error) {
+// findTime returns the offset of the first record with a timestamp of at least ms, from offset from on, or else the
+// offset after the batches.
+func findTime(batches []storage.PartitionBatch, from uint64, ms int64) (found bool, offset uint64, err error) {
 	for i := range batches {
 		b := &batches[i]
 		h, err := batch.ParseHeader(b.Body)
@@ -223,7 +199,7 @@ func findTime(batches []storage.PartitionBatch, ms int64) (found bool, offset ui
 			if err = skipErr; !ok {
 				break
 			}
-			if stamp >= ms {
+			if stamp >= ms && at >= from {
 				return true, at, nil
 			}
 		}

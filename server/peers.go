@@ -35,16 +35,12 @@ var errTooMany = errors.New("too many connections")
 
 // isPeer reports whether f shows that the connection comes from another node.
 func (c *session) isPeer(f wire.Frame) bool {
-	return f.Type == wire.TypePeerHello && !c.gotRequest && c.server.cluster != nil
+	return f.Type == wire.TypePeerHello && !c.gotRequest
 }
 
-// refusePeer refuses a peer hello that is not the first frame, or that was sent to a single server.
+// refusePeer refuses a peer hello that is not the first frame.
 func (c *session) refusePeer([]byte) error {
-	text := "a peer hello must be the first frame of a connection"
-	if c.server.cluster == nil {
-		text = "this server is not a node of a cluster: it was started without a cluster.conf"
-	}
-	return &wire.Error{Code: wire.CodeInvalidMessage, Message: text}
+	return &wire.Error{Code: wire.CodeInvalidMessage, Message: "a peer hello must be the first frame of a connection"}
 }
 
 // servePeer passes the connection of another node to the transport, and returns when the connection is closed.

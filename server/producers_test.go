@@ -82,7 +82,7 @@ func TestIdempotentAppendAfterRestart(t *testing.T) {
 		})
 		large := string(make([]byte, 3*storage.MinSegmentBytes))
 		p.sendBatch(produced(id, 0, 1, large))
-		p.refused(wire.CodeLogFull)
+		require.Contains(t, p.refused(wire.CodeLogFull), "zue-client topic trim")
 		mem.Inject(nil)
 		require.False(t, p.batch(produced(id, 0, 1, large)).Duplicate)
 	})
@@ -182,7 +182,7 @@ func TestRefusalAfterAChangeOfLeader(t *testing.T) {
 	n := c.followers(led)[0]
 	n.dial().barrier() // it knows the leader
 	s := n.current.server
-	for _, m := range []message{wire.ProducerRequest{}, wire.RemoveRequest{Node: 3}} {
+	for _, m := range []message{wire.ProducerRequest{}, wire.RemoveRequest{Nodes: []uint16{3}}} {
 		frame := m.AppendTo(nil)
 		err := requests[frame[4]].answer(&session{server: s}, frame[5:]) // as if it had led until now
 		require.Equal(t, led.addr, s.refusal(err, 0).Leader)

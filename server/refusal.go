@@ -18,7 +18,7 @@ func (s *service) refusal(err error, leader core.NodeID) *wire.Error {
 	switch {
 	case errors.As(err, &refusal):
 		return refusal
-	case s.cluster == nil && (errors.Is(err, core.ErrNotLeader) || errors.Is(err, core.ErrStopped)):
+	case s.cluster.alone() && (errors.Is(err, core.ErrNotLeader) || errors.Is(err, core.ErrStopped)):
 		if failed := s.node.Err(); failed != nil && !errors.Is(failed, replication.ErrStopped) {
 			err = failed
 		} else if errors.Is(err, core.ErrNotLeader) {
@@ -29,8 +29,15 @@ func (s *service) refusal(err error, leader core.NodeID) *wire.Error {
 	case errors.Is(err, core.ErrNotLeader):
 		return s.cluster.notLeader(leader)
 	}
-	return &wire.Error{Code: codeOf(err), Message: err.Error()}
+	answer := &wire.Error{Code: codeOf(err), Message: err.Error()}
+	if answer.Code == wire.CodeLogFull {
+		answer.Message += freeSpace
+	}
+	return answer
 }
+
+// freeSpace says what to do about a full disk.
+const freeSpace = `: shorten the retention of large topics with "zue-client topic alter", remove old records with "zue-client topic trim", or make the disk larger`
 
 // codes has the codes of errors. The first match counts.
 var codes = []struct {
@@ -39,6 +46,7 @@ var codes = []struct {
 }{
 	{core.ErrInsufficientISR, wire.CodeInsufficientISR},
 	{core.ErrOverloaded, wire.CodeOverloaded},
+	{core.ErrDiskFull, wire.CodeLogFull},
 	{errOverloaded, wire.CodeOverloaded},
 	{core.ErrQuorumFailed, wire.CodeQuorumFailed},
 	{core.ErrStopped, wire.CodeQuorumFailed},

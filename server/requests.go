@@ -48,9 +48,12 @@ var requests = [256]request{
 	wire.TypeTransferRequest:        {leader, change(wire.ParseTransferRequest, (*service).transfer)},
 	wire.TypeChainRequest:           {anyNode, onLog(wire.ParseChainRequest, (*session).chain)},
 	wire.TypeRemoveRequest:          {leader, change(wire.ParseRemoveRequest, (*service).remove)},
-	wire.TypeAllowRequest:           {leader, change(wire.ParseAllowRequest, (*service).allow)},
+	wire.TypeAddNodeRequest:         {leader, change(wire.ParseAddNodeRequest, (*service).addNode)},
 	wire.TypeTopicChangeRequest:     {leader, onLog(wire.ParseTopicChangeRequest, (*session).changeTopics)},
 	wire.TypeTopicsRequest:          {anyNode, onLog(wire.ParseTopicsRequest, (*session).topics)},
+	wire.TypeTrimRequest:            {leader, onLog(wire.ParseTrimRequest, (*session).trim)},
+	wire.TypeSnapshotRequest:        {anyNode, onLog(wire.ParseSnapshotRequest, (*session).snapshot)},
+	wire.TypeSnapshotReadRequest:    {anyNode, onLog(wire.ParseSnapshotReadRequest, (*session).readSnapshot)},
 }
 
 // handler answers a request, and appends the answer to c.out. If it fails with errOverloaded or an error of c.write,
@@ -141,14 +144,15 @@ func (c *session) read(r wire.ReadRequest) error {
 // readPartition answers a request for a record. The read response cannot express a null value, so it returns an empty
 // one instead.
 func (c *session) readPartition(r wire.PartitionReadRequest) error {
-	rec, lease, err := c.record(r.Partition, r.Offset)
+	rec, lease, err := c.server.record(r.Partition, r.Offset)
 	if err != nil && c.awaitRepair(err) {
-		rec, lease, err = c.record(r.Partition, r.Offset)
+		rec, lease, err = c.server.record(r.Partition, r.Offset)
 	}
 	if err != nil {
 		return err
 	}
 	defer lease.Release()
+	c.server.sentRecords.Add(1)
 	m := wire.ReadResponse{Key: rec.Key, Value: rec.Value}
 	held := len(m.Key) // the value needs memory only if it was compressed
 	if !lease.Maps(m.Value) {
@@ -180,7 +184,7 @@ func (c *session) withMemory(n int, do func() error) error {
 	if err := c.acquire(int64(n)); err != nil {
 		return err
 	}
-	defer c.server.memory.Release(int64(n))
+	defer c.server.memory.giveBack(int64(n))
 	return do()
 }
 

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"golang.org/x/sync/semaphore"
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage"
@@ -431,7 +430,7 @@ func TestFrameLimits(t *testing.T) {
 // While one client holds all the memory for large frames, another client's large frame is not read, and small requests
 // are answered.
 func TestRequestBudget(t *testing.T) {
-	memory := semaphore.NewWeighted(MinRequestBytes)
+	memory := newBudget(MinRequestBytes)
 	addr, _, _ := start(t, storage.Options{}, func(s *service) { s.memory = memory })
 	holder, other, small := newPeer(t, addr), newPeer(t, addr), newPeer(t, addr)
 	frame, err := wire.AppendRequest{Value: make([]byte, wire.MaxRecord)}.AppendTo(nil)
@@ -439,13 +438,7 @@ func TestRequestBudget(t *testing.T) {
 	_, err = holder.c.Write(frame[:100_000])
 	require.NoError(t, err)
 	sent := make(chan error, 1)
-	require.Eventually(t, func() bool {
-		there := memory.TryAcquire(MinRequestBytes)
-		if there {
-			memory.Release(MinRequestBytes)
-		}
-		return !there
-	}, time.Minute, time.Millisecond, "the first client has taken the memory")
+	require.Eventually(t, func() bool { return memory.taken.Load() > 0 }, time.Minute, time.Millisecond, "the first client has taken the memory")
 	go func() {
 		_, err := other.c.Write(frame)
 		sent <- err

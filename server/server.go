@@ -7,15 +7,16 @@ import (
 	"log/slog"
 	"net"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
-	"golang.org/x/sync/semaphore"
 	"golang.org/x/sys/unix"
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/web"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -26,7 +27,7 @@ const (
 	writeTimeout = 30 * time.Second
 	// frameTimeout is how long a client may pause within a frame before it is disconnected.
 	frameTimeout = 30 * time.Second
-	writeChunk   = 64 << 10
+	writeChunk   = 256 << 10
 	// A stopping server closes a connection that has sent nothing for drainPause, and every connection after drainTime.
 	drainPause = 20 * time.Millisecond
 	drainTime  = 2 * time.Second
@@ -42,20 +43,27 @@ type service struct {
 	log          *storage.Log
 	sync         storage.SyncPolicy // of log
 	node         *replication.Node
-	cluster      *cluster // nil for a single server
+	web          *web.Server // nil: HTTP is off
+	host         func() wire.HostStatus
+	sentBytes    atomic.Uint64
+	sentRecords  atomic.Uint64
+	groups       groupLeader
+	cluster      *cluster
 	opts         Options
 	logger       *slog.Logger
 	frameTimeout time.Duration
 	writeTimeout time.Duration
 	searchTime   time.Duration
 	started      time.Time
-	memory       *semaphore.Weighted // for large requests and answers, in bytes
-	appendMemory *semaphore.Weighted // for appends in flight, in bytes
-	waits        context.Context     // canceled when the server stops; requests that wait use it
+	backupIdle   time.Duration
+	diskTight    func() bool // see [replication.Node.DiskTight]
+	backups      atomic.Int64
+	memory       *budget         // for large requests and answers, in bytes
+	appendMemory *budget         // for appends in flight, in bytes
+	waits        context.Context // canceled when the server stops; requests that wait use it
 	endWaits     context.CancelFunc
 	aborted      context.Context // canceled when Shutdown closes the remaining connections
 	abort        context.CancelFunc
-	firstOffsets firstOffsets
 
 	mu        sync.Mutex
 	stopping  bool
@@ -83,6 +91,10 @@ type Options struct {
 	// MaxPartitions is the maximum number of partitions of all topics together. The leader checks it when topics are
 	// created and extended. Default: DefaultMaxPartitions.
 	MaxPartitions int
+	// NoKafka turns off Kafka's protocol. NoAutoCreate keeps the server from creating topics that Kafka's clients ask for.
+	NoKafka, NoAutoCreate bool
+	// OffsetsRetention is how long the offsets of a consumer group without members are kept. Default: DefaultOffsetsRetention.
+	OffsetsRetention time.Duration
 	// ScrubInterval is the time between two scrubs. A scrub reads the whole log and logs damage, which a node of a
 	// cluster then repairs. Negative: no scrubs. Default: DefaultScrubInterval.
 	ScrubInterval time.Duration
@@ -95,6 +107,8 @@ const (
 	DefaultMaxConnections  = 20_000
 	DefaultMaxPartitions   = core.DefaultMaxPartitions
 	DefaultMaxRequestBytes = 256 << 20
+	// DefaultOffsetsRetention is that of Kafka.
+	DefaultOffsetsRetention = 7 * 24 * time.Hour
 	// MinRequestBytes is the memory for the largest frame.
 	MinRequestBytes = bufferFactor * (wire.HeaderSize + wire.MaxLargeFrame)
 )
@@ -134,6 +148,9 @@ func (o Options) withDefaults() Options {
 	if o.MaxPartitions == 0 {
 		o.MaxPartitions = DefaultMaxPartitions
 	}
+	if o.OffsetsRetention == 0 {
+		o.OffsetsRetention = DefaultOffsetsRetention
+	}
 	if o.ScrubInterval == 0 {
 		o.ScrubInterval = DefaultScrubInterval
 	}
@@ -144,23 +161,27 @@ func (o Options) withDefaults() Options {
 }
 
 // newService returns a service for a node and its log. The caller closes both after Shutdown.
-func newService(log *storage.Log, sync storage.SyncPolicy, node *replication.Node, o Options) *service {
+func newService(log *storage.Log, sync storage.SyncPolicy, node *replication.Node, k *cluster, o Options) *service {
 	o = o.withDefaults()
 	s := &service{
-		memory:       semaphore.NewWeighted(o.MaxRequestBytes),
-		appendMemory: semaphore.NewWeighted(maxInFlightBytes),
+		memory:       newBudget(o.MaxRequestBytes),
+		appendMemory: newBudget(maxInFlightBytes),
 		frameTimeout: frameTimeout,
 		writeTimeout: writeTimeout,
 		searchTime:   searchTimeout,
+		backupIdle:   backupIdle,
+		diskTight:    node.DiskTight,
 		log:          log,
 		sync:         sync,
 		node:         node,
+		cluster:      k,
 		opts:         o,
 		logger:       o.Logger,
 		started:      time.Now(),
 		stopped:      make(chan struct{}),
 		listeners:    map[net.Listener]struct{}{},
 		sessions:     map[*session]struct{}{},
+		host:         func() wire.HostStatus { return wire.HostStatus{} },
 	}
 	s.waits, s.endWaits = context.WithCancel(context.Background())
 	s.aborted, s.abort = context.WithCancel(context.Background())
@@ -262,7 +283,7 @@ func (s *service) acceptWaiting(l net.Listener) {
 func (s *service) open(conn net.Conn) {
 	c := newSession(s, conn)
 	if n := s.count(); n >= s.opts.MaxConnections {
-		if s.cluster == nil || n >= s.opts.MaxConnections+extraConnections || conn.SetReadDeadline(time.Now().Add(helloTimeout)) != nil {
+		if s.cluster.alone() || n >= s.opts.MaxConnections+extraConnections || conn.SetReadDeadline(time.Now().Add(helloTimeout)) != nil {
 			s.refuseConnection(c)
 			return
 		}

@@ -127,14 +127,15 @@ func TestRecordsAreVisibleAfterStart(t *testing.T) {
 	}
 }
 
-// A single server reports a damaged state file, and does not mention other nodes.
+// If its state file is damaged, a server cannot know whether it is the only node, and changes nothing.
 func TestSingleServerWithDamagedState(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, startSingle(t, programs.Listen(t).(*net.TCPListener), dir, storage.Options{}).Stop(t.Context()))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "state"), bytes.Repeat([]byte{1}, 8704), 0o666))
 	_, err := StartMember(MemberOptions{Dir: dir, Listener: programs.Listen(t).(*net.TCPListener)})
 	require.ErrorIs(t, err, storage.ErrCorrupt)
-	require.NotContains(t, err.Error(), "node")
+	require.ErrorContains(t, err, "start the node again with --join or its cluster.conf")
+	require.DirExists(t, dir)
 }
 
 // The bytes of the original messages never change.

@@ -54,9 +54,9 @@ type session struct {
 	out         []byte
 	records     []storage.Record
 	partition   uint32 // of records
+	maxMessage  int    // see service.maxMessage, for partition
 	recordBytes int
 	pooled      *buffers // owns out and records; nil while the session is idle
-	plain       uint64   // a value of extent.plain for partition 0
 
 	midFrame      bool         // a part of a frame has arrived, and a read deadline is set
 	budget        int64        // bytes taken from service.memory for a large frame
@@ -66,6 +66,7 @@ type session struct {
 	saidHello     bool         // the client has sent a hello, so it understands refusals
 	overLimit     bool         // accepted beyond MaxConnections: only another node may stay
 	stopBy        atomic.Int64 // set by stop: the Unix time, in ns, at which the session must end
+	backup        *backup      // that the client reads, or nil
 
 	mu          sync.Mutex
 	first, last *pendingAppend // queue of appends that are not answered yet
@@ -159,12 +160,12 @@ func (c *session) reserve() error {
 
 // acquire takes n bytes of the server's memory, and waits until they are free.
 func (c *session) acquire(n int64) error {
-	if c.server.memory.TryAcquire(n) {
+	if c.server.memory.tryTake(n) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(c.server.waits, c.server.frameTimeout)
 	defer cancel()
-	if c.server.memory.Acquire(ctx, n) != nil {
+	if c.server.memory.take(ctx, n) != nil {
 		return errOverloaded
 	}
 	return nil
@@ -181,7 +182,7 @@ func (c *session) release() {
 
 // free returns the memory that reserve took.
 func (c *session) free() {
-	c.server.memory.Release(c.budget)
+	c.server.memory.giveBack(c.budget)
 	c.budget = 0
 }
 
@@ -189,11 +190,21 @@ func (c *session) free() {
 // connection, unless the connection comes from another node. Then it returns the node's hello.
 func (c *session) run() *peerHello {
 	defer c.free()
+	defer c.endBackup()
 	err := c.serve()
 	c.awaitAnswers()
 	var hello *peerHello
 	if errors.As(err, &hello) && c.server.acceptPeer(c) {
 		return hello
+	}
+	if c.isHTTP(err) {
+		c.serveHTTP()
+		return nil
+	}
+	kafka := c.isKafka(err)
+	if kafka {
+		err = c.serveKafka()
+		c.awaitAnswers()
 	}
 	defer func() {
 		c.mu.Lock()
@@ -201,7 +212,11 @@ func (c *session) run() *peerHello {
 		c.mu.Unlock()
 		_ = c.conn.Close()
 	}()
-	c.end(err)
+	if kafka {
+		c.endKafka(err)
+	} else {
+		c.end(err)
+	}
 	return nil
 }
 
@@ -216,7 +231,7 @@ func (c *session) end(err error) {
 			c.linger(lingerTime)
 		}
 	case errors.Is(err, os.ErrDeadlineExceeded) && c.stopBy.Load() != 0:
-		if c.server.cluster != nil {
+		if !c.server.cluster.alone() {
 			// If the client is just sending a request, this is the response to it. An idle client gets it, too, and
 			// connects to another node.
 			c.refuse(&wire.Error{Code: wire.CodeOverloaded, Message: "this node is shutting down: retry on another node"})
@@ -235,6 +250,9 @@ func (c *session) end(err error) {
 func (c *session) serve() error {
 	for {
 		for {
+			if !c.gotRequest && startsKafka(c.dec.Unread()) && len(c.dec.Unread()) >= 5 {
+				return errKafka
+			}
 			f, ok, err := c.dec.Next()
 			if err != nil {
 				return err
@@ -309,7 +327,9 @@ func (c *session) tryWrite(b []byte) (int, error) {
 	if c.try == nil {
 		return 0, nil
 	}
-	return c.try(b)
+	n, err := c.try(b)
+	c.server.sentBytes.Add(uint64(n))
+	return n, err
 }
 
 // setWriteError keeps the first error of a write, and returns it.
@@ -355,6 +375,7 @@ func (c *session) write(a, b []byte) error {
 		err := c.conn.SetWriteDeadline(time.Now().Add(c.server.writeTimeout))
 		if err == nil {
 			_, err = (&net.Buffers{a[:n], b[:m]}).WriteTo(c.conn)
+			c.server.sentBytes.Add(uint64(n + m))
 		}
 		if err != nil {
 			return c.setWriteError(err)
@@ -371,6 +392,7 @@ func (c *session) write(a, b []byte) error {
 type buffers struct {
 	records []storage.Record
 	out     []byte
+	frame   []byte // of a Kafka client
 }
 
 var pool = sync.Pool{New: func() any { return new(buffers) }}

@@ -15,19 +15,19 @@ import (
 func (s *service) status() wire.Status {
 	m := s.log.Metrics()
 	st := wire.Status{
-		Role: "standalone", Version: Version, Storage: storage.Version, Protocol: wire.ProtocolVersion,
+		Role: roleAlone, Version: Version, Storage: storage.Version, Protocol: wire.ProtocolVersion,
 		Uptime: time.Since(s.started).Seconds(), Sync: s.sync.String(), SyncMeaning: meaning(s.sync),
-		FirstOffset: m.FirstOffset, CommittedOffset: m.EndOffset, EndOffset: m.EndOffset, LastIndex: m.LastIndex, DurableIndex: m.DurableIndex,
+		FirstOffset: m.FirstOffset, FirstChainOffset: s.log.FirstPlace().Offset, CommittedOffset: m.EndOffset, EndOffset: m.EndOffset, LastIndex: m.LastIndex, DurableIndex: m.DurableIndex,
 		Segments: m.Segments, FileBytes: m.FileBytes, MaxConnections: s.opts.MaxConnections,
 		Topics: s.topicsStatus(),
+		Host:   s.host(),
 	}
 	if err := cmp.Or(m.Failed, s.node.Err()); err != nil && !errors.Is(err, replication.ErrStopped) {
 		st.Failed = err.Error()
 	}
+	st.LiveBytes, st.DeadBytes = s.node.Usage()
 	st.Connections = s.count()
-	if s.cluster != nil {
-		s.cluster.fill(&st, s.node, s.sync)
-	}
+	s.cluster.fill(&st, s.node, s.sync)
 	return st
 }
 

@@ -3,6 +3,7 @@ package server
 import (
 	"cmp"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/zue-log/zue/net/wire"
@@ -15,37 +16,72 @@ const (
 	topicsBytes = 2 << 20
 	// maxListed is the maximum number of topics in the response to a request without names.
 	maxListed = 1000
-	// Approximate memory, in bytes, for a refused change, for a topic in a response, and for each of its partitions.
+	// Approximate memory, in bytes, for a refused change, for one of its settings, for a topic in a response, for each
+	// of its partitions, and for all of its settings.
 	changeMemory         = 500
+	settingMemory        = 50
 	topicMemory          = 100
 	topicPartitionMemory = 64
+	topicSettingsMemory  = 800
 	// busiestTopics is the number of topics in the status.
 	busiestTopics = 10
 )
 
 // changeTopics answers a topic change request.
 func (c *session) changeTopics(m wire.TopicChangeRequest) error {
-	return c.withMemory(len(m.Changes)*changeMemory, func() error {
-		changes := make([]catalog.Change, len(m.Changes))
-		for i, ch := range m.Changes {
-			changes[i] = catalog.Change{Op: catalog.Op(ch.Op), Name: ch.Name, Partitions: ch.Partitions}
-		}
-		refused, err := c.server.node.ChangeTopics(c.server.aborted, changes)
-		if errors.Is(err, core.ErrNotLeader) { // the leader has changed since the last check
-			return cmp.Or(c.server.checkLeader(), err)
-		}
+	size := len(m.Changes) * changeMemory
+	for i := range m.Changes {
+		size += len(m.Changes[i].Settings) * settingMemory
+	}
+	return c.withMemory(size, func() error {
+		refused, err := c.server.changeTopics(m)
 		if err != nil {
 			return err
 		}
-		a := wire.TopicChangeResponse{Errors: make([]*wire.Error, len(changes))}
-		for i, err := range refused {
-			if err != nil {
-				a.Errors[i] = c.server.refusal(err, 0)
-			}
-		}
-		c.out = a.AppendTo(c.out)
+		c.out = wire.TopicChangeResponse{Errors: refused}.AppendTo(c.out)
 		return c.flush()
 	})
+}
+
+// changeTopics changes topics, if this node leads. The result has nil or an error for each change.
+func (s *service) changeTopics(m wire.TopicChangeRequest) ([]*wire.Error, error) {
+	refused := make([]*wire.Error, len(m.Changes))
+	changes := make([]catalog.Change, 0, len(m.Changes))
+	at := make([]int, 0, len(m.Changes)) // their indexes in m.Changes
+	for i, ch := range m.Changes {
+		settings, err := parseSettings(ch.Settings)
+		if err != nil {
+			refused[i] = s.refusal(err, 0)
+			continue
+		}
+		changes = append(changes, catalog.Change{Op: catalog.Op(ch.Op), Name: ch.Name, Partitions: ch.Partitions, Settings: settings})
+		at = append(at, i)
+	}
+	if len(changes) == 0 {
+		return refused, nil
+	}
+	errs, err := s.node.ChangeTopics(s.aborted, changes)
+	if errors.Is(err, core.ErrNotLeader) { // the leader has changed since the last check
+		err = cmp.Or(s.checkLeader(), err)
+	}
+	for i, e := range errs {
+		if e != nil && err == nil {
+			refused[at[i]] = s.refusal(e, 0)
+		}
+	}
+	return refused, err
+}
+
+// parseSettings returns the settings of a change. The error wraps [catalog.ErrInvalid].
+func parseSettings(changes []wire.SettingChange) ([]catalog.SettingValue, error) {
+	values := make([]catalog.SettingValue, len(changes))
+	for i, ch := range changes {
+		var err error
+		if values[i], err = catalog.ParseSetting(ch.Name, ch.Value); err != nil {
+			return nil, err
+		}
+	}
+	return values, nil
 }
 
 // topics answers a topics request.
@@ -64,16 +100,24 @@ func (c *session) topics(m wire.TopicsRequest) error {
 	size := 0
 	for i, name := range names {
 		t, _ := topics.Lookup(name)
-		if size += topicMemory + len(name) + len(t.Partitions)*topicPartitionMemory; i > 0 && size > topicsBytes {
+		size += topicMemory + len(name) + len(t.Partitions)*topicPartitionMemory
+		if m.Usage {
+			size += topicSettingsMemory
+		}
+		if i > 0 && size > topicsBytes {
 			names, a.More = names[:i], true
 			break
 		}
 	}
 	return c.withMemory(size, func() error {
+		defaults := topics.Policies()[0]
 		for _, name := range names {
 			t, err := c.server.describe(name, m.Usage)
 			if err != nil {
 				return err
+			}
+			if own, exists := topics.Settings(name); m.Usage && exists {
+				t.Settings = allSettings(own, defaults)
 			}
 			a.Topics = append(a.Topics, t)
 		}
@@ -95,15 +139,37 @@ func (s *service) describe(name string, usage bool) (wire.Topic, error) {
 		if errors.Is(err, catalog.ErrUnknown) { // the topic was deleted in the meantime
 			return wire.Topic{Name: name}, nil
 		}
-		if err == nil {
-			p.End, p.Bytes = e.End, e.Bytes
-			p.First, err = s.firstOffset(number, e)
-		}
 		if err != nil {
 			return out, err
 		}
+		p.First, p.End, p.Bytes = e.Start, e.End, e.Bytes
 	}
 	return out, nil
+}
+
+// allSettings returns all settings of a topic: its own ones, and the defaults for the others.
+func allSettings(own []catalog.SettingValue, defaults catalog.Policy) []wire.Setting {
+	cleanup := int64(0)
+	if defaults.Delete {
+		cleanup += catalog.PolicyDelete
+	}
+	if defaults.Compact {
+		cleanup += catalog.PolicyCompact
+	}
+	var all []wire.Setting
+	for _, v := range []catalog.SettingValue{
+		{Setting: catalog.RetentionMillis, Value: defaults.RetentionMillis}, {Setting: catalog.RetentionBytes, Value: defaults.RetentionBytes},
+		{Setting: catalog.CleanupPolicy, Value: cleanup}, {Setting: catalog.DeleteRetentionMillis, Value: defaults.DeleteRetentionMillis},
+		{Setting: catalog.MinCompactionLagMillis, Value: defaults.MinCompactionLagMillis},
+		{Setting: catalog.MaxMessageBytes, Value: defaults.MaxMessageBytes},
+	} {
+		at := slices.IndexFunc(own, func(o catalog.SettingValue) bool { return o.Setting == v.Setting })
+		if at >= 0 {
+			v = own[at]
+		}
+		all = append(all, wire.Setting{Name: v.Setting.String(), Value: v.Setting.Format(v.Value), Own: at >= 0})
+	}
+	return all
 }
 
 // topicsStatus returns the state of the topics.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"net"
 	"strings"
 	"testing"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/tests/programs"
 )
 
 // change changes topics, and returns the code of each error, or "" if there is none.
@@ -121,6 +123,76 @@ func TestTopicChanges(t *testing.T) {
 	require.Positive(t, st.Busiest[0].BytesPerSecond)
 }
 
+// settings returns the settings of a topic that are not the default.
+func (p *peer) settings(name string) map[string]string {
+	p.t.Helper()
+	all := p.topics(wire.TopicsRequest{Usage: true, Names: []string{name}}).Topics[0].Settings
+	require.Len(p.t, all, 6)
+	own := map[string]string{}
+	for _, set := range all {
+		if set.Own {
+			own[set.Name] = set.Value
+		}
+	}
+	return own
+}
+
+func TestSettings(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{})
+	p := newPeer(t, addr)
+	set := func(op wire.TopicOp, name string, settings ...wire.SettingChange) wire.TopicChange {
+		ch := wire.TopicChange{Op: op, Name: name, Settings: settings}
+		if op == wire.CreateTopic {
+			ch.Partitions = 2
+		}
+		return ch
+	}
+	day, compact := wire.SettingChange{Name: "retention.ms", Value: "86400000"}, wire.SettingChange{Name: "cleanup.policy", Value: "compact"}
+	require.Equal(t, []string{"invalid_topic", "", "invalid_topic", "", "unknown_topic"}, p.change(
+		set(wire.CreateTopic, "a", wire.SettingChange{Name: "retention", Value: "1"}), set(wire.CreateTopic, "b", day, compact),
+		set(wire.AlterTopic, "default", wire.SettingChange{Name: "retention.ms", Value: "1d"}), set(wire.CreateTopic, "c"),
+		set(wire.AlterTopic, "lost", day)), "the errors are those of the invalid changes")
+	require.Equal(t, map[string]string{"retention.ms": "86400000", "cleanup.policy": "compact"}, p.settings("b"))
+	require.Empty(t, p.settings("c"))
+	require.Equal(t, []string{"invalid_topic"}, p.change(set(wire.AlterTopic, "c", wire.SettingChange{Name: "x"})), "no change is valid")
+
+	require.Equal(t, []string{""}, p.change(set(wire.AlterTopic, "b", wire.SettingChange{Name: "cleanup.policy"}, wire.SettingChange{Name: "retention.bytes", Value: "5"})))
+	require.Equal(t, map[string]string{"retention.ms": "86400000", "retention.bytes": "5"}, p.settings("b"))
+	require.Empty(t, p.topics(wire.TopicsRequest{Names: []string{"b"}}).Topics[0].Settings, "only with usage")
+	require.Contains(t, p.topics(wire.TopicsRequest{Usage: true}).Topics[0].Settings, wire.Setting{Name: "cleanup.policy", Value: "delete"})
+}
+
+// Topics without settings have the server's defaults.
+func TestDefaultSettings(t *testing.T) {
+	c := startCluster(t, 1, func(o *MemberOptions) { o.RetentionAge, o.RetentionBytes = time.Hour, 1<<30 })
+	all := c.leader().dial().topics(wire.TopicsRequest{Usage: true, Names: []string{"default"}}).Topics[0].Settings
+	require.Equal(t, []wire.Setting{{Name: "retention.ms", Value: "3600000"}, {Name: "retention.bytes", Value: "1073741824"}}, all[:2])
+	for _, o := range []MemberOptions{{Storage: storage.Options{RetentionBytes: 1}}, {RetentionAge: -1}} {
+		o.Listener, o.Dir = programs.Listen(t).(*net.TCPListener), t.TempDir()
+		_, err := StartMember(o)
+		require.ErrorContains(t, err, "retention: set RetentionAge and RetentionBytes of MemberOptions")
+	}
+}
+
+// The limit of a topic applies to batches, and to records that are appended one by one.
+func TestMaxMessageBytes(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{})
+	p := newPeer(t, addr)
+	a := p.create("a", 1)[0]
+	require.Equal(t, []string{""}, p.change(wire.TopicChange{Op: wire.AlterTopic, Name: "a", Settings: []wire.SettingChange{{Name: "max.message.bytes", Value: "200"}}}))
+	overhead := batch.FrameSize + batch.Size([]storage.Record{{Value: make([]byte, 100)}}, 1) - 100
+	fits := strings.Repeat("v", 200-overhead)
+
+	require.EqualValues(t, 0, p.appendTo(a, fits))
+	p.send(singleRecord{a, fits + "v"})
+	require.Equal(t, "record too large: its batch has 201 bytes, but max.message.bytes of the topic is 200", p.refused(wire.CodeSerialization))
+	require.EqualValues(t, 1, p.batch(encoded(batch.CodecNone, fits).to(a)).First)
+	p.sendBatch(encoded(batch.CodecNone, fits, "v").to(a))
+	p.refused(wire.CodeSerialization)
+	require.EqualValues(t, 2, p.batch(encoded(batch.CodecZstd, strings.Repeat("v", 1000)).to(a)).First, "the compressed length counts")
+	require.EqualValues(t, 0, p.append(fits+"v"), "another topic")
+}
+
 // A response has as many topics as fit, and the client asks for the others.
 func TestManyTopics(t *testing.T) {
 	addr, _, _ := start(t, storage.Options{Sync: storage.SyncNever()})
@@ -224,7 +296,7 @@ func TestPartitionErrors(t *testing.T) {
 		p.sendBatch(encoded(batch.CodecNone, "v").to(partition))
 		p.refused(wire.CodeUnknownTopic)
 		for _, m := range []message{
-			wire.BarrierRequest{Partition: partition}, wire.OffsetForTimeRequest{Partition: partition}, singleRecord{partition},
+			wire.BarrierRequest{Partition: partition}, wire.OffsetForTimeRequest{Partition: partition}, singleRecord{partition, ""},
 		} {
 			p.send(m)
 			require.Contains(t, p.refused(wire.CodeUnknownTopic), fmt.Sprint(partition))
@@ -238,10 +310,13 @@ func TestPartitionErrors(t *testing.T) {
 }
 
 // singleRecord is a request to append a record to a partition.
-type singleRecord struct{ partition uint32 }
+type singleRecord struct {
+	partition uint32
+	value     string
+}
 
 func (m singleRecord) AppendTo(dst []byte) []byte {
-	dst, _ = wire.PartitionAppendRequest{Partition: m.partition}.AppendTo(dst)
+	dst, _ = wire.PartitionAppendRequest{Partition: m.partition, Value: []byte(m.value)}.AppendTo(dst)
 	return dst
 }
 
@@ -540,60 +615,147 @@ func TestIncompleteCatalog(t *testing.T) {
 	require.Len(t, valuesOf(t, p.fetch(fetchOne{Partition: wire.WholeLog}), 0), 1)
 }
 
-// After retention has removed the beginning of the log, partitions begin at other offsets.
-func TestPartitionsWithoutTheirBeginning(t *testing.T) {
-	addr, _, log := start(t, storage.Options{SegmentBytes: storage.MinSegmentBytes, Sync: storage.SyncNever()})
+// trim removes the records of a partition before an offset, and returns its first offset.
+func (p *peer) trim(partition uint32, before uint64) uint64 {
+	p.t.Helper()
+	p.send(wire.TrimRequest{Partition: partition, Before: before})
+	f := p.frame()
+	require.Equal(p.t, wire.TypeTrimResponse, f.Type, "%s", f.Payload)
+	m, err := wire.ParseTrimResponse(f.Payload)
+	require.NoError(p.t, err)
+	return m.First
+}
+
+// Readers do not see trimmed records, although they are still on the disk.
+func TestTrim(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{})
 	p := newPeer(t, addr)
-	// Retention runs in the background, so the test removes records itself. Each long value has its own segment.
-	remove := func(before uint64) {
-		index, err := log.FindEntry(before)
+	for range 5 {
+		p.append("plain")
+	}
+	a := p.create("a", 2)[1]
+	p.batch(encoded(batch.CodecNone, "0", "1", "2").to(a))
+	p.appendTo(a, "3")
+	p.append("with a table")
+
+	require.EqualValues(t, 2, p.trim(a, 2), "within a batch")
+	require.EqualValues(t, 2, p.trim(a, 1), "the first offset never decreases")
+	require.EqualValues(t, 3, p.trim(0, 3))
+	p.send(wire.TrimRequest{Partition: a, Before: 5})
+	p.refused(wire.CodeInvalidOffset)
+	p.send(wire.TrimRequest{Partition: 99})
+	p.refused(wire.CodeUnknownTopic)
+	for partition, first := range map[uint32]uint64{0: 3, a: 2} {
+		p.send(wire.PartitionReadRequest{Partition: partition, Offset: first - 1})
+		require.Contains(t, p.refused(wire.CodeInvalidOffset), fmt.Sprintf("offset %d is not in the log, which has %d to ", first-1, first))
+		f := p.fetch(fetchOne{Partition: partition, Offset: first - 1, MinBytes: 1, WaitMillis: 10_000})
+		require.Equal(t, wire.CodeInvalidOffset, f.Error.Code)
+		require.Equal(t, first, f.First)
+		p.send(wire.OffsetForTimeRequest{Partition: partition})
+		m, err := wire.ParseOffsetForTimeResponse(p.frame().Payload)
 		require.NoError(t, err)
-		require.NoError(t, log.TruncatePrefix(index))
-		require.Greater(t, log.FirstOffset(), before/2)
+		require.Equal(t, first, m.Offset)
 	}
-	p.append("plain")
-	a := p.create("a", 3)
-	p.appendTo(a[1], "removed")
-	value := strings.Repeat("v", 1<<20)
-	end := uint64(1)
-	for range 10 {
-		p.appendTo(a[0], value)
-		end = p.append("v") + 1
+	require.Equal(t, []string{"2", "3"}, valuesOf(t, p.fetch(fetchOne{Partition: a, Offset: 2, MaxBytes: 1000}), 2))
+	require.Equal(t, []string{"plain", "plain"}, valuesOf(t, p.fetch(fetchOne{Offset: 3, MaxBytes: 1000}), 3))
+
+	require.EqualValues(t, 4, p.trim(a, 4), "all records")
+	usage := p.topics(wire.TopicsRequest{Usage: true, Names: []string{"a"}}).Topics[0].Partitions[1]
+	require.Equal(t, []uint64{4, 4}, []uint64{usage.First, usage.End})
+	p.send(wire.PartitionReadRequest{Partition: a, Offset: 3})
+	require.Contains(t, p.refused(wire.CodeInvalidOffset), "offset 3")
+	require.EqualValues(t, 4, p.appendTo(a, "next"))
+}
+
+// Compaction leaves gaps. A read of a removed record says so, and a fetch skips it.
+func TestCompactedPartitions(t *testing.T) {
+	c := startCluster(t, 1, func(o *MemberOptions) {
+		o.Storage.SegmentBytes = storage.MinSegmentBytes
+		o.RetentionBytes = 1 << 20 // more than a partition has, but the log gets more checkpoints
+	})
+	p, log := c.leader().dial(), c.leader().current.log
+	// clean removes batches from all segments that the log permits. It returns the index of the last entry in them.
+	clean := func(after uint64, keep func(batch.Row) bool) (last uint64) {
+		t.Helper()
+		require.Eventually(t, func() bool {
+			for _, s := range log.Sealed() {
+				if s.Last.Index < log.State().Keep {
+					last = s.Last.Index
+				}
+			}
+			return last > after
+		}, time.Minute, time.Millisecond)
+		require.NoError(t, log.Clean(0, last, func(_ uint64, r batch.Row, body []byte) ([]byte, error) {
+			if keep(r) {
+				return body, nil
+			}
+			return nil, nil
+		}))
+		return last
 	}
-	remove(15)
-	require.Equal(t, uint64(1), p.appendTo(a[1], "kept"))
-
-	topic := p.topics(wire.TopicsRequest{Usage: true, Names: []string{"a", "default"}})
-	parts := topic.Topics[0].Partitions
-	require.Positive(t, parts[0].First)
-	require.Equal(t, end-1, parts[0].End)
-	require.Equal(t, []uint64{1, 2, 0, 0}, []uint64{parts[1].First, parts[1].End, parts[2].First, parts[2].End})
-	first := topic.Topics[1].Partitions[0].First
-	require.Positive(t, first)
-
-	f := p.fetch(fetchOne{Partition: a[0], Offset: parts[0].First - 1, MaxBytes: 100})
-	require.Equal(t, wire.CodeInvalidOffset, f.Error.Code)
-	require.Equal(t, parts[0].First, f.First)
-	require.Equal(t, value, valuesOf(t, p.fetch(fetchOne{Partition: a[0], Offset: f.First, MaxBytes: 100}), f.First)[0])
-	require.Equal(t, []string{"kept"}, valuesOf(t, p.fetch(fetchOne{Partition: a[1], Offset: 1, MaxBytes: 100}), 1))
-
-	require.Equal(t, "v", p.value(first))
-	p.send(wire.ReadRequest{Offset: first - 1})
-	require.Contains(t, p.refused(wire.CodeInvalidOffset), fmt.Sprintf("which has %d to %d", first, end-1))
-	p.send(wire.OffsetForTimeRequest{Partition: a[1], Timestamp: 1})
-	m, err := wire.ParseOffsetForTimeResponse(p.frame().Payload)
-	require.NoError(t, err)
-	require.EqualValues(t, 1, m.Offset)
-
-	for range 3 {
-		p.appendTo(a[0], value)
+	value := func(i int) string { return fmt.Sprint(i, strings.Repeat(" ", 1000)) }
+	for i := range 20 {
+		p.append(value(i))
 	}
-	remove(log.EndOffset() - 1) // also "kept"
-	again := p.topics(wire.TopicsRequest{Usage: true, Names: []string{"a"}}).Topics[0].Partitions
-	require.Greater(t, again[0].First, parts[0].First)
-	require.Equal(t, []uint64{2, 2}, []uint64{again[1].First, again[1].End})
-	p.appendTo(a[1], "next")
-	require.Equal(t, []string{"next"}, valuesOf(t, p.fetch(fetchOne{Partition: a[1], Offset: 2}), 2))
+	a := p.create("a", 1)[0]
+	const records = 400
+	for i := range records {
+		p.appendTo(a, value(i))
+		p.append(value(20 + i))
+	}
+	keep := map[uint32]uint64{0: 4, a: 7} // every record at a multiple
+	removed := map[uint32]uint64{}        // the offset after the last record that could be removed
+	last := clean(100, func(r batch.Row) bool {
+		removed[r.Partition] = r.Offset + uint64(r.Count)
+		return r.Offset%keep[r.Partition] == 0 && r.Offset > 0
+	})
+	for partition, n := range keep {
+		end := uint64(records)
+		if partition == 0 {
+			end += 20
+		}
+		var want, got []uint64
+		for offset := range end {
+			p.send(wire.PartitionReadRequest{Partition: partition, Offset: offset})
+			if f := p.frame(); f.Type == wire.TypeReadResponse {
+				got = append(got, offset)
+			} else {
+				m, err := wire.ParseError(f.Payload)
+				require.NoError(t, err)
+				require.Equal(t, wire.CodeRecordNotFound, m.Code, m.Message)
+			}
+			if offset >= removed[partition] || offset%n == 0 && offset > 0 {
+				want = append(want, offset)
+			}
+		}
+		require.Equal(t, want, got, "partition %d", partition)
+
+		got = nil
+		for next := uint64(0); next < end; {
+			f := p.fetch(fetchOne{Partition: partition, Offset: next, MaxBytes: 5000})
+			require.Nil(t, f.Error, "%v", f.Error)
+			next = end
+			for _, v := range valuesOf(t, f, 0) {
+				_, err := fmt.Sscan(v, &next)
+				require.NoError(t, err)
+				got = append(got, next)
+				next++
+			}
+		}
+		require.Equal(t, want, got, "partition %d", partition)
+	}
+
+	// If the last records of a partition are gone, a fetch has no data, but the client learns the end.
+	b := p.create("b", 2)
+	p.appendTo(b[0], "gone")
+	p.appendTo(b[1], "kept")
+	index := log.LastPlace().Index
+	for range 2 * records {
+		p.append(value(0))
+	}
+	require.Greater(t, clean(index, func(r batch.Row) bool { return r.Partition != b[0] }), last)
+	got := p.fetchSeveral(wire.FetchRequest{MaxBytes: 1000, Partitions: []wire.FetchPartition{{Partition: b[1], Offset: 1}, {Partition: b[0]}}})
+	require.Equal(t, []wire.FetchedPartition{{Partition: b[0], End: 1, Format: got[0].Format, Data: []byte{}}}, got)
 }
 
 // A read request returns a record of any partition, also if its batch is compressed.

@@ -45,7 +45,8 @@ enum {
     PARTITION_APPEND = 0x46, /* the response is that to APPEND */
     PARTITION_READ = 0x47,   /* the response is that to an original read request */
     TOPIC_CHANGE = 0x48,
-    TOPICS = 0x4a,           /* the response to each other request has the next number */
+    TOPICS = 0x4a,
+    TRIM = 0x4c,             /* the response to each other request has the next number */
     REFUSAL = 0xfe, /* refusal after the hello */
     ERROR = 0xff,   /* refusal before the hello */
 
@@ -57,9 +58,12 @@ enum {
 
     CREATE = 1, /* changes of topics */
     DELETE = 2,
+    ALTER = 4,
+    SETTING_TEXT = 100, /* longest name or value of a setting */
 
     ENTRIES = 1, /* formats of fetched records */
     BATCHES = 2,
+    CLEANED = 3, /* entries of a segment that has lost some */
     FRAME_HEADER = 21, /* Kafka's header before the body of a batch */
     MAGIC = 2,
 
@@ -94,7 +98,7 @@ typedef struct {
 /* The fetched entries or batches, and the position in them. */
 typedef struct {
     int state;            /* ZUENET_OK, or the result of all further calls of zuenet_next */
-    int format;           /* ENTRIES or BATCHES */
+    int format;           /* ENTRIES, BATCHES or CLEANED */
     const byte *at, *end; /* entries or batches that were not decoded yet */
     u32 seed;             /* CRC of the seed, with which the CRCs of entry headers start */
     u64 from;             /* the requested offset */
@@ -1077,17 +1081,35 @@ static byte *put_name(byte *at, const char *name) {
     return at + 4 + size;
 }
 
-/* Creates or deletes a topic. */
-static int change_topic(zuenet *c, int change, const char *name, u32 partitions) {
-    byte request[HEAD + 17 + ZUENET_TOPIC_SIZE], *at = request + HEAD;
+/* Adds a text. A longer one than allowed is cut off. */
+static byte *put_setting_text(byte *at, const char *text) {
+    size_t size = strnlen(text, SETTING_TEXT);
+    memcpy(put(at, size, 4), text, size);
+    return at + 4 + size;
+}
+
+/* Creates, deletes or alters a topic. */
+static int change_topic(zuenet *c, int change, const char *name, u32 partitions,
+                        const zuenet_setting *settings, size_t setting_count) {
+    byte request[HEAD + 21 + ZUENET_TOPIC_SIZE + ZUENET_MAX_SETTINGS * 2 * (4 + SETTING_TEXT)];
+    byte *at = request + HEAD;
+    size_t i;
     cursor payload = {NULL, NULL, 0};
     const byte *message;
     u64 count, server_code, size;
     int code = start_call(c);
     if (code != ZUENET_OK) return code;
     if (name == NULL) return invalid(c, "name is NULL");
+    if (setting_count > ZUENET_MAX_SETTINGS) return invalid(c, "there are too many settings");
     at = put(put(put(put(at, 0, 4), 1, 4), (u64)change, 1), partitions, 4);
-    code = ask(c, TOPIC_CHANGE, request, put_name(at, name), &payload);
+    at = put(put_name(at, name), setting_count, 4);
+    for (i = 0; i < setting_count; i++) {
+        const char *value = settings[i].value;
+        if (settings[i].name == NULL) return invalid(c, "the name of a setting is NULL");
+        at = put_setting_text(at, settings[i].name);
+        at = value != NULL && value[0] != 0 ? put_setting_text(at, value) : put(at, 0xffffffff, 4);
+    }
+    code = ask(c, TOPIC_CHANGE, request, at, &payload);
     if (code != ZUENET_OK) return code;
     count = take_number(&payload, 4);
     server_code = take_number(&payload, 1);
@@ -1101,10 +1123,28 @@ static int change_topic(zuenet *c, int change, const char *name, u32 partitions)
 }
 
 int zuenet_create_topic(zuenet *c, const char *name, zuenet_u32 partitions) {
-    return change_topic(c, CREATE, name, partitions);
+    return change_topic(c, CREATE, name, partitions, NULL, 0);
 }
 
-int zuenet_delete_topic(zuenet *c, const char *name) { return change_topic(c, DELETE, name, 0); }
+int zuenet_delete_topic(zuenet *c, const char *name) { return change_topic(c, DELETE, name, 0, NULL, 0); }
+
+int zuenet_alter_topic(zuenet *c, const char *name, const zuenet_setting *settings, size_t count) {
+    if (c != NULL && settings == NULL && count > 0) {
+        int code = start_call(c);
+        return code != ZUENET_OK ? code : invalid(c, "settings is NULL");
+    }
+    return change_topic(c, ALTER, name, 0, settings, count);
+}
+
+int zuenet_trim(zuenet *c, zuenet_u64 before, zuenet_u64 *first) {
+    byte request[HEAD + 16];
+    u64 start;
+    int code = start_call(c);
+    if (code != ZUENET_OK) return code;
+    code = ask_number(c, TRIM, request, put(put(put(request + HEAD, 0, 4), c->partition, 4), before, 8), &start);
+    if (code == ZUENET_OK && first != NULL) *first = start;
+    return code;
+}
 
 int zuenet_find_topic(zuenet *c, const char *name, zuenet_u32 *partitions, size_t capacity,
                       size_t *count) {
@@ -1126,6 +1166,7 @@ int zuenet_find_topic(zuenet *c, const char *name, zuenet_u32 *partitions, size_
     n = (size_t)take_number(&payload, 4);
     if (n > ZUENET_MAX_PARTITIONS) return bad_answer(c, "topic with too many partitions");
     numbers = take(&payload, n * TOPIC_PARTITION);
+    if (take_number(&payload, 4) != 0) return bad_answer(c, "settings that were not requested");
     if ((code = check_end(c, &payload)) != ZUENET_OK) return code;
     if (n == 0) return refused(c, ZUENET_SERVER_UNKNOWN_TOPIC, (const byte *)unknown, sizeof unknown - 1);
     *count = n;
@@ -1197,7 +1238,7 @@ int zuenet_next_topic(zuenet *c, char *name) {
     next = take(&l->rest, size);
     partitions = take_number(&l->rest, 4);
     if (partitions <= ZUENET_MAX_PARTITIONS) take(&l->rest, (size_t)partitions * TOPIC_PARTITION);
-    if (l->rest.bad || partitions > ZUENET_MAX_PARTITIONS || size >= sizeof l->last) {
+    if (take_number(&l->rest, 4) != 0 || l->rest.bad || partitions > ZUENET_MAX_PARTITIONS || size >= sizeof l->last) {
         return bad_answer(c, "malformed list of topics");
     }
     memcpy(l->last, next, size);
@@ -1226,13 +1267,14 @@ static int open_fetched(zuenet *c, cursor payload, u64 offset, u64 *first, u64 *
         return bad_answer(c, "malformed fetch response");
     }
     if (kept > limit || limit > MAX_NUMBER) return bad_answer(c, "invalid offsets");
-    f->state = size > 0 && format != ENTRIES && format != BATCHES ? ZUENET_EVERSION : ZUENET_OK;
+    f->state = size > 0 && format != ENTRIES && format != BATCHES && format != CLEANED ? ZUENET_EVERSION : ZUENET_OK;
     f->format = (int)format;
     f->at = payload.at;
     f->end = payload.end;
     f->seed = crc32c(0, seed, 4);
     f->from = f->next = offset;
     f->limit = limit;
+    if (size == 0 && limit > offset) f->next = limit; /* the last records of the partition were removed */
     *first = kept;
     *end = limit;
     return ZUENET_OK;
@@ -1286,6 +1328,11 @@ static const char *entry_fault(const fetched *f, const byte *h) {
     if (h[61] != 0 || h[62] != 0 || h[63] != 0 || data != (span > 0)) return "invalid entry header";
     if (index == 0 || index > MAX_NUMBER || get(h + 40, 8) >= index) return "invalid index";
     if (offset > f->limit || span > f->limit - offset) return "entry beyond the end of the log";
+    if (f->format == CLEANED) {
+        /* Entries may be missing before this one. */
+        if (!f->started) return data && offset + span > f->from ? NULL : "entry before the requested offset";
+        return index > f->index && offset >= f->entry_end && term >= f->term ? NULL : "entry does not follow the one before";
+    }
     if (!f->started) {
         /* The first entry must contain the requested offset. Otherwise a record would seem to be missing. */
         if (offset > f->from || (data && f->from - offset >= span)) return "entry without the requested offset";
@@ -1372,9 +1419,9 @@ static int open_framed(zuenet *c) {
     if (offset > f->limit || span > f->limit - offset) {
         return stop(c, ZUENET_ECORRUPT, "batch beyond the end of the partition");
     }
-    /* The first batch must contain the requested offset. Otherwise a record would seem to be missing. */
-    if (f->started ? offset != f->entry_end : offset > f->from || f->from - offset >= span) {
-        return stop(c, ZUENET_ECORRUPT, "batch without the next offset");
+    /* Compaction may have removed the records before the batch. */
+    if (f->started ? offset < f->entry_end : offset + span <= f->from) {
+        return stop(c, ZUENET_ECORRUPT, "batch before the next offset");
     }
     f->started = 1;
     f->entry_end = offset + span;
@@ -1454,7 +1501,7 @@ int zuenet_next(zuenet *c, zuenet_record *record) {
         /* Compaction may have removed the last records of the entry. */
         if (f->started && f->entry_end > f->next) f->next = f->entry_end;
         if (f->at == f->end) return f->state = ZUENET_EEND;
-        code = f->format == ENTRIES ? open_entry(c) : open_framed(c);
+        code = f->format == BATCHES ? open_framed(c) : open_entry(c);
         if (code != ZUENET_OK) return code;
     }
 }

@@ -94,7 +94,7 @@ enum {
     ZUENET_SERVER_NONE = -1, /* the server did not refuse the last call */
     ZUENET_SERVER_UNKNOWN = 0x00,
     ZUENET_SERVER_INVALID_OFFSET = 0x01,      /* beyond the end, or removed by retention */
-    ZUENET_SERVER_RECORD_NOT_FOUND = 0x02,    /* the record no longer exists */
+    ZUENET_SERVER_RECORD_NOT_FOUND = 0x02,    /* compaction has removed the record */
     ZUENET_SERVER_IO_ERROR = 0x03,            /* disk error on the server */
     ZUENET_SERVER_SERIALIZATION_ERROR = 0x04, /* invalid or too large */
     ZUENET_SERVER_INVALID_MESSAGE = 0x05,     /* unknown or invalid request */
@@ -112,7 +112,7 @@ enum {
     ZUENET_SERVER_CHANGE_REFUSED = 0x15, /* change of leader or members; not for requests of this library */
     ZUENET_SERVER_UNKNOWN_TOPIC = 0x16,  /* the topic or the partition does not exist, or was deleted */
     ZUENET_SERVER_TOPIC_EXISTS = 0x17,
-    ZUENET_SERVER_INVALID_TOPIC = 0x18 /* invalid name or number of partitions, or too many partitions in the log */
+    ZUENET_SERVER_INVALID_TOPIC = 0x18 /* invalid name, number of partitions or setting, or too many partitions in the log */
 };
 
 /* Outcome of an append, or of a change of a topic, returned by zuenet_outcome. */
@@ -126,6 +126,7 @@ enum {
 #define ZUENET_MAX_BATCH 10485760   /* 40 bytes, the records, and 7 to 30 bytes for each record */
 #define ZUENET_MAX_BATCHES 1000     /* for zuenet_append_atomic */
 #define ZUENET_MAX_PARTITIONS 10000 /* of a topic */
+#define ZUENET_MAX_SETTINGS 32      /* for zuenet_alter_topic */
 #define ZUENET_TOPIC_SIZE 250       /* size of the longest name of a topic, with the 0 byte at its end */
 
 typedef struct zuenet zuenet; /* a connection */
@@ -309,6 +310,21 @@ int zuenet_create_topic(zuenet *c, const char *name, zuenet_u32 partitions);
  * and with ZUENET_SERVER_INVALID_TOPIC for "default". Other errors: as for zuenet_append. */
 int zuenet_delete_topic(zuenet *c, const char *name);
 
+/* A setting of a topic. net/PROTOCOL.md lists all settings. */
+typedef struct {
+    const char *name;  /* Kafka's name, such as "retention.ms" */
+    const char *value; /* NULL or "": the server's default */
+} zuenet_setting;
+
+/* Changes up to ZUENET_MAX_SETTINGS settings of a topic. Others keep their values. Errors: ZUENET_ESERVER with
+ * ZUENET_SERVER_UNKNOWN_TOPIC or ZUENET_SERVER_INVALID_TOPIC. Other errors: as for zuenet_append. */
+int zuenet_alter_topic(zuenet *c, const char *name, const zuenet_setting *settings, size_t count);
+
+/* Removes the records of the selected partition before an offset, which is at most the end offset. Sets *first to the
+ * first offset that the partition has then; first may be NULL. Errors: ZUENET_ESERVER with
+ * ZUENET_SERVER_INVALID_OFFSET if the offset is beyond the end. Other errors: as for zuenet_append. */
+int zuenet_trim(zuenet *c, zuenet_u64 before, zuenet_u64 *first);
+
 /* Sets *json to the server's status, a JSON object that ends with a 0 byte (see net/PROTOCOL.md for its fields), and
  * *size to its length without the 0. size may be NULL. The text is in the connection's memory. Errors: as for
  * zuenet_append. */
@@ -331,7 +347,7 @@ int zuenet_leader(const zuenet *c, const char **host, unsigned *port);
 /* Returns the errno of ZUENET_ESYSTEM or ZUENET_ECLOSED, or 0. */
 int zuenet_errno(const zuenet *c);
 
-/* Returns the outcome of the last call, if it was an append, or has created or deleted a topic: ZUENET_NOT_APPLIED,
+/* Returns the outcome of the last call, if it was an append, or has changed a topic: ZUENET_NOT_APPLIED,
  * ZUENET_MAYBE or ZUENET_APPLIED. */
 int zuenet_outcome(const zuenet *c);
 

@@ -109,9 +109,8 @@ func TestStdinServerHangsUpMidway(t *testing.T) {
 	require.Equal(t, exitFailed, got.code)
 	require.Empty(t, got.stdout)
 	require.Contains(t, got.stderr, "zue-client: line 4: append to "+s.Address()+": may have been appended: ")
-	require.Contains(t, got.stderr, "\nstored: lines 1 to 3, at offsets 0 to 2\nunknown: lines 4 to ")
-	require.Contains(t, got.stderr, "\nnot stored: line ")
-	require.Contains(t, got.stderr, " and later\nhint: ")
+	// How many lines were on their way is a matter of timing.
+	require.Regexp(t, `\nstored: lines 1 to 3, at offsets 0 to 2\nunknown: line(s 4 to \d+| 4)\nnot stored: line \d+ and later\nhint: `, got.stderr)
 }
 
 func TestStdinServerRefusesALine(t *testing.T) {

@@ -280,6 +280,9 @@ func (w *worker) work(ctx context.Context, a *app, b bench) {
 		var err error
 		if b.Work == "read" {
 			_, err = own.Read(op, rand.Uint64N(w.ends[w.number%n]))
+			if isCode(err, wire.CodeInvalidOffset) || isCode(err, wire.CodeRecordNotFound) {
+				err = nil // the record was removed, and the server has looked for it
+			}
 		} else {
 			p := own
 			if n > 1 {

@@ -56,8 +56,8 @@ func (sv *survey) obstacles(node uint16) (reasons []string) {
 			continue
 		}
 		switch {
-		case sv.leader != nil && !sv.member(n.node):
-			// The cluster does not need it.
+		case sv.leader != nil && !slices.Contains(sv.leader.Cluster.Voters, n.node):
+			// The cluster does not need it. A fourth node remains a learner until there is a fifth.
 		case n.err != nil:
 			no("%s", noAnswer(&n))
 		case n.status.Failed != "":

@@ -11,14 +11,14 @@ import (
 	"github.com/zue-log/zue/client"
 )
 
-const clusterCommands = "transfer, can-stop, verify, remove or allow"
+const clusterCommands = "add, replace, remove, transfer, can-stop or verify"
 
 func (a *app) clusterCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "cluster",
 		Short: "Change or check a cluster",
-		Long: `cluster changes or checks a cluster. <host> and <port> name any node. <id> is the number of a node in
-cluster.conf.`,
+		Long: `cluster changes or checks a cluster. <host> and <port> name any node. <id> is the number of a node, as
+in "zue-client status".`,
 		Example: `  zue-client cluster can-stop 127.0.0.1 9000 2
   zue-client cluster transfer 127.0.0.1 9000 1`,
 		Args: cobra.ArbitraryArgs, // RunE reports unknown commands
@@ -29,7 +29,7 @@ cluster.conf.`,
 			return &usageError{fmt.Sprintf("unknown command %q: must be %s", args[0], clusterCommands), cmd}
 		},
 	}
-	cmd.AddCommand(a.transferCommand(), a.canStopCommand(), a.verifyCommand(), a.removeCommand(), a.allowCommand())
+	cmd.AddCommand(a.addCommand(), a.replaceCommand(), a.removeCommand(), a.transferCommand(), a.canStopCommand(), a.verifyCommand())
 	return cmd
 }
 
@@ -41,13 +41,22 @@ func (a *app) nodeCommand(cmd *cobra.Command, least uint64, do func(ctx context.
 		if err != nil {
 			return err
 		}
-		node, err := strconv.ParseUint(args[2], 10, 16)
-		if err != nil || node < least || node > maxNode {
-			return &usageError{fmt.Sprintf("node id %q: must be a number from %d to %d, as in cluster.conf", args[2], least, maxNode), cmd}
+		node, err := parseNode(cmd, args[2], least)
+		if err != nil {
+			return err
 		}
-		return do(cmd.Context(), s, uint16(node))
+		return do(cmd.Context(), s, node)
 	}
 	return cmd
+}
+
+// parseNode parses the number of a node, from least on.
+func parseNode(cmd *cobra.Command, text string, least uint64) (uint16, error) {
+	node, err := strconv.ParseUint(text, 10, 16)
+	if err != nil || node < least || node > maxNode {
+		return 0, &usageError{fmt.Sprintf("node id %q: must be a number from %d to %d", text, least, maxNode), cmd}
+	}
+	return uint16(node), nil
 }
 
 // maxNode is the largest number of a node.
@@ -107,46 +116,4 @@ func (a *app) print(text string, result any) error {
 		return fmt.Errorf("print the result: %w", outputError(err))
 	}
 	return nil
-}
-
-func (a *app) removeCommand() *cobra.Command {
-	return a.nodeCommand(&cobra.Command{
-		Use:   "remove <host> <port> <id>",
-		Short: "Remove a node for good",
-		Long: `remove takes node <id> out of the cluster for good. Afterwards, stop it and delete its line in
-every cluster.conf. A node that is only down for a while can stay.`,
-		Example: `  zue-client cluster remove 127.0.0.1 9000 3`,
-	}, 1, a.remove)
-}
-
-func (a *app) remove(ctx context.Context, s server, node uint16) error {
-	return a.withClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error {
-		if err := c.Remove(ctx, node); err != nil {
-			return err
-		}
-		return a.print(fmt.Sprintf("node %d is being removed\n", node), struct {
-			Node uint16 `json:"node"`
-		}{node})
-	})
-}
-
-func (a *app) allowCommand() *cobra.Command {
-	return a.nodeCommand(&cobra.Command{
-		Use:   "allow <host> <port> <id>",
-		Short: "Let a new node join",
-		Long: `allow lets the new node <id> join the cluster. Start the node with an empty directory and a
-cluster.conf that lists all nodes. If the leader changes before the node has joined, run allow again.`,
-		Example: `  zue-client cluster allow 127.0.0.1 9000 4`,
-	}, 1, a.allow)
-}
-
-func (a *app) allow(ctx context.Context, s server, node uint16) error {
-	return a.withClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error {
-		if err := c.Allow(ctx, node); err != nil {
-			return err
-		}
-		return a.print(fmt.Sprintf("node %d may join\n", node), struct {
-			Node uint16 `json:"node"`
-		}{node})
-	})
 }

@@ -65,7 +65,7 @@ func TestNodeThatIsDown(t *testing.T) {
 	others := "--node " + c.Nodes[1].Address() + " --node " + c.Nodes[0].Address()
 	for _, args := range [][2]string{
 		{"append", "k v"}, {"append", "--stdin"}, {"read", "0"}, {"status", ""},
-		{"bench", "--work read --clients 1 --duration 5ms"}, {"cluster transfer", "1"}, {"cluster allow", "9"},
+		{"bench", "--work read --clients 1 --duration 5ms"}, {"cluster transfer", "1"}, {"cluster remove", "9"},
 	} {
 		got := at(t, c.Nodes[2], args[0], args[1]+" "+others)
 		require.Equal(t, exitOK, got.code, "%v: %s", args, got.stderr)
@@ -218,7 +218,7 @@ func TestStatusOfNodesWithOtherConfigurations(t *testing.T) {
 	require.Equal(t, exitFailed, got.code)
 	require.Regexp(t, `(?m)^3 .* follower `, got.stdout)
 	require.Contains(t, got.stdout, "node 4 does not answer ("+c.Nodes[2].Address()+" is node 3): start it, or check its address\n")
-	require.Contains(t, got.stdout, "node 5 does not answer (no cluster.conf has the address of this member): start it, or check its address\n")
+	require.Contains(t, got.stdout, "node 5 does not answer (no node knows the address of this member): start it, or check its address\n")
 	require.Contains(t, got.stdout, "WARNING: nodes 1, 2, 3: cluster.conf lacks node 5\n")
 }
 
@@ -264,6 +264,12 @@ func TestCanStopForEachReason(t *testing.T) {
 		{"an old membership", 2, func(sv *survey) { sv.nodes[2].status.Cluster.Voters = []uint16{1, 2} }, []string{
 			"node 3 does not know the latest membership (its voters are [1 2], the leader's [1 2 3])"}},
 		{"another cluster", 2, func(sv *survey) { sv.nodes[2].status.Cluster.ID = "c2" }, []string{"node 3 belongs to another cluster, c2: check its data directory"}},
+		{"a fourth node is a learner", 2, func(sv *survey) {
+			learner := *sv.nodes[2].status
+			learner.Role = roleJoining
+			sv.nodes = append(sv.nodes, nodeView{node: 4, status: &learner})
+			sv.leader.Cluster.Learners = []uint16{4}
+		}, nil},
 		{"another node joins", 2, func(sv *survey) { sv.nodes[2].status.Role = roleJoining }, []string{"node 3 is still joining"}},
 		{"another node has failed", 2, func(sv *survey) { sv.nodes[2].status.Failed = "disk" }, []string{"node 3 refuses appends (disk): correct the cause and restart it"}},
 		{"no leader", 2, func(sv *survey) { sv.leader = nil }, []string{"no node leads"}},
@@ -300,8 +306,9 @@ func TestChangesOfAClusterCommands(t *testing.T) {
 	c := wiretest.StartCluster(t, 3)
 	require.Equal(t, ok("node 3 leads\n"), at(t, c.Nodes[1], "cluster transfer", "3"))
 	require.Equal(t, ok("{\"leader\":1}\n"), at(t, c.Nodes[1], "cluster transfer", "0 --json"))
-	require.Equal(t, ok("node 3 is being removed\n"), at(t, c.Nodes[1], "cluster remove", "3"))
-	require.Equal(t, ok("{\"node\":4}\n"), at(t, c.Nodes[1], "cluster allow", "4 --json"))
+	require.Equal(t, ok("removed: 3. Stop these nodes, if they are running\n"), at(t, c.Nodes[1], "cluster remove", "3"))
+	require.Equal(t, ok("not in the cluster: 3\n"), at(t, c.Nodes[1], "cluster remove", "3"))
+	require.Equal(t, ok("{\"removed\":[3,4]}\n"), at(t, c.Nodes[1], "cluster remove", "3 4 --json"))
 	got := at(t, c.Nodes[1], "cluster transfer", "9")
 	require.Equal(t, result{exitFailed, "", "zue-client: transfer leadership via " + c.Nodes[0].Address() + ": change_refused: node 9 is no voter that is in sync\n" +
 		"hint: \"zue-client status\" shows the nodes\n"}, got)
@@ -315,7 +322,7 @@ func TestChangesOfAClusterCommands(t *testing.T) {
 	got = at(t, c.Nodes[1], "cluster transfer", "2 --timeout 2s")
 	require.Equal(t, exitFailed, got.code)
 	require.Contains(t, got.stderr, "timed out after 2s waiting for node 2 to become leader; according to "+c.Nodes[1].Address()+", the leader is node 1")
-	for _, args := range []string{"cluster", "cluster status", "cluster remove 127.0.0.1 9000 0", "cluster allow 127.0.0.1 9000", "cluster verify 127.0.0.1 9000 --from 5 --to 5"} {
+	for _, args := range []string{"cluster", "cluster status", "cluster remove 127.0.0.1 9000 0", "cluster add 127.0.0.1 9000 4", "cluster add 127.0.0.1 9000 4 host", "cluster remove 127.0.0.1 9000", "cluster verify 127.0.0.1 9000 --from 5 --to 5"} {
 		got := runCommand(t.Context(), nil, strings.Fields(args)...)
 		require.Equal(t, exitUsage, got.code, args)
 		require.Contains(t, got.stderr, "127.0.0.1 9000", args)

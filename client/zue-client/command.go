@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -26,7 +27,7 @@ const (
 	exitPipe   = 141 // the exit code that shells report for SIGPIPE
 )
 
-const commands = "append, read, tail, status, topic, cluster or bench"
+const commands = "append, read, tail, status, doctor, topic, group, cluster, backup or bench"
 
 const defaultTimeout = 10 * time.Second
 
@@ -115,7 +116,7 @@ func (a *app) rootCommand() *cobra.Command {
 any node of the cluster.`,
 		Example: `  zue-client append 127.0.0.1 9000 user-17 "logged in"
   zue-client read 127.0.0.1 9000 0`,
-		Version:       client.Version,
+		Version:       program.Version(client.Version),
 		SilenceErrors: true,
 		SilenceUsage:  true,
 		Args:          cobra.ArbitraryArgs, // RunE reports unknown commands
@@ -140,7 +141,7 @@ any node of the cluster.`,
 	flags.StringSliceVar(&a.nodes, "node", nil, "`host:port` of another node to try if the first is down; repeatable (default $"+nodesVariable+")")
 	root.CompletionOptions.DisableDefaultCmd = true // it accepts any argument
 	root.SetHelpCommand(helpCommand())
-	root.AddCommand(a.appendCommand(), a.readCommand(), a.tailCommand(), a.statusCommand(), a.topicCommand(), a.clusterCommand(), a.benchCommand())
+	root.AddCommand(a.appendCommand(), a.readCommand(), a.tailCommand(), a.statusCommand(), a.doctorCommand(), a.topicCommand(), a.groupCommand(), a.clusterCommand(), a.backupCommand(), a.benchCommand(), program.DocsCommand())
 	return root
 }
 

@@ -90,7 +90,7 @@ func TestWrongUsageExitsWith2AndShowsAnExample(t *testing.T) {
 		want string
 	}{
 		{[]string{}, "missing: <command>"},
-		{[]string{"delete", "h", "1"}, `unknown command "delete": must be append, read, tail, status, topic, cluster or bench`},
+		{[]string{"delete", "h", "1"}, `unknown command "delete": must be append, read, tail, status, doctor, topic, group, cluster, backup or bench`},
 		{[]string{"append"}, "missing: <host> <port> <key> <value>"},
 		{[]string{"append", "h", "1", "k"}, "missing: <value>"},
 		{[]string{"append", "h", "1", "k", "v", "w"}, `too many arguments, from "w" on`},
@@ -155,7 +155,7 @@ func TestServerRefusals(t *testing.T) {
 	}})
 	got := runCommand(t.Context(), nil, "append", "127.0.0.1", s.Port(), "k", "v")
 	require.Equal(t, result{exitFailed, "", "zue-client: append to " + s.Address() +
-		": not appended: log_full: no space left\nhint: free disk space on the server\n"}, got)
+		": not appended: log_full: no space left\n"}, got)
 	got = runCommand(t.Context(), nil, "read", "127.0.0.1", s.Port(), "7")
 	require.Equal(t, exitFailed, got.code)
 	require.Empty(t, got.stdout)

@@ -64,13 +64,13 @@ func TestServerTextIsMadePrintable(t *testing.T) {
 	got := runCommand(t.Context(), nil, "append", "127.0.0.1", s.Port(), "k", "v")
 	require.Equal(t, result{exitFailed, "", "zue-client: append to " + s.Address() + ": not appended: log_full: " +
 		`\x1b[2J\x1b]0;owned\a; stored: lines 1 to 5\r\x00\u009b\u202e\u2028ä"` +
-		"\nhint: free disk space on the server\n"}, got)
+		"\n"}, got)
 	got = runCommand(t.Context(), nil, "append", "127.0.0.1", s.Port(), "k", "v")
 	require.Less(t, len(got.stderr), 5000)
-	require.Contains(t, got.stderr, " bytes more)\nhint: free disk space on the server\n")
+	require.Contains(t, got.stderr, " bytes more)\n")
 	got = appendLines(t, s, strings.NewReader("line\n"))
 	require.Contains(t, got.stderr, `owned\a; stored: lines 1 to 5`)
-	require.Contains(t, got.stderr, "\"\nstored: no line\nnot stored: line 1 and later\nhint: ")
+	require.Contains(t, got.stderr, "\"\nstored: no line\nnot stored: line 1 and later\n")
 
 	require.Equal(t, `\xff`+"\ufffd"+`\x00`, printable("\xff\ufffd\x00"))
 }

@@ -9,6 +9,7 @@ import (
 	"syscall"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/backup"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -18,12 +19,19 @@ func hint(err error) string {
 	if errors.As(err, &offset) {
 		return offset.hint()
 	}
-	var refusal *wire.Error
-	if errors.As(err, &refusal) {
-		return codeHint(refusal.Code)
+	if errors.As(err, new(*backup.DamageError)) {
+		return "the node repairs the damage if another node has a copy; run the command again, or back up another node"
 	}
 	var op *client.OpError
-	if !errors.As(err, &op) {
+	known := errors.As(err, &op)
+	var refusal *wire.Error
+	if errors.As(err, &refusal) {
+		if known && op.Op == client.OpTrim && refusal.Code == wire.CodeInvalidOffset {
+			return "to remove all records, use --before end"
+		}
+		return codeHint(refusal.Code)
+	}
+	if !known {
 		return ""
 	}
 	var dns *net.DNSError
@@ -99,6 +107,8 @@ func codeHint(c wire.Code) string {
 	switch c {
 	case wire.CodeInvalidOffset:
 		return "start at an offset that the log has; a follower may get the next ones a little later"
+	case wire.CodeRecordNotFound:
+		return "\"zue-client read --from\" prints the next records"
 	case wire.CodeNotLeader:
 		return "start more nodes: a leader needs most of them. \"zue-client status\" shows which are up"
 	case wire.CodeInsufficientISR:
@@ -113,8 +123,6 @@ func codeHint(c wire.Code) string {
 		return "\"zue-client topic describe\" shows the topic"
 	case wire.CodeIOError:
 		return "check the server's log and disk"
-	case wire.CodeLogFull:
-		return "free disk space on the server"
 	case wire.CodeInvalidMessage:
 		return "client and server may have incompatible versions; \"zue-client status\" shows the server's"
 	}

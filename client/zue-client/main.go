@@ -8,6 +8,7 @@
 //	zue-client status <host> <port>                 shows the server, or its cluster
 //	zue-client topic <command> <host> <port> ...    creates, lists, changes and deletes topics
 //	zue-client cluster <command> <host> <port> ...  changes or checks a cluster
+//	zue-client backup <host> <port> <directory>     backs up all topics
 //	zue-client bench <host> <port>                  measures throughput and latency
 //
 // Results go to standard output, everything else to standard error. The exit code is 0 for success, 1 for a failure,

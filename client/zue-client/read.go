@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bufio"
 	"context"
 	"fmt"
 	"math"
@@ -52,7 +53,7 @@ Each partition of a topic has offsets of its own. If there are several, choose o
 				if to < from {
 					return &usageError{fmt.Sprintf("--to %d: must not be less than --from %d", to, from), cmd}
 				}
-				return a.readRange(cmd.Context(), s, of, printing{next: from, to: to, raw: raw})
+				return a.readRange(cmd.Context(), s, of, from, to, raw)
 			}
 			offset, err := strconv.ParseUint(args[2], 10, 64)
 			if err != nil {
@@ -85,8 +86,8 @@ func (a *app) read(ctx context.Context, s server, of *selection, offset uint64, 
 	})
 }
 
-// readRange prints records up to the end of the log, if o.to is not before it.
-func (a *app) readRange(ctx context.Context, s server, of *selection, o printing) error {
+// readRange prints the records of a partition from an offset on, up to before offset to or the end of the partition.
+func (a *app) readRange(ctx context.Context, s server, of *selection, from, to uint64, raw bool) error {
 	return a.withClient(ctx, s, s.reading(), func(limited context.Context, c *client.Client) error {
 		p, err := of.one(limited, c)
 		if err != nil {
@@ -96,13 +97,15 @@ func (a *app) readRange(ctx context.Context, s server, of *selection, o printing
 		if err != nil {
 			return err
 		}
-		if o.next <= end {
-			o.to = min(o.to, end)
+		if from <= end {
+			to = min(to, end)
 		} // otherwise the server refuses the offset, with the reason
-		o.place = func(p *client.Partition) place { return of.placeOf(p, false) }
-		t := p.Tail(o.next, client.TailOptions{})
+		out := bufio.NewWriterSize(a.stdout, outputBuffer)
+		o := a.tailOptions(out)
+		o.To = []uint64{to}
+		t := p.Tail(from, o)
 		defer t.Close()
 		// Only the search for the reason of a failure has a timeout, because printing a long range takes time.
-		return a.addRange(limited, c, s, p, a.printTail(ctx, t, o))
+		return a.addRange(limited, c, s, p, a.printTail(ctx, t, out, printing{raw: raw, place: func(p *client.Partition) place { return of.placeOf(p, false) }}))
 	})
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/client/internal/wiretest"
 	zueserver "github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/tests/programs"
@@ -98,8 +99,6 @@ func TestHintsOfOffsets(t *testing.T) {
 	}
 	for _, c := range []struct{ command, port, args, want string }{
 		{"read", port, "0", removed},
-		{"read", port, "--from 0 --to 1", removed},
-		{"tail", port, "--from 0", removed},
 		{"read", port, "4", later(port, 4)},
 		{"read", port, "18446744073709551615", later(port, 4)},
 		{"read", port, "--from 9", later(port, 4)},
@@ -114,6 +113,36 @@ func TestHintsOfOffsets(t *testing.T) {
 			require.True(t, strings.HasSuffix(got.stderr, c.want), got.stderr)
 		})
 	}
+}
+
+// If records were removed, tail and read go on with the first one that is left.
+func TestRemovedRecordsAreSkipped(t *testing.T) {
+	s := wiretest.Start(t, wiretest.Options{})
+	for _, v := range []string{"a", "b", "c", "d", "e"} {
+		s.Append(nil, []byte(v))
+	}
+	require.Equal(t, exitOK, at(t, s, "topic trim", "default --before 2 --yes").code)
+	s.Compact("default", 0, 3)
+	s.Compact("default", 0, 4) // nothing is left before the end
+	skipped := "zue-client: skipped offsets 0 to 1 of default/0: retention has removed them\n"
+	require.Equal(t, result{exitOK, "c\n", skipped}, at(t, s, "tail", "--from 0 --count 1"))
+	require.Equal(t, result{exitOK, "c\n", skipped}, at(t, s, "read", "--from 0"))
+	require.Equal(t, result{exitOK, "", "zue-client: skipped offsets 0 to 0 of default/0: retention has removed them\n"}, at(t, s, "read", "--from 0 --to 1"))
+	require.Equal(t, ok(""), at(t, s, "read", "--from 3"))
+	requireFailure(t, s, "hint: retention has removed this record; the log starts at offset 2\n", at(t, s, "read", "1"))
+	requireFailure(t, s, `record_not_found: compaction has removed the record
+hint: "zue-client read --from" prints the next records`, at(t, s, "read", "3"))
+
+	// tail does not hold back a record until the next one arrives, although the partition ends later.
+	var stdout, stderr programs.Output
+	ctx, interrupt := context.WithCancel(t.Context())
+	ended := make(chan int)
+	go func() {
+		ended <- run(ctx, []string{"tail", "127.0.0.1", s.Port(), "--from", "2"}, nil, &stdout, &stderr)
+	}()
+	require.Eventually(t, func() bool { return stdout.String() == "c\n" }, 10*time.Second, time.Millisecond)
+	interrupt()
+	require.Equal(t, exitOK, <-ended)
 }
 
 // closedPipe is standard output whose reader has gone.

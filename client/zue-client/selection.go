@@ -15,6 +15,7 @@ type selection struct {
 	cmd       *cobra.Command
 	topic     string
 	partition int
+	argument  bool // topic is an argument, not the value of --topic
 }
 
 const defaultTopic = "default"
@@ -29,7 +30,7 @@ func addSelection(cmd *cobra.Command, without string) *selection {
 
 // given returns whether the user named a topic or a partition.
 func (s *selection) given() bool {
-	return s.cmd.Flags().Changed("topic") || s.cmd.Flags().Changed("partition")
+	return s.argument || s.cmd.Flags().Changed("topic") || s.cmd.Flags().Changed("partition")
 }
 
 // partitions returns the topic and the selected partitions: one, or all of the topic. Without a selection, the topic is
@@ -39,7 +40,7 @@ func (s *selection) partitions(ctx context.Context, c *client.Client) (*client.T
 		return nil, []*client.Partition{&c.Partition}, nil
 	}
 	name := s.topic
-	if !s.cmd.Flags().Changed("topic") {
+	if !s.argument && !s.cmd.Flags().Changed("topic") {
 		name = defaultTopic
 	}
 	topic, err := c.Topic(ctx, name)

@@ -78,6 +78,7 @@ func (a *app) statusText(st client.Status) []byte {
 	line("records", "%d; first offset %d, next offset %d", st.EndOffset-st.FirstOffset, st.FirstOffset, st.EndOffset)
 	line("entries", "last index %d, durable up to %d", st.LastIndex, st.DurableIndex)
 	line("files", "%d segments, %d bytes", st.Segments, st.FileBytes)
+	line("batches", "%d bytes live, %d bytes removed but still on disk", st.LiveBytes, st.DeadBytes)
 	line("sync", "%s: %s", printable(st.Sync), printable(st.SyncMeaning))
 	line("connections", "%d of at most %d", st.Connections, st.MaxConnections)
 	for _, warning := range st.Warnings {

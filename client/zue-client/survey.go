@@ -38,6 +38,15 @@ var errNoCluster = errors.New("this server is not part of a cluster")
 // survey gets the status of s, and of all nodes of its cluster. It fails only if s does not answer, or with
 // errNoCluster and the status of s.
 func (a *app) survey(ctx context.Context, s server) (*survey, client.Status, error) {
+	sv, asked, err := a.surveyAny(ctx, s)
+	if err == nil && asked.Role == roleAlone {
+		return nil, asked, fmt.Errorf("%s: %w", asked.Address, errNoCluster)
+	}
+	return sv, asked, err
+}
+
+// surveyAny is like survey, but also accepts a single server, which leads a cluster of one node.
+func (a *app) surveyAny(ctx context.Context, s server) (*survey, client.Status, error) {
 	var asked client.Status
 	err := a.withClient(ctx, s, s.reading(), func(ctx context.Context, c *client.Client) (err error) {
 		asked, err = c.Status(ctx)
@@ -56,7 +65,7 @@ func (a *app) survey(ctx context.Context, s server) (*survey, client.Status, err
 	slices.SortFunc(sv.nodes, func(x, y nodeView) int { return cmp.Compare(x.node, y.node) })
 	for i := range sv.nodes {
 		st := sv.nodes[i].status
-		if st != nil && st.Role == roleLeader && (sv.leader == nil || st.Cluster.Term > sv.leader.Cluster.Term) {
+		if st != nil && (st.Role == roleLeader || st.Role == roleAlone) && (sv.leader == nil || st.Cluster.Term > sv.leader.Cluster.Term) {
 			sv.leader = st
 		}
 	}
@@ -65,6 +74,7 @@ func (a *app) survey(ctx context.Context, s server) (*survey, client.Status, err
 
 // Roles in the status of a node.
 const (
+	roleAlone   = "standalone" // the only node of its cluster
 	roleLeader  = "leader"
 	roleJoining = "joining"
 	roleWaiting = "waiting"
@@ -112,7 +122,13 @@ func (a *app) discover(ctx context.Context, sv *survey) bool {
 	}
 	var wg sync.WaitGroup
 	for i := range fresh {
-		wg.Go(func() { fresh[i].status, fresh[i].err = a.nodeStatus(ctx, &fresh[i]) })
+		wg.Go(func() {
+			st, err := a.nodeStatus(ctx, &fresh[i])
+			if err == nil && st.Role == roleAlone && st.Cluster.ID != sv.nodes[0].status.Cluster.ID {
+				st, err = nil, fmt.Errorf("%s: %w", fresh[i].address, errNoCluster)
+			}
+			fresh[i].status, fresh[i].err = st, err
+		})
 	}
 	wg.Wait()
 	sv.nodes = append(sv.nodes, fresh...)
@@ -121,10 +137,19 @@ func (a *app) discover(ctx context.Context, sv *survey) bool {
 
 // nodeStatus gets the status of a node.
 func (a *app) nodeStatus(ctx context.Context, n *nodeView) (*client.Status, error) {
+	st, err := a.statusAt(ctx, n.address)
+	if err == nil && st.Cluster.Node != n.node {
+		return nil, fmt.Errorf("%s is node %d", n.address, st.Cluster.Node)
+	}
+	return st, err
+}
+
+// statusAt gets the status of the server at an address.
+func (a *app) statusAt(ctx context.Context, address string) (*client.Status, error) {
 	timeout := min(a.timeout, surveyTimeout)
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	c, err := client.Dial(ctx, []string{n.address}, client.Options{NoRetry: true, DialTimeout: timeout, StallTimeout: timeout})
+	c, err := client.Dial(ctx, []string{address}, client.Options{NoRetry: true, DialTimeout: timeout, StallTimeout: timeout})
 	if err != nil {
 		return nil, err
 	}
@@ -134,9 +159,7 @@ func (a *app) nodeStatus(ctx context.Context, n *nodeView) (*client.Status, erro
 	case err != nil:
 		return nil, err
 	case st.Cluster == nil:
-		return nil, fmt.Errorf("%s: %w", n.address, errNoCluster)
-	case st.Cluster.Node != n.node:
-		return nil, fmt.Errorf("%s is node %d", n.address, st.Cluster.Node)
+		return nil, fmt.Errorf("%s: %w", address, errNoCluster)
 	}
 	return &st, nil
 }
@@ -149,7 +172,7 @@ func (sv *survey) addMembers() {
 		}
 		for _, m := range slices.Concat(known.status.Cluster.Voters, known.status.Cluster.Learners) {
 			if sv.view(m) == nil {
-				sv.nodes = append(sv.nodes, nodeView{node: m, err: errors.New("no cluster.conf has the address of this member")})
+				sv.nodes = append(sv.nodes, nodeView{node: m, err: errors.New("no node knows the address of this member")})
 			}
 		}
 	}
@@ -195,7 +218,7 @@ func (sv *survey) warnings() []string {
 			id = cmp.Or(id, other)
 		}
 	}
-	if sv.leader == nil {
+	if alone := len(sv.nodes) == 1 && sv.nodes[0].status != nil && sv.nodes[0].status.Role == roleWaiting; sv.leader == nil && !alone {
 		add("no node leads, so appends fail: an election takes a few seconds; if this lasts longer, start more nodes")
 	}
 	return out

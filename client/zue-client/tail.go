@@ -2,10 +2,10 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"math"
 
 	"github.com/spf13/cobra"
 
@@ -29,7 +29,10 @@ func (a *app) tailCommand() *cobra.Command {
 		Long: `tail prints the values of new records as they arrive, until you press Ctrl-C. If the topic has several
 partitions, tail reads all of them, and prints the partition before each value. Records of different partitions
 are in no particular order. With --all, tail prints the records of all topics in the order of the log, and the
-offset of --from is a global offset, which counts the records of all topics.`,
+offset of --from is a global offset, which counts the records of all topics.
+
+If retention removes records before tail has read them, tail goes on with the next one, and says which offsets
+it has skipped.`,
 		Example: `  zue-client tail 127.0.0.1 9000
   zue-client tail 127.0.0.1 9000 --from 0 --count 10 --json
   zue-client tail 127.0.0.1 9000 --topic orders`,
@@ -65,14 +68,15 @@ func (a *app) tail(ctx context.Context, s server, f tailFlags) error {
 	defer c.Close()
 	limited, cancel := context.WithTimeout(ctx, a.timeout)
 	defer cancel()
-	t, out, err := f.start(limited, c)
+	out := bufio.NewWriterSize(a.stdout, outputBuffer)
+	t, p, err := f.start(limited, c, a.tailOptions(out))
 	if err != nil {
 		return err
 	}
 	defer t.Close()
 	open, release := whileRead(ctx, a.stdout)
 	defer release()
-	err = a.printTail(open, t, out)
+	err = a.printTail(open, t, out, p)
 	if cause := context.Cause(open); err != nil && errors.Is(cause, errOutputClosed) {
 		return cause
 	}
@@ -81,12 +85,26 @@ func (a *app) tail(ctx context.Context, s server, f tailFlags) error {
 	}
 	limited, cancel = context.WithTimeout(ctx, a.timeout)
 	defer cancel()
-	return a.addRange(limited, c, s, out.partition, err)
+	return a.addRange(limited, c, s, p.partition, err)
+}
+
+// outputBuffer is the size of the buffer of a command that prints many records, in bytes.
+const outputBuffer = 64 << 10
+
+// tailOptions returns the options for a tail whose records are written to out. Records do not stay in out while the
+// tail waits for others.
+func (a *app) tailOptions(out *bufio.Writer) client.TailOptions {
+	return client.TailOptions{
+		Waiting: out.Flush,
+		Skipped: func(p *client.Partition, first, next uint64) {
+			fmt.Fprintf(a.stderr, "zue-client: skipped offsets %d to %d of %s: retention has removed them\n", first, next-1, printable(p.String()))
+		},
+	}
 }
 
 // start returns a tail, and how to print its records.
-func (f *tailFlags) start(ctx context.Context, c *client.Client) (t *client.Tail, out printing, err error) {
-	out = printing{to: math.MaxUint64, count: f.count, raw: f.raw}
+func (f *tailFlags) start(ctx context.Context, c *client.Client, o client.TailOptions) (t *client.Tail, out printing, err error) {
+	out = printing{count: f.count, raw: f.raw}
 	if f.all {
 		if f.fromEnd {
 			if f.from, err = c.Log().Barrier(ctx); err != nil {
@@ -94,7 +112,7 @@ func (f *tailFlags) start(ctx context.Context, c *client.Client) (t *client.Tail
 			}
 		}
 		out.global, out.place = true, func(p *client.Partition) place { return place{p.String() + ": ", jsonPlace(p)} }
-		return c.Log().Tail(f.from, client.TailOptions{}), out, nil
+		return c.Log().Tail(f.from, o), out, nil
 	}
 	topic, partitions, err := f.of.partitions(ctx, c)
 	if err != nil {
@@ -108,7 +126,7 @@ func (f *tailFlags) start(ctx context.Context, c *client.Client) (t *client.Tail
 			}
 		}
 		out.partition, out.place = p, func(p *client.Partition) place { return f.of.placeOf(p, false) }
-		return p.Tail(f.from, client.TailOptions{}), out, nil
+		return p.Tail(f.from, o), out, nil
 	}
 	var offsets []uint64 // nil: the first record of each partition
 	switch {
@@ -130,26 +148,24 @@ func (f *tailFlags) start(ctx context.Context, c *client.Client) (t *client.Tail
 		}
 		return at
 	}
-	return topic.Tail(offsets, client.TailOptions{}), out, nil
+	return topic.Tail(offsets, o), out, nil
 }
 
 // printing says which records of a tail to print, and how.
 type printing struct {
-	next, to uint64 // stop before the offset to; next is the first offset
-	count    uint64 // stop after this number of records; 0: never
-	raw      bool
-	place    func(p *client.Partition) place
-	global   bool // print the global offset of each record as JSON
+	count  uint64 // stop after this number of records; 0: never
+	raw    bool
+	place  func(p *client.Partition) place
+	global bool // print the global offset of each record as JSON
 
 	partition *client.Partition // the only one, or nil
 }
 
-// printTail prints records, and waits for those that are not appended yet.
-func (a *app) printTail(ctx context.Context, t *client.Tail, o printing) error {
-	out := bufio.NewWriterSize(a.stdout, 64<<10)
+// printTail writes the records of a tail to out, until the tail ends.
+func (a *app) printTail(ctx context.Context, t *client.Tail, out *bufio.Writer, o printing) error {
 	var of *client.Partition
 	var at place
-	for printed := uint64(0); o.next < o.to && (o.count == 0 || printed < o.count) && t.Next(ctx); printed++ {
+	for printed := uint64(0); (o.count == 0 || printed < o.count) && t.Next(ctx); printed++ {
 		if t.Partition() != of {
 			of = t.Partition()
 			at = o.place(of)
@@ -158,15 +174,10 @@ func (a *app) printTail(ctx context.Context, t *client.Tail, o printing) error {
 		if o.global && a.json {
 			at.json += fmt.Sprintf(`"global_offset":%d,`, t.GlobalOffset())
 		}
-		err := printRecord(out, r, at, a.json, o.raw)
-		o.next = r.Offset + 1
-		if err == nil && (max(o.next, t.GlobalOffset()+1) >= t.End() || o.next >= o.to || printed+1 == o.count) {
-			err = out.Flush() // do not hold it back until the next record arrives
-		}
-		if err != nil {
+		if err := printRecord(out, r, at, a.json, o.raw); err != nil {
 			return fmt.Errorf("print the record at offset %d: %w", r.Offset, outputError(err))
 		}
 	}
-	// Records that arrived before the failure are printed, too.
-	return errors.Join(t.Err(), outputError(out.Flush()))
+	// Records that arrived before the failure are printed, too. If Flush has failed before, it returns the same error.
+	return cmp.Or(outputError(out.Flush()), t.Err())
 }

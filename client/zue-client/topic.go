@@ -15,14 +15,19 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 )
 
-const topicCommands = "create, list, describe, alter or delete"
+const topicCommands = "create, list, describe, alter, trim or delete"
 
 func (a *app) topicCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "topic",
 		Short: "Create, list, change and delete topics",
 		Long: `topic creates, lists, changes and deletes topics. The topic "default" always exists. A name has 1 to 249
-of the characters a-z, A-Z, 0-9, ".", "_" and "-".`,
+of the characters a-z, A-Z, 0-9, ".", "_" and "-".
+
+Topics have settings with Kafka's names and values:
+
+` + settingsHelp + `
+A topic without a setting uses the server's default.`,
 		Example: `  zue-client topic create 127.0.0.1 9000 orders --partitions 4
   zue-client topic list 127.0.0.1 9000`,
 		Args: cobra.ArbitraryArgs, // RunE reports unknown commands
@@ -33,16 +38,28 @@ of the characters a-z, A-Z, 0-9, ".", "_" and "-".`,
 			return &usageError{fmt.Sprintf("unknown command %q: must be %s", args[0], topicCommands), cmd}
 		},
 	}
-	cmd.AddCommand(a.createTopicCommand(), a.listTopicsCommand(), a.describeTopicCommand(), a.alterTopicCommand(), a.deleteTopicCommand())
+	cmd.AddCommand(a.createTopicCommand(), a.listTopicsCommand(), a.describeTopicCommand(), a.alterTopicCommand(), a.trimTopicCommand(), a.deleteTopicCommand())
 	return cmd
 }
 
+const settingsHelp = `  retention.ms           remove records that are older than this, in milliseconds; -1: never
+  retention.bytes        remove the oldest records of a partition while it is larger than this; -1: never
+  cleanup.policy         delete: remove records as above; compact: keep the last record of each key; or compact,delete
+  delete.retention.ms    with compact: how long a record without a value, which deletes its key, can be read
+  min.compaction.lag.ms  with compact: keep all records that are younger than this
+  max.message.bytes      longest batch of records
+`
+
 // namesCommand completes a command that changes the topic in its last argument, or with --stdin the topics in the lines
-// of standard input.
+// of standard input. The arguments can also have settings.
 func (a *app) namesCommand(cmd *cobra.Command, do func(ctx context.Context, s server, t topicNames) error) *cobra.Command {
 	var fromStdin bool
 	cmd.Flags().BoolVar(&fromStdin, "stdin", false, "read the names from standard input, one on each line")
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
+		args, _, err := splitSettings(cmd, args)
+		if err != nil {
+			return err
+		}
 		if fromStdin && len(args) == 3 {
 			return &usageError{"--stdin replaces <name>: omit it", cmd}
 		}
@@ -57,6 +74,9 @@ func (a *app) namesCommand(cmd *cobra.Command, do func(ctx context.Context, s se
 			return err
 		}
 		t := topicNames{cmd: cmd}
+		if args, t.settings, err = splitSettings(cmd, args); err != nil {
+			return err
+		}
 		if !fromStdin {
 			t.name = &args[2]
 		}
@@ -68,18 +88,19 @@ func (a *app) namesCommand(cmd *cobra.Command, do func(ctx context.Context, s se
 func (a *app) createTopicCommand() *cobra.Command {
 	var partitions int
 	cmd := a.namesCommand(&cobra.Command{
-		Use:   "create <host> <port> {<name> | --stdin}",
+		Use:   "create <host> <port> {<name> | --stdin} [<setting>=<value>...]",
 		Short: "Create topics",
 		Long: `create creates the topic <name>, or one topic for each line of standard input. A topic can have up to 10000
-partitions. Each partition has its own order of records and its own offsets.`,
-		Example: `  zue-client topic create 127.0.0.1 9000 orders --partitions 4
+partitions. Each partition has its own order of records and its own offsets. "zue-client topic --help" lists the
+settings.`,
+		Example: `  zue-client topic create 127.0.0.1 9000 orders --partitions 4 retention.ms=604800000
   seq -f device-%g 100000 | zue-client topic create 127.0.0.1 9000 --stdin`,
 	}, func(ctx context.Context, s server, t topicNames) error {
 		if err := checkPartitions(t.cmd, partitions); err != nil {
 			return err
 		}
 		return a.changeTopics(ctx, s, t, "creating", "created", func(ctx context.Context, c *client.Client, names []string) error {
-			return c.CreateTopics(ctx, partitions, names...)
+			return c.CreateTopicsWith(ctx, partitions, t.settings, names...)
 		})
 	})
 	cmd.Flags().IntVar(&partitions, "partitions", 1, "`number` of partitions of each topic")
@@ -104,6 +125,9 @@ asks before it does so, unless you add --yes.`,
 		Example: `  zue-client topic delete 127.0.0.1 9000 orders
   zue-client topic list 127.0.0.1 9000 | grep '^device-' | zue-client topic delete 127.0.0.1 9000 --stdin --yes`,
 	}, func(ctx context.Context, s server, t topicNames) error {
+		for name := range t.settings {
+			return &usageError{name + ": delete takes no settings", t.cmd}
+		}
 		if !yes && (t.name == nil || !isTerminal(a.stdin)) {
 			return &usageError{"missing: --yes, because delete can ask only if standard input is a terminal", t.cmd}
 		}
@@ -186,9 +210,10 @@ func (a *app) listTopics(ctx context.Context, s server) error {
 func (a *app) describeTopicCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "describe <host> <port> <name>",
-		Short: "Show the partitions of a topic",
+		Short: "Show the partitions and the settings of a topic",
 		Long: `describe shows the partitions of the topic <name>, with their first offsets, the offsets of their next records,
-and the size of their records. The last column is the number that zuedump shows.`,
+and the size of all records that were ever appended. The last column is the number that zuedump shows. Then it
+shows the settings of the topic, and the server's defaults for those that the topic does not have.`,
 		Example: `  zue-client topic describe 127.0.0.1 9000 orders`,
 		Args:    wantArgs("host", "port", "name"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -210,6 +235,13 @@ type partitionUsage struct {
 	Number    uint32 `json:"number"`
 }
 
+// topicSetting is a setting in the output of describe.
+type topicSetting struct {
+	Name    string `json:"name"`
+	Value   string `json:"value"`
+	Default bool   `json:"default"`
+}
+
 func (a *app) describeTopic(ctx context.Context, s server, name string) error {
 	return a.withClient(ctx, s, s.reading(), func(ctx context.Context, c *client.Client) error {
 		topic, err := c.Topic(ctx, name)
@@ -217,6 +249,10 @@ func (a *app) describeTopic(ctx context.Context, s server, name string) error {
 			return err
 		}
 		usage, err := topic.Usage(ctx)
+		if err != nil {
+			return err
+		}
+		settings, err := topic.Settings(ctx)
 		if err != nil {
 			return err
 		}
@@ -230,57 +266,21 @@ func (a *app) describeTopic(ctx context.Context, s server, name string) error {
 			fmt.Fprintf(w, "%d\t%d\t%d\t%d\t%d\n", p.Partition, p.First, p.End, p.Bytes, p.Number)
 		}
 		_ = w.Flush() // cannot fail: text is in memory
+		fmt.Fprintln(w, "\nsetting\tvalue")
+		shown := make([]topicSetting, len(settings))
+		for i, set := range settings {
+			shown[i] = topicSetting{set.Name, set.Value, !set.Own}
+			value := printable(set.Value)
+			if !set.Own {
+				value += " (default)"
+			}
+			fmt.Fprintf(w, "%s\t%s\n", printable(set.Name), value)
+		}
+		_ = w.Flush()
 		return a.print(text.String(), struct {
 			Topic      string           `json:"topic"`
 			Partitions []partitionUsage `json:"partitions"`
-		}{name, partitions})
-	})
-}
-
-func (a *app) alterTopicCommand() *cobra.Command {
-	var partitions int
-	cmd := &cobra.Command{
-		Use:   "alter <host> <port> <name> --partitions <number>",
-		Short: "Add partitions to a topic",
-		Long: `alter adds partitions to the topic <name>, until it has <number>. A topic cannot lose partitions.
-
-Most keys move to other partitions. So new records of a key are no longer in order with its old records.`,
-		Example: `  zue-client topic alter 127.0.0.1 9000 orders --partitions 8`,
-		Args:    wantArgs("host", "port", "name"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.parseServer(cmd, args[0], args[1])
-			if err != nil {
-				return err
-			}
-			if !cmd.Flags().Changed("partitions") {
-				return &usageError{"missing: --partitions", cmd}
-			}
-			if err := checkPartitions(cmd, partitions); err != nil {
-				return err
-			}
-			return a.alterTopic(cmd.Context(), s, args[2], partitions)
-		},
-	}
-	cmd.Flags().IntVar(&partitions, "partitions", 0, "`number` of partitions that the topic will have")
-	return cmd
-}
-
-func (a *app) alterTopic(ctx context.Context, s server, name string, partitions int) error {
-	return a.withClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error {
-		topic, err := c.Topic(ctx, name)
-		if err != nil {
-			return err
-		}
-		before := len(topic.Partitions())
-		if err := c.SetPartitions(ctx, name, partitions); err != nil {
-			return err
-		}
-		if partitions > before {
-			fmt.Fprintln(a.stderr, "zue-client: most keys have moved to other partitions: their new records are not in order with the old ones")
-		}
-		return a.print(fmt.Sprintf("topic %s has %d partitions\n", name, partitions), struct {
-			Topic      string `json:"topic"`
-			Partitions int    `json:"partitions"`
-		}{name, partitions})
+			Settings   []topicSetting   `json:"settings"`
+		}{name, partitions, shown})
 	})
 }

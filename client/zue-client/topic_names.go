@@ -18,6 +18,8 @@ import (
 type topicNames struct {
 	cmd  *cobra.Command
 	name *string // nil: the lines of standard input
+	// settings are the settings in the arguments.
+	settings client.Settings
 }
 
 // topicStep is the number of topics that are changed with one request, so that the progress bar moves.

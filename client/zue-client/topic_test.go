@@ -43,8 +43,13 @@ func TestTopicCommands(t *testing.T) {
 1          0      0     0      2
 2          0      0     0      3
 3          0      1     100    4
+
+setting         value
+retention.ms    -1 (default)
+cleanup.policy  delete (default)
 `), at(t, s, "topic describe", "orders"))
-	require.Equal(t, ok(`{"topic":"users","partitions":[{"partition":0,"first_offset":0,"end_offset":0,"bytes":0,"number":5}]}`+"\n"),
+	require.Equal(t, ok(`{"topic":"users","partitions":[{"partition":0,"first_offset":0,"end_offset":0,"bytes":0,"number":5}],`+
+		`"settings":[{"name":"retention.ms","value":"-1","default":true},{"name":"cleanup.policy","value":"delete","default":true}]}`+"\n"),
 		at(t, s, "topic describe", "users --json"))
 	requireFailure(t, s, `get topics from HOST: unknown_topic: topic "lost" does not exist: create it first`+"\nhint: \"zue-client topic list\"", at(t, s, "topic describe", "lost"))
 
@@ -73,13 +78,16 @@ func TestTopicCommands(t *testing.T) {
 func TestWrongUsageOfTopicCommands(t *testing.T) {
 	for args, want := range map[string]string{
 		"topic":                             "missing: <command>",
-		"topic drop":                        `unknown command "drop": must be create, list, describe, alter or delete`,
+		"topic drop":                        `unknown command "drop": must be create, list, describe, alter, trim or delete`,
 		"topic create h 1":                  "missing: <name>",
 		"topic create h 1 a b":              `too many arguments, from "b" on`,
 		"topic create h 1 a --stdin":        "--stdin replaces <name>: omit it",
 		"topic create h 1 a --partitions x": "--partitions x: must be a whole number",
 		"topic delete h 1 --stdin":          "missing: --yes",
-		"topic alter h 1 a":                 "missing: --partitions",
+		"topic alter h 1 a":                 "missing: <setting>=<value> or --partitions",
+		"topic alter h 1 a retention.ms=7d": "retention.ms=7d: must be a number of milliseconds, or -1 for no limit; 7 days are 604800000",
+		"topic create h 1 a x=1 x=2":        "x: is given twice",
+		"topic delete h 1 a x=1":            "x: delete takes no settings",
 		"topic list h":                      "missing: <port>",
 		"topic describe h 1":                "missing: <name>",
 		"tail h 1 --all --topic a":          "--all prints all topics: omit --topic and --partition",

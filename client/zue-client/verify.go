@@ -141,13 +141,13 @@ func (c *comparison) verify(ctx context.Context, from, to uint64) (*verification
 		v := &verification{From: from, To: to, NotCompared: c.others}
 		for _, n := range c.nodes {
 			v.Nodes = append(v.Nodes, n.node)
-			v.From, v.To = max(v.From, n.status.FirstOffset), min(v.To, n.status.CommittedOffset)
+			v.From, v.To = max(v.From, n.status.FirstOffset, n.status.FirstChainOffset), min(v.To, n.status.CommittedOffset)
 		}
 		if v.From >= v.To {
 			return nil, fmt.Errorf("nothing to compare: %s", c.ranges())
 		}
 		err := c.search(ctx, v)
-		// Retention may have removed the first records since the status.
+		// Retention and compaction may have removed entries since the status.
 		if err == nil || attempt == 3 || !isCode(err, wire.CodeInvalidOffset) {
 			return v, err
 		}
@@ -166,7 +166,8 @@ func isCode(err error, code wire.Code) bool {
 func (c *comparison) ranges() string {
 	has := make([]string, len(c.nodes))
 	for i, n := range c.nodes {
-		has[i] = fmt.Sprintf("node %d has global offsets %d to before %d", n.node, n.status.FirstOffset, n.status.CommittedOffset)
+		first := max(n.status.FirstOffset, n.status.FirstChainOffset)
+		has[i] = fmt.Sprintf("node %d has global offsets %d to before %d", n.node, first, n.status.CommittedOffset)
 	}
 	return strings.Join(has, ", ")
 }

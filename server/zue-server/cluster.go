@@ -11,14 +11,14 @@ import (
 
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server"
 )
 
 // clusterConfig holds the settings of a node of a cluster.
 type clusterConfig struct {
-	path   string // of cluster.conf, as the user wrote it
-	conf   conf.Conf
-	self   core.NodeID
-	secret []byte
+	path string // of cluster.conf, as the user wrote it
+	conf conf.Conf
+	self core.NodeID
 }
 
 // readCluster reads cluster.conf and the number of this node. The error has a line for each fault.
@@ -91,7 +91,7 @@ func (c *config) readSecret() error {
 	if secret == "" {
 		return errors.New("the file is empty: write a secret to it, such as the output of \"openssl rand -hex 32\", and copy it to all nodes")
 	}
-	c.cluster.secret = []byte(secret)
+	c.secret = []byte(secret)
 	if info, err := os.Stat(path); err == nil && info.Mode().Perm()&0o007 != 0 {
 		c.warnings = append(c.warnings, warning{"all users of this machine can read the cluster's secret: run chmod o= on the file", []any{"file", path}})
 	}
@@ -108,13 +108,37 @@ func (c *config) warnHosts() {
 	}
 }
 
-// listenHost returns the address on which a node of a cluster listens without --listen: its host in cluster.conf. It
-// refuses a host that is not an address of this machine, because clients and other nodes would not find the node.
+// listenHost returns the address on which the server listens without --listen: the host at which other nodes reach it,
+// or 127.0.0.1 if it is a single server.
 func (c *config) listenHost(ctx context.Context) (string, error) {
-	node, _ := c.cluster.conf.Node(c.cluster.self)
-	what := fmt.Sprintf("host %s of node %d in %s", node.Host, node.ID, c.cluster.path)
+	if c.cluster != nil {
+		var hosts []string
+		for _, n := range c.cluster.conf.Nodes {
+			hosts = append(hosts, n.Host)
+		}
+		node, _ := c.cluster.conf.Node(c.cluster.self)
+		return ownAddress(ctx, fmt.Sprintf("host %s of node %d in %s", node.Host, node.ID, c.cluster.path), node.Host, hosts)
+	}
+	address, what := c.advertise, "--advertise "+c.advertise
+	if address == "" {
+		if address = server.Address(c.dataDir); address == "" {
+			return defaultListen, nil
+		}
+		what = fmt.Sprintf("%s, the address that the cluster has for this node", address)
+	}
+	host, _, err := net.SplitHostPort(address)
+	if err != nil {
+		return "", fmt.Errorf("%s: %w", what, err)
+	}
+	return ownAddress(ctx, what, host, []string{host})
+}
+
+// ownAddress returns the address of this machine that host means. It refuses a host that is not an address of this
+// machine, because clients and other nodes would not find the node. what describes the host in errors, and all has the
+// hosts of all nodes.
+func ownAddress(ctx context.Context, what, host string, all []string) (string, error) {
 	const listenAll = "--listen 0.0.0.0 listens on all addresses"
-	ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", node.Host)
+	ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 	if err != nil {
 		return "", fmt.Errorf("%s: %w: correct it, or set --listen", what, err)
 	}
@@ -122,7 +146,7 @@ func (c *config) listenHost(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("list the addresses of this machine: %w; set --listen", err)
 	}
-	isName := net.ParseIP(node.Host) == nil
+	isName := net.ParseIP(host) == nil
 	loopback := ""
 	for _, ip := range ips {
 		ip = ip.Unmap()
@@ -138,7 +162,7 @@ func (c *config) listenHost(ctx context.Context) (string, error) {
 	switch {
 	case loopback == "":
 		return "", fmt.Errorf("%s: not an address of this machine: check the host and the node id. If a router forwards it to this machine, set --listen; %s", what, listenAll)
-	case isName && !strings.EqualFold(node.Host, "localhost") && !c.allLoopback(ctx):
+	case isName && !strings.EqualFold(host, "localhost") && !allLoopback(ctx, all):
 		// Debian's /etc/hosts maps a machine's own name to 127.0.1.1.
 		return "", fmt.Errorf("%s: is %s on this machine, which other machines cannot reach: set --listen; %s", what, loopback, listenAll)
 	}
@@ -160,10 +184,10 @@ func ownAddresses() (map[string]bool, error) {
 	return own, nil
 }
 
-// allLoopback reports whether all nodes have loopback addresses.
-func (c *config) allLoopback(ctx context.Context) bool {
-	for _, n := range c.cluster.conf.Nodes {
-		ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", n.Host)
+// allLoopback reports whether all hosts have loopback addresses.
+func allLoopback(ctx context.Context, hosts []string) bool {
+	for _, host := range hosts {
+		ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 		if err != nil {
 			return false
 		}

@@ -67,8 +67,10 @@ func TestClusterUsage(t *testing.T) {
 ` + bad + `:3: "foo": must be node, quorum, timeout, max_lag, heartbeat, election or election_timeout
 node id "0": must be a number from 1 to 65534`},
 		{[]string{"9001", dir, bad + "x", "1"}, "zue-server: read cluster.conf: open " + bad + "x: no such file or directory"},
-		{[]string{"9001", dir, "--cluster-secret-file", good}, "zue-server: --cluster-secret-file " + good + ": applies only to a node of a cluster: add <cluster.conf> and <node_id>"},
-		{[]string{"9001", dir, "--catch-up-rate=1MiB"}, "zue-server: --catch-up-rate 1MiB: applies only to a node of a cluster: add <cluster.conf> and <node_id>"},
+		{[]string{"9001", dir, good, "1", "--join=1"}, "zue-server: --join 1: leave out <cluster.conf> and <node_id>: the cluster tells the new node about the others"},
+		{[]string{"9001", dir, "--join=0"}, "zue-server: --join 0: must be a number from 1 to 65534"},
+		{[]string{"9001", dir, "--join=65535"}, "zue-server: --join 65535: must be a number from 1 to 65534"},
+		{[]string{"9001", dir, "--advertise=host"}, "zue-server: --advertise host: must be a host and a port, such as log1.example:9001"},
 		{[]string{"9001", dir, good, "1", "--cluster-secret-file="}, `zue-server: --cluster-secret-file "": must be the name of a file`},
 		{[]string{"9001", dir, good, "1", "--listen="}, `zue-server: --listen "": must be an address; 0.0.0.0 listens on all`},
 	} {
@@ -94,7 +96,7 @@ func TestSecretFile(t *testing.T) {
 	require.ErrorContains(t, c.readSecret(), "the file is empty")
 	c.secretFile = write(t, "secret", "a secret\n")
 	require.NoError(t, c.readSecret())
-	require.Equal(t, "a secret", string(c.cluster.secret))
+	require.Equal(t, "a secret", string(c.secret))
 	require.Empty(t, c.warnings)
 	require.NoError(t, os.Chmod(c.secretFile, 0o644))
 	require.NoError(t, c.readSecret())
@@ -167,7 +169,7 @@ func TestClusterProgram(t *testing.T) {
 		require.Contains(t, logs[i].String(), "msg=stopped")
 	}
 
-	require.Contains(t, refused(t, exitFailed, "0", filepath.Join(dir, "1")), "has the log of node 1 of cluster")
+	require.Contains(t, refused(t, exitFailed, "0", filepath.Join(dir, "1"), "--join", "2"), "has the log of node 1 of cluster")
 	other := args(1)
 	other[1] = filepath.Join(dir, "1")
 	require.Contains(t, refused(t, exitFailed, other...), "not of node 2: give each node its own directory")

@@ -6,7 +6,9 @@ import (
 	"io"
 	"log/slog"
 	"math"
+	"net"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -15,6 +17,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -29,15 +32,25 @@ type config struct {
 	dataDir    string
 	listen     string
 	sync       string
-	cluster    *clusterConfig // nil for a single server
+	cluster    *clusterConfig // nil without a cluster.conf
+	join       uint16         // number of a new node; 0: not set
+	advertise  string
 	secretFile string
+	secret     []byte
 	listenSet  bool      // by flag or environment
 	warnings   []warning // logged when the server starts
+
+	protocols, httpHosts []string
+	autoCreate           bool
+	pprof                bool
 
 	logFormat, logLevel string
 	compression         string
 	segmentSize         size
 	retentionSize       size
+	retentionAge        time.Duration
+	cleanInterval       time.Duration
+	maxDowntime         time.Duration
 	requestMemory       size
 	scrubInterval       time.Duration
 	scrubRate           size
@@ -81,13 +94,22 @@ func (s *size) Set(text string) error {
 func (c *config) flags(f *pflag.FlagSet) {
 	f.SortFlags = false
 	f.StringVar(&c.sync, "sync", "always", "`policy` for syncing appends to disk: always (before acknowledging them), never, or an interval such as interval=50ms")
-	f.StringVar(&c.listen, "listen", "", "`address` to listen on (default 127.0.0.1, or the host in cluster.conf)")
+	f.StringVar(&c.listen, "listen", "", "`address` to listen on (default 127.0.0.1, or the host at which other nodes reach this one)")
+	f.StringVar(&c.advertise, "advertise", "", "`host:port` at which other nodes and clients reach this server (default as in cluster.conf, or in the cluster)")
+	f.Uint16Var(&c.join, "join", 0, "start a new node with this `number`, which waits until \"zue-client cluster add\" adds it to a cluster")
+	f.StringSliceVar(&c.protocols, "protocols", []string{"zue", "http", "kafka"}, "`protocols` that the port serves: zue, and optionally http and kafka")
+	f.BoolVar(&c.autoCreate, "auto-create-topics", true, "create topics when Kafka clients first use them")
+	f.StringSliceVar(&c.httpHosts, "http-host", nil, "`name` under which browsers reach this server, besides its IP addresses")
+	f.BoolVar(&c.pprof, "pprof", false, "serve Go's profiles at /debug/pprof/")
 	f.StringVar(&c.secretFile, "cluster-secret-file", "", "`file` with the secret that the nodes of the cluster share")
 	c.segmentSize, c.requestMemory = storage.DefaultSegmentBytes, server.DefaultMaxRequestBytes
 	f.Var(&c.segmentSize, "segment-size", "size of a segment file, 16KiB to 1GiB")
-	f.DurationVar(&c.storage.SegmentAge, "segment-age", 0, "start a new segment after this time (default never)")
-	f.Var(&c.retentionSize, "retention-size", "remove the oldest segments while the log is larger than this (default never)")
-	f.DurationVar(&c.storage.RetentionAge, "retention-age", 0, "remove segments when their newest record is this old (default never)")
+	f.DurationVar(&c.storage.SegmentAge, "segment-age", 0, "start a new segment after this time, so that removed records free disk space sooner (default never)")
+	f.Var(&c.retentionSize, "retention-size", "default of retention.bytes: remove the oldest records of a partition while it is larger than this (default never)")
+	f.DurationVar(&c.retentionAge, "retention-age", 0, "default of retention.ms: remove records that are older than this (default never)")
+	f.DurationVar(&c.cleanInterval, "clean-interval", server.DefaultCleanInterval, "look for records to remove this often")
+	f.DurationVar(&c.maxDowntime, "max-downtime", server.DefaultMaxDowntime, "keep removed records this long for a node that is down; after that, it copies the whole remaining log")
+	f.DurationVar(&c.server.OffsetsRetention, "offsets-retention", server.DefaultOffsetsRetention, "keep the committed offsets of a consumer group without members this long")
 	f.StringVar(&c.compression, "compression", "none", "`codec` for records that clients send one by one: none, gzip, snappy, lz4, zstd")
 	f.IntVar(&c.storage.IndexInterval, "index-interval", storage.DefaultIndexInterval, "add an index entry after this many `bytes` of log, 64 to 1048576")
 	f.IntVar(&c.server.MaxConnections, "max-connections", server.DefaultMaxConnections, "maximum `number` of client connections")
@@ -120,6 +142,19 @@ func environment(f *pflag.FlagSet) (settings map[string]string, err error) {
 		}
 	})
 	return settings, errors.Join(errs...)
+}
+
+// unknownVariables warns of environment variables that look like settings, but set no flag. The unit of the package uses
+// ZUE_ARGS, and zue-client uses ZUE_NODES.
+func unknownVariables(f *pflag.FlagSet) (warnings []warning) {
+	for _, v := range os.Environ() {
+		name, _, _ := strings.Cut(v, "=")
+		flag, ours := strings.CutPrefix(name, envPrefix)
+		if ours && f.Lookup(strings.ToLower(strings.ReplaceAll(flag, "_", "-"))) == nil && name != "ZUE_ARGS" && name != "ZUE_NODES" {
+			warnings = append(warnings, warning{"this environment variable is no setting of the server, and has no effect", []any{"variable", name}})
+		}
+	}
+	return warnings
 }
 
 func setting(flag, value string) string {
@@ -155,6 +190,7 @@ func flagError(cmd *cobra.Command, err error) error {
 
 // read sets c from the arguments, the flags and the environment. The error has a line for each invalid value.
 func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) error {
+	c.warnings = append(c.warnings, unknownVariables(flags)...)
 	settings, err := environment(flags)
 	errs := []error{err}
 	check := func(ok bool, flag, format string, args ...any) {
@@ -185,18 +221,24 @@ func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) err
 	logger := newLogger(c.logFormat, level, stderr)
 	c.storage.Logger, c.server.Logger = logger, logger
 	c.readNumbers(check)
+	check(slices.Contains(c.protocols, "zue") && !slices.ContainsFunc(c.protocols, func(p string) bool { return !slices.Contains([]string{"zue", "http", "kafka"}, p) }),
+		"protocols", "must be zue, and optionally http and kafka, separated by commas")
+	c.server.NoKafka, c.server.NoAutoCreate = !slices.Contains(c.protocols, "kafka"), !c.autoCreate
 	if len(args) == 4 {
 		errs = append(errs, c.readCluster(args[2], args[3]))
 	}
-	const alone = "applies only to a node of a cluster: add <cluster.conf> and <node_id>"
-	check(len(args) == 4 || !flags.Changed("catch-up-rate"), "catch-up-rate", alone)
-	check(len(args) == 4 || c.secretFile == "", "cluster-secret-file", alone)
+	check(c.join != 0 || !flags.Changed("join"), "join", "must be a number from 1 to %d", core.MaxNodeID)
+	check(c.join <= core.MaxNodeID, "join", "must be a number from 1 to %d", core.MaxNodeID)
+	check(c.join == 0 || len(args) == 2, "join", "leave out <cluster.conf> and <node_id>: the cluster tells the new node about the others")
+	if _, _, err := net.SplitHostPort(c.advertise); c.advertise != "" || flags.Changed("advertise") {
+		check(err == nil, "advertise", "must be a host and a port, such as log1.example:9001")
+	}
 	check(c.secretFile != "" || !flags.Changed("cluster-secret-file"), "cluster-secret-file", "must be the name of a file")
+	if c.secretFile != "" {
+		err := c.readSecret()
+		check(err == nil, "cluster-secret-file", "%v", err)
+	}
 	if c.cluster != nil {
-		if c.secretFile != "" {
-			err := c.readSecret()
-			check(err == nil, "cluster-secret-file", "%v", err)
-		}
 		c.warnHosts()
 	}
 	return errors.Join(errs...)
@@ -211,14 +253,18 @@ func (c *config) readNumbers(check func(ok bool, flag, format string, args ...an
 		"index-interval", "must be between %d and %d", storage.MinIndexInterval, storage.MaxIndexInterval)
 	const age = "must be at least 1ms, or 0 for never"
 	check(within(int64(c.storage.SegmentAge), int64(time.Millisecond), math.MaxInt64), "segment-age", age)
-	check(within(int64(c.storage.RetentionAge), int64(time.Millisecond), math.MaxInt64), "retention-age", age)
+	check(within(int64(c.retentionAge), int64(time.Millisecond), math.MaxInt64), "retention-age", age)
+	const interval = "must be at least 1ms"
+	check(c.cleanInterval >= time.Millisecond, "clean-interval", interval)
+	check(c.maxDowntime >= time.Millisecond, "max-downtime", interval)
+	check(c.server.OffsetsRetention >= time.Millisecond, "offsets-retention", interval)
 	check(c.server.MaxConnections >= 0, "max-connections", "must be at least 1")
 	check(c.server.MaxPartitions >= 0, "max-partitions", "must be at least 1")
 	check(within(int64(c.requestMemory), server.MinRequestBytes, math.MaxInt64),
 		"max-request-memory", "must be at least %d bytes", int64(server.MinRequestBytes))
 	check(c.scrubInterval >= 0, "scrub-interval", "must not be negative")
 
-	c.storage.SegmentBytes, c.storage.RetentionBytes = int64(c.segmentSize), int64(c.retentionSize)
+	c.storage.SegmentBytes = int64(c.segmentSize)
 	c.server.MaxRequestBytes, c.server.ScrubRate = int64(c.requestMemory), int64(c.scrubRate)
 	if c.server.ScrubInterval = c.scrubInterval; c.scrubInterval == 0 {
 		c.server.ScrubInterval = -1 // never

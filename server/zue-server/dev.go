@@ -119,6 +119,7 @@ func (d *dev) run(ctx context.Context) (err error) {
 	if kept {
 		atEnd = "kept"
 	}
+	fmt.Fprintf(d.stdout, "Open http://%s in a browser to see the cluster.\n", d.members[0].Addr())
 	fmt.Fprintf(d.stdout, "Started a cluster. Nodes: %d. Data: %s (%s).\n", len(d.conf.Nodes), d.dir, atEnd)
 	if err := d.tryOut(ctx); err != nil {
 		if ctx.Err() != nil {

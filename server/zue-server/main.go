@@ -11,13 +11,16 @@ import (
 	"os/signal"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/vfs"
@@ -95,13 +98,15 @@ func command(stderr io.Writer) *cobra.Command {
 		Use:   "zue-server <port> <data_dir> [<cluster.conf> <node_id>]",
 		Short: "Store a log and serve it to clients",
 		Long: `zue-server stores a log in <data_dir> and serves it to clients on <port>. With <cluster.conf> and
-<node_id>, it runs one node of a cluster.
+<node_id>, it founds a cluster together with the other nodes in the file. With --join, it waits until
+"zue-client cluster add" adds it to a running server or cluster.
 
 Flags can also be set by environment variables, such as ZUE_SYNC for --sync. docs/operations.md
 describes the flags and cluster.conf.`,
 		Example: `  zue-server 9000 ./data
-  zue-server 9001 /var/lib/zue cluster.conf 1`,
-		Version:       fmt.Sprintf("%s (storage %s, format %d, wire %s, protocol %d, %s)", server.Version, storage.Version, storage.FormatVersion, wire.Version, wire.ProtocolVersion, runtime.Version()),
+  zue-server 9001 /var/lib/zue cluster.conf 1
+  zue-server --join 2 9001 /var/lib/zue --listen 0.0.0.0`,
+		Version:       fmt.Sprintf("%s (storage %s, format %d, wire %s, protocol %d, peers %d, %s)", program.Version(server.Version), storage.Version, storage.FormatVersion, wire.Version, wire.ProtocolVersion, wire.PeerVersion, runtime.Version()),
 		SilenceErrors: true,
 		SilenceUsage:  true,
 		Args:          checkArgs,
@@ -114,7 +119,7 @@ describes the flags and cluster.conf.`,
 	}
 	cmd.SetFlagErrorFunc(flagError)
 	c.flags(cmd.Flags())
-	cmd.AddCommand(devCommand(stderr))
+	cmd.AddCommand(devCommand(stderr), recoverCommand(), restoreCommand(), salvageCommand(), program.DocsCommand())
 	cmd.CompletionOptions.HiddenDefaultCmd = true
 	return cmd
 }
@@ -145,16 +150,20 @@ func fromCaller(path string) string {
 // data directory if the port is in use. Clients that connect before the log is open wait.
 func serve(ctx context.Context, c config) error {
 	logger := c.server.Logger
-	o := server.MemberOptions{Dir: c.dataDir, CatchUpRate: int64(c.catchUpRate), Storage: c.storage, Server: c.server}
+	o := server.MemberOptions{Dir: c.dataDir, Secret: c.secret, Advertise: c.advertise, CatchUpRate: int64(c.catchUpRate), Storage: c.storage, Server: c.server,
+		NoHTTP: !slices.Contains(c.protocols, "http"), HTTPHosts: c.httpHosts, Pprof: c.pprof, RetentionAge: c.retentionAge, RetentionBytes: int64(c.retentionSize), CleanInterval: c.cleanInterval, MaxDowntime: c.maxDowntime}
 	if c.cluster != nil {
-		o.Conf, o.Self, o.Secret = c.cluster.conf, c.cluster.self, c.cluster.secret
-		if !c.listenSet {
-			host, err := c.listenHost(ctx)
-			if err != nil {
-				return err
-			}
-			c.listen = host
+		o.Conf, o.Self = c.cluster.conf, c.cluster.self
+	}
+	if c.join != 0 {
+		o.Join, o.Self = true, core.NodeID(c.join)
+	}
+	if !c.listenSet {
+		host, err := c.listenHost(ctx)
+		if err != nil {
+			return err
 		}
+		c.listen = host
 	}
 	for _, w := range c.warnings {
 		logger.Warn(w.message, w.attrs...)
@@ -171,11 +180,14 @@ func serve(ctx context.Context, c config) error {
 	if err != nil {
 		return err
 	}
+	stopping := notifySystemd(logger, m.Alive)
 	select {
 	case <-m.Done():
+		stopping()
 		return m.Err()
 	case <-ctx.Done():
 	}
+	stopping()
 	logger.Info("stopping", "reason", context.Cause(ctx))
 	grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 	defer cancel()

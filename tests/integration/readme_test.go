@@ -39,7 +39,9 @@ func TestReadme(t *testing.T) {
 
 	address := func(text string) string {
 		for i := range 3 {
-			text = strings.ReplaceAll(text, fmt.Sprintf("127.0.0.1 %d", 9001+i), fmt.Sprintf("127.0.0.1 %d", port+i))
+			for _, separator := range []string{" ", ":"} {
+				text = strings.ReplaceAll(text, fmt.Sprint("127.0.0.1", separator, 9001+i), fmt.Sprint("127.0.0.1", separator, port+i))
+			}
 		}
 		return text
 	}
@@ -48,6 +50,10 @@ func TestReadme(t *testing.T) {
 	for _, block := range tour {
 		block, _, _ = strings.Cut(block, "```")
 		command, want, _ := strings.Cut(block, "\n")
+		if _, err := exec.LookPath("kcat"); err != nil && strings.HasPrefix(command, "kcat ") {
+			t.Log("kcat is not installed: skipped ", command)
+			continue
+		}
 		run := func() (string, error) {
 			cmd := exec.Command("sh", "-c", address(command))
 			cmd.Env = append(os.Environ(), "PATH="+bin+":"+os.Getenv("PATH"))

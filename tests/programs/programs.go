@@ -16,7 +16,10 @@ var Server, Client string
 
 // Main is for TestMain. It finds the programs, runs the tests, and returns the exit code. Bazel passes the paths of the
 // programs in ZUE_SERVER and ZUE_CLIENT. Without these variables, Main builds the programs.
-func Main(m *testing.M) int {
+func Main(m *testing.M) int { return With(m.Run) }
+
+// With finds the programs, and returns the result of run. The programs exist until then.
+func With(run func() int) int {
 	dir, err := os.MkdirTemp("", "zue-bin-")
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -27,7 +30,7 @@ func Main(m *testing.M) int {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
-	return m.Run()
+	return run()
 }
 
 func find(dir string) error {

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -24,12 +25,14 @@ import (
 // clusterTimeout is how long tests wait for a change of the cluster's state.
 const clusterTimeout = 60 * time.Second
 
-// cluster is a cluster of zue-servers. Each node's cluster.conf has the addresses of links in place of the other nodes'
-// addresses, so that a test can cut each direction between two nodes.
+// cluster is a cluster of zue-servers. Each node has a door, whose address it advertises, so that a test can cut each
+// direction between two nodes.
 type cluster struct {
 	t       testing.TB
 	nodes   []*node // by number, from 1
 	links   map[[2]int]*link
+	doors   map[int]*door
+	first   bool                                                        // clients get only the address of the first node
 	connect func(ctx context.Context, address string) (net.Conn, error) // used by clients
 }
 
@@ -40,7 +43,7 @@ type node struct {
 	host   string
 	port   int
 	dir    string
-	conf   string
+	conf   string // empty: the node founds no cluster with others
 	flags  []string
 	launch launch
 	log    *programs.Output
@@ -50,17 +53,22 @@ type node struct {
 // newCluster starts a cluster of n nodes. lines are added to cluster.conf.
 func newCluster(t testing.TB, n int, lines string, flags ...string) *cluster {
 	t.Helper()
-	c := &cluster{t: t, links: map[[2]int]*link{}}
-	c.connect = c.connectPastLinks
+	c := &cluster{t: t, links: map[[2]int]*link{}, doors: map[int]*door{}}
+	c.connect = c.connectPastDoors
 	for _, port := range programs.FreePorts(t, n) {
 		c.add("127.0.0.1", port, (*exec.Cmd).Start, flags)
 	}
-	for _, from := range c.nodes {
-		for _, to := range c.nodes {
+	for _, to := range c.nodes {
+		links := map[int]*link{}
+		for _, from := range c.nodes {
 			if to != from {
-				c.links[[2]int{from.id, to.id}] = newLink(t, to.address())
+				links[from.id] = newLink()
+				c.links[[2]int{from.id, to.id}] = links[from.id]
 			}
 		}
+		d := newDoor(t, to.address(), links)
+		c.doors[to.id] = d
+		to.flags = append(slices.Clone(to.flags), "--advertise", d.listener.Addr().String())
 	}
 	c.startAll(lines)
 	return c
@@ -82,8 +90,8 @@ func (c *cluster) startAll(lines string) {
 		var conf strings.Builder
 		for _, to := range c.nodes {
 			port, role := to.port, "follower"
-			if k := c.links[[2]int{from.id, to.id}]; k != nil {
-				port = k.port()
+			if d := c.doors[to.id]; d != nil && to != from {
+				port = d.port()
 			}
 			if to.id == 1 {
 				role = "leader"
@@ -93,17 +101,22 @@ func (c *cluster) startAll(lines string) {
 		conf.WriteString(lines)
 		require.NoError(c.t, os.WriteFile(from.conf, []byte(conf.String()), 0o600))
 	}
-	c.t.Cleanup(func() {
-		for _, n := range c.nodes {
-			n.kill()
-			if c.t.Failed() {
-				c.t.Logf("log of node %d:\n%s", n.id, n.log)
-			}
-		}
-	})
+	for _, n := range c.nodes {
+		n.killAtEnd()
+	}
 	for _, n := range c.nodes {
 		n.start()
 	}
+}
+
+// killAtEnd kills the node when the test ends, and shows its log if the test has failed.
+func (n *node) killAtEnd() {
+	n.t.Cleanup(func() {
+		n.kill()
+		if n.t.Failed() {
+			n.t.Logf("log of node %d:\n%s", n.id, n.log)
+		}
+	})
 }
 
 func (n *node) address() string { return net.JoinHostPort(n.host, strconv.Itoa(n.port)) }
@@ -118,7 +131,10 @@ func (n *node) start() {
 func (n *node) startWith(command ...string) {
 	n.t.Helper()
 	if n.p == nil {
-		args := append(command, programs.Server, strconv.Itoa(n.port), n.dir, n.conf, strconv.Itoa(n.id))
+		args := append(command, programs.Server, strconv.Itoa(n.port), n.dir)
+		if n.conf != "" {
+			args = append(args, n.conf, strconv.Itoa(n.id))
+		}
 		n.p = start(n.t, n.log, n.launch, append(args, n.flags...)...)
 	}
 }
@@ -170,12 +186,12 @@ func (c *cluster) heal() {
 	}
 }
 
-// connectPastLinks connects a client directly to a node, even if the client got the address of a link from
-// cluster.conf. A link would accept connections for a node that is down, and lose data when it is cut.
-func (c *cluster) connectPastLinks(ctx context.Context, address string) (net.Conn, error) {
-	for _, k := range c.links {
-		if k.listener.Addr().String() == address {
-			address = k.target
+// connectPastDoors connects a client directly to a node, even if the client got the address of its door. A door would
+// accept connections for a node that is down.
+func (c *cluster) connectPastDoors(ctx context.Context, address string) (net.Conn, error) {
+	for _, d := range c.doors {
+		if d.listener.Addr().String() == address {
+			address = d.target
 		}
 	}
 	return new(net.Dialer).DialContext(ctx, "tcp", address)
@@ -198,6 +214,9 @@ func (c *cluster) dial() *client.Client {
 	var addresses []string
 	for _, n := range c.nodes {
 		addresses = append(addresses, n.address())
+	}
+	if c.first {
+		addresses = addresses[:1]
 	}
 	ctx, cancel := context.WithTimeout(c.t.Context(), clusterTimeout)
 	defer cancel()
@@ -315,7 +334,7 @@ func (c *cluster) healthy() (all []wire.Status, err error) {
 			return nil, fmt.Errorf("node %d: %w", n.id, err)
 		case len(st.Cluster.Voters) != len(c.nodes) || st.Cluster.Changing || len(st.Cluster.Learners) > 0:
 			return nil, fmt.Errorf("node %d: the membership is %v, learners %v, changing %t", n.id, st.Cluster.Voters, st.Cluster.Learners, st.Cluster.Changing)
-		case st.Role == "leader":
+		case st.Role == "leader", st.Role == "standalone":
 			leaders++
 			if st.Cluster.InSync != len(c.nodes) {
 				return nil, fmt.Errorf("node %d leads, but only %d nodes are in sync", n.id, st.Cluster.InSync)

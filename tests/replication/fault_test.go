@@ -226,30 +226,22 @@ func (n *node) flipBit(offset uint64) {
 }
 
 // A node is removed from the membership and joins again as a new member, while clients use the cluster.
-func TestRemoveAndAllow(t *testing.T) {
+func TestRemoveAndAdd(t *testing.T) {
 	withLoad(t, 3, fastElections, func(c *cluster, l *load) {
 		leader := c.leader()
 		out := c.nodes[leader.id%3]
 		port, id := strconv.Itoa(leader.port), strconv.Itoa(out.id)
-		c.eventually("the removal of the node", func() error {
-			if r := run(t, "cluster", "remove", "127.0.0.1", port, id); r.code != 0 {
-				return errors.New(r.stderr)
-			}
-			return nil
-		})
-		c.eventually("two voters", func() error {
-			st, err := leader.status()
-			if err == nil && (len(st.Cluster.Voters) != 2 || st.Cluster.Changing || st.Cluster.Quorum != 2) {
-				err = fmt.Errorf("%+v", st.Cluster)
-			}
-			return err
-		})
+		r := run(t, "cluster", "remove", "127.0.0.1", port, id)
+		require.Zero(t, r.code, r.stderr)
+		st, err := leader.status()
+		require.NoError(t, err)
+		require.Len(t, st.Cluster.Voters, 2)
 		l.waitAppends(100)
 		out.stop()
 		out.wipe()
 		out.start()
 		l.waitAppends(100)
-		r := run(t, "cluster", "allow", "127.0.0.1", port, id)
+		r = run(t, "cluster", "add", "127.0.0.1", port, id, c.doors[out.id].listener.Addr().String())
 		require.Zero(t, r.code, r.stderr)
 		c.waitHealthy()
 	})
@@ -348,7 +340,8 @@ func TestLongPartition(t *testing.T) {
 	}
 }
 
-// Retention has removed entries that a lagging follower needs. The follower starts from the first kept offset.
+// Retention removes records while a follower is down. The other nodes keep their entries for the follower, which then
+// sees the same first offset.
 func TestFollowerBehindRetention(t *testing.T) {
 	c := newCluster(t, 3, noElections, "--segment-size", "64KiB", "--retention-size", "256KiB")
 	leader := c.leader()
@@ -357,17 +350,33 @@ func TestFollowerBehindRetention(t *testing.T) {
 	c.waitHealthy()
 	away.kill()
 	c.appendAll(numbered(strings.Repeat("z", 10_000), 100)...)
+	first := func(n *node) (uint64, error) {
+		topic, err := n.client().Topic(t.Context(), "default")
+		if err != nil {
+			return 0, err
+		}
+		usage, err := topic.Usage(t.Context())
+		if err != nil {
+			return 0, err
+		}
+		return usage[0].First, nil
+	}
 	c.eventually("retention", func() error {
-		if st, err := leader.status(); err != nil || st.FirstOffset <= 3 {
-			return fmt.Errorf("the first offset is %d, %v", st.FirstOffset, err)
+		if offset, err := first(leader); err != nil || offset <= 3 {
+			return fmt.Errorf("the first offset is %d, %v", offset, err)
 		}
 		return nil
 	})
 	away.start()
 	end := c.waitEqual()
-	st, err := away.status()
-	require.NoError(t, err)
-	require.NotZero(t, st.FirstOffset)
+	c.eventually("the same first offset", func() error {
+		want, err := first(leader)
+		got, failed := first(away)
+		if err = errors.Join(err, failed); err == nil && got != want {
+			err = fmt.Errorf("it is %d, but %d at the leader", got, want)
+		}
+		return err
+	})
 	rec, err := away.client().Read(t.Context(), end-1)
 	require.NoError(t, err)
 	require.True(t, strings.HasSuffix(string(rec.Value), "z99"))

@@ -1,44 +1,94 @@
 package replication
 
 import (
+	"encoding/binary"
 	"io"
 	"net"
 	"sync"
 	"testing"
 
+	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/tests/programs"
 )
 
-// link is a TCP proxy for the connections that one node dials to another. While it is cut, it drops all data without
-// closing connections, like a broken network.
-type link struct {
+// door is a TCP proxy in front of a node, at the address that the node advertises. It finds out which node a connection
+// comes from, and passes it to the link between the two.
+type door struct {
 	listener net.Listener
 	target   string
+	links    map[int]*link // by the number of the node that connects
+	clients  *link         // is never cut
 	tasks    sync.WaitGroup
+}
 
+// newDoor starts a proxy for the node at an address.
+func newDoor(t testing.TB, target string, links map[int]*link) *door {
+	t.Helper()
+	d := &door{listener: programs.Listen(t), target: target, links: links, clients: newLink()}
+	d.tasks.Go(d.accept)
+	t.Cleanup(func() {
+		_ = d.listener.Close()
+		d.clients.drop()
+		for _, k := range d.links {
+			k.drop()
+		}
+		d.tasks.Wait()
+	})
+	return d
+}
+
+// port returns the port on 127.0.0.1 on which the proxy listens.
+func (d *door) port() int { return d.listener.Addr().(*net.TCPAddr).Port }
+
+func (d *door) accept() {
+	for {
+		c, err := d.listener.Accept()
+		if err != nil {
+			return
+		}
+		d.clients.keep(c) // until the link is known
+		d.tasks.Go(func() {
+			defer d.clients.forget(c)
+			k, first, err := d.from(c)
+			if err == nil {
+				k.keep(c)
+				k.forward(c, first, d.target)
+			}
+		})
+	}
+}
+
+// from reads the first frame of a connection, and returns the link to which it belongs.
+func (d *door) from(c net.Conn) (k *link, first []byte, err error) {
+	first = make([]byte, wire.HeaderSize)
+	if _, err := io.ReadFull(c, first); err != nil {
+		return nil, nil, err
+	}
+	size := binary.LittleEndian.Uint32(first)
+	if size > 1<<10 {
+		return d.clients, first, nil
+	}
+	first = append(first, make([]byte, size)...)
+	if _, err := io.ReadFull(c, first[wire.HeaderSize:]); err != nil {
+		return nil, nil, err
+	}
+	if size > 0 && wire.Type(first[wire.HeaderSize]) == wire.TypePeerHello {
+		if hello, err := wire.ParsePeerHello(first[wire.HeaderSize+1:]); err == nil && d.links[int(hello.From)] != nil {
+			return d.links[int(hello.From)], first, nil
+		}
+	}
+	return d.clients, first, nil
+}
+
+// link has the connections that one node dials to another. While it is cut, it drops all data without closing
+// connections, like a broken network.
+type link struct {
 	mu    sync.Mutex
 	cut   bool
 	conns map[net.Conn]bool
 }
 
-// newLink starts a link to an address.
-func newLink(t testing.TB, target string) *link {
-	t.Helper()
-	l := programs.Listen(t)
-	k := &link{listener: l, target: target, conns: map[net.Conn]bool{}}
-	k.tasks.Go(k.accept)
-	t.Cleanup(k.close)
-	return k
-}
-
-// port returns the port on 127.0.0.1 on which the link listens.
-func (k *link) port() int { return k.listener.Addr().(*net.TCPAddr).Port }
-
-func (k *link) close() {
-	_ = k.listener.Close()
-	k.drop()
-	k.tasks.Wait()
-}
+func newLink() *link { return &link{conns: map[net.Conn]bool{}} }
 
 // drop closes all connections.
 func (k *link) drop() {
@@ -79,30 +129,22 @@ func (k *link) forget(c net.Conn) {
 	_ = c.Close()
 }
 
-func (k *link) accept() {
-	for {
-		c, err := k.listener.Accept()
-		if err != nil {
-			return
-		}
-		k.keep(c)
-		k.tasks.Go(func() { k.forward(c) })
-	}
-}
-
-// forward copies data in both directions until the connection ends.
-func (k *link) forward(c net.Conn) {
+// forward copies data in both directions until the connection ends. first was read from it already.
+func (k *link) forward(c net.Conn, first []byte, target string) {
 	defer k.forget(c)
-	if k.isCut() { // accept the connection, but drop all data
+	if k.isCut() { // drop all data
 		_, _ = io.Copy(io.Discard, c)
 		return
 	}
-	to, err := net.Dial("tcp", k.target)
+	to, err := net.Dial("tcp", target)
 	if err != nil {
 		return
 	}
 	k.keep(to)
 	defer k.forget(to)
+	if _, err := to.Write(first); err != nil {
+		return
+	}
 	var both sync.WaitGroup
 	pump := func(from, to net.Conn) {
 		defer from.Close()

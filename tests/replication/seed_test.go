@@ -271,7 +271,7 @@ func TestNotLeader(t *testing.T) {
 		_, err := n.client().Append(t.Context(), nil, []byte("x"))
 		require.Equal(t, wire.CodeNotLeader, codeOf(err), "%v", err)
 		// The error has the leader's address from this node's cluster.conf.
-		_, port, splitErr := net.SplitHostPort(c.links[[2]int{n.id, leader.id}].listener.Addr().String())
+		_, port, splitErr := net.SplitHostPort(c.doors[leader.id].listener.Addr().String())
 		require.NoError(t, splitErr)
 		require.Contains(t, err.Error(), "127.0.0.1:"+port)
 		// zue-client follows it.

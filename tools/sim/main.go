@@ -19,6 +19,7 @@ import (
 	"os/signal"
 	"reflect"
 	"runtime"
+	"runtime/debug"
 	"strconv"
 	"sync"
 	"syscall"
@@ -151,6 +152,7 @@ type outcome struct {
 
 // runShare runs this worker's share of the seeds and prints their outcomes.
 func (o *options) runShare(ctx context.Context, stdout io.Writer) error {
+	debug.SetGCPercent(800) // the heap is small: this doubles the speed
 	e := json.NewEncoder(stdout)
 	for i := uint64(0); i < o.seeds && ctx.Err() == nil; i += o.every {
 		r, err := sim.Run(o.options(o.seed + i))

@@ -155,11 +155,13 @@ func (d *dumper) segment(s *inspect.SegmentItem) {
 	kind := "not sealed"
 	switch {
 	case s.Void:
-		kind = "void: the state file says that it does not belong to the log, which will remove it when it is opened next"
+		kind = "void: it does not belong to the log, which will remove it when it is opened next"
 	case s.Beyond:
 		kind = "after the end of the log, and never durable; the log will remove it when it is opened next"
 	case s.Err != nil:
 		kind = s.Err.Error()
+	case s.Cleaned:
+		kind = "cleaned, so that entries and records may be missing"
 	case s.Sealed:
 		kind = "sealed"
 	}
@@ -229,6 +231,10 @@ func describe(body []byte) (codec, times string) {
 // table prints a line for each batch of an entry.
 func (d *dumper) table(item *inspect.EntryItem) {
 	for b := range batches(item) {
+		if b.IsGap() {
+			d.printf("%12s %14s %-14s removed\n", "", "batches", offsets(b.first, b.Count))
+			continue
+		}
 		codec, times := describe(b.body)
 		d.printf("%12d %14s %-14s partition %d offset %s, %d bytes, codec %s, %s\n", b.position, "batch",
 			offsets(b.first, b.Count), b.Partition, offsets(b.Offset, b.Count), b.Length, codec, times)
@@ -243,11 +249,11 @@ type batchItem struct {
 	first    uint64 // global offset of the first record
 }
 
-// batches returns the batches of an entry with a table.
+// batches returns the batches of an entry with a table, and its gap rows.
 func batches(item *inspect.EntryItem) iter.Seq[batchItem] {
 	return func(yield func(batchItem) bool) {
 		e := &item.Entry
-		t, err := batch.ParseTable(e.Body)
+		t, err := batch.ParseCleaned(e.Body)
 		if err != nil {
 			return // impossible, since the entry is not damaged
 		}
@@ -269,6 +275,10 @@ func batches(item *inspect.EntryItem) iter.Seq[batchItem] {
 func (d *dumper) eachRecord(e *storage.Entry, print func(partition uint32, offset uint64, r *storage.Record) error) error {
 	first := e.Offset
 	for row, body := range e.Batches() {
+		if row.IsGap() {
+			first += uint64(row.Count)
+			continue
+		}
 		one := storage.Entry{Kind: storage.KindData, Offset: first, Span: row.Count, Body: body}
 		r, err := one.Records()
 		var rec storage.Record

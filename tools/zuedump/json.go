@@ -36,12 +36,14 @@ func (d *dumper) json(item inspect.Item) error {
 		d.write("state", stateObject(item))
 	case *inspect.SegmentItem:
 		d.write("segment", object{"path": item.Path, "size": item.Size, "before": placeObject(item.Before), "created": item.Created.UnixMilli(),
-			"sealed": item.Sealed, "void": item.Void, "beyond": item.Beyond, "error": text(item.Err)})
+			"sealed": item.Sealed, "cleaned": item.Cleaned, "void": item.Void, "beyond": item.Beyond, "error": text(item.Err)})
 	case *inspect.EntryItem:
 		d.write("entry", entryObject(item))
 		if item.Entry.Kind == storage.KindBatches {
 			for b := range batches(item) {
-				d.write("batch", batchObject(&b))
+				if !b.IsGap() {
+					d.write("batch", batchObject(&b))
+				}
 			}
 		}
 		if d.config.records {

@@ -91,6 +91,24 @@ const (
 )
 
 // TestGolden compares the output with testdata/<name>.txt.
+// clean removes most batches of a log.
+func clean(t *testing.T, dir string) {
+	t.Helper()
+	addBatches(t, dir)
+	l, err := storage.Open(dir, storage.Options{SegmentBytes: storage.MinSegmentBytes, Executor: executor.NewManual(time.UnixMilli(1_700_000_200_000))})
+	require.NoError(t, err)
+	w, err := l.Extend() // seals the last segment
+	require.NoError(t, err)
+	require.NoError(t, w.Discard())
+	require.NoError(t, l.Clean(0, l.LastPlace().Index, func(index uint64, r batch.Row, body []byte) ([]byte, error) {
+		if index == 2 || r.Partition == 7 {
+			return body, nil
+		}
+		return nil, nil
+	}))
+	require.NoError(t, l.Close())
+}
+
 func TestGolden(t *testing.T) {
 	for _, c := range []struct {
 		name   string
@@ -117,6 +135,8 @@ func TestGolden(t *testing.T) {
 			addBatches(t, dir)
 			edit(t, filepath.Join(dir, second), func(b []byte) { b[bytes.Index(b, []byte("first of 7"))] = 'F' })
 		}},
+		{name: "cleaned", args: []string{"--records"}, damage: clean},
+		{name: "json-cleaned", args: []string{"--json", "--check"}, damage: clean},
 		{name: "check", args: []string{"--check"}},
 		{name: "json", args: []string{"--json", "--records"}},
 		{name: "json-check", args: []string{"--json", "--check"}},

@@ -324,12 +324,14 @@ static void batches(void) {
     log_bytes l = some_entries(), one = {0};
     bytes b = framed(&l), payload = {0};
     zuenet_u64 from;
-    size_t i, seen = 0;
+    size_t i, head, seen = 0;
     int bit, n;
     add_fetched_batches(&payload, 7, &b);
     CHECK(decode(&payload, 0, 1, &n) == ZUENET_EEND && n == 7);
     for (from = 1; from < 8; from++) CHECK(decode(&payload, from, 1, &n) == ZUENET_ECORRUPT && n == 0);
-    for (i = FETCHED; i < payload.size; i++) {
+    for (i = head = FETCHED; i < payload.size; i++) {
+        if (i == head + 8) head += (size_t)get_big(payload.at + head + 8, 4) + 12;
+        if (i >= head) continue; /* the offset of a batch has no checksum */
         for (bit = 0; bit < 8; bit++) {
             payload.at[i] ^= (unsigned char)(1 << bit);
             if (decode(&payload, 0, 1, &n) == ZUENET_EEND) {
@@ -357,6 +359,39 @@ static void batches(void) {
     add_fetched_batches(&payload, 4, &b); /* the partition ends within the batch */
     CHECK(decode(&payload, 0, 1, &n) == ZUENET_ECORRUPT && n == 0);
     free(b.at), free(payload.at), free(l.out.at), free(one.out.at);
+}
+
+/* Compaction has removed entries, so offsets, indexes and chains have gaps. */
+static void removed_ones(void) {
+    log_bytes l = some_entries();
+    bytes rest = {0}, b, payload = {0};
+    size_t at[5], i;
+    int n;
+    at[0] = 0;
+    for (i = 0; i < 4; i++) at[i + 1] = at[i] + 64 + (((size_t)get(l.out.at + at[i] + 48, 4) + 7) & ~(size_t)7);
+    add(&rest, l.out.at, at[1]); /* offset 0 */
+    add(&rest, l.out.at + at[3], at[4] - at[3]); /* offsets 5 and 6 */
+    add_fetched(&payload, 7, &rest);
+    CHECK(decode(&payload, 0, 1, &n) == ZUENET_ECORRUPT && n == 1);
+    payload.at[FETCHED - 9] = CLEANED;
+    CHECK(decode(&payload, 0, 1, &n) == ZUENET_EEND && n == 3);
+    payload.size = 0;
+    rest.size = 0;
+    add(&rest, l.out.at + at[3], at[4] - at[3]);
+    add(&rest, l.out.at, at[1]);
+    add_fetched(&payload, 7, &rest);
+    payload.at[FETCHED - 9] = CLEANED;
+    CHECK(decode(&payload, 2, 1, &n) == ZUENET_ECORRUPT && n == 2); /* the wrong order */
+
+    l.out.size = at[4];
+    memmove(l.out.at + at[1], l.out.at + at[3], at[4] - at[3]);
+    l.out.size -= at[3] - at[1];
+    b = framed(&l);
+    payload.size = 0;
+    add_fetched_batches(&payload, 7, &b);
+    CHECK(decode(&payload, 0, 1, &n) == ZUENET_EEND && n == 3);
+    CHECK(decode(&payload, 1, 1, &n) == ZUENET_ECORRUPT); /* the first batch ends before */
+    free(l.out.at), free(rest.at), free(b.at), free(payload.at);
 }
 
 /* Random changes of batches with corrected checksums. */
@@ -393,6 +428,7 @@ int main(void) {
     forged_batches();
     fuzz(20000);
     batches();
+    removed_ones();
     fuzz_batches(20000);
     return 0;
 }

@@ -153,7 +153,7 @@ static void others(void) {
     f = play_golden("fetch_request", "fetch_response_none", &c);
     CALL(ZUENET_OK, c, zuenet_fetch(c, 5, 1 << 20, 1, 500, &a, &b));
     CALL(ZUENET_EEND, c, zuenet_next(c, &r));
-    CHECK(a == 2 && b == 9 && zuenet_next_offset(c) == 5);
+    CHECK(a == 2 && b == 9 && zuenet_next_offset(c) == 9); /* the last records were removed */
     fake_end(f, c);
     f = play_golden("offset_for_time_request", "offset_for_time_response", &c);
     CALL(ZUENET_OK, c, zuenet_offset_for_time(c, (zuenet_i64)1700000000123, &a));
@@ -221,10 +221,13 @@ static void partitions(void) {
 }
 
 static void changes(void) {
+    const zuenet_setting unset = {"retention.ms", NULL};
+    zuenet_u64 first = 0;
     zuenet *c;
     bytes want = golden("topic_change_request"), say = golden("topic_change_response");
     fake f;
-    cut(&want, 28, 27); /* only the first change: create "orders" */
+    cut(&want, 32, 97); /* only the first change: create "orders", without settings */
+    put_at(want.at + 28, 0, 4);
     put_at(want.at + 9, 1, 4);
     cut(&say, 14, 17);
     put_at(say.at + 5, 1, 4);
@@ -233,8 +236,8 @@ static void changes(void) {
     CHECK(zuenet_outcome(c) == ZUENET_APPLIED);
     fake_end(f, c);
     want = golden("topic_change_request");
-    cut(&want, 40, 15); /* only the second change: delete "old" */
-    cut(&want, 13, 15);
+    cut(&want, 73, 56); /* only the second change: delete "old" */
+    cut(&want, 13, 44);
     put_at(want.at + 9, 1, 4);
     say = golden("topic_change_response");
     cut(&say, 9, 5);
@@ -243,6 +246,21 @@ static void changes(void) {
     CALL(ZUENET_ESERVER, c, zuenet_delete_topic(c, "old"));
     CHECK(zuenet_server_code(c) == ZUENET_SERVER_TOPIC_EXISTS && strcmp(zuenet_message(c), "topic exists") == 0);
     CHECK(zuenet_outcome(c) == ZUENET_NOT_APPLIED && zuenet_usable(c));
+    fake_end(f, c);
+    want = golden("topic_change_request");
+    cut(&want, 13, 79); /* only the last change: a setting of "logs" */
+    put_at(want.at + 9, 1, 4);
+    say = golden("topic_change_response");
+    cut(&say, 14, 17);
+    put_at(say.at + 5, 1, 4);
+    f = play_bytes(want, say, &c);
+    CALL(ZUENET_OK, c, zuenet_alter_topic(c, "logs", &unset, 1));
+    CHECK(zuenet_outcome(c) == ZUENET_APPLIED);
+    fake_end(f, c);
+    f = play_golden("trim_request", "trim_response", &c);
+    CALL(ZUENET_OK, c, zuenet_set_partition(c, 4));
+    CALL(ZUENET_OK, c, zuenet_trim(c, 7, &first));
+    CHECK(first == 7);
     fake_end(f, c);
 }
 
@@ -258,8 +276,9 @@ static bytes orders(void) {
 /* Returns the golden response with one of its topics: "orders" with the partitions 4 and 5, or "lost" without any. */
 static bytes topic(int exists) {
     bytes b = golden("topics_response");
-    if (exists) cut(&b, 80, 12);
-    if (!exists) cut(&b, 10, 70);
+    if (exists) cut(&b, 84, 68); /* also the settings */
+    if (exists) put_at(b.at + 80, 0, 4);
+    if (!exists) cut(&b, 10, 126);
     put_at(b.at + 6, 1, 4);
     return b;
 }

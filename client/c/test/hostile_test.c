@@ -415,6 +415,7 @@ static void wrong_topics(void) {
         add(&p, listed_name, cases[i].name ? strlen(listed_name) : cases[i].name_size);
         add_number(&p, cases[i].partitions, 4);
         for (k = 0; k < cases[i].listed; k++) add(&p, longest, TOPIC_PARTITION);
+        add_number(&p, 0, 4); /* settings */
         b = frame(TOPICS + 1, p.at, p.size);
         s.answer = &b;
         f = fake_connect(&s, 5000, &c);
@@ -537,6 +538,7 @@ static void no_answer(void) {
 
 /* Calls with invalid arguments. */
 static void misuse(void) {
+    const zuenet_setting nameless = {NULL, "1"};
     struct {
         zuenet_options o;
         char more[8];
@@ -595,6 +597,9 @@ static void misuse(void) {
     CALL(ZUENET_EINVAL, c, zuenet_next_topic(c, NULL));
     CALL(ZUENET_EINVAL, c, zuenet_create_topic(c, NULL, 1));
     CALL(ZUENET_EINVAL, c, zuenet_delete_topic(c, NULL));
+    CALL(ZUENET_EINVAL, c, zuenet_alter_topic(c, "t", NULL, 1));
+    CALL(ZUENET_EINVAL, c, zuenet_alter_topic(c, "t", &nameless, 1));
+    CALL(ZUENET_EINVAL, c, zuenet_alter_topic(c, "t", &nameless, ZUENET_MAX_SETTINGS + 1));
     CHECK(zuenet_usable(c)); /* nothing was sent */
     fake_end(f, c);
     for (code = ZUENET_EVERSION - 2; code < 3; code++) CHECK(strlen(zuenet_strerror(code)) > 5);

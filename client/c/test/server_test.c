@@ -307,6 +307,8 @@ static void refused_with(int reason, zuenet *c, int code) {
 }
 
 static void refused_topics(zuenet *c) {
+    const zuenet_setting wrong = {"retention.ms", "7d"}, right = {"retention.ms", "604800000"};
+    zuenet_u64 first = 7;
     char longest[300];
     zuenet_u32 number;
     size_t count;
@@ -320,6 +322,11 @@ static void refused_topics(zuenet *c) {
     refused_with(ZUENET_SERVER_INVALID_TOPIC, c, zuenet_create_topic(c, "many", ZUENET_MAX_PARTITIONS + 1));
     refused_with(ZUENET_SERVER_INVALID_TOPIC, c, zuenet_delete_topic(c, "default"));
     refused_with(ZUENET_SERVER_UNKNOWN_TOPIC, c, zuenet_delete_topic(c, "unknown"));
+    refused_with(ZUENET_SERVER_INVALID_TOPIC, c, zuenet_alter_topic(c, "default", &wrong, 1));
+    CALL(ZUENET_OK, c, zuenet_alter_topic(c, "default", &right, 1));
+    refused_with(ZUENET_SERVER_INVALID_OFFSET, c, zuenet_trim(c, 1000000000, NULL));
+    CALL(ZUENET_OK, c, zuenet_trim(c, 0, &first));
+    CHECK(first == 0);
     refused_with(ZUENET_SERVER_UNKNOWN_TOPIC, c, zuenet_find_topic(c, "unknown", &number, 1, &count));
     refused_with(ZUENET_SERVER_UNKNOWN_TOPIC, c, zuenet_find_topic(c, longest, &number, 1, &count));
 }

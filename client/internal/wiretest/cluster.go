@@ -20,12 +20,13 @@ type Cluster struct {
 	hook   func(node int, f wire.Frame) *Action
 	change func(node int, s *wire.Status)
 	forged map[int]uint64 // offsets from which nodes return other chains
+	gone   map[int]bool   // nodes that were removed
 }
 
 // StartCluster starts a cluster of this size; node 1 leads. It is closed when the test ends.
 func StartCluster(t testing.TB, nodes int) *Cluster {
 	t.Helper()
-	c := &Cluster{leader: 1, term: 3, forged: map[int]uint64{}}
+	c := &Cluster{leader: 1, term: 3, forged: map[int]uint64{}, gone: map[int]bool{}}
 	log := newMemoryLog()
 	c.mu.Lock() // until all nodes have started
 	defer c.mu.Unlock()
@@ -84,7 +85,7 @@ func (c *Cluster) act(node int, f wire.Frame) *Action {
 	}
 	switch f.Type {
 	case wire.TypeAppendRequest, wire.TypePartitionAppendRequest, wire.TypeBatchAppendRequest, wire.TypeProducerRequest,
-		wire.TypeTopicChangeRequest, wire.TypeTransferRequest, wire.TypeRemoveRequest, wire.TypeAllowRequest:
+		wire.TypeTopicChangeRequest, wire.TypeTransferRequest, wire.TypeRemoveRequest, wire.TypeAddNodeRequest:
 		if c.leader != node {
 			return c.notLeader()
 		}
@@ -93,9 +94,9 @@ func (c *Cluster) act(node int, f wire.Frame) *Action {
 	case wire.TypeTransferRequest:
 		return c.transfer(f)
 	case wire.TypeRemoveRequest:
-		return &Action{Reply: wire.RemoveResponse{}.AppendTo(nil)}
-	case wire.TypeAllowRequest:
-		return &Action{Reply: wire.AllowResponse{}.AppendTo(nil)}
+		return c.remove(f)
+	case wire.TypeAddNodeRequest:
+		return &Action{Reply: wire.AddNodeResponse{}.AppendTo(nil)}
 	case wire.TypeChainRequest:
 		return c.chain(node, f)
 	case wire.TypeStatusRequest:
@@ -124,6 +125,17 @@ func (c *Cluster) transfer(f wire.Frame) *Action {
 	}
 	c.leader = int(m.Node)
 	return &Action{Reply: wire.TransferResponse{Node: m.Node}.AppendTo(nil)}
+}
+
+func (c *Cluster) remove(f wire.Frame) *Action {
+	m, err := wire.ParseRemoveRequest(f.Payload)
+	if err != nil {
+		return Refuse(wire.CodeInvalidMessage, err.Error())
+	}
+	for _, n := range m.Nodes {
+		c.gone[int(n)] = true
+	}
+	return &Action{Reply: wire.RemoveResponse{}.AppendTo(nil)}
 }
 
 // chain returns places as if each entry had four records.
@@ -158,6 +170,9 @@ func (c *Cluster) status(node int) wire.Status {
 	cl := s.Cluster
 	cl.Address = c.Nodes[node-1].Address()
 	for i, n := range c.Nodes {
+		if c.gone[i+1] {
+			continue
+		}
 		cl.Voters = append(cl.Voters, uint16(i+1))
 		cl.Nodes = append(cl.Nodes, wire.NodeStatus{Node: uint16(i + 1), Address: n.Address(), Connected: true})
 	}
@@ -167,7 +182,7 @@ func (c *Cluster) status(node int) wire.Status {
 	if c.leader == node {
 		s.Role, cl.InSync = "leader", len(c.Nodes)
 		for i, n := range c.Nodes {
-			if i+1 != node {
+			if i+1 != node && !c.gone[i+1] {
 				cl.Replicas = append(cl.Replicas, wire.ReplicaStatus{
 					Node: uint16(i + 1), Address: n.Address(), Kind: "voter", InSync: true, Lag: new(uint64),
 					LastContactMillis: 120, Committed: s.CommittedOffset, End: s.EndOffset,

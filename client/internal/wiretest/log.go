@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -21,9 +22,11 @@ type memoryLog struct {
 	mu         sync.Mutex
 	topics     map[string][]uint32 // partitions by topic
 	partitions map[uint32][]Record // nil if deleted
-	next       uint32              // number of the next new partition
-	history    []place             // of all records, in the order in which they were appended
-	grown      chan struct{}       // closed after the next change
+	first      map[uint32]uint64   // first offsets of partitions that were trimmed
+	settings   map[string]map[string]string
+	next       uint32        // number of the next new partition
+	history    []place       // of all records, in the order in which they were appended
+	grown      chan struct{} // closed after the next change
 
 	produced map[sequenced]uint64 // first offsets of the batches of idempotent producers
 	expected map[producer]int32   // next sequence number of each producer
@@ -38,7 +41,8 @@ type place struct {
 
 func newMemoryLog() *memoryLog {
 	return &memoryLog{
-		topics: map[string][]uint32{"default": {0}}, partitions: map[uint32][]Record{0: {}}, next: 1, grown: make(chan struct{}),
+		topics: map[string][]uint32{"default": {0}}, partitions: map[uint32][]Record{0: {}}, first: map[uint32]uint64{},
+		settings: map[string]map[string]string{}, next: 1, grown: make(chan struct{}),
 		produced: map[sequenced]uint64{}, expected: map[producer]int32{},
 	}
 }
@@ -151,6 +155,8 @@ func (s *memoryLog) answer(replies []byte, f wire.Frame) ([]byte, error) {
 		return s.changeTopics(replies, f)
 	case wire.TypeTopicsRequest:
 		return s.listTopics(replies, f)
+	case wire.TypeTrimRequest:
+		return s.trim(replies, f)
 	case wire.TypeProducerRequest:
 		return wire.ProducerResponse{ID: 7}.AppendTo(replies), nil
 	}
@@ -170,8 +176,11 @@ func (s *memoryLog) end(partition uint32) (uint64, error) {
 
 func (s *memoryLog) readRecord(replies []byte, partition uint32, offset uint64) ([]byte, error) {
 	end, err := s.end(partition)
-	if err == nil && offset >= end {
+	if err == nil && (offset >= end || offset < s.first[partition]) {
 		err = &wire.Error{Code: wire.CodeInvalidOffset, Message: "beyond the end"}
+	}
+	if err == nil && s.partitions[partition][offset].removed {
+		err = &wire.Error{Code: wire.CodeRecordNotFound, Message: "compaction has removed the record"}
 	}
 	if err != nil {
 		return nil, err
@@ -186,6 +195,22 @@ func (s *memoryLog) appendRecord(replies []byte, partition uint32, key, value []
 	}
 	offset := s.append(partition, Record{Key: bytes.Clone(key), Value: bytes.Clone(value)})
 	return wire.AppendResponse{Offset: offset}.AppendTo(replies), nil
+}
+
+func (s *memoryLog) trim(replies []byte, f wire.Frame) ([]byte, error) {
+	m, err := wire.ParseTrimRequest(f.Payload)
+	if err != nil {
+		return nil, err
+	}
+	end, err := s.end(m.Partition)
+	if err == nil && m.Before > end {
+		err = &wire.Error{Code: wire.CodeInvalidOffset, Message: "beyond the end"}
+	}
+	if err != nil {
+		return nil, err
+	}
+	s.first[m.Partition] = max(s.first[m.Partition], m.Before)
+	return wire.TrimResponse{First: s.first[m.Partition]}.AppendTo(replies), nil
 }
 
 // appendBatches appends all batches of a request, or none.
@@ -285,17 +310,19 @@ func (s *memoryLog) fetch(replies []byte, f wire.Frame) ([]byte, error) {
 	var response wire.FetchResponse
 	left := int(m.MaxBytes)
 	for _, p := range m.Partitions {
-		out := wire.FetchedPartition{Partition: p.Partition}
+		out := wire.FetchedPartition{Partition: p.Partition, First: s.first[p.Partition]}
 		out.End, err = s.end(p.Partition)
-		if err == nil && p.Offset > out.End {
+		if err == nil && (p.Offset > out.End || p.Offset < out.First) {
 			err = &wire.Error{Code: wire.CodeInvalidOffset, Message: "beyond the end"}
 		}
 		if err != nil {
 			out.Error = err.(*wire.Error)
-		} else if p.Offset < out.End && left > 0 {
+		} else if p.Offset < out.End && left <= 0 {
+			continue
+		} else if p.Offset < out.End {
 			s.read(&out, p.Offset, left)
 		}
-		if left -= len(out.Data); out.Error != nil || len(out.Data) > 0 {
+		if left -= len(out.Data); out.Error != nil || p.Offset < out.End {
 			response.Partitions = append(response.Partitions, out)
 		}
 	}
@@ -322,11 +349,18 @@ func (s *memoryLog) read(out *wire.FetchedPartition, offset uint64, maxBytes int
 		out.Data = Entry(offset+1, offset, uint32(len(rows)), storage.KindBatches, append(batch.AppendTable(nil, rows), batches...))
 		return
 	}
-	out.Format = wire.FormatBatches
 	records := s.partitions[out.Partition][offset:]
+	for len(records) > 0 && records[0].removed {
+		records = records[1:]
+		offset++
+	}
+	if len(records) == 0 {
+		return
+	}
+	out.Format = wire.FormatBatches
 	size := 0
 	for i, r := range records {
-		if size += len(r.Key) + len(r.Value); size >= maxBytes {
+		if size += len(r.Key) + len(r.Value); size >= maxBytes || i+1 < len(records) && records[i+1].removed {
 			records = records[:i+1]
 			break
 		}
@@ -368,9 +402,26 @@ func (s *memoryLog) changeTopic(c wire.TopicChange) *wire.Error {
 			delete(s.partitions, p)
 		}
 		delete(s.topics, c.Name)
+		delete(s.settings, c.Name)
 		return nil
+	}
+	for _, set := range c.Settings {
+		if _, err := catalog.ParseSetting(set.Name, set.Value); err != nil {
+			return &wire.Error{Code: wire.CodeInvalidTopic, Message: err.Error()}
+		}
+	}
+	switch {
+	case c.Op == wire.AlterTopic:
 	case c.Name == "" || c.Partitions == 0 || int(c.Partitions) < len(old):
 		return &wire.Error{Code: wire.CodeInvalidTopic, Message: "not a valid topic"}
+	}
+	if s.settings[c.Name] == nil {
+		s.settings[c.Name] = map[string]string{}
+	}
+	for _, set := range c.Settings {
+		if s.settings[c.Name][set.Name] = set.Value; set.Value == "" {
+			delete(s.settings[c.Name], set.Name)
+		}
 	}
 	for range int(c.Partitions) - len(old) {
 		s.topics[c.Name] = append(s.topics[c.Name], s.next)
@@ -398,12 +449,26 @@ func (s *memoryLog) listTopics(replies []byte, f wire.Frame) ([]byte, error) {
 		for _, p := range s.topics[name] {
 			t.Partitions = append(t.Partitions, wire.TopicPartition{Number: p})
 			if end := uint64(len(s.partitions[p])); m.Usage {
-				t.Partitions[len(t.Partitions)-1] = wire.TopicPartition{Number: p, End: end, Bytes: 100 * end}
+				t.Partitions[len(t.Partitions)-1] = wire.TopicPartition{Number: p, First: s.first[p], End: end, Bytes: 100 * end}
 			}
+		}
+		if m.Usage && len(t.Partitions) > 0 {
+			t.Settings = s.settingsOf(name)
 		}
 		response.Topics = append(response.Topics, t)
 	}
 	return response.AppendTo(replies), nil
+}
+
+// settingsOf returns two settings: retention.ms, which is -1 by default, and cleanup.policy.
+func (s *memoryLog) settingsOf(topic string) (settings []wire.Setting) {
+	for _, set := range []wire.Setting{{Name: "retention.ms", Value: "-1"}, {Name: "cleanup.policy", Value: "delete"}} {
+		if value, own := s.settings[topic][set.Name]; own {
+			set.Value, set.Own = value, true
+		}
+		settings = append(settings, set)
+	}
+	return settings
 }
 
 // EntrySeed is the seed of the segment that has the entries of [Entry].

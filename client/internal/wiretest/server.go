@@ -22,6 +22,8 @@ type Record struct {
 	Key []byte
 	// Value may be empty, but not null.
 	Value []byte
+
+	removed bool // by Compact
 }
 
 // Action replaces the normal processing of a request. At most one field is set.
@@ -57,6 +59,9 @@ type Options struct {
 	Script func(n int, f wire.Frame) *Action
 	// ReplyChunk splits responses into writes of this size; 0 means no splitting.
 	ReplyChunk int
+
+	// Cluster returns the nodes in the server's status. Default: none.
+	Cluster func() *wire.ClusterStatus
 
 	log *memoryLog // shared log of a cluster; nil: its own
 }
@@ -144,6 +149,13 @@ func (s *Server) Append(key, value []byte) {
 	s.log.mu.Lock()
 	defer s.log.mu.Unlock()
 	s.log.append(0, Record{Key: bytes.Clone(key), Value: bytes.Clone(value)})
+}
+
+// Compact removes the record at an offset of a partition, as compaction does.
+func (s *Server) Compact(topic string, partition int, offset uint64) {
+	s.log.mu.Lock()
+	defer s.log.mu.Unlock()
+	s.log.partitions[s.log.topics[topic][partition]][offset].removed = true
 }
 
 // Serve serves a connection in its own goroutine, and closes it.
@@ -235,7 +247,9 @@ func (s *Server) answer(replies []byte, f wire.Frame) ([]byte, error) {
 	}
 	if f.Type == wire.TypeStatusRequest && s.opts.log == nil {
 		st := s.log.status()
-		st.Role = "standalone"
+		if st.Role = "standalone"; s.opts.Cluster != nil {
+			st.Cluster = s.opts.Cluster()
+		}
 		return st.Response().AppendTo(replies), nil
 	}
 	if a := s.action(f); a != nil {

@@ -1,0 +1,114 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"math"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/client/internal/wiretest"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/storage"
+)
+
+// backupServer returns a server with a snapshot of two files. Its contents are zeros. read returns the answer to a request
+// for a part, or nil for the right one.
+func backupServer(t *testing.T, stall time.Duration, read func(wire.SnapshotReadRequest) *wiretest.Action) *Client {
+	s := wiretest.Start(t, wiretest.Options{Script: func(_ int, f wire.Frame) *wiretest.Action {
+		if f.Type == wire.TypeSnapshotRequest {
+			m := wire.SnapshotResponse{End: 7, Files: []wire.SnapshotFile{{Name: "a", Size: 9 << 20, ID: 3}, {Name: "b", Size: 1}}}
+			return &wiretest.Action{Reply: m.AppendTo(nil)}
+		}
+		r, err := wire.ParseSnapshotReadRequest(f.Payload)
+		if err != nil {
+			t.Error(err)
+		}
+		if a := read(r); a != nil {
+			return a
+		}
+		return &wiretest.Action{Reply: wire.SnapshotReadResponse{Data: make([]byte, r.Length)}.AppendTo(nil)}
+	}})
+	return dialClient(t, Options{StallTimeout: stall}, s.Address())
+}
+
+func right(wire.SnapshotReadRequest) *wiretest.Action { return nil }
+
+func TestBackup(t *testing.T) {
+	b, err := backupServer(t, 0, right).Backup(t.Context())
+	require.NoError(t, err)
+	defer b.Close()
+	require.EqualValues(t, 7, b.EndOffset())
+	require.Equal(t, []storage.SnapshotFile{{Name: "a", Size: 9 << 20, ID: 3}, {Name: "b", Size: 1}}, b.Files())
+	for range 2 {
+		var got [2]int
+		require.NoError(t, b.Copy(t.Context(), []int{1, 0}, func(file int, data []byte) error {
+			got[file] += len(data)
+			require.Equal(t, 1, got[1], "in order")
+			return nil
+		}))
+		require.Equal(t, [2]int{9 << 20, 1}, got)
+	}
+}
+
+func TestBackupFails(t *testing.T) {
+	later := func(r wire.SnapshotReadRequest, a *wiretest.Action) *wiretest.Action {
+		if r.Offset < 8<<20 {
+			return nil
+		}
+		return a
+	}
+	ignore := func(int, []byte) error { return nil }
+	for name, c := range map[string]struct {
+		answer *wiretest.Action
+		want   error
+	}{
+		"too short":    {&wiretest.Action{Reply: wire.SnapshotReadResponse{Data: make([]byte, 5)}.AppendTo(nil)}, ErrProtocol},
+		"wrong type":   {&wiretest.Action{Reply: wire.AppendResponse{}.AppendTo(nil)}, ErrProtocol},
+		"huge frame":   {&wiretest.Action{Reply: []byte{0xff, 0xff, 0xff, 0xff, byte(wire.TypeSnapshotReadResponse)}}, ErrProtocol},
+		"empty frame":  {&wiretest.Action{Reply: []byte{0, 0, 0, 0, 0}}, ErrProtocol},
+		"ended":        {wiretest.Refuse(wire.CodeOverloaded, "the disk is almost full"), ErrElsewhere},
+		"disconnected": {&wiretest.Action{Hang: true}, nil},
+		"stalled":      {&wiretest.Action{Ignore: true}, ErrStalled},
+	} {
+		t.Run(name, func(t *testing.T) {
+			stall := time.Duration(0) // the default
+			if c.want == ErrStalled {
+				stall = time.Second
+			}
+			b, err := backupServer(t, stall, func(r wire.SnapshotReadRequest) *wiretest.Action { return later(r, c.answer) }).Backup(t.Context())
+			require.NoError(t, err)
+			defer b.Close()
+			err = b.Copy(t.Context(), []int{0}, ignore)
+			var op *OpError
+			require.ErrorAs(t, err, &op)
+			require.Equal(t, OpBackup, op.Op)
+			if c.want != nil {
+				require.ErrorIs(t, err, c.want)
+			}
+		})
+	}
+	b, err := backupServer(t, 0, right).Backup(t.Context())
+	require.NoError(t, err)
+	defer b.Close()
+	full := errors.New("full")
+	require.ErrorIs(t, b.Copy(t.Context(), []int{0}, func(int, []byte) error { return full }), full)
+	b, err = backupServer(t, 0, right).Backup(t.Context())
+	require.NoError(t, err)
+	defer b.Close()
+	ctx, cancel := context.WithCancel(t.Context())
+	require.ErrorIs(t, b.Copy(ctx, []int{0}, func(int, []byte) error { cancel(); return nil }), context.Canceled)
+}
+
+func TestBackupIsRefused(t *testing.T) {
+	for want, answer := range map[error]*wiretest.Action{
+		ErrElsewhere: wiretest.Refuse(wire.CodeOverloaded, "too many backups"),
+		ErrProtocol:  {Reply: wire.SnapshotResponse{Files: []wire.SnapshotFile{{Name: "a", Size: math.MaxUint64}}}.AppendTo(nil)},
+	} {
+		s := wiretest.Start(t, wiretest.Options{Script: func(int, wire.Frame) *wiretest.Action { return answer }})
+		_, err := dialClient(t, Options{}, s.Address()).Backup(t.Context())
+		require.ErrorIs(t, err, want)
+	}
+}

@@ -1,0 +1,267 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"text/tabwriter"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/backup"
+	"github.com/zue-log/zue/replication/rebuild"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+const archiveSuffix = ".tar"
+
+func (a *app) backupCommand() *cobra.Command {
+	var keep int
+	cmd := &cobra.Command{
+		Use:   "backup <host> <port> <directory|file.tar|->",
+		Short: "Back up all topics",
+		Long: `backup copies the log of one server while it is in use. Any node of a cluster will do. All records are
+verified. "zue-server restore" makes a new server from a backup.
+
+In <directory>, each backup gets a directory with its time. It shares the files that have not changed with the
+backup before it, as hard links, so frequent backups take little time and space. If backup is interrupted, the
+next run goes on with the files that are complete. If the name ends with .tar, or is -, backup writes a whole tar
+archive to that file, or to standard output.`,
+		Example: `  zue-client backup 127.0.0.1 9000 /backups --keep 7
+  zue-client backup 127.0.0.1 9000 - | zstd > zue.tar.zst
+  zue-client backup verify /backups/20270115T080000Z`,
+		Args: wantArgs("host", "port", "directory"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			s, err := a.parseServer(cmd, args[0], args[1])
+			if err != nil {
+				return err
+			}
+			isDirectory := args[2] != "-" && !strings.HasSuffix(args[2], archiveSuffix)
+			switch {
+			case args[2] == "":
+				return &usageError{"directory \"\": must not be empty", cmd}
+			case cmd.Flags().Changed("keep") && keep < 1:
+				return &usageError{fmt.Sprintf("--keep %d: must be at least 1", keep), cmd}
+			case keep > 0 && !isDirectory:
+				return &usageError{"--keep is for backups in a directory", cmd}
+			}
+			return a.backup(cmd.Context(), s, args[2], isDirectory, keep)
+		},
+	}
+	cmd.Flags().IntVar(&keep, "keep", 0, "then remove all but this `number` of backups from the directory (default all)")
+	cmd.AddCommand(a.verifyBackupCommand())
+	return cmd
+}
+
+// backup writes a backup to a directory, a file or standard output.
+func (a *app) backup(ctx context.Context, s server, to string, isDirectory bool, keep int) error {
+	c, err := a.dial(ctx, s, client.Options{})
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	limited, cancel := context.WithTimeout(ctx, a.timeout)
+	defer cancel()
+	if _, err := c.Log().Barrier(limited); err != nil { // so that the backup has all records that were acknowledged before
+		if ctx.Err() != nil {
+			return err
+		}
+		fmt.Fprintf(a.stderr, "zue-client: the backup may lack the newest records: %s\n", printable(err.Error()))
+		limited, cancel = context.WithTimeout(ctx, a.timeout)
+		defer cancel()
+	}
+	from, err := c.Backup(limited)
+	if err != nil {
+		return err
+	}
+	defer from.Close()
+	var copied atomic.Int64
+	var bar *progress // is started when the size is known
+	o := backup.Options{Keep: keep, Progress: func(done, total int64) {
+		copied.Store(done)
+		if bar == nil && isTerminal(a.stderr) {
+			bar = drawProgress(a.stderr, total, "backing up", "", func() tally { return tally{stored: 1, bytes: uint64(copied.Load())} })
+		}
+	}}
+	var r backup.Result
+	switch {
+	case isDirectory:
+		r, err = backup.ToDirectory(ctx, from, to, o)
+	case to == "-":
+		if r, err = backup.ToArchive(ctx, from, a.stdout, o); err != nil {
+			err = outputError(err)
+		}
+	default:
+		r, err = archiveTo(ctx, from, to, o)
+	}
+	if bar != nil {
+		bar.stop()
+	}
+	if damage := (*backup.DamageError)(nil); errors.As(err, &damage) {
+		a.readDamage(ctx, c, damage)
+	}
+	if err != nil {
+		return err
+	}
+	return a.reportBackup(r, to)
+}
+
+// archiveTo writes an archive to a file, which gets its name when it is complete and durable.
+func archiveTo(ctx context.Context, from *client.Backup, path string, o backup.Options) (r backup.Result, err error) {
+	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*.partial")
+	if err != nil {
+		return r, err
+	}
+	r, err = backup.ToArchive(ctx, from, f, o)
+	if err == nil {
+		err = f.Sync()
+	}
+	if failed := f.Close(); err == nil {
+		err = failed
+	}
+	if err == nil {
+		err = os.Chmod(f.Name(), 0o644) // CreateTemp lets only the owner read it
+	}
+	if err == nil {
+		err = os.Rename(f.Name(), path)
+	}
+	if err != nil {
+		_ = os.Remove(f.Name()) // the first error counts
+		return r, err
+	}
+	r.Path = path
+	return r, vfs.OS{}.SyncDir(filepath.Dir(path))
+}
+
+// readDamage makes the server read a damaged entry, so that it notices the damage, and repairs it.
+func (a *app) readDamage(ctx context.Context, c *client.Client, damage *backup.DamageError) {
+	ctx, cancel := context.WithTimeout(ctx, a.timeout)
+	defer cancel()
+	t := c.Log().Tail(damage.Err.Offset, client.TailOptions{})
+	defer t.Close()
+	t.Next(ctx) // whatever it returns, the user runs the command again
+}
+
+// reportBackup prints the result. The output of "backup -" is the archive, so the result goes to standard error.
+func (a *app) reportBackup(r backup.Result, to string) error {
+	if to == "-" {
+		fmt.Fprintf(a.stderr, "zue-client: wrote %s, with all records before global offset %d\n", sizeText(r.Bytes), r.EndOffset)
+		return nil
+	}
+	text := fmt.Sprintf("%s: %s, of which %s are new, with all records before global offset %d\n", r.Path, sizeText(r.Bytes), sizeText(r.Copied), r.EndOffset)
+	for _, path := range r.Removed {
+		text += fmt.Sprintf("removed %s\n", path)
+	}
+	return a.print(text, struct {
+		Path      string   `json:"path"`
+		EndOffset uint64   `json:"end_offset"`
+		Bytes     int64    `json:"bytes"`
+		NewBytes  int64    `json:"new_bytes"`
+		Removed   []string `json:"removed"`
+	}{r.Path, r.EndOffset, r.Bytes, r.Copied, append([]string{}, r.Removed...)})
+}
+
+// sizeText returns a number of bytes as text, such as "1.2 GB".
+func sizeText(n int64) string {
+	size, unit := float64(n), 0
+	for units := "kMGTP"; size >= 999.95 && unit < len(units); unit++ {
+		size /= 1000
+	}
+	if unit == 0 {
+		return fmt.Sprintf("%d B", n)
+	}
+	return fmt.Sprintf("%.1f %cB", size, " kMGTP"[unit])
+}
+
+func (a *app) verifyBackupCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "verify <backup>",
+		Short: "Check a backup, and list its topics",
+		Long: `verify reads all records of a backup, which is a directory or a tar archive, and checks that a server can be
+restored from it. It needs no server. The exit code is 1 if the backup is damaged.`,
+		Example: `  zue-client backup verify /backups/20270115T080000Z
+  zue-client backup verify zue.tar --json`,
+		Args: wantArgs("backup"),
+		RunE: func(cmd *cobra.Command, args []string) error { return a.verifyBackup(cmd.Context(), args[0]) },
+	}
+}
+
+// backupContents is what a backup has.
+type backupContents struct {
+	Cluster     string        `json:"cluster"` // 16 hexadecimal digits, because some JSON readers round 64-bit numbers
+	FirstOffset uint64        `json:"first_offset"`
+	EndOffset   uint64        `json:"end_offset"`
+	Newest      *time.Time    `json:"newest_record"`
+	Bytes       int64         `json:"bytes"`
+	Topics      []backupTopic `json:"topics"`
+}
+
+type backupTopic struct {
+	Name       string `json:"name"`
+	Partitions int    `json:"partitions"`
+	Records    uint64 `json:"records"`
+}
+
+func (a *app) verifyBackup(ctx context.Context, path string) error {
+	size, err := sizeOnDisk(path)
+	if err != nil {
+		return err
+	}
+	src, err := rebuild.Open(ctx, path, rebuild.Options{})
+	if err != nil {
+		return err
+	}
+	defer src.Close() // only read, so the error does not matter
+	topics, err := src.Topics()
+	if err != nil {
+		return err
+	}
+	c := backupContents{Cluster: fmt.Sprintf("%016x", src.Cluster), FirstOffset: src.First.Offset, EndOffset: src.End.Offset, Bytes: size}
+	if !src.Newest.IsZero() {
+		c.Newest = &src.Newest
+	}
+	for _, t := range topics {
+		c.Topics = append(c.Topics, backupTopic(t))
+	}
+	return a.print(c.text(path), c)
+}
+
+func (c *backupContents) text(path string) string {
+	var b strings.Builder
+	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0) // a strings.Builder never fails
+	fmt.Fprintf(w, "%s is complete and undamaged.\n\n", path)
+	fmt.Fprintf(w, "cluster\t%s\nsize\t%s\n", c.Cluster, sizeText(c.Bytes))
+	fmt.Fprintf(w, "records\tglobal offsets from %d to before %d\n", c.FirstOffset, c.EndOffset)
+	if c.Newest != nil {
+		fmt.Fprintf(w, "newest record\t%s\n", c.Newest.Format(time.RFC3339))
+	}
+	_ = w.Flush()
+	fmt.Fprintf(w, "\nTOPIC\tPARTITIONS\tRECORDS\n")
+	for _, t := range c.Topics {
+		fmt.Fprintf(w, "%s\t%d\t%d\n", printable(t.Name), t.Partitions, t.Records)
+	}
+	_ = w.Flush()
+	return b.String()
+}
+
+// sizeOnDisk returns the size of a file, or of the files in a directory.
+func sizeOnDisk(path string) (size int64, err error) {
+	err = filepath.WalkDir(path, func(_ string, e fs.DirEntry, err error) error {
+		if err != nil || e.IsDir() {
+			return err
+		}
+		info, err := e.Info()
+		if err == nil {
+			size += info.Size()
+		}
+		return err
+	})
+	return size, err
+}

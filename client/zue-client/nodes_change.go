@@ -1,0 +1,349 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/wire"
+)
+
+const (
+	// changePoll is the time between two looks at the nodes while they change.
+	changePoll = 200 * time.Millisecond
+	// promotionTime is how long a node with all records may need until the leader makes it a voter.
+	promotionTime = time.Second
+)
+
+func (a *app) addCommand() *cobra.Command {
+	return a.joinCommand(&cobra.Command{
+		Use:   "add <host> <port> <id> <address>",
+		Short: "Add a node to a server or a cluster",
+		Long: `add adds a new node to a single server, or to a cluster, and waits until the node has all records. <id> is
+an unused number, and <address> is the host:port at which clients and other nodes reach the new node. Start
+the node before, with zue-server --join <id>. If add fails, run it again.`,
+		Example: `  zue-client cluster add 127.0.0.1 9000 2 127.0.0.1:9002
+  zue-client cluster add 10.0.0.1 9000 2 10.0.0.2:9000`,
+	}, false)
+}
+
+func (a *app) replaceCommand() *cobra.Command {
+	return a.joinCommand(&cobra.Command{
+		Use:   "replace <host> <port> <id> <address>",
+		Short: "Replace the machine of a node, or change its address",
+		Long: `replace gives node <id> another address, and waits until the machine there has all records. Use it if the old
+machine is gone for good. Start the new one before, with zue-server --join <id>. If replace fails, run it
+again.`,
+		Example: `  zue-client cluster replace 10.0.0.1 9000 2 10.0.0.7:9000`,
+	}, true)
+}
+
+// joinCommand completes a command that lets a node join.
+func (a *app) joinCommand(cmd *cobra.Command, replace bool) *cobra.Command {
+	cmd.Args = wantArgs("host", "port", "id", "address")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		s, err := a.parseServer(cmd, args[0], args[1])
+		if err != nil {
+			return err
+		}
+		node, err := parseNode(cmd, args[2], 1)
+		if err != nil {
+			return err
+		}
+		if host, port, err := net.SplitHostPort(args[3]); err != nil || host == "" || port == "" {
+			return &usageError{fmt.Sprintf("address %q: must be host:port, such as 10.0.0.2:9001", args[3]), cmd}
+		}
+		return a.join(cmd.Context(), s, newcomer{node, args[3]}, replace)
+	}
+	return cmd
+}
+
+// newcomer is a node that joins.
+type newcomer struct {
+	node    uint16
+	address string
+}
+
+// look surveys the cluster of s. It adds the addresses of all nodes to s, so that the next look works while a node is
+// down.
+func (a *app) look(ctx context.Context, s *server) (*survey, error) {
+	sv, _, err := a.surveyAny(ctx, *s)
+	if err != nil {
+		return nil, err
+	}
+	for _, n := range sv.nodes {
+		if n.address != "" && n.address != s.address() && !slices.Contains(s.others, n.address) {
+			s.others = append(s.others, n.address)
+		}
+	}
+	return sv, nil
+}
+
+// listed returns the address that the leader has for a node, which is empty if the leader is a single server. It
+// returns false if the leader does not know the node.
+func (sv *survey) listed(node uint16) (address string, known bool) {
+	for _, n := range sv.leader.Cluster.Nodes {
+		if n.Node == node {
+			return n.Address, true
+		}
+	}
+	return "", false
+}
+
+// join adds a node, and waits until it has all records.
+func (a *app) join(ctx context.Context, s server, n newcomer, replace bool) error {
+	sv, err := a.look(ctx, &s)
+	if err != nil {
+		return err
+	}
+	if sv.leader != nil {
+		switch address, known := sv.listed(n.node); {
+		case !replace && known && address != n.address:
+			return fmt.Errorf("node %d is in the cluster already, at %s: choose another number, or use \"cluster replace\" if that machine is gone",
+				n.node, cmp.Or(address, sv.view(n.node).address))
+		case replace && !known && !sv.member(n.node):
+			return fmt.Errorf("node %d is not in the cluster: use \"cluster add\" for a new node", n.node)
+		}
+	}
+	st, err := a.checkNewcomer(ctx, sv, n)
+	if err != nil {
+		return err
+	}
+	if old := sv.view(n.node); old != nil && old.address != n.address && old.status != nil && old.status.Cluster.Incarnation != st.Cluster.Incarnation {
+		return fmt.Errorf("node %d still runs at %s: stop it first. To have all copies at any time, add the new machine with another number instead, and remove node %d afterwards",
+			n.node, old.address, n.node)
+	}
+	w := &waiter{patience: a.timeout}
+	for {
+		reason := "no node leads"
+		if sv != nil && sv.leader != nil {
+			if address, _ := sv.listed(n.node); address != n.address {
+				err := a.withClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error { return c.AddNode(ctx, n.node, n.address) })
+				if err != nil {
+					return err
+				}
+			}
+			p := sv.progress(n)
+			if p.voter || p.ready && w.same(p.state) >= promotionTime {
+				return a.printJoined(sv, n, p.voter)
+			}
+			reason = p.state
+		}
+		if w.same(reason) > w.patience {
+			return fmt.Errorf("node %d has not joined: %s. Correct this, and run the command again", n.node, reason)
+		}
+		if err := pause(ctx); err != nil {
+			return fmt.Errorf("node %d has not joined yet: %s; run the command again to wait for it: %w", n.node, reason, err)
+		}
+		if sv, err = a.look(ctx, &s); err != nil && ctx.Err() == nil && w.same(err.Error()) > w.patience {
+			return err
+		}
+	}
+}
+
+// waiter measures for how long nothing has changed.
+type waiter struct {
+	patience time.Duration
+	last     string
+	since    time.Time
+}
+
+func (w *waiter) same(state string) time.Duration {
+	if state != w.last || w.since.IsZero() {
+		w.last, w.since = state, time.Now()
+	}
+	return time.Since(w.since)
+}
+
+func pause(ctx context.Context) error {
+	select {
+	case <-time.After(changePoll):
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// checkNewcomer returns the status of a new node. The error says why it cannot join.
+func (a *app) checkNewcomer(ctx context.Context, sv *survey, n newcomer) (*client.Status, error) {
+	_, port, _ := net.SplitHostPort(n.address)
+	start := fmt.Sprintf("zue-server --join %d %s <data_dir>", n.node, port)
+	st, err := a.statusAt(ctx, n.address)
+	switch id := sv.anyStatus().Cluster.ID; {
+	case errors.As(err, new(*client.OpError)):
+		return nil, fmt.Errorf("no server answers at %s: start it there with %s; it accepts connections from other machines only with --listen: %w", n.address, start, err)
+	case err != nil:
+		return nil, err
+	case st.Role == roleAlone && st.Cluster.ID != id:
+		return nil, fmt.Errorf("the server at %s is a single server with another log: stop it, move its data directory away, and start it with %s", n.address, start)
+	case st.Role != roleWaiting && st.Cluster.ID != id:
+		return nil, fmt.Errorf("the server at %s belongs to another cluster, %s: stop it, move its data directory away, and start it with %s", n.address, st.Cluster.ID, start)
+	case st.Cluster.Node != n.node:
+		return nil, fmt.Errorf("the server at %s is node %d: check the address, or start it with %s", n.address, st.Cluster.Node, start)
+	}
+	return st, nil
+}
+
+// joinProgress says how far a node has joined.
+type joinProgress struct {
+	voter bool   // it votes, and has replaced other machines with its number
+	ready bool   // it has all records, and can become a voter
+	state string // for people; changes while the node makes progress
+}
+
+// progress returns how far a node has joined. There must be a leader.
+func (sv *survey) progress(n newcomer) joinProgress {
+	view, c := sv.view(n.node), sv.leader.Cluster
+	switch {
+	case view == nil || view.address != n.address:
+		return joinProgress{state: "the leader has not added it yet"}
+	case view.err != nil:
+		return joinProgress{state: noAnswer(view)}
+	case c.Node == n.node:
+		return joinProgress{voter: true}
+	}
+	for _, r := range c.Replicas {
+		if r.Node != n.node || r.Incarnation != view.status.Cluster.Incarnation {
+			continue
+		}
+		if r.Kind == "voter" {
+			alone := len(slices.DeleteFunc(slices.Clone(c.Replicas), func(o wire.ReplicaStatus) bool { return o.Node != n.node })) == 1
+			return joinProgress{voter: alone && !c.Changing, state: "the membership is changing"}
+		}
+		if r.InSync {
+			return joinProgress{ready: true, state: "it has all records, and is not a voter yet"}
+		}
+		return joinProgress{state: fmt.Sprintf("it copies the log, and has the records before offset %d of %d", max(r.End, view.status.EndOffset), sv.leader.EndOffset)}
+	}
+	if trouble := troubleBetween(c, n.node); trouble != "" {
+		return joinProgress{state: fmt.Sprintf("node %d, the leader, cannot connect to it (%s)", c.Node, trouble)}
+	}
+	if trouble := troubleBetween(view.status.Cluster, c.Node); trouble != "" {
+		return joinProgress{state: fmt.Sprintf("it cannot connect to node %d, the leader (%s)", c.Node, trouble)}
+	}
+	return joinProgress{state: "it is connected, and is not a member yet"}
+}
+
+// troubleBetween returns why a node cannot connect to another one, or "".
+func troubleBetween(from *wire.ClusterStatus, to uint16) string {
+	for _, n := range from.Nodes {
+		if n.Node == to && !n.Connected {
+			return strings.ReplaceAll(n.Trouble, "this node", fmt.Sprintf("node %d", from.Node))
+		}
+	}
+	return ""
+}
+
+// printJoined prints that a node has joined, and whether it votes.
+func (a *app) printJoined(sv *survey, n newcomer, voter bool) error {
+	voters := sv.leader.Cluster.Voters
+	text := fmt.Sprintf("node %d has joined; voters: %s\n", n.node, numberList(voters))
+	if !voter {
+		when := "when more of the other voters are in sync"
+		if len(voters)%2 == 1 {
+			when = fmt.Sprintf("together with the next node that you add, because %d voters tolerate no more failures than %d", len(voters)+1, len(voters))
+		}
+		text = fmt.Sprintf("node %d has joined, and has all records. It becomes a voter %s\n", n.node, when)
+	}
+	return a.print(text, struct {
+		Node   uint16   `json:"node"`
+		Voter  bool     `json:"voter"`
+		Voters []uint16 `json:"voters"`
+	}{n.node, voter, voters})
+}
+
+// numberList returns text such as "1, 2, 3".
+func numberList(nodes []uint16) string {
+	return strings.Trim(strings.ReplaceAll(fmt.Sprint(nodes), " ", ", "), "[]")
+}
+
+func (a *app) removeCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "remove <host> <port> <id>...",
+		Short: "Remove nodes for good",
+		Long: `remove takes nodes out of the cluster for good, all in one step, and waits until that is done. Stop them
+afterwards. A node that is only down for a while can stay. If remove fails, run it again.`,
+		Example: `  zue-client cluster remove 127.0.0.1 9000 3
+  zue-client cluster remove 127.0.0.1 9000 2 3`,
+		Args: func(cmd *cobra.Command, args []string) error {
+			return checkArgs(cmd, args[:min(len(args), 3)], []string{"host", "port", "id"})
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			s, err := a.parseServer(cmd, args[0], args[1])
+			if err != nil {
+				return err
+			}
+			var nodes []uint16
+			for _, text := range args[2:] {
+				node, err := parseNode(cmd, text, 1)
+				if err != nil {
+					return err
+				}
+				nodes = append(nodes, node)
+			}
+			return a.remove(cmd.Context(), s, nodes)
+		},
+	}
+}
+
+// present returns which of these nodes are in the leader's cluster.
+func (sv *survey) present(nodes []uint16) (in []uint16) {
+	for _, n := range nodes {
+		if _, known := sv.listed(n); known || sv.member(n) {
+			in = append(in, n)
+		}
+	}
+	return in
+}
+
+func (a *app) remove(ctx context.Context, s server, nodes []uint16) error {
+	w := &waiter{patience: a.timeout}
+	requested := false
+	var left []uint16
+	for {
+		sv, err := a.look(ctx, &s)
+		state := "no node leads"
+		switch {
+		case err != nil:
+			state = err.Error()
+		case sv.leader != nil:
+			left = sv.present(nodes)
+			if len(left) == 0 && !sv.leader.Cluster.Changing {
+				return a.printRemoved(nodes, requested)
+			}
+			if len(left) > 0 && !sv.leader.Cluster.Changing {
+				err := a.withClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error { return c.Remove(ctx, left...) })
+				if err != nil && !requested {
+					return err
+				}
+				requested = true
+			}
+			state = fmt.Sprintf("the leader, node %d, is still changing the membership", sv.leader.Cluster.Node)
+		}
+		if w.same(state) > w.patience {
+			return fmt.Errorf("remove nodes %s: not complete after %v: %s. Run the command again", numberList(nodes), w.patience, state)
+		}
+		if err := pause(ctx); err != nil {
+			return fmt.Errorf("remove nodes %s: %s: %w", numberList(nodes), state, err)
+		}
+	}
+}
+
+// printRemoved prints that nodes are not in the cluster. removed is false if they were not in it before.
+func (a *app) printRemoved(nodes []uint16, removed bool) error {
+	text := fmt.Sprintf("removed: %s. Stop these nodes, if they are running\n", numberList(nodes))
+	if !removed {
+		text = fmt.Sprintf("not in the cluster: %s\n", numberList(nodes))
+	}
+	return a.print(text, struct {
+		Removed []uint16 `json:"removed"`
+	}{nodes})
+}

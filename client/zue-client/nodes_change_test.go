@@ -1,0 +1,101 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/replication/core"
+	zueserver "github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/tests/programs"
+)
+
+// startNewNode runs a server that waits until it is added to a cluster, until the test ends.
+func startNewNode(t *testing.T, id core.NodeID, secret ...byte) (address string, m *zueserver.Member) {
+	t.Helper()
+	l := programs.Listen(t).(*net.TCPListener)
+	m, err := zueserver.StartMember(zueserver.MemberOptions{Dir: filepath.Join(t.TempDir(), "data"), Listener: l, Join: true, Self: id, Secret: secret})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, m.Stop(context.Background())) })
+	return l.Addr().String(), m
+}
+
+// A single server gets two nodes, one of them is replaced, and both are removed. Each command can be repeated.
+func TestAddReplaceRemove(t *testing.T) {
+	port, first := startServer(t, "a", "b")
+	second, _ := startNewNode(t, 2)
+	third, gone := startNewNode(t, 3)
+	cluster := func(command string, args ...string) result {
+		t.Helper()
+		return runCommand(t.Context(), nil, append([]string{"cluster", command, "127.0.0.1", port}, args...)...)
+	}
+	for range 2 {
+		got := cluster("add", "2", second)
+		require.Equal(t, ok("node 2 has joined, and has all records. It becomes a voter together with the next node that you add, "+
+			"because 2 voters tolerate no more failures than 1\n"), got)
+	}
+	for range 2 {
+		require.Equal(t, ok("node 3 has joined; voters: 1, 2, 3\n"), cluster("add", "3", third))
+	}
+	require.Equal(t, ok(`{"node":2,"voter":true,"voters":[1,2,3]}`+"\n"), cluster("add", "2", second, "--json"))
+
+	fresh, m := startNewNode(t, 3)
+	got := cluster("add", "3", fresh)
+	require.Equal(t, exitFailed, got.code)
+	require.Contains(t, got.stderr, "node 3 is in the cluster already, at "+third+": choose another number, or use \"cluster replace\"")
+	got = cluster("replace", "3", fresh)
+	require.Equal(t, exitFailed, got.code)
+	require.Contains(t, got.stderr, "node 3 still runs at "+third+": stop it first")
+	require.NoError(t, gone.Stop(t.Context()))
+	for range 2 {
+		require.Equal(t, ok("node 3 has joined; voters: 1, 2, 3\n"), cluster("replace", "3", fresh))
+	}
+	require.Equal(t, []uint16{1, 2, 3}, m.Status().Cluster.Voters)
+	require.EqualValues(t, 2, m.Status().CommittedOffset)
+
+	require.Equal(t, ok("removed: 2, 3. Stop these nodes, if they are running\n"), cluster("remove", "2", "3"))
+	require.Equal(t, ok("not in the cluster: 2, 3\n"), cluster("remove", "2", "3"))
+	require.Equal(t, "standalone", first.Status().Role)
+}
+
+// The node with the lowest number is replaced while it does not answer.
+func TestReplaceFirstNode(t *testing.T) {
+	port, first := startServer(t, "a")
+	second, _ := startNewNode(t, 2)
+	third, _ := startNewNode(t, 3)
+	require.Equal(t, exitOK, runCommand(t.Context(), nil, "cluster", "add", "127.0.0.1", port, "2", second).code)
+	require.Equal(t, exitOK, runCommand(t.Context(), nil, "cluster", "add", "127.0.0.1", port, "3", third).code)
+	require.NoError(t, first.Stop(t.Context()))
+	fresh, _ := startNewNode(t, 1)
+	host, port, err := net.SplitHostPort(second)
+	require.NoError(t, err)
+	require.Equal(t, ok("node 1 has joined; voters: 1, 2, 3\n"), runCommand(t.Context(), nil, "cluster", "replace", host, port, "1", fresh))
+}
+
+// The commands say why a node cannot join.
+func TestAddFails(t *testing.T) {
+	port, first := startServer(t, "a")
+	other, _ := startServer(t, "b")
+	second, _ := startNewNode(t, 2)
+	for _, c := range []struct{ command, id, address, want string }{
+		{"add", "2", "127.0.0.1:1", "no server answers at 127.0.0.1:1: start it there with zue-server --join 2 1 <data_dir>; it accepts connections from other machines only with --listen"},
+		{"add", "1", "127.0.0.1:" + other, "node 1 is in the cluster already"},
+		{"add", "2", "127.0.0.1:" + other, "is a single server with another log: stop it, move its data directory away, and start it with zue-server --join 2 " + other},
+		{"add", "3", second, "the server at " + second + " is node 2: check the address"},
+		{"replace", "2", second, "node 2 is not in the cluster: use \"cluster add\" for a new node"},
+	} {
+		got := runCommand(t.Context(), nil, "cluster", c.command, "127.0.0.1", port, c.id, c.address)
+		require.Equal(t, exitFailed, got.code, c)
+		require.Contains(t, got.stderr, c.want)
+	}
+	require.Equal(t, "standalone", first.Status().Role, fmt.Sprintf("%+v", first.Status().Cluster))
+
+	secret, _ := startNewNode(t, 2, []byte("secret")...)
+	got := runCommand(t.Context(), nil, "cluster", "add", "127.0.0.1", port, "2", secret, "--timeout", "2s")
+	require.Equal(t, exitFailed, got.code)
+	require.Contains(t, got.stderr, "node 2 has not joined: node 1, the leader, cannot connect to it (node 2 has a cluster secret, but node 1 has none: give all nodes the same secret)")
+}

@@ -1,0 +1,80 @@
+package main
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/client/internal/wiretest"
+)
+
+func TestTopicSettings(t *testing.T) {
+	s := wiretest.Start(t, wiretest.Options{})
+	require.Equal(t, ok("created topic orders\n"), at(t, s, "topic create", "orders retention.ms=1000"))
+	require.Equal(t, ok("changed topic orders\n"), at(t, s, "topic alter", "orders cleanup.policy=compact,delete retention.ms="))
+	require.Equal(t, ok(`partition  first  next  bytes  number
+0          0      0     0      1
+
+setting         value
+retention.ms    -1 (default)
+cleanup.policy  compact,delete
+`), at(t, s, "topic describe", "orders"))
+	require.Equal(t, ok(`{"topic":"orders","partitions":8,"settings":{"retention.ms":"5"}}`+"\n"), ignoreStderr(at(t, s, "topic alter", "orders retention.ms=5 --partitions 8 --json")))
+	require.Contains(t, at(t, s, "topic describe", "orders --json").stdout, `"settings":[{"name":"retention.ms","value":"5","default":false},`)
+
+	requireFailure(t, s, `change topic "orders": retention.ms=x: must be a number from 0 on, or -1 for no limit`, at(t, s, "topic alter", "orders retention.ms=x"))
+	requireFailure(t, s, `create topic "a": unknown setting "retention"`, at(t, s, "topic create", "a retention=5"))
+	requireFailure(t, s, `the settings were changed, but not the number of partitions: add partitions to topic "orders"`, at(t, s, "topic alter", "orders retention.ms=6 --partitions 1"))
+	require.Equal(t, ok("created 2 topics\n"), lines(t, s, "a\nb\n", "topic create", "retention.ms=7"))
+	require.Contains(t, at(t, s, "topic describe", "b").stdout, "retention.ms    7\n")
+}
+
+func ignoreStderr(r result) result {
+	r.stderr = ""
+	return r
+}
+
+func TestExplainUnit(t *testing.T) {
+	for setting, want := range map[string]string{
+		"retention.ms=7d":             "must be a number of milliseconds, or -1 for no limit; 7 days are 604800000",
+		"min.compaction.lag.ms=1 min": "must be a number of milliseconds; 1 minute is 60000",
+		"retention.bytes=10GiB":       "must be a number of bytes, or -1 for no limit; 10 gibibytes are 10737418240",
+		"max.message.bytes=2KB":       "must be a number of bytes; 2 kilobytes are 2000",
+		"retention.ms=7":              "",
+		"retention.ms=-1":             "",
+		"retention.ms=":               "",
+		"retention.ms=7y":             "",
+		"retention.ms=99999999999w":   "",
+		"cleanup.policy=7d":           "",
+	} {
+		name, value, _ := strings.Cut(setting, "=")
+		require.Equal(t, want, explainUnit(name, value), setting)
+	}
+}
+
+func TestTrim(t *testing.T) {
+	s := wiretest.Start(t, wiretest.Options{})
+	require.Equal(t, exitOK, at(t, s, "topic create", "orders --partitions 2").code)
+	for range 5 {
+		require.Equal(t, exitOK, at(t, s, "append", "--topic orders --partition 1 k v").code)
+	}
+	require.Equal(t, ok("orders/1 starts at offset 2\n"), at(t, s, "topic trim", "orders --partition 1 --before 2 --yes"))
+	require.Equal(t, ok("orders/1 starts at offset 2\n"), at(t, s, "topic trim", "orders --partition 1 --before 0 --yes"), "these records were removed already")
+	requireFailure(t, s, "remove records before offset 6 of orders/1 via HOST: invalid_offset", at(t, s, "topic trim", "orders --partition 1 --before 6 --yes"))
+	require.Equal(t, ok(`{"topic":"orders","partition":1,"first_offset":5}`+"\n"), at(t, s, "topic trim", "orders --partition 1 --before end --yes --json"))
+	require.Contains(t, at(t, s, "topic describe", "orders").stdout, "1          5      5     500    2\n")
+	require.Equal(t, ok("default/0 starts at offset 0\n"), at(t, s, "topic trim", "default --before end --yes"))
+	requireFailure(t, s, `topic "lost" does not exist`, at(t, s, "topic trim", "lost --before 1 --yes"))
+
+	for args, want := range map[string]string{
+		"orders --before 1 --yes": `missing: --partition, from 0 to 1, because topic "orders" has 2 partitions`,
+		"orders --before x --yes": "--before x: must be an offset, or end for all records",
+		"orders --yes":            "missing: --before",
+		"orders --before 1":       "missing: --yes, because trim can ask only if standard input is a terminal",
+	} {
+		got := at(t, s, "topic trim", args)
+		require.Equal(t, exitUsage, got.code, args)
+		require.Contains(t, got.stderr, want)
+	}
+}

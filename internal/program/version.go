@@ -1,0 +1,45 @@
+// Package program has what Zue's programs share: the commit in --version, and the hidden command that writes man pages
+// and shell completions.
+package program
+
+import (
+	"runtime/debug"
+	"strings"
+)
+
+// commit is set by the linker in stamped Bazel builds. In others, it is the name of the variable, in braces.
+var commit string
+
+// Version adds the commit from which the program was built to a version, as in "0.2.0 (commit 8ff4119)". Without a known
+// commit, it returns the version alone.
+func Version(version string) string {
+	if c := buildCommit(); c != "" {
+		return version + " (commit " + c + ")"
+	}
+	return version
+}
+
+// buildCommit returns the commit that Bazel or the go command has stored in the program. It ends with "-modified" if the
+// work tree had other changes.
+func buildCommit() string {
+	if commit != "" && !strings.HasPrefix(commit, "{") {
+		return commit
+	}
+	info, ok := debug.ReadBuildInfo()
+	if !ok {
+		return ""
+	}
+	revision, suffix := "", ""
+	for _, s := range info.Settings {
+		switch {
+		case s.Key == "vcs.revision":
+			revision = s.Value
+		case s.Key == "vcs.modified" && s.Value == "true":
+			suffix = "-modified"
+		}
+	}
+	if revision == "" {
+		return ""
+	}
+	return revision + suffix
+}

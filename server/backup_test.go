@@ -1,0 +1,149 @@
+package server
+
+import (
+	"bytes"
+	"crypto/rand"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/inspect"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// snapshot requests a snapshot.
+func (p *peer) snapshot() wire.SnapshotResponse {
+	p.t.Helper()
+	p.send(wire.SnapshotRequest{})
+	f := p.frame()
+	require.Equal(p.t, wire.TypeSnapshotResponse, f.Type, "%s", f.Payload)
+	m, err := wire.ParseSnapshotResponse(f.Payload)
+	require.NoError(p.t, err)
+	return m
+}
+
+func TestSnapshotOverTheWire(t *testing.T) {
+	addr, s, log := start(t, storage.Options{SegmentBytes: storage.MinSegmentBytes})
+	value := make([]byte, 5000)
+	for range 20 {
+		s.append(t, storage.Record{Value: value})
+	}
+	p := newPeer(t, addr)
+	p.send(wire.SnapshotReadRequest{Length: 1})
+	require.Contains(t, p.refused(wire.CodeInvalidMessage), "without a snapshot request")
+
+	m := p.snapshot()
+	require.EqualValues(t, 20, m.End)
+	s.append(t, storage.Record{Value: value}) // not in the snapshot
+	dir := t.TempDir()
+	for i, f := range m.Files {
+		half := uint32(f.Size / 2)
+		p.send(wire.SnapshotReadRequest{File: uint32(i), Length: half})
+		p.send(wire.SnapshotReadRequest{File: uint32(i), Offset: uint64(half), Length: uint32(f.Size) - half})
+		var b []byte
+		for range 2 {
+			answer := p.frame()
+			require.Equal(t, wire.TypeSnapshotReadResponse, answer.Type)
+			b = append(b, answer.Payload...)
+		}
+		require.EqualValues(t, f.Size, len(b))
+		require.NoError(t, os.WriteFile(filepath.Join(dir, f.Name), b, 0o600))
+	}
+	report, err := inspect.Verify(t.Context(), vfs.OS{}, dir, inspect.Options{Batches: true})
+	require.NoError(t, err)
+	require.Empty(t, report.Damage)
+	require.EqualValues(t, 20, report.Records)
+	c, err := storage.Open(dir, storage.Options{ManualCommit: true, ReadOnly: true})
+	require.NoError(t, err)
+	defer c.Close()
+	_, err = core.ReadIdentity(c.State().Data)
+	require.ErrorIs(t, err, core.ErrBackup)
+	require.Equal(t, log.State().Keep, c.State().Keep)
+
+	last := m.Files[len(m.Files)-1]
+	for _, r := range []wire.SnapshotReadRequest{
+		{File: uint32(len(m.Files)), Length: 1}, {File: 1<<32 - 1, Length: 1}, {Offset: 1<<64 - 1, Length: 1}, {Offset: 1 << 63, Length: 1},
+		{File: uint32(len(m.Files) - 1), Offset: last.Size - 1, Length: 2},
+	} {
+		p.send(r)
+		p.refused(wire.CodeInvalidMessage)
+	}
+}
+
+// If the disk cannot read a part of a segment, the client gets zeros, and the session goes on.
+func TestBackupOfAFileThatCannotBeRead(t *testing.T) {
+	addr, s, log := start(t, storage.Options{SegmentBytes: 64 << 10})
+	for range 40 {
+		s.append(t, storage.Record{Value: make([]byte, 5000)}) // compressed
+	}
+	for len(log.Sealed()) == 0 {
+		body := make([]byte, 20_000)
+		_, _ = rand.Read(body)
+		s.append(t, storage.Record{Value: body})
+	}
+	p := newPeer(t, addr)
+	m := p.snapshot()
+	read := wire.SnapshotReadRequest{Length: uint32(m.Files[0].Size)}
+	p.send(read)
+	whole := p.frame()
+	require.Equal(t, wire.TypeSnapshotReadResponse, whole.Type)
+	want := append([]byte(nil), whole.Payload...)
+	clear(want[len(want)/2:])
+
+	snap, err := log.Snapshot(core.BackupState)
+	require.NoError(t, err)
+	snap.Release()
+	require.NoError(t, os.Truncate(snap.Path(0), int64(len(want)/2)))
+	p.send(read)
+	require.True(t, bytes.Equal(want, p.frame().Payload))
+}
+
+func TestServerEndsBackups(t *testing.T) {
+	var tight atomic.Bool
+	addr, s, _ := start(t, storage.Options{}, func(s *service) { s.backupIdle, s.diskTight = 200*time.Millisecond, tight.Load })
+	s.append(t, storage.Record{Value: []byte("v")})
+	read := wire.SnapshotReadRequest{Length: 8}
+
+	p := newPeer(t, addr)
+	p.snapshot()
+	for range 8 { // reading keeps it alive
+		time.Sleep(50 * time.Millisecond)
+		p.send(read)
+		require.Equal(t, wire.TypeSnapshotReadResponse, p.frame().Type)
+	}
+	require.Eventually(t, func() bool { return s.backups.Load() == 0 }, 5*time.Second, 10*time.Millisecond)
+	p.send(read)
+	require.Contains(t, p.refused(wire.CodeOverloaded), "has read nothing for 200ms")
+
+	p.snapshot()
+	tight.Store(true)
+	require.Eventually(t, func() bool { return s.backups.Load() == 0 }, 5*time.Second, 10*time.Millisecond)
+	p.send(read)
+	require.Contains(t, p.refused(wire.CodeOverloaded), "almost full")
+	p.send(wire.SnapshotRequest{})
+	require.Contains(t, p.refused(wire.CodeLogFull), "almost full")
+}
+
+func TestBackupsAreBounded(t *testing.T) {
+	addr, s, _ := start(t, storage.Options{})
+	var peers []*peer
+	for range maxBackups {
+		p := newPeer(t, addr)
+		p.snapshot()
+		peers = append(peers, p)
+	}
+	p := newPeer(t, addr)
+	p.send(wire.SnapshotRequest{})
+	require.Contains(t, p.refused(wire.CodeOverloaded), "4 backups")
+	require.NoError(t, peers[0].c.Close())
+	require.Eventually(t, func() bool { return s.backups.Load() < maxBackups }, 5*time.Second, 10*time.Millisecond)
+	p.snapshot()
+	require.EqualValues(t, maxBackups, s.backups.Load())
+}

@@ -1,0 +1,34 @@
+package server
+
+import (
+	"strconv"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/zue-log/zue/net/wire"
+)
+
+// hostStatus returns the state of the member's machine.
+func (m *Member) hostStatus() wire.HostStatus {
+	o := &m.opts
+	h := wire.HostStatus{Now: time.Now().UnixMilli(), Settings: map[string]string{
+		"sync": o.Storage.Sync.String(), "retention-age": o.RetentionAge.String(), "retention-size": strconv.FormatInt(o.RetentionBytes, 10),
+		"max-downtime": o.MaxDowntime.String(), "max-partitions": strconv.Itoa(o.Server.MaxPartitions),
+	}}
+	h.FreeBytes, h.DiskBytes = diskSpace(o.Dir)
+	var limit unix.Rlimit
+	if unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) == nil {
+		h.MaxFiles = limit.Cur
+	}
+	return h
+}
+
+// diskSpace returns the free space and the size of the disk with a directory, in bytes, or 0 if they are unknown.
+func diskSpace(dir string) (free, size int64) {
+	var s unix.Statfs_t
+	if unix.Statfs(dir, &s) != nil {
+		return 0, 0
+	}
+	return int64(s.Bavail) * int64(s.Bsize), int64(s.Blocks) * int64(s.Bsize)
+}

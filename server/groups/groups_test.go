@@ -1,0 +1,259 @@
+package groups
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+)
+
+// client is a member that does what Kafka's clients do.
+type client struct {
+	c          *Coordinator
+	request    JoinRequest
+	heartbeat  time.Duration
+	mu         sync.Mutex
+	assignment string
+	generation int32
+	rebalances int
+	failed     error
+}
+
+func newClient(c *Coordinator, name string) *client {
+	return &client{c: c, heartbeat: 3 * time.Second, request: JoinRequest{
+		Group: "g", ClientID: name, Type: "consumer", Session: 10 * time.Second, Rebalance: time.Minute, Confirm: true,
+		Protocols: []Protocol{{Name: "range", Metadata: []byte(name)}},
+	}}
+}
+
+// run takes part in the group until ctx ends.
+func (m *client) run(ctx context.Context) {
+	for ctx.Err() == nil {
+		j, err := m.c.Join(ctx, &m.request)
+		if m.request.Member = j.Member; err != nil {
+			if err == kerr.UnknownMemberID {
+				m.request.Member = ""
+			} else if err != kerr.MemberIDRequired && err != kerr.RebalanceInProgress {
+				m.failed = err
+				return
+			}
+			continue
+		}
+		assignments := map[string][]byte{}
+		for i, o := range j.Members {
+			assignments[o.ID] = fmt.Appendf(nil, "%d of %d", i, len(j.Members))
+		}
+		_, _, assignment, err := m.c.Sync(ctx, "g", j.Member, m.request.Instance, j.Generation, assignments)
+		if err != nil {
+			continue
+		}
+		m.mu.Lock()
+		m.assignment, m.generation = string(assignment), j.Generation
+		m.rebalances++
+		m.mu.Unlock()
+		for err == nil && ctx.Err() == nil {
+			select {
+			case <-time.After(m.heartbeat):
+			case <-ctx.Done():
+			}
+			err = m.c.Heartbeat("g", j.Member, m.request.Instance, j.Generation)
+		}
+	}
+}
+
+// state returns the assignment and the number of rebalances.
+func (m *client) state() string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return fmt.Sprintf("%s, %d", m.assignment, m.rebalances)
+}
+
+// start runs a client until the returned function is called, which waits for its end.
+func (m *client) start(t *testing.T) (stop func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	done := make(chan struct{})
+	go func() {
+		m.run(ctx)
+		close(done)
+	}()
+	return func() {
+		cancel()
+		<-done
+	}
+}
+
+func states(clients ...*client) (all []string) {
+	for _, c := range clients {
+		all = append(all, c.state())
+	}
+	return all
+}
+
+// Three members start together, a fourth joins, one leaves, one dies, and one stalls.
+func TestGroup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := New()
+		defer c.Close()
+		a, b, d, e := newClient(c, "a"), newClient(c, "b"), newClient(c, "d"), newClient(c, "e")
+		stopA, stopB, stopD := a.start(t), b.start(t), d.start(t)
+		time.Sleep(time.Second)
+		synctest.Wait()
+		require.Equal(t, []string{"0 of 3, 1", "1 of 3, 1", "2 of 3, 1"}, states(a, b, d))
+
+		stopE := e.start(t)
+		time.Sleep(5 * time.Second)
+		synctest.Wait()
+		require.Equal(t, []string{"0 of 4, 2", "1 of 4, 2", "2 of 4, 2", "3 of 4, 1"}, states(a, b, d, e))
+
+		stopB()
+		require.NoError(t, c.Leave("g", b.request.Member, ""))
+		time.Sleep(3*time.Second + 100*time.Millisecond)
+		synctest.Wait()
+		require.Equal(t, []string{"0 of 3, 3", "1 of 3, 3", "2 of 3, 2"}, states(a, d, e))
+
+		stopA() // it was the leader, and says nothing
+		time.Sleep(14 * time.Second)
+		synctest.Wait()
+		require.Equal(t, []string{"0 of 2, 4", "1 of 2, 3"}, states(d, e))
+		stopD()
+		stopE()
+	})
+}
+
+// A static member restarts within its session: the other members notice nothing.
+func TestStaticMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := New()
+		defer c.Close()
+		a, b := newClient(c, "a"), newClient(c, "b")
+		a.request.Instance = "one"
+		stopA, stopB := a.start(t), b.start(t)
+		time.Sleep(time.Second)
+		synctest.Wait()
+		before := states(a, b)
+		stopA()
+		again := newClient(c, "a")
+		again.request.Instance = "one"
+		stopA = again.start(t)
+		time.Sleep(20 * time.Second)
+		synctest.Wait()
+		require.Equal(t, before, states(again, b))
+		require.Equal(t, kerr.FencedInstanceID, c.Heartbeat("g", a.request.Member, "one", a.generation))
+		stopA()
+		stopB()
+	})
+}
+
+func TestMayCommit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := New()
+		require.NoError(t, c.MayCommit("g", "", "", -1), "a client without a group")
+		a := newClient(c, "a")
+		stop := a.start(t)
+		time.Sleep(time.Second)
+		synctest.Wait()
+		require.NoError(t, c.MayCommit("g", a.request.Member, "", 1))
+		require.Equal(t, kerr.IllegalGeneration, c.MayCommit("g", a.request.Member, "", 0))
+		require.Equal(t, kerr.UnknownMemberID, c.MayCommit("g", "b", "", 1))
+		require.Equal(t, kerr.UnknownMemberID, c.MayCommit("g", "", "", -1))
+		d, err := c.Describe("g")
+		require.NoError(t, err)
+		require.Equal(t, Stable, d.State)
+		require.Len(t, d.Members, 1)
+		stop()
+		time.Sleep(time.Minute)
+		synctest.Wait()
+		require.Empty(t, c.List(), "the member was removed")
+		c.Close()
+		require.Equal(t, kerr.NotCoordinator, c.MayCommit("g", "", "", -1))
+	})
+}
+
+// Members that cannot agree on a protocol cannot be in the same group.
+func TestProtocols(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := New()
+		defer c.Close()
+		a, b := newClient(c, "a"), newClient(c, "b")
+		a.request.Protocols = []Protocol{{Name: "x"}, {Name: "y"}}
+		b.request.Protocols = []Protocol{{Name: "y"}}
+		stopA, stopB := a.start(t), b.start(t)
+		time.Sleep(time.Second)
+		synctest.Wait()
+		d, err := c.Describe("g")
+		require.NoError(t, err)
+		require.Equal(t, "y", d.Protocol)
+		other := newClient(c, "other")
+		other.request.Protocols = []Protocol{{Name: "x"}}
+		_, err = c.Join(t.Context(), &other.request)
+		require.Equal(t, kerr.InconsistentGroupProtocol, err)
+		stopA()
+		stopB()
+	})
+}
+
+func request(instance, member string) *JoinRequest {
+	r := newClient(nil, "c").request
+	r.Instance, r.Member, r.Session = instance, member, 45*time.Second
+	return &r
+}
+
+// A static member is busy for longer than the rebalance after another one has left. It can join again.
+func TestBusyStaticMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := New()
+		defer c.Close()
+		j, err := c.Join(t.Context(), request("s", ""))
+		require.NoError(t, err)
+		all := map[string][]byte{j.Member: []byte("all")}
+		_, _, _, err = c.Sync(t.Context(), "g", j.Member, "s", j.Generation, all)
+		require.NoError(t, err)
+		other, err := c.Join(t.Context(), request("", ""))
+		require.Equal(t, kerr.MemberIDRequired, err)
+		go func() { _, _ = c.Join(t.Context(), request("", other.Member)) }()
+		synctest.Wait()
+		require.NoError(t, c.Leave("g", other.Member, ""))
+		for range 7 {
+			time.Sleep(10 * time.Second)
+			require.Equal(t, kerr.RebalanceInProgress, c.Heartbeat("g", j.Member, "s", j.Generation))
+		}
+		j, err = c.Join(t.Context(), request("s", j.Member))
+		require.NoError(t, err)
+		require.Equal(t, j.Member, j.Leader)
+		_, _, assignment, err := c.Sync(t.Context(), "g", j.Member, "s", j.Generation, all)
+		require.NoError(t, err)
+		require.Equal(t, "all", string(assignment))
+	})
+}
+
+// Members that join at the same time cause one rebalance, in whatever order they confirm their ids.
+func TestOneRebalance(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := New()
+		defer c.Close()
+		a, _ := c.Join(t.Context(), request("", ""))
+		j, err := c.Join(t.Context(), request("", a.Member))
+		require.NoError(t, err)
+		_, _, _, err = c.Sync(t.Context(), "g", a.Member, "", j.Generation, nil)
+		require.NoError(t, err)
+		b, _ := c.Join(t.Context(), request("", ""))
+		d, _ := c.Join(t.Context(), request("", ""))
+		generations := make(chan int32, 3)
+		for _, m := range []string{b.Member, a.Member, d.Member} {
+			go func() {
+				j, _ := c.Join(t.Context(), request("", m))
+				generations <- j.Generation
+			}()
+			synctest.Wait()
+			time.Sleep(time.Second)
+		}
+		for range 3 {
+			require.EqualValues(t, 2, <-generations)
+		}
+	})
+}

@@ -1,0 +1,141 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/conf"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/tests/programs"
+)
+
+// newServers returns a test cluster whose first node is a single server with this data directory. The others are new
+// nodes, which wait until they are added.
+func newServers(t *testing.T, dir string, n int) *testCluster {
+	c := &testCluster{t: t, tune: func(o *MemberOptions) { o.Conf, o.Join = conf.Conf{}, o.Self > 1 }}
+	for i := range n {
+		l := programs.Listen(t)
+		node := &testNode{testCluster: c, id: core.NodeID(i + 1), addr: l.Addr().String(), dir: filepath.Join(t.TempDir(), "data"), log: &programs.Output{}}
+		if i == 0 {
+			node.dir = dir
+		}
+		c.nodes = append(c.nodes, node)
+		node.startOn(l)
+	}
+	t.Cleanup(func() {
+		for _, node := range c.nodes {
+			if node.Member != nil {
+				node.stop()
+			}
+			if t.Failed() {
+				t.Logf("log of node %d:\n%s", node.id, node.log)
+			}
+		}
+	})
+	return c
+}
+
+// add asks node to add another one.
+func (n *testNode) add(other *testNode) {
+	n.t.Helper()
+	p := n.dial()
+	p.send(wire.AddNodeRequest{Node: uint16(other.id), Address: other.addr, Leader: n.addr})
+	f := p.frame()
+	require.Equal(n.t, wire.TypeAddNodeResponse, f.Type, "%q", f.Payload)
+}
+
+// A log of the storage library becomes that of a single server, which then becomes a cluster of three nodes without a
+// restart. The nodes restart without a cluster.conf. In the end, one node is left.
+func TestGrowAndShrink(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "data")
+	log, err := storage.Open(dir, storage.Options{})
+	require.NoError(t, err)
+	_, err = log.Append(storage.Record{Value: []byte("from the library")})
+	require.NoError(t, err)
+	require.NoError(t, log.Close())
+
+	c := newServers(t, dir, 3)
+	first := c.nodes[0]
+	p := first.dial()
+	require.EqualValues(t, 1, p.append("alone"))
+	st := first.Status()
+	require.Equal(t, "standalone", st.Role)
+	require.Equal(t, "an acknowledged record is on disk", st.SyncMeaning)
+	require.Empty(t, st.Warnings)
+	waiting := c.nodes[1].Status()
+	require.Equal(t, "waiting", waiting.Role)
+	require.Contains(t, waiting.Warnings[0], "waits until it is added to a cluster")
+
+	first.add(c.nodes[1])
+	require.EqualValues(t, 2, p.append("b"))
+	c.eventually("a learner", func() error {
+		if st := first.Status(); len(st.Cluster.Learners) != 1 || len(st.Cluster.Voters) != 1 || !st.Cluster.Replicas[0].InSync || st.Role != "leader" {
+			return fmt.Errorf("%s, %+v", st.Role, st.Cluster)
+		}
+		return nil
+	})
+	first.add(c.nodes[2])
+	require.EqualValues(t, 3, p.append("c"))
+	c.whole(4)
+
+	for _, n := range c.nodes {
+		n.stop()
+	}
+	for _, n := range c.nodes {
+		n.start()
+	}
+	led := c.leader()
+	require.EqualValues(t, 4, led.dial().append("d"))
+	c.whole(5)
+	for _, n := range c.nodes {
+		require.Equal(t, n.addr, n.Status().Cluster.Address)
+		require.Len(t, n.Status().Cluster.Nodes, 3)
+		require.Empty(t, n.Status().Warnings)
+	}
+
+	// The leader is among the nodes that leave.
+	left := c.followers(led)[0]
+	gone := c.followers(left)
+	p = led.dial()
+	p.send(wire.RemoveRequest{Nodes: []uint16{uint16(gone[0].id), uint16(gone[1].id)}})
+	f := p.frame()
+	require.Equal(t, wire.TypeRemoveResponse, f.Type, "%q", f.Payload)
+	c.eventually("one node", func() error {
+		if st := left.Status(); st.Role != "standalone" {
+			return fmt.Errorf("%s, %+v", st.Role, st.Cluster)
+		}
+		return nil
+	})
+	require.EqualValues(t, 5, left.dial().append("e"))
+	for _, n := range gone {
+		n.stop()
+	}
+	left.stop()
+	left.start()
+	require.EqualValues(t, 6, left.dial().append("f"))
+}
+
+// A single server that was not started with Join cannot be added, and the reason says what to do.
+func TestAddServerOfAnotherCluster(t *testing.T) {
+	c := newServers(t, t.TempDir(), 1)
+	first := c.nodes[0]
+	stranger := newServers(t, t.TempDir(), 1).nodes[0]
+	stranger.dial().append("its own")
+	stranger.id = 2
+	first.add(stranger)
+	c.eventually("an explanation", func() error {
+		for _, n := range first.Status().Cluster.Nodes {
+			if n.Node == 2 && n.Trouble != "" {
+				require.Contains(t, n.Trouble, "--join 2")
+				return nil
+			}
+		}
+		return errors.New("none")
+	})
+}

@@ -1,0 +1,215 @@
+package server
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/web"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// Browsers and Prometheus connect to the same port as clients. The first bytes of an HTTP request are the length of a
+// frame that no client may send. So the session notices it without any cost for others, and passes the connection on.
+
+const (
+	// healthTimeout limits a health check. It is shorter than the default timeouts of Kubernetes and of load balancers.
+	healthTimeout = 900 * time.Millisecond
+	// stuckWrite is how long a write may wait for the disk before the server counts as not alive.
+	stuckWrite = 30 * time.Second
+	// pageBytes is how much of a partition is read at a time for the page.
+	pageBytes = 64 << 10
+)
+
+// isHTTP reports whether a session has ended because the client has sent an HTTP request.
+func (c *session) isHTTP(err error) bool {
+	frame := (*wire.FrameError)(nil)
+	if !errors.As(err, &frame) || c.gotRequest || c.server.web == nil {
+		return false
+	}
+	switch string(binary.LittleEndian.AppendUint32(nil, frame.Length)) {
+	case "GET ", "HEAD", "POST", "PUT ", "PATC", "DELE", "OPTI", "TRAC", "CONN":
+		return true
+	}
+	return false
+}
+
+// unreadConn is a connection of which some bytes were already read. They come first from in.
+type unreadConn struct {
+	net.Conn
+	in io.Reader
+}
+
+// Read implements net.Conn.
+func (c *unreadConn) Read(b []byte) (int, error) { return c.in.Read(b) }
+
+// serveHTTP passes the connection of a session to the HTTP server.
+func (c *session) serveHTTP() {
+	if c.conn.SetDeadline(time.Time{}) != nil {
+		_ = c.conn.Close()
+		return
+	}
+	c.server.web.Handle(&unreadConn{c.conn, io.MultiReader(bytes.NewReader(c.dec.Unread()), c.conn)})
+}
+
+// startWeb starts the HTTP server of an instance.
+func (in *instance) startWeb() {
+	m := in.member
+	if m.opts.NoHTTP {
+		return
+	}
+	in.server.web = web.New(web.Options{
+		Status: in.server.status, Catalog: in.node.Catalog(), Health: in.health, Metrics: m.metrics, Pprof: m.opts.Pprof, Logger: m.logger,
+		Log: in.log.Metrics, Usage: in.server.usage, Groups: in.server.groupLags, Records: in.server.records, OffsetForTime: in.server.offsetForTime,
+		Hosts: func() []string {
+			host, _, _ := net.SplitHostPort(in.cluster.address(in.cluster.self)) // without an address, it is empty
+			return append([]string{host}, m.opts.HTTPHosts...)
+		},
+	})
+}
+
+// stopWeb stops the HTTP server of an instance.
+func (in *instance) stopWeb() {
+	if in.server != nil && in.server.web != nil {
+		in.server.web.Close()
+	}
+}
+
+// usage implements web.Options.Usage.
+func (s *service) usage() web.Usage {
+	return web.Usage{
+		SentBytes: s.sentBytes.Load(), SentRecords: s.sentRecords.Load(), Backups: s.backups.Load(), BackupLimit: maxBackups,
+		RequestBytes: s.memory.taken.Load(), RequestLimit: s.memory.size,
+		AppendBytes: s.appendMemory.taken.Load(), AppendLimit: s.appendMemory.size,
+	}
+}
+
+// records implements web.Options.Records.
+func (s *service) records(ctx context.Context, partition uint32, offset uint64, limit int) (found []storage.Record, next uint64, err error) {
+	e, err := s.extent(partition)
+	for next = offset; err == nil && len(found) < limit && next < e.End; {
+		if ctx.Err() != nil {
+			return nil, 0, ctx.Err()
+		}
+		if next >= e.plain {
+			found, next, err = s.inBatches(found, partition, next, e.End, limit)
+			continue
+		}
+		var rec storage.Record
+		if rec, _, err = s.log.ReadInto(next, nil); err == nil {
+			found = append(found, rec)
+		} else if errors.Is(err, storage.ErrNoRecord) {
+			err = nil
+		}
+		next++
+	}
+	return found, next, err
+}
+
+// inBatches appends copies of records from the next batches of a partition.
+func (s *service) inBatches(found []storage.Record, partition uint32, offset, end uint64, limit int) (_ []storage.Record, next uint64, err error) {
+	batches, lease, err := s.log.ReadPartition(nil, partition, offset, end, pageBytes)
+	if err != nil || len(batches) == 0 {
+		return found, end, err
+	}
+	defer lease.Release()
+	for i := range batches {
+		b := &batches[i]
+		h, err := batch.ParseHeader(b.Body)
+		if err != nil {
+			return nil, 0, err
+		}
+		records, err := batch.Open(b.Body, b.Offset, storage.MaxBodyBytes)
+		for err == nil && len(found) < limit {
+			var rec storage.Record
+			var ok bool
+			if ok, err = records.Next(&rec); !ok {
+				break
+			}
+			if rec.Offset >= offset {
+				found = append(found, storage.Record{Offset: rec.Offset, Timestamp: rec.Timestamp, Key: bytes.Clone(rec.Key), Value: bytes.Clone(rec.Value)})
+			}
+		}
+		if err != nil {
+			return nil, 0, err
+		}
+		if next = b.Offset + uint64(h.LastOffsetDelta) + 1; len(found) == limit {
+			return found, found[limit-1].Offset + 1, nil
+		}
+	}
+	return found, next, nil
+}
+
+// Alive returns nil, or the reason why only a restart can help the member. The path /livez answers with the same check.
+func (m *Member) Alive() error {
+	m.mu.Lock()
+	in := m.current
+	m.mu.Unlock()
+	ctx, cancel := context.WithTimeout(in.ctx, healthTimeout)
+	defer cancel()
+	_, err := in.alive(ctx)
+	return err
+}
+
+// alive returns the node's status, and an error if only a restart can help.
+func (in *instance) alive(ctx context.Context) (core.Status, error) {
+	st, err := in.node.Status(ctx)
+	if waited := time.Duration(st.Writing) * tickOf(in.member.opts.Conf.ElectionTimeout); err == nil && waited > stuckWrite {
+		err = fmt.Errorf("a write has waited for the disk for %v", waited.Round(time.Second))
+	}
+	// A single server whose disk has failed still answers reads. After a restart, it might not open the log any more.
+	if failed := in.log.Metrics().Failed; failed != nil && !in.cluster.alone() {
+		err = failed
+	}
+	return st, err
+}
+
+// health checks whether the node works, and whether clients should use it.
+func (in *instance) health() (h web.Health) {
+	ctx, cancel := context.WithTimeout(in.ctx, healthTimeout)
+	defer cancel()
+	st, err := in.alive(ctx)
+	h.Live = []web.Check{{Name: "log", Err: err}}
+	if err == nil && st.Leader == 0 {
+		err = errors.New("no leader is known")
+	}
+	h.Ready = append(h.Ready, web.Check{Name: "leader", Err: err})
+	if err == nil {
+		_, err = in.node.Barrier(ctx)
+		if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, core.ErrNoLeader) {
+			err = errors.New("this node lacks records that others have, or cannot reach the leader")
+		}
+	}
+	h.Ready = append(h.Ready, web.Check{Name: "up to date", Err: err})
+	return h
+}
+
+// countSyncs adds the syncs of a log to the metrics.
+func (m *Member) countSyncs(o *storage.Options) {
+	synced := o.Events.Synced
+	o.Events.Synced = func(e storage.SyncEvent) {
+		m.metrics.Synced(e.Duration)
+		if synced != nil {
+			synced(e)
+		}
+	}
+}
+
+// statusChanged counts elections and changes of leader.
+func (m *Member) statusChanged(old, now core.BasicStatus) {
+	if now.Role == core.RoleCandidate && old.Term != now.Term {
+		m.metrics.Campaigned()
+	}
+	if now.Leader != 0 && now.Leader != m.lastLeader {
+		m.metrics.LeaderChanged()
+		m.lastLeader = now.Leader
+	}
+}

@@ -1,0 +1,145 @@
+package server
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/storage"
+)
+
+func fetch(t *testing.T, url string) (code int, body string) {
+	t.Helper()
+	c := http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+	r, err := c.Get(url)
+	require.NoError(t, err)
+	defer r.Body.Close()
+	b, err := io.ReadAll(r.Body)
+	require.NoError(t, err)
+	return r.StatusCode, string(b)
+}
+
+// One port serves clients and browsers.
+func TestHTTP(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{})
+	c, err := client.Dial(t.Context(), []string{addr}, client.Options{})
+	require.NoError(t, err)
+	defer c.Close()
+	require.NoError(t, c.CreateTopics(t.Context(), 2, "orders"))
+	orders, err := c.Topic(t.Context(), "orders")
+	require.NoError(t, err)
+	for i := range 130 { // one topic in entries with tables, the other in plain ones and in entries with tables
+		_, err := orders.Partitions()[1].Append(t.Context(), nil, fmt.Append(nil, i))
+		require.NoError(t, err)
+		_, err = c.Append(t.Context(), nil, fmt.Append(nil, i))
+		require.NoError(t, err)
+	}
+	for _, where := range []string{"topic=orders&partition=1", "topic=default&partition=0"} {
+		for query, want := range map[string][2]int{"": {80, 130}, "&offset=7": {7, 57}, "&offset=100": {100, 130}, "&offset=999": {130, 130}, "&time=1": {0, 50}} {
+			code, body := fetch(t, "http://"+addr+"/records.json?"+where+query)
+			require.Equal(t, http.StatusOK, code, body)
+			var got struct {
+				Next    int
+				Records []struct {
+					Offset int
+					Value  string
+				}
+			}
+			require.NoError(t, json.Unmarshal([]byte(body), &got))
+			require.Len(t, got.Records, want[1]-want[0], query)
+			require.Equal(t, want[1], got.Next)
+			for i, r := range got.Records {
+				require.Equal(t, want[0]+i, r.Offset)
+				require.Equal(t, fmt.Sprint(r.Offset), r.Value)
+			}
+		}
+	}
+	code, body := fetch(t, "http://"+addr+"/records.json?topic=none&partition=0")
+	require.Equal(t, http.StatusBadRequest, code)
+	require.JSONEq(t, `{"error":"there is no topic \"none\""}`, body)
+	code, body = fetch(t, "http://"+addr+"/readyz?verbose")
+	require.Equal(t, http.StatusOK, code, body)
+	_, body = fetch(t, "http://"+addr+"/metrics")
+	require.Contains(t, body, "zue_appended_records_total 260\n")
+	require.Contains(t, body, "zue_sent_records_total 0\n")
+	require.Contains(t, body, "zue_append_memory_bytes 0\n")
+	reader := newPeer(t, addr)
+	reader.send(fetchOne{MaxBytes: 1 << 20})
+	require.Equal(t, wire.TypeFetchResponse, reader.frame().Type)
+	_, body = fetch(t, "http://"+addr+"/metrics")
+	require.NotContains(t, body, "zue_sent_records_total 0\n")
+}
+
+// HTTP after a request of a client, and garbage, end only their own connection.
+func TestHTTPGarbage(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{})
+	for _, text := range []string{"GET \x00\xff\r\n\r\n", "GET / HTTP/9.9\r\n\r\n", "POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: -1\r\n\r\n"} {
+		c := dial(t, addr)
+		_, err := io.WriteString(c, text)
+		require.NoError(t, err)
+		answer, err := io.ReadAll(c)
+		require.NoError(t, err)
+		require.Contains(t, string(answer), "HTTP/1.1 ", "%q", text)
+		require.NotContains(t, string(answer), "200 OK", "%q", text)
+	}
+	slow := dial(t, addr)
+	_, err := io.WriteString(slow, "G")
+	require.NoError(t, err)
+	code, _ := fetch(t, "http://"+addr+"/livez")
+	require.Equal(t, http.StatusOK, code)
+	_, err = io.WriteString(slow, "ET /livez HTTP/1.0\r\nHost: a\r\n\r\n")
+	require.NoError(t, err)
+	answer, err := io.ReadAll(slow)
+	require.NoError(t, err)
+	require.Contains(t, string(answer), "200 OK")
+}
+
+// With 10,000 topics, a scrape stays short.
+func TestMetricsOfManyTopics(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{Sync: storage.SyncNever()})
+	c, err := client.Dial(t.Context(), []string{addr}, client.Options{})
+	require.NoError(t, err)
+	defer c.Close()
+	var names []string
+	for i := range 10_000 {
+		names = append(names, fmt.Sprintf("topic-%d", i))
+	}
+	require.NoError(t, c.CreateTopics(t.Context(), 1, names...))
+	for i := range 200 {
+		topic, err := c.Topic(t.Context(), names[i])
+		require.NoError(t, err)
+		_, _, err = topic.Append(t.Context(), nil, []byte("value"))
+		require.NoError(t, err)
+	}
+	best := time.Hour
+	for range 10 {
+		begin := time.Now()
+		_, body := fetch(t, "http://"+addr+"/metrics")
+		best = min(best, time.Since(begin))
+		require.Less(t, len(body), 1<<20)
+	}
+	t.Logf("fastest scrape: %v", best)
+	require.Less(t, best, 50*time.Millisecond)
+}
+
+func TestNoHTTP(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	m, err := StartMember(MemberOptions{Dir: t.TempDir(), Listener: l.(*net.TCPListener), NoHTTP: true})
+	require.NoError(t, err)
+	defer func() { require.NoError(t, m.Stop(t.Context())) }()
+	c := dial(t, l.Addr().String())
+	_, err = io.WriteString(c, "GET / HTTP/1.0\r\n\r\n")
+	require.NoError(t, err)
+	answer, err := io.ReadAll(c)
+	require.NoError(t, err)
+	require.NotContains(t, string(answer), "HTTP")
+}

@@ -1,0 +1,343 @@
+package server
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/storage"
+)
+
+// Kafka's clients connect to the same port as others. docs/kafka.md says what they can do. The log stores Kafka's record
+// batches, so they are neither encoded nor decoded here.
+
+const (
+	// minKafkaRequest is the length of a request's key, version, correlation id and client id without a name.
+	minKafkaRequest = 10
+	// maxKafkaRequest is the default of Kafka's socket.request.max.bytes. Clients combine batches up to this length.
+	maxKafkaRequest = 100 << 20
+	// minKafkaRate is the rate, in bytes per second, at which a request must arrive. Clients give up after 30 s or so.
+	minKafkaRate = 1 << 20
+)
+
+// startsKafka reports whether the first bytes of a connection are a request of Kafka's protocol: a length below 16 MiB, and
+// an API key below 256. No message of Zue has type 0.
+func startsKafka(b []byte) bool { return len(b) > 0 && b[0] == 0 && (len(b) < 5 || b[4] == 0) }
+
+// errKafka ends a session's own protocol because the client speaks Kafka's.
+var errKafka = errors.New("the client speaks Kafka's protocol")
+
+// kafkaSession answers the requests of a Kafka client, in order. It appends like a session: while appends are in flight, it
+// reads on.
+type kafkaSession struct {
+	*session
+	in     io.Reader
+	size   [4]byte // of the current request
+	frame  []byte  // of the current request
+	client string  // the name that the client gives itself
+}
+
+// kafkaAPI describes how the server answers one type of request.
+type kafkaAPI struct {
+	min, max int16
+	// answer answers a request, now or when its appends complete.
+	answer func(k *kafkaSession, correlation int32, r kmsg.Request) error
+}
+
+// kafkaAPIs has the supported requests by their keys. It is set by init, because the answer to one of them lists all.
+var kafkaAPIs map[int16]kafkaAPI
+
+func init() {
+	kafkaAPIs = map[int16]kafkaAPI{
+		// Versions 0 to 2 are refused. But without them, librdkafka before 2.11.1 does not compress.
+		int16(kmsg.Produce):                 {0, 9, kafkaWith((*kafkaSession).produce)},
+		int16(kmsg.Fetch):                   {4, 12, kafkaWith((*kafkaSession).fetch)},
+		int16(kmsg.ListOffsets):             {1, 6, kafkaAnswer((*kafkaSession).listOffsets)},
+		int16(kmsg.Metadata):                {0, 9, kafkaWith((*kafkaSession).metadata)},
+		int16(kmsg.ApiVersions):             {0, 3, kafkaAnswer((*kafkaSession).versions)},
+		int16(kmsg.CreateTopics):            {2, 5, kafkaAnswer((*kafkaSession).createTopics)},
+		int16(kmsg.DeleteTopics):            {1, 4, kafkaAnswer((*kafkaSession).deleteTopics)},
+		int16(kmsg.DeleteRecords):           {0, 2, kafkaAnswer((*kafkaSession).deleteRecords)},
+		int16(kmsg.InitProducerID):          {0, 4, kafkaAnswer((*kafkaSession).initProducerID)},
+		int16(kmsg.OffsetForLeaderEpoch):    {2, 4, kafkaAnswer((*kafkaSession).offsetForLeaderEpoch)},
+		int16(kmsg.DescribeConfigs):         {0, 4, kafkaAnswer((*kafkaSession).describeConfigs)},
+		int16(kmsg.IncrementalAlterConfigs): {0, 1, kafkaAnswer((*kafkaSession).alterConfigs)},
+		int16(kmsg.CreatePartitions):        {0, 3, kafkaAnswer((*kafkaSession).createPartitions)},
+		int16(kmsg.DescribeCluster):         {0, 0, kafkaAnswer((*kafkaSession).describeCluster)},
+
+		// librdkafka compresses with lz4 only if there is version 0 of FindCoordinator.
+		int16(kmsg.FindCoordinator): {0, 3, kafkaAnswer((*kafkaSession).findCoordinator)},
+		int16(kmsg.JoinGroup):       {0, 8, kafkaAnswer((*kafkaSession).joinGroup)},
+		int16(kmsg.SyncGroup):       {0, 5, kafkaAnswer((*kafkaSession).syncGroup)},
+		int16(kmsg.Heartbeat):       {0, 4, kafkaAnswer((*kafkaSession).heartbeat)},
+		int16(kmsg.LeaveGroup):      {0, 5, kafkaAnswer((*kafkaSession).leaveGroup)},
+		int16(kmsg.OffsetCommit):    {2, 8, kafkaAnswer((*kafkaSession).commitOffsets)},
+		int16(kmsg.OffsetFetch):     {1, 7, kafkaAnswer((*kafkaSession).fetchOffsets)},
+		int16(kmsg.ListGroups):      {0, 4, kafkaAnswer((*kafkaSession).listGroups)},
+		int16(kmsg.DescribeGroups):  {0, 5, kafkaAnswer((*kafkaSession).describeGroups)},
+		int16(kmsg.DeleteGroups):    {0, 2, kafkaAnswer((*kafkaSession).deleteGroups)},
+	}
+}
+
+// kafkaWith returns the answer function of an API for a function with the type of its request.
+func kafkaWith[R kmsg.Request](do func(*kafkaSession, int32, R) error) func(*kafkaSession, int32, kmsg.Request) error {
+	return func(k *kafkaSession, correlation int32, r kmsg.Request) error {
+		return do(k, correlation, r.(R))
+	}
+}
+
+// kafkaAnswer is like kafkaWith, for a function that fills in the response to a request.
+func kafkaAnswer[R kmsg.Request, A kmsg.Response](do func(*kafkaSession, R, A)) func(*kafkaSession, int32, kmsg.Request) error {
+	return func(k *kafkaSession, correlation int32, r kmsg.Request) error {
+		a := r.ResponseKind().(A)
+		do(k, r.(R), a)
+		k.respond(correlation, a)
+		return nil
+	}
+}
+
+// isKafka reports whether a session has ended because the client speaks Kafka's protocol.
+func (c *session) isKafka(err error) bool {
+	return !c.server.opts.NoKafka && !c.overLimit && (err == errKafka || errors.As(err, new(*wire.FrameError)) && !c.gotRequest && startsKafka(c.dec.Unread()))
+}
+
+// serveKafka answers requests until the client disconnects, sends an invalid one, or stop is called.
+func (c *session) serveKafka() error {
+	k := &kafkaSession{session: c, in: io.MultiReader(bytes.NewReader(bytes.Clone(c.dec.Unread())), c.conn)}
+	c.dec = nil
+	for {
+		if err := k.next(); err != nil {
+			return err
+		}
+		if err := k.handle(); err != nil {
+			return err
+		}
+		k.free()
+	}
+}
+
+// next reads the next request into k.frame. While it waits, the session has no buffers.
+func (k *kafkaSession) next() error {
+	if err := k.flush(); err != nil {
+		return err
+	}
+	if cap(k.frame) <= smallFrame && k.pooled != nil {
+		k.pooled.frame = k.frame
+	}
+	k.frame = nil
+	k.returnBuffers()
+	k.awaitWindow(k.server.window())
+	if err := k.writeError(); err != nil {
+		return err
+	}
+	if err := k.deadline(time.Time{}); err != nil {
+		return err
+	}
+	if _, err := io.ReadFull(k.in, k.size[:]); err != nil {
+		return err
+	}
+	n := int(binary.BigEndian.Uint32(k.size[:]))
+	if limit := int(min(maxKafkaRequest, k.server.opts.MaxRequestBytes)); n < minKafkaRequest || n > limit {
+		return &kafkaFault{fmt.Errorf("request of %d bytes: must have %d to %d", n, minKafkaRequest, limit)}
+	}
+	if err := k.takeMemory(n); err != nil {
+		return err
+	}
+	k.takeBuffers()
+	if k.frame = k.pooled.frame; cap(k.frame) < n {
+		k.frame = make([]byte, n)
+	}
+	k.frame = k.frame[:n]
+	if err := k.deadline(time.Now().Add(k.server.frameTimeout + time.Duration(n)*time.Second/minKafkaRate)); err != nil {
+		return err
+	}
+	_, err := io.ReadFull(k.in, k.frame)
+	return err
+}
+
+// takeMemory takes n bytes of the server's memory until the current request is answered, if they are many.
+func (k *kafkaSession) takeMemory(n int) error {
+	if n <= smallFrame {
+		return nil
+	}
+	err := k.acquire(int64(n))
+	if err == nil {
+		k.budget += int64(n)
+	}
+	return err
+}
+
+// deadline sets the read deadline, unless the server is stopping.
+func (k *kafkaSession) deadline(t time.Time) error {
+	if err := k.conn.SetReadDeadline(t); err != nil {
+		return err
+	}
+	if k.stopBy.Load() != 0 { // stop may have set its deadline before
+		return k.conn.SetReadDeadline(time.Now().Add(drainPause))
+	}
+	return nil
+}
+
+// handle answers the request in k.frame.
+func (k *kafkaSession) handle() error {
+	be := binary.BigEndian
+	key, version, correlation := int16(be.Uint16(k.frame)), int16(be.Uint16(k.frame[2:])), int32(be.Uint32(k.frame[4:]))
+	api, supported := kafkaAPIs[key]
+	if !supported {
+		return &kafkaFault{fmt.Errorf("%s: %w", kmsg.NameForKey(key), kerr.UnsupportedVersion)}
+	}
+	r := kmsg.RequestForKey(key)
+	if r.SetVersion(version); key == int16(kmsg.ApiVersions) && version > api.max {
+		r.SetVersion(0) // the client tries again with one of the versions in the answer
+		k.respond(correlation, k.unsupported(r))
+		return nil
+	}
+	if version < api.min || version > api.max {
+		return &kafkaFault{fmt.Errorf("%s, version %d: %w", kmsg.NameForKey(key), version, kerr.UnsupportedVersion)}
+	}
+	client, body, err := afterKafkaHeader(k.frame, r.IsFlexible())
+	if string(client) != k.client {
+		k.client = string(client)
+	}
+	if err == nil {
+		err = r.ReadFrom(body)
+	}
+	if err != nil {
+		return &kafkaFault{fmt.Errorf("%s, version %d: %w", kmsg.NameForKey(key), version, err)}
+	}
+	if key != int16(kmsg.Produce) {
+		k.awaitAnswers() // so that the answers are in order, and reads see earlier appends
+		if err := k.writeError(); err != nil {
+			return err
+		}
+	}
+	return api.answer(k, correlation, r)
+}
+
+// afterKafkaHeader returns the name of the client in the header of a request, and the request after the header.
+func afterKafkaHeader(b []byte, flexible bool) (client, body []byte, err error) {
+	name := int(int16(binary.BigEndian.Uint16(b[8:])))
+	b = b[10:]
+	if name > len(b) {
+		return nil, nil, io.ErrUnexpectedEOF
+	}
+	client, b = b[:max(name, 0)], b[max(name, 0):]
+	if !flexible {
+		return client, b, nil
+	}
+	tags, n := binary.Uvarint(b)
+	for b = b[max(n, 0):]; n > 0 && tags > 0; tags-- {
+		if _, n = binary.Uvarint(b); n <= 0 {
+			break
+		}
+		b = b[n:]
+		var size uint64
+		if size, n = binary.Uvarint(b); n <= 0 || size > uint64(len(b)-n) {
+			return nil, nil, io.ErrUnexpectedEOF
+		}
+		b = b[n+int(size):]
+	}
+	if n <= 0 {
+		return nil, nil, io.ErrUnexpectedEOF
+	}
+	return client, b, nil
+}
+
+// respond appends a response to the answers.
+func (k *kafkaSession) respond(correlation int32, a kmsg.Response) {
+	k.out = appendKafka(k.out, correlation, a)
+}
+
+// appendKafka appends a response with its header.
+func appendKafka(out []byte, correlation int32, a kmsg.Response) []byte {
+	at := len(out)
+	out = binary.BigEndian.AppendUint32(append(out, 0, 0, 0, 0), uint32(correlation))
+	if a.IsFlexible() && a.Key() != int16(kmsg.ApiVersions) {
+		out = append(out, 0)
+	}
+	out = a.AppendTo(out)
+	binary.BigEndian.PutUint32(out[at:], uint32(len(out)-at-4))
+	return out
+}
+
+// unsupported returns the answer to a request for versions whose own version is too new.
+func (k *kafkaSession) unsupported(r kmsg.Request) kmsg.Response {
+	a := r.ResponseKind().(*kmsg.ApiVersionsResponse)
+	k.versions(r.(*kmsg.ApiVersionsRequest), a)
+	a.ErrorCode = kerr.UnsupportedVersion.Code
+	return a
+}
+
+// versions lists the supported requests.
+func (k *kafkaSession) versions(_ *kmsg.ApiVersionsRequest, a *kmsg.ApiVersionsResponse) {
+	for key := range int16(len(kafkaAPIs) * 10) {
+		if api, supported := kafkaAPIs[key]; supported {
+			a.ApiKeys = append(a.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: key, MinVersion: api.min, MaxVersion: api.max})
+		}
+	}
+}
+
+// endKafka closes the connection after the last answer.
+func (c *session) endKafka(err error) {
+	switch {
+	case err == io.EOF:
+	case errors.Is(err, os.ErrDeadlineExceeded) && c.stopBy.Load() != 0:
+		if c.flush() == nil {
+			c.linger(lingerStopping)
+		}
+	case errors.As(err, new(*kafkaFault)):
+		c.server.logger.Warn("closed the connection of a Kafka client", "client", c.conn.RemoteAddr().String(), "err", err)
+	default:
+		c.server.logger.Debug("connection lost", "client", c.conn.RemoteAddr().String(), "err", err)
+	}
+}
+
+// kafkaFault is why a request cannot be answered. As with Kafka, the connection ends.
+type kafkaFault struct{ error }
+
+func (e *kafkaFault) Unwrap() error { return e.error }
+
+// kafkaErrors has Kafka's errors for the codes of refusals.
+var kafkaErrors = map[wire.Code]*kerr.Error{
+	wire.CodeInvalidOffset:      kerr.OffsetOutOfRange,
+	wire.CodeIOError:            kerr.KafkaStorageError,
+	wire.CodeSerialization:      kerr.MessageTooLarge,
+	wire.CodeInvalidMessage:     kerr.InvalidRecord,
+	wire.CodeLogFull:            kerr.KafkaStorageError,
+	wire.CodeOverloaded:         kerr.RequestTimedOut,
+	wire.CodeProducerFenced:     kerr.InvalidProducerEpoch,
+	wire.CodeSequenceGap:        kerr.OutOfOrderSequenceNumber,
+	wire.CodeDuplicateForgotten: kerr.DuplicateSequenceNumber,
+	wire.CodeNotLeader:          kerr.NotLeaderForPartition,
+	wire.CodeQuorumFailed:       kerr.NotLeaderForPartition,
+	wire.CodeReplicationTimeout: kerr.RequestTimedOut,
+	wire.CodeInsufficientISR:    kerr.NotEnoughReplicas,
+	wire.CodeUnknownTopic:       kerr.UnknownTopicOrPartition,
+	wire.CodeTopicExists:        kerr.TopicAlreadyExists,
+	wire.CodeInvalidTopic:       kerr.InvalidTopicException,
+}
+
+// kafkaError returns the code and the text for a failed request; 0 and nil if err is nil.
+func (s *service) kafkaError(err error) (code int16, message *string) {
+	if err == nil {
+		return 0, nil
+	}
+	if own := (*kerr.Error)(nil); errors.As(err, &own) {
+		text := err.Error()
+		return own.Code, &text
+	}
+	e := s.refusal(err, 0)
+	is, known := kafkaErrors[e.Code]
+	if !known || storage.DamageIn(err) != nil {
+		is = kerr.KafkaStorageError
+	}
+	return is.Code, &e.Message
+}

@@ -1,0 +1,269 @@
+package server
+
+import (
+	"bytes"
+	"encoding/binary"
+	"io"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+func kafkaClient(t testing.TB, addr string, opts ...kgo.Opt) *kgo.Client {
+	t.Helper()
+	c, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(addr), kgo.AllowAutoTopicCreation(), kgo.DefaultProduceTopic("orders")}, opts...)...)
+	require.NoError(t, err)
+	t.Cleanup(c.Close)
+	return c
+}
+
+// Kafka's clients and others share topics.
+func TestKafka(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{})
+	own := newPeer(t, addr)
+	for range 50 { // entries without tables
+		own.append("own")
+	}
+	at := time.Now().Truncate(time.Millisecond)
+	c := kafkaClient(t, addr)
+	var records []*kgo.Record
+	for _, topic := range []string{"orders", "default"} {
+		for range 10 {
+			records = append(records, &kgo.Record{Topic: topic, Key: []byte("k"), Value: []byte("v"), Timestamp: at, Headers: []kgo.RecordHeader{{Key: "h", Value: []byte("x")}}})
+		}
+	}
+	require.NoError(t, c.ProduceSync(t.Context(), records...).FirstErr())
+	require.EqualValues(t, 59, records[19].Offset)
+
+	r := kafkaClient(t, addr, kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{
+		"orders": {0: kgo.NewOffset().At(3)}, "default": {0: kgo.NewOffset().AtStart()},
+	}))
+	found := map[string][]*kgo.Record{}
+	for len(found["orders"])+len(found["default"]) < 67 {
+		f := r.PollFetches(t.Context())
+		require.NoError(t, f.Err())
+		f.EachRecord(func(r *kgo.Record) { found[r.Topic] = append(found[r.Topic], r) })
+	}
+	require.EqualValues(t, 3, found["orders"][0].Offset)
+	for i, r := range found["default"] {
+		require.EqualValues(t, i, r.Offset)
+	}
+	require.Equal(t, "own", string(found["default"][49].Value))
+	last := found["default"][59]
+	require.Equal(t, []string{"k", "v", "h", "x"}, []string{string(last.Key), string(last.Value), last.Headers[0].Key, string(last.Headers[0].Value)})
+	require.Equal(t, at, last.Timestamp)
+}
+
+// produceRequest returns a request with a batch for each partition of a topic.
+func produceRequest(topic string, batches ...[]byte) *kmsg.ProduceRequest {
+	r := kmsg.NewPtrProduceRequest()
+	r.Acks, r.TimeoutMillis = -1, 1000
+	in := kmsg.NewProduceRequestTopic()
+	in.Topic = topic
+	for i, body := range batches {
+		p := kmsg.NewProduceRequestTopicPartition()
+		p.Partition, p.Records = int32(i), append(batch.AppendFrame(nil, 0, batch.Checksum(body), len(body)), body...)
+		in.Partitions = append(in.Partitions, p)
+	}
+	r.Topics = append(r.Topics, in)
+	return r
+}
+
+func producedBy(t *testing.T, id int64, sequence int32) []byte {
+	body := batch.Append(nil, []storage.Record{{Value: []byte("v")}}, 1)
+	require.NoError(t, batch.SetProducer(body, id, 0, sequence))
+	return body
+}
+
+// answers returns the offsets and the errors in the answer to a produce request.
+func answers(t *testing.T, c *kgo.Client, r *kmsg.ProduceRequest) (offsets []int64, errs []error) {
+	a, err := r.RequestWith(t.Context(), c)
+	require.NoError(t, err)
+	for _, p := range a.Topics[0].Partitions {
+		offsets, errs = append(offsets, p.BaseOffset), append(errs, kerr.ErrorForCode(p.ErrorCode))
+	}
+	return offsets, errs
+}
+
+// A client may send a batch again together with a new one for another partition.
+func TestKafkaRetries(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{})
+	newPeer(t, addr).create("orders", 3)
+	c := kafkaClient(t, addr)
+	id, err := kmsg.NewPtrInitProducerIDRequest().RequestWith(t.Context(), c)
+	require.NoError(t, err)
+	require.NoError(t, kerr.ErrorForCode(id.ErrorCode))
+	first := producedBy(t, id.ProducerID, 0)
+	offsets, errs := answers(t, c, produceRequest("orders", first))
+	require.Equal(t, []int64{0}, offsets)
+	require.Equal(t, []error{nil}, errs)
+	// A repeated batch, a new one, one after a gap, and one for a partition that does not exist.
+	for range 2 {
+		offsets, errs = answers(t, c, produceRequest("orders", first, first, producedBy(t, id.ProducerID, 7), first))
+		require.Equal(t, []int64{0, 0}, offsets[:2])
+		require.Equal(t, []error{nil, nil, kerr.OutOfOrderSequenceNumber, kerr.UnknownTopicOrPartition}, errs)
+	}
+}
+
+func TestKafkaRefusals(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{})
+	newPeer(t, addr).create("orders", 1)
+	c := kafkaClient(t, addr)
+	body := batch.Append(nil, []storage.Record{{Value: []byte("v")}}, 1)
+	for _, refused := range []struct {
+		change func(*kmsg.ProduceRequest)
+		err    *kerr.Error
+	}{
+		{func(r *kmsg.ProduceRequest) { r.Topics[0].Partitions[0].Records[40] ^= 1 }, kerr.CorruptMessage},
+		{func(r *kmsg.ProduceRequest) { r.Topics[0].Partitions[0].Records = nil }, kerr.InvalidRecord},
+		{func(r *kmsg.ProduceRequest) { r.TransactionID = new("t") }, kerr.TransactionalIDAuthorizationFailed},
+		{func(r *kmsg.ProduceRequest) { r.Topics[0].Topic = "none" }, kerr.UnknownTopicOrPartition},
+		{func(r *kmsg.ProduceRequest) { r.Topics[0].Partitions[0].Partition = -1 }, kerr.UnknownTopicOrPartition},
+	} {
+		r := produceRequest("orders", body)
+		refused.change(r)
+		_, errs := answers(t, c, r)
+		require.Equal(t, []error{refused.err}, errs)
+	}
+	offsets, errs := answers(t, c, produceRequest("orders", body))
+	require.Equal(t, []error{nil}, errs)
+	require.Equal(t, []int64{0}, offsets)
+}
+
+// A client of a newer version learns which versions it can use.
+func TestKafkaVersions(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{})
+	c := dial(t, addr)
+	request := []byte{0, 0, 0, 10, 0, 18, 0, 99, 0, 0, 0, 7, 255, 255}
+	_, err := c.Write(request)
+	require.NoError(t, err)
+	size := make([]byte, 4)
+	_, err = io.ReadFull(c, size)
+	require.NoError(t, err)
+	answer := make([]byte, binary.BigEndian.Uint32(size))
+	_, err = io.ReadFull(c, answer)
+	require.NoError(t, err)
+	require.True(t, bytes.HasPrefix(answer, []byte{0, 0, 0, 7}))
+	a := kmsg.NewPtrApiVersionsResponse()
+	require.NoError(t, a.ReadFrom(answer[4:]))
+	require.Equal(t, kerr.UnsupportedVersion.Code, a.ErrorCode)
+	require.Len(t, a.ApiKeys, len(kafkaAPIs))
+}
+
+// FuzzKafka sends bytes after the header of each type of request. The server must survive.
+func FuzzKafka(f *testing.F) {
+	addr, _, _ := start(f, storage.Options{Sync: storage.SyncNever()})
+	for key, api := range kafkaAPIs {
+		r := kmsg.RequestForKey(key)
+		r.SetVersion(api.max)
+		f.Add(uint8(key), uint8(api.max), r.AppendTo(nil))
+	}
+	f.Fuzz(func(t *testing.T, key, version uint8, body []byte) {
+		c := dial(t, addr)
+		request := binary.BigEndian.AppendUint32(nil, uint32(10+len(body)))
+		request = append(request, 0, key, 0, version, 0, 0, 0, 7, 255, 255)
+		_, err := c.Write(append(request, body...))
+		require.NoError(t, err)
+		require.NoError(t, c.CloseWrite())
+		_, err = io.Copy(io.Discard, c)
+		require.NoError(t, err)
+	})
+}
+
+// Clients combine batches of up to 100 MiB.
+func TestKafkaLargeRequest(t *testing.T) {
+	addr, _, log := start(t, storage.Options{Sync: storage.SyncNever()})
+	newPeer(t, addr).create("orders", 40)
+	c := kafkaClient(t, addr, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchMaxBytes(1_000_000), kgo.ProducerBatchCompression(kgo.NoCompression()))
+	var records []*kgo.Record
+	for i := range 40 {
+		records = append(records, &kgo.Record{Partition: int32(i), Value: make([]byte, 900_000)})
+	}
+	require.NoError(t, c.ProduceSync(t.Context(), records...).FirstErr())
+	require.Less(t, log.Metrics().LastIndex, uint64(30), "several batches share an entry")
+
+	tooLarge := batch.Append(nil, []storage.Record{{Value: make([]byte, 11<<20)}}, 1)
+	_, errs := answers(t, c, produceRequest("orders", tooLarge))
+	require.Equal(t, []error{kerr.MessageTooLarge}, errs)
+}
+
+// sendKafka writes a request to a connection.
+func sendKafka(t *testing.T, c io.Writer, r kmsg.Request) {
+	t.Helper()
+	body := binary.BigEndian.AppendUint16(nil, uint16(r.Key()))
+	body = append(binary.BigEndian.AppendUint16(body, uint16(r.GetVersion())), 0, 0, 0, 1, 255, 255)
+	if r.IsFlexible() {
+		body = append(body, 0)
+	}
+	body = r.AppendTo(body)
+	_, err := c.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(body))), body...))
+	require.NoError(t, err)
+}
+
+// A client that wants no answers learns from the end of the connection that its records were refused.
+func TestKafkaRefusalWithoutAnswer(t *testing.T) {
+	k := startCluster(t, 3)
+	led := k.leader()
+	led.dial().create("orders", 1)
+	follower := k.followers(led)[0]
+	k.eventually("the follower has the topic", func() error {
+		_, err := follower.current.server.partition("orders", 0)
+		return err
+	})
+	body := batch.Append(nil, []storage.Record{{Value: []byte("v")}}, 1)
+	for _, topic := range []string{"orders", "none"} {
+		c := dial(t, follower.addr)
+		r := produceRequest(topic, body)
+		r.SetVersion(7)
+		r.Acks = 0
+		sendKafka(t, c, r)
+		_, err := c.Read(make([]byte, 1))
+		require.ErrorIs(t, err, io.EOF)
+	}
+}
+
+// A batch that is longer than the client's limit comes alone, also after partitions without records.
+func TestKafkaSmallLimit(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{})
+	newPeer(t, addr).create("orders", 2)
+	c := kafkaClient(t, addr, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
+	require.NoError(t, c.ProduceSync(t.Context(), &kgo.Record{Partition: 1, Value: make([]byte, 5000)}).FirstErr())
+	r := kafkaClient(t, addr, kgo.FetchMaxBytes(1000), kgo.FetchMaxPartitionBytes(1000),
+		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{"orders": {0: kgo.NewOffset(), 1: kgo.NewOffset().AtStart()}}))
+	require.Len(t, r.PollFetches(t.Context()).Records(), 1)
+}
+
+// The topic with the offsets of consumer groups belongs to the server. Clients neither create nor change it.
+func TestKafkaInternalTopic(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{})
+	c := kafkaClient(t, addr)
+	m := kmsg.NewPtrMetadataRequest()
+	m.AllowAutoTopicCreation = true
+	for range 3 { // repeated names are answered once
+		topic := kmsg.NewMetadataRequestTopic()
+		topic.Topic = new(offsetsTopic)
+		m.Topics = append(m.Topics, topic)
+	}
+	a, err := m.RequestWith(t.Context(), c)
+	require.NoError(t, err)
+	require.Len(t, a.Topics, 1)
+	require.Equal(t, kerr.UnknownTopicOrPartition.Code, a.Topics[0].ErrorCode)
+	_, errs := answers(t, c, produceRequest(offsetsTopic, batch.Append(nil, []storage.Record{{Value: []byte("v")}}, 1)))
+	require.Equal(t, []error{kerr.InvalidTopicException}, errs)
+
+	r := kmsg.NewPtrOffsetCommitRequest()
+	r.Group, r.Generation = "\xff", -1
+	topic, p := kmsg.NewOffsetCommitRequestTopic(), kmsg.NewOffsetCommitRequestTopicPartition()
+	topic.Topic, topic.Partitions = "default", append(topic.Partitions, p)
+	r.Topics = append(r.Topics, topic)
+	committed, err := r.RequestWith(t.Context(), c)
+	require.NoError(t, err)
+	require.Equal(t, kerr.InvalidGroupID.Code, committed.Topics[0].Partitions[0].ErrorCode, "metrics could not show the name")
+}

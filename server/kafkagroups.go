@@ -1,0 +1,302 @@
+package server
+
+import (
+	"cmp"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/server/groups"
+)
+
+// groupError returns the code for an error of a request that concerns a group.
+func (k *kafkaSession) groupError(err error) int16 {
+	code, _ := k.server.kafkaError(err)
+	switch code {
+	case kerr.NotLeaderForPartition.Code, kerr.KafkaStorageError.Code:
+		return kerr.NotCoordinator.Code // clients look for the coordinator, and try again
+	case kerr.RequestTimedOut.Code, kerr.NotEnoughReplicas.Code:
+		return kerr.CoordinatorNotAvailable.Code
+	}
+	return code
+}
+
+func text(s *string) string {
+	if s == nil {
+		return ""
+	}
+	return *s
+}
+
+// findCoordinator names the leader, which coordinates all groups.
+func (k *kafkaSession) findCoordinator(r *kmsg.FindCoordinatorRequest, a *kmsg.FindCoordinatorResponse) {
+	const group = 0
+	b := k.brokers()
+	a.NodeID, a.Port = -1, -1
+	if r.CoordinatorType != group {
+		a.ErrorCode, a.ErrorMessage = k.server.kafkaError(errTransactions)
+		return
+	}
+	i := slices.IndexFunc(b.nodes, func(n broker) bool { return n.id == b.leader })
+	if i < 0 {
+		a.ErrorCode = kerr.CoordinatorNotAvailable.Code
+		return
+	}
+	a.NodeID, a.Host, a.Port = b.nodes[i].id, b.nodes[i].host, b.nodes[i].port
+}
+
+func (k *kafkaSession) joinGroup(r *kmsg.JoinGroupRequest, a *kmsg.JoinGroupResponse) {
+	host, _, _ := net.SplitHostPort(k.conn.RemoteAddr().String())
+	in := groups.JoinRequest{
+		Group: r.Group, Member: r.MemberID, Instance: text(r.InstanceID), ClientID: k.client, ClientHost: "/" + host, Type: r.ProtocolType,
+		Session: time.Duration(r.SessionTimeoutMillis) * time.Millisecond, Confirm: r.Version >= 4,
+	}
+	in.Rebalance = in.Session
+	if r.Version >= 1 {
+		in.Rebalance = time.Duration(r.RebalanceTimeoutMillis) * time.Millisecond
+	}
+	for i := range r.Protocols {
+		in.Protocols = append(in.Protocols, groups.Protocol{Name: r.Protocols[i].Name, Metadata: slices.Clone(r.Protocols[i].Metadata)})
+	}
+	l, err := k.server.leading()
+	out := groups.JoinResponse{Generation: -1, Member: r.MemberID}
+	if err == nil {
+		in.Patience = l.patience(r.Group)
+		out, err = l.Join(k.server.waits, &in)
+	}
+	a.ErrorCode, a.Generation, a.MemberID, a.LeaderID = k.groupError(err), out.Generation, out.Member, out.Leader
+	if err == nil || r.Version < 7 {
+		a.ProtocolType, a.Protocol = &out.Type, &out.Protocol
+	}
+	for i := range out.Members {
+		m := kmsg.NewJoinGroupResponseMember()
+		m.MemberID, m.ProtocolMetadata = out.Members[i].ID, out.Members[i].Metadata
+		if out.Members[i].Instance != "" {
+			m.InstanceID = &out.Members[i].Instance
+		}
+		a.Members = append(a.Members, m)
+	}
+}
+
+func (k *kafkaSession) syncGroup(r *kmsg.SyncGroupRequest, a *kmsg.SyncGroupResponse) {
+	assignments := map[string][]byte{}
+	for i := range r.GroupAssignment {
+		assignments[r.GroupAssignment[i].MemberID] = slices.Clone(r.GroupAssignment[i].MemberAssignment)
+	}
+	l, err := k.server.leading()
+	if err == nil {
+		var protocolType, protocol string
+		protocolType, protocol, a.MemberAssignment, err = l.Sync(k.server.waits, r.Group, r.MemberID, text(r.InstanceID), r.Generation, assignments)
+		a.ProtocolType, a.Protocol = &protocolType, &protocol
+	}
+	if a.MemberAssignment == nil {
+		a.MemberAssignment = []byte{}
+	}
+	a.ErrorCode = k.groupError(err)
+}
+
+func (k *kafkaSession) heartbeat(r *kmsg.HeartbeatRequest, a *kmsg.HeartbeatResponse) {
+	l, err := k.server.leading()
+	if err == nil {
+		err = l.Heartbeat(r.Group, r.MemberID, text(r.InstanceID), r.Generation)
+	}
+	a.ErrorCode = k.groupError(err)
+}
+
+func (k *kafkaSession) leaveGroup(r *kmsg.LeaveGroupRequest, a *kmsg.LeaveGroupResponse) {
+	l, err := k.server.leading()
+	if err == nil && r.Version < 3 {
+		err = l.Leave(r.Group, r.MemberID, "")
+	}
+	a.ErrorCode = k.groupError(err)
+	for i := range r.Members {
+		m := kmsg.NewLeaveGroupResponseMember()
+		m.MemberID, m.InstanceID = r.Members[i].MemberID, r.Members[i].InstanceID
+		if err == nil {
+			m.ErrorCode = k.groupError(l.Leave(r.Group, m.MemberID, text(m.InstanceID)))
+		}
+		a.Members = append(a.Members, m)
+	}
+}
+
+// commitOffsets stores the offsets of a group. All of them are in one entry.
+func (k *kafkaSession) commitOffsets(r *kmsg.OffsetCommitRequest, a *kmsg.OffsetCommitResponse) {
+	l, err := k.server.leading()
+	if err == nil {
+		l.changing.RLock()
+		defer l.changing.RUnlock()
+		err = l.MayCommit(r.Group, r.MemberID, text(r.InstanceID), r.Generation)
+	}
+	offsets, now := map[uint32]*offset{}, time.Now().UnixMilli()
+	for i := range r.Topics {
+		t := kmsg.NewOffsetCommitResponseTopic()
+		t.Topic = r.Topics[i].Topic
+		for _, p := range r.Topics[i].Partitions {
+			out := kmsg.NewOffsetCommitResponseTopicPartition()
+			out.Partition = p.Partition
+			number, unknown := k.server.partition(t.Topic, p.Partition)
+			if unknown == nil && (p.Offset < 0 || len(text(p.Metadata)) > maxOffsetMetadata) {
+				unknown = kerr.OffsetMetadataTooLarge
+			}
+			if out.ErrorCode = k.groupError(unknown); unknown == nil {
+				offsets[number] = &offset{next: uint64(p.Offset), epoch: p.LeaderEpoch, metadata: text(p.Metadata), at: now}
+			}
+			t.Partitions = append(t.Partitions, out)
+		}
+		a.Topics = append(a.Topics, t)
+	}
+	if err == nil {
+		err = l.commit(r.Group, offsets)
+	}
+	for i := range a.Topics {
+		for j := range a.Topics[i].Partitions {
+			p := &a.Topics[i].Partitions[j]
+			p.ErrorCode = cmp.Or(p.ErrorCode, k.groupError(err))
+		}
+	}
+}
+
+// maxOffsetMetadata is the maximum length of the text that a client commits with an offset.
+const maxOffsetMetadata = 4096
+
+// fetchOffsets returns the offsets of a group. It waits for a barrier, so that a leader that was deposed without noticing it
+// cannot send a group back.
+func (k *kafkaSession) fetchOffsets(r *kmsg.OffsetFetchRequest, a *kmsg.OffsetFetchResponse) {
+	_, err := k.server.node.Barrier(k.server.waits)
+	var l *leading
+	if err == nil {
+		l, err = k.server.leading() // after the barrier: otherwise the node might have been deposed in the meantime
+	}
+	if err != nil {
+		err = kerr.NotCoordinator // clients do not expect other errors
+	}
+	if a.ErrorCode = k.groupError(err); err != nil && r.Version >= 2 {
+		return
+	}
+	var committed map[uint32]offset
+	if err == nil {
+		committed = l.committed(r.Group)
+	}
+	topics := r.Topics
+	if topics == nil {
+		topics = k.committedTopics(committed)
+	}
+	for i := range topics {
+		t := kmsg.NewOffsetFetchResponseTopic()
+		t.Topic = topics[i].Topic
+		for _, partition := range topics[i].Partitions {
+			p := kmsg.NewOffsetFetchResponseTopicPartition()
+			p.Partition, p.Offset, p.LeaderEpoch, p.Metadata, p.ErrorCode = partition, -1, -1, new(""), a.ErrorCode
+			if number, unknown := k.server.partition(t.Topic, partition); unknown == nil {
+				if o, ok := committed[number]; ok {
+					p.Offset, p.LeaderEpoch, p.Metadata = int64(o.next), o.epoch, &o.metadata
+				}
+			}
+			t.Partitions = append(t.Partitions, p)
+		}
+		a.Topics = append(a.Topics, t)
+	}
+}
+
+// committedTopics returns all partitions with these offsets, by their topics.
+func (k *kafkaSession) committedTopics(offsets map[uint32]offset) (topics []kmsg.OffsetFetchRequestTopic) {
+	if len(offsets) == 0 {
+		return nil
+	}
+	for _, t := range k.server.node.Catalog().List("", k.server.opts.MaxPartitions) {
+		in := kmsg.OffsetFetchRequestTopic{Topic: t.Name}
+		for i, number := range t.Partitions {
+			if _, ok := offsets[number]; ok {
+				in.Partitions = append(in.Partitions, int32(i))
+			}
+		}
+		if len(in.Partitions) > 0 {
+			topics = append(topics, in)
+		}
+	}
+	return topics
+}
+
+func (k *kafkaSession) listGroups(r *kmsg.ListGroupsRequest, a *kmsg.ListGroupsResponse) {
+	l, err := k.server.leading()
+	if a.ErrorCode = k.groupError(err); err != nil {
+		return
+	}
+	active := l.List() // sorted by name
+	all := slices.Clone(active)
+	for _, name := range l.known() {
+		if _, found := slices.BinarySearchFunc(active, name, func(d groups.Description, name string) int { return strings.Compare(d.Name, name) }); !found {
+			all = append(all, groups.Description{Name: name, State: groups.Empty, Type: "consumer"})
+		}
+	}
+	for _, d := range all {
+		if len(r.StatesFilter) == 0 || slices.Contains(r.StatesFilter, string(d.State)) {
+			a.Groups = append(a.Groups, kmsg.ListGroupsResponseGroup{Group: d.Name, ProtocolType: d.Type, GroupState: string(d.State)})
+		}
+	}
+}
+
+func (k *kafkaSession) describeGroups(r *kmsg.DescribeGroupsRequest, a *kmsg.DescribeGroupsResponse) {
+	l, err := k.server.leading()
+	slices.Sort(r.Groups)
+	for _, name := range slices.Compact(r.Groups) {
+		out := kmsg.NewDescribeGroupsResponseGroup()
+		out.Group = name
+		var d groups.Description
+		if err == nil {
+			d, err = l.Describe(name)
+		}
+		if out.ErrorCode = k.groupError(err); err == nil {
+			if d.State == groups.Dead && len(l.committed(name)) > 0 {
+				d.State, d.Type = groups.Empty, "consumer"
+			}
+			out.State, out.ProtocolType, out.Protocol = string(d.State), d.Type, d.Protocol
+		}
+		for i := range d.Members {
+			in, m := &d.Members[i], kmsg.NewDescribeGroupsResponseGroupMember()
+			m.MemberID, m.ClientID, m.ClientHost, m.ProtocolMetadata, m.MemberAssignment = in.ID, in.ClientID, in.ClientHost, in.Metadata, in.Assignment
+			if in.Instance != "" {
+				m.InstanceID = &in.Instance
+			}
+			out.Members = append(out.Members, m)
+		}
+		a.Groups = append(a.Groups, out)
+	}
+}
+
+// deleteGroups deletes the offsets of groups without members.
+func (k *kafkaSession) deleteGroups(r *kmsg.DeleteGroupsRequest, a *kmsg.DeleteGroupsResponse) {
+	for _, name := range r.Groups {
+		out := kmsg.NewDeleteGroupsResponseGroup()
+		out.Group, out.ErrorCode = name, k.groupError(k.deleteOffsets(name))
+		a.Groups = append(a.Groups, out)
+	}
+}
+
+func (k *kafkaSession) deleteOffsets(group string) error {
+	l, err := k.server.leading()
+	if err != nil {
+		return err
+	}
+	l.changing.Lock()
+	defer l.changing.Unlock()
+	d, err := l.Describe(group)
+	if err != nil {
+		return err
+	}
+	if len(d.Members) > 0 {
+		return kerr.NonEmptyGroup
+	}
+	gone := map[uint32]*offset{}
+	for partition := range l.committed(group) {
+		gone[partition] = nil
+	}
+	if len(gone) == 0 {
+		return kerr.GroupIDNotFound
+	}
+	return l.commit(group, gone)
+}

@@ -1,0 +1,397 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/groups"
+	"github.com/zue-log/zue/server/web"
+	"github.com/zue-log/zue/storage"
+)
+
+// The offsets that consumer groups have committed are records of a compacted topic. So committing is an append like others,
+// and backups, new nodes and a new leader have the offsets. The leader also keeps them in memory.
+//
+//	key    1 byte: 1 (version) | 4 bytes, big-endian: number of the partition in the log | name of the group
+//	value  1 byte: 1 (version) | uvarint: offset | varint: leader epoch of the client | varint: time in ms | metadata of the client
+//
+// A topic that is created again has other partition numbers, so its groups start afresh.
+
+const (
+	offsetsTopic   = "__consumer_offsets"
+	offsetsVersion = 1
+	// expiryInterval is the time between two searches for offsets that have expired.
+	expiryInterval = 10 * time.Minute
+	// loadRecords is how many records are read at a time when a node becomes the leader.
+	loadRecords = 1000
+)
+
+// offset is an offset that a group has committed.
+type offset struct {
+	next     uint64 // the group continues there
+	epoch    int32
+	metadata string
+	at       int64  // time of the commit in ms
+	position uint64 // of its record, which decides which of two commits counts
+}
+
+// leading is what a node knows about consumer groups while it leads.
+type leading struct {
+	*groups.Coordinator
+	service *service
+	term    uint64
+	began   time.Time
+	loaded  chan struct{} // closed when all committed offsets are known, or err is set
+	err     error
+	expired time.Time // when the expiry ran last; groupLeader.mu guards it
+
+	// changing is held while offsets are committed, and exclusively while the offsets of a group are deleted.
+	changing sync.RWMutex
+	seen     map[string]time.Time // when the expiry last found members in a group; guarded by changing
+
+	mu        sync.Mutex
+	partition uint32                       // number of the partition with the offsets
+	offsets   map[string]map[uint32]offset // by group and number of the partition
+}
+
+// groupLeader holds the current leading; nil while the node does not lead, or no client has asked for groups.
+type groupLeader struct {
+	mu  sync.Mutex
+	now *leading
+}
+
+// leading returns the groups if this node leads. Otherwise, the error is kerr.NotCoordinator.
+func (s *service) leading() (*leading, error) {
+	ctx, cancel := context.WithTimeout(s.waits, manageTimeout)
+	defer cancel()
+	st, err := s.node.Status(ctx)
+	if err != nil || st.Role != core.RoleLeader {
+		return nil, kerr.NotCoordinator
+	}
+	l, created := s.groups.at(s, st.Term)
+	if l == nil {
+		return nil, kerr.NotCoordinator // the node has been elected again since
+	}
+	if created {
+		if l.err = l.load(); l.err != nil {
+			s.logger.Warn("cannot load the offsets of consumer groups", "err", l.err)
+			s.groups.drop(l)
+		}
+		close(l.loaded)
+	}
+	select {
+	case <-l.loaded:
+	case <-ctx.Done():
+		return nil, kerr.NotCoordinator
+	}
+	if l.err != nil {
+		return nil, kerr.NotCoordinator
+	}
+	return l, nil
+}
+
+// at returns the groups of a term, and whether the caller must load them. It returns nil if there is a newer term.
+func (g *groupLeader) at(s *service, term uint64) (l *leading, created bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	switch {
+	case g.now != nil && g.now.term > term:
+		return nil, false
+	case g.now != nil && g.now.term == term:
+		return g.now, false
+	}
+	g.end()
+	g.now = &leading{
+		Coordinator: groups.New(), service: s, term: term, began: time.Now(), expired: time.Now(), loaded: make(chan struct{}),
+		offsets: map[string]map[uint32]offset{}, seen: map[string]time.Time{},
+	}
+	return g.now, true
+}
+
+// drop ends l if it is the current one.
+func (g *groupLeader) drop(l *leading) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.now == l {
+		g.end()
+	}
+}
+
+// end ends all groups. Their members find the new coordinator. The caller holds g.mu.
+func (g *groupLeader) end() {
+	if g.now != nil {
+		g.now.Close()
+		g.now = nil
+	}
+}
+
+// observe is called with the node's status several times per election timeout.
+func (g *groupLeader) observe(st *core.Status) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.now != nil && (st.Role != core.RoleLeader || st.Term != g.now.term) {
+		g.end()
+	}
+	if l := g.now; l != nil && time.Since(l.expired) > expiryInterval {
+		l.expired = time.Now()
+		l.service.running.Go(func() {
+			if <-l.loaded; l.err == nil {
+				l.expire()
+			}
+		})
+	}
+}
+
+// load reads all committed offsets.
+func (l *leading) load() error {
+	s := l.service
+	if _, err := s.node.Barrier(s.waits); err != nil { // the node has seen all commits of earlier leaders
+		return err
+	}
+	number, err := s.partition(offsetsTopic, 0)
+	if errors.Is(err, catalog.ErrUnknown) {
+		return nil
+	}
+	e, failed := s.extent(number)
+	if err = errors.Join(err, failed); err != nil {
+		return err
+	}
+	l.partition = number
+	for next := e.Start; next < e.End; {
+		var records []storage.Record
+		if records, next, err = s.records(s.waits, number, next, loadRecords); err != nil {
+			return fmt.Errorf("read offset %d of %s: %w", next, offsetsTopic, err)
+		}
+		for i := range records {
+			l.apply(&records[i])
+		}
+	}
+	return nil
+}
+
+// apply applies a committed record. Older records than the last one of the same key have no effect.
+func (l *leading) apply(r *storage.Record) {
+	if len(r.Key) < 5 || r.Key[0] != offsetsVersion {
+		return
+	}
+	partition, group := binary.BigEndian.Uint32(r.Key[1:]), string(r.Key[5:])
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	all := l.offsets[group]
+	if old, ok := all[partition]; ok && old.position > r.Offset {
+		return
+	}
+	o, ok := parseOffset(r.Value)
+	if !ok {
+		if delete(all, partition); len(all) == 0 {
+			delete(l.offsets, group)
+		}
+		return
+	}
+	if all == nil {
+		all = map[uint32]offset{}
+		l.offsets[group] = all
+	}
+	o.position = r.Offset
+	all[partition] = o
+}
+
+func offsetKey(group string, partition uint32) []byte {
+	return append(binary.BigEndian.AppendUint32([]byte{offsetsVersion}, partition), group...)
+}
+
+func (o *offset) value() []byte {
+	b := binary.AppendUvarint([]byte{offsetsVersion}, o.next)
+	b = binary.AppendVarint(binary.AppendVarint(b, int64(o.epoch)), o.at)
+	return append(b, o.metadata...)
+}
+
+// parseOffset parses the value of a record. It returns false for a tombstone.
+func parseOffset(b []byte) (o offset, ok bool) {
+	if len(b) < 4 || b[0] != offsetsVersion {
+		return o, false
+	}
+	next, n := binary.Uvarint(b[1:])
+	b = b[1+max(n, 0):]
+	epoch, m := binary.Varint(b)
+	b = b[max(m, 0):]
+	at, k := binary.Varint(b)
+	return offset{next: next, epoch: int32(epoch), at: at, metadata: string(b[max(k, 0):])}, n > 0 && m > 0 && k > 0
+}
+
+// commit stores offsets of a group; nil deletes one. It returns when they are durable on a quorum.
+func (l *leading) commit(group string, offsets map[uint32]*offset) error {
+	s := l.service
+	number, err := s.partition(offsetsTopic, 0)
+	if errors.Is(err, catalog.ErrUnknown) {
+		number, err = s.createOffsetsTopic()
+	}
+	if err != nil || len(offsets) == 0 {
+		return err
+	}
+	l.mu.Lock()
+	if l.partition != number { // the topic was deleted, and with it all offsets
+		l.partition = number
+		clear(l.offsets)
+	}
+	l.mu.Unlock()
+	var records []storage.Record
+	for _, partition := range slices.Sorted(maps.Keys(offsets)) {
+		r := storage.Record{Key: offsetKey(group, partition)}
+		if o := offsets[partition]; o != nil {
+			r.Value = o.value()
+		}
+		records = append(records, r)
+	}
+	type outcome struct {
+		first uint64
+		err   error
+	}
+	done := make(chan outcome, 1)
+	s.node.AppendRecords(number, records, replication.NextWhenDone, func(first uint64, _ core.NodeID, err error) { done <- outcome{first, err} })
+	o := <-done
+	for i := range records {
+		if records[i].Offset = o.first + uint64(i); o.err == nil {
+			l.apply(&records[i])
+		}
+	}
+	return o.err
+}
+
+func (s *service) createOffsetsTopic() (uint32, error) {
+	create := wire.TopicChange{Op: wire.TopicOp(catalog.Create), Name: offsetsTopic, Partitions: 1, Settings: []wire.SettingChange{{Name: "cleanup.policy", Value: "compact"}}}
+	refused, err := s.changeTopics(wire.TopicChangeRequest{Changes: []wire.TopicChange{create}})
+	if err == nil && refused[0] != nil && refused[0].Code != wire.CodeTopicExists {
+		err = refused[0]
+	}
+	if err != nil {
+		return 0, err
+	}
+	return s.partition(offsetsTopic, 0)
+}
+
+// patience returns how long an empty group waits for further members. After a change of leader, the members notice it at
+// their next heartbeats, which most clients send every 3 s.
+func (l *leading) patience(group string) time.Duration {
+	if time.Since(l.began) < 10*time.Second && len(l.committed(group)) > 0 {
+		return 3 * time.Second
+	}
+	return 0
+}
+
+// committed returns the offsets of a group.
+func (l *leading) committed(group string) map[uint32]offset {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return maps.Clone(l.offsets[group])
+}
+
+// known returns the names of all groups with offsets.
+func (l *leading) known() []string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.Sorted(maps.Keys(l.offsets))
+}
+
+// maxGroupLags is the number of groups and topics in the metrics and on the page: those with the largest lag.
+const maxGroupLags = 200
+
+// groupLags implements web.Options.Groups.
+func (s *service) groupLags() (lags []web.Group) {
+	s.groups.mu.Lock()
+	l := s.groups.now
+	s.groups.mu.Unlock()
+	if l == nil {
+		return nil
+	}
+	select {
+	case <-l.loaded:
+	default:
+		return nil
+	}
+	names := l.known()
+	if len(names) == 0 {
+		return nil
+	}
+	topics := map[uint32]string{}
+	for _, t := range s.node.Catalog().List("", s.opts.MaxPartitions) {
+		for _, number := range t.Partitions {
+			topics[number] = t.Name
+		}
+	}
+	for _, name := range names {
+		d, err := l.Describe(name)
+		if err != nil {
+			return nil // the node does not lead any more
+		}
+		byTopic := map[string]uint64{}
+		for partition, o := range l.committed(name) {
+			if u, err := s.node.Catalog().Usage(partition); err == nil {
+				byTopic[topics[partition]] += u.End - min(max(o.next, u.Start), u.End)
+			}
+		}
+		for topic, lag := range byTopic {
+			lags = append(lags, web.Group{Group: name, Topic: topic, Members: len(d.Members), Lag: lag})
+		}
+	}
+	slices.SortFunc(lags, func(a, b web.Group) int {
+		return cmp.Or(cmp.Compare(b.Lag, a.Lag), cmp.Compare(a.Group, b.Group), cmp.Compare(a.Topic, b.Topic))
+	})
+	return lags[:min(len(lags), maxGroupLags)]
+}
+
+// expire deletes the offsets of groups that had no members for the retention time, and the offsets in deleted topics.
+func (l *leading) expire() {
+	for _, group := range l.known() {
+		if err := l.expireGroup(group); err != nil {
+			l.service.logger.Warn("cannot delete the expired offsets of a consumer group", "group", group, "err", err)
+			return
+		}
+	}
+}
+
+func (l *leading) expireGroup(group string) error {
+	l.changing.Lock()
+	defer l.changing.Unlock()
+	d, err := l.Describe(group)
+	if err != nil {
+		return err
+	}
+	now, s := time.Now(), l.service
+	if len(d.Members) > 0 {
+		l.seen[group] = now
+	}
+	last := l.began
+	if l.seen[group].After(last) {
+		last = l.seen[group]
+	}
+	all := l.committed(group)
+	for _, o := range all {
+		if at := time.UnixMilli(o.at); at.After(last) {
+			last = at
+		}
+	}
+	gone := map[uint32]*offset{}
+	for partition := range all {
+		if _, err := s.extent(partition); now.Sub(last) > s.opts.OffsetsRetention || errors.Is(err, catalog.ErrUnknown) {
+			gone[partition] = nil
+		}
+	}
+	if len(gone) == 0 {
+		return nil
+	}
+	return l.commit(group, gone)
+}

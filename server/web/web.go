@@ -1,0 +1,264 @@
+// Package web shows a Zue server over HTTP: a page for people, the same data as JSON, health checks, and metrics for
+// Prometheus. It only reads.
+//
+// A web page that a visitor has open elsewhere must not read records through the visitor's browser. So records, topics
+// and the status are answered only to requests whose Host is an IP address, localhost, or a name in [Options.Hosts]: an
+// attacker's page can make its own name point to this server, but not these. Requests with the Origin of another page
+// are refused, too.
+package web
+
+import (
+	"cmp"
+	"context"
+	"embed"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/http/pprof"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/storage"
+)
+
+const (
+	// Timeouts and limits of a connection.
+	headerTimeout  = 5 * time.Second
+	idleTimeout    = time.Minute
+	answerTimeout  = 30 * time.Second
+	maxHeaderBytes = 16 << 10
+	maxConnections = 256
+)
+
+//go:embed page
+var page embed.FS
+
+// Options configure a [Server]. All fields without a default are required.
+type Options struct {
+	// Status returns the state of this server. Catalog has its topics.
+	Status  func() wire.Status
+	Catalog *catalog.Catalog
+	// Log returns the metrics of the log, and Usage what the clients use.
+	Log   func() storage.Metrics
+	Usage func() Usage
+	// Groups returns how far consumer groups have come, if this server leads.
+	Groups func() []Group
+	// Records returns up to limit records of a partition, which is given by its number in the log, from an offset on. The
+	// caller owns them. next is the offset after them.
+	Records func(ctx context.Context, partition uint32, offset uint64, limit int) (found []storage.Record, next uint64, err error)
+	// OffsetForTime returns the offset of a partition's first record with a timestamp of at least ms, or the end offset.
+	OffsetForTime func(partition uint32, ms int64) (uint64, error)
+	// Health returns why the server is not alive, or not ready; nil if it is.
+	Health func() Health
+	// Hosts returns names under which browsers reach this server, in addition to IP addresses and localhost.
+	Hosts func() []string
+	// Metrics are the server's metrics. The history of the page comes from them. Until Close, they include the state of the
+	// server.
+	Metrics *Metrics
+	// Pprof adds Go's profiles at /debug/pprof/.
+	Pprof bool
+	// Logger gets errors of connections. Default: no log.
+	Logger *slog.Logger
+}
+
+// Group says how far a consumer group has come with a topic.
+type Group struct {
+	Group   string `json:"group"`
+	Topic   string `json:"topic"`
+	Members int    `json:"members"` // of the group
+	Lag     uint64 `json:"lag"`     // number of records that the group has not committed, in partitions with commits
+}
+
+// Usage is what the clients of a server use. A limit of 0 means unlimited.
+type Usage struct {
+	// SentBytes and SentRecords were sent to clients since the server was started.
+	SentBytes, SentRecords uint64
+	// RequestBytes is the memory for large requests and answers, and AppendBytes that for appends in flight.
+	RequestBytes, RequestLimit int64
+	AppendBytes, AppendLimit   int64
+	// Backups is the number of backups in progress.
+	Backups, BackupLimit int64
+}
+
+// Server answers HTTP requests. Its methods may be called concurrently.
+type Server struct {
+	o       Options
+	http    http.Server
+	conns   chan net.Conn
+	slots   chan struct{} // has a token for each open connection
+	ended   chan struct{}
+	history history
+	end     context.CancelFunc
+	done    chan struct{} // closed when the history has ended
+}
+
+// New returns a server that waits for connections: see [Server.Handle]. The caller must close it.
+func New(o Options) *Server {
+	if o.Logger == nil {
+		o.Logger = slog.New(slog.DiscardHandler)
+	}
+	ctx, end := context.WithCancel(context.Background())
+	s := &Server{o: o, conns: make(chan net.Conn), slots: make(chan struct{}, maxConnections), ended: make(chan struct{}), end: end, done: make(chan struct{})}
+	s.http = http.Server{
+		Handler: s.handler(), ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout, WriteTimeout: answerTimeout, MaxHeaderBytes: maxHeaderBytes,
+		ErrorLog: slog.NewLogLogger(o.Logger.Handler(), slog.LevelDebug),
+		ConnState: func(_ net.Conn, state http.ConnState) {
+			if state == http.StateClosed {
+				<-s.slots
+			}
+		},
+	}
+	o.Metrics.registry.MustRegister(&stateCollector{&s.o})
+	go func() {
+		_ = s.http.Serve(listener{s}) // always http.ErrServerClosed
+	}()
+	go func() {
+		defer close(s.done)
+		s.history.run(ctx, o.Metrics)
+	}()
+	return s
+}
+
+// Handle takes over a connection on which a client sends HTTP requests. It closes the connection if there are
+// too many.
+func (s *Server) Handle(conn net.Conn) {
+	select {
+	case s.slots <- struct{}{}:
+	default:
+		_ = conn.Close()
+		return
+	}
+	select {
+	case s.conns <- conn:
+	case <-s.ended:
+		_ = conn.Close()
+	}
+}
+
+// Close closes all connections, and waits until the server has stopped.
+func (s *Server) Close() {
+	s.end()
+	close(s.ended)
+	_ = s.http.Close()
+	<-s.done
+	s.o.Metrics.registry.Unregister(&stateCollector{&s.o})
+}
+
+// listener passes the connections of Handle to the HTTP server.
+type listener struct{ s *Server }
+
+// Accept implements net.Listener.
+func (l listener) Accept() (net.Conn, error) {
+	select {
+	case conn := <-l.s.conns:
+		return conn, nil
+	case <-l.s.ended:
+		return nil, net.ErrClosed
+	}
+}
+
+// Close implements net.Listener.
+func (listener) Close() error { return nil }
+
+// Addr implements net.Listener.
+func (listener) Addr() net.Addr { return &net.TCPAddr{} }
+
+func (s *Server) handler() http.Handler {
+	m := http.NewServeMux()
+	files, err := fs.Sub(page, "page")
+	if err != nil {
+		panic(err) // cannot happen: the directory is embedded
+	}
+	m.Handle("GET /{$}", http.FileServerFS(files))
+	m.Handle("GET /page.css", http.FileServerFS(files))
+	m.Handle("GET /page.js", http.FileServerFS(files))
+	m.Handle("GET /status", s.private(func(*http.Request) (any, error) { return s.o.Status(), nil }))
+	m.Handle("GET /node.json", s.private(func(r *http.Request) (any, error) { return s.node(since(r)), nil }))
+	m.Handle("GET /cluster.json", s.private(s.cluster))
+	m.Handle("GET /topics.json", s.private(s.topics))
+	m.Handle("GET /records.json", s.private(s.read))
+	m.HandleFunc("GET /livez", s.livez)
+	m.HandleFunc("GET /readyz", s.readyz)
+	m.Handle("GET /metrics", promhttp.HandlerFor(s.o.Metrics.registry, promhttp.HandlerOpts{MaxRequestsInFlight: 4, Timeout: answerTimeout}))
+	if s.o.Pprof {
+		m.HandleFunc("GET /debug/pprof/", s.onlyFrom(pprof.Index))
+		m.HandleFunc("GET /debug/pprof/profile", s.onlyFrom(pprof.Profile))
+		m.HandleFunc("GET /debug/pprof/trace", s.onlyFrom(pprof.Trace))
+		m.HandleFunc("GET /debug/pprof/symbol", s.onlyFrom(pprof.Symbol))
+	}
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		h := w.Header()
+		h.Set("Content-Security-Policy", "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; frame-ancestors 'none'; form-action 'none'; base-uri 'none'")
+		h.Set("X-Content-Type-Options", "nosniff")
+		h.Set("Cross-Origin-Resource-Policy", "same-origin")
+		h.Set("Referrer-Policy", "no-referrer")
+		m.ServeHTTP(w, r)
+	})
+}
+
+// badRequest is an error that the client of the request can correct.
+type badRequest struct{ error }
+
+// private answers with JSON, unless another web page may have sent the request.
+func (s *Server) private(answer func(*http.Request) (any, error)) http.HandlerFunc {
+	return s.onlyFrom(func(w http.ResponseWriter, r *http.Request) {
+		v, err := answer(r)
+		if err != nil {
+			code := http.StatusBadGateway
+			if bad := (badRequest{}); errors.As(err, &bad) {
+				code = http.StatusBadRequest
+			}
+			respond(w, code, map[string]string{"error": err.Error()})
+			return
+		}
+		respond(w, http.StatusOK, v)
+	})
+}
+
+func respond(w http.ResponseWriter, code int, v any) {
+	w.Header().Set("Content-Type", "application/json")
+	w.Header().Set("Cache-Control", "no-store")
+	w.WriteHeader(code)
+	_ = json.NewEncoder(w).Encode(v) // fails only if the client has gone
+}
+
+// onlyFrom refuses requests that another web page may have sent: see the package comment.
+func (s *Server) onlyFrom(next http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		host := hostName(r.Host)
+		if !s.known(host) {
+			respond(w, http.StatusForbidden, map[string]string{"error": fmt.Sprintf(
+				"this server does not know that it is called %q: use its IP address, or start it with --http-host %s", host, host)})
+			return
+		}
+		origin := r.Header.Get("Origin")
+		own := origin == "" || origin == "http://"+r.Host || origin == "https://"+r.Host
+		if !own || r.Header.Get("Sec-Fetch-Site") == "cross-site" && r.Header.Get("Sec-Fetch-Mode") != "navigate" {
+			respond(w, http.StatusForbidden, map[string]string{"error": "another web page may not use this server"})
+			return
+		}
+		next(w, r)
+	}
+}
+
+// hostName returns a Host without its port and brackets.
+func hostName(host string) string {
+	if name, _, err := net.SplitHostPort(host); err == nil {
+		host = name
+	}
+	return strings.ToLower(strings.Trim(host, "[]"))
+}
+
+func (s *Server) known(host string) bool {
+	return net.ParseIP(host) != nil || host == "localhost" || strings.HasSuffix(host, ".localhost") ||
+		slices.ContainsFunc(s.o.Hosts(), func(name string) bool { return strings.EqualFold(name, cmp.Or(host, "-")) })
+}

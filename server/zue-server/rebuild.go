@@ -1,0 +1,344 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/term"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/rebuild"
+	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// rebuilder runs the commands that make a new log from the files of another one.
+type rebuilder struct {
+	out io.Writer
+	in  io.Reader
+	yes bool
+}
+
+// dirCommand returns a command whose arguments are directories.
+func dirCommand(use, short, long, example string, args []string, run func(r *rebuilder, ctx context.Context, dirs []string) error) (*cobra.Command, *rebuilder) {
+	r := &rebuilder{}
+	cmd := &cobra.Command{
+		Use: use, Short: short, Long: long, Example: example,
+		Args: func(cmd *cobra.Command, given []string) error {
+			if len(given) < len(args) {
+				return usageError{fmt.Errorf("missing: %s", strings.Join(args[len(given):], " ")), cmd}
+			}
+			if len(given) > len(args) {
+				return usageError{fmt.Errorf("too many arguments, from %q on", given[len(args)]), cmd}
+			}
+			return nil
+		},
+		RunE: func(cmd *cobra.Command, given []string) error {
+			r.out, r.in = cmd.OutOrStdout(), cmd.InOrStdin()
+			dirs := make([]string, len(given))
+			for i, dir := range given {
+				dirs[i] = filepath.Clean(fromCaller(dir))
+				if real, err := filepath.EvalSymlinks(dirs[i]); err == nil {
+					dirs[i] = real // so that the directory is renamed, and not the link
+				}
+			}
+			return explainRebuild(run(r, cmd.Context(), dirs))
+		},
+	}
+	cmd.SetFlagErrorFunc(flagError)
+	return cmd, r
+}
+
+func recoverCommand() *cobra.Command {
+	cmd, r := dirCommand("recover <data_dir>", "Continue with one node after a majority of the nodes is lost",
+		`recover makes the log of one surviving node that of a new cluster, whose only member is this node. Use it
+only if a majority of the nodes has lost its disks for good. Choose the survivor with the latest records.
+
+The old directory is kept under another name.`, "  zue-server recover /var/lib/zue", []string{"<data_dir>"}, (*rebuilder).recover)
+	cmd.Flags().BoolVar(&r.yes, "yes", false, "do not ask for confirmation")
+	return cmd
+}
+
+func restoreCommand() *cobra.Command {
+	var until string
+	cmd, _ := dirCommand("restore <backup> <data_dir>", "Make a new data directory from a backup",
+		`restore makes a log from the files of a backup, or from another data directory that no server uses. It belongs
+to a new cluster with one member. <data_dir> must not exist, or be empty. The backup does not change.`,
+		`  zue-server restore /backups/20270115T080000Z /var/lib/zue
+  zue-server restore /backups/20270115T080000Z /var/lib/zue --until 2027-01-15T07:30:00Z`,
+		[]string{"<backup>", "<data_dir>"}, func(r *rebuilder, ctx context.Context, dirs []string) error {
+			o := rebuild.Options{Copy: true}
+			if until != "" {
+				var err error
+				if o.Until, err = parsePoint(until); err != nil {
+					return valueError{err}
+				}
+			}
+			return r.restore(ctx, dirs[0], dirs[1], o)
+		})
+	cmd.Flags().StringVar(&until, "until", "", "restore only the records before this `point`: a global offset, or a time such as 2027-01-15T07:30:00Z")
+	return cmd
+}
+
+// parsePoint parses the value of --until.
+func parsePoint(s string) (rebuild.Point, error) {
+	if offset, err := strconv.ParseUint(s, 10, 64); err == nil && offset > 0 {
+		return rebuild.Point{Before: offset}, nil
+	}
+	at, err := time.Parse(time.RFC3339, s)
+	if err != nil || at.UnixMilli() <= 0 {
+		return rebuild.Point{}, fmt.Errorf("--until %q: must be a global offset above 0, or a time such as 2027-01-15T07:30:00Z", s)
+	}
+	return rebuild.Point{Time: at}, nil
+}
+
+// explainRebuild adds to an error what to do.
+func explainRebuild(err error) error {
+	switch {
+	case errors.Is(err, vfs.ErrLocked):
+		return fmt.Errorf("%w: stop the server first", err)
+	case storage.IsFull(err):
+		return fmt.Errorf("%w: nothing was changed; free some space, and run the command again", err)
+	}
+	return err
+}
+
+// open reads the log in dir, and prints which records it has.
+func (r *rebuilder) open(ctx context.Context, dir string, o rebuild.Options) (*rebuild.Source, error) {
+	fmt.Fprintf(r.out, "Reading %s ...\n", dir)
+	src, err := rebuild.Open(ctx, dir, o)
+	if err != nil {
+		return nil, err
+	}
+	whose := "a log that no server has used"
+	if src.Peer != 0 {
+		whose = fmt.Sprintf("the log of node %d of cluster %016x", src.Peer.Node(), src.Cluster)
+	}
+	fmt.Fprintf(r.out, "Found %s.\n", whose)
+	if src.End.Offset == src.First.Offset {
+		fmt.Fprintln(r.out, "It has no records.")
+		return src, nil
+	}
+	fmt.Fprintf(r.out, "It has the global offsets %d to %d. Its newest record is of %s.\n", src.First.Offset, src.End.Offset-1, src.Newest.Format(time.RFC3339))
+	return src, nil
+}
+
+// resume finishes an earlier run that was interrupted. It reports whether there was one.
+func (r *rebuilder) resume(dir string) (bool, error) {
+	resumed, err := rebuild.Resume(vfs.OS{}, dir)
+	if resumed && err == nil {
+		fmt.Fprintf(r.out, "An earlier run was interrupted at its last step, which is now done.\n")
+		r.next(dir)
+	}
+	return resumed, err
+}
+
+// next says how to go on.
+func (r *rebuilder) next(dir string) {
+	fmt.Fprintf(r.out, "Start the server with: zue-server <port> %s\n", dir)
+}
+
+// confirm asks whether to continue.
+func (r *rebuilder) confirm(ctx context.Context) error {
+	if r.yes {
+		return nil
+	}
+	if f, ok := r.in.(*os.File); !ok || !term.IsTerminal(int(f.Fd())) {
+		return valueError{errors.New("nothing was changed: confirm with --yes")}
+	}
+	fmt.Fprint(r.out, "Continue? [y/N] ")
+	answer := make(chan string, 1)
+	go func() { // a read from a terminal cannot be interrupted; the process ends soon
+		line, _ := bufio.NewReader(r.in).ReadString('\n')
+		answer <- line
+	}()
+	select {
+	case line := <-answer:
+		if a := strings.ToLower(strings.TrimSpace(line)); a == "y" || a == "yes" {
+			return nil
+		}
+	case <-ctx.Done():
+	}
+	return errors.New("nothing was changed")
+}
+
+// replace puts a new log in the place of the one in dir. explain says what that means, and where the old directory will
+// be. It returns false if there is nothing to do.
+func (r *rebuilder) replace(ctx context.Context, dir, why string, explain func(src *rebuild.Source, old string) (bool, error)) error {
+	if resumed, err := r.resume(dir); resumed || err != nil {
+		return err
+	}
+	src, err := r.open(ctx, dir, rebuild.Options{Salvage: true})
+	if err != nil {
+		return err
+	}
+	defer src.Close()
+	old := server.OldName(dir, why, time.Now())
+	if replace, err := explain(src, old); !replace || err != nil {
+		return err
+	}
+	if err := r.confirm(ctx); err != nil {
+		return err
+	}
+	id, err := src.Replace(ctx, old)
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(r.out, "Done: %s has the log of node %d of the new cluster %016x.\n", dir, id.Peer.Node(), id.Cluster)
+	r.next(dir)
+	return nil
+}
+
+func (r *rebuilder) recover(ctx context.Context, dirs []string) error {
+	dir := dirs[0]
+	return r.replace(ctx, dir, "before", func(src *rebuild.Source, old string) (bool, error) {
+		switch {
+		case src.Backup:
+			return false, fmt.Errorf("%s is a backup: run \"zue-server restore %s <data_dir>\"", dir, dir)
+		case src.Peer == 0, src.Alone:
+			return false, fmt.Errorf("nothing to recover: no other node has belonged to this log. Start it with: zue-server <port> %s", dir)
+		}
+		if len(src.Damage) > 0 {
+			r.describe(src)
+		}
+		others := slices.DeleteFunc(slices.Clone(src.Voters), func(p core.PeerID) bool { return p == src.Peer })
+		running := r.running(ctx, src, others)
+		if left := len(src.Voters) - len(others) + len(running); left > len(src.Voters)/2 {
+			return false, fmt.Errorf("nothing was changed, because nothing is lost: %d of %d nodes are a majority, and these still run: %s. Start this node again with %s", left, len(src.Voters), list(running), dir)
+		}
+		fmt.Fprintf(r.out, `
+Node %d becomes the only member of a new cluster.
+- Records that only other nodes had are lost. This node cannot know how many. The others were: %s.
+- Do not start these nodes again with their old data directories. If a majority of them can still run, stop here,
+  and start them instead: then nothing is lost.
+- The old directory is kept as %s.
+`, src.Peer.Node(), list(others), old)
+		return true, nil
+	})
+}
+
+// running returns the nodes that still run with the data that they had, and prints where their logs end.
+func (r *rebuilder) running(ctx context.Context, src *rebuild.Source, nodes []core.PeerID) (running []core.PeerID) {
+	fmt.Fprintln(r.out, "Asking the other nodes whether they still run ...")
+	for _, n := range src.Nodes {
+		i := slices.IndexFunc(nodes, func(p core.PeerID) bool { return p.Node() == n.ID })
+		if i < 0 || n.Address == "" {
+			continue
+		}
+		st, err := status(ctx, n.Address)
+		if err == nil && st.Cluster != nil && st.Cluster.ID == fmt.Sprintf("%016x", src.Cluster) && st.Cluster.Incarnation == fmt.Sprintf("%012x", nodes[i].Incarnation()) {
+			running = append(running, nodes[i])
+			fmt.Fprintf(r.out, "Node %d runs at %s. It has all records before global offset %d.\n", n.ID, n.Address, st.EndOffset)
+		}
+	}
+	return running
+}
+
+// status asks a server for its status. It waits at most 2 s.
+func status(ctx context.Context, address string) (client.Status, error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	c, err := client.Dial(ctx, []string{address}, client.Options{})
+	if err != nil {
+		return client.Status{}, err
+	}
+	defer c.Close() // it always succeeds
+	return c.Status(ctx)
+}
+
+func salvageCommand() *cobra.Command {
+	cmd, r := dirCommand("salvage <data_dir>", "Keep the undamaged records of a single server's damaged log",
+		`salvage makes a new log with all undamaged records of a damaged one. They keep their offsets. It lists the
+records that are lost. Use it for a single server; a node of a cluster gets its records from the other nodes.
+
+The damaged directory is kept under another name.`, "  zue-server salvage /var/lib/zue", []string{"<data_dir>"}, (*rebuilder).salvage)
+	cmd.Flags().BoolVar(&r.yes, "yes", false, "do not ask for confirmation")
+	return cmd
+}
+
+func (r *rebuilder) salvage(ctx context.Context, dirs []string) error {
+	dir := dirs[0]
+	return r.replace(ctx, dir, "damaged", func(src *rebuild.Source, old string) (bool, error) {
+		switch {
+		case len(src.Damage) == 0:
+			fmt.Fprintln(r.out, "Nothing is damaged, and nothing was changed.")
+			return false, nil
+		case src.Backup:
+			return false, fmt.Errorf("%s is a backup: use another backup", dir)
+		case src.Peer != 0 && !src.Alone:
+			return false, fmt.Errorf("other nodes have copies of this log: start the node, and it gets its records from them. If a majority of the nodes is lost, run \"zue-server recover %s\", which also salvages", dir)
+		}
+		r.describe(src)
+		fmt.Fprintf(r.out, "\nThe new log has all other records, at the same offsets. The damaged directory is kept as %s.\n", old)
+		return true, nil
+	})
+}
+
+// describe lists the damage and the lost records.
+func (r *rebuilder) describe(src *rebuild.Source) {
+	fmt.Fprintln(r.out, "\nDamage:")
+	for _, d := range src.Damage {
+		fmt.Fprintf(r.out, "- %v\n", d)
+	}
+	fmt.Fprintln(r.out, "\nLost records:")
+	for _, l := range src.Lost {
+		fmt.Fprintf(r.out, "- global offsets %d to %d\n", l.First, l.End-1)
+	}
+	if src.LostEnd != nil {
+		fmt.Fprintf(r.out, "- all records from global offset %d on. Their number is unknown, so new records get much higher offsets\n", *src.LostEnd)
+	}
+	if len(src.Lost) == 0 && src.LostEnd == nil {
+		fmt.Fprintln(r.out, "- none")
+	}
+	for _, h := range src.Holes {
+		fmt.Fprintf(r.out, "- of them, %s: offsets %d to %d\n", src.PartitionName(h.Partition), h.First, h.End-1)
+	}
+	if len(src.Unnamed) > 0 {
+		fmt.Fprintf(r.out, "\nThe names of some topics are lost. They get new ones: %s.\n", strings.Join(src.Unnamed, ", "))
+	}
+}
+
+func (r *rebuilder) restore(ctx context.Context, backup, dir string, o rebuild.Options) error {
+	if err := rebuild.CheckVacant(vfs.OS{}, dir); err != nil {
+		return err
+	}
+	src, err := r.open(ctx, backup, o)
+	if err != nil {
+		return err
+	}
+	defer src.Close()
+	if len(src.Damage) > 0 {
+		return fmt.Errorf("the backup is damaged: %w; use another backup", src.Damage[0])
+	}
+	for _, p := range src.Expired {
+		fmt.Fprintf(r.out, "Some records that %s had at this point have expired since, and are missing.\n", p)
+	}
+	id, err := src.Install(ctx, dir)
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(r.out, "Done: %s has all records before global offset %d, as the log of node %d of the new cluster %016x.\n", dir, src.End.Offset, id.Peer.Node(), id.Cluster)
+	r.next(dir)
+	return nil
+}
+
+// list returns the numbers of nodes as text.
+func list(nodes []core.PeerID) string {
+	text := make([]string, len(nodes))
+	for i, n := range nodes {
+		text[i] = strconv.Itoa(int(n.Node()))
+	}
+	return strings.Join(text, ", ")
+}

@@ -1,0 +1,192 @@
+package integration
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/tests/programs"
+)
+
+const rebuildRecords = 4000
+
+// fill appends records of 2 KB.
+func fill(t *testing.T, port string) {
+	t.Helper()
+	var lines strings.Builder
+	for i := range rebuildRecords {
+		fmt.Fprintf(&lines, "value %d %02000d\n", i, 0)
+	}
+	cmd := exec.Command(programs.Client, "append", "127.0.0.1", port, "--stdin")
+	cmd.Stdin = strings.NewReader(lines.String())
+	out, err := cmd.CombinedOutput()
+	require.NoError(t, err, "%s", out)
+}
+
+// survivor returns the data directory of node 2 of a cluster that had three. It calls while with a copy of this directory
+// while the nodes run.
+func survivor(t *testing.T, while func(dir string)) string {
+	dir := t.TempDir()
+	port := strconv.Itoa(programs.FreePorts(t, 3)[0])
+	cmd := exec.Command(programs.Server, "dev", "--dir", dir, "--port", port)
+	out, err := cmd.StdoutPipe()
+	require.NoError(t, err)
+	require.NoError(t, cmd.Start())
+	started := make([]byte, 1) // it prints when the cluster works
+	_, err = io.ReadFull(out, started)
+	require.NoError(t, err)
+	fill(t, port)
+	living := filepath.Join(t.TempDir(), "node2")
+	require.NoError(t, os.CopyFS(living, os.DirFS(filepath.Join(dir, "node2"))))
+	while(living)
+	require.NoError(t, cmd.Process.Signal(syscall.SIGINT))
+	_, err = io.Copy(io.Discard, out)
+	require.NoError(t, err)
+	require.NoError(t, cmd.Wait())
+	return filepath.Join(dir, "node2")
+}
+
+// values returns the records that fill has appended, by their numbers, with their global offsets.
+func values(t *testing.T, dir string) map[int]uint64 {
+	t.Helper()
+	log, err := storage.Open(dir, storage.Options{ReadOnly: true, ManualCommit: true})
+	require.NoError(t, err)
+	defer log.Close()
+	require.NoError(t, log.Commit(log.LastPlace().Index))
+	it, err := log.Iterate(log.FirstOffset())
+	require.NoError(t, err)
+	defer it.Close()
+	found := map[int]uint64{}
+	for it.Next() {
+		var n int
+		if _, err := fmt.Sscanf(string(it.Record().Value), "value %d", &n); err == nil {
+			found[n] = it.Record().Offset
+		}
+	}
+	require.NoError(t, it.Err())
+	return found
+}
+
+// killed runs zue-server with these arguments, kills it after d, and returns whether it had ended before.
+func killed(t *testing.T, d time.Duration, args ...string) bool {
+	t.Helper()
+	var out bytes.Buffer
+	cmd := exec.Command(programs.Server, args...)
+	cmd.Stdout, cmd.Stderr = &out, &out
+	require.NoError(t, cmd.Start())
+	timer := time.AfterFunc(d, func() { _ = cmd.Process.Kill() }) // it may have ended
+	defer timer.Stop()
+	err := cmd.Wait()
+	var exit *exec.ExitError
+	if errors.As(err, &exit) && !exit.Exited() {
+		return false
+	}
+	if err != nil { // the run before was killed after its last step
+		require.Regexp(t, "nothing to recover|file already exists", out.String())
+	}
+	return true
+}
+
+// testKilled kills a command again and again, each time a little later, until it has ended. The
+// directory result then has all records of want, and a server works with it.
+func testKilled(t *testing.T, want map[int]uint64, result string, args ...string) {
+	kills := 0
+	for d := 5 * time.Millisecond; !killed(t, d, args...); d += d/4 + time.Millisecond {
+		kills++
+	}
+	require.Greater(t, kills, 1)
+	require.Equal(t, want, values(t, result))
+	s := startServer(t, result)
+	out, err := exec.Command(programs.Client, "append", s.host, s.port, "key", "value").CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	require.NoError(t, s.stop(syscall.SIGTERM))
+	require.Equal(t, want, values(t, result))
+}
+
+func TestRebuildIsKilled(t *testing.T) {
+	dir := survivor(t, func(dir string) {
+		out, err := exec.Command(programs.Server, "recover", dir, "--yes").CombinedOutput()
+		require.Error(t, err)
+		require.Contains(t, string(out), "3 of 3 nodes are a majority, and these still run: 1, 3. Start this node again with "+dir)
+	})
+	want := values(t, dir)
+	require.Len(t, want, rebuildRecords)
+	restored := filepath.Join(t.TempDir(), "restored")
+	testKilled(t, want, restored, "restore", dir, restored)
+	testKilled(t, want, dir, "recover", dir, "--yes")
+	aside, err := filepath.Glob(dir + ".before-*")
+	require.NoError(t, err)
+	require.Len(t, aside, 1)
+	require.Equal(t, want, values(t, aside[0]))
+}
+
+// TestSalvage damages one record in the newest segment of a single server.
+func TestSalvage(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "data")
+	s := startServer(t, dir)
+	fill(t, s.port)
+	s.kill()
+	want := values(t, dir)
+	damage(t, dir, "value 2000 ")
+	out, err := exec.Command(programs.Server, "0", dir).CombinedOutput()
+	require.Error(t, err)
+	require.Contains(t, string(out), "zue-server salvage "+dir)
+
+	out, err = exec.Command(programs.Server, "salvage", dir).CombinedOutput()
+	require.Error(t, err, "it needs a confirmation")
+	require.Contains(t, string(out), "topic default, partition 0: offsets ")
+	testKilled(t, lacking(t, want, string(out)), dir, "salvage", dir, "--yes")
+	aside, err := filepath.Glob(dir + ".damaged-*")
+	require.NoError(t, err)
+	require.Len(t, aside, 1)
+	out, err = exec.Command(programs.Server, "salvage", dir, "--yes").CombinedOutput()
+	require.NoError(t, err)
+	require.Contains(t, string(out), "Nothing is damaged")
+}
+
+// damage flips a bit in the only segment with this text.
+func damage(t *testing.T, dir, text string) {
+	t.Helper()
+	files, err := filepath.Glob(filepath.Join(dir, "*.log"))
+	require.NoError(t, err)
+	for _, file := range files {
+		b, err := os.ReadFile(file)
+		require.NoError(t, err)
+		if at := bytes.Index(b, []byte(text)); at >= 0 {
+			b[at] ^= 1
+			require.NoError(t, os.WriteFile(file, b, 0o644))
+			return
+		}
+	}
+	t.Fatalf("no segment has %q", text)
+}
+
+// lacking returns the records that salvage has not listed as lost.
+func lacking(t *testing.T, records map[int]uint64, output string) map[int]uint64 {
+	t.Helper()
+	var first, last uint64
+	_, list, _ := strings.Cut(output, "- global offsets ")
+	_, err := fmt.Sscanf(list, "%d to %d", &first, &last)
+	require.NoError(t, err, output)
+	left := map[int]uint64{}
+	for n, offset := range records {
+		if offset < first || offset > last {
+			left[n] = offset
+		}
+	}
+	require.Less(t, len(left), len(records))
+	require.Greater(t, len(left), len(records)/2)
+	return left
+}

@@ -1,0 +1,173 @@
+// Package kafka tests Zue with the clients that programs use for Kafka. docs/kafka.md has the results.
+package kafka
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// client is one of Kafka's clients. Topics have one partition.
+type client interface {
+	createTopic(ctx context.Context, servers []string, topic string) error
+	// produce sends records until the channel is closed, and returns when the servers have acknowledged all of them.
+	produce(ctx context.Context, servers []string, topic, codec string, records <-chan record) error
+	// consume returns the first n records of a topic. It waits for them.
+	consume(ctx context.Context, servers []string, topic string, n int) ([]record, error)
+}
+
+// tested is a client with what it can do.
+type tested struct {
+	name       string
+	client     client
+	codecs     []string
+	idempotent bool
+	setsTimes  bool     // records have their times from the client, not from the test
+	needs      []string // a command that succeeds if the client is installed
+}
+
+var clients = []tested{
+	{name: "franz-go", client: franz{}, codecs: allCodecs, idempotent: true},
+	{name: "sarama", client: ibm{}, codecs: allCodecs, idempotent: true},
+	{name: "kafka-go", client: segmentio{}, codecs: allCodecs},
+	{name: "confluent-kafka-go", client: confluent{}, codecs: allCodecs, idempotent: true},
+	{name: "kcat", client: kcat{}, codecs: allCodecs, idempotent: true, setsTimes: true, needs: []string{"kcat", "-V"}},
+	{name: "kafkajs", client: kafkajs{}, codecs: []string{"none", "gzip"}, idempotent: true, needs: []string{"node", "-e", "require('kafkajs')"}},
+}
+
+// allCodecs has the names of the codecs by their numbers in a batch.
+var allCodecs = []string{"none", "gzip", "snappy", "lz4", "zstd"}
+
+// record is a record of a test.
+type record struct {
+	Key, Value []byte // may be nil
+	Headers    []header
+	Millis     int64 // since 1970
+}
+
+type header struct {
+	Key   string
+	Value []byte
+}
+
+// newRecords returns records with various keys and values, and the same headers, because kcat has one list for all.
+func newRecords() (records []record) {
+	random := rand.NewChaCha8([32]byte{25})
+	headers := []header{{"trace", []byte("zue-\xff\x01")}, {"trace", []byte("again")}}
+	start := time.Now().Add(-time.Hour).UnixMilli()
+	for i := range 200 {
+		key, value := make([]byte, 1+i%20), make([]byte, 1+i)
+		_, _ = random.Read(key) // never fails
+		_, _ = random.Read(value)
+		value = append(value, strings.Repeat("compressible ", i)...)
+		switch i % 50 {
+		case 10:
+			key = nil
+		case 20:
+			value = nil
+		}
+		records = append(records, record{key, value, headers, start + int64(i)})
+	}
+	return records
+}
+
+// TestCodecs creates topics with each client, produces records with each codec, and consumes them.
+func TestCodecs(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t)
+	t.Run("clients", func(t *testing.T) { // waits for parallel tests
+		for _, tested := range clients {
+			t.Run(tested.name, func(t *testing.T) {
+				t.Parallel()
+				tested.skipIfMissing(t)
+				for _, codec := range tested.codecs {
+					t.Run(codec, func(t *testing.T) { tested.checkCodec(t, c, codec) })
+				}
+			})
+		}
+	})
+}
+
+func (d *tested) checkCodec(t *testing.T, c *cluster, codec string) {
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
+	defer cancel()
+	topic := d.name + "." + codec
+	require.NoError(t, d.client.createTopic(ctx, c.servers, topic))
+	c.eventually("the topic on each node", func(ctx context.Context) error {
+		m, err := c.metadata(ctx, topic)
+		if err == nil {
+			err = kerr.ErrorForCode(m.Topics[0].ErrorCode)
+		}
+		return err
+	})
+
+	want := newRecords()
+	require.NoError(t, d.client.produce(ctx, c.servers, topic, codec, channelOf(want)))
+	stored, codecs, err := fetchAll(ctx, c.servers, topic, len(want))
+	require.NoError(t, err)
+	if d.setsTimes {
+		for i := range want {
+			assert.WithinDuration(t, time.Now(), time.UnixMilli(stored[i].Millis), timeout)
+			want[i].Millis = stored[i].Millis
+		}
+	}
+	requireEqual(t, want, stored)
+	require.Contains(t, codecs, codec) // clients do not compress a batch that would grow
+
+	got, err := d.client.consume(ctx, c.servers, topic, len(want))
+	require.NoError(t, err)
+	requireEqual(t, want, got)
+}
+
+// requireEqual compares records one by one, so that a failure shows only the first difference.
+func requireEqual(t *testing.T, want, got []record) {
+	t.Helper()
+	require.Len(t, got, len(want))
+	for i := range want {
+		require.Equal(t, want[i], got[i], "record %d", i)
+	}
+}
+
+func (d *tested) skipIfMissing(t *testing.T) {
+	if d.missing() {
+		t.Skipf("%s is not installed: %s fails", d.name, strings.Join(d.needs, " "))
+	}
+}
+
+func channelOf(records []record) <-chan record {
+	to := make(chan record, len(records))
+	for _, r := range records {
+		to <- r
+	}
+	close(to)
+	return to
+}
+
+func (d *tested) missing() bool {
+	return len(d.needs) > 0 && exec.Command(d.needs[0], d.needs[1:]...).Run() != nil
+}
+
+// TestDocumentedVersions checks the table of requests in docs/kafka.md.
+func TestDocumentedVersions(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t)
+	versions, err := kmsg.NewPtrApiVersionsRequest().RequestWith(t.Context(), c.client)
+	require.NoError(t, err)
+	page, err := os.ReadFile("../../docs/kafka.md")
+	require.NoError(t, err)
+	var table strings.Builder
+	for _, k := range versions.ApiKeys {
+		fmt.Fprintf(&table, "| %s | %d | %d to %d |\n", kmsg.NameForKey(k.ApiKey), k.ApiKey, k.MinVersion, k.MaxVersion)
+	}
+	require.True(t, strings.HasSuffix(string(page), "|---|---|---|\n"+table.String()), "the table must be:\n%s", table.String())
+}

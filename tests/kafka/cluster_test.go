@@ -1,0 +1,128 @@
+package kafka
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/tests/programs"
+)
+
+// timeout limits each test, so that a client that hangs fails.
+const timeout = 90 * time.Second
+
+// TestMain builds the programs.
+func TestMain(m *testing.M) { os.Exit(programs.Main(m)) }
+
+// cluster is a cluster of three zue-servers. Numbers of nodes begin at 1, indexes at 0.
+type cluster struct {
+	t       *testing.T
+	dir     string
+	ports   []int
+	servers []string // their addresses
+	nodes   []*exec.Cmd
+	logs    []*programs.Output
+	client  *kgo.Client
+	admin   *kadm.Client
+}
+
+// newCluster starts a cluster and waits until it has a leader. The servers are killed at the end of the test.
+func newCluster(t *testing.T) *cluster {
+	c := &cluster{t: t, dir: t.TempDir(), ports: programs.FreePorts(t, 3), nodes: make([]*exec.Cmd, 3), logs: make([]*programs.Output, 3)}
+	var conf strings.Builder
+	for i, port := range c.ports {
+		role := "follower"
+		if i == 0 {
+			role = "leader" // the first one
+		}
+		fmt.Fprintf(&conf, "node %d 127.0.0.1 %d %s\n", i+1, port, role)
+		c.servers = append(c.servers, fmt.Sprintf("127.0.0.1:%d", port))
+		c.logs[i] = &programs.Output{}
+	}
+	require.NoError(t, os.WriteFile(filepath.Join(c.dir, "cluster.conf"), []byte(conf.String()), 0o600))
+	t.Cleanup(func() {
+		for i := range c.nodes {
+			c.kill(i)
+			if t.Failed() {
+				t.Logf("log of node %d:\n%s", i+1, c.logs[i])
+			}
+		}
+	})
+	for i := range c.nodes {
+		c.start(i)
+	}
+	var err error
+	c.client, err = kgo.NewClient(kgo.SeedBrokers(c.servers...))
+	require.NoError(t, err)
+	t.Cleanup(c.client.Close)
+	c.admin = kadm.NewClient(c.client)
+	c.leader()
+	return c
+}
+
+func (c *cluster) start(i int) {
+	c.nodes[i] = exec.Command(programs.Server, strconv.Itoa(c.ports[i]), filepath.Join(c.dir, strconv.Itoa(i+1)),
+		filepath.Join(c.dir, "cluster.conf"), strconv.Itoa(i+1))
+	c.nodes[i].Stderr = c.logs[i]
+	require.NoError(c.t, c.nodes[i].Start())
+}
+
+// kill sends SIGKILL and waits until the server has exited.
+func (c *cluster) kill(i int) {
+	if c.nodes[i] != nil && c.nodes[i].Process != nil {
+		_ = c.nodes[i].Process.Signal(syscall.SIGKILL)
+		_ = c.nodes[i].Wait() // its error says "killed"
+	}
+	c.nodes[i] = nil
+}
+
+// leader waits for a leader, and returns its index.
+func (c *cluster) leader() (leader int) {
+	c.eventually("a leader", func(ctx context.Context) error {
+		m, err := c.metadata(ctx)
+		if err != nil {
+			return err
+		}
+		if leader = int(m.ControllerID) - 1; leader < 0 || c.nodes[leader] == nil {
+			return fmt.Errorf("node %d leads", leader+1)
+		}
+		return nil
+	})
+	return leader
+}
+
+// metadata describes the nodes and topics. The methods of admin would cache the answer.
+func (c *cluster) metadata(ctx context.Context, topics ...string) (*kmsg.MetadataResponse, error) {
+	ask := kmsg.NewPtrMetadataRequest()
+	ask.Topics = []kmsg.MetadataRequestTopic{} // otherwise the answer has all topics
+	for _, name := range topics {
+		ask.Topics = append(ask.Topics, kmsg.MetadataRequestTopic{Topic: &name})
+	}
+	return ask.RequestWith(ctx, c.client)
+}
+
+// eventually waits until holds returns nil.
+func (c *cluster) eventually(what string, holds func(context.Context) error) {
+	c.t.Helper()
+	ctx, cancel := context.WithTimeout(c.t.Context(), timeout)
+	defer cancel()
+	for err := holds(ctx); err != nil; err = holds(ctx) {
+		select {
+		case <-time.After(20 * time.Millisecond):
+		case <-ctx.Done():
+			c.t.Fatalf("timed out after %v waiting for %s: %v", timeout, what, err)
+		}
+	}
+}

@@ -1,0 +1,132 @@
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+)
+
+const (
+	// produced is the number of records that each client produces while leaders are killed, with a pause after each.
+	produced = 5000
+	pause    = time.Millisecond
+	kills    = 2
+)
+
+// failover is the work of one client while leaders are killed.
+type failover struct {
+	tested
+	errs     chan error // of producing and consuming
+	consumed []record
+}
+
+// TestLeaderKilled kills leaders while all clients produce and consume.
+func TestLeaderKilled(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t)
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
+	defer cancel()
+	var topics []string
+	var running []*failover
+	for _, d := range clients {
+		f := &failover{tested: d, errs: make(chan error, 2)}
+		running = append(running, f)
+		if f.missing() {
+			continue
+		}
+		require.NoError(t, f.client.createTopic(ctx, c.servers, f.name), f.name)
+		topics = append(topics, f.name)
+		go func() { f.errs <- f.client.produce(ctx, c.servers, f.name, "none", numbers(ctx)) }()
+		go func() {
+			var err error
+			f.consumed, err = f.client.consume(ctx, c.servers, f.name, produced)
+			f.errs <- err
+		}()
+	}
+	for i := range kills {
+		c.eventually("produced records", func(ctx context.Context) error {
+			ends, err := c.admin.ListEndOffsets(ctx, topics...)
+			err = cmp.Or(err, ends.Error())
+			ends.Each(func(o kadm.ListedOffset) {
+				if err == nil && o.Offset < int64((i+1)*produced/(kills+2)) {
+					err = fmt.Errorf("%s has only %d records", o.Topic, o.Offset)
+				}
+			})
+			return err
+		})
+		leader := c.leader()
+		c.kill(leader)
+		t.Logf("killed node %d", leader+1)
+		c.leader()
+		c.start(leader)
+	}
+	for _, f := range running {
+		t.Run(f.name, func(t *testing.T) {
+			f.skipIfMissing(t)
+			f.check(ctx, t, c)
+		})
+	}
+}
+
+// numbers returns records whose values count from 0.
+func numbers(ctx context.Context) <-chan record {
+	to := make(chan record, 100)
+	go func() {
+		defer close(to)
+		next := time.NewTicker(pause)
+		defer next.Stop()
+		for i := range produced {
+			select {
+			case <-next.C:
+			case <-ctx.Done():
+				return
+			}
+			select {
+			case to <- record{Value: fmt.Append(nil, i), Millis: time.Now().UnixMilli()}:
+			case <-ctx.Done():
+				return
+			}
+		}
+	}()
+	return to
+}
+
+// check checks that no record was lost, that none was doubled if the client is idempotent, and that the client has
+// consumed what the topic has.
+func (f *failover) check(ctx context.Context, t *testing.T, c *cluster) {
+	for range cap(f.errs) {
+		require.NoError(t, <-f.errs)
+	}
+	end := 0
+	c.eventually("the end offset", func(ctx context.Context) error { // the client may still ask a killed node
+		ends, err := c.admin.ListEndOffsets(ctx, f.name)
+		o, _ := ends.Lookup(f.name, 0)
+		end = int(o.Offset)
+		return cmp.Or(err, o.Err)
+	})
+	stored, _, err := fetchAll(ctx, c.servers, f.name, end)
+	require.NoError(t, err)
+	next, doubled := 0, 0
+	for i, r := range stored {
+		n, err := strconv.Atoi(string(r.Value))
+		require.NoError(t, err)
+		require.LessOrEqual(t, n, next, "lost before offset %d", i)
+		if n < next {
+			doubled++
+		} else {
+			next++
+		}
+	}
+	require.Equal(t, produced, next, "lost the last records")
+	t.Logf("%d records doubled", doubled)
+	if f.idempotent {
+		require.Zero(t, doubled)
+	}
+	requireEqual(t, stored[:produced], f.consumed)
+}

@@ -1,0 +1,159 @@
+// Package page tests the page of zue-server in a browser.
+package page
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/chromedp/chromedp"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/replication/conf"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server"
+)
+
+var screenshots = flag.String("screenshots", "", "directory for screenshots")
+
+// cluster has three servers in this process.
+type cluster struct {
+	t       *testing.T
+	members []*server.Member
+	client  *client.Client
+}
+
+func startCluster(t *testing.T) *cluster {
+	t.Helper()
+	c := &cluster{t: t}
+	var listeners []*net.TCPListener
+	var text strings.Builder
+	for i := range 3 {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		require.NoError(t, err)
+		listeners = append(listeners, l.(*net.TCPListener))
+		role := "follower"
+		if i == 0 {
+			role = "leader"
+		}
+		fmt.Fprintf(&text, "node %d 127.0.0.1 %d %s\n", i+1, l.Addr().(*net.TCPAddr).Port, role)
+	}
+	cfg, err := conf.Parse([]byte(text.String()))
+	require.NoError(t, err)
+	var addresses []string
+	for i, l := range listeners {
+		m, err := server.StartMember(server.MemberOptions{Dir: t.TempDir(), Conf: cfg, Self: core.NodeID(i + 1), Listener: l})
+		require.NoError(t, err)
+		c.members = append(c.members, m)
+		addresses = append(addresses, l.Addr().String())
+	}
+	t.Cleanup(func() {
+		for _, m := range c.members {
+			_ = m.Stop(t.Context())
+		}
+	})
+	c.client, err = client.Dial(t.Context(), addresses, client.Options{})
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = c.client.Close() })
+	_, err = c.client.Log().Barrier(t.Context())
+	require.NoError(t, err)
+	return c
+}
+
+// browser returns a context for chromedp, or skips the test.
+func browser(t *testing.T) context.Context {
+	t.Helper()
+	path, err := exec.LookPath("chromium")
+	if err != nil {
+		t.Skip("chromium is not installed")
+	}
+	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(path), chromedp.NoSandbox)
+	ctx, cancel := chromedp.NewExecAllocator(t.Context(), options...)
+	t.Cleanup(cancel)
+	ctx, cancel = chromedp.NewContext(ctx)
+	t.Cleanup(cancel)
+	ctx, cancel = context.WithTimeout(ctx, 2*time.Minute)
+	t.Cleanup(cancel)
+	return ctx
+}
+
+// waitFor waits until the text of an element contains a string.
+func waitFor(selector, want string) chromedp.Action[chromedp.Void] {
+	return chromedp.Poll[chromedp.Void](fmt.Sprintf("document.querySelector(%q).innerText.includes(%q)", selector, want), chromedp.WithPollingTimeout(time.Minute))
+}
+
+// shoot takes screenshots of the whole page at the widths of a desktop and of a phone.
+func shoot(ctx context.Context, t *testing.T, name string) {
+	t.Helper()
+	for _, width := range []int64{1400, 400} {
+		require.NoError(t, chromedp.Do(ctx, chromedp.EmulateViewport(width, 900)))
+		overflow, err := chromedp.Run(ctx, chromedp.Evaluate[bool]("document.documentElement.scrollWidth > document.documentElement.clientWidth"))
+		require.NoError(t, err)
+		require.False(t, overflow, "at %d pixels, the page is too wide", width)
+		png, err := chromedp.Run(ctx, chromedp.FullScreenshot(100))
+		require.NoError(t, err)
+		if *screenshots != "" {
+			require.NoError(t, os.WriteFile(filepath.Join(*screenshots, fmt.Sprintf("%s-%d.png", name, width)), png, 0o666))
+		}
+	}
+	require.NoError(t, chromedp.Do(ctx, chromedp.EmulateViewport(1400, 900)))
+}
+
+func (c *cluster) url(node int) string { return "http://" + c.members[node-1].Addr().String() }
+
+// An empty cluster, records with hostile contents, many topics, and a node that is down.
+func TestPage(t *testing.T) {
+	ctx := browser(t)
+	c := startCluster(t)
+	require.NoError(t, chromedp.Do(ctx, chromedp.Navigate(c.url(2)), waitFor("#summary", "All 3 nodes work, no warnings"),
+		waitFor("#nodes", "leader"), waitFor("#topics", "default")))
+	shoot(ctx, t, "empty")
+
+	require.NoError(t, c.client.CreateTopics(t.Context(), 2, "orders"))
+	orders, err := c.client.Topic(t.Context(), "orders")
+	require.NoError(t, err)
+	for i := range 120 {
+		_, err := orders.Partitions()[1].Append(t.Context(), []byte(fmt.Sprint("key ", i)), []byte("<img src=x onerror=\"document.title='hacked'\">"))
+		require.NoError(t, err)
+	}
+	_, err = orders.Partitions()[1].Append(t.Context(), nil, []byte{0xff, 0})
+	require.NoError(t, err)
+	require.NoError(t, chromedp.Do(ctx,
+		chromedp.SetValue(`#read [name=topic]`, "orders"), chromedp.SetValue(`#read [name=partition]`, "1"), chromedp.Click("#read button"),
+		waitFor("#read-message", "The partition has the offsets 0 to 120."), waitFor("#records", "onerror"), waitFor("#records", "binary: /wA="),
+		chromedp.Click("#older"), waitFor("#records", "key 21"), chromedp.Click("#newer"), waitFor("#records", "key 119")))
+	title, err := chromedp.Run(ctx, chromedp.Title())
+	require.NoError(t, err)
+	require.Equal(t, "Zue", title)
+	kafka, err := kgo.NewClient(kgo.SeedBrokers(c.members[0].Addr().String()))
+	require.NoError(t, err)
+	defer kafka.Close()
+	offsets := kadm.Offsets{}
+	offsets.AddOffset("orders", 1, 21, -1)
+	require.NoError(t, kadm.NewClient(kafka).CommitAllOffsets(t.Context(), "billing", offsets))
+	require.NoError(t, chromedp.Do(ctx, waitFor("#groups", "billing"), waitFor("#groups", "100")))
+	shoot(ctx, t, "records")
+
+	var names []string
+	for i := range 10_000 {
+		names = append(names, fmt.Sprintf("topic-%04d", i))
+	}
+	require.NoError(t, c.client.CreateTopics(t.Context(), 1, names...))
+	require.NoError(t, chromedp.Do(ctx, waitFor("#topic-count", "10,003"), chromedp.SendKeys("#find input", "topic-77"), waitFor("#topics", "topic-7749"),
+		waitFor("#more-topics", "50 more")))
+	shoot(ctx, t, "topics")
+
+	require.NoError(t, c.members[2].Stop(t.Context()))
+	require.NoError(t, chromedp.Do(ctx, waitFor("#summary", "2 of 3 nodes answer"), waitFor("#warnings", "Node 3")))
+	shoot(ctx, t, "down")
+}

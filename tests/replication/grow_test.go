@@ -1,0 +1,188 @@
+package replication
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/tests/programs"
+)
+
+// newServers starts a single server, and n-1 new nodes that wait until they are added. Clients get only the address of
+// the single server.
+func newServers(t testing.TB, n int) *cluster {
+	t.Helper()
+	c := &cluster{t: t, first: true}
+	c.connect = c.connectPastDoors
+	for i := range n {
+		c.nodes = append(c.nodes, c.newNode(i+1))
+	}
+	return c
+}
+
+// newNode starts a node without a cluster.conf.
+func (c *cluster) newNode(id int) *node {
+	c.t.Helper()
+	n := &node{
+		cluster: c, id: id, host: "127.0.0.1", port: programs.FreePorts(c.t, 1)[0], dir: filepath.Join(c.t.TempDir(), "data"),
+		launch: (*exec.Cmd).Start, log: &programs.Output{},
+	}
+	if id > 1 {
+		n.flags = []string{"--join", strconv.Itoa(id)}
+	}
+	n.killAtEnd()
+	n.start()
+	c.eventually("an answer of the new server", func() error {
+		_, err := n.status()
+		return err
+	})
+	return n
+}
+
+// change returns the arguments of a command that changes the nodes of the cluster.
+func (c *cluster) change(command string, args ...string) []string {
+	return append([]string{"cluster", command, "127.0.0.1", strconv.Itoa(c.nodes[0].port)}, args...)
+}
+
+// must runs a command that changes the nodes of the cluster.
+func (c *cluster) must(command string, args ...string) {
+	c.t.Helper()
+	r := run(c.t, c.change(command, args...)...)
+	require.Zero(c.t, r.code, r.stderr)
+	c.t.Log(r.stdout)
+}
+
+func (c *cluster) addNode(id int) { c.must("add", strconv.Itoa(id), c.nodes[id-1].address()) }
+
+// checkOnly checks the load, for a cluster that has only these nodes.
+func (l *load) checkOnly(nodes ...*node) {
+	l.t.Helper()
+	l.stop()
+	l.tasks.Wait()
+	l.nodes = nodes
+	l.check()
+}
+
+// A single server grows to three nodes and to five, and shrinks back to one. No append fails.
+func TestGrowAndShrink(t *testing.T) {
+	c := newServers(t, 5)
+	l := c.startLoad(8)
+	term := func() uint64 {
+		st, err := c.nodes[0].status()
+		require.NoError(t, err)
+		return st.Cluster.Term
+	}
+	var first uint64 // the term in which the server leads a cluster
+	for _, ids := range [][]int{{2, 3}, {4, 5}} {
+		for _, id := range ids {
+			l.waitAppends(100)
+			c.addNode(id)
+			first = cmp.Or(first, term())
+		}
+		st, err := c.nodes[0].status()
+		require.NoError(t, err)
+		require.Len(t, st.Cluster.Voters, ids[1])
+	}
+	l.waitAppends(100)
+	c.must("remove", "2", "3", "4", "5")
+	l.waitAppends(100)
+	if term() == first { // otherwise this machine was so slow that another node was elected
+		l.mu.Lock()
+		require.Empty(t, l.failures)
+		l.mu.Unlock()
+	}
+	l.checkOnly(c.nodes[0])
+}
+
+// A machine is gone for good. Another one takes its place, with the same number and another address.
+func TestReplaceMachine(t *testing.T) {
+	c := newServers(t, 3)
+	c.addNode(2)
+	c.addNode(3)
+	l := c.startLoad(4)
+	l.waitAppends(100)
+	c.nodes[1].kill()
+	fresh := c.newNode(2)
+	c.must("replace", "2", fresh.address())
+	l.waitAppends(100)
+	l.checkOnly(c.nodes[0], fresh, c.nodes[2])
+}
+
+// Nodes that have lost their disks join again without a command, the first server included.
+func TestLostDisksAfterGrowth(t *testing.T) {
+	c := newServers(t, 3)
+	c.addNode(2)
+	c.addNode(3)
+	l := c.startLoad(4)
+	c.nodes[0].flags = []string{"--join", "1"}
+	for _, n := range []*node{c.nodes[0], c.nodes[2]} {
+		l.waitAppends(100)
+		n.kill()
+		n.wipe()
+		n.start()
+		c.waitHealthy()
+	}
+	l.checkOnly(c.nodes...)
+}
+
+// The leader or the new node is killed while the nodes change. Afterwards, the same command completes the change, and
+// no acknowledged record is lost.
+func TestKillWhileNodesChange(t *testing.T) {
+	for name, leader := range map[string]bool{"leader": true, "new node": false} {
+		t.Run(name, func(t *testing.T) {
+			c := newServers(t, 3)
+			l := c.startLoad(4)
+			change := func(other *node, command string, args ...string) {
+				t.Helper()
+				l.waitAppends(20)
+				interrupted := start(t, other.log, (*exec.Cmd).Start, append([]string{programs.Client}, c.change(command, args...)...)...)
+				<-time.After(rand.N(time.Second))
+				victim := other
+				if leader {
+					victim = c.leading()
+				}
+				victim.kill()
+				_ = interrupted.end(t, syscall.SIGTERM)
+				victim.start()
+				c.eventually(command+" again", func() error {
+					if r := run(t, c.change(command, args...)...); r.code != 0 {
+						return errors.New(r.stderr)
+					}
+					return nil
+				})
+				l.waitAppends(20)
+			}
+			change(c.nodes[1], "add", "2", c.nodes[1].address())
+			change(c.nodes[2], "add", "3", c.nodes[2].address())
+			c.nodes[1].kill()
+			fresh := c.newNode(2)
+			change(fresh, "replace", "2", fresh.address())
+			change(fresh, "remove", "2", "3")
+			l.checkOnly(c.nodes[0])
+		})
+	}
+}
+
+// leading waits until a node leads.
+func (c *cluster) leading() (leader *node) {
+	c.t.Helper()
+	c.eventually("a leader", func() error {
+		for _, n := range c.running() {
+			if st, err := n.status(); err == nil && (st.Role == "leader" || st.Role == "standalone") {
+				leader = n
+				return nil
+			}
+		}
+		return fmt.Errorf("none of %d nodes leads", len(c.running()))
+	})
+	return leader
+}

@@ -1,0 +1,71 @@
+package replication
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/client"
+)
+
+// TestLatencyWhileCleaning compares the latency of appends while other clients append to a topic that is cleaned all the
+// time, and to one that is not.
+func TestLatencyWhileCleaning(t *testing.T) {
+	if !*measure {
+		t.Skip("measures only: run it with -measure")
+	}
+	c := newCluster(t, 3, "", "--segment-size", "8MiB", "--retention-size", "32MiB", "--clean-interval", "1s")
+	c.waitHealthy()
+	cl := c.dial()
+	kinds := []struct {
+		name     string
+		settings client.Settings
+	}{
+		{"kept", client.Settings{"retention.bytes": "-1"}},
+		{"compacted", client.Settings{"cleanup.policy": "compact"}},
+		{"expiring", client.Settings{"retention.ms": "2000", "retention.bytes": "-1"}},
+	}
+	all := map[string][]float64{}
+	const rounds = 5
+	for round := range rounds {
+		for i := range kinds {
+			kind := kinds[(round+i)%len(kinds)] // the machine may get slower or faster in the meantime
+			name := fmt.Sprint(kind.name, round)
+			require.NoError(t, cl.CreateTopicsWith(t.Context(), 1, kind.settings, name))
+			topic, err := cl.Topic(t.Context(), name)
+			require.NoError(t, err)
+			ctx, stop := context.WithCancel(t.Context())
+			done := make(chan struct{})
+			s := &stream{t: t, topic: topic, pause: 5 * time.Millisecond, keys: 100}
+			go func() {
+				defer close(done)
+				s.run(ctx)
+			}()
+			<-time.After(3 * time.Second) // until there is something to clean
+			r := run(t, "bench", "127.0.0.1", strconv.Itoa(c.leader().port), "--clients", "16", "--rate", "500", "--duration", "4s", "--json")
+			require.Zero(t, r.code, r.stderr)
+			stop()
+			<-done
+			var result struct {
+				Latency map[string]float64 `json:"latency_us"`
+			}
+			require.NoError(t, json.Unmarshal([]byte(r.stdout), &result))
+			st, err := c.leader().status()
+			require.NoError(t, err)
+			t.Logf("%-10s %d records, %d MiB on disk: %v", name, len(s.sent), st.FileBytes>>20, result.Latency)
+			all[kind.name] = append(all[kind.name], result.Latency["p99"])
+		}
+	}
+	for _, kind := range kinds {
+		p99 := all[kind.name]
+		slices.Sort(p99)
+		// If the ranges overlap widely, the machine was too busy to compare the medians.
+		t.Logf("%-10s p99 of %d rounds: median %.1f ms, %.1f to %.1f ms", kind.name, rounds, p99[rounds/2]/1000, p99[0]/1000, p99[rounds-1]/1000)
+	}
+}

@@ -1,0 +1,190 @@
+package cluster
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/zue-log/zue/tools/deploy/machine"
+)
+
+func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
+
+// change is what must change on a machine.
+type change struct {
+	files []file
+	build *build // nil: none
+}
+
+func (ch *change) empty() bool { return len(ch.files) == 0 && ch.build == nil }
+
+// secret returns the content of the secret file.
+func (c *Cluster) secret() ([]byte, error) {
+	secret, err := os.ReadFile(c.inv.Secret)
+	if err != nil {
+		return nil, fmt.Errorf("read the cluster's secret: %w; \"zue-deploy init\" creates it", err)
+	}
+	if len(bytes.TrimSpace(secret)) == 0 {
+		return nil, fmt.Errorf("the cluster's secret: %s is empty; remove it, and create it with \"zue-deploy init\"", c.inv.Secret)
+	}
+	return secret, nil
+}
+
+// checkSecret returns an error if a majority of the nodes runs with another secret than the one in the inventory. Nodes
+// with different secrets cannot connect, so such a change is not possible one node after the other.
+func (c *Cluster) checkSecret() error {
+	secret, err := c.secret()
+	if err != nil {
+		return err
+	}
+	differ := 0
+	for _, n := range c.choose(func(n *node) bool { return running(n) && n.settings != nil }) {
+		changed, err := n.different([]file{{path: secretPath, content: secret}})
+		if err != nil {
+			return err
+		}
+		differ += len(changed)
+	}
+	if len(c.nodes) > 1 && differ > len(c.nodes)/2 {
+		return fmt.Errorf("%d running nodes have another secret than %s: use their secret, or change it with \"zue-deploy down\" and \"zue-deploy up\"", differ, c.inv.Secret)
+	}
+	return nil
+}
+
+// compare returns what must change on the machine so that it has all files, and the build b. If b is nil, a machine with
+// programs keeps them, and a machine without programs gets the build of this computer.
+func (c *Cluster) compare(n *node, join bool, founders []byte, b *build) (change, error) {
+	secret, err := c.secret()
+	if err != nil {
+		return change{}, err
+	}
+	files, err := n.different(n.files(join, founders, secret))
+	if err != nil {
+		return change{}, err
+	}
+	if n.packaged {
+		return change{files: files}, nil
+	}
+	if b == nil && n.build == "" {
+		if b, err = c.local(); err != nil {
+			return change{}, err
+		}
+	}
+	if b != nil && b.id == n.build {
+		b = nil
+	}
+	return change{files, b}, nil
+}
+
+// restartScript gives staged files their names while the server is stopped. Its arguments are "stop" if the server may run, and
+// the names. It ignores the signals of a lost connection, so that it never leaves the server stopped.
+const restartScript = `trap '' HUP PIPE
+if [ "$1" = stop ]; then systemctl stop ` + service + ` || exit; fi
+shift
+failed=0
+for name; do mv -fT "$name` + machine.StagedSuffix + `" "$name" || failed=1; done
+systemctl daemon-reload
+systemctl enable --now ` + service + ` && exit $failed`
+
+// apply makes a change while the server is stopped, and starts the server. Without a change, it only starts the server.
+func (c *Cluster) apply(ctx context.Context, n *node, ch change) error {
+	if n.active && ch.empty() {
+		return nil
+	}
+	gid, err := n.createUser(ctx)
+	if err != nil {
+		return err
+	}
+	var staged, names []string
+	if ch.build != nil {
+		if err := c.upload(ctx, n, ch.build); err != nil {
+			return err
+		}
+		if staged, err = n.stageBuild(ch.build.id); err != nil {
+			return err
+		}
+	}
+	for _, f := range ch.files {
+		if err := n.machine.Stage(f.path, bytes.NewReader(f.content), f.mode, gid); err != nil {
+			return err
+		}
+		staged, names = append(staged, f.path), append(names, path.Base(f.path))
+	}
+	if err := c.restart(ctx, n, !ch.empty(), staged...); err != nil {
+		return err
+	}
+	if len(names) > 0 {
+		c.event(n, "changed", "has new files: %s", strings.Join(names, ", "))
+	}
+	if ch.build == nil {
+		return nil
+	}
+	before := n.build
+	n.build = ch.build.id
+	c.event(n, "installed", "uses build %s", n.build)
+	return n.removeBuilds(before, n.build)
+}
+
+// createDir creates the directory of the service, but does not take over a directory with files of others. A new file
+// system has only the directory lost+found.
+const createDir = `if [ -d "$1" ] && [ "$(stat -L -c %U "$1")" != zue ] && [ -n "$(ls -A -I lost+found "$1/")" ]; then
+	echo "$1 has files, and does not belong to the user zue: choose another dir in the inventory" >&2
+	exit 1
+fi
+install -d -o zue -g zue -m 0750 "$1"`
+
+// createUser creates the user and the directory of the service, unless they exist. It returns the number of the user's
+// group.
+func (n *node) createUser(ctx context.Context) (gid int, err error) {
+	if _, err := n.machine.Run(ctx, "getent", "passwd", "zue"); err != nil {
+		_, err := n.machine.Run(ctx, "useradd", "--system", "--user-group", "--home-dir", DefaultDir, "--no-create-home", "--shell", "/usr/sbin/nologin", "zue")
+		if err != nil {
+			return 0, err
+		}
+	}
+	if _, err := n.machine.Run(ctx, "sh", "-c", createDir, "sh", n.Dir); err != nil {
+		return 0, err
+	}
+	out, err := n.machine.Run(ctx, "id", "-g", "zue")
+	if err != nil {
+		return 0, err
+	}
+	if gid, err = strconv.Atoi(strings.TrimSpace(out)); err != nil {
+		return 0, fmt.Errorf("%v: id -g zue: %w", n, err)
+	}
+	return gid, nil
+}
+
+// restart starts the service, now and whenever the machine starts. Before, it stops the service if stop is true, and gives
+// staged files their names. It returns when the server listens.
+func (c *Cluster) restart(ctx context.Context, n *node, stop bool, staged ...string) error {
+	first := "start"
+	if stop && (n.active || n.settings != nil) { // otherwise there may be no service
+		first = "stop"
+	}
+	if n.active {
+		c.event(n, "restarting", "restarts")
+	}
+	_, err := n.machine.Run(ctx, append([]string{"sh", "-c", restartScript, "sh", first}, staged...)...)
+	var failed *machine.CommandError
+	if errors.As(err, &failed) {
+		failed.Command = "restart " + service
+		if failed.Exited { // the server's own log says why
+			log, _ := n.machine.Run(ctx, "journalctl", "-u", service, "-n", "10", "--no-pager", "-o", "cat")
+			failed.Output = strings.TrimSpace(failed.Output + "\n" + log)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	n.active = true
+	c.event(n, "started", "started")
+	return nil
+}

@@ -1,0 +1,129 @@
+package cluster
+
+import (
+	"archive/tar"
+	"bytes"
+	"compress/gzip"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"sync"
+	"time"
+)
+
+const (
+	// collectedLines is the number of lines of each server's log in an archive.
+	collectedLines = 20_000
+	// requestTimeout limits one request to a server.
+	requestTimeout = 10 * time.Second
+
+	// describe prints facts about the machine, and the names and sizes of the files with the log.
+	describe = `uname -a; cat /etc/os-release; nproc; cat /proc/meminfo | head -n 3; df -h; zue-server --version; ls -lR "$1"`
+)
+
+// Collect writes an archive for a bug report to w, a compressed tar file: the status, the metrics, the log lines and the
+// settings of each server, and facts about its machine. It has no records and no secrets. What cannot be had is listed
+// in the archive.
+func (c *Cluster) Collect(ctx context.Context, w io.Writer) error {
+	secret, err := c.secret()
+	if err != nil {
+		return err
+	}
+	compressed := gzip.NewWriter(w)
+	a := &archive{tar: tar.NewWriter(compressed), secret: bytes.TrimSpace(secret), now: time.Now()}
+	for _, n := range c.nodes {
+		if n.err != nil {
+			a.add(fmt.Sprintf("node-%d/machine.txt", n.ID), "", n.err)
+		}
+	}
+	_ = c.each(c.choose(reachable), func(n *node) error { // the archive has the errors
+		c.collectNode(ctx, n, a)
+		c.event(n, "collected", "collected")
+		return nil
+	})
+	out, err := c.ask(ctx, nil, "status")
+	a.add("status.txt", out, err)
+	out, err = c.ask(ctx, nil, "doctor")
+	a.add("doctor.txt", out, err)
+	return errors.Join(a.err, a.tar.Close(), compressed.Close())
+}
+
+func (c *Cluster) collectNode(ctx context.Context, n *node, a *archive) {
+	client := &http.Client{Timeout: requestTimeout, Transport: &http.Transport{DialContext: n.machine.DialContext, DisableKeepAlives: true}}
+	run := func(args ...string) func() (string, error) {
+		return func() (string, error) { return n.machine.Run(ctx, args...) }
+	}
+	read := func(path string) func() (string, error) {
+		return func() (string, error) {
+			content, err := n.machine.ReadFile(path)
+			return string(content), err
+		}
+	}
+	get := func(path string) func() (string, error) {
+		return func() (string, error) { return get(ctx, client, "http://"+n.Address+path) }
+	}
+	for _, item := range []struct {
+		name string
+		get  func() (string, error)
+	}{
+		{"machine.txt", run("sh", "-c", describe, "sh", n.Dir)},
+		{"service.txt", run("systemctl", "cat", service)},
+		{"server.env", read(settingsPath)},
+		{"cluster.conf", read(confPath)},
+		{"log.txt", func() (string, error) { return n.journal(ctx, collectedLines, "") }},
+		{"status.json", get("/status")},
+		{"metrics.txt", get("/metrics")},
+	} {
+		content, err := item.get()
+		a.add(fmt.Sprintf("node-%d/%s", n.ID, item.name), content, err)
+	}
+}
+
+func get(ctx context.Context, client *http.Client, url string) (string, error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+	if err != nil {
+		return "", err
+	}
+	response, err := client.Do(request)
+	if err != nil {
+		return "", err
+	}
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
+	if err == nil && response.StatusCode != http.StatusOK {
+		err = errors.New(response.Status)
+	}
+	return string(body), err
+}
+
+// archive writes files to a tar file. It is safe for concurrent use.
+type archive struct {
+	secret []byte
+	now    time.Time
+
+	mu  sync.Mutex
+	tar *tar.Writer
+	err error // the first one
+}
+
+// add adds a file. If err is not nil, it also adds the error, in a file whose name ends with ".error".
+func (a *archive) add(name, content string, err error) {
+	if err != nil {
+		a.add(name+".error", err.Error()+"\n", nil)
+	}
+	if content == "" {
+		return
+	}
+	// No file should have the secret. But a user may have written it into another one by mistake.
+	text := bytes.ReplaceAll([]byte(content), a.secret, []byte("[secret]"))
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.err == nil {
+		a.err = a.tar.WriteHeader(&tar.Header{Name: name, Mode: 0o600, Size: int64(len(text)), ModTime: a.now})
+	}
+	if a.err == nil {
+		_, a.err = a.tar.Write(text)
+	}
+}

@@ -1,0 +1,288 @@
+package cluster
+
+import (
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"net"
+	"path"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/zue-log/zue/replication/conf"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/tools/deploy/machine"
+)
+
+// Inventory says which machines there are, and how to reach them.
+type Inventory struct {
+	Nodes []Node
+	// Secret is the file with the secret that the nodes share, and Programs the directory with the programs to install,
+	// or "". Relative names are relative to the directory of the inventory.
+	Secret, Programs string
+}
+
+// Node is a node of the cluster, and its machine.
+type Node struct {
+	ID      core.NodeID
+	Address string        // host:port for clients and other nodes
+	Route   []machine.Hop // the last one is the machine's own ssh server
+	Dir     string        // directory that has the directory "data" with the log
+	// Flags has flags of zue-server without "--", with their values.
+	Flags map[string]string
+}
+
+// DefaultDir is the directory for the data of a node without the option dir.
+const DefaultDir = "/var/lib/zue"
+
+// ParseInventory parses an inventory. path is its name for errors, of which there is one for each invalid line.
+func ParseInventory(path string, text []byte) (*Inventory, error) {
+	p := parser{path: path, seen: map[string]int{}}
+	var all []string
+	allLine := 0
+	type line struct {
+		number int
+		words  []string
+	}
+	var nodes []line
+	for text := range strings.Lines(string(text)) {
+		p.line++
+		text, _, _ = strings.Cut(text, "#")
+		words := strings.Fields(text)
+		switch {
+		case len(words) == 0:
+		case words[0] == "node":
+			nodes = append(nodes, line{p.line, words[1:]}) // "all" may follow
+		case words[0] == "all" && p.once("all"):
+			all, allLine = words[1:], p.line
+		case words[0] == "secret" || words[0] == "programs":
+			p.file(words)
+		case words[0] != "all":
+			p.fault("%q: must be node, all, secret or programs", words[0])
+		}
+	}
+	common := Node{Dir: DefaultDir, Flags: map[string]string{}}
+	p.line = allLine
+	p.options(&common, all)
+	for _, n := range nodes {
+		p.line = n.number
+		p.node(n.words, common)
+	}
+	if p.line = 0; len(nodes) == 0 {
+		p.fault("no nodes: add a line such as \"node 1 10.0.0.1:9000\"")
+	}
+	if p.inv.Secret == "" {
+		p.fault("no secret: add a line such as \"secret %s\"; \"zue-deploy init\" creates the file", SecretName)
+	}
+	return &p.inv, errors.Join(p.faults...)
+}
+
+// parser is the state of ParseInventory.
+type parser struct {
+	inv    Inventory
+	path   string
+	line   int // 0: the fault is not in a single line
+	faults []error
+	seen   map[string]int // the line of each thing that may occur only once
+}
+
+func (p *parser) fault(format string, args ...any) {
+	place := p.path
+	if p.line > 0 {
+		place = fmt.Sprintf("%s:%d", p.path, p.line)
+	}
+	p.faults = append(p.faults, fmt.Errorf("%s: %s", place, fmt.Sprintf(format, args...)))
+}
+
+// once reports whether the file has not had what before.
+func (p *parser) once(what string) bool {
+	if line := p.seen[what]; line > 0 {
+		p.fault("%s is already on line %d", what, line)
+		return false
+	}
+	p.seen[what] = p.line
+	return true
+}
+
+// file parses a line that names a file.
+func (p *parser) file(words []string) {
+	if len(words) != 2 {
+		p.fault("%s: must have one value, not %d", words[0], len(words)-1)
+		return
+	}
+	name := words[1]
+	if !filepath.IsAbs(name) {
+		name = filepath.Join(filepath.Dir(p.path), name)
+	}
+	if p.once(words[0]) {
+		if words[0] == "secret" {
+			p.inv.Secret = name
+		} else {
+			p.inv.Programs = name
+		}
+	}
+}
+
+// node parses the words after "node". common has the options of all nodes.
+func (p *parser) node(words []string, common Node) {
+	if len(words) < 2 {
+		p.fault("node: must have a number and an address, such as \"node 1 10.0.0.1:9000\"")
+		return
+	}
+	n := common
+	n.Route, n.Flags = slices.Clone(n.Route), map[string]string{}
+	for flag, value := range common.Flags {
+		n.Flags[flag] = value
+	}
+	id, err := strconv.ParseUint(words[0], 10, 16)
+	if err != nil || id < 1 || id > core.MaxNodeID {
+		p.fault("node %q: must be a number from 1 to %d", words[0], core.MaxNodeID)
+		return
+	}
+	n.ID, n.Address = core.NodeID(id), words[1]
+	host, port, err := net.SplitHostPort(n.Address)
+	if number, notANumber := strconv.ParseUint(port, 10, 16); err != nil || host == "" || notANumber != nil || number == 0 {
+		p.fault("address %q: must be host:port, such as 10.0.0.1:9000", n.Address)
+		return
+	}
+	if !p.once(fmt.Sprintf("node %d", id)) || !p.once("address "+n.Address) {
+		return
+	}
+	ssh := machine.Hop{User: "root", Address: net.JoinHostPort(host, "22")}
+	n.Route = append(n.Route, ssh)
+	p.options(&n, words[2:])
+	if net.ParseIP(host) == nil && n.Flags["listen"] == "" {
+		p.fault("address %s: must have an IP address, or the node needs --listen=<address>", n.Address)
+	}
+	p.inv.Nodes = append(p.inv.Nodes, n)
+}
+
+// managed has the flags that zue-deploy sets itself.
+var managed = []string{"join", "cluster-secret-file"}
+
+// hidden matches the directories that the unit's ProtectHome hides.
+var hidden = regexp.MustCompile(`^/(home|root|run/user)(/|$)`)
+
+// options parses the options of a node, or of all nodes if n has no number. Each one is "name=value".
+func (p *parser) options(n *Node, words []string) {
+	for _, word := range words {
+		name, value, ok := strings.Cut(word, "=")
+		flag, isFlag := strings.CutPrefix(name, "--")
+		switch {
+		case !ok || value == "":
+			p.fault("option %q: must be name=value", word)
+		case strings.ContainsAny(value, "\"'\\$`%"):
+			p.fault("option %q: must not have quotes, backslashes, $ or %%", word)
+		case isFlag && slices.Contains(managed, flag):
+			p.fault("%s: zue-deploy sets this flag itself", name)
+		case isFlag:
+			n.Flags[flag] = value
+		case name == "dir" && hidden.MatchString(path.Clean(value)):
+			p.fault("dir %q: must not be in /home, /root or /run/user, which the service cannot access", value)
+		case name == "dir" && path.IsAbs(value) && path.Clean(value) != "/":
+			n.Dir = path.Clean(value)
+		case name == "dir":
+			p.fault("dir %q: must be an absolute path below /", value)
+		case name == "ssh" && n.ID != 0:
+			n.Route[len(n.Route)-1] = p.hop(value)
+		case name == "jump":
+			var route []machine.Hop
+			for _, hop := range strings.Split(value, ",") {
+				route = append(route, p.hop(hop))
+			}
+			if n.ID != 0 {
+				route = append(route, n.Route[len(n.Route)-1])
+			}
+			n.Route = route
+		default:
+			p.fault("option %q: must be ssh, jump, dir or a flag of zue-server such as --sync", name)
+		}
+	}
+}
+
+// hop parses [user@]host[:port].
+func (p *parser) hop(text string) machine.Hop {
+	h := machine.Hop{User: "root", Address: text}
+	if user, address, ok := strings.Cut(text, "@"); ok {
+		h.User, h.Address = user, address
+	}
+	if _, _, err := net.SplitHostPort(h.Address); err != nil {
+		h.Address = net.JoinHostPort(strings.Trim(h.Address, "[]"), "22")
+	}
+	if host, _, err := net.SplitHostPort(h.Address); err != nil || host == "" || h.User == "" {
+		p.fault("ssh server %q: must be user@host or user@host:port", text)
+	}
+	return h
+}
+
+// Host returns the host of the node's address, and Port its port.
+func (n *Node) Host() string {
+	host, _, _ := net.SplitHostPort(n.Address) // the parser has checked it
+	return host
+}
+
+// Port returns the port of the node's address.
+func (n *Node) Port() string {
+	_, port, _ := net.SplitHostPort(n.Address)
+	return port
+}
+
+// founders returns the cluster.conf with which all nodes of the inventory start a new cluster.
+func (inv *Inventory) founders() ([]byte, error) {
+	text := []byte("# Written by zue-deploy. Only the first start of the cluster uses this list.\n")
+	for i, n := range inv.Nodes {
+		role := "follower"
+		if i == 0 {
+			role = "leader"
+		}
+		text = fmt.Appendf(text, "node %d %s %s %s\n", n.ID, n.Host(), n.Port(), role)
+	}
+	if _, err := conf.Parse(text); err != nil {
+		return nil, fmt.Errorf("the inventory makes no valid cluster.conf: %w", err)
+	}
+	return text, nil
+}
+
+// Names of the files that "zue-deploy init" writes.
+const (
+	InventoryName = "zue-deploy.conf"
+	SecretName    = "zue.secret"
+)
+
+// Template returns an inventory with comments, for these machines, which are given as [user@]host.
+func Template(machines []string) string {
+	var nodes strings.Builder
+	for i, m := range machines {
+		host := m[strings.Index(m, "@")+1:]
+		fmt.Fprintf(&nodes, "node %d %s", i+1, net.JoinHostPort(strings.Trim(host, "[]"), "9000"))
+		if host != m {
+			fmt.Fprintf(&nodes, " ssh=%s", m)
+		}
+		nodes.WriteByte('\n')
+	}
+	return fmt.Sprintf(template, nodes.String(), SecretName)
+}
+
+const template = `# The machines of a Zue cluster, for zue-deploy.
+
+# Each node has a number, and the address at which clients and the other nodes reach it. Options can follow:
+#   ssh=user@host:port    ssh server of the machine; default: root at the node's host
+#   jump=user@host:port   ssh server through which to connect; separate several by commas
+#   dir=/srv/zue          directory for the data, which then belongs to Zue; default: /var/lib/zue
+#   --sync=always         any flag of zue-server
+%s
+# Options of all nodes:
+#all jump=admin@gate.example --retention-age=168h
+
+# File with the secret that the nodes share. Keep it private.
+secret %s
+
+# Directory with the zue-server and zue-client to install. Default: the directory of zue-deploy.
+#programs bin
+`
+
+// NewSecret returns a new secret for a cluster.
+func NewSecret() string { return rand.Text() + rand.Text() + "\n" }

@@ -1,0 +1,131 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"strings"
+	"time"
+
+	"github.com/zue-log/zue/replication/core"
+)
+
+// Add installs a server on a new machine, and adds it to the cluster. It returns when the node has all records.
+func (c *Cluster) Add(ctx context.Context, id core.NodeID) error {
+	return c.join(ctx, id, "cluster add")
+}
+
+// Replace installs a server on a new machine, which replaces the dead machine of the node. The inventory has the new
+// machine under the number of the node. Replace returns when the node has all records.
+func (c *Cluster) Replace(ctx context.Context, id core.NodeID) error {
+	return c.join(ctx, id, "cluster replace")
+}
+
+func (c *Cluster) join(ctx context.Context, id core.NodeID, command string) error {
+	if err := c.lock(ctx); err != nil {
+		return err
+	}
+	if err := c.checkSecret(); err != nil {
+		return err
+	}
+	n, err := c.find(id)
+	if err != nil {
+		return err
+	}
+	if founded, err := c.founded(ctx); err != nil {
+		return err
+	} else if !founded {
+		return errors.New("no node of the cluster is running: start the cluster with \"zue-deploy up\"")
+	}
+	if !n.member || n.settings == nil { // a member need not restart
+		if err := c.installNew(ctx, n); err != nil {
+			return err
+		}
+	}
+	out, err := c.ask(ctx, n, command, fmt.Sprint(id), n.Address, "--timeout", c.opts.Timeout.String())
+	if err != nil {
+		return err
+	}
+	c.event(nil, "joined", "%s", strings.TrimSpace(out))
+	return nil
+}
+
+// installNew starts a server that waits to join the cluster.
+func (c *Cluster) installNew(ctx context.Context, n *node) (err error) {
+	var b *build // the build of the cluster, which may differ from the programs of this computer
+	for _, other := range c.choose(running) {
+		if other != n && other.build != "" && !n.packaged {
+			if b, err = c.findBuild(other.build); err != nil {
+				return err
+			}
+			break
+		}
+	}
+	ch, err := c.compare(n, true, nil, b)
+	if err != nil {
+		return err
+	}
+	return c.apply(ctx, n, ch)
+}
+
+// Remove removes a node from the cluster, and stops its server. The machine need not be reachable. Its log stays there,
+// in a directory with another name, so that the node can be added again.
+func (c *Cluster) Remove(ctx context.Context, id core.NodeID) error {
+	if err := c.lock(ctx); err != nil {
+		return err
+	}
+	n, unreachable := c.find(id)
+	if n == nil {
+		return unreachable
+	}
+	if _, err := c.ask(ctx, n, "cluster remove", fmt.Sprint(id), "--timeout", c.opts.Timeout.String()); err != nil {
+		return err
+	}
+	c.event(n, "removed", "is no longer part of the cluster: delete its line in the inventory")
+	if unreachable != nil {
+		c.event(n, "unreachable", "its server may still run: do not start that machine again (%v)", unreachable)
+		return nil
+	}
+	if err := c.disable(ctx, n); err != nil {
+		return err
+	}
+	data := path.Join(n.Dir, "data")
+	if ok, err := n.machine.Exists(data); err != nil {
+		return err
+	} else if ok {
+		old := data + ".removed-" + time.Now().UTC().Format("20060102T150405Z")
+		if err := n.machine.Rename(data, old); err != nil {
+			return err
+		}
+		c.event(n, "renamed", "keeps its log in %s; delete it when you no longer need it", old)
+	}
+	for _, file := range []string{settingsPath, confPath, secretPath} {
+		if err := n.machine.Remove(file); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// disable stops the service, also for the next start of the machine.
+func (c *Cluster) disable(ctx context.Context, n *node) error {
+	if n.settings == nil && !n.active {
+		return nil
+	}
+	if _, err := n.machine.Run(ctx, "systemctl", "disable", "--now", service); err != nil {
+		return err
+	}
+	n.active = false
+	c.event(n, "stopped", "stopped")
+	return nil
+}
+
+// Down stops all servers.
+func (c *Cluster) Down(ctx context.Context) error {
+	if err := c.lock(ctx); err != nil {
+		return err
+	}
+	err := c.each(c.choose(reachable), func(n *node) error { return c.disable(ctx, n) })
+	return errors.Join(err, c.unreachable())
+}

@@ -1,0 +1,78 @@
+package cluster
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"sync"
+)
+
+// Status returns the output of "zue-client status", as text or as JSON. Before, it reports the state of each machine.
+func (c *Cluster) Status(ctx context.Context, json bool) (string, error) {
+	for _, n := range c.nodes {
+		switch {
+		case n.err != nil:
+			c.event(n, "unreachable", "%s", strings.TrimPrefix(n.err.Error(), n.String()+": "))
+		case !n.active:
+			c.event(n, "stopped", "does not run")
+		case n.packaged:
+			c.event(n, "running", "runs the programs of a Debian package")
+		default:
+			c.event(n, "running", "runs build %s", n.build)
+		}
+	}
+	var args []string
+	if json {
+		args = append(args, "--json")
+	}
+	return c.ask(ctx, nil, "status", args...)
+}
+
+// logLine is a line of a server's log.
+type logLine struct {
+	node *node
+	time string // in a form whose order is that of the times
+	text string
+}
+
+// Logs writes the last lines of all servers' logs to w, in the order of their times, each one after the number of its
+// node. since is a time for journalctl, such as "10 min ago", or "".
+func (c *Cluster) Logs(ctx context.Context, w io.Writer, lines int, since string) error {
+	var mu sync.Mutex
+	var all []logLine
+	err := c.each(c.choose(reachable), func(n *node) error {
+		out, err := n.journal(ctx, lines, since)
+		mu.Lock()
+		defer mu.Unlock()
+		time := ""
+		for text := range strings.Lines(out) {
+			if text[0] >= '0' && text[0] <= '9' { // otherwise the line continues the message before
+				time, _, _ = strings.Cut(text, " ")
+			}
+			if _, message, ok := strings.Cut(text, "]: "); ok && (strings.HasPrefix(message, "time=") || strings.HasPrefix(message, "{")) {
+				text = message // the server's messages have the time themselves
+			}
+			all = append(all, logLine{n, time, text})
+		}
+		return err
+	})
+	slices.SortStableFunc(all, func(a, b logLine) int { return strings.Compare(a.time, b.time) })
+	buffered := bufio.NewWriter(w)
+	for _, line := range all {
+		fmt.Fprintf(buffered, "%d: %s", line.node.ID, line.text) // Flush returns the error
+	}
+	return errors.Join(err, c.unreachable(), buffered.Flush())
+}
+
+// journal returns the last lines of the server's log.
+func (n *node) journal(ctx context.Context, lines int, since string) (string, error) {
+	args := []string{"journalctl", "-u", service, "-q", "--no-pager", "--utc", "-o", "short-iso-precise", "-n", fmt.Sprint(lines)}
+	if since != "" {
+		args = append(args, "--since", since)
+	}
+	return n.machine.Run(ctx, args...)
+}

@@ -1,0 +1,156 @@
+package cluster
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path"
+	"strings"
+
+	"github.com/zue-log/zue/tools/packaging"
+)
+
+// Files and directories on the machines.
+const (
+	settingsPath = "/etc/zue/server.env"
+	confPath     = "/etc/zue/cluster.conf"
+	secretPath   = "/etc/zue/secret"
+	unitPath     = "/etc/systemd/system/" + service + ".service"
+	dropInPath   = unitPath + ".d/zue-deploy.conf"
+
+	service = "zue-server"
+)
+
+// state is what a machine has.
+type state struct {
+	// build is the build in use; "" on a machine without programs. If packaged is true, a Debian package has installed
+	// the programs and the unit, and zue-deploy does not change them.
+	build    string
+	packaged bool
+	active   bool // the server listens
+	// [Cluster.founded] finds out whether the server is a member of the cluster, or waits to join it. Both are false if it
+	// does not answer.
+	member, waiting bool
+	// settings is the content of /etc/zue/server.env if zue-deploy has written it, otherwise nil.
+	settings []byte
+}
+
+// inspect reads the state of the machine.
+func (n *node) inspect(ctx context.Context) error {
+	n.state = state{}
+	link, err := n.machine.ReadLink(serverPath)
+	switch {
+	case err == nil && link == path.Join(currentBuild, "zue-server"):
+		target, err := n.machine.ReadLink(currentBuild)
+		if err != nil {
+			return err
+		}
+		n.build = path.Base(target)
+	case !errors.Is(err, fs.ErrNotExist):
+		n.packaged = true
+	}
+	settings, err := n.machine.ReadFile(settingsPath)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if bytes.HasPrefix(settings, []byte(header)) {
+		n.settings = settings
+	}
+	return n.checkActive(ctx)
+}
+
+// checkActive sets n.active. A server can start or fail at any time, so its state is checked again before it matters.
+func (n *node) checkActive(ctx context.Context) error {
+	out, err := n.machine.Run(ctx, "systemctl", "is-active", service)
+	if out = strings.TrimSpace(out); out == "" { // otherwise the exit status only repeats it
+		return err
+	}
+	n.active = out == "active" // "activating" can also mean that the server fails again and again
+	return nil
+}
+
+// joined reports whether the node has joined an existing cluster. The first nodes have founded it instead.
+func (n *node) joined() bool { return bytes.Contains(n.settings, []byte("\nZUE_JOIN=")) }
+
+// file is a file that a machine must have.
+type file struct {
+	path    string
+	content []byte
+	mode    fs.FileMode
+}
+
+// header is the first line of files that zue-deploy writes.
+const header = "# Written by zue-deploy. Change its inventory instead, and run \"zue-deploy up\".\n"
+
+// files returns the files that the machine must have. join says whether the node joins an existing cluster. founders is
+// the cluster.conf of a new cluster, or nil to keep the file of the machine.
+func (n *node) files(join bool, founders, secret []byte) []file {
+	args := fmt.Sprintf("ZUE_ARGS=%s %s", n.Port(), path.Join(n.Dir, "data"))
+	if join {
+		args += fmt.Sprintf("\nZUE_JOIN=%d", n.ID)
+	} else {
+		args += fmt.Sprintf(" %s %d", confPath, n.ID)
+	}
+	settings := fmt.Appendf(nil, "%s%s\nZUE_CLUSTER_SECRET_FILE=%s\n", header, args, secretPath)
+	if n.Flags["listen"] == "" {
+		settings = fmt.Appendf(settings, "ZUE_LISTEN=%s\n", n.Host())
+	}
+	for _, flag := range sortedKeys(n.Flags) {
+		settings = fmt.Appendf(settings, "ZUE_%s=%s\n", strings.ToUpper(strings.ReplaceAll(flag, "-", "_")), n.Flags[flag])
+	}
+	files := []file{{secretPath, secret, 0o640}}
+	if founders != nil {
+		files = append(files, file{confPath, founders, 0o644})
+	}
+	if !n.packaged {
+		files = append(files, file{unitPath, packaging.Unit, 0o644})
+	}
+	return append(files,
+		file{dropInPath, fmt.Appendf(nil, "%s[Service]\nReadWritePaths=%s\n", header, n.Dir), 0o644},
+		file{settingsPath, settings, 0o640}) // the last one: from now on, the machine counts as set up
+}
+
+// different returns the files that the machine lacks, or has with another content.
+func (n *node) different(files []file) (changed []file, err error) {
+	for _, f := range files {
+		old, err := n.machine.ReadFile(f.path)
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return nil, err
+		}
+		if err != nil || !bytes.Equal(old, f.content) {
+			changed = append(changed, f)
+		}
+	}
+	return changed, nil
+}
+
+// difference describes how a file of the machine differs from f: a line for the file, and one for each line that
+// changes. It shows no secret.
+func (n *node) difference(f file) ([]string, error) {
+	old, err := n.machine.ReadFile(f.path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return []string{"create " + f.path}, nil
+	} else if err != nil {
+		return nil, err
+	}
+	lines := []string{"change " + f.path}
+	if f.path == secretPath {
+		return lines, nil
+	}
+	only := func(sign string, a, b []byte) {
+		in := map[string]bool{}
+		for line := range strings.Lines(string(b)) {
+			in[line] = true
+		}
+		for line := range strings.Lines(string(a)) {
+			if !in[line] {
+				lines = append(lines, "  "+sign+" "+strings.TrimSuffix(line, "\n"))
+			}
+		}
+	}
+	only("-", old, f.content)
+	only("+", f.content, old)
+	return lines, nil
+}

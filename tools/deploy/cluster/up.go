@@ -1,0 +1,175 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+)
+
+// Up installs what the machines lack, changes settings that differ from the inventory, starts all servers, and waits
+// until the cluster accepts appends. It does not upgrade programs; see [Cluster.Upgrade].
+//
+// A new cluster starts only if all machines can be reached. Otherwise, Up starts the others, and then fails.
+func (c *Cluster) Up(ctx context.Context) error {
+	if err := c.lock(ctx); err != nil {
+		return err
+	}
+	if err := c.checkSecret(); err != nil {
+		return err
+	}
+	for _, n := range c.choose(reachable) {
+		if n.build == "" && !n.packaged {
+			if _, err := c.local(); err != nil {
+				return err // once, not for each machine
+			}
+		}
+	}
+	isSetUp := func(n *node) bool { return reachable(n) && n.settings != nil }
+	if err := c.startStopped(ctx, c.choose(isSetUp), nil); err != nil {
+		return err
+	}
+	founded, err := c.founded(ctx)
+	if err != nil {
+		return err
+	}
+	if !founded {
+		return c.found(ctx)
+	}
+	isMember := func(n *node) bool { return isSetUp(n) && !n.waiting }
+	members := c.choose(isMember)
+	if err := c.roll(ctx, members, nil); err != nil {
+		return err
+	}
+	problems := []error{c.unreachable()}
+	for _, n := range c.choose(func(n *node) bool { return reachable(n) && !isMember(n) }) {
+		problems = append(problems, n.notMember())
+	}
+	return errors.Join(append(problems, c.waitReady(ctx, members))...)
+}
+
+// founded reports whether the cluster exists, that is whether it has started once. If it does, founded also finds the
+// nodes that wait to join it. It asks each server, because a waiting one does not know the cluster.
+func (c *Cluster) founded(ctx context.Context) (bool, error) {
+	var founded atomic.Bool
+	err := c.each(c.choose(running), func(n *node) error {
+		out, err := n.machine.Run(ctx, clientPath, "status", n.Host(), n.Port(), "--json")
+		if err != nil {
+			return err
+		}
+		v, err := parseView(out)
+		if err != nil {
+			return err
+		}
+		if n.member = v.founded(); n.member {
+			founded.Store(true)
+		}
+		n.waiting = !n.member
+		return nil
+	})
+	if founded.Load() {
+		return true, nil // a server that does not answer changes nothing
+	}
+	for _, n := range c.nodes {
+		n.waiting = false
+	}
+	return false, err
+}
+
+// notMember returns an error that says how the node becomes a member of the cluster.
+func (n *node) notMember() error {
+	return fmt.Errorf("%v is not part of the cluster: run \"zue-deploy add %d\", or \"zue-deploy replace %d\" if the machine takes the place of another one", n, n.ID, n.ID)
+}
+
+// found starts a new cluster.
+func (c *Cluster) found(ctx context.Context) error {
+	if err := c.unreachable(); err != nil {
+		return fmt.Errorf("the first start needs all machines: %w", err)
+	}
+	founders, err := c.inv.founders()
+	if err != nil {
+		return err
+	}
+	err = c.each(c.nodes, func(n *node) error {
+		ch, err := c.compare(n, false, founders, nil)
+		if err != nil {
+			return err
+		}
+		return c.apply(ctx, n, ch)
+	})
+	if err != nil {
+		return err
+	}
+	return c.waitReady(ctx, c.nodes)
+}
+
+// startStopped changes what differs on the machines of stopped members, and starts their servers, all at the same time.
+func (c *Cluster) startStopped(ctx context.Context, members []*node, b *build) error {
+	return c.each(members, func(n *node) error {
+		if err := n.checkActive(ctx); err != nil || n.active {
+			return err
+		}
+		ch, err := c.compare(n, n.joined(), nil, b)
+		if err != nil {
+			return err
+		}
+		return c.apply(ctx, n, ch)
+	})
+}
+
+// Plan reports what [Cluster.Up] and [Cluster.Upgrade] would change, and changes nothing.
+func (c *Cluster) Plan(ctx context.Context) error {
+	founded, err := c.founded(ctx)
+	if err != nil {
+		return err
+	}
+	founders, err := c.inv.founders()
+	if err != nil {
+		return err
+	}
+	local, err := c.local()
+	if err != nil {
+		return err
+	}
+	for _, n := range c.choose(reachable) {
+		conf := founders
+		if n.settings != nil {
+			conf = nil
+		} else if founded {
+			c.event(n, "differs", "not part of the cluster: \"zue-deploy add %d\" adds it", n.ID)
+			continue
+		}
+		if err := c.planNode(n, conf, local); err != nil {
+			return err
+		}
+	}
+	return c.unreachable()
+}
+
+func (c *Cluster) planNode(n *node, founders []byte, local *build) error {
+	ch, err := c.compare(n, n.joined(), founders, local)
+	if err != nil {
+		return err
+	}
+	switch {
+	case ch.build != nil && n.build == "":
+		c.event(n, "differs", "install build %s", local.id)
+	case ch.build != nil:
+		c.event(n, "differs", "upgrade from build %s to %s, with \"zue-deploy upgrade\"", n.build, local.id)
+	}
+	for _, f := range ch.files {
+		lines, err := n.difference(f)
+		if err != nil {
+			return err
+		}
+		for _, line := range lines {
+			c.event(n, "differs", "%s", line)
+		}
+	}
+	if !n.active {
+		c.event(n, "differs", "start the server")
+	} else if ch.empty() {
+		c.event(n, "same", "nothing to change")
+	}
+	return nil
+}

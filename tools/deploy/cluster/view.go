@@ -1,0 +1,188 @@
+package cluster
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/tools/deploy/machine"
+)
+
+const (
+	// pollInterval is the time between two looks at the cluster while it changes.
+	pollInterval = 250 * time.Millisecond
+	// patience is the time after which a wait is reported as an event.
+	patience = 3 * time.Second
+)
+
+// ask runs a command of zue-client, such as "cluster remove", on a machine with a running server, and returns its output.
+// If it loses the connection to the machine, it tries the next machine. It tries the machine of the node last after the
+// other members, and nodes that wait to join at the end, because they know only themselves.
+func (c *Cluster) ask(ctx context.Context, last *node, command string, args ...string) (string, error) {
+	member := func(n *node) bool { return running(n) && !n.waiting }
+	nodes := slices.Concat(
+		c.choose(func(n *node) bool { return member(n) && n != last }),
+		c.choose(func(n *node) bool { return member(n) && n == last }),
+		c.choose(func(n *node) bool { return running(n) && n.waiting }))
+	err := errors.New("no server is running: start the cluster with \"zue-deploy up\"")
+	for i, n := range nodes {
+		line := append([]string{clientPath}, strings.Fields(command)...)
+		line = append(line, n.Host(), n.Port())
+		line = append(line, args...)
+		for _, other := range slices.Concat(nodes[i+1:], nodes[:i]) {
+			line = append(line, "--node", other.Address)
+		}
+		var out string
+		out, err = n.machine.Run(ctx, line...)
+		var failed *machine.CommandError
+		if err == nil || ctx.Err() != nil || errors.As(err, &failed) && failed.Exited {
+			return out, err
+		}
+	}
+	return "", err
+}
+
+// view is the state of all nodes, as "zue-client status --json" prints it.
+type view struct {
+	Nodes []struct {
+		Node   uint16       `json:"node"`
+		Status *wire.Status `json:"status"` // nil if the node does not answer
+		Error  string       `json:"error"`
+	} `json:"nodes"`
+}
+
+// look returns the state of all nodes.
+func (c *Cluster) look(ctx context.Context) (*view, error) {
+	out, err := c.ask(ctx, nil, "status", "--json")
+	if err != nil {
+		return nil, err
+	}
+	return parseView(out)
+}
+
+func parseView(out string) (*view, error) {
+	v := &view{}
+	err := json.Unmarshal([]byte(out), v)
+	if err == nil && v.Nodes == nil { // a single server prints only its own status
+		v.Nodes = slices.Grow(v.Nodes, 1)[:1]
+		err = json.Unmarshal([]byte(out), &v.Nodes[0].Status)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read the output of zue-client status: %w", err)
+	}
+	return v, nil
+}
+
+// Roles in a status; net/PROTOCOL.md lists them.
+const (
+	roleAlone   = "standalone"
+	roleLeader  = "leader"
+	roleWaiting = "waiting"
+)
+
+// founded reports whether a node is or was a member of a cluster.
+func (v *view) founded() bool {
+	for _, n := range v.Nodes {
+		if n.Status != nil && n.Status.Role != roleWaiting {
+			return true
+		}
+	}
+	return false
+}
+
+// leader returns the status of the leader with the latest term, or nil. A single server leads itself.
+func (v *view) leader() (leader *wire.Status) {
+	for _, n := range v.Nodes {
+		if st := n.Status; st != nil && (st.Role == roleLeader || st.Role == roleAlone) && (leader == nil || st.Cluster.Term > leader.Cluster.Term) {
+			leader = st
+		}
+	}
+	return leader
+}
+
+// unready returns why the cluster does not accept appends, or which of these nodes are not in sync; "" if all is well.
+func (v *view) unready(nodes []*node) string {
+	leader := v.leader()
+	switch {
+	case leader == nil:
+		return "no node leads"
+	case leader.Failed != "":
+		return "the leader refuses appends: " + leader.Failed
+	case leader.Role == roleAlone:
+		return ""
+	case leader.Cluster.InSync < leader.Cluster.Quorum:
+		return fmt.Sprintf("%d nodes are in sync, and appends need %d", leader.Cluster.InSync, leader.Cluster.Quorum)
+	}
+	for _, n := range nodes {
+		isNode := func(r wire.ReplicaStatus) bool { return r.Node == uint16(n.ID) }
+		i := slices.IndexFunc(leader.Cluster.Replicas, isNode)
+		if leader.Cluster.Node == uint16(n.ID) || i >= 0 && leader.Cluster.Replicas[i].InSync {
+			continue
+		}
+		if i < 0 || leader.Cluster.Replicas[i].Lag == nil {
+			return fmt.Sprintf("%v is not connected to the leader", n)
+		}
+		return fmt.Sprintf("%v lacks %d records", n, *leader.Cluster.Replicas[i].Lag)
+	}
+	return ""
+}
+
+// waitReady waits until the cluster accepts appends and these nodes are in sync.
+func (c *Cluster) waitReady(ctx context.Context, nodes []*node) error {
+	var leader *wire.Status
+	err := c.wait(ctx, "the cluster is not ready", func() (string, error) {
+		v, err := c.look(ctx)
+		if err != nil {
+			return err.Error(), nil // a server may still be starting
+		}
+		leader = v.leader()
+		return v.unready(nodes), nil
+	})
+	if err != nil {
+		return err
+	}
+	if leader.Role == roleAlone {
+		c.event(nil, "ready", "the server accepts appends")
+	} else {
+		c.event(nil, "ready", "the cluster accepts appends: node %d leads, %d of %d voters are in sync", leader.Cluster.Node, leader.Cluster.InSync, len(leader.Cluster.Voters))
+	}
+	return nil
+}
+
+// wait calls check until it returns "" instead of a reason to wait. It fails when check does, when a machine that runs a
+// server is lost, and after Options.Timeout.
+func (c *Cluster) wait(ctx context.Context, what string, check func() (reason string, err error)) error {
+	start := time.Now()
+	next := start.Add(patience)
+	ticker := time.NewTicker(pollInterval)
+	defer ticker.Stop()
+	for {
+		reason, err := check()
+		if reason == "" || err != nil {
+			return err
+		}
+		for _, n := range c.choose(running) {
+			select {
+			case <-n.machine.Lost():
+				return fmt.Errorf("%s: %s; %v: the connection to the machine was lost", what, reason, n)
+			default:
+			}
+		}
+		if now := time.Now(); now.Sub(start) > c.opts.Timeout {
+			return fmt.Errorf("%s after %v: %s. Correct this, and run the command again", what, c.opts.Timeout, reason)
+		} else if now.After(next) {
+			c.event(nil, "waiting", "waiting: %s", reason)
+			next = now.Add(2 * now.Sub(start))
+		}
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return fmt.Errorf("%s: %s: %w", what, reason, context.Cause(ctx))
+		}
+	}
+}

@@ -1,0 +1,190 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strconv"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/tools/deploy/cluster"
+	"github.com/zue-log/zue/tools/deploy/machine"
+)
+
+// Exit codes.
+const (
+	exitOK     = 0
+	exitFailed = 1
+	exitUsage  = 2
+)
+
+// app is one run of the program.
+type app struct {
+	stdin          io.Reader
+	stdout, stderr io.Writer
+
+	inventory string
+	programs  string
+	timeout   time.Duration
+	json      bool
+	started   time.Time
+}
+
+// usageError is a mistake in how the program was called.
+type usageError struct{ error }
+
+func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
+	a := &app{stdin: stdin, stdout: stdout, stderr: stderr, started: time.Now()}
+	root := a.rootCommand()
+	root.SetArgs(args)
+	root.SetOut(stdout)
+	root.SetErr(stderr)
+	cmd, err := root.ExecuteContextC(ctx)
+	if err == nil {
+		return exitOK
+	}
+	if a.json {
+		_ = json.NewEncoder(stdout).Encode(cluster.Event{Time: time.Now(), Event: "failed", Message: err.Error()})
+	}
+	fmt.Fprintf(stderr, "zue-deploy: %v\n", err)
+	if errors.As(err, &usageError{}) {
+		fmt.Fprintf(stderr, "\nUsage:\n  %s\n\n\"%s --help\" explains it\n", cmd.UseLine(), cmd.CommandPath())
+		return exitUsage
+	}
+	return exitFailed
+}
+
+func (a *app) rootCommand() *cobra.Command {
+	root := &cobra.Command{
+		Use:   "zue-deploy",
+		Short: "Install, upgrade and change Zue clusters over ssh",
+		Long: `zue-deploy installs, upgrades and changes Zue clusters. It needs only ssh access to the machines, as root or as a
+user with sudo without a password. An inventory lists the machines; "zue-deploy init" creates it.
+
+After a failure, run a command again: it continues where it stopped.`,
+		Version:       program.Version(client.Version),
+		SilenceErrors: true, SilenceUsage: true,
+		Args: cobra.ArbitraryArgs, // RunE reports unknown commands
+		RunE: func(_ *cobra.Command, args []string) error {
+			if len(args) == 0 {
+				return usageError{errors.New("missing: <command>")}
+			}
+			return usageError{fmt.Errorf("unknown command %q", args[0])}
+		},
+	}
+	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return usageError{err} })
+	flags := root.PersistentFlags()
+	flags.StringVarP(&a.inventory, "inventory", "i", cluster.InventoryName, "`file` that lists the machines")
+	flags.StringVar(&a.programs, "programs", "", "`directory` with the zue-server and zue-client to install (default as in the inventory, or that of zue-deploy)")
+	flags.DurationVar(&a.timeout, "timeout", 5*time.Minute, "longest wait for the cluster in one step")
+	flags.BoolVar(&a.json, "json", false, "print each step as a JSON object")
+	root.AddCommand(a.initCommand(), a.upgradeCommand(), a.restartCommand(), a.downCommand(), a.statusCommand(), a.logsCommand(), a.collectCommand(),
+		a.simple("check", "Look for problems of the machines", `check tries each machine: ssh, connections to the ports of all nodes in every direction, clocks, free disk space
+and limits. It changes nothing.`, (*cluster.Cluster).Check),
+		a.simple("plan", "Show what up and upgrade would change", `plan shows how each machine differs from the inventory, and changes nothing.`, (*cluster.Cluster).Plan),
+		a.simple("up", "Install and start the cluster", `up installs the programs on machines that have none, writes the settings and the service, starts all servers, and
+waits until the cluster accepts appends. If settings have changed, it restarts one node after the other.
+It does not upgrade programs.`, (*cluster.Cluster).Up),
+		a.member("add", "Add a node on a new machine", `add installs a server on the machine of node <id>, which is new in the inventory, and adds it to the cluster. It
+returns when the node has all records.`, (*cluster.Cluster).Add),
+		a.member("replace", "Replace the dead machine of a node", `replace installs a server on the machine that takes the place of a dead one. Change the line of node <id> in the
+inventory before, so that it has the new machine. replace returns when the node has all records.`, (*cluster.Cluster).Replace),
+		a.member("remove", "Remove a node for good", `remove takes node <id> out of the cluster and stops its server. The machine may be dead.`, (*cluster.Cluster).Remove))
+	return root
+}
+
+// noArgs and oneArg check the number of arguments.
+
+func noArgs(_ *cobra.Command, args []string) error {
+	if len(args) > 0 {
+		return usageError{fmt.Errorf("too many arguments, from %q on", args[0])}
+	}
+	return nil
+}
+
+func oneArg(_ *cobra.Command, args []string) error {
+	if len(args) != 1 {
+		return usageError{fmt.Errorf("want one <id>, not %d arguments", len(args))}
+	}
+	return nil
+}
+
+// simple returns a command without arguments.
+func (a *app) simple(name, short, long string, do func(*cluster.Cluster, context.Context) error) *cobra.Command {
+	return &cobra.Command{Use: name, Short: short, Long: long, Args: noArgs, RunE: func(cmd *cobra.Command, _ []string) error {
+		return a.withCluster(cmd.Context(), func(c *cluster.Cluster) error { return do(c, cmd.Context()) })
+	}}
+}
+
+// member returns a command for one node.
+func (a *app) member(name, short, long string, do func(*cluster.Cluster, context.Context, core.NodeID) error) *cobra.Command {
+	return &cobra.Command{Use: name + " <id>", Short: short, Long: long, Args: oneArg, RunE: func(cmd *cobra.Command, args []string) error {
+		ids, err := parseNodes(args)
+		if err != nil {
+			return err
+		}
+		return a.withCluster(cmd.Context(), func(c *cluster.Cluster) error { return do(c, cmd.Context(), ids[0]) })
+	}}
+}
+
+func parseNodes(args []string) (ids []core.NodeID, err error) {
+	for _, arg := range args {
+		id, err := strconv.ParseUint(arg, 10, 16)
+		if err != nil || id < 1 || id > core.MaxNodeID {
+			return nil, usageError{fmt.Errorf("node id %q: must be a number from 1 to %d", arg, core.MaxNodeID)}
+		}
+		ids = append(ids, core.NodeID(id))
+	}
+	return ids, nil
+}
+
+// withCluster reads the inventory, connects to the machines, and calls do.
+func (a *app) withCluster(ctx context.Context, do func(*cluster.Cluster) error) error {
+	text, err := os.ReadFile(a.inventory)
+	if err != nil {
+		return fmt.Errorf("read the inventory: %w; \"zue-deploy init\" creates one", err)
+	}
+	inventory, err := cluster.ParseInventory(a.inventory, text)
+	if err != nil {
+		return err
+	}
+	if a.programs != "" {
+		inventory.Programs = a.programs
+	} else if inventory.Programs == "" {
+		self, err := os.Executable()
+		if err != nil {
+			return fmt.Errorf("find the programs to install: %w", err)
+		}
+		inventory.Programs = filepath.Dir(self)
+	}
+	login, err := machine.NewLogin()
+	if err != nil {
+		return err
+	}
+	defer login.Close()
+	c := cluster.Connect(ctx, inventory, login, cluster.Options{Timeout: a.timeout, Report: a.report})
+	defer c.Close()
+	return do(c)
+}
+
+// report prints an event.
+func (a *app) report(e cluster.Event) {
+	if a.json {
+		_ = json.NewEncoder(a.stdout).Encode(e)
+		return
+	}
+	who := "cluster"
+	if e.Node != 0 {
+		who = fmt.Sprintf("node %d", e.Node)
+	}
+	fmt.Fprintf(a.stderr, "%6.1fs  %-7s  %s\n", e.Time.Sub(a.started).Seconds(), who, e.Message)
+}

@@ -1,0 +1,170 @@
+package main
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/tools/deploy/cluster"
+)
+
+func (a *app) initCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "init [<user>@<host>...]",
+		Short: "Write an inventory and a cluster secret",
+		Long: `init writes an inventory for these machines, with comments, and next to it a file with a new secret for the
+cluster. It does not replace files that exist.`,
+		Example: `  zue-deploy init root@10.0.0.1 root@10.0.0.2 root@10.0.0.3`,
+		RunE: func(_ *cobra.Command, args []string) error {
+			if len(args) == 0 {
+				args = []string{"root@10.0.0.1", "root@10.0.0.2", "root@10.0.0.3"}
+			}
+			secret := filepath.Join(filepath.Dir(a.inventory), cluster.SecretName)
+			err := create(secret, cluster.NewSecret(), 0o600)
+			if err != nil && !errors.Is(err, fs.ErrExist) { // the cluster may use it already
+				return err
+			}
+			if err := create(a.inventory, cluster.Template(args), 0o644); err != nil {
+				return err
+			}
+			a.report(cluster.Event{Time: time.Now(), Event: "created", Message: fmt.Sprintf("look through %s, and then run \"zue-deploy up\"", a.inventory)})
+			return nil
+		},
+	}
+}
+
+// create writes a new file. If the file exists, the error is fs.ErrExist.
+func create(path, content string, mode fs.FileMode) error {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
+	if err != nil {
+		return err
+	}
+	_, err = f.WriteString(content)
+	return errors.Join(err, f.Close())
+}
+
+func (a *app) upgradeCommand() *cobra.Command {
+	to := ""
+	cmd := &cobra.Command{
+		Use:   "upgrade",
+		Short: "Install other programs, one node after the other",
+		Long: `upgrade installs the programs on all machines, and restarts one node after the other, the leader last. The cluster
+accepts appends all the time. upgrade refuses programs that cannot work together with the running ones, and stops
+at the first problem. Each machine keeps the programs that it had before: --to goes back to them.`,
+		Example: `  zue-deploy upgrade --programs new
+  zue-deploy upgrade --to 4be2f0a9c1d3`,
+		Args: noArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return a.withCluster(cmd.Context(), func(c *cluster.Cluster) error { return c.Upgrade(cmd.Context(), to) })
+		},
+	}
+	cmd.Flags().StringVar(&to, "to", "", "`build` that the machines have, as in \"zue-deploy status\"")
+	return cmd
+}
+
+func (a *app) restartCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "restart [<id>...]",
+		Short: "Restart nodes, one after the other",
+		Long:  `restart restarts these nodes, or all, one after the other. The cluster accepts appends all the time.`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			ids, err := parseNodes(args)
+			if err != nil {
+				return err
+			}
+			return a.withCluster(cmd.Context(), func(c *cluster.Cluster) error { return c.Restart(cmd.Context(), ids) })
+		},
+	}
+}
+
+func (a *app) downCommand() *cobra.Command {
+	yes := false
+	cmd := &cobra.Command{
+		Use:   "down",
+		Short: "Stop the cluster",
+		Long:  `down stops all servers, after a question. The machines keep all records, and "zue-deploy up" starts the cluster again.`,
+		Args:  noArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if !yes {
+				fmt.Fprint(a.stderr, "Clients can neither append nor read until the next \"zue-deploy up\". Stop all nodes? [y/N] ")
+				answer, _ := bufio.NewReader(a.stdin).ReadString('\n') // without an answer, it is no
+				if answer = strings.ToLower(strings.TrimSpace(answer)); answer != "y" && answer != "yes" {
+					return errors.New("stopped nothing; --yes does not ask")
+				}
+			}
+			return a.withCluster(cmd.Context(), func(c *cluster.Cluster) error { return c.Down(cmd.Context()) })
+		},
+	}
+	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
+	return cmd
+}
+
+func (a *app) statusCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "status",
+		Short: "Show all machines and nodes",
+		Long:  `status shows which machines can be reached, which programs they run, and the output of "zue-client status".`,
+		Args:  noArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return a.withCluster(cmd.Context(), func(c *cluster.Cluster) error {
+				text, err := c.Status(cmd.Context(), a.json)
+				if err != nil {
+					return err
+				}
+				_, err = fmt.Fprint(a.stdout, text)
+				return err
+			})
+		},
+	}
+}
+
+func (a *app) logsCommand() *cobra.Command {
+	lines, since := 0, ""
+	cmd := &cobra.Command{
+		Use:   "logs",
+		Short: "Show the log lines of all servers",
+		Long:  `logs shows the last log lines of all servers in the order of their times, each one after the number of its node.`,
+		Args:  noArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return a.withCluster(cmd.Context(), func(c *cluster.Cluster) error { return c.Logs(cmd.Context(), a.stdout, lines, since) })
+		},
+	}
+	cmd.Flags().IntVarP(&lines, "lines", "n", 100, "`number` of lines of each server")
+	cmd.Flags().StringVar(&since, "since", "", "show only lines after this `time`, such as \"10 min ago\"")
+	return cmd
+}
+
+func (a *app) collectCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "collect",
+		Short: "Write an archive for a bug report",
+		Long: `collect writes an archive with the status, the metrics, the log lines and the settings of all servers. It has no
+records and no secrets. It has the names of topics and machines.`,
+		Args: noArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return a.withCluster(cmd.Context(), func(c *cluster.Cluster) error {
+				name := "zue-" + time.Now().UTC().Format("20060102T150405Z") + ".tar.gz"
+				f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+				if err != nil {
+					return fmt.Errorf("create the archive: %w", err)
+				}
+				if err = errors.Join(c.Collect(cmd.Context(), f), f.Close()); err != nil {
+					return fmt.Errorf("write %s: %w", name, err)
+				}
+				if a.json {
+					a.report(cluster.Event{Time: time.Now(), Event: "written", Message: name})
+					return nil
+				}
+				_, err = fmt.Fprintln(a.stdout, name)
+				return err
+			})
+		},
+	}
+}

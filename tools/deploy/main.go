@@ -1,0 +1,23 @@
+// Command zue-deploy installs, upgrades and changes Zue clusters over ssh.
+//
+//	zue-deploy init root@10.0.0.1 root@10.0.0.2 root@10.0.0.3   writes an inventory and a secret
+//	zue-deploy check                                            looks for problems of the machines
+//	zue-deploy up                                               installs and starts the cluster
+//	zue-deploy upgrade                                          installs new programs, one node after the other
+//
+// "zue-deploy --help" lists all commands. The exit code is 0 for success, 1 for a failure, and 2 for wrong usage.
+package main
+
+import (
+	"context"
+	"os"
+	"os/signal"
+	"syscall"
+)
+
+func main() {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	// Restore the default action after the first signal, so that the second one ends the program at once.
+	context.AfterFunc(ctx, stop)
+	os.Exit(run(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
+}

@@ -1,0 +1,73 @@
+package main
+
+import (
+	"archive/tar"
+	"bytes"
+	"compress/gzip"
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"io"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// descriptor refers to a blob.
+type descriptor struct {
+	Digest string
+	Size   int
+}
+
+func files(t *testing.T, archive io.Reader) (contents map[string][]byte, owners map[string]int) {
+	contents, owners = map[string][]byte{}, map[string]int{}
+	for r := tar.NewReader(archive); ; {
+		h, err := r.Next()
+		if err == io.EOF {
+			return contents, owners
+		}
+		require.NoError(t, err)
+		contents[h.Name], err = io.ReadAll(r)
+		require.NoError(t, err)
+		owners[h.Name] = h.Uid
+	}
+}
+
+// The index leads to the program, as a container runtime follows it.
+func TestImage(t *testing.T) {
+	image, err := build([]byte("the program"), []byte("the license"))
+	require.NoError(t, err)
+	again, err := build([]byte("the program"), []byte("the license"))
+	require.NoError(t, err)
+	require.Equal(t, image, again)
+
+	contents, _ := files(t, bytes.NewReader(image))
+	blob := func(d descriptor) []byte {
+		b := contents["blobs/sha256/"+strings.TrimPrefix(d.Digest, "sha256:")]
+		require.Equal(t, d, descriptor{fmt.Sprintf("sha256:%x", sha256.Sum256(b)), len(b)})
+		return b
+	}
+	var index struct{ Manifests []descriptor }
+	require.NoError(t, json.Unmarshal(contents["index.json"], &index))
+	var manifest struct {
+		Config descriptor
+		Layers []descriptor
+	}
+	require.NoError(t, json.Unmarshal(blob(index.Manifests[0]), &manifest))
+	z, err := gzip.NewReader(bytes.NewReader(blob(manifest.Layers[0])))
+	require.NoError(t, err)
+	layer, err := io.ReadAll(z)
+	require.NoError(t, err)
+	var config struct {
+		RootFS struct {
+			DiffIDs []string `json:"diff_ids"`
+		}
+	}
+	require.NoError(t, json.Unmarshal(blob(manifest.Config), &config))
+	require.Equal(t, []string{fmt.Sprintf("sha256:%x", sha256.Sum256(layer))}, config.RootFS.DiffIDs)
+
+	inside, owners := files(t, bytes.NewReader(layer))
+	require.Equal(t, "the program", string(inside["usr/bin/zue-server"]))
+	require.Equal(t, user, owners["var/lib/zue/"])
+}

@@ -1,0 +1,15 @@
+// Package packaging has the files with which zue-server runs as a service, for the Debian packages and for zue-deploy.
+package packaging
+
+import _ "embed"
+
+// Unit is the systemd unit of zue-server. It runs /usr/bin/zue-server as user zue, with the settings in
+// /etc/zue/server.env and the data in /var/lib/zue/data.
+//
+//go:embed zue-server.service
+var Unit []byte
+
+// Settings is the default content of /etc/zue/server.env.
+//
+//go:embed server.env
+var Settings []byte

@@ -1,0 +1,53 @@
+# Alert rules for Prometheus. docs/operations.md says what each alert means, and what to do. They expect the label
+# job="zue" for all Zue servers, and an instance for each.
+groups:
+  - name: zue
+    rules:
+      - alert: ZueServerDown
+        expr: up{job="zue"} == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} does not answer"}
+      - alert: ZueNoLeader
+        expr: max(zue_is_leader) == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations: {summary: "no node leads, so appends fail"}
+      - alert: ZueRefusesAppends
+        expr: zue_log_failed == 1
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} takes no more appends until it is restarted"}
+      - alert: ZueDiskAlmostFull
+        expr: zue_disk_free_bytes < 0.05 * zue_disk_size_bytes
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} has less than 5 % of its disk left"}
+      - alert: ZueDiskFull24Hours
+        expr: predict_linear(zue_disk_free_bytes[6h], 24 * 3600) < 0
+        for: 1h
+        labels: {severity: warning}
+        annotations: {summary: "the disk of {{ $labels.instance }} will be full within 24 hours"}
+      - alert: ZueReplicaNotInSync
+        expr: zue_replica_in_sync == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "replica {{ $labels.replica }} is not in sync"}
+      - alert: ZueDamaged
+        expr: zue_damaged_places > 0 or increase(zue_damaged_reads_total[10m]) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "the log of {{ $labels.instance }} is damaged"}
+      - alert: ZueSlowAppends
+        expr: histogram_quantile(0.99, sum by (instance, le) (rate(zue_append_duration_seconds_bucket[5m]))) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "1 % of the appends to {{ $labels.instance }} take more than half a second"}
+      - alert: ZueLeaderChanges
+        expr: increase(zue_leader_changes_total[30m]) > 4
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has seen more than 4 changes of leader in half an hour"}
+      - alert: ZueConnections
+        expr: zue_connections > 0.9 * zue_connections_limit
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has more than 90 % of its maximum of connections"}
