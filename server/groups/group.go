@@ -159,9 +159,10 @@ func (g *group) joinNew(r *JoinRequest) (m *member, now *JoinResponse, err error
 	return g.add(r, id), nil, nil
 }
 
-// replace gives a static member that has restarted a new id. If nothing else has changed, the generation goes on.
+// replace gives a static member that has restarted a new id. The generation goes on, unless the group now prefers another
+// protocol. The metadata does not count, because it has the partitions that the member owned when it joined.
 func (g *group) replace(old *member, id string, r *JoinRequest) (*member, *JoinResponse, error) {
-	before, metadata, leader := g.state, old.metadata(g.protocol), g.leader
+	leader := g.leader
 	old.end(kerr.FencedInstanceID)
 	delete(g.members, old.ID)
 	m := g.newMember(r, id)
@@ -169,7 +170,7 @@ func (g *group) replace(old *member, id string, r *JoinRequest) (*member, *JoinR
 	if leader == old.ID {
 		g.leader = id
 	}
-	if before == Stable && string(metadata) == string(m.metadata(g.protocol)) {
+	if g.state == Stable && g.vote() == g.protocol {
 		m.alive()
 		a := g.answer(m)
 		a.Leader, a.Members = leader, nil // the member must not assign partitions again
@@ -238,10 +239,11 @@ func (g *group) rebalance() {
 	g.first, g.state = g.state == Empty, Joining
 	patience := g.patience
 	for _, m := range g.members {
-		if m.endSync(kerr.RebalanceInProgress, nil); !g.first {
+		if !g.first {
 			patience = max(patience, m.rebalance)
 		}
-		if !m.waiting {
+		if m.synced != nil { // it could send no heartbeats while it waited
+			m.endSync(kerr.RebalanceInProgress, nil)
 			m.alive()
 		}
 	}

@@ -128,6 +128,7 @@ func (c *Coordinator) locked(name string, do func(g *group) error) error {
 func (c *Coordinator) Join(ctx context.Context, r *JoinRequest) (JoinResponse, error) {
 	var m *member
 	var now *JoinResponse
+	var joined chan result[JoinResponse]
 	err := c.locked(r.Group, func(g *group) (err error) {
 		if !ValidName(r.Group) {
 			return kerr.InvalidGroupID
@@ -145,7 +146,9 @@ func (c *Coordinator) Join(ctx context.Context, r *JoinRequest) (JoinResponse, e
 			g = newGroup(c, r.Group)
 			c.groups[r.Group] = g
 		}
-		m, now, err = g.join(r)
+		if m, now, err = g.join(r); err == nil {
+			joined = m.joined // the member's next request replaces it
+		}
 		return err
 	})
 	if err != nil {
@@ -158,7 +161,7 @@ func (c *Coordinator) Join(ctx context.Context, r *JoinRequest) (JoinResponse, e
 	if now != nil {
 		return *now, nil
 	}
-	a, err := wait(ctx, m.joined)
+	a, err := wait(ctx, joined)
 	if err != nil {
 		return JoinResponse{Member: m.ID, Generation: -1}, err
 	}

@@ -139,6 +139,7 @@ func TestStaticMember(t *testing.T) {
 		stopA()
 		again := newClient(c, "a")
 		again.request.Instance = "one"
+		again.request.Protocols[0].Metadata = []byte("owns no partitions") // as after each restart of a real client
 		stopA = again.start(t)
 		time.Sleep(20 * time.Second)
 		synctest.Wait()
@@ -255,5 +256,37 @@ func TestOneRebalance(t *testing.T) {
 		for range 3 {
 			require.EqualValues(t, 2, <-generations)
 		}
+	})
+}
+
+// A rebalance does not extend the session of a dead member.
+func TestDeadMemberInRebalance(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := New()
+		defer c.Close()
+		dead := request("dead", "")
+		j, err := c.Join(t.Context(), dead)
+		require.NoError(t, err)
+		_, _, _, err = c.Sync(t.Context(), "g", j.Member, "dead", j.Generation, nil)
+		require.NoError(t, err)
+		died := time.Now()
+		time.Sleep(dead.Session - time.Second)
+		_, err = c.Join(t.Context(), request("new", ""))
+		require.NoError(t, err)
+		require.Equal(t, dead.Session, time.Since(died))
+	})
+}
+
+// A member repeats its join request on other connections. Each request gets an answer.
+func TestRepeatedJoin(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := New()
+		defer c.Close()
+		j, _ := c.Join(t.Context(), request("", ""))
+		var joins sync.WaitGroup
+		for range 100 {
+			joins.Go(func() { _, _ = c.Join(t.Context(), request("", j.Member)) })
+		}
+		joins.Wait()
 	})
 }
