@@ -208,6 +208,9 @@ func (k *kafkaSession) handle() error {
 		k.client = string(client)
 	}
 	if err == nil {
+		err = checkDecodedSize(r, body, k.server.opts.MaxRequestBytes)
+	}
+	if err == nil {
 		err = r.ReadFrom(body)
 	}
 	if err != nil {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"io"
+	"reflect"
 	"testing"
 	"time"
 
@@ -160,10 +161,23 @@ func TestKafkaVersions(t *testing.T) {
 // FuzzKafka sends bytes after the header of each type of request. The server must survive.
 func FuzzKafka(f *testing.F) {
 	addr, _, _ := start(f, storage.Options{Sync: storage.SyncNever()})
-	for key, api := range kafkaAPIs {
+	add := func(r kmsg.Request) {
+		api := kafkaAPIs[r.Key()]
+		for _, version := range []int16{api.min, api.max} {
+			var tags []byte // of the header
+			if r.SetVersion(version); r.IsFlexible() {
+				tags = []byte{0}
+			}
+			f.Add(uint8(r.Key()), uint8(version), r.AppendTo(tags))
+		}
+	}
+	add(produceRequest("default", batch.Append(nil, []storage.Record{{Value: []byte("v")}}, 1)))
+	for key := range kafkaAPIs {
 		r := kmsg.RequestForKey(key)
-		r.SetVersion(api.max)
-		f.Add(uint8(key), uint8(api.max), r.AppendTo(nil))
+		if add(r); key != int16(kmsg.DeleteTopics) { // the other requests need the topic
+			populate(reflect.ValueOf(r))
+			add(r)
+		}
 	}
 	f.Fuzz(func(t *testing.T, key, version uint8, body []byte) {
 		c := dial(t, addr)
@@ -172,9 +186,31 @@ func FuzzKafka(f *testing.F) {
 		_, err := c.Write(append(request, body...))
 		require.NoError(t, err)
 		require.NoError(t, c.CloseWrite())
-		_, err = io.Copy(io.Discard, c)
-		require.NoError(t, err)
+		mayWait := key == uint8(kmsg.Fetch) || key == uint8(kmsg.JoinGroup)
+		if mayWait {
+			require.NoError(t, c.SetDeadline(time.Now().Add(20*time.Millisecond)))
+		}
+		if _, err = io.Copy(io.Discard, c); !mayWait {
+			require.NoError(t, err)
+		}
 	})
+}
+
+// populate gives each list in a request an element, and sets each name to that of a topic.
+func populate(v reflect.Value) {
+	switch v.Kind() {
+	case reflect.Pointer:
+		populate(v.Elem())
+	case reflect.String:
+		v.SetString("default")
+	case reflect.Slice:
+		v.Set(reflect.MakeSlice(v.Type(), 1, 1))
+		populate(v.Index(0))
+	case reflect.Struct:
+		for i := range v.NumField() {
+			populate(v.Field(i))
+		}
+	}
 }
 
 // Clients combine batches of up to 100 MiB.

@@ -60,6 +60,7 @@ const (
 
 // describeConfigs answers requests for the settings of topics. The nodes have none that Kafka's tools know.
 func (k *kafkaSession) describeConfigs(r *kmsg.DescribeConfigsRequest, a *kmsg.DescribeConfigsResponse) {
+	k.catchUp()
 	b := k.brokers()
 	for i := range r.Resources {
 		in, out := &r.Resources[i], kmsg.NewDescribeConfigsResponseResource()
@@ -96,8 +97,14 @@ func (k *kafkaSession) topicSettings(b *brokers, in *kmsg.DescribeConfigsRequest
 	return append(append(allSettings(own, topics.Policies()[0]), fixedSettings...), wire.Setting{Name: minInSync, Value: strconv.Itoa(b.quorum)}), nil
 }
 
+// catchUp waits until this node has all changes of topics. Clients ask any node about settings that they have just changed.
+func (k *kafkaSession) catchUp() {
+	_, _ = k.server.node.Barrier(k.server.waits) // without a leader, the node answers with what it knows
+}
+
 // alterConfigs changes single settings of topics.
 func (k *kafkaSession) alterConfigs(r *kmsg.IncrementalAlterConfigsRequest, a *kmsg.IncrementalAlterConfigsResponse) {
+	k.catchUp()
 	b := k.brokers()
 	for i := range r.Resources {
 		in, out := &r.Resources[i], kmsg.NewIncrementalAlterConfigsResponseResource()
@@ -106,6 +113,8 @@ func (k *kafkaSession) alterConfigs(r *kmsg.IncrementalAlterConfigsRequest, a *k
 		var err error
 		if in.ResourceType != topicResource {
 			err = fmt.Errorf("%w: only topics have settings that can be changed", kerr.InvalidRequest)
+		} else if _, exists := k.server.node.Catalog().Settings(in.ResourceName); !exists {
+			err = kerr.UnknownTopicOrPartition
 		}
 		for _, s := range in.Configs {
 			switch {

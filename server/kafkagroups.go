@@ -129,7 +129,6 @@ func (k *kafkaSession) commitOffsets(r *kmsg.OffsetCommitRequest, a *kmsg.Offset
 	if err == nil {
 		l.changing.RLock()
 		defer l.changing.RUnlock()
-		err = l.MayCommit(r.Group, r.MemberID, text(r.InstanceID), r.Generation)
 	}
 	offsets, now := map[uint32]*offset{}, time.Now().UnixMilli()
 	for i := range r.Topics {
@@ -139,18 +138,18 @@ func (k *kafkaSession) commitOffsets(r *kmsg.OffsetCommitRequest, a *kmsg.Offset
 			out := kmsg.NewOffsetCommitResponseTopicPartition()
 			out.Partition = p.Partition
 			number, unknown := k.server.partition(t.Topic, p.Partition)
-			if unknown == nil && (p.Offset < 0 || len(text(p.Metadata)) > maxOffsetMetadata) {
+			if unknown == nil && len(text(p.Metadata)) > maxOffsetMetadata {
 				unknown = kerr.OffsetMetadataTooLarge
 			}
 			if out.ErrorCode = k.groupError(unknown); unknown == nil {
-				offsets[number] = &offset{next: uint64(p.Offset), epoch: p.LeaderEpoch, metadata: text(p.Metadata), at: now}
+				offsets[number] = &offset{next: p.Offset, epoch: p.LeaderEpoch, metadata: text(p.Metadata), at: now}
 			}
 			t.Partitions = append(t.Partitions, out)
 		}
 		a.Topics = append(a.Topics, t)
 	}
 	if err == nil {
-		err = l.commit(r.Group, offsets)
+		err = l.commit(r.Group, offsets, func() error { return l.MayCommit(r.Group, r.MemberID, text(r.InstanceID), r.Generation) })
 	}
 	for i := range a.Topics {
 		for j := range a.Topics[i].Partitions {
@@ -193,7 +192,7 @@ func (k *kafkaSession) fetchOffsets(r *kmsg.OffsetFetchRequest, a *kmsg.OffsetFe
 			p.Partition, p.Offset, p.LeaderEpoch, p.Metadata, p.ErrorCode = partition, -1, -1, new(""), a.ErrorCode
 			if number, unknown := k.server.partition(t.Topic, partition); unknown == nil {
 				if o, ok := committed[number]; ok {
-					p.Offset, p.LeaderEpoch, p.Metadata = int64(o.next), o.epoch, &o.metadata
+					p.Offset, p.LeaderEpoch, p.Metadata = o.next, o.epoch, &o.metadata
 				}
 			}
 			t.Partitions = append(t.Partitions, p)
@@ -221,9 +220,13 @@ func (k *kafkaSession) committedTopics(offsets map[uint32]offset) (topics []kmsg
 	return topics
 }
 
+// listGroups lists the groups that this node coordinates. Clients ask all nodes, so a follower answers with an empty list.
 func (k *kafkaSession) listGroups(r *kmsg.ListGroupsRequest, a *kmsg.ListGroupsResponse) {
 	l, err := k.server.leading()
-	if a.ErrorCode = k.groupError(err); err != nil {
+	if err != nil {
+		if b := k.brokers(); b.unknown != nil || b.leader == int32(k.server.cluster.self) {
+			a.ErrorCode = kerr.CoordinatorLoadInProgress.Code // clients try again
+		}
 		return
 	}
 	active := l.List() // sorted by name
@@ -298,5 +301,5 @@ func (k *kafkaSession) deleteOffsets(group string) error {
 	if len(gone) == 0 {
 		return kerr.GroupIDNotFound
 	}
-	return l.commit(group, gone)
+	return l.commit(group, gone, nil)
 }

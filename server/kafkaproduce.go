@@ -89,6 +89,9 @@ func (p *producer) add(topic string, in *kmsg.ProduceRequestTopicPartition, out 
 		return
 	}
 	p.seen[number] = true
+	if e, err := p.server.extent(number); err == nil {
+		out.LogStartOffset = int64(e.Start)
+	}
 	if n := len(p.parts); n == 0 || p.parts[n-1].size+len(f.Body) > maxProduced {
 		p.parts = append(p.parts, &part{})
 	}

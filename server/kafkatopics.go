@@ -40,7 +40,7 @@ func (k *kafkaSession) brokers() brokers {
 	k.server.cluster.fill(&st, k.server.node, k.server.sync)
 	c := st.Cluster
 	b := brokers{id: c.ID, leader: int32(c.Leader), epoch: int32(c.Term), quorum: max(c.Quorum, 1)}
-	for _, n := range c.Nodes {
+	for _, n := range liveNodes(c) {
 		if host, port, err := net.SplitHostPort(cmp.Or(n.Address, k.conn.LocalAddr().String())); err == nil {
 			number, _ := strconv.Atoi(port) // node addresses were checked
 			b.nodes = append(b.nodes, broker{int32(n.Node), host, int32(number)})
@@ -55,7 +55,28 @@ func (k *kafkaSession) brokers() brokers {
 	if b.leader == 0 || !slices.ContainsFunc(b.nodes, func(n broker) bool { return n.id == b.leader }) {
 		b.leader, b.unknown = -1, kerr.LeaderNotAvailable
 	}
+	if i := slices.Index(b.voters, b.leader); i > 0 { // otherwise Kafka's tools want to move the leader to the first one
+		b.voters[0], b.voters[i] = b.voters[i], b.voters[0]
+	}
 	return b
+}
+
+// liveNodes leaves out nodes that are down, as Kafka does, because some calls of clients need an answer from each node. A
+// node that reaches no majority may itself be cut off, so it names all nodes.
+func liveNodes(c *wire.ClusterStatus) (live []wire.NodeStatus) {
+	voters := 0
+	for _, n := range c.Nodes {
+		if n.Connected || n.Node == c.Leader {
+			live = append(live, n)
+		}
+		if n.Connected && slices.Contains(c.Voters, n.Node) {
+			voters++
+		}
+	}
+	if voters <= len(c.Voters)/2 {
+		return c.Nodes
+	}
+	return live
 }
 
 // metadata answers requests for the nodes and for topics, which it creates if the client wants that.
@@ -150,15 +171,16 @@ func (k *kafkaSession) describeCluster(_ *kmsg.DescribeClusterRequest, a *kmsg.D
 	}
 }
 
-// change makes one change of a topic, if this node leads. Clients send changes to the controller, which is the leader.
+// change makes one change of a topic. Clients send changes of settings to any node, and other changes to the controller,
+// which is the leader.
 func (k *kafkaSession) change(c wire.TopicChange) error {
 	if c.Name == offsetsTopic {
 		return errInternal
 	}
-	if k.server.checkLeader() != nil {
+	refused, err := k.server.changeOnLeader(wire.TopicChangeRequest{Changes: []wire.TopicChange{c}})
+	if e := (*wire.Error)(nil); errors.As(err, &e) && e.Code == wire.CodeNotLeader {
 		return kerr.NotController
 	}
-	refused, err := k.server.changeTopics(wire.TopicChangeRequest{Changes: []wire.TopicChange{c}})
 	if err == nil && refused[0] != nil {
 		err = refused[0]
 	}
@@ -175,24 +197,39 @@ func (k *kafkaSession) createTopics(r *kmsg.CreateTopicsRequest, a *kmsg.CreateT
 			c.Partitions = 1
 		}
 		if len(in.ReplicaAssignment) > 0 {
-			err = fmt.Errorf("%w: each node has a copy of each partition", kerr.InvalidReplicaAssignment)
-		} else if in.NumPartitions < -1 {
-			err = kerr.InvalidPartitions
+			err = errAssignment
+		} else if c.Partitions == 0 || c.Partitions > catalog.MaxPartitions {
+			err = fmt.Errorf("%w: %d partitions: must be 1 to %d", kerr.InvalidPartitions, in.NumPartitions, catalog.MaxPartitions)
 		}
 		for _, s := range in.Configs {
 			if err == nil {
 				err = b.addSetting(&c, s.Name, s.Value)
 			}
 		}
-		if _, exists := k.server.node.Catalog().Lookup(in.Topic); err == nil && r.ValidateOnly && exists {
-			err = kerr.TopicAlreadyExists
-		} else if err == nil && !r.ValidateOnly {
+		if err == nil && r.ValidateOnly {
+			err = k.checkNewTopic(in.Topic)
+		} else if err == nil {
 			err = k.change(c)
 		}
 		out.Topic, out.NumPartitions, out.ReplicationFactor = in.Topic, int32(c.Partitions), int16(len(b.voters))
 		out.ErrorCode, out.ErrorMessage = k.server.kafkaError(err)
 		a.Topics = append(a.Topics, out)
 	}
+}
+
+// errAssignment refuses a choice of nodes for a partition.
+var errAssignment = fmt.Errorf("%w: each node has a copy of each partition", kerr.InvalidReplicaAssignment)
+
+// checkNewTopic checks the name of a new topic. An empty catalog decides whether it is valid.
+func (k *kafkaSession) checkNewTopic(name string) error {
+	if _, exists := k.server.node.Catalog().Lookup(name); exists {
+		return kerr.TopicAlreadyExists
+	}
+	_, errs := catalog.New(DefaultMaxPartitions, catalog.DefaultPolicy).Change([]catalog.Change{{Op: catalog.Create, Name: name, Partitions: 1}})
+	if errors.Is(errs[0], catalog.ErrInvalid) {
+		return errs[0]
+	}
+	return nil
 }
 
 // checkReplicas refuses a replication factor that the cluster cannot keep.
@@ -223,6 +260,8 @@ func (k *kafkaSession) createPartitions(r *kmsg.CreatePartitionsRequest, a *kmsg
 			err = kerr.UnknownTopicOrPartition
 		case int(in.Count) <= len(t.Partitions):
 			err = fmt.Errorf("%w: the topic has %d partitions", kerr.InvalidPartitions, len(t.Partitions))
+		case len(in.Assignment) > 0:
+			err = errAssignment
 		case !r.ValidateOnly:
 			err = k.change(wire.TopicChange{Op: wire.TopicOp(catalog.Grow), Name: in.Topic, Partitions: uint32(in.Count)})
 		}
@@ -250,6 +289,9 @@ func (k *kafkaSession) deleteRecords(r *kmsg.DeleteRecordsRequest, a *kmsg.Delet
 }
 
 func (k *kafkaSession) trimTo(topic string, partition int32, offset int64) (first uint64, err error) {
+	if topic == offsetsTopic {
+		return 0, errInternal
+	}
 	number, err := k.server.partition(topic, partition)
 	if err != nil {
 		return 0, err

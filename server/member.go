@@ -403,6 +403,7 @@ func (in *instance) serve() (err error) {
 		return err
 	}
 	in.monitor = startMonitor(in)
+	in.server.running.Go(in.server.maintainGroups)
 	in.startWeb()
 	go func() { in.served <- in.server.Serve(in.listener) }()
 	m.logger.Info("listening", "address", m.opts.Listener.Addr().String(), "node", m.opts.Self)

@@ -35,13 +35,15 @@ const (
 	offsetsVersion = 1
 	// expiryInterval is the time between two searches for offsets that have expired.
 	expiryInterval = 10 * time.Minute
+	// loadInterval is the time between two checks whether the node has become the leader, and must load the offsets.
+	loadInterval = time.Second
 	// loadRecords is how many records are read at a time when a node becomes the leader.
 	loadRecords = 1000
 )
 
 // offset is an offset that a group has committed.
 type offset struct {
-	next     uint64 // the group continues there
+	next     int64 // the group continues there; clients commit negative ones to start afresh
 	epoch    int32
 	metadata string
 	at       int64  // time of the commit in ms
@@ -56,18 +58,20 @@ type leading struct {
 	began   time.Time
 	loaded  chan struct{} // closed when all committed offsets are known, or err is set
 	err     error
-	expired time.Time // when the expiry ran last; groupLeader.mu guards it
 
 	// changing is held while offsets are committed, and exclusively while the offsets of a group are deleted.
 	changing sync.RWMutex
 	seen     map[string]time.Time // when the expiry last found members in a group; guarded by changing
+	// ordering is held from the check of a commit until its records have their place in the order of appends. Otherwise the
+	// commit of a member that has just lost a partition could follow that of the next owner, and send the group back.
+	ordering sync.Mutex
 
 	mu        sync.Mutex
 	partition uint32                       // number of the partition with the offsets
 	offsets   map[string]map[uint32]offset // by group and number of the partition
 }
 
-// groupLeader holds the current leading; nil while the node does not lead, or no client has asked for groups.
+// groupLeader holds the current leading; nil while the node does not lead.
 type groupLeader struct {
 	mu  sync.Mutex
 	now *leading
@@ -115,7 +119,7 @@ func (g *groupLeader) at(s *service, term uint64) (l *leading, created bool) {
 	}
 	g.end()
 	g.now = &leading{
-		Coordinator: groups.New(), service: s, term: term, began: time.Now(), expired: time.Now(), loaded: make(chan struct{}),
+		Coordinator: groups.New(), service: s, term: term, began: time.Now(), loaded: make(chan struct{}),
 		offsets: map[string]map[uint32]offset{}, seen: map[string]time.Time{},
 	}
 	return g.now, true
@@ -145,13 +149,26 @@ func (g *groupLeader) observe(st *core.Status) {
 	if g.now != nil && (st.Role != core.RoleLeader || st.Term != g.now.term) {
 		g.end()
 	}
-	if l := g.now; l != nil && time.Since(l.expired) > expiryInterval {
-		l.expired = time.Now()
-		l.service.running.Go(func() {
-			if <-l.loaded; l.err == nil {
-				l.expire()
-			}
-		})
+}
+
+// maintainGroups loads the offsets when the node has become the leader, and expires them, until the server stops. Lag and
+// expiry must not wait for the request of a client: all members may be dead.
+func (s *service) maintainGroups() {
+	ticks := time.NewTicker(loadInterval)
+	defer ticks.Stop()
+	for expired := time.Now(); ; {
+		select {
+		case <-ticks.C:
+		case <-s.waits.Done():
+			return
+		}
+		if _, err := s.partition(offsetsTopic, 0); err != nil {
+			continue
+		}
+		if l, err := s.leading(); err == nil && time.Since(expired) > expiryInterval {
+			l.expire()
+			expired = time.Now()
+		}
 	}
 }
 
@@ -173,7 +190,10 @@ func (l *leading) load() error {
 	for next := e.Start; next < e.End; {
 		var records []storage.Record
 		if records, next, err = s.records(s.waits, number, next, loadRecords); err != nil {
-			return fmt.Errorf("read offset %d of %s: %w", next, offsetsTopic, err)
+			if damage := storage.DamageIn(err); damage != nil {
+				s.node.Damaged(damage) // a later attempt finds it repaired
+			}
+			return fmt.Errorf("read %s: %w", offsetsTopic, err)
 		}
 		for i := range records {
 			l.apply(&records[i])
@@ -214,7 +234,7 @@ func offsetKey(group string, partition uint32) []byte {
 }
 
 func (o *offset) value() []byte {
-	b := binary.AppendUvarint([]byte{offsetsVersion}, o.next)
+	b := binary.AppendUvarint([]byte{offsetsVersion}, uint64(o.next))
 	b = binary.AppendVarint(binary.AppendVarint(b, int64(o.epoch)), o.at)
 	return append(b, o.metadata...)
 }
@@ -229,11 +249,12 @@ func parseOffset(b []byte) (o offset, ok bool) {
 	epoch, m := binary.Varint(b)
 	b = b[max(m, 0):]
 	at, k := binary.Varint(b)
-	return offset{next: next, epoch: int32(epoch), at: at, metadata: string(b[max(k, 0):])}, n > 0 && m > 0 && k > 0
+	return offset{next: int64(next), epoch: int32(epoch), at: at, metadata: string(b[max(k, 0):])}, n > 0 && m > 0 && k > 0
 }
 
-// commit stores offsets of a group; nil deletes one. It returns when they are durable on a quorum.
-func (l *leading) commit(group string, offsets map[uint32]*offset) error {
+// commit stores offsets of a group; nil deletes one. It returns when they are durable on a quorum. If check is not nil, it
+// can refuse the commit.
+func (l *leading) commit(group string, offsets map[uint32]*offset, check func() error) error {
 	s := l.service
 	number, err := s.partition(offsetsTopic, 0)
 	if errors.Is(err, catalog.ErrUnknown) {
@@ -256,19 +277,34 @@ func (l *leading) commit(group string, offsets map[uint32]*offset) error {
 		}
 		records = append(records, r)
 	}
-	type outcome struct {
-		first uint64
-		err   error
+	first, err := l.appendChecked(number, records, check)
+	if err != nil {
+		return err
 	}
-	done := make(chan outcome, 1)
-	s.node.AppendRecords(number, records, replication.NextWhenDone, func(first uint64, _ core.NodeID, err error) { done <- outcome{first, err} })
-	o := <-done
 	for i := range records {
-		if records[i].Offset = o.first + uint64(i); o.err == nil {
-			l.apply(&records[i])
-		}
+		records[i].Offset = first + uint64(i)
+		l.apply(&records[i])
 	}
-	return o.err
+	return nil
+}
+
+// appendChecked appends the records of a commit, and returns the offset of the first one.
+func (l *leading) appendChecked(partition uint32, records []storage.Record, check func() error) (first uint64, err error) {
+	var done sync.WaitGroup
+	l.ordering.Lock()
+	if check != nil {
+		err = check()
+	}
+	if err == nil {
+		done.Add(1)
+		l.service.node.AppendRecords(partition, records, replication.NextWhenDone, func(at uint64, _ core.NodeID, failed error) {
+			first, err = at, failed
+			done.Done()
+		})
+	}
+	l.ordering.Unlock()
+	done.Wait()
+	return first, err
 }
 
 func (s *service) createOffsetsTopic() (uint32, error) {
@@ -306,8 +342,12 @@ func (l *leading) known() []string {
 	return slices.Sorted(maps.Keys(l.offsets))
 }
 
-// maxGroupLags is the number of groups and topics in the metrics and on the page: those with the largest lag.
-const maxGroupLags = 200
+// The metrics and the page show maxGroupLags pairs of a group and a topic, and maxPartitionLags partitions of each pair. The
+// largest lags come first.
+const (
+	maxGroupLags     = 200
+	maxPartitionLags = 16
+)
 
 // groupLags implements web.Options.Groups.
 func (s *service) groupLags() (lags []web.Group) {
@@ -326,10 +366,14 @@ func (s *service) groupLags() (lags []web.Group) {
 	if len(names) == 0 {
 		return nil
 	}
-	topics := map[uint32]string{}
+	type place struct {
+		topic     string
+		partition int
+	}
+	places := map[uint32]place{}
 	for _, t := range s.node.Catalog().List("", s.opts.MaxPartitions) {
-		for _, number := range t.Partitions {
-			topics[number] = t.Name
+		for i, number := range t.Partitions {
+			places[number] = place{t.Name, i}
 		}
 	}
 	for _, name := range names {
@@ -337,14 +381,21 @@ func (s *service) groupLags() (lags []web.Group) {
 		if err != nil {
 			return nil // the node does not lead any more
 		}
-		byTopic := map[string]uint64{}
-		for partition, o := range l.committed(name) {
-			if u, err := s.node.Catalog().Usage(partition); err == nil {
-				byTopic[topics[partition]] += u.End - min(max(o.next, u.Start), u.End)
+		byTopic := map[string][]web.PartitionLag{}
+		for number, o := range l.committed(name) {
+			p, listed := places[number]
+			if u, err := s.node.Catalog().Usage(number); listed && err == nil && o.next >= 0 {
+				lag := u.End - min(max(uint64(o.next), u.Start), u.End)
+				byTopic[p.topic] = append(byTopic[p.topic], web.PartitionLag{Partition: p.partition, Lag: lag})
 			}
 		}
-		for topic, lag := range byTopic {
-			lags = append(lags, web.Group{Group: name, Topic: topic, Members: len(d.Members), Lag: lag})
+		for topic, all := range byTopic {
+			slices.SortFunc(all, func(a, b web.PartitionLag) int { return cmp.Or(cmp.Compare(b.Lag, a.Lag), a.Partition-b.Partition) })
+			g := web.Group{Group: name, Topic: topic, Members: len(d.Members), Partitions: all[:min(len(all), maxPartitionLags)]}
+			for _, p := range all {
+				g.Lag += p.Lag
+			}
+			lags = append(lags, g)
 		}
 	}
 	slices.SortFunc(lags, func(a, b web.Group) int {
@@ -355,6 +406,9 @@ func (s *service) groupLags() (lags []web.Group) {
 
 // expire deletes the offsets of groups that had no members for the retention time, and the offsets in deleted topics.
 func (l *leading) expire() {
+	l.changing.Lock()
+	maps.DeleteFunc(l.seen, func(_ string, at time.Time) bool { return time.Since(at) > l.service.opts.OffsetsRetention })
+	l.changing.Unlock()
 	for _, group := range l.known() {
 		if err := l.expireGroup(group); err != nil {
 			l.service.logger.Warn("cannot delete the expired offsets of a consumer group", "group", group, "err", err)
@@ -393,5 +447,5 @@ func (l *leading) expireGroup(group string) error {
 	if len(gone) == 0 {
 		return nil
 	}
-	return l.commit(group, gone)
+	return l.commit(group, gone, nil)
 }

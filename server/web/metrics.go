@@ -145,8 +145,9 @@ var (
 	topicRecords    = prometheus.NewDesc("zue_topic_records_total", "Records that were appended to a topic; only for the busiest topics.", []string{"topic"}, nil)
 	topicBytes      = prometheus.NewDesc("zue_topic_bytes_total", "Size of the batches that were appended to a topic; only for the busiest topics.", []string{"topic"}, nil)
 	groupLag        = prometheus.NewDesc("zue_group_lag_records", "Records of a topic that a consumer group has not committed, as the leader knows it; only for the groups with the largest lag.", []string{"group", "topic"}, nil)
+	partitionLag    = prometheus.NewDesc("zue_group_partition_lag_records", "Like zue_group_lag_records, for the partitions with the largest lag.", []string{"group", "topic", "partition"}, nil)
 	groupMembers    = prometheus.NewDesc("zue_group_members", "Members of a consumer group, as the leader knows it.", []string{"group"}, nil)
-	labelledMetrics = []*prometheus.Desc{groupLag, groupMembers, replicaLag, replicaInSync, replicaContact, nodeConnected, topicRecords, topicBytes}
+	labelledMetrics = []*prometheus.Desc{groupLag, partitionLag, groupMembers, replicaLag, replicaInSync, replicaContact, nodeConnected, topicRecords, topicBytes}
 )
 
 // stateCollector implements prometheus.Collector.
@@ -175,6 +176,9 @@ func (c *stateCollector) Collect(out chan<- prometheus.Metric) {
 	seen := map[string]bool{}
 	for _, g := range c.server.Groups() {
 		send(groupLag, prometheus.GaugeValue, float64(g.Lag), g.Group, g.Topic)
+		for _, p := range g.Partitions {
+			send(partitionLag, prometheus.GaugeValue, float64(p.Lag), g.Group, g.Topic, strconv.Itoa(p.Partition))
+		}
 		if !seen[g.Group] {
 			seen[g.Group] = true
 			send(groupMembers, prometheus.GaugeValue, float64(g.Members), g.Group)

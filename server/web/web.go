@@ -76,6 +76,14 @@ type Group struct {
 	Topic   string `json:"topic"`
 	Members int    `json:"members"` // of the group
 	Lag     uint64 `json:"lag"`     // number of records that the group has not committed, in partitions with commits
+	// Partitions has the partitions with the largest lag, in descending order.
+	Partitions []PartitionLag `json:"partitions"`
+}
+
+// PartitionLag is the number of records in a partition that a consumer group has not committed.
+type PartitionLag struct {
+	Partition int    `json:"partition"`
+	Lag       uint64 `json:"lag"`
 }
 
 // Usage is what the clients of a server use. A limit of 0 means unlimited.

@@ -23,7 +23,9 @@ func newServer(t *testing.T, st wire.Status) *Server {
 	t.Helper()
 	s := New(Options{
 		Status: func() wire.Status { return st }, Catalog: catalog.New(1000, catalog.DefaultPolicy), Health: func() Health { return Health{} },
-		Log: func() storage.Metrics { return storage.Metrics{} }, Groups: func() []Group { return []Group{{Group: "billing", Topic: "orders", Members: 2, Lag: 7}} }, Usage: func() Usage { return Usage{SentBytes: 9} }, Metrics: NewMetrics("1.2.3"),
+		Log: func() storage.Metrics { return storage.Metrics{} }, Groups: func() []Group {
+			return []Group{{Group: "billing", Topic: "orders", Members: 2, Lag: 7, Partitions: []PartitionLag{{3, 7}}}}
+		}, Usage: func() Usage { return Usage{SentBytes: 9} }, Metrics: NewMetrics("1.2.3"),
 		Hosts:         func() []string { return []string{"zue.example"} },
 		Records:       func(context.Context, uint32, uint64, int) ([]storage.Record, uint64, error) { return nil, 0, nil },
 		OffsetForTime: func(uint32, int64) (uint64, error) { return 0, nil },
@@ -88,6 +90,7 @@ func TestMetrics(t *testing.T) {
 		`zue_build_info{version="1.2.3"} 1`, `zue_appended_records_total 10`, `zue_append_duration_seconds_bucket{le="0.0032"} 1`,
 		`zue_replica_lag_records{replica="2"} 7`, `zue_replica_in_sync{replica="3"} 0`, `zue_replica_last_contact_seconds{replica="2"} 1.5`,
 		`zue_node_connected{peer="2"} 1`, `zue_group_lag_records{group="billing",topic="orders"} 7`, `zue_group_members{group="billing"} 2`, `zue_disk_free_bytes 5.36870912e+09`, `zue_is_leader 1`,
+		`zue_group_partition_lag_records{group="billing",partition="3",topic="orders"} 7`,
 	} {
 		require.Contains(t, text, line+"\n")
 	}

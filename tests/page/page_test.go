@@ -141,7 +141,7 @@ func TestPage(t *testing.T) {
 	offsets := kadm.Offsets{}
 	offsets.AddOffset("orders", 1, 21, -1)
 	require.NoError(t, kadm.NewClient(kafka).CommitAllOffsets(t.Context(), "billing", offsets))
-	require.NoError(t, chromedp.Do(ctx, waitFor("#groups", "billing"), waitFor("#groups", "100")))
+	require.NoError(t, chromedp.Do(ctx, waitFor("#groups", "billing"), waitFor("#groups", "100 in 1")))
 	shoot(ctx, t, "records")
 
 	var names []string

@@ -160,7 +160,8 @@ function showGroups(cluster) {
   const groups = cluster.nodes.flatMap((n) => n.groups || []);
   $("groups-section").hidden = groups.length === 0;
   $("groups").tBodies[0].replaceChildren(...groups.map((g) => el("tr", "", el("td", "", g.group), el("td", "", g.topic),
-    el("td", "n", number(g.members)), el("td", "n", number(g.lag)))));
+    el("td", "n", number(g.members)), el("td", "n", number(g.lag)),
+    el("td", "", g.partitions.filter((p) => p.lag > 0).map((p) => `${number(p.lag)} in ${p.partition}`).join("; ")))));
 }
 
 // --- Topics

@@ -1,0 +1,226 @@
+package server
+
+import (
+	"encoding/binary"
+	"fmt"
+	"io"
+	"net"
+	"runtime"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// askKafka sends a request in its newest version, and returns the answer. Unlike a client, it never tries again.
+func askKafka[A kmsg.Response](t *testing.T, c net.Conn, r kmsg.Request) A {
+	t.Helper()
+	require.NoError(t, c.SetDeadline(time.Now().Add(patience)))
+	r.SetVersion(kafkaAPIs[r.Key()].max)
+	sendKafka(t, c, r)
+	var size uint32
+	require.NoError(t, binary.Read(c, binary.BigEndian, &size))
+	b := make([]byte, size)
+	_, err := io.ReadFull(c, b)
+	require.NoError(t, err)
+	a := r.ResponseKind()
+	if b = b[4:]; a.IsFlexible() {
+		b = b[1:]
+	}
+	require.NoError(t, a.ReadFrom(b))
+	return a.(A)
+}
+
+// commitOffset commits an offset in the topic "default".
+func commitOffset(t *testing.T, c net.Conn, group string, offset int64) error {
+	a := askKafka[*kmsg.OffsetCommitResponse](t, c, &kmsg.OffsetCommitRequest{Group: group, Generation: -1, Topics: []kmsg.OffsetCommitRequestTopic{
+		{Topic: "default", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Offset: offset}}},
+	}})
+	return kerr.ErrorForCode(a.Topics[0].Partitions[0].ErrorCode)
+}
+
+// fetchOffset returns the offset of commitOffset.
+func fetchOffset(t *testing.T, c net.Conn, group string) (int64, error) {
+	a := askKafka[*kmsg.OffsetFetchResponse](t, c, &kmsg.OffsetFetchRequest{Group: group, Topics: []kmsg.OffsetFetchRequestTopic{
+		{Topic: "default", Partitions: []int32{0}},
+	}})
+	if a.ErrorCode != 0 {
+		return 0, kerr.ErrorForCode(a.ErrorCode)
+	}
+	return a.Topics[0].Partitions[0].Offset, nil
+}
+
+// To list groups, clients ask each node in the metadata, and fail if one of them fails.
+func TestKafkaListGroups(t *testing.T) {
+	k := startCluster(t, 3)
+	led := k.leader()
+	c := dial(t, led.addr)
+	k.eventually("a commit", func() error { return commitOffset(t, c, "g", 0) })
+	list := func() {
+		listed, err := kadm.NewClient(kafkaClient(t, led.addr)).ListGroups(t.Context())
+		require.NoError(t, err)
+		require.Equal(t, []string{"g"}, listed.Groups())
+	}
+	awaitNodes := func(want int) {
+		k.eventually("the nodes in the metadata", func() error {
+			if a := askKafka[*kmsg.MetadataResponse](t, c, &kmsg.MetadataRequest{}); len(a.Brokers) != want {
+				return fmt.Errorf("%d instead of %d", len(a.Brokers), want)
+			}
+			return nil
+		})
+	}
+	awaitNodes(3)
+	list()
+	k.followers(led)[0].stop()
+	awaitNodes(2)
+	list()
+
+	// The node may be cut off. Its clients must find the others, and must not get offsets that may be stale.
+	k.followers(led)[1].stop()
+	_, err := fetchOffset(t, c, "g")
+	require.Equal(t, kerr.NotCoordinator, err)
+	awaitNodes(3)
+}
+
+// Clients send changes of settings to any node.
+func TestKafkaSettingsOnFollower(t *testing.T) {
+	k := startCluster(t, 3)
+	k.whole(0)
+	follower := k.followers(k.leader())[0]
+	a := askKafka[*kmsg.IncrementalAlterConfigsResponse](t, dial(t, follower.addr), &kmsg.IncrementalAlterConfigsRequest{
+		Resources: []kmsg.IncrementalAlterConfigsRequestResource{{ResourceType: topicResource, ResourceName: "default",
+			Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: "max.message.bytes", Value: new("1000")}}}},
+	})
+	require.NoError(t, kerr.ErrorForCode(a.Resources[0].ErrorCode))
+	require.EqualValues(t, 1000, follower.current.server.maxMessage(0))
+}
+
+func TestKafkaProduceInCluster(t *testing.T) {
+	k := startCluster(t, 3, func(o *MemberOptions) { o.Conf.Quorum = 3 })
+	led := k.leader()
+	follower := k.followers(led)[0]
+	await := func(n *testNode, want *kerr.Error) {
+		c, r := dial(t, n.addr), produceRequest("default", batch.Append(nil, []storage.Record{{}}, 1))
+		k.eventually(want.Message, func() error {
+			if code := askKafka[*kmsg.ProduceResponse](t, c, r).Topics[0].Partitions[0].ErrorCode; code != want.Code {
+				return fmt.Errorf("code %d", code)
+			}
+			return nil
+		})
+	}
+	await(follower, kerr.NotLeaderForPartition)
+	follower.stop()
+	await(led, kerr.NotEnoughReplicas)
+}
+
+// A new leader reports the lag although no client asks it for a group: the alert matters most when all members are dead.
+func TestKafkaLagAfterFailover(t *testing.T) {
+	k := startCluster(t, 3)
+	k.whole(0)
+	led := k.leader()
+	for range 3 {
+		led.dial().append("v")
+	}
+	require.NoError(t, commitOffset(t, dial(t, led.addr), "g", 1))
+	led.stop()
+	k.eventually("the lag", func() error {
+		if lags := k.leader().current.server.groupLags(); len(lags) != 1 || lags[0].Lag != 2 || lags[0].Partitions[0].Lag != 2 {
+			return fmt.Errorf("%v", lags)
+		}
+		return nil
+	})
+}
+
+// A new leader repairs its damaged copy of the offsets.
+func TestKafkaDamagedOffsets(t *testing.T) {
+	k := startCluster(t, 3)
+	k.whole(0)
+	led, group := k.leader(), strings.Repeat("a", 100)
+	c := dial(t, led.addr)
+	for i := range int64(100) {
+		require.NoError(t, commitOffset(t, c, group, i))
+	}
+	k.whole(100)
+	next := k.followers(led)[0]
+	damage(t, next.dir)
+	led.dial().send(wire.TransferRequest{Node: uint16(next.id)})
+	c = dial(t, next.addr)
+	var got int64
+	k.eventually("the offset", func() (err error) {
+		got, err = fetchOffset(t, c, group)
+		return err
+	})
+	require.EqualValues(t, 99, got)
+	require.NotZero(t, next.Status().Cluster.Repaired)
+}
+
+// A member loses its partition just after its commit was checked. The commit of the next owner must come later in the log.
+func TestKafkaCommitsKeepOrder(t *testing.T) {
+	_, s, _ := start(t, storage.Options{})
+	l, err := s.leading()
+	require.NoError(t, err)
+	var failed error
+	done := make(chan struct{})
+	require.NoError(t, l.commit("g", map[uint32]*offset{0: {next: 1}}, func() error {
+		go func() {
+			defer close(done)
+			failed = l.commit("g", map[uint32]*offset{0: {next: 2}}, nil)
+		}()
+		select {
+		case <-done:
+		case <-time.After(200 * time.Millisecond): // its chance to overtake
+		}
+		return nil
+	}))
+	<-done
+	require.NoError(t, failed)
+	require.EqualValues(t, 2, l.committed("g")[0].next)
+}
+
+func TestKafkaRecordBytes(t *testing.T) {
+	r := produceRequest("orders", make([]byte, 100), make([]byte, 200))
+	r.Topics[0].Partitions[0].UnknownTags.Set(5, []byte("tag"))
+	r.Topics = append(r.Topics, r.Topics[0])
+	for r.Version = range kafkaAPIs[r.Key()].max + 1 {
+		body := r.AppendTo(nil)
+		require.Equal(t, 600+4*batch.FrameSize, recordBytes(r, body))
+		require.Zero(t, recordBytes(r, body[:len(body)-10]))
+	}
+}
+
+func TestKafkaOffsetsCannotBeTrimmed(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{})
+	c := dial(t, addr)
+	require.NoError(t, commitOffset(t, c, "g", 1))
+	a := askKafka[*kmsg.DeleteRecordsResponse](t, c, &kmsg.DeleteRecordsRequest{Topics: []kmsg.DeleteRecordsRequestTopic{
+		{Topic: offsetsTopic, Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Offset: -1}}},
+	}})
+	require.Equal(t, kerr.InvalidTopicException.Code, a.Topics[0].Partitions[0].ErrorCode)
+}
+
+// A long request claims to have a topic for each of its bytes.
+func TestKafkaHostileCounts(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{})
+	const n = 8 << 20
+	for name, header := range map[string]string{"metadata": "0003 0001 00000007 ffff", "produce": "0000 0003 00000007 ffff ffff 0001 00000000"} {
+		body := append(binary.BigEndian.AppendUint32(unhex(t, header), n), make([]byte, n)...)
+		request := append(binary.BigEndian.AppendUint32(nil, uint32(len(body))), body...)
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		c := dial(t, addr)
+		_, err := c.Write(request)
+		require.NoError(t, err)
+		_, err = c.Read(make([]byte, 1))
+		require.ErrorIs(t, err, io.EOF)
+		runtime.ReadMemStats(&after)
+		require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(8*n), name)
+	}
+}
