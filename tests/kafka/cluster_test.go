@@ -103,6 +103,16 @@ func (c *cluster) leader() (leader int) {
 	return leader
 }
 
+// createTopic creates a topic, and waits until each node has it.
+func (c *cluster) createTopic(name string, partitions int32) {
+	_, err := c.admin.CreateTopic(c.t.Context(), partitions, -1, nil, name)
+	require.NoError(c.t, err)
+	for _, addr := range c.servers {
+		_, err := ask(dial(c.t, addr), &kmsg.ListOffsetsRequest{Version: 1}) // waits for a barrier
+		require.NoError(c.t, err)
+	}
+}
+
 // metadata describes the nodes and topics. The methods of admin would cache the answer.
 func (c *cluster) metadata(ctx context.Context, topics ...string) (*kmsg.MetadataResponse, error) {
 	ask := kmsg.NewPtrMetadataRequest()
