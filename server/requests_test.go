@@ -389,6 +389,7 @@ func TestStatusAndHello(t *testing.T) {
 	require.EqualValues(t, 2, st.EndOffset)
 	require.Equal(t, 1, st.Connections)
 	require.Positive(t, st.FileBytes)
+	require.Positive(t, st.LiveBytes, "the active segment counts")
 	for _, m := range []message{wire.StatusRequest{Log: 2}, wire.BarrierRequest{Log: 2}} {
 		p.send(m)
 		require.Equal(t, wire.CodeUnknownLog, p.refusal().Code)

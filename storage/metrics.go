@@ -3,6 +3,8 @@ package storage
 import (
 	"sync/atomic"
 	"time"
+
+	"github.com/zue-log/zue/storage/internal/layout"
 )
 
 // Metrics describes a log, and counts what it has done since it was opened.
@@ -17,6 +19,7 @@ type Metrics struct {
 
 	Segments    int
 	FileBytes   int64 // size of the segments' files, including preallocated space
+	EntryBytes  int64 // size of the entries in these files
 	QueuedBytes int   // bytes that wait to be written
 
 	Groups  uint64 // writes; concurrent appends share one
@@ -50,6 +53,7 @@ func (l *Log) Metrics() Metrics {
 	m.Segments, m.QueuedBytes = len(segments), l.queue.bytes
 	for _, s := range segments {
 		m.FileBytes += s.fileSize()
+		m.EntryBytes += s.end.Load() - layout.SegmentHeaderSize
 	}
 	m.Syncs, m.SyncTime = uint64(l.stats.syncs.Load()), time.Duration(l.stats.syncTime.Load())
 	m.Corruptions, m.Failed = uint64(l.stats.corruptions.Load()), l.failed

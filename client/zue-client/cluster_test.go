@@ -89,6 +89,7 @@ func fixed(change func(sv *survey)) *survey {
 	for node := uint16(1); node <= 3; node++ {
 		st := &client.Status{Status: wire.Status{
 			Role: "follower", Version: "0.2.0", FirstOffset: uint64(node) * 100, CommittedOffset: 5000, EndOffset: 5000,
+			LiveBytes: 9000, DeadBytes: 700,
 			Cluster: &wire.ClusterStatus{ID: "00000000000000c1", Node: node, Term: 7, Leader: 1, Quorum: 2, Voters: []uint16{1, 2, 3}},
 		}}
 		st.JSON = st.Response().JSON
@@ -123,6 +124,8 @@ node  address        role      term  first  committed  end   lag  in sync  last 
 1     10.0.0.1:9001  leader    7     100    5000       5000  -    yes      -             0.2.0
 2     10.0.0.2:9001  follower  7     200    5000       5000  0    yes      240ms ago     0.2.0
 3     10.0.0.3:9001  follower  7     300    5000       5000  0    yes      360ms ago     0.2.0
+
+node 1 has 9000 bytes live, 700 bytes removed but still on disk
 `, string(sv.text(nil)))
 
 	sv = fixed(func(sv *survey) {
@@ -142,6 +145,8 @@ node  address        role       term  first  committed  end   lag      in sync  
 3     10.0.0.3:9001  no answer  -     -      -          -     unknown  no       1m1.5s ago    -
 4     -              no answer  -     -      -          -     -        -        -             -
 
+node 1 has 9000 bytes live, 700 bytes removed but still on disk
+
 WARNING: node 1: its disk is slow\x1b[2J
 WARNING: nodes 1, 2: no syncs
 WARNING: node 2 refuses appends (disk full): correct the cause and restart it
@@ -155,6 +160,8 @@ WARNING: node 4 does not answer (no address): start it, or check its address
 1     10.0.0.1:9001  no answer  -     -      -          -     -    -        -             -
 2     10.0.0.2:9001  follower   7     200    5000       5000  -    -        -             0.2.0
 3     10.0.0.3:9001  follower   7     300    5000       5000  -    -        -             0.2.0
+
+node 2 has 9000 bytes live, 700 bytes removed but still on disk
 
 WARNING: node 1 does not answer (connection refused): start it, or check its address
 WARNING: no node leads, so appends fail: an election takes a few seconds; if this lasts longer, start more nodes

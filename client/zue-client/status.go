@@ -134,6 +134,7 @@ func (sv *survey) text(warnings []string) []byte {
 	}
 	_ = w.Flush() // cannot fail: b is in memory
 	if st := sv.anyStatus(); st != nil {
+		fmt.Fprintf(&b, "\nnode %d has %d bytes live, %d bytes removed but still on disk\n", st.Cluster.Node, st.LiveBytes, st.DeadBytes)
 		writeTopics(&b, &st.Topics)
 	}
 	if len(warnings) > 0 {
