@@ -106,6 +106,7 @@ func (s *Source) copyFile(ctx context.Context, from, to string) (err error) {
 			return err
 		}
 		at += int64(n)
+		s.o.Progress(n)
 		if err := ctx.Err(); err != nil {
 			return err
 		}
@@ -172,6 +173,7 @@ func (s *Source) rewrite(ctx context.Context, log *storage.Log, segments []segme
 	r := &rewriter{log, w, log.LastPlace(), s.o.SegmentBytes}
 	first := r.at.Index
 	visit := func(item inspect.Item) error {
+		s.progress(item)
 		if e, ok := item.(*inspect.EntryItem); ok && (e.Entry.Index > s.End.Index || planted("end not recovered") && e.Entry.Index > s.Committed) {
 			return errEnd
 		} else if ok && e.Entry.Index > first {

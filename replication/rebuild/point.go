@@ -37,6 +37,9 @@ func (s *Source) cut(ctx context.Context) error {
 			base = s.segments[i].last
 		}
 	}
+	if index == 0 && base.Index == 0 {
+		return fmt.Errorf("%w: it has no whole entry with records before this point; choose a later one", ErrIncomplete)
+	}
 	if index < base.Index || index == s.First.Index {
 		return fmt.Errorf("%w: it has lost records from before offset %d, so it cannot end earlier; use an older backup", ErrIncomplete, base.Offset)
 	}
@@ -57,6 +60,7 @@ func (s *Source) find(ctx context.Context) (uint64, error) {
 	var marked, last uint64 // indexes of the last mark that is not later, and of the last entry with such records
 	passed := false
 	err := inspect.Walk(s.o.FS, s.dir, inspect.Options{}, func(item inspect.Item) error {
+		s.progress(item)
 		e, ok := item.(*inspect.EntryItem)
 		switch {
 		case !ok:

@@ -61,6 +61,10 @@ func TestUntil(t *testing.T) {
 	require.Equal(t, before, until(t, disk, Point{Time: time.Unix(0, int64(at)).Add(5 * time.Second)}))
 	require.Equal(t, after, until(t, disk, Point{Before: 1000}), "the log ends earlier")
 	require.Equal(t, after, until(t, disk, Point{}))
+	early := options(disk, 1)
+	early.Until.Time = time.UnixMilli(-1)
+	_, err := Open(context.Background(), "data", early)
+	require.ErrorContains(t, err, "choose a later one", "no older backup can help")
 
 	// When the records of the deleted topic are gone, the log cannot end before the deletion.
 	s = start(t, disk, "data")

@@ -41,6 +41,9 @@ type Options struct {
 	Copy bool
 	// SegmentBytes is the size of new segments. Default: storage.DefaultSegmentBytes.
 	SegmentBytes int64
+	// Progress, if set, is called with the number of bytes that were read since its last call. Open reads the log once, or
+	// up to three times with Until. Install and Replace read at most all of it again.
+	Progress func(bytes int)
 	// FS, Executor and Rand are for simulations. Default: the file system, processors and random numbers of the machine.
 	FS       vfs.FS
 	Executor executor.Executor
@@ -51,6 +54,9 @@ func (o Options) withDefaults() Options {
 	o.SegmentBytes = cmp.Or(o.SegmentBytes, storage.DefaultSegmentBytes)
 	if o.FS == nil {
 		o.FS = vfs.OS{}
+	}
+	if o.Progress == nil {
+		o.Progress = func(int) {}
 	}
 	if o.Rand == nil {
 		o.Rand = rand.New(rand.NewPCG(rand.Uint64(), rand.Uint64()))
@@ -177,6 +183,7 @@ func (s *Source) visit(item inspect.Item) (err error) {
 		if item.Entry.Index > s.last {
 			return errEnd
 		}
+		s.progress(item)
 		return s.entry(&s.segments[now], &item.Entry)
 	case *inspect.FooterItem:
 		if seg := &s.segments[now]; item.Last.Index <= s.last {
@@ -203,6 +210,13 @@ func (s *Source) visit(item inspect.Item) (err error) {
 		s.damaged(item.Corruption(), 0, item.Mark.Index)
 	}
 	return nil
+}
+
+// progress reports that an item was read.
+func (s *Source) progress(item inspect.Item) {
+	if e, ok := item.(*inspect.EntryItem); ok {
+		s.o.Progress(int(e.Size))
+	}
 }
 
 // begin notes where the log begins.
