@@ -18,7 +18,9 @@ const (
 	// old records can still be removed.
 	fullSegments = 2
 	// maxReserve limits the room that is kept free in this way, as a part of the disk.
-	maxReserve = 20
+	maxReserve = 4
+	// diskChecks is how often the node checks the free space while it appends one segment. It also checks at each tick.
+	diskChecks = 8
 )
 
 // every calls do from time to time, until ctx ends, and logs its errors.
@@ -48,7 +50,8 @@ func (n *Node) every(ctx context.Context, do func() error) {
 func (n *Node) expire(ctx context.Context) error {
 	done := n.cleaner.Compacted()
 	e, err := call(ctx, n, func(c *core.Core) (core.Expiry, error) {
-		return c.Clean(core.Cleaned{Compacted: done.Index, Since: done.Since, Full: n.diskFull()}), nil
+		full := n.checkDisk()
+		return c.Clean(core.Cleaned{Compacted: done.Index, Since: done.Since, Full: full}), nil
 	})
 	if err != nil {
 		return err
@@ -68,6 +71,17 @@ func (n *Node) expire(ctx context.Context) error {
 	return nil
 }
 
+// checkDisk tells the core whether the disk is full, and returns that. The caller holds coreLock.
+//
+// A node of a cluster fails if a write finds no room, and a cluster without a majority cannot remove records. So the node
+// must notice a full disk before appends have used up the reserve, however fast they are.
+func (n *Node) checkDisk() (full bool) {
+	n.nextDiskCheck = n.limiter.appended.Load() + n.opts.Core.SegmentBytes/diskChecks
+	full = n.diskFull()
+	n.core.SetFull(full)
+	return full
+}
+
 // diskFull reports whether there is too little room for more records.
 func (n *Node) diskFull() bool { return n.hasLess(1) }
 
@@ -82,13 +96,24 @@ func (n *Node) hasLess(times int64) bool {
 }
 
 // Usage returns how many bytes of records readers can still read, and how many more the log has until it is cleaned. Both
-// are estimates.
-func (n *Node) Usage() (live, dead int64) { return n.cleaner.Usage() }
+// are estimates: bytes count as live until the cleaner has found them dead in a sealed segment.
+func (n *Node) Usage() (live, dead int64) {
+	all := n.log.Metrics().EntryBytes
+	_, dead = n.cleaner.Usage()
+	dead = min(dead, all) // the cleaner may be removing them
+	return all - dead, dead
+}
 
 func (n *Node) newCleaner(ctx context.Context) *cleaner.Cleaner {
 	pace, done := limiter{rate: cleanRate}, n.core.Compacted()
 	return cleaner.New(cleaner.Options{
-		Log: n.log, Catalog: n.catalog, Compacted: cleaner.Compacted{Index: done.Compacted, Since: done.Since}, SegmentBytes: n.opts.Core.SegmentBytes, Free: n.opts.Free, Logger: n.opts.Logger,
+		Log: n.log, Catalog: n.catalog, Compacted: cleaner.Compacted{Index: done.Compacted, Since: done.Since}, SegmentBytes: n.opts.Core.SegmentBytes, Logger: n.opts.Logger,
+		Free: func() (free, size int64) {
+			if free, size = n.opts.Free(); n.diskFull() {
+				free = 0 // the reserve of a small disk would look like plenty of room to the cleaner
+			}
+			return free, size
+		},
 		Pace: func(bytes int) error {
 			pace.appended.Store(n.limiter.appended.Load())
 			pace.spend(bytes)

@@ -32,7 +32,7 @@ func TestExpiryDoesNotWaitForCleaner(t *testing.T) {
 			if bytes.Contains(debug.Stack(), []byte("(*Cleaner).Run(")) {
 				signal(cleaning)
 				<-release
-			} else {
+			} else if bytes.Contains(debug.Stack(), []byte("(*Node).expire")) {
 				signal(looked)
 			}
 			return 1 << 40, 1 << 41

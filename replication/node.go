@@ -51,7 +51,7 @@ type Options struct {
 	// CleanInterval is the time between two attempts to remove old records. Default: 10 s.
 	CleanInterval time.Duration
 	// Free returns the free space and the size of the log's disk, in bytes. If little is free, the node refuses appends of
-	// records, and removes old ones more eagerly. Default: unknown.
+	// records, and removes old ones more eagerly. It must return quickly. Default: unknown.
 	Free func() (free, size int64)
 	// Compression compresses the records of [Node.AppendRecords], if that makes them smaller. Default: batch.CodecNone.
 	Compression batch.Codec
@@ -106,6 +106,8 @@ type Node struct {
 	delayed     delayed
 	knownDamage int64            // the core's part of damage
 	logged      core.BasicStatus // last status that was logged
+
+	nextDiskCheck int64 // value of limiter.appended at which checkDisk is due
 }
 
 // Start starts a node. Its log must stay open until Stop has returned. Start returns an error for invalid options, and
@@ -204,6 +206,7 @@ func (n *Node) run(endTasks func()) {
 		case <-n.gathering.timer.C: // the open entry may be due
 		case <-ticks.C:
 			event = func() {
+				n.checkDisk()
 				n.core.Tick()
 				n.catalog.AdvanceLoad(time.Now())
 			}
@@ -291,6 +294,9 @@ func (n *Node) hasWork() bool {
 // and barriers.
 func (n *Node) round() core.Output {
 	c := n.core
+	if n.limiter.appended.Load() >= n.nextDiskCheck {
+		n.checkDisk()
+	}
 	n.takeInputs(c)
 	streams := n.propose(c)
 	out := n.handleOutput(c, streams)

@@ -374,12 +374,14 @@ func (m *Member) nodeOptions(in *instance) replication.Options {
 		MaxPartitions: o.Server.MaxPartitions, Log: in.log, Rand: newRand(), Defaults: catalog.DefaultPolicy,
 		SegmentBytes: o.Storage.SegmentBytes, RetentionTicks: ticks(o.CleanInterval), AwayTicks: ticks(o.MaxDowntime),
 	}
+	// Nothing after the newest checkpoint is cleaned, so smaller segments need more checkpoints.
+	c.CheckpointBytes = int(min(cmp.Or(c.SegmentBytes, storage.DefaultSegmentBytes), core.DefaultCheckpointBytes))
 	if o.RetentionAge > 0 {
 		c.Defaults.RetentionMillis = o.RetentionAge.Milliseconds()
 	}
 	if o.RetentionBytes > 0 {
 		c.Defaults.RetentionBytes = o.RetentionBytes
-		c.CheckpointBytes = int(min(o.RetentionBytes/4, core.DefaultCheckpointBytes)) // retention must not wait long for one
+		c.CheckpointBytes = int(min(o.RetentionBytes/4, int64(c.CheckpointBytes))) // retention must not wait long for one
 	}
 	if o.Storage.Sync != storage.SyncAlways() {
 		c.Unsynced, c.BootID = true, o.bootID

@@ -244,6 +244,6 @@ func (c *Cleaner) pace(n int) error {
 	return c.stopped
 }
 
-// Usage returns the number of bytes that the last call of Run has left in the log's sealed segments, and has found in
-// the active one: live ones, and dead ones that will go later.
+// Usage returns the number of bytes that the last call of Run has left in the log's sealed segments: live ones, and
+// dead ones that will go later.
 func (c *Cleaner) Usage() (live, dead int64) { return c.live.Load(), c.dead.Load() }

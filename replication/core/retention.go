@@ -80,6 +80,15 @@ func (c *Core) Clean(r Cleaned) (e Expiry) {
 	return e
 }
 
+// SetFull sets [Cleaned.Full] between two calls of Clean. A follower reports a change to the leader at once, because appends
+// can use up the remaining room before its next regular report.
+func (c *Core) SetFull(full bool) {
+	if c.err == nil && c.retention.Full != full {
+		c.retention.Full = full
+		c.reportNow()
+	}
+}
+
 // full reports whether fewer than a quorum of the voters have room on their disks. Appends of records are refused then.
 func (c *Core) full() bool {
 	if c.solo != nil {
@@ -203,9 +212,15 @@ func (c *Core) cleanable() uint64 {
 	return 0
 }
 
-// report reports to the leader.
+// report reports to the leader every ReportTicks.
 func (c *Core) report() {
-	if c.ticks%uint64(c.cfg.ReportTicks) != 0 || c.leader == 0 || c.leader == c.st.self {
+	if c.ticks%uint64(c.cfg.ReportTicks) == 0 {
+		c.reportNow()
+	}
+}
+
+func (c *Core) reportNow() {
+	if c.leader == 0 || c.leader == c.st.self {
 		return
 	}
 	last := c.log.LastPlace().Index

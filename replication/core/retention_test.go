@@ -73,3 +73,14 @@ func TestOneWrongClock(t *testing.T) {
 		}
 	}
 }
+
+// The leader learns of full disks without a tick.
+func TestFullDiskIsReportedAtOnce(t *testing.T) {
+	s := startThree(t)
+	led := s.nodes[0]
+	led.create("a")
+	s.nodes[1].core.SetFull(true)
+	s.nodes[2].core.SetFull(true)
+	led.create("b") // delivers the reports
+	require.ErrorIs(t, led.do(to(1)).Err, core.ErrDiskFull)
+}

@@ -1,0 +1,71 @@
+package replication
+
+import (
+	"errors"
+	"os"
+	"os/exec"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/wire"
+)
+
+// newSmallCluster starts three nodes, each with a disk that has room for 16 segments.
+func newSmallCluster(t *testing.T) *cluster {
+	t.Helper()
+	if out, err := exec.Command("unshare", "-rm", "mount", "-t", "tmpfs", "none", "/mnt").CombinedOutput(); err != nil {
+		t.Skipf("cannot mount a file system: %v: %s", err, out)
+	}
+	c := newCluster(t, 3, "", "--segment-size", "1MiB", "--clean-interval", "1s")
+	for _, n := range c.nodes {
+		n.kill()
+		n.wipe()
+		require.NoError(t, os.Mkdir(n.dir, 0o700))
+	}
+	for _, n := range c.nodes {
+		n.startWith("unshare", "-rm", "sh", "-c", `mount -t tmpfs -o size=16m none "$1" && shift && exec "$@"`, "sh", n.dir)
+	}
+	c.waitHealthy()
+	return c
+}
+
+// Disks of the same size fill at the same time, here faster than the cleaner runs. No node may fail, because only a working
+// cluster can remove records. Trimming one topic frees space, although each segment also has records of another one.
+func TestAllDisksFill(t *testing.T) {
+	c := newSmallCluster(t)
+	cl := c.dial()
+	require.NoError(t, cl.CreateTopics(t.Context(), 1, "large"))
+	topic, err := cl.Topic(t.Context(), "large")
+	require.NoError(t, err)
+	large, value := topic.Partitions()[0], make([]byte, 50_000)
+	var refusal *wire.Error
+	c.eventually("full disks", func() error {
+		for {
+			for _, p := range []*client.Partition{large, large, &cl.Partition} {
+				if _, err := p.Append(t.Context(), nil, value); errors.As(err, &refusal) && refusal.Code == wire.CodeLogFull {
+					return nil
+				} else if err != nil {
+					return err // on a slow machine, the leader may change
+				}
+			}
+		}
+	})
+	require.Contains(t, refusal.Message, "zue-client topic trim")
+	c.eventually("trimming", func() error {
+		end, err := large.Barrier(t.Context())
+		if err == nil {
+			_, err = large.Trim(t.Context(), end)
+		}
+		return err
+	})
+	for range 40 {
+		c.eventually("an append", func() error {
+			_, err := cl.Append(t.Context(), nil, value)
+			return err
+		})
+	}
+	c.waitHealthy()
+	c.waitEqual()
+}
