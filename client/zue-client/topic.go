@@ -15,7 +15,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 )
 
-const topicCommands = "create, list, describe, alter, trim or delete"
+const topicCommands = "create, list, describe, alter, trim, copy or delete"
 
 func (a *app) topicCommand() *cobra.Command {
 	cmd := &cobra.Command{
@@ -38,7 +38,8 @@ A topic without a setting uses the server's default.`,
 			return &usageError{fmt.Sprintf("unknown command %q: must be %s", args[0], topicCommands), cmd}
 		},
 	}
-	cmd.AddCommand(a.createTopicCommand(), a.listTopicsCommand(), a.describeTopicCommand(), a.alterTopicCommand(), a.trimTopicCommand(), a.deleteTopicCommand())
+	cmd.AddCommand(a.createTopicCommand(), a.listTopicsCommand(), a.describeTopicCommand(), a.alterTopicCommand(), a.trimTopicCommand(),
+		a.copyTopicCommand(), a.deleteTopicCommand())
 	return cmd
 }
 

@@ -78,7 +78,7 @@ cleanup.policy  delete (default)
 func TestWrongUsageOfTopicCommands(t *testing.T) {
 	for args, want := range map[string]string{
 		"topic":                             "missing: <command>",
-		"topic drop":                        `unknown command "drop": must be create, list, describe, alter, trim or delete`,
+		"topic drop":                        `unknown command "drop": must be create, list, describe, alter, trim, copy or delete`,
 		"topic create h 1":                  "missing: <name>",
 		"topic create h 1 a b":              `too many arguments, from "b" on`,
 		"topic create h 1 a --stdin":        "--stdin replaces <name>: omit it",

@@ -1,0 +1,125 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net"
+
+	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/client"
+)
+
+func (a *app) copyTopicCommand() *cobra.Command {
+	var from, as string
+	cmd := &cobra.Command{
+		Use:   "copy <host> <port> <name> --from <host:port>",
+		Short: "Copy a topic from another server",
+		Long: `copy creates the topic <name>, with the partitions, settings and records that it has now on another server.
+Records keep their partition, order, key, value, headers and timestamp. They get new offsets, from 0 on and
+without gaps, and their retention starts again.`,
+		Example: `  zue-client topic copy 127.0.0.1 9000 orders --from 127.0.0.1:9001
+  zue-client topic copy 127.0.0.1 9000 orders --from 127.0.0.1:9001 --as old-orders`,
+		Args: wantArgs("host", "port", "name"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			s, err := a.parseServer(cmd, args[0], args[1])
+			if err != nil {
+				return err
+			}
+			if from == "" {
+				return &usageError{"missing: --from", cmd}
+			}
+			host, port, err := net.SplitHostPort(from)
+			if err != nil {
+				return &usageError{fmt.Sprintf("--from %q: must be host:port, such as 127.0.0.1:9001", from), cmd}
+			}
+			source, err := a.dial(cmd.Context(), server{host: host, port: port}, client.Options{NoRetry: true})
+			if err != nil {
+				return err
+			}
+			defer source.Close()
+			target, err := a.dial(cmd.Context(), s, client.Options{})
+			if err != nil {
+				return err
+			}
+			defer target.Close()
+			return a.copyTopic(cmd.Context(), source, target, args[2], cmp.Or(as, args[2]))
+		},
+	}
+	cmd.Flags().StringVar(&from, "from", "", "`host:port` of the server that has the topic")
+	cmd.Flags().StringVar(&as, "as", "", "`name` of the copy (default the same)")
+	return cmd
+}
+
+// copyTopic copies the topic name of source to the new topic as of target.
+func (a *app) copyTopic(ctx context.Context, source, target *client.Client, name, as string) error {
+	limited, cancel := context.WithTimeout(ctx, a.timeout)
+	defer cancel()
+	from, err := source.Topic(limited, name)
+	if err != nil {
+		return err
+	}
+	ends, err := from.Barrier(limited)
+	if err != nil {
+		return err
+	}
+	settings, err := from.Settings(limited)
+	if err != nil {
+		return err
+	}
+	own := client.Settings{}
+	for _, s := range settings {
+		if s.Own {
+			own[s.Name] = s.Value
+		}
+	}
+	// The copy has other batches than the original, so their limit applies only afterwards.
+	const maxBytes = "max.message.bytes"
+	limit := client.Settings{maxBytes: own[maxBytes]}
+	delete(own, maxBytes)
+	if err := target.CreateTopicsWith(limited, len(ends), own, as); err != nil {
+		return err
+	}
+	to, err := target.Topic(limited, as)
+	var records uint64
+	for i := 0; err == nil && i < len(ends); i++ {
+		var n uint64
+		n, err = a.copyPartition(ctx, from.Partitions()[i], to.Partitions()[i], ends[i])
+		records += n
+	}
+	if err == nil {
+		limited, cancel := context.WithTimeout(ctx, a.timeout)
+		defer cancel()
+		err = target.AlterTopics(limited, limit, as)
+	}
+	if err != nil {
+		return fmt.Errorf("the copy is incomplete: delete the new topic %s, and run the command again: %w", as, err)
+	}
+	return a.print(fmt.Sprintf("created topic %s with %d records\n", as, records), struct {
+		Topic   string `json:"topic"`
+		Records uint64 `json:"records"`
+	}{as, records})
+}
+
+// copyPartition appends the records before offset end to another partition, and returns their number.
+func (a *app) copyPartition(ctx context.Context, from, to *client.Partition, end uint64) (records uint64, err error) {
+	p, err := to.Producer(client.ProducerOptions{Idempotent: true, Timeout: a.timeout})
+	if err != nil {
+		return 0, err
+	}
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	done := func(_ uint64, err error) {
+		if err != nil {
+			fail(err)
+		}
+	}
+	tail := from.Tail(0, client.TailOptions{To: []uint64{end}})
+	defer tail.Close()
+	for ; err == nil && tail.Next(ctx); records++ {
+		err = p.Send(ctx, tail.Record(), done)
+	}
+	_ = p.Close() // it waits for the callbacks, and always succeeds
+	return records, cmp.Or(context.Cause(ctx), err, tail.Err())
+}
