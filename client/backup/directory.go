@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -76,6 +77,30 @@ func ToDirectory(ctx context.Context, from *client.Backup, dir string, o Options
 	return r, removeAll(r.Removed, others)
 }
 
+// Newest returns the path of the newest complete backup that ToDirectory has written to dir. If there is none, it returns dir,
+// which may be a backup itself.
+func Newest(dir string) string {
+	if complete, _, err := list(dir); err == nil && len(complete) > 0 {
+		return complete[len(complete)-1]
+	}
+	return dir
+}
+
+// Size returns the size of an archive, or of the files in a directory.
+func Size(path string) (size int64, err error) {
+	err = filepath.WalkDir(path, func(_ string, e fs.DirEntry, err error) error {
+		if err != nil || e.IsDir() {
+			return err
+		}
+		info, err := e.Info()
+		if err == nil {
+			size += info.Size()
+		}
+		return err
+	})
+	return size, err
+}
+
 // list returns the paths of the complete backups in dir, oldest first, and the paths of the partial ones.
 func list(dir string) (complete, others []string, err error) {
 	entries, err := os.ReadDir(dir)
@@ -93,7 +118,7 @@ func list(dir string) (complete, others []string, err error) {
 	return complete, others, err
 }
 
-// newName returns the path of a new backup, which is later than all others.
+// newName returns an unused path for a new backup.
 func newName(dir string, complete, others []string) string {
 	for now := time.Now().UTC(); ; now = now.Add(time.Second) {
 		path := filepath.Join(dir, now.Format(nameFormat))

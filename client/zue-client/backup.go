@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
@@ -16,6 +15,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/backup"
+	progressbar "github.com/zue-log/zue/internal/progress"
 	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/storage/vfs"
 )
@@ -27,7 +27,7 @@ func (a *app) backupCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "backup <host> <port> <directory|file.tar|->",
 		Short: "Back up all topics",
-		Long: `backup copies the log of one server while it is in use. Any node of a cluster will do. All records are
+		Long: `backup copies the log of one server while it is in use. Any node of a cluster will do. Copied records are
 verified. "zue-server restore" makes a new server from a backup.
 
 In <directory>, each backup gets a directory with its time. It shares the files that have not changed with the
@@ -185,11 +185,14 @@ func (a *app) verifyBackupCommand() *cobra.Command {
 		Use:   "verify <backup>",
 		Short: "Check a backup, and list its topics",
 		Long: `verify reads all records of a backup, which is a directory or a tar archive, and checks that a server can be
-restored from it. It needs no server. The exit code is 1 if the backup is damaged.`,
+restored from it. It needs no server. The exit code is 1 if the backup is damaged. In a directory with
+several backups, verify checks the newest one.`,
 		Example: `  zue-client backup verify /backups/20270115T080000Z
   zue-client backup verify zue.tar --json`,
 		Args: wantArgs("backup"),
-		RunE: func(cmd *cobra.Command, args []string) error { return a.verifyBackup(cmd.Context(), args[0]) },
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.verifyBackup(cmd.Context(), backup.Newest(args[0]))
+		},
 	}
 }
 
@@ -210,11 +213,14 @@ type backupTopic struct {
 }
 
 func (a *app) verifyBackup(ctx context.Context, path string) error {
-	size, err := sizeOnDisk(path)
+	size, err := backup.Size(path)
 	if err != nil {
 		return err
 	}
-	src, err := rebuild.Open(ctx, path, rebuild.Options{})
+	var bar progressbar.Bar
+	bar.Start(a.stderr, "verifying", size)
+	src, err := rebuild.Open(ctx, path, rebuild.Options{Progress: bar.Add})
+	bar.Stop()
 	if err != nil {
 		return err
 	}
@@ -249,19 +255,4 @@ func (c *backupContents) text(path string) string {
 	}
 	_ = w.Flush()
 	return b.String()
-}
-
-// sizeOnDisk returns the size of a file, or of the files in a directory.
-func sizeOnDisk(path string) (size int64, err error) {
-	err = filepath.WalkDir(path, func(_ string, e fs.DirEntry, err error) error {
-		if err != nil || e.IsDir() {
-			return err
-		}
-		info, err := e.Info()
-		if err == nil {
-			size += info.Size()
-		}
-		return err
-	})
-	return size, err
 }

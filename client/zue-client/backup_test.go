@@ -29,6 +29,7 @@ func TestBackupCommand(t *testing.T) {
 		require.Len(t, result.Removed, max(0, len(paths)-2))
 	}
 	require.NoDirExists(t, paths[0])
+	require.Contains(t, runCommand(t.Context(), nil, "backup", "verify", dir).stdout, paths[2]+" is complete")
 
 	archive := filepath.Join(tmp, "a.tar")
 	r := runCommand(t.Context(), nil, "backup", "127.0.0.1", port, archive)
@@ -68,6 +69,7 @@ func TestBackupCommand(t *testing.T) {
 		require.Equal(t, exitFailed, r.code, r.stdout)
 		require.NotEmpty(t, r.stderr)
 	}
+	require.Contains(t, runCommand(t.Context(), nil, "backup", "verify", archive).stderr, "back up to a new directory")
 	var stderr bytes.Buffer
 	require.Equal(t, exitFailed, run(t.Context(), []string{"backup", "127.0.0.1", port, "-"}, nil, brokenWriter{}, &stderr))
 	require.Contains(t, stderr.String(), "disk full")

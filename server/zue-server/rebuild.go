@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -11,12 +12,15 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/backup"
+	"github.com/zue-log/zue/internal/progress"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/server"
@@ -26,9 +30,49 @@ import (
 
 // rebuilder runs the commands that make a new log from the files of another one.
 type rebuilder struct {
-	out io.Writer
-	in  io.Reader
-	yes bool
+	out, stderr io.Writer // with --json, out is standard error, too
+	in          io.Reader
+	yes, json   bool
+	bar         progress.Bar
+	size        int64 // of the old log, in bytes
+	result      rebuilt
+}
+
+// rebuilt is what --json prints.
+type rebuilt struct {
+	Dir     string `json:"data_dir"`
+	Changed bool   `json:"changed"`
+	*newLog        // nil if this run has built none
+}
+
+// newLog describes a log that was built.
+type newLog struct {
+	Cluster   string      `json:"cluster"`
+	Node      core.NodeID `json:"node"`
+	EndOffset uint64      `json:"end_offset"`
+	OldDir    string      `json:"old_dir,omitempty"`
+	Lost      [][2]uint64 `json:"lost,omitempty"` // first and last global offsets
+	LostFrom  *uint64     `json:"lost_from,omitempty"`
+}
+
+// build calls do, which builds a new log from src, and shows its progress.
+func (r *rebuilder) build(src *rebuild.Source, do func() (core.Identity, error)) (core.Identity, error) {
+	r.bar.Start(r.stderr, "writing", r.size)
+	id, err := do()
+	r.bar.Stop()
+	log := &newLog{Cluster: fmt.Sprintf("%016x", id.Cluster), Node: id.Peer.Node(), EndOffset: src.End.Offset, LostFrom: src.LostEnd}
+	for _, l := range src.Lost {
+		log.Lost = append(log.Lost, [2]uint64{l.First, l.End - 1})
+	}
+	r.result.Changed, r.result.newLog = true, log
+	return id, err
+}
+
+// isMountPoint reports whether dir is on another file system than its parent. Then a new log that is built next to dir cannot
+// take its place.
+func isMountPoint(dir string) bool {
+	var self, parent syscall.Stat_t
+	return syscall.Stat(dir, &self) == nil && syscall.Stat(dir+"/..", &parent) == nil && self.Dev != parent.Dev
 }
 
 // dirCommand returns a command whose arguments are directories.
@@ -46,7 +90,10 @@ func dirCommand(use, short, long, example string, args []string, run func(r *reb
 			return nil
 		},
 		RunE: func(cmd *cobra.Command, given []string) error {
-			r.out, r.in = cmd.OutOrStdout(), cmd.InOrStdin()
+			r.out, r.stderr, r.in = cmd.OutOrStdout(), cmd.ErrOrStderr(), cmd.InOrStdin()
+			if r.json {
+				r.out = r.stderr
+			}
 			dirs := make([]string, len(given))
 			for i, dir := range given {
 				dirs[i] = filepath.Clean(fromCaller(dir))
@@ -54,9 +101,14 @@ func dirCommand(use, short, long, example string, args []string, run func(r *reb
 					dirs[i] = real // so that the directory is renamed, and not the link
 				}
 			}
-			return explainRebuild(run(r, cmd.Context(), dirs))
+			r.result.Dir = dirs[len(dirs)-1]
+			if err := run(r, cmd.Context(), dirs); err != nil || !r.json {
+				return explainRebuild(err)
+			}
+			return json.NewEncoder(cmd.OutOrStdout()).Encode(r.result)
 		},
 	}
+	cmd.Flags().BoolVar(&r.json, "json", false, "print the result as JSON, and all other text to standard error")
 	cmd.SetFlagErrorFunc(flagError)
 	return cmd, r
 }
@@ -75,7 +127,8 @@ func restoreCommand() *cobra.Command {
 	var until string
 	cmd, _ := dirCommand("restore <backup> <data_dir>", "Make a new data directory from a backup",
 		`restore makes a log from the files of a backup, or from another data directory that no server uses. It belongs
-to a new cluster with one member. <data_dir> must not exist, or be empty. The backup does not change.`,
+to a new cluster with one member. <data_dir> must not exist, or be empty. The backup does not change. If <backup>
+is a directory with several backups, restore takes the newest one.`,
 		`  zue-server restore /backups/20270115T080000Z /var/lib/zue
   zue-server restore /backups/20270115T080000Z /var/lib/zue --until 2027-01-15T07:30:00Z`,
 		[]string{"<backup>", "<data_dir>"}, func(r *rebuilder, ctx context.Context, dirs []string) error {
@@ -86,7 +139,7 @@ to a new cluster with one member. <data_dir> must not exist, or be empty. The ba
 					return valueError{err}
 				}
 			}
-			return r.restore(ctx, dirs[0], dirs[1], o)
+			return r.restore(ctx, backup.Newest(dirs[0]), dirs[1], o)
 		})
 	cmd.Flags().StringVar(&until, "until", "", "restore only the records before this `point`: a global offset, or a time such as 2027-01-15T07:30:00Z")
 	return cmd
@@ -118,7 +171,15 @@ func explainRebuild(err error) error {
 // open reads the log in dir, and prints which records it has.
 func (r *rebuilder) open(ctx context.Context, dir string, o rebuild.Options) (*rebuild.Source, error) {
 	fmt.Fprintf(r.out, "Reading %s ...\n", dir)
+	r.size, _ = backup.Size(dir) // Open reports errors
+	passes := int64(1)
+	if o.Until != (rebuild.Point{}) {
+		passes = 3
+	}
+	o.Progress = r.bar.Add
+	r.bar.Start(r.stderr, "reading", passes*r.size)
 	src, err := rebuild.Open(ctx, dir, o)
+	r.bar.Stop()
 	if err != nil {
 		return nil, err
 	}
@@ -139,6 +200,7 @@ func (r *rebuilder) open(ctx context.Context, dir string, o rebuild.Options) (*r
 func (r *rebuilder) resume(dir string) (bool, error) {
 	resumed, err := rebuild.Resume(vfs.OS{}, dir)
 	if resumed && err == nil {
+		r.result.Changed = true
 		fmt.Fprintf(r.out, "An earlier run was interrupted at its last step, which is now done.\n")
 		r.next(dir)
 	}
@@ -189,13 +251,17 @@ func (r *rebuilder) replace(ctx context.Context, dir, why string, explain func(s
 	if replace, err := explain(src, old); !replace || err != nil {
 		return err
 	}
+	if isMountPoint(dir) {
+		return fmt.Errorf("nothing was changed, because %s is a mount point: move its files to %s, and use that as the data directory", dir, filepath.Join(dir, "data"))
+	}
 	if err := r.confirm(ctx); err != nil {
 		return err
 	}
-	id, err := src.Replace(ctx, old)
+	id, err := r.build(src, func() (core.Identity, error) { return src.Replace(ctx, old) })
 	if err != nil {
 		return err
 	}
+	r.result.OldDir = old
 	fmt.Fprintf(r.out, "Done: %s has the log of node %d of the new cluster %016x.\n", dir, id.Peer.Node(), id.Cluster)
 	r.next(dir)
 	return nil
@@ -310,11 +376,14 @@ func (r *rebuilder) describe(src *rebuild.Source) {
 	}
 }
 
-func (r *rebuilder) restore(ctx context.Context, backup, dir string, o rebuild.Options) error {
+func (r *rebuilder) restore(ctx context.Context, from, dir string, o rebuild.Options) error {
+	if isMountPoint(dir) {
+		return fmt.Errorf("%s is a mount point: restore to a directory in it, such as %s", dir, filepath.Join(dir, "data"))
+	}
 	if err := rebuild.CheckVacant(vfs.OS{}, dir); err != nil {
 		return err
 	}
-	src, err := r.open(ctx, backup, o)
+	src, err := r.open(ctx, from, o)
 	if err != nil {
 		return err
 	}
@@ -325,7 +394,7 @@ func (r *rebuilder) restore(ctx context.Context, backup, dir string, o rebuild.O
 	for _, p := range src.Expired {
 		fmt.Fprintf(r.out, "Some records that %s had at this point have expired since, and are missing.\n", p)
 	}
-	id, err := src.Install(ctx, dir)
+	id, err := r.build(src, func() (core.Identity, error) { return src.Install(ctx, dir) })
 	if err != nil {
 		return err
 	}

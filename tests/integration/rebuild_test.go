@@ -156,6 +156,31 @@ func TestSalvage(t *testing.T) {
 	require.Contains(t, string(out), "Nothing is damaged")
 }
 
+func TestRebuildForScripts(t *testing.T) {
+	tmp := t.TempDir()
+	dir, backups := filepath.Join(tmp, "data"), filepath.Join(tmp, "backups")
+	output := func(program string, args ...string) string {
+		out, err := exec.Command(program, args...).Output()
+		require.NoError(t, err, args)
+		return string(out)
+	}
+	s := startServer(t, dir)
+	for _, value := range []string{"first", "second", "third"} {
+		output(programs.Client, "append", s.host, s.port, "-", value)
+		output(programs.Client, "backup", s.host, s.port, backups)
+	}
+	require.NoError(t, s.stop(syscall.SIGTERM))
+	require.Regexp(t, `^{"data_dir":".*/new","changed":true,"cluster":"\w{16}","node":1,"end_offset":3}\n$`,
+		output(programs.Server, "restore", backups, filepath.Join(tmp, "new"), "--json"), "it takes the newest backup")
+	require.Regexp(t, `^{"data_dir":".*/data","changed":false}\n$`, output(programs.Server, "salvage", dir, "--json"))
+	damage(t, dir, "second")
+	require.Regexp(t, `"old_dir":".*/data.damaged-\w+","lost":\[\[1,1]]}\n$`, output(programs.Server, "salvage", dir, "--json", "--yes"))
+
+	out, err := exec.Command(programs.Server, "restore", backups, "/proc").CombinedOutput()
+	require.Error(t, err)
+	require.Contains(t, string(out), "/proc is a mount point")
+}
+
 // damage flips a bit in the only segment with this text.
 func damage(t *testing.T, dir, text string) {
 	t.Helper()
