@@ -77,7 +77,7 @@ func ToDirectory(ctx context.Context, from *client.Backup, dir string, o Options
 	return r, removeAll(r.Removed, others)
 }
 
-// Newest returns the path of the newest complete backup that ToDirectory has written to dir. If there is none, it returns dir,
+// Newest returns the path of the newest complete backup that ToDirectory has written to dir. Without one, it returns dir,
 // which may be a backup itself.
 func Newest(dir string) string {
 	if complete, _, err := list(dir); err == nil && len(complete) > 0 {
