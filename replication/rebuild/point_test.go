@@ -80,3 +80,23 @@ func TestUntil(t *testing.T) {
 		require.ErrorContains(t, err, "use an older backup")
 	}
 }
+
+// Compaction may have removed a record because of one after the point. Then the new log would have no value of its key.
+func TestUntilBeforeCompaction(t *testing.T) {
+	disk := vfs.NewMem()
+	s := start(t, disk, "data")
+	s.create("accounts", 1)
+	s.write(5, 1)
+	before := s.log.EndOffset()
+	compact := []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: catalog.PolicyCompact}}
+	s.do(&core.Append{Changes: []catalog.Change{{Op: catalog.Alter, Name: "accounts", Settings: compact}}})
+	s.write(100, 1)
+	s.tick(10)
+	s.stop()
+	for _, offset := range []uint64{before, before + 1} { // before and after the change of the policy
+		o := options(disk, 1)
+		o.Until.Before = offset
+		_, err := Open(t.Context(), "data", o)
+		require.ErrorContains(t, err, "was compacted since")
+	}
+}

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/tests/programs"
 )
 
 // flood appends records of 1 KiB to a topic as fast as possible.
@@ -65,13 +66,25 @@ func (f *flood) rate(do func()) (rate float64, took time.Duration) {
 	return float64(f.acked.Load()-before) / took.Seconds(), took
 }
 
+// newDirectCluster starts three nodes without doors, which would distort measurements.
+func newDirectCluster(t *testing.T, flags ...string) *cluster {
+	t.Helper()
+	c := &cluster{t: t}
+	c.connect = c.connectPastDoors
+	for _, port := range programs.FreePorts(t, 3) {
+		c.add("127.0.0.1", port, (*exec.Cmd).Start, flags)
+	}
+	c.startAll("")
+	return c
+}
+
 // TestCopyRate compares the rate at which a wiped node copies a cleaned log with that of cp, while clients append, and how
 // much that slows down the clients.
 func TestCopyRate(t *testing.T) {
 	if !*measure {
 		t.Skip("measures only: run it with -measure")
 	}
-	c := newCluster(t, 3, "", "--clean-interval", "500ms", "--retention-size", "64MiB")
+	c := newDirectCluster(t, "--clean-interval", "500ms", "--retention-size", "64MiB")
 	c.waitHealthy()
 	forever := client.Settings{"retention.bytes": "-1"}
 	f := c.startFlood(t, "history", forever)

@@ -20,7 +20,7 @@ func TestLatencyWhileCleaning(t *testing.T) {
 	if !*measure {
 		t.Skip("measures only: run it with -measure")
 	}
-	c := newCluster(t, 3, "", "--segment-size", "8MiB", "--retention-size", "32MiB", "--clean-interval", "1s")
+	c := newDirectCluster(t, "--segment-size", "8MiB", "--retention-size", "32MiB", "--clean-interval", "1s")
 	c.waitHealthy()
 	cl := c.dial()
 	kinds := []struct {

@@ -28,7 +28,7 @@ type stream struct {
 	t     testing.TB
 	topic *client.Topic
 	pause time.Duration // between two groups of 16 records
-	keys  int           // 0: the records have no keys
+	keys  int           // in use at a time; 0: the records have no keys
 
 	mu   sync.Mutex
 	sent []time.Time
@@ -38,12 +38,16 @@ type stream struct {
 
 const groupRecords = 16
 
-// record returns the record with this number. Each 20th one deletes its key.
+// keyRecords is the number of records of each key. Then other keys follow, so that the last records of most keys are in cleaned
+// segments.
+const keyRecords = 20
+
+// record returns the record with this number. Each 23rd one deletes its key, which also has records with values.
 func (s *stream) record(n int) (r client.Record) {
 	if s.keys > 0 {
-		r.Key = []byte(strconv.Itoa(n % s.keys))
+		r.Key = []byte(strconv.Itoa(n/(keyRecords*s.keys)*s.keys + n%s.keys))
 	}
-	if s.keys == 0 || n%20 != 0 {
+	if s.keys == 0 || n%23 != 0 {
 		r.Value = fmt.Appendf(nil, "%-1000d", n)
 	}
 	return r
@@ -95,6 +99,11 @@ func (s *stream) follow(ctx context.Context, gaps bool) {
 		want, r := s.followed.Load(), tail.Record()
 		if r.Offset < want || !gaps && r.Offset > want {
 			s.t.Errorf("%s: read offset %d instead of %d", s.topic.Name(), r.Offset, want)
+		}
+		for n := int(want); s.keys > 0 && n < int(r.Offset); n++ {
+			if last := n/s.keys%keyRecords == keyRecords-1; last && s.record(n).Value != nil {
+				s.t.Errorf("%s: skipped offset %d, the last value of its key", s.topic.Name(), n)
+			}
 		}
 		s.followed.Store(r.Offset + 1)
 	}
@@ -336,7 +345,7 @@ func (s *streams) check() {
 			}
 			return nil
 		})
-		s.eventually("free disk space", func() error { return n.checkSpace(int64(len(s.all.sent)) * 1100) })
+		s.eventually("free disk space", func() error { return n.checkSpace(int64(len(s.all.sent)+len(s.compacted.sent)/keyRecords) * 1100) })
 	}
 }
 
