@@ -82,6 +82,9 @@ func (sv *survey) obstacles(node uint16) (reasons []string) {
 			no("node %d belongs to another cluster, %s: check its data directory", n.node, other.ID)
 		} else if n.status.Role != roleRemoved && !sameNodes(other.Voters, c.Voters) {
 			no("node %d does not know the latest membership (its voters are %v, the leader's %v)", n.node, other.Voters, c.Voters)
+		} else if other.Leader != c.Node && slices.Contains(c.Voters, n.node) {
+			// After a quick restart, the leader counts a node as in sync because of the reports of its old process.
+			no("node %d has not heard from the leader", n.node)
 		}
 	}
 	left := 0

@@ -277,6 +277,8 @@ func TestCanStopForEachReason(t *testing.T) {
 			sv.nodes = append(sv.nodes, nodeView{node: 4, status: &learner})
 			sv.leader.Cluster.Learners = []uint16{4}
 		}, nil},
+		{"another node has restarted, and the leader has not noticed", 2, func(sv *survey) { sv.nodes[2].status.Cluster.Leader = 0 }, []string{
+			"node 3 has not heard from the leader"}},
 		{"another node joins", 2, func(sv *survey) { sv.nodes[2].status.Role = roleJoining }, []string{"node 3 is still joining"}},
 		{"another node has failed", 2, func(sv *survey) { sv.nodes[2].status.Failed = "disk" }, []string{"node 3 refuses appends (disk): correct the cause and restart it"}},
 		{"no leader", 2, func(sv *survey) { sv.leader = nil }, []string{"no node leads"}},
