@@ -26,7 +26,8 @@ const (
 // Login has the ssh keys of the user, and the known host keys. It reads the files that OpenSSH reads by default, and asks
 // the ssh agent. It is safe for concurrent use. [Login.Close] must be called.
 type Login struct {
-	agent   net.Conn // nil if there is no agent
+	agent   net.Conn    // nil if there is no agent
+	keyring agent.Agent // the only client of agent, because several would get each other's answers
 	signers []ssh.Signer
 	known   ssh.HostKeyCallback
 }
@@ -64,7 +65,9 @@ func NewLogin() (*Login, error) {
 		return nil, fmt.Errorf("read the known hosts of ssh: %w", err)
 	}
 	if socket := os.Getenv("SSH_AUTH_SOCK"); socket != "" {
-		l.agent, _ = net.Dial("unix", socket) // the agent may have ended; then the files must suffice
+		if conn, err := net.Dial("unix", socket); err == nil { // the agent may have ended; then the files must suffice
+			l.agent, l.keyring = conn, agent.NewClient(conn)
+		}
 	}
 	return l, nil
 }
@@ -83,7 +86,7 @@ func (l *Login) keys() ([]ssh.Signer, error) {
 	if l.agent == nil {
 		return l.signers, nil
 	}
-	signers, _ := agent.NewClient(l.agent).Signers() // the files may suffice
+	signers, _ := l.keyring.Signers() // the files may suffice
 	return append(signers, l.signers...), nil
 }
 

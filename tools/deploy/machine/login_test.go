@@ -6,10 +6,14 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"sync"
 	"testing"
+	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"golang.org/x/crypto/ssh"
+	"golang.org/x/crypto/ssh/agent"
 	"golang.org/x/crypto/ssh/knownhosts"
 )
 
@@ -40,4 +44,39 @@ func TestHostKeys(t *testing.T) {
 	require.ErrorContains(t, l.checkHost("log2:22", remote, key), "its host key is unknown")
 	require.Equal(t, []string{ssh.KeyAlgoED25519}, l.algorithms("log1:22"))
 	require.Empty(t, l.algorithms("log2:22"))
+}
+
+// The logins to all machines use the agent at the same time.
+func TestAgent(t *testing.T) {
+	t.Chdir(t.TempDir()) // the name of a socket must be short
+	t.Setenv("HOME", ".")
+	t.Setenv("SSH_AUTH_SOCK", "agent")
+	socket, err := net.Listen("unix", "agent")
+	require.NoError(t, err)
+	defer socket.Close()
+	l, err := NewLogin()
+	require.NoError(t, err)
+	defer l.Close()
+	conn, err := socket.Accept()
+	require.NoError(t, err)
+	require.NoError(t, conn.SetDeadline(time.Now().Add(30*time.Second)))
+	keyring := agent.NewKeyring()
+	require.NoError(t, keyring.Add(agent.AddedKey{PrivateKey: ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))}))
+	go func() {
+		defer conn.Close()
+		_ = agent.ServeAgent(keyring, conn) // until l is closed
+	}()
+	var logins sync.WaitGroup
+	for i := range byte(50) {
+		logins.Go(func() {
+			keys, err := l.keys()
+			if !assert.NoError(t, err) || !assert.Len(t, keys, 1) {
+				return
+			}
+			if signature, err := keys[0].Sign(rand.Reader, []byte{i}); assert.NoError(t, err) {
+				assert.NoError(t, keys[0].PublicKey().Verify([]byte{i}, signature))
+			}
+		})
+	}
+	logins.Wait()
 }
