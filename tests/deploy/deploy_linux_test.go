@@ -59,7 +59,7 @@ func newOperator(t *testing.T, machines int) *operator {
 
 // command returns a call of zue-deploy.
 func (o *operator) command(ctx context.Context, args ...string) *exec.Cmd {
-	cmd := exec.CommandContext(ctx, os.Getenv(deployVariable), append(args, "--timeout", "1m")...)
+	cmd := exec.CommandContext(ctx, os.Getenv(deployVariable), append([]string{"--timeout=1m"}, args...)...)
 	cmd.Dir = o.dir
 	cmd.Env = []string{"HOME=" + o.home, "PATH=" + os.Getenv("PATH")}
 	return cmd
@@ -149,6 +149,7 @@ func TestDeploy(t *testing.T) {
 
 	l := startLoad(t, o.addresses()...)
 	before := testUpgrade(t, o, l, second)
+	testBadBuild(t, o, second)
 	testDeathDuringUpgrade(t, o, l, before)
 	testReplace(t, o, l, before, second)
 	testAddRemove(t, o)
@@ -157,7 +158,40 @@ func TestDeploy(t *testing.T) {
 	require.Contains(t, o.fails(t, "down"), "stopped nothing")
 	o.run(t, "down", "--yes")
 	require.Contains(t, o.fails(t, "status"), "no server is running")
+	testMistakes(t, o)
 	o.run(t, "up")
+	o.run(t, "down", "--yes")
+	require.Equal(t, 3, strings.Count(o.run(t, "upgrade", "--programs", second), "uses build"))
+}
+
+// testMistakes makes mistakes that would harm a stopped cluster, or go unnoticed.
+func testMistakes(t *testing.T, o *operator) {
+	for _, c := range []struct{ name, option, command, want string }{
+		{"flag", "--retention=1h", "up", "zue-server has no flag --retention"},
+		{"dir", "dir=/srv/zue", "up", "has its log in /var/lib/zue/data"},
+		{"build", "", "upgrade --to current", "no machine has build current"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			o.edit(t, "\n#all", "\nall "+c.option+" #")
+			defer o.edit(t, "\nall "+c.option+" #", "\n#all")
+			require.Contains(t, o.fails(t, strings.Fields(c.command)...), c.want)
+		})
+	}
+}
+
+// testBadBuild upgrades to a build that starts, but cannot connect to other nodes. The upgrade must stop after the first
+// node, although the leader counts this node as in sync for some seconds more. Then it goes back to the programs in good.
+func testBadBuild(t *testing.T, o *operator, good string) {
+	current, err := os.Readlink(filepath.Join(o.hosts[0].root, ".upper/lib/zue/current"))
+	require.NoError(t, err)
+	bad := t.TempDir()
+	for program, environment := range map[string]string{"zue-client": "", "zue-server": "ZUE_CLUSTER_SECRET_FILE=/etc/hosts"} {
+		script := fmt.Sprintf("#!/bin/sh\n%s exec /usr/lib/zue/%s/%s \"$@\"\n", environment, current, program)
+		require.NoError(t, os.WriteFile(filepath.Join(bad, program), []byte(script), 0o755))
+	}
+	out := o.fails(t, "upgrade", "--programs", bad, "--timeout", "3s")
+	require.Equal(t, 1, strings.Count(out, "uses build"))
+	o.run(t, "upgrade", "--programs", good)
 }
 
 // edit replaces a text in the inventory.
@@ -198,6 +232,7 @@ func testUpgrade(t *testing.T, o *operator, l *load, second string) (before stri
 	out := o.run(t, "upgrade", "--programs", second)
 	t.Logf("FIGURE: the upgrade took %v; the longest append took %v", time.Since(start).Round(time.Millisecond), l.pause())
 	require.Equal(t, 3, strings.Count(out, "uses build"))
+	require.Regexp(t, `(?s)restarts.*restarts.*leads no longer.*restarts`, out, "the leader is the last")
 	require.NotContains(t, o.run(t, "upgrade", "--programs", second), "restarts", "nothing is left to upgrade")
 	_, before, _ = strings.Cut(out, "--to ")
 	before, _, _ = strings.Cut(before, `"`)
@@ -244,6 +279,7 @@ func testReplace(t *testing.T, o *operator, l *load, build, other string) {
 		require.ErrorIs(t, err, client.ErrMaybeApplied)
 	}
 	require.Contains(t, o.run(t, "logs", "--lines", "3"), "\n1: time=")
+	require.Contains(t, o.run(t, "logs", "--json", "--lines", "1"), `"node":1,"event":"log","message":"time=`)
 }
 
 // testAddRemove adds and removes a machine that has the files of the Debian packages.
@@ -259,6 +295,7 @@ func testAddRemove(t *testing.T, o *operator) {
 	require.Contains(t, o.fails(t, "upgrade"), "upgrade the package on all machines")
 	o.run(t, "restart", "2", "4")
 	require.Contains(t, o.run(t, "remove", "4"), "keeps its log in /var/lib/zue/data.removed-")
+	o.run(t, "remove", "4") // a repetition is no error
 	o.edit(t, "node 4 ", "#node 4 ")
 }
 

@@ -106,8 +106,8 @@ func newHost(t *testing.T, number int, key []byte, packaged bool) *host {
 	return h
 }
 
-// sudoers lets the user admin run all commands as root.
-const sudoers = "Defaults secure_path=/usr/sbin:/usr/bin\nroot ALL=(ALL) ALL\nadmin ALL=(ALL) NOPASSWD: ALL\n"
+// sudoers lets the user admin run all commands as root, with the umask of a hardened machine.
+const sudoers = "Defaults secure_path=/usr/sbin:/usr/bin\nDefaults umask=0077\nroot ALL=(ALL) ALL\nadmin ALL=(ALL) NOPASSWD: ALL\n"
 
 // sudoers replaces the configuration of sudo.
 func (h *host) sudoers(t *testing.T, content string) {

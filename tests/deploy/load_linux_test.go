@@ -62,6 +62,9 @@ func (l *load) append(value string) {
 		l.errs = append(l.errs, err)
 		return
 	}
+	if old, ok := l.stored[offset]; ok {
+		value = old + " and " + value // one of them is lost, which stop reports
+	}
 	l.stored[offset] = value
 }
 

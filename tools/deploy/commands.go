@@ -133,7 +133,11 @@ func (a *app) logsCommand() *cobra.Command {
 		Long:  `logs shows the last log lines of all servers in the order of their times, each one after the number of its node.`,
 		Args:  noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withCluster(cmd.Context(), func(c *cluster.Cluster) error { return c.Logs(cmd.Context(), a.stdout, lines, since) })
+			w := a.stdout
+			if a.json {
+				w = nil
+			}
+			return a.withCluster(cmd.Context(), func(c *cluster.Cluster) error { return c.Logs(cmd.Context(), w, lines, since) })
 		},
 	}
 	cmd.Flags().IntVarP(&lines, "lines", "n", 100, "`number` of lines of each server")

@@ -10,12 +10,20 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"os/signal"
 	"syscall"
 )
 
 func main() {
+	// "bazel run" starts programs in its output tree, where the inventory and the secret would get lost.
+	if dir := os.Getenv("BUILD_WORKING_DIRECTORY"); dir != "" {
+		if err := os.Chdir(dir); err != nil {
+			fmt.Fprintf(os.Stderr, "zue-deploy: %v\n", err)
+			os.Exit(exitFailed)
+		}
+	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	// Restore the default action after the first signal, so that the second one ends the program at once.
 	context.AfterFunc(ctx, stop)

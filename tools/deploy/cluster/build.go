@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"sync/atomic"
 )
 
 // Each build of the programs has its own directory on the machines, named after the hash of the programs. The link
@@ -26,6 +27,9 @@ const (
 
 // programs are the programs of a build. A machine with a link to zue-server has all of them.
 var programs = []string{"zue-client", "zue-server"}
+
+// buildPattern matches the id of a build.
+var buildPattern = regexp.MustCompile(`^[0-9a-f]{12}$`)
 
 // build is a build of the programs.
 type build struct {
@@ -60,7 +64,7 @@ func (c *Cluster) findBuild(id string) (*build, error) {
 	}
 	for _, n := range c.choose(reachable) {
 		dir := path.Join(buildsDir, id)
-		if ok, err := n.machine.Exists(dir); err == nil && ok {
+		if ok, err := n.machine.Exists(dir); err == nil && ok && buildPattern.MatchString(id) {
 			return &build{id, func(program string) (io.ReadCloser, error) { return n.machine.Open(path.Join(dir, program)) }}, nil
 		}
 	}
@@ -79,7 +83,12 @@ func (c *Cluster) upload(ctx context.Context, n *node, b *build) error {
 			return fmt.Errorf("read %s of build %s: %w", program, b.id, err)
 		}
 		name := path.Join(dir+".new", program)
-		err = n.machine.Stage(name, content, 0o755, 0)
+		sent := &countingReader{from: content}
+		stop := c.progress(n, func() string {
+			return fmt.Sprintf("has received %.1f MiB of %s", float64(sent.n.Load())/(1<<20), program)
+		})
+		err = n.machine.Stage(name, sent, 0o755, 0)
+		stop()
 		if err = errors.Join(err, content.Close()); err == nil {
 			err = n.machine.Commit(name)
 		}
@@ -96,6 +105,19 @@ func (c *Cluster) upload(ctx context.Context, n *node, b *build) error {
 	}
 	c.event(n, "uploaded", "has build %s", b.id)
 	return nil
+}
+
+// countingReader counts the bytes that were read.
+type countingReader struct {
+	from io.Reader
+	n    atomic.Int64
+}
+
+// Read implements io.Reader.
+func (r *countingReader) Read(p []byte) (int, error) {
+	n, err := r.from.Read(p)
+	r.n.Add(int64(n))
+	return n, err
 }
 
 // stageBuild stages the links that make an uploaded build the current one, and returns their names.

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"os"
 	"path"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -65,6 +66,9 @@ func (c *Cluster) compare(n *node, join bool, founders []byte, b *build) (change
 	if err != nil {
 		return change{}, err
 	}
+	if err := n.checkDir(); err != nil {
+		return change{}, err
+	}
 	files, err := n.different(n.files(join, founders, secret))
 	if err != nil {
 		return change{}, err
@@ -81,6 +85,41 @@ func (c *Cluster) compare(n *node, join bool, founders []byte, b *build) (change
 		b = nil
 	}
 	return change{files, b}, nil
+}
+
+// dataPattern finds the data directory in the settings of a machine.
+var dataPattern = regexp.MustCompile(`(?m)^ZUE_ARGS=\d+ (\S+)`)
+
+// checkDir returns an error if the inventory has another directory for the node, and the log was not moved there. If all
+// nodes started like that, they would found an empty cluster.
+func (n *node) checkDir() error {
+	match := dataPattern.FindSubmatch(n.settings)
+	if match == nil {
+		return nil
+	}
+	old, next := string(match[1]), path.Join(n.Dir, "data")
+	if exists, err := n.machine.Exists(old); err != nil || !exists || old == next {
+		return err
+	}
+	return fmt.Errorf("%v has its log in %s, but the inventory says %s: correct dir, or stop the server and move the log", n, old, next)
+}
+
+// checkFlags returns an error if a program on the machine lacks a flag of the node. The server gets flags as environment
+// variables, so it would only log a warning.
+func (n *node) checkFlags(ctx context.Context, server string) error {
+	if len(n.Flags) == 0 {
+		return nil
+	}
+	help, err := n.machine.Run(ctx, server, "--help")
+	if err != nil {
+		return err
+	}
+	for _, flag := range sortedKeys(n.Flags) {
+		if !strings.Contains(help, " --"+flag+" ") {
+			return fmt.Errorf("%v: zue-server has no flag --%s: correct the inventory", n, flag)
+		}
+	}
+	return nil
 }
 
 // restartScript gives staged files their names while the server is stopped. Its arguments are "stop" if the server may run, and
@@ -103,13 +142,18 @@ func (c *Cluster) apply(ctx context.Context, n *node, ch change) error {
 		return err
 	}
 	var staged, names []string
+	server := serverPath
 	if ch.build != nil {
+		server = path.Join(buildsDir, ch.build.id, "zue-server")
 		if err := c.upload(ctx, n, ch.build); err != nil {
 			return err
 		}
 		if staged, err = n.stageBuild(ch.build.id); err != nil {
 			return err
 		}
+	}
+	if err := n.checkFlags(ctx, server); err != nil {
+		return err
 	}
 	for _, f := range ch.files {
 		if err := n.machine.Stage(f.path, bytes.NewReader(f.content), f.mode, gid); err != nil {

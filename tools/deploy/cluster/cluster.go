@@ -111,6 +111,28 @@ func (c *Cluster) event(n *node, kind, format string, args ...any) {
 	c.opts.Report(e)
 }
 
+// progress reports the state of a long step at intervals, unless it is "", until stop is called.
+func (c *Cluster) progress(n *node, state func() string) (stop func()) {
+	done := make(chan struct{})
+	var task sync.WaitGroup
+	task.Go(func() {
+		for {
+			select {
+			case <-done:
+				return
+			case <-time.After(patience):
+			}
+			if text := state(); text != "" {
+				c.event(n, "progress", "%s", text)
+			}
+		}
+	})
+	return func() {
+		close(done)
+		task.Wait()
+	}
+}
+
 // each calls do for several nodes at the same time, and joins the errors.
 func (c *Cluster) each(nodes []*node, do func(n *node) error) error {
 	errs := make([]error, len(nodes))

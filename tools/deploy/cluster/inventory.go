@@ -154,6 +154,11 @@ func (p *parser) node(words []string, common Node) {
 	ssh := machine.Hop{User: "root", Address: net.JoinHostPort(host, "22")}
 	n.Route = append(n.Route, ssh)
 	p.options(&n, words[2:])
+	var route []string
+	for _, hop := range n.Route {
+		route = append(route, hop.Address)
+	}
+	p.once("machine " + strings.Join(route, ",")) // a machine has only one service
 	if net.ParseIP(host) == nil && n.Flags["listen"] == "" {
 		p.fault("address %s: must have an IP address, or the node needs --listen=<address>", n.Address)
 	}
@@ -252,11 +257,14 @@ const (
 	SecretName    = "zue.secret"
 )
 
-// Template returns an inventory with comments, for these machines, which are given as [user@]host.
+// Template returns an inventory with comments, for these machines, which are given as [user@]host[:ssh port].
 func Template(machines []string) string {
 	var nodes strings.Builder
 	for i, m := range machines {
 		host := m[strings.Index(m, "@")+1:]
+		if name, _, err := net.SplitHostPort(host); err == nil {
+			host = name
+		}
 		fmt.Fprintf(&nodes, "node %d %s", i+1, net.JoinHostPort(strings.Trim(host, "[]"), "9000"))
 		if host != m {
 			fmt.Fprintf(&nodes, " ssh=%s", m)

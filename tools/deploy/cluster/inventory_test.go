@@ -28,9 +28,11 @@ programs /opt/zue
 }
 
 func TestTemplate(t *testing.T) {
-	inv, err := ParseInventory("zue-deploy.conf", []byte(Template([]string{"admin@10.0.0.1", "10.0.0.2", "root@[fd00::3]"})))
+	inv, err := ParseInventory("zue-deploy.conf", []byte(Template([]string{"admin@10.0.0.1", "10.0.0.2", "root@[fd00::3]", "10.0.0.4:2222"})))
 	require.NoError(t, err)
-	require.Len(t, inv.Nodes, 3)
+	require.Len(t, inv.Nodes, 4)
+	require.Equal(t, "10.0.0.4:9000", inv.Nodes[3].Address)
+	require.Equal(t, []machine.Hop{{User: "root", Address: "10.0.0.4:2222"}}, inv.Nodes[3].Route)
 	require.Equal(t, []machine.Hop{{User: "admin", Address: "10.0.0.1:22"}}, inv.Nodes[0].Route)
 	require.Equal(t, []machine.Hop{{User: "root", Address: "10.0.0.2:22"}}, inv.Nodes[1].Route)
 	require.Equal(t, "[fd00::3]:9000", inv.Nodes[2].Address)
@@ -49,6 +51,7 @@ func TestInvalidInventory(t *testing.T) {
 		"node 1 log1:9000":                   `f:1: address log1:9000: must have an IP address, or the node needs --listen=<address>`,
 		"node 1 1.1.1.1:1\nnode 1 1.1.1.2:1": `f:2: node 1 is already on line 1`,
 		"node 1 1.1.1.1:1\nnode 2 1.1.1.1:1": `f:2: address 1.1.1.1:1 is already on line 1`,
+		"node 1 1.1.1.1:1\nnode 2 1.1.1.1:2": `f:2: machine 1.1.1.1:22 is already on line 1`,
 		"node 1 1.1.1.1:1 --join=3":          `f:1: --join: zue-deploy sets this flag itself`,
 		"node 1 1.1.1.1:1 --sync=a$b":        `f:1: option "--sync=a$b": must not have quotes`,
 		"node 1 1.1.1.1:1 dir=srv":           `f:1: dir "srv": must be an absolute path below /`,

@@ -43,7 +43,16 @@ func (c *Cluster) join(ctx context.Context, id core.NodeID, command string) erro
 			return err
 		}
 	}
+	n.waiting = !n.member // so that look asks a member
+	stop := c.progress(nil, func() string {
+		v, err := c.look(ctx)
+		if err != nil {
+			return "" // the command reports it
+		}
+		return v.unready([]*node{n})
+	})
 	out, err := c.ask(ctx, n, command, fmt.Sprint(id), n.Address, "--timeout", c.opts.Timeout.String())
+	stop()
 	if err != nil {
 		return err
 	}

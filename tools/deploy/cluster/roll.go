@@ -156,7 +156,11 @@ func (c *Cluster) release(ctx context.Context, nodes []*node) (int, error) {
 		return 0, err
 	}
 	leads := func(n *node) bool { l := v.leader(); return l != nil && l.Cluster.Node == uint16(n.ID) }
-	next := max(0, slices.IndexFunc(nodes, func(n *node) bool { return !leads(n) }))
+	// A follower that is not in sync is the first: the restart may repair it, and until then the cluster needs all healthy nodes.
+	next := slices.IndexFunc(nodes, func(n *node) bool { return !leads(n) && v.unready([]*node{n}) != "" })
+	if next < 0 {
+		next = max(0, slices.IndexFunc(nodes, func(n *node) bool { return !leads(n) }))
+	}
 	n := nodes[next]
 	if err := c.waitStoppable(ctx, n); err != nil {
 		return 0, err

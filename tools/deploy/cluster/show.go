@@ -40,7 +40,7 @@ type logLine struct {
 }
 
 // Logs writes the last lines of all servers' logs to w, in the order of their times, each one after the number of its
-// node. since is a time for journalctl, such as "10 min ago", or "".
+// node. since is a time for journalctl, such as "10 min ago", or "". If w is nil, Logs reports each line as an event.
 func (c *Cluster) Logs(ctx context.Context, w io.Writer, lines int, since string) error {
 	var mu sync.Mutex
 	var all []logLine
@@ -61,6 +61,12 @@ func (c *Cluster) Logs(ctx context.Context, w io.Writer, lines int, since string
 		return err
 	})
 	slices.SortStableFunc(all, func(a, b logLine) int { return strings.Compare(a.time, b.time) })
+	if w == nil {
+		for _, line := range all {
+			c.event(line.node, "log", "%s", strings.TrimSuffix(line.text, "\n"))
+		}
+		return errors.Join(err, c.unreachable())
+	}
 	buffered := bufio.NewWriter(w)
 	for _, line := range all {
 		fmt.Fprintf(buffered, "%d: %s", line.node.ID, line.text) // Flush returns the error

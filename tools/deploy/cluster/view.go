@@ -121,15 +121,25 @@ func (v *view) unready(nodes []*node) string {
 	for _, n := range nodes {
 		isNode := func(r wire.ReplicaStatus) bool { return r.Node == uint16(n.ID) }
 		i := slices.IndexFunc(leader.Cluster.Replicas, isNode)
-		if leader.Cluster.Node == uint16(n.ID) || i >= 0 && leader.Cluster.Replicas[i].InSync {
-			continue
-		}
-		if i < 0 || leader.Cluster.Replicas[i].Lag == nil {
+		switch {
+		case leader.Cluster.Node == uint16(n.ID):
+		case i < 0 || leader.Cluster.Replicas[i].Lag == nil || !v.follows(n, leader):
 			return fmt.Sprintf("%v is not connected to the leader", n)
+		case !leader.Cluster.Replicas[i].InSync:
+			return fmt.Sprintf("%v lacks %d records", n, *leader.Cluster.Replicas[i].Lag)
 		}
-		return fmt.Sprintf("%v lacks %d records", n, *leader.Cluster.Replicas[i].Lag)
 	}
 	return ""
+}
+
+// follows reports whether a node itself knows the leader. After a quick restart, the leader may only know its old process.
+func (v *view) follows(n *node, leader *wire.Status) bool {
+	for _, other := range v.Nodes {
+		if other.Node == uint16(n.ID) && other.Status != nil {
+			return other.Status.Cluster.Leader == leader.Cluster.Node
+		}
+	}
+	return false
 }
 
 // waitReady waits until the cluster accepts appends and these nodes are in sync.

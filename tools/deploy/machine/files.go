@@ -13,7 +13,9 @@ import (
 )
 
 // sftpServer starts OpenSSH's sftp server, which is not in PATH. The ssh server could start it, too, but not as root.
-const sftpServer = `for dir in /usr/lib/openssh /usr/libexec/openssh /usr/lib/ssh /usr/libexec; do
+// The umask lets the user of the service enter new directories.
+const sftpServer = `umask 022
+for dir in /usr/lib/openssh /usr/libexec/openssh /usr/lib/ssh /usr/libexec; do
 	[ -x $dir/sftp-server ] && exec $dir/sftp-server
 done
 echo "sftp-server is missing: install openssh-sftp-server" >&2
@@ -135,7 +137,7 @@ func (m *Machine) Stage(name string, content io.Reader, mode fs.FileMode, gid in
 		err = c.Chown(staged(name), 0, gid)
 	}
 	if err == nil {
-		_, err = f.ReadFrom(content)
+		_, err = f.ReadFromWithConcurrency(content, 0) // ReadFrom waits for each packet unless it knows the size
 	}
 	if err == nil {
 		err = f.Sync()
