@@ -10,6 +10,13 @@ function el(tag, className, ...content) {
   return e;
 }
 
+// fill replaces the rows of a table. Each cell gets the name of its column, which phones show instead of the head.
+function fill(id, rows) {
+  const head = $(id).tHead.rows[0].cells;
+  for (const row of rows) [...row.cells].forEach((cell, i) => (cell.dataset.label = head[i].textContent));
+  $(id).tBodies[0].replaceChildren(...rows);
+}
+
 // number shortens large numbers: 12,345 and 1.2 million.
 function number(n) {
   if (n >= 1e9) return (n / 1e9).toFixed(1) + " billion";
@@ -34,9 +41,9 @@ function duration(seconds) {
 const millis = (us) => (us < 10000 ? (us / 1000).toFixed(1) : Math.round(us / 1000)) + " ms";
 
 async function get(path) {
-  const response = await fetch(path, { headers: { Accept: "application/json" } });
+  const response = await fetch(path, { headers: { Accept: "application/json" }, signal: AbortSignal.timeout(15e3) });
   const body = await response.json().catch(() => ({}));
-  if (!response.ok) throw new Error(body.error || response.statusText);
+  if (!response.ok) throw new Error(body.error || response.statusText, { cause: response });
   return body;
 }
 
@@ -59,8 +66,8 @@ async function update() {
   let cluster;
   try {
     cluster = await get("cluster.json?since=" + lastSample);
-  } catch {
-    $("summary").textContent = "This node does not answer.";
+  } catch (e) {
+    $("summary").textContent = e.cause ? e.message : "This node does not answer.";
     $("summary").className = "bad";
     return;
   }
@@ -89,43 +96,34 @@ function showNodes(cluster) {
 
   const leader = cluster.nodes.find((n) => n.status && n.status.cluster && n.status.cluster.leader === n.node);
   const replicas = (leader && leader.status.cluster.replicas) || [];
-  $("nodes").tBodies[0].replaceChildren(...cluster.nodes.map((n) => {
+  fill("nodes", cluster.nodes.map((n) => {
     const name = el("td", "", el("b", "", n.node), " ", el("small", "", n.address || ""));
-    if (!n.status) return el("tr", "", name, el("td", "bad", n.error || "does not answer"), ...Array.from({ length: 7 }, () => el("td")));
+    if (!n.status) return el("tr", "", name, el("td", "bad", "no answer"), ...Array.from({ length: 7 }, () => el("td")));
     const s = n.status;
     const replica = replicas.find((r) => r.node === n.node);
-    const lag = n === leader || !leader ? "" : replica && replica.lag !== null ? number(replica.lag) : "unknown";
+    const lag = n === leader || !leader ? "–" : replica && replica.lag !== null ? number(replica.lag) : "unknown";
     return el("tr", "", name, el("td", "", s.role === "standalone" ? "single server" : s.role),
       el("td", "n" + (replica && !replica.in_sync ? " bad" : ""), lag), el("td", "n", number(s.committed_offset)), el("td", "n", bytes(s.file_bytes)),
-      el("td", "n", s.host.free_bytes ? bytes(s.host.free_bytes) : ""), el("td", "n", number(s.connections)), el("td", "", s.version), el("td", "", duration(s.uptime_seconds)));
+      el("td", "n", s.host.free_bytes ? bytes(s.host.free_bytes) : ""), el("td", "n", number(s.connections)), el("td", "n", s.version), el("td", "n", duration(s.uptime_seconds)));
   }));
 }
 
-// showCharts adds up the throughput of all nodes, of which only the leader has any, and shows its latency.
+// showCharts shows the samples of the node that led at each time. The other nodes report 0, each at its own times.
 function showCharts(cluster) {
-  const step = 10e3;
-  const slots = new Map();
-  for (const samples of history.values()) {
-    for (const s of samples) {
-      const at = Math.floor(s.time / step) * step;
-      const slot = slots.get(at) || { time: at, records: 0, bytes: 0, p50: 0, p99: 0 };
-      slot.records += s.records;
-      slot.bytes += s.bytes;
-      slot.p50 = Math.max(slot.p50, s.p50);
-      slot.p99 = Math.max(slot.p99, s.p99);
-      slots.set(at, slot);
-    }
-  }
-  const points = [...slots.values()].sort((a, b) => a.time - b.time);
+  const near = 12e3; // a little more than the time between two samples of a node
+  const all = [...history.values()].flat().sort((a, b) => a.time - b.time);
+  const busy = all.filter((s) => s.records > 0);
+  const points = all.filter((s) => s.records > 0 || !busy.some((b) => Math.abs(b.time - s.time) < near));
   $("charts").replaceChildren(
     chart("Records appended per second", points, cluster.now, number, [["", "records"]]),
     chart("Bytes appended per second", points, cluster.now, bytes, [["", "bytes"]]),
-    chart("Latency of appends", points, cluster.now, millis, [["median ", "p50"], ["99 % ", "p99"]]));
+    chart("Append latency", points, cluster.now, millis, [["median ", "p50"], ["p99 ", "p99"]]));
 }
 
-// chart draws one or two lines over the last hour.
+// chart draws one or two lines over the last hour, or over fewer minutes if the samples are younger.
 function chart(title, points, now, format, lines) {
   const width = 300, height = 100;
+  const minutes = [2, 5, 15, 30].find((m) => !points.length || now - points[0].time <= m * 60e3) || 60;
   const most = Math.max(...points.flatMap((p) => lines.map(([, key]) => p[key])), 0);
   const svg = document.createElementNS("http://www.w3.org/2000/svg", "svg");
   svg.setAttribute("viewBox", `0 -2 ${width} ${height + 4}`);
@@ -143,23 +141,25 @@ function chart(title, points, now, format, lines) {
   lines.forEach(([label, key], i) => {
     let path = "", before = 0;
     for (const p of points) {
-      const x = width * (1 - (now - p.time) / hour);
-      path += (p.time - before > 30e3 ? "M" : "L") + x.toFixed(1) + " " + (height * (1 - (most ? p[key] / most : 0))).toFixed(1);
+      const x = width * (1 - (now - p.time) / (minutes * 60e3));
+      const y = (height * (1 - (most ? p[key] / most : 0))).toFixed(1);
+      if (p.time - before > 30e3) path += `M${(x - width / (6 * minutes)).toFixed(1)} ${y}`; // a sample covers the 10 s before its time
+      path += `L${x.toFixed(1)} ${y}`;
       before = p.time;
     }
     add("path", { d: path, class: i ? "second" : "first" });
     if (last) values.append(el("span", lines.length > 1 ? (i ? "key-second" : "key-first") : "", (i ? " · " : "") + label + format(last[key])));
   });
-  if (!last) values.append("no data");
+  if (!last) values.append("no data yet");
   return el("figure", "", el("figcaption", "", title, values), svg,
-    el("div", "axis", el("span", "", "1 hour ago"), el("span", "", "highest: " + format(most)), el("span", "", "now")));
+    el("div", "axis", el("span", "", minutes + " min ago"), el("span", "", "highest: " + format(most)), el("span", "", "now")));
 }
 
 // showGroups shows the consumer groups, which only the leader knows.
 function showGroups(cluster) {
   const groups = cluster.nodes.flatMap((n) => n.groups || []);
   $("groups-section").hidden = groups.length === 0;
-  $("groups").tBodies[0].replaceChildren(...groups.map((g) => el("tr", "", el("td", "", g.group), el("td", "", g.topic),
+  fill("groups", groups.map((g) => el("tr", "", el("td", "", g.group), el("td", "", g.topic),
     el("td", "n", number(g.members)), el("td", "n", number(g.lag)),
     el("td", "", g.partitions.filter((p) => p.lag > 0).map((p) => `${number(p.lag)} in ${p.partition}`).join("; ")))));
 }
@@ -171,7 +171,7 @@ async function showTopics() {
   const answer = await get("topics.json?prefix=" + encodeURIComponent(prefix)).catch(() => null);
   if (!answer || prefix !== $("find").elements.prefix.value) return;
   $("topic-count").textContent = number(answer.count);
-  $("topics").tBodies[0].replaceChildren(...answer.topics.map((t) => {
+  fill("topics", answer.topics.map((t) => {
     const name = el("button", "link", t.name);
     name.type = "button";
     name.onclick = () => {
@@ -184,7 +184,7 @@ async function showTopics() {
       $("read").scrollIntoView({ behavior: "smooth" });
     };
     return el("tr", "", el("td", "", name), el("td", "n", number(t.partitions)), el("td", "n", number(t.records)),
-      el("td", "n", bytes(t.bytes)), el("td", "n", number(t.records_per_second)), el("td", "n", bytes(t.bytes_per_second)));
+      el("td", "n", bytes(t.bytes)), ...[number(t.records_per_second), bytes(t.bytes_per_second)].map((rate) => el("td", "n", t.unrated ? "unknown" : rate)));
   }));
   const hidden = answer.matching - answer.topics.length;
   $("more-topics").textContent = hidden > 0 ? number(hidden) + " more. Type the beginning of a name to find them." : "";
@@ -206,7 +206,7 @@ async function read(query) {
   }
   $("read-message").textContent = shown.records.length ? `The partition has the offsets ${shown.first} to ${shown.end - 1}.` :
     shown.end > shown.first ? "There are no records from there on." : "The partition is empty.";
-  $("records").tBodies[0].replaceChildren(...shown.records.map((r) => el("tr", "", el("td", "n", r.offset),
+  fill("records", shown.records.map((r) => el("tr", "", el("td", "n", r.offset),
     el("td", "", new Date(r.time).toLocaleString("sv")), text(r.key, r.key_base64), text(r.value, r.value_base64))));
   $("records").hidden = !shown.records.length;
   $("pages").hidden = false;
