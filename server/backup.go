@@ -239,6 +239,6 @@ func (c *session) sendFile(f *os.File, offset, n int64) error {
 func (s *service) damaged(err error) {
 	if damage := storage.DamageIn(err); damage != nil {
 		s.logger.Error("a backup found damage", "err", damage)
-		s.node.Damaged(damage)
+		s.foundDamage(damage)
 	}
 }

@@ -26,7 +26,10 @@ func (k *cluster) fill(st *wire.Status, node *replication.Node, sync storage.Syn
 	defer cancel()
 	s, err := node.Status(ctx)
 	if err != nil && k.alone() {
-		return // the reason is in st.Failed
+		if ctx.Err() != nil { // any other reason is in st.Failed
+			st.Warnings = append(st.Warnings, fmt.Sprintf("the server has been stuck for %v or longer: check its disk", statusTimeout))
+		}
+		return
 	}
 	if st.SyncMeaning = k.meaning(sync); err != nil {
 		st.Role = "stopped"
@@ -49,6 +52,9 @@ func (k *cluster) fill(st *wire.Status, node *replication.Node, sync storage.Syn
 	k.fillReplicas(c, &s)
 	links := k.peers.links()
 	k.fillNodes(c, links)
+	if waited := time.Duration(s.Writing) * k.tick(); waited > statusTimeout {
+		st.Warnings = append(st.Warnings, fmt.Sprintf("the server has waited %v for a write: check its disk", waited.Round(time.Second)))
+	}
 	if s.Alone {
 		st.Role, st.SyncMeaning = roleAlone, meaning(sync)
 		return

@@ -105,7 +105,7 @@ func (s *service) records(ctx context.Context, partition uint32, offset uint64, 
 		}
 		var rec storage.Record
 		if rec, _, err = s.log.ReadInto(next, nil); err == nil {
-			found = append(found, rec)
+			found = append(found, web.Excerpt(&rec))
 		} else if errors.Is(err, storage.ErrNoRecord) {
 			err = nil
 		}
@@ -135,7 +135,7 @@ func (s *service) inBatches(found []storage.Record, partition uint32, offset, en
 				break
 			}
 			if rec.Offset >= offset {
-				found = append(found, storage.Record{Offset: rec.Offset, Timestamp: rec.Timestamp, Key: bytes.Clone(rec.Key), Value: bytes.Clone(rec.Value)})
+				found = append(found, web.Excerpt(&rec))
 			}
 		}
 		if err != nil {
@@ -162,7 +162,10 @@ func (m *Member) Alive() error {
 // alive returns the node's status, and an error if only a restart can help.
 func (in *instance) alive(ctx context.Context) (core.Status, error) {
 	st, err := in.node.Status(ctx)
-	if waited := time.Duration(st.Writing) * tickOf(in.member.opts.Conf.ElectionTimeout); err == nil && waited > stuckWrite {
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = fmt.Errorf("the node has not answered for %v: its disk may be stuck", healthTimeout)
+	}
+	if waited := time.Duration(st.Writing) * tickOf(in.member.opts.Conf.ElectionTimeout); err == nil && waited > in.server.stuckWrite {
 		err = fmt.Errorf("a write has waited for the disk for %v", waited.Round(time.Second))
 	}
 	// A single server whose disk has failed still answers reads. After a restart, it might not open the log any more.

@@ -6,6 +6,8 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -14,6 +16,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/vfs"
 )
 
 func fetch(t *testing.T, url string) (code int, body string) {
@@ -90,8 +93,12 @@ func TestHTTPGarbage(t *testing.T) {
 		require.Contains(t, string(answer), "HTTP/1.1 ", "%q", text)
 		require.NotContains(t, string(answer), "200 OK", "%q", text)
 	}
+	unknown := dial(t, addr)
+	send(t, unknown, "ff ff ff ff ff")
+	_, err := io.ReadAll(unknown)
+	require.NoError(t, err, "the server closes the connection")
 	slow := dial(t, addr)
-	_, err := io.WriteString(slow, "G")
+	_, err = io.WriteString(slow, "G")
 	require.NoError(t, err)
 	code, _ := fetch(t, "http://"+addr+"/livez")
 	require.Equal(t, http.StatusOK, code)
@@ -100,6 +107,80 @@ func TestHTTPGarbage(t *testing.T) {
 	answer, err := io.ReadAll(slow)
 	require.NoError(t, err)
 	require.Contains(t, string(answer), "200 OK")
+}
+
+// The page needs little memory for large records.
+func TestPageCutsRecords(t *testing.T) {
+	_, s, _ := start(t, storage.Options{})
+	s.append(t, storage.Record{Key: make([]byte, 1<<20), Value: make([]byte, 1<<20)})
+	found, _, err := s.records(t.Context(), 0, 0, 50)
+	require.NoError(t, err)
+	require.Less(t, cap(found[0].Key)+cap(found[0].Value), 8<<10)
+}
+
+// A topic that is not among the busiest must not look idle.
+func TestPageRateOfQuietTopic(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{Sync: storage.SyncNever()})
+	c, err := client.Dial(t.Context(), []string{addr}, client.Options{})
+	require.NoError(t, err)
+	defer c.Close()
+	for i := range 60 {
+		name := fmt.Sprint("t", i)
+		require.NoError(t, c.CreateTopics(t.Context(), 1, name))
+		topic, err := c.Topic(t.Context(), name)
+		require.NoError(t, err)
+		_, _, err = topic.Append(t.Context(), nil, make([]byte, i))
+		require.NoError(t, err)
+	}
+	_, body := fetch(t, "http://"+addr+"/topics.json?prefix=t0")
+	require.Regexp(t, `"records_per_second":(1|0\.)`, body)
+}
+
+// awaitHTTP waits until a URL answers with this code, and with a body that contains want.
+func awaitHTTP(t *testing.T, url string, code int, want string) {
+	t.Helper()
+	(&testCluster{t: t}).eventually(url, func() error {
+		if got, body := fetch(t, url); got != code || !strings.Contains(body, want) {
+			return fmt.Errorf("status %d: %s", got, body)
+		}
+		return nil
+	})
+}
+
+// A node without a majority is alive, but not ready.
+func TestReadyNeedsMajority(t *testing.T) {
+	c := startCluster(t, 3)
+	awaitHTTP(t, "http://"+c.leader().addr+"/metrics", http.StatusOK, "zue_is_leader 1\n")
+	url := "http://" + c.nodes[2].addr
+	awaitHTTP(t, url+"/readyz", http.StatusOK, "ok")
+	c.nodes[1].stop()
+	c.nodes[0].stop()
+	awaitHTTP(t, url+"/readyz", http.StatusServiceUnavailable, "[-] up to date")
+	awaitHTTP(t, url+"/livez", http.StatusOK, "ok")
+}
+
+// A single server says that its disk is stuck.
+func TestStuckDisk(t *testing.T) {
+	mem, stuck := vfs.NewMem(), make(chan struct{})
+	addr, _, _ := start(t, storage.Options{FS: mem}, func(s *service) { s.stuckWrite = 100 * time.Millisecond })
+	p := newPeer(t, addr)
+	p.append("a")
+	release := sync.OnceFunc(func() { close(stuck) })
+	defer release()
+	mem.Inject(func(op vfs.Op, _ string) error {
+		if op == vfs.OpSync {
+			<-stuck
+		}
+		return nil
+	})
+	request, err := wire.AppendRequest{Value: []byte("b")}.AppendTo(nil)
+	require.NoError(t, err)
+	_, err = p.c.Write(request)
+	require.NoError(t, err)
+	awaitHTTP(t, "http://"+addr+"/livez", http.StatusServiceUnavailable, "disk")
+	awaitHTTP(t, "http://"+addr+"/status", http.StatusOK, "check its disk")
+	release()
+	awaitHTTP(t, "http://"+addr+"/livez", http.StatusOK, "ok")
 }
 
 // With 10,000 topics, a scrape stays short.

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"strings"
 	"time"
 
 	"github.com/zue-log/zue/storage"
@@ -12,6 +13,15 @@ const (
 	repairPoll    = 5 * time.Millisecond
 )
 
+// foundDamage tells the node of damage, and reports whether the repair needs another node's copy.
+func (s *service) foundDamage(e *storage.CorruptionError) (needsCopy bool) {
+	if needsCopy = strings.HasSuffix(e.Path, ".log"); needsCopy {
+		s.badPlaces.CompareAndSwap(0, 1)
+	}
+	s.node.Damaged(e)
+	return needsCopy
+}
+
 // awaitRepair reports whether to retry a read that has failed with err. If err reports damage in the log, awaitRepair
 // tells the node, and waits until the node has repaired all damage that it knows of, or repairTimeout has passed.
 func (c *session) awaitRepair(err error) bool {
@@ -20,7 +30,7 @@ func (c *session) awaitRepair(err error) bool {
 		return false
 	}
 	_ = c.flush() // send the answers to earlier requests now; the session's next write returns the error again
-	node.Damaged(damage)
+	c.server.foundDamage(damage)
 	timeout := time.NewTimer(repairTimeout)
 	defer timeout.Stop()
 	poll := time.NewTicker(repairPoll)

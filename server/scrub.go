@@ -35,7 +35,7 @@ func (s *service) scrub() {
 
 // scrubOnce reads the log once, at ScrubRate. The node repairs the damage that it finds.
 func (s *service) scrubOnce() {
-	began := time.Now()
+	began, damaged := time.Now(), int64(0)
 	report, err := s.log.VerifyPaced(s.waits, func(n int64) error {
 		pause := time.NewTimer(time.Duration(float64(n) / float64(s.opts.ScrubRate) * float64(time.Second)))
 		defer pause.Stop()
@@ -47,13 +47,16 @@ func (s *service) scrubOnce() {
 		}
 	}, func(e *storage.CorruptionError) {
 		s.logger.Error("scrub found damage", "err", e)
-		s.node.Damaged(e)
+		if s.foundDamage(e) {
+			damaged++
+		}
 	})
 	switch {
 	case s.waits.Err() != nil, errors.Is(err, storage.ErrClosed):
 	case err != nil:
 		s.logger.Warn("scrub failed", "err", err)
 	default:
+		s.badPlaces.Store(damaged)
 		s.logger.Info("scrub finished", "bytes", report.Bytes, "records", report.Records, "damaged", len(report.Damage), "took", time.Since(began).Round(time.Millisecond))
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/zue-log/zue/tests/programs"
 )
 
-// A single server logs the damage that its scrub finds.
+// A single server logs the damage that its scrub finds, and warns of it.
 func TestScrubLogsDamage(t *testing.T) {
 	dir := t.TempDir()
 	log, err := storage.Open(dir, storage.Options{SegmentBytes: 1 << 20}) // all records fit in one segment
@@ -42,6 +42,8 @@ func TestScrubLogsDamage(t *testing.T) {
 	require.NoError(t, err)
 	require.Eventually(t, func() bool { return bytes.Contains([]byte(out.String()), []byte("damaged=1")) }, 30*time.Second, time.Millisecond, "%s", &out)
 	require.Contains(t, out.String(), "scrub found damage")
+	require.Contains(t, strings.Join(m.Status().Warnings, "\n"), "zue-server salvage")
+	require.Equal(t, 1, m.Status().Cluster.Damaged)
 	require.NoError(t, m.Stop(t.Context()))
 }
 

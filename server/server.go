@@ -55,8 +55,10 @@ type service struct {
 	writeTimeout time.Duration
 	searchTime   time.Duration
 	started      time.Time
+	stuckWrite   time.Duration
 	backupIdle   time.Duration
-	diskTight    func() bool // see [replication.Node.DiskTight]
+	diskTight    func() bool  // see [replication.Node.DiskTight]
+	badPlaces    atomic.Int64 // places in segment files that the last scrub has found; at least 1 if a reader has found one since
 	backups      atomic.Int64
 	memory       *budget         // for large requests and answers, in bytes
 	appendMemory *budget         // for appends in flight, in bytes
@@ -168,6 +170,7 @@ func newService(log *storage.Log, sync storage.SyncPolicy, node *replication.Nod
 		appendMemory: newBudget(maxInFlightBytes),
 		frameTimeout: frameTimeout,
 		writeTimeout: writeTimeout,
+		stuckWrite:   stuckWrite,
 		searchTime:   searchTimeout,
 		backupIdle:   backupIdle,
 		diskTight:    node.DiskTight,

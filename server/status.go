@@ -28,6 +28,10 @@ func (s *service) status() wire.Status {
 	st.LiveBytes, st.DeadBytes = s.node.Usage()
 	st.Connections = s.count()
 	s.cluster.fill(&st, s.node, s.sync)
+	if n := s.badPlaces.Load(); n > 0 && st.Role == roleAlone { // the node forgets damage that it cannot repair
+		st.Cluster.Damaged = int(n)
+		st.Warnings = append(st.Warnings, "the log is damaged, and a single server cannot repair it: restore a backup, or stop the server and run zue-server salvage")
+	}
 	return st
 }
 

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -160,7 +161,11 @@ func (sv *survey) differences() (found []finding) {
 		first, last = min(first, d), max(last, d)
 	}
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
-		differ("--"+name, "use the same value on all nodes", func(st *client.Status) string { return st.Host.Settings[name] })
+		label := name
+		if !strings.HasSuffix(name, " in cluster.conf") {
+			label = "--" + name
+		}
+		differ(label, "use the same value on all nodes", func(st *client.Status) string { return cmp.Or(st.Host.Settings[name], "not set") })
 	}
 	if last-first > maxClockDifference {
 		found = append(found, finding{false, fmt.Sprintf("the clocks of the nodes differ by %v: set up a time service such as chrony on all of them", (last - first).Round(time.Second))})

@@ -32,6 +32,7 @@ func TestExamine(t *testing.T) {
 		{func(sv *survey) { sv.nodes[0].status.Host.MaxFiles = 50 }, false, "node 1: it may open only 50 files, and needs up to 100: raise the limit (ulimit -n, or LimitNOFILE in its systemd unit)"},
 		{func(sv *survey) { sv.nodes[2].status.Version = "0.1.9" }, false, "the version differs: 0.1.9 on node 3; 0.2.0 on node 1, 2: install the same release on all nodes"},
 		{func(sv *survey) { sv.nodes[2].status.Host.Settings = map[string]string{"sync": "never"} }, false, "--sync differs: always on node 1, 2; never on node 3: use the same value on all nodes"},
+		{func(sv *survey) { sv.nodes[2].status.Host.Settings["quorum in cluster.conf"] = "3" }, false, "quorum in cluster.conf differs: 3 on node 3; not set on node 1, 2: use the same value on all nodes"},
 		{func(sv *survey) { sv.nodes[1].status.Host.Now -= 3600_000 }, false, "the clocks of the nodes differ by 1h0m0s: set up a time service such as chrony on all of them"},
 		{func(sv *survey) {
 			sv.leader.Cluster.Replicas[0].InSync, sv.leader.Cluster.Replicas[0].Lag = false, &lag

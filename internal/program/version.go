@@ -13,15 +13,15 @@ var commit string
 // Version adds the commit from which the program was built to a version, as in "0.2.0 (commit 8ff4119)". Without a known
 // commit, it returns the version alone.
 func Version(version string) string {
-	if c := buildCommit(); c != "" {
+	if c := Commit(); c != "" {
 		return version + " (commit " + c + ")"
 	}
 	return version
 }
 
-// buildCommit returns the commit that Bazel or the go command has stored in the program. It ends with "-modified" if the
+// Commit returns the commit that Bazel or the go command has stored in the program. It ends with "-modified" if the
 // work tree had other changes.
-func buildCommit() string {
+func Commit() string {
 	if commit != "" && !strings.HasPrefix(commit, "{") {
 		return commit
 	}

@@ -56,7 +56,7 @@ type HostStatus struct {
 	DiskBytes int64 `json:"disk_bytes"`
 	// MaxFiles is the number of files and connections that the server may open; 0: unknown.
 	MaxFiles uint64 `json:"max_files"`
-	// Settings has flags of the server by their names.
+	// Settings has flags of the server by their names, and lines of cluster.conf as "<name> in cluster.conf".
 	Settings map[string]string `json:"settings,omitempty"`
 }
 

@@ -21,6 +21,8 @@ const (
 	nodeTimeout = time.Second
 	// maxNodeBytes bounds the answer of another node.
 	maxNodeBytes = 4 << 20
+	// The page warns if less than 1/lowDisk of a disk is free, like the alert ZueDiskAlmostFull.
+	lowDisk = 20
 )
 
 // node is the state of a node, as it tells the others.
@@ -88,7 +90,10 @@ func (c *cluster) warn() {
 			c.Warnings = append(c.Warnings, fmt.Sprintf("Node %d at %s does not answer (%s): start it again, or check the network.", n.Node, n.Address, n.Error))
 			continue
 		}
-		for _, w := range n.Status.Warnings {
+		if c.lagging(n.Node) {
+			c.Warnings = append(c.Warnings, fmt.Sprintf("Node %d is not in sync: if this lasts, check its disk and its network.", n.Node))
+		}
+		for _, w := range warningsOf(n.Status) {
 			if from[w] != "" {
 				from[w] += ", "
 			}
@@ -101,6 +106,26 @@ func (c *cluster) warn() {
 		}
 		c.Warnings = append(c.Warnings, w)
 	}
+}
+
+// warningsOf returns the warnings of a status, and adds those for a failed log and a full disk.
+func warningsOf(st *wire.Status) []string {
+	w := slices.Clone(st.Warnings)
+	if st.Failed != "" {
+		w = append(w, fmt.Sprintf("appends are refused (%s): correct the cause, and restart the server", st.Failed))
+	}
+	if h := &st.Host; h.FreeBytes < h.DiskBytes/lowDisk {
+		w = append(w, fmt.Sprintf("the disk has only %d %% left: shorten the retention of large topics, trim them, or use a larger disk", 100*h.FreeBytes/h.DiskBytes))
+	}
+	return w
+}
+
+// lagging reports whether the leader says that a node is not in sync.
+func (c *cluster) lagging(id uint16) bool {
+	return slices.ContainsFunc(c.Nodes, func(n node) bool {
+		return n.Status != nil && n.Status.Cluster != nil &&
+			slices.ContainsFunc(n.Status.Cluster.Replicas, func(r wire.ReplicaStatus) bool { return r.Node == id && !r.InSync })
+	})
 }
 
 // ask gets the state of another node.

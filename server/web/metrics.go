@@ -7,6 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage"
 )
@@ -49,7 +50,7 @@ func NewMetrics(version string) *Metrics {
 	m.registry.MustRegister(m.appends, m.syncs, m.records, m.bytes, m.leaders, m.votes,
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "zue_build_info", Help: "Always 1. The label has the version.", ConstLabels: prometheus.Labels{"version": version},
+			Name: "zue_build_info", Help: "Always 1. The labels have the version, and the commit if it is known.", ConstLabels: prometheus.Labels{"version": version, "commit": program.Commit()},
 		}, func() float64 { return 1 }))
 	return m
 }

@@ -1,6 +1,7 @@
 package web
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"net/http"
@@ -10,6 +11,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/storage"
 )
 
 const (
@@ -20,6 +22,10 @@ const (
 	maxMatching = 1000
 	// maxShownBytes is the length at which keys and values are cut.
 	maxShownBytes = 2000
+	// ratedTopics is the number of busiest topics whose rates a search shows.
+	ratedTopics = 1000
+	// maxReaders limits concurrent reads, because each one may decompress a large batch.
+	maxReaders = 2
 	// readTimeout limits the search for records.
 	readTimeout = 10 * time.Second
 )
@@ -38,17 +44,24 @@ type topic struct {
 	Bytes            uint64  `json:"bytes"`
 	RecordsPerSecond float64 `json:"records_per_second"`
 	BytesPerSecond   float64 `json:"bytes_per_second"`
+	Unrated          bool    `json:"unrated,omitempty"` // the rates are unknown, because too many topics are busier
 }
 
 func (s *Server) topics(r *http.Request) (any, error) {
 	c, prefix := s.o.Catalog, r.FormValue("prefix")
 	count, _ := c.Counts()
 	out := topics{Count: count, Matching: count, Topics: []topic{}}
+	rated := shownTopics
+	if prefix != "" {
+		rated = ratedTopics
+	}
+	loads := c.Busiest(rated, time.Now())
+	moreAreBusy := len(loads) == rated && loads[rated-1].BytesPerSecond > 0
 	busy := map[string]catalog.Load{}
 	add := func(t catalog.Topic) {
 		if len(out.Topics) < shownTopics {
-			l := busy[t.Name]
-			row := topic{Name: t.Name, Partitions: len(t.Partitions), RecordsPerSecond: l.RecordsPerSecond, BytesPerSecond: l.BytesPerSecond}
+			l, known := busy[t.Name]
+			row := topic{Name: t.Name, Partitions: len(t.Partitions), RecordsPerSecond: l.RecordsPerSecond, BytesPerSecond: l.BytesPerSecond, Unrated: !known && moreAreBusy}
 			for _, p := range t.Partitions {
 				if u, err := c.Usage(p); err == nil { // otherwise, the topic was just deleted
 					row.Records, row.Bytes = row.Records+u.End-u.Start, row.Bytes+u.Bytes
@@ -57,7 +70,6 @@ func (s *Server) topics(r *http.Request) (any, error) {
 			out.Topics = append(out.Topics, row)
 		}
 	}
-	loads := c.Busiest(shownTopics, time.Now())
 	for _, l := range loads {
 		busy[l.Name] = l
 	}
@@ -114,6 +126,12 @@ type record struct {
 func (s *Server) read(r *http.Request) (any, error) {
 	ctx, cancel := context.WithTimeout(r.Context(), readTimeout)
 	defer cancel()
+	select {
+	case s.readers <- struct{}{}:
+		defer func() { <-s.readers }()
+	case <-ctx.Done():
+		return nil, fmt.Errorf("wait for other readers: %w", ctx.Err())
+	}
 	number, err := s.partition(r)
 	if err != nil {
 		return nil, err
@@ -165,6 +183,12 @@ func (s *Server) partition(r *http.Request) (uint32, error) {
 		return 0, badRequest{fmt.Errorf("partition %q: topic %s has the partitions 0 to %d", index, name, len(t.Partitions)-1)}
 	}
 	return t.Partitions[i], nil
+}
+
+// Excerpt copies as much of a record as the page needs.
+func Excerpt(r *storage.Record) storage.Record {
+	cut := func(b []byte) []byte { return bytes.Clone(b[:min(len(b), maxShownBytes+1)]) } // one more tells show that it is long
+	return storage.Record{Offset: r.Offset, Timestamp: r.Timestamp, Key: cut(r.Key), Value: cut(r.Value)}
 }
 
 // show returns text or, if b is not UTF-8, bytes.

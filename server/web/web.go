@@ -21,6 +21,7 @@ import (
 	"net/http/pprof"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus/promhttp"
@@ -32,7 +33,7 @@ import (
 
 const (
 	// Timeouts and limits of a connection.
-	headerTimeout  = 5 * time.Second
+	requestTimeout = 5 * time.Second
 	idleTimeout    = time.Minute
 	answerTimeout  = 30 * time.Second
 	maxHeaderBytes = 16 << 10
@@ -53,7 +54,7 @@ type Options struct {
 	// Groups returns how far consumer groups have come, if this server leads.
 	Groups func() []Group
 	// Records returns up to limit records of a partition, which is given by its number in the log, from an offset on. The
-	// caller owns them. next is the offset after them.
+	// caller owns them: see [Excerpt]. next is the offset after them.
 	Records func(ctx context.Context, partition uint32, offset uint64, limit int) (found []storage.Record, next uint64, err error)
 	// OffsetForTime returns the offset of a partition's first record with a timestamp of at least ms, or the end offset.
 	OffsetForTime func(partition uint32, ms int64) (uint64, error)
@@ -102,11 +103,14 @@ type Server struct {
 	o       Options
 	http    http.Server
 	conns   chan net.Conn
-	slots   chan struct{} // has a token for each open connection
+	readers chan struct{} // has a token for each request that reads records
 	ended   chan struct{}
 	history history
 	end     context.CancelFunc
 	done    chan struct{} // closed when the history has ended
+
+	mu   sync.Mutex
+	open []net.Conn // the least recently used one first
 }
 
 // New returns a server that waits for connections: see [Server.Handle]. The caller must close it.
@@ -115,15 +119,11 @@ func New(o Options) *Server {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
 	ctx, end := context.WithCancel(context.Background())
-	s := &Server{o: o, conns: make(chan net.Conn), slots: make(chan struct{}, maxConnections), ended: make(chan struct{}), end: end, done: make(chan struct{})}
+	s := &Server{o: o, conns: make(chan net.Conn), readers: make(chan struct{}, maxReaders), ended: make(chan struct{}), end: end, done: make(chan struct{})}
 	s.http = http.Server{
-		Handler: s.handler(), ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout, WriteTimeout: answerTimeout, MaxHeaderBytes: maxHeaderBytes,
-		ErrorLog: slog.NewLogLogger(o.Logger.Handler(), slog.LevelDebug),
-		ConnState: func(_ net.Conn, state http.ConnState) {
-			if state == http.StateClosed {
-				<-s.slots
-			}
-		},
+		Handler: s.handler(), ReadTimeout: requestTimeout, IdleTimeout: idleTimeout, WriteTimeout: answerTimeout, MaxHeaderBytes: maxHeaderBytes,
+		ErrorLog:  slog.NewLogLogger(o.Logger.Handler(), slog.LevelDebug),
+		ConnState: s.track,
 	}
 	o.Metrics.registry.MustRegister(&stateCollector{&s.o})
 	go func() {
@@ -136,15 +136,26 @@ func New(o Options) *Server {
 	return s
 }
 
-// Handle takes over a connection on which a client sends HTTP requests. It closes the connection if there are
-// too many.
-func (s *Server) Handle(conn net.Conn) {
-	select {
-	case s.slots <- struct{}{}:
-	default:
-		_ = conn.Close()
-		return
+// track closes the least recently used connection if there are too many. If it refused the new one instead, idle or slow
+// clients could lock out health checks.
+func (s *Server) track(conn net.Conn, state http.ConnState) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	i := slices.Index(s.open, conn)
+	if i >= 0 {
+		s.open = slices.Delete(s.open, i, i+1)
 	}
+	if state == http.StateNew || i >= 0 && state != http.StateClosed {
+		s.open = append(s.open, conn)
+	}
+	if len(s.open) > maxConnections {
+		go s.open[0].Close() // a TLS connection can block for seconds
+		s.open = slices.Delete(s.open, 0, 1)
+	}
+}
+
+// Handle takes over a connection on which a client sends HTTP requests.
+func (s *Server) Handle(conn net.Conn) {
 	select {
 	case s.conns <- conn:
 	case <-s.ended:

@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
@@ -73,6 +74,19 @@ func TestOtherPages(t *testing.T) {
 	require.Equal(t, http.StatusMethodNotAllowed, get(s, "/status", func(r *http.Request) { r.Method = http.MethodPost }).Code)
 }
 
+func TestWarnings(t *testing.T) {
+	for want, st := range map[string]wire.Status{
+		"Node 1: appends are refused (input/output error)": {Failed: "input/output error"},
+		"Node 1: the disk has only 3 % left":               {Host: wire.HostStatus{FreeBytes: 3, DiskBytes: 100}},
+		"Node 2 is not in sync":                            {Cluster: &wire.ClusterStatus{Replicas: []wire.ReplicaStatus{{Node: 2}}}},
+	} {
+		c := cluster{Nodes: []node{{Node: 1, Status: &st}, {Node: 2, Status: &wire.Status{}}}}
+		c.warn()
+		require.Len(t, c.Warnings, 1, want)
+		require.Contains(t, c.Warnings[0], want)
+	}
+}
+
 func TestMetrics(t *testing.T) {
 	lag := uint64(7)
 	s := newServer(t, wire.Status{Role: "leader", Host: wire.HostStatus{FreeBytes: 5 << 30}, Cluster: &wire.ClusterStatus{
@@ -81,13 +95,16 @@ func TestMetrics(t *testing.T) {
 	}})
 	m := s.o.Metrics
 	m.Appended(10, 1000, 3*time.Millisecond)
-	m.Synced(time.Millisecond)
+	require.Zero(t, testing.AllocsPerRun(10, func() {
+		m.Appended(0, 0, time.Second)
+		m.Synced(time.Millisecond)
+	}))
 	problems, err := testutil.GatherAndLint(m.registry)
 	require.NoError(t, err)
 	require.Empty(t, problems)
 	text := get(s, "/metrics", nil).Body.String()
 	for _, line := range []string{
-		`zue_build_info{version="1.2.3"} 1`, `zue_appended_records_total 10`, `zue_append_duration_seconds_bucket{le="0.0032"} 1`,
+		`zue_build_info{commit="` + program.Commit() + `",version="1.2.3"} 1`, `zue_appended_records_total 10`, `zue_append_duration_seconds_bucket{le="0.0032"} 1`,
 		`zue_replica_lag_records{replica="2"} 7`, `zue_replica_in_sync{replica="3"} 0`, `zue_replica_last_contact_seconds{replica="2"} 1.5`,
 		`zue_node_connected{peer="2"} 1`, `zue_group_lag_records{group="billing",topic="orders"} 7`, `zue_group_members{group="billing"} 2`, `zue_disk_free_bytes 5.36870912e+09`, `zue_is_leader 1`,
 		`zue_group_partition_lag_records{group="billing",partition="3",topic="orders"} 7`,
@@ -144,20 +161,27 @@ func TestHealth(t *testing.T) {
 	require.Equal(t, "[+] disk: ok\n[-] leader: unexpected EOF\nfailed\n", w.Body.String())
 }
 
-// Handle serves connections until there are too many, and Close ends them.
+// Clients that never finish their requests cannot lock out a new client.
 func TestConnections(t *testing.T) {
 	s := newServer(t, wire.Status{Role: "standalone"})
 	var conns []net.Conn
-	for range maxConnections + 1 {
+	request := func(text string) net.Conn {
 		client, server := net.Pipe()
 		s.Handle(server)
 		conns = append(conns, client)
+		_, err := io.WriteString(client, text)
+		require.NoError(t, err)
+		return client
 	}
-	_, err := conns[maxConnections].Read(make([]byte, 1))
-	require.ErrorIs(t, err, io.EOF, "it is one too many")
-	_, err = io.WriteString(conns[0], "GET /status HTTP/1.0\r\nHost: localhost\r\n\r\n")
-	require.NoError(t, err)
-	answer, err := io.ReadAll(conns[0])
+	for range maxConnections {
+		request("POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n")
+	}
+	last := request("GET /status HTTP/1.0\r\nHost: localhost\r\n\r\n")
+	s.mu.Lock()
+	open := len(s.open)
+	s.mu.Unlock()
+	require.LessOrEqual(t, open, maxConnections)
+	answer, err := io.ReadAll(last)
 	require.NoError(t, err)
 	require.True(t, strings.HasPrefix(string(answer), "HTTP/1.0 200 OK\r\n"), "%s", answer)
 	require.Contains(t, string(answer), `"role":"standalone"`)
