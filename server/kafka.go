@@ -84,6 +84,8 @@ func init() {
 		int16(kmsg.ListGroups):      {0, 4, kafkaAnswer((*kafkaSession).listGroups)},
 		int16(kmsg.DescribeGroups):  {0, 5, kafkaAnswer((*kafkaSession).describeGroups)},
 		int16(kmsg.DeleteGroups):    {0, 2, kafkaAnswer((*kafkaSession).deleteGroups)},
+
+		int16(kmsg.ConsumerGroupHeartbeat): {0, 1, kafkaAnswer((*kafkaSession).refuseNewerGroup)},
 	}
 }
 

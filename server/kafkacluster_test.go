@@ -139,6 +139,34 @@ func TestKafkaLagAfterFailover(t *testing.T) {
 	})
 }
 
+// A new leader continues a stable group: its member commits without joining again.
+func TestKafkaGroupAfterFailover(t *testing.T) {
+	k := startCluster(t, 3)
+	k.whole(0)
+	led := k.leader()
+	c := dial(t, led.addr)
+	var commits []*kmsg.OffsetCommitRequest
+	commit := func(r *kmsg.OffsetCommitRequest) error {
+		return kerr.ErrorForCode(askKafka[*kmsg.OffsetCommitResponse](t, c, r).Topics[0].Partitions[0].ErrorCode)
+	}
+	for _, group := range []string{"before the topic of offsets exists", "afterwards"} {
+		j := askKafka[*kmsg.JoinGroupResponse](t, c, &kmsg.JoinGroupRequest{
+			Group: group, InstanceID: new("i"), SessionTimeoutMillis: 60_000, RebalanceTimeoutMillis: 60_000, Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "p"}},
+		})
+		askKafka[*kmsg.SyncGroupResponse](t, c, &kmsg.SyncGroupRequest{Group: group, MemberID: j.MemberID, Generation: j.Generation})
+		r := &kmsg.OffsetCommitRequest{Group: group, MemberID: j.MemberID, Generation: j.Generation, Topics: []kmsg.OffsetCommitRequestTopic{
+			{Topic: "default", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{}}},
+		}}
+		require.NoError(t, commit(r))
+		commits = append(commits, r)
+	}
+	led.stop()
+	c = dial(t, k.leader().addr)
+	for _, r := range commits {
+		k.eventually(r.Group, func() error { return commit(r) })
+	}
+}
+
 // A new leader repairs its damaged copy of the offsets.
 func TestKafkaDamagedOffsets(t *testing.T) {
 	k := startCluster(t, 3)
@@ -206,12 +234,12 @@ func TestKafkaOffsetsCannotBeTrimmed(t *testing.T) {
 	require.Equal(t, kerr.InvalidTopicException.Code, a.Topics[0].Partitions[0].ErrorCode)
 }
 
-// A long request claims to have a topic for each of its bytes.
+// A long request has millions of topics without names.
 func TestKafkaHostileCounts(t *testing.T) {
 	addr, _, _ := start(t, storage.Options{})
-	const n = 8 << 20
-	for name, header := range map[string]string{"metadata": "0003 0001 00000007 ffff", "produce": "0000 0003 00000007 ffff ffff 0001 00000000"} {
-		body := append(binary.BigEndian.AppendUint32(unhex(t, header), n), make([]byte, n)...)
+	const n = 6 << 20
+	for topics, header := range map[uint32]string{n / 2: "0003 0001 00000007 ffff", n / 6: "0000 0003 00000007 ffff ffff 0001 00000000"} {
+		body := append(binary.BigEndian.AppendUint32(unhex(t, header), topics), make([]byte, n)...)
 		request := append(binary.BigEndian.AppendUint32(nil, uint32(len(body))), body...)
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
@@ -219,8 +247,8 @@ func TestKafkaHostileCounts(t *testing.T) {
 		_, err := c.Write(request)
 		require.NoError(t, err)
 		_, err = c.Read(make([]byte, 1))
-		require.ErrorIs(t, err, io.EOF)
 		runtime.ReadMemStats(&after)
-		require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(8*n), name)
+		require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(8*n), header)
+		require.ErrorIs(t, err, io.EOF)
 	}
 }

@@ -49,6 +49,12 @@ func (k *kafkaSession) findCoordinator(r *kmsg.FindCoordinatorRequest, a *kmsg.F
 	a.NodeID, a.Host, a.Port = b.nodes[i].id, b.nodes[i].host, b.nodes[i].port
 }
 
+// refuseNewerGroup refuses the protocol of KIP-848. If the server did not offer the request, librdkafka would look for another
+// coordinator forever, without an error.
+func (k *kafkaSession) refuseNewerGroup(_ *kmsg.ConsumerGroupHeartbeatRequest, a *kmsg.ConsumerGroupHeartbeatResponse) {
+	a.ErrorCode, a.ErrorMessage = kerr.UnsupportedVersion.Code, new("Zue has only classic consumer groups: set group.protocol=classic")
+}
+
 func (k *kafkaSession) joinGroup(r *kmsg.JoinGroupRequest, a *kmsg.JoinGroupResponse) {
 	host, _, _ := net.SplitHostPort(k.conn.RemoteAddr().String())
 	in := groups.JoinRequest{

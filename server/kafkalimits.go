@@ -7,8 +7,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// decodedFactor is roughly how many bytes package kmsg allocates for an element of a list. It allocates all elements that
-// the list claims to have, up to one for each byte of the request.
+// decodedFactor is roughly how much memory a byte of a request can need. An element of a list can have 2 bytes, but becomes a
+// struct in the request and another one in the answer.
 const decodedFactor = 64
 
 // checkDecodedSize refuses a request that might need more than limit bytes when it is decoded. Records do not count,

@@ -178,8 +178,8 @@ func (k *kafkaSession) change(c wire.TopicChange) error {
 		return errInternal
 	}
 	refused, err := k.server.changeOnLeader(wire.TopicChangeRequest{Changes: []wire.TopicChange{c}})
-	if e := (*wire.Error)(nil); errors.As(err, &e) && e.Code == wire.CodeNotLeader {
-		return kerr.NotController
+	if code, _ := k.server.kafkaError(err); code == kerr.NotLeaderForPartition.Code {
+		return kerr.NotController // clients try again
 	}
 	if err == nil && refused[0] != nil {
 		err = refused[0]

@@ -29,10 +29,19 @@ import (
 //	value  1 byte: 1 (version) | uvarint: offset | varint: leader epoch of the client | varint: time in ms | metadata of the client
 //
 // A topic that is created again has other partition numbers, so its groups start afresh.
+//
+// The topic also has a record for each stable group, so that a new leader continues it without a rebalance. A rebalance
+// deletes the record.
+//
+//	key    1 byte: 2 | name of the group
+//	value  JSON: see groups/saved.go
 
 const (
 	offsetsTopic   = "__consumer_offsets"
 	offsetsVersion = 1
+	stateKey       = 2
+	// maxGroupState is the maximum length of a group's record. A larger group rebalances after a change of leader.
+	maxGroupState = 4 << 20
 	// expiryInterval is the time between two searches for offsets that have expired.
 	expiryInterval = 10 * time.Minute
 	// loadInterval is the time between two checks whether the node has become the leader, and must load the offsets.
@@ -65,6 +74,7 @@ type leading struct {
 	// ordering is held from the check of a commit until its records have their place in the order of appends. Otherwise the
 	// commit of a member that has just lost a partition could follow that of the next owner, and send the group back.
 	ordering sync.Mutex
+	unsaved  sync.Map // its keys are the groups whose last state could not be appended
 
 	mu        sync.Mutex
 	partition uint32                       // number of the partition with the offsets
@@ -122,6 +132,7 @@ func (g *groupLeader) at(s *service, term uint64) (l *leading, created bool) {
 		Coordinator: groups.New(), service: s, term: term, began: time.Now(), loaded: make(chan struct{}),
 		offsets: map[string]map[uint32]offset{}, seen: map[string]time.Time{},
 	}
+	g.now.Save = g.now.saveGroup
 	return g.now, true
 }
 
@@ -172,7 +183,7 @@ func (s *service) maintainGroups() {
 	}
 }
 
-// load reads all committed offsets.
+// load reads all committed offsets, and the stable groups.
 func (l *leading) load() error {
 	s := l.service
 	if _, err := s.node.Barrier(s.waits); err != nil { // the node has seen all commits of earlier leaders
@@ -187,6 +198,7 @@ func (l *leading) load() error {
 		return err
 	}
 	l.partition = number
+	states := map[string][]byte{}
 	for next := e.Start; next < e.End; {
 		var records []storage.Record
 		if records, next, err = s.records(s.waits, number, next, loadRecords); err != nil {
@@ -196,10 +208,43 @@ func (l *leading) load() error {
 			return fmt.Errorf("read %s: %w", offsetsTopic, err)
 		}
 		for i := range records {
-			l.apply(&records[i])
+			if r := &records[i]; len(r.Key) > 0 && r.Key[0] == stateKey {
+				states[string(r.Key[1:])] = r.Value
+			} else {
+				l.apply(r)
+			}
+		}
+	}
+	for group, state := range states {
+		if len(state) == 0 {
+			continue
+		}
+		if err := l.Restore(group, state); err != nil {
+			s.logger.Warn("cannot continue a consumer group; its members join again", "group", group, "err", err)
 		}
 	}
 	return nil
+}
+
+// saveGroup implements groups.Coordinator.Save. It need not wait: the record precedes all commits of the next generation, so a
+// leader that has one of these commits does not restore the members of an earlier generation.
+func (l *leading) saveGroup(group string, state []byte) {
+	done := func(_ uint64, _ core.NodeID, err error) {
+		if err != nil {
+			l.unsaved.Store(group, nil) // the next commit tries again
+		}
+	}
+	number, err := l.service.partition(offsetsTopic, 0)
+	if err != nil { // the first commit creates the topic
+		if done(0, 0, err); state == nil {
+			l.unsaved.Delete(group)
+		}
+		return
+	}
+	if len(state) > maxGroupState {
+		state = nil
+	}
+	l.service.node.AppendRecords(number, []storage.Record{{Key: append([]byte{stateKey}, group...), Value: state}}, replication.NextUnknown, done)
 }
 
 // apply applies a committed record. Older records than the last one of the same key have no effect.
@@ -269,6 +314,11 @@ func (l *leading) commit(group string, offsets map[uint32]*offset, check func() 
 		clear(l.offsets)
 	}
 	l.mu.Unlock()
+	if _, unsaved := l.unsaved.LoadAndDelete(group); unsaved {
+		if err := l.SaveAgain(group); err != nil {
+			return err
+		}
+	}
 	var records []storage.Record
 	for _, partition := range slices.Sorted(maps.Keys(offsets)) {
 		r := storage.Record{Key: offsetKey(group, partition)}
@@ -319,8 +369,8 @@ func (s *service) createOffsetsTopic() (uint32, error) {
 	return s.partition(offsetsTopic, 0)
 }
 
-// patience returns how long an empty group waits for further members. After a change of leader, the members notice it at
-// their next heartbeats, which most clients send every 3 s.
+// patience returns how long an empty group waits for further members. If the leader has changed during a rebalance, the
+// members notice it at their next heartbeats, which most clients send every 3 s.
 func (l *leading) patience(group string) time.Duration {
 	if time.Since(l.began) < 10*time.Second && len(l.committed(group)) > 0 {
 		return 3 * time.Second

@@ -26,6 +26,7 @@ type group struct {
 	until                  time.Time              // when the timer must fire; an earlier call comes from a state before
 	first                  bool                   // the group was empty before it began to join
 	patience               time.Duration          // how long it then waits for further members
+	saved                  bool                   // Save has received the current state, which is stable
 }
 
 func newGroup(c *Coordinator, name string) *group {
@@ -42,6 +43,7 @@ type member struct {
 	session, rebalance time.Duration
 	protocols          []Protocol
 	silence            *time.Timer // removes the member
+	restored           bool        // it has sent no request to this coordinator yet
 
 	// Requests that wait. Each channel has room for its answer.
 	joined  chan result[JoinResponse]
@@ -95,7 +97,8 @@ func (g *group) find(id, instance string, generation int32) (*member, error) {
 	if g == nil {
 		return nil, kerr.UnknownMemberID
 	}
-	if known, static := g.static[instance]; static && instance != "" && known != id {
+	// The id of a restored member may be out of date. A client that is fenced gives up, but an unknown one joins again.
+	if known, static := g.static[instance]; static && known != id && !g.members[known].restored {
 		return nil, kerr.FencedInstanceID
 	}
 	m := g.members[id]
@@ -105,6 +108,7 @@ func (g *group) find(id, instance string, generation int32) (*member, error) {
 	case generation != g.generation && generation != anyGeneration:
 		return nil, kerr.IllegalGeneration
 	}
+	m.restored = false
 	return m, nil
 }
 
@@ -171,6 +175,7 @@ func (g *group) replace(old *member, id string, r *JoinRequest) (*member, *JoinR
 		g.leader = id
 	}
 	if g.state == Stable && g.vote() == g.protocol {
+		g.saved = false
 		m.alive()
 		a := g.answer(m)
 		a.Leader, a.Members = leader, nil // the member must not assign partitions again

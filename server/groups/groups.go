@@ -6,7 +6,7 @@
 //	Empty --join--> Joining --all have joined--> Syncing --the leader has assigned--> Stable
 //	                   ^------- a member joins, leaves, or is silent for too long --------|
 //
-// The state lives in memory. After a change of the coordinator, each member joins again, which is one rebalance.
+// The next coordinator continues stable groups: see [Coordinator.Restore]. The members of other groups join again.
 package groups
 
 import (
@@ -46,8 +46,8 @@ const (
 
 // Protocol is a way to assign partitions that a member supports. Metadata is for the leader.
 type Protocol struct {
-	Name     string
-	Metadata []byte
+	Name     string `json:"name"`
+	Metadata []byte `json:"metadata"`
 }
 
 // JoinRequest is a member's request to take part in the next generation.
@@ -86,13 +86,19 @@ type Description struct {
 
 // Coordinator coordinates all groups. Its methods may be called concurrently. Their errors are [*kerr.Error]s.
 type Coordinator struct {
+	// Save receives the state of a group that has become stable, and nil when the group is no longer stable. It is called before
+	// MayCommit knows of the change. It must not wait, or call the coordinator. Set it before the first request.
+	Save func(group string, state []byte)
+
 	mu     sync.Mutex
 	groups map[string]*group
 	closed bool
 }
 
 // New returns a coordinator without groups.
-func New() *Coordinator { return &Coordinator{groups: map[string]*group{}} }
+func New() *Coordinator {
+	return &Coordinator{Save: func(string, []byte) {}, groups: map[string]*group{}}
+}
 
 // Close ends all requests that wait, and all groups. Later requests fail, too. The error is kerr.NotCoordinator.
 func (c *Coordinator) Close() {
@@ -116,7 +122,12 @@ func (c *Coordinator) locked(name string, do func(g *group) error) error {
 		return kerr.NotCoordinator
 	}
 	err := do(c.groups[name])
-	if g := c.groups[name]; g != nil && len(g.members)+len(g.expected) == 0 {
+	g := c.groups[name]
+	if g != nil && g.saved != g.stable() {
+		g.saved = g.stable()
+		c.Save(name, g.encode())
+	}
+	if g != nil && len(g.members)+len(g.expected) == 0 {
 		g.timer.Stop()
 		delete(c.groups, name)
 	}

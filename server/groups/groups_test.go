@@ -290,3 +290,46 @@ func TestRepeatedJoin(t *testing.T) {
 		joins.Wait()
 	})
 }
+
+// The next coordinator continues a stable group, but not a group that had begun to rebalance.
+func TestRestore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := New()
+		defer c.Close()
+		var saved []byte
+		c.Save = func(_ string, state []byte) { saved = state }
+		restore := func() *Coordinator {
+			next := New()
+			t.Cleanup(next.Close)
+			require.NoError(t, next.Restore("g", saved))
+			return next
+		}
+		j, err := c.Join(t.Context(), request("s", ""))
+		require.NoError(t, err)
+		_, _, _, err = c.Sync(t.Context(), "g", j.Member, "s", j.Generation, map[string][]byte{j.Member: []byte("all")})
+		require.NoError(t, err)
+		next := restore()
+		want, _ := c.Describe("g")
+		got, _ := next.Describe("g")
+		require.Equal(t, want, got)
+
+		restarted, err := c.Join(t.Context(), request("s", ""))
+		require.NoError(t, err)
+		require.NoError(t, restore().Heartbeat("g", restarted.Member, "s", j.Generation))
+		require.Equal(t, kerr.UnknownMemberID, next.Heartbeat("g", restarted.Member, "s", j.Generation), "its new id was not stored in time")
+		require.NoError(t, next.MayCommit("g", j.Member, "s", j.Generation))
+		require.Equal(t, kerr.FencedInstanceID, next.Heartbeat("g", restarted.Member, "s", j.Generation))
+
+		silent := restore()
+		j, err = c.Join(t.Context(), request("other", ""))
+		require.NoError(t, err)
+		require.Nil(t, saved, "during a rebalance")
+		synctest.Wait()
+		require.Empty(t, silent.List(), "the session of the restored member has ended")
+		_, _, _, err = c.Sync(t.Context(), "g", j.Member, "other", j.Generation, nil)
+		require.NoError(t, err)
+		require.NotNil(t, saved)
+		require.NoError(t, c.Leave("g", j.Member, "other"))
+		require.Nil(t, saved, "without members")
+	})
+}

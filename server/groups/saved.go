@@ -1,0 +1,71 @@
+package groups
+
+import (
+	"encoding/json"
+	"fmt"
+	"time"
+)
+
+// savedGroup is the state of a stable group. It is stored as JSON, so its tags must not change.
+type savedGroup struct {
+	Generation int32         `json:"generation"`
+	Type       string        `json:"type"`
+	Protocol   string        `json:"protocol"`
+	Leader     string        `json:"leader"`
+	Members    []savedMember `json:"members"`
+}
+
+type savedMember struct {
+	ID         string        `json:"id"`
+	Instance   string        `json:"instance,omitempty"`
+	ClientID   string        `json:"client"`
+	ClientHost string        `json:"host"`
+	Session    time.Duration `json:"session_ns"`
+	Rebalance  time.Duration `json:"rebalance_ns"`
+	Protocols  []Protocol    `json:"protocols"`
+	Assignment []byte        `json:"assignment"`
+}
+
+func (g *group) stable() bool { return g != nil && g.state == Stable && len(g.members) > 0 }
+
+// encode returns the state of a stable group, and otherwise nil.
+func (g *group) encode() []byte {
+	if !g.stable() {
+		return nil
+	}
+	s := savedGroup{Generation: g.generation, Type: g.protocolType, Protocol: g.protocol, Leader: g.leader}
+	for _, m := range g.members {
+		s.Members = append(s.Members, savedMember{m.ID, m.Instance, m.ClientID, m.ClientHost, m.session, m.rebalance, m.protocols, m.Assignment})
+	}
+	state, _ := json.Marshal(s) // cannot fail with these types
+	return state
+}
+
+// SaveAgain passes the current state of a group to Save, for example because an earlier state could not be stored.
+func (c *Coordinator) SaveAgain(name string) error {
+	return c.locked(name, func(g *group) error {
+		c.Save(name, g.encode())
+		return nil
+	})
+}
+
+// Restore adds a group with a state that another coordinator has saved. The sessions of its members begin now. Call it before
+// the first request.
+func (c *Coordinator) Restore(name string, state []byte) error {
+	var s savedGroup
+	if err := json.Unmarshal(state, &s); err != nil {
+		return fmt.Errorf("state of group %q: %w", name, err)
+	}
+	return c.locked(name, func(*group) error {
+		g := newGroup(c, name)
+		g.state, g.generation, g.protocolType, g.protocol, g.leader, g.saved = Stable, s.Generation, s.Type, s.Protocol, s.Leader, true
+		for _, in := range s.Members {
+			m := g.newMember(&JoinRequest{
+				Instance: in.Instance, ClientID: in.ClientID, ClientHost: in.ClientHost, Session: in.Session, Rebalance: in.Rebalance, Protocols: in.Protocols,
+			}, in.ID)
+			m.Assignment, m.restored = in.Assignment, true
+		}
+		c.groups[name] = g
+		return nil
+	})
+}
