@@ -23,8 +23,16 @@ import (
 // timeout limits each test, so that a client that hangs fails.
 const timeout = 90 * time.Second
 
-// TestMain builds the programs.
-func TestMain(m *testing.M) { os.Exit(programs.Main(m)) }
+// TestMain builds the programs and runs the tests, unless this process is a member of a group.
+func TestMain(m *testing.M) {
+	if len(os.Args) < 2 || os.Args[1] != "member" {
+		os.Exit(programs.Main(m))
+	}
+	if err := runMember(os.Args[2:]); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+}
 
 // cluster is a cluster of three zue-servers. Numbers of nodes begin at 1, indexes at 0.
 type cluster struct {
@@ -51,6 +59,7 @@ func newCluster(t *testing.T) *cluster {
 		c.servers = append(c.servers, fmt.Sprintf("127.0.0.1:%d", port))
 		c.logs[i] = &programs.Output{}
 	}
+	conf.WriteString("election_timeout 2000\nheartbeat 300\n") // so that a busy machine causes no elections
 	require.NoError(t, os.WriteFile(filepath.Join(c.dir, "cluster.conf"), []byte(conf.String()), 0o600))
 	t.Cleanup(func() {
 		for i := range c.nodes {
@@ -63,14 +72,21 @@ func newCluster(t *testing.T) *cluster {
 	for i := range c.nodes {
 		c.start(i)
 	}
-	var err error
-	c.client, err = kgo.NewClient(kgo.SeedBrokers(c.servers...))
-	require.NoError(t, err)
-	t.Cleanup(c.client.Close)
+	c.client = c.newClient()
 	c.admin = kadm.NewClient(c.client)
 	c.leader()
 	return c
 }
+
+// newClient returns a client of franz-go, which is closed at the end of the test.
+func (c *cluster) newClient(opts ...kgo.Opt) *kgo.Client {
+	cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(c.servers...))...)
+	require.NoError(c.t, err)
+	c.t.Cleanup(cl.Close)
+	return cl
+}
+
+func (c *cluster) signal(to *exec.Cmd, s syscall.Signal) { require.NoError(c.t, to.Process.Signal(s)) }
 
 func (c *cluster) start(i int) {
 	c.nodes[i] = exec.Command(programs.Server, strconv.Itoa(c.ports[i]), filepath.Join(c.dir, strconv.Itoa(i+1)),

@@ -2,6 +2,7 @@
 //   node kafkajs.js SERVERS create TOPIC
 //   node kafkajs.js SERVERS produce TOPIC CODEC
 //   node kafkajs.js SERVERS consume TOPIC NUMBER
+//   node kafkajs.js SERVERS member TOPIC SESSION_MS
 const { Kafka, CompressionTypes, logLevel } = require('kafkajs')
 const readline = require('node:readline')
 
@@ -69,7 +70,16 @@ async function consume() {
   await consumer.disconnect()
 }
 
-const commands = { create, produce, consume }
+// See members_test.go.
+async function member() {
+  const consumer = kafka.consumer({ groupId: topic, sessionTimeout: Number(option), heartbeatInterval: 200, maxWaitTimeInMs: 200 })
+  process.on('SIGTERM', () => consumer.disconnect().then(() => process.exit(0)))
+  await consumer.connect()
+  await consumer.subscribe({ topic, fromBeginning: true })
+  await consumer.run({ eachMessage: async ({ message }) => console.log(String(message.value)) })
+}
+
+const commands = { create, produce, consume, member }
 commands[command]().catch((err) => {
   console.error(err)
   process.exit(1)

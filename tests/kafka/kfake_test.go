@@ -20,7 +20,7 @@ import (
 )
 
 // step is a request to Zue and to kfake. It is JSON, in which MEMBER stands for the last member id that the server has given
-// out. The fields are those of package kmsg.
+// out. Package kmsg defines the fields.
 type step struct {
 	name    string
 	key     kmsg.Key
@@ -124,7 +124,7 @@ var differences = map[string][]string{
 	"list after leave": {"ProtocolType: consumer, kfake: connect"},
 }
 
-// TestKfake compares Zue's answers with those of kfake, franz-go's model of a broker, field by field.
+// TestKfake compares the answers of Zue and kfake, franz-go's model of a broker, field by field.
 func TestKfake(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)

@@ -23,13 +23,18 @@ const (
 	perRound = 500_000 // records
 )
 
-// TestRates compares franz-go with Zue's own client, and logs the processor time that the leader needs for
-// franz-go's consumer.
-func TestRates(t *testing.T) {
+// newMeasured returns a cluster for a measurement, or skips the test.
+func newMeasured(t *testing.T) *cluster {
 	if !*measure {
 		t.Skip("measures only: run it with -measure")
 	}
-	c := newCluster(t)
+	return newCluster(t)
+}
+
+// TestRates compares franz-go with Zue's own client, and logs the processor time that the leader needs for
+// franz-go's consumer.
+func TestRates(t *testing.T) {
+	c := newMeasured(t)
 	require.NoError(t, franz{}.createTopic(t.Context(), c.servers, "rates"))
 	value := []byte(strings.Repeat("v", 100))
 	var own, franzGo, ratios []float64
