@@ -51,7 +51,7 @@ func FuzzHandshake(f *testing.F) {
 			Dial: func(ctx context.Context, _ string) (net.Conn, error) { <-ctx.Done(); return nil, ctx.Err() },
 		}
 		if secret {
-			o.Secret = []byte("secret")
+			o.Secrets = secrets("secret")
 		}
 		o.Receive = func(from uint16, fr wire.Frame) error {
 			require.False(t, secret)
@@ -63,7 +63,7 @@ func FuzzHandshake(f *testing.F) {
 		require.NoError(t, err)
 		defer tr.Close()
 		_ = serve(tr, &script{send})
-		_, err = (&Transport{o: Options{Self: 1, Secret: o.Secret}}).dialHandshake(&script{send}, 2, Urgent)
+		_, err = (&Transport{o: Options{Self: 1, Secrets: o.Secrets}}).dialHandshake(&script{send}, 2, Urgent)
 		require.False(t, secret && err == nil)
 	})
 }

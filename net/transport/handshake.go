@@ -43,19 +43,6 @@ func sendRefusal(conn net.Conn, err error) {
 	}
 }
 
-// readFrame returns the next frame.
-func readFrame(dec *wire.Decoder) (wire.Frame, error) {
-	for {
-		f, ok, err := dec.Next()
-		if ok || err != nil {
-			return f, err
-		}
-		if err := dec.Fill(); err != nil {
-			return wire.Frame{}, err
-		}
-	}
-}
-
 // unexpectedFrame returns the error for a frame that is not allowed at this point. If the frame is an error, the other
 // node has refused.
 func unexpectedFrame(f wire.Frame, from uint16) error {
@@ -112,7 +99,7 @@ func (t *Transport) dialHandshake(conn net.Conn, to uint16, priority Priority) (
 	if _, err := conn.Write(wire.PeerProof{Proof: proof}.AppendTo(nil)); err != nil {
 		return nil, err
 	}
-	f, err := readFrame(dec)
+	f, err := dec.Read()
 	if err != nil {
 		return nil, err
 	}
@@ -127,7 +114,7 @@ func (t *Transport) dialHandshake(conn net.Conn, to uint16, priority Priority) (
 
 // checkChallenge checks that the dialer has reached the right node, and returns the dialer's proof.
 func (t *Transport) checkChallenge(dec *wire.Decoder, hello wire.PeerHello) (proof []byte, err error) {
-	f, err := readFrame(dec)
+	f, err := dec.Read()
 	if err != nil {
 		return nil, err
 	}
@@ -144,8 +131,21 @@ func (t *Transport) checkChallenge(dec *wire.Decoder, hello wire.PeerHello) (pro
 	if c.Node != hello.To {
 		return nil, refuse(t.o.Self, hello.To, fmt.Sprintf("the address of OTHER belongs to node %d: check the addresses of the nodes", c.Node))
 	}
-	dialer, acceptor := wire.PeerProofs(t.o.Secret, hello, c)
-	return dialer, t.checkProof(c.Proof, acceptor, hello.To)
+	dialer, acceptor := t.proofs(hello, c)
+	return dialer[0], t.checkProof(c.Proof, acceptor, hello.To)
+}
+
+// proofs returns the proofs of both sides for each secret. Without secrets, each side has one empty proof.
+func (t *Transport) proofs(hello wire.PeerHello, c wire.PeerChallenge) (dialer, acceptor [][]byte) {
+	var secrets []string
+	if t.o.Secrets != nil {
+		secrets = t.o.Secrets()
+	}
+	dialer, acceptor = make([][]byte, max(len(secrets), 1)), make([][]byte, max(len(secrets), 1))
+	for i, secret := range secrets {
+		dialer[i], acceptor[i] = wire.PeerProofs([]byte(secret), hello, c)
+	}
+	return dialer, acceptor
 }
 
 func (t *Transport) checkVersion(version uint32, other uint16) error {
@@ -155,16 +155,16 @@ func (t *Transport) checkVersion(version uint32, other uint16) error {
 	return refuse(t.o.Self, other, fmt.Sprintf("OTHER uses version %d of the protocol between nodes, SELF uses version %d: install the same release on both", version, wire.PeerVersion))
 }
 
-// checkProof compares the other node's proof with the expected one.
-func (t *Transport) checkProof(got, want []byte, other uint16) error {
+// checkProof compares the other node's proof with the valid ones.
+func (t *Transport) checkProof(got []byte, valid [][]byte, other uint16) error {
 	switch {
-	case len(want) == 0 && len(got) == 0:
+	case len(valid[0]) == 0 && len(got) == 0:
 		return nil
-	case len(want) == 0:
+	case len(valid[0]) == 0:
 		return refuse(t.o.Self, other, "OTHER has a cluster secret, but SELF has none: give all nodes the same secret")
 	case len(got) == 0:
 		return refuse(t.o.Self, other, "SELF has a cluster secret, but OTHER has none: give all nodes the same secret")
-	case !hmac.Equal(got, want):
+	case !slices.ContainsFunc(valid, func(want []byte) bool { return hmac.Equal(got, want) }):
 		return refuse(t.o.Self, other, "OTHER and SELF have different cluster secrets: give all nodes the same secret")
 	}
 	return nil
@@ -180,13 +180,13 @@ func (t *Transport) acceptHandshake(conn net.Conn, dec *wire.Decoder, f wire.Fra
 		return hello, err
 	}
 	c := wire.PeerChallenge{Version: wire.PeerVersion, Node: t.o.Self, Nonce: nonce()}
-	dialer, acceptor := wire.PeerProofs(t.o.Secret, hello, c)
+	dialer, acceptor := t.proofs(hello, c)
 	hello.Nonce = nil // it points into the decoder's buffer
-	c.Proof = acceptor
+	c.Proof = acceptor[0]
 	if _, err := conn.Write(c.AppendTo(nil)); err != nil {
 		return hello, err
 	}
-	if f, err = readFrame(dec); err != nil {
+	if f, err = dec.Read(); err != nil {
 		return hello, err
 	}
 	if f.Type != wire.TypePeerProof {
@@ -198,6 +198,11 @@ func (t *Transport) acceptHandshake(conn net.Conn, dec *wire.Decoder, f wire.Fra
 	}
 	if err := t.checkProof(p.Proof, dialer, hello.From); err != nil {
 		return hello, err
+	}
+	if t.o.Admit != nil {
+		if err := t.o.Admit(conn); err != nil {
+			return hello, &refusal{local: err.Error(), remote: err.Error()}
+		}
 	}
 	return hello, t.checkDialer(hello)
 }

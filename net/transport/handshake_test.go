@@ -21,17 +21,17 @@ func TestNodesWithDifferentConfigurationsRefuseEachOther(t *testing.T) {
 		dialer, acceptor string
 	}{
 		"different secrets": {
-			change:   func(a, b *Options) { a.Secret, b.Secret = []byte("one"), []byte("two") },
+			change:   func(a, b *Options) { a.Secrets, b.Secrets = secrets("one"), secrets("two") },
 			dialer:   "node 2 and this node have different cluster secrets: give all nodes the same secret",
 			acceptor: `node 1 closed the connection: \"node 2 and node 1 have different cluster secrets`,
 		},
 		"secret only there": {
-			change:   func(a, b *Options) { b.Secret = []byte("two") },
+			change:   func(a, b *Options) { b.Secrets = secrets("two") },
 			dialer:   "node 2 has a cluster secret, but this node has none: give all nodes the same secret",
 			acceptor: `node 1 closed the connection: \"node 2 has a cluster secret, but node 1 has none`,
 		},
 		"secret only here": {
-			change:   func(a, b *Options) { a.Secret = []byte("one") },
+			change:   func(a, b *Options) { a.Secrets = secrets("one") },
 			dialer:   "this node has a cluster secret, but node 2 has none: give all nodes the same secret",
 			acceptor: `node 1 closed the connection: \"node 1 has a cluster secret, but node 2 has none`,
 		},
@@ -165,3 +165,5 @@ func TestRefusalsAreBounded(t *testing.T) {
 	require.True(t, r.shouldLog(1, "new", now.Add(refusalPause)))
 	require.False(t, r.shouldLog(1, "new", now.Add(time.Hour)))
 }
+
+func secrets(all ...string) func() []string { return func() []string { return all } }

@@ -259,7 +259,7 @@ func (l *link) leaveUnless(addresses []string) {
 // awaitEnd waits until the acceptor closes the connection. An acceptor sends nothing after the handshake, except a
 // reason for closing.
 func awaitEnd(dec *wire.Decoder, from uint16) error {
-	f, err := readFrame(dec)
+	f, err := dec.Read()
 	if err != nil {
 		return err
 	}
@@ -351,7 +351,7 @@ func (l *link) writeParts(conn net.Conn) error {
 		if err := conn.SetWriteDeadline(time.Now().Add(stallTimeout)); err != nil {
 			return err
 		}
-		n, err := l.unwritten.WriteTo(conn)
+		n, err := WriteBuffers(conn, &l.unwritten)
 		if err == nil {
 			return conn.SetWriteDeadline(time.Time{}) // an expired deadline would make writeDirect fail
 		}

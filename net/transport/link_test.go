@@ -175,7 +175,7 @@ func TestStalledPeer(t *testing.T) {
 				a.Transport = tr
 				acceptor := &Transport{o: Options{Self: 2}, peers: map[uint16]*peer{1: {}}}
 				dec := wire.NewDecoder(y, 0)
-				hello, err := readFrame(dec)
+				hello, err := dec.Read()
 				require.NoError(t, err)
 				_, err = acceptor.acceptHandshake(y, dec, hello)
 				require.NoError(t, err)

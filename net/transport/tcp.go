@@ -16,6 +16,9 @@ func dialTCP(ctx context.Context, address string) (net.Conn, error) {
 
 // tune sets the options of a connection between nodes, if it is a TCP connection.
 func tune(conn net.Conn) {
+	if c, ok := conn.(*TLSConn); ok {
+		conn = c.Conn
+	}
 	if c, ok := conn.(*net.TCPConn); ok {
 		_ = c.SetKeepAliveConfig(keepAlive) // if this fails, write deadlines still detect a dead peer
 		setUserTimeout(c, stallTimeout)

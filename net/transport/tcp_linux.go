@@ -24,9 +24,8 @@ func setUserTimeout(c *net.TCPConn, d time.Duration) {
 	})
 }
 
-// TryWriter returns a function that writes as many bytes to a connection as possible without blocking. It returns nil
-// if conn is not a TCP connection, or on systems other than Linux. Writes to the connection must not overlap.
-func TryWriter(conn net.Conn) func(b []byte) (n int, err error) {
+// socketTryWriter is TryWriter for a connection without TLS.
+func socketTryWriter(conn net.Conn) func(b []byte) (n int, err error) {
 	c, ok := conn.(*net.TCPConn)
 	if !ok {
 		return nil

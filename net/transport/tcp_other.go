@@ -10,5 +10,5 @@ import (
 // setUserTimeout does nothing: only Linux has this option.
 func setUserTimeout(*net.TCPConn, time.Duration) {}
 
-// TryWriter returns nil: it is implemented only on Linux.
-func TryWriter(net.Conn) func(b []byte) (n int, err error) { return nil }
+// socketTryWriter returns nil: it is implemented only on Linux.
+func socketTryWriter(net.Conn) func(b []byte) (n int, err error) { return nil }

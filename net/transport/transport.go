@@ -58,9 +58,13 @@ type Options struct {
 	Self uint16
 	// Cluster is what the node knows about its cluster at first. [Transport.SetCluster] changes it.
 	Cluster Cluster
-	// Secret is the cluster's secret, the same on all nodes. It should be random and have at least 16 bytes. Without a
-	// secret, any host can connect. The package documentation says what the secret does not protect.
-	Secret []byte
+	// Secrets returns the cluster's secrets, for each handshake. The node proves that it has the first one, and accepts
+	// nodes that have any of them. Each should be random and have at least 16 bytes. Without a secret, any host can
+	// connect. The package documentation says what secrets do not protect. Default: none.
+	Secrets func() []string
+	// Admit is called with a connection of [Transport.Serve] when the other node has proved the secret. An error refuses
+	// the node, which gets its text. Default: no call.
+	Admit func(net.Conn) error
 
 	// Receive is called with each frame from another node, in order, and never concurrently for the same node and
 	// priority. [wire.Type.IsPeer] is true for the frame's type. The payload is valid until Receive returns. While
@@ -278,11 +282,18 @@ func (t *Transport) Close() {
 	t.end() // first, so that the errors that follow are not logged
 	t.mu.Lock()
 	t.closed = true
+	t.mu.Unlock()
+	t.Disconnect()
+	t.tasks.Wait()
+}
+
+// Disconnect closes all connections, so that all nodes must pass a new handshake.
+func (t *Transport) Disconnect() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	for conn := range t.conns {
 		_ = conn.Close()
 	}
-	t.mu.Unlock()
-	t.tasks.Wait()
 }
 
 // track registers a connection, so that Close closes it. If the transport is closed already, track closes the

@@ -123,7 +123,7 @@ func (f *fabric) dialed(address string) int {
 // serve does what a server does with a connection whose first frame is a peer hello.
 func serve(t *Transport, conn net.Conn) error {
 	dec := wire.NewDecoder(conn, wire.MaxLargeFrame)
-	f, err := readFrame(dec)
+	f, err := dec.Read()
 	if err != nil {
 		conn.Close()
 		return err
@@ -350,7 +350,7 @@ func overTCP(t *testing.T, receive func(from uint16, f wire.Frame)) (nodes [2]*T
 	for i := range nodes {
 		var err error
 		nodes[i], err = New(Options{
-			Self: uint16(1 + i), Cluster: Cluster{Peers: map[uint16][]string{uint16(2 - i): {listeners[1-i].Addr().String()}}}, Secret: []byte("secret"),
+			Self: uint16(1 + i), Cluster: Cluster{Peers: map[uint16][]string{uint16(2 - i): {listeners[1-i].Addr().String()}}}, Secrets: secrets("secret"),
 			Receive: func(from uint16, f wire.Frame) error {
 				receive(from, f)
 				return nil
@@ -509,7 +509,7 @@ func TestErrorsOfServe(t *testing.T) {
 
 		// A connection without a valid proof does not replace another one.
 		third, thirdDone := dial()
-		_, err = (&Transport{o: Options{Self: 1, Secret: []byte("x")}}).dialHandshake(third, 2, Urgent)
+		_, err = (&Transport{o: Options{Self: 1, Secrets: secrets("x")}}).dialHandshake(third, 2, Urgent)
 		require.ErrorContains(t, err, "this node has a cluster secret, but node 2 has none")
 		require.ErrorContains(t, <-thirdDone, "node 1 has a cluster secret, but node 2 has none")
 		synctest.Wait()

@@ -52,6 +52,16 @@ const (
 	CodeTopicExists Code = 0x17
 	// CodeInvalidTopic is for a topic with an invalid name, number of partitions, or setting.
 	CodeInvalidTopic Code = 0x18
+	// CodeUnauthenticated is for a failed login, and for a request that needs a login.
+	CodeUnauthenticated Code = 0x19
+	// CodeForbidden is for a request that needs a right that the user lacks.
+	CodeForbidden Code = 0x1A
+	// CodeTLSRequired is for a connection without TLS to a server that requires it.
+	CodeTLSRequired Code = 0x1B
+	// CodeInvalidUser is for an invalid change of users, such as adding one that exists.
+	CodeInvalidUser Code = 0x1C
+	// CodeUnknownUser is for a change of a user or a grant that does not exist.
+	CodeUnknownUser Code = 0x1D
 )
 
 // String returns the name of the code, such as "invalid_offset", or "code 0x42" for an unknown code.
@@ -99,6 +109,16 @@ func (c Code) String() string {
 		return "topic_exists"
 	case CodeInvalidTopic:
 		return "invalid_topic"
+	case CodeUnauthenticated:
+		return "unauthenticated"
+	case CodeForbidden:
+		return "forbidden"
+	case CodeTLSRequired:
+		return "tls_required"
+	case CodeInvalidUser:
+		return "invalid_user"
+	case CodeUnknownUser:
+		return "unknown_user"
 	}
 	return fmt.Sprintf("code 0x%02x", uint8(c))
 }
@@ -110,7 +130,8 @@ func (c Code) MaybeApplied() bool {
 	switch c {
 	case CodeInvalidOffset, CodeRecordNotFound, CodeSerialization, CodeInvalidMessage,
 		CodeLogFull, CodeUnknownLog, CodeOverloaded, CodeProducerFenced, CodeSequenceGap, CodeNotLeader, CodeOffsetMismatch,
-		CodeInsufficientISR, CodeChangeRefused, CodeUnknownTopic, CodeTopicExists, CodeInvalidTopic:
+		CodeInsufficientISR, CodeChangeRefused, CodeUnknownTopic, CodeTopicExists, CodeInvalidTopic,
+		CodeUnauthenticated, CodeForbidden, CodeTLSRequired, CodeInvalidUser, CodeUnknownUser:
 		return false
 	}
 	// This includes io_error: after a failed sync, a restarted server may find the record on its disk.

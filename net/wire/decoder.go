@@ -89,6 +89,19 @@ func (d *Decoder) Next() (f Frame, ok bool, err error) {
 	return Frame{Type: Type(b[HeaderSize]), Payload: b[HeaderSize+typeSize:]}, true, nil
 }
 
+// Read waits for the next frame: it calls Next and Fill until one of them fails or Next returns a frame.
+func (d *Decoder) Read() (Frame, error) {
+	for {
+		f, ok, err := d.Next()
+		if ok || err != nil {
+			return f, err
+		}
+		if err := d.Fill(); err != nil {
+			return Frame{}, err
+		}
+	}
+}
+
 // Buffered returns the number of bytes that were read and not yet returned by Next. If Next has returned no frame, they
 // are the beginning of a frame.
 func (d *Decoder) Buffered() int { return d.end - d.start }

@@ -127,6 +127,18 @@ const (
 	TypeSnapshotReadRequest Type = 0x50
 	// TypeSnapshotReadResponse marks a [SnapshotReadResponse].
 	TypeSnapshotReadResponse Type = 0x51
+	// TypeLoginRequest marks a [LoginRequest].
+	TypeLoginRequest Type = 0x52
+	// TypeLoginResponse marks a [LoginResponse].
+	TypeLoginResponse Type = 0x53
+	// TypeUserChangeRequest marks a [UserChangeRequest].
+	TypeUserChangeRequest Type = 0x54
+	// TypeUserChangeResponse marks a [UserChangeResponse].
+	TypeUserChangeResponse Type = 0x55
+	// TypeUsersRequest marks a [UsersRequest].
+	TypeUsersRequest Type = 0x56
+	// TypeUsersResponse marks a [UsersResponse].
+	TypeUsersResponse Type = 0x57
 	// TypeRefusal marks a [Refusal].
 	TypeRefusal Type = 0xFE
 	// TypeError marks an [Error].
@@ -180,6 +192,12 @@ var typeNames = map[Type]string{
 	TypeSnapshotResponse:       "snapshot_response",
 	TypeSnapshotReadRequest:    "snapshot_read_request",
 	TypeSnapshotReadResponse:   "snapshot_read_response",
+	TypeLoginRequest:           "login_request",
+	TypeLoginResponse:          "login_response",
+	TypeUserChangeRequest:      "user_change_request",
+	TypeUserChangeResponse:     "user_change_response",
+	TypeUsersRequest:           "users_request",
+	TypeUsersResponse:          "users_response",
 	TypeRefusal:                "refusal",
 	TypeError:                  "error",
 }

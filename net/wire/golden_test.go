@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/net/scram"
 )
 
 var aBatch = AppendBatch{Checksum: 0x833b048f, Body: []byte("a batch")}
@@ -102,6 +104,16 @@ var golden = map[string]any{
 	"remove_response":   RemoveResponse{},
 	"add_node_request":  AddNodeRequest{Node: 4, Address: "10.0.0.4:9001", Leader: "10.0.0.1:9001"},
 	"add_node_response": AddNodeResponse{},
+
+	"login_request":       LoginRequest{"n,,n=al,r=xy"},
+	"login_response":      LoginResponse{"v=AAAA"},
+	"user_change_request": UserChangeRequest{Op: UserGrant, Name: "al", Grant: Grant{RightRead, "eu.*"}},
+	"user_change_request_add": UserChangeRequest{Op: UserAdd, Name: "al", Credential: scram.Credential{
+		Iterations: 8192, Salt: [16]byte{1}, StoredKey: [32]byte{2}, ServerKey: [32]byte{3},
+	}},
+	"user_change_response": UserChangeResponse{},
+	"users_request":        UsersRequest{},
+	"users_response":       UsersResponse{[]User{{"al", []Grant{{RightRead, "eu.*"}}}}},
 }
 
 func TestGoldenFilesEncodeAndDecode(t *testing.T) {
@@ -248,6 +260,18 @@ func parse(f Frame) (any, error) {
 		return ParseSnapshotReadRequest(f.Payload)
 	case TypeSnapshotReadResponse:
 		return ParseSnapshotReadResponse(f.Payload)
+	case TypeLoginRequest:
+		return ParseLoginRequest(f.Payload)
+	case TypeLoginResponse:
+		return ParseLoginResponse(f.Payload)
+	case TypeUserChangeRequest:
+		return ParseUserChangeRequest(f.Payload)
+	case TypeUserChangeResponse:
+		return ParseUserChangeResponse(f.Payload)
+	case TypeUsersRequest:
+		return ParseUsersRequest(f.Payload)
+	case TypeUsersResponse:
+		return ParseUsersResponse(f.Payload)
 	case TypeRefusal:
 		return ParseRefusal(f.Payload)
 	case TypeError:

@@ -247,6 +247,11 @@ func TestCodes(t *testing.T) {
 		{CodeUnknownTopic, 0x16, "unknown_topic", false},
 		{CodeTopicExists, 0x17, "topic_exists", false},
 		{CodeInvalidTopic, 0x18, "invalid_topic", false},
+		{CodeUnauthenticated, 0x19, "unauthenticated", false},
+		{CodeForbidden, 0x1A, "forbidden", false},
+		{CodeTLSRequired, 0x1B, "tls_required", false},
+		{CodeInvalidUser, 0x1C, "invalid_user", false},
+		{CodeUnknownUser, 0x1D, "unknown_user", false},
 		{Code(0x42), 0x42, "code 0x42", true},
 	} {
 		require.EqualValues(t, c.num, c.code, c.name)

@@ -35,8 +35,9 @@ type Status struct {
 	// none.
 	Failed string `json:"failed,omitempty"`
 
-	Host   HostStatus   `json:"host"`
-	Topics TopicsStatus `json:"topics"`
+	Host     HostStatus     `json:"host"`
+	Topics   TopicsStatus   `json:"topics"`
+	Security SecurityStatus `json:"security"`
 
 	Connections    int `json:"connections"`
 	MaxConnections int `json:"max_connections"`
@@ -58,6 +59,20 @@ type HostStatus struct {
 	MaxFiles uint64 `json:"max_files"`
 	// Settings has flags of the server by their names, and lines of cluster.conf as "<name> in cluster.conf".
 	Settings map[string]string `json:"settings,omitempty"`
+}
+
+// SecurityStatus says how a server is protected.
+type SecurityStatus struct {
+	// TLS is "off", "optional" or "required". CertificateExpires is a Unix time in seconds; 0 without TLS.
+	TLS                string `json:"tls"`
+	CertificateExpires int64  `json:"certificate_expires,omitempty"`
+	// LoginRequired reports that the cluster has users.
+	LoginRequired bool `json:"login_required"`
+	// Secrets identifies the cluster's secrets that this node has loaded, in order: see [KeyUser].
+	Secrets []string `json:"secrets,omitempty"`
+	// Guests is the number of connections before their handshake or login. FailedLogins counts since the server's start.
+	Guests       int    `json:"guests"`
+	FailedLogins uint64 `json:"failed_logins"`
 }
 
 // TopicsStatus says which topics there are, and which of them are busy.

@@ -1,0 +1,297 @@
+package transport
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"runtime/debug"
+	"sync"
+	"time"
+)
+
+const (
+	// sealBytes is how many bytes are encrypted for one system call.
+	sealBytes = 128 << 10
+	// maxUnsent bounds the encrypted bytes that wait for the network. Only a peer that requests new keys without reading
+	// the answers reaches it.
+	maxUnsent = 2 * sealBytes
+)
+
+// TLSConn is a TLS connection with the fast paths of TCP that a [tls.Conn] lacks:
+//   - Read returns all that has arrived, not just one TLS record, and [HasInput] works;
+//   - [WriteBuffers] sends many buffers with one system call, and fails instead of crashing if a mapped file is unreadable;
+//   - [TryWriter] works, and writing can go on after a timeout.
+//
+// After a short write, the next write must begin with the remaining bytes: they may be encrypted already. One goroutine
+// may read while another one writes.
+type TLSConn struct {
+	net.Conn // for addresses and deadlines
+	tls      *tls.Conn
+	socket   socket
+	peeked   []byte // HasInput has read it
+
+	writing sync.Mutex
+	try     func([]byte) (int, error) // nil: not supported
+	out     *[]byte                   // encrypted bytes that are being sent; nil: none
+	sent    int                       // of out
+	ahead   int                       // bytes that are encrypted, but were not reported as written
+}
+
+// socket is the connection below a tls.Conn. After the handshake, its writes go to a buffer.
+type socket struct {
+	net.Conn
+	unread []byte // the caller of AcceptTLS has read these bytes
+	// While polling is set, Read does not block. drained reports that the last read did not fill its buffer.
+	polling, drained bool
+	// wait is set during the handshake. It runs a function that blocks on the network.
+	wait func(func()) error
+
+	mu     sync.Mutex
+	unsent *[]byte // nil: none
+}
+
+// sealBuffers has buffers for the time of a write, so that idle connections need none.
+var sealBuffers = sync.Pool{New: func() any { return new([]byte) }}
+
+func recycle(b *[]byte) {
+	*b = (*b)[:0]
+	sealBuffers.Put(b)
+}
+
+func (s *socket) Read(b []byte) (n int, err error) {
+	switch {
+	case len(s.unread) > 0:
+		n = copy(b, s.unread)
+		s.unread = s.unread[n:]
+	case s.wait != nil:
+		return s.block(s.Conn.Read, b)
+	case s.polling && (s.drained || !HasInput(s.Conn)):
+		return 0, os.ErrDeadlineExceeded // a tls.Conn can go on after it
+	default:
+		n, err = s.Conn.Read(b)
+		s.drained = n < len(b)
+	}
+	return n, err
+}
+
+func (s *socket) Write(b []byte) (int, error) {
+	if s.wait != nil {
+		return s.block(s.Conn.Write, b)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.unsent == nil {
+		s.unsent = sealBuffers.Get().(*[]byte)
+	}
+	if len(*s.unsent) > maxUnsent {
+		return 0, errors.New("the other side does not read the answers to its TLS messages")
+	}
+	*s.unsent = append(*s.unsent, b...)
+	return len(b), nil
+}
+
+// block reads or writes during the handshake.
+func (s *socket) block(do func([]byte) (int, error), b []byte) (n int, err error) {
+	if ended := s.wait(func() { n, err = do(b) }); ended != nil {
+		return 0, ended
+	}
+	return n, err
+}
+
+// DialTLS runs the client's handshake on a connection, until ctx ends. After an error, the caller closes conn.
+func DialTLS(ctx context.Context, conn net.Conn, config *tls.Config) (*TLSConn, error) {
+	c := &TLSConn{Conn: conn, socket: socket{Conn: conn}, try: TryWriter(conn)}
+	c.tls = tls.Client(&c.socket, config)
+	return c, c.handshake(ctx, make(chan struct{}, 1))
+}
+
+// AcceptTLS runs the server's handshake on a connection, until ctx ends. unread are the bytes that the caller has already
+// read. The handshake holds a token in processors while it computes, but not while it waits for the client. So the capacity
+// of this channel bounds the processors that all handshakes use. After an error, the caller closes conn.
+func AcceptTLS(ctx context.Context, conn net.Conn, unread []byte, config *tls.Config, processors chan struct{}) (*TLSConn, error) {
+	c := &TLSConn{Conn: conn, socket: socket{Conn: conn, unread: unread}, try: TryWriter(conn)}
+	c.tls = tls.Server(&c.socket, config)
+	return c, c.handshake(ctx, processors)
+}
+
+func (c *TLSConn) handshake(ctx context.Context, processors chan struct{}) error {
+	held := false
+	release := func() {
+		if held {
+			<-processors
+			held = false
+		}
+	}
+	defer release()
+	c.socket.wait = func(block func()) error {
+		release()
+		block()
+		select {
+		case processors <- struct{}{}:
+			held = true
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	err := c.socket.wait(func() {})
+	if err == nil {
+		err = c.tls.HandshakeContext(ctx)
+	}
+	c.socket.wait = nil
+	return err
+}
+
+// ConnectionState describes the result of the handshake.
+func (c *TLSConn) ConnectionState() tls.ConnectionState { return c.tls.ConnectionState() }
+
+// Read implements net.Conn.
+func (c *TLSConn) Read(b []byte) (n int, err error) {
+	if n = copy(b, c.peeked); n > 0 {
+		c.peeked = c.peeked[:0]
+	} else if n, err = c.tls.Read(b); err != nil {
+		return n, err
+	}
+	return n + c.poll(b[n:]), nil
+}
+
+// poll reads without blocking. The next Read returns an error that poll has met.
+func (c *TLSConn) poll(b []byte) (n int) {
+	c.socket.polling = true
+	for err := error(nil); err == nil && n < len(b); {
+		var more int
+		more, err = c.tls.Read(b[n:])
+		n += more
+	}
+	c.socket.polling = false
+	return n
+}
+
+// HasInput reports whether bytes have arrived on a TCP connection or a [TLSConn]. It does not block, and must not overlap
+// with a read.
+func HasInput(conn net.Conn) bool {
+	c, ok := conn.(*TLSConn)
+	if !ok {
+		return socketHasInput(conn)
+	}
+	if len(c.peeked) == 0 {
+		c.peeked = append(c.peeked, 0)
+		c.peeked = c.peeked[:c.poll(c.peeked)]
+	}
+	return len(c.peeked) > 0 || socketHasInput(c.Conn)
+}
+
+// Write implements net.Conn.
+func (c *TLSConn) Write(b []byte) (int, error) { return c.write(&net.Buffers{b}, c.Conn.Write) }
+
+// WriteBuffers is like [net.Buffers.WriteTo], but also saves system calls on a [TLSConn].
+func WriteBuffers(conn net.Conn, buffers *net.Buffers) (int64, error) {
+	if c, ok := conn.(*TLSConn); ok {
+		n, err := c.write(buffers, c.Conn.Write)
+		return int64(n), err
+	}
+	return buffers.WriteTo(conn)
+}
+
+// TryWriter returns a function that writes as many bytes to a connection as possible without blocking. It returns nil
+// unless conn is a TCP connection or a [TLSConn] on Linux. Writes to the connection must not overlap.
+func TryWriter(conn net.Conn) func(b []byte) (n int, err error) {
+	if c, ok := conn.(*TLSConn); ok && c.try != nil {
+		return func(b []byte) (int, error) { return c.write(&net.Buffers{b}, c.try) }
+	}
+	return socketTryWriter(conn)
+}
+
+// write encrypts buffers and passes them to send, until send stops early. It removes the bytes that were sent from buffers.
+func (c *TLSConn) write(buffers *net.Buffers, send func([]byte) (int, error)) (n int, err error) {
+	c.writing.Lock()
+	defer c.writing.Unlock()
+	for {
+		if done, err := c.flush(send); !done {
+			return n, err
+		}
+		for len(*buffers) > 0 && (c.ahead > 0 || len((*buffers)[0]) == 0) {
+			first := &(*buffers)[0]
+			skip := min(c.ahead, len(*first))
+			if *first, c.ahead, n = (*first)[skip:], c.ahead-skip, n+skip; len(*first) == 0 {
+				*buffers = (*buffers)[1:]
+			}
+		}
+		if len(*buffers) == 0 {
+			return n, nil
+		}
+		if c.ahead, err = c.seal(*buffers); err != nil {
+			return n, err
+		}
+	}
+}
+
+// seal encrypts the first sealBytes of buffers, and returns their number.
+func (c *TLSConn) seal(buffers net.Buffers) (int, error) {
+	plain := sealBuffers.Get().(*[]byte)
+	defer recycle(plain)
+	if err := gather(plain, buffers); err != nil {
+		return 0, err
+	}
+	return c.tls.Write(*plain)
+}
+
+// gather copies the first sealBytes of buffers, which may be in mapped files.
+func gather(to *[]byte, buffers net.Buffers) (err error) {
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+	defer func() {
+		if fault := recover(); fault != nil {
+			err = fmt.Errorf("read a mapped file: %v", fault)
+		}
+	}()
+	for _, b := range buffers {
+		*to = append(*to, b[:min(len(b), sealBytes-len(*to))]...)
+	}
+	return nil
+}
+
+// flush sends the encrypted bytes, and reports whether none are left. The caller holds c.writing.
+func (c *TLSConn) flush(send func([]byte) (int, error)) (done bool, err error) {
+	for {
+		if c.out == nil {
+			c.socket.mu.Lock()
+			c.out, c.sent, c.socket.unsent = c.socket.unsent, 0, nil
+			c.socket.mu.Unlock()
+		}
+		if c.out == nil {
+			return true, nil
+		}
+		n, err := send((*c.out)[c.sent:])
+		if c.sent += n; c.sent < len(*c.out) {
+			return false, err
+		}
+		recycle(c.out)
+		c.out = nil
+	}
+}
+
+// CloseWrite tells the other side that no more bytes follow, if it can do so without blocking. Otherwise the other side
+// learns it from Close.
+func (c *TLSConn) CloseWrite() error {
+	if c.try == nil || !c.writing.TryLock() {
+		return nil
+	}
+	defer c.writing.Unlock()
+	if err := c.tls.CloseWrite(); err != nil {
+		return err
+	}
+	_, err := c.flush(c.try)
+	return err
+}
+
+// SetWriteDeadline does nothing. A tls.Conn that closes would end the deadline before its last message is sent.
+func (*socket) SetWriteDeadline(time.Time) error { return nil }
+
+// Close implements net.Conn. It does not block.
+func (c *TLSConn) Close() error {
+	_ = c.CloseWrite() // only a courtesy
+	return c.Conn.Close()
+}

@@ -1,0 +1,48 @@
+package wire
+
+import (
+	"fmt"
+	"io"
+
+	"github.com/zue-log/zue/net/scram"
+)
+
+// Exchange sends a request on a connection that has none in flight, and returns the payload of the response, which
+// must have type want. The error is an [*Error] if the server has refused, a [*MalformedError] or [*FrameError] for an
+// invalid response, or that of the connection.
+func Exchange(conn io.ReadWriter, request []byte, want Type) ([]byte, error) {
+	if _, err := conn.Write(request); err != nil {
+		return nil, err
+	}
+	f, err := NewDecoder(conn, MaxFrame).Read()
+	if err != nil || f.Type == want {
+		return f.Payload, err
+	}
+	switch f.Type {
+	case TypeError:
+		e, err := ParseError(f.Payload)
+		if err != nil {
+			return nil, err
+		}
+		return nil, e
+	case TypeRefusal:
+		r, err := ParseRefusal(f.Payload)
+		if err != nil {
+			return nil, err
+		}
+		return nil, (*Error)(&r)
+	}
+	return nil, malformed(f.Type, fmt.Sprintf("expected %s", want))
+}
+
+// Login logs in on a connection that has no request in flight. The error is that of [Exchange] or of [scram.Login].
+func Login(conn io.ReadWriter, user, password string) error {
+	return scram.Login(user, password, func(message string) (string, error) {
+		payload, err := Exchange(conn, LoginRequest{message}.AppendTo(nil), TypeLoginResponse)
+		if err != nil {
+			return "", err
+		}
+		m, err := ParseLoginResponse(payload)
+		return m.Message, err
+	})
+}
