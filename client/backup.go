@@ -42,15 +42,11 @@ type Backup struct {
 // or is still starting, and [wire.CodeLogFull] if its disk is almost full. Backup does not retry.
 func (c *Client) Backup(ctx context.Context) (*Backup, error) {
 	b := &Backup{address: c.Address(), stall: c.opts.StallTimeout}
-	dial := c.opts.Dial
-	if dial == nil {
-		dial = dialTCP
-	}
 	dialling, cancel := context.WithTimeout(ctx, c.opts.DialTimeout)
 	defer cancel()
 	var err error
-	if b.conn, err = dial(dialling, b.address); err != nil {
-		return nil, &OpError{Op: OpDial, Address: b.address, Err: withoutAddress(err)}
+	if b.conn, err = c.opts.connect(dialling, b.address); err != nil {
+		return nil, err
 	}
 	err = b.during(ctx, func() error {
 		hello := wire.HelloRequest{Version: wire.ProtocolVersion, Client: "zue-go/" + wire.Version}

@@ -68,13 +68,9 @@ var hello = &request{
 
 // dialConn connects to the server at address. ctx limits dialConn only, not the connection.
 func dialConn(ctx context.Context, address string, opts Options) (*conn, error) {
-	dial := opts.Dial
-	if dial == nil {
-		dial = dialTCP
-	}
-	nc, err := dial(ctx, address)
+	nc, err := opts.connect(ctx, address)
 	if err != nil {
-		return nil, &OpError{Op: OpDial, Address: address, Err: withoutAddress(err)}
+		return nil, err
 	}
 	c := newConn(nc, address, opts)
 	if _, err := roundTrip(ctx, c, hello, wire.ParseHelloResponse); err != nil {

@@ -79,6 +79,10 @@ const (
 	OpSetPartitions Op = "add partitions to topic"
 	// OpAlterTopics changes settings of topics.
 	OpAlterTopics Op = "change topic"
+	// OpChangeUser adds, changes or deletes a user.
+	OpChangeUser Op = "change user"
+	// OpUsers lists the users.
+	OpUsers Op = "get users"
 	// OpBackup reads the files of a log.
 	OpBackup Op = "back up"
 	// OpTrim removes the records of a partition before an offset.
@@ -152,7 +156,7 @@ func preposition(op Op) string {
 	switch op {
 	case OpDial, OpAppend:
 		return " to "
-	case OpTransfer, OpRemove, OpAddNode, OpCreateTopics, OpDeleteTopics, OpSetPartitions, OpAlterTopics, OpTrim:
+	case OpTransfer, OpRemove, OpAddNode, OpCreateTopics, OpDeleteTopics, OpSetPartitions, OpAlterTopics, OpTrim, OpChangeUser:
 		return " via "
 	}
 	return " from "

@@ -117,7 +117,7 @@ func (l *link) connect(ctx context.Context, once bool) (*conn, error) {
 		if stop != nil && !errors.Is(err, stop) {
 			err = after(stop, err)
 		}
-		if stop != nil || once {
+		if stop != nil || once || refusedWith(err, wire.CodeUnauthenticated) {
 			return nil, err
 		}
 		l.mu.Lock()

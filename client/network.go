@@ -2,8 +2,11 @@ package client
 
 import (
 	"context"
+	"crypto/tls"
 	"net"
 	"time"
+
+	"github.com/zue-log/zue/net/wire"
 )
 
 // deadPeerTimeout is the time after which a connection is closed if the other machine acknowledges nothing, for example
@@ -17,3 +20,47 @@ func dialTCP(ctx context.Context, address string) (net.Conn, error) {
 	d := net.Dialer{KeepAliveConfig: probes, Control: limitUnacknowledged}
 	return d.DialContext(ctx, "tcp", address)
 }
+
+// connect returns a connection after the TLS handshake and the login, if the options ask for them. The error is an *OpError.
+func (o *Options) connect(ctx context.Context, address string) (net.Conn, error) {
+	dial := o.Dial
+	if dial == nil {
+		dial = dialTCP
+	}
+	socket, err := dial(ctx, address)
+	if err != nil {
+		return nil, &OpError{Op: OpDial, Address: address, Err: withoutAddress(err)}
+	}
+	stop := context.AfterFunc(ctx, func() { _ = socket.Close() })
+	conn, err := o.secure(socket, address)
+	if !stop() {
+		err = ctx.Err()
+	}
+	if err != nil {
+		_ = socket.Close()
+		return nil, &OpError{Op: OpDial, Address: address, Err: withoutAddress(err)}
+	}
+	return conn, nil
+}
+
+func (o *Options) secure(conn net.Conn, address string) (net.Conn, error) {
+	if config := o.TLS.Clone(); config != nil {
+		if config.DynamicRecordSizingDisabled = true; config.ServerName == "" {
+			config.ServerName, _, _ = net.SplitHostPort(address) // without a name, the handshake fails
+		}
+		c := tls.Client(conn, config)
+		if err := c.Handshake(); err != nil {
+			return nil, err
+		}
+		conn = tlsConn{c}
+	}
+	if o.User == "" {
+		return conn, nil
+	}
+	return conn, wire.Login(conn, o.User, o.Password)
+}
+
+// tlsConn is a TLS connection whose Close does not wait for a server that has stopped reading.
+type tlsConn struct{ *tls.Conn }
+
+func (c tlsConn) Close() error { return c.NetConn().Close() }

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
@@ -33,6 +34,15 @@ type Options struct {
 	// NoRetry disables retries: each request fails with its first error. The client still reconnects for the next
 	// request, and sends it to the leader if a server has named one. It does not learn the addresses of other nodes.
 	NoRetry bool
+
+	// TLS encrypts all connections; nil means no TLS. Without a ServerName, the certificate of each node must have the host
+	// of its address. The client does not modify it.
+	TLS *tls.Config
+
+	// User and Password log in on each connection, with SCRAM-SHA-256, which does not send the password. An empty User means no
+	// login. To log in with a key, set Password to the key and User to [wire.KeyUser] of it. The client does not retry a
+	// refused login: the cause is a *wire.Error of code [wire.CodeUnauthenticated].
+	User, Password string
 
 	// Dial connects to an address. It must return when its context ends, and must be safe for concurrent use. nil means
 	// TCP, with keep-alive probes that detect a dead machine after 8 s.
@@ -68,6 +78,9 @@ func (o Options) Validate() error {
 		if n.value < 0 {
 			errs = append(errs, fmt.Errorf("%s is %d: must not be negative", n.name, n.value))
 		}
+	}
+	if (o.User == "") != (o.Password == "") {
+		errs = append(errs, errors.New("only one of User and Password is set: set both or none"))
 	}
 	return errors.Join(errs...)
 }

@@ -92,6 +92,9 @@ func (c *session) addRecord(partition uint32, r storage.Record, n int) error {
 		c.submitRecords(false) // so that each entry fits in a frame
 	}
 	if len(c.records) == 0 {
+		if err := c.permitChange(wire.RightWrite, partition); err != nil {
+			return err
+		}
 		c.partition, c.maxMessage = partition, c.server.maxMessage(partition)
 	}
 	if n+maxRecordOverhead > c.maxMessage {
@@ -153,6 +156,9 @@ func (c *session) takeBatches(m wire.BatchAppendRequest) error {
 	size := (len(m.Batches) - 1) * appendOverhead
 	for i := range m.Batches {
 		b := &m.Batches[i]
+		if err := c.permitChange(wire.RightWrite, b.Partition); err != nil {
+			return err
+		}
 		if _, err := storage.CheckBatch(b.Body, b.Checksum); err != nil {
 			return err
 		}

@@ -186,7 +186,11 @@ func (f *fetching) some() bool { return f.records > 0 || f.limits == nil && len(
 func (f *fetching) unread(i int) fetched {
 	from := f.partitions[i]
 	f.next[i] = catalog.Position(from)
-	e, err := f.session.server.extent(from.Partition)
+	var e extent
+	err := f.session.permitPartition(wire.RightRead, from.Partition)
+	if err == nil {
+		e, err = f.session.server.extent(from.Partition)
+	}
 	p := fetched{FetchedPartition: wire.FetchedPartition{Partition: from.Partition, First: e.Start, End: e.End}}
 	if err != nil {
 		p.Error = f.session.server.refusal(err, 0)
@@ -213,6 +217,9 @@ func (f *fetching) tryPartition(i int) (p fetched, err error) {
 	s, from := f.session.server, f.partitions[i]
 	p.Partition = from.Partition
 	f.next[i] = catalog.Position(from)
+	if err := f.session.permitPartition(wire.RightRead, from.Partition); err != nil { // rights change while a fetch waits
+		return p, err
+	}
 	maxBytes := f.maxBytes - f.size
 	if f.limits != nil {
 		maxBytes = min(maxBytes, f.limits[i])

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"time"
 
 	"github.com/zue-log/zue/net/wire"
@@ -48,7 +47,8 @@ func (s *service) changeOnLeader(m wire.TopicChangeRequest) ([]*wire.Error, erro
 	return a.Errors, err
 }
 
-// askLeader sends a request to the leader that a refusal names, and returns the payload of the answer.
+// askLeader sends a request to the leader that a refusal names, and returns the payload of the answer. The request has
+// all rights there, so the caller must check those of its client.
 func (s *service) askLeader(refusal error, request []byte, want wire.Type) (payload []byte, err error) {
 	e := (*wire.Error)(nil)
 	if !errors.As(refusal, &e) || e.Leader == "" {
@@ -56,34 +56,17 @@ func (s *service) askLeader(refusal error, request []byte, want wire.Type) (payl
 	}
 	ctx, cancel := context.WithTimeout(s.waits, forwardTimeout)
 	defer cancel()
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", e.Leader)
+	conn, err := s.keys.dialNode(ctx, e.Leader)
 	if err != nil {
 		return nil, refusal
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })()
-	hello := wire.HelloRequest{Version: wire.ProtocolVersion, Client: "zue-server/" + Version}
-	if _, err := conn.Write(append(hello.AppendTo(nil), request...)); err != nil {
+	if secrets := s.keys.secrets.Load(); secrets.strong && wire.Login(conn, wire.KeyUser(secrets.all[0]), secrets.all[0]) != nil {
+		return nil, refusal
+	}
+	if payload, err = wire.Exchange(conn, request, want); err != nil {
 		return nil, fmt.Errorf("ask the leader at %s: %w", e.Leader, err)
 	}
-	for in := wire.NewDecoder(conn, wire.MaxLargeFrame); ; {
-		f, ok, err := in.Next()
-		switch {
-		case err != nil:
-		case !ok:
-			err = in.Fill()
-		case f.Type == want:
-			return f.Payload, nil
-		case f.Type == wire.TypeRefusal:
-			var r wire.Refusal
-			if r, err = wire.ParseRefusal(f.Payload); err == nil {
-				err = (*wire.Error)(&r)
-			}
-		case f.Type != wire.TypeHelloResponse:
-			err = fmt.Errorf("unexpected %s", f.Type)
-		}
-		if err != nil {
-			return nil, fmt.Errorf("ask the leader at %s: %w", e.Leader, err)
-		}
-	}
+	return payload, nil
 }

@@ -3,7 +3,6 @@ package server
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -31,33 +30,26 @@ const (
 
 // isHTTP reports whether a session has ended because the client has sent an HTTP request.
 func (c *session) isHTTP(err error) bool {
-	frame := (*wire.FrameError)(nil)
-	if !errors.As(err, &frame) || c.gotRequest || c.server.web == nil {
-		return false
-	}
-	switch string(binary.LittleEndian.AppendUint32(nil, frame.Length)) {
+	return errors.As(err, new(*wire.FrameError)) && !c.gotRequest && c.server.web != nil && startsHTTP(c.dec.Unread())
+}
+
+// startsHTTP reports whether the first four bytes of a connection are those of an HTTP request.
+func startsHTTP(b []byte) bool {
+	switch string(b[:4]) {
 	case "GET ", "HEAD", "POST", "PUT ", "PATC", "DELE", "OPTI", "TRAC", "CONN":
 		return true
 	}
 	return false
 }
 
-// unreadConn is a connection of which some bytes were already read. They come first from in.
-type unreadConn struct {
-	net.Conn
-	in io.Reader
-}
-
-// Read implements net.Conn.
-func (c *unreadConn) Read(b []byte) (int, error) { return c.in.Read(b) }
-
 // serveHTTP passes the connection of a session to the HTTP server.
 func (c *session) serveHTTP() {
-	if c.conn.SetDeadline(time.Time{}) != nil {
-		_ = c.conn.Close()
+	conn := &httpConn{c.conn, io.MultiReader(bytes.NewReader(c.dec.Unread()), c.conn), c}
+	if conn.SetDeadline(time.Time{}) != nil {
+		_ = conn.Close()
 		return
 	}
-	c.server.web.Handle(&unreadConn{c.conn, io.MultiReader(bytes.NewReader(c.dec.Unread()), c.conn)})
+	c.server.web.Handle(conn)
 }
 
 // startWeb starts the HTTP server of an instance.
@@ -69,6 +61,7 @@ func (in *instance) startWeb() {
 	in.server.web = web.New(web.Options{
 		Status: in.server.status, Catalog: in.node.Catalog(), Health: in.health, Metrics: m.metrics, Pprof: m.opts.Pprof, Logger: m.logger,
 		Log: in.log.Metrics, Usage: in.server.usage, Groups: in.server.groupLags, Records: in.server.records, OffsetForTime: in.server.offsetForTime,
+		Login: in.server.httpUser, AskNode: m.keys.askNode,
 		Hosts: func() []string {
 			host, _, _ := net.SplitHostPort(in.cluster.address(in.cluster.self)) // without an address, it is empty
 			return append([]string{host}, m.opts.HTTPHosts...)

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/users"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -43,6 +44,10 @@ type kafkaSession struct {
 	size   [4]byte // of the current request
 	frame  []byte  // of the current request
 	client string  // the name that the client gives itself
+	sasl   saslLogin
+	// The user of the current request, and the table that it is from.
+	caller *users.User
+	users  *userTable
 }
 
 // kafkaAPI describes how the server answers one type of request.
@@ -86,6 +91,12 @@ func init() {
 		int16(kmsg.DeleteGroups):    {0, 2, kafkaAnswer((*kafkaSession).deleteGroups)},
 
 		int16(kmsg.ConsumerGroupHeartbeat): {0, 1, kafkaAnswer((*kafkaSession).refuseNewerGroup)},
+
+		int16(kmsg.SASLHandshake):    {0, 1, kafkaAnswer((*kafkaSession).saslHandshake)},
+		int16(kmsg.SASLAuthenticate): {0, 2, kafkaWith((*kafkaSession).saslAuthenticate)},
+		int16(kmsg.DescribeACLs):     {0, 2, kafkaAnswer((*kafkaSession).describeACLs)},
+		int16(kmsg.CreateACLs):       {0, 2, kafkaAnswer((*kafkaSession).createACLs)},
+		int16(kmsg.DeleteACLs):       {0, 2, kafkaAnswer((*kafkaSession).deleteACLs)},
 	}
 }
 
@@ -147,7 +158,11 @@ func (k *kafkaSession) next() error {
 		return err
 	}
 	n := int(binary.BigEndian.Uint32(k.size[:]))
-	if limit := int(min(maxKafkaRequest, k.server.opts.MaxRequestBytes)); n < minKafkaRequest || n > limit {
+	limit := int(min(maxKafkaRequest, k.server.opts.MaxRequestBytes))
+	if k.guest != nil {
+		limit = guestFrame
+	}
+	if n < minKafkaRequest && !k.sasl.bare || n > limit {
 		return &kafkaFault{fmt.Errorf("request of %d bytes: must have %d to %d", n, minKafkaRequest, limit)}
 	}
 	if err := k.takeMemory(n); err != nil {
@@ -190,6 +205,9 @@ func (k *kafkaSession) deadline(t time.Time) error {
 
 // handle answers the request in k.frame.
 func (k *kafkaSession) handle() error {
+	if k.sasl.bare {
+		return k.saslBare()
+	}
 	be := binary.BigEndian
 	key, version, correlation := int16(be.Uint16(k.frame)), int16(be.Uint16(k.frame[2:])), int32(be.Uint32(k.frame[4:]))
 	api, supported := kafkaAPIs[key]
@@ -204,6 +222,9 @@ func (k *kafkaSession) handle() error {
 	}
 	if version < api.min || version > api.max {
 		return &kafkaFault{fmt.Errorf("%s, version %d: %w", kmsg.NameForKey(key), version, kerr.UnsupportedVersion)}
+	}
+	if err := k.authorize(kmsg.Key(key)); err != nil {
+		return err
 	}
 	client, body, err := afterKafkaHeader(k.frame, r.IsFlexible())
 	if string(client) != k.client {
@@ -299,7 +320,7 @@ func (c *session) endKafka(err error) {
 			c.linger(lingerStopping)
 		}
 	case errors.As(err, new(*kafkaFault)):
-		c.server.logger.Warn("closed the connection of a Kafka client", "client", c.conn.RemoteAddr().String(), "err", err)
+		c.server.guests.warn("closed the connection of a Kafka client", c.conn, "err", err)
 	default:
 		c.server.logger.Debug("connection lost", "client", c.conn.RemoteAddr().String(), "err", err)
 	}
@@ -328,6 +349,10 @@ var kafkaErrors = map[wire.Code]*kerr.Error{
 	wire.CodeUnknownTopic:       kerr.UnknownTopicOrPartition,
 	wire.CodeTopicExists:        kerr.TopicAlreadyExists,
 	wire.CodeInvalidTopic:       kerr.InvalidTopicException,
+	wire.CodeUnauthenticated:    kerr.SaslAuthenticationFailed,
+	wire.CodeForbidden:          kerr.TopicAuthorizationFailed,
+	wire.CodeInvalidUser:        kerr.InvalidRequest,
+	wire.CodeUnknownUser:        kerr.InvalidRequest,
 }
 
 // kafkaError returns the code and the text for a failed request; 0 and nil if err is nil.

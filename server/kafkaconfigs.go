@@ -89,6 +89,9 @@ func (k *kafkaSession) topicSettings(b *brokers, in *kmsg.DescribeConfigsRequest
 	if in.ResourceType != topicResource {
 		return nil, kerr.InvalidRequest
 	}
+	if err := k.caller.Check(wire.RightDescribe, in.ResourceName); err != nil {
+		return nil, err
+	}
 	topics := k.server.node.Catalog()
 	own, exists := topics.Settings(in.ResourceName)
 	if !exists {
@@ -110,10 +113,10 @@ func (k *kafkaSession) alterConfigs(r *kmsg.IncrementalAlterConfigsRequest, a *k
 		in, out := &r.Resources[i], kmsg.NewIncrementalAlterConfigsResponseResource()
 		out.ResourceType, out.ResourceName = in.ResourceType, in.ResourceName
 		c := wire.TopicChange{Op: wire.TopicOp(catalog.Alter), Name: in.ResourceName}
-		var err error
+		err := k.caller.Check(wire.RightAdmin, in.ResourceName)
 		if in.ResourceType != topicResource {
 			err = fmt.Errorf("%w: only topics have settings that can be changed", kerr.InvalidRequest)
-		} else if _, exists := k.server.node.Catalog().Settings(in.ResourceName); !exists {
+		} else if _, exists := k.server.node.Catalog().Settings(in.ResourceName); err == nil && !exists {
 			err = kerr.UnknownTopicOrPartition
 		}
 		for _, s := range in.Configs {

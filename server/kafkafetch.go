@@ -244,7 +244,7 @@ func (k *kafkaSession) listOffsets(r *kmsg.ListOffsetsRequest, a *kmsg.ListOffse
 // findOffset finds the offset for a time, or for one of Kafka's special values.
 func (k *kafkaSession) findOffset(topic string, ms int64, out *kmsg.ListOffsetsResponseTopicPartition) error {
 	const latest, earliest = -1, -2
-	number, err := k.server.partition(topic, out.Partition)
+	number, err := k.partition(wire.RightDescribe, topic, out.Partition)
 	if err != nil {
 		return err
 	}
@@ -282,7 +282,7 @@ func (k *kafkaSession) offsetForLeaderEpoch(r *kmsg.OffsetForLeaderEpochRequest,
 		for _, p := range r.Topics[i].Partitions {
 			out := kmsg.NewOffsetForLeaderEpochResponseTopicPartition()
 			out.Partition, out.LeaderEpoch, out.EndOffset = p.Partition, -1, -1
-			number, err := k.server.partition(t.Topic, p.Partition)
+			number, err := k.partition(wire.RightDescribe, t.Topic, p.Partition)
 			if unavailable != nil {
 				err = kerr.NotLeaderForPartition
 			}

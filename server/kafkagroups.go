@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/groups"
 )
 
@@ -68,7 +69,7 @@ func (k *kafkaSession) joinGroup(r *kmsg.JoinGroupRequest, a *kmsg.JoinGroupResp
 	for i := range r.Protocols {
 		in.Protocols = append(in.Protocols, groups.Protocol{Name: r.Protocols[i].Name, Metadata: slices.Clone(r.Protocols[i].Metadata)})
 	}
-	l, err := k.server.leading()
+	l, err := k.leading(wire.RightRead, r.Group)
 	out := groups.JoinResponse{Generation: -1, Member: r.MemberID}
 	if err == nil {
 		in.Patience = l.patience(r.Group)
@@ -93,7 +94,7 @@ func (k *kafkaSession) syncGroup(r *kmsg.SyncGroupRequest, a *kmsg.SyncGroupResp
 	for i := range r.GroupAssignment {
 		assignments[r.GroupAssignment[i].MemberID] = slices.Clone(r.GroupAssignment[i].MemberAssignment)
 	}
-	l, err := k.server.leading()
+	l, err := k.leading(wire.RightRead, r.Group)
 	if err == nil {
 		var protocolType, protocol string
 		protocolType, protocol, a.MemberAssignment, err = l.Sync(k.server.waits, r.Group, r.MemberID, text(r.InstanceID), r.Generation, assignments)
@@ -106,7 +107,7 @@ func (k *kafkaSession) syncGroup(r *kmsg.SyncGroupRequest, a *kmsg.SyncGroupResp
 }
 
 func (k *kafkaSession) heartbeat(r *kmsg.HeartbeatRequest, a *kmsg.HeartbeatResponse) {
-	l, err := k.server.leading()
+	l, err := k.leading(wire.RightRead, r.Group)
 	if err == nil {
 		err = l.Heartbeat(r.Group, r.MemberID, text(r.InstanceID), r.Generation)
 	}
@@ -114,7 +115,7 @@ func (k *kafkaSession) heartbeat(r *kmsg.HeartbeatRequest, a *kmsg.HeartbeatResp
 }
 
 func (k *kafkaSession) leaveGroup(r *kmsg.LeaveGroupRequest, a *kmsg.LeaveGroupResponse) {
-	l, err := k.server.leading()
+	l, err := k.leading(wire.RightRead, r.Group)
 	if err == nil && r.Version < 3 {
 		err = l.Leave(r.Group, r.MemberID, "")
 	}
@@ -131,7 +132,7 @@ func (k *kafkaSession) leaveGroup(r *kmsg.LeaveGroupRequest, a *kmsg.LeaveGroupR
 
 // commitOffsets stores the offsets of a group. All of them are in one entry.
 func (k *kafkaSession) commitOffsets(r *kmsg.OffsetCommitRequest, a *kmsg.OffsetCommitResponse) {
-	l, err := k.server.leading()
+	l, err := k.leading(wire.RightRead, r.Group)
 	if err == nil {
 		l.changing.RLock()
 		defer l.changing.RUnlock()
@@ -143,7 +144,7 @@ func (k *kafkaSession) commitOffsets(r *kmsg.OffsetCommitRequest, a *kmsg.Offset
 		for _, p := range r.Topics[i].Partitions {
 			out := kmsg.NewOffsetCommitResponseTopicPartition()
 			out.Partition = p.Partition
-			number, unknown := k.server.partition(t.Topic, p.Partition)
+			number, unknown := k.partition(wire.RightRead, t.Topic, p.Partition)
 			if unknown == nil && len(text(p.Metadata)) > maxOffsetMetadata {
 				unknown = kerr.OffsetMetadataTooLarge
 			}
@@ -174,9 +175,9 @@ func (k *kafkaSession) fetchOffsets(r *kmsg.OffsetFetchRequest, a *kmsg.OffsetFe
 	_, err := k.server.node.Barrier(k.server.waits)
 	var l *leading
 	if err == nil {
-		l, err = k.server.leading() // after the barrier: otherwise the node might have been deposed in the meantime
+		l, err = k.leading(wire.RightDescribe, r.Group) // after the barrier: otherwise the node might have been deposed in the meantime
 	}
-	if err != nil {
+	if err != nil && err != kerr.GroupAuthorizationFailed {
 		err = kerr.NotCoordinator // clients do not expect other errors
 	}
 	if a.ErrorCode = k.groupError(err); err != nil && r.Version >= 2 {
@@ -188,7 +189,9 @@ func (k *kafkaSession) fetchOffsets(r *kmsg.OffsetFetchRequest, a *kmsg.OffsetFe
 	}
 	topics := r.Topics
 	if topics == nil {
-		topics = k.committedTopics(committed)
+		topics = slices.DeleteFunc(k.committedTopics(committed), func(t kmsg.OffsetFetchRequestTopic) bool {
+			return !k.caller.May(wire.RightDescribe, t.Topic)
+		})
 	}
 	for i := range topics {
 		t := kmsg.NewOffsetFetchResponseTopic()
@@ -196,7 +199,9 @@ func (k *kafkaSession) fetchOffsets(r *kmsg.OffsetFetchRequest, a *kmsg.OffsetFe
 		for _, partition := range topics[i].Partitions {
 			p := kmsg.NewOffsetFetchResponseTopicPartition()
 			p.Partition, p.Offset, p.LeaderEpoch, p.Metadata, p.ErrorCode = partition, -1, -1, new(""), a.ErrorCode
-			if number, unknown := k.server.partition(t.Topic, partition); unknown == nil {
+			if !k.caller.May(wire.RightDescribe, t.Topic) {
+				p.ErrorCode = kerr.TopicAuthorizationFailed.Code
+			} else if number, unknown := k.server.partition(t.Topic, partition); unknown == nil {
 				if o, ok := committed[number]; ok {
 					p.Offset, p.LeaderEpoch, p.Metadata = o.next, o.epoch, &o.metadata
 				}
@@ -243,6 +248,9 @@ func (k *kafkaSession) listGroups(r *kmsg.ListGroupsRequest, a *kmsg.ListGroupsR
 		}
 	}
 	for _, d := range all {
+		if !k.users.MayUseGroup(k.caller, wire.RightDescribe, d.Name) {
+			continue
+		}
 		if len(r.StatesFilter) == 0 || slices.Contains(r.StatesFilter, string(d.State)) {
 			a.Groups = append(a.Groups, kmsg.ListGroupsResponseGroup{Group: d.Name, ProtocolType: d.Type, GroupState: string(d.State)})
 		}
@@ -250,12 +258,12 @@ func (k *kafkaSession) listGroups(r *kmsg.ListGroupsRequest, a *kmsg.ListGroupsR
 }
 
 func (k *kafkaSession) describeGroups(r *kmsg.DescribeGroupsRequest, a *kmsg.DescribeGroupsResponse) {
-	l, err := k.server.leading()
 	slices.Sort(r.Groups)
 	for _, name := range slices.Compact(r.Groups) {
 		out := kmsg.NewDescribeGroupsResponseGroup()
 		out.Group = name
 		var d groups.Description
+		l, err := k.leading(wire.RightDescribe, name)
 		if err == nil {
 			d, err = l.Describe(name)
 		}
@@ -287,7 +295,7 @@ func (k *kafkaSession) deleteGroups(r *kmsg.DeleteGroupsRequest, a *kmsg.DeleteG
 }
 
 func (k *kafkaSession) deleteOffsets(group string) error {
-	l, err := k.server.leading()
+	l, err := k.leading(wire.RightRead, group)
 	if err != nil {
 		return err
 	}
@@ -299,6 +307,11 @@ func (k *kafkaSession) deleteOffsets(group string) error {
 	}
 	if len(d.Members) > 0 {
 		return kerr.NonEmptyGroup
+	}
+	for _, t := range k.committedTopics(l.committed(group)) {
+		if !k.caller.May(wire.RightRead, t.Topic) {
+			return kerr.GroupAuthorizationFailed
+		}
 	}
 	gone := map[uint32]*offset{}
 	for partition := range l.committed(group) {

@@ -113,7 +113,7 @@ func (k *kafkaSession) checkProduced(r *kmsg.ProduceRequest, topic string, in *k
 	case r.Acks < -1 || r.Acks > 1:
 		return 0, f, kerr.InvalidRequiredAcks
 	}
-	if number, err = k.server.partition(topic, in.Partition); err != nil {
+	if number, err = k.partition(wire.RightWrite, topic, in.Partition); err != nil {
 		return 0, f, err
 	}
 	f, rest, err := batch.ParseFrame(in.Records)
@@ -183,6 +183,10 @@ func (p *producing) appendTo(out []byte, c *session, a *core.Append) []byte {
 // initProducerID answers idempotent producers. Each request gets a new id, as with Kafka.
 func (k *kafkaSession) initProducerID(r *kmsg.InitProducerIDRequest, a *kmsg.InitProducerIDResponse) {
 	a.ProducerID, a.ProducerEpoch = -1, -1
+	if !k.caller.Writer() {
+		a.ErrorCode = kerr.ClusterAuthorizationFailed.Code
+		return
+	}
 	err := errTransactions
 	if r.TransactionalID == nil {
 		var id int64

@@ -94,8 +94,10 @@ func (k *kafkaSession) metadata(correlation int32, r *kmsg.MetadataRequest) erro
 	}
 	topics := k.server.node.Catalog()
 	if all := r.Topics == nil || r.Version == 0 && len(r.Topics) == 0; all {
-		for _, t := range topics.List("", k.server.opts.MaxPartitions) {
-			names = append(names, t.Name)
+		for t := range allTopics(topics, "") {
+			if k.caller.May(wire.RightDescribe, t.Name) {
+				names = append(names, t.Name)
+			}
 		}
 	}
 	slices.Sort(names)
@@ -114,7 +116,9 @@ func (k *kafkaSession) metadata(correlation int32, r *kmsg.MetadataRequest) erro
 		t.Topic = &name
 		t.IsInternal = name == offsetsTopic
 		found, exists := topics.Lookup(name)
-		if !exists {
+		if !k.caller.May(wire.RightDescribe, name) {
+			t.ErrorCode, found = kerr.TopicAuthorizationFailed.Code, catalog.Topic{}
+		} else if !exists {
 			t.ErrorCode, _ = k.server.kafkaError(cmp.Or(created[name], error(kerr.UnknownTopicOrPartition)))
 		}
 		for i := range found.Partitions {
@@ -142,7 +146,7 @@ func (k *kafkaSession) autoCreate(r *kmsg.MetadataRequest, names []string) map[s
 	}
 	var m wire.TopicChangeRequest
 	for _, name := range names {
-		if _, exists := k.server.node.Catalog().Lookup(name); !exists && name != offsetsTopic && len(m.Changes) < wire.MaxTopics {
+		if _, exists := k.server.node.Catalog().Lookup(name); !exists && name != offsetsTopic && k.caller.May(wire.RightAdmin, name) && len(m.Changes) < wire.MaxTopics {
 			m.Changes = append(m.Changes, wire.TopicChange{Op: wire.TopicOp(catalog.Create), Name: name, Partitions: 1})
 		}
 	}
@@ -174,6 +178,9 @@ func (k *kafkaSession) describeCluster(_ *kmsg.DescribeClusterRequest, a *kmsg.D
 // change makes one change of a topic. Clients send changes of settings to any node, and other changes to the controller,
 // which is the leader.
 func (k *kafkaSession) change(c wire.TopicChange) error {
+	if err := k.caller.Check(wire.RightAdmin, c.Name); err != nil {
+		return err
+	}
 	if c.Name == offsetsTopic {
 		return errInternal
 	}
@@ -222,6 +229,9 @@ var errAssignment = fmt.Errorf("%w: each node has a copy of each partition", ker
 
 // checkNewTopic checks the name of a new topic. An empty catalog decides whether it is valid.
 func (k *kafkaSession) checkNewTopic(name string) error {
+	if err := k.caller.Check(wire.RightAdmin, name); err != nil {
+		return err
+	}
 	if _, exists := k.server.node.Catalog().Lookup(name); exists {
 		return kerr.TopicAlreadyExists
 	}
@@ -254,8 +264,9 @@ func (k *kafkaSession) createPartitions(r *kmsg.CreatePartitionsRequest, a *kmsg
 		in, out := &r.Topics[i], kmsg.NewCreatePartitionsResponseTopic()
 		out.Topic = in.Topic
 		t, exists := k.server.node.Catalog().Lookup(in.Topic)
-		var err error
+		err := k.caller.Check(wire.RightAdmin, in.Topic)
 		switch {
+		case err != nil:
 		case !exists:
 			err = kerr.UnknownTopicOrPartition
 		case int(in.Count) <= len(t.Partitions):
@@ -292,7 +303,7 @@ func (k *kafkaSession) trimTo(topic string, partition int32, offset int64) (firs
 	if topic == offsetsTopic {
 		return 0, errInternal
 	}
-	number, err := k.server.partition(topic, partition)
+	number, err := k.partition(wire.RightAdmin, topic, partition)
 	if err != nil {
 		return 0, err
 	}

@@ -45,6 +45,9 @@ func (c *session) barrier(m wire.BarrierRequest) error {
 	switch {
 	case err == nil:
 		if m.Partition != wire.WholeLog {
+			if err := c.permitPartition(wire.RightDescribe, m.Partition); err != nil {
+				return err
+			}
 			e, err := c.server.extent(m.Partition)
 			if err != nil {
 				return err
@@ -127,7 +130,7 @@ func (s *service) remove(ctx context.Context, m wire.RemoveRequest) (response, e
 func (s *service) addNode(ctx context.Context, m wire.AddNodeRequest) (response, error) {
 	n := core.Node{ID: core.NodeID(m.Node), Address: m.Address}
 	own, err := s.cluster.checkNew(n, m.Leader)
-	if err != nil {
+	if err = cmp.Or(err, s.accounts.checkSecret(s.keys)); err != nil {
 		return nil, err
 	}
 	return wire.AddNodeResponse{}, whenStable(ctx, func() error {

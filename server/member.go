@@ -65,8 +65,11 @@ type MemberOptions struct {
 	// Advertise is the host:port at which other nodes and clients reach this one. Default: the address that it has in
 	// Conf, or else in the cluster.
 	Advertise string
-	// Secret is the cluster's secret, the same on all nodes. Without a secret, any host can connect as a node.
-	Secret []byte
+	// SecretFile has the cluster's secret, the same on all nodes: see [ReadSecrets]. The member reloads it when it changes.
+	// It proves the first secret to other nodes, and accepts all. Without a secret or TLS, any host can connect as a node.
+	SecretFile string
+	// TLS configures the encryption of all connections.
+	TLS TLSOptions
 	// Listener accepts the connections of clients and of other nodes, at the address that Conf has for this node. It is
 	// closed when the member has stopped or could not start.
 	Listener Listener
@@ -108,6 +111,7 @@ type Member struct {
 	// inSyncChanges counts how often a replica got in sync or fell out of sync.
 	inSyncChanges atomic.Uint64
 	metrics       *web.Metrics
+	keys          *keyring
 	lastLeader    core.PeerID // used only by the node
 	once          sync.Once
 	done          chan struct{}
@@ -135,6 +139,8 @@ type instance struct {
 	listener *instanceListener
 	served   chan error
 	monitor  *monitor
+	accounts *accounts
+	watching sync.WaitGroup  // watchSecurity
 	ctx      context.Context // canceled when the instance ends
 	end      context.CancelFunc
 }
@@ -194,8 +200,12 @@ func newMember(o MemberOptions) (*Member, error) {
 	if dir, err := filepath.EvalSymlinks(o.Dir); err == nil {
 		o.Dir = dir // so that renameDamaged renames the directory and not the link
 	}
+	keys, err := newKeyring(o.TLS, o.SecretFile)
+	if err != nil {
+		return nil, err
+	}
 	return &Member{
-		opts: o, logger: o.Server.Logger, metrics: web.NewMetrics(Version), stopping: make(chan struct{}), done: make(chan struct{}),
+		opts: o, keys: keys, logger: o.Server.Logger, metrics: web.NewMetrics(Version), stopping: make(chan struct{}), done: make(chan struct{}),
 		closeListener: sync.OnceValue(func() error {
 			if err := o.Listener.Close(); err != nil {
 				return fmt.Errorf("close the listener: %w", err)
@@ -278,7 +288,7 @@ func (m *Member) open() (_ *instance, err error) {
 	options := o.Storage
 	options.ManualCommit, options.Preallocate = true, true
 	m.countSyncs(&options)
-	in := &instance{member: m, served: make(chan error, 1)}
+	in := &instance{member: m, accounts: newAccounts(o.Dir), served: make(chan error, 1)}
 	if in.log, err = storage.Open(o.Dir, options); err != nil {
 		return nil, err
 	}
@@ -303,24 +313,7 @@ func (m *Member) open() (_ *instance, err error) {
 		}
 	}()
 	started := make(chan struct{}) // closed when in.node can receive messages
-	in.peers, err = newPeerNetwork(networkOptions{
-		self: o.Self, secret: o.Secret, logger: m.logger,
-		receive: func(msg *core.Message) error {
-			select {
-			case <-started:
-				return in.node.Step(in.ctx, msg)
-			case <-in.ctx.Done():
-				return in.ctx.Err()
-			}
-		},
-		unreachable: func(id core.NodeID) {
-			select {
-			case <-started:
-				_ = in.node.Unreachable(in.ctx, id) // it fails only if the node has stopped
-			default:
-			}
-		},
-	})
+	in.peers, err = in.connect(started)
 	if err != nil {
 		return nil, fmt.Errorf("connect to other nodes: %w", err)
 	}
@@ -342,6 +335,33 @@ func (m *Member) open() (_ *instance, err error) {
 		}
 	}
 	return in, in.serve()
+}
+
+// connect returns the network to the other nodes. Their messages wait until started is closed.
+func (in *instance) connect(started <-chan struct{}) (*peerNetwork, error) {
+	m := in.member
+	return newPeerNetwork(networkOptions{
+		self: m.opts.Self, keys: m.keys, logger: m.logger,
+		admit: func(conn net.Conn) error { return in.server.admitPeer(conn) },
+		receive: func(msg *core.Message) error {
+			if err := in.accounts.checkSecret(m.keys); err != nil { // the connection may be older than the first user
+				return err
+			}
+			select {
+			case <-started:
+				return in.node.Step(in.ctx, msg)
+			case <-in.ctx.Done():
+				return in.ctx.Err()
+			}
+		},
+		unreachable: func(id core.NodeID) {
+			select {
+			case <-started:
+				_ = in.node.Unreachable(in.ctx, id) // it fails only if the node has stopped
+			default:
+			}
+		},
+	})
 }
 
 // tickOf returns the time between two ticks of a node with this election timeout.
@@ -397,7 +417,11 @@ func (m *Member) nodeOptions(in *instance) replication.Options {
 func (in *instance) serve() (err error) {
 	m := in.member
 	in.server = newService(in.log, m.opts.Storage.Sync, in.node, in.cluster, m.opts.Server)
-	in.server.host = m.hostStatus
+	in.server.host, in.server.exposed = m.hostStatus, !isLoopback(m.Addr())
+	in.server.keys, in.server.accounts = m.keys, in.accounts
+	if err := m.keys.writeAdminKey(m.opts.Dir); err != nil {
+		m.logger.Warn("cannot write the key for local administrators", "err", err)
+	}
 	if m.opts.tune != nil {
 		m.opts.tune(in.server)
 	}
@@ -406,6 +430,7 @@ func (in *instance) serve() (err error) {
 	}
 	in.monitor = startMonitor(in)
 	in.server.running.Go(in.server.maintainGroups)
+	in.watching.Go(in.watchSecurity)
 	in.startWeb()
 	go func() { in.served <- in.server.Serve(in.listener) }()
 	m.logger.Info("listening", "address", m.opts.Listener.Addr().String(), "node", m.opts.Self)
@@ -561,6 +586,7 @@ func (in *instance) stop(ctx context.Context) error {
 	}
 	<-in.served
 	in.end()
+	in.watching.Wait()
 	if in.monitor != nil {
 		in.monitor.stop()
 	}

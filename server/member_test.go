@@ -165,7 +165,7 @@ func TestClusterDamagedWhileRunning(t *testing.T) {
 // A node with a wrong secret cannot connect to the others.
 func TestClusterSecret(t *testing.T) {
 	secret := "one"
-	c := startCluster(t, 3, func(o *MemberOptions) { o.Secret = []byte(secret) })
+	c := startCluster(t, 3, func(o *MemberOptions) { o.SecretFile = writeFile(t, filepath.Join(t.TempDir(), "secret"), secret) })
 	led := c.leader()
 	led.dial().append("a")
 	c.whole(1)

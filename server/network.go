@@ -33,7 +33,8 @@ type peerLink struct {
 // networkOptions configure a peerNetwork.
 type networkOptions struct {
 	self   core.NodeID
-	secret []byte
+	keys   *keyring
+	admit  func(net.Conn) error // see transport.Options
 	logger *slog.Logger
 	// receive is called with each message from another node. It blocks while the node has no room for it.
 	receive func(m *core.Message) error
@@ -44,7 +45,8 @@ type networkOptions struct {
 // newPeerNetwork returns a network that connects to no node until SetCluster is called.
 func newPeerNetwork(o networkOptions) (*peerNetwork, error) {
 	t, err := transport.New(transport.Options{
-		Self: uint16(o.self), Secret: o.secret, Logger: o.logger,
+		Self: uint16(o.self), Logger: o.logger, Dial: o.keys.dialNode, Admit: o.admit,
+		Secrets: func() []string { return o.keys.secrets.Load().all },
 		Receive: func(from uint16, f wire.Frame) error {
 			m, err := core.DecodeMessage(f.Payload)
 			if err != nil {

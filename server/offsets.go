@@ -18,6 +18,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/groups"
+	"github.com/zue-log/zue/server/users"
 	"github.com/zue-log/zue/server/web"
 	"github.com/zue-log/zue/storage"
 )
@@ -37,7 +38,7 @@ import (
 //	value  JSON: see groups/saved.go
 
 const (
-	offsetsTopic   = "__consumer_offsets"
+	offsetsTopic   = users.OffsetsTopic
 	offsetsVersion = 1
 	stateKey       = 2
 	// maxGroupState is the maximum length of a group's record. A larger group rebalances after a change of leader.
@@ -303,7 +304,7 @@ func (l *leading) commit(group string, offsets map[uint32]*offset, check func() 
 	s := l.service
 	number, err := s.partition(offsetsTopic, 0)
 	if errors.Is(err, catalog.ErrUnknown) {
-		number, err = s.createOffsetsTopic()
+		number, err = s.createInternalTopic(offsetsTopic)
 	}
 	if err != nil || len(offsets) == 0 {
 		return err
@@ -357,8 +358,9 @@ func (l *leading) appendChecked(partition uint32, records []storage.Record, chec
 	return first, err
 }
 
-func (s *service) createOffsetsTopic() (uint32, error) {
-	create := wire.TopicChange{Op: wire.TopicOp(catalog.Create), Name: offsetsTopic, Partitions: 1, Settings: []wire.SettingChange{{Name: "cleanup.policy", Value: "compact"}}}
+// createInternalTopic creates a compacted topic unless it exists, and returns the number of its only partition.
+func (s *service) createInternalTopic(name string) (uint32, error) {
+	create := wire.TopicChange{Op: wire.TopicOp(catalog.Create), Name: name, Partitions: 1, Settings: []wire.SettingChange{{Name: "cleanup.policy", Value: "compact"}}}
 	refused, err := s.changeTopics(wire.TopicChangeRequest{Changes: []wire.TopicChange{create}})
 	if err == nil && refused[0] != nil && refused[0].Code != wire.CodeTopicExists {
 		err = refused[0]
@@ -366,7 +368,7 @@ func (s *service) createOffsetsTopic() (uint32, error) {
 	if err != nil {
 		return 0, err
 	}
-	return s.partition(offsetsTopic, 0)
+	return s.partition(name, 0)
 }
 
 // patience returns how long an empty group waits for further members. If the leader has changed during a rebalance, the

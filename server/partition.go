@@ -110,6 +110,9 @@ func recordIn(b *storage.PartitionBatch, offset uint64) (rec storage.Record, err
 
 // trim answers a trim request.
 func (c *session) trim(m wire.TrimRequest) error {
+	if err := c.permitChange(wire.RightAdmin, m.Partition); err != nil {
+		return err
+	}
 	a := &core.Append{Starts: []catalog.Start{{Partition: m.Partition, Offset: m.Before}}}
 	err := c.server.node.Append(c.server.aborted, a)
 	if errors.Is(err, core.ErrNotLeader) { // the leader has changed since checkLeader
@@ -127,6 +130,9 @@ func (c *session) trim(m wire.TrimRequest) error {
 
 // offsetForTime answers an offset for time request.
 func (c *session) offsetForTime(m wire.OffsetForTimeRequest) error {
+	if err := c.permitPartition(wire.RightDescribe, m.Partition); err != nil {
+		return err
+	}
 	if err := c.flush(); err != nil { // answers to earlier requests must not wait for the search
 		return err
 	}

@@ -2,10 +2,12 @@ package server
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"time"
 
+	"github.com/zue-log/zue/net/transport"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -49,6 +51,7 @@ func (s *service) servePeer(c *session, hello wire.Frame) {
 		s.mu.Lock()
 		s.peerCount--
 		s.mu.Unlock()
+		s.guests.leave(c.socket)
 		s.peers.Done()
 	}()
 	err := c.conn.SetDeadline(time.Time{})
@@ -66,11 +69,34 @@ func (s *service) servePeer(c *session, hello wire.Frame) {
 func (s *service) acceptPeer(c *session) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.stopping || s.peerCount >= maxPeers {
+	if s.stopping || s.peerCount >= maxPeers && c.guest == nil { // guests have their own limit
 		return false
 	}
 	s.peerCount++
 	s.peers.Add(1)
 	delete(s.sessions, c) // so that Shutdown leaves the connection open
 	return true
+}
+
+var errNoSecret = fmt.Errorf("a cluster with users needs a secret of at least %d characters, or any host could connect as a node: "+
+	"restart all nodes with --cluster-secret-file", minSecret)
+
+// checkSecret returns an error if other nodes cannot be trusted with the log, because they have proved no strong secret.
+func (a *accounts) checkSecret(k *keyring) error {
+	if a.loginRequired.Load() && !k.secrets.Load().strong {
+		return errNoSecret
+	}
+	return nil
+}
+
+// admitPeer implements transport.Options.Admit.
+func (s *service) admitPeer(conn net.Conn) error {
+	if err := s.accounts.checkSecret(s.keys); err != nil {
+		return err
+	}
+	if c, ok := conn.(*transport.TLSConn); ok {
+		conn = c.Conn
+	}
+	s.guests.leave(conn)
+	return nil
 }

@@ -2,6 +2,7 @@ package server
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
 
 	"github.com/zue-log/zue/net/wire"
@@ -15,6 +16,7 @@ const (
 
 // request describes how the server answers one type of request.
 type request struct {
+	from   audience
 	by     answerer
 	answer handler
 }
@@ -33,31 +35,34 @@ const (
 
 // requests has an entry for each type of request.
 var requests = [256]request{
-	wire.TypeAppendRequest:          {leaderAtOnce, (*session).takeRecord},
-	wire.TypeReadRequest:            {anyNode, parsed(wire.ParseReadRequest, (*session).read)},
-	wire.TypePeerHello:              {anyNode, (*session).refusePeer},
-	wire.TypeHelloRequest:           {anyNode, parsed(wire.ParseHelloRequest, (*session).hello)},
-	wire.TypeBatchAppendRequest:     {leaderAtOnce, onLog(wire.ParseBatchAppendRequest, (*session).takeBatches)},
-	wire.TypePartitionReadRequest:   {anyNode, onLog(wire.ParsePartitionReadRequest, (*session).readPartition)},
-	wire.TypePartitionAppendRequest: {leaderAtOnce, onLog(wire.ParsePartitionAppendRequest, (*session).takePartitionRecord)},
-	wire.TypeFetchRequest:           {anyNode, onLog(wire.ParseFetchRequest, (*session).fetch)},
-	wire.TypeOffsetForTimeRequest:   {anyNode, onLog(wire.ParseOffsetForTimeRequest, (*session).offsetForTime)},
-	wire.TypeStatusRequest:          {anyNode, onLog(wire.ParseStatusRequest, (*session).status)},
-	wire.TypeBarrierRequest:         {anyNode, onLog(wire.ParseBarrierRequest, (*session).barrier)},
-	wire.TypeProducerRequest:        {leader, onLog(wire.ParseProducerRequest, (*session).newProducer)},
-	wire.TypeTransferRequest:        {leader, change(wire.ParseTransferRequest, (*service).transfer)},
-	wire.TypeChainRequest:           {anyNode, onLog(wire.ParseChainRequest, (*session).chain)},
-	wire.TypeRemoveRequest:          {leader, change(wire.ParseRemoveRequest, (*service).remove)},
-	wire.TypeAddNodeRequest:         {leader, change(wire.ParseAddNodeRequest, (*service).addNode)},
-	wire.TypeTopicChangeRequest:     {leader, onLog(wire.ParseTopicChangeRequest, (*session).changeTopics)},
-	wire.TypeTopicsRequest:          {anyNode, onLog(wire.ParseTopicsRequest, (*session).topics)},
-	wire.TypeTrimRequest:            {leader, onLog(wire.ParseTrimRequest, (*session).trim)},
-	wire.TypeSnapshotRequest:        {anyNode, onLog(wire.ParseSnapshotRequest, (*session).snapshot)},
-	wire.TypeSnapshotReadRequest:    {anyNode, onLog(wire.ParseSnapshotReadRequest, (*session).readSnapshot)},
+	wire.TypeAppendRequest:          {perTopic, leaderAtOnce, (*session).takeRecord},
+	wire.TypeReadRequest:            {perTopic, anyNode, parsed(wire.ParseReadRequest, (*session).read)},
+	wire.TypePeerHello:              {everyone, anyNode, (*session).refusePeer},
+	wire.TypeHelloRequest:           {everyone, anyNode, parsed(wire.ParseHelloRequest, (*session).hello)},
+	wire.TypeBatchAppendRequest:     {perTopic, leaderAtOnce, onLog(wire.ParseBatchAppendRequest, (*session).takeBatches)},
+	wire.TypePartitionReadRequest:   {perTopic, anyNode, onLog(wire.ParsePartitionReadRequest, (*session).readPartition)},
+	wire.TypePartitionAppendRequest: {perTopic, leaderAtOnce, onLog(wire.ParsePartitionAppendRequest, (*session).takePartitionRecord)},
+	wire.TypeFetchRequest:           {perTopic, anyNode, onLog(wire.ParseFetchRequest, (*session).fetch)},
+	wire.TypeOffsetForTimeRequest:   {perTopic, anyNode, onLog(wire.ParseOffsetForTimeRequest, (*session).offsetForTime)},
+	wire.TypeStatusRequest:          {observers, anyNode, onLog(wire.ParseStatusRequest, (*session).status)},
+	wire.TypeBarrierRequest:         {observers, anyNode, onLog(wire.ParseBarrierRequest, (*session).barrier)},
+	wire.TypeProducerRequest:        {writers, leader, onLog(wire.ParseProducerRequest, (*session).newProducer)},
+	wire.TypeTransferRequest:        {administrators, leader, change(wire.ParseTransferRequest, (*service).transfer)},
+	wire.TypeChainRequest:           {administrators, anyNode, onLog(wire.ParseChainRequest, (*session).chain)},
+	wire.TypeRemoveRequest:          {administrators, leader, change(wire.ParseRemoveRequest, (*service).remove)},
+	wire.TypeAddNodeRequest:         {administrators, leader, change(wire.ParseAddNodeRequest, (*service).addNode)},
+	wire.TypeTopicChangeRequest:     {perTopic, leader, onLog(wire.ParseTopicChangeRequest, (*session).changeTopics)},
+	wire.TypeTopicsRequest:          {perTopic, anyNode, onLog(wire.ParseTopicsRequest, (*session).topics)},
+	wire.TypeTrimRequest:            {perTopic, leader, onLog(wire.ParseTrimRequest, (*session).trim)},
+	wire.TypeSnapshotRequest:        {administrators, anyNode, onLog(wire.ParseSnapshotRequest, (*session).snapshot)},
+	wire.TypeSnapshotReadRequest:    {administrators, anyNode, onLog(wire.ParseSnapshotReadRequest, (*session).readSnapshot)},
+	wire.TypeLoginRequest:           {everyone, anyNode, parsed(wire.ParseLoginRequest, (*session).login)},
+	wire.TypeUserChangeRequest:      {perTopic, anyNode, parsed(wire.ParseUserChangeRequest, (*session).changeUser)},
+	wire.TypeUsersRequest:           {perTopic, anyNode, parsed(wire.ParseUsersRequest, (*session).listUsers)},
 }
 
-// handler answers a request, and appends the answer to c.out. If it fails with errOverloaded or an error of c.write,
-// the session ends. The client gets all other errors as a refusal.
+// handler answers a request, and appends the answer to c.out. If it fails with errOverloaded, a finalRefusal or an error
+// of c.write, the session ends. The client gets all other errors as a refusal.
 type handler func(c *session, payload []byte) error
 
 // parsed returns a handler that parses the request and passes it to answer.
@@ -87,6 +92,9 @@ func onLog[M any](parse func([]byte) (M, error), answer func(*session, M) error)
 func (c *session) handle(f wire.Frame) error {
 	c.takeBuffers()
 	if c.isPeer(f) {
+		if err := c.checkNodeCertificate(); err != nil {
+			return &finalRefusal{err}
+		}
 		return &peerHello{f}
 	}
 	c.gotRequest = true
@@ -100,14 +108,14 @@ func (c *session) handle(f wire.Frame) error {
 	var err error
 	if r.answer == nil {
 		err = &wire.Error{Code: wire.CodeInvalidMessage, Message: fmt.Sprintf("%s is not a request that this server supports", f.Type)}
-	} else if r.by == leader {
+	} else if err = c.permit(r.from); err == nil && r.by == leader {
 		err = c.server.checkLeader()
 	}
 	if err == nil {
 		err = r.answer(c, f.Payload)
 	}
 	if err != nil {
-		if err == errOverloaded || c.writeError() != nil {
+		if err == errOverloaded || errors.As(err, new(*finalRefusal)) || c.writeError() != nil {
 			return err
 		}
 		c.awaitAnswers()
@@ -144,6 +152,9 @@ func (c *session) read(r wire.ReadRequest) error {
 // readPartition answers a request for a record. The read response cannot express a null value, so it returns an empty
 // one instead.
 func (c *session) readPartition(r wire.PartitionReadRequest) error {
+	if err := c.permitPartition(wire.RightRead, r.Partition); err != nil {
+		return err
+	}
 	rec, lease, err := c.server.record(r.Partition, r.Offset)
 	if err != nil && c.awaitRepair(err) {
 		rec, lease, err = c.server.record(r.Partition, r.Offset)

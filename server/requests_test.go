@@ -23,12 +23,13 @@ type message interface{ AppendTo([]byte) []byte }
 // peer is a client connection.
 type peer struct {
 	t testing.TB
-	c *net.TCPConn
+	c net.Conn
 	d *wire.Decoder
 }
 
-func newPeer(t testing.TB, addr string) *peer {
-	c := dial(t, addr)
+func newPeer(t testing.TB, addr string) *peer { return peerOn(t, dial(t, addr)) }
+
+func peerOn(t testing.TB, c net.Conn) *peer {
 	return &peer{t, c, wire.NewDecoder(c, wire.MaxLargeFrame)}
 }
 

@@ -49,6 +49,11 @@ type service struct {
 	sentRecords  atomic.Uint64
 	groups       groupLeader
 	cluster      *cluster
+	keys         *keyring
+	accounts     *accounts
+	guests       *guests
+	topicNames   topicNames
+	exposed      bool // the server listens beyond loopback
 	opts         Options
 	logger       *slog.Logger
 	frameTimeout time.Duration
@@ -178,6 +183,7 @@ func newService(log *storage.Log, sync storage.SyncPolicy, node *replication.Nod
 		sync:         sync,
 		node:         node,
 		cluster:      k,
+		guests:       newGuests(&o),
 		opts:         o,
 		logger:       o.Logger,
 		started:      time.Now(),
@@ -292,6 +298,9 @@ func (s *service) open(conn net.Conn) {
 		}
 		c.overLimit = true
 	}
+	if s.keys.tls.Load() != nil || s.accounts.loginRequired.Load() {
+		c.restrict()
+	}
 	s.mu.Lock()
 	s.running.Add(1)
 	s.sessions[c] = struct{}{}
@@ -322,7 +331,7 @@ func (s *service) refuseConnection(c *session) {
 		Code: wire.CodeOverloaded, Message: fmt.Sprintf("this server has its maximum of %d connections: retry later", s.opts.MaxConnections),
 	})
 	// The send buffer of a new connection is empty, so the write does not block.
-	if c.conn.SetWriteDeadline(time.Now().Add(time.Second)) == nil {
+	if (c.encrypted() || !s.keys.files.required()) && c.conn.SetWriteDeadline(time.Now().Add(time.Second)) == nil {
 		_, _ = c.conn.Write(c.out)
 	}
 	_ = c.conn.Close()
@@ -370,7 +379,7 @@ func (s *service) Shutdown(ctx context.Context) error {
 	}
 	s.mu.Lock()
 	for c := range s.sessions {
-		_ = c.conn.Close() // before abort, after which a session may answer out of order
+		_ = c.socket.Close() // before abort, after which a session may answer out of order
 	}
 	s.mu.Unlock()
 	s.abort()

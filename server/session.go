@@ -9,10 +9,7 @@ import (
 	"os"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/zue-log/zue/net/transport"
 	"github.com/zue-log/zue/net/wire"
@@ -45,10 +42,14 @@ const (
 // it. Other requests wait until all appends before them are answered.
 type session struct {
 	server *service
-	conn   net.Conn
-	raw    syscall.RawConn // nil if the connection has none
+	socket net.Conn // as it was accepted
+	conn   net.Conn // the socket, or TLS over it
 	try    func([]byte) (int, error)
 	dec    *wire.Decoder
+
+	guest        context.Context // nil unless the session is a guest; ends when its time is up
+	identity     identity
+	pendingLogin *pendingLogin
 
 	// The answers to the current requests, and their records. The records point into the decoder's buffer.
 	out         []byte
@@ -80,20 +81,16 @@ type session struct {
 }
 
 func newSession(s *service, conn net.Conn) *session {
-	c := &session{
-		server: s, conn: conn, dec: wire.NewDecoder(conn, wire.MaxLargeFrame), try: transport.TryWriter(conn), progress: make(chan struct{}, 1),
+	return &session{
+		server: s, socket: conn, conn: conn, dec: wire.NewDecoder(conn, wire.MaxLargeFrame), try: transport.TryWriter(conn), progress: make(chan struct{}, 1),
 	}
-	if sc, ok := conn.(syscall.Conn); ok {
-		c.raw, _ = sc.SyscallConn() // without it, hasInput returns false
-	}
-	return c
 }
 
 // stop makes run answer the requests that have arrived, and return. It may be called concurrently with run.
 func (c *session) stop() {
 	now := time.Now()
 	c.stopBy.Store(now.Add(drainTime).UnixNano())
-	_ = c.conn.SetReadDeadline(now.Add(drainPause))
+	_ = c.socket.SetReadDeadline(now.Add(drainPause))
 }
 
 // fill reads more requests. It fails if the client pauses for too long within a frame or, when the server is stopping,
@@ -133,7 +130,7 @@ func (c *session) fill() error {
 		}
 		// The client may send more requests once it has its answers. On a busy machine, the deadline can pass before
 		// requests that arrived in time are read.
-		if !c.awaitAnswers() && !c.hasInput() {
+		if !c.awaitAnswers() && !transport.HasInput(c.conn) {
 			return err
 		}
 	}
@@ -191,7 +188,10 @@ func (c *session) free() {
 func (c *session) run() *peerHello {
 	defer c.free()
 	defer c.endBackup()
-	err := c.serve()
+	err := c.startTLS()
+	if err == nil {
+		err = c.serve()
+	}
 	c.awaitAnswers()
 	var hello *peerHello
 	if errors.As(err, &hello) && c.server.acceptPeer(c) {
@@ -210,6 +210,7 @@ func (c *session) run() *peerHello {
 		c.mu.Lock()
 		c.ended = true
 		c.mu.Unlock()
+		c.server.guests.leave(c.socket)
 		_ = c.conn.Close()
 	}()
 	if kafka {
@@ -222,10 +223,13 @@ func (c *session) run() *peerHello {
 
 // end sends a last error response if the client needs one, and waits until the client has read its answers.
 func (c *session) end(err error) {
+	if c.guest != nil && errors.As(err, new(*wire.FrameError)) {
+		err = &finalRefusal{errNoLogin} // the frame may be too large only for a guest
+	}
 	switch {
 	case c.overLimit:
 		c.server.refuseConnection(c)
-	case errors.As(err, new(*wire.FrameError)), err == errOverloaded:
+	case errors.As(err, new(*wire.FrameError)), errors.As(err, new(*finalRefusal)), err == errOverloaded:
 		c.refuse(fmt.Errorf("%w; closing the connection", err))
 		if c.flush() == nil {
 			c.linger(lingerTime)
@@ -268,7 +272,7 @@ func (c *session) serve() error {
 				return err
 			}
 		}
-		c.submitRecords(!c.dec.Full() || !c.hasInput())
+		c.submitRecords(!c.dec.Full() || !transport.HasInput(c.conn))
 		if err := c.flush(); err != nil {
 			return err
 		}
@@ -281,19 +285,6 @@ func (c *session) serve() error {
 			return err
 		}
 	}
-}
-
-// hasInput reports whether more input has arrived. It does not block.
-func (c *session) hasInput() bool {
-	if c.raw == nil {
-		return false
-	}
-	n := 0
-	err := c.raw.Control(func(fd uintptr) {
-		var b [1]byte
-		n, _, _ = unix.Recvfrom(int(fd), b[:], unix.MSG_PEEK|unix.MSG_DONTWAIT)
-	})
-	return err == nil && n > 0
 }
 
 // refuse answers a request that has failed.
@@ -374,7 +365,7 @@ func (c *session) write(a, b []byte) error {
 		}
 		err := c.conn.SetWriteDeadline(time.Now().Add(c.server.writeTimeout))
 		if err == nil {
-			_, err = (&net.Buffers{a[:n], b[:m]}).WriteTo(c.conn)
+			_, err = transport.WriteBuffers(c.conn, &net.Buffers{a[:n], b[:m]})
 			c.server.sentBytes.Add(uint64(n + m))
 		}
 		if err != nil {

@@ -32,6 +32,11 @@ func (s *service) status() wire.Status {
 		st.Cluster.Damaged = int(n)
 		st.Warnings = append(st.Warnings, "the log is damaged, and a single server cannot repair it: restore a backup, or stop the server and run zue-server salvage")
 	}
+	st.Security = wire.SecurityStatus{LoginRequired: s.accounts.loginRequired.Load(), Guests: s.guests.len(), FailedLogins: s.guests.failedLogins.Load()}
+	s.keys.fill(&st)
+	if s.unprotected() {
+		st.Warnings = append(st.Warnings, unprotectedWarning)
+	}
 	return st
 }
 

@@ -3,12 +3,14 @@ package server
 import (
 	"cmp"
 	"errors"
+	"iter"
 	"slices"
 	"time"
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/users"
 )
 
 const (
@@ -29,8 +31,15 @@ const (
 
 // changeTopics answers a topic change request.
 func (c *session) changeTopics(m wire.TopicChangeRequest) error {
+	u, _, err := c.user()
+	if err != nil {
+		return err
+	}
 	size := len(m.Changes) * changeMemory
 	for i := range m.Changes {
+		if err := u.Check(wire.RightAdmin, m.Changes[i].Name); err != nil {
+			return err
+		}
 		size += len(m.Changes[i].Settings) * settingMemory
 	}
 	return c.withMemory(size, func() error {
@@ -84,21 +93,45 @@ func parseSettings(changes []wire.SettingChange) ([]catalog.SettingValue, error)
 	return values, nil
 }
 
+// allTopics returns the topics whose names are greater than after, in order. It does not lock the catalog for long.
+func allTopics(topics *catalog.Catalog, after string) iter.Seq[catalog.Topic] {
+	return func(yield func(catalog.Topic) bool) {
+		for page := topics.List(after, maxListed); len(page) > 0; page = topics.List(page[len(page)-1].Name, maxListed) {
+			for _, t := range page {
+				if !yield(t) {
+					return
+				}
+			}
+		}
+	}
+}
+
 // topics answers a topics request.
 func (c *session) topics(m wire.TopicsRequest) error {
+	u, _, err := c.user()
+	if err != nil {
+		return err
+	}
 	topics := c.server.node.Catalog()
 	if !topics.Complete() {
 		return catalog.ErrIncomplete
 	}
 	a, names := wire.TopicsResponse{}, m.Names
 	if len(names) == 0 {
-		for _, t := range topics.List(m.After, maxListed) {
-			names = append(names, t.Name)
+		for t := range allTopics(topics, m.After) {
+			if u.May(wire.RightDescribe, t.Name) {
+				names = append(names, t.Name)
+			}
+			if a.More = len(names) == maxListed; a.More {
+				break
+			}
 		}
-		a.More = len(names) == maxListed
 	}
 	size := 0
 	for i, name := range names {
+		if err := u.Check(wire.RightDescribe, name); err != nil {
+			return err
+		}
 		t, _ := topics.Lookup(name)
 		size += topicMemory + len(name) + len(t.Partitions)*topicPartitionMemory
 		if m.Usage {
@@ -178,7 +211,7 @@ func (s *service) topicsStatus() wire.TopicsStatus {
 	st := wire.TopicsStatus{MaxPartitions: s.opts.MaxPartitions}
 	st.Count, st.Partitions = topics.Counts()
 	for _, l := range topics.Busiest(busiestTopics, time.Now()) {
-		if l.Records > 0 {
+		if l.Records > 0 && l.Name != users.Topic {
 			st.Busiest = append(st.Busiest, wire.TopicStatus(l))
 		}
 	}

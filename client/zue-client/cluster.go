@@ -22,12 +22,7 @@ in "zue-client status".`,
 		Example: `  zue-client cluster can-stop 127.0.0.1 9000 2
   zue-client cluster transfer 127.0.0.1 9000 1`,
 		Args: cobra.ArbitraryArgs, // RunE reports unknown commands
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if len(args) == 0 {
-				return &usageError{"missing: <command>", cmd}
-			}
-			return &usageError{fmt.Sprintf("unknown command %q: must be %s", args[0], clusterCommands), cmd}
-		},
+		RunE: unknownCommand(clusterCommands),
 	}
 	cmd.AddCommand(a.addCommand(), a.replaceCommand(), a.removeCommand(), a.transferCommand(), a.canStopCommand(), a.verifyCommand())
 	return cmd

@@ -27,7 +27,7 @@ const (
 	exitPipe   = 141 // the exit code that shells report for SIGPIPE
 )
 
-const commands = "append, read, tail, status, doctor, topic, group, cluster, backup or bench"
+const commands = "append, read, tail, status, doctor, topic, group, user, grant, revoke, cluster, backup or bench"
 
 const defaultTimeout = 10 * time.Second
 
@@ -39,6 +39,7 @@ type app struct {
 	timeout time.Duration
 	json    bool
 	nodes   []string // values of --node
+	login   login
 }
 
 // errReported makes the exit code 1 without a message, because the printed result has the reason.
@@ -120,12 +121,7 @@ any node of the cluster.`,
 		SilenceErrors: true,
 		SilenceUsage:  true,
 		Args:          cobra.ArbitraryArgs, // RunE reports unknown commands
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if len(args) == 0 {
-				return &usageError{"missing: <command>", cmd}
-			}
-			return &usageError{fmt.Sprintf("unknown command %q: must be %s", args[0], commands), cmd}
-		},
+		RunE:          unknownCommand(commands),
 	}
 	root.SetVersionTemplate("{{.Name}} {{.Version}}\n")
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
@@ -139,10 +135,24 @@ any node of the cluster.`,
 	flags.DurationVar(&a.timeout, "timeout", defaultTimeout, "longest wait for the server")
 	flags.BoolVar(&a.json, "json", false, "print the result as JSON")
 	flags.StringSliceVar(&a.nodes, "node", nil, "`host:port` of another node to try if the first is down; repeatable (default $"+nodesVariable+")")
+	a.login.flags(flags)
 	root.CompletionOptions.DisableDefaultCmd = true // it accepts any argument
 	root.SetHelpCommand(helpCommand())
 	root.AddCommand(a.appendCommand(), a.readCommand(), a.tailCommand(), a.statusCommand(), a.doctorCommand(), a.topicCommand(), a.groupCommand(), a.clusterCommand(), a.backupCommand(), a.benchCommand(), program.DocsCommand())
+	root.AddCommand(a.userCommand(),
+		a.grantCommand("grant", "Give a user a right on topics", "granted %s on %s to", (*client.Client).Grant),
+		a.grantCommand("revoke", "Take a right on topics from a user", "revoked %s on %s from", (*client.Client).Revoke))
 	return root
+}
+
+// unknownCommand returns the RunE of a command that has only subcommands. known lists them.
+func unknownCommand(known string) func(*cobra.Command, []string) error {
+	return func(cmd *cobra.Command, args []string) error {
+		if len(args) == 0 {
+			return &usageError{"missing: <command>", cmd}
+		}
+		return &usageError{fmt.Sprintf("unknown command %q: must be %s", args[0], known), cmd}
+	}
 }
 
 // flagMessage returns the message for an error of the command line's parser. For an invalid value, the parser's own

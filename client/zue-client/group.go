@@ -26,12 +26,7 @@ share the partitions of their topics. The lag is the number of records that a gr
 		Example: `  zue-client group list 127.0.0.1 9000
   zue-client group describe 127.0.0.1 9000 billing`,
 		Args: cobra.ArbitraryArgs, // RunE reports unknown commands
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if len(args) == 0 {
-				return &usageError{"missing: <command>", cmd}
-			}
-			return &usageError{fmt.Sprintf("unknown command %q: must be %s", args[0], groupCommands), cmd}
-		},
+		RunE: unknownCommand(groupCommands),
 	}
 	list := a.admin(&cobra.Command{
 		Use: "list <host> <port>", Short: "List all groups with their lag", Example: "  zue-client group list 127.0.0.1 9000",
@@ -54,7 +49,7 @@ func (a *app) admin(cmd *cobra.Command, names []string, do func(ctx context.Cont
 		if err != nil {
 			return err
 		}
-		c, err := kgo.NewClient(kgo.SeedBrokers(s.addresses()...), kgo.RequestRetries(3), kgo.RetryTimeout(a.timeout))
+		c, err := kgo.NewClient(a.login.kafkaOptions(kgo.SeedBrokers(s.addresses()...), kgo.RequestRetries(3), kgo.RetryTimeout(a.timeout))...)
 		if err != nil {
 			return err
 		}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
@@ -42,6 +43,10 @@ func hint(err error) string {
 	switch {
 	case errors.Is(err, context.Canceled):
 		return ""
+	case errors.As(err, new(tls.RecordHeaderError)):
+		return "the server does not speak TLS: leave out --tls and --tls-ca, and unset ZUE_TLS_CA"
+	case errors.As(err, new(*tls.CertificateVerificationError)):
+		return "set --tls-ca to the authority that has signed the server's certificate, and use a host that the certificate names"
 	case errors.As(err, &dns):
 		return "check the name of the host"
 	case errors.Is(err, syscall.ECONNREFUSED):
@@ -125,6 +130,12 @@ func codeHint(c wire.Code) string {
 		return "\"zue-client topic list\" shows all topics, and \"zue-client topic describe\" shows the partitions of one"
 	case wire.CodeTopicExists:
 		return "\"zue-client topic describe\" shows the topic"
+	case wire.CodeTLSRequired:
+		return "set --tls-ca to the file with the certificate of the server's authority"
+	case wire.CodeUnauthenticated:
+		return "--user or --key-file logs in; \"zue-client user --help\" says more"
+	case wire.CodeForbidden, wire.CodeUnknownUser:
+		return "\"zue-client user list\" shows the rights, and an administrator can add some with \"zue-client grant\""
 	case wire.CodeIOError:
 		return "check the server's log and disk"
 	case wire.CodeInvalidMessage:

@@ -7,6 +7,7 @@
 //	zue-client tail <host> <port>                   prints new records as they arrive
 //	zue-client status <host> <port>                 shows the server, or its cluster
 //	zue-client topic <command> <host> <port> ...    creates, lists, changes and deletes topics
+//	zue-client user <command> <host> <port> ...     manages users; grant and revoke change their rights
 //	zue-client cluster <command> <host> <port> ...  changes or checks a cluster
 //	zue-client backup <host> <port> <directory>     backs up all topics
 //	zue-client bench <host> <port>                  measures throughput and latency

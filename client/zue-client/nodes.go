@@ -31,7 +31,7 @@ func (s server) address() string { return net.JoinHostPort(s.host, s.port) }
 // addresses returns all addresses in the order in which the client tries them.
 func (s server) addresses() []string { return append([]string{s.address()}, s.others...) }
 
-// parseServer checks the settings that all commands share: host, port, other nodes and timeout.
+// parseServer checks the settings that all commands share: host, port, other nodes, timeout and login.
 func (a *app) parseServer(cmd *cobra.Command, host, port string) (server, error) {
 	if host == "" {
 		return server{}, &usageError{"host \"\": must not be empty", cmd}
@@ -48,8 +48,10 @@ func (a *app) parseServer(cmd *cobra.Command, host, port string) (server, error)
 		host = host[1 : len(host)-1]
 	}
 	s := server{host: host, port: strconv.FormatUint(n, 10)}
-	s.others, err = a.parseNodes(cmd, s.address())
-	return s, err
+	if s.others, err = a.parseNodes(cmd, s.address()); err != nil {
+		return s, err
+	}
+	return s, a.readLogin(cmd)
 }
 
 // parseNodes returns the addresses of --node or, without it, of ZUE_NODES. It omits first, and repeated ones.
@@ -84,7 +86,7 @@ func (a *app) dialAddresses(ctx context.Context, addresses []string, opts client
 	ctx, cancel := context.WithTimeout(ctx, a.timeout)
 	defer cancel()
 	opts.DialTimeout, opts.StallTimeout = a.timeout, a.timeout
-	return client.Dial(ctx, addresses, opts)
+	return client.Dial(ctx, addresses, a.login.options(opts))
 }
 
 // electionPoll is the time between two attempts to reach the leader.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"os"
 	"path/filepath"
 	"testing"
 
@@ -18,7 +19,12 @@ import (
 func startNewNode(t *testing.T, id core.NodeID, secret ...byte) (address string, m *zueserver.Member) {
 	t.Helper()
 	l := programs.Listen(t).(*net.TCPListener)
-	m, err := zueserver.StartMember(zueserver.MemberOptions{Dir: filepath.Join(t.TempDir(), "data"), Listener: l, Join: true, Self: id, Secret: secret})
+	file := ""
+	if secret != nil {
+		file = filepath.Join(t.TempDir(), "secret")
+		require.NoError(t, os.WriteFile(file, secret, 0o600))
+	}
+	m, err := zueserver.StartMember(zueserver.MemberOptions{Dir: filepath.Join(t.TempDir(), "data"), Listener: l, Join: true, Self: id, SecretFile: file})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, m.Stop(context.Background())) })
 	return l.Addr().String(), m

@@ -149,7 +149,7 @@ func (a *app) statusAt(ctx context.Context, address string) (*client.Status, err
 	timeout := min(a.timeout, surveyTimeout)
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	c, err := client.Dial(ctx, []string{address}, client.Options{NoRetry: true, DialTimeout: timeout, StallTimeout: timeout})
+	c, err := client.Dial(ctx, []string{address}, a.login.options(client.Options{NoRetry: true, DialTimeout: timeout, StallTimeout: timeout}))
 	if err != nil {
 		return nil, err
 	}

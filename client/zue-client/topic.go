@@ -31,12 +31,7 @@ A topic without a setting uses the server's default.`,
 		Example: `  zue-client topic create 127.0.0.1 9000 orders --partitions 4
   zue-client topic list 127.0.0.1 9000`,
 		Args: cobra.ArbitraryArgs, // RunE reports unknown commands
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if len(args) == 0 {
-				return &usageError{"missing: <command>", cmd}
-			}
-			return &usageError{fmt.Sprintf("unknown command %q: must be %s", args[0], topicCommands), cmd}
-		},
+		RunE: unknownCommand(topicCommands),
 	}
 	cmd.AddCommand(a.createTopicCommand(), a.listTopicsCommand(), a.describeTopicCommand(), a.alterTopicCommand(), a.trimTopicCommand(),
 		a.copyTopicCommand(), a.deleteTopicCommand())

@@ -72,7 +72,7 @@ func (s *Server) cluster(r *http.Request) (any, error) {
 			}
 		}
 		for i := range others {
-			tasks.Go(func() { others[i].ask(r.Context(), since(r)) })
+			tasks.Go(func() { others[i].ask(r.Context(), s.o.AskNode, since(r)) })
 		}
 		tasks.Wait()
 		c.Nodes = append(c.Nodes, others...)
@@ -129,7 +129,7 @@ func (c *cluster) lagging(id uint16) bool {
 }
 
 // ask gets the state of another node.
-func (n *node) ask(ctx context.Context, since int64) {
+func (n *node) ask(ctx context.Context, send func(*http.Request) (*http.Response, error), since int64) {
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
 	address := n.Address
@@ -139,7 +139,7 @@ func (n *node) ask(ctx context.Context, since int64) {
 			return err
 		}
 		r.Host = "localhost" // the node may not know its own name
-		answer, err := http.DefaultClient.Do(r)
+		answer, err := send(r)
 		if err != nil {
 			return err
 		}

@@ -101,6 +101,9 @@ func truth(b bool) float64 {
 }
 
 var metrics = []metric{
+	total("zue_failed_logins_total", "Logins with a wrong name or password.", func(s *state) float64 { return float64(s.Security.FailedLogins) }),
+	gauge("zue_guest_connections", "Connections before their TLS handshake or login.", func(s *state) float64 { return float64(s.Security.Guests) }),
+	gauge("zue_certificate_expiry_timestamp_seconds", "Unix time at which the certificate expires; 0 without TLS.", func(s *state) float64 { return float64(s.Security.CertificateExpires) }),
 	gauge("zue_log_first_offset", "Global offset of the oldest record.", func(s *state) float64 { return float64(s.FirstOffset) }),
 	gauge("zue_log_committed_offset", "Global offset after the newest record that readers see.", func(s *state) float64 { return float64(s.CommittedOffset) }),
 	gauge("zue_log_end_offset", "Global offset after the newest record.", func(s *state) float64 { return float64(s.EndOffset) }),

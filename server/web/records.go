@@ -10,6 +10,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
 )
@@ -174,6 +175,9 @@ func (s *Server) read(r *http.Request) (any, error) {
 // partition returns the number of the partition that a request names.
 func (s *Server) partition(r *http.Request) (uint32, error) {
 	name, index := r.FormValue("topic"), r.FormValue("partition")
+	if err := userOf(r).Check(wire.RightRead, name); err != nil {
+		return 0, err
+	}
 	t, ok := s.o.Catalog.Lookup(name)
 	if !ok {
 		return 0, badRequest{fmt.Errorf("there is no topic %q", name)}

@@ -28,6 +28,7 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/server/users"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -62,6 +63,11 @@ type Options struct {
 	Health func() Health
 	// Hosts returns names under which browsers reach this server, in addition to IP addresses and localhost.
 	Hosts func() []string
+	// Login returns the user of a request on a connection of [Server.Handle]. The error is a [*wire.Error]. All paths except
+	// the health checks need a login.
+	Login func(net.Conn, *http.Request) (*users.User, error)
+	// AskNode sends a request to another node.
+	AskNode func(*http.Request) (*http.Response, error)
 	// Metrics are the server's metrics. The history of the page comes from them. Until Close, they include the state of the
 	// server.
 	Metrics *Metrics
@@ -126,6 +132,7 @@ func New(o Options) *Server {
 		ConnState: s.track,
 	}
 	o.Metrics.registry.MustRegister(&stateCollector{&s.o})
+	s.http.ConnContext = withConn
 	go func() {
 		_ = s.http.Serve(listener{s}) // always http.ErrServerClosed
 	}()
@@ -220,7 +227,7 @@ func (s *Server) handler() http.Handler {
 		h.Set("X-Content-Type-Options", "nosniff")
 		h.Set("Cross-Origin-Resource-Policy", "same-origin")
 		h.Set("Referrer-Policy", "no-referrer")
-		m.ServeHTTP(w, r)
+		s.withLogin(m, w, r)
 	})
 }
 
@@ -232,7 +239,7 @@ func (s *Server) private(answer func(*http.Request) (any, error)) http.HandlerFu
 	return s.onlyFrom(func(w http.ResponseWriter, r *http.Request) {
 		v, err := answer(r)
 		if err != nil {
-			code := http.StatusBadGateway
+			code := statusOf(err)
 			if bad := (badRequest{}); errors.As(err, &bad) {
 				code = http.StatusBadRequest
 			}

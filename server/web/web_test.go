@@ -16,6 +16,7 @@ import (
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/server/users"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -27,6 +28,8 @@ func newServer(t *testing.T, st wire.Status) *Server {
 		Log: func() storage.Metrics { return storage.Metrics{} }, Groups: func() []Group {
 			return []Group{{Group: "billing", Topic: "orders", Members: 2, Lag: 7, Partitions: []PartitionLag{{3, 7}}}}
 		}, Usage: func() Usage { return Usage{SentBytes: 9} }, Metrics: NewMetrics("1.2.3"),
+		Login:         func(net.Conn, *http.Request) (*users.User, error) { return users.Root, nil },
+		AskNode:       http.DefaultClient.Do,
 		Hosts:         func() []string { return []string{"zue.example"} },
 		Records:       func(context.Context, uint32, uint64, int) ([]storage.Record, uint64, error) { return nil, 0, nil },
 		OffsetForTime: func(uint32, int64) (uint64, error) { return 0, nil },

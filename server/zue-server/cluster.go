@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server"
@@ -25,7 +26,7 @@ type clusterConfig struct {
 func (c *config) readCluster(path, id string) error {
 	m := &clusterConfig{path: path}
 	var errs []error
-	text, err := os.ReadFile(fromCaller(path))
+	text, err := os.ReadFile(program.FromCaller(path))
 	if err != nil {
 		errs = append(errs, fmt.Errorf("read cluster.conf: %w", err))
 	} else if m.conf, err = conf.Parse(text); err != nil {
@@ -79,19 +80,12 @@ func nodeNumbers(c *conf.Conf) string {
 	return "nodes " + strings.Join(numbers[:len(numbers)-1], ", ") + " and " + numbers[len(numbers)-1]
 }
 
-// readSecret reads the cluster's secret from the file of --cluster-secret-file. It removes white space at both ends,
-// because editors add line feeds.
+// readSecret checks the file of --cluster-secret-file.
 func (c *config) readSecret() error {
-	path := fromCaller(c.secretFile)
-	b, err := os.ReadFile(path)
-	if err != nil {
+	path := program.FromCaller(c.secretFile)
+	if _, err := server.ReadSecrets(path); err != nil {
 		return err
 	}
-	secret := strings.TrimSpace(string(b))
-	if secret == "" {
-		return errors.New("the file is empty: write a secret to it, such as the output of \"openssl rand -hex 32\", and copy it to all nodes")
-	}
-	c.secret = []byte(secret)
 	if info, err := os.Stat(path); err == nil && info.Mode().Perm()&0o007 != 0 {
 		c.warnings = append(c.warnings, warning{"all users of this machine can read the cluster's secret: run chmod o= on the file", []any{"file", path}})
 	}

@@ -17,6 +17,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/zue-log/zue/replication/conf"
+	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/tests/programs"
 )
 
@@ -96,7 +97,9 @@ func TestSecretFile(t *testing.T) {
 	require.ErrorContains(t, c.readSecret(), "the file is empty")
 	c.secretFile = write(t, "secret", "a secret\n")
 	require.NoError(t, c.readSecret())
-	require.Equal(t, "a secret", string(c.secret))
+	secrets, err := server.ReadSecrets(c.secretFile)
+	require.NoError(t, err)
+	require.Equal(t, []string{"a secret"}, secrets)
 	require.Empty(t, c.warnings)
 	require.NoError(t, os.Chmod(c.secretFile, 0o644))
 	require.NoError(t, c.readSecret())

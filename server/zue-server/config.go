@@ -16,6 +16,8 @@ import (
 	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server"
@@ -36,7 +38,8 @@ type config struct {
 	join       uint16         // number of a new node; 0: not set
 	advertise  string
 	secretFile string
-	secret     []byte
+	tls        server.TLSOptions
+	tlsMode    string
 	listenSet  bool      // by flag or environment
 	warnings   []warning // logged when the server starts
 
@@ -102,6 +105,10 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.StringSliceVar(&c.httpHosts, "http-host", nil, "`name` under which browsers reach this server, besides its IP addresses")
 	f.BoolVar(&c.pprof, "pprof", false, "serve Go's profiles at /debug/pprof/")
 	f.StringVar(&c.secretFile, "cluster-secret-file", "", "`file` with the secret that the nodes of the cluster share")
+	f.StringVar(&c.tls.CertFile, "tls-cert", "", "`file` with this server's certificate; turns TLS on")
+	f.StringVar(&c.tls.KeyFile, "tls-key", "", "`file` with the private key of the certificate")
+	f.StringVar(&c.tls.CAFile, "tls-ca", "", "`file` with the authorities that sign the certificates of nodes")
+	f.StringVar(&c.tlsMode, "tls", "", "`mode` of TLS: required, or optional while a cluster changes over (default required with --tls-cert)")
 	c.segmentSize, c.requestMemory = storage.DefaultSegmentBytes, server.DefaultMaxRequestBytes
 	f.Var(&c.segmentSize, "segment-size", "size of a segment file, 16KiB to 1GiB")
 	f.DurationVar(&c.storage.SegmentAge, "segment-age", 0, "start a new segment after this time, so that removed records free disk space sooner (default never)")
@@ -145,12 +152,12 @@ func environment(f *pflag.FlagSet) (settings map[string]string, err error) {
 }
 
 // unknownVariables warns of environment variables that look like settings, but set no flag. The unit of the package uses
-// ZUE_ARGS, and zue-client uses ZUE_NODES.
+// ZUE_ARGS, and zue-client uses the other exceptions.
 func unknownVariables(f *pflag.FlagSet) (warnings []warning) {
 	for _, v := range os.Environ() {
 		name, _, _ := strings.Cut(v, "=")
 		flag, ours := strings.CutPrefix(name, envPrefix)
-		if ours && f.Lookup(strings.ToLower(strings.ReplaceAll(flag, "_", "-"))) == nil && name != "ZUE_ARGS" && name != "ZUE_NODES" {
+		if ours && f.Lookup(strings.ToLower(strings.ReplaceAll(flag, "_", "-"))) == nil && !slices.Contains([]string{"ARGS", "NODES", "USER", "PASSWORD_FILE"}, flag) {
 			warnings = append(warnings, warning{"this environment variable is no setting of the server, and has no effect", []any{"variable", name}})
 		}
 	}
@@ -205,7 +212,7 @@ func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) err
 	if args[1] == "" {
 		errs = append(errs, errors.New("data directory \"\": must not be empty"))
 	}
-	c.port, c.dataDir = uint16(port), fromCaller(args[1])
+	c.port, c.dataDir = uint16(port), program.FromCaller(args[1])
 	c.listenSet = flags.Changed("listen") || c.listen != ""
 	check(!c.listenSet || c.listen != "", "listen", "must be an address; 0.0.0.0 listens on all")
 	if c.listen == "" {
@@ -221,6 +228,7 @@ func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) err
 	logger := newLogger(c.logFormat, level, stderr)
 	c.storage.Logger, c.server.Logger = logger, logger
 	c.readNumbers(check)
+	c.readTLS(check, len(args) == 4 || c.join != 0)
 	check(slices.Contains(c.protocols, "zue") && !slices.ContainsFunc(c.protocols, func(p string) bool { return !slices.Contains([]string{"zue", "http", "kafka"}, p) }),
 		"protocols", "must be zue, and optionally http and kafka, separated by commas")
 	c.server.NoKafka, c.server.NoAutoCreate = !slices.Contains(c.protocols, "kafka"), !c.autoCreate
@@ -242,6 +250,19 @@ func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) err
 		c.warnHosts()
 	}
 	return errors.Join(errs...)
+}
+
+// readTLS checks the flags for TLS.
+func (c *config) readTLS(check func(ok bool, flag, format string, args ...any), inCluster bool) {
+	o := &c.tls
+	check(slices.Contains([]string{"", "required", "optional"}, c.tlsMode), "tls", "must be required or optional")
+	for _, flag := range [][2]string{{"tls", c.tlsMode}, {"tls-key", o.KeyFile}, {"tls-ca", o.CAFile}} {
+		check(flag[1] == "" || o.CertFile != "", flag[0], "needs --tls-cert")
+	}
+	check(o.CertFile == "" || o.KeyFile != "", "tls-cert", "needs --tls-key")
+	check(o.CertFile == "" || o.CAFile != "" || !inCluster, "tls-cert", "needs --tls-ca in a cluster, to check the certificates of other nodes")
+	o.CertFile, o.KeyFile, o.CAFile = program.FromCaller(o.CertFile), program.FromCaller(o.KeyFile), program.FromCaller(o.CAFile)
+	o.Optional = c.tlsMode == "optional"
 }
 
 // readNumbers checks the numeric flags and copies them to the options. For sizes and counts, 0 selects the default.

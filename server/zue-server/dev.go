@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/server"
@@ -36,6 +37,11 @@ type dev struct {
 	dir         string
 	sync        string
 	logLevel    string
+	useTLS      bool
+
+	secretFile string
+	tls        server.TLSOptions
+	client     client.Options
 
 	conf    conf.Conf
 	members []*server.Member
@@ -72,6 +78,7 @@ you choose a directory with --dir.`,
 	f.IntVar(&d.nodes, "nodes", 3, fmt.Sprintf("`number` of nodes, 1 to %d", maxDevNodes))
 	f.IntVar(&d.port, "port", devPort, "`port` of the first node; the others use the next ones")
 	f.StringVar(&d.dir, "dir", "", "`directory` for cluster.conf and the data (default a temporary one)")
+	f.BoolVar(&d.useTLS, "tls", false, "require TLS, with certificates of a throw-away authority")
 	f.StringVar(&d.sync, "sync", "always", "`policy` for syncing appends to disk: always, never, or an interval such as interval=50ms")
 	f.StringVar(&d.logLevel, "log-level", "error", "lowest `level` of log lines: debug, info, warn, error")
 	return cmd
@@ -101,7 +108,7 @@ func (d *dev) read(stderr io.Writer) error {
 func (d *dev) run(ctx context.Context) (err error) {
 	kept := d.dir != ""
 	if kept {
-		d.dir = fromCaller(d.dir)
+		d.dir = program.FromCaller(d.dir)
 	} else {
 		if d.dir, err = os.MkdirTemp("", "zue-dev-"); err != nil {
 			return err
@@ -109,6 +116,9 @@ func (d *dev) run(ctx context.Context) (err error) {
 		defer func() { err = errors.Join(err, os.RemoveAll(d.dir)) }()
 	}
 	if err := d.configure(); err != nil {
+		return err
+	}
+	if err := d.protect(); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, d.stop()) }()
@@ -119,7 +129,11 @@ func (d *dev) run(ctx context.Context) (err error) {
 	if kept {
 		atEnd = "kept"
 	}
-	fmt.Fprintf(d.stdout, "Open http://%s in a browser to see the cluster.\n", d.members[0].Addr())
+	scheme := "http"
+	if d.useTLS {
+		scheme = "https"
+	}
+	fmt.Fprintf(d.stdout, "Open %s://%s in a browser to see the cluster.\n", scheme, d.members[0].Addr())
 	fmt.Fprintf(d.stdout, "Started a cluster. Nodes: %d. Data: %s (%s).\n", len(d.conf.Nodes), d.dir, atEnd)
 	if err := d.tryOut(ctx); err != nil {
 		if ctx.Err() != nil {
@@ -175,7 +189,7 @@ func (d *dev) start() error {
 			return fmt.Errorf("start node %d: %w with --port", n.ID, err)
 		}
 		m, err := server.StartMember(server.MemberOptions{
-			Dir: filepath.Join(d.dir, fmt.Sprintf("node%d", n.ID)), Conf: d.conf, Self: n.ID, Listener: listener,
+			Dir: filepath.Join(d.dir, fmt.Sprintf("node%d", n.ID)), Conf: d.conf, Self: n.ID, Listener: listener, SecretFile: d.secretFile, TLS: d.tls,
 			Storage: storage.Options{Sync: policy, Logger: d.logger}, Server: server.Options{Logger: d.logger},
 		})
 		if err != nil {
@@ -195,7 +209,7 @@ func (d *dev) tryOut(ctx context.Context) error {
 	for _, n := range d.conf.Nodes {
 		addresses = append(addresses, n.Address())
 	}
-	all, err := client.Dial(ctx, addresses, client.Options{})
+	all, err := client.Dial(ctx, addresses, d.client)
 	if err != nil {
 		return fmt.Errorf("connect to the nodes: %w", err)
 	}
@@ -206,7 +220,7 @@ func (d *dev) tryOut(ctx context.Context) error {
 	}
 	fmt.Fprintf(d.stdout, "Appended a record at offset %d.\n", offset)
 	for _, n := range d.conf.Nodes {
-		if err := readAt(ctx, n.Address(), offset, value); err != nil {
+		if err := d.readAt(ctx, n.Address(), offset, value); err != nil {
 			return fmt.Errorf("read offset %d from node %d: %w", offset, n.ID, err)
 		}
 	}
@@ -215,8 +229,10 @@ func (d *dev) tryOut(ctx context.Context) error {
 }
 
 // readAt waits until a node has a record, and checks its value.
-func readAt(ctx context.Context, address string, offset uint64, want string) error {
-	c, err := client.Dial(ctx, []string{address}, client.Options{NoRetry: true})
+func (d *dev) readAt(ctx context.Context, address string, offset uint64, want string) error {
+	o := d.client
+	o.NoRetry = true
+	c, err := client.Dial(ctx, []string{address}, o)
 	if err != nil {
 		return err
 	}
@@ -261,6 +277,9 @@ func (d *dev) printCommands() {
 	}
 	first, last := d.conf.Nodes[0], d.conf.Nodes[len(d.conf.Nodes)-1]
 	fmt.Fprintf(d.stdout, "\nTry in another terminal:\n")
+	if d.useTLS {
+		fmt.Fprintf(d.stdout, "  export ZUE_TLS_CA=%s\n", d.tls.CAFile)
+	}
 	for _, args := range []string{
 		fmt.Sprintf("append %s %d user-17 \"logged in\"", first.Host, first.Port),
 		fmt.Sprintf("read %s %d 1", last.Host, last.Port),
@@ -269,6 +288,9 @@ func (d *dev) printCommands() {
 		fmt.Sprintf("cluster transfer %s %d %d", first.Host, first.Port, last.ID),
 	} {
 		fmt.Fprintf(d.stdout, "  %s %s\n", program, args)
+	}
+	if d.useTLS {
+		fmt.Fprintf(d.stdout, "  %s user add %s %d root --key-file %s\n", program, first.Host, first.Port, d.secretFile)
 	}
 	fmt.Fprintf(d.stdout, "\nCtrl-C stops the cluster.\n")
 }

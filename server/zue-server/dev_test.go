@@ -53,7 +53,7 @@ func TestDev(t *testing.T) {
 		offset, err := c.Append(t.Context(), nil, []byte("mine"))
 		require.NoError(t, err)
 		require.EqualValues(t, 1, offset)
-		require.NoError(t, readAt(t.Context(), net.JoinHostPort("127.0.0.1", strconv.Itoa(port+1)), 1, "mine"))
+		require.NoError(t, new(dev).readAt(t.Context(), net.JoinHostPort("127.0.0.1", strconv.Itoa(port+1)), 1, "mine"))
 	}, "--port", strconv.Itoa(port))
 	require.Contains(t, out, "Appended a record at offset 0.")
 	require.Contains(t, out, "Read it from every node.")

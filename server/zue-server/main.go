@@ -9,7 +9,6 @@ import (
 	"net"
 	"os"
 	"os/signal"
-	"path/filepath"
 	"runtime"
 	"slices"
 	"strconv"
@@ -18,6 +17,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/core"
@@ -137,20 +137,11 @@ func checkArgs(cmd *cobra.Command, args []string) error {
 	return nil
 }
 
-// fromCaller resolves a relative path in the directory in which "bazel run" was called. Bazel starts programs in
-// another one.
-func fromCaller(path string) string {
-	if dir := os.Getenv("BUILD_WORKING_DIRECTORY"); dir != "" && !filepath.IsAbs(path) {
-		return filepath.Join(dir, path)
-	}
-	return path
-}
-
 // serve runs the server until ctx ends or the server fails. It listens before it opens the log, so that it creates no
 // data directory if the port is in use. Clients that connect before the log is open wait.
 func serve(ctx context.Context, c config) error {
 	logger := c.server.Logger
-	o := server.MemberOptions{Dir: c.dataDir, Secret: c.secret, Advertise: c.advertise, CatchUpRate: int64(c.catchUpRate), Storage: c.storage, Server: c.server,
+	o := server.MemberOptions{Dir: c.dataDir, SecretFile: program.FromCaller(c.secretFile), TLS: c.tls, Advertise: c.advertise, CatchUpRate: int64(c.catchUpRate), Storage: c.storage, Server: c.server,
 		NoHTTP: !slices.Contains(c.protocols, "http"), HTTPHosts: c.httpHosts, Pprof: c.pprof, RetentionAge: c.retentionAge, RetentionBytes: int64(c.retentionSize), CleanInterval: c.cleanInterval, MaxDowntime: c.maxDowntime}
 	if c.cluster != nil {
 		o.Conf, o.Self = c.cluster.conf, c.cluster.self

@@ -20,7 +20,9 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/backup"
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/progress"
+	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/server"
@@ -96,7 +98,7 @@ func dirCommand(use, short, long, example string, args []string, run func(r *reb
 			}
 			dirs := make([]string, len(given))
 			for i, dir := range given {
-				dirs[i] = filepath.Clean(fromCaller(dir))
+				dirs[i] = filepath.Clean(program.FromCaller(dir))
 				if real, err := filepath.EvalSymlinks(dirs[i]); err == nil {
 					dirs[i] = real // so that the directory is renamed, and not the link
 				}
@@ -207,6 +209,15 @@ func (r *rebuilder) resume(dir string) (bool, error) {
 	return resumed, err
 }
 
+// keepLogin lets a new data directory require a login if the old one did, because the new log may lack the users.
+func (r *rebuilder) keepLogin(old, dir string) error {
+	if _, err := os.Stat(filepath.Join(old, server.LoginRequiredFile)); err != nil {
+		return nil
+	}
+	fmt.Fprintln(r.out, "Users, passwords and rights may be those of an earlier time: check them with \"zue-client user list\".")
+	return errors.Join(os.WriteFile(filepath.Join(dir, server.LoginRequiredFile), nil, 0o666), vfs.OS{}.SyncDir(dir))
+}
+
 // next says how to go on.
 func (r *rebuilder) next(dir string) {
 	fmt.Fprintf(r.out, "Start the server with: zue-server <port> %s\n", dir)
@@ -258,6 +269,9 @@ func (r *rebuilder) replace(ctx context.Context, dir, why string, explain func(s
 		return err
 	}
 	id, err := r.build(src, func() (core.Identity, error) { return src.Replace(ctx, old) })
+	if err == nil {
+		err = r.keepLogin(old, dir)
+	}
 	if err != nil {
 		return err
 	}
@@ -304,6 +318,10 @@ func (r *rebuilder) running(ctx context.Context, src *rebuild.Source, nodes []co
 			continue
 		}
 		st, err := status(ctx, n.Address)
+		if e := (*wire.Error)(nil); errors.As(err, &e) && (e.Code == wire.CodeTLSRequired || e.Code == wire.CodeUnauthenticated) {
+			running = append(running, nodes[i])
+			fmt.Fprintf(r.out, "Node %d runs at %s, and does not tell strangers which records it has. If it has lost its disk, stop it.\n", n.ID, n.Address)
+		}
 		if err == nil && st.Cluster != nil && st.Cluster.ID == fmt.Sprintf("%016x", src.Cluster) && st.Cluster.Incarnation == fmt.Sprintf("%012x", nodes[i].Incarnation()) {
 			running = append(running, nodes[i])
 			fmt.Fprintf(r.out, "Node %d runs at %s. It has all records before global offset %d.\n", n.ID, n.Address, st.EndOffset)
@@ -395,6 +413,9 @@ func (r *rebuilder) restore(ctx context.Context, from, dir string, o rebuild.Opt
 		fmt.Fprintf(r.out, "Some records that %s had at this point have expired since, and are missing.\n", p)
 	}
 	id, err := r.build(src, func() (core.Identity, error) { return src.Install(ctx, dir) })
+	if err == nil {
+		err = r.keepLogin(from, dir)
+	}
 	if err != nil {
 		return err
 	}

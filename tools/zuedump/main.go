@@ -17,10 +17,11 @@ import (
 	"math"
 	"os"
 	"os/signal"
-	"path/filepath"
 	"syscall"
 
 	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/inspect"
 	"github.com/zue-log/zue/storage/vfs"
@@ -107,7 +108,7 @@ func command() *cobra.Command {
 			if len(args) != 1 || args[0] == "" {
 				return usageError{fmt.Errorf("got %d arguments, want the path of a data directory or of a .log file", len(args))}
 			}
-			c.path = fromCaller(args[0])
+			c.path = program.FromCaller(args[0])
 			return c.validate()
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -127,15 +128,6 @@ func command() *cobra.Command {
 	flags.Uint64Var(&c.to, "to", math.MaxUint64, "print entries and records up to this global `offset`")
 	flags.Lookup("to").DefValue = "0" // so that --help prints no default
 	return cmd
-}
-
-// fromCaller resolves a relative path from the directory in which "bazel run" was called, because Bazel starts programs
-// in another one.
-func fromCaller(path string) string {
-	if dir := os.Getenv("BUILD_WORKING_DIRECTORY"); dir != "" && !filepath.IsAbs(path) {
-		return filepath.Join(dir, path)
-	}
-	return path
 }
 
 func (c *config) validate() error {

@@ -1,0 +1,150 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
+	"golang.org/x/term"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/net/wire"
+)
+
+// login says how the program encrypts its connections and logs in. No flag takes a password, because other users of the
+// machine can see the arguments.
+type login struct {
+	useTLS                              bool
+	caFile, user, passwordFile, keyFile string
+
+	// Set by readLogin.
+	tls      *tls.Config
+	password string
+}
+
+func (l *login) flags(f *pflag.FlagSet) {
+	f.BoolVar(&l.useTLS, "tls", false, "use TLS, and trust the authorities of this machine")
+	f.StringVar(&l.caFile, "tls-ca", "", "use TLS, and trust the authorities in this `file` (default $ZUE_TLS_CA)")
+	f.StringVar(&l.user, "user", "", "log in with this `name` (default $ZUE_USER)")
+	f.StringVar(&l.passwordFile, "password-file", "", "`file` with the password (default $ZUE_PASSWORD_FILE, or ask on the terminal)")
+	f.StringVar(&l.keyFile, "key-file", "", "log in as an administrator with this `file`: admin.key in the server's data directory, or the cluster's secret")
+}
+
+// readLogin reads the files that the flags name, and asks for the password if necessary.
+func (a *app) readLogin(cmd *cobra.Command) (err error) {
+	l := &a.login
+	if l.password != "" {
+		return nil
+	}
+	if err := l.readAuthorities(); err != nil {
+		return err
+	}
+	if l.keyFile != "" {
+		if l.user != "" || l.passwordFile != "" {
+			return &usageError{"--key-file replaces --user and --password-file: leave them out", cmd}
+		}
+		l.password, err = firstLine(l.keyFile, " \t\r\n")
+		l.user = wire.KeyUser(l.password)
+		return err
+	}
+	l.user = cmp.Or(l.user, os.Getenv("ZUE_USER"))
+	switch file := cmp.Or(l.passwordFile, os.Getenv("ZUE_PASSWORD_FILE")); {
+	case l.user == "" && l.passwordFile != "":
+		return &usageError{"--password-file needs --user", cmd}
+	case l.user == "":
+	case file != "":
+		l.password, err = firstLine(file, "\r\n")
+	default:
+		l.password, err = askPassword(cmd.Context(), "Password of "+l.user)
+	}
+	return err
+}
+
+func (l *login) readAuthorities() error {
+	file := cmp.Or(l.caFile, os.Getenv("ZUE_TLS_CA"))
+	if file == "" {
+		if l.useTLS {
+			l.tls = &tls.Config{}
+		}
+		return nil
+	}
+	b, err := os.ReadFile(program.FromCaller(file))
+	if err != nil {
+		return fmt.Errorf("--tls-ca: %w", err)
+	}
+	if l.tls = (&tls.Config{RootCAs: x509.NewCertPool()}); !l.tls.RootCAs.AppendCertsFromPEM(b) {
+		return fmt.Errorf("--tls-ca %s: has no certificate in PEM format", file)
+	}
+	return nil
+}
+
+// firstLine returns the first line of a file that is not empty, without the characters of cutset at its ends.
+func firstLine(path, cutset string) (string, error) {
+	b, err := os.ReadFile(program.FromCaller(path))
+	if err != nil {
+		return "", fmt.Errorf("read the password or key: %w", err)
+	}
+	for line := range strings.Lines(string(b)) {
+		if line = strings.Trim(line, cutset); line != "" {
+			return line, nil
+		}
+	}
+	return "", fmt.Errorf("read the password or key: %s is empty", path)
+}
+
+// askPassword reads a password from the terminal without showing it. Standard input may have records.
+func askPassword(ctx context.Context, prompt string) (string, error) {
+	tty, err := os.OpenFile("/dev/tty", os.O_RDWR, 0)
+	if err != nil {
+		return "", errors.New("there is no terminal to ask for the password: set --password-file")
+	}
+	defer tty.Close()
+	fd := int(tty.Fd())
+	state, err := term.GetState(fd)
+	if err != nil {
+		return "", fmt.Errorf("ask for the password: %w", err)
+	}
+	fmt.Fprintf(tty, "%s: ", prompt)
+	defer fmt.Fprintln(tty)
+	answer := make(chan []byte, 1)
+	go func() { // the read cannot be interrupted; the process ends soon
+		b, _ := term.ReadPassword(fd)
+		answer <- b
+	}()
+	select {
+	case b := <-answer:
+		if len(b) == 0 {
+			return "", errors.New("the password must not be empty")
+		}
+		return string(b), nil
+	case <-ctx.Done():
+		return "", errors.Join(ctx.Err(), term.Restore(fd, state))
+	}
+}
+
+// options adds TLS and the login to the options of a client.
+func (l *login) options(o client.Options) client.Options {
+	o.TLS, o.User, o.Password = l.tls, l.user, l.password
+	return o
+}
+
+// kafkaOptions is like options, for a Kafka client.
+func (l *login) kafkaOptions(o ...kgo.Opt) []kgo.Opt {
+	if l.tls != nil {
+		o = append(o, kgo.DialTLSConfig(l.tls))
+	}
+	if l.user != "" {
+		o = append(o, kgo.SASL(scram.Auth{User: l.user, Pass: l.password}.AsSha256Mechanism()))
+	}
+	return o
+}

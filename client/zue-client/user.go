@@ -1,0 +1,167 @@
+package main
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"text/tabwriter"
+
+	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/wire"
+)
+
+// The lengths of a new password, in bytes.
+const minPassword, maxPassword = 8, 1024
+
+// userAction uses a client, and prints the result.
+type userAction func(context.Context, *client.Client) error
+
+func (a *app) userCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "user",
+		Short: "Add, list and delete users, and change passwords",
+		Long: `user manages the users of a cluster. Once there is a user, all clients must log in. Add the first one on a
+server's machine, with --key-file. It becomes an administrator. Later users have no rights until you grant some.
+
+A new password comes from the terminal, or from the first line of standard input.`,
+		Example: `  zue-client user add 127.0.0.1 9000 root --key-file /var/lib/zue/data/admin.key
+  zue-client user add 127.0.0.1 9000 shop --user root`,
+		Args: cobra.ArbitraryArgs,
+		RunE: unknownCommand("add, list, password or delete"),
+	}
+	sub := func(name, short string, prepare func(*cobra.Command, []string) (userAction, error)) *cobra.Command {
+		return a.withUsers(&cobra.Command{Use: name, Short: short, Example: "  zue-client user " + name + " 127.0.0.1 9000 shop --user root"}, prepare, "name")
+	}
+	add := sub("add", "Add a user", a.withNewPassword("added user", (*client.Client).AddUser))
+	add.Long, add.Example = cmd.Long, cmd.Example
+	cmd.AddCommand(add,
+		sub("password", "Change a user's password, which ends its logins", a.withNewPassword("changed the password of", (*client.Client).SetPassword)),
+		sub("delete", "Delete a user, which ends its logins", func(_ *cobra.Command, args []string) (userAction, error) {
+			return func(ctx context.Context, c *client.Client) error {
+				return a.userChanged(c.DeleteUser(ctx, args[0]), "deleted user", args[0])
+			}, nil
+		}),
+		a.withUsers(&cobra.Command{Use: "list", Short: "List the users with their rights", Example: "  zue-client user list 127.0.0.1 9000 --user root"},
+			func(*cobra.Command, []string) (userAction, error) { return a.listUsers, nil }),
+	)
+	return cmd
+}
+
+// withUsers completes a command. names are its arguments after host and port. prepare gets their values before the timeout
+// starts, so it can ask questions.
+func (a *app) withUsers(cmd *cobra.Command, prepare func(*cobra.Command, []string) (userAction, error), names ...string) *cobra.Command {
+	names = append([]string{"host", "port"}, names...)
+	cmd.Use, cmd.Args = cmd.Use+" <"+strings.Join(names, "> <")+">", wantArgs(names...)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		s, err := a.parseServer(cmd, args[0], args[1])
+		if err != nil {
+			return err
+		}
+		do, err := prepare(cmd, args[2:])
+		if err != nil {
+			return err
+		}
+		return a.withClient(cmd.Context(), s, client.Options{}, do)
+	}
+	return cmd
+}
+
+func (a *app) withNewPassword(done string, set func(*client.Client, context.Context, string, string) error) func(*cobra.Command, []string) (userAction, error) {
+	return func(cmd *cobra.Command, args []string) (userAction, error) {
+		password, err := a.newPassword(cmd.Context(), args[0])
+		if err == nil && (len(password) < minPassword || len(password) > maxPassword) {
+			err = fmt.Errorf("the new password must have %d to %d characters", minPassword, maxPassword)
+		}
+		return func(ctx context.Context, c *client.Client) error {
+			return a.userChanged(set(c, ctx, args[0], password), done, args[0])
+		}, err
+	}
+}
+
+// newPassword asks twice on a terminal. Otherwise it reads a line of standard input.
+func (a *app) newPassword(ctx context.Context, name string) (string, error) {
+	if !isTerminal(a.stdin) {
+		line, err := bufio.NewReader(io.LimitReader(a.stdin, 2*maxPassword)).ReadString('\n')
+		if err != nil && err != io.EOF {
+			return "", fmt.Errorf("read the new password: %w", err)
+		}
+		return strings.TrimRight(line, "\r\n"), nil
+	}
+	password, err := askPassword(ctx, "New password of "+name)
+	if err != nil {
+		return "", err
+	}
+	again, err := askPassword(ctx, "Repeat it")
+	if err == nil && again != password {
+		err = errors.New("the passwords differ: nothing was changed")
+	}
+	return password, err
+}
+
+// userChanged prints the result of a change, unless it has failed.
+func (a *app) userChanged(err error, done, name string) error {
+	if err != nil {
+		return err
+	}
+	return a.print(done+" "+name+"\n", map[string]string{"user": name})
+}
+
+func (a *app) listUsers(ctx context.Context, c *client.Client) error {
+	type grant struct {
+		Right string `json:"right"`
+		On    string `json:"on"`
+	}
+	type user struct {
+		Name   string  `json:"name"`
+		Grants []grant `json:"grants"`
+	}
+	all, err := c.Users(ctx)
+	if err != nil {
+		return err
+	}
+	var table bytes.Buffer
+	w, list := tabwriter.NewWriter(&table, 0, 0, 2, ' ', 0), []user{}
+	fmt.Fprintln(w, "user\trights")
+	for _, u := range all {
+		grants, texts := []grant{}, []string{}
+		for _, g := range u.Grants {
+			grants, texts = append(grants, grant{g.Right.String(), g.Pattern}), append(texts, fmt.Sprint(g.Right, " ", g.Pattern))
+		}
+		list = append(list, user{u.Name, grants})
+		fmt.Fprintf(w, "%s\t%s\n", printable(u.Name), printable(cmp.Or(strings.Join(texts, ", "), "none")))
+	}
+	_ = w.Flush() // a buffer does not fail
+	return a.print(table.String(), list)
+}
+
+// grantCommand returns the command grant or revoke. done is the format of its result.
+func (a *app) grantCommand(name, short, done string, change func(*client.Client, context.Context, string, wire.Grant) error) *cobra.Command {
+	return a.withUsers(&cobra.Command{
+		Use: name, Short: short,
+		Long: short + `. <topic> is a name, or a prefix followed by *. The rights are:
+
+  read      read records, also in a consumer group
+  write     append records
+  admin     both, and create, change, trim and delete topics; on * also manage users, nodes and backups
+  describe  only see partitions, offsets and settings
+
+read on group:<name> reserves a consumer group for the users with this grant.`,
+		Example: fmt.Sprintf("  zue-client %s 127.0.0.1 9000 shop write orders --user root\n  zue-client %[1]s 127.0.0.1 9000 billing read 'orders*' --user root", name),
+	}, func(cmd *cobra.Command, args []string) (userAction, error) {
+		for right := wire.RightDescribe; right <= wire.RightAdmin; right++ {
+			if right.String() == args[1] {
+				return func(ctx context.Context, c *client.Client) error {
+					return a.userChanged(change(c, ctx, args[0], wire.Grant{Right: right, Pattern: args[2]}), fmt.Sprintf(done, right, args[2]), args[0])
+				}, nil
+			}
+		}
+		return nil, &usageError{fmt.Sprintf("right %q: must be read, write, admin or describe", args[1]), cmd}
+	}, "user", "right", "topic")
+}

@@ -1,0 +1,122 @@
+package transport
+
+import (
+	"bytes"
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func socketPair(t *testing.T) (accepted, dialed net.Conn) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer l.Close()
+	dialed, err = net.Dial("tcp", l.Addr().String())
+	require.NoError(t, err)
+	accepted, err = l.Accept()
+	require.NoError(t, err)
+	t.Cleanup(func() {
+		accepted.Close()
+		dialed.Close()
+	})
+	require.NoError(t, dialed.SetDeadline(time.Now().Add(time.Minute)))
+	return accepted, dialed
+}
+
+func tlsPair(t *testing.T, processors chan struct{}) (*TLSConn, *tls.Conn) {
+	public, key, err := ed25519.GenerateKey(nil)
+	require.NoError(t, err)
+	cert, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{}, &x509.Certificate{}, public, key)
+	require.NoError(t, err)
+	accepted, dialed := socketPair(t)
+	client := tls.Client(dialed, &tls.Config{InsecureSkipVerify: true})
+	go client.Handshake()
+	config := &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{cert}, PrivateKey: key}}}
+	server, err := AcceptTLS(t.Context(), accepted, nil, config, processors)
+	require.NoError(t, err)
+	return server, client
+}
+
+func TestTLSWritesGoOnAfterShortOnes(t *testing.T) {
+	server, client := tlsPair(t, make(chan struct{}, 1))
+	data := make([]byte, 32<<20)
+	_, _ = rand.Read(data)
+	n, err := TryWriter(server)(data)
+	require.NoError(t, err)
+	require.Less(t, n, len(data))
+	rest := net.Buffers(slices.Collect(slices.Chunk(data[n:], 10_001)))
+	require.NoError(t, server.SetWriteDeadline(time.Now().Add(10*time.Millisecond)))
+	_, err = WriteBuffers(server, &rest)
+	require.ErrorIs(t, err, os.ErrDeadlineExceeded)
+	require.NoError(t, server.SetWriteDeadline(time.Time{}))
+	go func() {
+		defer server.Close()
+		_, _ = server.Write(rest[0]) // less than is encrypted already
+		rest = rest[1:]
+		_, _ = WriteBuffers(server, &rest)
+	}()
+	got, err := io.ReadAll(client)
+	require.NoError(t, err)
+	require.True(t, bytes.Equal(data, got))
+}
+
+func TestTLSReadsAllThatHasArrived(t *testing.T) {
+	server, client := tlsPair(t, make(chan struct{}, 1))
+	require.False(t, HasInput(server))
+	for _, record := range []string{"ab", "cd", "ef"} {
+		_, err := client.Write([]byte(record))
+		require.NoError(t, err)
+	}
+	raw, err := server.Conn.(syscall.Conn).SyscallConn()
+	require.NoError(t, err)
+	require.NoError(t, raw.Read(func(fd uintptr) bool { // waits for all three records, of 24 bytes each
+		n, _, _ := syscall.Recvfrom(int(fd), make([]byte, 100), syscall.MSG_PEEK)
+		return n == 3*24
+	}))
+	for _, want := range []string{"abcd", "ef"} {
+		require.True(t, HasInput(server))
+		b := make([]byte, 4)
+		n, err := server.Read(b)
+		require.NoError(t, err)
+		require.Equal(t, want, string(b[:n]))
+	}
+	require.False(t, HasInput(server))
+}
+
+func TestTLSSurvivesAnUnreadableMapping(t *testing.T) {
+	f, err := os.Create(filepath.Join(t.TempDir(), "empty"))
+	require.NoError(t, err)
+	defer f.Close()
+	mapped, err := syscall.Mmap(int(f.Fd()), 0, 4096, syscall.PROT_READ, syscall.MAP_SHARED)
+	require.NoError(t, err)
+	defer syscall.Munmap(mapped)
+	server, _ := tlsPair(t, make(chan struct{}, 1))
+	_, err = server.Write(mapped)
+	require.ErrorContains(t, err, "mapped file")
+}
+
+func TestStalledHandshakeHoldsNoProcessor(t *testing.T) {
+	processors, ended := make(chan struct{}, 1), make(chan error)
+	accepted, dialed := net.Pipe()
+	go func() {
+		_, err := AcceptTLS(t.Context(), accepted, nil, &tls.Config{}, processors)
+		ended <- err
+	}()
+	_, err := dialed.Write([]byte{0x16})
+	require.NoError(t, err)
+	tlsPair(t, processors)
+	dialed.Close()
+	require.Error(t, <-ended)
+	require.Empty(t, processors)
+}

@@ -1,0 +1,236 @@
+package server
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"net/netip"
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+)
+
+// A guest is a connection that needs a TLS handshake or a login, and has not completed it. Anyone can be a guest, so
+// guests get little time, memory and processor time.
+
+const (
+	maxGuests = 512
+	// guestTimeout is how long a connection may be a guest.
+	guestTimeout = 10 * time.Second
+	// guestFrame is the maximum length of a guest's request, in bytes.
+	guestFrame = 4 << 10
+	// loginDelay is how long a wrong password delays its answer, and other logins with the same name and origin.
+	loginDelay = 500 * time.Millisecond
+)
+
+// guests limits the guests of a server. Its methods may be called concurrently.
+type guests struct {
+	logger         *slog.Logger
+	limit          int
+	timeout, delay time.Duration
+	processors     chan struct{} // has a token for each guest that is computing
+	failedLogins   atomic.Uint64
+	warned         atomic.Int64 // Unix time of the last warning, in seconds
+
+	mu       sync.Mutex
+	byOrigin map[netip.Prefix][]*guest // the oldest first
+	count    int
+	attempts map[attempt]*turn
+}
+
+type guest struct {
+	socket net.Conn
+	since  time.Time
+	timer  *time.Timer
+	cancel context.CancelFunc
+}
+
+// attempt identifies the logins that wait for each other.
+type attempt struct {
+	origin netip.Prefix
+	name   string
+}
+
+// turn lets logins check their passwords one after the other.
+type turn struct {
+	token  chan struct{}
+	logins int // that hold the token or wait for it
+}
+
+func newGuests(o *Options) *guests {
+	return &guests{
+		logger: o.Logger, limit: min(maxGuests, (o.MaxConnections+1)/2), timeout: guestTimeout, delay: loginDelay,
+		processors: make(chan struct{}, max(runtime.GOMAXPROCS(0)/2, 1)),
+		byOrigin:   map[netip.Prefix][]*guest{}, attempts: map[attempt]*turn{},
+	}
+}
+
+// originOf returns the addresses that probably belong to the same machine as the client: one of IPv4, or a /64 of IPv6.
+func originOf(conn net.Conn) netip.Prefix {
+	address, _ := conn.RemoteAddr().(*net.TCPAddr)
+	ip := address.AddrPort().Addr().Unmap()
+	origin, _ := ip.Prefix(min(ip.BitLen(), 64)) // the length is valid
+	return origin
+}
+
+// enter makes a connection a guest. If there are too many, it closes another one. The context ends when the connection is
+// no longer a guest.
+func (g *guests) enter(ctx context.Context, socket net.Conn) context.Context {
+	ctx, cancel := context.WithCancel(ctx)
+	origin := originOf(socket)
+	g.mu.Lock()
+	var victim net.Conn
+	if g.count >= g.limit {
+		victim = g.victim()
+		g.remove(victim)
+	}
+	g.count++
+	g.byOrigin[origin] = append(g.byOrigin[origin], &guest{socket, time.Now(), time.AfterFunc(g.timeout, func() {
+		if g.leave(socket) {
+			_ = socket.Close()
+		}
+	}), cancel})
+	g.mu.Unlock()
+	if victim != nil {
+		_ = victim.Close()
+		g.warn("too many connections have not logged in: closed one", victim)
+	}
+	return ctx
+}
+
+// victim returns the oldest guest of the origin that has the most. The caller holds g.mu.
+func (g *guests) victim() net.Conn {
+	var most []*guest
+	for _, list := range g.byOrigin {
+		if len(list) > len(most) || len(list) == len(most) && list[0].since.Before(most[0].since) {
+			most = list
+		}
+	}
+	return most[0].socket
+}
+
+// leave lifts the limits of a connection, and reports whether it was a guest.
+func (g *guests) leave(socket net.Conn) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.remove(socket)
+}
+
+// remove is like leave, for callers that hold g.mu.
+func (g *guests) remove(socket net.Conn) bool {
+	origin := originOf(socket)
+	list := g.byOrigin[origin]
+	i := slices.IndexFunc(list, func(o *guest) bool { return o.socket == socket })
+	if i < 0 {
+		return false
+	}
+	list[i].timer.Stop()
+	list[i].cancel()
+	if g.byOrigin[origin] = slices.Delete(list, i, i+1); len(list) == 1 {
+		delete(g.byOrigin, origin)
+	}
+	g.count--
+	return true
+}
+
+func (g *guests) len() int {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.count
+}
+
+// warn logs at most one line per second, because strangers must not fill the log.
+func (g *guests) warn(message string, conn net.Conn, attrs ...any) {
+	level, now := slog.LevelDebug, time.Now().Unix()
+	if g.warned.Swap(now) != now {
+		level = slog.LevelWarn
+	}
+	g.logger.Log(context.Background(), level, message, append([]any{"client", conn.RemoteAddr().String()}, attrs...)...)
+}
+
+var (
+	errLogin     = &wire.Error{Code: wire.CodeUnauthenticated, Message: "login failed: wrong user name or password"}
+	errLoginBusy = &wire.Error{Code: wire.CodeOverloaded, Message: "the server has no time for this login: retry"}
+)
+
+// checkPassword calls correct when it is this login's turn. A wrong password keeps the turn for loginDelay, so that a guesser
+// gains nothing from more connections, or from hanging up early.
+func (g *guests) checkPassword(ctx context.Context, conn net.Conn, name string, correct func() bool) error {
+	name = name[:min(len(name), wire.MaxUserName+1)]
+	pass := g.takeTurn(ctx, attempt{originOf(conn), name})
+	if pass == nil {
+		return errLoginBusy
+	}
+	select {
+	case g.processors <- struct{}{}:
+	case <-ctx.Done():
+		pass()
+		return errLoginBusy
+	}
+	ok := correct()
+	if <-g.processors; ok {
+		pass()
+		return nil
+	}
+	g.failedLogins.Add(1)
+	time.AfterFunc(g.delay, pass)
+	select {
+	case <-time.After(g.delay):
+	case <-ctx.Done():
+	}
+	return errLogin
+}
+
+// takeTurn waits for earlier logins, and returns the function that passes the turn on. It returns nil if ctx ends first.
+func (g *guests) takeTurn(ctx context.Context, a attempt) (pass func()) {
+	g.mu.Lock()
+	t := g.attempts[a]
+	if t == nil {
+		t = &turn{token: make(chan struct{}, 1)}
+		g.attempts[a] = t
+	}
+	t.logins++
+	g.mu.Unlock()
+	done := func() {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		if t.logins--; t.logins == 0 {
+			delete(g.attempts, a)
+		}
+	}
+	select {
+	case t.token <- struct{}{}:
+		return func() {
+			<-t.token
+			done()
+		}
+	case <-ctx.Done():
+		done()
+		return nil
+	}
+}
+
+// restrict makes the session a guest, unless it is one.
+func (c *session) restrict() {
+	if c.guest == nil {
+		c.guest = c.server.guests.enter(c.server.waits, c.socket)
+		c.limitFrames(guestFrame)
+	}
+}
+
+// admit lifts the limits of a guest.
+func (c *session) admit() {
+	c.server.guests.leave(c.socket)
+	c.guest = nil
+	c.limitFrames(wire.MaxLargeFrame)
+}
+
+func (c *session) limitFrames(n int) {
+	if c.dec != nil { // other protocols have their own limits
+		c.dec.SetMaxFrame(n)
+	}
+}

@@ -1,0 +1,130 @@
+package server
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
+	"github.com/twmb/franz-go/pkg/sasl/plain"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/users"
+)
+
+// kafka returns a client that logs in with SCRAM, unless user is empty.
+func (c *secureCluster) kafka(user string, opts ...kgo.Opt) *kgo.Client {
+	if c.tls != nil {
+		opts = append(opts, kgo.DialTLSConfig(c.tls))
+	}
+	if user != "" {
+		opts = append(opts, kgo.SASL(scram.Auth{User: user, Pass: passwordOf(user)}.AsSha256Mechanism()))
+	}
+	return kafkaClient(c.t, c.led.addr, opts...)
+}
+
+func TestKafkaLogin(t *testing.T) {
+	ctx, c := t.Context(), startSecure(t, 1, true)
+	withPlain := func(password string) kgo.Opt {
+		return kgo.SASL(plain.Auth{User: "reader", Pass: password}.AsMechanism())
+	}
+	old := kversion.Stable()
+	old.SetMaxKeyVersion(int16(kmsg.SASLHandshake), 0)
+	require.NoError(t, c.kafka("reader", kgo.MaxVersions(old)).Ping(ctx))
+	require.NoError(t, c.kafka("", withPlain(passwordOf("reader"))).Ping(ctx))
+	require.ErrorIs(t, c.kafka("", withPlain("wrong")).Ping(ctx), kerr.SaslAuthenticationFailed)
+	require.ErrorIs(t, c.kafka("stranger").Ping(ctx), kerr.SaslAuthenticationFailed)
+
+	c = startSecure(t, 1, false)
+	require.NoError(t, c.kafka("reader").Ping(ctx))
+	require.ErrorIs(t, c.kafka("", withPlain(passwordOf("reader"))).Ping(ctx), kerr.UnsupportedSaslMechanism)
+}
+
+func TestKafkaRights(t *testing.T) {
+	ctx, c := t.Context(), startSecure(t, 3, true)
+	require.NoError(t, c.kafka("writer").ProduceSync(ctx, &kgo.Record{Topic: "mine"}).FirstErr())
+	member := c.kafka("reader", kgo.ConsumerGroup("g"), kgo.ConsumeTopics("mine"))
+	require.Equal(t, "record of mine", string(member.PollFetches(ctx).Records()[0].Value))
+	require.NoError(t, member.CommitUncommittedOffsets(ctx))
+	member.Close()
+
+	reader := c.kafka("reader")
+	refused := func(want *kerr.Error, requests ...kmsg.Request) {
+		t.Helper()
+		for _, r := range requests { // straight to the node, or the client would give up after the metadata
+			a, err := reader.SeedBrokers()[0].Request(ctx, r)
+			require.NoError(t, err)
+			require.Contains(t, fmt.Sprintf("%+v", a), fmt.Sprintf("ErrorCode:%d ", want.Code), "%T", r)
+		}
+	}
+	const theirs = "theirs"
+	commit := func(topic string) kmsg.Request {
+		return &kmsg.OffsetCommitRequest{Group: "g", Generation: -1, Topics: []kmsg.OffsetCommitRequestTopic{{Topic: topic, Partitions: make([]kmsg.OffsetCommitRequestTopicPartition, 1)}}}
+	}
+	for _, topic := range []string{theirs, users.Topic, offsetsTopic} {
+		refused(kerr.TopicAuthorizationFailed, commit(topic),
+			&kmsg.FetchRequest{MaxBytes: 1 << 20, Topics: []kmsg.FetchRequestTopic{{Topic: topic, Partitions: make([]kmsg.FetchRequestTopicPartition, 1)}}},
+			&kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: &topic}}},
+			&kmsg.ListOffsetsRequest{Topics: []kmsg.ListOffsetsRequestTopic{{Topic: topic, Partitions: make([]kmsg.ListOffsetsRequestTopicPartition, 1)}}},
+			&kmsg.OffsetFetchRequest{Group: "g", Topics: []kmsg.OffsetFetchRequestTopic{{Topic: topic, Partitions: []int32{0}}}},
+			&kmsg.DescribeConfigsRequest{Resources: []kmsg.DescribeConfigsRequestResource{{ResourceType: topicResource, ResourceName: topic}}})
+	}
+	refused(kerr.TopicAuthorizationFailed, produceRequest("mine", producedBy(t, 1, 0)),
+		&kmsg.DeleteTopicsRequest{TopicNames: []string{"mine"}},
+		&kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{{Topic: "mind", NumPartitions: 1, ReplicationFactor: 1}}},
+		&kmsg.CreatePartitionsRequest{Topics: []kmsg.CreatePartitionsRequestTopic{{Topic: "mine", Count: 2}}},
+		&kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{{ResourceType: topicResource, ResourceName: "mine"}}},
+		&kmsg.DeleteRecordsRequest{Topics: []kmsg.DeleteRecordsRequestTopic{{Topic: "mine", Partitions: make([]kmsg.DeleteRecordsRequestTopicPartition, 1)}}})
+	refused(kerr.UnknownTopicOrPartition, &kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new("mind")}}})
+	refused(kerr.ClusterAuthorizationFailed, &kmsg.InitProducerIDRequest{}, &kmsg.DescribeACLsRequest{},
+		&kmsg.CreateACLsRequest{Creations: make([]kmsg.CreateACLsRequestCreation, 1)}, &kmsg.DeleteACLsRequest{Filters: make([]kmsg.DeleteACLsRequestFilter, 1)})
+	topics, err := kadm.NewClient(reader).ListTopicsWithInternal(ctx)
+	require.NoError(t, err)
+	require.Equal(t, []string{"mine"}, topics.Names())
+
+	require.NoError(t, c.root.Grant(ctx, "writer", wire.Grant{Right: wire.RightRead, Pattern: "group:g"}))
+	refused(kerr.GroupAuthorizationFailed, commit("mine"), &kmsg.JoinGroupRequest{Group: "g"}, &kmsg.SyncGroupRequest{Group: "g"},
+		&kmsg.HeartbeatRequest{Group: "g"}, &kmsg.LeaveGroupRequest{Group: "g"}, &kmsg.OffsetFetchRequest{Group: "g"},
+		&kmsg.DescribeGroupsRequest{Groups: []string{"g"}}, &kmsg.DeleteGroupsRequest{Groups: []string{"g"}})
+}
+
+func TestKafkaACLs(t *testing.T) {
+	ctx, c := t.Context(), startSecure(t, 3, false)
+	admin := kadm.NewClient(c.kafka("root"))
+	acls := func(pattern kadm.ACLPattern, topic string) *kadm.ACLBuilder {
+		return kadm.NewACLs().Topics(topic).ResourcePatternType(pattern).Operations(kadm.OpRead)
+	}
+	create := func(b *kadm.ACLBuilder) error {
+		created, err := admin.CreateACLs(ctx, b)
+		require.NoError(t, err)
+		return created[0].Err
+	}
+	require.NoError(t, create(acls(kadm.ACLPatternPrefixed, "the").Allow("User:reader")))
+	p := c.login(c.led, "reader")
+	p.send(wire.PartitionReadRequest{Partition: c.partitions["theirs"]})
+	require.Equal(t, wire.TypeReadResponse, p.frame().Type)
+	for _, b := range []*kadm.ACLBuilder{
+		acls(kadm.ACLPatternLiteral, "a").Deny("User:reader"), acls(kadm.ACLPatternLiteral, "a").Allow("User:reader").AllowHosts("10.0.0.1"),
+		acls(kadm.ACLPatternLiteral, "a*").Allow("User:reader"), acls(kadm.ACLPatternLiteral, "group:a").Allow("User:reader"),
+		acls(kadm.ACLPatternLiteral, "a").Allow("User:stranger"),
+	} {
+		require.ErrorIs(t, create(b), kerr.InvalidRequest)
+	}
+	filter := acls(kadm.ACLPatternMatch, "theirs").Allow().AllowHosts()
+	described, err := admin.DescribeACLs(ctx, filter)
+	require.NoError(t, err)
+	require.Equal(t, kadm.DescribedACLs{{
+		Principal: "User:reader", Host: "*", Type: kmsg.ACLResourceTypeTopic, Name: "the", Pattern: kadm.ACLPatternPrefixed,
+		Operation: kadm.OpRead, Permission: kmsg.ACLPermissionTypeAllow,
+	}}, described[0].Described)
+	deleted, err := admin.DeleteACLs(ctx, filter)
+	require.NoError(t, err)
+	require.Len(t, deleted[0].Deleted, 1)
+	p.send(wire.PartitionReadRequest{Partition: c.partitions["theirs"]})
+	p.refused(wire.CodeForbidden)
+}

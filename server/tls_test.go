@@ -1,0 +1,155 @@
+package server
+
+import (
+	"bytes"
+	"crypto/rand"
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/authority"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/tests/programs"
+)
+
+// Both ends of a connection between nodes need a valid certificate of a node.
+func TestNodeCertificates(t *testing.T) {
+	c := startSecure(t, 1, true)
+	for name, test := range map[string]struct {
+		authority.Pair
+		refusal string
+	}{
+		"node":               {c.ca.issue(true, time.Hour), ""},
+		"wrong authority":    {newAuthority(t).issue(true, time.Hour), "unknown authority"},
+		"expired":            {c.ca.issue(true, -time.Minute), "expired"},
+		"client certificate": {c.ca.issue(false, time.Hour), "URI:zue:node"},
+		"no certificate":     {authority.Pair{}, "PEM"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			config := c.ca.trust()
+			cert, _ := tls.X509KeyPair(test.Cert, test.Key)
+			config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &cert, nil }
+			for _, config.NextProtos = range [][]string{nil, {nodeProtocol}} {
+				conn, err := tls.Dial("tcp", c.led.addr, config)
+				require.NoError(t, err)
+				defer conn.Close()
+				_, err = wire.Exchange(conn, peerHelloTo(1).AppendTo(nil), wire.TypePeerChallenge)
+				require.Equal(t, test.refusal == "" && config.NextProtos != nil, err == nil, "as the dialer: %v", err)
+			}
+
+			l := tls.NewListener(programs.Listen(t), &tls.Config{Certificates: []tls.Certificate{cert}})
+			defer l.Close()
+			go func() {
+				if conn, err := l.Accept(); err == nil {
+					_, _ = io.Copy(io.Discard, conn)
+					conn.Close()
+				}
+			}()
+			conn, err := c.led.keys.dialNode(t.Context(), l.Addr().String())
+			require.Equal(t, test.refusal == "", err == nil, "as the acceptor: %v", err)
+			if err == nil {
+				conn.Close()
+				return
+			}
+			_, err = newKeyring(c.ca.files(t.TempDir(), test.Pair), "")
+			require.ErrorContains(t, err, test.refusal, "a server does not start with it")
+		})
+	}
+}
+
+func TestServerCertificateAndReload(t *testing.T) {
+	ca, next, dir := newAuthority(t), newAuthority(t), t.TempDir()
+	files := ca.files(dir, ca.issue(false, -time.Minute))
+	files.CAFile = ""
+	n := startCluster(t, 1, func(o *MemberOptions) { o.TLS = files }).nodes[0]
+	try := func(trusted testAuthority) error {
+		c, err := client.Dial(t.Context(), []string{n.addr}, client.Options{TLS: trusted.trust()})
+		if err == nil {
+			c.Close()
+		}
+		return err
+	}
+	require.ErrorContains(t, try(ca), "expired")
+	require.Contains(t, fmt.Sprint(n.Status().Warnings), "the certificate is valid only until")
+	next.files(dir, next.issue(false, time.Hour))
+	n.eventually("the new certificate", func() error { return try(next) })
+	require.ErrorContains(t, try(ca), "unknown authority")
+	writeFile(t, files.CertFile, "half a file")
+	require.Eventually(t, func() bool { return strings.Contains(fmt.Sprint(n.Status().Warnings), "PEM") }, patience, 10*time.Millisecond)
+	require.NoError(t, try(next))
+}
+
+func TestPlainTextBesideTLS(t *testing.T) {
+	ca := newAuthority(t)
+	var files TLSOptions
+	c := startCluster(t, 3, func(o *MemberOptions) { o.TLS = files })
+	files = ca.files(t.TempDir(), ca.issue(true, time.Hour))
+	end := uint64(0)
+	for _, files.Optional = range []bool{true, false} {
+		for _, n := range c.nodes { // the cluster changes over while it runs
+			c.whole(end)
+			n.stop()
+			n.start()
+			var o client.Options
+			if !files.Optional {
+				o.TLS = ca.trust()
+			}
+			_, err := connect(t, c.leader().addr, o).Append(t.Context(), nil, []byte("v"))
+			require.NoError(t, err)
+			end++
+		}
+		code, _ := fetch(t, "http://"+c.nodes[0].addr+"/status")
+		require.Equal(t, files.Optional, code == http.StatusOK)
+		require.Equal(t, files.Optional, kafkaClient(t, c.nodes[0].addr).Ping(t.Context()) == nil)
+	}
+	c.whole(end)
+	for _, m := range []message{wire.ReadRequest{}, peerHelloTo(1)} {
+		p := c.nodes[0].dial()
+		p.send(m)
+		p.refused(wire.CodeTLSRequired)
+	}
+}
+
+func TestReadStart(t *testing.T) {
+	for start, want := range map[string]bool{
+		"160301 05c0 010005bc": true, "160301 00c0 010000bc": true,
+		"16030100 01 ffffffff": false, "16030000 01 01000000": false, "09000000 03": false,
+	} {
+		read, isTLS, err := readStart(bytes.NewReader(unhex(t, start)))
+		require.NoError(t, err)
+		require.Equal(t, unhex(t, start), read)
+		require.Equal(t, want, isTLS, start)
+	}
+}
+
+func TestLargeRecordAndBackupWithTLS(t *testing.T) {
+	c := startSecure(t, 3, true)
+	value := make([]byte, 5<<20)
+	_, _ = rand.Read(value)
+	offset, err := c.root.Append(t.Context(), nil, value)
+	require.NoError(t, err)
+	c.whole(c.led.Status().EndOffset)
+	follower := connect(t, c.followers(c.led)[0].addr, c.as("root"))
+	rec, err := follower.Read(t.Context(), offset)
+	require.NoError(t, err)
+	require.True(t, bytes.Equal(value, rec.Value))
+	b, err := follower.Backup(t.Context())
+	require.NoError(t, err)
+	defer b.Close()
+	var all []byte
+	for i := range b.Files() {
+		require.NoError(t, b.Copy(t.Context(), []int{i}, func(_ int, data []byte) error {
+			all = append(all, data...)
+			return nil
+		}))
+	}
+	require.True(t, bytes.Contains(all, value))
+	require.False(t, bytes.Contains(all, []byte(passwordOf("root"))))
+}
