@@ -90,7 +90,7 @@ func TestWrongUsageExitsWith2AndShowsAnExample(t *testing.T) {
 		want string
 	}{
 		{[]string{}, "missing: <command>"},
-		{[]string{"delete", "h", "1"}, `unknown command "delete": must be append, read, tail, status, doctor, topic, group, cluster, backup or bench`},
+		{[]string{"delete", "h", "1"}, `unknown command "delete": must be append, read, tail, status, doctor, topic, group, user, grant, revoke, cluster, backup or bench`},
 		{[]string{"append"}, "missing: <host> <port> <key> <value>"},
 		{[]string{"append", "h", "1", "k"}, "missing: <value>"},
 		{[]string{"append", "h", "1", "k", "v", "w"}, `too many arguments, from "w" on`},
