@@ -60,7 +60,7 @@ func (in *instance) startWeb() {
 	}
 	in.server.web = web.New(web.Options{
 		Status: in.server.status, Catalog: in.node.Catalog(), Health: in.health, Metrics: m.metrics, Pprof: m.opts.Pprof, Logger: m.logger,
-		Log: in.log.Metrics, Usage: in.server.usage, Groups: in.server.groupLags, Records: in.server.records, OffsetForTime: in.server.offsetForTime,
+		Log: in.log.Metrics, Usage: in.server.usage, Groups: in.server.groupLags, Records: in.server.excerpts, OffsetForTime: in.server.offsetForTime,
 		Login: in.server.httpUser, AskNode: m.keys.askNode,
 		Hosts: func() []string {
 			host, _, _ := net.SplitHostPort(in.cluster.address(in.cluster.self)) // without an address, it is empty
@@ -85,20 +85,28 @@ func (s *service) usage() web.Usage {
 	}
 }
 
-// records implements web.Options.Records.
-func (s *service) records(ctx context.Context, partition uint32, offset uint64, limit int) (found []storage.Record, next uint64, err error) {
+// excerpts implements web.Options.Records.
+func (s *service) excerpts(ctx context.Context, partition uint32, offset uint64, limit int) ([]storage.Record, uint64, error) {
+	return s.records(ctx, partition, offset, limit, web.Excerpt)
+}
+
+// recordCopier copies as much of a record as a reader needs.
+type recordCopier func(*storage.Record) storage.Record
+
+// records returns copies of up to limit records of a partition, from an offset on. next is the offset after them.
+func (s *service) records(ctx context.Context, partition uint32, offset uint64, limit int, keep recordCopier) (found []storage.Record, next uint64, err error) {
 	e, err := s.extent(partition)
 	for next = offset; err == nil && len(found) < limit && next < e.End; {
 		if ctx.Err() != nil {
 			return nil, 0, ctx.Err()
 		}
 		if next >= e.plain {
-			found, next, err = s.inBatches(found, partition, next, e.End, limit)
+			found, next, err = s.inBatches(found, partition, next, e.End, limit, keep)
 			continue
 		}
 		var rec storage.Record
 		if rec, _, err = s.log.ReadInto(next, nil); err == nil {
-			found = append(found, web.Excerpt(&rec))
+			found = append(found, keep(&rec))
 		} else if errors.Is(err, storage.ErrNoRecord) {
 			err = nil
 		}
@@ -108,7 +116,7 @@ func (s *service) records(ctx context.Context, partition uint32, offset uint64, 
 }
 
 // inBatches appends copies of records from the next batches of a partition.
-func (s *service) inBatches(found []storage.Record, partition uint32, offset, end uint64, limit int) (_ []storage.Record, next uint64, err error) {
+func (s *service) inBatches(found []storage.Record, partition uint32, offset, end uint64, limit int, keep recordCopier) (_ []storage.Record, next uint64, err error) {
 	batches, lease, err := s.log.ReadPartition(nil, partition, offset, end, pageBytes)
 	if err != nil || len(batches) == 0 {
 		return found, end, err
@@ -128,7 +136,7 @@ func (s *service) inBatches(found []storage.Record, partition uint32, offset, en
 				break
 			}
 			if rec.Offset >= offset {
-				found = append(found, web.Excerpt(&rec))
+				found = append(found, keep(&rec))
 			}
 		}
 		if err != nil {

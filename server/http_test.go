@@ -113,7 +113,7 @@ func TestHTTPGarbage(t *testing.T) {
 func TestPageCutsRecords(t *testing.T) {
 	_, s, _ := start(t, storage.Options{})
 	s.append(t, storage.Record{Key: make([]byte, 1<<20), Value: make([]byte, 1<<20)})
-	found, _, err := s.records(t.Context(), 0, 0, 50)
+	found, _, err := s.excerpts(t.Context(), 0, 0, 50)
 	require.NoError(t, err)
 	require.Less(t, cap(found[0].Key)+cap(found[0].Value), 8<<10)
 }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -268,4 +269,17 @@ func BenchmarkOffsetCommits(b *testing.B) {
 		})
 	}
 	clients.Wait()
+}
+
+// A new leader loads the longest metadata in full.
+func TestKafkaOffsetMetadata(t *testing.T) {
+	n := startCluster(t, 1).nodes[0]
+	n.dial().create("orders", 1)
+	want := kadm.Offset{Topic: "orders", At: 1, Metadata: strings.Repeat("m", maxOffsetMetadata)}
+	require.NoError(t, kadm.NewClient(kafkaClient(t, n.addr)).CommitAllOffsets(t.Context(), "g", kadm.OffsetsList{want}.Offsets()))
+	n.stop()
+	n.start()
+	found, err := kadm.NewClient(kafkaClient(t, n.addr)).FetchOffsets(t.Context(), "g")
+	require.NoError(t, err)
+	require.Equal(t, len(want.Metadata), len(found["orders"][0].Metadata))
 }

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/binary"
@@ -202,7 +203,7 @@ func (l *leading) load() error {
 	states := map[string][]byte{}
 	for next := e.Start; next < e.End; {
 		var records []storage.Record
-		if records, next, err = s.records(s.waits, number, next, loadRecords); err != nil {
+		if records, next, err = s.records(s.waits, number, next, loadRecords, wholeRecord); err != nil {
 			if damage := storage.DamageIn(err); damage != nil {
 				s.node.Damaged(damage) // a later attempt finds it repaired
 			}
@@ -246,6 +247,10 @@ func (l *leading) saveGroup(group string, state []byte) {
 		state = nil
 	}
 	l.service.node.AppendRecords(number, []storage.Record{{Key: append([]byte{stateKey}, group...), Value: state}}, replication.NextUnknown, done)
+}
+
+func wholeRecord(r *storage.Record) storage.Record {
+	return storage.Record{Offset: r.Offset, Key: bytes.Clone(r.Key), Value: bytes.Clone(r.Value)}
 }
 
 // apply applies a committed record. Older records than the last one of the same key have no effect.
