@@ -15,27 +15,62 @@ import (
 	"github.com/zue-log/zue/tests/programs"
 )
 
+// shell runs commands in a directory, with the programs in its PATH.
+type shell struct {
+	t   *testing.T
+	dir string
+}
+
+func newShell(t *testing.T) shell {
+	s := shell{t, t.TempDir()}
+	require.NoError(t, os.Symlink(programs.Client, filepath.Join(s.dir, "zue-client")))
+	require.NoError(t, os.Symlink(programs.Server, filepath.Join(s.dir, "zue-server")))
+	return s
+}
+
+func (s shell) command(script string) *exec.Cmd {
+	cmd := exec.Command("sh", "-ec", script)
+	cmd.Dir, cmd.Env = s.dir, append(os.Environ(), "PATH="+s.dir+":"+os.Getenv("PATH"))
+	return cmd
+}
+
+// run returns the output of a script, which must end with this exit code.
+func (s shell) run(code int, script string) string {
+	s.t.Helper()
+	cmd := s.command(script)
+	out, _ := cmd.CombinedOutput()
+	require.Equal(s.t, code, cmd.ProcessState.ExitCode(), "%s\n%s", script, out)
+	return string(out)
+}
+
+// serve runs a server until the test ends. It returns when the server has printed ready.
+func (s shell) serve(command, ready string) *programs.Output {
+	out, server := &programs.Output{}, s.command("exec "+command)
+	server.Stdout, server.Stderr = out, out
+	require.NoError(s.t, server.Start())
+	s.t.Cleanup(func() {
+		require.NoError(s.t, server.Process.Signal(syscall.SIGTERM))
+		require.NoError(s.t, server.Wait(), out.String())
+	})
+	require.Eventually(s.t, func() bool { return strings.Contains(out.String(), ready) }, time.Minute, 10*time.Millisecond)
+	return out
+}
+
+// document returns a file, by its path from the root of the repository.
+func document(t *testing.T, path string) string {
+	root := "../.."
+	if readme := os.Getenv("ZUE_README"); readme != "" { // set by Bazel
+		root = filepath.Join(os.Getenv("TEST_SRCDIR"), filepath.Dir(readme))
+	}
+	b, err := os.ReadFile(filepath.Join(root, path))
+	require.NoError(t, err)
+	return string(b)
+}
+
 // TestReadme runs the commands of README.md's tour against "zue-server dev", and compares their output.
 func TestReadme(t *testing.T) {
-	path := "../../README.md"
-	if file := os.Getenv("ZUE_README"); file != "" { // set by Bazel
-		path = filepath.Join(os.Getenv("TEST_SRCDIR"), file)
-	}
-	readme, err := os.ReadFile(path)
-	require.NoError(t, err)
-
-	bin := t.TempDir()
-	require.NoError(t, os.Symlink(programs.Client, filepath.Join(bin, "zue-client")))
-	port := programs.FreePorts(t, 3)[0]
-	var started programs.Output
-	server := exec.Command(programs.Server, "dev", "--port", fmt.Sprint(port))
-	server.Stdout, server.Stderr = &started, &started
-	require.NoError(t, server.Start())
-	defer func() {
-		require.NoError(t, server.Process.Signal(syscall.SIGTERM))
-		require.NoError(t, server.Wait(), started.String())
-	}()
-	require.Eventually(t, func() bool { return strings.Contains(started.String(), "Ctrl-C stops") }, time.Minute, 10*time.Millisecond, started.String())
+	sh, port := newShell(t), programs.FreePorts(t, 3)[0]
+	sh.serve(fmt.Sprint("zue-server dev --port ", port), "Ctrl-C stops")
 
 	address := func(text string) string {
 		for i := range 3 {
@@ -45,7 +80,7 @@ func TestReadme(t *testing.T) {
 		}
 		return text
 	}
-	tour := strings.Split(string(readme), "```console\n$ ")[1:]
+	tour := strings.Split(document(t, "README.md"), "```console\n$ ")[1:]
 	require.GreaterOrEqual(t, len(tour), 5)
 	for _, block := range tour {
 		block, _, _ = strings.Cut(block, "```")
@@ -55,9 +90,7 @@ func TestReadme(t *testing.T) {
 			continue
 		}
 		run := func() (string, error) {
-			cmd := exec.Command("sh", "-c", address(command))
-			cmd.Env = append(os.Environ(), "PATH="+bin+":"+os.Getenv("PATH"))
-			out, err := cmd.CombinedOutput()
+			out, err := sh.command(address(command)).CombinedOutput()
 			return string(out), err
 		}
 		got, err := run()

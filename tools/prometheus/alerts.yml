@@ -51,3 +51,11 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} has more than 90 % of its maximum of connections"}
+      - alert: ZueCertificateExpires
+        expr: (zue_certificate_expiry_timestamp_seconds > 0) - time() < 7 * 24 * 3600
+        labels: {severity: warning}
+        annotations: {summary: "the certificate of {{ $labels.instance }} expires within a week"}
+      - alert: ZueFailedLogins
+        expr: increase(zue_failed_logins_total[10m]) > 20
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has refused more than 20 logins in 10 minutes"}

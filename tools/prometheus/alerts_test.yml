@@ -77,3 +77,17 @@ tests:
       - eval_time: 50m
         alertname: ZueConnections
         exp_alerts: [{exp_labels: {severity: warning, instance: a}, exp_annotations: {summary: a has more than 90 % of its maximum of connections}}]
+  - interval: 1m
+    input_series:
+      - {series: 'zue_certificate_expiry_timestamp_seconds{instance="a"}', values: 86400x20}
+      - {series: 'zue_certificate_expiry_timestamp_seconds{instance="b"}', values: 8640000x20}
+      - {series: 'zue_certificate_expiry_timestamp_seconds{instance="without TLS"}', values: 0x20}
+      - {series: 'zue_failed_logins_total{instance="a"}', values: 0+5x20}
+      - {series: 'zue_failed_logins_total{instance="b"}', values: 0+1x20}
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: ZueCertificateExpires
+        exp_alerts: [{exp_labels: {severity: warning, instance: a}, exp_annotations: {summary: the certificate of a expires within a week}}]
+      - eval_time: 15m
+        alertname: ZueFailedLogins
+        exp_alerts: [{exp_labels: {severity: warning, instance: a}, exp_annotations: {summary: a has refused more than 20 logins in 10 minutes}}]

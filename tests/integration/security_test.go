@@ -1,0 +1,66 @@
+package integration
+
+import (
+	"fmt"
+	"os/exec"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/tests/programs"
+)
+
+// TestSecurityGuide runs the five steps of docs/security.md, and then the other commands for users.
+func TestSecurityGuide(t *testing.T) {
+	if version, _ := exec.Command("openssl", "version").Output(); string(version) < "OpenSSL 3" {
+		t.Skip("OpenSSL 3 is not installed")
+	}
+	sh, port := newShell(t), fmt.Sprint(programs.FreePorts(t, 1)[0])
+	_, guide, _ := strings.Cut(document(t, "docs/security.md"), "**1. ")
+	steps := strings.Split(strings.ReplaceAll(guide, "9000", port), "```sh\n")[1:]
+	for i := range steps {
+		steps[i], _, _ = strings.Cut(steps[i], "```")
+	}
+	sh.run(0, steps[0]+steps[1])
+	log := sh.serve(steps[2], "listening")
+	require.Equal(t, `added user root
+added user shop
+granted write on orders* to shop
+created topic orders
+0
+user  rights
+root  admin *
+shop  write orders*
+`, sh.run(0, steps[3]+steps[4]))
+
+	as := func(user, command, args string) string {
+		return fmt.Sprintf("zue-client %s 127.0.0.1 %s %s --tls-ca ca.pem --user %s --password-file %[4]s.password", command, port, args, user)
+	}
+	status := "zue-client status 127.0.0.1 " + port
+	require.Contains(t, sh.run(1, status), "hint: set --tls-ca")
+	require.Contains(t, sh.run(1, status+" --tls"), "unknown authority")
+	require.Contains(t, sh.run(1, status+" --tls-ca ca.pem"), "requires a login")
+	require.Contains(t, sh.run(1, as("shop", "read", "--topic orders 0")), `user shop lacks the right read on topic "orders"`)
+	sh.run(0, as("root", "group list", ""))
+	sh.run(0, as("root", "revoke", "shop write 'orders*'"))
+	require.JSONEq(t, `[{"name": "shop", "grants": []}]`, sh.run(0, as("shop", "user list", "--json")))
+	require.Contains(t, sh.run(1, "echo short | "+as("shop", "user password", "shop")), "must have 8 to")
+	sh.run(0, "echo battery-staple | "+as("shop", "user password", "shop"))
+	require.Contains(t, sh.run(1, as("shop", "status", "")), "wrong user name or password")
+	sh.run(0, "echo battery-staple >shop.password; "+as("shop", "status", ""))
+	sh.run(0, as("root", "user delete", "shop"))
+	sh.run(1, as("shop", "status", ""))
+	require.NotContains(t, log.String(), "battery-staple")
+}
+
+// The commands that "zue-server dev --tls" suggests work.
+func TestDevTLS(t *testing.T) {
+	sh := newShell(t)
+	out := sh.serve(fmt.Sprint("zue-server dev --tls --port ", programs.FreePorts(t, 3)[0]), "Ctrl-C stops").String()
+	require.Contains(t, out, "Open https://")
+	commands := regexp.MustCompile(`(export|zue-client append|zue-client user) .*`).FindAllString(out, -1)
+	require.Contains(t, sh.run(1, commands[1]), "only connections with TLS")
+	require.Equal(t, "1\nadded user root\n", sh.run(0, commands[0]+"\n"+commands[1]+"\necho battery-staple | "+commands[2]))
+}
