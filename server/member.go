@@ -287,6 +287,7 @@ func (m *Member) open() (_ *instance, err error) {
 	o := &m.opts
 	options := o.Storage
 	options.ManualCommit, options.Preallocate = true, true
+	options.OtherFiles = []string{AdminKeyFile, LoginRequiredFile}
 	m.countSyncs(&options)
 	in := &instance{member: m, accounts: newAccounts(o.Dir), served: make(chan error, 1)}
 	if in.log, err = storage.Open(o.Dir, options); err != nil {

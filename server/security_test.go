@@ -378,6 +378,7 @@ func TestLostUsers(t *testing.T) {
 	p.refused(wire.CodeUnauthenticated)
 	require.NoError(t, connect(t, n.addr, withKey(t, n.dir, nil)).AddUser(t.Context(), "root", passwordOf("root")))
 	require.Equal(t, "v", c.login(n, "root").value(0))
+	require.NotContains(t, n.log.String(), "unknown file")
 }
 
 func TestChangeSecret(t *testing.T) {

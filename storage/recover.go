@@ -125,7 +125,7 @@ func (r *recovering) list() error {
 			if err := r.fs.Remove(r.path(name)); err != nil {
 				return err
 			}
-		default:
+		case !slices.Contains(r.opts.OtherFiles, name):
 			r.opts.Logger.Warn("unknown file in the data directory; ignored", "file", r.path(name))
 		}
 	}
