@@ -1,5 +1,5 @@
 /* zuenet.c: see zuenet.h. It has these parts: numbers and checksums, errors, time, the socket, frames, requests,
- * topics, fetched records.
+ * SHA-256, login, topics, fetched records.
  *
  * It does not trust the server: it checks lengths before it uses them, allocates memory only for data that has
  * arrived, and accepts entries and batches only with correct checksums and in order. */
@@ -46,6 +46,7 @@ enum {
     PARTITION_READ = 0x47,   /* the response is that to an original read request */
     TOPIC_CHANGE = 0x48,
     TOPICS = 0x4a,
+    LOGIN = 0x52,
     TRIM = 0x4c,             /* the response to each other request has the next number */
     REFUSAL = 0xfe, /* refusal after the hello */
     ERROR = 0xff,   /* refusal before the hello */
@@ -75,7 +76,7 @@ enum {
 
     DEFAULT_TIMEOUT_MS = 10000,
     FIRST_INPUT = 1024, /* initial buffer for a response */
-    MESSAGE = 512
+    TLS_RECORD = 16384  /* most bytes for one call of a transport's send */
 };
 
 #define MAX_NUMBER ((u64)1 << 62) /* upper limit of indexes and offsets */
@@ -121,6 +122,9 @@ struct zuenet {
     i64 timeout_ms;
     u32 partition; /* number of the selected partition */
 
+    zuenet_transport transport;
+    void *session; /* of the transport; NULL: plain TCP, or closed */
+
     byte *in; /* the last response */
     size_t in_capacity, in_size;
     byte *out; /* the last batch */
@@ -131,7 +135,7 @@ struct zuenet {
     unsigned leader_port;                   /* 0: none */
     fetched fetched;
     listed listed;
-    char message[MESSAGE];
+    char message[ZUENET_MESSAGE_SIZE];
 };
 
 /* ---- Numbers and checksums ---- */
@@ -304,6 +308,8 @@ fail(zuenet *c, int code, const char *format, ...) {
 
 /* Closes the connection, after fail. A late response could otherwise be taken for the response to the next request. */
 static int end_with(zuenet *c, int code) {
+    if (c->session != NULL) c->transport.end(c->session);
+    c->session = NULL;
     if (c->fd >= 0) close(c->fd);
     c->fd = -1;
     c->broken = code;
@@ -388,6 +394,28 @@ static int await(zuenet *c, short events, i64 deadline, const char *what) {
     return end_with(c, fail(c, ZUENET_ETIMEDOUT, "could not %s in time", what));
 }
 
+static int must_wait(long result) { return result == ZUENET_IO_WANT_READ || result == ZUENET_IO_WANT_WRITE; }
+
+static short event_for(long result) { return result == ZUENET_IO_WANT_WRITE ? POLLOUT : POLLIN; }
+
+/* Receives up to size bytes without waiting. Returns their number, or a ZUENET_IO_ code. */
+static long receive_some(zuenet *c, byte *at, size_t size) {
+    ssize_t n;
+    if (c->session != NULL) return c->transport.receive(c->session, at, size, c->message);
+    do n = recv(c->fd, at, size, 0);
+    while (n < 0 && errno == EINTR);
+    if (n >= 0) return (long)n;
+    return errno == EAGAIN || errno == EWOULDBLOCK ? ZUENET_IO_WANT_READ : ZUENET_IO_FAILED;
+}
+
+/* Closes the connection after ZUENET_IO_FAILED. */
+static int io_failure(zuenet *c, const char *what) {
+    if (c->session == NULL) return system_failure(c, what);
+    c->message[sizeof c->message - 1] = 0;
+    if (c->message[0] == 0) fail(c, ZUENET_ETRANSPORT, "could not %s", what);
+    return end_with(c, ZUENET_ETRANSPORT);
+}
+
 /* Makes fd close-on-exec and non-blocking. */
 static int prepare(int fd) {
     int one = 1, flags = fcntl(fd, F_GETFL);
@@ -459,6 +487,17 @@ static int take_options(zuenet_options *to, const zuenet_options *from) {
     return ZUENET_OK;
 }
 
+static int valid_transport(const zuenet_transport *t) {
+    return t == NULL || (t->start != NULL && t->send != NULL && t->receive != NULL && t->end != NULL);
+}
+
+static int start_transport(zuenet *c, const zuenet_options *o, const char *host) {
+    if (o->transport == NULL) return ZUENET_OK;
+    c->transport = *o->transport;
+    c->session = c->transport.start(o->transport_context, c->fd, host);
+    return c->session != NULL ? ZUENET_OK : fail(c, ZUENET_ETRANSPORT, "could not start a session");
+}
+
 /* ---- Frames ---- */
 
 /* Grows the buffer for a response of size bytes and a 0 byte. It at most doubles the buffer, so that memory grows
@@ -493,24 +532,23 @@ static int check_head(zuenet *c, int want, size_t *size) {
     return ZUENET_OK;
 }
 
-/* Receives a response of type want, or a refusal, into c->in. */
-static int receive(zuenet *c, int want, i64 deadline) {
+/* Receives a response of type want, or a refusal, into c->in, which has its first `received` bytes already. */
+static int receive(zuenet *c, int want, size_t received, i64 deadline) {
     static const char what[] = "receive the response";
     size_t size = 0;
-    int code, ready = 0;
-    c->in_size = 0;
+    long n = ZUENET_IO_WANT_READ;
+    int code, ready = c->session != NULL; /* a transport may have data that the socket no longer has */
+    c->in_size = received;
     while (size == 0 || c->in_size < size) {
-        ssize_t n;
         /* Leave one byte free for the 0 after a status. */
         if (c->in_size + 1 >= c->in_capacity &&
             (code = make_room(c, size ? size : FIRST_INPUT - 1)) != ZUENET_OK) {
             return code;
         }
-        if (!ready && (code = await(c, POLLIN, deadline, what)) != ZUENET_OK) return code;
-        n = recv(c->fd, c->in + c->in_size, c->in_capacity - 1 - c->in_size, 0);
-        if (n < 0 && errno == EINTR) continue;
+        if (!ready && (code = await(c, event_for(n), deadline, what)) != ZUENET_OK) return code;
+        n = receive_some(c, c->in + c->in_size, c->in_capacity - 1 - c->in_size);
         ready = n >= 0; /* more data may have arrived already */
-        if (n < 0 && errno != EAGAIN && errno != EWOULDBLOCK) return system_failure(c, what);
+        if (n < 0 && !must_wait(n)) return io_failure(c, what);
         if (n == 0) {
             return end_with(c, fail(c, ZUENET_ECLOSED, "the server closed the connection"));
         }
@@ -542,6 +580,11 @@ static int outcome_of(int server_code) {
     case ZUENET_SERVER_UNKNOWN_TOPIC:
     case ZUENET_SERVER_TOPIC_EXISTS:
     case ZUENET_SERVER_INVALID_TOPIC:
+    case ZUENET_SERVER_UNAUTHENTICATED:
+    case ZUENET_SERVER_FORBIDDEN:
+    case ZUENET_SERVER_TLS_REQUIRED:
+    case ZUENET_SERVER_INVALID_USER:
+    case ZUENET_SERVER_UNKNOWN_USER:
         return ZUENET_NOT_APPLIED;
     default:
         return ZUENET_MAYBE;
@@ -603,7 +646,7 @@ static int receive_refusal(zuenet *c, i64 deadline) {
     int error = errno;
     const i64 soon = now_ms(CLOCK_MONOTONIC) + 1000;
     if (deadline == NEVER || deadline > soon) deadline = soon;
-    if (receive(c, ERROR, deadline) == ZUENET_OK && server_failure(c) == ZUENET_ESERVER) {
+    if (receive(c, ERROR, 0, deadline) == ZUENET_OK && server_failure(c) == ZUENET_ESERVER) {
         c->outcome = ZUENET_NOT_APPLIED; /* the server ignores incomplete frames */
         return end_with(c, ZUENET_ESERVER);
     }
@@ -640,20 +683,59 @@ static int send_parts(zuenet *c, struct iovec *parts, int count, i64 deadline) {
     return ZUENET_OK;
 }
 
+/* Sends size bytes through the transport. */
+static int send_buffer(zuenet *c, const byte *at, size_t size, i64 deadline) {
+    static const char what[] = "send the request";
+    int code = ZUENET_OK;
+    while (size > 0 && code == ZUENET_OK) {
+        long n = c->transport.send(c->session, at, size, c->message);
+        if (n > 0) {
+            at += n;
+            size -= (size_t)n;
+        } else if (n == ZUENET_IO_CLOSED) {
+            errno = EPIPE;
+            code = receive_refusal(c, deadline);
+        } else {
+            code = must_wait(n) ? await(c, event_for(n), deadline, what) : io_failure(c, what);
+        }
+    }
+    return code;
+}
+
+/* Like send_parts, through the transport. It joins the parts, because each send costs a TLS record and a packet. */
+static int send_joined(zuenet *c, const struct iovec *parts, int count, i64 deadline) {
+    byte buffer[TLS_RECORD];
+    size_t used = 0, at, n;
+    for (; count > 0; parts++, count--) {
+        for (at = 0; at < parts->iov_len; at += n, used += n) {
+            if (used == sizeof buffer) {
+                int code = send_buffer(c, buffer, used, deadline);
+                if (code != ZUENET_OK) return code;
+                used = 0;
+            }
+            n = parts->iov_len - at;
+            if (n > sizeof buffer - used) n = sizeof buffer - used;
+            memcpy(buffer + used, (const byte *)parts->iov_base + at, n);
+        }
+    }
+    return used > 0 ? send_buffer(c, buffer, used, deadline) : ZUENET_OK;
+}
+
 /* Checks that the server has neither sent data nor closed the connection since the last response. Otherwise the
  * request is not sent. */
 static int check_idle(zuenet *c, i64 deadline) {
     byte b;
-    ssize_t n;
+    long n = receive_some(c, &b, 1);
     int code;
-    do n = recv(c->fd, &b, 1, MSG_PEEK | MSG_DONTWAIT);
-    while (n < 0 && errno == EINTR);
-    if (n < 0 && (errno == EAGAIN || errno == EWOULDBLOCK)) return ZUENET_OK;
-    if (n <= 0) {
-        if (n == 0) errno = ECONNRESET;
+    if (must_wait(n)) return ZUENET_OK;
+    if (n < 0) return io_failure(c, "send the request");
+    if (n == 0) {
+        errno = ECONNRESET;
         return system_failure(c, "send the request");
     }
-    if ((code = receive(c, ERROR, deadline)) != ZUENET_OK) return code;
+    if (c->in == NULL && (code = make_room(c, FIRST_INPUT - 1)) != ZUENET_OK) return code;
+    c->in[0] = b;
+    if ((code = receive(c, ERROR, 1, deadline)) != ZUENET_OK) return code;
     if ((code = server_failure(c)) != ZUENET_ESERVER) return code;
     c->outcome = ZUENET_NOT_APPLIED;
     return end_with(c, ZUENET_ESERVER);
@@ -669,9 +751,10 @@ static int exchange(zuenet *c, int type, struct iovec *parts, int count, i64 dea
     put(parts[0].iov_base, size - 4, 4);
     ((byte *)parts[0].iov_base)[4] = (byte)type;
     if ((code = check_idle(c, deadline)) != ZUENET_OK) return code;
-    if ((code = send_parts(c, parts, count, deadline)) != ZUENET_OK) return code;
+    code = c->session != NULL ? send_joined(c, parts, count, deadline) : send_parts(c, parts, count, deadline);
+    if (code != ZUENET_OK) return code;
     c->outcome = ZUENET_MAYBE; /* the whole request was sent */
-    if ((code = receive(c, want, deadline)) != ZUENET_OK) return code;
+    if ((code = receive(c, want, 0, deadline)) != ZUENET_OK) return code;
     if (is_refusal(c->in[4])) return server_failure(c);
     payload->at = c->in + HEAD;
     payload->end = c->in + c->in_size;
@@ -729,8 +812,9 @@ int zuenet_connect(const char *host, unsigned port, const zuenet_options *option
     int code, error;
     if (connection == NULL) return ZUENET_EINVAL;
     *connection = NULL;
-    if (host == NULL || host[0] == 0 || port < 1 || port > 65535) return ZUENET_EINVAL;
     if ((code = take_options(&o, options)) != ZUENET_OK) return code;
+    if (o.message != NULL) o.message[0] = 0;
+    if (host == NULL || host[0] == 0 || port < 1 || port > 65535 || !valid_transport(o.transport)) return ZUENET_EINVAL;
     deadline = deadline_in(o.timeout_ms);
     snprintf(service, sizeof service, "%u", port);
     memset(&hints, 0, sizeof hints);
@@ -743,11 +827,13 @@ int zuenet_connect(const char *host, unsigned port, const zuenet_options *option
     code = c == NULL ? ZUENET_ENOMEM : connect_any(list, deadline, &c->fd);
     error = errno;
     freeaddrinfo(list);
+    if (code == ZUENET_OK) code = start_transport(c, &o, host);
     if (code == ZUENET_OK) {
         code = send_hello(c, deadline);
         error = c->system_error;
     }
     if (code != ZUENET_OK) {
+        if (o.message != NULL) strcpy(o.message, zuenet_message(c));
         zuenet_close(c);
         errno = error; /* for the caller */
         return code;
@@ -759,7 +845,7 @@ int zuenet_connect(const char *host, unsigned port, const zuenet_options *option
 
 void zuenet_close(zuenet *c) {
     if (c == NULL) return;
-    if (c->fd >= 0) close(c->fd);
+    end_with(c, ZUENET_OK);
     free(c->in);
     free(c->out);
     free(c->listed.response);
@@ -1070,6 +1156,295 @@ int zuenet_status(zuenet *c, const char **json, size_t *size) {
     *json = (const char *)at;
     if (size != NULL) *size = n;
     return ZUENET_OK;
+}
+
+/* ---- SHA-256 (FIPS 180-4), HMAC (RFC 2104) and PBKDF2 (RFC 8018) ---- */
+
+enum { HASH = 32, BLOCK = 64 };
+
+typedef struct {
+    u32 state[8];
+    u64 size;          /* number of bytes so far */
+    byte block[BLOCK]; /* the last size % BLOCK of them */
+} sha256;
+
+static const sha256 sha_empty = {
+    {0x6a09e667u, 0xbb67ae85u, 0x3c6ef372u, 0xa54ff53au, 0x510e527fu, 0x9b05688cu, 0x1f83d9abu, 0x5be0cd19u}, 0, {0}};
+
+static const u32 sha_rounds[64] = {
+    0x428a2f98u, 0x71374491u, 0xb5c0fbcfu, 0xe9b5dba5u, 0x3956c25bu, 0x59f111f1u, 0x923f82a4u, 0xab1c5ed5u,
+    0xd807aa98u, 0x12835b01u, 0x243185beu, 0x550c7dc3u, 0x72be5d74u, 0x80deb1feu, 0x9bdc06a7u, 0xc19bf174u,
+    0xe49b69c1u, 0xefbe4786u, 0x0fc19dc6u, 0x240ca1ccu, 0x2de92c6fu, 0x4a7484aau, 0x5cb0a9dcu, 0x76f988dau,
+    0x983e5152u, 0xa831c66du, 0xb00327c8u, 0xbf597fc7u, 0xc6e00bf3u, 0xd5a79147u, 0x06ca6351u, 0x14292967u,
+    0x27b70a85u, 0x2e1b2138u, 0x4d2c6dfcu, 0x53380d13u, 0x650a7354u, 0x766a0abbu, 0x81c2c92eu, 0x92722c85u,
+    0xa2bfe8a1u, 0xa81a664bu, 0xc24b8b70u, 0xc76c51a3u, 0xd192e819u, 0xd6990624u, 0xf40e3585u, 0x106aa070u,
+    0x19a4c116u, 0x1e376c08u, 0x2748774cu, 0x34b0bcb5u, 0x391c0cb3u, 0x4ed8aa4au, 0x5b9cca4fu, 0x682e6ff3u,
+    0x748f82eeu, 0x78a5636fu, 0x84c87814u, 0x8cc70208u, 0x90befffau, 0xa4506cebu, 0xbef9a3f7u, 0xc67178f2u,
+};
+
+/* Erases a secret. A compiler could remove a memset. */
+static void wipe(void *secret, size_t size) {
+    volatile byte *at = secret;
+    while (size-- > 0) *at++ = 0;
+}
+
+static u32 ror(u32 n, int by) { return n >> by | n << (32 - by); }
+
+static void sha_block(u32 state[8], const byte block[BLOCK]) {
+    u32 a = state[0], b = state[1], c = state[2], d = state[3], e = state[4], f = state[5], g = state[6], h = state[7];
+    u32 w[64];
+    int i;
+    for (i = 0; i < 16; i++) w[i] = (u32)get_big(block + 4 * i, 4);
+    for (; i < 64; i++) {
+        u32 x = w[i - 15], y = w[i - 2];
+        w[i] = w[i - 16] + (ror(x, 7) ^ ror(x, 18) ^ x >> 3) + w[i - 7] + (ror(y, 17) ^ ror(y, 19) ^ y >> 10);
+    }
+    for (i = 0; i < 64; i++) {
+        u32 t1 = h + (ror(e, 6) ^ ror(e, 11) ^ ror(e, 25)) + ((e & f) ^ (~e & g)) + sha_rounds[i] + w[i];
+        u32 t2 = (ror(a, 2) ^ ror(a, 13) ^ ror(a, 22)) + ((a & b) ^ (a & c) ^ (b & c));
+        h = g, g = f, f = e, e = d + t1, d = c, c = b, b = a, a = t1 + t2;
+    }
+    state[0] += a, state[1] += b, state[2] += c, state[3] += d;
+    state[4] += e, state[5] += f, state[6] += g, state[7] += h;
+}
+
+static void sha_add(sha256 *s, const void *data, size_t size) {
+    const byte *at = data;
+    while (size-- > 0) {
+        s->block[s->size++ % BLOCK] = *at++;
+        if (s->size % BLOCK == 0) sha_block(s->state, s->block);
+    }
+}
+
+/* Computes the hash of the bytes in start, followed by data. data and sum may overlap. */
+static void sha_sum(const sha256 *start, const void *data, size_t size, byte sum[HASH]) {
+    static const byte padding[BLOCK] = {0x80};
+    sha256 s = *start;
+    byte bits[8];
+    int i;
+    sha_add(&s, data, size);
+    put_big(bits, s.size * 8, 8);
+    sha_add(&s, padding, BLOCK - (size_t)((s.size + sizeof bits) % BLOCK));
+    sha_add(&s, bits, sizeof bits);
+    for (i = 0; i < 8; i++) put_big(sum + 4 * i, s.state[i], 4);
+    wipe(&s, sizeof s);
+}
+
+typedef struct {
+    sha256 inner, outer;
+} hmac_key;
+
+static void hmac_start(hmac_key *k, const void *key, size_t size) {
+    byte padded[BLOCK] = {0};
+    int i;
+    if (size > BLOCK) {
+        sha_sum(&sha_empty, key, size, padded);
+    } else {
+        memcpy(padded, key, size);
+    }
+    k->inner = k->outer = sha_empty;
+    for (i = 0; i < BLOCK; i++) padded[i] ^= 0x36;
+    sha_add(&k->inner, padded, BLOCK);
+    for (i = 0; i < BLOCK; i++) padded[i] ^= 0x36 ^ 0x5c;
+    sha_add(&k->outer, padded, BLOCK);
+    wipe(padded, sizeof padded);
+}
+
+static void hmac_sum(const hmac_key *k, const void *data, size_t size, byte sum[HASH]) {
+    sha_sum(&k->inner, data, size, sum);
+    sha_sum(&k->outer, sum, HASH, sum);
+}
+
+/* Computes the HMAC of a text. key and sum may overlap. */
+static void hmac_text(const byte key[HASH], const char *text, byte sum[HASH]) {
+    hmac_key k;
+    hmac_start(&k, key, HASH);
+    hmac_sum(&k, text, strlen(text), sum);
+    wipe(&k, sizeof k);
+}
+
+/* Derives a key from a password. Returns 1, or 0 at the deadline: the server chooses the number of iterations. */
+static int pbkdf2(const char *password, const byte *salt, size_t size, long iterations, i64 deadline, byte key[HASH]) {
+    hmac_key k, salted;
+    byte u[HASH];
+    int i;
+    hmac_start(&k, password, strlen(password));
+    salted = k;
+    sha_add(&salted.inner, salt, size);
+    hmac_sum(&salted, "\0\0\0\1", 4, u);
+    memcpy(key, u, HASH);
+    while (--iterations > 0) {
+        if (iterations % 1024 == 0 && deadline != NEVER && now_ms(CLOCK_MONOTONIC) >= deadline) break;
+        hmac_sum(&k, u, HASH, u);
+        for (i = 0; i < HASH; i++) key[i] ^= u[i];
+    }
+    wipe(&k, sizeof k);
+    wipe(&salted, sizeof salted);
+    wipe(u, sizeof u);
+    return iterations == 0;
+}
+
+/* ---- Login: SCRAM-SHA-256 (RFC 5802 and 7677) ---- */
+
+enum {
+    MAX_USER = 64,
+    MAX_LOGIN = 1024, /* length of a message */
+    MAX_NONCE = 512,  /* of client and server together; it leaves room for the proof in the final message */
+    /* Fewer iterations would help a false server to guess the password, and more would stall the client. */
+    MIN_ITERATIONS = 4096,
+    MAX_ITERATIONS = 1 << 17
+};
+
+/* The messages of a login, in their order. */
+typedef struct {
+    char first[MAX_LOGIN + 1], challenge[MAX_LOGIN + 1], final[MAX_LOGIN + 1];
+    char verifier[MAX_LOGIN + 1]; /* as it must be */
+} scram;
+
+static const char base64_digits[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+
+/* Writes bytes as base64, followed by a 0 byte. */
+static void put_base64(char *to, const byte *at, size_t size) {
+    int i, n;
+    for (; size > 0; at += n, size -= (size_t)n) {
+        u64 bits;
+        n = size < 3 ? (int)size : 3;
+        bits = get_big(at, n) << (24 - 8 * n);
+        for (i = 0; i < 4; i++) *to++ = i <= n ? base64_digits[bits >> (18 - 6 * i) & 63] : '=';
+    }
+    *to = 0;
+}
+
+/* Decodes base64. Returns the number of bytes, or 0 if the text is invalid. */
+static size_t get_base64(byte *to, const char *text) {
+    size_t digits = strspn(text, base64_digits), padding = strspn(text + digits, "="), size = 0, i;
+    u32 bits = 0;
+    if (text[digits + padding] != 0 || padding > 2 || (digits + padding) % 4 != 0) return 0;
+    for (i = 0; i < digits; i++) {
+        bits = bits << 6 | (u32)(strchr(base64_digits, text[i]) - base64_digits);
+        if (i % 4 != 0) to[size++] = (byte)(bits >> (6 - 2 * (i % 4)));
+    }
+    return size;
+}
+
+/* Copies the value of the next attribute of a message. The value is "" if the attribute has another name. */
+static void take_attribute(const char **message, char name, char value[MAX_LOGIN]) {
+    const char *at = *message;
+    size_t size = 0;
+    if (at[0] == name && at[1] == '=') {
+        at += 2;
+        size = strcspn(at, ",");
+        memcpy(value, at, size);
+        *message = at + size + (at[size] == ',');
+    }
+    value[size] = 0;
+}
+
+/* Sends a message of the login, and receives the server's. */
+static int login_step(zuenet *c, const char *message, char answer[MAX_LOGIN + 1], i64 deadline) {
+    byte head[HEAD + 4];
+    struct iovec parts[2];
+    cursor payload = {NULL, NULL, 0};
+    const byte *at;
+    size_t size = strlen(message);
+    int code;
+    put(head + HEAD, size, 4);
+    parts[0] = part_of(head, sizeof head);
+    parts[1] = part_of(message, size);
+    if ((code = exchange(c, LOGIN, parts, 2, deadline, &payload)) != ZUENET_OK) return code;
+    size = (size_t)take_number(&payload, 4);
+    at = take(&payload, size);
+    if ((code = check_end(c, &payload)) != ZUENET_OK) return code;
+    if (size > MAX_LOGIN || memchr(at, 0, size) != NULL) return bad_answer(c, "malformed login response");
+    memcpy(answer, at, size);
+    answer[size] = 0;
+    return ZUENET_OK;
+}
+
+/* Adds the proof to s->final, and sets s->verifier. */
+static void sign_login(scram *s, const byte salted_password[HASH]) {
+    char transcript[3 * (MAX_LOGIN + 1)];
+    byte key[HASH], signature[HASH];
+    int i;
+    snprintf(transcript, sizeof transcript, "%s,%s,%s", s->first + strlen("n,,"), s->challenge, s->final);
+    hmac_text(salted_password, "Client Key", key);
+    sha_sum(&sha_empty, key, HASH, signature);
+    hmac_text(signature, transcript, signature);
+    for (i = 0; i < HASH; i++) signature[i] ^= key[i];
+    put_base64(stpcpy(strchr(s->final, 0), ",p="), signature, HASH);
+    hmac_text(salted_password, "Server Key", key);
+    hmac_text(key, transcript, signature);
+    put_base64(stpcpy(s->verifier, "v="), signature, HASH);
+    wipe(key, sizeof key);
+}
+
+/* Checks s->challenge, and sets s->final and s->verifier. */
+static int answer_challenge(zuenet *c, scram *s, const char *password, const char *nonce, i64 deadline) {
+    const char *rest = s->challenge;
+    char value[MAX_LOGIN];
+    byte salt[MAX_LOGIN], key[HASH];
+    size_t salt_size;
+    long iterations;
+    int in_time;
+    take_attribute(&rest, 'r', value);
+    if (strncmp(value, nonce, strlen(nonce)) != 0 || strlen(value) > MAX_NONCE) return bad_answer(c, "wrong nonce");
+    strcpy(stpcpy(s->final, "c=biws,r="), value); /* biws is "n,," in base64 */
+    take_attribute(&rest, 's', value);
+    if ((salt_size = get_base64(salt, value)) == 0) return bad_answer(c, "invalid salt");
+    take_attribute(&rest, 'i', value);
+    iterations = strtol(value, NULL, 10);
+    if (value[strspn(value, "0123456789")] != 0 || iterations < MIN_ITERATIONS || iterations > MAX_ITERATIONS) {
+        return bad_answer(c, "invalid number of iterations");
+    }
+    in_time = pbkdf2(password, salt, salt_size, iterations, deadline, key);
+    if (in_time) sign_login(s, key);
+    wipe(key, sizeof key);
+    return in_time ? ZUENET_OK : fail(c, ZUENET_ETIMEDOUT, "could not hash the password in time");
+}
+
+static int run_scram(zuenet *c, const char *user, const char *password, const char *nonce) {
+    const i64 deadline = deadline_in(c->timeout_ms);
+    scram s;
+    char verifier[MAX_LOGIN + 1], *at = stpcpy(s.first, "n,,n=");
+    int code;
+    for (; *user != 0; user++) {
+        if (*user == ',' || *user == '=') {
+            at = stpcpy(at, *user == ',' ? "=2C" : "=3D");
+        } else {
+            *at++ = *user;
+        }
+    }
+    strcpy(stpcpy(at, ",r="), nonce);
+    if ((code = login_step(c, s.first, s.challenge, deadline)) != ZUENET_OK) return code;
+    if ((code = answer_challenge(c, &s, password, nonce, deadline)) != ZUENET_OK) return code;
+    if ((code = login_step(c, s.final, verifier, deadline)) != ZUENET_OK) return code;
+    /* The time of the comparison reveals nothing of use: the next login has another verifier. */
+    return strcmp(verifier, s.verifier) == 0 ? ZUENET_OK : bad_answer(c, "the server does not know the password");
+}
+
+static int read_random(zuenet *c, byte *at, size_t size) {
+    int code = ZUENET_OK, fd = open("/dev/urandom", O_RDONLY | O_CLOEXEC);
+    ssize_t n;
+    if (fd < 0) return system_failure(c, "open /dev/urandom");
+    do n = read(fd, at, size);
+    while (n < 0 && errno == EINTR);
+    if (n >= 0) errno = EIO;
+    if (n != (ssize_t)size) code = system_failure(c, "read /dev/urandom");
+    close(fd);
+    return code;
+}
+
+int zuenet_login(zuenet *c, const char *user, const char *password) {
+    byte bits[18];
+    char nonce[sizeof bits / 3 * 4 + 1];
+    int code = start_call(c);
+    if (code != ZUENET_OK) return code;
+    if (user == NULL || user[0] == 0 || strlen(user) > MAX_USER) return invalid(c, "user must have 1 to 64 bytes");
+    if (password == NULL) return invalid(c, "password is NULL");
+    if ((code = read_random(c, bits, sizeof bits)) != ZUENET_OK) return code;
+    put_base64(nonce, bits, sizeof bits);
+    code = run_scram(c, user, password, nonce);
+    return code == ZUENET_OK ? code : end_with(c, code);
 }
 
 /* ---- Topics ---- */
@@ -1564,8 +1939,9 @@ const char *zuenet_strerror(int code) {
         "fetched data is damaged",
         "compressed records",
         "fetched data has an unknown format",
+        "the transport failed",
     };
     if (code == ZUENET_OK) return "no error";
-    if (code > ZUENET_EINVAL || code < ZUENET_EVERSION) return "unknown result code";
+    if (code > ZUENET_EINVAL || code < ZUENET_ETRANSPORT) return "unknown result code";
     return texts[ZUENET_EINVAL - code];
 }

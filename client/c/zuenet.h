@@ -20,12 +20,15 @@
  * zuenet_set_partition selects one of them for the calls that append or read records. Before that, these calls use
  * partition 0: the first partition of the topic "default", which always exists.
  *
+ * SECURITY. zuenet_login logs in. For TLS, set a zuenet_transport in the options; example/tls.c has one for OpenSSL.
+ *
  * RESULTS. Functions return ZUENET_OK, which is 0, or a negative error code. zuenet_strerror returns a text for a code.
  * zuenet_message, zuenet_errno, zuenet_server_code and zuenet_outcome describe the last call of a connection in more
  * detail. Pointers for results must not be NULL, and after an error the results are unchanged, unless stated otherwise.
  *
  * ERRORS THAT CLOSE THE CONNECTION. ZUENET_ETIMEDOUT, ZUENET_ECLOSED, ZUENET_ESYSTEM, ZUENET_EPROTOCOL and
  * ZUENET_ENOMEM close the connection, because a late response could be taken for the response to the next request.
+ * So does ZUENET_ETRANSPORT, which any call that talks to the server through a transport can return.
  * Later calls fail with ZUENET_EBROKEN; call zuenet_close. ZUENET_ESERVER may also close it: see zuenet_usable. After
  * the other errors the connection can be used. The library never reconnects, and never sends a request again.
  *
@@ -86,7 +89,8 @@ enum {
     ZUENET_EEND = -2012,        /* no more fetched records, headers, or topics */
     ZUENET_ECORRUPT = -2013,    /* fetched data is damaged */
     ZUENET_ECOMPRESSED = -2014, /* compressed records; see zuenet_next */
-    ZUENET_EVERSION = -2015     /* fetched data has an unknown format */
+    ZUENET_EVERSION = -2015,    /* fetched data has an unknown format */
+    ZUENET_ETRANSPORT = -2016   /* the transport failed, for example because of a certificate */
 };
 
 /* Reasons of the server, returned by zuenet_server_code. Newer servers may have more. */
@@ -112,7 +116,12 @@ enum {
     ZUENET_SERVER_CHANGE_REFUSED = 0x15, /* change of leader or members; not for requests of this library */
     ZUENET_SERVER_UNKNOWN_TOPIC = 0x16,  /* the topic or the partition does not exist, or was deleted */
     ZUENET_SERVER_TOPIC_EXISTS = 0x17,
-    ZUENET_SERVER_INVALID_TOPIC = 0x18 /* invalid name, number of partitions or setting, or too many partitions in the log */
+    ZUENET_SERVER_INVALID_TOPIC = 0x18, /* invalid name, number of partitions or setting, or too many partitions in the log */
+    ZUENET_SERVER_UNAUTHENTICATED = 0x19, /* the login failed, or the call needs one */
+    ZUENET_SERVER_FORBIDDEN = 0x1A,       /* the user lacks a right */
+    ZUENET_SERVER_TLS_REQUIRED = 0x1B,
+    ZUENET_SERVER_INVALID_USER = 0x1C, /* changes of users; not for requests of this library */
+    ZUENET_SERVER_UNKNOWN_USER = 0x1D
 };
 
 /* Outcome of an append, or of a change of a topic, returned by zuenet_outcome. */
@@ -128,6 +137,7 @@ enum {
 #define ZUENET_MAX_PARTITIONS 10000 /* of a topic */
 #define ZUENET_MAX_SETTINGS 32      /* for zuenet_alter_topic */
 #define ZUENET_TOPIC_SIZE 250       /* size of the longest name of a topic, with the 0 byte at its end */
+#define ZUENET_MESSAGE_SIZE 512     /* size of the longest message, with the 0 byte at its end */
 
 typedef struct zuenet zuenet; /* a connection */
 
@@ -178,6 +188,32 @@ typedef struct zuenet_receipt {
     zuenet_u32 duplicate;    /* 1 if the batch was in the log already */
 } zuenet_receipt;
 
+/* Results of a transport's send and receive, other than a number of bytes. */
+enum {
+    ZUENET_IO_CLOSED = 0,     /* the server closed the connection */
+    ZUENET_IO_FAILED = -1,    /* the call fails with ZUENET_ETRANSPORT */
+    ZUENET_IO_WANT_READ = -2, /* no progress is possible until the socket is readable */
+    ZUENET_IO_WANT_WRITE = -3 /* no progress is possible until the socket is writable */
+};
+
+/* A layer between the library and its socket, such as TLS. The library connects the socket, waits for it, and closes
+ * it. The socket is non-blocking, and the functions must not block, so that timeouts apply. All of them are required.
+ * The transport or the program must prevent SIGPIPE. */
+typedef struct zuenet_transport {
+    /* Returns a new session for a connected socket, or NULL after an error. context is transport_context of the options,
+     * and host is that of zuenet_connect. A handshake belongs in the first calls of send and receive. */
+    void *(*start)(void *context, int fd, const char *host);
+
+    /* Both transfer 1 to size bytes and return their number, or return a ZUENET_IO_ code. With ZUENET_IO_FAILED, they
+     * can write the reason to message, which has ZUENET_MESSAGE_SIZE bytes. Bytes count as sent when the socket has
+     * them. If send wants to wait, the library repeats the call with the same arguments. */
+    long (*send)(void *session, const void *data, size_t size, char *message);
+    long (*receive)(void *session, void *data, size_t size, char *message);
+
+    /* Frees a session. The library calls it once, before it closes the socket. */
+    void (*end)(void *session);
+} zuenet_transport;
+
 /* Options of a connection. 0 selects the default of a field. Initialise them like this:
  *
  *     zuenet_options options;
@@ -189,6 +225,10 @@ typedef struct zuenet_receipt {
 typedef struct zuenet_options {
     size_t size;           /* sizeof(zuenet_options) */
     zuenet_i64 timeout_ms; /* for connecting, and for each call; 0: 10000; negative: no timeout */
+
+    const zuenet_transport *transport; /* NULL: plain TCP */
+    void *transport_context;           /* for its function start */
+    char *message; /* NULL, or ZUENET_MESSAGE_SIZE bytes for the details of an error of zuenet_connect; "": none */
 } zuenet_options;
 
 /* Connects to a server. host is a name, or an IPv4 or IPv6 address; port is 1 to 65535. If the name has several
@@ -197,9 +237,17 @@ typedef struct zuenet_options {
  *
  * Errors: ZUENET_EINVAL, ZUENET_ENOTSUP, ZUENET_ENOMEM, ZUENET_ERESOLVE, ZUENET_ETIMEDOUT; ZUENET_ESYSTEM with errno
  * set, for example to ECONNREFUSED; ZUENET_ECLOSED or ZUENET_EPROTOCOL if the port belongs to another program;
- * ZUENET_ESERVER if the server has too many connections. */
+ * ZUENET_ESERVER if the server has too many connections, or requires TLS; ZUENET_ETRANSPORT. */
 int zuenet_connect(const char *host, unsigned port, const zuenet_options *options,
                    zuenet **connection);
+
+/* Logs in with SCRAM-SHA-256, which does not send the password. If the server has users, call it right after
+ * zuenet_connect. user has 1 to 64 bytes. The call reads /dev/urandom, and computes for some milliseconds.
+ *
+ * Errors: ZUENET_ESERVER with ZUENET_SERVER_UNAUTHENTICATED if the name or the password is wrong, or the server has no
+ * users. ZUENET_EPROTOCOL if the server cannot prove that it knows the password. Other errors: as for zuenet_append.
+ * All errors except ZUENET_EINVAL close the connection. */
+int zuenet_login(zuenet *c, const char *user, const char *password);
 
 /* Closes a connection and frees its memory. c may be NULL. */
 void zuenet_close(zuenet *c);

@@ -12,6 +12,7 @@ typedef char batch_is_32[sizeof(void *) != 8 || sizeof(zuenet_batch) == 32 ? 1 :
 
 /* The type of each function, so that a change is noticed here. */
 static int (*connect_)(const char *, unsigned, const zuenet_options *, zuenet **) = zuenet_connect;
+static int (*login_)(zuenet *, const char *, const char *) = zuenet_login;
 static void (*close_)(zuenet *) = zuenet_close;
 static int (*timeout_)(zuenet *, zuenet_i64) = zuenet_set_timeout;
 static int (*partition_)(zuenet *, zuenet_u32) = zuenet_set_partition;
@@ -47,7 +48,7 @@ int main(void) {
     int all = close_ && timeout_ && append_ && batch_ && encoded_ && read_ && fetch_ && next_ &&
               next_offset_ && header_ && end_ && time_ && status_ && usable_ && message_ &&
               code_ && errno_ && outcome_ && text_ && partition_ && atomic_ && find_ && for_key_ &&
-              next_topic_ && create_ && delete_;
+              next_topic_ && create_ && delete_ && login_;
     zuenet *c = 0;
     return all && connect_(0, 0, 0, &c) == ZUENET_EINVAL && c == 0 ? 0 : 1;
 }

@@ -176,7 +176,7 @@ static void deaf(void) {
 static void refusals(void) {
     static const int maybe[] = {0x00, 0x03, 0x11, 0x12, 0x42, 0xfe};
     static const int no[] = {0x01, 0x02, 0x04, 0x05, 0x06, 0x07, 0x08, 0x09, 0x0a, 0x10, 0x13, 0x14,
-                             0x16, 0x17, 0x18};
+                             0x16, 0x17, 0x18, 0x19, 0x1a, 0x1b, 0x1c, 0x1d};
     size_t i, n = sizeof maybe / sizeof *maybe;
     for (i = 0; i < n + sizeof no / sizeof *no; i++) {
         int code = i < n ? maybe[i] : no[i - n];
@@ -512,7 +512,7 @@ static void no_answer(void) {
     struct sockaddr_in address;
     socklen_t size = sizeof address;
     int fds[8], listener = socket(AF_INET, SOCK_STREAM, 0);
-    zuenet_options o = {sizeof o, 300};
+    zuenet_options o = {.size = sizeof o, .timeout_ms = 300};
     zuenet *c;
     long began;
     size_t i;
@@ -542,9 +542,9 @@ static void misuse(void) {
     struct {
         zuenet_options o;
         char more[8];
-    } large = {{sizeof large, 0}, {0}};
+    } large = {{.size = sizeof large}, {0}};
     zuenet_pair p = test_pair(NULL, "v");
-    zuenet_options o = {3, 0};
+    zuenet_options o = {.size = 3};
     zuenet_batch b = {0};
     size_t count;
     script s = {0};
@@ -602,12 +602,12 @@ static void misuse(void) {
     CALL(ZUENET_EINVAL, c, zuenet_alter_topic(c, "t", &nameless, ZUENET_MAX_SETTINGS + 1));
     CHECK(zuenet_usable(c)); /* nothing was sent */
     fake_end(f, c);
-    for (code = ZUENET_EVERSION - 2; code < 3; code++) CHECK(strlen(zuenet_strerror(code)) > 5);
-    CHECK(strcmp(zuenet_strerror(ZUENET_EVERSION - 1), zuenet_strerror(1)) == 0);
+    for (code = ZUENET_ETRANSPORT - 2; code < 3; code++) CHECK(strlen(zuenet_strerror(code)) > 5);
+    CHECK(strcmp(zuenet_strerror(ZUENET_ETRANSPORT - 1), zuenet_strerror(1)) == 0);
     CHECK(strstr(zuenet_strerror(ZUENET_EVERSION), "format") != NULL);
 }
 
-int main(void) {
+static void hostile_servers(void) {
     wrong_answers();
     cut_off();
     slow();
@@ -622,7 +622,74 @@ int main(void) {
     wrong_topics();
     wrong_changes();
     garbage();
+}
+
+/* A transport that buffers its input, sends only parts, and often wants to wait for a socket that is ready. */
+typedef struct {
+    int fd, calls;
+    size_t at, size;
+    char input[4096];
+} layer;
+
+static void *layer_start(void *context, int fd, const char *host) {
+    layer *l = context == NULL ? calloc(1, sizeof *l) : NULL; /* a context makes it fail */
+    CHECK(strcmp(host, "127.0.0.1") == 0);
+    if (l != NULL) l->fd = fd;
+    return l;
+}
+
+static long layer_send(void *session, const void *data, size_t size, char *message) {
+    layer *l = session;
+    ssize_t n = send(l->fd, data, size < 1000 ? size : 1000, MSG_NOSIGNAL);
+    (void)message;
+    return n > 0 ? n : errno == EAGAIN ? ZUENET_IO_WANT_WRITE : ZUENET_IO_CLOSED;
+}
+
+static long layer_receive(void *session, void *data, size_t size, char *message) {
+    layer *l = session;
+    (void)message;
+    if (l->at == l->size) {
+        ssize_t n = recv(l->fd, l->input, sizeof l->input, 0);
+        if (n <= 0) return n < 0 && errno == EAGAIN ? ZUENET_IO_WANT_READ : ZUENET_IO_CLOSED;
+        l->at = 0;
+        l->size = (size_t)n;
+    }
+    if (size > 1 && l->calls++ % 2 == 0) return ZUENET_IO_WANT_WRITE;
+    if (size > l->size - l->at) size = l->size - l->at;
+    memcpy(data, l->input + l->at, size);
+    l->at += size;
+    return (long)size;
+}
+
+static long failing_send(void *session, const void *data, size_t size, char *message) {
+    (void)session, (void)data, (void)size;
+    memset(message, 'x', ZUENET_MESSAGE_SIZE);
+    return ZUENET_IO_FAILED;
+}
+
+/* A transport that fails must not lead to a connection without it. */
+static void failing_transports(void) {
+    zuenet_transport t = {layer_start, failing_send, layer_receive, NULL};
+    char message[ZUENET_MESSAGE_SIZE];
+    zuenet_options o = {.size = sizeof o, .transport = &t, .message = message};
+    fake f = fake_start(&(script){.deaf = 1, .hang = 1, .rude = 1});
+    zuenet *c;
+    CALL(ZUENET_EINVAL, NULL, zuenet_connect("127.0.0.1", f.port, &o, &c));
+    t.end = free;
+    CALL(ZUENET_ETRANSPORT, NULL, zuenet_connect("127.0.0.1", f.port, &o, &c));
+    CHECK(strlen(message) == sizeof message - 1);
+    o.transport_context = &o;
+    CALL(ZUENET_ETRANSPORT, NULL, zuenet_connect("127.0.0.1", f.port, &o, &c));
+    fake_end(f, c);
+}
+
+int main(void) {
+    static const zuenet_transport layered = {layer_start, layer_send, layer_receive, free};
+    hostile_servers();
     no_answer();
     misuse();
+    failing_transports();
+    test_transport = &layered;
+    hostile_servers();
     return 0;
 }

@@ -119,6 +119,7 @@ typedef struct {
     pid_t pid;
     FILE *output;
     unsigned port;
+    char dir[4096]; /* its data directory */
 } server;
 
 /* Starts a server with an empty log on a free port of 127.0.0.1. The segments are small, because a fetch ends at the
@@ -137,6 +138,7 @@ static inline server start(const char *program) {
     CHECK(posix_spawn_file_actions_addclose(&actions, fds[0]) == 0);
     CHECK(posix_spawn(&s.pid, program, &actions, NULL, argv, environ) == 0);
     CHECK(posix_spawn_file_actions_destroy(&actions) == 0 && close(fds[1]) == 0);
+    strcpy(s.dir, dir);
     s.output = fdopen(fds[0], "r");
     CHECK(s.output != NULL);
     do {
@@ -157,7 +159,7 @@ static inline void stop_server(server s) {
 }
 
 /* What a fake server does with its only connection. */
-typedef struct {
+typedef struct script {
     const bytes *want;   /* the expected request; NULL: any */
     const bytes *answer; /* the data to send */
     size_t piece;        /* size of each write; 0: all data at once */
@@ -165,6 +167,7 @@ typedef struct {
     int hang;            /* wait until the client closes the connection */
     int deaf;            /* do not read */
     int rude;            /* play the script instead of answering the hello */
+    const struct script *next; /* the next request and answer; NULL: none */
 } script;
 
 /* Answers the hello. */
@@ -180,13 +183,10 @@ static inline void greet(int fd) {
     if (hello[4] != 0x30 || send(fd, answer, sizeof answer, MSG_NOSIGNAL) < 0) _exit(6);
 }
 
-/* Plays a script in the child process. It exits with 0 if it got the expected request. */
-static inline void play(int listener, const script *s) {
+/* Receives a request, and sends the answer. */
+static inline void play_step(int fd, const script *s) {
     static unsigned char request[1 << 16];
-    int fd = accept(listener, NULL, NULL);
     size_t got = 0, at, n, want = s->want ? s->want->size : 1;
-    if (fd < 0) _exit(2);
-    if (!s->rude) greet(fd);
     while (!s->deaf && got < want) {
         ssize_t k = recv(fd, request + got, sizeof request - got, 0);
         if (k <= 0) _exit(3);
@@ -201,6 +201,16 @@ static inline void play(int listener, const script *s) {
         if (send(fd, s->answer->at + at, n, MSG_NOSIGNAL) < 0) _exit(0); /* the client has closed the connection */
         nanosleep(&t, NULL);
     }
+}
+
+/* Plays a script in the child process. It exits with 0 if it got the expected requests. */
+static inline void play(int listener, const script *s) {
+    static unsigned char request[1 << 16];
+    const script *step;
+    int fd = accept(listener, NULL, NULL);
+    if (fd < 0) _exit(2);
+    if (!s->rude) greet(fd);
+    for (step = s; step != NULL; step = step->next) play_step(fd, step);
     /* Read the rest of the request, because unread data would cause a reset. */
     if (!s->deaf && !s->hang) shutdown(fd, SHUT_WR);
     while (s->deaf && s->hang) pause(); /* until it is killed */
@@ -237,6 +247,9 @@ static inline fake fake_start(const script *s) {
     return f;
 }
 
+/* The transport of fake_connect. */
+static const zuenet_transport *test_transport;
+
 /* Starts a fake server, and connects to it with this timeout. */
 static inline fake fake_connect(const script *s, zuenet_i64 timeout_ms, zuenet **c) {
     fake f = fake_start(s);
@@ -244,6 +257,7 @@ static inline fake fake_connect(const script *s, zuenet_i64 timeout_ms, zuenet *
     memset(&o, 0, sizeof o);
     o.size = sizeof o;
     o.timeout_ms = timeout_ms;
+    o.transport = test_transport;
     CALL(ZUENET_OK, NULL, zuenet_connect("127.0.0.1", f.port, &o, c));
     return f;
 }
