@@ -147,13 +147,16 @@ func TestDeploy(t *testing.T) {
 	t.Logf("FIGURE: from empty machines to the first append: %v", time.Since(start).Round(time.Millisecond))
 	require.Equal(t, 3, strings.Count(o.run(t, "plan"), "nothing to change"))
 
-	l := startLoad(t, o.addresses()...)
+	l := startLoad(t, client.Options{}, o.addresses()...)
 	before := testUpgrade(t, o, l, second)
 	testBadBuild(t, o, second)
+	l = testSecure(t, o, l)
+	testChangeSecret(t, o, l)
 	testDeathDuringUpgrade(t, o, l, before)
 	testReplace(t, o, l, before, second)
 	testAddRemove(t, o)
 	l.stop(t)
+	testNewWithTLS(t, o.home, o.hosts[4])
 
 	require.Contains(t, o.fails(t, "down"), "stopped nothing")
 	o.run(t, "down", "--yes")
@@ -321,8 +324,12 @@ func testCollect(t *testing.T, o *operator) {
 		files[header.Name] = string(content)
 		require.NotContains(t, string(content), strings.TrimSpace(string(secret)), header.Name)
 		require.NotContains(t, string(content), "client 0 record", header.Name)
+		require.NotContains(t, string(content), "PRIVATE KEY", header.Name)
 	}
 	for _, name := range []string{"status.txt", "doctor.txt", "node-1/machine.txt.error", "node-3/status.json", "node-2/metrics.txt", "node-2/log.txt", "node-3/server.env", "node-3/machine.txt", "node-3/service.txt"} {
 		require.NotEmpty(t, files[name], "%s of %v", name, slices.Sorted(maps.Keys(files)))
+		if name != "doctor.txt" { // a machine is dead
+			require.Empty(t, files[name+".error"])
+		}
 	}
 }

@@ -29,9 +29,9 @@ type load struct {
 }
 
 // startLoad starts clients that append one record after the other, and never try again themselves.
-func startLoad(t *testing.T, addresses ...string) *load {
+func startLoad(t *testing.T, options client.Options, addresses ...string) *load {
 	t.Helper()
-	c, err := client.Dial(t.Context(), addresses, client.Options{})
+	c, err := client.Dial(t.Context(), addresses, options)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = c.Close() })
 	ctx, cancel := context.WithCancel(context.Background())

@@ -93,7 +93,9 @@ and limits. It changes nothing.`, (*cluster.Cluster).Check),
 		a.simple("plan", "Show what up and upgrade would change", `plan shows how each machine differs from the inventory, and changes nothing.`, (*cluster.Cluster).Plan),
 		a.simple("up", "Install and start the cluster", `up installs the programs on machines that have none, writes the settings and the service, starts all servers, and
 waits until the cluster accepts appends. If settings have changed, it restarts one node after the other.
-It does not upgrade programs.`, (*cluster.Cluster).Up),
+It renews certificates without a restart. It does not upgrade programs.`, (*cluster.Cluster).Up),
+		a.simple("change-secret", "Give the running cluster a new secret", `change-secret replaces the cluster's secret with a new one, in the inventory's file and on all machines. It restarts
+no server. All servers must run.`, (*cluster.Cluster).ChangeSecret),
 		a.member("add", "Add a node on a new machine", `add installs a server on the machine of node <id>, which is new in the inventory, and adds it to the cluster. It
 returns when the node has all records.`, (*cluster.Cluster).Add),
 		a.member("replace", "Replace the dead machine of a node", `replace installs a server on the machine that takes the place of a dead one. Change the line of node <id> in the

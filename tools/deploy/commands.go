@@ -16,11 +16,12 @@ import (
 )
 
 func (a *app) initCommand() *cobra.Command {
-	return &cobra.Command{
+	withTLS := false
+	cmd := &cobra.Command{
 		Use:   "init [<user>@<host>...]",
 		Short: "Write an inventory and a cluster secret",
 		Long: `init writes an inventory for these machines, with comments, and next to it a file with a new secret for the
-cluster. It does not replace files that exist.`,
+cluster. With --tls, it also creates an authority for certificates. It does not replace files that exist.`,
 		Example: `  zue-deploy init root@10.0.0.1 root@10.0.0.2 root@10.0.0.3`,
 		RunE: func(_ *cobra.Command, args []string) error {
 			if len(args) == 0 {
@@ -31,13 +32,24 @@ cluster. It does not replace files that exist.`,
 			if err != nil && !errors.Is(err, fs.ErrExist) { // the cluster may use it already
 				return err
 			}
-			if err := create(a.inventory, cluster.Template(args), 0o644); err != nil {
+			if withTLS {
+				err := cluster.NewAuthority(filepath.Join(filepath.Dir(a.inventory), cluster.TLSName))
+				if err != nil && !errors.Is(err, fs.ErrExist) {
+					return err
+				}
+			}
+			next := "look through " + a.inventory
+			if err := create(a.inventory, cluster.Template(args, withTLS), 0o644); withTLS && errors.Is(err, fs.ErrExist) {
+				next = fmt.Sprintf("add the line \"tls %s\" to %s, for a running cluster also \"all --tls=optional\"", cluster.TLSName, a.inventory)
+			} else if err != nil {
 				return err
 			}
-			a.report(cluster.Event{Time: time.Now(), Event: "created", Message: fmt.Sprintf("look through %s, and then run \"zue-deploy up\"", a.inventory)})
+			a.report(cluster.Event{Time: time.Now(), Event: "created", Message: next + ", and then run \"zue-deploy up\""})
 			return nil
 		},
 	}
+	cmd.Flags().BoolVar(&withTLS, "tls", false, "also create an authority, so that the cluster can use TLS")
+	return cmd
 }
 
 // create writes a new file. If the file exists, the error is fs.ErrExist.

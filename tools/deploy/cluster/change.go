@@ -38,38 +38,13 @@ func (c *Cluster) secret() ([]byte, error) {
 	return secret, nil
 }
 
-// checkSecret returns an error if a majority of the nodes runs with another secret than the one in the inventory. Nodes
-// with different secrets cannot connect, so such a change is not possible one node after the other.
-func (c *Cluster) checkSecret() error {
-	secret, err := c.secret()
-	if err != nil {
-		return err
-	}
-	differ := 0
-	for _, n := range c.choose(func(n *node) bool { return running(n) && n.settings != nil }) {
-		changed, err := n.different([]file{{path: secretPath, content: secret}})
-		if err != nil {
-			return err
-		}
-		differ += len(changed)
-	}
-	if len(c.nodes) > 1 && differ > len(c.nodes)/2 {
-		return fmt.Errorf("%d running nodes have another secret than %s: use their secret, or change it with \"zue-deploy down\" and \"zue-deploy up\"", differ, c.inv.Secret)
-	}
-	return nil
-}
-
 // compare returns what must change on the machine so that it has all files, and the build b. If b is nil, a machine with
 // programs keeps them, and a machine without programs gets the build of this computer.
 func (c *Cluster) compare(n *node, join bool, founders []byte, b *build) (change, error) {
-	secret, err := c.secret()
-	if err != nil {
-		return change{}, err
-	}
 	if err := n.checkDir(); err != nil {
 		return change{}, err
 	}
-	files, err := n.different(n.files(join, founders, secret))
+	files, err := n.different(n.files(join, founders))
 	if err != nil {
 		return change{}, err
 	}
@@ -164,6 +139,7 @@ func (c *Cluster) apply(ctx context.Context, n *node, ch change) error {
 	if err := c.restart(ctx, n, !ch.empty(), staged...); err != nil {
 		return err
 	}
+	n.has = n.wants
 	if len(names) > 0 {
 		c.event(n, "changed", "has new files: %s", strings.Join(names, ", "))
 	}

@@ -2,7 +2,8 @@
 //
 // Each operation compares the machines with the wanted state and changes what differs, so it can be repeated after a
 // failure. A machine's files change only while its server is stopped. So a running server always has the programs and
-// settings that are on its machine, and an interrupted operation leaves nothing to remember.
+// settings that are on its machine, and an interrupted operation leaves nothing to remember. Only secrets and
+// certificates change while it runs, because it reloads them.
 package cluster
 
 import (
@@ -49,6 +50,7 @@ type node struct {
 	err     error            // why
 
 	state
+	wants credentials // set by [Cluster.planCredentials]
 }
 
 func (n *node) String() string { return fmt.Sprintf("node %d", n.ID) }

@@ -5,12 +5,15 @@ import (
 	"bytes"
 	"compress/gzip"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"sync"
 	"time"
+
+	"github.com/zue-log/zue/net/wire"
 )
 
 const (
@@ -32,8 +35,9 @@ func (c *Cluster) Collect(ctx context.Context, w io.Writer) error {
 		return err
 	}
 	compressed := gzip.NewWriter(w)
-	a := &archive{tar: tar.NewWriter(compressed), secret: bytes.TrimSpace(secret), now: time.Now()}
+	a := &archive{tar: tar.NewWriter(compressed), secrets: secrets(secret), now: time.Now()}
 	for _, n := range c.nodes {
+		a.secrets = append(a.secrets, secrets(n.has.secret)...)
 		if n.err != nil {
 			a.add(fmt.Sprintf("node-%d/machine.txt", n.ID), "", n.err)
 		}
@@ -45,13 +49,14 @@ func (c *Cluster) Collect(ctx context.Context, w io.Writer) error {
 	})
 	out, err := c.ask(ctx, nil, "status")
 	a.add("status.txt", out, err)
+	out, err = c.ask(ctx, nil, "status", "--json")
+	a.add("status.json", out, err)
 	out, err = c.ask(ctx, nil, "doctor")
 	a.add("doctor.txt", out, err)
 	return errors.Join(a.err, a.tar.Close(), compressed.Close())
 }
 
 func (c *Cluster) collectNode(ctx context.Context, n *node, a *archive) {
-	client := &http.Client{Timeout: requestTimeout, Transport: &http.Transport{DialContext: n.machine.DialContext, DisableKeepAlives: true}}
 	run := func(args ...string) func() (string, error) {
 		return func() (string, error) { return n.machine.Run(ctx, args...) }
 	}
@@ -62,7 +67,7 @@ func (c *Cluster) collectNode(ctx context.Context, n *node, a *archive) {
 		}
 	}
 	get := func(path string) func() (string, error) {
-		return func() (string, error) { return get(ctx, client, "http://"+n.Address+path) }
+		return func() (string, error) { return n.get(ctx, path) }
 	}
 	for _, item := range []struct {
 		name string
@@ -81,11 +86,19 @@ func (c *Cluster) collectNode(ctx context.Context, n *node, a *archive) {
 	}
 }
 
-func get(ctx context.Context, client *http.Client, url string) (string, error) {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+// get requests a page from the server. It logs in only over TLS, because the login sends the secret.
+func (n *node) get(ctx context.Context, path string) (string, error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+n.Address+path, nil)
 	if err != nil {
 		return "", err
 	}
+	if all := secrets(n.has.secret); n.has.tls != tlsOff && len(all) > 0 {
+		request.URL.Scheme = "https"
+		request.SetBasicAuth(wire.KeyUser(all[0]), all[0])
+	}
+	client := &http.Client{Timeout: requestTimeout, Transport: &http.Transport{
+		DialContext: n.machine.DialContext, DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: pool(n.has.ca)},
+	}}
 	response, err := client.Do(request)
 	if err != nil {
 		return "", err
@@ -100,8 +113,8 @@ func get(ctx context.Context, client *http.Client, url string) (string, error) {
 
 // archive writes files to a tar file. It is safe for concurrent use.
 type archive struct {
-	secret []byte
-	now    time.Time
+	secrets []string
+	now     time.Time
 
 	mu  sync.Mutex
 	tar *tar.Writer
@@ -117,7 +130,10 @@ func (a *archive) add(name, content string, err error) {
 		return
 	}
 	// No file should have the secret. But a user may have written it into another one by mistake.
-	text := bytes.ReplaceAll([]byte(content), a.secret, []byte("[secret]"))
+	text := []byte(content)
+	for _, secret := range a.secrets {
+		text = bytes.ReplaceAll(text, []byte(secret), []byte("[secret]"))
+	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.err == nil {

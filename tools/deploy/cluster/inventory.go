@@ -23,6 +23,8 @@ type Inventory struct {
 	// Secret is the file with the secret that the nodes share, and Programs the directory with the programs to install,
 	// or "". Relative names are relative to the directory of the inventory.
 	Secret, Programs string
+	// TLS is the directory with the authority and the operator's own certificates; "": no TLS.
+	TLS string
 }
 
 // Node is a node of the cluster, and its machine.
@@ -58,10 +60,10 @@ func ParseInventory(path string, text []byte) (*Inventory, error) {
 			nodes = append(nodes, line{p.line, words[1:]}) // "all" may follow
 		case words[0] == "all" && p.once("all"):
 			all, allLine = words[1:], p.line
-		case words[0] == "secret" || words[0] == "programs":
+		case words[0] == "secret" || words[0] == "tls" || words[0] == "programs":
 			p.file(words)
 		case words[0] != "all":
-			p.fault("%q: must be node, all, secret or programs", words[0])
+			p.fault("%q: must be node, all, secret, tls or programs", words[0])
 		}
 	}
 	common := Node{Dir: DefaultDir, Flags: map[string]string{}}
@@ -118,9 +120,12 @@ func (p *parser) file(words []string) {
 		name = filepath.Join(filepath.Dir(p.path), name)
 	}
 	if p.once(words[0]) {
-		if words[0] == "secret" {
+		switch words[0] {
+		case "secret":
 			p.inv.Secret = name
-		} else {
+		case "tls":
+			p.inv.TLS = name
+		default:
 			p.inv.Programs = name
 		}
 	}
@@ -162,11 +167,14 @@ func (p *parser) node(words []string, common Node) {
 	if net.ParseIP(host) == nil && n.Flags["listen"] == "" {
 		p.fault("address %s: must have an IP address, or the node needs --listen=<address>", n.Address)
 	}
+	if p.inv.TLS != "" {
+		n.Flags["tls-cert"], n.Flags["tls-key"], n.Flags["tls-ca"] = certPath, certPath, caPath
+	}
 	p.inv.Nodes = append(p.inv.Nodes, n)
 }
 
 // managed has the flags that zue-deploy sets itself.
-var managed = []string{"join", "cluster-secret-file"}
+var managed = []string{"join", "cluster-secret-file", "tls-cert", "tls-key", "tls-ca"}
 
 // hidden matches the directories that the unit's ProtectHome hides.
 var hidden = regexp.MustCompile(`^/(home|root|run/user)(/|$)`)
@@ -183,6 +191,8 @@ func (p *parser) options(n *Node, words []string) {
 			p.fault("option %q: must not have quotes, backslashes, $ or %%", word)
 		case isFlag && slices.Contains(managed, flag):
 			p.fault("%s: zue-deploy sets this flag itself", name)
+		case name == "--tls" && (p.inv.TLS == "" || value != tlsOptional && value != tlsRequired):
+			p.fault("%s: must be optional or required, and needs a line such as \"tls %s\"", word, TLSName)
 		case isFlag:
 			n.Flags[flag] = value
 		case name == "dir" && hidden.MatchString(path.Clean(value)):
@@ -255,10 +265,11 @@ func (inv *Inventory) founders() ([]byte, error) {
 const (
 	InventoryName = "zue-deploy.conf"
 	SecretName    = "zue.secret"
+	TLSName       = "zue-tls"
 )
 
 // Template returns an inventory with comments, for these machines, which are given as [user@]host[:ssh port].
-func Template(machines []string) string {
+func Template(machines []string, withTLS bool) string {
 	var nodes strings.Builder
 	for i, m := range machines {
 		host := m[strings.Index(m, "@")+1:]
@@ -271,7 +282,11 @@ func Template(machines []string) string {
 		}
 		nodes.WriteByte('\n')
 	}
-	return fmt.Sprintf(template, nodes.String(), SecretName)
+	tls := "tls " + TLSName
+	if !withTLS {
+		tls = "#" + tls
+	}
+	return fmt.Sprintf(template, nodes.String(), SecretName, tls)
 }
 
 const template = `# The machines of a Zue cluster, for zue-deploy.
@@ -287,6 +302,10 @@ const template = `# The machines of a Zue cluster, for zue-deploy.
 
 # File with the secret that the nodes share. Keep it private.
 secret %s
+
+# Directory with the authority for TLS, ca.pem and ca.key. "zue-deploy init --tls" creates it. To use your own
+# certificates instead of ca.key, add node-1.pem, node-1.key and so on.
+%s
 
 # Directory with the zue-server and zue-client to install. Default: the directory of zue-deploy.
 #programs bin

@@ -28,7 +28,7 @@ programs /opt/zue
 }
 
 func TestTemplate(t *testing.T) {
-	inv, err := ParseInventory("zue-deploy.conf", []byte(Template([]string{"admin@10.0.0.1", "10.0.0.2", "root@[fd00::3]", "10.0.0.4:2222"})))
+	inv, err := ParseInventory("zue-deploy.conf", []byte(Template([]string{"admin@10.0.0.1", "10.0.0.2", "root@[fd00::3]", "10.0.0.4:2222"}, false)))
 	require.NoError(t, err)
 	require.Len(t, inv.Nodes, 4)
 	require.Equal(t, "10.0.0.4:9000", inv.Nodes[3].Address)
@@ -44,7 +44,7 @@ func TestTemplate(t *testing.T) {
 // Each error names the line.
 func TestInvalidInventory(t *testing.T) {
 	for text, want := range map[string]string{
-		"machine 1":                          `f:1: "machine": must be node, all, secret or programs`,
+		"machine 1":                          `f:1: "machine": must be node, all, secret, tls or programs`,
 		"\nnode 1":                           `f:2: node: must have a number and an address`,
 		"node 0 10.0.0.1:9000":               `f:1: node "0": must be a number from 1`,
 		"node 1 10.0.0.1":                    `f:1: address "10.0.0.1": must be host:port`,
@@ -58,6 +58,8 @@ func TestInvalidInventory(t *testing.T) {
 		"node 1 1.1.1.1:1 dir=/home/zue":     `f:1: dir "/home/zue": must not be in /home`,
 		"node 1 1.1.1.1:1 ssh=@x":            `f:1: ssh server "@x": must be user@host or user@host:port`,
 		"node 1 1.1.1.1:1 user=x":            `f:1: option "user": must be ssh, jump, dir or a flag of zue-server`,
+		"all --tls=optional":                 `f:1: --tls=optional: must be optional or required, and needs a line`,
+		"tls d\nall --tls=off":               `f:2: --tls=off: must be optional or required`,
 		"all ssh=x":                          `f:1: option "ssh": must be`,
 		"secret a b":                         `f:1: secret: must have one value, not 2`,
 		"":                                   `f: no nodes: add a line`,

@@ -26,7 +26,7 @@ func (c *Cluster) join(ctx context.Context, id core.NodeID, command string) erro
 	if err := c.lock(ctx); err != nil {
 		return err
 	}
-	if err := c.checkSecret(); err != nil {
+	if err := c.planCredentials(); err != nil {
 		return err
 	}
 	n, err := c.find(id)
@@ -109,7 +109,7 @@ func (c *Cluster) Remove(ctx context.Context, id core.NodeID) error {
 		}
 		c.event(n, "renamed", "keeps its log in %s; delete it when you no longer need it", old)
 	}
-	for _, file := range []string{settingsPath, confPath, secretPath} {
+	for _, file := range []string{settingsPath, confPath, secretPath, certPath, caPath} {
 		if err := n.machine.Remove(file); err != nil {
 			return err
 		}

@@ -17,7 +17,7 @@ func (c *Cluster) Upgrade(ctx context.Context, to string) error {
 	if err := c.lock(ctx); err != nil {
 		return err
 	}
-	if err := c.checkSecret(); err != nil {
+	if err := c.planCredentials(); err != nil {
 		return err
 	}
 	if err := c.unreachable(); err != nil {
@@ -31,6 +31,9 @@ func (c *Cluster) Upgrade(ctx context.Context, to string) error {
 		b, err = c.findBuild(to)
 	}
 	if err != nil {
+		return err
+	}
+	if err := c.reloadCredentials(ctx); err != nil {
 		return err
 	}
 	if err := c.checkMembers(ctx, c.nodes); err != nil {
@@ -116,7 +119,7 @@ func (c *Cluster) roll(ctx context.Context, nodes []*node, b *build) error {
 		switch {
 		case ch.empty():
 			continue
-		case slices.ContainsFunc(ch.files, func(f file) bool { return f.path == secretPath }):
+		case !c.connected(n):
 			changed = slices.Insert(changed, 0, n) // the others may need it before they can be stopped
 		default:
 			changed = append(changed, n)

@@ -17,6 +17,8 @@ const (
 	settingsPath = "/etc/zue/server.env"
 	confPath     = "/etc/zue/cluster.conf"
 	secretPath   = "/etc/zue/secret"
+	caPath       = "/etc/zue/ca.pem"
+	certPath     = "/etc/zue/node.pem" // also has the key, so that both change at once
 	unitPath     = "/etc/systemd/system/" + service + ".service"
 	dropInPath   = unitPath + ".d/zue-deploy.conf"
 
@@ -35,6 +37,7 @@ type state struct {
 	member, waiting bool
 	// settings is the content of /etc/zue/server.env if zue-deploy has written it, otherwise nil.
 	settings []byte
+	has      credentials
 }
 
 // inspect reads the state of the machine.
@@ -57,6 +60,9 @@ func (n *node) inspect(ctx context.Context) error {
 	}
 	if bytes.HasPrefix(settings, []byte(header)) {
 		n.settings = settings
+		if err := n.readCredentials(); err != nil {
+			return err
+		}
 	}
 	return n.checkActive(ctx)
 }
@@ -86,7 +92,7 @@ const header = "# Written by zue-deploy. Change its inventory instead, and run \
 
 // files returns the files that the machine must have. join says whether the node joins an existing cluster. founders is
 // the cluster.conf of a new cluster, or nil to keep the file of the machine.
-func (n *node) files(join bool, founders, secret []byte) []file {
+func (n *node) files(join bool, founders []byte) []file {
 	args := fmt.Sprintf("ZUE_ARGS=%s %s", n.Port(), path.Join(n.Dir, "data"))
 	if join {
 		args += fmt.Sprintf("\nZUE_JOIN=%d", n.ID)
@@ -100,7 +106,7 @@ func (n *node) files(join bool, founders, secret []byte) []file {
 	for _, flag := range sortedKeys(n.Flags) {
 		settings = fmt.Appendf(settings, "ZUE_%s=%s\n", strings.ToUpper(strings.ReplaceAll(flag, "-", "_")), n.Flags[flag])
 	}
-	files := []file{{secretPath, secret, 0o640}}
+	files := n.wants.files()
 	if founders != nil {
 		files = append(files, file{confPath, founders, 0o644})
 	}
@@ -136,7 +142,7 @@ func (n *node) difference(f file) ([]string, error) {
 		return nil, err
 	}
 	lines := []string{"change " + f.path}
-	if f.path == secretPath {
+	if f.path == secretPath || f.path == certPath || f.path == caPath {
 		return lines, nil
 	}
 	only := func(sign string, a, b []byte) {

@@ -15,7 +15,7 @@ func (c *Cluster) Up(ctx context.Context) error {
 	if err := c.lock(ctx); err != nil {
 		return err
 	}
-	if err := c.checkSecret(); err != nil {
+	if err := c.planCredentials(); err != nil {
 		return err
 	}
 	for _, n := range c.choose(reachable) {
@@ -24,6 +24,9 @@ func (c *Cluster) Up(ctx context.Context) error {
 				return err // once, not for each machine
 			}
 		}
+	}
+	if err := c.reloadCredentials(ctx); err != nil {
+		return err
 	}
 	isSetUp := func(n *node) bool { return reachable(n) && n.settings != nil }
 	if err := c.startStopped(ctx, c.choose(isSetUp), nil); err != nil {
@@ -53,11 +56,7 @@ func (c *Cluster) Up(ctx context.Context) error {
 func (c *Cluster) founded(ctx context.Context) (bool, error) {
 	var founded atomic.Bool
 	err := c.each(c.choose(running), func(n *node) error {
-		out, err := n.machine.Run(ctx, clientPath, "status", n.Host(), n.Port(), "--json")
-		if err != nil {
-			return err
-		}
-		v, err := parseView(out)
+		v, err := c.lookFrom(ctx, n)
 		if err != nil {
 			return err
 		}
@@ -119,6 +118,9 @@ func (c *Cluster) startStopped(ctx context.Context, members []*node, b *build) e
 
 // Plan reports what [Cluster.Up] and [Cluster.Upgrade] would change, and changes nothing.
 func (c *Cluster) Plan(ctx context.Context) error {
+	if err := c.planCredentials(); err != nil {
+		return err
+	}
 	founded, err := c.founded(ctx)
 	if err != nil {
 		return err

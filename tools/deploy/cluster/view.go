@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"path"
 	"slices"
 	"strings"
 	"time"
@@ -22,29 +23,44 @@ const (
 
 // ask runs a command of zue-client, such as "cluster remove", on a machine with a running server, and returns its output.
 // If it loses the connection to the machine, it tries the next machine. It tries the machine of the node last after the
-// other members, and nodes that wait to join at the end, because they know only themselves.
+// other members, and at the end nodes that wait to join or have other credentials, because they know only themselves.
 func (c *Cluster) ask(ctx context.Context, last *node, command string, args ...string) (string, error) {
-	member := func(n *node) bool { return running(n) && !n.waiting }
+	member := func(n *node) bool { return running(n) && !n.waiting && c.connected(n) }
 	nodes := slices.Concat(
 		c.choose(func(n *node) bool { return member(n) && n != last }),
 		c.choose(func(n *node) bool { return member(n) && n == last }),
-		c.choose(func(n *node) bool { return running(n) && n.waiting }))
+		c.choose(func(n *node) bool { return running(n) && !member(n) }))
 	err := errors.New("no server is running: start the cluster with \"zue-deploy up\"")
 	for i, n := range nodes {
-		line := append([]string{clientPath}, strings.Fields(command)...)
-		line = append(line, n.Host(), n.Port())
-		line = append(line, args...)
+		line := slices.Clone(args)
 		for _, other := range slices.Concat(nodes[i+1:], nodes[:i]) {
 			line = append(line, "--node", other.Address)
 		}
 		var out string
-		out, err = n.machine.Run(ctx, line...)
+		out, err = c.runClient(ctx, n, command, line...)
 		var failed *machine.CommandError
 		if err == nil || ctx.Err() != nil || errors.As(err, &failed) && failed.Exited {
 			return out, err
 		}
 	}
 	return "", err
+}
+
+// runClient runs a command of zue-client on a machine, for the server there. It logs in only if the server has users,
+// because older programs and short secrets allow no login.
+func (c *Cluster) runClient(ctx context.Context, n *node, command string, args ...string) (string, error) {
+	line := slices.Concat([]string{clientPath}, strings.Fields(command), []string{n.Host(), n.Port()}, args)
+	// The client connects to all nodes in the same way, also while the cluster changes over to TLS.
+	plain := func(other *node) bool { return deployed(other) && other.has.tls == tlsOff }
+	if n.has.tls == tlsRequired || n.has.tls == tlsOptional && !slices.ContainsFunc(c.nodes, plain) {
+		line = append(line, "--tls-ca", caPath)
+	}
+	if hasUsers, err := n.machine.Exists(path.Join(n.Dir, "data", "login-required")); err != nil {
+		return "", err
+	} else if hasUsers {
+		line = append(line, "--key-file", secretPath)
+	}
+	return n.machine.Run(ctx, line...)
 }
 
 // view is the state of all nodes, as "zue-client status --json" prints it.
@@ -59,6 +75,15 @@ type view struct {
 // look returns the state of all nodes.
 func (c *Cluster) look(ctx context.Context) (*view, error) {
 	out, err := c.ask(ctx, nil, "status", "--json")
+	if err != nil {
+		return nil, err
+	}
+	return parseView(out)
+}
+
+// lookFrom returns the state of all nodes that one server knows.
+func (c *Cluster) lookFrom(ctx context.Context, n *node) (*view, error) {
+	out, err := c.runClient(ctx, n, "status", "--json")
 	if err != nil {
 		return nil, err
 	}

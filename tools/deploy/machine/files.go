@@ -13,8 +13,9 @@ import (
 )
 
 // sftpServer starts OpenSSH's sftp server, which is not in PATH. The ssh server could start it, too, but not as root.
-// The umask lets the user of the service enter new directories.
-const sftpServer = `umask 022
+// The umask lets the user of the service enter new directories, and keeps other users from opening a new secret before
+// its mode is set.
+const sftpServer = `umask 026
 for dir in /usr/lib/openssh /usr/libexec/openssh /usr/lib/ssh /usr/libexec; do
 	[ -x $dir/sftp-server ] && exec $dir/sftp-server
 done
