@@ -124,7 +124,7 @@ func TestPageRateOfQuietTopic(t *testing.T) {
 	c, err := client.Dial(t.Context(), []string{addr}, client.Options{})
 	require.NoError(t, err)
 	defer c.Close()
-	for i := range 60 {
+	for i := 59; i >= 0; i-- { // t0 is the last, because rates fall to 0 within seconds
 		name := fmt.Sprint("t", i)
 		require.NoError(t, c.CreateTopics(t.Context(), 1, name))
 		topic, err := c.Topic(t.Context(), name)
