@@ -621,7 +621,6 @@ static void hostile_servers(void) {
     fetches();
     wrong_topics();
     wrong_changes();
-    garbage();
 }
 
 /* A transport that buffers its input, sends only parts, and often wants to wait for a socket that is ready. */
@@ -686,6 +685,7 @@ static void failing_transports(void) {
 int main(void) {
     static const zuenet_transport layered = {layer_start, layer_send, layer_receive, free};
     hostile_servers();
+    garbage();
     no_answer();
     misuse();
     failing_transports();
