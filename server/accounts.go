@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -204,15 +205,15 @@ func (s *service) unprotected() bool {
 
 // changeUser answers a user change request.
 func (c *session) changeUser(m wire.UserChangeRequest) error {
-	u, _, err := c.user()
-	if err == nil && (m.Op != wire.UserPassword || m.Name != u.Name) {
-		err = u.CheckAdministrator()
+	_, t, err := c.user()
+	if err == nil && !c.identity.isKey() {
+		err = t.CheckAuthor(c.identity.sign(m))
 	}
 	if err == nil && c.identity.name == "" {
 		err = &wire.Error{Code: wire.CodeUnauthenticated, Message: "there are no users yet: add the first one on a server's machine, with --key-file <data_dir>/" + AdminKeyFile}
 	}
 	if err == nil {
-		err = c.server.changeUser(m, c.identity.name)
+		err = c.server.changeUser(m, &c.identity)
 	}
 	if err == nil {
 		c.out = wire.UserChangeResponse{}.AppendTo(c.out)
@@ -220,8 +221,9 @@ func (c *session) changeUser(m wire.UserChangeRequest) error {
 	return err
 }
 
-// changeUser makes a change on the leader, and returns when this node has it. by names the client's user, for the log.
-func (s *service) changeUser(m wire.UserChangeRequest, by string) error {
+// changeUser makes a change on the leader, and returns when this node has it.
+func (s *service) changeUser(m wire.UserChangeRequest, by *identity) error {
+	m = by.sign(m)
 	if !s.cluster.alone() && !s.keys.secrets.Load().strong {
 		return &wire.Error{Code: wire.CodeInvalidUser, Message: errNoSecret.Error()}
 	}
@@ -235,7 +237,7 @@ func (s *service) changeUser(m wire.UserChangeRequest, by string) error {
 		return err
 	}
 	_, _ = s.users(catchUpWait) // writes LoginRequiredFile
-	attrs := []any{"user", m.Name, "by", by}
+	attrs := []any{"user", m.Name, "by", cmp.Or(m.By.Name, by.name)}
 	if m.Grant.Right != 0 {
 		attrs = append(attrs, "right", m.Grant.Right.String(), "on", m.Grant.Pattern)
 	}

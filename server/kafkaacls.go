@@ -135,7 +135,7 @@ func (k *kafkaSession) createACLs(r *kmsg.CreateACLsRequest, a *kmsg.CreateACLsR
 		m, invalid := grantFor(&r.Creations[i])
 		err := cmp.Or(k.permitACLs(), invalid)
 		if err == nil {
-			err = k.server.changeUser(m, k.identity.name)
+			err = k.server.changeUser(m, &k.identity)
 		}
 		a.Results[i].ErrorCode, a.Results[i].ErrorMessage = k.server.kafkaError(err)
 	}
@@ -148,7 +148,7 @@ func (k *kafkaSession) deleteACLs(r *kmsg.DeleteACLsRequest, a *kmsg.DeleteACLsR
 		found, err := k.findACLs(&r.Filters[i])
 		out.ErrorCode, out.ErrorMessage = k.server.kafkaError(err)
 		for _, f := range found {
-			err := k.server.changeUser(wire.UserChangeRequest{Op: wire.UserRevoke, Name: f.user, Grant: f.grant}, k.identity.name)
+			err := k.server.changeUser(wire.UserChangeRequest{Op: wire.UserRevoke, Name: f.user, Grant: f.grant}, &k.identity)
 			f.ErrorCode, f.ErrorMessage = k.server.kafkaError(err)
 			out.MatchingACLs = append(out.MatchingACLs, f.DeleteACLsResponseResultMatchingACL)
 		}

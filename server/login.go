@@ -17,6 +17,14 @@ type identity struct {
 
 func (id *identity) isKey() bool { return strings.HasPrefix(id.name, "@") }
 
+// sign makes the user the author of a change. A key can name another author.
+func (id *identity) sign(m wire.UserChangeRequest) wire.UserChangeRequest {
+	if !id.isKey() {
+		m.By = wire.Author{Name: id.name, Salt: id.credential.Salt}
+	}
+	return m
+}
+
 // pendingLogin is a login between its two messages.
 type pendingLogin struct {
 	*scram.Server

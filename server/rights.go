@@ -28,9 +28,8 @@ const (
 )
 
 var (
-	errNoLogin    = &wire.Error{Code: wire.CodeUnauthenticated, Message: "this server requires a login"}
-	errLoginEnded = &wire.Error{Code: wire.CodeUnauthenticated, Message: "the login has ended: the user was deleted, or has another password"}
-	noUsers       = &userTable{Table: new(users.Table), partition: noPartition}
+	errNoLogin = &wire.Error{Code: wire.CodeUnauthenticated, Message: "this server requires a login"}
+	noUsers    = &userTable{Table: new(users.Table), partition: noPartition}
 )
 
 // user returns the session's user with its current rights, and the table that they are from. A session that needs a login
@@ -56,7 +55,7 @@ func (c *session) user() (*users.User, *userTable, error) {
 	if c.restrict(); id.name == "" {
 		return nil, nil, errNoLogin
 	}
-	return nil, nil, errLoginEnded
+	return nil, nil, users.ErrLoginEnded
 }
 
 // permit returns an error unless the session belongs to an audience.

@@ -148,6 +148,9 @@ func (t *Table) MayUseGroup(u *User, right wire.Right, group string) bool {
 // Change returns the encoded table after a change. The first user becomes an administrator. Adding a user again with the
 // same credential succeeds, so that clients can retry. The error is a [*wire.Error].
 func (t *Table) Change(m wire.UserChangeRequest) ([]byte, error) {
+	if err := t.CheckAuthor(m); err != nil {
+		return nil, err
+	}
 	next := &Table{seed: t.seed, users: map[string]*User{}}
 	maps.Copy(next.users, t.users)
 	if err := next.apply(m); err != nil {
@@ -166,6 +169,24 @@ func (t *Table) Change(m wire.UserChangeRequest) ([]byte, error) {
 	}
 	return b, nil
 }
+
+// CheckAuthor returns nil if the author of a change may make it, and otherwise a [*wire.Error]. Change checks this, too:
+// otherwise a waiting change could undo the one that has locked its author out.
+func (t *Table) CheckAuthor(m wire.UserChangeRequest) error {
+	switch u := t.users[m.By.Name]; {
+	case m.By.Name == "":
+		return nil
+	case u == nil || u.Credential.Salt != m.By.Salt:
+		return ErrLoginEnded
+	case m.Op == wire.UserPassword && m.Name == u.Name:
+		return nil
+	default:
+		return u.CheckAdministrator()
+	}
+}
+
+// ErrLoginEnded refuses a client whose credential is no longer in the table.
+var ErrLoginEnded = refuse(wire.CodeUnauthenticated, "the login has ended: the user was deleted, or has another password")
 
 func (t *Table) hasAdministrator() bool {
 	return slices.ContainsFunc(slices.Collect(maps.Values(t.users)), (*User).Administrator)
