@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zue-log/zue/net/transport"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -23,6 +24,8 @@ const (
 	guestTimeout = 10 * time.Second
 	// guestFrame is the maximum length of a guest's request, in bytes.
 	guestFrame = 4 << 10
+	// guestRequests is the maximum number of a guest's requests. A login needs up to five.
+	guestRequests = 32
 	// loginDelay is how long a wrong password delays its answer, and other logins with the same name and origin.
 	loginDelay = 500 * time.Millisecond
 )
@@ -47,6 +50,7 @@ type guest struct {
 	since  time.Time
 	timer  *time.Timer
 	cancel context.CancelFunc
+	share  chan struct{} // the same for all guests of an origin: see throttle
 }
 
 // attempt identifies the logins that wait for each other.
@@ -89,17 +93,33 @@ func (g *guests) enter(ctx context.Context, socket net.Conn) context.Context {
 		g.remove(victim)
 	}
 	g.count++
+	share := make(chan struct{}, cap(g.processors))
+	if others := g.byOrigin[origin]; len(others) > 0 {
+		share = others[0].share
+	}
 	g.byOrigin[origin] = append(g.byOrigin[origin], &guest{socket, time.Now(), time.AfterFunc(g.timeout, func() {
 		if g.leave(socket) {
 			_ = socket.Close()
 		}
-	}), cancel})
+	}), cancel, share})
 	g.mu.Unlock()
 	if victim != nil {
 		_ = victim.Close()
 		g.warn("too many connections have not logged in: closed one", victim)
 	}
 	return ctx
+}
+
+// throttle limits the processor time of a guest, whose context is ctx. The guest first waits behind those of its own origin,
+// so that a flood has only a few places in the queue for the processors.
+func (g *guests) throttle(ctx context.Context, socket net.Conn) *transport.Throttle {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	var share chan struct{} // stays nil only if ctx has ended
+	if list := g.byOrigin[originOf(socket)]; len(list) > 0 {
+		share = list[0].share
+	}
+	return transport.NewThrottle(ctx, share, g.processors)
 }
 
 // victim returns the oldest guest of the origin that has the most. The caller holds g.mu.
@@ -165,14 +185,13 @@ func (g *guests) checkPassword(ctx context.Context, conn net.Conn, name string, 
 	if pass == nil {
 		return errLoginBusy
 	}
-	select {
-	case g.processors <- struct{}{}:
-	case <-ctx.Done():
+	throttle := g.throttle(ctx, conn)
+	if throttle.Acquire() != nil {
 		pass()
 		return errLoginBusy
 	}
 	ok := correct()
-	if <-g.processors; ok {
+	if throttle.Release(); ok {
 		pass()
 		return nil
 	}
@@ -217,9 +236,19 @@ func (g *guests) takeTurn(ctx context.Context, a attempt) (pass func()) {
 // restrict makes the session a guest, unless it is one.
 func (c *session) restrict() {
 	if c.guest == nil {
-		c.guest = c.server.guests.enter(c.server.waits, c.socket)
+		c.guest, c.guestRequests = c.server.guests.enter(c.server.waits, c.socket), 0
 		c.limitFrames(guestFrame)
 	}
+}
+
+// countRequest reports whether the session may answer another request. Without a limit, hundreds of guests with pipelined
+// requests would keep the processors from heartbeats.
+func (c *session) countRequest() bool {
+	if c.guest == nil {
+		return true
+	}
+	c.guestRequests++
+	return c.guestRequests <= guestRequests
 }
 
 // admit lifts the limits of a guest.

@@ -61,7 +61,7 @@ func (in *instance) startWeb() {
 	in.server.web = web.New(web.Options{
 		Status: in.server.status, Catalog: in.node.Catalog(), Health: in.health, Metrics: m.metrics, Pprof: m.opts.Pprof, Logger: m.logger,
 		Log: in.log.Metrics, Usage: in.server.usage, Groups: in.server.groupLags, Records: in.server.excerpts, OffsetForTime: in.server.offsetForTime,
-		Login: in.server.httpUser, AskNode: m.keys.askNode,
+		Login: in.server.httpUser, AskNode: m.keys.askNode, Origin: originOf,
 		Hosts: func() []string {
 			host, _, _ := net.SplitHostPort(in.cluster.address(in.cluster.self)) // without an address, it is empty
 			return append([]string{host}, m.opts.HTTPHosts...)

@@ -205,6 +205,9 @@ func (k *kafkaSession) deadline(t time.Time) error {
 
 // handle answers the request in k.frame.
 func (k *kafkaSession) handle() error {
+	if !k.countRequest() {
+		return &kafkaFault{errNoLogin}
+	}
 	if k.sasl.bare {
 		return k.saslBare()
 	}

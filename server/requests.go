@@ -98,6 +98,9 @@ func (c *session) handle(f wire.Frame) error {
 		return &peerHello{f}
 	}
 	c.gotRequest = true
+	if !c.countRequest() {
+		return &finalRefusal{errNoLogin}
+	}
 	r := &requests[f.Type]
 	if r.by != leaderAtOnce {
 		c.awaitAnswers() // so that the answers are in order, and reads see earlier appends

@@ -47,9 +47,10 @@ type session struct {
 	try    func([]byte) (int, error)
 	dec    *wire.Decoder
 
-	guest        context.Context // nil unless the session is a guest; ends when its time is up
-	identity     identity
-	pendingLogin *pendingLogin
+	guest         context.Context // nil unless the session is a guest; ends when its time is up
+	guestRequests int             // since it became a guest
+	identity      identity
+	pendingLogin  *pendingLogin
 
 	// The answers to the current requests, and their records. The records point into the decoder's buffer.
 	out         []byte

@@ -163,7 +163,7 @@ func (c *session) startTLS() error {
 	case err != nil:
 		return err
 	case isTLS:
-		conn, err := transport.AcceptTLS(c.guest, c.conn, start, certificates.accepting, s.guests.processors)
+		conn, err := transport.AcceptTLS(c.conn, start, certificates.accepting, s.guests.throttle(c.guest, c.socket))
 		if err != nil {
 			s.guests.warn("TLS handshake failed", c.conn, "err", err)
 			return io.EOF // the client has got an alert

@@ -46,8 +46,8 @@ type socket struct {
 	unread []byte // the caller of AcceptTLS has read these bytes
 	// While polling is set, Read does not block. drained reports that the last read did not fill its buffer.
 	polling, drained bool
-	// wait is set during the handshake. It runs a function that blocks on the network.
-	wait func(func()) error
+	handshaking      bool
+	throttle         *Throttle // for the handshake and for reads
 
 	mu     sync.Mutex
 	unsent *[]byte // nil: none
@@ -66,19 +66,22 @@ func (s *socket) Read(b []byte) (n int, err error) {
 	case len(s.unread) > 0:
 		n = copy(b, s.unread)
 		s.unread = s.unread[n:]
-	case s.wait != nil:
+	case s.handshaking:
 		return s.block(s.Conn.Read, b)
 	case s.polling && (s.drained || !HasInput(s.Conn)):
 		return 0, os.ErrDeadlineExceeded // a tls.Conn can go on after it
 	default:
-		n, err = s.Conn.Read(b)
+		held := s.throttle.Release()
+		if n, err = s.Conn.Read(b); held {
+			_ = s.throttle.Acquire() // see TLSConn.Read
+		}
 		s.drained = n < len(b)
 	}
 	return n, err
 }
 
 func (s *socket) Write(b []byte) (int, error) {
-	if s.wait != nil {
+	if s.handshaking {
 		return s.block(s.Conn.Write, b)
 	}
 	s.mu.Lock()
@@ -95,7 +98,9 @@ func (s *socket) Write(b []byte) (int, error) {
 
 // block reads or writes during the handshake.
 func (s *socket) block(do func([]byte) (int, error), b []byte) (n int, err error) {
-	if ended := s.wait(func() { n, err = do(b) }); ended != nil {
+	s.throttle.Release()
+	n, err = do(b)
+	if ended := s.throttle.Acquire(); ended != nil {
 		return 0, ended
 	}
 	return n, err
@@ -105,43 +110,26 @@ func (s *socket) block(do func([]byte) (int, error), b []byte) (n int, err error
 func DialTLS(ctx context.Context, conn net.Conn, config *tls.Config) (*TLSConn, error) {
 	c := &TLSConn{Conn: conn, socket: socket{Conn: conn}, try: TryWriter(conn)}
 	c.tls = tls.Client(&c.socket, config)
-	return c, c.handshake(ctx, make(chan struct{}, 1))
+	return c, c.handshake(NewThrottle(ctx))
 }
 
-// AcceptTLS runs the server's handshake on a connection, until ctx ends. unread are the bytes that the caller has already
-// read. The handshake holds a token in processors while it computes, but not while it waits for the client. So the capacity
-// of this channel bounds the processors that all handshakes use. After an error, the caller closes conn.
-func AcceptTLS(ctx context.Context, conn net.Conn, unread []byte, config *tls.Config, processors chan struct{}) (*TLSConn, error) {
+// AcceptTLS runs the server's handshake on a connection, until the throttle's context ends. unread are the bytes that the caller
+// has already read. The handshake holds the throttle while it computes, but not while it waits for the client. So does Read until
+// the context ends, because tiny records and key updates are expensive. After an error, the caller closes conn.
+func AcceptTLS(conn net.Conn, unread []byte, config *tls.Config, t *Throttle) (*TLSConn, error) {
 	c := &TLSConn{Conn: conn, socket: socket{Conn: conn, unread: unread}, try: TryWriter(conn)}
 	c.tls = tls.Server(&c.socket, config)
-	return c, c.handshake(ctx, processors)
+	return c, c.handshake(t)
 }
 
-func (c *TLSConn) handshake(ctx context.Context, processors chan struct{}) error {
-	held := false
-	release := func() {
-		if held {
-			<-processors
-			held = false
-		}
-	}
-	defer release()
-	c.socket.wait = func(block func()) error {
-		release()
-		block()
-		select {
-		case processors <- struct{}{}:
-			held = true
-			return nil
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-	err := c.socket.wait(func() {})
+func (c *TLSConn) handshake(t *Throttle) error {
+	c.socket.throttle, c.socket.handshaking = t, true
+	defer t.Release()
+	err := t.Acquire()
 	if err == nil {
-		err = c.tls.HandshakeContext(ctx)
+		err = c.tls.HandshakeContext(t.ctx)
 	}
-	c.socket.wait = nil
+	c.socket.handshaking = false
 	return err
 }
 
@@ -150,6 +138,9 @@ func (c *TLSConn) ConnectionState() tls.ConnectionState { return c.tls.Connectio
 
 // Read implements net.Conn.
 func (c *TLSConn) Read(b []byte) (n int, err error) {
+	if c.socket.throttle.Acquire() == nil { // otherwise the limit has ended
+		defer c.socket.throttle.Release()
+	}
 	if n = copy(b, c.peeked); n > 0 {
 		c.peeked = c.peeked[:0]
 	} else if n, err = c.tls.Read(b); err != nil {

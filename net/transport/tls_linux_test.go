@@ -2,6 +2,7 @@ package transport
 
 import (
 	"bytes"
+	"context"
 	"crypto/ed25519"
 	"crypto/rand"
 	"crypto/tls"
@@ -13,6 +14,7 @@ import (
 	"slices"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -35,15 +37,19 @@ func socketPair(t *testing.T) (accepted, dialed net.Conn) {
 }
 
 func tlsPair(t *testing.T, processors chan struct{}) (*TLSConn, *tls.Conn) {
+	accepted, dialed := socketPair(t)
+	return tlsOver(t, accepted, dialed, NewThrottle(t.Context(), processors))
+}
+
+func tlsOver(t *testing.T, accepted, dialed net.Conn, throttle *Throttle) (*TLSConn, *tls.Conn) {
 	public, key, err := ed25519.GenerateKey(nil)
 	require.NoError(t, err)
 	cert, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{}, &x509.Certificate{}, public, key)
 	require.NoError(t, err)
-	accepted, dialed := socketPair(t)
 	client := tls.Client(dialed, &tls.Config{InsecureSkipVerify: true})
 	go client.Handshake()
 	config := &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{cert}, PrivateKey: key}}}
-	server, err := AcceptTLS(t.Context(), accepted, nil, config, processors)
+	server, err := AcceptTLS(accepted, nil, config, throttle)
 	require.NoError(t, err)
 	return server, client
 }
@@ -110,7 +116,7 @@ func TestStalledHandshakeHoldsNoProcessor(t *testing.T) {
 	processors, ended := make(chan struct{}, 1), make(chan error)
 	accepted, dialed := net.Pipe()
 	go func() {
-		_, err := AcceptTLS(t.Context(), accepted, nil, &tls.Config{}, processors)
+		_, err := AcceptTLS(accepted, nil, &tls.Config{}, NewThrottle(t.Context(), processors))
 		ended <- err
 	}()
 	_, err := dialed.Write([]byte{0x16})
@@ -119,4 +125,25 @@ func TestStalledHandshakeHoldsNoProcessor(t *testing.T) {
 	dialed.Close()
 	require.Error(t, <-ended)
 	require.Empty(t, processors)
+}
+
+func TestReadsAreThrottled(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, admit := context.WithCancel(t.Context())
+		processors, read := make(chan struct{}, 1), make(chan error, 1)
+		accepted, dialed := net.Pipe()
+		server, client := tlsOver(t, accepted, dialed, NewThrottle(ctx, processors))
+		go func() {
+			_, err := server.Read(make([]byte, 1))
+			read <- err
+		}()
+		synctest.Wait()
+		processors <- struct{}{} // a waiting read holds none
+		_, err := client.Write([]byte{1})
+		require.NoError(t, err)
+		synctest.Wait()
+		require.Empty(t, read)
+		admit()
+		require.NoError(t, <-read)
+	})
 }

@@ -19,6 +19,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/pprof"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
@@ -66,6 +67,8 @@ type Options struct {
 	// Login returns the user of a request on a connection of [Server.Handle]. The error is a [*wire.Error]. All paths except
 	// the health checks need a login.
 	Login func(net.Conn, *http.Request) (*users.User, error)
+	// Origin returns the addresses that probably belong to the machine of a client.
+	Origin func(net.Conn) netip.Prefix
 	// AskNode sends a request to another node.
 	AskNode func(*http.Request) (*http.Response, error)
 	// Metrics are the server's metrics. The history of the page comes from them. Until Close, they include the state of the
@@ -130,6 +133,8 @@ func New(o Options) *Server {
 		Handler: s.handler(), ReadTimeout: requestTimeout, IdleTimeout: idleTimeout, WriteTimeout: answerTimeout, MaxHeaderBytes: maxHeaderBytes,
 		ErrorLog:  slog.NewLogLogger(o.Logger.Handler(), slog.LevelDebug),
 		ConnState: s.track,
+		// Otherwise "OPTIONS *" needs no login, and can be repeated without end.
+		DisableGeneralOptionsHandler: true,
 	}
 	o.Metrics.registry.MustRegister(&stateCollector{&s.o})
 	s.http.ConnContext = withConn
@@ -143,7 +148,7 @@ func New(o Options) *Server {
 	return s
 }
 
-// track closes the least recently used connection if there are too many. If it refused the new one instead, idle or slow
+// track closes a connection if there are too many. If it refused the new one instead, idle or slow
 // clients could lock out health checks.
 func (s *Server) track(conn net.Conn, state http.ConnState) {
 	s.mu.Lock()
@@ -156,9 +161,21 @@ func (s *Server) track(conn net.Conn, state http.ConnState) {
 		s.open = append(s.open, conn)
 	}
 	if len(s.open) > maxConnections {
-		go s.open[0].Close() // a TLS connection can block for seconds
-		s.open = slices.Delete(s.open, 0, 1)
+		i = s.victim()
+		go s.open[i].Close() // a TLS connection can block for seconds
+		s.open = slices.Delete(s.open, i, i+1)
 	}
+}
+
+// victim returns the index of the least recently used connection of the origin that has the most. The caller holds s.mu.
+func (s *Server) victim() int {
+	counts, most := map[netip.Prefix]int{}, 0
+	for _, conn := range s.open {
+		origin := s.o.Origin(conn)
+		counts[origin]++
+		most = max(most, counts[origin])
+	}
+	return slices.IndexFunc(s.open, func(conn net.Conn) bool { return counts[s.o.Origin(conn)] == most })
 }
 
 // Handle takes over a connection on which a client sends HTTP requests.

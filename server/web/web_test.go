@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/netip"
 	"strings"
 	"testing"
 	"time"
@@ -29,6 +30,7 @@ func newServer(t *testing.T, st wire.Status) *Server {
 			return []Group{{Group: "billing", Topic: "orders", Members: 2, Lag: 7, Partitions: []PartitionLag{{3, 7}}}}
 		}, Usage: func() Usage { return Usage{SentBytes: 9} }, Metrics: NewMetrics("1.2.3"),
 		Login:         func(net.Conn, *http.Request) (*users.User, error) { return users.Root, nil },
+		Origin:        func(net.Conn) netip.Prefix { return netip.Prefix{} },
 		AskNode:       http.DefaultClient.Do,
 		Hosts:         func() []string { return []string{"zue.example"} },
 		Records:       func(context.Context, uint32, uint64, int) ([]storage.Record, uint64, error) { return nil, 0, nil },

@@ -1,0 +1,166 @@
+package server
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/net/scram"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/storage"
+)
+
+// A thief repeats a change on several connections, so that one is always waiting behind the administrator's.
+func TestThiefCannotUndoLockout(t *testing.T) {
+	c, all := startSecure(t, 3, false), wire.Grant{Right: wire.RightAdmin, Pattern: "*"}
+	race := func(n *testNode, repeated, lockout wire.UserChangeRequest) {
+		change := func(conn net.Conn, m wire.UserChangeRequest) error {
+			_, err := wire.Exchange(conn, m.AppendTo(nil), wire.TypeUserChangeResponse)
+			return err
+		}
+		login := func(user string) net.Conn {
+			conn := dial(t, n.addr)
+			require.NoError(t, wire.Login(conn, user, passwordOf(user)))
+			return conn
+		}
+		root := login("root")
+		require.NoError(t, change(root, repeated))
+		var thieves sync.WaitGroup
+		var done atomic.Bool
+		defer thieves.Wait()
+		defer done.Store(true)
+		for range 6 {
+			conn := login(repeated.Name)
+			require.NoError(t, change(conn, repeated))
+			thieves.Go(func() {
+				for !done.Load() && change(conn, repeated) == nil {
+				}
+			})
+		}
+		require.NoError(t, change(root, lockout))
+	}
+	password := func(p string) wire.UserChangeRequest {
+		return wire.UserChangeRequest{Op: wire.UserPassword, Name: "reader", Credential: scram.NewCredential(p)}
+	}
+	for _, n := range []*testNode{c.led, c.followers(c.led)[0]} {
+		race(n, password(passwordOf("reader")), password("not stolen"))
+		require.NoError(t, wire.Login(dial(t, c.led.addr), "reader", "not stolen"))
+		race(n, wire.UserChangeRequest{Op: wire.UserGrant, Name: "writer", Grant: all}, wire.UserChangeRequest{Op: wire.UserRevoke, Name: "writer", Grant: all})
+		requireCode(t, wire.CodeUnknownUser, c.root.Revoke(t.Context(), "writer", all))
+	}
+}
+
+func TestGuestsGetFewAnswers(t *testing.T) {
+	c := startSecure(t, 1, false, func(s *service) { s.guests.timeout = time.Hour })
+	for _, request := range [][]byte{
+		wire.HelloRequest{Version: 1}.AppendTo(nil),
+		kmsg.NewRequestFormatter().AppendRequest(nil, &kmsg.ApiVersionsRequest{}, 1),
+		[]byte("OPTIONS * HTTP/1.1\r\nHost: localhost\r\n\r\n"),
+	} {
+		conn := dial(t, c.led.addr)
+		_, err := conn.Write(bytes.Repeat(request, 100))
+		require.NoError(t, err)
+		_, err = io.Copy(io.Discard, conn)
+		require.NotErrorIs(t, err, os.ErrDeadlineExceeded, "the server must close the connection: %q", request)
+	}
+}
+
+// connFrom is a connection that has only an address.
+type connFrom struct {
+	net.Conn
+	host byte
+}
+
+func (c *connFrom) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(10, 0, 0, c.host)} }
+
+func TestFloodDelaysOnlyItsOrigin(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g, checked := newGuests(new(Options{}.withDefaults())), make(chan byte)
+		g.processors = make(chan struct{}, 1)
+		hosts := append(bytes.Repeat([]byte{1}, 100), 2)
+		for i, host := range hosts {
+			conn := &connFrom{host: host}
+			defer g.leave(conn)
+			go g.checkPassword(g.enter(context.Background(), conn), conn, fmt.Sprint("user", i), func() bool {
+				checked <- host
+				return true
+			})
+			synctest.Wait()
+		}
+		for i := range hosts {
+			hosts[i] = <-checked
+		}
+		require.Equal(t, 1, bytes.IndexByte(hosts, 2), "the number of logins before that of the second host")
+	})
+}
+
+func TestHTTPFloodClosesOnlyItsOwnConnections(t *testing.T) {
+	addr := startCluster(t, 1).nodes[0].addr
+	get := func(conn net.Conn) {
+		_, err := io.WriteString(conn, "HEAD / HTTP/1.1\r\nHost: localhost\r\n\r\n")
+		require.NoError(t, err)
+		_, err = http.ReadResponse(bufio.NewReader(conn), nil)
+		require.NoError(t, err)
+	}
+	honest, attacker := dial(t, addr), net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
+	get(honest)
+	for range 300 {
+		conn, err := attacker.Dial("tcp", addr)
+		if errors.Is(err, syscall.EADDRNOTAVAIL) {
+			t.Skip("this system has only one loopback address")
+		}
+		require.NoError(t, err)
+		defer conn.Close()
+		get(conn)
+	}
+	get(honest)
+}
+
+// Retention must not remove the users, and a node that copies a cleaned log must get them.
+func TestUsersSurviveCleaning(t *testing.T) {
+	secret := writeFile(t, filepath.Join(t.TempDir(), "secret"), testSecret)
+	c := &secureCluster{testCluster: startCluster(t, 3, func(o *MemberOptions) {
+		o.SecretFile, o.Storage.SegmentBytes = secret, storage.MinSegmentBytes
+		o.RetentionAge, o.RetentionBytes, o.CleanInterval = time.Millisecond, 100, 10*time.Millisecond
+	})}
+	led := c.leader()
+	key := connect(t, led.addr, withKey(t, led.dir, nil))
+	for _, user := range []string{"root", "gone", "reader"} {
+		require.NoError(t, key.AddUser(t.Context(), user, passwordOf(user)))
+	}
+	require.NoError(t, key.DeleteUser(t.Context(), "gone"))
+	s := led.current.server
+	c.eventually("the compaction of old tables", func() error {
+		_, err := key.Append(t.Context(), nil, make([]byte, 4000))
+		require.NoError(t, err)
+		if _, lease, err := s.record(s.accounts.loaded.Load().partition, 2); err == nil {
+			lease.Release()
+			return errors.New("the table before the last one exists")
+		}
+		return nil
+	})
+	for i, n := range c.followers(led) {
+		if n.stop(); i == 1 {
+			require.NoError(t, os.RemoveAll(n.dir))
+		}
+		n.start()
+		c.eventually("a login", func() error { return wire.Login(dial(t, n.addr), "reader", passwordOf("reader")) })
+		require.Equal(t, errLogin, wire.Login(dial(t, n.addr), "gone", passwordOf("gone")))
+	}
+}
