@@ -100,6 +100,10 @@ func (s *Salvager) addBatch(index uint64, r *batch.Row, body []byte) {
 	s.known[r.Partition] = s.lost
 }
 
+// SetPlainEnd sets [Catalog.PlainEnd], after the last call of Add. The Salvager cannot find it, because the first entry with a
+// table may be lost, or in a cleaned segment.
+func (s *Salvager) SetPlainEnd(offset uint64) { s.c.added.plainEnd = offset }
+
 // Finish makes the catalog complete. next is the index of the next entry. ends are the ends of the last batches of all
 // partitions that still have any. Partitions whose topics are unknown get topics with names such as "recovered-17", which
 // Finish returns. It also returns the holes that it has found.

@@ -49,6 +49,15 @@ func (s *Source) build(ctx context.Context, dir string) (id core.Identity, err e
 	if err = errors.Join(err, log.Close()); err != nil {
 		return id, err
 	}
+	if s.o.Marker != "" {
+		f, err := s.o.FS.Create(filepath.Join(dir, s.o.Marker))
+		if err == nil {
+			err = errors.Join(f.Sync(), f.Close())
+		}
+		if err != nil {
+			return id, err
+		}
+	}
 	return id, s.o.FS.SyncDir(dir)
 }
 

@@ -143,7 +143,7 @@ func contents(t *testing.T, fsys vfs.FS, dir string) map[string]string {
 }
 
 func options(fsys vfs.FS, seed uint64) Options {
-	return Options{FS: fsys, SegmentBytes: storage.MinSegmentBytes, Rand: rand.New(rand.NewPCG(seed, 1))}
+	return Options{FS: fsys, Marker: "marker", SegmentBytes: storage.MinSegmentBytes, Rand: rand.New(rand.NewPCG(seed, 1))}
 }
 
 // example returns a file system with a log in the directory "data", and what records returns for it.
@@ -246,6 +246,7 @@ func TestPowerFailure(t *testing.T) {
 			_, err = src.Replace(context.Background(), "old")
 			require.NoError(t, err)
 		}
+		require.Contains(t, contents(t, disk, "data"), "marker")
 		s := start(t, disk, "data")
 		require.Equal(t, want, s.records(), "power failure before operation %d", count)
 		require.Greater(t, s.producer(), int64(1<<42))

@@ -34,6 +34,8 @@ type salvage struct {
 	pending  bool   // there is damage after the last entry
 	bytes    int64  // of this damage
 	mark     uint64 // entries up to this index were durable
+	plainEnd uint64 // global offset after the last entry of storage.KindData
+	tables   bool   // there is an entry of storage.KindBatches
 }
 
 // Bounds of what the damaged end of a log can have had.
@@ -83,6 +85,12 @@ func (s *Source) lose(index, records uint64) {
 
 // salvageEntry adds an entry to the catalogs.
 func (s *Source) salvageEntry(seg *segment, e *storage.Entry) {
+	switch e.Kind {
+	case storage.KindData:
+		s.salvage.plainEnd = after(e).Offset
+	case storage.KindBatches:
+		s.salvage.tables = true
+	}
 	if seg.cleaned {
 		return
 	}
@@ -105,6 +113,9 @@ func (s *Source) finishSalvage() {
 		s.End.Index += entries
 		s.End.Offset += entries * maxEntryRecords
 		s.lose(s.End.Index, entries*maxEntryRecords)
+	}
+	if s.salvage.tables {
+		s.salvage.salvager.SetPlainEnd(s.salvage.plainEnd)
 	}
 	unnamed, holes := s.salvage.salvager.Finish(s.End.Index+1, s.ends)
 	s.Holes = holes

@@ -39,6 +39,8 @@ type Options struct {
 	// Copy makes the new log independent of the files of the old one. Otherwise it shares most segments with it, as hard
 	// links, if the file system has them.
 	Copy bool
+	// Marker, if set, is the name of an empty file. The new directory has it from the start, also after a crash.
+	Marker string
 	// SegmentBytes is the size of new segments. Default: storage.DefaultSegmentBytes.
 	SegmentBytes int64
 	// Progress, if set, is called with the number of bytes that were read since its last call. Open reads the log once, or

@@ -178,6 +178,9 @@ func (r *rebuilder) open(ctx context.Context, dir string, o rebuild.Options) (*r
 	if o.Until != (rebuild.Point{}) {
 		passes = 3
 	}
+	if _, err := os.Stat(filepath.Join(dir, server.LoginRequiredFile)); err == nil {
+		o.Marker = server.LoginRequiredFile // the new log may lack the users
+	}
 	o.Progress = r.bar.Add
 	r.bar.Start(r.stderr, "reading", passes*r.size)
 	src, err := rebuild.Open(ctx, dir, o)
@@ -209,17 +212,11 @@ func (r *rebuilder) resume(dir string) (bool, error) {
 	return resumed, err
 }
 
-// keepLogin lets a new data directory require a login if the old one did, because the new log may lack the users.
-func (r *rebuilder) keepLogin(old, dir string) error {
-	if _, err := os.Stat(filepath.Join(old, server.LoginRequiredFile)); err != nil {
-		return nil
-	}
-	fmt.Fprintln(r.out, "Users, passwords and rights may be those of an earlier time: check them with \"zue-client user list\".")
-	return errors.Join(os.WriteFile(filepath.Join(dir, server.LoginRequiredFile), nil, 0o666), vfs.OS{}.SyncDir(dir))
-}
-
 // next says how to go on.
 func (r *rebuilder) next(dir string) {
+	if _, err := os.Stat(filepath.Join(dir, server.LoginRequiredFile)); err == nil {
+		fmt.Fprintln(r.out, "Users, passwords and rights may be those of an earlier time: check them with \"zue-client user list\".")
+	}
 	fmt.Fprintf(r.out, "Start the server with: zue-server <port> %s\n", dir)
 }
 
@@ -269,9 +266,6 @@ func (r *rebuilder) replace(ctx context.Context, dir, why string, explain func(s
 		return err
 	}
 	id, err := r.build(src, func() (core.Identity, error) { return src.Replace(ctx, old) })
-	if err == nil {
-		err = r.keepLogin(old, dir)
-	}
 	if err != nil {
 		return err
 	}
@@ -413,9 +407,6 @@ func (r *rebuilder) restore(ctx context.Context, from, dir string, o rebuild.Opt
 		fmt.Fprintf(r.out, "Some records that %s had at this point have expired since, and are missing.\n", p)
 	}
 	id, err := r.build(src, func() (core.Identity, error) { return src.Install(ctx, dir) })
-	if err == nil {
-		err = r.keepLogin(from, dir)
-	}
 	if err != nil {
 		return err
 	}
