@@ -55,8 +55,8 @@ func (h Header) check(limit int) error {
 	case int(h.Count) > limit/minRecord:
 		return fmt.Errorf("%w: %d records in at most %d bytes", ErrTooLarge, h.Count, limit)
 	}
-	// Without a producer, some clients (franz-go, Sarama) write the sequence 0.
-	none := h.ProducerID == -1 && h.ProducerEpoch == -1 && (h.BaseSequence == -1 || h.BaseSequence == 0)
+	// Without a producer, some clients (franz-go, Sarama) write the sequence 0. kafkajs also writes the epoch 0.
+	none := h.ProducerID == -1 && (h.ProducerEpoch == -1 || h.ProducerEpoch == 0) && (h.BaseSequence == -1 || h.BaseSequence == 0)
 	if !none && (h.ProducerID < 0 || h.ProducerEpoch < 0 || h.BaseSequence < 0) {
 		return fmt.Errorf("%w: producer %d, epoch %d, sequence %d", ErrMalformed, h.ProducerID, h.ProducerEpoch, h.BaseSequence)
 	}

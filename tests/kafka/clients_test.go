@@ -24,6 +24,8 @@ type client interface {
 	produce(ctx context.Context, servers []string, topic, codec string, records <-chan record) error
 	// consume returns the first n records of a topic. It waits for them.
 	consume(ctx context.Context, servers []string, topic string, n int) ([]record, error)
+	// produceAs logs in over TLS, and sends one record.
+	produceAs(ctx context.Context, l *login, topic string) error
 }
 
 // tested is a client with what it can do.

@@ -3,6 +3,7 @@
 //   node kafkajs.js SERVERS produce TOPIC CODEC
 //   node kafkajs.js SERVERS consume TOPIC NUMBER
 //   node kafkajs.js SERVERS member TOPIC SESSION_MS
+//   node kafkajs.js SERVERS login TOPIC MECHANISM USER PASSWORD CA_FILE
 const { Kafka, CompressionTypes, logLevel } = require('kafkajs')
 const readline = require('node:readline')
 
@@ -79,7 +80,17 @@ async function member() {
   await consumer.run({ eachMessage: async ({ message }) => console.log(String(message.value)) })
 }
 
-const commands = { create, produce, consume, member }
+// See login_test.go.
+async function login() {
+  const [username, password, caFile] = process.argv.slice(6)
+  const ssl = { ca: require('node:fs').readFileSync(caFile) }
+  const producer = new Kafka({ brokers: [servers], connectionTimeout: 30000, ssl, sasl: { mechanism: option, username, password } }).producer()
+  await producer.connect()
+  await producer.send({ topic, messages: [{ value: 'v' }] })
+  await producer.disconnect()
+}
+
+const commands = { create, produce, consume, member, login }
 commands[command]().catch((err) => {
   console.error(err)
   process.exit(1)

@@ -1,0 +1,193 @@
+package kafka
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/IBM/sarama"
+	rdkafka "github.com/confluentinc/confluent-kafka-go/v2/kafka"
+	kafkago "github.com/segmentio/kafka-go"
+	kafkagoplain "github.com/segmentio/kafka-go/sasl/plain"
+	kafkagoscram "github.com/segmentio/kafka-go/sasl/scram"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl/plain"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
+	xdg "github.com/xdg-go/scram"
+
+	"github.com/zue-log/zue/tests/programs"
+)
+
+// login says how a client connects.
+type login struct {
+	server, caFile            string
+	tls                       *tls.Config
+	mechanism, user, password string
+}
+
+// TestLogin logs in over TLS with each client and mechanism. The clients must report why the server has refused them.
+func TestLogin(t *testing.T) {
+	t.Parallel()
+	shared, admin := startSecured(t)
+	for _, tested := range clients {
+		t.Run(tested.name, func(t *testing.T) {
+			t.Parallel()
+			tested.skipIfMissing(t)
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
+			defer cancel()
+			l, topic := shared, tested.name
+			l.user = tested.name
+			admin(t, "topic create", topic)
+			admin(t, "user add", l.user)
+			admin(t, "grant", l.user, "write", topic)
+			for _, l.mechanism = range []string{"SCRAM-SHA-256", "PLAIN"} {
+				require.NoError(t, tested.client.produceAs(ctx, &l, topic), l.mechanism)
+				wrong := l
+				wrong.password = "a guess"
+				require.Regexp(t, "wrong user name or password|SASL Authentication failed", tested.client.produceAs(ctx, &wrong, topic), l.mechanism)
+			}
+			require.Regexp(t, "(?i)topic.authorization.failed|not authorized to access this topic", tested.client.produceAs(ctx, &l, "default"))
+			require.Equal(t, "v\nv\n", admin(t, "read", "--topic", topic, "--from", "0"))
+		})
+	}
+}
+
+// startSecured starts a server with TLS and users. admin runs a command of zue-client, and returns its output.
+func startSecured(t *testing.T) (l login, admin func(t *testing.T, command string, args ...string) string) {
+	dir, port := t.TempDir(), strconv.Itoa(programs.FreePorts(t, 1)[0])
+	server := exec.CommandContext(t.Context(), programs.Server, "dev", "--tls", "--nodes", "1", "--dir", dir, "--port", port)
+	out, err := server.StdoutPipe()
+	require.NoError(t, err)
+	require.NoError(t, server.Start())
+	t.Cleanup(func() { _ = server.Wait() }) // its error says "killed"
+	_, err = out.Read(make([]byte, 1))      // it prints when it works
+	require.NoError(t, err)
+	l = login{server: "127.0.0.1:" + port, caFile: filepath.Join(dir, "ca.pem"), tls: &tls.Config{RootCAs: x509.NewCertPool()}, password: "a password"}
+	ca, err := os.ReadFile(l.caFile)
+	require.NoError(t, err)
+	l.tls.RootCAs.AppendCertsFromPEM(ca)
+	admin = func(t *testing.T, command string, args ...string) string {
+		first := append(strings.Fields(command), "127.0.0.1", port, "--tls-ca", l.caFile, "--key-file", filepath.Join(dir, "secret"))
+		cmd := exec.Command(programs.Client, append(first, args...)...)
+		cmd.Stdin = strings.NewReader(l.password)
+		out, err := cmd.CombinedOutput()
+		require.NoError(t, err, "%s", out)
+		return string(out)
+	}
+	admin(t, "user add", "root")
+	return l, admin
+}
+
+func (franz) produceAs(ctx context.Context, l *login, topic string) error {
+	mechanism := scram.Auth{User: l.user, Pass: l.password}.AsSha256Mechanism()
+	if l.mechanism == "PLAIN" {
+		mechanism = plain.Auth{User: l.user, Pass: l.password}.AsMechanism()
+	}
+	cl, err := kgo.NewClient(kgo.SeedBrokers(l.server), kgo.DialTLSConfig(l.tls), kgo.SASL(mechanism))
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+	if err := cl.Ping(ctx); err != nil {
+		return err
+	}
+	return cl.ProduceSync(ctx, &kgo.Record{Topic: topic, Value: []byte("v")}).FirstErr()
+}
+
+// saramaSCRAM is the adapter of sarama's examples.
+type saramaSCRAM struct{ *xdg.ClientConversation }
+
+func (s *saramaSCRAM) Begin(user, password, actAs string) error {
+	c, err := xdg.SHA256.NewClient(user, password, actAs)
+	if err == nil {
+		s.ClientConversation = c.NewConversation()
+	}
+	return err
+}
+
+func (ibm) produceAs(_ context.Context, l *login, topic string) error {
+	config := sarama.NewConfig()
+	config.Producer.Return.Successes, config.Metadata.Retry.Max = true, 0
+	config.Net.TLS.Enable, config.Net.TLS.Config = true, l.tls
+	s := &config.Net.SASL
+	s.Enable, s.Mechanism, s.User, s.Password = true, sarama.SASLMechanism(l.mechanism), l.user, l.password
+	s.SCRAMClientGeneratorFunc = func() sarama.SCRAMClient { return &saramaSCRAM{} }
+	p, err := sarama.NewSyncProducer([]string{l.server}, config)
+	if err != nil {
+		return err
+	}
+	defer p.Close()
+	_, _, err = p.SendMessage(&sarama.ProducerMessage{Topic: topic, Value: sarama.StringEncoder("v")})
+	return err
+}
+
+func (segmentio) produceAs(ctx context.Context, l *login, topic string) error {
+	mechanism, err := kafkagoscram.Mechanism(kafkagoscram.SHA256, l.user, l.password)
+	if err != nil {
+		return err
+	}
+	if l.mechanism == "PLAIN" {
+		mechanism = kafkagoplain.Mechanism{Username: l.user, Password: l.password}
+	}
+	transport := &kafkago.Transport{TLS: l.tls, SASL: mechanism, MetadataTopics: []string{topic}}
+	defer transport.CloseIdleConnections()
+	w := &kafkago.Writer{Addr: kafkago.TCP(l.server), Topic: topic, Transport: transport, RequiredAcks: kafkago.RequireAll, BatchSize: 1}
+	defer w.Close()
+	return w.WriteMessages(ctx, kafkago.Message{Value: []byte("v")})
+}
+
+// librdkafka returns the settings of docs/security.md.
+func (l *login) librdkafka() rdkafka.ConfigMap {
+	return rdkafka.ConfigMap{
+		"bootstrap.servers": l.server, "security.protocol": "SASL_SSL", "ssl.ca.location": l.caFile,
+		"sasl.mechanism": l.mechanism, "sasl.username": l.user, "sasl.password": l.password,
+	}
+}
+
+func (confluent) produceAs(ctx context.Context, l *login, topic string) error {
+	p, err := rdkafka.NewProducer(new(l.librdkafka()))
+	if err != nil {
+		return err
+	}
+	defer p.Close()
+	if err := p.Produce(&rdkafka.Message{TopicPartition: rdkafka.TopicPartition{Topic: &topic}, Value: []byte("v")}, nil); err != nil {
+		return err
+	}
+	select {
+	case e := <-p.Events():
+		if m, ok := e.(*rdkafka.Message); ok {
+			return m.TopicPartition.Error
+		}
+		return fmt.Errorf("%v", e)
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func (kcat) produceAs(ctx context.Context, l *login, topic string) error {
+	cmd, out := runKcat(ctx, []string{l.server}, "-P", "-t", topic)
+	for name, value := range l.librdkafka() {
+		cmd.Args = append(cmd.Args, "-X", fmt.Sprint(name, "=", value))
+	}
+	cmd.Stdin = strings.NewReader("v\n")
+	return runWithOutput(cmd, out)
+}
+
+func (kafkajs) produceAs(ctx context.Context, l *login, topic string) error {
+	return runWithOutput(runKafkajs(ctx, []string{l.server}, "login", topic, l.mechanism, l.user, l.password, l.caFile))
+}
+
+func runWithOutput(cmd *exec.Cmd, out *programs.Output) error {
+	if err := cmd.Run(); err != nil {
+		return fmt.Errorf("%w: %s", err, out)
+	}
+	return nil
+}
