@@ -30,6 +30,8 @@ type Options struct {
 	// Keep is the number of backups to keep in the directory, with the new one. Older ones are removed after it is
 	// complete. 0 keeps all.
 	Keep int
+	// Private lets only the owner read the new directory. Set it if the cluster has users: the log has their credentials.
+	Private bool
 	// Progress is called after each part, if it is not nil. done and total are bytes that the server sends.
 	Progress func(done, total int64)
 }

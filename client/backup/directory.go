@@ -159,7 +159,11 @@ type directory struct {
 
 // fill writes all files, durably, and checks that they are a log.
 func (d *directory) fill(ctx context.Context, from *client.Backup, o Options) (copied int64, err error) {
-	if err := os.Mkdir(d.path, 0o755); err != nil {
+	mode := fs.FileMode(0o755)
+	if o.Private {
+		mode = 0o700
+	}
+	if err := os.Mkdir(d.path, mode); err != nil {
 		return 0, err
 	}
 	missing, err := d.link(from.Files())

@@ -84,7 +84,7 @@ func (a *app) backup(ctx context.Context, s server, to string, isDirectory bool,
 	defer from.Close()
 	var copied atomic.Int64
 	var bar *progress // is started when the size is known
-	o := backup.Options{Keep: keep, Progress: func(done, total int64) {
+	o := backup.Options{Keep: keep, Private: a.login.user != "", Progress: func(done, total int64) {
 		copied.Store(done)
 		if bar == nil && isTerminal(a.stderr) {
 			bar = drawProgress(a.stderr, total, "backing up", "", func() tally { return tally{stored: 1, bytes: uint64(copied.Load())} })
@@ -126,7 +126,7 @@ func archiveTo(ctx context.Context, from *client.Backup, path string, o backup.O
 	if failed := f.Close(); err == nil {
 		err = failed
 	}
-	if err == nil {
+	if err == nil && !o.Private {
 		err = os.Chmod(f.Name(), 0o644) // CreateTemp lets only the owner read it
 	}
 	if err == nil {

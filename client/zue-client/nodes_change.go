@@ -206,6 +206,11 @@ func (sv *survey) progress(n newcomer) joinProgress {
 	case view == nil || view.address != n.address:
 		return joinProgress{state: "the leader has not added it yet"}
 	case view.err != nil:
+		for _, r := range c.Replicas { // the node may not have copied this client's user yet
+			if r.Node == n.node && r.Kind != "voter" && isCode(view.err, wire.CodeUnauthenticated) {
+				return joinProgress{state: fmt.Sprintf("it has the records before offset %d, and refuses the login", r.End)}
+			}
+		}
 		return joinProgress{state: noAnswer(view)}
 	case c.Node == n.node:
 		return joinProgress{voter: true}

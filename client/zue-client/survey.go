@@ -149,7 +149,12 @@ func (a *app) statusAt(ctx context.Context, address string) (*client.Status, err
 	timeout := min(a.timeout, surveyTimeout)
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	c, err := client.Dial(ctx, []string{address}, a.login.options(client.Options{NoRetry: true, DialTimeout: timeout, StallTimeout: timeout}))
+	o := a.login.options(client.Options{NoRetry: true, DialTimeout: timeout, StallTimeout: timeout})
+	c, err := client.Dial(ctx, []string{address}, o)
+	if isCode(err, wire.CodeOverloaded) && o.User != "" { // a new node cannot check logins, and tells its status to all
+		o.User, o.Password = "", ""
+		c, err = client.Dial(ctx, []string{address}, o)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/client/backup"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/tests/programs"
 )
@@ -36,10 +37,11 @@ func fill(t *testing.T, port string) {
 }
 
 // survivor returns the data directory of node 2 of a cluster that had three. It calls while with a copy of this directory
-// while the nodes run.
-func survivor(t *testing.T, while func(dir string)) string {
+// and the port of node 2, while the nodes run.
+func survivor(t *testing.T, while func(dir, port string)) string {
 	dir := t.TempDir()
-	port := strconv.Itoa(programs.FreePorts(t, 3)[0])
+	ports := programs.FreePorts(t, 3)
+	port := strconv.Itoa(ports[0])
 	cmd := exec.Command(programs.Server, "dev", "--dir", dir, "--port", port)
 	out, err := cmd.StdoutPipe()
 	require.NoError(t, err)
@@ -50,7 +52,7 @@ func survivor(t *testing.T, while func(dir string)) string {
 	fill(t, port)
 	living := filepath.Join(t.TempDir(), "node2")
 	require.NoError(t, os.CopyFS(living, os.DirFS(filepath.Join(dir, "node2"))))
-	while(living)
+	while(living, strconv.Itoa(ports[1]))
 	require.NoError(t, cmd.Process.Signal(syscall.SIGINT))
 	_, err = io.Copy(io.Discard, out)
 	require.NoError(t, err)
@@ -116,7 +118,7 @@ func testKilled(t *testing.T, want map[int]uint64, result string, args ...string
 }
 
 func TestRebuildIsKilled(t *testing.T) {
-	dir := survivor(t, func(dir string) {
+	dir := survivor(t, func(dir, _ string) {
 		out, err := exec.Command(programs.Server, "recover", dir, "--yes").CombinedOutput()
 		require.Error(t, err)
 		require.Contains(t, string(out), "3 of 3 nodes are a majority, and these still run: 1, 3. Start this node again with "+dir)
@@ -214,4 +216,51 @@ func lacking(t *testing.T, records map[int]uint64, output string) map[int]uint64
 	require.Less(t, len(left), len(records))
 	require.Greater(t, len(left), len(records)/2)
 	return left
+}
+
+// TestUsersSurviveRebuilds passes one log through recover, backup, restore and salvage, and then adds a node.
+func TestUsersSurviveRebuilds(t *testing.T) {
+	files := t.TempDir()
+	password, secret := filepath.Join(files, "password"), filepath.Join(files, "secret")
+	require.NoError(t, os.WriteFile(secret, []byte("a secret with 32 or more characters"), 0o600))
+	require.NoError(t, os.WriteFile(password, []byte("a password"), 0o600))
+	run := func(args ...string) string {
+		r := runClient(t, strings.NewReader("a password"), args...)
+		require.Zero(t, r.code, r.stderr)
+		return r.stdout
+	}
+	asRoot := func(args ...string) string {
+		return run(append(args, "--user", "root", "--password-file", password)...)
+	}
+	rebuilt := func(dir string, args ...string) *server {
+		out, err := exec.Command(programs.Server, args...).CombinedOutput()
+		require.NoError(t, err, "%s", out)
+		s := startServer(t, dir, "--cluster-secret-file", secret)
+		require.Contains(t, runClient(t, nil, "read", s.host, s.port, "0").stderr, "requires a login")
+		return s
+	}
+	dir := survivor(t, func(dir, port string) { // the answer of node 2 says that it has the user
+		run("user", "add", "127.0.0.1", port, "root", "--key-file", filepath.Join(dir, "admin.key"))
+	})
+	s := rebuilt(dir, "recover", dir, "--yes")
+	asRoot("user", "add", s.host, s.port, "newest-user")
+	archive := filepath.Join(files, "backup.tar")
+	for _, to := range []string{archive, filepath.Join(files, "backups")} {
+		asRoot("backup", s.host, s.port, to)
+		info, err := os.Stat(backup.Newest(to))
+		require.NoError(t, err)
+		require.Zero(t, info.Mode()&0o007, "other users of the machine can read the hashes in %s", to)
+	}
+
+	dir = filepath.Join(files, "restored")
+	s = rebuilt(dir, "restore", archive, dir)
+	require.Contains(t, asRoot("user", "list", s.host, s.port), "newest-user")
+	require.NoError(t, s.stop(syscall.SIGTERM))
+	damage(t, dir, "newest-user")
+	s = rebuilt(dir, "salvage", dir, "--yes")
+	require.Equal(t, "user  rights\nroot  admin *\n", asRoot("user", "list", s.host, s.port), "the table before the lost one")
+
+	// A new node knows no users before it has joined.
+	joining := startServer(t, filepath.Join(files, "joining"), "--join", "3", "--cluster-secret-file", secret)
+	require.Contains(t, asRoot("cluster", "add", s.host, s.port, "3", joining.addr()), "node 3 has joined")
 }
