@@ -110,7 +110,7 @@ func (g *guests) enter(ctx context.Context, socket net.Conn) context.Context {
 	return ctx
 }
 
-// throttle limits the processor time of a guest, whose context is ctx. The guest first waits behind those of its own origin,
+// throttle limits the processor time of a guest, whose context is ctx. The guests of an origin first wait for each other,
 // so that a flood has only a few places in the queue for the processors.
 func (g *guests) throttle(ctx context.Context, socket net.Conn) *transport.Throttle {
 	g.mu.Lock()

@@ -171,7 +171,7 @@ func (t *Table) Change(m wire.UserChangeRequest) ([]byte, error) {
 }
 
 // CheckAuthor returns nil if the author of a change may make it, and otherwise a [*wire.Error]. Change checks this, too:
-// otherwise a waiting change could undo the one that has locked its author out.
+// otherwise a waiting change could undo the lockout of its author.
 func (t *Table) CheckAuthor(m wire.UserChangeRequest) error {
 	switch u := t.users[m.By.Name]; {
 	case m.By.Name == "":

@@ -215,7 +215,7 @@ func (r *rebuilder) resume(dir string) (bool, error) {
 // next says how to go on.
 func (r *rebuilder) next(dir string) {
 	if _, err := os.Stat(filepath.Join(dir, server.LoginRequiredFile)); err == nil {
-		fmt.Fprintln(r.out, "Users, passwords and rights may be those of an earlier time: check them with \"zue-client user list\".")
+		fmt.Fprintln(r.out, "Users, passwords and rights may be out of date: check them with \"zue-client user list\".")
 	}
 	fmt.Fprintf(r.out, "Start the server with: zue-server <port> %s\n", dir)
 }
