@@ -45,7 +45,7 @@ func (k *cluster) fill(st *wire.Status, node *replication.Node, sync storage.Syn
 	c.Quorum = s.Quorum
 	c.Term, c.Leader, c.LeaderAddress = s.Term, uint16(s.Leader.Node()), k.address(s.Leader.Node())
 	c.Voters, c.Learners = numbers(s.Voters), numbers(s.Learners)
-	c.Changing, c.Damaged, c.Repaired = s.Changing, s.Damage, s.Repaired
+	c.Changing, c.Damaged, c.Repaired, c.FailedRepairs = s.Changing, s.Damage, s.Repaired, s.FailedRepairs
 	for _, n := range s.Missing {
 		c.Missing = append(c.Missing, uint16(n))
 	}
@@ -151,6 +151,8 @@ func (k *cluster) warnings(st *wire.Status, s *core.Status, links []peerLink, sy
 		warn(true, "no connection to %s since %s%s", k.nodeList([]core.NodeID{l.node}), l.since.UTC().Format(time.RFC3339), trouble)
 	}
 	warn(s.Damage > 0, "the log is damaged in %d places: the node is repairing it with copies from other nodes", s.Damage)
+	warn(s.FailedRepairs > 0, "this node could not repair damage in its log (failed attempts since its start: %d): start all nodes, "+
+		"and check the disks. The next read or scrub tries again", s.FailedRepairs)
 	warn(sync != storage.SyncAlways(), "--sync is %s: acknowledged records can be lost if several machines lose power at once; --sync always prevents this", sync)
 	return append(w, k.memberWarnings()...)
 }

@@ -59,3 +59,18 @@ func TestScrubRepairsDamage(t *testing.T) {
 	damage(t, n.dir)
 	require.Eventually(t, func() bool { st := n.Status(); return st.Cluster.Repaired > 0 && st.Cluster.Damaged == 0 }, 30*time.Second, 5*time.Millisecond)
 }
+
+// The status reports damage of which no running node has a good copy.
+func TestFailedRepairIsReported(t *testing.T) {
+	c := startCluster(t, 3, func(o *MemberOptions) { o.Conf.ElectionTimeout = time.Second })
+	led := c.leader()
+	led.dial().append(strings.Repeat("a", 1000))
+	c.whole(1)
+	for _, n := range c.followers(led) {
+		n.stop()
+	}
+	damage(t, led.dir)
+	led.current.server.scrubOnce()
+	require.Eventually(t, func() bool { return led.Status().Cluster.Damaged == 0 && led.current.node.Damage() == 0 }, patience, 5*time.Millisecond)
+	require.Contains(t, strings.Join(led.Status().Warnings, "\n"), "could not repair")
+}

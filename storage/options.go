@@ -61,7 +61,6 @@ type Options struct {
 	Events Events
 	// OtherFiles names files that the caller keeps in the directory. Open logs no warning about them.
 	OtherFiles []string
-
 	// Logger gets a line for each event that an operator should know: a partly written end that was cut off, unknown
 	// files, failures of background work. The log may call its handler while appends wait, so the handler must be
 	// quick, and must not call the log. Default: none.

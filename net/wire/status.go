@@ -129,6 +129,8 @@ type ClusterStatus struct {
 	// of entries that were repaired since this node was started.
 	Damaged  int    `json:"damaged,omitempty"`
 	Repaired uint64 `json:"repaired,omitempty"`
+	// FailedRepairs counts the repairs that the node has given up. Damaged does not include them.
+	FailedRepairs uint64 `json:"failed_repairs,omitempty"`
 }
 
 // NodeStatus is the state of a node of the cluster.

@@ -68,7 +68,7 @@ func (c *Core) needsCopy(m *pb.Message) bool {
 func (c *Core) startCopy(s *pb.Snapshot) {
 	p, _, _ := snapshotPlace(s)
 	c.completeAll(ErrQuorumFailed)
-	c.repairs = repairs{repaired: c.repairs.repaired}
+	c.repairs = repairs{repaired: c.repairs.repaired, failed: c.repairs.failed}
 	c.role, c.rn, c.raft = raft.StateFollower, nil, nil
 	c.st.commit, c.st.applied, c.st.target = c.applied, c.applied, target{Place: p}
 	c.st.confs = []confAt{{p.Index, s.GetMetadata().GetConfState()}}

@@ -101,6 +101,7 @@ type repairs struct {
 	waiting   []*storage.CorruptionError
 	current   *repairJob // nil: nothing is being repaired
 	repaired  uint64     // number of entries repaired so far
+	failed    uint64     // number of repairs that were postponed so far
 	postponed []postponed
 }
 
@@ -235,6 +236,7 @@ func (c *Core) endRepair() {
 
 // postponeRepair gives up the current repair until the damage is found again later.
 func (c *Core) postponeRepair() {
+	c.repairs.failed++
 	if len(c.repairs.postponed) < maxDamage {
 		c.repairs.postponed = append(c.repairs.postponed, postponed{c.repairs.current.damage, c.ticks + uint64(10*c.cfg.ElectionTicks)})
 	}

@@ -209,6 +209,7 @@ func TestDamageWithoutGoodCopyStays(t *testing.T) {
 	s.tick(nil, 100)
 	require.Len(t, n.damage(), 1)
 	require.Zero(t, n.core.Status().Damage, "the repair is postponed")
+	require.NotZero(t, n.core.Status().FailedRepairs)
 	require.NoError(t, n.core.Err())
 	_, _, err = n.log.Read(30)
 	require.ErrorIs(t, err, storage.ErrCorrupt)

@@ -51,6 +51,8 @@ type Status struct {
 	// were repaired since the core was created.
 	Damage   int
 	Repaired uint64
+	// FailedRepairs counts the repairs that the node has given up since then. Damage does not include them.
+	FailedRepairs uint64
 	// Replicas describes the other members as the leader sees them. It is nil if this node is not the leader.
 	Replicas []Replica
 }
@@ -129,7 +131,7 @@ func (c *Core) Status() Status {
 	s := Status{
 		Self: standing.Self, Role: standing.Role, Cluster: c.st.cluster, Term: standing.Term, Leader: standing.Leader,
 		Last: c.tail.last.Index, Committed: c.visible, End: c.tail.last.Offset,
-		Damage: c.Damage(), Repaired: c.repairs.repaired,
+		Damage: c.Damage(), Repaired: c.repairs.repaired, FailedRepairs: c.repairs.failed,
 	}
 	if len(c.tail.writes) > 0 {
 		s.Writing = c.ticks - c.tail.writes[0].issued

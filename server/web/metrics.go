@@ -1,6 +1,7 @@
 package web
 
 import (
+	"cmp"
 	"strconv"
 	"time"
 
@@ -132,6 +133,9 @@ var metrics = []metric{
 	gauge("zue_partitions_limit", "Limit of the partitions of all topics.", func(s *state) float64 { return float64(s.Topics.MaxPartitions) }),
 	gauge("zue_is_leader", "1 if this server accepts appends.", func(s *state) float64 { return truth(s.Role == "leader" || s.Role == "standalone") }),
 	gauge("zue_has_leader", "1 if this server knows which node leads.", func(s *state) float64 { return truth(s.Cluster == nil || s.Cluster.Leader != 0) }),
+	total("zue_failed_repairs_total", "Repairs that this node has given up, until it finds the damage again.", func(s *state) float64 {
+		return float64(cmp.Or(s.Cluster, &wire.ClusterStatus{}).FailedRepairs)
+	}),
 	gauge("zue_damaged_places", "Damaged places in the log that are not repaired yet.", func(s *state) float64 {
 		if s.Cluster == nil {
 			return 0

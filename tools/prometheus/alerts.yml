@@ -33,7 +33,7 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "replica {{ $labels.replica }} is not in sync"}
       - alert: ZueDamaged
-        expr: zue_damaged_places > 0 or increase(zue_damaged_reads_total[10m]) > 0
+        expr: zue_damaged_places > 0 or increase(zue_damaged_reads_total[10m]) > 0 or increase(zue_failed_repairs_total[1d]) > 0
         for: 15m
         labels: {severity: warning}
         annotations: {summary: "the log of {{ $labels.instance }} is damaged"}

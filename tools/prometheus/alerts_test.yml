@@ -84,7 +84,11 @@ tests:
       - {series: 'zue_certificate_expiry_timestamp_seconds{instance="without TLS"}', values: 0x20}
       - {series: 'zue_failed_logins_total{instance="a"}', values: 0+5x20}
       - {series: 'zue_failed_logins_total{instance="b"}', values: 0+1x20}
+      - {series: 'zue_failed_repairs_total{instance="b"}', values: 0 1x20}
     alert_rule_test:
+      - eval_time: 20m
+        alertname: ZueDamaged
+        exp_alerts: [{exp_labels: {severity: warning, instance: b}, exp_annotations: {summary: the log of b is damaged}}]
       - eval_time: 15m
         alertname: ZueCertificateExpires
         exp_alerts: [{exp_labels: {severity: warning, instance: a}, exp_annotations: {summary: the certificate of a expires within a week}}]
