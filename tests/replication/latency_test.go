@@ -3,7 +3,6 @@ package replication
 import (
 	"context"
 	"encoding/json"
-	"fmt"
 	"slices"
 	"strconv"
 	"testing"
@@ -20,9 +19,6 @@ func TestLatencyWhileCleaning(t *testing.T) {
 	if !*measure {
 		t.Skip("measures only: run it with -measure")
 	}
-	c := newDirectCluster(t, "--segment-size", "8MiB", "--retention-size", "32MiB", "--clean-interval", "1s")
-	c.waitHealthy()
-	cl := c.dial()
 	kinds := []struct {
 		name     string
 		settings client.Settings
@@ -36,30 +32,7 @@ func TestLatencyWhileCleaning(t *testing.T) {
 	for round := range rounds {
 		for i := range kinds {
 			kind := kinds[(round+i)%len(kinds)] // the machine may get slower or faster in the meantime
-			name := fmt.Sprint(kind.name, round)
-			require.NoError(t, cl.CreateTopicsWith(t.Context(), 1, kind.settings, name))
-			topic, err := cl.Topic(t.Context(), name)
-			require.NoError(t, err)
-			ctx, stop := context.WithCancel(t.Context())
-			done := make(chan struct{})
-			s := &stream{t: t, topic: topic, pause: 5 * time.Millisecond, keys: 100}
-			go func() {
-				defer close(done)
-				s.run(ctx)
-			}()
-			<-time.After(3 * time.Second) // until there is something to clean
-			r := run(t, "bench", "127.0.0.1", strconv.Itoa(c.leader().port), "--clients", "16", "--rate", "500", "--duration", "4s", "--json")
-			require.Zero(t, r.code, r.stderr)
-			stop()
-			<-done
-			var result struct {
-				Latency map[string]float64 `json:"latency_us"`
-			}
-			require.NoError(t, json.Unmarshal([]byte(r.stdout), &result))
-			st, err := c.leader().status()
-			require.NoError(t, err)
-			t.Logf("%-10s %d records, %d MiB on disk: %v", name, len(s.sent), st.FileBytes>>20, result.Latency)
-			all[kind.name] = append(all[kind.name], result.Latency["p99"])
+			t.Run(kind.name, func(t *testing.T) { all[kind.name] = append(all[kind.name], latencyWith(t, kind.settings)) })
 		}
 	}
 	for _, kind := range kinds {
@@ -68,4 +41,36 @@ func TestLatencyWhileCleaning(t *testing.T) {
 		// If the ranges overlap widely, the machine was too busy to compare the medians.
 		t.Logf("%-10s p99 of %d rounds: median %.1f ms, %.1f to %.1f ms", kind.name, rounds, p99[rounds/2]/1000, p99[0]/1000, p99[rounds-1]/1000)
 	}
+}
+
+// latencyWith returns the 99th percentile, in microseconds, while a topic with these settings gets records. It starts a new
+// cluster, because a used one would still clean the records of the last measurement.
+func latencyWith(t *testing.T, settings client.Settings) float64 {
+	c := newDirectCluster(t, "--segment-size", "2MiB", "--clean-interval", "500ms")
+	c.waitHealthy()
+	cl := c.dial()
+	const name = "load"
+	require.NoError(t, cl.CreateTopicsWith(t.Context(), 1, settings, name))
+	topic, err := cl.Topic(t.Context(), name)
+	require.NoError(t, err)
+	ctx, stop := context.WithCancel(t.Context())
+	done := make(chan struct{})
+	s := &stream{t: t, topic: topic, pause: 5 * time.Millisecond, keys: 100}
+	go func() {
+		defer close(done)
+		s.run(ctx)
+	}()
+	<-time.After(3 * time.Second) // until there is something to clean
+	r := run(t, "bench", "127.0.0.1", strconv.Itoa(c.leader().port), "--clients", "16", "--rate", "500", "--duration", "4s", "--json")
+	require.Zero(t, r.code, r.stderr)
+	stop()
+	<-done
+	var result struct {
+		Latency map[string]float64 `json:"latency_us"`
+	}
+	require.NoError(t, json.Unmarshal([]byte(r.stdout), &result))
+	st, err := c.leader().status()
+	require.NoError(t, err)
+	t.Logf("%d records, %d MiB on disk: %v", len(s.sent), st.FileBytes>>20, result.Latency)
+	return result.Latency["p99"]
 }
