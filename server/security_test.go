@@ -83,7 +83,7 @@ type secureCluster struct {
 
 func passwordOf(user string) string { return "password of " + user }
 
-func startSecure(t *testing.T, nodes int, withTLS bool, tune ...func(*service)) *secureCluster {
+func startSecure(t testing.TB, nodes int, withTLS bool, tune ...func(*service)) *secureCluster {
 	c := &secureCluster{ca: newAuthority(t), files: t.TempDir(), partitions: map[string]uint32{}}
 	var files TLSOptions
 	if withTLS {

@@ -323,28 +323,32 @@ func BenchmarkAppends(b *testing.B) {
 		for _, load := range []struct{ clients, inFlight int }{{1, 1}, {1, 1024}, {64, 1}} {
 			b.Run(fmt.Sprintf("sync=%v/clients=%d/each=%d", policy, load.clients, load.inFlight), func(b *testing.B) {
 				addr, _, _ := start(b, storage.Options{Sync: policy})
-				var left atomic.Int64
-				left.Store(int64(b.N))
+				conns := make([]net.Conn, load.clients)
+				for i := range conns {
+					conns[i] = dial(b, addr)
+				}
 				b.ReportAllocs()
 				b.ResetTimer()
-				var clients sync.WaitGroup
-				for range load.clients {
-					clients.Go(func() { appendMany(b, addr, load.inFlight, &left) })
-				}
-				clients.Wait()
+				appendOn(b, conns, load.inFlight, b.N)
 			})
 		}
 	}
 }
 
-// appendMany appends records until left is 0, with inFlight appends in flight.
-func appendMany(b *testing.B, addr string, inFlight int, left *atomic.Int64) {
-	c, err := net.Dial("tcp", addr)
-	if err != nil {
-		b.Error(err)
-		return
+// appendOn appends n records on all connections together.
+func appendOn(b *testing.B, conns []net.Conn, inFlight, n int) {
+	var left atomic.Int64
+	left.Store(int64(n))
+	var clients sync.WaitGroup
+	for _, c := range conns {
+		require.NoError(b, c.SetDeadline(time.Time{}))
+		clients.Go(func() { appendMany(b, c, inFlight, &left) })
 	}
-	defer c.Close()
+	clients.Wait()
+}
+
+// appendMany appends records until left is 0, with inFlight appends in flight.
+func appendMany(b *testing.B, c net.Conn, inFlight int, left *atomic.Int64) {
 	frame, err := wire.AppendRequest{Value: make([]byte, 100)}.AppendTo(nil)
 	in, out := bytes.Repeat(frame, inFlight), make([]byte, inFlight*13)
 	for err == nil && left.Add(-int64(inFlight)) > -int64(inFlight) {

@@ -6,7 +6,9 @@ import (
 	"crypto/tls"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -152,4 +154,37 @@ func TestLargeRecordAndBackupWithTLS(t *testing.T) {
 	}
 	require.True(t, bytes.Contains(all, value))
 	require.False(t, bytes.Contains(all, []byte(passwordOf("root"))))
+}
+
+// BenchmarkTLS compares synced appends with TLS and a login to those with neither. Each iteration is a short run of both, so
+// that noise affects them alike.
+func BenchmarkTLS(b *testing.B) {
+	for _, nodes := range []int{1, 3} {
+		for _, load := range []struct{ clients, inFlight, records int }{{1, 1, 100}, {64, 1, 2048}, {1, 1024, 16384}} {
+			b.Run(fmt.Sprintf("nodes=%d/clients=%d/each=%d", nodes, load.clients, load.inFlight), func(b *testing.B) {
+				plain, secure := startCluster(b, nodes).nodes[0], startSecure(b, nodes, true)
+				if plain.whole(0); nodes > 1 {
+					plain = plain.leader()
+				}
+				require.NoError(b, secure.root.Grant(b.Context(), "writer", wire.Grant{Right: wire.RightWrite, Pattern: "default"}))
+				var conns [2][]net.Conn
+				for range load.clients {
+					conns[0], conns[1] = append(conns[0], dial(b, plain.addr)), append(conns[1], secure.login(secure.led, "writer").c)
+				}
+				var rates [2][]float64
+				b.ReportAllocs()
+				for b.Loop() {
+					for i := range conns {
+						began := time.Now()
+						appendOn(b, conns[i], load.inFlight, load.records)
+						rates[i] = append(rates[i], float64(load.records)/time.Since(began).Seconds())
+					}
+				}
+				require.GreaterOrEqual(b, int(secure.led.Status().EndOffset), b.N*load.records)
+				median := func(i int) float64 { return slices.Sorted(slices.Values(rates[i]))[b.N/2] }
+				b.ReportMetric(median(0), "plain/s")
+				b.ReportMetric(median(1)/median(0), "tls/plain")
+			})
+		}
+	}
 }
