@@ -26,9 +26,9 @@ type failover struct {
 	consumed []record
 }
 
-// TestLeaderKilled kills leaders while all clients produce and consume.
+// TestLeaderKilled kills leaders while all clients produce and consume. It runs alone, because the many processes of
+// the tests of groups would starve its producers on a busy machine.
 func TestLeaderKilled(t *testing.T) {
-	t.Parallel()
 	c := newCluster(t)
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()

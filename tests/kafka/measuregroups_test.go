@@ -103,10 +103,16 @@ func rate(t *testing.T, clients []func() error) float64 {
 // TestLeaveTime logs the time from a member's leave until the two others have read from all partitions. The member leaves
 // right after a rebalance, so the next heartbeats of the others are almost a whole interval away.
 func TestLeaveTime(t *testing.T) {
-	g := newGroup(t, newMeasured(t), "leave")
+	c := newMeasured(t)
+	t.Run("eager", func(t *testing.T) { leaveTime(t, newGroup(t, c, "eager"), kgo.Balancers(kgo.RangeBalancer())) })
+	// A cooperative member asks for its new partitions only when its current fetch has ended.
+	t.Run("cooperative", func(t *testing.T) { leaveTime(t, newGroup(t, c, "cooperative"), kgo.FetchMaxWait(50*time.Millisecond)) })
+}
+
+func leaveTime(t *testing.T, g *group, option kgo.Opt) {
 	const interval = 500 * time.Millisecond
 	join := func() *kgo.Client {
-		return g.newClient(kgo.ConsumerGroup(g.name), kgo.ConsumeTopics(g.name), kgo.HeartbeatInterval(interval))
+		return g.newClient(kgo.ConsumerGroup(g.name), kgo.ConsumeTopics(g.name), kgo.HeartbeatInterval(interval), option)
 	}
 	records := make(chan *kgo.Record, 10_000)
 	for range 2 {
@@ -118,7 +124,7 @@ func TestLeaveTime(t *testing.T) {
 		}()
 	}
 	var beyond []float64
-	for range 2 * rounds {
+	for range rounds {
 		leaving := join()
 		g.await("Stable", 3)
 		g.produce()
