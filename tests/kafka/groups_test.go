@@ -154,6 +154,23 @@ func (g *group) awaitCommitted(n int) (sum int) {
 	return sum
 }
 
+// awaitNoLag waits until the group has committed all records. After a rebalance, kafka-go may commit an old offset of a
+// partition that it has lost, with the new generation. Only further records make the owner commit again.
+func (g *group) awaitNoLag() {
+	g.t.Helper()
+	last := time.Now()
+	g.eventually("the last commits of "+g.name, func(context.Context) error {
+		if g.name == "kafka-go" && time.Since(last) > 5*time.Second {
+			g.produce()
+			last = time.Now()
+		}
+		if n := g.awaitCommitted(0); n != g.sent {
+			return fmt.Errorf("%d of %d records", n, g.sent)
+		}
+		return nil
+	})
+}
+
 // TestGroups runs a group with each client. First, members stop cleanly. Then one joins, one dies and one stalls.
 func TestGroups(t *testing.T) {
 	t.Parallel()
@@ -185,7 +202,7 @@ func TestGroups(t *testing.T) {
 			stop()
 			g.produce()
 			t.Logf("%d records, %d repetitions", g.sent, g.awaitProcessed())
-			require.Equal(t, g.sent, g.awaitCommitted(g.sent))
+			g.awaitNoLag()
 		})
 	}
 }
@@ -213,7 +230,11 @@ func TestCoordinatorKilled(t *testing.T) {
 		c.kill(leader)
 		c.leader()
 		c.start(leader)
-		each(func(g *group) { require.GreaterOrEqual(t, g.awaitCommitted(0), committed[g], g.name) })
+		each(func(g *group) {
+			if g.name != "kafka-go" { // it may go back by itself: see awaitNoLag
+				require.GreaterOrEqual(t, g.awaitCommitted(0), committed[g], g.name)
+			}
+		})
 	}
 	members := map[*group][]string{}
 	each(func(g *group) { members[g] = g.await("Stable", 2) })
@@ -238,7 +259,7 @@ func TestCoordinatorKilled(t *testing.T) {
 	})
 	each(func(g *group) {
 		t.Logf("%s: %d records, %d repetitions", g.name, g.sent, g.awaitProcessed())
-		require.Equal(t, g.sent, g.awaitCommitted(g.sent), g.name)
+		g.awaitNoLag()
 	})
 }
 

@@ -64,7 +64,7 @@ var steps = []step{
 	{"next epoch", kmsg.Produce, production(-1, 1, 1, 1, 0)},
 	{"fenced epoch", kmsg.Produce, production(-1, 1, 1, 0, 4)},
 
-	{"fetch", kmsg.Fetch, fetching(0, 0, 1000)},
+	{"fetch the last batch", kmsg.Fetch, fetching(0, 2, 1000)}, // of several batches, a server may return only the first
 	{"fetch within a batch", kmsg.Fetch, fetching(0, 3, 1000)},
 	{"fetch one byte", kmsg.Fetch, fetching(0, 0, 1)},
 	{"fetch at the end", kmsg.Fetch, fetching(0, 4, 1000)},
