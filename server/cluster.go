@@ -28,7 +28,8 @@ type cluster struct {
 	memberWarnings func() []string
 	inSyncChanges  func() uint64
 
-	only  atomic.Bool // the last known state had no other node
+	role  atomic.Pointer[core.BasicStatus] // as the node has last reported it; it reports nothing while it is alone
+	only  atomic.Bool                      // the last known state had no other node
 	mu    sync.Mutex
 	id    uint64      // 0: the node is in no cluster yet
 	nodes []core.Node // with an address, sorted by ID; never changed in place

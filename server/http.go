@@ -207,8 +207,10 @@ func (m *Member) countSyncs(o *storage.Options) {
 	}
 }
 
-// statusChanged counts elections and changes of leader.
-func (m *Member) statusChanged(old, now core.BasicStatus) {
+// statusChanged keeps the status, and counts elections and changes of leader.
+func (in *instance) statusChanged(old, now core.BasicStatus) {
+	in.cluster.role.Store(&now)
+	m := in.member
 	if now.Role == core.RoleCandidate && old.Term != now.Term {
 		m.metrics.Campaigned()
 	}

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"bufio"
 	"bytes"
 	"encoding/binary"
 	"errors"
@@ -25,6 +26,8 @@ const (
 	minKafkaRequest = 10
 	// maxKafkaRequest is the default of Kafka's socket.request.max.bytes. Clients combine batches up to this length.
 	maxKafkaRequest = 100 << 20
+	// kafkaReadAhead is enough bytes to read a heartbeat or a small commit, with its length, in one system call.
+	kafkaReadAhead = 256
 	// minKafkaRate is the rate, in bytes per second, at which a request must arrive. Clients give up after 30 s or so.
 	minKafkaRate = 1 << 20
 )
@@ -40,7 +43,7 @@ var errKafka = errors.New("the client speaks Kafka's protocol")
 // reads on.
 type kafkaSession struct {
 	*session
-	in     io.Reader
+	in     *bufio.Reader
 	size   [4]byte // of the current request
 	frame  []byte  // of the current request
 	client string  // the name that the client gives itself
@@ -124,7 +127,8 @@ func (c *session) isKafka(err error) bool {
 
 // serveKafka answers requests until the client disconnects, sends an invalid one, or stop is called.
 func (c *session) serveKafka() error {
-	k := &kafkaSession{session: c, in: io.MultiReader(bytes.NewReader(bytes.Clone(c.dec.Unread())), c.conn)}
+	in := io.MultiReader(bytes.NewReader(bytes.Clone(c.dec.Unread())), c.conn)
+	k := &kafkaSession{session: c, in: bufio.NewReaderSize(in, kafkaReadAhead)}
 	c.dec = nil
 	for {
 		if err := k.next(); err != nil {
@@ -173,8 +177,10 @@ func (k *kafkaSession) next() error {
 		k.frame = make([]byte, n)
 	}
 	k.frame = k.frame[:n]
-	if err := k.deadline(time.Now().Add(k.server.frameTimeout + time.Duration(n)*time.Second/minKafkaRate)); err != nil {
-		return err
+	if k.in.Buffered() < n {
+		if err := k.deadline(time.Now().Add(k.server.frameTimeout + time.Duration(n)*time.Second/minKafkaRate)); err != nil {
+			return err
+		}
 	}
 	_, err := io.ReadFull(k.in, k.frame)
 	return err

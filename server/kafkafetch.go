@@ -1,7 +1,6 @@
 package server
 
 import (
-	"context"
 	"encoding/binary"
 	"errors"
 	"math"
@@ -87,9 +86,7 @@ func (f *fetching) refuseBeyondEnd(err error) {
 // checkConnected refuses a request if this node has no leader, so that the client asks a node that gets new records.
 func (f *fetching) checkConnected() {
 	s := f.session.server
-	ctx, cancel := context.WithTimeout(s.waits, manageTimeout)
-	defer cancel()
-	if st, err := s.node.Status(ctx); err == nil && st.Leader != 0 {
+	if s.role().Leader != 0 {
 		return
 	}
 	for i := range f.answer {

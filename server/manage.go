@@ -36,6 +36,18 @@ func (s *service) checkLeader() error {
 	return nil
 }
 
+// role returns the node's role, term and leader, or zeros if the node does not answer. In a cluster, it does not run the core,
+// because each heartbeat and commit of a consumer needs it. The node reports a change before it completes later barriers.
+func (s *service) role() core.BasicStatus {
+	if st := s.cluster.role.Load(); st != nil && !s.cluster.alone() {
+		return *st
+	}
+	ctx, cancel := context.WithTimeout(s.waits, manageTimeout)
+	defer cancel()
+	st, _ := s.node.Status(ctx)
+	return core.BasicStatus{Role: st.Role, Term: st.Term, Leader: st.Leader}
+}
+
 // barrier answers a barrier request.
 func (c *session) barrier(m wire.BarrierRequest) error {
 	if err := c.flush(); err != nil { // answers to earlier requests must not wait for the barrier

@@ -410,7 +410,7 @@ func (m *Member) nodeOptions(in *instance) replication.Options {
 	return replication.Options{
 		Core: c, Tick: tick, Transport: in.peers, CatchUpRate: o.CatchUpRate, CleanInterval: o.CleanInterval,
 		Free: func() (free, size int64) { return diskSpace(o.Dir) }, Compression: o.Storage.Compression, Logger: m.logger,
-		NodesChanged: in.cluster.setNodes, StatusChanged: m.statusChanged, Appended: m.metrics.Appended,
+		NodesChanged: in.cluster.setNodes, StatusChanged: in.statusChanged, Appended: m.metrics.Appended,
 	}
 }
 

@@ -3,7 +3,6 @@ package server
 import (
 	"bytes"
 	"cmp"
-	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -91,10 +90,8 @@ type groupLeader struct {
 
 // leading returns the groups if this node leads. Otherwise, the error is kerr.NotCoordinator.
 func (s *service) leading() (*leading, error) {
-	ctx, cancel := context.WithTimeout(s.waits, manageTimeout)
-	defer cancel()
-	st, err := s.node.Status(ctx)
-	if err != nil || st.Role != core.RoleLeader {
+	st := s.role()
+	if st.Role != core.RoleLeader {
 		return nil, kerr.NotCoordinator
 	}
 	l, created := s.groups.at(s, st.Term)
@@ -110,7 +107,7 @@ func (s *service) leading() (*leading, error) {
 	}
 	select {
 	case <-l.loaded:
-	case <-ctx.Done():
+	case <-s.waits.Done():
 		return nil, kerr.NotCoordinator
 	}
 	if l.err != nil {
