@@ -48,7 +48,7 @@ func (s *service) changeOnLeader(m wire.TopicChangeRequest) ([]*wire.Error, erro
 }
 
 // askLeader sends a request to the leader that a refusal names, and returns the payload of the answer. The request has
-// all rights there, so the caller must check those of its client.
+// all rights there, so the caller must check its client's rights first.
 func (s *service) askLeader(refusal error, request []byte, want wire.Type) (payload []byte, err error) {
 	e := (*wire.Error)(nil)
 	if !errors.As(refusal, &e) || e.Leader == "" {

@@ -33,7 +33,7 @@ func (c *session) isHTTP(err error) bool {
 	return errors.As(err, new(*wire.FrameError)) && !c.gotRequest && c.server.web != nil && startsHTTP(c.dec.Unread())
 }
 
-// startsHTTP reports whether the first four bytes of a connection are those of an HTTP request.
+// startsHTTP reports whether the first four bytes of a connection start an HTTP request.
 func startsHTTP(b []byte) bool {
 	switch string(b[:4]) {
 	case "GET ", "HEAD", "POST", "PUT ", "PATC", "DELE", "OPTI", "TRAC", "CONN":

@@ -162,7 +162,7 @@ func (s *Server) track(conn net.Conn, state http.ConnState) {
 	}
 	if len(s.open) > maxConnections {
 		i = s.victim()
-		go s.open[i].Close() // a TLS connection can block for seconds
+		_ = s.open[i].Close()
 		s.open = slices.Delete(s.open, i, i+1)
 	}
 }
