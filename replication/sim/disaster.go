@@ -153,6 +153,9 @@ func (w *world) restart(n *node) {
 		// The node may have copied segments that others had compacted because of later entries, which are lost.
 		now.compacted, now.tombstones = now.compacted || p.compacted, min(now.tombstones, p.tombstones)
 		now.lost = p.latest
+		if p.deleted > n.last { // the same, for a deletion that the node has never received
+			now.expired = uint64(len(now.records))
+		}
 	}
 	for _, p := range w.partitions {
 		if len(p.records) > 0 {

@@ -21,3 +21,10 @@ func TestDisaster(t *testing.T) {
 	}
 	t.Logf("%+v", sum)
 }
+
+// The survivor has copied segments without the records of a deleted topic, but has not received the deletion itself.
+func TestSurvivorMissesDeletion(t *testing.T) {
+	if _, err := Run(Options{Seed: 1227027206, Duration: 30 * time.Second}); err != nil {
+		t.Errorf("%.200v", err)
+	}
+}

@@ -42,6 +42,7 @@ type partition struct {
 	tombstones time.Duration     // shortest delete.retention.ms that its topic has had
 	trimmed    uint64            // clients have asked to remove the records before this offset
 	expired    uint64            // earlier records had expired in an old log that was restored up to an earlier point
+	deleted    uint64            // index of the entry that has deleted its topic; 0: none
 	operations []*history.Operation
 	dropping   bool // a client has asked to delete its topic, perhaps before the partition was added
 }
@@ -86,6 +87,11 @@ func (w *world) addEntry(e *storage.Entry) error {
 	}
 	w.catalog.Commit(e.Index)
 	if e.Kind == storage.KindControl {
+		for _, p := range w.live {
+			if _, _, exists := w.catalog.Policy(p.number); !exists {
+				p.deleted = e.Index
+			}
+		}
 		w.live = w.live[:0]
 		for _, t := range listTopics(w.catalog) {
 			for _, number := range t.Partitions {
