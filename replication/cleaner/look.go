@@ -212,8 +212,9 @@ func (c *Cleaner) content(s *storage.Segment) (content, error) {
 	if !s.Cleaned {
 		control = max(0, s.Bytes-all-int64(t.batches)*maxOverhead)
 	}
-	live := int64(float64(s.Bytes-control) * float64(t.live) / float64(all))
-	return content{live: live, dead: s.Bytes - live, compact: t.compact, batches: t.batches}, c.pace(t.batches * 24)
+	// Round the dead bytes down. Otherwise choose could pick a segment that cleaning does not change, again and again.
+	dead := control + int64(float64(t.dead)/float64(all)*float64(s.Bytes-control))
+	return content{live: s.Bytes - dead, dead: dead, compact: t.compact, batches: t.batches}, c.pace(t.batches * 24)
 }
 
 // resolve counts the batches in t.ends.

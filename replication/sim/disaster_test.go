@@ -22,9 +22,14 @@ func TestDisaster(t *testing.T) {
 	t.Logf("%+v", sum)
 }
 
-// The survivor has copied segments without the records of a deleted topic, but has not received the deletion itself.
-func TestSurvivorMissesDeletion(t *testing.T) {
-	if _, err := Run(Options{Seed: 1227027206, Duration: 30 * time.Second}); err != nil {
-		t.Errorf("%.200v", err)
+// TestRareSeeds runs seeds that have failed once.
+func TestRareSeeds(t *testing.T) {
+	for seed, situation := range map[uint64]string{
+		1227027206: "the survivor has copied segments without the records of a deleted topic, but not the deletion itself",
+		1227025063: "a third of a cleaned segment may be dead, but is not; the cleaner must not rewrite it forever",
+	} {
+		if _, err := Run(Options{Seed: seed, Duration: 30 * time.Second}); err != nil {
+			t.Errorf("%s: %.200v", situation, err)
+		}
 	}
 }
