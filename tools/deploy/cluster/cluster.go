@@ -74,7 +74,7 @@ func Connect(ctx context.Context, inv *Inventory, login *machine.Login, opts Opt
 
 // lockScript holds a lock while it gets lines. The operator's last command may need a moment to release it.
 const lockScript = `exec 9>/run/zue-deploy.lock
-flock --wait 3 9 || { echo "another zue-deploy is changing the cluster: wait until it has finished" >&2; exit 1; }
+flock --wait 3 9 || { echo "another zue-deploy is changing the cluster: wait until it has finished, or for 15 s if it has lost its connection" >&2; exit 1; }
 echo locked
 while read -t 15; do :; done`
 
