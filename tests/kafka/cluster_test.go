@@ -26,7 +26,10 @@ const timeout = 90 * time.Second
 // TestMain builds the programs and runs the tests, unless this process is a member of a group.
 func TestMain(m *testing.M) {
 	if len(os.Args) < 2 || os.Args[1] != "member" {
-		os.Exit(programs.Main(m))
+		os.Exit(programs.With(func() int {
+			syscall.Sync() // writing back what the builds have left could stall a leader's disk, and so change the leader
+			return m.Run()
+		}))
 	}
 	if err := runMember(os.Args[2:]); err != nil {
 		fmt.Fprintln(os.Stderr, err)

@@ -126,8 +126,7 @@ var differences = map[string][]string{
 
 // TestKfake compares the answers of Zue and kfake, franz-go's model of a broker, field by field.
 func TestKfake(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t)
+	c := newCluster(t) // not in parallel with other tests: the dialogue needs one leader throughout
 	model, err := kfake.NewCluster(kfake.NumBrokers(1))
 	require.NoError(t, err)
 	defer model.Close()
