@@ -83,8 +83,8 @@ func (c *Client) CreateTopicsWith(ctx context.Context, partitions int, s Setting
 	return c.changeTopics(ctx, OpCreateTopics, wire.TopicChange{Op: wire.CreateTopic, Partitions: clampUint32(partitions), Settings: s.changes()}, names)
 }
 
-// AlterTopics changes settings of topics. Other settings keep their values. Errors are like those of
-// [Client.CreateTopics].
+// AlterTopics changes settings of topics. Other settings keep their values. [Client.CreateTopics] lists
+// the errors.
 func (c *Client) AlterTopics(ctx context.Context, s Settings, names ...string) error {
 	return c.changeTopics(ctx, OpAlterTopics, wire.TopicChange{Op: wire.AlterTopic, Settings: s.changes()}, names)
 }

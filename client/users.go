@@ -18,8 +18,8 @@ func (c *Client) AddUser(ctx context.Context, name, password string) error {
 	return c.setCredential(ctx, wire.UserAdd, name, password)
 }
 
-// SetPassword changes a user's password, which ends all logins of this user. Users may change their own passwords. The
-// errors are those of [Client.AddUser].
+// SetPassword changes a user's password, which ends all logins of this user. Users may change their own passwords.
+// [Client.AddUser] lists the errors.
 func (c *Client) SetPassword(ctx context.Context, name, password string) error {
 	return c.setCredential(ctx, wire.UserPassword, name, password)
 }
@@ -31,17 +31,17 @@ func (c *Client) setCredential(ctx context.Context, op wire.UserOp, name, passwo
 	return c.changeUser(ctx, wire.UserChangeRequest{Op: op, Name: name, Credential: scram.NewCredential(password)})
 }
 
-// DeleteUser deletes a user, and ends its logins. The errors are those of [Client.AddUser].
+// DeleteUser deletes a user, and ends its logins. [Client.AddUser] lists the errors.
 func (c *Client) DeleteUser(ctx context.Context, name string) error {
 	return c.changeUser(ctx, wire.UserChangeRequest{Op: wire.UserDelete, Name: name})
 }
 
-// Grant gives a user a right, also on open connections. The errors are those of [Client.AddUser].
+// Grant gives a user a right, also on open connections. [Client.AddUser] lists the errors.
 func (c *Client) Grant(ctx context.Context, name string, g wire.Grant) error {
 	return c.changeUser(ctx, wire.UserChangeRequest{Op: wire.UserGrant, Name: name, Grant: g})
 }
 
-// Revoke removes a grant with exactly this right and pattern. The errors are those of [Client.AddUser].
+// Revoke removes a grant with exactly this right and pattern. [Client.AddUser] lists the errors.
 func (c *Client) Revoke(ctx context.Context, name string, g wire.Grant) error {
 	return c.changeUser(ctx, wire.UserChangeRequest{Op: wire.UserRevoke, Name: name, Grant: g})
 }

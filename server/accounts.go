@@ -62,8 +62,8 @@ func newAccounts(dir string) *accounts {
 	return a
 }
 
-// users returns the newest users in this node's log. If the node has reason to think that it lacks newer ones, it waits
-// for a barrier, but at most for patience.
+// users returns the newest users in this node's log. If the node is joining, or LoginRequiredFile names a newer
+// version, it first waits up to patience for a barrier.
 func (s *service) users(patience time.Duration) (*userTable, error) {
 	at, err := s.locateUsers()
 	if err != nil {

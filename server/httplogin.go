@@ -38,7 +38,7 @@ func (s *service) httpUser(conn net.Conn, r *http.Request) (*users.User, error) 
 	u, _, err := c.user()
 	if !s.accounts.loginRequired.Load() {
 		if err != nil {
-			u = &users.User{} // see observers
+			u = &users.User{} // a node that has not caught up shows its status, but no records
 		}
 		return u, nil
 	}

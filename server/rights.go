@@ -83,7 +83,7 @@ func (c *session) permitPartition(right wire.Right, partition uint32) error {
 	if partition == wire.WholeLog {
 		return c.permit(administrators)
 	}
-	// In this order: a partition that is created in between may be that of the users.
+	// Look up the partition before the users. Otherwise users.Topic could be created in between, and pass as an ordinary topic.
 	topics := c.server.node.Catalog()
 	_, unknown := topics.Usage(partition)
 	u, t, err := c.user()
