@@ -100,7 +100,7 @@ func (c *Core) Barrier(b *Barrier) {
 
 // requestReadIndex asks raft for the commit index of the current leader. Request and answer may get lost.
 func (c *Core) requestReadIndex(b *Barrier) {
-	if c.rn == nil || !c.mayAnswerReadIndex() {
+	if c.rn == nil || !c.mayAnswerReadIndex() || c.leader == 0 { // without a leader, raft would drop the request
 		return // the next tick asks again
 	}
 	b.asked = c.ticks

@@ -292,3 +292,19 @@ func TestBarrierWithDamagedEntry(t *testing.T) {
 	require.Equal(t, fmt.Sprintf("2: barrier: end %d, <nil>\n", second.Batches[0].First+1), s.out.String())
 	require.EqualValues(t, 1, n.core.Status().Repaired)
 }
+
+// A barrier that began without a leader completes as soon as there is one, not an election timeout later.
+func TestBarrierBeforeLeader(t *testing.T) {
+	s := startThree(t)
+	n := s.nodes[1]
+	s.intercept = func(m *core.Message) bool { return m.To == n.id }
+	n.crash()
+	n.boot()
+	s.tick(nil, 1)
+	require.Zero(t, n.core.Status().Leader)
+	n.core.Barrier(&core.Barrier{})
+	s.intercept = nil
+	s.out.Reset()
+	s.tick(nil, 3)
+	require.Contains(t, s.out.String(), "2: barrier: end 0, <nil>")
+}
