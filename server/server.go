@@ -72,6 +72,8 @@ type service struct {
 	aborted      context.Context // canceled when Shutdown closes the remaining connections
 	abort        context.CancelFunc
 
+	caughtUpEpoch atomic.Int32 // see kafkaSession.currentBrokers
+
 	mu        sync.Mutex
 	stopping  bool
 	stopped   chan struct{} // closed when stopping is set

@@ -4,10 +4,13 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"net"
 	"strconv"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 )
@@ -22,7 +25,7 @@ const (
 // failover is the work of one client while leaders are killed.
 type failover struct {
 	tested
-	errs     chan error // of producing and consuming
+	done     sync.WaitGroup // producing and consuming
 	consumed []record
 }
 
@@ -35,19 +38,22 @@ func TestLeaderKilled(t *testing.T) {
 	var topics []string
 	var running []*failover
 	for _, d := range clients {
-		f := &failover{tested: d, errs: make(chan error, 2)}
+		f := &failover{tested: d}
 		running = append(running, f)
 		if f.missing() {
 			continue
 		}
 		require.NoError(t, f.client.createTopic(ctx, c.servers, f.name), f.name)
 		topics = append(topics, f.name)
-		go func() { f.errs <- f.client.produce(ctx, c.servers, f.name, "none", numbers(ctx)) }()
-		go func() {
+		t.Cleanup(f.done.Wait)
+		f.done.Go(func() {
+			assert.NoError(t, f.client.produce(ctx, c.servers, f.name, "none", numbers(ctx)), "producing with %s", f.name)
+		})
+		f.done.Go(func() {
 			var err error
 			f.consumed, err = f.client.consume(ctx, c.servers, f.name, produced)
-			f.errs <- err
-		}()
+			assert.NoError(t, err, "consuming with %s", f.name)
+		})
 	}
 	for i := range kills {
 		c.eventually("produced records", func(ctx context.Context) error {
@@ -100,9 +106,7 @@ func numbers(ctx context.Context) <-chan record {
 // check checks that no record was lost, that none was doubled if the client is idempotent, and that the client has
 // consumed what the topic has.
 func (f *failover) check(ctx context.Context, t *testing.T, c *cluster) {
-	for range cap(f.errs) {
-		require.NoError(t, <-f.errs)
-	}
+	f.done.Wait()
 	end := 0
 	c.eventually("the end offset", func(ctx context.Context) error { // the client may still ask a killed node
 		ends, err := c.admin.ListEndOffsets(ctx, f.name)
@@ -129,4 +133,28 @@ func (f *failover) check(ctx context.Context, t *testing.T, c *cluster) {
 		require.Zero(t, doubled)
 	}
 	requireEqual(t, stored[:produced], f.consumed)
+}
+
+// TestStartingNode lets kafka-go take its metadata from a node that has just started. kafka-go does not retry if the
+// metadata lacks the topic or its leader.
+func TestStartingNode(t *testing.T) {
+	c := newCluster(t)
+	i := (c.leader() + 1) % len(c.nodes)
+	c.createTopic("known", 1)
+	for _, topic := range []string{"known", "missed"} {
+		c.kill(i)
+		if topic == "missed" {
+			_, err := c.admin.CreateTopic(t.Context(), 1, -1, nil, topic)
+			require.NoError(t, err)
+		}
+		c.start(i)
+		c.eventually("the port", func(context.Context) error {
+			conn, err := net.Dial("tcp", c.servers[i])
+			if err == nil {
+				conn.Close()
+			}
+			return err
+		})
+		assert.NoError(t, segmentio{}.produce(t.Context(), c.servers[i:i+1], topic, "none", channelOf(newRecords())), topic)
+	}
 }

@@ -24,9 +24,11 @@ func (segmentio) createTopic(ctx context.Context, servers []string, topic string
 }
 
 func (segmentio) produce(ctx context.Context, servers []string, topic, codec string, records <-chan record) error {
+	transport := &kafka.Transport{} // the default one would keep the metadata of earlier calls
+	defer transport.CloseIdleConnections()
 	w := &kafka.Writer{
 		Addr: kafka.TCP(servers...), Topic: topic, RequiredAcks: kafka.RequireAll, Compression: segmentioCodecs[codec],
-		MaxAttempts: 100, BatchTimeout: 5 * time.Millisecond,
+		Transport: transport, MaxAttempts: 100, BatchTimeout: 5 * time.Millisecond,
 	}
 	defer w.Close()
 	for r := range records {
