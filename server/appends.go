@@ -325,7 +325,9 @@ func (c *session) awaitWindow(window int) (waited bool) {
 			c.mu.Unlock()
 			return waited
 		}
-		c.awaited, waited = true, true
+		if c.awaited, waited = true, true; c.progress == nil {
+			c.progress = make(chan struct{}, 1)
+		}
 		c.mu.Unlock()
 		select {
 		case <-c.progress:

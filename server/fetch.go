@@ -74,9 +74,14 @@ func (c *session) fetch(m wire.FetchRequest) error {
 		f := newFetching(c, m.Partitions, int(min(max(m.MaxBytes, 1), wire.MaxFetchData)), int(m.MinBytes))
 		defer f.recycle()
 		if f.read(); m.WaitMillis > 0 && !f.enough() {
-			if err := f.await(min(time.Duration(m.WaitMillis)*time.Millisecond, maxWait)); err != nil {
+			// Before waiting, send the answers to earlier requests, and return their memory.
+			if err := c.flush(); err != nil {
 				return err
 			}
+			c.release()
+			ctx, cancel := context.WithTimeout(c.server.waits, min(time.Duration(m.WaitMillis)*time.Millisecond, maxWait))
+			defer cancel()
+			f.await(ctx)
 		}
 		return f.send()
 	})
@@ -85,22 +90,15 @@ func (c *session) fetch(m wire.FetchRequest) error {
 // enough reports whether the request can be answered now.
 func (f *fetching) enough() bool { return f.final || f.records >= f.minBytes }
 
-// await waits until there are enough records, or the time is up.
-func (f *fetching) await(timeout time.Duration) error {
-	// Before waiting, send the answers to earlier requests, and return their memory.
-	if err := f.session.flush(); err != nil {
-		return err
-	}
-	f.session.release()
+// await waits until there are enough records, or ctx ends.
+func (f *fetching) await(ctx context.Context) {
 	s := f.session.server
-	ctx, cancel := context.WithTimeout(s.waits, timeout)
-	defer cancel()
 	for !f.enough() {
 		if f.records > 0 {
 			select {
 			case <-time.After(gatherTime):
 			case <-ctx.Done():
-				return nil
+				return
 			}
 		}
 		var err error
@@ -115,7 +113,6 @@ func (f *fetching) await(timeout time.Duration) error {
 		f.release()
 		f.read() // the answer has all other errors
 	}
-	return nil
 }
 
 // recycle releases the records, and keeps the memory for another request unless it is much.

@@ -1,8 +1,6 @@
 package server
 
 import (
-	"bufio"
-	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -27,7 +25,7 @@ const (
 	// maxKafkaRequest is the default of Kafka's socket.request.max.bytes. Clients combine batches up to this length.
 	maxKafkaRequest = 100 << 20
 	// kafkaReadAhead is enough bytes to read a heartbeat or a small commit, with its length, in one system call.
-	kafkaReadAhead = 256
+	kafkaReadAhead = 128
 	// minKafkaRate is the rate, in bytes per second, at which a request must arrive. Clients give up after 30 s or so.
 	minKafkaRate = 1 << 20
 )
@@ -43,14 +41,17 @@ var errKafka = errors.New("the client speaks Kafka's protocol")
 // reads on.
 type kafkaSession struct {
 	*session
-	in     *bufio.Reader
-	size   [4]byte // of the current request
-	frame  []byte  // of the current request
-	client string  // the name that the client gives itself
+	ahead  [kafkaReadAhead]byte
+	unread []byte // the next bytes from the client
+	frame  []byte // of the current request
+	client string // the name that the client gives itself
 	sasl   saslLogin
 	// The user of the current request, and the table that it is from.
 	caller *users.User
 	users  *userTable
+
+	streaming bool        // the session does not expect a long wait: see run
+	longPoll  *kafkaFetch // waits for records; nil: the session waits for a request
 }
 
 // kafkaAPI describes how the server answers one type of request.
@@ -125,28 +126,47 @@ func (c *session) isKafka(err error) bool {
 	return !c.server.opts.NoKafka && !c.overLimit && (err == errKafka || errors.As(err, new(*wire.FrameError)) && !c.gotRequest && startsKafka(c.dec.Unread()))
 }
 
-// serveKafka answers requests until the client disconnects, sends an invalid one, or stop is called.
-func (c *session) serveKafka() error {
-	in := io.MultiReader(bytes.NewReader(bytes.Clone(c.dec.Unread())), c.conn)
-	k := &kafkaSession{session: c, in: bufio.NewReaderSize(in, kafkaReadAhead)}
-	c.dec = nil
+func newKafkaSession(c *session) *kafkaSession {
+	k := &kafkaSession{session: c}
+	k.unread, c.dec = append(k.ahead[:0], c.dec.Unread()...), nil
+	return k
+}
+
+// run answers requests until the client disconnects, sends an invalid one, or stop is called.
+//
+// Each consumer has several connections, which mostly wait. Answering grows a stack to 8 KiB or more, and a stack
+// rarely shrinks. So before a long wait, the session moves to a new goroutine.
+func (k *kafkaSession) run() {
 	for {
-		if err := k.next(); err != nil {
-			return err
+		var err error
+		if k.longPoll != nil {
+			err = k.finishFetch()
+		} else if err = k.awaitRequest(); err == nil {
+			err = k.handle()
 		}
-		if err := k.handle(); err != nil {
-			return err
+		if err == nil {
+			err = k.prepareWait()
 		}
-		k.free()
+		if err != nil {
+			k.end(err)
+			return
+		}
+		if !k.streaming {
+			go k.run()
+			return
+		}
 	}
 }
 
-// next reads the next request into k.frame. While it waits, the session has no buffers.
-func (k *kafkaSession) next() error {
+// prepareWait sends the answers, and returns the buffers.
+func (k *kafkaSession) prepareWait() error {
+	if k.longPoll == nil {
+		k.free()
+	}
 	if err := k.flush(); err != nil {
 		return err
 	}
-	if cap(k.frame) <= smallFrame && k.pooled != nil {
+	if k.frame != nil && cap(k.frame) <= smallFrame {
 		k.pooled.frame = k.frame
 	}
 	k.frame = nil
@@ -155,13 +175,23 @@ func (k *kafkaSession) next() error {
 	if err := k.writeError(); err != nil {
 		return err
 	}
-	if err := k.deadline(time.Time{}); err != nil {
-		return err
+	return k.deadline(time.Time{})
+}
+
+// awaitRequest waits until k.unread has the size of the next request.
+func (k *kafkaSession) awaitRequest() error {
+	if len(k.unread) >= 4 {
+		return nil
 	}
-	if _, err := io.ReadFull(k.in, k.size[:]); err != nil {
-		return err
-	}
-	n := int(binary.BigEndian.Uint32(k.size[:]))
+	old := copy(k.ahead[:], k.unread)
+	n, err := io.ReadAtLeast(k.conn, k.ahead[old:], 4-old)
+	k.unread = k.ahead[:old+n]
+	return err
+}
+
+// readFrame reads the next request into k.frame.
+func (k *kafkaSession) readFrame() error {
+	n := int(binary.BigEndian.Uint32(k.unread))
 	limit := int(min(maxKafkaRequest, k.server.opts.MaxRequestBytes))
 	if k.guest != nil {
 		limit = guestFrame
@@ -177,12 +207,14 @@ func (k *kafkaSession) next() error {
 		k.frame = make([]byte, n)
 	}
 	k.frame = k.frame[:n]
-	if k.in.Buffered() < n {
-		if err := k.deadline(time.Now().Add(k.server.frameTimeout + time.Duration(n)*time.Second/minKafkaRate)); err != nil {
-			return err
-		}
+	read := copy(k.frame, k.unread[4:])
+	if k.unread = k.unread[4+read:]; read == n {
+		return nil
 	}
-	_, err := io.ReadFull(k.in, k.frame)
+	if err := k.deadline(time.Now().Add(k.server.frameTimeout + time.Duration(n)*time.Second/minKafkaRate)); err != nil {
+		return err
+	}
+	_, err := io.ReadFull(k.conn, k.frame[read:])
 	return err
 }
 
@@ -209,8 +241,11 @@ func (k *kafkaSession) deadline(t time.Time) error {
 	return nil
 }
 
-// handle answers the request in k.frame.
+// handle reads and answers the request whose size has arrived.
 func (k *kafkaSession) handle() error {
+	if err := k.readFrame(); err != nil {
+		return err
+	}
 	if !k.countRequest() {
 		return &kafkaFault{errNoLogin}
 	}
@@ -254,6 +289,7 @@ func (k *kafkaSession) handle() error {
 			return err
 		}
 	}
+	k.streaming = key == int16(kmsg.Produce) || key == int16(kmsg.Fetch) || key == int16(kmsg.OffsetCommit)
 	return api.answer(k, correlation, r)
 }
 
@@ -313,6 +349,7 @@ func (k *kafkaSession) unsupported(r kmsg.Request) kmsg.Response {
 
 // versions lists the supported requests.
 func (k *kafkaSession) versions(_ *kmsg.ApiVersionsRequest, a *kmsg.ApiVersionsResponse) {
+	a.ApiKeys = make([]kmsg.ApiVersionsResponseApiKey, 0, len(kafkaAPIs))
 	for key := range int16(len(kafkaAPIs) * 10) {
 		if api, supported := kafkaAPIs[key]; supported {
 			a.ApiKeys = append(a.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: key, MinVersion: api.min, MaxVersion: api.max})
@@ -320,18 +357,23 @@ func (k *kafkaSession) versions(_ *kmsg.ApiVersionsRequest, a *kmsg.ApiVersionsR
 	}
 }
 
-// endKafka closes the connection after the last answer.
-func (c *session) endKafka(err error) {
+// end closes the connection after the last answer.
+func (k *kafkaSession) end(err error) {
+	defer k.close()
+	if k.longPoll != nil {
+		k.longPoll.recycle()
+	}
+	k.awaitAnswers()
 	switch {
 	case err == io.EOF:
-	case errors.Is(err, os.ErrDeadlineExceeded) && c.stopBy.Load() != 0:
-		if c.flush() == nil {
-			c.linger(lingerStopping)
+	case errors.Is(err, os.ErrDeadlineExceeded) && k.stopBy.Load() != 0:
+		if k.flush() == nil {
+			k.linger(lingerStopping)
 		}
 	case errors.As(err, new(*kafkaFault)):
-		c.server.guests.warn("closed the connection of a Kafka client", c.conn, "err", err)
+		k.server.guests.warn("closed the connection of a Kafka client", k.conn, "err", err)
 	default:
-		c.server.logger.Debug("connection lost", "client", c.conn.RemoteAddr().String(), "err", err)
+		k.server.logger.Debug("connection lost", "client", k.conn.RemoteAddr().String(), "err", err)
 	}
 }
 

@@ -5,6 +5,8 @@ import (
 	"encoding/binary"
 	"io"
 	"reflect"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -302,4 +304,42 @@ func TestKafkaInternalTopic(t *testing.T) {
 	committed, err := r.RequestWith(t.Context(), c)
 	require.NoError(t, err)
 	require.Equal(t, kerr.InvalidGroupID.Code, committed.Topics[0].Partitions[0].ErrorCode, "metrics could not show the name")
+}
+
+// Requests are answered in order, however the network splits them, also around a fetch that waits.
+func TestKafkaSplitRequests(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{})
+	var stream []byte
+	const requests = 12
+	for i := range int32(requests) {
+		r := []kmsg.Request{
+			idleFetch(time.Millisecond),
+			&kmsg.ApiVersionsRequest{},
+			&kmsg.OffsetCommitRequest{Version: 7, Group: strings.Repeat("g", 20*int(i)), Generation: -1, Topics: []kmsg.OffsetCommitRequestTopic{
+				{Topic: "default", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{}}},
+			}},
+		}[i%3]
+		stream = append(stream, new(kmsg.RequestFormatter).AppendRequest(nil, r, i)...)
+	}
+	for _, piece := range []int{1, 3, kafkaReadAhead - 1, kafkaReadAhead + 1, len(stream)} {
+		c := dial(t, addr)
+		for b := range slices.Chunk(stream, piece) {
+			_, err := c.Write(b)
+			require.NoError(t, err)
+		}
+		for i := range requests {
+			var header struct{ Size, Correlation int32 }
+			require.NoError(t, binary.Read(c, binary.BigEndian, &header))
+			require.EqualValues(t, i, header.Correlation)
+			_, err := io.CopyN(io.Discard, c, int64(header.Size-4))
+			require.NoError(t, err)
+		}
+	}
+}
+
+// idleFetch returns a request that waits for the first record of the topic "default".
+func idleFetch(wait time.Duration) *kmsg.FetchRequest {
+	return &kmsg.FetchRequest{Version: 4, MaxWaitMillis: int32(wait.Milliseconds()), MinBytes: 1, Topics: []kmsg.FetchRequestTopic{
+		{Topic: "default", Partitions: []kmsg.FetchRequestTopicPartition{{}}},
+	}}
 }

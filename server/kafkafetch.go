@@ -1,6 +1,7 @@
 package server
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"math"
@@ -36,29 +37,48 @@ func (k *kafkaSession) fetch(correlation int32, r *kmsg.FetchRequest) error {
 	if len(partitions) == 0 { // the client only wants to know whether the node lives
 		return k.sendFetched(correlation, r, &fetching{session: k.session})
 	}
-	return k.withMemory(len(partitions)*2*partitionMemory, func() error {
-		f := newFetching(k.session, partitions, int(min(max(r.MaxBytes, 1), wire.MaxFetchData)), int(max(r.MinBytes, 0)))
-		f.limits = limits
-		defer f.recycle()
-		f.read()
-		if f.beyondEnd() { // another node may have committed more than this one knows
-			if _, err := k.server.node.Barrier(k.server.waits); err != nil {
-				f.refuseBeyondEnd(err)
-			} else {
-				f.release()
-				f.read()
-			}
+	if err := k.takeMemory(len(partitions) * 2 * partitionMemory); err != nil {
+		return err
+	}
+	f := newFetching(k.session, partitions, int(min(max(r.MaxBytes, 1), wire.MaxFetchData)), int(max(r.MinBytes, 0)))
+	f.limits = limits
+	f.read()
+	if f.beyondEnd() { // another node may have committed more than this one knows
+		if _, err := k.server.node.Barrier(k.server.waits); err != nil {
+			f.refuseBeyondEnd(err)
+		} else {
+			f.release()
+			f.read()
 		}
-		if r.MaxWaitMillis > 0 && !f.enough() {
-			if err := f.await(min(time.Duration(r.MaxWaitMillis)*time.Millisecond, maxWait)); err != nil {
-				return err
-			}
-			if f.records == 0 {
-				f.checkConnected()
-			}
-		}
-		return k.sendFetched(correlation, r, f)
-	})
+	}
+	if r.MaxWaitMillis > 0 && !f.enough() {
+		deadline := k.server.pollDeadlines.after(min(time.Duration(r.MaxWaitMillis)*time.Millisecond, maxWait))
+		k.longPoll, k.streaming = &kafkaFetch{f, correlation, r, deadline}, false
+		return nil
+	}
+	defer f.recycle()
+	return k.sendFetched(correlation, r, f)
+}
+
+// kafkaFetch is a fetch request that waits for records.
+type kafkaFetch struct {
+	*fetching
+	correlation int32
+	request     *kmsg.FetchRequest
+	deadline    context.Context
+}
+
+// finishFetch answers k.longPoll when there are enough records, or its time is up.
+func (k *kafkaSession) finishFetch() error {
+	f := k.longPoll
+	k.longPoll, k.streaming = nil, true
+	defer f.recycle()
+	f.await(f.deadline)
+	if f.records == 0 {
+		f.checkConnected()
+	}
+	k.takeBuffers()
+	return k.sendFetched(f.correlation, f.request, f.fetching)
 }
 
 // beyondEnd reports whether a partition was asked for records after its end.

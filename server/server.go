@@ -72,6 +72,7 @@ type service struct {
 	aborted      context.Context // canceled when Shutdown closes the remaining connections
 	abort        context.CancelFunc
 
+	pollDeadlines *deadlines   // of Kafka's fetch requests
 	caughtUpEpoch atomic.Int32 // see kafkaSession.currentBrokers
 
 	mu        sync.Mutex
@@ -196,6 +197,7 @@ func newService(log *storage.Log, sync storage.SyncPolicy, node *replication.Nod
 	}
 	s.waits, s.endWaits = context.WithCancel(context.Background())
 	s.aborted, s.abort = context.WithCancel(context.Background())
+	s.pollDeadlines = newDeadlines(s.waits)
 	return s
 }
 
@@ -307,16 +309,17 @@ func (s *service) open(conn net.Conn) {
 	s.running.Add(1)
 	s.sessions[c] = struct{}{}
 	s.mu.Unlock()
-	go func() {
-		hello := c.run()
-		s.mu.Lock()
-		delete(s.sessions, c)
-		s.mu.Unlock()
-		s.running.Done()
-		if hello != nil {
-			s.servePeer(c, hello.frame)
-		}
-	}()
+	go c.run()
+}
+
+// forget removes a session that has ended, so that Shutdown does not wait for it.
+func (s *service) forget(c *session) {
+	c.endBackup()
+	c.free()
+	s.mu.Lock()
+	delete(s.sessions, c)
+	s.mu.Unlock()
+	s.running.Done()
 }
 
 // count returns the number of sessions.

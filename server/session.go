@@ -76,15 +76,13 @@ type session struct {
 	answering   bool           // a goroutine is writing answers to appends
 	slow        bool           // that goroutine is waiting for the client to read
 	awaited     bool           // the session's goroutine is waiting for progress
-	progress    chan struct{}
-	writeErr    error // the first error of a write; nothing is written after it
-	ended       bool  // the session's goroutine has ended
+	progress    chan struct{}  // nil until the first wait
+	writeErr    error          // the first error of a write; nothing is written after it
+	ended       bool           // the session's goroutine has ended
 }
 
 func newSession(s *service, conn net.Conn) *session {
-	return &session{
-		server: s, socket: conn, conn: conn, dec: wire.NewDecoder(conn, wire.MaxLargeFrame), try: transport.TryWriter(conn), progress: make(chan struct{}, 1),
-	}
+	return &session{server: s, socket: conn, conn: conn, dec: wire.NewDecoder(conn, wire.MaxLargeFrame), try: transport.TryWriter(conn)}
 }
 
 // stop makes run answer the requests that have arrived, and return. It may be called concurrently with run.
@@ -184,42 +182,38 @@ func (c *session) free() {
 	c.budget = 0
 }
 
-// run answers requests until the client disconnects, sends an invalid frame, or stop is called. It closes the
-// connection, unless the connection comes from another node. Then it returns the node's hello.
-func (c *session) run() *peerHello {
-	defer c.free()
-	defer c.endBackup()
+// run answers requests until the client disconnects, sends an invalid frame, or stop is called. It passes on connections
+// of other nodes and of other protocols.
+func (c *session) run() {
 	err := c.startTLS()
 	if err == nil {
 		err = c.serve()
 	}
 	c.awaitAnswers()
 	var hello *peerHello
-	if errors.As(err, &hello) && c.server.acceptPeer(c) {
-		return hello
-	}
-	if c.isHTTP(err) {
+	switch {
+	case errors.As(err, &hello) && c.server.acceptPeer(c):
+		c.server.forget(c)
+		c.server.servePeer(c, hello.frame)
+	case c.isHTTP(err):
 		c.serveHTTP()
-		return nil
-	}
-	kafka := c.isKafka(err)
-	if kafka {
-		err = c.serveKafka()
-		c.awaitAnswers()
-	}
-	defer func() {
-		c.mu.Lock()
-		c.ended = true
-		c.mu.Unlock()
-		c.server.guests.leave(c.socket)
-		_ = c.conn.Close()
-	}()
-	if kafka {
-		c.endKafka(err)
-	} else {
+		c.server.forget(c)
+	case c.isKafka(err):
+		newKafkaSession(c).run()
+	default:
 		c.end(err)
+		c.close()
 	}
-	return nil
+}
+
+// close closes the connection, and ends the session.
+func (c *session) close() {
+	c.mu.Lock()
+	c.ended = true
+	c.mu.Unlock()
+	c.server.guests.leave(c.socket)
+	_ = c.conn.Close()
+	c.server.forget(c)
 }
 
 // end sends a last error response if the client needs one, and waits until the client has read its answers.

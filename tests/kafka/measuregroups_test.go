@@ -26,7 +26,7 @@ func TestIdleGroups(t *testing.T) {
 		t.Run(wait.String(), func(t *testing.T) {
 			c := newMeasured(t)
 			c.createTopic("idle", 1)
-			empty := c.leaderMegabytes()
+			empty := c.leaderMegabytes("VmRSS")
 			for i := range 1000 {
 				go c.newClient(kgo.ConsumerGroup(fmt.Sprint("g", i)), kgo.ConsumeTopics("idle"), kgo.FetchMaxWait(wait)).PollFetches(t.Context())
 				time.Sleep(3 * time.Millisecond) // spreads the heartbeats: bursts would be cheaper
@@ -37,19 +37,20 @@ func TestIdleGroups(t *testing.T) {
 				}
 				return nil
 			})
-			const period = 10 * time.Second
+			const period = 30 * time.Second // long enough for the heap to reach its full size
 			before := c.leaderTime()
 			time.Sleep(period)
-			t.Logf("%.3f cores; resident memory %.0f MB, without groups %.0f MB", (c.leaderTime()-before).Seconds()/period.Seconds(), c.leaderMegabytes(), empty)
+			t.Logf("%.3f cores; resident memory %.1f MB, of which %.1f MB are mapped files; without groups %.1f MB",
+				(c.leaderTime()-before).Seconds()/period.Seconds(), c.leaderMegabytes("VmRSS"), c.leaderMegabytes("RssFile"), empty)
 		})
 	}
 }
 
-// leaderMegabytes returns the resident memory of the leader.
-func (c *cluster) leaderMegabytes() float64 {
+// leaderMegabytes returns a field of the leader's /proc/pid/status.
+func (c *cluster) leaderMegabytes(field string) float64 {
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", c.nodes[c.leader()].Process.Pid))
 	require.NoError(c.t, err)
-	_, rest, _ := strings.Cut(string(status), "VmRSS:")
+	_, rest, _ := strings.Cut(string(status), field+":")
 	var kib float64
 	_, err = fmt.Sscan(rest, &kib)
 	require.NoError(c.t, err)
@@ -75,13 +76,13 @@ func TestCommitRate(t *testing.T) {
 			return err
 		})
 	}
-	var rates [3][]float64
-	for range rounds {
-		for i, clients := range [][]func() error{bare, franzGo, own} {
-			rates[i] = append(rates[i], rate(t, clients))
-		}
+	var appends, bareRatios, franzRatios []float64
+	for range 3 * rounds {
+		a, b, f := rate(t, own), rate(t, bare), rate(t, franzGo)
+		appends, bareRatios, franzRatios = append(appends, a), append(bareRatios, b/a), append(franzRatios, f/a)
 	}
-	t.Logf("per second, medians: commits on bare connections %.0f, with franz-go %.0f; appends with Zue's client %.0f", median(rates[0]), median(rates[1]), median(rates[2]))
+	t.Logf("medians: %.0f appends/s with Zue's client; commits reach %.2f times that on bare connections, and %.2f with franz-go",
+		median(appends), median(bareRatios), median(franzRatios))
 }
 
 // rate returns how many calls all clients together make in a second.
