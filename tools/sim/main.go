@@ -3,8 +3,8 @@
 //	sim --seeds 20000            run 20,000 seeds on all processors
 //	sim --seed 4711 --verbose    repeat one seed and print each event
 //
-// It prints each seed that has found a violation. The exit status is 0, or 1 after a violation or an error, or 2 for
-// wrong usage.
+// It prints each seed that has found a violation, and stops at a seed that exceeds --timeout. The exit status is 0, or 1
+// after a violation or an error, or 2 for wrong usage.
 package main
 
 import (
@@ -51,6 +51,7 @@ type options struct {
 	seeds, seed uint64
 	nodes       int
 	duration    time.Duration
+	timeout     time.Duration
 	verbose     bool
 	workers     int
 	worker      bool   // this process is a worker: it prints its outcomes as JSON
@@ -73,8 +74,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 					o.seeds = 1000
 				}
 			}
-			if o.nodes < 0 || o.nodes > 7 || o.workers < 1 || o.every < 1 || o.duration <= 0 {
-				return usageError{errors.New("--nodes must be between 0 and 7, --workers at least 1, and --duration more than 0")}
+			if o.nodes < 0 || o.nodes > 7 || o.workers < 1 || o.every < 1 || o.duration <= 0 || o.timeout <= 0 {
+				return usageError{errors.New("--nodes must be between 0 and 7, --workers at least 1, and --duration and --timeout more than 0")}
 			}
 			switch {
 			case o.worker:
@@ -90,6 +91,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	f.Uint64Var(&o.seed, "seed", 1, "first seed")
 	f.IntVar(&o.nodes, "nodes", 0, "number of nodes, 1 to 7; 0: drawn from the seed")
 	f.DurationVar(&o.duration, "duration", 30*time.Second, "simulated time during which faults happen")
+	f.DurationVar(&o.timeout, "timeout", 5*time.Minute, "fail if one seed takes longer than this, in real time")
 	f.BoolVar(&o.verbose, "verbose", false, "print each event; only with one seed")
 	f.IntVar(&o.workers, "workers", runtime.NumCPU(), "number of processes")
 	f.BoolVar(&o.worker, "worker", false, "")
@@ -121,6 +123,18 @@ func (o *options) options(seed uint64) sim.Options {
 	return sim.Options{Seed: seed, Nodes: o.nodes, Duration: o.duration}
 }
 
+// simulate runs a simulation. After the timeout, it prints the stacks and exits, because a simulation cannot be interrupted.
+func (o *options) simulate(s sim.Options) (sim.Result, error) {
+	timer := time.AfterFunc(o.timeout, func() {
+		stacks := make([]byte, 1<<20)
+		stacks = stacks[:runtime.Stack(stacks, true)]
+		fmt.Fprintf(os.Stderr, "%s\nsim: seed %d has not finished after %v; look for an endless loop above, or raise --timeout\n", stacks, s.Seed, o.timeout)
+		os.Exit(exitFailed)
+	})
+	defer timer.Stop()
+	return sim.Run(s)
+}
+
 // runOne runs one seed.
 func (o *options) runOne(stdout io.Writer) error {
 	s := o.options(o.seed)
@@ -128,7 +142,7 @@ func (o *options) runOne(stdout io.Writer) error {
 	if o.verbose {
 		s.Log = w
 	}
-	r, err := sim.Run(s)
+	r, err := o.simulate(s)
 	if err != nil {
 		fmt.Fprintln(w, err)
 	}
@@ -155,7 +169,7 @@ func (o *options) runShare(ctx context.Context, stdout io.Writer) error {
 	debug.SetGCPercent(800) // the heap is small: this doubles the speed
 	e := json.NewEncoder(stdout)
 	for i := uint64(0); i < o.seeds && ctx.Err() == nil; i += o.every {
-		r, err := sim.Run(o.options(o.seed + i))
+		r, err := o.simulate(o.options(o.seed + i))
 		out := outcome{Seed: o.seed + i, Stats: r.Stats}
 		if err != nil {
 			out.Violation = err.Error()
@@ -225,7 +239,7 @@ func (o *options) runWorker(ctx context.Context, self string, i uint64, outcomes
 	}
 	cmd := exec.CommandContext(ctx, self, "--worker",
 		"--seed", strconv.FormatUint(o.seed+i, 10), "--seeds", strconv.FormatUint(o.seeds-i, 10), "--every", strconv.Itoa(o.workers),
-		"--nodes", strconv.Itoa(o.nodes), "--duration", o.duration.String())
+		"--nodes", strconv.Itoa(o.nodes), "--duration", o.duration.String(), "--timeout", o.timeout.String())
 	cmd.Stderr = os.Stderr
 	out, err := cmd.StdoutPipe()
 	if err != nil {

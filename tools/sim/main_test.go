@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"os"
+	"os/exec"
 	"strings"
 	"testing"
 
@@ -40,8 +41,18 @@ func TestOneSeed(t *testing.T) {
 	require.NotContains(t, one, "boots")
 }
 
+func TestTimeout(t *testing.T) {
+	out, err := exec.CommandContext(t.Context(), os.Args[0], "--worker", "--seed", "7", "--duration", "1h", "--timeout", "1ms").CombinedOutput()
+	require.EqualError(t, err, "exit status 1")
+	require.Contains(t, string(out), "seed 7 has not finished after 1ms")
+
+	code, _, stderr := runSim(t, "--seed", "7", "--seeds", "2", "--workers", "1", "--duration", "1h", "--timeout", "1ms")
+	require.Equal(t, exitFailed, code)
+	require.Contains(t, stderr, "worker 0: exit status 1")
+}
+
 func TestUsage(t *testing.T) {
-	for _, args := range [][]string{{"--nodes", "8"}, {"--bogus"}, {"--duration", "0s"}, {"--workers", "0"}} {
+	for _, args := range [][]string{{"--nodes", "8"}, {"--bogus"}, {"--duration", "0s"}, {"--timeout", "0s"}, {"--workers", "0"}} {
 		code, _, stderr := runSim(t, args...)
 		require.Equal(t, exitUsage, code)
 		require.Contains(t, stderr, "sim: ")
