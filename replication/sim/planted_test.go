@@ -25,11 +25,11 @@ func TestPlantedBugs(t *testing.T) {
 		{"no catalog rollback", 1, 100, 3},
 		{"stale checkpoint", 1, 60, 0},
 		{"boundary term lost", 1, 200, 0},
-		{"suffix stays", 801, 100, 3},
+		{"suffix stays", 1750, 100, 3},
 		{"stale partition index", 120, 60, 3},
 		{"recovery not synced", 1, 300, 0},
 		{"barrier before commit", 1, 300, 1},
-		{"loss not noticed", 560, 100, 3},
+		{"loss not noticed", 6400, 100, 3},
 		{"unfinished copy", 90001, 100, 0},
 		{"one wrong clock", 250, 100, 0},
 		{"uncommitted value kills", 5001, 100, 0},
@@ -39,7 +39,7 @@ func TestPlantedBugs(t *testing.T) {
 		{"list lost at snapshot", 1, 300, 0},
 		{"grown server stays solo", 1, 60, 3},
 		{"uncommitted backup", 1, 20, 3},
-		{"same producer ids", 1700, 100, 0},
+		{"same producer ids", 1970, 100, 0},
 		{"end not recovered", 1, 300, 0},
 	} {
 		t.Run(b.bug, func(t *testing.T) {
