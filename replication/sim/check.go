@@ -26,6 +26,8 @@ type checker struct {
 	unread    map[uint64]bool          // indexes of acknowledged entries that no undamaged node has shown yet
 	// entries are the committed entries, if there will be a disaster.
 	entries []storage.Entry
+	// groupOffsets are the highest offsets that were acknowledged or fetched. A disaster may lose them.
+	groupOffsets groupOffsets
 
 	topics
 }

@@ -63,6 +63,7 @@ type node struct {
 	log     *storage.Log
 	core    *core.Core
 	cleaner *cleaner.Cleaner
+	table   *offsetTable
 	feeds   map[core.NodeID]*feed
 	writes  []*core.Write
 	started int // number of writes that have started
@@ -447,6 +448,7 @@ func (n *node) finishWrite() {
 func (n *node) endProcess() {
 	n.pid++
 	n.core, n.log, n.cleaner, n.ex, n.writes, n.started = nil, nil, nil, nil, nil, 0
+	n.table = nil
 	n.fault.countdown, n.fault.powerOff = 0, false
 	n.after(n.between(0, 3*time.Second), n.boot)
 }

@@ -142,10 +142,15 @@ func (c *client) somePartition() *partition {
 	if len(c.live) == 0 || c.rng.IntN(3) == 0 {
 		return c.known(0)
 	}
+	from := c.live
 	if c.rng.IntN(50) == 0 {
-		return c.partitions[c.rng.IntN(len(c.partitions))]
+		from = c.partitions
 	}
-	return c.live[c.rng.IntN(len(c.live))]
+	p := from[c.rng.IntN(len(from))]
+	if t, _ := c.catalog.Lookup(offsetsTopic); slices.Contains(t.Partitions, p.number) {
+		return c.known(0) // only consumers use this topic
+	}
+	return p
 }
 
 // someSettings returns random settings.
@@ -189,7 +194,7 @@ func (c *client) trim() {
 // changeTopics creates, extends or deletes a topic.
 func (c *client) changeTopics() {
 	change := catalog.Change{Op: catalog.Create, Partitions: uint32(1 + c.rng.IntN(3)), Settings: c.someSettings()}
-	existing := listTopics(c.world.catalog)
+	existing := slices.DeleteFunc(listTopics(c.world.catalog), func(t catalog.Topic) bool { return t.Name == offsetsTopic })
 	var topic catalog.Topic
 	if len(existing) > 0 {
 		topic = existing[c.rng.IntN(len(existing))]

@@ -183,6 +183,7 @@ func (w *world) startClients() {
 		w.clients = append(w.clients, c)
 		w.after(w.between(0, time.Second), c.nextRequest)
 	}
+	w.startConsumers()
 }
 
 // maxEvents is far more than a run needs.
