@@ -2,6 +2,7 @@ package replication
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -57,6 +58,7 @@ type Done func(first uint64, leader core.NodeID, err error)
 type gathering struct {
 	unsynced bool           // writes do not wait for the disk
 	solo     bool           // the node leads without raft
+	term     uint64         // of the core
 	sealed   []*core.Append // for the next round, in the order of the calls
 	open     *entry         // accepts more records; may be nil
 	since    time.Time      // when open got its first record
@@ -210,6 +212,15 @@ func (n *Node) seal() {
 	g.sealed = append(g.sealed, &e.append)
 }
 
+// enterTerm is called when the core's term has changed. The core gets the gathered records in its next round, before it
+// can have won an election.
+func (n *Node) enterTerm(term uint64) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.seal()
+	n.gathering.term = max(n.gathering.term, term)
+}
+
 // encode completes the batches of a sealed entry.
 func (e *entry) encode(codec batch.Codec) {
 	data := e.joined[:0]
@@ -242,6 +253,12 @@ func (e *entry) encode(codec batch.Codec) {
 //
 // The node calls done exactly once, from any goroutine, possibly before AppendRecords returns.
 func (n *Node) AppendRecords(partition uint32, records []storage.Record, next Next, done Done) {
+	n.AppendRecordsInTerm(math.MaxUint64, partition, records, next, done)
+}
+
+// AppendRecordsInTerm is like [Node.AppendRecords], for records that depend on what the node knew as the leader of a term.
+// After that term, it fails with core.ErrNotLeader, even if the node leads again.
+func (n *Node) AppendRecordsInTerm(term uint64, partition uint32, records []storage.Record, next Next, done Done) {
 	size := 0
 	for i := range records {
 		size += len(records[i].Key) + len(records[i].Value)
@@ -252,6 +269,11 @@ func (n *Node) AppendRecords(partition uint32, records []storage.Record, next Ne
 		err := n.stoppedError()
 		n.mu.Unlock()
 		done(0, 0, err)
+		return
+	}
+	if term < g.term {
+		n.mu.Unlock()
+		done(0, 0, core.ErrNotLeader)
 		return
 	}
 	now := time.Now()

@@ -369,7 +369,7 @@ func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 	n.countCompleted(out.Appends)
 	n.updateDamage(c)
 	if !n.closing && !n.gathering.solo { // a solo node always leads
-		n.logStatus(c.BasicStatus())
+		n.updateStatus(c.BasicStatus())
 	}
 	return out
 }
@@ -477,8 +477,11 @@ func (n *Node) fail(err error) {
 	n.opts.Logger.Error("the node has failed", "node", n.opts.Core.Self, "err", err)
 }
 
-// logStatus logs the node's basic status if it has changed.
-func (n *Node) logStatus(s core.BasicStatus) {
+// updateStatus reports the node's basic status if it has changed.
+func (n *Node) updateStatus(s core.BasicStatus) {
+	if s.Term != n.logged.Term {
+		n.enterTerm(s.Term)
+	}
 	if s != n.logged {
 		if n.opts.StatusChanged != nil {
 			n.opts.StatusChanged(n.logged, s)

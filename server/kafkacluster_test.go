@@ -10,12 +10,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -251,4 +253,35 @@ func TestKafkaHostileCounts(t *testing.T) {
 		require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(8*n), header)
 		require.ErrorIs(t, err, io.EOF)
 	}
+}
+
+// A goroutine may stall while its node is deposed and elected again. It must then neither load nor commit offsets.
+func TestKafkaOffsetsOfOldTerm(t *testing.T) {
+	k := startCluster(t, 3)
+	k.whole(0)
+	led := k.leader()
+	require.NoError(t, commitOffset(t, dial(t, led.addr), "g", 1))
+	old, err := led.current.server.leading()
+	require.NoError(t, err)
+	for _, to := range []*testNode{k.followers(led)[0], led} {
+		k.eventually("the transfer", func() error {
+			if now := k.leader(); now != to {
+				_, err := now.current.server.node.Transfer(t.Context(), to.id)
+				return fmt.Errorf("node %d leads: %v", now.id, err)
+			}
+			return nil
+		})
+	}
+	c := dial(t, led.addr)
+	k.eventually("a commit", func() error { return commitOffset(t, c, "g", 3) })
+	assert.ErrorIs(t, old.load(), core.ErrNotLeader)
+	assert.ErrorIs(t, old.commit("g", map[uint32]*offset{0: {next: 2}}, nil), core.ErrNotLeader)
+}
+
+// Each record of a commit repeats the name of the group, so a long name would multiply the memory for the request.
+func TestKafkaLongGroupName(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{})
+	c := dial(t, addr)
+	require.NoError(t, commitOffset(t, c, strings.Repeat("g", 1024), 1))
+	require.Equal(t, kerr.InvalidGroupID, commitOffset(t, c, strings.Repeat("g", 1025), 1))
 }

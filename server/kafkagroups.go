@@ -133,6 +133,9 @@ func (k *kafkaSession) leaveGroup(r *kmsg.LeaveGroupRequest, a *kmsg.LeaveGroupR
 // commitOffsets stores the offsets of a group. All of them are in one entry.
 func (k *kafkaSession) commitOffsets(r *kmsg.OffsetCommitRequest, a *kmsg.OffsetCommitResponse) {
 	l, err := k.leading(wire.RightRead, r.Group)
+	if err == nil && !groups.ValidName(r.Group) { // before each record gets a copy of the name
+		err = kerr.InvalidGroupID
+	}
 	if err == nil {
 		l.changing.RLock()
 		defer l.changing.RUnlock()

@@ -224,7 +224,7 @@ func TestKafkaOffsetsExpire(t *testing.T) {
 	l.expire()
 	require.Empty(t, l.committed("g"))
 
-	again := &leading{Coordinator: l.Coordinator, service: s, offsets: map[string]map[uint32]offset{}}
+	again := &leading{Coordinator: l.Coordinator, service: s, term: l.term, offsets: map[string]map[uint32]offset{}}
 	require.NoError(t, again.load())
 	require.Empty(t, again.known(), "the log has the deletion")
 }

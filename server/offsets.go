@@ -214,6 +214,10 @@ func (l *leading) load() error {
 			}
 		}
 	}
+	// Otherwise a later leader may have committed after e.End, and compaction may have removed records before they were read.
+	if st, err := s.node.Status(s.waits); err != nil || st.Term != l.term {
+		return cmp.Or(err, core.ErrNotLeader)
+	}
 	for group, state := range states {
 		if len(state) == 0 {
 			continue
@@ -243,7 +247,7 @@ func (l *leading) saveGroup(group string, state []byte) {
 	if len(state) > maxGroupState {
 		state = nil
 	}
-	l.service.node.AppendRecords(number, []storage.Record{{Key: append([]byte{stateKey}, group...), Value: state}}, replication.NextUnknown, done)
+	l.service.node.AppendRecordsInTerm(l.term, number, []storage.Record{{Key: append([]byte{stateKey}, group...), Value: state}}, replication.NextUnknown, done)
 }
 
 func wholeRecord(r *storage.Record) storage.Record {
@@ -350,7 +354,7 @@ func (l *leading) appendChecked(partition uint32, records []storage.Record, chec
 	}
 	if err == nil {
 		done.Add(1)
-		l.service.node.AppendRecords(partition, records, replication.NextWhenDone, func(at uint64, _ core.NodeID, failed error) {
+		l.service.node.AppendRecordsInTerm(l.term, partition, records, replication.NextWhenDone, func(at uint64, _ core.NodeID, failed error) {
 			first, err = at, failed
 			done.Done()
 		})

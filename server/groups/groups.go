@@ -30,6 +30,7 @@ const (
 	// Bounds for what members ask for.
 	minSession, maxSession = 100 * time.Millisecond, 30 * time.Minute
 	maxMembers             = 10_000
+	maxName                = 1024 // bytes
 )
 
 // State is the state of a group.
@@ -311,8 +312,8 @@ func (g *group) describe() Description {
 	return d
 }
 
-// ValidName reports whether a group can have this name, which metrics show.
-func ValidName(name string) bool { return name != "" && utf8.ValidString(name) }
+// ValidName reports whether a group can have this name, which metrics show: 1 to 1024 bytes of UTF-8.
+func ValidName(name string) bool { return name != "" && len(name) <= maxName && utf8.ValidString(name) }
 
 // newID returns the id of a new member.
 func newID(r *JoinRequest) string {
