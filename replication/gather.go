@@ -93,6 +93,7 @@ type part struct {
 // waiter is a caller whose records are in an entry: from record first of a part on.
 type waiter struct {
 	part, first int
+	term        uint64 // the last one in which the records may be acknowledged
 	next        Next
 	done        Done
 }
@@ -162,7 +163,7 @@ func (g *gathering) add(partition uint32, records []storage.Record, next Next, d
 	}
 	at := e.partFor(partition, size)
 	b := &e.parts[at].batch
-	e.waiters = append(e.waiters, waiter{at, b.Count(), next, done})
+	e.waiters = append(e.waiters, waiter{part: at, first: b.Count(), next: next, done: done})
 	if next != NextAtOnce {
 		e.callers++
 	}
@@ -212,8 +213,8 @@ func (n *Node) seal() {
 	g.sealed = append(g.sealed, &e.append)
 }
 
-// enterTerm is called when the core's term has changed. The core gets the gathered records in its next round, before it
-// can have won an election.
+// enterTerm is called when the core's term has changed. The core gets the gathered records in its next round, before
+// another node can have voted for it.
 func (n *Node) enterTerm(term uint64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -257,7 +258,8 @@ func (n *Node) AppendRecords(partition uint32, records []storage.Record, next Ne
 }
 
 // AppendRecordsInTerm is like [Node.AppendRecords], for records that depend on what the node knew as the leader of a term.
-// After that term, it fails with core.ErrNotLeader, even if the node leads again.
+// After that term, it fails with core.ErrNotLeader, even if the node leads again. The only voter of a cluster may still append
+// the records at the start of its next term. The error is then core.ErrQuorumFailed: maybe applied.
 func (n *Node) AppendRecordsInTerm(term uint64, partition uint32, records []storage.Record, next Next, done Done) {
 	size := 0
 	for i := range records {
@@ -281,6 +283,7 @@ func (n *Node) AppendRecordsInTerm(term uint64, partition uint32, records []stor
 		n.seal()
 	}
 	g.add(partition, records, next, done, now)
+	g.open.waiters[len(g.open.waiters)-1].term = term
 	due := g.due(now)
 	if !due && len(g.open.waiters) == 1 {
 		g.timer.Reset(g.wait(now))
@@ -390,7 +393,11 @@ func answer(appends []*core.Append, barriers []*core.Barrier) {
 		}
 		for _, w := range e.waiters {
 			b := &a.Batches[w.part]
-			w.done(b.First+uint64(w.first), a.Leader, cmp.Or(a.Err, b.Err))
+			err := cmp.Or(a.Err, b.Err)
+			if err == nil && a.Term > w.term {
+				err = core.ErrQuorumFailed
+			}
+			w.done(b.First+uint64(w.first), a.Leader, err)
 		}
 		e.release()
 	}

@@ -113,6 +113,9 @@ func (c *Core) loadCatalog(times int) error {
 	if slices.ContainsFunc(c.tail.writes, (*Write).Truncates) {
 		return nil // the log still has entries that these writes remove; the next tick tries again
 	}
+	if c.st.target.Index > 0 {
+		return nil // entries after the target are from before the copy, which removes them
+	}
 	written := c.log.LastPlace().Index
 	if first := c.log.FirstPlace(); c.catalog.Next() <= first.Index {
 		c.resetCatalog(first) // the next entry was damaged, and was removed

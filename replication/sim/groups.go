@@ -123,6 +123,10 @@ func (c consumer) commit(p *partition) {
 					answer(c.tryNextNode)
 					return
 				}
+				if a.Term > t.term && !planted("commit in a later term") { // see replication.Node.AppendRecordsInTerm
+					answer(c.tryNextNode)
+					return
+				}
 				t.apply(readRecord{a.Batches[0].First, value})
 				answer(func() {
 					c.note("client %d: commits offset %d of group %d on node %d", c.id, next, group, n.id)
