@@ -235,7 +235,10 @@ func (k *kafkaSession) deadline(t time.Time) error {
 	if err := k.conn.SetReadDeadline(t); err != nil {
 		return err
 	}
-	if k.stopBy.Load() != 0 { // stop may have set its deadline before
+	if stopBy := k.stopBy.Load(); stopBy != 0 { // stop may have set its deadline before
+		if time.Now().UnixNano() > stopBy {
+			return os.ErrDeadlineExceeded
+		}
 		return k.conn.SetReadDeadline(time.Now().Add(drainPause))
 	}
 	return nil

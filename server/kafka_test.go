@@ -2,11 +2,13 @@ package server
 
 import (
 	"bytes"
+	"context"
 	"encoding/binary"
 	"io"
 	"reflect"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -342,4 +344,25 @@ func idleFetch(wait time.Duration) *kmsg.FetchRequest {
 	return &kmsg.FetchRequest{Version: 4, MaxWaitMillis: int32(wait.Milliseconds()), MinBytes: 1, Topics: []kmsg.FetchRequestTopic{
 		{Topic: "default", Partitions: []kmsg.FetchRequestTopicPartition{{}}},
 	}}
+}
+
+// A consumer that keeps asking does not keep the server from stopping.
+func TestKafkaShutdownWhilePolling(t *testing.T) {
+	addr, s, _ := start(t, storage.Options{})
+	c := dial(t, addr)
+	requests := bytes.Repeat(new(kmsg.RequestFormatter).AppendRequest(nil, idleFetch(time.Millisecond), 1), 100)
+	var client sync.WaitGroup
+	defer client.Wait()
+	defer c.Close()
+	client.Go(func() {
+		for err := error(nil); err == nil; {
+			_, err = c.Write(requests)
+		}
+	})
+	_, err := c.Read(make([]byte, 1))
+	require.NoError(t, err)
+	client.Go(func() { _, _ = io.Copy(io.Discard, c) })
+	ctx, cancel := context.WithTimeout(t.Context(), 5*drainTime)
+	defer cancel()
+	require.NoError(t, s.Shutdown(ctx))
 }
