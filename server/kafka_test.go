@@ -19,6 +19,7 @@ import (
 
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/tests/programs"
 )
 
 func kafkaClient(t testing.TB, addr string, opts ...kgo.Opt) *kgo.Client {
@@ -348,8 +349,9 @@ func idleFetch(wait time.Duration) *kmsg.FetchRequest {
 
 // A consumer that keeps asking does not keep the server from stopping.
 func TestKafkaShutdownWhilePolling(t *testing.T) {
-	addr, s, _ := start(t, storage.Options{})
-	c := dial(t, addr)
+	l := programs.Listen(t).(Listener)
+	m := startSingle(t, l, t.TempDir(), storage.Options{})
+	c := dial(t, l.Addr().String())
 	requests := bytes.Repeat(new(kmsg.RequestFormatter).AppendRequest(nil, idleFetch(time.Millisecond), 1), 100)
 	var client sync.WaitGroup
 	defer client.Wait()
@@ -364,5 +366,6 @@ func TestKafkaShutdownWhilePolling(t *testing.T) {
 	client.Go(func() { _, _ = io.Copy(io.Discard, c) })
 	ctx, cancel := context.WithTimeout(t.Context(), 5*drainTime)
 	defer cancel()
-	require.NoError(t, s.Shutdown(ctx))
+	require.NoError(t, m.Stop(ctx))
+	require.NoError(t, ctx.Err(), "Stop had to close the connection")
 }
