@@ -213,8 +213,8 @@ func (n *Node) seal() {
 	g.sealed = append(g.sealed, &e.append)
 }
 
-// enterTerm is called when the core's term has changed. The core gets the gathered records in its next round, before
-// another node can have voted for it.
+// enterTerm records the core's new term. It seals the open entry, so that the core gets the records of the old term
+// before this node can win an election.
 func (n *Node) enterTerm(term uint64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

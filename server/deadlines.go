@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// deadlineStep is the distance between the deadlines of waits that are at least ten times as long.
+// deadlineStep is the precision of long waits: the deadline of a wait of ten steps or more is rounded down to a step.
 const deadlineStep = 50 * time.Millisecond
 
 // deadlines lets long polls share their timers. The server then wakes once for many idle consumers.

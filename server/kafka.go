@@ -178,7 +178,7 @@ func (k *kafkaSession) prepareWait() error {
 	return k.deadline(time.Time{})
 }
 
-// awaitRequest waits until k.unread has the size of the next request.
+// awaitRequest waits until k.unread begins with the length field of the next request.
 func (k *kafkaSession) awaitRequest() error {
 	if len(k.unread) >= 4 {
 		return nil

@@ -214,7 +214,8 @@ func (l *leading) load() error {
 			}
 		}
 	}
-	// Otherwise a later leader may have committed after e.End, and compaction may have removed records before they were read.
+	// The offsets are complete only if the term has not changed. A later leader commits after e.End, and compaction may
+	// then remove records that this load has not read yet.
 	if st, err := s.node.Status(s.waits); err != nil || st.Term != l.term {
 		return cmp.Or(err, core.ErrNotLeader)
 	}

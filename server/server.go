@@ -73,7 +73,7 @@ type service struct {
 	abort        context.CancelFunc
 
 	pollDeadlines *deadlines   // of Kafka's fetch requests
-	caughtUpEpoch atomic.Int32 // see kafkaSession.currentBrokers
+	caughtUpEpoch atomic.Int32 // the last term in which kafkaSession.currentBrokers has passed a barrier
 
 	mu        sync.Mutex
 	stopping  bool

@@ -27,6 +27,8 @@ func TestRareSeeds(t *testing.T) {
 	for seed, situation := range map[uint64]string{
 		1227027206: "the survivor has copied segments without the records of a deleted topic, but not the deletion itself",
 		1227025063: "a third of a cleaned segment may be dead, but is not; the cleaner must not rewrite it forever",
+		1229004008: "a single server grows while a commit of offsets waits",
+		1229006443: "a node that copies the log must not load its uncommitted entries into the catalog",
 	} {
 		if _, err := Run(Options{Seed: seed, Duration: 30 * time.Second}); err != nil {
 			t.Errorf("%s: %.200v", situation, err)

@@ -40,17 +40,6 @@ func TestSeeds(t *testing.T) {
 	t.Logf("%+v", sum)
 }
 
-// TestPastViolations repeats seeds that have found rare bugs.
-func TestPastViolations(t *testing.T) {
-	for bug, seed := range map[string]uint64{
-		"a single server grows while a commit waits":            1229004008,
-		"a node that copies the log loads its uncommitted tail": 1229006443,
-	} {
-		_, err := Run(Options{Seed: seed, Duration: 30 * time.Second})
-		require.NoError(t, err, bug)
-	}
-}
-
 func TestSameSeedGivesTheSameTrace(t *testing.T) {
 	for seed := uint64(1); seed <= 3; seed++ {
 		one, err1 := Run(Options{Seed: seed, Duration: 20 * time.Second})
