@@ -67,7 +67,7 @@ type gathering struct {
 	inFlight  int       // gathered entries in flight
 	expected  int       // number of expected callers
 	countedAt time.Time // when the newest of them was counted
-	size      int       // size of recent entries, to allocate the next one
+	size      int       // size of recent entries, at most maxEntryBytes, to allocate the next one
 }
 
 // entry gathers records, in one batch for each partition.
@@ -146,10 +146,10 @@ func (e *entry) partFor(partition uint32, size int) int {
 	return n
 }
 
-// add adds copies of records to the open entry.
-func (g *gathering) add(partition uint32, records []storage.Record, next Next, done Done, now time.Time) {
+// add adds copies of records to the open entry, and their caller w to its waiters.
+func (g *gathering) add(partition uint32, records []storage.Record, w waiter, now time.Time) {
 	g.expected = max(g.expected-1, 0)
-	if next == NextAtOnce {
+	if w.next == NextAtOnce {
 		g.expected++
 		g.countedAt = now
 	}
@@ -161,10 +161,11 @@ func (g *gathering) add(partition uint32, records []storage.Record, next Next, d
 	if len(e.parts) == 0 {
 		size = max(g.size, size)
 	}
-	at := e.partFor(partition, size)
-	b := &e.parts[at].batch
-	e.waiters = append(e.waiters, waiter{part: at, first: b.Count(), next: next, done: done})
-	if next != NextAtOnce {
+	w.part = e.partFor(partition, size)
+	b := &e.parts[w.part].batch
+	w.first = b.Count()
+	e.waiters = append(e.waiters, w)
+	if w.next != NextAtOnce {
 		e.callers++
 	}
 	before := b.Size()
@@ -207,7 +208,7 @@ func (n *Node) seal() {
 	}
 	g.open = nil
 	g.inFlight++
-	g.size = max(e.parts[0].batch.Size(), g.size-g.size/8) // entries of a stream differ in size
+	g.size = max(min(e.parts[0].batch.Size(), maxEntryBytes), g.size-g.size/8) // entries of a stream differ in size
 	e.append.Tag, e.append.Started = e, g.since
 	n.inFlight.Add(1)
 	g.sealed = append(g.sealed, &e.append)
@@ -282,8 +283,7 @@ func (n *Node) AppendRecordsInTerm(term uint64, partition uint32, records []stor
 	if g.full(len(records), size) {
 		n.seal()
 	}
-	g.add(partition, records, next, done, now)
-	g.open.waiters[len(g.open.waiters)-1].term = term
+	g.add(partition, records, waiter{term: term, next: next, done: done}, now)
 	due := g.due(now)
 	if !due && len(g.open.waiters) == 1 {
 		g.timer.Reset(g.wait(now))

@@ -123,7 +123,7 @@ func TestRecycledEntriesAreSmall(t *testing.T) {
 			if p == long {
 				r[0].Value = value
 			}
-			g.add(uint32(p), r, NextUnknown, nil, time.Now())
+			g.add(uint32(p), r, waiter{}, time.Now())
 		}
 		g.open.encode(batch.CodecNone)
 		g.open.release()
@@ -170,4 +170,29 @@ func TestStalledRecordsAreWritten(t *testing.T) {
 			lease.Release()
 		}
 	})
+}
+
+// The size of recent entries predicts the size of the next one, but a single long record must not.
+func TestBufferAfterLongRecord(t *testing.T) {
+	var n Node
+	g := &n.gathering
+	g.add(0, []storage.Record{{Value: make([]byte, 10<<20)}}, waiter{}, time.Now())
+	n.seal()
+	g.add(0, []storage.Record{{}}, waiter{}, time.Now())
+	require.LessOrEqual(t, cap(g.open.parts[0].buffer), maxKept)
+}
+
+// A single server that grows may append records in the term after that of their call.
+func TestAnswerInLaterTerm(t *testing.T) {
+	for term, want := range map[uint64]error{1: nil, 2: core.ErrQuorumFailed} {
+		var n Node
+		var got []error
+		n.gathering.add(0, []storage.Record{{}}, waiter{term: 1, done: func(_ uint64, _ core.NodeID, err error) { got = append(got, err) }}, time.Now())
+		e := n.gathering.open
+		n.seal()
+		e.encode(batch.CodecNone)
+		e.append.Term = term
+		answer(n.gathering.sealed, nil)
+		require.Equal(t, []error{want}, got)
+	}
 }
