@@ -105,6 +105,23 @@ func TestKafkaSettingsOnFollower(t *testing.T) {
 	require.EqualValues(t, 1000, follower.current.server.maxMessage(0))
 }
 
+// A client creates a topic on the leader, and asks any node for its metadata.
+func TestKafkaMetadataOnFollower(t *testing.T) {
+	k := startCluster(t, 3)
+	k.whole(0)
+	led := k.leader()
+	leader, follower := dial(t, led.addr), dial(t, k.followers(led)[0].addr)
+	for i := range 20 {
+		name := fmt.Sprint("t", i)
+		created := askKafka[*kmsg.CreateTopicsResponse](t, leader, &kmsg.CreateTopicsRequest{
+			Topics: []kmsg.CreateTopicsRequestTopic{{Topic: name, NumPartitions: 1, ReplicationFactor: -1}},
+		})
+		require.NoError(t, kerr.ErrorForCode(created.Topics[0].ErrorCode))
+		a := askKafka[*kmsg.MetadataResponse](t, follower, &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: &name}}})
+		require.NoError(t, kerr.ErrorForCode(a.Topics[0].ErrorCode), name)
+	}
+}
+
 func TestKafkaProduceInCluster(t *testing.T) {
 	k := startCluster(t, 3, func(o *MemberOptions) { o.Conf.Quorum = 3 })
 	led := k.leader()

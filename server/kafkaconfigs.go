@@ -100,11 +100,6 @@ func (k *kafkaSession) topicSettings(b *brokers, in *kmsg.DescribeConfigsRequest
 	return append(append(allSettings(own, topics.Policies()[0]), fixedSettings...), wire.Setting{Name: minInSync, Value: strconv.Itoa(b.quorum)}), nil
 }
 
-// catchUp waits until this node has all changes of topics. Clients ask any node about settings that they have just changed.
-func (k *kafkaSession) catchUp() {
-	_, _ = k.server.node.Barrier(k.server.waits) // without a leader, the node answers with what it knows
-}
-
 // alterConfigs changes single settings of topics.
 func (k *kafkaSession) alterConfigs(r *kmsg.IncrementalAlterConfigsRequest, a *kmsg.IncrementalAlterConfigsResponse) {
 	k.catchUp()

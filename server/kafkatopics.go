@@ -63,22 +63,15 @@ func (k *kafkaSession) brokers() brokers {
 	return b
 }
 
-// metadataWait limits how long a request for metadata waits for a leader. kcat gives up after 5 s.
+// metadataWait limits how long a node tries to catch up before it describes topics. kcat gives up after 5 s.
 const metadataWait = 4 * time.Second
 
-// currentBrokers is like brokers, but first waits until the node has a leader and has caught up with it once. Otherwise a
-// restart or an election would show as missing topics or leaders, and kafka-go would fail without a retry.
-func (k *kafkaSession) currentBrokers() brokers {
-	s, b := k.server, k.brokers()
-	if b.unknown == nil && b.epoch == s.caughtUpEpoch.Load() {
-		return b
-	}
-	ctx, cancel := context.WithTimeout(s.waits, metadataWait)
+// catchUp waits until this node has a leader and all changes of topics. Clients ask any node about a topic that they have
+// just changed, and kafka-go does not retry if the topic or its leader is missing.
+func (k *kafkaSession) catchUp() {
+	ctx, cancel := context.WithTimeout(k.server.waits, metadataWait)
 	defer cancel()
-	if _, err := s.node.Barrier(ctx); err == nil {
-		s.caughtUpEpoch.Store(b.epoch)
-	}
-	return k.brokers()
+	_, _ = k.server.node.Barrier(ctx) // after an error, the node answers with what it knows
 }
 
 // liveNodes leaves out nodes that are down, as Kafka does, because some calls of clients need an answer from each node. A
@@ -101,7 +94,8 @@ func liveNodes(c *wire.ClusterStatus) (live []wire.NodeStatus) {
 
 // metadata answers requests for the nodes and for topics, which it creates if the client wants that.
 func (k *kafkaSession) metadata(correlation int32, r *kmsg.MetadataRequest) error {
-	a, b := r.ResponseKind().(*kmsg.MetadataResponse), k.currentBrokers()
+	k.catchUp()
+	a, b := r.ResponseKind().(*kmsg.MetadataResponse), k.brokers()
 	a.ClusterID, a.ControllerID = &b.id, b.leader
 	for _, n := range b.nodes {
 		a.Brokers = append(a.Brokers, kmsg.MetadataResponseBroker{NodeID: n.id, Host: n.host, Port: n.port})

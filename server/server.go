@@ -72,8 +72,7 @@ type service struct {
 	aborted      context.Context // canceled when Shutdown closes the remaining connections
 	abort        context.CancelFunc
 
-	pollDeadlines *deadlines   // of Kafka's fetch requests
-	caughtUpEpoch atomic.Int32 // the last term in which kafkaSession.currentBrokers has passed a barrier
+	pollDeadlines *deadlines // of Kafka's fetch requests
 
 	mu        sync.Mutex
 	stopping  bool

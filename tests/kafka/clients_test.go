@@ -13,7 +13,6 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
@@ -105,14 +104,6 @@ func (d *tested) checkCodec(t *testing.T, c *cluster, codec string) {
 	defer cancel()
 	topic := d.name + "." + codec
 	require.NoError(t, d.client.createTopic(ctx, c.servers, topic))
-	c.eventually("the topic on each node", func(ctx context.Context) error {
-		m, err := c.metadata(ctx, topic)
-		if err == nil {
-			err = kerr.ErrorForCode(m.Topics[0].ErrorCode)
-		}
-		return err
-	})
-
 	want := newRecords()
 	require.NoError(t, d.client.produce(ctx, c.servers, topic, codec, channelOf(want)))
 	stored, codecs, err := fetchAll(ctx, c.servers, topic, len(want))

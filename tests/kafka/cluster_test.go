@@ -110,7 +110,8 @@ func (c *cluster) kill(i int) {
 // leader waits for a leader, and returns its index.
 func (c *cluster) leader() (leader int) {
 	c.eventually("a leader", func(ctx context.Context) error {
-		m, err := c.metadata(ctx)
+		noTopics := kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{}}
+		m, err := noTopics.RequestWith(ctx, c.client) // the methods of admin would cache the answer
 		if err != nil {
 			return err
 		}
@@ -122,24 +123,9 @@ func (c *cluster) leader() (leader int) {
 	return leader
 }
 
-// createTopic creates a topic, and waits until each node has it.
 func (c *cluster) createTopic(name string, partitions int32) {
 	_, err := c.admin.CreateTopic(c.t.Context(), partitions, -1, nil, name)
 	require.NoError(c.t, err)
-	for _, addr := range c.servers {
-		_, err := ask(dial(c.t, addr), &kmsg.ListOffsetsRequest{Version: 1}) // waits for a barrier
-		require.NoError(c.t, err)
-	}
-}
-
-// metadata describes the nodes and topics. The methods of admin would cache the answer.
-func (c *cluster) metadata(ctx context.Context, topics ...string) (*kmsg.MetadataResponse, error) {
-	ask := kmsg.NewPtrMetadataRequest()
-	ask.Topics = []kmsg.MetadataRequestTopic{} // otherwise the answer has all topics
-	for _, name := range topics {
-		ask.Topics = append(ask.Topics, kmsg.MetadataRequestTopic{Topic: &name})
-	}
-	return ask.RequestWith(ctx, c.client)
 }
 
 // eventually waits until holds returns nil.

@@ -144,8 +144,7 @@ func TestStartingNode(t *testing.T) {
 	for _, topic := range []string{"known", "missed"} {
 		c.kill(i)
 		if topic == "missed" {
-			_, err := c.admin.CreateTopic(t.Context(), 1, -1, nil, topic)
-			require.NoError(t, err)
+			c.createTopic(topic, 1)
 		}
 		c.start(i)
 		c.eventually("the port", func(context.Context) error {
