@@ -72,7 +72,6 @@ func (k *kafkaSession) joinGroup(r *kmsg.JoinGroupRequest, a *kmsg.JoinGroupResp
 	l, err := k.leading(wire.RightRead, r.Group)
 	out := groups.JoinResponse{Generation: -1, Member: r.MemberID}
 	if err == nil {
-		in.Patience = l.patience(r.Group)
 		out, err = l.Join(k.server.waits, &in)
 	}
 	a.ErrorCode, a.Generation, a.MemberID, a.LeaderID = k.groupError(err), out.Generation, out.Member, out.Leader

@@ -31,8 +31,7 @@ import (
 //
 // A topic that is created again has other partition numbers, so its groups start afresh.
 //
-// The topic also has a record for each stable group, so that a new leader continues it without a rebalance. A rebalance
-// deletes the record.
+// The topic also has a record for each group with members, so that a new leader continues the group.
 //
 //	key    1 byte: 2 | name of the group
 //	value  JSON: see groups/saved.go
@@ -182,7 +181,7 @@ func (s *service) maintainGroups() {
 	}
 }
 
-// load reads all committed offsets, and the stable groups.
+// load reads all committed offsets, and the groups.
 func (l *leading) load() error {
 	s := l.service
 	if _, err := s.node.Barrier(s.waits); err != nil { // the node has seen all commits of earlier leaders
@@ -376,15 +375,6 @@ func (s *service) createInternalTopic(name string) (uint32, error) {
 		return 0, err
 	}
 	return s.partition(name, 0)
-}
-
-// patience returns how long an empty group waits for further members. If the leader has changed during a rebalance, the
-// members notice it at their next heartbeats, which most clients send every 3 s.
-func (l *leading) patience(group string) time.Duration {
-	if time.Since(l.began) < 10*time.Second && len(l.committed(group)) > 0 {
-		return 3 * time.Second
-	}
-	return 0
 }
 
 // committed returns the offsets of a group.

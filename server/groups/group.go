@@ -25,12 +25,11 @@ type group struct {
 	timer                  *time.Timer            // ends the state Joining or Syncing
 	until                  time.Time              // when the timer must fire; an earlier call comes from a state before
 	first                  bool                   // the group was empty before it began to join
-	patience               time.Duration          // how long it then waits for further members
-	saved                  bool                   // Save has received the current state, which is stable
+	saved                  State                  // the phase that Save has received last; "" makes the coordinator save again
 }
 
 func newGroup(c *Coordinator, name string) *group {
-	g := &group{coordinator: c, name: name, state: Empty, members: map[string]*member{}, static: map[string]string{}, expected: map[string]*time.Timer{}}
+	g := &group{coordinator: c, name: name, state: Empty, saved: Empty, members: map[string]*member{}, static: map[string]string{}, expected: map[string]*time.Timer{}}
 	g.timer = time.AfterFunc(time.Hour, g.expire)
 	g.timer.Stop()
 	return g
@@ -43,6 +42,7 @@ type member struct {
 	session, rebalance time.Duration
 	protocols          []Protocol
 	silence            *time.Timer // removes the member
+	admitted           bool        // it has been in a generation, so its client keeps its id
 	restored           bool        // it has sent no request to this coordinator yet
 
 	// Requests that wait. Each channel has room for its answer.
@@ -150,14 +150,7 @@ func (g *group) joinNew(r *JoinRequest) (m *member, now *JoinResponse, err error
 	case r.Instance != "" && old != nil:
 		return g.replace(old, id, r)
 	case r.Confirm && r.Instance == "":
-		g.expected[id] = time.AfterFunc(r.Session, func() {
-			_ = g.coordinator.locked(g.name, func(now *group) error {
-				if now == g {
-					g.forget(id)
-				}
-				return nil
-			})
-		})
+		g.expect(id, r.Session)
 		return &member{Member: Member{ID: id}}, nil, kerr.MemberIDRequired
 	}
 	return g.add(r, id), nil, nil
@@ -175,7 +168,7 @@ func (g *group) replace(old *member, id string, r *JoinRequest) (*member, *JoinR
 		g.leader = id
 	}
 	if g.state == Stable && g.vote() == g.protocol {
-		g.saved = false
+		g.saved, m.admitted = "", true
 		m.alive()
 		a := g.answer(m)
 		a.Leader, a.Members = leader, nil // the member must not assign partitions again
@@ -183,6 +176,18 @@ func (g *group) replace(old *member, id string, r *JoinRequest) (*member, *JoinR
 	}
 	g.await(m)
 	return m, nil, nil
+}
+
+// expect delays the next generation until a new member joins with this id, for d at most.
+func (g *group) expect(id string, d time.Duration) {
+	g.expected[id] = time.AfterFunc(d, func() {
+		_ = g.coordinator.locked(g.name, func(now *group) error {
+			if now == g {
+				g.forget(id)
+			}
+			return nil
+		})
+	})
 }
 
 // forget forgets a new member that must confirm its id.
@@ -197,7 +202,7 @@ func (g *group) forget(id string) {
 func (g *group) newMember(r *JoinRequest, id string) *member {
 	m := &member{
 		Member: Member{ID: id, Instance: r.Instance, ClientID: r.ClientID, ClientHost: r.ClientHost}, group: g,
-		session: r.Session, rebalance: r.Rebalance, protocols: r.Protocols, joined: make(chan result[JoinResponse], 1),
+		session: r.Session, rebalance: r.Rebalance, protocols: r.Protocols,
 	}
 	m.silence = time.AfterFunc(r.Session, func() {
 		_ = g.coordinator.locked(g.name, func(now *group) error {
@@ -220,9 +225,6 @@ func (g *group) add(r *JoinRequest, id string) *member {
 		g.protocolType = r.Type
 	}
 	m := g.newMember(r, id)
-	if g.state == Empty {
-		g.patience = max(r.Patience, firstDelay)
-	}
 	g.await(m)
 	return m
 }
@@ -242,7 +244,7 @@ func (g *group) rebalance() {
 		return
 	}
 	g.first, g.state = g.state == Empty, Joining
-	patience := g.patience
+	patience := firstDelay
 	for _, m := range g.members {
 		if !g.first {
 			patience = max(patience, m.rebalance)
@@ -260,13 +262,18 @@ func (g *group) setTimer(d time.Duration) {
 	g.timer.Reset(d)
 }
 
-// remove removes a member, and lets the others join again.
-func (g *group) remove(m *member) {
+// drop removes a member.
+func (g *group) drop(m *member) {
 	m.end(kerr.UnknownMemberID)
 	delete(g.members, m.ID)
 	if g.static[m.Instance] == m.ID {
 		delete(g.static, m.Instance)
 	}
+}
+
+// remove removes a member, and lets the others join again.
+func (g *group) remove(m *member) {
+	g.drop(m)
 	if len(g.members) > 0 {
 		g.rebalance()
 		g.joinedAll()
@@ -304,10 +311,10 @@ func (g *group) joinedAll() {
 
 // begin begins the next generation with the members that have joined.
 func (g *group) begin() {
-	for id, m := range g.members {
-		if !m.waiting && m.Instance == "" {
-			m.end(kerr.UnknownMemberID)
-			delete(g.members, id)
+	for _, m := range g.members {
+		// A static member stays, unless the last coordinator may have given it partitions in a generation of the same number.
+		if !m.waiting && (m.Instance == "" || m.restored) {
+			g.drop(m)
 		}
 	}
 	if len(g.members) == 0 {
@@ -332,7 +339,7 @@ func (g *group) begin() {
 	patience := time.Duration(0)
 	for _, m := range g.members {
 		patience = max(patience, m.rebalance)
-		m.Assignment = nil
+		m.Assignment, m.admitted = nil, true
 		m.endJoin(g.answer(m), nil)
 		m.alive()
 	}

@@ -6,7 +6,7 @@
 //	Empty --join--> Joining --all have joined--> Syncing --the leader has assigned--> Stable
 //	                   ^------- a member joins, leaves, or is silent for too long --------|
 //
-// The next coordinator continues stable groups: see [Coordinator.Restore]. The members of other groups join again.
+// The next coordinator continues the groups: see [Coordinator.Restore].
 package groups
 
 import (
@@ -27,6 +27,8 @@ const (
 	// firstDelay is how long an empty group waits for further members after the first one has joined. Otherwise each of them
 	// would cause a rebalance.
 	firstDelay = 300 * time.Millisecond
+	// returnDelay is how long a restored rebalance waits for new members, which are not saved, to find this coordinator.
+	returnDelay = 3 * time.Second
 	// Bounds for what members ask for.
 	minSession, maxSession = 100 * time.Millisecond, 30 * time.Minute
 	maxMembers             = 10_000
@@ -57,8 +59,6 @@ type JoinRequest struct {
 	ClientID, ClientHost, Type string
 	Session, Rebalance         time.Duration // how long the member may be silent, and how long it may take to join again
 	Protocols                  []Protocol    // the preferred one comes first
-	// Patience is how long an empty group waits for further members after this one. 0 means 300 ms.
-	Patience time.Duration
 	// Confirm makes a new member ask twice, so that a lost answer leaves no member behind.
 	Confirm bool
 }
@@ -87,8 +87,8 @@ type Description struct {
 
 // Coordinator coordinates all groups. Its methods may be called concurrently. Their errors are [*kerr.Error]s.
 type Coordinator struct {
-	// Save receives the state of a group that has become stable, and nil when the group is no longer stable. It is called before
-	// MayCommit knows of the change. It must not wait, or call the coordinator. Set it before the first request.
+	// Save receives the state of a group when a rebalance begins or ends, and nil when no member is left. It is called
+	// before MayCommit knows of the change. It must not wait, or call the coordinator. Set it before the first request.
 	Save func(group string, state []byte)
 
 	mu     sync.Mutex
@@ -124,8 +124,8 @@ func (c *Coordinator) locked(name string, do func(g *group) error) error {
 	}
 	err := do(c.groups[name])
 	g := c.groups[name]
-	if g != nil && g.saved != g.stable() {
-		g.saved = g.stable()
+	if g != nil && g.saved != g.phase() {
+		g.saved = g.phase()
 		c.Save(name, g.encode())
 	}
 	if g != nil && len(g.members)+len(g.expected) == 0 {

@@ -291,7 +291,7 @@ func TestRepeatedJoin(t *testing.T) {
 	})
 }
 
-// The next coordinator continues a stable group, but not a group that had begun to rebalance.
+// The next coordinator continues a stable group.
 func TestRestore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := New()
@@ -323,7 +323,6 @@ func TestRestore(t *testing.T) {
 		silent := restore()
 		j, err = c.Join(t.Context(), request("other", ""))
 		require.NoError(t, err)
-		require.Nil(t, saved, "during a rebalance")
 		synctest.Wait()
 		require.Empty(t, silent.List(), "the session of the restored member has ended")
 		_, _, _, err = c.Sync(t.Context(), "g", j.Member, "other", j.Generation, nil)
@@ -331,5 +330,56 @@ func TestRestore(t *testing.T) {
 		require.NotNil(t, saved)
 		require.NoError(t, c.Leave("g", j.Member, "other"))
 		require.Nil(t, saved, "without members")
+	})
+}
+
+// failOverInRebalance lets a new member join a stable group of members, and returns the next coordinator.
+func failOverInRebalance(t *testing.T, members ...*client) *Coordinator {
+	c, next := New(), New()
+	t.Cleanup(next.Close)
+	var saved []byte
+	c.Save = func(_ string, state []byte) { saved = state }
+	for _, m := range members {
+		m.c = c
+		defer func() { m.c = next }()
+		defer m.start(t)()
+	}
+	time.Sleep(time.Second)
+	defer newClient(c, "new").start(t)()
+	synctest.Wait()
+	c.Close()
+	if saved != nil {
+		require.NoError(t, next.Restore("g", saved))
+	}
+	return next
+}
+
+// A failover during a rebalance costs no further one, in whatever order the members find the next coordinator.
+func TestFailoverInRebalance(t *testing.T) {
+	for _, seconds := range [][3]time.Duration{{0, 0, 0}, {0, 0, 2}, {0, 9, 5}, {9, 5, 0}} {
+		synctest.Test(t, func(t *testing.T) {
+			a, b := newClient(nil, "a"), newClient(nil, "b")
+			next := failOverInRebalance(t, a, b)
+			all := []*client{a, b, newClient(next, "new")}
+			for i, m := range all {
+				time.AfterFunc(seconds[i]*time.Second, func() { m.run(t.Context()) })
+			}
+			time.Sleep(time.Minute)
+			require.Equal(t, []string{"0 of 3, 2", "1 of 3, 2", "2 of 3, 1"}, states(all...), "after %d s", seconds)
+		})
+	}
+}
+
+// A member can commit before it joins again. A silent one may have a generation of the last coordinator, which must not count.
+func TestCommitsAfterFailover(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, silent := newClient(nil, "a"), newClient(nil, "silent")
+		silent.request.Instance, silent.request.Session = "s", maxSession
+		next := failOverInRebalance(t, a, silent)
+		require.NoError(t, next.MayCommit("g", a.request.Member, "", 1))
+		defer a.start(t)()
+		time.Sleep(2 * time.Minute)
+		require.Equal(t, kerr.UnknownMemberID, next.MayCommit("g", silent.request.Member, "s", 2))
+		require.Equal(t, "0 of 1, 2", a.state())
 	})
 }

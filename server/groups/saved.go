@@ -6,13 +6,14 @@ import (
 	"time"
 )
 
-// savedGroup is the state of a stable group. It is stored as JSON, so its tags must not change.
+// savedGroup is the state of a group. It is stored as JSON, so its tags must not change.
 type savedGroup struct {
-	Generation int32         `json:"generation"`
-	Type       string        `json:"type"`
-	Protocol   string        `json:"protocol"`
-	Leader     string        `json:"leader"`
-	Members    []savedMember `json:"members"`
+	Generation  int32         `json:"generation"`
+	Type        string        `json:"type"`
+	Protocol    string        `json:"protocol"`
+	Leader      string        `json:"leader"`
+	Members     []savedMember `json:"members"`
+	Rebalancing bool          `json:"rebalancing,omitempty"`
 }
 
 type savedMember struct {
@@ -26,16 +27,28 @@ type savedMember struct {
 	Assignment []byte        `json:"assignment"`
 }
 
-func (g *group) stable() bool { return g != nil && g.state == Stable && len(g.members) > 0 }
+// phase returns Stable, Joining for all steps of a rebalance, or Empty if there is nothing to save. A group is saved only when
+// its phase changes, because saving it for each member would take quadratic time.
+func (g *group) phase() State {
+	switch {
+	case g == nil || len(g.members) == 0 || g.generation == 0:
+		return Empty
+	case g.state == Stable:
+		return Stable
+	}
+	return Joining
+}
 
-// encode returns the state of a stable group, and otherwise nil.
+// encode returns the state of a group, or nil if there is nothing to save.
 func (g *group) encode() []byte {
-	if !g.stable() {
+	if g.phase() == Empty {
 		return nil
 	}
-	s := savedGroup{Generation: g.generation, Type: g.protocolType, Protocol: g.protocol, Leader: g.leader}
+	s := savedGroup{Generation: g.generation, Type: g.protocolType, Protocol: g.protocol, Leader: g.leader, Rebalancing: g.state != Stable}
 	for _, m := range g.members {
-		s.Members = append(s.Members, savedMember{m.ID, m.Instance, m.ClientID, m.ClientHost, m.session, m.rebalance, m.protocols, m.Assignment})
+		if m.admitted {
+			s.Members = append(s.Members, savedMember{m.ID, m.Instance, m.ClientID, m.ClientHost, m.session, m.rebalance, m.protocols, m.Assignment})
+		}
 	}
 	state, _ := json.Marshal(s) // cannot fail with these types
 	return state
@@ -49,8 +62,8 @@ func (c *Coordinator) SaveAgain(name string) error {
 	})
 }
 
-// Restore adds a group with a state that another coordinator has saved. The sessions of its members begin now. Call it before
-// the first request.
+// Restore adds a group with a state that another coordinator has saved. The sessions of its members begin now, and an
+// unfinished rebalance begins again. Call it before the first request.
 func (c *Coordinator) Restore(name string, state []byte) error {
 	var s savedGroup
 	if err := json.Unmarshal(state, &s); err != nil {
@@ -58,12 +71,17 @@ func (c *Coordinator) Restore(name string, state []byte) error {
 	}
 	return c.locked(name, func(*group) error {
 		g := newGroup(c, name)
-		g.state, g.generation, g.protocolType, g.protocol, g.leader, g.saved = Stable, s.Generation, s.Type, s.Protocol, s.Leader, true
+		g.state, g.generation, g.protocolType, g.protocol, g.leader, g.saved = Stable, s.Generation, s.Type, s.Protocol, s.Leader, Stable
 		for _, in := range s.Members {
 			m := g.newMember(&JoinRequest{
 				Instance: in.Instance, ClientID: in.ClientID, ClientHost: in.ClientHost, Session: in.Session, Rebalance: in.Rebalance, Protocols: in.Protocols,
 			}, in.ID)
-			m.Assignment, m.restored = in.Assignment, true
+			m.Assignment, m.admitted, m.restored = in.Assignment, true, true
+		}
+		if s.Rebalancing {
+			g.saved = Joining
+			g.rebalance()
+			g.expect(newID(&JoinRequest{}), returnDelay) // stands for all new members
 		}
 		c.groups[name] = g
 		return nil

@@ -253,7 +253,9 @@ func TestCoordinatorKilled(t *testing.T) {
 	kill()
 	each(func(g *group) { g.signal(slow[g], syscall.SIGCONT) })
 	each(func(g *group) {
-		g.await("Stable", 3)
+		if now := g.await("Stable", 3); g.name != "kafka-go" {
+			assert.Subset(t, now, members[g], "the new leader continues the rebalance")
+		}
 		stop[g]()
 		g.produce()
 	})
