@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/signal"
 	"runtime"
+	"runtime/debug"
 	"slices"
 	"strconv"
 	"strings"
@@ -33,9 +34,14 @@ const (
 
 	// stopTimeout limits how long a stopping server waits for its clients.
 	stopTimeout = 10 * time.Second
+	// gcPercent is the default of GOGC. Collections are cheap, because the records are in mapped files.
+	gcPercent = 50
 )
 
 func main() {
+	if os.Getenv("GOGC") == "" {
+		debug.SetGCPercent(gcPercent)
+	}
 	ctx, stop := context.WithCancelCause(context.Background())
 	signals := make(chan os.Signal, 2)
 	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM)
