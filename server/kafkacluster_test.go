@@ -302,3 +302,19 @@ func TestKafkaLongGroupName(t *testing.T) {
 	require.NoError(t, commitOffset(t, c, strings.Repeat("g", 1024), 1))
 	require.Equal(t, kerr.InvalidGroupID, commitOffset(t, c, strings.Repeat("g", 1025), 1))
 }
+
+// A commit waits while the state of its group is being saved, and saves it again if that fails.
+func TestKafkaCommitFollowsState(t *testing.T) {
+	k := startCluster(t, 3)
+	k.whole(0)
+	s, c := k.leader().current.server, dial(t, k.leader().addr)
+	require.NoError(t, commitOffset(t, c, "g", 1))
+	l, err := s.leading()
+	require.NoError(t, err)
+	save := &groupSave{done: make(chan struct{}), err: core.ErrOverloaded}
+	l.unsaved.Store("g", save)
+	failure := time.AfterFunc(100*time.Millisecond, func() { close(save.done) })
+	require.NoError(t, commitOffset(t, c, "g", 2))
+	require.False(t, failure.Stop(), "the commit has not waited")
+	require.EqualValues(t, 2, l.committed("g")[0].position, "the state is between the commits")
+}

@@ -132,8 +132,9 @@ func (k *kafkaSession) leaveGroup(r *kmsg.LeaveGroupRequest, a *kmsg.LeaveGroupR
 // commitOffsets stores the offsets of a group. All of them are in one entry.
 func (k *kafkaSession) commitOffsets(r *kmsg.OffsetCommitRequest, a *kmsg.OffsetCommitResponse) {
 	l, err := k.leading(wire.RightRead, r.Group)
-	if err == nil && !groups.ValidName(r.Group) { // before each record gets a copy of the name
-		err = kerr.InvalidGroupID
+	check := func() error { return l.MayCommit(r.Group, r.MemberID, text(r.InstanceID), r.Generation) }
+	if err == nil {
+		err = check() // commit relies on a short name, and on saveGroup having been called for this generation
 	}
 	if err == nil {
 		l.changing.RLock()
@@ -158,7 +159,7 @@ func (k *kafkaSession) commitOffsets(r *kmsg.OffsetCommitRequest, a *kmsg.Offset
 		a.Topics = append(a.Topics, t)
 	}
 	if err == nil {
-		err = l.commit(r.Group, offsets, func() error { return l.MayCommit(r.Group, r.MemberID, text(r.InstanceID), r.Generation) })
+		err = l.commit(r.Group, offsets, check)
 	}
 	for i := range a.Topics {
 		for j := range a.Topics[i].Partitions {

@@ -74,7 +74,7 @@ type leading struct {
 	// ordering is held from the check of a commit until its records have their place in the order of appends. Otherwise the
 	// commit of a member that has just lost a partition could follow that of the next owner, and send the group back.
 	ordering sync.Mutex
-	unsaved  sync.Map // its keys are the groups whose last state could not be appended
+	unsaved  sync.Map // the last *groupSave by the name of its group, until it has succeeded
 
 	mu        sync.Mutex
 	partition uint32                       // number of the partition with the offsets
@@ -229,19 +229,51 @@ func (l *leading) load() error {
 	return nil
 }
 
-// saveGroup implements groups.Coordinator.Save. It need not wait: the record precedes all commits of the next generation, so a
-// leader that has one of these commits does not restore the members of an earlier generation.
+// groupSave is an attempt to append the state of a group.
+type groupSave struct {
+	done chan struct{} // closed when err is valid
+	err  error
+}
+
+// awaitSaved waits until the last attempt to save a group has ended, and returns its error.
+func (l *leading) awaitSaved(group string) error {
+	last, unsaved := l.unsaved.Load(group)
+	if !unsaved {
+		return nil
+	}
+	save := last.(*groupSave)
+	<-save.done
+	return save.err
+}
+
+// ensureSaved returns nil when the state of a group is durable. Commits wait for this, so a leader that has a commit never
+// restores an earlier generation, whose members could send the group back.
+func (l *leading) ensureSaved(group string) error {
+	if l.awaitSaved(group) == nil {
+		return nil
+	}
+	if err := l.SaveAgain(group); err != nil {
+		return err
+	}
+	return l.awaitSaved(group)
+}
+
+// saveGroup implements groups.Coordinator.Save.
 func (l *leading) saveGroup(group string, state []byte) {
+	save := &groupSave{done: make(chan struct{})}
+	l.unsaved.Store(group, save)
 	done := func(_ uint64, _ core.NodeID, err error) {
-		if err != nil {
-			l.unsaved.Store(group, nil) // the next commit tries again
+		if save.err = err; err == nil {
+			l.unsaved.CompareAndDelete(group, save)
 		}
+		close(save.done)
 	}
 	number, err := l.service.partition(offsetsTopic, 0)
 	if err != nil { // the first commit creates the topic
-		if done(0, 0, err); state == nil {
-			l.unsaved.Delete(group)
+		if state == nil {
+			err = nil // there is no record to delete
 		}
+		done(0, 0, err)
 		return
 	}
 	if len(state) > maxGroupState {
@@ -321,10 +353,8 @@ func (l *leading) commit(group string, offsets map[uint32]*offset, check func() 
 		clear(l.offsets)
 	}
 	l.mu.Unlock()
-	if _, unsaved := l.unsaved.LoadAndDelete(group); unsaved {
-		if err := l.SaveAgain(group); err != nil {
-			return err
-		}
+	if err := l.ensureSaved(group); err != nil {
+		return err
 	}
 	var records []storage.Record
 	for _, partition := range slices.Sorted(maps.Keys(offsets)) {

@@ -17,6 +17,7 @@ type group struct {
 	name                   string
 	state                  State
 	generation             int32
+	skip                   int32 // generations to leave out before the next one
 	protocolType, protocol string
 	leader                 string // id
 	members                map[string]*member
@@ -105,6 +106,8 @@ func (g *group) find(id, instance string, generation int32) (*member, error) {
 	switch {
 	case m == nil:
 		return nil, kerr.UnknownMemberID
+	case generation > g.generation && m.restored && g.state == Joining: // the last coordinator has not saved that generation
+		return nil, kerr.RebalanceInProgress
 	case generation != g.generation && generation != anyGeneration:
 		return nil, kerr.IllegalGeneration
 	}
@@ -269,6 +272,9 @@ func (g *group) drop(m *member) {
 	if g.static[m.Instance] == m.ID {
 		delete(g.static, m.Instance)
 	}
+	if m.admitted && len(g.members) < smallGroup {
+		g.saved = "" // otherwise the next coordinator would wait for the member
+	}
 }
 
 // remove removes a member, and lets the others join again.
@@ -312,8 +318,7 @@ func (g *group) joinedAll() {
 // begin begins the next generation with the members that have joined.
 func (g *group) begin() {
 	for _, m := range g.members {
-		// A static member stays, unless the last coordinator may have given it partitions in a generation of the same number.
-		if !m.waiting && (m.Instance == "" || m.restored) {
+		if !m.waiting && m.Instance == "" {
 			g.drop(m)
 		}
 	}
@@ -331,7 +336,7 @@ func (g *group) begin() {
 		g.setTimer(firstDelay) // all of them are static, and busy
 		return
 	}
-	g.generation++
+	g.generation, g.skip = g.generation+g.skip+1, 0
 	g.state, g.protocol = Syncing, g.vote()
 	if !slices.Contains(waiting, g.leader) {
 		g.leader = slices.Min(waiting)

@@ -29,6 +29,10 @@ const (
 	firstDelay = 300 * time.Millisecond
 	// returnDelay is how long a restored rebalance waits for new members, which are not saved, to find this coordinator.
 	returnDelay = 3 * time.Second
+	// lostGenerations is how many generations a restored group skips. The last coordinator may not have saved its latest ones.
+	lostGenerations = 1000
+	// smallGroup is the size up to which a group is saved for each member that leaves, which takes quadratic time.
+	smallGroup = 100
 	// Bounds for what members ask for.
 	minSession, maxSession = 100 * time.Millisecond, 30 * time.Minute
 	maxMembers             = 10_000
@@ -87,7 +91,7 @@ type Description struct {
 
 // Coordinator coordinates all groups. Its methods may be called concurrently. Their errors are [*kerr.Error]s.
 type Coordinator struct {
-	// Save receives the state of a group when a rebalance begins or ends, and nil when no member is left. It is called
+	// Save receives the state of a group at least when a rebalance begins or ends; nil if no member is left. It is called
 	// before MayCommit knows of the change. It must not wait, or call the coordinator. Set it before the first request.
 	Save func(group string, state []byte)
 
@@ -142,7 +146,7 @@ func (c *Coordinator) Join(ctx context.Context, r *JoinRequest) (JoinResponse, e
 	var now *JoinResponse
 	var joined chan result[JoinResponse]
 	err := c.locked(r.Group, func(g *group) (err error) {
-		if !ValidName(r.Group) {
+		if !validName(r.Group) {
 			return kerr.InvalidGroupID
 		}
 		if r.Session < minSession || r.Session > maxSession {
@@ -258,7 +262,7 @@ func (c *Coordinator) Leave(name, id, instance string) error {
 
 // MayCommit reports whether a member may commit offsets. Without a member, only a group without members accepts them.
 func (c *Coordinator) MayCommit(name, id, instance string, generation int32) error {
-	if !ValidName(name) {
+	if !validName(name) {
 		return kerr.InvalidGroupID
 	}
 	return c.locked(name, func(g *group) error {
@@ -312,8 +316,8 @@ func (g *group) describe() Description {
 	return d
 }
 
-// ValidName reports whether a group can have this name, which metrics show: 1 to 1024 bytes of UTF-8.
-func ValidName(name string) bool { return name != "" && len(name) <= maxName && utf8.ValidString(name) }
+// validName reports whether a group can have this name, which metrics show: 1 to 1024 bytes of UTF-8.
+func validName(name string) bool { return name != "" && len(name) <= maxName && utf8.ValidString(name) }
 
 // newID returns the id of a new member.
 func newID(r *JoinRequest) string {

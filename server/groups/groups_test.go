@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 )
@@ -370,16 +371,30 @@ func TestFailoverInRebalance(t *testing.T) {
 	}
 }
 
-// A member can commit before it joins again. A silent one may have a generation of the last coordinator, which must not count.
+// The last coordinator may have begun generation 2 without saving it. That generation must never count again.
 func TestCommitsAfterFailover(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a, silent := newClient(nil, "a"), newClient(nil, "silent")
-		silent.request.Instance, silent.request.Session = "s", maxSession
-		next := failOverInRebalance(t, a, silent)
-		require.NoError(t, next.MayCommit("g", a.request.Member, "", 1))
+		a := newClient(nil, "a")
+		next := failOverInRebalance(t, a)
+		id := a.request.Member
+		assert.Equal(t, kerr.RebalanceInProgress, next.MayCommit("g", id, "", 2), "after this error, clients keep their ids")
+		require.NoError(t, next.MayCommit("g", id, "", 1))
 		defer a.start(t)()
-		time.Sleep(2 * time.Minute)
-		require.Equal(t, kerr.UnknownMemberID, next.MayCommit("g", silent.request.Member, "s", 2))
+		time.Sleep(time.Minute)
 		require.Equal(t, "0 of 1, 2", a.state())
+		require.Equal(t, kerr.IllegalGeneration, next.MayCommit("g", id, "", 2))
+	})
+}
+
+// The next coordinator must not wait for a member that has left during the rebalance.
+func TestLeaveIsSaved(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, b := newClient(nil, "a"), newClient(nil, "b")
+		c := failOverInRebalance(t, a, b)
+		var saved string
+		c.Save = func(_ string, state []byte) { saved = string(state) }
+		require.NoError(t, c.Leave("g", b.request.Member, ""))
+		require.Contains(t, saved, `"id":"a-`)
+		require.NotContains(t, saved, `"id":"b-`)
 	})
 }

@@ -27,8 +27,7 @@ type savedMember struct {
 	Assignment []byte        `json:"assignment"`
 }
 
-// phase returns Stable, Joining for all steps of a rebalance, or Empty if there is nothing to save. A group is saved only when
-// its phase changes, because saving it for each member would take quadratic time.
+// phase returns Stable, Joining for all steps of a rebalance, or Empty if there is nothing to save.
 func (g *group) phase() State {
 	switch {
 	case g == nil || len(g.members) == 0 || g.generation == 0:
@@ -72,6 +71,7 @@ func (c *Coordinator) Restore(name string, state []byte) error {
 	return c.locked(name, func(*group) error {
 		g := newGroup(c, name)
 		g.state, g.generation, g.protocolType, g.protocol, g.leader, g.saved = Stable, s.Generation, s.Type, s.Protocol, s.Leader, Stable
+		g.skip = lostGenerations
 		for _, in := range s.Members {
 			m := g.newMember(&JoinRequest{
 				Instance: in.Instance, ClientID: in.ClientID, ClientHost: in.ClientHost, Session: in.Session, Rebalance: in.Rebalance, Protocols: in.Protocols,
