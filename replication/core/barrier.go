@@ -25,7 +25,8 @@ type Barrier struct {
 	index uint64 // 0: raft has not answered yet
 	after uint64 // the barrier also waits until this entry is visible
 	since uint64
-	asked uint64 // tick of the last request to raft; 0: none
+	asked uint64 // tick of the last request to raft
+	term  uint64 // of that request; 0: none
 }
 
 // maxBarriers bounds the number of pending barriers.
@@ -103,7 +104,7 @@ func (c *Core) requestReadIndex(b *Barrier) {
 	if c.rn == nil || !c.mayAnswerReadIndex() || c.leader == 0 { // without a leader, raft would drop the request
 		return // the next tick asks again
 	}
-	b.asked = c.ticks
+	b.asked, b.term = c.ticks, c.term
 	// The id must be unique in the cluster, because the leader finds requests by their ids.
 	c.barriers.sequence++
 	binary.LittleEndian.PutUint64(b.id[:], uint64(c.st.self))
@@ -169,7 +170,7 @@ func (c *Core) tickBarriers() {
 		return false
 	})
 	for _, b := range slices.Clone(c.barriers.waiting) { // raft may answer at once, and change the slice
-		if b.index == 0 && (b.asked == 0 || c.ticks-b.asked >= uint64(c.cfg.ElectionTicks)) {
+		if b.index == 0 && (b.term != c.term || c.ticks-b.asked >= uint64(c.cfg.ElectionTicks)) {
 			c.requestReadIndex(b)
 		}
 	}

@@ -308,3 +308,18 @@ func TestBarrierBeforeLeader(t *testing.T) {
 	s.tick(nil, 3)
 	require.Contains(t, s.out.String(), "2: barrier: end 0, <nil>")
 }
+
+// A barrier whose request went to the old leader asks the new one at the next tick.
+func TestBarrierAfterChangeOfLeader(t *testing.T) {
+	s := startThree(t)
+	n := s.nodes[2]
+	s.intercept = func(m *core.Message) bool { return m.From == n.id }
+	n.core.Barrier(&core.Barrier{})
+	s.settle()
+	s.intercept = nil
+	s.out.Reset()
+	_, err := s.nodes[0].core.Transfer(2)
+	require.NoError(t, err)
+	s.tick(nil, 3)
+	require.Contains(t, s.out.String(), "3: barrier: end 0, <nil>")
+}
