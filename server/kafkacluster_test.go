@@ -206,6 +206,8 @@ func TestKafkaDamagedOffsets(t *testing.T) {
 		return err
 	})
 	require.EqualValues(t, 99, got)
+	// Readers see the repaired segment before the core ends the repair and counts it.
+	require.Eventually(t, func() bool { return next.Status().Cluster.Damaged == 0 }, patience, repairPoll)
 	require.NotZero(t, next.Status().Cluster.Repaired)
 }
 

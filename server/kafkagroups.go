@@ -134,7 +134,9 @@ func (k *kafkaSession) commitOffsets(r *kmsg.OffsetCommitRequest, a *kmsg.Offset
 	l, err := k.leading(wire.RightRead, r.Group)
 	check := func() error { return l.MayCommit(r.Group, r.MemberID, text(r.InstanceID), r.Generation) }
 	if err == nil {
-		err = check() // commit relies on a short name, and on saveGroup having been called for this generation
+		// The first check refuses a long name before each record copies it. It also ensures that the save of this
+		// generation has begun, so that commit can wait for it.
+		err = check()
 	}
 	if err == nil {
 		l.changing.RLock()

@@ -265,7 +265,7 @@ func (g *group) setTimer(d time.Duration) {
 	g.timer.Reset(d)
 }
 
-// drop removes a member.
+// drop removes a member without starting a rebalance.
 func (g *group) drop(m *member) {
 	m.end(kerr.UnknownMemberID)
 	delete(g.members, m.ID)

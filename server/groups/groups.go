@@ -27,11 +27,11 @@ const (
 	// firstDelay is how long an empty group waits for further members after the first one has joined. Otherwise each of them
 	// would cause a rebalance.
 	firstDelay = 300 * time.Millisecond
-	// returnDelay is how long a restored rebalance waits for new members, which are not saved, to find this coordinator.
+	// returnDelay is how long a restored rebalance waits for new members. The saved state does not list them.
 	returnDelay = 3 * time.Second
 	// lostGenerations is how many generations a restored group skips. The last coordinator may not have saved its latest ones.
 	lostGenerations = 1000
-	// smallGroup is the size up to which a group is saved for each member that leaves, which takes quadratic time.
+	// smallGroup is the number of members up to which each leave is saved. A save writes all members.
 	smallGroup = 100
 	// Bounds for what members ask for.
 	minSession, maxSession = 100 * time.Millisecond, 30 * time.Minute

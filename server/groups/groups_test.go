@@ -325,6 +325,7 @@ func TestRestore(t *testing.T) {
 		j, err = c.Join(t.Context(), request("other", ""))
 		require.NoError(t, err)
 		synctest.Wait()
+		require.Contains(t, string(saved), `"rebalancing":true`)
 		require.Empty(t, silent.List(), "the session of the restored member has ended")
 		_, _, _, err = c.Sync(t.Context(), "g", j.Member, "other", j.Generation, nil)
 		require.NoError(t, err)
@@ -349,9 +350,7 @@ func failOverInRebalance(t *testing.T, members ...*client) *Coordinator {
 	defer newClient(c, "new").start(t)()
 	synctest.Wait()
 	c.Close()
-	if saved != nil {
-		require.NoError(t, next.Restore("g", saved))
-	}
+	require.NoError(t, next.Restore("g", saved))
 	return next
 }
 

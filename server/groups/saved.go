@@ -81,7 +81,7 @@ func (c *Coordinator) Restore(name string, state []byte) error {
 		if s.Rebalancing {
 			g.saved = Joining
 			g.rebalance()
-			g.expect(newID(&JoinRequest{}), returnDelay) // stands for all new members
+			g.expect(newID(&JoinRequest{}), returnDelay) // no member has this id, so the whole delay passes
 		}
 		c.groups[name] = g
 		return nil
