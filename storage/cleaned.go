@@ -132,8 +132,7 @@ func (w *cleanedWriter) finish(last Place) (*segment, error) {
 		return nil, fmt.Errorf("map segment: %w", err)
 	}
 	s.b = s.m.Bytes()
-	rows := w.rows.sort()
-	s.partitions.sorted.Store(&rows)
+	s.partitions.sorted.Store(&sortedRows{rows: w.rows.sort()})
 	return s, s.closeFiles()
 }
 
@@ -294,6 +293,5 @@ func (l *Log) saveCleanedPartitions(s *segment) {
 	if err := l.fs.Remove(s.partitionsPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		l.opts.Logger.Warn("could not remove an old partition index", "file", s.partitionsPath(), "err", err)
 	}
-	rows := l.savePartitions(s, *x.sorted.Load())
-	x.sorted.Store(&rows)
+	x.sorted.Store(l.savePartitions(s, x.sorted.Load().rows))
 }

@@ -71,7 +71,8 @@ func (l *Log) readPartition(r *partitionRead) (s *segment, out []PartitionBatch,
 		return nil, r.dst, false, ErrClosed
 	}
 	segments := *l.segments.Load()
-	search := partitionSearch{log: l, partition: r.partition, offset: r.offset}
+	limit := min(1+max(r.maxBytes, 0)/batch.HeaderSize, maxRead)
+	search := partitionSearch{log: l, partition: r.partition, offset: r.offset, limit: limit}
 	if err := search.run(segments); err != nil || search.best == nil {
 		return nil, r.dst, search.gone, err
 	}
@@ -89,7 +90,7 @@ func (l *Log) readPartition(r *partitionRead) (s *segment, out []PartitionBatch,
 		if s = segments[i]; !s.acquire() {
 			return nil, out, true, nil
 		}
-		if rows, _, err = l.findRows(s, r.partition, r.offset); err != nil {
+		if rows, _, err = l.findRows(s, r.partition, r.offset, limit); err != nil {
 			return s, out, false, err
 		}
 	}
@@ -101,6 +102,7 @@ type partitionSearch struct {
 	log       *Log
 	partition uint32
 	offset    uint64
+	limit     int // see findRows
 
 	best   *segment // acquired
 	rows   partitionRows
@@ -136,7 +138,7 @@ func (p *partitionSearch) try(s *segment) (before, found bool, err error) {
 		p.gone = true
 		return false, false, nil
 	}
-	rows, first, err := p.log.findRows(s, p.partition, p.offset)
+	rows, first, err := p.log.findRows(s, p.partition, p.offset, p.limit)
 	before, found = first <= p.offset, len(rows) > 0
 	if err == nil && found && (before || !p.before) {
 		s, p.best = p.best, s
@@ -277,7 +279,7 @@ func (l *Log) findInSegment(s *segment, partition uint32, global uint64) (offset
 		}
 	}
 	for {
-		rows, _, err := l.findRows(s, partition, offset)
+		rows, _, err := l.findRows(s, partition, offset, maxRead)
 		if err != nil || len(rows) == 0 {
 			return 0, false, err
 		}

@@ -19,14 +19,13 @@ import (
 
 // partitionIndex is the partition index of a segment: a row for each batch in an entry of KindBatches. While the
 // segment gets entries, live has the rows. Afterwards, the rows are sorted. Then they are in a file, which is read when
-// the index is first used, and built again from the segment if it is missing or belongs to an older version of the
-// segment.
+// the index is first used, and built again from the segment if it is missing, is damaged, or belongs to an older
+// version of the segment.
 type partitionIndex struct {
 	live    atomic.Pointer[liveRows]
-	sorted  atomic.Pointer[partitionRows]
+	sorted  atomic.Pointer[sortedRows]
 	loading sync.Mutex  // held while sorted and m are set
-	m       vfs.Mapping // of the file; nil if sorted is empty or on the heap
-	rebuilt bool        // sorted is on the heap, because the file was damaged after m was set
+	m       vfs.Mapping // of the file, or nil
 }
 
 // close unmaps the file.
@@ -49,10 +48,19 @@ func (r partitionRows) row(i int) layout.PartitionRow {
 // find returns the rows of a partition, from the last one whose offset is at most offset, or else from the first one.
 // Rows of other partitions may follow. If the partition has no rows, the result is empty.
 func (r partitionRows) find(partition uint32, offset uint64) partitionRows {
-	n := sort.Search(r.count(), func(i int) bool {
+	return r.from(partition, r.search(partition, offset))
+}
+
+// search returns the number of the first row that comes after this offset of the partition.
+func (r partitionRows) search(partition uint32, offset uint64) int {
+	return sort.Search(r.count(), func(i int) bool {
 		row := r.row(i)
 		return row.Partition > partition || row.Partition == partition && row.Offset > offset
 	})
+}
+
+// from returns the result of find for n, the result of search.
+func (r partitionRows) from(partition uint32, n int) partitionRows {
 	if n > 0 && r.row(n-1).Partition == partition {
 		n--
 	}
@@ -60,6 +68,51 @@ func (r partitionRows) find(partition uint32, offset uint64) partitionRows {
 		return nil
 	}
 	return r[n*layout.PartitionRowSize:]
+}
+
+// blockRows is the number of rows that share a checksum in sortedRows.
+const blockRows = 64
+
+// sortedRows are all rows of a segment that gets no more entries.
+//
+// The kernel may read a page of a mapped file from the disk again at any time, and a damaged row would look like a
+// removed batch. So each use of mapped rows verifies them against checksums on the heap.
+type sortedRows struct {
+	rows partitionRows
+	sums []uint32 // of each block of rows; nil if the rows are on the heap
+}
+
+// block returns the rows with the checksum sums[i].
+func (x *sortedRows) block(i int) partitionRows {
+	const size = blockRows * layout.PartitionRowSize
+	return x.rows[i*size : min((i+1)*size, len(x.rows))]
+}
+
+// all returns all rows, or layout.ErrPartitions if one is damaged.
+func (x *sortedRows) all() (partitionRows, error) {
+	for i, sum := range x.sums {
+		if batch.Checksum(x.block(i)) != sum {
+			return nil, layout.ErrPartitions
+		}
+	}
+	return x.rows, nil
+}
+
+// find is like partitionRows.find, but may omit the rows after the first limit+1 ones. limit must be positive. find
+// returns layout.ErrPartitions if the result depends on a damaged row.
+func (x *sortedRows) find(partition uint32, offset uint64, limit int) (partitionRows, error) {
+	// The search has compared the rows n-1 and n. If these are undamaged, n is right, whatever the other rows are.
+	n, end := x.rows.search(partition, offset), x.rows.count()
+	for i := max(n-1, 0) / blockRows; i < len(x.sums); i++ {
+		if batch.Checksum(x.block(i)) != x.sums[i] {
+			return nil, layout.ErrPartitions
+		}
+		end = min((i+1)*blockRows, x.rows.count())
+		if end > n+limit || end > n && x.rows.row(end-1).Partition != partition {
+			break
+		}
+	}
+	return x.rows[:end*layout.PartitionRowSize].from(partition, n), nil
 }
 
 const (
@@ -225,80 +278,106 @@ func (s *segment) partitionsPath() string {
 }
 
 // findRows returns the rows of a partition in s, like partitionRows.find, and the offset of the first one. It may
-// return only the first ones of the rows.
-func (l *Log) findRows(s *segment, partition uint32, offset uint64) (rows partitionRows, first uint64, err error) {
+// return only the first ones of the rows, but at least two if there are two. The caller has use for limit rows.
+func (l *Log) findRows(s *segment, partition uint32, offset uint64, limit int) (rows partitionRows, first uint64, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	x := &s.partitions
-	if sorted := x.sorted.Load(); sorted != nil {
-		rows = sorted.find(partition, offset)
-	} else if live := x.live.Load(); live != nil {
+	if live := s.partitions.live.Load(); live != nil {
 		rows = live.find(partition, offset)
-	} else if all, err := l.loadPartitions(s); err != nil {
-		return nil, 0, err
 	} else {
-		rows = all.find(partition, offset)
+		rows, err = l.selectRows(s, func(x *sortedRows) (partitionRows, error) { return x.find(partition, offset, limit) })
 	}
 	if len(rows) > 0 {
 		first = rows.row(0).Offset
 	}
-	return rows, first, nil
+	return rows, first, err
+}
+
+// allRows returns all rows of the partition index of s.
+func (l *Log) allRows(s *segment) (partitionRows, error) {
+	if live := s.partitions.live.Load(); live != nil {
+		return live.sort(), nil
+	}
+	return l.selectRows(s, (*sortedRows).all)
+}
+
+// selectRows calls query with the sorted rows of s, which gets no more entries. If query fails, the rows are damaged or
+// unreadable; then selectRows builds them again, and repeats the call.
+func (l *Log) selectRows(s *segment, query func(*sortedRows) (partitionRows, error)) (rows partitionRows, err error) {
+	x := s.partitions.sorted.Load()
+	if x == nil {
+		if x, err = l.loadPartitions(s); err != nil {
+			return nil, err
+		}
+	}
+	func() {
+		defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+		rows, err = query(x)
+	}()
+	if err == nil {
+		return rows, nil
+	}
+	if x, err = l.replacePartitions(s, err); err != nil {
+		return nil, err
+	}
+	return query(x)
 }
 
 // loadPartitions sets the sorted rows of s, which gets no more entries.
-func (l *Log) loadPartitions(s *segment) (rows partitionRows, err error) {
+func (l *Log) loadPartitions(s *segment) (sorted *sortedRows, err error) {
 	x := &s.partitions
 	x.loading.Lock()
 	defer x.loading.Unlock()
-	if rows := x.sorted.Load(); rows != nil {
-		return *rows, nil // in the meantime, another reader has loaded them, or the segment was sealed
+	if sorted := x.sorted.Load(); sorted != nil {
+		return sorted, nil // in the meantime, another reader has loaded them
 	}
 	defer func() {
 		if err == nil {
-			x.sorted.Store(&rows)
+			x.sorted.Store(sorted)
 		}
 	}()
 	if kind, err := s.kindOfLast(); err != nil || kind != KindBatches {
-		return nil, err // no entry of KindData follows one of KindBatches
+		return &sortedRows{}, err // no entry of KindData follows one of KindBatches
 	}
-	if rows, err = l.openPartitions(s); err == nil {
-		return rows, nil
+	if sorted, err = l.openPartitions(s); err == nil {
+		return sorted, nil
 	}
-	if !errors.Is(err, fs.ErrNotExist) {
-		l.opts.Logger.Warn("building a partition index again", "file", s.partitionsPath(), "reason", err)
+	rows, err := l.buildPartitions(s, err)
+	if err != nil {
+		return nil, err
+	}
+	return l.savePartitions(s, rows), nil
+}
+
+// replacePartitions replaces the mapped rows of s, which are damaged, by rows on the heap. The file stays until the log
+// is opened again, because other readers may use its mapping.
+func (l *Log) replacePartitions(s *segment, damage error) (*sortedRows, error) {
+	x := &s.partitions
+	x.loading.Lock()
+	defer x.loading.Unlock()
+	if x.sorted.Load().sums != nil { // otherwise another reader has replaced them
+		rows, err := l.buildPartitions(s, damage)
+		if err != nil {
+			return nil, err
+		}
+		x.sorted.Store(&sortedRows{rows: rows})
+	}
+	return x.sorted.Load(), nil
+}
+
+// buildPartitions returns the rows of the entries of s. reason says why the file cannot be used.
+func (l *Log) buildPartitions(s *segment, reason error) (partitionRows, error) {
+	if !errors.Is(reason, fs.ErrNotExist) {
+		l.opts.Logger.Warn("building a partition index again", "file", s.partitionsPath(), "reason", reason)
 	}
 	live := newLiveRows(len(s.b))
 	if err := s.collectRows(live, s.end.Load()); err != nil {
 		return nil, err
 	}
-	return l.savePartitions(s, live.sort()), nil
-}
-
-// checkPartitions verifies the partition index of s again, and builds it again if it was damaged since it was loaded. Callers
-// that decide which records to remove need this: a wrong offset could remove all of them.
-func (l *Log) checkPartitions(s *segment) error {
-	x := &s.partitions
-	x.loading.Lock()
-	defer x.loading.Unlock()
-	if x.m == nil || x.rebuilt {
-		return nil
-	}
-	_, reason := s.parsePartitions(x.m.Bytes())
-	if reason == nil {
-		return nil
-	}
-	l.opts.Logger.Warn("building a partition index again", "file", s.partitionsPath(), "reason", reason)
-	live := newLiveRows(len(s.b))
-	if err := s.collectRows(live, s.end.Load()); err != nil {
-		return err
-	}
-	rows := live.sort()
-	x.sorted.Store(&rows) // readers may still use m
-	x.rebuilt = true
-	return nil
+	return live.sort(), nil
 }
 
 // openPartitions maps the file with the sorted rows of s. x.loading is held.
-func (l *Log) openPartitions(s *segment) (partitionRows, error) {
+func (l *Log) openPartitions(s *segment) (*sortedRows, error) {
 	f, err := l.fs.Open(s.partitionsPath(), false)
 	if err != nil {
 		return nil, err
@@ -324,31 +403,38 @@ func (l *Log) openPartitions(s *segment) (partitionRows, error) {
 }
 
 // parsePartitions returns the rows in b, the partition index of s.
-func (s *segment) parsePartitions(b []byte) (rows partitionRows, err error) {
+func (s *segment) parsePartitions(b []byte) (x *sortedRows, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	h, rows, err := layout.ParsePartitions(b)
-	if err == nil && (h.Seed != s.stored || h.Last != s.last) {
-		err = errors.New("it belongs to an older version of the segment")
+	if err != nil {
+		return nil, err
 	}
-	return rows, err
+	if h.Seed != s.stored || h.Last != s.last {
+		return nil, errors.New("it belongs to an older version of the segment")
+	}
+	x = &sortedRows{rows: rows, sums: make([]uint32, (h.Count+blockRows-1)/blockRows)}
+	for i := range x.sums {
+		x.sums[i] = batch.Checksum(x.block(i))
+	}
+	return x, nil
 }
 
 // savePartitions writes the sorted rows of s to a file, and returns them in a mapping of this file. If that fails, or
 // if there are no rows, it returns rows. The file need not be durable, because its checksum covers everything.
 // x.loading is held.
-func (l *Log) savePartitions(s *segment, rows partitionRows) partitionRows {
+func (l *Log) savePartitions(s *segment, rows partitionRows) *sortedRows {
 	if len(rows) == 0 || l.opts.ReadOnly {
-		return rows
+		return &sortedRows{rows: rows}
 	}
 	err := l.writePartitions(s, rows)
 	if err == nil {
-		var mapped partitionRows
+		var mapped *sortedRows
 		if mapped, err = l.openPartitions(s); err == nil {
 			return mapped
 		}
 	}
 	l.opts.Logger.Warn("could not save a partition index; it stays in memory", "file", s.partitionsPath(), "err", err)
-	return rows
+	return &sortedRows{rows: rows}
 }
 
 // writePartitions writes rows to the partition index of s, and replaces an existing one. After an error there is no
@@ -405,8 +491,7 @@ func (l *Log) sealPartitions(s *segment) {
 	if live == nil {
 		return // the first reader loads it
 	}
-	rows := l.savePartitions(s, live.sort())
-	x.sorted.Store(&rows)
+	x.sorted.Store(l.savePartitions(s, live.sort()))
 	x.live.Store(nil)
 }
 

@@ -171,7 +171,7 @@ func (l *Log) rowsBefore(partition uint32, end uint64) (out []layout.PartitionRo
 		if l.done.Load() {
 			return nil, ErrClosed
 		}
-		search = partitionSearch{log: l, partition: partition, offset: end - 1}
+		search = partitionSearch{log: l, partition: partition, offset: end - 1, limit: 1}
 		if err := search.run(*l.segments.Load()); err != nil {
 			return nil, err
 		}
@@ -182,11 +182,8 @@ func (l *Log) rowsBefore(partition uint32, end uint64) (out []layout.PartitionRo
 	}
 	defer Lease{s}.Release()
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	if err := l.checkPartitions(s); err != nil {
-		return nil, err
-	}
 	for next, more := uint64(0), true; more; {
-		rows, _, err := l.findRows(s, partition, next) // possibly only the first ones
+		rows, _, err := l.findRows(s, partition, next, maxRead) // possibly only the first ones
 		if err != nil {
 			return nil, err
 		}
@@ -374,20 +371,6 @@ func (l *Log) readBatches(s *segment, visit func(index uint64, r batch.Row, body
 		pos += layout.EntrySize(h.BodyLen)
 	}
 	return nil
-}
-
-// allRows returns all rows of the partition index of s.
-func (l *Log) allRows(s *segment) (partitionRows, error) {
-	if err := l.checkPartitions(s); err != nil {
-		return nil, err
-	}
-	if sorted := s.partitions.sorted.Load(); sorted != nil {
-		return *sorted, nil
-	}
-	if live := s.partitions.live.Load(); live != nil {
-		return live.sort(), nil
-	}
-	return l.loadPartitions(s)
 }
 
 // seek returns the position and the header of the first entry from pos on for which found returns true. If there is

@@ -416,8 +416,8 @@ func (n *node) checkRecords(p *partition, u catalog.Usage) (last map[string]stri
 	last = map[string]string{}
 	for offset := u.Start; offset < u.End; {
 		found, next, err := n.readPartition(p.number, offset, 1<<20)
-		if n.damaged {
-			return nil, false // a partition index in use may be damaged
+		if err != nil && n.damaged {
+			return nil, false
 		}
 		if err != nil {
 			n.violated("node %d: read offset %d of partition %d: %v", n.id, offset, p.number, err)
