@@ -134,7 +134,7 @@ func (s *service) loadUsers() (*userTable, error) {
 	if t.Table = new(users.Table); t.version > 1 {
 		if t.Table, err = s.readUsers(t.partition, t.version-2); err != nil {
 			if damage := storage.DamageIn(err); damage != nil {
-				s.node.Damaged(damage)
+				s.foundDamage(damage)
 			}
 			return nil, &wire.Error{Code: wire.CodeOverloaded, Message: "this node cannot read its users: try another node, or log in with a key"}
 		}

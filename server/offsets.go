@@ -201,7 +201,7 @@ func (l *leading) load() error {
 		var records []storage.Record
 		if records, next, err = s.records(s.waits, number, next, loadRecords, wholeRecord); err != nil {
 			if damage := storage.DamageIn(err); damage != nil {
-				s.node.Damaged(damage) // a later attempt finds it repaired
+				s.foundDamage(damage) // a later attempt finds it repaired
 			}
 			return fmt.Errorf("read %s: %w", offsetsTopic, err)
 		}

@@ -357,7 +357,7 @@ func (s *segment) kindOfLast() (Kind, error) {
 func (s *segment) lastHeader() (h layout.EntryHeader, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	end := s.end.Load()
-	for pos := s.ix.lastBefore(end); pos+layout.EntryHeaderSize <= end; pos += layout.EntrySize(h.BodyLen) {
+	for pos := s.ix.findEntry(uint32(end - 1)); pos+layout.EntryHeaderSize <= end; pos += layout.EntrySize(h.BodyLen) {
 		if h, err = layout.ParseEntryHeader(s.b[pos:], s.seed); err != nil {
 			return h, s.corrupt(pos, 0, 0, err)
 		}

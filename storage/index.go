@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"math"
+	"runtime/debug"
 	"sort"
 	"sync/atomic"
 
@@ -16,6 +17,9 @@ import (
 
 // index is the sparse index of one segment: a mapped file with points in ascending order. The committer adds points
 // while readers search. It writes each point before it increases count, so that readers see only complete points.
+//
+// The kernel may read a page of the file from the disk again at any time. So each search verifies the point that it
+// returns, and skips points with a wrong checksum. That only makes readers walk further, until Open rebuilds the index.
 type index struct {
 	path  string
 	file  vfs.File    // nil once the segment is sealed
@@ -79,7 +83,7 @@ func openIndex(fsys vfs.FS, path string, writable bool) (*index, layout.IndexHea
 	if err != nil {
 		return nil, layout.IndexHeader{}, err
 	}
-	cov, err := layout.ParseIndex(ix.b)
+	cov, err := ix.parse()
 	if err != nil {
 		return nil, layout.IndexHeader{}, errors.Join(fmt.Errorf("%s: %w", path, err), ix.close())
 	}
@@ -88,9 +92,16 @@ func openIndex(fsys vfs.FS, path string, writable bool) (*index, layout.IndexHea
 	return ix, cov, nil
 }
 
+// parse verifies the index, and returns its header.
+func (ix *index) parse() (_ layout.IndexHeader, err error) {
+	defer catchFault(ix.path, &err, debug.SetPanicOnFault(true))
+	return layout.ParseIndex(ix.b)
+}
+
 // seal writes the header, which makes the next open trust the file, and syncs the file. The committer must not add
 // points any more.
-func (ix *index) seal(c layout.IndexHeader) error {
+func (ix *index) seal(c layout.IndexHeader) (err error) {
+	defer catchFault(ix.path, &err, debug.SetPanicOnFault(true))
 	c.Count = uint32(ix.count.Load())
 	c.Put(ix.b)
 	return ix.file.Sync()
@@ -128,17 +139,29 @@ func (ix *index) add(p layout.Point) {
 // capacity returns the number of points that the index has room for.
 func (ix *index) capacity() int { return (len(ix.b) - layout.IndexHeaderSize) / layout.PointSize }
 
+// point returns point i, which may be damaged.
 func (ix *index) point(i int) layout.Point {
 	return layout.ParsePoint(ix.b[layout.IndexHeaderSize+i*layout.PointSize:])
+}
+
+// valid reports whether point i is undamaged.
+func (ix *index) valid(i int) bool {
+	return layout.ValidPoint(ix.b[layout.IndexHeaderSize+i*layout.PointSize:])
+}
+
+// lastOf returns the last one of the first n points. If n is 0, it returns a point for the segment's first entry.
+func (ix *index) lastOf(n int) layout.Point {
+	if n == 0 {
+		return layout.Point{Entry: layout.SegmentHeaderSize, Before: layout.NoTime}
+	}
+	return ix.point(n - 1)
 }
 
 // find returns the last point whose offset is at most offset, and the number of points up to it. If there is no such
 // point, it returns 0 and a point for the segment's first entry.
 func (ix *index) find(offset uint32) (n int, p layout.Point) {
-	if n = ix.search(layout.PointOffset, offset); n == 0 {
-		return 0, layout.Point{Entry: layout.SegmentHeaderSize}
-	}
-	return n, ix.point(n - 1)
+	n = ix.search(layout.PointOffset, offset)
+	return n, ix.lastOf(n)
 }
 
 // stride returns the size of the records from p, which is point n-1, up to point n if all of them may have the same
@@ -167,55 +190,57 @@ func firstRecord(p *layout.Point) uint32 { return max(p.Record, batch.HeaderSize
 // findIndex returns the position of the last entry that has a point and whose index is at most index. index is relative
 // to the segment's first entry.
 func (ix *index) findIndex(index uint32) int64 {
-	if n := ix.search(layout.PointIndex, index); n > 0 {
-		return int64(ix.point(n - 1).Entry)
-	}
-	return layout.SegmentHeaderSize
+	return int64(ix.lastOf(ix.search(layout.PointIndex, index)).Entry)
 }
 
 // findEntry returns the position of the last entry that has a point and starts at or before pos.
 func (ix *index) findEntry(pos uint32) int64 {
-	if n := ix.search(layout.PointEntry, pos); n > 0 {
-		return int64(ix.point(n - 1).Entry)
-	}
-	return layout.SegmentHeaderSize
+	return int64(ix.lastOf(ix.search(layout.PointEntry, pos)).Entry)
 }
 
-// lastBefore returns the position of the last entry before end that has a point. The last points may be after end,
-// because the committer adds points before it increases the segment's end.
-func (ix *index) lastBefore(end int64) int64 {
-	for i := int(ix.count.Load()) - 1; i >= 0; i-- {
-		if at := int64(ix.point(i).Entry); at < end {
-			return at
-		}
-	}
-	return layout.SegmentHeaderSize
-}
-
-// findTime returns the last point before which all timestamps are less than ms. If there is no such point, it returns a
-// point for the segment's first entry.
+// findTime returns the last undamaged point before which all timestamps are less than ms. If there is no such point, it
+// returns a point for the segment's first entry.
 func (ix *index) findTime(ms int64) layout.Point {
-	n := sort.Search(int(ix.count.Load()), func(i int) bool { return ix.point(i).Before >= ms })
-	if n == 0 {
-		return layout.Point{Entry: layout.SegmentHeaderSize}
-	}
-	return ix.point(n - 1)
+	count := int(ix.count.Load())
+	after := func(i int) bool { return ix.point(i).Before >= ms }
+	return ix.lastOf(ix.verify(sort.Search(count, after), count, after))
 }
 
-// search returns the number of points whose field is at most v. The field must ascend from point to point. Most often
-// it ascends almost evenly. So search starts at the point where v would be then, which saves most cache misses of a
-// binary search.
+// field returns a field of point i, such as layout.PointOffset.
+func (ix *index) field(i, field int) uint32 {
+	return binary.LittleEndian.Uint32(ix.b[layout.IndexHeaderSize+i*layout.PointSize+field:])
+}
+
+// search returns the number of points up to the last undamaged one whose field is at most v. The field must ascend from
+// point to point.
 func (ix *index) search(field int, v uint32) int {
-	n := int(ix.count.Load())
+	count := int(ix.count.Load())
+	return ix.verify(ix.interpolate(count, field, v), count, func(i int) bool { return ix.field(i, field) > v })
+}
+
+// verify returns n, the result of a search among count points for the first one for which after is true. If damage may
+// have misled the search, verify returns the number of points up to the last undamaged one for which after is false.
+func (ix *index) verify(n, count int, after func(i int) bool) int {
+	if (n == 0 || ix.valid(n-1)) && (n == count || ix.valid(n)) {
+		return n
+	}
+	for n = count; n > 0 && (after(n-1) || !ix.valid(n-1)); {
+		n--
+	}
+	return n
+}
+
+// interpolate implements search for n points without damage. Most often the field ascends almost evenly. So interpolate
+// starts at the point where v would be then, which saves most cache misses of a binary search.
+func (ix *index) interpolate(n, field int, v uint32) int {
 	if n == 0 {
 		return 0
 	}
-	b := ix.b[layout.IndexHeaderSize+field:]
-	at := func(i int) uint32 { return binary.LittleEndian.Uint32(b[i*layout.PointSize:]) }
-	if at(0) > v {
+	at := func(i int) uint32 { return ix.field(i, field) }
+	first, last := at(0), at(n-1)
+	if first > v {
 		return 0
 	}
-	first, last := at(0), at(n-1)
 	if last <= v {
 		return n
 	}

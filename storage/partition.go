@@ -30,8 +30,7 @@ const maxRead = 1000
 // finds only batches in entries of KindBatches.
 //
 // The bodies point into the mapped file, must not be modified, and stay valid until the lease is released. See
-// [Log.Read] for failures of the disk. ReadPartition verifies the checksums of the batches; but for a batch of 4 KiB or
-// more, only the first read after Open does.
+// [Log.Read] for failures of the disk. ReadPartition verifies the checksums of the batches.
 //
 // If a batch after the first one is damaged, ReadPartition returns the batches before it. With an error, it returns dst
 // unchanged and no lease. Errors: *CorruptionError if the first batch is damaged; its Offset is that of the damaged
@@ -76,10 +75,10 @@ func (l *Log) readPartition(r *partitionRead) (s *segment, out []PartitionBatch,
 	if err := search.run(segments); err != nil || search.best == nil {
 		return nil, r.dst, search.gone, err
 	}
-	s, rows := search.best, search.rows
+	s, rows, first := search.best, search.rows, search.first
 	for i := slices.Index(segments, s); ; {
 		out, err = s.readRows(rows, r)
-		if err != nil || len(out) > len(r.dst) || r.offset >= r.end || len(rows) > 0 && rows.row(0).Offset >= r.end {
+		if err != nil || len(out) > len(r.dst) || r.offset >= r.end || len(rows) > 0 && first >= r.end {
 			return s, out, false, err
 		}
 		// The batch with the record at offset was removed, with all later ones in this segment.
@@ -90,7 +89,7 @@ func (l *Log) readPartition(r *partitionRead) (s *segment, out []PartitionBatch,
 		if s = segments[i]; !s.acquire() {
 			return nil, out, true, nil
 		}
-		if rows, _, err = l.findRows(s, r.partition, r.offset, limit); err != nil {
+		if rows, first, err = l.findRows(s, r.partition, r.offset, limit); err != nil {
 			return s, out, false, err
 		}
 	}
@@ -106,8 +105,9 @@ type partitionSearch struct {
 
 	best   *segment // acquired
 	rows   partitionRows
-	before bool // in best, the partition starts at or before offset
-	gone   bool // a segment was removed, so the caller must search again
+	first  uint64 // offset of the first row
+	before bool   // in best, the partition starts at or before offset
+	gone   bool   // a segment was removed, so the caller must search again
 }
 
 func (p *partitionSearch) run(segments []*segment) error {
@@ -142,7 +142,7 @@ func (p *partitionSearch) try(s *segment) (before, found bool, err error) {
 	before, found = first <= p.offset, len(rows) > 0
 	if err == nil && found && (before || !p.before) {
 		s, p.best = p.best, s
-		p.rows, p.before = rows, before
+		p.rows, p.first, p.before = rows, first, before
 	}
 	Lease{s}.Release()
 	return before, found, err
@@ -185,22 +185,15 @@ func reaches(body []byte, delta uint64) bool {
 	return err != nil || uint64(h.LastOffsetDelta) >= delta // readers report a malformed batch
 }
 
-// batchAt returns a batch after verifying it, unless it is long and was verified before.
+// batchAt returns a batch after verifying it.
 func (s *segment) batchAt(r *layout.PartitionRow, end int64) ([]byte, error) {
 	to := int64(r.Position) + int64(r.Length)
 	if to > end {
 		return nil, layout.ErrShortEntry
 	}
 	body := s.b[r.Position:to:to]
-	block := int(r.Position / checkedBlock)
-	if len(body) >= checkedBlock && s.checkedBatches.has(block) {
-		return body, nil
-	}
 	if batch.Checksum(body) != r.Checksum {
 		return nil, layout.ErrBodyCRC
-	}
-	if len(body) >= checkedBlock {
-		s.checkedBatches.add(block, len(s.b)/checkedBlock+1)
 	}
 	return body, nil
 }

@@ -291,7 +291,7 @@ func (s *segment) locate(offset uint64, end int64) (pos int64, record int, err e
 	// cache miss for each of them.
 	if size := s.ix.stride(n, &p); size > 0 {
 		ahead := int64(at-p.Offset) * int64(size)
-		if s.uniform.has(n - 1) {
+		if s.uniform.has(n-1) && s.ix.valid(n) {
 			return pos, int(firstRecord(&p)) + int(ahead), nil
 		}
 		if s.isEntry(pos+ahead, offset, end) {
@@ -352,7 +352,7 @@ func (s *segment) reaches(h *layout.EntryHeader, offset uint64) error {
 // isEntry reports whether an entry that holds the record at offset starts at pos, which may be any position. Bytes
 // inside a body cannot pass for an entry, because the checksum of an entry's header includes the segment's seed.
 func (s *segment) isEntry(pos int64, offset uint64, end int64) bool {
-	if pos%layout.EntryAlign != 0 || pos+layout.EntryHeaderSize > end {
+	if pos < 0 || pos%layout.EntryAlign != 0 || pos > end-layout.EntryHeaderSize {
 		return false
 	}
 	h, err := layout.ParseEntryHeader(s.b[pos:], s.seed)
@@ -407,7 +407,7 @@ func (s *segment) noteUniform(pos int64, h *layout.EntryHeader, body []byte) {
 // p's entry.
 func (s *segment) isUniform(r batch.Reader, n int, p *layout.Point, size uint32) bool {
 	q := s.ix.point(n)
-	if q.Entry != p.Entry || r.Seek(int(firstRecord(p))) != nil {
+	if !s.ix.valid(n-1) || !s.ix.valid(n) || q.Entry != p.Entry || r.Seek(int(firstRecord(p))) != nil {
 		return false
 	}
 	for i := range q.Offset - p.Offset {

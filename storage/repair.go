@@ -17,7 +17,7 @@ type IndexRange struct{ First, Last uint64 }
 // entries from another replica and passes them to [Log.Repair]. Each range starts at an entry that cannot be verified.
 // It ends before the next undamaged entry, or with the last entry of the segment.
 //
-// Damaged returns no ranges if all entries are undamaged. Then the segment's index is damaged, which Repair rebuilds,
+// Damaged returns no ranges if all entries are undamaged. Then the segment's index is damaged, which RepairIndex rebuilds,
 // or the entries have been repaired since. Damaged also returns no ranges if the log no longer has the damaged place,
 // or if e is nil.
 //
@@ -157,6 +157,16 @@ func (l *Log) Repair(first uint64, entries []Entry) error {
 			return r.failed(err)
 		}
 	}
+}
+
+// RepairIndex rebuilds the index of the segment in which e was found, like [Log.Repair] without entries, and has the same
+// errors. It finds the segment as [Log.Damaged] does, and does nothing if the log no longer has it. e must not be nil.
+func (l *Log) RepairIndex(e *CorruptionError) error {
+	s := l.segmentOfDamage(e)
+	if s == nil {
+		return nil
+	}
+	return l.Repair(s.first(), nil)
 }
 
 // hold makes Close wait until letGo is called. l.mu must be held during both calls.

@@ -464,8 +464,8 @@ func TestRepairTimestamps(t *testing.T) {
 	m.whole(m.l)
 }
 
-// TestRepairIndex damages index points in memory. Some undamaged records cannot be read until the index is rebuilt.
-// Repair must change nothing else.
+// TestRepairIndex writes wrong points with valid checksums. Some undamaged records cannot be read until the index is
+// rebuilt. Repair must change nothing else.
 func TestRepairIndex(t *testing.T) {
 	for _, policy := range policies {
 		for _, which := range []int{0, 1, -1} {
@@ -473,7 +473,9 @@ func TestRepairIndex(t *testing.T) {
 			before := m.contents()
 			s := m.segment(which)
 			for i := range int(s.ix.count.Load()) {
-				s.ix.b[layout.IndexHeaderSize+i*layout.PointSize+8] ^= 0x10
+				p := s.ix.point(i)
+				p.Entry ^= 0x10
+				p.Put(s.ix.b[layout.IndexHeaderSize+i*layout.PointSize:])
 			}
 			bad := m.bad(m.l)
 			require.NotEmpty(t, bad)

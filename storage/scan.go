@@ -318,6 +318,9 @@ func (l *Log) visitRows(s *segment, visit func(partition uint32, offset uint64, 
 		}
 		at := layout.Point{Entry: layout.SegmentHeaderSize, Offset: uint32(h.Offset - s.before.Offset)}
 		for i := range int(s.ix.count.Load()) {
+			if !s.ix.valid(i) {
+				continue
+			}
 			p := s.ix.point(i)
 			if int64(p.Entry) >= plain {
 				break

@@ -33,8 +33,6 @@ type segment struct {
 	end     atomic.Int64 // position after the last readable entry
 	// checked has the number of each block of checkedBlock bytes in which a long entry starts whose body was verified.
 	checked bitSet
-	// checkedBatches is like checked, for the long batches in entries of KindBatches.
-	checkedBatches bitSet
 	// uniform has the number of each index point from which on all records up to the next point have the same size.
 	uniform bitSet
 

@@ -141,11 +141,8 @@ func (snap *Snapshot) addFile(s *segment, name string, id uint64, mapped, rest [
 // entries may have had the timestamp most.
 func (s *segment) maxTimeBefore(end, most int64) (newest int64, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	pos, newest := int64(layout.SegmentHeaderSize), int64(layout.NoTime)
-	if n := s.ix.search(layout.PointEntry, uint32(end-1)); n > 0 {
-		last := s.ix.point(n - 1)
-		pos, newest = int64(last.Entry), last.Before
-	}
+	last := s.ix.lastOf(s.ix.search(layout.PointEntry, uint32(end-1)))
+	pos, newest := int64(last.Entry), last.Before
 	for pos < end {
 		h, body, err := layout.ParseEntry(s.b[pos:end], s.seed)
 		if errors.Is(err, layout.ErrBodyCRC) {

@@ -115,7 +115,7 @@ func (l *Log) shorten(old *segment, p Place) (s *segment, err error) {
 		s.ix, err = mapIndex(f, old.ix.path, int64(len(old.ix.b)), true)
 	}
 	if err == nil {
-		err = s.keepPoints(old.ix.search(layout.PointEntry, uint32(end-1)), old.maxTime.Load())
+		err = s.keepPoints(old)
 	}
 	if err != nil {
 		return nil, errors.Join(err, s.release())
@@ -123,11 +123,13 @@ func (l *Log) shorten(old *segment, p Place) (s *segment, err error) {
 	return s, nil
 }
 
-// keepPoints removes all but the first n points from the index, and computes the largest timestamp before the segment's
-// end. Damaged entries may have had the timestamp most.
-func (s *segment) keepPoints(n int, most int64) error {
-	s.ix.count.Store(int64(n))
-	newest, err := s.maxTimeBefore(s.end.Load(), most)
+// keepPoints keeps the points of old that are before the end of s, its shorter version, and computes the largest
+// timestamp of s.
+func (s *segment) keepPoints(old *segment) (err error) {
+	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+	end := s.end.Load()
+	s.ix.count.Store(int64(old.ix.search(layout.PointEntry, uint32(end-1))))
+	newest, err := s.maxTimeBefore(end, old.maxTime.Load())
 	s.maxTime.Store(newest)
 	return err
 }

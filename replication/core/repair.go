@@ -55,16 +55,7 @@ func (r *Repair) Do(log *storage.Log) {
 	if r.found, r.err = log.Damaged(r.damage); r.err != nil || len(r.found) > 0 {
 		return
 	}
-	// No entry is damaged, so the damage is in the segment's index. Repair rebuilds it.
-	at := r.damage.Index
-	for _, start := range log.Starts() {
-		if r.damage.Index == 0 && start.Offset <= r.damage.Offset {
-			at = start.Index + 1
-		}
-	}
-	if at > 0 {
-		r.err = log.Repair(at, nil)
-	}
+	r.err = log.RepairIndex(r.damage) // no entry is damaged, so the index is
 }
 
 // Err returns the error of Do. After an error, the log is unchanged, unless it has failed.

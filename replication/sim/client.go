@@ -329,7 +329,7 @@ func (c *client) read() {
 			if err != nil && !n.damaged {
 				c.violated("node %d: read offset %d of partition %d: %v", n.id, offset, p.number, err)
 			}
-			if known = err == nil; known && !n.damaged {
+			if known = err == nil; known {
 				n.checkRead(p, offset, next, found)
 			}
 		}

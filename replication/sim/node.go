@@ -510,9 +510,6 @@ func (n *node) flip() {
 	n.disk.Inject(nil)
 	defer n.disk.Inject(n.inject)
 	name := dir + "/" + names[n.rng.IntN(len(names))]
-	if n.core != nil && strings.HasSuffix(name, ".index") {
-		return // an open index is mapped, so the bit would flip in memory and not on disk
-	}
 	f, err := n.disk.Open(name, true)
 	if err != nil {
 		return

@@ -314,6 +314,9 @@ func (n *node) readPartition(number uint32, offset uint64, maxBytes int) (found 
 			return nil, 0, err
 		}
 		defer lease.Release()
+		if n.damaged {
+			return nil, 0, storage.ErrCorrupt // Log.Read verifies a long entry only once after the log was opened
+		}
 		return []readRecord{{offset, name(&rec)}}, offset + 1, nil
 	}
 	batches, lease, err := n.log.ReadPartition(nil, number, offset, u.End, maxBytes)

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/executor"
@@ -313,16 +314,21 @@ func TestWalkIndexPoints(t *testing.T) {
 	disk := memLog(t, 16)
 	path := strings.TrimSuffix(memSegments(t, disk)[0], ".log") + ".index"
 	b := memRead(t, disk, path)
+	point := func(change func(p *layout.Point)) func(b []byte) {
+		return func(b []byte) {
+			b = b[layout.IndexHeaderSize+layout.PointSize:]
+			p := layout.ParsePoint(b)
+			change(&p)
+			p.Put(b)
+		}
+	}
 	for name, change := range map[string]func(b []byte){
-		"entry":  func(b []byte) { b[layout.IndexHeaderSize+layout.PointSize+8] += 8 },
-		"index":  func(b []byte) { b[layout.IndexHeaderSize+layout.PointSize+4]++ },
-		"offset": func(b []byte) { b[layout.IndexHeaderSize+layout.PointSize]++ },
-		"record": func(b []byte) { b[layout.IndexHeaderSize+layout.PointSize+14] = 1 },
-		"before": func(b []byte) {
-			b[layout.IndexHeaderSize+layout.PointSize+16]--
-			b[layout.IndexHeaderSize+layout.PointSize+17]--
-		},
-		"end": func(b []byte) { b[24] += 8 },
+		"entry":  point(func(p *layout.Point) { p.Entry += 8 }),
+		"index":  point(func(p *layout.Point) { p.Index++ }),
+		"offset": point(func(p *layout.Point) { p.Offset++ }),
+		"record": point(func(p *layout.Point) { p.Record += 1 << 16 }),
+		"before": point(func(p *layout.Point) { p.Before -= 257 }),
+		"end":    func(b []byte) { b[24] += 8 },
 	} {
 		bad := bytes.Clone(b)
 		change(bad)

@@ -3,13 +3,17 @@ package layout
 import (
 	"encoding/binary"
 	"errors"
+	"hash/crc32"
 	"unsafe"
 )
 
 // Sizes in an index file, in bytes.
 const (
 	IndexHeaderSize = 80
-	PointSize       = 24
+	PointSize       = 28
+	// pointCRCSize is the size of the checksum before a point's fields. After them, it would cancel their effect on the
+	// checksum in the header.
+	pointCRCSize = 4
 )
 
 var indexMagic = magic("ZUEINDX\n")
@@ -36,15 +40,16 @@ type Point struct {
 
 // Positions of the fields of a point by which points are searched.
 const (
-	PointOffset = int(unsafe.Offsetof(Point{}.Offset))
-	PointIndex  = int(unsafe.Offsetof(Point{}.Index))
-	PointEntry  = int(unsafe.Offsetof(Point{}.Entry))
+	PointOffset = pointCRCSize + int(unsafe.Offsetof(Point{}.Offset))
+	PointIndex  = pointCRCSize + int(unsafe.Offsetof(Point{}.Index))
+	PointEntry  = pointCRCSize + int(unsafe.Offsetof(Point{}.Entry))
 )
 
 // The reasons why an index cannot be used.
 var (
 	ErrIndexOpen   = errors.New("the log was not closed cleanly")
 	errIndexHeader = errors.New("index header is not valid")
+	errIndexPoint  = errors.New("an index point is damaged")
 	errIndexOrder  = errors.New("index points are out of order")
 )
 
@@ -53,7 +58,7 @@ func (h IndexHeader) Put(b []byte) {
 	encode(b[:IndexHeaderSize+int(h.Count)*PointSize], &h, &h.Preamble, indexMagic)
 }
 
-// ParseIndex decodes the header of an index file. It checks the checksum, and that the points are in order.
+// ParseIndex decodes the header of an index file. It checks the checksums, and that the points are in order.
 func ParseIndex(b []byte) (h IndexHeader, err error) {
 	if len(b) >= IndexHeaderSize && IsZero(b[:IndexHeaderSize]) {
 		return h, ErrIndexOpen
@@ -67,6 +72,9 @@ func ParseIndex(b []byte) (h IndexHeader, err error) {
 	}
 	last := Point{Entry: SegmentHeaderSize, Before: NoTime}
 	for at := IndexHeaderSize; at < end; at += PointSize {
+		if !ValidPoint(b[at:]) {
+			return h, errIndexPoint
+		}
 		p := ParsePoint(b[at:])
 		if p.Offset < last.Offset || p.Index < last.Index || p.Entry < last.Entry || int64(p.Entry) >= h.End || p.Before < last.Before {
 			return h, errIndexOrder
@@ -78,16 +86,23 @@ func ParseIndex(b []byte) (h IndexHeader, err error) {
 
 // Put encodes p into the first PointSize bytes of b.
 func (p *Point) Put(b []byte) {
-	_, _ = binary.Encode(b, le, p) // fails only if b is too short
+	fields := b[pointCRCSize:PointSize]
+	_, _ = binary.Encode(fields, le, p) // fails only if fields is too short
+	le.PutUint32(b, crc32.Checksum(fields, castagnoli))
 }
 
-// ParsePoint decodes the point at the start of b.
+// ValidPoint reports whether the point at the start of b has the right checksum.
+func ValidPoint(b []byte) bool {
+	return le.Uint32(b) == crc32.Checksum(b[pointCRCSize:PointSize], castagnoli)
+}
+
+// ParsePoint decodes the point at the start of b. It does not verify the checksum.
 func ParsePoint(b []byte) (p Point) {
 	b = b[:PointSize]
 	p.Offset = le.Uint32(b[PointOffset:])
 	p.Index = le.Uint32(b[PointIndex:])
-	p.Entry = le.Uint32(b[unsafe.Offsetof(p.Entry):])
-	p.Record = le.Uint32(b[unsafe.Offsetof(p.Record):])
-	p.Before = int64(le.Uint64(b[unsafe.Offsetof(p.Before):]))
+	p.Entry = le.Uint32(b[PointEntry:])
+	p.Record = le.Uint32(b[pointCRCSize+unsafe.Offsetof(p.Record):])
+	p.Before = int64(le.Uint64(b[pointCRCSize+unsafe.Offsetof(p.Before):]))
 	return p
 }

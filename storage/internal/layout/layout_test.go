@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -40,7 +41,7 @@ func TestFields(t *testing.T) {
 		}
 	}
 	require.Equal(t, IndexHeaderSize, binary.Size(IndexHeader{}))
-	require.Equal(t, PointSize, binary.Size(Point{}))
+	require.Equal(t, PointSize, pointCRCSize+binary.Size(Point{}))
 	require.Equal(t, stateHeaderSize, binary.Size(stateHeader{}))
 	require.Equal(t, MarkSize, binary.Size(markRecord{}))
 	require.Equal(t, PartitionsHeaderSize, binary.Size(PartitionsHeader{}))
@@ -61,7 +62,8 @@ func TestFieldwiseEncoding(t *testing.T) {
 	p.Put(b)
 	_, err = binary.Encode(want, le, &p)
 	require.NoError(t, err)
-	require.Equal(t, want[:PointSize], b[:PointSize])
+	require.Equal(t, want[:PointSize-pointCRCSize], b[pointCRCSize:PointSize])
+	require.True(t, ValidPoint(b))
 	require.Equal(t, p, ParsePoint(b))
 
 	r := PartitionRow{Partition: 1, Length: 2, Offset: 3, Position: 4, Checksum: 5}
@@ -194,4 +196,17 @@ func FuzzParseState(f *testing.F) {
 			require.Equal(t, b[:MarkSize], EncodeMark(mark))
 		}
 	})
+}
+
+// TestStalePoint replaces a point by another valid one, as a crash can do. The header's checksum must notice.
+func TestStalePoint(t *testing.T) {
+	b := make([]byte, IndexHeaderSize+PointSize)
+	require.False(t, ValidPoint(b[IndexHeaderSize:]), "zeros")
+	(&Point{Entry: SegmentHeaderSize}).Put(b[IndexHeaderSize:])
+	IndexHeader{Count: 1, End: 1000}.Put(b)
+	_, err := ParseIndex(b)
+	require.NoError(t, err)
+	(&Point{Entry: SegmentHeaderSize, Offset: 1}).Put(b[IndexHeaderSize:])
+	_, err = ParseIndex(b)
+	require.ErrorIs(t, err, errIndexHeader)
 }
