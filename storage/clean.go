@@ -3,6 +3,7 @@ package storage
 import (
 	"errors"
 	"fmt"
+	"sync"
 	"unsafe"
 
 	"github.com/zue-log/zue/storage/batch"
@@ -55,7 +56,7 @@ type KeepFunc func(index uint64, row batch.Row, body []byte) ([]byte, error)
 //
 // Clean reads and writes sequentially. It verifies what it reads. keep may wait, to limit the load on the disk. Appends
 // and reads do not wait for keep, and leases stay valid. Retention, [Log.Verify], [Log.Repair] and other calls of Clean
-// may run concurrently.
+// may run concurrently. The space of the old segments becomes free in the background, before the next Clean writes.
 //
 // These errors leave the log as it was: that of keep; ErrNotSealed if after and last are not the ends of sealed
 // segments (see [Log.Sealed]), or not any more when the new segment is complete; ErrTooLarge if the new segment would
@@ -76,6 +77,7 @@ func (l *Log) clean(after, last uint64, keep KeepFunc) error {
 		return err
 	}
 	defer letGo()
+	l.retired.release() // the new segment may need their space
 	l.mu.Lock()
 	old, err := l.cleanable(after, last)
 	if err != nil {
@@ -84,8 +86,8 @@ func (l *Log) clean(after, last uint64, keep KeepFunc) error {
 	}
 	for _, s := range old {
 		s.acquire() // succeeds, because the log has a reference
-		defer Lease{s}.Release()
 	}
+	defer l.retire(old)
 	seed := l.seedAfter(old[0])
 	l.mu.Unlock()
 
@@ -108,6 +110,33 @@ func (l *Log) clean(after, last uint64, keep KeepFunc) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.replaceSealed(old, s)
+}
+
+// retire releases a reference to each segment in the background. The last one frees the blocks of a removed file, which
+// can take as long as cleaning it.
+func (l *Log) retire(segments []*segment) {
+	l.retired.mu.Lock()
+	l.retired.segments = append(l.retired.segments, segments...)
+	l.retired.mu.Unlock()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.background(0, l.retired.release)
+}
+
+// retiredSegments holds the references that retire has not released yet.
+type retiredSegments struct {
+	mu       sync.Mutex
+	segments []*segment
+}
+
+// release returns when all references are released.
+func (r *retiredSegments) release() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, s := range r.segments {
+		Lease{s}.Release()
+	}
+	r.segments = nil
 }
 
 // cleanable returns the segments that Clean replaces. l.mu is held.

@@ -558,3 +558,29 @@ func TestExtendBeyondGap(t *testing.T) {
 	}
 	require.NoError(t, l.Close())
 }
+
+// TestCleanReleasesOldSegments checks that the background task, the next Clean and Close each release the old files.
+func TestCleanReleasesOldSegments(t *testing.T) {
+	disk, ex := vfs.NewMem(), manual()
+	l := open(t, "d", Options{FS: disk, Executor: ex, SegmentBytes: MinSegmentBytes})
+	for len(l.Sealed()) == 0 {
+		appendValue(t, l, strings.Repeat("v", 1000))
+		ex.Advance(0)
+	}
+	var old *segment
+	clean := func() {
+		current := (*l.segments.Load())[0]
+		require.NoError(t, l.Clean(0, current.last.Index, func(_ uint64, _ batch.Row, body []byte) ([]byte, error) {
+			require.True(t, old == nil || old.refs.Load() == 0)
+			return body, nil
+		}))
+		old = current
+	}
+	clean()
+	ex.Advance(0)
+	require.Zero(t, old.refs.Load())
+	clean()
+	clean()
+	require.NoError(t, l.Close())
+	require.Zero(t, disk.InUse())
+}

@@ -40,6 +40,7 @@ type Log struct {
 	durable   atomic.Uint64 // the durable mark: all entries up to this index are durable
 	stats     stats
 	repairing sync.Mutex // held during Repair; mu may be locked while it is held
+	retired   retiredSegments
 
 	view
 
@@ -442,6 +443,7 @@ func (l *Log) saveDurable() error {
 
 // release closes all files. Nothing else is running.
 func (l *Log) release() error {
+	l.retired.release()
 	var err error
 	if l.next.ready != nil {
 		err = errors.Join(err, l.next.ready.discard(l.fs))
