@@ -56,7 +56,7 @@ type KeepFunc func(index uint64, row batch.Row, body []byte) ([]byte, error)
 //
 // Clean reads and writes sequentially. It verifies what it reads. keep may wait, to limit the load on the disk. Appends
 // and reads do not wait for keep, and leases stay valid. Retention, [Log.Verify], [Log.Repair] and other calls of Clean
-// may run concurrently. The space of the old segments becomes free in the background, before the next Clean writes.
+// may run concurrently. Clean releases the old files in the background; a later call waits for that.
 //
 // These errors leave the log as it was: that of keep; ErrNotSealed if after and last are not the ends of sealed
 // segments (see [Log.Sealed]), or not any more when the new segment is complete; ErrTooLarge if the new segment would
@@ -77,7 +77,7 @@ func (l *Log) clean(after, last uint64, keep KeepFunc) error {
 		return err
 	}
 	defer letGo()
-	l.retired.release() // the new segment may need their space
+	l.retired.release() // the new segment may need the space of the files that the last call removed
 	l.mu.Lock()
 	old, err := l.cleanable(after, last)
 	if err != nil {
@@ -112,8 +112,8 @@ func (l *Log) clean(after, last uint64, keep KeepFunc) error {
 	return l.replaceSealed(old, s)
 }
 
-// retire releases a reference to each segment in the background. The last one frees the blocks of a removed file, which
-// can take as long as cleaning it.
+// retire releases a reference to each segment in the background. Releasing the last reference to a removed file frees
+// its blocks, which can take as long as cleaning it.
 func (l *Log) retire(segments []*segment) {
 	l.retired.mu.Lock()
 	l.retired.segments = append(l.retired.segments, segments...)

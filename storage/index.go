@@ -218,8 +218,8 @@ func (ix *index) search(field int, v uint32) int {
 	return ix.verify(ix.interpolate(count, field, v), count, func(i int) bool { return ix.field(i, field) > v })
 }
 
-// verify returns n, the result of a search among count points for the first one for which after is true. If damage may
-// have misled the search, verify returns the number of points up to the last undamaged one for which after is false.
+// verify checks the result of a search among count points: n points are not after the target. If the points n-1 and n
+// are undamaged, it returns n. Otherwise it searches again, and ignores damaged points.
 func (ix *index) verify(n, count int, after func(i int) bool) int {
 	if (n == 0 || ix.valid(n-1)) && (n == count || ix.valid(n)) {
 		return n

@@ -169,7 +169,7 @@ func TestUnreadableIndexes(t *testing.T) {
 	require.NoError(t, os.Truncate(filepath.Join(dir, layout.IndexName(second.Before.Index+1)), 0))
 	_, _, err := l.Read(second.Before.Offset)
 	require.ErrorIs(t, err, ErrFault)
-	require.NoError(t, l.RepairIndex(DamageIn(err)))
+	require.NoError(t, l.RepairIndex(DamageIn(err).Path))
 	require.Equal(t, want, readEverything(l))
 
 	require.NoError(t, os.Truncate(filepath.Join(dir, layout.IndexName(second.Last.Index+1)), 0))

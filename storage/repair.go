@@ -159,14 +159,19 @@ func (l *Log) Repair(first uint64, entries []Entry) error {
 	}
 }
 
-// RepairIndex rebuilds the index of the segment in which e was found, like [Log.Repair] without entries, and has the same
-// errors. It finds the segment as [Log.Damaged] does, and does nothing if the log no longer has it. e must not be nil.
-func (l *Log) RepairIndex(e *CorruptionError) error {
-	s := l.segmentOfDamage(e)
-	if s == nil {
+// RepairIndex rebuilds the index of the segment with this path, which is that of a [CorruptionError]. It does nothing if
+// the log no longer has the segment. Otherwise it is like [Log.Repair] without entries.
+func (l *Log) RepairIndex(path string) error {
+	segments := *l.segments.Load()
+	i := slices.IndexFunc(segments, func(s *segment) bool { return s.path == path })
+	if i < 0 {
 		return nil
 	}
-	return l.Repair(s.first(), nil)
+	err := l.Repair(segments[i].first(), nil)
+	if errors.As(err, new(*IndexError)) {
+		return nil // the segment was removed in the meantime
+	}
+	return err
 }
 
 // hold makes Close wait until letGo is called. l.mu must be held during both calls.

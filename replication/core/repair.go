@@ -55,7 +55,7 @@ func (r *Repair) Do(log *storage.Log) {
 	if r.found, r.err = log.Damaged(r.damage); r.err != nil || len(r.found) > 0 {
 		return
 	}
-	r.err = log.RepairIndex(r.damage) // no entry is damaged, so the index is
+	r.err = log.RepairIndex(r.damage.Path) // no entry is damaged, but the index may be
 }
 
 // Err returns the error of Do. After an error, the log is unchanged, unless it has failed.

@@ -11,8 +11,8 @@ import (
 const (
 	IndexHeaderSize = 80
 	PointSize       = 28
-	// pointCRCSize is the size of the checksum before a point's fields. After them, it would cancel their effect on the
-	// checksum in the header.
+	// pointCRCSize is the size of the checksum before a point's fields. It must come first: the CRC of data followed by
+	// its own CRC is constant, so the header's CRC would miss a stale point.
 	pointCRCSize = 4
 )
 
