@@ -6,6 +6,8 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"runtime/debug"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -208,6 +210,9 @@ func TestMetricsOfManyTopics(t *testing.T) {
 		require.Less(t, len(body), 1<<20)
 	}
 	t.Logf("fastest scrape: %v", best)
+	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
+		return // the race detector makes a scrape ten times slower
+	}
 	require.Less(t, best, 50*time.Millisecond)
 }
 

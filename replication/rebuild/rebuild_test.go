@@ -17,6 +17,7 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/executor"
 	"github.com/zue-log/zue/storage/vfs"
 )
 
@@ -24,7 +25,8 @@ import (
 type server struct {
 	*testing.T
 	*core.Core
-	log *storage.Log
+	log        *storage.Log
+	background *executor.Manual
 }
 
 // now is the time since 1970. Each tick adds a second.
@@ -32,9 +34,10 @@ var now = 60 * 365 * 24 * time.Hour
 
 // start starts a server with the log in the directory dir.
 func start(t *testing.T, fsys vfs.FS, dir string) *server {
-	log, err := storage.Open(dir, storage.Options{FS: fsys, ManualCommit: true, SegmentBytes: storage.MinSegmentBytes})
+	background := executor.NewManual(time.Now())
+	log, err := storage.Open(dir, storage.Options{FS: fsys, Executor: background, ManualCommit: true, SegmentBytes: storage.MinSegmentBytes})
 	require.NoError(t, err)
-	s := &server{T: t, log: log}
+	s := &server{T: t, log: log, background: background}
 	s.Core, err = core.New(core.Config{
 		Self: 3, Nodes: []core.Node{{ID: 3}}, Preferred: 3, ElectionTicks: 10, ReportTicks: 10, TimeoutTicks: 100, RetentionTicks: 2,
 		SegmentBytes: storage.MinSegmentBytes, CheckpointBytes: 10_000, Log: log, Rand: rand.New(rand.NewPCG(rand.Uint64(), 1)),
@@ -46,9 +49,10 @@ func start(t *testing.T, fsys vfs.FS, dir string) *server {
 	return s
 }
 
-// settle does all work of the core.
+// settle does all work of the core and the log.
 func (s *server) settle() {
 	for {
+		s.background.Advance(0) // seals segments; the core allows cleaning only of sealed ones
 		out := s.Ready()
 		require.NoError(s, s.Err())
 		if len(out.Writes) == 0 {
