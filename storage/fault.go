@@ -13,7 +13,7 @@ var ErrFault = errors.New("fault in a mapped file")
 // FaultError reports that the operating system could not deliver a part of a mapped file. Outside this package, such an
 // access ends the process with a signal (SIGBUS). [Log.Read] says what this means for the holder of a lease.
 type FaultError struct {
-	Path string // path of the file; for a read, that of the segment, even if its index could not be read
+	Path string // the unreadable file; but reads name the segment if the fault is in the segment's index
 }
 
 // Error implements error.

@@ -149,7 +149,7 @@ func (ix *index) valid(i int) bool {
 	return layout.ValidPoint(ix.b[layout.IndexHeaderSize+i*layout.PointSize:])
 }
 
-// lastOf returns the last one of the first n points. If n is 0, it returns a point for the segment's first entry.
+// lastOf returns point n-1. If n is 0, it returns a point for the segment's first entry.
 func (ix *index) lastOf(n int) layout.Point {
 	if n == 0 {
 		return layout.Point{Entry: layout.SegmentHeaderSize, Before: layout.NoTime}
@@ -218,8 +218,9 @@ func (ix *index) search(field int, v uint32) int {
 	return ix.verify(ix.interpolate(count, field, v), count, func(i int) bool { return ix.field(i, field) > v })
 }
 
-// verify checks the result of a search among count points: n points are not after the target. If the points n-1 and n
-// are undamaged, it returns n. Otherwise it searches again, and ignores damaged points.
+// verify checks a search that has found its target between the points n-1 and n. If both are undamaged, it returns n.
+// Otherwise it searches all count points again, and skips damaged ones. after reports whether a point is after the
+// target.
 func (ix *index) verify(n, count int, after func(i int) bool) int {
 	if (n == 0 || ix.valid(n-1)) && (n == count || ix.valid(n)) {
 		return n

@@ -55,7 +55,7 @@ func TestPartitionIndexDamagedInUse(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for row := range int64(partitions * entries) {
 		for i, read := range reads {
-			l = open(t, "d", o) // again, because the first read that finds the damage ends it
+			l = open(t, "d", o) // a read that finds damage stops using the file, so map it again
 			partition, offset := uint32(row/entries), uint64(row%entries)
 			want := read(partition, offset)
 			at := layout.PartitionsHeaderSize + row*layout.PartitionRowSize + rng.Int64N(layout.PartitionRowSize)

@@ -70,7 +70,7 @@ func (l *Log) readPartition(r *partitionRead) (s *segment, out []PartitionBatch,
 		return nil, r.dst, false, ErrClosed
 	}
 	segments := *l.segments.Load()
-	limit := min(1+max(r.maxBytes, 0)/batch.HeaderSize, maxRead)
+	limit := min(1+max(r.maxBytes, 0)/batch.HeaderSize, maxRead) // no batch is shorter than its header
 	search := partitionSearch{log: l, partition: r.partition, offset: r.offset, limit: limit}
 	if err := search.run(segments); err != nil || search.best == nil {
 		return nil, r.dst, search.gone, err

@@ -59,7 +59,8 @@ func (r partitionRows) search(partition uint32, offset uint64) int {
 	})
 }
 
-// from returns the result of find for n, the result of search.
+// from returns the rows from row n-1 on if that row belongs to the partition, or else from row n on. If neither row
+// belongs to it, the result is empty.
 func (r partitionRows) from(partition uint32, n int) partitionRows {
 	if n > 0 && r.row(n-1).Partition == partition {
 		n--
@@ -98,7 +99,7 @@ func (x *sortedRows) all() (partitionRows, error) {
 	return x.rows, nil
 }
 
-// find is like partitionRows.find, but may omit the rows after the first limit+1 ones. limit must be positive. find
+// find is like partitionRows.find, but may cut the result after limit+1 rows. limit must be positive. find
 // returns layout.ErrPartitions if the result depends on a damaged row.
 func (x *sortedRows) find(partition uint32, offset uint64, limit int) (partitionRows, error) {
 	// The search has compared the rows n-1 and n. If these are undamaged, n is right, whatever the other rows are.
@@ -278,7 +279,8 @@ func (s *segment) partitionsPath() string {
 }
 
 // findRows returns the rows of a partition in s, like partitionRows.find, and the offset of the first one. It may
-// return only the first ones of the rows, but at least two if there are two. The caller has use for limit rows.
+// omit rows at the end, but never the first two. limit is the most batches that the caller will read; a low limit saves
+// checksums.
 func (l *Log) findRows(s *segment, partition uint32, offset uint64, limit int) (rows partitionRows, first uint64, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	if live := s.partitions.live.Load(); live != nil {
@@ -364,7 +366,7 @@ func (l *Log) replacePartitions(s *segment, damage error) (*sortedRows, error) {
 	return x.sorted.Load(), nil
 }
 
-// buildPartitions returns the rows of the entries of s. reason says why the file cannot be used.
+// buildPartitions builds the sorted rows from the entries of s. reason says why the file cannot be used.
 func (l *Log) buildPartitions(s *segment, reason error) (partitionRows, error) {
 	if !errors.Is(reason, fs.ErrNotExist) {
 		l.opts.Logger.Warn("building a partition index again", "file", s.partitionsPath(), "reason", reason)

@@ -291,7 +291,7 @@ func (s *segment) locate(offset uint64, end int64) (pos int64, record int, err e
 	// cache miss for each of them.
 	if size := s.ix.stride(n, &p); size > 0 {
 		ahead := int64(at-p.Offset) * int64(size)
-		if s.uniform.has(n-1) && s.ix.valid(n) {
+		if s.uniform.has(n-1) && s.ix.valid(n) { // size depends on point n, which find may have skipped as damaged
 			return pos, int(firstRecord(&p)) + int(ahead), nil
 		}
 		if s.isEntry(pos+ahead, offset, end) {

@@ -499,7 +499,7 @@ func (r *recovering) checkIndex(s *segment, ix *index, cov layout.IndexHeader) e
 		!s.cleaned && (cov.Count == 0 || int64(len(ix.b)) < indexCapacity(int64(len(s.b)), r.opts.IndexInterval)) {
 		return errors.New("the index does not cover the segment")
 	}
-	p, pos := s.before, ix.findEntry(math.MaxUint32)
+	p, pos := s.before, ix.findEntry(math.MaxUint32) // the entry of the last point
 	for pos >= layout.SegmentHeaderSize && pos < cov.End {
 		h, err := layout.ParseEntryHeader(s.b[pos:], s.seed)
 		if err != nil {

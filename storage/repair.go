@@ -112,7 +112,7 @@ func (l *Log) extent(s *segment) (end int64, last Place) {
 // on. Nothing else in the log changes.
 //
 // Without entries, Repair rebuilds the index of the segment that holds entry first, or held it before [Log.Clean]. While
-// an index is damaged, reads of undamaged records may fail. ([Log.Starts] and [Log.Sealed] return the place before each
+// an index is unreadable or wrong, reads may fail. ([Log.Starts] and [Log.Sealed] return the place before each
 // segment's first entry.)
 //
 // The other replica need not be trusted: Repair accepts only the entries that the log had before the damage. It
@@ -159,7 +159,7 @@ func (l *Log) Repair(first uint64, entries []Entry) error {
 	}
 }
 
-// RepairIndex rebuilds the index of the segment with this path, which is that of a [CorruptionError]. It does nothing if
+// RepairIndex rebuilds the index of the segment that the Path of a [CorruptionError] names. It does nothing if
 // the log no longer has the segment. Otherwise it is like [Log.Repair] without entries.
 func (l *Log) RepairIndex(path string) error {
 	segments := *l.segments.Load()

@@ -123,8 +123,8 @@ func (l *Log) shorten(old *segment, p Place) (s *segment, err error) {
 	return s, nil
 }
 
-// keepPoints keeps the points of old that are before the end of s, its shorter version, and computes the largest
-// timestamp of s.
+// keepPoints drops the index points after the end of s, and computes its largest timestamp. old is the segment before
+// the truncation.
 func (s *segment) keepPoints(old *segment) (err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	end := s.end.Load()

@@ -315,7 +315,8 @@ func (n *node) readPartition(number uint32, offset uint64, maxBytes int) (found 
 		}
 		defer lease.Release()
 		if n.damaged {
-			return nil, 0, storage.ErrCorrupt // Log.Read verifies a long entry only once after the log was opened
+			// The record may be wrong, because Log.Read verifies a long entry only once. The error makes callers skip it.
+			return nil, 0, storage.ErrCorrupt
 		}
 		return []readRecord{{offset, name(&rec)}}, offset + 1, nil
 	}

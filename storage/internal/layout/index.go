@@ -12,7 +12,7 @@ const (
 	IndexHeaderSize = 80
 	PointSize       = 28
 	// pointCRCSize is the size of the checksum before a point's fields. It must come first: the CRC of data followed by
-	// its own CRC is constant, so the header's CRC would miss a stale point.
+	// its own CRC is constant. With the checksum last, the header's CRC would therefore miss a stale point.
 	pointCRCSize = 4
 )
 
