@@ -623,6 +623,18 @@ func (n *Node) Status(ctx context.Context) (core.Status, error) {
 	return call(ctx, n, func(c *core.Core) (core.Status, error) { return c.Status(), nil })
 }
 
+// Clocks returns two estimates of the present, in Unix milliseconds: see [core.Core.Clocks]. Both are 0 if the node does not
+// know the clocks of a majority, or ctx ends, or the node has stopped.
+func (n *Node) Clocks(ctx context.Context) (low, high int64) {
+	both, _ := call(ctx, n, func(c *core.Core) ([2]int64, error) {
+		if low, high, ok := c.Clocks(); ok {
+			return [2]int64{low, high}, nil
+		}
+		return [2]int64{}, nil
+	})
+	return both[0], both[1]
+}
+
 // Transfer transfers leadership to another node: see [core.Core.Transfer].
 func (n *Node) Transfer(ctx context.Context, to core.NodeID) (core.NodeID, error) {
 	return call(ctx, n, func(c *core.Core) (core.NodeID, error) { return c.Transfer(to) })

@@ -150,13 +150,13 @@ func (s *service) loadUsers() (*userTable, error) {
 
 // readUsers reads the last record of a partition. It is at offset last, unless a salvage has moved the end.
 func (s *service) readUsers(partition uint32, last uint64) (*users.Table, error) {
-	rec, lease, err := s.record(partition, last)
+	rec, lease, err := s.record(partition, last, unreserved)
 	if e := (*wire.Error)(nil); errors.As(err, &e) && e.Code == wire.CodeRecordNotFound {
 		end, failed := s.recordsEnd(partition, last)
 		if failed != nil || end == 0 {
 			return new(users.Table), failed
 		}
-		rec, lease, err = s.record(partition, end-1)
+		rec, lease, err = s.record(partition, end-1, unreserved)
 	}
 	if err != nil {
 		return nil, err

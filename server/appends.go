@@ -9,13 +9,16 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/limit"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
 
 const (
 	// maxRunRecords and maxRunBytes bound the records that a session passes to the node in one call.
-	maxRunRecords = 4096
+	// A session with the small buffer of an idle one has no memory for more than maxIdleRun records.
+	maxRunRecords = 1024
+	maxIdleRun    = 64
 	maxRunBytes   = 4 << 20
 	// singleWindow and clusterWindow are the sizes of the appends in flight, in bytes, at which a session stops
 	// reading. A cluster needs a larger window, because the network between the nodes adds latency.
@@ -24,9 +27,6 @@ const (
 	// appendOverhead is added to the size of each append, and of each further batch in it, for the memory that the server
 	// needs to track them.
 	appendOverhead = 256
-	// maxInFlightBytes limits the appends in flight of all sessions; further appends wait. It is half of the core's
-	// MaxInFlightBytes, so that the core does not reject them.
-	maxInFlightBytes = 32 << 20
 )
 
 // pendingAppend is an append that has not been answered. Sessions answer in the order of the requests: the goroutine
@@ -37,7 +37,7 @@ type pendingAppend struct {
 	singles int    // number of single-record requests; 0 for a batch request
 	first   uint64 // offset of the first single record
 	size    int    // size of the requests, plus appendOverhead
-	held    int64  // bytes taken from service.appendMemory
+	held    int64  // bytes taken from limits.appends
 
 	complete bool
 	append   core.Append // holds the outcome once complete is set
@@ -61,7 +61,6 @@ func (c *session) newPendingAppend(n int) *pendingAppend {
 		}
 	}
 	p.session, p.size = c, n+appendOverhead
-	p.held = min(int64(p.size), maxInFlightBytes)
 	return p
 }
 
@@ -104,7 +103,8 @@ func (c *session) addRecord(partition uint32, r storage.Record, n int) error {
 	}
 	c.records = append(c.records, r)
 	c.recordBytes += n
-	if len(c.records) >= maxRunRecords || c.recordBytes >= maxRunBytes {
+	full := len(c.records) >= maxRunRecords || c.inputBytes == 0 && len(c.records) >= maxIdleRun
+	if full || c.recordBytes >= maxRunBytes {
 		c.submitRecords(false)
 	}
 	return nil
@@ -159,6 +159,9 @@ func (c *session) takeBatches(m wire.BatchAppendRequest) error {
 		if err := c.permitChange(wire.RightWrite, b.Partition); err != nil {
 			return err
 		}
+		if err := c.reserveBatch(decompressed(b.Body)); err != nil {
+			return err
+		}
 		if _, err := storage.CheckBatch(b.Body, b.Checksum); err != nil {
 			return err
 		}
@@ -169,6 +172,7 @@ func (c *session) takeBatches(m wire.BatchAppendRequest) error {
 		bodies[i] = b.Body
 		size += len(b.Body)
 	}
+	c.freeBatch()
 	p, _ := c.addAppend(size)
 	p.append = core.NewAppend(batches, bodies...)
 	c.server.node.AppendAsync(&p.append, p.onBatch)
@@ -176,13 +180,11 @@ func (c *session) takeBatches(m wire.BatchAppendRequest) error {
 }
 
 // addAppend adds an append of n bytes to the queue. It blocks while the appends of all sessions exceed
-// maxInFlightBytes. alone reports that the queue was empty.
+// their limit. alone reports that the queue was empty.
 func (c *session) addAppend(n int) (_ *pendingAppend, alone bool) {
 	_ = c.flush() // the answers to earlier requests; write keeps the error
 	p := c.newPendingAppend(n)
-	if !c.server.appendMemory.tryTake(p.held) && c.server.appendMemory.take(c.server.aborted, p.held) != nil {
-		p.held = 0 // Shutdown is closing the connections
-	}
+	p.held = c.server.limits.appends.take(c.server.aborted, p.size, c.parkBuffers)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if alone = c.first == nil; alone {
@@ -197,7 +199,7 @@ func (c *session) addAppend(n int) (_ *pendingAppend, alone bool) {
 
 // completed marks an append as complete, and answers it if it is the oldest. It does not wait for the client.
 func (c *session) completed(p *pendingAppend) {
-	c.server.appendMemory.giveBack(p.held)
+	c.server.limits.appends.giveBack(p.held)
 	c.mu.Lock()
 	p.complete, p.append.Data = true, nil
 	if c.first != p || c.answering {
@@ -225,7 +227,7 @@ func (c *session) answerCompleted() {
 			return
 		}
 	}
-	if cap(b.out) <= 2*flushBytes {
+	if cap(b.out) <= maxPooledOut {
 		pool.Put(b)
 	}
 }
@@ -238,13 +240,27 @@ func (c *session) answerSlowClient(rest []byte) {
 		return // Shutdown has closed the connection
 	}
 	c.slow = true
+	// The size always exceeds the allowance, so that the client can be evicted, and with it the request that waits for it.
+	memory, size := c.server.limits.requests.Open(c.owner()), maxPooledOut+len(rest)+c.inFlight
 	c.server.running.Go(func() {
-		_ = c.write(rest, nil) // write keeps the error
+		c.writeRest(memory, rest, size)
 		c.mu.Lock()
 		c.slow = false
 		c.mu.Unlock()
 		c.answerCompleted()
 	})
+}
+
+// writeRest writes the answers for a slow client, if the server has size bytes for them and for the appends behind them.
+func (c *session) writeRest(memory *limit.Account, rest []byte, size int) {
+	defer memory.Close()
+	if !memory.TryTake(int64(size)) {
+		c.server.limits.unread.Add()
+		_ = c.setWriteError(errUnread)
+		c.hangUp()
+		return
+	}
+	_ = c.writeBlocking(memory, rest, nil) // it keeps the error
 }
 
 // encodeCompleted encodes the next answers into out, which is empty. Without any, it clears c.answering.

@@ -57,14 +57,15 @@ func (c *session) snapshot(wire.SnapshotRequest) error {
 	}
 	c.backup = b
 	files := b.files
-	return c.withMemory(len(files)*snapshotFileMemory, func() error {
-		m := wire.SnapshotResponse{End: b.snap.EndOffset(), Files: make([]wire.SnapshotFile, len(files))}
-		for i, f := range files {
-			m.Files[i] = wire.SnapshotFile{Name: f.Name, Size: uint64(f.Size), ID: f.ID}
-		}
-		c.out = m.AppendTo(c.out)
-		return c.flush()
-	})
+	if err := c.take(len(files) * snapshotFileMemory); err != nil {
+		return err
+	}
+	m := wire.SnapshotResponse{End: b.snap.EndOffset(), Files: make([]wire.SnapshotFile, len(files))}
+	for i, f := range files {
+		m.Files[i] = wire.SnapshotFile{Name: f.Name, Size: uint64(f.Size), ID: f.ID}
+	}
+	c.out = m.AppendTo(c.out)
+	return nil
 }
 
 // startBackup takes a snapshot, and starts its watch.
@@ -221,7 +222,7 @@ func (c *session) sendFile(f *os.File, offset, n int64) error {
 		if n -= sent; err == io.EOF || errors.Is(err, syscall.EIO) {
 			c.server.damaged(&storage.FaultError{Path: f.Name()})
 			for ; n > 0 && err != nil; n -= flushBytes {
-				if err := c.write(nil, make([]byte, min(n, flushBytes))); err != nil {
+				if err := c.write(make([]byte, min(n, flushBytes))); err != nil {
 					return err
 				}
 			}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"slices"
 	"sync"
 	"time"
 
@@ -25,8 +24,13 @@ const (
 	// besides the records, which are in mapped files, even if the client does not read it.
 	maxFetched = 250
 	maxBatches = 1000
-	// partitionMemory is the approximate memory, in bytes, that a fetch needs for each of its partitions.
-	partitionMemory = 80
+	// Approximate memory, in bytes, for a partition of a fetch that waits, for a partition in the answer with its error, and for
+	// a batch in the answer.
+	waitingMemory  = 96
+	answeredMemory = 384
+	batchMemory    = 48
+	// smallFetch is the memory, in bytes, of the slices that a fetch keeps while it waits.
+	smallFetch = 2 << 10
 )
 
 // fetching is a fetch request that the session is answering.
@@ -62,64 +66,120 @@ var fetchings = sync.Pool{New: func() any { return new(fetching) }}
 
 func newFetching(c *session, partitions []wire.FetchPartition, maxBytes, minBytes int) *fetching {
 	f := fetchings.Get().(*fetching)
-	f.session, f.partitions, f.next = c, partitions, slices.Grow(f.next, len(partitions))[:len(partitions)]
+	f.session, f.partitions, f.next = c, partitions, make([]catalog.Position, len(partitions))
 	f.maxBytes, f.minBytes = maxBytes, min(minBytes, maxBytes)
 	return f
 }
 
 // fetch answers a fetch request when there are enough records, or its time is up.
 func (c *session) fetch(m wire.FetchRequest) error {
-	return c.withMemory(len(m.Partitions)*partitionMemory, func() error {
-		// If there are records, the answer has some.
-		f := newFetching(c, m.Partitions, int(min(max(m.MaxBytes, 1), wire.MaxFetchData)), int(m.MinBytes))
-		defer f.recycle()
-		if f.read(); m.WaitMillis > 0 && !f.enough() {
-			// Before waiting, send the answers to earlier requests, and return their memory.
-			if err := c.flush(); err != nil {
-				return err
-			}
-			c.release()
-			ctx, cancel := context.WithTimeout(c.server.waits, min(time.Duration(m.WaitMillis)*time.Millisecond, maxWait))
-			defer cancel()
-			f.await(ctx)
+	// If there are records, the answer has some.
+	f := newFetching(c, m.Partitions, int(min(max(m.MaxBytes, 1), wire.MaxFetchData)), int(m.MinBytes))
+	defer f.recycle()
+	if err := c.take(len(m.Partitions)*waitingMemory + f.answerMemory()); err != nil {
+		return err
+	}
+	if f.read(); m.WaitMillis > 0 && !f.enough() {
+		// Before waiting, send the answers to earlier requests, and return their memory.
+		if err := c.flush(); err != nil {
+			return err
 		}
-		return f.send()
-	})
+		c.parkBuffers()
+		c.releaseInput()
+		wait := min(time.Duration(m.WaitMillis)*time.Millisecond, maxWait)
+		ctx, cancel := context.WithTimeout(c.server.waits, wait)
+		defer cancel()
+		if err := f.await(ctx, wait, len(m.Partitions)*waitingMemory); err != nil {
+			return err
+		}
+		c.takeBuffers()
+	}
+	if err := f.payForRecords(); err != nil {
+		return err
+	}
+	return f.send()
 }
 
 // enough reports whether the request can be answered now.
 func (f *fetching) enough() bool { return f.final || f.records >= f.minBytes }
 
-// await waits until there are enough records, or ctx ends.
-func (f *fetching) await(ctx context.Context) {
-	s := f.session.server
-	for !f.enough() {
-		if f.records > 0 {
-			select {
-			case <-time.After(gatherTime):
-			case <-ctx.Done():
-				return
-			}
+// answerMemory returns the bytes that the partitions in the answer need.
+func (f *fetching) answerMemory() int {
+	if f.limits == nil {
+		return min(len(f.partitions), maxFetched) * answeredMemory
+	}
+	return len(f.partitions) * answeredMemory
+}
+
+// await waits until there are enough records, or ctx ends, which takes wait at most. It ends early if the client has
+// gone, or other requests need the memory. While it waits, the request keeps only this many bytes.
+func (f *fetching) await(ctx context.Context, wait time.Duration, keep int) error {
+	c := f.session
+	c.keep(keep)
+	var cancel context.CancelFunc
+	if c.memory.Charged() || wait > shortWait {
+		ctx, cancel = c.watch(ctx)
+		defer cancel()
+	}
+	for closed := false; !f.enough() && ctx.Err() == nil && !closed; {
+		gather := f.records > 0
+		f.shrink()
+		c.keep(keep)
+		c.memory.AwaitClient(cancel)
+		closed = errors.Is(f.awaitRecords(ctx, gather), storage.ErrClosed)
+		c.memory.Resume(0)
+		if err := c.take(f.answerMemory()); err != nil {
+			return err
 		}
-		var err error
-		if f.partitions[0].Partition == wire.WholeLog {
-			err = s.log.WaitFor(ctx, f.next[0].Offset)
-		} else {
-			err = s.node.Catalog().Wait(ctx, f.next...)
-		}
-		if ctx.Err() != nil || errors.Is(err, storage.ErrClosed) {
-			break
-		}
-		f.release()
 		f.read() // the answer has all other errors
+	}
+	return nil
+}
+
+// awaitRecords waits until a partition has records after those that were read. gather makes it wait gatherTime at least.
+func (f *fetching) awaitRecords(ctx context.Context, gather bool) error {
+	if gather {
+		select {
+		case <-time.After(gatherTime):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	s := f.session.server
+	if f.partitions[0].Partition == wire.WholeLog {
+		return s.log.WaitFor(ctx, f.next[0].Offset)
+	}
+	return s.node.Catalog().Wait(ctx, f.next...)
+}
+
+// payForRecords takes the memory that the answer needs while a slow client reads it. If it must wait for that, it reads
+// the records again afterwards.
+func (f *fetching) payForRecords() error {
+	const buffer = flushBytes + maxCopy
+	if f.session.tryTake(min(f.size, buffer) + cap(f.batches)*batchMemory) {
+		return nil
+	}
+	f.shrink()
+	if err := f.session.take(buffer + 2*maxBatches*batchMemory); err != nil {
+		return err
+	}
+	f.read()
+	return nil
+}
+
+// shrink releases the records, and large slices.
+func (f *fetching) shrink() {
+	f.release()
+	if cap(f.answer)*answeredMemory+cap(f.batches)*batchMemory > smallFetch {
+		f.answer, f.batches, f.leases = nil, nil, nil
 	}
 }
 
-// recycle releases the records, and keeps the memory for another request unless it is much.
+// recycle releases the records, and keeps the slices for another request unless they are large.
 func (f *fetching) recycle() {
 	f.release()
-	f.session, f.partitions, f.limits, f.next, f.repaired = nil, nil, nil, f.next[:0], false
-	if cap(f.next)*partitionMemory <= smallFrame {
+	f.session, f.partitions, f.limits, f.next, f.repaired = nil, nil, nil, nil, false
+	if cap(f.answer) <= maxFetched {
 		fetchings.Put(f)
 	}
 }

@@ -60,7 +60,10 @@ func (in *instance) startWeb() {
 	}
 	in.server.web = web.New(web.Options{
 		Status: in.server.status, Catalog: in.node.Catalog(), Health: in.health, Metrics: m.metrics, Pprof: m.opts.Pprof, Logger: m.logger,
-		Log: in.log.Metrics, Usage: in.server.usage, Groups: in.server.groupLags, Records: in.server.excerpts, OffsetForTime: in.server.offsetForTime,
+		Log: in.log.Metrics, Usage: in.server.usage, Groups: in.server.groupLags, Records: in.server.excerpts, Panicked: in.server.survive,
+		OffsetForTime: func(partition uint32, ms int64) (uint64, error) {
+			return in.server.offsetForTime(partition, ms, unreserved)
+		},
 		Login: in.server.httpUser, AskNode: m.keys.askNode, Origin: originOf,
 		Hosts: func() []string {
 			host, _, _ := net.SplitHostPort(in.cluster.address(in.cluster.self)) // without an address, it is empty
@@ -78,75 +81,74 @@ func (in *instance) stopWeb() {
 
 // usage implements web.Options.Usage.
 func (s *service) usage() web.Usage {
-	return web.Usage{
+	u := web.Usage{
 		SentBytes: s.sentBytes.Load(), SentRecords: s.sentRecords.Load(), Backups: s.backups.Load(), BackupLimit: maxBackups,
-		RequestBytes: s.memory.taken.Load(), RequestLimit: s.memory.size,
-		AppendBytes: s.appendMemory.taken.Load(), AppendLimit: s.appendMemory.size,
+		AppendBytes: s.limits.appends.taken.Load(), AppendLimit: s.limits.appends.size,
+		MemberLimit: s.limits.plan.members, OffsetLimit: s.limits.plan.offsets,
 	}
+	u.RequestBytes, u.RequestLimit = s.limits.requests.Usage()
+	if l := s.groups.current(); l != nil {
+		u.MemberBytes, u.OffsetBytes = l.memberMemory.Taken(), l.offsetMemory.Taken()
+	}
+	return u
 }
 
 // excerpts implements web.Options.Records.
-func (s *service) excerpts(ctx context.Context, partition uint32, offset uint64, limit int) ([]storage.Record, uint64, error) {
-	return s.records(ctx, partition, offset, limit, web.Excerpt)
+func (s *service) excerpts(ctx context.Context, partition uint32, offset uint64, limit int) (found []storage.Record, next uint64, err error) {
+	next, err = s.eachRecord(ctx, partition, offset, func(r *storage.Record) bool {
+		found = append(found, web.Excerpt(r))
+		return len(found) < limit
+	})
+	return found, next, err
 }
 
-// recordCopier copies as much of a record as a reader needs.
-type recordCopier func(*storage.Record) storage.Record
-
-// records returns copies of up to limit records of a partition, from an offset on. next is the offset after them.
-func (s *service) records(ctx context.Context, partition uint32, offset uint64, limit int, keep recordCopier) (found []storage.Record, next uint64, err error) {
+// eachRecord calls visit for the records of a partition, from an offset to the present end, until visit returns false. A
+// record is valid only during the call. next is the offset after the last one. The caller must bound the number of
+// concurrent calls, because each one decompresses batches.
+func (s *service) eachRecord(ctx context.Context, partition uint32, offset uint64, visit func(*storage.Record) bool) (next uint64, err error) {
 	e, err := s.extent(partition)
-	for next = offset; err == nil && len(found) < limit && next < e.End; {
+	more := true
+	for next = offset; err == nil && more && next < e.End; {
 		if ctx.Err() != nil {
-			return nil, 0, ctx.Err()
+			return 0, ctx.Err()
 		}
 		if next >= e.plain {
-			found, next, err = s.inBatches(found, partition, next, e.End, limit, keep)
+			next, more, err = s.inBatches(partition, next, e.End, visit)
 			continue
 		}
 		var rec storage.Record
 		if rec, _, err = s.log.ReadInto(next, nil); err == nil {
-			found = append(found, keep(&rec))
+			more = visit(&rec)
 		} else if errors.Is(err, storage.ErrNoRecord) {
 			err = nil
 		}
 		next++
 	}
-	return found, next, err
+	return next, err
 }
 
-// inBatches appends copies of records from the next batches of a partition.
-func (s *service) inBatches(found []storage.Record, partition uint32, offset, end uint64, limit int, keep recordCopier) (_ []storage.Record, next uint64, err error) {
+// inBatches visits the records in the next batches of a partition.
+func (s *service) inBatches(partition uint32, offset, end uint64, visit func(*storage.Record) bool) (next uint64, more bool, err error) {
 	batches, lease, err := s.log.ReadPartition(nil, partition, offset, end, pageBytes)
 	if err != nil || len(batches) == 0 {
-		return found, end, err
+		return end, false, err
 	}
 	defer lease.Release()
+	var rec storage.Record
 	for i := range batches {
 		b := &batches[i]
-		h, err := batch.ParseHeader(b.Body)
-		if err != nil {
-			return nil, 0, err
-		}
 		records, err := batch.Open(b.Body, b.Offset, storage.MaxBodyBytes)
-		for err == nil && len(found) < limit {
-			var rec storage.Record
-			var ok bool
-			if ok, err = records.Next(&rec); !ok {
-				break
-			}
-			if rec.Offset >= offset {
-				found = append(found, keep(&rec))
+		for ok := err == nil; ok; {
+			if ok, err = records.Next(&rec); ok && rec.Offset >= offset && !visit(&rec) {
+				return rec.Offset + 1, false, nil
 			}
 		}
 		if err != nil {
-			return nil, 0, err
+			return 0, false, err
 		}
-		if next = b.Offset + uint64(h.LastOffsetDelta) + 1; len(found) == limit {
-			return found, found[limit-1].Offset + 1, nil
-		}
+		next = b.Offset + uint64(records.Header().LastOffsetDelta) + 1
 	}
-	return found, next, nil
+	return next, true, nil
 }
 
 // Alive returns nil, or the reason why only a restart can help the member. The path /livez answers with the same check.

@@ -34,7 +34,7 @@ func (c *httpConn) Close() error {
 // users on one connection.
 func (s *service) httpUser(conn net.Conn, r *http.Request) (*users.User, error) {
 	c := conn.(*httpConn).session
-	c.identity = identity{}
+	defer c.logOut()
 	u, _, err := c.user()
 	if !s.accounts.loginRequired.Load() {
 		if err != nil {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -24,10 +25,18 @@ const (
 	minKafkaRequest = 10
 	// maxKafkaRequest is the default of Kafka's socket.request.max.bytes. Clients combine batches up to this length.
 	maxKafkaRequest = 100 << 20
+	// maxClientID is the length, in bytes, at which the name of a client is cut.
+	maxClientID = 255
 	// kafkaReadAhead is enough bytes to read a heartbeat or a small commit, with its length, in one system call.
 	kafkaReadAhead = 128
 	// minKafkaRate is the rate, in bytes per second, at which a request must arrive. Clients give up after 30 s or so.
 	minKafkaRate = 1 << 20
+	// The buffer for a request has at first freeKafkaFrame bytes, which cost nothing. When these have arrived, it gets
+	// pooledKafkaFrame bytes if that is enough, or else up to wholeKafkaFrame, and then frameGrowth times as many in each step.
+	freeKafkaFrame   = 4 << 10
+	pooledKafkaFrame = 64 << 10
+	wholeKafkaFrame  = 1<<20 + 64<<10 // most clients send at most 1 MiB of records
+	frameGrowth      = 4
 )
 
 // startsKafka reports whether the first bytes of a connection are a request of Kafka's protocol: a length below 16 MiB, and
@@ -43,7 +52,7 @@ type kafkaSession struct {
 	*session
 	ahead  [kafkaReadAhead]byte
 	unread []byte // the next bytes from the client
-	frame  []byte // of the current request
+	frame  []byte // of the current request; see growFrame
 	client string // the name that the client gives itself
 	sasl   saslLogin
 	// The user of the current request, and the table that it is from.
@@ -70,28 +79,28 @@ func init() {
 		int16(kmsg.Produce):                 {0, 9, kafkaWith((*kafkaSession).produce)},
 		int16(kmsg.Fetch):                   {4, 12, kafkaWith((*kafkaSession).fetch)},
 		int16(kmsg.ListOffsets):             {1, 6, kafkaAnswer((*kafkaSession).listOffsets)},
-		int16(kmsg.Metadata):                {0, 9, kafkaWith((*kafkaSession).metadata)},
+		int16(kmsg.Metadata):                {0, 9, kafkaLargeAnswer((*kafkaSession).metadata)},
 		int16(kmsg.ApiVersions):             {0, 3, kafkaAnswer((*kafkaSession).versions)},
-		int16(kmsg.CreateTopics):            {2, 5, kafkaAnswer((*kafkaSession).createTopics)},
+		int16(kmsg.CreateTopics):            {2, 5, kafkaLargeAnswer((*kafkaSession).createTopics)},
 		int16(kmsg.DeleteTopics):            {1, 4, kafkaAnswer((*kafkaSession).deleteTopics)},
 		int16(kmsg.DeleteRecords):           {0, 2, kafkaAnswer((*kafkaSession).deleteRecords)},
 		int16(kmsg.InitProducerID):          {0, 4, kafkaAnswer((*kafkaSession).initProducerID)},
 		int16(kmsg.OffsetForLeaderEpoch):    {2, 4, kafkaAnswer((*kafkaSession).offsetForLeaderEpoch)},
-		int16(kmsg.DescribeConfigs):         {0, 4, kafkaAnswer((*kafkaSession).describeConfigs)},
+		int16(kmsg.DescribeConfigs):         {0, 4, kafkaLargeAnswer((*kafkaSession).describeConfigs)},
 		int16(kmsg.IncrementalAlterConfigs): {0, 1, kafkaAnswer((*kafkaSession).alterConfigs)},
 		int16(kmsg.CreatePartitions):        {0, 3, kafkaAnswer((*kafkaSession).createPartitions)},
 		int16(kmsg.DescribeCluster):         {0, 0, kafkaAnswer((*kafkaSession).describeCluster)},
 
 		// librdkafka compresses with lz4 only if there is version 0 of FindCoordinator.
 		int16(kmsg.FindCoordinator): {0, 3, kafkaAnswer((*kafkaSession).findCoordinator)},
-		int16(kmsg.JoinGroup):       {0, 8, kafkaAnswer((*kafkaSession).joinGroup)},
-		int16(kmsg.SyncGroup):       {0, 5, kafkaAnswer((*kafkaSession).syncGroup)},
+		int16(kmsg.JoinGroup):       {0, 8, kafkaLargeAnswer((*kafkaSession).joinGroup)},
+		int16(kmsg.SyncGroup):       {0, 5, kafkaLargeAnswer((*kafkaSession).syncGroup)},
 		int16(kmsg.Heartbeat):       {0, 4, kafkaAnswer((*kafkaSession).heartbeat)},
 		int16(kmsg.LeaveGroup):      {0, 5, kafkaAnswer((*kafkaSession).leaveGroup)},
 		int16(kmsg.OffsetCommit):    {2, 8, kafkaAnswer((*kafkaSession).commitOffsets)},
-		int16(kmsg.OffsetFetch):     {1, 7, kafkaAnswer((*kafkaSession).fetchOffsets)},
-		int16(kmsg.ListGroups):      {0, 4, kafkaAnswer((*kafkaSession).listGroups)},
-		int16(kmsg.DescribeGroups):  {0, 5, kafkaAnswer((*kafkaSession).describeGroups)},
+		int16(kmsg.OffsetFetch):     {1, 7, kafkaLargeAnswer((*kafkaSession).fetchOffsets)},
+		int16(kmsg.ListGroups):      {0, 4, kafkaLargeAnswer((*kafkaSession).listGroups)},
+		int16(kmsg.DescribeGroups):  {0, 5, kafkaLargeAnswer((*kafkaSession).describeGroups)},
 		int16(kmsg.DeleteGroups):    {0, 2, kafkaAnswer((*kafkaSession).deleteGroups)},
 
 		int16(kmsg.ConsumerGroupHeartbeat): {0, 1, kafkaAnswer((*kafkaSession).refuseNewerGroup)},
@@ -113,9 +122,20 @@ func kafkaWith[R kmsg.Request](do func(*kafkaSession, int32, R) error) func(*kaf
 
 // kafkaAnswer is like kafkaWith, for a function that fills in the response to a request.
 func kafkaAnswer[R kmsg.Request, A kmsg.Response](do func(*kafkaSession, R, A)) func(*kafkaSession, int32, kmsg.Request) error {
+	return kafkaLargeAnswer(func(k *kafkaSession, r R, a A) error {
+		do(k, r, a)
+		return nil
+	})
+}
+
+// kafkaLargeAnswer is like kafkaAnswer, for a response that can be much larger than its request. The function takes the
+// memory for it. If that fails, the connection ends, because Kafka has no error for it.
+func kafkaLargeAnswer[R kmsg.Request, A kmsg.Response](do func(*kafkaSession, R, A) error) func(*kafkaSession, int32, kmsg.Request) error {
 	return func(k *kafkaSession, correlation int32, r kmsg.Request) error {
 		a := r.ResponseKind().(A)
-		do(k, r.(R), a)
+		if err := do(k, r.(R), a); err != nil {
+			return &kafkaFault{fmt.Errorf("%s: %w", kmsg.NameForKey(a.Key()), err)}
+		}
 		k.respond(correlation, a)
 		return nil
 	}
@@ -129,6 +149,8 @@ func (c *session) isKafka(err error) bool {
 func newKafkaSession(c *session) *kafkaSession {
 	k := &kafkaSession{session: c}
 	k.unread, c.dec = append(k.ahead[:0], c.dec.Unread()...), nil
+	c.memory.GiveBack(int64(c.inputBytes))
+	c.inputBytes = 0
 	return k
 }
 
@@ -137,6 +159,7 @@ func newKafkaSession(c *session) *kafkaSession {
 // Each consumer has several connections, which mostly wait. Answering grows a stack to 8 KiB or more, and a stack
 // rarely shrinks. So before a long wait, the session moves to a new goroutine.
 func (k *kafkaSession) run() {
+	defer k.closeAfterPanic()
 	for {
 		var err error
 		if k.longPoll != nil {
@@ -160,17 +183,14 @@ func (k *kafkaSession) run() {
 
 // prepareWait sends the answers, and returns the buffers.
 func (k *kafkaSession) prepareWait() error {
-	if k.longPoll == nil {
-		k.free()
-	}
 	if err := k.flush(); err != nil {
 		return err
 	}
-	if k.frame != nil && cap(k.frame) <= smallFrame {
-		k.pooled.frame = k.frame
+	k.parkBuffers()
+	k.dropFrame()
+	if k.longPoll == nil {
+		k.freeRequest()
 	}
-	k.frame = nil
-	k.returnBuffers()
 	k.awaitWindow(k.server.window())
 	if err := k.writeError(); err != nil {
 		return err
@@ -192,42 +212,77 @@ func (k *kafkaSession) awaitRequest() error {
 // readFrame reads the next request into k.frame.
 func (k *kafkaSession) readFrame() error {
 	n := int(binary.BigEndian.Uint32(k.unread))
-	limit := int(min(maxKafkaRequest, k.server.opts.MaxRequestBytes))
+	most := int(min(maxKafkaRequest, k.server.limits.plan.request*frameGrowth/(frameGrowth+1)))
 	if k.guest != nil {
-		limit = guestFrame
+		most = guestFrame
 	}
-	if n < minKafkaRequest && !k.sasl.bare || n > limit {
-		return &kafkaFault{fmt.Errorf("request of %d bytes: must have %d to %d", n, minKafkaRequest, limit)}
+	if n < minKafkaRequest && !k.sasl.bare || n > most {
+		k.server.limits.requests.TooLarge.Add()
+		return &kafkaFault{fmt.Errorf("request of %d bytes: must have %d to %d", n, minKafkaRequest, most)}
 	}
-	if err := k.takeMemory(n); err != nil {
-		return err
+	k.unread = k.unread[4:]
+	if n > len(k.unread) {
+		if err := k.deadline(time.Now().Add(k.server.frameTimeout + time.Duration(n)*time.Second/minKafkaRate)); err != nil {
+			return err
+		}
 	}
-	k.takeBuffers()
-	if k.frame = k.pooled.frame; cap(k.frame) < n {
-		k.frame = make([]byte, n)
+	for len(k.frame) < n {
+		if len(k.frame) == cap(k.frame) {
+			if err := k.growFrame(n); err != nil {
+				return err
+			}
+		}
+		room := k.frame[len(k.frame):min(cap(k.frame), n)]
+		read := copy(room, k.unread)
+		k.unread = k.unread[read:]
+		var err error
+		if read == 0 {
+			k.memory.AwaitClient(k.hangUp)
+			read, err = k.conn.Read(room)
+			k.memory.Resume(read)
+		}
+		if k.frame = k.frame[:len(k.frame)+read]; err != nil && len(k.frame) < n {
+			return fmt.Errorf("read a request: %w", err)
+		}
 	}
-	k.frame = k.frame[:n]
-	read := copy(k.frame, k.unread[4:])
-	if k.unread = k.unread[4+read:]; read == n {
-		return nil
-	}
-	if err := k.deadline(time.Now().Add(k.server.frameTimeout + time.Duration(n)*time.Second/minKafkaRate)); err != nil {
-		return err
-	}
-	_, err := io.ReadFull(k.conn, k.frame[read:])
-	return err
+	return nil
 }
 
-// takeMemory takes n bytes of the server's memory until the current request is answered, if they are many.
-func (k *kafkaSession) takeMemory(n int) error {
-	if n <= smallFrame {
-		return nil
+var kafkaFrames = sync.Pool{New: func() any { return new([pooledKafkaFrame]byte) }}
+
+// growFrame moves a request of n bytes, whose buffer is full, to a larger one. So a length alone costs no memory.
+func (k *kafkaSession) growFrame(n int) error {
+	size := n
+	switch had := len(k.frame); {
+	case had == 0:
+		size = min(n, freeKafkaFrame)
+	case n <= pooledKafkaFrame:
+		size = pooledKafkaFrame
+	default:
+		for size > max(wholeKafkaFrame, had*frameGrowth) {
+			size = (size + frameGrowth - 1) / frameGrowth
+		}
 	}
-	err := k.acquire(int64(n))
-	if err == nil {
-		k.budget += int64(n)
+	if err := k.take(size); err != nil {
+		return err
 	}
-	return err
+	var frame []byte
+	if size == pooledKafkaFrame {
+		frame = kafkaFrames.Get().(*[pooledKafkaFrame]byte)[:0]
+	} else {
+		frame = make([]byte, 0, size)
+	}
+	k.frame = append(frame, k.frame...)
+	k.keep(size)
+	return nil
+}
+
+// dropFrame ends the use of k.frame, and of the bytes in the decoded request.
+func (k *kafkaSession) dropFrame() {
+	if cap(k.frame) == pooledKafkaFrame {
+		kafkaFrames.Put((*[pooledKafkaFrame]byte)(k.frame[:pooledKafkaFrame]))
+	}
+	k.frame = nil
 }
 
 // deadline sets the read deadline, unless the server is stopping.
@@ -273,17 +328,7 @@ func (k *kafkaSession) handle() error {
 	if err := k.authorize(kmsg.Key(key)); err != nil {
 		return err
 	}
-	client, body, err := afterKafkaHeader(k.frame, r.IsFlexible())
-	if string(client) != k.client {
-		k.client = string(client)
-	}
-	if err == nil {
-		err = checkDecodedSize(r, body, k.server.opts.MaxRequestBytes)
-	}
-	if err == nil {
-		err = r.ReadFrom(body)
-	}
-	if err != nil {
+	if err := k.decode(r); err != nil {
 		return &kafkaFault{fmt.Errorf("%s, version %d: %w", kmsg.NameForKey(key), version, err)}
 	}
 	if key != int16(kmsg.Produce) {
@@ -294,6 +339,25 @@ func (k *kafkaSession) handle() error {
 	}
 	k.streaming = key == int16(kmsg.Produce) || key == int16(kmsg.Fetch) || key == int16(kmsg.OffsetCommit)
 	return api.answer(k, correlation, r)
+}
+
+// decode decodes k.frame into r, when it has the memory for that.
+func (k *kafkaSession) decode(r kmsg.Request) error {
+	client, body, err := afterKafkaHeader(k.frame, r.IsFlexible())
+	if err != nil {
+		return err
+	}
+	if client = client[:min(len(client), maxClientID)]; string(client) != k.client {
+		k.client = string(client)
+	}
+	memory, err := scanRequest(r, body)
+	if err != nil {
+		return err
+	}
+	if err := k.take(memory); err != nil {
+		return err
+	}
+	return r.ReadFrom(body)
 }
 
 // afterKafkaHeader returns the name of the client in the header of a request, and the request after the header.
@@ -327,6 +391,7 @@ func afterKafkaHeader(b []byte, flexible bool) (client, body []byte, err error) 
 
 // respond appends a response to the answers.
 func (k *kafkaSession) respond(correlation int32, a kmsg.Response) {
+	k.takeBuffers()
 	k.out = appendKafka(k.out, correlation, a)
 }
 
@@ -415,8 +480,7 @@ func (s *service) kafkaError(err error) (code int16, message *string) {
 		return 0, nil
 	}
 	if own := (*kerr.Error)(nil); errors.As(err, &own) {
-		text := err.Error()
-		return own.Code, &text
+		return own.Code, new(shorten(err.Error()))
 	}
 	e := s.refusal(err, 0)
 	is, known := kafkaErrors[e.Code]

@@ -82,6 +82,9 @@ func (a *acl) matches(f *kmsg.DeleteACLsRequestFilter) bool {
 
 // permitACLs returns an error unless the client may see and change ACLs.
 func (k *kafkaSession) permitACLs() error {
+	if err := k.memory.Err(); err != nil { // the request has taken too long
+		return err
+	}
 	if k.identity.name == "" {
 		return fmt.Errorf("%w: the cluster has no users", kerr.SecurityDisabled)
 	}
@@ -106,6 +109,9 @@ func (k *kafkaSession) findACLs(f *kmsg.DeleteACLsRequestFilter) (found []acl, e
 	for _, u := range t.List() {
 		for _, g := range u.Grants {
 			if a := newACL(u.Name, g); a.matches(f) {
+				if err := k.take(elementMemory + growthFactor*(len(u.Name)+len(g.Pattern))); err != nil {
+					return nil, err
+				}
 				found = append(found, a)
 			}
 		}

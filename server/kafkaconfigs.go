@@ -19,6 +19,12 @@ var fixedSettings = []wire.Setting{
 	{Name: "unclean.leader.election.enable", Value: "false"},
 }
 
+// segmentSettings are Kafka's settings for the files of a topic, with their lowest values. They are accepted and have no
+// effect, because all topics share their segments.
+var segmentSettings = map[string]int64{
+	"segment.bytes": 1 << 20, "segment.ms": 1, "segment.jitter.ms": 0, "segment.index.bytes": 4, "index.interval.bytes": 0,
+}
+
 const minInSync = "min.insync.replicas"
 
 // addSetting adds a setting to a change of a topic. It refuses settings that the cluster cannot keep.
@@ -33,6 +39,12 @@ func (b *brokers) addSetting(c *wire.TopicChange, name string, value *string) er
 		}
 		return nil
 	}
+	if least, known := segmentSettings[name]; known {
+		if n, err := strconv.ParseInt(to.Value, 10, 64); to.Value != "" && (err != nil || n < least) {
+			return fmt.Errorf("%w: %s=%s: must be a number from %d on", kerr.InvalidConfig, name, to.Value, least)
+		}
+		return nil
+	}
 	if i := slices.IndexFunc(fixedSettings, func(s wire.Setting) bool { return s.Name == name }); i >= 0 {
 		if to.Value != "" && to.Value != fixedSettings[i].Value {
 			return fmt.Errorf("%w: %s=%s: must be %s", kerr.InvalidConfig, name, to.Value, fixedSettings[i].Value)
@@ -41,6 +53,9 @@ func (b *brokers) addSetting(c *wire.TopicChange, name string, value *string) er
 	}
 	if _, err := catalog.ParseSetting(name, to.Value); err != nil {
 		return fmt.Errorf("%w: %w", kerr.InvalidConfig, err)
+	}
+	if len(c.Settings) == wire.MaxSettings || len(to.Value) > wire.MaxSettingText { // the leader could not parse the change
+		return fmt.Errorf("%w: %s: a change can have %d settings with values of %d bytes", kerr.InvalidConfig, name, wire.MaxSettings, wire.MaxSettingText)
 	}
 	c.Settings = append(c.Settings, to)
 	return nil
@@ -59,7 +74,10 @@ const (
 )
 
 // describeConfigs answers requests for the settings of topics. The nodes have none that Kafka's tools know.
-func (k *kafkaSession) describeConfigs(r *kmsg.DescribeConfigsRequest, a *kmsg.DescribeConfigsResponse) {
+func (k *kafkaSession) describeConfigs(r *kmsg.DescribeConfigsRequest, a *kmsg.DescribeConfigsResponse) error {
+	if err := k.take(len(r.Resources) * kafkaSettingsMemory); err != nil {
+		return err
+	}
 	k.catchUp()
 	b := k.brokers()
 	for i := range r.Resources {
@@ -80,6 +98,31 @@ func (k *kafkaSession) describeConfigs(r *kmsg.DescribeConfigsRequest, a *kmsg.D
 		}
 		a.Resources = append(a.Resources, out)
 	}
+	return nil
+}
+
+// kafkaSettingsMemory is the memory, in bytes, for the settings of a topic in an answer.
+const kafkaSettingsMemory = 4 << 10
+
+// createdSettings returns the settings of a topic that was created with these changes, which are valid.
+func (k *kafkaSession) createdSettings(b *brokers, changes []wire.SettingChange) (configs []kmsg.CreateTopicsResponseTopicConfig) {
+	own, _ := parseSettings(changes)
+	own = slices.DeleteFunc(own, func(v catalog.SettingValue) bool { return v.Value == catalog.Unset })
+	for _, s := range k.kafkaSettings(b, own) {
+		c := kmsg.NewCreateTopicsResponseTopicConfig()
+		c.Name, c.Value, c.Source = s.Name, &s.Value, defaultSource
+		if s.Own {
+			c.Source = topicSource
+		}
+		configs = append(configs, c)
+	}
+	return configs
+}
+
+// kafkaSettings returns all settings that Kafka's clients see of a topic with these own ones.
+func (k *kafkaSession) kafkaSettings(b *brokers, own []catalog.SettingValue) []wire.Setting {
+	all := append(allSettings(own, k.server.node.Catalog().Policies()[0]), fixedSettings...)
+	return append(all, wire.Setting{Name: minInSync, Value: strconv.Itoa(b.quorum)})
 }
 
 func (k *kafkaSession) topicSettings(b *brokers, in *kmsg.DescribeConfigsRequestResource) ([]wire.Setting, error) {
@@ -92,12 +135,11 @@ func (k *kafkaSession) topicSettings(b *brokers, in *kmsg.DescribeConfigsRequest
 	if err := k.caller.Check(wire.RightDescribe, in.ResourceName); err != nil {
 		return nil, err
 	}
-	topics := k.server.node.Catalog()
-	own, exists := topics.Settings(in.ResourceName)
+	own, exists := k.server.node.Catalog().Settings(in.ResourceName)
 	if !exists {
 		return nil, kerr.UnknownTopicOrPartition
 	}
-	return append(append(allSettings(own, topics.Policies()[0]), fixedSettings...), wire.Setting{Name: minInSync, Value: strconv.Itoa(b.quorum)}), nil
+	return k.kafkaSettings(b, own), nil
 }
 
 // alterConfigs changes single settings of topics.

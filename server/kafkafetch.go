@@ -19,53 +19,78 @@ import (
 // noPartition is the number of a partition that does not exist.
 const noPartition = math.MaxUint32 - 1
 
+// kafkaFetch is a fetch request of a Kafka client. It has only what the answer needs, because it may wait for long.
+type kafkaFetch struct {
+	*fetching
+	correlation int32
+	version     int16
+	topics      []fetchedTopic
+	indexes     []int32 // of all partitions in their topics
+	stale       error   // why the node may lack records that others have committed
+
+	// While it waits for records:
+	wait     time.Duration
+	deadline context.Context
+	keep     int // bytes of memory
+}
+
+// fetchedTopic is a topic in a fetch request, with the number of its partitions there.
+type fetchedTopic struct {
+	name       string
+	partitions int
+}
+
 // fetch answers a fetch request. The batches go from the mapped files to the connection.
 func (k *kafkaSession) fetch(correlation int32, r *kmsg.FetchRequest) error {
-	var partitions []wire.FetchPartition
-	var limits []int
+	f := k.newFetch(correlation, r)
+	if len(f.partitions) == 0 { // the client only wants to know whether the node lives
+		defer f.recycle()
+		return k.sendFetched(f)
+	}
+	f.read()
+	if f.beyondEnd() { // another node may have committed more than this one knows
+		f.shrink()
+		_, f.stale = k.server.node.Barrier(k.server.waits)
+		f.read()
+	}
+	if r.MaxWaitMillis > 0 && !f.enough() {
+		f.wait = min(time.Duration(r.MaxWaitMillis)*time.Millisecond, maxWait)
+		f.deadline = k.server.pollDeadlines.after(f.wait)
+		k.longPoll, k.streaming = f, false
+		return nil
+	}
+	defer f.recycle()
+	if err := f.payForRecords(); err != nil {
+		return err
+	}
+	f.refuseBeyondEnd()
+	return k.sendFetched(f)
+}
+
+func (k *kafkaSession) newFetch(correlation int32, r *kmsg.FetchRequest) *kafkaFetch {
+	f, n := &kafkaFetch{correlation: correlation, version: r.Version, topics: make([]fetchedTopic, len(r.Topics))}, 0
 	for i := range r.Topics {
-		t, _ := k.server.node.Catalog().Lookup(r.Topics[i].Topic)
-		for _, p := range r.Topics[i].Partitions {
+		n += len(r.Topics[i].Partitions)
+	}
+	partitions, limits := make([]wire.FetchPartition, 0, n), make([]int, 0, n)
+	f.indexes, f.keep = make([]int32, 0, n), n*waitingMemory
+	for i := range r.Topics {
+		in := &r.Topics[i]
+		f.topics[i] = fetchedTopic{in.Topic, len(in.Partitions)}
+		f.keep += waitingMemory + textFactor*len(in.Topic)
+		t, _ := k.server.node.Catalog().Lookup(in.Topic)
+		for _, p := range in.Partitions {
 			number := uint32(noPartition)
 			if p.Partition >= 0 && int(p.Partition) < len(t.Partitions) {
 				number = t.Partitions[p.Partition]
 			}
 			partitions = append(partitions, wire.FetchPartition{Partition: number, Offset: uint64(p.FetchOffset)})
-			limits = append(limits, int(max(p.PartitionMaxBytes, 1)))
+			limits, f.indexes = append(limits, int(max(p.PartitionMaxBytes, 1))), append(f.indexes, p.Partition)
 		}
 	}
-	if len(partitions) == 0 { // the client only wants to know whether the node lives
-		return k.sendFetched(correlation, r, &fetching{session: k.session})
-	}
-	if err := k.takeMemory(len(partitions) * 2 * partitionMemory); err != nil {
-		return err
-	}
-	f := newFetching(k.session, partitions, int(min(max(r.MaxBytes, 1), wire.MaxFetchData)), int(max(r.MinBytes, 0)))
+	f.fetching = newFetching(k.session, partitions, int(min(max(r.MaxBytes, 1), wire.MaxFetchData)), int(max(r.MinBytes, 0)))
 	f.limits = limits
-	f.read()
-	if f.beyondEnd() { // another node may have committed more than this one knows
-		if _, err := k.server.node.Barrier(k.server.waits); err != nil {
-			f.refuseBeyondEnd(err)
-		} else {
-			f.release()
-			f.read()
-		}
-	}
-	if r.MaxWaitMillis > 0 && !f.enough() {
-		deadline := k.server.pollDeadlines.after(min(time.Duration(r.MaxWaitMillis)*time.Millisecond, maxWait))
-		k.longPoll, k.streaming = &kafkaFetch{f, correlation, r, deadline}, false
-		return nil
-	}
-	defer f.recycle()
-	return k.sendFetched(correlation, r, f)
-}
-
-// kafkaFetch is a fetch request that waits for records.
-type kafkaFetch struct {
-	*fetching
-	correlation int32
-	request     *kmsg.FetchRequest
-	deadline    context.Context
+	return f
 }
 
 // finishFetch answers k.longPoll when there are enough records, or its time is up.
@@ -73,12 +98,16 @@ func (k *kafkaSession) finishFetch() error {
 	f := k.longPoll
 	k.longPoll, k.streaming = nil, true
 	defer f.recycle()
-	f.await(f.deadline)
+	if err := f.await(f.deadline, f.wait, f.keep); err != nil {
+		return err
+	}
+	if err := f.payForRecords(); err != nil {
+		return err
+	}
 	if f.records == 0 {
 		f.checkConnected()
 	}
-	k.takeBuffers()
-	return k.sendFetched(f.correlation, f.request, f.fetching)
+	return k.sendFetched(f)
 }
 
 // beyondEnd reports whether a partition was asked for records after its end.
@@ -91,8 +120,13 @@ func (f *fetching) beyondEnd() bool {
 	return false
 }
 
-// refuseBeyondEnd replaces the errors that beyondEnd has found. Otherwise, clients would reset their offsets.
-func (f *fetching) refuseBeyondEnd(err error) {
+// refuseBeyondEnd replaces the errors that beyondEnd has found, if the node is stale. Otherwise, clients would reset their
+// offsets.
+func (f *kafkaFetch) refuseBeyondEnd() {
+	err := f.stale
+	if err == nil {
+		return
+	}
 	if errors.Is(err, core.ErrQuorumFailed) {
 		err = core.ErrNoLeader
 	}
@@ -115,14 +149,15 @@ func (f *fetching) checkConnected() {
 }
 
 // sendFetched sends the answer. Its fields are encoded around the records, which are not copied if they are long.
-func (k *kafkaSession) sendFetched(correlation int32, r *kmsg.FetchRequest, f *fetching) error {
-	e := fetchEncoder{version: r.Version}
+func (k *kafkaSession) sendFetched(f *kafkaFetch) error {
+	k.takeBuffers()
+	e := fetchEncoder{version: f.version}
 	at, records := 0, 0
 	ends := make([]int, 0, len(f.answer)) // the records of each partition follow after these positions
-	e.begin(correlation, len(r.Topics))
-	for i := range r.Topics {
-		e.topic(r.Topics[i].Topic, len(r.Topics[i].Partitions))
-		for _, p := range r.Topics[i].Partitions {
+	e.begin(f.correlation, len(f.topics))
+	for _, t := range f.topics {
+		e.topic(t.name, t.partitions)
+		for range t.partitions {
 			a := &f.answer[at]
 			if a.length == 0 && a.Error == nil && f.next[at].Offset > f.partitions[at].Offset {
 				f.addGap(a, f.partitions[at].Offset, f.next[at].Offset)
@@ -131,7 +166,7 @@ func (k *kafkaSession) sendFetched(correlation int32, r *kmsg.FetchRequest, f *f
 			if a.Error != nil {
 				code, _ = k.server.kafkaError(a.Error)
 			}
-			e.partition(p.Partition, code, a)
+			e.partition(f.indexes[at], code, a)
 			ends, records = append(ends, len(e.b)), records+a.length
 			e.tags()
 			at++
@@ -274,14 +309,16 @@ func (k *kafkaSession) findOffset(topic string, ms int64, out *kmsg.ListOffsetsR
 		out.Offset = int64(e.Start)
 	case ms < 0:
 		err = kerr.UnsupportedForMessageFormat
+	case k.memory.Err() != nil:
+		err = k.memory.Err()
 	default:
 		var offset uint64
-		if offset, err = k.server.offsetForTime(number, ms); err != nil || offset >= e.End {
+		if offset, err = k.server.offsetForTime(number, ms, k.reserveBatch); err != nil || offset >= e.End {
 			break
 		}
 		var rec storage.Record
 		var lease storage.Lease
-		if rec, lease, err = k.server.record(number, offset); err == nil {
+		if rec, lease, err = k.server.record(number, offset, k.reserveBatch); err == nil {
 			lease.Release()
 			out.Offset, out.Timestamp = int64(offset), rec.Timestamp
 		}

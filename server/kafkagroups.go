@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unique"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -56,11 +57,11 @@ func (k *kafkaSession) refuseNewerGroup(_ *kmsg.ConsumerGroupHeartbeatRequest, a
 	a.ErrorCode, a.ErrorMessage = kerr.UnsupportedVersion.Code, new("Zue has only classic consumer groups: set group.protocol=classic")
 }
 
-func (k *kafkaSession) joinGroup(r *kmsg.JoinGroupRequest, a *kmsg.JoinGroupResponse) {
+func (k *kafkaSession) joinGroup(r *kmsg.JoinGroupRequest, a *kmsg.JoinGroupResponse) error {
 	host, _, _ := net.SplitHostPort(k.conn.RemoteAddr().String())
 	in := groups.JoinRequest{
 		Group: r.Group, Member: r.MemberID, Instance: text(r.InstanceID), ClientID: k.client, ClientHost: "/" + host, Type: r.ProtocolType,
-		Session: time.Duration(r.SessionTimeoutMillis) * time.Millisecond, Confirm: r.Version >= 4,
+		Session: time.Duration(r.SessionTimeoutMillis) * time.Millisecond, Confirm: r.Version >= 4, Owner: k.owner(),
 	}
 	in.Rebalance = in.Session
 	if r.Version >= 1 {
@@ -69,40 +70,70 @@ func (k *kafkaSession) joinGroup(r *kmsg.JoinGroupRequest, a *kmsg.JoinGroupResp
 	for i := range r.Protocols {
 		in.Protocols = append(in.Protocols, groups.Protocol{Name: r.Protocols[i].Name, Metadata: slices.Clone(r.Protocols[i].Metadata)})
 	}
-	l, err := k.leading(wire.RightRead, r.Group)
+	group := r.Group
+	l, err := k.leading(wire.RightRead, group)
 	out := groups.JoinResponse{Generation: -1, Member: r.MemberID}
 	if err == nil {
-		out, err = l.Join(k.server.waits, &in)
+		answer := l.Join(&in)
+		*r = kmsg.JoinGroupRequest{}
+		out, err = awaitGroup(k, answer)
+	}
+	var d groups.Description
+	if out.Assigns {
+		if err := k.takeForGroup(l, group); err != nil {
+			return err
+		}
+		d, err = l.Describe(group)
 	}
 	a.ErrorCode, a.Generation, a.MemberID, a.LeaderID = k.groupError(err), out.Generation, out.Member, out.Leader
-	if err == nil || r.Version < 7 {
+	if err == nil || a.Version < 7 {
 		a.ProtocolType, a.Protocol = &out.Type, &out.Protocol
 	}
-	for i := range out.Members {
+	for i := range d.Members {
 		m := kmsg.NewJoinGroupResponseMember()
-		m.MemberID, m.ProtocolMetadata = out.Members[i].ID, out.Members[i].Metadata
-		if out.Members[i].Instance != "" {
-			m.InstanceID = &out.Members[i].Instance
+		m.MemberID, m.ProtocolMetadata = d.Members[i].ID, d.Members[i].Metadata
+		if d.Members[i].Instance != "" {
+			m.InstanceID = &d.Members[i].Instance
 		}
 		a.Members = append(a.Members, m)
 	}
+	return nil
 }
 
-func (k *kafkaSession) syncGroup(r *kmsg.SyncGroupRequest, a *kmsg.SyncGroupResponse) {
+// awaitGroup waits for the answer of a group, without the memory of the request, and only while the client is connected.
+// The caller must not refer to the request any more.
+func awaitGroup[T any](k *kafkaSession, answer groups.Answer[T]) (T, error) {
+	k.dropFrame()
+	k.freeRequest()
+	ctx, cancel := k.watch(k.server.waits)
+	defer cancel()
+	return answer.Wait(ctx)
+}
+
+// takeForGroup takes the memory for an answer with all members of a group.
+func (k *kafkaSession) takeForGroup(l *leading, group string) error {
+	_, size := l.Size(group)
+	return k.take(growthFactor * int(size))
+}
+
+func (k *kafkaSession) syncGroup(r *kmsg.SyncGroupRequest, a *kmsg.SyncGroupResponse) error {
 	assignments := map[string][]byte{}
 	for i := range r.GroupAssignment {
 		assignments[r.GroupAssignment[i].MemberID] = slices.Clone(r.GroupAssignment[i].MemberAssignment)
 	}
 	l, err := k.leading(wire.RightRead, r.Group)
 	if err == nil {
-		var protocolType, protocol string
-		protocolType, protocol, a.MemberAssignment, err = l.Sync(k.server.waits, r.Group, r.MemberID, text(r.InstanceID), r.Generation, assignments)
-		a.ProtocolType, a.Protocol = &protocolType, &protocol
+		answer := l.Sync(r.Group, r.MemberID, text(r.InstanceID), r.Generation, assignments)
+		*r = kmsg.SyncGroupRequest{}
+		var out groups.SyncResponse
+		out, err = awaitGroup(k, answer)
+		a.ProtocolType, a.Protocol, a.MemberAssignment = &out.Type, &out.Protocol, out.Assignment
 	}
 	if a.MemberAssignment == nil {
 		a.MemberAssignment = []byte{}
 	}
 	a.ErrorCode = k.groupError(err)
+	return k.take(2 * len(a.MemberAssignment))
 }
 
 func (k *kafkaSession) heartbeat(r *kmsg.HeartbeatRequest, a *kmsg.HeartbeatResponse) {
@@ -132,17 +163,13 @@ func (k *kafkaSession) leaveGroup(r *kmsg.LeaveGroupRequest, a *kmsg.LeaveGroupR
 // commitOffsets stores the offsets of a group. All of them are in one entry.
 func (k *kafkaSession) commitOffsets(r *kmsg.OffsetCommitRequest, a *kmsg.OffsetCommitResponse) {
 	l, err := k.leading(wire.RightRead, r.Group)
-	check := func() error { return l.MayCommit(r.Group, r.MemberID, text(r.InstanceID), r.Generation) }
+	by := committer{r.MemberID, text(r.InstanceID), r.Generation}
 	if err == nil {
 		// The first check refuses a long name before each record copies it. It also ensures that the save of this
 		// generation has begun, so that commit can wait for it.
-		err = check()
+		err = l.MayCommit(r.Group, by.member, by.instance, by.generation, nil)
 	}
-	if err == nil {
-		l.changing.RLock()
-		defer l.changing.RUnlock()
-	}
-	offsets, now := map[uint32]*offset{}, time.Now().UnixMilli()
+	offsets, owner := map[uint32]offset{}, unique.Make(k.owner())
 	for i := range r.Topics {
 		t := kmsg.NewOffsetCommitResponseTopic()
 		t.Topic = r.Topics[i].Topic
@@ -154,14 +181,14 @@ func (k *kafkaSession) commitOffsets(r *kmsg.OffsetCommitRequest, a *kmsg.Offset
 				unknown = kerr.OffsetMetadataTooLarge
 			}
 			if out.ErrorCode = k.groupError(unknown); unknown == nil {
-				offsets[number] = &offset{next: p.Offset, epoch: p.LeaderEpoch, metadata: text(p.Metadata), at: now}
+				offsets[number] = offset{next: p.Offset, epoch: p.LeaderEpoch, metadata: text(p.Metadata), owner: owner}
 			}
 			t.Partitions = append(t.Partitions, out)
 		}
 		a.Topics = append(a.Topics, t)
 	}
 	if err == nil {
-		err = l.commit(r.Group, offsets, check)
+		err = l.commit(r.Group, by, offsets, k.take)
 	}
 	for i := range a.Topics {
 		for j := range a.Topics[i].Partitions {
@@ -176,7 +203,7 @@ const maxOffsetMetadata = 4096
 
 // fetchOffsets returns the offsets of a group. It waits for a barrier, so that a leader that was deposed without noticing it
 // cannot send a group back.
-func (k *kafkaSession) fetchOffsets(r *kmsg.OffsetFetchRequest, a *kmsg.OffsetFetchResponse) {
+func (k *kafkaSession) fetchOffsets(r *kmsg.OffsetFetchRequest, a *kmsg.OffsetFetchResponse) error {
 	_, err := k.server.node.Barrier(k.server.waits)
 	var l *leading
 	if err == nil {
@@ -186,46 +213,53 @@ func (k *kafkaSession) fetchOffsets(r *kmsg.OffsetFetchRequest, a *kmsg.OffsetFe
 		err = kerr.NotCoordinator // clients do not expect other errors
 	}
 	if a.ErrorCode = k.groupError(err); err != nil && r.Version >= 2 {
-		return
+		return nil
 	}
-	var committed map[uint32]offset
+	var committed *groupOffsets
 	if err == nil {
-		committed = l.committed(r.Group)
+		committed = l.lookup(r.Group)
 	}
 	topics := r.Topics
 	if topics == nil {
+		if err := k.take(committed.len() * answeredMemory); err != nil {
+			return err
+		}
 		topics = slices.DeleteFunc(k.committedTopics(committed), func(t kmsg.OffsetFetchRequestTopic) bool {
 			return !k.caller.May(wire.RightDescribe, t.Topic)
 		})
 	}
+	size := 0 // of the strings in the answer
 	for i := range topics {
 		t := kmsg.NewOffsetFetchResponseTopic()
-		t.Topic = topics[i].Topic
+		t.Topic, t.Partitions = topics[i].Topic, make([]kmsg.OffsetFetchResponseTopicPartition, 0, len(topics[i].Partitions))
+		found, _ := k.server.node.Catalog().Lookup(t.Topic)
+		allowed := k.caller.May(wire.RightDescribe, t.Topic)
 		for _, partition := range topics[i].Partitions {
 			p := kmsg.NewOffsetFetchResponseTopicPartition()
 			p.Partition, p.Offset, p.LeaderEpoch, p.Metadata, p.ErrorCode = partition, -1, -1, new(""), a.ErrorCode
-			if !k.caller.May(wire.RightDescribe, t.Topic) {
+			if !allowed {
 				p.ErrorCode = kerr.TopicAuthorizationFailed.Code
-			} else if number, unknown := k.server.partition(t.Topic, partition); unknown == nil {
-				if o, ok := committed[number]; ok {
-					p.Offset, p.LeaderEpoch, p.Metadata = o.next, o.epoch, &o.metadata
+			} else if partition >= 0 && int(partition) < len(found.Partitions) {
+				if o, ok := committed.get(found.Partitions[partition]); ok {
+					p.Offset, p.LeaderEpoch, *p.Metadata = o.next, o.epoch, o.metadata
 				}
 			}
-			t.Partitions = append(t.Partitions, p)
+			t.Partitions, size = append(t.Partitions, p), size+len(*p.Metadata)
 		}
-		a.Topics = append(a.Topics, t)
+		a.Topics, size = append(a.Topics, t), size+len(t.Topic)
 	}
+	return k.take(growthFactor * size)
 }
 
 // committedTopics returns all partitions with these offsets, by their topics.
-func (k *kafkaSession) committedTopics(offsets map[uint32]offset) (topics []kmsg.OffsetFetchRequestTopic) {
-	if len(offsets) == 0 {
+func (k *kafkaSession) committedTopics(offsets *groupOffsets) (topics []kmsg.OffsetFetchRequestTopic) {
+	if offsets.len() == 0 {
 		return nil
 	}
-	for _, t := range k.server.node.Catalog().List("", k.server.opts.MaxPartitions) {
+	for t := range allTopics(k.server.node.Catalog(), "") {
 		in := kmsg.OffsetFetchRequestTopic{Topic: t.Name}
 		for i, number := range t.Partitions {
-			if _, ok := offsets[number]; ok {
+			if _, ok := offsets.get(number); ok {
 				in.Partitions = append(in.Partitions, int32(i))
 			}
 		}
@@ -237,15 +271,19 @@ func (k *kafkaSession) committedTopics(offsets map[uint32]offset) (topics []kmsg
 }
 
 // listGroups lists the groups that this node coordinates. Clients ask all nodes, so a follower answers with an empty list.
-func (k *kafkaSession) listGroups(r *kmsg.ListGroupsRequest, a *kmsg.ListGroupsResponse) {
+func (k *kafkaSession) listGroups(r *kmsg.ListGroupsRequest, a *kmsg.ListGroupsResponse) error {
 	l, err := k.server.leading()
 	if err != nil {
 		if b := k.brokers(); b.unknown != nil || b.leader == int32(k.server.cluster.self) {
 			a.ErrorCode = kerr.CoordinatorLoadInProgress.Code // clients try again
 		}
-		return
+		return nil
 	}
-	active := l.List() // sorted by name
+	if err := k.take((l.Count() + l.countKnown()) * answeredMemory); err != nil {
+		return err
+	}
+	slices.Sort(r.StatesFilter)
+	active, size := l.List(), 0 // sorted by name
 	all := slices.Clone(active)
 	for _, name := range l.known() {
 		if _, found := slices.BinarySearchFunc(active, name, func(d groups.Description, name string) int { return strings.Compare(d.Name, name) }); !found {
@@ -256,13 +294,15 @@ func (k *kafkaSession) listGroups(r *kmsg.ListGroupsRequest, a *kmsg.ListGroupsR
 		if !k.users.MayUseGroup(k.caller, wire.RightDescribe, d.Name) {
 			continue
 		}
-		if len(r.StatesFilter) == 0 || slices.Contains(r.StatesFilter, string(d.State)) {
+		if _, wanted := slices.BinarySearch(r.StatesFilter, string(d.State)); wanted || len(r.StatesFilter) == 0 {
+			size += len(d.Name) + len(d.Type)
 			a.Groups = append(a.Groups, kmsg.ListGroupsResponseGroup{Group: d.Name, ProtocolType: d.Type, GroupState: string(d.State)})
 		}
 	}
+	return k.take(growthFactor * size)
 }
 
-func (k *kafkaSession) describeGroups(r *kmsg.DescribeGroupsRequest, a *kmsg.DescribeGroupsResponse) {
+func (k *kafkaSession) describeGroups(r *kmsg.DescribeGroupsRequest, a *kmsg.DescribeGroupsResponse) error {
 	slices.Sort(r.Groups)
 	for _, name := range slices.Compact(r.Groups) {
 		out := kmsg.NewDescribeGroupsResponseGroup()
@@ -270,10 +310,13 @@ func (k *kafkaSession) describeGroups(r *kmsg.DescribeGroupsRequest, a *kmsg.Des
 		var d groups.Description
 		l, err := k.leading(wire.RightDescribe, name)
 		if err == nil {
+			if err := k.takeForGroup(l, name); err != nil {
+				return err
+			}
 			d, err = l.Describe(name)
 		}
 		if out.ErrorCode = k.groupError(err); err == nil {
-			if d.State == groups.Dead && len(l.committed(name)) > 0 {
+			if d.State == groups.Dead && l.lookup(name).len() > 0 {
 				d.State, d.Type = groups.Empty, "consumer"
 			}
 			out.State, out.ProtocolType, out.Protocol = string(d.State), d.Type, d.Protocol
@@ -288,6 +331,7 @@ func (k *kafkaSession) describeGroups(r *kmsg.DescribeGroupsRequest, a *kmsg.Des
 		}
 		a.Groups = append(a.Groups, out)
 	}
+	return nil
 }
 
 // deleteGroups deletes the offsets of groups without members.
@@ -304,26 +348,18 @@ func (k *kafkaSession) deleteOffsets(group string) error {
 	if err != nil {
 		return err
 	}
-	l.changing.Lock()
-	defer l.changing.Unlock()
-	d, err := l.Describe(group)
-	if err != nil {
+	if err := k.memory.Err(); err != nil { // the request has taken too long
 		return err
 	}
-	if len(d.Members) > 0 {
+	if members, _ := l.Size(group); members > 0 {
 		return kerr.NonEmptyGroup
 	}
-	for _, t := range k.committedTopics(l.committed(group)) {
-		if !k.caller.May(wire.RightRead, t.Topic) {
-			return kerr.GroupAuthorizationFailed
+	return l.deleteGroup(group, func(offsets *groupOffsets) error {
+		for _, t := range k.committedTopics(offsets) {
+			if !k.caller.May(wire.RightRead, t.Topic) {
+				return kerr.GroupAuthorizationFailed
+			}
 		}
-	}
-	gone := map[uint32]*offset{}
-	for partition := range l.committed(group) {
-		gone[partition] = nil
-	}
-	if len(gone) == 0 {
-		return kerr.GroupIDNotFound
-	}
-	return l.commit(group, gone, nil)
+		return nil
+	})
 }

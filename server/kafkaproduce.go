@@ -34,6 +34,8 @@ type producer struct {
 	seen    map[uint32]bool
 	parts   []*part
 	refused error // the reason for the last refusal
+	// answerBytes is the memory for the topics in the answer, and for its refusals.
+	answerBytes int
 }
 
 // part is an append of several batches.
@@ -53,11 +55,16 @@ func (k *kafkaSession) produce(correlation int32, r *kmsg.ProduceRequest) error 
 	for i := range r.Topics {
 		answers := make([]kmsg.ProduceResponseTopicPartition, len(r.Topics[i].Partitions))
 		p.answer.Topics[i] = kmsg.ProduceResponseTopic{Topic: r.Topics[i].Topic, Partitions: answers}
+		p.answerBytes += appendOverhead/4 + len(r.Topics[i].Topic)
 		for j := range answers {
 			p.add(r.Topics[i].Topic, &r.Topics[i].Partitions[j], &answers[j])
 		}
 	}
+	k.freeBatch()
 	silent := r.Acks == 0
+	if n := len(p.parts); n > 0 {
+		p.parts[n-1].size += p.answerBytes // the answer stays until the last part is complete
+	}
 	if len(p.parts) == 0 && !silent {
 		k.awaitAnswers()
 		k.respond(correlation, p.answer)
@@ -84,7 +91,7 @@ func (p *producer) add(topic string, in *kmsg.ProduceRequestTopicPartition, out 
 		err = fmt.Errorf("%w: the request has two batches for this partition", kerr.InvalidRequest)
 	}
 	if err != nil {
-		p.refused = err
+		p.refused, p.answerBytes = err, p.answerBytes+elementMemory
 		out.ErrorCode, out.ErrorMessage = p.server.kafkaError(err)
 		return
 	}
@@ -128,6 +135,9 @@ func (k *kafkaSession) checkProduced(r *kmsg.ProduceRequest, topic string, in *k
 	}
 	if err == nil && batch.Checksum(f.Body) != f.Checksum {
 		err = kerr.CorruptMessage
+	}
+	if err == nil {
+		err = k.reserveBatch(decompressed(f.Body))
 	}
 	if err == nil {
 		if _, err = batch.Check(f.Body, storage.MaxBodyBytes); err != nil {

@@ -93,9 +93,9 @@ func liveNodes(c *wire.ClusterStatus) (live []wire.NodeStatus) {
 }
 
 // metadata answers requests for the nodes and for topics, which it creates if the client wants that.
-func (k *kafkaSession) metadata(correlation int32, r *kmsg.MetadataRequest) error {
+func (k *kafkaSession) metadata(r *kmsg.MetadataRequest, a *kmsg.MetadataResponse) error {
 	k.catchUp()
-	a, b := r.ResponseKind().(*kmsg.MetadataResponse), k.brokers()
+	b := k.brokers()
 	a.ClusterID, a.ControllerID = &b.id, b.leader
 	for _, n := range b.nodes {
 		a.Brokers = append(a.Brokers, kmsg.MetadataResponseBroker{NodeID: n.id, Host: n.host, Port: n.port})
@@ -108,6 +108,10 @@ func (k *kafkaSession) metadata(correlation int32, r *kmsg.MetadataRequest) erro
 	}
 	topics := k.server.node.Catalog()
 	if all := r.Topics == nil || r.Version == 0 && len(r.Topics) == 0; all {
+		count, _ := topics.Counts()
+		if err := k.take(count * nameMemory); err != nil {
+			return err
+		}
 		for t := range allTopics(topics, "") {
 			if k.caller.May(wire.RightDescribe, t.Name) {
 				names = append(names, t.Name)
@@ -119,12 +123,16 @@ func (k *kafkaSession) metadata(correlation int32, r *kmsg.MetadataRequest) erro
 	created := k.autoCreate(r, names)
 	size := 0
 	for _, name := range names {
-		t, _ := topics.Lookup(name)
-		size += kafkaTopicMemory + len(t.Partitions)*kafkaPartitionMemory
+		size += kafkaTopicMemory + len(name)
+		if k.caller.May(wire.RightDescribe, name) {
+			t, _ := topics.Lookup(name)
+			size += len(t.Partitions) * kafkaPartitionMemory
+		}
 	}
-	if err := k.takeMemory(size); err != nil {
+	if err := k.take(size); err != nil {
 		return err
 	}
+	a.Topics = make([]kmsg.MetadataResponseTopic, 0, len(names))
 	for _, name := range names {
 		t := kmsg.NewMetadataResponseTopic()
 		t.Topic = &name
@@ -135,6 +143,7 @@ func (k *kafkaSession) metadata(correlation int32, r *kmsg.MetadataRequest) erro
 		} else if !exists {
 			t.ErrorCode, _ = k.server.kafkaError(cmp.Or(created[name], error(kerr.UnknownTopicOrPartition)))
 		}
+		t.Partitions = make([]kmsg.MetadataResponseTopicPartition, 0, len(found.Partitions))
 		for i := range found.Partitions {
 			p := kmsg.NewMetadataResponseTopicPartition()
 			p.ErrorCode, _ = k.server.kafkaError(b.unknown)
@@ -143,7 +152,6 @@ func (k *kafkaSession) metadata(correlation int32, r *kmsg.MetadataRequest) erro
 		}
 		a.Topics = append(a.Topics, t)
 	}
-	k.respond(correlation, a)
 	return nil
 }
 
@@ -198,6 +206,9 @@ func (k *kafkaSession) change(c wire.TopicChange) error {
 	if c.Name == offsetsTopic {
 		return errInternal
 	}
+	if err := k.memory.Err(); err != nil { // the request has taken too long
+		return err
+	}
 	refused, err := k.server.changeOnLeader(wire.TopicChangeRequest{Changes: []wire.TopicChange{c}})
 	if code, _ := k.server.kafkaError(err); code == kerr.NotLeaderForPartition.Code {
 		return kerr.NotController // clients try again
@@ -208,7 +219,10 @@ func (k *kafkaSession) change(c wire.TopicChange) error {
 	return err
 }
 
-func (k *kafkaSession) createTopics(r *kmsg.CreateTopicsRequest, a *kmsg.CreateTopicsResponse) {
+func (k *kafkaSession) createTopics(r *kmsg.CreateTopicsRequest, a *kmsg.CreateTopicsResponse) error {
+	if err := k.take(len(r.Topics) * kafkaSettingsMemory); err != nil {
+		return err
+	}
 	b := k.brokers()
 	for i := range r.Topics {
 		in, out := &r.Topics[i], kmsg.NewCreateTopicsResponseTopic()
@@ -232,10 +246,15 @@ func (k *kafkaSession) createTopics(r *kmsg.CreateTopicsRequest, a *kmsg.CreateT
 		} else if err == nil {
 			err = k.change(c)
 		}
-		out.Topic, out.NumPartitions, out.ReplicationFactor = in.Topic, int32(c.Partitions), int16(len(b.voters))
+		out.Topic = in.Topic
 		out.ErrorCode, out.ErrorMessage = k.server.kafkaError(err)
+		if err == nil {
+			out.NumPartitions, out.ReplicationFactor = int32(c.Partitions), int16(len(b.voters))
+			out.Configs = k.createdSettings(&b, c.Settings)
+		}
 		a.Topics = append(a.Topics, out)
 	}
+	return nil
 }
 
 // errAssignment refuses a choice of nodes for a partition.
@@ -322,7 +341,7 @@ func (k *kafkaSession) trimTo(topic string, partition int32, offset int64) (firs
 		return 0, err
 	}
 	e, err := k.server.extent(number)
-	if err != nil {
+	if err = cmp.Or(err, k.memory.Err()); err != nil {
 		return 0, err
 	}
 	before := uint64(offset)

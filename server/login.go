@@ -38,7 +38,7 @@ func (e *finalRefusal) Unwrap() error { return e.error }
 
 // claim starts a login, and returns the identity that the client must prove.
 func (c *session) claim(name string) (identity, error) {
-	c.identity = identity{}
+	c.logOut()
 	c.restrict()
 	id := identity{name: name}
 	if id.isKey() {
@@ -64,14 +64,42 @@ func (c *session) prove(id identity, correct func() bool) error {
 	err := c.server.guests.checkPassword(c.guest, c.socket, id.name, correct)
 	switch {
 	case err == nil:
-		c.identity = id
-		c.admit()
+		return c.logIn(id)
 	case !id.exists:
 		c.server.guests.warn("login failed: no such user or key", c.conn) // the name may be a misplaced password
 	default:
 		c.server.guests.warn("login failed", c.conn, "user", id.name)
 	}
 	return err
+}
+
+var errUserConnections = &wire.Error{
+	Code: wire.CodeOverloaded, Message: "this user has its share of the server's connections: close some, or raise --max-connections",
+}
+
+// logIn gives the session an identity that the client has proved, unless its user has too many connections.
+func (c *session) logIn(id identity) error {
+	if !id.isKey() && !c.server.limits.logins.Take(id.name, 1) {
+		return errUserConnections
+	}
+	c.setIdentity(id)
+	c.admit()
+	return nil
+}
+
+// logOut removes the identity of the session, if it has one.
+func (c *session) logOut() {
+	if id := &c.identity; id.name != "" && !id.isKey() {
+		c.server.limits.logins.Add(id.name, -1)
+	}
+	c.setIdentity(identity{})
+}
+
+func (c *session) setIdentity(id identity) {
+	c.mu.Lock()
+	c.identity = id
+	c.mu.Unlock()
+	c.memory.SetOwner(c.owner())
 }
 
 // loginPlain logs in with a password that the client has sent.

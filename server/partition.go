@@ -40,7 +40,7 @@ func (s *service) extent(partition uint32) (extent, error) {
 }
 
 // record returns a record of a partition. If compaction has removed it, the error has [wire.CodeRecordNotFound].
-func (s *service) record(partition uint32, offset uint64) (rec storage.Record, lease storage.Lease, err error) {
+func (s *service) record(partition uint32, offset uint64, reserve reserver) (rec storage.Record, lease storage.Lease, err error) {
 	e, err := s.extent(partition)
 	if err == nil {
 		err = e.check(offset)
@@ -49,7 +49,7 @@ func (s *service) record(partition uint32, offset uint64) (rec storage.Record, l
 		return rec, lease, err
 	}
 	if offset < e.plain {
-		if rec, lease, err = s.log.Read(offset); errors.Is(err, storage.ErrOutOfRange) || errors.Is(err, storage.ErrNoRecord) {
+		if rec, lease, err = s.log.ReadReserving(offset, reserve); errors.Is(err, storage.ErrOutOfRange) || errors.Is(err, storage.ErrNoRecord) {
 			err = s.removed(partition, offset)
 		}
 		return rec, lease, err
@@ -57,6 +57,9 @@ func (s *service) record(partition uint32, offset uint64) (rec storage.Record, l
 	batches, lease, err := s.log.ReadPartition(nil, partition, offset, e.End, 1)
 	if err == nil && (len(batches) == 0 || batches[0].Offset > offset) {
 		err = s.removed(partition, offset)
+	}
+	if err == nil {
+		err = reserve(decompressed(batches[0].Body))
 	}
 	if err == nil {
 		rec, err = recordIn(&batches[0], offset)
@@ -136,9 +139,9 @@ func (c *session) offsetForTime(m wire.OffsetForTimeRequest) error {
 	if err := c.flush(); err != nil { // answers to earlier requests must not wait for the search
 		return err
 	}
-	offset, err := c.server.offsetForTime(m.Partition, m.Timestamp)
+	offset, err := c.server.offsetForTime(m.Partition, m.Timestamp, c.reserveBatch)
 	if err != nil && c.awaitRepair(err) {
-		offset, err = c.server.offsetForTime(m.Partition, m.Timestamp)
+		offset, err = c.server.offsetForTime(m.Partition, m.Timestamp, c.reserveBatch)
 	}
 	if err == nil {
 		c.out = wire.OffsetForTimeResponse{Offset: offset}.AppendTo(c.out)
@@ -147,8 +150,8 @@ func (c *session) offsetForTime(m wire.OffsetForTimeRequest) error {
 }
 
 // offsetForTime returns the offset of a partition's first record with a timestamp of at least ms, or its end offset.
-func (s *service) offsetForTime(partition uint32, ms int64) (uint64, error) {
-	global, err := s.log.OffsetForTime(ms)
+func (s *service) offsetForTime(partition uint32, ms int64, reserve reserver) (uint64, error) {
+	global, err := s.log.OffsetForTimeReserving(ms, reserve)
 	if err != nil || partition == wire.WholeLog {
 		return global, err
 	}
@@ -178,7 +181,7 @@ func (s *service) offsetForTime(partition uint32, ms int64) (uint64, error) {
 		if len(batches) == 0 { // compaction has removed the last records
 			break
 		}
-		found, offset, err = findTime(batches, offset, ms)
+		found, offset, err = findTime(batches, offset, ms, reserve)
 		lease.Release()
 		if found || err != nil {
 			return offset, err
@@ -189,7 +192,7 @@ func (s *service) offsetForTime(partition uint32, ms int64) (uint64, error) {
 
 // findTime returns the offset of the first record with a timestamp of at least ms, from offset from on, or else the
 // offset after the batches.
-func findTime(batches []storage.PartitionBatch, from uint64, ms int64) (found bool, offset uint64, err error) {
+func findTime(batches []storage.PartitionBatch, from uint64, ms int64, reserve reserver) (found bool, offset uint64, err error) {
 	for i := range batches {
 		b := &batches[i]
 		h, err := batch.ParseHeader(b.Body)
@@ -198,6 +201,9 @@ func findTime(batches []storage.PartitionBatch, from uint64, ms int64) (found bo
 		}
 		if offset = b.Offset + uint64(h.LastOffsetDelta) + 1; h.MaxTimestamp < ms {
 			continue
+		}
+		if err := reserve(decompressed(b.Body)); err != nil {
+			return false, 0, err
 		}
 		records, err := batch.Open(b.Body, b.Offset, storage.MaxBodyBytes)
 		for err == nil {

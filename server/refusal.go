@@ -2,11 +2,13 @@ package server
 
 import (
 	"errors"
+	"strings"
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/limit"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -16,8 +18,10 @@ import (
 func (s *service) refusal(err error, leader core.NodeID) *wire.Error {
 	var refusal *wire.Error
 	switch {
-	case errors.As(err, &refusal):
+	case errors.As(err, &refusal) && len(refusal.Message) <= maxErrorText:
 		return refusal
+	case refusal != nil:
+		return &wire.Error{Code: refusal.Code, Message: shorten(refusal.Message), Leader: refusal.Leader}
 	case s.cluster.alone() && (errors.Is(err, core.ErrNotLeader) || errors.Is(err, core.ErrStopped)):
 		if failed := s.node.Err(); failed != nil && !errors.Is(failed, replication.ErrStopped) {
 			err = failed
@@ -29,11 +33,24 @@ func (s *service) refusal(err error, leader core.NodeID) *wire.Error {
 	case errors.Is(err, core.ErrNotLeader):
 		return s.cluster.notLeader(leader)
 	}
-	answer := &wire.Error{Code: codeOf(err), Message: err.Error()}
+	answer := &wire.Error{Code: codeOf(err), Message: shorten(err.Error())}
 	if answer.Code == wire.CodeLogFull {
 		answer.Message += freeSpace
 	}
 	return answer
+}
+
+// maxErrorText is the length, in bytes, at which the text of an error is shortened. Errors repeat values of the client,
+// which can be longer than a protocol allows for a message.
+const maxErrorText = 400
+
+// shorten removes the middle of a long text. The beginning says what has failed, and the end what to do.
+func shorten(text string) string {
+	const gap, half = " ... ", (maxErrorText - len(" ... ")) / 2
+	if len(text) <= maxErrorText {
+		return text
+	}
+	return strings.ToValidUTF8(text[:half]+gap+text[len(text)-half:], "")
 }
 
 // freeSpace says what to do about a full disk.
@@ -47,7 +64,8 @@ var codes = []struct {
 	{core.ErrInsufficientISR, wire.CodeInsufficientISR},
 	{core.ErrOverloaded, wire.CodeOverloaded},
 	{core.ErrDiskFull, wire.CodeLogFull},
-	{errOverloaded, wire.CodeOverloaded},
+	{limit.ErrExhausted, wire.CodeOverloaded},
+	{limit.ErrTooLarge, wire.CodeSerialization},
 	{core.ErrQuorumFailed, wire.CodeQuorumFailed},
 	{core.ErrStopped, wire.CodeQuorumFailed},
 	{core.ErrReplicationTimeout, wire.CodeReplicationTimeout},

@@ -12,6 +12,8 @@ const (
 	// maxCopy is the longest value, batch, or run of entries, in bytes, that is copied into the gathered answers. Longer
 	// ones are written from the mapped file.
 	maxCopy = 16 << 10
+	// parsedFactor is the memory for a parsed request other than an append, as a multiple of its length.
+	parsedFactor = 4
 )
 
 // request describes how the server answers one type of request.
@@ -61,8 +63,8 @@ var requests = [256]request{
 	wire.TypeUsersRequest:           {perTopic, anyNode, parsed(wire.ParseUsersRequest, (*session).listUsers)},
 }
 
-// handler answers a request, and appends the answer to c.out. If it fails with errOverloaded, a finalRefusal or an error
-// of c.write, the session ends. The client gets all other errors as a refusal.
+// handler answers a request, and appends the answer to c.out. If it fails with a finalRefusal or an error of
+// c.write, the session ends. The client gets all other errors as a refusal.
 type handler func(c *session, payload []byte) error
 
 // parsed returns a handler that parses the request and passes it to answer.
@@ -114,11 +116,15 @@ func (c *session) handle(f wire.Frame) error {
 	} else if err = c.permit(r.from); err == nil && r.by == leader {
 		err = c.server.checkLeader()
 	}
+	defer c.freeRequest()
+	if err == nil && r.by != leaderAtOnce {
+		err = c.take(parsedFactor * len(f.Payload))
+	}
 	if err == nil {
 		err = r.answer(c, f.Payload)
 	}
 	if err != nil {
-		if err == errOverloaded || errors.As(err, new(*finalRefusal)) || c.writeError() != nil {
+		if errors.As(err, new(*finalRefusal)) || c.writeError() != nil {
 			return err
 		}
 		c.awaitAnswers()
@@ -158,9 +164,9 @@ func (c *session) readPartition(r wire.PartitionReadRequest) error {
 	if err := c.permitPartition(wire.RightRead, r.Partition); err != nil {
 		return err
 	}
-	rec, lease, err := c.server.record(r.Partition, r.Offset)
+	rec, lease, err := c.server.record(r.Partition, r.Offset, c.reserveBatch)
 	if err != nil && c.awaitRepair(err) {
-		rec, lease, err = c.server.record(r.Partition, r.Offset)
+		rec, lease, err = c.server.record(r.Partition, r.Offset, c.reserveBatch)
 	}
 	if err != nil {
 		return err
@@ -168,38 +174,15 @@ func (c *session) readPartition(r wire.PartitionReadRequest) error {
 	defer lease.Release()
 	c.server.sentRecords.Add(1)
 	m := wire.ReadResponse{Key: rec.Key, Value: rec.Value}
-	held := len(m.Key) // the value needs memory only if it was compressed
-	if !lease.Maps(m.Value) {
-		held += len(m.Value)
-	}
-	if held > smallFrame {
-		return c.withMemory(bufferFactor*held, func() error {
-			if c.out, err = m.AppendTo(c.out); err != nil {
-				return err
-			}
-			return c.flush()
-		})
+	if len(m.Key) > maxCopy {
+		if err := c.take(len(m.Key)); err != nil {
+			return err
+		}
 	}
 	if c.out, err = m.AppendHeaderTo(c.out); err != nil {
 		return err
 	}
 	return c.send(m.Value)
-}
-
-// withMemory calls do, which needs n bytes until it returns. If they are many, it takes them from the server's budget.
-func (c *session) withMemory(n int, do func() error) error {
-	if n <= smallFrame {
-		return do()
-	}
-	if err := c.flush(); err != nil {
-		return err
-	}
-	c.release()
-	if err := c.acquire(int64(n)); err != nil {
-		return err
-	}
-	defer c.server.memory.giveBack(int64(n))
-	return do()
 }
 
 // send sends b after c.out. It copies b only if b is short. A long b is written from the mapped file, so that slow
@@ -209,7 +192,5 @@ func (c *session) send(b []byte) error {
 		c.out = append(c.out, b...)
 		return nil
 	}
-	err := c.write(c.out, b)
-	c.out = c.out[:0]
-	return err
+	return c.write(b)
 }

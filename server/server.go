@@ -65,8 +65,7 @@ type service struct {
 	diskTight    func() bool  // see [replication.Node.DiskTight]
 	badPlaces    atomic.Int64 // places in segment files that the last scrub has found; at least 1 if a reader has found one since
 	backups      atomic.Int64
-	memory       *budget         // for large requests and answers, in bytes
-	appendMemory *budget         // for appends in flight, in bytes
+	limits       *limits
 	waits        context.Context // canceled when the server stops; requests that wait use it
 	endWaits     context.CancelFunc
 	aborted      context.Context // canceled when Shutdown closes the remaining connections
@@ -91,12 +90,11 @@ type Options struct {
 	// Logger gets a line for each event that concerns an operator. Default: no log.
 	Logger *slog.Logger
 	// MaxConnections is the maximum number of client connections. Further ones are refused with an error. Default:
-	// DefaultMaxConnections.
+	// DefaultMaxConnections, or proportionally fewer if MaxMemory is less than DefaultMaxMemory.
 	MaxConnections int
-	// MaxRequestBytes limits the memory, in bytes, for requests and answers of more than 64 KiB. Answers that are sent
-	// from a mapped file do not count. A request that gets no memory within 30 s fails. Minimum: MinRequestBytes.
-	// Default: DefaultMaxRequestBytes.
-	MaxRequestBytes int64
+	// MaxMemory is the memory, in bytes, from which the limits for requests, groups and replication follow: see
+	// docs/limits.md. It does not set the memory limit of Go's runtime. Minimum: MinMaxMemory. Default: DefaultMaxMemory.
+	MaxMemory int64
 	// MaxPartitions is the maximum number of partitions of all topics together. The leader checks it when topics are
 	// created and extended. Default: DefaultMaxPartitions.
 	MaxPartitions int
@@ -113,13 +111,10 @@ type Options struct {
 
 // Defaults and bounds of Options.
 const (
-	DefaultMaxConnections  = 20_000
-	DefaultMaxPartitions   = core.DefaultMaxPartitions
-	DefaultMaxRequestBytes = 256 << 20
+	DefaultMaxConnections = 20_000
+	DefaultMaxPartitions  = core.DefaultMaxPartitions
 	// DefaultOffsetsRetention is that of Kafka.
 	DefaultOffsetsRetention = 7 * 24 * time.Hour
-	// MinRequestBytes is the memory for the largest frame.
-	MinRequestBytes = bufferFactor * (wire.HeaderSize + wire.MaxLargeFrame)
 )
 
 // Validate returns an error that names every invalid field of o.
@@ -128,8 +123,8 @@ func (o *Options) Validate() error {
 	if o.MaxConnections < 0 {
 		errs = append(errs, fmt.Errorf("MaxConnections is %d: must be positive, or 0 for the default, %d", o.MaxConnections, DefaultMaxConnections))
 	}
-	if o.MaxRequestBytes != 0 && o.MaxRequestBytes < MinRequestBytes {
-		errs = append(errs, fmt.Errorf("MaxRequestBytes is %d: must be at least %d, or 0 for the default, %d", o.MaxRequestBytes, int64(MinRequestBytes), int64(DefaultMaxRequestBytes)))
+	if o.MaxMemory != 0 && o.MaxMemory < MinMaxMemory {
+		errs = append(errs, fmt.Errorf("MaxMemory is %d: must be at least %d, or 0 for the default, %d", o.MaxMemory, MinMaxMemory, DefaultMaxMemory))
 	}
 	if o.MaxPartitions < 0 {
 		errs = append(errs, fmt.Errorf("MaxPartitions is %d: must be positive, or 0 for the default, %d", o.MaxPartitions, DefaultMaxPartitions))
@@ -148,11 +143,11 @@ func (o Options) withDefaults() Options {
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
-	if o.MaxConnections == 0 {
-		o.MaxConnections = DefaultMaxConnections
+	if o.MaxMemory == 0 {
+		o.MaxMemory = DefaultMaxMemory
 	}
-	if o.MaxRequestBytes == 0 {
-		o.MaxRequestBytes = DefaultMaxRequestBytes
+	if o.MaxConnections == 0 {
+		o.MaxConnections = defaultConnections(o.MaxMemory)
 	}
 	if o.MaxPartitions == 0 {
 		o.MaxPartitions = DefaultMaxPartitions
@@ -173,8 +168,7 @@ func (o Options) withDefaults() Options {
 func newService(log *storage.Log, sync storage.SyncPolicy, node *replication.Node, k *cluster, o Options) *service {
 	o = o.withDefaults()
 	s := &service{
-		memory:       newBudget(o.MaxRequestBytes),
-		appendMemory: newBudget(maxInFlightBytes),
+		limits:       newLimits(&o),
 		frameTimeout: frameTimeout,
 		writeTimeout: writeTimeout,
 		stuckWrite:   stuckWrite,
@@ -314,7 +308,6 @@ func (s *service) open(conn net.Conn) {
 // forget removes a session that has ended, so that Shutdown does not wait for it.
 func (s *service) forget(c *session) {
 	c.endBackup()
-	c.free()
 	s.mu.Lock()
 	delete(s.sessions, c)
 	s.mu.Unlock()
@@ -330,7 +323,8 @@ func (s *service) count() int {
 
 // refuseConnection sends an error, without waiting for the client, and closes the connection.
 func (s *service) refuseConnection(c *session) {
-	s.logger.Warn("connection refused: too many connections", "client", c.conn.RemoteAddr().String(), "max_connections", s.opts.MaxConnections)
+	s.limits.connections.Add()
+	s.guests.warn("connection refused: too many connections", c.conn, "max_connections", s.opts.MaxConnections)
 	c.refuse(&wire.Error{
 		Code: wire.CodeOverloaded, Message: fmt.Sprintf("this server has its maximum of %d connections: retry later", s.opts.MaxConnections),
 	})

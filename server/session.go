@@ -13,22 +13,18 @@ import (
 
 	"github.com/zue-log/zue/net/transport"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/limit"
 	"github.com/zue-log/zue/storage"
 )
 
 const (
-	// smallFrame is the largest frame, in bytes, that fits in a session's own buffer and needs no memory from
-	// service.memory.
-	smallFrame = 64 << 10
-	// bufferFactor is the maximum memory for a frame, as a multiple of its size. While a buffer grows, the old and the
-	// new one exist.
-	bufferFactor = 2
-	// minFrameRate is the rate, in bytes per second, at which a large frame must arrive. Slower clients would keep the
-	// memory from others.
-	minFrameRate = 64 << 10
 	// flushBytes is the size, in bytes, at which a session writes the gathered answers, even if more requests have
 	// arrived.
 	flushBytes = 64 << 10
+	// smallAnswer is the size, in bytes, of the answers that a session may keep for a slow client without paying.
+	smallAnswer = 2 << 10
+	// maxPooledOut is the capacity of the largest buffer for answers that is used again.
+	maxPooledOut = 2 * flushBytes
 	// After the last answer, a session reads and discards input for at most lingerTime and lingerBytes. If it closed
 	// the connection with unread input, the connection would be reset, and the client might lose the answer. A stopping
 	// server uses lingerStopping, because idle clients do not close their connections.
@@ -49,7 +45,8 @@ type session struct {
 
 	guest         context.Context // nil unless the session is a guest; ends when its time is up
 	guestRequests int             // since it became a guest
-	identity      identity
+	origin        string          // see originOf
+	identity      identity        // changes under mu
 	pendingLogin  *pendingLogin
 
 	// The answers to the current requests, and their records. The records point into the decoder's buffer.
@@ -60,15 +57,19 @@ type session struct {
 	recordBytes int
 	pooled      *buffers // owns out and records; nil while the session is idle
 
-	midFrame      bool         // a part of a frame has arrived, and a read deadline is set
-	budget        int64        // bytes taken from service.memory for a large frame
-	frameDeadline time.Time    // when all of the large frame must have arrived
-	received      bool         // all of the large frame has arrived
-	gotRequest    bool         // the client has sent a request
-	saidHello     bool         // the client has sent a hello, so it understands refusals
-	overLimit     bool         // accepted beyond MaxConnections: only another node may stay
-	stopBy        atomic.Int64 // set by stop: the Unix time, in ns, at which the session must end
-	backup        *backup      // that the client reads, or nil
+	// memory has the sum of the following bytes: see memory.go.
+	memory       *limit.Account
+	inputBytes   int    // for the buffer of the decoder
+	requestBytes int    // until the current request is answered
+	batchBytes   int    // for a decompressed batch
+	hangUp       func() // closes the socket
+
+	midFrame   bool         // a part of a frame has arrived, and a read deadline is set
+	gotRequest bool         // the client has sent a request
+	saidHello  bool         // the client has sent a hello, so it understands refusals
+	overLimit  bool         // accepted beyond MaxConnections: only another node may stay
+	stopBy     atomic.Int64 // set by stop: the Unix time, in ns, at which the session must end
+	backup     *backup      // that the client reads, or nil
 
 	mu          sync.Mutex
 	first, last *pendingAppend // queue of appends that are not answered yet
@@ -82,7 +83,11 @@ type session struct {
 }
 
 func newSession(s *service, conn net.Conn) *session {
-	return &session{server: s, socket: conn, conn: conn, dec: wire.NewDecoder(conn, wire.MaxLargeFrame), try: transport.TryWriter(conn)}
+	origin := originOf(conn).String()
+	return &session{
+		server: s, socket: conn, conn: conn, dec: wire.NewDecoder(conn, wire.MaxLargeFrame), try: transport.TryWriter(conn),
+		origin: origin, memory: s.limits.requests.Open(origin), hangUp: func() { _ = conn.Close() },
+	}
 }
 
 // stop makes run answer the requests that have arrived, and return. It may be called concurrently with run.
@@ -95,7 +100,7 @@ func (c *session) stop() {
 // fill reads more requests. It fails if the client pauses for too long within a frame or, when the server is stopping,
 // between frames.
 func (c *session) fill() error {
-	if err := c.reserve(); err != nil {
+	if err := c.growInput(); err != nil {
 		return err
 	}
 	if midFrame := c.dec.Buffered() > 0; (midFrame || c.midFrame) && !c.overLimit { // an overLimit session has a deadline already
@@ -103,9 +108,6 @@ func (c *session) fill() error {
 		var deadline time.Time
 		if midFrame {
 			deadline = time.Now().Add(c.server.frameTimeout)
-			if c.budget > 0 && c.frameDeadline.Before(deadline) {
-				deadline = c.frameDeadline
-			}
 		}
 		if err := c.conn.SetReadDeadline(deadline); err != nil {
 			return err
@@ -123,7 +125,11 @@ func (c *session) fill() error {
 				return err
 			}
 		}
+		before := c.dec.Buffered()
+		c.memory.AwaitClient(c.hangUp)
 		err := c.dec.Fill()
+		c.memory.Resume(c.dec.Buffered() - before)
+		c.settleInput()
 		if c.stopBy.Load() == 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
 			return err
 		}
@@ -135,56 +141,10 @@ func (c *session) fill() error {
 	}
 }
 
-// errOverloaded ends a session if the server has no memory for a large frame or answer.
-var errOverloaded = errors.New("the server has no free memory for this request")
-
-// reserve takes memory for the current frame if it is large. Until there is enough, the session does not read.
-func (c *session) reserve() error {
-	c.release()
-	size := c.dec.FrameSize()
-	if size <= smallFrame || c.budget > 0 {
-		return nil
-	}
-	n := int64(bufferFactor * size)
-	if err := c.acquire(n); err != nil {
-		return err
-	}
-	c.budget = n
-	c.frameDeadline = time.Now().Add(c.server.frameTimeout + time.Duration(size)*time.Second/minFrameRate)
-	return nil
-}
-
-// acquire takes n bytes of the server's memory, and waits until they are free.
-func (c *session) acquire(n int64) error {
-	if c.server.memory.tryTake(n) {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(c.server.waits, c.server.frameTimeout)
-	defer cancel()
-	if c.server.memory.take(ctx, n) != nil {
-		return errOverloaded
-	}
-	return nil
-}
-
-// release returns the memory of a large frame that has been answered or whose payload is no longer needed.
-func (c *session) release() {
-	if c.received {
-		c.received = false
-		c.dec.Release()
-		c.free()
-	}
-}
-
-// free returns the memory that reserve took.
-func (c *session) free() {
-	c.server.memory.giveBack(c.budget)
-	c.budget = 0
-}
-
 // run answers requests until the client disconnects, sends an invalid frame, or stop is called. It passes on connections
 // of other nodes and of other protocols.
 func (c *session) run() {
+	defer c.closeAfterPanic()
 	err := c.startTLS()
 	if err == nil {
 		err = c.serve()
@@ -193,9 +153,11 @@ func (c *session) run() {
 	var hello *peerHello
 	switch {
 	case errors.As(err, &hello) && c.server.acceptPeer(c):
+		c.leaveLimits()
 		c.server.forget(c)
 		c.server.servePeer(c, hello.frame)
 	case c.isHTTP(err):
+		c.leaveLimits()
 		c.serveHTTP()
 		c.server.forget(c)
 	case c.isKafka(err):
@@ -213,7 +175,14 @@ func (c *session) close() {
 	c.mu.Unlock()
 	c.server.guests.leave(c.socket)
 	_ = c.conn.Close()
+	c.leaveLimits()
 	c.server.forget(c)
+}
+
+// leaveLimits returns the session's memory, and its place among the connections of its user.
+func (c *session) leaveLimits() {
+	c.memory.Close()
+	c.logOut()
 }
 
 // end sends a last error response if the client needs one, and waits until the client has read its answers.
@@ -224,7 +193,7 @@ func (c *session) end(err error) {
 	switch {
 	case c.overLimit:
 		c.server.refuseConnection(c)
-	case errors.As(err, new(*wire.FrameError)), errors.As(err, new(*finalRefusal)), err == errOverloaded:
+	case errors.As(err, new(*wire.FrameError)), errors.As(err, new(*finalRefusal)), errors.Is(err, limit.ErrExhausted):
 		c.refuse(fmt.Errorf("%w; closing the connection", err))
 		if c.flush() == nil {
 			c.linger(lingerTime)
@@ -259,7 +228,6 @@ func (c *session) serve() error {
 			if !ok {
 				break
 			}
-			c.received = c.received || c.budget > 0
 			if c.overLimit && !c.isPeer(f) {
 				return errTooMany
 			}
@@ -271,7 +239,8 @@ func (c *session) serve() error {
 		if err := c.flush(); err != nil {
 			return err
 		}
-		c.returnBuffers()
+		c.parkBuffers()
+		c.releaseInput()
 		c.awaitWindow(c.server.window())
 		if err := c.writeError(); err != nil {
 			return err
@@ -298,14 +267,7 @@ func (c *session) flush() error {
 	if len(c.out) == 0 {
 		return nil
 	}
-	if err := c.write(c.out, nil); err != nil {
-		return err
-	}
-	c.out = c.out[:0]
-	if cap(c.out) > 2*flushBytes {
-		c.out = nil // do not keep the buffer of a large answer
-	}
-	return nil
+	return c.write(nil)
 }
 
 // tryWrite writes as many bytes as fit in the send buffer of the connection. It does not block.
@@ -336,22 +298,47 @@ func (c *session) writeError() error {
 	return c.writeErr
 }
 
-// write writes a and then b, with as few system calls as possible. After an error it is unknown how much was written,
-// so later calls write nothing and return the same error.
-func (c *session) write(a, b []byte) error {
+// errUnread ends a session whose client does not read its answers while the server has no memory for them.
+var errUnread = errors.New("the client does not read, and the server has no free memory for its answers")
+
+// write writes the gathered answers and then b, with as few system calls as possible. After an error it is unknown how much
+// was written, so later calls write nothing and return the same error.
+func (c *session) write(b []byte) error {
+	defer func() {
+		if c.out = c.out[:0]; cap(c.out) > maxPooledOut {
+			c.out = nil // do not keep the buffer of a large answer
+		}
+	}()
 	if err := c.writeError(); err != nil {
 		return err
 	}
-	if len(b) == 0 {
-		n, err := c.tryWrite(a)
-		if err != nil {
+	written := 0
+	if len(b) == 0 || len(c.out) > max(c.requestBytes, smallAnswer) {
+		var err error
+		if written, err = c.tryWrite(c.out); err != nil {
 			return c.setWriteError(err)
 		}
-		a = a[n:]
 	}
-	if len(a)+len(b) == 0 {
+	if written == len(c.out) && len(b) == 0 {
 		return nil
 	}
+	// The write may block. Answers to small requests are gathered without paying, so they pay now.
+	if unpaid := len(c.out) - c.requestBytes; unpaid > smallAnswer && written < len(c.out) {
+		if !c.memory.TryTake(int64(unpaid)) {
+			c.server.limits.unread.Add()
+			return c.setWriteError(errUnread)
+		}
+		defer c.memory.GiveBack(int64(unpaid))
+	}
+	if written == len(c.out) {
+		c.out, written = c.out[:0], 0
+	}
+	c.parkBuffers()
+	return c.writeBlocking(c.memory, c.out[written:], b)
+}
+
+// writeBlocking writes a and then b, and waits for the client to read them. memory has paid for them.
+func (c *session) writeBlocking(memory *limit.Account, a, b []byte) error {
 	for len(a)+len(b) > 0 {
 		// Each chunk has its own deadline, so that only clients that stop reading are disconnected, not slow ones.
 		n, m := min(len(a), writeChunk), 0
@@ -360,7 +347,9 @@ func (c *session) write(a, b []byte) error {
 		}
 		err := c.conn.SetWriteDeadline(time.Now().Add(c.server.writeTimeout))
 		if err == nil {
+			memory.AwaitClient(c.hangUp)
 			_, err = transport.WriteBuffers(c.conn, &net.Buffers{a[:n], b[:m]})
+			memory.Resume(n + m)
 			c.server.sentBytes.Add(uint64(n + m))
 		}
 		if err != nil {
@@ -372,32 +361,6 @@ func (c *session) write(a, b []byte) error {
 		return c.setWriteError(err)
 	}
 	return nil
-}
-
-// buffers are the buffers that a session needs only while it is answering requests.
-type buffers struct {
-	records []storage.Record
-	out     []byte
-	frame   []byte // of a Kafka client
-}
-
-var pool = sync.Pool{New: func() any { return new(buffers) }}
-
-// takeBuffers takes buffers from the pool, unless the session has some.
-func (c *session) takeBuffers() {
-	if c.pooled == nil {
-		c.pooled = pool.Get().(*buffers)
-		c.records, c.out = c.pooled.records[:0], c.pooled.out[:0]
-	}
-}
-
-// returnBuffers returns the buffers to the pool while the session waits.
-func (c *session) returnBuffers() {
-	if c.pooled != nil {
-		c.pooled.records, c.pooled.out = c.records, c.out
-		pool.Put(c.pooled)
-		c.pooled, c.records, c.out = nil, nil, nil
-	}
 }
 
 // linger closes the sending half of the connection, and waits up to d for the client to read the answers and close its

@@ -21,6 +21,7 @@ func (s *service) status() wire.Status {
 		Segments: m.Segments, FileBytes: m.FileBytes, MaxConnections: s.opts.MaxConnections,
 		Topics: s.topicsStatus(),
 		Host:   s.host(),
+		Limits: s.limits.status(),
 	}
 	if err := cmp.Or(m.Failed, s.node.Err()); err != nil && !errors.Is(err, replication.ErrStopped) {
 		st.Failed = err.Error()

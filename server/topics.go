@@ -20,11 +20,13 @@ const (
 	maxListed = 1000
 	// Approximate memory, in bytes, for a refused change, for one of its settings, for a topic in a response, for each
 	// of its partitions, and for all of its settings.
-	changeMemory         = 500
+	changeMemory         = (1 + growthFactor) * maxErrorText
 	settingMemory        = 50
 	topicMemory          = 100
 	topicPartitionMemory = 64
 	topicSettingsMemory  = 800
+	// nameMemory is the memory, in bytes, for the name of a topic in a list.
+	nameMemory = catalog.MaxName + 32
 	// busiestTopics is the number of topics in the status.
 	busiestTopics = 10
 )
@@ -42,14 +44,14 @@ func (c *session) changeTopics(m wire.TopicChangeRequest) error {
 		}
 		size += len(m.Changes[i].Settings) * settingMemory
 	}
-	return c.withMemory(size, func() error {
-		refused, err := c.server.changeTopics(m)
-		if err != nil {
-			return err
-		}
+	if err := c.take(size); err != nil {
+		return err
+	}
+	refused, err := c.server.changeTopics(m)
+	if err == nil {
 		c.out = wire.TopicChangeResponse{Errors: refused}.AppendTo(c.out)
-		return c.flush()
-	})
+	}
+	return err
 }
 
 // changeTopics changes topics, if this node leads. The result has nil or an error for each change.
@@ -118,6 +120,10 @@ func (c *session) topics(m wire.TopicsRequest) error {
 	}
 	a, names := wire.TopicsResponse{}, m.Names
 	if len(names) == 0 {
+		count, _ := topics.Counts()
+		if err := c.take(min(count, maxListed) * nameMemory); err != nil {
+			return err
+		}
 		for t := range allTopics(topics, m.After) {
 			if u.May(wire.RightDescribe, t.Name) {
 				names = append(names, t.Name)
@@ -142,21 +148,22 @@ func (c *session) topics(m wire.TopicsRequest) error {
 			break
 		}
 	}
-	return c.withMemory(size, func() error {
-		defaults := topics.Policies()[0]
-		for _, name := range names {
-			t, err := c.server.describe(name, m.Usage)
-			if err != nil {
-				return err
-			}
-			if own, exists := topics.Settings(name); m.Usage && exists {
-				t.Settings = allSettings(own, defaults)
-			}
-			a.Topics = append(a.Topics, t)
+	if err := c.take(size); err != nil {
+		return err
+	}
+	defaults := topics.Policies()[0]
+	for _, name := range names {
+		t, err := c.server.describe(name, m.Usage)
+		if err != nil {
+			return err
 		}
-		c.out = a.AppendTo(c.out)
-		return c.flush()
-	})
+		if own, exists := topics.Settings(name); m.Usage && exists {
+			t.Settings = allSettings(own, defaults)
+		}
+		a.Topics = append(a.Topics, t)
+	}
+	c.out = a.AppendTo(c.out)
+	return nil
 }
 
 // describe returns the partitions of a topic, none if it does not exist.
@@ -216,4 +223,17 @@ func (s *service) topicsStatus() wire.TopicsStatus {
 		}
 	}
 	return st
+}
+
+// createInternalTopic creates a compacted topic unless it exists, and returns the number of its only partition.
+func (s *service) createInternalTopic(name string) (uint32, error) {
+	create := wire.TopicChange{Op: wire.TopicOp(catalog.Create), Name: name, Partitions: 1, Settings: []wire.SettingChange{{Name: "cleanup.policy", Value: "compact"}}}
+	refused, err := s.changeTopics(wire.TopicChangeRequest{Changes: []wire.TopicChange{create}})
+	if err == nil && refused[0] != nil && refused[0].Code != wire.CodeTopicExists {
+		err = refused[0]
+	}
+	if err != nil {
+		return 0, err
+	}
+	return s.partition(name, 0)
 }

@@ -65,9 +65,13 @@ func (l Lease) Append(dst, b []byte) (out []byte, err error) {
 //
 // Errors: *OffsetError if the log does not have the offset; ErrNoRecord if the record was removed; *CorruptionError if
 // the record's entry is damaged; *FaultError; ErrClosed.
-func (l *Log) Read(offset uint64) (Record, Lease, error) {
+func (l *Log) Read(offset uint64) (Record, Lease, error) { return l.ReadReserving(offset, nil) }
+
+// ReadReserving is like [Log.Read], for callers that bound their memory. If the record is in a compressed batch, it first
+// calls reserve with the bytes that the decompressed batch takes. If reserve fails, the error wraps its error.
+func (l *Log) ReadReserving(offset uint64, reserve func(bytes int) error) (Record, Lease, error) {
 	var rec Record
-	lease, err := l.readAt(offset, func(s *segment) error { return s.read(offset, &l.unzip, &rec) })
+	lease, err := l.readAt(offset, func(s *segment) error { return s.read(offset, unzipper{&l.unzip, reserve}, &rec) })
 	if err != nil {
 		return Record{}, Lease{}, err
 	}
@@ -80,7 +84,7 @@ func (l *Log) ReadInto(offset uint64, dst []byte) (Record, []byte, error) {
 	var rec Record
 	out := dst
 	lease, err := l.readAt(offset, func(s *segment) (err error) {
-		out, err = s.readInto(offset, &l.unzip, &rec, dst)
+		out, err = s.readInto(offset, unzipper{cache: &l.unzip}, &rec, dst)
 		return err
 	})
 	lease.Release()
@@ -189,13 +193,13 @@ func (l *Log) copyOf(s *segment) *segment {
 }
 
 // read finds the record at offset, which the segment holds.
-func (s *segment) read(offset uint64, z *unzipped, rec *Record) (err error) {
+func (s *segment) read(offset uint64, z unzipper, rec *Record) (err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	return s.find(offset, z, rec)
 }
 
 // readInto is like read, but appends the record's key, value and headers to dst.
-func (s *segment) readInto(offset uint64, z *unzipped, rec *Record, dst []byte) (out []byte, err error) {
+func (s *segment) readInto(offset uint64, z unzipper, rec *Record, dst []byte) (out []byte, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	if err := s.find(offset, z, rec); err != nil {
 		return dst, err
@@ -227,7 +231,7 @@ func copyRecord(rec *Record, dst []byte) []byte {
 }
 
 // find decodes the record at offset. Only a cleaned segment may lack it.
-func (s *segment) find(offset uint64, z *unzipped, rec *Record) error {
+func (s *segment) find(offset uint64, z unzipper, rec *Record) error {
 	end := s.end.Load()
 	pos, record, err := s.locate(offset, end)
 	if err != nil {
@@ -251,6 +255,9 @@ func (s *segment) find(offset uint64, z *unzipped, rec *Record) error {
 		return s.corrupt(pos, h.Index, offset, err)
 	}
 	r, err := z.reader(&h, first, body)
+	if errors.Is(err, errReserve) {
+		return err
+	}
 	if err == nil && record > 0 {
 		err = r.Seek(record)
 	}
@@ -453,13 +460,27 @@ type unzippedBody struct {
 	body  []byte // decompressed
 }
 
+// unzipper decompresses batches for one reader. If reserve is not nil, it can refuse: see [Log.ReadReserving].
+type unzipper struct {
+	cache   *unzipped
+	reserve func(bytes int) error
+}
+
+// errReserve marks an error of unzipper.reserve, which is no damage.
+var errReserve = errors.New("decompress")
+
 // reader returns a reader of the records of a verified batch, which is in the entry h and starts at offset first.
-func (z *unzipped) reader(h *layout.EntryHeader, first uint64, body []byte) (batch.Reader, error) {
+func (z unzipper) reader(h *layout.EntryHeader, first uint64, body []byte) (batch.Reader, error) {
 	r, err := batch.NewReader(body, first)
 	if err == nil || !errors.Is(err, batch.ErrCompressed) {
 		return r, err
 	}
-	if body, err = z.body(h, first, body); err != nil {
+	if z.reserve != nil {
+		if err := z.reserve(batch.DecompressedSize(body, MaxBodyBytes)); err != nil {
+			return batch.Reader{}, fmt.Errorf("%w: %w", errReserve, err)
+		}
+	}
+	if body, err = z.cache.body(h, first, body); err != nil {
 		return batch.Reader{}, err
 	}
 	return batch.NewReader(body, first)

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"errors"
 	"fmt"
 	"runtime/debug"
 
@@ -17,9 +18,15 @@ import (
 //
 // Errors: *CorruptionError, *FaultError, ErrClosed.
 func (l *Log) OffsetForTime(ms int64) (offset uint64, err error) {
+	return l.OffsetForTimeReserving(ms, nil)
+}
+
+// OffsetForTimeReserving is like [Log.OffsetForTime], and calls reserve for each batch that it decompresses: see
+// [Log.ReadReserving]. It has one such batch at a time.
+func (l *Log) OffsetForTimeReserving(ms int64, reserve func(bytes int) error) (offset uint64, err error) {
 	_, err = l.consistent(func() (_ *segment, err error) {
 		for gone := true; gone; {
-			offset, gone, err = l.offsetForTime(ms)
+			offset, gone, err = l.offsetForTime(ms, unzipper{&l.unzip, reserve})
 		}
 		return nil, err
 	})
@@ -32,7 +39,7 @@ func (l *Log) OffsetForTime(ms int64) (offset uint64, err error) {
 
 // offsetForTime implements OffsetForTime. It returns gone if a segment was removed before it could be searched; then
 // the caller must try again.
-func (l *Log) offsetForTime(ms int64) (offset uint64, gone bool, err error) {
+func (l *Log) offsetForTime(ms int64, z unzipper) (offset uint64, gone bool, err error) {
 	if l.done.Load() {
 		return 0, false, ErrClosed
 	}
@@ -45,7 +52,7 @@ func (l *Log) offsetForTime(ms int64) (offset uint64, gone bool, err error) {
 		if !s.acquire() {
 			return 0, true, nil
 		}
-		offset, found, err := s.offsetForTime(ms, end, &l.unzip)
+		offset, found, err := s.offsetForTime(ms, end, z)
 		Lease{s}.Release()
 		if found || err != nil {
 			return offset, false, err
@@ -55,7 +62,7 @@ func (l *Log) offsetForTime(ms int64) (offset uint64, gone bool, err error) {
 }
 
 // offsetForTime finds the segment's first record before offset end with a timestamp of at least ms.
-func (s *segment) offsetForTime(ms int64, end uint64, z *unzipped) (offset uint64, found bool, err error) {
+func (s *segment) offsetForTime(ms int64, end uint64, z unzipper) (offset uint64, found bool, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	limit := s.end.Load()
 	p := s.ix.findTime(ms)
@@ -67,6 +74,9 @@ func (s *segment) offsetForTime(ms int64, end uint64, z *unzipped) (offset uint6
 		}
 		if err == nil {
 			offset, found, err = firstSince(ms, &h, body, record, z)
+		}
+		if errors.Is(err, errReserve) {
+			return 0, false, err
 		}
 		if err != nil {
 			return 0, false, s.corrupt(pos, h.Index, h.Offset, err)
@@ -81,7 +91,7 @@ func (s *segment) offsetForTime(ms int64, end uint64, z *unzipped) (offset uint6
 
 // firstSince finds the first record of an entry with a timestamp of at least ms. It starts at position record of the
 // body; 0 stands for the first record.
-func firstSince(ms int64, h *layout.EntryHeader, body []byte, record int, z *unzipped) (offset uint64, found bool, err error) {
+func firstSince(ms int64, h *layout.EntryHeader, body []byte, record int, z unzipper) (offset uint64, found bool, err error) {
 	if h.Kind == layout.KindData {
 		return firstInBatch(ms, h, h.Offset, body, record, z)
 	}
@@ -99,7 +109,7 @@ func firstSince(ms int64, h *layout.EntryHeader, body []byte, record int, z *unz
 }
 
 // firstInBatch is like firstSince, for a batch of the entry that starts at offset first.
-func firstInBatch(ms int64, h *layout.EntryHeader, first uint64, body []byte, record int, z *unzipped) (offset uint64, found bool, err error) {
+func firstInBatch(ms int64, h *layout.EntryHeader, first uint64, body []byte, record int, z unzipper) (offset uint64, found bool, err error) {
 	b, err := batch.ParseHeader(body)
 	if err != nil || b.MaxTimestamp < ms {
 		return 0, false, err

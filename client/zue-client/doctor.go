@@ -25,6 +25,8 @@ const (
 	// maxClockDifference is how far the clocks of two nodes may differ. Retention tolerates more, but timestamps become
 	// confusing.
 	maxClockDifference = 5 * time.Second
+	// recentLimit is how long doctor reports a limit that has refused or delayed a client.
+	recentLimit = time.Hour
 	// A disk with less free space than a tenth is a problem, and one with less than a twentieth an urgent one.
 	lowDisk, urgentDisk = 10, 20
 )
@@ -34,8 +36,9 @@ func (a *app) doctorCommand() *cobra.Command {
 		Use:   "doctor <host> <port>",
 		Short: "Look for problems of a cluster, and say what to do",
 		Long: `doctor asks all nodes of a cluster, or a single server, for their state, and looks for problems: nodes that
-do not answer or lag behind, damage, full disks, clocks that differ, and settings or versions that differ.
-It prints the most urgent ones first. The exit code is 1 if one is urgent.`,
+do not answer or lag behind, damage, full disks, limits that clients have reached in the last hour, and
+clocks, settings or versions that differ. It prints the most urgent ones first. The exit code is 1 if one is
+urgent.`,
 		Example: `  zue-client doctor 127.0.0.1 9000`,
 		Args:    wantArgs("host", "port"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -98,6 +101,11 @@ func (sv *survey) examine() (found []finding) {
 		if h.DiskBytes > 0 && h.FreeBytes < h.DiskBytes/lowDisk {
 			add(h.FreeBytes < h.DiskBytes/urgentDisk, "node %d: the disk has only %s of %s left: shorten the retention of large topics, trim them, or use a larger disk",
 				n.node, humanize.IBytes(uint64(h.FreeBytes)), humanize.IBytes(uint64(h.DiskBytes)))
+		}
+		for _, l := range n.status.Limits {
+			if ago := time.Duration(l.SecondsAgo) * time.Second; l.Count > 0 && ago < recentLimit {
+				add(false, "node %d: %s (limit %s: %d times since the start, last %v ago)", n.node, l.Problem, l.Name, l.Count, ago)
+			}
 		}
 		if least := uint64(n.status.MaxConnections + 2*n.status.Segments + 100); h.MaxFiles > 0 && h.MaxFiles < least {
 			add(false, "node %d: it may open only %d files, and needs up to %d: raise the limit (ulimit -n, or LimitNOFILE in its systemd unit)", n.node, h.MaxFiles, least)

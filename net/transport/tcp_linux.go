@@ -59,3 +59,23 @@ func socketTryWriter(conn net.Conn) func(b []byte) (n int, err error) {
 		return max(n, 0), cmp.Or(closed, fail)
 	}
 }
+
+// PeerClosed reports whether the other end has closed a TCP connection, or its sending half, even if bytes are still unread.
+// It does not block, and may overlap with reads and writes. On other systems than Linux, it returns false.
+func PeerClosed(conn net.Conn) bool {
+	const established = 1 // TCP_ESTABLISHED
+	c, ok := conn.(*net.TCPConn)
+	if !ok {
+		return false
+	}
+	raw, err := c.SyscallConn()
+	if err != nil {
+		return true
+	}
+	var info [4]byte // the beginning of tcp_info, whose first byte is the state
+	var failed error
+	err = raw.Control(func(fd uintptr) {
+		info, failed = syscall.GetsockoptInet4Addr(int(fd), syscall.IPPROTO_TCP, syscall.TCP_INFO)
+	})
+	return err != nil || failed == nil && info[0] != established
+}

@@ -12,3 +12,6 @@ func setUserTimeout(*net.TCPConn, time.Duration) {}
 
 // socketTryWriter returns nil: it is implemented only on Linux.
 func socketTryWriter(net.Conn) func(b []byte) (n int, err error) { return nil }
+
+// PeerClosed returns false: it is implemented only on Linux.
+func PeerClosed(net.Conn) bool { return false }

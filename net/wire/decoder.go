@@ -11,8 +11,8 @@ import (
 const (
 	// startBuffer is the size of the buffer of an idle connection.
 	startBuffer = 4 << 10
-	// keepBuffer is the largest buffer that a connection keeps. It holds enough small frames to make the cost of a read
-	// negligible, and is small enough for thousands of connections.
+	// keepBuffer is the size of the buffer of a busy connection. It holds enough small frames to make the cost of a read
+	// negligible.
 	keepBuffer = 1 << keepBits
 	keepBits   = 16
 	// maxPooledBuffer is the largest buffer that is kept for the large frames of any connection.
@@ -43,7 +43,8 @@ const (
 //	}
 //
 // The buffer grows with the bytes that arrive, not with the length that a frame claims. It has at most twice the size
-// of the unread bytes, but at least 4 KiB, or up to 64 KiB for a busy connection. It shrinks after a large frame.
+// of the unread bytes, but at least 4 KiB, or 64 KiB once a read has filled it. It shrinks after a large frame, and
+// in [Decoder.Release].
 //
 // A Decoder is not safe for concurrent use.
 type Decoder struct {
@@ -51,7 +52,8 @@ type Decoder struct {
 	maxFrame int
 
 	buf        []byte
-	start, end int // unread bytes are buf[start:end]
+	small      []byte // buf while the connection is idle
+	start, end int    // unread bytes are buf[start:end]
 
 	err     error // returned by all later calls of Fill
 	pending error // returned with the bytes of the last read; for the next Fill
@@ -64,7 +66,8 @@ func NewDecoder(r io.Reader, maxFrame int) *Decoder {
 	if maxFrame <= 0 {
 		maxFrame = MaxFrame
 	}
-	return &Decoder{r: r, maxFrame: maxFrame, buf: make([]byte, startBuffer)}
+	small := make([]byte, startBuffer)
+	return &Decoder{r: r, maxFrame: maxFrame, buf: small, small: small}
 }
 
 // SetMaxFrame changes the limit of the length field, from the next frame on. If maxFrame is 0 or less, the limit is
@@ -130,11 +133,11 @@ func (d *Decoder) Fill() error {
 		d.pending = nil
 		return d.readError(err)
 	}
-	d.makeRoom(size)
+	d.moveTo(d.nextBuffer(size))
 	room := d.buf[d.end:]
 	if size > keepBuffer {
-		// Read at most keepBuffer bytes beyond a large frame.
-		room = room[:min(len(room), size-d.end+keepBuffer)]
+		// Read less than keepBuffer bytes beyond a large frame.
+		room = room[:min(len(room), size-d.end+keepBuffer-1)]
 	}
 	for range maxEmptyReads {
 		n, err := d.r.Read(room)
@@ -154,12 +157,30 @@ func (d *Decoder) Fill() error {
 	return io.ErrNoProgress
 }
 
-// Release frees the memory of a large frame that Next has returned, without waiting for the next call of Fill. It
-// invalidates all payloads. Bytes after the frame, at most 64 KiB, are kept.
+// Release frees the memory of the frames that Next has returned, without waiting for the next call of Fill. It
+// invalidates all payloads. Unread bytes, at most 64 KiB after a large frame, are kept.
 func (d *Decoder) Release() {
-	if d.start > 0 && len(d.buf) > keepBuffer {
-		d.makeRoom(0)
+	switch unread := d.end - d.start; {
+	case unread == 0:
+		d.full = false // the connection may be idle
+		d.moveTo(startBuffer)
+	case unread < startBuffer:
+		d.moveTo(startBuffer)
+	case unread < keepBuffer:
+		d.moveTo(keepBuffer)
 	}
+}
+
+// Memory returns the bytes that the decoder has beyond the 4 KiB of an idle one: now, and after the next call of
+// [Decoder.Fill]. If these differ, Fill needs both for a moment.
+func (d *Decoder) Memory() (now, next int) {
+	beyond := func(size int) int {
+		if size == startBuffer {
+			return 0
+		}
+		return size
+	}
+	return beyond(len(d.buf)), beyond(d.nextBuffer(d.FrameSize()))
 }
 
 // Full reports whether the last read filled the buffer, so that more bytes may have arrived.
@@ -193,33 +214,42 @@ func (d *Decoder) FrameSize() int {
 	return size
 }
 
-// makeRoom moves the unread bytes to the start of the buffer, and makes room for more. need is the size of the frame
-// that they belong to, or 0 if it is unknown.
+// nextBuffer returns the size of the buffer for the next read. need is the size of the frame that the unread bytes belong
+// to, or 0 if it is unknown.
+func (d *Decoder) nextBuffer(need int) int {
+	unread := d.end - d.start
+	switch {
+	case len(d.buf) == startBuffer && !d.full:
+		return startBuffer
+	case unread < keepBuffer:
+		return keepBuffer
+	case unread < len(d.buf):
+		return len(d.buf)
+	case 2*unread > maxPooledBuffer:
+		return min(2*unread, need)
+	}
+	return 2 * unread
+}
+
+// moveTo moves the unread bytes to the start of a buffer of this size.
 //
 // The unread bytes are a part of one frame, which then stays at the start until it is complete. So each byte is moved
-// once, and again only when the buffer grows. The total work is linear in the number of bytes.
-func (d *Decoder) makeRoom(need int) {
-	unread := d.end - d.start
-	size := len(d.buf)
-	switch {
-	case d.start > 0 && size > keepBuffer:
-		// Next has returned a large frame. Free its memory now, because the connection may become idle.
-		size = max(keepBuffer, min(size, 1<<bits.Len(uint(unread))))
-	case unread == size:
-		size = 2 * size
-		if size > maxPooledBuffer {
-			size = min(size, need)
+// once or twice, and again only when the buffer grows. The total work is linear in the number of bytes.
+func (d *Decoder) moveTo(size int) {
+	old, unread := d.buf, d.end-d.start
+	switch size {
+	case len(old):
+		if d.start > 0 {
+			copy(old, old[d.start:d.end])
 		}
-	case d.full && size < keepBuffer:
-		size = 2 * size
+	case startBuffer:
+		d.buf = d.small
+	default:
+		d.buf = getBuffer(size)
 	}
-	if size != len(d.buf) {
-		buf := getBuffer(size)
-		copy(buf, d.buf[d.start:d.end])
-		putBuffer(d.buf)
-		d.buf = buf
-	} else if d.start > 0 {
-		copy(d.buf, d.buf[d.start:d.end])
+	if size != len(old) {
+		copy(d.buf, old[d.start:d.end])
+		putBuffer(old)
 	}
 	d.start, d.end = 0, unread
 }
@@ -235,10 +265,10 @@ func (d *Decoder) readError(err error) error {
 	return d.err
 }
 
-// largeBuffers has free buffers of 2*keepBuffer, 4*keepBuffer, ... maxPooledBuffer, for the large frames of any
+// largeBuffers has free buffers of keepBuffer, 2*keepBuffer, ... maxPooledBuffer, for the large frames of any
 // connection. Without them, a connection that sends frames of 1 MiB spends 90% of its time on allocations
 // (BenchmarkDecoder).
-var largeBuffers [maxPooledBits - keepBits]sync.Pool
+var largeBuffers [maxPooledBits - keepBits + 1]sync.Pool
 
 func getBuffer(size int) []byte {
 	if i := poolOf(size); i >= 0 {
@@ -257,8 +287,8 @@ func putBuffer(b []byte) {
 
 // poolOf returns the index in largeBuffers for buffers of this size, or -1 if they are not pooled.
 func poolOf(size int) int {
-	if size <= keepBuffer || size > maxPooledBuffer || size&(size-1) != 0 {
+	if size < keepBuffer || size > maxPooledBuffer || size&(size-1) != 0 {
 		return -1
 	}
-	return bits.TrailingZeros(uint(size)) - keepBits - 1
+	return bits.TrailingZeros(uint(size)) - keepBits
 }

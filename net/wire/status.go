@@ -42,11 +42,24 @@ type Status struct {
 	Connections    int `json:"connections"`
 	MaxConnections int `json:"max_connections"`
 
+	// Limits says how often the limits of the server have refused or delayed clients.
+	Limits []LimitStatus `json:"limits,omitempty"`
+
 	// Warnings are problems that need the attention of an operator, with what to do.
 	Warnings []string `json:"warnings,omitempty"`
 
 	// Cluster is the state of the cluster, as this node knows it. A single server is a cluster with one node.
 	Cluster *ClusterStatus `json:"cluster,omitempty"`
+}
+
+// LimitStatus says how often clients have reached a limit since the server's start.
+type LimitStatus struct {
+	Name  string `json:"name"`
+	Count uint64 `json:"count"`
+	// SecondsAgo is the time since the last event. Problem says what has happened, and what to do. Both are set only if
+	// Count is not 0.
+	SecondsAgo float64 `json:"seconds_ago,omitempty"`
+	Problem    string  `json:"problem,omitempty"`
 }
 
 // HostStatus describes the machine of a server, and settings that should be equal on all nodes.

@@ -43,9 +43,9 @@ func (c *clock) read() int64 {
 	return unix.Milliseconds()
 }
 
-// clocks returns two estimates of the present, in Unix milliseconds. If the clocks of a majority of the voters are right,
+// Clocks returns two estimates of the present, in Unix milliseconds. If the clocks of a majority of the voters are right,
 // the present is between them. It returns false if the leader does not know the clocks of a majority.
-func (c *Core) clocks() (low, high int64, ok bool) {
+func (c *Core) Clocks() (low, high int64, ok bool) {
 	own := c.retention.clock.read()
 	if planted("one wrong clock") {
 		return own, own, own > 0

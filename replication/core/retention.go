@@ -74,7 +74,7 @@ func (c *Core) Clean(r Cleaned) (e Expiry) {
 		c.retention.replaced = 0
 	}
 	if c.err == nil && c.leads() && c.settled() {
-		e.Now, _, _ = c.clocks()
+		e.Now, _, _ = c.Clocks()
 		e.Settings = c.catalog.AppliedSettings() + 1
 	}
 	return e
@@ -141,7 +141,7 @@ func (c *Core) tickRetention() {
 	}
 	policies := c.catalog.Policies()
 	expires := func(p catalog.Policy) bool { return p.RetentionMillis >= 0 || p.RetentionBytes >= 0 || p.Compact }
-	now, high, ok := c.clocks()
+	now, high, ok := c.Clocks()
 	if !ok || !c.saved.topics && !slices.ContainsFunc(policies, expires) || !c.markTopics() {
 		return
 	}

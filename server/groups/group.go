@@ -1,8 +1,10 @@
 package groups
 
 import (
+	"container/list"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -11,35 +13,118 @@ import (
 // anyGeneration matches each generation.
 const anyGeneration = -2
 
-// group is one consumer group. The coordinator's mutex guards it.
+// group is one consumer group.
 type group struct {
-	coordinator            *Coordinator
-	name                   string
+	coordinator *Coordinator
+	name        string
+
+	mu                     sync.Mutex // guards the rest, and the members
+	ended                  bool       // the coordinator no longer has the group
+	paid                   int64      // bytes of all payments
+	assignments            payment
+	peak                   int // the most members and expected ones since the maps were made
 	state                  State
 	generation             int32
 	skip                   int32 // generations to leave out before the next one
 	protocolType, protocol string
 	leader                 string // id
 	members                map[string]*member
-	static                 map[string]string      // the ids of static members by instance
-	expected               map[string]*time.Timer // new members that must confirm their id; they are forgotten when it fires
-	timer                  *time.Timer            // ends the state Joining or Syncing
-	until                  time.Time              // when the timer must fire; an earlier call comes from a state before
-	first                  bool                   // the group was empty before it began to join
-	saved                  State                  // the phase that Save has received last; "" makes the coordinator save again
+	static                 map[string]string // the ids of static members by instance
+	expected               map[string]*expectedMember
+	timer                  *time.Timer // ends the state Joining or Syncing
+	until                  time.Time   // when the timer must fire; an earlier call comes from a state before
+	first                  bool        // the group was empty before it began to join
+	saved                  State       // the phase that Save has received last; "" makes the coordinator save again
 }
 
 func newGroup(c *Coordinator, name string) *group {
-	g := &group{coordinator: c, name: name, state: Empty, saved: Empty, members: map[string]*member{}, static: map[string]string{}, expected: map[string]*time.Timer{}}
-	g.timer = time.AfterFunc(time.Hour, g.expire)
-	g.timer.Stop()
-	return g
+	return &group{coordinator: c, name: name, state: Empty, saved: Empty, members: map[string]*member{}, static: map[string]string{}, expected: map[string]*expectedMember{}}
+}
+
+// locked calls do with the lock, unless the group has ended. Afterwards it saves the group, and ends it if it is unused.
+func (g *group) locked(do func()) (called bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.ended {
+		return false
+	}
+	do()
+	if g.saved != g.phase() {
+		g.saved = g.phase()
+		g.coordinator.Save(g.name, g.encode())
+	}
+	switch n := len(g.members) + len(g.expected); {
+	case n == 0:
+		g.end()
+	case n < g.peak/4: // maps never shrink
+		g.members, g.static, g.expected, g.peak = remake(g.members), remake(g.static), remake(g.expected), n
+	default:
+		g.peak = max(g.peak, n)
+	}
+	return true
+}
+
+func remake[V any](m map[string]V) map[string]V { return maps.Collect(maps.All(m)) }
+
+func (g *group) unused() bool { return len(g.members)+len(g.expected) == 0 }
+
+// end ends the requests that wait, and removes the group from its coordinator, without saving it.
+func (g *group) end() {
+	if g.ended {
+		return
+	}
+	g.ended = true
+	for _, m := range g.members {
+		m.end(kerr.NotCoordinator)
+		g.refund(&m.paid)
+	}
+	for id := range g.expected {
+		g.stopExpecting(id)
+	}
+	g.refund(&g.assignments)
+	g.stopTimer()
+	c := g.coordinator
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.groups, g.name)
+}
+
+// payment is memory that a group has taken from an owner's share.
+type payment struct {
+	owner string
+	bytes int64
+}
+
+// pay replaces a payment with another one, and reports whether the quota has allowed that.
+func (g *group) pay(p *payment, owner string, bytes int64) bool {
+	memory, more := g.coordinator.memory, bytes
+	if p.owner == owner {
+		more -= p.bytes
+	}
+	if !memory.Take(owner, more) {
+		return false
+	}
+	if p.owner != owner {
+		memory.Add(p.owner, -p.bytes)
+	}
+	g.paid += bytes - p.bytes
+	*p = payment{owner, bytes}
+	return true
+}
+
+func (g *group) refund(p *payment) { g.pay(p, p.owner, 0) }
+
+// expectedMember is a new member that must confirm its id.
+type expectedMember struct {
+	paid  payment
+	timer *time.Timer   // forgets the member
+	place *list.Element // in Coordinator.unconfirmed
 }
 
 // member is a member of a group.
 type member struct {
 	Member
-	group              *group
+	paid               payment
 	session, rebalance time.Duration
 	protocols          []Protocol
 	silence            *time.Timer // removes the member
@@ -48,23 +133,23 @@ type member struct {
 
 	// Requests that wait. Each channel has room for its answer.
 	joined  chan result[JoinResponse]
-	synced  chan result[[]byte]
+	synced  chan result[SyncResponse]
 	waiting bool // in joined
 }
 
 // alive restarts the time after which a silent member is removed.
 func (m *member) alive() { m.silence.Reset(m.session) }
 
-func (m *member) awaitSync() chan result[[]byte] {
-	m.endSync(kerr.RebalanceInProgress, nil) // an earlier request of the same member
-	m.synced = make(chan result[[]byte], 1)
+func (m *member) awaitSync() chan result[SyncResponse] {
+	m.endSync(SyncResponse{}, kerr.RebalanceInProgress) // an earlier request of the same member
+	m.synced = make(chan result[SyncResponse], 1)
 	return m.synced
 }
 
 // endSync answers the sync request that waits, if there is one.
-func (m *member) endSync(err error, assignment []byte) {
+func (m *member) endSync(a SyncResponse, err error) {
 	if m.synced != nil {
-		m.synced <- result[[]byte]{assignment, err}
+		m.synced <- result[SyncResponse]{a, err}
 		m.synced = nil
 	}
 }
@@ -81,7 +166,7 @@ func (m *member) endJoin(a JoinResponse, err error) {
 func (m *member) end(err error) {
 	m.silence.Stop()
 	m.endJoin(JoinResponse{Member: m.ID, Generation: -1}, err)
-	m.endSync(err, nil)
+	m.endSync(SyncResponse{}, err)
 }
 
 func (m *member) metadata(protocol string) []byte {
@@ -95,9 +180,6 @@ func (m *member) metadata(protocol string) []byte {
 
 // find returns a member that is in this generation.
 func (g *group) find(id, instance string, generation int32) (*member, error) {
-	if g == nil {
-		return nil, kerr.UnknownMemberID
-	}
 	// The id of a restored member may be out of date. A client that is fenced gives up, but an unknown one joins again.
 	if known, static := g.static[instance]; static && known != id && !g.members[known].restored {
 		return nil, kerr.FencedInstanceID
@@ -123,10 +205,10 @@ func (g *group) join(r *JoinRequest) (m *member, now *JoinResponse, err error) {
 	if r.Member == "" {
 		return g.joinNew(r)
 	}
-	if t := g.expected[r.Member]; t != nil {
-		t.Stop()
-		delete(g.expected, r.Member)
-		return g.add(r, r.Member), nil, nil
+	if g.expected[r.Member] != nil {
+		g.stopExpecting(r.Member)
+		m, err = g.add(r, r.Member)
+		return m, nil, err
 	}
 	if m, err = g.find(r.Member, r.Instance, anyGeneration); err != nil {
 		return nil, nil, err
@@ -136,6 +218,11 @@ func (g *group) join(r *JoinRequest) (m *member, now *JoinResponse, err error) {
 		m.alive()
 		a := g.answer(m)
 		return m, &a, nil
+	}
+	again := *r
+	again.Instance, again.ClientID = m.Instance, m.ClientID // the member keeps them
+	if !g.pay(&m.paid, r.Owner, again.memory(m.ID)) {
+		return nil, nil, kerr.GroupMaxSizeReached
 	}
 	m.protocols, m.session, m.rebalance = r.Protocols, r.Session, r.Rebalance
 	g.await(m)
@@ -153,19 +240,25 @@ func (g *group) joinNew(r *JoinRequest) (m *member, now *JoinResponse, err error
 	case r.Instance != "" && old != nil:
 		return g.replace(old, id, r)
 	case r.Confirm && r.Instance == "":
-		g.expect(id, r.Session)
+		if !g.expect(id, r.Owner, r.Session) {
+			return nil, nil, kerr.GroupMaxSizeReached
+		}
 		return &member{Member: Member{ID: id}}, nil, kerr.MemberIDRequired
 	}
-	return g.add(r, id), nil, nil
+	m, err = g.add(r, id)
+	return m, nil, err
 }
 
 // replace gives a static member that has restarted a new id. The generation goes on, unless the group now prefers another
 // protocol. The metadata does not count, because it has the partitions that the member owned when it joined.
 func (g *group) replace(old *member, id string, r *JoinRequest) (*member, *JoinResponse, error) {
+	if !g.pay(&old.paid, r.Owner, r.memory(id)) {
+		return nil, nil, kerr.GroupMaxSizeReached
+	}
 	leader := g.leader
 	old.end(kerr.FencedInstanceID)
 	delete(g.members, old.ID)
-	m := g.newMember(r, id)
+	m := g.newMember(r, id, old.paid)
 	m.Assignment = old.Assignment
 	if leader == old.ID {
 		g.leader = id
@@ -174,45 +267,70 @@ func (g *group) replace(old *member, id string, r *JoinRequest) (*member, *JoinR
 		g.saved, m.admitted = "", true
 		m.alive()
 		a := g.answer(m)
-		a.Leader, a.Members = leader, nil // the member must not assign partitions again
+		a.Leader, a.Assigns = leader, false // the member must not assign partitions again
 		return m, &a, nil
 	}
 	g.await(m)
 	return m, nil, nil
 }
 
-// expect delays the next generation until a new member joins with this id, for d at most.
-func (g *group) expect(id string, d time.Duration) {
-	g.expected[id] = time.AfterFunc(d, func() {
-		_ = g.coordinator.locked(g.name, func(now *group) error {
-			if now == g {
-				g.forget(id)
-			}
-			return nil
-		})
-	})
+// expect delays the next generation until a new member joins with this id, for d at most. It reports whether the owner has
+// the memory for that.
+func (g *group) expect(id, owner string, d time.Duration) bool {
+	e, r := &expectedMember{}, JoinRequest{Group: g.name}
+	if !g.pay(&e.paid, owner, r.memory(id)) {
+		return false
+	}
+	g.expected[id] = e
+	e.timer = time.AfterFunc(d, func() { g.locked(func() { g.forget(id) }) })
+	c := g.coordinator
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.unconfirmed[owner] == nil {
+		c.unconfirmed[owner] = list.New()
+	}
+	timers := c.unconfirmed[owner]
+	e.place = timers.PushBack(e.timer)
+	if timers.Len() > maxUnconfirmed {
+		timers.Remove(timers.Front()).(*time.Timer).Reset(0)
+	}
+	return true
+}
+
+// stopExpecting removes an expected member.
+func (g *group) stopExpecting(id string) {
+	e, c := g.expected[id], g.coordinator
+	delete(g.expected, id)
+	g.refund(&e.paid)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	e.timer.Stop()
+	if timers := c.unconfirmed[e.paid.owner]; timers != nil {
+		timers.Remove(e.place) // it may have been removed before
+		if timers.Len() == 0 {
+			delete(c.unconfirmed, e.paid.owner)
+		}
+	}
 }
 
 // forget forgets a new member that must confirm its id.
 func (g *group) forget(id string) {
-	if t := g.expected[id]; t != nil {
-		t.Stop()
-		delete(g.expected, id)
+	if g.expected[id] != nil {
+		g.stopExpecting(id)
 		g.joinedAll()
 	}
 }
 
-func (g *group) newMember(r *JoinRequest, id string) *member {
+func (g *group) newMember(r *JoinRequest, id string, paid payment) *member {
 	m := &member{
-		Member: Member{ID: id, Instance: r.Instance, ClientID: r.ClientID, ClientHost: r.ClientHost}, group: g,
+		Member: Member{ID: id, Instance: r.Instance, ClientID: r.ClientID, ClientHost: r.ClientHost}, paid: paid,
 		session: r.Session, rebalance: r.Rebalance, protocols: r.Protocols,
 	}
 	m.silence = time.AfterFunc(r.Session, func() {
-		_ = g.coordinator.locked(g.name, func(now *group) error {
-			if now == g && g.members[m.ID] == m && !m.waiting && m.synced == nil {
+		g.locked(func() {
+			if g.members[m.ID] == m && !m.waiting && m.synced == nil {
 				g.remove(m)
 			}
-			return nil
 		})
 	})
 	g.members[id] = m
@@ -223,13 +341,18 @@ func (g *group) newMember(r *JoinRequest, id string) *member {
 }
 
 // add adds a new member, which waits for the next generation.
-func (g *group) add(r *JoinRequest, id string) *member {
+func (g *group) add(r *JoinRequest, id string) (*member, error) {
+	var paid payment
+	if !g.pay(&paid, r.Owner, r.memory(id)) {
+		g.joinedAll() // the others may have waited only for this member
+		return nil, kerr.GroupMaxSizeReached
+	}
 	if len(g.members) == 0 {
 		g.protocolType = r.Type
 	}
-	m := g.newMember(r, id)
+	m := g.newMember(r, id, paid)
 	g.await(m)
-	return m
+	return m, nil
 }
 
 // await lets a member wait for the next generation.
@@ -253,7 +376,7 @@ func (g *group) rebalance() {
 			patience = max(patience, m.rebalance)
 		}
 		if m.synced != nil { // it could send no heartbeats while it waited
-			m.endSync(kerr.RebalanceInProgress, nil)
+			m.endSync(SyncResponse{}, kerr.RebalanceInProgress)
 			m.alive()
 		}
 	}
@@ -262,12 +385,23 @@ func (g *group) rebalance() {
 
 func (g *group) setTimer(d time.Duration) {
 	g.until = time.Now().Add(d)
+	if g.timer == nil {
+		g.timer = time.AfterFunc(d, func() { g.locked(g.expire) })
+		return
+	}
 	g.timer.Reset(d)
+}
+
+func (g *group) stopTimer() {
+	if g.timer != nil {
+		g.timer.Stop()
+	}
 }
 
 // drop removes a member without starting a rebalance.
 func (g *group) drop(m *member) {
 	m.end(kerr.UnknownMemberID)
+	g.refund(&m.paid)
 	delete(g.members, m.ID)
 	if g.static[m.Instance] == m.ID {
 		delete(g.static, m.Instance)
@@ -288,19 +422,16 @@ func (g *group) remove(m *member) {
 
 // expire is called when the timer fires.
 func (g *group) expire() {
-	_ = g.coordinator.locked(g.name, func(now *group) error {
-		switch {
-		case now != g || time.Now().Before(g.until):
-		case g.state == Joining:
-			g.first = false
-			g.begin()
-		case g.state == Syncing: // the leader has not assigned the partitions in time
-			if m := g.members[g.leader]; m != nil && m.synced == nil {
-				g.remove(m)
-			}
+	switch {
+	case time.Now().Before(g.until):
+	case g.state == Joining:
+		g.first = false
+		g.begin()
+	case g.state == Syncing: // the leader has not assigned the partitions in time
+		if m := g.members[g.leader]; m != nil && m.synced == nil {
+			g.remove(m)
 		}
-		return nil
-	})
+	}
 }
 
 // joinedAll begins the next generation if all members have joined.
@@ -341,6 +472,7 @@ func (g *group) begin() {
 	if !slices.Contains(waiting, g.leader) {
 		g.leader = slices.Min(waiting)
 	}
+	g.refund(&g.assignments)
 	patience := time.Duration(0)
 	for _, m := range g.members {
 		patience = max(patience, m.rebalance)
@@ -353,21 +485,31 @@ func (g *group) begin() {
 
 // answer returns the answer to a member's join request.
 func (g *group) answer(m *member) JoinResponse {
-	a := JoinResponse{Generation: g.generation, Type: g.protocolType, Protocol: g.protocol, Leader: g.leader, Member: m.ID}
-	if m.ID == g.leader {
-		a.Members = g.describe().Members
+	return JoinResponse{Generation: g.generation, Type: g.protocolType, Protocol: g.protocol, Leader: g.leader, Member: m.ID, Assigns: m.ID == g.leader}
+}
+
+// synced returns the answer to a member's sync request.
+func (g *group) synced(m *member) SyncResponse {
+	return SyncResponse{g.protocolType, g.protocol, m.Assignment}
+}
+
+// payAssignments takes the memory for the assignments of the members, and reports whether the owner has it.
+func (g *group) payAssignments(owner string, assignments map[string][]byte) bool {
+	n := 0
+	for id := range g.members {
+		n += len(assignments[id])
 	}
-	return a
+	return g.pay(&g.assignments, owner, 2*int64(n))
 }
 
 // assign gives each member its assignment.
 func (g *group) assign(assignments map[string][]byte) {
 	g.state = Stable
-	g.timer.Stop()
+	g.stopTimer()
 	for id, m := range g.members {
 		m.Assignment = assignments[id]
 		if m.synced != nil {
-			m.endSync(nil, m.Assignment)
+			m.endSync(g.synced(m), nil)
 			m.alive()
 		}
 	}
@@ -382,20 +524,25 @@ func (g *group) supports(r *JoinRequest) bool {
 			continue
 		}
 		others++
-		for _, p := range m.protocols {
-			common[p.Name]++
-		}
+		m.countProtocols(common)
 	}
 	return others == 0 || r.Type == g.protocolType && slices.ContainsFunc(r.Protocols, func(p Protocol) bool { return common[p.Name] == others })
+}
+
+// countProtocols adds 1 for each protocol that the member supports, even if it names one twice.
+func (m *member) countProtocols(counts map[string]int) {
+	for i, p := range m.protocols {
+		if !slices.ContainsFunc(m.protocols[:i], func(o Protocol) bool { return o.Name == p.Name }) {
+			counts[p.Name]++
+		}
+	}
 }
 
 // vote returns the protocol that most members prefer. All members support it.
 func (g *group) vote() string {
 	common, votes := map[string]int{}, map[string]int{}
 	for _, m := range g.members {
-		for _, p := range m.protocols {
-			common[p.Name]++
-		}
+		m.countProtocols(common)
 	}
 	for _, m := range g.members {
 		for _, p := range m.protocols {

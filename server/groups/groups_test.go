@@ -11,7 +11,11 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/zue-log/zue/server/limit"
 )
+
+func newCoordinator() *Coordinator { return New(limit.NewQuota(16<<20, new(limit.Counter))) }
 
 // client is a member that does what Kafka's clients do.
 type client struct {
@@ -35,7 +39,7 @@ func newClient(c *Coordinator, name string) *client {
 // run takes part in the group until ctx ends.
 func (m *client) run(ctx context.Context) {
 	for ctx.Err() == nil {
-		j, err := m.c.Join(ctx, &m.request)
+		j, err := m.c.Join(&m.request).Wait(ctx)
 		if m.request.Member = j.Member; err != nil {
 			if err == kerr.UnknownMemberID {
 				m.request.Member = ""
@@ -46,15 +50,17 @@ func (m *client) run(ctx context.Context) {
 			continue
 		}
 		assignments := map[string][]byte{}
-		for i, o := range j.Members {
-			assignments[o.ID] = fmt.Appendf(nil, "%d of %d", i, len(j.Members))
+		if d, _ := m.c.Describe("g"); j.Assigns {
+			for i, o := range d.Members {
+				assignments[o.ID] = fmt.Appendf(nil, "%d of %d", i, len(d.Members))
+			}
 		}
-		_, _, assignment, err := m.c.Sync(ctx, "g", j.Member, m.request.Instance, j.Generation, assignments)
+		synced, err := m.c.Sync("g", j.Member, m.request.Instance, j.Generation, assignments).Wait(ctx)
 		if err != nil {
 			continue
 		}
 		m.mu.Lock()
-		m.assignment, m.generation = string(assignment), j.Generation
+		m.assignment, m.generation = string(synced.Assignment), j.Generation
 		m.rebalances++
 		m.mu.Unlock()
 		for err == nil && ctx.Err() == nil {
@@ -98,7 +104,7 @@ func states(clients ...*client) (all []string) {
 // Three members start together, a fourth joins, one leaves, one dies, and one stalls.
 func TestGroup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := New()
+		c := newCoordinator()
 		defer c.Close()
 		a, b, d, e := newClient(c, "a"), newClient(c, "b"), newClient(c, "d"), newClient(c, "e")
 		stopA, stopB, stopD := a.start(t), b.start(t), d.start(t)
@@ -129,7 +135,7 @@ func TestGroup(t *testing.T) {
 // A static member restarts within its session: the other members notice nothing.
 func TestStaticMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := New()
+		c := newCoordinator()
 		defer c.Close()
 		a, b := newClient(c, "a"), newClient(c, "b")
 		a.request.Instance = "one"
@@ -153,16 +159,16 @@ func TestStaticMember(t *testing.T) {
 
 func TestMayCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := New()
-		require.NoError(t, c.MayCommit("g", "", "", -1), "a client without a group")
+		c := newCoordinator()
+		require.NoError(t, c.MayCommit("g", "", "", -1, nil), "a client without a group")
 		a := newClient(c, "a")
 		stop := a.start(t)
 		time.Sleep(time.Second)
 		synctest.Wait()
-		require.NoError(t, c.MayCommit("g", a.request.Member, "", 1))
-		require.Equal(t, kerr.IllegalGeneration, c.MayCommit("g", a.request.Member, "", 0))
-		require.Equal(t, kerr.UnknownMemberID, c.MayCommit("g", "b", "", 1))
-		require.Equal(t, kerr.UnknownMemberID, c.MayCommit("g", "", "", -1))
+		require.NoError(t, c.MayCommit("g", a.request.Member, "", 1, nil))
+		require.Equal(t, kerr.IllegalGeneration, c.MayCommit("g", a.request.Member, "", 0, nil))
+		require.Equal(t, kerr.UnknownMemberID, c.MayCommit("g", "b", "", 1, nil))
+		require.Equal(t, kerr.UnknownMemberID, c.MayCommit("g", "", "", -1, nil))
 		d, err := c.Describe("g")
 		require.NoError(t, err)
 		require.Equal(t, Stable, d.State)
@@ -172,14 +178,14 @@ func TestMayCommit(t *testing.T) {
 		synctest.Wait()
 		require.Empty(t, c.List(), "the member was removed")
 		c.Close()
-		require.Equal(t, kerr.NotCoordinator, c.MayCommit("g", "", "", -1))
+		require.Equal(t, kerr.NotCoordinator, c.MayCommit("g", "", "", -1, nil))
 	})
 }
 
 // Members that cannot agree on a protocol cannot be in the same group.
 func TestProtocols(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := New()
+		c := newCoordinator()
 		defer c.Close()
 		a, b := newClient(c, "a"), newClient(c, "b")
 		a.request.Protocols = []Protocol{{Name: "x"}, {Name: "y"}}
@@ -192,7 +198,7 @@ func TestProtocols(t *testing.T) {
 		require.Equal(t, "y", d.Protocol)
 		other := newClient(c, "other")
 		other.request.Protocols = []Protocol{{Name: "x"}}
-		_, err = c.Join(t.Context(), &other.request)
+		_, err = c.Join(&other.request).Wait(t.Context())
 		require.Equal(t, kerr.InconsistentGroupProtocol, err)
 		stopA()
 		stopB()
@@ -208,47 +214,47 @@ func request(instance, member string) *JoinRequest {
 // A static member is busy for longer than the rebalance after another one has left. It can join again.
 func TestBusyStaticMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := New()
+		c := newCoordinator()
 		defer c.Close()
-		j, err := c.Join(t.Context(), request("s", ""))
+		j, err := c.Join(request("s", "")).Wait(t.Context())
 		require.NoError(t, err)
 		all := map[string][]byte{j.Member: []byte("all")}
-		_, _, _, err = c.Sync(t.Context(), "g", j.Member, "s", j.Generation, all)
+		_, err = c.Sync("g", j.Member, "s", j.Generation, all).Wait(t.Context())
 		require.NoError(t, err)
-		other, err := c.Join(t.Context(), request("", ""))
+		other, err := c.Join(request("", "")).Wait(t.Context())
 		require.Equal(t, kerr.MemberIDRequired, err)
-		go func() { _, _ = c.Join(t.Context(), request("", other.Member)) }()
+		go func() { _, _ = c.Join(request("", other.Member)).Wait(t.Context()) }()
 		synctest.Wait()
 		require.NoError(t, c.Leave("g", other.Member, ""))
 		for range 7 {
 			time.Sleep(10 * time.Second)
 			require.Equal(t, kerr.RebalanceInProgress, c.Heartbeat("g", j.Member, "s", j.Generation))
 		}
-		j, err = c.Join(t.Context(), request("s", j.Member))
+		j, err = c.Join(request("s", j.Member)).Wait(t.Context())
 		require.NoError(t, err)
 		require.Equal(t, j.Member, j.Leader)
-		_, _, assignment, err := c.Sync(t.Context(), "g", j.Member, "s", j.Generation, all)
+		synced, err := c.Sync("g", j.Member, "s", j.Generation, all).Wait(t.Context())
 		require.NoError(t, err)
-		require.Equal(t, "all", string(assignment))
+		require.Equal(t, "all", string(synced.Assignment))
 	})
 }
 
 // Members that join at the same time cause one rebalance, in whatever order they confirm their ids.
 func TestOneRebalance(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := New()
+		c := newCoordinator()
 		defer c.Close()
-		a, _ := c.Join(t.Context(), request("", ""))
-		j, err := c.Join(t.Context(), request("", a.Member))
+		a, _ := c.Join(request("", "")).Wait(t.Context())
+		j, err := c.Join(request("", a.Member)).Wait(t.Context())
 		require.NoError(t, err)
-		_, _, _, err = c.Sync(t.Context(), "g", a.Member, "", j.Generation, nil)
+		_, err = c.Sync("g", a.Member, "", j.Generation, nil).Wait(t.Context())
 		require.NoError(t, err)
-		b, _ := c.Join(t.Context(), request("", ""))
-		d, _ := c.Join(t.Context(), request("", ""))
+		b, _ := c.Join(request("", "")).Wait(t.Context())
+		d, _ := c.Join(request("", "")).Wait(t.Context())
 		generations := make(chan int32, 3)
 		for _, m := range []string{b.Member, a.Member, d.Member} {
 			go func() {
-				j, _ := c.Join(t.Context(), request("", m))
+				j, _ := c.Join(request("", m)).Wait(t.Context())
 				generations <- j.Generation
 			}()
 			synctest.Wait()
@@ -263,16 +269,16 @@ func TestOneRebalance(t *testing.T) {
 // A rebalance does not extend the session of a dead member.
 func TestDeadMemberInRebalance(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := New()
+		c := newCoordinator()
 		defer c.Close()
 		dead := request("dead", "")
-		j, err := c.Join(t.Context(), dead)
+		j, err := c.Join(dead).Wait(t.Context())
 		require.NoError(t, err)
-		_, _, _, err = c.Sync(t.Context(), "g", j.Member, "dead", j.Generation, nil)
+		_, err = c.Sync("g", j.Member, "dead", j.Generation, nil).Wait(t.Context())
 		require.NoError(t, err)
 		died := time.Now()
 		time.Sleep(dead.Session - time.Second)
-		_, err = c.Join(t.Context(), request("new", ""))
+		_, err = c.Join(request("new", "")).Wait(t.Context())
 		require.NoError(t, err)
 		require.Equal(t, dead.Session, time.Since(died))
 	})
@@ -281,12 +287,12 @@ func TestDeadMemberInRebalance(t *testing.T) {
 // A member repeats its join request on other connections. Each request gets an answer.
 func TestRepeatedJoin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := New()
+		c := newCoordinator()
 		defer c.Close()
-		j, _ := c.Join(t.Context(), request("", ""))
+		j, _ := c.Join(request("", "")).Wait(t.Context())
 		var joins sync.WaitGroup
 		for range 100 {
-			joins.Go(func() { _, _ = c.Join(t.Context(), request("", j.Member)) })
+			joins.Go(func() { _, _ = c.Join(request("", j.Member)).Wait(t.Context()) })
 		}
 		joins.Wait()
 	})
@@ -295,39 +301,39 @@ func TestRepeatedJoin(t *testing.T) {
 // The next coordinator continues a stable group.
 func TestRestore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := New()
+		c := newCoordinator()
 		defer c.Close()
 		var saved []byte
 		c.Save = func(_ string, state []byte) { saved = state }
 		restore := func() *Coordinator {
-			next := New()
+			next := newCoordinator()
 			t.Cleanup(next.Close)
 			require.NoError(t, next.Restore("g", saved))
 			return next
 		}
-		j, err := c.Join(t.Context(), request("s", ""))
+		j, err := c.Join(request("s", "")).Wait(t.Context())
 		require.NoError(t, err)
-		_, _, _, err = c.Sync(t.Context(), "g", j.Member, "s", j.Generation, map[string][]byte{j.Member: []byte("all")})
+		_, err = c.Sync("g", j.Member, "s", j.Generation, map[string][]byte{j.Member: []byte("all")}).Wait(t.Context())
 		require.NoError(t, err)
 		next := restore()
 		want, _ := c.Describe("g")
 		got, _ := next.Describe("g")
 		require.Equal(t, want, got)
 
-		restarted, err := c.Join(t.Context(), request("s", ""))
+		restarted, err := c.Join(request("s", "")).Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, restore().Heartbeat("g", restarted.Member, "s", j.Generation))
 		require.Equal(t, kerr.UnknownMemberID, next.Heartbeat("g", restarted.Member, "s", j.Generation), "its new id was not stored in time")
-		require.NoError(t, next.MayCommit("g", j.Member, "s", j.Generation))
+		require.NoError(t, next.MayCommit("g", j.Member, "s", j.Generation, nil))
 		require.Equal(t, kerr.FencedInstanceID, next.Heartbeat("g", restarted.Member, "s", j.Generation))
 
 		silent := restore()
-		j, err = c.Join(t.Context(), request("other", ""))
+		j, err = c.Join(request("other", "")).Wait(t.Context())
 		require.NoError(t, err)
 		synctest.Wait()
 		require.Contains(t, string(saved), `"rebalancing":true`)
 		require.Empty(t, silent.List(), "the session of the restored member has ended")
-		_, _, _, err = c.Sync(t.Context(), "g", j.Member, "other", j.Generation, nil)
+		_, err = c.Sync("g", j.Member, "other", j.Generation, nil).Wait(t.Context())
 		require.NoError(t, err)
 		require.NotNil(t, saved)
 		require.NoError(t, c.Leave("g", j.Member, "other"))
@@ -337,7 +343,7 @@ func TestRestore(t *testing.T) {
 
 // failOverInRebalance lets a new member join a stable group of members, and returns the next coordinator.
 func failOverInRebalance(t *testing.T, members ...*client) *Coordinator {
-	c, next := New(), New()
+	c, next := newCoordinator(), newCoordinator()
 	t.Cleanup(next.Close)
 	var saved []byte
 	c.Save = func(_ string, state []byte) { saved = state }
@@ -376,12 +382,12 @@ func TestCommitsAfterFailover(t *testing.T) {
 		a := newClient(nil, "a")
 		next := failOverInRebalance(t, a)
 		id := a.request.Member
-		assert.Equal(t, kerr.RebalanceInProgress, next.MayCommit("g", id, "", 2), "after this error, clients keep their ids")
-		require.NoError(t, next.MayCommit("g", id, "", 1))
+		assert.Equal(t, kerr.RebalanceInProgress, next.MayCommit("g", id, "", 2, nil), "after this error, clients keep their ids")
+		require.NoError(t, next.MayCommit("g", id, "", 1, nil))
 		defer a.start(t)()
 		time.Sleep(time.Minute)
 		require.Equal(t, "0 of 1, 2", a.state())
-		require.Equal(t, kerr.IllegalGeneration, next.MayCommit("g", id, "", 2))
+		require.Equal(t, kerr.IllegalGeneration, next.MayCommit("g", id, "", 2, nil))
 	})
 }
 

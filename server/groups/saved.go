@@ -25,12 +25,13 @@ type savedMember struct {
 	Rebalance  time.Duration `json:"rebalance_ns"`
 	Protocols  []Protocol    `json:"protocols"`
 	Assignment []byte        `json:"assignment"`
+	Owner      string        `json:"owner"`
 }
 
 // phase returns Stable, Joining for all steps of a rebalance, or Empty if there is nothing to save.
 func (g *group) phase() State {
 	switch {
-	case g == nil || len(g.members) == 0 || g.generation == 0:
+	case len(g.members) == 0 || g.generation == 0:
 		return Empty
 	case g.state == Stable:
 		return Stable
@@ -46,7 +47,7 @@ func (g *group) encode() []byte {
 	s := savedGroup{Generation: g.generation, Type: g.protocolType, Protocol: g.protocol, Leader: g.leader, Rebalancing: g.state != Stable}
 	for _, m := range g.members {
 		if m.admitted {
-			s.Members = append(s.Members, savedMember{m.ID, m.Instance, m.ClientID, m.ClientHost, m.session, m.rebalance, m.protocols, m.Assignment})
+			s.Members = append(s.Members, savedMember{m.ID, m.Instance, m.ClientID, m.ClientHost, m.session, m.rebalance, m.protocols, m.Assignment, m.paid.owner})
 		}
 	}
 	state, _ := json.Marshal(s) // cannot fail with these types
@@ -62,28 +63,41 @@ func (c *Coordinator) SaveAgain(name string) error {
 }
 
 // Restore adds a group with a state that another coordinator has saved. The sessions of its members begin now, and an
-// unfinished rebalance begins again. Call it before the first request.
+// unfinished rebalance begins again. Its members count for their owners, even beyond the quota. Call it before the first request.
 func (c *Coordinator) Restore(name string, state []byte) error {
 	var s savedGroup
 	if err := json.Unmarshal(state, &s); err != nil {
 		return fmt.Errorf("state of group %q: %w", name, err)
 	}
-	return c.locked(name, func(*group) error {
-		g := newGroup(c, name)
+	return c.locked(name, func(g *group) error {
 		g.state, g.generation, g.protocolType, g.protocol, g.leader, g.saved = Stable, s.Generation, s.Type, s.Protocol, s.Leader, Stable
 		g.skip = lostGenerations
 		for _, in := range s.Members {
-			m := g.newMember(&JoinRequest{
-				Instance: in.Instance, ClientID: in.ClientID, ClientHost: in.ClientHost, Session: in.Session, Rebalance: in.Rebalance, Protocols: in.Protocols,
-			}, in.ID)
+			r := &JoinRequest{
+				Group: name, Instance: in.Instance, ClientID: in.ClientID, ClientHost: in.ClientHost, Type: s.Type,
+				Session: in.Session, Rebalance: in.Rebalance, Protocols: in.Protocols,
+			}
+			m := g.newMember(r, in.ID, payment{in.Owner, r.memory(in.ID)})
 			m.Assignment, m.admitted, m.restored = in.Assignment, true, true
+			g.assignments.bytes += 2 * int64(len(in.Assignment))
+			if in.ID == s.Leader {
+				g.assignments.owner = in.Owner
+			}
+			g.charge(m.paid)
 		}
+		g.charge(g.assignments)
 		if s.Rebalancing {
 			g.saved = Joining
 			g.rebalance()
-			g.expect(newID(&JoinRequest{}), returnDelay) // no member has this id, so the whole delay passes
+			// No member has this id, so the whole delay passes. Without memory for it, new members cause another rebalance.
+			g.expect(newID(&JoinRequest{}), g.assignments.owner, returnDelay)
 		}
-		c.groups[name] = g
 		return nil
 	})
+}
+
+// charge makes a payment that the quota cannot refuse.
+func (g *group) charge(p payment) {
+	g.coordinator.memory.Add(p.owner, p.bytes)
+	g.paid += p.bytes
 }

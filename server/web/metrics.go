@@ -124,6 +124,10 @@ var metrics = []metric{
 	gauge("zue_request_memory_limit_bytes", "Limit of the memory for large requests and answers.", func(s *state) float64 { return float64(s.use.RequestLimit) }),
 	gauge("zue_append_memory_bytes", "Memory for appends in flight. When the limit is reached, clients wait.", func(s *state) float64 { return float64(s.use.AppendBytes) }),
 	gauge("zue_append_memory_limit_bytes", "Limit of the memory for appends in flight.", func(s *state) float64 { return float64(s.use.AppendLimit) }),
+	gauge("zue_group_memory_bytes", "Memory for the members of consumer groups, on the leader.", func(s *state) float64 { return float64(s.use.MemberBytes) }),
+	gauge("zue_group_memory_limit_bytes", "Limit of the memory for members. One user gets three quarters of it.", func(s *state) float64 { return float64(s.use.MemberLimit) }),
+	gauge("zue_offset_memory_bytes", "Memory for committed offsets, on the leader.", func(s *state) float64 { return float64(s.use.OffsetBytes) }),
+	gauge("zue_offset_memory_limit_bytes", "Limit of the memory for offsets. One user gets three quarters of it.", func(s *state) float64 { return float64(s.use.OffsetLimit) }),
 	gauge("zue_backups", "Backups in progress.", func(s *state) float64 { return float64(s.use.Backups) }),
 	gauge("zue_backups_limit", "Limit of the backups in progress.", func(s *state) float64 { return float64(s.use.BackupLimit) }),
 	gauge("zue_connections", "Client connections.", func(s *state) float64 { return float64(s.Connections) }),
@@ -155,7 +159,8 @@ var (
 	groupLag        = prometheus.NewDesc("zue_group_lag_records", "Records of a topic that a consumer group has not committed, as the leader knows it; only for the groups with the largest lag.", []string{"group", "topic"}, nil)
 	partitionLag    = prometheus.NewDesc("zue_group_partition_lag_records", "Like zue_group_lag_records, for the partitions with the largest lag.", []string{"group", "topic", "partition"}, nil)
 	groupMembers    = prometheus.NewDesc("zue_group_members", "Members of a consumer group, as the leader knows it.", []string{"group"}, nil)
-	labelledMetrics = []*prometheus.Desc{groupLag, partitionLag, groupMembers, replicaLag, replicaInSync, replicaContact, nodeConnected, topicRecords, topicBytes}
+	limitReached    = prometheus.NewDesc("zue_limit_reached_total", "How often a limit has refused or delayed a client; the limit \"panic\" counts panics in requests.", []string{"limit"}, nil)
+	labelledMetrics = []*prometheus.Desc{limitReached, groupLag, partitionLag, groupMembers, replicaLag, replicaInSync, replicaContact, nodeConnected, topicRecords, topicBytes}
 )
 
 // stateCollector implements prometheus.Collector.
@@ -180,6 +185,9 @@ func (c *stateCollector) Collect(out chan<- prometheus.Metric) {
 	}
 	send := func(d *prometheus.Desc, kind prometheus.ValueType, v float64, labels ...string) {
 		out <- prometheus.MustNewConstMetric(d, kind, v, labels...)
+	}
+	for _, l := range s.Limits {
+		send(limitReached, prometheus.CounterValue, float64(l.Count), l.Name)
 	}
 	seen := map[string]bool{}
 	for _, g := range c.server.Groups() {

@@ -74,6 +74,8 @@ type Options struct {
 	// Metrics are the server's metrics. The history of the page comes from them. Until Close, they include the state of the
 	// server.
 	Metrics *Metrics
+	// Panicked is called by the deferred function that has recovered a panic in a request. The connection then ends.
+	Panicked func(value any, client string)
 	// Pprof adds Go's profiles at /debug/pprof/.
 	Pprof bool
 	// Logger gets errors of connections. Default: no log.
@@ -103,6 +105,9 @@ type Usage struct {
 	// RequestBytes is the memory for large requests and answers, and AppendBytes that for appends in flight.
 	RequestBytes, RequestLimit int64
 	AppendBytes, AppendLimit   int64
+	// MemberBytes is the memory for the members of consumer groups, and OffsetBytes that for their offsets.
+	MemberBytes, MemberLimit int64
+	OffsetBytes, OffsetLimit int64
 	// Backups is the number of backups in progress.
 	Backups, BackupLimit int64
 }
@@ -239,6 +244,12 @@ func (s *Server) handler() http.Handler {
 		m.HandleFunc("GET /debug/pprof/symbol", s.onlyFrom(pprof.Symbol))
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		defer func() {
+			if value := recover(); value != nil {
+				s.o.Panicked(value, r.RemoteAddr)
+				panic(http.ErrAbortHandler)
+			}
+		}()
 		h := w.Header()
 		h.Set("Content-Security-Policy", "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; frame-ancestors 'none'; form-action 'none'; base-uri 'none'")
 		h.Set("X-Content-Type-Options", "nosniff")

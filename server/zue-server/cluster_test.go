@@ -82,13 +82,13 @@ node id "0": must be a number from 1 to 65534`},
 
 func TestFlagsOutOfRange(t *testing.T) {
 	args := []string{"9001", filepath.Join(t.TempDir(), "data"), "--segment-size=1KiB", "--index-interval=12", "--segment-age=1ns", "--retention-age=-1s",
-		"--max-connections=-1", "--max-request-memory=1MiB", "--scrub-interval=-1s"}
+		"--max-connections=-1", "--max-memory=1MiB", "--scrub-interval=-1s"}
 	require.Equal(t, `zue-server: --segment-size 1KiB: must be between 16KiB and 1GiB
 --index-interval 12: must be between 64 and 1048576
 --segment-age 1ns: must be at least 1ms, or 0 for never
 --retention-age -1s: must be at least 1ms, or 0 for never
 --max-connections -1: must be at least 1
---max-request-memory 1MiB: must be at least 21102600 bytes
+--max-memory 1MiB: must be between 64MiB and 1024GiB
 --scrub-interval -1s: must not be negative`, refused(t, exitUsage, args...))
 }
 

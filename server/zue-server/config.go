@@ -54,7 +54,7 @@ type config struct {
 	retentionAge        time.Duration
 	cleanInterval       time.Duration
 	maxDowntime         time.Duration
-	requestMemory       size
+	maxMemory           size
 	scrubInterval       time.Duration
 	scrubRate           size
 	catchUpRate         size
@@ -109,7 +109,7 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.StringVar(&c.tls.KeyFile, "tls-key", "", "`file` with the private key of the certificate")
 	f.StringVar(&c.tls.CAFile, "tls-ca", "", "`file` with the authorities that sign the certificates of nodes")
 	f.StringVar(&c.tlsMode, "tls", "", "`mode` of TLS: required, or optional while a cluster changes over (default required with --tls-cert)")
-	c.segmentSize, c.requestMemory = storage.DefaultSegmentBytes, server.DefaultMaxRequestBytes
+	c.segmentSize = storage.DefaultSegmentBytes
 	f.Var(&c.segmentSize, "segment-size", "size of a segment file, 16KiB to 1GiB")
 	f.DurationVar(&c.storage.SegmentAge, "segment-age", 0, "start a new segment after this time, so that removed records free disk space sooner (default never)")
 	f.Var(&c.retentionSize, "retention-size", "default of retention.bytes: remove the oldest records of a partition while it is larger than this (default never)")
@@ -119,9 +119,9 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.DurationVar(&c.server.OffsetsRetention, "offsets-retention", server.DefaultOffsetsRetention, "keep the committed offsets of a consumer group without members this long")
 	f.StringVar(&c.compression, "compression", "none", "`codec` for records that clients send one by one: none, gzip, snappy, lz4, zstd")
 	f.IntVar(&c.storage.IndexInterval, "index-interval", storage.DefaultIndexInterval, "add an index entry after this many `bytes` of log, 64 to 1048576")
-	f.IntVar(&c.server.MaxConnections, "max-connections", server.DefaultMaxConnections, "maximum `number` of client connections")
+	f.IntVar(&c.server.MaxConnections, "max-connections", 0, "maximum `number` of client connections (default 20000, or fewer with less than 512MiB of --max-memory)")
 	f.IntVar(&c.server.MaxPartitions, "max-partitions", server.DefaultMaxPartitions, "maximum `number` of partitions of all topics together")
-	f.Var(&c.requestMemory, "max-request-memory", "memory for all requests and answers that are longer than 64 KiB")
+	f.Var(&c.maxMemory, "max-memory", "memory from which the limits for requests, groups and replication follow (default 512MiB, or 3/4 of the cgroup's limit if that is less)")
 	c.scrubRate, c.catchUpRate = server.DefaultScrubRate, replication.DefaultCatchUpRate
 	f.DurationVar(&c.scrubInterval, "scrub-interval", server.DefaultScrubInterval, "check the whole log for damage this often; 0: never")
 	f.Var(&c.scrubRate, "scrub-rate", "bytes per second that the check for damage reads")
@@ -281,12 +281,14 @@ func (c *config) readNumbers(check func(ok bool, flag, format string, args ...an
 	check(c.server.OffsetsRetention >= time.Millisecond, "offsets-retention", interval)
 	check(c.server.MaxConnections >= 0, "max-connections", "must be at least 1")
 	check(c.server.MaxPartitions >= 0, "max-partitions", "must be at least 1")
-	check(within(int64(c.requestMemory), server.MinRequestBytes, math.MaxInt64),
-		"max-request-memory", "must be at least %d bytes", int64(server.MinRequestBytes))
+	check(within(int64(c.maxMemory), server.MinMaxMemory, maxMaxMemory), "max-memory", "must be between %v and %v", size(server.MinMaxMemory), size(maxMaxMemory))
 	check(c.scrubInterval >= 0, "scrub-interval", "must not be negative")
 
 	c.storage.SegmentBytes = int64(c.segmentSize)
-	c.server.MaxRequestBytes, c.server.ScrubRate = int64(c.requestMemory), int64(c.scrubRate)
+	c.server.MaxMemory, c.server.ScrubRate = int64(c.maxMemory), int64(c.scrubRate)
+	if c.maxMemory == 0 {
+		c.server.MaxMemory = defaultMemory(os.DirFS("/"))
+	}
 	if c.server.ScrubInterval = c.scrubInterval; c.scrubInterval == 0 {
 		c.server.ScrubInterval = -1 // never
 	}

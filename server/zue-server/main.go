@@ -147,6 +147,7 @@ func checkArgs(cmd *cobra.Command, args []string) error {
 // data directory if the port is in use. Clients that connect before the log is open wait.
 func serve(ctx context.Context, c config) error {
 	logger := c.server.Logger
+	limitRuntime(c.server.MaxMemory)
 	o := server.MemberOptions{Dir: c.dataDir, SecretFile: program.FromCaller(c.secretFile), TLS: c.tls, Advertise: c.advertise, CatchUpRate: int64(c.catchUpRate), Storage: c.storage, Server: c.server,
 		NoHTTP: !slices.Contains(c.protocols, "http"), HTTPHosts: c.httpHosts, Pprof: c.pprof, RetentionAge: c.retentionAge, RetentionBytes: int64(c.retentionSize), CleanInterval: c.cleanInterval, MaxDowntime: c.maxDowntime}
 	if c.cluster != nil {

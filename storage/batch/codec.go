@@ -105,6 +105,31 @@ func Decompress(dst, body []byte, limit int) ([]byte, error) {
 	return out, nil
 }
 
+// DecompressedSize returns how many bytes [Decompress] and [Check] allocate for the records of body with this limit, without
+// decompressing them. It is 0 if they are not compressed, or so malformed that nothing is allocated.
+func DecompressedSize(body []byte, limit int) int {
+	h, err := ParseHeader(body)
+	if err != nil {
+		return 0
+	}
+	var size int64
+	switch src := body[HeaderSize:]; h.Codec() {
+	case CodecNone:
+	case CodecGzip:
+		size, _ = gzipSize(src)
+	case CodecSnappy:
+		n, _ := snappyTotal(src, limit)
+		size = int64(n)
+	case CodecLZ4:
+		if f, blocks, err := parseLZ4(src); err == nil {
+			size, _ = f.bound(blocks)
+		}
+	default:
+		_, size, _ = zstdSize(src)
+	}
+	return int(min(size, int64(limit)))
+}
+
 // compress appends the compressed form of src to dst.
 func compress(dst, src []byte, codec Codec) ([]byte, error) {
 	switch codec {

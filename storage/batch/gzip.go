@@ -58,14 +58,23 @@ const (
 	gzipRatio = 1032
 )
 
-func readGzip(dst, src []byte, limit int) ([]byte, error) {
+// gzipSize returns the decompressed size that a file states.
+func gzipSize(src []byte) (int64, error) {
 	if len(src) < minGzip {
-		return nil, badData(CodecGzip, io.ErrUnexpectedEOF)
+		return 0, badData(CodecGzip, io.ErrUnexpectedEOF)
 	}
-	// The trailer has the size modulo 4 GiB. limit is below 4 GiB, so a valid size is exact. The reader verifies it.
+	// The trailer has the size modulo 4 GiB. Limits are below 4 GiB, so a valid size is exact. The reader verifies it.
 	size := int64(binary.LittleEndian.Uint32(src[len(src)-4:]))
 	if size > int64(len(src))*gzipRatio {
-		return nil, badData(CodecGzip, "claims more bytes than it can contain")
+		return 0, badData(CodecGzip, "claims more bytes than it can contain")
+	}
+	return size, nil
+}
+
+func readGzip(dst, src []byte, limit int) ([]byte, error) {
+	size, err := gzipSize(src)
+	if err != nil {
+		return nil, err
 	}
 	if size > int64(limit) {
 		return nil, tooLarge(CodecGzip, limit)

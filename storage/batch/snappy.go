@@ -25,27 +25,33 @@ func appendSnappy(dst, src []byte) []byte {
 	return dst[:start+len(block)]
 }
 
-func readSnappy(dst, src []byte, limit int) ([]byte, error) {
+// snappyTotal returns the decompressed size that all blocks of src state.
+func snappyTotal(src []byte, limit int) (total int, err error) {
 	if !bytes.HasPrefix(src, []byte(xerialMagic)) {
-		size, err := snappySize(src, limit)
-		if err != nil {
-			return nil, err
-		}
-		return readSnappyBlock(slices.Grow(dst, size), src, size)
+		return snappySize(src, limit)
 	}
-	// Add up the sizes first, so that dst grows once. Then decode.
-	total := 0
 	for at := xerialHeader; at != len(src); {
 		_, size, next, err := xerialBlock(src, at, limit)
 		if err != nil {
-			return nil, err
+			return 0, err
 		}
 		if total += size; total > limit {
-			return nil, tooLarge(CodecSnappy, limit)
+			return 0, tooLarge(CodecSnappy, limit)
 		}
 		at = next
 	}
+	return total, nil
+}
+
+func readSnappy(dst, src []byte, limit int) ([]byte, error) {
+	total, err := snappyTotal(src, limit)
+	if err != nil {
+		return nil, err
+	}
 	dst = slices.Grow(dst, total)
+	if !bytes.HasPrefix(src, []byte(xerialMagic)) {
+		return readSnappyBlock(dst, src, total)
+	}
 	for at := xerialHeader; at != len(src); {
 		block, size, next, err := xerialBlock(src, at, limit)
 		if err != nil {

@@ -1,0 +1,98 @@
+// Package limit bounds what the clients of a server can use, so that no user can take everything. A [Quota] bounds state that
+// stays, and refuses at its limit. A [Budget] bounds the memory of requests, and lets them wait. A [Counter] records
+// how often a limit was reached. docs/limits.md lists the limits, and server/MEMORY.md has the design.
+package limit
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// Counter counts how often a limit has refused or delayed a client. The zero value is ready. Its methods may be called
+// concurrently.
+type Counter struct {
+	count atomic.Uint64
+	last  atomic.Pointer[time.Time]
+}
+
+// Add counts one event.
+func (c *Counter) Add() {
+	c.last.Store(new(time.Now()))
+	c.count.Add(1)
+}
+
+// Load returns the number of events, and the time since the last one. Without events, both are 0.
+func (c *Counter) Load() (count uint64, ago time.Duration) {
+	if count = c.count.Load(); count == 0 {
+		return 0, 0
+	}
+	return count, time.Since(*c.last.Load())
+}
+
+// shareFactor is how many times the free amount an owner may hold. So one owner gets three quarters, and the next one
+// three quarters of the rest. This is the dynamic threshold of Choudhury and Hahne, with which switches share their buffers.
+const shareFactor = 3
+
+// shares records how much of a resource each owner holds.
+type shares struct {
+	size, taken int64
+	byOwner     map[string]int64
+}
+
+// fits reports whether the owner may take n more, and leave at least spare of its share unused.
+func (s *shares) fits(owner string, n, spare int64) bool {
+	return s.byOwner[owner]+n <= shareFactor*(s.size-s.taken-n-spare)
+}
+
+// add adds n, which may be negative, to the owner's share.
+func (s *shares) add(owner string, n int64) {
+	if s.byOwner == nil {
+		s.byOwner = map[string]int64{}
+	}
+	s.taken += n
+	s.byOwner[owner] += n
+	if s.byOwner[owner] == 0 {
+		delete(s.byOwner, owner)
+	}
+}
+
+// Quota shares an amount, such as bytes or connections, among owners. An owner gets at most three quarters of what the
+// others leave free. Its methods may be called concurrently.
+type Quota struct {
+	refused *Counter
+
+	mu     sync.Mutex
+	shares shares
+}
+
+// NewQuota returns a quota of the given size, which counts its refusals in refused.
+func NewQuota(size int64, refused *Counter) *Quota {
+	return &Quota{refused: refused, shares: shares{size: size}}
+}
+
+// Take adds n to the owner's share, and reports whether that was allowed. If n is 0 or less, it always succeeds.
+func (q *Quota) Take(owner string, n int64) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if n > 0 && !q.shares.fits(owner, n, 0) {
+		q.refused.Add()
+		return false
+	}
+	q.shares.add(owner, n)
+	return true
+}
+
+// Add adds n to the owner's share, even beyond the limit. A negative n gives something back.
+func (q *Quota) Add(owner string, n int64) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.shares.add(owner, n)
+}
+
+// Taken returns what all owners hold together.
+func (q *Quota) Taken() int64 {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.shares.taken
+}

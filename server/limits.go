@@ -1,0 +1,131 @@
+package server
+
+import (
+	"context"
+	"sync/atomic"
+
+	"golang.org/x/sync/semaphore"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/limit"
+)
+
+// docs/limits.md lists the limits, and MEMORY.md explains them.
+
+// Bounds of [Options.MaxMemory], in bytes.
+const (
+	DefaultMaxMemory = 512 << 20
+	MinMaxMemory     = 64 << 20
+)
+
+// minRequestMemory is enough for the largest batch, compressed and decompressed.
+const minRequestMemory = 56 << 20
+
+// memoryPlan divides Options.MaxMemory. All values are bytes. The rest is for connections, partitions and garbage.
+type memoryPlan struct {
+	requests int64 // of all connections
+	request  int64 // the largest one, which can come on top of the others
+	node     int64 // replication and storage
+	appends  int64 // in flight; a part of node
+	members  int64 // of consumer groups
+	offsets  int64 // that consumer groups have committed
+}
+
+func planMemory(total int64) memoryPlan {
+	return memoryPlan{
+		requests: total / 8, request: max(total/4, minRequestMemory), node: total / 4, appends: min(total/16, 32<<20),
+		members: total / 16, offsets: total / 8,
+	}
+}
+
+// defaultConnections returns the default of Options.MaxConnections.
+func defaultConnections(maxMemory int64) int {
+	return int(DefaultMaxConnections * min(maxMemory, DefaultMaxMemory) / DefaultMaxMemory)
+}
+
+// limits has what the clients of a server share, and counts how often they have reached a limit.
+type limits struct {
+	plan     memoryPlan
+	requests *limit.Budget
+	appends  *appendBudget
+	logins   *limit.Quota // connections of users
+
+	connections, members, offsets, partitions, unread, panics limit.Counter
+}
+
+func newLimits(o *Options) *limits {
+	l := &limits{plan: planMemory(o.MaxMemory)}
+	l.requests = limit.NewBudget(l.plan.requests, l.plan.request)
+	l.appends = &appendBudget{size: l.plan.appends, free: semaphore.NewWeighted(l.plan.appends)}
+	l.logins = limit.NewQuota(int64(max(o.MaxConnections, 2)), &l.connections)
+	return l
+}
+
+// status returns how often each limit was reached.
+func (l *limits) status() []wire.LimitStatus {
+	const raise = ": look for a client that misbehaves, or raise --max-memory"
+	var all []wire.LimitStatus
+	for _, row := range []struct {
+		name    string
+		counter *limit.Counter
+		problem string
+	}{
+		{"request_memory", &l.requests.Delayed, "requests have waited for memory" + raise},
+		{"slow_request", &l.requests.Evicted, "slow requests were ended, because others needed their memory" + raise},
+		{"unread_answers", &l.unread, "connections were closed, because their unread answers found no memory" + raise},
+		{"request_size", &l.requests.TooLarge, "requests were refused, because they need too much memory" + raise},
+		{"append_memory", &l.appends.delayed, "appends have waited for earlier ones: the disks or the network between the nodes are at their limit"},
+		{"connections", &l.connections, "connections were refused: look for a client that does not close them, or raise --max-connections"},
+		{"group_memory", &l.members, "members of consumer groups were refused" + raise},
+		{"offset_memory", &l.offsets, "commits of offsets were refused: delete unused consumer groups, or raise --max-memory"},
+		{"partitions", &l.partitions, "new partitions were refused: delete unused topics, or raise --max-partitions"},
+		{"panic", &l.panics, "requests have ended with a panic: please report this bug, with the stack in the server's log"},
+	} {
+		count, ago := row.counter.Load()
+		st := wire.LimitStatus{Name: row.name, Count: count, SecondsAgo: ago.Seconds()}
+		if count > 0 {
+			st.Problem = row.problem
+		}
+		all = append(all, st)
+	}
+	return all
+}
+
+// appendBudget bounds the bytes of all appends in flight, so that the node never has to refuse one. Appends wait in the
+// order of their arrival.
+type appendBudget struct {
+	size    int64
+	taken   atomic.Int64
+	free    *semaphore.Weighted
+	delayed limit.Counter
+}
+
+// take waits until an append of n bytes may begin, and returns the argument for giveBack. If it must wait, it first calls
+// beforeWait, unless that is nil. When ctx ends, the append may begin, too.
+func (b *appendBudget) take(ctx context.Context, n int, beforeWait func()) (held int64) {
+	held = min(int64(n), b.size)
+	if !b.free.TryAcquire(held) {
+		b.delayed.Add()
+		if beforeWait != nil {
+			beforeWait()
+		}
+		if b.free.Acquire(ctx, held) != nil {
+			return 0
+		}
+	}
+	b.taken.Add(held)
+	return held
+}
+
+func (b *appendBudget) giveBack(held int64) {
+	b.taken.Add(-held)
+	b.free.Release(held)
+}
+
+// owner returns the name under which the session uses the limits: its user, or else its address.
+func (c *session) owner() string {
+	if name := c.identity.name; name != "" {
+		return name
+	}
+	return c.origin
+}
