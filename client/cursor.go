@@ -85,7 +85,7 @@ func (c *cursor) open() (bool, error) {
 			c.row, c.rest, c.first = c.row+1, c.rest[r.Length:], first+uint64(r.Count)
 			if c.first > c.offset && !r.IsGap() {
 				c.partition, c.shift = r.Partition, r.Offset-first
-				records, err := batch.Open(body, first, storage.MaxBodyBytes)
+				records, err := batch.Open(body, first, storage.MaxDecompressedBytes)
 				return true, c.enter(records, err, first, r.Count)
 			}
 		}
@@ -107,7 +107,7 @@ func (c *cursor) open() (bool, error) {
 		}
 		if e.Kind == storage.KindData {
 			c.partition, c.shift = 0, 0
-			records, err := batch.Open(e.Body, e.Offset, storage.MaxBodyBytes)
+			records, err := batch.Open(e.Body, e.Offset, storage.MaxDecompressedBytes)
 			return true, c.enter(records, err, e.Offset, e.Span)
 		}
 		if c.table, err = batch.ParseCleaned(e.Body); err != nil {
@@ -159,7 +159,7 @@ func (c *cursor) openFramed() (bool, error) {
 		return false, fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
 	c.rest, c.offset = rest, max(c.offset, b.Offset) // the records in between were removed
-	records, err := batch.Open(b.Body, b.Offset, storage.MaxBodyBytes)
+	records, err := batch.Open(b.Body, b.Offset, storage.MaxDecompressedBytes)
 	return true, c.enter(records, err, b.Offset, uint32(b.end-b.Offset))
 }
 

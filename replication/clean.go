@@ -3,8 +3,10 @@ package replication
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/cleaner"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
@@ -63,11 +65,13 @@ func (n *Node) expire(ctx context.Context) error {
 		return nil
 	}
 	starts, err := n.cleaner.Expired(e.Now)
-	if err != nil || len(starts) == 0 {
+	if err != nil {
 		return err
 	}
-	// If it fails, the next call finds the same records again.
-	_ = n.Append(ctx, &core.Append{Starts: starts, Settings: e.Settings})
+	for part := range slices.Chunk(starts, catalog.MaxStarts) {
+		// If it fails, the next call finds the same records again.
+		_ = n.Append(ctx, &core.Append{Starts: part, Settings: e.Settings})
+	}
 	return nil
 }
 

@@ -25,13 +25,13 @@ import (
 //     being answered. A caller with more records at hand does not count.
 
 const (
-	// maxEntryRecords and maxEntryBytes bound an entry with records of several calls.
-	maxEntryRecords = 4096
-	maxEntryBytes   = 256 << 10
-	largeEntry      = 32 << 10
-	maxReturn       = time.Millisecond
-	maxGather       = time.Millisecond
-	enoughSolo      = 32
+	// maxGatheredRecords and maxGatheredBytes bound an entry with records of several calls.
+	maxGatheredRecords = 4096
+	maxGatheredBytes   = 256 << 10
+	largeEntry         = 32 << 10
+	maxReturn          = time.Millisecond
+	maxGather          = time.Millisecond
+	enoughSolo         = 32
 	// minPartRoom is the size in bytes of the smallest buffer for a batch. Entries of more than maxKept are not reused.
 	minPartRoom = 256
 	maxKept     = 1 << 20
@@ -67,7 +67,7 @@ type gathering struct {
 	inFlight  int       // gathered entries in flight
 	expected  int       // number of expected callers
 	countedAt time.Time // when the newest of them was counted
-	size      int       // size of recent entries, at most maxEntryBytes, to allocate the next one
+	size      int       // size of recent entries, at most maxGatheredBytes, to allocate the next one
 }
 
 // entry gathers records, in one batch for each partition.
@@ -176,7 +176,7 @@ func (g *gathering) add(partition uint32, records []storage.Record, w waiter, no
 
 // full reports whether records of this many bytes exceed the open entry's bounds.
 func (g *gathering) full(records, bytes int) bool {
-	return g.open != nil && (g.open.records+records > maxEntryRecords || g.open.bytes+bytes > maxEntryBytes)
+	return g.open != nil && (g.open.records+records > maxGatheredRecords || g.open.bytes+bytes > maxGatheredBytes)
 }
 
 // due reports whether the core should get the open entry now.
@@ -208,7 +208,7 @@ func (n *Node) seal() {
 	}
 	g.open = nil
 	g.inFlight++
-	g.size = max(min(e.parts[0].batch.Size(), maxEntryBytes), g.size-g.size/8) // entries of a stream differ in size
+	g.size = max(min(e.parts[0].batch.Size(), maxGatheredBytes), g.size-g.size/8) // entries of a stream differ in size
 	e.append.Tag, e.append.Started = e, g.since
 	n.inFlight.Add(1)
 	g.sealed = append(g.sealed, &e.append)
@@ -253,6 +253,8 @@ func (e *entry) encode(codec batch.Codec) {
 // AppendRecords appends records at consecutive offsets of a partition. It copies them, and may put records of other
 // callers into the same entry. The node appends the records and batches of one goroutine in the order of the calls.
 //
+// Records that [storage.CheckRecords] refuses fail with storage.ErrTooLarge, and are surely not appended.
+//
 // The node calls done exactly once, from any goroutine, possibly before AppendRecords returns.
 func (n *Node) AppendRecords(partition uint32, records []storage.Record, next Next, done Done) {
 	n.AppendRecordsInTerm(math.MaxUint64, partition, records, next, done)
@@ -262,9 +264,10 @@ func (n *Node) AppendRecords(partition uint32, records []storage.Record, next Ne
 // After that term, it fails with core.ErrNotLeader, even if the node leads again. The only voter of a cluster may still append
 // the records at the start of its next term. The error is then core.ErrQuorumFailed: maybe applied.
 func (n *Node) AppendRecordsInTerm(term uint64, partition uint32, records []storage.Record, next Next, done Done) {
-	size := 0
-	for i := range records {
-		size += len(records[i].Key) + len(records[i].Value)
+	size, err := storage.CheckRecords(records, 0) // before they share an entry, and its fate, with other callers' records
+	if err != nil {
+		done(0, 0, err)
+		return
 	}
 	g := &n.gathering
 	n.mu.Lock()

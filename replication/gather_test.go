@@ -114,7 +114,7 @@ func dueEntriesAreProposed(t *testing.T, rng *rand.Rand) {
 // A recycled entry keeps only about as much memory as a large entry needs, whichever partition the long records were for.
 func TestRecycledEntriesAreSmall(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that sync.Pool returns the last entry
-	value := make([]byte, maxEntryBytes/2)
+	value := make([]byte, maxGatheredBytes/2)
 	const partitions = 200
 	for long := range partitions {
 		var g gathering

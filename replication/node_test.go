@@ -324,7 +324,7 @@ func TestLongRecordsExceedOneEntry(t *testing.T) {
 	n := startSolo(t)
 	release := n.holdCore()
 	answers := make(chan error, 3)
-	for _, size := range []int{3 << 20, 31 << 20, 33 << 20} {
+	for _, size := range []int{3 << 20, 9 << 20, 11 << 20} {
 		n.AppendRecords(0, []storage.Record{{Value: make([]byte, size)}}, NextUnknown, func(_ uint64, _ core.NodeID, err error) { answers <- err })
 	}
 	release()
@@ -443,4 +443,17 @@ func TestTicksAndStopUnderLoad(t *testing.T) {
 	case <-time.After(20 * time.Second):
 		t.Fatal("the node does not stop")
 	}
+}
+
+// Records that are too large do not fail the records of other callers, even if only their headers are long.
+func TestTooLargeRecordsFailAlone(t *testing.T) {
+	n := startSolo(t)
+	release := n.holdCore()
+	small, large := make(chan error, 1), make(chan error, 1)
+	n.AppendRecords(0, []storage.Record{{Value: []byte("v")}}, NextAtOnce, func(_ uint64, _ core.NodeID, err error) { small <- err })
+	headers := []batch.RecordHeader{{Key: []byte("h"), Value: make([]byte, storage.MaxEntryBytes)}}
+	n.AppendRecords(0, []storage.Record{{Headers: headers}}, NextUnknown, func(_ uint64, _ core.NodeID, err error) { large <- err })
+	release()
+	require.NoError(t, <-small)
+	require.ErrorIs(t, <-large, storage.ErrTooLarge)
 }

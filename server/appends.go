@@ -115,7 +115,7 @@ const maxRecordOverhead = 128
 
 // maxMessage returns the maximum length of a batch for a partition, as Kafka counts it.
 func (s *service) maxMessage(partition uint32) int {
-	if p, _, exists := s.node.Catalog().Policy(partition); exists && p.MaxMessageBytes < storage.MaxBodyBytes {
+	if p, _, exists := s.node.Catalog().Policy(partition); exists && p.MaxMessageBytes < storage.MaxEntryBytes {
 		return int(p.MaxMessageBytes)
 	}
 	return math.MaxInt // other limits apply, or the core refuses the append

@@ -128,7 +128,7 @@ func (s *service) inBatches(found []storage.Record, partition uint32, offset, en
 		if err != nil {
 			return nil, 0, err
 		}
-		records, err := batch.Open(b.Body, b.Offset, storage.MaxBodyBytes)
+		records, err := batch.Open(b.Body, b.Offset, storage.MaxDecompressedBytes)
 		for err == nil && len(found) < limit {
 			var rec storage.Record
 			var ok bool

@@ -130,7 +130,7 @@ func (k *kafkaSession) checkProduced(r *kmsg.ProduceRequest, topic string, in *k
 		err = kerr.CorruptMessage
 	}
 	if err == nil {
-		if _, err = batch.Check(f.Body, storage.MaxBodyBytes); err != nil {
+		if err = f.Correct(storage.MaxDecompressedBytes); err != nil {
 			err = fmt.Errorf("append batch: %w", err)
 		}
 	}

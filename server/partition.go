@@ -91,7 +91,7 @@ func noRecord(offset uint64) *wire.Error {
 
 // recordIn returns a record of a batch.
 func recordIn(b *storage.PartitionBatch, offset uint64) (rec storage.Record, err error) {
-	records, err := batch.Open(b.Body, b.Offset, storage.MaxBodyBytes)
+	records, err := batch.Open(b.Body, b.Offset, storage.MaxDecompressedBytes)
 	for err == nil {
 		at := records.Position()
 		next, ok, skipErr := records.Skip()
@@ -199,7 +199,7 @@ func findTime(batches []storage.PartitionBatch, from uint64, ms int64) (found bo
 		if offset = b.Offset + uint64(h.LastOffsetDelta) + 1; h.MaxTimestamp < ms {
 			continue
 		}
-		records, err := batch.Open(b.Body, b.Offset, storage.MaxBodyBytes)
+		records, err := batch.Open(b.Body, b.Offset, storage.MaxDecompressedBytes)
 		for err == nil {
 			at, stamp, ok, skipErr := records.SkipTime()
 			if err = skipErr; !ok {

@@ -204,7 +204,7 @@ func valuesOf(t testing.TB, a wire.FetchedPartition, offset uint64) (values []st
 			f, after, err := batch.ParseFrame(rest)
 			require.NoError(t, err)
 			require.Equal(t, f.Checksum, batch.Checksum(f.Body))
-			records, err := batch.Open(f.Body, f.Offset, storage.MaxBodyBytes)
+			records, err := batch.Open(f.Body, f.Offset, storage.MaxDecompressedBytes)
 			add(&records, err)
 			rest = after
 		}

@@ -175,13 +175,13 @@ const anywhere = -1
 // CheckBatch verifies an encoded record batch and its checksum as [Log.AppendBatch] does, with the same errors, and
 // returns the batch's header.
 func CheckBatch(body []byte, checksum uint32) (batch.Header, error) {
-	if len(body) > MaxBodyBytes {
+	if len(body) > MaxEntryBytes {
 		return batch.Header{}, tooLarge(len(body))
 	}
 	if got := batch.Checksum(body); got != checksum {
 		return batch.Header{}, fmt.Errorf("append batch: %w: checksum is %#x, not %#x", batch.ErrMalformed, got, checksum)
 	}
-	h, err := batch.Check(body, MaxBodyBytes)
+	h, err := batch.Check(body, MaxDecompressedBytes)
 	if err != nil {
 		return batch.Header{}, fmt.Errorf("append batch: %w", err)
 	}
@@ -200,7 +200,7 @@ func (l *Log) appendBatch(body []byte, checksum uint32, at int64) Pending {
 // AppendControl appends a control entry with this body (see [KindControl]). Like [Log.AppendAsync], it does not wait
 // until the entry is written. The caller may reuse body afterwards. [Log.Append] describes the errors.
 func (l *Log) AppendControl(body []byte) Pending {
-	if len(body) > MaxBodyBytes {
+	if len(body) > MaxEntryBytes {
 		return Pending{err: tooLarge(len(body))}
 	}
 	sum := batch.Checksum(body)
@@ -269,7 +269,7 @@ func replicated(e *Entry) (payload, error) {
 	switch {
 	case e.Index == 0 || e.Term == 0:
 		return w, fmt.Errorf("%w: index and term must be at least 1", ErrNotNext)
-	case len(e.Body) > MaxBodyBytes:
+	case len(e.Body) > MaxEntryBytes:
 		return w, tooLarge(len(e.Body))
 	}
 	var err error
@@ -336,7 +336,7 @@ func (w *payload) addBatches(body []byte, sum uint32) error {
 }
 
 func tooLarge(n int) error {
-	return fmt.Errorf("append of %d bytes: %w (at most %d bytes)", n, ErrTooLarge, MaxBodyBytes)
+	return fmt.Errorf("append of %d bytes: %w (at most %d bytes)", n, ErrTooLarge, MaxEntryBytes)
 }
 
 // First returns the offset of the first record. If the append fails, another record may get this offset.
@@ -418,6 +418,21 @@ func (l *Log) submit(payloads []payload) Pending {
 // bodies has buffers for compressed bodies.
 var bodies = sync.Pool{New: func() any { return new([]byte) }}
 
+// CheckRecords returns the length of the uncompressed batch that [Log.Append] makes of records at time now. The error
+// wraps ErrTooLarge if the batch exceeds MaxEntryBytes, or if a record exceeds batch.MaxRecordBytes.
+func CheckRecords(records []Record, now int64) (size int, err error) {
+	size = batch.Size(records, now)
+	if size > MaxEntryBytes {
+		return 0, tooLarge(size)
+	}
+	for i := range records {
+		if n := len(records[i].Key) + len(records[i].Value); n > batch.MaxRecordBytes {
+			return 0, fmt.Errorf("record of %d bytes: %w (at most %d bytes)", n, ErrTooLarge, batch.MaxRecordBytes)
+		}
+	}
+	return size, nil
+}
+
 // encode checks records and makes their payload. Without compression, enqueue encodes the records, directly into the
 // group's buffer. With compression, encode does, into pooled, a buffer that the caller must return to bodies.
 func (l *Log) encode(records []Record) (w payload, pooled *[]byte, err error) {
@@ -425,9 +440,8 @@ func (l *Log) encode(records []Record) (w payload, pooled *[]byte, err error) {
 		return w, nil, errors.New("append: no records")
 	}
 	w = payload{kind: KindData, at: anywhere, span: uint32(len(records)), records: records, now: l.opts.Executor.Now().UnixMilli()}
-	w.size = batch.Size(records, w.now)
-	if w.size > MaxBodyBytes || len(records) > batch.MaxRecords {
-		return w, nil, tooLarge(w.size)
+	if w.size, err = CheckRecords(records, w.now); err != nil {
+		return w, nil, err
 	}
 	if l.opts.Compression == batch.CodecNone {
 		return w, nil, nil

@@ -136,7 +136,7 @@ func TestAppendBatch(t *testing.T) {
 		"checksum":  {body, batch.Checksum(body) + 1, batch.ErrMalformed},
 		"empty":     {nil, 0, batch.ErrMalformed},
 		"truncated": {body[:len(body)-1], batch.Checksum(body[:len(body)-1]), batch.ErrMalformed},
-		"too large": {make([]byte, MaxBodyBytes+1), 0, ErrTooLarge},
+		"too large": {make([]byte, MaxEntryBytes+1), 0, ErrTooLarge},
 	} {
 		_, err := l.AppendBatch(bad.body, bad.sum).Wait()
 		require.ErrorIs(t, err, bad.is, name)
@@ -561,7 +561,7 @@ func TestAppendControl(t *testing.T) {
 	require.Equal(t, KindControl, entries[0].Kind)
 	require.Equal(t, "c", string(entries[0].Body))
 	lease.Release()
-	require.ErrorIs(t, l.AppendControl(make([]byte, MaxBodyBytes+1)).Refused(), ErrTooLarge)
+	require.ErrorIs(t, l.AppendControl(make([]byte, MaxEntryBytes+1)).Refused(), ErrTooLarge)
 	require.NoError(t, l.Close())
 }
 

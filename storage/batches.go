@@ -123,7 +123,7 @@ func (r *RecordReader) nextBatch(from uint64) (bool, error) {
 // open makes body, whose first record has the offset first, the current batch.
 func (r *RecordReader) open(body []byte, first uint64) (err error) {
 	if r.batch, err = batch.NewReader(body, first); errors.Is(err, batch.ErrCompressed) {
-		if r.unzipped, err = batch.Decompress(r.unzipped[:0], body, MaxBodyBytes); err == nil {
+		if r.unzipped, err = batch.Decompress(r.unzipped[:0], body, MaxDecompressedBytes); err == nil {
 			r.batch, err = batch.NewReader(r.unzipped, first)
 		}
 	}

@@ -253,7 +253,7 @@ func (c *cleaning) table(h *layout.EntryHeader, body []byte) error {
 	c.body = batch.AppendTable(c.body[:0], c.rows)
 	h.BodyCRC = batch.Checksum(c.body)
 	c.body = append(c.body, c.batches...)
-	if len(c.body) > MaxBodyBytes {
+	if len(c.body) > MaxEntryBytes {
 		return tooLarge(len(c.body))
 	}
 	return c.add(h, c.body)
@@ -269,7 +269,7 @@ func (c *cleaning) ask(index uint64, row *batch.Row, body []byte) ([]byte, error
 	if err == nil && int64(h.LastOffsetDelta)+1 != int64(row.Count) {
 		err = fmt.Errorf("%w: the last offset delta is %d", batch.ErrMalformed, h.LastOffsetDelta)
 	}
-	if err == nil && len(left) > MaxBodyBytes {
+	if err == nil && len(left) > MaxEntryBytes {
 		err = tooLarge(len(left))
 	}
 	if err != nil {

@@ -516,7 +516,7 @@ func (r *crashRun) repair() error {
 		return nil
 	}
 	index := first + r.rng.Uint64N(last-first+1)
-	entries, lease, err := r.l.ReadEntries(nil, index, index+r.rng.Uint64N(20), MaxBodyBytes)
+	entries, lease, err := r.l.ReadEntries(nil, index, index+r.rng.Uint64N(20), MaxEntryBytes)
 	require.NoError(r.t, err)
 	defer lease.Release()
 	if r.rng.IntN(4) == 0 {

@@ -7,8 +7,13 @@ import (
 	"github.com/zue-log/zue/storage/internal/layout"
 )
 
-// MaxBodyBytes is the maximum length of an entry's body, in bytes.
-const MaxBodyBytes = layout.MaxBodyBytes
+const (
+	// MaxEntryBytes is the maximum length of an entry's body, in bytes: 10 MiB of batches, and 32 KiB for their table and
+	// headers. It holds for every entry of every log, also after cleaning. Zue's frames are sized to carry such an entry.
+	MaxEntryBytes = layout.MaxEntryBytes
+	// MaxDecompressedBytes is the maximum length of a batch's records after decompression, in bytes.
+	MaxDecompressedBytes = 32 << 20
+)
 
 // Kind says what an entry's body contains. Zero is not a valid kind, because preallocated space contains zeros.
 type Kind uint8

@@ -97,7 +97,7 @@ func TestRejectedAppends(t *testing.T) {
 	l := open(t, t.TempDir(), Options{})
 	_, err := l.Append()
 	require.Error(t, err)
-	_, err = l.Append(Record{Value: make([]byte, MaxBodyBytes)})
+	_, err = l.Append(Record{Value: make([]byte, MaxEntryBytes)})
 	require.ErrorIs(t, err, ErrTooLarge)
 	require.EqualValues(t, 0, appendValue(t, l, "x"))
 	require.NoError(t, l.Close())

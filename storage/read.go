@@ -470,7 +470,7 @@ func (z *unzipped) body(h *layout.EntryHeader, first uint64, body []byte) ([]byt
 	if last := z.last.Load(); last != nil && last.chain == h.Chain && last.sum == h.BodyCRC && last.first == first {
 		return last.body, nil
 	}
-	out, err := batch.Decompress(nil, body, MaxBodyBytes)
+	out, err := batch.Decompress(nil, body, MaxDecompressedBytes)
 	if err != nil {
 		return nil, err
 	}

@@ -460,7 +460,7 @@ func repairOne(t *testing.T, l *Log, rng *rand.Rand) {
 		return
 	}
 	index := first + rng.Uint64N(last-first+1)
-	entries, lease, err := l.ReadEntries(nil, index, index, MaxBodyBytes)
+	entries, lease, err := l.ReadEntries(nil, index, index, MaxEntryBytes)
 	require.NoError(t, err)
 	entries[0].Body = bytes.Clone(entries[0].Body)
 	pos, _, err := lease.s.findHeader(index, lease.s.end.Load())

@@ -144,7 +144,7 @@ func (m *repairTest) contents() map[string][]byte {
 // damaged checks that a read of entry index fails, and that Damaged returns the ranges want for the error.
 func (m *repairTest) damaged(index uint64, want ...IndexRange) {
 	m.t.Helper()
-	_, _, err := m.l.ReadEntries(nil, index, index, MaxBodyBytes)
+	_, _, err := m.l.ReadEntries(nil, index, index, MaxEntryBytes)
 	var e *CorruptionError
 	require.ErrorAs(m.t, err, &e)
 	got, err := m.l.Damaged(e)
@@ -156,7 +156,7 @@ func (m *repairTest) damaged(index uint64, want ...IndexRange) {
 func (m *repairTest) bad(l *Log) (bad []uint64) {
 	m.t.Helper()
 	for _, want := range m.peer {
-		got, lease, err := l.ReadEntries(nil, want.Index, want.Index, MaxBodyBytes)
+		got, lease, err := l.ReadEntries(nil, want.Index, want.Index, MaxEntryBytes)
 		if err != nil {
 			require.ErrorIs(m.t, err, ErrCorrupt)
 			bad = append(bad, want.Index)
@@ -572,7 +572,7 @@ func TestRepairNotProven(t *testing.T) {
 		"no kind":              {i, changed(func(e *Entry) { e.Kind = 0 })},
 		"longer":               {i, changed(func(e *Entry) { *e = control(e.Index, e.Term, strings.Repeat("x", 2000)) })},
 		"shorter":              {i, changed(func(e *Entry) { *e = control(e.Index, e.Term, "") })},
-		"much too long":        {i, changed(func(e *Entry) { e.Body = make([]byte, MaxBodyBytes+1) })},
+		"much too long":        {i, changed(func(e *Entry) { e.Body = make([]byte, MaxEntryBytes+1) })},
 		"checksum":             {i, changed(func(e *Entry) { e.Checksum++ })},
 		"born":                 {i, changed(func(e *Entry) { e.Born++ })},
 		"born with another":    {i, changed(func(e *Entry) { o := same(*e); o.Born = e.Born; *e = o })},
@@ -726,7 +726,7 @@ func TestReadDuringRepair(t *testing.T) {
 	m := newRepairTest(t, vfs.NewMem(), Options{})
 	s := m.segment(1)
 	i := s.before.Index + 4
-	entries, lease, err := m.l.ReadEntries(nil, i-2, i-1, MaxBodyBytes)
+	entries, lease, err := m.l.ReadEntries(nil, i-2, i-1, MaxEntryBytes)
 	require.NoError(t, err)
 	var its []*Iterator
 	for _, offset := range []uint64{0, m.peer[i-3].Offset, s.before.Offset} {
@@ -762,7 +762,7 @@ func TestRepairMark(t *testing.T) {
 	m := newRepairTest(t, vfs.NewMem(), Options{Sync: SyncNever()})
 	mark := func(index uint64) uint64 {
 		t.Helper()
-		e, lease, err := m.l.ReadEntries(nil, index, index, MaxBodyBytes)
+		e, lease, err := m.l.ReadEntries(nil, index, index, MaxEntryBytes)
 		require.NoError(t, err)
 		lease.Release()
 		return e[0].Mark

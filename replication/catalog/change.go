@@ -66,7 +66,8 @@ func checkName(name string) error {
 
 // Change checks changes of topics, and returns the body of a control entry with the valid ones, or nil if there is
 // nothing to change. It returns nil or an error for each change. An error wraps [ErrUnknown], [ErrExists] or
-// [ErrInvalid]; the other changes are valid nevertheless. Only one change of each topic is possible.
+// [ErrInvalid], or storage.ErrTooLarge if the entry has no room for the change; the other changes are valid nevertheless.
+// Only one change of each topic is possible.
 //
 // The change is in flight until the entry was added, or until [Catalog.ForgetReserved]. Only one may be in flight, and
 // earlier ones must be committed.
@@ -88,6 +89,9 @@ func (c *Catalog) Change(changes []Change) (body []byte, errs []error) {
 			if ch.Op == Create {
 				err = fmt.Errorf("%w: %q", ErrExists, ch.Name)
 			}
+		}
+		if err == nil && len(body) > storage.MaxEntryBytes-maxChangeBytes {
+			err = fmt.Errorf("change of topic %q: %w for one entry with the other changes; send it again", ch.Name, storage.ErrTooLarge)
 		}
 		if errs[i] = err; err != nil {
 			continue
@@ -239,6 +243,9 @@ func (c *Catalog) addChange(e *storage.Entry) error {
 	op.after = *s
 	return nil
 }
+
+// maxChangeBytes is an upper bound of what appendChange appends: a name, and a value for each setting.
+const maxChangeBytes = 1 << 10
 
 // appendChange appends a change to the body of a control entry. The body starts with its type, and the number of the
 // first new partition. more is the number of new partitions.

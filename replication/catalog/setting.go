@@ -162,7 +162,7 @@ var DefaultPolicy = Policy{
 	RetentionBytes:        -1,
 	Delete:                true,
 	DeleteRetentionMillis: 86_400_000,
-	MaxMessageBytes:       storage.MaxBodyBytes,
+	MaxMessageBytes:       storage.MaxEntryBytes,
 }
 
 // settings are the settings of a topic. The zero value has none.

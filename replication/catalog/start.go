@@ -15,6 +15,9 @@ type Start struct {
 	Offset    uint64
 }
 
+// MaxStarts is the number of starts that surely fit into one entry.
+const MaxStarts = (storage.MaxEntryBytes - 1) / (binary.MaxVarintLen32 + binary.MaxVarintLen64)
+
 // EncodeStarts returns the body of a control entry that moves the starts of partitions. It returns nil if there are
 // none. A start that is less than the current one has no effect. A start beyond the end of the partition, as it is
 // before the entry, counts as the end. Partitions that do not exist are ignored.

@@ -328,7 +328,7 @@ func TestBetterCompressed(t *testing.T) {
 	n, _ := testNode(t)
 	partition := n.change(catalog.Create, "t", 1, compact)[0]
 	n.fill(partition, 50, 10)
-	value := make([]byte, 2_000_000)
+	value := make([]byte, 1_000_000)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(value)
 	parts := make([]part, 4)
 	for i := range parts {

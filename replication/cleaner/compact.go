@@ -181,7 +181,7 @@ func (r *round) examine(index uint64, row batch.Row, p *catalog.Policy, body []b
 	}
 	b, err := batch.NewReader(body, row.Offset)
 	if errors.Is(err, batch.ErrCompressed) {
-		if r.plain, err = batch.Decompress(r.plain[:0], body, storage.MaxBodyBytes); err == nil {
+		if r.plain, err = batch.Decompress(r.plain[:0], body, storage.MaxDecompressedBytes); err == nil {
 			b, err = batch.NewReader(r.plain, row.Offset)
 		}
 	}

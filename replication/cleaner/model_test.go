@@ -108,7 +108,7 @@ func (m *model) read() map[uint32][]appended {
 	m.t.Helper()
 	found := map[uint32][]appended{}
 	visit := func(index uint64, row batch.Row, body []byte) error {
-		r, err := batch.Open(body, row.Offset, storage.MaxBodyBytes)
+		r, err := batch.Open(body, row.Offset, storage.MaxDecompressedBytes)
 		require.NoError(m.t, err)
 		require.EqualValues(m.t, row.Count, r.Header().LastOffsetDelta+1)
 		for {

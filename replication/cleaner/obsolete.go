@@ -124,7 +124,7 @@ func (o *obsolete) without(body []byte) (out []byte, err error) {
 		return nil, err
 	}
 	if h.Codec() != batch.CodecNone {
-		if o.zip, err = batch.Decompress(o.zip[:0], body, storage.MaxBodyBytes); err != nil {
+		if o.zip, err = batch.Decompress(o.zip[:0], body, storage.MaxDecompressedBytes); err != nil {
 			return nil, err
 		}
 		body = o.zip

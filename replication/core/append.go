@@ -56,7 +56,8 @@ type Append struct {
 	Tag     any
 	Started time.Time
 
-	// Err is nil if the append succeeded. After an error of package catalog, nothing was appended, and nothing will be.
+	// Err is nil if the append succeeded. It wraps storage.ErrTooLarge if the entry would exceed storage.MaxEntryBytes.
+	// After that error, and after one of package catalog, nothing was appended, and nothing will be.
 	Err error
 	// Index is the index of the entry. catalog.ProducerID returns the id of a new producer.
 	Index uint64
@@ -116,7 +117,7 @@ func NewAppend(batches []Batch, bodies ...[]byte) Append {
 // parse reads the headers of the batches.
 func (a *Append) parse() (err error) {
 	rest, records := a.Data[min(Headroom(len(a.Batches)), len(a.Data)):], int64(0)
-	if limit := storage.MaxBodyBytes - batch.TableBytes(len(a.Batches)); len(rest) > limit {
+	if limit := storage.MaxEntryBytes - batch.TableBytes(len(a.Batches)); len(rest) > limit {
 		return fmt.Errorf("append of %d bytes: %w (at most %d bytes)", len(rest), storage.ErrTooLarge, limit)
 	}
 	for i := range a.Batches {

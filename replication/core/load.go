@@ -15,7 +15,7 @@ import (
 // placeholderData stands for the data of entries that were not read from the log yet. raft needs only its length. So
 // the core does not read entries for lagging followers while appends wait. The array is never accessed, and takes no
 // memory.
-var placeholderData [EnvelopeBytes + storage.MaxBodyBytes]byte
+var placeholderData [EnvelopeBytes + storage.MaxEntryBytes]byte
 
 // Placeholder returns a data entry without its body, which has bodyBytes bytes. [Message.Load] reads the body from the
 // log before the entry is sent.

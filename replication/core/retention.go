@@ -116,6 +116,10 @@ func (c *Core) encodeStarts(a *Append) []byte {
 		c.refuse(a, errSettings)
 		return nil
 	}
+	if len(a.Starts) > catalog.MaxStarts {
+		c.appends.complete(a, fmt.Errorf("starts of %d partitions: %w (at most %d)", len(a.Starts), storage.ErrTooLarge, catalog.MaxStarts))
+		return nil
+	}
 	for _, s := range a.Starts {
 		end, err := c.catalog.End(s.Partition)
 		if err == nil && s.Offset > end {

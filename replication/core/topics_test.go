@@ -286,3 +286,24 @@ func TestSoloNodeWithDamagedTopics(t *testing.T) {
 		require.Equal(t, []uint64{end, end}, []uint64{a.Batches[0].First, a.Batches[1].First})
 	}
 }
+
+// Control entries have the same limit as entries with records. What does not fit is refused, and the cluster goes on.
+func TestControlEntriesFitIntoFrames(t *testing.T) {
+	s := startThree(t)
+	led := s.nodes[0]
+	a := &core.Append{}
+	for i := range storage.MaxEntryBytes / catalog.MaxName {
+		a.Changes = append(a.Changes, catalog.Change{Op: catalog.Create, Name: fmt.Sprintf("%0*d", catalog.MaxName, i), Partitions: 1})
+	}
+	require.NoError(t, led.do(a).Err)
+	require.NoError(t, a.ChangeErrors[0])
+	require.ErrorIs(t, a.ChangeErrors[len(a.Changes)-1], storage.ErrTooLarge)
+
+	starts := make([]catalog.Start, catalog.MaxStarts+1)
+	for i := range starts {
+		starts[i] = catalog.Start{Partition: math.MaxUint32 - 1 - uint32(i), Offset: math.MaxUint64}
+	}
+	require.ErrorIs(t, led.do(&core.Append{Starts: starts}).Err, storage.ErrTooLarge)
+	require.LessOrEqual(t, len(catalog.EncodeStarts(starts[1:])), storage.MaxEntryBytes)
+	require.NoError(t, led.do(to(0)).Err)
+}

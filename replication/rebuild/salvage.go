@@ -40,9 +40,9 @@ type salvage struct {
 
 // Bounds of what the damaged end of a log can have had.
 const (
-	minEntryBytes   = 104             // headers of the entry and of its batch
-	maxEntryRecords = 32 << 20 / 7    // of at least 7 bytes each, after decompression
-	maxLostEntries  = uint64(1 << 40) // so that a wrong mark does not use up all indexes
+	minEntryBytes   = 104                              // headers of the entry and of its batch
+	maxEntryRecords = storage.MaxDecompressedBytes / 7 // of at least 7 bytes each, after decompression
+	maxLostEntries  = uint64(1 << 40)                  // so that a wrong mark does not use up all indexes
 )
 
 // PartitionName returns the topic and the number of a partition in it, as text.

@@ -23,6 +23,9 @@ const HeaderSize = 40
 // MaxRecords is the maximum number of records in a batch.
 const MaxRecords = math.MaxInt32
 
+// MaxRecordBytes is the maximum length of a record's key and value together. Zue's answer to a read carries that much.
+const MaxRecordBytes = 10<<20 - 9
+
 // ErrMalformed is wrapped by every error about bytes that are not a valid batch.
 var ErrMalformed = errors.New("malformed record batch")
 

@@ -12,37 +12,62 @@ import (
 //   - The producer's id, epoch and sequence are either all set or all unset.
 //   - The header's maximum timestamp is the maximum of the records' timestamps.
 //
-// The error wraps ErrTooLarge if the records take more than limit bytes, decompressed; ErrUnsupported if an attribute
-// other than the codec is set; and ErrMalformed in all other cases.
+// The error wraps ErrTooLarge if the records take more than limit bytes, decompressed, or if one exceeds MaxRecordBytes;
+// ErrUnsupported if an attribute other than the codec is set; and ErrMalformed in all other cases.
 //
 // The CRC is not part of the body; see Checksum. Check allocates nothing for a valid uncompressed body.
 func Check(body []byte, limit int) (Header, error) {
-	h, err := ParseHeader(body)
+	h, latest, err := checkBody(body, limit)
 	if err != nil {
 		return Header{}, err
 	}
+	if latest != h.MaxTimestamp {
+		return Header{}, fmt.Errorf("%w: maximum timestamp %d, but the records' maximum is %d", ErrMalformed, h.MaxTimestamp, latest)
+	}
+	return h, nil
+}
+
+// Correct is like [Check], but accepts a wrong maximum timestamp, as Kafka's brokers do: several clients send -1, or the
+// time of the last record. Correct writes the right one into f.Body, and updates f.Checksum. The caller must have verified
+// the checksum before.
+func (f *Framed) Correct(limit int) error {
+	h, latest, err := checkBody(f.Body, limit)
+	if err != nil {
+		return err
+	}
+	if latest != h.MaxTimestamp {
+		h.MaxTimestamp = latest
+		appendHeader(f.Body[:0], h)
+		f.Checksum = Checksum(f.Body)
+	}
+	return nil
+}
+
+// checkBody checks all of a body except its maximum timestamp. latest is the maximum of the records' timestamps.
+func checkBody(body []byte, limit int) (h Header, latest int64, err error) {
+	if h, err = ParseHeader(body); err != nil {
+		return h, 0, err
+	}
 	if err := h.check(limit); err != nil {
-		return Header{}, err
+		return h, 0, err
 	}
 	section := body[HeaderSize:]
 	if c := h.Codec(); c != CodecNone {
 		s := getScratch()
 		defer s.put()
 		if section, err = decompress(s.b[:0], section, c, limit); err != nil {
-			return Header{}, err
+			return h, 0, err
 		}
 		s.b = section
 	}
 	if len(section) > limit {
-		return Header{}, tooLarge(h.Codec(), limit)
+		return h, 0, tooLarge(h.Codec(), limit)
 	}
 	if int(h.Count) > len(section)/minRecord {
-		return Header{}, fmt.Errorf("%w: %d records in %d bytes", ErrMalformed, h.Count, len(section))
+		return h, 0, fmt.Errorf("%w: %d records in %d bytes", ErrMalformed, h.Count, len(section))
 	}
-	if err := checkRecords(section, h); err != nil {
-		return Header{}, err
-	}
-	return h, nil
+	latest, err = checkRecords(section, h)
+	return h, latest, err
 }
 
 // check checks the header alone, before the records are decompressed.
@@ -63,34 +88,31 @@ func (h Header) check(limit int) error {
 	return nil
 }
 
-// checkRecords checks the decompressed records against the header.
-func checkRecords(section []byte, h Header) error {
+// checkRecords checks the decompressed records against the header, and returns the maximum of their timestamps.
+func checkRecords(section []byte, h Header) (int64, error) {
 	at, latest := 0, int64(math.MinInt64)
 	for i := range int64(h.Count) {
 		delta, offset, next := checkSimple(section, at)
 		if next < 0 {
 			var err error
 			if delta, offset, next, err = checkRecord(section, at); err != nil {
-				return fmt.Errorf("%w: record %d, at byte %d of the records", err, i, at)
+				return 0, fmt.Errorf("%w: record %d, at byte %d of the records", err, i, at)
 			}
 		}
 		stamp := h.BaseTimestamp + delta
 		switch {
 		case offset != i:
-			return fmt.Errorf("%w: record %d has the offset delta %d", ErrMalformed, i, offset)
+			return 0, fmt.Errorf("%w: record %d has the offset delta %d", ErrMalformed, i, offset)
 		case stamp < h.BaseTimestamp != (delta < 0):
-			return fmt.Errorf("%w: timestamp of record %d overflows", ErrMalformed, i)
+			return 0, fmt.Errorf("%w: timestamp of record %d overflows", ErrMalformed, i)
 		}
 		latest = max(latest, stamp)
 		at = next
 	}
-	switch {
-	case at != len(section):
-		return fmt.Errorf("%w: %d bytes after the last record", ErrMalformed, len(section)-at)
-	case latest != h.MaxTimestamp:
-		return fmt.Errorf("%w: maximum timestamp %d, but the records' maximum is %d", ErrMalformed, h.MaxTimestamp, latest)
+	if at != len(section) {
+		return 0, fmt.Errorf("%w: %d bytes after the last record", ErrMalformed, len(section)-at)
 	}
-	return nil
+	return latest, nil
 }
 
 // checkSimple reads the record at b[at:] if it is simple (see parseHead and simpleValue). It returns the record's
@@ -106,7 +128,7 @@ func checkSimple(b []byte, at int) (timestampDelta, offsetDelta int64, next int)
 	return timestampDelta, offsetDelta, end
 }
 
-// checkRecord is like checkSimple, for any record. Its error is ErrMalformed or ErrUnsupported.
+// checkRecord is like checkSimple, for any record. Its error wraps ErrMalformed, ErrUnsupported or ErrTooLarge.
 func checkRecord(b []byte, at int) (timestampDelta, offsetDelta int64, next int, err error) {
 	n, at := varint32(b, at)
 	if at < 0 || n < 1 || n > int64(len(b)-at) {
@@ -119,30 +141,34 @@ func checkRecord(b []byte, at int) (timestampDelta, offsetDelta int64, next int,
 	}
 	timestampDelta, at = varint(b, at+1)
 	offsetDelta, at = varint32(b, at)
-	at = checkField(b, at, -1)
-	at = checkField(b, at, -1)
+	keyLength, at := checkField(b, at, -1)
+	valueLength, at := checkField(b, at, -1)
 	count, at := varint32(b, at)
 	if at < 0 || count < 0 || count > int64(end-at)/2 {
 		return 0, 0, 0, ErrMalformed
 	}
 	for range count {
-		at = checkField(b, at, 0)
-		at = checkField(b, at, -1)
+		_, at = checkField(b, at, 0)
+		_, at = checkField(b, at, -1)
 	}
 	if at != end {
 		return 0, 0, 0, ErrMalformed
 	}
+	if size := keyLength + valueLength; size > MaxRecordBytes {
+		return 0, 0, 0, fmt.Errorf("%w: key and value have %d bytes, but at most %d are allowed", ErrTooLarge, size, MaxRecordBytes)
+	}
 	return timestampDelta, offsetDelta, end, nil
 }
 
-// checkField returns the position after the field at b[at:]. least is the smallest valid length: 0, or -1 if the field
-// may be null.
-func checkField(b []byte, at int, least int64) int {
+// checkField returns the length of the field at b[at:], and the position after it. least is the smallest valid length: 0,
+// or -1 if the field may be null.
+func checkField(b []byte, at int, least int64) (length, next int) {
 	n, at := varint32(b, at)
 	if at < 0 || n < least || n > int64(len(b)-at) {
-		return -1
+		return 0, -1
 	}
-	return at + max(int(n), 0)
+	length = max(int(n), 0)
+	return length, at + length
 }
 
 // varint32 is like varint, for numbers that have 32 bits in Kafka. Kafka's clients read at most five bytes of them.

@@ -205,7 +205,7 @@ func (s *structure) entryFields(at storage.Place, known bool, room int64) []Flaw
 	if h.Mark >= h.Index {
 		bad("durable mark", "less than the index, %d", h.Index)
 	}
-	if most := min(layout.MaxBodyBytes, room-layout.EntryHeaderSize); int64(h.BodyLen) > most {
+	if most := min(layout.MaxEntryBytes, room-layout.EntryHeaderSize); int64(h.BodyLen) > most {
 		bad("body length", "at most %d", most)
 	}
 	switch {

@@ -85,7 +85,7 @@ func (d *DamageItem) Corruption() *storage.CorruptionError {
 }
 
 // Flaws compares the damaged bytes with the expected ones, field by field, in the order of their positions. It returns
-// nothing if the expected bytes are unknown. It can take up to a second for a body of 32 MiB.
+// nothing if the expected bytes are unknown. It can take up to a second for the largest body.
 func (d *DamageItem) Flaws() []Flaw { return d.diagnosis.flaws() }
 
 // GapItem reports missing entries: a segment does not follow the segment before it, or the origin in the state file. At

@@ -170,7 +170,7 @@ const char *zue_last_error(void);
  * The maximum size of a batch in bytes. It includes about 40 bytes for the batch, and 7 to 30 bytes
  * for each record. Larger batches fail with ZUE_ETOOLARGE.
  */
-#define ZUE_MAX_BYTES 33554432
+#define ZUE_MAX_BYTES 10485760
 
 typedef zue_u64 zue_log;     /* an open log */
 typedef zue_u64 zue_iter;    /* a position in a log, for reading records in order */

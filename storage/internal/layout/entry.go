@@ -15,7 +15,7 @@ import (
 const (
 	EntryHeaderSize = 64
 	EntryAlign      = 8
-	MaxBodyBytes    = 32 << 20
+	MaxEntryBytes   = 10<<20 + 32<<10 // of the body
 )
 
 // Kinds of entries.
@@ -200,7 +200,7 @@ func ParseEntryHeader(b []byte, s Seed) (EntryHeader, error) {
 		return EntryHeader{}, fmt.Errorf("%w: kind %d", errHeaderField, h.Kind)
 	case h.Zeros != [3]byte{}:
 		return EntryHeader{}, fmt.Errorf("%w: reserved bytes", errHeaderField)
-	case h.BodyLen > MaxBodyBytes:
+	case h.BodyLen > MaxEntryBytes:
 		return EntryHeader{}, fmt.Errorf("%w: body length %d", errHeaderField, h.BodyLen)
 	case (h.Span == 0) != (h.Kind == KindControl):
 		return EntryHeader{}, fmt.Errorf("%w: entry of kind %d that spans %d offsets", errHeaderField, h.Kind, h.Span)
