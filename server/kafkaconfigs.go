@@ -97,7 +97,7 @@ func (k *kafkaSession) topicSettings(b *brokers, in *kmsg.DescribeConfigsRequest
 	if !exists {
 		return nil, kerr.UnknownTopicOrPartition
 	}
-	return append(append(allSettings(own, topics.Policies()[0]), fixedSettings...), wire.Setting{Name: minInSync, Value: strconv.Itoa(b.quorum)}), nil
+	return append(append(allSettings(own, topics.Defaults()), fixedSettings...), wire.Setting{Name: minInSync, Value: strconv.Itoa(b.quorum)}), nil
 }
 
 // alterConfigs changes single settings of topics.

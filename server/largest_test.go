@@ -2,11 +2,17 @@ package server
 
 import (
 	"encoding/binary"
+	"fmt"
+	"math/rand/v2"
 	"os"
+	"slices"
 	"testing"
+	"time"
 
+	"github.com/klauspost/compress/zstd"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/net/wire"
@@ -67,6 +73,93 @@ func TestLargestCompressedRecord(t *testing.T) {
 
 	first := p.batch(encoded(batch.CodecZstd, largest, largest)).First
 	require.Len(t, p.value(first+1), wire.MaxRecord)
+}
+
+// repeatedValues returns a zstd batch whose records have the keys 0, 1, ..., and the same random value. The producer's window is
+// so long that the batch has the value only once.
+func repeatedValues(t *testing.T, count, size int) (body, value []byte) {
+	value = make([]byte, size)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(value)
+	records := make([]storage.Record, count)
+	for i := range records {
+		records[i] = storage.Record{Key: fmt.Append(nil, i), Value: value}
+	}
+	plain := batch.Append(nil, records, 1)
+	z, err := zstd.NewWriter(nil, zstd.WithWindowSize(16<<20), zstd.WithEncoderLevel(zstd.SpeedBestCompression), zstd.WithEncoderConcurrency(1))
+	require.NoError(t, err)
+	body = z.EncodeAll(plain[batch.HeaderSize:], slices.Clone(plain[:batch.HeaderSize]))
+	body[1] |= byte(batch.CodecZstd)
+	require.Less(t, len(body), size+size/10)
+	return body, value
+}
+
+// appendBatch appends a batch on the leader, and returns the index of its entry.
+func (n *testNode) appendBatch(partition uint32, body []byte) uint64 {
+	n.t.Helper()
+	a := core.NewAppend([]core.Batch{{Partition: partition, Checksum: batch.Checksum(body)}}, body)
+	require.NoError(n.t, n.current.node.Append(n.t.Context(), &a))
+	return a.Index
+}
+
+// awaitCompacted appends to a compacted partition, until all nodes have compacted their logs up to an index.
+func (n *testNode) awaitCompacted(partition uint32, index uint64) {
+	n.t.Helper()
+	filler := batch.Append(nil, []storage.Record{{Key: []byte("filler"), Value: make([]byte, 200_000)}}, 1)
+	n.eventually("all logs are compacted", func() error {
+		if limits := n.current.node.Catalog().Limits(); limits.Tombstones < index {
+			n.appendBatch(partition, filler)
+			return fmt.Errorf("limits %+v, index %d", limits, index)
+		}
+		return nil
+	})
+}
+
+// A key in a well compressed batch is deleted. The other records stay readable, and a wiped node can join, also if the cleaner
+// cannot compress the batch well enough to remove the record.
+func TestCompactWellCompressedBatch(t *testing.T) {
+	tests := map[string]struct {
+		count, size int
+		pending     uint64  // 1 if the tombstone's entry never counts as compacted
+		want        []int64 // the first offsets that a consumer gets
+	}{
+		"the record goes":                   {10, 1_200_000, 0, []int64{1, 2, 3, 4, 5, 6, 7, 8, 9}},
+		"the record and its tombstone stay": {3, 9_000_000, 1, []int64{0, 1, 2, 3}},
+	}
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			c := startCluster(t, 3, func(o *MemberOptions) { o.CleanInterval = 20 * time.Millisecond })
+			led := c.leader()
+			settings := []wire.SettingChange{{Name: "cleanup.policy", Value: "compact"}, {Name: "delete.retention.ms", Value: "0"}}
+			require.Equal(t, []string{""}, led.dial().change(wire.TopicChange{Op: wire.CreateTopic, Name: "t", Partitions: 2, Settings: settings}))
+			const partition, other = 1, 2
+			body, value := repeatedValues(t, test.count, test.size)
+			led.awaitCompacted(other, led.appendBatch(partition, body))
+			deleted := led.appendBatch(partition, batch.Append(nil, []storage.Record{{Key: []byte("0")}}, 1))
+			led.awaitCompacted(other, deleted-test.pending)
+
+			wiped := c.followers(led)[0]
+			wiped.stop()
+			require.NoError(t, os.RemoveAll(wiped.dir))
+			wiped.start()
+			led.dial().append("next")
+			c.whole(led.current.log.EndOffset())
+			got := wiped.dial().fetch(fetchOne{Partition: partition, Offset: 1, MaxBytes: 1})
+			require.Nil(t, got.Error)
+			require.InDelta(t, test.size, len(got.Data), float64(test.size)/2)
+
+			consumer := kafkaClient(t, led.addr, kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{"t": {0: kgo.NewOffset().AtStart()}}))
+			var offsets []int64
+			for len(offsets) < len(test.want) {
+				f := consumer.PollFetches(t.Context())
+				require.NoError(t, f.Err())
+				f.EachRecord(func(r *kgo.Record) {
+					offsets = append(offsets, r.Offset)
+					require.True(t, r.Offset == int64(test.count) || slices.Equal(value, r.Value), "offset %d", r.Offset)
+				})
+			}
+			require.Equal(t, test.want, offsets[:len(test.want)])
+		})
+	}
 }
 
 // Several Kafka clients send a wrong maximum timestamp in the header of a batch. The server corrects it.

@@ -143,7 +143,7 @@ func (c *session) topics(m wire.TopicsRequest) error {
 		}
 	}
 	return c.withMemory(size, func() error {
-		defaults := topics.Policies()[0]
+		defaults := topics.Defaults()
 		for _, name := range names {
 			t, err := c.server.describe(name, m.Usage)
 			if err != nil {

@@ -48,8 +48,8 @@ var (
 )
 
 // Catalog is the catalog of a log. Any goroutine may call the methods for readers: Complete, Lookup, List, Usage,
-// PlainEnd, Wait, Counts, HadTopics, Busiest, Settings, Policy, Policies, Oversized, Limits and OlderThan. Only one
-// goroutine at a time may call the other methods.
+// PlainEnd, Wait, Counts, HadTopics, Busiest, Settings, Policy, Policies, Defaults, AnyPolicy, Oversized, Limits and OlderThan.
+// Only one goroutine at a time may call the other methods.
 //
 // A topic with one partition and a name of 24 characters takes about 85 bytes of memory, and no time while it is idle.
 type Catalog struct {
@@ -383,7 +383,6 @@ func (c *Catalog) Commit(index uint64) {
 		}
 		c.producers.commit(op.index)
 		c.commitControl(op)
-		*op = control{} // the queue may keep it in memory
 		c.controls.popFirst()
 	}
 	c.producers.commit(index)

@@ -83,12 +83,33 @@ func (c *Catalog) Policies() []Policy {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	all := []Policy{c.policies.defaults}
+	seen := map[Policy]bool{all[0]: true}
 	for _, t := range c.policies.distinct {
-		if !slices.Contains(all, t.Policy) {
+		if !seen[t.Policy] {
+			seen[t.Policy] = true
 			all = append(all, t.Policy)
 		}
 	}
 	return all
+}
+
+// Defaults returns the policy of topics without settings.
+func (c *Catalog) Defaults() Policy {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return c.policies.defaults
+}
+
+// AnyPolicy reports whether one of [Catalog.Policies] matches. It allocates nothing. matches must not call the catalog.
+func (c *Catalog) AnyPolicy(matches func(Policy) bool) bool {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	for _, t := range c.policies.distinct {
+		if matches(t.Policy) {
+			return true
+		}
+	}
+	return matches(c.policies.defaults)
 }
 
 // Oversized returns the partitions to which more bytes were ever appended than RetentionBytes of their policy, in

@@ -32,6 +32,7 @@ func (q *queue[T]) push(item T) {
 
 // popFirst removes the first item.
 func (q *queue[T]) popFirst() {
+	clear(q.items[q.head:][:1])
 	q.head++
 	q.popped++
 	q.trim()
@@ -39,6 +40,7 @@ func (q *queue[T]) popFirst() {
 
 // popLast removes the last item.
 func (q *queue[T]) popLast() {
+	clear(q.items[len(q.items)-1:])
 	q.items = q.items[:len(q.items)-1]
 	q.trim()
 }

@@ -19,7 +19,7 @@ import (
 )
 
 // DefaultCompactionMemory is the default of Options.CompactionMemory.
-const DefaultCompactionMemory = 128 << 20
+const DefaultCompactionMemory = 48 << 20
 
 // Options has the options of New. Log and Catalog are required.
 type Options struct {
@@ -33,9 +33,11 @@ type Options struct {
 	Free func() (free, size int64)
 	// SegmentBytes is the size up to which segments are merged. Default: storage.DefaultSegmentBytes.
 	SegmentBytes int64
-	// CompactionMemory is the number of bytes of memory for keys while Run compacts topics. A key takes 43 to 85 bytes,
-	// and its length if that exceeds 16. Default: DefaultCompactionMemory.
+	// CompactionMemory is the number of bytes of memory for keys while Run compacts topics. A key of any length takes 64 to
+	// 128 bytes. If there are more keys, a compaction takes several rounds. Default: DefaultCompactionMemory.
 	CompactionMemory int64
+	// ReservedTopics are compacted even while other topics have more keys than fit into memory.
+	ReservedTopics []string
 	// Compacted is what Cleaner.Compacted returned before a restart, for the same log. It saves Run from compacting the
 	// log from its beginning. The zero value is always right.
 	Compacted Compacted
@@ -78,6 +80,9 @@ type Cleaner struct {
 	// restarted says that last was not finished by this Cleaner.
 	restarted bool
 	runs      int // calls of Run since the last compaction began
+	// work is the number of bytes that compaction has read in this call, after decompression. paused and quickened are its
+	// values after the last pause, and after the last quick round.
+	work, paused, quickened int64
 
 	expiry expiry
 }
@@ -111,41 +116,43 @@ func New(o Options) *Cleaner {
 // storage.ErrFailed.
 func (c *Cleaner) Run() error {
 	c.failed, c.problem, c.stopped = map[uint64]bool{}, nil, nil
+	c.work, c.paused, c.quickened = 0, 0, 0
 	if c.view.refresh() {
 		c.restart()
 	}
 	err := c.run()
-	if errors.Is(err, errEnabled) {
-		err = nil // the next call starts again
-	}
 	c.count()
 	return cmp.Or(err, c.problem)
 }
 
 func (c *Cleaner) run() error {
-	c.urgent = false
-	if c.o.Free != nil {
-		free, size := c.o.Free()
-		c.urgent = free < size/10
-	}
 	limit := c.limit()
-	if err := c.look(); err != nil {
-		return err
-	}
-	if err := c.removeBeginning(limit); err != nil {
+	if err := c.prepare(limit); err != nil {
 		return err
 	}
 	before := limit
 	if c.current != nil {
 		before = min(before, c.current.limit) // no segment may have entries from before and after the limit
 	}
-	if err := c.rewrite(before); err != nil {
+	if err := c.rewrite(before, c.o.SegmentBytes); err != nil {
 		return err
 	}
 	if err := c.compact(limit); err != nil {
 		return err
 	}
-	return c.rewrite(limit)
+	return c.rewrite(limit, c.o.SegmentBytes)
+}
+
+// prepare looks at the disk and the segments, and removes the beginning of the log if it is dead.
+func (c *Cleaner) prepare(limit uint64) error {
+	if c.o.Free != nil {
+		free, size := c.o.Free()
+		c.urgent = free < size/10
+	}
+	if err := c.look(); err != nil {
+		return err
+	}
+	return c.removeBeginning(limit)
 }
 
 // restart forgets all compactions, because a topic is compacted now that was not compacted before.
@@ -164,14 +171,14 @@ func (c *Cleaner) limit() uint64 {
 	return min(limit, c.log.Metrics().CommittedIndex)
 }
 
-// rewrite cleans segments up to index limit for as long as that is worth it.
-func (c *Cleaner) rewrite(limit uint64) error {
+// rewrite cleans segments up to index limit for as long as that is worth it. It merges them up to size bytes.
+func (c *Cleaner) rewrite(limit uint64, size int64) error {
 	for {
 		segments, err := c.segments(limit)
 		if err != nil {
 			return err
 		}
-		from, to := choose(segments, c.o.SegmentBytes, c.urgent)
+		from, to := choose(segments, size, c.urgent)
 		if from == to {
 			return nil
 		}
@@ -225,8 +232,7 @@ func (c *Cleaner) tolerate(err error) (failed bool, fatal error) {
 	switch {
 	case err == nil:
 		return false, nil
-	case c.stopped != nil, errors.Is(err, errEnabled), errors.Is(err, storage.ErrClosed), errors.Is(err, storage.ErrFailed),
-		errors.Is(err, storage.ErrReadOnly):
+	case c.stopped != nil, errors.Is(err, storage.ErrClosed), errors.Is(err, storage.ErrFailed), errors.Is(err, storage.ErrReadOnly):
 		return true, err
 	}
 	c.o.Logger.Warn("could not clean a part of the log", "err", err)

@@ -1,11 +1,7 @@
 package cleaner
 
 import (
-	"bytes"
-	"encoding/binary"
 	"fmt"
-	"math/rand/v2"
-	"slices"
 	"syscall"
 	"testing"
 	"time"
@@ -14,7 +10,6 @@ import (
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
-	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/executor"
 	"github.com/zue-log/zue/storage/vfs"
 )
@@ -279,77 +274,5 @@ func TestUrgent(t *testing.T) {
 	_, dead = c.Usage()
 	require.Less(t, dead, before/20)
 	require.Less(t, n.sealedBytes(), before*9/10)
-	require.NoError(t, n.log.Close())
-}
-
-// TestHugeEntry has an entry with more keys than memory allows. It stays as it is, and the rest is compacted.
-func TestHugeEntry(t *testing.T) {
-	n, _ := testNode(t)
-	partition := n.change(catalog.Create, "t", 1, compact)[0]
-	n.fill(partition, 50, 10)
-	p := part{partition: partition}
-	for i := range 30_000 {
-		p.records = append(p.records, storage.Record{Timestamp: 1, Key: fmt.Appendf(nil, "a long key, so that there is no room: %d", i)})
-	}
-	huge := n.append(storage.KindBatches, n.body(p))
-	n.fill(partition, 50, 10)
-	n.allow(0)
-	c := New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes, CompactionMemory: 1})
-	require.NoError(t, c.Run())
-	require.Equal(t, huge-1, c.Compacted().Index)
-	batches := 0
-	for _, s := range n.log.Sealed() {
-		require.NoError(t, n.log.VisitRows(s.Last.Index, func(uint32, uint64, int) { batches++ }))
-	}
-	require.LessOrEqual(t, batches, 3)
-	require.NoError(t, n.log.Close())
-}
-
-// compressFar compresses a batch with references to equal bytes at one distance, which is too far for the cleaner.
-func compressFar(body []byte, distance int) []byte {
-	out, plain := slices.Clone(body[:batch.HeaderSize]), body[batch.HeaderSize:]
-	out[1] |= byte(batch.CodecSnappy)
-	out = binary.AppendUvarint(out, uint64(len(plain)))
-	for at := 0; at < len(plain); {
-		n := min(64, len(plain)-at)
-		if at >= distance && bytes.Equal(plain[at:at+n], plain[at-distance:][:n]) {
-			out = binary.LittleEndian.AppendUint32(append(out, byte(n-1)<<2|3), uint32(distance))
-		} else {
-			out = append(append(out, 60<<2, byte(n-1)), plain[at:at+n]...)
-		}
-		at += n
-	}
-	return out
-}
-
-// TestBetterCompressed has an entry that would be too large if the cleaner compressed its batches again. It stays as it
-// is, and the rest is compacted.
-func TestBetterCompressed(t *testing.T) {
-	n, _ := testNode(t)
-	partition := n.change(catalog.Create, "t", 1, compact)[0]
-	n.fill(partition, 50, 10)
-	value := make([]byte, 1_000_000)
-	_, _ = rand.NewChaCha8([32]byte{}).Read(value)
-	parts := make([]part, 4)
-	for i := range parts {
-		p := part{partition: partition, records: []storage.Record{{Timestamp: 1, Key: []byte("1"), Value: []byte("old")}}}
-		for k := range 5 {
-			p.records = append(p.records, storage.Record{Timestamp: 1, Key: fmt.Appendf(nil, "%d %d", i, k), Value: value})
-		}
-		one := len(batch.Append(nil, p.records[2:3], 1)) - batch.HeaderSize
-		p.encoded = compressFar(batch.Append(nil, p.records, 1), one)
-		parts[i] = p
-	}
-	large := n.append(storage.KindBatches, n.body(parts...))
-	n.fill(partition, 50, 10)
-	n.allow(0)
-	c := New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes})
-	require.NoError(t, c.Run())
-	require.Equal(t, large-1, c.Compacted().Index)
-	batches := 0
-	for _, s := range n.log.Sealed() {
-		require.NoError(t, n.log.VisitRows(s.Last.Index, func(uint32, uint64, int) { batches++ }))
-	}
-	require.LessOrEqual(t, batches, len(parts)+2)
 	require.NoError(t, n.log.Close())
 }

@@ -1,7 +1,8 @@
 package cleaner
 
 import (
-	"errors"
+	"cmp"
+	"maps"
 	"math"
 	"slices"
 
@@ -38,9 +39,23 @@ type compaction struct {
 
 // added says which entries have had their keys in the table: those after index low, up to index middle, and those after
 // index high.
-type added struct{ low, middle, high uint64 }
+type added struct {
+	low, middle, high uint64
+	// partly is for the entry after index middle. It has, by partition, the offset before which the records have had their keys
+	// in the table.
+	partly map[uint32]uint64
+}
 
-func (a *added) has(index uint64) bool { return index > a.low && index <= a.middle || index > a.high }
+// missing returns the offset from which on the records of a partition in an entry have not had their keys in the table.
+func (a *added) missing(index uint64, partition uint32) uint64 {
+	switch {
+	case index > a.low && index <= a.middle || index > a.high:
+		return none
+	case index == a.middle+1:
+		return a.partly[partition]
+	}
+	return 0
+}
 
 // tombstone describes the tombstones of a segment.
 type tombstone struct {
@@ -49,12 +64,12 @@ type tombstone struct {
 }
 
 const (
-	none  = math.MaxUint64 // compaction.excluded if all entries took part
-	never = math.MaxInt64  // compaction.excludedAge for damaged entries
+	none  = math.MaxUint64 // no index or offset, such as compaction.excluded if all entries took part
+	never = math.MaxInt64  // compaction.excludedAge for entries that waiting does not help
 )
 
 func newCompaction(limit, unique uint64) *compaction {
-	return &compaction{limit: limit, unique: unique, added: added{none, none, none}, excluded: none}
+	return &compaction{limit: limit, unique: unique, added: added{low: none, middle: none, high: none}, excluded: none}
 }
 
 func (c *compaction) exclude(index uint64, age int64) {
@@ -66,39 +81,37 @@ type round struct {
 	*compaction
 	cleaner *Cleaner
 	table   *keyTable
-	old     []tombstone // the ones that remained after the last compaction
+	old     []tombstone       // the ones that remained after the last compaction
+	quotas  map[uint32]*quota // by partition; nil unless this is a quick round: see pause
 
-	segment storage.Segment
-	number  uint32 // of the segment: 1 for the first one, and so on
-	first   uint64 // index of the first entry whose keys were added; 0: none yet
-	full    bool   // no more keys are added
-	then    added  // the value of added after the round, if full is true
-	gone    uint64 // tombstones up to this index may go if they are old enough
-	left    tombstone
+	segment  storage.Segment
+	first    uint64            // index of the first entry whose keys were added; 0: none yet
+	progress map[uint32]uint64 // like added.partly, for that entry
+	full     bool              // no more keys are added
+	then     added             // the value of added after the round, if full is true
+	gone     uint64            // tombstones up to this index may go if they are old enough
+	left     tombstone
 	obsolete
 
-	keys  []keyed // buffers
-	plain []byte
+	keys []keyed // see eachGroup
 }
-
-// errEnabled ends a compaction because compaction was enabled for another topic.
-var errEnabled = errors.New("the set of compacted topics has changed")
 
 // run goes through the segments, which must be all that take part, oldest first.
 func (r *round) run(segments []segment) error {
 	r.tombstones = nil
 	if planted("uncommitted value kills") {
 		before := *r.compaction
-		for _, p := range slices.Backward(r.cleaner.log.Starts()) {
-			if p.Index >= r.limit {
-				_ = r.read(storage.Segment{Before: p, Last: r.cleaner.log.LastPlace()})
-			}
+		if starts := r.cleaner.log.Starts(); len(starts) > 0 && starts[len(starts)-1].Index >= r.limit {
+			_ = r.read(storage.Segment{Before: starts[len(starts)-1], Last: r.cleaner.log.LastPlace()})
 		}
 		*r.compaction = before
 	}
 	for i := len(segments) - 1; i >= 0; i-- {
 		s := &segments[i]
-		if !s.compact {
+		if err := r.pause(); err != nil {
+			return err
+		}
+		if !s.compact || s.Last.Index <= r.cleaner.log.Origin().Index { // a pause may have removed it
 			continue
 		}
 		r.left = tombstone{}
@@ -138,25 +151,17 @@ func (r *round) compact(s storage.Segment) error {
 	if err := r.read(s); err != nil || r.count == 0 {
 		return err
 	}
-	err := r.cleaner.clean(s.Before.Index, s.Last.Index, r.retain)
-	if errors.Is(err, storage.ErrTooLarge) {
-		// The producer compressed better than the cleaner. Batches that grow keep their obsolete records.
-		r.next, r.fixed = 0, true
-		err = r.cleaner.clean(s.Before.Index, s.Last.Index, r.retain)
-	}
-	if r.whole > 0 {
-		r.exclude(r.whole, never)
-		r.left.index = s.Last.Index // there may be tombstones
-	}
-	return err
+	return r.cleaner.clean(s.Before.Index, s.Last.Index, r.retain)
 }
 
 // read finds the obsolete records in a segment.
 func (r *round) read(s storage.Segment) error {
 	c := r.cleaner
-	r.segment, r.number, r.gone = s, r.number+1, min(r.unique, c.Compacted().Index)
+	r.segment, r.gone = s, min(r.unique, c.Compacted().Index)
 	r.reset()
 	return c.log.ReadBatches(s.Last.Index, func(index uint64, row batch.Row, body []byte) error {
+		c.work += int64(len(body))
+		r.measure(index, len(body))
 		if err := c.pace(len(body)); err != nil {
 			return err
 		}
@@ -165,37 +170,65 @@ func (r *round) read(s storage.Segment) error {
 			return nil
 		}
 		if c.catalog.Limits().CompactSince > c.since {
-			return errEnabled // r.unique is not true for this topic
+			r.gone = 0 // another topic is compacted now, and r.unique is not true for it
+		}
+		if p.MinCompactionLagMillis > 0 && index > c.olderThan(p.MinCompactionLagMillis) {
+			if index > r.unique {
+				r.exclude(index, p.MinCompactionLagMillis)
+			}
+			return nil
+		}
+		if !r.affordable(index, row, body) {
+			return nil
 		}
 		return r.examine(index, row, &p, body)
 	})
 }
 
+// maxRecords is the number of records of a segment after which compaction skips batches that have more records than bytes.
+const maxRecords = 1 << 26
+
+// affordable reports whether the round can examine a batch. If not, it excludes the batch.
+func (r *round) affordable(index uint64, row batch.Row, body []byte) bool {
+	q := r.quotas[row.Partition]
+	overQuota := q != nil && q.expanded > quotaRatio*r.cleaner.o.SegmentBytes
+	tooDense := r.records > maxRecords && int(row.Count) > len(body)
+	if !overQuota && !tooDense {
+		return true
+	}
+	r.exclude(max(index, r.unique+1), never)
+	r.left.index = r.segment.Last.Index // there may be tombstones
+	return false
+}
+
+// expandedShare is the number of decompressed bytes that count as one for Options.Pace.
+const expandedShare = 64
+
 // examine finds the obsolete records in a batch of a compacted topic.
 func (r *round) examine(index uint64, row batch.Row, p *catalog.Policy, body []byte) error {
-	if p.MinCompactionLagMillis > 0 && index > r.cleaner.olderThan(p.MinCompactionLagMillis) {
-		if index > r.unique {
-			r.exclude(index, p.MinCompactionLagMillis)
-		}
-		return nil
-	}
-	b, err := batch.NewReader(body, row.Offset)
-	if errors.Is(err, batch.ErrCompressed) {
-		if r.plain, err = batch.Decompress(r.plain[:0], body, storage.MaxDecompressedBytes); err == nil {
-			b, err = batch.NewReader(r.plain, row.Offset)
-		}
-	}
+	b, size, err := r.open(row, body)
 	if err != nil {
 		return err
 	}
-	n, err := r.add(index, row, b.Header().Count)
-	if err != nil {
-		return err
+	expanded := max(size-len(body), 0)
+	r.cleaner.work += int64(expanded)
+	if q := r.quotas[row.Partition]; q != nil {
+		q.expanded += int64(expanded)
 	}
 	gone := min(r.gone, r.cleaner.deletable(p.DeleteRetentionMillis))
 	if planted("tombstone goes early") {
 		gone = r.gone
 	}
+	err = r.eachGroup(&b, row.Partition, r.add(index, row, b.Header().Count), func() {
+		r.lookUp(index, row.Partition)
+		r.bury(index, p.DeleteRetentionMillis, gone)
+	})
+	return cmp.Or(err, r.cleaner.pace(expanded/expandedShare))
+}
+
+// eachGroup reads the keys of a batch into r.keys, a group at a time, prepares the table for them, and calls visit. n is the
+// number of the batch's first record in the segment.
+func (r *round) eachGroup(b *batch.Reader, partition, n uint32, visit func()) (err error) {
 	var rec batch.Record
 	for ok := true; ok; {
 		r.keys = r.keys[:0]
@@ -208,59 +241,108 @@ func (r *round) examine(index uint64, row batch.Row, p *catalog.Policy, body []b
 			}
 			// Kafka refuses records without a key in compacted topics. Here, they stay until retention removes them.
 			if rec.Key != nil {
-				r.keys = append(r.keys, keyed{key: rec.Key, record: n, tombstone: rec.Value == nil})
+				r.keys = append(r.keys, keyed{id: idOf(rec.Key), offset: rec.Offset, record: n, tombstone: rec.Value == nil})
 			}
 		}
-		r.lookUp(index, row.Partition)
-		r.bury(index, p.DeleteRetentionMillis, gone)
+		r.table.prepare(partition, r.keys)
+		visit()
 	}
 	return nil
 }
 
 // lookUp marks the obsolete records in r.keys, and the older records that r.keys replaces. It adds the keys.
 func (r *round) lookUp(index uint64, partition uint32) {
-	r.table.prepare(partition, r.keys)
 	// In the segment with the entry r.unique, later records can make earlier ones obsolete.
-	add := r.segment.Last.Index > r.unique && !r.added.has(index)
+	from := uint64(none)
+	if r.segment.Last.Index > r.unique {
+		from = r.added.missing(index, partition)
+	}
 	for i := range r.keys {
 		k := &r.keys[i]
 		s := r.table.find(partition, k)
-		if s.size == 0 {
-			if !add || r.full {
-				continue
-			}
+		switch {
+		case s.index > r.segment.Last.Index:
+			r.mark(k.record)
+			continue
+		case s.index != 0:
+			r.mark(s.record)
+		case k.offset < from || r.full:
+			continue
+		default:
 			if s = r.insert(index, partition, k, s); s == nil {
 				continue
 			}
-		} else if s.segment == r.number {
-			r.mark(s.record)
-		} else {
-			r.mark(k.record)
-			continue
 		}
-		s.segment, s.record = r.number, k.record
+		s.index, s.record = index, k.record
 	}
 }
 
-// insert adds a key to the table, and returns its slot. If there is no memory for it, it returns nil, and the next
-// round begins with this entry.
+// insert adds a key to the table, and returns its slot, or nil if there is no room for it. If the table is full, the next round
+// begins with this entry, or with this record if the entry alone has filled the table.
 func (r *round) insert(index uint64, partition uint32, k *keyed, s *slot) *slot {
-	if r.first == 0 {
-		r.first = index
+	if !r.quotas[partition].takeKey(r.table) {
+		return nil
 	}
-	r.table.limit = r.cleaner.o.CompactionMemory
-	if index == r.first {
-		r.table.limit *= 4 // otherwise, there might be no progress
+	if r.first == 0 {
+		r.first, r.progress = index, map[uint32]uint64{}
+		if index == r.added.middle+1 {
+			maps.Copy(r.progress, r.added.partly)
+		}
 	}
 	if s = r.table.insert(partition, k, s); s != nil {
+		if index == r.first {
+			r.progress[partition] = k.offset + 1
+		}
 		return s
 	}
-	r.full, r.then = true, added{r.segment.Before.Index, index - 1, r.segment.Last.Index}
+	r.full, r.then = true, added{low: r.segment.Before.Index, middle: index - 1, high: r.segment.Last.Index}
 	if index == r.first {
-		r.exclude(index, never)
-		r.then.middle = index
+		r.then.partly = r.progress
 	}
 	return nil
+}
+
+// retain returns the batch without its obsolete records, or nil if all of them are obsolete. It must be called for each
+// batch of the segment in order. The result is valid until the next call.
+func (r *round) retain(index uint64, row batch.Row, body []byte) ([]byte, error) {
+	first, err := r.choose(index, row)
+	switch {
+	case err != nil:
+		return nil, err
+	case !slices.Contains(r.keep, false):
+		return body, nil
+	case !slices.Contains(r.keep, true):
+		return nil, nil
+	}
+	out, err := r.without(body)
+	if err == nil {
+		err = r.cleaner.pace(len(r.plain) / expandedShare)
+	}
+	if err != nil || r.grow(index, len(out)-len(body)) {
+		return out, err
+	}
+	return body, r.keepWhole(index, row, body, first)
+}
+
+// keepWhole is called for a batch that keeps its obsolete records, because its entry would become too large without them. It
+// excludes the records that replace them, so that no tombstone of their keys goes. The entries before those still count as
+// compacted: the cluster may already rely on that. first is the number of the batch's first record in the segment.
+func (r *round) keepWhole(index uint64, row batch.Row, body []byte, first uint32) error {
+	r.cleaner.o.Logger.Warn("cannot compact a batch: compressed again, it would be too large; later tombstones stay until it is gone",
+		"partition", row.Partition, "offset", row.Offset)
+	b, _, err := r.open(row, body)
+	if err != nil {
+		return err
+	}
+	return r.eachGroup(&b, row.Partition, first, func() {
+		for i := range r.keys {
+			k := &r.keys[i]
+			s := r.table.find(row.Partition, k)
+			if s.index > index || s.index == index && s.record > k.record {
+				r.exclude(s.index, never)
+			}
+		}
+	})
 }
 
 // bury marks the tombstones in r.keys that can go, because they are in entries up to index gone.

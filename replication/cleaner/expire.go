@@ -2,6 +2,7 @@ package cleaner
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 
 	"github.com/zue-log/zue/replication/catalog"
@@ -28,8 +29,9 @@ func (c *Cleaner) Expired(now int64) ([]catalog.Start, error) {
 	if settings := c.catalog.AppliedSettings(); e.starts == nil || e.settings != settings {
 		*e = expiry{settings, map[int64]uint64{}, map[uint32]uint64{}, map[uint32]uint64{}}
 	}
-	for _, p := range c.catalog.Policies() {
-		if err := c.expireOld(now, p.RetentionMillis); err != nil {
+	expired := c.expiredEntries(now)
+	for _, entries := range slices.SortedFunc(maps.Keys(expired), compareSpans) { // in a fixed order, for the simulator
+		if err := c.expireOld(entries, expired[entries]); err != nil {
 			return nil, err
 		}
 	}
@@ -50,24 +52,41 @@ func (c *Cleaner) Expired(now int64) ([]catalog.Start, error) {
 	return starts, nil
 }
 
-// expireOld finds the new starts of the partitions with this retention.ms.
-func (c *Cleaner) expireOld(now, age int64) error {
-	e := &c.expiry
-	last := c.catalog.OlderThan(now, age)
-	if age < 0 || last <= e.old[age] {
-		return nil
+// expiredEntries returns the entries that have expired since the last call, and for which values of retention.ms. Each topic may
+// have another value, but the catalog knows few times, so many values share their entries.
+func (c *Cleaner) expiredEntries(now int64) map[span][]int64 {
+	expired := map[span][]int64{}
+	for _, p := range c.catalog.Policies() {
+		age := p.RetentionMillis
+		if age < 0 {
+			continue
+		}
+		if entries := (span{c.expiry.old[age], c.catalog.OlderThan(now, age)}); entries.last > entries.before {
+			expired[entries] = append(expired[entries], age)
+		}
 	}
+	return expired
+}
+
+// expireOld finds the new starts of the partitions whose retention.ms is one of ages, for which these entries have expired.
+func (c *Cleaner) expireOld(entries span, ages []int64) error {
+	e := &c.expiry
+	slices.Sort(ages)
 	wanted := func(partition uint32) bool {
 		p, _, exists := c.catalog.Policy(partition)
-		return exists && p.RetentionMillis == age
+		_, found := slices.BinarySearch(ages, p.RetentionMillis)
+		return exists && found
 	}
-	err := c.log.PartitionEnds(e.old[age], last, wanted, func(partition uint32, end uint64) {
+	err := c.log.PartitionEnds(entries.before, entries.last, wanted, func(partition uint32, end uint64) {
 		e.starts[partition] = max(e.starts[partition], end)
 	})
-	if err == nil {
-		e.old[age] = last
+	if err != nil {
+		return err
 	}
-	return err
+	for _, age := range ages {
+		e.old[age] = entries.last
+	}
+	return nil
 }
 
 // expireOversized finds the new start of a partition that may have more than retention.bytes.

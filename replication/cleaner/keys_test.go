@@ -13,7 +13,7 @@ import (
 // TestKeyTable compares a keyTable with a map, until its memory is used up.
 func TestKeyTable(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
-	for _, long := range []int{1, 1000, 2 * chunkBytes} {
+	for _, long := range []int{1, 1000, 100_000} {
 		table := newKeyTable(2 << 20)
 		want := map[string]uint32{}
 		for record, full := uint32(1), false; !full; record++ {
@@ -25,24 +25,24 @@ func TestKeyTable(t *testing.T) {
 				key = strings.Repeat(key+"-", 1+rng.IntN(long)/(len(key)+1))
 			}
 			partition := uint32(rng.IntN(3))
-			k := []keyed{{key: []byte(key)}}
+			k := []keyed{{id: idOf([]byte(key))}}
 			table.prepare(partition, k)
 			s := table.find(partition, &k[0])
 			name := fmt.Sprintf("%d/%s", partition, key)
 			old, ok := want[name]
-			require.Equal(t, ok, s.size != 0)
+			require.Equal(t, ok, s.index != 0)
 			require.Equal(t, old, s.record)
 			if !ok {
 				s = table.insert(partition, &k[0], s)
 				full = s == nil
 			}
-			require.LessOrEqual(t, table.size, table.limit)
+			require.LessOrEqual(t, len(table.slots)*slotBytes*3/2, 2<<20)
 			if !full {
-				s.record = record
+				s.index, s.record = 1, record
 				want[name] = record
 			}
 		}
-		require.Greater(t, len(want), 1000/long)
+		require.Greater(t, len(want), 2<<20/128, "long keys take no more memory")
 		require.Equal(t, len(want), table.count)
 	}
 }
@@ -57,12 +57,12 @@ func BenchmarkKeyTable(b *testing.B) {
 		for k := range records {
 			key := buf[k*16:][:16]
 			binary.LittleEndian.PutUint64(key, rng.Uint64N(1_000_000))
-			records[k] = keyed{key: key}
+			records[k] = keyed{id: idOf(key)}
 		}
 		table.prepare(1, records)
 		for k := range records {
-			if s := table.find(1, &records[k]); s.size == 0 && table.insert(1, &records[k], s) == nil {
-				b.Fatal("full")
+			if s := table.find(1, &records[k]); s.index == 0 {
+				table.insert(1, &records[k], s).index = 1
 			}
 		}
 	}

@@ -1,6 +1,7 @@
 package cleaner
 
 import (
+	"cmp"
 	"errors"
 	"math"
 
@@ -64,8 +65,12 @@ func (v *view) deletable(age int64) uint64 {
 	return index
 }
 
-// span identifies a segment by the indexes before its first entry and of its last one.
+// span identifies a range of entries, such as a segment, by the indexes before its first entry and of its last one.
 type span struct{ before, last uint64 }
+
+func compareSpans(a, b span) int {
+	return cmp.Or(cmp.Compare(a.before, b.before), cmp.Compare(a.last, b.last))
+}
 
 func spanOf(s *storage.Segment) span { return span{s.Before.Index, s.Last.Index} }
 

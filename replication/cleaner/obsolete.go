@@ -3,6 +3,7 @@ package cleaner
 import (
 	"cmp"
 	"errors"
+	"slices"
 
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -12,18 +13,15 @@ import (
 // of the log.
 type obsolete struct {
 	batches []examined
-	bits    []uint64 // for each record of the batches, whether it is obsolete
-	records uint32   // number of records of the batches
-	count   int      // number of obsolete records
-	next    int      // the batch that retain will look at next
-	// If fixed is true, retain keeps a batch as it is if its remaining records would take more bytes. whole is the index
-	// of the first entry with such a batch, or 0.
-	fixed bool
-	whole uint64
+	bits    []uint64    // for each record of the batches, whether it is obsolete
+	records uint32      // number of records of the batches
+	count   int         // number of obsolete records
+	next    int         // the batch that choose will look at next
+	rooms   []entryRoom // of all entries with batches
 
-	keep []bool // buffers of retain
-	body []byte
-	zip  []byte
+	keep  []bool // see choose
+	plain []byte // buffer for a batch without compression
+	zip   []byte // buffer for a batch that was compressed again
 }
 
 // examined is a batch that compaction has read.
@@ -35,32 +33,49 @@ type examined struct {
 	first     uint32 // number of its first record in the segment
 }
 
-// maxRecords is the maximum number of records of a segment that is compacted. There can be more only if they are
-// compressed to nearly nothing.
-const maxRecords = 1 << 28
+// entryRoom says by how many bytes an entry may grow.
+type entryRoom struct {
+	index uint64
+	bytes int
+}
 
-var (
-	errRecords = errors.New("the segment has too many records to compact it")
-	errChanged = errors.New("the segment was replaced while it was compacted")
-)
+var errChanged = errors.New("the segment was replaced while it was compacted")
 
 func (o *obsolete) reset() {
-	o.batches, o.bits, o.records, o.count = o.batches[:0], o.bits[:0], 0, 0
-	o.next, o.fixed, o.whole = 0, false, 0
+	o.batches, o.bits, o.rooms = o.batches[:0], o.bits[:0], o.rooms[:0]
+	o.records, o.count, o.next = 0, 0, 0
+}
+
+// measure subtracts a batch of this size from the room of its entry. It must be called for each batch of the segment in order.
+func (o *obsolete) measure(index uint64, size int) {
+	if n := len(o.rooms); n == 0 || o.rooms[n-1].index != index {
+		o.rooms = append(o.rooms, entryRoom{index, storage.MaxEntryBytes - batch.TableBytes(1)})
+	}
+	o.rooms[len(o.rooms)-1].bytes -= size + batch.TableBytes(2) // its row, and perhaps a gap row
+}
+
+// grow takes n bytes from the room of an entry. It returns false if there are fewer.
+func (o *obsolete) grow(index uint64, n int) bool {
+	if n <= 0 {
+		return true
+	}
+	i, found := slices.BinarySearchFunc(o.rooms, index, func(r entryRoom, index uint64) int { return cmp.Compare(r.index, index) })
+	if !found || o.rooms[i].bytes < n {
+		return false
+	}
+	o.rooms[i].bytes -= n
+	return true
 }
 
 // add adds a batch with this number of records, and returns the number of the first one.
-func (o *obsolete) add(index uint64, row batch.Row, records int32) (first uint32, err error) {
-	if int64(o.records)+int64(records) > maxRecords {
-		return 0, errRecords
-	}
+func (o *obsolete) add(index uint64, row batch.Row, records int32) (first uint32) {
 	first = o.records
 	o.batches = append(o.batches, examined{index, row.Offset, row.Partition, row.Checksum, first})
 	o.records += uint32(records)
 	for len(o.bits)*64 < int(o.records) {
 		o.bits = append(o.bits, 0)
 	}
-	return first, nil
+	return first
 }
 
 // mark says that a record is obsolete.
@@ -73,65 +88,61 @@ func (o *obsolete) mark(record uint32) {
 
 func (o *obsolete) has(record uint32) bool { return o.bits[record/64]>>(record%64)&1 != 0 }
 
-// retain returns the batch without its obsolete records, or nil if all of them are obsolete. It must be called for each
-// batch of the segment in order. The result is valid until the next call.
-func (o *obsolete) retain(index uint64, row batch.Row, body []byte) ([]byte, error) {
+// choose sets o.keep: for each record of a batch, whether it stays. o.keep is empty if compaction has not examined the batch.
+// choose returns the number of the first record in the segment. It must be called for each batch of the segment in order.
+func (o *obsolete) choose(index uint64, row batch.Row) (first uint32, err error) {
+	o.keep = o.keep[:0]
 	for o.next < len(o.batches) && o.batches[o.next].index < index {
 		o.next++
 	}
 	if o.next == len(o.batches) {
-		return body, nil
+		return 0, nil
 	}
 	e := o.batches[o.next]
 	if e.index != index || e.partition != row.Partition || e.offset != row.Offset {
-		return body, nil // its topic is not compacted
+		return 0, nil
 	}
 	if e.checksum != row.Checksum {
-		return nil, errChanged
+		return 0, errChanged
 	}
 	o.next++
 	end := o.records
 	if o.next < len(o.batches) {
 		end = o.batches[o.next].first
 	}
-	left := 0
-	o.keep = o.keep[:0]
 	for i := e.first; i < end; i++ {
-		keep := !o.has(i)
-		o.keep = append(o.keep, keep)
-		if keep {
-			left++
-		}
+		o.keep = append(o.keep, !o.has(i))
 	}
-	switch left {
-	case 0:
-		return nil, nil
-	case len(o.keep):
-		return body, nil
-	}
-	out, err := o.without(body)
-	if err == nil && o.fixed && len(out) > len(body) {
-		o.whole = cmp.Or(o.whole, index)
-		return body, nil
-	}
-	return out, err
+	return e.first, nil
 }
 
-// without returns the batch with the records for which o.keep is true. It compresses them with the same codec.
-func (o *obsolete) without(body []byte) (out []byte, err error) {
+// open returns a reader of a batch, and the batch's length without compression. The reader is valid until the next call of
+// open or without.
+func (o *obsolete) open(row batch.Row, body []byte) (batch.Reader, int, error) {
+	b, err := batch.NewReader(body, row.Offset)
+	if !errors.Is(err, batch.ErrCompressed) {
+		return b, len(body), err
+	}
+	if o.plain, err = batch.Decompress(o.plain[:0], body, storage.MaxDecompressedBytes); err != nil {
+		return b, 0, err
+	}
+	b, err = batch.NewReader(o.plain, row.Offset)
+	return b, len(o.plain), err
+}
+
+// without returns the batch with the records for which o.keep is true, compressed with the same codec. It can be longer than
+// body, because the producer may compress better. The result is valid until the next call of open or without.
+func (o *obsolete) without(body []byte) ([]byte, error) {
 	h, err := batch.ParseHeader(body)
 	if err != nil {
 		return nil, err
 	}
-	if h.Codec() != batch.CodecNone {
-		if o.zip, err = batch.Decompress(o.zip[:0], body, storage.MaxDecompressedBytes); err != nil {
-			return nil, err
-		}
-		body = o.zip
+	if o.plain, err = batch.Decompress(o.plain[:0], body, storage.MaxDecompressedBytes); err != nil {
+		return nil, err
 	}
-	if o.body, err = batch.Retain(o.body[:0], body, o.keep); err != nil || h.Codec() == batch.CodecNone {
-		return o.body, err
+	if o.plain, err = batch.Retain(o.plain[:0], o.plain, o.keep); err != nil || h.Codec() == batch.CodecNone {
+		return o.plain, err
 	}
-	o.zip, err = batch.Compress(o.zip[:0], o.body, h.Codec())
+	o.zip, err = batch.Compress(o.zip[:0], o.plain, h.Codec())
 	return o.zip, err
 }

@@ -3,7 +3,6 @@ package core
 import (
 	"errors"
 	"fmt"
-	"slices"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/tracker"
@@ -143,15 +142,14 @@ func (c *Core) tickRetention() {
 	if c.ticks-r.marked < uint64(c.cfg.RetentionTicks) || !c.settled() {
 		return
 	}
-	policies := c.catalog.Policies()
 	expires := func(p catalog.Policy) bool { return p.RetentionMillis >= 0 || p.RetentionBytes >= 0 || p.Compact }
 	now, high, ok := c.clocks()
-	if !ok || !c.saved.topics && !slices.ContainsFunc(policies, expires) || !c.markTopics() {
+	if !ok || !c.saved.topics && !c.catalog.AnyPolicy(expires) || !c.markTopics() {
 		return
 	}
 	old := c.catalog.Limits()
 	clean, tombstones := c.limits()
-	if !slices.ContainsFunc(policies, func(p catalog.Policy) bool { return p.Compact }) {
+	if !c.catalog.AnyPolicy(func(p catalog.Policy) bool { return p.Compact }) {
 		tombstones = 0
 	}
 	if c.tail.last.Offset == r.end && clean <= old.Clean && tombstones <= old.Tombstones {

@@ -38,10 +38,10 @@ func (r *Reader) NextKey(rec *Record) (bool, error) {
 
 // Retain appends to dst a copy of body, an uncompressed batch, that has only some of its records: keep has an element
 // for each record in order, true to keep it. The records keep their offsets and timestamps. The batch keeps its
-// producer, and its first and last offset, even if the records there are removed. body must not overlap the free
-// capacity of dst.
+// producer, and its first and last offset, even if the records there are removed. dst may be body[:0]; otherwise,
+// body must not overlap the free capacity of dst.
 //
-// On an error Retain returns dst unchanged. The error is that of [NewReader], or wraps ErrMalformed if keep does not
+// On an error Retain returns dst. The error is that of [NewReader], or wraps ErrMalformed if keep does not
 // match the batch.
 func Retain(dst, body []byte, keep []bool) ([]byte, error) {
 	r, err := NewReader(body, 0)

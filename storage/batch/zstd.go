@@ -19,6 +19,13 @@ const (
 	zstdSlack = 16
 )
 
+// zstdWindow is the encoder's window. Records of more than twice that size get zstdLongWindow, the largest one of zstd's
+// ordinary levels. Otherwise a batch could grow tenfold when compaction compresses it again.
+const (
+	zstdWindow     = 1 << 20
+	zstdLongWindow = 8 << 20
+)
+
 // The pools contain zstdWriters and zstdReaders: an encoder or decoder, or the error of creating one.
 type zstdWriter struct {
 	z   *zstd.Encoder
@@ -31,25 +38,32 @@ type zstdReader struct {
 }
 
 var (
-	zstdWriters = sync.Pool{New: func() any {
-		// The batch has a checksum, so the frame needs none, as in the Java client.
-		z, err := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithEncoderCRC(false),
-			zstd.WithWindowSize(1<<20), zstd.WithLowerEncoderMem(true))
-		return &zstdWriter{z, err}
-	}}
-	zstdReaders = sync.Pool{New: func() any {
+	zstdWriters     = sync.Pool{New: func() any { return newZstdWriter(zstdWindow, zstd.SpeedDefault) }}
+	longZstdWriters = sync.Pool{New: func() any { return newZstdWriter(zstdLongWindow, zstd.SpeedBetterCompression) }}
+	zstdReaders     = sync.Pool{New: func() any {
 		z, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(true),
 			zstd.WithDecoderMaxWindow(zstdMaxWindow), zstd.WithDecodeAllCapLimit(true))
 		return &zstdReader{z, err}
 	}}
 )
 
+func newZstdWriter(window int, level zstd.EncoderLevel) *zstdWriter {
+	// The batch has a checksum, so the frame needs none, as in the Java client.
+	z, err := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithEncoderCRC(false), zstd.WithEncoderLevel(level),
+		zstd.WithWindowSize(window), zstd.WithLowerEncoderMem(true))
+	return &zstdWriter{z, err}
+}
+
 func appendZstd(dst, src []byte) ([]byte, error) {
-	w := zstdWriters.Get().(*zstdWriter)
+	writers := &zstdWriters
+	if len(src) > 2*zstdWindow {
+		writers = &longZstdWriters
+	}
+	w := writers.Get().(*zstdWriter)
 	if w.err != nil {
 		return nil, w.err
 	}
-	defer zstdWriters.Put(w)
+	defer writers.Put(w)
 	return w.z.EncodeAll(src, dst), nil
 }
 

@@ -1,0 +1,98 @@
+package cleaner
+
+import "slices"
+
+// One writer can make a compaction take days, with very many keys, or with batches that expand a thousandfold. So a compaction
+// pauses between segments. In a pause, the cleaner frees the space of dead records. From time to time, it also makes a quick
+// round: one round through the whole log, in which each topic has a quota. A quick round removes obsolete records like any
+// other, but proves nothing about the remaining ones, so Compacted does not change.
+
+const (
+	// pauseSegments is how much a compaction reads between two pauses, after decompression, in segments of full size.
+	pauseSegments = 16
+	// quickFactor is how much a compaction reads between two quick rounds, as a multiple of the segments with compacted
+	// topics. So a compaction of ordinary size has none, and a long one spends most of its time on its own rounds.
+	quickFactor = 4
+	// quickMemory is the divisor of Options.CompactionMemory for the table of a quick round. The compaction's table leaves
+	// that much unused while it does not grow.
+	quickMemory = 3
+	// quotaKeys is the divisor of the table's capacity for the keys of one topic in a quick round. quotaRatio bounds the
+	// topic's decompressed bytes, in segments of full size.
+	quotaKeys  = 8
+	quotaRatio = 4
+)
+
+// quota is what a topic has used in a quick round.
+type quota struct {
+	keys     int
+	expanded int64 // bytes that decompression has added
+}
+
+// pause does the work that must not wait for the end of a long compaction, if it is time for that. The segments keep their
+// bounds, but the oldest ones may go.
+func (r *round) pause() error {
+	c := r.cleaner
+	if r.quotas != nil || c.work-c.paused < pauseSegments*c.o.SegmentBytes {
+		return nil
+	}
+	defer func() { c.paused = c.work }()
+	limit := c.limit()
+	if err := c.prepare(limit); err != nil {
+		return err
+	}
+	if err := c.rewrite(limit, 0); err != nil {
+		return err
+	}
+	segments, err := c.segments(limit)
+	if err != nil {
+		return err
+	}
+	var size int64
+	for i := range segments {
+		if segments[i].compact {
+			size += segments[i].Bytes
+		}
+	}
+	if c.work-c.quickened < quickFactor*size {
+		return nil
+	}
+	defer func() { c.quickened = c.work }()
+	r.obsolete = obsolete{} // the quick round needs the memory
+	quick := round{
+		compaction: newCompaction(limit, c.Compacted().Index), cleaner: c,
+		table: newKeyTable(c.o.CompactionMemory / quickMemory), quotas: c.quotas(),
+	}
+	return quick.run(segments)
+}
+
+// quotas returns the quota of each partition of a compacted topic, except for Options.ReservedTopics. The partitions of a topic
+// share one.
+func (c *Cleaner) quotas() map[uint32]*quota {
+	const page = 1000
+	quotas := map[uint32]*quota{}
+	for topics := c.catalog.List("", page); len(topics) > 0; topics = c.catalog.List(topics[len(topics)-1].Name, page) {
+		for _, t := range topics {
+			if p, _, _ := c.catalog.Policy(t.Partitions[0]); !p.Compact || slices.Contains(c.o.ReservedTopics, t.Name) {
+				continue
+			}
+			q := &quota{}
+			for _, partition := range t.Partitions {
+				quotas[partition] = q
+			}
+		}
+	}
+	return quotas
+}
+
+// takeKey reports whether the topic may add a key to the table, and counts it. Half of the table is for topics without a quota,
+// for which q is nil.
+func (q *quota) takeKey(t *keyTable) bool {
+	if q == nil {
+		return true
+	}
+	if q.keys >= t.capacity/quotaKeys || t.count >= t.capacity/2 {
+		return false
+	}
+	q.keys++
+	return true
+}
