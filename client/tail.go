@@ -148,6 +148,7 @@ func (t *Tail) Next(ctx context.Context) bool {
 			f := &t.fetched[0]
 			t.cur, t.of, t.end = newCursor(f.Fetched), f.partition, f.End
 			t.cur.limit = f.to
+			clear(t.fetched[:1]) // so that its records are freed when they were read
 			t.fetched = t.fetched[1:]
 			if t.names != nil {
 				t.names.fresh = false

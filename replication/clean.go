@@ -112,6 +112,7 @@ func (n *Node) newCleaner(ctx context.Context) *cleaner.Cleaner {
 	pace, done := limiter{rate: cleanRate}, n.core.Compacted()
 	return cleaner.New(cleaner.Options{
 		Log: n.log, Catalog: n.catalog, Compacted: cleaner.Compacted{Index: done.Compacted, Since: done.Since}, SegmentBytes: n.opts.Core.SegmentBytes, Logger: n.opts.Logger,
+		CompactionMemory: int64(n.opts.MemoryBytes) / 8 * 3, ReservedTopics: n.opts.ReservedTopics,
 		Free: func() (free, size int64) {
 			if free, size = n.opts.Free(); n.diskFull() {
 				free = 0 // the reserve of a small disk would look like plenty of room to the cleaner

@@ -48,6 +48,12 @@ type Options struct {
 	// appending. If clients append more than that, followers are sent up to twice the appended bytes, so that they
 	// catch up. After a second without appends, there is no bound. Default: DefaultCatchUpRate.
 	CatchUpRate int64
+	// MemoryBytes is about how much memory the node needs under load, at least MinMemoryBytes. [MaxInFlightBytes], the recent
+	// entries, the entries on their way to followers, and the cleaner's table of keys follow from it; README.md has the shares.
+	// Default: DefaultMemoryBytes.
+	MemoryBytes int
+	// ReservedTopics are the topics that the caller itself relies on. Other topics cannot keep them from being compacted.
+	ReservedTopics []string
 	// CleanInterval is the time between two attempts to remove old records. Default: 10 s.
 	CleanInterval time.Duration
 	// Free returns the free space and the size of the log's disk, in bytes. If little is free, the node refuses appends of
@@ -64,6 +70,16 @@ type Options struct {
 
 // DefaultCatchUpRate is 64 MiB per second.
 const DefaultCatchUpRate = 64 << 20
+
+// The default and the minimum of [Options.MemoryBytes].
+const (
+	DefaultMemoryBytes = 128 << 20
+	MinMemoryBytes     = 32 << 20
+)
+
+// MaxInFlightBytes returns the bytes of appends in flight from which on a node with this [Options.MemoryBytes] refuses further
+// ones with core.ErrOverloaded. Below that, it accepts an append of any size.
+func MaxInFlightBytes(memoryBytes int) int { return cmp.Or(memoryBytes, DefaultMemoryBytes) / 4 }
 
 // maxInputs bounds the number of queued inputs.
 const maxInputs = 1024
@@ -119,6 +135,9 @@ func Start(o Options) (*Node, error) {
 	o.CatchUpRate = cmp.Or(o.CatchUpRate, DefaultCatchUpRate)
 	o.CleanInterval = cmp.Or(o.CleanInterval, 10*time.Second)
 	o.Core.SegmentBytes = cmp.Or(o.Core.SegmentBytes, storage.DefaultSegmentBytes)
+	o.MemoryBytes = cmp.Or(o.MemoryBytes, DefaultMemoryBytes)
+	o.Core.MaxInFlightBytes = cmp.Or(o.Core.MaxInFlightBytes, MaxInFlightBytes(o.MemoryBytes))
+	o.Core.RecentBytes = cmp.Or(o.Core.RecentBytes, o.MemoryBytes/32)
 	if o.Free == nil {
 		o.Free = func() (free, size int64) { return 0, 0 }
 	}
@@ -127,6 +146,9 @@ func Start(o Options) (*Node, error) {
 	}
 	if o.Tick <= 0 || o.Transport == nil || o.CatchUpRate < 0 {
 		return nil, errors.New("replication: Tick must be positive, CatchUpRate must not be negative, and Transport is required")
+	}
+	if o.MemoryBytes < MinMemoryBytes {
+		return nil, fmt.Errorf("replication: MemoryBytes %d: must be at least %d", o.MemoryBytes, MinMemoryBytes)
 	}
 	c, err := core.New(o.Core)
 	if err != nil {

@@ -457,3 +457,33 @@ func TestTooLargeRecordsFailAlone(t *testing.T) {
 	require.NoError(t, <-small)
 	require.ErrorIs(t, <-large, storage.ErrTooLarge)
 }
+
+// With the least memory, a node accepts the largest record while other appends are in flight.
+func TestLeastMemory(t *testing.T) {
+	log, err := storage.Open("log", storage.Options{ManualCommit: true, SegmentBytes: 1 << 20, FS: vfs.NewMem()})
+	require.NoError(t, err)
+	defer log.Close()
+	o := Options{Tick: time.Millisecond, Transport: port{&hub{}}, MemoryBytes: MinMemoryBytes - 1, Core: core.Config{
+		Self: 1, Nodes: []core.Node{{ID: 1}}, Preferred: 1, ElectionTicks: 3, ReportTicks: 1, TimeoutTicks: 1, Log: log, Rand: rand.New(rand.NewPCG(1, 1)),
+	}}
+	_, err = Start(o)
+	require.ErrorContains(t, err, "MemoryBytes")
+	o.MemoryBytes = MinMemoryBytes
+	n, err := Start(o)
+	require.NoError(t, err)
+	defer n.Stop()
+	require.NoError(t, n.Append(t.Context(), &core.Append{}))
+
+	release := n.holdCore()
+	var answers []chan error
+	for _, size := range []int{MaxInFlightBytes(MinMemoryBytes) - 1000, batch.MaxRecordBytes, 1} {
+		answer := make(chan error, 1)
+		answers = append(answers, answer)
+		n.AppendRecords(0, []storage.Record{{Value: make([]byte, size)}}, NextUnknown, func(_ uint64, _ core.NodeID, err error) { answer <- err })
+	}
+	n.enterTerm(0) // seals the last entry, so that the core gets all three in one round
+	release()
+	require.NoError(t, <-answers[0])
+	require.NoError(t, <-answers[1])
+	require.ErrorIs(t, <-answers[2], core.ErrOverloaded)
+}

@@ -1,6 +1,8 @@
 package replication
 
 import (
+	"slices"
+
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
 )
@@ -35,6 +37,7 @@ func (w *writer) submit(writes []*core.Write) {
 	for len(w.queue) > 0 {
 		select {
 		case w.writes <- w.queue[0]:
+			w.queue[0] = nil
 			w.queue = w.queue[1:]
 		default:
 			return
@@ -96,7 +99,7 @@ func (w *writer) run(idle, busy func()) {
 			continue
 		}
 		first := begun[0]
-		begun = begun[1:]
+		begun = slices.Delete(begun, 0, 1)
 		w.done <- writeResult{first, try(first, first.Finish)}
 		if len(begun) == 0 && len(writes) == 0 {
 			idle()

@@ -24,9 +24,9 @@ const (
 	// appendOverhead is added to the size of each append, and of each further batch in it, for the memory that the server
 	// needs to track them.
 	appendOverhead = 256
-	// maxInFlightBytes limits the appends in flight of all sessions; further appends wait. It is half of the core's
-	// MaxInFlightBytes, so that the core does not reject them.
-	maxInFlightBytes = 32 << 20
+	// maxInFlightBytes limits the appends in flight of all sessions; further appends wait. It is less than
+	// replication.MaxInFlightBytes, so that the core does not reject them.
+	maxInFlightBytes = 24 << 20
 )
 
 // pendingAppend is an append that has not been answered. Sessions answer in the order of the requests: the goroutine

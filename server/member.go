@@ -23,6 +23,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/users"
 	"github.com/zue-log/zue/server/web"
 	"github.com/zue-log/zue/storage"
 )
@@ -411,6 +412,7 @@ func (m *Member) nodeOptions(in *instance) replication.Options {
 		Core: c, Tick: tick, Transport: in.peers, CatchUpRate: o.CatchUpRate, CleanInterval: o.CleanInterval,
 		Free: func() (free, size int64) { return diskSpace(o.Dir) }, Compression: o.Storage.Compression, Logger: m.logger,
 		NodesChanged: in.cluster.setNodes, StatusChanged: in.statusChanged, Appended: m.metrics.Appended,
+		ReservedTopics: []string{users.Topic, users.OffsetsTopic},
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"sort"
 	"sync/atomic"
 	"unsafe"
+	"weak"
 
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/internal/layout"
@@ -443,8 +444,10 @@ func (b *bitSet) has(i int) bool {
 }
 
 // unzipped caches the compressed batch that was read last, so that reading its records one by one decompresses it only
-// once. It is safe for concurrent use.
-type unzipped struct{ last atomic.Pointer[unzippedBody] }
+// once. The garbage collector empties the cache, because the batch can have MaxDecompressedBytes. It is safe for concurrent use.
+type unzipped struct {
+	last atomic.Pointer[weak.Pointer[unzippedBody]]
+}
 
 type unzippedBody struct {
 	chain uint64 // of the entry; identifies it
@@ -467,13 +470,15 @@ func (z *unzipped) reader(h *layout.EntryHeader, first uint64, body []byte) (bat
 
 // body returns the decompressed batch. The caller must not modify it.
 func (z *unzipped) body(h *layout.EntryHeader, first uint64, body []byte) ([]byte, error) {
-	if last := z.last.Load(); last != nil && last.chain == h.Chain && last.sum == h.BodyCRC && last.first == first {
-		return last.body, nil
+	if p := z.last.Load(); p != nil {
+		if last := p.Value(); last != nil && last.chain == h.Chain && last.sum == h.BodyCRC && last.first == first {
+			return last.body, nil
+		}
 	}
 	out, err := batch.Decompress(nil, body, MaxDecompressedBytes)
 	if err != nil {
 		return nil, err
 	}
-	z.last.Store(&unzippedBody{h.Chain, h.BodyCRC, first, out})
+	z.last.Store(new(weak.Make(&unzippedBody{h.Chain, h.BodyCRC, first, out})))
 	return out, nil
 }

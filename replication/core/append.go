@@ -163,7 +163,7 @@ func (c *Core) Append(a *Append) {
 	if a.Err == nil && len(a.Batches) > 0 {
 		a.Err = a.parse()
 	}
-	if a.Err == nil && c.leads() && c.inFlight() > 0 && c.inFlight()+a.size > c.cfg.MaxInFlightBytes {
+	if a.Err == nil && c.leads() && c.inFlight() >= c.cfg.MaxInFlightBytes {
 		a.Err = ErrOverloaded
 	}
 	if a.Err != nil {
@@ -245,7 +245,7 @@ func (c *Core) propose(a *Append) {
 	c.appends.proposed = append(c.appends.proposed, a) // before Propose, so that it is completed even if raft fails
 	if err := c.rn.Propose(data); err != nil {         // raft copies data
 		// Leadership is being transferred, or was lost. raft has appended nothing.
-		c.appends.proposed = c.appends.proposed[:len(c.appends.proposed)-1]
+		c.appends.proposed = slices.Delete(c.appends.proposed, len(c.appends.proposed)-1, len(c.appends.proposed))
 		c.abortCheckpoint(a)
 		if len(a.Changes) > 0 {
 			c.processReady() // ends all reservations

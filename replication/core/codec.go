@@ -19,8 +19,9 @@ import (
 
 const (
 	messageVersion = 1
-	// maxMessageEntries bounds the memory that entries need in addition to their data. raft sends at most 1 MiB of
-	// entries in a message, and counts at least 6 bytes for each.
+	// maxMessageBytes bounds the entries in a message of raft. A single entry may exceed it.
+	maxMessageBytes = 1 << 20
+	// maxMessageEntries bounds the memory that entries need in addition to their data. raft counts at least 6 bytes for each.
 	maxMessageEntries = 1 << 18
 	// Data of an entry that is shorter than copyBelow is copied into the message. This costs less than one more part in
 	// a system call.

@@ -40,7 +40,8 @@ type Config struct {
 	ReportTicks int
 	// TimeoutTicks is the time after which a pending append or barrier fails.
 	TimeoutTicks int
-	// MaxInFlightBytes bounds the bytes of appends in flight. 0 means 64 MiB.
+	// MaxInFlightBytes bounds the appends in flight: the core accepts an append of any size while they have fewer bytes. Half of
+	// it bounds, in the same way, the entries that a follower was sent and has not written yet. 0 means 32 MiB.
 	MaxInFlightBytes int
 	// RecentBytes bounds the newest entries that are kept in memory, for followers that lag only a little. 0 means 4
 	// MiB. The last entry is always kept.
@@ -85,7 +86,7 @@ const (
 )
 
 const (
-	defaultMaxInFlightBytes = 64 << 20
+	defaultMaxInFlightBytes = 32 << 20
 	defaultRecentBytes      = 4 << 20
 	defaultRetentionTicks   = 100
 	defaultAwayTicks        = 864_000

@@ -227,3 +227,33 @@ func TestEntriesInFlightAreNoLag(t *testing.T) {
 	require.NoError(t, more.Err)
 	require.EqualValues(t, 302, led.log.EndOffset())
 }
+
+// A follower whose disk stalls gets only a bounded part of what the others commit: in bytes, and in entries for each message.
+func TestStalledFollowerGetsBoundedEntries(t *testing.T) {
+	s := startThree(t)
+	led, stalled := s.nodes[0], s.nodes[2]
+	stalled.held = true
+	sent, most := 0, 0
+	s.intercept = func(m *core.Message) bool {
+		if m.To == 3 {
+			most = max(most, len(m.Raft.GetEntries()))
+			for _, e := range m.Raft.GetEntries() {
+				sent += len(e.GetData())
+			}
+		}
+		return false
+	}
+	for range 30 {
+		require.NoError(t, led.do(values(string(make([]byte, 1<<20)))).Err)
+	}
+	require.InDelta(t, 16<<20, sent, 1<<20)
+
+	for range 1500 {
+		led.core.Append(&core.Append{})
+	}
+	s.settle()
+	stalled.held = false
+	s.tick(nil, 3)
+	require.Equal(t, led.end(0), stalled.end(0))
+	require.Equal(t, 512, most)
+}

@@ -13,6 +13,14 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
+const (
+	// entryOverhead is about the memory of an entry without its data, in bytes.
+	entryOverhead = 192
+	// maxReadEntries bounds the entries that raft gets from the log at a time, and so those of a message to a lagging follower.
+	// raft counts only their data, which can be far less than their memory.
+	maxReadEntries = 512
+)
+
 // raftLog lets raft read the log. Writes do not go through it: see Write.
 type raftLog struct {
 	log       *storage.Log
@@ -21,9 +29,8 @@ type raftLog struct {
 	list      *nodeList     // the current one
 	// applied is the index of the last applied entry.
 	applied uint64
-	// recent has the newest entries that raft has appended, without gaps. recentBytes is the total length of their
-	// data. raft commits and sends mostly these entries, and need not read them from the log. Slices of recent are
-	// handed out, so its array is never overwritten.
+	// recent has the newest entries that raft has appended, without gaps. recentBytes is their memory. raft commits
+	// and sends mostly these entries, and need not read them from the log.
 	recent      []*pb.Entry
 	recentBytes int
 	maxRecent   int // bound of recentBytes; the last entry may exceed it
@@ -46,18 +53,24 @@ func (r *raftLog) addRecent(e *pb.Entry) {
 		case i <= first || i > first+uint64(n):
 			r.clearRecent()
 		case i < first+uint64(n):
-			for _, gone := range r.recent[i-first:] {
-				r.recentBytes -= len(gone.GetData())
-			}
-			r.recent = r.recent[: i-first : i-first]
+			r.forget(r.recent[i-first:])
+			r.recent = r.recent[:i-first]
 		}
 	}
 	r.recent = append(r.recent, e)
-	r.recentBytes += len(e.GetData())
+	r.recentBytes += len(e.GetData()) + entryOverhead
 	for r.recentBytes > r.maxRecent && len(r.recent) > 1 {
-		r.recentBytes -= len(r.recent[0].GetData())
+		r.forget(r.recent[:1])
 		r.recent = r.recent[1:]
 	}
+}
+
+// forget clears a part of recent, so that its array does not keep the entries in memory.
+func (r *raftLog) forget(entries []*pb.Entry) {
+	for _, e := range entries {
+		r.recentBytes -= len(e.GetData()) + entryOverhead
+	}
+	clear(entries)
 }
 
 func (r *raftLog) clearRecent() { r.recent, r.recentBytes = nil, 0 }
@@ -75,16 +88,16 @@ func (r *raftLog) recentEntries(lo, hi, maxSize uint64) []*pb.Entry {
 			break
 		}
 	}
-	return r.recent[from:to:to]
+	return slices.Clone(r.recent[from:to]) // raft keeps the result, and forget changes recent
 }
 
-// Entries implements raft.Storage. It may return fewer entries than maxSize allows, because ReadHeaders stops at the
-// end of a segment; raft then asks again. Data entries that are not recent are placeholders: see [Message.Load].
+// Entries implements raft.Storage. It may return fewer entries than maxSize allows, because it stops at the end of a
+// segment, and after maxReadEntries; raft then asks again. Data entries that are not recent are placeholders: see [Message.Load].
 func (r *raftLog) Entries(lo, hi, maxSize uint64) ([]*pb.Entry, error) {
 	if entries := r.recentEntries(lo, hi, maxSize); len(entries) > 0 {
 		return entries, nil
 	}
-	stored, err := r.log.ReadHeaders(nil, lo, hi-1, int(min(maxSize, math.MaxInt)))
+	stored, err := r.log.ReadHeaders(nil, lo, min(hi, lo+maxReadEntries)-1, int(min(maxSize, math.MaxInt)))
 	if err != nil {
 		return nil, r.readError(lo, err)
 	}

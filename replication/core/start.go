@@ -74,7 +74,8 @@ func (c *Core) start() error {
 	rn, err := raft.NewRawNode(&raft.Config{
 		ID: uint64(c.st.self), ElectionTick: c.cfg.ElectionTicks, HeartbeatTick: 1,
 		Storage: c.raft, Applied: applied, AsyncStorageWrites: true,
-		MaxSizePerMsg: 1 << 20, MaxCommittedSizePerReady: 16 << 20, MaxInflightMsgs: 128,
+		MaxSizePerMsg: maxMessageBytes, MaxCommittedSizePerReady: 16 << 20,
+		MaxInflightMsgs: 128, MaxInflightBytes: uint64(max(c.cfg.MaxInFlightBytes/2, maxMessageBytes)),
 		PreVote: true, CheckQuorum: true, DisableProposalForwarding: true, StepDownOnRemoval: true,
 		Logger: discardLogger{},
 	})

@@ -65,7 +65,7 @@ func (t *tail) truncate(index uint64) error {
 		return err
 	}
 	at, _ := t.find(index)
-	t.entries, t.last = t.entries[:at], before
+	t.entries, t.last = slices.Delete(t.entries, at, len(t.entries)), before
 	if !planted("no catalog rollback") {
 		t.catalog.Truncate(index)
 	}

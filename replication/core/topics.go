@@ -232,7 +232,7 @@ func (c *Core) continueChanges() {
 	}
 	for !c.changes.inFlight && !c.changes.marking && len(c.appends.changes) > 0 {
 		a := c.appends.changes[0]
-		c.appends.changes = c.appends.changes[1:]
+		c.appends.changes = slices.Delete(c.appends.changes, 0, 1)
 		c.propose(a)
 	}
 }
