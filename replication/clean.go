@@ -3,8 +3,10 @@ package replication
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/cleaner"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
@@ -63,11 +65,13 @@ func (n *Node) expire(ctx context.Context) error {
 		return nil
 	}
 	starts, err := n.cleaner.Expired(e.Now)
-	if err != nil || len(starts) == 0 {
+	if err != nil {
 		return err
 	}
-	// If it fails, the next call finds the same records again.
-	_ = n.Append(ctx, &core.Append{Starts: starts, Settings: e.Settings})
+	for part := range slices.Chunk(starts, catalog.MaxStarts) {
+		// If it fails, the next call finds the same records again.
+		_ = n.Append(ctx, &core.Append{Starts: part, Settings: e.Settings})
+	}
 	return nil
 }
 
@@ -108,6 +112,7 @@ func (n *Node) newCleaner(ctx context.Context) *cleaner.Cleaner {
 	pace, done := limiter{rate: cleanRate}, n.core.Compacted()
 	return cleaner.New(cleaner.Options{
 		Log: n.log, Catalog: n.catalog, Compacted: cleaner.Compacted{Index: done.Compacted, Since: done.Since}, SegmentBytes: n.opts.Core.SegmentBytes, Logger: n.opts.Logger,
+		CompactionMemory: int64(n.opts.MemoryBytes) / 8 * 3, ReservedTopics: n.opts.ReservedTopics,
 		Free: func() (free, size int64) {
 			if free, size = n.opts.Free(); n.diskFull() {
 				free = 0 // the reserve of a small disk would look like plenty of room to the cleaner

@@ -149,7 +149,7 @@ func TestUsersSurviveCleaning(t *testing.T) {
 	c.eventually("the compaction of old tables", func() error {
 		_, err := key.Append(t.Context(), nil, make([]byte, 4000))
 		require.NoError(t, err)
-		if _, lease, err := s.record(s.accounts.loaded.Load().partition, 2); err == nil {
+		if _, lease, err := s.record(s.accounts.loaded.Load().partition, 2, unreserved); err == nil {
 			lease.Release()
 			return errors.New("the table before the last one exists")
 		}

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/net/wire"
@@ -23,51 +24,42 @@ func large(n int) []byte {
 	return b
 }
 
-// hasMemory reports whether n bytes of the memory for requests are free.
-func (s *service) hasMemory(n int64) bool {
-	ok := s.memory.tryTake(n)
-	if ok {
-		s.memory.giveBack(n)
-	}
-	return ok
+// requestMemory returns the bytes that requests have taken from the budget.
+func (s *service) requestMemory() int64 {
+	taken, _ := s.limits.requests.Usage()
+	return taken
 }
 
-// Each large frame has its own deadline, even if the client sends them without a pause.
-func TestEachLargeFrameHasItsOwnDeadline(t *testing.T) {
-	addr, _, _ := start(t, storage.Options{}, func(s *service) { s.frameTimeout = time.Second })
-	c := dial(t, addr)
-	frame := large(70_000)
-	half := len(frame) / 2
-	_, err := c.Write(frame[:half])
-	require.NoError(t, err)
-	// Send the rest of a frame and half of the next, for longer than the deadline of one frame, 2.1 s.
-	for began := time.Now(); time.Since(began) < 3*time.Second; {
-		_, err = c.Write(append(append([]byte(nil), frame[half:]...), frame[:half]...))
-		require.NoError(t, err)
-		_, err = io.ReadFull(c, make([]byte, 13))
-		require.NoError(t, err)
-		<-time.After(20 * time.Millisecond) // shorter than frameTimeout
-	}
+// awaitMemory waits until requests have taken at least least and at most most bytes.
+func (s *service) awaitMemory(t *testing.T, least, most int64) {
+	t.Helper()
+	require.EventuallyWithT(t, func(t *assert.CollectT) {
+		n := s.requestMemory()
+		assert.True(t, least <= n && n <= most, "requests have %d bytes", n)
+	}, patience, time.Millisecond)
 }
 
-// A large frame takes the memory that it needs itself, not that of the frame before it.
+// A frame takes memory as its bytes arrive, and not that of the frame before it.
 func TestEachLargeFrameTakesMemory(t *testing.T) {
 	addr, s, _ := start(t, storage.Options{})
 	c := dial(t, addr)
 	one, ten := large(70_000), large(10<<20-100)
 	_, err := c.Write(one[:60_000])
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { return !s.hasMemory(DefaultMaxRequestBytes) }, 10*time.Second, time.Millisecond)
-	_, err = c.Write(append(one[60_000:], ten[:10_000]...))
+	s.awaitMemory(t, 60_000, 128<<10)
+	_, err = c.Write(append(one[60_000:], ten[:1000]...))
 	require.NoError(t, err)
 	_, err = io.ReadFull(c, make([]byte, 13))
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { return !s.hasMemory(DefaultMaxRequestBytes - 10<<20) }, 10*time.Second, time.Millisecond)
-	_, err = c.Write(ten[10_000:])
+	s.awaitMemory(t, 0, 0)
+	_, err = c.Write(ten[1000:3_000_000])
+	require.NoError(t, err)
+	s.awaitMemory(t, 3_000_000, 4<<20)
+	_, err = c.Write(ten[3_000_000:])
 	require.NoError(t, err)
 	_, err = io.ReadFull(c, make([]byte, 13))
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { return s.hasMemory(DefaultMaxRequestBytes) }, 10*time.Second, time.Millisecond)
+	s.awaitMemory(t, 0, 0)
 }
 
 // While a fetch waits, the session does not hold the memory of the large request before it.
@@ -82,7 +74,7 @@ func TestWaitingFetchHoldsNoMemory(t *testing.T) {
 	require.NoError(t, err)
 	_, err = io.ReadFull(c, make([]byte, 13))
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { return s.hasMemory(DefaultMaxRequestBytes) }, 10*time.Second, time.Millisecond)
+	s.awaitMemory(t, 0, 0)
 }
 
 // A stopping server answers a large request that has arrived.
@@ -132,10 +124,10 @@ func TestUnreadAnswersTakeMemory(t *testing.T) {
 		require.NoError(t, c.SetReadBuffer(256<<10))
 		_, err := c.Write(wire.ReadRequest{Offset: offset}.AppendTo(nil))
 		require.NoError(t, err)
-		require.Eventually(t, func() bool { return !s.hasMemory(DefaultMaxRequestBytes - size) }, 10*time.Second, time.Millisecond)
+		s.awaitMemory(t, size, 3*size)
 		_, err = io.ReadFull(c, make([]byte, size))
 		require.NoError(t, err)
-		require.Eventually(t, func() bool { return s.hasMemory(DefaultMaxRequestBytes) }, 10*time.Second, time.Millisecond)
+		s.awaitMemory(t, 0, 0)
 	}
 }
 

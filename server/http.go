@@ -137,7 +137,7 @@ func (s *service) inBatches(partition uint32, offset, end uint64, visit func(*st
 	var rec storage.Record
 	for i := range batches {
 		b := &batches[i]
-		records, err := batch.Open(b.Body, b.Offset, storage.MaxBodyBytes)
+		records, err := batch.Open(b.Body, b.Offset, storage.MaxDecompressedBytes)
 		for ok := err == nil; ok; {
 			if ok, err = records.Next(&rec); ok && rec.Offset >= offset && !visit(&rec) {
 				return rec.Offset + 1, false, nil

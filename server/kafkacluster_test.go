@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 	"time"
+	"unique"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -218,31 +219,29 @@ func TestKafkaCommitsKeepOrder(t *testing.T) {
 	require.NoError(t, err)
 	var failed error
 	done := make(chan struct{})
-	require.NoError(t, l.commit("g", map[uint32]*offset{0: {next: 1}}, func() error {
+	require.NoError(t, commitTo(l, 0)) // creates the topic
+	log, err := l.logPartition()
+	require.NoError(t, err)
+	require.NoError(t, l.MayCommit("g", "", "", -1, func() {
 		go func() {
 			defer close(done)
-			failed = l.commit("g", map[uint32]*offset{0: {next: 2}}, nil)
+			failed = commitTo(l, 2)
 		}()
 		select {
 		case <-done:
 		case <-time.After(200 * time.Millisecond): // its chance to overtake
 		}
-		return nil
+		_, err = l.appendAs("g", nil, log, []storage.Record{{Key: offsetKey("g", 0)}})
 	}))
+	require.NoError(t, err)
 	<-done
 	require.NoError(t, failed)
-	require.EqualValues(t, 2, l.committed("g")[0].next)
+	require.EqualValues(t, 2, l.committed("g")[0].position)
 }
 
-func TestKafkaRecordBytes(t *testing.T) {
-	r := produceRequest("orders", make([]byte, 100), make([]byte, 200))
-	r.Topics[0].Partitions[0].UnknownTags.Set(5, []byte("tag"))
-	r.Topics = append(r.Topics, r.Topics[0])
-	for r.Version = range kafkaAPIs[r.Key()].max + 1 {
-		body := r.AppendTo(nil)
-		require.Equal(t, 600+4*batch.FrameSize, recordBytes(r, body))
-		require.Zero(t, recordBytes(r, body[:len(body)-10]))
-	}
+// commitTo commits an offset of the group g.
+func commitTo(l *leading, next int64) error {
+	return l.commit("g", outsider, map[uint32]offset{0: {next: next, owner: unique.Make("")}}, unreserved)
 }
 
 func TestKafkaOffsetsCannotBeTrimmed(t *testing.T) {
@@ -294,7 +293,9 @@ func TestKafkaOffsetsOfOldTerm(t *testing.T) {
 	c := dial(t, led.addr)
 	k.eventually("a commit", func() error { return commitOffset(t, c, "g", 3) })
 	assert.ErrorIs(t, old.load(), core.ErrNotLeader)
-	assert.ErrorIs(t, old.commit("g", map[uint32]*offset{0: {next: 2}}, nil), core.ErrNotLeader)
+	assert.Error(t, commitTo(old, 2))
+	_, err = old.appendAs("g", nil, old.log.Load(), []storage.Record{{Key: offsetKey("g", 0)}})
+	assert.ErrorIs(t, err, core.ErrNotLeader)
 }
 
 // Each record of a commit repeats the name of the group, so a long name would multiply the memory for the request.
@@ -313,9 +314,8 @@ func TestKafkaCommitFollowsState(t *testing.T) {
 	require.NoError(t, commitOffset(t, c, "g", 1))
 	l, err := s.leading()
 	require.NoError(t, err)
-	save := &groupSave{done: make(chan struct{}), err: core.ErrOverloaded}
-	l.unsaved.Store("g", save)
-	failure := time.AfterFunc(100*time.Millisecond, func() { close(save.done) })
+	endSave := l.beginSave("g")
+	failure := time.AfterFunc(100*time.Millisecond, func() { endSave(core.ErrOverloaded) })
 	require.NoError(t, commitOffset(t, c, "g", 2))
 	require.False(t, failure.Stop(), "the commit has not waited")
 	require.EqualValues(t, 2, l.committed("g")[0].position, "the state is between the commits")

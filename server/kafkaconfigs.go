@@ -121,7 +121,7 @@ func (k *kafkaSession) createdSettings(b *brokers, changes []wire.SettingChange)
 
 // kafkaSettings returns all settings that Kafka's clients see of a topic with these own ones.
 func (k *kafkaSession) kafkaSettings(b *brokers, own []catalog.SettingValue) []wire.Setting {
-	all := append(allSettings(own, k.server.node.Catalog().Policies()[0]), fixedSettings...)
+	all := append(allSettings(own, k.server.node.Catalog().Defaults()), fixedSettings...)
 	return append(all, wire.Setting{Name: minInSync, Value: strconv.Itoa(b.quorum)})
 }
 

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net"
 	"strings"
 	"sync"
@@ -217,14 +218,15 @@ func TestKafkaOffsetsExpire(t *testing.T) {
 	require.Len(t, l.committed("g"), 2)
 	l.expire()
 	require.Len(t, l.committed("g"), 1)
-	l.began = time.Now().Add(-s.opts.OffsetsRetention)
-	l.expire()
-	require.Len(t, l.committed("g"), 1, "it was committed a moment ago")
-	s.opts.OffsetsRetention = time.Nanosecond
-	l.expire()
-	require.Empty(t, l.committed("g"))
+	s.groups.drop(l)
+	l, err = s.leading()
+	require.NoError(t, err)
+	require.Len(t, l.committed("g"), 1, "the log has the deletion")
+	l.clock.Store(&majorityClock{low: l.now() + s.opts.OffsetsRetention.Milliseconds() + 1000, high: math.MaxInt64 / 2, read: time.Now()})
+	require.True(t, l.expired(l.lookup("g")))
+	require.NoError(t, l.remove(l.lookup("g"), &outsider, func(uint32) bool { return true }))
 
-	again := &leading{Coordinator: l.Coordinator, service: s, term: l.term, offsets: map[string]map[uint32]offset{}}
+	again := newLeading(s, l.term)
 	require.NoError(t, again.load())
 	require.Empty(t, again.known(), "the log has the deletion")
 }

@@ -7,6 +7,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/server/limit"
 )
 
@@ -32,9 +33,10 @@ type memoryPlan struct {
 }
 
 func planMemory(total int64) memoryPlan {
+	node := max(total/4, replication.MinMemoryBytes)
 	return memoryPlan{
-		requests: total / 8, request: max(total/4, minRequestMemory), node: total / 4, appends: min(total/16, 32<<20),
-		members: total / 16, offsets: total / 8,
+		requests: total / 8, request: max(total/4, minRequestMemory), members: total / 16, offsets: total / 8,
+		node: node, appends: int64(replication.MaxInFlightBytes(int(node))) / 4 * 3, // the rest is for entries of the node itself
 	}
 }
 

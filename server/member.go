@@ -23,6 +23,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/users"
 	"github.com/zue-log/zue/server/web"
 	"github.com/zue-log/zue/storage"
 )
@@ -97,7 +98,9 @@ type MemberOptions struct {
 	HTTPHosts []string
 	Pprof     bool
 
-	// For tests: bootID replaces the contents of bootIDFile, and tune changes the service before it starts.
+	// For tests: bootID replaces the contents of bootIDFile, now replaces the clocks of the node, and tune changes the service
+	// before it starts.
+	now    func() (unix, uptime time.Duration)
 	bootID string
 	tune   func(*service)
 }
@@ -392,7 +395,7 @@ func (m *Member) nodeOptions(in *instance) replication.Options {
 	c := core.Config{
 		Self: o.Self, Nodes: nodes, Join: o.Join, Preferred: o.Conf.Preferred(), Static: o.Conf.Static, Quorum: o.Conf.Quorum, MaxLag: o.Conf.MaxLag,
 		ElectionTicks: electionTicks, ReportTicks: ticks(o.Conf.Heartbeat), TimeoutTicks: ticks(o.Conf.Timeout),
-		MaxPartitions: o.Server.MaxPartitions, Log: in.log, Rand: newRand(), Defaults: catalog.DefaultPolicy,
+		MaxPartitions: o.Server.MaxPartitions, Log: in.log, Rand: newRand(), Now: o.now, Defaults: catalog.DefaultPolicy,
 		SegmentBytes: o.Storage.SegmentBytes, RetentionTicks: ticks(o.CleanInterval), AwayTicks: ticks(o.MaxDowntime),
 	}
 	// Nothing after the newest checkpoint is cleaned, so smaller segments need more checkpoints.
@@ -408,9 +411,10 @@ func (m *Member) nodeOptions(in *instance) replication.Options {
 		c.Unsynced, c.BootID = true, o.bootID
 	}
 	return replication.Options{
-		Core: c, Tick: tick, Transport: in.peers, CatchUpRate: o.CatchUpRate, CleanInterval: o.CleanInterval,
+		Core: c, Tick: tick, MemoryBytes: int(planMemory(o.Server.withDefaults().MaxMemory).node), Transport: in.peers, CatchUpRate: o.CatchUpRate, CleanInterval: o.CleanInterval,
 		Free: func() (free, size int64) { return diskSpace(o.Dir) }, Compression: o.Storage.Compression, Logger: m.logger,
 		NodesChanged: in.cluster.setNodes, StatusChanged: in.statusChanged, Appended: m.metrics.Appended,
+		ReservedTopics: []string{users.Topic, users.OffsetsTopic},
 	}
 }
 

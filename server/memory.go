@@ -85,7 +85,7 @@ func (c *session) reserveBatch(n int) error {
 }
 
 // decompressed returns the argument of a reserver for a batch.
-func decompressed(body []byte) int { return batch.DecompressedSize(body, storage.MaxBodyBytes) }
+func decompressed(body []byte) int { return batch.DecompressedSize(body, storage.MaxDecompressedBytes) }
 
 // freeBatch gives back the memory of reserveBatch.
 func (c *session) freeBatch() {

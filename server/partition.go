@@ -39,7 +39,7 @@ func (s *service) extent(partition uint32) (extent, error) {
 	return e, err
 }
 
-// record returns a record of a partition. If compaction has removed it, the error has [wire.CodeRecordNotFound].
+// record returns a record of a partition, without its headers, which could take much memory. If compaction has removed it, the error has [wire.CodeRecordNotFound].
 func (s *service) record(partition uint32, offset uint64, reserve reserver) (rec storage.Record, lease storage.Lease, err error) {
 	e, err := s.extent(partition)
 	if err == nil {
@@ -52,6 +52,7 @@ func (s *service) record(partition uint32, offset uint64, reserve reserver) (rec
 		if rec, lease, err = s.log.ReadReserving(offset, reserve); errors.Is(err, storage.ErrOutOfRange) || errors.Is(err, storage.ErrNoRecord) {
 			err = s.removed(partition, offset)
 		}
+		rec.Headers = nil
 		return rec, lease, err
 	}
 	batches, lease, err := s.log.ReadPartition(nil, partition, offset, e.End, 1)
@@ -68,6 +69,7 @@ func (s *service) record(partition uint32, offset uint64, reserve reserver) (rec
 		lease.Release()
 		return rec, storage.Lease{}, err
 	}
+	rec.Headers = nil
 	return rec, lease, nil
 }
 
@@ -94,7 +96,7 @@ func noRecord(offset uint64) *wire.Error {
 
 // recordIn returns a record of a batch.
 func recordIn(b *storage.PartitionBatch, offset uint64) (rec storage.Record, err error) {
-	records, err := batch.Open(b.Body, b.Offset, storage.MaxBodyBytes)
+	records, err := batch.Open(b.Body, b.Offset, storage.MaxDecompressedBytes)
 	for err == nil {
 		at := records.Position()
 		next, ok, skipErr := records.Skip()
@@ -205,7 +207,7 @@ func findTime(batches []storage.PartitionBatch, from uint64, ms int64, reserve r
 		if err := reserve(decompressed(b.Body)); err != nil {
 			return false, 0, err
 		}
-		records, err := batch.Open(b.Body, b.Offset, storage.MaxBodyBytes)
+		records, err := batch.Open(b.Body, b.Offset, storage.MaxDecompressedBytes)
 		for err == nil {
 			at, stamp, ok, skipErr := records.SkipTime()
 			if err = skipErr; !ok {

@@ -204,7 +204,7 @@ func valuesOf(t testing.TB, a wire.FetchedPartition, offset uint64) (values []st
 			f, after, err := batch.ParseFrame(rest)
 			require.NoError(t, err)
 			require.Equal(t, f.Checksum, batch.Checksum(f.Body))
-			records, err := batch.Open(f.Body, f.Offset, storage.MaxBodyBytes)
+			records, err := batch.Open(f.Body, f.Offset, storage.MaxDecompressedBytes)
 			add(&records, err)
 			rest = after
 		}
@@ -427,32 +427,4 @@ func TestFrameLimits(t *testing.T) {
 	require.NoError(t, err)
 	p.refused(wire.CodeInvalidMessage)
 	require.ErrorIs(t, p.d.Fill(), io.EOF)
-}
-
-// While one client holds all the memory for large frames, another client's large frame is not read, and small requests
-// are answered.
-func TestRequestBudget(t *testing.T) {
-	memory := newBudget(MinRequestBytes)
-	addr, _, _ := start(t, storage.Options{}, func(s *service) { s.memory = memory })
-	holder, other, small := newPeer(t, addr), newPeer(t, addr), newPeer(t, addr)
-	frame, err := wire.AppendRequest{Value: make([]byte, wire.MaxRecord)}.AppendTo(nil)
-	require.NoError(t, err)
-	_, err = holder.c.Write(frame[:100_000])
-	require.NoError(t, err)
-	sent := make(chan error, 1)
-	require.Eventually(t, func() bool { return memory.taken.Load() > 0 }, time.Minute, time.Millisecond, "the first client has taken the memory")
-	go func() {
-		_, err := other.c.Write(frame)
-		sent <- err
-	}()
-	select {
-	case err := <-sent:
-		t.Fatalf("10 MiB were read: %v", err)
-	case <-time.After(50 * time.Millisecond):
-	}
-	small.send(wire.BarrierRequest{})
-	require.Equal(t, wire.TypeBarrierResponse, small.frame().Type)
-	require.NoError(t, holder.c.Close())
-	require.NoError(t, <-sent)
-	require.Equal(t, wire.TypeAppendResponse, other.frame().Type)
 }

@@ -76,6 +76,9 @@ func (s *service) changeTopics(m wire.TopicChangeRequest) ([]*wire.Error, error)
 		err = cmp.Or(s.checkLeader(), err)
 	}
 	for i, e := range errs {
+		if errors.Is(e, catalog.ErrPartitions) {
+			s.limits.partitions.Add()
+		}
 		if e != nil && err == nil {
 			refused[at[i]] = s.refusal(e, 0)
 		}
@@ -151,7 +154,7 @@ func (c *session) topics(m wire.TopicsRequest) error {
 	if err := c.take(size); err != nil {
 		return err
 	}
-	defaults := topics.Policies()[0]
+	defaults := topics.Defaults()
 	for _, name := range names {
 		t, err := c.server.describe(name, m.Usage)
 		if err != nil {

@@ -30,6 +30,9 @@ func TestExamine(t *testing.T) {
 		{func(sv *survey) { sv.nodes[1].status.Host.FreeBytes = 8 }, false, "node 2: the disk has only 8 B of 100 B left: shorten the retention of large topics, trim them, or use a larger disk"},
 		{func(sv *survey) { sv.nodes[1].status.Host.FreeBytes = 3 }, true, "node 2: the disk has only 3 B of 100 B left: shorten the retention of large topics, trim them, or use a larger disk"},
 		{func(sv *survey) { sv.nodes[0].status.Host.MaxFiles = 50 }, false, "node 1: it may open only 50 files, and needs up to 100: raise the limit (ulimit -n, or LimitNOFILE in its systemd unit)"},
+		{func(sv *survey) {
+			sv.nodes[0].status.Limits = []wire.LimitStatus{{Name: "a"}, {Name: "b", Count: 1, SecondsAgo: 4000}, {Name: "c", Count: 3, SecondsAgo: 61.5, Problem: "it is tight"}}
+		}, false, "node 1: it is tight (limit c: 3 times since the start, last 1m1s ago)"},
 		{func(sv *survey) { sv.nodes[2].status.Version = "0.1.9" }, false, "the version differs: 0.1.9 on node 3; 0.2.0 on node 1, 2: install the same release on all nodes"},
 		{func(sv *survey) { sv.nodes[2].status.Host.Settings = map[string]string{"sync": "never"} }, false, "--sync differs: always on node 1, 2; never on node 3: use the same value on all nodes"},
 		{func(sv *survey) { sv.nodes[2].status.Host.Settings["quorum in cluster.conf"] = "3" }, false, "quorum in cluster.conf differs: 3 on node 3; not set on node 1, 2: use the same value on all nodes"},

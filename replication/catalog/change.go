@@ -23,6 +23,8 @@ var (
 	// ErrInvalid is wrapped by the error for a change with an invalid name, number of partitions or setting, and for one
 	// that is never possible.
 	ErrInvalid = errors.New("invalid topic")
+	// ErrPartitions is wrapped by the error for a change that exceeds the limit of all partitions. It wraps ErrInvalid.
+	ErrPartitions = fmt.Errorf("%w", ErrInvalid)
 )
 
 // Op is the operation of a [Change].
@@ -66,7 +68,8 @@ func checkName(name string) error {
 
 // Change checks changes of topics, and returns the body of a control entry with the valid ones, or nil if there is
 // nothing to change. It returns nil or an error for each change. An error wraps [ErrUnknown], [ErrExists] or
-// [ErrInvalid]; the other changes are valid nevertheless. Only one change of each topic is possible.
+// [ErrInvalid], or storage.ErrTooLarge if the entry has no room for the change; the other changes are valid nevertheless.
+// Only one change of each topic is possible.
 //
 // The change is in flight until the entry was added, or until [Catalog.ForgetReserved]. Only one may be in flight, and
 // earlier ones must be committed.
@@ -88,6 +91,9 @@ func (c *Catalog) Change(changes []Change) (body []byte, errs []error) {
 			if ch.Op == Create {
 				err = fmt.Errorf("%w: %q", ErrExists, ch.Name)
 			}
+		}
+		if err == nil && len(body) > storage.MaxEntryBytes-maxChangeBytes {
+			err = fmt.Errorf("change of topic %q: %w for one entry with the other changes; send it again", ch.Name, storage.ErrTooLarge)
 		}
 		if errs[i] = err; err != nil {
 			continue
@@ -152,7 +158,7 @@ func (c *Catalog) checkChange(ch *Change, partitions int, next uint64) (first ui
 	case more < 0:
 		return 0, 0, fmt.Errorf("%w: %q with %d partitions: it has %d, and cannot shrink", ErrInvalid, ch.Name, ch.Partitions, old)
 	case partitions+more > c.maxPartitions:
-		return 0, 0, fmt.Errorf("%w: %q with %d partitions: all topics have %d, and at most %d are allowed", ErrInvalid, ch.Name, ch.Partitions, partitions, c.maxPartitions)
+		return 0, 0, fmt.Errorf("%w: %q with %d partitions: all topics have %d, and at most %d are allowed", ErrPartitions, ch.Name, ch.Partitions, partitions, c.maxPartitions)
 	case next+uint64(more) > math.MaxUint32:
 		return 0, 0, fmt.Errorf("%w: %q with %d partitions: the log has used all numbers of partitions", ErrInvalid, ch.Name, ch.Partitions)
 	}
@@ -239,6 +245,9 @@ func (c *Catalog) addChange(e *storage.Entry) error {
 	op.after = *s
 	return nil
 }
+
+// maxChangeBytes is an upper bound of what appendChange appends: a name, and a value for each setting.
+const maxChangeBytes = 1 << 10
 
 // appendChange appends a change to the body of a control entry. The body starts with its type, and the number of the
 // first new partition. more is the number of new partitions.

@@ -128,11 +128,10 @@ func fillTopic(t *testing.T, addr string) {
 }
 
 // TestHostileClients runs 325 hostile clients next to a well-behaved one. The server's memory must stay below the
-// bound: twice the 64 MiB for large requests, 64 KiB for each client, 30 MiB for storage, and some for the program.
-// Without a limit for large requests, it would be twice as much.
+// bound: its --max-memory. Without a limit for large requests, it would be twice as much.
 func TestHostileClients(t *testing.T) {
 	const each, bound = 25, 250 << 20
-	s := startServer(t, t.TempDir(), "--sync", "never", "--max-request-memory", "64MiB")
+	s := startServer(t, t.TempDir(), "--sync", "never", "--max-memory", "256MiB")
 	good := s.dial()
 	large := make([]byte, 10<<20-9)
 	_, err := good.append(nil, large)

@@ -1,0 +1,434 @@
+package server
+
+import (
+	"encoding/binary"
+	"fmt"
+	"io"
+	"log/slog"
+	"math"
+	"net"
+	"net/http"
+	"reflect"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/limit"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/tests/programs"
+)
+
+// reached returns how often the status says that a limit was reached.
+func (s *service) reached(name string) uint64 {
+	all := s.status().Limits
+	return all[slices.IndexFunc(all, func(l wire.LimitStatus) bool { return l.Name == name })].Count
+}
+
+// fillFields gives each list of a request two elements, and each string three bytes.
+func fillFields(v reflect.Value) {
+	switch v.Kind() {
+	case reflect.Struct:
+		for i := range v.NumField() {
+			if f := v.Type().Field(i); f.IsExported() && f.Name != "Version" {
+				fillFields(v.Field(i))
+			}
+		}
+	case reflect.Pointer:
+		v.Set(reflect.New(v.Type().Elem()))
+		fillFields(v.Elem())
+	case reflect.Slice:
+		v.Set(reflect.MakeSlice(v.Type(), 2, 2))
+		fillFields(v.Index(0))
+		fillFields(v.Index(1))
+	case reflect.String:
+		v.SetString("abc")
+	case reflect.Int8, reflect.Int16, reflect.Int32, reflect.Int64:
+		v.SetInt(0x55) // a scan that takes it for a length fails
+	}
+}
+
+// The scan of each version of each request ends exactly where kmsg's encoding ends.
+func TestKafkaLayouts(t *testing.T) {
+	require.Len(t, kafkaLayouts, len(kafkaAPIs))
+	for key, api := range kafkaAPIs {
+		for version := api.min; version <= api.max; version++ {
+			r := kmsg.RequestForKey(key)
+			r.SetVersion(version)
+			fillFields(reflect.ValueOf(r).Elem())
+			body := r.AppendTo(nil)
+			_, err := scanRequest(r, body)
+			require.NoError(t, err, "%s %d", kmsg.NameForKey(key), version)
+			if len(body) > 0 {
+				_, err = scanRequest(r, body[:len(body)-1])
+				require.Error(t, err, "%s %d", kmsg.NameForKey(key), version)
+			}
+		}
+	}
+	r := &kmsg.DeleteGroupsRequest{Version: 2, Groups: []string{"", "ab"}}
+	r.UnknownTags.Set(7, nil)
+	memory, err := scanRequest(r, r.AppendTo(nil))
+	require.NoError(t, err)
+	require.Equal(t, 3*elementMemory+2*textFactor, memory)
+}
+
+// A flexible version can have a longer string than any answer can repeat.
+func TestKafkaLongestString(t *testing.T) {
+	addr, s, _ := start(t, storage.Options{})
+	body := binary.AppendUvarint([]byte{0, byte(kmsg.DeleteGroups), 0, 2, 0, 0, 0, 1, 255, 255, 0, 2}, math.MaxInt16+2)
+	body = append(append(body, make([]byte, math.MaxInt16+1)...), 0)
+	c := dial(t, addr)
+	_, err := c.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(body))), body...))
+	require.NoError(t, err)
+	answer, err := io.ReadAll(c)
+	require.NoError(t, err)
+	require.Empty(t, answer)
+	require.Zero(t, s.reached("panic"))
+}
+
+func createTopic(t *testing.T, c net.Conn, name string, settings ...string) kmsg.CreateTopicsResponseTopic {
+	topic := kmsg.CreateTopicsRequestTopic{Topic: name, NumPartitions: 2, ReplicationFactor: -1}
+	for pair := range slices.Chunk(settings, 2) {
+		topic.Configs = append(topic.Configs, kmsg.CreateTopicsRequestTopicConfig{Name: pair[0], Value: &pair[1]})
+	}
+	return askKafka[*kmsg.CreateTopicsResponse](t, c, &kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{topic}}).Topics[0]
+}
+
+// Java's client needs the settings in the answer, and Kafka Streams sets the size of segments.
+func TestKafkaCreateTopicsAnswer(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{})
+	c := dial(t, addr)
+	a := createTopic(t, c, "t", "segment.bytes", "52428800", "retention.ms", "5000")
+	require.NoError(t, kerr.ErrorForCode(a.ErrorCode))
+	settings := map[string]string{}
+	for _, s := range a.Configs {
+		settings[s.Name] = fmt.Sprint(*s.Value, " from ", s.Source)
+	}
+	require.Equal(t, "5000 from 1", settings["retention.ms"])
+	require.Equal(t, "delete from 5", settings["cleanup.policy"])
+	require.Equal(t, kerr.InvalidConfig.Code, createTopic(t, c, "u", "segment.bytes", "x").ErrorCode)
+}
+
+// An error that repeats a long value has a short message, on the leader and through a follower.
+func TestKafkaLongValues(t *testing.T) {
+	k := startCluster(t, 3)
+	k.whole(0)
+	long := strings.Repeat("\xff", math.MaxInt16)
+	for _, n := range k.nodes {
+		c := dial(t, n.addr)
+		for _, settings := range [][]string{
+			{"compression.type", long}, {"min.insync.replicas", long}, {"retention.ms", long}, {long, "1"},
+			{"retention.ms", strings.Repeat("0", 200) + "1"}, // a follower would pass on only the zeros
+			slices.Repeat([]string{"retention.ms", "1"}, 100),
+		} {
+			a := createTopic(t, c, "t", settings...)
+			require.Equal(t, kerr.InvalidConfig.Code, a.ErrorCode)
+			require.LessOrEqual(t, len(*a.ErrorMessage), maxErrorText)
+		}
+		a := createTopic(t, c, long)
+		require.Equal(t, kerr.InvalidTopicException.Code, a.ErrorCode)
+		require.LessOrEqual(t, len(*a.ErrorMessage), maxErrorText)
+	}
+}
+
+// commitRange returns a commit of the partitions from first on of the topic "mine".
+func commitRange(group string, first, count, metadata int) *kmsg.OffsetCommitRequest {
+	topic := kmsg.OffsetCommitRequestTopic{Topic: "mine"}
+	for i := range count {
+		topic.Partitions = append(topic.Partitions, kmsg.OffsetCommitRequestTopicPartition{Partition: int32(first + i), Metadata: new(strings.Repeat("m", metadata))})
+	}
+	return &kmsg.OffsetCommitRequest{Group: group, Generation: -1, Topics: []kmsg.OffsetCommitRequestTopic{topic}}
+}
+
+// A commit that no entry can hold is refused. A group with more offsets than one entry can hold can be deleted.
+func TestKafkaLargeCommit(t *testing.T) {
+	k := startCluster(t, 3)
+	k.whole(0)
+	led, group := k.leader(), strings.Repeat("g", 1024)
+	led.dial().create("mine", 10_000)
+	c := dial(t, led.addr)
+	commit := func(first, count int) error {
+		return kerr.ErrorForCode(askKafka[*kmsg.OffsetCommitResponse](t, c, commitRange(group, first, count, 100)).Topics[0].Partitions[0].ErrorCode)
+	}
+	require.Equal(t, kerr.InvalidCommitOffsetSize, commit(0, 10_000))
+	led.dial().append("appends go on")
+	require.NoError(t, commit(0, 5000))
+	require.NoError(t, commit(5000, 5000))
+	deleted := askKafka[*kmsg.DeleteGroupsResponse](t, c, &kmsg.DeleteGroupsRequest{Groups: []string{group}})
+	require.NoError(t, kerr.ErrorForCode(deleted.Groups[0].ErrorCode))
+	require.Zero(t, led.current.server.usage().OffsetBytes)
+	led.dial().append("appends go on")
+}
+
+// One user cannot take the memory for all offsets, also not on the next leader. Its consumers can still commit.
+func TestKafkaOffsetQuota(t *testing.T) {
+	c := startSecure(t, 3, false, func(s *service) { s.limits.plan.offsets = 1 << 20 })
+	commit := func(user, group string) error {
+		a, err := commitRange(group, 0, 1, 4000).RequestWith(t.Context(), c.kafka(user))
+		require.NoError(t, err)
+		return kerr.ErrorForCode(a.Topics[0].Partitions[0].ErrorCode)
+	}
+	flood, groups := c.kafka("reader"), 0
+	for ; groups < 1000; groups++ {
+		a, err := commitRange(fmt.Sprint("g", groups), 0, 1, 4000).RequestWith(t.Context(), flood)
+		require.NoError(t, err)
+		if a.Topics[0].Partitions[0].ErrorCode != 0 {
+			break
+		}
+	}
+	require.InDelta(t, 87, groups, 1, "three quarters of the limit")
+	used := c.led.current.server.usage().OffsetBytes
+	c.led.stop()
+	c.led = c.leader()
+	c.eventually("a commit to a known group", func() error { return commit("reader", "g0") })
+	require.Equal(t, used, c.led.current.server.usage().OffsetBytes)
+	require.Equal(t, kerr.InvalidCommitOffsetSize, commit("reader", "new"))
+	require.NoError(t, commit("root", "new"))
+	require.EqualValues(t, 1, c.led.current.server.reached("offset_memory"))
+}
+
+// One user cannot take all connections.
+func TestConnectionsOfOneUser(t *testing.T) {
+	c := startSecure(t, 1, false, func(s *service) { s.limits.logins = limit.NewQuota(20, &s.limits.connections) })
+	var last net.Conn
+	for i := 0; ; i++ {
+		conn := dial(t, c.led.addr)
+		if err := wire.Login(conn, "reader", passwordOf("reader")); err != nil {
+			require.ErrorContains(t, err, "--max-connections")
+			break
+		}
+		last = conn
+		require.Less(t, i, 15)
+	}
+	connect(t, c.led.addr, client.Options{User: "writer", Password: passwordOf("writer")})
+	require.NoError(t, last.Close())
+	c.eventually("the connection no longer counts", func() error {
+		if taken := c.led.current.server.limits.logins.Taken(); taken > 15 {
+			return fmt.Errorf("%d connections", taken)
+		}
+		return nil
+	})
+}
+
+// A length costs no memory until the bytes arrive, so it delays no other client.
+func TestAnnouncedLengthsAreFree(t *testing.T) {
+	addr, s, _ := start(t, storage.Options{})
+	for _, length := range []uint32{100 << 20, 100 << 20, 56 << 20} {
+		c := dial(t, addr)
+		askKafka[*kmsg.DescribeClusterResponse](t, c, &kmsg.DescribeClusterRequest{})
+		_, err := c.Write(append(binary.BigEndian.AppendUint32(nil, length), make([]byte, 100)...))
+		require.NoError(t, err)
+		_, err = dial(t, addr).Write(large(wire.MaxRecord)[:100])
+		require.NoError(t, err)
+	}
+	newPeer(t, addr).append(strings.Repeat("v", 100_000))
+	s.awaitMemory(t, 0, 0)
+	require.Zero(t, s.reached("request_memory"))
+}
+
+// Clients that stop in the middle of large requests lose their memory when another request needs it.
+func TestStalledRequestsAreEvicted(t *testing.T) {
+	addr, s, _ := start(t, storage.Options{}, func(s *service) {
+		s.limits.requests, s.frameTimeout = limit.NewBudget(8<<20, minRequestMemory), time.Hour
+	})
+	stalled, frame := dial(t, addr), large(wire.MaxRecord)
+	_, err := stalled.Write(frame[:len(frame)-1])
+	require.NoError(t, err)
+	s.awaitMemory(t, wire.MaxRecord, 2*wire.MaxRecord)
+	newPeer(t, addr).append(strings.Repeat("v", 100_000))
+	require.Zero(t, s.reached("request_memory"), "a small request does not wait")
+	newPeer(t, addr).append(strings.Repeat("v", wire.MaxRecord))
+	require.EqualValues(t, 1, s.reached("slow_request"))
+	_, _ = io.ReadAll(stalled) // the end may come as a reset
+	s.awaitMemory(t, 0, 0)
+}
+
+// Requests that wait hold little memory, and end when their connections close.
+func TestWaitsEndWithTheirConnections(t *testing.T) {
+	addr, s, _ := start(t, storage.Options{})
+	join := func(member string) *kmsg.JoinGroupRequest {
+		return &kmsg.JoinGroupRequest{
+			Group: "g", InstanceID: &member, SessionTimeoutMillis: 1_000_000, RebalanceTimeoutMillis: math.MaxInt32,
+			Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "p", Metadata: make([]byte, 1<<20)}},
+		}
+	}
+	first, joining, fetching := dial(t, addr), dial(t, addr), dial(t, addr)
+	require.Zero(t, askKafka[*kmsg.JoinGroupResponse](t, first, join("first")).ErrorCode)
+	second := join("second")
+	second.Version = 5
+	sendKafka(t, joining, second)
+	require.Eventually(t, func() bool { return s.usage().MemberBytes > 4<<20 }, patience, time.Millisecond)
+	s.awaitMemory(t, 0, 0)
+	sendKafka(t, fetching, &kmsg.FetchRequest{Version: 11, MaxWaitMillis: math.MaxInt32, MinBytes: 1, Topics: []kmsg.FetchRequestTopic{
+		{Topic: "default", Partitions: make([]kmsg.FetchRequestTopicPartition, 10_000)},
+	}})
+	s.awaitMemory(t, 10_000*waitingMemory, 10_100*waitingMemory)
+	for _, c := range []net.Conn{first, joining, fetching} {
+		require.NoError(t, c.Close())
+	}
+	require.Eventually(t, func() bool { return s.count() == 0 }, patience, time.Millisecond)
+	s.awaitMemory(t, 0, 0)
+}
+
+// Each reader pays for the batch that it decompresses, in entries with a table and without.
+func TestReadsPayForDecompression(t *testing.T) {
+	addr, s, _ := start(t, storage.Options{}, func(s *service) { s.limits.requests = limit.NewBudget(1<<20, 1<<20) })
+	p := newPeer(t, addr)
+	body, err := batch.AppendCompressed(nil, []storage.Record{{Timestamp: 1}, {Timestamp: 5, Value: make([]byte, 2<<20)}}, 1, batch.CodecZstd)
+	require.NoError(t, err)
+	_, errs := answers(t, kafkaClient(t, addr), produceRequest("default", body))
+	require.Equal(t, []error{kerr.MessageTooLarge}, errs)
+	for _, partition := range []uint32{0, p.create("t", 1)[0]} {
+		a := core.NewAppend([]core.Batch{{Partition: partition, Checksum: batch.Checksum(body)}}, body)
+		require.NoError(t, s.node.Append(t.Context(), &a))
+		p.send(wire.PartitionReadRequest{Partition: partition})
+		require.Contains(t, p.refused(wire.CodeSerialization), "--max-memory")
+		p.send(wire.OffsetForTimeRequest{Partition: partition, Timestamp: 3})
+		require.Contains(t, p.refused(wire.CodeSerialization), "--max-memory")
+	}
+	require.EqualValues(t, 5, s.reached("request_size"))
+	require.Zero(t, s.log.Metrics().Corruptions, "a refusal is no damage")
+}
+
+// A reader needs 24 times the bytes of an empty header.
+func TestTooManyHeaders(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{})
+	for count, want := range map[int]error{batch.MaxHeaders: nil, batch.MaxHeaders + 1: kerr.InvalidRecord} {
+		body := batch.Append(nil, []storage.Record{{Headers: slices.Repeat([]batch.RecordHeader{{Key: []byte{}}}, count)}}, 1)
+		_, errs := answers(t, kafkaClient(t, addr), produceRequest("default", body))
+		require.Equal(t, []error{want}, errs)
+	}
+}
+
+// A panic in a request ends its connection, in each protocol. The server goes on.
+func TestPanicEndsOneConnection(t *testing.T) {
+	var log programs.Output
+	var broken atomic.Bool
+	addr, s, _ := start(t, storage.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}, func(s *service) {
+		s.host = func() wire.HostStatus {
+			if broken.Load() {
+				panic("planted")
+			}
+			return wire.HostStatus{}
+		}
+	})
+	api := kafkaAPIs[int16(kmsg.DescribeCluster)]
+	defer func() { kafkaAPIs[int16(kmsg.DescribeCluster)] = api }()
+	kafkaAPIs[int16(kmsg.DescribeCluster)] = kafkaAPI{answer: func(*kafkaSession, int32, kmsg.Request) error { panic("planted") }}
+	broken.Store(true)
+	own, kafka, other := newPeer(t, addr), dial(t, addr), newPeer(t, addr)
+	own.send(wire.StatusRequest{})
+	sendKafka(t, kafka, &kmsg.DescribeClusterRequest{})
+	for _, c := range []net.Conn{own.c, kafka} {
+		rest, err := io.ReadAll(c)
+		require.NoError(t, err)
+		require.Empty(t, rest)
+	}
+	_, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}}).Get("http://" + addr + "/status")
+	require.Error(t, err)
+	broken.Store(false)
+	other.append("the server goes on")
+	require.EqualValues(t, 3, s.reached("panic"))
+	require.Equal(t, 3, strings.Count(log.String(), "panic=planted"))
+}
+
+// A panic that has passed through code with shared state is not survived.
+func TestPanicInSharedState(t *testing.T) {
+	_, s, _ := start(t, storage.Options{})
+	l, err := s.leading()
+	require.NoError(t, err)
+	require.PanicsWithValue(t, "planted", func() {
+		defer func() { s.survive(recover(), "") }()
+		_ = l.MayCommit("g", "", "", -1, func() { panic("planted") })
+	})
+	require.Zero(t, s.reached("panic"))
+}
+
+// testClocks are the clocks of three nodes, which a test can set forward.
+type testClocks struct {
+	start  time.Time
+	passed atomic.Int64    // for all clocks, also the monotonic ones
+	jumped [4]atomic.Int64 // for the wall clock of each node
+}
+
+// startWithClocks starts a cluster whose offsets expire after this time. Only the test searches for them.
+func startWithClocks(t *testing.T, retention time.Duration) (*testCluster, *testClocks) {
+	clocks := &testClocks{start: time.Now()}
+	k := startCluster(t, 3, func(o *MemberOptions) {
+		o.Server.OffsetsRetention = retention
+		o.now = func() (unix, uptime time.Duration) {
+			uptime = time.Second + time.Since(clocks.start) + time.Duration(clocks.passed.Load())
+			return time.Duration(clocks.start.UnixNano()+clocks.jumped[o.Self].Load()) + uptime, uptime
+		}
+	})
+	k.whole(0)
+	return k, clocks
+}
+
+// pass lets time pass, makes the leader search for expired offsets, and returns the groups that still have some.
+func (c *testClocks) pass(k *testCluster, d time.Duration) []string {
+	c.passed.Add(int64(d))
+	var l *leading
+	k.eventually("the time of a majority", func() (err error) {
+		if l, err = k.leader().current.server.leading(); err != nil {
+			return err
+		}
+		// Reports that were under way while the time passed are wrong. The next ones are right.
+		want := time.Now().Add(time.Duration(c.passed.Load())).UnixMilli()
+		l.readClock()
+		if now := l.clock.Load(); now == nil || max(now.low-want, want-now.low, now.high-want) > 10_000 {
+			return fmt.Errorf("the time is %+v, not %d", now, want)
+		}
+		return nil
+	})
+	l.expire()
+	return l.known()
+}
+
+// The clock of the leader alone expires no offsets, even after its jump has lasted for hours.
+func TestKafkaOffsetsAndOneClock(t *testing.T) {
+	const day = 24 * time.Hour
+	k, clocks := startWithClocks(t, 7*day)
+	clocks.pass(k, 0)
+	require.NoError(t, commitOffset(t, dial(t, k.leader().addr), "g", 1))
+	clocks.jumped[k.leader().id].Store(int64(8 * day))
+	for _, d := range []time.Duration{0, 2 * time.Hour, 6 * day} {
+		require.Equal(t, []string{"g"}, clocks.pass(k, d))
+	}
+	require.Empty(t, clocks.pass(k, day))
+}
+
+// The retention counts from when the last member has left, also across a change of leader.
+func TestKafkaOffsetsOfVisitedGroup(t *testing.T) {
+	k, clocks := startWithClocks(t, 5*time.Minute)
+	clocks.pass(k, 0)
+	c := dial(t, k.leader().addr)
+	require.NoError(t, commitOffset(t, c, "g", 1))
+	for range 4 {
+		require.Equal(t, []string{"g"}, clocks.pass(k, 4*time.Minute))
+		j := askKafka[*kmsg.JoinGroupResponse](t, c, &kmsg.JoinGroupRequest{
+			Group: "g", InstanceID: new("i"), SessionTimeoutMillis: 60_000, Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "p"}},
+		})
+		require.Zero(t, j.ErrorCode)
+		askKafka[*kmsg.LeaveGroupResponse](t, c, &kmsg.LeaveGroupRequest{Group: "g", Members: []kmsg.LeaveGroupRequestMember{{MemberID: j.MemberID}}})
+	}
+	require.Equal(t, []string{"g"}, clocks.pass(k, 3*time.Minute))
+	old := k.leader()
+	old.stop()
+	old.start()
+	require.Equal(t, []string{"g"}, clocks.pass(k, time.Minute))
+	require.Empty(t, clocks.pass(k, 2*time.Minute))
+	groups, err := kadm.NewClient(kafkaClient(t, k.leader().addr)).ListGroups(t.Context())
+	require.NoError(t, err)
+	require.Empty(t, groups)
+}
