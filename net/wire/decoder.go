@@ -167,7 +167,7 @@ func (d *Decoder) Release() {
 	case unread < startBuffer:
 		d.moveTo(startBuffer)
 	case unread < keepBuffer:
-		d.moveTo(keepBuffer)
+		d.moveTo(min(keepBuffer, len(d.buf)))
 	}
 }
 

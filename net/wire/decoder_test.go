@@ -199,6 +199,29 @@ func TestDecoderShrinksAfterLargeFrame(t *testing.T) {
 	require.Equal(t, "small", string(f.Payload))
 }
 
+// Memory announces each buffer before Fill allocates it. Release never allocates, and frees all once the frames are handled.
+func TestDecoderMemory(t *testing.T) {
+	var stream []byte
+	for _, size := range []int{10, startBuffer - 5, 5000, 10, 70_000, 10, 3 << 20, keepBuffer - 5} {
+		stream = append(stream, rawFrame(7, make([]byte, size))...)
+	}
+	d := NewDecoder(bytes.NewReader(stream), 0)
+	for err := error(nil); err == nil; {
+		for ok := true; ok; {
+			_, ok, _ = d.Next()
+		}
+		before, _ := d.Memory()
+		d.Release()
+		released, announced := d.Memory()
+		require.LessOrEqual(t, released, before)
+		err = d.Fill()
+		now, _ := d.Memory()
+		require.Equal(t, announced, now)
+	}
+	now, next := d.Memory()
+	require.Zero(t, now+next)
+}
+
 func TestDecoderContinuesAfterReadError(t *testing.T) {
 	frame := rawFrame(7, []byte("payload"))
 	src := &chunks{chunks: [][]byte{frame[:6]}, err: os.ErrDeadlineExceeded}
