@@ -87,7 +87,7 @@ func (n *peerNetwork) Send(messages []*core.Message, done func()) {
 func (n *peerNetwork) send(m *core.Message, done func()) bool {
 	frame := m.Encode(wire.PeerHeaderSize)
 	if err := wire.SealPeerFrame(frameTypes[m.Class()], frame); err != nil {
-		// This cannot happen: sessions limit the size of entries, see takeRecord.
+		// This cannot happen: no entry exceeds storage.MaxEntryBytes.
 		n.logger.Error("message to another node dropped: it is too long", "node", m.To, "err", err)
 		return false
 	}

@@ -40,6 +40,7 @@ func (c *Cleaner) Expired(now int64) ([]catalog.Start, error) {
 			return nil, err
 		}
 	}
+	maps.DeleteFunc(e.sizes, func(partition uint32, _ uint64) bool { return c.unknown(partition) })
 	var starts []catalog.Start
 	for partition, start := range e.starts {
 		if _, now, exists := c.catalog.Policy(partition); !exists || now >= start {
@@ -55,16 +56,18 @@ func (c *Cleaner) Expired(now int64) ([]catalog.Start, error) {
 // expiredEntries returns the entries that have expired since the last call, and for which values of retention.ms. Each topic may
 // have another value, but the catalog knows few times, so many values share their entries.
 func (c *Cleaner) expiredEntries(now int64) map[span][]int64 {
-	expired := map[span][]int64{}
+	expired, old := map[span][]int64{}, map[int64]uint64{}
 	for _, p := range c.catalog.Policies() {
 		age := p.RetentionMillis
 		if age < 0 {
 			continue
 		}
-		if entries := (span{c.expiry.old[age], c.catalog.OlderThan(now, age)}); entries.last > entries.before {
+		old[age] = c.expiry.old[age]
+		if entries := (span{old[age], c.catalog.OlderThan(now, age)}); entries.last > entries.before {
 			expired[entries] = append(expired[entries], age)
 		}
 	}
+	c.expiry.old = old // without the values of deleted topics
 	return expired
 }
 

@@ -236,7 +236,8 @@ func TestManyRetentions(t *testing.T) {
 	n, _ := testNode(t)
 	var want []catalog.Start
 	for i := range int64(200) {
-		partition := n.change(catalog.Create, fmt.Sprint(i), 1, catalog.SettingValue{Setting: catalog.RetentionMillis, Value: 1000 + i})[0]
+		partition := n.change(catalog.Create, fmt.Sprint(i), 1, catalog.SettingValue{Setting: catalog.RetentionMillis, Value: 1000 + i},
+			catalog.SettingValue{Setting: catalog.RetentionBytes, Value: 1})[0]
 		n.fill(partition, 1, 1)
 		if i <= 150 {
 			want = append(want, catalog.Start{Partition: partition, Offset: 10})
@@ -248,5 +249,12 @@ func TestManyRetentions(t *testing.T) {
 	starts, err := c.Expired(n.now + 1150)
 	require.NoError(t, err)
 	require.Equal(t, want, starts)
+
+	for i := range 200 {
+		n.change(catalog.Delete, fmt.Sprint(i), 0)
+	}
+	_, err = c.Expired(n.now)
+	require.NoError(t, err)
+	require.Zero(t, len(c.expiry.old)+len(c.expiry.sizes)+len(c.expiry.starts), "what is remembered of deleted topics")
 	require.NoError(t, n.log.Close())
 }
