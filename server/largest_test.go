@@ -75,8 +75,8 @@ func TestLargestCompressedRecord(t *testing.T) {
 	require.Len(t, p.value(first+1), wire.MaxRecord)
 }
 
-// repeatedValues returns a zstd batch whose records have the keys 0, 1, ..., and the same random value. The producer's window is
-// so long that the batch has the value only once.
+// repeatedValues returns a zstd batch whose records have the keys 0, 1, ..., and the same random value. The producer's window has
+// 16 MiB, so the batch has the value only once.
 func repeatedValues(t *testing.T, count, size int) (body, value []byte) {
 	value = make([]byte, size)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(value)

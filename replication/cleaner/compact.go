@@ -81,7 +81,7 @@ type round struct {
 	*compaction
 	cleaner *Cleaner
 	table   *keyTable
-	old     []tombstone       // the ones that remained after the last compaction
+	old     []tombstone       // the tombstones that remained after the last compaction
 	quotas  map[uint32]*quota // by partition; nil unless this is a quick round: see pause
 
 	segment  storage.Segment
@@ -190,10 +190,11 @@ const maxRecords = 1 << 26
 
 // affordable reports whether the round can examine a batch. If not, it excludes the batch.
 func (r *round) affordable(index uint64, row batch.Row, body []byte) bool {
-	q := r.quotas[row.Partition]
-	overQuota := q != nil && q.expanded > quotaRatio*r.cleaner.o.SegmentBytes
+	if h, err := batch.ParseHeader(body); err != nil || h.Codec() == batch.CodecNone {
+		return true // examine returns the error
+	}
 	tooDense := r.records > maxRecords && int(row.Count) > len(body)
-	if !overQuota && !tooDense {
+	if !tooDense && r.quotas[row.Partition].mayExpand(r.cleaner.o.SegmentBytes) {
 		return true
 	}
 	r.exclude(max(index, r.unique+1), never)
@@ -212,9 +213,7 @@ func (r *round) examine(index uint64, row batch.Row, p *catalog.Policy, body []b
 	}
 	expanded := max(size-len(body), 0)
 	r.cleaner.work += int64(expanded)
-	if q := r.quotas[row.Partition]; q != nil {
-		q.expanded += int64(expanded)
-	}
+	r.quotas[row.Partition].expand(int64(expanded), r.cleaner.o.SegmentBytes)
 	gone := min(r.gone, r.cleaner.deletable(p.DeleteRetentionMillis))
 	if planted("tombstone goes early") {
 		gone = r.gone

@@ -54,7 +54,7 @@ func (c *Cleaner) Expired(now int64) ([]catalog.Start, error) {
 }
 
 // expiredEntries returns the entries that have expired since the last call, and for which values of retention.ms. Each topic may
-// have another value, but the catalog knows few times, so many values share their entries.
+// have another value, but the catalog knows at most 1,000 times, so values share their entries.
 func (c *Cleaner) expiredEntries(now int64) map[span][]int64 {
 	expired, old := map[span][]int64{}, map[int64]uint64{}
 	for _, p := range c.catalog.Policies() {

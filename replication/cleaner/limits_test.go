@@ -218,7 +218,7 @@ func TestEntryCannotGrow(t *testing.T) {
 		require.Equal(t, 1, n.keys(grows)["a 3"])
 		require.Equal(t, 2, n.keys(stays)["b 3"], "the record and its tombstone")
 		require.Len(t, n.keys(stays), 7)
-		require.Equal(t, deleted-1, c.Compacted().Index, "a node below the cluster's limit lets no other node copy its log")
+		require.Equal(t, deleted-1, c.Compacted().Index, "below the cluster's limit, a node refuses requests to copy its log")
 		c = n.smallCleaner(nil) // as on a node that has copied the log
 	}
 
@@ -255,6 +255,6 @@ func TestManyRetentions(t *testing.T) {
 	}
 	_, err = c.Expired(n.now)
 	require.NoError(t, err)
-	require.Zero(t, len(c.expiry.old)+len(c.expiry.sizes)+len(c.expiry.starts), "what is remembered of deleted topics")
+	require.Zero(t, len(c.expiry.old)+len(c.expiry.sizes)+len(c.expiry.starts), "state of deleted topics")
 	require.NoError(t, n.log.Close())
 }

@@ -16,17 +16,21 @@ const (
 	// quickMemory is the divisor of Options.CompactionMemory for the table of a quick round. The compaction's table leaves
 	// that much unused while it does not grow.
 	quickMemory = 3
-	// quotaKeys is the divisor of the table's capacity for the keys of one topic in a quick round. quotaRatio bounds the
-	// topic's decompressed bytes, in segments of full size.
-	quotaKeys  = 8
-	quotaRatio = 4
+	// In a quick round, a topic may use the table's capacity divided by quotaShare, and decompression may add quotaSegments
+	// segments of full size to it. All topics with a quota together may use quotaTopics times as much.
+	quotaShare    = 8
+	quotaSegments = 4
+	quotaTopics   = 4
 )
 
-// quota is what a topic has used in a quick round.
+// quota is what a topic has used in a quick round. A nil quota has no limits.
 type quota struct {
-	keys     int
-	expanded int64 // bytes that decompression has added
+	usage
+	all *usage // of all topics with a quota
 }
+
+// usage counts the keys that were added to the table, and the bytes that decompression has added.
+type usage struct{ keys, expanded int64 }
 
 // pause does the work that must not wait for the end of a long compaction, if it is time for that. The segments keep their
 // bounds, but the oldest ones may go.
@@ -69,13 +73,13 @@ func (r *round) pause() error {
 // share one.
 func (c *Cleaner) quotas() map[uint32]*quota {
 	const page = 1000
-	quotas := map[uint32]*quota{}
+	quotas, all := map[uint32]*quota{}, &usage{}
 	for topics := c.catalog.List("", page); len(topics) > 0; topics = c.catalog.List(topics[len(topics)-1].Name, page) {
 		for _, t := range topics {
 			if p, _, _ := c.catalog.Policy(t.Partitions[0]); !p.Compact || slices.Contains(c.o.ReservedTopics, t.Name) {
 				continue
 			}
-			q := &quota{}
+			q := &quota{all: all}
 			for _, partition := range t.Partitions {
 				quotas[partition] = q
 			}
@@ -84,15 +88,30 @@ func (c *Cleaner) quotas() map[uint32]*quota {
 	return quotas
 }
 
-// takeKey reports whether the topic may add a key to the table, and counts it. Half of the table is for topics without a quota,
-// for which q is nil.
+// takeKey reports whether the topic may add a key to the table, and counts it.
 func (q *quota) takeKey(t *keyTable) bool {
 	if q == nil {
 		return true
 	}
-	if q.keys >= t.capacity/quotaKeys || t.count >= t.capacity/2 {
+	if limit := int64(t.capacity / quotaShare); q.keys >= limit || q.all.keys >= quotaTopics*limit {
 		return false
 	}
 	q.keys++
+	q.all.keys++
 	return true
+}
+
+// mayExpand reports whether another batch of the topic may be decompressed.
+func (q *quota) mayExpand(segmentBytes int64) bool {
+	limit := quotaSegments * segmentBytes
+	return q == nil || q.expanded < limit && q.all.expanded < quotaTopics*limit
+}
+
+// expand counts bytes that decompression has added. One batch cannot use up the share of other topics.
+func (q *quota) expand(bytes, segmentBytes int64) {
+	if q != nil {
+		bytes = min(bytes, quotaSegments*segmentBytes-q.expanded)
+		q.expanded += bytes
+		q.all.expanded += bytes
+	}
 }

@@ -16,7 +16,7 @@ import (
 const (
 	// entryOverhead is about the memory of an entry without its data, in bytes.
 	entryOverhead = 192
-	// maxReadEntries bounds the entries that raft gets from the log at a time, and so those of a message to a lagging follower.
+	// maxReadEntries bounds the entries that raft gets from the log at a time, and so the entries of a message to a lagging follower.
 	// raft counts only their data, which can be far less than their memory.
 	maxReadEntries = 512
 )
