@@ -218,7 +218,7 @@ func TestEntryCannotGrow(t *testing.T) {
 		require.Equal(t, 1, n.keys(grows)["a 3"])
 		require.Equal(t, 2, n.keys(stays)["b 3"], "the record and its tombstone")
 		require.Len(t, n.keys(stays), 7)
-		require.Equal(t, deleted-1, c.Compacted().Index, "a node below the cluster's limit lets no other node copy its log")
+		require.Equal(t, deleted-1, c.Compacted().Index, "below the cluster's limit, a node refuses requests to copy its log")
 		c = n.smallCleaner(nil) // as on a node that has copied the log
 	}
 
@@ -236,7 +236,8 @@ func TestManyRetentions(t *testing.T) {
 	n, _ := testNode(t)
 	var want []catalog.Start
 	for i := range int64(200) {
-		partition := n.change(catalog.Create, fmt.Sprint(i), 1, catalog.SettingValue{Setting: catalog.RetentionMillis, Value: 1000 + i})[0]
+		partition := n.change(catalog.Create, fmt.Sprint(i), 1, catalog.SettingValue{Setting: catalog.RetentionMillis, Value: 1000 + i},
+			catalog.SettingValue{Setting: catalog.RetentionBytes, Value: 1})[0]
 		n.fill(partition, 1, 1)
 		if i <= 150 {
 			want = append(want, catalog.Start{Partition: partition, Offset: 10})
@@ -248,5 +249,12 @@ func TestManyRetentions(t *testing.T) {
 	starts, err := c.Expired(n.now + 1150)
 	require.NoError(t, err)
 	require.Equal(t, want, starts)
+
+	for i := range 200 {
+		n.change(catalog.Delete, fmt.Sprint(i), 0)
+	}
+	_, err = c.Expired(n.now)
+	require.NoError(t, err)
+	require.Zero(t, len(c.expiry.old)+len(c.expiry.sizes)+len(c.expiry.starts), "state of deleted topics")
 	require.NoError(t, n.log.Close())
 }
