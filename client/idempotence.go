@@ -44,6 +44,19 @@ func (p *Producer) sign(b *outBatch) error {
 	return nil
 }
 
+// dropUnknownID makes the producer sign its batches again with a new id, if err says that the cluster does not know its id.
+// Such a cluster has replaced the one that issued the id. p.mu is held, and no batch is in flight.
+func (p *Producer) dropUnknownID(err error) {
+	var refusal *wire.Error
+	if !errors.As(err, &refusal) || refusal.Code != wire.CodeUnknownProducer {
+		return
+	}
+	p.identity = identity{}
+	for _, b := range p.queue {
+		b.request = nil
+	}
+}
+
 // newProducerID requests an id. It may be retried, because an unused id does no harm.
 func (c *Client) newProducerID(ctx context.Context) (wire.ProducerResponse, error) {
 	r := &request{subject: subject{op: OpProducerID}, want: wire.TypeProducerResponse, size: smallRequest, encode: infallible(wire.ProducerRequest{})}
@@ -67,6 +80,8 @@ func (p *Producer) worthRetrying(b *outBatch, err error) bool {
 		return slices.ContainsFunc(p.undelivered, func(q *outBatch) bool { return q.sequence < b.sequence && !q.completed })
 	case wire.CodeDuplicateForgotten:
 		return false
+	case wire.CodeUnknownProducer: // see dropUnknownID
+		return true
 	}
 	return refusal.Code.MaybeApplied() || p.client.worthRetrying(err)
 }

@@ -142,6 +142,24 @@ func TestIdempotentProducerRetriesAfterAGap(t *testing.T) {
 	})
 }
 
+// A server with an empty log takes over the address. It knows neither the producer's id nor its sequence numbers.
+func TestIdempotentProducerContinuesInANewLog(t *testing.T) {
+	s := startReal(t)
+	p := newProducer(t, dialClient(t, Options{}, s.address), ProducerOptions{Idempotent: true, MaxBytes: 1})
+	for range 3 {
+		var want []string
+		for i := range 20 {
+			want = append(want, fmt.Sprint(i))
+			require.NoError(t, p.Send(t.Context(), Record{Value: []byte(want[i])}, func(_ uint64, err error) { require.NoError(t, err) }))
+		}
+		require.NoError(t, p.Flush(t.Context()))
+		require.Equal(t, want, s.values())
+		s.stop()
+		s.dir = t.TempDir()
+		s.start()
+	}
+}
+
 func TestSequenceNumbersWrapToZero(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var sequences []int32

@@ -39,6 +39,7 @@ type ProducerOptions struct {
 	// continue. MaxInFlight can be at most 5, which is the default, and each record must fit into a batch.
 	//
 	// Servers may forget a producer that has been idle for very long: see "Sending a batch again" in net/PROTOCOL.md.
+	// If a cluster with another log takes over the address, the producer continues there with a new id.
 	Idempotent bool
 	// StopOnError makes the producer append nothing after the first error. Later records fail, except in batches that
 	// were already in flight. With MaxInFlight 1, the log then has no gaps. With more, batches in flight behind
@@ -496,6 +497,7 @@ func (p *Producer) retry() {
 		p.mu.Unlock()
 		return
 	}
+	p.dropUnknownID(failed.err)
 	backoff := p.backoff
 	p.mu.Unlock()
 	soon := p.client.lead.leave(failed.conn, failed.err)

@@ -344,10 +344,12 @@ func TestLongRecordsExceedOneEntry(t *testing.T) {
 func TestNodeRunsWhileDiskStalls(t *testing.T) {
 	members := startThree(t)
 	led := leader(t, members)
-	sequence := int32(0)
+	issued := &core.Append{}
+	require.NoError(t, led.Append(t.Context(), issued))
+	id, sequence := led.Catalog().ProducerID(issued.Index), int32(0)
 	next := func() *core.Append {
 		body := batch.Append(nil, []storage.Record{{Value: []byte("x")}}, 1)
-		require.NoError(t, batch.SetProducer(body, 2, 0, sequence))
+		require.NoError(t, batch.SetProducer(body, id, 0, sequence))
 		sequence++
 		a := core.NewAppend([]core.Batch{{Checksum: batch.Checksum(body)}}, body)
 		return &a

@@ -171,6 +171,7 @@ func (c *session) takeBatches(m wire.BatchAppendRequest) error {
 	}
 	p, _ := c.addAppend(size)
 	p.append = core.NewAppend(batches, bodies...)
+	p.append.Sender = c.owner()
 	c.server.node.AppendAsync(&p.append, p.onBatch)
 	return nil
 }
@@ -349,7 +350,7 @@ func (c *session) awaitAnswers() bool {
 func (c *session) newProducer(wire.ProducerRequest) error {
 	id, err := c.server.newProducerID()
 	if err == nil {
-		c.out = wire.ProducerResponse{ID: id}.AppendTo(c.out)
+		c.out = wire.ProducerResponse{ID: c.owner().Claim(id)}.AppendTo(c.out)
 	}
 	return err
 }

@@ -394,6 +394,7 @@ var kafkaErrors = map[wire.Code]*kerr.Error{
 	wire.CodeLogFull:            kerr.KafkaStorageError,
 	wire.CodeOverloaded:         kerr.RequestTimedOut,
 	wire.CodeProducerFenced:     kerr.InvalidProducerEpoch,
+	wire.CodeUnknownProducer:    kerr.UnknownProducerID,
 	wire.CodeSequenceGap:        kerr.OutOfOrderSequenceNumber,
 	wire.CodeDuplicateForgotten: kerr.DuplicateSequenceNumber,
 	wire.CodeNotLeader:          kerr.NotLeaderForPartition,

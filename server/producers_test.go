@@ -4,14 +4,19 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
+	"math"
 	"net"
 	"sync"
 	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/vfs"
@@ -91,6 +96,78 @@ func TestIdempotentAppendAfterRestart(t *testing.T) {
 		require.EqualValues(t, 2, p.batch(produced(id, 0, 2, "c")).First)
 		require.NotEqual(t, id, p.producer())
 	})
+}
+
+// A producer id works only for the user who has asked for it, in both protocols, even if a follower has passed the request on.
+func TestProducerIDsBelongToUsers(t *testing.T) {
+	c := startSecure(t, 3, false)
+	follower := c.followers(c.led)[0]
+	issued, err := kmsg.NewPtrInitProducerIDRequest().RequestWith(t.Context(), c.kafka("writer", kgo.SeedBrokers(follower.addr)).SeedBrokers()[0])
+	require.NoError(t, err)
+	require.NoError(t, kerr.ErrorForCode(issued.ErrorCode))
+	writer, root, mine := c.login(c.led, "writer"), c.login(c.led, "root"), []uint32{c.partitions["mine"]}
+	for _, id := range []int64{root.producer(), issued.ProducerID + 1, issued.ProducerID - 1, 1, math.MaxInt64} {
+		_, errs := answers(t, c.kafka("writer"), produceRequest("mine", producedBy(t, id, 0)))
+		require.Equal(t, []error{kerr.UnknownProducerID}, errs)
+		writer.send(firstBatches{id, mine})
+		writer.refused(wire.CodeUnknownProducer)
+	}
+	for _, id := range []int64{issued.ProducerID, writer.producer()} {
+		_, errs := answers(t, c.kafka("writer"), produceRequest("mine", producedBy(t, id, 0)))
+		require.Equal(t, []error{nil}, errs)
+		require.True(t, writer.isDuplicate(firstBatches{id, mine}))
+	}
+}
+
+// firstBatches is a request with a producer's first batch for each of the partitions.
+type firstBatches struct {
+	id         int64
+	partitions []uint32
+}
+
+func (f firstBatches) AppendTo(dst []byte) []byte {
+	var m wire.BatchAppendRequest
+	first := produced(f.id, 0, 0, "v")
+	for _, n := range f.partitions {
+		m.Batches = append(m.Batches, wire.AppendBatch{Partition: n, Checksum: first.Checksum, Body: first.Body})
+	}
+	dst, err := m.AppendTo(dst)
+	if err != nil {
+		panic(err)
+	}
+	return dst
+}
+
+// isDuplicate appends batches, and reports whether the log had them already.
+func (p *peer) isDuplicate(m firstBatches) bool {
+	p.t.Helper()
+	p.send(m)
+	f := p.frame()
+	require.Equal(p.t, wire.TypeBatchAppendResponse, f.Type, "%q", f.Payload)
+	a, err := wire.ParseBatchAppendResponse(f.Payload)
+	require.NoError(p.t, err)
+	return a.Batches[0].Duplicate
+}
+
+// A user fills the table of producers with issued ids, in the topic of another user's producer.
+func TestOneUserCannotEvictAnother(t *testing.T) {
+	c := startSecure(t, 1, false)
+	victim, writer := c.login(c.led, "root"), c.login(c.led, "writer")
+	partitions := victim.create("mixed", 1000)
+	id := victim.producer()
+	require.False(t, victim.isDuplicate(firstBatches{id, partitions[:1]}))
+	for range catalog.MaxProducers/len(partitions) + 10 {
+		require.False(t, writer.isDuplicate(firstBatches{writer.producer(), partitions}))
+	}
+	require.Positive(t, c.led.current.server.node.Catalog().EvictedProducers())
+	for range 2 {
+		victim = c.login(c.led, "root")
+		require.True(t, victim.isDuplicate(firstBatches{id, partitions[:1]}))
+		victim.sendBatch(produced(id, 0, 1, "second"))
+		victim.refused(wire.CodeSequenceGap)
+		c.led.stop()
+		c.led.start()
+	}
 }
 
 // Several connections send the same batches concurrently, as after retries. Each batch is in the log once.

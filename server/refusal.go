@@ -52,6 +52,7 @@ var codes = []struct {
 	{core.ErrStopped, wire.CodeQuorumFailed},
 	{core.ErrReplicationTimeout, wire.CodeReplicationTimeout},
 	{storage.ErrFailed, wire.CodeIOError}, // before the errors that it may wrap: whatever the cause, the record may be in the log
+	{catalog.ErrUnknownProducer, wire.CodeUnknownProducer},
 	{catalog.ErrFenced, wire.CodeProducerFenced},
 	{catalog.ErrGap, wire.CodeSequenceGap},
 	{catalog.ErrForgotten, wire.CodeDuplicateForgotten},

@@ -58,6 +58,14 @@ func (c *session) user() (*users.User, *userTable, error) {
 	return nil, nil, users.ErrLoginEnded
 }
 
+// owner returns the owner of the session's producer ids. All keys are one owner, together with clients that have not logged in.
+func (c *session) owner() catalog.Owner {
+	if c.identity.isKey() {
+		return catalog.OwnerOf("")
+	}
+	return catalog.OwnerOf(c.identity.name)
+}
+
 // permit returns an error unless the session belongs to an audience.
 func (c *session) permit(a audience) error {
 	if a == everyone || a == perTopic && c.guest == nil {

@@ -33,6 +33,8 @@ const (
 	// CodeDuplicateForgotten is for a retried batch that is older than the batches that the server remembers of its
 	// producer. The batch is in the log, unless it was rejected when it was first sent.
 	CodeDuplicateForgotten Code = 0x0B
+	// CodeUnknownProducer is for a batch with a producer id that the cluster has not issued to the session's user.
+	CodeUnknownProducer Code = 0x0C
 	// CodeNotLeader is for a request that only the leader can answer, sent to another node.
 	CodeNotLeader Code = 0x10
 	// CodeQuorumFailed is for an append whose leader lost its leadership or its quorum before the append was committed.
@@ -91,6 +93,8 @@ func (c Code) String() string {
 		return "sequence_gap"
 	case CodeDuplicateForgotten:
 		return "duplicate_forgotten"
+	case CodeUnknownProducer:
+		return "unknown_producer"
 	case CodeNotLeader:
 		return "not_leader"
 	case CodeQuorumFailed:
@@ -131,7 +135,7 @@ func (c Code) MaybeApplied() bool {
 	case CodeInvalidOffset, CodeRecordNotFound, CodeSerialization, CodeInvalidMessage,
 		CodeLogFull, CodeUnknownLog, CodeOverloaded, CodeProducerFenced, CodeSequenceGap, CodeNotLeader, CodeOffsetMismatch,
 		CodeInsufficientISR, CodeChangeRefused, CodeUnknownTopic, CodeTopicExists, CodeInvalidTopic,
-		CodeUnauthenticated, CodeForbidden, CodeTLSRequired, CodeInvalidUser, CodeUnknownUser:
+		CodeUnauthenticated, CodeForbidden, CodeTLSRequired, CodeInvalidUser, CodeUnknownUser, CodeUnknownProducer:
 		return false
 	}
 	// This includes io_error: after a failed sync, a restarted server may find the record on its disk.

@@ -20,8 +20,9 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// The first byte of the control entries that change the catalog. FORMAT.md describes them, and also [ControlID].
+// The first byte of the control entries that change the catalog. FORMAT.md describes them.
 const (
+	controlID     = 0x10 // issues a producer id
 	controlChange = 0x11 // changes of topics
 	controlPart   = 0x12 // part of a checkpoint
 	controlMark   = 0x13 // time, and limits of what nodes may remove
@@ -30,7 +31,7 @@ const (
 
 // IsControl reports whether this package defines the control entry with this body.
 func IsControl(body []byte) bool {
-	return string(body) == ControlID || len(body) > 0 && controlChange <= body[0] && body[0] <= controlStarts
+	return len(body) > 0 && controlID <= body[0] && body[0] <= controlStarts
 }
 
 // Default is the name of the topic that always exists. Its first partition has number 0.
@@ -48,8 +49,8 @@ var (
 )
 
 // Catalog is the catalog of a log. Any goroutine may call the methods for readers: Complete, Lookup, List, Usage,
-// PlainEnd, Wait, Counts, HadTopics, Busiest, Settings, Policy, Policies, Oversized, Limits and OlderThan. Only one
-// goroutine at a time may call the other methods.
+// PlainEnd, Wait, Counts, HadTopics, Busiest, Settings, Policy, Policies, Oversized, Limits, OlderThan, ProducerID
+// and EvictedProducers. Only one goroutine at a time may call the other methods.
 //
 // A topic with one partition and a name of 24 characters takes about 85 bytes of memory, and no time while it is idle.
 type Catalog struct {
@@ -95,7 +96,7 @@ type summary struct {
 	partitions    int
 	limits        Limits
 	altered       uint64 // see SettingsIndex
-	idBase        int64  // see ProducerID
+	ids           idSpace
 }
 
 // addedBatch is a batch that is not committed yet.
@@ -118,9 +119,8 @@ type control struct {
 	marked    bool       // the entry has a time: that of after.limits
 	marks     marks      // from a checkpoint; otherwise nil
 	producers []producer // from a checkpoint
+	floors    []floor    // from a checkpoint
 	completes bool       // an incomplete catalog becomes complete
-	// completeFrom is the producer id from which on the checkpoint has all producers.
-	completeFrom int64
 }
 
 // New returns the catalog of an empty log, which has only the topic "default" with partition 0. [Catalog.Change]
@@ -152,13 +152,13 @@ func (c *Catalog) reset(p storage.Place, complete bool, start uint64) {
 	c.topics = topics{grown: map[uint32][]uint32{}}
 	c.policies, c.marks = newPolicies(c.policies.defaults), nil
 	c.batches, c.controls = queue[addedBatch]{}, queue[control]{}
-	c.producers = newProducers(c.maxProducers)
+	c.producers = newProducers()
 	if complete {
 		c.added.topics, c.added.partitions = 1, 1
 		c.topics.insert([]newTopic{{Default, []uint32{0}}})
 		c.topics.create(0, Usage{Start: min(start, p.Offset), End: p.Offset})
 		c.topics.commit(0)
-		c.producers.finish(int64(p.Index)) // producers with greater ids, and this one, have appended nothing before p
+		c.producers.complete = true
 	}
 	c.applied = c.added
 	c.load = load{period: 1, since: time.Now(), began: time.Now()}
@@ -186,6 +186,8 @@ func (c *Catalog) Add(e *storage.Entry, offset uint64) error {
 		err = c.addData(e, offset)
 	case e.Kind == storage.KindBatches:
 		err = c.addBatches(e, offset)
+	case len(e.Body) > 0 && e.Body[0] == controlID:
+		err = c.addID(e)
 	case len(e.Body) > 0 && e.Body[0] == controlChange:
 		err = c.addChange(e)
 	case len(e.Body) > 0 && e.Body[0] == controlPart:
@@ -381,12 +383,12 @@ func (c *Catalog) Commit(index uint64) {
 		if op.index > index {
 			break
 		}
-		c.producers.commit(op.index)
+		c.commitProducers(op.index)
 		c.commitControl(op)
 		*op = control{} // the queue may keep it in memory
 		c.controls.popFirst()
 	}
-	c.producers.commit(index)
+	c.commitProducers(index)
 	for c.batches.len() > 0 {
 		b := c.batches.at(c.batches.first())
 		if b.index > index {
@@ -423,11 +425,14 @@ func (c *Catalog) commitControl(op *control) {
 		*start = max(*start, s.Offset)
 	}
 	op.updateMarks(&c.marks)
-	for i := range op.producers {
-		c.producers.set(&op.producers[i])
+	for _, p := range op.producers {
+		*c.producers.use(p.pair) = p
+	}
+	for _, f := range op.floors {
+		c.producers.raise(f)
 	}
 	if op.completes {
-		c.producers.finish(op.completeFrom)
+		c.producers.complete = true
 		c.wakeAll()
 	}
 	c.applied = op.after

@@ -138,7 +138,7 @@ func TestMalformed(t *testing.T) {
 		for i := range topics {
 			body = appendTopic(body, &topics[i])
 		}
-		return append(body, 0)
+		return appendFloors(append(body, 0), nil)
 	}
 	for _, test := range []struct {
 		kind storage.Kind
@@ -158,6 +158,7 @@ func TestMalformed(t *testing.T) {
 		{storage.KindControl, changes(3, Alter, "a", 0), "changes of topics"},
 		{storage.KindControl, appendChange(changes(3, Delete, "a", 0), Alter, "b", 0, altered), `operation 4 of topic "b"`},
 		{storage.KindControl, EncodeMark(Limits{})[:10], "time mark"},
+		{storage.KindControl, []byte{controlID}, "producer id"},
 		{storage.KindControl, []byte{controlStarts}, "starts of partitions"},
 		{storage.KindControl, []byte{controlStarts, 2, 0, 1, 0}, "starts of partitions"},
 		{storage.KindControl, part(4), "checkpoint with next partition 4, not 3"},

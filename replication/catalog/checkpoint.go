@@ -15,11 +15,11 @@ type part struct {
 	last          bool
 	nextPartition uint32
 	plainEnd      uint64
-	completeFrom  int64  // see producers
-	idBase        int64  // see ProducerID
+	ids           idSpace
 	limits        Limits // only in part 0, like marks; Time is that of the newest mark
 	marks         marks
 	topics        []partTopic
+	floors        []floor
 	producers     []producer
 }
 
@@ -40,8 +40,8 @@ func (p *part) appendHeader(dst []byte) []byte {
 	dst = binary.AppendUvarint(dst, p.number)
 	dst = binary.AppendUvarint(dst, uint64(p.nextPartition))
 	dst = binary.AppendUvarint(dst, p.plainEnd+1) // math.MaxUint64 becomes 0
-	dst = binary.AppendUvarint(dst, uint64(p.completeFrom))
-	dst = binary.AppendUvarint(dst, uint64(p.idBase))
+	dst = binary.AppendUvarint(dst, p.ids.origin)
+	dst = binary.AppendUvarint(dst, p.ids.skipped)
 	if p.number == 0 {
 		l := &p.limits
 		for _, v := range []uint64{uint64(l.Time - l.Now), l.Clean, l.Tombstones, l.CompactSince, l.Moved} {
@@ -66,6 +66,16 @@ func appendTopic(dst []byte, t *partTopic) []byte {
 	return dst
 }
 
+// appendFloors appends the floors of a part.
+func appendFloors(dst []byte, floors []floor) []byte {
+	dst = binary.AppendUvarint(dst, uint64(len(floors)))
+	for _, f := range floors {
+		dst = binary.AppendUvarint(dst, uint64(f.scope))
+		dst = binary.AppendUvarint(dst, f.position)
+	}
+	return dst
+}
+
 // appendProducer appends a producer. They continue to the end of the body.
 func appendProducer(dst []byte, p *producer) []byte {
 	dst = binary.AppendUvarint(dst, uint64(p.id))
@@ -85,7 +95,8 @@ func appendProducer(dst []byte, p *producer) []byte {
 func parsePart(body []byte) (*part, error) {
 	d := decoder{rest: string(body[1:])}
 	flags := d.byte()
-	p := &part{last: flags == 1, number: d.uvarint(math.MaxUint32), nextPartition: uint32(d.uvarint(math.MaxUint32)), plainEnd: d.uvarint(maxOffset) - 1, completeFrom: int64(d.uvarint(math.MaxInt64)), idBase: int64(d.uvarint(math.MaxInt64))}
+	p := &part{last: flags == 1, number: d.uvarint(math.MaxUint32), nextPartition: uint32(d.uvarint(math.MaxUint32)), plainEnd: d.uvarint(maxOffset) - 1}
+	p.ids = idSpace{origin: d.uvarint(serials - 1), skipped: d.uvarint(math.MaxInt64)}
 	if p.number == 0 {
 		l, uncertainty := &p.limits, int64(d.uvarint(math.MaxInt64))
 		l.Clean, l.Tombstones, l.CompactSince, l.Moved = d.uvarint(math.MaxUint64), d.uvarint(math.MaxUint64), d.uvarint(math.MaxUint64), d.uvarint(math.MaxUint64)
@@ -111,6 +122,9 @@ func parsePart(body []byte) (*part, error) {
 		}
 		p.topics = append(p.topics, t)
 	}
+	for n := d.uvarint(math.MaxUint32); n > 0 && !d.failed; n-- {
+		p.floors = append(p.floors, floor{scope(d.uvarint(math.MaxUint64)), d.uvarint(serials)})
+	}
 	for len(d.rest) > 0 && !d.failed {
 		q := producer{pair: pair{int64(d.uvarint(math.MaxInt64)), uint32(d.uvarint(math.MaxUint32))}, epoch: int16(d.uvarint(math.MaxUint16)), n: d.byte()}
 		if q.n == 0 || q.n > MaxBatches {
@@ -128,11 +142,15 @@ func parsePart(body []byte) (*part, error) {
 	return p, nil
 }
 
+// floorBytes is the greatest length of a floor in a part.
+const floorBytes = 11
+
 // cursor says how much of a checkpoint this leader has written.
 type cursor struct {
 	parts     uint64
-	name      string // the last topic
-	producers []pair // that are missing; nil until all topics were written
+	name      string  // the last topic
+	producers []pair  // that are missing; nil until all topics were written
+	floors    []floor // that are missing; nil until all producers were written
 }
 
 // Part returns the body of the next control entry of a checkpoint, and whether it is the last one. first starts a new
@@ -148,8 +166,7 @@ func (c *Catalog) Part(first bool, maxBytes int) (body []byte, last bool) {
 		c.cursor = cursor{}
 	}
 	at := &c.cursor
-	p := part{number: at.parts, nextPartition: c.added.nextPartition, plainEnd: c.added.plainEnd, idBase: c.added.idBase}
-	p.completeFrom = c.producers.completeFrom
+	p := part{number: at.parts, nextPartition: c.added.nextPartition, plainEnd: c.added.plainEnd, ids: c.added.ids}
 	later := c.notCommitted(p.number == 0)
 	if p.number == 0 {
 		p.limits, p.marks = c.added.limits, later.marks
@@ -184,9 +201,16 @@ func (c *Catalog) Part(first bool, maxBytes int) (body []byte, last bool) {
 		}
 		at.producers = at.producers[1:]
 	}
-	p.last = at.producers != nil && len(at.producers) == 0
+	if at.producers != nil && len(at.producers) == 0 {
+		if at.floors == nil {
+			at.floors = c.producers.sortedFloors()
+		}
+		n := min(len(at.floors), 1+max(maxBytes-len(topics)-len(producers), 0)/floorBytes)
+		p.floors, at.floors = at.floors[:n], at.floors[n:]
+		p.last = len(at.floors) == 0
+	}
 	at.parts++
-	return slices.Concat(p.appendHeader(nil), topics, []byte{0}, producers), p.last
+	return slices.Concat(p.appendHeader(nil), topics, []byte{0}, appendFloors(nil, p.floors), producers), p.last
 }
 
 // notCommitted has what added entries change when they are committed.
@@ -224,7 +248,7 @@ func (c *Catalog) notCommitted(withMarks bool) notCommitted {
 // Size returns the approximate length of a checkpoint in bytes.
 func (c *Catalog) Size() int {
 	topics := len(c.topics.names) + 14*c.added.partitions + 7*len(c.policies.of)
-	return topics + 12*len(c.marks) + 80*len(c.producers.known)
+	return topics + 12*len(c.marks) + 80*len(c.producers.all) + floorBytes*len(c.producers.floors)
 }
 
 // Grown returns how many bytes of entries were added after the newest complete checkpoint. It is very large after
@@ -249,20 +273,20 @@ func (c *Catalog) addPart(e *storage.Entry) error {
 		s.limits = p.limits
 		op.marks = p.marks
 	}
-	s.idBase = max(s.idBase, p.idBase) // it was raised: see Refound
+	s.ids = p.ids // Refound changes them
 	if !s.complete {
 		s.nextPartition, s.plainEnd = p.nextPartition, min(s.plainEnd, p.plainEnd)
-		if s.firstPart != 0 { // otherwise they are sorted by appends of which the catalog may know only some
-			op.producers = p.producers
+		if s.firstPart != 0 {
+			op.producers, op.floors = p.producers, p.floors
 		}
-	} else if p.nextPartition != s.nextPartition || p.plainEnd != s.plainEnd || p.idBase != s.idBase {
-		return fmt.Errorf("%w: checkpoint with next partition %d, not %d, first table at offset %d, not %d, and producer ids from %d, not %d", ErrMalformed, p.nextPartition, s.nextPartition, p.plainEnd, s.plainEnd, p.idBase, s.idBase)
+	} else if p.nextPartition != s.nextPartition || p.plainEnd != s.plainEnd {
+		return fmt.Errorf("%w: checkpoint with next partition %d, not %d, and first table at offset %d, not %d", ErrMalformed, p.nextPartition, s.nextPartition, p.plainEnd, s.plainEnd)
 	}
 	if err := c.addTopics(op, p.topics); err != nil {
 		return err
 	}
 	if p.last && s.firstPart != 0 {
-		op.completes, op.completeFrom = !s.complete, p.completeFrom
+		op.completes = !s.complete
 		s.complete, s.keep, s.firstPart = true, s.firstPart, 0
 		c.grown = 0
 	}

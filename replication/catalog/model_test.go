@@ -15,25 +15,21 @@ import (
 
 // model is a simple catalog. It is built by applying all entries from the first one on.
 type model struct {
-	topics       map[string][]uint32
-	usage        map[uint32]Usage
-	settings     map[string]map[Setting]int64 // of topics that have some
-	limits       Limits
-	marks        []mark
-	next         uint32
-	plainEnd     uint64
-	keep         uint64
-	firstPart    uint64
-	order        []pair // of producers; the newest comes last
-	producers    map[pair]*producer
-	appended     map[pair]bool
-	forgotten    int64 // the largest producer id that was forgotten, plus 1
-	maxProducers int
+	topics    map[string][]uint32
+	usage     map[uint32]Usage
+	settings  map[string]map[Setting]int64 // of topics that have some
+	limits    Limits
+	marks     []mark
+	next      uint32
+	plainEnd  uint64
+	keep      uint64
+	firstPart uint64
+	producers map[pair]*producer // none is forgotten
 }
 
-func newModel(limit int) *model {
+func newModel() *model {
 	return &model{topics: map[string][]uint32{Default: {0}}, usage: map[uint32]Usage{0: {}}, settings: map[string]map[Setting]int64{}, next: 1, plainEnd: math.MaxUint64,
-		keep: 1, producers: map[pair]*producer{}, appended: map[pair]bool{}, maxProducers: limit}
+		keep: 1, producers: map[pair]*producer{}}
 }
 
 func (m *model) batch(index uint64, r *batch.Row, h *batch.Header) {
@@ -43,20 +39,12 @@ func (m *model) batch(index uint64, r *batch.Row, h *batch.Header) {
 		return
 	}
 	k := pair{h.ProducerID, r.Partition}
-	m.appended[k] = true
-	m.order = slices.DeleteFunc(m.order, func(o pair) bool { return o == k })
-	m.order = append(m.order, k)
 	p := m.producers[k]
 	if p == nil {
 		p = &producer{pair: k}
 		m.producers[k] = p
 	}
 	p.add(h.ProducerEpoch, storedBatch{h.BaseSequence, h.Count, r.Offset, index})
-	if len(m.order) > m.maxProducers {
-		m.forgotten = max(m.forgotten, m.order[0].id+1)
-		delete(m.producers, m.order[0])
-		m.order = m.order[1:]
-	}
 }
 
 // change applies a change, and returns the kind of its error.
@@ -175,7 +163,10 @@ type history struct {
 	stats     map[string]int
 }
 
-const testPartitions = 30
+const (
+	testPartitions = 30
+	testOrigin     = 1000 // of producer ids
+)
 
 // testPolicy differs from the default.
 var testPolicy = Policy{RetentionMillis: 7, RetentionBytes: -1, Delete: true, DeleteRetentionMillis: 3, MaxMessageBytes: 9}
@@ -189,7 +180,7 @@ func (h *history) newCatalog() *Catalog {
 
 // model returns the model after the entry with this index.
 func (h *history) model(index uint64) *model {
-	m := newModel(h.limit)
+	m := newModel()
 	for i := range h.log[:index] {
 		h.log[i].apply(m)
 	}
@@ -218,7 +209,7 @@ func (h *history) newBatch(partition uint32) (body []byte, header batch.Header) 
 	count := 1 + h.rng.IntN(3)
 	body = batch.Append(nil, make([]batch.Record, count), 1)
 	if h.rng.IntN(3) > 0 {
-		id, epoch := 1+h.rng.Int64N(6), int16(h.rng.IntN(2)*h.rng.IntN(2))
+		id, epoch := Owner(h.rng.IntN(3)).id(testOrigin+h.rng.Uint64N(2)), int16(h.rng.IntN(2)*h.rng.IntN(2))
 		sequence := int32(0)
 		if p := h.c.producers.latest(pair{id, partition}); p.n > 0 && p.epoch >= epoch {
 			epoch, sequence = p.epoch, wrap(int64(p.last().sequence)+int64(p.last().count))
@@ -228,11 +219,9 @@ func (h *history) newBatch(partition uint32) (body []byte, header batch.Header) 
 	header, err := batch.ParseHeader(body)
 	require.NoError(h, err)
 	if header.ProducerID >= 0 {
-		_, _, duplicate, err := h.c.CheckProducer(partition, &header)
-		if err != nil || duplicate {
-			require.ErrorIs(h, err, ErrGap) // the producer is new, but was in another partition before
-			return h.newBatch(partition)
-		}
+		_, _, duplicate, err := h.c.CheckProducer(ownerOfID(header.ProducerID), partition, &header)
+		require.NoError(h, err)
+		require.False(h, duplicate)
 	}
 	return body, header
 }
@@ -476,24 +465,27 @@ func (h *history) compareSettings(c *Catalog, m *model, name string) {
 	}
 }
 
-// compareProducers compares the producers after all entries.
-func (h *history) compareProducers(c *Catalog, exact bool) {
+// compareProducers checks that each pair has its latest batch after all entries, or is known to be forgotten.
+func (h *history) compareProducers(c *Catalog) {
 	m := h.model(h.last())
 	c.Commit(h.last())
-	require.Equal(h, append([]pair{}, m.order...), c.producers.pairs())
-	if exact {
-		require.Equal(h, m.forgotten, c.producers.completeFrom)
-	}
-	for k := range m.appended {
-		require.True(h, k.id < c.producers.completeFrom || m.producers[k] != nil)
-	}
 	for k, want := range m.producers {
 		p := c.producers.latest(k)
-		if !exact && want.n < p.n { // it was forgotten and came back during the checkpoint
-			copy(p.batches[:], p.batches[p.n-want.n:])
-			p.n = want.n
+		if _, exists := m.usage[k.partition]; !exists {
+			continue
 		}
-		require.Equal(h, want.batches[:want.n], p.batches[:p.n])
+		if p.n == 0 {
+			require.Greater(h, len(m.producers), h.limit)
+			position, _ := c.position(k.id)
+			require.Less(h, position, c.producers.floor(k))
+			h.stats["forgotten"]++
+			continue
+		}
+		require.Equal(h, want.epoch, p.epoch)
+		require.Equal(h, want.last(), p.last())
+		if len(m.producers) <= h.limit {
+			require.Equal(h, want.batches[:want.n], p.batches[:p.n])
+		}
 	}
 }
 
@@ -536,7 +528,7 @@ func (h *history) replay() {
 	}
 	h.stats["complete"]++
 	h.compare(c, h.last())
-	h.compareProducers(c, false)
+	h.compareProducers(c)
 	require.Equal(h, max(m.keep, from+1), c.Keep())
 }
 
@@ -549,8 +541,9 @@ func TestHistory(t *testing.T) {
 		h := &history{T: t, rng: rng, limit: 3 + rng.IntN(40), stats: stats}
 		h.c = h.newCatalog()
 		h.append(storage.KindControl, []byte{1}, 0, func(*model) {}) // stands for the founders, or changes the membership
-		h.committed = 1
-		h.c.Commit(1)
+		h.append(storage.KindControl, h.c.EncodeID(testOrigin), 0, func(*model) {})
+		h.committed = 2
+		h.c.Commit(2)
 		plain := rng.IntN(20)
 		for range 100 {
 			switch k := rng.IntN(24); {
@@ -575,11 +568,13 @@ func TestHistory(t *testing.T) {
 			}
 			h.compare(h.c, h.committed)
 		}
-		h.compareProducers(h.c, true)
+		h.compareProducers(h.c)
+		require.LessOrEqual(t, len(h.c.producers.all), h.limit)
 		require.Equal(t, h.model(h.last()).keep, h.c.Keep())
 		if t.Failed() {
 			t.Fatalf("seed %d", seed)
 		}
 	}
+	require.Positive(t, stats["forgotten"])
 	t.Log(stats)
 }

@@ -1,58 +1,26 @@
 package catalog
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"math"
-	"slices"
 
 	"github.com/zue-log/zue/storage/batch"
 )
-
-// ControlID is the body of a control entry that creates a producer id: see [Catalog.ProducerID].
-const ControlID = "\x10"
-
-// idRange is the number of producer ids of one life of a log: see [Catalog.Refound]. It exceeds the index of any
-// entry.
-const idRange = 1 << 42
-
-// ProducerID returns the producer id that the entry with this index has created. It is the index plus a base. So ids grow
-// with the log, and are unique in it. It is for readers.
-func (c *Catalog) ProducerID(index uint64) int64 {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	return c.applied.idBase + int64(index)
-}
-
-// Refound is called when the log becomes that of a new cluster. All added entries must be committed. The next checkpoint
-// tells other nodes.
-//
-// It raises the base of producer ids by n+1 ranges of 2^42, where n is random: entries that the log has lost, and other logs
-// that began with a copy of it, may have created ids, too. It forgets up to where the former members had one record of each
-// key. And it lets nodes clean all entries so far, which new nodes get as one cleaned segment.
-func (c *Catalog) Refound(n uint16) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.added.idBase += (int64(n) + 1) * idRange
-	c.added.limits.Clean, c.added.limits.Tombstones, c.added.limits.Moved = c.next-1, 0, c.next
-	for i := range c.marks {
-		c.marks[i].tombstones = 0
-	}
-	c.applied = c.added
-}
 
 // Limits of the producers that the catalog remembers.
 const (
 	// MaxBatches is the number of batches that are remembered for each producer and partition.
 	MaxBatches = 5
-	// MaxProducers is the number of pairs of a producer and a partition that are remembered: those that have appended
-	// last.
+	// MaxProducers is the number of pairs of a producer and a partition that are remembered. README.md says which
+	// pairs are forgotten.
 	MaxProducers = 100_000
 )
 
 // Errors of [Catalog.CheckProducer].
 var (
+	// ErrUnknownProducer is wrapped by the error for a batch whose producer id the log has not issued to its sender.
+	ErrUnknownProducer = errors.New("this cluster has not issued the producer id to this user")
 	// ErrFenced is wrapped by the error for a batch whose epoch is older than the producer's current epoch.
 	ErrFenced = errors.New("a newer epoch of the producer has appended")
 	// ErrGap is wrapped by the error for a batch whose predecessor is missing.
@@ -100,12 +68,6 @@ func (p *producer) add(epoch int16, b storedBatch) {
 // last returns the newest batch.
 func (p *producer) last() *storedBatch { return &p.batches[p.n-1] }
 
-// remembered is a producer in a ring, which is sorted by the last appends.
-type remembered struct {
-	producer
-	older, newer uint32 // positions in producers.ring
-}
-
 // addedProducer is a producer's batch that is not committed yet.
 type addedProducer struct {
 	pair
@@ -116,20 +78,20 @@ type addedProducer struct {
 
 // producers has the latest batches of each pair.
 type producers struct {
-	limit int // maximum number of pairs in ring
-	// ring has the committed batches. ring[0] is no producer: the newest producer comes before it, the oldest after it.
-	ring  []remembered
-	known map[pair]uint32 // positions in ring
+	// all and known have the committed batches. The order of all is the same in each run of the simulator.
+	all   []*producer
+	known map[pair]*producer
 	// complete reports that the catalog is complete. Until then, no pair is forgotten.
 	complete bool
-	// completeFrom is the producer id from which on no pair was forgotten: ids grow with the log.
-	completeFrom int64
-	added        queue[addedProducer]
-	newest       map[pair]uint64 // number of each pair's newest batch in added
+	// floors has, for each scope that has lost pairs, a position that exceeds those of their ids.
+	floors  map[scope]uint64
+	evicted uint64 // see EvictedProducers
+	added   queue[addedProducer]
+	newest  map[pair]uint64 // number of each pair's newest batch in added
 }
 
-func newProducers(limit int) producers {
-	return producers{limit: limit, ring: make([]remembered, 1), known: map[pair]uint32{}, newest: map[pair]uint64{}}
+func newProducers() producers {
+	return producers{known: map[pair]*producer{}, floors: map[scope]uint64{}, newest: map[pair]uint64{}}
 }
 
 // add adds a batch of the entry with this index.
@@ -155,8 +117,9 @@ func (t *producers) truncate(index uint64) {
 	}
 }
 
-// commit remembers the added batches up to an index.
-func (t *producers) commit(index uint64) {
+// commitProducers remembers the added batches up to an index. The caller holds c.mu.
+func (c *Catalog) commitProducers(index uint64) {
+	t := &c.producers
 	for t.added.len() > 0 {
 		number := t.added.first()
 		b := t.added.at(number)
@@ -168,72 +131,26 @@ func (t *producers) commit(index uint64) {
 			delete(t.newest, b.pair)
 		}
 		t.added.popFirst()
-	}
-}
-
-// use returns the committed batches of a pair, which becomes the newest one in the ring.
-func (t *producers) use(k pair) *producer {
-	at, ok := t.known[k]
-	if ok {
-		r := &t.ring[at]
-		t.ring[r.older].newer, t.ring[r.newer].older = r.newer, r.older
-	} else {
-		if at = t.ring[0].newer; t.complete && len(t.known) >= t.limit {
-			t.forget(at)
-		} else {
-			at = uint32(len(t.ring))
-			t.ring = append(t.ring, remembered{})
+		if t.complete && len(t.all) > c.maxProducers {
+			c.forgetProducers()
 		}
-		t.ring[at] = remembered{producer: producer{pair: k}}
-		t.known[k] = at
-	}
-	t.link(at)
-	return &t.ring[at].producer
-}
-
-// forget removes the oldest producer, which is at this position, from the ring.
-func (t *producers) forget(at uint32) {
-	r := &t.ring[at]
-	t.ring[0].newer, t.ring[r.newer].older = r.newer, 0
-	delete(t.known, r.pair)
-	t.completeFrom = max(t.completeFrom, r.id+1)
-}
-
-// link makes the producer at this position the newest one.
-func (t *producers) link(at uint32) {
-	newest := t.ring[0].older
-	t.ring[at].older, t.ring[at].newer = newest, 0
-	t.ring[newest].newer, t.ring[0].older = at, at
-}
-
-// set replaces the batches of a pair with those in a checkpoint.
-func (t *producers) set(p *producer) {
-	if at, ok := t.known[p.pair]; ok {
-		t.ring[at].producer = *p
-	} else {
-		*t.use(p.pair) = *p
 	}
 }
 
-// finish is called when the catalog becomes complete. Until then, the ring is in the order in which the pairs became
-// known.
-func (t *producers) finish(completeFrom int64) {
-	t.complete, t.completeFrom = true, completeFrom
-	all := make([]remembered, 0, len(t.ring))
-	for at := t.ring[0].newer; at != 0; at = t.ring[at].newer {
-		all = append(all, t.ring[at])
+// use returns the committed batches of a pair. It adds the pair if it is unknown.
+func (t *producers) use(k pair) *producer {
+	p := t.known[k]
+	if p == nil {
+		p = &producer{pair: k}
+		t.known[k], t.all = p, append(t.all, p)
 	}
-	slices.SortStableFunc(all, func(a, b remembered) int { return cmp.Compare(a.last().index, b.last().index) })
-	t.ring, t.known = make([]remembered, 1, len(all)+1), make(map[pair]uint32, len(all))
-	for i := range all {
-		*t.use(all[i].pair) = all[i].producer
-	}
+	return p
 }
 
 // latest returns the latest batches of a pair, committed or not. They are the zero producer if there are none.
 func (t *producers) latest(k pair) (p producer) {
-	if at, ok := t.known[k]; ok {
-		p = t.ring[at].producer
+	if committed := t.known[k]; committed != nil {
+		p = *committed
 	}
 	var newest [MaxBatches]uint64 // their numbers
 	n := 0
@@ -249,12 +166,12 @@ func (t *producers) latest(k pair) (p producer) {
 	return p
 }
 
-// pairs returns all pairs, committed or not. The pair that has appended last comes last.
+// pairs returns all pairs, committed or not.
 func (t *producers) pairs() []pair {
 	pairs := make([]pair, 0, len(t.known)+len(t.newest))
-	for at := t.ring[0].newer; at != 0; at = t.ring[at].newer {
-		if k := t.ring[at].pair; t.newest[k] == 0 {
-			pairs = append(pairs, k)
+	for _, p := range t.all {
+		if t.newest[p.pair] == 0 {
+			pairs = append(pairs, p.pair)
 		}
 	}
 	for number := t.added.first(); number <= t.added.last(); number++ {
@@ -268,17 +185,22 @@ func (t *producers) pairs() []pair {
 // CheckProducer decides about a batch with this header, which must have a producer id. It considers all added entries,
 // committed or not, but no reservations. If the log already has the batch, duplicate is true, first is the offset of
 // its first record in the partition, and index is the index of its entry. If duplicate is false, append the batch. If
-// the batch must be rejected, the error wraps [ErrFenced], [ErrGap] or [ErrForgotten].
+// the batch must be rejected, the error wraps [ErrUnknownProducer], [ErrFenced], [ErrGap] or [ErrForgotten].
 //
 // Each producer has separate sequence numbers in each partition. They start at 0, also in each new epoch. A producer
-// that was forgotten, because it has not appended for a long time, may continue with any number.
-func (c *Catalog) CheckProducer(partition uint32, h *batch.Header) (first, index uint64, duplicate bool, err error) {
+// that was forgotten may continue with any number.
+func (c *Catalog) CheckProducer(sender Owner, partition uint32, h *batch.Header) (first, index uint64, duplicate bool, err error) {
 	p := c.producers.latest(pair{h.ProducerID, partition})
 	fail := func(err error, format string, args ...any) (uint64, uint64, bool, error) {
 		return 0, 0, false, fmt.Errorf("producer %d, partition %d, sequence %d: %w%s", h.ProducerID, partition, h.BaseSequence, err, fmt.Sprintf(format, args...))
 	}
+	position, issued := c.position(h.ProducerID)
+	// Kafka's clients keep a refused id: they raise the epoch, and start again.
+	recovers := h.ProducerEpoch > 0 && h.BaseSequence == 0
 	switch {
-	case p.n == 0 && c.producers.complete && h.ProducerID >= c.producers.completeFrom && h.BaseSequence != 0:
+	case ownerOfID(h.ProducerID) != sender, p.n == 0 && !issued && !recovers:
+		return fail(ErrUnknownProducer, "")
+	case p.n == 0 && h.BaseSequence != 0 && position >= c.producers.floor(p.pair):
 		return fail(ErrGap, ": the producer has appended nothing yet")
 	case p.n == 0:
 		return 0, 0, false, nil

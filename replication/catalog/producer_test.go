@@ -1,8 +1,10 @@
 package catalog
 
 import (
+	"errors"
 	"fmt"
 	"math"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -14,112 +16,264 @@ func header(id int64, epoch int16, sequence, count int32) *batch.Header {
 	return &batch.Header{ProducerID: id, ProducerEpoch: epoch, BaseSequence: sequence, Count: count, LastOffsetDelta: count - 1}
 }
 
-// producing is a catalog to which the test adds batches of producers.
-type producing struct {
+// producerLog is a catalog to which the test adds ids, and batches of producers.
+type producerLog struct {
 	*testing.T
 	*Catalog
-	index uint64
 }
 
-// has adds a batch to the log.
-func (p *producing) has(partition uint32, first uint64, h *batch.Header) {
-	p.index++
-	p.producers.add(&batch.Row{Partition: partition, Offset: first}, h, p.index)
+// newProducerLog returns a catalog with the topics "default" (partition 0), "a" (1 to 1,000) and "b" (1,001 to 1,003).
+func newProducerLog(t *testing.T) *producerLog {
+	p := &producerLog{t, New(2000, DefaultPolicy)}
+	change(t, p.Catalog, Change{Create, "a", 1000, nil}, Change{Create, "b", 3, nil})
+	p.Commit(p.Next())
+	return p
 }
 
-// check requires a result of CheckProducer in words.
-func (p *producing) check(want string, partition uint32, h *batch.Header) {
+const inA, inB = 1, 1001
+
+// issue returns a new id.
+func (p *producerLog) issue(o Owner) int64 {
+	index := p.Next()
+	applyControl(p.T, p.Catalog, p.EncodeID(12345))
+	p.Commit(index)
+	return o.Claim(p.ProducerID(index))
+}
+
+// has adds an entry with a batch, and returns its index.
+func (p *producerLog) has(partition uint32, first uint64, h *batch.Header) uint64 {
+	p.producers.add(&batch.Row{Partition: partition, Offset: first}, h, p.next)
+	p.next++
+	return p.next - 1
+}
+
+// check requires a result of CheckProducer in words, for a batch from the owner of its id.
+func (p *producerLog) check(want string, partition uint32, h *batch.Header) {
 	p.Helper()
-	first, index, duplicate, err := p.CheckProducer(partition, h)
+	first, index, duplicate, err := p.CheckProducer(ownerOfID(h.ProducerID), partition, h)
 	got := "new"
 	if err != nil {
-		got = err.Error()
+		got = strings.TrimPrefix(err.Error(), fmt.Sprintf("producer %d, partition %d, sequence %d: ", h.ProducerID, partition, h.BaseSequence))
 	} else if duplicate {
 		got = fmt.Sprintf("duplicate of offset %d in entry %d", first, index)
 	}
 	require.Equal(p, want, got)
 }
 
-func TestCheckProducer(t *testing.T) {
-	p := &producing{T: t, Catalog: New(10, DefaultPolicy)}
-	p.producers.completeFrom = 2 // older producers may have been forgotten
-	p.check("new", 0, header(1, 0, 70, 3))
-	p.check("producer 2, partition 0, sequence 70: an earlier batch of the producer is missing: the producer has appended nothing yet", 0, header(2, 0, 70, 3))
-	p.has(0, 100, header(1, 0, 70, 3))
-	for range 2 { // before the commit, and after it
-		p.check("duplicate of offset 100 in entry 1", 0, header(1, 0, 70, 3))
-		p.check("new", 0, header(1, 0, 73, 1))
-		for _, h := range []*batch.Header{header(1, 0, 74, 1), header(1, 0, 70, 2), header(1, 0, 72, 3), header(1, 0, 68, 4)} {
-			p.check(fmt.Sprintf("producer 1, partition 0, sequence %d: an earlier batch of the producer is missing, or the batch was sent before with other records (next sequence: 73)", h.BaseSequence), 0, h)
-		}
-		p.check("producer 1, partition 0, sequence 68: the batch is too old to tell whether it is a duplicate; it may be in the log (next sequence: 73)", 0, header(1, 0, 68, 2))
-		p.producers.commit(1)
+// reloaded returns the catalog of a node that has read only a new checkpoint.
+func (p *producerLog) reloaded() *producerLog {
+	other := New(2000, DefaultPolicy)
+	other.Reset(storage.Place{Index: p.Next() - 1, Offset: 1})
+	for first, last := true, false; !last; first = false {
+		var body []byte
+		body, last = p.Part(first, 1000)
+		applyControl(p.T, p.Catalog, body)
+		applyControl(p.T, other, body)
 	}
-	p.check("new", 0, header(2, 0, 0, 1)) // another producer
-	p.check("new", 1, header(1, 0, 0, 1)) // another partition
-	for i := range int32(5) {
-		p.has(0, 200+uint64(i), header(1, 0, 73+i, 1))
-		p.has(1, uint64(i), header(1, 0, i, 1))
-	}
-	p.producers.commit(5)
-	_, _, _, err := p.CheckProducer(0, header(1, 0, 70, 3))
-	require.ErrorIs(t, err, ErrForgotten)
-	p.check("duplicate of offset 200 in entry 2", 0, header(1, 0, 73, 1))
-	p.check("duplicate of offset 4 in entry 11", 1, header(1, 0, 4, 1))
-	p.producers.truncate(11)
-	p.check("new", 1, header(1, 0, 4, 1))
+	other.Commit(other.Next())
+	require.True(p, other.Complete())
+	return &producerLog{p.T, other}
+}
 
-	p.check("new", 0, header(1, 1, 0, 1)) // a new epoch
-	p.check("producer 1, partition 0, sequence 78: an earlier batch of the producer is missing: epoch 1 starts with sequence 0", 0, header(1, 1, 78, 1))
-	p.has(0, 300, header(1, 1, 0, 1))
-	p.check("producer 1, partition 0, sequence 78: a newer epoch of the producer has appended (epoch 1, not 0)", 0, header(1, 0, 78, 1))
-	p.check("new", 0, header(1, 1, 1, 1))
+const notStarted = "an earlier batch of the producer is missing: the producer has appended nothing yet"
+
+func TestCheckProducer(t *testing.T) {
+	p := newProducerLog(t)
+	id, other := p.issue(0), p.issue(0)
+	p.check(notStarted, 0, header(id, 0, 70, 3))
+	p.has(0, 100, header(id, 0, 70, 3))
+	for range 2 { // before the commit, and after it
+		p.check("duplicate of offset 100 in entry 4", 0, header(id, 0, 70, 3))
+		p.check("new", 0, header(id, 0, 73, 1))
+		for _, h := range []*batch.Header{header(id, 0, 74, 1), header(id, 0, 70, 2), header(id, 0, 72, 3), header(id, 0, 68, 4)} {
+			p.check("an earlier batch of the producer is missing, or the batch was sent before with other records (next sequence: 73)", 0, h)
+		}
+		p.check("the batch is too old to tell whether it is a duplicate; it may be in the log (next sequence: 73)", 0, header(id, 0, 68, 2))
+		p.Commit(4)
+	}
+	p.check("new", 0, header(other, 0, 0, 1))
+	p.check("new", 1, header(id, 0, 0, 1)) // another partition
+	for i := range int32(5) {
+		p.has(0, 200+uint64(i), header(id, 0, 73+i, 1))
+		p.has(1, uint64(i), header(id, 0, i, 1))
+	}
+	p.Commit(8)
+	_, _, _, err := p.CheckProducer(0, 0, header(id, 0, 70, 3))
+	require.ErrorIs(t, err, ErrForgotten)
+	p.check("duplicate of offset 200 in entry 5", 0, header(id, 0, 73, 1))
+	p.check("duplicate of offset 4 in entry 14", 1, header(id, 0, 4, 1))
+	p.Truncate(14)
+	p.check("new", 1, header(id, 0, 4, 1))
+
+	p.check("new", 0, header(id, 1, 0, 1)) // a new epoch
+	p.check("an earlier batch of the producer is missing: epoch 1 starts with sequence 0", 0, header(id, 1, 78, 1))
+	p.has(0, 300, header(id, 1, 0, 1))
+	p.check("a newer epoch of the producer has appended (epoch 1, not 0)", 0, header(id, 0, 78, 1))
+	p.check("new", 0, header(id, 1, 1, 1))
 }
 
 func TestSequencesWrap(t *testing.T) {
-	p := &producing{T: t, Catalog: New(10, DefaultPolicy)}
-	p.has(0, 0, header(1, 0, math.MaxInt32-1, 3)) // the last two, and 0
-	p.check("new", 0, header(1, 0, 1, 1))
-	p.check("duplicate of offset 0 in entry 1", 0, header(1, 0, math.MaxInt32-1, 3))
-	_, _, _, err := p.CheckProducer(0, header(1, 0, math.MaxInt32-5, 1))
+	p := newProducerLog(t)
+	id := p.issue(0)
+	p.has(0, 0, header(id, 0, math.MaxInt32-1, 3)) // the last two, and 0
+	p.check("new", 0, header(id, 0, 1, 1))
+	p.check("duplicate of offset 0 in entry 3", 0, header(id, 0, math.MaxInt32-1, 3))
+	_, _, _, err := p.CheckProducer(0, 0, header(id, 0, math.MaxInt32-5, 1))
 	require.ErrorIs(t, err, ErrForgotten)
-	_, _, _, err = p.CheckProducer(0, header(1, 0, 5, 1))
+	_, _, _, err = p.CheckProducer(0, 0, header(id, 0, 5, 1))
 	require.ErrorIs(t, err, ErrGap)
 }
 
-func TestOldProducersAreForgotten(t *testing.T) {
-	p := &producing{T: t, Catalog: New(10, DefaultPolicy)}
-	for id := range int64(MaxProducers + 10) {
-		p.has(0, uint64(id), header(id, 0, 0, 1))
-		p.has(0, 0, header(0, 0, int32(id), 1)) // it appends again and again, so it is kept
-		p.producers.commit(p.index)
+// The bytes of ids are part of the format.
+func TestGoldenProducerID(t *testing.T) {
+	require.EqualValues(t, int64(5807809114305104087), newProducerLog(t).issue(OwnerOf("alice")))
+	require.Zero(t, OwnerOf(""))
+}
+
+func TestInventedIDsAreRefused(t *testing.T) {
+	p := newProducerLog(t)
+	id := p.issue(0)
+	p.next += 1_000_000
+	for _, p := range []*producerLog{p, p.reloaded()} {
+		for n := int64(1); n <= 10_000; n++ {
+			for _, invented := range []int64{n, id - n, id + n, math.MaxInt64 - n} {
+				for epoch := range int16(2) {
+					if _, _, _, err := p.CheckProducer(0, 0, header(invented, epoch, 0, 1)); !errors.Is(err, ErrUnknownProducer) {
+						t.Fatalf("id %d, epoch %d: %v", invented, epoch, err)
+					}
+				}
+			}
+		}
+		p.check(ErrUnknownProducer.Error(), 0, header(p.ProducerID(p.Next()), 0, 0, 1))
+		p.check("new", 0, header(id, 0, 0, 1))
 	}
-	require.Len(t, p.producers.known, MaxProducers)
-	require.Len(t, p.producers.pairs(), MaxProducers)
-	p.check("duplicate of offset 0 in entry 200020", 0, header(0, 0, MaxProducers+9, 1))
-	p.check("new", 0, header(5, 0, 70, 1)) // it was forgotten
-	p.check("duplicate of offset 11 in entry 23", 0, header(11, 0, 0, 1))
-	_, _, _, err := p.CheckProducer(0, header(MaxProducers+10, 0, 70, 1))
-	require.ErrorIs(t, err, ErrGap, "it is new")
-	p.has(0, 0, header(math.MaxInt64, 0, 0, 1))
-	p.producers.commit(p.index)
-	require.Len(t, p.producers.known, MaxProducers)
+}
+
+func TestIDOfAnotherUserIsRefused(t *testing.T) {
+	p := newProducerLog(t)
+	id := p.issue(OwnerOf("alice"))
+	p.has(0, 0, header(id, 0, 0, 1))
+	for _, h := range []*batch.Header{header(id, 0, 0, 1), header(id, 0, 1, 1), header(id, 1, 0, 1)} {
+		for partition := range uint32(2) {
+			_, _, _, err := p.CheckProducer(OwnerOf("mallory"), partition, h)
+			require.ErrorIs(t, err, ErrUnknownProducer)
+		}
+	}
+}
+
+func TestIDOfAnotherLogNeedsANewEpoch(t *testing.T) {
+	p := newProducerLog(t)
+	foreign := OwnerOf("alice").id(1 << 30)
+	for range 2 { // before the log's first id, and after it
+		p.check(ErrUnknownProducer.Error(), 0, header(foreign, 0, 0, 1))
+		p.check(ErrUnknownProducer.Error(), 0, header(foreign, 1, 7, 1))
+		p.check("new", 0, header(foreign, 1, 0, 1))
+		p.issue(0)
+	}
+	p.has(0, 0, header(foreign, 1, 0, 1))
+	p.check("new", 0, header(foreign, 1, 1, 1))
+}
+
+func TestFloodsSpareOtherProducers(t *testing.T) {
+	alice, mallory := OwnerOf("alice"), OwnerOf("mallory")
+	for name, flood := range map[string]struct {
+		owner        Owner
+		first, width uint32 // each id appends to these partitions
+		foreign      bool
+	}{
+		"another user in the same partition": {mallory, inB, 1, false},
+		"another user in two topics":         {mallory, inA, 1003, false},
+		"another user with computed ids":     {mallory, inB, 3, true},
+		"the same user in another partition": {alice, 0, 1, false},
+		"the same user in a large topic":     {alice, inA, 1000, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := newProducerLog(t)
+			p.maxProducers = 2000
+			victims := map[int64]uint64{} // the indexes of their batches
+			for range 100 {
+				id := p.issue(alice)
+				victims[id] = p.has(inB, 0, header(id, 0, 0, 1))
+			}
+			first := p.issue(flood.owner)
+			p.has(flood.first, 0, header(first, 0, 0, 1))
+			for n := range 10_000 / flood.width {
+				id := p.issue(flood.owner)
+				if flood.foreign {
+					id = flood.owner.id(serials - uint64(n))
+				}
+				for i := range flood.width {
+					p.Commit(p.has(flood.first+i, 0, header(id, 1, 0, 1)))
+				}
+				require.LessOrEqual(t, len(p.producers.known), p.maxProducers)
+			}
+			require.Positive(t, p.EvictedProducers())
+			for _, p := range []*producerLog{p, p.reloaded()} {
+				for id, index := range victims {
+					p.check(fmt.Sprint("duplicate of offset 0 in entry ", index), inB, header(id, 0, 0, 1))
+					p.check(notStarted, inB+1, header(id, 0, 1, 1))
+				}
+				p.check("new", flood.first, header(first, 0, 70, 1)) // it was forgotten
+				p.check(notStarted, flood.first, header(p.issue(flood.owner), 0, 1, 1))
+			}
+		})
+	}
+}
+
+// Without a flood, the pairs that have appended last remain, even if they are all in one topic.
+func TestOldestProducersAreForgotten(t *testing.T) {
+	p := newProducerLog(t)
+	p.maxProducers = 1000
+	old, busy := p.issue(0), p.issue(0)
+	p.has(inB, 0, header(busy, 0, 0, 1))
+	for i := range uint32(450) {
+		p.has(inA+i, 0, header(old, 0, 0, 1))
+	}
+	for range 300 {
+		p.has(0, 0, header(p.issue(0), 0, 0, 1))
+	}
+	last := p.has(inB, 1, header(busy, 0, 1, 1))
+	for range 250 {
+		p.Commit(p.has(inB, 0, header(p.issue(0), 0, 0, 1)))
+	}
+	require.EqualValues(t, 101, p.EvictedProducers())
+	p.check("new", inA+100, header(old, 0, 70, 1))
+	p.check("duplicate of offset 0 in entry 106", inA+101, header(old, 0, 0, 1))
+	p.check(fmt.Sprint("duplicate of offset 1 in entry ", last), inB, header(busy, 0, 1, 1))
+}
+
+// A user may have more than a fair share, if other users' producers are idle or their topics are deleted.
+func TestUnusedProducersAreForgottenFirst(t *testing.T) {
+	for _, idle := range []bool{false, true} {
+		p := newProducerLog(t)
+		p.maxProducers = 100
+		for o := range Owner(50) {
+			p.has(inA, 0, header(p.issue(1+o), 0, 0, 1))
+		}
+		if idle {
+			for _, now := range []int64{1, 1 + idleAge.Milliseconds()} {
+				applyControl(t, p.Catalog, EncodeMark(Limits{Now: now, Time: now}))
+			}
+		} else {
+			change(t, p.Catalog, Change{Delete, "a", 0, nil})
+		}
+		for range 100 {
+			p.Commit(p.has(0, 0, header(p.issue(0), 0, 0, 1)))
+		}
+		require.Len(t, p.producers.known, 100)
+		require.Zero(t, p.EvictedProducers())
+		require.Equal(t, idle, p.producers.floors[inA] > 0)
+	}
 }
 
 func TestProducerIDsAreNotUsedAgain(t *testing.T) {
-	whole, part := fuzzed(t)
-	whole.Commit(whole.Next())
-	require.EqualValues(t, 7, whole.ProducerID(7))
-	whole.Refound(0)
-	require.EqualValues(t, 1<<42+7, whole.ProducerID(7))
-	whole.Refound(math.MaxUint16)
-	require.EqualValues(t, (1<<16+1)<<42+7, whole.ProducerID(7))
-	body, last := whole.Part(true, 1000)
-	require.True(t, last)
-	applyControl(t, whole, body)
-	part.Reset(storage.Place{Index: whole.Next() - 2, Offset: 4})
-	applyControl(t, part, body)
-	part.Commit(part.Next())
-	require.True(t, part.Complete())
-	require.Equal(t, whole.ProducerID(100), part.ProducerID(100))
+	p := newProducerLog(t)
+	id := p.issue(0)
+	lost := p.ProducerID(100) // from an entry that the log has lost
+	p.Refound(5)
+	require.EqualValues(t, 1<<32+5, serialOfID(p.ProducerID(100))-serialOfID(lost))
+	other := p.reloaded()
+	require.Equal(t, p.ProducerID(100), other.ProducerID(100))
+	other.check("new", 0, header(id, 0, 0, 1))
+	other.check("new", 0, header(lost, 0, 0, 1))
 }

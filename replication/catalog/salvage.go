@@ -143,7 +143,7 @@ func (s *Salvager) Finish(next uint64, ends map[uint32]uint64) (unnamed []string
 	slices.SortFunc(created, func(a, b newTopic) int { return cmp.Compare(a.name, b.name) })
 	c.insert(created)
 	c.added.complete = true
-	op.completes, op.completeFrom, op.after = true, c.producers.completeFrom, c.added
+	op.completes, op.after = true, c.added
 	c.next = next
 	c.Commit(next)
 	return unnamed, s.holes

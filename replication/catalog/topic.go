@@ -68,6 +68,17 @@ func (s *topics) numbers(first uint32, in views) []uint32 {
 	return numbers[:n:n]
 }
 
+// firstPartitions returns the first partition of the topic, for each partition of a topic that has several.
+func (s *topics) firstPartitions() map[uint32]uint32 {
+	firsts := map[uint32]uint32{}
+	for first, numbers := range s.grown {
+		for _, n := range numbers {
+			firsts[n] = first
+		}
+	}
+	return firsts
+}
+
 // newTopic is a topic that is about to be inserted.
 type newTopic struct {
 	name       string

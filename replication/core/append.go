@@ -44,6 +44,8 @@ type Append struct {
 	// partition.
 	Batches     []Batch
 	Independent bool
+	// Sender is the user who has sent the batches. Their producer ids must be this user's.
+	Sender catalog.Owner
 	// Changes are independent of each other: ChangeErrors has an error for each one that was refused, otherwise nil.
 	Changes      []catalog.Change
 	ChangeErrors []error
@@ -282,7 +284,7 @@ func (c *Core) encode(a *Append) []byte {
 	case len(a.Starts) > 0:
 		return c.encodeStarts(a)
 	case len(a.Batches) == 0:
-		return control([]byte(catalog.ControlID))
+		return control(c.catalog.EncodeID(uint64(c.st.self))) // the incarnation is random
 	}
 	if !c.assignOffsets(a) {
 		return nil
@@ -332,7 +334,7 @@ func (c *Core) assignOffsets(a *Append) bool {
 	var refused error
 	for i := range a.Batches {
 		b := &a.Batches[i]
-		if b.Err = c.assignOffset(b, &index); b.leftOut() {
+		if b.Err = c.assignOffset(a.Sender, b, &index); b.leftOut() {
 			leftOut++
 		}
 		if b.Err == nil && !a.Independent && leftOut > 0 && leftOut <= i {
@@ -396,13 +398,13 @@ func (a *Append) hasProducer() bool {
 }
 
 // assignOffset sets First, and Duplicate if the log already has the batch. index is then raised to that of its entry.
-func (c *Core) assignOffset(b *Batch, index *uint64) (err error) {
+func (c *Core) assignOffset(sender catalog.Owner, b *Batch, index *uint64) (err error) {
 	b.Duplicate = false
 	if b.First, err = c.catalog.End(b.Partition); err != nil {
 		return err
 	}
 	if b.header.ProducerID >= 0 {
-		first, at, duplicate, err := c.catalog.CheckProducer(b.Partition, &b.header)
+		first, at, duplicate, err := c.catalog.CheckProducer(sender, b.Partition, &b.header)
 		if err != nil {
 			return err
 		}

@@ -20,6 +20,13 @@ func idempotent(t *testing.T, id int64, seq int32, size int) *core.Append {
 	return tagged(body, "append")
 }
 
+// newProducer returns a new producer id.
+func (n *testNode) newProducer() int64 {
+	a := n.do(&core.Append{})
+	require.NoError(n.t, a.Err)
+	return n.core.Catalog().ProducerID(a.Index)
+}
+
 // A batch that a producer sends again is a duplicate, even if retention has removed the first copy.
 func TestDuplicateOfRemovedBatch(t *testing.T) {
 	s := startThree(t, func(n *testNode) { n.checkpoint = 50_000 })
@@ -28,7 +35,7 @@ func TestDuplicateOfRemovedBatch(t *testing.T) {
 	n.core.Append(p)
 	s.settle()
 	require.NoError(t, p.Err)
-	a := idempotent(t, int64(p.Index), 0, 100)
+	a := idempotent(t, n.core.Catalog().ProducerID(p.Index), 0, 100)
 	n.core.Append(a)
 	s.settle()
 	require.NoError(t, a.Err)
@@ -39,7 +46,7 @@ func TestDuplicateOfRemovedBatch(t *testing.T) {
 	s.tick(nil, 5)
 	require.NoError(t, n.log.TruncatePrefix(n.log.LastPlace().Index+1))
 	require.Greater(t, n.log.FirstOffset(), a.Batches[0].First)
-	b := idempotent(t, int64(p.Index), 0, 100)
+	b := idempotent(t, n.core.Catalog().ProducerID(p.Index), 0, 100)
 	n.core.Append(b)
 	require.NoError(t, n.core.Err())
 }
@@ -319,9 +326,10 @@ func TestJointMembershipIsLeftAfterTransfer(t *testing.T) {
 func TestDeposedLeaderReportsNoGap(t *testing.T) {
 	s := startThree(t)
 	led, two := s.nodes[0], s.nodes[1]
+	id := led.newProducer()
 	batchOf := func(sequence int32) *core.Append {
 		body := batch.Append(nil, []batch.Record{{Value: []byte("v")}}, 1)
-		require.NoError(t, batch.SetProducer(body, 7, 0, sequence))
+		require.NoError(t, batch.SetProducer(body, id, 0, sequence))
 		return tagged(body, sequence)
 	}
 	first := batchOf(0)

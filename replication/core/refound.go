@@ -60,7 +60,7 @@ func (f *Former) StartCatalog(c *catalog.Catalog, p storage.Place, keep, start u
 
 // Refound makes a log that of a new cluster. Its only member is a new incarnation of the former node, or of node 1. The log
 // must be open with ManualCommit, and end with a cleaned segment, because to raft it begins there. topics is the complete
-// catalog of all entries. Refound appends a checkpoint of it, in which producer ids have a new base, and sets the log's
+// catalog of all entries. Refound appends a checkpoint of it, in which producer ids skip a range, and sets the log's
 // state. So the two logs share no history that raft, or a producer, could confuse.
 //
 // After an error, the log must not be used.
@@ -71,7 +71,7 @@ func Refound(log *storage.Log, f *Former, topics *catalog.Catalog, rng *rand.Ran
 			last.Index, log.FirstPlace().Index+1, topics.Next(), topics.Complete())
 	}
 	if !planted("same producer ids") {
-		topics.Refound(uint16(rng.IntN(1 << 11)))
+		topics.Refound(rng.Uint32())
 	}
 	term, end := max(f.state.term, last.Term)+1, last.Index
 	for first, done := true, false; !done; first = false {
@@ -95,7 +95,7 @@ func Refound(log *storage.Log, f *Former, topics *catalog.Catalog, rng *rand.Ran
 		compacted: min(f.state.compacted, last.Index), since: f.state.since,
 		confs: []confAt{{last.Index, pb.EnsureConfState(&pb.ConfState{Voters: []uint64{uint64(self)}})}},
 	}
-	// From here on, only a catalog remembers the base of producer ids, so the log must not lose its last checkpoint.
+	// From here on, only a catalog remembers the skipped producer ids, so the log must not lose its last checkpoint.
 	if err := log.SetState(storage.State{Data: st.encode(), Topics: true, Keep: last.Index + 1}); err != nil {
 		return Identity{}, fmt.Errorf("found a new cluster: %w", err)
 	}

@@ -225,9 +225,10 @@ func TestRepeatedBatchWithDamagedEntry(t *testing.T) {
 	for _, inHeader := range []bool{false, true} {
 		s := startThree(t)
 		led := s.nodes[0]
+		id := led.newProducer()
 		repeated := func() *core.Append {
 			body := batch.Append(nil, []batch.Record{{Value: make([]byte, 500)}}, 1)
-			require.NoError(t, batch.SetProducer(body, 7, 0, 0))
+			require.NoError(t, batch.SetProducer(body, id, 0, 0))
 			return tagged(body, "repeated")
 		}
 		first := repeated()

@@ -361,7 +361,7 @@ func (n *testNode) append(d *datadriven.TestData, words []string) {
 		var id, sequence int
 		d.ScanArgs(n.t, "id", &id)
 		d.ScanArgs(n.t, "sequence", &sequence)
-		require.NoError(n.t, batch.SetProducer(body, int64(id), 0, int32(sequence)))
+		require.NoError(n.t, batch.SetProducer(body, n.core.Catalog().ProducerID(uint64(id)), 0, int32(sequence)))
 	}
 	a := tagged(body, strings.Join(words, " "))
 	if d.HasArg("at") {

@@ -12,7 +12,6 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -130,7 +129,7 @@ func forge(b []byte, sum uint32) []byte {
 // Entries survive the conversion from raft to the log and back, even if their checksum happens to be 0, like that of an
 // empty body.
 func TestEntriesKeepTheirBytes(t *testing.T) {
-	zero := forge([]byte(catalog.ControlID), 0)
+	zero := forge([]byte{0x10}, 0)
 	require.Zero(t, batch.Checksum(zero))
 	body := batch.Append(nil, []batch.Record{{Value: []byte("v")}}, 1)
 	sum := batch.Checksum(body)

@@ -164,7 +164,7 @@ func TestProducersHaveSequencesByPartition(t *testing.T) {
 	s := startThree(t)
 	led := s.nodes[0]
 	led.create("a", "b")
-	id := int64(led.do(&core.Append{}).Index)
+	id := led.newProducer()
 	produced := func(sequence int32, partitions ...uint32) *core.Append {
 		a := to(partitions...)
 		at := core.Headroom(len(partitions))
@@ -196,7 +196,7 @@ func TestCheckpointsReplaceTheBeginning(t *testing.T) {
 	led.create("a", "b", "c")
 	retried := to(2)
 	body := retried.Data[core.Headroom(1):]
-	require.NoError(t, batch.SetProducer(body, int64(led.do(&core.Append{}).Index), 0, 0))
+	require.NoError(t, batch.SetProducer(body, led.newProducer(), 0, 0))
 	retried.Batches[0].Checksum = batch.Checksum(body)
 	again := *retried
 	require.NoError(t, led.do(retried).Err)

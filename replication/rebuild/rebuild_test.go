@@ -150,6 +150,13 @@ func options(fsys vfs.FS, seed uint64) Options {
 	return Options{FS: fsys, Marker: "marker", SegmentBytes: storage.MinSegmentBytes, Rand: rand.New(rand.NewPCG(seed, 1))}
 }
 
+// requireSkipped checks that the log has skipped the ids of the former log, which has issued this id.
+func (s *server) requireSkipped(former int64) {
+	for index := range uint64(1000) {
+		require.NotEqual(s.T, former, s.Catalog().ProducerID(index))
+	}
+}
+
 // example returns a file system with a log in the directory "data", and what records returns for it.
 func example(t *testing.T) (*vfs.Mem, string, int64) {
 	disk := vfs.NewMem()
@@ -185,7 +192,7 @@ func TestReplace(t *testing.T) {
 	s := start(t, disk, "data")
 	require.Equal(t, want, s.records())
 	require.Equal(t, id.Peer, s.Status().Self)
-	require.Greater(t, s.producer(), producer+1<<41)
+	s.requireSkipped(producer)
 	require.EqualValues(t, 22, s.write(2, 2))
 	s.create("more", 1)
 	require.EqualValues(t, 0, s.write(1, 3), "a new partition")
@@ -213,7 +220,7 @@ func TestReplace(t *testing.T) {
 // TestPowerFailure cuts the power before each operation of the disk. The log then is the old one or the new one, or Resume
 // makes it the new one.
 func TestPowerFailure(t *testing.T) {
-	original, want, _ := example(t)
+	original, want, producer := example(t)
 	off := errors.New("power is off")
 	found := map[string]int{}
 	for count := 1; ; count++ {
@@ -253,7 +260,7 @@ func TestPowerFailure(t *testing.T) {
 		require.Contains(t, contents(t, disk, "data"), "marker")
 		s := start(t, disk, "data")
 		require.Equal(t, want, s.records(), "power failure before operation %d", count)
-		require.Greater(t, s.producer(), int64(1<<42))
+		s.requireSkipped(producer)
 		s.stop()
 		if done {
 			break

@@ -218,7 +218,7 @@ func (c *client) checkRefusal(batches []requestBatch, err error) {
 	if errors.Is(err, storage.ErrNotAtEnd) && c.plan.founders > 1 && !slices.ContainsFunc(batches, func(b requestBatch) bool { return b.end != b.endBefore || b.end != uint64(len(b.partition.records)) }) {
 		c.violated("client %d: %v, but the partitions end there: %v", c.id, err, batches)
 	}
-	if errors.Is(err, catalog.ErrGap) || errors.Is(err, catalog.ErrForgotten) || errors.Is(err, catalog.ErrFenced) {
+	if errors.Is(err, catalog.ErrGap) || errors.Is(err, catalog.ErrForgotten) || errors.Is(err, catalog.ErrFenced) || errors.Is(err, catalog.ErrUnknownProducer) {
 		c.violated("client %d: %v: %v", c.id, err, batches)
 	}
 	if errors.Is(err, catalog.ErrUnknown) && !slices.ContainsFunc(batches, func(b requestBatch) bool { return b.partition.dropping }) {
