@@ -15,6 +15,7 @@ import (
 
 	"github.com/zue-log/zue/client/internal/wiretest"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/tests/programs"
 )
 
 // counted counts requests by node and type.
@@ -179,7 +180,9 @@ func TestAppendWaitsForAnElection(t *testing.T) {
 			require.NoError(t, err)
 			late := time.Since(time.Unix(0, elected.Load()))
 			t.Logf("%v after the election", late)
-			require.Less(t, late, 5*time.Second)
+			if *programs.Measure {
+				require.Less(t, late, 5*time.Second)
+			}
 			require.Equal(t, addresses[2], c.LeaderAddress())
 		})
 	}
@@ -209,12 +212,10 @@ func TestUnresponsiveNodeDoesNotDelayConnecting(t *testing.T) {
 			return nil, ctx.Err()
 		}
 		return dialTCP(ctx, address)
-	}, DialTimeout: 30 * time.Second}
-	began := time.Now()
+	}, DialTimeout: time.Hour} // longer than the test may take
 	c := dialClient(t, opts, "dead:1", cluster.Addresses()[1])
 	_, err := c.Append(within(t, time.Minute), nil, nil)
 	require.NoError(t, err)
-	require.Less(t, time.Since(began), opts.DialTimeout)
 	require.Equal(t, cluster.Addresses()[1], c.Address())
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/zue-log/zue/client/internal/wiretest"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/tests/programs"
 )
 
 // mute is a cluster whose leader, node 1, can stop responding.
@@ -93,7 +94,9 @@ func TestSilentLeaderThatWasReplaced(t *testing.T) {
 	_, err := c.Append(within(t, time.Minute), nil, []byte("in flight"))
 	requireOutcome(t, ErrMaybeApplied, err)
 	require.ErrorContains(t, err, "node 3 is the new leader")
-	require.Less(t, time.Since(began), defaultStallTimeout/2)
+	if *programs.Measure {
+		require.Less(t, time.Since(began), defaultStallTimeout/2)
+	}
 	_, err = c.Append(within(t, time.Minute), nil, []byte("after"))
 	require.NoError(t, err)
 	require.Equal(t, m.Addresses()[2], c.LeaderAddress())

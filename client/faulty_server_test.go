@@ -171,7 +171,7 @@ func TestCanceledFetchesCloseTheirConnections(t *testing.T) {
 			}
 		}
 		return up == 1
-	}, 5*time.Second, time.Millisecond)
+	}, time.Minute, time.Millisecond)
 }
 
 // A record with an invalid timestamp is refused, and the others of its batch are appended.

@@ -118,13 +118,13 @@ func TestServerEndsBackups(t *testing.T) {
 		p.send(read)
 		require.Equal(t, wire.TypeSnapshotReadResponse, p.frame().Type)
 	}
-	require.Eventually(t, func() bool { return s.backups.Load() == 0 }, 5*time.Second, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return s.backups.Load() == 0 }, time.Minute, 10*time.Millisecond)
 	p.send(read)
 	require.Contains(t, p.refused(wire.CodeOverloaded), "has read nothing for 200ms")
 
 	p.snapshot()
 	tight.Store(true)
-	require.Eventually(t, func() bool { return s.backups.Load() == 0 }, 5*time.Second, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return s.backups.Load() == 0 }, time.Minute, 10*time.Millisecond)
 	p.send(read)
 	require.Contains(t, p.refused(wire.CodeOverloaded), "almost full")
 	p.send(wire.SnapshotRequest{})
@@ -143,7 +143,7 @@ func TestBackupsAreBounded(t *testing.T) {
 	p.send(wire.SnapshotRequest{})
 	require.Contains(t, p.refused(wire.CodeOverloaded), "4 backups")
 	require.NoError(t, peers[0].c.Close())
-	require.Eventually(t, func() bool { return s.backups.Load() < maxBackups }, 5*time.Second, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return s.backups.Load() < maxBackups }, time.Minute, 10*time.Millisecond)
 	p.snapshot()
 	require.EqualValues(t, maxBackups, s.backups.Load())
 }

@@ -6,8 +6,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"runtime/debug"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -19,6 +17,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/vfs"
+	"github.com/zue-log/zue/tests/programs"
 )
 
 func fetch(t *testing.T, url string) (code int, body string) {
@@ -210,10 +209,9 @@ func TestMetricsOfManyTopics(t *testing.T) {
 		require.Less(t, len(body), 1<<20)
 	}
 	t.Logf("fastest scrape: %v", best)
-	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
-		return // the race detector makes a scrape ten times slower
+	if *programs.Measure {
+		require.Less(t, best, 50*time.Millisecond)
 	}
-	require.Less(t, best, 50*time.Millisecond)
 }
 
 func TestNoHTTP(t *testing.T) {

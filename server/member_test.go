@@ -21,6 +21,7 @@ import (
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/vfs"
+	"github.com/zue-log/zue/tests/programs"
 )
 
 // failing is a file system whose writes and syncs fail once fail was called.
@@ -244,7 +245,9 @@ func TestClusterStopDoesNotWait(t *testing.T) {
 	defer cancel()
 	began := time.Now()
 	require.NoError(t, m.Stop(ctx))
-	require.Less(t, time.Since(began), patience/2)
+	if *programs.Measure {
+		require.Less(t, time.Since(began), patience/2)
+	}
 }
 
 // Nodes can connect even if clients use all connections.

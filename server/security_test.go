@@ -413,7 +413,7 @@ func TestConnectionsThatNeverLogIn(t *testing.T) {
 	for i := range 10_000 {
 		conn, err := attacker.Dial("tcp", c.led.addr)
 		if i == 0 && errors.Is(err, syscall.EADDRNOTAVAIL) {
-			t.Skip("this system has only one loopback address")
+			programs.Missing(t, "this system has only one loopback address")
 		}
 		require.NoError(t, err)
 		defer conn.Close()

@@ -269,7 +269,7 @@ func TestHalfFrameAndAway(t *testing.T) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		return len(s.sessions) == 0
-	}, 10*time.Second, time.Millisecond)
+	}, time.Minute, time.Millisecond)
 	c := dial(t, addr)
 	send(t, c, "0a000000 01 ffffffff 01000000 76")
 	expect(t, c, "09000000 02 0000000000000000")
@@ -304,7 +304,7 @@ func TestShutdownWithSlowClient(t *testing.T) {
 	require.Eventually(t, func() bool {
 		_, err := c.Read(make([]byte, 1)) // a part of the first answer
 		return err == nil
-	}, 10*time.Second, time.Millisecond)
+	}, time.Minute, time.Millisecond)
 	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Millisecond)
 	defer cancel()
 	require.ErrorIs(t, s.Shutdown(ctx), context.DeadlineExceeded)

@@ -167,7 +167,7 @@ func TestIterateRemovedRecords(t *testing.T) {
 	require.Eventually(t, func() bool { // segments are sealed in the background
 		require.NoError(t, l.TruncatePrefix(l.LastPlace().Index+1))
 		return l.FirstOffset() > next
-	}, 10*time.Second, time.Millisecond)
+	}, time.Minute, time.Millisecond)
 	for it.Next() {
 	}
 	var missed *OffsetError

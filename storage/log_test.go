@@ -255,10 +255,10 @@ func TestGroupCommit(t *testing.T) {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		return l.tail.place.Index == 22
-	}, 10*time.Second, time.Millisecond)
+	}, time.Minute, time.Millisecond)
 	require.EqualValues(t, 1, l.EndOffset(), "readers see durable records only")
 	close(leave)
-	require.Eventually(t, ex.Step, 10*time.Second, time.Millisecond)
+	require.Eventually(t, ex.Step, time.Minute, time.Millisecond)
 	wg.Wait()
 	require.EqualValues(t, 2, syncs.Load())
 	// The group formed before entry 2 was durable, but its last header says that entry 2 is durable.

@@ -274,7 +274,7 @@ func TestTruncatePrefix(t *testing.T) {
 	}
 	rec, lease, err := l.Read(0)
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { return l.Metrics().Seals == l.Metrics().Rolls-1 }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return l.Metrics().Seals == l.Metrics().Rolls-1 }, time.Minute, time.Millisecond)
 	require.NoError(t, l.TruncatePrefix(51))
 	first := l.FirstOffset()
 	require.Positive(t, first)

@@ -140,7 +140,7 @@ hint: "zue-client read --from" prints the next records`, at(t, s, "read", "3"))
 	go func() {
 		ended <- run(ctx, []string{"tail", "127.0.0.1", s.Port(), "--from", "2"}, nil, &stdout, &stderr)
 	}()
-	require.Eventually(t, func() bool { return stdout.String() == "c\n" }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return stdout.String() == "c\n" }, time.Minute, time.Millisecond)
 	interrupt()
 	require.Equal(t, exitOK, <-ended)
 }

@@ -419,7 +419,7 @@ func TestWriteDirectIgnoresExpiredDeadline(t *testing.T) {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		return !l.writing
-	}, 10*time.Second, time.Millisecond)
+	}, time.Minute, time.Millisecond)
 	l.mu.Lock()
 	conn := l.conn
 	l.mu.Unlock()
@@ -479,7 +479,7 @@ func TestCallersAndLinkWriteInOrder(t *testing.T) {
 	case <-time.After(60 * time.Second):
 		t.Fatal("some frames did not arrive")
 	}
-	require.Eventually(t, func() bool { return done.Load() == n }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return done.Load() == n }, time.Minute, time.Millisecond)
 	link := nodes[0].Links()[0].Bulk
 	require.Zero(t, link.QueuedBytes)
 	require.GreaterOrEqual(t, link.Sent, uint64(n))

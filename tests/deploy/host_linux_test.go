@@ -35,18 +35,18 @@ type host struct {
 func newNetwork(t *testing.T) {
 	t.Helper()
 	if reason := os.Getenv(namespacesVariable); reason != "ready" {
-		t.Skipf("needs root and namespaces: %s", reason)
+		programs.Missing(t, "needs root and namespaces: %s", reason)
 	}
 	require.NoError(t, unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""))
 	dir := t.TempDir()
 	require.NoError(t, errors.Join(os.Mkdir(dir+"/upper", 0o755), os.Mkdir(dir+"/work", 0o755), os.Mkdir(dir+"/usr", 0o755)))
 	if err := unix.Mount("overlay", dir+"/usr", "overlay", 0, fmt.Sprintf("lowerdir=/usr,upperdir=%s/upper,workdir=%s/work", dir, dir)); err != nil {
-		t.Skipf("needs overlay mounts in %s: %v", dir, err)
+		programs.Missing(t, "needs overlay mounts in %s: %v", dir, err)
 	}
 	require.NoError(t, unix.Unmount(dir+"/usr", 0))
 	for _, program := range []string{"/usr/sbin/sshd", "/usr/bin/sudo", "/usr/sbin/ip", "/usr/bin/ssh-keygen"} {
 		if _, err := os.Stat(program); err != nil {
-			t.Skipf("needs openssh-server, sudo and iproute2: %v", err)
+			programs.Missing(t, "needs openssh-server, sudo and iproute2: %v", err)
 		}
 	}
 	require.NoError(t, unix.Mount("proc", "/proc", "proc", 0, ""))

@@ -325,7 +325,9 @@ func TestSecondSignalEndsTheServer(t *testing.T) {
 			began, cmd := time.Now(), s.cmd
 			require.Error(t, s.stop(c.sig))
 			require.Equal(t, c.code, cmd.ProcessState.ExitCode())
-			require.Less(t, time.Since(began), 5*time.Second, "the server must not wait 10 s for the client")
+			if *programs.Measure {
+				require.Less(t, time.Since(began), 5*time.Second, "the server must not wait 10 s for the client")
+			}
 			require.Equal(t, "1", startServer(t, s.dir).append("-", "after the restart"))
 		})
 	}

@@ -86,7 +86,7 @@ func TestReadme(t *testing.T) {
 		block, _, _ = strings.Cut(block, "```")
 		command, want, _ := strings.Cut(block, "\n")
 		if _, err := exec.LookPath("kcat"); err != nil && strings.HasPrefix(command, "kcat ") {
-			t.Log("kcat is not installed: skipped ", command)
+			t.Run("kcat", func(t *testing.T) { programs.Missing(t, "kcat is not installed") })
 			continue
 		}
 		run := func() (string, error) {

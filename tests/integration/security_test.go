@@ -15,7 +15,7 @@ import (
 // TestSecurityGuide runs the five steps of docs/security.md, and then the other commands for users.
 func TestSecurityGuide(t *testing.T) {
 	if version, _ := exec.Command("openssl", "version").Output(); string(version) < "OpenSSL 3" {
-		t.Skip("OpenSSL 3 is not installed")
+		programs.Missing(t, "OpenSSL 3 is not installed")
 	}
 	sh, port := newShell(t), fmt.Sprint(programs.FreePorts(t, 1)[0])
 	_, guide, _ := strings.Cut(document(t, "docs/security.md"), "**1. ")

@@ -14,6 +14,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/tests/programs"
 )
 
 // client is one of Kafka's clients. Topics have one partition.
@@ -133,7 +135,7 @@ func requireEqual(t *testing.T, want, got []record) {
 
 func (d *tested) skipIfMissing(t *testing.T) {
 	if d.missing() {
-		t.Skipf("%s is not installed: %s fails", d.name, strings.Join(d.needs, " "))
+		programs.Missing(t, "%s is not installed: %s fails", d.name, strings.Join(d.needs, " "))
 	}
 }
 

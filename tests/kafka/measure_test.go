@@ -1,7 +1,6 @@
 package kafka
 
 import (
-	"flag"
 	"fmt"
 	"os"
 	"slices"
@@ -14,9 +13,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	zue "github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/tests/programs"
 )
-
-var measure = flag.Bool("measure", false, "measure how fast clients are, and log it")
 
 const (
 	rounds   = 5
@@ -25,9 +23,7 @@ const (
 
 // newMeasured returns a cluster for a measurement, or skips the test.
 func newMeasured(t *testing.T) *cluster {
-	if !*measure {
-		t.Skip("measures only: run it with -measure")
-	}
+	programs.SkipUnlessMeasuring(t)
 	return newCluster(t)
 }
 

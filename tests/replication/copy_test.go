@@ -81,9 +81,7 @@ func newDirectCluster(t *testing.T, flags ...string) *cluster {
 // TestCopyRate compares the rate at which a wiped node copies a cleaned log with that of cp, while clients append, and how
 // much that slows down the clients.
 func TestCopyRate(t *testing.T) {
-	if !*measure {
-		t.Skip("measures only: run it with -measure")
-	}
+	programs.SkipUnlessMeasuring(t)
 	c := newDirectCluster(t, "--clean-interval", "500ms", "--retention-size", "64MiB")
 	c.waitHealthy()
 	forever := client.Settings{"retention.bytes": "-1"}

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/tests/programs"
 )
 
 const (
@@ -34,10 +35,11 @@ func newDistantCluster(t testing.TB, n int, rtt time.Duration, lines string, fla
 	return c, hs
 }
 
-// An append takes one round trip between the nodes, even if a client has many appends in flight.
+// An append takes one round trip between the nodes, even if a client has many appends in flight. Without -measure, the
+// test checks only that these appends succeed, and that none is faster than the network.
 func TestDelay(t *testing.T) {
 	// Without syncs: the three nodes share a disk, so they would wait for each other's syncs.
-	c, hs := newDistantCluster(t, 3, roundTrip, "", "--sync=never")
+	c, hs := newDistantCluster(t, 3, roundTrip, noElections, "--sync=never")
 	leader := c.leader()
 	c.waitHealthy()
 	network := connectTime(t, hs.all[leader.id], c.nodes[leader.id%3].address())
@@ -51,7 +53,9 @@ func TestDelay(t *testing.T) {
 		median := took[len(took)/2]
 		t.Logf("%d appends in a second, median latency %v, p99 %v; the network's round trip takes %v",
 			len(took), median, took[len(took)*99/100], network)
-		if medians = append(medians, median); median <= maxMedian {
+		require.GreaterOrEqual(t, took[0], roundTrip, "an append must wait for a follower")
+		medians = append(medians, median)
+		if !*programs.Measure || median <= maxMedian {
 			return
 		}
 	}

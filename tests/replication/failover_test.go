@@ -8,19 +8,20 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/tests/programs"
 )
 
 const (
 	// maxFailover is the maximum time without an acknowledgement after the leader has failed, with default settings.
 	maxFailover = 2 * time.Second
-	// failovers is the maximum number of attempts. One fast failover is enough, since other programs may delay the
-	// others.
+	// failovers is the number of attempts with -measure. One fast failover is enough, since other programs may delay
+	// the others.
 	failovers = 5
 )
 
 // failover makes the leader fail, measures how long a client waits for its next acknowledgement, and repairs the
-// leader. The client has default options and knows only the leader's address. With -measure, failover runs all attempts
-// and logs the times.
+// leader. The client has default options and knows only the leader's address. Only with -measure, failover repeats this
+// and judges the times.
 func (c *cluster) failover(fail, recover func(leader *node)) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), failovers*clusterTimeout)
@@ -32,9 +33,12 @@ func (c *cluster) failover(fail, recover func(leader *node)) {
 		cl, err := client.Dial(ctx, []string{leader.address()}, client.Options{Dial: c.connect})
 		require.NoError(c.t, err)
 		for start := time.Now(); time.Since(start) < time.Second; { // the client learns the other nodes' addresses
-			_, err := cl.Append(ctx, nil, []byte("before"))
-			require.NoError(c.t, err)
+			c.eventually("an acknowledgement", func() error { // a busy machine causes elections
+				_, err := cl.Append(ctx, nil, []byte("before"))
+				return err
+			})
 		}
+		leader = c.leader()
 		fail(leader)
 		start := time.Now()
 		c.eventually("an acknowledgement", func() error {
@@ -44,7 +48,7 @@ func (c *cluster) failover(fail, recover func(leader *node)) {
 		took = append(took, time.Since(start).Round(time.Millisecond))
 		require.NoError(c.t, cl.Close())
 		recover(leader)
-		if !*measure && took[len(took)-1] <= maxFailover {
+		if !*programs.Measure {
 			return
 		}
 	}

@@ -11,14 +11,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/tests/programs"
 )
 
 // TestLatencyWhileCleaning compares the latency of appends while other clients append to a topic that is cleaned all the
 // time, and to one that is not.
 func TestLatencyWhileCleaning(t *testing.T) {
-	if !*measure {
-		t.Skip("measures only: run it with -measure")
-	}
+	programs.SkipUnlessMeasuring(t)
 	kinds := []struct {
 		name     string
 		settings client.Settings

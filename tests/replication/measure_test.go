@@ -10,13 +10,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/tests/programs"
 )
 
 // TestCatchUpCurve logs the rate of appends and the lag of a wiped follower while it catches up.
 func TestCatchUpCurve(t *testing.T) {
-	if !*measure {
-		t.Skip("measures only: run it with -measure")
-	}
+	programs.SkipUnlessMeasuring(t)
 	const step = 250 * time.Millisecond
 	c := newCluster(t, 3, "")
 	leader := c.leader()

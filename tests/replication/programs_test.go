@@ -4,7 +4,6 @@ package replication
 
 import (
 	"bytes"
-	"flag"
 	"os"
 	"os/exec"
 	"strings"
@@ -16,8 +15,6 @@ import (
 
 	"github.com/zue-log/zue/tests/programs"
 )
-
-var measure = flag.Bool("measure", false, "run measurements, too, and log their results")
 
 // TestMain finds the programs.
 func TestMain(m *testing.M) { os.Exit(programs.Main(m)) }

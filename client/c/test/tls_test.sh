@@ -3,10 +3,10 @@
 # Arguments: README.md, tls.c, zuenet.h, zuenet.c, zue-server, zue-client.
 set -euo pipefail
 
+# shellcheck source=tests/programs/missing.sh
+. tests/programs/missing.sh
 if ! command -v openssl >/dev/null || ! gcc -E - <<<'#include <openssl/core.h>' >/dev/null 2>&1; then
-    echo 'skipped: OpenSSL 3 or its headers are not installed (Debian: openssl and libssl-dev)' |
-        tee -a "${TEST_WARNINGS_OUTPUT_FILE:-/dev/null}"
-    exit 0
+    missing 'OpenSSL 3 or its headers are not installed (Debian: openssl and libssl-dev)'
 fi
 
 server=$(realpath "$5")

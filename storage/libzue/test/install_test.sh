@@ -5,6 +5,8 @@
 #     install_test.sh <example.c> <what //:libzue builds> <libzue.a> <libzue.so.1> <zue.h> <zue.pc>
 set -euo pipefail
 
+# shellcheck source=tests/programs/missing.sh
+. tests/programs/missing.sh
 example=$(readlink -f "$1")
 built=$(readlink -f "$2")
 shift 2
@@ -56,12 +58,8 @@ if [[ $(ldd by-archive) == *libzue* || $(ldd by-shared) != *"$prefix/lib/libzue.
     exit 1
 fi
 
-if command -v pkg-config >/dev/null; then
-    export PKG_CONFIG_PATH=$prefix/lib/pkgconfig
-    # shellcheck disable=SC2046 # the output must be split into words
-    gcc -o by-pkg-config program.c $(pkg-config --cflags --libs zue) -Wl,-rpath,"$prefix/lib"
-    run by-pkg-config
-else
-    # shellcheck disable=SC2016 # the file contains this text
-    grep -qx 'Libs: -L${libdir} -lzue -pthread' "$prefix/lib/pkgconfig/zue.pc"
-fi
+command -v pkg-config >/dev/null || missing 'pkg-config is not installed'
+export PKG_CONFIG_PATH=$prefix/lib/pkgconfig
+# shellcheck disable=SC2046 # the output must be split into words
+gcc -o by-pkg-config program.c $(pkg-config --cflags --libs zue) -Wl,-rpath,"$prefix/lib"
+run by-pkg-config
