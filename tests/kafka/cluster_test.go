@@ -37,7 +37,7 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// cluster is a cluster of three zue-servers. Numbers of nodes begin at 1, indexes at 0.
+// cluster is a cluster of zue-servers. Numbers of nodes begin at 1, indexes at 0.
 type cluster struct {
 	t       *testing.T
 	dir     string
@@ -49,9 +49,12 @@ type cluster struct {
 	admin   *kadm.Client
 }
 
-// newCluster starts a cluster and waits until it has a leader. The servers are killed at the end of the test.
-func newCluster(t *testing.T) *cluster {
-	c := &cluster{t: t, dir: t.TempDir(), ports: programs.FreePorts(t, 3), nodes: make([]*exec.Cmd, 3), logs: make([]*programs.Output, 3)}
+// newCluster starts a cluster of three nodes.
+func newCluster(t *testing.T) *cluster { return newClusterOf(t, 3) }
+
+// newClusterOf starts a cluster and waits until it has a leader. The servers are killed at the end of the test.
+func newClusterOf(t *testing.T, n int) *cluster {
+	c := &cluster{t: t, dir: t.TempDir(), ports: programs.FreePorts(t, n), nodes: make([]*exec.Cmd, n), logs: make([]*programs.Output, n)}
 	var conf strings.Builder
 	for i, port := range c.ports {
 		role := "follower"

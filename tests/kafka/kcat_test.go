@@ -39,7 +39,7 @@ func (kcat) produce(ctx context.Context, servers []string, topic, codec string, 
 	if !ok {
 		return nil
 	}
-	args := []string{"-P", "-E", "-t", topic, "-z", codec, "-Z", "-K", afterKey, "-D", afterValue, "-X", "enable.idempotence=true"}
+	args := []string{"-P", "-t", topic, "-z", codec, "-Z", "-K", afterKey, "-D", afterValue, "-X", "enable.idempotence=true"}
 	for _, h := range first.Headers {
 		args = append(args, "-H", h.Key+"="+string(h.Value))
 	}

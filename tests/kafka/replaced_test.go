@@ -15,9 +15,10 @@ import (
 )
 
 // TestClusterReplaced replaces the cluster of a running producer by an empty one, which has not issued the producer's id.
+// The producer is idle then, and the cluster has one node, because librdkafka gives up if a retry gets UNKNOWN_PRODUCER_ID.
 func TestClusterReplaced(t *testing.T) {
 	for _, d := range clients {
-		if d.idempotent {
+		if d.idempotent && d.name != "kcat" { // kcat exits when all nodes are down
 			t.Run(d.name, func(t *testing.T) {
 				t.Parallel()
 				d.skipIfMissing(t)
@@ -28,18 +29,19 @@ func TestClusterReplaced(t *testing.T) {
 }
 
 func (d *tested) checkReplaced(t *testing.T) {
-	c := newCluster(t)
+	c := newClusterOf(t, 1)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*timeout)
 	defer cancel()
 	sending, stop := context.WithCancel(ctx)
-	produced := make(chan error, 1)
+	produced, replaced := make(chan error, 1), make(chan struct{})
 	go func() {
-		produced <- d.client.produce(ctx, c.servers, "default", "none", endless(sending))
+		produced <- d.client.produce(ctx, c.servers, "default", "none", endless(sending, replaced))
 		stop()
 	}()
-	_, _, err := fetchAll(sending, c.servers, "default", 3)
+	_, _, err := fetchAll(sending, c.servers, "default", 1)
 	require.NoError(t, err)
 	c.replace()
+	close(replaced)
 	stored, _, err := fetchAll(sending, c.servers, "default", 10)
 	stop()
 	if d.name == "kafkajs" { // it never starts a new epoch
@@ -54,22 +56,24 @@ func (d *tested) checkReplaced(t *testing.T) {
 	require.NoError(t, err)
 	var values []string
 	for _, r := range stored {
-		values = append(values, string(r.Value[:9]))
+		values = append(values, string(r.Value))
 	}
 	require.IsIncreasing(t, values)
 }
 
-// endless returns records with increasing values, until ctx ends. They are long, because kcat reads its input in blocks.
-func endless(ctx context.Context) <-chan record {
+// endless returns records with increasing values, until ctx ends. After the first one, it waits until resume is closed.
+func endless(ctx context.Context, resume <-chan struct{}) <-chan record {
 	to := make(chan record)
 	go func() {
 		defer close(to)
-		for i, next := 0, time.Tick(50*time.Millisecond); ; i++ {
-			<-next
+		for i, next := 0, time.Tick(50*time.Millisecond); ctx.Err() == nil; i++ {
 			select {
-			case to <- record{Value: fmt.Appendf(nil, "%09d%1000s", i, ""), Millis: time.Now().UnixMilli()}:
+			case to <- record{Value: fmt.Appendf(nil, "%09d", i), Millis: (<-next).UnixMilli()}:
 			case <-ctx.Done():
-				return
+			}
+			select {
+			case <-resume:
+			case <-ctx.Done():
 			}
 		}
 	}()
