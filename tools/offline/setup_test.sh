@@ -240,10 +240,22 @@ installed_bazel_needs_neither_lock_nor_tools() {
     flock -o "$ZUE_BAZEL_HOME/lock" sleep 30 &
     expect 0 timeout 10 env PATH="$(path_without apt-get go gcc)" "$bazel" test //... <<-END
 	fake: --nosystem_rc --bazelrc=$(tree)/bazelrc
-	test //...
+	//...
 	END
     [ "$(wc -l <"$out")" = 1 ]
     kill %%
+}
+
+summary_lists_skipped_tests() {
+    local warnings=$scratch/testlogs/tests/page/page_test/test.warnings
+    fake_tree "$(tree)"
+    mkdir -p "${warnings%/*}"
+    echo 'skipped TestPage: chromium is not installed' >"$warnings"
+    fake bazel "$(tree)/root/usr/bin" <<-END
+	echo '  uri: "file://$warnings"' >"\${5#--build_event_text_file=}"
+	exit 3
+	END
+    expect 3 "$bazel" test //... <<<'//tests/page:page_test skipped TestPage: chromium is not installed'
 }
 
 waiting_instance_uses_the_new_installation() {
