@@ -38,8 +38,9 @@ func newDistantCluster(t testing.TB, n int, rtt time.Duration, lines string, fla
 // An append takes one round trip between the nodes, even if a client has many appends in flight. Without -measure, the
 // test checks only that these appends succeed, and that none is faster than the network.
 func TestDelay(t *testing.T) {
-	// Without syncs: the three nodes share a disk, so they would wait for each other's syncs.
-	c, hs := newDistantCluster(t, 3, roundTrip, noElections, "--sync=never")
+	// Without syncs: the three nodes share a disk, so they would wait for each other's syncs. The long timeouts keep
+	// the leader on a busy machine.
+	c, hs := newDistantCluster(t, 3, roundTrip, "timeout 20000\nelection_timeout 10000\n", "--sync=never")
 	leader := c.leader()
 	c.waitHealthy()
 	network := connectTime(t, hs.all[leader.id], c.nodes[leader.id%3].address())

@@ -98,7 +98,7 @@ tree() { bash -c '. "$1/tree.sh" && find_tree "$1" && echo "$tree"' - "$here"; }
 
 bazelisk_runs_the_real_bazel() {
     fake real "$scratch" <<<'echo "real: $*"'
-    expect 0 env BAZEL_REAL="$scratch/real" "$bazel" test //... <<<'real: test //...'
+    expect 0 env BAZEL_REAL="$scratch/real" "$bazel" build //... <<<'real: build //...'
     [ ! -e "$ZUE_BAZEL_HOME" ]
 }
 
@@ -326,6 +326,7 @@ tests=(
     unexpected_failure_names_step_and_command
     interruption_is_reported
     installed_bazel_needs_neither_lock_nor_tools
+    summary_lists_skipped_tests
     waiting_instance_uses_the_new_installation
 )
 case ${1:-} in
