@@ -126,14 +126,14 @@ var differences = map[string][]string{
 
 // TestKfake compares the answers of Zue and kfake, franz-go's model of a broker, field by field.
 func TestKfake(t *testing.T) {
-	c := newCluster(t) // not in parallel with other tests: the dialogue needs one leader throughout
+	c := newClusterOf(t, 1) // the dialogue needs one leader throughout
 	model, err := kfake.NewCluster(kfake.NumBrokers(1))
 	require.NoError(t, err)
 	defer model.Close()
 	versions, err := kmsg.NewPtrApiVersionsRequest().RequestWith(t.Context(), c.client)
 	require.NoError(t, err)
 	c.createTopic("ready", 1)
-	zue, fake := &dialogue{conn: dial(t, c.servers[c.leader()])}, &dialogue{conn: dial(t, model.ListenAddrs()[0])}
+	zue, fake := newDialogue(t, c.servers[0]), newDialogue(t, model.ListenAddrs()[0])
 	for _, s := range steps {
 		i := slices.IndexFunc(versions.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey == int16(s.key) })
 		version := versions.ApiKeys[i].MaxVersion
@@ -171,8 +171,16 @@ func compare(field string, zue, fake any) (found []string) {
 
 // dialogue takes steps with one server.
 type dialogue struct {
-	conn   net.Conn
-	member string
+	conn     net.Conn
+	member   string
+	producer int64 // replaces the producer id 1 in batches
+}
+
+func newDialogue(t *testing.T, addr string) *dialogue {
+	conn := dial(t, addr)
+	a, err := ask(conn, kmsg.NewPtrInitProducerIDRequest())
+	require.NoError(t, err)
+	return &dialogue{conn: conn, producer: a.(*kmsg.InitProducerIDResponse).ProducerID}
 }
 
 // take returns the answer to a step as a value of JSON.
@@ -180,6 +188,12 @@ func (d *dialogue) take(t *testing.T, s step, version int16) (answer any) {
 	r := s.key.Request()
 	require.NoError(t, json.Unmarshal([]byte("{"+strings.ReplaceAll(s.request, "MEMBER", d.member)+"}"), r), s.name)
 	r.SetVersion(version)
+	if p, ok := r.(*kmsg.ProduceRequest); ok {
+		if b := p.Topics[0].Partitions[0].Records; binary.BigEndian.Uint64(b[43:]) == 1 {
+			binary.BigEndian.PutUint64(b[43:], uint64(d.producer))
+			binary.BigEndian.PutUint32(b[17:], crc32.Checksum(b[21:], crc32.MakeTable(crc32.Castagnoli)))
+		}
+	}
 	a, err := ask(d.conn, r)
 	require.NoError(t, err, s.name)
 	switch a := a.(type) {
