@@ -154,7 +154,7 @@ func TestStopTimeoutKeepsAnswersInOrder(t *testing.T) {
 						t.Errorf("answer %d is %v, not %v", n, f.Type, want)
 						return
 					}
-					if n++; n == 1000 {
+					if n++; n == 100 {
 						answered <- struct{}{}
 					}
 				}

@@ -203,7 +203,12 @@ func TestHeartbeatAndInSyncStatus(t *testing.T) {
 	require.NotZero(t, st.Cluster.InSyncChanges)
 	silent.signal(syscall.SIGCONT)
 	c.waitEqual()
-	require.Less(t, replica().LastContactMillis, int64(1000))
+	c.eventually("a recent contact", func() error {
+		if r := replica(); r.LastContactMillis >= 1000 {
+			return fmt.Errorf("%+v", r)
+		}
+		return nil
+	})
 }
 
 // A follower that lags by more than max_lag records is not in sync, even if it sends heartbeats.

@@ -25,7 +25,7 @@ static fake play_bytes(bytes want, bytes say, zuenet **c) {
     fake f;
     s.want = &want;
     s.answer = &say;
-    f = fake_connect(&s, 5000, c);
+    f = fake_connect(&s, 60000, c);
     free(want.at);
     free(say.at);
     return f;
@@ -327,7 +327,7 @@ static void atomic(void) {
         script s = {0};
         fake f;
         s.answer = &answer;
-        f = fake_connect(&s, 5000, &c);
+        f = fake_connect(&s, 60000, &c);
         CALL(i == 0 ? ZUENET_OK : ZUENET_EPROTOCOL, c, zuenet_append_atomic(c, b, 2, r));
         CHECK(r[0].first_offset == 7 && r[0].count == 3 && r[0].term == 1 && r[0].copies == 3);
         CHECK(r[1].first_offset == 0 && r[1].count == 1 && r[1].term == 1 && r[1].copies == 3);

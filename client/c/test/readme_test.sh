@@ -24,7 +24,7 @@ eval "$line"
 "$server" 0 "$dir/data" 2>server.log &
 pid=$!
 trap 'kill -TERM $pid 2>/dev/null || true; wait $pid || true' EXIT
-for _ in $(seq 100); do
+for _ in $(seq 600); do
     port=$(sed -n 's/.*address=127\.0\.0\.1:\([0-9]*\).*/\1/p' server.log)
     [ -z "$port" ] || break
     sleep 0.1

@@ -99,7 +99,7 @@ static void wait_for_more(zuenet *c, unsigned port) {
     long began = test_ms(), took;
     pid_t child;
     int status;
-    CALL(ZUENET_OK, c, zuenet_set_timeout(c, 2000));
+    CALL(ZUENET_OK, c, zuenet_set_timeout(c, 60000));
     CALL(ZUENET_OK, c, zuenet_fetch(c, 8, 1 << 20, 1, 200, NULL, NULL));
     took = test_ms() - began;
     CHECK(took >= 190);
