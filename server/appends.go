@@ -175,7 +175,7 @@ func (c *session) takeBatches(m wire.BatchAppendRequest) error {
 	c.freeBatch()
 	p, _ := c.addAppend(size)
 	p.append = core.NewAppend(batches, bodies...)
-	p.append.Sender = c.owner()
+	p.append.Sender = c.sender()
 	c.server.node.AppendAsync(&p.append, p.onBatch)
 	return nil
 }
@@ -366,7 +366,7 @@ func (c *session) awaitAnswers() bool {
 func (c *session) newProducer(wire.ProducerRequest) error {
 	id, err := c.server.newProducerID()
 	if err == nil {
-		c.out = wire.ProducerResponse{ID: c.owner().Claim(id)}.AppendTo(c.out)
+		c.out = wire.ProducerResponse{ID: c.sender().Claim(id)}.AppendTo(c.out)
 	}
 	return err
 }

@@ -73,7 +73,7 @@ func (k *kafkaSession) produce(correlation int32, r *kmsg.ProduceRequest) error 
 		pending, _ := k.addAppend(a.size)
 		pending.produced = &producing{correlation: correlation, answer: p.answer, batches: a.answers, last: i == len(p.parts)-1, silent: silent}
 		pending.append = core.NewAppend(a.batches, a.bodies...)
-		pending.append.Independent, pending.append.Sender = true, k.owner()
+		pending.append.Independent, pending.append.Sender = true, k.sender()
 		k.server.node.AppendAsync(&pending.append, pending.onBatch)
 	}
 	if silent && p.refused != nil {
@@ -201,7 +201,7 @@ func (k *kafkaSession) initProducerID(r *kmsg.InitProducerIDRequest, a *kmsg.Ini
 	if r.TransactionalID == nil {
 		var id int64
 		if id, err = k.server.producerID(); err == nil {
-			a.ProducerID, a.ProducerEpoch = k.owner().Claim(id), 0
+			a.ProducerID, a.ProducerEpoch = k.sender().Claim(id), 0
 			return
 		}
 	}

@@ -58,8 +58,8 @@ func (c *session) user() (*users.User, *userTable, error) {
 	return nil, nil, users.ErrLoginEnded
 }
 
-// owner returns the owner of the session's producer ids. All keys are one owner, together with clients that have not logged in.
-func (c *session) owner() catalog.Owner {
+// sender returns the owner of the session's producer ids. All keys are one owner, together with clients that have not logged in.
+func (c *session) sender() catalog.Owner {
 	if c.identity.isKey() {
 		return catalog.OwnerOf("")
 	}
