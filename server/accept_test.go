@@ -160,7 +160,11 @@ func TestStopTimeoutKeepsAnswersInOrder(t *testing.T) {
 				}
 			})
 		}
-		<-answered
+		select {
+		case <-answered:
+		case <-time.After(time.Minute):
+			t.Fatal("timed out waiting for answers")
+		}
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Millisecond)
 		_ = m.Stop(ctx) // closes the connections
 		cancel()

@@ -98,7 +98,7 @@ func TestIdempotentAppendAfterRestart(t *testing.T) {
 	})
 }
 
-// A producer id works only for the user who has asked for it, in both protocols, even if a follower has passed the request on.
+// A producer id works only for the user that requested it, in both protocols, even if a follower has passed the request on.
 func TestProducerIDsBelongToUsers(t *testing.T) {
 	c := startSecure(t, 3, false)
 	follower := c.followers(c.led)[0]

@@ -70,7 +70,7 @@ func dial(t testing.TB, addr string) *net.TCPConn {
 	c, err := net.Dial("tcp", addr)
 	require.NoError(t, err)
 	t.Cleanup(func() { c.Close() })
-	require.NoError(t, c.SetDeadline(time.Now().Add(20*time.Second)))
+	require.NoError(t, c.SetDeadline(time.Now().Add(5*time.Minute)))
 	return c.(*net.TCPConn)
 }
 

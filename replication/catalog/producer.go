@@ -83,7 +83,7 @@ type producers struct {
 	known map[pair]*producer
 	// complete reports that the catalog is complete. Until then, no pair is forgotten.
 	complete bool
-	// floors has, for each scope that has lost pairs, a position that exceeds those of their ids.
+	// floors has, for each scope that has lost pairs, a position above all lost ids.
 	floors  map[scope]uint64
 	evicted uint64 // see EvictedProducers
 	added   queue[addedProducer]

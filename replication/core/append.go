@@ -44,7 +44,7 @@ type Append struct {
 	// partition.
 	Batches     []Batch
 	Independent bool
-	// Sender is the user who has sent the batches. Their producer ids must be this user's.
+	// Sender is the client's user. The producer ids of the batches must belong to it.
 	Sender catalog.Owner
 	// Changes are independent of each other: ChangeErrors has an error for each one that was refused, otherwise nil.
 	Changes      []catalog.Change
