@@ -194,6 +194,9 @@ func do[T any](ctx context.Context, l *link, r *request, parse func([]byte) (T, 
 			return none, newOpError(r.subject, cn.address, ErrNotApplied, after(cause(err), before))
 		}
 		if l == l.client.main && refusedWith(err, wire.CodeNotLeader) {
+			if op := (*OpError)(nil); errors.As(err, &op) && op.Leader == "" && !l.client.opts.NoRetry {
+				l.leave(cn, err) // a node without a leader gets no new records
+			}
 			l = l.client.lead
 		}
 		if !l.client.worthRetrying(err) {

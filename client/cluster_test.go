@@ -322,3 +322,26 @@ func TestClusterRequests(t *testing.T) {
 	_, err = c.Chain(ctx, 10)
 	require.ErrorContains(t, err, "get chain at offset 10 from "+cluster.Addresses()[1]+": invalid_offset")
 }
+
+// A removed node may still name the former leader, which knows no leader. The client does not go back and forth between
+// these two.
+func TestClientLeavesRemovedNodes(t *testing.T) {
+	for name, named := range map[string]map[int]int{"3 names 2": {3: 2}, "2 names 3": {2: 3}} {
+		t.Run(name, func(t *testing.T) {
+			cluster := wiretest.StartCluster(t, 3)
+			addresses := cluster.Addresses()
+			cluster.Hook(func(node int, _ wire.Frame) *wiretest.Action {
+				switch {
+				case node == 1:
+					return nil
+				case named[node] > 0:
+					return wiretest.NotLeader(addresses[named[node]-1])
+				}
+				return wiretest.NotLeader("")
+			})
+			c := dialClient(t, quick, addresses[1], addresses[2], addresses[0])
+			_, err := c.Append(within(t, 20*time.Second), nil, nil)
+			require.NoError(t, err)
+		})
+	}
+}

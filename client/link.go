@@ -58,7 +58,7 @@ func (l *link) address() string {
 // target is an address to try.
 type target struct {
 	address string
-	index   int // index in the client's addresses; -1: a leader that is not among them
+	index   int // index in the client's addresses; -1: a leader that a server has named
 }
 
 // targets returns the addresses to try, in order. l.mu is held.
@@ -268,11 +268,11 @@ func (l *link) use(c *conn, t target) *conn {
 
 // advance skips the first target. l.mu is held.
 func (l *link) advance() {
-	if l.leader != "" {
-		l.leader = ""
-		return
+	addresses := *l.client.addresses.Load()
+	if l.leader == "" || l.leader == addresses[l.next%len(addresses)] {
+		l.next = (l.next + 1) % len(addresses)
 	}
-	l.next = (l.next + 1) % len(*l.client.addresses.Load())
+	l.leader = ""
 }
 
 // leave gives up the connection c after a failed request, so that the next attempt connects to another server. It keeps
@@ -297,17 +297,9 @@ func (l *link) leave(c *conn, err error) (soon bool) {
 		c.retire()
 	}
 	l.conn = nil
+	l.advance() // also if the server names a leader: it may be wrong, and each address must get its turn
 	if leader == "" || leader == c.address {
-		l.advance()
 		return lost
-	}
-	addresses := *l.client.addresses.Load()
-	if i := slices.Index(addresses, leader); i >= 0 {
-		l.next, l.leader = i, ""
-		return true
-	}
-	if c.address == addresses[l.next%len(addresses)] {
-		l.advance() // if the leader cannot be reached, do not return to this server at once
 	}
 	l.leader = leader
 	return true

@@ -79,6 +79,15 @@ func (k *cluster) connect() {
 // alone reports whether this was the only node of its cluster at the last look.
 func (k *cluster) alone() bool { return k.only.Load() }
 
+// errRemoved refuses the clients of a node whose records, topics and users no longer change.
+var errRemoved = &wire.Error{Code: wire.CodeNotLeader, Message: "this node was removed from the cluster: use another node"}
+
+// removed reports whether this node knows that it was removed from the cluster.
+func (k *cluster) removed() bool {
+	st := k.role.Load()
+	return st != nil && st.Role == core.RoleRemoved
+}
+
 // list returns the nodes of the cluster. The caller must not change it.
 func (k *cluster) list() []core.Node {
 	k.mu.Lock()

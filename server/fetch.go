@@ -82,6 +82,9 @@ func (c *session) fetch(m wire.FetchRequest) error {
 			ctx, cancel := context.WithTimeout(c.server.waits, min(time.Duration(m.WaitMillis)*time.Millisecond, maxWait))
 			defer cancel()
 			f.await(ctx)
+			if empty := f.records == 0 && !f.final; empty && !c.server.cluster.alone() && c.server.role().Leader == 0 {
+				return c.server.cluster.notLeader(0) // another node may get new records
+			}
 		}
 		return f.send()
 	})

@@ -1,13 +1,18 @@
 package server
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"io"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
@@ -137,5 +142,61 @@ func TestAddServerOfAnotherCluster(t *testing.T) {
 			}
 		}
 		return errors.New("none")
+	})
+}
+
+// A removed node gets no new records, users or topics. So it sends its clients to the other nodes.
+func TestRemovedNodeSendsClientsAway(t *testing.T) {
+	c := startCluster(t, 3)
+	c.whole(0)
+	led := c.leader()
+	gone := c.followers(led)[0]
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	reader, err := client.Dial(ctx, []string{gone.addr, led.addr}, client.Options{})
+	require.NoError(t, err)
+	defer reader.Close()
+	tail := reader.Tail(0, client.TailOptions{Wait: 100 * time.Millisecond})
+	defer tail.Close()
+	led.dial().append("before")
+	require.True(t, tail.Next(ctx))
+	kafka := dial(t, gone.addr)
+	askKafka[*kmsg.MetadataResponse](t, kafka, &kmsg.MetadataRequest{})
+
+	require.NoError(t, reader.Remove(ctx, uint16(gone.id)))
+	c.eventually("the removal", func() error {
+		if st := gone.Status(); st.Role != "removed" || st.Cluster.Leader != 0 {
+			return fmt.Errorf("%s, with leader %d", st.Role, st.Cluster.Leader)
+		}
+		return nil
+	})
+	offset := led.dial().append("after")
+	require.True(t, tail.Next(ctx), "%v", tail.Err())
+	require.Equal(t, "after", string(tail.Record().Value))
+	record, err := reader.Read(ctx, offset)
+	require.NoError(t, err)
+	require.Equal(t, "after", string(record.Value))
+	require.NotEqual(t, gone.addr, reader.Address())
+	require.NoError(t, kafka.SetDeadline(time.Now().Add(patience)))
+	sendKafka(t, kafka, &kmsg.MetadataRequest{})
+	_, err = kafka.Read(make([]byte, 1))
+	require.ErrorIs(t, err, io.EOF)
+}
+
+// A node that was down during its removal does not know of it. It has no leader, so it lets no reader wait for records.
+func TestFetchDoesNotWaitWithoutLeader(t *testing.T) {
+	c := startCluster(t, 3)
+	c.whole(0)
+	c.nodes[0].stop()
+	c.nodes[1].stop()
+	reader, err := client.Dial(t.Context(), []string{c.nodes[2].addr}, client.Options{NoRetry: true})
+	require.NoError(t, err)
+	defer reader.Close()
+	c.eventually("a refusal", func() error {
+		_, err := reader.Fetch(t.Context(), 0, client.FetchOptions{Wait: 10 * time.Millisecond})
+		if refusal := (*wire.Error)(nil); errors.As(err, &refusal) && refusal.Code == wire.CodeNotLeader {
+			return nil
+		}
+		return fmt.Errorf("the fetch has returned %v", err)
 	})
 }

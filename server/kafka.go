@@ -252,6 +252,9 @@ func (k *kafkaSession) handle() error {
 	if !k.countRequest() {
 		return &kafkaFault{errNoLogin}
 	}
+	if k.server.cluster.removed() { // clients keep asking a node while they are connected to it
+		return &kafkaFault{errRemoved}
+	}
 	if k.sasl.bare {
 		return k.saslBare()
 	}

@@ -111,6 +111,8 @@ func (c *session) handle(f wire.Frame) error {
 	var err error
 	if r.answer == nil {
 		err = &wire.Error{Code: wire.CodeInvalidMessage, Message: fmt.Sprintf("%s is not a request that this server supports", f.Type)}
+	} else if r.from == perTopic && r.by == anyNode && c.server.cluster.removed() {
+		err = errRemoved
 	} else if err = c.permit(r.from); err == nil && r.by == leader {
 		err = c.server.checkLeader()
 	}

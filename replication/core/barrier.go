@@ -88,6 +88,8 @@ func (c *Core) Barrier(b *Barrier) {
 		b.Err = ErrStopped
 	case len(c.barriers.waiting) >= maxBarriers:
 		b.Err = ErrOverloaded
+	case c.BasicStatus().Role == RoleRemoved:
+		b.Err = ErrNoLeader
 	}
 	if b.Err != nil || c.solo != nil { // without raft, readers see all acknowledged records
 		b.End = c.log.EndOffset()

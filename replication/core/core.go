@@ -59,8 +59,7 @@ type leadership struct {
 	leader    PeerID // 0: unknown
 	term      uint64
 	electedAt uint64 // tick at which this node became leader
-	// leaderHeard is the tick of the last message that only a leader sends. raft does not forget a dead leader unless
-	// this node campaigns.
+	// leaderHeard is the tick of the last message that only a leader sends.
 	leaderHeard     uint64
 	leaderlessSince uint64 // tick since which no leader is known: see requestCampaign
 	settled         bool   // this node leads, and an entry of its term is visible: see Core.settled
@@ -277,6 +276,7 @@ func (c *Core) Tick() {
 		c.requestJoin()
 	}
 	c.requestCampaign()
+	c.forgetLeader()
 	if c.catalog.Next() <= c.tail.last.Index {
 		if err := c.loadCatalog(loadsPerTick); err != nil {
 			c.fail(err)

@@ -132,6 +132,19 @@ func (c *Core) leaderless() bool {
 	return c.role != raft.StateLeader && c.ticks-c.leaderHeard > uint64(c.cfg.ElectionTicks)
 }
 
+// forgetLeader lets a node that is no voter forget a silent leader, so that it sends no clients there. raft does that
+// only when a node campaigns.
+func (c *Core) forgetLeader() {
+	if c.leader == 0 || c.solo != nil || !c.leaderless() {
+		return
+	}
+	if c.rn == nil {
+		c.leader = 0
+	} else if !slices.Contains(c.conf().GetVoters(), uint64(c.st.self)) {
+		_ = c.rn.ForgetLeader()
+	}
+}
+
 // static reports whether elections are static. They are not while the preferred node is not a voter, because it was removed
 // or not added yet.
 func (c *Core) static() bool {

@@ -136,3 +136,13 @@ func TestPreferredNodeStays(t *testing.T) {
 	s := startThree(t, func(n *testNode) { n.static = true })
 	require.ErrorContains(t, s.nodes[0].core.Remove(1), "only this node accepts appends")
 }
+
+// A node that does not campaign must not name its last leader for ever, or clients go there again and again.
+func TestRemovedNodeForgetsItsLeader(t *testing.T) {
+	s := startThree(t)
+	require.NoError(t, s.nodes[0].core.Remove(3))
+	s.tick(nil, 30)
+	removed := s.nodes[2].core
+	require.Equal(t, core.RoleRemoved, removed.Status().Role)
+	require.Zero(t, removed.Status().Leader)
+}
