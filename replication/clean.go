@@ -46,18 +46,23 @@ func (n *Node) every(ctx context.Context, do func() error) {
 	}
 }
 
+// clean runs the cleaner. Damage that it finds must be repaired soon, because it keeps tombstones on all nodes.
+func (n *Node) clean() error {
+	err := n.cleaner.Run()
+	if damage := storage.DamageIn(err); damage != nil {
+		n.Damaged(damage)
+	}
+	return err
+}
+
 // expire reports to the core. If this node leads, it removes the records that have expired since the last call.
 func (n *Node) expire(ctx context.Context) error {
-	done := n.cleaner.Compacted()
 	e, err := call(ctx, n, func(c *core.Core) (core.Expiry, error) {
-		full := n.checkDisk()
+		done, full := n.cleaner.Compacted(), n.checkDisk()
 		return c.Clean(core.Cleaned{Compacted: done.Index, Since: done.Since, Full: full}), nil
 	})
 	if err != nil {
 		return err
-	}
-	if e.Replaced > 0 {
-		n.cleaner.Replaced(e.Replaced)
 	}
 	if e.Now == 0 {
 		return nil

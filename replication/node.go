@@ -147,7 +147,7 @@ func Start(o Options) (*Node, error) {
 	n.feedContext = ctx
 	n.cleaner = n.newCleaner(ctx)
 	n.tasks.Go(func() { n.run(endTasks) })
-	n.tasks.Go(func() { n.every(ctx, n.cleaner.Run) })
+	n.tasks.Go(func() { n.every(ctx, n.clean) })
 	n.tasks.Go(func() { n.every(ctx, func() error { return n.expire(ctx) }) }) // cleaning can take hours
 	n.tasks.Go(func() { n.writer.run(n.runCore, n.wakeRun) })
 	n.tasks.Go(n.runRepairs)
@@ -347,6 +347,8 @@ func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 		next.Appends = append(out.Appends, next.Appends...)
 		next.Barriers = append(out.Barriers, next.Barriers...)
 		next.Repairs = append(out.Repairs, next.Repairs...)
+		next.Outcomes = append(out.Outcomes, next.Outcomes...)
+		next.Replaced = cmp.Or(out.Replaced, next.Replaced) // a solo node replaces no entries
 		next.Messages = append(out.Messages, next.Messages...)
 		if next.Nodes == nil {
 			next.Nodes = out.Nodes
@@ -363,9 +365,7 @@ func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 		n.limiter.appended.Add(int64(w.Bytes())) // the bytes for lagging followers depend on this
 	}
 	n.writer.submit(out.Writes)
-	for _, r := range out.Repairs {
-		n.repairs <- r // does not block, because there is one at a time
-	}
+	n.startRepairs(&out)
 	n.countCompleted(out.Appends)
 	n.updateDamage(c)
 	if !n.closing && !n.gathering.solo { // a solo node always leads
@@ -408,14 +408,28 @@ func (n *Node) runRepairs() {
 	}
 }
 
-// finishRepair reports a finished step of a repair to the core, and logs it.
+// finishRepair reports a finished step of a repair to the core.
 func (n *Node) finishRepair(c *core.Core, r *core.Repair) {
 	c.Repaired(r)
-	switch err := r.Err(); {
-	case err != nil:
-		n.opts.Logger.Warn("cannot repair damage", "damage", r.Damage(), "err", err)
-	case r.Replaced() > 0:
-		n.opts.Logger.Info("repaired damage with copies from another node", "damage", r.Damage(), "entries", r.Replaced())
+	if err := r.Err(); err != nil && r.Copies() {
+		n.opts.Logger.Warn("cannot write entries of another node", "err", err)
+	}
+}
+
+// startRepairs starts the steps of repairs, and logs the repairs that have ended.
+func (n *Node) startRepairs(out *core.Output) {
+	if out.Replaced > 0 {
+		n.cleaner.Replaced(out.Replaced)
+	}
+	for _, r := range out.Repairs {
+		n.repairs <- r // does not block, because there is one at a time
+	}
+	for _, o := range out.Outcomes {
+		if o.Err != nil {
+			n.opts.Logger.Warn("cannot repair damage", "damage", o.Damage, "err", o.Err)
+		} else {
+			n.opts.Logger.Info("repaired damage with copies from another node", "damage", o.Damage)
+		}
 	}
 }
 

@@ -25,7 +25,8 @@ type Stored struct {
 // Unlike other methods, ReadStored also finds entries before the base: see [Log.FirstPlace].
 //
 // ReadStored returns only committed entries. If there are none after index after, Through is after. Entries that
-// retention has removed count as a gap. The checksums are verified, as in [Log.ReadEntries].
+// retention has removed count as a gap. The checksums are verified, as in [Log.ReadEntries]. ReadStored stops
+// before a damaged entry, and a call for a later index continues after it.
 //
 // Errors: *CorruptionError if the first entry is damaged; *FaultError; ErrClosed.
 func (l *Log) ReadStored(after, last uint64, maxBytes int) (Stored, Lease, error) {
@@ -69,10 +70,20 @@ func (s *segment) readStored(after, last uint64, maxBytes int) (out Stored, err 
 	p, whole := s.before, true                            // whole: the entries after p extend to the end of the segment
 	pos := s.ix.findIndex(uint32(after - s.before.Index)) // relative to the segment's first entry
 	from, to := int64(0), int64(0)                        // the entries to return
+	through := uint64(0)                                  // if not 0, a damaged body follows this index
 	for pos < end {
 		h, body, err := layout.SplitEntry(s.b[pos:end], s.seed)
+		if err != nil && to == 0 {
+			if next, ok := s.skipDamage(pos, after); ok {
+				pos = next
+				continue
+			}
+		}
 		if err == nil && h.Index > after && h.Index <= last {
-			err = layout.CheckBody(h.Kind, body, h.BodyCRC)
+			if err = layout.CheckBody(h.Kind, body, h.BodyCRC); err != nil && s.cleaned && h.Index-1 > after {
+				through = h.Index - 1
+				break
+			}
 		}
 		if err == nil && to > 0 {
 			err = h.Continues(p, s.cleaned)
@@ -96,7 +107,9 @@ func (s *segment) readStored(after, last uint64, maxBytes int) (out Stored, err 
 	out = Stored{RawEntries: RawEntries{Format: layout.Version, Seed: s.stored}, Through: p.Index, Upto: p}
 	if s.cleaned {
 		out.Format = FormatCleaned
-		if whole {
+		if through > 0 {
+			out.Through = through // another log may have damage in entries that this one has removed
+		} else if whole {
 			out.Through = min(last, s.last.Index)
 		}
 		if out.Through == s.last.Index {
@@ -110,6 +123,15 @@ func (s *segment) readStored(after, last uint64, maxBytes int) (out Stored, err 
 		out.Upto = Place{}
 	}
 	return out, nil
+}
+
+// skipDamage returns the position of the next undamaged header after the damaged one at pos. It returns false if
+// the entries in between may have an index above after.
+func (s *segment) skipDamage(pos int64, after uint64) (next int64, ok bool) {
+	end := s.end.Load()
+	s.walk(end).Resume(pos+layout.EntryAlign, &next)
+	h, err := layout.ParseEntryHeader(s.b[next:end], s.seed)
+	return next, err == nil && h.Index <= after+1
 }
 
 // SegmentWriter writes a cleaned segment with entries that another log has stored. Its methods must not be called

@@ -19,7 +19,7 @@ type Limits struct {
 	Clean uint64
 	// Tombstones is an index up to which each node has at most one record of each key. It falls to 0 when a topic is
 	// compacted from then on: CompactSince is the index of the last entry that did so. Moved is the index of the last entry
-	// that changed Tombstones.
+	// that raised Tombstones.
 	Tombstones, CompactSince, Moved uint64
 }
 
@@ -63,7 +63,7 @@ func (l *Limits) mark(index uint64, to *Limits) {
 }
 
 // compact updates the limits with an entry after which a topic is compacted. It may have many records of each key.
-func (l *Limits) compact(index uint64) { l.Tombstones, l.CompactSince, l.Moved = 0, index, index }
+func (l *Limits) compact(index uint64) { l.Tombstones, l.CompactSince = 0, index }
 
 // addMark adds an entry with a time and limits.
 func (c *Catalog) addMark(e *storage.Entry) error {

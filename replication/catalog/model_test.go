@@ -148,7 +148,7 @@ func (m *model) olderThan(now, age int64) (found mark) {
 
 // compacts is called when the entry with this index makes a topic compacted.
 func (m *model) compacts(index uint64) {
-	m.limits.Tombstones, m.limits.CompactSince, m.limits.Moved = 0, index, index
+	m.limits.Tombstones, m.limits.CompactSince = 0, index
 	for i := range m.marks {
 		m.marks[i].tombstones = 0
 	}

@@ -110,6 +110,9 @@ func New(o Options) *Cleaner {
 // these errors at the end. It returns early with an error of Options.Pace, and with storage.ErrClosed and
 // storage.ErrFailed.
 func (c *Cleaner) Run() error {
+	if !c.catalog.Complete() {
+		return nil // its limits are missing, and would look new when they arrive
+	}
 	c.failed, c.problem, c.stopped = map[uint64]bool{}, nil, nil
 	if c.view.refresh() {
 		c.restart()

@@ -112,7 +112,7 @@ func (r *round) run(segments []segment) error {
 			return err
 		}
 		if failed {
-			r.exclude(s.Before.Index+1, never)
+			r.exclude(max(s.Before.Index, r.unique)+1, never)
 			r.left.index = s.Last.Index // there may be tombstones
 		}
 		if r.left.index > 0 {

@@ -202,7 +202,7 @@ func (c *Cleaner) content(s *storage.Segment) (content, error) {
 		err = c.resolve(s, &t)
 	}
 	if failed, err := c.tolerate(err); failed {
-		return content{live: s.Bytes}, err
+		return content{live: s.Bytes, compact: true}, err // no compaction may pass over it
 	}
 	all := t.live + t.dead
 	if all == 0 {

@@ -138,11 +138,9 @@ func (m *Message) Encode(reserve int) [][]byte {
 		if r.Full {
 			full = 1
 		}
-		b = appendUvarints(b, r.First, r.Commit, r.End, r.Last, uint64(r.Clock), r.Compacted, r.Since, full)
-	case KindFetch:
+		b = appendUvarints(b, r.First, r.Commit, r.End, r.Last, uint64(r.Clock), r.Compacted, r.Since, full, r.Checkpoint)
+	case KindFetch, KindCopy:
 		b = appendUvarints(b, m.FirstIndex, m.LastIndex)
-	case KindCopy:
-		b = appendUvarints(b, m.FirstIndex, m.LastIndex, m.Tombstones)
 	case KindStored:
 		return m.appendStored(b)
 	case KindEntries:
@@ -347,10 +345,8 @@ func DecodeMessage(b []byte) (*Message, error) {
 	case KindJoin, KindCampaign:
 	case KindReport:
 		m.Report = r.report()
-	case KindFetch:
+	case KindFetch, KindCopy:
 		m.FirstIndex, m.LastIndex = r.uvarint("first index"), r.uvarint("last index")
-	case KindCopy:
-		m.FirstIndex, m.LastIndex, m.Tombstones = r.uvarint("first index"), r.uvarint("last index"), r.uvarint("tombstones")
 	case KindStored:
 		m.FirstIndex, m.LastIndex = r.uvarint("first index"), r.uvarint("last index")
 		r.stored(m)
@@ -641,6 +637,7 @@ func (r *messageReader) report() Report {
 	if s.Full = full == 1; full > 1 {
 		r.fail("full is neither 0 nor 1")
 	}
+	s.Checkpoint = r.uvarint("checkpoint")
 	return s
 }
 
@@ -650,9 +647,9 @@ func (m *Message) appendStored(b []byte) [][]byte {
 	if m.Stored == nil {
 		return [][]byte{append(b, 0)}
 	}
-	s := m.Stored
-	b = appendUvarints(append(b, 1), m.Moved, s.Through)
-	b = appendPlace(appendPlace(b, &m.Origin), &s.Upto)
+	s, from := m.Stored, &m.Source
+	b = appendUvarints(append(b, 1), from.Compacted, from.Since, from.Tombstones, from.Moved, s.Through)
+	b = appendPlace(appendPlace(b, &from.Origin), &s.Upto)
 	b = append(b, s.Format)
 	b = binary.LittleEndian.AppendUint32(b, s.Seed)
 	return [][]byte{binary.AppendUvarint(b, uint64(len(s.Bytes))), s.Bytes}
@@ -670,9 +667,11 @@ func (r *messageReader) stored(m *Message) {
 	default:
 		r.fail("stored is neither 0 nor 1")
 	}
-	s := &storage.Stored{}
-	m.Stored, m.Moved, s.Through = s, r.uvarint("moved"), r.uvarint("through")
-	m.Origin, s.Upto = r.place(), r.place()
+	s, from := &storage.Stored{}, &m.Source
+	from.Compacted, from.Since = r.uvarint("compacted"), r.uvarint("since")
+	from.Tombstones, from.Moved = r.uvarint("tombstones"), r.uvarint("moved")
+	m.Stored, s.Through = s, r.uvarint("through")
+	from.Origin, s.Upto = r.place(), r.place()
 	s.Format, s.Seed = r.byte("format"), uint32(r.uint16("seed"))|uint32(r.uint16("seed"))<<16
 	s.Bytes = r.long("entries")
 }

@@ -67,14 +67,14 @@ func goldenMessages() map[string]*Message {
 	promised := message(KindPromised)
 	promised.Founders = []PeerID{other, 2}
 	report := message(KindReport)
-	report.Report = Report{First: 10, Commit: 300, End: 301, Last: 210, Clock: 1_800_000_005_000, Cleaned: Cleaned{Compacted: 150, Since: 30, Full: true}}
+	report.Report = Report{First: 10, Commit: 300, End: 301, Last: 210, Clock: 1_800_000_005_000, Cleaned: Cleaned{Compacted: 150, Since: 30, Full: true}, Checkpoint: 120}
 	fetch := message(KindFetch)
 	fetch.FirstIndex, fetch.LastIndex = 200, 205
 	copyRequest := message(KindCopy)
-	copyRequest.FirstIndex, copyRequest.LastIndex, copyRequest.Tombstones = 101, 205, 150
+	copyRequest.FirstIndex, copyRequest.LastIndex = 101, 205
 	stored := message(KindStored)
-	stored.FirstIndex, stored.LastIndex, stored.Moved = 101, 205, 180
-	stored.Origin = storage.Place{Index: 1, Term: 1, Chain: 0x1122334455667788}
+	stored.FirstIndex, stored.LastIndex = 101, 205
+	stored.Source = Source{Origin: storage.Place{Index: 1, Term: 1, Chain: 0x1122334455667788}, Compacted: 150, Since: 30, Tombstones: 100, Moved: 180}
 	stored.Stored = &storage.Stored{
 		RawEntries: storage.RawEntries{Format: 3, Seed: 0x5eed, Bytes: []byte("entries!")}, Through: 160,
 		Upto: storage.Place{Index: 155, Term: 6, Offset: 300, Chain: 0x1234},
@@ -154,8 +154,9 @@ func TestMessageFields(t *testing.T) {
 		}
 		return n
 	}
-	require.Equal(t, 17, count(reflect.TypeFor[Message]()))
-	require.Equal(t, 7, count(reflect.TypeFor[Report]())+count(reflect.TypeFor[Cleaned]())-2)
+	require.Equal(t, 15, count(reflect.TypeFor[Message]()))
+	require.Equal(t, 5, count(reflect.TypeFor[Source]()))
+	require.Equal(t, 8, count(reflect.TypeFor[Report]())+count(reflect.TypeFor[Cleaned]())-2)
 	require.Equal(t, 14, count(reflect.TypeFor[pb.Message]()))
 	require.Equal(t, 4, count(reflect.TypeFor[pb.Entry]()))
 	require.Equal(t, 2, count(reflect.TypeFor[pb.Snapshot]()))
@@ -258,19 +259,17 @@ func someMessage(rng *rand.Rand) *Message {
 	case KindPromise, KindPromised:
 		m.Founders = someIDs[PeerID](rng)
 	case KindReport:
-		m.Report = Report{random(rng), random(rng), random(rng), random(rng), int64(random(rng)), Cleaned{random(rng), random(rng), rng.IntN(2) == 0}}
-	case KindCopy:
-		m.FirstIndex, m.LastIndex, m.Tombstones = random(rng), random(rng), random(rng)
+		m.Report = Report{random(rng), random(rng), random(rng), random(rng), int64(random(rng)), Cleaned{random(rng), random(rng), rng.IntN(2) == 0}, random(rng)}
 	case KindStored:
 		m.FirstIndex, m.LastIndex = random(rng), random(rng)
 		if rng.IntN(2) == 0 {
 			place := func() storage.Place {
 				return storage.Place{Index: random(rng), Term: random(rng), Offset: random(rng), Chain: random(rng)}
 			}
-			m.Moved, m.Origin = random(rng), place()
+			m.Source = Source{place(), random(rng), random(rng), random(rng), random(rng)}
 			m.Stored = &storage.Stored{RawEntries: storage.RawEntries{Format: byte(random(rng)), Seed: uint32(random(rng)), Bytes: make([]byte, rng.IntN(9))}, Through: random(rng), Upto: place()}
 		}
-	case KindFetch:
+	case KindFetch, KindCopy:
 		m.FirstIndex, m.LastIndex = random(rng), random(rng)
 	case KindEntries:
 		m.FirstIndex, m.LastIndex, m.Entries = random(rng), random(rng), someEntries(rng)

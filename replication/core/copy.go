@@ -14,14 +14,14 @@ import (
 // entries. To raft, the log of a member begins after its last cleaned segment. A node that lacks earlier entries asks any
 // member for the records that remain, and writes whole cleaned segments.
 //
-// There are two reasons to do so. A segment may be damaged that other members have cleaned. Or the node was away for too
+// There are two reasons to do so. A cleaned segment may be damaged: see replace.go. Or the node was away for too
 // long, or is new. Then the leader sends raft's snapshot, which is a place, the target, and the membership there. The
 // node saves both, stops raft, so that it neither votes nor acknowledges, and copies until its log ends at the target.
 // After a restart, it continues where its log ends.
 //
 // A tombstone may be gone elsewhere although this node still has an older record of its key. So it begins with an empty
-// log unless the cluster has never removed tombstones, and begins again if the limit for tombstones has moved. Members
-// answer only if they have no such records themselves.
+// log unless the cluster has never removed tombstones, and begins again if the limit for tombstones has risen. Members
+// answer only if they have no such records themselves. README.md has the whole argument.
 
 // maxCopyBytes bounds the entries of one answer. A single entry may exceed it. Only one request is in flight while the
 // answer before it is written, so a smaller value would make the copy slow if the members are far from each other.
@@ -44,14 +44,37 @@ type copier struct {
 	finished uint64
 	upto     storage.Place // the last place that was added
 
-	members []NodeID // to ask; the first one comes first
-	tries   int
-	// patience is the number of tries after which a repair is postponed; 0: no limit.
-	patience int
-	asked    uint64   // tick
-	step     *Repair  // being done; nil: none
-	next     *Message // an answer that waits for it
-	ended    func()   // called when the log has the whole range
+	members []NodeID // to ask in turn; this node itself stands for its own log
+	turns
+	asked  uint64   // tick
+	step   *Repair  // being done; nil: none
+	saving bool     // the next step waits until the state is saved
+	next   *Message // an answer that waits for the step
+	ended  func()   // called when the log has the whole range
+}
+
+// turns says which member to ask for entries. Each member may have damage in other ones.
+type turns struct {
+	turn     int
+	failures int    // since furthest has grown
+	furthest uint64 // highest index that a member has sent
+}
+
+// member returns the member whose turn it is.
+func (t *turns) member(members []NodeID) NodeID { return members[t.turn%len(members)] }
+
+// received records that a member has sent the entries up to an index.
+func (t *turns) received(index uint64) {
+	if index > t.furthest {
+		t.furthest, t.failures = index, 0
+	}
+}
+
+// pass gives the turn to the next member. It reports whether each member has failed twice since the last progress.
+func (t *turns) pass(members []NodeID) (exhausted bool) {
+	t.turn++
+	t.failures++
+	return t.failures >= 2*len(members)
 }
 
 // needsCopy reports whether this node must copy entries before it can use a leader's snapshot.
@@ -68,9 +91,13 @@ func (c *Core) needsCopy(m *pb.Message) bool {
 func (c *Core) startCopy(s *pb.Snapshot) {
 	p, _, _ := snapshotPlace(s)
 	c.completeAll(ErrQuorumFailed)
+	c.dropCopier()
 	c.repairs = repairs{repaired: c.repairs.repaired, failed: c.repairs.failed}
 	c.role, c.rn, c.raft = raft.StateFollower, nil, nil
 	c.st.commit, c.st.applied, c.st.target = c.applied, c.applied, target{Place: p}
+	if c.copied.Index == c.applied { // the leader has cleaned more during the last copy, which this one continues
+		c.st.target.moved = c.copied.moved
+	}
 	c.st.confs = []confAt{{p.Index, s.GetMetadata().GetConfState()}}
 	c.updatePhase(s.GetMetadata().GetConfState())
 	c.learnList(snapshotList(s))
@@ -105,33 +132,43 @@ func (c *Core) continueCopy() {
 
 // endCopy starts raft when the log ends at the target.
 func (c *Core) endCopy() {
+	c.copied = c.st.target
 	c.st.commit, c.st.applied, c.st.target = c.st.target.Index, c.st.target.Index, target{}
 	c.saveState(c.startOrFail)
+}
+
+// dropCopier ends the copying, and removes the unfinished segment.
+func (c *Core) dropCopier() {
+	if p := c.copier; p != nil && p.step == nil { // otherwise stepCopied does it
+		p.discard()
+	}
+	c.copier = nil
 }
 
 // requestCopy asks a member for the next entries.
 func (c *Core) requestCopy() {
 	p := c.copier
 	p.asked = c.ticks
-	c.post(&Message{
-		Kind: KindCopy, To: p.members[p.tries%len(p.members)], FirstIndex: p.after + 1, LastIndex: p.end.Index,
-		Tombstones: c.catalog.Limits().Tombstones,
-	})
+	if to := p.member(p.members); to != c.cfg.Self {
+		c.post(&Message{Kind: KindCopy, To: to, FirstIndex: p.after + 1, LastIndex: p.end.Index})
+		return
+	}
+	p.next = &Message{From: c.cfg.Self}
+	c.useStored()
 }
 
 // tickCopy asks another member if one does not answer. It also reports to the leader, which otherwise would not wait for
 // this node.
 func (c *Core) tickCopy() {
 	p := c.copier
-	if p.step == nil && c.ticks-p.asked >= uint64(c.cfg.ElectionTicks) {
+	if p.step == nil && !p.saving && c.ticks-p.asked >= uint64(c.cfg.ElectionTicks) {
 		if planted("unfinished copy") {
-			p.next = &Message{Stored: &storage.Stored{Through: p.end.Index}, Moved: c.st.target.moved}
+			p.next = &Message{Stored: &storage.Stored{Through: p.end.Index}, Source: Source{Moved: c.st.target.moved}}
 			c.useStored()
 			return
 		}
-		if p.tries++; p.patience > 0 && p.tries >= p.patience {
-			p.discard()
-			c.copier = nil
+		if exhausted := p.pass(p.members); exhausted && c.st.target.Index == 0 {
+			c.dropCopier()
 			c.postponeRepair()
 			return
 		}
@@ -142,12 +179,21 @@ func (c *Core) tickCopy() {
 	}
 }
 
+// askNext asks the next member after one could not help. After a whole round without progress, tickCopy sets the pace.
+func (c *Core) askNext() {
+	if p := c.copier; p.failures+1 < len(p.members) {
+		p.pass(p.members)
+		c.requestCopy()
+	}
+}
+
 // answerCopy answers a KindCopy, unless this node may have older records of a key whose tombstone is gone elsewhere.
 func (c *Core) answerCopy(m *Message) {
 	answer := &Message{Kind: KindStored, To: m.From, FirstIndex: m.FirstIndex, LastIndex: m.LastIndex}
 	limits := c.catalog.Limits()
-	if c.raft != nil && m.FirstIndex <= c.visible && m.FirstIndex <= m.LastIndex &&
-		c.retention.compacted(limits.CompactSince) >= max(limits.Tombstones, m.Tombstones) {
+	compacted := c.retention.compacted(limits.CompactSince)
+	if c.raft != nil && m.FirstIndex <= c.visible && m.FirstIndex <= m.LastIndex && c.catalog.Complete() && compacted >= limits.Tombstones {
+		answer.Source = Source{Compacted: compacted, Since: limits.CompactSince, Tombstones: limits.Tombstones}
 		answer.topics, answer.catchUp = c.catalog, true
 	}
 	c.post(answer)
@@ -159,60 +205,98 @@ func (c *Core) takeStored(m *Message) {
 	if p == nil || p.next != nil || m.FirstIndex != p.after+1 || m.LastIndex != p.end.Index {
 		return // too late
 	}
-	if m.Stored == nil || m.Stored.Through <= p.after {
-		return // the next tick asks another member
+	if c.helps(m) || m.From == p.member(p.members) {
+		p.next = m
+		c.useStored()
 	}
-	p.next = m
-	c.useStored()
+}
+
+// helps reports whether an answer has the next entries, and none of them can have lost its tombstone in this node's log.
+func (c *Core) helps(m *Message) bool {
+	limits, from := c.catalog.Limits(), &m.Source
+	return m.Stored != nil && m.Stored.Through > c.copier.after &&
+		from.Since >= limits.CompactSince && from.Compacted >= limits.Tombstones && from.Moved >= c.st.target.moved
 }
 
 // useStored writes the next answer, and asks for the one after it in the meantime.
 func (c *Core) useStored() {
-	p := c.copier
+	p, t := c.copier, &c.st.target
 	m := p.next
-	if m == nil || p.step != nil {
+	if m == nil || p.step != nil || p.saving {
 		return
 	}
-	if t := &c.st.target; t.Index > 0 && (m.Moved != t.moved || m.Origin.Index > p.after) {
-		p.discard()
-		c.copier = nil
-		if m.Origin.Index > t.Index { // everything up to the target has expired since, so a new snapshot is needed
-			c.st.target = target{}
-			if err := c.startIncomplete(min(c.st.commit, c.log.LastPlace().Index)); err != nil {
-				c.fail(err)
-			}
-			return
-		}
-		c.st.commit, c.st.applied, t.moved = m.Origin.Index, m.Origin.Index, m.Moved
-		c.visible, c.applied = 0, 0
-		w := &Write{reset: &m.Origin, then: c.startOrFail}
-		c.attachState(w, m.Origin.Index)
-		c.issue(w)
-		return
+	p.next = nil
+	switch {
+	case m.From == c.cfg.Self:
+		c.issueCopy(nil)
+	case !c.helps(m):
+		c.askNext()
+	case t.Index > 0 && (m.Source.Moved > t.moved || m.Source.Origin.Index > p.after):
+		c.restartCopy(&m.Source)
+	case t.Index > 0 || c.admit(m):
+		c.issueCopy(m.Stored)
+		c.advanceCopy(m.Stored.Through)
 	}
-	p.after, p.next = m.Stored.Through, nil
-	p.step = &Repair{copier: p, stored: m.Stored}
+}
+
+// issueCopy adds a step to the output that writes these entries. If s is nil, the step takes them from this node's log.
+func (c *Core) issueCopy(s *storage.Stored) {
+	p := c.copier
+	p.step = &Repair{copier: p, after: p.after, own: s == nil, stored: s}
 	c.out.Repairs = append(c.out.Repairs, p.step)
-	if p.after < p.end.Index {
+}
+
+// advanceCopy asks for the entries after an index, unless the range ends there.
+func (c *Core) advanceCopy(through uint64) {
+	p := c.copier
+	p.after = through
+	p.received(through)
+	if through < p.end.Index {
 		c.requestCopy()
 	}
 }
 
-// copied reports that a step of copying is done.
-func (c *Core) copied(r *Repair) {
-	p := c.copier
-	if p == nil || p.step != r {
+// restartCopy empties the log, and copies it from where that of a member begins.
+func (c *Core) restartCopy(from *Source) {
+	c.dropCopier()
+	t := &c.st.target
+	if from.Origin.Index > t.Index { // everything up to the target has expired since, so a new snapshot is needed
+		c.st.target = target{}
+		if err := c.startIncomplete(min(c.st.commit, c.log.LastPlace().Index)); err != nil {
+			c.fail(err)
+		}
 		return
 	}
+	c.st.commit, c.st.applied, t.moved = from.Origin.Index, from.Origin.Index, from.Moved
+	c.visible, c.applied = 0, 0
+	w := &Write{reset: &from.Origin, then: c.startOrFail}
+	c.attachState(w, from.Origin.Index)
+	c.issue(w)
+}
+
+// stepCopied reports that a step of copying is done.
+func (c *Core) stepCopied(r *Repair) {
+	p := r.copier
 	p.step = nil
+	if p != c.copier {
+		p.discard()
+		return
+	}
+	if job := c.repairs.current; job != nil {
+		c.stepReplaced(job, r.err)
+	}
 	switch {
 	case errors.Is(r.err, storage.ErrFailed):
 		c.fail(r.err)
 	case r.err != nil:
-		p.after, p.next, p.asked = p.finished, nil, c.ticks // the next tick but one asks another member
+		p.after, p.next, p.asked = p.finished, nil, c.ticks // tickCopy asks another member
+	case r.stored == nil:
+		c.askNext()
 	case r.stored.Through >= p.end.Index:
 		c.copier = nil
 		p.ended()
+	case r.own:
+		c.advanceCopy(r.stored.Through)
 	default:
 		c.useStored()
 	}
@@ -255,6 +339,6 @@ func (p *copier) write(log *storage.Log, s *storage.Stored) (err error) {
 func (p *copier) discard() {
 	if p.writer != nil {
 		p.writer.Discard()
-		p.writer = nil
+		p.writer, p.upto = nil, storage.Place{}
 	}
 }

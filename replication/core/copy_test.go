@@ -117,10 +117,12 @@ func (h *history) leaveBehind(clean func()) {
 func (n *testNode) clean() {
 	n.t.Helper()
 	require.NoError(n.t, n.cleaner.Run())
+	n.reportCleaned()
+}
+
+func (n *testNode) reportCleaned() {
 	done := n.cleaner.Compacted()
-	if e := n.core.Clean(core.Cleaned{Compacted: done.Index, Since: done.Since}); e.Replaced > 0 {
-		n.cleaner.Replaced(e.Replaced)
-	}
+	n.core.Clean(core.Cleaned{Compacted: done.Index, Since: done.Since})
 }
 
 // rewrite cleans the segments up to an index without removing any records.
@@ -375,7 +377,7 @@ func TestDamagedSegmentIsReplaced(t *testing.T) {
 						o.rewrite(h.limits().Clean)
 					}
 				}
-				n.clean() // so that nothing is reported as replaced before
+				h.until(func() bool { return n.cleaner.Compacted().Index > index }, n.clean)
 				before := n.records()
 				n.corrupt(index, false)
 				require.NotEmpty(t, n.damage())
@@ -387,9 +389,9 @@ func TestDamagedSegmentIsReplaced(t *testing.T) {
 				require.Empty(t, n.damage())
 				require.NotZero(t, n.core.Status().Repaired)
 				require.Equal(t, before, n.records())
-				replaced := n.core.Clean(core.Cleaned{Compacted: index}).Replaced
-				require.NotZero(t, replaced, "what was reported before the end does not count")
-				require.LessOrEqual(t, replaced, index)
+				require.Less(t, n.cleaner.Compacted().Index, index, "the others have not compacted their logs")
+				require.Len(t, n.outcomes, 1)
+				require.NoError(t, n.outcomes[0].Err)
 			})
 		}
 	}

@@ -41,6 +41,7 @@ type Core struct {
 	checkpoint checkpoint
 	retention  retention
 	copier     *copier     // nil: no entries are being copied
+	copied     target      // of the last finished copy
 	rows       []batch.Row // reused by encode
 	lostEnds   error       // why a solo node refuses appends: see skipDamage
 	founding   founding
@@ -82,6 +83,11 @@ type Output struct {
 	Writes []*Write
 	// Repairs must be done one at a time. They may run at the same time as writes.
 	Repairs []*Repair
+	// Outcomes has the repairs that have ended, for the node's log of events.
+	Outcomes []Outcome
+	// Replaced is the index from which on the log must be compacted again, or 0. The cleaner must know it before the repairs
+	// begin.
+	Replaced uint64
 	// Appends and Barriers are complete; they contain their results.
 	Appends  []*Append
 	Barriers []*Barrier
@@ -105,10 +111,11 @@ func New(cfg Config) (*Core, error) {
 		return nil, fmt.Errorf("%w: it belongs to node %d, not to node %d", ErrState, st.self.Node(), cfg.Self)
 	}
 	topics := catalog.New(cfg.MaxPartitions, cfg.Defaults)
+	cleaned := Cleaned{Compacted: st.compacted, Since: st.since}
 	c := &Core{
 		cfg: cfg, log: cfg.Log, st: st, nonce: cfg.Rand.Uint64(), catalog: topics,
 		tail: tail{log: cfg.Log, catalog: topics}, membership: membership{peers: map[PeerID]*peer{}},
-		retention: retention{clock: clock{now: cfg.Now}, Cleaned: Cleaned{Compacted: st.compacted, Since: st.since}},
+		retention: retention{clock: clock{now: cfg.Now}, Cleaned: cleaned, durable: cleaned},
 		founding:  founding{contacts: map[NodeID]*contact{}, promised: map[NodeID]bool{}},
 	}
 	if c.st.self == 0 {
@@ -207,6 +214,9 @@ func (c *Core) Written(w *Write, err error) {
 	if err != nil && (!w.solo || errors.Is(err, storage.ErrFailed)) {
 		c.fail(err)
 		return
+	}
+	if w.state != nil && err == nil {
+		c.retention.durable = w.cleaned
 	}
 	c.deliverResponses(w)
 	if w.then != nil {
@@ -330,9 +340,10 @@ func (c *Core) Tick() {
 }
 
 // saveLazily saves the state if nothing else has saved it for a while. A new commit index can wait until the disk is idle,
-// but retention waits for State.Keep.
+// but retention waits for State.Keep and Cleaned.Compacted.
 func (c *Core) saveLazily() {
-	if c.keep() > c.saved.keep || c.st.commit > c.saved.commit && c.ticks-c.saved.tick >= lazyTicks && len(c.tail.writes) == 0 {
+	compacted := c.st.compacted != c.retention.Compacted || c.st.since != c.retention.Since
+	if c.keep() > c.saved.keep || compacted || c.st.commit > c.saved.commit && c.ticks-c.saved.tick >= lazyTicks && len(c.tail.writes) == 0 {
 		c.saveState(nil)
 	}
 }

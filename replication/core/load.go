@@ -111,8 +111,9 @@ func (m *Message) loadStored(log *storage.Log) (loaded *Message, release func(),
 	if err != nil {
 		return &whole, lease.Release, err // without entries: the other node asks another member
 	}
-	// The limit is read last. So if it has moved since, the other node notices.
-	whole.Stored, whole.Origin, whole.Moved = &stored, log.Origin(), m.topics.Limits().Moved
+	limits := m.topics.Limits() // read last, so that they cover all tombstones that the entries lack
+	whole.Stored, whole.Source.Origin = &stored, log.Origin()
+	whole.Source.Tombstones, whole.Source.Moved = max(m.Source.Tombstones, limits.Tombstones), limits.Moved
 	return &whole, lease.Release, nil
 }
 

@@ -70,13 +70,9 @@ type Message struct {
 	// FirstIndex and LastIndex are the range of entries that was requested (KindFetch, KindEntries, KindCopy, KindStored).
 	// An answer without entries may have a higher FirstIndex: the sender has cleaned the entries before it (KindEntries).
 	FirstIndex, LastIndex uint64
-	// Tombstones is the limit for tombstones of the recipient's catalog (KindCopy).
-	Tombstones uint64
-	// Stored has the entries, Origin is where the sender's log begins, and Moved is that of its catalog.Limits
-	// (KindStored). Stored is nil if the sender cannot help.
+	// Stored has the entries, or is nil if the sender cannot help. Source describes the sender's log (KindStored).
 	Stored *storage.Stored
-	Origin storage.Place
-	Moved  uint64
+	Source Source
 	// Entries begin at FirstIndex (KindEntries).
 	Entries []*pb.Entry
 
@@ -86,12 +82,22 @@ type Message struct {
 	topics  *catalog.Catalog // of the sender, until Load has set Stored
 }
 
+// Source describes the log from which a node copies entries.
+type Source struct {
+	Origin storage.Place // where it begins
+	// Compacted and Since are as in [Cleaned], before the entries were read.
+	Compacted, Since uint64
+	// Tombstones and Moved are as in catalog.Limits, after the entries were read.
+	Tombstones, Moved uint64
+}
+
 // Report is what a follower reports to the leader.
 type Report struct {
 	First, Commit, End uint64 // offsets, as in [Replica]
 	Last               uint64 // index of the last entry
 	Clock              int64  // in Unix milliseconds; 0: the node does not know the time
 	Cleaned
+	Checkpoint uint64 // a repair needs a checkpoint that begins after this index; 0: none does
 }
 
 // CatchUp reports whether the message brings old entries from the log, to a follower that is not in sync or for a

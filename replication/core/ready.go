@@ -210,9 +210,10 @@ func (c *Core) attachState(w *Write, commit uint64) {
 		c.st.confs = c.raft.confs
 	}
 	if w.reset != nil {
-		c.retention.lower(w.reset.Index)
+		c.lowerCompacted(w.reset.Index)
 	}
 	c.st.compacted, c.st.since = c.retention.Compacted, c.retention.Since
+	w.cleaned = c.retention.Cleaned
 	keep := c.keep() // changes c.st
 	st := c.st
 	st.commit, st.applied = commit, min(st.applied, commit)

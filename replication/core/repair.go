@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -17,8 +18,7 @@ import (
 // Only committed entries are repaired: other members may not have the rest, and raft may still replace it.
 //
 // A cleaned segment lacks entries, so nothing proves that a copy of a single entry is right. The same holds if the other
-// members have cleaned the damaged entries. Then the node replaces the whole segment with what another member has for its
-// entries: see copy.go.
+// members have cleaned the damaged entries. Then the node replaces the whole segment: see replace.go.
 
 const (
 	// maxDamage bounds the number of places that wait for a repair. Damage beyond that will be found again.
@@ -37,6 +37,8 @@ type Repair struct {
 	entries []storage.Entry
 	copier  *copier // if not nil, write stored with it
 	stored  *storage.Stored
+	own     bool   // first read stored from this node's log
+	after   uint64 // index before the entries to read
 
 	found []storage.IndexRange
 	err   error
@@ -45,6 +47,9 @@ type Repair struct {
 // Do executes the step.
 func (r *Repair) Do(log *storage.Log) {
 	switch {
+	case r.own:
+		r.stored, r.err = r.copier.keep(log, r.after)
+		return
 	case r.copier != nil:
 		r.err = r.copier.write(log, r.stored)
 		return
@@ -52,10 +57,10 @@ func (r *Repair) Do(log *storage.Log) {
 		r.err = log.Repair(r.first, r.entries)
 		return
 	}
-	if r.found, r.err = log.Damaged(r.damage); r.err != nil || len(r.found) > 0 {
-		return
+	r.found, r.err = log.Damaged(r.damage)
+	if r.err == nil && len(r.found) == 0 {
+		r.err = log.RepairIndex(r.damage.Path) // no entry is damaged, but the index may be
 	}
-	r.err = log.RepairIndex(r.damage.Path) // no entry is damaged, but the index may be
 }
 
 // Err returns the error of Do. After an error, the log is unchanged, unless it has failed.
@@ -67,16 +72,32 @@ func (r *Repair) Damage() *storage.CorruptionError { return r.damage }
 // Replaced returns the number of entries that the step replaces; 0 if it only looks for damage.
 func (r *Repair) Replaced() int { return len(r.entries) }
 
+// Outcome is how the repair of damaged entries has ended.
+type Outcome struct {
+	Damage *storage.CorruptionError
+	Err    error // nil: the entries were replaced with copies
+}
+
+// errNoCopy is the outcome of a repair that no other error has ended.
+var errNoCopy = errors.New("no other node has sent a copy")
+
 // repairJob is the repair of one damaged place.
 type repairJob struct {
 	damage *storage.CorruptionError
 	ranges []storage.IndexRange // the first one is being repaired
 	// entries are the copies received for the first range, and bytes is the total length of their bodies.
-	entries  []storage.Entry
-	bytes    int
-	attempts int    // failed attempts for the first range
-	asked    uint64 // tick of the last request
-	step     *Repair
+	entries []storage.Entry
+	bytes   int
+	turns          // for the first range
+	asked   uint64 // tick of the last request
+	step    *Repair
+	skipped bool  // a range could not be repaired
+	err     error // of the last step that has failed
+
+	// The rest is for replacing segments.
+	last      uint64 // index at which the damaged segment ends
+	behind    bool   // all earlier segments are replaced, too, because they may have records whose tombstones are gone elsewhere
+	compacted uint64 // the entries that other members have sent are compacted up to this index
 }
 
 // postponed is damage that could not be repaired. The node ignores it for some time: until is the tick at which this
@@ -94,6 +115,8 @@ type repairs struct {
 	repaired  uint64     // number of entries repaired so far
 	failed    uint64     // number of repairs that were postponed so far
 	postponed []postponed
+	// checkpoint is the end of a damaged segment that can be replaced only when a checkpoint begins after it, or 0.
+	checkpoint uint64
 }
 
 // add adds damage that was found at this tick, unless it is known.
@@ -133,44 +156,9 @@ func (c *Core) startRepair() {
 	if c.repairs.current != nil || len(c.repairs.waiting) == 0 {
 		return
 	}
-	c.repairs.current = &repairJob{damage: c.repairs.waiting[0]}
+	c.repairs.current = &repairJob{damage: c.repairs.waiting[0], compacted: math.MaxUint64}
 	c.repairs.waiting = slices.Delete(c.repairs.waiting, 0, 1)
 	c.issueRepair(&Repair{damage: c.repairs.current.damage})
-}
-
-// replaceSegment replaces the segment with an entry with what another member has for the same range of entries.
-func (c *Core) replaceSegment(index uint64) {
-	members, sealed := c.repairSources(), c.log.Sealed()
-	i := slices.IndexFunc(sealed, func(s storage.Segment) bool { return index <= s.Last.Index })
-	if i < 0 || len(members) == 0 {
-		c.postponeRepair()
-		return
-	}
-	s := &sealed[i]
-	c.copier = &copier{
-		after: s.Before.Index, finished: s.Before.Index, end: s.Last, size: math.MaxInt64, members: members, patience: 2 * len(members),
-		open: func(log *storage.Log, after uint64) (*storage.SegmentWriter, error) {
-			w, _, err := log.Replace(after + 1)
-			return w, err
-		},
-		ended: func() {
-			c.repairs.repaired++
-			c.endRepair()
-		},
-	}
-	if c.catalog.Next() <= s.Last.Index {
-		// The catalog cannot read the damaged entries. Since others have cleaned them, there is a checkpoint after them. The
-		// log protects entries that the catalog needs, so the state must say first that it does not need these.
-		c.resetCatalog(s.Last)
-	}
-	c.retention.lower(s.Before.Index) // the other member may have older records of a key
-	p := c.copier
-	p.asked = c.ticks
-	c.saveState(func() {
-		if c.copier == p {
-			c.requestCopy()
-		}
-	})
 }
 
 // issueRepair adds a step of the current repair to the output.
@@ -183,7 +171,7 @@ func (c *Core) issueRepair(r *Repair) {
 func (c *Core) Repaired(r *Repair) {
 	defer c.guard()
 	if r.copier != nil && c.err == nil {
-		c.copied(r)
+		c.stepCopied(r)
 		return
 	}
 	job := c.repairs.current
@@ -194,10 +182,12 @@ func (c *Core) Repaired(r *Repair) {
 	var cleaned *storage.IndexError
 	switch {
 	case errors.As(r.err, &cleaned):
-		c.replaceSegment(cleaned.Index)
+		c.replaceDamaged(cleaned.Index)
 	case r.err != nil && r.first == 0:
+		job.err = r.err
 		c.postponeRepair()
 	case r.err != nil:
+		job.err, job.entries, job.bytes = r.err, nil, 0
 		c.retryRepair()
 	case r.first == 0 && len(r.found) == 0:
 		c.endRepair()
@@ -210,13 +200,28 @@ func (c *Core) Repaired(r *Repair) {
 		c.requestEntries()
 	default:
 		c.repairs.repaired += uint64(len(r.entries))
-		job.ranges, job.entries, job.bytes, job.attempts = job.ranges[1:], nil, 0, 0
-		if len(job.ranges) == 0 {
-			c.endRepair()
-			return
-		}
-		c.requestEntries()
+		c.nextRange()
 	}
+}
+
+// nextRange goes on with the next damaged range of the segment.
+func (c *Core) nextRange() {
+	job := c.repairs.current
+	job.ranges, job.entries, job.bytes, job.turns = job.ranges[1:], nil, 0, turns{}
+	switch {
+	case len(job.ranges) > 0:
+		c.requestEntries()
+	case job.skipped:
+		c.postponeRepair()
+	default:
+		c.finishRepair()
+	}
+}
+
+// finishRepair ends the current repair, which has replaced all damaged entries.
+func (c *Core) finishRepair() {
+	c.out.Outcomes = append(c.out.Outcomes, Outcome{Damage: c.repairs.current.damage})
+	c.endRepair()
 }
 
 // endRepair ends the current repair.
@@ -227,22 +232,24 @@ func (c *Core) endRepair() {
 
 // postponeRepair gives up the current repair until the damage is found again later.
 func (c *Core) postponeRepair() {
+	job := c.repairs.current
 	c.repairs.failed++
+	c.out.Outcomes = append(c.out.Outcomes, Outcome{job.damage, cmp.Or(job.err, errNoCopy)})
 	if len(c.repairs.postponed) < maxDamage {
-		c.repairs.postponed = append(c.repairs.postponed, postponed{c.repairs.current.damage, c.ticks + uint64(10*c.cfg.ElectionTicks)})
+		c.repairs.postponed = append(c.repairs.postponed, postponed{job.damage, c.ticks + uint64(10*c.cfg.ElectionTicks)})
 	}
 	c.endRepair()
 }
 
-// retryRepair requests the current range again, from another member. After too many attempts it gives up.
+// retryRepair asks another member for the rest of the current range. After too many attempts it skips the range.
 func (c *Core) retryRepair() {
 	job := c.repairs.current
-	job.entries, job.bytes = nil, 0
-	if job.attempts++; job.attempts < 2*len(c.repairSources()) {
+	if exhausted := job.pass(c.repairSources()); !exhausted {
 		c.requestEntries()
 		return
 	}
-	c.postponeRepair()
+	job.skipped = true
+	c.nextRange()
 }
 
 // requestEntries asks a member for the missing entries of the current range.
@@ -255,7 +262,7 @@ func (c *Core) requestEntries() {
 	}
 	job.asked = c.ticks
 	c.post(&Message{
-		Kind: KindFetch, To: from[job.attempts%len(from)],
+		Kind: KindFetch, To: job.member(from),
 		FirstIndex: job.ranges[0].First + uint64(len(job.entries)), LastIndex: job.ranges[0].Last,
 	})
 }
@@ -313,7 +320,7 @@ func (c *Core) takeEntries(msg *Message) error {
 		return nil
 	}
 	if cleaned {
-		c.replaceSegment(next)
+		c.replaceCleaned(next, msg.FirstIndex-1)
 		return nil
 	}
 	if len(msg.Entries) == 0 {
@@ -329,11 +336,13 @@ func (c *Core) takeEntries(msg *Message) error {
 			err = fmt.Errorf("entry %d instead of %d for a repair", s.Index, next)
 		}
 		if err != nil {
+			job.entries, job.bytes = nil, 0
 			c.retryRepair()
 			return fmt.Errorf("%w: %w", ErrMessage, err)
 		}
 		job.entries = append(job.entries, s)
 		job.bytes += len(s.Body)
+		job.received(next)
 		next++
 	}
 	switch {
@@ -356,6 +365,5 @@ func (c *Core) reportDamage() {
 	}
 }
 
-// Copies reports whether the step writes entries that another member has stored, after removing entries that are not
-// committed.
+// Copies reports whether the step writes a cleaned segment, perhaps after removing entries that are not committed.
 func (r *Repair) Copies() bool { return r.copier != nil }

@@ -323,3 +323,32 @@ func TestBarrierAfterChangeOfLeader(t *testing.T) {
 	s.tick(nil, 3)
 	require.Contains(t, s.out.String(), "3: barrier: end 0, <nil>")
 }
+
+// An entry without a good copy does not keep the other entries of its segment from being repaired.
+func TestRepairGoesOnAfterLostEntry(t *testing.T) {
+	s := full(t)
+	at, err := s.nodes[0].log.FindEntry(5)
+	require.NoError(t, err)
+	for _, n := range s.nodes {
+		n.corrupt(at, false)
+	}
+	n := s.nodes[1]
+	n.corrupt(at+2, false)
+	s.scrub(n)
+	require.Len(t, n.damage(), 1)
+	require.Error(t, n.outcomes[0].Err)
+}
+
+// Each other member has only a part of a damaged range.
+func TestRepairFromSeveralMembers(t *testing.T) {
+	s := full(t)
+	at, err := s.nodes[0].log.FindEntry(5)
+	require.NoError(t, err)
+	for i := range uint64(4) {
+		s.nodes[0].corrupt(at+i, false)
+		s.nodes[1+i%2].corrupt(at+i, false)
+	}
+	s.intercept = func(m *core.Message) bool { return m.Kind == core.KindFetch && m.From != 1 } // the others stay damaged
+	s.scrub(s.nodes[0])
+	require.Empty(t, s.nodes[0].damage())
+}

@@ -24,11 +24,10 @@ var ErrDiskFull = errors.New("the disks of too many nodes are almost full; nothi
 type retention struct {
 	clock clock
 	Cleaned
-	// replaced is the index from which on entries were replaced with those of another member, since the cleaner's last
-	// report. They may have older records of a key. 0: none were.
-	replaced uint64
-	marked   uint64 // tick of this leader's last mark
-	end      uint64 // end of the log at that time
+	// durable is what the saved state has of Cleaned. The limit for tombstones must not exceed it.
+	durable Cleaned
+	marked  uint64 // tick of this leader's last mark
+	end     uint64 // end of the log at that time
 }
 
 // Cleaned is what a node's cleaner reports.
@@ -40,18 +39,21 @@ type Cleaned struct {
 	Full bool
 }
 
-// lower is called when the entries after an index were replaced with those of another member.
-func (r *retention) lower(index uint64) {
-	if r.replaced == 0 || index < r.replaced {
-		r.replaced = max(index, 1)
+// lowerCompacted is called when the log gets entries of another member, which is compacted only up to this index.
+func (c *Core) lowerCompacted(index uint64) {
+	c.retention.Compacted = min(c.retention.Compacted, index)
+	if c.out.Replaced == 0 || index < c.out.Replaced {
+		c.out.Replaced = index + 1
 	}
-	r.Compacted = min(r.Compacted, index)
+}
+
+// reported returns what the leader may rely on: it holds now, and after a crash.
+func (r *retention) reported() Cleaned {
+	return Cleaned{Compacted: min(r.Compacted, r.durable.compacted(r.Since)), Since: r.Since, Full: r.Full}
 }
 
 // Expiry is what the node's cleaner must do next.
 type Expiry struct {
-	// Replaced is the index from which on the log must be compacted again, or 0.
-	Replaced uint64
 	// Now is not 0 if this node leads. Then the cleaner must find the records that have expired at this time, in Unix
 	// milliseconds, and append the result with Settings: see [Append.Starts].
 	Now      int64
@@ -63,16 +65,15 @@ func (c *Core) Compacted() Cleaned {
 	return Cleaned{Compacted: c.retention.Compacted, Since: c.retention.Since}
 }
 
-// Clean records the report of the node's cleaner.
+// Clean records the report of the node's cleaner. The cleaner must know each earlier [Output.Replaced].
 func (c *Core) Clean(r Cleaned) (e Expiry) {
-	e.Replaced = c.retention.replaced
+	if c.out.Replaced > 0 { // the cleaner does not know yet
+		r.Compacted = min(r.Compacted, c.out.Replaced-1)
+	}
+	if job := c.repairs.current; job != nil { // entries are still being replaced
+		r.Compacted = min(r.Compacted, job.compacted)
+	}
 	c.retention.Cleaned = r
-	if e.Replaced > 0 {
-		c.retention.Compacted = min(r.Compacted, e.Replaced-1)
-	}
-	if c.copier == nil { // otherwise entries are still being replaced
-		c.retention.replaced = 0
-	}
 	if c.err == nil && c.leads() && c.settled() {
 		e.Now, _, _ = c.clocks()
 		e.Settings = c.catalog.AppliedSettings() + 1
@@ -161,23 +162,28 @@ func (c *Core) tickRetention() {
 // tombstones.
 func (c *Core) limits() (clean, tombstones uint64) {
 	since := c.catalog.Limits().CompactSince
-	clean, tombstones = c.cleanable(), c.retention.compacted(since)
+	clean, tombstones = c.cleanable(), c.retention.reported().compacted(since)
 	if c.solo != nil {
 		return clean, tombstones
 	}
 	c.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 		p := PeerID(id)
-		if p == c.st.self || pr.Match < clean && c.away(p, pr.Match) {
+		if p == c.st.self {
 			return
 		}
-		clean = min(clean, pr.Match)
-		tombstones = min(tombstones, c.membership.peer(p).report.compacted(since))
+		away := pr.Match < clean && c.away(p, pr.Match)
+		if !away {
+			clean = min(clean, pr.Match)
+		}
+		if !away || c.heardRecently(p) { // a higher limit would make it begin its copy again
+			tombstones = min(tombstones, c.membership.peer(p).report.compacted(since))
+		}
 	})
 	return clean, tombstones
 }
 
 // compacted returns Compacted, or 0 if a topic was compacted for the first time after the report.
-func (r *Cleaned) compacted(since uint64) uint64 {
+func (r Cleaned) compacted(since uint64) uint64 {
 	if r.Since != since {
 		return 0
 	}
@@ -229,6 +235,6 @@ func (c *Core) reportNow() {
 	}
 	c.post(&Message{Kind: KindReport, To: c.leader.Node(), Report: Report{
 		First: c.log.FirstOffset(), Commit: c.log.EndOffset(), End: c.tail.last.Offset, Last: last,
-		Clock: c.retention.clock.read(), Cleaned: c.retention.Cleaned,
+		Clock: c.retention.clock.read(), Cleaned: c.retention.reported(), Checkpoint: c.repairs.checkpoint,
 	}})
 }

@@ -63,9 +63,11 @@ type testNode struct {
 	cleaner    *cleaner.Cleaner
 	writes     []*core.Write
 	begun      int
+	outcomes   []core.Outcome
 	held       bool          // the disk does not finish writes
 	recent     int           // bytes of entries in memory, in addition to the newest entry
 	checkpoint int           // core.Config.CheckpointBytes
+	segment    int64         // storage.Options.SegmentBytes
 	wrong      time.Duration // how far the node's clock is ahead
 
 	unsynced bool
@@ -231,6 +233,10 @@ func (n *testNode) settle() (busy bool) {
 			n.crash()
 			return true
 		}
+		if out.Replaced > 0 {
+			n.cleaner.Replaced(out.Replaced)
+		}
+		n.outcomes = append(n.outcomes, out.Outcomes...)
 		for _, r := range out.Repairs {
 			r.Do(n.log)
 			n.core.Repaired(r)
@@ -301,7 +307,7 @@ func (n *testNode) boot() {
 		sync = storage.SyncNever()
 	}
 	log, err := storage.Open("log", storage.Options{
-		FS: n.disk, Executor: n.ex, ManualCommit: true, SegmentBytes: storage.MinSegmentBytes, Sync: sync,
+		FS: n.disk, Executor: n.ex, ManualCommit: true, SegmentBytes: max(n.segment, storage.MinSegmentBytes), Sync: sync,
 	})
 	require.NoError(n.t, err)
 	n.log = log

@@ -112,7 +112,7 @@ func (c *Core) startIncomplete(last uint64) error {
 
 // resetLog empties an incomplete log, and starts raft. The leader sends all entries again.
 func (c *Core) resetLog() {
-	c.incomplete = false
+	c.incomplete, c.copied = false, target{}
 	c.st.commit, c.st.applied, c.st.confs, c.visible, c.applied = 0, 0, nil, 0, 0
 	c.resetCatalog(storage.Place{})
 	w := &Write{reset: &storage.Place{}, then: c.startOrFail}

@@ -249,7 +249,8 @@ func (c *Core) forgetReserved() {
 func (c *Core) tickCheckpoint() {
 	s := &c.checkpoint
 	size, grown := int64(c.catalog.Size()), c.catalog.Grown()
-	if !s.running && grown < max(int64(c.cfg.CheckpointBytes), checkpointFactor*size) || !c.settled() {
+	due := s.running || grown >= max(int64(c.cfg.CheckpointBytes), checkpointFactor*size) || c.repairNeedsCheckpoint()
+	if !due || !c.settled() {
 		return
 	}
 	c.processReady() // so that the catalog has all proposed entries
@@ -268,6 +269,15 @@ func (c *Core) tickCheckpoint() {
 		}
 	}
 	c.propose(&Append{control: body, since: c.ticks})
+}
+
+// repairNeedsCheckpoint reports whether the newest checkpoint keeps a member from replacing a damaged segment.
+func (c *Core) repairNeedsCheckpoint() bool {
+	after := c.repairs.checkpoint
+	for _, p := range c.membership.peers {
+		after = max(after, p.report.Checkpoint)
+	}
+	return after > 0 && after >= c.catalog.Keep() && c.visible == c.tail.last.Index // otherwise a newer one may be in flight
 }
 
 // abortCheckpoint is called when an append fails. If it was a part of a checkpoint, or another control entry of the core,

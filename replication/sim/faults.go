@@ -21,6 +21,7 @@ type Stats struct {
 	FailedBoots                                               int
 	Rebuilds                                                  int // damaged logs that were replaced with an empty one
 	Repaired                                                  int // entries
+	Healed                                                    int // runs in which several nodes were damaged at once
 	Unconfirmed                                               int // histories that porcupine did not check in time
 	Elections, Removals, Truncations, Resets                  int
 	Appends, Acknowledged, Maybe, Rejected                    int

@@ -221,6 +221,9 @@ func (n *node) handleReady() {
 		n.feed(m)
 	}
 	n.writes = append(n.writes, out.Writes...)
+	if out.Replaced > 0 {
+		n.cleaner.Replaced(out.Replaced)
+	}
 	for _, r := range out.Repairs {
 		n.later(n.between(0, n.plan.writeTime), func() { n.repair(r) })
 	}
@@ -326,9 +329,6 @@ func (n *node) clean() {
 	}
 	done := n.cleaner.Compacted()
 	e := n.core.Clean(core.Cleaned{Compacted: done.Index, Since: done.Since})
-	if e.Replaced > 0 {
-		n.cleaner.Replaced(e.Replaced)
-	}
 	if e.Now > 0 {
 		starts, err := n.cleaner.Expired(e.Now)
 		if err != nil && !n.diskFailed && !n.damaged {
@@ -361,16 +361,22 @@ func (n *node) repair(r *core.Repair) {
 
 // scrub checks the log for damage and reports it to the core, every second.
 func (n *node) scrub() {
-	if n.damaged {
-		report, err := n.log.Verify(context.Background(), nil)
-		if err == nil {
-			for _, d := range report.Damage {
-				n.core.Damaged(d)
-			}
-			n.handleReady()
-		}
-	}
+	n.scrubOnce()
 	n.later(time.Second, n.scrub)
+}
+
+func (n *node) scrubOnce() {
+	if !n.damaged {
+		return
+	}
+	report, err := n.log.Verify(context.Background(), nil)
+	if err != nil {
+		return
+	}
+	for _, d := range report.Damage {
+		n.core.Damaged(d)
+	}
+	n.handleReady()
 }
 
 // failed handles a failure of the core or the log: the process ends. It must have a cause.
@@ -524,6 +530,14 @@ func (n *node) flip() {
 		used := len(bytes.TrimRight(b, "\x00"))
 		at = int64(max(0, used-1-n.rng.IntN(1000)))
 	}
+	n.flipAt(f, name, at)
+	if n.core != nil && n.rng.IntN(3) == 0 {
+		n.crash()
+	}
+}
+
+// flipAt flips a random bit of a byte in a file, and closes the file.
+func (n *node) flipAt(f vfs.File, name string, at int64) {
 	var b [1]byte
 	_, _ = f.ReadAt(b[:], at)
 	b[0] ^= 1 << n.rng.IntN(8)
@@ -533,9 +547,6 @@ func (n *node) flip() {
 	n.damaged, n.flippedIn = true, n.pid
 	n.stats.BitFlips++
 	n.note("%d: bit flip in %s at byte %d", n.id, name, at)
-	if n.core != nil && n.rng.IntN(3) == 0 {
-		n.crash()
-	}
 }
 
 // send sends a message, which may be lost, delayed or duplicated.

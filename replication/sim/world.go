@@ -227,20 +227,26 @@ func (w *world) converge() {
 			w.stats.Settled += w.now - (deadline - timeout)
 			w.stats.Simulated += w.now
 			w.checkEnd()
+			w.damageAll()
 			return
 		}
 		if !w.stopClients && w.probed {
 			w.stopClients = true
 		}
 	}
-	for _, n := range w.nodes {
-		if n.core != nil {
-			w.note("node %d: %+v, log %+v to %+v", n.id, n.core.Status(), n.log.FirstPlace(), n.log.LastPlace())
-		} else {
-			w.note("node %d is down", n.id)
-		}
-	}
+	w.noteNodes()
 	w.violated("the cluster has not recovered %v after the last fault (append succeeded: %t, clients idle: %t)", timeout, w.probed, w.idle())
+}
+
+// noteNodes adds the state of each node to the trace.
+func (w *world) noteNodes() {
+	for _, n := range w.nodes {
+		if n.core == nil {
+			w.note("node %d is down", n.id)
+			continue
+		}
+		w.note("node %d: %+v, log %+v to %+v, %+v, %+v", n.id, n.core.Status(), n.log.FirstPlace(), n.log.LastPlace(), n.core.Compacted(), n.core.Catalog().Limits())
+	}
 }
 
 // idle reports whether no client is waiting for a response.

@@ -1,0 +1,141 @@
+package core
+
+import (
+	"math"
+	"slices"
+
+	"github.com/zue-log/zue/storage"
+)
+
+// How a damaged segment is replaced if this node or another member has cleaned it. The node writes the segment again, with
+// entries from its own log and from those of the other members: see copy.go. README.md says why no deleted key comes back.
+
+// replaceDamaged replaces the segment with a damaged entry.
+func (c *Core) replaceDamaged(index uint64) {
+	if s, ok := c.sealedWith(index); ok {
+		c.repairs.current.last = s.Last.Index
+	}
+	c.replaceSegment(index)
+}
+
+// replaceCleaned replaces the segment with a damaged entry, after a member has answered that it has cleaned the entries
+// up to index cleaned. If the segment has the newest checkpoint, it asks the leader for a newer one, and another member for
+// the entry.
+func (c *Core) replaceCleaned(index, cleaned uint64) {
+	s, sealed := c.sealedWith(index)
+	after, err := c.log.PlaceAfter(cleaned)
+	if sealed && s.Last.Index <= cleaned {
+		after, err = s.Last, nil
+	}
+	if err == nil && c.catalog.Next() <= after.Index && after.Index <= c.committed() {
+		// The catalog cannot read the damaged entries. Since the member has cleaned them, there is a checkpoint after them.
+		c.resetCatalog(after)
+	}
+	if sealed && s.Last.Index < c.catalog.Keep() {
+		c.replaceDamaged(index)
+		return
+	}
+	c.repairs.checkpoint = max(c.repairs.checkpoint, s.Last.Index)
+	c.retryRepair()
+}
+
+// sealedWith returns the first sealed segment that ends at an index or after it.
+func (c *Core) sealedWith(index uint64) (storage.Segment, bool) {
+	sealed := c.log.Sealed()
+	i := slices.IndexFunc(sealed, func(s storage.Segment) bool { return index <= s.Last.Index })
+	if i < 0 {
+		return storage.Segment{}, false
+	}
+	return sealed[i], true
+}
+
+// replaceSegment replaces the segment with an entry, and then the following ones up to the damaged one.
+func (c *Core) replaceSegment(index uint64) {
+	job, members := c.repairs.current, c.repairSources()
+	s, ok := c.sealedWith(index)
+	if !ok || len(members) == 0 {
+		c.postponeRepair()
+		return
+	}
+	if !job.behind {
+		members = slices.Insert(members, 0, c.cfg.Self)
+	}
+	c.copier = &copier{
+		after: s.Before.Index, finished: s.Before.Index, end: s.Last, size: math.MaxInt64, members: members,
+		open: func(log *storage.Log, after uint64) (*storage.SegmentWriter, error) {
+			w, _, err := log.Replace(after + 1)
+			return w, err
+		},
+		ended: func() {
+			if s.Last.Index < job.last {
+				c.replaceSegment(s.Last.Index + 1)
+				return
+			}
+			c.repairs.repaired++
+			c.finishRepair()
+		},
+	}
+	c.saveBeforeCopy(c.requestCopy) // the log protects the segment until State.Keep has passed it
+}
+
+// saveBeforeCopy saves the state, and lets the copier wait for that.
+func (c *Core) saveBeforeCopy(then func()) {
+	p := c.copier
+	p.saving = true
+	c.saveState(func() {
+		p.saving = false
+		if c.copier == p {
+			then()
+		}
+	})
+}
+
+// admit reports whether the entries of an answer may be written into the new segment now. If not, it prepares that.
+func (c *Core) admit(m *Message) bool {
+	job, p, from := c.repairs.current, c.copier, &m.Source
+	compacted := job.compacted // of the entries before those of the answer
+	if !job.behind {
+		compacted = min(compacted, c.retention.compacted(from.Since))
+	}
+	if max(compacted, p.after) < min(from.Tombstones, m.Stored.Through) { // the answer may lack a tombstone for one of them
+		c.dropCopier()
+		if job.behind { // the limit for tombstones has risen in the meantime
+			c.postponeRepair()
+			return false
+		}
+		job.behind, job.compacted = true, math.MaxUint64
+		c.replaceSegment(0)
+		return false
+	}
+	if lower := max(from.Compacted, p.after); lower < job.compacted {
+		job.compacted, p.next = lower, m
+		c.lowerCompacted(lower)
+		c.saveBeforeCopy(c.useStored)
+		return false
+	}
+	return true
+}
+
+// stepReplaced is called after each step that has written to the new segment.
+func (c *Core) stepReplaced(job *repairJob, err error) {
+	if err != nil {
+		job.err = err
+	}
+	if job.compacted < math.MaxUint64 { // the cleaner may have compacted the old segment since admit
+		c.lowerCompacted(job.compacted)
+	}
+}
+
+// keep writes the entries after an index that the node's own log has, up to the next damaged one. It returns them, or nil
+// if it can read none.
+func (p *copier) keep(log *storage.Log, after uint64) (*storage.Stored, error) {
+	s, lease, err := log.ReadStored(after, p.end.Index, maxCopyBytes)
+	if err == nil && len(s.Bytes) > 0 {
+		s.Bytes, err = lease.Append(nil, s.Bytes) // the disk may fail to read them again
+	}
+	lease.Release()
+	if err != nil || s.Through <= after {
+		return nil, nil // another member must send them
+	}
+	return &s, p.write(log, &s)
+}

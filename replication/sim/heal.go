@@ -1,0 +1,110 @@
+package sim
+
+import (
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/inspect"
+)
+
+// damageAll damages the sealed segments of all nodes at once, in different entries, after the cluster has recovered from
+// the other faults. All nodes may then restart, and one may lose its disk. The cluster must repair each entry, without a
+// node that gives up its log, and without a deleted key that comes back.
+func (w *world) damageAll() {
+	lost := w.nodes[w.rng.IntN(len(w.nodes))]
+	if w.rng.IntN(4) > 0 || !w.mayLose(lost) {
+		lost = nil
+	}
+	sources := slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n == lost || n.behind() })
+	if len(sources) < 2 {
+		return // an entry may have no good copy that a node may use
+	}
+	var damaged []storage.IndexRange
+	for _, n := range w.nodes {
+		damaged = n.damageEntries(damaged)
+	}
+	if len(damaged) < 2 {
+		return
+	}
+	if lost != nil {
+		lost.wipe()
+	}
+	wipes, restart := w.stats.Wipes, w.rng.IntN(2) == 0
+	for _, n := range w.nodes {
+		if restart && n.core != nil {
+			n.shutDown()
+		}
+	}
+	w.awaitRepairs()
+	if w.stats.Wipes > wipes {
+		w.violated("a node has given up its log, although each damaged entry has a good copy")
+	}
+	w.stats.Healed++
+	for _, n := range w.nodes {
+		n.damaged = false
+		n.checkTopics()
+	}
+}
+
+// behind reports whether the node may have a record whose tombstone is gone elsewhere.
+func (n *node) behind() bool {
+	limits, own := n.core.Catalog().Limits(), n.core.Compacted()
+	return limits.Tombstones > 0 && (own.Since != limits.CompactSince || own.Compacted < limits.Tombstones)
+}
+
+// damageEntries flips a bit in up to three entries of sealed segments. It spares the entries in the given ranges, and
+// returns these with the ranges that it has damaged.
+func (n *node) damageEntries(damaged []storage.IndexRange) []storage.IndexRange {
+	sealed := n.log.Sealed()
+	if len(sealed) == 0 {
+		return damaged
+	}
+	var entries []inspect.EntryItem
+	err := inspect.Walk(n.disk, dir, inspect.Options{}, func(item inspect.Item) error {
+		if e, ok := item.(*inspect.EntryItem); ok && e.Entry.Index <= sealed[len(sealed)-1].Last.Index {
+			entries = append(entries, *e)
+		}
+		return nil
+	})
+	if err != nil {
+		n.violated("node %d: %v", n.id, err)
+	}
+	for range min(3, len(entries)-2) {
+		i := 1 + n.rng.IntN(len(entries)-2)
+		e := &entries[i]
+		r, at := storage.IndexRange{First: e.Entry.Index, Last: e.Entry.Index}, e.Position+n.rng.Int64N(e.Size)
+		if at < e.Position+entryHeaderBytes { // then the removed entries next to it are unknown, too
+			r = storage.IndexRange{First: entries[i-1].Entry.Index + 1, Last: entries[i+1].Entry.Index - 1}
+		}
+		if slices.ContainsFunc(damaged, func(o storage.IndexRange) bool { return o.First <= r.Last && r.First <= o.Last }) {
+			continue
+		}
+		f, err := n.disk.Open(e.Path, true)
+		if err != nil {
+			n.violated("node %d: %v", n.id, err)
+		}
+		n.flipAt(f, e.Path, at)
+		damaged = append(damaged, r)
+	}
+	return damaged
+}
+
+// entryHeaderBytes is the size of an entry's header: see storage/FORMAT.md.
+const entryHeaderBytes = 64
+
+// awaitRepairs scrubs all logs each second, until no node has damage and all agree.
+func (w *world) awaitRepairs() {
+	const timeout = 90 * time.Second
+	for deadline := w.now + timeout; !w.agreed(); w.runUntil(w.now + time.Second) {
+		if w.now > deadline {
+			w.noteNodes()
+			w.violated("the cluster has not healed %v after damage on several nodes", timeout)
+		}
+		for _, n := range w.nodes {
+			if n.core != nil {
+				n.scrubOnce()
+			}
+		}
+	}
+}
