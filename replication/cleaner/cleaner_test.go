@@ -353,3 +353,28 @@ func TestBetterCompressed(t *testing.T) {
 	require.LessOrEqual(t, batches, len(parts)+2)
 	require.NoError(t, n.log.Close())
 }
+
+// TestUnreadableSegment cannot even count the batches of a segment. It may have any key, so compaction ends before it.
+func TestUnreadableSegment(t *testing.T) {
+	n, disk := testNode(t)
+	partition := n.change(catalog.Create, "t", 1, compact)[0]
+	n.fill(partition, 200, 10)
+	n.allow(0)
+	s := n.log.Sealed()[3]
+	require.NoError(t, n.log.Close())
+	name := fmt.Sprintf("d/%020d", s.Before.Index+1)
+	require.NoError(t, disk.Remove(name+".partitions"))
+	f, err := disk.Open(name+".log", true)
+	require.NoError(t, err)
+	_, err = f.WriteAt(make([]byte, 2000), s.Bytes/2)
+	require.NoError(t, err)
+	require.NoError(t, f.Close())
+	log, err := storage.Open("d", n.o)
+	require.NoError(t, err)
+	require.NoError(t, log.Commit(log.LastPlace().Index))
+
+	c := New(Options{Log: log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes})
+	require.ErrorIs(t, c.Run(), storage.ErrCorrupt)
+	require.Equal(t, s.Before.Index, c.Compacted().Index)
+	require.NoError(t, log.Close())
+}

@@ -35,8 +35,8 @@ const retryRuns = 30
 // Like Kafka (min.cleanable.dirty.ratio), it waits until the segments that were not compacted yet are at least half as
 // large as the others. So at most two bytes are rewritten for each new one. It does not wait if disk space is short, or if
 // this node has not compacted up to the cluster's limit for tombstones, because it is new or was away: until it has done
-// so, no other node can copy from it. A compaction that removes only tombstones leaves the new
-// segments alone. It waits until it can go through half of the segments with tombstones.
+// so, no other node can copy from it. A compaction that removes only tombstones leaves the new segments alone.
+// It waits until it can go through half of the segments with tombstones.
 func (c *Cleaner) due(segments []segment) *compaction {
 	c.noteReplaced()
 	if c.restarted {

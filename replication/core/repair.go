@@ -78,7 +78,7 @@ type Outcome struct {
 	Err    error // nil: the entries were replaced with copies
 }
 
-// errNoCopy is the outcome of a repair that no other error has ended.
+// errNoCopy is the outcome of a failed repair in which no step has failed.
 var errNoCopy = errors.New("no other node has sent a copy")
 
 // repairJob is the repair of one damaged place.

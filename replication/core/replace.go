@@ -8,7 +8,7 @@ import (
 )
 
 // How a damaged segment is replaced if this node or another member has cleaned it. The node writes the segment again, with
-// entries from its own log and from those of the other members: see copy.go. README.md says why no deleted key comes back.
+// entries from its own log and the logs of the other members: see copy.go. README.md says why no deleted key comes back.
 
 // replaceDamaged replaces the segment with a damaged entry.
 func (c *Core) replaceDamaged(index uint64) {
@@ -93,7 +93,7 @@ func (c *Core) saveBeforeCopy(then func()) {
 // admit reports whether the entries of an answer may be written into the new segment now. If not, it prepares that.
 func (c *Core) admit(m *Message) bool {
 	job, p, from := c.repairs.current, c.copier, &m.Source
-	compacted := job.compacted // of the entries before those of the answer
+	compacted := job.compacted // of the log before the answer's first entry
 	if !job.behind {
 		compacted = min(compacted, c.retention.compacted(from.Since))
 	}

@@ -129,14 +129,13 @@ func TestCopyFromDamagedMembers(t *testing.T) {
 // with damage, none could compact its log again.
 func TestDamageAfterCrash(t *testing.T) {
 	h := startKeyed(t)
-	limit := h.limits().Tombstones
-	h.until(func() bool { return h.limits().Tombstones > limit }, func() {
-		if h.fill(1); h.appended%20 == 0 {
-			for _, n := range h.nodes {
-				n.clean()
-			}
-		}
-	})
+	h.fill(200)
+	h.away.held = true // it saves nothing
+	for _, n := range h.nodes {
+		n.clean()
+	}
+	h.tick(nil, 20)
+	h.away.held = false
 	for i, n := range h.nodes {
 		n.corrupt(h.indexes[40*i], false)
 	}
@@ -276,7 +275,7 @@ func TestSecondCopyContinuesTheFirst(t *testing.T) {
 	require.Zero(t, starts)
 }
 
-// A segment is so long that it has the newest checkpoint, and entries that the others have cleaned. The node can
+// A long segment has both the newest checkpoint and entries that the others have cleaned. The node can
 // replace it only after another checkpoint, also if no client appends.
 func TestDamageBeforeCheckpointInOneSegment(t *testing.T) {
 	for _, restart := range []bool{false, true} {
