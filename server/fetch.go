@@ -92,6 +92,9 @@ func (c *session) fetch(m wire.FetchRequest) error {
 		if err := f.await(ctx, wait, len(m.Partitions)*waitingMemory); err != nil {
 			return err
 		}
+		if empty := f.records == 0 && !f.final; empty && !c.server.cluster.alone() && c.server.role().Leader == 0 {
+			return c.server.cluster.notLeader(0) // another node may get new records
+		}
 		c.takeBuffers()
 	}
 	if err := f.payForRecords(); err != nil {

@@ -38,6 +38,7 @@ func startMonitor(in *instance) *monitor {
 			}
 			in.cluster.observe(&st)
 			in.server.groups.observe(&st)
+			in.server.limits.producers.RaiseTo(in.server.node.Catalog().EvictedProducers())
 			w.update(&st)
 			w.logMissing(&st)
 			in.peers.links() // notes since when links are down

@@ -52,7 +52,7 @@ type limits struct {
 	appends  *appendBudget
 	logins   *limit.Quota // connections of users
 
-	connections, members, offsets, partitions, unread, panics limit.Counter
+	connections, members, offsets, partitions, producers, unread, panics limit.Counter
 }
 
 func newLimits(o *Options) *limits {
@@ -81,6 +81,7 @@ func (l *limits) status() []wire.LimitStatus {
 		{"group_memory", &l.members, "members of consumer groups were refused" + raise},
 		{"offset_memory", &l.offsets, "commits of offsets were refused: delete unused consumer groups, or raise --max-memory"},
 		{"partitions", &l.partitions, "new partitions were refused: delete unused topics, or raise --max-partitions"},
+		{"producers", &l.producers, "active idempotent producers were forgotten, so their retries can be stored twice: use fewer producers for each partition"},
 		{"panic", &l.panics, "requests have ended with a panic: please report this bug, with the stack in the server's log"},
 	} {
 		count, ago := row.counter.Load()

@@ -22,6 +22,15 @@ func (c *Counter) Add() {
 	c.count.Add(1)
 }
 
+// RaiseTo sets the number of events to n, if that is more. It is for events that are counted elsewhere, and only one goroutine
+// may call it.
+func (c *Counter) RaiseTo(n uint64) {
+	if n > c.count.Load() {
+		c.last.Store(new(time.Now()))
+		c.count.Store(n)
+	}
+}
+
 // Load returns the number of events, and the time since the last one. Without events, both are 0.
 func (c *Counter) Load() (count uint64, ago time.Duration) {
 	if count = c.count.Load(); count == 0 {
