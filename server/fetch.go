@@ -3,7 +3,6 @@ package server
 import (
 	"context"
 	"errors"
-	"fmt"
 	"math"
 	"sync"
 	"time"
@@ -324,10 +323,6 @@ func (f *fetching) readEntries(p *fetched, i int, limit uint64, maxBytes int) er
 		return nil
 	}
 	f.leases = append(f.leases, lease)
-	if len(raw.Bytes) > wire.MaxFetchData {
-		return fmt.Errorf("fetch from offset %d: %w: the entry of %d bytes does not fit in a frame; read its records one by one",
-			from, storage.ErrTooLarge, len(raw.Bytes))
-	}
 	p.Format, p.Seed, p.Data, p.length = wire.Format(raw.Format), raw.Seed, raw.Bytes, len(raw.Bytes)
 	p.records = raw.Next - from
 	if len(raw.Bytes) < f.minBytes { // otherwise the answer need not wait

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"net"
 	"slices"
 	"strconv"
@@ -100,38 +101,24 @@ func (k *kafkaSession) metadata(r *kmsg.MetadataRequest, a *kmsg.MetadataRespons
 	for _, n := range b.nodes {
 		a.Brokers = append(a.Brokers, kmsg.MetadataResponseBroker{NodeID: n.id, Host: n.host, Port: n.port})
 	}
+	topics := k.server.node.Catalog()
 	var names []string
 	for i := range r.Topics {
 		if r.Topics[i].Topic != nil {
 			names = append(names, *r.Topics[i].Topic)
 		}
 	}
-	topics := k.server.node.Catalog()
-	if all := r.Topics == nil || r.Version == 0 && len(r.Topics) == 0; all {
-		count, _ := topics.Counts()
-		if err := k.take(count * nameMemory); err != nil {
-			return err
-		}
-		for t := range allTopics(topics, "") {
-			if k.caller.May(wire.RightDescribe, t.Name) {
-				names = append(names, t.Name)
-			}
-		}
-	}
 	slices.Sort(names)
 	names = slices.Compact(names)
 	created := k.autoCreate(r, names)
-	size := 0
-	for _, name := range names {
-		size += kafkaTopicMemory + len(name)
-		if k.caller.May(wire.RightDescribe, name) {
-			t, _ := topics.Lookup(name)
-			size += len(t.Partitions) * kafkaPartitionMemory
-		}
+	wanted := slices.Values(names)
+	if all := r.Topics == nil || r.Version == 0 && len(r.Topics) == 0; all {
+		wanted = k.describable()
 	}
-	if err := k.take(size); err != nil {
+	if err := k.takeForMetadata(wanted); err != nil {
 		return err
 	}
+	names = slices.Collect(wanted)
 	a.Topics = make([]kmsg.MetadataResponseTopic, 0, len(names))
 	for _, name := range names {
 		t := kmsg.NewMetadataResponseTopic()
@@ -153,6 +140,29 @@ func (k *kafkaSession) metadata(r *kmsg.MetadataRequest, a *kmsg.MetadataRespons
 		a.Topics = append(a.Topics, t)
 	}
 	return nil
+}
+
+// describable returns the names of all topics that the client may describe, in order.
+func (k *kafkaSession) describable() iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for t := range allTopics(k.server.node.Catalog(), "") {
+			if k.caller.May(wire.RightDescribe, t.Name) && !yield(t.Name) {
+				return
+			}
+		}
+	}
+}
+
+// takeForMetadata takes the memory for the descriptions of topics. It takes at most what a request may have, because
+// --max-partitions bounds them, too. Otherwise a user with many topics could keep others from listing theirs.
+func (k *kafkaSession) takeForMetadata(names iter.Seq[string]) error {
+	size := 0
+	for name := range names {
+		if t, exists := k.server.node.Catalog().Lookup(name); exists && k.caller.May(wire.RightDescribe, name) {
+			size += kafkaTopicMemory + textFactor*len(name) + len(t.Partitions)*kafkaPartitionMemory
+		}
+	}
+	return k.take(min(size, int(k.server.limits.plan.request)-k.requestBytes))
 }
 
 // Approximate memory, in bytes, for a topic and for a partition in the answer to a metadata request.

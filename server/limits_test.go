@@ -300,6 +300,15 @@ func TestReadsPayForDecompression(t *testing.T) {
 	require.Zero(t, s.log.Metrics().Corruptions, "a refusal is no damage")
 }
 
+// A list of all topics is never too large.
+func TestMetadataOfMostTopics(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{}, func(s *service) {
+		s.limits.requests, s.limits.plan.request = limit.NewBudget(1<<20, 1<<20), 1<<20
+	})
+	newPeer(t, addr).create("wide", 10_000)
+	require.Len(t, askKafka[*kmsg.MetadataResponse](t, dial(t, addr), &kmsg.MetadataRequest{}).Topics[1].Partitions, 10_000)
+}
+
 // A reader needs 24 times the bytes of an empty header.
 func TestTooManyHeaders(t *testing.T) {
 	addr, _, _ := start(t, storage.Options{})
