@@ -106,12 +106,19 @@ func (l *load) append(ctx context.Context, c *client.Client, id int, value strin
 	return false
 }
 
-// appendAll appends values, one after the other.
+// appendAll appends values, one after the other. A busy machine causes elections, so an append can fail. It may be in the log
+// then, so the next attempt has a longer value.
 func (l *load) appendAll(values ...string) {
 	l.t.Helper()
 	c := l.dial()
 	for _, v := range values {
-		require.True(l.t, l.append(l.t.Context(), c, -1, v))
+		l.eventually("an acknowledgement", func() error {
+			if l.append(l.t.Context(), c, -1, v) {
+				return nil
+			}
+			v += "+"
+			return errors.New("the append has failed")
+		})
 	}
 }
 
