@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"slices"
 	"strconv"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -54,7 +55,7 @@ func latencyWith(t *testing.T, settings client.Settings) float64 {
 	require.NoError(t, err)
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan struct{})
-	s := &stream{t: t, topic: topic, pause: 5 * time.Millisecond, keys: 100}
+	s := &stream{t: t, topic: topic, pause: 5 * time.Millisecond, keys: 100, held: new(atomic.Bool)}
 	go func() {
 		defer close(done)
 		s.run(ctx)

@@ -29,6 +29,7 @@ type stream struct {
 	topic *client.Topic
 	pause time.Duration // between two groups of 16 records
 	keys  int           // in use at a time; 0: the records have no keys
+	held  *atomic.Bool  // run appends nothing while it is set
 
 	mu   sync.Mutex
 	sent []time.Time
@@ -69,6 +70,9 @@ func (s *stream) run(ctx context.Context) {
 		return
 	}
 	for n := 0; ctx.Err() == nil; <-time.After(s.pause) {
+		if s.held.Load() {
+			continue
+		}
 		for range groupRecords {
 			s.mu.Lock()
 			s.sent = append(s.sent, time.Now())
@@ -201,6 +205,17 @@ type streams struct {
 	all, recent, trimmed, compacted *stream
 	appending, following            sync.WaitGroup
 	stop, stopFollowing             context.CancelFunc
+	held                            atomic.Bool
+}
+
+// waitCaughtUp waits for a healthy cluster. After a while it holds the appends back, because on a busy machine a node may copy
+// records more slowly than the streams append them.
+func (s *streams) waitCaughtUp() {
+	s.t.Helper()
+	hold := time.AfterFunc(clusterTimeout/6, func() { s.held.Store(true) })
+	s.waitHealthy()
+	hold.Stop()
+	s.held.Store(false)
 }
 
 // startStreams starts the programs.
@@ -222,7 +237,7 @@ func (c *cluster) startStreams() *streams {
 		require.NoError(c.t, cl.CreateTopicsWith(ctx, 1, settings, name))
 		topic, err := cl.Topic(ctx, name)
 		require.NoError(c.t, err)
-		one := &stream{t: c.t, topic: topic, pause: pause, keys: keys}
+		one := &stream{t: c.t, topic: topic, pause: pause, keys: keys, held: &s.held}
 		s.appending.Go(func() { one.run(ctx) })
 		s.following.Go(func() { one.follow(followCtx, name != "all") })
 		return one
@@ -254,17 +269,17 @@ func TestKillWhileRemoving(t *testing.T) {
 	c.killDuring(leader, (*node).cleaning)
 	c.killDuring(follower, (*node).cleaning)
 	c.killDuring(leader, (*node).checkpointing)
-	c.waitHealthy()
+	s.waitCaughtUp()
 
 	lost := follower()
 	lost.kill()
 	lost.wipe()
 	lost.start()
 	c.killDuring(func() *node { return lost }, (*node).cleaning) // it copies
-	c.waitHealthy()
+	s.waitCaughtUp()
 
 	c.stayAway(follower())
-	c.waitHealthy()
+	s.waitCaughtUp()
 	s.stop()
 	s.appending.Wait()
 	c.waitEqual()
