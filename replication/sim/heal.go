@@ -20,6 +20,8 @@ func (w *world) damageAll() {
 	if len(sources) < 2 {
 		return // an entry may have no good copy that a node may use
 	}
+	// Earlier damage in an index or in a segment's header shows only in a restart, and may keep the log from being opened.
+	restart := w.rng.IntN(2) == 0 && !slices.ContainsFunc(w.nodes, func(n *node) bool { return n.damaged && !n.checkRepaired() })
 	var damaged []storage.IndexRange
 	for _, n := range w.nodes {
 		damaged = n.damageEntries(damaged)
@@ -30,7 +32,7 @@ func (w *world) damageAll() {
 	if lost != nil {
 		lost.wipe()
 	}
-	wipes, restart := w.stats.Wipes, w.rng.IntN(2) == 0
+	wipes := w.stats.Wipes
 	for _, n := range w.nodes {
 		if restart && n.core != nil {
 			n.shutDown()

@@ -27,7 +27,7 @@ func TestPlantedBugs(t *testing.T) {
 		{"stale checkpoint", 1, 60, 0},
 		{"boundary term lost", 1, 200, 0},
 		{"suffix stays", 1750, 100, 3},
-		{"stale partition index", 120, 60, 3},
+		{"stale partition index", 180, 150, 3},
 		{"recovery not synced", 1, 300, 0},
 		{"barrier before commit", 1, 300, 1},
 		{"loss not noticed", 6400, 100, 3},
