@@ -63,8 +63,8 @@ func TestPlantedBugsOfGroups(t *testing.T) {
 		"load without barrier":   220,
 		"table of an old term":   60,
 		"load ends at a gap":     20,
-		"commit in a later term": 460,
-		"deposed while loading":  3120,
+		"commit in a later term": 1180,
+		"deposed while loading":  3220,
 	} {
 		t.Run(bug, func(t *testing.T) {
 			t.Setenv("ZUE_PLANTED", bug)
