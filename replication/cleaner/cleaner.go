@@ -124,6 +124,9 @@ func (c *Cleaner) Run() error {
 		c.restart()
 	}
 	err := c.run()
+	if errors.Is(err, catalog.ErrIncomplete) {
+		err = nil // a later call continues
+	}
 	c.count()
 	return cmp.Or(err, c.problem)
 }
@@ -223,7 +226,7 @@ func (c *Cleaner) clean(after, last uint64, retain storage.KeepFunc) error {
 				return nil, err
 			}
 		}
-		if _, dead := c.policy(row); dead {
+		if _, dead, _ := c.policy(row); dead { // after an error, the batch stays
 			out = nil
 		}
 		return out, c.pace(len(body) + len(out))
@@ -235,7 +238,8 @@ func (c *Cleaner) tolerate(err error) (failed bool, fatal error) {
 	switch {
 	case err == nil:
 		return false, nil
-	case c.stopped != nil, errors.Is(err, storage.ErrClosed), errors.Is(err, storage.ErrFailed), errors.Is(err, storage.ErrReadOnly):
+	case c.stopped != nil, errors.Is(err, catalog.ErrIncomplete),
+		errors.Is(err, storage.ErrClosed), errors.Is(err, storage.ErrFailed), errors.Is(err, storage.ErrReadOnly):
 		return true, err
 	}
 	c.o.Logger.Warn("could not clean a part of the log", "err", err)

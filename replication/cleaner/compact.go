@@ -165,9 +165,9 @@ func (r *round) read(s storage.Segment) error {
 		if err := c.pace(len(body)); err != nil {
 			return err
 		}
-		p, dead := c.policy(row)
-		if dead || !p.Compact {
-			return nil
+		p, dead, err := c.policy(row)
+		if err != nil || dead || !p.Compact {
+			return err
 		}
 		if c.catalog.Limits().CompactSince > c.since {
 			r.gone = 0 // another topic is compacted now, and r.unique is not true for it

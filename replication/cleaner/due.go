@@ -4,6 +4,9 @@ import "slices"
 
 // compact compacts the log up to index limit if it is time to, or continues an unfinished compaction.
 func (c *Cleaner) compact(limit uint64) error {
+	if c.current == nil {
+		c.noteReplaced()
+	}
 	segments, err := c.segments(limit)
 	if err != nil || len(segments) == 0 {
 		return err
@@ -38,7 +41,6 @@ const retryRuns = 30
 // so, no other node can copy from it. A compaction that removes only tombstones leaves the new segments alone.
 // It waits until it can go through half of the segments with tombstones.
 func (c *Cleaner) due(segments []segment) *compaction {
-	c.noteReplaced()
 	if c.restarted {
 		c.restarted = false
 		for i := range segments { // any of them may have tombstones
@@ -49,7 +51,7 @@ func (c *Cleaner) due(segments []segment) *compaction {
 	}
 	from := c.last.limit
 	if c.last.excluded != none && c.olderThan(c.last.excludedAge) >= from {
-		from = c.last.excluded - 1
+		from = min(from, c.last.excluded-1) // Replaced can exclude entries after the limit
 	}
 	var compacted, fresh int64
 	for i := range segments {
@@ -101,19 +103,20 @@ func (c *Cleaner) removable(tombstones []tombstone) (n int) {
 
 // finish sets the result of Compacted after the compaction c.last.
 func (c *Cleaner) finish() {
-	c.noteReplaced()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.compacted = Compacted{min(max(c.last.limit, c.last.unique), c.last.excluded-1, c.replaced-1), c.since}
 }
 
-// noteReplaced excludes the entries from c.last that were replaced since then.
+// noteReplaced excludes the entries from c.last that were replaced since then. Their segments may have compacted topics
+// again, so it must be called before c.segments.
 func (c *Cleaner) noteReplaced() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.replaced != none {
 		c.last.exclude(c.replaced, 0)
 		c.replaced = none
+		clear(c.known)
 	}
 }
 

@@ -29,13 +29,14 @@ func (v *view) refresh() (enabled bool) {
 	return enabled
 }
 
-// policy returns the policy of a batch's topic, and whether the batch is dead: readers no longer see it.
-func (v *view) policy(row batch.Row) (p catalog.Policy, dead bool) {
+// policy returns the policy of a batch's topic, and whether the batch is dead: readers no longer see it. It returns
+// catalog.ErrIncomplete if the catalog cannot tell, because the node has emptied it to copy the log.
+func (v *view) policy(row batch.Row) (p catalog.Policy, dead bool, err error) {
 	p, start, exists := v.catalog.Policy(row.Partition)
-	if !exists {
-		return p, v.unknown(row.Partition)
+	if !exists && !v.unknown(row.Partition) {
+		return p, false, catalog.ErrIncomplete
 	}
-	return p, row.Offset+uint64(row.Count) <= start
+	return p, !exists || row.Offset+uint64(row.Count) <= start, nil
 }
 
 // unknown reports whether a partition was deleted. The catalog may become complete at any time, so it must answer at once.
@@ -172,7 +173,7 @@ func (t *tally) add(partition uint32, offset uint64, bytes int) {
 			start = math.MaxUint64
 		}
 		t.partition, t.start = partition, start
-		t.compact = t.compact || p.Compact
+		t.compact = t.compact || p.Compact || !exists && start == 0 // an incomplete catalog cannot tell
 	case offset <= t.start:
 		t.dead += t.bytes // it ends before the next one
 	default:
