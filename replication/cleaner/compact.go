@@ -169,10 +169,12 @@ func (r *round) read(s storage.Segment) error {
 		if err != nil || dead || !p.Compact {
 			return err
 		}
-		if c.catalog.Limits().CompactSince > c.since {
+		limits := c.catalog.Limits()
+		if limits.CompactSince > c.since {
 			r.gone = 0 // another topic is compacted now, and r.unique is not true for it
 		}
-		if p.MinCompactionLagMillis > 0 && index > c.olderThan(p.MinCompactionLagMillis) {
+		// Up to the limit for tombstones, other nodes have compacted the topic, perhaps before the lag was raised.
+		if p.MinCompactionLagMillis > 0 && index > max(c.olderThan(p.MinCompactionLagMillis), limits.Tombstones) {
 			if index > r.unique {
 				r.exclude(index, p.MinCompactionLagMillis)
 			}

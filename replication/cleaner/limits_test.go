@@ -258,3 +258,17 @@ func TestManyRetentions(t *testing.T) {
 	require.Zero(t, len(c.expiry.old)+len(c.expiry.sizes)+len(c.expiry.starts), "state of deleted topics")
 	require.NoError(t, n.log.Close())
 }
+
+// TestRaisedLag raises min.compaction.lag.ms when the cluster has compacted a topic. A node that copies the log afterwards must
+// still reach the limit for tombstones. Otherwise no node could copy from it.
+func TestRaisedLag(t *testing.T) {
+	n, partition, _, tombstone := deletedKey(t)
+	n.put(partition, "young", []byte("1"))
+	n.put(partition, "young", []byte("2"))
+	n.change(catalog.Alter, "t", 0, catalog.SettingValue{Setting: catalog.MinCompactionLagMillis, Value: 1 << 40})
+	n.allow(tombstone)
+	c := n.smallCleaner(nil)
+	require.NoError(t, c.Run())
+	require.GreaterOrEqual(t, c.Compacted().Index, tombstone)
+	require.Equal(t, 2, n.keys(partition)["young"])
+}
