@@ -21,6 +21,7 @@ type group struct {
 	mu                     sync.Mutex // guards the rest, and the members
 	ended                  bool       // the coordinator no longer has the group
 	paid                   int64      // bytes of all payments
+	paidAtSave             int64      // the same, when Save was last called
 	assignments            payment
 	peak                   int // the most members and expected ones since the maps were made
 	state                  State
@@ -49,9 +50,9 @@ func (g *group) locked(do func()) (called bool) {
 		return false
 	}
 	do()
-	if g.saved != g.phase() {
-		g.saved = g.phase()
-		g.coordinator.Save(g.name, g.encode())
+	// The next coordinator loads the saved state, so that must not be much larger than what the members pay for.
+	if g.saved != g.phase() || g.saved != Empty && g.paid < g.paidAtSave/3*2 {
+		g.save()
 	}
 	switch n := len(g.members) + len(g.expected); {
 	case n == 0:

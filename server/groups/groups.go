@@ -239,9 +239,9 @@ func (r *JoinRequest) check() error {
 // memory returns the bytes that a member needs. Its strings count twice, because a save copies them.
 func (r *JoinRequest) memory(id string) int64 {
 	const protocolMemory = 40
-	n := len(r.Group) + len(id) + len(r.Instance) + len(r.ClientID) + len(r.ClientHost) + len(r.Type)
+	n := len(r.Group) + savedLength(id, r.Instance, r.ClientID, r.ClientHost, r.Type)
 	for _, p := range r.Protocols {
-		n += protocolMemory + len(p.Name) + len(p.Metadata)
+		n += protocolMemory + savedLength(p.Name) + len(p.Metadata)
 	}
 	return int64(memberMemory + 2*n)
 }

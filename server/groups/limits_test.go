@@ -116,3 +116,32 @@ func TestStringsSurviveASave(t *testing.T) {
 		require.Equal(t, kerr.InvalidRequest, err)
 	})
 }
+
+// The saved states have no more bytes than the members pay for. Otherwise the next coordinator would load any amount.
+func TestSavedStatesArePaid(t *testing.T) {
+	escaped := make([]Protocol, maxProtocols)
+	for i := range escaped {
+		escaped[i].Name = strings.Repeat("\x01", maxName)
+	}
+	for name, joins := range map[string][][]Protocol{
+		"metadata that shrinks in a rebalance": {{{Name: "p", Metadata: make([]byte, 1<<20)}}, {{Name: "p"}}},
+		"names that JSON escapes":              {escaped},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newCoordinator()
+			defer c.Close()
+			var saved []byte
+			c.Save = func(_ string, state []byte) { saved = state }
+			r := request("", "")
+			for _, protocols := range joins {
+				r.Confirm, r.Protocols = false, protocols
+				j, err := c.Join(r).Wait(t.Context())
+				require.NoError(t, err)
+				r.Member = j.Member
+			}
+			synctest.Wait()
+			require.NotEmpty(t, saved)
+			require.LessOrEqual(t, int64(len(saved)), c.memory.Taken(), name)
+		})
+	}
+}

@@ -3,6 +3,7 @@ package groups
 import (
 	"encoding/json"
 	"fmt"
+	"strings"
 	"time"
 )
 
@@ -54,10 +55,29 @@ func (g *group) encode() []byte {
 	return state
 }
 
+func (g *group) save() {
+	g.saved, g.paidAtSave = g.phase(), g.paid
+	g.coordinator.Save(g.name, g.encode())
+}
+
+// savedLength returns at least the bytes that the strings have in memory, and in JSON.
+func savedLength(texts ...string) (n int) {
+	for _, s := range texts {
+		for _, r := range s {
+			if r < ' ' || r > '~' || strings.ContainsRune(`"\<>&`, r) {
+				n += len(`\u0000`)
+			} else {
+				n++
+			}
+		}
+	}
+	return n
+}
+
 // SaveAgain passes the current state of a group to Save, for example because an earlier state could not be stored.
 func (c *Coordinator) SaveAgain(name string) error {
 	return c.locked(name, func(g *group) error {
-		c.Save(name, g.encode())
+		g.save()
 		return nil
 	})
 }
@@ -86,6 +106,7 @@ func (c *Coordinator) Restore(name string, state []byte) error {
 			g.charge(m.paid)
 		}
 		g.charge(g.assignments)
+		g.paidAtSave = g.paid
 		if s.Rebalancing {
 			g.saved = Joining
 			g.rebalance()
