@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -257,10 +258,20 @@ func (c *TLSConn) flush(send func([]byte) (int, error)) (done bool, err error) {
 		}
 		n, err := send((*c.out)[c.sent:])
 		if c.sent += n; c.sent < len(*c.out) {
+			c.shrinkOut()
 			return false, err
 		}
 		recycle(c.out)
 		c.out = nil
+	}
+}
+
+// shrinkOut returns a large buffer with few unsent bytes to the pool, because a peer that does not read would keep it.
+func (c *TLSConn) shrinkOut() {
+	if rest := (*c.out)[c.sent:]; len(rest) < cap(*c.out)/4 {
+		rest = bytes.Clone(rest)
+		recycle(c.out)
+		c.out, c.sent = &rest, 0
 	}
 }
 

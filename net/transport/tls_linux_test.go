@@ -147,3 +147,21 @@ func TestReadsAreThrottled(t *testing.T) {
 		require.NoError(t, <-read)
 	})
 }
+
+// A peer that does not read a short answer does not keep a large buffer of the pool.
+func TestTLSKeepsOnlyUnsentBytes(t *testing.T) {
+	server, client := tlsPair(t, make(chan struct{}, 1))
+	server.socket.unsent = new(make([]byte, 0, sealBytes))
+	_, err := server.tls.Write([]byte("answer"))
+	require.NoError(t, err)
+	done, err := server.flush(func(b []byte) (int, error) { return server.Conn.Write(b[:1]) })
+	require.NoError(t, err)
+	require.False(t, done)
+	require.Less(t, cap(*server.out), 100)
+	_, err = server.Write(nil)
+	require.NoError(t, err)
+	got := make([]byte, len("answer"))
+	_, err = io.ReadFull(client, got)
+	require.NoError(t, err)
+	require.Equal(t, "answer", string(got))
+}
