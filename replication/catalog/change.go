@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 
 	"github.com/zue-log/zue/storage"
 )
@@ -157,12 +158,21 @@ func (c *Catalog) checkChange(ch *Change, partitions int, next uint64) (first ui
 		return 0, 0, fmt.Errorf("%w: %q with %d partitions: 1 to %d are allowed", ErrInvalid, ch.Name, ch.Partitions, MaxPartitions)
 	case more < 0:
 		return 0, 0, fmt.Errorf("%w: %q with %d partitions: it has %d, and cannot shrink", ErrInvalid, ch.Name, ch.Partitions, old)
-	case partitions+more > c.maxPartitions:
+	case partitions+more-sparePartitions(ch.Name) > c.maxPartitions:
 		return 0, 0, fmt.Errorf("%w: %q with %d partitions: all topics have %d, and at most %d are allowed", ErrPartitions, ch.Name, ch.Partitions, partitions, c.maxPartitions)
 	case next+uint64(more) > math.MaxUint32:
 		return 0, 0, fmt.Errorf("%w: %q with %d partitions: the log has used all numbers of partitions", ErrInvalid, ch.Name, ch.Partitions)
 	}
 	return first, more, nil
+}
+
+// sparePartitions returns by how many partitions a topic may exceed the limit of all partitions. So the topics of users leave
+// room for the two of the server, whose names begin with "__".
+func sparePartitions(name string) int {
+	if strings.HasPrefix(name, "__") {
+		return 2
+	}
+	return 0
 }
 
 // forgetChange forgets the change in flight.
