@@ -230,7 +230,7 @@ func (s *service) changeUser(m wire.UserChangeRequest, by *identity) error {
 	err := s.checkLeader()
 	if err == nil {
 		err = s.appendUsers(m)
-	} else if _, err = s.askLeader(err, m.AppendTo(nil), wire.TypeUserChangeResponse); err == nil {
+	} else if _, err = s.askLeader(by.name, err, m.AppendTo(nil), wire.TypeUserChangeResponse); err == nil {
 		_, _ = s.node.Barrier(s.waits) // the change is committed even if this fails
 	}
 	if err != nil {

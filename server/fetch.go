@@ -127,9 +127,15 @@ func (f *fetching) await(ctx context.Context, wait time.Duration, keep int) erro
 		gather := f.records > 0
 		f.shrink()
 		c.keep(keep)
+		if c.memory.InTheWay() {
+			cancel()
+		}
 		c.memory.AwaitClient(cancel)
 		closed = errors.Is(f.awaitRecords(ctx, gather), storage.ErrClosed)
 		c.memory.Resume(0)
+		if !c.memory.Charged() { // otherwise other requests may be waiting for its memory
+			c.takeTurn()
+		}
 		if err := c.take(f.answerMemory()); err != nil {
 			return err
 		}

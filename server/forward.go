@@ -9,16 +9,21 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-// forwardTimeout limits how long a node waits for the leader's answer to a client's request.
-const forwardTimeout = 10 * time.Second
+const (
+	// forwardTimeout limits how long a node waits for the leader's answer to a client's request.
+	forwardTimeout = 10 * time.Second
+	// maxForwarded is the number of an owner's requests that a node passes on at a time. Each one takes a connection of the
+	// leader, and at first a place among its guests.
+	maxForwarded = 16
+)
 
 // producerID creates a producer id. If this node does not lead, it asks the leader.
-func (s *service) producerID() (int64, error) {
+func (s *service) producerID(owner string) (int64, error) {
 	err := s.checkLeader()
 	if err == nil {
 		return s.newProducerID()
 	}
-	answer, err := s.askLeader(err, wire.ProducerRequest{}.AppendTo(nil), wire.TypeProducerResponse)
+	answer, err := s.askLeader(owner, err, wire.ProducerRequest{}.AppendTo(nil), wire.TypeProducerResponse)
 	if err != nil {
 		return 0, err
 	}
@@ -28,12 +33,12 @@ func (s *service) producerID() (int64, error) {
 
 // changeOnLeader changes topics. If this node does not lead, it asks the leader, and returns when this node has the changes,
 // too. The result has nil or an error for each change.
-func (s *service) changeOnLeader(m wire.TopicChangeRequest) ([]*wire.Error, error) {
+func (s *service) changeOnLeader(owner string, m wire.TopicChangeRequest) ([]*wire.Error, error) {
 	err := s.checkLeader()
 	if err == nil {
 		return s.changeTopics(m)
 	}
-	answer, err := s.askLeader(err, m.AppendTo(nil), wire.TypeTopicChangeResponse)
+	answer, err := s.askLeader(owner, err, m.AppendTo(nil), wire.TypeTopicChangeResponse)
 	if err != nil {
 		return nil, err
 	}
@@ -47,15 +52,16 @@ func (s *service) changeOnLeader(m wire.TopicChangeRequest) ([]*wire.Error, erro
 	return a.Errors, err
 }
 
-// askLeader sends a request to the leader that a refusal names, and returns the payload of the answer. The request has
+// askLeader sends an owner's request to the leader that a refusal names, and returns the payload of the answer. The request has
 // all rights there, so the caller must check its client's rights first.
-func (s *service) askLeader(refusal error, request []byte, want wire.Type) (payload []byte, err error) {
+func (s *service) askLeader(owner string, refusal error, request []byte, want wire.Type) (payload []byte, err error) {
 	e := (*wire.Error)(nil)
 	if !errors.As(refusal, &e) || e.Leader == "" {
 		return nil, refusal
 	}
 	ctx, cancel := context.WithTimeout(s.waits, forwardTimeout)
 	defer cancel()
+	defer s.limits.forwarded.Enter(owner)()
 	conn, err := s.keys.dialNode(ctx, e.Leader)
 	if err != nil {
 		return nil, refusal

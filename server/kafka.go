@@ -301,6 +301,7 @@ func (k *kafkaSession) deadline(t time.Time) error {
 
 // handle reads and answers the request whose size has arrived.
 func (k *kafkaSession) handle() error {
+	k.takeTurn()
 	if err := k.readFrame(); err != nil {
 		return err
 	}

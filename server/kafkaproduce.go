@@ -200,7 +200,7 @@ func (k *kafkaSession) initProducerID(r *kmsg.InitProducerIDRequest, a *kmsg.Ini
 	err := errTransactions
 	if r.TransactionalID == nil {
 		var id int64
-		if id, err = k.server.producerID(); err == nil {
+		if id, err = k.server.producerID(k.owner()); err == nil {
 			a.ProducerID, a.ProducerEpoch = k.sender().Claim(id), 0
 			return
 		}

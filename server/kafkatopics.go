@@ -185,7 +185,7 @@ func (k *kafkaSession) autoCreate(r *kmsg.MetadataRequest, names []string) map[s
 	if len(m.Changes) == 0 {
 		return nil
 	}
-	refused, err := k.server.changeOnLeader(m)
+	refused, err := k.server.changeOnLeader(k.owner(), m)
 	errs := map[string]error{}
 	for i, c := range m.Changes {
 		switch {
@@ -219,7 +219,7 @@ func (k *kafkaSession) change(c wire.TopicChange) error {
 	if err := k.memory.Err(); err != nil { // the request has taken too long
 		return err
 	}
-	refused, err := k.server.changeOnLeader(wire.TopicChangeRequest{Changes: []wire.TopicChange{c}})
+	refused, err := k.server.changeOnLeader(k.owner(), wire.TopicChangeRequest{Changes: []wire.TopicChange{c}})
 	if code, _ := k.server.kafkaError(err); code == kerr.NotLeaderForPartition.Code {
 		return kerr.NotController // clients try again
 	}

@@ -2,7 +2,9 @@ package server
 
 import (
 	"context"
+	"runtime"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/sync/semaphore"
 
@@ -47,10 +49,12 @@ func defaultConnections(maxMemory int64) int {
 
 // limits has what the clients of a server share, and counts how often they have reached a limit.
 type limits struct {
-	plan     memoryPlan
-	requests *limit.Budget
-	appends  *appendBudget
-	logins   *limit.Quota // connections of users
+	plan      memoryPlan
+	requests  *limit.Budget
+	appends   *appendBudget
+	logins    *limit.Quota // connections of users
+	turns     *limit.Gate  // see session.takeTurn
+	forwarded *limit.Gate  // requests that this node passes on to the leader
 
 	connections, members, offsets, partitions, producers, unread, panics limit.Counter
 }
@@ -60,6 +64,8 @@ func newLimits(o *Options) *limits {
 	l.requests = limit.NewBudget(l.plan.requests, l.plan.request)
 	l.appends = &appendBudget{size: l.plan.appends, free: semaphore.NewWeighted(l.plan.appends)}
 	l.logins = limit.NewQuota(int64(max(o.MaxConnections, 2)), &l.connections)
+	l.turns = limit.NewGate(turnsPerProcessor * runtime.GOMAXPROCS(0))
+	l.forwarded = limit.NewGate(maxForwarded)
 	return l
 }
 
@@ -131,4 +137,25 @@ func (c *session) owner() string {
 		return name
 	}
 	return c.origin
+}
+
+// A session begins requests for turnTime, and then needs a new turn. An owner has turnsPerProcessor places in the queue of Go's
+// scheduler for each processor.
+const (
+	turnTime          = time.Millisecond
+	turnsPerProcessor = 16
+)
+
+// takeTurn lets other goroutines run first, if the session's turn is over. Go's scheduler gives each goroutine 10 ms, so a
+// thousand busy connections would otherwise delay the node's heartbeats by seconds.
+func (c *session) takeTurn() {
+	if time.Since(c.server.started) < c.turnEnd {
+		return
+	}
+	_ = c.flush() // the answers to earlier requests; write keeps the error
+	c.parkBuffers()
+	leave := c.server.limits.turns.Enter(c.owner())
+	runtime.Gosched()
+	leave()
+	c.turnEnd = time.Since(c.server.started) + turnTime
 }

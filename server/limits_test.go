@@ -441,3 +441,58 @@ func TestKafkaOffsetsOfVisitedGroup(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, groups)
 }
+
+// Users that take all partitions do not keep others from committing offsets.
+func TestCommitWithoutFreePartitions(t *testing.T) {
+	k := startCluster(t, 1, func(o *MemberOptions) { o.Server.MaxPartitions = 5 })
+	k.nodes[0].dial().create("all", 4)
+	require.NoError(t, commitOffset(t, dial(t, k.nodes[0].addr), "g", 1))
+}
+
+// A long poll ends at once if it would keep the overdraft from others. Otherwise each would stop all large requests for a second.
+func TestLongPollsPassTheOverdraftOn(t *testing.T) {
+	addr, s, _ := start(t, storage.Options{}, func(s *service) { s.limits.requests = limit.NewBudget(1<<10, minRequestMemory) })
+	first := s.limits.requests.Open("first")
+	require.NoError(t, first.Take(t.Context(), 1<<20))
+	polls := []net.Conn{dial(t, addr), dial(t, addr)}
+	for i, c := range polls {
+		sendKafka(t, c, &kmsg.FetchRequest{Version: 11, MaxWaitMillis: math.MaxInt32, MinBytes: 1, Topics: []kmsg.FetchRequestTopic{
+			{Topic: "default", Partitions: make([]kmsg.FetchRequestTopicPartition, 120)},
+		}})
+		require.Eventually(t, func() bool { return s.reached("request_memory") > uint64(i) }, patience, time.Millisecond)
+	}
+	evicted := s.reached("slow_request")
+	first.Close()
+	_, err := polls[0].Read(make([]byte, 1))
+	require.NoError(t, err)
+	require.Equal(t, evicted, s.reached("slow_request"))
+}
+
+// HTTP requests whose clients have gone do not pile up.
+func TestAbandonedHTTPRequests(t *testing.T) {
+	var blocked atomic.Bool
+	entered, resume := make(chan struct{}, 1000), make(chan struct{})
+	addr, _, _ := start(t, storage.Options{}, func(s *service) {
+		s.host = func() wire.HostStatus {
+			if blocked.Load() {
+				entered <- struct{}{}
+				<-resume
+			}
+			return wire.HostStatus{}
+		}
+	})
+	defer close(resume)
+	blocked.Store(true)
+	for range 256 {
+		c := dial(t, addr)
+		_, err := io.WriteString(c, "GET /status HTTP/1.1\r\nHost: localhost\r\n\r\n")
+		require.NoError(t, err)
+		<-entered
+		require.NoError(t, c.Close())
+	}
+	blocked.Store(false)
+	a, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}}).Get("http://" + addr + "/status")
+	require.NoError(t, err)
+	require.NoError(t, a.Body.Close())
+	require.Equal(t, http.StatusServiceUnavailable, a.StatusCode)
+}

@@ -92,6 +92,9 @@ func onLog[M any](parse func([]byte) (M, error), answer func(*session, M) error)
 
 // handle answers one request. The answer is in c.out, or follows when its append completes.
 func (c *session) handle(f wire.Frame) error {
+	if len(c.records) == 0 { // further records of a run cost less than a look at the clock
+		c.takeTurn()
+	}
 	c.takeBuffers()
 	if c.isPeer(f) {
 		if err := c.checkNodeCertificate(); err != nil {

@@ -53,6 +53,8 @@ type Budget struct {
 	waiters   []*Account // the oldest first
 	overdraft *Account   // nil: it is free
 	lastOwner string     // of the overdraft
+	revoked   bool       // the account with the overdraft was evicted
+	returned  time.Time  // when an account last returned the overdraft without that
 	evicting  bool       // a timer will call evictOverdue
 }
 
@@ -158,7 +160,10 @@ func (a *Account) wait(ctx context.Context) {
 	}
 	a.woken, a.due = woken, time.Now().Add(waitPatience)
 	b.waiters = append(b.waiters, a)
-	b.dispatch()
+	if b.charge(a) { // nothing has changed for the others, of which there can be thousands
+		b.wake(a)
+	}
+	b.lendOverdraft()
 	if a.woken != nil {
 		b.Delayed.Add()
 		b.evictOverdue()
@@ -195,7 +200,10 @@ func (a *Account) GiveBack(n int64) {
 	b.shares.add(a.owner, charged-a.charged)
 	a.charged, a.overdrawn = charged, keep-charged
 	if b.overdraft == a && a.overdrawn == 0 {
-		b.overdraft = nil
+		if !b.revoked {
+			b.returned = time.Now()
+		}
+		b.overdraft, b.revoked = nil, false
 	}
 	b.dispatch()
 }
@@ -214,6 +222,17 @@ func (a *Account) Err() error {
 		return ErrExhausted
 	}
 	return nil
+}
+
+// InTheWay reports whether the account has the overdraft while others wait. It must then not wait for anything that it can do without.
+func (a *Account) InTheWay() bool {
+	if !a.Charged() {
+		return false
+	}
+	b := a.budget
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.overdraft == a && len(b.waiters) > 0
 }
 
 // AwaitClient says that the connection waits for its client, or for something that the client has asked it to wait for, until
@@ -262,14 +281,19 @@ func (b *Budget) charge(a *Account) bool {
 	return true
 }
 
-// dispatch grants free memory to the newest waiters, so that a new request does not wait behind a flood. It gives a free
-// overdraft to the oldest waiter, so that none starves, but prefers another owner than the last one. The caller holds b.mu.
+// dispatch grants free memory to the newest waiters, so that a new request does not wait behind a flood. The caller holds b.mu.
 func (b *Budget) dispatch() {
 	for i := len(b.waiters) - 1; i >= 0; i-- {
 		if a := b.waiters[i]; b.charge(a) {
 			b.wake(a)
 		}
 	}
+	b.lendOverdraft()
+}
+
+// lendOverdraft gives a free overdraft to the oldest waiter, so that none starves, but prefers another owner than the last one.
+// The caller holds b.mu.
+func (b *Budget) lendOverdraft() {
 	if b.overdraft != nil || len(b.waiters) == 0 {
 		return
 	}
@@ -309,16 +333,18 @@ func (b *Budget) evictOverdue() {
 			largest = owner
 		}
 	}
+	// If an owner's requests wait only for each other, and their queue moves, evicting them would only make clients send them again.
+	patient := now.Sub(b.returned) < waitPatience && !slices.ContainsFunc(b.waiters, func(w *Account) bool { return w.owner != largest })
 	excess := b.shares.taken - b.shares.size/2
 	for a := range b.holders {
-		if now.Before(a.due) || a != b.overdraft && (a.owner != largest || excess <= 0) {
+		if now.Before(a.due) || patient && a.woken != nil || a != b.overdraft && (a.owner != largest || excess <= 0) {
 			continue
 		}
 		excess -= a.charged
 		if a.evicted {
 			continue
 		}
-		a.evicted = true
+		a.evicted, b.revoked = true, b.revoked || a == b.overdraft
 		b.Evicted.Add()
 		b.wake(a)
 		if a.interrupt != nil {

@@ -173,3 +173,40 @@ func TestEvictionWithoutClient(t *testing.T) {
 		require.NoError(t, working.Take(t.Context(), mib), "the next request of the connection")
 	})
 }
+
+// Requests of one owner that have each taken a part of their memory all finish, even if their queue is long.
+func TestMovingQueueIsNotEvicted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := NewBudget(64*mib, 128*mib)
+		var requests sync.WaitGroup
+		for _, a := range fill(t, b, "a", mib/4) {
+			requests.Go(func() {
+				defer a.Close()
+				if assert.NoError(t, a.Take(t.Context(), 40*mib)) {
+					time.Sleep(100 * time.Millisecond)
+				}
+			})
+		}
+		requests.Wait()
+	})
+}
+
+func TestGate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g, leave := NewGate(2), make(chan struct{})
+		var entered atomic.Int64
+		for _, owner := range "aaaaab" {
+			go func() {
+				defer g.Enter(string(owner))()
+				entered.Add(1)
+				<-leave
+			}()
+		}
+		synctest.Wait()
+		require.EqualValues(t, 3, entered.Load())
+		close(leave)
+		synctest.Wait()
+		require.EqualValues(t, 6, entered.Load())
+		require.Empty(t, g.lanes)
+	})
+}

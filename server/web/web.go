@@ -118,6 +118,7 @@ type Server struct {
 	http    http.Server
 	conns   chan net.Conn
 	readers chan struct{} // has a token for each request that reads records
+	working chan struct{} // has a token for each request for JSON, which can outlive its connection
 	ended   chan struct{}
 	history history
 	end     context.CancelFunc
@@ -133,7 +134,10 @@ func New(o Options) *Server {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
 	ctx, end := context.WithCancel(context.Background())
-	s := &Server{o: o, conns: make(chan net.Conn), readers: make(chan struct{}, maxReaders), ended: make(chan struct{}), end: end, done: make(chan struct{})}
+	s := &Server{
+		o: o, conns: make(chan net.Conn), readers: make(chan struct{}, maxReaders), working: make(chan struct{}, maxConnections),
+		ended: make(chan struct{}), end: end, done: make(chan struct{}),
+	}
 	s.http = http.Server{
 		Handler: s.handler(), ReadTimeout: requestTimeout, IdleTimeout: idleTimeout, WriteTimeout: answerTimeout, MaxHeaderBytes: maxHeaderBytes,
 		ErrorLog:  slog.NewLogLogger(o.Logger.Handler(), slog.LevelDebug),
@@ -265,6 +269,13 @@ type badRequest struct{ error }
 // private answers with JSON, unless another web page may have sent the request.
 func (s *Server) private(answer func(*http.Request) (any, error)) http.HandlerFunc {
 	return s.onlyFrom(func(w http.ResponseWriter, r *http.Request) {
+		select {
+		case s.working <- struct{}{}:
+			defer func() { <-s.working }()
+		default:
+			respond(w, http.StatusServiceUnavailable, map[string]string{"error": "the server works on too many HTTP requests: retry"})
+			return
+		}
 		v, err := answer(r)
 		if err != nil {
 			code := statusOf(err)

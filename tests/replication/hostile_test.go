@@ -345,6 +345,15 @@ var floods = []struct {
 			}
 		})
 	}},
+	{"small requests without a pause", func(t *testing.T, led *node) {
+		frames := slices.Repeat(new(kafkaConn).encode(&kmsg.ApiVersionsRequest{}), 2000)
+		onMany(t, led, 1000, func(_ int, c *kafkaConn) {
+			c.send(frames)
+			for c.err == nil {
+				c.skip()
+			}
+		})
+	}},
 	{"members with much metadata", func(t *testing.T, led *node) {
 		onMany(t, led, 200, func(i int, c *kafkaConn) { c.ask(join(fmt.Sprint("large", i), 2, 3<<20)) })
 	}},
