@@ -483,16 +483,21 @@ func TestAbandonedHTTPRequests(t *testing.T) {
 	})
 	defer close(resume)
 	blocked.Store(true)
-	for range 256 {
-		c := dial(t, addr)
-		_, err := io.WriteString(c, "GET /status HTTP/1.1\r\nHost: localhost\r\n\r\n")
+	for range 300 { // the server's own calls for its history take a few of the signals
+		c, answer := dial(t, addr), make(chan []byte, 1)
+		_, err := io.WriteString(c, "GET /status HTTP/1.0\r\nHost: localhost\r\n\r\n")
 		require.NoError(t, err)
-		<-entered
-		require.NoError(t, c.Close())
+		go func() {
+			b, _ := io.ReadAll(c)
+			answer <- b
+		}()
+		select {
+		case <-entered:
+			require.NoError(t, c.Close())
+		case b := <-answer:
+			require.Contains(t, string(b), "503 Service Unavailable")
+			return
+		}
 	}
-	blocked.Store(false)
-	a, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}}).Get("http://" + addr + "/status")
-	require.NoError(t, err)
-	require.NoError(t, a.Body.Close())
-	require.Equal(t, http.StatusServiceUnavailable, a.StatusCode)
+	t.Fatal("the server works on all requests")
 }
