@@ -46,8 +46,12 @@ func TestMemberQuota(t *testing.T) {
 		var refused limit.Counter
 		c, next := New(limit.NewQuota(1<<20, &refused)), New(limit.NewQuota(1<<20, &refused))
 		defer c.Close()
-		saved := map[string][]byte{}
-		c.Save = func(group string, state []byte) { saved[group] = state }
+		var saved []byte
+		c.Save = func(group string, state []byte) {
+			if group == "large" {
+				saved = state
+			}
+		}
 		join := func(c *Coordinator, group, owner string, size int) (JoinResponse, error) {
 			r := request("i", "")
 			r.Group, r.Owner, r.Protocols[0].Metadata = group, owner, make([]byte, size)
@@ -59,7 +63,7 @@ func TestMemberQuota(t *testing.T) {
 		require.Equal(t, kerr.GroupMaxSizeReached, err)
 		_, err = c.Sync("large", j.Member, "i", j.Generation, map[string][]byte{j.Member: make([]byte, 80_000)}).Wait(t.Context())
 		require.NoError(t, err)
-		require.NoError(t, next.Restore("large", saved["large"]))
+		require.NoError(t, next.Restore("large", saved))
 		require.Equal(t, c.memory.Taken(), next.memory.Taken())
 		for _, c := range []*Coordinator{c, next} {
 			_, err = join(c, "second", "a", 50_000)
