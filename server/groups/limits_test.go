@@ -46,8 +46,12 @@ func TestMemberQuota(t *testing.T) {
 		var refused limit.Counter
 		c, next := New(limit.NewQuota(1<<20, &refused)), New(limit.NewQuota(1<<20, &refused))
 		defer c.Close()
-		saved := map[string][]byte{}
-		c.Save = func(group string, state []byte) { saved[group] = state }
+		var saved []byte
+		c.Save = func(group string, state []byte) {
+			if group == "large" {
+				saved = state
+			}
+		}
 		join := func(c *Coordinator, group, owner string, size int) (JoinResponse, error) {
 			r := request("i", "")
 			r.Group, r.Owner, r.Protocols[0].Metadata = group, owner, make([]byte, size)
@@ -59,7 +63,7 @@ func TestMemberQuota(t *testing.T) {
 		require.Equal(t, kerr.GroupMaxSizeReached, err)
 		_, err = c.Sync("large", j.Member, "i", j.Generation, map[string][]byte{j.Member: make([]byte, 80_000)}).Wait(t.Context())
 		require.NoError(t, err)
-		require.NoError(t, next.Restore("large", saved["large"]))
+		require.NoError(t, next.Restore("large", saved))
 		require.Equal(t, c.memory.Taken(), next.memory.Taken())
 		for _, c := range []*Coordinator{c, next} {
 			_, err = join(c, "second", "a", 50_000)
@@ -115,4 +119,33 @@ func TestStringsSurviveASave(t *testing.T) {
 		_, err = c.Join(request(strings.Repeat("i", maxName+1), "")).Wait(t.Context())
 		require.Equal(t, kerr.InvalidRequest, err)
 	})
+}
+
+// The saved states have no more bytes than the members pay for. Otherwise the next coordinator would load any amount.
+func TestSavedStatesArePaid(t *testing.T) {
+	escaped := make([]Protocol, maxProtocols)
+	for i := range escaped {
+		escaped[i].Name = strings.Repeat("\x01", maxName)
+	}
+	for name, joins := range map[string][][]Protocol{
+		"metadata that shrinks in a rebalance": {{{Name: "p", Metadata: make([]byte, 1<<20)}}, {{Name: "p"}}},
+		"names that JSON escapes":              {escaped},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newCoordinator()
+			defer c.Close()
+			var saved []byte
+			c.Save = func(_ string, state []byte) { saved = state }
+			r := request("", "")
+			for _, protocols := range joins {
+				r.Confirm, r.Protocols = false, protocols
+				j, err := c.Join(r).Wait(t.Context())
+				require.NoError(t, err)
+				r.Member = j.Member
+			}
+			synctest.Wait()
+			require.NotEmpty(t, saved)
+			require.LessOrEqual(t, int64(len(saved)), c.memory.Taken(), name)
+		})
+	}
 }
