@@ -42,7 +42,10 @@ func planMemory(total int64) memoryPlan {
 	}
 }
 
-// defaultConnections returns the default of Options.MaxConnections.
+// tlsConnectionCost is the memory of a connection with TLS, as a multiple of that of a plain one.
+const tlsConnectionCost = 4
+
+// defaultConnections returns the default of Options.MaxConnections without TLS.
 func defaultConnections(maxMemory int64) int {
 	return int(DefaultMaxConnections * min(maxMemory, DefaultMaxMemory) / DefaultMaxMemory)
 }

@@ -220,6 +220,14 @@ func TestConnectionsOfOneUser(t *testing.T) {
 	})
 }
 
+// The default of the connections follows from the memory, and from TLS.
+func TestDefaultConnections(t *testing.T) {
+	small := startCluster(t, 1, func(o *MemberOptions) { o.Server.MaxMemory = 128 << 20 })
+	require.Equal(t, 5000, small.nodes[0].Status().MaxConnections)
+	require.Equal(t, 20_000, startSecure(t, 1, false).led.Status().MaxConnections)
+	require.Equal(t, 5000, startSecure(t, 1, true).led.Status().MaxConnections)
+}
+
 // A length costs no memory until the bytes arrive, so it delays no other client.
 func TestAnnouncedLengthsAreFree(t *testing.T) {
 	addr, s, _ := start(t, storage.Options{})

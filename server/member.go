@@ -174,6 +174,9 @@ func newMember(o MemberOptions) (*Member, error) {
 	if o.Server.Logger == nil {
 		o.Server.Logger = o.Storage.Logger
 	}
+	if o.TLS.CertFile != "" && o.Server.MaxConnections == 0 {
+		o.Server.MaxConnections = o.Server.withDefaults().MaxConnections / tlsConnectionCost
+	}
 	o.CleanInterval = cmp.Or(o.CleanInterval, DefaultCleanInterval)
 	o.MaxDowntime = cmp.Or(o.MaxDowntime, DefaultMaxDowntime)
 	switch n, ok := o.Conf.Node(o.Self); {

@@ -90,7 +90,7 @@ type Options struct {
 	// Logger gets a line for each event that concerns an operator. Default: no log.
 	Logger *slog.Logger
 	// MaxConnections is the maximum number of client connections. Further ones are refused with an error. Default:
-	// DefaultMaxConnections, or proportionally fewer if MaxMemory is less than DefaultMaxMemory.
+	// DefaultMaxConnections, or proportionally fewer if MaxMemory is less than DefaultMaxMemory; with TLS, a quarter of that.
 	MaxConnections int
 	// MaxMemory is the memory, in bytes, from which the limits for requests, groups and replication follow: see
 	// docs/limits.md. It does not set the memory limit of Go's runtime. Minimum: MinMaxMemory. Default: DefaultMaxMemory.

@@ -119,7 +119,7 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.DurationVar(&c.server.OffsetsRetention, "offsets-retention", server.DefaultOffsetsRetention, "keep the committed offsets of a consumer group without members this long")
 	f.StringVar(&c.compression, "compression", "none", "`codec` for records that clients send one by one: none, gzip, snappy, lz4, zstd")
 	f.IntVar(&c.storage.IndexInterval, "index-interval", storage.DefaultIndexInterval, "add an index entry after this many `bytes` of log, 64 to 1048576")
-	f.IntVar(&c.server.MaxConnections, "max-connections", 0, "maximum `number` of client connections (default 20000, or fewer with less than 512MiB of --max-memory)")
+	f.IntVar(&c.server.MaxConnections, "max-connections", 0, "maximum `number` of client connections (default 20000, or 5000 with TLS; fewer with less than 512MiB of --max-memory)")
 	f.IntVar(&c.server.MaxPartitions, "max-partitions", server.DefaultMaxPartitions, "maximum `number` of partitions of all topics together")
 	f.Var(&c.maxMemory, "max-memory", "memory from which the limits for requests, groups and replication follow (default 512MiB, or 3/4 of the cgroup's limit if that is less)")
 	c.scrubRate, c.catchUpRate = server.DefaultScrubRate, replication.DefaultCatchUpRate
