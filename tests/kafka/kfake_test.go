@@ -137,7 +137,11 @@ func TestKfake(t *testing.T) {
 	for _, s := range steps {
 		i := slices.IndexFunc(versions.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey == int16(s.key) })
 		version := versions.ApiKeys[i].MaxVersion
-		assert.ElementsMatch(t, differences[s.name], compare("", zue.take(t, s, version), fake.take(t, s, version)), s.name)
+		found := compare("", zue.take(t, s, version), fake.take(t, s, version))
+		if s.key == kmsg.CreateTopics { // unlike Kafka, kfake leaves out the settings that have their defaults
+			found = slices.DeleteFunc(found, func(d string) bool { return strings.HasPrefix(d, "Configs: ") })
+		}
+		assert.ElementsMatch(t, differences[s.name], found, s.name)
 	}
 }
 
