@@ -200,7 +200,7 @@ func TestFirstStartOnAFullDisk(t *testing.T) {
 	require.Equal(t, value, newPeer(t, m.Addr().String()).value(0))
 	require.NoError(t, m.Stop(t.Context()))
 
-	damageScanned(t, dir)
+	damageHeader(t, dir)
 	_, err = StartMember(MemberOptions{Dir: dir, Listener: programs.Listen(t).(*net.TCPListener), Storage: storage.Options{SegmentBytes: storage.MinSegmentBytes}})
 	require.ErrorIs(t, err, storage.ErrCorrupt)
 	require.ErrorContains(t, err, "zue-server salvage "+dir)

@@ -428,7 +428,7 @@ func TestClusterDamaged(t *testing.T) {
 	c.whole(100)
 	n := c.followers(led)[0]
 	n.stop()
-	damageScanned(t, n.dir)
+	damageHeader(t, n.dir)
 	n.start()
 	c.whole(100)
 	aside, err := filepath.Glob(n.dir + ".damaged-*")
@@ -460,11 +460,13 @@ func damage(t *testing.T, dir string) string {
 	return ""
 }
 
-// damageScanned damages a log that is not open, and removes the segment's index, so that Open scans the segment and
-// finds the damage.
-func damageScanned(t *testing.T, dir string) {
+// damageHeader overwrites the header of a segment, so that the log cannot be opened.
+func damageHeader(t *testing.T, dir string) {
 	t.Helper()
-	require.NoError(t, os.Remove(strings.TrimSuffix(damage(t, dir), ".log")+".index"))
+	f, err := os.OpenFile(damage(t, dir), os.O_WRONLY, 0)
+	require.NoError(t, err)
+	_, err = f.WriteAt([]byte("garbage"), 0)
+	require.NoError(t, errors.Join(err, f.Close()))
 }
 
 // A record is damaged on one node after another. Each node repairs it before readers get it.
@@ -496,7 +498,7 @@ func TestOnlyMemberKeepsDamagedLog(t *testing.T) {
 		p.append(strings.Repeat("a", 100))
 	}
 	n.stop()
-	damageScanned(t, n.dir)
+	damageHeader(t, n.dir)
 	_, err := StartMember(n.options(n.listen()))
 	require.ErrorIs(t, err, storage.ErrCorrupt)
 	require.ErrorContains(t, err, "zue-server salvage "+n.dir)

@@ -41,6 +41,8 @@ const (
 	failedDrain = 2 * time.Second
 	// bootIDFile has an id that changes when the machine restarts.
 	bootIDFile = "/proc/sys/kernel/random/boot_id"
+	// noLeaderAdvice is for a node that has renamed its data directory. It cannot join if a majority has done that.
+	noLeaderAdvice = `if the cluster elects no leader, follow "A damaged disk" in docs/operations.md`
 )
 
 // Listener accepts the connections of a [Member]. A [net.TCPListener] is one.
@@ -281,7 +283,7 @@ func (m *Member) moveAside(cause error) error {
 		m.rejoin = held.member.Rejoin(newRand())
 	}
 	m.logger.Warn("the log is damaged: the node has renamed its data directory, and gets the records from other nodes. "+
-		"Delete the renamed directory when the node is in sync", "node", m.opts.Self, "data_dir", m.opts.Dir, "renamed_to", to, "err", cause)
+		"Keep the renamed directory until the node is in sync; "+noLeaderAdvice, "node", m.opts.Self, "data_dir", m.opts.Dir, "renamed_to", to, "err", cause)
 	return nil
 }
 
@@ -447,7 +449,7 @@ func (m *Member) warnings() (w []string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, dir := range m.movedAside {
-		w = append(w, fmt.Sprintf("the log was damaged, and the data directory was renamed to %s: delete it when this node is in sync", dir))
+		w = append(w, fmt.Sprintf("the log was damaged, and the data directory was renamed to %s: delete it when this node is in sync; %s", dir, noLeaderAdvice))
 	}
 	return w
 }

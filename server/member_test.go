@@ -325,7 +325,7 @@ func TestAllLogsDamaged(t *testing.T) {
 	id := led.Status().Cluster.ID
 	for _, n := range c.nodes {
 		n.stop()
-		damageScanned(t, n.dir)
+		damageHeader(t, n.dir)
 	}
 	for _, n := range c.nodes {
 		n.start()

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -229,7 +230,20 @@ func (l *Log) removeIndexes(first uint64) (err error) {
 
 // openSegment opens the segment that starts with entry first.
 func (r *recovering) openSegment(first uint64) (*segment, error) {
-	return openSegment(r.fs, r.path(layout.SegmentName(first)), !r.opts.ReadOnly)
+	path := r.path(layout.SegmentName(first))
+	s, err := openSegment(r.fs, path, !r.opts.ReadOnly)
+	if !isBadHeader(err) || !r.isReplica() {
+		return s, err
+	}
+	if mended, failed := r.mendSegmentHeader(path); !mended || failed != nil {
+		return nil, cmp.Or(failed, err)
+	}
+	return openSegment(r.fs, path, true)
+}
+
+// isBadHeader reports whether err says that a segment's header is invalid.
+func isBadHeader(err error) bool {
+	return errors.Is(err, layout.ErrNoSegment) || errors.Is(err, layout.ErrSegmentHeader)
 }
 
 // errName reports a segment's file with the wrong name.
@@ -238,7 +252,7 @@ var errName = errors.New("the file's name is not the index of its first entry")
 // badHeader returns the error for a segment that cannot be opened. An invalid header is corruption, since the header
 // was durable before the file got its name.
 func (r *recovering) badHeader(first uint64, err error) error {
-	if errors.Is(err, layout.ErrNoSegment) || errors.Is(err, layout.ErrSegmentHeader) {
+	if isBadHeader(err) {
 		return &CorruptionError{Path: r.path(layout.SegmentName(first)), Index: first, Offset: r.at.Offset, Reason: err.Error()}
 	}
 	return err
@@ -529,7 +543,10 @@ func (r *recovering) walk(s *segment) *layout.Walk {
 func (r *recovering) scanFrom(s *segment, pos int64) (stop, err error) {
 	start, w := pos, r.walk(s)
 	for pos+layout.EntryHeaderSize <= w.Limit && w.At.Index < r.limit {
-		h, body, bad := w.EntryAt(pos)
+		h, body, bad, err := r.nextEntry(s, w, pos)
+		if err != nil {
+			return nil, err
+		}
 		var unreadable *layout.UnreadableError
 		if errors.As(bad, &unreadable) {
 			return nil, fmt.Errorf("%s: %w", s.path, bad)

@@ -1,0 +1,110 @@
+package storage
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/zue-log/zue/storage/internal/layout"
+)
+
+// A replica that cannot open its log loses its vote and all its copies, and a cluster does not survive that on a
+// majority. So Open accepts some damage in a replica's log: see "Opening a replica's log" in FORMAT.md.
+
+// isReplica reports whether other nodes may have copies of the entries, and the caller can repair damage with them.
+func (r *recovering) isReplica() bool {
+	return r.opts.ManualCommit && !r.opts.ReadOnly && r.state.now.User.Shared
+}
+
+// correctBit returns the header that differs from damaged in one bit and is valid, or nil. There is at most one, because
+// two headers with a right CRC differ in at least six bits.
+func correctBit(damaged []byte, valid func(header []byte) bool) []byte {
+	b := slices.Clone(damaged)
+	for bit := range 8 * len(b) {
+		b[bit/8] ^= 1 << (bit % 8)
+		if valid(b) {
+			return b
+		}
+		b[bit/8] ^= 1 << (bit % 8)
+	}
+	return nil
+}
+
+// mendSegmentHeader corrects a flipped bit in the header of a segment's file, durably. It reports whether it did.
+func (r *recovering) mendSegmentHeader(path string) (mended bool, err error) {
+	f, err := r.fs.Open(path, true)
+	if err != nil {
+		return false, err
+	}
+	defer func() { err = errors.Join(err, f.Close()) }()
+	b := make([]byte, layout.SegmentHeaderSize)
+	if _, err := f.ReadAt(b, 0); err != nil {
+		return false, nil // the file is too short
+	}
+	b = correctBit(b, func(header []byte) bool {
+		_, err := layout.ParseSegmentHeader(header)
+		return err == nil
+	})
+	if b == nil {
+		return false, nil
+	}
+	r.opts.Logger.Warn("correcting a flipped bit in a segment's header; check the disk", "file", path)
+	return true, f.WriteSync(b, 0)
+}
+
+// mendEntryHeader corrects a flipped bit in the header at pos, durably, if the entry then continues the walk w. It
+// reports whether it did.
+func (r *recovering) mendEntryHeader(s *segment, w *layout.Walk, pos int64) (mended bool, err error) {
+	b := correctBit(s.b[pos:pos+layout.EntryHeaderSize], func(header []byte) bool {
+		h, err := layout.ParseEntryHeader(header, s.seed)
+		return err == nil && h.Follows(w.At) == nil
+	})
+	if b == nil {
+		return false, nil
+	}
+	r.opts.Logger.Warn("correcting a flipped bit in an entry's header; check the disk", "file", s.path, "position", pos)
+	w.Source.Forget()
+	return true, s.file.WriteSync(b, pos)
+}
+
+// keepDamaged reports whether the entry at pos, which has the valid header h and a damaged body, stays in the log until
+// it is repaired. It stays if it continues the walk w, and was durable. Otherwise it may be a torn write.
+func (r *recovering) keepDamaged(s *segment, w *layout.Walk, pos int64, h *layout.EntryHeader) (kept bool, err error) {
+	if h.Follows(w.At) != nil || layout.EntrySize(h.BodyLen) > w.Limit-pos {
+		return false, nil
+	}
+	if r.mark < h.Index {
+		durable := false
+		w.Beyond(pos, func(_ int64, mark uint64) { durable = durable || mark >= h.Index })
+		if !durable {
+			return false, nil
+		}
+		// The header with that mark may belong to a torn entry, which Open removes.
+		if err := r.state.saveMark(h.Index, true); err != nil {
+			return false, err
+		}
+		r.mark = h.Index
+	}
+	r.opts.Logger.Warn("an entry is damaged, and needs another node's copy", "file", s.path, "position", pos, "entry", h.Index)
+	s.partitions.live.Store(nil) // it would lack the entry's rows; the next append starts a new segment
+	return true, nil
+}
+
+// nextEntry is like w.EntryAt, with its error in bad. In a replica's segment that is not sealed, it corrects a flipped
+// bit in the header, and returns a durable entry with a damaged body as one without a body.
+func (r *recovering) nextEntry(s *segment, w *layout.Walk, pos int64) (h layout.EntryHeader, body []byte, bad, err error) {
+	h, body, bad = w.EntryAt(pos)
+	switch {
+	case bad == nil, s.sealed, !r.isReplica(), errors.Is(bad, layout.ErrNoEntry), errors.As(bad, new(*layout.UnreadableError)):
+		return h, body, bad, nil
+	case h.Kind == 0: // the header is invalid
+		if mended, err := r.mendEntryHeader(s, w, pos); !mended || err != nil {
+			return h, nil, bad, err
+		}
+		h, body, bad = w.EntryAt(pos)
+		return h, body, bad, nil
+	}
+	if kept, err := r.keepDamaged(s, w, pos, &h); !kept {
+		return h, nil, bad, err
+	}
+	return h, nil, nil, nil
+}

@@ -1,0 +1,292 @@
+package replication
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/inspect"
+	"github.com/zue-log/zue/storage/vfs"
+	"github.com/zue-log/zue/tests/programs"
+)
+
+// files describes the data directory of a node that is not running.
+type files struct {
+	segments []inspect.SegmentItem
+	entries  []inspect.EntryItem
+	keep     uint64 // index of the first entry of the newest checkpoint
+}
+
+func (n *node) files() (f files) {
+	n.t.Helper()
+	require.NoError(n.t, inspect.Walk(vfs.OS{}, n.dir, inspect.Options{}, func(i inspect.Item) error {
+		switch item := i.(type) {
+		case *inspect.StateItem:
+			f.keep = item.Keep
+		case *inspect.SegmentItem:
+			f.segments = append(f.segments, *item)
+		case *inspect.EntryItem:
+			e := *item
+			e.Entry.Body = bytes.Clone(e.Entry.Body)
+			f.entries = append(f.entries, e)
+		}
+		return nil
+	}))
+	return f
+}
+
+// flip flips bits of the byte at a position of a file.
+func (n *node) flip(path string, at int64, bits byte) {
+	n.t.Helper()
+	b, err := os.ReadFile(path)
+	require.NoError(n.t, err)
+	b[at] ^= bits
+	require.NoError(n.t, os.WriteFile(path, b, 0o600))
+}
+
+// The positions of a byte in an entry's header, and of one in its body.
+const inHeader, inBody = 20, 65
+
+// newest returns the entry with records that has n later ones.
+func (f files) newest(n int) inspect.EntryItem {
+	data := slices.DeleteFunc(slices.Clone(f.entries), func(e inspect.EntryItem) bool { return e.Entry.Kind == storage.KindControl })
+	return data[len(data)-1-n]
+}
+
+func (f files) active() string { return f.segments[len(f.segments)-1].Path }
+
+// places are the kinds of places for damage. Each returns a different byte for each node.
+var places = []struct {
+	name string
+	find func(f files, node int) (path string, at int64)
+}{
+	{"header of a cleaned segment", func(f files, node int) (string, int64) { return f.segments[0].Path, int64(20 * node) }},
+	{"header of the active segment", func(f files, node int) (string, int64) { return f.active(), int64(19 * node) }},
+	{"footer", func(f files, node int) (string, int64) {
+		return f.segments[0].Path, f.segments[0].Size - 512 + int64(20*node)
+	}},
+	{"index", func(f files, node int) (string, int64) {
+		return strings.TrimSuffix(f.entries[0].Path, "log") + "index", int64(30 * node)
+	}},
+	{"partition index", func(f files, node int) (string, int64) {
+		return strings.TrimSuffix(f.entries[0].Path, "log") + "partitions", int64(30 * node)
+	}},
+	{"state", func(f files, node int) (string, int64) {
+		return filepath.Join(filepath.Dir(f.active()), "state"), int64(20 * node)
+	}},
+	{"header of an old entry", func(f files, node int) (string, int64) {
+		e := f.entries[20*node]
+		return e.Path, e.Position + inHeader
+	}},
+	{"header of a new entry", func(f files, node int) (string, int64) {
+		e := f.newest(node)
+		return e.Path, e.Position + inHeader
+	}},
+	{"body of a new entry", func(f files, node int) (string, int64) {
+		e := f.newest(node)
+		return e.Path, e.Position + inBody
+	}},
+	{"checkpoint, and the entries after it", func(f files, node int) (string, int64) {
+		e := f.entries[slices.IndexFunc(f.entries, func(e inspect.EntryItem) bool { return e.Entry.Index == f.keep })+node-1]
+		return e.Path, e.Position + inBody
+	}},
+}
+
+// One bit flips on each node, in each kind of place, after a stop and after a kill. No node gives up its log.
+func TestDamageAtStart(t *testing.T) {
+	b := startTable(t)
+	for _, how := range []string{"stop", "kill"} {
+		for _, place := range places {
+			if only := os.Getenv("ONLY"); only != "" && only != how+place.name {
+				continue
+			}
+			t.Log(how, place.name)
+			for i := range 5 {
+				b.put(fmt.Sprint("new", i), how+place.name)
+			}
+			b.waitEqual()
+			for _, n := range b.nodes {
+				if how == "stop" {
+					n.stop()
+				}
+				n.kill()
+			}
+			for _, n := range b.nodes {
+				path, at := place.find(n.files(), n.id)
+				n.flip(path, at, 0x10)
+				n.start()
+			}
+			b.waitHealthy()
+			for _, n := range b.nodes {
+				b.requireValues(n)
+				require.NotContains(t, n.log.String(), "renamed its data directory")
+			}
+		}
+	}
+}
+
+// No log of a majority can be opened. The operator follows "A damaged disk" in docs/operations.md, and loses no record.
+func TestMajorityCannotOpenLogs(t *testing.T) {
+	for _, damaged := range []int{2, 3} {
+		t.Run(fmt.Sprint(damaged, " nodes"), func(t *testing.T) {
+			c := newCluster(t, 3, "")
+			c.waitHealthy()
+			values := numbered("value", 20)
+			cl := c.dial()
+			for _, v := range values {
+				_, err := cl.Append(t.Context(), nil, []byte(v))
+				require.NoError(t, err)
+			}
+			c.waitEqual()
+			for _, n := range c.nodes {
+				n.kill()
+			}
+			for _, n := range c.nodes[:damaged] {
+				n.flip(n.files().active(), 50, 0x33)
+				n.start()
+				c.eventually("advice in the status", func() error {
+					st, err := n.status()
+					if !strings.Contains(strings.Join(st.Warnings, "\n"), `"A damaged disk"`) {
+						return errors.Join(err, fmt.Errorf("warnings: %q", st.Warnings))
+					}
+					return nil
+				})
+			}
+			for _, n := range c.nodes {
+				n.kill()
+			}
+			first := c.nodes[2]
+			if damaged == 3 {
+				renamed, err := filepath.Glob(first.dir + ".damaged-*")
+				require.NoError(t, err)
+				first.wipe()
+				require.NoError(t, os.Rename(renamed[0], first.dir))
+			}
+			out, err := exec.Command(programs.Server, "recover", first.dir, "--yes").CombinedOutput()
+			require.NoError(t, err, "%s", out)
+			t.Logf("%s", out)
+			first.conf, first.flags = "", nil
+			first.start()
+			c.leader()
+			for _, n := range c.nodes[:2] {
+				n.wipe()
+				n.conf, n.flags = "", []string{"--join", fmt.Sprint(n.id)}
+				n.start()
+				require.NoError(t, first.client().AddNode(t.Context(), uint16(n.id), n.address()))
+			}
+			c.waitEqual()
+			for _, n := range c.nodes {
+				require.Equal(t, values, n.values())
+			}
+		})
+	}
+}
+
+// Each node has damage in the users and in the offsets of groups. Logins and offsets work again without an operator.
+func TestDamageInInternalTopics(t *testing.T) {
+	s := newSiege(t, "--segment-size", "1MiB", "--clean-interval", "100ms")
+	ask := func(what string, r kmsg.Request, check func(kmsg.Response) error) {
+		s.eventually(what, func() error {
+			c := dialKafka(s.leader())
+			defer c.close()
+			if a := c.ask(r); c.err == nil {
+				return check(a)
+			}
+			return c.err
+		})
+	}
+	for round, cleaned := range []bool{false, true} {
+		group := func(n *node) string { return fmt.Sprintf("damaged-group-%d-%d", round, n.id) }
+		user := fmt.Sprint("damaged-user-", round)
+		require.NoError(t, s.root.AddUser(t.Context(), user, password))
+		for _, n := range s.nodes {
+			r := commit(group(n), 1, 0)
+			r.Topics[0].Partitions[0].Offset = int64(n.id)
+			ask("a commit", r, func(a kmsg.Response) error {
+				return kerr.ErrorForCode(a.(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode)
+			})
+		}
+		s.settle(cleaned)
+		for _, n := range s.nodes {
+			n.kill()
+		}
+		for _, n := range s.nodes {
+			n.flipLast(group(n))
+			if n.id != 3 { // one record has all users, so it needs one good copy
+				n.flipLast(user)
+			}
+			n.start()
+		}
+		for _, n := range s.nodes {
+			s.eventually("a login", func() error {
+				_, err := s.statusOf(n)
+				return err
+			})
+			fetch := &kmsg.OffsetFetchRequest{Version: 5, Group: group(n), Topics: []kmsg.OffsetFetchRequestTopic{{Topic: "t-wide", Partitions: []int32{0}}}}
+			ask("the offset", fetch, func(r kmsg.Response) error {
+				a := r.(*kmsg.OffsetFetchResponse)
+				if a.ErrorCode == 0 {
+					require.EqualValues(t, n.id, a.Topics[0].Partitions[0].Offset)
+				}
+				return kerr.ErrorForCode(a.ErrorCode)
+			})
+			require.NotContains(t, n.log.String(), "renamed its data directory")
+		}
+	}
+}
+
+// settle appends until all nodes have the earlier entries, and know that they are durable. If cleaned is set, it goes on until
+// these entries are in cleaned segments.
+func (s *siege) settle(cleaned bool) {
+	ctx := s.t.Context()
+	require.NoError(s.t, s.root.AlterTopics(ctx, client.Settings{"retention.bytes": "1"}, "honest"))
+	st, err := s.statusOf(s.leader())
+	require.NoError(s.t, err)
+	value := []byte("small")
+	if cleaned {
+		value = make([]byte, 500_000)
+	}
+	s.eventually("settled logs", func() error {
+		_, err := s.honest.Partitions()[0].Append(ctx, nil, value)
+		require.NoError(s.t, err)
+		for _, n := range s.nodes {
+			reached := false
+			_ = inspect.Walk(vfs.OS{}, n.dir, inspect.Options{}, func(i inspect.Item) error { // the cleaner may remove a file
+				if segment, ok := i.(*inspect.SegmentItem); ok && cleaned {
+					reached = reached || segment.Cleaned && segment.Before.Offset > st.EndOffset
+				} else if e, ok := i.(*inspect.EntryItem); ok && !cleaned {
+					reached = e.Entry.Offset > st.EndOffset
+				}
+				return nil
+			})
+			if !reached {
+				return fmt.Errorf("node %d has not reached offset %d", n.id, st.EndOffset)
+			}
+		}
+		return nil
+	})
+}
+
+// flipLast flips a bit in the last occurrence of text in the node's entries.
+func (n *node) flipLast(text string) {
+	n.t.Helper()
+	for _, e := range slices.Backward(n.files().entries) {
+		if at := bytes.LastIndex(e.Entry.Body, []byte(text)); at >= 0 {
+			n.flip(e.Path, e.Position+64+int64(at), 0x10)
+			return
+		}
+	}
+	n.t.Fatalf("node %d has no entry with %q", n.id, text)
+}
