@@ -85,7 +85,7 @@ type Header struct {
 // ReadHeaders is like [Log.ReadEntries], but neither reads nor verifies batches: Body is nil for KindData, and only the
 // table for KindBatches. So a caller that must not wait for the disk can look at entries, and leave reading the batches
 // to another goroutine. maxBytes applies as if the bodies were read. The tables and the bodies of control entries are
-// verified and copied, so there is no lease.
+// verified and copied, so there is no lease. A damaged table is no error, like a damaged batch: Body is nil then.
 //
 // Errors: see ReadEntries.
 func (l *Log) ReadHeaders(dst []Header, first, last uint64, maxBytes int) ([]Header, error) {
@@ -296,7 +296,10 @@ func withoutData(h layout.EntryHeader, body []byte) (Header, error) {
 		return Header{asEntry(&h, nil), len(body)}, nil
 	case layout.KindBatches:
 		t, err := layout.ParseTable(body, h.BodyCRC)
-		return Header{asEntry(&h, bytes.Clone(t)), len(body)}, err
+		if err != nil {
+			return Header{asEntry(&h, nil), len(body)}, nil
+		}
+		return Header{asEntry(&h, bytes.Clone(t)), len(body)}, nil
 	}
 	e, err := verified(h, bytes.Clone(body))
 	return Header{e, len(body)}, err

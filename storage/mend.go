@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/zue-log/zue/storage/internal/layout"
+	"github.com/zue-log/zue/storage/vfs"
 )
 
 // A replica that cannot open its log loses its vote and all its copies, and a cluster does not survive that on a
@@ -53,7 +54,7 @@ func (r *recovering) mendSegmentHeader(path string) (mended bool, err error) {
 
 // mendEntryHeader corrects a flipped bit in the header at pos, durably, if the entry then continues the walk w. It
 // reports whether it did.
-func (r *recovering) mendEntryHeader(s *segment, w *layout.Walk, pos int64) (mended bool, err error) {
+func (r *recovering) mendEntryHeader(s *segment, f vfs.File, w *layout.Walk, pos int64) (mended bool, err error) {
 	b := correctBit(s.b[pos:pos+layout.EntryHeaderSize], func(header []byte) bool {
 		h, err := layout.ParseEntryHeader(header, s.seed)
 		return err == nil && h.Follows(w.At) == nil
@@ -63,7 +64,46 @@ func (r *recovering) mendEntryHeader(s *segment, w *layout.Walk, pos int64) (men
 	}
 	r.opts.Logger.Warn("correcting a flipped bit in an entry's header; check the disk", "file", s.path, "position", pos)
 	w.Source.Forget()
-	return true, s.file.WriteSync(b, pos)
+	return true, f.WriteSync(b, pos)
+}
+
+// mendSealed corrects flipped bits in the headers of sealed entries from State.Keep on, after a crash. Replication may have to
+// read these headers before it knows that the entries are committed, and so before it can repair them.
+func (r *recovering) mendSealed() error {
+	if !r.isReplica() || r.recovery.Scanned == 0 {
+		return nil
+	}
+	for _, s := range r.segments {
+		if !s.sealed || s.cleaned || s.last.Index < r.state.now.User.Keep {
+			continue
+		}
+		f, err := r.fs.Open(s.path, true)
+		if err != nil {
+			return err
+		}
+		if err := errors.Join(r.mendEntryHeaders(s, f), f.Close()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// mendEntryHeaders corrects the headers of s, whose file is f. It stops at other damage, and leaves that to a repair.
+func (r *recovering) mendEntryHeaders(s *segment, f vfs.File) error {
+	r.source.Reset(f)
+	w := &layout.Walk{Source: &r.source, At: s.before}
+	for pos := int64(layout.SegmentHeaderSize); pos+layout.EntryHeaderSize <= s.end.Load(); {
+		b, err := w.Source.Read(pos, layout.EntryHeaderSize)
+		if err != nil {
+			return nil
+		}
+		if h, err := layout.ParseEntryHeader(b, s.seed); err == nil {
+			w.At, pos = h.After(), pos+layout.EntrySize(h.BodyLen)
+		} else if mended, err := r.mendEntryHeader(s, f, w, pos); !mended || err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // keepDamaged reports whether the entry at pos, which has the valid header h and a damaged body, stays in the log until
@@ -97,7 +137,7 @@ func (r *recovering) nextEntry(s *segment, w *layout.Walk, pos int64) (h layout.
 	case bad == nil, s.sealed, !r.isReplica(), errors.Is(bad, layout.ErrNoEntry), errors.As(bad, new(*layout.UnreadableError)):
 		return h, body, bad, nil
 	case h.Kind == 0: // the header is invalid
-		if mended, err := r.mendEntryHeader(s, w, pos); !mended || err != nil {
+		if mended, err := r.mendEntryHeader(s, s.file, w, pos); !mended || err != nil {
 			return h, nil, bad, err
 		}
 		h, body, bad = w.EntryAt(pos)

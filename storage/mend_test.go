@@ -49,7 +49,6 @@ func replicaDisks(t *testing.T) (disks map[string]*vfs.Mem, entries []Entry) {
 func TestReplicaOpensAfterAnyFlip(t *testing.T) {
 	disks, entries := replicaDisks(t)
 	first, last := entries[0].Index, entries[len(entries)-1].Index
-	failed := map[string]int{}
 	for how, original := range disks {
 		names, err := original.Crash(nil).List("d")
 		require.NoError(t, err)
@@ -62,14 +61,15 @@ func TestReplicaOpensAfterAnyFlip(t *testing.T) {
 				what, disk := fmt.Sprintf("%s: %s at %d", how, name, at), original.Crash(nil)
 				flipped(t, disk, name, at)
 				l, err := Open("d", Options{FS: disk, Executor: manual(), SegmentBytes: MinSegmentBytes, ManualCommit: true})
-				if err != nil {
-					failed[fmt.Sprintf("%s: %s: %s", how, name, DamageIn(err).Reason)]++
-					continue
-				}
+				require.NoError(t, err, what)
 				require.Equal(t, last, l.LastPlace().Index, what)
 				for _, s := range *l.segments.Load() {
 					_, err := layout.ParseSegmentHeader(s.b)
 					require.NoError(t, err, what)
+				}
+				for index := first; how == "killed" && index <= last; index++ { // raft needs them before it can repair
+					_, err := l.ReadHeaders(nil, index, index, 0)
+					require.True(t, err == nil || entries[index-first].Kind == KindControl, "%s: %v", what, err)
 				}
 				ranges, err := l.Damaged(&CorruptionError{Path: l.active.path})
 				require.NoError(t, err, what)
@@ -83,7 +83,6 @@ func TestReplicaOpensAfterAnyFlip(t *testing.T) {
 			}
 		}
 	}
-	require.Empty(t, failed)
 }
 
 // nextFlip returns the distance to the next byte to flip: headers and footers get more flips than the rest of a file.

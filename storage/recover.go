@@ -53,6 +53,9 @@ func (l *Log) recover() (err error) {
 		err = r.openAll()
 	}
 	if err == nil {
+		err = r.mendSealed()
+	}
+	if err == nil {
 		err = r.finish()
 	}
 	l.segments.Store(&r.segments) // also after an error, since release closes them

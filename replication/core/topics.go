@@ -166,6 +166,9 @@ func (c *Core) onlyMember() bool { return slices.Equal(members(c.st.latest()), [
 func (c *Core) skipDamage() {
 	next := c.catalog.Next()
 	headers, err := c.log.ReadHeaders(nil, next, next, 0) // it also fails if a control entry, perhaps with topics, is damaged
+	if err == nil && headers[0].Kind == storage.KindBatches && headers[0].Body == nil {
+		err = fmt.Errorf("%w: the table of entry %d is damaged", storage.ErrCorrupt, next)
+	}
 	if err == nil {
 		err = c.catalog.Skip(&headers[0].Entry)
 	}

@@ -81,7 +81,8 @@ var places = []struct {
 		return strings.TrimSuffix(f.entries[0].Path, "log") + "index", int64(30 * node)
 	}},
 	{"partition index", func(f files, node int) (string, int64) {
-		return strings.TrimSuffix(f.entries[0].Path, "log") + "partitions", int64(30 * node)
+		paths, _ := filepath.Glob(filepath.Join(filepath.Dir(f.active()), "*.partitions"))
+		return paths[0], int64(20 * node)
 	}},
 	{"state", func(f files, node int) (string, int64) {
 		return filepath.Join(filepath.Dir(f.active()), "state"), int64(20 * node)
@@ -94,7 +95,15 @@ var places = []struct {
 		e := f.newest(node)
 		return e.Path, e.Position + inHeader
 	}},
-	{"body of a new entry", func(f files, node int) (string, int64) {
+	{"header of the newest sealed entries", func(f files, node int) (string, int64) {
+		e := f.entries[slices.IndexFunc(f.entries, func(e inspect.EntryItem) bool { return e.Path == f.active() })-node]
+		return e.Path, e.Position + inHeader
+	}},
+	{"batch of a new entry", func(f files, node int) (string, int64) {
+		e := f.newest(node)
+		return e.Path, e.Position + e.Size - 24
+	}},
+	{"table of a new entry", func(f files, node int) (string, int64) {
 		e := f.newest(node)
 		return e.Path, e.Position + inBody
 	}},
@@ -107,11 +116,16 @@ var places = []struct {
 // One bit flips on each node, in each kind of place, after a stop and after a kill. No node gives up its log.
 func TestDamageAtStart(t *testing.T) {
 	b := startTable(t)
+	cl := b.dial()
+	require.NoError(t, cl.CreateTopics(t.Context(), 1, "other"))
+	other, err := cl.Topic(t.Context(), "other")
+	require.NoError(t, err)
+	for range 5 { // a log with one partition has no partition index
+		_, _, err = other.Append(t.Context(), nil, make([]byte, 500_000))
+		require.NoError(t, err)
+	}
 	for _, how := range []string{"stop", "kill"} {
 		for _, place := range places {
-			if only := os.Getenv("ONLY"); only != "" && only != how+place.name {
-				continue
-			}
 			t.Log(how, place.name)
 			for i := range 5 {
 				b.put(fmt.Sprint("new", i), how+place.name)
@@ -167,16 +181,18 @@ func TestMajorityCannotOpenLogs(t *testing.T) {
 			for _, n := range c.nodes {
 				n.kill()
 			}
-			first := c.nodes[2]
-			if damaged == 3 {
-				renamed, err := filepath.Glob(first.dir + ".damaged-*")
+			for _, n := range c.nodes[:damaged] {
+				renamed, err := filepath.Glob(n.dir + ".damaged-*")
 				require.NoError(t, err)
-				first.wipe()
-				require.NoError(t, os.Rename(renamed[0], first.dir))
+				n.wipe()
+				require.NoError(t, os.Rename(renamed[0], n.dir))
+				out, _ := exec.Command(programs.Server, "recover", n.dir).CombinedOutput() // it fails without a confirmation
+				require.Contains(t, string(out), "global offsets 0 to 19")
+				require.Contains(t, string(out), "Lost records:\n- none")
 			}
+			first := c.nodes[2]
 			out, err := exec.Command(programs.Server, "recover", first.dir, "--yes").CombinedOutput()
 			require.NoError(t, err, "%s", out)
-			t.Logf("%s", out)
 			first.conf, first.flags = "", nil
 			first.start()
 			c.leader()
