@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// maxRunRecords and maxRunBytes bound the records that a session passes to the node in one call.
-	// A session with the small buffer of an idle one has no memory for more than maxIdleRun records.
+	// maxRunRecords and maxRunBytes bound the records that a session passes to the node in one call. A session that has paid
+	// for no input buffer passes at most maxIdleRun.
 	maxRunRecords = 1024
 	maxIdleRun    = 64
 	maxRunBytes   = 4 << 20

@@ -402,7 +402,7 @@ type majorityClock struct {
 	read      time.Time // only its monotonic clock counts
 }
 
-// readClock asks the node for the time of a majority. If there is none, the last reading stays.
+// readClock asks the node for the time of a majority. If the node does not know it, the last reading stays.
 func (l *leading) readClock() {
 	if low, high := l.service.node.Clocks(l.service.waits); low > 0 {
 		l.clock.Store(&majorityClock{low, high, time.Now()})

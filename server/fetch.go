@@ -144,7 +144,7 @@ func (f *fetching) await(ctx context.Context, wait time.Duration, keep int) erro
 	return nil
 }
 
-// awaitRecords waits until a partition has records after those that were read. gather makes it wait gatherTime at least.
+// awaitRecords waits until a partition has records that the fetch has not read. gather makes it wait gatherTime at least.
 func (f *fetching) awaitRecords(ctx context.Context, gather bool) error {
 	if gather {
 		select {

@@ -55,7 +55,7 @@ func (k *kafkaSession) produce(correlation int32, r *kmsg.ProduceRequest) error 
 	for i := range r.Topics {
 		answers := make([]kmsg.ProduceResponseTopicPartition, len(r.Topics[i].Partitions))
 		p.answer.Topics[i] = kmsg.ProduceResponseTopic{Topic: r.Topics[i].Topic, Partitions: answers}
-		p.answerBytes += appendOverhead/4 + len(r.Topics[i].Topic)
+		p.answerBytes += topicMemory + len(r.Topics[i].Topic)
 		for j := range answers {
 			p.add(r.Topics[i].Topic, &r.Topics[i].Partitions[j], &answers[j])
 		}

@@ -72,8 +72,7 @@ func unreserved(int) error { return nil }
 
 // reserveBatch is the reserver of a session. It also ends long work that keeps memory from other requests.
 func (c *session) reserveBatch(n int) error {
-	c.memory.GiveBack(int64(c.batchBytes))
-	c.batchBytes = 0
+	c.freeBatch()
 	if err := c.memory.Err(); err != nil {
 		return err
 	}

@@ -44,7 +44,7 @@ func (s *service) refusal(err error, leader core.NodeID) *wire.Error {
 // which can be longer than a protocol allows for a message.
 const maxErrorText = 400
 
-// shorten removes the middle of a long text. The beginning says what has failed, and the end what to do.
+// shorten removes the middle of a long text. The beginning names the failure, and the end the remedy.
 func shorten(text string) string {
 	const gap, half = " ... ", (maxErrorText - len(" ... ")) / 2
 	if len(text) <= maxErrorText {

@@ -349,7 +349,7 @@ func (c *Coordinator) Describe(name string) (d Description, err error) {
 
 // Size returns the number of a group's members, and about the bytes that their descriptions have.
 func (c *Coordinator) Size(name string) (members int, bytes int64) {
-	_ = c.locked(name, func(g *group) error { // after Close, there are none
+	_ = c.locked(name, func(g *group) error { // after Close, groups are empty
 		members, bytes = len(g.members), g.paid/2
 		return nil
 	})

@@ -79,7 +79,7 @@ func (b *Budget) Usage() (taken, size int64) {
 type Account struct {
 	budget   *Budget
 	used     int64
-	patience time.Duration // what is left of clientPatience
+	patience time.Duration // the remainder of clientPatience
 
 	// The budget's mutex guards these. Other goroutines change charged and overdrawn only while the account waits.
 	owner     string
@@ -88,7 +88,7 @@ type Account struct {
 	wanted    int64
 	woken     chan struct{} // closed when the account is no longer a waiter
 	due       time.Time
-	interrupt func() // ends the wait for the client; nil if there is none
+	interrupt func() // ends the wait for the client; nil outside such a wait
 	evicted   bool
 }
 
