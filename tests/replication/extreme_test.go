@@ -36,6 +36,22 @@ type extremes struct {
 	*rand.Rand
 	left   int                     // bytes that the current request may still have, roughly
 	joined *kmsg.JoinGroupResponse // the last one without an error
+	// If only is not 0, the field with this number is the only extreme one. fields counts those of the current request.
+	only, fields int
+}
+
+// extreme reports whether the next field gets an extreme value.
+func (r *extremes) extreme() bool {
+	r.fields++
+	return r.fields == r.only || r.only == 0 && r.IntN(4) == 0
+}
+
+// upTo returns the last value if the request has only one extreme field, and otherwise any.
+func (r *extremes) upTo(values ...int) int {
+	if r.only != 0 {
+		return values[len(values)-1]
+	}
+	return oneOf(r, values...)
 }
 
 func oneOf[T any](r *extremes, values ...T) T { return values[r.IntN(len(values))] }
@@ -52,8 +68,8 @@ var extremeBatches = sync.OnceValue(func() [][]byte {
 // text returns a string for a field with this name.
 func (r *extremes) text(field string) string {
 	switch {
-	case r.IntN(4) == 0:
-		return strings.Repeat(oneOf(r, "o", "\xff", "\x00", "é"), oneOf(r, 0, 124, 512, 1024, 4096, 16_383, math.MaxInt16))
+	case r.extreme():
+		return strings.Repeat(oneOf(r, "o", "\xff", "\x00", "é"), r.upTo(0, 124, 512, 1024, 4096, 16_383, math.MaxInt16))
 	case strings.HasPrefix(field, "Topic"), strings.HasPrefix(field, "Resource"), field == "Names", field == "After":
 		return oneOf(r, "t", "t-wide", "t-wide", "own", fmt.Sprint("own", r.IntN(1e6)), "own"+strings.Repeat("n", 246), "honest", "__consumer_offsets")
 	case strings.HasPrefix(field, "Group"):
@@ -71,7 +87,7 @@ func (r *extremes) text(field string) string {
 // number returns a number for a field with this name, in the element of a list with this index.
 func (r *extremes) number(field string, index int) int64 {
 	switch {
-	case r.IntN(5) == 0:
+	case r.extreme():
 		return oneOf[int64](r, 0, 1, -1, -2, 10_000, math.MaxInt16, math.MaxInt32, math.MinInt32, math.MaxInt64, math.MinInt64)
 	case field == "Generation" && r.joined != nil && r.IntN(2) == 0:
 		return int64(r.joined.Generation)
@@ -102,7 +118,7 @@ func (r *extremes) fill(v reflect.Value, field string, index int) {
 			}
 		}
 	case reflect.Pointer:
-		if r.IntN(2) == 0 && (field != "TransactionID" || r.IntN(10) == 0) {
+		if r.extreme() == strings.HasPrefix(field, "Transaction") { // the server refuses transactions at once
 			v.Set(reflect.New(v.Type().Elem()))
 			r.fill(v.Elem(), field, index)
 		}
@@ -124,13 +140,20 @@ func (r *extremes) fill(v reflect.Value, field string, index int) {
 // fillSlice fills bytes or a list. Half of the long lists repeat one element.
 func (r *extremes) fillSlice(v reflect.Value, field string) {
 	if v.Type().Elem().Kind() == reflect.Uint8 {
-		if v.SetBytes(make([]byte, oneOf(r, 0, 10, 10, 100_000, 4<<20))); field == "Records" {
+		if field == "Records" {
 			v.SetBytes(oneOf(r, extremeBatches()...))
+		} else if r.extreme() {
+			v.SetBytes(make([]byte, r.upTo(10, 100_000, 4<<20)))
 		}
 		r.left -= v.Len()
 		return
 	}
-	count, same := oneOf(r, 0, 1, 1, 1, 2, 64, 1000, 10_000, 200_000), r.IntN(2) == 0
+	count, same := 1, r.IntN(2) == 0
+	if r.extreme() {
+		count = r.upTo(0, 2, 64, 1000, 10_000, 200_000)
+	} else if field == "ReplicaAssignment" || field == "Assignment" { // the server refuses them at once
+		count = 0
+	}
 	size := 0 // of the first element
 	for i := 0; i < count && (i == 0 || r.left > 0); i++ {
 		v.Set(reflect.Append(v, reflect.Zero(v.Type().Elem())))
@@ -146,22 +169,21 @@ func (r *extremes) fillSlice(v reflect.Value, field string) {
 
 // request fills a request.
 func (r *extremes) request(pointer any) {
-	r.left = oneOf(r, 1000, 100_000, 100_000, 4<<20)
+	r.left, r.fields = r.upTo(1000, 100_000, 100_000, 4<<20), 0
 	r.fill(reflect.ValueOf(pointer).Elem(), "", 0)
 }
 
 // patience is how long the test waits for an answer. Then it hangs up, as an impatient client does.
 func (r *extremes) patience() time.Time {
-	return time.Now().Add(oneOf(r, time.Millisecond, 500*time.Millisecond, time.Second))
+	return time.Now().Add(time.Duration(r.upTo(1, 500, 1000)) * time.Millisecond)
 }
 
-// kafka sends up to five requests on a new connection, and returns how many were answered.
-func (r *extremes) kafka(t *testing.T, n *node, apis []kmsg.ApiVersionsResponseApiKey) (sent, answered int) {
+// kafka sends up to count requests on a new connection, and returns how many it has sent, and how many were answered.
+func (r *extremes) kafka(t *testing.T, n *node, apis []kmsg.ApiVersionsResponseApiKey, count int) (sent, answered int) {
 	c := dialKafka(n)
 	defer c.close()
-	c.clientID = r.text("")
-	c.clientID = c.clientID[:min(len(c.clientID), math.MaxInt16)]
-	for ; c.err == nil && sent < 5; sent++ {
+	c.clientID = strings.Repeat("c", oneOf(r, 0, 10, math.MaxInt16))
+	for ; c.err == nil && sent < count; sent++ {
 		api := oneOf(r, apis...)
 		request := kmsg.RequestForKey(api.ApiKey)
 		request.SetVersion(api.MinVersion + int16(r.IntN(int(api.MaxVersion-api.MinVersion)+1)))
@@ -179,6 +201,15 @@ func (r *extremes) kafka(t *testing.T, n *node, apis []kmsg.ApiVersionsResponseA
 		}
 	}
 	return max(sent, 1), answered
+}
+
+// sweep sends a request with one extreme field, for each of its fields.
+func (r *extremes) sweep(t *testing.T, n *node, api kmsg.ApiVersionsResponseApiKey) {
+	api.MinVersion = api.MaxVersion
+	for r.only = 1; r.only <= r.fields+1; r.only++ {
+		r.kafka(t, n, []kmsg.ApiVersionsResponseApiKey{api}, 1)
+	}
+	r.only = 0
 }
 
 // zue sends a request of Zue's protocol on a new connection, and reports whether it was answered.
@@ -227,6 +258,7 @@ func (r *extremes) http(n *node) bool {
 // TestExtremeRequests sends well-formed requests of all protocols with the longest strings, the most elements, duplicates and
 // extreme numbers. -extreme-seed and -extreme-requests choose others, and more.
 func TestExtremeRequests(t *testing.T) {
+	const attackerCount = 16
 	s := newSiege(t)
 	led := s.leader()
 	c := dialKafka(led)
@@ -236,14 +268,17 @@ func TestExtremeRequests(t *testing.T) {
 	var sent, answered atomic.Int64
 	s.withstand(t, func() {
 		var attackers sync.WaitGroup
-		for i := range uint64(16) {
+		for i := range attackerCount {
 			attackers.Go(func() {
-				r := &extremes{Rand: rand.New(rand.NewPCG(*extremeSeed, i))}
+				r := &extremes{Rand: rand.New(rand.NewPCG(*extremeSeed, uint64(i)))}
+				for at := i; at < len(apis); at += attackerCount {
+					r.sweep(t, led, apis[at])
+				}
 				for sent.Load() < int64(*extremeRequests) {
 					n, count, ok := oneOf(r, led, led, oneOf(r, s.nodes...)), 1, 0
 					switch kind := r.IntN(10); {
 					case kind < 6:
-						count, ok = r.kafka(t, n, apis)
+						count, ok = r.kafka(t, n, apis, 5)
 					case kind < 9 && r.zue(t, n), kind == 9 && r.http(n):
 						ok = 1
 					}
