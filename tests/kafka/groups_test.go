@@ -237,7 +237,10 @@ func TestCoordinatorKilled(t *testing.T) {
 		})
 	}
 	members := map[*group][]string{}
-	each(func(g *group) { members[g] = g.await("Stable", 2) })
+	each(func(g *group) {
+		members[g] = g.await("Stable", 2)
+		g.awaitCommitted(g.awaitCommitted(0) + 1) // a commit waits until the leader has saved the members
+	})
 	kill()
 	each(func(g *group) {
 		g.awaitCommitted(g.awaitCommitted(0) + 1)

@@ -1,7 +1,6 @@
 package replication
 
 import (
-	"encoding/binary"
 	"errors"
 	"flag"
 	"fmt"
@@ -279,20 +278,18 @@ func TestBitFlipInACommittedSegment(t *testing.T) {
 	}, "--segment-size", "64KiB")
 }
 
-// A node finds damage when it starts. It moves its data directory aside and joins again with an empty log.
+// A node finds damage that it cannot correct when it starts. It moves its data directory aside and joins again with an empty log.
 func TestDamageThatIsFoundAtStart(t *testing.T) {
 	withLoad(t, 3, fastElections, func(c *cluster, l *load) {
 		damaged := c.nodes[c.leader().id%3]
 		damaged.kill()
-		st, err := c.leader().status()
-		require.NoError(t, err)
-		// Damage the active segment. The first segment is closed soon, because it was created without preparation.
 		segments, err := filepath.Glob(filepath.Join(damaged.dir, "*.log"))
 		require.NoError(t, err)
-		b, err := os.ReadFile(slices.Max(segments))
+		f, err := os.OpenFile(slices.Min(segments), os.O_WRONLY, 0)
 		require.NoError(t, err)
-		first := binary.LittleEndian.Uint64(b[32:]) // the offset of its first record
-		damaged.flipBit(first + (st.CommittedOffset-first)/4)
+		_, err = f.WriteAt([]byte("garbage"), 0) // the node would correct a single flipped bit
+		require.NoError(t, err)
+		require.NoError(t, f.Close())
 		damaged.start()
 		l.waitAppends(100)
 		c.waitHealthy()
