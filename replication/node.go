@@ -77,8 +77,8 @@ const (
 	MinMemoryBytes     = 32 << 20
 )
 
-// MaxInFlightBytes returns the bytes of appends in flight from which on a node with this [Options.MemoryBytes] refuses further
-// ones with core.ErrOverloaded. Below that, it accepts an append of any size.
+// MaxInFlightBytes returns the limit of appends in flight, in bytes, for a node with this [Options.MemoryBytes]. Below the limit,
+// the node accepts an append of any size. At the limit, it refuses appends with core.ErrOverloaded.
 func MaxInFlightBytes(memoryBytes int) int { return cmp.Or(memoryBytes, DefaultMemoryBytes) / 4 }
 
 // maxInputs bounds the number of queued inputs.

@@ -56,7 +56,7 @@ type Status struct {
 type LimitStatus struct {
 	Name  string `json:"name"`
 	Count uint64 `json:"count"`
-	// SecondsAgo is the time since the last event. Problem says what has happened, and what to do. Both are set only if
+	// SecondsAgo is the time since the last event. Problem describes the event and its remedy. Both are set only if
 	// Count is not 0.
 	SecondsAgo float64 `json:"seconds_ago,omitempty"`
 	Problem    string  `json:"problem,omitempty"`

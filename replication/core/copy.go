@@ -21,7 +21,7 @@ import (
 //
 // A tombstone may be gone elsewhere although this node still has an older record of its key. So it begins with an empty
 // log unless the cluster has never removed tombstones, and begins again if the limit for tombstones has risen. Members
-// answer only if they have no such records themselves. README.md has the whole argument.
+// answer only if their own logs have no such records. README.md explains why that is enough.
 
 // maxCopyBytes bounds the entries of one answer. A single entry may exceed it. Only one request is in flight while the
 // answer before it is written, so a smaller value would make the copy slow if the members are far from each other.

@@ -19,8 +19,8 @@ func (c *Core) replaceDamaged(index uint64) {
 }
 
 // replaceCleaned replaces the segment with a damaged entry, after a member has answered that it has cleaned the entries
-// up to index cleaned. If the segment has the newest checkpoint, it asks the leader for a newer one, and another member for
-// the entry.
+// up to index cleaned. A segment with the newest checkpoint cannot be replaced. The node then asks the leader for a newer
+// checkpoint, and asks another member for the entry.
 func (c *Core) replaceCleaned(index, cleaned uint64) {
 	s, sealed := c.sealedWith(index)
 	after, err := c.log.PlaceAfter(cleaned)

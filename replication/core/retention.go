@@ -23,7 +23,7 @@ var ErrDiskFull = errors.New("the disks of too many nodes are almost full; nothi
 type retention struct {
 	clock clock
 	Cleaned
-	// durable is what the saved state has of Cleaned. The limit for tombstones must not exceed it.
+	// durable is the value of Cleaned in the saved state. The limit for tombstones must not exceed it.
 	durable Cleaned
 	marked  uint64 // tick of this leader's last mark
 	end     uint64 // end of the log at that time

@@ -22,7 +22,7 @@ type Write struct {
 	entries  []storage.Entry
 	state    *storage.State // nil: unchanged
 	clean    bool           // the state records a clean stop
-	cleaned  Cleaned        // what the state has of it
+	cleaned  Cleaned        // the cleaner's report that the state records
 
 	solo      bool          // the node leads without raft: see MayFail
 	responses []*pb.Message // raft's responses, which the core delivers when the write is durable

@@ -13,7 +13,7 @@ import (
 	"github.com/zue-log/zue/server/limit"
 )
 
-// Ids that are never confirmed replace each other, and not those of another owner.
+// A flood of unconfirmed ids replaces only ids of its own owner.
 func TestUnconfirmedIDs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCoordinator()

@@ -34,7 +34,7 @@ func TestQuotaLeavesRoomForOthers(t *testing.T) {
 		require.Equal(t, want.gets, got)
 	}
 	require.EqualValues(t, 3, count(&refused))
-	require.True(t, q.Take("a", 0), "an owner keeps what it has")
+	require.True(t, q.Take("a", 0), "an owner keeps its share")
 	require.True(t, q.Take("a", -1200))
 	require.EqualValues(t, 375, q.Taken())
 }

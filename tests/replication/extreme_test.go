@@ -36,7 +36,7 @@ type extremes struct {
 	*rand.Rand
 	left   int                     // bytes that the current request may still have, roughly
 	joined *kmsg.JoinGroupResponse // the last one without an error
-	// If only is not 0, the field with this number is the only extreme one. fields counts those of the current request.
+	// If only is not 0, the field with this number is the only extreme one. fields counts the fields of the current request.
 	only, fields int
 }
 

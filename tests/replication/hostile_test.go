@@ -31,7 +31,7 @@ import (
 const (
 	// memoryBound is what docs/limits.md promises for the anonymous memory of a node with default settings.
 	memoryBound = 600 << 20
-	// The hostile user may do everything with topics that begin with "own", and read and write those that begin with "t".
+	// The hostile user may do everything with topics that begin with "own", and read and write topics that begin with "t".
 	hostileUser, honestUser, password = "hostile", "honest", "a good password"
 	widePartitions                    = 10_000
 )
@@ -370,7 +370,7 @@ var floods = []struct {
 	}},
 }
 
-// TestFloods runs the attacks of one user one after the other. Then the next leader loads what they have left.
+// TestFloods runs the attacks of one user one after the other. Then the next leader loads the remaining groups and offsets.
 func TestFloods(t *testing.T) {
 	s := newSiege(t)
 	for _, f := range floods {
