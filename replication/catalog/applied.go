@@ -7,3 +7,10 @@ func (c *Catalog) AppliedSettings() uint64 {
 	defer c.mu.RUnlock()
 	return c.applied.altered
 }
+
+// Applied returns the index of the last entry whose effects readers see. It is for readers.
+func (c *Catalog) Applied() uint64 {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return c.appliedIndex
+}

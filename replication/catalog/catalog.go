@@ -59,13 +59,14 @@ type Catalog struct {
 
 	// mu protects what readers use: applied, topics, and the fields below. Methods that are not for readers need it
 	// only to modify these. Readers do not use partition.end and partition.bytes.
-	mu       sync.RWMutex
-	applied  summary
-	topics   topics
-	policies policies
-	marks    marks
-	waiters  map[uint32]*waiter // the first one of each partition
-	load     load
+	mu           sync.RWMutex
+	appliedIndex uint64 // see Applied
+	applied      summary
+	topics       topics
+	policies     policies
+	marks        marks
+	waiters      map[uint32]*waiter // the first one of each partition
+	load         load
 
 	// The state after all added entries, and the changes that are not committed yet.
 	next      uint64 // index of the next entry
@@ -160,7 +161,7 @@ func (c *Catalog) reset(p storage.Place, complete bool, start uint64) {
 		c.topics.commit(0)
 		c.producers.complete = true
 	}
-	c.applied = c.added
+	c.applied, c.appliedIndex = c.added, p.Index
 	c.load = load{period: 1, since: time.Now(), began: time.Now()}
 	c.reserved, c.changing, c.deleting = map[uint32]uint64{}, false, nil
 	c.wakeAll()
@@ -378,6 +379,7 @@ func (c *Catalog) Truncate(index uint64) {
 func (c *Catalog) Commit(index uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.appliedIndex = max(c.appliedIndex, min(index, c.next-1))
 	for c.controls.len() > 0 {
 		op := c.controls.at(c.controls.first())
 		if op.index > index {

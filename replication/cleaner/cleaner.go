@@ -48,7 +48,7 @@ type Options struct {
 type Compacted struct {
 	// Index is the index of an entry. Up to there, the log has at most one record of each key in compacted topics.
 	Index uint64
-	// Since is catalog.Limits.CompactSince when Index was determined. If CompactSince is greater now, Index is
+	// Since is catalog.Limits.CompactSince when Index was determined. If CompactSince has changed since, Index is
 	// obsolete, and counts as 0.
 	Since uint64
 }
@@ -115,8 +115,8 @@ func New(o Options) *Cleaner {
 // these errors at the end. It returns early with an error of Options.Pace, and with storage.ErrClosed and
 // storage.ErrFailed.
 func (c *Cleaner) Run() error {
-	if !c.catalog.Complete() {
-		return nil // its limits are missing, and would look new when they arrive
+	if !c.catalog.Complete() || c.catalog.Applied() < c.since && c.since <= c.log.LastPlace().Index {
+		return nil // the catalog lacks limits that the cleaner has seen, and they would look new when they arrive
 	}
 	c.failed, c.problem, c.stopped = map[uint64]bool{}, nil, nil
 	c.work, c.paused, c.quickened = 0, 0, 0
@@ -161,7 +161,7 @@ func (c *Cleaner) prepare(limit uint64) error {
 	return c.removeBeginning(limit)
 }
 
-// restart forgets all compactions, because a topic is compacted now that was not compacted before.
+// restart forgets all compactions, because they may not cover all topics that are compacted now.
 func (c *Cleaner) restart() {
 	c.last, c.current, c.restarted = *newCompaction(0, 0), nil, false
 	clear(c.known)

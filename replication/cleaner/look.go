@@ -20,13 +20,14 @@ type view struct {
 	deleted map[int64]uint64 // results of deletable
 }
 
-// refresh gets the state of the catalog. It returns true if compaction was enabled for an existing topic.
-func (v *view) refresh() (enabled bool) {
+// refresh gets the state of the catalog. It reports whether CompactSince has changed: compaction was enabled for an existing
+// topic, or the log was restored to an earlier entry.
+func (v *view) refresh() (changed bool) {
 	l := v.catalog.Limits()
-	enabled = l.CompactSince > v.since
+	changed = l.CompactSince != v.since
 	v.now, v.since = l.Now, l.CompactSince
 	v.older, v.deleted = map[int64]uint64{}, map[int64]uint64{}
-	return enabled
+	return changed
 }
 
 // policy returns the policy of a batch's topic, and whether the batch is dead: readers no longer see it. It returns

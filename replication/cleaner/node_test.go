@@ -1,6 +1,7 @@
 package cleaner
 
 import (
+	"math"
 	"testing"
 	"time"
 
@@ -31,7 +32,10 @@ func newNode(t testing.TB, dir string, o storage.Options) *node {
 }
 
 // open opens the log, and builds the catalog from it.
-func (n *node) open() {
+func (n *node) open() { n.openUpTo(math.MaxUint64) }
+
+// openUpTo is like open, but knows only of the entries up to an index that they are committed.
+func (n *node) openUpTo(committed uint64) {
 	n.t.Helper()
 	var err error
 	n.log, err = storage.Open(n.dir, n.o)
@@ -48,8 +52,8 @@ func (n *node) open() {
 		}
 		lease.Release()
 	}
-	require.NoError(n.t, n.log.Commit(last))
-	n.catalog.Commit(last)
+	require.NoError(n.t, n.log.Commit(min(last, committed)))
+	n.catalog.Commit(min(last, committed))
 	require.True(n.t, n.catalog.Complete())
 }
 

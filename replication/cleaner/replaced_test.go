@@ -80,3 +80,37 @@ func TestCatalogResetInRun(t *testing.T) {
 		})
 	}
 }
+
+// TestEarlierCatalog restarts a node whose catalog does not know yet that a second topic is compacted. The cleaner must not
+// forget how far it has compacted that topic: the cluster relies on it, and damage could keep it from getting there again.
+func TestEarlierCatalog(t *testing.T) {
+	n, _, _, _ := deletedKey(t)
+	n.change(catalog.Create, "u", 1)
+	n.allow(n.log.LastPlace().Index) // after the restart, the cleaner looks for tombstones
+	n.change(catalog.Alter, "u", 0, compact)
+	c := n.smallCleaner(nil)
+	require.NoError(t, c.Run())
+	saved := c.Compacted()
+	require.NotZero(t, saved.Index)
+	require.Equal(t, n.log.LastPlace().Index, saved.Since)
+
+	require.NoError(t, n.log.Close())
+	n.openUpTo(saved.Since - 1)
+	c = New(Options{Log: n.log, Catalog: n.catalog, Compacted: saved})
+	require.NoError(t, c.Run())
+	require.Equal(t, saved, c.Compacted())
+}
+
+// TestCompactedOfLongerLog gives the cleaner a value from before the log was restored to an earlier entry. Topics were
+// compacted then that no longer were in the longer log.
+func TestCompactedOfLongerLog(t *testing.T) {
+	n, partition, _, tombstone := deletedKey(t)
+	n.allow(0)
+	for _, since := range []uint64{n.log.LastPlace().Index, n.log.LastPlace().Index + 100} {
+		c := New(Options{Log: n.log, Catalog: n.catalog, Compacted: Compacted{Index: n.log.LastPlace().Index, Since: since}})
+		require.NoError(t, c.Run())
+		require.Equal(t, n.catalog.Limits().CompactSince, c.Compacted().Since)
+		require.Greater(t, c.Compacted().Index, tombstone)
+		require.Equal(t, 1, n.keys(partition)["k"])
+	}
+}

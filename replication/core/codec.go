@@ -649,7 +649,7 @@ func (m *Message) appendStored(b []byte) [][]byte {
 		return [][]byte{append(b, 0)}
 	}
 	s, from := m.Stored, &m.Source
-	b = appendUvarints(append(b, 1), from.Compacted, from.Since, from.Tombstones, from.Moved, s.Through)
+	b = appendUvarints(append(b, 1), from.Compacted, from.Since, from.Moved, s.Through)
 	b = appendPlace(appendPlace(b, &from.Origin), &s.Upto)
 	b = append(b, s.Format)
 	b = binary.LittleEndian.AppendUint32(b, s.Seed)
@@ -669,8 +669,7 @@ func (r *messageReader) stored(m *Message) {
 		r.fail("stored is neither 0 nor 1")
 	}
 	s, from := &storage.Stored{}, &m.Source
-	from.Compacted, from.Since = r.uvarint("compacted"), r.uvarint("since")
-	from.Tombstones, from.Moved = r.uvarint("tombstones"), r.uvarint("moved")
+	from.Compacted, from.Since, from.Moved = r.uvarint("compacted"), r.uvarint("since"), r.uvarint("moved")
 	m.Stored, s.Through = s, r.uvarint("through")
 	from.Origin, s.Upto = r.place(), r.place()
 	s.Format, s.Seed = r.byte("format"), uint32(r.uint16("seed"))|uint32(r.uint16("seed"))<<16

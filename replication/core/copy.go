@@ -192,8 +192,8 @@ func (c *Core) answerCopy(m *Message) {
 	answer := &Message{Kind: KindStored, To: m.From, FirstIndex: m.FirstIndex, LastIndex: m.LastIndex}
 	limits := c.catalog.Limits()
 	compacted := c.retention.compacted(limits.CompactSince)
-	if c.raft != nil && m.FirstIndex <= c.visible && m.FirstIndex <= m.LastIndex && c.catalog.Complete() && compacted >= limits.Tombstones {
-		answer.Source = Source{Compacted: compacted, Since: limits.CompactSince, Tombstones: limits.Tombstones}
+	if c.raft != nil && m.FirstIndex <= c.visible && m.FirstIndex <= m.LastIndex && c.limitsCoverLog() && compacted >= limits.Tombstones {
+		answer.Source = Source{Compacted: compacted, Since: limits.CompactSince, Moved: limits.Moved}
 		answer.topics, answer.catchUp = c.catalog, true
 	}
 	c.post(answer)
@@ -213,9 +213,13 @@ func (c *Core) takeStored(m *Message) {
 
 // helps reports whether an answer has the next entries, and none of them can have lost its tombstone in this node's log.
 func (c *Core) helps(m *Message) bool {
-	limits, from := c.catalog.Limits(), &m.Source
-	return m.Stored != nil && m.Stored.Through > c.copier.after &&
-		from.Since >= limits.CompactSince && from.Compacted >= limits.Tombstones && from.Moved >= c.st.target.moved
+	if m.Stored == nil || m.Stored.Through <= c.copier.after {
+		return false
+	}
+	if t := &c.st.target; t.Index > 0 {
+		return m.Source.Moved >= t.moved
+	}
+	return c.fitsLimits(&m.Source)
 }
 
 // useStored writes the next answer, and asks for the one after it in the meantime.

@@ -115,7 +115,7 @@ func New(cfg Config) (*Core, error) {
 	c := &Core{
 		cfg: cfg, log: cfg.Log, st: st, nonce: cfg.Rand.Uint64(), catalog: topics,
 		tail: tail{log: cfg.Log, catalog: topics}, membership: membership{peers: map[PeerID]*peer{}},
-		retention: retention{clock: clock{now: cfg.Now}, Cleaned: cleaned, durable: cleaned},
+		retention: retention{clock: clock{now: cfg.Now}, Cleaned: cleaned, durable: cleaned, found: cfg.Log.LastPlace().Index},
 		founding:  founding{contacts: map[NodeID]*contact{}, promised: map[NodeID]bool{}},
 	}
 	if c.st.self == 0 {

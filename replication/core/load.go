@@ -111,9 +111,9 @@ func (m *Message) loadStored(log *storage.Log) (loaded *Message, release func(),
 	if err != nil {
 		return &whole, lease.Release, err // without entries: the other node asks another member
 	}
-	limits := m.topics.Limits() // read last, so that they cover all tombstones that the entries lack
 	whole.Stored, whole.Source.Origin = &stored, log.Origin()
-	whole.Source.Tombstones, whole.Source.Moved = max(m.Source.Tombstones, limits.Tombstones), limits.Moved
+	// Read last, so that it covers all tombstones that the entries lack. The catalog may have been emptied in the meantime.
+	whole.Source.Moved = max(m.Source.Moved, m.topics.Limits().Moved)
 	return &whole, lease.Release, nil
 }
 

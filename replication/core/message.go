@@ -87,8 +87,8 @@ type Source struct {
 	Origin storage.Place // where it begins
 	// Compacted and Since are as in [Cleaned], before the entries were read.
 	Compacted, Since uint64
-	// Tombstones and Moved are as in catalog.Limits, after the entries were read.
-	Tombstones, Moved uint64
+	// Moved is as in catalog.Limits, after the entries were read.
+	Moved uint64
 }
 
 // Report is what a follower reports to the leader.

@@ -90,6 +90,13 @@ func (c *Core) saveBeforeCopy(then func()) {
 	})
 }
 
+// fitsLimits reports whether a member's log may be mixed with this node's log: this node's limit for tombstones holds for
+// both logs, and the member is not behind it.
+func (c *Core) fitsLimits(from *Source) bool {
+	limits := c.catalog.Limits()
+	return c.limitsCoverLog() && from.Since == limits.CompactSince && from.Moved <= limits.Moved && from.Compacted >= limits.Tombstones
+}
+
 // admit reports whether the entries of an answer may be written into the new segment now. If not, it prepares that.
 func (c *Core) admit(m *Message) bool {
 	job, p, from := c.repairs.current, c.copier, &m.Source
@@ -97,7 +104,7 @@ func (c *Core) admit(m *Message) bool {
 	if !job.behind {
 		compacted = min(compacted, c.retention.compacted(from.Since))
 	}
-	if max(compacted, p.after) < min(from.Tombstones, m.Stored.Through) { // the answer may lack a tombstone for one of them
+	if max(compacted, p.after) < min(c.catalog.Limits().Tombstones, m.Stored.Through) { // the answer may lack a tombstone for one of them
 		c.dropCopier()
 		if job.behind { // the limit for tombstones has risen in the meantime
 			c.postponeRepair()

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/raft/v3/raftpb"
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
@@ -305,4 +306,133 @@ func TestDamageBeforeCheckpointInOneSegment(t *testing.T) {
 		require.True(t, h.away.core.Catalog().Complete())
 		require.Equal(t, h.led.records(), h.away.records())
 	}
+}
+
+// forgetful is a history in which a node has the old record of the key "gone", and has missed that the others have removed
+// its tombstone.
+type forgetful struct {
+	*history
+	kept, tombstone uint64 // indexes of the record next to the old one, and of the tombstone
+	before          uint64 // index of an entry after the last checkpoint, and before the limit for tombstones rose
+}
+
+func startForgetful(t *testing.T) *forgetful {
+	h := &forgetful{history: startHistory(t, compacted...)}
+	h.put(1, "gone", []byte("old"))
+	h.kept = h.put(1, "kept", []byte("v"))
+	h.fill(80)
+	h.tombstone = h.put(1, "gone", nil)
+	h.fill(80)
+	h.away.isolate()
+	h.fill(80)
+	h.tick(nil, 20)
+	h.before = h.put(1, "before", []byte("v"))
+	h.until(func() bool { return !slices.Contains(h.others[1].records(), "gone:0") }, func() {
+		h.tick(nil, 20)
+		h.others[1].clean()
+		h.led.core.Clean(core.Cleaned{Compacted: h.others[1].cleaner.Compacted().Index}) // it keeps the entries for raft
+	})
+	clear(h.cut)
+	return h
+}
+
+// cleanLeader lets the leader remove the key, too.
+func (h *forgetful) cleanLeader() {
+	h.until(func() bool { return !slices.Contains(h.led.records(), "gone:0") }, h.led.clean)
+}
+
+// restartEarlier restarts a node with damage that keeps its catalog from reading the newest limits.
+func (h *forgetful) restartEarlier(n *testNode) {
+	n.corrupt(h.before, false)
+	n.crash()
+	n.boot()
+	require.True(h.t, n.core.Catalog().Complete())
+	require.Zero(h.t, n.core.Catalog().Limits().Tombstones)
+}
+
+// After a restart, a node has an earlier limit for tombstones than the one with which it has cleaned its log. It must not
+// compare an answer with that limit.
+func TestNoRepairWithEarlierLimits(t *testing.T) {
+	h := startForgetful(t)
+	h.cleanLeader()
+	n := h.others[1]
+	h.intercept = func(m *core.Message) bool {
+		return m.Kind == core.KindRaft && m.To == h.away.id || m.Kind == core.KindStored && m.From == h.led.id || m.Kind == core.KindEntries
+	}
+	n.corrupt(h.kept, true)
+	h.restartEarlier(n)
+	h.scrub(n)
+	h.tick(nil, 200)
+	h.intercept = nil
+	h.tick(nil, 200)
+	h.scrub(n)
+	h.tick(nil, 60)
+	require.Empty(t, n.damage())
+	require.Contains(t, n.records(), "kept:1")
+	require.NotContains(t, n.records(), "gone:3")
+}
+
+// Nor must it send entries with that limit: the recipient would not know that they lack a tombstone.
+func TestNoAnswerWithEarlierLimits(t *testing.T) {
+	h := startForgetful(t)
+	h.away.rewrite(h.away.core.Catalog().Limits().Clean)
+	h.away.corrupt(h.tombstone, false)
+	h.intercept = func(m *core.Message) bool {
+		return m.Kind == core.KindRaft && m.To == h.away.id || m.Kind == core.KindStored && m.From == h.led.id || m.Kind == core.KindEntries
+	}
+	h.restartEarlier(h.others[1])
+	h.scrub(h.away)
+	h.tick(nil, 200)
+	h.intercept = func(m *core.Message) bool { return m.Kind == core.KindStored && m.From == h.led.id }
+	h.tick(nil, 200)
+	h.scrub(h.away)
+	h.tick(nil, 200)
+	require.Empty(t, h.away.damage())
+	require.NotContains(t, h.away.records(), "gone:3")
+}
+
+// A node that has not heard of the newest limit takes no entries that were cleaned with it. It would pass them on with its
+// earlier limit.
+func TestNoRepairWithLaterLimits(t *testing.T) {
+	h := startForgetful(t)
+	h.away.rewrite(h.away.core.Catalog().Limits().Clean)
+	h.away.corrupt(h.tombstone, false)
+	h.intercept = func(m *core.Message) bool {
+		return m.Kind == core.KindRaft && m.To == h.away.id || m.Kind == core.KindStored && m.From == h.led.id
+	}
+	h.scrub(h.away)
+	h.tick(nil, 200)
+	require.Zero(t, h.away.core.Status().Repaired)
+}
+
+// A node that has just copied the log has an earlier limit than its source, until it has the entries after the copy.
+func TestNoAnswerRightAfterCopy(t *testing.T) {
+	h := startForgetful(t)
+	h.cleanLeader()
+	h.away.crash()
+	h.away.disk = vfs.NewMem()
+	h.intercept = func(m *core.Message) bool { // it gets a checkpoint, but not the newest marks
+		late := func(e *pb.Entry) bool { return e.GetIndex() > h.before }
+		if m.Kind == core.KindRaft && m.To == h.away.id {
+			m.Raft.Entries = slices.DeleteFunc(slices.Clone(m.Raft.Entries), late)
+		}
+		return false
+	}
+	h.away.boot()
+	h.tick(nil, 60)
+	require.True(t, h.away.core.Catalog().Complete())
+	require.Zero(t, h.away.core.Catalog().Limits().Tombstones)
+	require.NotContains(t, h.away.records(), "gone:0")
+	answered := false
+	h.intercept = func(m *core.Message) bool {
+		if m.Kind == core.KindStored && m.From == h.away.id {
+			answered = true
+			require.Nil(t, m.Stored)
+		}
+		return m.Kind == core.KindRaft && m.To == h.away.id || m.Kind == core.KindStored && m.From == h.led.id
+	}
+	h.others[1].corrupt(h.kept, true)
+	h.scrub(h.others[1])
+	h.tick(nil, 30)
+	require.True(t, answered)
 }

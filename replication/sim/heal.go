@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/inspect"
 )
@@ -16,7 +17,8 @@ func (w *world) damageAll() {
 	if w.rng.IntN(4) > 0 || !w.mayLose(lost) {
 		lost = nil
 	}
-	sources := slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n == lost || n.behind() })
+	limits := w.nodes[0].core.Catalog().Limits() // all nodes agree
+	sources := slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n == lost || n.behind(limits) })
 	if len(sources) < 2 {
 		return // an entry may have no good copy that a node may use
 	}
@@ -38,7 +40,13 @@ func (w *world) damageAll() {
 			n.shutDown()
 		}
 	}
-	w.awaitRepairs()
+	w.awaitRepairs(func() {
+		for _, n := range sources {
+			if n.core != nil && n.behind(limits) {
+				w.violated("node %d has fallen behind: it has %+v, and the limits are %+v", n.id, n.core.Compacted(), limits)
+			}
+		}
+	})
 	if w.stats.Wipes > wipes {
 		w.violated("a node has given up its log, although each damaged entry has a good copy")
 	}
@@ -50,8 +58,8 @@ func (w *world) damageAll() {
 }
 
 // behind reports whether the node may have a record whose tombstone is gone elsewhere.
-func (n *node) behind() bool {
-	limits, own := n.core.Catalog().Limits(), n.core.Compacted()
+func (n *node) behind(limits catalog.Limits) bool {
+	own := n.core.Compacted()
 	return limits.Tombstones > 0 && (own.Since != limits.CompactSince || own.Compacted < limits.Tombstones)
 }
 
@@ -95,10 +103,11 @@ func (n *node) damageEntries(damaged []storage.IndexRange) []storage.IndexRange 
 // entryHeaderBytes is the size of an entry's header: see storage/FORMAT.md.
 const entryHeaderBytes = 64
 
-// awaitRepairs scrubs all logs each second, until no node has damage and all agree.
-func (w *world) awaitRepairs() {
+// awaitRepairs scrubs all logs and calls check each second, until no node has damage and all agree.
+func (w *world) awaitRepairs(check func()) {
 	const timeout = 90 * time.Second
 	for deadline := w.now + timeout; !w.agreed(); w.runUntil(w.now + time.Second) {
+		check()
 		if w.now > deadline {
 			w.noteNodes()
 			w.violated("the cluster has not healed %v after damage on several nodes", timeout)
