@@ -61,7 +61,11 @@ func (s *service) askLeader(owner string, refusal error, request []byte, want wi
 	}
 	ctx, cancel := context.WithTimeout(s.waits, forwardTimeout)
 	defer cancel()
-	defer s.limits.forwarded.Enter(owner)()
+	leave, err := s.limits.forwarded.Enter(ctx, owner)
+	if err != nil {
+		return nil, refusal
+	}
+	defer leave()
 	conn, err := s.keys.dialNode(ctx, e.Leader)
 	if err != nil {
 		return nil, refusal

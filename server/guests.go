@@ -13,6 +13,7 @@ import (
 
 	"github.com/zue-log/zue/net/transport"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/limit"
 )
 
 // A guest is a connection that needs a TLS handshake or a login, and has not completed it. Anyone can be a guest, so
@@ -36,13 +37,13 @@ type guests struct {
 	limit          int
 	timeout, delay time.Duration
 	processors     chan struct{} // has a token for each guest that is computing
+	passwords      *limit.Gate   // lets the logins with one origin and name check their passwords one at a time
 	failedLogins   atomic.Uint64
 	warned         atomic.Int64 // Unix time of the last warning, in seconds
 
 	mu       sync.Mutex
 	byOrigin map[netip.Prefix][]*guest // the oldest first
 	count    int
-	attempts map[attempt]*turn
 }
 
 type guest struct {
@@ -53,23 +54,11 @@ type guest struct {
 	share  chan struct{} // the same for all guests of an origin: see throttle
 }
 
-// attempt identifies the logins that wait for each other.
-type attempt struct {
-	origin netip.Prefix
-	name   string
-}
-
-// turn lets logins check their passwords one after the other.
-type turn struct {
-	token  chan struct{}
-	logins int // that hold the token or wait for it
-}
-
 func newGuests(o *Options) *guests {
 	return &guests{
 		logger: o.Logger, limit: min(maxGuests, (o.MaxConnections+1)/2), timeout: guestTimeout, delay: loginDelay,
 		processors: make(chan struct{}, max(runtime.GOMAXPROCS(0)/2, 1)),
-		byOrigin:   map[netip.Prefix][]*guest{}, attempts: map[attempt]*turn{},
+		byOrigin:   map[netip.Prefix][]*guest{}, passwords: limit.NewGate(1),
 	}
 }
 
@@ -181,8 +170,8 @@ var (
 // gains nothing from more connections, or from hanging up early.
 func (g *guests) checkPassword(ctx context.Context, conn net.Conn, name string, correct func() bool) error {
 	name = name[:min(len(name), wire.MaxUserName+1)]
-	pass := g.takeTurn(ctx, attempt{originOf(conn), name})
-	if pass == nil {
+	pass, err := g.passwords.Enter(ctx, originOf(conn).String()+" "+name)
+	if err != nil {
 		return errLoginBusy
 	}
 	throttle := g.throttle(ctx, conn)
@@ -191,7 +180,8 @@ func (g *guests) checkPassword(ctx context.Context, conn net.Conn, name string, 
 		return errLoginBusy
 	}
 	ok := correct()
-	if throttle.Release(); ok {
+	throttle.Release()
+	if ok {
 		pass()
 		return nil
 	}
@@ -202,35 +192,6 @@ func (g *guests) checkPassword(ctx context.Context, conn net.Conn, name string, 
 	case <-ctx.Done():
 	}
 	return errLogin
-}
-
-// takeTurn waits for earlier logins, and returns the function that passes the turn on. It returns nil if ctx ends first.
-func (g *guests) takeTurn(ctx context.Context, a attempt) (pass func()) {
-	g.mu.Lock()
-	t := g.attempts[a]
-	if t == nil {
-		t = &turn{token: make(chan struct{}, 1)}
-		g.attempts[a] = t
-	}
-	t.logins++
-	g.mu.Unlock()
-	done := func() {
-		g.mu.Lock()
-		defer g.mu.Unlock()
-		if t.logins--; t.logins == 0 {
-			delete(g.attempts, a)
-		}
-	}
-	select {
-	case t.token <- struct{}{}:
-		return func() {
-			<-t.token
-			done()
-		}
-	case <-ctx.Done():
-		done()
-		return nil
-	}
 }
 
 // restrict makes the session a guest, unless it is one.

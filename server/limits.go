@@ -157,8 +157,9 @@ func (c *session) takeTurn() {
 	}
 	_ = c.flush() // the answers to earlier requests; write keeps the error
 	c.parkBuffers()
-	leave := c.server.limits.turns.Enter(c.owner())
-	runtime.Gosched()
-	leave()
+	if leave, err := c.server.limits.turns.Enter(c.server.aborted, c.owner()); err == nil {
+		runtime.Gosched()
+		leave()
+	}
 	c.turnEnd = time.Since(c.server.started) + turnTime
 }

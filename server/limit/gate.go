@@ -1,6 +1,9 @@
 package limit
 
-import "sync"
+import (
+	"context"
+	"sync"
+)
 
 // Gate lets a number of goroutines of each owner in at a time. The others wait in the order of their arrival, and never for
 // another owner. Its methods may be called concurrently.
@@ -19,8 +22,8 @@ type lane struct {
 // NewGate returns a gate for width goroutines of each owner.
 func NewGate(width int) *Gate { return &Gate{width: width, lanes: map[string]*lane{}} }
 
-// Enter waits until the owner has a free place, and returns the function that leaves it.
-func (g *Gate) Enter(owner string) (leave func()) {
+// Enter waits until the owner has a free place, and returns the function that leaves it. If ctx ends first, it returns its error.
+func (g *Gate) Enter(ctx context.Context, owner string) (leave func(), err error) {
 	g.mu.Lock()
 	l := g.lanes[owner]
 	if l == nil {
@@ -29,13 +32,24 @@ func (g *Gate) Enter(owner string) (leave func()) {
 	}
 	l.users++
 	g.mu.Unlock()
-	l.inside <- struct{}{}
-	return func() {
-		<-l.inside
-		g.mu.Lock()
-		defer g.mu.Unlock()
-		if l.users--; l.users == 0 {
-			delete(g.lanes, owner)
-		}
+	select {
+	case l.inside <- struct{}{}:
+		return func() {
+			<-l.inside
+			g.release(owner, l)
+		}, nil
+	case <-ctx.Done():
+		g.release(owner, l)
+		return nil, ctx.Err()
+	}
+}
+
+// release forgets a lane when its last user is done.
+func (g *Gate) release(owner string, l *lane) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	l.users--
+	if l.users == 0 {
+		delete(g.lanes, owner)
 	}
 }

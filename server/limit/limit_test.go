@@ -193,18 +193,24 @@ func TestMovingQueueIsNotEvicted(t *testing.T) {
 
 func TestGate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g, leave := NewGate(2), make(chan struct{})
+		g, done := NewGate(2), make(chan struct{})
 		var entered atomic.Int64
 		for _, owner := range "aaaaab" {
 			go func() {
-				defer g.Enter(string(owner))()
-				entered.Add(1)
-				<-leave
+				if leave, err := g.Enter(t.Context(), string(owner)); err == nil {
+					defer leave()
+					entered.Add(1)
+					<-done
+				}
 			}()
 		}
 		synctest.Wait()
 		require.EqualValues(t, 3, entered.Load())
-		close(leave)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_, err := g.Enter(ctx, "a")
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		close(done)
 		synctest.Wait()
 		require.EqualValues(t, 6, entered.Load())
 		require.Empty(t, g.lanes)
