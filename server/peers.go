@@ -16,8 +16,8 @@ import (
 // the transport closes it.
 
 const (
-	// extraConnections is the number of connections that a node accepts beyond MaxConnections. Only other nodes may
-	// keep them, so clients cannot lock other nodes out.
+	// extraConnections is the number of connections that a node accepts beyond MaxConnections. Only other nodes and
+	// HTTP may keep them, so clients cannot lock out other nodes or the metrics.
 	extraConnections = 64
 	// helloTimeout is how long such a connection may take to send a peer hello.
 	helloTimeout = 2 * time.Second

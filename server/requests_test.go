@@ -406,6 +406,8 @@ func TestTooManyConnections(t *testing.T) {
 	third := newPeer(t, addr)
 	require.Contains(t, third.refused(wire.CodeOverloaded), "2 connections")
 	require.ErrorIs(t, third.d.Fill(), io.EOF)
+	_, metrics := fetch(t, "http://"+addr+"/metrics")
+	require.Contains(t, metrics, `zue_limit_reached_total{limit="connections"} 1`)
 	require.NoError(t, p.c.Close())
 	require.Eventually(t, func() bool {
 		r := newPeer(t, addr)

@@ -289,7 +289,7 @@ func (s *service) acceptWaiting(l net.Listener) {
 func (s *service) open(conn net.Conn) {
 	c := newSession(s, conn)
 	if n := s.count(); n >= s.opts.MaxConnections {
-		if s.cluster.alone() || n >= s.opts.MaxConnections+extraConnections || conn.SetReadDeadline(time.Now().Add(helloTimeout)) != nil {
+		if n >= s.opts.MaxConnections+extraConnections || conn.SetReadDeadline(time.Now().Add(helloTimeout)) != nil {
 			s.refuseConnection(c)
 			return
 		}

@@ -67,7 +67,7 @@ type session struct {
 	midFrame   bool          // a part of a frame has arrived, and a read deadline is set
 	gotRequest bool          // the client has sent a request
 	saidHello  bool          // the client has sent a hello, so it understands refusals
-	overLimit  bool          // accepted beyond MaxConnections: only another node may stay
+	overLimit  bool          // accepted beyond MaxConnections: only another node or HTTP may stay
 	stopBy     atomic.Int64  // set by stop: the Unix time, in ns, at which the session must end
 	backup     *backup       // that the client reads, or nil
 	turnEnd    time.Duration // since the start of the server: see takeTurn
