@@ -16,9 +16,9 @@ const (
 	// cleanRate is how much the cleaner reads and writes per second while clients are appending, or twice what they append
 	// if that is more.
 	cleanRate = 16 << 20
-	// fullSegments is how many segments must fit on the disk. If there is less room, appends of records are refused, so that
-	// old records can still be removed.
-	fullSegments = 2
+	// reserveSegments is how many segments must fit on the disk. If there is less room, appends of records are refused. Reserved
+	// topics may use a third of this reserve; the rest is needed to remove old records.
+	reserveSegments = 3
 	// maxReserve limits the room that is kept free in this way, as a part of the disk.
 	maxReserve = 4
 	// diskChecks is how often the node checks the free space while it appends one segment. It also checks at each tick.
@@ -60,8 +60,8 @@ func (n *Node) clean() error {
 // expire reports to the core. If this node leads, it removes the records that have expired since the last call.
 func (n *Node) expire(ctx context.Context) error {
 	e, err := call(ctx, n, func(c *core.Core) (core.Expiry, error) {
-		done, full := n.cleaner.Compacted(), n.checkDisk()
-		return c.Clean(core.Cleaned{Compacted: done.Index, Since: done.Since, Full: full}), nil
+		done, room := n.cleaner.Compacted(), n.checkDisk()
+		return c.Clean(core.Cleaned{Compacted: done.Index, Since: done.Since, Room: room}), nil
 	})
 	if err != nil {
 		return err
@@ -80,28 +80,39 @@ func (n *Node) expire(ctx context.Context) error {
 	return nil
 }
 
-// checkDisk tells the core whether the disk is full, and returns that. The caller holds coreLock.
+// checkDisk tells the core how much room the disk has, and returns that. The caller holds coreLock.
 //
 // A node of a cluster fails if a write finds no room, and a cluster without a majority cannot remove records. So the node
 // must notice a full disk before appends have used up the reserve, however fast they are.
-func (n *Node) checkDisk() (full bool) {
+func (n *Node) checkDisk() core.Room {
 	n.nextDiskCheck = n.limiter.appended.Load() + n.opts.Core.SegmentBytes/diskChecks
-	full = n.diskFull()
-	n.core.SetFull(full)
-	return full
+	room := n.room()
+	n.core.SetRoom(room)
+	return room
 }
 
-// diskFull reports whether there is too little room for more records.
-func (n *Node) diskFull() bool { return n.hasLess(1) }
+// room returns for which records the disk has room.
+func (n *Node) room() core.Room {
+	switch free, reserve := n.reserve(); {
+	case free >= reserve:
+		return core.RoomForAll
+	case free >= reserve/3*2:
+		return core.RoomForReserved
+	}
+	return core.RoomForNone
+}
 
 // DiskTight reports whether the disk is almost full: it has less than twice the room below which appends are refused. What
 // keeps the disk space of removed records must let go of it then.
-func (n *Node) DiskTight() bool { return n.hasLess(2) }
+func (n *Node) DiskTight() bool {
+	free, reserve := n.reserve()
+	return free < 2*reserve
+}
 
-// hasLess compares the free space with a multiple of the room that diskFull wants.
-func (n *Node) hasLess(times int64) bool {
+// reserve returns the free bytes of the disk, and how many must stay free. Both are 0 if the disk's size is unknown.
+func (n *Node) reserve() (free, reserve int64) {
 	free, size := n.opts.Free()
-	return size > 0 && free < times*min(fullSegments*n.opts.Core.SegmentBytes, size/maxReserve)
+	return free, min(reserveSegments*n.opts.Core.SegmentBytes, size/maxReserve)
 }
 
 // Usage returns how many bytes of records readers can still read, and how many more the log has until it is cleaned. Both
@@ -117,9 +128,10 @@ func (n *Node) newCleaner(ctx context.Context) *cleaner.Cleaner {
 	pace, done := limiter{rate: cleanRate}, n.core.Compacted()
 	return cleaner.New(cleaner.Options{
 		Log: n.log, Catalog: n.catalog, Compacted: cleaner.Compacted{Index: done.Compacted, Since: done.Since}, SegmentBytes: n.opts.Core.SegmentBytes, Logger: n.opts.Logger,
-		CompactionMemory: int64(n.opts.MemoryBytes) / 8 * 3, ReservedTopics: n.opts.ReservedTopics,
+		CompactionMemory: int64(n.opts.MemoryBytes) / 8 * 3, ReservedTopics: n.opts.Core.ReservedTopics,
 		Free: func() (free, size int64) {
-			if free, size = n.opts.Free(); n.diskFull() {
+			free, size = n.opts.Free()
+			if n.room() != core.RoomForAll {
 				free = 0 // the reserve of a small disk would look like plenty of room to the cleaner
 			}
 			return free, size

@@ -52,8 +52,6 @@ type Options struct {
 	// entries, the entries on their way to followers, and the cleaner's table of keys follow from it; README.md has the shares.
 	// Default: DefaultMemoryBytes.
 	MemoryBytes int
-	// ReservedTopics are the topics that the caller itself relies on. Other topics cannot keep them from being compacted.
-	ReservedTopics []string
 	// CleanInterval is the time between two attempts to remove old records. Default: 10 s.
 	CleanInterval time.Duration
 	// Free returns the free space and the size of the log's disk, in bytes. If little is free, the node refuses appends of

@@ -402,6 +402,7 @@ func (m *Member) nodeOptions(in *instance) replication.Options {
 		ElectionTicks: electionTicks, ReportTicks: ticks(o.Conf.Heartbeat), TimeoutTicks: ticks(o.Conf.Timeout),
 		MaxPartitions: o.Server.MaxPartitions, Log: in.log, Rand: newRand(), Now: o.now, Defaults: catalog.DefaultPolicy,
 		SegmentBytes: o.Storage.SegmentBytes, RetentionTicks: ticks(o.CleanInterval), AwayTicks: ticks(o.MaxDowntime),
+		ReservedTopics: []string{users.Topic, users.OffsetsTopic},
 	}
 	// Nothing after the newest checkpoint is cleaned, so smaller segments need more checkpoints.
 	c.CheckpointBytes = int(min(cmp.Or(c.SegmentBytes, storage.DefaultSegmentBytes), core.DefaultCheckpointBytes))
@@ -419,7 +420,6 @@ func (m *Member) nodeOptions(in *instance) replication.Options {
 		Core: c, Tick: tick, MemoryBytes: int(planMemory(o.Server.withDefaults().MaxMemory).node), Transport: in.peers, CatchUpRate: o.CatchUpRate, CleanInterval: o.CleanInterval,
 		Free: func() (free, size int64) { return diskSpace(o.Dir) }, Compression: o.Storage.Compression, Logger: m.logger,
 		NodesChanged: in.cluster.setNodes, StatusChanged: in.statusChanged, Appended: m.metrics.Appended,
-		ReservedTopics: []string{users.Topic, users.OffsetsTopic},
 	}
 }
 

@@ -135,11 +135,8 @@ func (m *Message) Encode(reserve int) [][]byte {
 	case KindPromise, KindPromised:
 		b = appendIDs(b, m.Founders)
 	case KindReport:
-		r, full := &m.Report, uint64(0)
-		if r.Full {
-			full = 1
-		}
-		b = appendUvarints(b, r.First, r.Commit, r.End, r.Last, uint64(r.Clock), r.Compacted, r.Since, full, r.Checkpoint)
+		r := &m.Report
+		b = appendUvarints(b, r.First, r.Commit, r.End, r.Last, uint64(r.Clock), r.Compacted, r.Since, uint64(r.Room), r.Checkpoint)
 	case KindFetch, KindCopy:
 		b = appendUvarints(b, m.FirstIndex, m.LastIndex)
 	case KindStored:
@@ -634,9 +631,8 @@ func (r *messageReader) entry(f *entryFields, term, index *uint64) {
 func (r *messageReader) report() Report {
 	s := Report{First: r.uvarint("first"), Commit: r.uvarint("commit"), End: r.uvarint("end"), Last: r.uvarint("last index"), Clock: int64(r.uvarint("clock"))}
 	s.Compacted, s.Since = r.uvarint("compacted"), r.uvarint("since")
-	full := r.byte("full")
-	if s.Full = full == 1; full > 1 {
-		r.fail("full is neither 0 nor 1")
+	if s.Room = Room(r.byte("room")); s.Room > RoomForNone {
+		r.fail("room is more than 2")
 	}
 	s.Checkpoint = r.uvarint("checkpoint")
 	return s

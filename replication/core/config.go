@@ -56,6 +56,9 @@ type Config struct {
 	// Defaults is how long records are kept in topics without settings of their own. The zero value means
 	// catalog.DefaultPolicy.
 	Defaults catalog.Policy
+	// ReservedTopics are the topics that the caller itself relies on. They take records for longer when the disks fill: see
+	// [Room]. Other topics cannot keep them from being compacted.
+	ReservedTopics []string
 	// RetentionTicks is the minimum time between two entries that tell all nodes the time and what they may remove. 0 means
 	// 100.
 	RetentionTicks int

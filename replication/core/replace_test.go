@@ -220,7 +220,7 @@ func TestCopyGoesOn(t *testing.T) {
 		"a topic is trimmed": func(h *keyed) {
 			require.NoError(h.t, h.led.do(&core.Append{Starts: []catalog.Start{{Partition: 2, Offset: h.led.end(2)}}}).Err)
 		},
-		"the leader's disk is full": func(h *keyed) { h.led.core.SetFull(true) },
+		"the leader's disk is full": func(h *keyed) { h.led.core.SetRoom(core.RoomForNone) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := startKeyed(t)

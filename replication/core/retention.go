@@ -3,6 +3,7 @@ package core
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/tracker"
@@ -35,9 +36,18 @@ type Cleaned struct {
 	// Compacted is the index up to which the node's log has at most one record of each key of a compacted topic. It is
 	// valid for the topics that were compacted at index Since: see catalog.Limits.
 	Compacted, Since uint64
-	// Full reports that the disk is almost full.
-	Full bool
+	Room             Room
 }
+
+// Room says for which records a node's disk has room. There is always room for the entries that remove records.
+type Room uint8
+
+// The values of Room, from the emptiest disk to the fullest.
+const (
+	RoomForAll      Room = iota
+	RoomForReserved      // only for those of Config.ReservedTopics
+	RoomForNone
+)
 
 // lowerCompacted is called when the log gets entries of another member, which is compacted only up to this index.
 func (c *Core) lowerCompacted(index uint64) {
@@ -56,7 +66,7 @@ func (c *Core) limitsCoverLog() bool {
 
 // reported returns what the leader may rely on: it holds now, and after a crash.
 func (r *retention) reported() Cleaned {
-	return Cleaned{Compacted: min(r.Compacted, r.durable.compacted(r.Since)), Since: r.Since, Full: r.Full}
+	return Cleaned{Compacted: min(r.Compacted, r.durable.compacted(r.Since)), Since: r.Since, Room: r.Room}
 }
 
 // Expiry is what the node's cleaner must do next.
@@ -88,27 +98,48 @@ func (c *Core) Clean(r Cleaned) (e Expiry) {
 	return e
 }
 
-// SetFull sets [Cleaned.Full] between two calls of Clean. A follower reports a change to the leader at once, because appends
+// SetRoom sets [Cleaned.Room] between two calls of Clean. A follower reports a change to the leader at once, because appends
 // can use up the remaining room before its next regular report.
-func (c *Core) SetFull(full bool) {
-	if c.err == nil && c.retention.Full != full {
-		c.retention.Full = full
+func (c *Core) SetRoom(room Room) {
+	if c.err == nil && c.retention.Room != room {
+		c.retention.Room = room
 		c.reportNow()
 	}
 }
 
-// full reports whether fewer than a quorum of the voters have room on their disks. Appends of records are refused then.
-func (c *Core) full() bool {
-	if c.solo != nil {
-		return c.retention.Full
+// hasRoom reports whether a quorum of the voters have room for these batches on their disks.
+func (c *Core) hasRoom(batches []Batch) bool {
+	if c.quorumHas(RoomForAll) {
+		return true
 	}
-	room := 0
+	ordinary := func(b Batch) bool { return !c.reserved(b.Partition) }
+	return c.quorumHas(RoomForReserved) && !slices.ContainsFunc(batches, ordinary)
+}
+
+// quorumHas reports whether a quorum of the voters have this room, or more.
+func (c *Core) quorumHas(room Room) bool {
+	if c.solo != nil {
+		return c.retention.Room <= room
+	}
+	n := 0
 	for _, id := range c.conf().GetVoters() {
-		if p := PeerID(id); p == c.st.self && !c.retention.Full || p != c.st.self && !c.membership.peer(p).report.Full {
-			room++
+		has := c.retention.Room
+		if p := PeerID(id); p != c.st.self {
+			has = c.membership.peer(p).report.Room
+		}
+		if has <= room {
+			n++
 		}
 	}
-	return room < c.quorum()
+	return n >= c.quorum()
+}
+
+// reserved reports whether a partition belongs to one of Config.ReservedTopics.
+func (c *Core) reserved(partition uint32) bool {
+	return slices.ContainsFunc(c.cfg.ReservedTopics, func(name string) bool {
+		topic, _ := c.catalog.Lookup(name)
+		return slices.Contains(topic.Partitions, partition)
+	})
 }
 
 // encodeStarts returns the data of an entry that moves the starts of partitions. It returns nil if it is refused.
@@ -208,7 +239,7 @@ func (c *Core) away(id PeerID, match uint64) bool {
 	if at := (progress{match, p.report.Last}); at != p.progress {
 		p.progress, p.moved = at, c.ticks
 	}
-	return c.retention.Full || c.ticks-max(p.moved, c.electedAt) >= uint64(c.cfg.AwayTicks)
+	return c.retention.Room != RoomForAll || c.ticks-max(p.moved, c.electedAt) >= uint64(c.cfg.AwayTicks)
 }
 
 // cleanable returns the last index that every node could clean. It leaves one segment before the entries that the

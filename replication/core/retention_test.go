@@ -2,6 +2,7 @@ package core_test
 
 import (
 	"errors"
+	"slices"
 	"testing"
 	"time"
 
@@ -11,27 +12,27 @@ import (
 	"github.com/zue-log/zue/replication/core"
 )
 
-// Appends of records are refused while fewer than a quorum have room on their disks. Old records can still be removed.
+// Appends of records are refused while fewer than a quorum have room on their disks, those of reserved topics last. Old records
+// can still be removed.
 func TestFullDisks(t *testing.T) {
 	s := startThree(t)
 	led := s.nodes[0]
 	led.create("a")
+	led.create(reservedTopic)
 	require.NoError(t, led.do(to(1)).Err)
-	for full := range 8 { // a bit for each node
-		count := 0
+	for n := range core.Room(27) {
+		rooms := []core.Room{n % 3, n / 3 % 3, n / 9}
 		for i, n := range s.nodes {
-			isFull := full>>i&1 == 1
-			n.core.Clean(core.Cleaned{Full: isFull})
-			if isFull {
-				count++
-			}
+			n.core.Clean(core.Cleaned{Room: rooms[i]})
 		}
 		s.tick(nil, 5) // until the followers have reported it
-		a := led.do(to(1))
-		if count < 2 {
-			require.NoError(t, a.Err, "full: %03b", full)
-		} else {
-			require.ErrorIs(t, a.Err, core.ErrDiskFull, "full: %03b", full)
+		median := slices.Sorted(slices.Values(rooms))[1]
+		for a, needs := range map[*core.Append]core.Room{to(1): core.RoomForAll, to(2): core.RoomForReserved, to(2, 1): core.RoomForAll} {
+			var want error
+			if median > needs {
+				want = core.ErrDiskFull
+			}
+			require.Equal(t, want, led.do(a).Err, "rooms %v, batches %v", rooms, a.Batches)
 		}
 		require.NoError(t, led.do(&core.Append{Starts: []catalog.Start{{Partition: 1, Offset: led.end(1)}}}).Err)
 	}
@@ -79,8 +80,8 @@ func TestFullDiskIsReportedAtOnce(t *testing.T) {
 	s := startThree(t)
 	led := s.nodes[0]
 	led.create("a")
-	s.nodes[1].core.SetFull(true)
-	s.nodes[2].core.SetFull(true)
+	s.nodes[1].core.SetRoom(core.RoomForReserved)
+	s.nodes[2].core.SetRoom(core.RoomForReserved)
 	led.create("b") // delivers the reports
 	require.ErrorIs(t, led.do(to(1)).Err, core.ErrDiskFull)
 }

@@ -52,6 +52,9 @@ type cluster struct {
 	boots     uint64
 }
 
+// reservedTopic is in the nodes' core.Config.ReservedTopics.
+const reservedTopic = "reserved"
+
 // testNode is a node of a cluster.
 type testNode struct {
 	*cluster
@@ -326,7 +329,7 @@ func (n *testNode) boot() {
 		Self: n.id, Nodes: nodes, Join: n.joins, Preferred: preferred, Static: n.static, Quorum: n.quorum,
 		MaxLag: 100, ElectionTicks: 10, ReportTicks: 5, TimeoutTicks: 30, RecentBytes: 1 + n.recent, CheckpointBytes: n.checkpoint,
 		Unsynced: n.unsynced, BootID: n.bootID,
-		RetentionTicks: 5, AwayTicks: 50, SegmentBytes: storage.MinSegmentBytes,
+		RetentionTicks: 5, AwayTicks: 50, SegmentBytes: storage.MinSegmentBytes, ReservedTopics: []string{reservedTopic},
 		Now: func() (time.Duration, time.Duration) {
 			d := time.Duration(n.cluster.now.Unix()) * time.Second
 			return 60*365*24*time.Hour + d + n.wrong, d + 1

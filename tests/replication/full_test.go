@@ -2,11 +2,14 @@ package replication
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/wire"
@@ -32,12 +35,35 @@ func newSmallCluster(t *testing.T) *cluster {
 	return c
 }
 
+// useReserve commits offsets on full disks, until that is refused, too.
+func (c *cluster) useReserve() {
+	commits := 0
+	c.eventually("a commit, and then a refusal", func() error {
+		k := dialAnonymous(c.leader())
+		defer k.close()
+		for ; ; commits++ {
+			a := k.ask(commit(fmt.Sprint("group", commits), 1, 4000)).(*kmsg.OffsetCommitResponse)
+			if k.err != nil {
+				return k.err
+			}
+			err := kerr.ErrorForCode(a.Topics[0].Partitions[0].ErrorCode)
+			if err != nil && commits == 0 {
+				return err
+			}
+			if err != nil {
+				c.t.Logf("after %d commits: %v", commits, err)
+				return nil
+			}
+		}
+	})
+}
+
 // Disks of the same size fill at the same time, here faster than the cleaner runs. No node may fail, because only a working
 // cluster can remove records. Trimming one topic frees space, although each segment also has records of another one.
 func TestAllDisksFill(t *testing.T) {
 	c := newSmallCluster(t)
 	cl := c.dial()
-	require.NoError(t, cl.CreateTopics(t.Context(), 1, "large"))
+	require.NoError(t, cl.CreateTopics(t.Context(), 1, "large", "t-wide"))
 	topic, err := cl.Topic(t.Context(), "large")
 	require.NoError(t, err)
 	large, value := topic.Partitions()[0], make([]byte, 50_000)
@@ -54,6 +80,7 @@ func TestAllDisksFill(t *testing.T) {
 		}
 	})
 	require.Contains(t, refusal.Message, "zue-client topic trim")
+	c.useReserve()
 	c.eventually("trimming", func() error {
 		end, err := large.Barrier(t.Context())
 		if err == nil {

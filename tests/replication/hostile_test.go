@@ -174,13 +174,19 @@ type kafkaConn struct {
 	err      error
 }
 
-func dialKafka(n *node) *kafkaConn {
+// dialAnonymous connects without a login.
+func dialAnonymous(n *node) *kafkaConn {
 	c := &kafkaConn{}
 	if c.Conn, c.err = net.Dial("tcp", n.address()); c.err != nil {
 		return c
 	}
 	c.in = bufio.NewReader(c.Conn)
 	c.err = c.SetDeadline(time.Now().Add(clusterTimeout))
+	return c
+}
+
+func dialKafka(n *node) *kafkaConn {
+	c := dialAnonymous(n)
 	c.ask(&kmsg.SASLHandshakeRequest{Version: 1, Mechanism: "SCRAM-SHA-256"})
 	session, message, err := scram.Auth{User: hostileUser, Pass: password}.AsSha256Mechanism().Authenticate(context.Background(), "")
 	for done := false; err == nil && c.err == nil && !done; {
