@@ -217,7 +217,9 @@ func (k *kafkaSession) readFrame() error {
 		most = guestFrame
 	}
 	if n < minKafkaRequest && !k.sasl.bare || n > most {
-		k.server.limits.requests.TooLarge.Add()
+		if n > most && k.guest == nil { // otherwise more memory would not help
+			k.server.limits.requests.TooLarge.Add()
+		}
 		return &kafkaFault{fmt.Errorf("request of %d bytes: must have %d to %d", n, minKafkaRequest, most)}
 	}
 	k.unread = k.unread[4:]

@@ -288,6 +288,19 @@ func TestWaitsEndWithTheirConnections(t *testing.T) {
 	s.awaitMemory(t, 0, 0)
 }
 
+// Only a request that more memory would help counts as too large.
+func TestKafkaRequestLengths(t *testing.T) {
+	addr, s, _ := start(t, storage.Options{})
+	for want, length := range []uint32{minKafkaRequest - 1, maxKafkaRequest + 1} {
+		c := dial(t, addr)
+		askKafka[*kmsg.MetadataResponse](t, c, &kmsg.MetadataRequest{})
+		require.NoError(t, binary.Write(c, binary.BigEndian, length))
+		_, err := io.ReadAll(c)
+		require.NoError(t, err)
+		require.EqualValues(t, want, s.reached("request_size"))
+	}
+}
+
 // Each reader pays for the batch that it decompresses, in entries with a table and without.
 func TestReadsPayForDecompression(t *testing.T) {
 	addr, s, _ := start(t, storage.Options{}, func(s *service) { s.limits.requests = limit.NewBudget(1<<20, 1<<20) })
