@@ -61,6 +61,7 @@ type Catalog struct {
 	// only to modify these. Readers do not use partition.end and partition.bytes.
 	mu           sync.RWMutex
 	appliedIndex uint64 // see Applied
+	saved        uint64 // see SetSaved
 	applied      summary
 	topics       topics
 	policies     policies
@@ -127,7 +128,7 @@ type control struct {
 // New returns the catalog of an empty log, which has only the topic "default" with partition 0. [Catalog.Change]
 // refuses to create more than maxPartitions partitions. defaults is the policy of topics without settings.
 func New(maxPartitions int, defaults Policy) *Catalog {
-	c := &Catalog{maxPartitions: maxPartitions, maxProducers: MaxProducers, waiters: map[uint32]*waiter{}}
+	c := &Catalog{maxPartitions: maxPartitions, maxProducers: MaxProducers, saved: math.MaxUint64, waiters: map[uint32]*waiter{}}
 	c.policies.defaults = defaults
 	c.Reset(storage.Place{})
 	return c

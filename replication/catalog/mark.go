@@ -199,12 +199,26 @@ func (c *Catalog) OlderThan(now, age int64) (index uint64) {
 }
 
 // Tombstones returns what Limits.Tombstones was at least age milliseconds before now: a tombstone up to this index has
-// been the only record of its key on each node for that long. It knows times as OlderThan does.
+// been the only record of its key on each node for that long. It knows times as OlderThan does. It returns 0 until the node has
+// saved the current limit: see [Catalog.SetSaved].
 func (c *Catalog) Tombstones(now, age int64) (index uint64) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
+	if c.applied.limits.Moved > c.saved {
+		return 0
+	}
 	return c.marks.olderThan(now, age).tombstones
 }
+
+// SetSaved sets the highest Limits.Moved that the node remembers after a crash. A new catalog assumes that it remembers all.
+func (c *Catalog) SetSaved(moved uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.saved = moved
+}
+
+// Saved returns the last value of [Catalog.SetSaved].
+func (c *Catalog) Saved() uint64 { return c.saved }
 
 // olderThan returns the mark that decides OlderThan, or the zero mark.
 func (l marks) olderThan(now, age int64) (found mark) {

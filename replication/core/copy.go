@@ -132,7 +132,7 @@ func (c *Core) continueCopy() {
 
 // endCopy starts raft when the log ends at the target.
 func (c *Core) endCopy() {
-	c.copied = c.st.target
+	c.copied, c.st.moved = c.st.target, max(c.st.moved, c.st.target.moved)
 	c.st.commit, c.st.applied, c.st.target = c.st.target.Index, c.st.target.Index, target{}
 	c.saveState(c.startOrFail)
 }

@@ -111,11 +111,12 @@ func New(cfg Config) (*Core, error) {
 		return nil, fmt.Errorf("%w: it belongs to node %d, not to node %d", ErrState, st.self.Node(), cfg.Self)
 	}
 	topics := catalog.New(cfg.MaxPartitions, cfg.Defaults)
+	topics.SetSaved(st.moved)
 	cleaned := Cleaned{Compacted: st.compacted, Since: st.since}
 	c := &Core{
 		cfg: cfg, log: cfg.Log, st: st, nonce: cfg.Rand.Uint64(), catalog: topics,
 		tail: tail{log: cfg.Log, catalog: topics}, membership: membership{peers: map[PeerID]*peer{}},
-		retention: retention{clock: clock{now: cfg.Now}, Cleaned: cleaned, durable: cleaned, found: cfg.Log.LastPlace().Index},
+		retention: retention{clock: clock{now: cfg.Now}, Cleaned: cleaned, durable: cleaned},
 		founding:  founding{contacts: map[NodeID]*contact{}, promised: map[NodeID]bool{}},
 	}
 	if c.st.self == 0 {
@@ -217,6 +218,7 @@ func (c *Core) Written(w *Write, err error) {
 	}
 	if w.state != nil && err == nil {
 		c.retention.durable = w.cleaned
+		c.catalog.SetSaved(w.moved)
 	}
 	c.deliverResponses(w)
 	if w.then != nil {
@@ -340,10 +342,10 @@ func (c *Core) Tick() {
 }
 
 // saveLazily saves the state if nothing else has saved it for a while. A new commit index can wait until the disk is idle,
-// but retention waits for State.Keep and Cleaned.Compacted.
+// but retention waits for State.Keep, Cleaned.Compacted and the limit for tombstones.
 func (c *Core) saveLazily() {
-	compacted := c.st.compacted != c.retention.Compacted || c.st.since != c.retention.Since
-	if c.keep() > c.saved.keep || compacted || c.st.commit > c.saved.commit && c.ticks-c.saved.tick >= lazyTicks && len(c.tail.writes) == 0 {
+	cleaning := c.st.compacted != c.retention.Compacted || c.st.since != c.retention.Since || c.st.moved < c.catalog.Limits().Moved
+	if c.keep() > c.saved.keep || cleaning || c.st.commit > c.saved.commit && c.ticks-c.saved.tick >= lazyTicks && len(c.tail.writes) == 0 {
 		c.saveState(nil)
 	}
 }

@@ -213,7 +213,8 @@ func (c *Core) attachState(w *Write, commit uint64) {
 		c.lowerCompacted(w.reset.Index)
 	}
 	c.st.compacted, c.st.since = c.retention.Compacted, c.retention.Since
-	w.cleaned = c.retention.Cleaned
+	c.st.moved = max(c.st.moved, c.catalog.Limits().Moved)
+	w.cleaned, w.moved = c.retention.Cleaned, c.st.moved
 	keep := c.keep() // changes c.st
 	st := c.st
 	st.commit, st.applied = commit, min(st.applied, commit)

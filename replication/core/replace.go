@@ -90,11 +90,12 @@ func (c *Core) saveBeforeCopy(then func()) {
 	})
 }
 
-// fitsLimits reports whether a member's log may be mixed with this node's log: this node's limit for tombstones holds for
+// fitsLimits reports whether a member's log may be mixed with this node's log: this node's saved limit for tombstones holds for
 // both logs, and the member is not behind it.
 func (c *Core) fitsLimits(from *Source) bool {
 	limits := c.catalog.Limits()
-	return c.limitsCoverLog() && from.Since == limits.CompactSince && from.Moved <= limits.Moved && from.Compacted >= limits.Tombstones
+	sameTopics := from.Since == limits.CompactSince && from.Since >= c.retention.Since
+	return c.limitsCoverLog() && sameTopics && from.Moved <= c.catalog.Saved() && from.Compacted >= limits.Tombstones
 }
 
 // admit reports whether the entries of an answer may be written into the new segment now. If not, it prepares that.

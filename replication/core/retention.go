@@ -27,7 +27,6 @@ type retention struct {
 	durable Cleaned
 	marked  uint64 // tick of this leader's last mark
 	end     uint64 // end of the log at that time
-	found   uint64 // index of the last entry when the node started
 }
 
 // Cleaned is what a node's cleaner reports.
@@ -48,10 +47,9 @@ func (c *Core) lowerCompacted(index uint64) {
 }
 
 // limitsCoverLog reports whether the catalog has the limits with which the log was cleaned, or later ones. After a start or
-// a copy, it has earlier ones until it has applied the entries that came before.
+// a copy, it has earlier ones until it has applied the mark with them.
 func (c *Core) limitsCoverLog() bool {
-	needed := max(min(c.retention.found, c.tail.last.Index), c.copied.moved)
-	return c.catalog.Complete() && c.catalog.Applied() >= needed
+	return c.catalog.Complete() && c.catalog.Applied() >= c.st.moved
 }
 
 // reported returns what the leader may rely on: it holds now, and after a crash.

@@ -1,0 +1,137 @@
+package core_test
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// requireFailover stops the leader for good, and requires that the other two nodes elect a leader and have all keys.
+func (h *keyed) requireFailover() {
+	h.t.Helper()
+	h.led.isolate()
+	h.intercept = nil
+	h.tick(nil, 300)
+	require.Equal(h.t, core.RoleLeader, h.others[1].core.Status().Role)
+	h.led = h.others[1]
+	h.requireSame()
+	h.requireKeys()
+}
+
+// hideCommit changes a message so that the node does not learn from it that more entries are committed.
+func (n *testNode) hideCommit(m *core.Message) {
+	if m.Kind == core.KindRaft && m.To == n.id {
+		m.Raft.Commit = new(min(m.Raft.GetCommit(), n.core.Catalog().Applied()))
+	}
+}
+
+// A node that copies does not vote. So its source must answer without a leader, also after a restart.
+func TestCopyWithoutLeader(t *testing.T) {
+	h := startKeyed(t)
+	h.leaveBehind(func() { h.cleanAll(h.others) })
+	h.holdCopies()
+	h.tick(nil, 20)
+	h.put(1, "last", []byte("v"))
+	h.others[1].crash()
+	h.others[1].boot()
+	h.requireFailover()
+}
+
+// requireNoReturn damages the tombstone of the node that was away, and lets only the other follower answer it.
+func (h *forgetful) requireNoReturn(drop func(*core.Message) bool) {
+	h.t.Helper()
+	h.away.rewrite(h.away.core.Catalog().Limits().Clean)
+	h.away.corrupt(h.tombstone, false)
+	h.intercept = drop
+	h.scrub(h.away)
+	h.tick(nil, 200)
+	h.intercept = nil
+	h.tick(nil, 200)
+	h.scrub(h.away)
+	h.tick(nil, 200)
+	require.Empty(h.t, h.away.damage())
+	records := h.away.records()
+	require.False(h.t, slices.Contains(records, "gone:3") && !slices.Contains(records, "gone:0"), "the deleted key is back")
+}
+
+// A node remembers the limits of its source when it restarts after a copy.
+func TestNoAnswerAfterCopyAndRestart(t *testing.T) {
+	h := startForgetful(t)
+	n := h.others[1]
+	drop := func(m *core.Message) bool { // n gets a checkpoint, but not the newest marks
+		if m.Kind == core.KindRaft && m.To == n.id {
+			m.Raft.Entries = slices.DeleteFunc(slices.Clone(m.Raft.Entries), func(e *pb.Entry) bool { return e.GetIndex() > h.before })
+		}
+		h.away.hideCommit(m)
+		return false
+	}
+	h.intercept = drop
+	h.tick(nil, 5)
+	h.cleanLeader()
+	n.crash()
+	n.disk = vfs.NewMem()
+	n.boot()
+	h.tick(nil, 60)
+	require.Contains(t, n.records(), "kept:1")
+	require.True(t, n.core.Catalog().Complete())
+	n.crash()
+	n.boot()
+	h.requireNoReturn(func(m *core.Message) bool {
+		return drop(m) || m.Kind == core.KindStored && m.From == h.led.id
+	})
+}
+
+// A node removes tombstones only with a limit that it remembers after a crash.
+func TestTombstonesWaitForSavedLimit(t *testing.T) {
+	h := startHistory(t, compacted...)
+	h.put(1, "gone", nil)
+	h.fill(200)
+	n := h.others[1]
+	h.intercept = func(m *core.Message) bool { n.hideCommit(m); return false }
+	for _, n := range h.nodes {
+		n.clean()
+	}
+	h.tick(nil, 30)
+	n.held, h.intercept = true, nil
+	h.tick(nil, 3)
+	require.NotZero(t, n.core.Catalog().Limits().Tombstones)
+	n.clean()
+	require.Contains(t, n.records(), "gone:0")
+	n.held = false
+	h.settle()
+	n.clean()
+	require.NotContains(t, n.records(), "gone:0")
+}
+
+// A single server that does not sync its log can lose a mark that its state names. It must not wait for that mark.
+func TestCopyAfterLostMark(t *testing.T) {
+	s, n := newSolo(t)
+	n.unsynced, n.bootID, n.checkpoint = true, "one", 500
+	n.boot()
+	s.tick(nil, 2)
+	h := &history{cluster: s, led: n}
+	h.create(compacted...)
+	h.put(1, "kept", []byte("v"))
+	h.fill(200)
+	h.tick(nil, 20)
+	n.clean()
+	require.NoError(t, n.log.Sync())
+	for range 50 {
+		h.put(1, "lost", nil)
+	}
+	h.tick(nil, 20)
+	moved := h.limits().Moved
+	n.crash()
+	n.bootID = "two"
+	n.boot()
+	require.Greater(t, moved, n.log.LastPlace().Index+40)
+	h.tick(nil, 2)
+	n.grow(2)
+	h.tick(nil, 60)
+	require.Contains(t, s.nodes[1].records(), "kept:1")
+}
