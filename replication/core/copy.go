@@ -70,12 +70,15 @@ func (t *turns) received(index uint64) {
 	}
 }
 
-// pass gives the turn to the next member. It reports whether each member has failed twice since the last progress.
+// pass gives the turn to the next member. It reports whether the turns are exhausted.
 func (t *turns) pass(members []NodeID) (exhausted bool) {
 	t.turn++
 	t.failures++
-	return t.failures >= 2*len(members)
+	return t.exhausted(members)
 }
+
+// exhausted reports whether each member has failed twice since the last progress.
+func (t *turns) exhausted(members []NodeID) bool { return t.failures >= 2*len(members) }
 
 // needsCopy reports whether this node must copy entries before it can use a leader's snapshot.
 func (c *Core) needsCopy(m *pb.Message) bool {
@@ -211,13 +214,15 @@ func (c *Core) takeStored(m *Message) {
 	}
 }
 
-// helps reports whether an answer has the next entries, and none of them can have lost its tombstone in this node's log.
+// helps reports whether an answer has the next entries, and this node can use them or must begin its copy again.
 func (c *Core) helps(m *Message) bool {
-	if m.Stored == nil || m.Stored.Through <= c.copier.after {
+	p := c.copier
+	if m.Stored == nil || m.Stored.Through <= p.after {
 		return false
 	}
 	if t := &c.st.target; t.Index > 0 {
-		return m.Source.Moved >= t.moved
+		// A member may not learn of the later limit until this node votes. If no other member helps, the copy begins again.
+		return m.Source.Moved >= t.moved || p.exhausted(p.members)
 	}
 	return c.fitsLimits(&m.Source)
 }
@@ -235,7 +240,7 @@ func (c *Core) useStored() {
 		c.issueCopy(nil)
 	case !c.helps(m):
 		c.askNext()
-	case t.Index > 0 && (m.Source.Moved > t.moved || m.Source.Origin.Index > p.after):
+	case t.Index > 0 && (m.Source.Moved != t.moved || m.Source.Origin.Index > p.after):
 		c.restartCopy(&m.Source)
 	case t.Index > 0 || c.admit(m):
 		c.issueCopy(m.Stored)

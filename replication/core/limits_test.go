@@ -42,6 +42,29 @@ func TestCopyWithoutLeader(t *testing.T) {
 	h.requireFailover()
 }
 
+// A node has begun to copy from the leader. The only other source never learns that the leader's newest mark is committed.
+func TestCopyFromEarlierLimits(t *testing.T) {
+	h := startKeyed(t)
+	n := h.others[1]
+	h.leaveBehind(func() { h.cleanAll(h.others) })
+	h.away.isolate()
+	h.fill(100)
+	h.tick(nil, 20)
+	answers := 0
+	h.intercept = func(m *core.Message) bool {
+		n.hideCommit(m)
+		if m.Kind == core.KindStored && m.From == h.led.id {
+			answers++
+		}
+		return m.Kind == core.KindStored && (m.From == n.id || answers > 1)
+	}
+	h.until(func() bool { return h.limits().Moved > n.core.Catalog().Limits().Moved }, func() { h.cleanAll(h.others) })
+	clear(h.cut)
+	h.tick(nil, 40)
+	require.Greater(t, answers, 1)
+	h.requireFailover()
+}
+
 // requireNoReturn damages the tombstone of the node that was away, and lets only the other follower answer it.
 func (h *forgetful) requireNoReturn(drop func(*core.Message) bool) {
 	h.t.Helper()
