@@ -221,7 +221,7 @@ func (c *Core) helps(m *Message) bool {
 		return false
 	}
 	if t := &c.st.target; t.Index > 0 {
-		// A member may not learn of the later limit until this node votes. If no other member helps, the copy begins again.
+		// The sender may need a leader, and so this node's vote, to learn of the later limit. Then the copy must begin again.
 		return m.Source.Moved >= t.moved || p.exhausted(p.members)
 	}
 	return c.fitsLimits(&m.Source)
