@@ -193,10 +193,9 @@ func (c *Core) askNext() {
 // answerCopy answers a KindCopy, unless this node may have older records of a key whose tombstone is gone elsewhere.
 func (c *Core) answerCopy(m *Message) {
 	answer := &Message{Kind: KindStored, To: m.From, FirstIndex: m.FirstIndex, LastIndex: m.LastIndex}
-	limits := c.catalog.Limits()
-	compacted := c.retention.compacted(limits.CompactSince)
-	if c.raft != nil && m.FirstIndex <= c.visible && m.FirstIndex <= m.LastIndex && c.limitsCoverLog() && compacted >= limits.Tombstones {
-		answer.Source = Source{Compacted: compacted, Since: limits.CompactSince, Moved: limits.Moved}
+	if c.raft != nil && m.FirstIndex <= c.visible && m.FirstIndex <= m.LastIndex && c.limitsCoverLog() && !c.Behind() {
+		limits := c.catalog.Limits()
+		answer.Source = Source{Compacted: c.retention.compacted(limits.CompactSince), Since: limits.CompactSince, Moved: limits.Moved}
 		answer.topics, answer.catchUp = c.catalog, true
 	}
 	c.post(answer)

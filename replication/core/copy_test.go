@@ -318,19 +318,20 @@ func TestCopyAfterChangeOfLag(t *testing.T) {
 // A member that has not compacted its log far enough may still have records whose tombstones are gone elsewhere. So no
 // node copies them.
 func TestCopyWaitsForCompaction(t *testing.T) {
-	h := startHistory(t, compacted...)
-	h.removeTombstones()
-	for _, n := range h.others {
-		n.core.Clean(core.Cleaned{Compacted: h.limits().Tombstones - 1})
-	}
-	h.away.crash()
-	h.away.disk = vfs.NewMem()
-	h.away.boot()
+	h := startForgetful(t)
+	h.tick(nil, 20)
+	h.cleanLeader()
+	h.intercept = func(m *core.Message) bool { return m.Kind == core.KindStored && m.From == h.led.id }
+	n := h.others[1]
+	n.crash()
+	n.disk = vfs.NewMem()
+	n.boot()
 	h.tick(nil, 50)
-	require.Equal(t, core.RoleJoining, h.away.core.Status().Role)
-	h.others[1].clean()
+	require.Less(t, n.log.LastPlace().Index, h.kept)
+	h.away.clean()
 	h.tick(nil, 50)
-	h.requireSame()
+	require.Contains(t, n.records(), "kept:1")
+	require.NotContains(t, n.records(), "gone:3")
 }
 
 // While a node copies the log slowly, the others go on cleaning theirs. They keep what it still needs, so it finishes.

@@ -34,22 +34,22 @@ type Core struct {
 	incomplete bool   // the log lacks committed entries: see startIncomplete
 	saved      saved
 
-	appends    appends
-	barriers   barriers
-	catalog    *catalog.Catalog
-	changes    changes
-	checkpoint checkpoint
-	retention  retention
-	copier     *copier     // nil: no entries are being copied
-	copied     target      // of the last finished copy
-	rows       []batch.Row // reused by encode
-	lostEnds   error       // why a solo node refuses appends: see skipDamage
-	founding   founding
-	membership membership
-	strangers  []NodeID // nodes outside of the list that have written to this one
-	met        bool     // Output.Nodes has changed
-	grow       *growth  // nil: none
-	repairs    repairs
+	appends      appends
+	barriers     barriers
+	catalog      *catalog.Catalog
+	changes      changes
+	checkpoint   checkpoint
+	retention    retention
+	copier       *copier     // nil: no entries are being copied
+	copied       target      // of the last finished copy
+	rows         []batch.Row // reused by encode
+	lostEnds     error       // why a solo node refuses appends: see skipDamage
+	founding     founding
+	membership   membership
+	strangers    []NodeID // nodes outside of the list that have written to this one
+	nodesChanged bool     // Output.Nodes has changed
+	grow         *growth  // nil: none
+	repairs      repairs
 
 	out Output
 }
@@ -125,7 +125,7 @@ func New(cfg Config) (*Core, error) {
 	if len(c.st.list.nodes) == 0 && st.phase >= phaseActive {
 		c.st.list.nodes = []Node{{ID: cfg.Self}} // the log was made from the files of another one
 	}
-	c.met = true
+	c.nodesChanged = true
 	if err := c.startCatalog(); err != nil {
 		return nil, err
 	}
@@ -194,8 +194,8 @@ func (c *Core) Ready() Output {
 		c.leaveSolo()
 	}
 	out := c.out
-	if c.met {
-		out.Nodes, c.met = c.known(), false
+	if c.nodesChanged {
+		out.Nodes, c.nodesChanged = c.known(), false
 	}
 	out.Appends, out.Barriers = c.appends.done, c.barriers.done
 	c.out, c.appends.done, c.barriers.done = Output{}, nil, nil
@@ -344,8 +344,10 @@ func (c *Core) Tick() {
 // saveLazily saves the state if nothing else has saved it for a while. A new commit index can wait until the disk is idle,
 // but retention waits for State.Keep, Cleaned.Compacted and the limit for tombstones.
 func (c *Core) saveLazily() {
-	cleaning := c.st.compacted != c.retention.Compacted || c.st.since != c.retention.Since || c.st.moved < c.catalog.Limits().Moved
-	if c.keep() > c.saved.keep || cleaning || c.st.commit > c.saved.commit && c.ticks-c.saved.tick >= lazyTicks && len(c.tail.writes) == 0 {
+	compacted := c.st.compacted != c.retention.Compacted || c.st.since != c.retention.Since
+	limit := c.st.moved < c.catalog.Limits().Moved || c.meetsNewLimit()
+	commit := c.st.commit > c.saved.commit && c.ticks-c.saved.tick >= lazyTicks && len(c.tail.writes) == 0
+	if c.keep() > c.saved.keep || compacted || limit || commit {
 		c.saveState(nil)
 	}
 }

@@ -135,7 +135,7 @@ func (c *Core) found() {
 		n, _ := (&nodeList{nodes: c.cfg.Nodes}).get(p.Node())
 		c.st.list = c.st.list.with(Node{p.Node(), n.Address})
 	}
-	c.met = true
+	c.nodesChanged = true
 	if c.cfg.Unsynced {
 		c.st.boot = c.cfg.BootID
 	}

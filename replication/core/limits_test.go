@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/raft/v3/raftpb"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage/vfs"
 )
@@ -157,4 +158,82 @@ func TestCopyAfterLostMark(t *testing.T) {
 	n.grow(2)
 	h.tick(nil, 60)
 	require.Contains(t, s.nodes[1].records(), "kept:1")
+}
+
+// compactSecondTopic lets the limit for tombstones fall to 0.
+func (h *history) compactSecondTopic() {
+	h.create()
+	h.change(catalog.Change{Op: catalog.Alter, Name: "topic2", Settings: compacted})
+	h.tick(nil, 20)
+	require.Zero(h.t, h.limits().Tombstones)
+}
+
+// A node stays behind when the limit for tombstones falls to 0, and when a lower one would be possible.
+func TestBehindWhenAnotherTopicIsCompacted(t *testing.T) {
+	h := startForgetful(t)
+	h.tick(nil, 20)
+	h.compactSecondTopic()
+	for _, n := range h.nodes {
+		n.core.Clean(core.Cleaned{Compacted: h.kept, Since: h.limits().CompactSince})
+	}
+	h.tick(nil, 20)
+	require.Subset(t, h.away.records(), []string{"gone:3", "gone:0"})
+	h.requireNoReturn(func(m *core.Message) bool { return m.Kind == core.KindStored && m.From == h.led.id })
+}
+
+// It sends no old records then, either.
+func TestNoAnswerWhenAnotherTopicIsCompacted(t *testing.T) {
+	h := startForgetful(t)
+	h.tick(nil, 20)
+	h.compactSecondTopic()
+	n := h.others[1]
+	n.corrupt(h.kept, true)
+	h.intercept = func(m *core.Message) bool { return m.Kind == core.KindStored && m.From == h.led.id }
+	h.scrub(n)
+	h.tick(nil, 200)
+	require.NotEmpty(t, n.damage())
+	h.away.clean()
+	h.scrub(n)
+	h.tick(nil, 60)
+	require.Contains(t, n.records(), "kept:1")
+	require.NotContains(t, n.records(), "gone:3")
+}
+
+// The other nodes do not fall behind then, although damage keeps all of them from compacting their logs again.
+func TestDamageWhenAnotherTopicIsCompacted(t *testing.T) {
+	h := startKeyed(t)
+	h.compactSecondTopic()
+	for i, n := range h.nodes {
+		n.corrupt(h.indexes[5+40*i], false)
+		require.Error(t, n.cleaner.Run())
+		n.reportCleaned()
+	}
+	h.tick(nil, 2)
+	h.restartAll()
+	h.heal()
+	h.requireKeys()
+	h.removeTombstones()
+}
+
+// A node that has emptied its log must meet the limit again.
+func TestBehindAfterNewCopy(t *testing.T) {
+	h := startKeyed(t)
+	for range 2 {
+		for _, n := range h.nodes {
+			n.clean()
+		}
+		h.tick(nil, 20)
+	}
+	moved := h.limits().Moved
+	require.False(t, h.away.core.Behind())
+	h.leaveBehind(func() {
+		h.fill(20)
+		h.led.rewrite(h.limits().Clean)
+	})
+	h.tick(nil, 60)
+	h.requireSame()
+	require.Equal(t, moved, h.limits().Moved)
+	require.True(t, h.away.core.Behind())
+	h.away.clean()
+	require.False(t, h.away.core.Behind())
 }

@@ -111,9 +111,9 @@ func (m *Message) loadStored(log *storage.Log) (loaded *Message, release func(),
 	if err != nil {
 		return &whole, lease.Release, err // without entries: the other node asks another member
 	}
-	whole.Stored, whole.Source.Origin = &stored, log.Origin()
-	// Read last, so that it covers all tombstones that the entries lack. The catalog may have been emptied in the meantime.
-	whole.Source.Moved = max(m.Source.Moved, m.topics.Limits().Moved)
+	if m.topics.Limits().Moved == m.Source.Moved { // otherwise the entries may lack later tombstones
+		whole.Stored, whole.Source.Origin = &stored, log.Origin()
+	}
 	return &whole, lease.Release, nil
 }
 

@@ -87,7 +87,7 @@ type Source struct {
 	Origin storage.Place // where it begins
 	// Compacted and Since are as in [Cleaned], before the entries were read.
 	Compacted, Since uint64
-	// Moved is as in catalog.Limits, after the entries were read.
+	// Moved is as in catalog.Limits. The sender is not behind that limit.
 	Moved uint64
 }
 

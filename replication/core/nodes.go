@@ -154,7 +154,7 @@ func (c *Core) others() (ids []NodeID) {
 // meet is called when a node has written to this one, which must be able to answer.
 func (c *Core) meet(id NodeID) {
 	if _, listed := slices.BinarySearchFunc(c.Nodes(), Node{ID: id}, compareNodes); !listed && !slices.Contains(c.strangers, id) {
-		c.strangers, c.met = append(c.strangers, id), true
+		c.strangers, c.nodesChanged = append(c.strangers, id), true
 	}
 }
 
@@ -163,7 +163,7 @@ func (c *Core) learnList(l nodeList) {
 	if len(l.nodes) == 0 || l.index < c.st.list.index {
 		return
 	}
-	c.st.list, c.strangers, c.met = l, nil, true
+	c.st.list, c.strangers, c.nodesChanged = l, nil, true
 }
 
 // applyList applies a committed entry with a list. Like a membership, the list is saved before the entry is visible,

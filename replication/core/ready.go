@@ -211,6 +211,9 @@ func (c *Core) attachState(w *Write, commit uint64) {
 	}
 	if w.reset != nil {
 		c.lowerCompacted(w.reset.Index)
+		c.st.met = 0
+	} else if c.meetsNewLimit() {
+		c.st.met = c.catalog.Limits().Moved
 	}
 	c.st.compacted, c.st.since = c.retention.Compacted, c.retention.Since
 	c.st.moved = max(c.st.moved, c.catalog.Limits().Moved)

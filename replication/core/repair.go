@@ -96,8 +96,10 @@ type repairJob struct {
 
 	// The rest is for replacing segments.
 	last      uint64 // index at which the damaged segment ends
-	behind    bool   // all earlier segments are replaced, too, because they may have records whose tombstones are gone elsewhere
 	compacted uint64 // the entries that other members have sent are compacted up to this index
+	// behind is not 0 if all earlier segments are replaced, too, because they may have records whose tombstones are gone
+	// elsewhere. It is catalog.Limits.Moved at the beginning of that.
+	behind uint64
 }
 
 // postponed is damage that could not be repaired. The node ignores it for some time: until is the tick at which this

@@ -57,7 +57,7 @@ func (c *Core) replaceSegment(index uint64) {
 		c.postponeRepair()
 		return
 	}
-	if !job.behind {
+	if job.behind == 0 {
 		members = slices.Insert(members, 0, c.cfg.Self)
 	}
 	c.copier = &copier{
@@ -90,28 +90,27 @@ func (c *Core) saveBeforeCopy(then func()) {
 	})
 }
 
-// fitsLimits reports whether a member's log may be mixed with this node's log: this node's saved limit for tombstones holds for
-// both logs, and the member is not behind it.
+// fitsLimits reports whether a member's log may be mixed with this node's log: both have the same limit for tombstones, which
+// this node has saved.
 func (c *Core) fitsLimits(from *Source) bool {
 	limits := c.catalog.Limits()
 	sameTopics := from.Since == limits.CompactSince && from.Since >= c.retention.Since
-	return c.limitsCoverLog() && sameTopics && from.Moved <= c.catalog.Saved() && from.Compacted >= limits.Tombstones
+	return c.limitsCoverLog() && sameTopics && from.Moved == limits.Moved && from.Moved <= c.catalog.Saved()
 }
 
 // admit reports whether the entries of an answer may be written into the new segment now. If not, it prepares that.
 func (c *Core) admit(m *Message) bool {
 	job, p, from := c.repairs.current, c.copier, &m.Source
-	compacted := job.compacted // of the log before the answer's first entry
-	if !job.behind {
-		compacted = min(compacted, c.retention.compacted(from.Since))
-	}
-	if max(compacted, p.after) < min(c.catalog.Limits().Tombstones, m.Stored.Through) { // the answer may lack a tombstone for one of them
+	if job.behind > 0 && job.behind != from.Moved { // the limit for tombstones has risen in the meantime
 		c.dropCopier()
-		if job.behind { // the limit for tombstones has risen in the meantime
-			c.postponeRepair()
-			return false
-		}
-		job.behind, job.compacted = true, math.MaxUint64
+		c.postponeRepair()
+		return false
+	}
+	// The answer may lack a tombstone for an earlier record that this node has.
+	needsTombstone := max(c.retention.compacted(from.Since), p.after) < min(c.catalog.Limits().Highest, m.Stored.Through)
+	if job.behind == 0 && c.Behind() && needsTombstone {
+		c.dropCopier()
+		job.behind, job.compacted = from.Moved, math.MaxUint64
 		c.replaceSegment(0)
 		return false
 	}

@@ -62,6 +62,16 @@ func (c *Core) limitsCoverLog() bool {
 	return c.catalog.Complete() && c.catalog.Applied() >= c.st.moved
 }
 
+// Behind reports whether the log may have a record whose tombstone is gone on another node, as far as this node knows.
+func (c *Core) Behind() bool { return c.st.met < c.catalog.Limits().Moved && !c.meetsNewLimit() }
+
+// meetsNewLimit reports whether the log is compacted up to a limit for tombstones that the state does not record as met. The
+// node must remember that, because Compacted falls to 0 when another topic becomes compacted.
+func (c *Core) meetsNewLimit() bool {
+	limits := c.catalog.Limits()
+	return c.st.met < limits.Moved && c.retention.compacted(limits.CompactSince) >= limits.Highest
+}
+
 // reported returns what the leader may rely on: it holds now, and after a crash.
 func (r *retention) reported() Cleaned {
 	return Cleaned{Compacted: min(r.Compacted, r.durable.compacted(r.Since)), Since: r.Since, Room: r.Room}
@@ -187,7 +197,8 @@ func (c *Core) tickRetention() {
 	}
 	old := c.catalog.Limits()
 	clean, tombstones := c.limits()
-	if !c.catalog.AnyPolicy(func(p catalog.Policy) bool { return p.Compact }) {
+	// A node that meets a limit must meet all earlier ones.
+	if tombstones < old.Highest || !c.catalog.AnyPolicy(func(p catalog.Policy) bool { return p.Compact }) {
 		tombstones = 0
 	}
 	if c.tail.last.Offset == r.end && clean <= old.Clean && tombstones <= old.Tombstones {

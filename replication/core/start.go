@@ -54,7 +54,7 @@ func (c *Core) start() error {
 			return err
 		}
 		c.st.list.index = min(c.st.list.index, last.Index) // later entries were lost
-		c.st.moved = min(c.st.moved, last.Index)
+		c.st.moved, c.st.met = min(c.st.moved, last.Index), min(c.st.met, last.Index)
 		if c.single() {
 			c.leadSolo(last)
 			return nil

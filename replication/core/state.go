@@ -44,6 +44,8 @@ type state struct {
 	compacted, since uint64
 	// moved is the highest catalog.Limits.Moved with which the log may have been cleaned, here or by the source of a copy.
 	moved uint64
+	// met is the last catalog.Limits.Moved at which the node was not behind: see Core.Behind.
+	met uint64
 	// confs has the memberships that are still needed: see neededConfs. The last one is the membership at applied.
 	confs []confAt
 	// list is the newest committed list of nodes that this node knows. It may be from an entry after applied.
@@ -112,7 +114,7 @@ func (s *state) encode() []byte {
 		b = binary.LittleEndian.AppendUint64(b, t.Chain)
 	}
 	b = appendIndexedList(b, &s.list)
-	b = appendUvarints(b, s.compacted, s.since, s.moved)
+	b = appendUvarints(b, s.compacted, s.since, s.moved, s.met)
 	b = appendBool(b, s.plain)
 	b = appendBool(b, s.clean)
 	b = binary.AppendUvarint(b, uint64(len(s.boot)))
@@ -153,7 +155,7 @@ func decodeAnyState(b []byte) (s state, err error) {
 		t.Term, t.Offset, t.moved, t.Chain = d.uvarint(), d.uvarint(), d.uvarint(), d.uint64()
 	}
 	s.list = d.list()
-	s.compacted, s.since, s.moved = d.uvarint(), d.uvarint(), d.uvarint()
+	s.compacted, s.since, s.moved, s.met = d.uvarint(), d.uvarint(), d.uvarint(), d.uvarint()
 	s.plain = d.bool()
 	s.clean = d.bool()
 	if n := d.uvarint(); n > maxBoot || n != uint64(len(d.b)) {

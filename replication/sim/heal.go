@@ -4,7 +4,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/inspect"
 )
@@ -18,7 +17,7 @@ func (w *world) damageAll() {
 		lost = nil
 	}
 	limits := w.nodes[0].core.Catalog().Limits() // all nodes agree
-	sources := slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n == lost || n.behind(limits) })
+	sources := slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n == lost || n.core.Behind() })
 	if len(sources) < 2 {
 		return // an entry may have no good copy that a node may use
 	}
@@ -42,7 +41,7 @@ func (w *world) damageAll() {
 	}
 	w.awaitRepairs(func() {
 		for _, n := range sources {
-			if n.core != nil && n.behind(limits) {
+			if n.core != nil && n.core.Catalog().Limits().Moved == limits.Moved && n.core.Behind() {
 				w.violated("node %d has fallen behind: it has %+v, and the limits are %+v", n.id, n.core.Compacted(), limits)
 			}
 		}
@@ -55,12 +54,6 @@ func (w *world) damageAll() {
 		n.damaged = false
 		n.checkTopics()
 	}
-}
-
-// behind reports whether the node may have a record whose tombstone is gone elsewhere.
-func (n *node) behind(limits catalog.Limits) bool {
-	own := n.core.Compacted()
-	return limits.Tombstones > 0 && (own.Since != limits.CompactSince || own.Compacted < limits.Tombstones)
 }
 
 // damageEntries flips a bit in up to three entries of sealed segments. It spares the entries in the given ranges, and
