@@ -23,6 +23,7 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
 )
 
 // consumer reads as a member of a group.
@@ -284,4 +285,33 @@ func TestKafkaOffsetMetadata(t *testing.T) {
 	found, err := kadm.NewClient(kafkaClient(t, n.addr)).FetchOffsets(t.Context(), "g")
 	require.NoError(t, err)
 	require.Equal(t, len(want.Metadata), len(found["orders"][0].Metadata))
+}
+
+// The leader trusts the records of the offsets' topic when it loads them, and a forged one has ended each leader in turn.
+func TestOnlyServerWritesOffsets(t *testing.T) {
+	addr, s, _ := start(t, storage.Options{})
+	p := newPeer(t, addr)
+	refuses := func(m message) {
+		t.Helper()
+		p.send(m)
+		require.Contains(t, p.refused(wire.CodeInvalidTopic), "only the server may change")
+	}
+	change := func(c wire.TopicChange) wire.TopicChangeRequest {
+		c.Name = offsetsTopic
+		return wire.TopicChangeRequest{Changes: []wire.TopicChange{c}}
+	}
+	refuses(change(wire.TopicChange{Op: wire.CreateTopic, Partitions: 1}))
+	require.NoError(t, commitOffset(t, dial(t, addr), "g", 7))
+	number, err := s.partition(offsetsTopic, 0)
+	require.NoError(t, err)
+
+	record, err := wire.PartitionAppendRequest{Partition: number, Key: offsetKey("\xff", 0)}.AppendTo(nil)
+	require.NoError(t, err)
+	refuses(frameOf(record))
+	batches, err := encoded(batch.CodecNone, "v").to(number).AppendTo(nil)
+	require.NoError(t, err)
+	refuses(frameOf(batches))
+	refuses(wire.TrimRequest{Partition: number, Before: 1})
+	refuses(change(wire.TopicChange{Op: wire.AlterTopic, Settings: []wire.SettingChange{{Name: "cleanup.policy", Value: "delete"}}}))
+	require.Equal(t, []string{""}, p.change(wire.TopicChange{Op: wire.DeleteTopic, Name: offsetsTopic}))
 }

@@ -150,9 +150,6 @@ func (k *kafkaSession) checkProduced(r *kmsg.ProduceRequest, topic string, in *k
 // errTransactions refuses transactions.
 var errTransactions = fmt.Errorf("%w: Zue has no transactions", kerr.TransactionalIDAuthorizationFailed)
 
-// errInternal refuses changes of the topic with the offsets of consumer groups.
-var errInternal = fmt.Errorf("%w: only the server may change %s", kerr.InvalidTopicException, offsetsTopic)
-
 // partition returns the number in the log of a topic's partition.
 func (s *service) partition(topic string, partition int32) (uint32, error) {
 	t, _ := s.node.Catalog().Lookup(topic)

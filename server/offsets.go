@@ -13,6 +13,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
@@ -56,6 +57,9 @@ const (
 	// maxExpiryInterval is the time between two searches for offsets that have expired, unless the retention is short.
 	maxExpiryInterval = time.Minute
 )
+
+// errInternal refuses a client's change of offsetsTopic. The leader trusts its records: it loads all of them, whatever the limits.
+var errInternal = &wire.Error{Code: wire.CodeInvalidTopic, Message: "only the server may change " + offsetsTopic}
 
 // leading is what a node knows about consumer groups while it leads.
 type leading struct {

@@ -108,20 +108,26 @@ func (c *session) permitPartition(right wire.Right, partition uint32) error {
 	return u.Check(right, name)
 }
 
-// permitChange is like permitPartition, for requests that only the leader answers. It refuses an unknown partition only
-// after a barrier, because a new leader may not have applied all changes of topics yet.
+// permitChange returns an error unless the session may append to a partition or trim it, with this right. It refuses an unknown
+// partition only after a barrier, because a new leader may not have applied all changes of topics yet.
 func (c *session) permitChange(right wire.Right, partition uint32) error {
 	err := c.permitPartition(right, partition)
-	if err == nil || !errors.Is(err, catalog.ErrUnknown) && !errors.Is(err, catalog.ErrIncomplete) {
+	if errors.Is(err, catalog.ErrUnknown) || errors.Is(err, catalog.ErrIncomplete) {
+		if err := c.server.checkLeader(); err != nil {
+			return err
+		}
+		if _, err := c.server.node.Barrier(c.server.aborted); err != nil {
+			return errUnavailable
+		}
+		err = c.permitPartition(right, partition)
+	}
+	if err != nil {
 		return err
 	}
-	if err := c.server.checkLeader(); err != nil {
-		return err
+	if t, exists := c.server.node.Catalog().Lookup(offsetsTopic); exists && t.Partitions[0] == partition {
+		return errInternal
 	}
-	if _, err := c.server.node.Barrier(c.server.aborted); err != nil {
-		return errUnavailable
-	}
-	return c.permitPartition(right, partition)
+	return nil
 }
 
 // topicNames caches the topic of each partition. Numbers are never used again, so the names never become wrong.

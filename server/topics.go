@@ -42,6 +42,9 @@ func (c *session) changeTopics(m wire.TopicChangeRequest) error {
 		if err := u.Check(wire.RightAdmin, m.Changes[i].Name); err != nil {
 			return err
 		}
+		if m.Changes[i].Name == offsetsTopic && m.Changes[i].Op != wire.DeleteTopic {
+			return errInternal
+		}
 		size += len(m.Changes[i].Settings) * settingMemory
 	}
 	if err := c.take(size); err != nil {
