@@ -212,13 +212,19 @@ func (c *session) changeUser(m wire.UserChangeRequest) error {
 	if err == nil && c.identity.name == "" {
 		err = &wire.Error{Code: wire.CodeUnauthenticated, Message: "there are no users yet: add the first one on a server's machine, with --key-file <data_dir>/" + AdminKeyFile}
 	}
-	if err == nil {
-		err = c.server.changeUser(m, &c.identity)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		c.out = wire.UserChangeResponse{}.AppendTo(c.out)
+	leave, err := c.enter(c.server.limits.changes)
+	if err != nil {
+		return err
 	}
-	return err
+	defer leave()
+	if err := c.server.changeUser(m, &c.identity); err != nil {
+		return err
+	}
+	c.out = wire.UserChangeResponse{}.AppendTo(c.out)
+	return nil
 }
 
 // changeUser makes a change on the leader, and returns when this node has it.

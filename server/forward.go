@@ -33,12 +33,18 @@ func (s *service) producerID(owner string) (int64, error) {
 
 // changeOnLeader changes topics. If this node does not lead, it asks the leader, and returns when this node has the changes,
 // too. The result has nil or an error for each change.
-func (s *service) changeOnLeader(owner string, m wire.TopicChangeRequest) ([]*wire.Error, error) {
-	err := s.checkLeader()
+func (c *session) changeOnLeader(m wire.TopicChangeRequest) ([]*wire.Error, error) {
+	s := c.server
+	leave, err := c.enter(s.limits.changes)
+	if err != nil {
+		return nil, err
+	}
+	defer leave()
+	err = s.checkLeader()
 	if err == nil {
 		return s.changeTopics(m)
 	}
-	answer, err := s.askLeader(owner, err, m.AppendTo(nil), wire.TypeTopicChangeResponse)
+	answer, err := s.askLeader(c.owner(), err, m.AppendTo(nil), wire.TypeTopicChangeResponse)
 	if err != nil {
 		return nil, err
 	}

@@ -12,7 +12,6 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -312,18 +311,30 @@ func (k *kafkaSession) findOffset(topic string, ms int64, out *kmsg.ListOffsetsR
 	case k.memory.Err() != nil:
 		err = k.memory.Err()
 	default:
-		var offset uint64
-		if offset, err = k.server.offsetForTime(number, ms, k.reserveBatch); err != nil || offset >= e.End {
-			break
-		}
-		var rec storage.Record
-		var lease storage.Lease
-		if rec, lease, err = k.server.record(number, offset, k.reserveBatch); err == nil {
-			lease.Release()
-			out.Offset, out.Timestamp = int64(offset), rec.Timestamp
-		}
+		err = k.searchTime(number, e.End, ms, out)
 	}
 	return err
+}
+
+// searchTime finds the first record since a time in a partition that ends at offset end. Without one, it leaves out as it is.
+func (k *kafkaSession) searchTime(partition uint32, end uint64, ms int64, out *kmsg.ListOffsetsResponseTopicPartition) error {
+	leave, err := k.enter(k.server.limits.scans)
+	if err != nil {
+		return err
+	}
+	defer leave()
+	defer k.freeBatch() // so that the next search does not wait at the gate with it
+	offset, err := k.server.offsetForTime(partition, ms, k.reserveBatch)
+	if err != nil || offset >= end {
+		return err
+	}
+	rec, lease, err := k.server.record(partition, offset, k.reserveBatch)
+	if err != nil {
+		return err
+	}
+	lease.Release()
+	out.Offset, out.Timestamp = int64(offset), rec.Timestamp
+	return nil
 }
 
 // offsetForLeaderEpoch answers clients that want to know whether records were replaced after a change of leader. Committed

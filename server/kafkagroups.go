@@ -221,6 +221,11 @@ func (k *kafkaSession) fetchOffsets(r *kmsg.OffsetFetchRequest, a *kmsg.OffsetFe
 	}
 	topics := r.Topics
 	if topics == nil {
+		leave, err := k.enter(k.server.limits.scans)
+		if err != nil {
+			return err
+		}
+		defer leave()
 		if err := k.take(committed.len() * answeredMemory); err != nil {
 			return err
 		}
@@ -354,6 +359,11 @@ func (k *kafkaSession) deleteOffsets(group string) error {
 	if members, _ := l.Size(group); members > 0 {
 		return kerr.NonEmptyGroup
 	}
+	leave, err := k.enter(k.server.limits.scans)
+	if err != nil {
+		return err
+	}
+	defer leave()
 	return l.deleteGroup(group, func(offsets *groupOffsets) error {
 		for _, t := range k.committedTopics(offsets) {
 			if !k.caller.May(wire.RightRead, t.Topic) {

@@ -113,6 +113,11 @@ func (k *kafkaSession) metadata(r *kmsg.MetadataRequest, a *kmsg.MetadataRespons
 	created := k.autoCreate(r, names)
 	wanted := slices.Values(names)
 	if all := r.Topics == nil || r.Version == 0 && len(r.Topics) == 0; all {
+		leave, err := k.enter(k.server.limits.scans)
+		if err != nil {
+			return err
+		}
+		defer leave()
 		wanted = k.describable()
 	}
 	if err := k.takeForMetadata(wanted); err != nil {
@@ -185,7 +190,7 @@ func (k *kafkaSession) autoCreate(r *kmsg.MetadataRequest, names []string) map[s
 	if len(m.Changes) == 0 {
 		return nil
 	}
-	refused, err := k.server.changeOnLeader(k.owner(), m)
+	refused, err := k.changeOnLeader(m)
 	errs := map[string]error{}
 	for i, c := range m.Changes {
 		switch {
@@ -219,7 +224,7 @@ func (k *kafkaSession) change(c wire.TopicChange) error {
 	if err := k.memory.Err(); err != nil { // the request has taken too long
 		return err
 	}
-	refused, err := k.server.changeOnLeader(k.owner(), wire.TopicChangeRequest{Changes: []wire.TopicChange{c}})
+	refused, err := k.changeOnLeader(wire.TopicChangeRequest{Changes: []wire.TopicChange{c}})
 	if code, _ := k.server.kafkaError(err); code == kerr.NotLeaderForPartition.Code {
 		return kerr.NotController // clients try again
 	}

@@ -58,6 +58,8 @@ type limits struct {
 	logins    *limit.Quota // connections of users
 	turns     *limit.Gate  // see session.takeTurn
 	forwarded *limit.Gate  // requests that this node passes on to the leader
+	scans     *limit.Gate  // see maxScans
+	changes   *limit.Gate  // see maxChanges
 
 	connections, members, offsets, partitions, producers, unread, panics limit.Counter
 }
@@ -69,6 +71,7 @@ func newLimits(o *Options) *limits {
 	l.logins = limit.NewQuota(int64(max(o.MaxConnections, 2)), &l.connections)
 	l.turns = limit.NewGate(turnsPerProcessor * runtime.GOMAXPROCS(0))
 	l.forwarded = limit.NewGate(maxForwarded)
+	l.scans, l.changes = limit.NewGate(maxScans), limit.NewGate(maxChanges)
 	return l
 }
 
@@ -140,6 +143,35 @@ func (c *session) owner() string {
 		return name
 	}
 	return c.origin
+}
+
+const (
+	// maxScans is the number of an owner's requests at a time that visit all topics, or search a partition. Such a request is
+	// too small to wait for memory, and too long for a turn.
+	maxScans = 4
+	// maxChanges is the number of an owner's changes of topics and users at a time. The leader makes them one by one, in the
+	// order of their arrival.
+	maxChanges = 2
+)
+
+var errOwnerBusy = &wire.Error{Code: wire.CodeOverloaded, Message: "this client has too many slow requests in progress: retry, with fewer at a time"}
+
+// enter waits for a place of the session's owner at a gate. It gives up like a wait for memory, and if the client has gone.
+func (c *session) enter(g *limit.Gate) (leave func(), err error) {
+	if err := c.flush(); err != nil { // the answers to earlier requests must not wait
+		return nil, err
+	}
+	c.parkBuffers()
+	timeout, stop := context.WithTimeout(c.server.waits, c.server.frameTimeout)
+	defer stop()
+	ctx, cancel := c.watch(timeout)
+	defer cancel()
+	c.memory.OnEviction(cancel)
+	defer c.memory.OnEviction(nil)
+	if leave, err = g.Enter(ctx, c.owner()); err != nil {
+		return nil, errOwnerBusy
+	}
+	return leave, nil
 }
 
 // A session begins requests for turnTime, and then needs a new turn. An owner has turnsPerProcessor places in the queue of Go's

@@ -492,11 +492,10 @@ func TestLongPollsPassTheOverdraftOn(t *testing.T) {
 // HTTP requests whose clients have gone do not pile up.
 func TestAbandonedHTTPRequests(t *testing.T) {
 	var blocked atomic.Bool
-	entered, resume := make(chan struct{}, 1000), make(chan struct{})
+	resume := make(chan struct{})
 	addr, _, _ := start(t, storage.Options{}, func(s *service) {
 		s.host = func() wire.HostStatus {
 			if blocked.Load() {
-				entered <- struct{}{}
 				<-resume
 			}
 			return wire.HostStatus{}
@@ -504,21 +503,16 @@ func TestAbandonedHTTPRequests(t *testing.T) {
 	})
 	defer close(resume)
 	blocked.Store(true)
-	for range 300 { // the server's own calls for its history take a few of the signals
-		c, answer := dial(t, addr), make(chan []byte, 1)
+	answers := make(chan []byte, 200)
+	for range cap(answers) {
+		c := dial(t, addr)
 		_, err := io.WriteString(c, "GET /status HTTP/1.0\r\nHost: localhost\r\n\r\n")
 		require.NoError(t, err)
+		require.NoError(t, c.CloseWrite()) // the server cannot tell this from a client that has gone
 		go func() {
 			b, _ := io.ReadAll(c)
-			answer <- b
+			answers <- b
 		}()
-		select {
-		case <-entered:
-			require.NoError(t, c.Close())
-		case b := <-answer:
-			require.Contains(t, string(b), "503 Service Unavailable")
-			return
-		}
 	}
-	t.Fatal("the server works on all requests")
+	require.Contains(t, string(<-answers), "503 Service Unavailable")
 }

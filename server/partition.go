@@ -138,9 +138,11 @@ func (c *session) offsetForTime(m wire.OffsetForTimeRequest) error {
 	if err := c.permitPartition(wire.RightDescribe, m.Partition); err != nil {
 		return err
 	}
-	if err := c.flush(); err != nil { // answers to earlier requests must not wait for the search
+	leave, err := c.enter(c.server.limits.scans)
+	if err != nil {
 		return err
 	}
+	defer leave()
 	offset, err := c.server.offsetForTime(m.Partition, m.Timestamp, c.reserveBatch)
 	if err != nil && c.awaitRepair(err) {
 		offset, err = c.server.offsetForTime(m.Partition, m.Timestamp, c.reserveBatch)

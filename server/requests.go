@@ -154,6 +154,11 @@ func (c *session) hello(m wire.HelloRequest) error {
 }
 
 func (c *session) status(wire.StatusRequest) error {
+	leave, err := c.enter(c.server.limits.scans)
+	if err != nil {
+		return err
+	}
+	defer leave()
 	c.out = c.server.status().Response().AppendTo(c.out)
 	return nil
 }

@@ -50,6 +50,11 @@ func (c *session) changeTopics(m wire.TopicChangeRequest) error {
 	if err := c.take(size); err != nil {
 		return err
 	}
+	leave, err := c.enter(c.server.limits.changes)
+	if err != nil {
+		return err
+	}
+	defer leave()
 	refused, err := c.server.changeTopics(m)
 	if err == nil {
 		c.out = wire.TopicChangeResponse{Errors: refused}.AppendTo(c.out)
@@ -126,6 +131,11 @@ func (c *session) topics(m wire.TopicsRequest) error {
 	}
 	a, names := wire.TopicsResponse{}, m.Names
 	if len(names) == 0 {
+		leave, err := c.enter(c.server.limits.scans)
+		if err != nil {
+			return err
+		}
+		defer leave()
 		count, _ := topics.Counts()
 		if err := c.take(min(count, maxListed) * nameMemory); err != nil {
 			return err

@@ -88,7 +88,7 @@ type Account struct {
 	wanted    int64
 	woken     chan struct{} // closed when the account is no longer a waiter
 	due       time.Time
-	interrupt func() // ends the wait for the client; nil outside such a wait
+	interrupt func() // ends the wait for the client, or that of OnEviction; nil outside such a wait
 	evicted   bool
 }
 
@@ -233,6 +233,20 @@ func (a *Account) InTheWay() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.overdraft == a && len(b.waiters) > 0
+}
+
+// OnEviction makes the budget call interrupt, which must not block, if the account is or gets evicted. nil ends that. It is
+// for a wait that counts as work on the request.
+func (a *Account) OnEviction(interrupt func()) {
+	if !a.Charged() {
+		return
+	}
+	a.budget.mu.Lock()
+	defer a.budget.mu.Unlock()
+	a.interrupt = interrupt
+	if a.evicted && interrupt != nil {
+		interrupt()
+	}
 }
 
 // AwaitClient says that the connection waits for its client, or for something that the client has asked it to wait for, until

@@ -23,6 +23,7 @@ type lane struct {
 func NewGate(width int) *Gate { return &Gate{width: width, lanes: map[string]*lane{}} }
 
 // Enter waits until the owner has a free place, and returns the function that leaves it. If ctx ends first, it returns its error.
+// It takes a free place even if ctx has ended.
 func (g *Gate) Enter(ctx context.Context, owner string) (leave func(), err error) {
 	g.mu.Lock()
 	l := g.lanes[owner]
@@ -32,12 +33,18 @@ func (g *Gate) Enter(ctx context.Context, owner string) (leave func(), err error
 	}
 	l.users++
 	g.mu.Unlock()
+	leave = func() {
+		<-l.inside
+		g.release(owner, l)
+	}
 	select {
 	case l.inside <- struct{}{}:
-		return func() {
-			<-l.inside
-			g.release(owner, l)
-		}, nil
+		return leave, nil
+	default:
+	}
+	select {
+	case l.inside <- struct{}{}:
+		return leave, nil
 	case <-ctx.Done():
 		g.release(owner, l)
 		return nil, ctx.Err()

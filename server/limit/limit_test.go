@@ -216,3 +216,23 @@ func TestGate(t *testing.T) {
 		require.Empty(t, g.lanes)
 	})
 }
+
+// An eviction ends a wait at a gate, which then does not keep the owner's lane.
+func TestEvictionAtGate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b, g := NewBudget(64*mib, 128*mib), NewGate(1)
+		leave, err := g.Enter(t.Context(), "a")
+		require.NoError(t, err)
+		a := hold(t, b, "a", 100*mib)
+		ctx, cancel := context.WithCancel(t.Context())
+		a.OnEviction(cancel)
+		go func() {
+			defer a.Close()
+			_, err := g.Enter(ctx, "a")
+			assert.ErrorIs(t, err, context.Canceled)
+		}()
+		hold(t, b, "b", 100*mib)
+		leave()
+		require.Empty(t, g.lanes)
+	})
+}

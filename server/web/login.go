@@ -21,6 +21,11 @@ func withConn(ctx context.Context, conn net.Conn) context.Context {
 	return context.WithValue(ctx, connKey{}, conn)
 }
 
+func connOf(r *http.Request) net.Conn {
+	conn, _ := r.Context().Value(connKey{}).(net.Conn)
+	return conn
+}
+
 // userOf returns the user of a request that has passed withLogin.
 func userOf(r *http.Request) *users.User { return r.Context().Value(userKey{}).(*users.User) }
 
@@ -31,8 +36,7 @@ func (s *Server) withLogin(next http.Handler, w http.ResponseWriter, r *http.Req
 		next.ServeHTTP(w, r)
 		return
 	}
-	conn, _ := r.Context().Value(connKey{}).(net.Conn)
-	u, err := s.o.Login(conn, r)
+	u, err := s.o.Login(connOf(r), r)
 	if err == nil && strings.HasPrefix(r.URL.Path, "/debug/") {
 		err = u.CheckAdministrator()
 	}

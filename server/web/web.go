@@ -29,6 +29,7 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/server/limit"
 	"github.com/zue-log/zue/server/users"
 	"github.com/zue-log/zue/storage"
 )
@@ -40,6 +41,11 @@ const (
 	answerTimeout  = 30 * time.Second
 	maxHeaderBytes = 16 << 10
 	maxConnections = 256
+	// maxRunning is the number of a client's requests for one path that the server works on at a time. Each path has its own
+	// places, because a request for /cluster.json waits for /node.json of other nodes.
+	maxRunning = 2
+	// maxScrapes is the number of requests for the metrics at a time.
+	maxScrapes = 4 * maxRunning
 )
 
 //go:embed page
@@ -118,7 +124,8 @@ type Server struct {
 	http    http.Server
 	conns   chan net.Conn
 	readers chan struct{} // has a token for each request that reads records
-	working chan struct{} // has a token for each request for JSON, which can outlive its connection
+	working *limit.Quota  // requests in shared, which can outlive their connections
+	running *limit.Gate   // the same, by client and path
 	ended   chan struct{}
 	history history
 	end     context.CancelFunc
@@ -135,7 +142,8 @@ func New(o Options) *Server {
 	}
 	ctx, end := context.WithCancel(context.Background())
 	s := &Server{
-		o: o, conns: make(chan net.Conn), readers: make(chan struct{}, maxReaders), working: make(chan struct{}, maxConnections),
+		o: o, conns: make(chan net.Conn), readers: make(chan struct{}, maxReaders),
+		working: limit.NewQuota(maxConnections, new(limit.Counter)), running: limit.NewGate(maxRunning),
 		ended: make(chan struct{}), end: end, done: make(chan struct{}),
 	}
 	s.http = http.Server{
@@ -240,7 +248,8 @@ func (s *Server) handler() http.Handler {
 	m.Handle("GET /records.json", s.private(s.read))
 	m.HandleFunc("GET /livez", s.livez)
 	m.HandleFunc("GET /readyz", s.readyz)
-	m.Handle("GET /metrics", promhttp.HandlerFor(s.o.Metrics.registry, promhttp.HandlerOpts{MaxRequestsInFlight: 4, Timeout: answerTimeout}))
+	metrics := promhttp.HandlerFor(s.o.Metrics.registry, promhttp.HandlerOpts{MaxRequestsInFlight: maxScrapes, Timeout: answerTimeout})
+	m.Handle("GET /metrics", s.shared(metrics.ServeHTTP))
 	if s.o.Pprof {
 		m.HandleFunc("GET /debug/pprof/", s.onlyFrom(pprof.Index))
 		m.HandleFunc("GET /debug/pprof/profile", s.onlyFrom(pprof.Profile))
@@ -268,14 +277,7 @@ type badRequest struct{ error }
 
 // private answers with JSON, unless another web page may have sent the request.
 func (s *Server) private(answer func(*http.Request) (any, error)) http.HandlerFunc {
-	return s.onlyFrom(func(w http.ResponseWriter, r *http.Request) {
-		select {
-		case s.working <- struct{}{}:
-			defer func() { <-s.working }()
-		default:
-			respond(w, http.StatusServiceUnavailable, map[string]string{"error": "the server works on too many HTTP requests: retry"})
-			return
-		}
+	return s.onlyFrom(s.shared(func(w http.ResponseWriter, r *http.Request) {
 		v, err := answer(r)
 		if err != nil {
 			code := statusOf(err)
@@ -286,7 +288,23 @@ func (s *Server) private(answer func(*http.Request) (any, error)) http.HandlerFu
 			return
 		}
 		respond(w, http.StatusOK, v)
-	})
+	}))
+}
+
+// shared passes a request to next when its client has a turn. A client is a user or, without a login, an origin.
+func (s *Server) shared(next http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		client := cmp.Or(userOf(r).Name, s.o.Origin(connOf(r)).String())
+		if !s.working.Take(client, 1) {
+			respond(w, http.StatusServiceUnavailable, map[string]string{"error": "the server works on too many HTTP requests: retry"})
+			return
+		}
+		defer s.working.Add(client, -1)
+		// r.Context() would also end for a client that has closed only its half, and waits for the answer.
+		leave, _ := s.running.Enter(context.Background(), client+" "+r.Pattern)
+		defer leave()
+		next(w, r)
+	}
 }
 
 func respond(w http.ResponseWriter, code int, v any) {

@@ -397,3 +397,13 @@ func (s *siege) failOver(t *testing.T) {
 		})
 	})
 }
+
+// A request for all topics takes long before it needs memory. A thousand at a time have cost the leader its majority.
+func TestListsOfManyTopics(t *testing.T) {
+	s, names := newSiege(t), make([]string, 120_000)
+	for i := range names {
+		names[i] = fmt.Sprintf("own%0246d", i)
+	}
+	require.NoError(t, s.root.CreateTopics(t.Context(), 1, names...))
+	s.withstand(t, func() { onMany(t, s.leader(), 2000, repeat(&kmsg.MetadataRequest{Version: 8})) })
+}

@@ -1,0 +1,100 @@
+package server
+
+import (
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/net/scram"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/limit"
+	"github.com/zue-log/zue/storage"
+)
+
+// occupy takes all places of an owner for scans and changes, until the end of the test.
+func (s *service) occupy(t *testing.T, owner string) {
+	for gate, places := range map[*limit.Gate]int{s.limits.scans: maxScans, s.limits.changes: maxChanges} {
+		for range places {
+			leave, err := gate.Enter(t.Context(), owner)
+			require.NoError(t, err)
+			t.Cleanup(leave)
+		}
+	}
+}
+
+// Scans and changes of a user wait for each other, and not for those of another user.
+func TestSlowRequestsOfOneUser(t *testing.T) {
+	c := startSecure(t, 1, false, func(s *service) { s.frameTimeout = 200 * time.Millisecond })
+	require.NoError(t, c.root.Grant(t.Context(), "writer", wire.Grant{Right: wire.RightAdmin, Pattern: "mi*"}))
+	c.led.current.server.occupy(t, "writer")
+	busy, other := c.login(c.led, "writer"), c.login(c.led, "root")
+	for _, m := range []message{
+		wire.StatusRequest{}, wire.TopicsRequest{}, wire.OffsetForTimeRequest{Partition: c.partitions["mine"]},
+		wire.TopicChangeRequest{Changes: []wire.TopicChange{{Op: wire.CreateTopic, Name: "mine2", Partitions: 1}}},
+		wire.UserChangeRequest{Op: wire.UserPassword, Name: "writer", Credential: scram.NewCredential("another password")},
+	} {
+		busy.send(m)
+		require.Equal(t, errOwnerBusy.Message, busy.refused(wire.CodeOverloaded), "%T", m)
+		other.send(m)
+		require.NotEqual(t, wire.TypeError, other.frame().Type, "%T", m)
+	}
+}
+
+func TestSlowKafkaRequests(t *testing.T) {
+	addr, s, _ := start(t, storage.Options{}, func(s *service) { s.frameTimeout = 200 * time.Millisecond })
+	c := dial(t, addr)
+	require.NoError(t, commitOffset(t, c, "g", 1))
+	s.occupy(t, originOf(c).String())
+	require.Equal(t, kerr.RequestTimedOut.Code, createTopic(t, c, "t").ErrorCode)
+	deleted := askKafka[*kmsg.DeleteGroupsResponse](t, c, &kmsg.DeleteGroupsRequest{Groups: []string{"g"}})
+	require.Equal(t, kerr.CoordinatorNotAvailable.Code, deleted.Groups[0].ErrorCode)
+	found := askKafka[*kmsg.ListOffsetsResponse](t, c, &kmsg.ListOffsetsRequest{Topics: []kmsg.ListOffsetsRequestTopic{
+		{Topic: "default", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: 1}, {Timestamp: -1}}},
+	}}).Topics[0].Partitions
+	require.Equal(t, []int16{kerr.RequestTimedOut.Code, 0}, []int16{found[0].ErrorCode, found[1].ErrorCode})
+	for _, r := range []kmsg.Request{&kmsg.MetadataRequest{Version: 8}, &kmsg.OffsetFetchRequest{Version: 5, Group: "g"}} {
+		c := dial(t, addr)
+		sendKafka(t, c, r)
+		_, err := c.Read(make([]byte, 1))
+		require.EqualError(t, err, "EOF", "%T", r)
+	}
+}
+
+// One user's requests for the metrics do not take the places of another user.
+func TestScrapesOfOneUser(t *testing.T) {
+	var blocked atomic.Bool
+	resume := make(chan struct{})
+	c := startSecure(t, 1, false, func(s *service) {
+		s.host = func() wire.HostStatus {
+			if blocked.Load() {
+				<-resume
+			}
+			return wire.HostStatus{}
+		}
+	})
+	scrape := func(user string) int {
+		r, err := http.Get("http://" + user + ":password%20of%20" + user + "@" + c.led.addr + "/metrics")
+		if err != nil {
+			return 0
+		}
+		defer r.Body.Close()
+		return r.StatusCode
+	}
+	blocked.Store(true)
+	var scrapes sync.WaitGroup
+	defer scrapes.Wait()
+	defer close(resume)
+	codes := make(chan int, 200)
+	for range cap(codes) {
+		scrapes.Go(func() { codes <- scrape("reader") })
+	}
+	require.Equal(t, http.StatusServiceUnavailable, <-codes, "the user has its share")
+	blocked.Store(false)
+	require.Equal(t, http.StatusOK, scrape("root"))
+}
