@@ -35,12 +35,7 @@ func (s *service) producerID(owner string) (int64, error) {
 // too. The result has nil or an error for each change.
 func (c *session) changeOnLeader(m wire.TopicChangeRequest) ([]*wire.Error, error) {
 	s := c.server
-	leave, err := c.enter(s.limits.changes)
-	if err != nil {
-		return nil, err
-	}
-	defer leave()
-	err = s.checkLeader()
+	err := s.checkLeader()
 	if err == nil {
 		return s.changeTopics(m)
 	}

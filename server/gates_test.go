@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -97,4 +98,22 @@ func TestScrapesOfOneUser(t *testing.T) {
 	require.Equal(t, http.StatusServiceUnavailable, <-codes, "the user has its share")
 	blocked.Store(false)
 	require.Equal(t, http.StatusOK, scrape("root"))
+}
+
+// A user that creates and deletes topics cannot use up the numbers of partitions.
+func TestPartitionRate(t *testing.T) {
+	c := startSecure(t, 1, false, func(s *service) { s.limits.created = limit.NewRate(1, 15_000) })
+	require.NoError(t, c.root.Grant(t.Context(), "writer", wire.Grant{Right: wire.RightAdmin, Pattern: "mi*"}))
+	writer := connect(t, c.led.addr, c.as("writer"))
+	for range 2 {
+		require.NoError(t, writer.CreateTopics(t.Context(), 10_000, "mill"))
+		require.NoError(t, writer.DeleteTopics(t.Context(), "mill"))
+	}
+	requireCode(t, wire.CodeInvalidTopic, writer.CreateTopics(t.Context(), 1, "mill"))
+	_, err := kadm.NewClient(c.kafka("writer")).CreateTopic(t.Context(), 1, -1, nil, "mill")
+	require.ErrorIs(t, err, kerr.InvalidTopicException)
+	require.EqualValues(t, 2, c.led.current.server.reached("partitions"))
+	require.NoError(t, c.root.CreateTopics(t.Context(), 10_000, "a", "b"))
+	require.NoError(t, c.root.CreateTopics(t.Context(), 1, "mill"))
+	require.NoError(t, writer.DeleteTopics(t.Context(), "mill"))
 }

@@ -190,7 +190,7 @@ func (k *kafkaSession) autoCreate(r *kmsg.MetadataRequest, names []string) map[s
 	if len(m.Changes) == 0 {
 		return nil
 	}
-	refused, err := k.changeOnLeader(m)
+	refused, err := k.limitChanges(m, k.changeOnLeader)
 	errs := map[string]error{}
 	for i, c := range m.Changes {
 		switch {
@@ -224,7 +224,7 @@ func (k *kafkaSession) change(c wire.TopicChange) error {
 	if err := k.memory.Err(); err != nil { // the request has taken too long
 		return err
 	}
-	refused, err := k.changeOnLeader(wire.TopicChangeRequest{Changes: []wire.TopicChange{c}})
+	refused, err := k.limitChanges(wire.TopicChangeRequest{Changes: []wire.TopicChange{c}}, k.changeOnLeader)
 	if code, _ := k.server.kafkaError(err); code == kerr.NotLeaderForPartition.Code {
 		return kerr.NotController // clients try again
 	}
@@ -356,7 +356,7 @@ func (k *kafkaSession) trimTo(topic string, partition int32, offset int64) (firs
 		return 0, err
 	}
 	e, err := k.server.extent(number)
-	if err = cmp.Or(err, k.memory.Err()); err != nil {
+	if err = cmp.Or(err, k.memory.Err(), k.permitOnFullDisk()); err != nil {
 		return 0, err
 	}
 	before := uint64(offset)

@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"math"
 	"runtime"
 	"sync/atomic"
 	"time"
@@ -60,6 +61,7 @@ type limits struct {
 	forwarded *limit.Gate  // requests that this node passes on to the leader
 	scans     *limit.Gate  // see maxScans
 	changes   *limit.Gate  // see maxChanges
+	created   *limit.Rate  // partitions: see partitionsPerSecond
 
 	connections, members, offsets, partitions, producers, unread, panics limit.Counter
 }
@@ -72,6 +74,7 @@ func newLimits(o *Options) *limits {
 	l.turns = limit.NewGate(turnsPerProcessor * runtime.GOMAXPROCS(0))
 	l.forwarded = limit.NewGate(maxForwarded)
 	l.scans, l.changes = limit.NewGate(maxScans), limit.NewGate(maxChanges)
+	l.created = limit.NewRate(partitionsPerSecond, min(o.MaxPartitions, math.MaxInt32))
 	return l
 }
 

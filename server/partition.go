@@ -118,6 +118,9 @@ func (c *session) trim(m wire.TrimRequest) error {
 	if err := c.permitChange(wire.RightAdmin, m.Partition); err != nil {
 		return err
 	}
+	if err := c.permitOnFullDisk(); err != nil {
+		return err
+	}
 	a := &core.Append{Starts: []catalog.Start{{Partition: m.Partition, Offset: m.Before}}}
 	err := c.server.node.Append(c.server.aborted, a)
 	if errors.Is(err, core.ErrNotLeader) { // the leader has changed since checkLeader

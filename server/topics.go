@@ -50,12 +50,7 @@ func (c *session) changeTopics(m wire.TopicChangeRequest) error {
 	if err := c.take(size); err != nil {
 		return err
 	}
-	leave, err := c.enter(c.server.limits.changes)
-	if err != nil {
-		return err
-	}
-	defer leave()
-	refused, err := c.server.changeTopics(m)
+	refused, err := c.limitChanges(m, c.server.changeTopics)
 	if err == nil {
 		c.out = wire.TopicChangeResponse{Errors: refused}.AppendTo(c.out)
 	}

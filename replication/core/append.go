@@ -222,7 +222,7 @@ func (c *Core) propose(a *Append) {
 		c.appends.complete(a, fmt.Errorf("%w: %d in sync, %d required", ErrInsufficientISR, n, c.quorum()))
 		return
 	}
-	if len(a.Batches) > 0 && !c.hasRoom(a.Batches) {
+	if !c.hasRoom(a) {
 		c.appends.complete(a, ErrDiskFull)
 		return
 	}

@@ -115,13 +115,31 @@ func (c *Core) SetRoom(room Room) {
 	}
 }
 
-// hasRoom reports whether a quorum of the voters have room for these batches on their disks.
-func (c *Core) hasRoom(batches []Batch) bool {
-	if c.quorumHas(RoomForAll) {
-		return true
+// hasRoom reports whether a quorum of the voters have room for an append on their disks.
+func (c *Core) hasRoom(a *Append) bool { return c.quorumHas(RoomForAll) || c.quorumHas(c.roomFor(a)) }
+
+// roomFor returns the least room that an append needs. Only entries that may help to remove records need none.
+func (c *Core) roomFor(a *Append) Room {
+	if a.control == nil && len(a.Batches)+len(a.Changes)+len(a.Starts) == 0 {
+		return RoomForAll // a producer id
 	}
-	ordinary := func(b Batch) bool { return !c.reserved(b.Partition) }
-	return c.quorumHas(RoomForReserved) && !slices.ContainsFunc(batches, ordinary)
+	room := RoomForNone
+	for i := range a.Batches {
+		if !c.reserved(a.Batches[i].Partition) {
+			return RoomForAll
+		}
+		room = RoomForReserved
+	}
+	for _, ch := range a.Changes {
+		_, exists := c.catalog.Lookup(ch.Name)
+		if ch.Op == catalog.Grow || ch.Op == catalog.Create && !exists {
+			if !slices.Contains(c.cfg.ReservedTopics, ch.Name) {
+				return RoomForAll
+			}
+			room = RoomForReserved
+		}
+	}
+	return room
 }
 
 // quorumHas reports whether a quorum of the voters have this room, or more.

@@ -2,6 +2,7 @@ package core_test
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -27,13 +28,22 @@ func TestFullDisks(t *testing.T) {
 		}
 		s.tick(nil, 5) // until the followers have reported it
 		median := slices.Sorted(slices.Values(rooms))[1]
-		for a, needs := range map[*core.Append]core.Room{to(1): core.RoomForAll, to(2): core.RoomForReserved, to(2, 1): core.RoomForAll} {
+		change := func(op catalog.Op, name string) *core.Append {
+			return &core.Append{Changes: []catalog.Change{{Op: op, Name: name, Partitions: 1}}}
+		}
+		for a, needs := range map[*core.Append]core.Room{
+			to(1): core.RoomForAll, to(2): core.RoomForReserved, to(2, 1): core.RoomForAll, new(core.Append): core.RoomForAll,
+			change(catalog.Create, fmt.Sprint("new", n)): core.RoomForAll, change(catalog.Grow, "a"): core.RoomForAll,
+			change(catalog.Grow, reservedTopic): core.RoomForReserved, change(catalog.Create, "a"): core.RoomForNone,
+			change(catalog.Alter, "a"): core.RoomForNone,
+		} {
 			var want error
 			if median > needs {
 				want = core.ErrDiskFull
 			}
-			require.Equal(t, want, led.do(a).Err, "rooms %v, batches %v", rooms, a.Batches)
+			require.Equal(t, want, led.do(a).Err, "rooms %v, batches %v, changes %v", rooms, a.Batches, a.Changes)
 		}
+		require.Equal(t, max(median, rooms[0]) == core.RoomForNone, led.core.Status().Full, "rooms %v", rooms)
 		require.NoError(t, led.do(&core.Append{Starts: []catalog.Start{{Partition: 1, Offset: led.end(1)}}}).Err)
 	}
 }

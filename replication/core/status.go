@@ -43,6 +43,8 @@ type Status struct {
 	Quorum int
 	// Changing reports that a change of membership may be in progress.
 	Changing bool
+	// Full reports that this node has [RoomForNone], or that it leads and no quorum of the voters has more room.
+	Full bool
 	// Missing has the nodes that the first start of the cluster is waiting for.
 	Missing []NodeID
 	// Writing is the number of ticks since the oldest unfinished write was issued; 0 if there is none.
@@ -132,6 +134,7 @@ func (c *Core) Status() Status {
 		Self: standing.Self, Role: standing.Role, Cluster: c.st.cluster, Term: standing.Term, Leader: standing.Leader,
 		Last: c.tail.last.Index, Committed: c.visible, End: c.tail.last.Offset,
 		Damage: c.Damage(), Repaired: c.repairs.repaired, FailedRepairs: c.repairs.failed,
+		Full: c.retention.Room == RoomForNone || c.leads() && !c.quorumHas(RoomForReserved),
 	}
 	if len(c.tail.writes) > 0 {
 		s.Writing = c.ticks - c.tail.writes[0].issued

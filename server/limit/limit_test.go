@@ -236,3 +236,19 @@ func TestEvictionAtGate(t *testing.T) {
 		require.Empty(t, g.lanes)
 	})
 }
+
+func TestRate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := NewRate(10, 100)
+		r.Add("a", 1)
+		time.Sleep(time.Hour) // the burst does not grow
+		r.Add("a", 100)
+		require.True(t, r.Allows("a"))
+		r.Add("a", 20)
+		require.True(t, r.Allows("b"))
+		time.Sleep(time.Second)
+		require.False(t, r.Allows("a"))
+		time.Sleep(time.Second)
+		require.True(t, r.Allows("a"))
+	})
+}

@@ -17,12 +17,12 @@ import (
 )
 
 // newSmallCluster starts three nodes, each with a disk that has room for 16 segments.
-func newSmallCluster(t *testing.T) *cluster {
+func newSmallCluster(t *testing.T, flags ...string) *cluster {
 	t.Helper()
 	if out, err := exec.Command("unshare", "-rm", "mount", "-t", "tmpfs", "none", "/mnt").CombinedOutput(); err != nil {
 		programs.Missing(t, "cannot mount a file system: %v: %s", err, out)
 	}
-	c := newCluster(t, 3, "", "--segment-size", "1MiB", "--clean-interval", "1s")
+	c := newCluster(t, 3, "", append(flags, "--segment-size", "1MiB", "--clean-interval", "1s")...)
 	for _, n := range c.nodes {
 		n.kill()
 		n.wipe()
@@ -96,4 +96,49 @@ func TestAllDisksFill(t *testing.T) {
 	}
 	c.waitHealthy()
 	c.waitEqual()
+}
+
+// Changes of topics are entries, too. They have used up the room for removing records, and all nodes have failed.
+func TestChangesOnFullDisks(t *testing.T) {
+	s, ctx := besiege(t, newSmallCluster), t.Context()
+	untilFull := func(what string, do func() error) {
+		s.eventually("a refusal of "+what, func() error {
+			for {
+				var refusal *wire.Error
+				if err := do(); errors.As(err, &refusal) && refusal.Code == wire.CodeLogFull {
+					return nil
+				} else if err != nil {
+					return err // on a slow machine, the leader may change
+				}
+			}
+		})
+	}
+	names := make([]string, 100)
+	for i := range names {
+		names[i] = fmt.Sprintf("own%0246d", i)
+	}
+	hostile, records, value := s.login(hostileUser, password), s.honest.Partitions()[0], make([]byte, 50_000)
+	require.NoError(t, hostile.CreateTopics(ctx, 1, names...))
+	appendOne := func() error {
+		_, err := records.Append(ctx, nil, value)
+		return err
+	}
+	untilFull("appends", appendOne)
+	n := 0
+	untilFull("new topics", func() error {
+		n++
+		return s.root.CreateTopics(ctx, 1, fmt.Sprint("new", n))
+	})
+	untilFull("settings", func() error {
+		n++
+		return hostile.AlterTopics(ctx, client.Settings{"retention.ms": fmt.Sprint(1e9 + int64(n))}, names...)
+	})
+	s.eventually("trimming", func() error {
+		end, err := records.Barrier(ctx)
+		if err == nil {
+			_, err = records.Via(s.root).Trim(ctx, end)
+		}
+		return err
+	})
+	s.eventually("an append", appendOne)
 }

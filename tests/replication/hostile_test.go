@@ -44,9 +44,16 @@ type siege struct {
 }
 
 func newSiege(t *testing.T, flags ...string) *siege {
+	return besiege(t, func(t *testing.T, more ...string) *cluster {
+		return newCluster(t, 3, "election_timeout 5000\n", append(flags, more...)...)
+	})
+}
+
+// besiege adds the users and topics of a siege to the cluster that start returns.
+func besiege(t *testing.T, start func(t *testing.T, flags ...string) *cluster) *siege {
 	secret := filepath.Join(t.TempDir(), "secret")
 	require.NoError(t, os.WriteFile(secret, []byte("a secret with 32 or more characters"), 0o600))
-	s := &siege{cluster: newCluster(t, 3, "election_timeout 5000\n", append(flags, "--cluster-secret-file", secret)...)}
+	s := &siege{cluster: start(t, "--cluster-secret-file", secret)}
 	s.waitHealthy()
 	key, ctx := "a secret with 32 or more characters", t.Context()
 	s.root = s.login(wire.KeyUser(key), key)
