@@ -55,6 +55,8 @@ func TestSlowKafkaRequests(t *testing.T) {
 	require.Equal(t, kerr.RequestTimedOut.Code, createTopic(t, c, "t").ErrorCode)
 	deleted := askKafka[*kmsg.DeleteGroupsResponse](t, c, &kmsg.DeleteGroupsRequest{Groups: []string{"g"}})
 	require.Equal(t, kerr.CoordinatorNotAvailable.Code, deleted.Groups[0].ErrorCode)
+	joined := askKafka[*kmsg.JoinGroupResponse](t, c, &kmsg.JoinGroupRequest{Group: "g"})
+	require.Equal(t, kerr.CoordinatorNotAvailable.Code, joined.ErrorCode)
 	found := askKafka[*kmsg.ListOffsetsResponse](t, c, &kmsg.ListOffsetsRequest{Topics: []kmsg.ListOffsetsRequestTopic{
 		{Topic: "default", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: 1}, {Timestamp: -1}}},
 	}}).Topics[0].Partitions

@@ -73,8 +73,13 @@ func (k *kafkaSession) joinGroup(r *kmsg.JoinGroupRequest, a *kmsg.JoinGroupResp
 	group := r.Group
 	l, err := k.leading(wire.RightRead, group)
 	out := groups.JoinResponse{Generation: -1, Member: r.MemberID}
+	var leave func()
+	if err == nil {
+		leave, err = k.enter(k.server.limits.scans) // a join visits all members with the group's lock, which lists of groups need
+	}
 	if err == nil {
 		answer := l.Join(&in)
+		leave()
 		*r = kmsg.JoinGroupRequest{}
 		out, err = awaitGroup(k, answer)
 	}

@@ -149,8 +149,8 @@ func (c *session) owner() string {
 }
 
 const (
-	// maxScans is the number of an owner's requests at a time that visit all topics, or search a partition. Such a request is
-	// too small to wait for memory, and too long for a turn.
+	// maxScans is the number of an owner's requests at a time that visit all topics or members, or search a partition. Such a
+	// request is too small to wait for memory, and too long for a turn.
 	maxScans = 4
 	// maxChanges is the number of an owner's changes of topics and users at a time. The leader makes them one by one, in the
 	// order of their arrival.
