@@ -29,7 +29,7 @@ func (s *service) occupy(t *testing.T, owner string) {
 	}
 }
 
-// Scans and changes of a user wait for each other, and not for those of another user.
+// A user's scans and changes do not delay another user.
 func TestSlowRequestsOfOneUser(t *testing.T) {
 	c := startSecure(t, 1, false, func(s *service) { s.frameTimeout = 200 * time.Millisecond })
 	require.NoError(t, c.root.Grant(t.Context(), "writer", wire.Grant{Right: wire.RightAdmin, Pattern: "mi*"}))
