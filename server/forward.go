@@ -62,7 +62,7 @@ func (s *service) askLeader(owner string, refusal error, request []byte, want wi
 	}
 	ctx, cancel := context.WithTimeout(s.waits, forwardTimeout)
 	defer cancel()
-	leave, err := s.limits.forwarded.Enter(ctx, owner)
+	leave, err := s.limits.enter(ctx, s.limits.forwarded, owner)
 	if err != nil {
 		return nil, refusal
 	}

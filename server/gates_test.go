@@ -31,7 +31,7 @@ func (s *service) occupy(t *testing.T, owner string) {
 
 // A user's scans and changes do not delay another user.
 func TestSlowRequestsOfOneUser(t *testing.T) {
-	c := startSecure(t, 1, false, func(s *service) { s.frameTimeout = 200 * time.Millisecond })
+	c := startSecure(t, 1, false, func(s *service) { s.frameTimeout = 500 * time.Millisecond })
 	require.NoError(t, c.root.Grant(t.Context(), "writer", wire.Grant{Right: wire.RightAdmin, Pattern: "mi*"}))
 	c.led.current.server.occupy(t, "writer")
 	busy, other := c.login(c.led, "writer"), c.login(c.led, "root")
@@ -45,10 +45,11 @@ func TestSlowRequestsOfOneUser(t *testing.T) {
 		other.send(m)
 		require.NotEqual(t, wire.TypeError, other.frame().Type, "%T", m)
 	}
+	require.GreaterOrEqual(t, c.led.current.server.reached("busy_user"), uint64(5))
 }
 
 func TestSlowKafkaRequests(t *testing.T) {
-	addr, s, _ := start(t, storage.Options{}, func(s *service) { s.frameTimeout = 200 * time.Millisecond })
+	addr, s, _ := start(t, storage.Options{}, func(s *service) { s.frameTimeout = 500 * time.Millisecond })
 	c := dial(t, addr)
 	require.NoError(t, commitOffset(t, c, "g", 1))
 	s.occupy(t, originOf(c).String())
@@ -100,6 +101,7 @@ func TestScrapesOfOneUser(t *testing.T) {
 	require.Equal(t, http.StatusServiceUnavailable, <-codes, "the user has its share")
 	blocked.Store(false)
 	require.Equal(t, http.StatusOK, scrape("root"))
+	require.NotZero(t, c.led.current.server.reached("busy_user"))
 }
 
 // A user that creates and deletes topics cannot use up the numbers of partitions.

@@ -64,7 +64,7 @@ func (in *instance) startWeb() {
 		OffsetForTime: func(partition uint32, ms int64) (uint64, error) {
 			return in.server.offsetForTime(partition, ms, unreserved)
 		},
-		Login: in.server.httpUser, AskNode: m.keys.askNode, Origin: originOf,
+		Login: in.server.httpUser, AskNode: m.keys.askNode, Origin: originOf, Refused: &in.server.limits.busy,
 		Hosts: func() []string {
 			host, _, _ := net.SplitHostPort(in.cluster.address(in.cluster.self)) // without an address, it is empty
 			return append([]string{host}, m.opts.HTTPHosts...)

@@ -63,7 +63,7 @@ type limits struct {
 	changes   *limit.Gate  // see maxChanges
 	created   *limit.Rate  // partitions: see partitionsPerSecond
 
-	connections, members, offsets, partitions, producers, unread, panics limit.Counter
+	connections, busy, members, offsets, partitions, producers, unread, panics limit.Counter
 }
 
 func newLimits(o *Options) *limits {
@@ -93,6 +93,7 @@ func (l *limits) status() []wire.LimitStatus {
 		{"request_size", &l.requests.TooLarge, "requests were refused, because they need too much memory" + raise},
 		{"append_memory", &l.appends.delayed, "appends have waited for earlier ones: the disks or the network between the nodes are at their limit"},
 		{"connections", &l.connections, "connections were refused: look for a client that does not close them, or raise --max-connections"},
+		{"busy_user", &l.busy, "requests have waited for other slow requests of their user, or were refused: look for a client that floods the server"},
 		{"group_memory", &l.members, "members of consumer groups were refused" + raise},
 		{"offset_memory", &l.offsets, "commits of offsets were refused: delete unused consumer groups, or raise --max-memory"},
 		{"partitions", &l.partitions, "new partitions were refused: delete unused topics, or raise --max-partitions"},
@@ -171,7 +172,20 @@ func (c *session) enter(g *limit.Gate) (leave func(), err error) {
 	defer cancel()
 	c.memory.OnEviction(cancel)
 	defer c.memory.OnEviction(nil)
-	if leave, err = g.Enter(ctx, c.owner()); err != nil {
+	return c.server.limits.enter(ctx, g, c.owner())
+}
+
+// noticeableWait is the shortest wait at a gate that counts as a limit that was reached.
+const noticeableWait = time.Second
+
+// enter is like [limit.Gate.Enter], and counts refusals and long waits.
+func (l *limits) enter(ctx context.Context, g *limit.Gate, owner string) (leave func(), err error) {
+	began := time.Now()
+	leave, err = g.Enter(ctx, owner)
+	if err != nil || time.Since(began) >= noticeableWait {
+		l.busy.Add()
+	}
+	if err != nil {
 		return nil, errOwnerBusy
 	}
 	return leave, nil

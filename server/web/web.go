@@ -75,6 +75,8 @@ type Options struct {
 	Login func(net.Conn, *http.Request) (*users.User, error)
 	// Origin returns the addresses that probably belong to the machine of a client.
 	Origin func(net.Conn) netip.Prefix
+	// Refused counts the requests that are refused because too many are in progress.
+	Refused *limit.Counter
 	// AskNode sends a request to another node.
 	AskNode func(*http.Request) (*http.Response, error)
 	// Metrics are the server's metrics. The history of the page comes from them. Until Close, they include the state of the
@@ -143,7 +145,7 @@ func New(o Options) *Server {
 	ctx, end := context.WithCancel(context.Background())
 	s := &Server{
 		o: o, conns: make(chan net.Conn), readers: make(chan struct{}, maxReaders),
-		working: limit.NewQuota(maxConnections, new(limit.Counter)), running: limit.NewGate(maxRunning),
+		working: limit.NewQuota(maxConnections, o.Refused), running: limit.NewGate(maxRunning),
 		ended: make(chan struct{}), end: end, done: make(chan struct{}),
 	}
 	s.http = http.Server{

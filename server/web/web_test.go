@@ -17,6 +17,7 @@ import (
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/server/limit"
 	"github.com/zue-log/zue/server/users"
 	"github.com/zue-log/zue/storage"
 )
@@ -31,6 +32,7 @@ func newServer(t *testing.T, st wire.Status) *Server {
 		}, Usage: func() Usage { return Usage{SentBytes: 9} }, Metrics: NewMetrics("1.2.3"),
 		Login:         func(net.Conn, *http.Request) (*users.User, error) { return users.Root, nil },
 		Origin:        func(net.Conn) netip.Prefix { return netip.Prefix{} },
+		Refused:       new(limit.Counter),
 		AskNode:       http.DefaultClient.Do,
 		Hosts:         func() []string { return []string{"zue.example"} },
 		Records:       func(context.Context, uint32, uint64, int) ([]storage.Record, uint64, error) { return nil, 0, nil },
