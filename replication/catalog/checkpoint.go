@@ -44,7 +44,7 @@ func (p *part) appendHeader(dst []byte) []byte {
 	dst = binary.AppendUvarint(dst, p.ids.skipped)
 	if p.number == 0 {
 		l := &p.limits
-		for _, v := range []uint64{uint64(l.Time - l.Now), l.Clean, l.Tombstones, l.CompactSince, l.Moved, l.Highest} {
+		for _, v := range []uint64{uint64(l.Time - l.Now), l.Clean, l.Tombstones, l.CompactSince, l.Moved, l.Highest, l.MovedSince} {
 			dst = binary.AppendUvarint(dst, v)
 		}
 		dst = p.marks.appendTo(dst)
@@ -99,7 +99,7 @@ func parsePart(body []byte) (*part, error) {
 	p.ids = idSpace{origin: d.uvarint(serials - 1), skipped: d.uvarint(math.MaxInt64)}
 	if p.number == 0 {
 		l, uncertainty := &p.limits, int64(d.uvarint(math.MaxInt64))
-		for _, v := range []*uint64{&l.Clean, &l.Tombstones, &l.CompactSince, &l.Moved, &l.Highest} {
+		for _, v := range []*uint64{&l.Clean, &l.Tombstones, &l.CompactSince, &l.Moved, &l.Highest, &l.MovedSince} {
 			*v = d.uvarint(math.MaxUint64)
 		}
 		if p.marks = d.marks(); len(p.marks) > 0 {

@@ -16,7 +16,7 @@ var altered = settings{has: 1<<(RetentionMillis-1) | 1<<(CleanupPolicy-1) | 1<<(
 
 var goldenChanges = []loggedChange{{Delete, "clicks", 0, settings{}}, {Create, "orders", 4, settings{}}, {Grow, "users", 1, settings{}}, {Alter, "views", 0, altered}}
 
-var goldenLimits = Limits{Now: 1_800_000_004_000, Time: 1_800_000_005_000, Clean: 150, Tombstones: 100, CompactSince: 30, Moved: 180, Highest: 100}
+var goldenLimits = Limits{Now: 1_800_000_004_000, Time: 1_800_000_005_000, Clean: 150, Tombstones: 100, CompactSince: 30, Moved: 180, Highest: 100, MovedSince: 30}
 
 var update = flag.Bool("update", false, "write the golden files")
 

@@ -88,7 +88,8 @@ func (c *Catalog) Refound(n uint32) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.added.ids.skipped += 1<<32 + uint64(n)
-	c.added.limits.Clean, c.added.limits.Tombstones, c.added.limits.Moved = c.next-1, 0, c.next
+	l := &c.added.limits
+	l.Clean, l.Tombstones, l.Moved, l.Highest, l.MovedSince = c.next-1, 0, c.next, 0, 0
 	for i := range c.marks {
 		c.marks[i].tombstones = 0
 	}

@@ -19,12 +19,12 @@ type Limits struct {
 	Clean uint64
 	// Tombstones is an index up to which each node has at most one record of each key. It falls to 0 when a topic is
 	// compacted from then on: CompactSince is the index of the last entry that did so. Moved is the index of the last entry
-	// that raised Tombstones, and Highest is the highest value that Tombstones has had.
-	Tombstones, CompactSince, Moved, Highest uint64
+	// that raised Tombstones, and MovedSince is what CompactSince was then. Highest is the highest value that Tombstones has had.
+	Tombstones, CompactSince, Moved, Highest, MovedSince uint64
 }
 
-// EncodeMark returns the body of a control entry with a time and limits. Moved and Highest are not a part of it. If
-// CompactSince is not that of the catalog when the entry is added, Tombstones has no effect.
+// EncodeMark returns the body of a control entry with a time and limits. Moved, Highest and MovedSince are not a part
+// of it. If CompactSince is not that of the catalog when the entry is added, Tombstones has no effect.
 func EncodeMark(l Limits) []byte {
 	body := binary.LittleEndian.AppendUint64([]byte{controlMark}, uint64(l.Time))
 	for _, v := range []uint64{uint64(l.Time - l.Now), l.Clean, l.Tombstones, l.CompactSince} {
@@ -58,7 +58,8 @@ func MarkTime(body []byte) (at int64, ok bool) {
 func (l *Limits) mark(index uint64, to *Limits) {
 	l.Now, l.Time, l.Clean = to.Now, to.Time, max(l.Clean, to.Clean)
 	if to.CompactSince == l.CompactSince && to.Tombstones > l.Tombstones {
-		l.Tombstones, l.Moved, l.Highest = to.Tombstones, index, max(l.Highest, to.Tombstones)
+		l.Tombstones, l.Highest = to.Tombstones, max(l.Highest, to.Tombstones)
+		l.Moved, l.MovedSince = index, l.CompactSince
 	}
 }
 

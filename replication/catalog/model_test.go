@@ -363,7 +363,7 @@ func (h *history) appendMark() {
 	h.append(storage.KindControl, EncodeMark(l), 0, func(m *model) {
 		m.limits.Now, m.limits.Time, m.limits.Clean = l.Now, l.Time, max(l.Clean, m.limits.Clean)
 		if l.CompactSince == m.limits.CompactSince && l.Tombstones > m.limits.Tombstones {
-			m.limits.Tombstones, m.limits.Moved = l.Tombstones, index
+			m.limits.Tombstones, m.limits.Moved, m.limits.MovedSince = l.Tombstones, index, l.CompactSince
 			m.limits.Highest = max(m.limits.Highest, l.Tombstones)
 		}
 		m.marks = append(m.marks, mark{index: index, time: l.Time, tombstones: m.limits.Tombstones})

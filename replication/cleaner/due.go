@@ -72,9 +72,11 @@ func (c *Cleaner) due(segments []segment) *compaction {
 		c.finish()
 	}
 	unique := c.Compacted().Index
-	behind := unique < c.catalog.Limits().Tombstones
+	limits := c.catalog.Limits()
+	behind := unique < limits.Tombstones
+	retry := behind || unique < limits.Highest && c.last.excludedAge == never // Tombstones stays 0 until the nodes reach Highest
 	c.runs++
-	if fresh > 0 && (fresh >= compacted/2 || c.urgent || behind) || behind && c.runs >= retryRuns {
+	if fresh > 0 && (fresh >= compacted/2 || c.urgent || behind) || retry && c.runs >= retryRuns {
 		c.runs = 0
 		return newCompaction(newest, unique)
 	}

@@ -31,6 +31,7 @@ const maxCopyBytes = 4 << 20
 type target struct {
 	storage.Place
 	moved uint64 // catalog.Limits.Moved of the members that it copies from
+	met   uint64 // state.met of the leader when its log began at the place, so it holds for all later entries
 }
 
 // copier copies the entries of a range of indexes from other members. Only the goroutine that does its step uses writer.
@@ -97,7 +98,7 @@ func (c *Core) startCopy(s *pb.Snapshot) {
 	c.dropCopier()
 	c.repairs = repairs{repaired: c.repairs.repaired, failed: c.repairs.failed}
 	c.role, c.rn, c.raft = raft.StateFollower, nil, nil
-	c.st.commit, c.st.applied, c.st.target = c.applied, c.applied, target{Place: p}
+	c.st.commit, c.st.applied, c.st.target = c.applied, c.applied, target{Place: p, met: snapshotMet(s)}
 	if c.copied.Index == c.applied { // the leader has cleaned more during the last copy, which this one continues
 		c.st.target.moved = c.copied.moved
 	}
@@ -136,6 +137,7 @@ func (c *Core) continueCopy() {
 // endCopy starts raft when the log ends at the target.
 func (c *Core) endCopy() {
 	c.copied, c.st.moved = c.st.target, max(c.st.moved, c.st.target.moved)
+	c.st.met = min(c.st.target.moved, c.st.target.met) // the members that answer are not behind
 	c.st.commit, c.st.applied, c.st.target = c.st.target.Index, c.st.target.Index, target{}
 	c.saveState(c.startOrFail)
 }

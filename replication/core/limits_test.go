@@ -215,25 +215,20 @@ func TestDamageWhenAnotherTopicIsCompacted(t *testing.T) {
 	h.removeTombstones()
 }
 
-// A node that has emptied its log must meet the limit again.
+// A node that has copied the log is behind if the leader is: the entries after the snapshot may have old records.
 func TestBehindAfterNewCopy(t *testing.T) {
-	h := startKeyed(t)
-	for range 2 {
-		for _, n := range h.nodes {
-			n.clean()
-		}
-		h.tick(nil, 20)
-	}
-	moved := h.limits().Moved
-	require.False(t, h.away.core.Behind())
-	h.leaveBehind(func() {
-		h.fill(20)
-		h.led.rewrite(h.limits().Clean)
-	})
-	h.tick(nil, 60)
-	h.requireSame()
-	require.Equal(t, moved, h.limits().Moved)
-	require.True(t, h.away.core.Behind())
-	h.away.clean()
-	require.False(t, h.away.core.Behind())
+	h := startForgetful(t)
+	h.tick(nil, 20)
+	h.cleanLeader()
+	h.away.rewrite(h.tombstone)
+	n := h.others[1]
+	require.False(t, n.core.Behind())
+	_, err := h.led.core.Transfer(h.away.id)
+	require.NoError(t, err)
+	h.settle()
+	h.intercept = func(m *core.Message) bool { return m.Raft.GetType() == pb.MsgTimeoutNow }
+	h.wipe(n)
+	require.Same(t, h.away, h.led)
+	require.True(t, n.core.Behind())
+	h.until(func() bool { return !n.core.Behind() }, func() { h.cleanAll(h.nodes[1:2]) })
 }

@@ -27,6 +27,7 @@ type raftLog struct {
 	hardState *pb.HardState // initial state
 	confs     []confAt      // the last one is the membership at applied
 	list      *nodeList     // the current one
+	met       *uint64       // the current state.met
 	// applied is the index of the last applied entry.
 	applied uint64
 	// recent has the newest entries that raft has appended, without gaps. recentBytes is their memory. raft commits
@@ -167,7 +168,7 @@ func (r *raftLog) Snapshot() (*pb.Snapshot, error) {
 		return nil, raft.ErrSnapshotTemporarilyUnavailable // no entries were removed, or boundConfs has dropped the membership
 	}
 	return &pb.Snapshot{
-		Data: appendIndexedList(appendFixed(nil, p.Offset, p.Chain, r.log.FirstOffset()), r.list),
+		Data: appendIndexedList(appendFixed(nil, p.Offset, p.Chain, r.log.FirstOffset(), *r.met), r.list),
 		Metadata: &pb.SnapshotMetadata{
 			Index: new(p.Index), Term: new(p.Term), ConfState: r.confAt(p.Index),
 		},
@@ -197,8 +198,11 @@ func snapshotPlace(s *pb.Snapshot) (p storage.Place, first uint64, err error) {
 	}, binary.LittleEndian.Uint64(b[16:]), nil
 }
 
-// snapshotPlaceBytes is the length of the place in a snapshot, before the list of nodes.
-const snapshotPlaceBytes = 24
+// snapshotPlaceBytes is the length of the numbers in a snapshot, before the list of nodes.
+const snapshotPlaceBytes = 32
+
+// snapshotMet returns state.met of the sender of a valid snapshot.
+func snapshotMet(s *pb.Snapshot) uint64 { return binary.LittleEndian.Uint64(s.GetData()[24:]) }
 
 // snapshotList returns the list of nodes in a snapshot. It is empty if the snapshot is invalid.
 func snapshotList(s *pb.Snapshot) nodeList {

@@ -209,11 +209,10 @@ func (c *Core) attachState(w *Write, commit uint64) {
 		c.raft.confs = neededConfs(c.log.Starts(), c.raft.confs)
 		c.st.confs = c.raft.confs
 	}
+	c.noteMet()
 	if w.reset != nil {
 		c.lowerCompacted(w.reset.Index)
 		c.st.met = 0
-	} else if c.meetsNewLimit() {
-		c.st.met = c.catalog.Limits().Moved
 	}
 	c.st.compacted, c.st.since = c.retention.Compacted, c.retention.Since
 	c.st.moved = max(c.st.moved, c.catalog.Limits().Moved)

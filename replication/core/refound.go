@@ -92,7 +92,7 @@ func Refound(log *storage.Log, f *Former, topics *catalog.Catalog, rng *rand.Ran
 	self := newPeerID(cmp.Or(f.Peer.Node(), 1), rng.Uint64())
 	st := state{
 		phase: phaseActive, cluster: rng.Uint64() | 1, self: self, term: term, commit: end, applied: end, list: nodeList{nodes: []Node{{ID: self.Node()}}},
-		compacted: min(f.state.compacted, last.Index), since: f.state.since, met: min(f.state.met, topics.Limits().Moved),
+		compacted: min(f.state.compacted, last.Index), since: f.state.since,
 		confs: []confAt{{last.Index, pb.EnsureConfState(&pb.ConfState{Voters: []uint64{uint64(self)}})}},
 	}
 	// From here on, only a catalog remembers the skipped producer ids, so the log must not lose its last checkpoint.

@@ -69,7 +69,14 @@ func (c *Core) Behind() bool { return c.st.met < c.catalog.Limits().Moved && !c.
 // node must remember that, because Compacted falls to 0 when another topic becomes compacted.
 func (c *Core) meetsNewLimit() bool {
 	limits := c.catalog.Limits()
-	return c.st.met < limits.Moved && c.retention.compacted(limits.CompactSince) >= limits.Highest
+	return c.st.met < limits.Moved && c.retention.Since >= limits.MovedSince && c.retention.Compacted >= limits.Highest
+}
+
+// noteMet records in the state that the node has met the limit for tombstones, if it has.
+func (c *Core) noteMet() {
+	if c.meetsNewLimit() {
+		c.st.met = c.catalog.Limits().Moved
+	}
 }
 
 // reported returns what the leader may rely on: it holds now, and after a crash.
@@ -97,6 +104,9 @@ func (c *Core) Clean(r Cleaned) (e Expiry) {
 	}
 	if job := c.repairs.current; job != nil { // entries are still being replaced
 		r.Compacted = min(r.Compacted, job.compacted)
+	}
+	if r.Since != c.retention.Since { // Compacted begins again at 0
+		c.noteMet()
 	}
 	c.retention.Cleaned = r
 	if c.err == nil && c.leads() && c.settled() {

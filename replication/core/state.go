@@ -110,7 +110,7 @@ func (s *state) encode() []byte {
 	}
 	b = binary.AppendUvarint(b, s.target.Index)
 	if t := &s.target; t.Index > 0 {
-		b = appendUvarints(b, t.Term, t.Offset, t.moved)
+		b = appendUvarints(b, t.Term, t.Offset, t.moved, t.met)
 		b = binary.LittleEndian.AppendUint64(b, t.Chain)
 	}
 	b = appendIndexedList(b, &s.list)
@@ -152,7 +152,7 @@ func decodeAnyState(b []byte) (s state, err error) {
 	}
 	if s.target.Index = d.uvarint(); s.target.Index > 0 {
 		t := &s.target
-		t.Term, t.Offset, t.moved, t.Chain = d.uvarint(), d.uvarint(), d.uvarint(), d.uint64()
+		t.Term, t.Offset, t.moved, t.met, t.Chain = d.uvarint(), d.uvarint(), d.uvarint(), d.uvarint(), d.uint64()
 	}
 	s.list = d.list()
 	s.compacted, s.since, s.moved, s.met = d.uvarint(), d.uvarint(), d.uvarint(), d.uvarint()

@@ -25,7 +25,7 @@ func someState() state {
 		term:     7, vote: uint64(newPeerID(1, 1)), commit: 300, applied: 299, boot: "boot", clean: true, plain: true,
 		compacted: 290, since: 180, moved: 295, met: 270,
 		list:   nodeList{250, []Node{{1, "a.example:9001"}, {3, "b.example:9001"}, {4, ""}}, []NodeID{4}},
-		target: target{storage.Place{Index: 400, Term: 6, Offset: 900, Chain: 0x1234}, 180},
+		target: target{storage.Place{Index: 400, Term: 6, Offset: 900, Chain: 0x1234}, 180, 170},
 		confs: []confAt{
 			{1, &pb.ConfState{Voters: []uint64{1, 2}, AutoLeave: new(false)}},
 			{200, &pb.ConfState{Voters: []uint64{1, 3}, Learners: []uint64{4}, VotersOutgoing: []uint64{1, 2}, LearnersNext: []uint64{2}, AutoLeave: new(true)}},

@@ -1,0 +1,104 @@
+package core_test
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/rebuild"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// lagging are the settings of a compacted topic whose records are too young to be compacted.
+var lagging = append(slices.Clone(compacted), catalog.SettingValue{Setting: catalog.MinCompactionLagMillis, Value: 365 * 86400_000})
+
+// startTwoTopics starts a history whose nodes remove tombstones. Only the first topic is compacted.
+func startTwoTopics(t *testing.T) *history {
+	h := startHistory(t, compacted...)
+	h.create()
+	h.put(1, "kept", []byte("v"))
+	h.fill(100)
+	h.removeTombstones()
+	return h
+}
+
+// compactWithLag lets the second topic become compacted. For a year, no node can compact its log up to the highest limit.
+func (h *history) compactWithLag() {
+	h.change(catalog.Change{Op: catalog.Alter, Name: "topic2", Settings: lagging})
+}
+
+// wipe gives a node an empty disk, and requires that it gets the log again.
+func (h *history) wipe(n *testNode) {
+	h.t.Helper()
+	n.crash()
+	n.disk = vfs.NewMem()
+	n.boot()
+	h.tick(nil, 150)
+	require.Contains(h.t, n.records(), "kept:1", "node %d", n.id)
+	h.led = h.leader()
+}
+
+// A node meets a limit although it learns of the limit and of another compacted topic at once.
+func TestLimitAndCompactedTopicAtOnce(t *testing.T) {
+	for _, restart := range []bool{false, true} {
+		h := startTwoTopics(t)
+		h.cleanAll(h.nodes)
+		moved := h.limits().Moved
+		h.until(func() bool { return h.limits().Moved > moved }, func() { h.tick(nil, 1) })
+		h.compactWithLag()
+		if restart {
+			h.restartAll()
+		}
+		for _, n := range h.nodes {
+			n.clean()
+			require.False(t, n.core.Behind(), "node %d", n.id)
+		}
+		h.wipe(h.away)
+	}
+}
+
+// A node that has copied the log can pass it on, although it cannot compact it.
+func TestWipeAllNodesInTurn(t *testing.T) {
+	h := startTwoTopics(t)
+	h.tick(nil, 20)
+	h.compactWithLag()
+	for _, n := range slices.Backward(h.nodes) {
+		h.wipe(n)
+		n.clean()
+	}
+}
+
+// A log that begins a new cluster is not behind: there is no other log.
+func TestGrowAfterRecovery(t *testing.T) {
+	old := startTwoTopics(t)
+	old.compactWithLag()
+	old.led.clean()
+	old.led.stop()
+	source, err := rebuild.Open(t.Context(), "log", rebuild.Options{FS: old.led.disk})
+	require.NoError(t, err)
+	_, err = source.Replace(t.Context(), "old")
+	require.NoError(t, err)
+	require.NoError(t, source.Close())
+	s, n := newSolo(t)
+	n.disk, s.now = old.led.disk, old.now
+	n.boot()
+	s.tick(nil, 20)
+	n.clean()
+	n.grow(2)
+	s.tick(nil, 60)
+	require.Contains(t, s.nodes[1].records(), "kept:1")
+}
+
+// Damage has kept a node that is behind from compacting its log. It tries again after the repair, also if no client appends.
+func TestIdleNodeCatchesUp(t *testing.T) {
+	h := startForgetful(t)
+	h.tick(nil, 20)
+	h.cleanLeader()
+	h.compactSecondTopic()
+	h.away.corrupt(h.kept, false)
+	require.Error(t, h.away.cleaner.Run())
+	h.heal()
+	h.until(func() bool { return !h.away.core.Behind() }, h.away.clean)
+}
