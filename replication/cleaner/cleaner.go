@@ -33,8 +33,8 @@ type Options struct {
 	Free func() (free, size int64)
 	// SegmentBytes is the size up to which segments are merged. Default: storage.DefaultSegmentBytes.
 	SegmentBytes int64
-	// CompactionMemory is the number of bytes of memory for keys while Run compacts topics. A key of any length takes 64 to
-	// 128 bytes. If there are more keys, a compaction takes several rounds. Default: DefaultCompactionMemory.
+	// CompactionMemory is the number of bytes of memory for keys while Run compacts topics. A key of any length takes
+	// 48 bytes. If there are more keys, a compaction takes several rounds. Default: DefaultCompactionMemory.
 	CompactionMemory int64
 	// ReservedTopics are compacted even while other topics have more keys than fit into memory.
 	ReservedTopics []string

@@ -242,7 +242,7 @@ func (r *round) eachGroup(b *batch.Reader, partition, n uint32, visit func()) (e
 			}
 			// Kafka refuses records without a key in compacted topics. Here, they stay until retention removes them.
 			if rec.Key != nil {
-				r.keys = append(r.keys, keyed{id: idOf(rec.Key), offset: rec.Offset, record: n, tombstone: rec.Value == nil})
+				r.keys = append(r.keys, keyed{id: r.table.id(rec.Key), offset: rec.Offset, record: n, tombstone: rec.Value == nil})
 			}
 		}
 		r.table.prepare(partition, r.keys)

@@ -4,15 +4,18 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"hash/maphash"
+	"math/bits"
+	"math/rand/v2"
 )
 
 // keyTable knows for each key of each partition where its last record is. It is a hash table with open addressing. Each key
 // takes one slot, however long it is. The table has no pointers that the garbage collector would follow.
 type keyTable struct {
-	seed     maphash.Seed
-	slots    []slot // their number is a power of 2
-	count    int    // slots in use
-	capacity int    // the maximum of count
+	seed  maphash.Seed
+	mask  keyID // random: see id
+	slots []slot
+	count int // slots in use
+	most  int // the number of slots when the table has stopped growing
 }
 
 // slot has a key, and the place of its last record.
@@ -23,29 +26,36 @@ type slot struct {
 	record    uint32 // its number in the segment
 }
 
-// keyID identifies a key. It has a key of up to shortKey bytes itself, followed by zeros, and its length in the last byte.
-// For a longer key, it has 120 bits of the SHA-256, and 255 in the last byte.
+// keyID identifies a key within one table.
 type keyID [2]uint64
 
 const (
 	slotBytes = 32
-	shortKey  = 15
+	idBytes   = 16
 	minSlots  = 1 << 10
+	// lastGrowth is the factor by which the table grows at least in its last step. The old slots count for the limit then.
+	lastGrowth = 8
 	// group is the number of records that are looked up together: see prepare.
 	group = 128
 )
 
-func idOf(key []byte) keyID {
-	var b [shortKey + 1]byte
-	if len(key) <= shortKey {
+// id returns the id of a key. A key of 16 bytes, such as a UUID, is its own id. The id of a shorter one has the key, zeros, and
+// its length. That of a longer one has 120 bits of the SHA-256, and 255. Both are masked, so no writer can find a key of 16 bytes
+// with the same id.
+func (t *keyTable) id(key []byte) keyID {
+	var b [idBytes]byte
+	switch {
+	case len(key) == idBytes:
+		return keyID{binary.LittleEndian.Uint64(key), binary.LittleEndian.Uint64(key[8:])}
+	case len(key) < idBytes:
 		copy(b[:], key)
-		b[shortKey] = byte(len(key))
-	} else {
+		b[idBytes-1] = byte(len(key))
+	default:
 		sum := sha256.Sum256(key)
 		copy(b[:], sum[:])
-		b[shortKey] = 255
+		b[idBytes-1] = 255
 	}
-	return keyID{binary.LittleEndian.Uint64(b[:]), binary.LittleEndian.Uint64(b[8:])}
+	return keyID{binary.LittleEndian.Uint64(b[:]) ^ t.mask[0], binary.LittleEndian.Uint64(b[8:]) ^ t.mask[1]}
 }
 
 // keyed is a record with a key.
@@ -61,17 +71,17 @@ type keyed struct {
 
 // newKeyTable returns a table that uses at most limit bytes, also while it grows, but has at least minSlots slots.
 func newKeyTable(limit int64) *keyTable {
-	slots := minSlots
-	for 3*int64(slots)*slotBytes <= limit { // growing needs the old slots, and twice as many new ones
-		slots *= 2
-	}
-	return &keyTable{seed: maphash.MakeSeed(), slots: make([]slot, minSlots), capacity: slots / 4 * 3}
+	most := max(int(limit/slotBytes)/(lastGrowth+1)*lastGrowth, minSlots)
+	return &keyTable{seed: maphash.MakeSeed(), mask: keyID{rand.Uint64(), rand.Uint64()}, slots: make([]slot, minSlots), most: most}
 }
+
+// capacity returns the number of keys that the table can hold.
+func (t *keyTable) capacity() int { return t.most / 4 * 3 }
 
 // insert adds the key of r, which belongs in the free slot s. It returns the slot where it is then, or nil if the table is
 // full. The caller must set the slot's index.
 func (t *keyTable) insert(partition uint32, r *keyed, s *slot) *slot {
-	if t.count == t.capacity {
+	if t.count == t.capacity() {
 		return nil
 	}
 	if t.count == len(t.slots)/4*3 {
@@ -83,10 +93,13 @@ func (t *keyTable) insert(partition uint32, r *keyed, s *slot) *slot {
 	return s
 }
 
-// grow doubles the number of slots.
+// grow doubles the number of slots, or takes the last step.
 func (t *keyTable) grow() {
-	old := t.slots
-	t.slots = make([]slot, 2*len(old))
+	old, n := t.slots, 2*len(t.slots)
+	if n > t.most/lastGrowth {
+		n = t.most
+	}
+	t.slots = make([]slot, n)
 	for _, s := range old {
 		if s.index != 0 {
 			*t.find(s.partition, &keyed{id: s.id, hash: t.hash(s.partition, s.id)}) = s
@@ -98,6 +111,12 @@ func (t *keyTable) hash(partition uint32, id keyID) uint64 {
 	return maphash.Comparable(t.seed, [3]uint64{id[0], id[1], uint64(partition)})
 }
 
+// home returns the slot at which the search for a hash begins.
+func (t *keyTable) home(hash uint64) int {
+	i, _ := bits.Mul64(hash, uint64(len(t.slots)))
+	return int(i)
+}
+
 // prepare must be called before find, with at most group records of a partition.
 //
 // It loads the slots that find will need. Here, the loads do not depend on each other, so the processor waits for many
@@ -107,14 +126,17 @@ func (t *keyTable) prepare(partition uint32, records []keyed) {
 		records[i].hash = t.hash(partition, records[i].id)
 	}
 	for i := range records {
-		records[i].touched = t.slots[int(records[i].hash)&(len(t.slots)-1)].index
+		records[i].touched = t.slots[t.home(records[i].hash)].index
 	}
 }
 
 // find returns the slot with the key of r, or the free slot where the key belongs.
 func (t *keyTable) find(partition uint32, r *keyed) *slot {
-	for i := int(r.hash); ; i++ {
-		s := &t.slots[i&(len(t.slots)-1)]
+	for i := t.home(r.hash); ; i++ {
+		if i == len(t.slots) {
+			i = 0
+		}
+		s := &t.slots[i]
 		if s.index == 0 || s.id == r.id && s.partition == partition {
 			return s
 		}

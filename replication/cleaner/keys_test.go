@@ -25,26 +25,36 @@ func TestKeyTable(t *testing.T) {
 				key = strings.Repeat(key+"-", 1+rng.IntN(long)/(len(key)+1))
 			}
 			partition := uint32(rng.IntN(3))
-			k := []keyed{{id: idOf([]byte(key))}}
+			k := []keyed{{id: table.id([]byte(key))}}
 			table.prepare(partition, k)
 			s := table.find(partition, &k[0])
 			name := fmt.Sprintf("%d/%s", partition, key)
 			old, ok := want[name]
 			require.Equal(t, ok, s.index != 0)
 			require.Equal(t, old, s.record)
+			before := len(table.slots)
 			if !ok {
 				s = table.insert(partition, &k[0], s)
 				full = s == nil
 			}
-			require.LessOrEqual(t, len(table.slots)*slotBytes*3/2, 2<<20)
+			if after := len(table.slots); after != before {
+				require.LessOrEqual(t, (before+after)*slotBytes, 2<<20)
+			}
 			if !full {
 				s.index, s.record = 1, record
 				want[name] = record
 			}
 		}
-		require.Greater(t, len(want), 2<<20/128, "long keys take no more memory")
+		require.Greater(t, len(want), 2<<20/49, "long keys take no more memory")
 		require.Equal(t, len(want), table.count)
 	}
+}
+
+// A key of 16 bytes does not get the id of a shorter key whose encoding it has.
+func TestKeyIDs(t *testing.T) {
+	table := newKeyTable(0)
+	require.NotEqual(t, table.id([]byte("k")), table.id([]byte{'k', 15: 1}))
+	require.NotEqual(t, table.id([]byte{}), table.id(make([]byte, 16)))
 }
 
 // BenchmarkKeyTable looks up 1,000,000 different keys of 16 bytes, and adds them. ns/op is the time for a record.
@@ -57,7 +67,7 @@ func BenchmarkKeyTable(b *testing.B) {
 		for k := range records {
 			key := buf[k*16:][:16]
 			binary.LittleEndian.PutUint64(key, rng.Uint64N(1_000_000))
-			records[k] = keyed{id: idOf(key)}
+			records[k] = keyed{id: table.id(key)}
 		}
 		table.prepare(1, records)
 		for k := range records {

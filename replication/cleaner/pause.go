@@ -93,7 +93,7 @@ func (q *quota) takeKey(t *keyTable) bool {
 	if q == nil {
 		return true
 	}
-	if limit := int64(t.capacity / quotaShare); q.keys >= limit || q.all.keys >= quotaTopics*limit {
+	if limit := int64(t.capacity() / quotaShare); q.keys >= limit || q.all.keys >= quotaTopics*limit {
 		return false
 	}
 	q.keys++
