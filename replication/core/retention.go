@@ -44,7 +44,7 @@ type Room uint8
 // The values of Room, from the emptiest disk to the fullest.
 const (
 	RoomForAll      Room = iota
-	RoomForReserved      // only for those of Config.ReservedTopics
+	RoomForReserved      // only for records in Config.ReservedTopics
 	RoomForNone
 )
 
