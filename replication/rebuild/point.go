@@ -126,7 +126,7 @@ func (s *Source) compare(end *catalog.Catalog, clean uint64) error {
 			if policy.Compact && s.End.Index < clean && !planted("later records ignored") {
 				return fmt.Errorf("%w: topic %q was compacted since, so the log cannot end before entry %d; use an older backup", ErrIncomplete, t.Name, clean)
 			}
-			if first, found := s.whole[n]; u.Start == u.End || found && first <= u.Start {
+			if hasAll := s.whole[n] <= u.Start && s.ends[n] >= u.End; hasAll || u.Start == u.End {
 				continue
 			}
 			_, err = end.Usage(n)

@@ -2,6 +2,7 @@ package rebuild
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/zue-log/zue/replication/cleaner"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/vfs"
 )
 
@@ -99,4 +101,40 @@ func TestUntilBeforeCompaction(t *testing.T) {
 		_, err := Open(t.Context(), "data", o)
 		require.ErrorContains(t, err, "was compacted since")
 	}
+}
+
+// The cleaner may have removed only the last records of a deleted topic so far.
+func TestUntilWithoutLastRecords(t *testing.T) {
+	disk := vfs.NewMem()
+	s := start(t, disk, "data")
+	s.create("orders", 1)
+	s.write(1, 1)
+	s.write(40, 0)
+	s.write(1, 1)
+	last := s.log.LastPlace().Index
+	s.write(100, 0)
+	s.tick(10)
+	s.write(1, 0)
+	end := s.log.EndOffset()
+	s.do(&core.Append{Changes: []catalog.Change{{Op: catalog.Delete, Name: "orders"}}})
+	var segment storage.Segment
+	require.Eventually(t, func() bool {
+		sealed := s.log.Sealed()
+		i := slices.IndexFunc(sealed, func(s storage.Segment) bool { return s.Last.Index >= last })
+		if i >= 0 {
+			segment = sealed[i]
+		}
+		return i >= 0
+	}, time.Minute, time.Millisecond)
+	require.NoError(t, s.log.Clean(segment.Before.Index, segment.Last.Index, func(_ uint64, row batch.Row, body []byte) ([]byte, error) {
+		if row.Partition == 1 {
+			return nil, nil
+		}
+		return body, nil
+	}))
+	s.stop()
+	o := options(disk, 1)
+	o.Until.Before = end
+	_, err := Open(t.Context(), "data", o)
+	require.ErrorContains(t, err, `topic "orders" was deleted since`)
 }
