@@ -45,7 +45,7 @@ func (c *session) limitChanges(m wire.TopicChangeRequest, apply func(wire.TopicC
 	}
 	for i := range refused {
 		if refused[i] == nil {
-			limits.created.Add(c.owner(), int(m.Changes[i].Partitions)) // also old ones: only the leader knows how many are new
+			limits.created.Add(c.owner(), int(m.Changes[i].Partitions)) // includes existing ones: a follower cannot tell them apart
 		}
 	}
 	return refused, nil

@@ -316,14 +316,14 @@ func (k *kafkaSession) findOffset(topic string, ms int64, out *kmsg.ListOffsetsR
 	return err
 }
 
-// searchTime finds the first record since a time in a partition that ends at offset end. Without one, it leaves out as it is.
+// searchTime finds the first record since a time in a partition that ends at offset end. If it finds no record, out is unchanged.
 func (k *kafkaSession) searchTime(partition uint32, end uint64, ms int64, out *kmsg.ListOffsetsResponseTopicPartition) error {
 	leave, err := k.enter(k.server.limits.scans)
 	if err != nil {
 		return err
 	}
 	defer leave()
-	defer k.freeBatch() // so that the next search does not wait at the gate with it
+	defer k.freeBatch() // so that the request does not hold this memory while its next search waits
 	offset, err := k.server.offsetForTime(partition, ms, k.reserveBatch)
 	if err != nil || offset >= end {
 		return err

@@ -75,7 +75,7 @@ func (k *kafkaSession) joinGroup(r *kmsg.JoinGroupRequest, a *kmsg.JoinGroupResp
 	out := groups.JoinResponse{Generation: -1, Member: r.MemberID}
 	var leave func()
 	if err == nil {
-		leave, err = k.enter(k.server.limits.scans) // a join visits all members with the group's lock, which lists of groups need
+		leave, err = k.enter(k.server.limits.scans) // a join holds the group's lock for long, and ListGroups waits for it
 	}
 	if err == nil {
 		answer := l.Join(&in)

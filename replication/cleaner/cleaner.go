@@ -115,7 +115,8 @@ func New(o Options) *Cleaner {
 // these errors at the end. It returns early with an error of Options.Pace, and with storage.ErrClosed and
 // storage.ErrFailed.
 func (c *Cleaner) Run() error {
-	if !c.catalog.Complete() || c.catalog.Applied() < c.since && c.since <= c.log.LastPlace().Index {
+	replaying := c.catalog.Applied() < c.since && c.since <= c.log.LastPlace().Index
+	if !c.catalog.Complete() || replaying {
 		return nil // the catalog lacks limits that the cleaner has seen, and they would look new when they arrive
 	}
 	c.failed, c.problem, c.stopped = map[uint64]bool{}, nil, nil

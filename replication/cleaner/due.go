@@ -74,7 +74,9 @@ func (c *Cleaner) due(segments []segment) *compaction {
 	unique := c.Compacted().Index
 	limits := c.catalog.Limits()
 	behind := unique < limits.Tombstones
-	retry := behind || unique < limits.Highest && c.last.excludedAge == never // Tombstones stays 0 until the nodes reach Highest
+	// After a topic has become compacted, Tombstones stays 0 until all nodes have compacted up to Highest.
+	holdsUpLimit := unique < limits.Highest && c.last.excludedAge == never
+	retry := behind || holdsUpLimit
 	c.runs++
 	if fresh > 0 && (fresh >= compacted/2 || c.urgent || behind) || retry && c.runs >= retryRuns {
 		c.runs = 0

@@ -33,15 +33,15 @@ const (
 	slotBytes = 32
 	idBytes   = 16
 	minSlots  = 1 << 10
-	// lastGrowth is the factor by which the table grows at least in its last step. The old slots count for the limit then.
+	// lastGrowth is the smallest factor of the table's last growth. It is large, because the old slots must fit in the limit, too.
 	lastGrowth = 8
 	// group is the number of records that are looked up together: see prepare.
 	group = 128
 )
 
-// id returns the id of a key. A key of 16 bytes, such as a UUID, is its own id. The id of a shorter one has the key, zeros, and
-// its length. That of a longer one has 120 bits of the SHA-256, and 255. Both are masked, so no writer can find a key of 16 bytes
-// with the same id.
+// id returns the id of a key. A key of 16 bytes, such as a UUID, is the id itself. A shorter key is padded with zeros and its
+// length. A longer key is replaced with 120 bits of its SHA-256 and the byte 255. These two forms are XORed with a secret mask, so
+// a writer cannot choose a key of 16 bytes that has the id of another key.
 func (t *keyTable) id(key []byte) keyID {
 	var b [idBytes]byte
 	switch {
@@ -93,7 +93,7 @@ func (t *keyTable) insert(partition uint32, r *keyed, s *slot) *slot {
 	return s
 }
 
-// grow doubles the number of slots, or takes the last step.
+// grow doubles the number of slots or, in the last growth, raises it to t.most.
 func (t *keyTable) grow() {
 	old, n := t.slots, 2*len(t.slots)
 	if n > t.most/lastGrowth {

@@ -34,7 +34,7 @@ func newNode(t testing.TB, dir string, o storage.Options) *node {
 // open opens the log, and builds the catalog from it.
 func (n *node) open() { n.openUpTo(math.MaxUint64) }
 
-// openUpTo is like open, but knows only of the entries up to an index that they are committed.
+// openUpTo is like open, but commits only the entries up to an index.
 func (n *node) openUpTo(committed uint64) {
 	n.t.Helper()
 	var err error

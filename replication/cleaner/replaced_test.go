@@ -101,8 +101,8 @@ func TestEarlierCatalog(t *testing.T) {
 	require.Equal(t, saved, c.Compacted())
 }
 
-// TestCompactedOfLongerLog gives the cleaner a value from before the log was restored to an earlier entry. Topics were
-// compacted then that no longer were in the longer log.
+// TestCompactedOfLongerLog gives the cleaner a value from before the log was restored to an earlier entry. The value
+// may not cover all compacted topics of the restored log, so the cleaner must begin again.
 func TestCompactedOfLongerLog(t *testing.T) {
 	n, partition, _, tombstone := deletedKey(t)
 	n.allow(0)

@@ -70,7 +70,7 @@ func TestWipeAllNodesInTurn(t *testing.T) {
 	}
 }
 
-// A log that begins a new cluster is not behind: there is no other log.
+// The first node of a recovered cluster is not behind, because no other node has removed tombstones.
 func TestGrowAfterRecovery(t *testing.T) {
 	old := startTwoTopics(t)
 	old.compactWithLag()

@@ -31,7 +31,7 @@ const maxCopyBytes = 4 << 20
 type target struct {
 	storage.Place
 	moved uint64 // catalog.Limits.Moved of the members that it copies from
-	met   uint64 // state.met of the leader when its log began at the place, so it holds for all later entries
+	met   uint64 // state.met of the leader that sent the snapshot; it covers the entries after the place
 }
 
 // copier copies the entries of a range of indexes from other members. Only the goroutine that does its step uses writer.
@@ -222,7 +222,8 @@ func (c *Core) helps(m *Message) bool {
 		return false
 	}
 	if t := &c.st.target; t.Index > 0 {
-		// The sender may need a leader, and so this node's vote, to learn of the later limit. Then the copy must begin again.
+		// A sender with an earlier limit is the last resort, because the copy then begins again. Waiting could deadlock: the
+		// sender learns the later limit only from a leader, and the election may need this node's vote.
 		return m.Source.Moved >= t.moved || p.exhausted(p.members)
 	}
 	return c.fitsLimits(&m.Source)

@@ -186,7 +186,7 @@ func appendFixed(b []byte, values ...uint64) []byte {
 // leader still has.
 func snapshotPlace(s *pb.Snapshot) (p storage.Place, first uint64, err error) {
 	b := s.GetData()
-	if len(b) < snapshotPlaceBytes {
+	if len(b) < snapshotFixedBytes {
 		return p, 0, fmt.Errorf("snapshot of %d bytes: %w", len(b), ErrMessage)
 	}
 	if planted("chain lost at install") {
@@ -198,8 +198,8 @@ func snapshotPlace(s *pb.Snapshot) (p storage.Place, first uint64, err error) {
 	}, binary.LittleEndian.Uint64(b[16:]), nil
 }
 
-// snapshotPlaceBytes is the length of the numbers in a snapshot, before the list of nodes.
-const snapshotPlaceBytes = 32
+// snapshotFixedBytes is the length of the numbers in a snapshot, before the list of nodes.
+const snapshotFixedBytes = 32
 
 // snapshotMet returns state.met of the sender of a valid snapshot.
 func snapshotMet(s *pb.Snapshot) uint64 { return binary.LittleEndian.Uint64(s.GetData()[24:]) }
@@ -209,7 +209,7 @@ func snapshotList(s *pb.Snapshot) nodeList {
 	if planted("list lost at snapshot") {
 		return nodeList{}
 	}
-	l, _, _ := takeIndexedList(s.GetData()[snapshotPlaceBytes:])
+	l, _, _ := takeIndexedList(s.GetData()[snapshotFixedBytes:])
 	return l
 }
 

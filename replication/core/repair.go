@@ -98,7 +98,7 @@ type repairJob struct {
 	last      uint64 // index at which the damaged segment ends
 	compacted uint64 // the entries that other members have sent are compacted up to this index
 	// behind is not 0 if all earlier segments are replaced, too, because they may have records whose tombstones are gone
-	// elsewhere. It is catalog.Limits.Moved at the beginning of that.
+	// elsewhere. It is the value of catalog.Limits.Moved when the node began to replace them.
 	behind uint64
 }
 

@@ -65,8 +65,8 @@ func (c *Core) limitsCoverLog() bool {
 // Behind reports whether the log may have a record whose tombstone is gone on another node, as far as this node knows.
 func (c *Core) Behind() bool { return c.st.met < c.catalog.Limits().Moved && !c.meetsNewLimit() }
 
-// meetsNewLimit reports whether the log is compacted up to a limit for tombstones that the state does not record as met. The
-// node must remember that, because Compacted falls to 0 when another topic becomes compacted.
+// meetsNewLimit reports whether the log is compacted up to the newest limit for tombstones, and state.met does not say so yet.
+// The node must record it there, because Compacted falls to 0 when another topic becomes compacted.
 func (c *Core) meetsNewLimit() bool {
 	limits := c.catalog.Limits()
 	return c.st.met < limits.Moved && c.retention.Since >= limits.MovedSince && c.retention.Compacted >= limits.Highest

@@ -13,7 +13,7 @@ import (
 	"github.com/zue-log/zue/server/limit"
 )
 
-// A flood of unconfirmed ids replaces only ids of its own owner.
+// A flood of unconfirmed ids from one user does not replace the ids of another user.
 func TestUnconfirmedIDs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCoordinator()

@@ -88,7 +88,7 @@ type Account struct {
 	wanted    int64
 	woken     chan struct{} // closed when the account is no longer a waiter
 	due       time.Time
-	interrupt func() // ends the wait for the client, or that of OnEviction; nil outside such a wait
+	interrupt func() // called at an eviction: see AwaitClient and OnEviction; may be nil
 	evicted   bool
 }
 
@@ -235,8 +235,8 @@ func (a *Account) InTheWay() bool {
 	return b.overdraft == a && len(b.waiters) > 0
 }
 
-// OnEviction makes the budget call interrupt, which must not block, if the account is or gets evicted. nil ends that. It is
-// for a wait that counts as work on the request.
+// OnEviction makes the budget call interrupt, which must not block, if the account is or gets evicted. OnEviction(nil) removes the
+// function. Unlike [Account.AwaitClient], it does not change when the account is overdue.
 func (a *Account) OnEviction(interrupt func()) {
 	if !a.Charged() {
 		return

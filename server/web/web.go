@@ -126,8 +126,8 @@ type Server struct {
 	http    http.Server
 	conns   chan net.Conn
 	readers chan struct{} // has a token for each request that reads records
-	working *limit.Quota  // requests in shared, which can outlive their connections
-	running *limit.Gate   // the same, by client and path
+	working *limit.Quota  // counts the requests in Server.shared, which can outlive their connections
+	running *limit.Gate   // see maxRunning
 	ended   chan struct{}
 	history history
 	end     context.CancelFunc
