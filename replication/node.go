@@ -14,6 +14,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/cleaner"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -639,6 +640,9 @@ func (n *Node) ChangeTopics(ctx context.Context, changes []catalog.Change) (refu
 	}
 	return a.ChangeErrors, nil
 }
+
+// Partitions returns the reader of the partitions in the node's log.
+func (n *Node) Partitions() partition.Reader { return partition.Reader{Log: n.log, Catalog: n.catalog} }
 
 // Barrier returns an up-to-date end offset: all records that were acknowledged to any client before the call are below
 // it. The error is the context's, ErrStopped, or one of the core's, such as core.ErrNoLeader.

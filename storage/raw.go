@@ -2,6 +2,7 @@ package storage
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"runtime/debug"
 
@@ -116,6 +117,49 @@ func (s *segment) raw(offset, end uint64, maxBytes int) (raw RawEntries, err err
 		}
 	}
 	return raw, nil
+}
+
+// ReadData is like [Log.ReadPartition] for the entries of [KindData], each of which is one batch. Their offsets are global
+// ones. It finds and verifies the entries as [Log.ReadRaw] does, and has its errors; but an offset before the first one
+// means the first one.
+func (l *Log) ReadData(dst []PartitionBatch, offset, limit uint64, maxBytes int) ([]PartitionBatch, Lease, error) {
+	for offset = max(offset, l.FirstOffset()); offset < limit; {
+		raw, lease, err := l.ReadRaw(offset, limit, maxBytes)
+		if first := l.FirstOffset(); errors.Is(err, ErrOutOfRange) && offset < first {
+			offset = first // segments were removed in the meantime
+			continue
+		}
+		if err != nil || len(raw.Bytes) == 0 {
+			return dst, Lease{}, err
+		}
+		batches, err := appendData(dst, raw.Bytes, lease.s.path)
+		if err == nil && len(batches) > len(dst) {
+			return batches, lease, nil
+		}
+		lease.Release()
+		if err != nil || raw.Next <= offset {
+			return dst, Lease{}, err
+		}
+		offset = raw.Next // a cleaned segment has only control entries left here
+	}
+	return dst, Lease{}, nil
+}
+
+// appendData appends at most maxRead batches from verified entries in the mapped file at path.
+func appendData(dst []PartitionBatch, entries []byte, path string) (_ []PartitionBatch, err error) {
+	defer catchFault(path, &err, debug.SetPanicOnFault(true))
+	for most := len(dst) + maxRead; len(entries) >= layout.EntryHeaderSize && len(dst) < most; {
+		h := layout.DecodeEntryHeader(entries)
+		size := layout.EntrySize(h.BodyLen)
+		if size > int64(len(entries)) {
+			return nil, &FaultError{Path: path} // the kernel has read the page again, and got other bytes
+		}
+		if h.Kind == layout.KindData {
+			dst = append(dst, PartitionBatch{Offset: h.Offset, Checksum: h.BodyCRC, Body: entries[layout.EntryHeaderSize:][:h.BodyLen]})
+		}
+		entries = entries[size:]
+	}
+	return dst, nil
 }
 
 // WaitFor waits until the end offset is greater than offset. Otherwise it returns the error of ctx, or ErrClosed.

@@ -48,7 +48,7 @@ var (
 	ErrMalformed = errors.New("malformed entry")
 )
 
-// Catalog is the catalog of a log. Any goroutine may call the methods for readers: Complete, Lookup, List, Usage,
+// Catalog is the catalog of a log. Any goroutine may call the methods for readers: Check, Complete, Lookup, List, Usage,
 // PlainEnd, Wait, Counts, HadTopics, Busiest, Settings, Policy, Policies, Defaults, AnyPolicy, Oversized, Limits, OlderThan,
 // ProducerID and EvictedProducers. Only one goroutine at a time may call the other methods.
 //

@@ -26,6 +26,10 @@ var (
 	ErrInvalid = errors.New("invalid topic")
 	// ErrPartitions is wrapped by the error for a change that exceeds the limit of all partitions. It wraps ErrInvalid.
 	ErrPartitions = fmt.Errorf("%w", ErrInvalid)
+	// ErrCount is wrapped by the error for a number of partitions that a topic cannot have. It wraps ErrInvalid.
+	ErrCount = fmt.Errorf("%w", ErrInvalid)
+	// ErrSetting is wrapped by the error for an invalid setting. It wraps ErrInvalid.
+	ErrSetting = fmt.Errorf("%w", ErrInvalid)
 )
 
 // Op is the operation of a [Change].
@@ -75,18 +79,33 @@ func checkName(name string) error {
 // The change is in flight until the entry was added, or until [Catalog.ForgetReserved]. Only one may be in flight, and
 // earlier ones must be committed.
 func (c *Catalog) Change(changes []Change) (body []byte, errs []error) {
+	body, deleting, errs := c.encodeChanges(changes, added, &c.added)
+	c.setAdded(deleting, false)
+	c.changing, c.deleting = body != nil, deleting
+	return body, errs
+}
+
+// Check returns the errors that [Catalog.Change] would return if no entry were in flight. It changes nothing.
+func (c *Catalog) Check(changes []Change) []error {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	_, _, errs := c.encodeChanges(changes, applied, &c.applied)
+	return errs
+}
+
+// encodeChanges checks changes against a view and its summary. deleting has the partitions that the valid ones delete.
+func (c *Catalog) encodeChanges(changes []Change, in views, state *summary) (body []byte, deleting []uint32, errs []error) {
 	errs = make([]error, len(changes))
 	order := make([]int, len(changes)) // sorted by name, as in the entry
 	for i := range order {
 		order[i] = i
 	}
 	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(changes[a].Name, changes[b].Name) })
-	partitions, next := c.added.partitions, uint64(c.added.nextPartition)
-	var deleting []uint32
+	partitions, next := state.partitions, uint64(state.nextPartition)
 	var last *Change // the last valid one
 	for _, i := range order {
 		ch := &changes[i]
-		first, more, err := c.checkChange(ch, partitions, next)
+		first, more, err := c.checkChange(ch, in, partitions, next)
 		if err == nil && last != nil && last.Name == ch.Name {
 			err = fmt.Errorf("%w: %q: only one change of a topic is possible at a time", ErrInvalid, ch.Name)
 			if ch.Op == Create {
@@ -96,7 +115,8 @@ func (c *Catalog) Change(changes []Change) (body []byte, errs []error) {
 		if err == nil && len(body) > storage.MaxEntryBytes-maxChangeBytes {
 			err = fmt.Errorf("change of topic %q: %w for one entry with the other changes; send it again", ch.Name, storage.ErrTooLarge)
 		}
-		if errs[i] = err; err != nil {
+		if err != nil {
+			errs[i] = err
 			continue
 		}
 		last = ch
@@ -107,7 +127,7 @@ func (c *Catalog) Change(changes []Change) (body []byte, errs []error) {
 			change, _ = newSettings(ch.Settings)
 			change = settings{}.with(change) // without those that are Unset
 		case Delete:
-			deleting = append(deleting, c.topics.numbers(first, added)...)
+			deleting = append(deleting, c.topics.numbers(first, in)...)
 		case Alter:
 			change, _ = newSettings(ch.Settings)
 		}
@@ -115,25 +135,23 @@ func (c *Catalog) Change(changes []Change) (body []byte, errs []error) {
 			continue
 		}
 		if body == nil {
-			body = binary.LittleEndian.AppendUint32([]byte{controlChange}, c.added.nextPartition)
+			body = binary.LittleEndian.AppendUint32([]byte{controlChange}, state.nextPartition)
 		}
 		body = appendChange(body, ch.Op, ch.Name, max(more, 0), change)
 	}
-	c.setAdded(deleting, false)
-	c.changing, c.deleting = body != nil, deleting
-	return body, errs
+	return body, deleting, errs
 }
 
 // checkChange returns the first partition of the topic, if it exists, and how many partitions the change adds. All
 // topics together have this number of partitions now, and next is the number of the next new one.
-func (c *Catalog) checkChange(ch *Change, partitions int, next uint64) (first uint32, more int, err error) {
+func (c *Catalog) checkChange(ch *Change, in views, partitions int, next uint64) (first uint32, more int, err error) {
 	if err := checkName(ch.Name); err != nil {
 		return 0, 0, err
 	}
-	first, found := c.topics.find(ch.Name, added)
+	first, found := c.topics.find(ch.Name, in)
 	old := 0
 	if found {
-		old = len(c.topics.numbers(first, added))
+		old = len(c.topics.numbers(first, in))
 	}
 	if ch.Op == Create || ch.Op == Alter {
 		if _, err := newSettings(ch.Settings); err != nil {
@@ -155,9 +173,9 @@ func (c *Catalog) checkChange(ch *Change, partitions int, next uint64) (first ui
 	case ch.Op == Alter:
 		return first, 0, nil
 	case ch.Partitions == 0 || ch.Partitions > MaxPartitions:
-		return 0, 0, fmt.Errorf("%w: %q with %d partitions: 1 to %d are allowed", ErrInvalid, ch.Name, ch.Partitions, MaxPartitions)
+		return 0, 0, fmt.Errorf("%w: %q with %d partitions: 1 to %d are allowed", ErrCount, ch.Name, ch.Partitions, MaxPartitions)
 	case more < 0:
-		return 0, 0, fmt.Errorf("%w: %q with %d partitions: it has %d, and cannot shrink", ErrInvalid, ch.Name, ch.Partitions, old)
+		return 0, 0, fmt.Errorf("%w: %q with %d partitions: it has %d, and cannot shrink", ErrCount, ch.Name, ch.Partitions, old)
 	case partitions+more-sparePartitions(ch.Name) > c.maxPartitions:
 		return 0, 0, fmt.Errorf("%w: %q with %d partitions: all topics have %d, and at most %d are allowed", ErrPartitions, ch.Name, ch.Partitions, partitions, c.maxPartitions)
 	case next+uint64(more) > math.MaxUint32:

@@ -96,11 +96,11 @@ type SettingValue struct {
 	Value   int64 // in the unit of the setting: milliseconds or bytes. Unset removes the setting.
 }
 
-// settingError is an error about a setting. It wraps [ErrInvalid].
+// settingError is an error about a setting. It wraps [ErrSetting].
 type settingError string
 
 func (e settingError) Error() string { return string(e) }
-func (e settingError) Unwrap() error { return ErrInvalid }
+func (e settingError) Unwrap() error { return ErrSetting }
 
 // check returns an error unless the setting and its value are valid.
 func (v SettingValue) check() error {

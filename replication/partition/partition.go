@@ -1,0 +1,244 @@
+// Package partition reads the committed records of partitions.
+//
+// The log has two layouts. Until a second partition gets records, and in a log that the storage library has written, each
+// entry is one batch of partition 0, and offsets equal global offsets. Later entries have a table of batches. Only this
+// package reads both, so its callers treat all partitions alike.
+package partition
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// scanBytes is how much of a partition is read at a time by the methods that visit many records.
+const scanBytes = 256 << 10
+
+// Reader reads the partitions of a log. Its methods may be called concurrently. Their errors wrap those of
+// [catalog.Catalog.Usage] and [storage.Log.ReadPartition], or that of a Reserve function.
+type Reader struct {
+	Log     *storage.Log
+	Catalog *catalog.Catalog
+}
+
+// Reserve is called before a batch is decompressed, with the bytes that this takes. The memory for the previous batch is
+// free then. An error ends the read.
+type Reserve func(bytes int) error
+
+// Unreserved is the [Reserve] of readers whose number is bounded otherwise.
+func Unreserved(int) error { return nil }
+
+// Batches appends to dst the batches of a partition from the one with the record at offset on, as
+// [storage.Log.ReadPartition] does. end must not exceed the partition's end. If there are no batches, the records from offset
+// to end were removed.
+func (r Reader) Batches(dst []storage.PartitionBatch, partition uint32, offset, end uint64, maxBytes int) ([]storage.PartitionBatch, storage.Lease, error) {
+	if plain := r.plainEnd(partition, end); offset < plain {
+		batches, lease, err := r.Log.ReadData(dst, offset, plain, maxBytes)
+		if err != nil || len(batches) > len(dst) || plain == end {
+			return batches, lease, err
+		}
+	}
+	return r.Log.ReadPartition(dst, partition, offset, end, maxBytes)
+}
+
+// plainEnd returns the offset, at most end, before which a partition's records are in entries without a table.
+func (r Reader) plainEnd(partition uint32, end uint64) uint64 {
+	if partition != 0 {
+		return 0
+	}
+	return min(end, r.Catalog.PlainEnd())
+}
+
+// Record returns one record, without its headers, which could take much memory. The record is valid until the lease is
+// released. The error is a [*storage.OffsetError] if readers may not read this offset, or wraps [storage.ErrNoRecord] if
+// compaction has removed the record.
+func (r Reader) Record(partition uint32, offset uint64, reserve Reserve) (rec storage.Record, lease storage.Lease, err error) {
+	end, err := r.check(partition, offset)
+	if err != nil {
+		return rec, lease, err
+	}
+	if offset < r.plainEnd(partition, end) {
+		rec, lease, err = r.Log.ReadReserving(offset, reserve) // the log has an index of these records
+	} else {
+		rec, lease, err = r.recordInBatch(partition, offset, end, reserve)
+	}
+	if errors.Is(err, storage.ErrOutOfRange) || errors.Is(err, storage.ErrNoRecord) {
+		if _, err := r.check(partition, offset); err != nil { // the start has moved in the meantime
+			return rec, lease, err
+		}
+		return rec, lease, fmt.Errorf("offset %d: %w: compaction has removed it", offset, storage.ErrNoRecord)
+	}
+	rec.Headers = nil
+	return rec, lease, err
+}
+
+// check returns the end of a partition, and an error unless readers may read the record at offset.
+func (r Reader) check(partition uint32, offset uint64) (end uint64, err error) {
+	u, err := r.Catalog.Usage(partition)
+	if err == nil && (offset < u.Start || offset >= u.End) {
+		err = &storage.OffsetError{Offset: offset, First: u.Start, End: u.End}
+	}
+	return u.End, err
+}
+
+// recordInBatch returns a record from an entry with a table.
+func (r Reader) recordInBatch(partition uint32, offset, end uint64, reserve Reserve) (storage.Record, storage.Lease, error) {
+	batches, lease, err := r.Log.ReadPartition(nil, partition, offset, end, 1)
+	if err != nil {
+		return storage.Record{}, lease, err
+	}
+	rec, err := storage.Record{}, storage.ErrNoRecord
+	if len(batches) > 0 && batches[0].Offset <= offset {
+		rec, err = recordIn(&batches[0], offset, reserve)
+	}
+	if err != nil {
+		lease.Release()
+		return rec, storage.Lease{}, err
+	}
+	return rec, lease, nil
+}
+
+func recordIn(b *storage.PartitionBatch, offset uint64, reserve Reserve) (rec storage.Record, err error) {
+	records, err := open(b, reserve)
+	if err != nil {
+		return rec, err
+	}
+	for {
+		at := records.Position()
+		next, ok, err := records.Skip()
+		switch {
+		case err != nil:
+			return rec, err
+		case !ok || next > offset:
+			return rec, storage.ErrNoRecord
+		case next == offset:
+			if err := records.Seek(at); err != nil {
+				return rec, err
+			}
+			_, err = records.Next(&rec)
+			return rec, err
+		}
+	}
+}
+
+func open(b *storage.PartitionBatch, reserve Reserve) (batch.Reader, error) {
+	if err := reserve(batch.DecompressedSize(b.Body, storage.MaxDecompressedBytes)); err != nil {
+		return batch.Reader{}, err
+	}
+	return batch.Open(b.Body, b.Offset, storage.MaxDecompressedBytes)
+}
+
+// scan returns the batches of a partition from offset to end. A batch is valid until the next one. An error is the last value.
+func (r Reader) scan(ctx context.Context, partition uint32, offset, end uint64) iter.Seq2[*storage.PartitionBatch, error] {
+	return func(yield func(*storage.PartitionBatch, error) bool) {
+		var batches []storage.PartitionBatch
+		var lease storage.Lease
+		defer func() { lease.Release() }()
+		for offset < end {
+			lease.Release()
+			var err error
+			batches, lease, err = r.Batches(batches[:0], partition, offset, end, scanBytes)
+			if err = cmp.Or(err, ctx.Err()); err != nil {
+				yield(nil, err)
+				return
+			}
+			if len(batches) == 0 {
+				return
+			}
+			for i := range batches {
+				if !yield(&batches[i], nil) {
+					return
+				}
+			}
+			offset = Next(&batches[len(batches)-1])
+		}
+	}
+}
+
+// Next returns the offset after a batch of [Reader.Batches].
+func Next(b *storage.PartitionBatch) uint64 {
+	h, _ := batch.ParseHeader(b.Body) // the log has verified the batch
+	return b.Offset + uint64(h.LastOffsetDelta) + 1
+}
+
+// Records returns the records of a partition from offset to end, which must not exceed the partition's end. A record is valid
+// until the next one. An error is the last value; it may be that of ctx.
+func (r Reader) Records(ctx context.Context, partition uint32, offset, end uint64, reserve Reserve) iter.Seq2[*storage.Record, error] {
+	return func(yield func(*storage.Record, error) bool) {
+		var rec storage.Record
+		for b, err := range r.scan(ctx, partition, offset, end) {
+			var records batch.Reader
+			if err == nil {
+				records, err = open(b, reserve)
+			}
+			for more := err == nil; more; {
+				more, err = records.Next(&rec)
+				if more && rec.Offset >= offset && rec.Offset < end && !yield(&rec, nil) {
+					return
+				}
+			}
+			if err != nil {
+				yield(nil, err)
+				return
+			}
+		}
+	}
+}
+
+// NoTime is the timestamp that [Reader.OffsetForTime] returns if it finds no record.
+const NoTime = -1
+
+// OffsetForTime returns the offset and the timestamp of a partition's first record with a timestamp of at least ms, or else
+// the partition's end and NoTime. If ctx ends first, it returns its error, and an offset before which there is no such record.
+func (r Reader) OffsetForTime(ctx context.Context, partition uint32, ms int64, reserve Reserve) (offset uint64, at int64, err error) {
+	global, err := r.Log.OffsetForTimeReserving(ms, reserve) // no earlier record of any partition has such a timestamp
+	if err != nil {
+		return 0, NoTime, err
+	}
+	u, err := r.Catalog.Usage(partition)
+	if err != nil {
+		return 0, NoTime, err
+	}
+	offset = global
+	if global >= r.plainEnd(partition, u.End) {
+		var found bool
+		offset, found, err = r.Log.FindInPartition(partition, global)
+		if !found {
+			return u.End, NoTime, err
+		}
+	}
+	offset = max(offset, u.Start)
+	for b, err := range r.scan(ctx, partition, offset, u.End) {
+		if err != nil {
+			return offset, NoTime, err
+		}
+		if found, at, ok, err := findTime(b, offset, ms, reserve); ok || err != nil {
+			return found, at, err
+		}
+		offset = Next(b)
+	}
+	return u.End, NoTime, nil
+}
+
+// findTime looks in a batch for the first record from an offset on with a timestamp of at least ms.
+func findTime(b *storage.PartitionBatch, from uint64, ms int64, reserve Reserve) (offset uint64, at int64, ok bool, err error) {
+	if h, err := batch.ParseHeader(b.Body); err != nil || h.MaxTimestamp < ms {
+		return 0, NoTime, false, err
+	}
+	records, err := open(b, reserve)
+	if err != nil {
+		return 0, NoTime, false, err
+	}
+	for {
+		offset, at, ok, err = records.SkipTime()
+		if !ok || at >= ms && offset >= from {
+			return offset, at, ok, err
+		}
+	}
+}

@@ -1,0 +1,123 @@
+package statelog
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// Follower applies the committed records of a compacted topic on any node. It reads when it is asked to, so it can miss
+// records that compaction has replaced, and tombstones: its state must not delete keys. Its methods may be called concurrently.
+type Follower struct {
+	node  *replication.Node
+	topic string
+	apply func(key, value []byte) error
+
+	partition atomic.Uint32 // 0 until the topic is known
+	reading   sync.Mutex
+	next      uint64     // offset of the next record to apply; reading guards it
+	writing   sync.Mutex // held by Write
+}
+
+// NewFollower returns a follower of a topic, which need not exist, and must never be deleted. apply gets the records in
+// order, one at a time. Key and value are valid only during the call.
+func NewFollower(node *replication.Node, topic string, apply func(key, value []byte) error) *Follower {
+	return &Follower{node: node, topic: topic, apply: apply}
+}
+
+// Version returns the version of the state in the node's log: 0 without the topic, or else its end offset plus 1. Once the
+// topic exists, Version does not allocate. The error wraps [catalog.ErrIncomplete] or [catalog.ErrUnknown] while the node
+// copies the log.
+func (f *Follower) Version() (uint64, error) {
+	topics := f.node.Catalog()
+	number := f.partition.Load()
+	if number == 0 {
+		t, exists := topics.Lookup(f.topic)
+		if !exists {
+			return 0, nil
+		}
+		number = t.Partitions[0]
+		f.partition.Store(number)
+	}
+	u, err := topics.Usage(number)
+	return u.End + 1, err
+}
+
+// CatchUp applies all records that the node's log has, and returns their version. It reports damage to the node.
+func (f *Follower) CatchUp(ctx context.Context) (version uint64, err error) {
+	f.reading.Lock()
+	defer f.reading.Unlock()
+	version, err = f.Version()
+	if err != nil || version == 0 {
+		return 0, err
+	}
+	for r, err := range f.node.Partitions().Records(ctx, f.partition.Load(), f.next, version-1, partition.Unreserved) {
+		if damage := storage.DamageIn(err); damage != nil {
+			f.node.Damaged(damage)
+		}
+		if err == nil {
+			err = f.apply(r.Key, r.Value)
+		}
+		if err != nil {
+			return 0, fmt.Errorf("read %s from offset %d: %w", f.topic, f.next, err)
+		}
+		f.next = r.Offset + 1
+	}
+	f.next = max(f.next, version-1)
+	return version, nil
+}
+
+// Write calls decide when all committed records are applied, and appends its records as one entry. It creates the topic if
+// necessary. The append fails with [storage.ErrNotAtEnd] if another leader has changed the state in the meantime. Other errors
+// are those of decide, and of the node, which must lead.
+func (f *Follower) Write(ctx context.Context, decide func() ([]storage.Record, error)) error {
+	f.writing.Lock()
+	defer f.writing.Unlock()
+	if _, err := f.node.Barrier(ctx); err != nil {
+		return err
+	}
+	version, err := f.CatchUp(ctx)
+	if err != nil {
+		return err
+	}
+	records, err := decide()
+	if err != nil {
+		return err
+	}
+	number, err := createTopic(ctx, f.node, f.topic)
+	if err != nil {
+		return err
+	}
+	body := batch.Append(nil, records, time.Now().UnixMilli())
+	to := core.Batch{Partition: number, Checksum: batch.Checksum(body), Conditional: true, EndOffset: max(version, 1) - 1}
+	a := core.NewAppend([]core.Batch{to}, body)
+	return f.node.Append(ctx, &a)
+}
+
+// createTopic creates a compacted topic unless it exists, and returns the number of its only partition.
+func createTopic(ctx context.Context, node *replication.Node, name string) (uint32, error) {
+	if t, exists := node.Catalog().Lookup(name); exists {
+		return t.Partitions[0], nil
+	}
+	compact := []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: catalog.PolicyCompact}}
+	refused, err := node.ChangeTopics(ctx, []catalog.Change{{Op: catalog.Create, Name: name, Partitions: 1, Settings: compact}})
+	if err == nil && !errors.Is(refused[0], catalog.ErrExists) {
+		err = refused[0]
+	}
+	t, exists := node.Catalog().Lookup(name)
+	if !exists {
+		return 0, fmt.Errorf("create the topic %s: %w", name, cmp.Or(err, catalog.ErrIncomplete))
+	}
+	return t.Partitions[0], nil
+}

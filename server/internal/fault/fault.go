@@ -1,0 +1,109 @@
+// Package fault has the one type of error that passes from the server's lower layers to its protocols. A fault has a
+// [Kind], which each protocol translates with one table, and a message for people.
+package fault
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+)
+
+// Kind says why a request has failed, as far as a client's program can react to it. It is also an error, so
+// errors.Is(err, fault.NotLeader) finds the faults of this kind. Nodes send kinds to each other, so their values never change.
+type Kind string
+
+// Kinds of faults of the node. After IO, QuorumFailed and Timeout, a change may have been applied. After all other kinds of
+// this package, it has not.
+const (
+	IO                Kind = "failure of the server"
+	QuorumFailed      Kind = "the leader has lost its quorum"
+	Timeout           Kind = "replication timed out"
+	NotLeader         Kind = "this node is not the leader"
+	NotEnoughReplicas Kind = "too few replicas are in sync"
+	Overloaded        Kind = "the server is overloaded"
+	DiskFull          Kind = "the disk is full"
+	ChangeRefused     Kind = "the cluster refuses the change"
+)
+
+// Kinds of faults of topics and records.
+const (
+	Malformed          Kind = "malformed request"
+	Checksum           Kind = "wrong checksum"
+	TooLarge           Kind = "too large"
+	OutOfRange         Kind = "offset out of range"
+	NoRecord           Kind = "no record at this offset"
+	NotAtEnd           Kind = "the partition has another end"
+	UnknownTopic       Kind = "unknown topic or partition"
+	TopicExists        Kind = "the topic exists"
+	InvalidTopic       Kind = "invalid topic"
+	InvalidPartitions  Kind = "invalid number of partitions"
+	InvalidSetting     Kind = "invalid setting"
+	UnknownProducer    Kind = "unknown producer"
+	ProducerFenced     Kind = "the producer is fenced"
+	SequenceGap        Kind = "gap in the producer's sequence"
+	DuplicateForgotten Kind = "duplicate of a forgotten batch"
+)
+
+// Kinds of faults of logins, users and rights.
+const (
+	TLSRequired      Kind = "TLS is required"
+	Unauthenticated  Kind = "not logged in"
+	TopicForbidden   Kind = "no right on the topic"
+	GroupForbidden   Kind = "no right on the group"
+	ClusterForbidden Kind = "no right on the cluster"
+	NoUsers          Kind = "the cluster has no users"
+	InvalidUser      Kind = "invalid user or grant"
+	UnknownUser      Kind = "unknown user or grant"
+)
+
+// Error implements error.
+func (k Kind) Error() string { return string(k) }
+
+// Error is a fault. It never changes once it is in use.
+type Error struct {
+	Kind    Kind   `json:"kind"`
+	Message string `json:"message"`
+	// Leader is the host:port of the leader, if Kind is NotLeader and this node knows it.
+	Leader string `json:"leader,omitempty"`
+
+	cause error
+}
+
+// New returns a fault whose message is formatted as by [fmt.Errorf], and wraps the same errors.
+func New(kind Kind, format string, args ...any) *Error {
+	cause := fmt.Errorf(format, args...)
+	return &Error{Kind: kind, Message: Shorten(cause.Error()), cause: cause}
+}
+
+// Of returns the first fault that err wraps. Any other error becomes a fault of the [Kind] that it wraps, or else of kind IO.
+// err must not be nil.
+func Of(err error) *Error {
+	if f, ok := errors.AsType[*Error](err); ok {
+		return f
+	}
+	kind := IO
+	errors.As(err, &kind)
+	return New(kind, "%w", err)
+}
+
+// Error implements error.
+func (e *Error) Error() string { return e.Message }
+
+// Is reports whether target is the kind of e.
+func (e *Error) Is(target error) bool { return target == error(e.Kind) }
+
+// Unwrap returns the error that e was made from, or nil.
+func (e *Error) Unwrap() error { return e.cause }
+
+// MaxMessage is the maximum length of a message, in bytes. Messages repeat values of the client, which can be longer than a
+// protocol allows.
+const MaxMessage = 400
+
+// Shorten removes the middle of a text that is longer than MaxMessage. The beginning names the failure, and the end the remedy.
+func Shorten(text string) string {
+	const gap, half = " ... ", (MaxMessage - len(" ... ")) / 2
+	if len(text) <= MaxMessage {
+		return text
+	}
+	return strings.ToValidUTF8(text[:half]+gap+text[len(text)-half:], "")
+}
