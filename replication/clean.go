@@ -75,7 +75,7 @@ func (n *Node) expire(ctx context.Context) error {
 	}
 	for part := range slices.Chunk(starts, catalog.MaxStarts) {
 		// If it fails, the next call finds the same records again.
-		_ = n.Append(ctx, &core.Append{Starts: part, Settings: e.Settings})
+		_ = n.Append(ctx, core.NewStarts(e.Settings, part...))
 	}
 	return nil
 }

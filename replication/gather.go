@@ -298,7 +298,7 @@ func (n *Node) AppendRecordsInTerm(term uint64, partition uint32, records []stor
 	}
 }
 
-// AppendAsync appends batches as one entry, changes topics or creates a producer id: see [core.Append]. The node uses a,
+// AppendAsync appends one entry: see [core.Append]. The node uses a,
 // and sets its Tag, until it calls done, for which the rules of [Done] apply.
 func (n *Node) AppendAsync(a *core.Append, done func(*core.Append)) {
 	n.mu.Lock()

@@ -632,7 +632,7 @@ func (n *Node) Catalog() *catalog.Catalog { return n.catalog }
 // package catalog for each one that was refused, and nil for the others. Afterwards, this node's catalog has the
 // changes. err is as for [Node.Append].
 func (n *Node) ChangeTopics(ctx context.Context, changes []catalog.Change) (refused []error, err error) {
-	a := &core.Append{Changes: changes}
+	a := core.NewChanges(changes...)
 	err = n.Append(ctx, a)
 	if err != nil {
 		return nil, err

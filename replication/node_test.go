@@ -344,7 +344,7 @@ func TestLongRecordsExceedOneEntry(t *testing.T) {
 func TestNodeRunsWhileDiskStalls(t *testing.T) {
 	members := startThree(t)
 	led := leader(t, members)
-	issued := &core.Append{}
+	issued := core.NewProducerID()
 	require.NoError(t, led.Append(t.Context(), issued))
 	id, sequence := led.Catalog().ProducerID(issued.Index), int32(0)
 	next := func() *core.Append {
@@ -474,7 +474,7 @@ func TestLeastMemory(t *testing.T) {
 	n, err := Start(o)
 	require.NoError(t, err)
 	defer n.Stop()
-	require.NoError(t, n.Append(t.Context(), &core.Append{}))
+	require.NoError(t, n.Append(t.Context(), core.NewProducerID()))
 
 	release := n.holdCore()
 	var answers []chan error

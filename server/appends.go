@@ -373,7 +373,7 @@ func (c *session) newProducer(wire.ProducerRequest) error {
 
 // newProducerID creates a producer id on the leader. The id follows from the index of a new control entry.
 func (s *service) newProducerID() (int64, error) {
-	a := &core.Append{}
+	a := core.NewProducerID()
 	err := s.node.Append(s.aborted, a)
 	if err == nil && s.sync != storage.SyncAlways() {
 		err = s.log.Sync() // or another producer could get the same id after a crash

@@ -365,7 +365,7 @@ func (k *kafkaSession) trimTo(topic string, partition int32, offset int64) (firs
 	} else if offset < 0 || before > e.End {
 		return 0, kerr.OffsetOutOfRange
 	}
-	err = k.server.node.Append(k.server.aborted, &core.Append{Starts: []catalog.Start{{Partition: number, Offset: before}}})
+	err = k.server.node.Append(k.server.aborted, core.NewStarts(0, catalog.Start{Partition: number, Offset: before}))
 	if errors.Is(err, core.ErrNotLeader) {
 		return 0, kerr.NotLeaderForPartition
 	}

@@ -121,7 +121,7 @@ func (c *session) trim(m wire.TrimRequest) error {
 	if err := c.permitOnFullDisk(); err != nil {
 		return err
 	}
-	a := &core.Append{Starts: []catalog.Start{{Partition: m.Partition, Offset: m.Before}}}
+	a := core.NewStarts(0, catalog.Start{Partition: m.Partition, Offset: m.Before})
 	err := c.server.node.Append(c.server.aborted, a)
 	if errors.Is(err, core.ErrNotLeader) { // the leader has changed since checkLeader
 		return c.server.refusal(err, a.Leader)

@@ -33,8 +33,22 @@ var (
 	ErrStopped = errors.New("the node has stopped; the records may be in the log")
 )
 
-// Append is a request to append record batches, to change topics (if Changes is set), to remove records (if Starts is set),
-// or to create a producer id (if there is none of these). The core uses it until it is in [Output.Appends].
+// ErrInvalidAppend reports an append that is empty, or that has batches although it is of another kind. Nothing was appended.
+var ErrInvalidAppend = errors.New("invalid append")
+
+// appendKind says what an [Append] is for.
+type appendKind uint8
+
+const (
+	appendBatches    appendKind = iota // NewAppend, or a caller that fills in Data and Batches to avoid a copy
+	appendChanges                      // NewChanges
+	appendStarts                       // NewStarts
+	appendProducerID                   // NewProducerID
+	appendControl                      // newControl
+)
+
+// Append is a request for one entry, and its result. [NewAppend], [NewChanges], [NewStarts] and [NewProducerID] each return one
+// kind of request. The zero value is a request for batches. The core uses it until it is in [Output.Appends].
 type Append struct {
 	// Data begins with Headroom(len(Batches)) bytes, which the core fills in. The batches follow in their order. The
 	// caller may reuse Data when the append has succeeded. After an error, it may still be written.
@@ -46,14 +60,6 @@ type Append struct {
 	Independent bool
 	// Sender is the client's user. The producer ids of the batches must belong to it.
 	Sender catalog.Owner
-	// Changes are independent of each other: ChangeErrors has an error for each one that was refused, otherwise nil.
-	Changes      []catalog.Change
-	ChangeErrors []error
-	// Starts are new first offsets of partitions. Readers do not see earlier records any more. A smaller offset than the
-	// current one has no effect. If Settings is not 0, it is that of an [Expiry], and nothing happens if the settings of a
-	// topic have changed since.
-	Starts   []catalog.Start
-	Settings uint64
 	// Tag and Started are for the caller. The core does not use them.
 	Tag     any
 	Started time.Time
@@ -68,13 +74,20 @@ type Append struct {
 	Copies int
 	// Leader is the current leader if Err is ErrNotLeader; 0 if unknown.
 	Leader NodeID
+	// ChangeErrors has an error for each change of [NewChanges] that was refused, otherwise nil.
+	ChangeErrors []error
+
+	kind     appendKind
+	changes  []catalog.Change // of appendChanges
+	starts   []catalog.Start  // of appendStarts
+	settings uint64           // of appendStarts
+	control  []byte           // of appendControl: the body of the entry
 
 	size      int    // bytes of MaxInFlightBytes that it uses
 	term      uint64 // in which it was proposed to raft
 	since     uint64 // tick
 	decideBy  uint64 // tick at which an append in doubt fails
 	minCopies int    // see Core.minCopies
-	control   []byte // the body of a control entry that the core itself appends; otherwise nil
 }
 
 // Batch is a record batch of an [Append], and its result.
@@ -116,6 +129,37 @@ func NewAppend(batches []Batch, bodies ...[]byte) Append {
 	return Append{Data: data, Batches: batches}
 }
 
+// NewChanges returns a request to change the catalog. The changes are independent of each other: see [Append.ChangeErrors].
+func NewChanges(changes ...catalog.Change) *Append {
+	return &Append{kind: appendChanges, changes: changes}
+}
+
+// NewStarts returns a request to move the first offsets of partitions. Readers do not see earlier records any more. A
+// smaller offset than the current one has no effect. If settings is not 0, it is that of an [Expiry], and nothing happens
+// if the settings of a topic have changed since.
+func NewStarts(settings uint64, starts ...catalog.Start) *Append {
+	return &Append{kind: appendStarts, starts: starts, settings: settings}
+}
+
+// NewProducerID returns a request to create a producer id: see [Append.Index].
+func NewProducerID() *Append { return &Append{kind: appendProducerID} }
+
+// newControl returns a request of the core itself for a control entry. No Output contains it.
+func (c *Core) newControl(body []byte) *Append {
+	return &Append{kind: appendControl, control: body, since: c.ticks}
+}
+
+// check returns an error if the request is invalid.
+func (a *Append) check() error {
+	switch {
+	case a.kind != appendBatches && len(a.Batches) > 0:
+		return fmt.Errorf("%w: a control entry cannot have batches", ErrInvalidAppend)
+	case a.kind != appendProducerID && len(a.Batches)+len(a.changes)+len(a.starts) == 0:
+		return fmt.Errorf("%w: it is empty", ErrInvalidAppend)
+	}
+	return a.parse()
+}
+
 // parse reads the headers of the batches.
 func (a *Append) parse() (err error) {
 	rest, records := a.Data[min(Headroom(len(a.Batches)), len(a.Data)):], int64(0)
@@ -151,7 +195,7 @@ func (a *Append) parse() (err error) {
 // Append starts an append. The next [Output] or a later one contains it when it is complete.
 func (c *Core) Append(a *Append) {
 	defer c.guard()
-	a.since, a.size = c.ticks, max(len(a.Data), EnvelopeBytes)+len(a.Changes)*catalog.MaxName
+	a.since, a.size = c.ticks, max(len(a.Data), EnvelopeBytes)+len(a.changes)*catalog.MaxName
 	switch {
 	case c.err != nil || c.closing:
 		a.Err = fmt.Errorf("%w: it is shutting down", ErrNotLeader)
@@ -162,8 +206,8 @@ func (c *Core) Append(a *Append) {
 			a.Leader = c.cfg.Preferred
 		}
 	}
-	if a.Err == nil && len(a.Batches) > 0 {
-		a.Err = a.parse()
+	if a.Err == nil {
+		a.Err = a.check()
 	}
 	if a.Err == nil && c.leads() && c.inFlight() >= c.cfg.MaxInFlightBytes {
 		a.Err = ErrOverloaded
@@ -249,7 +293,7 @@ func (c *Core) propose(a *Append) {
 		// Leadership is being transferred, or was lost. raft has appended nothing.
 		c.appends.proposed = slices.Delete(c.appends.proposed, len(c.appends.proposed)-1, len(c.appends.proposed))
 		c.abortCheckpoint(a)
-		if len(a.Changes) > 0 {
+		if a.kind == appendChanges {
 			c.processReady() // ends all reservations
 			c.forgetReserved()
 		}
@@ -267,7 +311,7 @@ func (c *Core) propose(a *Append) {
 // queue makes an append wait until this node can propose it. Control entries of the core cannot wait, because they describe
 // the end of the log.
 func (c *Core) queue(a *Append) {
-	if a.control != nil {
+	if a.kind == appendControl {
 		c.abortCheckpoint(a)
 		c.appends.complete(a, nil)
 		return
@@ -277,16 +321,22 @@ func (c *Core) queue(a *Append) {
 
 // encode returns the data of the entry for an append. It returns nil if the append needs no entry, or must wait.
 func (c *Core) encode(a *Append) []byte {
-	switch {
-	case a.control != nil:
+	switch a.kind {
+	case appendControl:
 		return control(a.control)
-	case len(a.Changes) > 0:
+	case appendChanges:
 		return c.encodeChanges(a)
-	case len(a.Starts) > 0:
+	case appendStarts:
 		return c.encodeStarts(a)
-	case len(a.Batches) == 0:
+	case appendProducerID:
 		return control(c.catalog.EncodeID(uint64(c.st.self))) // the incarnation is random
+	default:
+		return c.encodeBatches(a)
 	}
+}
+
+// encodeBatches returns the data of an entry with batches. It returns nil if the append is refused, or the log has them all.
+func (c *Core) encodeBatches(a *Append) []byte {
 	if !c.assignOffsets(a) {
 		return nil
 	}
@@ -459,7 +509,7 @@ func (c *Core) proposeQueued() {
 // await makes an append pending. Its entry is in the leader's log.
 func (c *Core) await(a *Append, p *placed) {
 	a.Term, a.Index = p.term, p.index
-	if len(a.Changes) > 0 {
+	if a.kind == appendChanges {
 		c.changes.index = p.index
 	}
 	switch {

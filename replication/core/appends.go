@@ -22,7 +22,7 @@ type appends struct {
 func (s *appends) complete(a *Append, err error) {
 	s.bytes -= a.size
 	a.Err = err
-	if a.control == nil {
+	if a.kind != appendControl {
 		s.done = append(s.done, a)
 	}
 }

@@ -80,7 +80,7 @@ func TestSoloNodeWithDamagedCatalog(t *testing.T) {
 				n.checkpoint = 2000
 			}
 			n.boot()
-			create := n.do(&core.Append{Changes: []catalog.Change{{Op: catalog.Create, Name: strings.Repeat("a", 200), Partitions: 1}}})
+			create := n.do(core.NewChanges(catalog.Change{Op: catalog.Create, Name: strings.Repeat("a", 200), Partitions: 1}))
 			require.NoError(t, create.Err)
 			for range 50 {
 				require.NoError(t, n.do(to(0, 1)).Err)
@@ -218,7 +218,7 @@ func TestJoinSingleServer(t *testing.T) {
 // All nodes remember that the log has several partitions.
 func TestStateHasTopics(t *testing.T) {
 	s := startThree(t)
-	a := s.nodes[0].do(&core.Append{Changes: []catalog.Change{{Op: catalog.Grow, Name: catalog.Default, Partitions: 2}}})
+	a := s.nodes[0].do(core.NewChanges(catalog.Change{Op: catalog.Grow, Name: catalog.Default, Partitions: 2}))
 	require.NoError(t, a.Err)
 	s.tick(nil, 3)
 	for _, n := range s.nodes {

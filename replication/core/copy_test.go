@@ -52,7 +52,7 @@ var compacted = []catalog.SettingValue{
 
 func (h *history) change(c catalog.Change) {
 	h.t.Helper()
-	a := h.led.do(&core.Append{Changes: []catalog.Change{c}})
+	a := h.led.do(core.NewChanges(c))
 	require.NoError(h.t, errors.Join(append(a.ChangeErrors, a.Err)...))
 }
 
@@ -167,7 +167,7 @@ func (h *history) holdCopies() {
 // trim makes all records expire, and lets the others remove them.
 func (h *history) trim() {
 	h.t.Helper()
-	require.NoError(h.t, h.led.do(&core.Append{Starts: []catalog.Start{{Partition: 1, Offset: h.led.end(1)}}}).Err)
+	require.NoError(h.t, h.led.do(core.NewStarts(0, catalog.Start{Partition: 1, Offset: h.led.end(1)})).Err)
 	h.fill(5)
 	for _, n := range h.others {
 		n.clean()

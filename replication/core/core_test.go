@@ -249,7 +249,7 @@ func TestStalledFollowerGetsBoundedEntries(t *testing.T) {
 	require.InDelta(t, 16<<20, sent, 1<<20)
 
 	for range 1500 {
-		led.core.Append(&core.Append{})
+		led.core.Append(core.NewProducerID())
 	}
 	s.settle()
 	stalled.held = false

@@ -22,7 +22,7 @@ func idempotent(t *testing.T, id int64, seq int32, size int) *core.Append {
 
 // newProducer returns a new producer id.
 func (n *testNode) newProducer() int64 {
-	a := n.do(&core.Append{})
+	a := n.do(core.NewProducerID())
 	require.NoError(n.t, a.Err)
 	return n.core.Catalog().ProducerID(a.Index)
 }
@@ -31,7 +31,8 @@ func (n *testNode) newProducer() int64 {
 func TestDuplicateOfRemovedBatch(t *testing.T) {
 	s := startThree(t, func(n *testNode) { n.checkpoint = 50_000 })
 	n := s.nodes[0]
-	p := &core.Append{Tag: "producer"}
+	p := core.NewProducerID()
+	p.Tag = "producer"
 	n.core.Append(p)
 	s.settle()
 	require.NoError(t, p.Err)

@@ -198,7 +198,7 @@ func (c *Core) changeList(l nodeList) error {
 	if !c.settled() || c.membership.list > c.visible {
 		return ErrChanging
 	}
-	a := &Append{control: appendList([]byte{controlNodes}, &l), since: c.ticks}
+	a := c.newControl(appendList([]byte{controlNodes}, &l))
 	c.propose(a)
 	c.processReady()
 	switch {

@@ -72,9 +72,21 @@ func TestRefusedChanges(t *testing.T) {
 	s := startThree(t)
 	s.nodes[0].create("a")
 	last := s.nodes[0].core.Status().Last
-	a := s.nodes[0].do(&core.Append{Changes: []catalog.Change{{Op: catalog.Create, Name: "a", Partitions: 1}, {Op: catalog.Delete, Name: "b"}}})
+	a := s.nodes[0].do(core.NewChanges(catalog.Change{Op: catalog.Create, Name: "a", Partitions: 1}, catalog.Change{Op: catalog.Delete, Name: "b"}))
 	require.NoError(t, a.Err)
 	require.ErrorIs(t, a.ChangeErrors[0], catalog.ErrExists)
 	require.ErrorIs(t, a.ChangeErrors[1], catalog.ErrUnknown)
 	require.Equal(t, last, s.nodes[0].core.Status().Last)
+}
+
+// An append of one kind never becomes an entry of another kind.
+func TestInvalidAppends(t *testing.T) {
+	led := startThree(t).nodes[0]
+	last := led.core.Status().Last
+	mixed, records := core.NewProducerID(), values("a")
+	mixed.Data, mixed.Batches = records.Data, records.Batches
+	for _, a := range []*core.Append{{}, core.NewChanges(), core.NewStarts(0), mixed} {
+		require.ErrorIs(t, led.do(a).Err, core.ErrInvalidAppend)
+	}
+	require.Equal(t, last, led.core.Status().Last)
 }

@@ -218,7 +218,7 @@ func TestCopyGoesOn(t *testing.T) {
 			h.change(catalog.Change{Op: catalog.Delete, Name: "brief"})
 		},
 		"a topic is trimmed": func(h *keyed) {
-			require.NoError(h.t, h.led.do(&core.Append{Starts: []catalog.Start{{Partition: 2, Offset: h.led.end(2)}}}).Err)
+			require.NoError(h.t, h.led.do(core.NewStarts(0, catalog.Start{Partition: 2, Offset: h.led.end(2)})).Err)
 		},
 		"the leader's disk is full": func(h *keyed) { h.led.core.SetRoom(core.RoomForNone) },
 	} {

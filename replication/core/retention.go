@@ -130,8 +130,8 @@ func (c *Core) hasRoom(a *Append) bool { return c.quorumHas(RoomForAll) || c.quo
 
 // roomFor returns the least room that an append needs. Only entries that may help to remove records need none.
 func (c *Core) roomFor(a *Append) Room {
-	if a.control == nil && len(a.Batches)+len(a.Changes)+len(a.Starts) == 0 {
-		return RoomForAll // a producer id
+	if a.kind == appendProducerID {
+		return RoomForAll
 	}
 	room := RoomForNone
 	for i := range a.Batches {
@@ -140,7 +140,7 @@ func (c *Core) roomFor(a *Append) Room {
 		}
 		room = RoomForReserved
 	}
-	for _, ch := range a.Changes {
+	for _, ch := range a.changes {
 		_, exists := c.catalog.Lookup(ch.Name)
 		if ch.Op == catalog.Grow || ch.Op == catalog.Create && !exists {
 			if !slices.Contains(c.cfg.ReservedTopics, ch.Name) {
@@ -187,25 +187,25 @@ func (c *Core) encodeStarts(a *Append) []byte {
 	if !c.addProposed(a) {
 		return nil
 	}
-	if a.Settings > 0 && a.Settings != c.catalog.SettingsIndex()+1 {
+	if a.settings > 0 && a.settings != c.catalog.SettingsIndex()+1 {
 		c.refuse(a, errSettings)
 		return nil
 	}
-	if len(a.Starts) > catalog.MaxStarts {
-		c.appends.complete(a, fmt.Errorf("starts of %d partitions: %w (at most %d)", len(a.Starts), storage.ErrTooLarge, catalog.MaxStarts))
+	if len(a.starts) > catalog.MaxStarts {
+		c.appends.complete(a, fmt.Errorf("starts of %d partitions: %w (at most %d)", len(a.starts), storage.ErrTooLarge, catalog.MaxStarts))
 		return nil
 	}
-	for _, s := range a.Starts {
+	for _, s := range a.starts {
 		end, err := c.catalog.End(s.Partition)
 		if err == nil && s.Offset > end {
 			err = &storage.OffsetError{Offset: s.Offset, End: end}
 		}
-		if err != nil && a.Settings == 0 {
+		if err != nil && a.settings == 0 {
 			c.refuse(a, err)
 			return nil
 		}
 	}
-	return control(catalog.EncodeStarts(a.Starts))
+	return control(catalog.EncodeStarts(a.starts))
 }
 
 // errSettings refuses expiry that was computed with earlier settings.
@@ -233,7 +233,7 @@ func (c *Core) tickRetention() {
 		return
 	}
 	r.marked, r.end = c.ticks, c.tail.last.Offset
-	c.propose(&Append{control: catalog.EncodeMark(catalog.Limits{Now: now, Time: high, Clean: clean, Tombstones: tombstones, CompactSince: old.CompactSince}), since: c.ticks})
+	c.propose(c.newControl(catalog.EncodeMark(catalog.Limits{Now: now, Time: high, Clean: clean, Tombstones: tombstones, CompactSince: old.CompactSince})))
 }
 
 // limits returns the index up to which the members may clean their segments, and the index up to which they may remove

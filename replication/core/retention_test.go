@@ -29,10 +29,10 @@ func TestFullDisks(t *testing.T) {
 		s.tick(nil, 5) // until the followers have reported it
 		median := slices.Sorted(slices.Values(rooms))[1]
 		change := func(op catalog.Op, name string) *core.Append {
-			return &core.Append{Changes: []catalog.Change{{Op: op, Name: name, Partitions: 1}}}
+			return core.NewChanges(catalog.Change{Op: op, Name: name, Partitions: 1})
 		}
 		for a, needs := range map[*core.Append]core.Room{
-			to(1): core.RoomForAll, to(2): core.RoomForReserved, to(2, 1): core.RoomForAll, new(core.Append): core.RoomForAll,
+			to(1): core.RoomForAll, to(2): core.RoomForReserved, to(2, 1): core.RoomForAll, core.NewProducerID(): core.RoomForAll,
 			change(catalog.Create, fmt.Sprint("new", n)): core.RoomForAll, change(catalog.Grow, "a"): core.RoomForAll,
 			change(catalog.Grow, reservedTopic): core.RoomForReserved, change(catalog.Create, "a"): core.RoomForNone,
 			change(catalog.Alter, "a"): core.RoomForNone,
@@ -41,10 +41,10 @@ func TestFullDisks(t *testing.T) {
 			if median > needs {
 				want = core.ErrDiskFull
 			}
-			require.Equal(t, want, led.do(a).Err, "rooms %v, batches %v, changes %v", rooms, a.Batches, a.Changes)
+			require.Equal(t, want, led.do(a).Err, "rooms %v, append %+v", rooms, a)
 		}
 		require.Equal(t, max(median, rooms[0]) == core.RoomForNone, led.core.Status().Full, "rooms %v", rooms)
-		require.NoError(t, led.do(&core.Append{Starts: []catalog.Start{{Partition: 1, Offset: led.end(1)}}}).Err)
+		require.NoError(t, led.do(core.NewStarts(0, catalog.Start{Partition: 1, Offset: led.end(1)})).Err)
 	}
 }
 
@@ -58,7 +58,7 @@ func TestOneWrongClock(t *testing.T) {
 			led, n := s.nodes[0], s.nodes[1]
 			retention := []catalog.SettingValue{{Setting: catalog.RetentionMillis, Value: 60_000}}
 			topic := catalog.Change{Op: catalog.Create, Name: "a", Partitions: 1, Settings: retention}
-			a := led.do(&core.Append{Changes: []catalog.Change{topic}})
+			a := led.do(core.NewChanges(topic))
 			require.NoError(t, errors.Join(a.Err, a.ChangeErrors[0]))
 			require.NoError(t, led.do(to(1)).Err)
 			s.tick(nil, 10)

@@ -145,7 +145,11 @@ func (s *cluster) run(d *datadriven.TestData) {
 	case "append":
 		each(func(n *testNode) { n.append(d, words) })
 	case "producer":
-		each(func(n *testNode) { n.core.Append(&core.Append{Tag: "producer"}) })
+		each(func(n *testNode) {
+			a := core.NewProducerID()
+			a.Tag = "producer"
+			n.core.Append(a)
+		})
 	case "barrier":
 		each(func(n *testNode) { n.core.Barrier(&core.Barrier{Tag: n.id}) })
 	case "transfer":

@@ -208,7 +208,7 @@ func (c *Core) encodeChanges(a *Append) []byte {
 	if !c.addProposed(a) { // they may be for a partition that is about to be deleted
 		return nil
 	}
-	body, errs := c.catalog.Change(a.Changes)
+	body, errs := c.catalog.Change(a.changes)
 	a.ChangeErrors = errs
 	if body == nil {
 		c.refuse(a, nil)
@@ -271,7 +271,7 @@ func (c *Core) tickCheckpoint() {
 			return
 		}
 	}
-	c.propose(&Append{control: body, since: c.ticks})
+	c.propose(c.newControl(body))
 }
 
 // repairNeedsCheckpoint reports whether the newest checkpoint keeps a member from replacing a damaged segment.
@@ -286,7 +286,7 @@ func (c *Core) repairNeedsCheckpoint() bool {
 // abortCheckpoint is called when an append fails. If it was a part of a checkpoint, or another control entry of the core,
 // the next tick starts another checkpoint.
 func (c *Core) abortCheckpoint(a *Append) {
-	if a.control != nil {
+	if a.kind == appendControl {
 		c.checkpoint.running = false
 	}
 }

@@ -43,11 +43,11 @@ func (n *testNode) do(a *core.Append) *core.Append {
 // create creates topics with one partition each.
 func (n *testNode) create(names ...string) {
 	n.t.Helper()
-	a := &core.Append{}
+	var changes []catalog.Change
 	for _, name := range names {
-		a.Changes = append(a.Changes, catalog.Change{Op: catalog.Create, Name: name, Partitions: 1})
+		changes = append(changes, catalog.Change{Op: catalog.Create, Name: name, Partitions: 1})
 	}
-	n.do(a)
+	a := n.do(core.NewChanges(changes...))
 	require.NoError(n.t, a.Err)
 	for _, err := range a.ChangeErrors {
 		require.NoError(n.t, err)
@@ -133,7 +133,7 @@ func TestAppendBeforeDeletion(t *testing.T) {
 	s := startThree(t)
 	led := s.nodes[0]
 	led.create("a")
-	a, deletion, late := to(1), &core.Append{Changes: []catalog.Change{{Op: catalog.Delete, Name: "a"}}}, to(1)
+	a, deletion, late := to(1), core.NewChanges(catalog.Change{Op: catalog.Delete, Name: "a"}), to(1)
 	for _, a := range []*core.Append{a, deletion, late} {
 		led.core.Append(a)
 	}
@@ -291,19 +291,20 @@ func TestSoloNodeWithDamagedTopics(t *testing.T) {
 func TestControlEntriesFitIntoFrames(t *testing.T) {
 	s := startThree(t)
 	led := s.nodes[0]
-	a := &core.Append{}
+	var changes []catalog.Change
 	for i := range storage.MaxEntryBytes / catalog.MaxName {
-		a.Changes = append(a.Changes, catalog.Change{Op: catalog.Create, Name: fmt.Sprintf("%0*d", catalog.MaxName, i), Partitions: 1})
+		changes = append(changes, catalog.Change{Op: catalog.Create, Name: fmt.Sprintf("%0*d", catalog.MaxName, i), Partitions: 1})
 	}
-	require.NoError(t, led.do(a).Err)
+	a := led.do(core.NewChanges(changes...))
+	require.NoError(t, a.Err)
 	require.NoError(t, a.ChangeErrors[0])
-	require.ErrorIs(t, a.ChangeErrors[len(a.Changes)-1], storage.ErrTooLarge)
+	require.ErrorIs(t, a.ChangeErrors[len(changes)-1], storage.ErrTooLarge)
 
 	starts := make([]catalog.Start, catalog.MaxStarts+1)
 	for i := range starts {
 		starts[i] = catalog.Start{Partition: math.MaxUint32 - 1 - uint32(i), Offset: math.MaxUint64}
 	}
-	require.ErrorIs(t, led.do(&core.Append{Starts: starts}).Err, storage.ErrTooLarge)
+	require.ErrorIs(t, led.do(core.NewStarts(0, starts...)).Err, storage.ErrTooLarge)
 	require.LessOrEqual(t, len(catalog.EncodeStarts(starts[1:])), storage.MaxEntryBytes)
 	require.NoError(t, led.do(to(0)).Err)
 }

@@ -53,7 +53,7 @@ func TestUntil(t *testing.T) {
 	s.tick(10)
 	s.write(1, 1)
 	between := s.records()
-	s.do(&core.Append{Changes: []catalog.Change{{Op: catalog.Delete, Name: "orders"}}})
+	s.do(core.NewChanges(catalog.Change{Op: catalog.Delete, Name: "orders"}))
 	s.write(5, 0)
 	s.tick(10)
 	after := s.records()
@@ -91,7 +91,7 @@ func TestUntilBeforeCompaction(t *testing.T) {
 	s.write(5, 1)
 	before := s.log.EndOffset()
 	compact := []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: catalog.PolicyCompact}}
-	s.do(&core.Append{Changes: []catalog.Change{{Op: catalog.Alter, Name: "accounts", Settings: compact}}})
+	s.do(core.NewChanges(catalog.Change{Op: catalog.Alter, Name: "accounts", Settings: compact}))
 	s.write(100, 1)
 	s.tick(10)
 	s.stop()
@@ -116,7 +116,7 @@ func TestUntilWithoutLastRecords(t *testing.T) {
 	s.tick(10)
 	s.write(1, 0)
 	end := s.log.EndOffset()
-	s.do(&core.Append{Changes: []catalog.Change{{Op: catalog.Delete, Name: "orders"}}})
+	s.do(core.NewChanges(catalog.Change{Op: catalog.Delete, Name: "orders"}))
 	var segment storage.Segment
 	require.Eventually(t, func() bool {
 		sealed := s.log.Sealed()

@@ -81,7 +81,7 @@ func (s *server) do(a *core.Append) *core.Append {
 }
 
 func (s *server) create(name string, partitions uint32) {
-	a := s.do(&core.Append{Changes: []catalog.Change{{Op: catalog.Create, Name: name, Partitions: partitions}}})
+	a := s.do(core.NewChanges(catalog.Change{Op: catalog.Create, Name: name, Partitions: partitions}))
 	require.NoError(s, errors.Join(a.ChangeErrors...))
 }
 
@@ -97,7 +97,7 @@ func (s *server) write(n int, partitions ...uint32) (last uint64) {
 	return last
 }
 
-func (s *server) producer() int64 { return s.Catalog().ProducerID(s.do(&core.Append{}).Index) }
+func (s *server) producer() int64 { return s.Catalog().ProducerID(s.do(core.NewProducerID()).Index) }
 
 // stop stops the server.
 func (s *server) stop() {

@@ -151,7 +151,7 @@ func TestSalvageAnything(t *testing.T) {
 			require.GreaterOrEqual(t, u.End, end, "seed %d, partition %d, %+v", seed, p, src.Damage)
 			require.Equal(t, u.End, s.write(1, uint32(p)))
 		}
-		a := s.do(&core.Append{Changes: []catalog.Change{{Op: catalog.Create, Name: "another", Partitions: 1}}})
+		a := s.do(core.NewChanges(catalog.Change{Op: catalog.Create, Name: "another", Partitions: 1}))
 		require.NoError(t, errors.Join(a.ChangeErrors...))
 		topic, _ := s.Catalog().Lookup("another")
 		require.Greater(t, topic.Partitions[0], uint32(2))

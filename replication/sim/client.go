@@ -266,7 +266,7 @@ func (c *client) acknowledged(r *request, i int, a *core.Append) {
 func (c *client) idempotent() {
 	if c.producer < 0 {
 		c.ask(func(n *node, answer func(func())) {
-			n.core.Append(&core.Append{Tag: func(a *core.Append) {
+			n.append(core.NewProducerID(), func(a *core.Append) {
 				id := n.core.Catalog().ProducerID(a.Index)
 				answer(func() {
 					if a.Err == nil {
@@ -280,7 +280,7 @@ func (c *client) idempotent() {
 					}
 					c.done()
 				})
-			}})
+			})
 		}, c.done)
 		return
 	}

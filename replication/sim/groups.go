@@ -96,7 +96,7 @@ func (c consumer) createTopic() {
 	compact := []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: catalog.PolicyCompact}}
 	create := catalog.Change{Op: catalog.Create, Name: offsetsTopic, Partitions: 1, Settings: compact}
 	c.ask(func(n *node, answer func(func())) {
-		n.core.Append(&core.Append{Changes: []catalog.Change{create}, Tag: func(*core.Append) { answer(c.tryNextNode) }})
+		n.append(core.NewChanges(create), func(*core.Append) { answer(c.tryNextNode) })
 	}, c.done)
 }
 

@@ -335,7 +335,7 @@ func (n *node) clean() {
 			n.violated("node %d: find expired records: %v", n.id, err)
 		}
 		if len(starts) > 0 {
-			n.core.Append(&core.Append{Starts: starts, Settings: e.Settings, Tag: func(*core.Append) {}})
+			n.append(core.NewStarts(e.Settings, starts...), func(*core.Append) {})
 		}
 	}
 	n.later(n.between(0, 2*time.Second), n.clean)
@@ -584,4 +584,10 @@ func (w *world) deliver(m *core.Message) {
 		}
 		n.handleReady()
 	})
+}
+
+// append passes a request to the core, and calls done when it is complete.
+func (n *node) append(a *core.Append, done func(*core.Append)) {
+	a.Tag = done
+	n.core.Append(a)
 }

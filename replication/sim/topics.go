@@ -178,7 +178,7 @@ func (c *client) trim() {
 	offset := uint64(c.rng.IntN(len(p.records) + 2))
 	p.trimmed = max(p.trimmed, offset)
 	c.ask(func(n *node, answer func(func())) {
-		n.core.Append(&core.Append{Starts: []catalog.Start{{Partition: p.number, Offset: offset}}, Tag: func(a *core.Append) {
+		n.append(core.NewStarts(0, catalog.Start{Partition: p.number, Offset: offset}), func(a *core.Append) {
 			answer(func() {
 				if a.Err != nil {
 					c.followLeader(a)
@@ -187,7 +187,7 @@ func (c *client) trim() {
 				}
 				c.done()
 			})
-		}})
+		})
 	}, c.done)
 }
 
@@ -215,7 +215,7 @@ func (c *client) changeTopics() {
 		change.Name = fmt.Sprintf("topic-%d", c.created)
 	}
 	c.ask(func(n *node, answer func(func())) {
-		n.core.Append(&core.Append{Changes: []catalog.Change{change}, Tag: func(a *core.Append) {
+		n.append(core.NewChanges(change), func(a *core.Append) {
 			answer(func() {
 				if a.Err != nil {
 					c.followLeader(a)
@@ -224,7 +224,7 @@ func (c *client) changeTopics() {
 				}
 				c.done()
 			})
-		}})
+		})
 	}, c.done)
 }
 
