@@ -47,6 +47,10 @@ const (
 	TypeReplicate Type = 0x10
 	// TypeReplicateResponse marks the response to a TypeReplicate message.
 	TypeReplicateResponse Type = 0x11
+	// TypeForward marks a client's request that a node passes to the leader.
+	TypeForward Type = 0x12
+	// TypeForwardResponse marks the response to a TypeForward message.
+	TypeForwardResponse Type = 0x13
 	// TypeHeartbeat marks a heartbeat or any other small message between nodes.
 	TypeHeartbeat Type = 0x20
 	// TypeHeartbeatResponse marks the response to a leader's heartbeat.
@@ -152,6 +156,8 @@ var typeNames = map[Type]string{
 	TypeReadResponse:           "read_response",
 	TypeReplicate:              "replicate",
 	TypeReplicateResponse:      "replicate_response",
+	TypeForward:                "forward",
+	TypeForwardResponse:        "forward_response",
 	TypeHeartbeat:              "heartbeat",
 	TypeHeartbeatResponse:      "heartbeat_response",
 	TypePeerHello:              "peer_hello",

@@ -195,11 +195,11 @@ func PeerProofs(secret []byte, hello PeerHello, challenge PeerChallenge) (dialer
 	return prove("zue peer dialer"), prove("zue peer acceptor")
 }
 
-// IsPeer reports whether the type is that of a message between connected nodes. Package replication/core encodes their
-// payloads.
+// IsPeer reports whether the type is that of a message between connected nodes. The server and package
+// replication/core encode their payloads.
 func (t Type) IsPeer() bool {
 	switch t {
-	case TypeReplicate, TypeReplicateResponse, TypeHeartbeat, TypeHeartbeatResponse:
+	case TypeReplicate, TypeReplicateResponse, TypeForward, TypeForwardResponse, TypeHeartbeat, TypeHeartbeatResponse:
 		return true
 	}
 	return false

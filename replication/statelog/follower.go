@@ -78,20 +78,17 @@ func (f *Follower) CatchUp(ctx context.Context) (version uint64, err error) {
 	return version, nil
 }
 
-// Write calls decide when all committed records are applied, and appends its records as one entry. It creates the topic if
-// necessary. The append fails with [storage.ErrNotAtEnd] if another leader has changed the state in the meantime. Other errors
-// are those of decide, and of the node, which must lead.
-func (f *Follower) Write(ctx context.Context, decide func() ([]storage.Record, error)) error {
+// Write appends the records that decide returns as one entry, and creates the topic if necessary. It calls decide when the
+// node has all committed records. decide must catch up, and return the version that it has seen. The append fails with
+// [storage.ErrNotAtEnd] if another leader has changed the state since. Other errors are those of decide, and of the node, which
+// must lead.
+func (f *Follower) Write(ctx context.Context, decide func() (version uint64, records []storage.Record, err error)) error {
 	f.writing.Lock()
 	defer f.writing.Unlock()
 	if _, err := f.node.Barrier(ctx); err != nil {
 		return err
 	}
-	version, err := f.CatchUp(ctx)
-	if err != nil {
-		return err
-	}
-	records, err := decide()
+	version, records, err := decide()
 	if err != nil {
 		return err
 	}

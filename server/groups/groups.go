@@ -24,7 +24,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
-	"github.com/zue-log/zue/server/limit"
+	"github.com/zue-log/zue/server/internal/limit"
 )
 
 const (

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 
-	"github.com/zue-log/zue/server/limit"
+	"github.com/zue-log/zue/server/internal/limit"
 )
 
 func newCoordinator() *Coordinator { return New(limit.NewQuota(16<<20, new(limit.Counter))) }

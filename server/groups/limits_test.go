@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 
-	"github.com/zue-log/zue/server/limit"
+	"github.com/zue-log/zue/server/internal/limit"
 )
 
 // A flood of unconfirmed ids from one user does not replace the ids of another user.

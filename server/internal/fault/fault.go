@@ -27,7 +27,8 @@ const (
 
 // Kinds of faults of topics and records.
 const (
-	Malformed          Kind = "malformed request"
+	InvalidRequest     Kind = "invalid request"
+	InvalidRecord      Kind = "invalid record"
 	Checksum           Kind = "wrong checksum"
 	TooLarge           Kind = "too large"
 	OutOfRange         Kind = "offset out of range"
@@ -51,7 +52,6 @@ const (
 	TopicForbidden   Kind = "no right on the topic"
 	GroupForbidden   Kind = "no right on the group"
 	ClusterForbidden Kind = "no right on the cluster"
-	NoUsers          Kind = "the cluster has no users"
 	InvalidUser      Kind = "invalid user or grant"
 	UnknownUser      Kind = "unknown user or grant"
 )

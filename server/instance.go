@@ -1,0 +1,276 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	crand "crypto/rand"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/internal/auth"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/cluster"
+	"github.com/zue-log/zue/server/internal/conn"
+	"github.com/zue-log/zue/server/internal/coordinator"
+	"github.com/zue-log/zue/server/internal/kafka"
+	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/native"
+	"github.com/zue-log/zue/server/internal/web"
+	"github.com/zue-log/zue/storage"
+)
+
+// reloadInterval is the time between two readings of the files with certificates and secrets.
+const reloadInterval = time.Second
+
+const unprotectedWarning = "this server listens beyond loopback and has no users, so anyone who can connect can read and write: " +
+	"add a user with \"zue-client user add\""
+
+// instance is one run of a member, from opening its log to closing it. After a damaged data directory was moved aside,
+// the member starts a new instance. Its parts are in the order of their start. Each one uses only those before it, except for
+// the callbacks of cluster, which come only after conns has started.
+type instance struct {
+	member  *Member
+	log     *storage.Log
+	cluster *cluster.Cluster
+	node    *replication.Node
+	users   *auth.Store
+	broker  *broker.Broker
+	groups  *coordinator.Coordinator
+	web     *web.Server // nil: HTTP is off
+	conns   *conn.Server
+
+	watching  sync.WaitGroup // watch
+	peers     sync.WaitGroup // connections of other nodes
+	peerCount atomic.Int32
+}
+
+// open starts an instance: it opens the log, connects to the other nodes, starts the node, and accepts clients.
+func (m *Member) open() (*instance, error) {
+	log, err := m.openLog()
+	if err != nil {
+		return nil, err
+	}
+	in := &instance{member: m, log: log}
+	if err := in.startNode(); err != nil {
+		return nil, errors.Join(err, log.Close())
+	}
+	in.serve()
+	m.logger.Info("listening", "address", m.Addr().String(), "node", m.opts.Self)
+	return in, nil
+}
+
+func (m *Member) openLog() (*storage.Log, error) {
+	o := m.opts.Storage
+	o.ManualCommit, o.Preallocate, o.OtherFiles = true, true, []string{AdminKeyFile, LoginRequiredFile}
+	o.Events.Synced = func(e storage.SyncEvent) {
+		m.metrics.Synced(e.Duration)
+		if synced := m.opts.Storage.Events.Synced; synced != nil {
+			synced(e)
+		}
+	}
+	log, err := storage.Open(m.opts.Dir, o)
+	if err != nil {
+		return nil, err
+	}
+	if m.rejoin != nil {
+		if err := log.SetState(storage.State{Data: m.rejoin, Shared: true}); err != nil {
+			return nil, errors.Join(fmt.Errorf("prepare the new log: %w", err), log.Close())
+		}
+		m.rejoin = nil
+	}
+	recovery := log.Recovery()
+	m.logger.Info("log opened", "node", m.opts.Self, "data_dir", m.opts.Dir, "first_offset", log.FirstOffset(), "end_offset", log.LastPlace().Offset,
+		"sync", o.Sync.String(), "bytes_scanned", recovery.Scanned, "torn_bytes_cut", recovery.Torn)
+	return log, nil
+}
+
+// startNode starts the cluster and the node.
+func (in *instance) startNode() error {
+	m, o := in.member, &in.member.opts
+	identity, err := core.ReadIdentity(in.log.State().Data)
+	if err != nil {
+		return err
+	}
+	in.cluster, err = cluster.New(cluster.Options{
+		Self: o.Self, Conf: &o.Conf, Advertise: o.Advertise, Identity: identity, Join: o.Join, Keys: m.keys,
+		InSyncChanges: &m.inSyncChanges, Logger: m.logger,
+		Trust:    func() error { return in.users.CheckSecret() },
+		Admitted: func(c net.Conn) { in.conns.Admit(c) },
+		Answer:   func(request []byte) []byte { return in.broker.Answer(request) },
+	})
+	if err != nil {
+		return err
+	}
+	if in.node, err = replication.Start(in.nodeOptions()); err != nil {
+		in.cluster.Close()
+		return fmt.Errorf("start node %d: %w", o.Self, err)
+	}
+	in.cluster.Start(in.node)
+	// The log of a single server is visible to readers once the node leads. If the node has failed, it still answers reads.
+	for err := error(core.ErrNoLeader); in.cluster.Alone() && errors.Is(err, core.ErrNoLeader); {
+		_, err = in.node.Barrier(context.Background())
+	}
+	return nil
+}
+
+// newRand returns a random generator with an unpredictable seed.
+func newRand() *rand.Rand {
+	var seed [32]byte
+	_, _ = crand.Read(seed[:]) // never fails
+	return rand.New(rand.NewChaCha8(seed))
+}
+
+// nodeOptions returns the options for the instance's node.
+func (in *instance) nodeOptions() replication.Options {
+	m, o := in.member, &in.member.opts
+	tick := in.cluster.Tick()
+	ticks := func(d time.Duration) int { return max(int((d+tick-1)/tick), 1) }
+	nodes := make([]core.Node, len(o.Conf.Nodes))
+	for i, n := range o.Conf.Nodes {
+		nodes[i] = core.Node{ID: n.ID, Address: n.Address()}
+		if n.ID == o.Self {
+			nodes[i].Address = o.Advertise
+		}
+	}
+	c := core.Config{
+		Self: o.Self, Nodes: nodes, Join: o.Join, Preferred: o.Conf.Preferred(), Static: o.Conf.Static, Quorum: o.Conf.Quorum, MaxLag: o.Conf.MaxLag,
+		ElectionTicks: cluster.ElectionTicks, ReportTicks: ticks(o.Conf.Heartbeat), TimeoutTicks: ticks(o.Conf.Timeout),
+		MaxPartitions: o.Server.MaxPartitions, Log: in.log, Rand: newRand(), Now: o.test.now, Defaults: catalog.DefaultPolicy,
+		SegmentBytes: o.Storage.SegmentBytes, RetentionTicks: ticks(o.CleanInterval), AwayTicks: ticks(o.MaxDowntime),
+		ReservedTopics: []string{wire.UsersTopic, wire.OffsetsTopic},
+	}
+	// Nothing after the newest checkpoint is cleaned, so smaller segments need more checkpoints.
+	c.CheckpointBytes = int(min(cmp.Or(c.SegmentBytes, storage.DefaultSegmentBytes), core.DefaultCheckpointBytes))
+	if o.RetentionAge > 0 {
+		c.Defaults.RetentionMillis = o.RetentionAge.Milliseconds()
+	}
+	if o.RetentionBytes > 0 {
+		c.Defaults.RetentionBytes = o.RetentionBytes
+		c.CheckpointBytes = int(min(o.RetentionBytes/4, int64(c.CheckpointBytes))) // retention must not wait long for one
+	}
+	if o.Storage.Sync != storage.SyncAlways() {
+		c.Unsynced, c.BootID = true, o.test.bootID
+	}
+	return replication.Options{
+		Core: c, Tick: tick, MemoryBytes: o.Server.nodeMemory(), Transport: in.cluster, CatchUpRate: o.CatchUpRate, CleanInterval: o.CleanInterval,
+		Free: func() (free, size int64) { return diskSpace(o.Dir) }, Compression: o.Storage.Compression, Logger: m.logger,
+		NodesChanged: in.cluster.SetNodes, StatusChanged: in.statusChanged, Appended: m.metrics.Appended,
+	}
+}
+
+// statusChanged keeps the status, and counts elections and changes of leader.
+func (in *instance) statusChanged(old, now core.BasicStatus) {
+	in.cluster.SetRole(now)
+	m := in.member
+	if now.Role == core.RoleCandidate && old.Term != now.Term {
+		m.metrics.Campaigned()
+	}
+	if now.Leader != 0 && now.Leader != m.lastLeader {
+		m.metrics.LeaderChanged()
+		m.lastLeader = now.Leader
+	}
+}
+
+// serve starts the layers above the node, and accepts connections.
+func (in *instance) serve() {
+	m, o := in.member, &in.member.opts
+	if err := m.keys.WriteAdminKey(o.Dir); err != nil {
+		m.logger.Warn("cannot write the key for local administrators", "err", err)
+	}
+	in.users = auth.NewStore(in.node, o.Dir, m.keys, m.logger)
+	parts := broker.Options{
+		Log: in.log, Sync: o.Storage.Sync, Node: in.node, Cluster: in.cluster, Keys: m.keys, Users: in.users, Limits: limit.New(o.Server.plan()),
+		Describe: in.describe, DiskTight: in.node.DiskTight, ScrubInterval: o.Server.ScrubInterval, ScrubRate: o.Server.ScrubRate, Logger: m.logger,
+	}
+	if o.test.tune != nil {
+		o.test.tune(&parts)
+	}
+	in.broker = broker.New(parts)
+	in.groups = coordinator.New(in.broker, o.Server.OffsetsRetention)
+	protocols := []conn.Protocol{in.peerProtocol()}
+	if !o.NoHTTP {
+		in.web = web.New(web.Options{
+			Broker: in.broker, Groups: in.groups, Hosts: o.HTTPHosts, Metrics: m.metrics, Pprof: o.Pprof,
+			SentBytes: func() uint64 { return in.conns.Stats().SentBytes },
+		})
+		protocols = append(protocols, in.web.Protocol())
+	}
+	if !o.Server.NoKafka {
+		protocols = append(protocols, kafka.Protocol(kafka.Options{Access: in.broker.As, Groups: in.groups, AutoCreate: !o.Server.NoAutoCreate}))
+	}
+	protocols = append(protocols, native.Protocol(in.broker.As, "zue-server/"+Version))
+	in.conns = conn.NewServer(o.Listener, conn.Options{
+		Protocols: protocols, Limits: parts.Limits, Keys: m.keys, Users: in.users, Alone: in.cluster.Alone, Logger: m.logger,
+	})
+	in.conns.Start()
+	in.watching.Go(in.watch)
+}
+
+// describe adds the connections and the machine to a status.
+func (in *instance) describe(st *wire.Status) {
+	stats := in.conns.Stats()
+	st.Version, st.Host = Version, in.member.hostStatus()
+	st.Connections, st.Security.Guests, st.Security.FailedLogins = stats.Connections, stats.Guests, stats.FailedLogins
+	st.Warnings = append(st.Warnings, in.member.warnings()...)
+	if in.unprotected() {
+		st.Warnings = append(st.Warnings, unprotectedWarning)
+	}
+}
+
+// unprotected reports whether other machines can use the server without a login.
+func (in *instance) unprotected() bool {
+	address, ok := in.member.Addr().(*net.TCPAddr)
+	return (!ok || !address.IP.IsLoopback()) && in.users.Open()
+}
+
+// watch reloads the keyring and the users, and notes when the catalog has forgotten producers, until the server stops.
+func (in *instance) watch() {
+	m, limits := in.member, in.broker.Limits
+	ticks := time.NewTicker(reloadInterval)
+	defer ticks.Stop()
+	for warned := false; ; {
+		_, _ = in.users.Table(limits.Stopping, 5*reloadInterval) // requests get the error
+		if m.keys.Reload(m.logger) {
+			in.cluster.Disconnect()
+		}
+		if !warned && in.unprotected() {
+			warned = true
+			m.logger.Warn(unprotectedWarning)
+		}
+		limits.Reached.Producers.RaiseTo(in.node.Catalog().EvictedProducers())
+		select {
+		case <-ticks.C:
+		case <-limits.Stopping.Done():
+			return
+		}
+	}
+}
+
+// stop ends an instance. Clients get the answers to their requests first, until ctx ends.
+func (in *instance) stop(ctx context.Context) error {
+	accepting := in.conns.StopAccepting()
+	if err := in.conns.Shutdown(ctx); err != nil {
+		// No acknowledged record is lost: the clients were too slow to read their answers.
+		in.member.logger.Warn("connections closed with requests unanswered", "node", in.member.opts.Self, "err", err)
+	}
+	in.broker.Limits.Abort() // ends the waits of the server's own work
+	in.watching.Wait()
+	if in.web != nil {
+		in.web.Close()
+	}
+	in.groups.Wait()
+	in.broker.Wait()
+	in.node.Stop()
+	in.cluster.Close()
+	in.peers.Wait()
+	return errors.Join(accepting, in.log.Close())
+}

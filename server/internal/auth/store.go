@@ -1,0 +1,193 @@
+package auth
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+const (
+	// LoginRequiredFile is a file in the data directory. If it exists, clients must log in, even if the log shows no users.
+	// The server writes it when it sees users. It has their version as a decimal number, or is empty.
+	LoginRequiredFile = "login-required"
+	// CatchUpWait is how long a request waits for a node that may not have the newest users.
+	CatchUpWait = 200 * time.Millisecond
+)
+
+var (
+	errUsersUnknown = fault.New(fault.Overloaded, "this node has not caught up with its cluster, so it cannot check rights: retry, or try another node")
+	errUnreadable   = fault.New(fault.Overloaded, "this node cannot read its users: try another node, or log in with a key")
+	errNoSecret     = fault.New(fault.InvalidUser, "a cluster with users needs a secret of at least %d characters, or any host could connect as a node: "+
+		"restart all nodes with --cluster-secret-file", minSecret)
+)
+
+// Store has the users that a node knows: the table in the last record of [wire.UsersTopic]. Its methods may be called
+// concurrently.
+type Store struct {
+	keys     *Keyring
+	dir      string
+	logger   *slog.Logger
+	node     *replication.Node
+	follower *statelog.Follower
+
+	loginRequired atomic.Bool   // is never reset
+	remembered    atomic.Uint64 // the version in LoginRequiredFile
+	loaded        atomic.Pointer[Table]
+
+	loading sync.Mutex
+	encoded []byte // the last record that the follower has applied, until it is parsed; loading guards it
+}
+
+// NewStore returns the store of a node with its data directory.
+func NewStore(node *replication.Node, dir string, keys *Keyring, logger *slog.Logger) *Store {
+	s := &Store{keys: keys, dir: dir, logger: logger, node: node}
+	s.follower = statelog.NewFollower(node, wire.UsersTopic, func(_, value []byte) error {
+		s.encoded = append(s.encoded[:0], value...)
+		return nil
+	})
+	if b, err := os.ReadFile(filepath.Join(dir, LoginRequiredFile)); !errors.Is(err, fs.ErrNotExist) {
+		version, _ := strconv.ParseUint(strings.TrimSpace(string(b)), 10, 64) // the file may be empty
+		s.remembered.Store(max(version, 1))
+		s.loginRequired.Store(true)
+	}
+	return s
+}
+
+// LoginRequired reports whether the node has seen users. It does not wait for the node to catch up.
+func (s *Store) LoginRequired() bool {
+	if !s.loginRequired.Load() {
+		_, _ = s.version() // sets loginRequired
+	}
+	return s.loginRequired.Load()
+}
+
+// Open reports whether the node knows that its cluster has no users.
+func (s *Store) Open() bool { return s.loaded.Load() != nil && !s.loginRequired.Load() }
+
+// CheckSecret returns a fault if other nodes cannot be trusted with the log, because they have proved no strong secret.
+func (s *Store) CheckSecret() error {
+	if s.loginRequired.Load() {
+		return s.keys.CheckStrong()
+	}
+	return nil
+}
+
+// Table returns the newest users in this node's log. If the node is joining, or LoginRequiredFile names a newer version, it
+// first waits up to patience for a barrier. The error is a fault.
+func (s *Store) Table(ctx context.Context, patience time.Duration) (*Table, error) {
+	version, err := s.version()
+	if err != nil {
+		return nil, err
+	}
+	loaded := s.loaded.Load()
+	if loaded != nil && loaded.version == version {
+		return loaded, nil
+	}
+	if version < s.remembered.Load() || loaded == nil && s.mayHaveUsers() && s.joining(ctx) {
+		ctx, cancel := context.WithTimeout(ctx, patience)
+		defer cancel()
+		if _, err := s.node.Barrier(ctx); err != nil {
+			return nil, errUsersUnknown
+		}
+	}
+	return s.load()
+}
+
+// version returns the version of the users in the node's log: see [statelog.Follower.Version].
+func (s *Store) version() (uint64, error) {
+	if s.mayHaveUsers() && !s.node.Catalog().Complete() {
+		return 0, errUsersUnknown
+	}
+	version, err := s.follower.Version()
+	if version > 0 && !s.loginRequired.Load() {
+		s.loginRequired.Store(true)
+	}
+	if err != nil {
+		return 0, errUsersUnknown
+	}
+	return version, nil
+}
+
+// mayHaveUsers reports whether the cluster may have users that this node has not seen.
+func (s *Store) mayHaveUsers() bool { return s.loginRequired.Load() || s.keys.CheckStrong() == nil }
+
+// joining reports whether the node may be reading the cluster's log from its beginning.
+func (s *Store) joining(ctx context.Context) bool {
+	st, err := s.node.Status(ctx)
+	return err != nil || st.Role == core.RoleWaiting || st.Role == core.RoleJoining
+}
+
+// load reads the users from the log.
+func (s *Store) load() (*Table, error) {
+	s.loading.Lock()
+	defer s.loading.Unlock()
+	if _, err := s.version(); err != nil {
+		return nil, err
+	}
+	version, err := s.follower.CatchUp(context.Background())
+	if err != nil {
+		return nil, errUnreadable
+	}
+	t := new(Table)
+	if loaded := s.loaded.Load(); loaded != nil {
+		*t = *loaded
+	}
+	if s.encoded != nil {
+		if t, err = Parse(s.encoded); err != nil {
+			return nil, errUnreadable
+		}
+	}
+	s.encoded, t.version = nil, version
+	if version > 0 {
+		s.loginRequired.Store(true)
+	}
+	if s.remembered.Swap(version) != version {
+		if err := s.remember(version); err != nil {
+			s.logger.Warn("cannot record in the data directory that clients must log in", "err", err)
+		}
+	}
+	s.loaded.Store(t)
+	return t, nil
+}
+
+// remember writes LoginRequiredFile, and closes the data directory to the other users of the machine.
+func (s *Store) remember(version uint64) error {
+	if info, err := os.Stat(s.dir); err == nil {
+		_ = os.Chmod(s.dir, info.Mode()&^0o007) // a mounted volume may have another owner
+	}
+	f, err := os.Create(filepath.Join(s.dir, LoginRequiredFile))
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintln(f, version)
+	return errors.Join(err, f.Sync(), f.Close(), vfs.OS{}.SyncDir(s.dir))
+}
+
+// Change changes a user, if this node leads. The error is a fault, or one of [statelog.Follower.Write].
+func (s *Store) Change(ctx context.Context, m wire.UserChangeRequest, by Author) error {
+	return s.follower.Write(ctx, func() (version uint64, records []batch.Record, err error) {
+		t, err := s.load()
+		if err != nil {
+			return 0, nil, err
+		}
+		table, err := t.Change(m, by)
+		return t.version, []batch.Record{{Key: []byte("users"), Value: table}}, err
+	})
+}

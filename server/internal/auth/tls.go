@@ -1,0 +1,149 @@
+package auth
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"slices"
+
+	"github.com/zue-log/zue/internal/authority"
+	"github.com/zue-log/zue/net/transport"
+)
+
+// nodeProtocol is the application protocol (ALPN) that nodes offer. The server asks only them for a certificate, because a
+// browser would ask its user to choose one.
+const nodeProtocol = "zue-node"
+
+// TLSOptions configure TLS. The zero value turns it off. The files are PEM, and the server reloads them when they change.
+type TLSOptions struct {
+	// CertFile has the server's certificate, followed by intermediate ones, and KeyFile its private key.
+	CertFile, KeyFile string
+	// CAFile has the authorities that sign the certificates of nodes. A single server needs none. With it, the server's own
+	// certificate must be that of a node, too: it must have the alternative name URI:zue:node.
+	CAFile string
+	// Optional also allows connections without TLS, from clients and between nodes.
+	Optional bool
+}
+
+// certificates is one version of the files of TLSOptions.
+type certificates struct {
+	files       [3]string // their contents
+	own         tls.Certificate
+	authorities *x509.CertPool
+	accepting   *tls.Config
+}
+
+func (k *Keyring) loadCertificates() (err error) {
+	o := &k.files
+	if *o == (TLSOptions{}) {
+		return nil
+	}
+	c := &certificates{authorities: x509.NewCertPool()}
+	for i, path := range []string{o.CertFile, o.KeyFile, o.CAFile} {
+		b, err := os.ReadFile(path)
+		if err != nil && path != "" {
+			return fmt.Errorf("read a file for TLS: %w", err)
+		}
+		c.files[i] = string(b)
+	}
+	if old := k.tls.Load(); old != nil && old.files == c.files {
+		return nil
+	}
+	if c.own, err = tls.X509KeyPair([]byte(c.files[0]), []byte(c.files[1])); err != nil {
+		return fmt.Errorf("certificate %q with key %q: %w", o.CertFile, o.KeyFile, err)
+	}
+	if o.CAFile != "" {
+		if !c.authorities.AppendCertsFromPEM([]byte(c.files[2])) {
+			return fmt.Errorf("%s has no certificate in PEM format", o.CAFile)
+		}
+		if err := c.checkOwn(); err != nil {
+			return fmt.Errorf("nodes that trust %s would refuse the certificate %s: %w", o.CAFile, o.CertFile, err)
+		}
+	}
+	// A resumed session would skip the check of a certificate.
+	c.accepting = &tls.Config{Certificates: []tls.Certificate{c.own}, SessionTicketsDisabled: true, DynamicRecordSizingDisabled: true}
+	c.accepting.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		if slices.Contains(hello.SupportedProtos, nodeProtocol) {
+			return c.betweenNodes(""), nil
+		}
+		return nil, nil
+	}
+	k.tls.Store(c)
+	return nil
+}
+
+// checkOwn checks the server's certificate as other nodes do, except for its host names.
+func (c *certificates) checkOwn() error {
+	o := x509.VerifyOptions{Roots: c.authorities, Intermediates: x509.NewCertPool()}
+	o.Intermediates.AppendCertsFromPEM([]byte(c.files[0]))
+	for _, usage := range []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth} {
+		o.KeyUsages = []x509.ExtKeyUsage{usage}
+		if _, err := c.own.Leaf.Verify(o); err != nil {
+			return err
+		}
+	}
+	return checkNode([]*x509.Certificate{c.own.Leaf})
+}
+
+func checkNode(chain []*x509.Certificate) error {
+	if len(chain) == 0 || !authority.IsNode(chain[0]) {
+		return errors.New("a node needs a certificate with the alternative name URI:zue:node")
+	}
+	return nil
+}
+
+// betweenNodes returns the configuration for both ends of a connection between nodes. The dialer names the other host.
+func (c *certificates) betweenNodes(host string) *tls.Config {
+	return &tls.Config{
+		Certificates: []tls.Certificate{c.own}, NextProtos: []string{nodeProtocol}, MinVersion: tls.VersionTLS13,
+		ServerName: host, RootCAs: c.authorities, ClientCAs: c.authorities, ClientAuth: tls.RequireAndVerifyClientCert,
+		VerifyConnection:       func(s tls.ConnectionState) error { return checkNode(s.PeerCertificates) },
+		SessionTicketsDisabled: true, DynamicRecordSizingDisabled: true,
+	}
+}
+
+// DialNode connects to another node.
+func (k *Keyring) DialNode(ctx context.Context, address string) (net.Conn, error) {
+	var d net.Dialer
+	conn, err := d.DialContext(ctx, "tcp", address)
+	c := k.tls.Load()
+	if err != nil || c == nil {
+		return conn, err
+	}
+	host, _, _ := net.SplitHostPort(address) // DialContext has checked it
+	secure, err := transport.DialTLS(ctx, conn, c.betweenNodes(host))
+	if err == nil {
+		return secure, nil
+	}
+	_ = conn.Close()
+	switch plain := errors.As(err, new(tls.RecordHeaderError)); {
+	case plain && k.files.Optional:
+		return d.DialContext(ctx, "tcp", address)
+	case plain:
+		return nil, errors.New("the other node does not speak TLS: give it a certificate, or set --tls=optional on this node")
+	case k.files.CAFile == "":
+		return nil, errors.New("this node cannot check the certificates of other nodes: set --tls-ca")
+	}
+	return nil, err
+}
+
+// Accepting returns the configuration for the connections that the server accepts; nil if TLS is off. required reports that
+// connections without TLS are refused.
+func (k *Keyring) Accepting() (c *tls.Config, required bool) {
+	if certificates := k.tls.Load(); certificates != nil {
+		return certificates.accepting, !k.files.Optional
+	}
+	return nil, false
+}
+
+// CheckNode returns an error if a connection uses TLS, and the client has not shown the certificate of a node.
+func CheckNode(conn net.Conn) error {
+	if secure, ok := conn.(*transport.TLSConn); ok {
+		return checkNode(secure.ConnectionState().PeerCertificates)
+	}
+	return nil
+}

@@ -1,0 +1,356 @@
+package broker
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+const (
+	// AppendOverhead is the memory, in bytes, that the server needs to track an append, and each further batch in it.
+	AppendOverhead = 256
+	// maxEntry is the length, in bytes, at which independent batches, and records, continue in another entry.
+	maxEntry = 4 << 20
+	// maxRun is the maximum number of records in a [Run].
+	maxRun = 1024
+	// maxRecordOverhead is the maximum difference, in bytes, between a record and a batch that has only this record.
+	maxRecordOverhead = 128
+)
+
+// Append is a request to append, and its outcome. The broker uses it until it calls Done.
+type Append struct {
+	// Batches are appended all or none, unless Independent is set. They are unused for a [Run].
+	Batches     []Batch
+	Independent bool
+	// CorrectTime accepts batches with a wrong maximum timestamp, and corrects it, as Kafka does.
+	CorrectTime bool
+	// AnswerBytes is the memory that the caller keeps until Done, besides AppendOverhead for each batch.
+	AnswerBytes int
+	// Done is called once when the outcome is known: from any goroutine, possibly at once. It must not block.
+	Done func()
+
+	// Err is why nothing was appended, or why that is unknown. Independent batches have errors of their own instead.
+	Err error
+	// First is the offset of the first record of a Run.
+	First uint64
+	// Term is the leader's term, and Copies the number of disks that have the batches. They are unset for independent batches.
+	Term   uint64
+	Copies int
+
+	open atomic.Int32 // entries in flight, and one more while they are submitted
+}
+
+// Batch is a batch of an [Append].
+type Batch struct {
+	To PartitionRef
+	// Body is the record batch from its attributes on. The broker copies it before Append returns.
+	Body     []byte
+	Checksum uint32
+	// If Conditional is set, the partition must end at EndOffset.
+	Conditional bool
+	EndOffset   uint64
+
+	// Err is why an independent batch has failed. If the caller sets it, the broker skips the batch.
+	Err error
+	// First is the offset of the first record, and Count the number of records. Duplicate says that an idempotent producer has
+	// sent the batch before. Start is the partition's start at the time of the request.
+	First, Start uint64
+	Count        uint32
+	Duplicate    bool
+}
+
+// Append appends batches, if the caller has the right write on their topics. It returns when the batches have their place in
+// the order of appends, and waits only while the appends of all clients exceed their limit.
+func (c *Caller) Append(a *Append) {
+	c.checkBatches(a)
+	c.Meter.FreeBatch()
+	a.open.Store(1)
+	for rest := a.Batches; len(rest) > 0 && a.Err == nil; {
+		rest = c.submit(a, rest)
+	}
+	a.finish()
+}
+
+// checkBatches sets the errors of invalid batches, or else of the whole append.
+func (c *Caller) checkBatches(a *Append) {
+	seen := map[uint32]bool{}
+	for i := range a.Batches {
+		b := &a.Batches[i]
+		if b.Err == nil {
+			b.Err = c.checkBatch(b, a.CorrectTime)
+		}
+		switch {
+		case b.Err != nil && !a.Independent:
+			a.Err = b.Err
+			return
+		case b.Err != nil:
+			b.Body, a.AnswerBytes = nil, a.AnswerBytes+AppendOverhead+fault.MaxMessage
+		case a.Independent && seen[b.To.number]:
+			b.Body, b.Err = nil, errTwoBatches
+		case a.Independent:
+			seen[b.To.number] = true
+		}
+	}
+}
+
+var errTwoBatches = fault.New(fault.InvalidRequest, "the request has two batches for this partition")
+
+func (c *Caller) checkBatch(b *Batch, correctTime bool) error {
+	number, err := c.resolveToChange(wire.RightWrite, &b.To)
+	if err != nil {
+		return err
+	}
+	if len(b.Body) > wire.MaxBatchBody {
+		return fault.New(fault.TooLarge, "the batch has %d bytes: must have at most %d", len(b.Body), wire.MaxBatchBody)
+	}
+	var maxMessage int
+	maxMessage, b.Start = c.broker.maxMessage(number)
+	if err := checkMessage(len(b.Body), maxMessage); err != nil {
+		return err
+	}
+	if got := batch.Checksum(b.Body); got != b.Checksum {
+		return fault.New(fault.Checksum, "append batch: checksum is %#x, not %#x", got, b.Checksum)
+	}
+	if err := c.Meter.ReserveBatch(batch.DecompressedSize(b.Body, storage.MaxDecompressedBytes)); err != nil {
+		return err
+	}
+	if correctTime {
+		f := batch.Framed{Body: b.Body, Checksum: b.Checksum}
+		err = f.Correct(storage.MaxDecompressedBytes)
+		b.Checksum = f.Checksum
+	} else {
+		_, err = batch.Check(b.Body, storage.MaxDecompressedBytes)
+	}
+	if err != nil {
+		return c.broker.Fault(fmt.Errorf("append batch: %w", err))
+	}
+	return nil
+}
+
+// maxMessage returns the maximum length of a batch for a partition, as Kafka counts it, and the partition's start.
+func (b *Broker) maxMessage(partition uint32) (length int, start uint64) {
+	p, start, exists := b.catalog.Policy(partition)
+	if exists && p.MaxMessageBytes < storage.MaxEntryBytes {
+		return int(p.MaxMessageBytes), start
+	}
+	return math.MaxInt, start // other limits apply, or the core refuses the append
+}
+
+// checkMessage returns an error if a batch whose body has size bytes is longer than limit.
+func checkMessage(size, limit int) error {
+	if size+batch.FrameSize <= limit {
+		return nil
+	}
+	return fault.New(fault.TooLarge, "record too large: its batch has %d bytes, but max.message.bytes of the topic is %d", size+batch.FrameSize, limit)
+}
+
+// submit passes the next entry of an append to the node, and returns the batches after it.
+func (c *Caller) submit(a *Append, batches []Batch) (rest []Batch) {
+	n, valid, size := 0, 0, 0
+	for ; n < len(batches); n++ {
+		b := &batches[n]
+		if a.Independent && valid > 0 && size+len(b.Body) > maxEntry {
+			break
+		}
+		if b.Err == nil {
+			valid, size = valid+1, size+len(b.Body)+AppendOverhead
+		}
+	}
+	if valid == 0 {
+		return nil
+	}
+	if n == len(batches) {
+		size += a.AnswerBytes // the answer stays until the last entry is complete
+	}
+	e := c.newEntry(a, size, nil)
+	rows, bodies := make([]core.Batch, 0, valid), make([][]byte, 0, valid)
+	for i := range batches[:n] {
+		if b := &batches[i]; b.Err == nil {
+			rows = append(rows, core.Batch{Partition: b.To.number, Checksum: b.Checksum, Conditional: b.Conditional, EndOffset: b.EndOffset})
+			bodies, b.Body = append(bodies, b.Body), nil
+		}
+	}
+	e.batches, e.append = batches[:n], core.NewAppend(rows, bodies...)
+	e.append.Independent, e.append.Sender = a.Independent, c.sender()
+	c.broker.Node.AppendAsync(&e.append, e.onBatches)
+	return batches[n:]
+}
+
+// sender returns the owner of the caller's producer ids. All keys are one owner, together with clients that have not logged in.
+func (c *Caller) sender() catalog.Owner { return catalog.OwnerOf(c.id.Author().Name) }
+
+func (a *Append) finish() {
+	if a.open.Add(-1) == 0 {
+		a.Done()
+	}
+}
+
+// entry is a part of an append that the node works on.
+type entry struct {
+	broker  *Broker
+	of      *Append
+	batches []Batch // those without an error are in append
+	append  core.Append
+	held    int64 // bytes taken from Limits.Appends
+
+	// Callbacks for the node. They are allocated once, because entries are reused.
+	onBatches func(*core.Append)
+	onRecords replication.Done
+}
+
+var entries sync.Pool
+
+// newEntry returns an entry of size bytes, when the appends in flight have room for it. Before a wait, it frees the buffers of
+// the connection, and of a run unless that is nil.
+func (c *Caller) newEntry(a *Append, size int, r *Run) *entry {
+	e, _ := entries.Get().(*entry)
+	if e == nil {
+		e = new(entry)
+		e.onBatches, e.onRecords = e.batchesDone, e.recordsDone
+	}
+	e.broker, e.of = c.broker, a
+	e.held = c.broker.Limits.Appends.Take(c.broker.Limits.Aborted, size, func() {
+		_ = c.Meter.BeforeWait() // the connection's next write fails, too
+		if r != nil {
+			r.park(slices.Clone(r.records))
+		}
+	})
+	a.open.Add(1)
+	return e
+}
+
+func (e *entry) batchesDone(done *core.Append) {
+	a, rows := e.of, done.Batches
+	err := e.broker.faultOf(done.Err, done.Leader)
+	if !a.Independent {
+		a.Err, a.Term = err, done.Term
+		if e.broker.Sync == storage.SyncAlways() {
+			a.Copies = done.Copies
+		}
+	}
+	for i := range e.batches {
+		b := &e.batches[i]
+		if b.Err != nil {
+			continue
+		}
+		row := &rows[0]
+		b.First, b.Count, b.Duplicate, b.Err = row.First, row.Count(), row.Duplicate, cmp.Or(err, e.broker.Fault(row.Err))
+		rows = rows[1:]
+	}
+	e.finish()
+}
+
+func (e *entry) recordsDone(first uint64, leader core.NodeID, err error) {
+	e.of.First, e.of.Err = first, e.broker.faultOf(err, leader)
+	e.finish()
+}
+
+func (e *entry) finish() {
+	a := e.of
+	e.broker.Limits.Appends.GiveBack(e.held)
+	*e = entry{onBatches: e.onBatches, onRecords: e.onRecords}
+	entries.Put(e)
+	a.finish()
+}
+
+// Run gathers single records for one partition, so that the node gets them in one call. The zero value is empty.
+type Run struct {
+	partition  uint32
+	maxMessage int
+	bytes      int
+	records    []batch.Record
+	pooled     *[]batch.Record // owns records, unless it is nil
+}
+
+var runBuffers = sync.Pool{New: func() any { return new([]batch.Record) }}
+
+// Len returns the number of records in the run.
+func (r *Run) Len() int { return len(r.records) }
+
+// Bytes returns the memory that the run needs while it is in flight.
+func (r *Run) Bytes() int { return r.bytes + AppendOverhead }
+
+// Takes reports whether a further record of size bytes for a partition fits into the run. Otherwise, the caller must append
+// the run first.
+func (r *Run) Takes(partition uint32, size int) bool {
+	return len(r.records) == 0 || partition == r.partition && len(r.records) < maxRun && r.bytes+size <= maxEntry
+}
+
+// AddRecord adds a record to a run that takes it, if the caller has the right write on the partition. The record must stay
+// valid until AppendRun. It counts as a batch of its own for the limit of the topic.
+func (c *Caller) AddRecord(r *Run, partition uint32, rec batch.Record, size int) error {
+	if len(r.records) == 0 {
+		if _, err := c.resolveToChange(wire.RightWrite, &PartitionRef{number: partition}); err != nil {
+			return err
+		}
+		r.partition = partition
+		r.maxMessage, _ = c.broker.maxMessage(partition)
+	}
+	if size+maxRecordOverhead > r.maxMessage {
+		if err := checkMessage(batch.Size([]batch.Record{rec}, 0), r.maxMessage); err != nil {
+			return err
+		}
+	}
+	if r.records == nil {
+		r.pooled = runBuffers.Get().(*[]batch.Record)
+		r.records = (*r.pooled)[:0]
+	}
+	r.records, r.bytes = append(r.records, rec), r.bytes+size
+	return nil
+}
+
+// park returns the buffer of the run to the pool, and continues with other records.
+func (r *Run) park(records []batch.Record) {
+	if r.pooled != nil {
+		clear(r.records) // they point into requests
+		*r.pooled = r.records
+		runBuffers.Put(r.pooled)
+	}
+	r.records, r.pooled = records, nil
+}
+
+// AppendRun is like Append for the records of a run, and empties it. last says that the client has sent no further request, and
+// alone that it has no other append in flight. The node then knows whether more records are worth waiting for.
+func (c *Caller) AppendRun(r *Run, a *Append, last, alone bool) {
+	next := replication.NextAtOnce
+	switch {
+	case last && alone:
+		next = replication.NextWhenDone
+	case last:
+		next = replication.NextUnknown
+	}
+	e := c.newEntry(a, r.Bytes(), r)
+	c.broker.Node.AppendRecords(r.partition, r.records, next, e.onRecords)
+	r.park(nil)
+	r.bytes = 0
+}
+
+// newProducerID creates a producer id. The id follows from the index of a new control entry.
+var newProducerID = onLeader("producer id", func(b *Broker, _ struct{}) (int64, error) {
+	a := core.NewProducerID()
+	if err := b.Node.Append(b.Limits.Aborted, a); err != nil {
+		return 0, err
+	}
+	return b.catalog.ProducerID(a.Index), b.syncNow() // or another producer could get the same id after a crash
+})
+
+// NewProducerID returns an id for an idempotent producer, if the caller may append to some topic. Only the caller's user can
+// use the id.
+func (c *Caller) NewProducerID() (int64, error) {
+	if err := c.CheckWriter(); err != nil {
+		return 0, err
+	}
+	id, _, err := newProducerID(c, struct{}{})
+	return c.sender().Claim(id), err
+}

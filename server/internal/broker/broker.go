@@ -1,0 +1,247 @@
+// Package broker has the rules that all protocols share: rights, topics, appends, reads, repair and retry, forwarding to the
+// leader, and health. A protocol gets only a [Caller], whose methods check its rights, so a new request cannot forget to.
+//
+// Unless a comment says otherwise, the errors of this package are faults, or errors of the connection's writes.
+package broker
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/server/internal/auth"
+	"github.com/zue-log/zue/server/internal/cluster"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// Options are the parts that a [Broker] works with. All fields are required.
+type Options struct {
+	Log     *storage.Log
+	Sync    storage.SyncPolicy // of Log
+	Node    *replication.Node
+	Cluster *cluster.Cluster
+	Keys    *auth.Keyring
+	Users   *auth.Store
+	Limits  *limit.Limits
+	// Describe adds what only the broker's owner knows to a status.
+	Describe func(*wire.Status)
+	// DiskTight is [replication.Node.DiskTight], except in tests.
+	DiskTight func() bool
+	// ScrubInterval is the time between two scrubs; negative: none. ScrubRate is the bytes per second that a scrub reads.
+	ScrubInterval time.Duration
+	ScrubRate     int64
+	Logger        *slog.Logger
+}
+
+// Broker serves the log of a node. Its methods may be called concurrently.
+type Broker struct {
+	Options
+	catalog    *catalog.Catalog
+	partitions partition.Reader
+	names      topicNames
+	deadlines  *deadlines // of long polls
+
+	badPlaces   atomic.Int64 // places in segment files that the last scrub has found; at least 1 if a reader has found one since
+	backups     atomic.Int64
+	sentRecords atomic.Uint64
+	tasks       sync.WaitGroup // the scrub, and the watches of backups
+}
+
+// New returns a broker, and starts its scrubs. The caller must call Wait.
+func New(o Options) *Broker {
+	b := &Broker{Options: o, catalog: o.Node.Catalog(), partitions: o.Node.Partitions(), deadlines: newDeadlines(o.Limits.Stopping)}
+	if o.ScrubInterval > 0 {
+		b.tasks.Go(b.scrubRegularly)
+	}
+	return b
+}
+
+// Wait waits for the broker's goroutines. They end when Limits.Stopping has ended, and all backups are closed.
+func (b *Broker) Wait() { b.tasks.Wait() }
+
+// Caller is a client during one request. Its methods must not be called concurrently.
+type Caller struct {
+	// Rights are those at the start of the request, or after its last wait. If Rights.Err is set, all methods that need a right
+	// return it.
+	auth.Rights
+	// Meter pays for the request.
+	Meter *limit.Meter
+
+	broker   *Broker
+	id       *auth.Identity // nil: Rights never change
+	caughtUp bool           // a barrier has succeeded
+	repaired bool           // the request has waited for a repair, and does not wait again
+}
+
+// Access returns the caller for the next request of a connection. It is [Broker.As], and all that a protocol gets of the broker.
+type Access func(id *auth.Identity, m *limit.Meter) Caller
+
+// As returns a caller with the present rights of an identity, which must not change during the request. It does not allocate.
+// A nil identity has the rights [auth.Observer].
+func (b *Broker) As(id *auth.Identity, m *limit.Meter) Caller {
+	c := Caller{Rights: auth.Observer, Meter: m, broker: b, id: id}
+	c.refresh()
+	return c
+}
+
+// System returns a caller for the server's own reads, with the rights of an administrator. It must not keep memory.
+func (b *Broker) System() Caller {
+	return Caller{Rights: auth.All, Meter: b.Limits.NewMeter("@server"), broker: b}
+}
+
+// refresh updates the rights after a wait.
+func (c *Caller) refresh() {
+	if c.id != nil {
+		c.Rights = c.broker.Users.Authorize(c.broker.Limits.Stopping, c.id)
+	}
+}
+
+// Alone reports whether the server is the only node of its cluster.
+func (c *Caller) Alone() bool { return c.broker.Cluster.Alone() }
+
+// CheckLeader returns a fault that names the leader, unless this node leads.
+func (c *Caller) CheckLeader() error { return c.broker.Cluster.CheckLeader() }
+
+// CheckMember returns a fault if this node was removed from its cluster.
+func (c *Caller) CheckMember() error { return c.broker.Cluster.CheckMember() }
+
+// checkObserver checks that the caller may see the state of the server. All users may. Until a node has seen users, all clients
+// may, even if it cannot tell their rights: operators need the status of a node that cannot catch up.
+func (c *Caller) checkObserver() error {
+	if c.Err != nil && c.broker.Users.LoginRequired() {
+		return c.Err
+	}
+	return nil
+}
+
+// Barrier waits until this node has all that any client was told before the call: records, topics and users. It returns the
+// global offset after these records. With a timeout of 0, it waits until the node gives up.
+func (c *Caller) Barrier(timeout time.Duration) (end uint64, err error) {
+	if err := c.checkObserver(); err != nil {
+		return 0, err
+	}
+	if err := c.Meter.BeforeWait(); err != nil {
+		return 0, err
+	}
+	ctx := c.broker.Limits.Stopping
+	if timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, timeout)
+		defer cancel()
+	}
+	end, err = c.broker.barrier(ctx)
+	c.caughtUp = err == nil
+	c.refresh()
+	return end, err
+}
+
+func (b *Broker) barrier(ctx context.Context) (end uint64, err error) {
+	end, err = b.Node.Barrier(ctx)
+	switch {
+	case err == nil:
+		return end, nil
+	case errors.Is(err, core.ErrOverloaded):
+		return 0, fault.New(fault.Overloaded, "too many barriers are in progress: retry")
+	case errors.Is(err, core.ErrQuorumFailed):
+		return 0, fault.New(fault.NotLeader, "the leader has changed during the barrier: retry")
+	case errors.Is(err, core.ErrNoLeader):
+		return 0, fault.New(fault.NotLeader, "no leader answered this node in time: retry, or try another node")
+	}
+	return 0, cluster.ErrUnavailable
+}
+
+// syncNow makes all entries durable on a node that does not sync each one. Some must not be lost, whatever the policy.
+func (b *Broker) syncNow() error {
+	if b.Sync == storage.SyncAlways() {
+		return nil
+	}
+	return b.Log.Sync()
+}
+
+type kindOf struct {
+	err  error
+	kind fault.Kind
+}
+
+// kinds has the kinds of the errors of the node and the log. The first match counts. All other errors are of kind IO.
+var kinds = []kindOf{
+	{core.ErrInsufficientISR, fault.NotEnoughReplicas},
+	{core.ErrOverloaded, fault.Overloaded},
+	{core.ErrDiskFull, fault.DiskFull},
+	{core.ErrQuorumFailed, fault.QuorumFailed},
+	{core.ErrStopped, fault.QuorumFailed},
+	{core.ErrReplicationTimeout, fault.Timeout},
+	{core.ErrNoLeader, fault.NotLeader},
+	// These two come before the errors that they may wrap. After the first, the record may be in the log, whatever the cause.
+	{storage.ErrFailed, fault.IO},
+	{storage.ErrCorrupt, fault.IO},
+	{catalog.ErrUnknownProducer, fault.UnknownProducer},
+	{catalog.ErrFenced, fault.ProducerFenced},
+	{catalog.ErrGap, fault.SequenceGap},
+	{catalog.ErrForgotten, fault.DuplicateForgotten},
+	{catalog.ErrIncomplete, fault.Overloaded},
+	{catalog.ErrUnknown, fault.UnknownTopic},
+	{catalog.ErrExists, fault.TopicExists},
+	{catalog.ErrCount, fault.InvalidPartitions},
+	{catalog.ErrSetting, fault.InvalidSetting},
+	{catalog.ErrInvalid, fault.InvalidTopic},
+	{storage.ErrOutOfRange, fault.OutOfRange},
+	{storage.ErrNoRecord, fault.NoRecord},
+	{storage.ErrTooLarge, fault.TooLarge},
+	{storage.ErrNotAtEnd, fault.NotAtEnd},
+	{batch.ErrMalformed, fault.InvalidRecord},
+	{batch.ErrUnsupported, fault.InvalidRecord},
+	{batch.ErrTooLarge, fault.InvalidRecord},
+}
+
+// freeSpace says what to do about a full disk.
+const freeSpace = `shorten the retention of large topics with "zue-client topic alter", remove old records with "zue-client topic trim", or make the disk larger`
+
+// Fault returns the fault for an error of the node or the log. It returns a fault, and nil, unchanged. It does not wait for the
+// node, so the node's callbacks may call it.
+func (b *Broker) Fault(err error) error { return b.faultOf(err, 0) }
+
+// faultOf is like Fault. leader is the node that an append has named as the leader, or 0.
+func (b *Broker) faultOf(err error, leader core.NodeID) error {
+	if err == nil {
+		return nil
+	}
+	if f, ok := errors.AsType[*fault.Error](err); ok {
+		return f
+	}
+	switch notLeader := errors.Is(err, core.ErrNotLeader); {
+	case b.Cluster.Alone() && (notLeader || errors.Is(err, core.ErrStopped)):
+		if failed := b.Node.Err(); failed != nil && !errors.Is(failed, replication.ErrStopped) {
+			err = failed
+		} else if notLeader {
+			return fault.New(fault.Overloaded, "this server is shutting down; nothing was appended")
+		}
+	case notLeader && errors.Is(err, replication.ErrStopped):
+		return fault.New(fault.NotLeader, "this node is shutting down; nothing was appended: retry on another node")
+	case notLeader:
+		return b.Cluster.NotLeader(cmp.Or(leader, b.Cluster.Leader()))
+	}
+	kind := fault.IO
+	if i := slices.IndexFunc(kinds, func(k kindOf) bool { return errors.Is(err, k.err) }); i >= 0 {
+		kind = kinds[i].kind
+	} else if storage.IsFull(err) {
+		kind = fault.DiskFull
+	}
+	if kind == fault.DiskFull {
+		return fault.New(kind, "%w: %s", err, freeSpace)
+	}
+	return fault.New(kind, "%w", err)
+}

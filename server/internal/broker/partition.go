@@ -1,0 +1,176 @@
+package broker
+
+import (
+	"errors"
+	"sync"
+	"sync/atomic"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/server/internal/fault"
+)
+
+// PartitionRef names a partition: by its topic and its index there, as Kafka does, or by its number in the log.
+type PartitionRef struct {
+	topic    string
+	index    int32
+	number   uint32
+	named    bool // topic and index are set
+	numbered bool // number is set
+}
+
+// Named refers to a partition of a topic.
+func Named(topic string, index int32) PartitionRef {
+	return PartitionRef{topic: topic, index: index, named: true}
+}
+
+// Numbered refers to a partition by its number in the log. Fetches and searches by time also accept [wire.WholeLog].
+func Numbered(number uint32) PartitionRef { return PartitionRef{number: number, numbered: true} }
+
+// Topic returns the topic of a reference from [Named].
+func (p *PartitionRef) Topic() string { return p.topic }
+
+// Index returns the index of a reference from [Named].
+func (p *PartitionRef) Index() int32 { return p.index }
+
+// Number returns the number of a reference from [Numbered].
+func (p *PartitionRef) Number() uint32 { return p.number }
+
+func (p *PartitionRef) wholeLog() bool { return !p.named && p.number == wire.WholeLog }
+
+// Resolve returns the number of a partition in the log, if the caller has a right on its topic. All methods for partitions
+// begin with it. p remembers the number, so it never refers to a topic that is created again.
+func (c *Caller) Resolve(right wire.Right, p *PartitionRef) (uint32, error) {
+	if !p.named {
+		return p.number, c.checkNumber(right, p.number)
+	}
+	if err := c.CheckTopic(right, p.topic); err != nil || p.numbered {
+		return p.number, err
+	}
+	t, _ := c.broker.catalog.Lookup(p.topic)
+	switch {
+	case p.index >= 0 && int(p.index) < len(t.Partitions):
+		p.number, p.numbered = t.Partitions[p.index], true
+		return p.number, nil
+	case !c.broker.catalog.Complete():
+		return 0, c.broker.Fault(catalog.ErrIncomplete)
+	}
+	return 0, fault.New(fault.UnknownTopic, "%v: partition %d of %q", fault.UnknownTopic, p.index, p.topic)
+}
+
+// checkNumber checks that a partition exists, and that the caller has a right on its topic.
+func (c *Caller) checkNumber(right wire.Right, number uint32) error {
+	b := c.broker
+	if c.Err != nil || number == wire.WholeLog {
+		return c.CheckAdministrator()
+	}
+	if _, err := b.catalog.Usage(number); err != nil {
+		return b.Fault(err)
+	}
+	if c.Administrator() { // has all rights on other topics, so their names do not matter
+		if name, reserved := b.names.reserved(b.catalog, number); reserved {
+			return c.CheckTopic(right, name)
+		}
+		return nil
+	}
+	name, exists := b.names.lookup(b.catalog, number)
+	if !exists {
+		return b.Fault(catalog.ErrUnknown)
+	}
+	return c.CheckTopic(right, name)
+}
+
+// resolveToChange is like Resolve, for appends and trims. It refuses an unknown partition only on the leader and after a
+// barrier, because a new leader may not have applied all changes of topics yet.
+func (c *Caller) resolveToChange(right wire.Right, p *PartitionRef) (uint32, error) {
+	number, err := c.Resolve(right, p)
+	if err == nil || c.caughtUp || !errors.Is(err, fault.UnknownTopic) && !errors.Is(err, catalog.ErrIncomplete) {
+		return number, err
+	}
+	if err := c.CheckLeader(); err != nil {
+		return 0, err
+	}
+	if _, err := c.broker.barrier(c.broker.Limits.Aborted); err != nil {
+		return 0, err
+	}
+	c.caughtUp = true
+	c.refresh()
+	return c.Resolve(right, p)
+}
+
+// Bounds say which records of a partition readers see.
+type Bounds = catalog.Usage
+
+// Bounds returns the bounds of a partition on this node. It needs the right describe.
+func (c *Caller) Bounds(p PartitionRef) (Bounds, error) { return c.bounds(wire.RightDescribe, &p) }
+
+func (c *Caller) bounds(right wire.Right, p *PartitionRef) (Bounds, error) {
+	number, err := c.Resolve(right, p)
+	switch {
+	case err != nil:
+		return Bounds{}, err
+	case p.wholeLog():
+		return Bounds{Start: c.broker.Log.FirstOffset(), End: c.broker.Log.EndOffset()}, nil
+	}
+	bounds, err := c.broker.catalog.Usage(number)
+	return bounds, c.broker.Fault(err)
+}
+
+// topicNames caches the topics of partitions. Numbers ascend, and are never used again, so the names never become wrong.
+type topicNames struct {
+	all      atomic.Pointer[map[uint32]string]
+	building sync.Mutex
+	internal atomic.Pointer[reservedNames]
+}
+
+// reservedNames has all partitions of reserved topics whose numbers are at most highest.
+type reservedNames struct {
+	names   map[uint32]string
+	highest uint32
+}
+
+// reserved returns the topic of a partition that exists, if the topic is reserved.
+func (n *topicNames) reserved(topics *catalog.Catalog, number uint32) (name string, reserved bool) {
+	known := n.internal.Load()
+	if known == nil || number > known.highest {
+		complete := topics.Complete() // otherwise, partitions with lower numbers may still be missing
+		known = &reservedNames{map[uint32]string{}, number}
+		for _, name := range wire.ReservedTopics() {
+			t, _ := topics.Lookup(name)
+			for _, p := range t.Partitions {
+				known.names[p] = name
+			}
+		}
+		if complete && topics.Complete() {
+			n.internal.Store(known)
+		}
+	}
+	name, reserved = known.names[number]
+	return name, reserved
+}
+
+// lookup returns the topic of a partition. If the cache lacks the partition, lookup reads the whole catalog.
+func (n *topicNames) lookup(topics *catalog.Catalog, number uint32) (name string, exists bool) {
+	cached := func() bool {
+		if names := n.all.Load(); names != nil {
+			name, exists = (*names)[number]
+		}
+		return exists
+	}
+	if cached() {
+		return name, true
+	}
+	n.building.Lock()
+	defer n.building.Unlock()
+	if !cached() {
+		names := map[uint32]string{}
+		for t := range allTopics(topics, "") {
+			for _, p := range t.Partitions {
+				names[p] = t.Name
+			}
+		}
+		n.all.Store(&names)
+		cached()
+	}
+	return name, exists
+}

@@ -1,0 +1,98 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/server/internal/cluster"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// Each read that meets damage reports it, waits for the repair, and tries again: see Caller.retry.
+
+// NoTime is the timestamp that [Caller.OffsetForTime] returns if it finds no record.
+const NoTime = partition.NoTime
+
+// Record returns one record without its headers. It needs the right read. The record is valid until the lease is released.
+func (c *Caller) Record(p PartitionRef, offset uint64) (batch.Record, storage.Lease, error) {
+	number, err := c.Resolve(wire.RightRead, &p)
+	if err != nil {
+		return batch.Record{}, storage.Lease{}, err
+	}
+	rec, lease, err := c.broker.partitions.Record(number, offset, c.Meter.ReserveBatch)
+	if err != nil && c.retry(err) {
+		rec, lease, err = c.broker.partitions.Record(number, offset, c.Meter.ReserveBatch)
+	}
+	if err != nil {
+		return rec, lease, c.broker.Fault(err)
+	}
+	c.broker.sentRecords.Add(1)
+	return rec, lease, nil
+}
+
+// Records returns the records of a partition from an offset to its present end. It needs the right read. A record is valid
+// until the next one. An error is the last value.
+func (c *Caller) Records(ctx context.Context, p PartitionRef, from uint64) iter.Seq2[*batch.Record, error] {
+	return func(yield func(*batch.Record, error) bool) {
+		bounds, err := c.bounds(wire.RightRead, &p)
+		for again := err == nil; again; again = c.retry(err) {
+			err = nil
+			for rec, failed := range c.broker.partitions.Records(ctx, p.number, max(from, bounds.Start), bounds.End, c.Meter.ReserveBatch) {
+				if failed != nil {
+					err = failed
+					break
+				}
+				from = rec.Offset + 1
+				if !yield(rec, nil) {
+					return
+				}
+			}
+		}
+		if err != nil {
+			yield(nil, c.broker.Fault(err))
+		}
+	}
+}
+
+// OffsetForTime returns the offset and the timestamp of a partition's first record with a timestamp of at least ms, or else the
+// partition's end and NoTime. It needs the right describe. For the whole log, it returns no timestamp.
+func (c *Caller) OffsetForTime(p PartitionRef, ms int64) (offset uint64, at int64, err error) {
+	if _, err := c.Resolve(wire.RightDescribe, &p); err != nil {
+		return 0, NoTime, err
+	}
+	leave, err := c.Meter.EnterScan()
+	if err != nil {
+		return 0, NoTime, err
+	}
+	defer leave()
+	defer c.Meter.FreeBatch() // so that the request does not hold this memory while its next search waits
+	offset, at, err = c.search(&p, ms)
+	if c.retry(err) {
+		offset, at, err = c.search(&p, ms)
+	}
+	switch {
+	case errors.Is(err, context.Canceled):
+		err = cluster.ErrUnavailable
+	case errors.Is(err, context.DeadlineExceeded):
+		err = fault.New(fault.IO, "search for the first record from %v on: it took too long, "+
+			"because many records are older than those before them; it is not before offset %d", time.UnixMilli(ms).UTC(), offset)
+	}
+	return offset, at, c.broker.Fault(err)
+}
+
+func (c *Caller) search(p *PartitionRef, ms int64) (offset uint64, at int64, err error) {
+	b := c.broker
+	if p.wholeLog() {
+		offset, err = b.Log.OffsetForTimeReserving(ms, c.Meter.ReserveBatch)
+		return offset, NoTime, err
+	}
+	ctx, cancel := context.WithTimeout(b.Limits.Stopping, b.Limits.Timeouts.Search)
+	defer cancel()
+	return b.partitions.OffsetForTime(ctx, p.number, ms, c.Meter.ReserveBatch)
+}

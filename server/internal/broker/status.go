@@ -1,0 +1,144 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/internal/cluster"
+	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/storage"
+)
+
+const (
+	// busiestTopics is the number of topics in the status.
+	busiestTopics = 10
+	// healthTimeout limits a health check. It is shorter than the default timeouts of Kubernetes and of load balancers.
+	healthTimeout = 900 * time.Millisecond
+)
+
+// Status returns the state of the server. All users may see it. It is a scan: see [limit.Meter.EnterScan].
+func (c *Caller) Status() (wire.Status, error) {
+	if err := c.checkObserver(); err != nil {
+		return wire.Status{}, err
+	}
+	b, m := c.broker, c.broker.Log.Metrics()
+	st := wire.Status{
+		Storage: storage.Version, Protocol: wire.ProtocolVersion, Uptime: time.Since(b.Limits.Started).Seconds(), Sync: b.Sync.String(),
+		FirstOffset: m.FirstOffset, FirstChainOffset: b.Log.FirstPlace().Offset, CommittedOffset: m.EndOffset, EndOffset: m.EndOffset,
+		LastIndex: m.LastIndex, DurableIndex: m.DurableIndex, Segments: m.Segments, FileBytes: m.FileBytes,
+		MaxConnections: b.Limits.Plan.Connections, Topics: wire.TopicsStatus{MaxPartitions: b.Limits.Plan.Partitions}, Limits: b.limitsStatus(),
+	}
+	st.Topics.Count, st.Topics.Partitions = b.catalog.Counts()
+	for _, l := range c.Busiest(busiestTopics) {
+		if l.Records > 0 {
+			st.Topics.Busiest = append(st.Topics.Busiest, wire.TopicStatus(l))
+		}
+	}
+	if err := cmp.Or(m.Failed, b.Node.Err()); err != nil && !errors.Is(err, replication.ErrStopped) {
+		st.Failed = err.Error()
+	}
+	st.LiveBytes, st.DeadBytes = b.Node.Usage()
+	b.Cluster.Describe(&st, b.Sync)
+	if n := b.badPlaces.Load(); n > 0 && st.Role == cluster.RoleAlone { // the node forgets damage that it cannot repair
+		st.Cluster.Damaged = int(n)
+		st.Warnings = append(st.Warnings, "the log is damaged, and a single server cannot repair it: restore a backup, or stop the server and run zue-server salvage")
+	}
+	st.Security.LoginRequired = b.Users.LoginRequired()
+	b.Keys.Describe(&st)
+	b.Describe(&st)
+	return st, nil
+}
+
+// Nodes returns the part of the status about the cluster. It is no scan.
+func (c *Caller) Nodes() *wire.ClusterStatus {
+	var st wire.Status
+	c.broker.Cluster.Describe(&st, c.broker.Sync)
+	return st.Cluster
+}
+
+// limitsStatus returns how often each limit was reached.
+func (b *Broker) limitsStatus() (all []wire.LimitStatus) {
+	const raise = ": look for a client that misbehaves, or raise --max-memory"
+	l, reached := b.Limits, &b.Limits.Reached
+	for _, row := range []struct {
+		name    string
+		counter *limit.Counter
+		problem string
+	}{
+		{"request_memory", &l.Requests.Delayed, "requests have waited for memory" + raise},
+		{"slow_request", &l.Requests.Evicted, "slow requests were ended, because others needed their memory" + raise},
+		{"unread_answers", &reached.Unread, "connections were closed, because their unread answers found no memory" + raise},
+		{"request_size", &l.Requests.TooLarge, "requests were refused, because they need too much memory" + raise},
+		{"append_memory", &l.Appends.Delayed, "appends have waited for earlier ones: the disks or the network between the nodes are at their limit"},
+		{"connections", &reached.Connections, "connections were refused: look for a client that does not close them, or raise --max-connections"},
+		{"busy_user", &reached.Busy, "requests have waited for other slow requests of their user, or were refused: look for a client that floods the server"},
+		{"group_memory", &reached.Members, "members of consumer groups were refused" + raise},
+		{"offset_memory", &reached.Offsets, "commits of offsets were refused: delete unused consumer groups, or raise --max-memory"},
+		{"partitions", &reached.Partitions, "new partitions were refused: delete unused topics, or raise --max-partitions"},
+		{"producers", &reached.Producers, "active idempotent producers were forgotten, so their retries can be stored twice: use fewer producers for each partition"},
+		{"panic", &reached.Panics, "requests have ended with a panic: please report this bug, with the stack in the server's log"},
+	} {
+		count, ago := row.counter.Load()
+		st := wire.LimitStatus{Name: row.name, Count: count, SecondsAgo: ago.Seconds()}
+		if count > 0 {
+			st.Problem = row.problem
+		}
+		all = append(all, st)
+	}
+	return all
+}
+
+// Usage has figures for the metrics that the status lacks.
+type Usage struct {
+	Log         storage.Metrics
+	SentRecords uint64 // to clients, since the start
+	Backups     int64  // in progress
+}
+
+// Usage returns the present figures.
+func (b *Broker) Usage() Usage { return Usage{b.Log.Metrics(), b.sentRecords.Load(), b.backups.Load()} }
+
+// Check is the result of a health check.
+type Check struct {
+	Name string
+	Err  error // nil: passed; it is no fault
+}
+
+// Health checks whether only a restart can help the node. If ready is set, it also checks whether clients should use the node.
+// It needs no rights, and returns within a second.
+func (b *Broker) Health(ready bool) []Check {
+	ctx, cancel := context.WithTimeout(context.Background(), healthTimeout)
+	defer cancel()
+	st, err := b.Node.Status(ctx)
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = fmt.Errorf("the node has not answered for %v: its disk may be stuck", healthTimeout)
+	}
+	if waited := time.Duration(st.Writing) * b.Cluster.Tick(); err == nil && waited > b.Limits.Timeouts.StuckWrite {
+		err = fmt.Errorf("a write has waited for the disk for %v", waited.Round(time.Second))
+	}
+	// A single server whose disk has failed still answers reads. After a restart, it might not open the log any more.
+	if failed := b.Log.Metrics().Failed; failed != nil && !b.Cluster.Alone() {
+		err = failed
+	}
+	checks := []Check{{"log", err}}
+	if !ready {
+		return checks
+	}
+	if err == nil && st.Leader == 0 {
+		err = errors.New("no leader is known")
+	}
+	checks = append(checks, Check{"leader", err})
+	if err == nil {
+		_, err = b.Node.Barrier(ctx)
+		if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, core.ErrNoLeader) {
+			err = errors.New("this node lacks records that others have, or cannot reach the leader")
+		}
+	}
+	return append(checks, Check{"up to date", err})
+}

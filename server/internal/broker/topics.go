@@ -1,0 +1,296 @@
+package broker
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"iter"
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/limit"
+)
+
+const (
+	// listPage is the number of topics that are listed with one lock of the catalog.
+	listPage = 1000
+	// Approximate memory, in bytes, for a refused change, and for one of its settings.
+	changeMemory  = limit.TextFactor * fault.MaxMessage
+	settingMemory = 50
+)
+
+// Topic is a topic with the numbers of its partitions, which the caller must not modify.
+type Topic catalog.Topic
+
+// Partition refers to one of the topic's partitions.
+func (t Topic) Partition(index int) PartitionRef {
+	return PartitionRef{topic: t.Name, index: int32(index), number: t.Partitions[index], named: true, numbered: true}
+}
+
+// Topic returns a topic as this node knows it. It needs the right describe.
+func (c *Caller) Topic(name string) (Topic, error) {
+	if err := c.CheckTopic(wire.RightDescribe, name); err != nil {
+		return Topic{}, err
+	}
+	if t, exists := c.broker.catalog.Lookup(name); exists {
+		return Topic(t), nil
+	}
+	if err := c.CheckCatalog(); err != nil {
+		return Topic{}, err
+	}
+	return Topic{}, errUnknownTopic
+}
+
+var errUnknownTopic = fault.New(fault.UnknownTopic, "the topic does not exist")
+
+// CheckCatalog returns a fault while the node may not know all topics, because it copies the log.
+func (c *Caller) CheckCatalog() error {
+	if c.Err != nil || c.broker.catalog.Complete() {
+		return c.Err
+	}
+	return c.broker.Fault(catalog.ErrIncomplete)
+}
+
+// Topics returns the topics that the caller may describe, and whose names are greater than after, in order. To visit many, the
+// request must have entered [limit.Meter.EnterScan].
+func (c *Caller) Topics(after string) iter.Seq[Topic] {
+	return func(yield func(Topic) bool) {
+		for t := range allTopics(c.broker.catalog, after) {
+			if c.May(wire.RightDescribe, t.Name) && !yield(Topic(t)) {
+				return
+			}
+		}
+	}
+}
+
+func allTopics(topics *catalog.Catalog, after string) iter.Seq[catalog.Topic] {
+	return func(yield func(catalog.Topic) bool) {
+		for page := topics.List(after, listPage); len(page) > 0; page = topics.List(page[len(page)-1].Name, listPage) {
+			for _, t := range page {
+				if !yield(t) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// TopicCount returns the number of all topics, whatever the caller's rights.
+func (c *Caller) TopicCount() int {
+	count, _ := c.broker.catalog.Counts()
+	return count
+}
+
+// Load says how much is appended to a topic.
+type Load = catalog.Load
+
+// Busiest returns the n topics with the highest rates, whatever the caller's rights: they are a part of the server's state.
+func (c *Caller) Busiest(n int) []Load {
+	return slices.DeleteFunc(c.broker.catalog.Busiest(n, time.Now()), func(l Load) bool { return l.Name == wire.UsersTopic })
+}
+
+// Settings returns all settings of a topic: its own ones, and the defaults for the others. It needs the right describe.
+func (c *Caller) Settings(name string) ([]wire.Setting, error) {
+	if _, err := c.Topic(name); err != nil {
+		return nil, err
+	}
+	own, _ := c.broker.catalog.Settings(name)
+	return allSettings(own, c.broker.catalog.Defaults()), nil
+}
+
+// NewSettings returns all settings of a topic that was created with these, which must be valid.
+func (c *Caller) NewSettings(changes []wire.SettingChange) []wire.Setting {
+	own, _ := parseSettings(changes)
+	own = slices.DeleteFunc(own, func(v catalog.SettingValue) bool { return v.Value == catalog.Unset })
+	return allSettings(own, c.broker.catalog.Defaults())
+}
+
+func allSettings(own []catalog.SettingValue, defaults catalog.Policy) []wire.Setting {
+	cleanup := int64(0)
+	if defaults.Delete {
+		cleanup += catalog.PolicyDelete
+	}
+	if defaults.Compact {
+		cleanup += catalog.PolicyCompact
+	}
+	var all []wire.Setting
+	for _, v := range []catalog.SettingValue{
+		{Setting: catalog.RetentionMillis, Value: defaults.RetentionMillis}, {Setting: catalog.RetentionBytes, Value: defaults.RetentionBytes},
+		{Setting: catalog.CleanupPolicy, Value: cleanup}, {Setting: catalog.DeleteRetentionMillis, Value: defaults.DeleteRetentionMillis},
+		{Setting: catalog.MinCompactionLagMillis, Value: defaults.MinCompactionLagMillis},
+		{Setting: catalog.MaxMessageBytes, Value: defaults.MaxMessageBytes},
+	} {
+		at := slices.IndexFunc(own, func(o catalog.SettingValue) bool { return o.Setting == v.Setting })
+		if at >= 0 {
+			v = own[at]
+		}
+		all = append(all, wire.Setting{Name: v.Setting.String(), Value: v.Setting.Format(v.Value), Own: at >= 0})
+	}
+	return all
+}
+
+func parseSettings(changes []wire.SettingChange) ([]catalog.SettingValue, error) {
+	if len(changes) > wire.MaxSettings {
+		return nil, fault.New(fault.InvalidSetting, "%d settings: a change can have at most %d", len(changes), wire.MaxSettings)
+	}
+	values := make([]catalog.SettingValue, len(changes))
+	for i, ch := range changes {
+		var err error
+		if values[i], err = catalog.ParseSetting(ch.Name, ch.Value); err != nil {
+			return nil, err
+		}
+	}
+	return values, nil
+}
+
+// Change is a change of one topic, and its outcome.
+type Change struct {
+	wire.TopicChange
+	// Err is why the change was refused, or why its outcome is unknown. If the caller sets it, the broker skips the change.
+	Err error
+}
+
+var (
+	errManyChanges   = fault.New(fault.InvalidRequest, "a request can change at most %d topics", wire.MaxTopics)
+	errPartitionRate = fault.New(fault.InvalidTopic,
+		"this user has created too many partitions, and may create only %d per second: retry later", limit.PartitionsPerSecond)
+)
+
+// ChangeTopics creates, deletes and changes topics on which the caller has the right admin. The changes are independent of each
+// other, but share one entry. Any node may be asked, and has the changes afterwards. A dry run only checks them.
+//
+// If the request as a whole has failed, ChangeTopics also returns the error.
+func (c *Caller) ChangeTopics(changes []Change, dryRun bool) error {
+	request := topicChanges{DryRun: dryRun, Administrator: c.Administrator()}
+	var pending []*Change
+	for i := range changes {
+		ch := &changes[i]
+		if ch.Err != nil {
+			continue
+		}
+		settings, invalid := parseSettings(ch.Settings)
+		ch.Err = cmp.Or(c.CheckTopic(wire.RightAdmin, ch.Name), c.broker.Fault(invalid))
+		if ch.Err == nil && len(pending) == wire.MaxTopics {
+			ch.Err = errManyChanges
+		}
+		if ch.Err == nil {
+			pending = append(pending, ch)
+			request.Changes = append(request.Changes, catalog.Change{Op: catalog.Op(ch.Op), Name: ch.Name, Partitions: ch.Partitions, Settings: settings})
+		}
+	}
+	if len(pending) == 0 {
+		return c.Err
+	}
+	refused, err := c.changeWithinLimits(request)
+	for i, ch := range pending {
+		ch.Err = err
+		if err == nil && refused[i] != nil {
+			ch.Err = refused[i]
+		}
+	}
+	return err
+}
+
+// changeWithinLimits applies the limits of the caller's user, on the node that the client has asked. They spare administrators,
+// which can delete all topics anyway.
+func (c *Caller) changeWithinLimits(request topicChanges) (refused []*fault.Error, err error) {
+	limits, owner, size := c.broker.Limits, c.Meter.Owner(), 0
+	for i := range request.Changes {
+		size += changeMemory + len(request.Changes[i].Settings)*settingMemory
+	}
+	if err := c.Meter.Take(size); err != nil {
+		return nil, err
+	}
+	leave, err := c.Meter.EnterChange()
+	if err != nil {
+		return nil, err
+	}
+	defer leave()
+	creates := slices.ContainsFunc(request.Changes, func(ch catalog.Change) bool { return ch.Partitions > 0 })
+	if creates && !request.Administrator && !limits.Created.Allows(owner) {
+		limits.Reached.Partitions.Add()
+		return nil, errPartitionRate
+	}
+	refused, forwarded, err := changeTopics(c, request)
+	if err == nil && len(refused) != len(request.Changes) {
+		err = fault.New(fault.IO, "the leader has answered %d of %d changes", len(refused), len(request.Changes))
+	}
+	if err != nil || request.DryRun {
+		return refused, err
+	}
+	for i := range refused {
+		if refused[i] == nil && !request.Administrator {
+			limits.Created.Add(owner, int(request.Changes[i].Partitions)) // includes existing ones: a follower cannot tell them apart
+		}
+	}
+	if forwarded {
+		_, _ = c.broker.barrier(limits.Stopping) // the changes are committed even if this fails
+	}
+	return refused, nil
+}
+
+// topicChanges is the argument of changeTopics.
+type topicChanges struct {
+	Changes               []catalog.Change
+	DryRun, Administrator bool
+}
+
+// changeTopics returns nil or a fault for each change.
+var changeTopics = onLeader("change topics", func(b *Broker, request topicChanges) (refused []*fault.Error, err error) {
+	grows := slices.ContainsFunc(request.Changes, func(ch catalog.Change) bool { return ch.Partitions > 0 })
+	if !request.Administrator || request.DryRun && grows { // the node itself refuses new partitions
+		if err := b.checkRoom(); err != nil {
+			return nil, err
+		}
+	}
+	var errs []error
+	if !request.DryRun {
+		errs, err = b.Node.ChangeTopics(b.Limits.Aborted, request.Changes)
+	} else if _, err = b.barrier(b.Limits.Stopping); err == nil {
+		errs = b.catalog.Check(request.Changes)
+	}
+	refused = make([]*fault.Error, len(errs))
+	for i, e := range errs {
+		if errors.Is(e, catalog.ErrPartitions) && !request.DryRun {
+			b.Limits.Reached.Partitions.Add()
+		}
+		if e != nil {
+			refused[i] = fault.Of(b.Fault(e))
+		}
+	}
+	return refused, err
+})
+
+// checkRoom returns a fault if the disks have room only for removing records. The node accepts trims and settings even then,
+// and enough of them would fill the disks and stop all nodes. So only administrators may make them.
+func (b *Broker) checkRoom() error {
+	st, err := b.Cluster.Status()
+	if err == nil && st.Full {
+		return b.Fault(fmt.Errorf("only an administrator may change topics now, and none may add partitions: %w", core.ErrDiskFull))
+	}
+	return err
+}
+
+// Trim removes the records of a partition before an offset, and returns its new start. It needs the right admin, and this node
+// must lead.
+func (c *Caller) Trim(p PartitionRef, before uint64) (start uint64, err error) {
+	b := c.broker
+	number, err := c.resolveToChange(wire.RightAdmin, &p)
+	if err = cmp.Or(err, c.Meter.Account.Err()); err != nil { // a request with many trims may have taken too long
+		return 0, err
+	}
+	if !c.Administrator() {
+		if err := b.checkRoom(); err != nil {
+			return 0, err
+		}
+	}
+	if err := b.Node.Append(b.Limits.Aborted, core.NewStarts(0, catalog.Start{Partition: number, Offset: before})); err != nil {
+		return 0, b.Fault(err)
+	}
+	bounds, err := b.catalog.Usage(number)
+	return bounds.Start, b.Fault(err)
+}

@@ -1,0 +1,274 @@
+// Package cluster is a server's view of the other nodes: their addresses, the connections to them, their state for operators,
+// and changes of membership. It also forwards requests to the leader. A single server is a cluster with one node.
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/zue-log/zue/net/transport"
+	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/conf"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/internal/auth"
+	"github.com/zue-log/zue/server/internal/fault"
+)
+
+const (
+	// ElectionTicks is the number of ticks in an election timeout.
+	ElectionTicks = 10
+	// nodeTimeout limits how long a request waits for the node's goroutine.
+	nodeTimeout = 5 * time.Second
+)
+
+// ErrUnavailable refuses a request because the node has stopped or is too busy.
+var ErrUnavailable = fault.New(fault.NotLeader, "this node is stopping or too busy: try another node")
+
+// Options configure a [Cluster]. All fields are required, except for Advertise.
+type Options struct {
+	Self core.NodeID
+	Conf *conf.Conf
+	// Advertise is the host:port at which other nodes and clients reach this one. Default: its address in the cluster.
+	Advertise string
+	// Identity is what the node's log says about its cluster. Join says that a new node waits until a cluster adds it.
+	Identity core.Identity
+	Join     bool
+	Keys     *auth.Keyring
+	// Trust returns an error if other nodes cannot be trusted with the log. Admitted is called with the connection of each
+	// node that has proved the secret.
+	Trust    func() error
+	Admitted func(net.Conn)
+	// Answer answers the requests of [Cluster.Forward] on the leader. It is called concurrently.
+	Answer func(request []byte) (answer []byte)
+	// InSyncChanges counts how often a replica got in sync or fell out of sync.
+	InSyncChanges *atomic.Uint64
+	Logger        *slog.Logger
+}
+
+// Cluster connects a node with the others. It implements [replication.Transport]. Its methods may be called concurrently.
+type Cluster struct {
+	o        Options
+	peers    *transport.Transport
+	node     *replication.Node
+	started  chan struct{}   // closed when node is set
+	ctx      context.Context // ends with Close
+	cancel   context.CancelFunc
+	tasks    sync.WaitGroup // the monitor, and the answers to forwarded requests
+	forwards forwards
+
+	role atomic.Pointer[core.BasicStatus] // as the node has last reported it; it reports nothing while it is alone
+	only atomic.Bool                      // the last known state had no other node
+
+	mu    sync.Mutex
+	id    uint64               // 0: the node is in no cluster yet
+	nodes []core.Node          // with an address, sorted by ID; never changed in place
+	since map[uint16]time.Time // when links first found a link down
+}
+
+// New returns a cluster that connects to no node until SetNodes is called. The caller must close it.
+func New(o Options) (_ *Cluster, err error) {
+	c := &Cluster{o: o, started: make(chan struct{}), since: map[uint16]time.Time{}}
+	c.only.Store(o.Identity.Alone || !o.Identity.Member && !o.Join && len(o.Conf.Nodes) == 1)
+	if o.Identity.Member {
+		c.id = o.Identity.Cluster
+	}
+	c.peers, err = transport.New(transport.Options{
+		Self: uint16(o.Self), Logger: o.Logger, Dial: o.Keys.DialNode, Secrets: o.Keys.Secrets,
+		Admit: c.admit, Receive: c.receive, Unreachable: c.unreachable,
+	})
+	if err != nil {
+		return nil, fmt.Errorf("connect to other nodes: %w", err)
+	}
+	c.ctx, c.cancel = context.WithCancel(context.Background())
+	return c, nil
+}
+
+// Start tells the cluster its node. Before that, only the methods that the node calls, and Close, may be called.
+func (c *Cluster) Start(node *replication.Node) {
+	c.node = node
+	close(c.started)
+	c.tasks.Go(c.monitor)
+}
+
+// Close closes the connections to other nodes, and waits for all goroutines. The node must have stopped.
+func (c *Cluster) Close() {
+	c.cancel()
+	c.peers.Close()
+	c.tasks.Wait()
+}
+
+// Tick returns the time between two ticks of the node.
+func (c *Cluster) Tick() time.Duration {
+	return max(c.o.Conf.ElectionTimeout/ElectionTicks, time.Millisecond)
+}
+
+// SetRole must be called with each status that the node reports.
+func (c *Cluster) SetRole(st core.BasicStatus) { c.role.Store(&st) }
+
+// Role returns the node's role, term and leader, or zeros if the node does not answer. In a cluster, it does not run the core.
+// The node reports a change before it completes later barriers.
+func (c *Cluster) Role() core.BasicStatus {
+	if st := c.role.Load(); st != nil && !c.Alone() {
+		return *st
+	}
+	st, _ := c.Status()
+	return core.BasicStatus{Role: st.Role, Term: st.Term, Leader: st.Leader}
+}
+
+// Status returns the status of the node, or ErrUnavailable.
+func (c *Cluster) Status() (core.Status, error) {
+	ctx, cancel := context.WithTimeout(c.ctx, nodeTimeout)
+	defer cancel()
+	st, err := c.node.Status(ctx)
+	if err != nil {
+		return core.Status{}, ErrUnavailable
+	}
+	return st, nil
+}
+
+// CheckLeader returns nil if this node leads, and otherwise a fault of kind NotLeader.
+func (c *Cluster) CheckLeader() error {
+	st, err := c.Status()
+	switch {
+	case err != nil && c.Alone():
+		return nil // no other node leads, and the request itself fails with the reason
+	case err != nil:
+		return err
+	case st.Role != core.RoleLeader:
+		return c.NotLeader(st.Leader.Node())
+	}
+	return nil
+}
+
+// Leader returns the leader that the node has last reported, or 0. It does not call the node.
+func (c *Cluster) Leader() core.NodeID {
+	if st := c.role.Load(); st != nil {
+		return st.Leader.Node()
+	}
+	return 0
+}
+
+// SetNodes is called by the node with all nodes with which it exchanges messages. Nodes that are not in the list of the
+// cluster have no address.
+func (c *Cluster) SetNodes(nodes []core.Node) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.nodes = slices.DeleteFunc(slices.Clone(nodes), func(n core.Node) bool { return n.Address == "" && n.ID != c.o.Self })
+	if len(c.nodes) > 1 {
+		c.only.Store(false)
+	}
+	c.connect()
+}
+
+// observe updates the cluster with the node's status.
+func (c *Cluster) observe(st *core.Status) {
+	c.only.Store(st.Alone)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if st.Role != core.RoleWaiting && st.Cluster != c.id {
+		c.id = st.Cluster
+		c.connect()
+	}
+}
+
+// connect tells the transport about the other nodes. The caller holds c.mu.
+func (c *Cluster) connect() {
+	view := transport.Cluster{ID: c.id, Address: c.lookup(c.o.Self), Peers: map[uint16][]string{}}
+	for _, n := range c.nodes {
+		if n.ID == c.o.Self {
+			continue
+		}
+		addresses := []string{n.Address}
+		if there, ok := c.o.Conf.Node(n.ID); ok && there.Address() != n.Address {
+			addresses = append(addresses, there.Address())
+		}
+		view.Peers[uint16(n.ID)] = addresses
+	}
+	if err := c.peers.SetCluster(view); err != nil {
+		c.o.Logger.Error("cannot connect to the nodes of the cluster", "err", err) // cannot happen: no address is empty
+	}
+}
+
+// Alone reports whether this was the only node of its cluster at the last look.
+func (c *Cluster) Alone() bool { return c.only.Load() }
+
+var errRemoved = fault.New(fault.NotLeader, "this node was removed from the cluster: use another node")
+
+// CheckMember returns a fault if this node knows that it was removed from the cluster. Its records, topics and users no longer
+// change then.
+func (c *Cluster) CheckMember() error {
+	if st := c.role.Load(); st != nil && st.Role == core.RoleRemoved {
+		return errRemoved
+	}
+	return nil
+}
+
+// Address returns the host:port of this node, or "" if it has none.
+func (c *Cluster) Address() string { return c.address(c.o.Self) }
+
+// list returns the nodes of the cluster. The caller must not change it.
+func (c *Cluster) list() []core.Node {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.nodes
+}
+
+// address returns the host:port of a node, or "" if it is unknown.
+func (c *Cluster) address(id core.NodeID) string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.lookup(id)
+}
+
+// lookup is like address, for callers that hold c.mu.
+func (c *Cluster) lookup(id core.NodeID) string {
+	if id == c.o.Self && c.o.Advertise != "" {
+		return c.o.Advertise
+	}
+	for _, n := range c.nodes {
+		if n.ID == id {
+			return n.Address
+		}
+	}
+	return ""
+}
+
+// knows reports whether a node is in the list of the cluster.
+func (c *Cluster) knows(id core.NodeID) bool {
+	return slices.ContainsFunc(c.list(), func(n core.Node) bool { return n.ID == id })
+}
+
+// NotLeader returns the refusal of a request that only the leader can answer. leader is 0 if no leader is known.
+func (c *Cluster) NotLeader(leader core.NodeID) *fault.Error {
+	e := &fault.Error{Kind: fault.NotLeader}
+	switch addr := c.address(leader); {
+	case leader == 0:
+		e.Message = "this node is not the leader, and knows no leader: retry, or try another node"
+	case leader == c.o.Self:
+		e.Message = "this node is transferring leadership: retry"
+	case addr == "":
+		e.Message = fmt.Sprintf("this node is not the leader: send the request to node %d, whose address this node does not know", leader)
+	default:
+		e.Leader, e.Message = addr, fmt.Sprintf("this node is not the leader: send the request to node %d at %s", leader, addr)
+	}
+	return e
+}
+
+// nodeList returns the numbers and addresses of nodes, for messages.
+func (c *Cluster) nodeList(ids []core.NodeID) string {
+	names := make([]string, len(ids))
+	for i, id := range ids {
+		names[i] = fmt.Sprintf("node %d", id)
+		if addr := c.address(id); addr != "" {
+			names[i] += " at " + addr
+		}
+	}
+	return strings.Join(names, ", ")
+}

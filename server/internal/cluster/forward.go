@@ -1,0 +1,135 @@
+package cluster
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/zue-log/zue/net/transport"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/internal/fault"
+)
+
+// A node forwards requests on the connections that the nodes keep for replication. So a forwarded request needs no login, and
+// no place among the leader's clients. net/PROTOCOL.md has the frames.
+
+const (
+	// forwardTimeout limits how long a node waits for the leader's answer.
+	forwardTimeout = 10 * time.Second
+	// maxAnswering is the number of forwarded requests that a node works on at a time. It drops further ones.
+	maxAnswering = 1024
+	// idSize is the length of the number that begins a request and its answer.
+	idSize = 8
+)
+
+var errNoAnswer = fault.New(fault.QuorumFailed, "the leader has not answered this node, and may have made the change: retry")
+
+// forwards has the requests that wait for the leader's answer.
+type forwards struct {
+	answering atomic.Int32 // requests of other nodes
+
+	mu      sync.Mutex
+	waiting map[forwardID]chan []byte // gets the answer, or nil if there will be none
+}
+
+type forwardID struct {
+	node   uint16 // the other one
+	number uint64 // random, so that it differs from those before a restart
+}
+
+// Forward sends a request to the leader, and returns its answer: see [Options.Answer]. The error is a fault. After one of kind
+// QuorumFailed, the leader may have got the request.
+func (c *Cluster) Forward(ctx context.Context, leader core.NodeID, request []byte) ([]byte, error) {
+	if !slices.ContainsFunc(c.links(), func(l peerLink) bool { return l.node == leader && l.up }) {
+		return nil, c.NotLeader(leader)
+	}
+	id := forwardID{uint16(leader), rand.Uint64()}
+	answer := c.forwards.add(id)
+	defer c.forwards.finish(id, nil)
+	if err := c.sendForward(wire.TypeForward, id, request); err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, forwardTimeout)
+	defer cancel()
+	select {
+	case b := <-answer:
+		if b != nil {
+			return b, nil
+		}
+	case <-ctx.Done():
+	}
+	return nil, errNoAnswer
+}
+
+// sendForward sends a request or an answer to another node.
+func (c *Cluster) sendForward(t wire.Type, id forwardID, payload []byte) error {
+	frame := [][]byte{binary.LittleEndian.AppendUint64(make([]byte, wire.PeerHeaderSize), id.number), payload}
+	if err := wire.SealPeerFrame(t, frame); err != nil {
+		return fault.New(fault.TooLarge, "pass the request to the leader: %w", err)
+	}
+	if !c.peers.Send(id.node, transport.Bulk, net.Buffers(frame), nil) {
+		return fault.New(fault.Overloaded, "too many requests are on their way to the leader: retry")
+	}
+	return nil
+}
+
+// receiveForward handles a request or an answer of another node.
+func (c *Cluster) receiveForward(from uint16, f wire.Frame) error {
+	if len(f.Payload) <= idSize {
+		return fmt.Errorf("%s of %d bytes: %w", f.Type, len(f.Payload), core.ErrMessage)
+	}
+	id, payload := forwardID{from, binary.LittleEndian.Uint64(f.Payload)}, bytes.Clone(f.Payload[idSize:])
+	if f.Type == wire.TypeForwardResponse {
+		c.forwards.finish(id, payload)
+		return nil
+	}
+	if c.forwards.answering.Add(1) > maxAnswering {
+		c.forwards.answering.Add(-1)
+		return nil
+	}
+	c.tasks.Go(func() {
+		defer c.forwards.answering.Add(-1)
+		_ = c.sendForward(wire.TypeForwardResponse, id, c.o.Answer(payload)) // without an answer, the request times out
+	})
+	return nil
+}
+
+func (f *forwards) add(id forwardID) <-chan []byte {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.waiting == nil {
+		f.waiting = map[forwardID]chan []byte{}
+	}
+	f.waiting[id] = make(chan []byte, 1)
+	return f.waiting[id]
+}
+
+// finish ends the wait of a request, unless it has ended.
+func (f *forwards) finish(id forwardID, answer []byte) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if waiting := f.waiting[id]; waiting != nil {
+		waiting <- answer
+		delete(f.waiting, id)
+	}
+}
+
+// fail ends the waits for a node to which messages were lost.
+func (f *forwards) fail(leader uint16) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for id, waiting := range f.waiting {
+		if id.node == leader {
+			waiting <- nil
+			delete(f.waiting, id)
+		}
+	}
+}

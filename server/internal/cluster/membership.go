@@ -1,0 +1,214 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/internal/fault"
+)
+
+// Change runs a change of the leader, the membership or the format level, if this node leads. The error is a fault.
+func (c *Cluster) Change(ctx context.Context, do func(context.Context) error) error {
+	if err := c.CheckLeader(); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
+	defer cancel()
+	switch err := do(ctx); {
+	case err == nil:
+		return nil
+	case errors.Is(err, core.ErrNotLeader):
+		return cmp.Or(c.CheckLeader(), error(c.NotLeader(c.o.Self)))
+	case !errors.Is(err, core.ErrChanging) && (errors.Is(err, replication.ErrStopped) || ctx.Err() != nil):
+		return ErrUnavailable
+	default:
+		return fault.New(fault.ChangeRefused, "%v", err)
+	}
+}
+
+// Transfer makes another node the leader, and returns its number. If to is 0, the node chooses.
+func (c *Cluster) Transfer(ctx context.Context, to core.NodeID) (core.NodeID, error) {
+	if err := c.reachable(to); err != nil {
+		return 0, err
+	}
+	return c.node.Transfer(ctx, to)
+}
+
+// Remove removes nodes from the cluster.
+func (c *Cluster) Remove(ctx context.Context, ids []core.NodeID) error {
+	return whenStable(ctx, func() error { return c.node.Remove(ctx, ids...) })
+}
+
+// Add lets a new node join, or changes the address of a node. reached is the address at which the client reached this server.
+func (c *Cluster) Add(ctx context.Context, n core.Node, reached string) error {
+	own, err := c.checkNew(n, reached)
+	if err = cmp.Or(err, c.o.Trust()); err != nil {
+		return err
+	}
+	return whenStable(ctx, func() error {
+		// The server may have got another address since it was added, or since it was alone.
+		if self := (core.Node{ID: c.o.Self, Address: own}); n.ID != self.ID {
+			nodes, err := c.node.Nodes(ctx)
+			if err != nil {
+				return err
+			}
+			if !slices.Contains(nodes, self) {
+				if err := c.node.AddNode(ctx, self, ""); err != nil {
+					return err
+				}
+			}
+		}
+		return c.node.AddNode(ctx, n, own)
+	})
+}
+
+// changePoll is the time between two attempts to change the nodes while another change is in progress.
+const changePoll = 20 * time.Millisecond
+
+// whenStable repeats a change as long as another one is in progress, until ctx ends.
+func whenStable(ctx context.Context, change func() error) error {
+	poll := time.NewTicker(changePoll)
+	defer poll.Stop()
+	for {
+		err := change()
+		if !errors.Is(err, core.ErrChanging) {
+			return err
+		}
+		select {
+		case <-poll.C:
+		case <-ctx.Done():
+			return err
+		}
+	}
+}
+
+// reachable returns an error if a node is known to be unable to become the leader.
+func (c *Cluster) reachable(id core.NodeID) error {
+	if id == 0 || id == c.o.Self {
+		return nil
+	}
+	if !c.knows(id) {
+		return fmt.Errorf("node %d is not in the cluster", id)
+	}
+	for _, l := range c.links() {
+		if l.node == id && !l.up && l.trouble != "" {
+			return fmt.Errorf("node %d cannot become the leader: there is no connection to it: %s", id, l.trouble)
+		}
+	}
+	return nil
+}
+
+// checkNew checks the address of a node that is to be added. It returns the address at which that node reaches this
+// one. reached is the address at which the client reached this server.
+func (c *Cluster) checkNew(n core.Node, reached string) (own string, err error) {
+	loopback, err := CheckAddress(n.Address)
+	if err != nil {
+		return "", fmt.Errorf("address %q of node %d: %w", n.Address, n.ID, err)
+	}
+	for _, o := range c.list() {
+		if o.Address == n.Address && o.ID != n.ID {
+			return "", fmt.Errorf("%s is the address of node %d", n.Address, o.ID)
+		}
+	}
+	if n.ID == c.o.Self {
+		return n.Address, nil
+	}
+	own = c.Address()
+	if c.o.Advertise == "" && (own == "" || c.Alone()) {
+		own = reached
+	}
+	ownLoopback, err := CheckAddress(own)
+	switch {
+	case err != nil:
+		return "", fmt.Errorf("the address of this server, %q: %w; restart it with --advertise <host:port>", own, err)
+	case own == n.Address:
+		return "", fmt.Errorf("%s is the address of node %d, which is this server: each node needs a different address and a different number", own, c.o.Self)
+	case ownLoopback && !loopback:
+		return "", fmt.Errorf("node %d at %s cannot reach this server at %s: name this server by an address that other machines can reach. "+
+			"If it accepts only local connections, restart it with --listen 0.0.0.0. If its address is another one for other machines, set --advertise", n.ID, n.Address, own)
+	case !ownLoopback && loopback:
+		return "", fmt.Errorf("other machines cannot reach node %d at %s: use an address that all nodes and clients can reach", n.ID, n.Address)
+	}
+	return own, nil
+}
+
+// CheckAddress returns an error if s is not an address at which a node can be reached. loopback reports whether only
+// the same machine can reach it.
+func CheckAddress(s string) (loopback bool, err error) {
+	host, port, err := net.SplitHostPort(s)
+	if err != nil {
+		return false, errors.New("must be host:port")
+	}
+	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
+		return false, errors.New("the port must be a number from 1 to 65535")
+	}
+	ip := net.ParseIP(host)
+	if host == "" || ip != nil && ip.IsUnspecified() {
+		return false, errors.New("the host must be a name or an address at which other machines can reach it")
+	}
+	return strings.EqualFold(host, "localhost") || ip != nil && ip.IsLoopback(), nil
+}
+
+// Resign makes another node the leader, if this node leads. It waits for the new leader, but at most for an
+// election timeout.
+func (c *Cluster) Resign(ctx context.Context) {
+	conf := c.o.Conf
+	ctx, cancel := context.WithTimeout(ctx, conf.ElectionTimeout)
+	defer cancel()
+	st, err := c.node.Status(ctx)
+	if err != nil || st.Role != core.RoleLeader || len(st.Voters) < 2 || conf.Static {
+		return
+	}
+	to := c.successor(&st)
+	if to == 0 {
+		c.o.Logger.Warn("leadership not transferred: no other node is in sync and connected", "node", c.o.Self)
+		return
+	}
+	if _, err := c.node.Transfer(ctx, to); err != nil {
+		c.o.Logger.Warn("leadership not transferred", "node", c.o.Self, "to", to, "err", err)
+		return
+	}
+	poll := time.NewTicker(max(conf.ElectionTimeout/(5*ElectionTicks), time.Millisecond))
+	defer poll.Stop()
+	for {
+		st, err := c.node.Status(ctx)
+		switch {
+		case err != nil:
+			c.o.Logger.Warn("leadership not transferred in time", "node", c.o.Self, "to", to)
+			return
+		case st.Leader != 0 && st.Leader != st.Self:
+			c.o.Logger.Info("leadership transferred", "node", c.o.Self, "to", st.Leader.Node())
+			return
+		}
+		select {
+		case <-poll.C:
+		case <-ctx.Done(): // Status returns the error
+		}
+	}
+}
+
+// successor returns the next leader: among the connected voters in sync, the one with the smallest lag; 0 if there is
+// none. The node could choose one itself, but it does not know which nodes are connected.
+func (c *Cluster) successor(st *core.Status) (best core.NodeID) {
+	up := map[core.NodeID]bool{}
+	for _, link := range c.links() {
+		up[link.node] = link.up
+	}
+	var least uint64
+	for i := range st.Replicas {
+		r := &st.Replicas[i]
+		if up[r.Peer.Node()] && r.InSync && slices.Contains(st.Voters, r.Peer) && (best == 0 || r.Lag < least) {
+			best, least = r.Peer.Node(), r.Lag
+		}
+	}
+	return best
+}

@@ -1,0 +1,76 @@
+package cluster
+
+import (
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/replication/core"
+)
+
+// monitor reads the status of the node four times per election timeout, and logs what operators should know, until the node or
+// the cluster stops.
+func (c *Cluster) monitor() {
+	ticks := time.NewTicker(max(c.o.Conf.ElectionTimeout/4, 10*time.Millisecond))
+	defer ticks.Stop()
+	var inSync map[core.PeerID]bool
+	var missing []core.NodeID
+	for {
+		select {
+		case <-ticks.C:
+		case <-c.ctx.Done():
+			return
+		}
+		st, err := c.node.Status(c.ctx)
+		if err != nil {
+			return
+		}
+		c.observe(&st)
+		inSync = c.logInSync(&st, inSync)
+		if len(st.Missing) > 0 && !slices.Equal(st.Missing, missing) {
+			c.o.Logger.Info("the first start of the cluster is waiting for other nodes", "node", c.o.Self, "missing", c.nodeList(st.Missing))
+		}
+		missing = st.Missing
+		c.links() // notes since when links are down
+	}
+}
+
+// logInSync logs and counts the replicas that got in sync or fell out of sync, and returns those in sync now. There are none
+// unless the node leads.
+func (c *Cluster) logInSync(st *core.Status, before map[core.PeerID]bool) map[core.PeerID]bool {
+	if st.Role != core.RoleLeader {
+		return nil
+	}
+	now := map[core.PeerID]bool{}
+	for i := range st.Replicas {
+		r := &st.Replicas[i]
+		if r.InSync {
+			now[r.Peer] = true
+		}
+		if r.InSync && !before[r.Peer] {
+			c.o.Logger.Info("replica is in sync", "node", c.o.Self, "replica", r.Peer.String(), "lag", r.Lag)
+			c.o.InSyncChanges.Add(1)
+		}
+	}
+	for peer := range before {
+		if !now[peer] {
+			c.o.Logger.Warn("replica is no longer in sync", "node", c.o.Self, "replica", peer.String(), "reason", c.reason(st, peer))
+			c.o.InSyncChanges.Add(1)
+		}
+	}
+	return now
+}
+
+// reason returns why a replica is not in sync.
+func (c *Cluster) reason(st *core.Status, peer core.PeerID) string {
+	for i := range st.Replicas {
+		r := &st.Replicas[i]
+		switch {
+		case r.Peer != peer:
+		case r.Known && r.Lag > c.o.Conf.MaxLag:
+			return "its lag is greater than max_lag"
+		default:
+			return "last contact was " + (time.Duration(r.Silent) * c.Tick()).String() + " ago"
+		}
+	}
+	return "it is no longer a member"
+}

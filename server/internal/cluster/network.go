@@ -1,0 +1,122 @@
+package cluster
+
+import (
+	"fmt"
+	"net"
+	"time"
+
+	"github.com/zue-log/zue/net/transport"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/core"
+)
+
+// peerLink is the state of the link to another node.
+type peerLink struct {
+	node core.NodeID
+	up   bool // connected for both priorities
+	// since is when the link was first found down, and trouble the last error of its connections, if any.
+	since   time.Time
+	trouble string
+}
+
+// Serve receives the messages of another node on a connection that has begun with hello, until the connection ends.
+func (c *Cluster) Serve(conn net.Conn, dec *wire.Decoder, hello wire.Frame) error {
+	return c.peers.Serve(conn, dec, hello)
+}
+
+// Disconnect closes all connections to other nodes, so that they prove their secrets and certificates again.
+func (c *Cluster) Disconnect() { c.peers.Disconnect() }
+
+// admit implements transport.Options.Admit.
+func (c *Cluster) admit(conn net.Conn) error {
+	if err := c.o.Trust(); err != nil {
+		return err
+	}
+	c.o.Admitted(conn)
+	return nil
+}
+
+// receive implements transport.Options.Receive.
+func (c *Cluster) receive(from uint16, f wire.Frame) error {
+	if err := c.o.Trust(); err != nil { // the connection may be older than the first user
+		return err
+	}
+	if f.Type == wire.TypeForward || f.Type == wire.TypeForwardResponse {
+		return c.receiveForward(from, f)
+	}
+	m, err := core.DecodeMessage(f.Payload)
+	if err != nil {
+		return err
+	}
+	if uint16(m.From) != from {
+		return fmt.Errorf("message from node %d claims to be from node %d: %w", from, m.From, core.ErrMessage)
+	}
+	return c.node.Step(c.ctx, m)
+}
+
+// unreachable implements transport.Options.Unreachable.
+func (c *Cluster) unreachable(to uint16) {
+	c.forwards.fail(to)
+	select {
+	case <-c.started:
+		_ = c.node.Unreachable(c.ctx, core.NodeID(to)) // it fails only if the node has stopped
+	default:
+	}
+}
+
+// frameTypes has the frame type for each class of message.
+var frameTypes = [...]wire.Type{
+	core.ClassReplicate:         wire.TypeReplicate,
+	core.ClassReplicateResponse: wire.TypeReplicateResponse,
+	core.ClassHeartbeat:         wire.TypeHeartbeat,
+	core.ClassHeartbeatResponse: wire.TypeHeartbeatResponse,
+}
+
+// Send implements replicatioc.peers. It drops messages for which the transport has no room; the transport then
+// reports the node as unreachable.
+func (c *Cluster) Send(messages []*core.Message, done func()) {
+	for _, m := range messages {
+		if !c.send(m, done) && done != nil {
+			done()
+		}
+	}
+}
+
+// send sends one message, and reports whether it will call done.
+func (c *Cluster) send(m *core.Message, done func()) bool {
+	frame := m.Encode(wire.PeerHeaderSize)
+	if err := wire.SealPeerFrame(frameTypes[m.Class()], frame); err != nil {
+		// This cannot happen: no entry exceeds storage.MaxEntryBytes.
+		c.o.Logger.Error("message to another node dropped: it is too long", "node", m.To, "err", err)
+		return false
+	}
+	priority := transport.Bulk
+	if m.Urgent() {
+		priority = transport.Urgent
+	}
+	return c.peers.Send(uint16(m.To), priority, net.Buffers(frame), done)
+}
+
+// links returns the state of the link to each other node. A link is up if it is connected for both priorities.
+func (c *Cluster) links() (links []peerLink) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, l := range c.peers.Links() {
+		to := peerLink{node: core.NodeID(l.Node), up: l.Urgent.Connected && l.Bulk.Connected}
+		if to.up {
+			delete(c.since, l.Node)
+		} else {
+			if c.since[l.Node].IsZero() {
+				c.since[l.Node] = time.Now()
+			}
+			to.since = c.since[l.Node]
+			for _, conn := range [2]transport.ConnStatus{l.Urgent, l.Bulk} {
+				if !conn.Connected && conn.LastError != "" {
+					to.trouble = conn.LastError
+				}
+			}
+		}
+		links = append(links, to)
+	}
+	return links
+}

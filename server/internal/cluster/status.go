@@ -1,0 +1,184 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/storage"
+)
+
+// statusTimeout limits how long a status request waits for the node's goroutine.
+const statusTimeout = 2 * time.Second
+
+// RoleAlone is the role of the only node of a cluster.
+const RoleAlone = "standalone"
+
+// Describe adds the state of the cluster to a status.
+func (c *Cluster) Describe(st *wire.Status, sync storage.SyncPolicy) {
+	out := &wire.ClusterStatus{Node: uint16(c.o.Self), Address: c.address(c.o.Self), Voters: []uint16{}}
+	st.Cluster, out.InSyncChanges = out, c.o.InSyncChanges.Load()
+	st.Role, st.SyncMeaning = RoleAlone, meaning(sync)
+	ctx, cancel := context.WithTimeout(context.Background(), statusTimeout)
+	defer cancel()
+	s, err := c.node.Status(ctx)
+	if err != nil && c.Alone() {
+		if ctx.Err() != nil { // any other reason is in st.Failed
+			st.Warnings = append(st.Warnings, fmt.Sprintf("the server has been stuck for %v or longer: check its disk", statusTimeout))
+		}
+		return
+	}
+	st.SyncMeaning = c.meaning(sync)
+	if err != nil {
+		st.Role = "stopped"
+		if ctx.Err() != nil {
+			st.Warnings = append(st.Warnings, fmt.Sprintf("this node is busy: the cluster part of this status is missing, because it took longer than %v", statusTimeout))
+		}
+		return
+	}
+	st.Role, st.EndOffset = string(s.Role), s.End
+	if s.Cluster != 0 {
+		out.ID, out.Incarnation = fmt.Sprintf("%016x", s.Cluster), incarnation(s.Self)
+	}
+	out.Quorum = s.Quorum
+	out.Term, out.Leader, out.LeaderAddress = s.Term, uint16(s.Leader.Node()), c.address(s.Leader.Node())
+	out.Voters, out.Learners = numbers(s.Voters), numbers(s.Learners)
+	out.Changing, out.Damaged, out.Repaired, out.FailedRepairs = s.Changing, s.Damage, s.Repaired, s.FailedRepairs
+	for _, n := range s.Missing {
+		out.Missing = append(out.Missing, uint16(n))
+	}
+	c.fillReplicas(out, &s)
+	links := c.links()
+	c.fillNodes(out, links)
+	if waited := time.Duration(s.Writing) * c.Tick(); waited > statusTimeout {
+		st.Warnings = append(st.Warnings, fmt.Sprintf("the server has waited %v for a write: check its disk", waited.Round(time.Second)))
+	}
+	if s.Alone {
+		st.Role, st.SyncMeaning = RoleAlone, meaning(sync)
+		return
+	}
+	st.Warnings = append(st.Warnings, c.warnings(st, &s, links, sync)...)
+}
+
+// numbers returns the node numbers of peers in ascending order, without duplicates.
+func numbers(peers []core.PeerID) []uint16 {
+	n := make([]uint16, 0, len(peers))
+	for _, p := range peers {
+		n = append(n, uint16(p.Node()))
+	}
+	slices.Sort(n)
+	return slices.Compact(n)
+}
+
+func incarnation(p core.PeerID) string { return fmt.Sprintf("%012x", p.Incarnation()) }
+
+func (c *Cluster) fillReplicas(out *wire.ClusterStatus, s *core.Status) {
+	if s.Role != core.RoleLeader {
+		return
+	}
+	out.InSync = 1
+	for i := range s.Replicas {
+		r := &s.Replicas[i]
+		to := wire.ReplicaStatus{
+			Node: uint16(r.Peer.Node()), Incarnation: incarnation(r.Peer), Address: c.address(r.Peer.Node()), Kind: "learner", InSync: r.InSync,
+			LastContactMillis: (time.Duration(r.Silent) * c.Tick()).Milliseconds(), First: r.First, Committed: r.Commit, End: r.End,
+		}
+		if slices.Contains(s.Voters, r.Peer) {
+			to.Kind = "voter"
+			if r.InSync {
+				out.InSync++
+			}
+		}
+		if r.Known {
+			to.Lag = &r.Lag
+		}
+		out.Replicas = append(out.Replicas, to)
+	}
+}
+
+func (c *Cluster) fillNodes(out *wire.ClusterStatus, links []peerLink) {
+	for _, n := range c.list() {
+		to := wire.NodeStatus{Node: uint16(n.ID), Address: n.Address, Connected: n.ID == c.o.Self}
+		for i := range links {
+			if l := &links[i]; l.node == n.ID {
+				to.Connected = l.up
+				to.Trouble = l.trouble
+			}
+		}
+		out.Nodes = append(out.Nodes, to)
+	}
+}
+
+// warnings returns the problems that need the attention of an operator.
+func (c *Cluster) warnings(st *wire.Status, s *core.Status, links []peerLink, sync storage.SyncPolicy) (w []string) {
+	warn := func(is bool, format string, args ...any) {
+		if is {
+			w = append(w, fmt.Sprintf(format, args...))
+		}
+	}
+	out := st.Cluster
+	warn(s.Role == core.RoleWaiting && len(s.Missing) > 0,
+		"the cluster has not started yet: its first start needs all nodes of cluster.conf; start %s", c.nodeList(s.Missing))
+	warn(s.Role == core.RoleWaiting && len(s.Missing) == 0,
+		"this node waits until it is added to a cluster: zue-client cluster add <host> <port> %d <address of this node>", c.o.Self)
+	warn(s.Role == core.RoleJoining && !slices.ContainsFunc(s.Learners, func(p core.PeerID) bool { return p == s.Self }),
+		"this node is joining, and has not heard from a leader that accepts it: if this lasts, add it again (zue-client cluster add)")
+	warn(s.Role == core.RoleJoining, "this node does not vote yet, and does not count for the quorum: it becomes a voter when it has caught up, "+
+		"and together with another new node if the number of voters would be even")
+	warn(s.Role == core.RoleRemoved, "this node was removed from the cluster and gets no new records: stop it")
+	warn(s.Role != core.RoleWaiting && s.Role != core.RoleRemoved && s.Leader == 0, "no leader is known, so appends are refused: if this lasts, start more nodes")
+	warn(s.Role == core.RoleLeader && out.InSync < out.Quorum,
+		"only %d voters are in sync, and the quorum is %d, so appends are refused: start more nodes", out.InSync, out.Quorum)
+	members := append(numbers(s.Voters), numbers(s.Learners)...)
+	for _, n := range c.list() {
+		warn(s.Role == core.RoleLeader && !slices.Contains(members, uint16(n.ID)),
+			"%s was added, but has not joined: start it there with zue-server --join %d <port> <data_dir>", c.nodeList([]core.NodeID{n.ID}), n.ID)
+	}
+	for i := range links {
+		l := &links[i]
+		if l.up || !c.knows(l.node) {
+			continue
+		}
+		trouble := ""
+		if l.trouble != "" {
+			trouble = ": " + l.trouble
+		}
+		warn(true, "no connection to %s since %s%s", c.nodeList([]core.NodeID{l.node}), l.since.UTC().Format(time.RFC3339), trouble)
+	}
+	warn(s.Damage > 0, "the log is damaged in %d places: the node is repairing it with copies from other nodes", s.Damage)
+	warn(s.FailedRepairs > 0, "this node could not repair damage in its log (failed attempts since its start: %d): start all nodes, "+
+		"and check the disks. The next read or scrub tries again", s.FailedRepairs)
+	warn(sync != storage.SyncAlways(), "--sync is %s: acknowledged records can be lost if several machines lose power at once; --sync always prevents this", sync)
+	return w
+}
+
+// meaning explains what an acknowledgement guarantees in the cluster with a sync policy.
+func (c *Cluster) meaning(p storage.SyncPolicy) string {
+	if p == storage.SyncAlways() {
+		return fmt.Sprintf("an acknowledged record is on the disks of %s", c.copies())
+	}
+	return fmt.Sprintf("an acknowledged record is in the memory of %s, and reaches their disks later: it is lost if all these machines lose power at once", c.copies())
+}
+
+// copies names the nodes that have an acknowledged record.
+func (c *Cluster) copies() string {
+	if c.o.Conf.Quorum == 0 {
+		return "a majority of the nodes"
+	}
+	return fmt.Sprintf("%d nodes", c.o.Conf.Quorum)
+}
+
+// meaning explains what an acknowledgement guarantees on a single server with a sync policy.
+func meaning(p storage.SyncPolicy) string {
+	switch {
+	case p == storage.SyncAlways():
+		return "an acknowledged record is on disk"
+	case p == storage.SyncNever():
+		return "an acknowledged record survives a crash of the server, but not always a power failure"
+	}
+	return "an acknowledged record survives a crash of the server; a power failure can lose the records of the last " + strings.TrimPrefix(p.String(), "interval=")
+}

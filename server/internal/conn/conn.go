@@ -1,0 +1,314 @@
+package conn
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"encoding/binary"
+	"errors"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/zue-log/zue/net/transport"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/auth"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/limit"
+)
+
+const (
+	// A stopping server closes a connection that has sent nothing for drainPause, and every connection after drainTime.
+	drainPause = 20 * time.Millisecond
+	drainTime  = 2 * time.Second
+	// After the last answer, a connection reads and discards input for at most lingerTime and lingerBytes. If it were closed
+	// with unread input, it would be reset, and the client might lose the answer. A stopping server uses lingerStopping,
+	// because idle clients do not close their connections.
+	lingerTime     = time.Second
+	lingerStopping = 100 * time.Millisecond
+	lingerBytes    = 1 << 20
+)
+
+var errPlain = fault.New(fault.TLSRequired, "this server accepts only connections with TLS")
+
+// Conn is the connection of a client. One goroutine at a time reads its requests, and only that goroutine may use the fields
+// and call the methods, unless their comments say otherwise.
+type Conn struct {
+	// Meter pays for the requests.
+	Meter *limit.Meter
+	// Out has the answers that are not written yet. A protocol appends to it, after [Conn.TakeBuffer] and [Conn.AwaitAnswers].
+	Out []byte
+	// Identity is the user or key that the client has logged in as. Only the methods for logins change it.
+	Identity auth.Identity
+
+	server  *Server
+	socket  net.Conn // as it was accepted
+	stream  net.Conn // the socket, or TLS over it
+	try     func([]byte) (int, error)
+	hangUp  func()       // HangUp, allocated once
+	start   []byte       // the first bytes, until the protocol has read them
+	pooled  *[]byte      // owns Out; nil while the connection is idle
+	stopBy  atomic.Int64 // set by stop: the Unix time, in ns, at which the connection must end
+	answers answerQueue
+
+	guest         context.Context // nil unless the connection is a guest; ends when its time is up
+	guestRequests int             // since it became a guest
+	scram         *scramLogin
+}
+
+func newConn(s *Server, socket net.Conn) *Conn {
+	c := &Conn{server: s, socket: socket, stream: socket, try: transport.TryWriter(socket), Meter: s.Limits.NewMeter(originOf(socket).String())}
+	c.hangUp, c.Meter.BeforeWait, c.answers.owner = c.HangUp, c.Pause, c.Meter.Owner()
+	c.Meter.Gone = func() bool { return transport.PeerClosed(socket) }
+	return c
+}
+
+// run finds the protocol of a new connection, and passes the connection to it. extra says that the server is at its limit.
+func (c *Conn) run(extra bool) {
+	p, err := c.choose(extra)
+	switch {
+	case extra && (err != nil || !p.Unlimited):
+		c.refuseConnection(p)
+		c.Close()
+	case errors.Is(err, fault.TLSRequired):
+		c.Warn("refused a connection without TLS")
+		c.Out = p.refusal(err)
+		c.Linger()
+		c.Close()
+	case err != nil && !c.Stopped(err): // the protocol may have a last word for the clients of a stopping server
+		c.Lost(err)
+		c.Close()
+	default:
+		p.Serve(c)
+	}
+}
+
+// choose reads the first bytes, runs a TLS handshake if the client starts one, and returns the protocol. With an error, it
+// returns the most likely one.
+func (c *Conn) choose(extra bool) (*Protocol, error) {
+	protocols := c.server.Protocols
+	last := &protocols[len(protocols)-1]
+	config, required := c.server.Keys.Accepting()
+	err := c.readStart(extra)
+	if err == nil && config != nil && c.startsTLS() {
+		if err = c.handshake(config); err == nil {
+			err = c.readStart(extra)
+		}
+	}
+	if err != nil {
+		return last, err
+	}
+	if required && !c.Encrypted() {
+		err = errPlain
+	} else if c.guest != nil && !c.server.Users.LoginRequired() {
+		c.Admit()
+	}
+	if i := slices.IndexFunc(protocols[:len(protocols)-1], func(p Protocol) bool { return p.Starts(c.start) }); i >= 0 {
+		return &protocols[i], err
+	}
+	return last, err
+}
+
+// readStart reads the bytes for [Protocol.Starts]. An extra connection has a deadline already.
+func (c *Conn) readStart(extra bool) error {
+	if err := c.peek(1); err != nil {
+		return err
+	}
+	if !extra {
+		_ = c.SetReadDeadline(time.Now().Add(c.server.Limits.Timeouts.Frame)) // if it fails, so does Read
+		defer c.stream.SetReadDeadline(time.Time{})
+	}
+	if err := c.peek(4); err != nil {
+		return err
+	}
+	// A frame of Zue and a request of Kafka begin with a length, and a byte that tells them apart.
+	if c.start[0] == 0 || binary.LittleEndian.Uint32(c.start) <= wire.MaxLargeFrame {
+		return c.peek(5)
+	}
+	return nil
+}
+
+// peek reads until c.start has n bytes.
+func (c *Conn) peek(n int) error {
+	for len(c.start) < n {
+		c.start = slices.Grow(c.start, n)
+		read, err := c.receive(c.start[len(c.start):max(n, 5)])
+		c.start = c.start[:len(c.start)+read]
+		if err != nil && len(c.start) < n {
+			return err
+		}
+	}
+	return nil
+}
+
+// startsTLS reports whether the client begins a handshake. If the fourth byte is 0, the first five may also start a frame of
+// Zue with the length 0x..0316. Then the next four decide: the type of a client's hello, and its length.
+func (c *Conn) startsTLS() bool {
+	if c.start[0] != 0x16 || c.start[1] != 0x03 || c.peek(9) != nil {
+		return false
+	}
+	return c.start[3] != 0 || binary.BigEndian.Uint32(c.start[5:]) == 1<<24+uint32(c.start[4])-4
+}
+
+func (c *Conn) handshake(config *tls.Config) error {
+	secure, err := transport.AcceptTLS(c.socket, c.start, config, c.server.guests.throttle(c.guest, c.socket))
+	if err != nil {
+		c.Warn("TLS handshake failed", "err", err)
+		return io.EOF // the client has got an alert
+	}
+	c.stream, c.try, c.start = secure, transport.TryWriter(secure), nil
+	if !c.server.Users.LoginRequired() {
+		c.Admit()
+	}
+	return nil
+}
+
+func (p *Protocol) refusal(err error) []byte {
+	if p.Refusal == nil {
+		return nil
+	}
+	return p.Refusal(err)
+}
+
+// refuseConnection tells the client that there are too many connections, without waiting for it, and closes the socket.
+func (c *Conn) refuseConnection(p *Protocol) {
+	limits := c.server.Limits
+	limits.Reached.Connections.Add()
+	c.Warn("connection refused: too many connections", "max_connections", limits.Plan.Connections)
+	// The send buffer of a new connection is empty, so the write does not block.
+	if _, required := c.server.Keys.Accepting(); (c.Encrypted() || !required) && c.stream.SetWriteDeadline(time.Now().Add(time.Second)) == nil {
+		_, _ = c.stream.Write(p.refusal(fault.New(fault.Overloaded, "this server has its maximum of %d connections: retry later", limits.Plan.Connections)))
+	}
+	_ = c.stream.Close()
+}
+
+// Read implements io.Reader. While the server stops, it fails when the client pauses: see [Conn.Stopped].
+func (c *Conn) Read(b []byte) (int, error) {
+	if len(c.start) == 0 {
+		return c.receive(b)
+	}
+	n := copy(b, c.start)
+	c.start = c.start[n:]
+	return n, nil
+}
+
+func (c *Conn) receive(b []byte) (int, error) {
+	for {
+		// The deadline of stop may have been replaced, or have passed while requests were being answered.
+		if stopBy := c.stopBy.Load(); stopBy != 0 {
+			if time.Now().UnixNano() > stopBy {
+				return 0, os.ErrDeadlineExceeded
+			}
+			if err := c.stream.SetReadDeadline(time.Now().Add(drainPause)); err != nil {
+				return 0, err
+			}
+		}
+		c.Meter.Account.AwaitClient(c.hangUp)
+		n, err := c.stream.Read(b)
+		c.Meter.Account.Resume(n)
+		if n > 0 || !c.Stopped(err) {
+			return n, err
+		}
+		// The client may send more requests once it has its answers. On a busy machine, the deadline can pass before
+		// requests that arrived in time are read.
+		if !c.awaitWindow(0) && !c.HasInput() {
+			return 0, err
+		}
+	}
+}
+
+// SetReadDeadline sets the time at which Read fails, unless the server is stopping.
+func (c *Conn) SetReadDeadline(t time.Time) error { return c.stream.SetReadDeadline(t) }
+
+// HasInput reports whether the client has sent bytes that Read has not returned.
+func (c *Conn) HasInput() bool { return transport.HasInput(c.stream) }
+
+// stop makes Read fail when the requests that have arrived are read. Any goroutine may call it.
+func (c *Conn) stop() {
+	now := time.Now()
+	c.stopBy.Store(now.Add(drainTime).UnixNano())
+	_ = c.socket.SetReadDeadline(now.Add(drainPause))
+}
+
+// Stopped reports whether an error of Read means that the server is stopping.
+func (c *Conn) Stopped(err error) bool {
+	return c.stopBy.Load() != 0 && errors.Is(err, os.ErrDeadlineExceeded)
+}
+
+// Limits returns the limits of the server.
+func (c *Conn) Limits() *limit.Limits { return c.server.Limits }
+
+// Encrypted reports whether the connection uses TLS.
+func (c *Conn) Encrypted() bool { return c.stream != c.socket }
+
+// LocalAddr returns the address at which the client has reached the server.
+func (c *Conn) LocalAddr() net.Addr { return c.socket.LocalAddr() }
+
+// RemoteAddr returns the address of the client.
+func (c *Conn) RemoteAddr() net.Addr { return c.socket.RemoteAddr() }
+
+// Origin returns the addresses that probably belong to the client's machine. Any goroutine may call it.
+func (c *Conn) Origin() netip.Prefix { return originOf(c.socket) }
+
+// Warn logs a line about the client. Beyond one line per second for all clients, the level is debug.
+func (c *Conn) Warn(message string, attrs ...any) { c.server.guests.warn(message, c.socket, attrs...) }
+
+// Debug logs a line about the client.
+func (c *Conn) Debug(message string, attrs ...any) {
+	c.server.Logger.Debug(message, append([]any{"client", c.socket.RemoteAddr().String()}, attrs...)...)
+}
+
+// Lost logs the error that has ended the connection, unless the client has closed it.
+func (c *Conn) Lost(err error) {
+	if err != nil && err != io.EOF && !errors.Is(err, net.ErrClosed) {
+		c.Debug("connection lost", "err", err)
+	}
+}
+
+// Linger writes the last answers, closes the sending half of the connection, and gives the client time to read them.
+func (c *Conn) Linger() {
+	half, ok := c.stream.(interface{ CloseWrite() error })
+	if c.Flush() != nil || !ok || half.CloseWrite() != nil {
+		return
+	}
+	wait := lingerTime
+	if c.stopBy.Load() != 0 {
+		wait = lingerStopping
+	}
+	if c.stream.SetReadDeadline(time.Now().Add(wait)) == nil {
+		_, _ = io.Copy(io.Discard, io.LimitReader(c.stream, lingerBytes))
+	}
+}
+
+// HangUp closes the socket, so that reads and writes fail. Any goroutine may call it.
+func (c *Conn) HangUp() { _ = c.socket.Close() }
+
+// Close closes the connection, and gives back all that it holds.
+func (c *Conn) Close() {
+	c.answers.end()
+	c.server.guests.leave(c.socket)
+	_ = c.stream.Close()
+	c.leave()
+}
+
+func (c *Conn) leave() {
+	c.Meter.Account.Close()
+	c.LogOut()
+	c.server.forget(c)
+}
+
+// Detach passes the connection to a protocol with a server of its own, which must read from in, and close stream. From then on,
+// the connection has no deadline, does not count as a client, and stays open at Shutdown. It is still a guest until
+// [Server.Admit] or a login. The methods for logins continue to work.
+func (c *Conn) Detach() (stream net.Conn, in io.Reader) {
+	c.leave()
+	_ = c.stream.SetDeadline(time.Time{}) // if it fails, so does the next read
+	return c.stream, io.MultiReader(bytes.NewReader(c.start), c.stream)
+}
+
+// Forget ends the time of a detached connection as a guest. Any goroutine may call it.
+func (c *Conn) Forget() { c.server.guests.leave(c.socket) }

@@ -1,0 +1,121 @@
+package conn
+
+import (
+	"github.com/zue-log/zue/net/scram"
+	"github.com/zue-log/zue/server/internal/auth"
+	"github.com/zue-log/zue/server/internal/fault"
+)
+
+var errUserConnections = fault.New(fault.Overloaded, "this user has its share of the server's connections: close some, or raise --max-connections")
+
+// scramLogin is a login between its two messages.
+type scramLogin struct {
+	*scram.Server
+	claimed auth.Identity
+}
+
+// Guest reports whether the connection needs a login. Its requests may have at most GuestFrame bytes then.
+func (c *Conn) Guest() bool { return c.guest != nil }
+
+// Restrict makes the connection a guest, unless it is one.
+func (c *Conn) Restrict() {
+	if c.guest == nil {
+		c.guest, c.guestRequests = c.server.guests.enter(c.server.Limits.Stopping, c.socket), 0
+	}
+}
+
+// Admit lifts the limits of a guest.
+func (c *Conn) Admit() {
+	c.server.guests.leave(c.socket)
+	c.guest = nil
+}
+
+// CountRequest returns a fault if a guest has sent too many requests. Without this limit, hundreds of guests with pipelined
+// requests would keep the processors from heartbeats.
+func (c *Conn) CountRequest() error {
+	if c.guest == nil {
+		return nil
+	}
+	c.guestRequests++
+	if c.guestRequests > guestRequests {
+		return auth.ErrNoLogin
+	}
+	return nil
+}
+
+// LoginPlain logs in with a password that the client has sent. The error is a fault.
+func (c *Conn) LoginPlain(name, password string) error {
+	id, err := c.claim(name)
+	if err != nil {
+		return err
+	}
+	return c.prove(id, func() bool { return id.Credential.Matches(password) })
+}
+
+// LoginSCRAM returns the answer to the next message of SCRAM, and whether the client must send another one. The error is a fault.
+func (c *Conn) LoginSCRAM(message string) (answer string, more bool, err error) {
+	if l := c.scram; l != nil {
+		c.scram = nil
+		err = c.prove(l.claimed, func() bool {
+			var wrong error
+			answer, wrong = l.Verify(message)
+			return wrong == nil
+		})
+		return answer, false, err
+	}
+	l := &scramLogin{}
+	if l.Server, err = scram.NewServer(message); err != nil {
+		return "", false, fault.New(fault.Unauthenticated, "%w", err)
+	}
+	if l.claimed, err = c.claim(l.User); err != nil {
+		return "", false, err
+	}
+	c.scram = l
+	return l.Challenge(l.claimed.Credential), true, nil
+}
+
+// AbandonLogin forgets the first message of LoginSCRAM.
+func (c *Conn) AbandonLogin() { c.scram = nil }
+
+// claim starts a login, and returns the identity that the client must prove.
+func (c *Conn) claim(name string) (auth.Identity, error) {
+	c.LogOut()
+	c.Restrict()
+	return c.server.Users.Claim(c.server.Limits.Stopping, name)
+}
+
+// prove completes a login if correct returns true, unless the user has too many connections.
+func (c *Conn) prove(id auth.Identity, correct func() bool) error {
+	err := c.server.guests.checkPassword(c.guest, c.socket, id.Name, correct)
+	switch {
+	case err != nil && id.Exists:
+		c.Warn("login failed", "user", id.Name)
+		return err
+	case err != nil:
+		c.Warn("login failed: no such user or key") // the name may be a misplaced password
+		return err
+	case id.IsUser() && !c.server.Limits.Logins.Take(id.Name, 1):
+		return errUserConnections
+	}
+	c.setIdentity(id, id.Name)
+	c.Admit()
+	return nil
+}
+
+// LogOut removes the identity of the connection, if it has one.
+func (c *Conn) LogOut() {
+	if c.Identity.IsUser() {
+		c.server.Limits.Logins.Add(c.Identity.Name, -1)
+	}
+	if c.Identity.Name != "" {
+		c.setIdentity(auth.Identity{}, c.Origin().String())
+	}
+}
+
+func (c *Conn) setIdentity(id auth.Identity, owner string) {
+	c.Identity = id
+	c.Meter.SetOwner(owner)
+	c.answers.mu.Lock()
+	defer c.answers.mu.Unlock()
+	c.answers.owner = owner
+}

@@ -1,0 +1,249 @@
+// Package conn accepts the connections of a server, and passes each one to the protocol that its first bytes belong to. A
+// [Conn] has what all protocols need: TLS, the login, the memory of requests, and answers in the order of the requests.
+package conn
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/zue-log/zue/net/transport"
+	"github.com/zue-log/zue/server/internal/auth"
+	"github.com/zue-log/zue/server/internal/limit"
+)
+
+const (
+	// acceptPause is the pause after a failed accept. The usual cause is a lack of file descriptors.
+	acceptPause = 50 * time.Millisecond
+	// maxAcceptWaiting limits how long a stopping server accepts waiting connections.
+	maxAcceptWaiting = time.Second
+	// extraConnections is the number of connections that a server accepts beyond its limit, for [Protocol.Unlimited]. They
+	// have extraTime to show their protocol.
+	extraConnections = 64
+	extraTime        = 2 * time.Second
+)
+
+// Protocol is a protocol that clients can speak on the server's port.
+type Protocol struct {
+	// Starts reports whether a connection speaks the protocol. It gets the first five bytes, or the first four if these are
+	// the length of no valid frame.
+	Starts func(start []byte) bool
+	// Serve takes over a connection, and must close or detach it.
+	Serve func(*Conn)
+	// Refusal returns the bytes that tell a client why its connection is closed before any request. Default: none.
+	Refusal func(error) []byte
+	// Unlimited protocols are served even at the limit of connections, so clients cannot lock out other nodes or the metrics.
+	Unlimited bool
+}
+
+// Options configure a [Server]. All fields are required.
+type Options struct {
+	// Protocols are asked in their order. The last one gets all other connections.
+	Protocols []Protocol
+	Limits    *limit.Limits
+	Keys      *auth.Keyring
+	Users     *auth.Store
+	// Alone reports whether the server is the only node of its cluster.
+	Alone  func() bool
+	Logger *slog.Logger
+}
+
+// Listener is a listener whose Accept can be ended without closing it, such as a [net.TCPListener].
+type Listener interface {
+	net.Listener
+	// SetDeadline makes Accept fail at that time.
+	SetDeadline(time.Time) error
+}
+
+// Server accepts connections. Its methods may be called concurrently.
+type Server struct {
+	Options
+	listener  Listener
+	guests    *guests
+	sentBytes atomic.Uint64
+	draining  atomic.Bool // Accept has to end
+	accepted  chan struct{}
+	err       error // of the listener; valid when accepted is closed
+
+	mu      sync.Mutex
+	conns   map[*Conn]struct{}
+	running sync.WaitGroup // connections, and their goroutines for slow clients
+}
+
+// NewServer returns a server for a listener, which it never closes. The caller must call Start, and then Shutdown.
+func NewServer(l Listener, o Options) *Server {
+	return &Server{Options: o, listener: l, guests: newGuests(o.Limits, o.Logger), accepted: make(chan struct{}), conns: map[*Conn]struct{}{}}
+}
+
+// Start begins to accept connections.
+func (s *Server) Start() {
+	err := s.listener.SetDeadline(time.Time{}) // an earlier server has set one
+	go func() {
+		defer close(s.accepted)
+		if err == nil {
+			err = s.accept()
+		}
+		if err != nil {
+			s.err = fmt.Errorf("accept on %s: %w", s.listener.Addr(), err)
+		}
+	}()
+}
+
+// Done returns a channel that is closed when the server accepts no more connections. Before StopAccepting, that means that
+// the listener has failed.
+func (s *Server) Done() <-chan struct{} { return s.accepted }
+
+// accept accepts connections until StopAccepting, or until the listener is closed.
+func (s *Server) accept() error {
+	for {
+		socket, err := s.listener.Accept()
+		switch {
+		case err == nil:
+			s.open(socket)
+		case s.draining.Load():
+			return nil
+		case errors.Is(err, net.ErrClosed):
+			return err
+		default:
+			s.Logger.Warn("cannot accept a connection", "listener", s.listener.Addr().String(), "err", err)
+			time.Sleep(acceptPause)
+		}
+	}
+}
+
+// StopAccepting ends the accepting of connections, and returns the error with which the listener has failed, if any. Open
+// connections continue, and new ones wait in the listener's queue.
+func (s *Server) StopAccepting() error {
+	s.draining.Store(true)
+	if s.listener.SetDeadline(time.Unix(1, 0)) != nil {
+		_ = s.listener.Close() // the only other way to end Accept
+	}
+	<-s.accepted
+	return s.err
+}
+
+// AcceptWaiting accepts the connections in the listener's queue, after StopAccepting and before the listener is closed.
+// Closing it would reset them, and their clients could not know whether the server has received their requests.
+//
+// It polls the listener, because Accept fails after its deadline even if connections are waiting. If the listener is
+// not a [syscall.Conn], it accepts none.
+func (s *Server) AcceptWaiting() {
+	l, ok := s.listener.(syscall.Conn)
+	if !ok {
+		return
+	}
+	end := time.Now().Add(maxAcceptWaiting)
+	raw, err := l.SyscallConn()
+	if err != nil || s.listener.SetDeadline(end) != nil {
+		return
+	}
+	for time.Now().Before(end) {
+		waiting := 0
+		var failed error
+		err := raw.Control(func(fd uintptr) {
+			waiting, failed = unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0)
+		})
+		if err == nil && failed == unix.EINTR {
+			continue
+		}
+		if err != nil || waiting <= 0 {
+			return
+		}
+		socket, err := s.listener.Accept()
+		if err != nil {
+			s.Logger.Warn("cannot accept a connection that was waiting when the server stopped", "listener", s.listener.Addr().String(), "err", err)
+			return
+		}
+		s.open(socket)
+	}
+}
+
+// open starts the goroutine of a new connection.
+func (s *Server) open(socket net.Conn) {
+	c := newConn(s, socket)
+	excess := s.count() - s.Limits.Plan.Connections
+	if excess >= extraConnections || excess >= 0 && socket.SetReadDeadline(time.Now().Add(extraTime)) != nil {
+		c.refuseConnection(&s.Protocols[len(s.Protocols)-1])
+		return
+	}
+	if config, _ := s.Keys.Accepting(); config != nil || s.Users.LoginRequired() {
+		c.Restrict()
+	}
+	s.mu.Lock()
+	s.running.Add(1)
+	s.conns[c] = struct{}{}
+	s.mu.Unlock()
+	go c.run(excess >= 0)
+}
+
+// forget removes a connection, so that Shutdown neither stops it nor waits for it.
+func (s *Server) forget(c *Conn) {
+	s.mu.Lock()
+	delete(s.conns, c)
+	s.mu.Unlock()
+	s.running.Done()
+}
+
+func (s *Server) count() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.conns)
+}
+
+// Admit lifts the limits of a guest from a connection that [Conn.Detach] has returned.
+func (s *Server) Admit(stream net.Conn) {
+	if secure, ok := stream.(*transport.TLSConn); ok {
+		stream = secure.Conn
+	}
+	s.guests.leave(stream)
+}
+
+// Stats describe the connections of a server.
+type Stats struct {
+	Connections, Guests     int
+	FailedLogins, SentBytes uint64 // since the start
+}
+
+// Stats returns the present figures.
+func (s *Server) Stats() Stats {
+	return Stats{s.count(), s.guests.len(), s.guests.failedLogins.Load(), s.sentBytes.Load()}
+}
+
+// Shutdown must follow StopAccepting. It ends the waits of requests, answers the requests that have arrived, and closes each
+// connection when it has sent nothing for 20 ms, or after 2 s. Detached connections stay open.
+//
+// When ctx ends first, Shutdown closes the remaining connections at once, and returns an error that wraps that of ctx.
+func (s *Server) Shutdown(ctx context.Context) error {
+	s.Limits.Stop()
+	s.each((*Conn).stop)
+	done := make(chan struct{})
+	go func() {
+		s.running.Wait()
+		close(done)
+	}()
+	select {
+	case <-done:
+		return nil
+	case <-ctx.Done():
+	}
+	s.each((*Conn).HangUp) // before Abort, after which a connection may answer out of order
+	s.Limits.Abort()
+	<-done
+	return fmt.Errorf("server stopped with requests unanswered: %w", ctx.Err())
+}
+
+func (s *Server) each(do func(*Conn)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for c := range s.conns {
+		do(c)
+	}
+}

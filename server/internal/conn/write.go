@@ -1,0 +1,201 @@
+package conn
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/zue-log/zue/net/transport"
+	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+const (
+	// smallAnswer is the size, in bytes, of the answers that a connection may keep for a slow client without paying.
+	smallAnswer = 2 << 10
+	// maxPooled is the capacity of the largest buffer for answers that is used again.
+	maxPooled = 2 * limit.FlushBytes
+	// Each chunk of an answer or a file has its own deadline, so that only clients that stop reading are disconnected, not
+	// slow ones.
+	writeChunk = 256 << 10
+	fileChunk  = 1 << 20
+)
+
+// errUnread ends a connection whose client does not read its answers while the server has no memory for them.
+var errUnread = errors.New("the client does not read, and the server has no free memory for its answers")
+
+var buffers = sync.Pool{New: func() any { return new([]byte) }}
+
+// TakeBuffer gives Out a buffer from a pool, unless it has one.
+func (c *Conn) TakeBuffer() {
+	if c.pooled == nil && len(c.Out) == 0 {
+		c.pooled = buffers.Get().(*[]byte)
+		c.Out = (*c.pooled)[:0]
+	}
+}
+
+// parkBuffer returns the buffer to the pool before a wait, because it may be much larger than its contents. Out keeps a copy.
+func (c *Conn) parkBuffer() {
+	out := c.Out
+	switch {
+	case len(out) == 0:
+		c.Out = nil
+	case cap(out) <= maxPooled: // the request has paid for a larger one
+		c.Out = bytes.Clone(out)
+	}
+	if c.pooled == nil {
+		return
+	}
+	if cap(out) > maxPooled {
+		out = nil
+	}
+	*c.pooled = out
+	buffers.Put(c.pooled)
+	c.pooled = nil
+}
+
+// Pause prepares a wait: it writes the gathered answers, which must not wait too, and frees their buffer.
+func (c *Conn) Pause() error {
+	err := c.Flush()
+	c.parkBuffer()
+	return err
+}
+
+// Flush writes the gathered answers. After an error, it is unknown how much was written. So all later writes do nothing, and
+// return the same error.
+func (c *Conn) Flush() error {
+	if len(c.Out) == 0 {
+		return nil
+	}
+	return c.write(nil)
+}
+
+// FlushIfFull is like Flush, if there are enough answers for an efficient write.
+func (c *Conn) FlushIfFull() error {
+	if len(c.Out) < limit.FlushBytes {
+		return nil
+	}
+	return c.write(nil)
+}
+
+// Send sends b after Out. It copies b only if b is short. It writes a long b at once, so that a slow client of a mapped file
+// costs no memory.
+func (c *Conn) Send(b []byte) error {
+	if len(b) <= limit.MaxCopy {
+		c.Out = append(c.Out, b...)
+		return nil
+	}
+	return c.write(b)
+}
+
+// SendBatch is like Send, for a batch of the log, in the form that it has in Kafka's protocol.
+func (c *Conn) SendBatch(offset uint64, checksum uint32, body []byte) error {
+	c.Out = batch.AppendFrame(c.Out, offset, checksum, len(body))
+	if err := c.Send(body); err != nil {
+		return err
+	}
+	return c.FlushIfFull()
+}
+
+// SendFile sends n bytes of a file after Out, from its present position. The kernel copies them from its cache to the
+// connection. If the disk cannot read them, the client gets zeros, and unreadable is true.
+func (c *Conn) SendFile(f *os.File, n int64) (unreadable bool, err error) {
+	err = c.Flush()
+	for n > 0 && err == nil {
+		var sent int64
+		if err = c.stream.SetWriteDeadline(time.Now().Add(c.server.Limits.Timeouts.Write)); err == nil {
+			sent, err = io.CopyN(c.stream, f, min(n, fileChunk))
+		}
+		c.server.sentBytes.Add(uint64(sent))
+		n -= sent
+	}
+	if err == io.EOF || errors.Is(err, syscall.EIO) {
+		unreadable, err = true, nil
+		for ; n > 0 && err == nil; n -= limit.FlushBytes {
+			err = c.write(make([]byte, min(n, limit.FlushBytes)))
+		}
+	}
+	if err == nil {
+		err = c.stream.SetWriteDeadline(time.Time{})
+	}
+	if err != nil {
+		return unreadable, c.answers.fail(err)
+	}
+	return unreadable, nil
+}
+
+// tryWrite writes as many bytes as fit in the send buffer of the connection. It does not block.
+func (c *Conn) tryWrite(b []byte) (int, error) {
+	if c.try == nil {
+		return 0, nil
+	}
+	n, err := c.try(b)
+	c.server.sentBytes.Add(uint64(n))
+	return n, err
+}
+
+// write writes Out and then b, with as few system calls as possible.
+func (c *Conn) write(b []byte) error {
+	defer func() {
+		c.Out = c.Out[:0]
+		if cap(c.Out) > maxPooled {
+			c.Out = nil // do not keep the buffer of a large answer
+		}
+	}()
+	if err := c.WriteError(); err != nil {
+		return err
+	}
+	written, paid := 0, c.Meter.Taken()
+	if len(b) == 0 || len(c.Out) > max(paid, smallAnswer) {
+		var err error
+		if written, err = c.tryWrite(c.Out); err != nil {
+			return c.answers.fail(err)
+		}
+	}
+	if written == len(c.Out) {
+		c.Out, written = c.Out[:0], 0
+	}
+	if len(c.Out)+len(b) == 0 {
+		return nil
+	}
+	// The write may block. Answers to small requests are gathered without paying, so they pay now.
+	if unpaid := len(c.Out) - paid; unpaid > smallAnswer {
+		if !c.Meter.Account.TryTake(int64(unpaid)) {
+			c.server.Limits.Reached.Unread.Add()
+			return c.answers.fail(errUnread)
+		}
+		defer c.Meter.Account.GiveBack(int64(unpaid))
+	}
+	c.parkBuffer()
+	return c.writeBlocking(c.Meter.Account, c.Out[written:], b)
+}
+
+// writeBlocking writes a and then b, and waits for the client to read them. memory has paid for them.
+func (c *Conn) writeBlocking(memory *limit.Account, a, b []byte) error {
+	for len(a)+len(b) > 0 {
+		n, m := min(len(a), writeChunk), 0
+		if n == len(a) {
+			m = min(len(b), writeChunk)
+		}
+		if err := c.stream.SetWriteDeadline(time.Now().Add(c.server.Limits.Timeouts.Write)); err != nil {
+			return c.answers.fail(err)
+		}
+		memory.AwaitClient(c.hangUp)
+		_, err := transport.WriteBuffers(c.stream, &net.Buffers{a[:n], b[:m]})
+		memory.Resume(n + m)
+		c.server.sentBytes.Add(uint64(n + m))
+		if err != nil {
+			return c.answers.fail(err)
+		}
+		a, b = a[n:], b[m:]
+	}
+	if err := c.stream.SetWriteDeadline(time.Time{}); err != nil {
+		return c.answers.fail(err)
+	}
+	return nil
+}

@@ -1,0 +1,63 @@
+package kafka
+
+import (
+	"encoding/binary"
+	"errors"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/server/internal/conn"
+	"github.com/zue-log/zue/server/internal/fault"
+)
+
+// SASLAuthenticate carries a message of a login. Right: none.
+//
+//   - After a failed login, the connection ends.
+//   - If the server is overloaded, it ends without an answer: clients retry after a lost connection, but not after a failed login.
+func init() {
+	register(api{key: kmsg.SASLAuthenticate, min: 0, max: 2, answer: saslAuthenticate, beforeLogin: true, layout: []field{blob}})
+}
+
+func saslAuthenticate(s *session, r kmsg.Request) error {
+	answer, err := s.saslStep(string(r.(*kmsg.SASLAuthenticateRequest).SASLAuthBytes))
+	if errors.Is(err, fault.Overloaded) {
+		return err
+	}
+	a := r.ResponseKind().(*kmsg.SASLAuthenticateResponse)
+	a.SASLAuthBytes = []byte(answer)
+	a.ErrorCode, a.ErrorMessage = codeAndText(err)
+	s.respond(a)
+	return errors.Join(err, s.Flush())
+}
+
+// saslBare answers a message without a header.
+func (s *session) saslBare() error {
+	answer, err := s.saslStep(string(s.frame))
+	if err == nil {
+		s.Out = append(binary.BigEndian.AppendUint32(s.Out, uint32(len(answer))), answer...)
+	}
+	return err
+}
+
+// saslStep returns the answer to the next message of a login.
+func (s *session) saslStep(message string) (answer string, err error) {
+	more := false
+	switch fields := strings.SplitN(message, "\x00", 3); {
+	case s.sasl.mechanism == "":
+		err = kerr.IllegalSaslState
+	case len(message) > conn.GuestFrame:
+		err = conn.ErrLogin
+	case s.sasl.mechanism == saslSCRAM:
+		answer, more, err = s.LoginSCRAM(message)
+	case len(fields) == 3 && (fields[0] == "" || fields[0] == fields[1]):
+		err = s.LoginPlain(fields[1], fields[2])
+	default:
+		err = conn.ErrLogin
+	}
+	if !more {
+		s.sasl = saslLogin{}
+	}
+	return answer, err
+}

@@ -1,0 +1,96 @@
+package kafka
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/broker"
+)
+
+// brokers is what Kafka's clients learn about the nodes.
+type brokers struct {
+	id      string
+	nodes   []node
+	leader  int32 // -1: unknown
+	epoch   int32
+	voters  []int32 // have a copy of each partition
+	inSync  []int32
+	quorum  int
+	unknown error // why there is no leader
+}
+
+type node struct {
+	id   int32
+	host string
+	port int32
+}
+
+// brokers describes the cluster. The client reaches a server without an address as it has reached it now.
+func (s *session) brokers() brokers {
+	c := s.caller.Nodes()
+	b := brokers{id: c.ID, leader: int32(c.Leader), epoch: int32(c.Term), quorum: max(c.Quorum, 1)}
+	for _, n := range liveNodes(c) {
+		if host, port, err := net.SplitHostPort(cmp.Or(n.Address, s.LocalAddr().String())); err == nil {
+			number, _ := strconv.Atoi(port) // node addresses were checked
+			b.nodes = append(b.nodes, node{int32(n.Node), host, int32(number)})
+		}
+	}
+	for _, v := range c.Voters {
+		b.voters = append(b.voters, int32(v))
+		if i := slices.IndexFunc(c.Replicas, func(r wire.ReplicaStatus) bool { return r.Node == v }); i < 0 || c.Replicas[i].InSync {
+			b.inSync = append(b.inSync, int32(v))
+		}
+	}
+	if b.leader == 0 || !slices.ContainsFunc(b.nodes, func(n node) bool { return n.id == b.leader }) {
+		b.leader, b.unknown = -1, kerr.LeaderNotAvailable
+	}
+	if i := slices.Index(b.voters, b.leader); i > 0 { // otherwise Kafka's tools want to move the leader to the first one
+		b.voters[0], b.voters[i] = b.voters[i], b.voters[0]
+	}
+	return b
+}
+
+// liveNodes leaves out nodes that are down, as Kafka does, because some calls of clients need an answer from each node. A
+// node that reaches no majority may itself be cut off, so it names all nodes.
+func liveNodes(c *wire.ClusterStatus) (live []wire.NodeStatus) {
+	voters := 0
+	for _, n := range c.Nodes {
+		if n.Connected || n.Node == c.Leader {
+			live = append(live, n)
+		}
+		if n.Connected && slices.Contains(c.Voters, n.Node) {
+			voters++
+		}
+	}
+	if voters <= len(c.Voters)/2 {
+		return c.Nodes
+	}
+	return live
+}
+
+// metadataWait limits how long a node tries to catch up before it describes topics. kcat gives up after 5 s.
+const metadataWait = 4 * time.Second
+
+// catchUp waits until this node has a leader and all changes of topics. Clients ask any node about a topic that they have
+// just changed, and kafka-go does not retry if the topic or its leader is missing.
+func (s *session) catchUp() {
+	_, _ = s.caller.Barrier(metadataWait) // after an error, the node answers with what it knows
+}
+
+// changeError is like codeAndText for a change of a topic. Clients send most of them to the controller, which is the leader.
+func changeError(c *broker.Change) (int16, *string) {
+	if code(c.Err) == kerr.NotLeaderForPartition.Code {
+		return codeAndText(kerr.NotController) // clients try again
+	}
+	return codeAndText(c.Err)
+}
+
+// errAssignment refuses a choice of nodes for a partition.
+var errAssignment = fmt.Errorf("%w: each node has a copy of each partition", kerr.InvalidReplicaAssignment)

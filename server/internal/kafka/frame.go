@@ -1,0 +1,161 @@
+package kafka
+
+import (
+	"encoding/binary"
+	"fmt"
+	"io"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/server/internal/conn"
+)
+
+const (
+	// minRequest is the length of a request's key, version, correlation id and client id without a name.
+	minRequest = 10
+	// maxRequest is the default of Kafka's socket.request.max.bytes. Clients combine batches up to this length.
+	maxRequest = 100 << 20
+	// maxClientID is the length, in bytes, at which the name of a client is cut.
+	maxClientID = 255
+	// readAhead is enough bytes to read a heartbeat or a small commit, with its length, in one system call.
+	readAhead = 128
+	// minRate is the rate, in bytes per second, at which a request must arrive. Clients give up after 30 s or so.
+	minRate = 1 << 20
+	// The buffer for a request has at first freeFrame bytes, which cost nothing. When these have arrived, it gets
+	// pooledFrame bytes if that is enough, or else up to wholeFrame, and then frameGrowth times as many in each step.
+	freeFrame   = 4 << 10
+	pooledFrame = 64 << 10
+	wholeFrame  = 1<<20 + 64<<10 // most clients send at most 1 MiB of records
+	frameGrowth = 4
+)
+
+// awaitRequest waits until s.unread begins with the length field of the next request.
+func (s *session) awaitRequest() error {
+	if len(s.unread) >= 4 {
+		return nil
+	}
+	old := copy(s.ahead[:], s.unread)
+	n, err := io.ReadAtLeast(s.Conn, s.ahead[old:], 4-old)
+	s.unread = s.ahead[:old+n]
+	return err
+}
+
+// readFrame reads the next request into s.frame.
+func (s *session) readFrame() error {
+	n := int(binary.BigEndian.Uint32(s.unread))
+	most := int(min(maxRequest, s.Limits().Plan.Request*frameGrowth/(frameGrowth+1)))
+	if s.Guest() {
+		most = conn.GuestFrame
+	}
+	if n < minRequest && !s.sasl.bare || n > most {
+		if n > most && !s.Guest() { // otherwise more memory would not help
+			s.Limits().Requests.TooLarge.Add()
+		}
+		return &violation{fmt.Errorf("request of %d bytes: must have %d to %d", n, minRequest, most)}
+	}
+	s.unread = s.unread[4:]
+	if n > len(s.unread) {
+		if err := s.SetReadDeadline(time.Now().Add(s.Limits().Timeouts.Frame + time.Duration(n)*time.Second/minRate)); err != nil {
+			return err
+		}
+	}
+	for len(s.frame) < n {
+		if len(s.frame) == cap(s.frame) {
+			if err := s.growFrame(n); err != nil {
+				return err
+			}
+		}
+		room := s.frame[len(s.frame):min(cap(s.frame), n)]
+		read := copy(room, s.unread)
+		s.unread = s.unread[read:]
+		var err error
+		if read == 0 {
+			read, err = s.Read(room)
+		}
+		s.frame = s.frame[:len(s.frame)+read]
+		if err != nil && len(s.frame) < n {
+			return fmt.Errorf("read a request: %w", err)
+		}
+	}
+	return nil
+}
+
+var frames = sync.Pool{New: func() any { return new([pooledFrame]byte) }}
+
+// growFrame moves a request of n bytes, whose buffer is full, to a larger one. So a length alone costs no memory.
+func (s *session) growFrame(n int) error {
+	size := n
+	switch had := len(s.frame); {
+	case had == 0:
+		size = min(n, freeFrame)
+	case n <= pooledFrame:
+		size = pooledFrame
+	default:
+		for size > max(wholeFrame, had*frameGrowth) {
+			size = (size + frameGrowth - 1) / frameGrowth
+		}
+	}
+	if err := s.Meter.Take(size); err != nil {
+		return err
+	}
+	var frame []byte
+	if size == pooledFrame {
+		frame = frames.Get().(*[pooledFrame]byte)[:0]
+	} else {
+		frame = make([]byte, 0, size)
+	}
+	s.frame = append(frame, s.frame...)
+	s.Meter.Keep(size)
+	return nil
+}
+
+// dropFrame ends the use of s.frame, and of the bytes in the decoded request.
+func (s *session) dropFrame() {
+	if cap(s.frame) == pooledFrame {
+		frames.Put((*[pooledFrame]byte)(s.frame[:pooledFrame]))
+	}
+	s.frame = nil
+}
+
+// afterHeader returns the name of the client in the header of a request, and the request after the header.
+func afterHeader(b []byte, flexible bool) (client, body []byte, err error) {
+	name := int(int16(binary.BigEndian.Uint16(b[8:])))
+	b = b[10:]
+	if name > len(b) {
+		return nil, nil, io.ErrUnexpectedEOF
+	}
+	client, b = b[:max(name, 0)], b[max(name, 0):]
+	if !flexible {
+		return client, b, nil
+	}
+	tags, n := binary.Uvarint(b)
+	for b = b[max(n, 0):]; n > 0 && tags > 0; tags-- {
+		if _, n = binary.Uvarint(b); n <= 0 {
+			break
+		}
+		b = b[n:]
+		var size uint64
+		if size, n = binary.Uvarint(b); n <= 0 || size > uint64(len(b)-n) {
+			return nil, nil, io.ErrUnexpectedEOF
+		}
+		b = b[n+int(size):]
+	}
+	if n <= 0 {
+		return nil, nil, io.ErrUnexpectedEOF
+	}
+	return client, b, nil
+}
+
+// appendResponse appends a response with its header.
+func appendResponse(out []byte, correlation int32, a kmsg.Response) []byte {
+	at := len(out)
+	out = binary.BigEndian.AppendUint32(append(out, 0, 0, 0, 0), uint32(correlation))
+	if a.IsFlexible() && a.Key() != int16(kmsg.ApiVersions) {
+		out = append(out, 0)
+	}
+	out = a.AppendTo(out)
+	binary.BigEndian.PutUint32(out[at:], uint32(len(out)-at-4))
+	return out
+}

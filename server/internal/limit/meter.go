@@ -1,0 +1,185 @@
+package limit
+
+import (
+	"context"
+	"runtime"
+	"time"
+)
+
+const (
+	// GrowthFactor is the memory for an answer as a multiple of its size. While its buffer grows, the old and the new one exist.
+	GrowthFactor = 3
+	// TextFactor is the memory for a string of a request as a multiple of its length: it is copied, and the answer often repeats it.
+	TextFactor = 1 + GrowthFactor
+	// FlushBytes is the size at which a connection writes its gathered answers, even if more requests have arrived. MaxCopy is
+	// the longest value or batch that it copies into them; it writes longer ones from the mapped file. Both are bytes.
+	FlushBytes = 64 << 10
+	MaxCopy    = 16 << 10
+
+	// watchInterval is the time between two checks whether the client of a waiting request is gone.
+	watchInterval = time.Second
+	// turnTime is how long a connection begins requests before it needs a new turn.
+	turnTime = time.Millisecond
+)
+
+// Meter pays for the requests of one connection, one request at a time: with memory, with turns on the processors, and with
+// places at gates. server/MEMORY.md has the design. Its errors are faults, or those of BeforeWait. Its methods must not be called
+// concurrently.
+type Meter struct {
+	// BeforeWait is called before each wait. It sends the answers to earlier requests, and frees their buffers. Gone reports
+	// whether the client has closed the connection; it is called from other goroutines. By default, both do nothing.
+	BeforeWait func() error
+	Gone       func() bool
+	// Account has all memory of the connection, also that of the protocol's buffers.
+	Account *Account
+
+	limits  *Limits
+	owner   string
+	request int           // bytes until the current request is answered
+	batch   int           // bytes for a decompressed batch
+	turnEnd time.Duration // since Limits.Started
+}
+
+// NewMeter returns a meter without memory. The caller must close its account.
+func (l *Limits) NewMeter(owner string) *Meter {
+	return &Meter{
+		limits: l, owner: owner, Account: l.Requests.Open(owner),
+		BeforeWait: func() error { return nil }, Gone: func() bool { return false },
+	}
+}
+
+// Owner returns the name under which the connection uses the limits: its user, or else its address.
+func (m *Meter) Owner() string { return m.owner }
+
+// SetOwner changes the owner of the connection and its memory.
+func (m *Meter) SetOwner(owner string) {
+	m.owner = owner
+	m.Account.SetOwner(owner)
+}
+
+// Take takes n bytes until the current request is answered. It waits until they are free.
+func (m *Meter) Take(n int) error {
+	if err := m.Acquire(n); err != nil {
+		return err
+	}
+	m.request += n
+	return nil
+}
+
+// TryTake is like Take, but does not wait.
+func (m *Meter) TryTake(n int) bool {
+	free := m.Account.TryTake(int64(n))
+	if free {
+		m.request += n
+	}
+	return free
+}
+
+// Acquire is like Take, for memory that the caller gives back to the account itself.
+func (m *Meter) Acquire(n int) error {
+	if m.Account.TryTake(int64(n)) {
+		return nil
+	}
+	if err := m.BeforeWait(); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(m.limits.Stopping, m.limits.Timeouts.Frame)
+	defer cancel()
+	return m.Account.Take(ctx, int64(n))
+}
+
+// Taken returns the bytes that the current request has taken.
+func (m *Meter) Taken() int { return m.request }
+
+// Room returns how many more bytes the current request may take.
+func (m *Meter) Room() int { return int(m.limits.Plan.Request) - m.request }
+
+// Keep gives back the memory of the current request, except for n bytes.
+func (m *Meter) Keep(n int) {
+	if n < m.request {
+		m.Account.GiveBack(int64(m.request - n))
+		m.request = n
+	}
+}
+
+// ReserveBatch takes n bytes for the decompression of a batch, in place of those for the previous batch. It also ends long
+// work that keeps memory from other requests.
+func (m *Meter) ReserveBatch(n int) error {
+	m.FreeBatch()
+	if err := m.Account.Err(); err != nil {
+		return err
+	}
+	if err := m.Acquire(n); err != nil {
+		return err
+	}
+	m.batch = n
+	return nil
+}
+
+// FreeBatch gives back the memory of ReserveBatch.
+func (m *Meter) FreeBatch() {
+	m.Account.GiveBack(int64(m.batch))
+	m.batch = 0
+}
+
+// FreeRequest gives back all memory of a request that is answered.
+func (m *Meter) FreeRequest() {
+	m.FreeBatch()
+	m.Keep(0)
+}
+
+// Watch returns a context for a long wait. It ends with parent, or soon after the client has closed the connection.
+func (m *Meter) Watch(parent context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(parent)
+	var check func()
+	check = func() {
+		if ctx.Err() != nil || m.Gone() {
+			cancel()
+			return
+		}
+		time.AfterFunc(watchInterval, check)
+	}
+	first := time.AfterFunc(watchInterval, check)
+	return ctx, func() {
+		first.Stop()
+		cancel()
+	}
+}
+
+// EnterScan waits until the owner may begin a request that visits all topics or members, or searches a partition. It gives up
+// like a wait for memory, and if the client has gone.
+func (m *Meter) EnterScan() (leave func(), err error) { return m.enter(m.limits.Scans) }
+
+// EnterChange is like EnterScan, for a change of topics or users.
+func (m *Meter) EnterChange() (leave func(), err error) { return m.enter(m.limits.Changes) }
+
+func (m *Meter) enter(g *Gate) (leave func(), err error) {
+	if err := m.Account.Err(); err != nil { // the request has taken too long already
+		return nil, err
+	}
+	if err := m.BeforeWait(); err != nil {
+		return nil, err
+	}
+	timeout, stop := context.WithTimeout(m.limits.Stopping, m.limits.Timeouts.Frame)
+	defer stop()
+	ctx, cancel := m.Watch(timeout)
+	defer cancel()
+	m.Account.OnEviction(cancel)
+	defer m.Account.OnEviction(nil)
+	return m.limits.Enter(ctx, g, m.owner)
+}
+
+// TakeTurn lets other goroutines run first, if the connection's turn is over. Go's scheduler gives each goroutine 10 ms, so a
+// thousand busy connections would otherwise delay the node's heartbeats by seconds.
+func (m *Meter) TakeTurn() {
+	l := m.limits
+	if time.Since(l.Started) < m.turnEnd {
+		return
+	}
+	_ = m.BeforeWait() // the connection's next write fails, too
+	if leave, err := l.Turns.Enter(l.Aborted, m.owner); err == nil {
+		runtime.Gosched()
+		leave()
+	}
+	m.turnEnd = time.Since(l.Started) + turnTime
+}

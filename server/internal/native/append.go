@@ -1,0 +1,120 @@
+package native
+
+import (
+	"slices"
+	"sync"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/conn"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// maxIdleRun is the maximum number of records in the run of a session that has paid for no input buffer.
+const maxIdleRun = 64
+
+// pendingAppend is an append that has not been answered.
+type pendingAppend struct {
+	slot      conn.Slot
+	append    broker.Append
+	singles   int // number of single-record requests; 0 for a batch request
+	saidHello bool
+	batches   [1]broker.Batch // for append, if it has only one
+}
+
+var pendingAppends = sync.Pool{New: func() any {
+	p := new(pendingAppend)
+	p.append.Done = p.slot.Complete
+	return p
+}}
+
+// deferAnswer gives an append of size bytes its place among the answers. alone reports that no other one is in flight.
+func (s *session) deferAnswer(size int) (p *pendingAppend, alone bool) {
+	p = pendingAppends.Get().(*pendingAppend)
+	p.saidHello = s.saidHello
+	return p, s.Defer(&p.slot, p, size)
+}
+
+// AppendTo implements conn.Answer, and recycles p.
+func (p *pendingAppend) AppendTo(out []byte) []byte {
+	a := &p.append
+	switch {
+	case a.Err != nil:
+		e := refusal(a.Err)
+		for range max(p.singles, 1) {
+			out = appendRefusal(out, e, p.saidHello)
+		}
+	case p.singles > 0:
+		for i := range p.singles {
+			out = wire.AppendResponse{Offset: a.First + uint64(i)}.AppendTo(out)
+		}
+	default:
+		m := wire.BatchAppendResponse{Term: a.Term, Copies: uint32(a.Copies), Batches: make([]wire.AppendedBatch, len(a.Batches))}
+		for i := range a.Batches {
+			b := &a.Batches[i]
+			m.Batches[i] = wire.AppendedBatch{First: b.First, Count: b.Count, Duplicate: b.Duplicate}
+		}
+		out = m.AppendTo(out)
+	}
+	*p = pendingAppend{append: broker.Append{Done: a.Done}}
+	pendingAppends.Put(p)
+	return out
+}
+
+// takeRecord takes the record of an original append request, which is for partition 0.
+func (s *session) takeRecord(payload []byte) error {
+	m, err := wire.ParseAppendRequest(payload)
+	if err != nil {
+		return err
+	}
+	return s.addRecord(0, batch.Record{Key: m.Key, Value: m.Value}, len(payload))
+}
+
+// takePartitionRecord takes the record of an append request for any partition.
+func (s *session) takePartitionRecord(m wire.PartitionAppendRequest) error {
+	return s.addRecord(m.Partition, batch.Record{Key: m.Key, Value: m.Value}, len(m.Key)+len(m.Value))
+}
+
+// addRecord adds a record to the run. size is that of its request.
+func (s *session) addRecord(partition uint32, r batch.Record, size int) error {
+	if !s.records.Takes(partition, size) || s.inputBytes == 0 && s.records.Len() == maxIdleRun {
+		s.submitRecords(false)
+	}
+	if err := s.Flush(); err != nil { // a slow client must not make the session wait while it has the buffer of a run
+		return err
+	}
+	return s.caller.AddRecord(&s.records, partition, r, size)
+}
+
+// submitRecords appends the records of the run. last reports that no further request has arrived.
+func (s *session) submitRecords(last bool) {
+	if s.records.Len() == 0 {
+		return
+	}
+	p, alone := s.deferAnswer(s.records.Bytes())
+	p.singles = s.records.Len()
+	s.caller.AppendRun(&s.records, &p.append, last, alone)
+}
+
+// takeBatches appends all batches of a request, or none.
+func (s *session) takeBatches(m wire.BatchAppendRequest) error {
+	s.submitRecords(false)
+	size := 0
+	for i := range m.Batches {
+		size += len(m.Batches[i].Body) + broker.AppendOverhead
+	}
+	p, _ := s.deferAnswer(size)
+	p.append.Batches = slices.Grow(p.batches[:0], len(m.Batches))
+	for _, b := range m.Batches {
+		p.append.Batches = append(p.append.Batches, broker.Batch{
+			To: broker.Numbered(b.Partition), Body: b.Body, Checksum: b.Checksum, Conditional: b.Conditional, EndOffset: b.EndOffset,
+		})
+	}
+	s.caller.Append(&p.append)
+	return nil
+}
+
+func newProducer(c *broker.Caller, _ wire.ProducerRequest) (m wire.ProducerResponse, err error) {
+	m.ID, err = c.NewProducerID()
+	return m, err
+}

@@ -1,0 +1,159 @@
+package native
+
+import (
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/limit"
+)
+
+// snapshotFileMemory is the approximate memory, in bytes, for each file in the answer to a snapshot request.
+const snapshotFileMemory = 150
+
+// read answers an original read request, which is for partition 0.
+func (s *session) read(r wire.ReadRequest) error {
+	return s.readPartition(wire.PartitionReadRequest{Offset: r.Offset})
+}
+
+// readPartition answers a request for a record. The read response cannot express a null value, so it returns an empty
+// one instead.
+func (s *session) readPartition(r wire.PartitionReadRequest) error {
+	rec, lease, err := s.caller.Record(broker.Numbered(r.Partition), r.Offset)
+	if err != nil {
+		return err
+	}
+	defer lease.Release()
+	m := wire.ReadResponse{Key: rec.Key, Value: rec.Value}
+	if len(m.Key) > limit.MaxCopy {
+		if err := s.Meter.Take(len(m.Key)); err != nil {
+			return err
+		}
+	}
+	if s.Out, err = m.AppendHeaderTo(s.Out); err != nil {
+		return err
+	}
+	return s.Send(m.Value)
+}
+
+// fetch answers a fetch request when there are enough records, or its time is up.
+func (s *session) fetch(m wire.FetchRequest) error {
+	f := s.caller.NewFetch(len(m.Partitions), broker.FetchOptions{
+		MaxBytes: int(m.MaxBytes), MinBytes: int(m.MinBytes), Wait: time.Duration(m.WaitMillis) * time.Millisecond,
+	})
+	defer f.Release()
+	for _, p := range m.Partitions {
+		f.Partitions = append(f.Partitions, broker.FetchPartition{Ref: broker.Numbered(p.Partition), Offset: p.Offset})
+	}
+	if err := f.Read(); err != nil {
+		return err
+	}
+	if f.Waits() {
+		if err := s.releaseInput(); err != nil {
+			return err
+		}
+	}
+	if err := f.Finish(); err != nil {
+		return err
+	}
+	return s.sendFetched(f)
+}
+
+// sendFetched copies short records into the answer, and writes long ones from the mapped file.
+func (s *session) sendFetched(f *broker.Fetch) error {
+	size := 0
+	for i := range f.Answer {
+		header := headerOf(f, &f.Answer[i])
+		size += header.Size() + f.Answer[i].Bytes
+	}
+	s.TakeBuffer()
+	s.Out = wire.AppendFetchHeader(s.Out, len(f.Answer), size)
+	for i := range f.Answer {
+		p := &f.Answer[i]
+		header := headerOf(f, p)
+		s.Out = header.AppendHeaderTo(s.Out, p.Bytes)
+		for _, b := range p.Batches {
+			if err := s.SendBatch(b.Offset, b.Checksum, b.Body); err != nil {
+				return err
+			}
+		}
+	}
+	return s.Send(f.Entries.Bytes)
+}
+
+// headerOf returns a partition of the answer without its records.
+func headerOf(f *broker.Fetch, p *broker.Fetched) wire.FetchedPartition {
+	header := wire.FetchedPartition{Partition: p.Ref.Number(), First: p.Start, End: p.End, Error: refusal(p.Err)}
+	switch {
+	case len(p.Batches) > 0:
+		header.Format = wire.FormatBatches
+	case p.Bytes > 0:
+		header.Format, header.Seed = wire.Format(f.Entries.Format), f.Entries.Seed
+	}
+	return header
+}
+
+func offsetForTime(c *broker.Caller, m wire.OffsetForTimeRequest) (wire.OffsetForTimeResponse, error) {
+	offset, _, err := c.OffsetForTime(broker.Numbered(m.Partition), m.Timestamp)
+	return wire.OffsetForTimeResponse{Offset: offset}, err
+}
+
+func barrier(c *broker.Caller, m wire.BarrierRequest) (wire.BarrierResponse, error) {
+	end, err := c.Barrier(0)
+	if err != nil || m.Partition == wire.WholeLog {
+		return wire.BarrierResponse{End: end}, err
+	}
+	bounds, err := c.Bounds(broker.Numbered(m.Partition))
+	return wire.BarrierResponse{End: bounds.End}, err
+}
+
+// snapshot starts a backup, and ends the session's previous one.
+func (s *session) snapshot(wire.SnapshotRequest) (err error) {
+	s.endBackup()
+	if s.backup, err = s.caller.StartBackup(); err != nil {
+		return err
+	}
+	files := s.backup.Files
+	if err := s.Meter.Take(len(files) * snapshotFileMemory); err != nil {
+		return err
+	}
+	m := wire.SnapshotResponse{End: s.backup.EndOffset(), Files: make([]wire.SnapshotFile, len(files))}
+	for i, f := range files {
+		m.Files[i] = wire.SnapshotFile{Name: f.Name, Size: uint64(f.Size), ID: f.ID}
+	}
+	s.Out = m.AppendTo(s.Out)
+	return nil
+}
+
+func (s *session) endBackup() {
+	if s.backup != nil {
+		s.backup.Close()
+		s.backup = nil
+	}
+}
+
+// readSnapshot sends a range of a file of the session's backup.
+func (s *session) readSnapshot(m wire.SnapshotReadRequest) error {
+	p, err := s.caller.ReadBackup(s.backup, int(m.File), int64(m.Offset), int64(m.Length))
+	if err != nil {
+		return err
+	}
+	defer p.Release()
+	s.Out = wire.AppendSnapshotReadHeader(s.Out, int(m.Length))
+	if p.File != nil {
+		unreadable, err := s.SendFile(p.File, int64(m.Length))
+		if unreadable {
+			p.Unreadable()
+		}
+		return err
+	}
+	for part := range slices.Chunk(p.Mapped, limit.MaxCopy) {
+		s.Out = p.AppendMapped(s.Out, part)
+		if err := s.FlushIfFull(); err != nil {
+			return err
+		}
+	}
+	s.Out = append(s.Out, p.Rest...)
+	return nil
+}

@@ -1,0 +1,217 @@
+// Package native speaks Zue's own protocol, which net/PROTOCOL.md describes.
+package native
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/auth"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/conn"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/limit"
+)
+
+// parsedFactor is the memory for a parsed request other than an append, as a multiple of its length.
+const parsedFactor = 4
+
+// Protocol returns the protocol, for all connections that speak no other one. software is the server's name and version.
+func Protocol(access broker.Access, software string) conn.Protocol {
+	return conn.Protocol{
+		Serve: func(c *conn.Conn) {
+			s := &session{Conn: c, access: access, software: software, dec: wire.NewDecoder(c, wire.MaxLargeFrame)}
+			s.run()
+		},
+		Refusal: func(err error) []byte { return refusal(err).AppendTo(nil) },
+	}
+}
+
+// session answers the requests of one connection, in order. It passes the records of all requests that have arrived to the
+// broker in one call, and reads on. Other requests wait until all appends before them are answered.
+type session struct {
+	*conn.Conn
+	access   broker.Access
+	software string
+	caller   broker.Caller // of the current request
+
+	dec        *wire.Decoder
+	inputBytes int  // memory for the buffer of dec
+	midFrame   bool // a part of a frame has arrived, and a read deadline is set
+
+	saidHello bool           // the client has sent a hello, so it understands refusals
+	records   broker.Run     // they point into the buffer of dec
+	backup    *broker.Backup // that the client reads, or nil
+}
+
+// finalRefusal ends a session after the client has got the error.
+type finalRefusal struct{ error }
+
+func (e *finalRefusal) Unwrap() error { return e.error }
+
+// run answers requests until the client disconnects, sends an invalid frame, or the server stops.
+func (s *session) run() {
+	defer s.CloseAfterPanic()
+	s.end(s.serve())
+	s.Close()
+}
+
+// serve reads and answers requests, and returns the error that ends the session.
+func (s *session) serve() error {
+	defer s.endBackup()
+	for {
+		s.limitFrames()
+		f, ok, err := s.dec.Next()
+		switch {
+		case err != nil:
+		case ok:
+			err = s.handle(f)
+		default:
+			err = s.fill()
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+func (s *session) limitFrames() {
+	if s.Guest() {
+		s.dec.SetMaxFrame(conn.GuestFrame)
+	} else {
+		s.dec.SetMaxFrame(wire.MaxLargeFrame)
+	}
+}
+
+// fill ends the work on the requests that have arrived, and reads more. It fails if the client pauses for too long within a frame.
+func (s *session) fill() error {
+	s.submitRecords(!s.dec.Full() || !s.HasInput())
+	if err := s.releaseInput(); err != nil {
+		return err
+	}
+	if err := s.AwaitWindow(); err != nil {
+		return err
+	}
+	if now, next := s.dec.Memory(); next != now && s.inputBytes < now+next {
+		if err := s.Meter.Acquire(now + next - s.inputBytes); err != nil {
+			return err
+		}
+		s.inputBytes = now + next
+	}
+	if midFrame := s.dec.Buffered() > 0; midFrame || s.midFrame {
+		s.midFrame = midFrame
+		var deadline time.Time
+		if midFrame {
+			deadline = time.Now().Add(s.Limits().Timeouts.Frame)
+		}
+		if err := s.SetReadDeadline(deadline); err != nil {
+			return err
+		}
+	}
+	defer s.settleInput()
+	return s.dec.Fill()
+}
+
+// releaseInput sends the answers, and frees the frames that the session has handled. It invalidates their payloads.
+func (s *session) releaseInput() error {
+	err := s.Pause()
+	s.dec.Release()
+	s.settleInput()
+	return err
+}
+
+// settleInput gives back the memory that the decoder no longer has.
+func (s *session) settleInput() {
+	if now, _ := s.dec.Memory(); now < s.inputBytes {
+		s.Meter.Account.GiveBack(int64(s.inputBytes - now))
+		s.inputBytes = now
+	}
+}
+
+// awaitAnswers submits the records, and waits until all appends are answered.
+func (s *session) awaitAnswers() error {
+	s.submitRecords(true)
+	return s.AwaitAnswers()
+}
+
+// handle answers one request. The answer is in s.Out, or follows when its append completes. An error ends the session.
+func (s *session) handle(f wire.Frame) error {
+	r := &requests[f.Type]
+	if r.when != atOnce {
+		if err := s.awaitAnswers(); err != nil { // so that the answers are in order, and reads see earlier appends
+			return err
+		}
+	}
+	if s.records.Len() == 0 { // further records of a run cost less than a look at the clock or the rights
+		s.Meter.TakeTurn()
+		s.caller = s.access(&s.Identity, s.Meter)
+	}
+	if err := s.CountRequest(); err != nil {
+		return &finalRefusal{err}
+	}
+	defer s.Meter.FreeRequest()
+	err := s.answer(r, f)
+	if err == nil {
+		return s.FlushIfFull()
+	}
+	if errors.As(err, new(*finalRefusal)) || s.awaitAnswers() != nil {
+		return err
+	}
+	if errors.Is(s.caller.Err, fault.Unauthenticated) {
+		s.Restrict()
+	}
+	s.Out = appendRefusal(s.Out, refusal(err), s.saidHello)
+	return s.FlushIfFull()
+}
+
+func (s *session) answer(r *request, f wire.Frame) error {
+	switch {
+	case r.answer == nil:
+		return &wire.Error{Code: wire.CodeInvalidMessage, Message: fmt.Sprintf("%s is not a request that this server supports", f.Type)}
+	case r.when != beforeLogin && errors.Is(s.caller.Err, fault.Unauthenticated):
+		return s.caller.Err
+	case r.when == atOnce:
+		return r.answer(s, f.Payload)
+	}
+	var err error
+	switch r.when {
+	case onMember:
+		err = s.caller.CheckMember()
+	case onLeader:
+		err = s.caller.CheckLeader()
+	}
+	if err != nil {
+		return err
+	}
+	if err := s.Meter.Take(parsedFactor * len(f.Payload)); err != nil {
+		return err
+	}
+	s.TakeBuffer()
+	return r.answer(s, f.Payload)
+}
+
+// end sends a last error response if the client needs one, and waits until the client has read its answers.
+func (s *session) end(err error) {
+	_ = s.awaitAnswers() // after an error, nothing more is written
+	invalidFrame := errors.As(err, new(*wire.FrameError))
+	if invalidFrame && s.Guest() {
+		err = auth.ErrNoLogin // the frame may be too large only for a guest
+	}
+	switch {
+	case invalidFrame, errors.As(err, new(*finalRefusal)), errors.Is(err, limit.ErrExhausted):
+		last := refusal(err)
+		last.Message += "; closing the connection"
+		s.Out = appendRefusal(s.Out, last, s.saidHello)
+		s.Linger()
+	case s.Stopped(err):
+		if caller := s.access(nil, s.Meter); !caller.Alone() {
+			// If the client is just sending a request, this is the response to it. An idle client gets it, too, and
+			// connects to another node.
+			s.Out = appendRefusal(s.Out, &wire.Error{Code: wire.CodeOverloaded, Message: "this node is shutting down: retry on another node"}, s.saidHello)
+		}
+		s.Linger()
+	default:
+		s.Lost(err)
+	}
+}

@@ -1,0 +1,113 @@
+package native
+
+import (
+	"errors"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
+)
+
+const (
+	// topicsBytes is the memory, in bytes, at which a topics response ends. A topic with many partitions can need more.
+	topicsBytes = 2 << 20
+	// maxListed is the maximum number of topics in the response to a request without names.
+	maxListed = 1000
+	// Approximate memory, in bytes, for a topic in a list, for a topic in a response, for each of its partitions, and for all
+	// of its settings.
+	listedMemory    = 320
+	topicMemory     = 100
+	partitionMemory = 64
+	settingsMemory  = 800
+)
+
+func changeTopics(c *broker.Caller, m wire.TopicChangeRequest) (wire.TopicChangeResponse, error) {
+	changes := make([]broker.Change, len(m.Changes))
+	for i := range changes {
+		changes[i].TopicChange = m.Changes[i]
+	}
+	err := c.ChangeTopics(changes, false)
+	a := wire.TopicChangeResponse{Errors: make([]*wire.Error, len(changes))}
+	for i := range changes {
+		a.Errors[i] = refusal(changes[i].Err)
+	}
+	return a, err
+}
+
+func trim(c *broker.Caller, m wire.TrimRequest) (wire.TrimResponse, error) {
+	start, err := c.Trim(broker.Numbered(m.Partition), m.Before)
+	return wire.TrimResponse{First: start}, err
+}
+
+// topics describes the topics that a request names, or else the next ones that the caller may describe.
+func topics(c *broker.Caller, m wire.TopicsRequest) (a wire.TopicsResponse, err error) {
+	if err := c.CheckCatalog(); err != nil {
+		return a, err
+	}
+	names := m.Names
+	if len(names) == 0 {
+		leave, err := c.Meter.EnterScan()
+		if err != nil {
+			return a, err
+		}
+		defer leave()
+		if err := c.Meter.Take(min(c.TopicCount(), maxListed) * listedMemory); err != nil {
+			return a, err
+		}
+		for t := range c.Topics(m.After) {
+			names = append(names, t.Name)
+			if len(names) == maxListed {
+				a.More = true
+				break
+			}
+		}
+	}
+	size := 0
+	for i, name := range names {
+		t, _ := c.Topic(name) // describe returns the error
+		size += topicMemory + len(name) + len(t.Partitions)*partitionMemory
+		if m.Usage {
+			size += settingsMemory
+		}
+		if i > 0 && size > topicsBytes {
+			names, a.More = names[:i], true
+			break
+		}
+	}
+	if err := c.Meter.Take(size); err != nil {
+		return a, err
+	}
+	for _, name := range names {
+		t, err := describe(c, name, m.Usage)
+		if errors.Is(err, fault.UnknownTopic) {
+			t, err = wire.Topic{Name: name}, nil
+		}
+		if err != nil {
+			return a, err
+		}
+		a.Topics = append(a.Topics, t)
+	}
+	return a, nil
+}
+
+// describe returns the partitions of a topic. usage adds their bounds, and the settings.
+func describe(c *broker.Caller, name string, usage bool) (out wire.Topic, err error) {
+	t, err := c.Topic(name)
+	if err != nil {
+		return out, err
+	}
+	out = wire.Topic{Name: name, Partitions: make([]wire.TopicPartition, len(t.Partitions))}
+	for i, number := range t.Partitions {
+		var bounds broker.Bounds
+		if usage {
+			if bounds, err = c.Bounds(t.Partition(i)); err != nil {
+				return out, err
+			}
+		}
+		out.Partitions[i] = wire.TopicPartition{Number: number, First: bounds.Start, End: bounds.End, Bytes: bounds.Bytes}
+	}
+	if usage {
+		out.Settings, err = c.Settings(name)
+	}
+	return out, err
+}

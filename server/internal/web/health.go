@@ -1,0 +1,32 @@
+package web
+
+import (
+	"fmt"
+	"net/http"
+
+	"github.com/zue-log/zue/server/internal/broker"
+)
+
+// health answers 200, or 503 if a check has failed: see [broker.Broker.Health]. With ?verbose, and after a failure, it lists
+// the checks.
+func (s *Server) health(ready bool) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) { answerChecks(w, r, s.o.Broker.Health(ready)) }
+}
+
+func answerChecks(w http.ResponseWriter, r *http.Request, checks []broker.Check) {
+	text, code, last := "", http.StatusOK, "ok\n"
+	for _, c := range checks {
+		if c.Err != nil {
+			code, last = http.StatusServiceUnavailable, "failed\n"
+			text += fmt.Sprintf("[-] %s: %v\n", c.Name, c.Err)
+		} else {
+			text += fmt.Sprintf("[+] %s: ok\n", c.Name)
+		}
+	}
+	if code == http.StatusOK && !r.URL.Query().Has("verbose") {
+		text = ""
+	}
+	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+	w.WriteHeader(code)
+	_, _ = w.Write([]byte(text + last)) // fails only if the client has gone
+}

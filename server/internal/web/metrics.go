@@ -1,0 +1,222 @@
+package web
+
+import (
+	"strconv"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+
+	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/limit"
+)
+
+// metricTopics is the number of topics with metrics of their own: the busiest ones.
+const metricTopics = 100
+
+// Metrics count what a server does, for Prometheus and for the charts of the page. The methods may be called
+// concurrently. They take about 20 ns, and allocate nothing.
+type Metrics struct {
+	registry *prometheus.Registry
+	appends  prometheus.Histogram
+	syncs    prometheus.Histogram
+	records  prometheus.Counter
+	bytes    prometheus.Counter
+	leaders  prometheus.Counter
+	votes    prometheus.Counter
+}
+
+// latencies are the upper bounds of the buckets of durations, in seconds: from 50 µs to 13 s.
+var latencies = prometheus.ExponentialBuckets(50e-6, 2, 19)
+
+// NewMetrics returns metrics without any state of a server: see [Options].
+func NewMetrics(version string) *Metrics {
+	histogram := func(name, help string) prometheus.Histogram {
+		return prometheus.NewHistogram(prometheus.HistogramOpts{Name: name, Help: help, Buckets: latencies})
+	}
+	counter := func(name, help string) prometheus.Counter {
+		return prometheus.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
+	}
+	m := &Metrics{
+		registry: prometheus.NewRegistry(),
+		appends:  histogram("zue_append_duration_seconds", "Time from the arrival of an append at the leader until it is acknowledged. Appends that share an entry count once."),
+		syncs:    histogram("zue_fsync_duration_seconds", "Time that the disk needs to make appended records durable."),
+		records:  counter("zue_appended_records_total", "Records that this server has acknowledged as the leader."),
+		bytes:    counter("zue_appended_bytes_total", "Size of the batches that this server has acknowledged as the leader."),
+		leaders:  counter("zue_leader_changes_total", "How often this node has seen another leader."),
+		votes:    counter("zue_elections_total", "Elections that this node has started."),
+	}
+	m.registry.MustRegister(m.appends, m.syncs, m.records, m.bytes, m.leaders, m.votes,
+		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
+		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+			Name: "zue_build_info", Help: "Always 1. The labels have the version, and the commit if it is known.", ConstLabels: prometheus.Labels{"version": version, "commit": program.Commit()},
+		}, func() float64 { return 1 }))
+	return m
+}
+
+// Appended counts an acknowledged entry.
+func (m *Metrics) Appended(records, bytes int, took time.Duration) {
+	m.appends.Observe(took.Seconds())
+	m.records.Add(float64(records))
+	m.bytes.Add(float64(bytes))
+}
+
+// Synced counts a sync of a segment file.
+func (m *Metrics) Synced(took time.Duration) { m.syncs.Observe(took.Seconds()) }
+
+// LeaderChanged counts a new leader.
+func (m *Metrics) LeaderChanged() { m.leaders.Inc() }
+
+// Campaigned counts an election that this node has started.
+func (m *Metrics) Campaigned() { m.votes.Inc() }
+
+// state is the state of a server at a scrape.
+type state struct {
+	wire.Status
+	broker.Usage
+	limits    *limit.Limits
+	sentBytes uint64
+	// Memory in bytes.
+	requests, members, offsets int64
+}
+
+// metric is a value of the state.
+type metric struct {
+	desc  *prometheus.Desc
+	kind  prometheus.ValueType
+	value func(*state) float64
+}
+
+func gauge(name, help string, value func(*state) float64) metric {
+	return metric{prometheus.NewDesc(name, help, nil, nil), prometheus.GaugeValue, value}
+}
+
+func total(name, help string, value func(*state) float64) metric {
+	return metric{prometheus.NewDesc(name, help, nil, nil), prometheus.CounterValue, value}
+}
+
+func truth(b bool) float64 {
+	if b {
+		return 1
+	}
+	return 0
+}
+
+var metrics = []metric{
+	total("zue_failed_logins_total", "Logins with a wrong name or password.", func(s *state) float64 { return float64(s.Security.FailedLogins) }),
+	gauge("zue_guest_connections", "Connections before their TLS handshake or login.", func(s *state) float64 { return float64(s.Security.Guests) }),
+	gauge("zue_certificate_expiry_timestamp_seconds", "Unix time at which the certificate expires; 0 without TLS.", func(s *state) float64 { return float64(s.Security.CertificateExpires) }),
+	gauge("zue_log_first_offset", "Global offset of the oldest record.", func(s *state) float64 { return float64(s.FirstOffset) }),
+	gauge("zue_log_committed_offset", "Global offset after the newest record that readers see.", func(s *state) float64 { return float64(s.CommittedOffset) }),
+	gauge("zue_log_end_offset", "Global offset after the newest record.", func(s *state) float64 { return float64(s.EndOffset) }),
+	gauge("zue_log_segments", "Segment files. Each needs two memory mappings.", func(s *state) float64 { return float64(s.Segments) }),
+	gauge("zue_log_file_bytes", "Size of the segment files.", func(s *state) float64 { return float64(s.FileBytes) }),
+	gauge("zue_log_live_bytes", "Size of the batches that readers can read.", func(s *state) float64 { return float64(s.LiveBytes) }),
+	gauge("zue_log_dead_bytes", "Size of removed batches that still take disk space.", func(s *state) float64 { return float64(s.DeadBytes) }),
+	gauge("zue_log_queued_bytes", "Appended bytes that wait for the disk.", func(s *state) float64 { return float64(s.Log.QueuedBytes) }),
+	gauge("zue_log_failed", "1 if the log takes no more appends until the server is restarted.", func(s *state) float64 { return truth(s.Failed != "") }),
+	gauge("zue_disk_free_bytes", "Free space on the disk of the log.", func(s *state) float64 { return float64(s.Host.FreeBytes) }),
+	gauge("zue_disk_size_bytes", "Size of the disk of the log.", func(s *state) float64 { return float64(s.Host.DiskBytes) }),
+	total("zue_damaged_reads_total", "Reads that found damage.", func(s *state) float64 { return float64(s.Log.Corruptions) }),
+	total("zue_repaired_entries_total", "Damaged entries that were replaced with the copies of other nodes.", func(s *state) float64 { return float64(s.Log.Repaired) }),
+	total("zue_sent_bytes_total", "Bytes of all answers to clients.", func(s *state) float64 { return float64(s.sentBytes) }),
+	total("zue_sent_records_total", "Records in all answers to clients.", func(s *state) float64 { return float64(s.SentRecords) }),
+	gauge("zue_request_memory_bytes", "Memory for large requests and answers. When the limit is reached, they wait.", func(s *state) float64 { return float64(s.requests) }),
+	gauge("zue_request_memory_limit_bytes", "Limit of the memory for large requests and answers.", func(s *state) float64 { return float64(s.limits.Plan.Requests) }),
+	gauge("zue_append_memory_bytes", "Memory for appends in flight. When the limit is reached, clients wait.", func(s *state) float64 { return float64(s.limits.Appends.Taken()) }),
+	gauge("zue_append_memory_limit_bytes", "Limit of the memory for appends in flight.", func(s *state) float64 { return float64(s.limits.Plan.Appends) }),
+	gauge("zue_group_memory_bytes", "Memory for the members of consumer groups, on the leader.", func(s *state) float64 { return float64(s.members) }),
+	gauge("zue_group_memory_limit_bytes", "Limit of the memory for members. One user gets three quarters of it.", func(s *state) float64 { return float64(s.limits.Plan.Members) }),
+	gauge("zue_offset_memory_bytes", "Memory for committed offsets, on the leader.", func(s *state) float64 { return float64(s.offsets) }),
+	gauge("zue_offset_memory_limit_bytes", "Limit of the memory for offsets. One user gets three quarters of it.", func(s *state) float64 { return float64(s.limits.Plan.Offsets) }),
+	gauge("zue_backups", "Backups in progress.", func(s *state) float64 { return float64(s.Backups) }),
+	gauge("zue_backups_limit", "Limit of the backups in progress.", func(*state) float64 { return broker.MaxBackups }),
+	gauge("zue_connections", "Client connections.", func(s *state) float64 { return float64(s.Connections) }),
+	gauge("zue_connections_limit", "Limit of the client connections.", func(s *state) float64 { return float64(s.MaxConnections) }),
+	gauge("zue_topics", "Topics.", func(s *state) float64 { return float64(s.Topics.Count) }),
+	gauge("zue_partitions", "Partitions of all topics.", func(s *state) float64 { return float64(s.Topics.Partitions) }),
+	gauge("zue_partitions_limit", "Limit of the partitions of all topics.", func(s *state) float64 { return float64(s.Topics.MaxPartitions) }),
+	gauge("zue_is_leader", "1 if this server accepts appends.", func(s *state) float64 { return truth(s.Role == "leader" || s.Role == "standalone") }),
+	gauge("zue_has_leader", "1 if this server knows which node leads.", func(s *state) float64 { return truth(s.Cluster.Leader != 0) }),
+	total("zue_failed_repairs_total", "Repairs that this node has given up, until it finds the damage again.", func(s *state) float64 { return float64(s.Cluster.FailedRepairs) }),
+	gauge("zue_damaged_places", "Damaged places in the log that are not repaired yet.", func(s *state) float64 { return float64(s.Cluster.Damaged) }),
+}
+
+// Metrics with labels.
+var (
+	replicaLag      = prometheus.NewDesc("zue_replica_lag_records", "Records that a replica lacks, as the leader knows it.", []string{"replica"}, nil)
+	replicaInSync   = prometheus.NewDesc("zue_replica_in_sync", "1 if a replica is in sync, as the leader knows it.", []string{"replica"}, nil)
+	replicaContact  = prometheus.NewDesc("zue_replica_last_contact_seconds", "Time since the leader has heard from a replica.", []string{"replica"}, nil)
+	nodeConnected   = prometheus.NewDesc("zue_node_connected", "1 if this node is connected to another one.", []string{"peer"}, nil)
+	topicRecords    = prometheus.NewDesc("zue_topic_records_total", "Records that were appended to a topic; only for the busiest topics.", []string{"topic"}, nil)
+	topicBytes      = prometheus.NewDesc("zue_topic_bytes_total", "Size of the batches that were appended to a topic; only for the busiest topics.", []string{"topic"}, nil)
+	groupLag        = prometheus.NewDesc("zue_group_lag_records", "Records of a topic that a consumer group has not committed, as the leader knows it; only for the groups with the largest lag.", []string{"group", "topic"}, nil)
+	partitionLag    = prometheus.NewDesc("zue_group_partition_lag_records", "Like zue_group_lag_records, for the partitions with the largest lag.", []string{"group", "topic", "partition"}, nil)
+	groupMembers    = prometheus.NewDesc("zue_group_members", "Members of a consumer group, as the leader knows it.", []string{"group"}, nil)
+	limitReached    = prometheus.NewDesc("zue_limit_reached_total", "How often a limit has refused or delayed a client; the limit \"panic\" counts panics in requests.", []string{"limit"}, nil)
+	labelledMetrics = []*prometheus.Desc{limitReached, groupLag, partitionLag, groupMembers, replicaLag, replicaInSync, replicaContact, nodeConnected, topicRecords, topicBytes}
+)
+
+// stateCollector implements prometheus.Collector.
+type stateCollector struct{ server *Options }
+
+// Describe implements prometheus.Collector.
+func (*stateCollector) Describe(out chan<- *prometheus.Desc) {
+	for i := range metrics {
+		out <- metrics[i].desc
+	}
+	for _, d := range labelledMetrics {
+		out <- d
+	}
+}
+
+// Collect implements prometheus.Collector.
+func (c *stateCollector) Collect(out chan<- prometheus.Metric) {
+	b := c.server.Broker
+	system := b.System()
+	s := state{Usage: b.Usage(), limits: b.Limits, sentBytes: c.server.SentBytes()}
+	s.Status, _ = system.Status() // only a missing right makes it fail
+	s.requests, _ = b.Limits.Requests.Usage()
+	s.members, s.offsets = c.server.Groups.Memory()
+	for i := range metrics {
+		m := &metrics[i]
+		out <- prometheus.MustNewConstMetric(m.desc, m.kind, m.value(&s))
+	}
+	send := func(d *prometheus.Desc, kind prometheus.ValueType, v float64, labels ...string) {
+		out <- prometheus.MustNewConstMetric(d, kind, v, labels...)
+	}
+	for _, l := range s.Limits {
+		send(limitReached, prometheus.CounterValue, float64(l.Count), l.Name)
+	}
+	seen := map[string]bool{}
+	for _, g := range c.server.Groups.Lags() {
+		send(groupLag, prometheus.GaugeValue, float64(g.Lag), g.Group, g.Topic)
+		for _, p := range g.Partitions {
+			send(partitionLag, prometheus.GaugeValue, float64(p.Lag), g.Group, g.Topic, strconv.Itoa(p.Partition))
+		}
+		if !seen[g.Group] {
+			seen[g.Group] = true
+			send(groupMembers, prometheus.GaugeValue, float64(g.Members), g.Group)
+		}
+	}
+	for i := range s.Cluster.Replicas {
+		r := &s.Cluster.Replicas[i]
+		name := strconv.Itoa(int(r.Node))
+		if r.Lag != nil {
+			send(replicaLag, prometheus.GaugeValue, float64(*r.Lag), name)
+		}
+		send(replicaInSync, prometheus.GaugeValue, truth(r.InSync), name)
+		send(replicaContact, prometheus.GaugeValue, float64(r.LastContactMillis)/1000, name)
+	}
+	for _, n := range s.Cluster.Nodes {
+		if n.Node != s.Cluster.Node {
+			send(nodeConnected, prometheus.GaugeValue, truth(n.Connected), strconv.Itoa(int(n.Node)))
+		}
+	}
+	for _, l := range system.Busiest(metricTopics) {
+		send(topicRecords, prometheus.CounterValue, float64(l.Records), l.Name)
+		send(topicBytes, prometheus.CounterValue, float64(l.Bytes), l.Name)
+	}
+}

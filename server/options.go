@@ -1,0 +1,188 @@
+package server
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/conf"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/internal/auth"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/conn"
+	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/storage"
+)
+
+// Files in the data directory.
+const (
+	// AdminKeyFile has a key that logs in as an administrator, on this server only. The server writes a new one when it starts.
+	AdminKeyFile = auth.AdminKeyFile
+	// LoginRequiredFile makes clients log in, even if the log shows no users. The server writes it when it sees users.
+	LoginRequiredFile = auth.LoginRequiredFile
+)
+
+// TLSOptions configure TLS: the files CertFile, KeyFile and CAFile, and whether it is Optional. The zero value turns it off.
+type TLSOptions = auth.TLSOptions
+
+// ReadSecrets returns the secrets in a file: its lines that are not empty, without white space at their ends. It fails if
+// there are none.
+func ReadSecrets(path string) ([]string, error) { return auth.ReadSecrets(path) }
+
+// Listener accepts the connections of a [Member]: a [net.Listener] with SetDeadline, such as a [net.TCPListener]. A member that
+// stops accepts the connections that still wait in the listener's queue, if the listener is also a [syscall.Conn].
+type Listener = conn.Listener
+
+// MemberOptions configure a [Member].
+type MemberOptions struct {
+	// Dir is the data directory. It is created if it does not exist.
+	Dir string
+	// Conf is the configuration of the cluster, and Self the number of this node in it. If Conf has no nodes, the data
+	// directory determines the number and the cluster. A new directory makes the member a single server, to which other
+	// nodes can be added.
+	Conf conf.Conf
+	Self core.NodeID
+	// Join makes a member with a new data directory wait until a cluster adds it as node Self. Conf has no nodes then.
+	// If the member has joined before, it has no effect.
+	Join bool
+	// Advertise is the host:port at which other nodes and clients reach this one. Default: the address that it has in
+	// Conf, or else in the cluster.
+	Advertise string
+	// SecretFile has the cluster's secret, the same on all nodes: see [ReadSecrets]. The member reloads it when it changes.
+	// It proves the first secret to other nodes, and accepts all. Without a secret or TLS, any host can connect as a node.
+	SecretFile string
+	// TLS configures the encryption of all connections.
+	TLS TLSOptions
+	// Listener accepts the connections of clients and of other nodes, at the address that Conf has for this node. It is
+	// closed when the member has stopped or could not start.
+	Listener Listener
+	// CatchUpRate limits the bytes per second that are sent to lagging followers while clients are appending. Default:
+	// [replication.DefaultCatchUpRate].
+	CatchUpRate int64
+	// RetentionAge and RetentionBytes are the defaults of retention.ms and retention.bytes, for topics without these
+	// settings. 0: no limit.
+	RetentionAge   time.Duration
+	RetentionBytes int64
+	// CleanInterval is the time between two decisions on which records to remove. Default: [DefaultCleanInterval].
+	CleanInterval time.Duration
+	// MaxDowntime is how long the other nodes keep removed records for a node that is down. After that, it copies what
+	// is left of the log. Default: [DefaultMaxDowntime].
+	MaxDowntime time.Duration
+	// Storage configures the log; the member sets ManualCommit and Preallocate. It must have no retention of its own,
+	// which does not know topics. Logger and Compression also apply to the member. With a Sync other than
+	// storage.SyncAlways, an append is acknowledged when a quorum has it in memory.
+	Storage storage.Options
+	// Server configures the sessions.
+	Server Options
+	// NoHTTP turns off the page, the metrics and the health checks, which the listener also serves. HTTPHosts are names under
+	// which browsers reach this server; IP addresses, localhost and Advertise need not be in it. Pprof adds Go's profiles.
+	NoHTTP    bool
+	HTTPHosts []string
+	Pprof     bool
+
+	test testHooks
+}
+
+// testHooks change a member for tests.
+type testHooks struct {
+	bootID string                              // replaces the contents of bootIDFile
+	now    func() (unix, uptime time.Duration) // replaces the clocks of the node
+	tune   func(*broker.Options)               // is called before the broker starts
+}
+
+// Options configure the sessions of a server. The zero value is the default configuration.
+type Options struct {
+	// Logger gets a line for each event that concerns an operator. Default: no log.
+	Logger *slog.Logger
+	// MaxConnections is the maximum number of client connections. Further ones are refused with an error. Default:
+	// DefaultMaxConnections, or proportionally fewer if MaxMemory is less than DefaultMaxMemory; with TLS, a quarter of that.
+	MaxConnections int
+	// MaxMemory is the memory, in bytes, from which the limits for requests, groups and replication follow: see
+	// docs/limits.md. It does not set the memory limit of Go's runtime. Minimum: MinMaxMemory. Default: DefaultMaxMemory.
+	MaxMemory int64
+	// MaxPartitions is the maximum number of partitions of all topics together. The leader checks it when topics are
+	// created and extended. Default: DefaultMaxPartitions.
+	MaxPartitions int
+	// NoKafka turns off Kafka's protocol. NoAutoCreate keeps the server from creating topics that Kafka's clients ask for.
+	NoKafka, NoAutoCreate bool
+	// OffsetsRetention is how long the offsets of a consumer group without members are kept. Default: DefaultOffsetsRetention.
+	OffsetsRetention time.Duration
+	// ScrubInterval is the time between two scrubs. A scrub reads the whole log and logs damage, which a node of a
+	// cluster then repairs. Negative: no scrubs. Default: DefaultScrubInterval.
+	ScrubInterval time.Duration
+	// ScrubRate limits the bytes per second that a scrub reads. Default: DefaultScrubRate.
+	ScrubRate int64
+}
+
+// Defaults and bounds of [Options] and [MemberOptions]. Sizes are bytes.
+const (
+	DefaultCleanInterval  = 10 * time.Second
+	DefaultMaxDowntime    = 24 * time.Hour
+	DefaultScrubInterval  = 24 * time.Hour
+	DefaultScrubRate      = 16 << 20
+	DefaultMaxMemory      = 512 << 20
+	MinMaxMemory          = 64 << 20
+	DefaultMaxConnections = 20_000
+	DefaultMaxPartitions  = core.DefaultMaxPartitions
+	// DefaultOffsetsRetention is that of Kafka.
+	DefaultOffsetsRetention = 7 * 24 * time.Hour
+)
+
+// Validate returns an error that names every invalid field of o.
+func (o *Options) Validate() error {
+	var errs []error
+	if o.MaxConnections < 0 {
+		errs = append(errs, fmt.Errorf("MaxConnections is %d: must be positive, or 0 for the default, %d", o.MaxConnections, DefaultMaxConnections))
+	}
+	if o.MaxMemory != 0 && o.MaxMemory < MinMaxMemory {
+		errs = append(errs, fmt.Errorf("MaxMemory is %d: must be at least %d, or 0 for the default, %d", o.MaxMemory, MinMaxMemory, DefaultMaxMemory))
+	}
+	if o.MaxPartitions < 0 {
+		errs = append(errs, fmt.Errorf("MaxPartitions is %d: must be positive, or 0 for the default, %d", o.MaxPartitions, DefaultMaxPartitions))
+	}
+	if o.ScrubRate < 0 {
+		errs = append(errs, fmt.Errorf("ScrubRate is %d: must be positive, or 0 for the default, %d", o.ScrubRate, DefaultScrubRate))
+	}
+	if err := errors.Join(errs...); err != nil {
+		return fmt.Errorf("server options: %w", err)
+	}
+	return nil
+}
+
+// setDefaults replaces zero values.
+func (o *MemberOptions) setDefaults() {
+	s := &o.Server
+	o.Storage.Logger = cmp.Or(o.Storage.Logger, slog.New(slog.DiscardHandler))
+	o.CleanInterval, o.MaxDowntime = cmp.Or(o.CleanInterval, DefaultCleanInterval), cmp.Or(o.MaxDowntime, DefaultMaxDowntime)
+	s.Logger = cmp.Or(s.Logger, o.Storage.Logger)
+	s.MaxMemory, s.MaxPartitions = cmp.Or(s.MaxMemory, DefaultMaxMemory), cmp.Or(s.MaxPartitions, DefaultMaxPartitions)
+	s.ScrubInterval, s.ScrubRate = cmp.Or(s.ScrubInterval, DefaultScrubInterval), cmp.Or(s.ScrubRate, DefaultScrubRate)
+	s.OffsetsRetention = cmp.Or(s.OffsetsRetention, DefaultOffsetsRetention)
+	connections := int(DefaultMaxConnections * min(s.MaxMemory, DefaultMaxMemory) / DefaultMaxMemory)
+	if o.TLS.CertFile != "" {
+		connections /= tlsConnectionCost
+	}
+	s.MaxConnections = cmp.Or(s.MaxConnections, connections)
+}
+
+const (
+	// minRequestMemory is enough for the largest batch, compressed and decompressed.
+	minRequestMemory = 56 << 20
+	// tlsConnectionCost is the memory of a connection with TLS, as a multiple of that of a plain one.
+	tlsConnectionCost = 4
+)
+
+// nodeMemory returns the bytes of MaxMemory for replication and storage.
+func (o *Options) nodeMemory() int { return int(max(o.MaxMemory/4, replication.MinMemoryBytes)) }
+
+// plan divides MaxMemory. The rest is for the node, connections, partitions and garbage. docs/limits.md lists the limits.
+func (o *Options) plan() limit.Plan {
+	return limit.Plan{
+		Requests: o.MaxMemory / 8, Request: max(o.MaxMemory/4, minRequestMemory), Members: o.MaxMemory / 16, Offsets: o.MaxMemory / 8,
+		Appends:     int64(replication.MaxInFlightBytes(o.nodeMemory())) / 4 * 3, // the rest is for entries of the node itself
+		Connections: o.MaxConnections, Partitions: o.MaxPartitions,
+	}
+}
