@@ -15,6 +15,8 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/conf"
+	"github.com/zue-log/zue/server/internal/conn"
+	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/vfs"
 	"github.com/zue-log/zue/tests/programs"
@@ -44,21 +46,11 @@ func listenLazily(t *testing.T) *lazyListener {
 	return &lazyListener{TCPListener: programs.Listen(t).(*net.TCPListener), stop: make(chan struct{})}
 }
 
-// awaitServe waits until Serve has been called.
-func (s *service) awaitServe(t *testing.T) {
-	require.Eventually(t, func() bool {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		return len(s.listeners) == 1
-	}, 30*time.Second, time.Millisecond)
-}
-
 // Clients that have connected but were not accepted yet get their answers when the server stops. If their connections
 // were reset, they could not know whether their records were appended.
 func TestStopAnswersWaitingConnections(t *testing.T) {
 	l := listenLazily(t)
 	m := startSingle(t, l, t.TempDir(), storage.Options{})
-	m.current.server.awaitServe(t)
 	gone := dial(t, l.Addr().String()) // disconnects before it is accepted
 	require.NoError(t, gone.SetLinger(0))
 	require.NoError(t, gone.Close())
@@ -83,18 +75,11 @@ func TestStopAnswersWaitingConnections(t *testing.T) {
 func TestWaitingConnectionsOutliveAnInstance(t *testing.T) {
 	l := listenLazily(t)
 	defer l.Close()
-	lent, err := newInstanceListener(l)
-	require.NoError(t, err)
-	s := newService(nil, storage.SyncAlways(), nil, &cluster{}, Options{ScrubInterval: -1})
-	served := make(chan error, 1)
-	go func() { served <- s.Serve(lent) }()
-	s.awaitServe(t)
+	s := conn.NewServer(l, conn.Options{Limits: limit.New(limit.Plan{})})
+	s.Start()
 	c := dial(t, l.Addr().String())
-	require.NoError(t, lent.Close())
+	require.NoError(t, s.StopAccepting())
 	require.NoError(t, s.Shutdown(context.Background()))
-	<-served
-	_, err = newInstanceListener(l)
-	require.NoError(t, err)
 	require.NoError(t, l.TCPListener.SetDeadline(time.Now().Add(20*time.Second)))
 	next, err := l.TCPListener.Accept()
 	require.NoError(t, err)
@@ -109,7 +94,6 @@ func TestNodeStopAnswersWaitingConnections(t *testing.T) {
 	l := listenLazily(t)
 	m, err := StartMember(MemberOptions{Dir: filepath.Join(t.TempDir(), "data"), Conf: parsed, Self: 1, Listener: l})
 	require.NoError(t, err)
-	m.current.server.awaitServe(t)
 	p := newPeer(t, l.Addr().String())
 	p.send(wire.StatusRequest{})
 	stopped := make(chan error, 1)

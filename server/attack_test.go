@@ -3,9 +3,7 @@ package server
 import (
 	"bufio"
 	"bytes"
-	"context"
 	"errors"
-	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -15,7 +13,6 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -23,6 +20,9 @@ import (
 
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/tests/programs"
 )
@@ -68,7 +68,7 @@ func TestThiefCannotUndoLockout(t *testing.T) {
 }
 
 func TestGuestsGetFewAnswers(t *testing.T) {
-	c := startSecure(t, 1, false, func(s *service) { s.guests.timeout = time.Hour })
+	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Timeouts.Guest = time.Hour })
 	for _, request := range [][]byte{
 		wire.HelloRequest{Version: 1}.AppendTo(nil),
 		kmsg.NewRequestFormatter().AppendRequest(nil, &kmsg.ApiVersionsRequest{}, 1),
@@ -80,35 +80,6 @@ func TestGuestsGetFewAnswers(t *testing.T) {
 		_, err = io.Copy(io.Discard, conn)
 		require.NotErrorIs(t, err, os.ErrDeadlineExceeded, "the server must close the connection: %q", request)
 	}
-}
-
-// connFrom is a connection that has only an address.
-type connFrom struct {
-	net.Conn
-	host byte
-}
-
-func (c *connFrom) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(10, 0, 0, c.host)} }
-
-func TestFloodDelaysOnlyItsOrigin(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		g, checked := newGuests(new(Options{}.withDefaults())), make(chan byte)
-		g.processors = make(chan struct{}, 1)
-		hosts := append(bytes.Repeat([]byte{1}, 100), 2)
-		for i, host := range hosts {
-			conn := &connFrom{host: host}
-			defer g.leave(conn)
-			go g.checkPassword(g.enter(context.Background(), conn), conn, fmt.Sprint("user", i), func() bool {
-				checked <- host
-				return true
-			})
-			synctest.Wait()
-		}
-		for i := range hosts {
-			hosts[i] = <-checked
-		}
-		require.Equal(t, 1, bytes.IndexByte(hosts, 2), "the number of logins before that of the second host")
-	})
 }
 
 func TestHTTPFloodClosesOnlyItsOwnConnections(t *testing.T) {
@@ -146,11 +117,11 @@ func TestUsersSurviveCleaning(t *testing.T) {
 		require.NoError(t, key.AddUser(t.Context(), user, passwordOf(user)))
 	}
 	require.NoError(t, key.DeleteUser(t.Context(), "gone"))
-	s := led.current.server
+	s := led.current
 	c.eventually("the compaction of old tables", func() error {
 		_, err := key.Append(t.Context(), nil, make([]byte, 4000))
 		require.NoError(t, err)
-		if _, lease, err := s.record(s.accounts.loaded.Load().partition, 2, unreserved); err == nil {
+		if _, lease, err := s.node.Partitions().Record(s.usersPartition(), 2, partition.Unreserved); err == nil {
 			lease.Release()
 			return errors.New("the table before the last one exists")
 		}
@@ -162,6 +133,6 @@ func TestUsersSurviveCleaning(t *testing.T) {
 		}
 		n.start()
 		c.eventually("a login", func() error { return wire.Login(dial(t, n.addr), "reader", passwordOf("reader")) })
-		require.Equal(t, errLogin, wire.Login(dial(t, n.addr), "gone", passwordOf("gone")))
+		require.ErrorContains(t, wire.Login(dial(t, n.addr), "gone", passwordOf("gone")), conn.ErrLogin.Message)
 	}
 }

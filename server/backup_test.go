@@ -13,6 +13,7 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/inspect"
 	"github.com/zue-log/zue/storage/vfs"
@@ -107,7 +108,7 @@ func TestBackupOfAFileThatCannotBeRead(t *testing.T) {
 
 func TestServerEndsBackups(t *testing.T) {
 	var tight atomic.Bool
-	addr, s, _ := start(t, storage.Options{}, func(s *service) { s.backupIdle, s.diskTight = 200*time.Millisecond, tight.Load })
+	addr, s, _ := start(t, storage.Options{}, func(s *broker.Options) { s.Limits.Timeouts.BackupIdle, s.DiskTight = 200*time.Millisecond, tight.Load })
 	s.append(t, storage.Record{Value: []byte("v")})
 	read := wire.SnapshotReadRequest{Length: 8}
 
@@ -118,13 +119,13 @@ func TestServerEndsBackups(t *testing.T) {
 		p.send(read)
 		require.Equal(t, wire.TypeSnapshotReadResponse, p.frame().Type)
 	}
-	require.Eventually(t, func() bool { return s.backups.Load() == 0 }, time.Minute, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return s.broker.Usage().Backups == 0 }, time.Minute, 10*time.Millisecond)
 	p.send(read)
 	require.Contains(t, p.refused(wire.CodeOverloaded), "has read nothing for 200ms")
 
 	p.snapshot()
 	tight.Store(true)
-	require.Eventually(t, func() bool { return s.backups.Load() == 0 }, time.Minute, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return s.broker.Usage().Backups == 0 }, time.Minute, 10*time.Millisecond)
 	p.send(read)
 	require.Contains(t, p.refused(wire.CodeOverloaded), "almost full")
 	p.send(wire.SnapshotRequest{})
@@ -134,7 +135,7 @@ func TestServerEndsBackups(t *testing.T) {
 func TestBackupsAreBounded(t *testing.T) {
 	addr, s, _ := start(t, storage.Options{})
 	var peers []*peer
-	for range maxBackups {
+	for range broker.MaxBackups {
 		p := newPeer(t, addr)
 		p.snapshot()
 		peers = append(peers, p)
@@ -143,7 +144,7 @@ func TestBackupsAreBounded(t *testing.T) {
 	p.send(wire.SnapshotRequest{})
 	require.Contains(t, p.refused(wire.CodeOverloaded), "4 backups")
 	require.NoError(t, peers[0].c.Close())
-	require.Eventually(t, func() bool { return s.backups.Load() < maxBackups }, time.Minute, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return s.broker.Usage().Backups < broker.MaxBackups }, time.Minute, 10*time.Millisecond)
 	p.snapshot()
-	require.EqualValues(t, maxBackups, s.backups.Load())
+	require.EqualValues(t, broker.MaxBackups, s.broker.Usage().Backups)
 }

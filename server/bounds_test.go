@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/tests/programs"
 )
@@ -25,13 +26,13 @@ func large(n int) []byte {
 }
 
 // requestMemory returns the bytes that requests have taken from the budget.
-func (s *service) requestMemory() int64 {
-	taken, _ := s.limits.requests.Usage()
+func (s *instance) requestMemory() int64 {
+	taken, _ := s.broker.Limits.Requests.Usage()
 	return taken
 }
 
 // awaitMemory waits until requests have taken at least least and at most most bytes.
-func (s *service) awaitMemory(t *testing.T, least, most int64) {
+func (s *instance) awaitMemory(t *testing.T, least, most int64) {
 	t.Helper()
 	require.EventuallyWithT(t, func(t *assert.CollectT) {
 		n := s.requestMemory()
@@ -94,11 +95,27 @@ func TestStopAnswersLargeRequest(t *testing.T) {
 	require.NoError(t, <-done)
 }
 
+// oneConnListener first returns conn.
+type oneConnListener struct {
+	Listener
+	conn net.Conn
+}
+
+func (l *oneConnListener) Accept() (net.Conn, error) {
+	if c := l.conn; c != nil {
+		l.conn = nil
+		return c, nil
+	}
+	return l.Listener.Accept()
+}
+
 // After a failed write, the server writes nothing more, because it is unknown how much was written.
 func TestNoWriteAfterFailedWrite(t *testing.T) {
-	_, s, _ := start(t, storage.Options{}, func(s *service) { s.writeTimeout = time.Second })
 	near, far := net.Pipe()
-	s.open(far)
+	l := &oneConnListener{Listener: programs.Listen(t).(Listener), conn: far}
+	m := startSingle(t, l, t.TempDir(), storage.Options{}, func(s *broker.Options) { s.Limits.Timeouts.Write = time.Second })
+	defer m.Stop(t.Context())
+	s := m.current
 	defer near.Close()
 	b, err := wire.AppendRequest{Value: []byte("v")}.AppendTo(nil)
 	require.NoError(t, err)
@@ -107,7 +124,7 @@ func TestNoWriteAfterFailedWrite(t *testing.T) {
 	require.NoError(t, err)
 	_, err = io.ReadFull(near, make([]byte, 5))
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { return s.count() == 0 }, 30*time.Second, 10*time.Millisecond, "the server gives up")
+	require.Eventually(t, func() bool { return s.conns.Stats().Connections == 0 }, 30*time.Second, 10*time.Millisecond, "the server gives up")
 	rest, err := io.ReadAll(near)
 	require.NoError(t, err)
 	require.Empty(t, rest)

@@ -173,7 +173,7 @@ func (c *testCluster) whole(end uint64) {
 			if st.CommittedOffset != end || len(st.Cluster.Voters) != len(c.nodes) || st.Cluster.Changing || len(st.Cluster.Learners) > 0 {
 				return fmt.Errorf("node %d: %s, committed %d, not %d; voters %v", n.id, st.Role, st.CommittedOffset, end, st.Cluster.Voters)
 			}
-			if st.Role == "leader" || st.Role == roleAlone {
+			if st.Role == "leader" || st.Role == "standalone" {
 				leaders++
 				if st.Cluster.InSync != len(c.nodes) {
 					return fmt.Errorf("%d are in sync", st.Cluster.InSync)

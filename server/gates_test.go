@@ -14,13 +14,14 @@ import (
 
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/server/limit"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage"
 )
 
 // occupy takes all places of an owner for scans and changes, until the end of the test.
-func (s *service) occupy(t *testing.T, owner string) {
-	for gate, places := range map[*limit.Gate]int{s.limits.scans: maxScans, s.limits.changes: maxChanges} {
+func (s *instance) occupy(t *testing.T, owner string) {
+	for gate, places := range map[*limit.Gate]int{s.broker.Limits.Scans: limit.MaxScans, s.broker.Limits.Changes: limit.MaxChanges} {
 		for range places {
 			leave, err := gate.Enter(t.Context(), owner)
 			require.NoError(t, err)
@@ -31,9 +32,9 @@ func (s *service) occupy(t *testing.T, owner string) {
 
 // A user's scans and changes do not delay another user.
 func TestSlowRequestsOfOneUser(t *testing.T) {
-	c := startSecure(t, 1, false, func(s *service) { s.frameTimeout = 500 * time.Millisecond })
+	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Timeouts.Frame = 500 * time.Millisecond })
 	require.NoError(t, c.root.Grant(t.Context(), "writer", wire.Grant{Right: wire.RightAdmin, Pattern: "mi*"}))
-	c.led.current.server.occupy(t, "writer")
+	c.led.current.occupy(t, "writer")
 	busy, other := c.login(c.led, "writer"), c.login(c.led, "root")
 	for _, m := range []message{
 		wire.StatusRequest{}, wire.TopicsRequest{}, wire.OffsetForTimeRequest{Partition: c.partitions["mine"]},
@@ -41,18 +42,18 @@ func TestSlowRequestsOfOneUser(t *testing.T) {
 		wire.UserChangeRequest{Op: wire.UserPassword, Name: "writer", Credential: scram.NewCredential("another password")},
 	} {
 		busy.send(m)
-		require.Equal(t, errOwnerBusy.Message, busy.refused(wire.CodeOverloaded), "%T", m)
+		require.Contains(t, busy.refused(wire.CodeOverloaded), "too many slow requests", "%T", m)
 		other.send(m)
 		require.NotEqual(t, wire.TypeError, other.frame().Type, "%T", m)
 	}
-	require.GreaterOrEqual(t, c.led.current.server.reached("busy_user"), uint64(5))
+	require.GreaterOrEqual(t, c.led.current.reached("busy_user"), uint64(5))
 }
 
 func TestSlowKafkaRequests(t *testing.T) {
-	addr, s, _ := start(t, storage.Options{}, func(s *service) { s.frameTimeout = 500 * time.Millisecond })
+	addr, s, _ := start(t, storage.Options{}, func(s *broker.Options) { s.Limits.Timeouts.Frame = 500 * time.Millisecond })
 	c := dial(t, addr)
 	require.NoError(t, commitOffset(t, c, "g", 1))
-	s.occupy(t, originOf(c).String())
+	s.occupy(t, "127.0.0.1/32")
 	require.Equal(t, kerr.RequestTimedOut.Code, createTopic(t, c, "t").ErrorCode)
 	deleted := askKafka[*kmsg.DeleteGroupsResponse](t, c, &kmsg.DeleteGroupsRequest{Groups: []string{"g"}})
 	require.Equal(t, kerr.CoordinatorNotAvailable.Code, deleted.Groups[0].ErrorCode)
@@ -74,12 +75,13 @@ func TestSlowKafkaRequests(t *testing.T) {
 func TestScrapesOfOneUser(t *testing.T) {
 	var blocked atomic.Bool
 	resume := make(chan struct{})
-	c := startSecure(t, 1, false, func(s *service) {
-		s.host = func() wire.HostStatus {
+	c := startSecure(t, 1, false, func(s *broker.Options) {
+		describe := s.Describe
+		s.Describe = func(st *wire.Status) {
 			if blocked.Load() {
 				<-resume
 			}
-			return wire.HostStatus{}
+			describe(st)
 		}
 	})
 	scrape := func(user string) int {
@@ -101,12 +103,12 @@ func TestScrapesOfOneUser(t *testing.T) {
 	require.Equal(t, http.StatusServiceUnavailable, <-codes, "the user has its share")
 	blocked.Store(false)
 	require.Equal(t, http.StatusOK, scrape("root"))
-	require.NotZero(t, c.led.current.server.reached("busy_user"))
+	require.NotZero(t, c.led.current.reached("busy_user"))
 }
 
 // A user that creates and deletes topics cannot use up the numbers of partitions.
 func TestPartitionRate(t *testing.T) {
-	c := startSecure(t, 1, false, func(s *service) { s.limits.created = limit.NewRate(1, 15_000) })
+	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Created = limit.NewRate(1, 15_000) })
 	require.NoError(t, c.root.Grant(t.Context(), "writer", wire.Grant{Right: wire.RightAdmin, Pattern: "mi*"}))
 	writer := connect(t, c.led.addr, c.as("writer"))
 	for range 2 {
@@ -116,7 +118,7 @@ func TestPartitionRate(t *testing.T) {
 	requireCode(t, wire.CodeInvalidTopic, writer.CreateTopics(t.Context(), 1, "mill"))
 	_, err := kadm.NewClient(c.kafka("writer")).CreateTopic(t.Context(), 1, -1, nil, "mill")
 	require.ErrorIs(t, err, kerr.InvalidTopicException)
-	require.EqualValues(t, 2, c.led.current.server.reached("partitions"))
+	require.EqualValues(t, 2, c.led.current.reached("partitions"))
 	require.NoError(t, c.root.CreateTopics(t.Context(), 10_000, "a", "b"))
 	require.NoError(t, c.root.CreateTopics(t.Context(), 1, "mill"))
 	require.NoError(t, writer.DeleteTopics(t.Context(), "mill"))

@@ -15,6 +15,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/vfs"
 	"github.com/zue-log/zue/tests/programs"
@@ -110,15 +111,6 @@ func TestHTTPGarbage(t *testing.T) {
 	require.Contains(t, string(answer), "200 OK")
 }
 
-// The page needs little memory for large records.
-func TestPageCutsRecords(t *testing.T) {
-	_, s, _ := start(t, storage.Options{})
-	s.append(t, storage.Record{Key: make([]byte, 1<<20), Value: make([]byte, 1<<20)})
-	found, _, err := s.excerpts(t.Context(), 0, 0, 50)
-	require.NoError(t, err)
-	require.Less(t, cap(found[0].Key)+cap(found[0].Value), 8<<10)
-}
-
 // A topic that is not among the busiest must not look idle.
 func TestPageRateOfQuietTopic(t *testing.T) {
 	addr, _, _ := start(t, storage.Options{Sync: storage.SyncNever()})
@@ -163,7 +155,7 @@ func TestReadyNeedsMajority(t *testing.T) {
 // A single server says that its disk is stuck.
 func TestStuckDisk(t *testing.T) {
 	mem, stuck := vfs.NewMem(), make(chan struct{})
-	addr, _, _ := start(t, storage.Options{FS: mem}, func(s *service) { s.stuckWrite = 100 * time.Millisecond })
+	addr, _, _ := start(t, storage.Options{FS: mem}, func(s *broker.Options) { s.Limits.Timeouts.StuckWrite = 100 * time.Millisecond })
 	p := newPeer(t, addr)
 	p.append("a")
 	release := sync.OnceFunc(func() { close(stuck) })
@@ -226,4 +218,59 @@ func TestNoHTTP(t *testing.T) {
 	answer, err := io.ReadAll(c)
 	require.NoError(t, err)
 	require.NotContains(t, string(answer), "HTTP")
+}
+
+// Only pages of this server may read its records.
+func TestOtherPages(t *testing.T) {
+	addr := startCluster(t, 1, func(o *MemberOptions) { o.HTTPHosts = []string{"zue.example"} }).nodes[0].addr
+	status := func(path string, change func(*http.Request)) int {
+		r, err := http.NewRequest(http.MethodGet, "http://"+addr+path, nil)
+		require.NoError(t, err)
+		r.Host, r.Close = "127.0.0.1:9000", true
+		change(r)
+		answer, err := http.DefaultTransport.RoundTrip(r)
+		require.NoError(t, err)
+		defer answer.Body.Close()
+		return answer.StatusCode
+	}
+	header := func(key, value string) func(*http.Request) {
+		return func(r *http.Request) { r.Header.Set(key, value) }
+	}
+	host := func(name string) func(*http.Request) { return func(r *http.Request) { r.Host = name } }
+	for _, path := range []string{"/status", "/cluster.json", "/node.json", "/topics.json", "/records.json?topic=default&partition=0"} {
+		allowed := status(path, func(*http.Request) {})
+		require.NotEqual(t, http.StatusForbidden, allowed, path)
+		for name, change := range map[string]func(*http.Request){
+			"localhost": host("localhost:9000"), "IPv6": host("[::1]:9000"), "configured": host("ZUE.example:9000"),
+			"same page": header("Origin", "http://127.0.0.1:9000"),
+		} {
+			require.Equal(t, allowed, status(path, change), "%s from %s", path, name)
+		}
+		for name, change := range map[string]func(*http.Request){
+			"a name that points here": host("attacker.example:9000"), "another origin": header("Origin", "http://attacker.example"),
+			"another port": header("Origin", "http://127.0.0.1:8000"), "a sandbox": header("Origin", "null"),
+			"another site": header("Sec-Fetch-Site", "cross-site"),
+		} {
+			require.Equal(t, http.StatusForbidden, status(path, change), "%s from %s", path, name)
+		}
+	}
+	require.Equal(t, http.StatusOK, status("/metrics", host("zue-1.monitoring")))
+	require.Equal(t, http.StatusMethodNotAllowed, status("/status", func(r *http.Request) { r.Method = http.MethodPost }))
+}
+
+// Clients that never finish their requests cannot lock out a new client.
+func TestUnfinishedHTTPRequests(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{})
+	request := func(text string) net.Conn {
+		c := dial(t, addr)
+		_, err := io.WriteString(c, text)
+		require.NoError(t, err)
+		return c
+	}
+	for range 300 {
+		request("POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n")
+	}
+	answer, err := io.ReadAll(request("GET /status HTTP/1.0\r\nHost: localhost\r\n\r\n"))
+	require.NoError(t, err)
+	require.Contains(t, string(answer), `"role":"standalone"`)
 }

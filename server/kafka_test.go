@@ -17,6 +17,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/kafka"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/tests/programs"
@@ -160,15 +162,15 @@ func TestKafkaVersions(t *testing.T) {
 	a := kmsg.NewPtrApiVersionsResponse()
 	require.NoError(t, a.ReadFrom(answer[4:]))
 	require.Equal(t, kerr.UnsupportedVersion.Code, a.ErrorCode)
-	require.Len(t, a.ApiKeys, len(kafkaAPIs))
+	require.Len(t, a.ApiKeys, len(kafka.Versions()))
 }
 
 // FuzzKafka sends bytes after the header of each type of request. The server must survive.
 func FuzzKafka(f *testing.F) {
 	addr, _, _ := start(f, storage.Options{Sync: storage.SyncNever()})
 	add := func(r kmsg.Request) {
-		api := kafkaAPIs[r.Key()]
-		for _, version := range []int16{api.min, api.max} {
+		api := versionsOf(r)
+		for _, version := range []int16{api.MinVersion, api.MaxVersion} {
 			var tags []byte // of the header
 			if r.SetVersion(version); r.IsFlexible() {
 				tags = []byte{0}
@@ -177,9 +179,10 @@ func FuzzKafka(f *testing.F) {
 		}
 	}
 	add(produceRequest("default", batch.Append(nil, []storage.Record{{Value: []byte("v")}}, 1)))
-	for key := range kafkaAPIs {
-		r := kmsg.RequestForKey(key)
-		if add(r); key != int16(kmsg.DeleteTopics) { // the other requests need the topic
+	for _, api := range kafka.Versions() {
+		r := kmsg.RequestForKey(api.ApiKey)
+		add(r)
+		if api.ApiKey != int16(kmsg.DeleteTopics) { // the other requests need the topic
 			populate(reflect.ValueOf(r))
 			add(r)
 		}
@@ -255,7 +258,8 @@ func TestKafkaRefusalWithoutAnswer(t *testing.T) {
 	led.dial().create("orders", 1)
 	follower := k.followers(led)[0]
 	k.eventually("the follower has the topic", func() error {
-		_, err := follower.current.server.partition("orders", 0)
+		system := follower.current.broker.System()
+		_, err := system.Topic("orders")
 		return err
 	})
 	body := batch.Append(nil, []storage.Record{{Value: []byte("v")}}, 1)
@@ -289,14 +293,14 @@ func TestKafkaInternalTopic(t *testing.T) {
 	m.AllowAutoTopicCreation = true
 	for range 3 { // repeated names are answered once
 		topic := kmsg.NewMetadataRequestTopic()
-		topic.Topic = new(offsetsTopic)
+		topic.Topic = new(wire.OffsetsTopic)
 		m.Topics = append(m.Topics, topic)
 	}
 	a, err := m.RequestWith(t.Context(), c)
 	require.NoError(t, err)
 	require.Len(t, a.Topics, 1)
 	require.Equal(t, kerr.UnknownTopicOrPartition.Code, a.Topics[0].ErrorCode)
-	_, errs := answers(t, c, produceRequest(offsetsTopic, batch.Append(nil, []storage.Record{{Value: []byte("v")}}, 1)))
+	_, errs := answers(t, c, produceRequest(wire.OffsetsTopic, batch.Append(nil, []storage.Record{{Value: []byte("v")}}, 1)))
 	require.Equal(t, []error{kerr.InvalidTopicException}, errs)
 
 	r := kmsg.NewPtrOffsetCommitRequest()
@@ -324,7 +328,7 @@ func TestKafkaSplitRequests(t *testing.T) {
 		}[i%3]
 		stream = append(stream, new(kmsg.RequestFormatter).AppendRequest(nil, r, i)...)
 	}
-	for _, piece := range []int{1, 3, kafkaReadAhead - 1, kafkaReadAhead + 1, len(stream)} {
+	for _, piece := range []int{1, 3, 128 - 1, kafkaReadAhead + 1, len(stream)} {
 		c := dial(t, addr)
 		for b := range slices.Chunk(stream, piece) {
 			_, err := c.Write(b)
@@ -364,7 +368,7 @@ func TestKafkaShutdownWhilePolling(t *testing.T) {
 	_, err := c.Read(make([]byte, 1))
 	require.NoError(t, err)
 	client.Go(func() { _, _ = io.Copy(io.Discard, c) })
-	ctx, cancel := context.WithTimeout(t.Context(), 5*drainTime)
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
 	require.NoError(t, m.Stop(ctx))
 	require.NoError(t, ctx.Err(), "Stop had to close the connection")

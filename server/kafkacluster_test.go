@@ -6,28 +6,32 @@ import (
 	"io"
 	"net"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"time"
-	"unique"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/internal/kafka"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
+
+func versionsOf(r kmsg.Request) kmsg.ApiVersionsResponseApiKey {
+	all := kafka.Versions()
+	return all[slices.IndexFunc(all, func(api kmsg.ApiVersionsResponseApiKey) bool { return api.ApiKey == r.Key() })]
+}
 
 // askKafka sends a request in its newest version, and returns the answer. Unlike a client, it never tries again.
 func askKafka[A kmsg.Response](t *testing.T, c net.Conn, r kmsg.Request) A {
 	t.Helper()
 	require.NoError(t, c.SetDeadline(time.Now().Add(patience)))
-	r.SetVersion(kafkaAPIs[r.Key()].max)
+	r.SetVersion(versionsOf(r).MaxVersion)
 	sendKafka(t, c, r)
 	var size uint32
 	require.NoError(t, binary.Read(c, binary.BigEndian, &size))
@@ -99,11 +103,12 @@ func TestKafkaSettingsOnFollower(t *testing.T) {
 	k.whole(0)
 	follower := k.followers(k.leader())[0]
 	a := askKafka[*kmsg.IncrementalAlterConfigsResponse](t, dial(t, follower.addr), &kmsg.IncrementalAlterConfigsRequest{
-		Resources: []kmsg.IncrementalAlterConfigsRequestResource{{ResourceType: topicResource, ResourceName: "default",
+		Resources: []kmsg.IncrementalAlterConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "default",
 			Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: "max.message.bytes", Value: new("1000")}}}},
 	})
 	require.NoError(t, kerr.ErrorForCode(a.Resources[0].ErrorCode))
-	require.EqualValues(t, 1000, follower.current.server.maxMessage(0))
+	policy, _, _ := follower.current.node.Catalog().Policy(0)
+	require.EqualValues(t, 1000, policy.MaxMessageBytes)
 }
 
 // A client creates a topic on the leader, and asks any node for its metadata.
@@ -152,7 +157,7 @@ func TestKafkaLagAfterFailover(t *testing.T) {
 	require.NoError(t, commitOffset(t, dial(t, led.addr), "g", 1))
 	led.stop()
 	k.eventually("the lag", func() error {
-		if lags := k.leader().current.server.groupLags(); len(lags) != 1 || lags[0].Lag != 2 || lags[0].Partitions[0].Lag != 2 {
+		if lags := k.leader().current.groups.Lags(); len(lags) != 1 || lags[0].Lag != 2 || lags[0].Partitions[0].Lag != 2 {
 			return fmt.Errorf("%v", lags)
 		}
 		return nil
@@ -208,40 +213,8 @@ func TestKafkaDamagedOffsets(t *testing.T) {
 	})
 	require.EqualValues(t, 99, got)
 	// Readers see the repaired segment before the core ends the repair and counts it.
-	require.Eventually(t, func() bool { return next.Status().Cluster.Damaged == 0 }, patience, repairPoll)
+	require.Eventually(t, func() bool { return next.Status().Cluster.Damaged == 0 }, patience, 5*time.Millisecond)
 	require.NotZero(t, next.Status().Cluster.Repaired)
-}
-
-// A member loses its partition just after its commit was checked. The commit of the next owner must come later in the log.
-func TestKafkaCommitsKeepOrder(t *testing.T) {
-	_, s, _ := start(t, storage.Options{})
-	l, err := s.leading()
-	require.NoError(t, err)
-	var failed error
-	done := make(chan struct{})
-	require.NoError(t, commitTo(l, 0)) // creates the topic
-	log, err := l.logPartition()
-	require.NoError(t, err)
-	require.NoError(t, l.MayCommit("g", "", "", -1, func() {
-		go func() {
-			defer close(done)
-			failed = commitTo(l, 2)
-		}()
-		select {
-		case <-done:
-		case <-time.After(200 * time.Millisecond): // its chance to overtake
-		}
-		_, err = l.appendAs("g", nil, log, []storage.Record{{Key: offsetKey("g", 0)}})
-	}))
-	require.NoError(t, err)
-	<-done
-	require.NoError(t, failed)
-	require.EqualValues(t, 2, l.committed("g")[0].position)
-}
-
-// commitTo commits an offset of the group g.
-func commitTo(l *leading, next int64) error {
-	return l.commit("g", outsider, map[uint32]offset{0: {next: next, owner: unique.Make("")}}, unreserved)
 }
 
 func TestKafkaOffsetsCannotBeTrimmed(t *testing.T) {
@@ -249,7 +222,7 @@ func TestKafkaOffsetsCannotBeTrimmed(t *testing.T) {
 	c := dial(t, addr)
 	require.NoError(t, commitOffset(t, c, "g", 1))
 	a := askKafka[*kmsg.DeleteRecordsResponse](t, c, &kmsg.DeleteRecordsRequest{Topics: []kmsg.DeleteRecordsRequestTopic{
-		{Topic: offsetsTopic, Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Offset: -1}}},
+		{Topic: wire.OffsetsTopic, Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Offset: -1}}},
 	}})
 	require.Equal(t, kerr.InvalidTopicException.Code, a.Topics[0].Partitions[0].ErrorCode)
 }
@@ -273,50 +246,10 @@ func TestKafkaHostileCounts(t *testing.T) {
 	}
 }
 
-// A goroutine may stall while its node is deposed and elected again. It must then neither load nor commit offsets.
-func TestKafkaOffsetsOfOldTerm(t *testing.T) {
-	k := startCluster(t, 3)
-	k.whole(0)
-	led := k.leader()
-	require.NoError(t, commitOffset(t, dial(t, led.addr), "g", 1))
-	old, err := led.current.server.leading()
-	require.NoError(t, err)
-	for _, to := range []*testNode{k.followers(led)[0], led} {
-		k.eventually("the transfer", func() error {
-			if now := k.leader(); now != to {
-				_, err := now.current.server.node.Transfer(t.Context(), to.id)
-				return fmt.Errorf("node %d leads: %v", now.id, err)
-			}
-			return nil
-		})
-	}
-	c := dial(t, led.addr)
-	k.eventually("a commit", func() error { return commitOffset(t, c, "g", 3) })
-	assert.ErrorIs(t, old.load(), core.ErrNotLeader)
-	assert.Error(t, commitTo(old, 2))
-	_, err = old.appendAs("g", nil, old.log.Load(), []storage.Record{{Key: offsetKey("g", 0)}})
-	assert.ErrorIs(t, err, core.ErrNotLeader)
-}
-
 // Each record of a commit repeats the name of the group, so a long name would multiply the memory for the request.
 func TestKafkaLongGroupName(t *testing.T) {
 	addr, _, _ := start(t, storage.Options{})
 	c := dial(t, addr)
 	require.NoError(t, commitOffset(t, c, strings.Repeat("g", 1024), 1))
 	require.Equal(t, kerr.InvalidGroupID, commitOffset(t, c, strings.Repeat("g", 1025), 1))
-}
-
-// A commit waits while the state of its group is being saved, and saves it again if that fails.
-func TestKafkaCommitFollowsState(t *testing.T) {
-	k := startCluster(t, 3)
-	k.whole(0)
-	s, c := k.leader().current.server, dial(t, k.leader().addr)
-	require.NoError(t, commitOffset(t, c, "g", 1))
-	l, err := s.leading()
-	require.NoError(t, err)
-	endSave := l.beginSave("g")
-	failure := time.AfterFunc(100*time.Millisecond, func() { endSave(core.ErrOverloaded) })
-	require.NoError(t, commitOffset(t, c, "g", 2))
-	require.False(t, failure.Stop(), "the commit has not waited")
-	require.EqualValues(t, 2, l.committed("g")[0].position, "the state is between the commits")
 }

@@ -14,7 +14,6 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/server/users"
 )
 
 // kafka returns a client that logs in with SCRAM, unless user is empty.
@@ -66,19 +65,19 @@ func TestKafkaRights(t *testing.T) {
 	commit := func(topic string) kmsg.Request {
 		return &kmsg.OffsetCommitRequest{Group: "g", Generation: -1, Topics: []kmsg.OffsetCommitRequestTopic{{Topic: topic, Partitions: make([]kmsg.OffsetCommitRequestTopicPartition, 1)}}}
 	}
-	for _, topic := range []string{theirs, users.Topic, offsetsTopic} {
+	for _, topic := range []string{theirs, wire.UsersTopic, wire.OffsetsTopic} {
 		refused(kerr.TopicAuthorizationFailed, commit(topic),
 			&kmsg.FetchRequest{MaxBytes: 1 << 20, Topics: []kmsg.FetchRequestTopic{{Topic: topic, Partitions: make([]kmsg.FetchRequestTopicPartition, 1)}}},
 			&kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: &topic}}},
 			&kmsg.ListOffsetsRequest{Topics: []kmsg.ListOffsetsRequestTopic{{Topic: topic, Partitions: make([]kmsg.ListOffsetsRequestTopicPartition, 1)}}},
 			&kmsg.OffsetFetchRequest{Group: "g", Topics: []kmsg.OffsetFetchRequestTopic{{Topic: topic, Partitions: []int32{0}}}},
-			&kmsg.DescribeConfigsRequest{Resources: []kmsg.DescribeConfigsRequestResource{{ResourceType: topicResource, ResourceName: topic}}})
+			&kmsg.DescribeConfigsRequest{Resources: []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic}}})
 	}
 	refused(kerr.TopicAuthorizationFailed, produceRequest("mine", producedBy(t, 1, 0)),
 		&kmsg.DeleteTopicsRequest{TopicNames: []string{"mine"}},
 		&kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{{Topic: "mind", NumPartitions: 1, ReplicationFactor: 1}}},
 		&kmsg.CreatePartitionsRequest{Topics: []kmsg.CreatePartitionsRequestTopic{{Topic: "mine", Count: 2}}},
-		&kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{{ResourceType: topicResource, ResourceName: "mine"}}},
+		&kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "mine"}}},
 		&kmsg.DeleteRecordsRequest{Topics: []kmsg.DeleteRecordsRequestTopic{{Topic: "mine", Partitions: make([]kmsg.DeleteRecordsRequestTopicPartition, 1)}}})
 	refused(kerr.UnknownTopicOrPartition, &kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new("mind")}}})
 	refused(kerr.ClusterAuthorizationFailed, &kmsg.InitProducerIDRequest{}, &kmsg.DescribeACLsRequest{},

@@ -8,7 +8,6 @@ import (
 	"math"
 	"net"
 	"net/http"
-	"reflect"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -16,70 +15,24 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/server/limit"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/tests/programs"
 )
 
 // reached returns how often the status says that a limit was reached.
-func (s *service) reached(name string) uint64 {
-	all := s.status().Limits
+func (s *instance) reached(name string) uint64 {
+	all := s.member.Status().Limits
 	return all[slices.IndexFunc(all, func(l wire.LimitStatus) bool { return l.Name == name })].Count
-}
-
-// fillFields gives each list of a request two elements, and each string three bytes.
-func fillFields(v reflect.Value) {
-	switch v.Kind() {
-	case reflect.Struct:
-		for i := range v.NumField() {
-			if f := v.Type().Field(i); f.IsExported() && f.Name != "Version" {
-				fillFields(v.Field(i))
-			}
-		}
-	case reflect.Pointer:
-		v.Set(reflect.New(v.Type().Elem()))
-		fillFields(v.Elem())
-	case reflect.Slice:
-		v.Set(reflect.MakeSlice(v.Type(), 2, 2))
-		fillFields(v.Index(0))
-		fillFields(v.Index(1))
-	case reflect.String:
-		v.SetString("abc")
-	case reflect.Int8, reflect.Int16, reflect.Int32, reflect.Int64:
-		v.SetInt(0x55) // a scan that takes it for a length fails
-	}
-}
-
-// The scan of each version of each request ends exactly where kmsg's encoding ends.
-func TestKafkaLayouts(t *testing.T) {
-	require.Len(t, kafkaLayouts, len(kafkaAPIs))
-	for key, api := range kafkaAPIs {
-		for version := api.min; version <= api.max; version++ {
-			r := kmsg.RequestForKey(key)
-			r.SetVersion(version)
-			fillFields(reflect.ValueOf(r).Elem())
-			body := r.AppendTo(nil)
-			_, err := scanRequest(r, body)
-			require.NoError(t, err, "%s %d", kmsg.NameForKey(key), version)
-			if len(body) > 0 {
-				_, err = scanRequest(r, body[:len(body)-1])
-				require.Error(t, err, "%s %d", kmsg.NameForKey(key), version)
-			}
-		}
-	}
-	r := &kmsg.DeleteGroupsRequest{Version: 2, Groups: []string{"", "ab"}}
-	r.UnknownTags.Set(7, nil)
-	memory, err := scanRequest(r, r.AppendTo(nil))
-	require.NoError(t, err)
-	require.Equal(t, 3*elementMemory+2*textFactor, memory)
 }
 
 // A flexible version can have a longer string than any answer can repeat.
@@ -133,11 +86,11 @@ func TestKafkaLongValues(t *testing.T) {
 		} {
 			a := createTopic(t, c, "t", settings...)
 			require.Equal(t, kerr.InvalidConfig.Code, a.ErrorCode)
-			require.LessOrEqual(t, len(*a.ErrorMessage), maxErrorText)
+			require.LessOrEqual(t, len(*a.ErrorMessage), fault.MaxMessage)
 		}
 		a := createTopic(t, c, long)
 		require.Equal(t, kerr.InvalidTopicException.Code, a.ErrorCode)
-		require.LessOrEqual(t, len(*a.ErrorMessage), maxErrorText)
+		require.LessOrEqual(t, len(*a.ErrorMessage), fault.MaxMessage)
 	}
 }
 
@@ -166,13 +119,13 @@ func TestKafkaLargeCommit(t *testing.T) {
 	require.NoError(t, commit(5000, 5000))
 	deleted := askKafka[*kmsg.DeleteGroupsResponse](t, c, &kmsg.DeleteGroupsRequest{Groups: []string{group}})
 	require.NoError(t, kerr.ErrorForCode(deleted.Groups[0].ErrorCode))
-	require.Zero(t, led.current.server.usage().OffsetBytes)
+	require.Zero(t, led.current.offsetBytes())
 	led.dial().append("appends go on")
 }
 
 // One user cannot take the memory for all offsets, also not on the next leader. Its consumers can still commit.
 func TestKafkaOffsetQuota(t *testing.T) {
-	c := startSecure(t, 3, false, func(s *service) { s.limits.plan.offsets = 1 << 20 })
+	c := startSecure(t, 3, false, func(s *broker.Options) { s.Limits.Plan.Offsets = 1 << 20 })
 	commit := func(user, group string) error {
 		a, err := commitRange(group, 0, 1, 4000).RequestWith(t.Context(), c.kafka(user))
 		require.NoError(t, err)
@@ -187,19 +140,19 @@ func TestKafkaOffsetQuota(t *testing.T) {
 		}
 	}
 	require.InDelta(t, 87, groups, 1, "three quarters of the limit")
-	used := c.led.current.server.usage().OffsetBytes
+	used := c.led.current.offsetBytes()
 	c.led.stop()
 	c.led = c.leader()
 	c.eventually("a commit to a known group", func() error { return commit("reader", "g0") })
-	require.Equal(t, used, c.led.current.server.usage().OffsetBytes)
+	require.Equal(t, used, c.led.current.offsetBytes())
 	require.Equal(t, kerr.InvalidCommitOffsetSize, commit("reader", "new"))
 	require.NoError(t, commit("root", "new"))
-	require.EqualValues(t, 1, c.led.current.server.reached("offset_memory"))
+	require.EqualValues(t, 1, c.led.current.reached("offset_memory"))
 }
 
 // One user cannot take all connections.
 func TestConnectionsOfOneUser(t *testing.T) {
-	c := startSecure(t, 1, false, func(s *service) { s.limits.logins = limit.NewQuota(20, &s.limits.connections) })
+	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Logins = limit.NewQuota(20, &s.Limits.Reached.Connections) })
 	var last net.Conn
 	for i := 0; ; i++ {
 		conn := dial(t, c.led.addr)
@@ -213,7 +166,7 @@ func TestConnectionsOfOneUser(t *testing.T) {
 	connect(t, c.led.addr, client.Options{User: "writer", Password: passwordOf("writer")})
 	require.NoError(t, last.Close())
 	c.eventually("the connection no longer counts", func() error {
-		if taken := c.led.current.server.limits.logins.Taken(); taken > 15 {
+		if taken := c.led.current.broker.Limits.Logins.Taken(); taken > 15 {
 			return fmt.Errorf("%d connections", taken)
 		}
 		return nil
@@ -246,8 +199,8 @@ func TestAnnouncedLengthsAreFree(t *testing.T) {
 
 // Clients that stop in the middle of large requests lose their memory when another request needs it.
 func TestStalledRequestsAreEvicted(t *testing.T) {
-	addr, s, _ := start(t, storage.Options{}, func(s *service) {
-		s.limits.requests, s.frameTimeout = limit.NewBudget(8<<20, minRequestMemory), time.Hour
+	addr, s, _ := start(t, storage.Options{}, func(s *broker.Options) {
+		s.Limits.Requests, s.Limits.Timeouts.Frame = limit.NewBudget(8<<20, minRequestMemory), time.Hour
 	})
 	stalled, frame := dial(t, addr), large(wire.MaxRecord)
 	_, err := stalled.Write(frame[:len(frame)-1])
@@ -275,23 +228,23 @@ func TestWaitsEndWithTheirConnections(t *testing.T) {
 	second := join("second")
 	second.Version = 5
 	sendKafka(t, joining, second)
-	require.Eventually(t, func() bool { return s.usage().MemberBytes > 4<<20 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return s.memberBytes() > 4<<20 }, patience, time.Millisecond)
 	s.awaitMemory(t, 0, 0)
 	sendKafka(t, fetching, &kmsg.FetchRequest{Version: 11, MaxWaitMillis: math.MaxInt32, MinBytes: 1, Topics: []kmsg.FetchRequestTopic{
 		{Topic: "default", Partitions: make([]kmsg.FetchRequestTopicPartition, 10_000)},
 	}})
-	s.awaitMemory(t, 10_000*waitingMemory, 10_100*waitingMemory)
+	s.awaitMemory(t, 10_000*90, 10_000*100)
 	for _, c := range []net.Conn{first, joining, fetching} {
 		require.NoError(t, c.Close())
 	}
-	require.Eventually(t, func() bool { return s.count() == 0 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return s.conns.Stats().Connections == 0 }, patience, time.Millisecond)
 	s.awaitMemory(t, 0, 0)
 }
 
 // Only a request that more memory would help counts as too large.
 func TestKafkaRequestLengths(t *testing.T) {
 	addr, s, _ := start(t, storage.Options{})
-	for want, length := range []uint32{minKafkaRequest - 1, maxKafkaRequest + 1} {
+	for want, length := range []uint32{9, 100<<20 + 1} {
 		c := dial(t, addr)
 		askKafka[*kmsg.MetadataResponse](t, c, &kmsg.MetadataRequest{})
 		require.NoError(t, binary.Write(c, binary.BigEndian, length))
@@ -303,7 +256,7 @@ func TestKafkaRequestLengths(t *testing.T) {
 
 // Each reader pays for the batch that it decompresses, in entries with a table and without.
 func TestReadsPayForDecompression(t *testing.T) {
-	addr, s, _ := start(t, storage.Options{}, func(s *service) { s.limits.requests = limit.NewBudget(1<<20, 1<<20) })
+	addr, s, _ := start(t, storage.Options{}, func(s *broker.Options) { s.Limits.Requests = limit.NewBudget(1<<20, 1<<20) })
 	p := newPeer(t, addr)
 	body, err := batch.AppendCompressed(nil, []storage.Record{{Timestamp: 1}, {Timestamp: 5, Value: make([]byte, 2<<20)}}, 1, batch.CodecZstd)
 	require.NoError(t, err)
@@ -323,8 +276,8 @@ func TestReadsPayForDecompression(t *testing.T) {
 
 // A list of all topics is never too large.
 func TestMetadataOfMostTopics(t *testing.T) {
-	addr, _, _ := start(t, storage.Options{}, func(s *service) {
-		s.limits.requests, s.limits.plan.request = limit.NewBudget(1<<20, 1<<20), 1<<20
+	addr, _, _ := start(t, storage.Options{}, func(s *broker.Options) {
+		s.Limits.Requests, s.Limits.Plan.Request = limit.NewBudget(1<<20, 1<<20), 1<<20
 	})
 	newPeer(t, addr).create("wide", 10_000)
 	require.Len(t, askKafka[*kmsg.MetadataResponse](t, dial(t, addr), &kmsg.MetadataRequest{}).Topics[1].Partitions, 10_000)
@@ -340,127 +293,31 @@ func TestTooManyHeaders(t *testing.T) {
 	}
 }
 
-// A panic in a request ends its connection, in each protocol. The server goes on.
+// A panic in a request ends its connection, also in HTTP. The server goes on. Package kafka has the test for its protocol.
 func TestPanicEndsOneConnection(t *testing.T) {
 	var log programs.Output
 	var broken atomic.Bool
-	addr, s, _ := start(t, storage.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}, func(s *service) {
-		s.host = func() wire.HostStatus {
+	addr, s, _ := start(t, storage.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}, func(s *broker.Options) {
+		describe := s.Describe
+		s.Describe = func(st *wire.Status) {
 			if broken.Load() {
 				panic("planted")
 			}
-			return wire.HostStatus{}
+			describe(st)
 		}
 	})
-	api := kafkaAPIs[int16(kmsg.DescribeCluster)]
-	defer func() { kafkaAPIs[int16(kmsg.DescribeCluster)] = api }()
-	kafkaAPIs[int16(kmsg.DescribeCluster)] = kafkaAPI{answer: func(*kafkaSession, int32, kmsg.Request) error { panic("planted") }}
 	broken.Store(true)
-	own, kafka, other := newPeer(t, addr), dial(t, addr), newPeer(t, addr)
+	own, other := newPeer(t, addr), newPeer(t, addr)
 	own.send(wire.StatusRequest{})
-	sendKafka(t, kafka, &kmsg.DescribeClusterRequest{})
-	for _, c := range []net.Conn{own.c, kafka} {
-		rest, err := io.ReadAll(c)
-		require.NoError(t, err)
-		require.Empty(t, rest)
-	}
-	_, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}}).Get("http://" + addr + "/status")
+	rest, err := io.ReadAll(own.c)
+	require.NoError(t, err)
+	require.Empty(t, rest)
+	_, err = (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}}).Get("http://" + addr + "/status")
 	require.Error(t, err)
 	broken.Store(false)
 	other.append("the server goes on")
-	require.EqualValues(t, 3, s.reached("panic"))
-	require.Equal(t, 3, strings.Count(log.String(), "panic=planted"))
-}
-
-// A panic that has passed through code with shared state is not survived.
-func TestPanicInSharedState(t *testing.T) {
-	_, s, _ := start(t, storage.Options{})
-	l, err := s.leading()
-	require.NoError(t, err)
-	require.PanicsWithValue(t, "planted", func() {
-		defer func() { s.survive(recover(), "") }()
-		_ = l.MayCommit("g", "", "", -1, func() { panic("planted") })
-	})
-	require.Zero(t, s.reached("panic"))
-}
-
-// testClocks are the clocks of three nodes, which a test can set forward.
-type testClocks struct {
-	start  time.Time
-	passed atomic.Int64    // for all clocks, also the monotonic ones
-	jumped [4]atomic.Int64 // for the wall clock of each node
-}
-
-// startWithClocks starts a cluster whose offsets expire after this time. Only the test searches for them.
-func startWithClocks(t *testing.T, retention time.Duration) (*testCluster, *testClocks) {
-	clocks := &testClocks{start: time.Now()}
-	k := startCluster(t, 3, func(o *MemberOptions) {
-		o.Server.OffsetsRetention = retention
-		o.now = func() (unix, uptime time.Duration) {
-			uptime = time.Second + time.Since(clocks.start) + time.Duration(clocks.passed.Load())
-			return time.Duration(clocks.start.UnixNano()+clocks.jumped[o.Self].Load()) + uptime, uptime
-		}
-	})
-	k.whole(0)
-	return k, clocks
-}
-
-// pass lets time pass, makes the leader search for expired offsets, and returns the groups that still have some.
-func (c *testClocks) pass(k *testCluster, d time.Duration) []string {
-	c.passed.Add(int64(d))
-	var l *leading
-	k.eventually("the time of a majority", func() (err error) {
-		if l, err = k.leader().current.server.leading(); err != nil {
-			return err
-		}
-		// Reports that were under way while the time passed are wrong. The next ones are right.
-		want := time.Now().Add(time.Duration(c.passed.Load())).UnixMilli()
-		l.readClock()
-		if now := l.clock.Load(); now == nil || max(now.low-want, want-now.low, now.high-want) > 10_000 {
-			return fmt.Errorf("the time is %+v, not %d", now, want)
-		}
-		return nil
-	})
-	l.expire()
-	return l.known()
-}
-
-// The clock of the leader alone expires no offsets, even after its jump has lasted for hours.
-func TestKafkaOffsetsAndOneClock(t *testing.T) {
-	const day = 24 * time.Hour
-	k, clocks := startWithClocks(t, 7*day)
-	clocks.pass(k, 0)
-	require.NoError(t, commitOffset(t, dial(t, k.leader().addr), "g", 1))
-	clocks.jumped[k.leader().id].Store(int64(8 * day))
-	for _, d := range []time.Duration{0, 2 * time.Hour, 6 * day} {
-		require.Equal(t, []string{"g"}, clocks.pass(k, d))
-	}
-	require.Empty(t, clocks.pass(k, day))
-}
-
-// The retention counts from when the last member has left, also across a change of leader.
-func TestKafkaOffsetsOfVisitedGroup(t *testing.T) {
-	k, clocks := startWithClocks(t, 5*time.Minute)
-	clocks.pass(k, 0)
-	c := dial(t, k.leader().addr)
-	require.NoError(t, commitOffset(t, c, "g", 1))
-	for range 4 {
-		require.Equal(t, []string{"g"}, clocks.pass(k, 4*time.Minute))
-		j := askKafka[*kmsg.JoinGroupResponse](t, c, &kmsg.JoinGroupRequest{
-			Group: "g", InstanceID: new("i"), SessionTimeoutMillis: 60_000, Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "p"}},
-		})
-		require.Zero(t, j.ErrorCode)
-		askKafka[*kmsg.LeaveGroupResponse](t, c, &kmsg.LeaveGroupRequest{Group: "g", Members: []kmsg.LeaveGroupRequestMember{{MemberID: j.MemberID}}})
-	}
-	require.Equal(t, []string{"g"}, clocks.pass(k, 3*time.Minute))
-	old := k.leader()
-	old.stop()
-	old.start()
-	require.Equal(t, []string{"g"}, clocks.pass(k, time.Minute))
-	require.Empty(t, clocks.pass(k, 2*time.Minute))
-	groups, err := kadm.NewClient(kafkaClient(t, k.leader().addr)).ListGroups(t.Context())
-	require.NoError(t, err)
-	require.Empty(t, groups)
+	require.EqualValues(t, 2, s.reached("panic"))
+	require.Equal(t, 2, strings.Count(log.String(), "panic=planted"))
 }
 
 // Users that take all partitions do not keep others from committing offsets.
@@ -472,8 +329,8 @@ func TestCommitWithoutFreePartitions(t *testing.T) {
 
 // A long poll ends at once if it would keep the overdraft from others. Otherwise each would stop all large requests for a second.
 func TestLongPollsPassTheOverdraftOn(t *testing.T) {
-	addr, s, _ := start(t, storage.Options{}, func(s *service) { s.limits.requests = limit.NewBudget(1<<10, minRequestMemory) })
-	first := s.limits.requests.Open("first")
+	addr, s, _ := start(t, storage.Options{}, func(s *broker.Options) { s.Limits.Requests = limit.NewBudget(1<<10, minRequestMemory) })
+	first := s.broker.Limits.Requests.Open("first")
 	require.NoError(t, first.Take(t.Context(), 1<<20))
 	polls := []net.Conn{dial(t, addr), dial(t, addr)}
 	for i, c := range polls {
@@ -493,12 +350,13 @@ func TestLongPollsPassTheOverdraftOn(t *testing.T) {
 func TestAbandonedHTTPRequests(t *testing.T) {
 	var blocked atomic.Bool
 	resume := make(chan struct{})
-	addr, _, _ := start(t, storage.Options{}, func(s *service) {
-		s.host = func() wire.HostStatus {
+	addr, _, _ := start(t, storage.Options{}, func(s *broker.Options) {
+		describe := s.Describe
+		s.Describe = func(st *wire.Status) {
 			if blocked.Load() {
 				<-resume
 			}
-			return wire.HostStatus{}
+			describe(st)
 		}
 	})
 	defer close(resume)
@@ -515,4 +373,14 @@ func TestAbandonedHTTPRequests(t *testing.T) {
 		}()
 	}
 	require.Contains(t, string(<-answers), "503 Service Unavailable")
+}
+
+func (s *instance) memberBytes() int64 {
+	members, _ := s.groups.Memory()
+	return members
+}
+
+func (s *instance) offsetBytes() int64 {
+	_, offsets := s.groups.Memory()
+	return offsets
 }

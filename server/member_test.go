@@ -190,7 +190,7 @@ func TestClusterSecret(t *testing.T) {
 func TestClusterUnsynced(t *testing.T) {
 	boots := map[int]string{1: "a", 2: "a", 3: "a"}
 	c := startCluster(t, 3, func(o *MemberOptions) {
-		o.Storage.Sync, o.bootID = storage.SyncInterval(10*time.Millisecond), boots[int(o.Self)]
+		o.Storage.Sync, o.test.bootID = storage.SyncInterval(10*time.Millisecond), boots[int(o.Self)]
 	})
 	led := c.leader()
 	p := led.dial()

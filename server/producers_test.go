@@ -17,6 +17,8 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/vfs"
@@ -159,7 +161,7 @@ func TestOneUserCannotEvictAnother(t *testing.T) {
 	for range catalog.MaxProducers/len(partitions) + 10 {
 		require.False(t, writer.isDuplicate(firstBatches{writer.producer(), partitions}))
 	}
-	require.Positive(t, c.led.current.server.node.Catalog().EvictedProducers())
+	require.Positive(t, c.led.current.node.Catalog().EvictedProducers())
 	for range 2 {
 		victim = c.login(c.led, "root")
 		require.True(t, victim.isDuplicate(firstBatches{id, partitions[:1]}))
@@ -258,10 +260,11 @@ func TestRefusalAfterAChangeOfLeader(t *testing.T) {
 	led := c.leader()
 	n := c.followers(led)[0]
 	n.dial().barrier() // it knows the leader
-	s := n.current.server
-	for _, m := range []message{wire.ProducerRequest{}, wire.RemoveRequest{Nodes: []uint16{3}}} {
-		frame := m.AppendTo(nil)
-		err := requests[frame[4]].answer(&session{server: s}, frame[5:]) // as if it had led until now
-		require.Equal(t, led.addr, s.refusal(err, 0).Leader)
+	// The node refuses these as it would if it had led until now.
+	system := n.current.broker.System()
+	_, trimmed := system.Trim(broker.Numbered(0), 0)
+	removed := n.current.broker.Fault(n.current.node.Remove(t.Context(), 3))
+	for _, err := range []error{trimmed, removed} {
+		require.Equal(t, led.addr, fault.Of(err).Leader)
 	}
 }

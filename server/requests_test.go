@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -348,8 +349,8 @@ func TestFetchWaits(t *testing.T) {
 	require.GreaterOrEqual(t, len(got), 3, "entries of 104 bytes, and MinBytes is 300")
 
 	p.send(fetchOne{Offset: 4, MaxBytes: 1000, MinBytes: 1, WaitMillis: 60_000})
-	require.Eventually(t, func() bool { return s.status().Connections == 2 }, time.Minute, time.Millisecond)
-	require.NoError(t, s.Shutdown(context.Background()))
+	require.Eventually(t, func() bool { return s.member.Status().Connections == 2 }, time.Minute, time.Millisecond)
+	require.NoError(t, s.member.Stop(context.Background()))
 	f := p.frame()
 	require.Equal(t, wire.TypeFetchResponse, f.Type, "a stopping server answers the fetch")
 	require.ErrorIs(t, p.d.Fill(), io.EOF)
@@ -399,7 +400,7 @@ func TestStatusAndHello(t *testing.T) {
 
 // The server refuses connections beyond the limit, and accepts new ones when others are closed.
 func TestTooManyConnections(t *testing.T) {
-	addr, _, _ := start(t, storage.Options{}, func(s *service) { s.opts.MaxConnections = 2 })
+	addr, _, _ := start(t, storage.Options{}, func(s *broker.Options) { s.Limits.Plan.Connections = 2 })
 	p, q := newPeer(t, addr), newPeer(t, addr)
 	p.batch(encoded(batch.CodecNone, "a"))
 	q.batch(encoded(batch.CodecNone, "b"))

@@ -70,7 +70,7 @@ func TestFailedRepairIsReported(t *testing.T) {
 		n.stop()
 	}
 	damage(t, led.dir)
-	led.current.server.scrubOnce()
+	led.current.broker.Scrub()
 	require.Eventually(t, func() bool { return led.Status().Cluster.Damaged == 0 && led.current.node.Damage() == 0 }, patience, 5*time.Millisecond)
 	require.Contains(t, strings.Join(led.Status().Warnings, "\n"), "could not repair")
 }

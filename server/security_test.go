@@ -25,7 +25,8 @@ import (
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
-	"github.com/zue-log/zue/server/users"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/kafka"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/tests/programs"
@@ -83,7 +84,7 @@ type secureCluster struct {
 
 func passwordOf(user string) string { return "password of " + user }
 
-func startSecure(t testing.TB, nodes int, withTLS bool, tune ...func(*service)) *secureCluster {
+func startSecure(t testing.TB, nodes int, withTLS bool, tune ...func(*broker.Options)) *secureCluster {
 	c := &secureCluster{ca: newAuthority(t), files: t.TempDir(), partitions: map[string]uint32{}}
 	var files TLSOptions
 	if withTLS {
@@ -91,7 +92,7 @@ func startSecure(t testing.TB, nodes int, withTLS bool, tune ...func(*service)) 
 	}
 	c.testCluster = startCluster(t, nodes, func(o *MemberOptions) {
 		o.TLS, o.Pprof, o.SecretFile = files, true, writeFile(t, filepath.Join(c.files, fmt.Sprint("secret", o.Self)), testSecret)
-		o.tune = func(s *service) {
+		o.test.tune = func(s *broker.Options) {
 			for _, f := range tune {
 				f(s)
 			}
@@ -113,7 +114,7 @@ func startSecure(t testing.TB, nodes int, withTLS bool, tune ...func(*service)) 
 		p.appendTo(partition, "record of "+name)
 	}
 	c.whole(c.led.Status().EndOffset)
-	c.partitions[users.Topic] = c.led.current.accounts.loaded.Load().partition
+	c.partitions[wire.UsersTopic] = c.led.current.usersPartition()
 	return c
 }
 
@@ -166,7 +167,7 @@ func TestFirstAdministrator(t *testing.T) {
 	n := startCluster(t, 1).nodes[0]
 	stranger, waiting := connect(t, n.addr, client.Options{}), n.dial()
 	requireCode(t, wire.CodeUnauthenticated, stranger.AddUser(t.Context(), "first", "password"))
-	waiting.send(wire.TopicChangeRequest{Changes: []wire.TopicChange{{Op: wire.TopicOp(catalog.Create), Name: users.Topic, Partitions: 1}}})
+	waiting.send(wire.TopicChangeRequest{Changes: []wire.TopicChange{{Op: wire.TopicOp(catalog.Create), Name: wire.UsersTopic, Partitions: 1}}})
 	waiting.refused(wire.CodeForbidden)
 	waiting.send(wire.FetchRequest{WaitMillis: 20_000, MinBytes: 1, MaxBytes: 1 << 20, Partitions: []wire.FetchPartition{{Partition: wire.WholeLog}}})
 	info, err := os.Stat(filepath.Join(n.dir, AdminKeyFile))
@@ -198,18 +199,18 @@ func peerHelloTo(node uint16) wire.PeerHello {
 func TestNothingWithoutLogin(t *testing.T) {
 	c := startSecure(t, 1, false)
 	p := c.login(c.led, "")
-	for i, r := range requests {
-		if typ := wire.Type(i); r.answer != nil && typ != wire.TypeHelloRequest && typ != wire.TypeLoginRequest && typ != wire.TypePeerHello {
+	for i := range 256 {
+		if typ := wire.Type(i); strings.HasSuffix(typ.String(), "_request") && typ != wire.TypeHelloRequest && typ != wire.TypeLoginRequest {
 			p.send(frameOf{1, 0, 0, 0, byte(typ)})
 			p.refused(wire.CodeUnauthenticated)
 		}
 	}
 	p.send(frameOf{0, 0, 1, 0, 1}) // the server does not wait for a large frame
 	p.refused(wire.CodeUnauthenticated)
-	for key, api := range kafkaAPIs {
-		if k := kmsg.Key(key); k != kmsg.ApiVersions && k != kmsg.SASLHandshake && k != kmsg.SASLAuthenticate {
+	for _, api := range kafka.Versions() {
+		if k := kmsg.Key(api.ApiKey); k != kmsg.ApiVersions && k != kmsg.SASLHandshake && k != kmsg.SASLAuthenticate {
 			conn, r := dial(t, c.led.addr), k.Request()
-			r.SetVersion(api.max)
+			r.SetVersion(api.MaxVersion)
 			sendKafka(t, conn, r)
 			_, err := conn.Read(make([]byte, 1))
 			require.ErrorIs(t, err, io.EOF, k.Name())
@@ -219,7 +220,7 @@ func TestNothingWithoutLogin(t *testing.T) {
 
 func TestWrongPassword(t *testing.T) {
 	const delay, guesses = 50 * time.Millisecond, 8
-	c := startSecure(t, 1, false, func(s *service) { s.guests.delay = delay })
+	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Timeouts.LoginDelay = delay })
 	for _, user := range []string{"reader", "misplaced-password"} {
 		began, errs := time.Now(), make(chan error)
 		for range guesses {
@@ -227,7 +228,7 @@ func TestWrongPassword(t *testing.T) {
 			go func() { errs <- wire.Login(conn, user, "a guess") }()
 		}
 		for range guesses {
-			require.Equal(t, errLogin, <-errs)
+			require.Equal(t, &wire.Error{Code: wire.CodeUnauthenticated, Message: "login failed: wrong user name or password"}, <-errs)
 		}
 		require.GreaterOrEqual(t, time.Since(began), guesses*delay, "more connections must not guess faster")
 	}
@@ -279,14 +280,14 @@ func TestRights(t *testing.T) {
 	require.EqualValues(t, 1, writer.appendTo(mine, "v"))
 	cannotWrite(reader, mine)
 	cannotRead(writer, mine)
-	for _, topic := range []string{"default", "theirs", users.Topic} {
+	for _, topic := range []string{"default", "theirs", wire.UsersTopic} {
 		partition := c.partitions[topic]
 		cannotRead(reader, partition)
 		cannotWrite(writer, partition)
 		forbidden(reader, wire.BarrierRequest{Partition: partition}, wire.OffsetForTimeRequest{Partition: partition}, wire.TopicsRequest{Names: []string{topic}})
 	}
-	cannotRead(root, c.partitions[users.Topic])
-	cannotWrite(root, c.partitions[users.Topic])
+	cannotRead(root, c.partitions[wire.UsersTopic])
+	cannotWrite(root, c.partitions[wire.UsersTopic])
 	requireCode(t, wire.CodeForbidden, fetch(reader, wire.WholeLog).Error)
 	forbidden(reader, wire.ReadRequest{}, wire.ProducerRequest{}, wire.SnapshotRequest{}, wire.ChainRequest{}, wire.TransferRequest{},
 		wire.RemoveRequest{Nodes: []uint16{1}}, wire.AddNodeRequest{Node: 2, Address: "127.0.0.1:1"},
@@ -338,7 +339,7 @@ func TestHTTPRights(t *testing.T) {
 	require.Contains(t, get("reader", "", records+"mine", http.StatusOK), "record of mine")
 	get("reader", "", records+"theirs", http.StatusForbidden)
 	get("writer", "", records+"mine", http.StatusForbidden)
-	get("root", "", records+users.Topic, http.StatusForbidden)
+	get("root", "", records+wire.UsersTopic, http.StatusForbidden)
 	get("reader", "", "/debug/pprof/", http.StatusForbidden)
 	get("root", "", "/debug/pprof/", http.StatusOK)
 	get("root", "rebound.example", records+"mine", http.StatusForbidden) // DNS rebinding
@@ -394,7 +395,7 @@ func TestChangeSecret(t *testing.T) {
 				}
 				return nil
 			})
-			n.current.peers.Disconnect() // new handshakes must succeed at each step
+			n.current.cluster.Disconnect() // new handshakes must succeed at each step
 			_, err := c.root.Append(t.Context(), nil, []byte("v"))
 			require.NoError(t, err)
 			c.whole(c.leader().Status().EndOffset)
@@ -405,7 +406,7 @@ func TestChangeSecret(t *testing.T) {
 }
 
 func TestConnectionsThatNeverLogIn(t *testing.T) {
-	c := startSecure(t, 3, true, func(s *service) { s.guests.timeout = time.Hour })
+	c := startSecure(t, 3, true, func(s *broker.Options) { s.Limits.Timeouts.Guest = time.Hour })
 	term, slow := c.led.Status().Cluster.Term, dial(t, c.led.addr)
 	require.NoError(t, slow.SetDeadline(time.Time{}))
 	var open sync.WaitGroup
@@ -429,13 +430,13 @@ func TestConnectionsThatNeverLogIn(t *testing.T) {
 		})
 		if i%1000 == 999 {
 			c.login(c.led, "writer").appendTo(c.partitions["mine"], "v")
-			require.LessOrEqual(t, c.led.Status().Security.Guests, maxGuests)
+			require.LessOrEqual(t, c.led.Status().Security.Guests, 512)
 		}
 	}
 	t.Cleanup(open.Wait)
 	require.NoError(t, wire.Login(tls.Client(slow, &tls.Config{InsecureSkipVerify: true}), "root", passwordOf("root")), "the oldest guest has another origin")
 	require.Equal(t, term, c.led.Status().Cluster.Term)
-	c.led.current.peers.Disconnect() // nodes get in, too
+	c.led.current.cluster.Disconnect() // nodes get in, too
 	c.login(c.led, "writer").appendTo(c.partitions["mine"], "v")
 	c.whole(c.led.Status().EndOffset)
 }
@@ -443,7 +444,7 @@ func TestConnectionsThatNeverLogIn(t *testing.T) {
 func TestGuestTimeout(t *testing.T) {
 	dir := t.TempDir()
 	writeFile(t, filepath.Join(dir, LoginRequiredFile), "")
-	m := startSingle(t, programs.Listen(t).(Listener), dir, storage.Options{}, func(s *service) { s.guests.timeout = 10 * time.Millisecond })
+	m := startSingle(t, programs.Listen(t).(Listener), dir, storage.Options{}, func(s *broker.Options) { s.Limits.Timeouts.Guest = 10 * time.Millisecond })
 	defer m.Stop(t.Context())
 	_, err := dial(t, m.Addr().String()).Read(make([]byte, 1))
 	require.ErrorIs(t, err, io.EOF)
@@ -464,4 +465,9 @@ func TestUnprotectedWarning(t *testing.T) {
 	require.Contains(t, page, warning)
 	require.NoError(t, connect(t, n.addr, withKey(t, n.dir, nil)).AddUser(t.Context(), "root", "password"))
 	require.NotContains(t, n.Status().Warnings, unprotectedWarning)
+}
+
+func (s *instance) usersPartition() uint32 {
+	t, _ := s.node.Catalog().Lookup(wire.UsersTopic)
+	return t.Partitions[0]
 }

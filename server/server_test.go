@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
@@ -23,6 +24,8 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/tests/programs"
@@ -30,34 +33,32 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// start starts a single server with a new log, and stops it when the test ends. tune changes the service before it
+// start starts a single server with a new log, and stops it when the test ends. tune changes the broker before it
 // starts.
-func start(t testing.TB, o storage.Options, tune ...func(*service)) (addr string, s *service, log *storage.Log) {
+func start(t testing.TB, o storage.Options, tune ...func(*broker.Options)) (addr string, s *instance, log *storage.Log) {
 	t.Helper()
 	l := programs.Listen(t).(*net.TCPListener)
 	m := startSingle(t, l, t.TempDir(), o, tune...)
 	t.Cleanup(func() {
-		if err := m.Stop(context.Background()); !errors.Is(err, errStopped) { // the test may have stopped it
-			require.NoError(t, err)
-		}
+		require.NoError(t, m.Stop(context.Background()))
 	})
-	return l.Addr().String(), m.current.server, m.current.log
+	return l.Addr().String(), m.current, m.current.log
 }
 
 // startSingle starts a single server on a listener and a data directory. The caller stops it.
-func startSingle(t testing.TB, l Listener, dir string, o storage.Options, tune ...func(*service)) *Member {
+func startSingle(t testing.TB, l Listener, dir string, o storage.Options, tune ...func(*broker.Options)) *Member {
 	t.Helper()
-	m, err := StartMember(MemberOptions{Dir: dir, Listener: l, Storage: o, tune: func(s *service) {
+	m, err := StartMember(MemberOptions{Dir: dir, Listener: l, Storage: o, test: testHooks{tune: func(s *broker.Options) {
 		for _, f := range tune {
 			f(s)
 		}
-	}})
+	}}})
 	require.NoError(t, err)
 	return m
 }
 
-// append appends a compressed record through the service's node.
-func (s *service) append(t testing.TB, r storage.Record) {
+// append appends a compressed record through the instance's node.
+func (s *instance) append(t testing.TB, r storage.Record) {
 	t.Helper()
 	body, err := batch.AppendCompressed(nil, []storage.Record{r}, 1, batch.CodecZstd)
 	require.NoError(t, err)
@@ -265,11 +266,7 @@ func TestHalfFrameAndAway(t *testing.T) {
 		send(t, c, "0d000000 01 01000000 6b 03")
 		require.NoError(t, c.Close())
 	}
-	require.Eventually(t, func() bool {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		return len(s.sessions) == 0
-	}, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return s.conns.Stats().Connections == 0 }, time.Minute, time.Millisecond)
 	c := dial(t, addr)
 	send(t, c, "0a000000 01 ffffffff 01000000 76")
 	expect(t, c, "09000000 02 0000000000000000")
@@ -282,19 +279,17 @@ func TestShutdownEndsIdleAndHalfSentConnections(t *testing.T) {
 	expect(t, half, "09000000 02 0000000000000000")
 	send(t, idle, "09000000 03 0000000000000000")
 	expect(t, idle, "0a000000 04 ffffffff 01000000 76")
-	require.NoError(t, s.Shutdown(context.Background()))
+	require.NoError(t, s.member.Stop(context.Background()))
 	for _, c := range []net.Conn{idle, half} {
 		_, err := c.Read(make([]byte, 1))
 		require.Error(t, err)
 	}
-	l2, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	require.ErrorIs(t, s.Serve(l2), errStopped)
 }
 
 // Shutdown does not wait longer than its context for a client that reads no answers.
 func TestShutdownWithSlowClient(t *testing.T) {
-	addr, s, _ := start(t, storage.Options{})
+	var log programs.Output
+	addr, s, _ := start(t, storage.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	s.append(t, storage.Record{Value: make([]byte, 8<<20)})
 	c := dial(t, addr)
 	for range 16 {
@@ -307,14 +302,20 @@ func TestShutdownWithSlowClient(t *testing.T) {
 	}, time.Minute, time.Millisecond)
 	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Millisecond)
 	defer cancel()
-	require.ErrorIs(t, s.Shutdown(ctx), context.DeadlineExceeded)
+	require.NoError(t, s.member.Stop(ctx))
+	require.Contains(t, log.String(), "connections closed with requests unanswered")
 }
 
-func TestCodes(t *testing.T) {
-	require.Equal(t, wire.CodeInvalidOffset, codeOf(&storage.OffsetError{}))
-	require.Equal(t, wire.CodeIOError, codeOf(&storage.CorruptionError{}))
-	require.Equal(t, wire.CodeIOError, codeOf(errors.New("x")))
-	require.Equal(t, wire.CodeSerialization, codeOf(storage.ErrTooLarge))
+func TestKindsOfErrors(t *testing.T) {
+	_, s, _ := start(t, storage.Options{})
+	for err, want := range map[error]fault.Kind{
+		&storage.OffsetError{}: fault.OutOfRange, errors.New("x"): fault.IO, storage.ErrTooLarge: fault.TooLarge,
+		&storage.CorruptionError{Err: batch.ErrMalformed}:       fault.IO,
+		fmt.Errorf("x: %w", syscall.ENOSPC):                     fault.DiskFull,
+		fmt.Errorf("%w: %w", storage.ErrFailed, syscall.ENOSPC): fault.IO, // the record may be in the log
+	} {
+		require.Equal(t, want, fault.Of(s.broker.Fault(err)).Kind, err)
+	}
 }
 
 // BenchmarkAppends appends records of 100 B: one client with 1 or 1,024 appends in flight, and 64 clients with 1 each.
@@ -375,7 +376,7 @@ func TestShutdownAnswersArrivedRequests(t *testing.T) {
 	}
 	_, err := c.Write(in)
 	require.NoError(t, err)
-	require.NoError(t, s.Shutdown(context.Background()))
+	require.NoError(t, s.member.Stop(context.Background()))
 	out, err := io.ReadAll(c)
 	require.NoError(t, err)
 	require.Zero(t, len(out)%13)
@@ -383,14 +384,9 @@ func TestShutdownAnswersArrivedRequests(t *testing.T) {
 	require.Equal(t, n, len(out)/13)
 }
 
-func TestFailedLogIsAnIOErrorWhateverTheCause(t *testing.T) {
-	require.Equal(t, wire.CodeLogFull, codeOf(fmt.Errorf("x: %w", syscall.ENOSPC)))
-	require.Equal(t, wire.CodeIOError, codeOf(fmt.Errorf("%w: %w", storage.ErrFailed, syscall.ENOSPC)))
-}
-
 // A client that pauses within a frame is disconnected. A client that pauses between frames is not.
 func TestFrameTimeout(t *testing.T) {
-	addr, _, _ := start(t, storage.Options{}, func(s *service) { s.frameTimeout = 2 * time.Second })
+	addr, _, _ := start(t, storage.Options{}, func(s *broker.Options) { s.Limits.Timeouts.Frame = 2 * time.Second })
 	idle, half := dial(t, addr), dial(t, addr)
 	for i, c := range []net.Conn{idle, half} {
 		send(t, c, "0a000000 01 ffff")

@@ -18,6 +18,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/authority"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/tests/programs"
 )
 
@@ -38,7 +39,7 @@ func TestNodeCertificates(t *testing.T) {
 			config := c.ca.trust()
 			cert, _ := tls.X509KeyPair(test.Cert, test.Key)
 			config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &cert, nil }
-			for _, config.NextProtos = range [][]string{nil, {nodeProtocol}} {
+			for _, config.NextProtos = range [][]string{nil, {"zue-node"}} {
 				conn, err := tls.Dial("tcp", c.led.addr, config)
 				require.NoError(t, err)
 				defer conn.Close()
@@ -54,13 +55,13 @@ func TestNodeCertificates(t *testing.T) {
 					conn.Close()
 				}
 			}()
-			conn, err := c.led.keys.dialNode(t.Context(), l.Addr().String())
+			conn, err := c.led.keys.DialNode(t.Context(), l.Addr().String())
 			require.Equal(t, test.refusal == "", err == nil, "as the acceptor: %v", err)
 			if err == nil {
 				conn.Close()
 				return
 			}
-			_, err = newKeyring(c.ca.files(t.TempDir(), test.Pair), "")
+			_, err = auth.NewKeyring(c.ca.files(t.TempDir(), test.Pair), "")
 			require.ErrorContains(t, err, test.refusal, "a server does not start with it")
 		})
 	}
@@ -116,18 +117,6 @@ func TestPlainTextBesideTLS(t *testing.T) {
 		p := c.nodes[0].dial()
 		p.send(m)
 		p.refused(wire.CodeTLSRequired)
-	}
-}
-
-func TestReadStart(t *testing.T) {
-	for start, want := range map[string]bool{
-		"160301 05c0 010005bc": true, "160301 00c0 010000bc": true,
-		"16030100 01 ffffffff": false, "16030000 01 01000000": false, "09000000 03": false,
-	} {
-		read, isTLS, err := readStart(bytes.NewReader(unhex(t, start)))
-		require.NoError(t, err)
-		require.Equal(t, unhex(t, start), read)
-		require.Equal(t, want, isTLS, start)
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/tests/programs"
@@ -115,7 +116,7 @@ func TestTopicChanges(t *testing.T) {
 	require.Equal(t, all.Topics[1:], p.topics(wire.TopicsRequest{After: "default"}).Topics)
 	require.Empty(t, p.topics(wire.TopicsRequest{After: "orders"}).Topics)
 
-	st := s.status().Topics
+	st := s.member.Status().Topics
 	require.Equal(t, wire.TopicsStatus{Count: 2, Partitions: 4, MaxPartitions: DefaultMaxPartitions, Busiest: st.Busiest}, st)
 	require.Len(t, st.Busiest, 1)
 	require.Equal(t, "orders", st.Busiest[0].Name)
@@ -432,8 +433,8 @@ func TestFetchWaitsForPartitions(t *testing.T) {
 	require.EqualValues(t, 1, q.append("next"))
 	require.Equal(t, []string{"next"}, valuesOf(t, p.fetched(), 1))
 	p.send(fetchOne{Offset: 2, MinBytes: 1, WaitMillis: 60_000})
-	require.Eventually(t, func() bool { return s.status().Connections == 2 }, time.Minute, time.Millisecond)
-	require.NoError(t, s.Shutdown(context.Background()))
+	require.Eventually(t, func() bool { return s.member.Status().Connections == 2 }, time.Minute, time.Millisecond)
+	require.NoError(t, s.member.Stop(context.Background()))
 	require.Empty(t, p.fetched().Data, "a stopping server answers the fetch")
 }
 
@@ -446,8 +447,8 @@ func TestFetchManyErrors(t *testing.T) {
 		list[i].Partition = uint32(i + 1)
 	}
 	got := p.fetchSeveral(wire.FetchRequest{MaxBytes: 10 << 20, MinBytes: 10 << 20, WaitMillis: 60_000, Partitions: list})
-	require.Len(t, got, maxFetched)
-	require.Equal(t, wire.CodeUnknownTopic, got[maxFetched-1].Error.Code)
+	require.Len(t, got, 250)
+	require.Equal(t, wire.CodeUnknownTopic, got[250-1].Error.Code)
 }
 
 // An answer has a limited number of batches, too. The client gets the others with the next fetch.
@@ -466,7 +467,7 @@ func TestFetchManyBatches(t *testing.T) {
 
 // The server does not read a partition forever to find a record by its timestamp.
 func TestOffsetForTimeTakesTooLong(t *testing.T) {
-	addr, _, _ := start(t, storage.Options{}, func(s *service) { s.searchTime = -1 })
+	addr, _, _ := start(t, storage.Options{}, func(s *broker.Options) { s.Limits.Timeouts.Search = -1 })
 	p := newPeer(t, addr)
 	a := p.create("a", 1)[0]
 	p.batch(encoded(batch.CodecNone, "old").to(a)) // its timestamp is 1000

@@ -9,6 +9,7 @@ import (
 
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/fault"
 )
 
 func add(name string) wire.UserChangeRequest {
@@ -21,7 +22,7 @@ func grant(name string, right wire.Right, pattern string) wire.UserChangeRequest
 
 func changed(t testing.TB, table *Table, changes ...wire.UserChangeRequest) *Table {
 	for _, m := range changes {
-		b, err := table.Change(m)
+		b, err := table.Change(m, Author{})
 		require.NoError(t, err)
 		table, err = Parse(b)
 		require.NoError(t, err)
@@ -41,13 +42,15 @@ func TestGolden(t *testing.T) {
 func TestRights(t *testing.T) {
 	table := changed(t, &Table{}, add("root"), add("a"), add("b"), add("none"),
 		grant("a", wire.RightRead, "*"), grant("b", wire.RightAdmin, "g*"), grant("b", wire.RightWrite, "x"), grant("a", wire.RightRead, "group:a-*"))
-	a, b := table.Lookup("a"), table.Lookup("b")
+	rights := func(user string) Rights { return Rights{user: table.users[user], table: table} }
+	a, b := rights("a"), rights("b")
 	require.True(t, b.May(wire.RightRead, "g") && b.May(wire.RightDescribe, "x"))
 	require.False(t, b.Administrator() || b.May(wire.RightRead, "x") || b.May(wire.RightWrite, "xy"))
-	require.False(t, a.Writer() || a.May(wire.RightRead, OffsetsTopic) || Root.May(wire.RightRead, Topic))
+	require.ErrorIs(t, a.CheckWriter(), fault.ClusterForbidden)
+	require.False(t, a.May(wire.RightRead, wire.OffsetsTopic) || All.May(wire.RightRead, wire.UsersTopic))
 	for user, want := range map[string][2]bool{"root": {true, true}, "a": {true, true}, "b": {false, true}, "none": {false, false}} {
-		u := table.Lookup(user)
-		require.Equal(t, want, [2]bool{table.MayUseGroup(u, wire.RightRead, "a-1"), table.MayUseGroup(u, wire.RightRead, "free")}, user)
+		r := rights(user)
+		require.Equal(t, want, [2]bool{r.MayUseGroup(wire.RightRead, "a-1"), r.MayUseGroup(wire.RightRead, "free")}, user)
 	}
 }
 
@@ -62,8 +65,8 @@ func TestInvalidChanges(t *testing.T) {
 		{Op: wire.UserDelete, Name: "root"}, {Op: wire.UserRevoke, Name: "root", Grant: everything},
 		{Op: wire.UserRevoke, Name: "root", Grant: wire.Grant{Right: wire.RightRead, Pattern: "a"}},
 	} {
-		_, err := table.Change(m)
-		require.ErrorAs(t, err, new(*wire.Error), "%+v", m)
+		_, err := table.Change(m, Author{})
+		require.ErrorAs(t, err, new(*fault.Error), "%+v", m)
 	}
 	require.Equal(t, before, table.encode())
 }

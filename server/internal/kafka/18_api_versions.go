@@ -15,10 +15,16 @@ func init() {
 	register(api{key: kmsg.ApiVersions, min: 0, max: 3, answer: reply(apiVersions), beforeLogin: true, layout: []field{text.since(3), text.since(3)}})
 }
 
-func apiVersions(_ *session, _ *kmsg.ApiVersionsRequest, a *kmsg.ApiVersionsResponse) error {
+// Versions returns the supported requests, sorted by their keys.
+func Versions() (all []kmsg.ApiVersionsResponseApiKey) {
 	for _, key := range slices.Sorted(maps.Keys(apis)) {
-		a.ApiKeys = append(a.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: int16(key), MinVersion: apis[key].min, MaxVersion: apis[key].max})
+		all = append(all, kmsg.ApiVersionsResponseApiKey{ApiKey: int16(key), MinVersion: apis[key].min, MaxVersion: apis[key].max})
 	}
+	return all
+}
+
+func apiVersions(_ *session, _ *kmsg.ApiVersionsRequest, a *kmsg.ApiVersionsResponse) error {
+	a.ApiKeys = Versions()
 	return nil
 }
 
@@ -27,8 +33,6 @@ func (s *session) refuseVersions() error {
 	if err := s.AwaitAnswers(); err != nil {
 		return err
 	}
-	a := &kmsg.ApiVersionsResponse{ErrorCode: kerr.UnsupportedVersion.Code}
-	err := apiVersions(s, nil, a)
-	s.respond(a)
-	return err
+	s.respond(&kmsg.ApiVersionsResponse{ErrorCode: kerr.UnsupportedVersion.Code, ApiKeys: Versions()})
+	return nil
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
@@ -80,6 +81,8 @@ type state struct {
 	sentBytes uint64
 	// Memory in bytes.
 	requests, members, offsets int64
+	lags                       []coordinator.Lag
+	busiest                    []broker.Load
 }
 
 // metric is a value of the state.
@@ -160,10 +163,10 @@ var (
 )
 
 // stateCollector implements prometheus.Collector.
-type stateCollector struct{ server *Options }
+type stateCollector func() *state
 
 // Describe implements prometheus.Collector.
-func (*stateCollector) Describe(out chan<- *prometheus.Desc) {
+func (stateCollector) Describe(out chan<- *prometheus.Desc) {
 	for i := range metrics {
 		out <- metrics[i].desc
 	}
@@ -172,17 +175,22 @@ func (*stateCollector) Describe(out chan<- *prometheus.Desc) {
 	}
 }
 
+// state returns the present state of the server.
+func (s *Server) state() *state {
+	b, system := s.o.Broker, s.o.Broker.System()
+	st := &state{Usage: b.Usage(), limits: b.Limits, sentBytes: s.o.SentBytes(), lags: s.o.Groups.Lags(), busiest: system.Busiest(metricTopics)}
+	st.Status, _ = system.Status() // only a missing right makes it fail
+	st.requests, _ = b.Limits.Requests.Usage()
+	st.members, st.offsets = s.o.Groups.Memory()
+	return st
+}
+
 // Collect implements prometheus.Collector.
-func (c *stateCollector) Collect(out chan<- prometheus.Metric) {
-	b := c.server.Broker
-	system := b.System()
-	s := state{Usage: b.Usage(), limits: b.Limits, sentBytes: c.server.SentBytes()}
-	s.Status, _ = system.Status() // only a missing right makes it fail
-	s.requests, _ = b.Limits.Requests.Usage()
-	s.members, s.offsets = c.server.Groups.Memory()
+func (c stateCollector) Collect(out chan<- prometheus.Metric) {
+	s := c()
 	for i := range metrics {
 		m := &metrics[i]
-		out <- prometheus.MustNewConstMetric(m.desc, m.kind, m.value(&s))
+		out <- prometheus.MustNewConstMetric(m.desc, m.kind, m.value(s))
 	}
 	send := func(d *prometheus.Desc, kind prometheus.ValueType, v float64, labels ...string) {
 		out <- prometheus.MustNewConstMetric(d, kind, v, labels...)
@@ -191,7 +199,7 @@ func (c *stateCollector) Collect(out chan<- prometheus.Metric) {
 		send(limitReached, prometheus.CounterValue, float64(l.Count), l.Name)
 	}
 	seen := map[string]bool{}
-	for _, g := range c.server.Groups.Lags() {
+	for _, g := range s.lags {
 		send(groupLag, prometheus.GaugeValue, float64(g.Lag), g.Group, g.Topic)
 		for _, p := range g.Partitions {
 			send(partitionLag, prometheus.GaugeValue, float64(p.Lag), g.Group, g.Topic, strconv.Itoa(p.Partition))
@@ -215,7 +223,7 @@ func (c *stateCollector) Collect(out chan<- prometheus.Metric) {
 			send(nodeConnected, prometheus.GaugeValue, truth(n.Connected), strconv.Itoa(int(n.Node)))
 		}
 	}
-	for _, l := range system.Busiest(metricTopics) {
+	for _, l := range s.busiest {
 		send(topicRecords, prometheus.CounterValue, float64(l.Records), l.Name)
 		send(topicBytes, prometheus.CounterValue, float64(l.Bytes), l.Name)
 	}

@@ -98,7 +98,7 @@ func New(o Options) *Server {
 		// Otherwise "OPTIONS *" needs no login, and can be repeated without end.
 		DisableGeneralOptionsHandler: true,
 	}
-	o.Metrics.registry.MustRegister(&stateCollector{&s.o})
+	o.Metrics.registry.MustRegister(stateCollector(s.state))
 	go func() {
 		_ = s.http.Serve(listener{s}) // always http.ErrServerClosed
 	}()
@@ -185,7 +185,7 @@ func (s *Server) Close() {
 	close(s.ended)
 	_ = s.http.Close()
 	<-s.done
-	s.o.Metrics.registry.Unregister(&stateCollector{&s.o})
+	s.o.Metrics.registry.Unregister(stateCollector(s.state))
 }
 
 // listener passes the connections of serve to the HTTP server.

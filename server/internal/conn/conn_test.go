@@ -1,0 +1,58 @@
+package conn
+
+import (
+	"bytes"
+	"context"
+	"encoding/hex"
+	"fmt"
+	"log/slog"
+	"net"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/server/internal/limit"
+)
+
+// connFrom is a connection that has only an address.
+type connFrom struct {
+	net.Conn
+	host byte
+}
+
+func (c *connFrom) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(10, 0, 0, c.host)} }
+
+func TestFloodDelaysOnlyItsOrigin(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g, checked := newGuests(limit.New(limit.Plan{Connections: 1000}), slog.New(slog.DiscardHandler)), make(chan byte)
+		g.processors = make(chan struct{}, 1)
+		hosts := append(bytes.Repeat([]byte{1}, 100), 2)
+		for i, host := range hosts {
+			conn := &connFrom{host: host}
+			defer g.leave(conn)
+			go g.checkPassword(g.enter(context.Background(), conn), conn, fmt.Sprint("user", i), func() bool {
+				checked <- host
+				return true
+			})
+			synctest.Wait()
+		}
+		for i := range hosts {
+			hosts[i] = <-checked
+		}
+		require.Equal(t, 1, bytes.IndexByte(hosts, 2), "the number of logins before that of the second host")
+	})
+}
+
+// A handshake of TLS can begin like a frame of Zue.
+func TestStartsTLS(t *testing.T) {
+	for start, want := range map[string]bool{
+		"160301 05c0 010005bc": true, "160301 00c0 010000bc": true,
+		"16030100 01 ffffffff": false, "16030000 01 01000000": false, "09000000 03": false,
+	} {
+		b, err := hex.DecodeString(strings.ReplaceAll(start, " ", ""))
+		require.NoError(t, err)
+		require.Equal(t, want, (&Conn{start: b}).startsTLS(), start)
+	}
+}
