@@ -1,0 +1,210 @@
+package server
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// This file has rules that each protocol once had a copy of, and that the copies disagreed on.
+
+// No client may create or change a reserved topic, or append to it. A forged offset has ended each leader in turn.
+func TestReservedTopics(t *testing.T) {
+	addr, s, _ := start(t, storage.Options{})
+	p, c := newPeer(t, addr), dial(t, addr)
+	for _, name := range wire.ReservedTopics() {
+		require.NotEqual(t, []string{""}, p.change(wire.TopicChange{Op: wire.CreateTopic, Name: name, Partitions: 1}), name)
+		require.NotZero(t, createTopic(t, c, name).ErrorCode, name)
+		askKafka[*kmsg.MetadataResponse](t, c, &kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: &name}}})
+	}
+	require.Equal(t, 1, s.member.Status().Topics.Count)
+	p.appendTo(p.create("__debezium-heartbeat.db", 1)[0], "other names are free")
+
+	_, err := s.node.ChangeTopics(t.Context(), []catalog.Change{{Op: catalog.Create, Name: wire.OffsetsTopic, Partitions: 1}})
+	require.NoError(t, err)
+	offsets, _ := s.node.Catalog().Lookup(wire.OffsetsTopic)
+	number := offsets.Partitions[0]
+	record, err := wire.PartitionAppendRequest{Partition: number}.AppendTo(nil)
+	require.NoError(t, err)
+	batches, err := encoded(batch.CodecNone, "v").to(number).AppendTo(nil)
+	require.NoError(t, err)
+	for _, m := range []message{frameOf(record), frameOf(batches), wire.TrimRequest{Partition: number}} {
+		p.send(m)
+		require.Contains(t, p.refused(wire.CodeInvalidTopic), "only the server may change")
+	}
+	for _, change := range []wire.TopicChange{{Op: wire.DeleteTopic}, {Op: wire.AlterTopic}, {Op: wire.GrowTopic, Partitions: 2}} {
+		change.Name = wire.OffsetsTopic
+		require.Equal(t, []string{wire.CodeInvalidTopic.String()}, p.change(change))
+	}
+
+	admin := kadm.NewClient(kafkaClient(t, addr))
+	_, errs := answers(t, kafkaClient(t, addr), produceRequest(wire.OffsetsTopic, batch.Append(nil, []storage.Record{{}}, 1)))
+	_, deleted := admin.DeleteTopic(t.Context(), wire.OffsetsTopic)
+	grown, err := admin.UpdatePartitions(t.Context(), 2, wire.OffsetsTopic)
+	require.NoError(t, err)
+	altered, err := admin.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Name: "cleanup.policy", Value: new("delete")}}, wire.OffsetsTopic)
+	require.NoError(t, err)
+	for _, err := range append(errs, deleted, grown.Error(), altered[0].Err) {
+		require.ErrorIs(t, err, kerr.InvalidTopicException)
+	}
+}
+
+// The page shows the records of a compacted partition, whichever layout they have in the log.
+func TestPageOfCompactedTopic(t *testing.T) {
+	c := startCluster(t, 1, func(o *MemberOptions) {
+		o.Storage.SegmentBytes, o.CleanInterval = storage.MinSegmentBytes, 10*time.Millisecond
+	})
+	n := c.nodes[0]
+	compact := wire.TopicChange{Op: wire.AlterTopic, Name: "default", Settings: []wire.SettingChange{{Name: "cleanup.policy", Value: "compact"}}}
+	require.Equal(t, []string{""}, n.dial().change(compact))
+	writer := connect(t, n.addr, client.Options{})
+	c.eventually("the removal of the first segment", func() error {
+		_, err := writer.Append(t.Context(), []byte("key"), make([]byte, 8000))
+		require.NoError(t, err)
+		if n.current.log.FirstOffset() == 0 {
+			return fmt.Errorf("the log ends at %d", n.current.log.EndOffset())
+		}
+		return nil
+	})
+	for _, from := range []string{"offset=0", "time=1"} {
+		code, body := fetch(t, "http://"+n.addr+"/records.json?topic=default&partition=0&"+from)
+		require.Equal(t, http.StatusOK, code, body)
+		var page struct{ Records []struct{ Key string } }
+		require.NoError(t, json.Unmarshal([]byte(body), &page))
+		require.Equal(t, "key", page.Records[0].Key)
+	}
+}
+
+func createTopicsRequest(count int, partitions int32, validateOnly bool) *kmsg.CreateTopicsRequest {
+	r := &kmsg.CreateTopicsRequest{ValidateOnly: validateOnly}
+	for i := range count {
+		r.Topics = append(r.Topics, kmsg.CreateTopicsRequestTopic{Topic: fmt.Sprint("t", i), NumPartitions: partitions, ReplicationFactor: -1})
+	}
+	return r
+}
+
+// The changes of a request share one entry, also through a follower.
+func TestKafkaChangesShareAnEntry(t *testing.T) {
+	k := startCluster(t, 3)
+	k.whole(0)
+	led := k.leader()
+	c, log := dial(t, k.followers(led)[0].addr), led.current.log
+	grow, alter, remove := &kmsg.CreatePartitionsRequest{}, &kmsg.IncrementalAlterConfigsRequest{}, &kmsg.DeleteTopicsRequest{}
+	create := createTopicsRequest(500, 1, false)
+	for _, topic := range create.Topics {
+		grow.Topics = append(grow.Topics, kmsg.CreatePartitionsRequestTopic{Topic: topic.Topic, Count: 2})
+		alter.Resources = append(alter.Resources, kmsg.IncrementalAlterConfigsRequestResource{
+			ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic.Topic,
+			Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: "max.message.bytes", Value: new("1000")}},
+		})
+		remove.TopicNames = append(remove.TopicNames, topic.Topic)
+	}
+	for _, step := range []struct {
+		kmsg.Request
+		partitions int
+	}{{create, 501}, {grow, 1001}, {alter, 1001}, {remove, 1}} {
+		before := log.LastPlace().Index
+		askKafka[kmsg.Response](t, c, step.Request)
+		require.Equal(t, step.partitions, led.Status().Topics.Partitions)
+		require.InDelta(t, 2, log.LastPlace().Index-before, 1, "%T: one entry, and perhaps a checkpoint and a mark", step.Request)
+	}
+}
+
+// validate_only refuses what the change would refuse, and changes nothing.
+func TestKafkaValidateOnly(t *testing.T) {
+	k := startCluster(t, 3, func(o *MemberOptions) { o.Server.MaxPartitions = 10 })
+	k.whole(0)
+	for _, n := range k.nodes {
+		c := dial(t, n.addr)
+		var codes []int16
+		for _, topic := range askKafka[*kmsg.CreateTopicsResponse](t, c, createTopicsRequest(3, 4, true)).Topics {
+			codes = append(codes, topic.ErrorCode)
+		}
+		require.Equal(t, []int16{0, 0, kerr.InvalidTopicException.Code}, codes)
+		grown := askKafka[*kmsg.CreatePartitionsResponse](t, c, &kmsg.CreatePartitionsRequest{
+			ValidateOnly: true, Topics: []kmsg.CreatePartitionsRequestTopic{{Topic: "default", Count: 11}},
+		})
+		require.Contains(t, *grown.Topics[0].ErrorMessage, "at most 10 are allowed")
+	}
+	require.Equal(t, 1, k.leader().Status().Topics.Partitions)
+}
+
+// Each way to read reports damage, waits for the repair, and tries again.
+func TestEachReadRepairs(t *testing.T) {
+	k := startCluster(t, 3)
+	value := strings.Repeat("a", 100)
+	k.leader().dial().append(value)
+	k.whole(1)
+	n := k.followers(k.leader())[0]
+	repaired := 0
+	for name, read := range map[string]func(){
+		"record": func() { require.Equal(t, value, n.dial().value(0)) },
+		"fetch":  func() { require.Equal(t, []string{value}, valuesOf(t, n.dial().fetch(fetchOne{MaxBytes: 1000}), 0)) },
+		"search by time": func() {
+			p := n.dial()
+			p.send(wire.OffsetForTimeRequest{Timestamp: 1})
+			require.Equal(t, wire.TypeOffsetForTimeResponse, p.frame().Type)
+		},
+		"ListOffsets": func() {
+			a := askKafka[*kmsg.ListOffsetsResponse](t, dial(t, n.addr), &kmsg.ListOffsetsRequest{Topics: []kmsg.ListOffsetsRequestTopic{
+				{Topic: "default", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: 1}}},
+			}})
+			require.NoError(t, kerr.ErrorForCode(a.Topics[0].Partitions[0].ErrorCode))
+			require.Positive(t, a.Topics[0].Partitions[0].Timestamp)
+		},
+		"Kafka's fetch": func() {
+			a := askKafka[*kmsg.FetchResponse](t, dial(t, n.addr), &kmsg.FetchRequest{Topics: []kmsg.FetchRequestTopic{
+				{Topic: "default", Partitions: make([]kmsg.FetchRequestTopicPartition, 1)},
+			}})
+			require.Contains(t, string(a.Topics[0].Partitions[0].RecordBatches), value)
+		},
+		"page": func() {
+			_, body := fetch(t, "http://"+n.addr+"/records.json?topic=default&partition=0")
+			require.Contains(t, body, value)
+		},
+	} {
+		damage(t, n.dir)
+		read()
+		repaired++
+		require.EqualValues(t, repaired, n.Status().Cluster.Repaired, name)
+	}
+}
+
+// Forwarded requests use the connections between the nodes, so they need no place among the leader's clients.
+func TestForwardingNeedsNoConnection(t *testing.T) {
+	k := startCluster(t, 3, func(o *MemberOptions) { o.Server.MaxConnections = 3 })
+	k.whole(0)
+	led := k.leader()
+	for led.Status().Connections < 3 {
+		led.dial().barrier()
+	}
+	c := dial(t, k.followers(led)[0].addr)
+	require.Zero(t, askKafka[*kmsg.InitProducerIDResponse](t, c, &kmsg.InitProducerIDRequest{}).ErrorCode)
+	require.Zero(t, createTopic(t, c, "t").ErrorCode)
+	require.Equal(t, kerr.TopicAlreadyExists.Code, createTopic(t, c, "t").ErrorCode)
+}
+
+// The page lists only the topics that the other protocols would.
+func TestPageListsOnlyDescribableTopics(t *testing.T) {
+	c := startSecure(t, 1, false)
+	for _, query := range []string{"", "?prefix=_", "?prefix=t"} {
+		_, body := fetch(t, "http://reader:password%20of%20reader@"+c.led.addr+"/topics.json"+query)
+		require.Equal(t, query == "", strings.Contains(body, `"mine"`), body)
+		require.NotContains(t, body, "theirs")
+		require.NotContains(t, body, wire.UsersTopic)
+	}
+}
