@@ -35,6 +35,8 @@ const (
 	// minPartRoom is the size in bytes of the smallest buffer for a batch. Entries of more than maxKept are not reused.
 	minPartRoom = 256
 	maxKept     = 1 << 20
+	// anyEnd is the end that records without a condition require of their partition.
+	anyEnd = math.MaxUint64
 )
 
 // Next tells [Node.AppendRecords] when its caller will append more records.
@@ -86,6 +88,7 @@ type entry struct {
 // part is the batch of one partition. Its buffer begins with the headroom of an append of one batch.
 type part struct {
 	partition uint32
+	end       uint64 // at which the partition must end, or anyEnd
 	batch     batch.Builder
 	buffer    []byte // reused
 }
@@ -93,7 +96,6 @@ type part struct {
 // waiter is a caller whose records are in an entry: from record first of a part on.
 type waiter struct {
 	part, first int
-	term        uint64 // the last one in which the records may be acknowledged
 	next        Next
 	done        Done
 }
@@ -147,7 +149,7 @@ func (e *entry) partFor(partition uint32, size int) int {
 }
 
 // add adds copies of records to the open entry, and their caller w to its waiters.
-func (g *gathering) add(partition uint32, records []storage.Record, w waiter, now time.Time) {
+func (g *gathering) add(partition uint32, end uint64, records []storage.Record, w waiter, now time.Time) {
 	g.expected = max(g.expected-1, 0)
 	if w.next == NextAtOnce {
 		g.expected++
@@ -164,6 +166,9 @@ func (g *gathering) add(partition uint32, records []storage.Record, w waiter, no
 	w.part = e.partFor(partition, size)
 	b := &e.parts[w.part].batch
 	w.first = b.Count()
+	if w.first == 0 {
+		e.parts[w.part].end = end
+	}
 	e.waiters = append(e.waiters, w)
 	if w.next != NextAtOnce {
 		e.callers++
@@ -177,6 +182,15 @@ func (g *gathering) add(partition uint32, records []storage.Record, w waiter, no
 // full reports whether records of this many bytes exceed the open entry's bounds.
 func (g *gathering) full(records, bytes int) bool {
 	return g.open != nil && (g.open.records+records > maxGatheredRecords || g.open.bytes+bytes > maxGatheredBytes)
+}
+
+// continues reports whether records that require this end of their partition may follow those in the open entry.
+func (g *gathering) continues(partition uint32, end uint64) bool {
+	if g.open == nil || end == anyEnd {
+		return true
+	}
+	p := &g.open.parts[g.open.of[partition]] // the first part, if there is only one
+	return p.partition != partition || p.end+uint64(p.batch.Count()) == end
 }
 
 // due reports whether the core should get the open entry now.
@@ -239,7 +253,9 @@ func (e *entry) encode(codec batch.Codec) {
 			}
 		}
 		body := whole[core.Headroom(1):]
-		e.batches = append(e.batches, core.Batch{Partition: p.partition, Length: len(body), Checksum: batch.Checksum(body)})
+		e.batches = append(e.batches, core.Batch{
+			Partition: p.partition, Length: len(body), Checksum: batch.Checksum(body), Conditional: p.end != anyEnd, EndOffset: p.end,
+		})
 		if len(e.parts) == 1 {
 			data = whole
 		} else {
@@ -257,45 +273,48 @@ func (e *entry) encode(codec batch.Codec) {
 //
 // The node calls done exactly once, from any goroutine, possibly before AppendRecords returns.
 func (n *Node) AppendRecords(partition uint32, records []storage.Record, next Next, done Done) {
-	n.AppendRecordsInTerm(math.MaxUint64, partition, records, next, done)
+	if n.gather(math.MaxUint64, partition, anyEnd, records, waiter{next: next, done: done}) {
+		n.runCore()
+	}
 }
 
-// AppendRecordsInTerm is like [Node.AppendRecords], for records that depend on what the node knew as the leader of a term.
-// After that term, it fails with core.ErrNotLeader, even if the node leads again. The only voter of a cluster may still append
-// the records at the start of its next term. The error is then core.ErrQuorumFailed: maybe applied.
-func (n *Node) AppendRecordsInTerm(term uint64, partition uint32, records []storage.Record, next Next, done Done) {
-	size, err := storage.CheckRecords(records, 0) // before they share an entry, and its fate, with other callers' records
-	if err != nil {
-		done(0, 0, err)
-		return
+// AppendRecordsAt is like [Node.AppendRecords], for the only writer of a partition, whose records depend on what it knew as
+// the leader of a term. It fails with storage.ErrNotAtEnd unless the partition ends at end, with the appends in flight. After
+// the term, it fails with core.ErrNotLeader, unless no other node can have led since. It never waits, so its caller may hold a lock.
+func (n *Node) AppendRecordsAt(term uint64, partition uint32, end uint64, records []storage.Record, done Done) {
+	if n.gather(term, partition, end, records, waiter{next: NextWhenDone, done: done}) {
+		n.wakeRun()
 	}
+}
+
+// gather adds records to the open entry, or fails them. It reports whether the core must run.
+func (n *Node) gather(term uint64, partition uint32, end uint64, records []storage.Record, w waiter) (due bool) {
+	size, err := storage.CheckRecords(records, 0) // before they share an entry, and its fate, with other callers' records
 	g := &n.gathering
 	n.mu.Lock()
-	if n.err != nil {
-		err := n.stoppedError()
-		n.mu.Unlock()
-		done(0, 0, err)
-		return
+	switch {
+	case err != nil:
+	case n.err != nil:
+		err = n.stoppedError()
+	case term < g.term:
+		err = core.ErrNotLeader
 	}
-	if term < g.term {
+	if err != nil {
 		n.mu.Unlock()
-		done(0, 0, core.ErrNotLeader)
-		return
+		w.done(0, 0, err)
+		return false
 	}
+	defer n.mu.Unlock()
 	now := time.Now()
-	if g.full(len(records), size) {
+	if g.full(len(records), size) || !g.continues(partition, end) {
 		n.seal()
 	}
-	g.add(partition, records, waiter{term: term, next: next, done: done}, now)
-	due := g.due(now)
+	g.add(partition, end, records, w, now)
+	due = g.due(now)
 	if !due && len(g.open.waiters) == 1 {
 		g.timer.Reset(g.wait(now))
 	}
-	due = due || len(g.sealed) > 0
-	n.mu.Unlock()
-	if due {
-		n.runCore()
-	}
+	return due || len(g.sealed) > 0
 }
 
 // AppendAsync appends one entry: see [core.Append]. The node uses a,
@@ -396,11 +415,7 @@ func answer(appends []*core.Append, barriers []*core.Barrier) {
 		}
 		for _, w := range e.waiters {
 			b := &a.Batches[w.part]
-			err := cmp.Or(a.Err, b.Err)
-			if err == nil && a.Term > w.term {
-				err = core.ErrQuorumFailed
-			}
-			w.done(b.First+uint64(w.first), a.Leader, err)
+			w.done(b.First+uint64(w.first), a.Leader, cmp.Or(a.Err, b.Err))
 		}
 		e.release()
 	}

@@ -123,7 +123,7 @@ func TestRecycledEntriesAreSmall(t *testing.T) {
 			if p == long {
 				r[0].Value = value
 			}
-			g.add(uint32(p), r, waiter{}, time.Now())
+			g.add(uint32(p), anyEnd, r, waiter{}, time.Now())
 		}
 		g.open.encode(batch.CodecNone)
 		g.open.release()
@@ -176,23 +176,36 @@ func TestStalledRecordsAreWritten(t *testing.T) {
 func TestBufferAfterLongRecord(t *testing.T) {
 	var n Node
 	g := &n.gathering
-	g.add(0, []storage.Record{{Value: make([]byte, 10<<20)}}, waiter{}, time.Now())
+	g.add(0, anyEnd, []storage.Record{{Value: make([]byte, 10<<20)}}, waiter{}, time.Now())
 	n.seal()
-	g.add(0, []storage.Record{{}}, waiter{}, time.Now())
+	g.add(0, anyEnd, []storage.Record{{}}, waiter{}, time.Now())
 	require.LessOrEqual(t, cap(g.open.parts[0].buffer), maxKept)
 }
 
-// A single server that grows may append records in the term after that of their call.
-func TestAnswerInLaterTerm(t *testing.T) {
-	for term, want := range map[uint64]error{1: nil, 2: core.ErrQuorumFailed} {
-		var n Node
-		var got []error
-		n.gathering.add(0, []storage.Record{{}}, waiter{term: 1, done: func(_ uint64, _ core.NodeID, err error) { got = append(got, err) }}, time.Now())
-		e := n.gathering.open
-		n.seal()
-		e.encode(batch.CodecNone)
-		e.append.Term = term
-		answer(n.gathering.sealed, nil)
-		require.Equal(t, []error{want}, got)
+// Records that depend on refused ones are refused, too. Records for a wrong end do not share the fate of their neighbours.
+func TestAppendRecordsAt(t *testing.T) {
+	members := startThree(t)
+	led := leader(t, members)
+	appendAt := func(term uint64, ends ...uint64) (errs []error) {
+		errs = make([]error, len(ends))
+		var done sync.WaitGroup
+		done.Add(len(ends))
+		led.coreLock <- struct{}{} // so that the records could share an entry
+		for i, end := range ends {
+			led.AppendRecordsAt(term, 0, end, []storage.Record{{}}, func(_ uint64, _ core.NodeID, err error) {
+				errs[i] = err
+				done.Done()
+			})
+		}
+		<-led.coreLock
+		done.Wait()
+		return errs
 	}
+	_, err := led.Barrier(t.Context())
+	require.NoError(t, err)
+	errs := appendAt(led.Term(), 0, 1, 3, 4, 2)
+	for i, want := range []error{nil, nil, storage.ErrNotAtEnd, storage.ErrNotAtEnd, nil} {
+		require.ErrorIs(t, errs[i], want, "append %d", i)
+	}
+	require.ErrorIs(t, appendAt(led.Term()-1, 3)[0], core.ErrNotLeader)
 }

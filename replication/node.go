@@ -102,12 +102,14 @@ type Node struct {
 	ended chan struct{} // closed when all goroutines have returned
 	tasks sync.WaitGroup
 
-	damage   atomic.Int64 // see Damage
-	inFlight atomic.Int64 // number of entries and batches that are not complete
+	damage   atomic.Int64  // see Damage
+	inFlight atomic.Int64  // number of entries and batches that are not complete
+	term     atomic.Uint64 // see Term
 
 	mu        sync.Mutex
 	gathering gathering
 	err       error // why the node has stopped
+	refusal   error // see Refusal
 
 	// coreLock is the lock of the core and of the following fields. A goroutine that has put a token into it holds the
 	// lock.
@@ -229,6 +231,7 @@ func (n *Node) run(endTasks func()) {
 			event = func() {
 				n.checkDisk()
 				n.core.Tick()
+				n.updateRefusal()
 				n.catalog.AdvanceLoad(time.Now())
 			}
 		case <-stop:
@@ -327,6 +330,7 @@ func (n *Node) round() core.Output {
 	}
 	if err != nil || n.closing && n.writer.unfinished == 0 {
 		n.stopped = true
+		n.term.Store(0)
 		n.rejectRemaining(c)
 	}
 	return out
@@ -389,10 +393,33 @@ func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 	n.startRepairs(&out)
 	n.countCompleted(out.Appends)
 	n.updateDamage(c)
+	status := c.BasicStatus()
+	if status.Role == core.RoleLeader && !n.closing {
+		n.term.Store(status.Term)
+	} else {
+		n.term.Store(0)
+	}
 	if !n.closing && !n.gathering.solo { // a solo node always leads
-		n.updateStatus(c.BasicStatus())
+		n.updateStatus(status)
 	}
 	return out
+}
+
+// Term returns the term in which the node leads, or else 0. It does not block, and is cheap.
+func (n *Node) Term() uint64 { return n.term.Load() }
+
+// Refusal returns [core.Core.Refusal] as of the last tick. It does not block, and is cheap.
+func (n *Node) Refusal() error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.refusal
+}
+
+func (n *Node) updateRefusal() {
+	err := n.core.Refusal()
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.refusal = err
 }
 
 // updateSolo records whether the node leads without raft.

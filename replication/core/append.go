@@ -241,6 +241,24 @@ func (c *Core) quorum() int {
 	return max(c.cfg.Quorum, len(c.conf().GetVoters())/2+1)
 }
 
+// Refusal returns the error with which this node, as the leader, would now refuse each append to a reserved topic, or nil.
+func (c *Core) Refusal() error {
+	switch {
+	case c.err != nil || !c.leads():
+		return nil
+	case c.solo == nil && !c.justElected() && len(c.inSync()) < c.quorum():
+		return ErrInsufficientISR
+	case !c.quorumHas(RoomForReserved):
+		return ErrDiskFull
+	}
+	return c.lostEnds
+}
+
+// justElected reports whether the followers may not have answered this leader yet.
+func (c *Core) justElected() bool {
+	return c.role != raft.StateLeader || c.ticks-c.electedAt < uint64(c.cfg.ElectionTicks)
+}
+
 // propose proposes an append to raft, queues it for later, or completes it.
 func (c *Core) propose(a *Append) {
 	if c.err == nil && c.willLead() {
@@ -257,8 +275,7 @@ func (c *Core) propose(a *Append) {
 			return
 		}
 	} else if n := len(c.inSync()); n < c.quorum() {
-		// The followers of a new leader have not answered yet.
-		if c.role != raft.StateLeader || c.ticks-c.electedAt < uint64(c.cfg.ElectionTicks) {
+		if c.justElected() {
 			c.queue(a)
 			return
 		}

@@ -27,7 +27,7 @@ type checker struct {
 	// entries are the committed entries, if there will be a disaster.
 	entries []storage.Entry
 	// groupOffsets are the highest offsets that were acknowledged or fetched. A disaster may lose them.
-	groupOffsets groupOffsets
+	groupOffsets [groups]uint64
 
 	topics
 }

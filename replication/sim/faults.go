@@ -33,8 +33,8 @@ type Stats struct {
 	// Recovered counts clusters that began with the log of one node. Then LostEntries were lost.
 	Recovered, LostEntries int
 	Backups                int
-	// Commits and Fetches count answered requests of consumer groups. Reloads counts leaders that have loaded the commits of
-	// earlier terms, and CleanedReloads counts the reloads after a compaction.
+	// Commits and Fetches count answered requests of consumer groups. Reloads counts the loads of their topic,
+	// and CleanedReloads counts the reloads after a compaction.
 	Commits, Fetches, Reloads, CleanedReloads int
 }
 

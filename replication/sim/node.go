@@ -14,6 +14,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/cleaner"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/executor"
 	"github.com/zue-log/zue/storage/vfs"
@@ -63,7 +64,7 @@ type node struct {
 	log     *storage.Log
 	core    *core.Core
 	cleaner *cleaner.Cleaner
-	table   *offsetTable
+	groups  *statelog.Leader[Groups]
 	feeds   map[core.NodeID]*feed
 	writes  []*core.Write
 	started int // number of writes that have started
@@ -165,6 +166,7 @@ func (n *node) boot() {
 	n.pid++
 	n.note("%d: boots, %+v to %+v, %+v, status %+v", n.id, log.FirstPlace(), log.LastPlace(), log.Recovery(), n.core.Status())
 	n.checked = 0
+	n.groups = statelog.NewLeader(stateNode{n}, n.opts.NewGroups)
 	n.cleaner = cleaner.New(cleaner.Options{Log: log, Catalog: n.core.Catalog(), SegmentBytes: storage.MinSegmentBytes, CompactionMemory: 10_000,
 		Compacted: cleaner.Compacted{Index: n.core.Compacted().Compacted, Since: n.core.Compacted().Since}})
 	n.later(n.period(), n.tick)
@@ -203,6 +205,7 @@ func (n *node) tick() {
 		n.ex.Step()
 	}
 	n.core.Tick()
+	_ = n.groups.Write(Groups.Tick) // the next tick tries again
 	n.later(n.period(), n.tick)
 	n.handleReady()
 }
@@ -454,7 +457,7 @@ func (n *node) finishWrite() {
 func (n *node) endProcess() {
 	n.pid++
 	n.core, n.log, n.cleaner, n.ex, n.writes, n.started = nil, nil, nil, nil, nil, 0
-	n.table = nil
+	n.groups = nil
 	n.fault.countdown, n.fault.powerOff = 0, false
 	n.after(n.between(0, 3*time.Second), n.boot)
 }

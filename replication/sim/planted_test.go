@@ -3,7 +3,6 @@
 package sim
 
 import (
-	"strings"
 	"testing"
 	"time"
 )
@@ -52,32 +51,6 @@ func TestPlantedBugs(t *testing.T) {
 				}
 			}
 			t.Errorf("not found by %d seeds from %d", b.within, b.first)
-		})
-	}
-}
-
-// TestPlantedBugsOfGroups requires that the check of committed offsets finds each bug, and not another check.
-func TestPlantedBugsOfGroups(t *testing.T) {
-	for bug, first := range map[string]uint64{ // the first seed is shortly before one that finds the bug
-		"fetch without barrier":  60,
-		"load without barrier":   220,
-		"table of an old term":   60,
-		"load ends at a gap":     20,
-		"commit in a later term": 1180,
-		"deposed while loading":  3220,
-	} {
-		t.Run(bug, func(t *testing.T) {
-			t.Setenv("ZUE_PLANTED", bug)
-			const within = 3000 // the rarest bug needs about 1,000 runs if a change of the core makes its seed useless
-			for n := range uint64(within) {
-				if _, err := Run(Options{Seed: first + n*groupSeeds, Nodes: 3, Duration: 30 * time.Second}); err != nil {
-					if t.Logf("%.200v", err); !strings.Contains(err.Error(), "the offset of group") {
-						t.Error("found by another check")
-					}
-					return
-				}
-			}
-			t.Errorf("not found by %d runs from seed %d", within, first)
 		})
 	}
 }

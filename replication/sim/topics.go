@@ -10,6 +10,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/history"
+	readpath "github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -23,9 +24,9 @@ type record struct {
 	tombstone bool
 }
 
-// name returns the unique name of a record: its value or, if that is null, its header.
+// name returns the unique name of a record: its header or, if it has none, its value.
 func name(rec *storage.Record) string {
-	if rec.Value == nil && len(rec.Headers) > 0 {
+	if len(rec.Headers) > 0 {
 		return string(rec.Headers[0].Value)
 	}
 	return string(rec.Value)
@@ -291,36 +292,21 @@ func (w *world) mayLack(r *record) bool {
 	return p.compacted && r.key != "" && (old || max(p.latest[r.key], p.lost[r.key]) > r.offset)
 }
 
+func (n *node) reader() readpath.Reader {
+	return readpath.Reader{Log: n.log, Catalog: n.core.Catalog()}
+}
+
 // readPartition reads the records of a partition from an offset on, which must be below the partition's end. It returns
 // their offsets and names, as many as one call of the log returns for maxBytes. next is the offset at which to continue.
 func (n *node) readPartition(number uint32, offset uint64, maxBytes int) (found []readRecord, next uint64, err error) {
-	topics := n.core.Catalog()
-	u, err := topics.Usage(number)
+	u, err := n.core.Catalog().Usage(number)
 	if err != nil {
 		return nil, 0, err
 	}
 	if offset < u.Start {
 		return nil, 0, storage.ErrOutOfRange
 	}
-	if plain := topics.PlainEnd(); number == 0 && offset < plain {
-		if first := n.log.FirstOffset(); offset < first {
-			return nil, min(first, plain), nil // compaction has removed all earlier records
-		}
-		rec, lease, err := n.log.Read(offset)
-		if errors.Is(err, storage.ErrNoRecord) {
-			return nil, offset + 1, nil
-		}
-		if err != nil {
-			return nil, 0, err
-		}
-		defer lease.Release()
-		if n.damaged {
-			// The record may be wrong, because Log.Read verifies a long entry only once. The error makes callers skip it.
-			return nil, 0, storage.ErrCorrupt
-		}
-		return []readRecord{{offset, name(&rec)}}, offset + 1, nil
-	}
-	batches, lease, err := n.log.ReadPartition(nil, number, offset, u.End, maxBytes)
+	batches, lease, err := n.reader().Batches(nil, number, offset, u.End, maxBytes)
 	if err != nil || len(batches) == 0 {
 		return nil, u.End, err
 	}
@@ -329,10 +315,6 @@ func (n *node) readPartition(number uint32, offset uint64, maxBytes int) (found 
 	for _, b := range batches {
 		if b.Offset < next && b.Offset >= offset {
 			return nil, 0, fmt.Errorf("a batch of partition %d starts at %d, not at %d or later", number, b.Offset, next)
-		}
-		h, err := batch.ParseHeader(b.Body)
-		if err != nil {
-			return nil, 0, err
 		}
 		r, err := batch.NewReader(b.Body, b.Offset)
 		for rec := (storage.Record{}); err == nil; {
@@ -347,7 +329,7 @@ func (n *node) readPartition(number uint32, offset uint64, maxBytes int) (found 
 		if err != nil {
 			return nil, 0, err
 		}
-		next = b.Offset + uint64(h.LastOffsetDelta) + 1
+		next = readpath.Next(&b)
 	}
 	return found, next, nil
 }

@@ -23,6 +23,8 @@ type Options struct {
 	Duration time.Duration
 	// Log gets a line for each event. Default: no log.
 	Log io.Writer
+	// NewGroups returns an empty machine of consumer groups. Default: the runs have no groups.
+	NewGroups func() Groups
 }
 
 // Violation is a broken promise that a run has found.

@@ -28,6 +28,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/replication/sim"
+	"github.com/zue-log/zue/server/groupsim"
 )
 
 // Exit statuses.
@@ -120,7 +121,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 type usageError struct{ error }
 
 func (o *options) options(seed uint64) sim.Options {
-	return sim.Options{Seed: seed, Nodes: o.nodes, Duration: o.duration}
+	return sim.Options{Seed: seed, Nodes: o.nodes, Duration: o.duration, NewGroups: groupsim.New}
 }
 
 // simulate runs a simulation. After the timeout, it prints the stacks and exits, because a simulation cannot be interrupted.

@@ -56,6 +56,26 @@ const (
 	UnknownUser      Kind = "unknown user or grant"
 )
 
+// Kinds of faults of consumer groups. After the first two, a change may have been applied.
+const (
+	NotCoordinator         Kind = "this node does not coordinate the groups"
+	CoordinatorUnavailable Kind = "the coordinator of the groups is not available"
+	InvalidGroup           Kind = "invalid name of a group"
+	UnknownGroup           Kind = "unknown group"
+	GroupNotEmpty          Kind = "the group has members"
+	GroupFull              Kind = "no room for further members"
+	InvalidMember          Kind = "invalid name of a client or an instance"
+	InvalidSession         Kind = "invalid session timeout"
+	InconsistentProtocol   Kind = "no protocol in common with the group"
+	MemberIDRequired       Kind = "the member must join again with its new id"
+	UnknownMember          Kind = "unknown member"
+	InstanceFenced         Kind = "another member has this instance id"
+	IllegalGeneration      Kind = "the group is in another generation"
+	Rebalancing            Kind = "the group is rebalancing"
+	MetadataTooLarge       Kind = "the metadata of the offset is too large"
+	CommitTooLarge         Kind = "no room for the offsets"
+)
+
 // Error implements error.
 func (k Kind) Error() string { return string(k) }
 

@@ -1,0 +1,113 @@
+package sim
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/history"
+	readpath "github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// offsetsTopic has the state of the consumer groups.
+const offsetsTopic = "offsets"
+
+// stateNode implements statelog.Node for offsetsTopic.
+type stateNode struct{ *node }
+
+// resume calls do as the next step of a goroutine. It may stall while the core and the cleaner continue.
+func (n *node) resume(do func()) {
+	d := n.between(0, 10*time.Millisecond)
+	if n.chance(n.plan.stall) {
+		d = n.between(0, 4*time.Second)
+		if n.plan.transfers > 0 { // another node leads for a part of the stall
+			n.after(0, func() { n.transferTo(0) })
+			n.after(d/2, func() { n.transferTo(n.id) })
+		}
+	}
+	n.later(d, func() {
+		do()
+		n.handleReady()
+	})
+}
+
+func (n stateNode) Now() time.Time { return time.Unix(0, 0).Add(n.now) }
+
+func (n stateNode) Term() uint64 {
+	if s := n.core.BasicStatus(); s.Role == core.RoleLeader {
+		return s.Term
+	}
+	return 0
+}
+
+func (n stateNode) Refusal() error { return n.core.Refusal() }
+
+func (n stateNode) Barrier(done func(error)) {
+	n.core.Barrier(&core.Barrier{Tag: func(b *core.Barrier) { n.resume(func() { done(b.Err) }) }})
+}
+
+// Read reads in several steps, between which the cleaner may compact the topic.
+func (n stateNode) Read(apply func(key, value []byte) error, done func(end uint64, err error)) {
+	topic, exists := n.core.Catalog().Lookup(offsetsTopic)
+	if !exists {
+		n.resume(func() { done(0, nil) })
+		return
+	}
+	u, err := n.core.Catalog().Usage(topic.Partitions[0])
+	offset, applied := u.Start, u.Start
+	var step func()
+	step = func() {
+		end := min(offset+1+n.rng.Uint64N(u.End+1), u.End)
+		for r, failed := range n.reader().Records(context.Background(), topic.Partitions[0], offset, end, readpath.Unreserved) {
+			err = failed
+			if err == nil {
+				err = apply(r.Key, r.Value)
+			}
+			if err != nil {
+				break
+			}
+			applied++
+		}
+		offset = end
+		if err == nil && end < u.End {
+			n.resume(step)
+			return
+		}
+		n.note("%d: loads %d of %d records of groups: %v", n.id, applied, u.End, err)
+		n.stats.Reloads++
+		if err == nil && applied < u.End {
+			n.stats.CleanedReloads++
+		}
+		done(u.End, err)
+	}
+	n.resume(step)
+}
+
+// Append names the records, so that all checks of records cover them. The term lasts, because no time passes in a change.
+func (n stateNode) Append(_, end uint64, records []storage.Record, done func(error)) {
+	topic, _ := n.core.Catalog().Lookup(offsetsTopic)
+	if topic.Partitions == nil {
+		done(core.ErrNotLeader)
+		return
+	}
+	p, names := n.world.known(topic.Partitions[0]), make([]string, len(records))
+	for i := range records {
+		names[i] = fmt.Sprint("state ", len(n.sent))
+		n.sent[names[i]] = n.now
+		records[i].Headers = []batch.RecordHeader{{Key: []byte("name"), Value: []byte(names[i])}}
+	}
+	c := &client{world: n.world, id: -int(n.id) - 1}
+	op := c.recordCall(p, history.Append, names)
+	body := batch.Append(nil, records, 1+n.now.Milliseconds())
+	a := core.NewAppend([]core.Batch{{Partition: p.number, Checksum: batch.Checksum(body), Conditional: true, EndOffset: end}}, body)
+	n.append(&a, func(a *core.Append) {
+		if a.Err == nil {
+			c.recordResponse(p, op, end)
+		}
+		p.operations[op].Rejected = a.Err != nil && !maybeApplied(a.Err)
+		done(a.Err)
+	})
+}

@@ -1,0 +1,259 @@
+// Package statelog keeps the state of a machine in a compacted topic. A [Runner] runs a [Machine] on the leader, and a
+// [Follower] applies committed records on any node. README.md has the invariants.
+package statelog
+
+import (
+	"cmp"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/storage"
+)
+
+// errDropped fails the changes of a machine that was dropped while they were in flight.
+var errDropped = fmt.Errorf("%w: the state must be loaded again", core.ErrQuorumFailed)
+
+// Machine is state and its rules. It has no goroutines, timers, clock or locks: its methods are called one at a time.
+type Machine interface {
+	// Apply applies a record, which is the only way in which durable state changes. It must not keep key or value.
+	Apply(key, value []byte) error
+	// Tick does what is due. The first call follows the loaded records, and precedes all operations.
+	Tick(now time.Time) Change
+	// Close fails the requests that wait in the machine. It is the last call.
+	Close()
+}
+
+// Change is the outcome of an operation.
+type Change struct {
+	// Records go into one entry.
+	Records []storage.Record
+	// Answers are called when the records and all earlier ones are committed, or with the reason why that is not known.
+	// They must return quickly, and call neither the machine nor the node.
+	Answers []func(error)
+}
+
+// Put adds a record. A nil value deletes the key.
+func (c *Change) Put(key, value []byte) {
+	c.Records = append(c.Records, storage.Record{Key: key, Value: value})
+}
+
+// Node is what a [Leader] needs of a node, which may be simulated. No method blocks. Only Append may call done before it returns.
+type Node interface {
+	// Now returns the time of a monotonic clock.
+	Now() time.Time
+	// Term returns the term in which the node leads, or else 0.
+	Term() uint64
+	// Refusal returns the error with which an append would fail now, if that is known.
+	Refusal() error
+	// Barrier calls done when the node has all records that were committed before.
+	Barrier(done func(error))
+	// Read passes all records of the topic to apply, and then its end offset to done. A missing topic is empty.
+	Read(apply func(key, value []byte) error, done func(end uint64, err error))
+	// Append appends records, unless the term has ended or the topic has another end. Appends keep their order.
+	Append(term, end uint64, records []storage.Record, done func(error))
+}
+
+// Leader runs a machine while its node leads. It starts no goroutines, and its methods may be called concurrently. Without
+// a loaded machine, they return [core.ErrNotLeader].
+type Leader[M Machine] struct {
+	node       Node
+	newMachine func() M
+
+	mu      sync.Mutex
+	current *instance[M]  // use loaded to get it
+	loading []func(error) // callers that wait for the load
+}
+
+// instance is a loaded machine.
+type instance[M Machine] struct {
+	machine M
+	term    uint64
+	end     uint64   // of the topic, after all changes
+	last    *outcome // of the last append
+	dropped atomic.Bool
+}
+
+// NewLeader returns a leader without a machine. newMachine returns an empty one for each load.
+func NewLeader[M Machine](node Node, newMachine func() M) *Leader[M] {
+	return &Leader[M]{node: node, newMachine: newMachine}
+}
+
+// loaded returns the machine, or nil. It closes a machine that is out of date. The caller holds l.mu.
+func (l *Leader[M]) loaded() *instance[M] {
+	if i := l.current; i != nil && !l.valid(i) {
+		i.dropped.Store(true)
+		i.machine.Close()
+		l.current = nil
+	}
+	return l.current
+}
+
+// valid reports whether a machine's term still lasts, and none of its appends has failed.
+func (l *Leader[M]) valid(i *instance[M]) bool {
+	term := l.node.Term()
+	return !i.dropped.Load() && (term == i.term || term > 0 && planted("machine of an old term"))
+}
+
+// Load loads a machine unless there is one, and then calls done, for which the rules of [Change.Answers] apply.
+func (l *Leader[M]) Load(done func(error)) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	term := l.node.Term()
+	switch {
+	case l.loaded() != nil:
+		done(nil)
+	case term == 0:
+		done(core.ErrNotLeader)
+	case l.loading != nil:
+		l.loading = append(l.loading, done)
+	case planted("load without barrier"):
+		l.loading = append(l.loading, done)
+		l.read(term)
+	default:
+		l.loading = append(l.loading, done)
+		l.node.Barrier(func(err error) {
+			if err != nil {
+				l.finishLoad(nil, err)
+				return
+			}
+			l.read(term)
+		})
+	}
+}
+
+// read reads the topic into a new machine. If the term ends in the meantime, the machine may lack records, but is never valid.
+func (l *Leader[M]) read(term uint64) {
+	m := l.newMachine()
+	l.node.Read(m.Apply, func(end uint64, err error) {
+		l.finishLoad(&instance[M]{machine: m, term: term, end: end, last: &outcome{known: true}}, err)
+	})
+}
+
+func (l *Leader[M]) finishLoad(i *instance[M], err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err == nil {
+		l.current = i
+		l.submit(i, i.machine.Tick(l.node.Now()))
+	}
+	for _, done := range l.loading {
+		done(err)
+	}
+	l.loading = nil
+}
+
+// Peek calls look with the machine, and returns its error. The state may be out of date, or get lost. look must not change
+// durable state.
+func (l *Leader[M]) Peek(look func(m M, now time.Time) error) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	i := l.loaded()
+	if i == nil {
+		return core.ErrNotLeader
+	}
+	return look(i.machine, l.node.Now())
+}
+
+// Read is like Peek, and calls done when the state that look has seen is committed and was the newest. If Read returns an
+// error, it has called neither function.
+func (l *Leader[M]) Read(look func(m M, now time.Time), done func(error)) error {
+	return l.Peek(func(m M, now time.Time) error {
+		look(m, now)
+		l.submit(l.current, Change{Answers: []func(error){done}})
+		return nil
+	})
+}
+
+// Write calls decide with the machine, and applies and appends its change. If Write returns an error, it has not called decide.
+func (l *Leader[M]) Write(decide func(m M, now time.Time) Change) error {
+	return l.Peek(func(m M, now time.Time) error {
+		if err := l.node.Refusal(); err != nil {
+			return err
+		}
+		l.submit(l.current, decide(m, now))
+		return nil
+	})
+}
+
+// submit applies and appends a change, and arranges for its answers. The caller holds l.mu.
+func (l *Leader[M]) submit(i *instance[M], c Change) {
+	if len(c.Records) == 0 {
+		l.confirm(i, c.Answers)
+		return
+	}
+	o := &outcome{waiting: c.Answers}
+	i.last = o
+	done := func(err error) {
+		// If an earlier append has timed out, this one can still succeed, but the next machine may lack both.
+		if i.dropped.Load() && !planted("answer after a failed append") {
+			err = errDropped
+		}
+		if err != nil {
+			i.dropped.Store(true)
+		}
+		o.set(err)
+	}
+	for k := range c.Records {
+		if err := i.machine.Apply(c.Records[k].Key, c.Records[k].Value); err != nil {
+			done(err)
+			return
+		}
+	}
+	l.node.Append(i.term, i.end, c.Records, done)
+	i.end += uint64(len(c.Records))
+}
+
+// confirm calls answers when the machine's changes so far are committed, and no other leader can have made newer ones.
+func (l *Leader[M]) confirm(i *instance[M], answers []func(error)) {
+	if len(answers) == 0 {
+		return
+	}
+	last := i.last
+	if planted("read before commit") {
+		last = &outcome{known: true}
+	}
+	confirmed := func(err error) {
+		if !l.valid(i) {
+			err = errDropped
+		}
+		for _, answer := range answers {
+			last.await(func(failed error) { answer(cmp.Or(err, failed)) })
+		}
+	}
+	if planted("read without barrier") {
+		confirmed(nil)
+		return
+	}
+	l.node.Barrier(confirmed)
+}
+
+// outcome is the result of an append. It has its own lock, so that the node never waits for the machine.
+type outcome struct {
+	mu      sync.Mutex
+	known   bool
+	err     error
+	waiting []func(error)
+}
+
+func (o *outcome) set(err error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for _, answer := range o.waiting {
+		answer(err)
+	}
+	o.known, o.err, o.waiting = true, err, nil
+}
+
+// await calls answer when the result is known.
+func (o *outcome) await(answer func(error)) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.known {
+		answer(o.err)
+		return
+	}
+	o.waiting = append(o.waiting, answer)
+}

@@ -1,0 +1,129 @@
+package statelog
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/storage"
+)
+
+// counter counts its records.
+type counter struct {
+	records int
+	closed  bool
+}
+
+func (c *counter) Apply(_, _ []byte) error {
+	c.records++
+	return nil
+}
+
+func (c *counter) Tick(time.Time) Change { return Change{} }
+func (c *counter) Close()                { c.closed = true }
+
+// manualNode has an empty topic, and leaves it to the test to complete barriers and appends.
+type manualNode struct {
+	*Leader[*counter]
+	term              uint64
+	refusal           error
+	barriers, appends []func(error)
+	read              func()
+	ends              []uint64 // that the appends have required
+}
+
+func (n *manualNode) Now() time.Time           { return time.Time{} }
+func (n *manualNode) Term() uint64             { return n.term }
+func (n *manualNode) Refusal() error           { return n.refusal }
+func (n *manualNode) Barrier(done func(error)) { n.barriers = append(n.barriers, done) }
+
+func (n *manualNode) Read(_ func(key, value []byte) error, done func(uint64, error)) {
+	n.read = func() { done(0, nil) }
+}
+
+func (n *manualNode) Append(_, end uint64, _ []storage.Record, done func(error)) {
+	n.appends, n.ends = append(n.appends, done), append(n.ends, end)
+}
+
+var errWaiting = errors.New("no answer yet")
+
+// answer returns a function that stores its argument in the returned error.
+func answer() (*error, func(error)) {
+	result := errWaiting
+	return &result, func(err error) { result = err }
+}
+
+// load returns a node that leads, and its machine.
+func load(t *testing.T) (*manualNode, *counter) {
+	n, m := &manualNode{term: 1}, &counter{}
+	n.Leader = NewLeader(n, func() *counter { return m })
+	loaded, done := answer()
+	n.Load(done)
+	require.Nil(t, n.read, "before the barrier")
+	n.barriers[0](nil)
+	n.barriers = nil
+	n.read()
+	require.NoError(t, *loaded)
+	return n, m
+}
+
+func (n *manualNode) write(t *testing.T) *error {
+	result, done := answer()
+	require.NoError(t, n.Write(func(*counter, time.Time) Change {
+		return Change{Records: make([]storage.Record, 2), Answers: []func(error){done}}
+	}))
+	return result
+}
+
+func (n *manualNode) look(t *testing.T) *error {
+	result, done := answer()
+	require.NoError(t, n.Leader.Read(func(*counter, time.Time) {}, done))
+	return result
+}
+
+func TestChangesPipeline(t *testing.T) {
+	n, m := load(t)
+	first, second, read := n.write(t), n.write(t), n.look(t)
+	require.Equal(t, 4, m.records)
+	require.Equal(t, []uint64{0, 2}, n.ends)
+	n.barriers[0](nil)
+	n.appends[0](nil)
+	require.Equal(t, []error{nil, errWaiting, errWaiting}, []error{*first, *second, *read})
+	n.appends[1](nil)
+	require.Equal(t, []error{nil, nil}, []error{*second, *read})
+}
+
+// After a timeout, a later append can succeed, but the next machine may have been loaded without it.
+func TestFailedAppendFailsLaterChanges(t *testing.T) {
+	n, m := load(t)
+	first, second, read := n.write(t), n.write(t), n.look(t)
+	n.barriers[0](nil)
+	n.appends[0](core.ErrReplicationTimeout)
+	n.appends[1](nil)
+	require.Equal(t, []error{core.ErrReplicationTimeout, errDropped, errDropped}, []error{*first, *second, *read})
+	require.ErrorIs(t, n.Write((*counter).Tick), core.ErrNotLeader)
+	require.True(t, m.closed)
+}
+
+func TestMachineEndsWithItsTerm(t *testing.T) {
+	n, m := load(t)
+	read := n.look(t)
+	n.term = 3
+	n.barriers[0](nil)
+	require.Equal(t, errDropped, *read)
+	require.ErrorIs(t, n.Write((*counter).Tick), core.ErrNotLeader)
+	require.True(t, m.closed)
+}
+
+func TestKnownRefusalKeepsTheMachine(t *testing.T) {
+	n, m := load(t)
+	n.refusal = core.ErrDiskFull
+	require.Equal(t, core.ErrDiskFull, n.Write((*counter).Tick))
+	read := n.look(t)
+	n.barriers[0](nil)
+	require.NoError(t, *read)
+	require.False(t, m.closed)
+}

@@ -1,0 +1,15 @@
+//go:build planted
+
+package statelog
+
+import (
+	"os"
+	"slices"
+	"strings"
+)
+
+// planted reports whether to run with this bug, which the simulator must then find. ZUE_PLANTED lists the bugs,
+// separated by commas.
+func planted(bug string) bool {
+	return slices.Contains(strings.Split(os.Getenv("ZUE_PLANTED"), ","), bug)
+}

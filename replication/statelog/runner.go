@@ -1,0 +1,175 @@
+package statelog
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+const (
+	// TickInterval is the time between two calls of [Machine.Tick].
+	TickInterval = 50 * time.Millisecond
+	// maxInFlight is the bytes of a runner's appends in flight at which further changes wait.
+	maxInFlight = 1 << 20
+)
+
+// Runner runs a machine on a node, and loads it when a caller needs it. Its methods may be called concurrently. They call
+// their functions on the caller's goroutine. Besides the errors of these functions, they return those of the context and
+// of the node, such as [core.ErrNotLeader].
+type Runner[M Machine] struct {
+	leader    *Leader[M]
+	node      *topicNode
+	admitting sync.Mutex // held by the one writer that may wait for room
+}
+
+// NewRunner returns a runner for a topic, which the first write creates, and which nothing else may change. The topic must be
+// one of [core.Config.ReservedTopics]. Loads end with ctx.
+func NewRunner[M Machine](ctx context.Context, node *replication.Node, topic string, newMachine func() M, logger *slog.Logger) *Runner[M] {
+	n := &topicNode{Node: node, ctx: ctx, topic: topic, logger: logger, freed: make(chan struct{}, 1)}
+	return &Runner[M]{leader: NewLeader(n, newMachine), node: n}
+}
+
+// Run lets the machine tick until the runner's context ends.
+func (r *Runner[M]) Run() {
+	ticks := time.NewTicker(TickInterval)
+	defer ticks.Stop()
+	for {
+		select {
+		case <-ticks.C:
+			_ = r.admit(M.Tick) // the next tick tries again
+		case <-r.node.ctx.Done():
+			return
+		}
+	}
+}
+
+// Load returns when the machine is loaded.
+func (r *Runner[M]) Load(ctx context.Context) error {
+	if r.Peek(func(M, time.Time) error { return nil }) == nil {
+		return nil
+	}
+	done := make(result, 1)
+	r.leader.Load(done.set)
+	return done.wait(ctx)
+}
+
+// Peek is [Leader.Peek]. It does not load the machine.
+func (r *Runner[M]) Peek(look func(m M, now time.Time) error) error { return r.leader.Peek(look) }
+
+// Read calls look, which must not change durable state. It returns when the state that look has seen is committed and was the newest.
+func (r *Runner[M]) Read(ctx context.Context, look func(m M, now time.Time) error) error {
+	if err := r.Load(ctx); err != nil {
+		return err
+	}
+	var refused error
+	done := make(result, 1)
+	if err := r.leader.Read(func(m M, now time.Time) { refused = look(m, now) }, done.set); err != nil {
+		return err
+	}
+	return cmp.Or(done.wait(ctx), refused)
+}
+
+// Write calls decide, and returns when its change and the state that it has seen are committed.
+func (r *Runner[M]) Write(ctx context.Context, decide func(m M, now time.Time) (Change, error)) error {
+	var refused error
+	done := make(result, 1)
+	err := r.Start(ctx, func(m M, now time.Time) (c Change) {
+		c, refused = decide(m, now)
+		c.Answers = append(c.Answers, done.set)
+		return c
+	})
+	if err != nil {
+		return err
+	}
+	return cmp.Or(done.wait(ctx), refused)
+}
+
+// Start is like Write, but does not wait for the change. If it returns an error, it has not called decide.
+func (r *Runner[M]) Start(ctx context.Context, decide func(m M, now time.Time) Change) error {
+	if err := r.Load(ctx); err != nil {
+		return err
+	}
+	if _, err := createTopic(ctx, r.node.Node, r.node.topic); err != nil {
+		return err
+	}
+	return r.admit(decide)
+}
+
+// admit makes a change when few bytes are in flight.
+func (r *Runner[M]) admit(decide func(m M, now time.Time) Change) error {
+	r.admitting.Lock()
+	defer r.admitting.Unlock()
+	for r.node.inFlight.Load() >= maxInFlight {
+		<-r.node.freed // each append ends, at the latest with the node's timeout
+	}
+	return r.leader.Write(decide)
+}
+
+// result passes one error to a goroutine. It has room for it.
+type result chan error
+
+func (r result) set(err error) { r <- err }
+
+func (r result) wait(ctx context.Context) error {
+	select {
+	case err := <-r:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// topicNode implements [Node] for a topic of a real node.
+type topicNode struct {
+	*replication.Node
+	ctx      context.Context
+	topic    string
+	logger   *slog.Logger
+	inFlight atomic.Int64  // bytes
+	freed    chan struct{} // has a token when an append has ended
+}
+
+func (n *topicNode) Now() time.Time { return time.Now() }
+
+func (n *topicNode) Barrier(done func(error)) {
+	go func() {
+		_, err := n.Node.Barrier(n.ctx)
+		done(err)
+	}()
+}
+
+func (n *topicNode) Read(apply func(key, value []byte) error, done func(end uint64, err error)) {
+	go func() {
+		version, err := NewFollower(n.Node, n.topic, apply).CatchUp(n.ctx)
+		if err != nil {
+			n.logger.Warn("cannot load the state in a topic", "topic", n.topic, "err", err)
+		}
+		done(max(version, 1)-1, err)
+	}()
+}
+
+func (n *topicNode) Append(term, end uint64, records []storage.Record, done func(error)) {
+	t, exists := n.Catalog().Lookup(n.topic)
+	if !exists { // the node has lost its log since
+		done(core.ErrNotLeader)
+		return
+	}
+	size := int64(batch.Size(records, 0))
+	n.inFlight.Add(size)
+	n.AppendRecordsAt(term, t.Partitions[0], end, records, func(_ uint64, _ core.NodeID, err error) {
+		n.inFlight.Add(-size)
+		select {
+		case n.freed <- struct{}{}:
+		default:
+		}
+		done(err)
+	})
+}

@@ -1,0 +1,36 @@
+//go:build planted
+
+package groupsim
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/zue-log/zue/replication/sim"
+)
+
+// TestPlantedBugs requires that the check of committed offsets finds each bug of package statelog, and not another check.
+func TestPlantedBugs(t *testing.T) {
+	for bug, first := range map[string]uint64{ // the first seed is shortly before one that finds the bug
+		"read without barrier":         4,
+		"read before commit":           4,
+		"load without barrier":         4,
+		"machine of an old term":       4,
+		"answer after a failed append": 4,
+	} {
+		t.Run(bug, func(t *testing.T) {
+			t.Setenv("ZUE_PLANTED", bug)
+			const within = 400 // in case a change of the core makes the seed useless
+			for n := range uint64(within) {
+				if _, err := run(first+n*sim.GroupSeeds, 3); err != nil {
+					t.Logf("%.200v", err)
+					if !strings.Contains(err.Error(), "the offset of group") {
+						t.Error("found by another check")
+					}
+					return
+				}
+			}
+			t.Errorf("not found by %d runs from seed %d", within, first)
+		})
+	}
+}

@@ -1,0 +1,373 @@
+// Package groups is the machine of consumer groups: their members, and their committed offsets. It has no goroutines, timers,
+// clock or locks: see package statelog. Its errors are kinds of package fault.
+//
+// Members agree with Kafka's classic protocol on which member reads which partitions. What they tell each other about
+// partitions is opaque to the machine. A group goes through these states:
+//
+//	Empty --join--> Joining --all have joined--> Syncing --the leader has assigned--> Stable
+//	                   ^------- a member joins, leaves, or is silent for too long --------|
+//
+// The next machine continues the groups. records.go has the format of the records.
+package groups
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+	"unicode/utf8"
+
+	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/limit"
+)
+
+const (
+	// Bounds for what members ask for.
+	minSession, maxSession = 100 * time.Millisecond, 30 * time.Minute
+	maxMembers             = 10_000
+	maxName                = 1024 // bytes of a group, an instance, a protocol, and the type of the protocols
+	maxProtocols           = 64
+	// memberMemory is the memory, in bytes, for a member without its strings, including its group.
+	memberMemory = 1024
+)
+
+// State is the state of a group.
+type State string
+
+// States, as Kafka's tools know them.
+const (
+	Empty   State = "Empty"
+	Joining State = "PreparingRebalance"
+	Syncing State = "CompletingRebalance"
+	Stable  State = "Stable"
+	Dead    State = "Dead" // the group does not exist
+)
+
+// Protocol is a way to assign partitions that a member supports. Metadata is for the leader.
+type Protocol struct {
+	Name     string `json:"name"`
+	Metadata []byte `json:"metadata"`
+}
+
+// Profile is what a member says about itself when it joins. It is stored as JSON, so its tags must not change.
+type Profile struct {
+	Instance   string        `json:"instance,omitempty"` // "" for a dynamic member
+	ClientID   string        `json:"client"`
+	ClientHost string        `json:"host"`
+	Session    time.Duration `json:"session_ns"`   // how long the member may be silent
+	Rebalance  time.Duration `json:"rebalance_ns"` // how long it may take to join again
+	Protocols  []Protocol    `json:"protocols"`    // the preferred one comes first
+	Owner      string        `json:"owner"`        // pays for the member
+}
+
+// JoinRequest is a member's request to take part in the next generation.
+type JoinRequest struct {
+	Profile
+	Member string // "" for a new one
+	Type   string // of the protocols
+	// Confirm makes a new member ask twice, so that a lost answer leaves no member behind.
+	Confirm bool
+}
+
+// JoinResponse is the outcome for a member. After an error, it has only Member, and the generation -1.
+type JoinResponse struct {
+	Generation             int32
+	Type, Protocol, Leader string
+	Member                 string
+	// Assigns reports that the member must assign the partitions. It needs all members for that: see [Machine.Describe].
+	Assigns bool
+}
+
+// SyncResponse is the outcome of a rebalance for a member.
+type SyncResponse struct {
+	Type, Protocol string
+	Assignment     []byte
+}
+
+// Sender is the member that a request claims to be from. Without an ID, and with a negative generation, it is no member.
+type Sender struct {
+	ID, Instance string
+	Generation   int32
+}
+
+// Member describes a member.
+type Member struct {
+	ID, Instance, ClientID, ClientHost string
+	Metadata, Assignment               []byte
+}
+
+// Description describes a group.
+type Description struct {
+	Name           string
+	State          State
+	Type, Protocol string
+	Members        []Member // sorted by ID
+}
+
+// Config configures a [Machine].
+type Config struct {
+	// Members and Offsets provide the memory for them, in bytes. Each machine needs new quotas. Loaded state counts for its
+	// owners even beyond a quota.
+	Members, Offsets *limit.Quota
+	// Retention is how long the offsets of a group stay without members and commits.
+	Retention time.Duration
+}
+
+// Machine has all groups. It implements [statelog.Machine].
+type Machine struct {
+	config      Config
+	groups      map[string]*group            // with members, or expected ones
+	unconfirmed map[string][]*expectedMember // by owner, the oldest first
+	offsets     map[string]*groupOffsets     // by the name of the group
+	unrestored  map[string][]byte            // loaded records of groups; nil after the first tick
+	clock       majorityClock
+
+	// Of the operation that is running.
+	now    time.Time
+	change statelog.Change
+}
+
+// New returns a machine without groups.
+func New(c Config) *Machine {
+	return &Machine{
+		config: c, groups: map[string]*group{}, unconfirmed: map[string][]*expectedMember{}, offsets: map[string]*groupOffsets{},
+		unrestored: map[string][]byte{},
+	}
+}
+
+// update runs an operation on the members of a group. A group that does not exist is empty.
+func (m *Machine) update(name string, do func(g *group)) {
+	g := m.groups[name]
+	if g == nil {
+		g = newGroup(m, name)
+		m.groups[name] = g
+	}
+	do(g)
+	g.settle()
+}
+
+// takeChange ends an operation.
+func (m *Machine) takeChange() statelog.Change {
+	c := m.change
+	m.change = statelog.Change{}
+	return c
+}
+
+// Tick removes silent members, and ends the waits of rebalances. It leaves groups to the next tick if its change gets large.
+func (m *Machine) Tick(now time.Time) statelog.Change {
+	m.now = now
+	for name, value := range m.unrestored {
+		m.restore(name, value)
+	}
+	m.unrestored = nil
+	var due []string
+	for name, g := range m.groups {
+		if !now.Before(g.due) {
+			due = append(due, name)
+		}
+	}
+	slices.Sort(due) // a simulation must be repeatable
+	size := 0
+	for _, name := range due {
+		before := len(m.change.Records)
+		m.update(name, (*group).tick)
+		for _, r := range m.change.Records[before:] {
+			size += len(r.Key) + len(r.Value) + recordOverhead
+		}
+		if size > maxPart {
+			break
+		}
+	}
+	return m.takeChange()
+}
+
+// Close fails the joins and syncs that wait.
+func (m *Machine) Close() {
+	for _, name := range slices.Sorted(maps.Keys(m.groups)) {
+		for _, member := range m.groups[name].sorted() {
+			member.end(fault.NotCoordinator)
+		}
+	}
+	for _, answer := range m.takeChange().Answers {
+		answer(nil)
+	}
+}
+
+// Memory returns the bytes that all members and all offsets need.
+func (m *Machine) Memory() (members, offsets int64) {
+	return m.config.Members.Taken(), m.config.Offsets.Taken()
+}
+
+// Join adds a member to a group, or lets it take part in the next generation. This change or a later one calls answer once,
+// mostly when all members have joined. The group keeps r.Protocols.
+func (m *Machine) Join(now time.Time, name string, r JoinRequest, answer func(JoinResponse, error)) statelog.Change {
+	m.now = now
+	if err := r.check(name); err != nil {
+		m.answerJoin(answer, JoinResponse{Member: r.Member}, err)
+		return m.takeChange()
+	}
+	r.Protocols = distinct(r.Protocols)
+	m.update(name, func(g *group) {
+		if err := g.join(&r, answer); err != nil {
+			m.answerJoin(answer, JoinResponse{Member: r.Member}, err)
+		}
+	})
+	return m.takeChange()
+}
+
+// answerJoin adds the answer to a join to the change.
+func (m *Machine) answerJoin(answer func(JoinResponse, error), a JoinResponse, err error) {
+	m.change.Answers = append(m.change.Answers, func(failed error) {
+		if failed != nil || err != nil {
+			a = JoinResponse{Member: a.Member, Generation: -1}
+		}
+		answer(a, cmp.Or(failed, err))
+	})
+}
+
+// answerSync adds the answer to a sync to the change.
+func (m *Machine) answerSync(answer func(SyncResponse, error), a SyncResponse, err error) {
+	m.change.Answers = append(m.change.Answers, func(failed error) {
+		if failed != nil {
+			a = SyncResponse{}
+		}
+		answer(a, cmp.Or(failed, err))
+	})
+}
+
+// check refuses a request that no group accepts. The bounds ensure that each string fits into an answer, also after JSON has
+// replaced invalid bytes in it.
+func (r *JoinRequest) check(group string) error {
+	switch {
+	case !validName(group):
+		return fault.InvalidGroup
+	case r.Session < minSession || r.Session > maxSession:
+		return fault.InvalidSession
+	case len(r.Protocols) == 0 || len(r.Protocols) > maxProtocols || len(r.Type) > maxName:
+		return fault.InconsistentProtocol
+	case slices.ContainsFunc(r.Protocols, func(p Protocol) bool { return len(p.Name) > maxName }):
+		return fault.InconsistentProtocol
+	case len(r.Instance) > maxName || len(r.ClientID) > maxName:
+		return fault.InvalidMember
+	}
+	return nil
+}
+
+// validName reports whether a group can have this name, which metrics show: 1 to 1024 bytes of UTF-8.
+func validName(name string) bool { return name != "" && len(name) <= maxName && utf8.ValidString(name) }
+
+// distinct returns the first protocol with each name.
+func distinct(protocols []Protocol) (first []Protocol) {
+	for _, p := range protocols {
+		if !slices.ContainsFunc(first, func(o Protocol) bool { return o.Name == p.Name }) {
+			first = append(first, p)
+		}
+	}
+	return first
+}
+
+// Sync asks for a member's assignment, and answers like Join. The leader passes the assignments of all members, which the group
+// keeps. The other members wait for it.
+func (m *Machine) Sync(now time.Time, name string, s Sender, assignments map[string][]byte, answer func(SyncResponse, error)) statelog.Change {
+	m.now = now
+	m.update(name, func(g *group) {
+		if err := g.sync(s, assignments, answer); err != nil {
+			m.answerSync(answer, SyncResponse{}, err)
+		}
+	})
+	return m.takeChange()
+}
+
+// Heartbeat keeps a member in its group. fault.Rebalancing tells it to join again.
+func (m *Machine) Heartbeat(now time.Time, name string, s Sender) error {
+	return m.hear(now, name, s, Joining)
+}
+
+// hear restarts the session of a member. The error is fault.Rebalancing if the group is in the state busy.
+func (m *Machine) hear(now time.Time, name string, s Sender, busy State) error {
+	m.now = now
+	g := m.groups[name]
+	if g == nil {
+		return fault.UnknownMember
+	}
+	member, err := g.find(s)
+	if err != nil {
+		return err
+	}
+	member.alive()
+	if g.state == busy {
+		return fault.Rebalancing
+	}
+	return nil
+}
+
+// Leave removes members, whatever their generation, and returns an error or nil for each. A static member needs no ID.
+func (m *Machine) Leave(now time.Time, name string, members []Sender) (c statelog.Change, refused []error) {
+	m.now = now
+	m.update(name, func(g *group) {
+		for _, s := range members {
+			refused = append(refused, g.leave(s))
+		}
+	})
+	return m.takeChange(), refused
+}
+
+// Describe returns a group with its members.
+func (m *Machine) Describe(name string) Description {
+	d := m.summary(name)
+	if g := m.groups[name]; g != nil {
+		for _, o := range g.sorted() {
+			d.Members = append(d.Members, Member{o.ID, o.Instance, o.ClientID, o.ClientHost, o.metadata(g.protocol), o.Assignment})
+		}
+	}
+	return d
+}
+
+// summary returns a group without its members.
+func (m *Machine) summary(name string) Description {
+	if g := m.groups[name]; g != nil {
+		return Description{Name: name, State: g.state, Type: g.protocolType, Protocol: g.protocol}
+	}
+	if m.offsets[name] != nil {
+		return Description{Name: name, State: Empty, Type: "consumer"}
+	}
+	return Description{Name: name, State: Dead}
+}
+
+// List returns all groups with members or offsets, without their members, in no order.
+func (m *Machine) List() []Description {
+	all := make([]Description, 0, m.Count())
+	for name := range m.groups {
+		all = append(all, m.summary(name))
+	}
+	for name := range m.offsets {
+		if m.groups[name] == nil {
+			all = append(all, m.summary(name))
+		}
+	}
+	return all
+}
+
+// Count returns at least the number of groups.
+func (m *Machine) Count() int { return len(m.groups) + len(m.offsets) }
+
+// Size is the size of a group.
+type Size struct {
+	Members, Offsets int
+	MemberBytes      int // about the bytes in the descriptions of the members
+}
+
+// Size returns the size of a group.
+func (m *Machine) Size(name string) (s Size) {
+	if g := m.groups[name]; g != nil {
+		s.Members, s.MemberBytes = len(g.members), int(g.paid/2)
+	}
+	if o := m.offsets[name]; o != nil {
+		s.Offsets = len(o.byPartition)
+	}
+	return s
+}
+
+// remake returns a copy of a map that needs only the memory for its elements. Maps never shrink.
+func remake[K comparable, V any](m map[K]V) map[K]V { return maps.Collect(maps.All(m)) }
