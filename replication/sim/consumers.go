@@ -11,8 +11,7 @@ import (
 // This file checks that the committed offset of a consumer group never goes back.
 
 const (
-	consumers = 3
-	groups    = 6
+	groups = 8
 	// GroupSeeds divides the seeds of the runs with consumer groups. Other runs also test logs that are mostly idle.
 	GroupSeeds = 4
 )
@@ -38,28 +37,13 @@ type Member struct {
 	Generation int32
 }
 
-// consumer takes a group from its member, and commits rising offsets. After any failure, it joins again. So each commit that a
-// group may accept is higher than all earlier ones.
-type consumer struct {
-	*client
-	member Member
-	synced bool
-}
-
 func (w *world) startConsumers() {
 	if w.opts.NewGroups == nil || w.opts.Seed%GroupSeeds != 0 {
 		return
 	}
-	if w.stats.Recovered == 0 { // these continue after a disaster
-		w.every(2*w.plan.pauses, w.freezeLeader)
-		w.every(200*time.Millisecond, w.fetchFromLeaders)
-	}
-	for range consumers {
-		c := &consumer{client: &client{world: w, id: len(w.clients)}}
-		c.afterRequest = func() { c.after(c.between(0, 100*time.Millisecond), c.nextRequest) }
-		w.clients = append(w.clients, c.client)
-		c.afterRequest()
-	}
+	w.every(2*w.plan.pauses, w.freezeLeader)
+	w.every(200*time.Millisecond, func() { w.atEachLeader((*client).fetchOffsets) })
+	w.every(400*time.Millisecond, func() { w.atEachLeader((*client).consume) })
 }
 
 // freezeLeader pauses the leader and drops the messages to it. So it wakes up without knowing that it was deposed.
@@ -74,120 +58,76 @@ func (w *world) freezeLeader() {
 	}
 }
 
-// fetchFromLeaders fetches from each node that believes that it leads. It uses new clients, because the consumers mostly wait
-// for a timeout while the leader changes.
-func (w *world) fetchFromLeaders() {
+// atEachLeader starts a new client for each node that believes that it leads. Older clients mostly wait for a timeout while
+// the leader changes.
+func (w *world) atEachLeader(start func(*client)) {
 	for i, n := range w.nodes {
 		if n.core != nil && n.core.BasicStatus().Role == core.RoleLeader {
 			c := &client{world: w, id: len(w.clients), target: i, afterRequest: func() {}}
 			w.clients = append(w.clients, c)
-			c.fetchOffsets()
+			start(c)
 		}
 	}
 }
 
-func (c *consumer) nextRequest() {
-	c.waiting = !c.stopClients && !c.gone
-	if !c.waiting {
-		return
-	}
-	if leader, _, ok := c.leader(); ok && c.rng.IntN(2) == 0 {
-		c.target = int(leader.id) - 1
-	}
-	switch _, exists := c.catalog.Lookup(offsetsTopic); {
-	case !exists:
-		c.createTopic()
-	case c.member.ID == "" || c.rng.IntN(30) == 0:
-		c.join()
-	case !c.synced:
-		c.sync()
-	case c.rng.IntN(4) > 0:
-		c.commit()
-	default:
-		c.fetchOffsets()
-	}
-}
-
-// tryNextNode ends a request, and sends the next one to another node.
-func (c *client) tryNextNode() {
-	c.target++
-	c.done()
-}
-
-func (c *consumer) createTopic() {
-	compact := []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: catalog.PolicyCompact}}
-	create := catalog.Change{Op: catalog.Create, Name: offsetsTopic, Partitions: 1, Settings: compact}
-	c.ask(func(n *node, answer func(func())) {
-		n.append(core.NewChanges(create), func(*core.Append) { answer(c.tryNextNode) })
-	}, c.done)
-}
-
-// askGroups loads a node's machine, as a [statelog.Runner] does, and then calls run, which returns an error or arranges for a call
-// of done. If all that succeeds, it calls succeeded at the client.
-func (c *client) askGroups(run func(l *statelog.Leader[Groups], done func(error)) error, succeeded func()) {
+// askGroups loads a node's machine, as a [statelog.Runner] does, and then calls run, which returns an error or arranges for a
+// call of done. If all that succeeds, it calls next at the client.
+func (c *client) askGroups(run func(l *statelog.Leader[Groups], done func(error)) error, next func()) {
 	c.ask(func(n *node, answer func(func())) {
 		done := func(err error) {
-			if err != nil {
-				answer(c.tryNextNode)
-				return
+			if err == nil {
+				answer(next)
 			}
-			answer(func() {
-				succeeded()
-				c.done()
-			})
 		}
-		n.groups.Load(func(err error) {
-			n.resume(func() {
-				if err == nil {
-					err = run(n.groups, done)
-				}
-				if err != nil {
-					done(err)
-				}
-			})
+		n.groups.Load(func(error) {
+			n.resume(func() { _ = run(n.groups, done) }) // after an error, the client times out
 		})
 	}, c.done)
 }
 
-// write requests a change. The consumer forgets its member until succeeded sets it again.
-func (c *consumer) write(decide func(g Groups, now time.Time, done func(error)) statelog.Change, succeeded func()) {
-	c.member = Member{}
+// changeGroups is like askGroups, for a change.
+func (c *client) changeGroups(decide func(g Groups, now time.Time, done func(error)) statelog.Change, next func()) {
 	c.askGroups(func(l *statelog.Leader[Groups], done func(error)) error {
 		return l.Write(func(g Groups, now time.Time) statelog.Change { return decide(g, now, done) })
-	}, succeeded)
+	}, next)
 }
 
-// join joins a random group. Some groups are rare, so their records get old.
-func (c *consumer) join() {
+// consume takes a group from its member, and commits rising offsets. It ends at the first failure. So each commit that a group
+// may accept is higher than all earlier ones. Some groups are rare, so their records get old.
+func (c *client) consume() {
+	if _, exists := c.catalog.Lookup(offsetsTopic); !exists {
+		compact := []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: catalog.PolicyCompact}}
+		create := catalog.Change{Op: catalog.Create, Name: offsetsTopic, Partitions: 1, Settings: compact}
+		c.ask(func(n *node, _ func(func())) { n.append(core.NewChanges(create), func(*core.Append) {}) }, c.done)
+		return
+	}
 	m := Member{Group: c.rng.IntN(1 + c.rng.IntN(groups))}
-	c.write(func(g Groups, now time.Time, done func(error)) statelog.Change {
+	join := func(g Groups, now time.Time, done func(error)) statelog.Change {
 		return g.Join(now, m.Group, func(joined Member, err error) {
 			m = joined
 			done(err)
 		})
-	}, func() { c.member, c.synced = m, false })
+	}
+	sync := func(g Groups, now time.Time, done func(error)) statelog.Change { return g.Sync(now, m, done) }
+	c.changeGroups(join, func() { c.changeGroups(sync, func() { c.commitOffsets(m) }) })
 }
 
-func (c *consumer) sync() {
-	m := c.member
-	c.write(func(g Groups, now time.Time, done func(error)) statelog.Change { return g.Sync(now, m, done) },
-		func() { c.member, c.synced = m, true })
-}
-
-func (c *consumer) commit() {
-	m, offset := c.member, c.count
-	c.write(func(g Groups, now time.Time, done func(error)) statelog.Change {
+// commitOffsets commits some offsets, each after the answer to the last one.
+func (c *client) commitOffsets(m Member) {
+	offset := c.count
+	c.changeGroups(func(g Groups, now time.Time, done func(error)) statelog.Change {
 		change, err := g.Commit(now, m, offset, c.rng.IntN(2000)) // the metadata fills segments
-		if err != nil {
-			done(err)
-			return change
+		if err == nil {
+			change.Answers = append(change.Answers, done)
 		}
-		change.Answers = append(change.Answers, done)
 		return change
 	}, func() {
 		c.note("client %d: commits offset %d of group %d", c.id, offset, m.Group)
 		c.stats.Commits++
-		c.member, c.groupOffsets[m.Group] = m, max(c.groupOffsets[m.Group], offset)
+		c.groupOffsets[m.Group] = max(c.groupOffsets[m.Group], offset)
+		if c.rng.IntN(6) > 0 {
+			c.commitOffsets(m)
+		}
 	})
 }
 

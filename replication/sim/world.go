@@ -170,6 +170,7 @@ func (w *world) run() {
 		w.after(w.between(0, w.plan.startWithin), n.boot)
 	}
 	w.startClients()
+	w.startConsumers()
 	w.scheduleFaults()
 	if w.plan.disaster > 0 {
 		w.after(w.plan.disaster, w.disaster)
@@ -185,7 +186,6 @@ func (w *world) startClients() {
 		w.clients = append(w.clients, c)
 		w.after(w.between(0, time.Second), c.nextRequest)
 	}
-	w.startConsumers()
 }
 
 // maxEvents is far more than a run needs.

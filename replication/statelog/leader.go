@@ -93,8 +93,7 @@ func (l *Leader[M]) loaded() *instance[M] {
 
 // valid reports whether a machine's term still lasts, and none of its appends has failed.
 func (l *Leader[M]) valid(i *instance[M]) bool {
-	term := l.node.Term()
-	return !i.dropped.Load() && (term == i.term || term > 0 && planted("machine of an old term"))
+	return !i.dropped.Load() && (l.node.Term() == i.term || planted("machine of an old term"))
 }
 
 // Load loads a machine unless there is one, and then calls done, for which the rules of [Change.Answers] apply.
@@ -102,30 +101,31 @@ func (l *Leader[M]) Load(done func(error)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	term := l.node.Term()
-	switch {
-	case l.loaded() != nil:
+	if l.loaded() != nil {
 		done(nil)
-	case term == 0:
+		return
+	}
+	if term == 0 {
 		done(core.ErrNotLeader)
-	case l.loading != nil:
-		l.loading = append(l.loading, done)
+		return
+	}
+	l.loading = append(l.loading, done)
+	switch {
+	case len(l.loading) > 1: // the load has begun
 	case planted("load without barrier"):
-		l.loading = append(l.loading, done)
-		l.read(term)
+		l.read(term, nil)
 	default:
-		l.loading = append(l.loading, done)
-		l.node.Barrier(func(err error) {
-			if err != nil {
-				l.finishLoad(nil, err)
-				return
-			}
-			l.read(term)
-		})
+		l.node.Barrier(func(err error) { l.read(term, err) })
 	}
 }
 
-// read reads the topic into a new machine. If the term ends in the meantime, the machine may lack records, but is never valid.
-func (l *Leader[M]) read(term uint64) {
+// read reads the topic into a new machine, unless the barrier has failed. If the term ends in the meantime, the machine may
+// lack records, but is never valid.
+func (l *Leader[M]) read(term uint64, barrier error) {
+	if barrier != nil {
+		l.finishLoad(nil, barrier)
+		return
+	}
 	m := l.newMachine()
 	l.node.Read(m.Apply, func(end uint64, err error) {
 		l.finishLoad(&instance[M]{machine: m, term: term, end: end, last: &outcome{known: true}}, err)
@@ -188,7 +188,7 @@ func (l *Leader[M]) submit(i *instance[M], c Change) {
 	i.last = o
 	done := func(err error) {
 		// If an earlier append has timed out, this one can still succeed, but the next machine may lack both.
-		if i.dropped.Load() && !planted("answer after a failed append") {
+		if i.dropped.Load() {
 			err = errDropped
 		}
 		if err != nil {
