@@ -95,6 +95,9 @@ func (c *client) changeGroups(decide func(g Groups, now time.Time, done func(err
 // consume takes a group from its member, and commits rising offsets. It ends at the first failure. So each commit that a group
 // may accept is higher than all earlier ones. Some groups are rare, so their records get old.
 func (c *client) consume() {
+	if c.now < c.node().pausedUntil {
+		return // the join would fail when the node wakes up, and with it the fetches that test this moment
+	}
 	if _, exists := c.catalog.Lookup(offsetsTopic); !exists {
 		compact := []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: catalog.PolicyCompact}}
 		create := catalog.Change{Op: catalog.Create, Name: offsetsTopic, Partitions: 1, Settings: compact}

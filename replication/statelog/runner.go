@@ -30,15 +30,19 @@ type Runner[M Machine] struct {
 	admitting sync.Mutex // held by the one writer that may wait for room
 }
 
-// NewRunner returns a runner for a topic, which the first write creates, and which nothing else may change. The topic must be
-// one of [core.Config.ReservedTopics]. Loads end with ctx.
-func NewRunner[M Machine](ctx context.Context, node *replication.Node, topic string, newMachine func() M, logger *slog.Logger) *Runner[M] {
+// StartRunner starts a runner for a topic, which the first write creates, and which nothing else may change. The topic must be
+// one of [core.Config.ReservedTopics]. Ticks, loads and barriers end with ctx. The caller must call Wait.
+func StartRunner[M Machine](ctx context.Context, node *replication.Node, topic string, newMachine func() M, logger *slog.Logger) *Runner[M] {
 	n := &topicNode{Node: node, ctx: ctx, topic: topic, logger: logger, freed: make(chan struct{}, 1)}
-	return &Runner[M]{leader: NewLeader(n, newMachine), node: n}
+	r := &Runner[M]{leader: NewLeader(n, newMachine), node: n}
+	n.tasks.Go(r.tick)
+	return r
 }
 
-// Run lets the machine tick until the runner's context ends.
-func (r *Runner[M]) Run() {
+// Wait waits for the runner's goroutines. All other calls must have returned.
+func (r *Runner[M]) Wait() { r.node.tasks.Wait() }
+
+func (r *Runner[M]) tick() {
 	ticks := time.NewTicker(TickInterval)
 	defer ticks.Stop()
 	for {
@@ -81,7 +85,7 @@ func (r *Runner[M]) Read(ctx context.Context, look func(m M, now time.Time) erro
 func (r *Runner[M]) Write(ctx context.Context, decide func(m M, now time.Time) (Change, error)) error {
 	var refused error
 	done := make(result, 1)
-	err := r.Start(ctx, func(m M, now time.Time) (c Change) {
+	err := r.Begin(ctx, func(m M, now time.Time) (c Change) {
 		c, refused = decide(m, now)
 		c.Answers = append(c.Answers, done.set)
 		return c
@@ -92,8 +96,8 @@ func (r *Runner[M]) Write(ctx context.Context, decide func(m M, now time.Time) (
 	return cmp.Or(done.wait(ctx), refused)
 }
 
-// Start is like Write, but does not wait for the change. If it returns an error, it has not called decide.
-func (r *Runner[M]) Start(ctx context.Context, decide func(m M, now time.Time) Change) error {
+// Begin is like Write, but does not wait for the change. If it returns an error, it has not called decide.
+func (r *Runner[M]) Begin(ctx context.Context, decide func(m M, now time.Time) Change) error {
 	if err := r.Load(ctx); err != nil {
 		return err
 	}
@@ -133,6 +137,7 @@ type topicNode struct {
 	ctx      context.Context
 	topic    string
 	logger   *slog.Logger
+	tasks    sync.WaitGroup
 	inFlight atomic.Int64  // bytes
 	freed    chan struct{} // has a token when an append has ended
 }
@@ -140,20 +145,20 @@ type topicNode struct {
 func (n *topicNode) Now() time.Time { return time.Now() }
 
 func (n *topicNode) Barrier(done func(error)) {
-	go func() {
+	n.tasks.Go(func() {
 		_, err := n.Node.Barrier(n.ctx)
 		done(err)
-	}()
+	})
 }
 
 func (n *topicNode) Read(apply func(key, value []byte) error, done func(end uint64, err error)) {
-	go func() {
+	n.tasks.Go(func() {
 		version, err := NewFollower(n.Node, n.topic, apply).CatchUp(n.ctx)
 		if err != nil {
 			n.logger.Warn("cannot load the state in a topic", "topic", n.topic, "err", err)
 		}
 		done(max(version, 1)-1, err)
-	}()
+	})
 }
 
 func (n *topicNode) Append(term, end uint64, records []storage.Record, done func(error)) {

@@ -28,7 +28,7 @@ func sender(m sim.Member) groups.Sender {
 }
 
 func (g machine) Join(now time.Time, group int, answer func(sim.Member, error)) statelog.Change {
-	p := groups.Profile{Instance: instance, Session: 3 * time.Second, Rebalance: time.Second, Protocols: []groups.Protocol{{Name: "p"}}}
+	p := groups.Profile{Instance: instance, Session: 15 * time.Second, Rebalance: time.Second, Protocols: []groups.Protocol{{Name: "p"}}}
 	return g.Machine.Join(now, strconv.Itoa(group), groups.JoinRequest{Profile: p}, func(a groups.JoinResponse, err error) {
 		answer(sim.Member{Group: group, ID: a.Member, Generation: a.Generation}, err)
 	})

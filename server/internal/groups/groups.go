@@ -70,7 +70,7 @@ type JoinRequest struct {
 	Confirm bool
 }
 
-// JoinResponse is the outcome for a member. After an error, it has only Member, and the generation -1.
+// JoinResponse is the outcome for a member. After an error, only Member is valid.
 type JoinResponse struct {
 	Generation             int32
 	Type, Protocol, Leader string
@@ -203,37 +203,20 @@ func (m *Machine) Memory() (members, offsets int64) {
 // mostly when all members have joined. The group keeps r.Protocols.
 func (m *Machine) Join(now time.Time, name string, r JoinRequest, answer func(JoinResponse, error)) statelog.Change {
 	m.now = now
-	if err := r.check(name); err != nil {
-		m.answerJoin(answer, JoinResponse{Member: r.Member}, err)
-		return m.takeChange()
+	err := r.check(name)
+	if err == nil {
+		r.Protocols = distinct(r.Protocols)
+		m.update(name, func(g *group) { err = g.join(&r, answer) })
 	}
-	r.Protocols = distinct(r.Protocols)
-	m.update(name, func(g *group) {
-		if err := g.join(&r, answer); err != nil {
-			m.answerJoin(answer, JoinResponse{Member: r.Member}, err)
-		}
-	})
+	if err != nil {
+		reply(m, answer, JoinResponse{Member: r.Member}, err)
+	}
 	return m.takeChange()
 }
 
-// answerJoin adds the answer to a join to the change.
-func (m *Machine) answerJoin(answer func(JoinResponse, error), a JoinResponse, err error) {
-	m.change.Answers = append(m.change.Answers, func(failed error) {
-		if failed != nil || err != nil {
-			a = JoinResponse{Member: a.Member, Generation: -1}
-		}
-		answer(a, cmp.Or(failed, err))
-	})
-}
-
-// answerSync adds the answer to a sync to the change.
-func (m *Machine) answerSync(answer func(SyncResponse, error), a SyncResponse, err error) {
-	m.change.Answers = append(m.change.Answers, func(failed error) {
-		if failed != nil {
-			a = SyncResponse{}
-		}
-		answer(a, cmp.Or(failed, err))
-	})
+// reply adds the answer to a join or a sync to the change.
+func reply[T any](m *Machine, answer func(T, error), a T, err error) {
+	m.change.Answers = append(m.change.Answers, func(failed error) { answer(a, cmp.Or(failed, err)) })
 }
 
 // check refuses a request that no group accepts. The bounds ensure that each string fits into an answer, also after JSON has
@@ -273,7 +256,7 @@ func (m *Machine) Sync(now time.Time, name string, s Sender, assignments map[str
 	m.now = now
 	m.update(name, func(g *group) {
 		if err := g.sync(s, assignments, answer); err != nil {
-			m.answerSync(answer, SyncResponse{}, err)
+			reply(m, answer, SyncResponse{}, err)
 		}
 	})
 	return m.takeChange()

@@ -386,7 +386,7 @@ func TestClose(t *testing.T) {
 		})
 		j, err := c.Join(t.Context(), request("s", ""))
 		require.Equal(t, fault.NotCoordinator, err)
-		require.Equal(t, JoinResponse{Member: c.Describe().Members[0].ID, Generation: -1}, j)
+		require.Equal(t, c.Describe().Members[0].ID, j.Member)
 	})
 }
 

@@ -48,7 +48,7 @@ func (m *member) alive() { m.expires = m.group.after(m.Session) }
 // endJoin answers the join request that waits, if there is one.
 func (m *member) endJoin(err error) {
 	if g := m.group; m.joined != nil {
-		g.machine.answerJoin(m.joined, g.answer(m), err)
+		reply(g.machine, m.joined, g.answer(m), err)
 		m.joined = nil
 		g.joined--
 	}
@@ -56,16 +56,11 @@ func (m *member) endJoin(err error) {
 
 // endSync answers the sync request that waits, if there is one.
 func (m *member) endSync(err error) {
-	if m.synced == nil {
-		return
+	if g := m.group; m.synced != nil {
+		reply(g.machine, m.synced, SyncResponse{g.protocolType, g.protocol, m.Assignment}, err)
+		m.synced = nil
+		m.alive() // it could send no heartbeats while it waited
 	}
-	var a SyncResponse
-	if err == nil {
-		a = SyncResponse{m.group.protocolType, m.group.protocol, m.Assignment}
-	}
-	m.group.machine.answerSync(m.synced, a, err)
-	m.synced = nil
-	m.alive() // it could send no heartbeats while it waited
 }
 
 // end answers all requests with an error.
@@ -120,7 +115,7 @@ func (g *group) join(r *JoinRequest, answer func(JoinResponse, error)) error {
 	same := slices.EqualFunc(m.Protocols, r.Protocols, func(a, b Protocol) bool { return a.Name == b.Name && bytes.Equal(a.Metadata, b.Metadata) })
 	if same && (g.state == Syncing || g.state == Stable && m.ID != g.leader) { // it has not received the last answer
 		m.alive()
-		g.machine.answerJoin(answer, g.answer(m), nil)
+		reply(g.machine, answer, g.answer(m), nil)
 		return nil
 	}
 	r.Instance, r.ClientID, r.ClientHost = m.Instance, m.ClientID, m.ClientHost // the member keeps them
@@ -186,7 +181,7 @@ func (g *group) replace(r *JoinRequest, id string, answer func(JoinResponse, err
 	g.saved, m.admitted = "", true
 	a := g.answer(m)
 	a.Leader, a.Assigns = leader, false // the member must not assign partitions again
-	g.machine.answerJoin(answer, a, nil)
+	reply(g.machine, answer, a, nil)
 	return nil
 }
 
