@@ -1,7 +1,6 @@
 package groups
 
 import (
-	"iter"
 	"maps"
 	"slices"
 	"time"
@@ -90,15 +89,18 @@ func (m *Machine) Offset(group string, partition uint32) (Offset, bool) {
 	return o.Offset, ok
 }
 
-// Offsets returns the offsets of a group by the numbers of their partitions, in no order.
-func (m *Machine) Offsets(group string) iter.Seq2[uint32, Offset] {
-	return func(yield func(uint32, Offset) bool) {
-		for partition, o := range m.stored(group) {
-			if !yield(partition, o.Offset) {
-				return
-			}
-		}
+// Offsets returns a copy of a group's offsets, by the numbers of their partitions.
+func (m *Machine) Offsets(group string) map[uint32]Offset {
+	offsets := map[uint32]Offset{}
+	for partition, o := range m.stored(group) {
+		offsets[partition] = o.Offset
 	}
+	return offsets
+}
+
+// Partitions returns the partitions in which a group has offsets, in no order.
+func (m *Machine) Partitions(group string) []uint32 {
+	return slices.Collect(maps.Keys(m.stored(group)))
 }
 
 // CommitSize returns at least the length of a commit's records, or an error if no group accepts the commit.
@@ -173,7 +175,7 @@ func (m *Machine) Delete(group string, partitions []uint32) (c statelog.Change, 
 // Expired returns the partitions in which a group's offsets have expired: all of them, if the group has had no members and no
 // commits for the retention time, and otherwise those that are deleted.
 func (m *Machine) Expired(now time.Time, group string, deleted func(partition uint32) bool) []uint32 {
-	partitions := slices.Collect(maps.Keys(m.stored(group)))
+	partitions := m.Partitions(group)
 	if len(partitions) > 0 && m.abandoned(now, group) {
 		return partitions
 	}
