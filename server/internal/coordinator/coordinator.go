@@ -1,39 +1,142 @@
-// Package coordinator runs the consumer groups on the leader, and checks the rights on them.
+// Package coordinator runs the machine of consumer groups on the leader. Each of its requests takes a [broker.Caller], and checks
+// the caller's rights on the group and on topics. Its errors are faults, or errors of the connection's writes.
 package coordinator
 
 import (
+	"sync"
 	"time"
 
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/groups"
+	"github.com/zue-log/zue/server/internal/limit"
 )
 
-// Coordinator is a STUB.
-type Coordinator struct{}
+const (
+	// loadInterval is the time between two checks whether the node has become the leader, and two readings of the clocks.
+	loadInterval = time.Second
+	// maxExpiryInterval is the time between two searches for offsets that have expired, unless the retention is short.
+	maxExpiryInterval = time.Minute
+)
 
-// New starts a coordinator. Its goroutines end when b.Limits.Stopping ends; the caller must call Wait.
-func New(b *broker.Broker, offsetsRetention time.Duration) *Coordinator { return &Coordinator{} }
-
-// Wait waits for the coordinator's goroutines. It is called when all connections have ended, and before the node stops.
-func (c *Coordinator) Wait() {}
-
-// Lag says how far a consumer group has come with a topic.
-type Lag struct {
-	Group   string `json:"group"`
-	Topic   string `json:"topic"`
-	Members int    `json:"members"` // of the group
-	Lag     uint64 `json:"lag"`     // number of records that the group has not committed, in partitions with commits
-	// Partitions has the partitions with the largest lag, in descending order.
-	Partitions []PartitionLag `json:"partitions"`
+// Coordinator coordinates all groups while its node leads. Its methods may be called concurrently.
+type Coordinator struct {
+	broker    *broker.Broker
+	runner    *statelog.Runner[*groups.Machine]
+	retention time.Duration
+	tasks     sync.WaitGroup
+	measuring sync.Mutex // held by Lags, which needs memory for all partitions
 }
 
-// PartitionLag is the number of records in a partition that a consumer group has not committed.
-type PartitionLag struct {
-	Partition int    `json:"partition"`
-	Lag       uint64 `json:"lag"`
+// New starts a coordinator, which keeps the offsets of an unused group for the retention time. The caller must call Wait.
+func New(b *broker.Broker, retention time.Duration) *Coordinator {
+	c, limits := &Coordinator{broker: b, retention: retention}, b.Limits
+	c.runner = statelog.StartRunner(limits.Stopping, b.Node, wire.OffsetsTopic, func() *groups.Machine {
+		return groups.New(groups.Config{
+			Members: limit.NewQuota(limits.Plan.Members, &limits.Reached.Members),
+			Offsets: limit.NewQuota(limits.Plan.Offsets, &limits.Reached.Offsets), Retention: retention,
+		})
+	}, b.Logger)
+	c.tasks.Go(c.maintain)
+	return c
 }
 
-// Lags returns the largest lags, if this node leads.
-func (c *Coordinator) Lags() []Lag { return nil }
+// Wait waits for the coordinator's goroutines. They end with Limits.Stopping. All requests must have ended.
+func (c *Coordinator) Wait() {
+	c.tasks.Wait()
+	c.runner.Wait()
+}
 
-// Memory returns the bytes that the members and the offsets of all groups take, if this node leads.
-func (c *Coordinator) Memory() (members, offsets int64) { return 0, 0 }
+// read looks at a group, if the caller has a right on it. It returns when the state that look has seen is committed.
+func (c *Coordinator) read(caller *broker.Caller, right wire.Right, group string, look func(*groups.Machine, time.Time) error) error {
+	if err := caller.CheckGroup(right, group); err != nil {
+		return err
+	}
+	return c.fault(c.runner.Read(c.broker.Limits.Stopping, look))
+}
+
+// write changes a group, if the caller has the right read on it. It returns when the change is committed.
+func (c *Coordinator) write(caller *broker.Caller, group string, decide func(*groups.Machine, time.Time) (statelog.Change, error)) error {
+	if err := caller.CheckGroup(wire.RightRead, group); err != nil {
+		return err
+	}
+	return c.fault(c.runner.Write(c.broker.Limits.Aborted, decide))
+}
+
+// peek returns what look says about the machine, whose state may be out of date. Without a machine, it returns the zero value.
+func peek[T any](c *Coordinator, look func(*groups.Machine, time.Time) T) (value T) {
+	_ = c.runner.Peek(func(m *groups.Machine, now time.Time) error {
+		value = look(m, now)
+		return nil
+	})
+	return value
+}
+
+// measure is like peek, but loads the machine first. A request uses it to pay for its answer.
+func (c *Coordinator) measure(size func(*groups.Machine) int) int {
+	_ = c.runner.Load(c.broker.Limits.Stopping) // the request's read gets the error, too
+	return peek(c, func(m *groups.Machine, _ time.Time) int { return size(m) })
+}
+
+// fault turns an error of the runner or the meter into a fault of groups. After most of them, clients look for the coordinator,
+// and try again.
+func (c *Coordinator) fault(err error) error {
+	if _, refused := err.(fault.Kind); refused || err == nil { // by the machine
+		return err
+	}
+	switch fault.Of(c.broker.Fault(err)).Kind {
+	case fault.TooLarge:
+		return fault.New(fault.CommitTooLarge, "%v", err)
+	case fault.NotEnoughReplicas, fault.Timeout, fault.Overloaded:
+		return fault.New(fault.CoordinatorUnavailable, "%v", err)
+	}
+	return fault.New(fault.NotCoordinator, "%v", err)
+}
+
+// Memory returns the bytes that all members and all offsets need on this node.
+func (c *Coordinator) Memory() (members, offsets int64) {
+	_ = c.runner.Peek(func(m *groups.Machine, _ time.Time) error {
+		members, offsets = m.Memory()
+		return nil
+	})
+	return members, offsets
+}
+
+// maintain loads the machine when the node has become the leader, and expires offsets. Lag and expiry must not wait for the
+// request of a client: all members may be dead.
+func (c *Coordinator) maintain() {
+	ticks := time.NewTicker(loadInterval)
+	defer ticks.Stop()
+	var last *groups.Machine // only its address is used
+	var searched time.Time
+	for {
+		select {
+		case <-ticks.C:
+		case <-c.broker.Limits.Stopping.Done():
+			return
+		}
+		// A new machine waits one interval, in which members that its predecessor could not save come back.
+		if m := c.readClock(); m != last {
+			last, searched = m, time.Now()
+		}
+		if time.Since(searched) > min(c.retention/10, maxExpiryInterval) {
+			c.Expire()
+			searched = time.Now()
+		}
+	}
+}
+
+// readClock gives the machine the time of a majority, and returns the machine, or nil.
+func (c *Coordinator) readClock() *groups.Machine {
+	ctx := c.broker.Limits.Stopping
+	if _, exists := c.broker.Node.Catalog().Lookup(wire.OffsetsTopic); !exists || c.runner.Load(ctx) != nil {
+		return nil
+	}
+	low, high := c.broker.Node.Clocks(ctx)
+	return peek(c, func(m *groups.Machine, now time.Time) *groups.Machine {
+		m.SetClock(now, low, high)
+		return m
+	})
+}

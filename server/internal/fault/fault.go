@@ -64,7 +64,6 @@ const (
 	UnknownGroup           Kind = "unknown group"
 	GroupNotEmpty          Kind = "the group has members"
 	GroupFull              Kind = "no room for further members"
-	InvalidMember          Kind = "invalid name of a client or an instance"
 	InvalidSession         Kind = "invalid session timeout"
 	InconsistentProtocol   Kind = "no protocol in common with the group"
 	MemberIDRequired       Kind = "the member must join again with its new id"

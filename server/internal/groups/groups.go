@@ -19,7 +19,7 @@ import (
 
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/fault"
-	"github.com/zue-log/zue/server/limit"
+	"github.com/zue-log/zue/server/internal/limit"
 )
 
 const (
@@ -232,7 +232,7 @@ func (r *JoinRequest) check(group string) error {
 	case slices.ContainsFunc(r.Protocols, func(p Protocol) bool { return len(p.Name) > maxName }):
 		return fault.InconsistentProtocol
 	case len(r.Instance) > maxName || len(r.ClientID) > maxName:
-		return fault.InvalidMember
+		return fault.InvalidRequest
 	}
 	return nil
 }

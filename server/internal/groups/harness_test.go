@@ -11,7 +11,7 @@ import (
 
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/fault"
-	"github.com/zue-log/zue/server/limit"
+	"github.com/zue-log/zue/server/internal/limit"
 )
 
 // coordinator runs a machine, whose changes are committed at once. Its methods are for the group "g", unless they name one.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/fault"
-	"github.com/zue-log/zue/server/limit"
+	"github.com/zue-log/zue/server/internal/limit"
 )
 
 // A flood of unconfirmed ids from one user does not replace the ids of another user.
@@ -87,7 +87,7 @@ func TestStringsSurviveASave(t *testing.T) {
 		require.NoError(t, c.next().Heartbeat(j.Member, "", j.Generation))
 
 		_, err = c.Join(t.Context(), request(strings.Repeat("i", maxName+1), ""))
-		require.Equal(t, fault.InvalidMember, err)
+		require.Equal(t, fault.InvalidRequest, err)
 	})
 }
 

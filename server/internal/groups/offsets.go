@@ -8,6 +8,7 @@ import (
 
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/limit"
 )
 
 const (
@@ -42,7 +43,7 @@ type groupOffsets struct {
 }
 
 // groupMemory returns the bytes for a group with offsets. Its name counts so often that one answer can list all groups.
-func groupMemory(nameLength int) int64 { return int64(800 + 3*nameLength) }
+func groupMemory(nameLength int) int64 { return int64(800 + limit.GrowthFactor*nameLength) }
 
 // stored returns the offsets of a group, or nil.
 func (m *Machine) stored(group string) map[uint32]storedOffset {

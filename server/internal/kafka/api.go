@@ -70,6 +70,22 @@ var codes = map[fault.Kind]*kerr.Error{
 	fault.ClusterForbidden:   kerr.ClusterAuthorizationFailed,
 	fault.InvalidUser:        kerr.InvalidRequest,
 	fault.UnknownUser:        kerr.InvalidRequest,
+
+	fault.NotCoordinator:         kerr.NotCoordinator,
+	fault.CoordinatorUnavailable: kerr.CoordinatorNotAvailable,
+	fault.InvalidGroup:           kerr.InvalidGroupID,
+	fault.UnknownGroup:           kerr.GroupIDNotFound,
+	fault.GroupNotEmpty:          kerr.NonEmptyGroup,
+	fault.GroupFull:              kerr.GroupMaxSizeReached,
+	fault.InvalidSession:         kerr.InvalidSessionTimeout,
+	fault.InconsistentProtocol:   kerr.InconsistentGroupProtocol,
+	fault.MemberIDRequired:       kerr.MemberIDRequired,
+	fault.UnknownMember:          kerr.UnknownMemberID,
+	fault.InstanceFenced:         kerr.FencedInstanceID,
+	fault.IllegalGeneration:      kerr.IllegalGeneration,
+	fault.Rebalancing:            kerr.RebalanceInProgress,
+	fault.MetadataTooLarge:       kerr.OffsetMetadataTooLarge,
+	fault.CommitTooLarge:         kerr.InvalidCommitOffsetSize,
 }
 
 // code returns Kafka's code for a fault, or for an error that wraps one of package kerr. For nil, it returns 0.

@@ -1,0 +1,149 @@
+package coordinator
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/groups"
+	"github.com/zue-log/zue/server/internal/limit"
+)
+
+// answeredMemory is the memory, in bytes, for a group or an offset in an answer, without its strings.
+const answeredMemory = 384
+
+// Pending is a request that may wait for other members. It does not refer to its arguments, so their memory can be freed.
+type Pending[T any] struct {
+	coordinator *Coordinator
+	value       T
+	done        chan error // has room for the outcome
+}
+
+// begin begins a request, if the caller has the right read on the group.
+func begin[T any](c *Coordinator, caller *broker.Caller, group string, decide func(*groups.Machine, time.Time, func(T, error)) statelog.Change) *Pending[T] {
+	p := &Pending[T]{coordinator: c, done: make(chan error, 1)}
+	if err := caller.CheckGroup(wire.RightRead, group); err != nil {
+		p.done <- err
+		return p
+	}
+	leave, err := caller.Meter.EnterScan() // the request may visit all members, and other groups wait for that
+	if err == nil {
+		defer leave()
+		err = c.runner.Begin(c.broker.Limits.Stopping, func(m *groups.Machine, now time.Time) statelog.Change {
+			return decide(m, now, func(value T, err error) {
+				p.value = value
+				p.done <- c.fault(err)
+			})
+		})
+	}
+	if err != nil {
+		p.done <- c.fault(err)
+	}
+	return p
+}
+
+// Wait returns the answer. It waits only while the client is connected.
+func (p *Pending[T]) Wait(caller *broker.Caller) (none T, err error) {
+	ctx, cancel := caller.Meter.Watch(p.coordinator.broker.Limits.Stopping)
+	defer cancel()
+	select {
+	case err := <-p.done:
+		return p.value, err
+	case <-ctx.Done():
+		return none, fault.NotCoordinator
+	}
+}
+
+// Join is [groups.Machine.Join]. The caller pays for the member.
+func (c *Coordinator) Join(caller *broker.Caller, group string, r groups.JoinRequest) *Pending[groups.JoinResponse] {
+	r.Owner = caller.Meter.Owner()
+	return begin(c, caller, group, func(m *groups.Machine, now time.Time, answer func(groups.JoinResponse, error)) statelog.Change {
+		return m.Join(now, group, r, answer)
+	})
+}
+
+// Sync is [groups.Machine.Sync].
+func (c *Coordinator) Sync(caller *broker.Caller, group string, s groups.Sender, assignments map[string][]byte) *Pending[groups.SyncResponse] {
+	return begin(c, caller, group, func(m *groups.Machine, now time.Time, answer func(groups.SyncResponse, error)) statelog.Change {
+		return m.Sync(now, group, s, assignments, answer)
+	})
+}
+
+// Heartbeat is [groups.Machine.Heartbeat]. It needs the right read, and waits only if it has news for the member.
+func (c *Coordinator) Heartbeat(caller *broker.Caller, group string, s groups.Sender) error {
+	heartbeat := func(m *groups.Machine, now time.Time) error { return m.Heartbeat(now, group, s) }
+	if caller.CheckGroup(wire.RightRead, group) == nil && c.runner.Peek(heartbeat) == nil {
+		return nil
+	}
+	return c.read(caller, wire.RightRead, group, heartbeat)
+}
+
+// Leave is [groups.Machine.Leave]. refused is valid if err is nil.
+func (c *Coordinator) Leave(caller *broker.Caller, group string, members []groups.Sender) (refused []error, err error) {
+	err = c.write(caller, group, func(m *groups.Machine, now time.Time) (change statelog.Change, _ error) {
+		change, refused = m.Leave(now, group, members)
+		return change, nil
+	})
+	return refused, err
+}
+
+// Description describes a group, unless Err is set.
+type Description struct {
+	groups.Description
+	Err error
+}
+
+// Describe describes groups with their members. It needs the right describe on each. The error is that of the meter.
+func (c *Coordinator) Describe(caller *broker.Caller, names ...string) ([]Description, error) {
+	all := make([]Description, len(names))
+	var allowed []*Description
+	for i, name := range names {
+		all[i].Name, all[i].Err = name, caller.CheckGroup(wire.RightDescribe, name)
+		if all[i].Err == nil {
+			allowed = append(allowed, &all[i])
+		}
+	}
+	size := c.measure(func(m *groups.Machine) (size int) {
+		for _, d := range allowed {
+			size += m.Size(d.Name).MemberBytes
+		}
+		return size
+	})
+	if err := caller.Meter.Take(limit.GrowthFactor * size); err != nil {
+		return nil, err
+	}
+	err := c.runner.Read(c.broker.Limits.Stopping, func(m *groups.Machine, _ time.Time) error {
+		for _, d := range allowed {
+			d.Description = m.Describe(d.Name)
+		}
+		return nil
+	})
+	if err != nil {
+		for _, d := range allowed {
+			*d = Description{groups.Description{Name: d.Name}, c.fault(err)}
+		}
+	}
+	return all, nil
+}
+
+// List returns the groups that the caller may describe, without their members, sorted by name. The error is that of the meter,
+// or else a fault of the kind NotCoordinator.
+func (c *Coordinator) List(caller *broker.Caller) (all []groups.Description, err error) {
+	if err := caller.Meter.Take(c.measure((*groups.Machine).Count) * answeredMemory); err != nil {
+		return nil, err
+	}
+	err = c.runner.Read(c.broker.Limits.Stopping, func(m *groups.Machine, _ time.Time) error {
+		all = m.List()
+		return nil
+	})
+	if err != nil {
+		return nil, fault.New(fault.NotCoordinator, "%v", err)
+	}
+	all = slices.DeleteFunc(all, func(d groups.Description) bool { return !caller.MayUseGroup(wire.RightDescribe, d.Name) })
+	slices.SortFunc(all, func(a, b groups.Description) int { return cmp.Compare(a.Name, b.Name) })
+	return all, nil
+}

@@ -1,0 +1,13 @@
+package kafka
+
+import "github.com/twmb/franz-go/pkg/kmsg"
+
+// Heartbeat keeps a member in its group, or tells it to join again. Right: read on the group.
+func init() {
+	register(api{key: kmsg.Heartbeat, min: 0, max: 4, answer: reply(heartbeat), layout: []field{text, fixed(4), text, text.since(3)}})
+}
+
+func heartbeat(s *session, r *kmsg.HeartbeatRequest, a *kmsg.HeartbeatResponse) error {
+	a.ErrorCode = code(s.options.Groups.Heartbeat(&s.caller, r.Group, sender(r.MemberID, r.InstanceID, r.Generation)))
+	return nil
+}

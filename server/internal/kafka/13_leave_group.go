@@ -1,0 +1,38 @@
+package kafka
+
+import (
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/server/internal/groups"
+)
+
+// LeaveGroup removes members from a group. Right: read on the group.
+func init() {
+	register(api{
+		key: kmsg.LeaveGroup, min: 0, max: 5, answer: reply(leaveGroup),
+		layout: []field{text, text.until(2), structs(text, text, text.since(5)).since(3)},
+	})
+}
+
+func leaveGroup(s *session, r *kmsg.LeaveGroupRequest, a *kmsg.LeaveGroupResponse) error {
+	single := r.Version < 3
+	if single {
+		r.Members = []kmsg.LeaveGroupRequestMember{{MemberID: r.MemberID}}
+	}
+	var members []groups.Sender
+	for _, m := range r.Members {
+		members = append(members, sender(m.MemberID, m.InstanceID, 0))
+	}
+	refused, err := s.options.Groups.Leave(&s.caller, r.Group, members)
+	if err == nil && single {
+		err = refused[0]
+	}
+	a.ErrorCode = code(err)
+	for i, m := range r.Members {
+		a.Members = append(a.Members, kmsg.LeaveGroupResponseMember{MemberID: m.MemberID, InstanceID: m.InstanceID})
+		if err == nil {
+			a.Members[i].ErrorCode = code(refused[i])
+		}
+	}
+	return nil
+}

@@ -1,0 +1,30 @@
+package kafka
+
+import (
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// SyncGroup returns a member's assignment. Right: read on the group.
+//
+//   - The group's leader sends the assignments of all members. The other members wait for it.
+func init() {
+	register(api{
+		key: kmsg.SyncGroup, min: 0, max: 5, answer: reply(syncGroup),
+		layout: []field{text, fixed(4), text, text.since(3), text.since(5), text.since(5), structs(text, blob)},
+	})
+}
+
+func syncGroup(s *session, r *kmsg.SyncGroupRequest, a *kmsg.SyncGroupResponse) error {
+	assignments := map[string][]byte{}
+	for _, o := range r.GroupAssignment {
+		assignments[o.MemberID] = slices.Clone(o.MemberAssignment)
+	}
+	out, err := awaitGroup(s, r, s.options.Groups.Sync(&s.caller, r.Group, sender(r.MemberID, r.InstanceID, r.Generation), assignments))
+	a.ErrorCode = code(err)
+	if err == nil {
+		a.ProtocolType, a.Protocol, a.MemberAssignment = &out.Type, &out.Protocol, out.Assignment
+	}
+	return s.Meter.Take(2 * len(a.MemberAssignment))
+}
