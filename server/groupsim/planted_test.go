@@ -5,6 +5,7 @@ package groupsim
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/zue-log/zue/replication/sim"
 )
@@ -18,7 +19,7 @@ func TestPlantedBugs(t *testing.T) {
 			t.Setenv("ZUE_PLANTED", bug)
 			const within = 400 // in case a change of the core makes the seed useless
 			for n := range uint64(within) {
-				if _, err := run(first+n*sim.GroupSeeds, 3); err != nil {
+				if _, err := sim.Run(sim.Options{Seed: first + n*sim.GroupSeeds, Nodes: 3, Duration: 30 * time.Second, NewGroups: New}); err != nil {
 					t.Logf("%.200v", err)
 					if !strings.Contains(err.Error(), "the offset of group") {
 						t.Error("found by another check")
