@@ -328,7 +328,7 @@ func TestKafkaSplitRequests(t *testing.T) {
 		}[i%3]
 		stream = append(stream, new(kmsg.RequestFormatter).AppendRequest(nil, r, i)...)
 	}
-	for _, piece := range []int{1, 3, 128 - 1, kafkaReadAhead + 1, len(stream)} {
+	for _, piece := range []int{1, 3, 128 - 1, 128 + 1, len(stream)} {
 		c := dial(t, addr)
 		for b := range slices.Chunk(stream, piece) {
 			_, err := c.Write(b)

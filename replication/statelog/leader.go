@@ -76,7 +76,7 @@ type instance[M Machine] struct {
 	dropped atomic.Bool
 }
 
-// NewLeader returns a leader without a machine. newMachine returns an empty one for each load.
+// NewLeader returns a leader without a machine. newMachine returns an empty one for each load, and may block.
 func NewLeader[M Machine](node Node, newMachine func() M) *Leader[M] {
 	return &Leader[M]{node: node, newMachine: newMachine}
 }

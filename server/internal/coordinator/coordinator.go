@@ -32,15 +32,21 @@ type Coordinator struct {
 
 // New starts a coordinator, which keeps the offsets of an unused group for the retention time. The caller must call Wait.
 func New(b *broker.Broker, retention time.Duration) *Coordinator {
-	c, limits := &Coordinator{broker: b, retention: retention}, b.Limits
-	c.runner = statelog.StartRunner(limits.Stopping, b.Node, wire.OffsetsTopic, func() *groups.Machine {
-		return groups.New(groups.Config{
-			Members: limit.NewQuota(limits.Plan.Members, &limits.Reached.Members),
-			Offsets: limit.NewQuota(limits.Plan.Offsets, &limits.Reached.Offsets), Retention: retention,
-		})
-	}, b.Logger)
+	c := &Coordinator{broker: b, retention: retention}
+	c.runner = statelog.StartRunner(b.Limits.Stopping, b.Node, wire.OffsetsTopic, c.newMachine, b.Logger)
 	c.tasks.Go(c.maintain)
 	return c
+}
+
+func (c *Coordinator) newMachine() *groups.Machine {
+	limits := c.broker.Limits
+	m := groups.New(groups.Config{
+		Members: limit.NewQuota(limits.Plan.Members, &limits.Reached.Members),
+		Offsets: limit.NewQuota(limits.Plan.Offsets, &limits.Reached.Offsets), Retention: c.retention,
+	})
+	low, high := c.broker.Node.Clocks(limits.Stopping)
+	m.SetClock(time.Now(), low, high)
+	return m
 }
 
 // Wait waits for the coordinator's goroutines. They end with Limits.Stopping. All requests must have ended.

@@ -1,0 +1,164 @@
+package server
+
+import (
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/server/internal/conn"
+	"github.com/zue-log/zue/server/internal/groups"
+	"github.com/zue-log/zue/server/internal/limit"
+)
+
+// testClocks are the clocks of three nodes, which a test can set forward.
+type testClocks struct {
+	start  time.Time
+	passed atomic.Int64    // for all clocks, also the monotonic ones
+	jumped [4]atomic.Int64 // for the wall clock of each node
+}
+
+// startWithClocks starts a cluster whose offsets expire after this time. Only the test searches for them.
+func startWithClocks(t *testing.T, retention time.Duration) (*testCluster, *testClocks) {
+	clocks := &testClocks{start: time.Now()}
+	k := startCluster(t, 3, func(o *MemberOptions) {
+		o.Server.OffsetsRetention = retention
+		o.test.now = func() (unix, uptime time.Duration) {
+			uptime = time.Second + time.Since(clocks.start) + time.Duration(clocks.passed.Load())
+			return time.Duration(clocks.start.UnixNano()+clocks.jumped[o.Self].Load()) + uptime, uptime
+		}
+	})
+	k.whole(0)
+	return k, clocks
+}
+
+// pass lets time pass, makes the leader search for expired offsets, and returns the groups that still exist.
+func (c *testClocks) pass(k *testCluster, d time.Duration) (names []string) {
+	c.passed.Add(int64(d))
+	k.eventually("the time of a majority", func() error {
+		s := k.leader().current
+		// Reports that were under way while the time passed are wrong. The next ones are right.
+		want := time.Now().Add(time.Duration(c.passed.Load())).UnixMilli()
+		if low, high := s.node.Clocks(k.t.Context()); max(low-want, want-low, high-want) > 10_000 {
+			return fmt.Errorf("the time is %d to %d, not %d", low, high, want)
+		}
+		s.groups.Expire()
+		all, err := s.groups.List(new(s.broker.System()))
+		names = nil
+		for _, d := range all {
+			names = append(names, d.Name)
+		}
+		return err
+	})
+	return names
+}
+
+// The clock of the leader alone expires no offsets, even after its jump has lasted for hours.
+func TestKafkaOffsetsAndOneClock(t *testing.T) {
+	const day = 24 * time.Hour
+	k, clocks := startWithClocks(t, 7*day)
+	clocks.pass(k, 0)
+	require.NoError(t, commitOffset(t, dial(t, k.leader().addr), "g", 1))
+	clocks.jumped[k.leader().id].Store(int64(8 * day))
+	for _, d := range []time.Duration{0, 2 * time.Hour, 6 * day} {
+		require.Equal(t, []string{"g"}, clocks.pass(k, d))
+	}
+	require.Empty(t, clocks.pass(k, day))
+}
+
+// The retention counts from when the last member has left, also across a change of leader.
+func TestKafkaOffsetsOfVisitedGroup(t *testing.T) {
+	k, clocks := startWithClocks(t, 5*time.Minute)
+	clocks.pass(k, 0)
+	c := dial(t, k.leader().addr)
+	require.NoError(t, commitOffset(t, c, "g", 1))
+	for range 4 {
+		require.Equal(t, []string{"g"}, clocks.pass(k, 4*time.Minute))
+		j := askKafka[*kmsg.JoinGroupResponse](t, c, &kmsg.JoinGroupRequest{
+			Group: "g", InstanceID: new("i"), SessionTimeoutMillis: 60_000, Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "p"}},
+		})
+		require.Zero(t, j.ErrorCode)
+		askKafka[*kmsg.LeaveGroupResponse](t, c, &kmsg.LeaveGroupRequest{Group: "g", Members: []kmsg.LeaveGroupRequestMember{{MemberID: j.MemberID}}})
+	}
+	require.Equal(t, []string{"g"}, clocks.pass(k, 3*time.Minute))
+	old := k.leader()
+	old.stop()
+	old.start()
+	require.Equal(t, []string{"g"}, clocks.pass(k, time.Minute))
+	require.Empty(t, clocks.pass(k, 2*time.Minute))
+}
+
+// The offsets in a deleted topic expire at once, and the log has their deletion.
+func TestKafkaOffsetsOfDeletedTopic(t *testing.T) {
+	n := startCluster(t, 1).nodes[0]
+	n.dial().create("other", 1)
+	require.NoError(t, commitOffset(t, dial(t, n.addr), "g", 1))
+	_, one := n.current.groups.Memory()
+	c := kadm.NewClient(kafkaClient(t, n.addr))
+	require.NoError(t, c.CommitAllOffsets(t.Context(), "g", kadm.OffsetsList{{Topic: "other"}}.Offsets()))
+	_, err := c.DeleteTopics(t.Context(), "other")
+	require.NoError(t, err)
+	n.current.groups.Expire()
+	n.stop()
+	n.start()
+	offset, err := fetchOffset(t, dial(t, n.addr), "g")
+	require.NoError(t, err)
+	require.EqualValues(t, 1, offset)
+	_, loaded := n.current.groups.Memory()
+	require.Equal(t, one, loaded)
+}
+
+// A node that was deposed and elected again has the commits of the leader in between.
+func TestKafkaOffsetsOfOldTerm(t *testing.T) {
+	k := startCluster(t, 3)
+	k.whole(0)
+	first := k.leader()
+	require.NoError(t, commitOffset(t, dial(t, first.addr), "g", 0))
+	for i, to := range []*testNode{k.followers(first)[0], first} {
+		k.eventually("the transfer", func() error {
+			if now := k.leader(); now != to {
+				_, err := now.current.node.Transfer(t.Context(), to.id)
+				return fmt.Errorf("node %d leads: %v", now.id, err)
+			}
+			return nil
+		})
+		c := dial(t, to.addr)
+		var got int64
+		k.eventually("the offset", func() (err error) {
+			got, err = fetchOffset(t, c, "g")
+			return err
+		})
+		require.EqualValues(t, i, got)
+		k.eventually("a commit", func() error { return commitOffset(t, c, "g", int64(i+1)) })
+	}
+}
+
+// While too few nodes are in sync, commits are refused beforehand, so the leader need not load the offsets again.
+func TestKafkaCommitWithoutQuorum(t *testing.T) {
+	k := startCluster(t, 3, func(o *MemberOptions) { o.Conf.Quorum = 3 })
+	k.whole(0)
+	led := k.leader()
+	c := dial(t, led.addr)
+	require.NoError(t, commitOffset(t, c, "g", 1))
+	k.followers(led)[0].stop()
+	require.Eventually(t, func() bool { return led.current.node.Refusal() != nil }, patience, time.Millisecond)
+	require.Equal(t, kerr.CoordinatorNotAvailable, commitOffset(t, c, "g", 2))
+	_, offsets := led.current.groups.Memory()
+	require.NotZero(t, offsets, "the machine was dropped")
+}
+
+// A panic that has passed through code with shared state is not survived.
+func TestPanicInSharedState(t *testing.T) {
+	m := groups.New(groups.Config{Members: limit.NewQuota(1<<20, new(limit.Counter))})
+	m.Join(time.Now(), "g", groups.JoinRequest{Profile: groups.Profile{Session: time.Second, Protocols: make([]groups.Protocol, 1)}},
+		func(groups.JoinResponse, error) { panic("planted") })
+	require.PanicsWithValue(t, "planted", func() {
+		defer func() { new(conn.Conn).Survive(recover()) }()
+		m.Close()
+	})
+}
