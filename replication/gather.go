@@ -280,7 +280,7 @@ func (n *Node) AppendRecords(partition uint32, records []storage.Record, next Ne
 
 // AppendRecordsAt is like [Node.AppendRecords], for the only writer of a partition, whose records depend on what it knew as
 // the leader of a term. It fails with storage.ErrNotAtEnd unless the partition ends at end, with the appends in flight. After
-// the term, it fails with core.ErrNotLeader, unless no other node can have led since. It never waits, so its caller may hold a lock.
+// the term, it fails with core.ErrNotLeader, unless this node is the only voter. It never waits, so its caller may hold a lock.
 func (n *Node) AppendRecordsAt(term uint64, partition uint32, end uint64, records []storage.Record, done Done) {
 	if n.gather(term, partition, end, records, waiter{next: NextWhenDone, done: done}) {
 		n.wakeRun()

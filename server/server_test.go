@@ -310,9 +310,9 @@ func TestKindsOfErrors(t *testing.T) {
 	_, s, _ := start(t, storage.Options{})
 	for err, want := range map[error]fault.Kind{
 		&storage.OffsetError{}: fault.OutOfRange, errors.New("x"): fault.IO, storage.ErrTooLarge: fault.TooLarge,
-		&storage.CorruptionError{Err: batch.ErrMalformed}:       fault.IO,
-		fmt.Errorf("x: %w", syscall.ENOSPC):                     fault.DiskFull,
-		fmt.Errorf("%w: %w", storage.ErrFailed, syscall.ENOSPC): fault.IO, // the record may be in the log
+		errors.Join(&storage.CorruptionError{}, batch.ErrMalformed): fault.IO,
+		fmt.Errorf("x: %w", syscall.ENOSPC):                         fault.DiskFull,
+		fmt.Errorf("%w: %w", storage.ErrFailed, syscall.ENOSPC):     fault.IO, // the record may be in the log
 	} {
 		require.Equal(t, want, fault.Of(s.broker.Fault(err)).Kind, err)
 	}

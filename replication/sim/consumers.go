@@ -24,7 +24,7 @@ type Groups interface {
 	Join(now time.Time, group int, answer func(Member, error)) statelog.Change
 	// Sync completes a join.
 	Sync(now time.Time, m Member, answer func(error)) statelog.Change
-	// Commit commits an offset, with so many bytes of metadata.
+	// Commit commits an offset, with metadata of the given length.
 	Commit(now time.Time, m Member, offset uint64, metadata int) (statelog.Change, error)
 	// Offset returns the offset of a group; 0: it has none.
 	Offset(group int) uint64

@@ -20,7 +20,7 @@ var errDropped = fmt.Errorf("%w: the state must be loaded again", core.ErrQuorum
 type Machine interface {
 	// Apply applies a record, which is the only way in which durable state changes. It must not keep key or value.
 	Apply(key, value []byte) error
-	// Tick does what is due. The first call follows the loaded records, and precedes all operations.
+	// Tick handles timeouts. The first call follows the loaded records, and precedes all operations.
 	Tick(now time.Time) Change
 	// Close fails the requests that wait in the machine. It is the last call.
 	Close()
@@ -206,7 +206,7 @@ func (l *Leader[M]) submit(i *instance[M], c Change) {
 	i.end += uint64(len(c.Records))
 }
 
-// confirm calls answers when the machine's changes so far are committed, and no other leader can have made newer ones.
+// confirm calls answers when the machine's changes so far are committed, and a majority has confirmed the term.
 func (l *Leader[M]) confirm(i *instance[M], answers []func(error)) {
 	if len(answers) == 0 {
 		return

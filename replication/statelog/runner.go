@@ -22,8 +22,8 @@ const (
 )
 
 // Runner runs a machine on a node, and loads it when a caller needs it. Its methods may be called concurrently. They call
-// their functions on the caller's goroutine. Besides the errors of these functions, they return those of the context and
-// of the node, such as [core.ErrNotLeader].
+// their functions on the caller's goroutine. Their errors come from these functions, from the context, or
+// from the node, such as [core.ErrNotLeader].
 type Runner[M Machine] struct {
 	leader    *Leader[M]
 	node      *topicNode

@@ -26,7 +26,7 @@ type coordinator struct {
 
 func newCoordinator(t *testing.T) *coordinator { return load(t, 16<<20, statelog.Change{}) }
 
-// load returns a coordinator with the records of a log, and so many bytes for members and for offsets. It ticks until the test ends.
+// load returns a coordinator with the records of a log, and two quotas of the size memory. It ticks until the test ends.
 func load(t *testing.T, memory int64, log statelog.Change) *coordinator {
 	c := &coordinator{t: t, members: limit.NewQuota(memory, new(limit.Counter))}
 	c.machine = New(Config{Members: c.members, Offsets: limit.NewQuota(memory, new(limit.Counter)), Retention: time.Hour})

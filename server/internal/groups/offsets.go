@@ -174,7 +174,7 @@ func (m *Machine) Delete(group string, partitions []uint32) (c statelog.Change, 
 }
 
 // Expired returns the partitions in which a group's offsets have expired: all of them, if the group has had no members and no
-// commits for the retention time, and otherwise those that are deleted.
+// commits for the retention time, and otherwise the deleted partitions.
 func (m *Machine) Expired(now time.Time, group string, deleted func(partition uint32) bool) []uint32 {
 	partitions := m.Partitions(group)
 	if len(partitions) > 0 && m.abandoned(now, group) {
