@@ -23,6 +23,8 @@ type Options struct {
 	Duration time.Duration
 	// Log gets a line for each event. Default: no log.
 	Log io.Writer
+	// NewGroups returns an empty machine of consumer groups. Default: the runs have no groups.
+	NewGroups func() Groups
 }
 
 // Violation is a broken promise that a run has found.
@@ -168,6 +170,7 @@ func (w *world) run() {
 		w.after(w.between(0, w.plan.startWithin), n.boot)
 	}
 	w.startClients()
+	w.startConsumers()
 	w.scheduleFaults()
 	if w.plan.disaster > 0 {
 		w.after(w.plan.disaster, w.disaster)
@@ -183,7 +186,6 @@ func (w *world) startClients() {
 		w.clients = append(w.clients, c)
 		w.after(w.between(0, time.Second), c.nextRequest)
 	}
-	w.startConsumers()
 }
 
 // maxEvents is far more than a run needs.

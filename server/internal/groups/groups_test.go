@@ -10,17 +10,15 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kerr"
 
-	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/internal/fault"
 )
-
-func newCoordinator() *Coordinator { return New(limit.NewQuota(16<<20, new(limit.Counter))) }
 
 // client is a member that does what Kafka's clients do.
 type client struct {
-	c          *Coordinator
-	request    JoinRequest
+	c          *coordinator
+	request    joinRequest
 	heartbeat  time.Duration
 	mu         sync.Mutex
 	assignment string
@@ -29,33 +27,35 @@ type client struct {
 	failed     error
 }
 
-func newClient(c *Coordinator, name string) *client {
-	return &client{c: c, heartbeat: 3 * time.Second, request: JoinRequest{
-		Group: "g", ClientID: name, Type: "consumer", Session: 10 * time.Second, Rebalance: time.Minute, Confirm: true,
-		Protocols: []Protocol{{Name: "range", Metadata: []byte(name)}},
-	}}
+func newClient(c *coordinator, name string) *client {
+	return &client{c: c, heartbeat: 3 * time.Second, request: joinRequest{Group: "g", JoinRequest: JoinRequest{
+		Type: "consumer", Confirm: true,
+		Profile: Profile{ClientID: name, Session: 10 * time.Second, Rebalance: time.Minute, Protocols: []Protocol{{Name: "range", Metadata: []byte(name)}}},
+	}}}
 }
 
 // run takes part in the group until ctx ends.
 func (m *client) run(ctx context.Context) {
 	for ctx.Err() == nil {
-		j, err := m.c.Join(&m.request).Wait(ctx)
-		if m.request.Member = j.Member; err != nil {
-			if err == kerr.UnknownMemberID {
+		j, err := m.c.Join(ctx, &m.request)
+		m.request.Member = j.Member
+		if err != nil {
+			if err == fault.UnknownMember {
 				m.request.Member = ""
-			} else if err != kerr.MemberIDRequired && err != kerr.RebalanceInProgress {
+			} else if err != fault.MemberIDRequired && err != fault.Rebalancing {
 				m.failed = err
 				return
 			}
 			continue
 		}
 		assignments := map[string][]byte{}
-		if d, _ := m.c.Describe("g"); j.Assigns {
+		if j.Assigns {
+			d := m.c.Describe()
 			for i, o := range d.Members {
 				assignments[o.ID] = fmt.Appendf(nil, "%d of %d", i, len(d.Members))
 			}
 		}
-		synced, err := m.c.Sync("g", j.Member, m.request.Instance, j.Generation, assignments).Wait(ctx)
+		synced, err := m.c.Sync(ctx, "g", j.Member, m.request.Instance, j.Generation, assignments)
 		if err != nil {
 			continue
 		}
@@ -68,7 +68,7 @@ func (m *client) run(ctx context.Context) {
 			case <-time.After(m.heartbeat):
 			case <-ctx.Done():
 			}
-			err = m.c.Heartbeat("g", j.Member, m.request.Instance, j.Generation)
+			err = m.c.Heartbeat(j.Member, m.request.Instance, j.Generation)
 		}
 	}
 }
@@ -104,8 +104,7 @@ func states(clients ...*client) (all []string) {
 // Three members start together, a fourth joins, one leaves, one dies, and one stalls.
 func TestGroup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCoordinator()
-		defer c.Close()
+		c := newCoordinator(t)
 		a, b, d, e := newClient(c, "a"), newClient(c, "b"), newClient(c, "d"), newClient(c, "e")
 		stopA, stopB, stopD := a.start(t), b.start(t), d.start(t)
 		time.Sleep(time.Second)
@@ -118,7 +117,7 @@ func TestGroup(t *testing.T) {
 		require.Equal(t, []string{"0 of 4, 2", "1 of 4, 2", "2 of 4, 2", "3 of 4, 1"}, states(a, b, d, e))
 
 		stopB()
-		require.NoError(t, c.Leave("g", b.request.Member, ""))
+		require.NoError(t, c.Leave(b.request.Member, ""))
 		time.Sleep(3*time.Second + 100*time.Millisecond)
 		synctest.Wait()
 		require.Equal(t, []string{"0 of 3, 3", "1 of 3, 3", "2 of 3, 2"}, states(a, d, e))
@@ -135,8 +134,7 @@ func TestGroup(t *testing.T) {
 // A static member restarts within its session: the other members notice nothing.
 func TestStaticMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCoordinator()
-		defer c.Close()
+		c := newCoordinator(t)
 		a, b := newClient(c, "a"), newClient(c, "b")
 		a.request.Instance = "one"
 		stopA, stopB := a.start(t), b.start(t)
@@ -151,7 +149,7 @@ func TestStaticMember(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		synctest.Wait()
 		require.Equal(t, before, states(again, b))
-		require.Equal(t, kerr.FencedInstanceID, c.Heartbeat("g", a.request.Member, "one", a.generation))
+		require.Equal(t, fault.InstanceFenced, c.Heartbeat(a.request.Member, "one", a.generation))
 		stopA()
 		stopB()
 	})
@@ -159,53 +157,48 @@ func TestStaticMember(t *testing.T) {
 
 func TestMayCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCoordinator()
-		require.NoError(t, c.MayCommit("g", "", "", -1, nil), "a client without a group")
+		c := newCoordinator(t)
+		require.NoError(t, c.Commit("", "", -1), "a client without a group")
 		a := newClient(c, "a")
 		stop := a.start(t)
 		time.Sleep(time.Second)
 		synctest.Wait()
-		require.NoError(t, c.MayCommit("g", a.request.Member, "", 1, nil))
-		require.Equal(t, kerr.IllegalGeneration, c.MayCommit("g", a.request.Member, "", 0, nil))
-		require.Equal(t, kerr.UnknownMemberID, c.MayCommit("g", "b", "", 1, nil))
-		require.Equal(t, kerr.UnknownMemberID, c.MayCommit("g", "", "", -1, nil))
-		d, err := c.Describe("g")
-		require.NoError(t, err)
+		require.NoError(t, c.Commit(a.request.Member, "", 1))
+		require.Equal(t, fault.IllegalGeneration, c.Commit(a.request.Member, "", 0))
+		require.Equal(t, fault.UnknownMember, c.Commit("b", "", 1))
+		require.Equal(t, fault.UnknownMember, c.Commit("", "", -1))
+		d := c.Describe()
 		require.Equal(t, Stable, d.State)
 		require.Len(t, d.Members, 1)
 		stop()
 		time.Sleep(time.Minute)
 		synctest.Wait()
 		require.Empty(t, c.List(), "the member was removed")
-		c.Close()
-		require.Equal(t, kerr.NotCoordinator, c.MayCommit("g", "", "", -1, nil))
 	})
 }
 
 // Members that cannot agree on a protocol cannot be in the same group.
 func TestProtocols(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCoordinator()
-		defer c.Close()
+		c := newCoordinator(t)
 		a, b := newClient(c, "a"), newClient(c, "b")
 		a.request.Protocols = []Protocol{{Name: "x"}, {Name: "y"}}
 		b.request.Protocols = []Protocol{{Name: "y"}}
 		stopA, stopB := a.start(t), b.start(t)
 		time.Sleep(time.Second)
 		synctest.Wait()
-		d, err := c.Describe("g")
-		require.NoError(t, err)
+		d := c.Describe()
 		require.Equal(t, "y", d.Protocol)
 		other := newClient(c, "other")
 		other.request.Protocols = []Protocol{{Name: "x"}}
-		_, err = c.Join(&other.request).Wait(t.Context())
-		require.Equal(t, kerr.InconsistentGroupProtocol, err)
+		_, err := c.Join(t.Context(), &other.request)
+		require.Equal(t, fault.InconsistentProtocol, err)
 		stopA()
 		stopB()
 	})
 }
 
-func request(instance, member string) *JoinRequest {
+func request(instance, member string) *joinRequest {
 	r := newClient(nil, "c").request
 	r.Instance, r.Member, r.Session = instance, member, 45*time.Second
 	return &r
@@ -214,26 +207,25 @@ func request(instance, member string) *JoinRequest {
 // A static member is busy for longer than the rebalance after another one has left. It can join again.
 func TestBusyStaticMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCoordinator()
-		defer c.Close()
-		j, err := c.Join(request("s", "")).Wait(t.Context())
+		c := newCoordinator(t)
+		j, err := c.Join(t.Context(), request("s", ""))
 		require.NoError(t, err)
 		all := map[string][]byte{j.Member: []byte("all")}
-		_, err = c.Sync("g", j.Member, "s", j.Generation, all).Wait(t.Context())
+		_, err = c.Sync(t.Context(), "g", j.Member, "s", j.Generation, all)
 		require.NoError(t, err)
-		other, err := c.Join(request("", "")).Wait(t.Context())
-		require.Equal(t, kerr.MemberIDRequired, err)
-		go func() { _, _ = c.Join(request("", other.Member)).Wait(t.Context()) }()
+		other, err := c.Join(t.Context(), request("", ""))
+		require.Equal(t, fault.MemberIDRequired, err)
+		go func() { _, _ = c.Join(t.Context(), request("", other.Member)) }()
 		synctest.Wait()
-		require.NoError(t, c.Leave("g", other.Member, ""))
+		require.NoError(t, c.Leave(other.Member, ""))
 		for range 7 {
 			time.Sleep(10 * time.Second)
-			require.Equal(t, kerr.RebalanceInProgress, c.Heartbeat("g", j.Member, "s", j.Generation))
+			require.Equal(t, fault.Rebalancing, c.Heartbeat(j.Member, "s", j.Generation))
 		}
-		j, err = c.Join(request("s", j.Member)).Wait(t.Context())
+		j, err = c.Join(t.Context(), request("s", j.Member))
 		require.NoError(t, err)
 		require.Equal(t, j.Member, j.Leader)
-		synced, err := c.Sync("g", j.Member, "s", j.Generation, all).Wait(t.Context())
+		synced, err := c.Sync(t.Context(), "g", j.Member, "s", j.Generation, all)
 		require.NoError(t, err)
 		require.Equal(t, "all", string(synced.Assignment))
 	})
@@ -242,19 +234,18 @@ func TestBusyStaticMember(t *testing.T) {
 // Members that join at the same time cause one rebalance, in whatever order they confirm their ids.
 func TestOneRebalance(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCoordinator()
-		defer c.Close()
-		a, _ := c.Join(request("", "")).Wait(t.Context())
-		j, err := c.Join(request("", a.Member)).Wait(t.Context())
+		c := newCoordinator(t)
+		a, _ := c.Join(t.Context(), request("", ""))
+		j, err := c.Join(t.Context(), request("", a.Member))
 		require.NoError(t, err)
-		_, err = c.Sync("g", a.Member, "", j.Generation, nil).Wait(t.Context())
+		_, err = c.Sync(t.Context(), "g", a.Member, "", j.Generation, nil)
 		require.NoError(t, err)
-		b, _ := c.Join(request("", "")).Wait(t.Context())
-		d, _ := c.Join(request("", "")).Wait(t.Context())
+		b, _ := c.Join(t.Context(), request("", ""))
+		d, _ := c.Join(t.Context(), request("", ""))
 		generations := make(chan int32, 3)
 		for _, m := range []string{b.Member, a.Member, d.Member} {
 			go func() {
-				j, _ := c.Join(request("", m)).Wait(t.Context())
+				j, _ := c.Join(t.Context(), request("", m))
 				generations <- j.Generation
 			}()
 			synctest.Wait()
@@ -269,30 +260,28 @@ func TestOneRebalance(t *testing.T) {
 // A rebalance does not extend the session of a dead member.
 func TestDeadMemberInRebalance(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCoordinator()
-		defer c.Close()
+		c := newCoordinator(t)
 		dead := request("dead", "")
-		j, err := c.Join(dead).Wait(t.Context())
+		j, err := c.Join(t.Context(), dead)
 		require.NoError(t, err)
-		_, err = c.Sync("g", j.Member, "dead", j.Generation, nil).Wait(t.Context())
+		_, err = c.Sync(t.Context(), "g", j.Member, "dead", j.Generation, nil)
 		require.NoError(t, err)
 		died := time.Now()
 		time.Sleep(dead.Session - time.Second)
-		_, err = c.Join(request("new", "")).Wait(t.Context())
+		_, err = c.Join(t.Context(), request("new", ""))
 		require.NoError(t, err)
-		require.Equal(t, dead.Session, time.Since(died))
+		require.InDelta(t, dead.Session, time.Since(died), float64(statelog.TickInterval))
 	})
 }
 
 // A member repeats its join request on other connections. Each request gets an answer.
 func TestRepeatedJoin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCoordinator()
-		defer c.Close()
-		j, _ := c.Join(request("", "")).Wait(t.Context())
+		c := newCoordinator(t)
+		j, _ := c.Join(t.Context(), request("", ""))
 		var joins sync.WaitGroup
 		for range 100 {
-			joins.Go(func() { _, _ = c.Join(request("", j.Member)).Wait(t.Context()) })
+			joins.Go(func() { _, _ = c.Join(t.Context(), request("", j.Member)) })
 		}
 		joins.Wait()
 	})
@@ -301,52 +290,38 @@ func TestRepeatedJoin(t *testing.T) {
 // The next coordinator continues a stable group.
 func TestRestore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCoordinator()
-		defer c.Close()
-		var saved []byte
-		c.Save = func(_ string, state []byte) { saved = state }
-		restore := func() *Coordinator {
-			next := newCoordinator()
-			t.Cleanup(next.Close)
-			require.NoError(t, next.Restore("g", saved))
-			return next
-		}
-		j, err := c.Join(request("s", "")).Wait(t.Context())
+		c := newCoordinator(t)
+		j, err := c.Join(t.Context(), request("s", ""))
 		require.NoError(t, err)
-		_, err = c.Sync("g", j.Member, "s", j.Generation, map[string][]byte{j.Member: []byte("all")}).Wait(t.Context())
+		_, err = c.Sync(t.Context(), "g", j.Member, "s", j.Generation, map[string][]byte{j.Member: []byte("all")})
 		require.NoError(t, err)
-		next := restore()
-		want, _ := c.Describe("g")
-		got, _ := next.Describe("g")
-		require.Equal(t, want, got)
+		next := c.next()
+		require.Equal(t, c.Describe(), next.Describe())
 
-		restarted, err := c.Join(request("s", "")).Wait(t.Context())
+		restarted, err := c.Join(t.Context(), request("s", ""))
 		require.NoError(t, err)
-		require.NoError(t, restore().Heartbeat("g", restarted.Member, "s", j.Generation))
-		require.Equal(t, kerr.UnknownMemberID, next.Heartbeat("g", restarted.Member, "s", j.Generation), "its new id was not stored in time")
-		require.NoError(t, next.MayCommit("g", j.Member, "s", j.Generation, nil))
-		require.Equal(t, kerr.FencedInstanceID, next.Heartbeat("g", restarted.Member, "s", j.Generation))
+		require.NoError(t, c.next().Heartbeat(restarted.Member, "s", j.Generation))
+		require.Equal(t, fault.UnknownMember, next.Heartbeat(restarted.Member, "s", j.Generation), "its new id was not stored in time")
+		require.NoError(t, next.Commit(j.Member, "s", j.Generation))
+		require.Equal(t, fault.InstanceFenced, next.Heartbeat(restarted.Member, "s", j.Generation))
 
-		silent := restore()
-		j, err = c.Join(request("other", "")).Wait(t.Context())
+		silent := c.next()
+		j, err = c.Join(t.Context(), request("other", ""))
 		require.NoError(t, err)
 		synctest.Wait()
-		require.Contains(t, string(saved), `"rebalancing":true`)
+		require.Contains(t, c.saved(), `"rebalancing":true`)
 		require.Empty(t, silent.List(), "the session of the restored member has ended")
-		_, err = c.Sync("g", j.Member, "other", j.Generation, nil).Wait(t.Context())
+		_, err = c.Sync(t.Context(), "g", j.Member, "other", j.Generation, nil)
 		require.NoError(t, err)
-		require.NotNil(t, saved)
-		require.NoError(t, c.Leave("g", j.Member, "other"))
-		require.Nil(t, saved, "without members")
+		require.NotEmpty(t, c.saved())
+		require.NoError(t, c.Leave(j.Member, "other"))
+		require.Empty(t, c.saved(), "without members")
 	})
 }
 
 // failOverInRebalance lets a new member join a stable group of members, and returns the next coordinator.
-func failOverInRebalance(t *testing.T, members ...*client) *Coordinator {
-	c, next := newCoordinator(), newCoordinator()
-	t.Cleanup(next.Close)
-	var saved []byte
-	c.Save = func(_ string, state []byte) { saved = state }
+func failOverInRebalance(t *testing.T, members ...*client) (next *coordinator) {
+	c := newCoordinator(t)
 	for _, m := range members {
 		m.c = c
 		defer func() { m.c = next }()
@@ -355,9 +330,7 @@ func failOverInRebalance(t *testing.T, members ...*client) *Coordinator {
 	time.Sleep(time.Second)
 	defer newClient(c, "new").start(t)()
 	synctest.Wait()
-	c.Close()
-	require.NoError(t, next.Restore("g", saved))
-	return next
+	return c.next()
 }
 
 // A failover during a rebalance costs no further one, in whatever order the members find the next coordinator.
@@ -382,12 +355,12 @@ func TestCommitsAfterFailover(t *testing.T) {
 		a := newClient(nil, "a")
 		next := failOverInRebalance(t, a)
 		id := a.request.Member
-		assert.Equal(t, kerr.RebalanceInProgress, next.MayCommit("g", id, "", 2, nil), "after this error, clients keep their ids")
-		require.NoError(t, next.MayCommit("g", id, "", 1, nil))
+		assert.Equal(t, fault.Rebalancing, next.Commit(id, "", 2), "after this error, clients keep their ids")
+		require.NoError(t, next.Commit(id, "", 1))
 		defer a.start(t)()
 		time.Sleep(time.Minute)
 		require.Equal(t, "0 of 1, 2", a.state())
-		require.Equal(t, kerr.IllegalGeneration, next.MayCommit("g", id, "", 2, nil))
+		require.Equal(t, fault.IllegalGeneration, next.Commit(id, "", 2))
 	})
 }
 
@@ -396,10 +369,58 @@ func TestLeaveIsSaved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, b := newClient(nil, "a"), newClient(nil, "b")
 		c := failOverInRebalance(t, a, b)
-		var saved string
-		c.Save = func(_ string, state []byte) { saved = string(state) }
-		require.NoError(t, c.Leave("g", b.request.Member, ""))
-		require.Contains(t, saved, `"id":"a-`)
-		require.NotContains(t, saved, `"id":"b-`)
+		require.NoError(t, c.Leave(b.request.Member, ""))
+		require.Contains(t, c.saved(), `"id":"a-`)
+		require.NotContains(t, c.saved(), `"id":"b-`)
+	})
+}
+
+// A machine that is closed answers the joins that wait, with the ids of their members.
+func TestClose(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCoordinator(t)
+		time.AfterFunc(firstDelay/2, func() {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			c.machine.Close()
+		})
+		j, err := c.Join(t.Context(), request("s", ""))
+		require.Equal(t, fault.NotCoordinator, err)
+		require.Equal(t, c.Describe().Members[0].ID, j.Member)
+	})
+}
+
+// Offsets expire by the clock of a majority, and the next machine knows when the last member has gone.
+func TestExpiry(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		expired := func(c *coordinator, at time.Duration) []uint32 {
+			return peek(c, func(m *Machine) []uint32 {
+				m.SetClock(time.Now(), at.Milliseconds(), at.Milliseconds())
+				return m.Expired(time.Now(), "g", func(partition uint32) bool { return partition == 2 })
+			})
+		}
+		c := newCoordinator(t)
+		require.NoError(t, c.Commit("", "", -1, 1, 2))
+		require.Equal(t, []uint32{2}, expired(c, 0), "without a clock")
+		require.Equal(t, []uint32{2}, expired(c, 10*time.Hour), "the time of the commit was unknown")
+		require.Len(t, expired(c, 12*time.Hour), 2)
+		j, err := c.Join(t.Context(), request("s", ""))
+		require.NoError(t, err)
+		require.Len(t, expired(c, 20*time.Hour), 1, "with a member")
+		_, err = c.Sync(t.Context(), "g", j.Member, "s", j.Generation, nil)
+		require.NoError(t, err)
+		require.NoError(t, c.Commit(j.Member, "s", j.Generation, 1, 2))
+		require.Len(t, expired(c, 30*time.Hour), 1)
+		require.NoError(t, c.Leave("", "s"))
+		c = c.next()
+		require.Len(t, expired(c, 30*time.Hour+59*time.Minute), 1)
+		all := expired(c, 31*time.Hour+time.Minute)
+		c.write(func(m *Machine, _ time.Time) statelog.Change {
+			change, _ := m.Delete("g", all)
+			return change
+		})
+		require.Empty(t, c.saved())
+		require.Empty(t, c.next().List())
+		require.Zero(t, c.machine.config.Offsets.Taken())
 	})
 }
