@@ -1,8 +1,8 @@
-"""Rules for tests of Zue's C libraries. The tests are C programs."""
+"""Rules for tests of Zue's C library. The tests are C programs."""
 
 load("@rules_cc//cc:defs.bzl", "cc_test")
 
-# The headers must compile without these warnings.
+# The header must compile without these warnings.
 WARNINGS = [
     "-Wall",
     "-Wextra",
@@ -18,26 +18,25 @@ C = [
 # Memory leaks are errors.
 SANITIZE_ENV = {"ASAN_OPTIONS": "detect_leaks=1:detect_stack_use_after_return=1"}
 
-def c_test(name, sanitize, deps, deps_asan = None, srcs = None, **kwargs):
+def c_test(name, sanitize, deps, deps_asan, **kwargs):
     """Builds <name>_test.c as <name>_test, and with sanitizers as <name>_asan.
 
     Args:
       name: the name of the source file without _test.c.
       sanitize: the sanitizers' flags for the compiler and the linker.
       deps: the dependencies of <name>_test.
-      deps_asan: the dependencies of <name>_asan. Default: deps.
-      srcs: the source files. Default: <name>_test.c.
+      deps_asan: the dependencies of <name>_asan.
       **kwargs: passed to cc_test.
     """
     for asan in [False, True]:
         cc_test(
             name = name + ("_asan" if asan else "_test"),
             size = "medium",
-            srcs = srcs or [name + "_test.c"],
+            srcs = [name + "_test.c"],
             copts = C + (sanitize if asan else []),
             env = SANITIZE_ENV if asan else {},
             linkopts = sanitize if asan else [],
-            deps = deps_asan if asan and deps_asan else deps,
+            deps = deps_asan if asan else deps,
             **kwargs
         )
 
