@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/zue-log/zue/replication/internal/field"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -294,19 +295,28 @@ func (ch *loggedChange) valid() bool {
 // parseChanges decodes the body of a control entry. It returns the number of the first new partition. The changes are
 // sorted by name.
 func parseChanges(body []byte) (first uint32, changes []loggedChange, err error) {
-	d := decoder{rest: string(body[1:])}
-	first = d.uint32()
+	d := field.NewReader(body[1:])
+	first = d.Uint32()
 	total, last := uint64(first), ""
-	for len(d.rest) > 0 && !d.failed {
-		ch := loggedChange{Op(d.byte()), d.name(d.byte()), uint32(d.uint16()), d.settings()}
+	for d.Len() > 0 {
+		ch := loggedChange{Op(d.Byte()), readName(&d, d.Byte()), uint32(d.Uint16()), readSettings(&d)}
 		if !ch.valid() || ch.Name <= last {
-			d.failed = true
+			d.Fail("invalid change")
 		}
 		total, last = total+uint64(ch.Partitions), ch.Name
 		changes = append(changes, ch)
 	}
-	if d.failed || len(changes) == 0 || total > math.MaxUint32 {
+	if d.Failed() || len(changes) == 0 || total > math.MaxUint32 {
 		return 0, nil, fmt.Errorf("%w: changes of topics", ErrMalformed)
 	}
 	return first, changes, nil
+}
+
+// readName decodes a valid name of this length.
+func readName(d *field.Reader, length byte) string {
+	name := string(d.Bytes(uint64(length)))
+	if checkName(name) != nil {
+		d.Fail("invalid name")
+	}
+	return name
 }

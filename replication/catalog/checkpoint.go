@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/zue-log/zue/replication/internal/field"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -91,54 +92,59 @@ func appendProducer(dst []byte, p *producer) []byte {
 	return dst
 }
 
+// maxOffset is the maximum of an offset, and of a number of bytes.
+const maxOffset = math.MaxInt64
+
 // parsePart decodes the body of a control entry.
 func parsePart(body []byte) (*part, error) {
-	d := decoder{rest: string(body[1:])}
-	flags := d.byte()
-	p := &part{last: flags == 1, number: d.uvarint(math.MaxUint32), nextPartition: uint32(d.uvarint(math.MaxUint32)), plainEnd: d.uvarint(maxOffset) - 1}
-	p.ids = idSpace{origin: d.uvarint(serials - 1), skipped: d.uvarint(math.MaxInt64)}
+	d := field.NewReader(body[1:])
+	flags := d.Byte()
+	p := &part{last: flags == 1, number: d.UvarintUpTo(math.MaxUint32), nextPartition: uint32(d.UvarintUpTo(math.MaxUint32)), plainEnd: d.UvarintUpTo(maxOffset) - 1}
+	p.ids = idSpace{origin: d.UvarintUpTo(serials - 1), skipped: d.UvarintUpTo(math.MaxInt64)}
 	if p.number == 0 {
-		l, uncertainty := &p.limits, int64(d.uvarint(math.MaxInt64))
+		l, uncertainty := &p.limits, int64(d.UvarintUpTo(math.MaxInt64))
 		for _, v := range []*uint64{&l.Clean, &l.Tombstones, &l.CompactSince, &l.Moved, &l.Highest, &l.MovedSince} {
-			*v = d.uvarint(math.MaxUint64)
+			*v = d.Uvarint()
 		}
-		if p.marks = d.marks(); len(p.marks) > 0 {
+		if p.marks = readMarks(&d); len(p.marks) > 0 {
 			l.Time = p.marks[len(p.marks)-1].time
 		}
 		l.Now = l.Time - uncertainty
 	}
 	last := ""
-	for length := d.byte(); length > 0 && !d.failed; length = d.byte() {
-		t := partTopic{name: d.name(length), settings: d.settings()}
-		n := int(d.uvarint(MaxPartitions))
-		if n == 0 || n > len(d.rest) || t.name <= last || t.settings.unsets() {
-			d.failed = true
+	for length := d.Byte(); length > 0 && !d.Failed(); length = d.Byte() {
+		t := partTopic{name: readName(&d, length), settings: readSettings(&d)}
+		n := int(d.UvarintUpTo(MaxPartitions))
+		if n == 0 || n > d.Len() || t.name <= last || t.settings.unsets() {
+			d.Fail("invalid topic")
 			break
 		}
 		last = t.name
 		t.partitions, t.usage = make([]uint32, n), make([]Usage, n)
 		for i := range n {
-			t.partitions[i] = uint32(d.uvarint(math.MaxUint32))
-			t.usage[i] = Usage{d.uvarint(maxOffset), d.uvarint(maxOffset), d.uvarint(maxOffset)}
-			d.failed = d.failed || t.usage[i].Start > t.usage[i].End
+			t.partitions[i] = uint32(d.UvarintUpTo(math.MaxUint32))
+			t.usage[i] = Usage{d.UvarintUpTo(maxOffset), d.UvarintUpTo(maxOffset), d.UvarintUpTo(maxOffset)}
+			if t.usage[i].Start > t.usage[i].End {
+				d.Fail("a partition starts after its end")
+			}
 		}
 		p.topics = append(p.topics, t)
 	}
-	for n := d.uvarint(math.MaxUint32); n > 0 && !d.failed; n-- {
-		p.floors = append(p.floors, floor{scope(d.uvarint(math.MaxUint64)), d.uvarint(serials)})
+	for n := d.UvarintUpTo(math.MaxUint32); n > 0 && !d.Failed(); n-- {
+		p.floors = append(p.floors, floor{scope(d.Uvarint()), d.UvarintUpTo(serials)})
 	}
-	for len(d.rest) > 0 && !d.failed {
-		q := producer{pair: pair{int64(d.uvarint(math.MaxInt64)), uint32(d.uvarint(math.MaxUint32))}, epoch: int16(d.uvarint(math.MaxUint16)), n: d.byte()}
+	for d.Len() > 0 {
+		q := producer{pair: pair{int64(d.UvarintUpTo(math.MaxInt64)), uint32(d.UvarintUpTo(math.MaxUint32))}, epoch: int16(d.UvarintUpTo(math.MaxUint16)), n: d.Byte()}
 		if q.n == 0 || q.n > MaxBatches {
-			d.failed = true
+			d.Fail("invalid number of batches")
 			break
 		}
 		for i := range q.n {
-			q.batches[i] = storedBatch{int32(d.uvarint(math.MaxUint32)), int32(d.uvarint(math.MaxInt32)), d.uvarint(maxOffset), d.uvarint(math.MaxUint64)}
+			q.batches[i] = storedBatch{int32(d.UvarintUpTo(math.MaxUint32)), int32(d.UvarintUpTo(math.MaxInt32)), d.UvarintUpTo(maxOffset), d.Uvarint()}
 		}
 		p.producers = append(p.producers, q)
 	}
-	if d.failed || flags > 1 {
+	if d.Failed() || flags > 1 {
 		return nil, fmt.Errorf("%w: part of a checkpoint", ErrMalformed)
 	}
 	return p, nil

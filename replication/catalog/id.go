@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 
+	"github.com/zue-log/zue/replication/internal/field"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -51,9 +52,9 @@ func (c *Catalog) EncodeID(random uint64) []byte {
 
 // addID adds an entry that issues a producer id.
 func (c *Catalog) addID(e *storage.Entry) error {
-	d := decoder{rest: string(e.Body[1:])}
-	origin := d.uvarint(serials - 1)
-	if d.failed || len(d.rest) > 0 {
+	d := field.NewReader(e.Body[1:])
+	origin := d.UvarintUpTo(serials - 1)
+	if d.End() != nil {
 		return fmt.Errorf("%w: producer id", ErrMalformed)
 	}
 	if origin != c.added.ids.origin {

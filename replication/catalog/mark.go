@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/zue-log/zue/replication/internal/field"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -35,11 +36,11 @@ func EncodeMark(l Limits) []byte {
 
 // parseMark decodes the body of a control entry.
 func parseMark(body []byte) (Limits, error) {
-	d := decoder{rest: string(body[1:])}
-	l := Limits{Time: int64(uint64(d.uint32()) | uint64(d.uint32())<<32)}
-	l.Now = l.Time - int64(d.uvarint(math.MaxInt64))
-	l.Clean, l.Tombstones, l.CompactSince = d.uvarint(math.MaxUint64), d.uvarint(math.MaxUint64), d.uvarint(math.MaxUint64)
-	if d.failed || len(d.rest) > 0 || l.Now > l.Time {
+	d := field.NewReader(body[1:])
+	l := Limits{Time: int64(d.Uint64())}
+	l.Now = l.Time - int64(d.UvarintUpTo(math.MaxInt64))
+	l.Clean, l.Tombstones, l.CompactSince = d.Uvarint(), d.Uvarint(), d.Uvarint()
+	if d.End() != nil || l.Now > l.Time {
 		return Limits{}, fmt.Errorf("%w: time mark", ErrMalformed)
 	}
 	return l, nil
@@ -166,17 +167,19 @@ func (l marks) appendTo(dst []byte) []byte {
 	return dst
 }
 
-// marks decodes marks. The result is not nil.
-func (d *decoder) marks() marks {
+// readMarks decodes marks. The result is not nil.
+func readMarks(d *field.Reader) marks {
 	l, m := marks{}, mark{}
-	for n := d.uvarint(maxMarks); n > 0 && !d.failed; n-- {
+	for n := d.UvarintUpTo(maxMarks); n > 0 && !d.Failed(); n-- {
 		last := m.index
-		m.index += d.uvarint(maxOffset)
-		m.steady += d.uvarint(maxOffset)
-		difference := d.uvarint(math.MaxUint64)
+		m.index += d.UvarintUpTo(maxOffset)
+		m.steady += d.UvarintUpTo(maxOffset)
+		difference := d.Uvarint()
 		m.time += int64(difference>>1) ^ -int64(difference&1)
-		m.tombstones += d.uvarint(maxOffset)
-		d.failed = d.failed || m.index <= last
+		m.tombstones += d.UvarintUpTo(maxOffset)
+		if m.index <= last {
+			d.Fail("marks are not in order")
+		}
 		l = append(l, m)
 	}
 	return l

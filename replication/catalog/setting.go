@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/zue-log/zue/replication/internal/field"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -223,16 +224,16 @@ func (s settings) appendTo(dst []byte) []byte {
 	return dst
 }
 
-// settings decodes settings.
-func (d *decoder) settings() (s settings) {
+// readSettings decodes settings.
+func readSettings(d *field.Reader) (s settings) {
 	last := Setting(0)
-	for n := d.byte(); n > 0 && !d.failed; n-- {
-		v := SettingValue{Setting(d.byte()), int64(d.uvarint(math.MaxInt64+2) - 2)}
+	for n := d.Byte(); n > 0 && !d.Failed(); n-- {
+		v := SettingValue{Setting(d.Byte()), int64(d.UvarintUpTo(math.MaxInt64+2) - 2)}
 		if v.Value == -2 {
 			v.Value = Unset
 		}
 		if v.Setting <= last || v.check() != nil {
-			d.failed = true
+			d.Fail("invalid setting")
 			break
 		}
 		last = v.Setting

@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/zue-log/zue/replication/internal/field"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -43,15 +44,15 @@ func EncodeStarts(starts []Start) []byte {
 
 // parseStarts decodes the body of a control entry.
 func parseStarts(body []byte) (starts []Start, err error) {
-	d := decoder{rest: string(body[1:])}
-	for len(d.rest) > 0 && !d.failed {
-		s := Start{uint32(d.uvarint(math.MaxUint32)), d.uvarint(maxOffset)}
+	d := field.NewReader(body[1:])
+	for d.Len() > 0 {
+		s := Start{uint32(d.UvarintUpTo(math.MaxUint32)), d.UvarintUpTo(maxOffset)}
 		if len(starts) > 0 && s.Partition <= starts[len(starts)-1].Partition {
-			d.failed = true
+			d.Fail("partitions are not in order")
 		}
 		starts = append(starts, s)
 	}
-	if d.failed || len(starts) == 0 {
+	if d.Failed() || len(starts) == 0 {
 		return nil, fmt.Errorf("%w: starts of partitions", ErrMalformed)
 	}
 	return starts, nil

@@ -8,6 +8,7 @@ import (
 
 	pb "go.etcd.io/raft/v3/raftpb"
 
+	"github.com/zue-log/zue/replication/internal/field"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -327,127 +328,51 @@ func DecodeMessage(b []byte) (*Message, error) {
 	if len(b) == 0 || b[0] != messageVersion {
 		return nil, fmt.Errorf("message of %d bytes: version is not %d: %w", len(b), messageVersion, ErrMessage)
 	}
-	r := messageReader{b: b[1:]}
-	m := &Message{Kind: Kind(r.byte("kind"))}
-	m.From, m.To = NodeID(r.uint16("sender")), NodeID(r.uint16("recipient"))
-	m.Cluster, m.Peer = r.uint64("cluster"), PeerID(r.uint64("peer"))
+	r := messageReader{field.NewReader(b[1:])}
+	m := &Message{Kind: Kind(r.Byte())}
+	m.From, m.To = NodeID(r.Uint16()), NodeID(r.Uint16())
+	m.Cluster, m.Peer = r.Uint64(), PeerID(r.Uint64())
 	switch m.Kind {
 	case KindRaft:
 		m.Raft = r.raft()
 	case KindHello, KindWelcome:
-		m.Phase, m.Nonce = r.byte("phase"), r.uint64("nonce")
-		m.Founders = readIDs[PeerID](&r, "founders")
-		m.list = r.list()
+		m.Phase, m.Nonce = r.Byte(), r.Uint64()
+		m.Founders = readIDs[PeerID](&r.Reader)
+		m.list = readIndexedList(&r.Reader)
 	case KindPromise, KindPromised:
-		m.Founders = readIDs[PeerID](&r, "founders")
+		m.Founders = readIDs[PeerID](&r.Reader)
 	case KindJoin, KindCampaign:
 	case KindReport:
 		m.Report = r.report()
 	case KindFetch, KindCopy:
-		m.FirstIndex, m.LastIndex = r.uvarint("first index"), r.uvarint("last index")
+		m.FirstIndex, m.LastIndex = r.Uvarint(), r.Uvarint()
 	case KindStored:
-		m.FirstIndex, m.LastIndex = r.uvarint("first index"), r.uvarint("last index")
+		m.FirstIndex, m.LastIndex = r.Uvarint(), r.Uvarint()
 		r.stored(m)
 	case KindEntries:
-		m.FirstIndex, m.LastIndex = r.uvarint("first index"), r.uvarint("last index")
+		m.FirstIndex, m.LastIndex = r.Uvarint(), r.Uvarint()
 		m.Entries = r.entries(0, m.FirstIndex-1)
 	default:
-		r.fail("unknown kind")
+		r.Fail("unknown kind")
 	}
-	if r.fault == "" && len(r.b) > 0 {
-		r.fail("extra bytes at its end")
-	}
-	if r.fault != "" {
-		return nil, fmt.Errorf("message of kind %d, of %d bytes: %s: %w", m.Kind, len(b), r.fault, ErrMessage)
+	if err := r.End(); err != nil {
+		return nil, fmt.Errorf("message of kind %d, of %d bytes: %w: %w", m.Kind, len(b), err, ErrMessage)
 	}
 	return m, nil
 }
 
-// messageReader decodes the fields of a message. After the first error, all further fields are zero.
-type messageReader struct {
-	b     []byte
-	fault string
-}
-
-func (r *messageReader) fail(fault string) {
-	if r.fault == "" {
-		r.fault = fault
-	}
-	r.b = nil
-}
-
-func (r *messageReader) take(n uint64, field string) []byte {
-	if n > uint64(len(r.b)) {
-		r.fail("it ends in the " + field)
-		return nil
-	}
-	b := r.b[:n:n]
-	r.b = r.b[n:]
-	return b
-}
-
-func (r *messageReader) byte(field string) byte {
-	if b := r.take(1, field); b != nil {
-		return b[0]
-	}
-	return 0
-}
-
-func (r *messageReader) uint16(field string) uint16 {
-	if b := r.take(2, field); b != nil {
-		return binary.LittleEndian.Uint16(b)
-	}
-	return 0
-}
-
-func (r *messageReader) uint64(field string) uint64 {
-	if b := r.take(8, field); b != nil {
-		return binary.LittleEndian.Uint64(b)
-	}
-	return 0
-}
-
-// uvarint decodes a number, which must have its shortest encoding.
-func (r *messageReader) uvarint(field string) uint64 {
-	v, n := binary.Uvarint(r.b)
-	switch {
-	case n <= 0:
-		r.fail("its " + field + " is incomplete or too large")
-		return 0
-	case n > 1 && r.b[n-1] == 0:
-		r.fail(field + " is not in its shortest encoding")
-		return 0
-	}
-	r.b = r.b[n:]
-	return v
-}
+// messageReader decodes the fields of a message.
+type messageReader struct{ field.Reader }
 
 // long decodes bytes that follow their length, and returns a copy. The result is not nil.
-func (r *messageReader) long(field string) []byte {
-	return append([]byte{}, r.take(r.uvarint(field), field)...)
-}
+func (r *messageReader) long() []byte { return append([]byte{}, r.Bytes(r.Uvarint())...) }
 
 // readIDs decodes ids that follow their count; nil if there are no ids.
-func readIDs[T ~uint64](r *messageReader, field string) (ids []T) {
-	n := r.uvarint(field)
-	if n > uint64(len(r.b)) { // each has at least one byte
-		r.fail("it ends in the " + field)
-		return nil
-	}
-	for ; n > 0 && r.fault == ""; n-- {
-		ids = append(ids, T(r.uvarint(field)))
+func readIDs[T ~uint64](r *field.Reader) (ids []T) {
+	for n := r.Uvarint(); n > 0 && !r.Failed(); n-- {
+		ids = append(ids, T(r.Uvarint()))
 	}
 	return ids
-}
-
-func (r *messageReader) list() nodeList {
-	l, rest, ok := takeIndexedList(r.b)
-	if !ok {
-		r.fail("its list of nodes is invalid")
-		return nodeList{}
-	}
-	r.b = rest
-	return l
 }
 
 // raftFields has a message of raft, and the values that it points to.
@@ -459,48 +384,48 @@ type raftFields struct {
 }
 
 func (r *messageReader) raft() *pb.Message {
-	f := &raftFields{typ: pb.MessageType(r.byte("type"))}
+	f := &raftFields{typ: pb.MessageType(r.Byte())}
 	m := &f.m
 	m.Type = &f.typ
 	switch {
 	case f.typ > pb.MsgForgetLeader:
-		r.fail("unknown type of a raft message")
+		r.Fail("unknown type of a raft message")
 	case f.typ >= pb.MsgStorageAppend && f.typ <= pb.MsgStorageApplyResp:
-		r.fail("raft messages of this type never leave a node")
+		r.Fail("raft messages of this type never leave a node")
 	}
-	has := r.uint16("fields")
+	has := r.Uint16()
 	if has&^allHas != 0 || has&(hasReject|isReject) == isReject {
-		r.fail("unknown fields in a raft message")
+		r.Fail("unknown fields in a raft message")
 	}
 	if has&hasTo != 0 {
-		f.to, m.To = r.uint64("to"), &f.to
+		f.to, m.To = r.Uint64(), &f.to
 	}
 	if has&hasFrom != 0 {
-		f.from, m.From = r.uint64("from"), &f.from
+		f.from, m.From = r.Uint64(), &f.from
 	}
 	if has&hasVote != 0 {
-		f.vote, m.Vote = r.uint64("vote"), &f.vote
+		f.vote, m.Vote = r.Uint64(), &f.vote
 	}
 	if has&hasTerm != 0 {
-		f.term, m.Term = r.uvarint("term"), &f.term
+		f.term, m.Term = r.Uvarint(), &f.term
 	}
 	if has&hasLogTerm != 0 {
-		f.logTerm, m.LogTerm = r.uvarint("log term"), &f.logTerm
+		f.logTerm, m.LogTerm = r.Uvarint(), &f.logTerm
 	}
 	if has&hasIndex != 0 {
-		f.index, m.Index = r.uvarint("index"), &f.index
+		f.index, m.Index = r.Uvarint(), &f.index
 	}
 	if has&hasCommit != 0 {
-		f.commit, m.Commit = r.uvarint("commit"), &f.commit
+		f.commit, m.Commit = r.Uvarint(), &f.commit
 	}
 	if has&hasRejectHint != 0 {
-		f.rejectHint, m.RejectHint = r.uvarint("reject hint"), &f.rejectHint
+		f.rejectHint, m.RejectHint = r.Uvarint(), &f.rejectHint
 	}
 	if has&hasReject != 0 {
 		f.reject, m.Reject = has&isReject != 0, &f.reject
 	}
 	if has&hasContext != 0 {
-		m.Context = r.long("context")
+		m.Context = r.long()
 	}
 	if has&hasSnapshot != 0 {
 		m.Snapshot = r.snapshot()
@@ -511,27 +436,27 @@ func (r *messageReader) raft() *pb.Message {
 
 func (r *messageReader) snapshot() *pb.Snapshot {
 	s := &pb.Snapshot{}
-	has := r.byte("snapshot")
+	has := r.Byte()
 	if has&^allSnap != 0 || has&snapMeta == 0 && has&^snapData != 0 || has&snapConf == 0 && has&snapAutoLeave != 0 || has&(snapAutoLeave|snapLeaves) == snapLeaves {
-		r.fail("unknown fields in a snapshot")
+		r.Fail("unknown fields in a snapshot")
 		return s
 	}
 	if has&snapData != 0 {
-		s.Data = r.long("snapshot's data")
+		s.Data = r.long()
 	}
 	if has&snapMeta != 0 {
 		s.Metadata = &pb.SnapshotMetadata{}
 	}
 	if has&snapIndex != 0 {
-		s.Metadata.Index = new(r.uvarint("snapshot's index"))
+		s.Metadata.Index = new(r.Uvarint())
 	}
 	if has&snapTerm != 0 {
-		s.Metadata.Term = new(r.uvarint("snapshot's term"))
+		s.Metadata.Term = new(r.Uvarint())
 	}
 	if has&snapConf != 0 {
 		conf := &pb.ConfState{}
 		for _, ids := range []*[]uint64{&conf.Voters, &conf.Learners, &conf.VotersOutgoing, &conf.LearnersNext} {
-			*ids = readIDs[uint64](r, "snapshot's membership")
+			*ids = readIDs[uint64](&r.Reader)
 		}
 		if has&snapAutoLeave != 0 {
 			conf.AutoLeave = new(has&snapLeaves != 0)
@@ -551,13 +476,13 @@ type entryFields struct {
 
 // entries decodes the entries, which are the last field of a message; nil if there are no entries.
 func (r *messageReader) entries(term, index uint64) []*pb.Entry {
-	n := r.uvarint("count of entries")
-	if n > uint64(len(r.b)) { // each has at least one byte
-		r.fail("it ends in its entries")
+	n := r.Uvarint()
+	if n > uint64(r.Len()) { // each has at least one byte
+		r.Fail("it ends in its entries")
 		return nil
 	}
 	if n > maxMessageEntries {
-		r.fail(fmt.Sprintf("it has %d entries: must have at most %d", n, maxMessageEntries))
+		r.Fail(fmt.Sprintf("it has %d entries: must have at most %d", n, maxMessageEntries))
 		return nil
 	}
 	if n == 0 {
@@ -572,14 +497,13 @@ func (r *messageReader) entries(term, index uint64) []*pb.Entry {
 		r.entry(f, &term, &index)
 		total += uint64(f.length)
 	}
-	if r.fault == "" && total != uint64(len(r.b)) {
-		r.fail(fmt.Sprintf("its entries have %d bytes of data, but %d follow", total, len(r.b)))
+	if !r.Failed() && total != uint64(r.Len()) {
+		r.Fail(fmt.Sprintf("its entries have %d bytes of data, but %d follow", total, r.Len()))
 	}
-	if r.fault != "" {
+	if r.Failed() {
 		return nil
 	}
-	data := append([]byte{}, r.b...)
-	r.b = nil
+	data := append([]byte{}, r.Bytes(total)...)
 	for i := range fields {
 		if f := &fields[i]; f.e.Data != nil {
 			f.e.Data, data = data[:f.length:f.length], data[f.length:]
@@ -591,10 +515,10 @@ func (r *messageReader) entries(term, index uint64) []*pb.Entry {
 // entry decodes the header of an entry. The data of all entries follows the last header. term and index belong to the
 // previous entry, and are updated.
 func (r *messageReader) entry(f *entryFields, term, index *uint64) {
-	first := r.byte("entry")
+	first := r.Byte()
 	typ, termMode, indexMode := first&entryTypeMask, first>>entryTerm&3, first>>entryIndex&3
 	if first&^allEntry != 0 || termMode > numberGiven || indexMode > numberGiven {
-		r.fail("unknown fields in an entry")
+		r.Fail("unknown fields in an entry")
 	}
 	if typ > 0 {
 		f.typ = pb.EntryType(typ - 1)
@@ -603,8 +527,8 @@ func (r *messageReader) entry(f *entryFields, term, index *uint64) {
 	if termMode != numberNone {
 		f.term, f.e.Term = *term, &f.term
 		if termMode == numberGiven {
-			if f.term = r.uvarint("entry's term"); f.term == *term {
-				r.fail("the term of an entry is redundant")
+			if f.term = r.Uvarint(); f.term == *term {
+				r.Fail("the term of an entry is redundant")
 			}
 		}
 		*term = f.term
@@ -612,16 +536,16 @@ func (r *messageReader) entry(f *entryFields, term, index *uint64) {
 	if indexMode != numberNone {
 		f.index, f.e.Index = *index+1, &f.index
 		if indexMode == numberGiven {
-			if f.index = r.uvarint("entry's index"); f.index == *index+1 {
-				r.fail("the index of an entry is redundant")
+			if f.index = r.Uvarint(); f.index == *index+1 {
+				r.Fail("the index of an entry is redundant")
 			}
 		}
 		*index = f.index
 	}
 	if first&entryData != 0 {
-		n := r.uvarint("entry's data")
+		n := r.Uvarint()
 		if n > math.MaxInt32 {
-			r.fail("the data of an entry is too long")
+			r.Fail("the data of an entry is too long")
 			n = 0
 		}
 		f.length, f.e.Data = int(n), []byte{}
@@ -629,12 +553,12 @@ func (r *messageReader) entry(f *entryFields, term, index *uint64) {
 }
 
 func (r *messageReader) report() Report {
-	s := Report{First: r.uvarint("first"), Commit: r.uvarint("commit"), End: r.uvarint("end"), Last: r.uvarint("last index"), Clock: int64(r.uvarint("clock"))}
-	s.Compacted, s.Since = r.uvarint("compacted"), r.uvarint("since")
-	if s.Room = Room(r.byte("room")); s.Room > RoomForNone {
-		r.fail("room is more than 2")
+	s := Report{First: r.Uvarint(), Commit: r.Uvarint(), End: r.Uvarint(), Last: r.Uvarint(), Clock: int64(r.Uvarint())}
+	s.Compacted, s.Since = r.Uvarint(), r.Uvarint()
+	if s.Room = Room(r.Byte()); s.Room > RoomForNone {
+		r.Fail("room is more than 2")
 	}
-	s.Checkpoint = r.uvarint("checkpoint")
+	s.Checkpoint = r.Uvarint()
 	return s
 }
 
@@ -657,21 +581,17 @@ func appendPlace(b []byte, p *storage.Place) []byte {
 }
 
 func (r *messageReader) stored(m *Message) {
-	switch r.byte("stored") {
-	case 0:
+	if !r.Bool() {
 		return
-	case 1:
-	default:
-		r.fail("stored is neither 0 nor 1")
 	}
 	s, from := &storage.Stored{}, &m.Source
-	from.Compacted, from.Since, from.Moved = r.uvarint("compacted"), r.uvarint("since"), r.uvarint("moved")
-	m.Stored, s.Through = s, r.uvarint("through")
+	from.Compacted, from.Since, from.Moved = r.Uvarint(), r.Uvarint(), r.Uvarint()
+	m.Stored, s.Through = s, r.Uvarint()
 	from.Origin, s.Upto = r.place(), r.place()
-	s.Format, s.Seed = r.byte("format"), uint32(r.uint16("seed"))|uint32(r.uint16("seed"))<<16
-	s.Bytes = r.long("entries")
+	s.Format, s.Seed = r.Byte(), r.Uint32()
+	s.Bytes = r.long()
 }
 
 func (r *messageReader) place() storage.Place {
-	return storage.Place{Index: r.uvarint("index"), Term: r.uvarint("term"), Offset: r.uvarint("offset"), Chain: r.uint64("chain")}
+	return storage.Place{Index: r.Uvarint(), Term: r.Uvarint(), Offset: r.Uvarint(), Chain: r.Uint64()}
 }

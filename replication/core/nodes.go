@@ -9,6 +9,7 @@ import (
 
 	pb "go.etcd.io/raft/v3/raftpb"
 
+	"github.com/zue-log/zue/replication/internal/field"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -79,37 +80,30 @@ func appendIndexedList(b []byte, l *nodeList) []byte {
 	return appendList(binary.LittleEndian.AppendUint64(b, l.index), l)
 }
 
-// takeList decodes a list without an index at the beginning of b, and returns the rest of b.
-func takeList(b []byte) (l nodeList, rest []byte, ok bool) {
-	if len(b) < 2 {
-		return nodeList{}, nil, false
+// readList decodes a list without an index.
+func readList(r *field.Reader) (l nodeList) {
+	last := NodeID(0)
+	for count := r.Uint16(); count > 0; count-- {
+		id, leaving := NodeID(r.Uint16()), r.Bool()
+		address := string(r.Bytes(uint64(r.Byte())))
+		if r.Failed() || id <= last || id > MaxNodeID {
+			r.Fail("its list of nodes is invalid")
+			return nodeList{}
+		}
+		if leaving {
+			l.leaving = append(l.leaving, id)
+		}
+		l.nodes, last = append(l.nodes, Node{id, address}), id
 	}
-	count := binary.LittleEndian.Uint16(b)
-	b = b[2:]
-	for last := NodeID(0); count > 0; count-- {
-		if len(b) < 4 || len(b) < 4+int(b[3]) || b[2] > 1 {
-			return nodeList{}, nil, false
-		}
-		n := Node{NodeID(binary.LittleEndian.Uint16(b)), string(b[4 : 4+b[3]])}
-		if n.ID <= last || n.ID > MaxNodeID {
-			return nodeList{}, nil, false
-		}
-		if b[2] == 1 {
-			l.leaving = append(l.leaving, n.ID)
-		}
-		l.nodes, last, b = append(l.nodes, n), n.ID, b[4+int(b[3]):]
-	}
-	return l, b, true
+	return l
 }
 
-// takeIndexedList decodes what appendIndexedList has appended.
-func takeIndexedList(b []byte) (l nodeList, rest []byte, ok bool) {
-	if len(b) < 8 {
-		return nodeList{}, nil, false
-	}
-	l, rest, ok = takeList(b[8:])
-	l.index = binary.LittleEndian.Uint64(b)
-	return l, rest, ok
+// readIndexedList decodes what appendIndexedList has appended.
+func readIndexedList(r *field.Reader) nodeList {
+	index := r.Uint64()
+	l := readList(r)
+	l.index = index
+	return l
 }
 
 // listIn returns the encoded list in an entry of raft, or nil.
@@ -169,8 +163,9 @@ func (c *Core) learnList(l nodeList) {
 // applyList applies a committed entry with a list. Like a membership, the list is saved before the entry is visible,
 // because visible entries can be cleaned.
 func (c *Core) applyList(index uint64, body []byte) error {
-	l, rest, ok := takeList(body)
-	if !ok || len(rest) > 0 {
+	r := field.NewReader(body)
+	l := readList(&r)
+	if r.End() != nil {
 		return fmt.Errorf("list of nodes in entry %d: %w", index, ErrEntry)
 	}
 	c.raft.applied = index

@@ -10,6 +10,7 @@ import (
 	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
 
+	"github.com/zue-log/zue/replication/internal/field"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -209,8 +210,8 @@ func snapshotList(s *pb.Snapshot) nodeList {
 	if planted("list lost at snapshot") {
 		return nodeList{}
 	}
-	l, _, _ := takeIndexedList(s.GetData()[snapshotFixedBytes:])
-	return l
+	r := field.NewReader(s.GetData()[snapshotFixedBytes:])
+	return readIndexedList(&r)
 }
 
 // confAt returns the membership at entry index. neededConfs must have kept it.

@@ -7,6 +7,8 @@ import (
 	"slices"
 
 	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/zue-log/zue/replication/internal/field"
 )
 
 // ErrState is wrapped by errors for a log that this node cannot use, because its state belongs to another node, or was
@@ -137,101 +139,33 @@ func decodeAnyState(b []byte) (s state, err error) {
 	if b[0] != stateVersion {
 		return s, fmt.Errorf("%w: version %d", ErrState, b[0])
 	}
-	d := decoder{b: b[1:]}
-	s.phase = phase(d.byte())
-	s.cluster, s.self = d.uint64(), PeerID(d.uint64())
-	s.founders = decodeIDs[PeerID](&d)
-	s.term, s.vote, s.commit, s.applied = d.uvarint(), d.uvarint(), d.uvarint(), d.uvarint()
-	for n := d.uvarint(); n > 0 && d.err == nil; n-- {
-		c := confAt{index: d.uvarint(), conf: &pb.ConfState{}}
+	d := field.NewReader(b[1:])
+	s.phase = phase(d.Byte())
+	s.cluster, s.self = d.Uint64(), PeerID(d.Uint64())
+	s.founders = readIDs[PeerID](&d)
+	s.term, s.vote, s.commit, s.applied = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()
+	for n := d.Uvarint(); n > 0 && !d.Failed(); n-- {
+		c := confAt{index: d.Uvarint(), conf: &pb.ConfState{}}
 		for _, ids := range []*[]uint64{&c.conf.Voters, &c.conf.Learners, &c.conf.VotersOutgoing, &c.conf.LearnersNext} {
-			*ids = decodeIDs[uint64](&d)
+			*ids = readIDs[uint64](&d)
 		}
-		c.conf.AutoLeave = new(d.bool())
+		c.conf.AutoLeave = new(d.Bool())
 		s.confs = append(s.confs, c)
 	}
-	if s.target.Index = d.uvarint(); s.target.Index > 0 {
+	if s.target.Index = d.Uvarint(); s.target.Index > 0 {
 		t := &s.target
-		t.Term, t.Offset, t.moved, t.met, t.Chain = d.uvarint(), d.uvarint(), d.uvarint(), d.uvarint(), d.uint64()
+		t.Term, t.Offset, t.moved, t.met, t.Chain = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uint64()
 	}
-	s.list = d.list()
-	s.compacted, s.since, s.moved, s.met = d.uvarint(), d.uvarint(), d.uvarint(), d.uvarint()
-	s.plain = d.bool()
-	s.clean = d.bool()
-	if n := d.uvarint(); n > maxBoot || n != uint64(len(d.b)) {
-		d.fail()
-	}
-	s.boot = string(d.b)
+	s.list = readIndexedList(&d)
+	s.compacted, s.since, s.moved, s.met = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()
+	s.plain = d.Bool()
+	s.clean = d.Bool()
+	s.boot = string(d.Bytes(d.UvarintUpTo(maxBoot)))
 	if s.phase == phaseBlank || s.phase > lastPhase || s.self == 0 || s.cluster == 0 {
-		d.fail()
+		d.Fail("invalid phase, node or cluster")
 	}
-	return s, d.err
-}
-
-// decoder decodes the fields of a state. After an error, all further fields are zero.
-type decoder struct {
-	b   []byte
-	err error
-}
-
-func (d *decoder) fail() {
-	if d.err == nil {
-		d.err = fmt.Errorf("%w: it is malformed", ErrState)
+	if err := d.End(); err != nil {
+		return s, fmt.Errorf("%w: it is malformed: %w", ErrState, err)
 	}
-	d.b = nil
-}
-
-func (d *decoder) byte() byte {
-	if len(d.b) == 0 {
-		d.fail()
-		return 0
-	}
-	v := d.b[0]
-	d.b = d.b[1:]
-	return v
-}
-
-func (d *decoder) bool() bool {
-	v := d.byte()
-	if v > 1 {
-		d.fail()
-	}
-	return v == 1
-}
-
-func (d *decoder) uint64() uint64 {
-	if len(d.b) < 8 {
-		d.fail()
-		return 0
-	}
-	v := binary.LittleEndian.Uint64(d.b)
-	d.b = d.b[8:]
-	return v
-}
-
-func (d *decoder) list() nodeList {
-	l, rest, ok := takeIndexedList(d.b)
-	if !ok {
-		d.fail()
-		return nodeList{}
-	}
-	d.b = rest
-	return l
-}
-
-func (d *decoder) uvarint() uint64 {
-	v, n := binary.Uvarint(d.b)
-	if n <= 0 {
-		d.fail()
-		return 0
-	}
-	d.b = d.b[n:]
-	return v
-}
-
-func decodeIDs[T ~uint64](d *decoder) (ids []T) {
-	for n := d.uvarint(); n > 0 && d.err == nil; n-- {
-		ids = append(ids, T(d.uvarint()))
-	}
-	return ids
+	return s, nil
 }
