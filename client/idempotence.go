@@ -8,12 +8,8 @@ import (
 	"slices"
 
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage/batch"
 )
-
-// maxIdempotentInFlight is the number of batches of one producer that a server recognises when they are sent again.
-const maxIdempotentInFlight = catalog.MaxBatches
 
 // identity identifies an idempotent producer to the servers, and its next batch. The zero value means that it has no id
 // yet.

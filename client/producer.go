@@ -77,8 +77,8 @@ func (o ProducerOptions) Validate() error {
 	if o.MaxInFlight < 0 || o.MaxBuffered < 0 {
 		errs = append(errs, fmt.Errorf("MaxInFlight is %d and MaxBuffered is %d: must not be negative", o.MaxInFlight, o.MaxBuffered))
 	}
-	if o.Idempotent && o.MaxInFlight > maxIdempotentInFlight {
-		errs = append(errs, fmt.Errorf("MaxInFlight is %d: must be at most %d with Idempotent", o.MaxInFlight, maxIdempotentInFlight))
+	if o.Idempotent && o.MaxInFlight > batch.MaxInFlight {
+		errs = append(errs, fmt.Errorf("MaxInFlight is %d: must be at most %d with Idempotent", o.MaxInFlight, batch.MaxInFlight))
 	}
 	return errors.Join(errs...)
 }
@@ -129,7 +129,7 @@ func (p *Partition) Producer(o ProducerOptions) (*Producer, error) {
 	}
 	o.MaxBytes = orDefault(o.MaxBytes, defaultBatchBytes)
 	if o.Idempotent {
-		o.MaxInFlight, o.StopOnError = orDefault(o.MaxInFlight, maxIdempotentInFlight), true
+		o.MaxInFlight, o.StopOnError = orDefault(o.MaxInFlight, batch.MaxInFlight), true
 	}
 	o.MaxInFlight = orDefault(o.MaxInFlight, defaultBatchesInFlight)
 	o.MaxBuffered = orDefault(o.MaxBuffered, defaultProducerBuffered)

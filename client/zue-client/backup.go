@@ -8,15 +8,12 @@ import (
 	"path/filepath"
 	"strings"
 	"sync/atomic"
-	"text/tabwriter"
-	"time"
 
+	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/backup"
-	progressbar "github.com/zue-log/zue/internal/progress"
-	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/storage/vfs"
 )
 
@@ -28,15 +25,14 @@ func (a *app) backupCommand() *cobra.Command {
 		Use:   "backup <host> <port> <directory|file.tar|->",
 		Short: "Back up all topics",
 		Long: `backup copies the log of one server while it is in use. Any node of a cluster will do. Copied records are
-verified. "zue-server restore" makes a new server from a backup.
+verified. "zue-server verify" checks a whole backup, and "zue-server restore" makes a new server from it.
 
 In <directory>, each backup gets a directory with its time. It shares the files that have not changed with the
 backup before it, as hard links, so frequent backups take little time and space. If backup is interrupted, the
 next run goes on with the files that are complete. If the name ends with .tar, or is -, backup writes a whole tar
 archive to that file, or to standard output.`,
 		Example: `  zue-client backup 127.0.0.1 9000 /backups --keep 7
-  zue-client backup 127.0.0.1 9000 - | zstd > zue.tar.zst
-  zue-client backup verify /backups/20270115T080000Z`,
+  zue-client backup 127.0.0.1 9000 - | zstd > zue.tar.zst`,
 		Args: wantArgs("host", "port", "directory"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.parseServer(cmd, args[0], args[1])
@@ -56,7 +52,6 @@ archive to that file, or to standard output.`,
 		},
 	}
 	cmd.Flags().IntVar(&keep, "keep", 0, "then remove all but this `number` of backups from the directory (default all)")
-	cmd.AddCommand(a.verifyBackupCommand())
 	return cmd
 }
 
@@ -152,10 +147,10 @@ func (a *app) readDamage(ctx context.Context, c *client.Client, damage *backup.D
 // reportBackup prints the result. The output of "backup -" is the archive, so the result goes to standard error.
 func (a *app) reportBackup(r backup.Result, to string) error {
 	if to == "-" {
-		fmt.Fprintf(a.stderr, "zue-client: wrote %s, with all records before global offset %d\n", sizeText(r.Bytes), r.EndOffset)
+		fmt.Fprintf(a.stderr, "zue-client: wrote %s, with all records before global offset %d\n", humanize.Bytes(uint64(r.Bytes)), r.EndOffset)
 		return nil
 	}
-	text := fmt.Sprintf("%s: %s, of which %s are new, with all records before global offset %d\n", r.Path, sizeText(r.Bytes), sizeText(r.Copied), r.EndOffset)
+	text := fmt.Sprintf("%s: %s, of which %s are new, with all records before global offset %d\n", r.Path, humanize.Bytes(uint64(r.Bytes)), humanize.Bytes(uint64(r.Copied)), r.EndOffset)
 	for _, path := range r.Removed {
 		text += fmt.Sprintf("removed %s\n", path)
 	}
@@ -166,93 +161,4 @@ func (a *app) reportBackup(r backup.Result, to string) error {
 		NewBytes  int64    `json:"new_bytes"`
 		Removed   []string `json:"removed"`
 	}{r.Path, r.EndOffset, r.Bytes, r.Copied, append([]string{}, r.Removed...)})
-}
-
-// sizeText returns a number of bytes as text, such as "1.2 GB".
-func sizeText(n int64) string {
-	size, unit := float64(n), 0
-	for units := "kMGTP"; size >= 999.95 && unit < len(units); unit++ {
-		size /= 1000
-	}
-	if unit == 0 {
-		return fmt.Sprintf("%d B", n)
-	}
-	return fmt.Sprintf("%.1f %cB", size, " kMGTP"[unit])
-}
-
-func (a *app) verifyBackupCommand() *cobra.Command {
-	return &cobra.Command{
-		Use:   "verify <backup>",
-		Short: "Check a backup, and list its topics",
-		Long: `verify reads all records of a backup, which is a directory or a tar archive, and checks that a server can be
-restored from it. It needs no server. The exit code is 1 if the backup is damaged. In a directory with
-several backups, verify checks the newest one.`,
-		Example: `  zue-client backup verify /backups/20270115T080000Z
-  zue-client backup verify zue.tar --json`,
-		Args: wantArgs("backup"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.verifyBackup(cmd.Context(), backup.Newest(args[0]))
-		},
-	}
-}
-
-// backupContents is what a backup has.
-type backupContents struct {
-	Cluster     string        `json:"cluster"` // 16 hexadecimal digits, because some JSON readers round 64-bit numbers
-	FirstOffset uint64        `json:"first_offset"`
-	EndOffset   uint64        `json:"end_offset"`
-	Newest      *time.Time    `json:"newest_record"`
-	Bytes       int64         `json:"bytes"`
-	Topics      []backupTopic `json:"topics"`
-}
-
-type backupTopic struct {
-	Name       string `json:"name"`
-	Partitions int    `json:"partitions"`
-	Records    uint64 `json:"records"`
-}
-
-func (a *app) verifyBackup(ctx context.Context, path string) error {
-	size, err := backup.Size(path)
-	if err != nil {
-		return err
-	}
-	var bar progressbar.Bar
-	bar.Start(a.stderr, "verifying", size)
-	src, err := rebuild.Open(ctx, path, rebuild.Options{Progress: bar.Add})
-	bar.Stop()
-	if err != nil {
-		return err
-	}
-	defer src.Close() // only read, so the error does not matter
-	topics, err := src.Topics()
-	if err != nil {
-		return err
-	}
-	c := backupContents{Cluster: fmt.Sprintf("%016x", src.Cluster), FirstOffset: src.First.Offset, EndOffset: src.End.Offset, Bytes: size}
-	if !src.Newest.IsZero() {
-		c.Newest = &src.Newest
-	}
-	for _, t := range topics {
-		c.Topics = append(c.Topics, backupTopic(t))
-	}
-	return a.print(c.text(path), c)
-}
-
-func (c *backupContents) text(path string) string {
-	var b strings.Builder
-	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0) // a strings.Builder never fails
-	fmt.Fprintf(w, "%s is complete and undamaged.\n\n", path)
-	fmt.Fprintf(w, "cluster\t%s\nsize\t%s\n", c.Cluster, sizeText(c.Bytes))
-	fmt.Fprintf(w, "records\tglobal offsets from %d to before %d\n", c.FirstOffset, c.EndOffset)
-	if c.Newest != nil {
-		fmt.Fprintf(w, "newest record\t%s\n", c.Newest.Format(time.RFC3339))
-	}
-	_ = w.Flush()
-	fmt.Fprintf(w, "\nTOPIC\tPARTITIONS\tRECORDS\n")
-	for _, t := range c.Topics {
-		fmt.Fprintf(w, "%s\t%d\t%d\n", printable(t.Name), t.Partitions, t.Records)
-	}
-	_ = w.Flush()
-	return b.String()
 }

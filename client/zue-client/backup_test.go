@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/replication/rebuild"
 )
 
 func TestBackupCommand(t *testing.T) {
@@ -29,7 +31,6 @@ func TestBackupCommand(t *testing.T) {
 		require.Len(t, result.Removed, max(0, len(paths)-2))
 	}
 	require.NoDirExists(t, paths[0])
-	require.Contains(t, runCommand(t.Context(), nil, "backup", "verify", dir).stdout, paths[2]+" is complete")
 
 	archive := filepath.Join(tmp, "a.tar")
 	r := runCommand(t.Context(), nil, "backup", "127.0.0.1", port, archive)
@@ -42,34 +43,17 @@ func TestBackupCommand(t *testing.T) {
 	require.NoError(t, os.WriteFile(piped, []byte(r.stdout), 0o600))
 
 	for _, path := range []string{paths[1], paths[2], archive, piped} {
-		r := runCommand(t.Context(), nil, "backup", "verify", path)
-		require.Equal(t, exitOK, r.code, r.stderr)
-		require.Contains(t, r.stdout, "complete and undamaged")
-		require.Contains(t, r.stdout, "default  1           3")
-		r = runCommand(t.Context(), nil, "backup", "verify", path, "--json")
-		var c backupContents
-		require.NoError(t, json.Unmarshal([]byte(r.stdout), &c))
-		require.Equal(t, []backupTopic{{"default", 1, 3}}, c.Topics)
-		require.EqualValues(t, 3, c.EndOffset)
-		require.Len(t, c.Cluster, 16)
-		require.Positive(t, c.Bytes)
+		src, err := rebuild.Open(t.Context(), path, rebuild.Options{})
+		require.NoError(t, err)
+		topics, err := src.Topics()
+		require.NoError(t, err)
+		require.Equal(t, []rebuild.Topic{{Name: "default", Partitions: 1, Records: 3}}, topics)
+		require.NoError(t, src.Close())
 	}
 	left, err := filepath.Glob(filepath.Join(tmp, "*"))
 	require.NoError(t, err)
 	require.Equal(t, []string{archive, piped}, left, "no temporary files")
 
-	// Damage.
-	b, err := os.ReadFile(archive)
-	require.NoError(t, err)
-	at := bytes.Index(b, []byte("ZUESEGM"))
-	b[at+100] ^= 1
-	require.NoError(t, os.WriteFile(archive, b, 0o600))
-	for _, path := range []string{archive, filepath.Join(tmp, "missing"), tmp} {
-		r := runCommand(t.Context(), nil, "backup", "verify", path)
-		require.Equal(t, exitFailed, r.code, r.stdout)
-		require.NotEmpty(t, r.stderr)
-	}
-	require.Contains(t, runCommand(t.Context(), nil, "backup", "verify", archive).stderr, "back up to a new directory")
 	var stderr bytes.Buffer
 	require.Equal(t, exitFailed, run(t.Context(), []string{"backup", "127.0.0.1", port, "-"}, nil, brokenWriter{}, &stderr))
 	require.Contains(t, stderr.String(), "disk full")
@@ -81,8 +65,6 @@ func TestWrongUsageOfBackup(t *testing.T) {
 		"h 1 d --keep 0":          "--keep 0: must be at least 1",
 		"h 1 x.tar --keep 2":      "--keep is for backups in a directory",
 		"h 1 - --keep 2":          "--keep is for backups in a directory",
-		"verify":                  "missing: <backup>",
-		"verify a b":              "too many arguments",
 		"127.0.0.1:9000 d":        "must be two arguments",
 		"h 1 d --keep many":       "--keep many: must be a whole number",
 		"h 99999 d":               "port \"99999\"",
@@ -92,11 +74,5 @@ func TestWrongUsageOfBackup(t *testing.T) {
 		r := runCommand(t.Context(), nil, append([]string{"backup"}, strings.Fields(args)...)...)
 		require.Equal(t, exitUsage, r.code, args)
 		require.Contains(t, r.stderr, want, args)
-	}
-}
-
-func TestSizeText(t *testing.T) {
-	for n, want := range map[int64]string{0: "0 B", 999: "999 B", 1000: "1.0 kB", 999_949: "999.9 kB", 999_951: "1.0 MB", 1_234_567_890: "1.2 GB", 5e18: "5000.0 PB"} {
-		require.Equal(t, want, sizeText(n))
 	}
 }

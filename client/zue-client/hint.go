@@ -12,7 +12,6 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/backup"
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/replication/rebuild"
 )
 
 // hint returns what the user can do about an error, or "".
@@ -23,9 +22,6 @@ func hint(err error) string {
 	}
 	if errors.As(err, new(*backup.DamageError)) {
 		return "the node repairs the damage if another node has a copy; run the command again, or back up another node"
-	}
-	if errors.Is(err, rebuild.ErrDamaged) {
-		return "back up to a new directory: backups in the same directory share files, so the next one there may be damaged, too"
 	}
 	var op *client.OpError
 	known := errors.As(err, &op)

@@ -12,7 +12,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/replication/catalog"
 )
 
 const topicCommands = "create, list, describe, alter, trim, copy or delete"
@@ -103,10 +102,10 @@ settings.`,
 	return cmd
 }
 
-// checkPartitions checks the value of --partitions.
+// checkPartitions checks the value of --partitions. The server checks its maximum.
 func checkPartitions(cmd *cobra.Command, n int) error {
-	if n < 1 || n > catalog.MaxPartitions {
-		return &usageError{fmt.Sprintf("--partitions %d: must be between 1 and %d", n, catalog.MaxPartitions), cmd}
+	if n < 1 {
+		return &usageError{fmt.Sprintf("--partitions %d: must be at least 1", n), cmd}
 	}
 	return nil
 }

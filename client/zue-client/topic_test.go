@@ -58,11 +58,11 @@ cleanup.policy  delete (default)
 		at(t, s, "topic alter", "orders --partitions 8"))
 	require.Len(t, s.RecordsOf("orders", 7), 0)
 	require.Equal(t, ok("topic orders has 8 partitions\n"), at(t, s, "topic alter", "orders --partitions 8"), "no key has moved")
-	for _, n := range []string{"0", "-5", "10001"} {
+	for _, n := range []string{"0", "-5"} {
 		for _, command := range []string{"topic create", "topic alter"} {
 			got := at(t, s, command, "orders --partitions "+n)
 			require.Equal(t, exitUsage, got.code)
-			require.Contains(t, got.stderr, "--partitions "+n+": must be between 1 and 10000")
+			require.Contains(t, got.stderr, "--partitions "+n+": must be at least 1")
 		}
 	}
 	requireFailure(t, s, `add partitions to topic "orders": not a valid topic`, at(t, s, "topic alter", "orders --partitions 7"))

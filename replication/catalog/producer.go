@@ -11,7 +11,7 @@ import (
 // Limits of the producers that the catalog remembers.
 const (
 	// MaxBatches is the number of batches that are remembered for each producer and partition.
-	MaxBatches = 5
+	MaxBatches = batch.MaxInFlight
 	// MaxProducers is the number of pairs of a producer and a partition that are remembered. README.md says which
 	// pairs are forgotten.
 	MaxProducers = 100_000

@@ -125,7 +125,7 @@ describes the flags and cluster.conf.`,
 	}
 	cmd.SetFlagErrorFunc(flagError)
 	c.flags(cmd.Flags())
-	cmd.AddCommand(devCommand(stderr), recoverCommand(), restoreCommand(), salvageCommand(), program.DocsCommand())
+	cmd.AddCommand(devCommand(stderr), recoverCommand(), restoreCommand(), salvageCommand(), verifyCommand(), program.DocsCommand())
 	cmd.CompletionOptions.HiddenDefaultCmd = true
 	return cmd
 }

@@ -30,7 +30,7 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// rebuilder runs the commands that make a new log from the files of another one.
+// rebuilder runs the commands that verify the files of a log, or make a new log from them.
 type rebuilder struct {
 	out, stderr io.Writer // with --json, out is standard error, too
 	in          io.Reader
@@ -38,9 +38,10 @@ type rebuilder struct {
 	bar         progress.Bar
 	size        int64 // of the old log, in bytes
 	result      rebuilt
+	report      any // what --json prints; default: result
 }
 
-// rebuilt is what --json prints.
+// rebuilt is the result of a command that builds a log.
 type rebuilt struct {
 	Dir     string `json:"data_dir"`
 	Changed bool   `json:"changed"`
@@ -103,11 +104,11 @@ func dirCommand(use, short, long, example string, args []string, run func(r *reb
 					dirs[i] = real // so that the directory is renamed, and not the link
 				}
 			}
-			r.result.Dir = dirs[len(dirs)-1]
+			r.result.Dir, r.report = dirs[len(dirs)-1], &r.result
 			if err := run(r, cmd.Context(), dirs); err != nil || !r.json {
 				return explainRebuild(err)
 			}
-			return json.NewEncoder(cmd.OutOrStdout()).Encode(r.result)
+			return json.NewEncoder(cmd.OutOrStdout()).Encode(r.report)
 		},
 	}
 	cmd.Flags().BoolVar(&r.json, "json", false, "print the result as JSON, and all other text to standard error")

@@ -29,6 +29,10 @@ const MaxHeaders = 10_000
 // MaxRecordBytes is the maximum length of a record's key and value together. Zue's answer to a read carries that much.
 const MaxRecordBytes = 10<<20 - 9
 
+// MaxInFlight is the number of batches that an idempotent producer may have in flight to a partition, as in Kafka. A server
+// recognises that many when they are sent again.
+const MaxInFlight = 5
+
 // ErrMalformed is wrapped by every error about bytes that are not a valid batch.
 var ErrMalformed = errors.New("malformed record batch")
 

@@ -68,8 +68,8 @@ func (b *backups) during(n *node, do func(cmd *exec.Cmd)) string {
 // there, because they were acknowledged before the backup.
 func (b *backups) restore(path string, least map[*stream]uint64) {
 	b.t.Helper()
-	verified := run(b.t, "backup", "verify", path)
-	require.Zero(b.t, verified.code, verified.stderr)
+	verified, err := exec.Command(programs.Server, "verify", path).CombinedOutput()
+	require.NoError(b.t, err, "%s", verified)
 	dir := filepath.Join(b.t.TempDir(), "data")
 	out, err := exec.Command(programs.Server, "restore", path, dir).CombinedOutput()
 	require.NoError(b.t, err, "%s", out)

@@ -1,0 +1,70 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"text/tabwriter"
+	"time"
+
+	"github.com/dustin/go-humanize"
+	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/client/backup"
+	"github.com/zue-log/zue/replication/rebuild"
+)
+
+func verifyCommand() *cobra.Command {
+	cmd, _ := dirCommand("verify <backup>", "Check a backup, and list its topics",
+		`verify reads all records of a backup, which is a directory or a tar archive, and checks that a server can be
+restored from it. It needs no running server. The exit code is 1 if the backup is damaged. In a directory with
+several backups, verify checks the newest one.`,
+		`  zue-server verify /backups/20270115T080000Z
+  zue-server verify zue.tar --json`, []string{"<backup>"}, (*rebuilder).verify)
+	return cmd
+}
+
+// backupContents is what a backup has.
+type backupContents struct {
+	Cluster     string        `json:"cluster"` // 16 hexadecimal digits, because some JSON readers round 64-bit numbers
+	FirstOffset uint64        `json:"first_offset"`
+	EndOffset   uint64        `json:"end_offset"`
+	Newest      *time.Time    `json:"newest_record"`
+	Bytes       int64         `json:"bytes"`
+	Topics      []backupTopic `json:"topics"`
+}
+
+type backupTopic struct {
+	Name       string `json:"name"`
+	Partitions int    `json:"partitions"`
+	Records    uint64 `json:"records"`
+}
+
+func (r *rebuilder) verify(ctx context.Context, dirs []string) error {
+	path := backup.Newest(dirs[0])
+	src, err := r.open(ctx, path, rebuild.Options{})
+	if err != nil {
+		return err
+	}
+	defer src.Close() // only read, so the error does not matter
+	topics, err := src.Topics()
+	if errors.Is(err, rebuild.ErrDamaged) {
+		return fmt.Errorf("%w; back up to a new directory: backups in the same directory share files, so the next one there may be damaged, too", err)
+	}
+	if err != nil {
+		return err
+	}
+	c := backupContents{Cluster: fmt.Sprintf("%016x", src.Cluster), FirstOffset: src.First.Offset, EndOffset: src.End.Offset, Bytes: r.size}
+	if !src.Newest.IsZero() {
+		c.Newest = &src.Newest
+	}
+	fmt.Fprintf(r.out, "%s is complete and undamaged. It has %s.\n\n", path, humanize.Bytes(uint64(r.size)))
+	table := tabwriter.NewWriter(r.out, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(table, "TOPIC\tPARTITIONS\tRECORDS")
+	for _, t := range topics {
+		c.Topics = append(c.Topics, backupTopic(t))
+		fmt.Fprintf(table, "%s\t%d\t%d\n", t.Name, t.Partitions, t.Records)
+	}
+	r.report = c
+	return table.Flush()
+}
