@@ -20,7 +20,7 @@ import (
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // realServer is a server with a log on disk. It can be stopped and restarted.
@@ -37,7 +37,7 @@ func startReal(t testing.TB) *realServer {
 	if _, measured := t.(*testing.B); measured {
 		s.segment = 0
 	}
-	l := programs.Listen(t)
+	l := harness.Listen(t)
 	s.address = l.Addr().String()
 	s.startOn(l)
 	t.Cleanup(s.stop)
@@ -102,7 +102,7 @@ func dialClient(t testing.TB, opts Options, addresses ...string) *Client {
 
 // nowhere returns an address without a listener.
 func nowhere(t testing.TB) string {
-	l := programs.Listen(t)
+	l := harness.Listen(t)
 	require.NoError(t, l.Close())
 	return l.Addr().String()
 }
@@ -266,7 +266,7 @@ func TestAppendsGoToTheLeader(t *testing.T) {
 
 // If a server refuses the connection, the client connects to another one.
 func TestServerWithTooManyConnections(t *testing.T) {
-	l := programs.Listen(t)
+	l := harness.Listen(t)
 	defer l.Close()
 	go func() {
 		for {

@@ -15,7 +15,7 @@ import (
 
 	"github.com/zue-log/zue/client/internal/wiretest"
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // counted counts requests by node and type.
@@ -180,7 +180,7 @@ func TestAppendWaitsForAnElection(t *testing.T) {
 			require.NoError(t, err)
 			late := time.Since(time.Unix(0, elected.Load()))
 			t.Logf("%v after the election", late)
-			if *programs.Measure {
+			if *harness.Measure {
 				require.Less(t, late, 5*time.Second)
 			}
 			require.Equal(t, addresses[2], c.LeaderAddress())

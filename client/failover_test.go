@@ -12,7 +12,7 @@ import (
 
 	"github.com/zue-log/zue/client/internal/wiretest"
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // mute is a cluster whose leader, node 1, can stop responding.
@@ -94,7 +94,7 @@ func TestSilentLeaderThatWasReplaced(t *testing.T) {
 	_, err := c.Append(within(t, time.Minute), nil, []byte("in flight"))
 	requireOutcome(t, ErrMaybeApplied, err)
 	require.ErrorContains(t, err, "node 3 is the new leader")
-	if *programs.Measure {
+	if *harness.Measure {
 		require.Less(t, time.Since(began), defaultStallTimeout/2)
 	}
 	_, err = c.Append(within(t, time.Minute), nil, []byte("after"))

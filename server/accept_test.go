@@ -17,7 +17,7 @@ import (
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/vfs"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // lazyListener accepts no connection until its deadline is set, like a listener on a busy machine.
@@ -41,7 +41,7 @@ func (l *lazyListener) Accept() (net.Conn, error) {
 }
 
 func listenLazily(t *testing.T) *lazyListener {
-	return &lazyListener{TCPListener: programs.Listen(t).(*net.TCPListener), stop: make(chan struct{})}
+	return &lazyListener{TCPListener: harness.Listen(t).(*net.TCPListener), stop: make(chan struct{})}
 }
 
 // awaitServe waits until Serve has been called.
@@ -124,7 +124,7 @@ func TestNodeStopAnswersWaitingConnections(t *testing.T) {
 // request, and Stop returns.
 func TestStopTimeoutKeepsAnswersInOrder(t *testing.T) {
 	for range 20 {
-		m := startSingle(t, programs.Listen(t).(*net.TCPListener), t.TempDir(), storage.Options{})
+		m := startSingle(t, harness.Listen(t).(*net.TCPListener), t.TempDir(), storage.Options{})
 		var clients sync.WaitGroup
 		answered := make(chan struct{}, 4)
 		for range 4 {
@@ -196,12 +196,12 @@ func TestFirstStartOnAFullDisk(t *testing.T) {
 		}
 	}
 	require.NoError(t, log.Close())
-	m := startSingle(t, programs.Listen(t).(*net.TCPListener), dir, o)
+	m := startSingle(t, harness.Listen(t).(*net.TCPListener), dir, o)
 	require.Equal(t, value, newPeer(t, m.Addr().String()).value(0))
 	require.NoError(t, m.Stop(t.Context()))
 
 	damageHeader(t, dir)
-	_, err = StartMember(MemberOptions{Dir: dir, Listener: programs.Listen(t).(*net.TCPListener), Storage: storage.Options{SegmentBytes: storage.MinSegmentBytes}})
+	_, err = StartMember(MemberOptions{Dir: dir, Listener: harness.Listen(t).(*net.TCPListener), Storage: storage.Options{SegmentBytes: storage.MinSegmentBytes}})
 	require.ErrorIs(t, err, storage.ErrCorrupt)
 	require.ErrorContains(t, err, "zue-server salvage "+dir)
 }

@@ -24,7 +24,7 @@ import (
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // A thief repeats a change on several connections, so that one is always waiting behind the administrator's.
@@ -124,7 +124,7 @@ func TestHTTPFloodClosesOnlyItsOwnConnections(t *testing.T) {
 	for range 300 {
 		conn, err := attacker.Dial("tcp", addr)
 		if errors.Is(err, syscall.EADDRNOTAVAIL) {
-			programs.Missing(t, "this system has only one loopback address")
+			harness.Missing(t, "this system has only one loopback address")
 		}
 		require.NoError(t, err)
 		defer conn.Close()

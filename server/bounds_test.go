@@ -12,7 +12,7 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // large returns the frame of an append whose value has n bytes.
@@ -79,7 +79,7 @@ func TestWaitingFetchHoldsNoMemory(t *testing.T) {
 
 // A stopping server answers a large request that has arrived.
 func TestStopAnswersLargeRequest(t *testing.T) {
-	m := startSingle(t, programs.Listen(t).(*net.TCPListener), t.TempDir(), storage.Options{})
+	m := startSingle(t, harness.Listen(t).(*net.TCPListener), t.TempDir(), storage.Options{})
 	p := newPeer(t, m.Addr().String())
 	p.send(wire.BarrierRequest{})
 	require.Equal(t, wire.TypeBarrierResponse, p.frame().Type) // the session has started

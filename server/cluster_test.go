@@ -21,7 +21,7 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 const patience = 30 * time.Second
@@ -40,7 +40,7 @@ type testNode struct {
 	id   core.NodeID
 	addr string
 	dir  string
-	log  *programs.Output
+	log  *harness.Output
 	*Member
 }
 
@@ -54,7 +54,7 @@ func startCluster(t testing.TB, n int, tune ...func(*MemberOptions)) *testCluste
 	var lines strings.Builder
 	var listeners []net.Listener
 	for i := range n {
-		l := programs.Listen(t)
+		l := harness.Listen(t)
 		listeners = append(listeners, l)
 		role := "follower"
 		if i == 0 {
@@ -67,7 +67,7 @@ func startCluster(t testing.TB, n int, tune ...func(*MemberOptions)) *testCluste
 	c.conf, err = conf.Parse([]byte(lines.String()))
 	require.NoError(t, err)
 	for i, l := range listeners {
-		node := &testNode{testCluster: c, id: core.NodeID(i + 1), addr: l.Addr().String(), dir: filepath.Join(t.TempDir(), "data"), log: &programs.Output{}}
+		node := &testNode{testCluster: c, id: core.NodeID(i + 1), addr: l.Addr().String(), dir: filepath.Join(t.TempDir(), "data"), log: &harness.Output{}}
 		c.nodes = append(c.nodes, node)
 		node.startOn(l)
 	}

@@ -17,7 +17,7 @@ import (
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // newServers returns a test cluster whose first node is a single server with this data directory. The others are new
@@ -25,8 +25,8 @@ import (
 func newServers(t *testing.T, dir string, n int) *testCluster {
 	c := &testCluster{t: t, tune: func(o *MemberOptions) { o.Conf, o.Join = conf.Conf{}, o.Self > 1 }}
 	for i := range n {
-		l := programs.Listen(t)
-		node := &testNode{testCluster: c, id: core.NodeID(i + 1), addr: l.Addr().String(), dir: filepath.Join(t.TempDir(), "data"), log: &programs.Output{}}
+		l := harness.Listen(t)
+		node := &testNode{testCluster: c, id: core.NodeID(i + 1), addr: l.Addr().String(), dir: filepath.Join(t.TempDir(), "data"), log: &harness.Output{}}
 		if i == 0 {
 			node.dir = dir
 		}

@@ -17,7 +17,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/vfs"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 func fetch(t *testing.T, url string) (code int, body string) {
@@ -209,7 +209,7 @@ func TestMetricsOfManyTopics(t *testing.T) {
 		require.Less(t, len(body), 1<<20)
 	}
 	t.Logf("fastest scrape: %v", best)
-	if *programs.Measure {
+	if *harness.Measure {
 		require.Less(t, best, 50*time.Millisecond)
 	}
 }

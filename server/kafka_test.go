@@ -19,7 +19,7 @@ import (
 
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 func kafkaClient(t testing.TB, addr string, opts ...kgo.Opt) *kgo.Client {
@@ -349,7 +349,7 @@ func idleFetch(wait time.Duration) *kmsg.FetchRequest {
 
 // A consumer that keeps asking does not keep the server from stopping.
 func TestKafkaShutdownWhilePolling(t *testing.T) {
-	l := programs.Listen(t).(Listener)
+	l := harness.Listen(t).(Listener)
 	m := startSingle(t, l, t.TempDir(), storage.Options{})
 	c := dial(t, l.Addr().String())
 	requests := bytes.Repeat(new(kmsg.RequestFormatter).AppendRequest(nil, idleFetch(time.Millisecond), 1), 100)

@@ -26,7 +26,7 @@ import (
 	"github.com/zue-log/zue/server/limit"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // reached returns how often the status says that a limit was reached.
@@ -342,7 +342,7 @@ func TestTooManyHeaders(t *testing.T) {
 
 // A panic in a request ends its connection, in each protocol. The server goes on.
 func TestPanicEndsOneConnection(t *testing.T) {
-	var log programs.Output
+	var log harness.Output
 	var broken atomic.Bool
 	addr, s, _ := start(t, storage.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}, func(s *service) {
 		s.host = func() wire.HostStatus {

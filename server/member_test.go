@@ -21,7 +21,7 @@ import (
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/vfs"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // failing is a file system whose writes and syncs fail once fail was called.
@@ -245,7 +245,7 @@ func TestClusterStopDoesNotWait(t *testing.T) {
 	defer cancel()
 	began := time.Now()
 	require.NoError(t, m.Stop(ctx))
-	if *programs.Measure {
+	if *harness.Measure {
 		require.Less(t, time.Since(began), patience/2)
 	}
 }

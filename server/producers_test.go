@@ -20,7 +20,7 @@ import (
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/vfs"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // producer requests a producer id.
@@ -70,7 +70,7 @@ func TestIdempotentAppendAfterRestart(t *testing.T) {
 	mem := vfs.NewMem()
 	o := storage.Options{FS: mem, SegmentBytes: storage.MinSegmentBytes}
 	serve := func(f func(p *peer)) {
-		m := startSingle(t, programs.Listen(t).(*net.TCPListener), "d", o)
+		m := startSingle(t, harness.Listen(t).(*net.TCPListener), "d", o)
 		f(newPeer(t, m.Addr().String()))
 		require.NoError(t, m.Stop(context.Background()))
 	}
@@ -242,7 +242,7 @@ func TestProducerIDsAreUniqueAfterACrash(t *testing.T) {
 	mem := vfs.NewMem()
 	o := storage.Options{FS: mem, Sync: storage.SyncNever()}
 	producer := func() int64 {
-		m := startSingle(t, programs.Listen(t).(*net.TCPListener), "d", o)
+		m := startSingle(t, harness.Listen(t).(*net.TCPListener), "d", o)
 		defer m.Stop(context.Background())
 		id := newPeer(t, m.Addr().String()).producer()
 		o.FS = mem.Crash(nil) // loses everything that was not synced

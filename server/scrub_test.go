@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/storage"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // A single server logs the damage that its scrub finds, and warns of it.
@@ -34,9 +34,9 @@ func TestScrubLogsDamage(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, f.Close())
 
-	var out programs.Output
+	var out harness.Output
 	m, err := StartMember(MemberOptions{
-		Dir: dir, Listener: programs.Listen(t).(*net.TCPListener),
+		Dir: dir, Listener: harness.Listen(t).(*net.TCPListener),
 		Server: Options{ScrubInterval: time.Millisecond, Logger: slog.New(slog.NewTextHandler(&out, nil))},
 	})
 	require.NoError(t, err)

@@ -28,7 +28,7 @@ import (
 	"github.com/zue-log/zue/server/users"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 const testSecret = "a secret with 32 or more characters"
@@ -413,7 +413,7 @@ func TestConnectionsThatNeverLogIn(t *testing.T) {
 	for i := range 10_000 {
 		conn, err := attacker.Dial("tcp", c.led.addr)
 		if i == 0 && errors.Is(err, syscall.EADDRNOTAVAIL) {
-			programs.Missing(t, "this system has only one loopback address")
+			harness.Missing(t, "this system has only one loopback address")
 		}
 		require.NoError(t, err)
 		defer conn.Close()
@@ -443,7 +443,7 @@ func TestConnectionsThatNeverLogIn(t *testing.T) {
 func TestGuestTimeout(t *testing.T) {
 	dir := t.TempDir()
 	writeFile(t, filepath.Join(dir, LoginRequiredFile), "")
-	m := startSingle(t, programs.Listen(t).(Listener), dir, storage.Options{}, func(s *service) { s.guests.timeout = 10 * time.Millisecond })
+	m := startSingle(t, harness.Listen(t).(Listener), dir, storage.Options{}, func(s *service) { s.guests.timeout = 10 * time.Millisecond })
 	defer m.Stop(t.Context())
 	_, err := dial(t, m.Addr().String()).Read(make([]byte, 1))
 	require.ErrorIs(t, err, io.EOF)

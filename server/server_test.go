@@ -25,7 +25,7 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -34,7 +34,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // starts.
 func start(t testing.TB, o storage.Options, tune ...func(*service)) (addr string, s *service, log *storage.Log) {
 	t.Helper()
-	l := programs.Listen(t).(*net.TCPListener)
+	l := harness.Listen(t).(*net.TCPListener)
 	m := startSingle(t, l, t.TempDir(), o, tune...)
 	t.Cleanup(func() {
 		if err := m.Stop(context.Background()); !errors.Is(err, errStopped) { // the test may have stopped it
@@ -121,7 +121,7 @@ func TestRecordsAreVisibleAfterStart(t *testing.T) {
 	_, err = l.Append(storage.Record{Value: []byte("v")})
 	require.NoError(t, errors.Join(err, l.Close()))
 	for range 2 {
-		m := startSingle(t, programs.Listen(t).(*net.TCPListener), dir, storage.Options{Sync: storage.SyncNever()})
+		m := startSingle(t, harness.Listen(t).(*net.TCPListener), dir, storage.Options{Sync: storage.SyncNever()})
 		require.EqualValues(t, 1, m.Status().EndOffset)
 		require.NoError(t, m.Stop(t.Context()))
 	}
@@ -130,9 +130,9 @@ func TestRecordsAreVisibleAfterStart(t *testing.T) {
 // If its state file is damaged, a server cannot know whether it is the only node, and changes nothing.
 func TestSingleServerWithDamagedState(t *testing.T) {
 	dir := t.TempDir()
-	require.NoError(t, startSingle(t, programs.Listen(t).(*net.TCPListener), dir, storage.Options{}).Stop(t.Context()))
+	require.NoError(t, startSingle(t, harness.Listen(t).(*net.TCPListener), dir, storage.Options{}).Stop(t.Context()))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "state"), bytes.Repeat([]byte{1}, 8704), 0o666))
-	_, err := StartMember(MemberOptions{Dir: dir, Listener: programs.Listen(t).(*net.TCPListener)})
+	_, err := StartMember(MemberOptions{Dir: dir, Listener: harness.Listen(t).(*net.TCPListener)})
 	require.ErrorIs(t, err, storage.ErrCorrupt)
 	require.ErrorContains(t, err, "start the node again with --join or its cluster.conf")
 	require.DirExists(t, dir)

@@ -18,7 +18,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/authority"
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // Both ends of a connection between nodes need a valid certificate of a node.
@@ -46,7 +46,7 @@ func TestNodeCertificates(t *testing.T) {
 				require.Equal(t, test.refusal == "" && config.NextProtos != nil, err == nil, "as the dialer: %v", err)
 			}
 
-			l := tls.NewListener(programs.Listen(t), &tls.Config{Certificates: []tls.Certificate{cert}})
+			l := tls.NewListener(harness.Listen(t), &tls.Config{Certificates: []tls.Certificate{cert}})
 			defer l.Close()
 			go func() {
 				if conn, err := l.Accept(); err == nil {

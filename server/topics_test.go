@@ -14,7 +14,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // change changes topics, and returns the code of each error, or "" if there is none.
@@ -168,7 +168,7 @@ func TestDefaultSettings(t *testing.T) {
 	all := c.leader().dial().topics(wire.TopicsRequest{Usage: true, Names: []string{"default"}}).Topics[0].Settings
 	require.Equal(t, []wire.Setting{{Name: "retention.ms", Value: "3600000"}, {Name: "retention.bytes", Value: "1073741824"}}, all[:2])
 	for _, o := range []MemberOptions{{Storage: storage.Options{RetentionBytes: 1}}, {RetentionAge: -1}} {
-		o.Listener, o.Dir = programs.Listen(t).(*net.TCPListener), t.TempDir()
+		o.Listener, o.Dir = harness.Listen(t).(*net.TCPListener), t.TempDir()
 		_, err := StartMember(o)
 		require.ErrorContains(t, err, "retention: set RetentionAge and RetentionBytes of MemberOptions")
 	}

@@ -17,7 +17,7 @@ import (
 
 	"github.com/zue-log/zue/client/internal/wiretest"
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 func TestMain(m *testing.M) {
@@ -163,7 +163,7 @@ func TestServerRefusals(t *testing.T) {
 }
 
 func TestRefusedConnection(t *testing.T) {
-	host, port := "127.0.0.1", strconv.Itoa(programs.FreePorts(t, 1)[0])
+	host, port := "127.0.0.1", strconv.Itoa(harness.FreePorts(t, 1)[0])
 	for _, args := range [][]string{
 		{"append", host, port, "k", "v"}, {"read", host, port, "0"}, {"append", host, port, "--stdin"},
 	} {

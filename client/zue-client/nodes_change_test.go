@@ -12,13 +12,13 @@ import (
 
 	"github.com/zue-log/zue/replication/core"
 	zueserver "github.com/zue-log/zue/server"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // startNewNode runs a server that waits until it is added to a cluster, until the test ends.
 func startNewNode(t *testing.T, id core.NodeID, secret ...byte) (address string, m *zueserver.Member) {
 	t.Helper()
-	l := programs.Listen(t).(*net.TCPListener)
+	l := harness.Listen(t).(*net.TCPListener)
 	file := ""
 	if secret != nil {
 		file = filepath.Join(t.TempDir(), "secret")

@@ -18,7 +18,7 @@ import (
 	"github.com/zue-log/zue/client/internal/wiretest"
 	zueserver "github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // startServer runs a server whose log has these values until the test ends.
@@ -134,7 +134,7 @@ func TestRemovedRecordsAreSkipped(t *testing.T) {
 hint: "zue-client read --from" prints the next records`, at(t, s, "read", "3"))
 
 	// tail does not hold back a record until the next one arrives, although the partition ends later.
-	var stdout, stderr programs.Output
+	var stdout, stderr harness.Output
 	ctx, interrupt := context.WithCancel(t.Context())
 	ended := make(chan int)
 	go func() {
@@ -172,7 +172,7 @@ func TestTailCommand(t *testing.T) {
 
 	ctx, interrupt := context.WithCancel(t.Context())
 	defer interrupt()
-	var stdout, stderr programs.Output
+	var stdout, stderr harness.Output
 	code := make(chan int)
 	go func() { code <- run(ctx, []string{"tail", "127.0.0.1", port, "--from", "1"}, nil, &stdout, &stderr) }()
 	shows := func(want string) {

@@ -15,7 +15,7 @@ import (
 
 	"github.com/zue-log/zue/client/internal/wiretest"
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // refused returns the result of a command that failed with this message, without the address of the server.
@@ -309,7 +309,7 @@ func TestTailOfTopics(t *testing.T) {
 
 	// Without --from, all of them start with the next record.
 	for _, flags := range []string{"--topic orders", "--topic one", "--topic orders --partition 0", "--all"} {
-		var stdout, stderr programs.Output
+		var stdout, stderr harness.Output
 		ctx, interrupt := context.WithCancel(t.Context())
 		ended := make(chan int)
 		go func() {

@@ -18,7 +18,7 @@ import (
 
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/server"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -145,7 +145,7 @@ func TestListenHost(t *testing.T) {
 // TestClusterProgram runs a cluster of three, and checks that a server refuses the data directory of another one.
 func TestClusterProgram(t *testing.T) {
 	var text strings.Builder
-	ports := programs.FreePorts(t, 3)
+	ports := harness.FreePorts(t, 3)
 	for i := range 3 {
 		fmt.Fprintf(&text, "node %d 127.0.0.1 %d %s\n", i+1, ports[i], []string{"leader", "follower", "follower"}[i])
 	}
@@ -155,7 +155,7 @@ func TestClusterProgram(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancelCause(t.Context())
 	var running sync.WaitGroup
-	var logs [3]programs.Output
+	var logs [3]harness.Output
 	var codes [3]int
 	for i := range 3 {
 		running.Go(func() { codes[i] = run(ctx, args(i), &bytes.Buffer{}, &logs[i]) })

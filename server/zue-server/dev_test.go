@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // runDev starts dev, calls use when the cluster is ready, stops dev, and returns its output.
@@ -45,7 +45,7 @@ func runDev(t *testing.T, use func(), args ...string) string {
 func TestDev(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	t.Setenv("BUILD_WORKING_DIRECTORY", "")
-	port := programs.FreePorts(t, 3)[0]
+	port := harness.FreePorts(t, 3)[0]
 	out := runDev(t, func() {
 		c, err := client.Dial(t.Context(), []string{net.JoinHostPort("127.0.0.1", strconv.Itoa(port+2))}, client.Options{})
 		require.NoError(t, err)
@@ -67,7 +67,7 @@ func TestDev(t *testing.T) {
 
 func TestDevKeepsItsDirectory(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "cluster")
-	port := strconv.Itoa(programs.FreePorts(t, 1)[0])
+	port := strconv.Itoa(harness.FreePorts(t, 1)[0])
 	require.Contains(t, runDev(t, func() {}, "--port", port, "--dir", dir, "--nodes", "1"), "Appended a record at offset 0.")
 	require.Contains(t, runDev(t, func() {}, "--dir", dir), "Appended a record at offset 1.", "dev must use the existing cluster.conf")
 
@@ -87,7 +87,7 @@ func TestDevFaults(t *testing.T) {
 	require.Equal(t, exitUsage, run(t.Context(), []string{"dev", "9001"}, &stdout, &stderr))
 	require.Contains(t, stderr.String(), "takes no arguments")
 
-	l := programs.Listen(t)
+	l := harness.Listen(t)
 	defer l.Close()
 	stderr.Reset()
 	port := strconv.Itoa(l.Addr().(*net.TCPAddr).Port)

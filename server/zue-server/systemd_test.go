@@ -15,7 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // systemd receives the messages of a service with this timeout of its watchdog.
@@ -42,7 +42,7 @@ func systemd(t *testing.T, watchdog time.Duration) (next func() string) {
 // A node that waits for the other nodes of its cluster is ready and alive.
 func TestNotifySystemd(t *testing.T) {
 	next := systemd(t, 40*time.Millisecond)
-	ports := programs.FreePorts(t, 2)
+	ports := harness.FreePorts(t, 2)
 	file := filepath.Join(t.TempDir(), "cluster.conf")
 	text := "node 1 127.0.0.1 " + strconv.Itoa(ports[0]) + " leader\nnode 2 127.0.0.1 " + strconv.Itoa(ports[1]) + " follower\n"
 	require.NoError(t, os.WriteFile(file, []byte(text), 0o600))

@@ -12,12 +12,12 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/backup"
 	"github.com/zue-log/zue/server"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // backUp writes a backup with three records into a directory, and as an archive. It returns the path of the first.
 func backUp(t *testing.T, dir, archive string) string {
-	m, err := server.StartMember(server.MemberOptions{Dir: t.TempDir(), Listener: programs.Listen(t).(server.Listener)})
+	m, err := server.StartMember(server.MemberOptions{Dir: t.TempDir(), Listener: harness.Listen(t).(server.Listener)})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, m.Stop(t.Context())) }()
 	c, err := client.Dial(t.Context(), []string{m.Addr().String()}, client.Options{})

@@ -26,7 +26,7 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // operator is the user who deploys. dir has the inventory, and home the ssh keys. The last machine has the Debian packages.
@@ -212,7 +212,7 @@ func (o *operator) edit(t *testing.T, old, text string) {
 func newBuild(t *testing.T, mark string) string {
 	t.Helper()
 	dir := t.TempDir()
-	for _, path := range []string{programs.Server, programs.Client} {
+	for _, path := range []string{harness.Server, harness.Client} {
 		content, err := os.ReadFile(path)
 		require.NoError(t, err)
 		content = append(content, mark...) // the kernel ignores bytes after the sections

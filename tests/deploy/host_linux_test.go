@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 	"github.com/zue-log/zue/tools/packaging"
 )
 
@@ -35,18 +35,18 @@ type host struct {
 func newNetwork(t *testing.T) {
 	t.Helper()
 	if reason := os.Getenv(namespacesVariable); reason != "ready" {
-		programs.Missing(t, "needs root and namespaces: %s", reason)
+		harness.Missing(t, "needs root and namespaces: %s", reason)
 	}
 	require.NoError(t, unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""))
 	dir := t.TempDir()
 	require.NoError(t, errors.Join(os.Mkdir(dir+"/upper", 0o755), os.Mkdir(dir+"/work", 0o755), os.Mkdir(dir+"/usr", 0o755)))
 	if err := unix.Mount("overlay", dir+"/usr", "overlay", 0, fmt.Sprintf("lowerdir=/usr,upperdir=%s/upper,workdir=%s/work", dir, dir)); err != nil {
-		programs.Missing(t, "needs overlay mounts in %s: %v", dir, err)
+		harness.Missing(t, "needs overlay mounts in %s: %v", dir, err)
 	}
 	require.NoError(t, unix.Unmount(dir+"/usr", 0))
 	for _, program := range []string{"/usr/sbin/sshd", "/usr/bin/sudo", "/usr/sbin/ip", "/usr/bin/ssh-keygen"} {
 		if _, err := os.Stat(program); err != nil {
-			programs.Missing(t, "needs openssh-server, sudo and iproute2: %v", err)
+			harness.Missing(t, "needs openssh-server, sudo and iproute2: %v", err)
 		}
 	}
 	require.NoError(t, unix.Mount("proc", "/proc", "proc", 0, ""))
@@ -97,7 +97,7 @@ func newHost(t *testing.T, number int, key []byte, packaged bool) *host {
 	command(t, "ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", filepath.Join(h.root, "etc/ssh/key"))
 	if packaged {
 		installed := filepath.Join(h.root, ".upper")
-		command(t, "install", "-D", "-t", installed+"/bin", programs.Server, programs.Client)
+		command(t, "install", "-D", "-t", installed+"/bin", harness.Server, harness.Client)
 		require.NoError(t, os.MkdirAll(filepath.Join(installed, packagedUnitPath[len("/usr"):], ".."), 0o755))
 		require.NoError(t, os.WriteFile(filepath.Join(installed, packagedUnitPath[len("/usr"):]), packaging.Unit, 0o644))
 	}

@@ -14,7 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // This program is also the first process of each machine, and the programs systemctl and journalctl there.
@@ -37,19 +37,19 @@ func TestMain(m *testing.M) {
 	case os.Getenv(namespacesVariable) == "":
 		os.Exit(inNamespaces(m))
 	}
-	os.Exit(programs.Main(m))
+	os.Exit(harness.Main(m))
 }
 
 // inNamespaces finds the programs, and runs the tests in a process with its own network, mounts and processes. So the
 // kernel ends and removes everything that the tests leave behind. If that is not possible, the tests are skipped.
 func inNamespaces(m *testing.M) int {
-	return programs.With(func() int {
+	return harness.With(func() int {
 		deploy, err := findDeploy()
 		if err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			return 1
 		}
-		environment := append(os.Environ(), deployVariable+"="+deploy, "ZUE_SERVER="+programs.Server, "ZUE_CLIENT="+programs.Client, "TEST_SRCDIR=/")
+		environment := append(os.Environ(), deployVariable+"="+deploy, "ZUE_SERVER="+harness.Server, "ZUE_CLIENT="+harness.Client, "TEST_SRCDIR=/")
 		tests := exec.Command("/proc/self/exe", os.Args[1:]...)
 		tests.Stdin, tests.Stdout, tests.Stderr = os.Stdin, os.Stdout, os.Stderr
 		tests.Env = append(environment, namespacesVariable+"=ready")
@@ -73,7 +73,7 @@ func findDeploy() (string, error) {
 	if path := os.Getenv(deployVariable); path != "" {
 		return filepath.Join(os.Getenv("TEST_SRCDIR"), path), nil
 	}
-	path := filepath.Join(filepath.Dir(programs.Server), "zue-deploy")
+	path := filepath.Join(filepath.Dir(harness.Server), "zue-deploy")
 	out, err := exec.Command("go", "build", "-o", path, "github.com/zue-log/zue/tools/deploy").CombinedOutput()
 	if err != nil {
 		return "", errors.Join(fmt.Errorf("go build tools/deploy: %w", err), errors.New(string(out)))

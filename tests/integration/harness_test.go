@@ -19,11 +19,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // TestMain finds the programs.
-func TestMain(m *testing.M) { os.Exit(programs.Main(m)) }
+func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
 
 // server is a running zue-server.
 type server struct {
@@ -38,7 +38,7 @@ type server struct {
 
 // logWatch collects a server's log and detects when the server listens.
 type logWatch struct {
-	programs.Output
+	harness.Output
 	listening chan string // gets the address
 }
 
@@ -58,19 +58,19 @@ func (w *logWatch) follow(r io.Reader) {
 // it is still running.
 func startServer(t *testing.T, dir string, flags ...string) *server {
 	t.Helper()
-	return startServerAt(t, strconv.Itoa(programs.FreePorts(t, 1)[0]), dir, flags...) // a fixed port, so that restart can use it again
+	return startServerAt(t, strconv.Itoa(harness.FreePorts(t, 1)[0]), dir, flags...) // a fixed port, so that restart can use it again
 }
 
 // startServerAt is like startServer, on the given port.
 func startServerAt(t *testing.T, port, dir string, flags ...string) *server {
 	t.Helper()
-	return startCommand(t, dir, exec.Command(programs.Server, append([]string{port, dir}, flags...)...))
+	return startCommand(t, dir, exec.Command(harness.Server, append([]string{port, dir}, flags...)...))
 }
 
 // startIgnoring is like startServer, but the server starts with SIGINT and SIGTERM ignored.
 func startIgnoring(t *testing.T, dir string) *server {
 	t.Helper()
-	return startCommand(t, dir, exec.Command("/bin/sh", "-c", `trap "" INT TERM; exec "$0" 0 "$1"`, programs.Server, dir))
+	return startCommand(t, dir, exec.Command("/bin/sh", "-c", `trap "" INT TERM; exec "$0" 0 "$1"`, harness.Server, dir))
 }
 
 // startCommand is like startServer, with a command that runs or becomes the server.
@@ -140,7 +140,7 @@ type result struct {
 func runClient(t *testing.T, stdin io.Reader, args ...string) result {
 	t.Helper()
 	var stdout, stderr bytes.Buffer
-	cmd := exec.Command(programs.Client, args...)
+	cmd := exec.Command(harness.Client, args...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = stdin, &stdout, &stderr
 	err := cmd.Run()
 	if _, exited := err.(*exec.ExitError); err != nil && !exited {

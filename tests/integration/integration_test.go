@@ -19,7 +19,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 func TestAppendAndRead(t *testing.T) {
@@ -215,7 +215,7 @@ func TestIncompleteFrames(t *testing.T) {
 }
 
 func TestExitCodesOfTheClient(t *testing.T) {
-	port := strconv.Itoa(programs.FreePorts(t, 1)[0])
+	port := strconv.Itoa(harness.FreePorts(t, 1)[0])
 	for _, args := range [][]string{{"append", "127.0.0.1", port, "k", "v"}, {"read", "127.0.0.1", port, "0"}, {"append", "127.0.0.1", port, "--stdin"}} {
 		r := runClient(t, strings.NewReader("x\n"), args...)
 		require.Equal(t, 1, r.code, args)
@@ -245,7 +245,7 @@ func TestExitCodesOfTheServer(t *testing.T) {
 		2: {{}, {"0"}, {"x", "d"}, {"65536", "d"}, {"0", ""}, {"0", "d", "--sync", "no"}, {"0", "d", "--no-such"}, {"0", "d", "cluster.conf", "1"}},
 	} {
 		for _, args := range cases {
-			out, err := exec.Command(programs.Server, args...).CombinedOutput()
+			out, err := exec.Command(harness.Server, args...).CombinedOutput()
 			var exit *exec.ExitError
 			require.ErrorAs(t, err, &exit, "%v: %s", args, out)
 			require.Equal(t, want, exit.ExitCode(), "%v: %s", args, out)
@@ -281,7 +281,7 @@ func TestInvalidSettings(t *testing.T) {
 			if c.flag != "" {
 				args = append(args, c.flag)
 			}
-			cmd := exec.Command(programs.Server, args...)
+			cmd := exec.Command(harness.Server, args...)
 			cmd.Env = append(os.Environ(), c.env)
 			out, err := cmd.CombinedOutput()
 			require.Error(t, err)
@@ -325,7 +325,7 @@ func TestSecondSignalEndsTheServer(t *testing.T) {
 			began, cmd := time.Now(), s.cmd
 			require.Error(t, s.stop(c.sig))
 			require.Equal(t, c.code, cmd.ProcessState.ExitCode())
-			if *programs.Measure {
+			if *harness.Measure {
 				require.Less(t, time.Since(began), 5*time.Second, "the server must not wait 10 s for the client")
 			}
 			require.Equal(t, "1", startServer(t, s.dir).append("-", "after the restart"))
@@ -399,7 +399,7 @@ func TestTextFile(t *testing.T) {
 func TestKillDuringStdin(t *testing.T) {
 	s := startServer(t, t.TempDir())
 	pr, pw := io.Pipe()
-	cmd := exec.Command(programs.Client, "append", s.host, s.port, "--stdin", "--json")
+	cmd := exec.Command(harness.Client, "append", s.host, s.port, "--stdin", "--json")
 	var stderr bytes.Buffer
 	cmd.Stdin, cmd.Stderr = pr, &stderr
 	require.NoError(t, cmd.Start())

@@ -12,7 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // shell runs commands in a directory, with the programs in its PATH.
@@ -23,8 +23,8 @@ type shell struct {
 
 func newShell(t *testing.T) shell {
 	s := shell{t, t.TempDir()}
-	require.NoError(t, os.Symlink(programs.Client, filepath.Join(s.dir, "zue-client")))
-	require.NoError(t, os.Symlink(programs.Server, filepath.Join(s.dir, "zue-server")))
+	require.NoError(t, os.Symlink(harness.Client, filepath.Join(s.dir, "zue-client")))
+	require.NoError(t, os.Symlink(harness.Server, filepath.Join(s.dir, "zue-server")))
 	return s
 }
 
@@ -44,8 +44,8 @@ func (s shell) run(code int, script string) string {
 }
 
 // serve runs a server until the test ends. It returns when the server has printed ready.
-func (s shell) serve(command, ready string) *programs.Output {
-	out, server := &programs.Output{}, s.command("exec "+command)
+func (s shell) serve(command, ready string) *harness.Output {
+	out, server := &harness.Output{}, s.command("exec "+command)
 	server.Stdout, server.Stderr = out, out
 	require.NoError(s.t, server.Start())
 	s.t.Cleanup(func() {
@@ -69,7 +69,7 @@ func document(t *testing.T, path string) string {
 
 // TestReadme runs the commands of README.md's tour against "zue-server dev", and compares their output.
 func TestReadme(t *testing.T) {
-	sh, port := newShell(t), programs.FreePorts(t, 3)[0]
+	sh, port := newShell(t), harness.FreePorts(t, 3)[0]
 	sh.serve(fmt.Sprint("zue-server dev --port ", port), "Ctrl-C stops")
 
 	address := func(text string) string {
@@ -86,7 +86,7 @@ func TestReadme(t *testing.T) {
 		block, _, _ = strings.Cut(block, "```")
 		command, want, _ := strings.Cut(block, "\n")
 		if _, err := exec.LookPath("kcat"); err != nil && strings.HasPrefix(command, "kcat ") {
-			t.Run("kcat", func(t *testing.T) { programs.Missing(t, "kcat is not installed") })
+			t.Run("kcat", func(t *testing.T) { harness.Missing(t, "kcat is not installed") })
 			continue
 		}
 		run := func() (string, error) {

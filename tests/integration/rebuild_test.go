@@ -18,7 +18,7 @@ import (
 
 	"github.com/zue-log/zue/client/backup"
 	"github.com/zue-log/zue/storage"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 const rebuildRecords = 4000
@@ -30,7 +30,7 @@ func fill(t *testing.T, port string) {
 	for i := range rebuildRecords {
 		fmt.Fprintf(&lines, "value %d %02000d\n", i, 0)
 	}
-	cmd := exec.Command(programs.Client, "append", "127.0.0.1", port, "--stdin")
+	cmd := exec.Command(harness.Client, "append", "127.0.0.1", port, "--stdin")
 	cmd.Stdin = strings.NewReader(lines.String())
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", out)
@@ -40,9 +40,9 @@ func fill(t *testing.T, port string) {
 // and the port of node 2, while the nodes run.
 func survivor(t *testing.T, while func(dir, port string)) string {
 	dir := t.TempDir()
-	ports := programs.FreePorts(t, 3)
+	ports := harness.FreePorts(t, 3)
 	port := strconv.Itoa(ports[0])
-	cmd := exec.Command(programs.Server, "dev", "--dir", dir, "--port", port)
+	cmd := exec.Command(harness.Server, "dev", "--dir", dir, "--port", port)
 	out, err := cmd.StdoutPipe()
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
@@ -85,7 +85,7 @@ func values(t *testing.T, dir string) map[int]uint64 {
 func killed(t *testing.T, d time.Duration, args ...string) bool {
 	t.Helper()
 	var out bytes.Buffer
-	cmd := exec.Command(programs.Server, args...)
+	cmd := exec.Command(harness.Server, args...)
 	cmd.Stdout, cmd.Stderr = &out, &out
 	require.NoError(t, cmd.Start())
 	timer := time.AfterFunc(d, func() { _ = cmd.Process.Kill() }) // it may have ended
@@ -111,7 +111,7 @@ func testKilled(t *testing.T, want map[int]uint64, result string, args ...string
 	require.Greater(t, kills, 1)
 	require.Equal(t, want, values(t, result))
 	s := startServer(t, result)
-	out, err := exec.Command(programs.Client, "append", s.host, s.port, "key", "value").CombinedOutput()
+	out, err := exec.Command(harness.Client, "append", s.host, s.port, "key", "value").CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	require.NoError(t, s.stop(syscall.SIGTERM))
 	require.Equal(t, want, values(t, result))
@@ -119,7 +119,7 @@ func testKilled(t *testing.T, want map[int]uint64, result string, args ...string
 
 func TestRebuildIsKilled(t *testing.T) {
 	dir := survivor(t, func(dir, _ string) {
-		out, err := exec.Command(programs.Server, "recover", dir, "--yes").CombinedOutput()
+		out, err := exec.Command(harness.Server, "recover", dir, "--yes").CombinedOutput()
 		require.Error(t, err)
 		require.Contains(t, string(out), "3 of 3 nodes are a majority, and these still run: 1, 3. Start this node again with "+dir)
 	})
@@ -142,18 +142,18 @@ func TestSalvage(t *testing.T) {
 	s.kill()
 	want := values(t, dir)
 	damage(t, dir, "value 2000 ")
-	out, err := exec.Command(programs.Server, "0", dir).CombinedOutput()
+	out, err := exec.Command(harness.Server, "0", dir).CombinedOutput()
 	require.Error(t, err)
 	require.Contains(t, string(out), "zue-server salvage "+dir)
 
-	out, err = exec.Command(programs.Server, "salvage", dir).CombinedOutput()
+	out, err = exec.Command(harness.Server, "salvage", dir).CombinedOutput()
 	require.Error(t, err, "it needs a confirmation")
 	require.Contains(t, string(out), "topic default, partition 0: offsets ")
 	testKilled(t, lacking(t, want, string(out)), dir, "salvage", dir, "--yes")
 	aside, err := filepath.Glob(dir + ".damaged-*")
 	require.NoError(t, err)
 	require.Len(t, aside, 1)
-	out, err = exec.Command(programs.Server, "salvage", dir, "--yes").CombinedOutput()
+	out, err = exec.Command(harness.Server, "salvage", dir, "--yes").CombinedOutput()
 	require.NoError(t, err)
 	require.Contains(t, string(out), "Nothing is damaged")
 }
@@ -168,17 +168,17 @@ func TestRebuildForScripts(t *testing.T) {
 	}
 	s := startServer(t, dir)
 	for _, value := range []string{"first", "second", "third"} {
-		output(programs.Client, "append", s.host, s.port, "-", value)
-		output(programs.Client, "backup", s.host, s.port, backups)
+		output(harness.Client, "append", s.host, s.port, "-", value)
+		output(harness.Client, "backup", s.host, s.port, backups)
 	}
 	require.NoError(t, s.stop(syscall.SIGTERM))
 	require.Regexp(t, `^{"data_dir":".*/new","changed":true,"cluster":"\w{16}","node":1,"end_offset":3}\n$`,
-		output(programs.Server, "restore", backups, filepath.Join(tmp, "new"), "--json"), "it takes the newest backup")
-	require.Regexp(t, `^{"data_dir":".*/data","changed":false}\n$`, output(programs.Server, "salvage", dir, "--json"))
+		output(harness.Server, "restore", backups, filepath.Join(tmp, "new"), "--json"), "it takes the newest backup")
+	require.Regexp(t, `^{"data_dir":".*/data","changed":false}\n$`, output(harness.Server, "salvage", dir, "--json"))
 	damage(t, dir, "second")
-	require.Regexp(t, `"old_dir":".*/data.damaged-\w+","lost":\[\[1,1]]}\n$`, output(programs.Server, "salvage", dir, "--json", "--yes"))
+	require.Regexp(t, `"old_dir":".*/data.damaged-\w+","lost":\[\[1,1]]}\n$`, output(harness.Server, "salvage", dir, "--json", "--yes"))
 
-	out, err := exec.Command(programs.Server, "restore", backups, "/proc").CombinedOutput()
+	out, err := exec.Command(harness.Server, "restore", backups, "/proc").CombinedOutput()
 	require.Error(t, err)
 	require.Contains(t, string(out), "/proc is a mount point")
 }
@@ -233,7 +233,7 @@ func TestUsersSurviveRebuilds(t *testing.T) {
 		return run(append(args, "--user", "root", "--password-file", password)...)
 	}
 	rebuilt := func(dir string, args ...string) *server {
-		out, err := exec.Command(programs.Server, args...).CombinedOutput()
+		out, err := exec.Command(harness.Server, args...).CombinedOutput()
 		require.NoError(t, err, "%s", out)
 		s := startServer(t, dir, "--cluster-secret-file", secret)
 		require.Contains(t, runClient(t, nil, "read", s.host, s.port, "0").stderr, "requires a login")

@@ -9,15 +9,15 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // TestSecurityGuide runs the five steps of docs/security.md, and then the other commands for users.
 func TestSecurityGuide(t *testing.T) {
 	if version, _ := exec.Command("openssl", "version").Output(); string(version) < "OpenSSL 3" {
-		programs.Missing(t, "OpenSSL 3 is not installed")
+		harness.Missing(t, "OpenSSL 3 is not installed")
 	}
-	sh, port := newShell(t), fmt.Sprint(programs.FreePorts(t, 1)[0])
+	sh, port := newShell(t), fmt.Sprint(harness.FreePorts(t, 1)[0])
 	_, guide, _ := strings.Cut(document(t, "docs/security.md"), "**1. ")
 	steps := strings.Split(strings.ReplaceAll(guide, "9000", port), "```sh\n")[1:]
 	for i := range steps {
@@ -58,7 +58,7 @@ shop  write orders*
 // The commands that "zue-server dev --tls" suggests work.
 func TestDevTLS(t *testing.T) {
 	sh := newShell(t)
-	out := sh.serve(fmt.Sprint("zue-server dev --tls --port ", programs.FreePorts(t, 3)[0]), "Ctrl-C stops").String()
+	out := sh.serve(fmt.Sprint("zue-server dev --tls --port ", harness.FreePorts(t, 3)[0]), "Ctrl-C stops").String()
 	require.Contains(t, out, "Open https://")
 	commands := regexp.MustCompile(`(export|zue-client append|zue-client user) .*`).FindAllString(out, -1)
 	require.Contains(t, sh.run(1, commands[1]), "only connections with TLS")

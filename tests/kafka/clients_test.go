@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // client is one of Kafka's clients. Topics have one partition.
@@ -135,7 +135,7 @@ func requireEqual(t *testing.T, want, got []record) {
 
 func (d *tested) skipIfMissing(t *testing.T) {
 	if d.missing() {
-		programs.Missing(t, "%s is not installed: %s fails", d.name, strings.Join(d.needs, " "))
+		harness.Missing(t, "%s is not installed: %s fails", d.name, strings.Join(d.needs, " "))
 	}
 }
 

@@ -17,7 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // timeout limits each test, so that a client that hangs fails.
@@ -26,7 +26,7 @@ const timeout = 90 * time.Second
 // TestMain builds the programs and runs the tests, unless this process is a member of a group.
 func TestMain(m *testing.M) {
 	if len(os.Args) < 2 || os.Args[1] != "member" {
-		os.Exit(programs.With(func() int {
+		os.Exit(harness.With(func() int {
 			syscall.Sync() // writing back what the builds have left could stall a leader's disk, and so change the leader
 			return m.Run()
 		}))
@@ -44,7 +44,7 @@ type cluster struct {
 	ports   []int
 	servers []string // their addresses
 	nodes   []*exec.Cmd
-	logs    []*programs.Output
+	logs    []*harness.Output
 	client  *kgo.Client
 	admin   *kadm.Client
 }
@@ -54,7 +54,7 @@ func newCluster(t *testing.T) *cluster { return newClusterOf(t, 3) }
 
 // newClusterOf starts a cluster and waits until it has a leader. The servers are killed at the end of the test.
 func newClusterOf(t *testing.T, n int) *cluster {
-	c := &cluster{t: t, dir: t.TempDir(), ports: programs.FreePorts(t, n), nodes: make([]*exec.Cmd, n), logs: make([]*programs.Output, n)}
+	c := &cluster{t: t, dir: t.TempDir(), ports: harness.FreePorts(t, n), nodes: make([]*exec.Cmd, n), logs: make([]*harness.Output, n)}
 	var conf strings.Builder
 	for i, port := range c.ports {
 		role := "follower"
@@ -63,7 +63,7 @@ func newClusterOf(t *testing.T, n int) *cluster {
 		}
 		fmt.Fprintf(&conf, "node %d 127.0.0.1 %d %s\n", i+1, port, role)
 		c.servers = append(c.servers, fmt.Sprintf("127.0.0.1:%d", port))
-		c.logs[i] = &programs.Output{}
+		c.logs[i] = &harness.Output{}
 	}
 	conf.WriteString("election_timeout 2000\nheartbeat 300\n") // so that a busy machine causes no elections
 	require.NoError(t, os.WriteFile(filepath.Join(c.dir, "cluster.conf"), []byte(conf.String()), 0o600))
@@ -95,7 +95,7 @@ func (c *cluster) newClient(opts ...kgo.Opt) *kgo.Client {
 func (c *cluster) signal(to *exec.Cmd, s syscall.Signal) { require.NoError(c.t, to.Process.Signal(s)) }
 
 func (c *cluster) start(i int) {
-	c.nodes[i] = exec.Command(programs.Server, strconv.Itoa(c.ports[i]), filepath.Join(c.dir, strconv.Itoa(i+1)),
+	c.nodes[i] = exec.Command(harness.Server, strconv.Itoa(c.ports[i]), filepath.Join(c.dir, strconv.Itoa(i+1)),
 		filepath.Join(c.dir, "cluster.conf"), strconv.Itoa(i+1))
 	c.nodes[i].Stderr = c.logs[i]
 	require.NoError(c.t, c.nodes[i].Start())

@@ -10,7 +10,7 @@ replace (
 	github.com/zue-log/zue/storage => ../../storage
 )
 
-// programs.Main builds them.
+// harness.Main builds them.
 tool (
 	github.com/zue-log/zue/client/zue-client
 	github.com/zue-log/zue/server/zue-server

@@ -17,7 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 const (
@@ -33,7 +33,7 @@ type group struct {
 	name     string
 	producer *kgo.Client
 	sent     int
-	outputs  []*programs.Output
+	outputs  []*harness.Output
 }
 
 // newGroup creates the topic of a group. Members that join use the client of this name.
@@ -48,7 +48,7 @@ func newGroup(t *testing.T, c *cluster, name string) *group {
 
 // join starts a member.
 func (g *group) join(session time.Duration) *exec.Cmd {
-	m, out, log := membership{g.servers, g.name, session}.command(g.name), &programs.Output{}, &programs.Output{}
+	m, out, log := membership{g.servers, g.name, session}.command(g.name), &harness.Output{}, &harness.Output{}
 	m.Stdout, m.Stderr, g.outputs = out, log, append(g.outputs, out)
 	require.NoError(g.t, m.Start())
 	g.t.Cleanup(func() {
@@ -297,7 +297,7 @@ func TestManyGroups(t *testing.T) {
 	groups.Wait()
 	g.kill((g.leader() + 1) % 3)
 	g.eventually("the list of groups while a node is down", func(ctx context.Context) error {
-		out, err := exec.CommandContext(ctx, programs.Client, "group", "list", "127.0.0.1", fmt.Sprint(g.ports[g.leader()]), "--json").CombinedOutput()
+		out, err := exec.CommandContext(ctx, harness.Client, "group", "list", "127.0.0.1", fmt.Sprint(g.ports[g.leader()]), "--json").CombinedOutput()
 		if strings.Count(string(out), `"members":0,"lag":0}`) != 100 {
 			return fmt.Errorf("%v: %s", err, out)
 		}

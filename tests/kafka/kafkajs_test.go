@@ -9,14 +9,14 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // kafkajs is the npm package of that name. kafkajs.js uses it.
 type kafkajs struct{}
 
-func runKafkajs(ctx context.Context, servers []string, args ...string) (*exec.Cmd, *programs.Output) {
-	cmd, out := exec.CommandContext(ctx, "node", append([]string{"kafkajs.js", strings.Join(servers, ",")}, args...)...), &programs.Output{}
+func runKafkajs(ctx context.Context, servers []string, args ...string) (*exec.Cmd, *harness.Output) {
+	cmd, out := exec.CommandContext(ctx, "node", append([]string{"kafkajs.js", strings.Join(servers, ",")}, args...)...), &harness.Output{}
 	cmd.Stdout, cmd.Stderr = out, out
 	return cmd, out
 }

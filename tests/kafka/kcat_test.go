@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // kcat is the program of that name, with Debian's librdkafka.
@@ -19,8 +19,8 @@ type kcat struct{}
 // These separate the input of kcat.
 const afterKey, afterValue = "<after key>", "<after value>"
 
-func runKcat(ctx context.Context, servers []string, args ...string) (*exec.Cmd, *programs.Output) {
-	cmd, errs := exec.CommandContext(ctx, "kcat", append([]string{"-b", strings.Join(servers, ",")}, args...)...), &programs.Output{}
+func runKcat(ctx context.Context, servers []string, args ...string) (*exec.Cmd, *harness.Output) {
+	cmd, errs := exec.CommandContext(ctx, "kcat", append([]string{"-b", strings.Join(servers, ",")}, args...)...), &harness.Output{}
 	cmd.Stderr = errs
 	return cmd, errs
 }

@@ -23,7 +23,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 	xdg "github.com/xdg-go/scram"
 
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // login says how a client connects.
@@ -62,8 +62,8 @@ func TestLogin(t *testing.T) {
 
 // startSecured starts a server with TLS and users. admin runs a command of zue-client, and returns its output.
 func startSecured(t *testing.T) (l login, admin func(t *testing.T, command string, args ...string) string) {
-	dir, port := t.TempDir(), strconv.Itoa(programs.FreePorts(t, 1)[0])
-	server := exec.CommandContext(t.Context(), programs.Server, "dev", "--tls", "--nodes", "1", "--dir", dir, "--port", port)
+	dir, port := t.TempDir(), strconv.Itoa(harness.FreePorts(t, 1)[0])
+	server := exec.CommandContext(t.Context(), harness.Server, "dev", "--tls", "--nodes", "1", "--dir", dir, "--port", port)
 	out, err := server.StdoutPipe()
 	require.NoError(t, err)
 	require.NoError(t, server.Start())
@@ -76,7 +76,7 @@ func startSecured(t *testing.T) (l login, admin func(t *testing.T, command strin
 	l.tls.RootCAs.AppendCertsFromPEM(ca)
 	admin = func(t *testing.T, command string, args ...string) string {
 		first := append(strings.Fields(command), "127.0.0.1", port, "--tls-ca", l.caFile, "--key-file", filepath.Join(dir, "secret"))
-		cmd := exec.Command(programs.Client, append(first, args...)...)
+		cmd := exec.Command(harness.Client, append(first, args...)...)
 		cmd.Stdin = strings.NewReader(l.password)
 		out, err := cmd.CombinedOutput()
 		require.NoError(t, err, "%s", out)
@@ -185,7 +185,7 @@ func (kafkajs) produceAs(ctx context.Context, l *login, topic string) error {
 	return runWithOutput(runKafkajs(ctx, []string{l.server}, "login", topic, l.mechanism, l.user, l.password, l.caFile))
 }
 
-func runWithOutput(cmd *exec.Cmd, out *programs.Output) error {
+func runWithOutput(cmd *exec.Cmd, out *harness.Output) error {
 	if err := cmd.Run(); err != nil {
 		return fmt.Errorf("%w: %s", err, out)
 	}

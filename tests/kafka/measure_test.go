@@ -13,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	zue "github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 const (
@@ -23,7 +23,7 @@ const (
 
 // newMeasured returns a cluster for a measurement, or skips the test.
 func newMeasured(t *testing.T) *cluster {
-	programs.SkipUnlessMeasuring(t)
+	harness.SkipUnlessMeasuring(t)
 	return newCluster(t)
 }
 

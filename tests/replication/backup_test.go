@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // backups are backups of a cluster, in one directory.
@@ -26,10 +26,10 @@ type backups struct {
 }
 
 // start starts a backup of a node.
-func (b *backups) start(n *node, to string) (cmd *exec.Cmd, stdout, stderr *programs.Output) {
+func (b *backups) start(n *node, to string) (cmd *exec.Cmd, stdout, stderr *harness.Output) {
 	b.t.Helper()
-	cmd = exec.Command(programs.Client, "backup", n.host, strconv.Itoa(n.port), to, "--json")
-	stdout, stderr = &programs.Output{}, &programs.Output{}
+	cmd = exec.Command(harness.Client, "backup", n.host, strconv.Itoa(n.port), to, "--json")
+	stdout, stderr = &harness.Output{}, &harness.Output{}
 	cmd.Stdout, cmd.Stderr = stdout, stderr
 	require.NoError(b.t, cmd.Start())
 	return cmd, stdout, stderr
@@ -68,13 +68,13 @@ func (b *backups) during(n *node, do func(cmd *exec.Cmd)) string {
 // there, because they were acknowledged before the backup.
 func (b *backups) restore(path string, least map[*stream]uint64) {
 	b.t.Helper()
-	verified, err := exec.Command(programs.Server, "verify", path).CombinedOutput()
+	verified, err := exec.Command(harness.Server, "verify", path).CombinedOutput()
 	require.NoError(b.t, err, "%s", verified)
 	dir := filepath.Join(b.t.TempDir(), "data")
-	out, err := exec.Command(programs.Server, "restore", path, dir).CombinedOutput()
+	out, err := exec.Command(harness.Server, "restore", path, dir).CombinedOutput()
 	require.NoError(b.t, err, "%s", out)
-	n := &node{cluster: b.cluster, id: 1, host: "127.0.0.1", port: programs.FreePorts(b.t, 1)[0], dir: dir, log: &programs.Output{}}
-	n.p = start(b.t, n.log, (*exec.Cmd).Start, programs.Server, strconv.Itoa(n.port), dir)
+	n := &node{cluster: b.cluster, id: 1, host: "127.0.0.1", port: harness.FreePorts(b.t, 1)[0], dir: dir, log: &harness.Output{}}
+	n.p = start(b.t, n.log, (*exec.Cmd).Start, harness.Server, strconv.Itoa(n.port), dir)
 	defer n.kill()
 	b.eventually("the restored server", func() error {
 		c, err := client.Dial(b.t.Context(), []string{n.address()}, client.Options{NoRetry: true})

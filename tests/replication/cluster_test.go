@@ -19,7 +19,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // clusterTimeout is how long tests wait for a change of the cluster's state.
@@ -46,7 +46,7 @@ type node struct {
 	conf   string // empty: the node founds no cluster with others
 	flags  []string
 	launch launch
-	log    *programs.Output
+	log    *harness.Output
 	p      *process // nil: not running
 }
 
@@ -55,7 +55,7 @@ func newCluster(t testing.TB, n int, lines string, flags ...string) *cluster {
 	t.Helper()
 	c := &cluster{t: t, links: map[[2]int]*link{}, doors: map[int]*door{}}
 	c.connect = c.connectPastDoors
-	for _, port := range programs.FreePorts(t, n) {
+	for _, port := range harness.FreePorts(t, n) {
 		c.add("127.0.0.1", port, (*exec.Cmd).Start, flags)
 	}
 	for _, to := range c.nodes {
@@ -78,7 +78,7 @@ func newCluster(t testing.TB, n int, lines string, flags ...string) *cluster {
 func (c *cluster) add(host string, port int, launch launch, flags []string) {
 	id, dir := len(c.nodes)+1, c.t.TempDir()
 	c.nodes = append(c.nodes, &node{
-		cluster: c, id: id, host: host, port: port, launch: launch, flags: flags, log: &programs.Output{},
+		cluster: c, id: id, host: host, port: port, launch: launch, flags: flags, log: &harness.Output{},
 		dir: filepath.Join(dir, "data"), conf: filepath.Join(dir, "cluster.conf"),
 	})
 }
@@ -131,7 +131,7 @@ func (n *node) start() {
 func (n *node) startWith(command ...string) {
 	n.t.Helper()
 	if n.p == nil {
-		args := append(command, programs.Server, strconv.Itoa(n.port), n.dir)
+		args := append(command, harness.Server, strconv.Itoa(n.port), n.dir)
 		if n.conf != "" {
 			args = append(args, n.conf, strconv.Itoa(n.id))
 		}

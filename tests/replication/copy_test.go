@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // flood appends records of 1 KiB to a topic as fast as possible.
@@ -71,7 +71,7 @@ func newDirectCluster(t *testing.T, flags ...string) *cluster {
 	t.Helper()
 	c := &cluster{t: t}
 	c.connect = c.connectPastDoors
-	for _, port := range programs.FreePorts(t, 3) {
+	for _, port := range harness.FreePorts(t, 3) {
 		c.add("127.0.0.1", port, (*exec.Cmd).Start, flags)
 	}
 	c.startAll("")
@@ -81,7 +81,7 @@ func newDirectCluster(t *testing.T, flags ...string) *cluster {
 // TestCopyRate compares the rate at which a wiped node copies a cleaned log with that of cp, while clients append, and how
 // much that slows down the clients.
 func TestCopyRate(t *testing.T) {
-	programs.SkipUnlessMeasuring(t)
+	harness.SkipUnlessMeasuring(t)
 	c := newDirectCluster(t, "--clean-interval", "500ms", "--retention-size", "64MiB")
 	c.waitHealthy()
 	forever := client.Settings{"retention.bytes": "-1"}

@@ -19,7 +19,7 @@ import (
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/inspect"
 	"github.com/zue-log/zue/storage/vfs"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // files describes the data directory of a node that is not running.
@@ -186,12 +186,12 @@ func TestMajorityCannotOpenLogs(t *testing.T) {
 				require.NoError(t, err)
 				n.wipe()
 				require.NoError(t, os.Rename(renamed[0], n.dir))
-				out, _ := exec.Command(programs.Server, "recover", n.dir).CombinedOutput() // it fails without a confirmation
+				out, _ := exec.Command(harness.Server, "recover", n.dir).CombinedOutput() // it fails without a confirmation
 				require.Contains(t, string(out), "global offsets 0 to 19")
 				require.Contains(t, string(out), "Lost records:\n- none")
 			}
 			first := c.nodes[2]
-			out, err := exec.Command(programs.Server, "recover", first.dir, "--yes").CombinedOutput()
+			out, err := exec.Command(harness.Server, "recover", first.dir, "--yes").CombinedOutput()
 			require.NoError(t, err, "%s", out)
 			first.conf, first.flags = "", nil
 			first.start()

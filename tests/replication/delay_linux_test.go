@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 const (
@@ -56,7 +56,7 @@ func TestDelay(t *testing.T) {
 			len(took), median, took[len(took)*99/100], network)
 		require.GreaterOrEqual(t, took[0], roundTrip, "an append must wait for a follower")
 		medians = append(medians, median)
-		if !*programs.Measure || median <= maxMedian {
+		if !*harness.Measure || median <= maxMedian {
 			return
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 const (
@@ -48,7 +48,7 @@ func (c *cluster) failover(fail, recover func(leader *node)) {
 		took = append(took, time.Since(start).Round(time.Millisecond))
 		require.NoError(c.t, cl.Close())
 		recover(leader)
-		if !*programs.Measure {
+		if !*harness.Measure {
 			return
 		}
 	}

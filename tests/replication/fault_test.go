@@ -19,7 +19,7 @@ import (
 
 	"github.com/zue-log/zue/storage/inspect"
 	"github.com/zue-log/zue/storage/vfs"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // withLoad injects faults into a cluster of n nodes while clients use it. Afterwards it checks all responses that the
@@ -384,7 +384,7 @@ func TestFollowerBehindRetention(t *testing.T) {
 // space.
 func TestFullDisk(t *testing.T) {
 	if out, err := exec.Command("unshare", "-rm", "mount", "-t", "tmpfs", "-o", "size=1m", "none", "/mnt").CombinedOutput(); err != nil {
-		programs.Missing(t, "cannot mount a file system: %v: %s", err, out)
+		harness.Missing(t, "cannot mount a file system: %v: %s", err, out)
 	}
 	withLoad(t, 3, noElections, func(c *cluster, l *load) {
 		full := c.nodes[c.leader().id%3]

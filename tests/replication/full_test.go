@@ -13,14 +13,14 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // newSmallCluster starts three nodes, each with a disk that has room for 16 segments.
 func newSmallCluster(t *testing.T, flags ...string) *cluster {
 	t.Helper()
 	if out, err := exec.Command("unshare", "-rm", "mount", "-t", "tmpfs", "none", "/mnt").CombinedOutput(); err != nil {
-		programs.Missing(t, "cannot mount a file system: %v: %s", err, out)
+		harness.Missing(t, "cannot mount a file system: %v: %s", err, out)
 	}
 	c := newCluster(t, 3, "", append(flags, "--segment-size", "1MiB", "--clean-interval", "1s")...)
 	for _, n := range c.nodes {

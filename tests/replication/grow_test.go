@@ -14,7 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // newServers starts a single server, and n-1 new nodes that wait until they are added. Clients get only the address of
@@ -33,8 +33,8 @@ func newServers(t testing.TB, n int) *cluster {
 func (c *cluster) newNode(id int) *node {
 	c.t.Helper()
 	n := &node{
-		cluster: c, id: id, host: "127.0.0.1", port: programs.FreePorts(c.t, 1)[0], dir: filepath.Join(c.t.TempDir(), "data"),
-		launch: (*exec.Cmd).Start, log: &programs.Output{},
+		cluster: c, id: id, host: "127.0.0.1", port: harness.FreePorts(c.t, 1)[0], dir: filepath.Join(c.t.TempDir(), "data"),
+		launch: (*exec.Cmd).Start, log: &harness.Output{},
 	}
 	if id > 1 {
 		n.flags = []string{"--join", strconv.Itoa(id)}
@@ -144,7 +144,7 @@ func TestKillWhileNodesChange(t *testing.T) {
 			change := func(other *node, command string, args ...string) {
 				t.Helper()
 				l.waitAppends(20)
-				interrupted := start(t, other.log, (*exec.Cmd).Start, append([]string{programs.Client}, c.change(command, args...)...)...)
+				interrupted := start(t, other.log, (*exec.Cmd).Start, append([]string{harness.Client}, c.change(command, args...)...)...)
 				<-time.After(rand.N(time.Second))
 				victim := other
 				if leader {

@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // hosts are simulated hosts: network namespaces on this machine. A forwarder process passes IP packets between them,
@@ -48,7 +48,7 @@ func newHosts(t testing.TB, n int, rtt time.Duration) *hosts {
 	for i := range n + 1 {
 		h, tun, err := newHost(ctx, i)
 		if errors.Is(err, os.ErrPermission) || errors.Is(err, os.ErrNotExist) {
-			programs.Missing(t, "needs root and /dev/net/tun: %v", err)
+			harness.Missing(t, "needs root and /dev/net/tun: %v", err)
 		}
 		require.NoError(t, err)
 		t.Cleanup(func() { _ = h.namespace.Close() })

@@ -12,13 +12,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // TestLatencyWhileCleaning compares the latency of appends while other clients append to a topic that is cleaned all the
 // time, and to one that is not.
 func TestLatencyWhileCleaning(t *testing.T) {
-	programs.SkipUnlessMeasuring(t)
+	harness.SkipUnlessMeasuring(t)
 	kinds := []struct {
 		name     string
 		settings client.Settings

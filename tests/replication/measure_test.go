@@ -10,12 +10,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // TestCatchUpCurve logs the rate of appends and the lag of a wiped follower while it catches up.
 func TestCatchUpCurve(t *testing.T) {
-	programs.SkipUnlessMeasuring(t)
+	harness.SkipUnlessMeasuring(t)
 	const step = 250 * time.Millisecond
 	c := newCluster(t, 3, "")
 	leader := c.leader()

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // door is a TCP proxy in front of a node, at the address that the node advertises. It finds out which node a connection
@@ -24,7 +24,7 @@ type door struct {
 // newDoor starts a proxy for the node at an address.
 func newDoor(t testing.TB, target string, links map[int]*link) *door {
 	t.Helper()
-	d := &door{listener: programs.Listen(t), target: target, links: links, clients: newLink()}
+	d := &door{listener: harness.Listen(t), target: target, links: links, clients: newLink()}
 	d.tasks.Go(d.accept)
 	t.Cleanup(func() {
 		_ = d.listener.Close()

@@ -13,16 +13,16 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // TestMain finds the programs.
-func TestMain(m *testing.M) { os.Exit(programs.Main(m)) }
+func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
 
 // process is a running zue-server.
 type process struct {
 	cmd  *exec.Cmd
-	log  *programs.Output
+	log  *harness.Output
 	done chan struct{} // closed when the process has exited and err is set
 	err  error
 }
@@ -31,7 +31,7 @@ type process struct {
 type launch func(*exec.Cmd) error
 
 // start starts a program.
-func start(t testing.TB, log *programs.Output, launch launch, args ...string) *process {
+func start(t testing.TB, log *harness.Output, launch launch, args ...string) *process {
 	t.Helper()
 	p := &process{cmd: exec.Command(args[0], args[1:]...), log: log, done: make(chan struct{})}
 	p.cmd.Stderr = log
@@ -74,7 +74,7 @@ func run(t testing.TB, args ...string) result {
 func runOn(t testing.TB, launch launch, args ...string) result {
 	t.Helper()
 	var stdout, stderr bytes.Buffer
-	cmd := exec.Command(programs.Client, args...)
+	cmd := exec.Command(harness.Client, args...)
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	require.NoError(t, launch(cmd))
 	err := cmd.Wait()

@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // output runs a program and returns its output, without the last line feed.
@@ -24,7 +24,7 @@ func output(t *testing.T, name string, args ...string) string {
 // systemd accepts the unit, and rates its exposure at most 1.5 of 10.
 func TestUnit(t *testing.T) {
 	if _, err := exec.LookPath("systemd-analyze"); err != nil {
-		programs.Missing(t, "systemd-analyze is not installed")
+		harness.Missing(t, "systemd-analyze is not installed")
 	}
 	file := filepath.Join(t.TempDir(), "zue-server.service")
 	unit := bytes.Replace(Unit, []byte("=/usr/bin/zue-server "), []byte("=/bin/true "), 1) // verify looks for the program

@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // Record is a record of the server's log.
@@ -82,7 +82,7 @@ type Server struct {
 // Start starts a server on a free port of 127.0.0.1. It is closed when the test ends.
 func Start(t testing.TB, opts Options) *Server {
 	t.Helper()
-	listener := programs.Listen(t)
+	listener := harness.Listen(t)
 	s := StartPiped(t, opts)
 	s.listener = listener
 	s.tasks.Go(func() {

@@ -5,8 +5,8 @@
 #     install_test.sh <example.c> <what //:libzue builds> <libzue.a> <libzue.so.1> <zue.h> <zue.pc>
 set -euo pipefail
 
-# shellcheck source=tests/programs/missing.sh
-. tests/programs/missing.sh
+# shellcheck source=tests/harness/missing.sh
+. tests/harness/missing.sh
 example=$(readlink -f "$1")
 built=$(readlink -f "$2")
 shift 2

@@ -1,5 +1,5 @@
 // Package programs helps tests that run the real zue-server and zue-client.
-package programs
+package harness
 
 import (
 	"bytes"
