@@ -9,9 +9,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/client/internal/wiretest"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/tests/wiretest"
 )
 
 // backupServer returns a server with a snapshot of two files. Its contents are zeros. read returns the answer to a request

@@ -4,8 +4,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/zue-log/zue/client/internal/wiretest"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/tests/wiretest"
 )
 
 // benchClient returns a connection to a server that answers each request and stores nothing.

@@ -15,12 +15,13 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/client/internal/wiretest"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/tests/harness"
+	"github.com/zue-log/zue/tests/harness/member"
+	"github.com/zue-log/zue/tests/wiretest"
 )
 
 // realServer is a server with a log on disk. It can be stopped and restarted.
@@ -28,8 +29,8 @@ type realServer struct {
 	t       testing.TB
 	dir     string
 	address string
-	segment int64          // size of a segment; 0: the default
-	member  *server.Member // nil while the server is stopped
+	segment int64 // size of a segment; 0: the default
+	member  *server.Member
 }
 
 func startReal(t testing.TB) *realServer {
@@ -40,7 +41,6 @@ func startReal(t testing.TB) *realServer {
 	l := harness.Listen(t)
 	s.address = l.Addr().String()
 	s.startOn(l)
-	t.Cleanup(s.stop)
 	return s
 }
 
@@ -52,23 +52,13 @@ func (s *realServer) start() {
 }
 
 func (s *realServer) startOn(l net.Listener) {
-	var err error
-	s.member, err = server.StartMember(server.MemberOptions{
+	s.member = member.Start(s.t, server.MemberOptions{
 		Dir: s.dir, Listener: l.(*net.TCPListener), Storage: storage.Options{Sync: storage.SyncNever(), SegmentBytes: s.segment},
 	})
-	require.NoError(s.t, err)
 }
 
 // stop closes all client connections at once. It does nothing if the server is stopped.
-func (s *realServer) stop() {
-	if s.member == nil {
-		return
-	}
-	now, cancel := context.WithCancel(context.Background())
-	cancel()
-	require.NoError(s.t, s.member.Stop(now))
-	s.member = nil
-}
+func (s *realServer) stop() { member.Stop(s.t, s.member) }
 
 // end returns the end offset of the log.
 func (s *realServer) end() uint64 { return s.member.Status().EndOffset }
@@ -557,8 +547,8 @@ func TestCloseWhileAConnectionIsLost(t *testing.T) {
 }
 
 func TestPausesGrow(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := wiretest.StartPiped(t, wiretest.Options{})
+	inBubble(t, func(t *testing.T, m *server.Member) {
+		s := wiretest.StartPiped(t, m, wiretest.Options{})
 		var dials []time.Time
 		opts := Options{Backoff: 100 * time.Millisecond, MaxBackoff: time.Second, Dial: func(context.Context, string) (net.Conn, error) {
 			dials = append(dials, time.Now())

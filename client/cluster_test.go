@@ -8,14 +8,14 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/client/internal/wiretest"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/tests/harness"
+	"github.com/zue-log/zue/tests/wiretest"
 )
 
 // counted counts requests by node and type.
@@ -190,8 +190,8 @@ func TestAppendWaitsForAnElection(t *testing.T) {
 
 // Pauses between retries stay short during an election.
 func TestPausesDuringAnElection(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c, _ := bubbled(t, wiretest.Options{}, Options{})
+	inBubble(t, func(t *testing.T, m *server.Member) {
+		c, _ := bubbled(t, m, wiretest.Options{}, Options{})
 		since := time.Now()
 		for time.Since(since) < 10*time.Second {
 			began := time.Now()
@@ -319,7 +319,7 @@ func TestClusterRequests(t *testing.T) {
 
 	at, err := c.Chain(ctx, 5)
 	require.NoError(t, err)
-	require.Equal(t, Place{Index: 2, Term: 1, First: 4, Next: 8, Chain: at.Chain}, at)
+	require.Equal(t, Place{Index: 7, Term: 2, First: 5, Next: 6, Chain: at.Chain}, at, "the log begins with a control entry")
 	_, err = c.Chain(ctx, 10)
 	require.ErrorContains(t, err, "get chain at offset 10 from "+cluster.Addresses()[1]+": invalid_offset")
 }

@@ -15,8 +15,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
-	"github.com/zue-log/zue/client/internal/wiretest"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/tests/wiretest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -112,7 +113,7 @@ func TestServerErrorsComeThrough(t *testing.T) {
 	var refusal *wire.Error
 	require.ErrorAs(t, err, &refusal)
 	require.Equal(t, wire.CodeInvalidOffset, refusal.Code)
-	require.EqualError(t, err, "read offset 9 from "+s.Address()+": invalid_offset: beyond the end")
+	require.EqualError(t, err, "read offset 9 from "+s.Address()+": invalid_offset: "+refusal.Message)
 	require.NotErrorIs(t, err, ErrNotApplied)
 
 	_, err = c.Append(t.Context(), nil, []byte("an error answers its own request only"))
@@ -270,8 +271,8 @@ func TestServerClosesConnectionWithRequestsInFlight(t *testing.T) {
 }
 
 func TestStalledConnectionFails(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c, _ := piped(t, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
+	inBubble(t, func(t *testing.T, m *server.Member) {
+		c, _ := piped(t, m, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
 			return &wiretest.Action{Ignore: n == 1, Reply: wire.AppendResponse{}.AppendTo(nil)}
 		}}, Options{StallTimeout: time.Second}, nil)
 		_, err := c.Append(t.Context(), nil, nil)

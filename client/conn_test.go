@@ -6,13 +6,13 @@ import (
 	"net"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/client/internal/wiretest"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/tests/wiretest"
 )
 
 // brokenConn accepts room bytes, and then breaks in the middle of a write.
@@ -40,14 +40,14 @@ func (c *brokenConn) Write(b []byte) (int, error) {
 // not applied.
 func TestPartialWrite(t *testing.T) {
 	for _, reply := range []bool{true, false} {
-		synctest.Test(t, func(t *testing.T) { partialWrite(t, reply) })
+		inBubble(t, func(t *testing.T, m *server.Member) { partialWrite(t, m, reply) })
 	}
 }
 
-func partialWrite(t *testing.T, reply bool) {
+func partialWrite(t *testing.T, m *server.Member, reply bool) {
 	arrived := 0
 	frame := wire.AppendRequest{Value: []byte("value")}.Size()
-	c, s := piped(t, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
+	c, s := piped(t, m, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
 		arrived++
 		if reply {
 			return nil
@@ -92,8 +92,8 @@ type shortConn struct{ net.Conn }
 func (c shortConn) Write(b []byte) (int, error) { return c.Conn.Write(b[:1]) }
 
 func TestShortWriteIsAnError(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c, _ := piped(t, wiretest.Options{}, Options{}, func(conn net.Conn) net.Conn { return shortConn{conn} })
+	inBubble(t, func(t *testing.T, m *server.Member) {
+		c, _ := piped(t, m, wiretest.Options{}, Options{}, func(conn net.Conn) net.Conn { return shortConn{conn} })
 		_, err := c.Append(t.Context(), nil, []byte("value"))
 		requireOutcome(t, ErrNotApplied, err)
 		require.ErrorIs(t, err, io.ErrShortWrite)

@@ -10,9 +10,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/client/internal/wiretest"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/tests/harness"
+	"github.com/zue-log/zue/tests/wiretest"
 )
 
 // mute is a cluster whose leader, node 1, can stop responding.
@@ -58,10 +59,11 @@ func TestOneAddress(t *testing.T) {
 
 // A client learns the addresses of nodes that are added while it is connected, and forgets the addresses of removed ones.
 func TestClientFollowsTheNodes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inBubble(t, func(t *testing.T, m *server.Member) {
 		var nodes atomic.Pointer[[]wire.NodeStatus]
-		s := wiretest.StartPiped(t, wiretest.Options{Cluster: func() *wire.ClusterStatus {
-			return &wire.ClusterStatus{Node: 1, Nodes: *nodes.Load()}
+		s := wiretest.StartPiped(t, m, wiretest.Options{Status: func(wire.Frame) *wiretest.Action {
+			st := wire.Status{Role: "standalone", Cluster: &wire.ClusterStatus{Node: 1, Nodes: *nodes.Load()}}
+			return &wiretest.Action{Reply: st.Response().AppendTo(nil)}
 		}})
 		nodes.Store(&[]wire.NodeStatus{{Node: 1}}) // a single server does not know its address
 		c, err := Dial(t.Context(), []string{"first"}, Options{Dial: func(context.Context, string) (net.Conn, error) {

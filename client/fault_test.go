@@ -13,15 +13,22 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/client/internal/wiretest"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/tests/wiretest"
 )
 
+// inBubble runs a test in a synctest bubble. Its real server runs outside, and takes none of the bubble's time.
+func inBubble(t *testing.T, test func(t *testing.T, m *server.Member)) {
+	m := wiretest.StartMember(t)
+	synctest.Test(t, func(t *testing.T) { test(t, m) })
+}
+
 // piped returns a connection to a server over a pipe, for synctest. wrap may replace the client's end.
-func piped(t *testing.T, o wiretest.Options, opts Options, wrap func(net.Conn) net.Conn) (*conn, *wiretest.Server) {
+func piped(t *testing.T, m *server.Member, o wiretest.Options, opts Options, wrap func(net.Conn) net.Conn) (*conn, *wiretest.Server) {
 	t.Helper()
 	near, far := net.Pipe()
-	s := wiretest.StartPiped(t, o)
+	s := wiretest.StartPiped(t, m, o)
 	s.Serve(far)
 	if wrap != nil {
 		near = wrap(near)
@@ -33,9 +40,9 @@ func piped(t *testing.T, o wiretest.Options, opts Options, wrap func(net.Conn) n
 
 // The time of a callback does not count towards StallTimeout.
 func TestSlowCallbackDoesNotStallTheConnection(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inBubble(t, func(t *testing.T, m *server.Member) {
 		const stall = time.Second
-		c, _ := piped(t, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
+		c, _ := piped(t, m, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
 			if n == 1 {
 				<-time.After(5 * stall / 2) // in time, because the timeout starts when the callback returns
 			}
@@ -72,9 +79,9 @@ func (c *stoppedConn) Read(b []byte) (int, error) {
 }
 
 func TestStoppedProcessReadsItsResponses(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inBubble(t, func(t *testing.T, m *server.Member) {
 		const stall = time.Second
-		c, s := piped(t, wiretest.Options{}, Options{StallTimeout: stall}, func(conn net.Conn) net.Conn {
+		c, s := piped(t, m, wiretest.Options{}, Options{StallTimeout: stall}, func(conn net.Conn) net.Conn {
 			return &stoppedConn{Conn: conn, stop: time.After(2 * stall)}
 		})
 		offset, err := c.Append(t.Context(), nil, nil)
@@ -211,8 +218,8 @@ func TestGoexitInACallback(t *testing.T) {
 }
 
 func TestDoneAndErr(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c, s := piped(t, wiretest.Options{}, Options{}, nil)
+	inBubble(t, func(t *testing.T, m *server.Member) {
+		c, s := piped(t, m, wiretest.Options{}, Options{}, nil)
 		_, err := c.Append(t.Context(), nil, nil)
 		require.NoError(t, err)
 		select {
@@ -225,7 +232,7 @@ func TestDoneAndErr(t *testing.T) {
 		<-c.down
 		require.ErrorContains(t, c.Err(), "the server closed the connection")
 
-		c, _ = piped(t, wiretest.Options{}, Options{}, nil)
+		c, _ = piped(t, m, wiretest.Options{}, Options{}, nil)
 		c.Close()
 		<-c.down
 		require.Equal(t, ErrClosed, c.Err())

@@ -2,20 +2,22 @@ package client
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
+	"hash/crc32"
 	"math"
 	"net"
 	"os"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/client/internal/wiretest"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/tests/wiretest"
 )
 
 // fetched returns the response to a fetch.
@@ -27,8 +29,8 @@ func fetched(partitions ...wire.FetchedPartition) *wiretest.Action {
 func TestTailOfForgedEntries(t *testing.T) {
 	five := batch.Append(nil, make([]Record, 5), 1)
 	for name, answers := range map[string]map[uint64][]byte{
-		"a control entry that jumps": {0: append(wiretest.Entry(1, 0, 5, storage.KindData, five), wiretest.Entry(2, 20, 0, storage.KindControl, []byte{1})...), 20: wiretest.Entry(3, 20, 5, storage.KindData, five)},
-		"a span that is too small":   {0: wiretest.Entry(1, 0, 1, storage.KindData, five), 1: wiretest.Entry(2, 1, 5, storage.KindData, five)},
+		"a control entry that jumps": {0: append(encodeEntry(1, 0, 5, storage.KindData, five), encodeEntry(2, 20, 0, storage.KindControl, []byte{1})...), 20: encodeEntry(3, 20, 5, storage.KindData, five)},
+		"a span that is too small":   {0: encodeEntry(1, 0, 1, storage.KindData, five), 1: encodeEntry(2, 1, 5, storage.KindData, five)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := wiretest.Start(t, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
@@ -36,7 +38,7 @@ func TestTailOfForgedEntries(t *testing.T) {
 				if err != nil || answers[m.Partitions[0].Offset] == nil {
 					return &wiretest.Action{Ignore: true}
 				}
-				return fetched(wire.FetchedPartition{End: 100, Format: wire.FormatEntries, Seed: wiretest.EntrySeed, Data: answers[m.Partitions[0].Offset]})
+				return fetched(wire.FetchedPartition{End: 100, Format: wire.FormatEntries, Seed: entrySeed, Data: answers[m.Partitions[0].Offset]})
 			}})
 			tail := dialClient(t, Options{}, s.Address()).Tail(0, TailOptions{})
 			defer tail.Close()
@@ -187,8 +189,8 @@ func TestProducerRefusesAnExtremeTimestamp(t *testing.T) {
 
 // Lingering records are sent when another record needs their room. The callback may be nil.
 func TestProducerDoesNotLingerWhenFull(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c, s := bubbled(t, wiretest.Options{}, Options{})
+	inBubble(t, func(t *testing.T, m *server.Member) {
+		c, s := bubbled(t, m, wiretest.Options{}, Options{})
 		p := newProducer(t, c, ProducerOptions{Linger: time.Hour, MaxBuffered: 100})
 		began := time.Now()
 		for range 3 {
@@ -202,9 +204,9 @@ func TestProducerDoesNotLingerWhenFull(t *testing.T) {
 
 // If the server answers fetches without waiting, the tail pauses between them.
 func TestTailOfAServerThatDoesNotWait(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inBubble(t, func(t *testing.T, m *server.Member) {
 		asked := 0
-		c, _ := bubbled(t, wiretest.Options{Script: func(int, wire.Frame) *wiretest.Action {
+		c, _ := bubbled(t, m, wiretest.Options{Script: func(int, wire.Frame) *wiretest.Action {
 			asked++
 			return fetched(wire.FetchedPartition{})
 		}}, Options{})
@@ -216,4 +218,32 @@ func TestTailOfAServerThatDoesNotWait(t *testing.T) {
 		require.ErrorIs(t, tail.Err(), context.DeadlineExceeded)
 		require.Less(t, asked, 200)
 	})
+}
+
+// entrySeed is the seed of the segment that has the entries of encodeEntry.
+const entrySeed = 0x5eed
+
+// encodeEntry returns an encoded entry with correct checksums, in the format of storage/FORMAT.md. Its chain is 0, so it is
+// valid only as the first entry of a response.
+func encodeEntry(index, offset uint64, span uint32, kind storage.Kind, body []byte) []byte {
+	sum, err := storage.BodyChecksum(kind, body)
+	if err != nil {
+		panic(err) // a mistake in the test
+	}
+	le := binary.LittleEndian
+	h := make([]byte, 64)
+	le.PutUint32(h[4:], sum)
+	le.PutUint64(h[8:], index)
+	le.PutUint64(h[16:], offset)
+	le.PutUint64(h[24:], 1)
+	le.PutUint32(h[48:], uint32(len(body)))
+	le.PutUint32(h[52:], span)
+	h[60] = byte(kind)
+	seed := batch.Checksum(le.AppendUint32(nil, entrySeed))
+	le.PutUint32(h, crc32.Update(seed, crc32.MakeTable(crc32.Castagnoli), h[4:64]))
+	h = append(h, body...)
+	for len(h)%8 != 0 {
+		h = append(h, 0)
+	}
+	return h
 }

@@ -7,14 +7,14 @@ import (
 	"math"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/client/internal/wiretest"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/tests/wiretest"
 )
 
 // Like TestProducersOverBreakingConnections, but no record fails, and each one is in the log exactly once, in the order of Send.
@@ -64,18 +64,18 @@ func TestIdempotentProducersOverBreakingConnections(t *testing.T) {
 }
 
 // idempotent returns a producer whose batches have one record. script answers them.
-func idempotent(t *testing.T, o ProducerOptions, script func(n int, h batch.Header) *wiretest.Action) (*Producer, *wiretest.Server) {
+func idempotent(t *testing.T, m *server.Member, o ProducerOptions, script func(n int, h batch.Header) *wiretest.Action) (*Producer, *wiretest.Server) {
 	n := -1
-	c, s := bubbled(t, wiretest.Options{Script: func(_ int, f wire.Frame) *wiretest.Action {
+	c, s := bubbled(t, m, wiretest.Options{Script: func(_ int, f wire.Frame) *wiretest.Action {
 		if f.Type == wire.TypeProducerRequest {
-			return &wiretest.Action{Reply: wire.ProducerResponse{ID: 7}.AppendTo(nil)}
+			return nil
 		}
 		n++
 		m, err := wire.ParseBatchAppendRequest(f.Payload)
 		require.NoError(t, err)
 		h, err := batch.ParseHeader(m.Batches[0].Body)
 		require.NoError(t, err)
-		require.Equal(t, int64(7), h.ProducerID)
+		require.GreaterOrEqual(t, h.ProducerID, int64(0))
 		return script(n, h)
 	}}, Options{})
 	o.MaxBytes, o.Idempotent = 1, true
@@ -84,8 +84,8 @@ func idempotent(t *testing.T, o ProducerOptions, script func(n int, h batch.Head
 
 // If a batch may have been appended, its outcome stays ErrMaybeApplied, whatever later attempts return.
 func TestIdempotentBatchStaysMaybeApplied(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		p, _ := idempotent(t, ProducerOptions{Timeout: 10 * time.Second}, func(n int, h batch.Header) *wiretest.Action {
+	inBubble(t, func(t *testing.T, m *server.Member) {
+		p, _ := idempotent(t, m, ProducerOptions{Timeout: 10 * time.Second}, func(n int, h batch.Header) *wiretest.Action {
 			if n == 0 {
 				return wiretest.Refuse(wire.CodeQuorumFailed, "")
 			}
@@ -107,9 +107,9 @@ func TestIdempotentBatchStaysMaybeApplied(t *testing.T) {
 
 // The producer retries batches that were refused because of a gap, and stops after a final error.
 func TestIdempotentProducerRetriesAfterAGap(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inBubble(t, func(t *testing.T, m *server.Member) {
 		next, attempts, sent := int32(0), 0, make(chan struct{})
-		p, s := idempotent(t, ProducerOptions{}, func(n int, h batch.Header) *wiretest.Action {
+		p, s := idempotent(t, m, ProducerOptions{}, func(n int, h batch.Header) *wiretest.Action {
 			attempts++
 			switch {
 			case n == 2: // the third batch, while the fourth and the fifth are in flight
@@ -161,9 +161,9 @@ func TestIdempotentProducerContinuesInANewLog(t *testing.T) {
 }
 
 func TestSequenceNumbersWrapToZero(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inBubble(t, func(t *testing.T, m *server.Member) {
 		var sequences []int32
-		p, _ := idempotent(t, ProducerOptions{}, func(n int, h batch.Header) *wiretest.Action {
+		p, _ := idempotent(t, m, ProducerOptions{}, func(n int, h batch.Header) *wiretest.Action {
 			sequences = append(sequences, h.BaseSequence)
 			// The server does not know the earlier batches.
 			b := wire.AppendedBatch{First: uint64(n), Count: uint32(h.Count)}

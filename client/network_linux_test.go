@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/client/internal/wiretest"
+	"github.com/zue-log/zue/tests/wiretest"
 )
 
 func TestDeadPeerTimeouts(t *testing.T) {

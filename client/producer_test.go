@@ -15,10 +15,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/client/internal/wiretest"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/tests/wiretest"
 )
 
 func newProducer(t testing.TB, c *Client, o ProducerOptions) *Producer {
@@ -99,8 +100,8 @@ func TestProducerKeepsWholeRecords(t *testing.T) {
 }
 
 // bubbled returns a client and its server, connected by pipes, for synctest.
-func bubbled(t *testing.T, o wiretest.Options, opts Options) (*Client, *wiretest.Server) {
-	s := wiretest.StartPiped(t, o)
+func bubbled(t *testing.T, m *server.Member, o wiretest.Options, opts Options) (*Client, *wiretest.Server) {
+	s := wiretest.StartPiped(t, m, o)
 	opts.Dial = func(context.Context, string) (net.Conn, error) {
 		near, far := net.Pipe()
 		s.Serve(far)
@@ -111,8 +112,8 @@ func bubbled(t *testing.T, o wiretest.Options, opts Options) (*Client, *wiretest
 
 // A batch waits for Linger, unless it is full or Flush is called.
 func TestProducerLingers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c, s := bubbled(t, wiretest.Options{}, Options{})
+	inBubble(t, func(t *testing.T, m *server.Member) {
+		c, s := bubbled(t, m, wiretest.Options{}, Options{})
 		p := newProducer(t, c, ProducerOptions{Linger: time.Second, MaxBytes: 400})
 		began := time.Now()
 		var at []time.Duration
@@ -145,9 +146,9 @@ func TestProducerLingers(t *testing.T) {
 
 // The producer retries temporary refusals, in order, and reports the others for each record.
 func TestProducerRetries(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inBubble(t, func(t *testing.T, m *server.Member) {
 		began, asked := time.Now(), -1
-		c, s := bubbled(t, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
+		c, s := bubbled(t, m, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
 			// This depends on the time, which stands still while requests are in flight: all of them are refused, or
 			// none.
 			if time.Since(began) < time.Second {
@@ -186,9 +187,9 @@ func TestProducerRetries(t *testing.T) {
 }
 
 func TestProducerStopsOnError(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inBubble(t, func(t *testing.T, m *server.Member) {
 		sent := make(chan struct{})
-		c, s := bubbled(t, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
+		c, s := bubbled(t, m, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
 			if n == 2 {
 				<-sent // otherwise the later calls of Send fail
 				return wiretest.Refuse(wire.CodeQuorumFailed, "")
@@ -213,8 +214,8 @@ func TestProducerStopsOnError(t *testing.T) {
 
 // A batch fails when it was retried for Timeout, and Close waits no longer.
 func TestProducerTimeout(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c, s := bubbled(t, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
+	inBubble(t, func(t *testing.T, m *server.Member) {
+		c, s := bubbled(t, m, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
 			return wiretest.Refuse(wire.CodeInsufficientISR, "")
 		}}, Options{})
 		p := newProducer(t, c, ProducerOptions{Timeout: 10 * time.Second, MaxBytes: 1})
@@ -235,8 +236,8 @@ func TestProducerTimeout(t *testing.T) {
 }
 
 func TestProducerGoexitInACallback(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c, _ := bubbled(t, wiretest.Options{}, Options{})
+	inBubble(t, func(t *testing.T, m *server.Member) {
+		c, _ := bubbled(t, m, wiretest.Options{}, Options{})
 		p := newProducer(t, c, ProducerOptions{})
 		called := 0
 		for range 5 {
@@ -252,9 +253,9 @@ func TestProducerGoexitInACallback(t *testing.T) {
 
 // Send waits for room, in order, until its context ends.
 func TestProducerLimitsItsMemory(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inBubble(t, func(t *testing.T, m *server.Member) {
 		answer := make(chan struct{})
-		c, _ := bubbled(t, wiretest.Options{Script: func(int, wire.Frame) *wiretest.Action {
+		c, _ := bubbled(t, m, wiretest.Options{Script: func(int, wire.Frame) *wiretest.Action {
 			<-answer
 			return nil
 		}}, Options{})

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -17,6 +16,7 @@ import (
 	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/tests/harness/member"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -27,13 +27,9 @@ func start(t *testing.T) (*client.Client, string) {
 }
 
 func startWith(t testing.TB, o storage.Options) (*client.Client, string) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
 	dir := t.TempDir()
-	s, err := server.StartMember(server.MemberOptions{Dir: dir, Listener: l.(*net.TCPListener), Storage: o})
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, s.Stop(context.Background())) })
-	c, err := client.Dial(t.Context(), []string{l.Addr().String()}, client.Options{})
+	m := member.Start(t, server.MemberOptions{Dir: dir, Storage: o})
+	c, err := client.Dial(t.Context(), []string{m.Addr().String()}, client.Options{})
 	require.NoError(t, err)
 	t.Cleanup(func() { c.Close() })
 	return c, dir

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -11,8 +12,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/client/internal/wiretest"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/tests/wiretest"
 )
 
 // at runs a command against a server: before, its host and port, after.
@@ -22,10 +24,34 @@ func at(t *testing.T, s *wiretest.Server, before, after string) result {
 	return runCommand(t.Context(), strings.NewReader("1\n2\n3\n"), append(args, strings.Fields(after)...)...)
 }
 
-func fill(c *wiretest.Cluster, records int) {
-	for i := range records {
-		c.Nodes[0].Append(nil, fmt.Append(nil, i))
+// fill appends records in entries of four.
+func fill(t *testing.T, c *wiretest.Cluster, records int) {
+	cl, err := client.Dial(t.Context(), c.Addresses(), client.Options{})
+	require.NoError(t, err)
+	defer cl.Close()
+	for entry := range slices.Chunk(slices.Repeat([]client.Record{{Value: []byte("v")}}, records), 4) {
+		b, err := client.EncodeBatch(entry, batch.CodecNone)
+		require.NoError(t, err)
+		_, err = cl.AppendBatch(t.Context(), b)
+		require.NoError(t, err)
 	}
+}
+
+// forge makes node 2 return other chains from the entry with an offset on, as if its log differed.
+func forge(t *testing.T, c *wiretest.Cluster, direct *client.Client, offset uint64) {
+	c.Hook(func(node int, f wire.Frame) *wiretest.Action {
+		if node != 2 || f.Type != wire.TypeChainRequest {
+			return nil
+		}
+		request, err := wire.ParseChainRequest(f.Payload)
+		require.NoError(t, err)
+		at, err := direct.Chain(t.Context(), request.Offset)
+		require.NoError(t, err)
+		if at.Next > offset {
+			at.Chain++
+		}
+		return &wiretest.Action{Reply: wire.ChainResponse(at).AppendTo(nil)}
+	})
 }
 
 func TestAppendsGoToTheLeader(t *testing.T) {
@@ -60,7 +86,7 @@ func TestAppendsGoToTheLeader(t *testing.T) {
 // TestNodeThatIsDown names a node that is down, with and without others.
 func TestNodeThatIsDown(t *testing.T) {
 	c := wiretest.StartCluster(t, 3)
-	fill(c, 1)
+	fill(t, c, 1)
 	c.Nodes[2].Close()
 	others := "--node " + c.Nodes[1].Address() + " --node " + c.Nodes[0].Address()
 	for _, args := range [][2]string{
@@ -170,7 +196,7 @@ WARNING: no node leads, so appends fail: an election takes a few seconds; if thi
 
 func TestStatusOfACluster(t *testing.T) {
 	c := wiretest.StartCluster(t, 3)
-	fill(c, 7)
+	fill(t, c, 7)
 	got := at(t, c.Nodes[1], "status", "--check")
 	require.Equal(t, exitOK, got.code, got.stderr)
 	for i, n := range c.Nodes {
@@ -340,23 +366,26 @@ func TestChangesOfAClusterCommands(t *testing.T) {
 
 func TestVerifyFindsADifference(t *testing.T) {
 	c := wiretest.StartCluster(t, 3)
-	fill(c, 1000)
+	fill(t, c, 1000)
+	direct, err := client.Dial(t.Context(), []string{c.Member.Addr().String()}, client.Options{})
+	require.NoError(t, err)
+	defer direct.Close()
 	require.Equal(t, ok("the same: nodes 1, 2, 3, at global offsets 0 to 999\n"), at(t, c.Nodes[1], "cluster verify", ""))
 	require.Equal(t, ok(`{"same":true,"from":100,"to":200,"nodes":[1,2,3],"not_compared":[]}`+"\n"),
 		at(t, c.Nodes[1], "cluster verify", "--from 100 --to 200 --json"))
 	for _, planted := range []uint64{0, 3, 4, 517, 998, 999} {
-		c.Forge(2, planted)
+		forge(t, c, direct, planted)
 		got := at(t, c.Nodes[0], "cluster verify", "")
 		require.Equal(t, exitFailed, got.code)
 		require.Empty(t, got.stderr)
 		first := planted / 4 * 4 // of its entry
 		require.Regexp(t, fmt.Sprintf(`^nodes 1, 2, 3 DIFFER from global offset %d on \(compared 0 to 999\)
-  nodes 1, 3: entry %d of term 1, global offsets %d to %d, chain [0-9a-f]{16}
-  node 2: entry %d of term 1, global offsets %d to %d, chain [0-9a-f]{16}
-  first copy the data directories`, first, planted/4+1, first, first+3, planted/4+1, first, first+3), got.stdout)
+  nodes 1, 3: entry %d of term 2, global offsets %d to %d, chain [0-9a-f]{16}
+  node 2: entry %d of term 2, global offsets %d to %d, chain [0-9a-f]{16}
+  first copy the data directories`, first, planted/4+2, first, first+3, planted/4+2, first, first+3), got.stdout)
 	}
 
-	c.Forge(2, 517) // in the entry of 516 to 519
+	forge(t, c, direct, 517) // in the entry of 516 to 519
 	got := at(t, c.Nodes[0], "cluster verify", "--json")
 	var v verification
 	require.NoError(t, json.Unmarshal([]byte(got.stdout), &v))
@@ -370,7 +399,7 @@ func TestVerifyFindsADifference(t *testing.T) {
 // TestVerifyComparesOffsetsThatAllNodesHave gives each node other first and last offsets.
 func TestVerifyComparesOffsetsThatAllNodesHave(t *testing.T) {
 	c := wiretest.StartCluster(t, 4)
-	fill(c, 100)
+	fill(t, c, 100)
 	c.ChangeStatus(func(node int, s *wire.Status) {
 		s.FirstOffset, s.CommittedOffset = uint64(node)*10, 90-uint64(node)
 		if node == 4 {

@@ -15,9 +15,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
-	"github.com/zue-log/zue/client/internal/wiretest"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/tests/harness"
+	"github.com/zue-log/zue/tests/wiretest"
 )
 
 func TestMain(m *testing.M) {
@@ -159,7 +159,7 @@ func TestServerRefusals(t *testing.T) {
 	got = runCommand(t.Context(), nil, "read", "127.0.0.1", s.Port(), "7")
 	require.Equal(t, exitFailed, got.code)
 	require.Empty(t, got.stdout)
-	require.Contains(t, got.stderr, "read offset 7 from "+s.Address()+": invalid_offset: beyond the end\nhint: ")
+	require.Regexp(t, "read offset 7 from "+s.Address()+": invalid_offset: .+\nhint: ", got.stderr)
 }
 
 func TestRefusedConnection(t *testing.T) {

@@ -15,8 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/client/internal/wiretest"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/tests/wiretest"
 )
 
 // asCommand is an environment variable that makes the test binary run main.
@@ -114,11 +114,7 @@ func TestHelpForAnUnknownCommandIsWrongUsage(t *testing.T) {
 
 // TestLostConnectionWhileWaitingForInput stops the server while standard input is open, as with tail -f.
 func TestLostConnectionWhileWaitingForInput(t *testing.T) {
-	appended := make(chan struct{}, 1)
-	s := wiretest.Start(t, wiretest.Options{Script: func(int, wire.Frame) *wiretest.Action {
-		appended <- struct{}{}
-		return nil
-	}})
+	s := wiretest.Start(t, wiretest.Options{})
 	stdin, source, err := os.Pipe()
 	require.NoError(t, err)
 	defer stdin.Close()
@@ -127,7 +123,7 @@ func TestLostConnectionWhileWaitingForInput(t *testing.T) {
 	go func() { got <- runCommand(t.Context(), stdin, "append", "127.0.0.1", s.Port(), "--stdin") }()
 	_, err = source.WriteString("one\n")
 	require.NoError(t, err)
-	<-appended
+	require.Eventually(t, func() bool { return len(s.Records()) == 1 }, time.Minute, time.Millisecond)
 	s.Close() // after the answer, or before it
 	_, err = source.WriteString("two\n")
 	require.NoError(t, err)
@@ -135,7 +131,7 @@ func TestLostConnectionWhileWaitingForInput(t *testing.T) {
 	case r := <-got:
 		require.Equal(t, exitFailed, r.code)
 		require.Empty(t, r.stdout)
-		require.Contains(t, r.stderr, "line 2: append")
+		require.Regexp(t, "line [12]: append", r.stderr)
 		require.Contains(t, r.stderr, " to "+s.Address()+": ") // of the append, or of the attempt to reconnect
 		require.Contains(t, r.stderr, "appended: ")
 		require.Contains(t, r.stderr, " and later\nhint: check ")

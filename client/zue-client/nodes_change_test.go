@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	"fmt"
 	"net"
 	"os"
@@ -12,22 +11,19 @@ import (
 
 	"github.com/zue-log/zue/replication/core"
 	zueserver "github.com/zue-log/zue/server"
-	"github.com/zue-log/zue/tests/harness"
+	"github.com/zue-log/zue/tests/harness/member"
 )
 
 // startNewNode runs a server that waits until it is added to a cluster, until the test ends.
 func startNewNode(t *testing.T, id core.NodeID, secret ...byte) (address string, m *zueserver.Member) {
 	t.Helper()
-	l := harness.Listen(t).(*net.TCPListener)
 	file := ""
 	if secret != nil {
 		file = filepath.Join(t.TempDir(), "secret")
 		require.NoError(t, os.WriteFile(file, secret, 0o600))
 	}
-	m, err := zueserver.StartMember(zueserver.MemberOptions{Dir: filepath.Join(t.TempDir(), "data"), Listener: l, Join: true, Self: id, SecretFile: file})
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, m.Stop(context.Background())) })
-	return l.Addr().String(), m
+	m = member.Start(t, zueserver.MemberOptions{Join: true, Self: id, SecretFile: file})
+	return m.Addr().String(), m
 }
 
 // A single server gets two nodes, one of them is replaced, and both are removed. Each command can be repeated.

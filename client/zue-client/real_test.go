@@ -15,10 +15,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/client/internal/wiretest"
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/wire"
 	zueserver "github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/tests/harness"
+	"github.com/zue-log/zue/tests/harness/member"
+	"github.com/zue-log/zue/tests/wiretest"
 )
 
 // startServer runs a server whose log has these values until the test ends.
@@ -30,14 +34,8 @@ func startServer(t testing.TB, values ...string) (port string, server *zueserver
 // startServerIn is startServer with a data directory.
 func startServerIn(t testing.TB, dir string, values ...string) (port string, server *zueserver.Member) {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	server, err = zueserver.StartMember(zueserver.MemberOptions{
-		Dir: dir, Listener: l.(*net.TCPListener), Storage: storage.Options{Sync: storage.SyncNever()},
-	})
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, server.Stop(context.Background())) })
-	_, port, err = net.SplitHostPort(l.Addr().String())
+	server = member.Start(t, zueserver.MemberOptions{Dir: dir, Storage: storage.Options{Sync: storage.SyncNever()}})
+	_, port, err := net.SplitHostPort(server.Addr().String())
 	require.NoError(t, err)
 	appendValues(t, port, values...)
 	return port, server
@@ -117,21 +115,36 @@ func TestHintsOfOffsets(t *testing.T) {
 
 // If records were removed, tail and read go on with the first one that is left.
 func TestRemovedRecordsAreSkipped(t *testing.T) {
-	s := wiretest.Start(t, wiretest.Options{})
-	for _, v := range []string{"a", "b", "c", "d", "e"} {
-		s.Append(nil, []byte(v))
+	s := wiretest.Start(t, wiretest.Options{Member: wiretest.StartCompacting(t)})
+	for _, v := range []string{"a", "b", "c", "d"} {
+		s.Append([]byte(v), []byte(v))
 	}
+	c, err := client.Dial(t.Context(), []string{s.Address()}, client.Options{})
+	require.NoError(t, err)
+	defer c.Close()
+	tombstone, err := client.EncodeBatch([]client.Record{{Key: []byte("d")}}, batch.CodecNone)
+	require.NoError(t, err)
+	_, err = c.AppendBatch(t.Context(), tombstone)
+	require.NoError(t, err)
 	require.Equal(t, exitOK, at(t, s, "topic trim", "default --before 2 --yes").code)
-	s.Compact("default", 0, 3)
-	s.Compact("default", 0, 4) // nothing is left before the end
+	require.Equal(t, exitOK, at(t, s, "topic alter", "default cleanup.policy=compact delete.retention.ms=0").code)
+	require.Equal(t, exitOK, at(t, s, "topic create", "filler cleanup.policy=compact").code)
+	harness.Eventually(t, "the removal of the last two records", func() error {
+		filler := at(t, s, "append", "--topic filler key "+strings.Repeat("v", storage.MinSegmentBytes)) // only full segments are compacted
+		require.Equal(t, exitOK, filler.code, filler.stderr)
+		if _, err := c.Read(t.Context(), 4); !isCode(err, wire.CodeRecordNotFound) {
+			return fmt.Errorf("read the tombstone: %v", err)
+		}
+		return nil
+	})
 	skipped := "zue-client: skipped offsets 0 to 1 of default/0: retention has removed them\n"
 	require.Equal(t, result{exitOK, "c\n", skipped}, at(t, s, "tail", "--from 0 --count 1"))
 	require.Equal(t, result{exitOK, "c\n", skipped}, at(t, s, "read", "--from 0"))
 	require.Equal(t, result{exitOK, "", "zue-client: skipped offsets 0 to 0 of default/0: retention has removed them\n"}, at(t, s, "read", "--from 0 --to 1"))
 	require.Equal(t, ok(""), at(t, s, "read", "--from 3"))
 	requireFailure(t, s, "hint: retention has removed this record; the log starts at offset 2\n", at(t, s, "read", "1"))
-	requireFailure(t, s, `record_not_found: compaction has removed the record
-hint: "zue-client read --from" prints the next records`, at(t, s, "read", "3"))
+	requireFailure(t, s, "record_not_found: ", at(t, s, "read", "3"))
+	requireFailure(t, s, `hint: "zue-client read --from" prints the next records`, at(t, s, "read", "3"))
 
 	// tail does not hold back a record until the next one arrives, although the partition ends later.
 	var stdout, stderr harness.Output

@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/client/internal/wiretest"
+	"github.com/zue-log/zue/tests/wiretest"
 )
 
 func TestTopicSettings(t *testing.T) {
@@ -16,9 +16,13 @@ func TestTopicSettings(t *testing.T) {
 	require.Equal(t, ok(`partition  first  next  bytes  number
 0          0      0     0      1
 
-setting         value
-retention.ms    -1 (default)
-cleanup.policy  compact,delete
+setting                value
+retention.ms           -1 (default)
+retention.bytes        -1 (default)
+cleanup.policy         compact,delete
+delete.retention.ms    86400000 (default)
+min.compaction.lag.ms  0 (default)
+max.message.bytes      10518528 (default)
 `), at(t, s, "topic describe", "orders"))
 	require.Equal(t, ok(`{"topic":"orders","partitions":8,"settings":{"retention.ms":"5"}}`+"\n"), ignoreStderr(at(t, s, "topic alter", "orders retention.ms=5 --partitions 8 --json")))
 	require.Contains(t, at(t, s, "topic describe", "orders --json").stdout, `"settings":[{"name":"retention.ms","value":"5","default":false},`)
@@ -27,7 +31,7 @@ cleanup.policy  compact,delete
 	requireFailure(t, s, `create topic "a": unknown setting "retention"`, at(t, s, "topic create", "a retention=5"))
 	requireFailure(t, s, `the settings were changed, but not the number of partitions: add partitions to topic "orders"`, at(t, s, "topic alter", "orders retention.ms=6 --partitions 1"))
 	require.Equal(t, ok("created 2 topics\n"), lines(t, s, "a\nb\n", "topic create", "retention.ms=7"))
-	require.Contains(t, at(t, s, "topic describe", "b").stdout, "retention.ms    7\n")
+	require.Contains(t, at(t, s, "topic describe", "b").stdout, "retention.ms           7\n")
 }
 
 func ignoreStderr(r result) result {
@@ -63,7 +67,7 @@ func TestTrim(t *testing.T) {
 	require.Equal(t, ok("orders/1 starts at offset 2\n"), at(t, s, "topic trim", "orders --partition 1 --before 0 --yes"), "these records were removed already")
 	requireFailure(t, s, "remove records before offset 6 of orders/1 via HOST: invalid_offset", at(t, s, "topic trim", "orders --partition 1 --before 6 --yes"))
 	require.Equal(t, ok(`{"topic":"orders","partition":1,"first_offset":5}`+"\n"), at(t, s, "topic trim", "orders --partition 1 --before end --yes --json"))
-	require.Contains(t, at(t, s, "topic describe", "orders").stdout, "1          5      5     500    2\n")
+	require.Contains(t, at(t, s, "topic describe", "orders").stdout, "1          5      5     245    2\n")
 	require.Equal(t, ok("default/0 starts at offset 0\n"), at(t, s, "topic trim", "default --before end --yes"))
 	requireFailure(t, s, `topic "lost" does not exist`, at(t, s, "topic trim", "lost --before 1 --yes"))
 

@@ -12,14 +12,12 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/backup"
 	"github.com/zue-log/zue/server"
-	"github.com/zue-log/zue/tests/harness"
+	"github.com/zue-log/zue/tests/harness/member"
 )
 
 // backUp writes a backup with three records into a directory, and as an archive. It returns the path of the first.
 func backUp(t *testing.T, dir, archive string) string {
-	m, err := server.StartMember(server.MemberOptions{Dir: t.TempDir(), Listener: harness.Listen(t).(server.Listener)})
-	require.NoError(t, err)
-	defer func() { require.NoError(t, m.Stop(t.Context())) }()
+	m := member.Start(t, server.MemberOptions{})
 	c, err := client.Dial(t.Context(), []string{m.Addr().String()}, client.Options{})
 	require.NoError(t, err)
 	defer c.Close()
@@ -49,10 +47,10 @@ func TestVerify(t *testing.T) {
 		return out.String(), errs.String()
 	}
 	for given, path := range map[string]string{dir: newest, newest: newest, archive: archive} {
-		text, _ := verify(exitOK, given)
+		text, _ := verify(0, given)
 		require.Contains(t, text, filepath.Base(path)+" is complete and undamaged")
 		require.Contains(t, text, "default  1           3")
-		text, _ = verify(exitOK, given, "--json")
+		text, _ = verify(0, given, "--json")
 		var c backupContents
 		require.NoError(t, json.Unmarshal([]byte(text), &c))
 		require.Equal(t, []backupTopic{{"default", 1, 3}}, c.Topics)

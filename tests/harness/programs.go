@@ -1,4 +1,5 @@
-// Package programs helps tests that run the real zue-server and zue-client.
+// Package harness runs the real zue-server and zue-client for tests. It imports no package of Zue, so the tests of each one
+// can use it.
 package harness
 
 import (

@@ -2,18 +2,13 @@
 package integration
 
 import (
-	"bufio"
-	"bytes"
 	"encoding/binary"
 	"fmt"
 	"io"
 	"net"
 	"os"
-	"os/exec"
-	"regexp"
 	"strconv"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -27,144 +22,66 @@ func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
 
 // server is a running zue-server.
 type server struct {
+	*harness.Node
 	t    *testing.T
-	dir  string
-	host string
 	port string
-	cmd  *exec.Cmd
-	log  *logWatch
-	done chan error // gets the result of Wait
 }
 
-// logWatch collects a server's log and detects when the server listens.
-type logWatch struct {
-	harness.Output
-	listening chan string // gets the address
-}
-
-var listening = regexp.MustCompile(`msg=listening address=(\S+)`)
-
-func (w *logWatch) follow(r io.Reader) {
-	lines := bufio.NewScanner(r)
-	for lines.Scan() {
-		fmt.Fprintln(w, lines.Text())
-		if m := listening.FindStringSubmatch(lines.Text()); m != nil {
-			w.listening <- m[1]
-		}
-	}
-}
-
-// startServer runs a server on a free port and waits until it listens. The server is killed at the end of the test if
-// it is still running.
-func startServer(t *testing.T, dir string, flags ...string) *server {
+// newServer returns a server with a fixed port, so that restart can use it again.
+func newServer(t *testing.T, dir string, flags ...string) *server {
 	t.Helper()
-	return startServerAt(t, strconv.Itoa(harness.FreePorts(t, 1)[0]), dir, flags...) // a fixed port, so that restart can use it again
-}
-
-// startServerAt is like startServer, on the given port.
-func startServerAt(t *testing.T, port, dir string, flags ...string) *server {
-	t.Helper()
-	return startCommand(t, dir, exec.Command(harness.Server, append([]string{port, dir}, flags...)...))
-}
-
-// startIgnoring is like startServer, but the server starts with SIGINT and SIGTERM ignored.
-func startIgnoring(t *testing.T, dir string) *server {
-	t.Helper()
-	return startCommand(t, dir, exec.Command("/bin/sh", "-c", `trap "" INT TERM; exec "$0" 0 "$1"`, harness.Server, dir))
-}
-
-// startCommand is like startServer, with a command that runs or becomes the server.
-func startCommand(t *testing.T, dir string, cmd *exec.Cmd) *server {
-	t.Helper()
-	s := &server{t: t, dir: dir, cmd: cmd, log: &logWatch{listening: make(chan string, 1)}, done: make(chan error, 1)}
-	stderr, err := s.cmd.StderrPipe()
-	require.NoError(t, err)
-	require.NoError(t, s.cmd.Start())
-	go func() {
-		s.log.follow(stderr)
-		s.done <- cmd.Wait()
-	}()
-	t.Cleanup(func() {
-		if s.cmd != nil {
-			s.kill()
-		}
-		if t.Failed() {
-			t.Logf("log of the server:\n%s", s.log)
-		}
-	})
-	select {
-	case addr := <-s.log.listening:
-		s.host, s.port, err = net.SplitHostPort(addr)
-		require.NoError(t, err)
-	case err := <-s.done:
-		s.cmd = nil
-		t.Fatalf("the server exited: %v\n%s", err, s.log)
-	case <-time.After(30 * time.Second):
-		t.Fatal("the server did not listen within 30 s")
-	}
+	s := &server{Node: harness.NewNode(t, 1, flags...), t: t}
+	s.Dir = dir
 	return s
 }
 
-func (s *server) addr() string { return net.JoinHostPort(s.host, s.port) }
-
-// stop sends a signal and returns the result of Wait.
-func (s *server) stop(sig syscall.Signal) error {
+// listen starts the server and waits until it listens. wrapper is for [harness.Node.Start].
+func (s *server) listen(wrapper ...string) *server {
 	s.t.Helper()
-	require.NoError(s.t, s.cmd.Process.Signal(sig))
-	s.cmd = nil
-	select {
-	case err := <-s.done:
-		return err
-	case <-time.After(30 * time.Second):
-		s.t.Fatal("the server did not exit within 30 s")
-		return nil
-	}
+	s.Start(wrapper...)
+	s.port = s.Await(`msg=listening address=127.0.0.1:(\d+)\s`)[1]
+	s.Port, _ = strconv.Atoi(s.port)
+	return s
 }
 
-// kill sends SIGKILL.
-func (s *server) kill() { _ = s.stop(syscall.SIGKILL) }
+// startServer runs a server on a free port and waits until it listens.
+func startServer(t *testing.T, dir string, flags ...string) *server {
+	t.Helper()
+	return newServer(t, dir, flags...).listen()
+}
+
+// startIgnoring is like startServer, but the server chooses its port, and starts with SIGINT and SIGTERM ignored.
+func startIgnoring(t *testing.T, dir string) *server {
+	t.Helper()
+	s := newServer(t, dir)
+	s.Port = 0
+	return s.listen("/bin/sh", "-c", `trap "" INT TERM; exec "$@"`, "sh")
+}
 
 // restart starts a server on the same directory and port.
 func (s *server) restart() *server {
 	s.t.Helper()
-	return startServerAt(s.t, s.port, s.dir)
-}
-
-// result is the exit code and output of zue-client.
-type result struct {
-	code           int
-	stdout, stderr string
-}
-
-// runClient runs zue-client.
-func runClient(t *testing.T, stdin io.Reader, args ...string) result {
-	t.Helper()
-	var stdout, stderr bytes.Buffer
-	cmd := exec.Command(harness.Client, args...)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = stdin, &stdout, &stderr
-	err := cmd.Run()
-	if _, exited := err.(*exec.ExitError); err != nil && !exited {
-		require.NoError(t, err)
-	}
-	return result{cmd.ProcessState.ExitCode(), stdout.String(), stderr.String()}
+	next := newServer(s.t, s.Dir)
+	next.Port = s.Port
+	return next.listen()
 }
 
 // append runs "zue-client append" and returns the printed offset.
 func (s *server) append(key, value string) string {
 	s.t.Helper()
-	r := runClient(s.t, nil, "append", s.host, s.port, "--", key, value)
-	require.Zero(s.t, r.code, r.stderr)
-	require.Empty(s.t, r.stderr)
-	return strings.TrimSuffix(r.stdout, "\n")
+	r := harness.RunClient(s.t, nil, "append", s.Host, s.port, "--", key, value)
+	require.Zero(s.t, r.Code, r.Stderr)
+	require.Empty(s.t, r.Stderr)
+	return strings.TrimSuffix(r.Stdout, "\n")
 }
 
 // read runs "zue-client read" and returns the printed value.
 func (s *server) read(offset string) string {
 	s.t.Helper()
-	r := runClient(s.t, nil, "read", s.host, s.port, offset)
-	require.Zero(s.t, r.code, r.stderr)
-	require.Empty(s.t, r.stderr)
-	return strings.TrimSuffix(r.stdout, "\n")
+	r := harness.RunClient(s.t, nil, "read", s.Host, s.port, offset)
+	require.Zero(s.t, r.Code, r.Stderr)
+	require.Empty(s.t, r.Stderr)
+	return strings.TrimSuffix(r.Stdout, "\n")
 }
 
 // socket is a client that shares no code with Zue. It encodes the protocol itself.
@@ -175,7 +92,7 @@ type socket struct {
 
 func (s *server) dial() socket {
 	s.t.Helper()
-	c, err := net.Dial("tcp", s.addr())
+	c, err := net.Dial("tcp", s.Address())
 	require.NoError(s.t, err)
 	require.NoError(s.t, c.SetDeadline(time.Now().Add(60*time.Second)))
 	s.t.Cleanup(func() { c.Close() })

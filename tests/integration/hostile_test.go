@@ -24,7 +24,7 @@ import (
 // memory returns the server's private memory in bytes, without mapped files.
 func (s *server) memory() int64 {
 	s.t.Helper()
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", s.cmd.Process.Pid))
+	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", s.Cmd.Process.Pid))
 	require.NoError(s.t, err)
 	m := regexp.MustCompile(`RssAnon:\s+(\d+) kB`).FindSubmatch(b)
 	require.NotNil(s.t, m)
@@ -137,13 +137,13 @@ func TestHostileClients(t *testing.T) {
 	_, err := good.append(nil, large)
 	require.NoError(t, err)
 
-	fillTopic(t, s.addr())
+	fillTopic(t, s.Address())
 
 	var wg sync.WaitGroup
 	var conns []net.Conn
 	for name, run := range attacks {
 		for i := range each {
-			c, err := net.Dial("tcp", s.addr())
+			c, err := net.Dial("tcp", s.Address())
 			require.NoError(t, err, name)
 			conns = append(conns, c)
 			wg.Go(func() { run(c, rand.New(rand.NewPCG(uint64(i), 0))) })
@@ -168,7 +168,7 @@ func TestHostileClients(t *testing.T) {
 	}
 	wg.Wait()
 	require.NoError(t, good.Close())
-	require.NoError(t, s.stop(syscall.SIGTERM))
+	require.NoError(t, s.End(syscall.SIGTERM))
 }
 
 // TestIdleConnections opens 10,000 connections, or as many as the limit on open files allows.
@@ -180,7 +180,7 @@ func TestIdleConnections(t *testing.T) {
 	s := startServer(t, t.TempDir())
 	before := s.memory()
 	for range n {
-		c, err := net.Dial("tcp", s.addr())
+		c, err := net.Dial("tcp", s.Address())
 		require.NoError(t, err)
 		defer c.Close()
 	}
@@ -191,5 +191,5 @@ func TestIdleConnections(t *testing.T) {
 	each := (s.memory() - before) / int64(n)
 	t.Logf("%d idle connections: %d bytes each", n, each)
 	require.Less(t, each, int64(24<<10))
-	require.NoError(t, s.stop(syscall.SIGTERM))
+	require.NoError(t, s.End(syscall.SIGTERM))
 }

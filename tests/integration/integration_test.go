@@ -29,11 +29,11 @@ func TestAppendAndRead(t *testing.T) {
 	require.Equal(t, "hello", s.read("0"))
 	require.Equal(t, "two words", s.read("1"))
 
-	r := runClient(t, nil, "append", "--json", s.host, s.port, "k", "v")
-	require.Equal(t, result{0, "{\"offset\":2}\n", ""}, r)
-	r = runClient(t, nil, "read", s.host, s.port, "2", "--json")
-	require.JSONEq(t, `{"offset":2,"key":"k","value":"v"}`, r.stdout)
-	require.Zero(t, r.code)
+	r := harness.RunClient(t, nil, "append", "--json", s.Host, s.port, "k", "v")
+	require.Equal(t, harness.Result{Stdout: "{\"offset\":2}\n"}, r)
+	r = harness.RunClient(t, nil, "read", s.Host, s.port, "2", "--json")
+	require.JSONEq(t, `{"offset":2,"key":"k","value":"v"}`, r.Stdout)
+	require.Zero(t, r.Code)
 }
 
 func TestNullAndEmptyKeys(t *testing.T) {
@@ -41,9 +41,9 @@ func TestNullAndEmptyKeys(t *testing.T) {
 	s.append("-", "null key")
 	s.append("", "empty key")
 	for offset, want := range []any{nil, ""} {
-		r := runClient(t, nil, "read", s.host, s.port, strconv.Itoa(offset), "--json")
+		r := harness.RunClient(t, nil, "read", s.Host, s.port, strconv.Itoa(offset), "--json")
 		var got map[string]any
-		require.NoError(t, json.Unmarshal([]byte(r.stdout), &got), r.stderr)
+		require.NoError(t, json.Unmarshal([]byte(r.Stdout), &got), r.Stderr)
 		require.Contains(t, got, "key")
 		require.Equal(t, want, got["key"])
 	}
@@ -69,13 +69,13 @@ func TestValueSizes(t *testing.T) {
 		for i, want := range values {
 			_, got := c.read(uint64(i))
 			require.True(t, bytes.Equal(want, got), "value of %d bytes", len(want))
-			r := runClient(t, nil, "read", "--raw", s.host, s.port, strconv.Itoa(i))
-			require.Zero(t, r.code, r.stderr)
-			require.True(t, r.stdout == string(want), "value of %d bytes by zue-client", len(want))
+			r := harness.RunClient(t, nil, "read", "--raw", s.Host, s.port, strconv.Itoa(i))
+			require.Zero(t, r.Code, r.Stderr)
+			require.True(t, r.Stdout == string(want), "value of %d bytes by zue-client", len(want))
 		}
 	}
 	check(s)
-	require.NoError(t, s.stop(syscall.SIGTERM))
+	require.NoError(t, s.End(syscall.SIGTERM))
 	check(s.restart())
 	// A long argument on the command line.
 	s = startServer(t, t.TempDir())
@@ -87,10 +87,10 @@ func TestReadPastTheEnd(t *testing.T) {
 	s := startServer(t, t.TempDir())
 	s.append("-", "only")
 	for _, offset := range []string{"1", "18446744073709551615"} {
-		r := runClient(t, nil, "read", s.host, s.port, offset)
-		require.Equal(t, 1, r.code)
-		require.Empty(t, r.stdout)
-		require.Contains(t, r.stderr, "invalid_offset")
+		r := harness.RunClient(t, nil, "read", s.Host, s.port, offset)
+		require.Equal(t, 1, r.Code)
+		require.Empty(t, r.Stdout)
+		require.Contains(t, r.Stderr, "invalid_offset")
 	}
 }
 
@@ -101,16 +101,16 @@ func TestCleanStopAndRestart(t *testing.T) {
 			require.Equal(t, strconv.Itoa(i), s.append("k", fmt.Sprint("v", i)))
 		}
 		idle := s.dial() // must not delay the stop
-		require.NoError(t, s.stop(sig), "exit code 0")
+		require.NoError(t, s.End(sig), "exit code 0")
 		_, err := idle.Read(make([]byte, 1))
 		require.Error(t, err)
 		s = s.restart()
-		require.Contains(t, s.log.String(), "bytes_scanned=0")
+		require.Contains(t, s.Log.String(), "bytes_scanned=0")
 		for i := range 20 {
 			require.Equal(t, fmt.Sprint("v", i), s.read(strconv.Itoa(i)))
 		}
 		require.Equal(t, "20", s.append("-", "more"))
-		require.NoError(t, s.stop(sig))
+		require.NoError(t, s.End(sig))
 	}
 }
 
@@ -148,7 +148,7 @@ func TestKill(t *testing.T) {
 		case <-time.After(60 * time.Second):
 			t.Error("appends are too slow")
 		}
-		s.kill()
+		s.Kill()
 		wg.Wait()
 	}
 	s := startServer(t, dir)
@@ -196,7 +196,7 @@ func TestManyClients(t *testing.T) {
 func TestRapidConnects(t *testing.T) {
 	s := startServer(t, t.TempDir())
 	for range 500 {
-		c, err := net.Dial("tcp", s.addr())
+		c, err := net.Dial("tcp", s.Address())
 		require.NoError(t, err)
 		require.NoError(t, c.Close())
 	}
@@ -217,16 +217,16 @@ func TestIncompleteFrames(t *testing.T) {
 func TestExitCodesOfTheClient(t *testing.T) {
 	port := strconv.Itoa(harness.FreePorts(t, 1)[0])
 	for _, args := range [][]string{{"append", "127.0.0.1", port, "k", "v"}, {"read", "127.0.0.1", port, "0"}, {"append", "127.0.0.1", port, "--stdin"}} {
-		r := runClient(t, strings.NewReader("x\n"), args...)
-		require.Equal(t, 1, r.code, args)
-		require.Empty(t, r.stdout)
-		require.Contains(t, r.stderr, port, "the error names the port")
+		r := harness.RunClient(t, strings.NewReader("x\n"), args...)
+		require.Equal(t, 1, r.Code, args)
+		require.Empty(t, r.Stdout)
+		require.Contains(t, r.Stderr, port, "the error names the port")
 	}
 	for _, args := range [][]string{{}, {"append"}, {"append", "h", "1", "k"}, {"read", "h", "1", "x"}, {"read", "h", "99999", "0"}, {"no-such"}, {"read", "h", "1", "0", "--no-such"}} {
-		r := runClient(t, nil, args...)
-		require.Equal(t, 2, r.code, args)
-		require.Empty(t, r.stdout)
-		require.Regexp(t, `Examples:\n +zue-client `, r.stderr, "%v: usage errors print examples", args)
+		r := harness.RunClient(t, nil, args...)
+		require.Equal(t, 2, r.Code, args)
+		require.Empty(t, r.Stdout)
+		require.Regexp(t, `Examples:\n +zue-client `, r.Stderr, "%v: usage errors print examples", args)
 	}
 }
 
@@ -236,7 +236,7 @@ func TestExitCodesOfTheServer(t *testing.T) {
 	require.NoError(t, os.WriteFile(file, nil, 0o644))
 	for want, cases := range map[int][][]string{
 		1: {
-			{"0", s.dir},             // directory in use by the other server
+			{"0", s.Dir},             // directory in use by the other server
 			{s.port, t.TempDir()},    // port in use by the other server
 			{"0", file},              // not a directory
 			{"0", file + "/below/x"}, // cannot be created
@@ -299,7 +299,7 @@ func TestEmptyEnvironmentVariables(t *testing.T) {
 		t.Setenv(name, "")
 	}
 	s := startServer(t, t.TempDir())
-	require.Equal(t, "127.0.0.1", s.host)
+	require.Equal(t, "127.0.0.1", s.Host)
 	require.Equal(t, "0", s.append("-", "x"))
 }
 
@@ -320,15 +320,15 @@ func TestSecondSignalEndsTheServer(t *testing.T) {
 			// Once the first byte has arrived, the server is sending.
 			_, err = io.ReadFull(slow, make([]byte, 1))
 			require.NoError(t, err)
-			require.NoError(t, s.cmd.Process.Signal(c.sig))
-			require.Eventually(t, func() bool { return strings.Contains(s.log.String(), "msg=stopping") }, 30*time.Second, time.Millisecond)
-			began, cmd := time.Now(), s.cmd
-			require.Error(t, s.stop(c.sig))
+			s.Signal(c.sig)
+			s.Await("msg=stopping")
+			began, cmd := time.Now(), s.Cmd
+			require.Error(t, s.End(c.sig))
 			require.Equal(t, c.code, cmd.ProcessState.ExitCode())
 			if *harness.Measure {
 				require.Less(t, time.Since(began), 5*time.Second, "the server must not wait 10 s for the client")
 			}
-			require.Equal(t, "1", startServer(t, s.dir).append("-", "after the restart"))
+			require.Equal(t, "1", startServer(t, s.Dir).append("-", "after the restart"))
 		})
 	}
 }
@@ -363,8 +363,8 @@ func TestTextFile(t *testing.T) {
 	f, err := os.Open(path)
 	require.NoError(t, err)
 	defer f.Close()
-	r := runClient(t, f, "append", s.host, s.port, "--stdin")
-	require.Equal(t, result{0, "0 9999\n", ""}, r)
+	r := harness.RunClient(t, f, "append", s.Host, s.port, "--stdin")
+	require.Equal(t, harness.Result{Stdout: "0 9999\n"}, r)
 	check := func(s *server) {
 		c := s.dial()
 		in := make(chan error, 1)
@@ -384,14 +384,14 @@ func TestTextFile(t *testing.T) {
 		require.NoError(t, <-in)
 	}
 	check(s)
-	s.kill()
+	s.Kill()
 	s = s.restart()
 	check(s)
 	require.Equal(t, lines[4321], s.read("4321"))
-	r = runClient(t, strings.NewReader("one more\nand another\n"), "append", s.host, s.port, "--stdin", "--json")
-	require.JSONEq(t, `{"records":2,"first_offset":10000,"last_offset":10001}`, r.stdout)
-	r = runClient(t, strings.NewReader(""), "append", s.host, s.port, "--stdin")
-	require.Equal(t, result{0, "", ""}, r)
+	r = harness.RunClient(t, strings.NewReader("one more\nand another\n"), "append", s.Host, s.port, "--stdin", "--json")
+	require.JSONEq(t, `{"records":2,"first_offset":10000,"last_offset":10001}`, r.Stdout)
+	r = harness.RunClient(t, strings.NewReader(""), "append", s.Host, s.port, "--stdin")
+	require.Equal(t, harness.Result{}, r)
 }
 
 // TestKillDuringStdin kills the server during "append --stdin". The client fails, and the lines that were read before
@@ -399,7 +399,7 @@ func TestTextFile(t *testing.T) {
 func TestKillDuringStdin(t *testing.T) {
 	s := startServer(t, t.TempDir())
 	pr, pw := io.Pipe()
-	cmd := exec.Command(harness.Client, "append", s.host, s.port, "--stdin", "--json")
+	cmd := exec.Command(harness.Client, "append", s.Host, s.port, "--stdin", "--json")
 	var stderr bytes.Buffer
 	cmd.Stdin, cmd.Stderr = pr, &stderr
 	require.NoError(t, cmd.Start())
@@ -417,7 +417,7 @@ func TestKillDuringStdin(t *testing.T) {
 		typ, _, err := c.response()
 		return err == nil && typ == 4
 	}, 60*time.Second, 5*time.Millisecond)
-	s.kill()
+	s.Kill()
 	require.Error(t, cmd.Wait())
 	require.NoError(t, pr.Close()) // ends the writer
 	require.Equal(t, 1, cmd.ProcessState.ExitCode(), stderr.String())
@@ -436,18 +436,18 @@ func TestIdempotentStdin(t *testing.T) {
 	for i := range n {
 		fmt.Fprintf(&lines, "line %d\n", i)
 	}
-	got := make(chan result, 1)
+	got := make(chan harness.Result, 1)
 	go func() {
-		got <- runClient(t, &lines, "append", s.host, s.port, "--stdin", "--idempotent", "--batch-bytes", "5000", "--timeout", "60s")
+		got <- harness.RunClient(t, &lines, "append", s.Host, s.port, "--stdin", "--idempotent", "--batch-bytes", "5000", "--timeout", "60s")
 	}()
 	for _, reached := range []string{"10000", "60000", "100000"} {
 		require.Eventually(t, func() bool {
-			return runClient(t, nil, "read", s.host, s.port, reached).code == 0
+			return harness.RunClient(t, nil, "read", s.Host, s.port, reached).Code == 0
 		}, 60*time.Second, time.Millisecond)
-		s.kill()
+		s.Kill()
 		s = s.restart()
 	}
-	require.Equal(t, result{0, "0 199999\n", ""}, <-got)
+	require.Equal(t, harness.Result{Stdout: "0 199999\n"}, <-got)
 	for _, i := range []int{0, 10_000, 10_001, 150_000, n - 1} {
 		require.Equal(t, fmt.Sprint("line ", i), s.read(strconv.Itoa(i)))
 	}

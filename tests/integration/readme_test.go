@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -45,15 +46,10 @@ func (s shell) run(code int, script string) string {
 
 // serve runs a server until the test ends. It returns when the server has printed ready.
 func (s shell) serve(command, ready string) *harness.Output {
-	out, server := &harness.Output{}, s.command("exec "+command)
-	server.Stdout, server.Stderr = out, out
-	require.NoError(s.t, server.Start())
-	s.t.Cleanup(func() {
-		require.NoError(s.t, server.Process.Signal(syscall.SIGTERM))
-		require.NoError(s.t, server.Wait(), out.String())
-	})
-	require.Eventually(s.t, func() bool { return strings.Contains(out.String(), ready) }, time.Minute, 10*time.Millisecond)
-	return out
+	server := harness.Start(s.t, s.command("exec "+command))
+	s.t.Cleanup(func() { require.NoError(s.t, server.End(syscall.SIGTERM), "%s", server.Log) })
+	server.Await(regexp.QuoteMeta(ready))
+	return server.Log
 }
 
 // document returns a file, by its path from the root of the repository.

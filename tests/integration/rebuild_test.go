@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -42,21 +41,13 @@ func survivor(t *testing.T, while func(dir, port string)) string {
 	dir := t.TempDir()
 	ports := harness.FreePorts(t, 3)
 	port := strconv.Itoa(ports[0])
-	cmd := exec.Command(harness.Server, "dev", "--dir", dir, "--port", port)
-	out, err := cmd.StdoutPipe()
-	require.NoError(t, err)
-	require.NoError(t, cmd.Start())
-	started := make([]byte, 1) // it prints when the cluster works
-	_, err = io.ReadFull(out, started)
-	require.NoError(t, err)
+	dev := harness.Start(t, exec.Command(harness.Server, "dev", "--dir", dir, "--port", port))
+	dev.Await("Ctrl-C stops")
 	fill(t, port)
 	living := filepath.Join(t.TempDir(), "node2")
 	require.NoError(t, os.CopyFS(living, os.DirFS(filepath.Join(dir, "node2"))))
 	while(living, strconv.Itoa(ports[1]))
-	require.NoError(t, cmd.Process.Signal(syscall.SIGINT))
-	_, err = io.Copy(io.Discard, out)
-	require.NoError(t, err)
-	require.NoError(t, cmd.Wait())
+	require.NoError(t, dev.End(syscall.SIGINT))
 	return filepath.Join(dir, "node2")
 }
 
@@ -111,9 +102,9 @@ func testKilled(t *testing.T, want map[int]uint64, result string, args ...string
 	require.Greater(t, kills, 1)
 	require.Equal(t, want, values(t, result))
 	s := startServer(t, result)
-	out, err := exec.Command(harness.Client, "append", s.host, s.port, "key", "value").CombinedOutput()
+	out, err := exec.Command(harness.Client, "append", s.Host, s.port, "key", "value").CombinedOutput()
 	require.NoError(t, err, "%s", out)
-	require.NoError(t, s.stop(syscall.SIGTERM))
+	require.NoError(t, s.End(syscall.SIGTERM))
 	require.Equal(t, want, values(t, result))
 }
 
@@ -139,7 +130,7 @@ func TestSalvage(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	s := startServer(t, dir)
 	fill(t, s.port)
-	s.kill()
+	s.Kill()
 	want := values(t, dir)
 	damage(t, dir, "value 2000 ")
 	out, err := exec.Command(harness.Server, "0", dir).CombinedOutput()
@@ -168,10 +159,10 @@ func TestRebuildForScripts(t *testing.T) {
 	}
 	s := startServer(t, dir)
 	for _, value := range []string{"first", "second", "third"} {
-		output(harness.Client, "append", s.host, s.port, "-", value)
-		output(harness.Client, "backup", s.host, s.port, backups)
+		output(harness.Client, "append", s.Host, s.port, "-", value)
+		output(harness.Client, "backup", s.Host, s.port, backups)
 	}
-	require.NoError(t, s.stop(syscall.SIGTERM))
+	require.NoError(t, s.End(syscall.SIGTERM))
 	require.Regexp(t, `^{"data_dir":".*/new","changed":true,"cluster":"\w{16}","node":1,"end_offset":3}\n$`,
 		output(harness.Server, "restore", backups, filepath.Join(tmp, "new"), "--json"), "it takes the newest backup")
 	require.Regexp(t, `^{"data_dir":".*/data","changed":false}\n$`, output(harness.Server, "salvage", dir, "--json"))
@@ -225,9 +216,9 @@ func TestUsersSurviveRebuilds(t *testing.T) {
 	require.NoError(t, os.WriteFile(secret, []byte("a secret with 32 or more characters"), 0o600))
 	require.NoError(t, os.WriteFile(password, []byte("a password"), 0o600))
 	run := func(args ...string) string {
-		r := runClient(t, strings.NewReader("a password"), args...)
-		require.Zero(t, r.code, r.stderr)
-		return r.stdout
+		r := harness.RunClient(t, strings.NewReader("a password"), args...)
+		require.Zero(t, r.Code, r.Stderr)
+		return r.Stdout
 	}
 	asRoot := func(args ...string) string {
 		return run(append(args, "--user", "root", "--password-file", password)...)
@@ -236,17 +227,17 @@ func TestUsersSurviveRebuilds(t *testing.T) {
 		out, err := exec.Command(harness.Server, args...).CombinedOutput()
 		require.NoError(t, err, "%s", out)
 		s := startServer(t, dir, "--cluster-secret-file", secret)
-		require.Contains(t, runClient(t, nil, "read", s.host, s.port, "0").stderr, "requires a login")
+		require.Contains(t, harness.RunClient(t, nil, "read", s.Host, s.port, "0").Stderr, "requires a login")
 		return s
 	}
 	dir := survivor(t, func(dir, port string) { // the answer of node 2 says that it has the user
 		run("user", "add", "127.0.0.1", port, "root", "--key-file", filepath.Join(dir, "admin.key"))
 	})
 	s := rebuilt(dir, "recover", dir, "--yes")
-	asRoot("user", "add", s.host, s.port, "newest-user")
+	asRoot("user", "add", s.Host, s.port, "newest-user")
 	archive := filepath.Join(files, "backup.tar")
 	for _, to := range []string{archive, filepath.Join(files, "backups")} {
-		asRoot("backup", s.host, s.port, to)
+		asRoot("backup", s.Host, s.port, to)
 		info, err := os.Stat(backup.Newest(to))
 		require.NoError(t, err)
 		require.Zero(t, info.Mode()&0o007, "other users of the machine can read the hashes in %s", to)
@@ -254,13 +245,13 @@ func TestUsersSurviveRebuilds(t *testing.T) {
 
 	dir = filepath.Join(files, "restored")
 	s = rebuilt(dir, "restore", archive, dir)
-	require.Contains(t, asRoot("user", "list", s.host, s.port), "newest-user")
-	require.NoError(t, s.stop(syscall.SIGTERM))
+	require.Contains(t, asRoot("user", "list", s.Host, s.port), "newest-user")
+	require.NoError(t, s.End(syscall.SIGTERM))
 	damage(t, dir, "newest-user")
 	s = rebuilt(dir, "salvage", dir, "--yes")
-	require.Equal(t, "user  rights\nroot  admin *\n", asRoot("user", "list", s.host, s.port), "the table before the lost one")
+	require.Equal(t, "user  rights\nroot  admin *\n", asRoot("user", "list", s.Host, s.port), "the table before the lost one")
 
 	// A new node knows no users before it has joined.
 	joining := startServer(t, filepath.Join(files, "joining"), "--join", "3", "--cluster-secret-file", secret)
-	require.Contains(t, asRoot("cluster", "add", s.host, s.port, "3", joining.addr()), "node 3 has joined")
+	require.Contains(t, asRoot("cluster", "add", s.Host, s.port, "3", joining.Address()), "node 3 has joined")
 }

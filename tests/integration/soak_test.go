@@ -81,7 +81,7 @@ func TestSoak(t *testing.T) {
 	var wg sync.WaitGroup
 	start := func() *server {
 		server := startServer(t, dir, "--segment-size", "1MiB")
-		addr := server.addr()
+		addr := server.Address()
 		s.addr.Store(&addr)
 		return server
 	}
@@ -94,13 +94,13 @@ func TestSoak(t *testing.T) {
 	for range *soakRounds {
 		load()
 		s.addr.Store(nil)
-		server.kill()
+		server.Kill()
 		server = start()
 	}
 	load()
 	close(s.stop)
 	wg.Wait()
-	require.NoError(t, server.stop(syscall.SIGTERM))
+	require.NoError(t, server.End(syscall.SIGTERM))
 
 	l, err := storage.Open(dir, storage.Options{ReadOnly: true})
 	require.NoError(t, err)

@@ -4,10 +4,6 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"os/exec"
-	"path/filepath"
-	"strconv"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -40,11 +36,8 @@ func TestMain(m *testing.M) {
 // cluster is a cluster of zue-servers. Numbers of nodes begin at 1, indexes at 0.
 type cluster struct {
 	t       *testing.T
-	dir     string
-	ports   []int
 	servers []string // their addresses
-	nodes   []*exec.Cmd
-	logs    []*harness.Output
+	nodes   []*harness.Node
 	client  *kgo.Client
 	admin   *kadm.Client
 }
@@ -54,29 +47,14 @@ func newCluster(t *testing.T) *cluster { return newClusterOf(t, 3) }
 
 // newClusterOf starts a cluster and waits until it has a leader. The servers are killed at the end of the test.
 func newClusterOf(t *testing.T, n int) *cluster {
-	c := &cluster{t: t, dir: t.TempDir(), ports: harness.FreePorts(t, n), nodes: make([]*exec.Cmd, n), logs: make([]*harness.Output, n)}
-	var conf strings.Builder
-	for i, port := range c.ports {
-		role := "follower"
-		if i == 0 {
-			role = "leader" // the first one
-		}
-		fmt.Fprintf(&conf, "node %d 127.0.0.1 %d %s\n", i+1, port, role)
-		c.servers = append(c.servers, fmt.Sprintf("127.0.0.1:%d", port))
-		c.logs[i] = &harness.Output{}
+	c := &cluster{t: t}
+	for i := range n {
+		c.nodes = append(c.nodes, harness.NewNode(t, i+1))
+		c.servers = append(c.servers, c.nodes[i].Address())
 	}
-	conf.WriteString("election_timeout 2000\nheartbeat 300\n") // so that a busy machine causes no elections
-	require.NoError(t, os.WriteFile(filepath.Join(c.dir, "cluster.conf"), []byte(conf.String()), 0o600))
-	t.Cleanup(func() {
-		for i := range c.nodes {
-			c.kill(i)
-			if t.Failed() {
-				t.Logf("log of node %d:\n%s", i+1, c.logs[i])
-			}
-		}
-	})
-	for i := range c.nodes {
-		c.start(i)
+	for _, node := range c.nodes {
+		node.Configure(harness.ClusterConf(c.servers...) + "election_timeout 2000\nheartbeat 300\n") // so that a busy machine causes no elections
+		node.Start()
 	}
 	c.client = c.newClient()
 	c.admin = kadm.NewClient(c.client)
@@ -92,24 +70,6 @@ func (c *cluster) newClient(opts ...kgo.Opt) *kgo.Client {
 	return cl
 }
 
-func (c *cluster) signal(to *exec.Cmd, s syscall.Signal) { require.NoError(c.t, to.Process.Signal(s)) }
-
-func (c *cluster) start(i int) {
-	c.nodes[i] = exec.Command(harness.Server, strconv.Itoa(c.ports[i]), filepath.Join(c.dir, strconv.Itoa(i+1)),
-		filepath.Join(c.dir, "cluster.conf"), strconv.Itoa(i+1))
-	c.nodes[i].Stderr = c.logs[i]
-	require.NoError(c.t, c.nodes[i].Start())
-}
-
-// kill sends SIGKILL and waits until the server has exited.
-func (c *cluster) kill(i int) {
-	if c.nodes[i] != nil && c.nodes[i].Process != nil {
-		_ = c.nodes[i].Process.Signal(syscall.SIGKILL)
-		_ = c.nodes[i].Wait() // its error says "killed"
-	}
-	c.nodes[i] = nil
-}
-
 // leader waits for a leader, and returns its index.
 func (c *cluster) leader() (leader int) {
 	c.eventually("a leader", func(ctx context.Context) error {
@@ -118,7 +78,7 @@ func (c *cluster) leader() (leader int) {
 		if err != nil {
 			return err
 		}
-		if leader = int(m.ControllerID) - 1; leader < 0 || c.nodes[leader] == nil {
+		if leader = int(m.ControllerID) - 1; leader < 0 || c.nodes[leader].Process == nil {
 			return fmt.Errorf("node %d leads", leader+1)
 		}
 		return nil
@@ -136,11 +96,5 @@ func (c *cluster) eventually(what string, holds func(context.Context) error) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), timeout)
 	defer cancel()
-	for err := holds(ctx); err != nil; err = holds(ctx) {
-		select {
-		case <-time.After(20 * time.Millisecond):
-		case <-ctx.Done():
-			c.t.Fatalf("timed out after %v waiting for %s: %v", timeout, what, err)
-		}
-	}
+	harness.Eventually(c.t, what, func() error { return holds(ctx) })
 }

@@ -67,10 +67,10 @@ func TestLeaderKilled(t *testing.T) {
 			return err
 		})
 		leader := c.leader()
-		c.kill(leader)
+		c.nodes[leader].Kill()
 		t.Logf("killed node %d", leader+1)
 		c.leader()
-		c.start(leader)
+		c.nodes[leader].Start()
 	}
 	for _, f := range running {
 		t.Run(f.name, func(t *testing.T) {
@@ -142,11 +142,11 @@ func TestStartingNode(t *testing.T) {
 	i := (c.leader() + 1) % len(c.nodes)
 	c.createTopic("known", 1)
 	for _, topic := range []string{"known", "missed"} {
-		c.kill(i)
+		c.nodes[i].Kill()
 		if topic == "missed" {
 			c.createTopic(topic, 1)
 		}
-		c.start(i)
+		c.nodes[i].Start()
 		c.eventually("the port", func(context.Context) error {
 			conn, err := net.Dial("tcp", c.servers[i])
 			if err == nil {

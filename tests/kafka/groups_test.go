@@ -60,6 +60,8 @@ func (g *group) join(session time.Duration) *exec.Cmd {
 	return m
 }
 
+func (g *group) signal(m *exec.Cmd, s syscall.Signal) { require.NoError(g.t, m.Process.Signal(s)) }
+
 // stop stops a member cleanly.
 func (g *group) stop(m *exec.Cmd) {
 	g.signal(m, syscall.SIGTERM)
@@ -227,9 +229,9 @@ func TestCoordinatorKilled(t *testing.T) {
 	kill := func() {
 		each(func(g *group) { committed[g] = g.awaitCommitted(1) })
 		leader := c.leader()
-		c.kill(leader)
+		c.nodes[leader].Kill()
 		c.leader()
-		c.start(leader)
+		c.nodes[leader].Start()
 		each(func(g *group) {
 			if g.name != "kafka-go" { // it may go back by itself: see awaitNoLag
 				require.GreaterOrEqual(t, g.awaitCommitted(0), committed[g], g.name)

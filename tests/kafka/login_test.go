@@ -63,24 +63,16 @@ func TestLogin(t *testing.T) {
 // startSecured starts a server with TLS and users. admin runs a command of zue-client, and returns its output.
 func startSecured(t *testing.T) (l login, admin func(t *testing.T, command string, args ...string) string) {
 	dir, port := t.TempDir(), strconv.Itoa(harness.FreePorts(t, 1)[0])
-	server := exec.CommandContext(t.Context(), harness.Server, "dev", "--tls", "--nodes", "1", "--dir", dir, "--port", port)
-	out, err := server.StdoutPipe()
-	require.NoError(t, err)
-	require.NoError(t, server.Start())
-	t.Cleanup(func() { _ = server.Wait() }) // its error says "killed"
-	_, err = out.Read(make([]byte, 1))      // it prints when it works
-	require.NoError(t, err)
+	harness.Start(t, exec.Command(harness.Server, "dev", "--tls", "--nodes", "1", "--dir", dir, "--port", port)).Await("Ctrl-C stops")
 	l = login{server: "127.0.0.1:" + port, caFile: filepath.Join(dir, "ca.pem"), tls: &tls.Config{RootCAs: x509.NewCertPool()}, password: "a password"}
 	ca, err := os.ReadFile(l.caFile)
 	require.NoError(t, err)
 	l.tls.RootCAs.AppendCertsFromPEM(ca)
 	admin = func(t *testing.T, command string, args ...string) string {
 		first := append(strings.Fields(command), "127.0.0.1", port, "--tls-ca", l.caFile, "--key-file", filepath.Join(dir, "secret"))
-		cmd := exec.Command(harness.Client, append(first, args...)...)
-		cmd.Stdin = strings.NewReader(l.password)
-		out, err := cmd.CombinedOutput()
-		require.NoError(t, err, "%s", out)
-		return string(out)
+		r := harness.RunClient(t, strings.NewReader(l.password), append(first, args...)...)
+		require.Zero(t, r.Code, r.Stderr)
+		return r.Stdout + r.Stderr
 	}
 	admin(t, "user add", "root")
 	return l, admin

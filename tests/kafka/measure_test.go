@@ -109,7 +109,7 @@ func (c *cluster) consumeAll(t *testing.T, n int) {
 
 // leaderTime returns the processor time that the leader has used.
 func (c *cluster) leaderTime() (sum time.Duration) {
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", c.nodes[c.leader()].Process.Pid))
+	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", c.nodes[c.leader()].Cmd.Process.Pid))
 	require.NoError(c.t, err)
 	fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
 	for _, ticks := range fields[11:13] { // in user mode and in the kernel; 100 are a second

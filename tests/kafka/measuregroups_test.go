@@ -48,7 +48,7 @@ func TestIdleGroups(t *testing.T) {
 
 // leaderMegabytes returns a field of the leader's /proc/pid/status.
 func (c *cluster) leaderMegabytes(field string) float64 {
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", c.nodes[c.leader()].Process.Pid))
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", c.nodes[c.leader()].Cmd.Process.Pid))
 	require.NoError(c.t, err)
 	_, rest, _ := strings.Cut(string(status), field+":")
 	var kib float64

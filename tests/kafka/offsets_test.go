@@ -60,16 +60,16 @@ func TestOffsetsNeverGoBack(t *testing.T) {
 	leader := c.leader()
 	conn := dial(t, c.servers[leader])
 	_ = check(conn) // the leader has accepted the connection
-	c.signal(c.nodes[leader], syscall.SIGSTOP)
+	c.nodes[leader].Signal(syscall.SIGSTOP)
 	awaitRead(acknowledged.Load() + 50)
-	_ = check(waking{conn, func() { c.signal(c.nodes[leader], syscall.SIGCONT) }}) // a refusal is right
+	_ = check(waking{conn, func() { c.nodes[leader].Signal(syscall.SIGCONT) }}) // a refusal is right
 
 	for _, victims := range [][]int{{c.leader()}, {0, 1, 2}} {
 		for _, i := range victims {
-			c.kill(i)
+			c.nodes[i].Kill()
 		}
 		for _, i := range victims {
-			c.start(i)
+			c.nodes[i].Start()
 		}
 		func() {
 			committing.Lock() // a new commit would hide the loss of the last one

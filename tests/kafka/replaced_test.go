@@ -3,9 +3,6 @@ package kafka
 import (
 	"context"
 	"fmt"
-	"os"
-	"path/filepath"
-	"strconv"
 	"testing"
 	"time"
 
@@ -83,11 +80,11 @@ func endless(ctx context.Context, resume <-chan struct{}) <-chan record {
 // replace starts a new cluster with empty directories at the same addresses.
 func (c *cluster) replace() {
 	for i := range c.nodes {
-		c.kill(i)
-		require.NoError(c.t, os.RemoveAll(filepath.Join(c.dir, strconv.Itoa(i+1))))
+		c.nodes[i].Kill()
+		c.nodes[i].Wipe()
 	}
 	for i := range c.nodes {
-		c.start(i)
+		c.nodes[i].Start()
 	}
 	c.client = c.newClient()
 	c.admin = kadm.NewClient(c.client)

@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -26,6 +25,7 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/tests/harness"
+	"github.com/zue-log/zue/tests/harness/member"
 )
 
 var screenshots = flag.String("screenshots", "", "directory for screenshots")
@@ -41,31 +41,16 @@ func startCluster(t *testing.T) *cluster {
 	t.Helper()
 	c := &cluster{t: t}
 	var listeners []*net.TCPListener
-	var text strings.Builder
-	for i := range 3 {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		require.NoError(t, err)
-		listeners = append(listeners, l.(*net.TCPListener))
-		role := "follower"
-		if i == 0 {
-			role = "leader"
-		}
-		fmt.Fprintf(&text, "node %d 127.0.0.1 %d %s\n", i+1, l.Addr().(*net.TCPAddr).Port, role)
-	}
-	cfg, err := conf.Parse([]byte(text.String()))
-	require.NoError(t, err)
 	var addresses []string
-	for i, l := range listeners {
-		m, err := server.StartMember(server.MemberOptions{Dir: t.TempDir(), Conf: cfg, Self: core.NodeID(i + 1), Listener: l})
-		require.NoError(t, err)
-		c.members = append(c.members, m)
-		addresses = append(addresses, l.Addr().String())
+	for i := range 3 {
+		listeners = append(listeners, harness.Listen(t).(*net.TCPListener))
+		addresses = append(addresses, listeners[i].Addr().String())
 	}
-	t.Cleanup(func() {
-		for _, m := range c.members {
-			_ = m.Stop(t.Context())
-		}
-	})
+	cfg, err := conf.Parse([]byte(harness.ClusterConf(addresses...)))
+	require.NoError(t, err)
+	for i, l := range listeners {
+		c.members = append(c.members, member.Start(t, server.MemberOptions{Conf: cfg, Self: core.NodeID(i + 1), Listener: l}))
+	}
 	c.client, err = client.Dial(t.Context(), addresses, client.Options{})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = c.client.Close() })

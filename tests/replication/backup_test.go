@@ -28,7 +28,7 @@ type backups struct {
 // start starts a backup of a node.
 func (b *backups) start(n *node, to string) (cmd *exec.Cmd, stdout, stderr *harness.Output) {
 	b.t.Helper()
-	cmd = exec.Command(harness.Client, "backup", n.host, strconv.Itoa(n.port), to, "--json")
+	cmd = exec.Command(harness.Client, "backup", n.Host, strconv.Itoa(n.Port), to, "--json")
 	stdout, stderr = &harness.Output{}, &harness.Output{}
 	cmd.Stdout, cmd.Stderr = stdout, stderr
 	require.NoError(b.t, cmd.Start())
@@ -70,14 +70,13 @@ func (b *backups) restore(path string, least map[*stream]uint64) {
 	b.t.Helper()
 	verified, err := exec.Command(harness.Server, "verify", path).CombinedOutput()
 	require.NoError(b.t, err, "%s", verified)
-	dir := filepath.Join(b.t.TempDir(), "data")
-	out, err := exec.Command(harness.Server, "restore", path, dir).CombinedOutput()
+	n := &node{b.cluster, harness.NewNode(b.t, 1)}
+	out, err := exec.Command(harness.Server, "restore", path, n.Dir).CombinedOutput()
 	require.NoError(b.t, err, "%s", out)
-	n := &node{cluster: b.cluster, id: 1, host: "127.0.0.1", port: harness.FreePorts(b.t, 1)[0], dir: dir, log: &harness.Output{}}
-	n.p = start(b.t, n.log, (*exec.Cmd).Start, harness.Server, strconv.Itoa(n.port), dir)
-	defer n.kill()
+	n.Start()
+	defer n.Kill()
 	b.eventually("the restored server", func() error {
-		c, err := client.Dial(b.t.Context(), []string{n.address()}, client.Options{NoRetry: true})
+		c, err := client.Dial(b.t.Context(), []string{n.Address()}, client.Options{NoRetry: true})
 		if err == nil {
 			_, err = c.Append(b.t.Context(), nil, []byte("new"))
 			_ = c.Close()
@@ -146,7 +145,7 @@ func TestBackupUnderLoad(t *testing.T) {
 		}
 		return ends
 	}
-	follower := func() *node { return c.nodes[c.leader().id%3] }
+	follower := func() *node { return c.nodes[c.leader().ID%3] }
 
 	killed := false
 	for range 20 { // kill the client before the first backup is complete
@@ -166,10 +165,10 @@ func TestBackupUnderLoad(t *testing.T) {
 
 	<-time.After(retentionAge + time.Second) // so that records expire
 	ends, leader := now(), c.leader()
-	path = b.during(follower(), func(*exec.Cmd) { leader.kill() })
+	path = b.during(follower(), func(*exec.Cmd) { leader.Kill() })
 	require.NotEmpty(t, path)
 	least[path] = ends
-	leader.start()
+	leader.Start()
 	c.waitHealthy()
 
 	archive := filepath.Join(t.TempDir(), "backup.tar")

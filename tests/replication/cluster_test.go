@@ -5,13 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
-	"os/exec"
-	"path/filepath"
 	"slices"
-	"strconv"
-	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -23,7 +17,7 @@ import (
 )
 
 // clusterTimeout is how long tests wait for a change of the cluster's state.
-const clusterTimeout = 60 * time.Second
+const clusterTimeout = harness.Timeout
 
 // cluster is a cluster of zue-servers. Each node has a door, whose address it advertises, so that a test can cut each
 // direction between two nodes.
@@ -39,15 +33,7 @@ type cluster struct {
 // node is a zue-server.
 type node struct {
 	*cluster
-	id     int
-	host   string
-	port   int
-	dir    string
-	conf   string // empty: the node founds no cluster with others
-	flags  []string
-	launch launch
-	log    *harness.Output
-	p      *process // nil: not running
+	*harness.Node
 }
 
 // newCluster starts a cluster of n nodes. lines are added to cluster.conf.
@@ -55,116 +41,49 @@ func newCluster(t testing.TB, n int, lines string, flags ...string) *cluster {
 	t.Helper()
 	c := &cluster{t: t, links: map[[2]int]*link{}, doors: map[int]*door{}}
 	c.connect = c.connectPastDoors
-	for _, port := range harness.FreePorts(t, n) {
-		c.add("127.0.0.1", port, (*exec.Cmd).Start, flags)
+	for range n {
+		c.add(flags)
 	}
 	for _, to := range c.nodes {
 		links := map[int]*link{}
 		for _, from := range c.nodes {
 			if to != from {
-				links[from.id] = newLink()
-				c.links[[2]int{from.id, to.id}] = links[from.id]
+				links[from.ID] = newLink()
+				c.links[[2]int{from.ID, to.ID}] = links[from.ID]
 			}
 		}
-		d := newDoor(t, to.address(), links)
-		c.doors[to.id] = d
-		to.flags = append(slices.Clone(to.flags), "--advertise", d.listener.Addr().String())
+		d := newDoor(t, to.Address(), links)
+		c.doors[to.ID] = d
+		to.Flags = append(slices.Clone(to.Flags), "--advertise", d.listener.Addr().String())
 	}
 	c.startAll(lines)
 	return c
 }
 
 // add adds a node without starting it.
-func (c *cluster) add(host string, port int, launch launch, flags []string) {
-	id, dir := len(c.nodes)+1, c.t.TempDir()
-	c.nodes = append(c.nodes, &node{
-		cluster: c, id: id, host: host, port: port, launch: launch, flags: flags, log: &harness.Output{},
-		dir: filepath.Join(dir, "data"), conf: filepath.Join(dir, "cluster.conf"),
-	})
+func (c *cluster) add(flags []string) *node {
+	n := &node{c, harness.NewNode(c.t, len(c.nodes)+1, flags...)}
+	c.nodes = append(c.nodes, n)
+	return n
 }
 
-// startAll writes cluster.conf for each node and starts the nodes. They are killed at the end of the test.
+// startAll writes cluster.conf for each node and starts the nodes.
 func (c *cluster) startAll(lines string) {
 	c.t.Helper()
 	for _, from := range c.nodes {
-		var conf strings.Builder
+		var addresses []string
 		for _, to := range c.nodes {
-			port, role := to.port, "follower"
-			if d := c.doors[to.id]; d != nil && to != from {
-				port = d.port()
+			address := to.Address()
+			if d := c.doors[to.ID]; d != nil && to != from {
+				address = d.listener.Addr().String()
 			}
-			if to.id == 1 {
-				role = "leader"
-			}
-			fmt.Fprintf(&conf, "node %d %s %d %s\n", to.id, to.host, port, role)
+			addresses = append(addresses, address)
 		}
-		conf.WriteString(lines)
-		require.NoError(c.t, os.WriteFile(from.conf, []byte(conf.String()), 0o600))
+		from.Configure(harness.ClusterConf(addresses...) + lines)
 	}
 	for _, n := range c.nodes {
-		n.killAtEnd()
+		n.Start()
 	}
-	for _, n := range c.nodes {
-		n.start()
-	}
-}
-
-// killAtEnd kills the node when the test ends, and shows its log if the test has failed.
-func (n *node) killAtEnd() {
-	n.t.Cleanup(func() {
-		n.kill()
-		if n.t.Failed() {
-			n.t.Logf("log of node %d:\n%s", n.id, n.log)
-		}
-	})
-}
-
-func (n *node) address() string { return net.JoinHostPort(n.host, strconv.Itoa(n.port)) }
-
-// start starts the node if it is not running.
-func (n *node) start() {
-	n.t.Helper()
-	n.startWith()
-}
-
-// startWith starts the node with a command that runs its last arguments.
-func (n *node) startWith(command ...string) {
-	n.t.Helper()
-	if n.p == nil {
-		args := append(command, harness.Server, strconv.Itoa(n.port), n.dir)
-		if n.conf != "" {
-			args = append(args, n.conf, strconv.Itoa(n.id))
-		}
-		n.p = start(n.t, n.log, n.launch, append(args, n.flags...)...)
-	}
-}
-
-// kill sends SIGKILL.
-func (n *node) kill() {
-	if n.p != nil {
-		_ = n.p.end(n.t, syscall.SIGKILL)
-		n.p = nil
-	}
-}
-
-// stop stops the node gracefully.
-func (n *node) stop() {
-	n.t.Helper()
-	p := n.p
-	n.p = nil
-	require.NoError(n.t, p.end(n.t, syscall.SIGTERM), "%s", n.log)
-}
-
-// wipe deletes the data of a node that is not running.
-func (n *node) wipe() {
-	n.t.Helper()
-	require.Nil(n.t, n.p)
-	require.NoError(n.t, os.RemoveAll(n.dir))
-}
-
-func (n *node) signal(sig syscall.Signal) {
-	n.t.Helper()
-	require.NoError(n.t, n.p.cmd.Process.Signal(sig))
 }
 
 // cut cuts or restores the direction from one node to another.
@@ -202,7 +121,7 @@ func (n *node) client() *client.Client {
 	n.t.Helper()
 	ctx, cancel := context.WithTimeout(n.t.Context(), clusterTimeout)
 	defer cancel()
-	c, err := client.Dial(ctx, []string{n.address()}, client.Options{NoRetry: true, DialTimeout: 5 * time.Second, Dial: n.connect})
+	c, err := client.Dial(ctx, []string{n.Address()}, client.Options{NoRetry: true, DialTimeout: 5 * time.Second, Dial: n.connect})
 	require.NoError(n.t, err)
 	n.t.Cleanup(func() { _ = c.Close() })
 	return c
@@ -213,7 +132,7 @@ func (c *cluster) dial() *client.Client {
 	c.t.Helper()
 	var addresses []string
 	for _, n := range c.nodes {
-		addresses = append(addresses, n.address())
+		addresses = append(addresses, n.Address())
 	}
 	if c.first {
 		addresses = addresses[:1]
@@ -230,7 +149,7 @@ func (c *cluster) dial() *client.Client {
 func (n *node) status() (wire.Status, error) {
 	ctx, cancel := context.WithTimeout(n.t.Context(), 10*time.Second)
 	defer cancel()
-	c, err := client.Dial(ctx, []string{n.address()}, client.Options{NoRetry: true, Dial: n.connect})
+	c, err := client.Dial(ctx, []string{n.Address()}, client.Options{NoRetry: true, Dial: n.connect})
 	if err != nil {
 		return wire.Status{}, err
 	}
@@ -245,22 +164,13 @@ func (n *node) status() (wire.Status, error) {
 // eventually waits until holds returns nil. what names the condition in the error.
 func (c *cluster) eventually(what string, holds func() error) {
 	c.t.Helper()
-	var last error
-	ok := func() bool {
-		last = holds()
-		return last == nil
-	}
-	for deadline := time.Now().Add(clusterTimeout); !ok(); <-time.After(20 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			c.t.Fatalf("timed out after %[2]v waiting for %[1]s: %[3]v", what, clusterTimeout, last)
-		}
-	}
+	harness.Eventually(c.t, what, holds)
 }
 
 // running returns the running nodes.
 func (c *cluster) running() (running []*node) {
 	for _, n := range c.nodes {
-		if n.p != nil {
+		if n.Process != nil {
 			running = append(running, n)
 		}
 	}
@@ -280,8 +190,8 @@ func (c *cluster) leader(of ...*node) (leader *node) {
 			if err != nil {
 				return err
 			}
-			if st.Cluster.Leader == 0 || leader != nil && int(st.Cluster.Leader) != leader.id {
-				return fmt.Errorf("node %d reports leader %d", n.id, st.Cluster.Leader)
+			if st.Cluster.Leader == 0 || leader != nil && int(st.Cluster.Leader) != leader.ID {
+				return fmt.Errorf("node %d reports leader %d", n.ID, st.Cluster.Leader)
 			}
 			leader = c.nodes[st.Cluster.Leader-1]
 		}
@@ -290,7 +200,7 @@ func (c *cluster) leader(of ...*node) (leader *node) {
 				return nil
 			}
 		}
-		return fmt.Errorf("the leader is %d, which is none of these nodes", leader.id)
+		return fmt.Errorf("the leader is %d, which is none of these nodes", leader.ID)
 	})
 	return leader
 }
@@ -331,16 +241,16 @@ func (c *cluster) healthy() (all []wire.Status, err error) {
 		st, err := n.status()
 		switch {
 		case err != nil:
-			return nil, fmt.Errorf("node %d: %w", n.id, err)
+			return nil, fmt.Errorf("node %d: %w", n.ID, err)
 		case len(st.Cluster.Voters) != len(c.nodes) || st.Cluster.Changing || len(st.Cluster.Learners) > 0:
-			return nil, fmt.Errorf("node %d: the membership is %v, learners %v, changing %t", n.id, st.Cluster.Voters, st.Cluster.Learners, st.Cluster.Changing)
+			return nil, fmt.Errorf("node %d: the membership is %v, learners %v, changing %t", n.ID, st.Cluster.Voters, st.Cluster.Learners, st.Cluster.Changing)
 		case st.Role == "leader", st.Role == "standalone":
 			leaders++
 			if st.Cluster.InSync != len(c.nodes) {
-				return nil, fmt.Errorf("node %d leads, but only %d nodes are in sync", n.id, st.Cluster.InSync)
+				return nil, fmt.Errorf("node %d leads, but only %d nodes are in sync", n.ID, st.Cluster.InSync)
 			}
 		case st.Role != "follower":
-			return nil, fmt.Errorf("node %d is %s", n.id, st.Role)
+			return nil, fmt.Errorf("node %d is %s", n.ID, st.Role)
 		}
 		all = append(all, st)
 	}
@@ -368,7 +278,7 @@ func (n *node) valuesBelow(end uint64) (values []string) {
 	tail := n.client().Tail(0, client.TailOptions{})
 	defer tail.Close()
 	for uint64(len(values)) < end {
-		require.True(n.t, tail.Next(ctx), "node %d, offset %d: %v", n.id, len(values), tail.Err())
+		require.True(n.t, tail.Next(ctx), "node %d, offset %d: %v", n.ID, len(values), tail.Err())
 		rec := tail.Record()
 		require.EqualValues(n.t, len(values), rec.Offset)
 		values = append(values, string(rec.Value))

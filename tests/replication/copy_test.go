@@ -71,8 +71,8 @@ func newDirectCluster(t *testing.T, flags ...string) *cluster {
 	t.Helper()
 	c := &cluster{t: t}
 	c.connect = c.connectPastDoors
-	for _, port := range harness.FreePorts(t, 3) {
-		c.add("127.0.0.1", port, (*exec.Cmd).Start, flags)
+	for range 3 {
+		c.add(flags)
 	}
 	c.startAll("")
 	return c
@@ -122,7 +122,7 @@ func (c *cluster) measureCopy(t *testing.T, f *flood, target uint64) {
 	to := t.TempDir()
 	beside, cp := f.rate(func() {
 		// Files may disappear in the meantime.
-		_ = exec.Command("sh", "-c", `cp $(ls "$1"/*.log | head -n 16) "$2"`, "sh", c.nodes[0].dir, to).Run()
+		_ = exec.Command("sh", "-c", `cp $(ls "$1"/*.log | head -n 16) "$2"`, "sh", c.nodes[0].Dir, to).Run()
 	})
 	var size int64
 	files, err := os.ReadDir(to)
@@ -137,10 +137,10 @@ func (c *cluster) measureCopy(t *testing.T, f *flood, target uint64) {
 	t.Logf("cp: %d MiB, %.0f MiB/s; %.0f MiB/s with sync", size>>20, cpRate, float64(size>>20)/(cp+sync).Seconds())
 	require.NoError(t, os.RemoveAll(to))
 
-	lost := c.nodes[c.leader().id%3]
-	lost.kill()
-	lost.wipe()
-	lost.start()
+	lost := c.nodes[c.leader().ID%3]
+	lost.Kill()
+	lost.Wipe()
+	lost.Start()
 	var copied int64
 	during, took := f.rate(func() {
 		c.eventually("the copy", func() error {

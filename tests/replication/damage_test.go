@@ -31,7 +31,7 @@ type files struct {
 
 func (n *node) files() (f files) {
 	n.t.Helper()
-	require.NoError(n.t, inspect.Walk(vfs.OS{}, n.dir, inspect.Options{}, func(i inspect.Item) error {
+	require.NoError(n.t, inspect.Walk(vfs.OS{}, n.Dir, inspect.Options{}, func(i inspect.Item) error {
 		switch item := i.(type) {
 		case *inspect.StateItem:
 			f.keep = item.Keep
@@ -133,19 +133,19 @@ func TestDamageAtStart(t *testing.T) {
 			b.waitEqual()
 			for _, n := range b.nodes {
 				if how == "stop" {
-					n.stop()
+					n.Stop()
 				}
-				n.kill()
+				n.Kill()
 			}
 			for _, n := range b.nodes {
-				path, at := place.find(n.files(), n.id)
+				path, at := place.find(n.files(), n.ID)
 				n.flip(path, at, 0x10)
-				n.start()
+				n.Start()
 			}
 			b.waitHealthy()
 			for _, n := range b.nodes {
 				b.requireValues(n)
-				require.NotContains(t, n.log.String(), "renamed its data directory")
+				require.NotContains(t, n.Log.String(), "renamed its data directory")
 			}
 		}
 	}
@@ -165,11 +165,11 @@ func TestMajorityCannotOpenLogs(t *testing.T) {
 			}
 			c.waitEqual()
 			for _, n := range c.nodes {
-				n.kill()
+				n.Kill()
 			}
 			for _, n := range c.nodes[:damaged] {
 				n.flip(n.files().active(), 50, 0x33)
-				n.start()
+				n.Start()
 				c.eventually("advice in the status", func() error {
 					st, err := n.status()
 					if !strings.Contains(strings.Join(st.Warnings, "\n"), `"A damaged disk"`) {
@@ -179,28 +179,28 @@ func TestMajorityCannotOpenLogs(t *testing.T) {
 				})
 			}
 			for _, n := range c.nodes {
-				n.kill()
+				n.Kill()
 			}
 			for _, n := range c.nodes[:damaged] {
-				renamed, err := filepath.Glob(n.dir + ".damaged-*")
+				renamed, err := filepath.Glob(n.Dir + ".damaged-*")
 				require.NoError(t, err)
-				n.wipe()
-				require.NoError(t, os.Rename(renamed[0], n.dir))
-				out, _ := exec.Command(harness.Server, "recover", n.dir).CombinedOutput() // it fails without a confirmation
+				n.Wipe()
+				require.NoError(t, os.Rename(renamed[0], n.Dir))
+				out, _ := exec.Command(harness.Server, "recover", n.Dir).CombinedOutput() // it fails without a confirmation
 				require.Contains(t, string(out), "global offsets 0 to 19")
 				require.Contains(t, string(out), "Lost records:\n- none")
 			}
 			first := c.nodes[2]
-			out, err := exec.Command(harness.Server, "recover", first.dir, "--yes").CombinedOutput()
+			out, err := exec.Command(harness.Server, "recover", first.Dir, "--yes").CombinedOutput()
 			require.NoError(t, err, "%s", out)
-			first.conf, first.flags = "", nil
-			first.start()
+			first.Conf, first.Flags = "", nil
+			first.Start()
 			c.leader()
 			for _, n := range c.nodes[:2] {
-				n.wipe()
-				n.conf, n.flags = "", []string{"--join", fmt.Sprint(n.id)}
-				n.start()
-				require.NoError(t, first.client().AddNode(t.Context(), uint16(n.id), n.address()))
+				n.Wipe()
+				n.Conf, n.Flags = "", []string{"--join", fmt.Sprint(n.ID)}
+				n.Start()
+				require.NoError(t, first.client().AddNode(t.Context(), uint16(n.ID), n.Address()))
 			}
 			c.waitEqual()
 			for _, n := range c.nodes {
@@ -224,26 +224,26 @@ func TestDamageInInternalTopics(t *testing.T) {
 		})
 	}
 	for round, cleaned := range []bool{false, true} {
-		group := func(n *node) string { return fmt.Sprintf("damaged-group-%d-%d", round, n.id) }
+		group := func(n *node) string { return fmt.Sprintf("damaged-group-%d-%d", round, n.ID) }
 		user := fmt.Sprint("damaged-user-", round)
 		require.NoError(t, s.root.AddUser(t.Context(), user, password))
 		for _, n := range s.nodes {
 			r := commit(group(n), 1, 0)
-			r.Topics[0].Partitions[0].Offset = int64(n.id)
+			r.Topics[0].Partitions[0].Offset = int64(n.ID)
 			ask("a commit", r, func(a kmsg.Response) error {
 				return kerr.ErrorForCode(a.(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode)
 			})
 		}
 		s.settle(cleaned)
 		for _, n := range s.nodes {
-			n.kill()
+			n.Kill()
 		}
 		for _, n := range s.nodes {
 			n.flipLast(group(n))
-			if n.id != 3 { // one record has all users, so it needs one good copy
+			if n.ID != 3 { // one record has all users, so it needs one good copy
 				n.flipLast(user)
 			}
-			n.start()
+			n.Start()
 		}
 		for _, n := range s.nodes {
 			s.eventually("a login", func() error {
@@ -254,11 +254,11 @@ func TestDamageInInternalTopics(t *testing.T) {
 			ask("the offset", fetch, func(r kmsg.Response) error {
 				a := r.(*kmsg.OffsetFetchResponse)
 				if a.ErrorCode == 0 {
-					require.EqualValues(t, n.id, a.Topics[0].Partitions[0].Offset)
+					require.EqualValues(t, n.ID, a.Topics[0].Partitions[0].Offset)
 				}
 				return kerr.ErrorForCode(a.ErrorCode)
 			})
-			require.NotContains(t, n.log.String(), "renamed its data directory")
+			require.NotContains(t, n.Log.String(), "renamed its data directory")
 		}
 	}
 }
@@ -279,7 +279,7 @@ func (s *siege) settle(cleaned bool) {
 		require.NoError(s.t, err)
 		for _, n := range s.nodes {
 			reached := false
-			_ = inspect.Walk(vfs.OS{}, n.dir, inspect.Options{}, func(i inspect.Item) error { // the cleaner may remove a file
+			_ = inspect.Walk(vfs.OS{}, n.Dir, inspect.Options{}, func(i inspect.Item) error { // the cleaner may remove a file
 				if segment, ok := i.(*inspect.SegmentItem); ok && cleaned {
 					reached = reached || segment.Cleaned && segment.Before.Offset > st.EndOffset
 				} else if e, ok := i.(*inspect.EntryItem); ok && !cleaned {
@@ -288,7 +288,7 @@ func (s *siege) settle(cleaned bool) {
 				return nil
 			})
 			if !reached {
-				return fmt.Errorf("node %d has not reached offset %d", n.id, st.EndOffset)
+				return fmt.Errorf("node %d has not reached offset %d", n.ID, st.EndOffset)
 			}
 		}
 		return nil
@@ -304,5 +304,5 @@ func (n *node) flipLast(text string) {
 			return
 		}
 	}
-	n.t.Fatalf("node %d has no entry with %q", n.id, text)
+	n.t.Fatalf("node %d has no entry with %q", n.ID, text)
 }

@@ -29,7 +29,8 @@ func newDistantCluster(t testing.TB, n int, rtt time.Duration, lines string, fla
 	hs := newHosts(t, n, rtt)
 	c := &cluster{t: t, connect: hs.all[0].dial}
 	for _, h := range hs.all[1:] {
-		c.add(h.address, 9001, h.start, flags)
+		n := c.add(flags)
+		n.Host, n.Port, n.Launch = h.address, 9001, h.start
 	}
 	c.startAll(lines)
 	return c, hs
@@ -43,11 +44,11 @@ func TestDelay(t *testing.T) {
 	c, hs := newDistantCluster(t, 3, roundTrip, "timeout 20000\nelection_timeout 10000\n", "--sync=never")
 	leader := c.leader()
 	c.waitHealthy()
-	network := connectTime(t, hs.all[leader.id], c.nodes[leader.id%3].address())
+	network := connectTime(t, hs.all[leader.ID], c.nodes[leader.ID%3].Address())
 	require.GreaterOrEqual(t, network, roundTrip, "the network must delay packets")
 	var medians []time.Duration
 	for range windows {
-		conn, err := hs.all[leader.id].dial(t.Context(), leader.address()) // not from host 0: the forwarder would be too busy
+		conn, err := hs.all[leader.ID].dial(t.Context(), leader.Address()) // not from host 0: the forwarder would be too busy
 		require.NoError(t, err)
 		took := pipeline(t, conn, time.Second)
 		require.NoError(t, conn.Close())

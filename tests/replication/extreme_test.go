@@ -214,7 +214,7 @@ func (r *extremes) sweep(t *testing.T, n *node, api kmsg.ApiVersionsResponseApiK
 
 // zue sends a request of Zue's protocol on a new connection, and reports whether it was answered.
 func (r *extremes) zue(t *testing.T, n *node) bool {
-	conn, err := net.Dial("tcp", n.address())
+	conn, err := net.Dial("tcp", n.Address())
 	if err != nil {
 		return false
 	}
@@ -244,7 +244,7 @@ func (r *extremes) http(n *node) bool {
 		query.Set(name, fmt.Sprint(r.number("", 0)))
 	}
 	u := url.URL{
-		Scheme: "http", User: url.UserPassword(hostileUser, password), Host: n.address(), RawQuery: query.Encode(),
+		Scheme: "http", User: url.UserPassword(hostileUser, password), Host: n.Address(), RawQuery: query.Encode(),
 		Path: oneOf(r, "/records.json", "/records.json", "/topics.json", "/cluster.json", "/metrics"),
 	}
 	a, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: time.Until(r.patience())}).Get(u.String())

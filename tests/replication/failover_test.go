@@ -30,7 +30,7 @@ func (c *cluster) failover(fail, recover func(leader *node)) {
 	for range failovers {
 		leader := c.leader()
 		c.waitHealthy()
-		cl, err := client.Dial(ctx, []string{leader.address()}, client.Options{Dial: c.connect})
+		cl, err := client.Dial(ctx, []string{leader.Address()}, client.Options{Dial: c.connect})
 		require.NoError(c.t, err)
 		for start := time.Now(); time.Since(start) < time.Second; { // the client learns the other nodes' addresses
 			c.eventually("an acknowledgement", func() error { // a busy machine causes elections

@@ -47,9 +47,9 @@ func TestKillLeader(t *testing.T) {
 		withLoad(t, n, fastElections, func(c *cluster, l *load) {
 			for range 3 {
 				leader := c.leader()
-				leader.kill()
+				leader.Kill()
 				l.waitAppends(100)
-				leader.start()
+				leader.Start()
 				c.waitHealthy()
 			}
 		})
@@ -59,8 +59,8 @@ func TestKillLeader(t *testing.T) {
 // Clients soon continue at the new leader, whether the old leader closes their connections or not.
 func TestFailover(t *testing.T) {
 	for name, how := range map[string]struct{ fail, recover func(leader *node) }{
-		"killed":   {(*node).kill, (*node).start},
-		"isolated": {func(leader *node) { leader.isolate(leader.id) }, func(leader *node) { leader.heal() }},
+		"killed":   {(*node).Kill, func(n *node) { n.Start() }},
+		"isolated": {func(leader *node) { leader.isolate(leader.ID) }, func(leader *node) { leader.heal() }},
 	} {
 		t.Run(name, func(t *testing.T) { newCluster(t, 3, "").failover(how.fail, how.recover) })
 	}
@@ -70,10 +70,10 @@ func TestKillFollower(t *testing.T) {
 	sizes(t, func(t *testing.T, n int) {
 		withLoad(t, n, fastElections, func(c *cluster, l *load) {
 			for range 3 {
-				down := c.nodes[c.leader().id%n]
-				down.kill()
+				down := c.nodes[c.leader().ID%n]
+				down.Kill()
 				l.waitAppends(200)
-				down.start()
+				down.Start()
 				c.waitHealthy()
 			}
 		})
@@ -85,12 +85,12 @@ func TestKillMajorityAndBack(t *testing.T) {
 		withLoad(t, n, fastElections, func(c *cluster, l *load) {
 			leader := c.leader()
 			for i := range n/2 + 1 {
-				c.nodes[(leader.id-1+i)%n].kill()
+				c.nodes[(leader.ID-1+i)%n].Kill()
 			}
 			before := l.acknowledged()
 			require.LessOrEqual(t, l.acknowledged()-before, 8, "only appends in flight may succeed")
 			for _, n := range c.nodes {
-				n.start()
+				n.Start()
 			}
 			c.waitHealthy()
 		})
@@ -101,10 +101,10 @@ func TestKillAllAtOnce(t *testing.T) {
 	withLoad(t, 3, fastElections, func(c *cluster, l *load) {
 		for range 3 {
 			for _, n := range c.nodes {
-				n.kill()
+				n.Kill()
 			}
 			for _, n := range c.nodes {
-				n.start()
+				n.Start()
 			}
 			l.waitAppends(100)
 		}
@@ -116,7 +116,7 @@ func TestPauseLeader(t *testing.T) {
 	withLoad(t, 3, fastElections, func(c *cluster, l *load) {
 		for range 3 {
 			leader := c.leader()
-			leader.signal(syscall.SIGSTOP)
+			leader.Signal(syscall.SIGSTOP)
 			var others []*node
 			for _, n := range c.nodes {
 				if n != leader {
@@ -125,7 +125,7 @@ func TestPauseLeader(t *testing.T) {
 			}
 			require.NotEqual(t, leader, c.leader(others...))
 			l.waitAppends(100)
-			leader.signal(syscall.SIGCONT)
+			leader.Signal(syscall.SIGCONT)
 			c.waitHealthy()
 		}
 	})
@@ -144,7 +144,7 @@ func TestCutLinks(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withLoad(t, 3, fastElections, func(c *cluster, l *load) {
 				leader := c.leader()
-				cut(c, leader.id, leader.id%3+1)
+				cut(c, leader.ID, leader.ID%3+1)
 				l.waitAppends(200)
 				c.heal()
 				c.waitHealthy()
@@ -167,9 +167,9 @@ func TestRollingRestart(t *testing.T) {
 	sizes(t, func(t *testing.T, n int) {
 		withLoad(t, n, noElections, func(c *cluster, l *load) {
 			for _, n := range c.nodes {
-				n.stop()
+				n.Stop()
 				l.waitAppends(50)
-				n.start()
+				n.Start()
 				c.waitHealthy()
 			}
 			require.Zero(t, l.maybeApplied, "a leader that is stopped must complete its appends: %v", l.failures)
@@ -184,13 +184,13 @@ func TestWipedNode(t *testing.T) {
 				leader := c.leader()
 				lost := leader
 				if !leads {
-					lost = c.nodes[leader.id%n]
+					lost = c.nodes[leader.ID%n]
 				}
 				before, err := lost.status()
 				require.NoError(t, err)
-				lost.kill()
-				lost.wipe()
-				lost.start()
+				lost.Kill()
+				lost.Wipe()
+				lost.Start()
 				l.waitAppends(100)
 				c.waitHealthy()
 				after, err := lost.status()
@@ -205,7 +205,7 @@ func TestWipedNode(t *testing.T) {
 func (n *node) flipBit(offset uint64) {
 	n.t.Helper()
 	found := errors.New("found")
-	err := inspect.Walk(vfs.OS{}, n.dir, inspect.Options{}, func(item inspect.Item) error {
+	err := inspect.Walk(vfs.OS{}, n.Dir, inspect.Options{}, func(item inspect.Item) error {
 		e, ok := item.(*inspect.EntryItem)
 		if !ok || e.Entry.Offset > offset || e.Entry.Offset+uint64(e.Entry.Span) <= offset {
 			return nil
@@ -229,20 +229,20 @@ func (n *node) flipBit(offset uint64) {
 func TestRemoveAndAdd(t *testing.T) {
 	withLoad(t, 3, fastElections, func(c *cluster, l *load) {
 		leader := c.leader()
-		out := c.nodes[leader.id%3]
-		port, id := strconv.Itoa(leader.port), strconv.Itoa(out.id)
+		out := c.nodes[leader.ID%3]
+		port, id := strconv.Itoa(leader.Port), strconv.Itoa(out.ID)
 		r := run(t, "cluster", "remove", "127.0.0.1", port, id)
-		require.Zero(t, r.code, r.stderr)
+		require.Zero(t, r.Code, r.Stderr)
 		st, err := leader.status()
 		require.NoError(t, err)
 		require.Len(t, st.Cluster.Voters, 2)
 		l.waitAppends(100)
-		out.stop()
-		out.wipe()
-		out.start()
+		out.Stop()
+		out.Wipe()
+		out.Start()
 		l.waitAppends(100)
-		r = run(t, "cluster", "add", "127.0.0.1", port, id, c.doors[out.id].listener.Addr().String())
-		require.Zero(t, r.code, r.stderr)
+		r = run(t, "cluster", "add", "127.0.0.1", port, id, c.doors[out.ID].listener.Addr().String())
+		require.Zero(t, r.Code, r.Stderr)
 		c.waitHealthy()
 	})
 }
@@ -260,7 +260,7 @@ func TestBitFlipInACommittedSegment(t *testing.T) {
 			before, err := n.status()
 			require.NoError(t, err)
 			at := leaderStatus.CommittedOffset - 100
-			want, err := c.nodes[n.id%3].client().Read(t.Context(), at)
+			want, err := c.nodes[n.ID%3].client().Read(t.Context(), at)
 			require.NoError(t, err)
 			n.flipBit(at)
 			cl := n.client()
@@ -281,21 +281,21 @@ func TestBitFlipInACommittedSegment(t *testing.T) {
 // A node finds damage that it cannot correct when it starts. It moves its data directory aside and joins again with an empty log.
 func TestDamageThatIsFoundAtStart(t *testing.T) {
 	withLoad(t, 3, fastElections, func(c *cluster, l *load) {
-		damaged := c.nodes[c.leader().id%3]
-		damaged.kill()
-		segments, err := filepath.Glob(filepath.Join(damaged.dir, "*.log"))
+		damaged := c.nodes[c.leader().ID%3]
+		damaged.Kill()
+		segments, err := filepath.Glob(filepath.Join(damaged.Dir, "*.log"))
 		require.NoError(t, err)
 		f, err := os.OpenFile(slices.Min(segments), os.O_WRONLY, 0)
 		require.NoError(t, err)
 		_, err = f.WriteAt([]byte("garbage"), 0) // the node would correct a single flipped bit
 		require.NoError(t, err)
 		require.NoError(t, f.Close())
-		damaged.start()
+		damaged.Start()
 		l.waitAppends(100)
 		c.waitHealthy()
-		aside, err := filepath.Glob(damaged.dir + ".damaged-*")
+		aside, err := filepath.Glob(damaged.Dir + ".damaged-*")
 		require.NoError(t, err)
-		require.Len(t, aside, 1, "%s", damaged.log)
+		require.Len(t, aside, 1, "%s", damaged.Log)
 	})
 }
 
@@ -310,14 +310,14 @@ func TestLongPartition(t *testing.T) {
 					leader := c.leader()
 					var away []*node
 					for i := range (n - 1) / 2 {
-						away = append(away, c.nodes[(leader.id-1+first+i)%n])
-						c.isolate(away[i].id)
+						away = append(away, c.nodes[(leader.ID-1+first+i)%n])
+						c.isolate(away[i].ID)
 					}
 					start := time.Now()
 					// Until an isolated leader notices, it accepts appends whose outcome stays unknown, and isolated
 					// followers send clients to it. So wait.
 					for _, a := range away {
-						c.eventually(fmt.Sprintf("node %d without a leader", a.id), func() error {
+						c.eventually(fmt.Sprintf("node %d without a leader", a.ID), func() error {
 							if st, err := a.status(); err != nil || st.Cluster.Leader != 0 {
 								return fmt.Errorf("status %+v, %v", st, err)
 							}
@@ -343,10 +343,10 @@ func TestLongPartition(t *testing.T) {
 func TestFollowerBehindRetention(t *testing.T) {
 	c := newCluster(t, 3, noElections, "--segment-size", "64KiB", "--retention-size", "256KiB")
 	leader := c.leader()
-	away := c.nodes[leader.id%3]
+	away := c.nodes[leader.ID%3]
 	c.appendAll("a", "b", "c")
 	c.waitHealthy()
-	away.kill()
+	away.Kill()
 	c.appendAll(numbered(strings.Repeat("z", 10_000), 100)...)
 	first := func(n *node) (uint64, error) {
 		topic, err := n.client().Topic(t.Context(), "default")
@@ -365,7 +365,7 @@ func TestFollowerBehindRetention(t *testing.T) {
 		}
 		return nil
 	})
-	away.start()
+	away.Start()
 	end := c.waitEqual()
 	c.eventually("the same first offset", func() error {
 		want, err := first(leader)
@@ -387,23 +387,23 @@ func TestFullDisk(t *testing.T) {
 		harness.Missing(t, "cannot mount a file system: %v: %s", err, out)
 	}
 	withLoad(t, 3, noElections, func(c *cluster, l *load) {
-		full := c.nodes[c.leader().id%3]
-		full.kill()
-		full.wipe()
-		require.NoError(t, os.Mkdir(full.dir, 0o700))
-		full.startWith("unshare", "-rm", "sh", "-c", `mount -t tmpfs -o size=1m none "$1" && shift && exec "$@"`, "sh", full.dir)
+		full := c.nodes[c.leader().ID%3]
+		full.Kill()
+		full.Wipe()
+		require.NoError(t, os.Mkdir(full.Dir, 0o700))
+		full.Start("unshare", "-rm", "sh", "-c", `mount -t tmpfs -o size=1m none "$1" && shift && exec "$@"`, "sh", full.Dir)
 		c.waitHealthy()
 		l.appendAll(numbered(strings.Repeat("f", 10_000), 300)...)
 		select {
-		case <-full.p.done:
+		case <-full.Done:
 		case <-time.After(clusterTimeout):
 			t.Fatal("the node is still running although its disk is full")
 		}
-		require.Equal(t, 1, full.p.cmd.ProcessState.ExitCode())
-		require.Contains(t, full.log.String(), "no space left on device")
-		full.p = nil
+		require.Equal(t, 1, full.Cmd.ProcessState.ExitCode())
+		require.Contains(t, full.Log.String(), "no space left on device")
+		full.Process = nil
 		l.waitAppends(200)
-		full.start()
+		full.Start()
 		c.waitHealthy()
 	}, "--segment-size", "64KiB")
 }
@@ -427,8 +427,8 @@ func TestRandomFaults(t *testing.T) {
 		counts[c.fault(rng, l)]++
 		c.heal()
 		for _, n := range c.nodes {
-			n.start()
-			n.signal(syscall.SIGCONT)
+			n.Start()
+			n.Signal(syscall.SIGCONT)
 		}
 		c.waitHealthy()
 		l.waitAppends(50)
@@ -448,45 +448,45 @@ func (c *cluster) fault(rng *rand.Rand, l *load) string {
 	n := c.nodes[rng.IntN(len(c.nodes))]
 	switch rng.IntN(9) {
 	case 0:
-		n.kill()
+		n.Kill()
 		pause()
 		return "killed"
 	case 1:
-		c.leader().kill()
+		c.leader().Kill()
 		pause()
 		return "leader killed"
 	case 2:
 		for _, n := range c.nodes {
 			if rng.IntN(2) == 0 {
-				n.kill()
+				n.Kill()
 			}
 		}
 		pause()
 		return "several killed"
 	case 3:
-		n.signal(syscall.SIGSTOP)
+		n.Signal(syscall.SIGSTOP)
 		pause()
-		n.signal(syscall.SIGCONT)
+		n.Signal(syscall.SIGCONT)
 		return "paused"
 	case 4:
-		c.isolate(n.id)
+		c.isolate(n.ID)
 		pause()
 		return "isolated"
 	case 5:
-		c.oneWay(n.id, rng.IntN(2) == 0)
+		c.oneWay(n.ID, rng.IntN(2) == 0)
 		pause()
 		return "isolated in one direction"
 	case 6:
-		n.kill()
-		n.wipe()
+		n.Kill()
+		n.Wipe()
 		return "wiped"
 	case 7:
-		n.stop()
+		n.Stop()
 		pause()
 		return "stopped"
 	}
 	if end := uint64(l.acknowledged()); end > 10 {
-		n.kill()
+		n.Kill()
 		n.flipBit(rng.Uint64N(end / 2))
 		return "bit flipped"
 	}

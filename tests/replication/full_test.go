@@ -24,12 +24,12 @@ func newSmallCluster(t *testing.T, flags ...string) *cluster {
 	}
 	c := newCluster(t, 3, "", append(flags, "--segment-size", "1MiB", "--clean-interval", "1s")...)
 	for _, n := range c.nodes {
-		n.kill()
-		n.wipe()
-		require.NoError(t, os.Mkdir(n.dir, 0o700))
+		n.Kill()
+		n.Wipe()
+		require.NoError(t, os.Mkdir(n.Dir, 0o700))
 	}
 	for _, n := range c.nodes {
-		n.startWith("unshare", "-rm", "sh", "-c", `mount -t tmpfs -o size=16m none "$1" && shift && exec "$@"`, "sh", n.dir)
+		n.Start("unshare", "-rm", "sh", "-c", `mount -t tmpfs -o size=16m none "$1" && shift && exec "$@"`, "sh", n.Dir)
 	}
 	c.waitHealthy()
 	return c

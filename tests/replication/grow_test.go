@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os/exec"
-	"path/filepath"
 	"strconv"
 	"syscall"
 	"testing"
@@ -32,15 +31,11 @@ func newServers(t testing.TB, n int) *cluster {
 // newNode starts a node without a cluster.conf.
 func (c *cluster) newNode(id int) *node {
 	c.t.Helper()
-	n := &node{
-		cluster: c, id: id, host: "127.0.0.1", port: harness.FreePorts(c.t, 1)[0], dir: filepath.Join(c.t.TempDir(), "data"),
-		launch: (*exec.Cmd).Start, log: &harness.Output{},
-	}
+	n := &node{c, harness.NewNode(c.t, id)}
 	if id > 1 {
-		n.flags = []string{"--join", strconv.Itoa(id)}
+		n.Flags = []string{"--join", strconv.Itoa(id)}
 	}
-	n.killAtEnd()
-	n.start()
+	n.Start()
 	c.eventually("an answer of the new server", func() error {
 		_, err := n.status()
 		return err
@@ -50,18 +45,18 @@ func (c *cluster) newNode(id int) *node {
 
 // change returns the arguments of a command that changes the nodes of the cluster.
 func (c *cluster) change(command string, args ...string) []string {
-	return append([]string{"cluster", command, "127.0.0.1", strconv.Itoa(c.nodes[0].port)}, args...)
+	return append([]string{"cluster", command, "127.0.0.1", strconv.Itoa(c.nodes[0].Port)}, args...)
 }
 
 // must runs a command that changes the nodes of the cluster.
 func (c *cluster) must(command string, args ...string) {
 	c.t.Helper()
 	r := run(c.t, c.change(command, args...)...)
-	require.Zero(c.t, r.code, r.stderr)
-	c.t.Log(r.stdout)
+	require.Zero(c.t, r.Code, r.Stderr)
+	c.t.Log(r.Stdout)
 }
 
-func (c *cluster) addNode(id int) { c.must("add", strconv.Itoa(id), c.nodes[id-1].address()) }
+func (c *cluster) addNode(id int) { c.must("add", strconv.Itoa(id), c.nodes[id-1].Address()) }
 
 // checkOnly checks the load, for a cluster that has only these nodes.
 func (l *load) checkOnly(nodes ...*node) {
@@ -110,9 +105,9 @@ func TestReplaceMachine(t *testing.T) {
 	c.addNode(3)
 	l := c.startLoad(4)
 	l.waitAppends(100)
-	c.nodes[1].kill()
+	c.nodes[1].Kill()
 	fresh := c.newNode(2)
-	c.must("replace", "2", fresh.address())
+	c.must("replace", "2", fresh.Address())
 	l.waitAppends(100)
 	l.checkOnly(c.nodes[0], fresh, c.nodes[2])
 }
@@ -123,12 +118,12 @@ func TestLostDisksAfterGrowth(t *testing.T) {
 	c.addNode(2)
 	c.addNode(3)
 	l := c.startLoad(4)
-	c.nodes[0].flags = []string{"--join", "1"}
+	c.nodes[0].Flags = []string{"--join", "1"}
 	for _, n := range []*node{c.nodes[0], c.nodes[2]} {
 		l.waitAppends(100)
-		n.kill()
-		n.wipe()
-		n.start()
+		n.Kill()
+		n.Wipe()
+		n.Start()
 		c.waitHealthy()
 	}
 	l.checkOnly(c.nodes...)
@@ -144,28 +139,28 @@ func TestKillWhileNodesChange(t *testing.T) {
 			change := func(other *node, command string, args ...string) {
 				t.Helper()
 				l.waitAppends(20)
-				interrupted := start(t, other.log, (*exec.Cmd).Start, append([]string{harness.Client}, c.change(command, args...)...)...)
+				interrupted := harness.Start(t, exec.Command(harness.Client, c.change(command, args...)...))
 				<-time.After(rand.N(time.Second))
 				victim := other
 				if leader {
 					victim = c.leading()
 				}
-				victim.kill()
-				_ = interrupted.end(t, syscall.SIGTERM)
-				victim.start()
+				victim.Kill()
+				_ = interrupted.End(syscall.SIGTERM)
+				victim.Start()
 				c.eventually(command+" again", func() error {
-					if r := run(t, c.change(command, args...)...); r.code != 0 {
-						return errors.New(r.stderr)
+					if r := run(t, c.change(command, args...)...); r.Code != 0 {
+						return errors.New(r.Stderr)
 					}
 					return nil
 				})
 				l.waitAppends(20)
 			}
-			change(c.nodes[1], "add", "2", c.nodes[1].address())
-			change(c.nodes[2], "add", "3", c.nodes[2].address())
-			c.nodes[1].kill()
+			change(c.nodes[1], "add", "2", c.nodes[1].Address())
+			change(c.nodes[2], "add", "3", c.nodes[2].Address())
+			c.nodes[1].Kill()
 			fresh := c.newNode(2)
-			change(fresh, "replace", "2", fresh.address())
+			change(fresh, "replace", "2", fresh.Address())
 			change(fresh, "remove", "2", "3")
 			l.checkOnly(c.nodes[0])
 		})

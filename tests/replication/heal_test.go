@@ -46,7 +46,7 @@ func startTable(t *testing.T) *table {
 		b.put("filler", strings.Repeat("v", 200_000))
 		for _, n := range c.nodes {
 			if records, err := b.read(n); err != nil || records[tombstone] != nil {
-				return errors.Join(fmt.Errorf("node %d has a tombstone", n.id), err)
+				return errors.Join(fmt.Errorf("node %d has a tombstone", n.ID), err)
 			}
 		}
 		return nil
@@ -73,7 +73,7 @@ func (b *table) put(key, value string) uint64 {
 // read returns the records that a node has, by offset.
 func (b *table) read(n *node) (map[uint64]*client.Record, error) {
 	ctx := b.t.Context()
-	cl, err := client.Dial(ctx, []string{n.address()}, client.Options{NoRetry: true, Dial: n.connect})
+	cl, err := client.Dial(ctx, []string{n.Address()}, client.Options{NoRetry: true, Dial: n.connect})
 	if err != nil {
 		return nil, err
 	}
@@ -99,7 +99,7 @@ func (b *table) read(n *node) (map[uint64]*client.Record, error) {
 func (b *table) requireValues(n *node) {
 	b.t.Helper()
 	var records map[uint64]*client.Record
-	b.eventually(fmt.Sprint("all records of node ", n.id), func() (err error) {
+	b.eventually(fmt.Sprint("all records of node ", n.ID), func() (err error) {
 		records, err = b.read(n)
 		return err
 	})
@@ -108,7 +108,7 @@ func (b *table) requireValues(n *node) {
 		r := records[offset]
 		values[string(r.Key)] = string(r.Value)
 	}
-	require.True(b.t, maps.Equal(b.values, values), "node %d has %d keys, of %d", n.id, len(values), len(b.values))
+	require.True(b.t, maps.Equal(b.values, values), "node %d has %d keys, of %d", n.ID, len(values), len(b.values))
 }
 
 // All nodes have damage in cleaned segments. Each record has a good copy, so all are repaired, and no deleted key comes back.
@@ -126,19 +126,19 @@ func TestDamageOnAllNodes(t *testing.T) {
 		t.Log(damage.name)
 		var logged [3]int
 		for _, n := range b.nodes {
-			n.kill()
+			n.Kill()
 		}
 		for i, n := range b.nodes {
 			for _, key := range damage.keys[i] {
 				n.flipBit(b.offsets[key])
 			}
-			logged[i] = len(n.log.String())
+			logged[i] = len(n.Log.String())
 		}
 		if damage.wiped {
-			b.nodes[2].wipe()
+			b.nodes[2].Wipe()
 		}
 		for _, n := range b.nodes {
-			n.start()
+			n.Start()
 		}
 		b.waitHealthy()
 		for i, n := range b.nodes {
@@ -147,12 +147,12 @@ func TestDamageOnAllNodes(t *testing.T) {
 				continue
 			}
 			b.eventually("a line about the repair", func() error {
-				if log := n.log.String()[logged[i]:]; !strings.Contains(log, "repaired damage") {
+				if log := n.Log.String()[logged[i]:]; !strings.Contains(log, "repaired damage") {
 					return errors.New(log)
 				}
 				return nil
 			})
-			require.NotContains(t, n.log.String(), "renamed its data directory")
+			require.NotContains(t, n.Log.String(), "renamed its data directory")
 		}
 	}
 	b.put("after", "the repairs")

@@ -75,7 +75,7 @@ func besiege(t *testing.T, start func(t *testing.T, flags ...string) *cluster) *
 func (s *siege) login(user, password string) *client.Client {
 	var addresses []string
 	for _, n := range s.nodes {
-		addresses = append(addresses, n.address())
+		addresses = append(addresses, n.Address())
 	}
 	c, err := client.Dial(s.t.Context(), addresses, client.Options{User: user, Password: password, Dial: s.connect, DialTimeout: clusterTimeout})
 	require.NoError(s.t, err)
@@ -87,7 +87,7 @@ func (s *siege) login(user, password string) *client.Client {
 func (s *siege) statusOf(n *node) (wire.Status, error) {
 	ctx, cancel := context.WithTimeout(s.t.Context(), clusterTimeout)
 	defer cancel()
-	c, err := client.Dial(ctx, []string{n.address()}, client.Options{User: "root", Password: password, NoRetry: true, DialTimeout: clusterTimeout})
+	c, err := client.Dial(ctx, []string{n.Address()}, client.Options{User: "root", Password: password, NoRetry: true, DialTimeout: clusterTimeout})
 	if err != nil {
 		return wire.Status{}, err
 	}
@@ -113,10 +113,10 @@ var anonymousMemory = regexp.MustCompile(`RssAnon:\s+(\d+) kB`)
 
 // memory returns the anonymous memory of a node in bytes, or an error if it has died.
 func (n *node) memory() (int64, error) {
-	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.p.cmd.Process.Pid))
+	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.Cmd.Process.Pid))
 	found := anonymousMemory.FindSubmatch(b)
 	if found == nil {
-		return 0, fmt.Errorf("node %d has died", n.id)
+		return 0, fmt.Errorf("node %d has died", n.ID)
 	}
 	kib, err := strconv.ParseInt(string(found[1]), 10, 64)
 	return kib << 10, err
@@ -169,7 +169,7 @@ func (s *siege) withstand(t *testing.T, attack func()) {
 	require.NoError(t, errors.Join(died, refused))
 	require.Less(t, most, int64(memoryBound))
 	for _, n := range nodes {
-		require.NotContains(t, n.log.String(), "panic")
+		require.NotContains(t, n.Log.String(), "panic")
 	}
 }
 
@@ -184,7 +184,7 @@ type kafkaConn struct {
 // dialAnonymous connects without a login.
 func dialAnonymous(n *node) *kafkaConn {
 	c := &kafkaConn{}
-	if c.Conn, c.err = net.Dial("tcp", n.address()); c.err != nil {
+	if c.Conn, c.err = net.Dial("tcp", n.Address()); c.err != nil {
 		return c
 	}
 	c.in = bufio.NewReader(c.Conn)
@@ -394,7 +394,7 @@ func TestFloods(t *testing.T) {
 
 // failOver stops the leader, and lets the next one load the groups.
 func (s *siege) failOver(t *testing.T) {
-	s.leader().stop()
+	s.leader().Stop()
 	s.withstand(t, func() {
 		s.eventually("the groups on the next leader", func() error {
 			c := dialKafka(s.leader())

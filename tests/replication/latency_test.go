@@ -61,14 +61,14 @@ func latencyWith(t *testing.T, settings client.Settings) float64 {
 		s.run(ctx)
 	}()
 	<-time.After(3 * time.Second) // until there is something to clean
-	r := run(t, "bench", "127.0.0.1", strconv.Itoa(c.leader().port), "--clients", "16", "--rate", "500", "--duration", "4s", "--json")
-	require.Zero(t, r.code, r.stderr)
+	r := run(t, "bench", "127.0.0.1", strconv.Itoa(c.leader().Port), "--clients", "16", "--rate", "500", "--duration", "4s", "--json")
+	require.Zero(t, r.Code, r.Stderr)
 	stop()
 	<-done
 	var result struct {
 		Latency map[string]float64 `json:"latency_us"`
 	}
-	require.NoError(t, json.Unmarshal([]byte(r.stdout), &result))
+	require.NoError(t, json.Unmarshal([]byte(r.Stdout), &result))
 	st, err := c.leader().status()
 	require.NoError(t, err)
 	t.Logf("%d records, %d MiB on disk: %v", len(s.sent), st.FileBytes>>20, result.Latency)

@@ -133,7 +133,7 @@ func (l *load) readSome(ctx context.Context, id int, rng *rand.Rand) {
 	n := l.nodes[rng.IntN(len(l.nodes))]
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	c, err := client.Dial(ctx, []string{n.address()}, client.Options{NoRetry: true})
+	c, err := client.Dial(ctx, []string{n.Address()}, client.Options{NoRetry: true})
 	if err != nil {
 		return // the node is down
 	}
@@ -180,14 +180,14 @@ func (l *load) check() {
 	l.tasks.Wait()
 	l.heal()
 	for _, n := range l.nodes {
-		if n.p == nil {
-			n.start()
+		if n.Process == nil {
+			n.Start()
 		}
 	}
 	end := l.waitEqual() // appends without a response may still be applied
 	want := l.nodes[0].valuesBelow(end)
 	for _, n := range l.nodes[1:] {
-		require.Equal(l.t, want, n.valuesBelow(end), "node %d", n.id)
+		require.Equal(l.t, want, n.valuesBelow(end), "node %d", n.ID)
 	}
 	where := map[string]uint64{}
 	for i, v := range want {

@@ -77,10 +77,10 @@ func TestCatchUpCurve(t *testing.T) {
 	for range 16 {
 		sample("before", &before, nil)
 	}
-	lost := c.nodes[leader.id%3]
-	lost.kill()
-	lost.wipe()
-	lost.start()
+	lost := c.nodes[leader.ID%3]
+	lost.Kill()
+	lost.Wipe()
+	lost.Start()
 	for range 400 {
 		if behind := sample("during", &during, lost); behind < 20_000 {
 			break

@@ -125,7 +125,7 @@ func (s *stream) records(n *node) (all []client.Record) {
 	require.NoError(s.t, err)
 	usage, err := topic.Usage(ctx)
 	require.NoError(s.t, err)
-	require.EqualValues(s.t, len(s.sent), usage[0].End, "node %d, %s", n.id, topic.Name())
+	require.EqualValues(s.t, len(s.sent), usage[0].End, "node %d, %s", n.ID, topic.Name())
 	tail := topic.Tail([]uint64{usage[0].First}, client.TailOptions{To: []uint64{usage[0].End}})
 	defer tail.Close()
 	for tail.Next(ctx) {
@@ -135,13 +135,13 @@ func (s *stream) records(n *node) (all []client.Record) {
 		}
 		all = append(all, client.Record{Offset: r.Offset, Key: r.Key, Value: r.Value})
 	}
-	require.NoError(s.t, tail.Err(), "node %d, %s", n.id, topic.Name())
+	require.NoError(s.t, tail.Err(), "node %d, %s", n.ID, topic.Name())
 	return all
 }
 
 // cleaning reports whether a cleaned segment is being written, by the cleaner or by a node that copies entries.
 func (n *node) cleaning() bool {
-	files, _ := filepath.Glob(filepath.Join(n.dir, "segment-*.tmp"))
+	files, _ := filepath.Glob(filepath.Join(n.Dir, "segment-*.tmp"))
 	return slices.ContainsFunc(files, isCleaned)
 }
 
@@ -160,7 +160,7 @@ func isCleaned(name string) bool {
 // checkpointing reports whether the last checkpoint in the log is incomplete.
 func (n *node) checkpointing() (unfinished bool) {
 	n.t.Helper()
-	require.NoError(n.t, inspect.Walk(vfs.OS{}, n.dir, inspect.Options{}, func(item inspect.Item) error {
+	require.NoError(n.t, inspect.Walk(vfs.OS{}, n.Dir, inspect.Options{}, func(item inspect.Item) error {
 		if e, ok := item.(*inspect.EntryItem); ok && e.Entry.Kind == storage.KindControl && e.Entry.Body[0] == 0x12 {
 			unfinished = e.Entry.Body[1] == 0
 		}
@@ -186,9 +186,9 @@ func (c *cluster) killDuring(next func() *node, does func(*node) bool) {
 			}
 			return errors.New("it does not begin")
 		})
-		n.kill()
+		n.Kill()
 		hit := does(n)
-		n.start()
+		n.Start()
 		if hit {
 			return
 		}
@@ -265,16 +265,16 @@ func TestKillWhileRemoving(t *testing.T) {
 	require.NoError(t, c.dial().CreateTopics(t.Context(), 1, names...))
 	s := c.startStreams()
 	leader := func() *node { return c.leader() }
-	follower := func() *node { return c.nodes[c.leader().id%3] }
+	follower := func() *node { return c.nodes[c.leader().ID%3] }
 	c.killDuring(leader, (*node).cleaning)
 	c.killDuring(follower, (*node).cleaning)
 	c.killDuring(leader, (*node).checkpointing)
 	s.waitCaughtUp()
 
 	lost := follower()
-	lost.kill()
-	lost.wipe()
-	lost.start()
+	lost.Kill()
+	lost.Wipe()
+	lost.Start()
 	c.killDuring(func() *node { return lost }, (*node).cleaning) // it copies
 	s.waitCaughtUp()
 
@@ -291,17 +291,17 @@ func (c *cluster) stayAway(away *node) {
 	c.t.Helper()
 	before, err := away.status()
 	require.NoError(c.t, err)
-	away.kill()
+	away.Kill()
 	c.eventually("cleaning without the node", func() error {
 		if st, err := c.leader().status(); err != nil || st.FirstChainOffset <= before.EndOffset {
 			return fmt.Errorf("the log begins at %d, but the node ends at %d: %v", st.FirstChainOffset, before.EndOffset, err)
 		}
 		return nil
 	})
-	logged := len(away.log.String())
-	away.start()
+	logged := len(away.Log.String())
+	away.Start()
 	c.eventually("copying", func() error {
-		if !strings.Contains(away.log.String()[logged:], "role=joining") {
+		if !strings.Contains(away.Log.String()[logged:], "role=joining") {
 			return errors.New("the node does not copy")
 		}
 		return nil
@@ -351,12 +351,12 @@ func (s *streams) check() {
 		})
 	}
 	for _, n := range s.nodes {
-		require.Len(s.t, s.all.records(n), len(s.all.sent), "node %d", n.id)
-		require.GreaterOrEqual(s.t, len(s.trimmed.records(n)), 100, "node %d", n.id)
+		require.Len(s.t, s.all.records(n), len(s.all.sent), "node %d", n.ID)
+		require.GreaterOrEqual(s.t, len(s.trimmed.records(n)), 100, "node %d", n.ID)
 		s.compacted.checkLast(n)
 		s.eventually("expiry", func() error {
 			if left := s.recent.records(n); len(left) > 0 {
-				return fmt.Errorf("node %d still has %d records, from %d on", n.id, len(left), left[0].Offset)
+				return fmt.Errorf("node %d still has %d records, from %d on", n.ID, len(left), left[0].Offset)
 			}
 			return nil
 		})
@@ -387,13 +387,13 @@ func (s *stream) checkLast(n *node) {
 			got[string(r.Key)] = deleted
 		}
 	}
-	require.Equal(s.t, want, got, "node %d", n.id)
+	require.Equal(s.t, want, got, "node %d", n.ID)
 }
 
 // checkSpace returns an error if a node uses much more disk space than its live records need. Mapped files that were
 // removed count, too.
 func (n *node) checkSpace(live int64) error {
-	files, err := os.ReadDir(n.dir)
+	files, err := os.ReadDir(n.Dir)
 	if err != nil {
 		return err
 	}
@@ -403,9 +403,9 @@ func (n *node) checkSpace(live int64) error {
 			used += info.Sys().(*syscall.Stat_t).Blocks * 512
 		}
 	}
-	maps, _ := os.ReadFile(fmt.Sprintf("/proc/%d/maps", n.p.cmd.Process.Pid))
+	maps, _ := os.ReadFile(fmt.Sprintf("/proc/%d/maps", n.Cmd.Process.Pid))
 	if deleted := strings.Count(string(maps), "(deleted)"); deleted > 0 || used > live*3/2+8<<20 {
-		return fmt.Errorf("node %d uses %d bytes for %d, and %d removed files", n.id, used, live, deleted)
+		return fmt.Errorf("node %d uses %d bytes for %d, and %d removed files", n.ID, used, live, deleted)
 	}
 	return nil
 }

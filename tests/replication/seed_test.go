@@ -49,7 +49,7 @@ func (c *cluster) requireValues(want []string) {
 	c.t.Helper()
 	c.waitEqual()
 	for _, n := range c.nodes {
-		require.Equal(c.t, want, n.values(), "node %d", n.id)
+		require.Equal(c.t, want, n.values(), "node %d", n.ID)
 	}
 }
 
@@ -57,22 +57,22 @@ func (c *cluster) requireValues(want []string) {
 func TestBasic(t *testing.T) {
 	c := newCluster(t, 3, noElections)
 	leader := c.leader()
-	require.Equal(t, 1, leader.id, "the first leader is the one in cluster.conf")
-	r := run(t, "append", "127.0.0.1", strconv.Itoa(leader.port), "key", "value")
-	require.Zero(t, r.code, r.stderr)
-	require.Equal(t, "0", r.stdout)
+	require.Equal(t, 1, leader.ID, "the first leader is the one in cluster.conf")
+	r := run(t, "append", "127.0.0.1", strconv.Itoa(leader.Port), "key", "value")
+	require.Zero(t, r.Code, r.Stderr)
+	require.Equal(t, "0", r.Stdout)
 	c.waitEqual()
 	for _, n := range c.nodes {
-		r := run(t, "read", "127.0.0.1", strconv.Itoa(n.port), "0")
-		require.Zero(t, r.code, r.stderr)
-		require.Equal(t, "value", r.stdout)
+		r := run(t, "read", "127.0.0.1", strconv.Itoa(n.Port), "0")
+		require.Zero(t, r.Code, r.Stderr)
+		require.Equal(t, "value", r.Stdout)
 	}
 }
 
 func TestOneFollowerDown(t *testing.T) {
 	c := newCluster(t, 3, noElections)
 	leader := c.leader()
-	c.nodes[leader.id%3].kill()
+	c.nodes[leader.ID%3].Kill()
 	values := numbered("v", 100)
 	for i, offset := range c.appendAll(values...) {
 		require.EqualValues(t, i, offset)
@@ -95,7 +95,7 @@ func TestQuorumFailure(t *testing.T) {
 	c.appendAll("before")
 	for _, n := range c.nodes {
 		if n != leader {
-			n.kill()
+			n.Kill()
 		}
 	}
 	alone := leader.client()
@@ -114,7 +114,7 @@ func TestQuorumFailure(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, 1, st.CommittedOffset, "readers see only committed records")
 	for _, n := range c.nodes {
-		n.start()
+		n.Start()
 	}
 	c.leader()
 	c.appendAll("after")
@@ -127,13 +127,13 @@ func TestQuorumFailure(t *testing.T) {
 func TestCatchUpAfterRestart(t *testing.T) {
 	c := newCluster(t, 3, noElections)
 	leader := c.leader()
-	down := c.nodes[leader.id%3]
+	down := c.nodes[leader.ID%3]
 	values := numbered("a", 50)
 	c.appendAll(values...)
-	down.kill()
+	down.Kill()
 	more := numbered("b", 500)
 	c.appendAll(more...)
-	down.start()
+	down.Start()
 	c.requireValues(append(values, more...))
 }
 
@@ -144,7 +144,7 @@ func TestRecoveryOnOffsetMismatch(t *testing.T) {
 	old := c.leader()
 	c.appendAll("common")
 	c.waitEqual()
-	c.isolate(old.id)
+	c.isolate(old.ID)
 	var wg sync.WaitGroup
 	for i := range 5 {
 		cl := old.client()
@@ -177,20 +177,20 @@ func TestHeartbeatAndInSyncStatus(t *testing.T) {
 	c := newCluster(t, 3, fastElections)
 	leader := c.leader()
 	c.waitEqual()
-	silent := c.nodes[leader.id%3]
+	silent := c.nodes[leader.ID%3]
 	replica := func() (r wire.ReplicaStatus) {
 		st, err := leader.status()
 		require.NoError(t, err)
 		for _, r := range st.Cluster.Replicas {
-			if int(r.Node) == silent.id {
+			if int(r.Node) == silent.ID {
 				return r
 			}
 		}
-		t.Fatalf("node %d is not among the replicas: %+v", silent.id, st.Cluster)
+		t.Fatalf("node %d is not among the replicas: %+v", silent.ID, st.Cluster)
 		return r
 	}
 	require.True(t, replica().InSync)
-	silent.signal(syscall.SIGSTOP)
+	silent.Signal(syscall.SIGSTOP)
 	c.eventually("the silent node to be out of sync", func() error {
 		if r := replica(); r.InSync || r.LastContactMillis < 200 {
 			return fmt.Errorf("%+v", r)
@@ -201,7 +201,7 @@ func TestHeartbeatAndInSyncStatus(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, 2, st.Cluster.InSync)
 	require.NotZero(t, st.Cluster.InSyncChanges)
-	silent.signal(syscall.SIGCONT)
+	silent.Signal(syscall.SIGCONT)
 	c.waitEqual()
 	c.eventually("a recent contact", func() error {
 		if r := replica(); r.LastContactMillis >= 1000 {
@@ -216,9 +216,9 @@ func TestLagDetection(t *testing.T) {
 	c := newCluster(t, 3, noElections)
 	leader := c.leader()
 	c.waitEqual()
-	slow := c.nodes[leader.id%3]
+	slow := c.nodes[leader.ID%3]
 	// Drop what the leader sends to the follower, but not the follower's heartbeats.
-	c.cut(leader.id, slow.id, true)
+	c.cut(leader.ID, slow.ID, true)
 	c.appendAll(numbered("v", 200)...)
 	c.eventually("the lagging follower to be out of sync", func() error {
 		st, err := leader.status()
@@ -226,7 +226,7 @@ func TestLagDetection(t *testing.T) {
 			return err
 		}
 		for _, r := range st.Cluster.Replicas {
-			if int(r.Node) == slow.id && !r.InSync && r.Lag != nil && *r.Lag >= 50 {
+			if int(r.Node) == slow.ID && !r.InSync && r.Lag != nil && *r.Lag >= 50 {
 				return nil
 			}
 		}
@@ -276,12 +276,12 @@ func TestNotLeader(t *testing.T) {
 		_, err := n.client().Append(t.Context(), nil, []byte("x"))
 		require.Equal(t, wire.CodeNotLeader, codeOf(err), "%v", err)
 		// The error has the leader's address from this node's cluster.conf.
-		_, port, splitErr := net.SplitHostPort(c.doors[leader.id].listener.Addr().String())
+		_, port, splitErr := net.SplitHostPort(c.doors[leader.ID].listener.Addr().String())
 		require.NoError(t, splitErr)
 		require.Contains(t, err.Error(), "127.0.0.1:"+port)
 		// zue-client follows it.
-		r := run(t, "append", "127.0.0.1", strconv.Itoa(n.port), "k", fmt.Sprint("through node ", n.id))
-		require.Zero(t, r.code, r.stderr)
+		r := run(t, "append", "127.0.0.1", strconv.Itoa(n.Port), "k", fmt.Sprint("through node ", n.ID))
+		require.Zero(t, r.Code, r.Stderr)
 	}
 	require.EqualValues(t, 2, c.waitEqual())
 }
@@ -295,7 +295,7 @@ func TestPartitionAndHealing(t *testing.T) {
 		name := fmt.Sprint("round ", round, " ")
 		c.appendAll(name + "before")
 		end := c.waitEqual()
-		c.isolate(leader.id)
+		c.isolate(leader.ID)
 		var others []*node
 		for _, n := range c.nodes {
 			if n != leader {

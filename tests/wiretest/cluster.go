@@ -2,36 +2,38 @@ package wiretest
 
 import (
 	"fmt"
-	"hash/fnv"
 	"sync"
 	"testing"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server"
 )
 
-// Cluster is a set of servers that share one log. At most one of them leads. It is safe for concurrent use.
+// Cluster is a set of proxies of one real server. They play nodes, so that a test decides at once which one leads. It is
+// safe for concurrent use.
 type Cluster struct {
-	// Nodes are the servers, starting with node 1.
+	// Nodes are the proxies, starting with node 1.
 	Nodes []*Server
+	// Member is the real server.
+	Member *server.Member
 
 	mu     sync.Mutex
 	leader int // number of the leader; 0: none
 	term   uint64
 	hook   func(node int, f wire.Frame) *Action
 	change func(node int, s *wire.Status)
-	forged map[int]uint64 // offsets from which nodes return other chains
-	gone   map[int]bool   // nodes that were removed
+	gone   map[int]bool // nodes that were removed
 }
 
 // StartCluster starts a cluster of this size; node 1 leads. It is closed when the test ends.
 func StartCluster(t testing.TB, nodes int) *Cluster {
 	t.Helper()
-	c := &Cluster{leader: 1, term: 3, forged: map[int]uint64{}, gone: map[int]bool{}}
-	log := newMemoryLog()
+	c := &Cluster{Member: StartMember(t), leader: 1, term: 3, gone: map[int]bool{}}
 	c.mu.Lock() // until all nodes have started
 	defer c.mu.Unlock()
 	for i := range nodes {
-		c.Nodes = append(c.Nodes, Start(t, Options{log: log, Script: func(_ int, f wire.Frame) *Action { return c.act(i+1, f) }}))
+		act := func(f wire.Frame) *Action { return c.act(i+1, f) }
+		c.Nodes = append(c.Nodes, Start(t, Options{Member: c.Member, Status: act, Script: func(_ int, f wire.Frame) *Action { return act(f) }}))
 	}
 	return c
 }
@@ -67,14 +69,7 @@ func (c *Cluster) ChangeStatus(change func(node int, s *wire.Status)) {
 	c.change = change
 }
 
-// Forge makes a node return different chains from an offset on, as if its log differed.
-func (c *Cluster) Forge(node int, offset uint64) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.forged[node] = offset
-}
-
-// act is the script of a node. nil means that the log answers.
+// act is the script of a node. nil lets the real server answer.
 func (c *Cluster) act(node int, f wire.Frame) *Action {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -97,8 +92,6 @@ func (c *Cluster) act(node int, f wire.Frame) *Action {
 		return c.remove(f)
 	case wire.TypeAddNodeRequest:
 		return &Action{Reply: wire.AddNodeResponse{}.AppendTo(nil)}
-	case wire.TypeChainRequest:
-		return c.chain(node, f)
 	case wire.TypeStatusRequest:
 		return &Action{Reply: c.status(node).Response().AppendTo(nil)}
 	}
@@ -112,8 +105,6 @@ func (c *Cluster) notLeader() *Action {
 	}
 	return NotLeader(c.Nodes[c.leader-1].Address())
 }
-
-func (c *Cluster) end() uint64 { return uint64(len(c.Nodes[0].Records())) }
 
 func (c *Cluster) transfer(f wire.Frame) *Action {
 	m, err := wire.ParseTransferRequest(f.Payload)
@@ -138,36 +129,11 @@ func (c *Cluster) remove(f wire.Frame) *Action {
 	return &Action{Reply: wire.RemoveResponse{}.AppendTo(nil)}
 }
 
-// chain returns places as if each entry had four records.
-func (c *Cluster) chain(node int, f wire.Frame) *Action {
-	const span = 4
-	m, err := wire.ParseChainRequest(f.Payload)
-	end := c.end()
-	if err != nil || m.Offset >= end {
-		return Refuse(wire.CodeInvalidOffset, fmt.Sprintf("offset %d is beyond the end", m.Offset))
-	}
-	a := wire.ChainResponse{Index: m.Offset/span + 1, Term: 1, First: m.Offset / span * span}
-	a.Next = min(a.First+span, end)
-	h := fnv.New64()
-	for _, r := range c.Nodes[0].Records()[:a.Next] {
-		_, _ = h.Write(r.Value)
-	}
-	if from, ok := c.forged[node]; ok && from < a.Next {
-		_, _ = h.Write([]byte("forged"))
-	}
-	a.Chain = h.Sum64()
-	return &Action{Reply: a.AppendTo(nil)}
-}
-
+// status returns the status of the real server, as if it were this node.
 func (c *Cluster) status(node int) wire.Status {
-	s := wire.Status{
-		Topics: c.Nodes[0].log.status().Topics,
-		Role:   "follower", Version: "1.2.3", Storage: "0.1.0", Protocol: wire.ProtocolVersion, Uptime: 61,
-		Sync: "always", SyncMeaning: "an acknowledged record is on disk",
-		CommittedOffset: c.end(), EndOffset: c.end(),
-		Cluster: &wire.ClusterStatus{ID: "00000000000000c1", Node: uint16(node), Term: c.term, Leader: uint16(c.leader), Quorum: len(c.Nodes)/2 + 1},
-	}
-	cl := s.Cluster
+	s := c.Member.Status()
+	cl := &wire.ClusterStatus{ID: s.Cluster.ID, Node: uint16(node), Term: c.term, Leader: uint16(c.leader), Quorum: len(c.Nodes)/2 + 1}
+	s.Role, s.Cluster, s.Warnings = "follower", cl, nil
 	cl.Address = c.Nodes[node-1].Address()
 	for i, n := range c.Nodes {
 		if c.gone[i+1] {

@@ -1,0 +1,104 @@
+package harness
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// Node is a zue-server that can be started again. A test may change the fields while it does not run.
+type Node struct {
+	ID     int
+	Host   string
+	Port   int
+	Dir    string
+	Conf   string // path of cluster.conf; empty: the node founds no cluster with others
+	Flags  []string
+	Launch func(*exec.Cmd) error // starts a command, on this host or on a simulated one
+	Log    *Output               // of all its runs
+
+	*Process // nil: not running
+	t        testing.TB
+}
+
+// NewNode returns a node with a free port of 127.0.0.1 and a new data directory, and does not start it. When the test
+// ends, the node is killed. If the test has failed, its log is shown.
+func NewNode(t testing.TB, id int, flags ...string) *Node {
+	t.Helper()
+	n := &Node{
+		ID: id, Host: "127.0.0.1", Port: FreePorts(t, 1)[0], Dir: filepath.Join(t.TempDir(), "data"), Flags: flags,
+		Launch: (*exec.Cmd).Start, Log: &Output{}, t: t,
+	}
+	t.Cleanup(func() {
+		n.Kill()
+		if t.Failed() {
+			t.Logf("log of node %d:\n%s", n.ID, n.Log)
+		}
+	})
+	return n
+}
+
+// ClusterConf returns the lines of cluster.conf for nodes 1, 2, ... with these addresses. Node 1 leads first.
+func ClusterConf(addresses ...string) string {
+	conf, role := "", "leader"
+	for i, address := range addresses {
+		conf += fmt.Sprintf("node %d %s %s\n", i+1, strings.Replace(address, ":", " ", 1), role)
+		role = "follower"
+	}
+	return conf
+}
+
+// Configure gives the node a cluster.conf with this text.
+func (n *Node) Configure(conf string) {
+	n.t.Helper()
+	n.Conf = n.Dir + ".conf"
+	require.NoError(n.t, os.WriteFile(n.Conf, []byte(conf), 0o600))
+}
+
+// Address returns "host:port".
+func (n *Node) Address() string { return net.JoinHostPort(n.Host, strconv.Itoa(n.Port)) }
+
+// Start starts the node if it is not running. A wrapper is a command that runs its last arguments.
+func (n *Node) Start(wrapper ...string) {
+	n.t.Helper()
+	if n.Process != nil {
+		return
+	}
+	args := slices.Concat(wrapper, []string{Server, strconv.Itoa(n.Port), n.Dir})
+	if n.Conf != "" {
+		args = append(args, n.Conf, strconv.Itoa(n.ID))
+	}
+	n.Process = start(n.t, exec.Command(args[0], append(args[1:], n.Flags...)...), n.Launch, n.Log)
+}
+
+// Kill ends the node with SIGKILL, if it is running.
+func (n *Node) Kill() {
+	if n.Process != nil {
+		_ = n.End(syscall.SIGKILL) // its error says "killed"
+		n.Process = nil
+	}
+}
+
+// Stop stops the node gracefully.
+func (n *Node) Stop() {
+	n.t.Helper()
+	err := n.End(syscall.SIGTERM)
+	n.Process = nil
+	require.NoError(n.t, err, "%s", n.Log)
+}
+
+// Wipe deletes the data of a node that is not running.
+func (n *Node) Wipe() {
+	n.t.Helper()
+	require.Nil(n.t, n.Process)
+	require.NoError(n.t, os.RemoveAll(n.Dir))
+}

@@ -1,0 +1,116 @@
+package harness
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"os/exec"
+	"regexp"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// Timeout is how long tests wait for a condition.
+const Timeout = time.Minute
+
+// Eventually waits until holds returns nil. what names the condition in the error.
+func Eventually(t testing.TB, what string, holds func() error) {
+	t.Helper()
+	deadline := time.Now().Add(Timeout)
+	for err := holds(); err != nil; err = holds() {
+		if time.Now().After(deadline) {
+			t.Fatalf("timed out after %v waiting for %s: %v", Timeout, what, err)
+		}
+		<-time.After(20 * time.Millisecond)
+	}
+}
+
+// Process is a program that runs in the background.
+type Process struct {
+	Cmd  *exec.Cmd
+	Log  *Output       // standard output and standard error
+	Done chan struct{} // closed when the program has exited
+
+	t   testing.TB
+	err error // of Wait
+}
+
+// Start starts a program. It is killed when the test ends.
+func Start(t testing.TB, cmd *exec.Cmd) *Process {
+	t.Helper()
+	p := start(t, cmd, (*exec.Cmd).Start, &Output{})
+	t.Cleanup(func() { _ = p.End(syscall.SIGKILL) }) // its error says "killed"
+	return p
+}
+
+func start(t testing.TB, cmd *exec.Cmd, launch func(*exec.Cmd) error, log *Output) *Process {
+	t.Helper()
+	p := &Process{Cmd: cmd, Log: log, Done: make(chan struct{}), t: t}
+	cmd.Stdout, cmd.Stderr = log, log
+	require.NoError(t, launch(cmd))
+	go func() {
+		p.err = cmd.Wait()
+		close(p.Done)
+	}()
+	return p
+}
+
+// Await waits until the log matches a pattern, and returns the match and its groups. It fails if the program exits.
+func (p *Process) Await(pattern string) (match []string) {
+	p.t.Helper()
+	Eventually(p.t, pattern, func() error {
+		match = regexp.MustCompile(pattern).FindStringSubmatch(p.Log.String())
+		if match != nil {
+			return nil
+		}
+		select {
+		case <-p.Done:
+			p.t.Fatalf("the program has exited: %v\n%s", p.err, p.Log)
+		default:
+		}
+		return fmt.Errorf("the log is:\n%s", p.Log)
+	})
+	return match
+}
+
+// Signal sends a signal.
+func (p *Process) Signal(sig syscall.Signal) {
+	p.t.Helper()
+	require.NoError(p.t, p.Cmd.Process.Signal(sig))
+}
+
+// End sends a signal, waits until the program has exited, and returns the result of [exec.Cmd.Wait].
+func (p *Process) End(sig syscall.Signal) error {
+	p.t.Helper()
+	_ = p.Cmd.Process.Signal(sig) // it may have exited
+	_ = p.Cmd.Process.Signal(syscall.SIGCONT)
+	select {
+	case <-p.Done:
+	case <-time.After(Timeout):
+		_ = p.Cmd.Process.Kill()
+		p.t.Fatalf("the program did not exit after %v:\n%s", sig, p.Log)
+	}
+	return p.err
+}
+
+// Result is the exit code and output of a program.
+type Result struct {
+	Code           int
+	Stdout, Stderr string
+}
+
+// RunClient runs zue-client. stdin may be nil.
+func RunClient(t testing.TB, stdin io.Reader, args ...string) Result {
+	t.Helper()
+	var stdout, stderr bytes.Buffer
+	cmd := exec.Command(Client, args...)
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = stdin, &stdout, &stderr
+	if err := cmd.Run(); !errors.As(err, new(*exec.ExitError)) {
+		require.NoError(t, err)
+	}
+	return Result{cmd.ProcessState.ExitCode(), stdout.String(), stderr.String()}
+}

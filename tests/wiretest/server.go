@@ -1,0 +1,230 @@
+// Package wiretest provides a proxy between a client and a real server. A test can make it misbehave. Several proxies of
+// one server can play a cluster.
+package wiretest
+
+import (
+	"cmp"
+	"encoding/binary"
+	"math"
+	"net"
+	"slices"
+	"strconv"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/conf"
+	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/tests/harness"
+	"github.com/zue-log/zue/tests/harness/member"
+)
+
+// Action replaces the server's answer to a request. At most one field is set.
+type Action struct {
+	// Reply is sent as the response.
+	Reply []byte
+	// Ignore sends no response to this request, nor to later ones on the connection, because responses are in order.
+	Ignore bool
+	// Hang closes the connection after the responses to earlier requests.
+	Hang bool
+	// ApplyAndHang passes the request to the server, and closes the connection without a response.
+	ApplyAndHang bool
+}
+
+// Refuse returns an action that refuses a request.
+func Refuse(code wire.Code, message string) *Action {
+	return &Action{Reply: wire.Refusal{Code: code, Message: message}.AppendTo(nil)}
+}
+
+// NotLeader returns the refusal of a follower. leader is the leader's address, or "" during an election.
+func NotLeader(leader string) *Action {
+	m := wire.Refusal{Code: wire.CodeNotLeader, Leader: leader, Message: "another node leads"}
+	if leader == "" {
+		m.Message = "no leader is known"
+	}
+	return &Action{Reply: m.AppendTo(nil)}
+}
+
+// Options configures the misbehaviour of a proxy. The zero value means none.
+type Options struct {
+	// Script returns the action for a request; nil lets the server answer. Requests are numbered from 0 over all
+	// connections, without hello and status requests. The calls are not concurrent.
+	Script func(n int, f wire.Frame) *Action
+	// Status is like Script, for status requests.
+	Status func(f wire.Frame) *Action
+	// ReplyChunk splits responses into writes of this size; 0 means no splitting.
+	ReplyChunk int
+	// Member is the real server. Default: one of [StartMember].
+	Member *server.Member
+}
+
+// StartMember starts a real server that does not wait for its disk.
+func StartMember(t testing.TB) *server.Member {
+	return member.Start(t, server.MemberOptions{Storage: storage.Options{Sync: storage.SyncNever(), SegmentBytes: 1 << 20}})
+}
+
+// StartCompacting starts a real server that soon compacts all full segments. They have [storage.MinSegmentBytes].
+func StartCompacting(t testing.TB) *server.Member {
+	l := harness.Listen(t).(server.Listener)
+	shortTicks, err := conf.Parse([]byte(harness.ClusterConf(l.Addr().String()) + "election_timeout 100\nheartbeat 10\n"))
+	require.NoError(t, err)
+	return member.Start(t, server.MemberOptions{
+		Listener: l, Conf: shortTicks, Self: 1, CleanInterval: time.Millisecond,
+		Storage: storage.Options{Sync: storage.SyncNever(), SegmentBytes: storage.MinSegmentBytes},
+	})
+}
+
+// Server is a proxy, which clients take for a server. It passes on one request of a connection at a time. It is safe for
+// concurrent use.
+type Server struct {
+	t        testing.TB
+	opts     Options
+	listener net.Listener // nil without a port
+	tasks    sync.WaitGroup
+
+	mu       sync.Mutex
+	requests int
+	conns    map[net.Conn]net.Conn // the connection to the real server for each client; nil after Close
+}
+
+// Start starts a proxy on a free port of 127.0.0.1. It is closed when the test ends.
+func Start(t testing.TB, opts Options) *Server {
+	t.Helper()
+	if opts.Member == nil {
+		opts.Member = StartMember(t)
+	}
+	s := StartPiped(t, opts.Member, opts)
+	s.listener = harness.Listen(t)
+	s.tasks.Go(func() {
+		for {
+			conn, err := s.listener.Accept()
+			if err != nil {
+				return
+			}
+			s.Serve(conn)
+		}
+	})
+	return s
+}
+
+// StartPiped starts a proxy without a port, which serves only the connections given to [Server.Serve]. It can run in a
+// synctest bubble, if m was started outside: the clock stands still while m answers. It is closed when the test ends.
+func StartPiped(t testing.TB, m *server.Member, opts Options) *Server {
+	opts.Member = m
+	s := &Server{t: t, opts: opts, conns: map[net.Conn]net.Conn{}}
+	t.Cleanup(s.Close)
+	return s
+}
+
+// Close closes the listener and all connections, and waits for all goroutines. Further calls have no effect.
+func (s *Server) Close() {
+	if s.listener != nil {
+		_ = s.listener.Close() // may be closed already
+	}
+	s.mu.Lock()
+	for conn, upstream := range s.conns {
+		_, _ = conn.Close(), upstream.Close()
+	}
+	s.conns = nil
+	s.mu.Unlock()
+	s.tasks.Wait()
+}
+
+// Address returns "host:port".
+func (s *Server) Address() string { return s.listener.Addr().String() }
+
+// Port returns the port number.
+func (s *Server) Port() string { return strconv.Itoa(s.listener.Addr().(*net.TCPAddr).Port) }
+
+// dial connects to the real server.
+func (s *Server) dial() net.Conn {
+	conn, err := net.Dial("tcp", s.opts.Member.Addr().String())
+	require.NoError(s.t, err)
+	return conn
+}
+
+// Serve serves a connection in its own goroutine, and closes it.
+func (s *Server) Serve(conn net.Conn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.conns == nil {
+		_ = conn.Close() // the proxy is closed
+		return
+	}
+	upstream := s.dial()
+	s.conns[conn] = upstream
+	s.tasks.Go(func() {
+		s.serve(conn, upstream)
+		s.mu.Lock()
+		delete(s.conns, conn)
+		s.mu.Unlock()
+		_, _ = conn.Close(), upstream.Close()
+	})
+}
+
+// serve answers requests until a connection breaks, or the script hangs up. It keeps no buffer of responses, so that tests
+// can measure the client's memory.
+func (s *Server) serve(conn, upstream net.Conn) {
+	requests, silent := wire.NewDecoder(conn, wire.MaxLargeFrame), false
+	for {
+		f, err := requests.Read()
+		if err != nil {
+			return
+		}
+		a := s.action(f)
+		if a == nil {
+			a = &Action{}
+			a.Reply, err = forward(upstream, f)
+		} else if a.ApplyAndHang {
+			_, err = forward(upstream, f)
+		}
+		if err != nil || a.Hang || a.ApplyAndHang {
+			return
+		}
+		silent = silent || a.Ignore
+		if !silent && s.write(conn, a.Reply) != nil {
+			return
+		}
+	}
+}
+
+// action returns the script's action for a request.
+func (s *Server) action(f wire.Frame) *Action {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case f.Type == wire.TypeStatusRequest && s.opts.Status != nil:
+		return s.opts.Status(f)
+	case f.Type == wire.TypeStatusRequest, f.Type == wire.TypeHelloRequest, s.opts.Script == nil:
+		return nil
+	}
+	s.requests++
+	return s.opts.Script(s.requests-1, f)
+}
+
+func (s *Server) write(conn net.Conn, b []byte) error {
+	for chunk := range slices.Chunk(b, cmp.Or(s.opts.ReplyChunk, math.MaxInt)) {
+		if _, err := conn.Write(chunk); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// forward sends a request to the real server, and returns the encoded response.
+func forward(upstream net.Conn, request wire.Frame) ([]byte, error) {
+	if _, err := upstream.Write(encode(request)); err != nil {
+		return nil, err
+	}
+	response, err := wire.NewDecoder(upstream, wire.MaxLargeFrame).Read()
+	return encode(response), err
+}
+
+func encode(f wire.Frame) []byte {
+	length := binary.LittleEndian.AppendUint32(nil, uint32(1+len(f.Payload)))
+	return slices.Concat(length, []byte{byte(f.Type)}, f.Payload)
+}
