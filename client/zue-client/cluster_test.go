@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/tests/wiretest"
@@ -113,18 +114,17 @@ func TestNodeThatIsDown(t *testing.T) {
 func fixed(change func(sv *survey)) *survey {
 	sv := &survey{}
 	for node := uint16(1); node <= 3; node++ {
-		st := &client.Status{Status: wire.Status{
+		st := &wire.Status{
 			Role: "follower", Version: "0.2.0", FirstOffset: uint64(node) * 100, CommittedOffset: 5000, EndOffset: 5000,
 			LiveBytes: 9000, DeadBytes: 700,
 			Cluster: &wire.ClusterStatus{ID: "00000000000000c1", Node: node, Term: 7, Leader: 1, Quorum: 2, Voters: []uint16{1, 2, 3}},
-		}}
-		st.JSON = st.Response().JSON
-		sv.nodes = append(sv.nodes, nodeView{node: node, address: fmt.Sprintf("10.0.0.%d:9001", node), status: st})
+		}
+		sv.Nodes = append(sv.Nodes, health.Node{ID: node, Address: fmt.Sprintf("10.0.0.%d:9001", node), Status: st})
 	}
-	sv.leader = sv.nodes[0].status
-	sv.leader.Role = roleLeader
+	sv.Leader = sv.Nodes[0].Status
+	sv.Leader.Role = wire.RoleLeader
 	for node := uint16(2); node <= 3; node++ {
-		sv.leader.Cluster.Replicas = append(sv.leader.Cluster.Replicas, wire.ReplicaStatus{
+		sv.Leader.Cluster.Replicas = append(sv.Leader.Cluster.Replicas, wire.ReplicaStatus{
 			Node: node, Kind: "voter", InSync: true, Lag: new(uint64), LastContactMillis: 120 * int64(node)})
 	}
 	if change != nil {
@@ -135,15 +135,15 @@ func fixed(change func(sv *survey)) *survey {
 
 // down makes a node of a survey unreachable.
 func down(sv *survey, node int) {
-	sv.nodes[node-1].status, sv.nodes[node-1].err = nil, errors.New("connection refused")
+	sv.Nodes[node-1].Status, sv.Nodes[node-1].Err = nil, errors.New("connection refused")
 	if node == 1 {
-		sv.leader = nil
+		sv.Leader = nil
 	}
 }
 
 func TestStatusTable(t *testing.T) {
 	sv := fixed(nil)
-	require.Empty(t, sv.warnings())
+	require.Empty(t, sv.Warnings())
 	require.Equal(t, `cluster 00000000000000c1: node 1 leads in term 7; 3 of 3 voters are in sync, appends need 2
 
 node  address        role      term  first  committed  end   lag  in sync  last contact  version
@@ -156,12 +156,12 @@ node 1 has 9000 bytes live, 700 bytes removed but still on disk
 
 	sv = fixed(func(sv *survey) {
 		down(sv, 3)
-		sv.leader.Cluster.Replicas[1] = wire.ReplicaStatus{Node: 3, LastContactMillis: 61_500}
-		sv.leader.Warnings = []string{"its disk is slow\x1b[2J", "no syncs"}
-		sv.nodes[1].status.Warnings = []string{"no syncs"}
-		sv.nodes[1].status.Failed = "disk full"
-		sv.nodes[1].status.Cluster.ID = "00000000000000c2"
-		sv.nodes = append(sv.nodes, nodeView{node: 4, err: errors.New("no address")})
+		sv.Leader.Cluster.Replicas[1] = wire.ReplicaStatus{Node: 3, LastContactMillis: 61_500}
+		sv.Leader.Warnings = []string{"its disk is slow\x1b[2J", "no syncs"}
+		sv.Nodes[1].Status.Warnings = []string{"no syncs"}
+		sv.Nodes[1].Status.Failed = "disk full"
+		sv.Nodes[1].Status.Cluster.ID = "00000000000000c2"
+		sv.Nodes = append(sv.Nodes, health.Node{ID: 4, Err: errors.New("no address")})
 	})
 	require.Equal(t, `cluster 00000000000000c1: node 1 leads in term 7; 2 of 3 voters are in sync, appends need 2
 
@@ -179,7 +179,7 @@ WARNING: node 2 refuses appends (disk full): correct the cause and restart it
 WARNING: node 2 belongs to cluster 00000000000000c2, other nodes to 00000000000000c1: check its data directory
 WARNING: node 3 does not answer (connection refused): start it, or check its address
 WARNING: node 4 does not answer (no address): start it, or check its address
-`, string(sv.text(sv.warnings())))
+`, string(sv.text(sv.printableWarnings())))
 
 	sv = fixed(func(sv *survey) { down(sv, 1) })
 	require.Equal(t, `node  address        role       term  first  committed  end   lag  in sync  last contact  version
@@ -191,7 +191,7 @@ node 2 has 9000 bytes live, 700 bytes removed but still on disk
 
 WARNING: node 1 does not answer (connection refused): start it, or check its address
 WARNING: no node leads, so appends fail: an election takes a few seconds; if this lasts longer, start more nodes
-`, string(sv.text(sv.warnings())))
+`, string(sv.text(sv.printableWarnings())))
 }
 
 func TestStatusOfACluster(t *testing.T) {
@@ -266,7 +266,7 @@ func TestStatusCheckStandalone(t *testing.T) {
 }
 
 func TestCanStopForEachReason(t *testing.T) {
-	replica := func(sv *survey, node uint16) *wire.ReplicaStatus { return sv.replica(node) }
+	replica := func(sv *survey, node uint16) *wire.ReplicaStatus { return sv.Replica(node) }
 	for _, c := range []struct {
 		name   string
 		node   uint16
@@ -277,10 +277,10 @@ func TestCanStopForEachReason(t *testing.T) {
 		{"the leader", 1, nil, nil},
 		{"a follower that is down", 2, func(sv *survey) { down(sv, 2); replica(sv, 2).InSync = false }, nil},
 		{"a removed node", 3, func(sv *survey) {
-			for _, n := range sv.nodes {
-				n.status.Cluster.Voters = []uint16{1, 2}
+			for _, n := range sv.Nodes {
+				n.Status.Cluster.Voters = []uint16{1, 2}
 			}
-			sv.nodes[2].status.Role = roleRemoved
+			sv.Nodes[2].Status.Role = wire.RoleRemoved
 		}, nil},
 		{"an unknown node", 9, nil, []string{"node 9 is not in this cluster"}},
 		{"another node is down", 2, func(sv *survey) { down(sv, 3); replica(sv, 3).InSync = false }, []string{
@@ -290,32 +290,32 @@ func TestCanStopForEachReason(t *testing.T) {
 			"node 3 is not in sync: lag 5000 records, last contact 360 ms ago", "without node 2, 1 of 3 voters would be in sync, and appends need 2"}},
 		{"another node has an unknown lag", 2, func(sv *survey) { replica(sv, 3).InSync = false; replica(sv, 3).Lag = nil }, []string{
 			"node 3 is not in sync: its lag is unknown", "without node 2, 1 of 3 voters would be in sync, and appends need 2"}},
-		{"a large quorum", 2, func(sv *survey) { sv.leader.Cluster.Quorum = 3 }, []string{"without node 2, 2 of 3 voters would be in sync, and appends need 3"}},
-		{"a change on the leader", 2, func(sv *survey) { sv.leader.Cluster.Changing = true }, []string{"node 1 has not completed a change of the membership"}},
-		{"a change on a follower", 2, func(sv *survey) { sv.nodes[2].status.Cluster.Changing = true }, []string{"node 3 has not completed a change of the membership"}},
-		{"a change on itself", 2, func(sv *survey) { sv.nodes[1].status.Cluster.Changing = true }, nil},
-		{"an old membership", 2, func(sv *survey) { sv.nodes[2].status.Cluster.Voters = []uint16{1, 2} }, []string{
+		{"a large quorum", 2, func(sv *survey) { sv.Leader.Cluster.Quorum = 3 }, []string{"without node 2, 2 of 3 voters would be in sync, and appends need 3"}},
+		{"a change on the leader", 2, func(sv *survey) { sv.Leader.Cluster.Changing = true }, []string{"node 1 has not completed a change of the membership"}},
+		{"a change on a follower", 2, func(sv *survey) { sv.Nodes[2].Status.Cluster.Changing = true }, []string{"node 3 has not completed a change of the membership"}},
+		{"a change on itself", 2, func(sv *survey) { sv.Nodes[1].Status.Cluster.Changing = true }, nil},
+		{"an old membership", 2, func(sv *survey) { sv.Nodes[2].Status.Cluster.Voters = []uint16{1, 2} }, []string{
 			"node 3 does not know the latest membership (its voters are [1 2], the leader's [1 2 3])"}},
-		{"another cluster", 2, func(sv *survey) { sv.nodes[2].status.Cluster.ID = "c2" }, []string{"node 3 belongs to another cluster, c2: check its data directory"}},
+		{"another cluster", 2, func(sv *survey) { sv.Nodes[2].Status.Cluster.ID = "c2" }, []string{"node 3 belongs to another cluster, c2: check its data directory"}},
 		{"a fourth node is a learner", 2, func(sv *survey) {
-			learner := *sv.nodes[2].status
-			learner.Role = roleJoining
-			sv.nodes = append(sv.nodes, nodeView{node: 4, status: &learner})
-			sv.leader.Cluster.Learners = []uint16{4}
+			learner := *sv.Nodes[2].Status
+			learner.Role = wire.RoleJoining
+			sv.Nodes = append(sv.Nodes, health.Node{ID: 4, Status: &learner})
+			sv.Leader.Cluster.Learners = []uint16{4}
 		}, nil},
-		{"another node has restarted, and the leader has not noticed", 2, func(sv *survey) { sv.nodes[2].status.Cluster.Leader = 0 }, []string{
+		{"another node has restarted, and the leader has not noticed", 2, func(sv *survey) { sv.Nodes[2].Status.Cluster.Leader = 0 }, []string{
 			"node 3 has not heard from the leader"}},
-		{"another node joins", 2, func(sv *survey) { sv.nodes[2].status.Role = roleJoining }, []string{"node 3 is still joining"}},
-		{"another node has failed", 2, func(sv *survey) { sv.nodes[2].status.Failed = "disk" }, []string{"node 3 refuses appends (disk): correct the cause and restart it"}},
-		{"no leader", 2, func(sv *survey) { sv.leader = nil }, []string{"no node leads"}},
-		{"the leader has not heard from another node", 2, func(sv *survey) { sv.leader.Cluster.Replicas = sv.leader.Cluster.Replicas[:1] }, []string{
+		{"another node joins", 2, func(sv *survey) { sv.Nodes[2].Status.Role = wire.RoleJoining }, []string{"node 3 is still joining"}},
+		{"another node has failed", 2, func(sv *survey) { sv.Nodes[2].Status.Failed = "disk" }, []string{"node 3 refuses appends (disk): correct the cause and restart it"}},
+		{"no leader", 2, func(sv *survey) { sv.Leader = nil }, []string{"no node leads"}},
+		{"the leader has not heard from another node", 2, func(sv *survey) { sv.Leader.Cluster.Replicas = sv.Leader.Cluster.Replicas[:1] }, []string{
 			"the leader has not heard from node 3", "without node 2, 1 of 3 voters would be in sync, and appends need 2"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			sv := fixed(c.change)
-			require.Equal(t, c.want, sv.obstacles(c.node))
+			require.Equal(t, c.want, sv.Obstacles(c.node))
 			if c.want == nil {
-				require.NotEmpty(t, sv.remaining(c.node))
+				require.NotEmpty(t, sv.Remaining(c.node))
 			}
 		})
 	}
@@ -403,7 +403,7 @@ func TestVerifyComparesOffsetsThatAllNodesHave(t *testing.T) {
 	c.ChangeStatus(func(node int, s *wire.Status) {
 		s.FirstOffset, s.CommittedOffset = uint64(node)*10, 90-uint64(node)
 		if node == 4 {
-			s.Role = roleJoining
+			s.Role = wire.RoleJoining
 		}
 	})
 	got := at(t, c.Nodes[0], "cluster verify", "")

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -13,12 +14,12 @@ import (
 func TestExamine(t *testing.T) {
 	now := time.Now()
 	healthy := func(sv *survey) {
-		for i := range sv.nodes {
-			sv.nodes[i].status.Received = now
-			sv.nodes[i].status.Host = wire.HostStatus{Now: now.UnixMilli(), FreeBytes: 50, DiskBytes: 100, MaxFiles: 1000, Settings: map[string]string{"sync": "always"}}
+		for i := range sv.Nodes {
+			sv.Nodes[i].Received = now
+			sv.Nodes[i].Status.Host = wire.HostStatus{Now: now.UnixMilli(), FreeBytes: 50, DiskBytes: 100, MaxFiles: 1000, Settings: map[string]string{"sync": "always"}}
 		}
 	}
-	require.Empty(t, fixed(healthy).examine())
+	require.Empty(t, fixed(healthy).Problems())
 	lag := uint64(5000)
 	for _, c := range []struct {
 		change  func(sv *survey)
@@ -26,25 +27,25 @@ func TestExamine(t *testing.T) {
 		problem string
 	}{
 		{func(sv *survey) { down(sv, 3) }, true, "node 3 does not answer (connection refused): start it, or check its address"},
-		{func(sv *survey) { sv.nodes[1].status.Warnings = []string{"it rains"} }, true, "node 2: it rains"},
-		{func(sv *survey) { sv.nodes[1].status.Host.FreeBytes = 8 }, false, "node 2: the disk has only 8 B of 100 B left: shorten the retention of large topics, trim them, or use a larger disk"},
-		{func(sv *survey) { sv.nodes[1].status.Host.FreeBytes = 3 }, true, "node 2: the disk has only 3 B of 100 B left: shorten the retention of large topics, trim them, or use a larger disk"},
-		{func(sv *survey) { sv.nodes[0].status.Host.MaxFiles = 50 }, false, "node 1: it may open only 50 files, and needs up to 100: raise the limit (ulimit -n, or LimitNOFILE in its systemd unit)"},
+		{func(sv *survey) { sv.Nodes[1].Status.Warnings = []string{"it rains"} }, true, "node 2: it rains"},
+		{func(sv *survey) { sv.Nodes[1].Status.Host.FreeBytes = 8 }, false, "node 2: the disk has only 8 B of 100 B left: shorten the retention of large topics, trim them, or use a larger disk"},
+		{func(sv *survey) { sv.Nodes[1].Status.Host.FreeBytes = 3 }, true, "node 2: the disk has only 3 B of 100 B left: shorten the retention of large topics, trim them, or use a larger disk"},
+		{func(sv *survey) { sv.Nodes[0].Status.Host.MaxFiles = 50 }, false, "node 1: it may open only 50 files, and needs up to 100: raise the limit (ulimit -n, or LimitNOFILE in its systemd unit)"},
 		{func(sv *survey) {
-			sv.nodes[0].status.Limits = []wire.LimitStatus{{Name: "a"}, {Name: "b", Count: 1, SecondsAgo: 4000}, {Name: "c", Count: 3, SecondsAgo: 61.5, Problem: "it is tight"}}
+			sv.Nodes[0].Status.Limits = []wire.LimitStatus{{Name: "a"}, {Name: "b", Count: 1, SecondsAgo: 4000}, {Name: "c", Count: 3, SecondsAgo: 61.5, Problem: "it is tight"}}
 		}, false, "node 1: it is tight (limit c: 3 times since the start, last 1m1s ago)"},
-		{func(sv *survey) { sv.nodes[2].status.Version = "0.1.9" }, false, "the version differs: 0.1.9 on node 3; 0.2.0 on node 1, 2: install the same release on all nodes"},
-		{func(sv *survey) { sv.nodes[2].status.Host.Settings = map[string]string{"sync": "never"} }, false, "--sync differs: always on node 1, 2; never on node 3: use the same value on all nodes"},
-		{func(sv *survey) { sv.nodes[2].status.Host.Settings["quorum in cluster.conf"] = "3" }, false, "quorum in cluster.conf differs: 3 on node 3; not set on node 1, 2: use the same value on all nodes"},
-		{func(sv *survey) { sv.nodes[1].status.Host.Now -= 3600_000 }, false, "the clocks of the nodes differ by 1h0m0s: set up a time service such as chrony on all of them"},
+		{func(sv *survey) { sv.Nodes[2].Status.Version = "0.1.9" }, false, "the version differs: 0.1.9 on node 3; 0.2.0 on node 1, 2: install the same release on all nodes"},
+		{func(sv *survey) { sv.Nodes[2].Status.Host.Settings = map[string]string{"sync": "never"} }, false, "--sync differs: always on node 1, 2; never on node 3: use the same value on all nodes"},
+		{func(sv *survey) { sv.Nodes[2].Status.Host.Settings["quorum in cluster.conf"] = "3" }, false, "quorum in cluster.conf differs: 3 on node 3; not set on node 1, 2: use the same value on all nodes"},
+		{func(sv *survey) { sv.Nodes[1].Status.Host.Now -= 3600_000 }, false, "the clocks of the nodes differ by 1h0m0s: set up a time service such as chrony on all of them"},
 		{func(sv *survey) {
-			sv.leader.Cluster.Replicas[0].InSync, sv.leader.Cluster.Replicas[0].Lag = false, &lag
+			sv.Leader.Cluster.Replicas[0].InSync, sv.Leader.Cluster.Replicas[0].Lag = false, &lag
 		}, false, "node 2 lacks 5000 records: if this lasts, look at its disk and its network"},
 	} {
 		found := fixed(func(sv *survey) {
 			healthy(sv)
 			c.change(sv)
-		}).examine()
-		require.Equal(t, []finding{{c.urgent, c.problem}}, found)
+		}).Problems()
+		require.Equal(t, []health.Problem{{Urgent: c.urgent, Text: c.problem}}, found)
 	}
 }

@@ -79,9 +79,9 @@ func (a *app) look(ctx context.Context, s *server) (*survey, error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, n := range sv.nodes {
-		if n.address != "" && n.address != s.address() && !slices.Contains(s.others, n.address) {
-			s.others = append(s.others, n.address)
+	for _, n := range sv.Nodes {
+		if n.Address != "" && n.Address != s.address() && !slices.Contains(s.others, n.Address) {
+			s.others = append(s.others, n.Address)
 		}
 	}
 	return sv, nil
@@ -90,7 +90,7 @@ func (a *app) look(ctx context.Context, s *server) (*survey, error) {
 // listed returns the address that the leader has for a node, which is empty if the leader is a single server. It
 // returns false if the leader does not know the node.
 func (sv *survey) listed(node uint16) (address string, known bool) {
-	for _, n := range sv.leader.Cluster.Nodes {
+	for _, n := range sv.Leader.Cluster.Nodes {
 		if n.Node == node {
 			return n.Address, true
 		}
@@ -104,12 +104,12 @@ func (a *app) join(ctx context.Context, s server, n newcomer, replace bool) erro
 	if err != nil {
 		return err
 	}
-	if sv.leader != nil {
+	if sv.Leader != nil {
 		switch address, known := sv.listed(n.node); {
 		case !replace && known && address != n.address:
 			return fmt.Errorf("node %d is in the cluster already, at %s: choose another number, or use \"cluster replace\" if that machine is gone",
-				n.node, cmp.Or(address, sv.view(n.node).address))
-		case replace && !known && !sv.member(n.node):
+				n.node, cmp.Or(address, sv.Node(n.node).Address))
+		case replace && !known && !sv.IsMember(n.node):
 			return fmt.Errorf("node %d is not in the cluster: use \"cluster add\" for a new node", n.node)
 		}
 	}
@@ -117,14 +117,14 @@ func (a *app) join(ctx context.Context, s server, n newcomer, replace bool) erro
 	if err != nil {
 		return err
 	}
-	if old := sv.view(n.node); old != nil && old.address != n.address && old.status != nil && old.status.Cluster.Incarnation != st.Cluster.Incarnation {
+	if old := sv.Node(n.node); old != nil && old.Address != n.address && old.Status != nil && old.Status.Cluster.Incarnation != st.Cluster.Incarnation {
 		return fmt.Errorf("node %d still runs at %s: stop it first. To have all copies at any time, add the new machine with another number instead, and remove node %d afterwards",
-			n.node, old.address, n.node)
+			n.node, old.Address, n.node)
 	}
 	w := &waiter{patience: a.timeout}
 	for {
 		reason := "no node leads"
-		if sv != nil && sv.leader != nil {
+		if sv != nil && sv.Leader != nil {
 			if address, _ := sv.listed(n.node); address != n.address {
 				err := a.withClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error { return c.AddNode(ctx, n.node, n.address) })
 				if err != nil {
@@ -182,9 +182,9 @@ func (a *app) checkNewcomer(ctx context.Context, sv *survey, n newcomer) (*clien
 		return nil, fmt.Errorf("no server answers at %s: start it there with %s; it accepts connections from other machines only with --listen: %w", n.address, start, err)
 	case err != nil:
 		return nil, err
-	case st.Role == roleAlone && st.Cluster.ID != id:
+	case st.Role == wire.RoleAlone && st.Cluster.ID != id:
 		return nil, fmt.Errorf("the server at %s is a single server with another log: stop it, move its data directory away, and start it with %s", n.address, start)
-	case st.Role != roleWaiting && st.Cluster.ID != id:
+	case st.Role != wire.RoleWaiting && st.Cluster.ID != id:
 		return nil, fmt.Errorf("the server at %s belongs to another cluster, %s: stop it, move its data directory away, and start it with %s", n.address, st.Cluster.ID, start)
 	case st.Cluster.Node != n.node:
 		return nil, fmt.Errorf("the server at %s is node %d: check the address, or start it with %s", n.address, st.Cluster.Node, start)
@@ -201,22 +201,22 @@ type joinProgress struct {
 
 // progress returns how far a node has joined. There must be a leader.
 func (sv *survey) progress(n newcomer) joinProgress {
-	view, c := sv.view(n.node), sv.leader.Cluster
+	view, c := sv.Node(n.node), sv.Leader.Cluster
 	switch {
-	case view == nil || view.address != n.address:
+	case view == nil || view.Address != n.address:
 		return joinProgress{state: "the leader has not added it yet"}
-	case view.err != nil:
+	case view.Err != nil:
 		for _, r := range c.Replicas { // the node may not have copied this client's user yet
-			if r.Node == n.node && r.Kind != "voter" && isCode(view.err, wire.CodeUnauthenticated) {
+			if r.Node == n.node && r.Kind != "voter" && isCode(view.Err, wire.CodeUnauthenticated) {
 				return joinProgress{state: fmt.Sprintf("it has the records before offset %d, and refuses the login", r.End)}
 			}
 		}
-		return joinProgress{state: noAnswer(view)}
+		return joinProgress{state: view.NoAnswer()}
 	case c.Node == n.node:
 		return joinProgress{voter: true}
 	}
 	for _, r := range c.Replicas {
-		if r.Node != n.node || r.Incarnation != view.status.Cluster.Incarnation {
+		if r.Node != n.node || r.Incarnation != view.Status.Cluster.Incarnation {
 			continue
 		}
 		if r.Kind == "voter" {
@@ -226,12 +226,12 @@ func (sv *survey) progress(n newcomer) joinProgress {
 		if r.InSync {
 			return joinProgress{ready: true, state: "it has all records, and is not a voter yet"}
 		}
-		return joinProgress{state: fmt.Sprintf("it copies the log, and has the records before offset %d of %d", max(r.End, view.status.EndOffset), sv.leader.EndOffset)}
+		return joinProgress{state: fmt.Sprintf("it copies the log, and has the records before offset %d of %d", max(r.End, view.Status.EndOffset), sv.Leader.EndOffset)}
 	}
 	if trouble := troubleBetween(c, n.node); trouble != "" {
 		return joinProgress{state: fmt.Sprintf("node %d, the leader, cannot connect to it (%s)", c.Node, trouble)}
 	}
-	if trouble := troubleBetween(view.status.Cluster, c.Node); trouble != "" {
+	if trouble := troubleBetween(view.Status.Cluster, c.Node); trouble != "" {
 		return joinProgress{state: fmt.Sprintf("it cannot connect to node %d, the leader (%s)", c.Node, trouble)}
 	}
 	return joinProgress{state: "it is connected, and is not a member yet"}
@@ -249,7 +249,7 @@ func troubleBetween(from *wire.ClusterStatus, to uint16) string {
 
 // printJoined prints that a node has joined, and whether it votes.
 func (a *app) printJoined(sv *survey, n newcomer, voter bool) error {
-	voters := sv.leader.Cluster.Voters
+	voters := sv.Leader.Cluster.Voters
 	text := fmt.Sprintf("node %d has joined; voters: %s\n", n.node, numberList(voters))
 	if !voter {
 		when := "when more of the other voters are in sync"
@@ -302,7 +302,7 @@ afterwards. A node that is only down for a while can stay. If remove fails, run 
 // present returns which of these nodes are in the leader's cluster.
 func (sv *survey) present(nodes []uint16) (in []uint16) {
 	for _, n := range nodes {
-		if _, known := sv.listed(n); known || sv.member(n) {
+		if _, known := sv.listed(n); known || sv.IsMember(n) {
 			in = append(in, n)
 		}
 	}
@@ -319,19 +319,19 @@ func (a *app) remove(ctx context.Context, s server, nodes []uint16) error {
 		switch {
 		case err != nil:
 			state = err.Error()
-		case sv.leader != nil:
+		case sv.Leader != nil:
 			left = sv.present(nodes)
-			if len(left) == 0 && !sv.leader.Cluster.Changing {
+			if len(left) == 0 && !sv.Leader.Cluster.Changing {
 				return a.printRemoved(nodes, requested)
 			}
-			if len(left) > 0 && !sv.leader.Cluster.Changing {
+			if len(left) > 0 && !sv.Leader.Cluster.Changing {
 				err := a.withClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error { return c.Remove(ctx, left...) })
 				if err != nil && !requested {
 					return err
 				}
 				requested = true
 			}
-			state = fmt.Sprintf("the leader, node %d, is still changing the membership", sv.leader.Cluster.Node)
+			state = fmt.Sprintf("the leader, node %d, is still changing the membership", sv.Leader.Cluster.Node)
 		}
 		if w.same(state) > w.patience {
 			return fmt.Errorf("remove nodes %s: not complete after %v: %s. Run the command again", numberList(nodes), w.patience, state)

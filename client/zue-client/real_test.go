@@ -130,7 +130,7 @@ func TestRemovedRecordsAreSkipped(t *testing.T) {
 	require.Equal(t, exitOK, at(t, s, "topic alter", "default cleanup.policy=compact delete.retention.ms=0").code)
 	require.Equal(t, exitOK, at(t, s, "topic create", "filler cleanup.policy=compact").code)
 	harness.Eventually(t, "the removal of the last two records", func() error {
-		filler := at(t, s, "append", "--topic filler key "+strings.Repeat("v", storage.MinSegmentBytes)) // only full segments are compacted
+		filler := at(t, s, "append", "--topic filler key "+strings.Repeat("v", 1<<20)) // only segments before a checkpoint are compacted
 		require.Equal(t, exitOK, filler.code, filler.stderr)
 		if _, err := c.Read(t.Context(), 4); !isCode(err, wire.CodeRecordNotFound) {
 			return fmt.Errorf("read the tombstone: %v", err)

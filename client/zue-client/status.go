@@ -48,7 +48,7 @@ func (a *app) status(ctx context.Context, s server, check bool) error {
 	case err != nil:
 		return err
 	default:
-		warnings := sv.warnings()
+		warnings := sv.printableWarnings()
 		if healthy = len(warnings) == 0; a.json {
 			text = sv.json(warnings)
 		} else {
@@ -110,25 +110,34 @@ func writeTopics(b *bytes.Buffer, t *wire.TopicsStatus) {
 	_ = w.Flush() // cannot fail: b is in memory
 }
 
+// printableWarnings returns the warnings, each as one short line.
+func (sv *survey) printableWarnings() []string {
+	warnings := sv.Warnings()
+	for i, w := range warnings {
+		warnings[i] = printable(w)
+	}
+	return warnings
+}
+
 // text returns a table of the nodes, and the warnings.
 func (sv *survey) text(warnings []string) []byte {
 	var b bytes.Buffer
-	if sv.leader != nil {
-		c := sv.leader.Cluster
+	if sv.Leader != nil {
+		c := sv.Leader.Cluster
 		fmt.Fprintf(&b, "cluster %s: node %d leads in term %d; %d of %d voters are in sync, appends need %d\n\n",
-			printable(c.ID), c.Node, c.Term, sv.inSync(), len(c.Voters), c.Quorum)
+			printable(c.ID), c.Node, c.Term, sv.InSync(), len(c.Voters), c.Quorum)
 	}
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "node\taddress\trole\tterm\tfirst\tcommitted\tend\tlag\tin sync\tlast contact\tversion")
-	for i := range sv.nodes {
-		n := &sv.nodes[i]
-		fmt.Fprintf(w, "%d\t%s\t", n.node, orDash(printable(n.address)))
-		lag, inSync, contact := sv.asReplica(n.node)
-		if n.status == nil {
+	for i := range sv.Nodes {
+		n := &sv.Nodes[i]
+		fmt.Fprintf(w, "%d\t%s\t", n.ID, orDash(printable(n.Address)))
+		lag, inSync, contact := sv.asReplica(n.ID)
+		if n.Status == nil {
 			fmt.Fprintf(w, "no answer\t-\t-\t-\t-\t%s\t%s\t%s\t-\n", lag, inSync, contact)
 			continue
 		}
-		st := n.status
+		st := n.Status
 		fmt.Fprintf(w, "%s\t%d\t%d\t%d\t%d\t%s\t%s\t%s\t%s\n", printable(st.Role), st.Cluster.Term,
 			st.FirstOffset, st.CommittedOffset, st.EndOffset, lag, inSync, contact, printable(st.Version))
 	}
@@ -147,10 +156,10 @@ func (sv *survey) text(warnings []string) []byte {
 }
 
 // anyStatus returns the status of the leader or, without one, of the first node that has answered.
-func (sv *survey) anyStatus() *client.Status {
-	st := sv.leader
-	for i := 0; st == nil && i < len(sv.nodes); i++ {
-		st = sv.nodes[i].status
+func (sv *survey) anyStatus() *wire.Status {
+	st := sv.Leader
+	for i := 0; st == nil && i < len(sv.Nodes); i++ {
+		st = sv.Nodes[i].Status
 	}
 	return st
 }
@@ -164,10 +173,10 @@ func orDash(s string) string {
 
 // asReplica returns the columns of the table that come from the leader's view of a node.
 func (sv *survey) asReplica(node uint16) (lag, inSync, contact string) {
-	if sv.leader != nil && sv.leader.Cluster.Node == node {
+	if sv.Leader != nil && sv.Leader.Cluster.Node == node {
 		return "-", "yes", "-"
 	}
-	r := sv.replica(node)
+	r := sv.Replica(node)
 	if r == nil {
 		return "-", "-", "-"
 	}
@@ -179,17 +188,6 @@ func (sv *survey) asReplica(node uint16) (lag, inSync, contact string) {
 		inSync = "yes"
 	}
 	return lag, inSync, (time.Duration(r.LastContactMillis) * time.Millisecond).String() + " ago"
-}
-
-// inSync returns the number of voters that are in sync, including the leader.
-func (sv *survey) inSync() int {
-	count := 0
-	for _, v := range sv.leader.Cluster.Voters {
-		if r := sv.replica(v); v == sv.leader.Cluster.Node || r != nil && r.InSync {
-			count++
-		}
-	}
-	return count
 }
 
 // json returns the survey as a JSON object.
@@ -205,15 +203,15 @@ func (sv *survey) json(warnings []string) []byte {
 		Warnings []string `json:"warnings"`
 		Nodes    []node   `json:"nodes"`
 	}{Warnings: append([]string{}, warnings...)}
-	if sv.leader != nil {
-		result.Leader = &sv.leader.Cluster.Node
+	if sv.Leader != nil {
+		result.Leader = &sv.Leader.Cluster.Node
 	}
-	for _, n := range sv.nodes {
-		out := node{Node: n.node, Address: n.address}
-		if n.err != nil {
-			out.Error = n.err.Error()
+	for _, n := range sv.Nodes {
+		out := node{Node: n.ID, Address: n.Address}
+		if n.Err != nil {
+			out.Error = n.Err.Error()
 		} else {
-			out.Status = n.status.JSON
+			out.Status = n.JSON
 		}
 		result.Nodes = append(result.Nodes, out)
 	}

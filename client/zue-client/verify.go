@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -78,31 +79,31 @@ func (a *app) verify(ctx context.Context, s server, from, to uint64) error {
 	if err != nil {
 		return err
 	}
-	for _, n := range sv.nodes {
-		if n.err != nil {
-			fmt.Fprintf(a.stderr, "zue-client: node %d not compared: %s\n", n.node, printable(n.err.Error()))
+	for _, n := range sv.Nodes {
+		if n.Err != nil {
+			fmt.Fprintf(a.stderr, "zue-client: node %d not compared: %s\n", n.ID, printable(n.Err.Error()))
 		} else if !hasLog(&n) {
-			fmt.Fprintf(a.stderr, "zue-client: node %d not compared: it is %s\n", n.node, printable(n.status.Role))
+			fmt.Fprintf(a.stderr, "zue-client: node %d not compared: it is %s\n", n.ID, printable(n.Status.Role))
 		}
 	}
 	if err := a.print(v.text(), v); err != nil {
 		return err
 	}
-	if !v.Same || slices.ContainsFunc(sv.nodes, func(n nodeView) bool { return n.err != nil }) {
+	if !v.Same || slices.ContainsFunc(sv.Nodes, func(n health.Node) bool { return n.Err != nil }) {
 		return errReported
 	}
 	return nil
 }
 
 // hasLog reports whether a node has answered, and has the log of the cluster.
-func hasLog(n *nodeView) bool {
-	return n.status != nil && n.status.Role != roleWaiting && n.status.Role != roleJoining && n.status.Role != roleRemoved
+func hasLog(n *health.Node) bool {
+	return n.Status != nil && n.Status.Role != wire.RoleWaiting && n.Status.Role != wire.RoleJoining && n.Status.Role != wire.RoleRemoved
 }
 
 // comparison compares the chains of nodes.
 type comparison struct {
 	app     *app
-	nodes   []nodeView
+	nodes   []health.Node
 	clients []*client.Client
 	others  []uint16 // not compared
 }
@@ -110,21 +111,21 @@ type comparison struct {
 // compare connects to all nodes that have the log. It fails if there are fewer than two.
 func (a *app) compare(ctx context.Context, sv *survey) (*comparison, error) {
 	c := &comparison{app: a, others: []uint16{}}
-	for _, n := range sv.nodes {
+	for _, n := range sv.Nodes {
 		if !hasLog(&n) {
-			c.others = append(c.others, n.node)
+			c.others = append(c.others, n.ID)
 			continue
 		}
-		cl, err := a.dialAddresses(ctx, []string{n.status.Address}, client.Options{NoRetry: true})
+		cl, err := a.dialAddresses(ctx, []string{n.Dialed}, client.Options{NoRetry: true})
 		if err != nil {
 			c.close()
-			return nil, fmt.Errorf("node %d: %w", n.node, err)
+			return nil, fmt.Errorf("node %d: %w", n.ID, err)
 		}
 		c.nodes, c.clients = append(c.nodes, n), append(c.clients, cl)
 	}
 	if len(c.nodes) < 2 {
 		c.close()
-		return nil, fmt.Errorf("cannot compare: only %d of %d nodes have a log and answer", len(c.nodes), len(sv.nodes))
+		return nil, fmt.Errorf("cannot compare: only %d of %d nodes have a log and answer", len(c.nodes), len(sv.Nodes))
 	}
 	return c, nil
 }
@@ -140,8 +141,8 @@ func (c *comparison) verify(ctx context.Context, from, to uint64) (*verification
 	for attempt := 0; ; attempt++ {
 		v := &verification{From: from, To: to, NotCompared: c.others}
 		for _, n := range c.nodes {
-			v.Nodes = append(v.Nodes, n.node)
-			v.From, v.To = max(v.From, n.status.FirstOffset, n.status.FirstChainOffset), min(v.To, n.status.CommittedOffset)
+			v.Nodes = append(v.Nodes, n.ID)
+			v.From, v.To = max(v.From, n.Status.FirstOffset, n.Status.FirstChainOffset), min(v.To, n.Status.CommittedOffset)
 		}
 		if v.From >= v.To {
 			return nil, fmt.Errorf("nothing to compare: %s", c.ranges())
@@ -166,8 +167,8 @@ func isCode(err error, code wire.Code) bool {
 func (c *comparison) ranges() string {
 	has := make([]string, len(c.nodes))
 	for i, n := range c.nodes {
-		first := max(n.status.FirstOffset, n.status.FirstChainOffset)
-		has[i] = fmt.Sprintf("node %d has global offsets %d to before %d", n.node, first, n.status.CommittedOffset)
+		first := max(n.Status.FirstOffset, n.Status.FirstChainOffset)
+		has[i] = fmt.Sprintf("node %d has global offsets %d to before %d", n.ID, first, n.Status.CommittedOffset)
 	}
 	return strings.Join(has, ", ")
 }
@@ -181,7 +182,7 @@ func (c *comparison) refresh(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		c.nodes[i].status = &st
+		setStatus(&c.nodes[i], &st)
 	}
 	return nil
 }
@@ -210,7 +211,7 @@ func (c *comparison) search(ctx context.Context, v *verification) error {
 	}
 	v.Offset = &first
 	for i, p := range places {
-		v.Places = append(v.Places, nodePlace{c.nodes[i].node, p.Index, p.Term, p.First, p.Next, fmt.Sprintf("%016x", p.Chain)})
+		v.Places = append(v.Places, nodePlace{c.nodes[i].ID, p.Index, p.Term, p.First, p.Next, fmt.Sprintf("%016x", p.Chain)})
 	}
 	return nil
 }
@@ -224,7 +225,7 @@ func (c *comparison) places(ctx context.Context, offset uint64) ([]client.Place,
 	for i := range c.nodes {
 		wg.Go(func() {
 			if places[i], errs[i] = c.clients[i].Chain(ctx, offset); errs[i] != nil {
-				errs[i] = fmt.Errorf("node %d: %w", c.nodes[i].node, errs[i])
+				errs[i] = fmt.Errorf("node %d: %w", c.nodes[i].ID, errs[i])
 			}
 		})
 	}

@@ -52,6 +52,15 @@ type Status struct {
 	Cluster *ClusterStatus `json:"cluster,omitempty"`
 }
 
+// Some values of [Status.Role].
+const (
+	RoleAlone   = "standalone"
+	RoleLeader  = "leader"
+	RoleJoining = "joining"
+	RoleWaiting = "waiting"
+	RoleRemoved = "removed"
+)
+
 // LimitStatus says how often clients have reached a limit since the server's start.
 type LimitStatus struct {
 	Name  string `json:"name"`

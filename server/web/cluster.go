@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"net/http"
 	"slices"
 	"strconv"
@@ -13,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -21,8 +21,6 @@ const (
 	nodeTimeout = time.Second
 	// maxNodeBytes bounds the answer of another node.
 	maxNodeBytes = 4 << 20
-	// The page warns if less than 1/lowDisk of a disk is free, like the alert ZueDiskAlmostFull.
-	lowDisk = 20
 )
 
 // node is the state of a node, as it tells the others.
@@ -82,50 +80,20 @@ func (s *Server) cluster(r *http.Request) (any, error) {
 	return c, nil
 }
 
-// warn collects the warnings of all nodes. It shows equal ones once.
+// warn collects the urgent problems, and the nodes that lag.
 func (c *cluster) warn() {
-	from := map[string]string{} // the nodes that have a warning
-	for _, n := range c.Nodes {
-		if n.Status == nil {
-			c.Warnings = append(c.Warnings, fmt.Sprintf("Node %d at %s does not answer (%s): start it again, or check the network.", n.Node, n.Address, n.Error))
-			continue
-		}
-		if c.lagging(n.Node) {
-			c.Warnings = append(c.Warnings, fmt.Sprintf("Node %d is not in sync: if this lasts, check its disk and its network.", n.Node))
-		}
-		for _, w := range warningsOf(n.Status) {
-			if from[w] != "" {
-				from[w] += ", "
-			}
-			from[w] += strconv.Itoa(int(n.Node))
+	nodes := make([]health.Node, len(c.Nodes))
+	for i, n := range c.Nodes {
+		nodes[i] = health.Node{ID: n.Node, Status: n.Status}
+		if n.Status == nil || n.Status.Cluster == nil {
+			nodes[i] = health.Node{ID: n.Node, Err: errors.New(n.Error)}
 		}
 	}
-	for _, w := range slices.Sorted(maps.Keys(from)) {
-		if len(c.Nodes) > 1 {
-			w = fmt.Sprintf("Node %s: %s", from[w], w)
-		}
-		c.Warnings = append(c.Warnings, w)
+	all := health.NewCluster(nodes)
+	urgent := slices.DeleteFunc(all.Problems(), func(p health.Problem) bool { return !p.Urgent })
+	for _, p := range append(urgent, all.Lagging()...) {
+		c.Warnings = append(c.Warnings, p.Text)
 	}
-}
-
-// warningsOf returns the warnings of a status, and adds those for a failed log and a full disk.
-func warningsOf(st *wire.Status) []string {
-	w := slices.Clone(st.Warnings)
-	if st.Failed != "" {
-		w = append(w, fmt.Sprintf("appends are refused (%s): correct the cause, and restart the server", st.Failed))
-	}
-	if h := &st.Host; h.FreeBytes < h.DiskBytes/lowDisk {
-		w = append(w, fmt.Sprintf("the disk has only %d %% left: shorten the retention of large topics, trim them, or use a larger disk", 100*h.FreeBytes/h.DiskBytes))
-	}
-	return w
-}
-
-// lagging reports whether the leader says that a node is not in sync.
-func (c *cluster) lagging(id uint16) bool {
-	return slices.ContainsFunc(c.Nodes, func(n node) bool {
-		return n.Status != nil && n.Status.Cluster != nil &&
-			slices.ContainsFunc(n.Status.Cluster.Replicas, func(r wire.ReplicaStatus) bool { return r.Node == id && !r.InSync })
-	})
 }
 
 // ask gets the state of another node.

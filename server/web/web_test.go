@@ -83,11 +83,12 @@ func TestOtherPages(t *testing.T) {
 
 func TestWarnings(t *testing.T) {
 	for want, st := range map[string]wire.Status{
-		"Node 1: appends are refused (input/output error)": {Failed: "input/output error"},
-		"Node 1: the disk has only 3 % left":               {Host: wire.HostStatus{FreeBytes: 3, DiskBytes: 100}},
-		"Node 2 is not in sync":                            {Cluster: &wire.ClusterStatus{Replicas: []wire.ReplicaStatus{{Node: 2}}}},
+		"node 1 refuses appends (input/output error)": {Failed: "input/output error", Cluster: &wire.ClusterStatus{}},
+		"node 1: the disk has only 3 B of 100 B left": {Host: wire.HostStatus{FreeBytes: 3, DiskBytes: 100}, Cluster: &wire.ClusterStatus{}},
+		"node 2 lacks": {Cluster: &wire.ClusterStatus{Replicas: []wire.ReplicaStatus{{Node: 2}}}},
 	} {
-		c := cluster{Nodes: []node{{Node: 1, Status: &st}, {Node: 2, Status: &wire.Status{}}}}
+		st.Role = wire.RoleLeader
+		c := cluster{Nodes: []node{{Node: 1, Status: &st}, {Node: 2, Status: &wire.Status{Cluster: &wire.ClusterStatus{}}}}}
 		c.warn()
 		require.Len(t, c.Warnings, 1, want)
 		require.Contains(t, c.Warnings[0], want)

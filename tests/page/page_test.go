@@ -147,7 +147,7 @@ func TestPage(t *testing.T) {
 	shoot(ctx, t, "topics")
 
 	require.NoError(t, c.members[2].Stop(t.Context()))
-	require.NoError(t, chromedp.Do(ctx, waitFor("#summary", "2 of 3 nodes answer"), waitFor("#warnings", "Node 3")))
+	require.NoError(t, chromedp.Do(ctx, waitFor("#summary", "2 of 3 nodes answer"), waitFor("#warnings", "node 3 does not answer")))
 	shoot(ctx, t, "down")
 }
 

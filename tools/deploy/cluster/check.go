@@ -9,13 +9,12 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/zue-log/zue/internal/health"
 )
 
 const (
-	// maxClockDifference is how far the clocks of two machines may differ. Retention tolerates more, but timestamps
-	// become confusing.
-	maxClockDifference = 5 * time.Second
-	minFreeBytes       = 1 << 30
+	minFreeBytes = 1 << 30
 	// minFiles is LimitNOFILE in the unit.
 	minFiles = 1048576
 
@@ -39,8 +38,8 @@ func (c *Cluster) Check(ctx context.Context) error {
 		clocks = append(clocks, ahead)
 		return err
 	}))
-	if first, last := extremes(clocks); last-first > maxClockDifference {
-		problems = append(problems, fmt.Errorf("the clocks of the machines differ by %v: set up a time service such as chrony on all of them", (last-first).Round(time.Second)))
+	if problem := health.ClockProblem(clocks); problem != "" {
+		problems = append(problems, errors.New(problem))
 	}
 	problems = append(problems, c.checkConnections(ctx))
 	if err := errors.Join(problems...); err != nil {
@@ -48,16 +47,6 @@ func (c *Cluster) Check(ctx context.Context) error {
 	}
 	c.event(nil, "checked", "no problems found on %d machines", len(c.nodes))
 	return nil
-}
-
-func extremes(d []time.Duration) (first, last time.Duration) {
-	for i, one := range d {
-		if i == 0 {
-			first, last = one, one
-		}
-		first, last = min(first, one), max(last, one)
-	}
-	return first, last
 }
 
 // checkMachine checks a machine by itself, and returns how far its clock is ahead.

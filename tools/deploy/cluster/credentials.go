@@ -198,7 +198,7 @@ func (v *view) unloaded(n *node) string {
 	}
 	for _, one := range v.Nodes {
 		switch st := one.Status; {
-		case st == nil || len(v.Nodes) > 1 && one.Node != uint16(n.ID):
+		case st == nil || len(v.Nodes) > 1 && one.ID != uint16(n.ID):
 		case st.Security.TLS == "":
 			return fmt.Sprintf("%v cannot reload files: upgrade it", n)
 		case !n.has.hasShortSecret() && !slices.Equal(st.Security.Secrets, names):

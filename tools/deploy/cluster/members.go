@@ -49,7 +49,7 @@ func (c *Cluster) join(ctx context.Context, id core.NodeID, command string) erro
 		if err != nil {
 			return "" // the command reports it
 		}
-		return v.unready([]*node{n})
+		return v.Unready(uint16(n.ID))
 	})
 	out, err := c.ask(ctx, n, command, fmt.Sprint(id), n.Address, "--timeout", c.opts.Timeout.String())
 	stop()

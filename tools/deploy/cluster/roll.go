@@ -158,9 +158,9 @@ func (c *Cluster) release(ctx context.Context, nodes []*node) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	leads := func(n *node) bool { l := v.leader(); return l != nil && l.Cluster.Node == uint16(n.ID) }
+	leads := func(n *node) bool { return v.Leader != nil && v.Leader.Cluster.Node == uint16(n.ID) }
 	// A follower that is not in sync is the first: the restart may repair it, and until then the cluster needs all healthy nodes.
-	next := slices.IndexFunc(nodes, func(n *node) bool { return !leads(n) && v.unready([]*node{n}) != "" })
+	next := slices.IndexFunc(nodes, func(n *node) bool { return !leads(n) && v.Unready(uint16(n.ID)) != "" })
 	if next < 0 {
 		next = max(0, slices.IndexFunc(nodes, func(n *node) bool { return !leads(n) }))
 	}

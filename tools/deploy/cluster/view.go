@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/tools/deploy/machine"
 )
@@ -63,14 +64,8 @@ func (c *Cluster) runClient(ctx context.Context, n *node, command string, args .
 	return n.machine.Run(ctx, line...)
 }
 
-// view is the state of all nodes, as "zue-client status --json" prints it.
-type view struct {
-	Nodes []struct {
-		Node   uint16       `json:"node"`
-		Status *wire.Status `json:"status"` // nil if the node does not answer
-		Error  string       `json:"error"`
-	} `json:"nodes"`
-}
+// view is the state of all nodes.
+type view struct{ health.Cluster }
 
 // look returns the state of all nodes.
 func (c *Cluster) look(ctx context.Context) (*view, error) {
@@ -90,78 +85,38 @@ func (c *Cluster) lookFrom(ctx context.Context, n *node) (*view, error) {
 	return parseView(out)
 }
 
+// parseView parses the output of "zue-client status --json".
 func parseView(out string) (*view, error) {
-	v := &view{}
-	err := json.Unmarshal([]byte(out), v)
-	if err == nil && v.Nodes == nil { // a single server prints only its own status
-		v.Nodes = slices.Grow(v.Nodes, 1)[:1]
-		err = json.Unmarshal([]byte(out), &v.Nodes[0].Status)
+	var printed struct {
+		wire.Status // a single server prints only its own status
+		Nodes       []struct {
+			Node   uint16
+			Status *wire.Status // nil if the node does not answer
+			Error  string
+		}
 	}
-	if err != nil {
+	if err := json.Unmarshal([]byte(out), &printed); err != nil {
 		return nil, fmt.Errorf("read the output of zue-client status: %w", err)
 	}
-	return v, nil
+	var nodes []health.Node
+	if printed.Cluster != nil {
+		nodes = append(nodes, health.Node{ID: printed.Cluster.Node, Status: &printed.Status})
+	}
+	for _, n := range printed.Nodes {
+		node := health.Node{ID: n.Node, Status: n.Status}
+		if n.Status == nil {
+			node.Err = errors.New(n.Error)
+		}
+		nodes = append(nodes, node)
+	}
+	return &view{health.NewCluster(nodes)}, nil
 }
-
-// Roles in a status; net/PROTOCOL.md lists them.
-const (
-	roleAlone   = "standalone"
-	roleLeader  = "leader"
-	roleWaiting = "waiting"
-)
 
 // founded reports whether a node is or was a member of a cluster.
 func (v *view) founded() bool {
 	for _, n := range v.Nodes {
-		if n.Status != nil && n.Status.Role != roleWaiting {
+		if n.Status != nil && n.Status.Role != wire.RoleWaiting {
 			return true
-		}
-	}
-	return false
-}
-
-// leader returns the status of the leader with the latest term, or nil. A single server leads itself.
-func (v *view) leader() (leader *wire.Status) {
-	for _, n := range v.Nodes {
-		if st := n.Status; st != nil && (st.Role == roleLeader || st.Role == roleAlone) && (leader == nil || st.Cluster.Term > leader.Cluster.Term) {
-			leader = st
-		}
-	}
-	return leader
-}
-
-// unready returns why the cluster does not accept appends, or which of these nodes are not in sync; "" if all is well.
-func (v *view) unready(nodes []*node) string {
-	leader := v.leader()
-	switch {
-	case leader == nil:
-		return "no node leads"
-	case leader.Failed != "":
-		return "the leader refuses appends: " + leader.Failed
-	case leader.Role == roleAlone:
-		return ""
-	case leader.Cluster.InSync < leader.Cluster.Quorum:
-		return fmt.Sprintf("%d nodes are in sync, and appends need %d", leader.Cluster.InSync, leader.Cluster.Quorum)
-	}
-	for _, n := range nodes {
-		isNode := func(r wire.ReplicaStatus) bool { return r.Node == uint16(n.ID) }
-		i := slices.IndexFunc(leader.Cluster.Replicas, isNode)
-		switch {
-		case leader.Cluster.Node == uint16(n.ID):
-		case i < 0 || leader.Cluster.Replicas[i].Lag == nil || !v.follows(n, leader):
-			return fmt.Sprintf("%v is not connected to the leader", n)
-		case !leader.Cluster.Replicas[i].InSync:
-			return fmt.Sprintf("%v lacks %d records", n, *leader.Cluster.Replicas[i].Lag)
-		}
-	}
-	return ""
-}
-
-// follows reports whether a node itself knows the leader. After a quick restart, the leader may only know its old process.
-func (v *view) follows(n *node, leader *wire.Status) bool {
-	for _, other := range v.Nodes {
-		if other.Node == uint16(n.ID) && other.Status != nil {
-			return other.Status.Cluster.Leader == leader.Cluster.Node
 		}
 	}
 	return false
@@ -169,19 +124,23 @@ func (v *view) follows(n *node, leader *wire.Status) bool {
 
 // waitReady waits until the cluster accepts appends and these nodes are in sync.
 func (c *Cluster) waitReady(ctx context.Context, nodes []*node) error {
+	var ids []uint16
+	for _, n := range nodes {
+		ids = append(ids, uint16(n.ID))
+	}
 	var leader *wire.Status
 	err := c.wait(ctx, "the cluster is not ready", func() (string, error) {
 		v, err := c.look(ctx)
 		if err != nil {
 			return err.Error(), nil // a server may still be starting
 		}
-		leader = v.leader()
-		return v.unready(nodes), nil
+		leader = v.Leader
+		return v.Unready(ids...), nil
 	})
 	if err != nil {
 		return err
 	}
-	if leader.Role == roleAlone {
+	if leader.Role == wire.RoleAlone {
 		c.event(nil, "ready", "the server accepts appends")
 	} else {
 		c.event(nil, "ready", "the cluster accepts appends: node %d leads, %d of %d voters are in sync", leader.Cluster.Node, leader.Cluster.InSync, len(leader.Cluster.Voters))

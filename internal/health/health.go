@@ -1,0 +1,126 @@
+// Package health judges a cluster by the statuses of its nodes. zue-client, zue-deploy and the server's page share these
+// rules. Texts may contain what a server has sent, so escape them before you print them.
+package health
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+)
+
+// Node is a node with its own status.
+type Node struct {
+	ID      uint16
+	Address string // "" if unknown
+	// Status is nil if the node does not answer. Then Err says why.
+	Status *wire.Status
+	Err    error
+	// JSON is the whole answer, which may have more fields than Status. It came from the address Dialed, at the time Received.
+	JSON     []byte
+	Dialed   string
+	Received time.Time
+}
+
+// NoAnswer describes the problem of a node without a status.
+func (n *Node) NoAnswer() string {
+	cause := n.Err.Error()
+	if errno := syscall.Errno(0); errors.As(n.Err, &errno) {
+		cause = errno.Error() // without the address, which the error repeats
+	}
+	return fmt.Sprintf("node %d does not answer (%s): start it, or check its address", n.ID, cause)
+}
+
+// failed describes the problem of a node whose log has failed.
+func (n *Node) failed() string {
+	return fmt.Sprintf("node %d refuses appends (%s): correct the cause and restart it", n.ID, n.Status.Failed)
+}
+
+// Cluster holds the statuses of all nodes of a cluster. A single server leads a cluster of one node.
+type Cluster struct {
+	Nodes  []Node       // ascending
+	Leader *wire.Status // status of the leader with the latest term; nil if no leader answers
+}
+
+// NewCluster sorts the nodes, and finds their leader. Status.Cluster must be set in each status.
+func NewCluster(nodes []Node) Cluster {
+	slices.SortFunc(nodes, func(x, y Node) int { return cmp.Compare(x.ID, y.ID) })
+	c := Cluster{Nodes: nodes}
+	for _, n := range nodes {
+		leads := n.Status != nil && (n.Status.Role == wire.RoleLeader || n.Status.Role == wire.RoleAlone)
+		if leads && (c.Leader == nil || n.Status.Cluster.Term > c.Leader.Cluster.Term) {
+			c.Leader = n.Status
+		}
+	}
+	return c
+}
+
+// Node returns a node, or nil if the cluster does not have it.
+func (c *Cluster) Node(id uint16) *Node {
+	for i := range c.Nodes {
+		if c.Nodes[i].ID == id {
+			return &c.Nodes[i]
+		}
+	}
+	return nil
+}
+
+// Replica returns the leader's view of a node, or nil.
+func (c *Cluster) Replica(id uint16) (found *wire.ReplicaStatus) {
+	if c.Leader == nil {
+		return nil
+	}
+	for i := range c.Leader.Cluster.Replicas {
+		// If a node has two incarnations, the leader is about to remove the one that is not in sync.
+		if r := &c.Leader.Cluster.Replicas[i]; r.Node == id && (found == nil || r.InSync) {
+			found = r
+		}
+	}
+	return found
+}
+
+// InSync returns the number of voters that are in sync, including the leader. There must be a leader.
+func (c *Cluster) InSync() int {
+	count := 0
+	for _, v := range c.Leader.Cluster.Voters {
+		if r := c.Replica(v); v == c.Leader.Cluster.Node || r != nil && r.InSync {
+			count++
+		}
+	}
+	return count
+}
+
+// Unready returns why the cluster does not accept appends, or which of these nodes is not in sync; "" if all is well.
+func (c *Cluster) Unready(ids ...uint16) string {
+	switch {
+	case c.Leader == nil:
+		return "no node leads"
+	case c.Leader.Failed != "":
+		return "the leader refuses appends: " + c.Leader.Failed
+	case c.Leader.Role == wire.RoleAlone:
+		return ""
+	case c.InSync() < c.needed():
+		return fmt.Sprintf("%d nodes are in sync, and appends need %d", c.InSync(), c.needed())
+	}
+	for _, id := range ids {
+		switch r := c.Replica(id); {
+		case id == c.Leader.Cluster.Node:
+		case r == nil || r.Lag == nil || !c.follows(id):
+			return fmt.Sprintf("node %d is not connected to the leader", id)
+		case !r.InSync:
+			return fmt.Sprintf("node %d lacks %d records", id, *r.Lag)
+		}
+	}
+	return ""
+}
+
+// follows reports whether a node itself knows the leader. After a quick restart, the leader counts a node as in sync
+// because of the reports of its old process.
+func (c *Cluster) follows(id uint16) bool {
+	n := c.Node(id)
+	return n != nil && n.Status != nil && n.Status.Cluster.Leader == c.Leader.Cluster.Node
+}

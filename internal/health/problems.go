@@ -1,0 +1,186 @@
+package health
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize"
+
+	"github.com/zue-log/zue/net/wire"
+)
+
+// Problem is something that an operator should look at.
+type Problem struct {
+	Urgent bool   `json:"urgent"`  // data or availability is at risk now
+	Text   string `json:"problem"` // with what to do
+}
+
+const (
+	// maxClockDifference is how far the clocks of two nodes may differ. Retention tolerates more, but timestamps become
+	// confusing.
+	maxClockDifference = 5 * time.Second
+	// recentLimit is how long a limit that has refused or delayed a client is a problem.
+	recentLimit = time.Hour
+	// A disk with less free space than a tenth is a problem. One with less than a twentieth is urgent, as for the alert
+	// ZueDiskAlmostFull.
+	lowDisk, urgentDisk = 10, 20
+)
+
+// Warnings returns the problems that an operator should look at: the warnings of all nodes, with identical ones merged,
+// and problems between nodes.
+func (c *Cluster) Warnings() []string {
+	var out []string
+	add := func(format string, args ...any) {
+		if w := fmt.Sprintf(format, args...); !slices.Contains(out, w) {
+			out = append(out, w)
+		}
+	}
+	id := ""
+	from := map[string][]string{} // nodes by their warnings
+	for _, n := range c.Nodes {
+		if n.Err == nil {
+			for _, w := range n.Status.Warnings {
+				from[w] = append(from[w], fmt.Sprint(n.ID))
+			}
+		}
+	}
+	for _, n := range c.Nodes {
+		if n.Err != nil {
+			add("%s", n.NoAnswer())
+			continue
+		}
+		if n.Status.Failed != "" {
+			add("%s", n.failed())
+		}
+		for _, w := range n.Status.Warnings {
+			if nodes := from[w]; len(nodes) > 1 {
+				add("nodes %s: %s", strings.Join(nodes, ", "), w) // once
+			} else {
+				add("node %d: %s", n.ID, w)
+			}
+		}
+		if other := n.Status.Cluster.ID; other != "" {
+			if id != "" && other != id {
+				add("node %d belongs to cluster %s, other nodes to %s: check its data directory", n.ID, other, id)
+			}
+			id = cmp.Or(id, other)
+		}
+	}
+	waitsAlone := len(c.Nodes) == 1 && c.Nodes[0].Status != nil && c.Nodes[0].Status.Role == wire.RoleWaiting
+	if c.Leader == nil && !waitsAlone {
+		add("no node leads, so appends fail: an election takes a few seconds; if this lasts longer, start more nodes")
+	}
+	return out
+}
+
+// Problems returns all problems, the urgent ones first. Each warning is urgent.
+func (c *Cluster) Problems() (found []Problem) {
+	for _, w := range c.Warnings() {
+		found = append(found, Problem{true, w})
+	}
+	var minor []Problem
+	add := func(urgent bool, format string, args ...any) {
+		p := Problem{urgent, fmt.Sprintf(format, args...)}
+		if urgent {
+			found = append(found, p)
+		} else {
+			minor = append(minor, p)
+		}
+	}
+	for _, n := range c.Nodes {
+		if n.Status == nil {
+			continue
+		}
+		h := n.Status.Host
+		if h.DiskBytes > 0 && h.FreeBytes < h.DiskBytes/lowDisk {
+			add(h.FreeBytes < h.DiskBytes/urgentDisk, "node %d: the disk has only %s of %s left: shorten the retention of large topics, trim them, or use a larger disk",
+				n.ID, humanize.IBytes(uint64(h.FreeBytes)), humanize.IBytes(uint64(h.DiskBytes)))
+		}
+		for _, l := range n.Status.Limits {
+			if ago := time.Duration(l.SecondsAgo) * time.Second; l.Count > 0 && ago < recentLimit {
+				add(false, "node %d: %s (limit %s: %d times since the start, last %v ago)", n.ID, l.Problem, l.Name, l.Count, ago)
+			}
+		}
+		if least := uint64(n.Status.MaxConnections + 2*n.Status.Segments + 100); h.MaxFiles > 0 && h.MaxFiles < least {
+			add(false, "node %d: it may open only %d files, and needs up to %d: raise the limit (ulimit -n, or LimitNOFILE in its systemd unit)", n.ID, h.MaxFiles, least)
+		}
+	}
+	return slices.Concat(found, minor, c.Lagging(), c.differences())
+}
+
+// Lagging returns the members that are not in sync.
+func (c *Cluster) Lagging() (found []Problem) {
+	if c.Leader == nil {
+		return nil
+	}
+	for i := range c.Leader.Cluster.Replicas {
+		r := &c.Leader.Cluster.Replicas[i]
+		if n := c.Node(r.Node); r.InSync || n == nil || n.Status == nil {
+			continue // a node that does not answer is a problem already
+		}
+		lag := "an unknown number of"
+		if r.Lag != nil {
+			lag = fmt.Sprint(*r.Lag)
+		}
+		found = append(found, Problem{false, fmt.Sprintf("node %d lacks %s records: if this lasts, look at its disk and its network", r.Node, lag)})
+	}
+	return found
+}
+
+// differences returns what should be equal on all nodes, and is not.
+func (c *Cluster) differences() (found []Problem) {
+	differ := func(what, advice string, value func(*wire.Status) string) {
+		nodes := map[string][]string{}
+		for _, n := range c.Nodes {
+			if n.Status != nil {
+				v := value(n.Status)
+				nodes[v] = append(nodes[v], fmt.Sprint(n.ID))
+			}
+		}
+		if len(nodes) > 1 {
+			var parts []string
+			for _, v := range slices.Sorted(maps.Keys(nodes)) {
+				parts = append(parts, fmt.Sprintf("%s on node %s", v, strings.Join(nodes[v], ", ")))
+			}
+			found = append(found, Problem{false, fmt.Sprintf("%s differs: %s: %s", what, strings.Join(parts, "; "), advice)})
+		}
+	}
+	differ("the version", "install the same release on all nodes", func(st *wire.Status) string { return st.Version })
+	settings := map[string]bool{}
+	var clocks []time.Duration
+	for _, n := range c.Nodes {
+		if n.Status == nil {
+			continue
+		}
+		for name := range n.Status.Host.Settings {
+			settings[name] = true
+		}
+		clocks = append(clocks, time.UnixMilli(n.Status.Host.Now).Sub(n.Received))
+	}
+	for _, name := range slices.Sorted(maps.Keys(settings)) {
+		label := name
+		if !strings.HasSuffix(name, " in cluster.conf") {
+			label = "--" + name
+		}
+		differ(label, "use the same value on all nodes", func(st *wire.Status) string { return cmp.Or(st.Host.Settings[name], "not set") })
+	}
+	if problem := ClockProblem(clocks); problem != "" {
+		found = append(found, Problem{false, problem})
+	}
+	return found
+}
+
+// ClockProblem returns "" if clocks agree, and otherwise what to do. clocks says how far each one is ahead of any fixed clock.
+func ClockProblem(clocks []time.Duration) string {
+	if len(clocks) == 0 {
+		return ""
+	}
+	if d := slices.Max(clocks) - slices.Min(clocks); d > maxClockDifference {
+		return fmt.Sprintf("the clocks of the nodes differ by %v: set up a time service such as chrony on all of them", d.Round(time.Second))
+	}
+	return ""
+}
