@@ -38,11 +38,7 @@ keys are all stored in the same partition. append prints which one it is.`,
 			}
 			return checkArgs(cmd, args, []string{"host", "port", "key", "value"})
 		},
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.parseServer(cmd, args[0], args[1])
-			if err != nil {
-				return err
-			}
+		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			if fromStdin {
 				if o.batchBytes < 1 || o.batchBytes > maxBatchBytes {
 					return &usageError{fmt.Sprintf("--batch-bytes %d: must be between 1 and %d", o.batchBytes, maxBatchBytes), cmd}
@@ -62,7 +58,7 @@ keys are all stored in the same partition. append prints which one it is.`,
 				key = nil
 			}
 			return a.appendOne(cmd.Context(), s, to, key, []byte(args[3]))
-		},
+		}),
 	}
 	to = addSelection(cmd, "depends on the key")
 	cmd.Flags().BoolVar(&fromStdin, "stdin", false, "append each line of standard input")

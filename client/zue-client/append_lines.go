@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/progress"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -82,11 +83,11 @@ func (a *app) appendLines(ctx context.Context, s server, to *selection, o lineOp
 	}
 	defer release()
 
-	p := a.startProgress("appending", "records", l.snapshot)
+	stopProgress := a.startProgress("appending", "records", l.snapshot)
 	started := time.Now()
 	err = l.send(sending, newLineReader(stdin, wire.MaxRecord))
 	l.close()
-	p.stop()
+	stopProgress()
 
 	t := l.snapshot()
 	if err := cause(ctx, t, err); err != nil {
@@ -100,7 +101,7 @@ func (a *app) appendLines(ctx context.Context, s server, to *selection, o lineOp
 	if err := a.printSpans(l); err != nil {
 		return fmt.Errorf("all %d lines are stored%s, but printing the offsets failed: %w", t.stored, t.where(), err)
 	}
-	if isTerminal(a.stderr) {
+	if progress.IsTerminal(a.stderr) {
 		took := time.Since(started)
 		fmt.Fprintf(a.stderr, "%d records (%d bytes) in %v, %.0f records/s\n",
 			t.stored, t.bytes, took.Round(time.Millisecond), float64(t.stored)/took.Seconds())

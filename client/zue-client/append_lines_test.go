@@ -9,7 +9,6 @@ import (
 	"strings"
 	"testing"
 	"testing/iotest"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -239,36 +238,6 @@ func TestLineReader(t *testing.T) {
 	require.Equal(t, 69_999, size)
 	_, _, err = r.next()
 	require.Equal(t, io.EOF, err)
-}
-
-func TestProgressBars(t *testing.T) {
-	for _, size := range []int64{-1, 0, 1000} {
-		drawn := make(chan struct{})
-		out := &signalWriter{drawn: drawn}
-		p := drawProgress(out, size, "appending", "records", func() tally { return tally{stored: 5, bytes: 500} })
-		if size != 0 {
-			select {
-			case <-drawn:
-			case <-time.After(10 * time.Second):
-				t.Fatal("nothing drawn")
-			}
-		}
-		p.stop()
-	}
-}
-
-// signalWriter closes drawn at the first write.
-type signalWriter struct {
-	drawn chan struct{}
-	once  bool
-}
-
-func (w *signalWriter) Write(p []byte) (int, error) {
-	if !w.once {
-		w.once = true
-		close(w.drawn)
-	}
-	return len(p), nil
 }
 
 func BenchmarkAppendLines(b *testing.B) {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/backup"
+	"github.com/zue-log/zue/internal/progress"
 	"github.com/zue-log/zue/storage/vfs"
 )
 
@@ -34,11 +35,7 @@ archive to that file, or to standard output.`,
 		Example: `  zue-client backup 127.0.0.1 9000 /backups --keep 7
   zue-client backup 127.0.0.1 9000 - | zstd > zue.tar.zst`,
 		Args: wantArgs("host", "port", "directory"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.parseServer(cmd, args[0], args[1])
-			if err != nil {
-				return err
-			}
+		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			isDirectory := args[2] != "-" && !strings.HasSuffix(args[2], archiveSuffix)
 			switch {
 			case args[2] == "":
@@ -49,7 +46,7 @@ archive to that file, or to standard output.`,
 				return &usageError{"--keep is for backups in a directory", cmd}
 			}
 			return a.backup(cmd.Context(), s, args[2], isDirectory, keep)
-		},
+		}),
 	}
 	cmd.Flags().IntVar(&keep, "keep", 0, "then remove all but this `number` of backups from the directory (default all)")
 	return cmd
@@ -78,11 +75,11 @@ func (a *app) backup(ctx context.Context, s server, to string, isDirectory bool,
 	}
 	defer from.Close()
 	var copied atomic.Int64
-	var bar *progress // is started when the size is known
+	var stopProgress func() // the bar is started when the size is known
 	o := backup.Options{Keep: keep, Private: a.login.user != "", Progress: func(done, total int64) {
 		copied.Store(done)
-		if bar == nil && isTerminal(a.stderr) {
-			bar = drawProgress(a.stderr, total, "backing up", "", func() tally { return tally{stored: 1, bytes: uint64(copied.Load())} })
+		if stopProgress == nil {
+			stopProgress = progress.Start(a.stderr, "backing up", "", total, copied.Load)
 		}
 	}}
 	var r backup.Result
@@ -96,8 +93,8 @@ func (a *app) backup(ctx context.Context, s server, to string, isDirectory bool,
 	default:
 		r, err = archiveTo(ctx, from, to, o)
 	}
-	if bar != nil {
-		bar.stop()
+	if stopProgress != nil {
+		stopProgress()
 	}
 	if damage := (*backup.DamageError)(nil); errors.As(err, &damage) {
 		a.readDamage(ctx, c, damage)

@@ -44,16 +44,12 @@ random one. With other types of work, each client uses one partition.`,
   zue-client bench 127.0.0.1 9000 --topics 1000
   zue-client bench 127.0.0.1 9000 --work produce --clients 1 --size 1024`,
 		Args: wantArgs("host", "port"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.parseServer(cmd, args[0], args[1])
-			if err != nil {
-				return err
-			}
+		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			if err := b.validate(); err != nil {
 				return &usageError{err.Error(), cmd}
 			}
 			return a.bench(cmd.Context(), s, b)
-		},
+		}),
 	}
 	b.of = addSelection(cmd, "all")
 	flags := cmd.Flags()

@@ -31,17 +31,13 @@ in "zue-client status".`,
 // nodeCommand completes a command whose last argument is the number of a node, from least on.
 func (a *app) nodeCommand(cmd *cobra.Command, least uint64, do func(ctx context.Context, s server, node uint16) error) *cobra.Command {
 	cmd.Args = wantArgs("host", "port", "id")
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, err := a.parseServer(cmd, args[0], args[1])
-		if err != nil {
-			return err
-		}
+	cmd.RunE = a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 		node, err := parseNode(cmd, args[2], least)
 		if err != nil {
 			return err
 		}
 		return do(cmd.Context(), s, node)
-	}
+	})
 	return cmd
 }
 

@@ -20,13 +20,9 @@ clocks, settings or versions that differ. It prints the most urgent ones first. 
 urgent.`,
 		Example: `  zue-client doctor 127.0.0.1 9000`,
 		Args:    wantArgs("host", "port"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.parseServer(cmd, args[0], args[1])
-			if err != nil {
-				return err
-			}
+		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			return a.doctor(cmd.Context(), s)
-		},
+		}),
 	}
 }
 

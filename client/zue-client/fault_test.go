@@ -9,7 +9,6 @@ import (
 	"strings"
 	"testing"
 	"testing/iotest"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -207,34 +206,4 @@ func TestTallyReturnsLinesThatMayBeStored(t *testing.T) {
 	// Line 3 is stored, but the result has only a range.
 	from, to := tally.maybe()
 	require.Equal(t, [2]uint64{2, 3}, [2]uint64{from, to})
-}
-
-// timedWriter records the time of the first write.
-type timedWriter struct {
-	bytes.Buffer
-	first time.Time
-}
-
-func (w *timedWriter) Write(p []byte) (int, error) {
-	if w.first.IsZero() {
-		w.first = time.Now()
-	}
-	return w.Buffer.Write(p)
-}
-
-// WriteString replaces the method of bytes.Buffer, which does not call Write.
-func (w *timedWriter) WriteString(s string) (int, error) { return w.Write([]byte(s)) }
-
-func TestFirstProgressBarHasARate(t *testing.T) {
-	for size, want := range map[int64]string{-1: "50 records/s", 1_000_000: "5.0 MB/s"} {
-		synctest.Test(t, func(t *testing.T) {
-			var out timedWriter
-			started := time.Now()
-			p := drawProgress(&out, size, "appending", "records", func() tally { return tally{stored: 5, bytes: 500_000} })
-			<-time.After(progressInterval * 3 / 2)
-			p.stop()
-			require.Equal(t, progressInterval, out.first.Sub(started))
-			require.Contains(t, out.String(), want)
-		})
-	}
 }

@@ -44,11 +44,7 @@ share the partitions of their topics. The lag is the number of records that a gr
 // admin completes a command that uses Kafka's protocol. args are the arguments after host and port.
 func (a *app) admin(cmd *cobra.Command, names []string, do func(ctx context.Context, c *kadm.Client, args []string) error) *cobra.Command {
 	cmd.Args = wantArgs(names...)
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, err := a.parseServer(cmd, args[0], args[1])
-		if err != nil {
-			return err
-		}
+	cmd.RunE = a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 		c, err := kgo.NewClient(a.login.kafkaOptions(kgo.SeedBrokers(s.addresses()...), kgo.RequestRetries(3), kgo.RetryTimeout(a.timeout))...)
 		if err != nil {
 			return err
@@ -60,7 +56,7 @@ func (a *app) admin(cmd *cobra.Command, names []string, do func(ctx context.Cont
 			return fmt.Errorf("connect to %s: %w", s.address(), err)
 		}
 		return do(ctx, kadm.NewClient(c), args[2:])
-	}
+	})
 	return cmd
 }
 

@@ -31,6 +31,17 @@ func (s server) address() string { return net.JoinHostPort(s.host, s.port) }
 // addresses returns all addresses in the order in which the client tries them.
 func (s server) addresses() []string { return append([]string{s.address()}, s.others...) }
 
+// onServer returns the RunE of a command whose first arguments are host and port. run gets all arguments.
+func (a *app) onServer(run func(cmd *cobra.Command, s server, args []string) error) func(*cobra.Command, []string) error {
+	return func(cmd *cobra.Command, args []string) error {
+		s, err := a.parseServer(cmd, args[0], args[1])
+		if err != nil {
+			return err
+		}
+		return run(cmd, s, args)
+	}
+}
+
 // parseServer checks the settings that all commands share: host, port, other nodes, timeout and login.
 func (a *app) parseServer(cmd *cobra.Command, host, port string) (server, error) {
 	if host == "" {

@@ -49,11 +49,7 @@ again.`,
 // joinCommand completes a command that lets a node join.
 func (a *app) joinCommand(cmd *cobra.Command, replace bool) *cobra.Command {
 	cmd.Args = wantArgs("host", "port", "id", "address")
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, err := a.parseServer(cmd, args[0], args[1])
-		if err != nil {
-			return err
-		}
+	cmd.RunE = a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 		node, err := parseNode(cmd, args[2], 1)
 		if err != nil {
 			return err
@@ -62,7 +58,7 @@ func (a *app) joinCommand(cmd *cobra.Command, replace bool) *cobra.Command {
 			return &usageError{fmt.Sprintf("address %q: must be host:port, such as 10.0.0.2:9001", args[3]), cmd}
 		}
 		return a.join(cmd.Context(), s, newcomer{node, args[3]}, replace)
-	}
+	})
 	return cmd
 }
 
@@ -281,11 +277,7 @@ afterwards. A node that is only down for a while can stay. If remove fails, run 
 		Args: func(cmd *cobra.Command, args []string) error {
 			return checkArgs(cmd, args[:min(len(args), 3)], []string{"host", "port", "id"})
 		},
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.parseServer(cmd, args[0], args[1])
-			if err != nil {
-				return err
-			}
+		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			var nodes []uint16
 			for _, text := range args[2:] {
 				node, err := parseNode(cmd, text, 1)
@@ -295,7 +287,7 @@ afterwards. A node that is only down for a while can stay. If remove fails, run 
 				nodes = append(nodes, node)
 			}
 			return a.remove(cmd.Context(), s, nodes)
-		},
+		}),
 	}
 }
 

@@ -38,11 +38,7 @@ Each partition of a topic has offsets of its own. If there are several, choose o
 			}
 			return checkArgs(cmd, args, []string{"host", "port", "offset"})
 		},
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.parseServer(cmd, args[0], args[1])
-			if err != nil {
-				return err
-			}
+		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			if raw && a.json {
 				return &usageError{"--raw and --json cannot be combined", cmd}
 			}
@@ -60,7 +56,7 @@ Each partition of a topic has offsets of its own. If there are several, choose o
 				return &usageError{fmt.Sprintf("offset %q: must be a number, 0 or more", args[2]), cmd}
 			}
 			return a.read(cmd.Context(), s, of, offset, raw)
-		},
+		}),
 	}
 	of = addSelection(cmd, "the only one")
 	cmd.Flags().BoolVar(&raw, "raw", false, "print no line feed after each value")

@@ -26,13 +26,9 @@ with the most bytes per second.`,
 		Example: `  zue-client status 127.0.0.1 9000
   zue-client status 127.0.0.1 9000 --check || echo "look at the log server"`,
 		Args: wantArgs("host", "port"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.parseServer(cmd, args[0], args[1])
-			if err != nil {
-				return err
-			}
+		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			return a.status(cmd.Context(), s, check)
-		},
+		}),
 	}
 	cmd.Flags().BoolVar(&check, "check", false, "exit with code 1 if there are warnings")
 	return cmd

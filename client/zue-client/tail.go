@@ -37,11 +37,7 @@ it has skipped.`,
   zue-client tail 127.0.0.1 9000 --from 0 --count 10 --json
   zue-client tail 127.0.0.1 9000 --topic orders`,
 		Args: wantArgs("host", "port"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.parseServer(cmd, args[0], args[1])
-			if err != nil {
-				return err
-			}
+		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			if f.raw && a.json {
 				return &usageError{"--raw and --json cannot be combined", cmd}
 			}
@@ -50,7 +46,7 @@ it has skipped.`,
 			}
 			f.fromEnd = !cmd.Flags().Changed("from")
 			return a.tail(cmd.Context(), s, f)
-		},
+		}),
 	}
 	f.of = addSelection(cmd, "all")
 	cmd.Flags().BoolVar(&f.all, "all", false, "print the records of all topics")

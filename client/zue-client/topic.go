@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/progress"
 )
 
 const topicCommands = "create, list, describe, alter, trim, copy or delete"
@@ -63,20 +64,17 @@ func (a *app) namesCommand(cmd *cobra.Command, do func(ctx context.Context, s se
 		}
 		return checkArgs(cmd, args, []string{"host", "port", "name"})
 	}
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, err := a.parseServer(cmd, args[0], args[1])
+	cmd.RunE = a.onServer(func(cmd *cobra.Command, s server, args []string) error {
+		args, settings, err := splitSettings(cmd, args)
 		if err != nil {
 			return err
 		}
-		t := topicNames{cmd: cmd}
-		if args, t.settings, err = splitSettings(cmd, args); err != nil {
-			return err
-		}
+		t := topicNames{cmd: cmd, settings: settings}
 		if !fromStdin {
 			t.name = &args[2]
 		}
 		return do(cmd.Context(), s, t)
-	}
+	})
 	return cmd
 }
 
@@ -123,7 +121,7 @@ asks before it does so, unless you add --yes.`,
 		for name := range t.settings {
 			return &usageError{name + ": delete takes no settings", t.cmd}
 		}
-		if !yes && (t.name == nil || !isTerminal(a.stdin)) {
+		if !yes && (t.name == nil || !progress.IsTerminal(a.stdin)) {
 			return &usageError{"missing: --yes, because delete can ask only if standard input is a terminal", t.cmd}
 		}
 		if !yes {
@@ -171,13 +169,9 @@ func (a *app) listTopicsCommand() *cobra.Command {
 		Example: `  zue-client topic list 127.0.0.1 9000
   zue-client topic list 127.0.0.1 9000 --json`,
 		Args: wantArgs("host", "port"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.parseServer(cmd, args[0], args[1])
-			if err != nil {
-				return err
-			}
+		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			return a.listTopics(cmd.Context(), s)
-		},
+		}),
 	}
 }
 
@@ -211,13 +205,9 @@ and the size of all records that were ever appended. The last column is the numb
 shows the settings of the topic, and the server's defaults for those that the topic does not have.`,
 		Example: `  zue-client topic describe 127.0.0.1 9000 orders`,
 		Args:    wantArgs("host", "port", "name"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.parseServer(cmd, args[0], args[1])
-			if err != nil {
-				return err
-			}
+		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			return a.describeTopic(cmd.Context(), s, args[2])
-		},
+		}),
 	}
 }
 

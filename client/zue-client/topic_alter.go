@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/progress"
 )
 
 func (a *app) alterTopicCommand() *cobra.Command {
@@ -107,23 +108,19 @@ Offsets do not change: the next record gets the same offset as without trim.`,
 		Example: `  zue-client topic trim 127.0.0.1 9000 orders --before 1000
   zue-client topic trim 127.0.0.1 9000 orders --partition 2 --before end --yes`,
 		Args: wantArgs("host", "port", "name"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.parseServer(cmd, args[0], args[1])
-			if err != nil {
-				return err
-			}
+		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			_, invalid := strconv.ParseUint(before, 10, 64)
 			switch {
 			case before == "":
 				return &usageError{"missing: --before", cmd}
 			case invalid != nil && before != "end":
 				return &usageError{fmt.Sprintf("--before %s: must be an offset, or end for all records", before), cmd}
-			case !yes && !isTerminal(a.stdin):
+			case !yes && !progress.IsTerminal(a.stdin):
 				return &usageError{"missing: --yes, because trim can ask only if standard input is a terminal", cmd}
 			}
 			of := &selection{cmd: cmd, topic: args[2], partition: partition, argument: true}
 			return a.trimTopic(cmd.Context(), s, of, before, yes)
-		},
+		}),
 	}
 	cmd.Flags().StringVar(&before, "before", "", "remove the records before this `offset`; end: all records")
 	cmd.Flags().IntVar(&partition, "partition", 0, "`number` of the partition in the topic (default the only one)")

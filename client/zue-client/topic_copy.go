@@ -22,11 +22,7 @@ without gaps, and their retention starts again.`,
 		Example: `  zue-client topic copy 127.0.0.1 9000 orders --from 127.0.0.1:9001
   zue-client topic copy 127.0.0.1 9000 orders --from 127.0.0.1:9001 --as old-orders`,
 		Args: wantArgs("host", "port", "name"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.parseServer(cmd, args[0], args[1])
-			if err != nil {
-				return err
-			}
+		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			if from == "" {
 				return &usageError{"missing: --from", cmd}
 			}
@@ -45,7 +41,7 @@ without gaps, and their retention starts again.`,
 			}
 			defer target.Close()
 			return a.copyTopic(cmd.Context(), source, target, args[2], cmp.Or(as, args[2]))
-		},
+		}),
 	}
 	cmd.Flags().StringVar(&from, "from", "", "`host:port` of the server that has the topic")
 	cmd.Flags().StringVar(&as, "as", "", "`name` of the copy (default the same)")

@@ -50,12 +50,12 @@ func (a *app) changeTopics(ctx context.Context, s server, t topicNames, doing, d
 	}
 	defer release()
 	var lines, bytes atomic.Uint64
-	bar := a.startProgress(doing, "topics", func() tally { return tally{stored: lines.Load(), bytes: bytes.Load()} })
+	stopProgress := a.startProgress(doing, "topics", func() tally { return tally{stored: lines.Load(), bytes: bytes.Load()} })
 	changed, refused, err := changeLines(newLineReader(stdin, wire.MaxTopicName), step, func(l, b int) {
 		lines.Add(uint64(l))
 		bytes.Add(uint64(b))
 	})
-	bar.stop()
+	stopProgress()
 	if printErr := a.printChanged(fmt.Sprintf("%s %d topics\n", done, changed), done, changed, refused); err == nil {
 		err = printErr
 	}

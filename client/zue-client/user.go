@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/progress"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -59,17 +60,13 @@ A new password comes from the terminal, or from the first line of standard input
 func (a *app) withUsers(cmd *cobra.Command, prepare func(*cobra.Command, []string) (userAction, error), names ...string) *cobra.Command {
 	names = append([]string{"host", "port"}, names...)
 	cmd.Use, cmd.Args = cmd.Use+" <"+strings.Join(names, "> <")+">", wantArgs(names...)
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, err := a.parseServer(cmd, args[0], args[1])
-		if err != nil {
-			return err
-		}
+	cmd.RunE = a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 		do, err := prepare(cmd, args[2:])
 		if err != nil {
 			return err
 		}
 		return a.withClient(cmd.Context(), s, client.Options{}, do)
-	}
+	})
 	return cmd
 }
 
@@ -87,7 +84,7 @@ func (a *app) withNewPassword(done string, set func(*client.Client, context.Cont
 
 // newPassword asks twice on a terminal. Otherwise it reads a line of standard input.
 func (a *app) newPassword(ctx context.Context, name string) (string, error) {
-	if !isTerminal(a.stdin) {
+	if !progress.IsTerminal(a.stdin) {
 		line, err := bufio.NewReader(io.LimitReader(a.stdin, 2*maxPassword)).ReadString('\n')
 		if err != nil && err != io.EOF {
 			return "", fmt.Errorf("read the new password: %w", err)

@@ -27,16 +27,12 @@ answer. It uses global offsets, which count the records of all topics in the ord
 		Example: `  zue-client cluster verify 127.0.0.1 9000
   zue-client cluster verify 127.0.0.1 9000 --from 5000 --to 6000`,
 		Args: wantArgs("host", "port"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.parseServer(cmd, args[0], args[1])
-			if err != nil {
-				return err
-			}
+		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			if to <= from {
 				return &usageError{fmt.Sprintf("--to %d: must be more than --from %d", to, from), cmd}
 			}
 			return a.verify(cmd.Context(), s, from, to)
-		},
+		}),
 	}
 	cmd.Flags().Uint64Var(&from, "from", 0, "start at this global `offset` (default the first that all nodes have)")
 	cmd.Flags().Uint64Var(&to, "to", math.MaxUint64, "stop before this global `offset` (default the end of the shortest log)")

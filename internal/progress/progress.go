@@ -1,48 +1,75 @@
-// Package progress shows on a terminal how many bytes a command has processed, how fast, and how much time is left.
+// Package progress draws progress bars on terminals.
 package progress
 
 import (
 	"io"
 	"os"
+	"sync"
 	"time"
 
 	"github.com/schollz/progressbar/v3"
 	"golang.org/x/term"
 )
 
-// step is the number of bytes after which a bar is updated. An update for each entry would slow down the command.
-const step = 1 << 20
+const interval = 100 * time.Millisecond
 
-// Bar is a progress bar. The zero Bar draws nothing. It is not safe for concurrent use. Errors of the terminal are ignored,
-// because the command can go on without the bar.
-type Bar struct {
-	bar         *progressbar.ProgressBar
-	done, shown int64
+// IsTerminal reports whether a reader or a writer is a terminal.
+func IsTerminal(stream any) bool {
+	f, ok := stream.(*os.File)
+	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// Start begins to draw the text what and a bar for about total bytes, if w is a terminal.
-func (b *Bar) Start(w io.Writer, what string, total int64) {
-	if f, ok := w.(*os.File); !ok || !term.IsTerminal(int(f.Fd())) || total <= 0 {
-		return
+// Start draws a bar after the text what, if w is a terminal, until stop is called. Another goroutine calls done, which
+// returns how many of size bytes are done. If size is -1, which means unknown, done counts units instead.
+func Start(w io.Writer, what, unit string, size int64, done func() int64) (stop func()) {
+	if !IsTerminal(w) {
+		return func() {}
 	}
-	*b = Bar{bar: progressbar.NewOptions64(total,
-		progressbar.OptionSetWriter(w), progressbar.OptionSetDescription(what), progressbar.OptionSetWidth(30),
-		progressbar.OptionShowBytes(true), progressbar.OptionThrottle(100*time.Millisecond), progressbar.OptionClearOnFinish())}
-	b.bar.StartWithoutRender()
+	return draw(w, what, unit, size, done)
 }
 
-// Add advances the bar.
-func (b *Bar) Add(bytes int) {
-	if b.done += int64(bytes); b.bar != nil && b.done-b.shown >= step {
-		b.shown = b.done
-		_ = b.bar.Set64(min(b.done, b.bar.GetMax64()))
+func draw(w io.Writer, what, unit string, size int64, done func() int64) (stop func()) {
+	options := []progressbar.Option{
+		progressbar.OptionSetWriter(w),
+		progressbar.OptionSetDescription(what),
+		progressbar.OptionClearOnFinish(),
+		progressbar.OptionSetWidth(30),
+		// 0, because otherwise the bar starts a goroutine that cannot be waited for.
+		progressbar.OptionSetSpinnerChangeInterval(0),
 	}
-}
-
-// Stop removes the bar from the terminal. Start may be called again.
-func (b *Bar) Stop() {
-	if b.bar != nil {
-		_ = b.bar.Clear()
-		b.bar = nil
+	if size >= 0 {
+		options = append(options, progressbar.OptionShowBytes(true), progressbar.OptionShowTotalBytes(true))
+	} else {
+		options = append(options, progressbar.OptionShowCount(), progressbar.OptionShowIts(),
+			progressbar.OptionSetItsString(unit))
+	}
+	// Errors of the bar are ignored: the work goes on without it.
+	bar := progressbar.NewOptions64(size, options...)
+	// Start measuring the rate, but draw nothing yet: the first rate needs some time.
+	bar.StartWithoutRender()
+	stopped := make(chan struct{})
+	var task sync.WaitGroup
+	task.Go(func() {
+		ticker := time.NewTicker(interval)
+		defer ticker.Stop()
+		for {
+			select {
+			case <-ticker.C:
+			case <-stopped:
+				_ = bar.Clear()
+				return
+			}
+			n := done()
+			if size >= 0 {
+				n = min(n, size) // a file may have grown
+			}
+			if n > 0 {
+				_ = bar.Set64(n)
+			}
+		}
+	})
+	return func() {
+		close(stopped)
+		task.Wait()
 	}
 }

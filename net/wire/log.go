@@ -201,10 +201,7 @@ func ParseProducerRequest(payload []byte) (ProducerRequest, error) {
 // is a [*MalformedError].
 func ParseProducerResponse(payload []byte) (ProducerResponse, error) {
 	p := parser{t: TypeProducerResponse, b: payload}
-	m := ProducerResponse{ID: int64(p.uint64("id"))}
-	if b := p.take(2, "epoch"); b != nil {
-		m.Epoch = binary.LittleEndian.Uint16(b)
-	}
+	m := ProducerResponse{ID: int64(p.uint64("id")), Epoch: p.uint16("epoch")}
 	return m, p.end()
 }
 

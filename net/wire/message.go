@@ -3,6 +3,7 @@ package wire
 import (
 	"encoding/binary"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"unicode/utf8"
@@ -170,17 +171,12 @@ func ParseReadResponse(payload []byte) (ReadResponse, error) {
 // ParseError parses the payload of a frame of [TypeError]. The message is a copy. Invalid UTF-8 in it becomes U+FFFD,
 // because the client needs the code in any case. The error is a [*MalformedError].
 func ParseError(payload []byte) (*Error, error) {
-	if len(payload) < codeSize {
-		return nil, malformed(TypeError, "payload ends in the code")
-	}
-	message, rest, err := takeBytes(TypeError, "message", payload[codeSize:], false)
-	if err == nil {
-		err = checkEnd(TypeError, rest)
-	}
-	if err != nil {
+	p := parser{t: TypeError, b: payload}
+	code, message := Code(p.uint8("code")), p.bytes("message", math.MaxInt32, false)
+	if err := p.end(); err != nil {
 		return nil, err
 	}
-	return &Error{Code: Code(payload[0]), Message: strings.ToValidUTF8(string(message), "\uFFFD")}, nil
+	return &Error{Code: code, Message: strings.ToValidUTF8(string(message), "\uFFFD")}, nil
 }
 
 func recordFrameSize(key, value []byte) int {
@@ -215,49 +211,21 @@ func appendRecord(dst, key, value []byte) []byte {
 }
 
 func parseRecord(t Type, payload []byte) (key, value []byte, err error) {
-	key, rest, err := takeBytes(t, "key", payload, true)
-	if err != nil {
-		return nil, nil, err
-	}
-	value, rest, err = takeBytes(t, "value", rest, false)
-	if err != nil {
-		return nil, nil, err
-	}
-	if err := checkEnd(t, rest); err != nil {
+	p := parser{t: t, b: payload}
+	key, value = p.bytes("key", math.MaxInt32, true), p.bytes("value", math.MaxInt32, false)
+	if err := p.end(); err != nil {
 		return nil, nil, err
 	}
 	return key, value, nil
 }
 
 func parseOffset(t Type, payload []byte) (uint64, error) {
-	if len(payload) < offsetSize {
-		return 0, malformed(t, "payload ends in the offset")
-	}
-	if err := checkEnd(t, payload[offsetSize:]); err != nil {
+	p := parser{t: t, b: payload}
+	offset := p.uint64("offset")
+	if err := p.end(); err != nil {
 		return 0, err
 	}
-	return binary.LittleEndian.Uint64(payload), nil
-}
-
-// takeBytes parses an i32 length and that many bytes, and returns them and the rest of b. The field is nil only if the
-// length is -1, which is valid if nullable is set.
-func takeBytes(t Type, name string, b []byte, nullable bool) (field, rest []byte, err error) {
-	if len(b) < lengthSize {
-		return nil, nil, malformed(t, "payload ends in the length of the "+name)
-	}
-	n := int32(binary.LittleEndian.Uint32(b))
-	b = b[lengthSize:]
-	if n == -1 && nullable {
-		return nil, b, nil
-	}
-	if n < 0 {
-		return nil, nil, malformed(t, fmt.Sprintf("%s of length %d", name, n))
-	}
-	if int(n) > len(b) {
-		return nil, nil, malformed(t, fmt.Sprintf("%s of length %d, but %d bytes follow", name, n, len(b)))
-	}
-	// The capacity is limited, so that appending to a key cannot overwrite the value.
-	return b[:n:n], b[n:], nil
+	return offset, nil
 }
 
 func checkEnd(t Type, rest []byte) error {

@@ -40,6 +40,13 @@ func (p *parser) uint8(field string) uint8 {
 	return 0
 }
 
+func (p *parser) uint16(field string) uint16 {
+	if b := p.take(2, field); b != nil {
+		return binary.LittleEndian.Uint16(b)
+	}
+	return 0
+}
+
 func (p *parser) uint32(field string) uint32 {
 	if b := p.take(4, field); b != nil {
 		return binary.LittleEndian.Uint32(b)
@@ -88,21 +95,25 @@ func (p *parser) bool(field string) bool {
 	return v == 1
 }
 
-// bytes parses a length, at most limit, and the bytes after it.
+// bytes parses an i32 length, at most limit, and the bytes after it. Without an error, the result is nil only if the length
+// is -1, which is valid if nullable is set.
 func (p *parser) bytes(field string, limit int, nullable bool) []byte {
-	if p.err != nil {
+	if len(p.b) < lengthSize {
+		p.fail("payload ends in the length of the " + field)
 		return nil
 	}
-	b, rest, err := takeBytes(p.t, field, p.b, nullable)
-	if err == nil && len(b) > limit {
-		err = malformed(p.t, fmt.Sprintf("%s of length %d: must be at most %d", field, len(b), limit))
+	switch n := int(int32(p.uint32(field))); {
+	case n == -1 && nullable:
+	case n < 0:
+		p.fail(fmt.Sprintf("%s of length %d", field, n))
+	case n > len(p.b):
+		p.fail(fmt.Sprintf("%s of length %d, but %d bytes follow", field, n, len(p.b)))
+	case n > limit:
+		p.fail(fmt.Sprintf("%s of length %d: must be at most %d", field, n, limit))
+	default:
+		return p.take(n, field)
 	}
-	if err != nil {
-		p.err, p.b = err, nil
-		return nil
-	}
-	p.b = rest
-	return b
+	return nil
 }
 
 // text is like bytes, but requires UTF-8.

@@ -146,13 +146,6 @@ func ParsePeerWelcome(payload []byte) (PeerWelcome, error) {
 	return PeerWelcome{}, checkEnd(TypePeerWelcome, payload)
 }
 
-func (p *parser) uint16(field string) uint16 {
-	if b := p.take(2, field); b != nil {
-		return binary.LittleEndian.Uint16(b)
-	}
-	return 0
-}
-
 func (p *parser) nonce() []byte {
 	b := p.bytes("nonce", MaxNonce, false)
 	if p.err == nil && len(b) < MinNonce {

@@ -12,11 +12,11 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/backup"
@@ -35,8 +35,8 @@ type rebuilder struct {
 	out, stderr io.Writer // with --json, out is standard error, too
 	in          io.Reader
 	yes, json   bool
-	bar         progress.Bar
-	size        int64 // of the old log, in bytes
+	read        atomic.Int64 // bytes, for the progress bar
+	size        int64        // of the old log, in bytes
 	result      rebuilt
 	report      any // what --json prints; default: result
 }
@@ -60,9 +60,10 @@ type newLog struct {
 
 // build calls do, which builds a new log from src, and shows its progress.
 func (r *rebuilder) build(src *rebuild.Source, do func() (core.Identity, error)) (core.Identity, error) {
-	r.bar.Start(r.stderr, "writing", r.size)
+	r.read.Store(0)
+	stopProgress := progress.Start(r.stderr, "writing", "", r.size, r.read.Load)
 	id, err := do()
-	r.bar.Stop()
+	stopProgress()
 	log := &newLog{Cluster: fmt.Sprintf("%016x", id.Cluster), Node: id.Peer.Node(), EndOffset: src.End.Offset, LostFrom: src.LostEnd}
 	for _, l := range src.Lost {
 		log.Lost = append(log.Lost, [2]uint64{l.First, l.End - 1})
@@ -182,10 +183,10 @@ func (r *rebuilder) open(ctx context.Context, dir string, o rebuild.Options) (*r
 	if _, err := os.Stat(filepath.Join(dir, server.LoginRequiredFile)); err == nil {
 		o.Marker = server.LoginRequiredFile // the new log may lack the users
 	}
-	o.Progress = r.bar.Add
-	r.bar.Start(r.stderr, "reading", passes*r.size)
+	o.Progress = func(bytes int) { r.read.Add(int64(bytes)) }
+	stopProgress := progress.Start(r.stderr, "reading", "", passes*r.size, r.read.Load)
 	src, err := rebuild.Open(ctx, dir, o)
-	r.bar.Stop()
+	stopProgress()
 	if err != nil {
 		return nil, err
 	}
@@ -226,7 +227,7 @@ func (r *rebuilder) confirm(ctx context.Context) error {
 	if r.yes {
 		return nil
 	}
-	if f, ok := r.in.(*os.File); !ok || !term.IsTerminal(int(f.Fd())) {
+	if !progress.IsTerminal(r.in) {
 		return valueError{errors.New("nothing was changed: confirm with --yes")}
 	}
 	fmt.Fprint(r.out, "Continue? [y/N] ")

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/executor"

@@ -21,7 +21,6 @@ type SegmentCheck struct {
 	rest    []byte // the beginning of the next item, from earlier calls
 	seed    layout.Seed
 	gaps    bool
-	before  storage.Place
 	at      storage.Place // after the last entry so far
 	maxTime int64
 	err     error
@@ -65,9 +64,6 @@ func (c *SegmentCheck) Close() error {
 	}
 	return c.err
 }
-
-// Ends returns the places at which the segment begins and ends, after Close. The next segment begins where it ends.
-func (c *SegmentCheck) Ends() (before, last storage.Place) { return c.before, c.at }
 
 func (c *SegmentCheck) fail(err error) {
 	c.err = &storage.CorruptionError{Path: c.name, Position: c.pos, Index: c.at.Index + 1, Offset: c.at.Offset, Reason: err.Error()}
@@ -122,7 +118,7 @@ func (c *SegmentCheck) header(b []byte) (int64, error) {
 	if err == nil && layout.SegmentName(h.Before.Index+1) != c.name {
 		err = fmt.Errorf("the segment follows entry %d, which its name does not say", h.Before.Index)
 	}
-	c.seed, c.gaps, c.before, c.at = layout.NewSeed(h.Seed), h.Flags&layout.FlagCleaned != 0, h.Before, h.Before
+	c.seed, c.gaps, c.at = layout.NewSeed(h.Seed), h.Flags&layout.FlagCleaned != 0, h.Before
 	return layout.SegmentHeaderSize, err
 }
 

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/vfs"
 )
