@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
-	"github.com/zue-log/zue/replication/cleaner"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/internal/cleaner"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/executor"
 	"github.com/zue-log/zue/storage/vfs"

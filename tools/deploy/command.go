@@ -16,8 +16,8 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/tools/deploy/cluster"
-	"github.com/zue-log/zue/tools/deploy/machine"
+	"github.com/zue-log/zue/tools/deploy/internal/cluster"
+	"github.com/zue-log/zue/tools/deploy/internal/machine"
 )
 
 // Exit codes.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/zue-log/zue/tools/deploy/cluster"
+	"github.com/zue-log/zue/tools/deploy/internal/cluster"
 )
 
 func (a *app) initCommand() *cobra.Command {

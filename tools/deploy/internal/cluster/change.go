@@ -13,7 +13,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/zue-log/zue/tools/deploy/machine"
+	"github.com/zue-log/zue/tools/deploy/internal/machine"
 )
 
 func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }

@@ -5,7 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/tools/deploy/machine"
+	"github.com/zue-log/zue/tools/deploy/internal/machine"
 )
 
 func TestParseInventory(t *testing.T) {

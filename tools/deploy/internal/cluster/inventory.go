@@ -14,7 +14,7 @@ import (
 
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/tools/deploy/machine"
+	"github.com/zue-log/zue/tools/deploy/internal/machine"
 )
 
 // Inventory says which machines there are, and how to reach them.

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/tools/deploy/machine"
+	"github.com/zue-log/zue/tools/deploy/internal/machine"
 )
 
 // Event is a step of an operation.
