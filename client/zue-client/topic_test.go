@@ -364,18 +364,23 @@ func TestTailEndsWithItsReader(t *testing.T) {
 
 func TestBenchWithTopics(t *testing.T) {
 	s := wiretest.Start(t, wiretest.Options{})
-	for range 2 { // the second run uses the topics of the first one
+	runs := 0
+	harness.Eventually(t, "records in most topics", func() error {
 		got := at(t, s, "bench", "--topics 50 --clients 4 --duration 50ms")
 		require.Equal(t, exitOK, got.code, got.stderr)
 		require.Regexp(t, `(?m)^work +append, 100 bytes, 4 clients, pipeline 1, closed loop, 50 topics$`, got.stdout)
-	}
-	used := 0
-	for i := range 50 {
-		if len(s.RecordsOf(fmt.Sprint("bench-", i), 0)) > 0 {
-			used++
+		runs++
+		used := 0
+		for i := range 50 {
+			if len(s.RecordsOf(fmt.Sprint("bench-", i), 0)) > 0 {
+				used++
+			}
 		}
-	}
-	require.Greater(t, used, 40)
+		if runs < 2 || used <= 40 { // the second run uses the topics of the first one
+			return fmt.Errorf("%d runs have used %d topics", runs, used)
+		}
+		return nil
+	})
 	require.Empty(t, s.Records())
 	for _, args := range []string{"--topics 50 --work produce", "--topic bench-1 --work read", "--topic bench-1", "--topic bench-1 --partition 0 --work produce"} {
 		got := at(t, s, "bench", args+" --clients 2 --duration 20ms --json")

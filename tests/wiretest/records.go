@@ -1,7 +1,7 @@
 package wiretest
 
 import (
-	"net"
+	"bytes"
 
 	"github.com/stretchr/testify/require"
 
@@ -11,22 +11,14 @@ import (
 // Record is a record of the real server. Its key is nil if it is null.
 type Record struct{ Key, Value []byte }
 
-// ask sends a request to the real server, and parses the response.
-func ask[T any](s *Server, conn net.Conn, request []byte, want wire.Type, parse func([]byte) (T, error)) T {
-	payload, err := wire.Exchange(conn, request, want)
-	require.NoError(s.t, err)
-	response, err := parse(payload)
-	require.NoError(s.t, err)
-	return response
-}
-
 // Append appends a record to partition 0 of the topic "default", past the script.
 func (s *Server) Append(key, value []byte) {
 	conn := s.dial()
 	defer conn.Close()
 	request, err := wire.AppendRequest{Key: key, Value: value}.AppendTo(nil)
 	require.NoError(s.t, err)
-	ask(s, conn, request, wire.TypeAppendResponse, wire.ParseAppendResponse)
+	_, err = wire.Exchange(conn, request, wire.TypeAppendResponse)
+	require.NoError(s.t, err)
 }
 
 // Records returns all records in partition 0 of the topic "default".
@@ -36,11 +28,23 @@ func (s *Server) Records() []Record { return s.RecordsOf("default", 0) }
 func (s *Server) RecordsOf(topic string, partition int) (records []Record) {
 	conn := s.dial()
 	defer conn.Close()
-	request := wire.TopicsRequest{Usage: true, Names: []string{topic}}.AppendTo(nil)
-	p := ask(s, conn, request, wire.TypeTopicsResponse, wire.ParseTopicsResponse).Topics[0].Partitions[partition]
+	payload, err := wire.Exchange(conn, wire.TopicsRequest{Usage: true, Names: []string{topic}}.AppendTo(nil), wire.TypeTopicsResponse)
+	require.NoError(s.t, err)
+	found, err := wire.ParseTopicsResponse(payload)
+	require.NoError(s.t, err)
+	p := found.Topics[0].Partitions[partition]
+	var reads []byte
 	for offset := p.First; offset < p.End; offset++ {
-		request := wire.PartitionReadRequest{Partition: p.Number, Offset: offset}.AppendTo(nil)
-		r := ask(s, conn, request, wire.TypeReadResponse, wire.ParseReadResponse)
+		reads = wire.PartitionReadRequest{Partition: p.Number, Offset: offset}.AppendTo(reads)
+	}
+	go conn.Write(reads) // if it fails, so does the next read
+	responses := wire.NewDecoder(conn, wire.MaxFrame)
+	for range p.End - p.First {
+		f, err := responses.Read()
+		require.NoError(s.t, err)
+		require.Equal(s.t, wire.TypeReadResponse, f.Type)
+		r, err := wire.ParseReadResponse(bytes.Clone(f.Payload))
+		require.NoError(s.t, err)
 		records = append(records, Record{r.Key, r.Value})
 	}
 	return records

@@ -5,6 +5,7 @@ package wiretest
 import (
 	"cmp"
 	"encoding/binary"
+	"io"
 	"math"
 	"net"
 	"slices"
@@ -78,8 +79,8 @@ func StartCompacting(t testing.TB) *server.Member {
 	})
 }
 
-// Server is a proxy, which clients take for a server. It passes on one request of a connection at a time. It is safe for
-// concurrent use.
+// Server is a proxy, which clients take for a server. With faults, or without a port, it passes on one request of a
+// connection at a time. It is safe for concurrent use.
 type Server struct {
 	t        testing.TB
 	opts     Options
@@ -158,12 +159,25 @@ func (s *Server) Serve(conn net.Conn) {
 	upstream := s.dial()
 	s.conns[conn] = upstream
 	s.tasks.Go(func() {
-		s.serve(conn, upstream)
+		if s.listener != nil && s.opts.Script == nil && s.opts.Status == nil && s.opts.ReplyChunk == 0 {
+			s.relay(conn, upstream)
+		} else {
+			s.serve(conn, upstream)
+		}
 		s.mu.Lock()
 		delete(s.conns, conn)
 		s.mu.Unlock()
 		_, _ = conn.Close(), upstream.Close()
 	})
+}
+
+// relay copies bytes in both directions until a connection ends, so that the real server gets many requests at once.
+func (s *Server) relay(conn, upstream net.Conn) {
+	s.tasks.Go(func() {
+		_, _ = io.Copy(upstream, conn)
+		_ = upstream.Close()
+	})
+	_, _ = io.Copy(conn, upstream)
 }
 
 // serve answers requests until a connection breaks, or the script hangs up. It keeps no buffer of responses, so that tests
