@@ -15,12 +15,13 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/client/internal/wiretest"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
+	"github.com/zue-log/zue/tests/harness/member"
+	"github.com/zue-log/zue/tests/wiretest"
 )
 
 // realServer is a server with a log on disk. It can be stopped and restarted.
@@ -28,8 +29,8 @@ type realServer struct {
 	t       testing.TB
 	dir     string
 	address string
-	segment int64          // size of a segment; 0: the default
-	member  *server.Member // nil while the server is stopped
+	segment int64 // size of a segment; 0: the default
+	member  *server.Member
 }
 
 func startReal(t testing.TB) *realServer {
@@ -37,10 +38,9 @@ func startReal(t testing.TB) *realServer {
 	if _, measured := t.(*testing.B); measured {
 		s.segment = 0
 	}
-	l := programs.Listen(t)
+	l := harness.Listen(t)
 	s.address = l.Addr().String()
 	s.startOn(l)
-	t.Cleanup(s.stop)
 	return s
 }
 
@@ -52,23 +52,13 @@ func (s *realServer) start() {
 }
 
 func (s *realServer) startOn(l net.Listener) {
-	var err error
-	s.member, err = server.StartMember(server.MemberOptions{
+	s.member = member.Start(s.t, server.MemberOptions{
 		Dir: s.dir, Listener: l.(*net.TCPListener), Storage: storage.Options{Sync: storage.SyncNever(), SegmentBytes: s.segment},
 	})
-	require.NoError(s.t, err)
 }
 
 // stop closes all client connections at once. It does nothing if the server is stopped.
-func (s *realServer) stop() {
-	if s.member == nil {
-		return
-	}
-	now, cancel := context.WithCancel(context.Background())
-	cancel()
-	require.NoError(s.t, s.member.Stop(now))
-	s.member = nil
-}
+func (s *realServer) stop() { member.Stop(s.t, s.member) }
 
 // end returns the end offset of the log.
 func (s *realServer) end() uint64 { return s.member.Status().EndOffset }
@@ -102,7 +92,7 @@ func dialClient(t testing.TB, opts Options, addresses ...string) *Client {
 
 // nowhere returns an address without a listener.
 func nowhere(t testing.TB) string {
-	l := programs.Listen(t)
+	l := harness.Listen(t)
 	require.NoError(t, l.Close())
 	return l.Addr().String()
 }
@@ -266,7 +256,7 @@ func TestAppendsGoToTheLeader(t *testing.T) {
 
 // If a server refuses the connection, the client connects to another one.
 func TestServerWithTooManyConnections(t *testing.T) {
-	l := programs.Listen(t)
+	l := harness.Listen(t)
 	defer l.Close()
 	go func() {
 		for {
@@ -557,8 +547,8 @@ func TestCloseWhileAConnectionIsLost(t *testing.T) {
 }
 
 func TestPausesGrow(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := wiretest.StartPiped(t, wiretest.Options{})
+	inBubble(t, func(t *testing.T, m *server.Member) {
+		s := wiretest.StartPiped(t, m, wiretest.Options{})
 		var dials []time.Time
 		opts := Options{Backoff: 100 * time.Millisecond, MaxBackoff: time.Second, Dial: func(context.Context, string) (net.Conn, error) {
 			dials = append(dials, time.Now())

@@ -24,7 +24,7 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/storage"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // A thief repeats a change on several connections, so that one is always waiting behind the administrator's.
@@ -95,7 +95,7 @@ func TestHTTPFloodClosesOnlyItsOwnConnections(t *testing.T) {
 	for range 300 {
 		conn, err := attacker.Dial("tcp", addr)
 		if errors.Is(err, syscall.EADDRNOTAVAIL) {
-			programs.Missing(t, "this system has only one loopback address")
+			harness.Missing(t, "this system has only one loopback address")
 		}
 		require.NoError(t, err)
 		defer conn.Close()

@@ -13,7 +13,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/storage"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // large returns the frame of an append whose value has n bytes.
@@ -80,7 +80,7 @@ func TestWaitingFetchHoldsNoMemory(t *testing.T) {
 
 // A stopping server answers a large request that has arrived.
 func TestStopAnswersLargeRequest(t *testing.T) {
-	m := startSingle(t, programs.Listen(t).(*net.TCPListener), t.TempDir(), storage.Options{})
+	m := startSingle(t, harness.Listen(t).(*net.TCPListener), t.TempDir(), storage.Options{})
 	p := newPeer(t, m.Addr().String())
 	p.send(wire.BarrierRequest{})
 	require.Equal(t, wire.TypeBarrierResponse, p.frame().Type) // the session has started
@@ -112,7 +112,7 @@ func (l *oneConnListener) Accept() (net.Conn, error) {
 // After a failed write, the server writes nothing more, because it is unknown how much was written.
 func TestNoWriteAfterFailedWrite(t *testing.T) {
 	near, far := net.Pipe()
-	l := &oneConnListener{Listener: programs.Listen(t).(Listener), conn: far}
+	l := &oneConnListener{Listener: harness.Listen(t).(Listener), conn: far}
 	m := startSingle(t, l, t.TempDir(), storage.Options{}, func(s *broker.Options) { s.Limits.Timeouts.Write = time.Second })
 	defer m.Stop(t.Context())
 	s := m.current

@@ -26,7 +26,7 @@ import (
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // reached returns how often the status says that a limit was reached.
@@ -295,7 +295,7 @@ func TestTooManyHeaders(t *testing.T) {
 
 // A panic in a request ends its connection, also in HTTP. The server goes on. Package kafka has the test for its protocol.
 func TestPanicEndsOneConnection(t *testing.T) {
-	var log programs.Output
+	var log harness.Output
 	var broken atomic.Bool
 	addr, s, _ := start(t, storage.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}, func(s *broker.Options) {
 		describe := s.Describe

@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -25,7 +24,8 @@ import (
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
+	"github.com/zue-log/zue/tests/harness/member"
 )
 
 var screenshots = flag.String("screenshots", "", "directory for screenshots")
@@ -41,31 +41,16 @@ func startCluster(t *testing.T) *cluster {
 	t.Helper()
 	c := &cluster{t: t}
 	var listeners []*net.TCPListener
-	var text strings.Builder
-	for i := range 3 {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		require.NoError(t, err)
-		listeners = append(listeners, l.(*net.TCPListener))
-		role := "follower"
-		if i == 0 {
-			role = "leader"
-		}
-		fmt.Fprintf(&text, "node %d 127.0.0.1 %d %s\n", i+1, l.Addr().(*net.TCPAddr).Port, role)
-	}
-	cfg, err := conf.Parse([]byte(text.String()))
-	require.NoError(t, err)
 	var addresses []string
-	for i, l := range listeners {
-		m, err := server.StartMember(server.MemberOptions{Dir: t.TempDir(), Conf: cfg, Self: core.NodeID(i + 1), Listener: l})
-		require.NoError(t, err)
-		c.members = append(c.members, m)
-		addresses = append(addresses, l.Addr().String())
+	for i := range 3 {
+		listeners = append(listeners, harness.Listen(t).(*net.TCPListener))
+		addresses = append(addresses, listeners[i].Addr().String())
 	}
-	t.Cleanup(func() {
-		for _, m := range c.members {
-			_ = m.Stop(t.Context())
-		}
-	})
+	cfg, err := conf.Parse([]byte(harness.ClusterConf(addresses...)))
+	require.NoError(t, err)
+	for i, l := range listeners {
+		c.members = append(c.members, member.Start(t, server.MemberOptions{Conf: cfg, Self: core.NodeID(i + 1), Listener: l}))
+	}
 	c.client, err = client.Dial(t.Context(), addresses, client.Options{})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = c.client.Close() })
@@ -79,7 +64,7 @@ func browser(t *testing.T) context.Context {
 	t.Helper()
 	path, err := exec.LookPath("chromium")
 	if err != nil {
-		programs.Missing(t, "chromium is not installed")
+		harness.Missing(t, "chromium is not installed")
 	}
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(path), chromedp.NoSandbox)
 	ctx, cancel := chromedp.NewExecAllocator(t.Context(), options...)
@@ -162,7 +147,7 @@ func TestPage(t *testing.T) {
 	shoot(ctx, t, "topics")
 
 	require.NoError(t, c.members[2].Stop(t.Context()))
-	require.NoError(t, chromedp.Do(ctx, waitFor("#summary", "2 of 3 nodes answer"), waitFor("#warnings", "Node 3")))
+	require.NoError(t, chromedp.Do(ctx, waitFor("#summary", "2 of 3 nodes answer"), waitFor("#warnings", "node 3 does not answer")))
 	shoot(ctx, t, "down")
 }
 

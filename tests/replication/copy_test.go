@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // flood appends records of 1 KiB to a topic as fast as possible.
@@ -71,8 +71,8 @@ func newDirectCluster(t *testing.T, flags ...string) *cluster {
 	t.Helper()
 	c := &cluster{t: t}
 	c.connect = c.connectPastDoors
-	for _, port := range programs.FreePorts(t, 3) {
-		c.add("127.0.0.1", port, (*exec.Cmd).Start, flags)
+	for range 3 {
+		c.add(flags)
 	}
 	c.startAll("")
 	return c
@@ -81,7 +81,7 @@ func newDirectCluster(t *testing.T, flags ...string) *cluster {
 // TestCopyRate compares the rate at which a wiped node copies a cleaned log with that of cp, while clients append, and how
 // much that slows down the clients.
 func TestCopyRate(t *testing.T) {
-	programs.SkipUnlessMeasuring(t)
+	harness.SkipUnlessMeasuring(t)
 	c := newDirectCluster(t, "--clean-interval", "500ms", "--retention-size", "64MiB")
 	c.waitHealthy()
 	forever := client.Settings{"retention.bytes": "-1"}
@@ -122,7 +122,7 @@ func (c *cluster) measureCopy(t *testing.T, f *flood, target uint64) {
 	to := t.TempDir()
 	beside, cp := f.rate(func() {
 		// Files may disappear in the meantime.
-		_ = exec.Command("sh", "-c", `cp $(ls "$1"/*.log | head -n 16) "$2"`, "sh", c.nodes[0].dir, to).Run()
+		_ = exec.Command("sh", "-c", `cp $(ls "$1"/*.log | head -n 16) "$2"`, "sh", c.nodes[0].Dir, to).Run()
 	})
 	var size int64
 	files, err := os.ReadDir(to)
@@ -137,10 +137,10 @@ func (c *cluster) measureCopy(t *testing.T, f *flood, target uint64) {
 	t.Logf("cp: %d MiB, %.0f MiB/s; %.0f MiB/s with sync", size>>20, cpRate, float64(size>>20)/(cp+sync).Seconds())
 	require.NoError(t, os.RemoveAll(to))
 
-	lost := c.nodes[c.leader().id%3]
-	lost.kill()
-	lost.wipe()
-	lost.start()
+	lost := c.nodes[c.leader().ID%3]
+	lost.Kill()
+	lost.Wipe()
+	lost.Start()
 	var copied int64
 	during, took := f.rate(func() {
 		c.eventually("the copy", func() error {

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 const (
@@ -30,7 +30,7 @@ func (c *cluster) failover(fail, recover func(leader *node)) {
 	for range failovers {
 		leader := c.leader()
 		c.waitHealthy()
-		cl, err := client.Dial(ctx, []string{leader.address()}, client.Options{Dial: c.connect})
+		cl, err := client.Dial(ctx, []string{leader.Address()}, client.Options{Dial: c.connect})
 		require.NoError(c.t, err)
 		for start := time.Now(); time.Since(start) < time.Second; { // the client learns the other nodes' addresses
 			c.eventually("an acknowledgement", func() error { // a busy machine causes elections
@@ -48,7 +48,7 @@ func (c *cluster) failover(fail, recover func(leader *node)) {
 		took = append(took, time.Since(start).Round(time.Millisecond))
 		require.NoError(c.t, cl.Close())
 		recover(leader)
-		if !*programs.Measure {
+		if !*harness.Measure {
 			return
 		}
 	}

@@ -10,12 +10,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/tests/programs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // TestCatchUpCurve logs the rate of appends and the lag of a wiped follower while it catches up.
 func TestCatchUpCurve(t *testing.T) {
-	programs.SkipUnlessMeasuring(t)
+	harness.SkipUnlessMeasuring(t)
 	const step = 250 * time.Millisecond
 	c := newCluster(t, 3, "")
 	leader := c.leader()
@@ -77,10 +77,10 @@ func TestCatchUpCurve(t *testing.T) {
 	for range 16 {
 		sample("before", &before, nil)
 	}
-	lost := c.nodes[leader.id%3]
-	lost.kill()
-	lost.wipe()
-	lost.start()
+	lost := c.nodes[leader.ID%3]
+	lost.Kill()
+	lost.Wipe()
+	lost.Start()
 	for range 400 {
 		if behind := sample("during", &during, lost); behind < 20_000 {
 			break

@@ -1,0 +1,61 @@
+package harness
+
+import (
+	"math/rand/v2"
+	"net"
+	"strconv"
+	"sync"
+	"testing"
+)
+
+// Listen listens on a port of 127.0.0.1 that stays free after the listener is closed, so that a server can restart on
+// it. The port is outside Linux's default range for automatic ports, and this process does not use it twice. Another
+// test process picks the same port with a probability of 1 in 20,000.
+func Listen(t testing.TB) net.Listener {
+	t.Helper()
+	return listenInRow(t, 1)[0]
+}
+
+// FreePorts returns n consecutive free ports, which stay free like the port of [Listen].
+func FreePorts(t testing.TB, n int) (ports []int) {
+	t.Helper()
+	for _, l := range listenInRow(t, n) {
+		ports = append(ports, l.Addr().(*net.TCPAddr).Port)
+		_ = l.Close()
+	}
+	return ports
+}
+
+// used are the ports that this process has chosen so far.
+var (
+	usedMu sync.Mutex
+	used   = map[int]bool{}
+)
+
+// listenInRow listens on n consecutive ports.
+func listenInRow(t testing.TB, n int) []net.Listener {
+	t.Helper()
+	usedMu.Lock()
+	defer usedMu.Unlock()
+	for range 10_000 {
+		var listeners []net.Listener
+		for port := 10_000 + rand.IntN(20_000); len(listeners) < n && !used[port]; port++ {
+			l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port)))
+			if err != nil {
+				break
+			}
+			listeners = append(listeners, l)
+		}
+		if len(listeners) == n {
+			for _, l := range listeners {
+				used[l.Addr().(*net.TCPAddr).Port] = true
+			}
+			return listeners
+		}
+		for _, l := range listeners {
+			_ = l.Close()
+		}
+	}
+	t.Fatalf("found no %d consecutive free ports", n)
+	return nil
+}

@@ -1,0 +1,71 @@
+// Package harness runs the real zue-server and zue-client for tests. It imports no package of Zue, so the tests of each one
+// can use it.
+package harness
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"sync"
+	"testing"
+)
+
+// Server and Client are the paths of the programs. Main sets them.
+var Server, Client string
+
+// Main is for TestMain. It finds the programs, runs the tests, and returns the exit code. Bazel passes the paths of the
+// programs in ZUE_SERVER and ZUE_CLIENT. Without these variables, Main builds the programs.
+func Main(m *testing.M) int { return With(m.Run) }
+
+// With finds the programs, and returns the result of run. The programs exist until then.
+func With(run func() int) int {
+	dir, err := os.MkdirTemp("", "zue-bin-")
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	defer os.RemoveAll(dir)
+	if err := find(dir); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	return run()
+}
+
+func find(dir string) error {
+	if s, c := os.Getenv("ZUE_SERVER"), os.Getenv("ZUE_CLIENT"); s != "" && c != "" {
+		runfiles := os.Getenv("TEST_SRCDIR")
+		Server, Client = filepath.Join(runfiles, s), filepath.Join(runfiles, c)
+		return nil
+	}
+	Server, Client = filepath.Join(dir, "zue-server"), filepath.Join(dir, "zue-client")
+	for path, pkg := range map[string]string{Server: "server/zue-server", Client: "client/zue-client"} {
+		build := exec.Command("go", "build", "-o", path, "github.com/zue-log/zue/"+pkg)
+		if out, err := build.CombinedOutput(); err != nil {
+			return fmt.Errorf("go build %s: %w\n%s", pkg, err, out)
+		}
+	}
+	return nil
+}
+
+// Output collects the output of a program. It may be used concurrently. The zero Output is empty.
+type Output struct {
+	mu sync.Mutex
+	b  bytes.Buffer
+}
+
+// Write implements io.Writer.
+func (o *Output) Write(p []byte) (int, error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.b.Write(p)
+}
+
+// String returns the output so far.
+func (o *Output) String() string {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.b.String()
+}

@@ -1,0 +1,163 @@
+package wiretest
+
+import (
+	"fmt"
+	"sync"
+	"testing"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server"
+)
+
+// Cluster is a set of proxies of one real server. They play nodes, so that a test decides at once which one leads. It is
+// safe for concurrent use.
+type Cluster struct {
+	// Nodes are the proxies, starting with node 1.
+	Nodes []*Server
+	// Member is the real server.
+	Member *server.Member
+
+	mu     sync.Mutex
+	leader int // number of the leader; 0: none
+	term   uint64
+	hook   func(node int, f wire.Frame) *Action
+	change func(node int, s *wire.Status)
+	gone   map[int]bool // nodes that were removed
+}
+
+// StartCluster starts a cluster of this size; node 1 leads. It is closed when the test ends.
+func StartCluster(t testing.TB, nodes int) *Cluster {
+	t.Helper()
+	c := &Cluster{Member: StartMember(t), leader: 1, term: 3, gone: map[int]bool{}}
+	c.mu.Lock() // until all nodes have started
+	defer c.mu.Unlock()
+	for i := range nodes {
+		act := func(f wire.Frame) *Action { return c.act(i+1, f) }
+		c.Nodes = append(c.Nodes, Start(t, Options{Member: c.Member, Status: act, Script: func(_ int, f wire.Frame) *Action { return act(f) }}))
+	}
+	return c
+}
+
+// Addresses returns the nodes' addresses.
+func (c *Cluster) Addresses() (addresses []string) {
+	for _, n := range c.Nodes {
+		addresses = append(addresses, n.Address())
+	}
+	return addresses
+}
+
+// Lead makes a node the leader of a new term. 0 means that there is no leader.
+func (c *Cluster) Lead(node int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.leader = node
+	c.term++
+}
+
+// Hook sets a function that may replace the response to each request; nil means the normal response. The calls are not
+// concurrent. The function must not call methods of the cluster.
+func (c *Cluster) Hook(hook func(node int, f wire.Frame) *Action) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.hook = hook
+}
+
+// ChangeStatus sets a function that changes the status of each node.
+func (c *Cluster) ChangeStatus(change func(node int, s *wire.Status)) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.change = change
+}
+
+// act is the script of a node. nil lets the real server answer.
+func (c *Cluster) act(node int, f wire.Frame) *Action {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.hook != nil {
+		if a := c.hook(node, f); a != nil {
+			return a
+		}
+	}
+	switch f.Type {
+	case wire.TypeAppendRequest, wire.TypePartitionAppendRequest, wire.TypeBatchAppendRequest, wire.TypeProducerRequest,
+		wire.TypeTopicChangeRequest, wire.TypeTransferRequest, wire.TypeRemoveRequest, wire.TypeAddNodeRequest:
+		if c.leader != node {
+			return c.notLeader()
+		}
+	}
+	switch f.Type {
+	case wire.TypeTransferRequest:
+		return c.transfer(f)
+	case wire.TypeRemoveRequest:
+		return c.remove(f)
+	case wire.TypeAddNodeRequest:
+		return &Action{Reply: wire.AddNodeResponse{}.AppendTo(nil)}
+	case wire.TypeStatusRequest:
+		return &Action{Reply: c.status(node).Response().AppendTo(nil)}
+	}
+	return nil
+}
+
+// notLeader returns a follower's refusal. c.mu is held, also in the functions below.
+func (c *Cluster) notLeader() *Action {
+	if c.leader == 0 {
+		return NotLeader("")
+	}
+	return NotLeader(c.Nodes[c.leader-1].Address())
+}
+
+func (c *Cluster) transfer(f wire.Frame) *Action {
+	m, err := wire.ParseTransferRequest(f.Payload)
+	if err != nil || int(m.Node) > len(c.Nodes) {
+		return Refuse(wire.CodeChangeRefused, fmt.Sprintf("node %d is no voter that is in sync", m.Node))
+	}
+	if m.Node == 0 {
+		m.Node = uint16(c.leader%len(c.Nodes) + 1)
+	}
+	c.leader = int(m.Node)
+	return &Action{Reply: wire.TransferResponse{Node: m.Node}.AppendTo(nil)}
+}
+
+func (c *Cluster) remove(f wire.Frame) *Action {
+	m, err := wire.ParseRemoveRequest(f.Payload)
+	if err != nil {
+		return Refuse(wire.CodeInvalidMessage, err.Error())
+	}
+	for _, n := range m.Nodes {
+		c.gone[int(n)] = true
+	}
+	return &Action{Reply: wire.RemoveResponse{}.AppendTo(nil)}
+}
+
+// status returns the status of the real server, as if it were this node.
+func (c *Cluster) status(node int) wire.Status {
+	s := c.Member.Status()
+	cl := &wire.ClusterStatus{ID: s.Cluster.ID, Node: uint16(node), Term: c.term, Leader: uint16(c.leader), Quorum: len(c.Nodes)/2 + 1}
+	s.Role, s.Cluster, s.Warnings = "follower", cl, nil
+	cl.Address = c.Nodes[node-1].Address()
+	for i, n := range c.Nodes {
+		if c.gone[i+1] {
+			continue
+		}
+		cl.Voters = append(cl.Voters, uint16(i+1))
+		cl.Nodes = append(cl.Nodes, wire.NodeStatus{Node: uint16(i + 1), Address: n.Address(), Connected: true})
+	}
+	if c.leader > 0 {
+		cl.LeaderAddress = c.Nodes[c.leader-1].Address()
+	}
+	if c.leader == node {
+		s.Role, cl.InSync = "leader", len(c.Nodes)
+		for i, n := range c.Nodes {
+			if i+1 != node && !c.gone[i+1] {
+				cl.Replicas = append(cl.Replicas, wire.ReplicaStatus{
+					Node: uint16(i + 1), Address: n.Address(), Kind: "voter", InSync: true, Lag: new(uint64),
+					LastContactMillis: 120, Committed: s.CommittedOffset, End: s.EndOffset,
+				})
+			}
+		}
+	}
+	if c.change != nil {
+		c.change(node, &s)
+	}
+	return s
+}

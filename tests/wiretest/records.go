@@ -1,0 +1,51 @@
+package wiretest
+
+import (
+	"bytes"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/net/wire"
+)
+
+// Record is a record of the real server. Its key is nil if it is null.
+type Record struct{ Key, Value []byte }
+
+// Append appends a record to partition 0 of the topic "default", past the script.
+func (s *Server) Append(key, value []byte) {
+	conn := s.dial()
+	defer conn.Close()
+	request, err := wire.AppendRequest{Key: key, Value: value}.AppendTo(nil)
+	require.NoError(s.t, err)
+	_, err = wire.Exchange(conn, request, wire.TypeAppendResponse)
+	require.NoError(s.t, err)
+}
+
+// Records returns all records in partition 0 of the topic "default".
+func (s *Server) Records() []Record { return s.RecordsOf("default", 0) }
+
+// RecordsOf reads all records in a partition, which must exist, past the script.
+func (s *Server) RecordsOf(topic string, partition int) (records []Record) {
+	conn := s.dial()
+	defer conn.Close()
+	payload, err := wire.Exchange(conn, wire.TopicsRequest{Usage: true, Names: []string{topic}}.AppendTo(nil), wire.TypeTopicsResponse)
+	require.NoError(s.t, err)
+	found, err := wire.ParseTopicsResponse(payload)
+	require.NoError(s.t, err)
+	p := found.Topics[0].Partitions[partition]
+	var reads []byte
+	for offset := p.First; offset < p.End; offset++ {
+		reads = wire.PartitionReadRequest{Partition: p.Number, Offset: offset}.AppendTo(reads)
+	}
+	go conn.Write(reads) // if it fails, so does the next read
+	responses := wire.NewDecoder(conn, wire.MaxFrame)
+	for range p.End - p.First {
+		f, err := responses.Read()
+		require.NoError(s.t, err)
+		require.Equal(s.t, wire.TypeReadResponse, f.Type)
+		r, err := wire.ParseReadResponse(bytes.Clone(f.Payload))
+		require.NoError(s.t, err)
+		records = append(records, Record{r.Key, r.Value})
+	}
+	return records
+}

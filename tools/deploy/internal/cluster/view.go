@@ -1,0 +1,182 @@
+package cluster
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/zue-log/zue/internal/health"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/tools/deploy/internal/machine"
+)
+
+const (
+	// pollInterval is the time between two looks at the cluster while it changes.
+	pollInterval = 250 * time.Millisecond
+	// patience is the time after which a wait is reported as an event.
+	patience = 3 * time.Second
+)
+
+// ask runs a command of zue-client, such as "cluster remove", on a machine with a running server, and returns its output.
+// If it loses the connection to the machine, it tries the next machine. It tries the machine of the node last after the
+// other members, and at the end nodes that wait to join or have other credentials, because they know only themselves.
+func (c *Cluster) ask(ctx context.Context, last *node, command string, args ...string) (string, error) {
+	member := func(n *node) bool { return running(n) && !n.waiting && c.connected(n) }
+	nodes := slices.Concat(
+		c.choose(func(n *node) bool { return member(n) && n != last }),
+		c.choose(func(n *node) bool { return member(n) && n == last }),
+		c.choose(func(n *node) bool { return running(n) && !member(n) }))
+	err := errors.New("no server is running: start the cluster with \"zue-deploy up\"")
+	for i, n := range nodes {
+		line := slices.Clone(args)
+		for _, other := range slices.Concat(nodes[i+1:], nodes[:i]) {
+			line = append(line, "--node", other.Address)
+		}
+		var out string
+		out, err = c.runClient(ctx, n, command, line...)
+		var failed *machine.CommandError
+		if err == nil || ctx.Err() != nil || errors.As(err, &failed) && failed.Exited {
+			return out, err
+		}
+	}
+	return "", err
+}
+
+// runClient runs a command of zue-client on a machine, for the server there. It logs in only if the server has users,
+// because older programs and short secrets allow no login.
+func (c *Cluster) runClient(ctx context.Context, n *node, command string, args ...string) (string, error) {
+	line := slices.Concat([]string{clientPath}, strings.Fields(command), []string{n.Host(), n.Port()}, args)
+	// The client connects to all nodes in the same way, also while the cluster changes over to TLS.
+	plain := func(other *node) bool { return deployed(other) && other.has.tls == tlsOff }
+	if n.has.tls == tlsRequired || n.has.tls == tlsOptional && !slices.ContainsFunc(c.nodes, plain) {
+		line = append(line, "--tls-ca", caPath)
+	}
+	if hasUsers, err := n.machine.Exists(path.Join(n.Dir, "data", "login-required")); err != nil {
+		return "", err
+	} else if hasUsers {
+		line = append(line, "--key-file", secretPath)
+	}
+	return n.machine.Run(ctx, line...)
+}
+
+// view is the state of all nodes.
+type view struct{ health.Cluster }
+
+// look returns the state of all nodes.
+func (c *Cluster) look(ctx context.Context) (*view, error) {
+	out, err := c.ask(ctx, nil, "status", "--json")
+	if err != nil {
+		return nil, err
+	}
+	return parseView(out)
+}
+
+// lookFrom returns the state of all nodes that one server knows.
+func (c *Cluster) lookFrom(ctx context.Context, n *node) (*view, error) {
+	out, err := c.runClient(ctx, n, "status", "--json")
+	if err != nil {
+		return nil, err
+	}
+	return parseView(out)
+}
+
+// parseView parses the output of "zue-client status --json".
+func parseView(out string) (*view, error) {
+	var printed struct {
+		wire.Status // a single server prints only its own status
+		Nodes       []struct {
+			Node   uint16
+			Status *wire.Status // nil if the node does not answer
+			Error  string
+		}
+	}
+	if err := json.Unmarshal([]byte(out), &printed); err != nil {
+		return nil, fmt.Errorf("read the output of zue-client status: %w", err)
+	}
+	var nodes []health.Node
+	if printed.Cluster != nil {
+		nodes = append(nodes, health.Node{ID: printed.Cluster.Node, Status: &printed.Status})
+	}
+	for _, n := range printed.Nodes {
+		node := health.Node{ID: n.Node, Status: n.Status}
+		if n.Status == nil {
+			node.Err = errors.New(n.Error)
+		}
+		nodes = append(nodes, node)
+	}
+	return &view{health.NewCluster(nodes)}, nil
+}
+
+// founded reports whether a node is or was a member of a cluster.
+func (v *view) founded() bool {
+	for _, n := range v.Nodes {
+		if n.Status != nil && n.Status.Role != wire.RoleWaiting {
+			return true
+		}
+	}
+	return false
+}
+
+// waitReady waits until the cluster accepts appends and these nodes are in sync.
+func (c *Cluster) waitReady(ctx context.Context, nodes []*node) error {
+	var ids []uint16
+	for _, n := range nodes {
+		ids = append(ids, uint16(n.ID))
+	}
+	var leader *wire.Status
+	err := c.wait(ctx, "the cluster is not ready", func() (string, error) {
+		v, err := c.look(ctx)
+		if err != nil {
+			return err.Error(), nil // a server may still be starting
+		}
+		leader = v.Leader
+		return v.Unready(ids...), nil
+	})
+	if err != nil {
+		return err
+	}
+	if leader.Role == wire.RoleAlone {
+		c.event(nil, "ready", "the server accepts appends")
+	} else {
+		c.event(nil, "ready", "the cluster accepts appends: node %d leads, %d of %d voters are in sync", leader.Cluster.Node, leader.Cluster.InSync, len(leader.Cluster.Voters))
+	}
+	return nil
+}
+
+// wait calls check until it returns "" instead of a reason to wait. It fails when check does, when a machine that runs a
+// server is lost, and after Options.Timeout.
+func (c *Cluster) wait(ctx context.Context, what string, check func() (reason string, err error)) error {
+	start := time.Now()
+	next := start.Add(patience)
+	ticker := time.NewTicker(pollInterval)
+	defer ticker.Stop()
+	for {
+		reason, err := check()
+		if reason == "" || err != nil {
+			return err
+		}
+		for _, n := range c.choose(running) {
+			select {
+			case <-n.machine.Lost():
+				return fmt.Errorf("%s: %s; %v: the connection to the machine was lost", what, reason, n)
+			default:
+			}
+		}
+		if now := time.Now(); now.Sub(start) > c.opts.Timeout {
+			return fmt.Errorf("%s after %v: %s. Correct this, and run the command again", what, c.opts.Timeout, reason)
+		} else if now.After(next) {
+			c.event(nil, "waiting", "waiting: %s", reason)
+			next = now.Add(2 * now.Sub(start))
+		}
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return fmt.Errorf("%s: %s: %w", what, reason, context.Cause(ctx))
+		}
+	}
+}
