@@ -70,3 +70,14 @@ func (c *Client) AddNode(ctx context.Context, node uint16, address string) error
 	_, err := do(ctx, c.lead, r, wire.ParseAddNodeResponse)
 	return err
 }
+
+// RaiseLevel raises the format level of a cluster or a single server, and returns when it has this level. The level never
+// falls, and programs that do not know it no longer start. Only administrators may call RaiseLevel. It is safe to repeat.
+//
+// All errors are [*OpError]s. If a member is down or does not know the level, the cause is a *wire.Error of code
+// [wire.CodeChangeRefused].
+func (c *Client) RaiseLevel(ctx context.Context, level uint8) error {
+	r := &request{subject: subject{op: OpRaiseLevel}, want: wire.TypeRaiseLevelResponse, size: smallRequest, encode: infallible(wire.RaiseLevelRequest{Level: level})}
+	_, err := do(ctx, c.lead, r, wire.ParseRaiseLevelResponse)
+	return err
+}

@@ -69,6 +69,8 @@ const (
 	OpRemove Op = "remove node"
 	// OpAddNode adds a node to the cluster, or changes its address.
 	OpAddNode Op = "add node"
+	// OpRaiseLevel raises the format level.
+	OpRaiseLevel Op = "raise format level"
 	// OpTopics looks up topics.
 	OpTopics Op = "get topics"
 	// OpCreateTopics creates topics.
@@ -156,7 +158,7 @@ func preposition(op Op) string {
 	switch op {
 	case OpDial, OpAppend:
 		return " to "
-	case OpTransfer, OpRemove, OpAddNode, OpCreateTopics, OpDeleteTopics, OpSetPartitions, OpAlterTopics, OpTrim, OpChangeUser:
+	case OpTransfer, OpRemove, OpAddNode, OpRaiseLevel, OpCreateTopics, OpDeleteTopics, OpSetPartitions, OpAlterTopics, OpTrim, OpChangeUser:
 		return " via "
 	}
 	return " from "

@@ -10,6 +10,7 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
 )
@@ -160,6 +161,11 @@ func (s *service) addNode(ctx context.Context, m wire.AddNodeRequest) (response,
 		}
 		return s.node.AddNode(ctx, n, own)
 	})
+}
+
+// raiseLevel raises the cluster's format level.
+func (s *service) raiseLevel(ctx context.Context, m wire.RaiseLevelRequest) (response, error) {
+	return wire.RaiseLevelResponse{}, s.node.RaiseLevel(ctx, catalog.Level(m.Level))
 }
 
 // changePoll is the time between two attempts to change the nodes while another change is in progress.

@@ -249,6 +249,9 @@ func (m *Member) checkDir() error {
 		if errors.Is(err, core.ErrState) {
 			return fmt.Errorf("%w: %w", ErrDataDir, err)
 		}
+		if errors.Is(err, catalog.ErrNewerFormat) {
+			return err
+		}
 		err = nil // storage.Open describes other errors better
 		o.Self = max(held.member.Peer.Node(), 1)
 	}

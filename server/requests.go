@@ -53,6 +53,7 @@ var requests = [256]request{
 	wire.TypeChainRequest:           {administrators, anyNode, onLog(wire.ParseChainRequest, (*session).chain)},
 	wire.TypeRemoveRequest:          {administrators, leader, change(wire.ParseRemoveRequest, (*service).remove)},
 	wire.TypeAddNodeRequest:         {administrators, leader, change(wire.ParseAddNodeRequest, (*service).addNode)},
+	wire.TypeRaiseLevelRequest:      {administrators, leader, change(wire.ParseRaiseLevelRequest, (*service).raiseLevel)},
 	wire.TypeTopicChangeRequest:     {perTopic, leader, onLog(wire.ParseTopicChangeRequest, (*session).changeTopics)},
 	wire.TypeTopicsRequest:          {perTopic, anyNode, onLog(wire.ParseTopicsRequest, (*session).topics)},
 	wire.TypeTrimRequest:            {perTopic, leader, onLog(wire.ParseTrimRequest, (*session).trim)},

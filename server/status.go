@@ -8,6 +8,7 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -27,6 +28,7 @@ func (s *service) status() wire.Status {
 		st.Failed = err.Error()
 	}
 	st.LiveBytes, st.DeadBytes = s.node.Usage()
+	st.FormatLevel, st.MaxFormatLevel = uint8(s.node.Catalog().Level()), uint8(catalog.MaxLevel)
 	st.Connections = s.count()
 	s.cluster.fill(&st, s.node, s.sync)
 	if n := s.badPlaces.Load(); n > 0 && st.Role == roleAlone { // the node forgets damage that it cannot repair

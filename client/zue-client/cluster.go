@@ -11,7 +11,7 @@ import (
 	"github.com/zue-log/zue/client"
 )
 
-const clusterCommands = "add, replace, remove, transfer, can-stop or verify"
+const clusterCommands = "add, replace, remove, transfer, raise-level, can-stop or verify"
 
 func (a *app) clusterCommand() *cobra.Command {
 	cmd := &cobra.Command{
@@ -24,7 +24,7 @@ in "zue-client status".`,
 		Args: cobra.ArbitraryArgs, // RunE reports unknown commands
 		RunE: unknownCommand(clusterCommands),
 	}
-	cmd.AddCommand(a.addCommand(), a.replaceCommand(), a.removeCommand(), a.transferCommand(), a.canStopCommand(), a.verifyCommand())
+	cmd.AddCommand(a.addCommand(), a.replaceCommand(), a.removeCommand(), a.transferCommand(), a.raiseLevelCommand(), a.canStopCommand(), a.verifyCommand())
 	return cmd
 }
 
@@ -92,6 +92,33 @@ func (a *app) transfer(ctx context.Context, s server, node uint16) error {
 			Leader uint16 `json:"leader"`
 		}{to})
 	})
+}
+
+func (a *app) raiseLevelCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "raise-level <host> <port> <level>",
+		Short: "Let the cluster use a newer format; this cannot be undone",
+		Long: `raise-level raises the format level of a cluster or a single server, which new features may need. All nodes must
+run and know the level: see "zue-client status". Afterwards, programs that do not know the level no longer start.`,
+		Example: "  zue-client cluster raise-level 127.0.0.1 9000 2",
+		Args:    wantArgs("host", "port", "level"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			s, err := a.parseServer(cmd, args[0], args[1])
+			if err != nil {
+				return err
+			}
+			level, err := strconv.ParseUint(args[2], 10, 8)
+			if err != nil || level == 0 {
+				return &usageError{fmt.Sprintf("level %q: must be a number from 1 to 255", args[2]), cmd}
+			}
+			return a.withClient(cmd.Context(), s, client.Options{}, func(ctx context.Context, c *client.Client) error {
+				if err := c.RaiseLevel(ctx, uint8(level)); err != nil {
+					return err
+				}
+				return a.print(fmt.Sprintf("the format level is %d\n", level), map[string]uint64{"format_level": level})
+			})
+		},
+	}
 }
 
 func nodeOrNone(node uint16) string {

@@ -88,7 +88,7 @@ func fixed(change func(sv *survey)) *survey {
 	sv := &survey{}
 	for node := uint16(1); node <= 3; node++ {
 		st := &client.Status{Status: wire.Status{
-			Role: "follower", Version: "0.2.0", FirstOffset: uint64(node) * 100, CommittedOffset: 5000, EndOffset: 5000,
+			Role: "follower", Version: "0.2.0", FormatLevel: 1, MaxFormatLevel: 1, FirstOffset: uint64(node) * 100, CommittedOffset: 5000, EndOffset: 5000,
 			LiveBytes: 9000, DeadBytes: 700,
 			Cluster: &wire.ClusterStatus{ID: "00000000000000c1", Node: node, Term: 7, Leader: 1, Quorum: 2, Voters: []uint16{1, 2, 3}},
 		}}
@@ -118,12 +118,12 @@ func down(sv *survey, node int) {
 func TestStatusTable(t *testing.T) {
 	sv := fixed(nil)
 	require.Empty(t, sv.warnings())
-	require.Equal(t, `cluster 00000000000000c1: node 1 leads in term 7; 3 of 3 voters are in sync, appends need 2
+	require.Equal(t, `cluster 00000000000000c1: node 1 leads in term 7; 3 of 3 voters are in sync, appends need 2; format level 1
 
-node  address        role      term  first  committed  end   lag  in sync  last contact  version
-1     10.0.0.1:9001  leader    7     100    5000       5000  -    yes      -             0.2.0
-2     10.0.0.2:9001  follower  7     200    5000       5000  0    yes      240ms ago     0.2.0
-3     10.0.0.3:9001  follower  7     300    5000       5000  0    yes      360ms ago     0.2.0
+node  address        role      term  first  committed  end   lag  in sync  last contact  version  max level
+1     10.0.0.1:9001  leader    7     100    5000       5000  -    yes      -             0.2.0    1
+2     10.0.0.2:9001  follower  7     200    5000       5000  0    yes      240ms ago     0.2.0    1
+3     10.0.0.3:9001  follower  7     300    5000       5000  0    yes      360ms ago     0.2.0    1
 
 node 1 has 9000 bytes live, 700 bytes removed but still on disk
 `, string(sv.text(nil)))
@@ -137,13 +137,13 @@ node 1 has 9000 bytes live, 700 bytes removed but still on disk
 		sv.nodes[1].status.Cluster.ID = "00000000000000c2"
 		sv.nodes = append(sv.nodes, nodeView{node: 4, err: errors.New("no address")})
 	})
-	require.Equal(t, `cluster 00000000000000c1: node 1 leads in term 7; 2 of 3 voters are in sync, appends need 2
+	require.Equal(t, `cluster 00000000000000c1: node 1 leads in term 7; 2 of 3 voters are in sync, appends need 2; format level 1
 
-node  address        role       term  first  committed  end   lag      in sync  last contact  version
-1     10.0.0.1:9001  leader     7     100    5000       5000  -        yes      -             0.2.0
-2     10.0.0.2:9001  follower   7     200    5000       5000  0        yes      240ms ago     0.2.0
-3     10.0.0.3:9001  no answer  -     -      -          -     unknown  no       1m1.5s ago    -
-4     -              no answer  -     -      -          -     -        -        -             -
+node  address        role       term  first  committed  end   lag      in sync  last contact  version  max level
+1     10.0.0.1:9001  leader     7     100    5000       5000  -        yes      -             0.2.0    1
+2     10.0.0.2:9001  follower   7     200    5000       5000  0        yes      240ms ago     0.2.0    1
+3     10.0.0.3:9001  no answer  -     -      -          -     unknown  no       1m1.5s ago    -        -
+4     -              no answer  -     -      -          -     -        -        -             -        -
 
 node 1 has 9000 bytes live, 700 bytes removed but still on disk
 
@@ -156,10 +156,10 @@ WARNING: node 4 does not answer (no address): start it, or check its address
 `, string(sv.text(sv.warnings())))
 
 	sv = fixed(func(sv *survey) { down(sv, 1) })
-	require.Equal(t, `node  address        role       term  first  committed  end   lag  in sync  last contact  version
-1     10.0.0.1:9001  no answer  -     -      -          -     -    -        -             -
-2     10.0.0.2:9001  follower   7     200    5000       5000  -    -        -             0.2.0
-3     10.0.0.3:9001  follower   7     300    5000       5000  -    -        -             0.2.0
+	require.Equal(t, `node  address        role       term  first  committed  end   lag  in sync  last contact  version  max level
+1     10.0.0.1:9001  no answer  -     -      -          -     -    -        -             -        -
+2     10.0.0.2:9001  follower   7     200    5000       5000  -    -        -             0.2.0    1
+3     10.0.0.3:9001  follower   7     300    5000       5000  -    -        -             0.2.0    1
 
 node 2 has 9000 bytes live, 700 bytes removed but still on disk
 

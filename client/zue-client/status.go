@@ -74,6 +74,7 @@ func (a *app) statusText(st client.Status) []byte {
 	line("server", "%s", printable(st.Address))
 	line("role", "%s", printable(st.Role))
 	line("version", "%s, storage %s, protocol %d", printable(st.Version), printable(st.Storage), st.Protocol)
+	line("format level", "%d; the program knows levels up to %d", st.FormatLevel, st.MaxFormatLevel)
 	line("up for", "%v", time.Duration(st.Uptime*float64(time.Second)).Round(time.Second))
 	line("records", "%d; first offset %d, next offset %d", st.EndOffset-st.FirstOffset, st.FirstOffset, st.EndOffset)
 	line("entries", "last index %d, durable up to %d", st.LastIndex, st.DurableIndex)
@@ -115,22 +116,22 @@ func (sv *survey) text(warnings []string) []byte {
 	var b bytes.Buffer
 	if sv.leader != nil {
 		c := sv.leader.Cluster
-		fmt.Fprintf(&b, "cluster %s: node %d leads in term %d; %d of %d voters are in sync, appends need %d\n\n",
-			printable(c.ID), c.Node, c.Term, sv.inSync(), len(c.Voters), c.Quorum)
+		fmt.Fprintf(&b, "cluster %s: node %d leads in term %d; %d of %d voters are in sync, appends need %d; format level %d\n\n",
+			printable(c.ID), c.Node, c.Term, sv.inSync(), len(c.Voters), c.Quorum, sv.leader.FormatLevel)
 	}
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "node\taddress\trole\tterm\tfirst\tcommitted\tend\tlag\tin sync\tlast contact\tversion")
+	fmt.Fprintln(w, "node\taddress\trole\tterm\tfirst\tcommitted\tend\tlag\tin sync\tlast contact\tversion\tmax level")
 	for i := range sv.nodes {
 		n := &sv.nodes[i]
 		fmt.Fprintf(w, "%d\t%s\t", n.node, orDash(printable(n.address)))
 		lag, inSync, contact := sv.asReplica(n.node)
 		if n.status == nil {
-			fmt.Fprintf(w, "no answer\t-\t-\t-\t-\t%s\t%s\t%s\t-\n", lag, inSync, contact)
+			fmt.Fprintf(w, "no answer\t-\t-\t-\t-\t%s\t%s\t%s\t-\t-\n", lag, inSync, contact)
 			continue
 		}
 		st := n.status
-		fmt.Fprintf(w, "%s\t%d\t%d\t%d\t%d\t%s\t%s\t%s\t%s\n", printable(st.Role), st.Cluster.Term,
-			st.FirstOffset, st.CommittedOffset, st.EndOffset, lag, inSync, contact, printable(st.Version))
+		fmt.Fprintf(w, "%s\t%d\t%d\t%d\t%d\t%s\t%s\t%s\t%s\t%d\n", printable(st.Role), st.Cluster.Term,
+			st.FirstOffset, st.CommittedOffset, st.EndOffset, lag, inSync, contact, printable(st.Version), st.MaxFormatLevel)
 	}
 	_ = w.Flush() // cannot fail: b is in memory
 	if st := sv.anyStatus(); st != nil {

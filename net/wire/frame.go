@@ -139,6 +139,10 @@ const (
 	TypeUsersRequest Type = 0x56
 	// TypeUsersResponse marks a [UsersResponse].
 	TypeUsersResponse Type = 0x57
+	// TypeRaiseLevelRequest marks a [RaiseLevelRequest].
+	TypeRaiseLevelRequest Type = 0x58
+	// TypeRaiseLevelResponse marks a [RaiseLevelResponse].
+	TypeRaiseLevelResponse Type = 0x59
 	// TypeRefusal marks a [Refusal].
 	TypeRefusal Type = 0xFE
 	// TypeError marks an [Error].
@@ -198,6 +202,8 @@ var typeNames = map[Type]string{
 	TypeUserChangeResponse:     "user_change_response",
 	TypeUsersRequest:           "users_request",
 	TypeUsersResponse:          "users_response",
+	TypeRaiseLevelRequest:      "raise_level_request",
+	TypeRaiseLevelResponse:     "raise_level_response",
 	TypeRefusal:                "refusal",
 	TypeError:                  "error",
 }

@@ -96,14 +96,16 @@ var golden = map[string]any{
 	"peer_proof_open":     PeerProof{Proof: []byte{}},
 	"peer_welcome":        PeerWelcome{},
 
-	"transfer_request":  TransferRequest{Node: 2},
-	"transfer_response": TransferResponse{Node: 2},
-	"chain_request":     ChainRequest{Offset: 5},
-	"chain_response":    ChainResponse{Index: 4, Term: 2, First: 3, Next: 7, Chain: 0x0123456789abcdef},
-	"remove_request":    RemoveRequest{Nodes: []uint16{3, 4}},
-	"remove_response":   RemoveResponse{},
-	"add_node_request":  AddNodeRequest{Node: 4, Address: "10.0.0.4:9001", Leader: "10.0.0.1:9001"},
-	"add_node_response": AddNodeResponse{},
+	"transfer_request":     TransferRequest{Node: 2},
+	"transfer_response":    TransferResponse{Node: 2},
+	"chain_request":        ChainRequest{Offset: 5},
+	"chain_response":       ChainResponse{Index: 4, Term: 2, First: 3, Next: 7, Chain: 0x0123456789abcdef},
+	"remove_request":       RemoveRequest{Nodes: []uint16{3, 4}},
+	"remove_response":      RemoveResponse{},
+	"add_node_request":     AddNodeRequest{Node: 4, Address: "10.0.0.4:9001", Leader: "10.0.0.1:9001"},
+	"raise_level_request":  RaiseLevelRequest{Level: 2},
+	"raise_level_response": RaiseLevelResponse{},
+	"add_node_response":    AddNodeResponse{},
 
 	"login_request":       LoginRequest{"n,,n=al,r=xy"},
 	"login_response":      LoginResponse{"v=AAAA"},
@@ -232,6 +234,10 @@ func parse(f Frame) (any, error) {
 		return ParseRemoveRequest(f.Payload)
 	case TypeRemoveResponse:
 		return ParseRemoveResponse(f.Payload)
+	case TypeRaiseLevelRequest:
+		return ParseRaiseLevelRequest(f.Payload)
+	case TypeRaiseLevelResponse:
+		return ParseRaiseLevelResponse(f.Payload)
 	case TypeAddNodeRequest:
 		return ParseAddNodeRequest(f.Payload)
 	case TypeAddNodeResponse:

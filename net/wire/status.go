@@ -12,6 +12,10 @@ type Status struct {
 	Storage  string  `json:"storage_version"`
 	Protocol int     `json:"protocol_version"`
 	Uptime   float64 `json:"uptime_seconds"`
+	// FormatLevel is the cluster's format level, or 0 while this node does not know it. MaxFormatLevel is the highest level
+	// that the node's program knows.
+	FormatLevel    uint8 `json:"format_level"`
+	MaxFormatLevel uint8 `json:"max_format_level"`
 	// Sync is the server's --sync, and SyncMeaning explains what it guarantees.
 	Sync        string `json:"sync"`
 	SyncMeaning string `json:"sync_meaning"`

@@ -27,11 +27,15 @@ const (
 	controlPart   = 0x12 // part of a checkpoint
 	controlMark   = 0x13 // time, and limits of what nodes may remove
 	controlStarts = 0x14 // starts of partitions
+	controlLevel  = 0x15 // raises the format level
 )
+
+// lastCoreControl is the last type of the control entries that package core defines. The first one is 1.
+const lastCoreControl = 0x04
 
 // IsControl reports whether this package defines the control entry with this body.
 func IsControl(body []byte) bool {
-	return len(body) > 0 && controlID <= body[0] && body[0] <= controlStarts
+	return len(body) > 0 && controlID <= body[0] && body[0] <= controlLevel
 }
 
 // Default is the name of the topic that always exists. Its first partition has number 0.
@@ -50,7 +54,7 @@ var (
 
 // Catalog is the catalog of a log. Any goroutine may call the methods for readers: Complete, Lookup, List, Usage,
 // PlainEnd, Wait, Counts, HadTopics, Busiest, Settings, Policy, Policies, Defaults, AnyPolicy, Oversized, Limits, OlderThan,
-// ProducerID and EvictedProducers. Only one goroutine at a time may call the other methods.
+// Level, Require, ProducerID and EvictedProducers. Only one goroutine at a time may call the other methods.
 //
 // A topic with one partition and a name of 24 characters takes about 85 bytes of memory, and no time while it is idle.
 type Catalog struct {
@@ -99,6 +103,7 @@ type summary struct {
 	limits        Limits
 	altered       uint64 // see SettingsIndex
 	ids           idSpace
+	level         Level
 }
 
 // addedBatch is a batch that is not committed yet.
@@ -156,7 +161,7 @@ func (c *Catalog) reset(p storage.Place, complete bool, start uint64) {
 	c.batches, c.controls = queue[addedBatch]{}, queue[control]{}
 	c.producers = newProducers()
 	if complete {
-		c.added.topics, c.added.partitions = 1, 1
+		c.added.topics, c.added.partitions, c.added.level = 1, 1, FirstLevel
 		c.topics.insert([]newTopic{{Default, []uint32{0}}})
 		c.topics.create(0, Usage{Start: min(start, p.Offset), End: p.Offset})
 		c.topics.commit(0)
@@ -175,7 +180,8 @@ func (c *Catalog) Next() uint64 { return c.next }
 // Readers see the effects after Commit. Add keeps no reference to e.Body.
 //
 // The error wraps [ErrMalformed] or batch.ErrMalformed if the entry cannot be decoded, or if it contradicts the entries
-// before it: for example, a batch must continue its partition. Such an entry has no effect.
+// before it: for example, a batch must continue its partition. It wraps [ErrNewerFormat] if the entry has an unknown
+// type or level. Such an entry has no effect.
 func (c *Catalog) Add(e *storage.Entry, offset uint64) error {
 	if e.Index != c.next {
 		return fmt.Errorf("%w %d: the next index is %d", ErrMalformed, e.Index, c.next)
@@ -183,25 +189,44 @@ func (c *Catalog) Add(e *storage.Entry, offset uint64) error {
 	c.next++
 	c.grown += int64(len(e.Body))
 	var err error
-	switch {
-	case e.Kind == storage.KindData:
+	switch e.Kind {
+	case storage.KindData:
 		err = c.addData(e, offset)
-	case e.Kind == storage.KindBatches:
+	case storage.KindBatches:
 		err = c.addBatches(e, offset)
-	case len(e.Body) > 0 && e.Body[0] == controlID:
-		err = c.addID(e)
-	case len(e.Body) > 0 && e.Body[0] == controlChange:
-		err = c.addChange(e)
-	case len(e.Body) > 0 && e.Body[0] == controlPart:
-		err = c.addPart(e)
-	case len(e.Body) > 0 && e.Body[0] == controlMark:
-		err = c.addMark(e)
-	case len(e.Body) > 0 && e.Body[0] == controlStarts:
-		err = c.addStarts(e)
+	default:
+		err = c.addControlEntry(e)
 	}
 	if err != nil {
 		c.Truncate(e.Index)
 		return fmt.Errorf("entry %d: %w", e.Index, err)
+	}
+	return nil
+}
+
+func (c *Catalog) addControlEntry(e *storage.Entry) error {
+	if len(e.Body) == 0 || e.Body[0] == 0 {
+		return fmt.Errorf("%w: control entry without a type", ErrMalformed)
+	}
+	if err := LevelIn(e.Body).Check(); err != nil {
+		return err
+	}
+	switch e.Body[0] {
+	case controlID:
+		return c.addID(e)
+	case controlChange:
+		return c.addChange(e)
+	case controlPart:
+		return c.addPart(e)
+	case controlMark:
+		return c.addMark(e)
+	case controlStarts:
+		return c.addStarts(e)
+	case controlLevel:
+		return c.addLevel(e)
+	}
+	if e.Body[0] > lastCoreControl {
+		return fmt.Errorf("control entry of unknown type 0x%02x: %w", e.Body[0], ErrNewerFormat)
 	}
 	return nil
 }

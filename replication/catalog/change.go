@@ -57,6 +57,7 @@ func checkName(name string) error {
 	for i := range len(name) {
 		switch c := name[i]; {
 		case 'a' <= c && c <= 'z', 'A' <= c && c <= 'Z', '0' <= c && c <= '9', c == '.', c == '_', c == '-':
+		case strings.IndexByte(level2Characters, c) >= 0:
 		default:
 			return fmt.Errorf("%w: name %q: only a-z, A-Z, 0-9, '.', '_' and '-' are allowed", ErrInvalid, name)
 		}
@@ -129,6 +130,11 @@ func (c *Catalog) Change(changes []Change) (body []byte, errs []error) {
 func (c *Catalog) checkChange(ch *Change, partitions int, next uint64) (first uint32, more int, err error) {
 	if err := checkName(ch.Name); err != nil {
 		return 0, 0, err
+	}
+	if strings.ContainsAny(ch.Name, level2Characters) {
+		if err := c.Require(2, "this name"); err != nil {
+			return 0, 0, fmt.Errorf("%w: %q: %w", ErrInvalid, ch.Name, err)
+		}
 	}
 	first, found := c.topics.find(ch.Name, added)
 	old := 0

@@ -11,6 +11,7 @@ import (
 
 // part is a part of a checkpoint.
 type part struct {
+	level         Level
 	number        uint64 // 0 for the first part
 	last          bool
 	nextPartition uint32
@@ -36,7 +37,7 @@ func (p *part) appendHeader(dst []byte) []byte {
 	if p.last {
 		flags = 1
 	}
-	dst = append(dst, controlPart, flags)
+	dst = append(dst, controlPart, byte(p.level), flags)
 	dst = binary.AppendUvarint(dst, p.number)
 	dst = binary.AppendUvarint(dst, uint64(p.nextPartition))
 	dst = binary.AppendUvarint(dst, p.plainEnd+1) // math.MaxUint64 becomes 0
@@ -94,8 +95,8 @@ func appendProducer(dst []byte, p *producer) []byte {
 // parsePart decodes the body of a control entry.
 func parsePart(body []byte) (*part, error) {
 	d := decoder{rest: string(body[1:])}
-	flags := d.byte()
-	p := &part{last: flags == 1, number: d.uvarint(math.MaxUint32), nextPartition: uint32(d.uvarint(math.MaxUint32)), plainEnd: d.uvarint(maxOffset) - 1}
+	level, flags := Level(d.byte()), d.byte()
+	p := &part{level: level, last: flags == 1, number: d.uvarint(math.MaxUint32), nextPartition: uint32(d.uvarint(math.MaxUint32)), plainEnd: d.uvarint(maxOffset) - 1}
 	p.ids = idSpace{origin: d.uvarint(serials - 1), skipped: d.uvarint(math.MaxInt64)}
 	if p.number == 0 {
 		l, uncertainty := &p.limits, int64(d.uvarint(math.MaxInt64))
@@ -138,7 +139,7 @@ func parsePart(body []byte) (*part, error) {
 		}
 		p.producers = append(p.producers, q)
 	}
-	if d.failed || flags > 1 {
+	if d.failed || flags > 1 || level < FirstLevel {
 		return nil, fmt.Errorf("%w: part of a checkpoint", ErrMalformed)
 	}
 	return p, nil
@@ -168,7 +169,7 @@ func (c *Catalog) Part(first bool, maxBytes int) (body []byte, last bool) {
 		c.cursor = cursor{}
 	}
 	at := &c.cursor
-	p := part{number: at.parts, nextPartition: c.added.nextPartition, plainEnd: c.added.plainEnd, ids: c.added.ids}
+	p := part{level: c.added.level, number: at.parts, nextPartition: c.added.nextPartition, plainEnd: c.added.plainEnd, ids: c.added.ids}
 	later := c.notCommitted(p.number == 0)
 	if p.number == 0 {
 		p.limits, p.marks = c.added.limits, later.marks
@@ -275,7 +276,7 @@ func (c *Catalog) addPart(e *storage.Entry) error {
 		s.limits = p.limits
 		op.marks = p.marks
 	}
-	s.ids = p.ids // Refound changes them
+	s.ids, s.level = p.ids, max(s.level, p.level) // Refound changes them
 	if !s.complete {
 		s.nextPartition, s.plainEnd = p.nextPartition, min(s.plainEnd, p.plainEnd)
 		if s.firstPart != 0 {

@@ -45,16 +45,16 @@ func (p *part) encode() []byte {
 // TestGolden pins the bytes that FORMAT.md describes, and checks that incomplete entries are rejected.
 func TestGolden(t *testing.T) {
 	changes := reencode(7, goldenChanges)
-	first := part{nextPartition: 12, plainEnd: 1000, ids: idSpace{3, 1 << 42}, limits: goldenLimits,
+	first := part{level: 1, nextPartition: 12, plainEnd: 1000, ids: idSpace{3, 1 << 42}, limits: goldenLimits,
 		marks: marks{{20, 1_800_000_000_000, 0, 0}, {180, 1_800_000_005_000, 5000, 100}}, topics: []partTopic{
 			{Default, settings{}, []uint32{0}, []Usage{{400, 1000, 70000}}},
 			{"orders", settings{has: 1, values: [numSettings]int64{3_600_000}}, []uint32{7, 8, 9, 10}, []Usage{{0, 300, 40000}, {}, {1, 1, 100}, {}}},
 		}}
-	last := part{number: 1, last: true, nextPartition: 12, plainEnd: 1000, ids: idSpace{3, 1 << 42}, floors: []floor{{7, 5}}, producers: []producer{
+	last := part{level: 1, number: 1, last: true, nextPartition: 12, plainEnd: 1000, ids: idSpace{3, 1 << 42}, floors: []floor{{7, 5}}, producers: []producer{
 		{pair: pair{3, 7}, epoch: 1, n: 2, batches: [MaxBatches]storedBatch{{0, 100, 0, 200}, {100, 200, 100, 201}}},
 	}}
 	for name, body := range map[string][]byte{"changes": changes, "first_part": first.encode(), "last_part": last.encode(),
-		"id": New(1, DefaultPolicy).EncodeID(300), "mark": EncodeMark(goldenLimits), "starts": EncodeStarts([]Start{{7, 200}, {0, 400}, {7, 250}})} {
+		"level": EncodeLevel(2), "id": New(1, DefaultPolicy).EncodeID(300), "mark": EncodeMark(goldenLimits), "starts": EncodeStarts([]Start{{7, 200}, {0, 400}, {7, 250}})} {
 		require.True(t, IsControl(body))
 		path := filepath.Join("testdata", "golden", name+".hex")
 		if *update {

@@ -83,11 +83,12 @@ func (c *Catalog) position(id int64) (position uint64, issued bool) {
 //
 // It skips 2^32+n producer ids, where n is random: entries that the log has lost, and other logs that began with a copy of it,
 // may have issued ids, too. It forgets up to where the former members had one record of each key. And it lets nodes clean all
-// entries so far, which new nodes get as one cleaned segment.
-func (c *Catalog) Refound(n uint32) {
+// entries so far, which new nodes get as one cleaned segment. The log has at least this level afterwards.
+func (c *Catalog) Refound(n uint32, level Level) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.added.ids.skipped += 1<<32 + uint64(n)
+	c.added.level = max(c.added.level, level, FirstLevel)
 	l := &c.added.limits
 	l.Clean, l.Tombstones, l.Moved, l.Highest, l.MovedSince = c.next-1, 0, c.next, 0, 0
 	for i := range c.marks {

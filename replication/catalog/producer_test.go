@@ -270,7 +270,7 @@ func TestProducerIDsAreNotUsedAgain(t *testing.T) {
 	p := newProducerLog(t)
 	id := p.issue(0)
 	lost := p.ProducerID(100) // from an entry that the log has lost
-	p.Refound(5)
+	p.Refound(5, FirstLevel)
 	require.EqualValues(t, 1<<32+5, serialOfID(p.ProducerID(100))-serialOfID(lost))
 	other := p.reloaded()
 	require.Equal(t, p.ProducerID(100), other.ProducerID(100))

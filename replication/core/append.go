@@ -44,11 +44,12 @@ const (
 	appendChanges                      // NewChanges
 	appendStarts                       // NewStarts
 	appendProducerID                   // NewProducerID
+	appendLevel                        // NewLevel
 	appendControl                      // newControl
 )
 
-// Append is a request for one entry, and its result. [NewAppend], [NewChanges], [NewStarts] and [NewProducerID] each return one
-// kind of request. The zero value is a request for batches. The core uses it until it is in [Output.Appends].
+// Append is a request for one entry, and its result. [NewAppend], [NewChanges], [NewStarts], [NewProducerID] and [NewLevel]
+// each return one kind of request. The zero value is a request for batches. The core uses it until it is in [Output.Appends].
 type Append struct {
 	// Data begins with Headroom(len(Batches)) bytes, which the core fills in. The batches follow in their order. The
 	// caller may reuse Data when the append has succeeded. After an error, it may still be written.
@@ -81,6 +82,7 @@ type Append struct {
 	changes  []catalog.Change // of appendChanges
 	starts   []catalog.Start  // of appendStarts
 	settings uint64           // of appendStarts
+	level    catalog.Level    // of appendLevel
 	control  []byte           // of appendControl: the body of the entry
 
 	size      int    // bytes of MaxInFlightBytes that it uses
@@ -154,7 +156,7 @@ func (a *Append) check() error {
 	switch {
 	case a.kind != appendBatches && len(a.Batches) > 0:
 		return fmt.Errorf("%w: a control entry cannot have batches", ErrInvalidAppend)
-	case a.kind != appendProducerID && len(a.Batches)+len(a.changes)+len(a.starts) == 0:
+	case a.kind != appendProducerID && a.kind != appendLevel && len(a.Batches)+len(a.changes)+len(a.starts) == 0:
 		return fmt.Errorf("%w: it is empty", ErrInvalidAppend)
 	}
 	return a.parse()
@@ -328,6 +330,8 @@ func (c *Core) encode(a *Append) []byte {
 		return c.encodeChanges(a)
 	case appendStarts:
 		return c.encodeStarts(a)
+	case appendLevel:
+		return c.encodeLevel(a)
 	case appendProducerID:
 		return control(c.catalog.EncodeID(uint64(c.st.self))) // the incarnation is random
 	default:

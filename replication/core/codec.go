@@ -8,6 +8,7 @@ import (
 
 	pb "go.etcd.io/raft/v3/raftpb"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -137,6 +138,7 @@ func (m *Message) Encode(reserve int) [][]byte {
 	case KindReport:
 		r := &m.Report
 		b = appendUvarints(b, r.First, r.Commit, r.End, r.Last, uint64(r.Clock), r.Compacted, r.Since, uint64(r.Room), r.Checkpoint)
+		b = append(b, byte(r.MaxLevel))
 	case KindFetch, KindCopy:
 		b = appendUvarints(b, m.FirstIndex, m.LastIndex)
 	case KindStored:
@@ -634,7 +636,7 @@ func (r *messageReader) report() Report {
 	if s.Room = Room(r.byte("room")); s.Room > RoomForNone {
 		r.fail("room is more than 2")
 	}
-	s.Checkpoint = r.uvarint("checkpoint")
+	s.Checkpoint, s.MaxLevel = r.uvarint("checkpoint"), catalog.Level(r.byte("level"))
 	return s
 }
 

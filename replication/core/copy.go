@@ -104,7 +104,7 @@ func (c *Core) startCopy(s *pb.Snapshot) {
 	}
 	c.st.confs = []confAt{{p.Index, s.GetMetadata().GetConfState()}}
 	c.updatePhase(s.GetMetadata().GetConfState())
-	c.learnList(snapshotList(s))
+	c.learnSnapshot(s)
 	c.resetCatalog(p)
 	c.saveState(c.startOrFail)
 }

@@ -70,6 +70,15 @@ func unenvelope(data []byte) storage.Entry {
 	}
 }
 
+// controlIn returns the body of the control entry in the envelope of an entry of raft, or nil.
+func controlIn(e *pb.Entry) []byte {
+	data := e.GetData()
+	if e.GetType() != pb.EntryNormal || len(data) <= EnvelopeBytes || storage.Kind(data[0]) != storage.KindControl {
+		return nil
+	}
+	return data[EnvelopeBytes:]
+}
+
 // fromStored converts a log entry to an entry of raft. It copies the body.
 func fromStored(s *storage.Entry) (*pb.Entry, error) {
 	e := &pb.Entry{Index: new(s.Index), Term: new(s.Term), Type: pb.EntryNormal.Enum()}

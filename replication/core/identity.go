@@ -3,6 +3,8 @@ package core
 import (
 	"fmt"
 	"math/rand/v2"
+
+	"github.com/zue-log/zue/replication/catalog"
 )
 
 // Identity describes the node that a log belongs to. It can be read before the log is opened, or if the log cannot be
@@ -22,7 +24,8 @@ type Identity struct {
 	list nodeList
 }
 
-// ReadIdentity decodes a log's state, as returned by storage.Log.State or inspect.Walk. Its errors wrap [ErrState].
+// ReadIdentity decodes a log's state, as returned by storage.Log.State or inspect.Walk. Its errors wrap [ErrState] or
+// catalog.ErrNewerFormat.
 func ReadIdentity(state []byte) (Identity, error) {
 	st, err := decodeState(state)
 	if err != nil {
@@ -39,7 +42,7 @@ func ReadIdentity(state []byte) (Identity, error) {
 // draws it from rng. Without this state, nodes that have all lost their logs would found a new cluster, and the loss
 // would go unnoticed.
 func (id Identity) Rejoin(rng *rand.Rand) []byte {
-	st := state{phase: phaseJoining, cluster: id.Cluster, self: newPeerID(id.Peer.Node(), rng.Uint64()), list: id.list}
+	st := state{level: catalog.FirstLevel, phase: phaseJoining, cluster: id.Cluster, self: newPeerID(id.Peer.Node(), rng.Uint64()), list: id.list}
 	return st.encode()
 }
 
@@ -57,6 +60,6 @@ func BackupState(data []byte) ([]byte, error) {
 	if st.phase < phaseActive || st.target.Index > 0 {
 		return nil, fmt.Errorf("%w: the node is still copying the log; make the backup from another node", ErrState)
 	}
-	backup := state{phase: phaseBackup, cluster: st.cluster, self: st.self, plain: st.plain, compacted: st.compacted, since: st.since}
+	backup := state{level: st.level, phase: phaseBackup, cluster: st.cluster, self: st.self, plain: st.plain, compacted: st.compacted, since: st.since}
 	return backup.encode(), nil
 }

@@ -83,6 +83,10 @@ func (c *Core) stepRaft(m *pb.Message) error {
 		}
 	}
 	if m.GetType() == pb.MsgSnap {
+		if err := snapshotLevel(m.GetSnapshot()).Check(); err != nil {
+			c.fail(fmt.Errorf("the leader's log has %w", err))
+			return nil
+		}
 		if c.processReady(); c.rn != nil && c.needsCopy(m) {
 			c.startCopy(m.GetSnapshot())
 			return nil
@@ -260,7 +264,7 @@ func (c *Core) tickLeader() {
 		if p != c.st.self && pr.State == tracker.StateSnapshot && c.ticks-c.membership.peer(p).snapshot >= uint64(c.cfg.ElectionTicks) {
 			stuck = p // the snapshot may have been lost
 		}
-		if typ == raft.ProgressTypeLearner && c.caughtUp(p, pr.Match) {
+		if typ == raft.ProgressTypeLearner && c.caughtUp(p, pr.Match) && c.knowsLevel(p) {
 			learners = append(learners, p)
 		}
 	})
@@ -440,6 +444,7 @@ func (c *Core) Unreachable(n NodeID) {
 	for _, m := range members(c.conf()) {
 		if m.Node() == n {
 			c.rn.ReportUnreachable(uint64(m))
+			c.membership.peer(m).report.MaxLevel = 0 // it may come back with another program
 		}
 	}
 }

@@ -8,8 +8,6 @@ import (
 	"slices"
 
 	pb "go.etcd.io/raft/v3/raftpb"
-
-	"github.com/zue-log/zue/storage"
 )
 
 // How the nodes know each other. Each node has the list of all nodes with their addresses in its state, so that it can
@@ -114,11 +112,11 @@ func takeIndexedList(b []byte) (l nodeList, rest []byte, ok bool) {
 
 // listIn returns the encoded list in an entry of raft, or nil.
 func listIn(e *pb.Entry) []byte {
-	data := e.GetData()
-	if e.GetType() != pb.EntryNormal || len(data) <= EnvelopeBytes || storage.Kind(data[0]) != storage.KindControl || data[EnvelopeBytes] != controlNodes {
+	body := controlIn(e)
+	if len(body) == 0 || body[0] != controlNodes {
 		return nil
 	}
-	return data[EnvelopeBytes+1:]
+	return body[1:]
 }
 
 // Nodes returns the list of nodes, sorted by ID. A node that is in no cluster yet has the one of its configuration. The

@@ -10,6 +10,7 @@ import (
 	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -24,10 +25,11 @@ const (
 // raftLog lets raft read the log. Writes do not go through it: see Write.
 type raftLog struct {
 	log       *storage.Log
-	hardState *pb.HardState // initial state
-	confs     []confAt      // the last one is the membership at applied
-	list      *nodeList     // the current one
-	met       *uint64       // the current state.met
+	hardState *pb.HardState  // initial state
+	confs     []confAt       // the last one is the membership at applied
+	list      *nodeList      // the current one
+	level     *catalog.Level // of the state
+	met       *uint64        // the current state.met
 	// applied is the index of the last applied entry.
 	applied uint64
 	// recent has the newest entries that raft has appended, without gaps. recentBytes is their memory. raft commits
@@ -168,7 +170,7 @@ func (r *raftLog) Snapshot() (*pb.Snapshot, error) {
 		return nil, raft.ErrSnapshotTemporarilyUnavailable // no entries were removed, or boundConfs has dropped the membership
 	}
 	return &pb.Snapshot{
-		Data: appendIndexedList(appendFixed(nil, p.Offset, p.Chain, r.log.FirstOffset(), *r.met), r.list),
+		Data: appendIndexedList(appendFixed([]byte{byte(*r.level)}, p.Offset, p.Chain, r.log.FirstOffset(), *r.met), r.list),
 		Metadata: &pb.SnapshotMetadata{
 			Index: new(p.Index), Term: new(p.Term), ConfState: r.confAt(p.Index),
 		},
@@ -190,19 +192,27 @@ func snapshotPlace(s *pb.Snapshot) (p storage.Place, first uint64, err error) {
 		return p, 0, fmt.Errorf("snapshot of %d bytes: %w", len(b), ErrMessage)
 	}
 	if planted("chain lost at install") {
-		clear(b[8:16])
+		clear(b[9:17])
 	}
 	return storage.Place{
 		Index: s.GetMetadata().GetIndex(), Term: s.GetMetadata().GetTerm(),
-		Offset: binary.LittleEndian.Uint64(b), Chain: binary.LittleEndian.Uint64(b[8:]),
-	}, binary.LittleEndian.Uint64(b[16:]), nil
+		Offset: binary.LittleEndian.Uint64(b[1:]), Chain: binary.LittleEndian.Uint64(b[9:]),
+	}, binary.LittleEndian.Uint64(b[17:]), nil
 }
 
 // snapshotFixedBytes is the length of the numbers in a snapshot, before the list of nodes.
-const snapshotFixedBytes = 32
+const snapshotFixedBytes = 33
+
+// snapshotLevel returns state.level of the sender of a snapshot, or 0 if the snapshot is empty.
+func snapshotLevel(s *pb.Snapshot) catalog.Level {
+	if len(s.GetData()) == 0 {
+		return 0
+	}
+	return catalog.Level(s.GetData()[0])
+}
 
 // snapshotMet returns state.met of the sender of a valid snapshot.
-func snapshotMet(s *pb.Snapshot) uint64 { return binary.LittleEndian.Uint64(s.GetData()[24:]) }
+func snapshotMet(s *pb.Snapshot) uint64 { return binary.LittleEndian.Uint64(s.GetData()[25:]) }
 
 // snapshotList returns the list of nodes in a snapshot. It is empty if the snapshot is invalid.
 func snapshotList(s *pb.Snapshot) nodeList {

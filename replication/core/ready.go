@@ -8,6 +8,7 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -102,7 +103,7 @@ func (c *Core) write(m *pb.Message) {
 			return
 		}
 		c.restore(p, s.GetMetadata().GetConfState())
-		c.learnList(snapshotList(s))
+		c.learnSnapshot(s)
 		w.reset = &p
 		w.then = func() { c.visible = max(c.visible, p.Index) } // Reset has made it visible
 		c.attachState(w, p.Index)
@@ -113,7 +114,11 @@ func (c *Core) write(m *pb.Message) {
 		if e.GetType() != pb.EntryNormal || listIn(e) != nil {
 			w = c.beforeChange(w, e.GetIndex())
 		}
-		if err := c.appendEntry(w, e); err != nil {
+		var err error
+		if w, err = c.beforeLevel(w, e); err == nil {
+			err = c.appendEntry(w, e)
+		}
+		if err != nil {
 			c.fail(err)
 			return
 		}
@@ -160,6 +165,12 @@ func (c *Core) restore(p storage.Place, cs *pb.ConfState) {
 	c.raft.confs, c.raft.applied, c.membership.formerVoters = []confAt{{p.Index, cs}}, p.Index, 1
 	c.st.commit = max(c.st.commit, p.Index)
 	c.updatePhase(cs)
+}
+
+// learnSnapshot takes the list of nodes and the format level from a snapshot. The caller saves the state.
+func (c *Core) learnSnapshot(s *pb.Snapshot) {
+	c.learnList(snapshotList(s))
+	c.st.level = max(c.st.level, snapshotLevel(s))
 }
 
 // updatePhase ends the joining phase if the node is a voter in this membership.
@@ -216,12 +227,13 @@ func (c *Core) attachState(w *Write, commit uint64) {
 	}
 	c.st.compacted, c.st.since = c.retention.Compacted, c.retention.Since
 	c.st.moved = max(c.st.moved, c.catalog.Limits().Moved)
+	c.st.level = max(c.st.level, c.catalog.Level()) // the state file may have been lost
 	w.cleaned, w.moved = c.retention.Cleaned, c.st.moved
 	keep := c.keep() // changes c.st
 	st := c.st
 	st.commit, st.applied = commit, min(st.applied, commit)
 	st.confs = boundConfs(st)
-	c.saved.topics = c.saved.topics || c.catalog.HadTopics()
+	c.saved.topics = c.saved.topics || c.catalog.HadTopics() || c.st.level > catalog.FirstLevel
 	w.state, w.clean = &storage.State{Data: st.encode(), Shared: c.shared(), Topics: c.saved.topics, Keep: keep}, st.clean
 	c.saved.commit, c.saved.keep, c.saved.tick, c.saved.shared = commit, w.state.Keep, c.ticks, w.state.Shared
 }

@@ -29,17 +29,19 @@ type Former struct {
 	Incomplete bool
 	// Committed is an index up to which the entries were surely committed.
 	Committed uint64
+	// Level is the highest format level that the log may have.
+	Level catalog.Level
 
 	state state
 }
 
-// ReadFormer decodes a log's state, as returned by inspect.Walk. Its errors wrap [ErrState].
+// ReadFormer decodes a log's state, as returned by inspect.Walk. Its errors wrap [ErrState] or catalog.ErrNewerFormat.
 func ReadFormer(data []byte) (Former, error) {
 	st, err := decodeAnyState(data)
 	if err != nil {
 		return Former{}, err
 	}
-	f := Former{Cluster: st.cluster, Peer: st.self, Nodes: st.list.nodes, Backup: st.phase == phaseBackup, Committed: st.commit, state: st}
+	f := Former{Cluster: st.cluster, Peer: st.self, Nodes: st.list.nodes, Backup: st.phase == phaseBackup, Committed: st.commit, Level: st.level, state: st}
 	f.Incomplete = st.target.Index > 0 || st.phase == phasePromised
 	f.Alone = st.phase == phaseActive && st.alone()
 	f.Voters = peerIDs(slices.Concat(st.latest().GetVoters(), st.latest().GetVotersOutgoing()))
@@ -71,7 +73,7 @@ func Refound(log *storage.Log, f *Former, topics *catalog.Catalog, rng *rand.Ran
 			last.Index, log.FirstPlace().Index+1, topics.Next(), topics.Complete())
 	}
 	if !planted("same producer ids") {
-		topics.Refound(rng.Uint32())
+		topics.Refound(rng.Uint32(), f.Level)
 	}
 	term, end := max(f.state.term, last.Term)+1, last.Index
 	for first, done := true, false; !done; first = false {
@@ -92,7 +94,7 @@ func Refound(log *storage.Log, f *Former, topics *catalog.Catalog, rng *rand.Ran
 	self := newPeerID(cmp.Or(f.Peer.Node(), 1), rng.Uint64())
 	st := state{
 		phase: phaseActive, cluster: rng.Uint64() | 1, self: self, term: term, commit: end, applied: end, list: nodeList{nodes: []Node{{ID: self.Node()}}},
-		compacted: min(f.state.compacted, last.Index), since: f.state.since,
+		level: topics.Level(), compacted: min(f.state.compacted, last.Index), since: f.state.since,
 		confs: []confAt{{last.Index, pb.EnsureConfState(&pb.ConfState{Voters: []uint64{uint64(self)}})}},
 	}
 	// From here on, only a catalog remembers the skipped producer ids, so the log must not lose its last checkpoint.

@@ -7,10 +7,12 @@ import (
 	"slices"
 
 	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/zue-log/zue/replication/catalog"
 )
 
 // ErrState is wrapped by errors for a log that this node cannot use, because its state belongs to another node, or was
-// written by another program or a later version. To start from scratch, move the log's directory away.
+// written by another program. To start from scratch, move the log's directory away.
 var ErrState = errors.New("invalid state of the log")
 
 // phase describes how a node is related to its cluster.
@@ -28,6 +30,9 @@ const (
 
 // state is what a node saves in addition to its entries. FORMAT.md describes the bytes.
 type state struct {
+	// level is the highest format level that the log may have. It also determines the format of the state.
+	level catalog.Level
+
 	phase    phase
 	cluster  uint64
 	self     PeerID
@@ -73,10 +78,7 @@ func (s *state) latest() *pb.ConfState {
 // alone reports whether the node is the only voter, so that its log is the only copy.
 func (s *state) alone() bool { return slices.Equal(s.latest().GetVoters(), []uint64{uint64(s.self)}) }
 
-const (
-	stateVersion = 1
-	maxBoot      = 64
-)
+const maxBoot = 64
 
 func appendIDs[T ~uint64](b []byte, ids []T) []byte {
 	b = binary.AppendUvarint(b, uint64(len(ids)))
@@ -94,7 +96,7 @@ func appendBool(b []byte, v bool) []byte {
 }
 
 func (s *state) encode() []byte {
-	b := []byte{stateVersion, byte(s.phase)}
+	b := []byte{byte(s.level), byte(s.phase)}
 	b = binary.LittleEndian.AppendUint64(b, s.cluster)
 	b = binary.LittleEndian.AppendUint64(b, uint64(s.self))
 	b = appendIDs(b, s.founders)
@@ -121,7 +123,8 @@ func (s *state) encode() []byte {
 	return append(b, s.boot...)
 }
 
-// decodeState decodes a log's state, which is empty if the log is new. Errors wrap ErrState. A backup is an error, too.
+// decodeState decodes a log's state, which is empty if the log is new. Errors wrap ErrState or catalog.ErrNewerFormat. A
+// backup is an error, too.
 func decodeState(b []byte) (s state, err error) {
 	if s, err = decodeAnyState(b); s.phase == phaseBackup && err == nil {
 		err = ErrBackup
@@ -132,10 +135,11 @@ func decodeState(b []byte) (s state, err error) {
 // decodeAnyState is like decodeState, but also accepts a backup.
 func decodeAnyState(b []byte) (s state, err error) {
 	if len(b) == 0 {
-		return s, nil
+		return state{level: catalog.FirstLevel}, nil
 	}
-	if b[0] != stateVersion {
-		return s, fmt.Errorf("%w: version %d", ErrState, b[0])
+	s.level = catalog.Level(b[0])
+	if err := s.level.Check(); err != nil {
+		return s, fmt.Errorf("the log has %w", err)
 	}
 	d := decoder{b: b[1:]}
 	s.phase = phase(d.byte())
@@ -162,7 +166,7 @@ func decodeAnyState(b []byte) (s state, err error) {
 		d.fail()
 	}
 	s.boot = string(d.b)
-	if s.phase == phaseBlank || s.phase > lastPhase || s.self == 0 || s.cluster == 0 {
+	if s.level == 0 || s.phase == phaseBlank || s.phase > lastPhase || s.self == 0 || s.cluster == 0 {
 		d.fail()
 	}
 	return s, d.err

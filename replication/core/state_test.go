@@ -2,6 +2,7 @@ package core
 
 import (
 	"encoding/hex"
+	"errors"
 	"flag"
 	"hash/crc32"
 	"os"
@@ -12,6 +13,7 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -20,7 +22,7 @@ var update = flag.Bool("update", false, "rewrite the golden files")
 
 func someState() state {
 	return state{
-		phase: phaseActive, cluster: 0x1122334455667788, self: newPeerID(3, 0xa1b2c3d4e5f6),
+		level: 1, phase: phaseActive, cluster: 0x1122334455667788, self: newPeerID(3, 0xa1b2c3d4e5f6),
 		founders: []PeerID{newPeerID(1, 1), newPeerID(2, 2)},
 		term:     7, vote: uint64(newPeerID(1, 1)), commit: 300, applied: 299, boot: "boot", clean: true, plain: true,
 		compacted: 290, since: 180, moved: 295, met: 270,
@@ -58,9 +60,9 @@ func TestStateGolden(t *testing.T) {
 	}
 	_, err = decodeState(append(b, 0))
 	require.ErrorIs(t, err, ErrState)
-	b[0]++
+	b[0] = byte(catalog.MaxLevel + 1)
 	_, err = decodeState(b)
-	require.ErrorContains(t, err, "version 2")
+	require.ErrorIs(t, err, catalog.ErrNewerFormat)
 	blank, err := decodeState(nil)
 	require.NoError(t, err)
 	require.Equal(t, phaseBlank, blank.phase)
@@ -94,7 +96,7 @@ func FuzzDecodeState(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		s, err := decodeState(b)
 		if err != nil {
-			require.ErrorIs(t, err, ErrState)
+			require.True(t, errors.Is(err, ErrState) || errors.Is(err, catalog.ErrNewerFormat), "%v", err)
 			return
 		}
 		if len(b) > 0 {

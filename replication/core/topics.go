@@ -31,7 +31,7 @@ const (
 // changes is the state of changes of topics. One is in flight at a time, because the catalog checks changes against the
 // applied ones only.
 type changes struct {
-	marking  bool // State.Topics is being set, before the first change
+	marking  bool // the state is being saved before a change: see saveTopics
 	inFlight bool
 	index    uint64 // of the entry in flight; 0: not known yet
 }
@@ -222,10 +222,15 @@ func (c *Core) encodeChanges(a *Append) []byte {
 // last checkpoint. That must be so before the first entry that only a catalog can remember.
 func (c *Core) markTopics() bool {
 	if !c.saved.topics {
-		c.saved.topics, c.changes.marking = true, true
-		c.saveState(func() { c.changes.marking = false })
+		c.saveTopics()
 	}
 	return !c.changes.marking
+}
+
+// saveTopics saves the state with State.Topics. Changes wait until it is durable.
+func (c *Core) saveTopics() {
+	c.saved.topics, c.changes.marking = true, true
+	c.saveState(func() { c.changes.marking = false })
 }
 
 // continueChanges proposes the next change of topics when the one before it is visible.

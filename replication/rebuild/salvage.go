@@ -1,6 +1,7 @@
 package rebuild
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -84,7 +85,7 @@ func (s *Source) lose(index, records uint64) {
 }
 
 // salvageEntry adds an entry to the catalogs.
-func (s *Source) salvageEntry(seg *segment, e *storage.Entry) {
+func (s *Source) salvageEntry(seg *segment, e *storage.Entry) error {
 	switch e.Kind {
 	case storage.KindData:
 		s.salvage.plainEnd = after(e).Offset
@@ -92,13 +93,17 @@ func (s *Source) salvageEntry(seg *segment, e *storage.Entry) {
 		s.salvage.tables = true
 	}
 	if seg.cleaned {
-		return
+		return nil
 	}
 	s.salvage.salvager.Add(e)
-	if err := s.catalog.Add(e, e.Offset); err != nil {
+	if err := s.catalog.Add(e, e.Offset); errors.Is(err, catalog.ErrNewerFormat) {
+		return err
+	} else if err != nil {
 		s.lose(e.Index, 0)
 	}
 	s.catalog.Commit(e.Index)
+	s.Level = max(s.Level, s.catalog.Level()) // the state may be lost, and later damage empties the catalog
+	return nil
 }
 
 // finishSalvage decides where the log ends, and which catalog it has.

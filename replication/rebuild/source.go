@@ -264,8 +264,7 @@ func (s *Source) entry(seg *segment, e *storage.Entry) error {
 		s.has(&row)
 	}
 	if s.o.Salvage {
-		s.salvageEntry(seg, e)
-		return nil
+		return s.salvageEntry(seg, e)
 	}
 	if seg.cleaned || len(s.Damage) > 0 {
 		return nil

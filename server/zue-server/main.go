@@ -21,6 +21,7 @@ import (
 
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage"
@@ -112,7 +113,7 @@ describes the flags and cluster.conf.`,
 		Example: `  zue-server 9000 ./data
   zue-server 9001 /var/lib/zue cluster.conf 1
   zue-server --join 2 9001 /var/lib/zue --listen 0.0.0.0`,
-		Version:       fmt.Sprintf("%s (storage %s, format %d, wire %s, protocol %d, peers %d, %s)", program.Version(server.Version), storage.Version, storage.FormatVersion, wire.Version, wire.ProtocolVersion, wire.PeerVersion, runtime.Version()),
+		Version:       fmt.Sprintf("%s (storage %s, format %d, wire %s, protocol %d, peers %d, level %d, %s)", program.Version(server.Version), storage.Version, storage.FormatVersion, wire.Version, wire.ProtocolVersion, wire.PeerVersion, catalog.MaxLevel, runtime.Version()),
 		SilenceErrors: true,
 		SilenceUsage:  true,
 		Args:          checkArgs,

@@ -69,7 +69,8 @@ func (a *app) upgradeCommand() *cobra.Command {
 		Short: "Install other programs, one node after the other",
 		Long: `upgrade installs the programs on all machines, and restarts one node after the other, the leader last. The cluster
 accepts appends all the time. upgrade refuses programs that cannot work together with the running ones, and stops
-at the first problem. Each machine keeps the programs that it had before: --to goes back to them.`,
+at the first problem. Each machine keeps the programs that it had before: --to goes back to them, until you
+raise the format level with "zue-client cluster raise-level". upgrade itself never raises it.`,
 		Example: `  zue-deploy upgrade --programs new
   zue-deploy upgrade --to 4be2f0a9c1d3`,
 		Args: noArgs,

@@ -152,8 +152,8 @@ func (n *node) removeBuilds(keep ...string) error {
 }
 
 // versionPattern finds the versions in the output of "zue-server --version" that must be equal on all nodes: of the files,
-// of the protocol for clients, and of the protocol between nodes.
-var versionPattern = regexp.MustCompile(`\b(format|protocol|peers) ([0-9]+)`)
+// of the protocol for clients, and of the protocol between nodes. It also finds the highest format level, which may differ.
+var versionPattern = regexp.MustCompile(`\b(format|protocol|peers|level) ([0-9]+)`)
 
 // versions returns the versions of the formats and protocols of a server on this machine.
 func (n *node) versions(ctx context.Context, server string) (map[string]string, error) {
@@ -183,6 +183,7 @@ func (c *Cluster) checkVersions(ctx context.Context, id string) error {
 		if err != nil {
 			return err
 		}
+		delete(old, "level") // see checkLevel
 		for _, name := range sortedKeys(old) {
 			if version, ok := next[name]; ok && version != old[name] { // older programs may not print all versions
 				return fmt.Errorf("%v runs %s version %s, and build %s has version %s: they cannot work together, so the nodes cannot be upgraded one after the other",

@@ -53,6 +53,9 @@ func (c *Cluster) Upgrade(ctx context.Context, to string) error {
 	if err := c.checkVersions(ctx, b.id); err != nil {
 		return err
 	}
+	if err := c.checkLevel(ctx, b.id); err != nil {
+		return err
+	}
 	for _, old := range sortedKeys(before) {
 		c.event(nil, "upgrading", "upgrading from build %s to %s; \"zue-deploy upgrade --to %s\" goes back", old, b.id, old)
 	}
@@ -62,7 +65,10 @@ func (c *Cluster) Upgrade(ctx context.Context, to string) error {
 	if err := c.roll(ctx, c.nodes, b); err != nil {
 		return err
 	}
-	return c.waitReady(ctx, c.nodes)
+	if err := c.waitReady(ctx, c.nodes); err != nil {
+		return err
+	}
+	return c.suggestLevel(ctx)
 }
 
 // Restart restarts these servers, one after the other, and starts stopped servers. Without ids, it restarts all servers.

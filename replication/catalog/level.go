@@ -1,0 +1,66 @@
+package catalog
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/zue-log/zue/storage"
+)
+
+// Level is a format level: it says which formats a log may have. docs/levels.md has the rules.
+type Level uint8
+
+// FirstLevel is the level of a new log.
+const FirstLevel Level = 1
+
+var (
+	// ErrNewerFormat is wrapped by errors about a log that this program cannot read. The log is not damaged.
+	ErrNewerFormat = errors.New("install a newer program")
+	// ErrLevel is wrapped by the error for a request that needs a higher level than the log has.
+	ErrLevel = errors.New("the cluster's format level is too low")
+)
+
+// Check returns an error that wraps [ErrNewerFormat] if this program does not know the level.
+func (l Level) Check() error {
+	if l > MaxLevel {
+		return fmt.Errorf("format level %d, but this program knows only levels up to %d: %w", l, MaxLevel, ErrNewerFormat)
+	}
+	return nil
+}
+
+// EncodeLevel returns the body of a control entry that raises the level.
+func EncodeLevel(l Level) []byte { return []byte{controlLevel, byte(l)} }
+
+// LevelIn returns the level in the body of a control entry, or 0 if it has none. All levels keep it in the same place.
+func LevelIn(body []byte) Level {
+	if len(body) < 2 || body[0] != controlLevel && body[0] != controlPart {
+		return 0
+	}
+	return Level(body[1])
+}
+
+// addLevel adds an entry that raises the level.
+func (c *Catalog) addLevel(e *storage.Entry) error {
+	if len(e.Body) != 2 {
+		return fmt.Errorf("%w: format level", ErrMalformed)
+	}
+	op := c.addControl(e.Index)
+	c.added.level = max(c.added.level, LevelIn(e.Body))
+	op.after = c.added
+	return nil
+}
+
+// Level returns the committed level of the log. It may be 0 while the catalog is incomplete. It is for readers.
+func (c *Catalog) Level() Level {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return c.applied.level
+}
+
+// Require returns an error that wraps [ErrLevel] unless the log has the level that a feature needs. It is for readers.
+func (c *Catalog) Require(l Level, feature string) error {
+	if has := c.Level(); has < l {
+		return fmt.Errorf("%w: %s needs level %d, not %d; see \"zue-client cluster raise-level --help\"", ErrLevel, feature, l, has)
+	}
+	return nil
+}

@@ -1,0 +1,195 @@
+//go:build level2
+
+package core_test
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// raise asks the node to raise the level.
+func (n *testNode) raise(l catalog.Level) error { return n.do(core.NewLevel(l)).Err }
+
+// savedLevel returns the level in the node's state.
+func (n *testNode) savedLevel() catalog.Level {
+	f, err := core.ReadFormer(n.log.State().Data)
+	require.NoError(n.t, err)
+	return f.Level
+}
+
+// pretendOld makes the reports of these nodes look like those of a program of level 1.
+func (s *cluster) pretendOld(ids ...core.NodeID) {
+	s.intercept = func(m *core.Message) bool {
+		for _, id := range ids {
+			if m.Kind == core.KindReport && m.From == id {
+				m.Report.MaxLevel = 1
+			}
+		}
+		return false
+	}
+}
+
+func TestLevelNeedsAllMembers(t *testing.T) {
+	s := startThree(t)
+	s.quorum = 0 // for new nodes
+	led := s.nodes[0]
+	refused := func(l catalog.Level, reason string) {
+		t.Helper()
+		err := led.raise(l)
+		require.ErrorIs(t, err, core.ErrRaiseRefused)
+		require.ErrorContains(t, err, reason)
+	}
+	refused(3, "node 1 knows only levels up to 2")
+	s.pretendOld(3)
+	s.tick(nil, 5)
+	refused(2, "node 3 knows only levels up to 1")
+
+	s.pretendOld(4)
+	led.grow(4) // it stays a learner
+	refused(2, "node 4 knows only levels up to 1")
+
+	s.pretendOld()
+	s.tick(nil, 5)
+	led.core.Unreachable(2)
+	refused(2, "node 2 has not reported")
+	s.tick(nil, 5)
+	s.nodes[2].crash()
+	s.tick(nil, 11)
+	refused(2, "node 3 has not reported")
+
+	s.nodes[2].boot()
+	s.tick(nil, 10)
+	_, err := led.core.Transfer(2)
+	require.NoError(t, err)
+	s.settle()
+	require.ErrorIs(t, led.raise(2), core.ErrNotLeader)
+	led = s.nodes[1]
+	refused(2, "has not reported") // to this leader
+	for _, n := range s.nodes {
+		require.EqualValues(t, 1, n.savedLevel(), "a refused raise leaves the way back open")
+	}
+
+	s.tick(nil, 5)
+	require.NoError(t, led.raise(2))
+	last := led.core.Status().Last
+	require.NoError(t, led.raise(2))
+	refused(1, "never falls")
+	require.Equal(t, last, led.core.Status().Last)
+}
+
+// A node saves the level before it writes the entry. If the entry is lost, the cluster keeps its level.
+func TestLevelIsSavedFirst(t *testing.T) {
+	s := startThree(t)
+	led, follower := s.nodes[0], s.nodes[1]
+	last := led.log.LastPlace()
+	led.held = true
+	a := led.do(core.NewLevel(2))
+	require.Equal(t, last.Index, led.core.Status().Last)
+
+	follower.held, led.held = true, false
+	s.nodes[2].isolate()
+	s.settle()
+	require.Equal(t, last.Index+1, a.Index)
+	require.Empty(t, follower.writes[0].Entries(), "the state comes first")
+	require.True(t, follower.writes[1].Exclusive())
+	require.EqualValues(t, 1, led.core.Catalog().Level())
+
+	follower.crash()
+	follower.held = false
+	follower.boot()
+	clear(s.cut)
+	led.isolate()
+	s.tick(nil, 60)
+	clear(s.cut)
+	s.tick(nil, 10)
+	require.Error(t, a.Err)
+	require.EqualValues(t, 2, led.savedLevel())
+	for _, n := range s.nodes {
+		require.EqualValues(t, 1, n.core.Catalog().Level())
+	}
+}
+
+func TestLevelSurvivesCleaningAndCopies(t *testing.T) {
+	h := startHistory(t, compacted...)
+	a := h.led.do(core.NewLevel(2))
+	require.NoError(t, a.Err)
+	h.until(func() bool { return h.led.log.FirstPlace().Index > a.Index }, func() { h.cleanAll(h.nodes) })
+
+	h.away.crash()
+	h.away.disk = vfs.NewMem()
+	h.away.boot()
+	copies := 0
+	h.intercept = func(m *core.Message) bool {
+		if m.Kind == core.KindCopy {
+			copies++
+			require.EqualValues(t, 2, h.away.savedLevel(), "before it has any record")
+		}
+		return false
+	}
+	h.tick(nil, 40)
+	require.NotZero(t, copies)
+	for _, n := range h.nodes {
+		n.crash()
+		n.boot()
+	}
+	h.tick(nil, 40)
+	for _, n := range h.nodes {
+		require.EqualValues(t, 2, n.core.Catalog().Level())
+	}
+}
+
+// Two old programs as voters would stop, and take the majority of a single server with them.
+func TestLevelKeepsOldLearnersFromVoting(t *testing.T) {
+	s := startThree(t)
+	s.quorum = 0 // for new nodes
+	led := s.nodes[0]
+	require.NoError(t, led.raise(2))
+	s.pretendOld(4, 5)
+	led.grow(4, 5)
+	require.Len(t, led.core.Status().Learners, 2)
+	s.pretendOld()
+	s.tick(nil, 10)
+	require.Len(t, led.core.Status().Voters, 5)
+}
+
+// A node stops before it writes anything that it cannot read.
+func TestLevelUnknown(t *testing.T) {
+	for name, change := range map[string]func(*pb.Message){
+		"format level 3, but this program knows only levels up to 2": func(m *pb.Message) { m.Entries[0].Data[core.EnvelopeBytes+1] = 3 },
+		"control entry of unknown type 0x16":                         func(m *pb.Message) { m.Entries[0].Data[core.EnvelopeBytes] = 0x16 },
+		"control entry of unknown type 0x05":                         func(m *pb.Message) { m.Entries[0].Data[core.EnvelopeBytes] = 0x05 },
+		"the leader's log has format level 3": func(m *pb.Message) {
+			m.Type, m.Entries, m.Snapshot = pb.MsgSnap.Enum(), nil, &pb.Snapshot{Data: []byte{3}}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := startThree(t)
+			old := s.nodes[2]
+			last := old.log.LastPlace()
+			var kept *core.Message
+			s.intercept = func(m *core.Message) bool {
+				if m.To == old.id && len(m.Raft.GetEntries()) > 0 {
+					kept = m
+				}
+				return m.To == old.id
+			}
+			require.NoError(t, s.nodes[0].raise(2))
+			change(kept.Raft)
+			require.NoError(t, old.core.Step(kept))
+			out := old.core.Ready()
+			require.ErrorIs(t, old.core.Err(), catalog.ErrNewerFormat)
+			require.ErrorContains(t, old.core.Err(), name)
+			require.Empty(t, out.Messages)
+			for _, w := range out.Writes {
+				require.Empty(t, w.Entries())
+			}
+			require.Equal(t, last, old.log.LastPlace())
+		})
+	}
+}
