@@ -158,6 +158,8 @@ func TestMalformed(t *testing.T) {
 		{storage.KindControl, changes(3, Alter, "a", 0), "changes of topics"},
 		{storage.KindControl, appendChange(changes(3, Delete, "a", 0), Alter, "b", 0, altered), `operation 4 of topic "b"`},
 		{storage.KindControl, EncodeMark(Limits{})[:10], "time mark"},
+		{storage.KindControl, nil, "without a type"},
+		{storage.KindControl, []byte{controlLevel}, "format level"},
 		{storage.KindControl, []byte{controlID}, "producer id"},
 		{storage.KindControl, []byte{controlStarts}, "starts of partitions"},
 		{storage.KindControl, []byte{controlStarts, 2, 0, 1, 0}, "starts of partitions"},

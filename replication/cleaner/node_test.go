@@ -74,7 +74,9 @@ func (n *node) change(op catalog.Op, name string, partitions uint32, settings ..
 	n.t.Helper()
 	body, errs := n.catalog.Change([]catalog.Change{{Op: op, Name: name, Partitions: partitions, Settings: settings}})
 	require.NoError(n.t, errs[0])
-	n.append(storage.KindControl, body)
+	if body != nil { // otherwise nothing changes
+		n.append(storage.KindControl, body)
+	}
 	topic, _ := n.catalog.Lookup(name)
 	return topic.Partitions
 }

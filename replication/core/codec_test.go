@@ -157,7 +157,7 @@ func TestMessageFields(t *testing.T) {
 	}
 	require.Equal(t, 15, count(reflect.TypeFor[Message]()))
 	require.Equal(t, 4, count(reflect.TypeFor[Source]()))
-	require.Equal(t, 8, count(reflect.TypeFor[Report]())+count(reflect.TypeFor[Cleaned]())-2)
+	require.Equal(t, 9, count(reflect.TypeFor[Report]())+count(reflect.TypeFor[Cleaned]())-2)
 	require.Equal(t, 14, count(reflect.TypeFor[pb.Message]()))
 	require.Equal(t, 4, count(reflect.TypeFor[pb.Entry]()))
 	require.Equal(t, 2, count(reflect.TypeFor[pb.Snapshot]()))

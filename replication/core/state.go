@@ -78,7 +78,11 @@ func (s *state) latest() *pb.ConfState {
 // alone reports whether the node is the only voter, so that its log is the only copy.
 func (s *state) alone() bool { return slices.Equal(s.latest().GetVoters(), []uint64{uint64(s.self)}) }
 
-const maxBoot = 64
+const (
+	maxBoot = 64
+	// levelLimit is above all format levels. A state that begins with such a byte, as text does, is from another program.
+	levelLimit = 32
+)
 
 func appendIDs[T ~uint64](b []byte, ids []T) []byte {
 	b = binary.AppendUvarint(b, uint64(len(ids)))
@@ -138,6 +142,9 @@ func decodeAnyState(b []byte) (s state, err error) {
 		return state{level: catalog.FirstLevel}, nil
 	}
 	s.level = catalog.Level(b[0])
+	if s.level < catalog.FirstLevel || s.level >= levelLimit {
+		return s, fmt.Errorf("%w: it begins with byte 0x%02x", ErrState, b[0])
+	}
 	if err := s.level.Check(); err != nil {
 		return s, fmt.Errorf("the log has %w", err)
 	}
@@ -166,7 +173,7 @@ func decodeAnyState(b []byte) (s state, err error) {
 		d.fail()
 	}
 	s.boot = string(d.b)
-	if s.level == 0 || s.phase == phaseBlank || s.phase > lastPhase || s.self == 0 || s.cluster == 0 {
+	if s.phase == phaseBlank || s.phase > lastPhase || s.self == 0 || s.cluster == 0 {
 		d.fail()
 	}
 	return s, d.err
