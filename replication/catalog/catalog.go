@@ -52,9 +52,9 @@ var (
 	ErrMalformed = errors.New("malformed entry")
 )
 
-// Catalog is the catalog of a log. Any goroutine may call the methods for readers: Complete, Lookup, List, Usage,
+// Catalog is the catalog of a log. Any goroutine may call the methods for readers: Check, Complete, Lookup, List, Usage,
 // PlainEnd, Wait, Counts, HadTopics, Busiest, Settings, Policy, Policies, Defaults, AnyPolicy, Oversized, Limits, OlderThan,
-// Level, Require, ProducerID and EvictedProducers. Only one goroutine at a time may call the other methods.
+// Level, ProducerID and EvictedProducers. Only one goroutine at a time may call the other methods.
 //
 // A topic with one partition and a name of 24 characters takes about 85 bytes of memory, and no time while it is idle.
 type Catalog struct {

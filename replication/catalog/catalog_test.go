@@ -133,7 +133,7 @@ func TestMalformed(t *testing.T) {
 		return appendChange([]byte{controlChange, next, 0, 0, 0}, op, name, more, settings{})
 	}
 	part := func(next uint32, topics ...partTopic) []byte {
-		p := part{last: true, nextPartition: next}
+		p := part{level: 1, last: true, nextPartition: next}
 		body := p.appendHeader(nil)
 		for i := range topics {
 			body = appendTopic(body, &topics[i])

@@ -57,10 +57,10 @@ func (c *Catalog) Level() Level {
 	return c.applied.level
 }
 
-// Require returns an error that wraps [ErrLevel] unless the log has the level that a feature needs. It is for readers.
-func (c *Catalog) Require(l Level, feature string) error {
-	if has := c.Level(); has < l {
-		return fmt.Errorf("%w: %s needs level %d, not %d; see \"zue-client cluster raise-level --help\"", ErrLevel, feature, l, has)
+// Require returns an error that wraps [ErrLevel] if a feature needs a higher level than l.
+func (l Level) Require(needed Level, feature string) error {
+	if l < needed {
+		return fmt.Errorf("%w: %s needs level %d, not %d; see \"zue-client cluster raise-level --help\"", ErrLevel, feature, needed, l)
 	}
 	return nil
 }
