@@ -33,11 +33,11 @@ type partTopic struct {
 
 // appendHeader appends the fields before the topics to the body of a control entry.
 func (p *part) appendHeader(dst []byte) []byte {
-	flags := byte(0)
+	flags := byte(p.level-FirstLevel) << 1
 	if p.last {
-		flags = 1
+		flags |= 1
 	}
-	dst = append(dst, controlPart, byte(p.level), flags)
+	dst = append(dst, controlPart, flags)
 	dst = binary.AppendUvarint(dst, p.number)
 	dst = binary.AppendUvarint(dst, uint64(p.nextPartition))
 	dst = binary.AppendUvarint(dst, p.plainEnd+1) // math.MaxUint64 becomes 0
@@ -95,8 +95,8 @@ func appendProducer(dst []byte, p *producer) []byte {
 // parsePart decodes the body of a control entry.
 func parsePart(body []byte) (*part, error) {
 	d := decoder{rest: string(body[1:])}
-	level, flags := Level(d.byte()), d.byte()
-	p := &part{level: level, last: flags == 1, number: d.uvarint(math.MaxUint32), nextPartition: uint32(d.uvarint(math.MaxUint32)), plainEnd: d.uvarint(maxOffset) - 1}
+	flags := d.byte()
+	p := &part{level: LevelIn(body), last: flags&1 == 1, number: d.uvarint(math.MaxUint32), nextPartition: uint32(d.uvarint(math.MaxUint32)), plainEnd: d.uvarint(maxOffset) - 1}
 	p.ids = idSpace{origin: d.uvarint(serials - 1), skipped: d.uvarint(math.MaxInt64)}
 	if p.number == 0 {
 		l, uncertainty := &p.limits, int64(d.uvarint(math.MaxInt64))
@@ -139,7 +139,7 @@ func parsePart(body []byte) (*part, error) {
 		}
 		p.producers = append(p.producers, q)
 	}
-	if d.failed || flags > 1 || level < FirstLevel {
+	if d.failed {
 		return nil, fmt.Errorf("%w: part of a checkpoint", ErrMalformed)
 	}
 	return p, nil

@@ -33,10 +33,13 @@ func EncodeLevel(l Level) []byte { return []byte{controlLevel, byte(l)} }
 
 // LevelIn returns the level in the body of a control entry, or 0 if it has none. All levels keep it in the same place.
 func LevelIn(body []byte) Level {
-	if len(body) < 2 || body[0] != controlLevel && body[0] != controlPart {
-		return 0
+	switch {
+	case len(body) > 1 && body[0] == controlLevel:
+		return Level(body[1])
+	case len(body) > 1 && body[0] == controlPart:
+		return FirstLevel + Level(body[1]>>1)
 	}
-	return Level(body[1])
+	return 0
 }
 
 // addLevel adds an entry that raises the level.
