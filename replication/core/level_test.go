@@ -23,7 +23,7 @@ func (n *testNode) savedLevel() catalog.Level {
 	return f.Level
 }
 
-// pretendOld makes the reports of these nodes look like those of a program of level 1.
+// pretendOld makes the reports of these nodes say that they know only level 1.
 func (s *cluster) pretendOld(ids ...core.NodeID) {
 	s.intercept = func(m *core.Message) bool {
 		for _, id := range ids {

@@ -52,6 +52,7 @@ func newNetwork(t *testing.T) {
 	require.NoError(t, unix.Mount("proc", "/proc", "proc", 0, ""))
 	command(t, "ip", "link", "set", "lo", "up")
 	command(t, "ip", "link", "add", "machines", "type", "bridge")
+	t.Cleanup(func() { command(t, "ip", "link", "delete", "machines") })
 	command(t, "ip", "address", "add", network+"100/24", "dev", "machines")
 	command(t, "ip", "link", "set", "machines", "up")
 }
