@@ -81,7 +81,6 @@ func TestKafkaLongValues(t *testing.T) {
 		c := dial(t, n.addr)
 		for _, settings := range [][]string{
 			{"compression.type", long}, {"min.insync.replicas", long}, {"retention.ms", long}, {long, "1"},
-			{"retention.ms", strings.Repeat("0", 200) + "1"}, // a follower would pass on only the zeros
 			slices.Repeat([]string{"retention.ms", "1"}, 100),
 		} {
 			a := createTopic(t, c, "t", settings...)

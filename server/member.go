@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/auth"
@@ -146,6 +147,9 @@ func (m *Member) checkDir() error {
 	} else {
 		if errors.Is(err, core.ErrState) {
 			return fmt.Errorf("%w: %w", ErrDataDir, err)
+		}
+		if errors.Is(err, catalog.ErrNewerFormat) {
+			return err
 		}
 		err = nil // storage.Open describes other errors better
 		o.Self = max(held.member.Peer.Node(), 1)

@@ -755,7 +755,10 @@ func TestCompactedPartitions(t *testing.T) {
 		p.append(value(0))
 	}
 	require.Greater(t, clean(index, func(r batch.Row) bool { return r.Partition != b[0] }), last)
-	got := p.fetchSeveral(wire.FetchRequest{MaxBytes: 1000, Partitions: []wire.FetchPartition{{Partition: b[1], Offset: 1}, {Partition: b[0]}}})
+	require.NoError(t, p.c.SetDeadline(time.Now().Add(50*time.Second))) // the fetch must not wait for its minute
+	got := p.fetchSeveral(wire.FetchRequest{
+		MaxBytes: 1000, MinBytes: 1, WaitMillis: 60_000, Partitions: []wire.FetchPartition{{Partition: b[1], Offset: 1}, {Partition: b[0]}},
+	})
 	require.Equal(t, []wire.FetchedPartition{{Partition: b[0], End: 1, Format: got[0].Format, Data: []byte{}}}, got)
 }
 

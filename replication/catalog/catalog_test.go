@@ -133,7 +133,7 @@ func TestMalformed(t *testing.T) {
 		return appendChange([]byte{controlChange, next, 0, 0, 0}, op, name, more, settings{})
 	}
 	part := func(next uint32, topics ...partTopic) []byte {
-		p := part{last: true, nextPartition: next}
+		p := part{level: 1, last: true, nextPartition: next}
 		body := p.appendHeader(nil)
 		for i := range topics {
 			body = appendTopic(body, &topics[i])
@@ -158,6 +158,8 @@ func TestMalformed(t *testing.T) {
 		{storage.KindControl, changes(3, Alter, "a", 0), "changes of topics"},
 		{storage.KindControl, appendChange(changes(3, Delete, "a", 0), Alter, "b", 0, altered), `operation 4 of topic "b"`},
 		{storage.KindControl, EncodeMark(Limits{})[:10], "time mark"},
+		{storage.KindControl, nil, "without a type"},
+		{storage.KindControl, []byte{controlLevel}, "format level"},
 		{storage.KindControl, []byte{controlID}, "producer id"},
 		{storage.KindControl, []byte{controlStarts}, "starts of partitions"},
 		{storage.KindControl, []byte{controlStarts, 2, 0, 1, 0}, "starts of partitions"},

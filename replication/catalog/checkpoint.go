@@ -12,6 +12,7 @@ import (
 
 // part is a part of a checkpoint.
 type part struct {
+	level         Level
 	number        uint64 // 0 for the first part
 	last          bool
 	nextPartition uint32
@@ -33,9 +34,9 @@ type partTopic struct {
 
 // appendHeader appends the fields before the topics to the body of a control entry.
 func (p *part) appendHeader(dst []byte) []byte {
-	flags := byte(0)
+	flags := byte(p.level-FirstLevel) << 1
 	if p.last {
-		flags = 1
+		flags |= 1
 	}
 	dst = append(dst, controlPart, flags)
 	dst = binary.AppendUvarint(dst, p.number)
@@ -99,7 +100,7 @@ const maxOffset = math.MaxInt64
 func parsePart(body []byte) (*part, error) {
 	d := field.NewReader(body[1:])
 	flags := d.Byte()
-	p := &part{last: flags == 1, number: d.UvarintUpTo(math.MaxUint32), nextPartition: uint32(d.UvarintUpTo(math.MaxUint32)), plainEnd: d.UvarintUpTo(maxOffset) - 1}
+	p := &part{level: LevelIn(body), last: flags&1 == 1, number: d.UvarintUpTo(math.MaxUint32), nextPartition: uint32(d.UvarintUpTo(math.MaxUint32)), plainEnd: d.UvarintUpTo(maxOffset) - 1}
 	p.ids = idSpace{origin: d.UvarintUpTo(serials - 1), skipped: d.UvarintUpTo(math.MaxInt64)}
 	if p.number == 0 {
 		l, uncertainty := &p.limits, int64(d.UvarintUpTo(math.MaxInt64))
@@ -144,7 +145,7 @@ func parsePart(body []byte) (*part, error) {
 		}
 		p.producers = append(p.producers, q)
 	}
-	if d.Failed() || flags > 1 {
+	if d.Failed() {
 		return nil, fmt.Errorf("%w: part of a checkpoint", ErrMalformed)
 	}
 	return p, nil
@@ -174,7 +175,7 @@ func (c *Catalog) Part(first bool, maxBytes int) (body []byte, last bool) {
 		c.cursor = cursor{}
 	}
 	at := &c.cursor
-	p := part{number: at.parts, nextPartition: c.added.nextPartition, plainEnd: c.added.plainEnd, ids: c.added.ids}
+	p := part{level: c.added.level, number: at.parts, nextPartition: c.added.nextPartition, plainEnd: c.added.plainEnd, ids: c.added.ids}
 	later := c.notCommitted(p.number == 0)
 	if p.number == 0 {
 		p.limits, p.marks = c.added.limits, later.marks
@@ -281,7 +282,7 @@ func (c *Catalog) addPart(e *storage.Entry) error {
 		s.limits = p.limits
 		op.marks = p.marks
 	}
-	s.ids = p.ids // Refound changes them
+	s.ids, s.level = p.ids, max(s.level, p.level) // Refound changes them
 	if !s.complete {
 		s.nextPartition, s.plainEnd = p.nextPartition, min(s.plainEnd, p.plainEnd)
 		if s.firstPart != 0 {

@@ -8,6 +8,7 @@ import (
 
 	pb "go.etcd.io/raft/v3/raftpb"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/internal/field"
 	"github.com/zue-log/zue/storage"
 )
@@ -138,6 +139,7 @@ func (m *Message) Encode(reserve int) [][]byte {
 	case KindReport:
 		r := &m.Report
 		b = appendUvarints(b, r.First, r.Commit, r.End, r.Last, uint64(r.Clock), r.Compacted, r.Since, uint64(r.Room), r.Checkpoint)
+		b = append(b, byte(r.MaxLevel))
 	case KindFetch, KindCopy:
 		b = appendUvarints(b, m.FirstIndex, m.LastIndex)
 	case KindStored:
@@ -558,7 +560,7 @@ func (r *messageReader) report() Report {
 	if s.Room = Room(r.Byte()); s.Room > RoomForNone {
 		r.Fail("room is more than 2")
 	}
-	s.Checkpoint = r.Uvarint()
+	s.Checkpoint, s.MaxLevel = r.Uvarint(), catalog.Level(r.Byte())
 	return s
 }
 

@@ -10,7 +10,6 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 
 	"github.com/zue-log/zue/replication/internal/field"
-	"github.com/zue-log/zue/storage"
 )
 
 // How the nodes know each other. Each node has the list of all nodes with their addresses in its state, so that it can
@@ -108,11 +107,11 @@ func readIndexedList(r *field.Reader) nodeList {
 
 // listIn returns the encoded list in an entry of raft, or nil.
 func listIn(e *pb.Entry) []byte {
-	data := e.GetData()
-	if e.GetType() != pb.EntryNormal || len(data) <= EnvelopeBytes || storage.Kind(data[0]) != storage.KindControl || data[EnvelopeBytes] != controlNodes {
+	body := controlIn(e)
+	if len(body) == 0 || body[0] != controlNodes {
 		return nil
 	}
-	return data[EnvelopeBytes+1:]
+	return body[1:]
 }
 
 // Nodes returns the list of nodes, sorted by ID. A node that is in no cluster yet has the one of its configuration. The

@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -106,6 +107,11 @@ func (c *Caller) AddNode(id uint16, address, reached string) error {
 	return c.changeCluster(func(ctx context.Context) error {
 		return c.broker.Cluster.Add(ctx, core.Node{ID: core.NodeID(id), Address: address}, reached)
 	})
+}
+
+// RaiseLevel raises the cluster's format level.
+func (c *Caller) RaiseLevel(level uint8) error {
+	return c.changeCluster(func(ctx context.Context) error { return c.broker.Node.RaiseLevel(ctx, catalog.Level(level)) })
 }
 
 // Chain describes the entry with the record at a global offset, in the log of this node. It is for administrators.

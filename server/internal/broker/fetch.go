@@ -284,7 +284,8 @@ func (f *Fetch) read() {
 			first = p
 		}
 		f.next[i] = catalog.Position{Partition: p.Ref.number, Offset: p.Next}
-		f.final = f.final || full || p.Err != nil || p.Next < p.End
+		removed := p.Bytes == 0 && p.Next > p.Offset // the client has to move on
+		f.final = f.final || full || removed || p.Err != nil || p.Next < p.End
 		if !all && p.Err == nil && p.Offset == p.End {
 			continue
 		}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/cluster"
 	"github.com/zue-log/zue/server/internal/limit"
@@ -34,6 +35,7 @@ func (c *Caller) Status() (wire.Status, error) {
 		LastIndex: m.LastIndex, DurableIndex: m.DurableIndex, Segments: m.Segments, FileBytes: m.FileBytes,
 		MaxConnections: b.Limits.Plan.Connections, Topics: wire.TopicsStatus{MaxPartitions: b.Limits.Plan.Partitions}, Limits: b.limitsStatus(),
 	}
+	st.FormatLevel, st.MaxFormatLevel = uint8(b.catalog.Level()), uint8(catalog.MaxLevel)
 	st.Topics.Count, st.Topics.Partitions = b.catalog.Counts()
 	for _, l := range c.Busiest(busiestTopics) {
 		if l.Records > 0 {

@@ -53,6 +53,7 @@ var requests = [256]request{
 	wire.TypeTransferRequest:        {onAnyNode, onLog(wire.ParseTransferRequest, reply(transfer))},
 	wire.TypeRemoveRequest:          {onAnyNode, onLog(wire.ParseRemoveRequest, reply(removeNodes))},
 	wire.TypeAddNodeRequest:         {onAnyNode, onLog(wire.ParseAddNodeRequest, reply(addNode))},
+	wire.TypeRaiseLevelRequest:      {onAnyNode, onLog(wire.ParseRaiseLevelRequest, reply(raiseLevel))},
 	wire.TypeSnapshotRequest:        {onAnyNode, onLog(wire.ParseSnapshotRequest, (*session).snapshot)},
 	wire.TypeSnapshotReadRequest:    {onAnyNode, onLog(wire.ParseSnapshotReadRequest, (*session).readSnapshot)},
 	wire.TypePeerHello:              {beforeLogin, (*session).refusePeer},
@@ -154,4 +155,8 @@ func removeNodes(c *broker.Caller, m wire.RemoveRequest) (wire.RemoveResponse, e
 
 func addNode(c *broker.Caller, m wire.AddNodeRequest) (wire.AddNodeResponse, error) {
 	return wire.AddNodeResponse{}, c.AddNode(m.Node, m.Address, m.Leader)
+}
+
+func raiseLevel(c *broker.Caller, m wire.RaiseLevelRequest) (wire.RaiseLevelResponse, error) {
+	return wire.RaiseLevelResponse{}, c.RaiseLevel(m.Level)
 }

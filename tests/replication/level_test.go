@@ -1,0 +1,181 @@
+package replication
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/tests/harness"
+)
+
+// tooOld is what a program of level 1 says about a log of level 2.
+const tooOld = "format level 2, but this program knows only levels up to 1: install a newer program"
+
+// level2Server returns the path of a zue-server that knows format level 2. Without Bazel, it builds one.
+func level2Server(t *testing.T) string {
+	if path := os.Getenv("ZUE_SERVER_LEVEL2"); path != "" {
+		return filepath.Join(os.Getenv("TEST_SRCDIR"), path)
+	}
+	path := filepath.Join(t.TempDir(), "zue-server")
+	out, err := exec.Command("go", "build", "-tags", "level2", "-o", path, "github.com/zue-log/zue/server/zue-server").CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	return path
+}
+
+// install makes the node use another zue-server from its next start on.
+func (n *node) install(program string) {
+	n.Launch = func(cmd *exec.Cmd) error {
+		cmd.Path = program
+		return cmd.Start()
+	}
+}
+
+// ask runs a command of zue-client for the node.
+func (n *node) ask(command, subcommand string, args ...string) harness.Result {
+	n.t.Helper()
+	return run(n.t, append([]string{command, subcommand, n.Host, strconv.Itoa(n.Port)}, args...)...)
+}
+
+// requireTooOld starts the node, and expects that it exits because of the format level.
+func (n *node) requireTooOld() {
+	n.t.Helper()
+	before := len(n.Log.String())
+	n.Start()
+	select {
+	case <-n.Done:
+	case <-time.After(clusterTimeout):
+		n.t.Fatal("the old program still runs")
+	}
+	require.False(n.t, n.Cmd.ProcessState.Success())
+	require.Contains(n.t, n.Log.String()[before:], tooOld)
+	n.Process = nil
+}
+
+// filesIn returns the contents of all files in a directory by their names, and of directories next to it with longer names.
+func filesIn(t *testing.T, dir string) map[string]string {
+	names, err := filepath.Glob(dir + "*/*")
+	require.NoError(t, err)
+	require.NotEmpty(t, names)
+	files := map[string]string{}
+	for _, name := range names {
+		b, err := os.ReadFile(name)
+		require.NoError(t, err)
+		files[name] = string(b)
+	}
+	return files
+}
+
+func TestFormatLevel(t *testing.T) {
+	newer := level2Server(t)
+	t.Run("cluster", func(t *testing.T) { testLevelOfCluster(t, newer) })
+	t.Run("single server", func(t *testing.T) { testLevelOfSingleServer(t, newer) })
+}
+
+func testLevelOfCluster(t *testing.T, newer string) {
+	c := newCluster(t, 3, "")
+	c.waitHealthy()
+	l := c.startLoad(4)
+	first, last := c.nodes[0], c.nodes[2]
+	change := func(n *node, program string) {
+		l.waitAppends(20)
+		n.Stop()
+		n.install(program)
+		n.Start()
+		c.waitHealthy()
+	}
+	raiseUntil := func(output string) { // a new leader first needs the reports of its followers
+		t.Helper()
+		c.eventually(output, func() error {
+			if r := first.ask("cluster", "raise-level", "2"); !strings.Contains(r.Stdout+r.Stderr, output) {
+				return fmt.Errorf("%+v", r)
+			}
+			return nil
+		})
+	}
+	for _, n := range c.nodes {
+		change(n, newer)
+	}
+	require.Contains(t, first.ask("topic", "create", "a:b").Stderr, "this name needs level 2, not 1")
+	change(last, harness.Server) // the way back is open
+	raiseUntil("node 3 knows only levels up to 1: upgrade it first")
+	require.Regexp(t, `format level 1\n(?s:.*)\n2 .* 2\n3 .* 1\n`, run(t, "status", first.Host, strconv.Itoa(first.Port)).Stdout)
+
+	change(last, newer)
+	raiseUntil("the format level is 2")
+	require.Zero(t, first.ask("topic", "create", "a:b").Code)
+	require.Contains(t, first.ask("cluster", "raise-level", "1").Stderr, "never falls")
+	c.eventually("level 2 on node 3", func() error {
+		st, err := last.status()
+		if err == nil && st.FormatLevel != 2 {
+			err = fmt.Errorf("it has level %d", st.FormatLevel)
+		}
+		return err
+	})
+
+	last.Kill()
+	last.install(harness.Server)
+	before := filesIn(t, last.Dir)
+	last.requireTooOld()
+	require.True(t, maps.Equal(before, filesIn(t, last.Dir)), "the old program has changed the directory")
+	last.Wipe()
+	last.requireTooOld()
+	last.install(newer)
+	l.waitAppends(20)
+	l.check()
+}
+
+func testLevelOfSingleServer(t *testing.T, newer string) {
+	c := &cluster{t: t}
+	n := c.add(nil)
+	startAt := func(level uint8) {
+		t.Helper()
+		n.install(newer)
+		n.Start()
+		c.waitHealthy()
+		st, err := n.status()
+		require.NoError(t, err)
+		require.Equal(t, level, st.FormatLevel)
+	}
+	startAt(1)
+	require.NoError(t, n.client().RaiseLevel(t.Context(), 2))
+	_, err := n.client().Append(t.Context(), nil, []byte("v"))
+	require.NoError(t, err)
+	backup := filepath.Join(t.TempDir(), "backup")
+	require.Zero(t, run(t, "backup", n.Host, strconv.Itoa(n.Port), backup).Code)
+	n.Kill()
+	n.install(harness.Server)
+	before := filesIn(t, n.Dir)
+	n.requireTooOld()
+	require.True(t, maps.Equal(before, filesIn(t, n.Dir)), "the old program has changed the directory")
+	startAt(2)
+	n.Stop()
+
+	rebuild := func(args ...string) {
+		t.Helper()
+		out, err := exec.Command(harness.Server, args...).CombinedOutput()
+		require.Error(t, err)
+		require.Contains(t, string(out), tooOld)
+		out, err = exec.Command(newer, args...).CombinedOutput()
+		require.NoError(t, err, "%s", out)
+		n.install(harness.Server)
+		n.requireTooOld()
+		startAt(2)
+		n.Stop()
+	}
+	n.Wipe()
+	rebuild("restore", backup, n.Dir)
+	state := filepath.Join(n.Dir, "state")
+	info, err := os.Stat(state)
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(state, bytes.Repeat([]byte("x"), int(info.Size())), 0o600))
+	rebuild("salvage", n.Dir, "--yes") // only the checkpoint has the level
+}
