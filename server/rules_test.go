@@ -184,6 +184,18 @@ func TestEachReadRepairs(t *testing.T) {
 	}
 }
 
+// A fetch finds damage also in a long entry that was read before.
+func TestFetchVerifiesEachTime(t *testing.T) {
+	k := startCluster(t, 3)
+	p, value := k.leader().dial(), strings.Repeat("a", 10_000)
+	p.append(value)
+	k.whole(1)
+	for range 2 {
+		require.Equal(t, []string{value}, valuesOf(t, p.fetch(fetchOne{MaxBytes: 1}), 0))
+		damage(t, k.leader().dir)
+	}
+}
+
 // Forwarded requests use the connections between the nodes, so they need no place among the leader's clients.
 func TestForwardingNeedsNoConnection(t *testing.T) {
 	k := startCluster(t, 3, func(o *MemberOptions) { o.Server.MaxConnections = 3 })

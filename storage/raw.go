@@ -120,46 +120,68 @@ func (s *segment) raw(offset, end uint64, maxBytes int) (raw RawEntries, err err
 }
 
 // ReadData is like [Log.ReadPartition] for the entries of [KindData], each of which is one batch. Their offsets are global
-// ones. It finds and verifies the entries as [Log.ReadRaw] does, and has its errors; but an offset before the first one
-// means the first one.
+// ones. limit must be the first offset of an entry, or the end offset. Unlike [Log.Read], it verifies a long entry each time.
 func (l *Log) ReadData(dst []PartitionBatch, offset, limit uint64, maxBytes int) ([]PartitionBatch, Lease, error) {
-	for offset = max(offset, l.FirstOffset()); offset < limit; {
-		raw, lease, err := l.ReadRaw(offset, limit, maxBytes)
-		if first := l.FirstOffset(); errors.Is(err, ErrOutOfRange) && offset < first {
-			offset = first // segments were removed in the meantime
-			continue
+	var out []PartitionBatch
+	s, err := l.consistent(func() (*segment, error) {
+		out = dst
+		end := min(limit, l.end.Load())
+		for next := max(offset, l.FirstOffset()); next < end; next = max(next, l.FirstOffset()) {
+			s, err := l.holder(next)
+			if errors.Is(err, ErrOutOfRange) && next < l.FirstOffset() {
+				continue // the segment was removed in the meantime
+			}
+			if err == nil {
+				out, next, err = s.data(dst, next, end, maxBytes)
+			}
+			if err != nil || len(out) > len(dst) {
+				return s, err
+			}
+			Lease{s}.Release()
 		}
-		if err != nil || len(raw.Bytes) == 0 {
-			return dst, Lease{}, err
-		}
-		batches, err := appendData(dst, raw.Bytes, lease.s.path)
-		if err == nil && len(batches) > len(dst) {
-			return batches, lease, nil
-		}
-		lease.Release()
-		if err != nil || raw.Next <= offset {
-			return dst, Lease{}, err
-		}
-		offset = raw.Next // a cleaned segment has only control entries left here
+		return nil, nil
+	})
+	if err != nil {
+		return dst, Lease{}, l.readError(offset, s, err)
 	}
-	return dst, Lease{}, nil
+	return out, Lease{s}, nil
 }
 
-// appendData appends at most maxRead batches from verified entries in the mapped file at path.
-func appendData(dst []PartitionBatch, entries []byte, path string) (_ []PartitionBatch, err error) {
-	defer catchFault(path, &err, debug.SetPanicOnFault(true))
-	for most := len(dst) + maxRead; len(entries) >= layout.EntryHeaderSize && len(dst) < most; {
-		h := layout.DecodeEntryHeader(entries)
-		size := layout.EntrySize(h.BodyLen)
-		if size > int64(len(entries)) {
-			return nil, &FaultError{Path: path} // the kernel has read the page again, and got other bytes
-		}
-		if h.Kind == layout.KindData {
-			dst = append(dst, PartitionBatch{Offset: h.Offset, Checksum: h.BodyCRC, Body: entries[layout.EntryHeaderSize:][:h.BodyLen]})
-		}
-		entries = entries[size:]
+// data implements ReadData for a segment. Only in a cleaned segment, it may find no batch; then there is none before next.
+func (s *segment) data(dst []PartitionBatch, offset, end uint64, maxBytes int) (out []PartitionBatch, next uint64, err error) {
+	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+	limit := s.end.Load()
+	pos, _, err := s.locate(offset, limit)
+	if err != nil {
+		return dst, 0, err
 	}
-	return dst, nil
+	var last layout.EntryHeader
+	for out = dst; pos < limit && len(out)-len(dst) < maxRead; pos += layout.EntrySize(last.BodyLen) {
+		if len(out) > len(dst) && (pos+layout.EntryHeaderSize > limit || int(layout.DecodeEntryHeader(s.b[pos:]).BodyLen) > maxBytes) {
+			break
+		}
+		h, body, err := layout.ParseEntry(s.b[pos:limit], s.seed)
+		switch {
+		case err != nil:
+		case last.Index == 0:
+			err = s.reaches(&h, offset)
+		default:
+			err = h.Continues(last.After(), s.cleaned)
+		}
+		switch {
+		case err != nil && len(out) == len(dst):
+			return dst, 0, s.corrupt(pos, h.Index, offset, err)
+		case err != nil || h.Offset >= end || h.Kind == layout.KindBatches: // a read that starts at a damaged entry returns the error
+			return out, end, nil
+		case h.Kind == layout.KindData:
+			out, maxBytes = append(out, PartitionBatch{Offset: h.Offset, Checksum: h.BodyCRC, Body: body}), maxBytes-len(body)
+		}
+		last = h
+	}
+	if s.cleaned {
+		return out, s.last.Offset, nil
+	}
+	return out, end, nil
 }
 
 // WaitFor waits until the end offset is greater than offset. Otherwise it returns the error of ctx, or ErrClosed.

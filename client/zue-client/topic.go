@@ -13,6 +13,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/progress"
+	"github.com/zue-log/zue/net/wire"
 )
 
 const topicCommands = "create, list, describe, alter, trim, copy or delete"
@@ -162,25 +163,31 @@ func (a *app) confirm(ctx context.Context, question string) error {
 }
 
 func (a *app) listTopicsCommand() *cobra.Command {
-	return &cobra.Command{
+	var all bool
+	cmd := &cobra.Command{
 		Use:   "list <host> <port>",
-		Short: "List all topics",
-		Long:  "list prints the names of all topics, one on each line. With --json, it also prints their numbers of partitions.",
+		Short: "List the topics",
+		Long:  "list prints the names of the topics, one on each line. With --json, it also prints their numbers of partitions.",
 		Example: `  zue-client topic list 127.0.0.1 9000
   zue-client topic list 127.0.0.1 9000 --json`,
 		Args: wantArgs("host", "port"),
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
-			return a.listTopics(cmd.Context(), s)
+			return a.listTopics(cmd.Context(), s, all)
 		}),
 	}
+	cmd.Flags().BoolVar(&all, "all", false, "also list the server's own topics, such as "+wire.OffsetsTopic)
+	return cmd
 }
 
-func (a *app) listTopics(ctx context.Context, s server) error {
+func (a *app) listTopics(ctx context.Context, s server, all bool) error {
 	return a.withClient(ctx, s, s.reading(), func(ctx context.Context, c *client.Client) error {
 		var out bytes.Buffer
 		for topic, err := range c.Topics(ctx) {
 			if err != nil {
 				return err
+			}
+			if wire.ReservedTopic(topic.Name()) && !all {
+				continue
 			}
 			if !a.json {
 				fmt.Fprintln(&out, printable(topic.Name()))

@@ -62,7 +62,7 @@ const (
 	// FormatNone means that there are no records.
 	FormatNone Format = 0
 	// FormatEntries means whole entries of the log, as in a segment file: see storage/FORMAT.md. Their offsets are global
-	// offsets. The server uses it for [WholeLog], and for partition 0 as long as its offsets equal the global ones.
+	// offsets. The server uses it only for [WholeLog].
 	FormatEntries Format = 1
 	// FormatBatches means Kafka record batches of the partition, each with its whole header.
 	FormatBatches Format = 2

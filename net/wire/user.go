@@ -95,14 +95,6 @@ type UserChangeRequest struct {
 	Name       string
 	Credential scram.Credential // only for UserAdd and UserPassword
 	Grant      Grant            // only for UserGrant and UserRevoke
-	// By is set by a node that passes a user's request to the leader. Servers ignore it unless the sender has logged in with a key.
-	By Author
-}
-
-// Author is the user that has asked for a change. The zero value stands for a key.
-type Author struct {
-	Name string
-	Salt [scram.SaltSize]byte // of the credential that the user has logged in with
 }
 
 // UserChangeResponse says that the change is committed.
@@ -137,9 +129,6 @@ func (m UserChangeRequest) AppendTo(dst []byte) []byte {
 		b = append(append(b, c.StoredKey[:]...), c.ServerKey[:]...)
 	case UserGrant, UserRevoke:
 		b = m.Grant.appendTo(b)
-	}
-	if m.By.Name != "" {
-		b = append(appendBytes(b, []byte(m.By.Name)), m.By.Salt[:]...)
 	}
 	return appendFrame(dst, TypeUserChangeRequest, b)
 }
@@ -197,12 +186,6 @@ func ParseUserChangeRequest(payload []byte) (UserChangeRequest, error) {
 	case UserDelete:
 	default:
 		p.fail(fmt.Sprintf("operation %d: must be %d to %d", m.Op, UserAdd, UserRevoke))
-	}
-	if len(p.b) > 0 {
-		if m.By.Name = p.text("author", MaxUserName); m.By.Name == "" {
-			p.fail("the author has no name")
-		}
-		copy(m.By.Salt[:], p.take(scram.SaltSize, "salt of the author"))
 	}
 	return m, p.end()
 }

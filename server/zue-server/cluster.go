@@ -113,7 +113,7 @@ func (c *config) listenHost(ctx context.Context) (string, error) {
 		node, _ := c.cluster.conf.Node(c.cluster.self)
 		return ownAddress(ctx, fmt.Sprintf("host %s of node %d in %s", node.Host, node.ID, c.cluster.path), node.Host, hosts)
 	}
-	address, what := c.advertise, "--advertise "+c.advertise
+	address, what := c.member.Advertise, "--advertise "+c.member.Advertise
 	if address == "" {
 		if address = server.Address(c.dataDir); address == "" {
 			return defaultListen, nil

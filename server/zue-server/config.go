@@ -30,37 +30,21 @@ const envPrefix = "ZUE_"
 
 // config holds the settings of the command line and the environment.
 type config struct {
-	port       uint16
-	dataDir    string
-	listen     string
-	sync       string
-	cluster    *clusterConfig // nil without a cluster.conf
-	join       uint16         // number of a new node; 0: not set
-	advertise  string
-	secretFile string
-	tls        server.TLSOptions
-	tlsMode    string
-	listenSet  bool      // by flag or environment
-	warnings   []warning // logged when the server starts
+	member server.MemberOptions // most flags set it directly
 
-	protocols, httpHosts []string
-	autoCreate           bool
-	pprof                bool
-
+	// The flags that need a conversion.
+	port                uint16
+	dataDir, listen     string
+	listenSet           bool           // by flag or environment
+	cluster             *clusterConfig // nil without a cluster.conf
+	join                uint16         // number of a new node; 0: not set
+	sync, compression   string
+	secretFile, tlsMode string
+	protocols           []string
+	autoCreate          bool
 	logFormat, logLevel string
-	compression         string
-	segmentSize         size
-	retentionSize       size
-	retentionAge        time.Duration
-	cleanInterval       time.Duration
-	maxDowntime         time.Duration
-	maxMemory           size
-	scrubInterval       time.Duration
-	scrubRate           size
-	catchUpRate         size
 
-	storage storage.Options
-	server  server.Options
+	warnings []warning // logged when the server starts
 }
 
 // warning is a log line.
@@ -98,34 +82,34 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.SortFlags = false
 	f.StringVar(&c.sync, "sync", "always", "`policy` for syncing appends to disk: always (before acknowledging them), never, or an interval such as interval=50ms")
 	f.StringVar(&c.listen, "listen", "", "`address` to listen on (default 127.0.0.1, or the host at which other nodes reach this one)")
-	f.StringVar(&c.advertise, "advertise", "", "`host:port` at which other nodes and clients reach this server (default as in cluster.conf, or in the cluster)")
+	f.StringVar(&c.member.Advertise, "advertise", "", "`host:port` at which other nodes and clients reach this server (default as in cluster.conf, or in the cluster)")
 	f.Uint16Var(&c.join, "join", 0, "start a new node with this `number`, which waits until \"zue-client cluster add\" adds it to a cluster")
 	f.StringSliceVar(&c.protocols, "protocols", []string{"zue", "http", "kafka"}, "`protocols` that the port serves: zue, and optionally http and kafka")
 	f.BoolVar(&c.autoCreate, "auto-create-topics", true, "create topics when Kafka clients first use them")
-	f.StringSliceVar(&c.httpHosts, "http-host", nil, "`name` under which browsers reach this server, besides its IP addresses")
-	f.BoolVar(&c.pprof, "pprof", false, "serve Go's profiles at /debug/pprof/")
+	f.StringSliceVar(&c.member.HTTPHosts, "http-host", nil, "`name` under which browsers reach this server, besides its IP addresses")
+	f.BoolVar(&c.member.Pprof, "pprof", false, "serve Go's profiles at /debug/pprof/")
 	f.StringVar(&c.secretFile, "cluster-secret-file", "", "`file` with the secret that the nodes of the cluster share")
-	f.StringVar(&c.tls.CertFile, "tls-cert", "", "`file` with this server's certificate; turns TLS on")
-	f.StringVar(&c.tls.KeyFile, "tls-key", "", "`file` with the private key of the certificate")
-	f.StringVar(&c.tls.CAFile, "tls-ca", "", "`file` with the authorities that sign the certificates of nodes")
+	f.StringVar(&c.member.TLS.CertFile, "tls-cert", "", "`file` with this server's certificate; turns TLS on")
+	f.StringVar(&c.member.TLS.KeyFile, "tls-key", "", "`file` with the private key of the certificate")
+	f.StringVar(&c.member.TLS.CAFile, "tls-ca", "", "`file` with the authorities that sign the certificates of nodes")
 	f.StringVar(&c.tlsMode, "tls", "", "`mode` of TLS: required, or optional while a cluster changes over (default required with --tls-cert)")
-	c.segmentSize = storage.DefaultSegmentBytes
-	f.Var(&c.segmentSize, "segment-size", "size of a segment file, 16KiB to 1GiB")
-	f.DurationVar(&c.storage.SegmentAge, "segment-age", 0, "start a new segment after this time, so that removed records free disk space sooner (default never)")
-	f.Var(&c.retentionSize, "retention-size", "default of retention.bytes: remove the oldest records of a partition while it is larger than this (default never)")
-	f.DurationVar(&c.retentionAge, "retention-age", 0, "default of retention.ms: remove records that are older than this (default never)")
-	f.DurationVar(&c.cleanInterval, "clean-interval", server.DefaultCleanInterval, "look for records to remove this often")
-	f.DurationVar(&c.maxDowntime, "max-downtime", server.DefaultMaxDowntime, "keep removed records this long for a node that is down; after that, it copies the whole remaining log")
-	f.DurationVar(&c.server.OffsetsRetention, "offsets-retention", server.DefaultOffsetsRetention, "keep the committed offsets of a consumer group without members this long")
+	c.member.Storage.SegmentBytes = storage.DefaultSegmentBytes
+	f.Var((*size)(&c.member.Storage.SegmentBytes), "segment-size", "size of a segment file, 16KiB to 1GiB")
+	f.DurationVar(&c.member.Storage.SegmentAge, "segment-age", 0, "start a new segment after this time, so that removed records free disk space sooner (default never)")
+	f.Var((*size)(&c.member.RetentionBytes), "retention-size", "default of retention.bytes: remove the oldest records of a partition while it is larger than this (default never)")
+	f.DurationVar(&c.member.RetentionAge, "retention-age", 0, "default of retention.ms: remove records that are older than this (default never)")
+	f.DurationVar(&c.member.CleanInterval, "clean-interval", server.DefaultCleanInterval, "look for records to remove this often")
+	f.DurationVar(&c.member.MaxDowntime, "max-downtime", server.DefaultMaxDowntime, "keep removed records this long for a node that is down; after that, it copies the whole remaining log")
+	f.DurationVar(&c.member.Server.OffsetsRetention, "offsets-retention", server.DefaultOffsetsRetention, "keep the committed offsets of a consumer group without members this long")
 	f.StringVar(&c.compression, "compression", "none", "`codec` for records that clients send one by one: none, gzip, snappy, lz4, zstd")
-	f.IntVar(&c.storage.IndexInterval, "index-interval", storage.DefaultIndexInterval, "add an index entry after this many `bytes` of log, 64 to 1048576")
-	f.IntVar(&c.server.MaxConnections, "max-connections", 0, "maximum `number` of client connections (default 20000, or 5000 with TLS; fewer with less than 512MiB of --max-memory)")
-	f.IntVar(&c.server.MaxPartitions, "max-partitions", server.DefaultMaxPartitions, "maximum `number` of partitions of all topics together")
-	f.Var(&c.maxMemory, "max-memory", "memory from which the limits for requests, groups and replication follow (default 512MiB, or 3/4 of the cgroup's limit if that is less)")
-	c.scrubRate, c.catchUpRate = server.DefaultScrubRate, replication.DefaultCatchUpRate
-	f.DurationVar(&c.scrubInterval, "scrub-interval", server.DefaultScrubInterval, "check the whole log for damage this often; 0: never")
-	f.Var(&c.scrubRate, "scrub-rate", "bytes per second that the check for damage reads")
-	f.Var(&c.catchUpRate, "catch-up-rate", "bytes per second sent to lagging followers while clients are appending")
+	f.IntVar(&c.member.Storage.IndexInterval, "index-interval", storage.DefaultIndexInterval, "add an index entry after this many `bytes` of log, 64 to 1048576")
+	f.IntVar(&c.member.Server.MaxConnections, "max-connections", 0, "maximum `number` of client connections (default 20000, or 5000 with TLS; fewer with less than 512MiB of --max-memory)")
+	f.IntVar(&c.member.Server.MaxPartitions, "max-partitions", server.DefaultMaxPartitions, "maximum `number` of partitions of all topics together")
+	f.Var((*size)(&c.member.Server.MaxMemory), "max-memory", "memory from which the limits for requests, groups and replication follow (default 512MiB, or 3/4 of the cgroup's limit if that is less)")
+	c.member.Server.ScrubRate, c.member.CatchUpRate = server.DefaultScrubRate, replication.DefaultCatchUpRate
+	f.DurationVar(&c.member.Server.ScrubInterval, "scrub-interval", server.DefaultScrubInterval, "check the whole log for damage this often; 0: never")
+	f.Var((*size)(&c.member.Server.ScrubRate), "scrub-rate", "bytes per second that the check for damage reads")
+	f.Var((*size)(&c.member.CatchUpRate), "catch-up-rate", "bytes per second sent to lagging followers while clients are appending")
 	f.StringVar(&c.logFormat, "log-format", "text", "`format` of log lines: text, json")
 	f.StringVar(&c.logLevel, "log-level", "info", "lowest `level` of log lines: debug, info, warn, error")
 }
@@ -218,27 +202,29 @@ func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) err
 	if c.listen == "" {
 		c.listen = defaultListen
 	}
-	c.storage.Sync, err = storage.ParseSyncPolicy(c.sync)
+	c.member.Storage.Sync, err = storage.ParseSyncPolicy(c.sync)
 	check(err == nil, "sync", mustBeSync)
-	c.storage.Compression, err = batch.ParseCodec(c.compression)
+	c.member.Storage.Compression, err = batch.ParseCodec(c.compression)
 	check(err == nil, "compression", "must be none, gzip, snappy, lz4 or zstd")
 	var level slog.Level
 	check(level.UnmarshalText([]byte(c.logLevel)) == nil, "log-level", mustBeLevel)
 	check(c.logFormat == "text" || c.logFormat == "json", "log-format", "must be text or json")
 	logger := newLogger(c.logFormat, level, stderr)
-	c.storage.Logger, c.server.Logger = logger, logger
+	c.member.Storage.Logger, c.member.Server.Logger = logger, logger
 	c.readNumbers(check)
 	c.readTLS(check, len(args) == 4 || c.join != 0)
 	check(slices.Contains(c.protocols, "zue") && !slices.ContainsFunc(c.protocols, func(p string) bool { return !slices.Contains([]string{"zue", "http", "kafka"}, p) }),
 		"protocols", "must be zue, and optionally http and kafka, separated by commas")
-	c.server.NoKafka, c.server.NoAutoCreate = !slices.Contains(c.protocols, "kafka"), !c.autoCreate
+	c.member.NoHTTP = !slices.Contains(c.protocols, "http")
+	c.member.Server.NoKafka, c.member.Server.NoAutoCreate = !slices.Contains(c.protocols, "kafka"), !c.autoCreate
 	if len(args) == 4 {
 		errs = append(errs, c.readCluster(args[2], args[3]))
 	}
 	check(c.join != 0 || !flags.Changed("join"), "join", "must be a number from 1 to %d", core.MaxNodeID)
 	check(c.join <= core.MaxNodeID, "join", "must be a number from 1 to %d", core.MaxNodeID)
 	check(c.join == 0 || len(args) == 2, "join", "leave out <cluster.conf> and <node_id>: the cluster tells the new node about the others")
-	if _, _, err := net.SplitHostPort(c.advertise); c.advertise != "" || flags.Changed("advertise") {
+	if c.member.Advertise != "" || flags.Changed("advertise") {
+		_, _, err := net.SplitHostPort(c.member.Advertise)
 		check(err == nil, "advertise", "must be a host and a port, such as log1.example:9001")
 	}
 	check(c.secretFile != "" || !flags.Changed("cluster-secret-file"), "cluster-secret-file", "must be the name of a file")
@@ -254,7 +240,7 @@ func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) err
 
 // readTLS checks the flags for TLS.
 func (c *config) readTLS(check func(ok bool, flag, format string, args ...any), inCluster bool) {
-	o := &c.tls
+	o := &c.member.TLS
 	check(slices.Contains([]string{"", "required", "optional"}, c.tlsMode), "tls", "must be required or optional")
 	for _, flag := range [][2]string{{"tls", c.tlsMode}, {"tls-key", o.KeyFile}, {"tls-ca", o.CAFile}} {
 		check(flag[1] == "" || o.CertFile != "", flag[0], "needs --tls-cert")
@@ -265,32 +251,30 @@ func (c *config) readTLS(check func(ok bool, flag, format string, args ...any), 
 	o.Optional = c.tlsMode == "optional"
 }
 
-// readNumbers checks the numeric flags and copies them to the options. For sizes and counts, 0 selects the default.
+// readNumbers checks the numeric flags. For sizes and counts, 0 selects the default.
 func (c *config) readNumbers(check func(ok bool, flag, format string, args ...any)) {
 	within := func(n, least, most int64) bool { return n == 0 || least <= n && n <= most }
-	check(within(int64(c.segmentSize), storage.MinSegmentBytes, storage.MaxSegmentBytes),
+	check(within(c.member.Storage.SegmentBytes, storage.MinSegmentBytes, storage.MaxSegmentBytes),
 		"segment-size", "must be between %v and %v", size(storage.MinSegmentBytes), size(storage.MaxSegmentBytes))
-	check(within(int64(c.storage.IndexInterval), storage.MinIndexInterval, storage.MaxIndexInterval),
+	check(within(int64(c.member.Storage.IndexInterval), storage.MinIndexInterval, storage.MaxIndexInterval),
 		"index-interval", "must be between %d and %d", storage.MinIndexInterval, storage.MaxIndexInterval)
 	const age = "must be at least 1ms, or 0 for never"
-	check(within(int64(c.storage.SegmentAge), int64(time.Millisecond), math.MaxInt64), "segment-age", age)
-	check(within(int64(c.retentionAge), int64(time.Millisecond), math.MaxInt64), "retention-age", age)
+	check(within(int64(c.member.Storage.SegmentAge), int64(time.Millisecond), math.MaxInt64), "segment-age", age)
+	check(within(int64(c.member.RetentionAge), int64(time.Millisecond), math.MaxInt64), "retention-age", age)
 	const interval = "must be at least 1ms"
-	check(c.cleanInterval >= time.Millisecond, "clean-interval", interval)
-	check(c.maxDowntime >= time.Millisecond, "max-downtime", interval)
-	check(c.server.OffsetsRetention >= time.Millisecond, "offsets-retention", interval)
-	check(c.server.MaxConnections >= 0, "max-connections", "must be at least 1")
-	check(c.server.MaxPartitions >= 0, "max-partitions", "must be at least 1")
-	check(within(int64(c.maxMemory), server.MinMaxMemory, maxMaxMemory), "max-memory", "must be between %v and %v", size(server.MinMaxMemory), size(maxMaxMemory))
-	check(c.scrubInterval >= 0, "scrub-interval", "must not be negative")
+	check(c.member.CleanInterval >= time.Millisecond, "clean-interval", interval)
+	check(c.member.MaxDowntime >= time.Millisecond, "max-downtime", interval)
+	check(c.member.Server.OffsetsRetention >= time.Millisecond, "offsets-retention", interval)
+	check(c.member.Server.MaxConnections >= 0, "max-connections", "must be at least 1")
+	check(c.member.Server.MaxPartitions >= 0, "max-partitions", "must be at least 1")
+	check(within(c.member.Server.MaxMemory, server.MinMaxMemory, maxMaxMemory), "max-memory", "must be between %v and %v", size(server.MinMaxMemory), size(maxMaxMemory))
+	check(c.member.Server.ScrubInterval >= 0, "scrub-interval", "must not be negative")
 
-	c.storage.SegmentBytes = int64(c.segmentSize)
-	c.server.MaxMemory, c.server.ScrubRate = int64(c.maxMemory), int64(c.scrubRate)
-	if c.maxMemory == 0 {
-		c.server.MaxMemory = defaultMemory(os.DirFS("/"))
+	if c.member.Server.MaxMemory == 0 {
+		c.member.Server.MaxMemory = defaultMemory(os.DirFS("/"))
 	}
-	if c.server.ScrubInterval = c.scrubInterval; c.scrubInterval == 0 {
-		c.server.ScrubInterval = -1 // never
+	if c.member.Server.ScrubInterval == 0 {
+		c.member.Server.ScrubInterval = -1 // never
 	}
 }
 

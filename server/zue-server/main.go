@@ -11,7 +11,6 @@ import (
 	"os/signal"
 	"runtime"
 	"runtime/debug"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -147,10 +146,10 @@ func checkArgs(cmd *cobra.Command, args []string) error {
 // serve runs the server until ctx ends or the server fails. It listens before it opens the log, so that it creates no
 // data directory if the port is in use. Clients that connect before the log is open wait.
 func serve(ctx context.Context, c config) error {
-	logger := c.server.Logger
-	limitRuntime(c.server.MaxMemory)
-	o := server.MemberOptions{Dir: c.dataDir, SecretFile: program.FromCaller(c.secretFile), TLS: c.tls, Advertise: c.advertise, CatchUpRate: int64(c.catchUpRate), Storage: c.storage, Server: c.server,
-		NoHTTP: !slices.Contains(c.protocols, "http"), HTTPHosts: c.httpHosts, Pprof: c.pprof, RetentionAge: c.retentionAge, RetentionBytes: int64(c.retentionSize), CleanInterval: c.cleanInterval, MaxDowntime: c.maxDowntime}
+	logger := c.member.Server.Logger
+	limitRuntime(c.member.Server.MaxMemory)
+	o := c.member
+	o.Dir, o.SecretFile = c.dataDir, program.FromCaller(c.secretFile)
 	if c.cluster != nil {
 		o.Conf, o.Self = c.cluster.conf, c.cluster.self
 	}

@@ -47,7 +47,8 @@ func (m *member) alive() { m.expires = m.group.after(m.Session) }
 
 // endJoin answers the join request that waits, if there is one.
 func (m *member) endJoin(err error) {
-	if g := m.group; m.joined != nil {
+	g := m.group
+	if m.joined != nil {
 		reply(g.machine, m.joined, g.answer(m), err)
 		m.joined = nil
 		g.joined--
@@ -56,7 +57,8 @@ func (m *member) endJoin(err error) {
 
 // endSync answers the sync request that waits, if there is one.
 func (m *member) endSync(err error) {
-	if g := m.group; m.synced != nil {
+	g := m.group
+	if m.synced != nil {
 		reply(g.machine, m.synced, SyncResponse{g.protocolType, g.protocol, m.Assignment}, err)
 		m.synced = nil
 		m.alive() // it could send no heartbeats while it waited
@@ -257,7 +259,8 @@ func (g *group) expect(id, owner string, d time.Duration) bool {
 	g.expected[id] = e
 	all := append(g.machine.unconfirmed[owner], e)
 	g.machine.unconfirmed[owner] = all
-	if oldest := all[0]; len(all) > maxUnconfirmed {
+	if len(all) > maxUnconfirmed {
+		oldest := all[0]
 		g.machine.update(oldest.group, func(g *group) { g.forget(oldest.id) })
 	}
 	return true
