@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/tests/harness"
@@ -407,4 +409,18 @@ $`, got.stdout)
 	c := wiretest.StartCluster(t, 2)
 	require.Equal(t, exitOK, at(t, c.Nodes[1], "topic create", "orders").code)
 	require.Contains(t, at(t, c.Nodes[1], "status", "").stdout, "\n\n2 topics with 2 partitions")
+}
+
+func TestListHidesReservedTopics(t *testing.T) {
+	m := wiretest.StartMember(t)
+	s := wiretest.Start(t, wiretest.Options{Member: m})
+	kafka, err := kgo.NewClient(kgo.SeedBrokers(m.Addr().String()))
+	require.NoError(t, err)
+	defer kafka.Close()
+	offsets := kadm.Offsets{}
+	offsets.AddOffset("default", 0, 0, -1)
+	require.NoError(t, kadm.NewClient(kafka).CommitAllOffsets(t.Context(), "g", offsets))
+	require.Equal(t, ok("default\n"), at(t, s, "topic list", ""))
+	require.Equal(t, ok("__consumer_offsets\ndefault\n"), at(t, s, "topic list", "--all"))
+	requireFailure(t, s, "only the server may change", at(t, s, "topic delete", "__consumer_offsets --yes"))
 }
