@@ -58,7 +58,7 @@ func TestKafkaRights(t *testing.T) {
 		for _, r := range requests { // straight to the node, or the client would give up after the metadata
 			a, err := reader.SeedBrokers()[0].Request(ctx, r)
 			require.NoError(t, err)
-			require.Contains(t, fmt.Sprintf("%+v", a), fmt.Sprintf("ErrorCode:%d ", want.Code), "%T", r)
+			require.Regexp(t, fmt.Sprintf(`ErrorCode:%d\b`, want.Code), fmt.Sprintf("%+v", a), "%T", r)
 		}
 	}
 	const theirs = "theirs"
@@ -82,6 +82,11 @@ func TestKafkaRights(t *testing.T) {
 	refused(kerr.UnknownTopicOrPartition, &kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new("mind")}}})
 	refused(kerr.ClusterAuthorizationFailed, &kmsg.InitProducerIDRequest{}, &kmsg.DescribeACLsRequest{},
 		&kmsg.CreateACLsRequest{Creations: make([]kmsg.CreateACLsRequestCreation, 1)}, &kmsg.DeleteACLsRequest{Filters: make([]kmsg.DeleteACLsRequestFilter, 1)})
+	_, err := reader.SeedBrokers()[0].Request(ctx, commit("mine")) // only a group that exists gets answers for partitions
+	require.NoError(t, err)
+	refused(kerr.TopicAuthorizationFailed, &kmsg.OffsetDeleteRequest{Group: "g", Topics: []kmsg.OffsetDeleteRequestTopic{
+		{Topic: theirs, Partitions: make([]kmsg.OffsetDeleteRequestTopicPartition, 1)},
+	}})
 	topics, err := kadm.NewClient(reader).ListTopicsWithInternal(ctx)
 	require.NoError(t, err)
 	require.Equal(t, []string{"mine"}, topics.Names())
@@ -89,7 +94,7 @@ func TestKafkaRights(t *testing.T) {
 	require.NoError(t, c.root.Grant(ctx, "writer", wire.Grant{Right: wire.RightRead, Pattern: "group:g"}))
 	refused(kerr.GroupAuthorizationFailed, commit("mine"), &kmsg.JoinGroupRequest{Group: "g"}, &kmsg.SyncGroupRequest{Group: "g"},
 		&kmsg.HeartbeatRequest{Group: "g"}, &kmsg.LeaveGroupRequest{Group: "g"}, &kmsg.OffsetFetchRequest{Group: "g"},
-		&kmsg.DescribeGroupsRequest{Groups: []string{"g"}}, &kmsg.DeleteGroupsRequest{Groups: []string{"g"}})
+		&kmsg.DescribeGroupsRequest{Groups: []string{"g"}}, &kmsg.DeleteGroupsRequest{Groups: []string{"g"}}, &kmsg.OffsetDeleteRequest{Group: "g"})
 }
 
 func TestKafkaACLs(t *testing.T) {

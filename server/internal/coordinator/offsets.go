@@ -151,6 +151,49 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 	}
 }
 
+// DeleteOffsets deletes a group's offsets in these partitions. It needs the right read on the group, and on each topic.
+//
+// Only the protocol can read what the members subscribe to. So before each change, keep sees the group, and sets Err for the
+// offsets that must stay, or refuses the whole request. All groups wait while it runs.
+func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets []Offset, keep func(groups.Description, []Offset) error) error {
+	if group == "" {
+		return fault.InvalidGroup
+	}
+	if err := c.resolve(caller, wire.RightRead, offsets); err != nil {
+		return err
+	}
+	leave, err := caller.Meter.EnterScan()
+	if err != nil {
+		return c.fault(err)
+	}
+	defer leave()
+	for {
+		var rest []uint32 // did not fit into this change
+		err := c.write(caller, group, func(m *groups.Machine, _ time.Time) (change statelog.Change, _ error) {
+			d := m.Describe(group)
+			if d.State == groups.Dead {
+				return change, fault.UnknownGroup
+			}
+			if err := keep(d, offsets); err != nil {
+				return change, err
+			}
+			var partitions []uint32
+			for i := range offsets {
+				number := offsets[i].Partition.Number()
+				if _, stored := m.Offset(group, number); stored && offsets[i].Err == nil {
+					partitions = append(partitions, number)
+				}
+			}
+			slices.Sort(partitions)
+			change, rest = m.Delete(group, slices.Compact(partitions))
+			return change, nil
+		})
+		if err != nil || len(rest) == 0 {
+			return err
+		}
+	}
+}
+
 // Expire deletes the offsets of groups that had no members and no commits for the retention time, and the offsets in deleted
 // topics. The coordinator calls it regularly.
 func (c *Coordinator) Expire() {
