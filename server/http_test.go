@@ -69,7 +69,7 @@ func TestHTTP(t *testing.T) {
 	}
 	code, body := fetch(t, "http://"+addr+"/records.json?topic=none&partition=0")
 	require.Equal(t, http.StatusBadRequest, code)
-	require.JSONEq(t, `{"error":"there is no topic \"none\""}`, body)
+	require.JSONEq(t, `{"error":"unknown topic or partition: partition 0 of \"none\""}`, body)
 	code, body = fetch(t, "http://"+addr+"/readyz?verbose")
 	require.Equal(t, http.StatusOK, code, body)
 	_, body = fetch(t, "http://"+addr+"/metrics")

@@ -27,7 +27,8 @@ func TestReservedTopics(t *testing.T) {
 	addr, s, _ := start(t, storage.Options{})
 	p, c := newPeer(t, addr), dial(t, addr)
 	for _, name := range wire.ReservedTopics() {
-		require.NotEqual(t, []string{""}, p.change(wire.TopicChange{Op: wire.CreateTopic, Name: name, Partitions: 1}), name)
+		p.send(wire.TopicChangeRequest{Changes: []wire.TopicChange{{Op: wire.CreateTopic, Name: name, Partitions: 1}}})
+		require.Equal(t, wire.TypeError, p.frame().Type, name)
 		require.NotZero(t, createTopic(t, c, name).ErrorCode, name)
 		askKafka[*kmsg.MetadataResponse](t, c, &kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: &name}}})
 	}
@@ -48,7 +49,8 @@ func TestReservedTopics(t *testing.T) {
 	}
 	for _, change := range []wire.TopicChange{{Op: wire.DeleteTopic}, {Op: wire.AlterTopic}, {Op: wire.GrowTopic, Partitions: 2}} {
 		change.Name = wire.OffsetsTopic
-		require.Equal(t, []string{wire.CodeInvalidTopic.String()}, p.change(change))
+		p.send(wire.TopicChangeRequest{Changes: []wire.TopicChange{change}})
+		p.refused(wire.CodeInvalidTopic)
 	}
 
 	admin := kadm.NewClient(kafkaClient(t, addr))

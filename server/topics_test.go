@@ -247,7 +247,7 @@ func TestPartitions(t *testing.T) {
 	require.EqualValues(t, 0, p.append("first"))
 	a := p.create("a", 2)
 	require.EqualValues(t, 1, p.append("second"))
-	require.Equal(t, wire.FormatEntries, p.fetch(fetchOne{MaxBytes: 1000}).Format)
+	require.Equal(t, wire.FormatBatches, p.fetch(fetchOne{MaxBytes: 1000}).Format)
 
 	require.EqualValues(t, 0, p.appendTo(a[0], "a0"))
 	require.EqualValues(t, 2, p.append("third"))
@@ -262,9 +262,9 @@ func TestPartitions(t *testing.T) {
 	p.send(wire.ReadRequest{Offset: 6})
 	require.Equal(t, "offset 6 is not in the log, which has 0 to 5", p.refused(wire.CodeInvalidOffset))
 
-	// Partition 0 has two formats: its first records are in entries without a table.
+	// The first records of partition 0 are in entries without a table.
 	f := p.fetch(fetchOne{MaxBytes: 1 << 20})
-	require.Equal(t, wire.FormatEntries, f.Format)
+	require.Equal(t, wire.FormatBatches, f.Format)
 	require.Equal(t, []string{"first", "second"}, valuesOf(t, f, 0))
 	f = p.fetch(fetchOne{Offset: 2, MaxBytes: 1 << 20})
 	require.Equal(t, []uint64{0, 6}, []uint64{f.First, f.End})

@@ -80,7 +80,7 @@ func (c *Caller) OffsetForTime(p PartitionRef, ms int64) (offset uint64, at int6
 	case errors.Is(err, context.Canceled):
 		err = cluster.ErrUnavailable
 	case errors.Is(err, context.DeadlineExceeded):
-		err = fault.New(fault.IO, "search for the first record from %v on: it took too long, "+
+		err = fault.New(fault.SearchTooLong, "search for the first record from %v on: it took too long, "+
 			"because many records are older than those before them; it is not before offset %d", time.UnixMilli(ms).UTC(), offset)
 	}
 	return offset, at, c.broker.Fault(err)

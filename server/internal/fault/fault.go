@@ -32,6 +32,7 @@ const (
 	Checksum           Kind = "wrong checksum"
 	TooLarge           Kind = "too large"
 	OutOfRange         Kind = "offset out of range"
+	SearchTooLong      Kind = "the search has taken too long"
 	NoRecord           Kind = "no record at this offset"
 	NotAtEnd           Kind = "the partition has another end"
 	UnknownTopic       Kind = "unknown topic or partition"

@@ -21,6 +21,7 @@ var codes = map[fault.Kind]wire.Code{
 	fault.Checksum:           wire.CodeInvalidMessage,
 	fault.TooLarge:           wire.CodeSerialization,
 	fault.OutOfRange:         wire.CodeInvalidOffset,
+	fault.SearchTooLong:      wire.CodeUnknown,
 	fault.NoRecord:           wire.CodeRecordNotFound,
 	fault.NotAtEnd:           wire.CodeOffsetMismatch,
 	fault.UnknownTopic:       wire.CodeUnknownTopic,

@@ -200,9 +200,7 @@ func (s *session) end(err error) {
 	}
 	switch {
 	case invalidFrame, errors.As(err, new(*finalRefusal)), errors.Is(err, limit.ErrExhausted):
-		last := refusal(err)
-		last.Message += "; closing the connection"
-		s.Out = appendRefusal(s.Out, last, s.saidHello)
+		s.Out = appendRefusal(s.Out, refusal(fmt.Errorf("%w; closing the connection", err)), s.saidHello)
 		s.Linger()
 	case s.Stopped(err):
 		if caller := s.access(nil, s.Meter); !caller.Alone() {

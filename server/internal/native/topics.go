@@ -25,6 +25,9 @@ func changeTopics(c *broker.Caller, m wire.TopicChangeRequest) (wire.TopicChange
 	changes := make([]broker.Change, len(m.Changes))
 	for i := range changes {
 		changes[i].TopicChange = m.Changes[i]
+		if err := c.CheckTopic(wire.RightAdmin, changes[i].Name); err != nil { // in this protocol, it refuses the whole request
+			return wire.TopicChangeResponse{}, err
+		}
 	}
 	err := c.ChangeTopics(changes, false)
 	a := wire.TopicChangeResponse{Errors: make([]*wire.Error, len(changes))}
