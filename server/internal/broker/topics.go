@@ -174,6 +174,9 @@ func (c *Caller) ChangeTopics(changes []Change, dryRun bool) error {
 		}
 		settings, invalid := parseSettings(ch.Settings)
 		ch.Err = cmp.Or(c.CheckTopic(wire.RightAdmin, ch.Name), c.broker.Fault(invalid))
+		if ch.Err == nil && len(ch.Name) > catalog.MaxName { // the request has not paid for forwarding it
+			ch.Err = fault.New(fault.InvalidTopic, "name %.40q has %d characters: 1 to %d are allowed", ch.Name, len(ch.Name), catalog.MaxName)
+		}
 		if ch.Err == nil && len(pending) == wire.MaxTopics {
 			ch.Err = errManyChanges
 		}
