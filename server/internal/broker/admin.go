@@ -32,6 +32,10 @@ type userChange struct {
 }
 
 var changeUser = onLeader("change user", func(b *Broker, request userChange) (done struct{}, err error) {
+	// The leader checks this, because any host can pose as a node without a secret.
+	if err := b.Keys.CheckStrong(); err != nil && !b.Cluster.Alone() {
+		return done, err
+	}
 	err = b.Users.Change(b.Limits.Aborted, request.Change, request.By)
 	switch {
 	case errors.Is(err, storage.ErrNotAtEnd):
@@ -48,9 +52,6 @@ var changeUser = onLeader("change user", func(b *Broker, request userChange) (do
 func (c *Caller) ChangeUser(m wire.UserChangeRequest) error {
 	b := c.broker
 	if err := c.CheckChange(m, c.id); err != nil {
-		return err
-	}
-	if err := b.Keys.CheckStrong(); err != nil && !b.Cluster.Alone() {
 		return err
 	}
 	leave, err := c.Meter.EnterChange()

@@ -86,6 +86,9 @@ func (c *Cluster) receiveForward(from uint16, f wire.Frame) error {
 	if len(f.Payload) <= idSize {
 		return fmt.Errorf("%s of %d bytes: %w", f.Type, len(f.Payload), core.ErrMessage)
 	}
+	if !c.knows(core.NodeID(from)) { // without a secret, any host passes the handshake
+		return fmt.Errorf("%s from node %d, which is not in the cluster: %w", f.Type, from, core.ErrMessage)
+	}
 	id, payload := forwardID{from, binary.LittleEndian.Uint64(f.Payload)}, bytes.Clone(f.Payload[idSize:])
 	if f.Type == wire.TypeForwardResponse {
 		c.forwards.finish(id, payload)

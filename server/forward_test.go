@@ -1,0 +1,57 @@
+package server
+
+import (
+	"encoding/json"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/net/scram"
+	"github.com/zue-log/zue/net/wire"
+)
+
+// forgedUser returns a forwarded request that adds a user, and claims to be from a key.
+func forgedUser(t *testing.T) []byte {
+	change := wire.UserChangeRequest{Op: wire.UserAdd, Name: "thief", Credential: scram.NewCredential("password")}
+	request, err := json.Marshal(map[string]any{"operation": "change user", "argument": map[string]any{"Change": change}})
+	require.NoError(t, err)
+	return request
+}
+
+// Without users and a secret, any host passes the handshake between nodes. It must not become the first administrator.
+func TestStrangerCannotForward(t *testing.T) {
+	n := startCluster(t, 1).nodes[0]
+	p := n.dial()
+	p.send(peerHelloTo(1))
+	require.Equal(t, wire.TypePeerChallenge, p.frame().Type)
+	p.send(wire.PeerProof{})
+	require.Equal(t, wire.TypePeerWelcome, p.frame().Type)
+	frame := append(make([]byte, wire.PeerHeaderSize+8), forgedUser(t)...) // after the number of the request
+	require.NoError(t, wire.SealPeerFrame(wire.TypeForward, [][]byte{frame}))
+	p.send(frameOf(frame))
+	require.Contains(t, p.refused(wire.CodeUnknown), "not in the cluster")
+	require.False(t, n.Status().Security.LoginRequired)
+}
+
+// Without a secret, a host can pose as a node of the cluster. So the leader itself refuses users then.
+func TestForwardedUserNeedsSecret(t *testing.T) {
+	k := startCluster(t, 3)
+	k.whole(0)
+	require.Contains(t, string(k.leader().current.broker.Answer(forgedUser(t))), "needs a secret")
+}
+
+// A follower does not pass on names that no topic can have. As JSON, they need six times the memory that the request has paid for.
+func TestLongNamesAreNotForwarded(t *testing.T) {
+	k := startCluster(t, 3)
+	k.whole(0)
+	r := createTopicsRequest(100, 1, false)
+	for i := range r.Topics[1:] {
+		r.Topics[1+i].Topic += strings.Repeat("\x01", 30_000)
+	}
+	a := askKafka[*kmsg.CreateTopicsResponse](t, dial(t, k.followers(k.leader())[0].addr), r)
+	require.NoError(t, kerr.ErrorForCode(a.Topics[0].ErrorCode))
+	require.Equal(t, kerr.InvalidTopicException.Code, a.Topics[1].ErrorCode)
+}
