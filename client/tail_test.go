@@ -213,7 +213,7 @@ func TestEntriesAtWrongOffsets(t *testing.T) {
 	s := startReal(t)
 	s.fill(0, 20)
 	c := dialClient(t, Options{}, s.address)
-	f, err := c.Fetch(t.Context(), 0, FetchOptions{})
+	f, err := c.log.all.Fetch(t.Context(), 0, FetchOptions{})
 	require.NoError(t, err)
 	for _, offset := range []uint64{20, 1000} { // the entries do not contain these offsets
 		f.Offset = offset
@@ -221,7 +221,7 @@ func TestEntriesAtWrongOffsets(t *testing.T) {
 			require.ErrorIs(t, err, ErrCorrupt)
 		}
 	}
-	later, err := c.Fetch(t.Context(), 15, FetchOptions{})
+	later, err := c.log.all.Fetch(t.Context(), 15, FetchOptions{})
 	require.NoError(t, err)
 	later.Offset = 0
 	for _, err := range later.Records() {

@@ -322,7 +322,9 @@ func TestPanicEndsOneConnection(t *testing.T) {
 // Users that take all partitions do not keep others from committing offsets.
 func TestCommitWithoutFreePartitions(t *testing.T) {
 	k := startCluster(t, 1, func(o *MemberOptions) { o.Server.MaxPartitions = 5 })
-	k.nodes[0].dial().create("all", 4)
+	p := k.nodes[0].dial()
+	p.create("all", 4)
+	require.NotEqual(t, []string{""}, p.change(wire.TopicChange{Op: wire.CreateTopic, Name: "__spare", Partitions: 2}))
 	require.NoError(t, commitOffset(t, dial(t, k.nodes[0].addr), "g", 1))
 }
 

@@ -58,8 +58,9 @@ var (
 //
 // A topic with one partition and a name of 24 characters takes about 85 bytes of memory, and no time while it is idle.
 type Catalog struct {
-	maxPartitions int
-	maxProducers  int // MaxProducers, except in tests
+	maxPartitions  int
+	reservedTopics []string // see Reserve
+	maxProducers   int      // MaxProducers, except in tests
 
 	// mu protects what readers use: applied, topics, and the fields below. Methods that are not for readers need it
 	// only to modify these. Readers do not use partition.end and partition.bytes.

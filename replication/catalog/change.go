@@ -183,7 +183,7 @@ func (c *Catalog) checkChange(ch *Change, in views, partitions int, next uint64)
 		return 0, 0, fmt.Errorf("%w: %q with %d partitions: 1 to %d are allowed", ErrCount, ch.Name, ch.Partitions, MaxPartitions)
 	case more < 0:
 		return 0, 0, fmt.Errorf("%w: %q with %d partitions: it has %d, and cannot shrink", ErrCount, ch.Name, ch.Partitions, old)
-	case partitions+more-sparePartitions(ch.Name) > c.maxPartitions:
+	case partitions+more-c.sparePartitions(ch.Name) > c.maxPartitions:
 		return 0, 0, fmt.Errorf("%w: %q with %d partitions: all topics have %d, and at most %d are allowed", ErrPartitions, ch.Name, ch.Partitions, partitions, c.maxPartitions)
 	case next+uint64(more) > math.MaxUint32:
 		return 0, 0, fmt.Errorf("%w: %q with %d partitions: the log has used all numbers of partitions", ErrInvalid, ch.Name, ch.Partitions)
@@ -191,11 +191,14 @@ func (c *Catalog) checkChange(ch *Change, in views, partitions int, next uint64)
 	return first, more, nil
 }
 
-// sparePartitions returns by how many partitions a topic may exceed the limit of all partitions. So the topics of users leave
-// room for the two of the server, whose names begin with "__".
-func sparePartitions(name string) int {
-	if strings.HasPrefix(name, "__") {
-		return 2
+// Reserve names topics that may exceed the limit of all partitions by one each, so that other topics leave room for them. It must
+// be called before all other methods.
+func (c *Catalog) Reserve(topics []string) { c.reservedTopics = topics }
+
+// sparePartitions returns by how many partitions a topic may exceed the limit of all partitions.
+func (c *Catalog) sparePartitions(name string) int {
+	if slices.Contains(c.reservedTopics, name) {
+		return len(c.reservedTopics)
 	}
 	return 0
 }

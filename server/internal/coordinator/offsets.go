@@ -24,6 +24,9 @@ type Offset struct {
 // resolve sets Err for each partition that is unknown, or on whose topic the caller lacks a right. A new leader may not have
 // applied all changes of topics yet, so a partition is unknown only after a barrier.
 func (c *Coordinator) resolve(caller *broker.Caller, right wire.Right, offsets []Offset) error {
+	if err := c.runner.Load(c.broker.Limits.Stopping); err != nil { // otherwise a name could still mean a deleted topic
+		return c.fault(err)
+	}
 	caughtUp := false
 	for i := range offsets {
 		o := &offsets[i]
