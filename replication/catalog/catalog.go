@@ -59,7 +59,7 @@ var (
 // A topic with one partition and a name of 24 characters takes about 85 bytes of memory, and no time while it is idle.
 type Catalog struct {
 	maxPartitions  int
-	reservedTopics []string // see Reserve
+	reservedTopics []string // see KeepRoomFor
 	maxProducers   int      // MaxProducers, except in tests
 
 	// mu protects what readers use: applied, topics, and the fields below. Methods that are not for readers need it

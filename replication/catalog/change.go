@@ -191,9 +191,9 @@ func (c *Catalog) checkChange(ch *Change, in views, partitions int, next uint64)
 	return first, more, nil
 }
 
-// Reserve names topics that may exceed the limit of all partitions by one each, so that other topics leave room for them. It must
+// KeepRoomFor names topics that may exceed the limit of all partitions by one each, so that other topics leave room for them. It must
 // be called before all other methods.
-func (c *Catalog) Reserve(topics []string) { c.reservedTopics = topics }
+func (c *Catalog) KeepRoomFor(topics []string) { c.reservedTopics = topics }
 
 // sparePartitions returns by how many partitions a topic may exceed the limit of all partitions.
 func (c *Catalog) sparePartitions(name string) int {

@@ -111,7 +111,7 @@ func New(cfg Config) (*Core, error) {
 		return nil, fmt.Errorf("%w: it belongs to node %d, not to node %d", ErrState, st.self.Node(), cfg.Self)
 	}
 	topics := catalog.New(cfg.MaxPartitions, cfg.Defaults)
-	topics.Reserve(cfg.ReservedTopics)
+	topics.KeepRoomFor(cfg.ReservedTopics)
 	topics.SetSaved(st.moved)
 	cleaned := Cleaned{Compacted: st.compacted, Since: st.since}
 	c := &Core{
