@@ -37,9 +37,6 @@ func newDoor(t testing.TB, target string, links map[int]*link) *door {
 	return d
 }
 
-// port returns the port on 127.0.0.1 on which the proxy listens.
-func (d *door) port() int { return d.listener.Addr().(*net.TCPAddr).Port }
-
 func (d *door) accept() {
 	for {
 		c, err := d.listener.Accept()
