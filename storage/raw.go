@@ -147,7 +147,7 @@ func (l *Log) ReadData(dst []PartitionBatch, offset, limit uint64, maxBytes int)
 	return out, Lease{s}, nil
 }
 
-// data implements ReadData for a segment. Only in a cleaned segment, it may find no batch; then there is none before next.
+// data implements ReadData for a segment. Only in a cleaned segment, it may find no batch; the records before next were removed then.
 func (s *segment) data(dst []PartitionBatch, offset, end uint64, maxBytes int) (out []PartitionBatch, next uint64, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	limit := s.end.Load()

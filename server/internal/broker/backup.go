@@ -24,7 +24,7 @@ const MaxBackups = 4
 // Backup is a snapshot of the log that one client reads. The broker ends it when the client has paused for too long, or when
 // the disk is almost full. Its methods must not be called concurrently.
 type Backup struct {
-	// Files are those of the snapshot. The caller must not modify them.
+	// Files are the snapshot's files. The caller must not modify them.
 	Files []storage.SnapshotFile
 
 	broker  *Broker

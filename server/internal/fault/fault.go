@@ -12,8 +12,8 @@ import (
 // errors.Is(err, fault.NotLeader) finds the faults of this kind. Nodes send kinds to each other, so their values never change.
 type Kind string
 
-// Kinds of faults of the node. After IO, QuorumFailed and Timeout, a change may have been applied. After all other kinds of
-// this package, it has not.
+// Kinds of faults of the node. After IO, QuorumFailed and Timeout, a change may have been applied. After the others, it has
+// not.
 const (
 	IO                Kind = "failure of the server"
 	QuorumFailed      Kind = "the leader has lost its quorum"

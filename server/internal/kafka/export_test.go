@@ -1,0 +1,10 @@
+package kafka
+
+import "github.com/twmb/franz-go/pkg/kmsg"
+
+// PlantPanic makes a request panic, until the call of undo.
+func PlantPanic(key kmsg.Key) (undo func()) {
+	answer := apis[key].answer
+	apis[key].answer = func(*session, kmsg.Request) error { panic("planted") }
+	return func() { apis[key].answer = answer }
+}
