@@ -69,6 +69,7 @@ async function consume() {
     })
   })
   await consumer.disconnect()
+  process.stdout.write('', () => process.exit(0)) // after a failover, kafkajs may leave a socket open, which keeps node running
 }
 
 // See members_test.go.
