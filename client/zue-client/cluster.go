@@ -98,11 +98,7 @@ func (a *app) raiseLevelCommand() *cobra.Command {
 run and know the level: see "zue-client status". Afterwards, programs that do not know the level no longer start.`,
 		Example: "  zue-client cluster raise-level 127.0.0.1 9000 2",
 		Args:    wantArgs("host", "port", "level"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.parseServer(cmd, args[0], args[1])
-			if err != nil {
-				return err
-			}
+		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			level, err := strconv.ParseUint(args[2], 10, 8)
 			if err != nil || level == 0 {
 				return &usageError{fmt.Sprintf("level %q: must be a number from 1 to 255", args[2]), cmd}
@@ -113,7 +109,7 @@ run and know the level: see "zue-client status". Afterwards, programs that do no
 				}
 				return a.print(fmt.Sprintf("the format level is %d\n", level), map[string]uint64{"format_level": level})
 			})
-		},
+		}),
 	}
 }
 

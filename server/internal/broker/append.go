@@ -288,7 +288,7 @@ func (r *Run) Takes(partition uint32, size int) bool {
 }
 
 // AddRecord adds a record to a run that takes it, if the caller has the right write on the partition. The record must stay
-// valid until AppendRun. It counts as a batch of its own for the limit of the topic.
+// valid until AppendRun. The topic's max.message.bytes applies to a batch with only this record.
 func (c *Caller) AddRecord(r *Run, partition uint32, rec batch.Record, size int) error {
 	if len(r.records) == 0 {
 		if _, err := c.resolveToChange(wire.RightWrite, &PartitionRef{number: partition}); err != nil {
@@ -320,8 +320,8 @@ func (r *Run) park(records []batch.Record) {
 	r.records, r.pooled = records, nil
 }
 
-// AppendRun is like Append for the records of a run, and empties it. last says that the client has sent no further request, and
-// alone that it has no other append in flight. The node then knows whether more records are worth waiting for.
+// AppendRun is like Append for the records of a run, and empties it. last says that the client has sent no further request.
+// alone says that this is the client's only append in flight. The node uses both to decide how long it gathers records.
 func (c *Caller) AppendRun(r *Run, a *Append, last, alone bool) {
 	next := replication.NextAtOnce
 	switch {

@@ -10,7 +10,6 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
-	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage"
@@ -53,7 +52,7 @@ type FetchOptions struct {
 type FetchPartition struct {
 	Ref      PartitionRef
 	Offset   uint64
-	MaxBytes int // of its batches; 0: no limit of its own
+	MaxBytes int // of its batches; 0: only FetchOptions.MaxBytes applies
 }
 
 // Fetched is a partition in the answer to a [Fetch].
@@ -136,7 +135,8 @@ func (f *Fetch) Waits() bool { return f.options.Wait > 0 && len(f.Partitions) > 
 func (f *Fetch) enough() bool { return f.final || f.records >= f.options.MinBytes }
 
 // Finish waits if necessary, and takes the memory for sending the answer. If the wait has found no records, and the node has no
-// leader, the error is of kind NotLeader: another node may get new records. Answer is valid then, but after no other error.
+// leader, the error is of kind NotLeader: another node may get new records. Answer is still valid then. Other errors
+// invalidate it.
 func (f *Fetch) Finish() error {
 	waits := f.Waits()
 	if waits {
@@ -360,9 +360,7 @@ func (f *Fetch) readRecords(p *Fetched) error {
 	for i := range p.Batches {
 		h, _ := batch.ParseHeader(p.Batches[i].Body) // the log has verified the batch
 		p.Bytes, p.records = p.Bytes+batch.FrameSize+len(p.Batches[i].Body), p.records+uint64(h.Count)
-	}
-	if len(p.Batches) > 0 {
-		p.Next = partition.Next(&p.Batches[len(p.Batches)-1])
+		p.Next = p.Batches[i].Offset + uint64(h.LastOffsetDelta) + 1
 	}
 	return nil
 }

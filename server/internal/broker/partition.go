@@ -33,7 +33,7 @@ func (p *PartitionRef) Topic() string { return p.topic }
 // Index returns the index of a reference from [Named].
 func (p *PartitionRef) Index() int32 { return p.index }
 
-// Number returns the number of a reference from [Numbered].
+// Number returns the number of a reference from [Numbered], or of one that [Caller.Resolve] has resolved.
 func (p *PartitionRef) Number() uint32 { return p.number }
 
 func (p *PartitionRef) wholeLog() bool { return !p.named && p.number == wire.WholeLog }

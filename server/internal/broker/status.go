@@ -11,7 +11,6 @@ import (
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/server/internal/cluster"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage"
 )
@@ -47,7 +46,7 @@ func (c *Caller) Status() (wire.Status, error) {
 	}
 	st.LiveBytes, st.DeadBytes = b.Node.Usage()
 	b.Cluster.Describe(&st, b.Sync)
-	if n := b.badPlaces.Load(); n > 0 && st.Role == cluster.RoleAlone { // the node forgets damage that it cannot repair
+	if n := b.badPlaces.Load(); n > 0 && st.Role == wire.RoleAlone { // the node forgets damage that it cannot repair
 		st.Cluster.Damaged = int(n)
 		st.Warnings = append(st.Warnings, "the log is damaged, and a single server cannot repair it: restore a backup, or stop the server and run zue-server salvage")
 	}

@@ -64,7 +64,7 @@ type Cluster struct {
 	forwards forwards
 
 	role atomic.Pointer[core.BasicStatus] // as the node has last reported it; it reports nothing while it is alone
-	only atomic.Bool                      // the last known state had no other node
+	only atomic.Bool                      // this was the only node at the last look
 
 	mu    sync.Mutex
 	id    uint64               // 0: the node is in no cluster yet
@@ -112,16 +112,6 @@ func (c *Cluster) Tick() time.Duration {
 // SetRole must be called with each status that the node reports.
 func (c *Cluster) SetRole(st core.BasicStatus) { c.role.Store(&st) }
 
-// Role returns the node's role, term and leader, or zeros if the node does not answer. In a cluster, it does not run the core.
-// The node reports a change before it completes later barriers.
-func (c *Cluster) Role() core.BasicStatus {
-	if st := c.role.Load(); st != nil && !c.Alone() {
-		return *st
-	}
-	st, _ := c.Status()
-	return core.BasicStatus{Role: st.Role, Term: st.Term, Leader: st.Leader}
-}
-
 // Status returns the status of the node, or ErrUnavailable.
 func (c *Cluster) Status() (core.Status, error) {
 	ctx, cancel := context.WithTimeout(c.ctx, nodeTimeout)
@@ -138,7 +128,7 @@ func (c *Cluster) CheckLeader() error {
 	st, err := c.Status()
 	switch {
 	case err != nil && c.Alone():
-		return nil // no other node leads, and the request itself fails with the reason
+		return nil // a single server leads; if it has failed, the request gets the reason
 	case err != nil:
 		return err
 	case st.Role != core.RoleLeader:

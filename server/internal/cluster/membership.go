@@ -107,7 +107,7 @@ func (c *Cluster) reachable(id core.NodeID) error {
 	return nil
 }
 
-// checkNew checks the address of a node that is to be added. It returns the address at which that node reaches this
+// checkNew checks the address of a new node. It returns the address at which that node reaches this
 // one. reached is the address at which the client reached this server.
 func (c *Cluster) checkNew(n core.Node, reached string) (own string, err error) {
 	loopback, err := CheckAddress(n.Address)

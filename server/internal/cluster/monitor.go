@@ -34,8 +34,8 @@ func (c *Cluster) monitor() {
 	}
 }
 
-// logInSync logs and counts the replicas that got in sync or fell out of sync, and returns those in sync now. There are none
-// unless the node leads.
+// logInSync logs and counts the replicas that got in sync or fell out of sync, and returns those in sync now. It returns
+// nil unless the node leads.
 func (c *Cluster) logInSync(st *core.Status, before map[core.PeerID]bool) map[core.PeerID]bool {
 	if st.Role != core.RoleLeader {
 		return nil

@@ -15,14 +15,11 @@ import (
 // statusTimeout limits how long a status request waits for the node's goroutine.
 const statusTimeout = 2 * time.Second
 
-// RoleAlone is the role of the only node of a cluster.
-const RoleAlone = "standalone"
-
 // Describe adds the state of the cluster to a status.
 func (c *Cluster) Describe(st *wire.Status, sync storage.SyncPolicy) {
 	out := &wire.ClusterStatus{Node: uint16(c.o.Self), Address: c.address(c.o.Self), Voters: []uint16{}}
 	st.Cluster, out.InSyncChanges = out, c.o.InSyncChanges.Load()
-	st.Role, st.SyncMeaning = RoleAlone, meaning(sync)
+	st.Role, st.SyncMeaning = wire.RoleAlone, meaning(sync)
 	ctx, cancel := context.WithTimeout(context.Background(), statusTimeout)
 	defer cancel()
 	s, err := c.node.Status(ctx)
@@ -58,7 +55,7 @@ func (c *Cluster) Describe(st *wire.Status, sync storage.SyncPolicy) {
 		st.Warnings = append(st.Warnings, fmt.Sprintf("the server has waited %v for a write: check its disk", waited.Round(time.Second)))
 	}
 	if s.Alone {
-		st.Role, st.SyncMeaning = RoleAlone, meaning(sync)
+		st.Role, st.SyncMeaning = wire.RoleAlone, meaning(sync)
 		return
 	}
 	st.Warnings = append(st.Warnings, c.warnings(st, &s, links, sync)...)

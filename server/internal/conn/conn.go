@@ -301,7 +301,7 @@ func (c *Conn) leave() {
 	c.server.forget(c)
 }
 
-// Detach passes the connection to a protocol with a server of its own, which must read from in, and close stream. From then on,
+// Detach passes the connection to HTTP or to the protocol between nodes. The caller must read from in, and close stream. From then on,
 // the connection has no deadline, does not count as a client, and stays open at Shutdown. It is still a guest until
 // [Server.Admit] or a login. The methods for logins continue to work.
 func (c *Conn) Detach() (stream net.Conn, in io.Reader) {

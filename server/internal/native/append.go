@@ -28,7 +28,7 @@ var pendingAppends = sync.Pool{New: func() any {
 	return p
 }}
 
-// deferAnswer gives an append of size bytes its place among the answers. alone reports that no other one is in flight.
+// deferAnswer gives an append of size bytes its place among the answers. alone is as for [conn.Conn.Defer].
 func (s *session) deferAnswer(size int) (p *pendingAppend, alone bool) {
 	p = pendingAppends.Get().(*pendingAppend)
 	p.saidHello = s.saidHello

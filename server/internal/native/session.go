@@ -17,7 +17,7 @@ import (
 // parsedFactor is the memory for a parsed request other than an append, as a multiple of its length.
 const parsedFactor = 4
 
-// Protocol returns the protocol, for all connections that speak no other one. software is the server's name and version.
+// Protocol returns the protocol, which gets all connections that no earlier protocol claims. software is the server's name and version.
 func Protocol(access broker.Access, software string) conn.Protocol {
 	return conn.Protocol{
 		Serve: func(c *conn.Conn) {

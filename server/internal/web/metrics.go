@@ -142,7 +142,7 @@ var metrics = []metric{
 	gauge("zue_partitions", "Partitions of all topics.", func(s *state) float64 { return float64(s.Topics.Partitions) }),
 	gauge("zue_partitions_limit", "Limit of the partitions of all topics.", func(s *state) float64 { return float64(s.Topics.MaxPartitions) }),
 	gauge("zue_format_level", "Format level of the cluster.", func(s *state) float64 { return float64(s.FormatLevel) }),
-	gauge("zue_is_leader", "1 if this server accepts appends.", func(s *state) float64 { return truth(s.Role == "leader" || s.Role == "standalone") }),
+	gauge("zue_is_leader", "1 if this server accepts appends.", func(s *state) float64 { return truth(s.Role == wire.RoleLeader || s.Role == wire.RoleAlone) }),
 	gauge("zue_has_leader", "1 if this server knows which node leads.", func(s *state) float64 { return truth(s.Cluster.Leader != 0) }),
 	total("zue_failed_repairs_total", "Repairs that this node has given up, until it finds the damage again.", func(s *state) float64 { return float64(s.Cluster.FailedRepairs) }),
 	gauge("zue_damaged_places", "Damaged places in the log that are not repaired yet.", func(s *state) float64 { return float64(s.Cluster.Damaged) }),
