@@ -72,7 +72,7 @@ var frameTypes = [...]wire.Type{
 	core.ClassHeartbeatResponse: wire.TypeHeartbeatResponse,
 }
 
-// Send implements replicatioc.peers. It drops messages for which the transport has no room; the transport then
+// Send implements replication.Transport. It drops messages for which the transport has no room; the transport then
 // reports the node as unreachable.
 func (c *Cluster) Send(messages []*core.Message, done func()) {
 	for _, m := range messages {

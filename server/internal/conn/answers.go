@@ -3,6 +3,7 @@ package conn
 import (
 	"errors"
 	"fmt"
+	"net"
 	"sync"
 
 	"github.com/zue-log/zue/server/internal/limit"
@@ -162,7 +163,7 @@ func (c *Conn) answerSlowClient(rest []byte) {
 	memory, size := limits.Requests.Open(q.owner), maxPooled+len(rest)+q.inFlight
 	c.server.running.Go(func() {
 		if memory.TryTake(int64(size)) {
-			_ = c.writeBlocking(memory, rest, nil) // WriteError has the error
+			_ = c.writeBlocking(memory, net.Buffers{rest}) // WriteError has the error
 		} else {
 			limits.Reached.Unread.Add()
 			_ = q.fail(errUnread)

@@ -52,6 +52,7 @@ type Conn struct {
 	hangUp  func()       // HangUp, allocated once
 	start   []byte       // the first bytes, until the protocol has read them
 	pooled  *[]byte      // owns Out; nil while the connection is idle
+	long    []uncopied   // the slices between the bytes of Out
 	stopBy  atomic.Int64 // set by stop: the Unix time, in ns, at which the connection must end
 	answers answerQueue
 

@@ -24,10 +24,18 @@ const (
 	// slow ones.
 	writeChunk = 256 << 10
 	fileChunk  = 1 << 20
+	// maxUncopied is the number of long batches at which a connection writes them.
+	maxUncopied = 64
 )
 
 // errUnread ends a connection whose client does not read its answers while the server has no memory for them.
 var errUnread = errors.New("the client does not read, and the server has no free memory for its answers")
+
+// uncopied is a long slice that is sent after the first at bytes of Conn.Out.
+type uncopied struct {
+	at    int
+	bytes []byte
+}
 
 var buffers = sync.Pool{New: func() any { return new([]byte) }}
 
@@ -69,36 +77,52 @@ func (c *Conn) Pause() error {
 // Flush writes the gathered answers. After an error, it is unknown how much was written. So all later writes do nothing, and
 // return the same error.
 func (c *Conn) Flush() error {
-	if len(c.Out) == 0 {
+	if len(c.Out) == 0 && len(c.long) == 0 {
 		return nil
 	}
-	return c.write(nil)
+	err := c.write()
+	c.Out, c.long = c.Out[:0], nil
+	if cap(c.Out) > maxPooled {
+		c.Out = nil // do not keep the buffer of a large answer
+	}
+	return err
 }
 
 // FlushIfFull is like Flush, if there are enough answers for an efficient write.
 func (c *Conn) FlushIfFull() error {
-	if len(c.Out) < limit.FlushBytes {
+	if len(c.Out) < limit.FlushBytes && len(c.long) < maxUncopied {
 		return nil
 	}
-	return c.write(nil)
+	return c.Flush()
 }
 
-// Send sends b after Out. It copies b only if b is short. It writes a long b at once, so that a slow client of a mapped file
-// costs no memory.
-func (c *Conn) Send(b []byte) error {
+// gather adds b to the answers. It copies b only if b is short, so that a slow client of a mapped file costs no memory.
+func (c *Conn) gather(b []byte) {
 	if len(b) <= limit.MaxCopy {
 		c.Out = append(c.Out, b...)
-		return nil
+		return
 	}
-	return c.write(b)
+	if c.long == nil {
+		c.long = make([]uncopied, 0, maxUncopied/2)
+	}
+	c.long = append(c.long, uncopied{len(c.Out), b})
 }
 
-// SendBatch is like Send, for a batch of the log, in the form that it has in Kafka's protocol.
-func (c *Conn) SendBatch(offset uint64, checksum uint32, body []byte) error {
-	c.Out = batch.AppendFrame(c.Out, offset, checksum, len(body))
-	if err := c.Send(body); err != nil {
-		return err
+// Send sends b after Out. When it returns, the connection no longer uses b, or the bodies of earlier batches.
+func (c *Conn) Send(b []byte) error {
+	c.gather(b)
+	if len(c.long) == 0 {
+		return nil
 	}
+	return c.Flush()
+}
+
+// SendBatch sends a batch of the log after Out, in the form that it has in Kafka's protocol. Many batches share a system call, so
+// body must stay valid until the next call of Send or Flush, or an error.
+func (c *Conn) SendBatch(offset uint64, checksum uint32, body []byte) error {
+	c.TakeBuffer()
+	c.Out = batch.AppendFrame(c.Out, offset, checksum, len(body))
+	c.gather(body)
 	return c.FlushIfFull()
 }
 
@@ -117,7 +141,7 @@ func (c *Conn) SendFile(f *os.File, n int64) (unreadable bool, err error) {
 	if err == io.EOF || errors.Is(err, syscall.EIO) {
 		unreadable, err = true, nil
 		for ; n > 0 && err == nil; n -= limit.FlushBytes {
-			err = c.write(make([]byte, min(n, limit.FlushBytes)))
+			err = c.Send(make([]byte, min(n, limit.FlushBytes)))
 		}
 	}
 	if err == nil {
@@ -139,28 +163,26 @@ func (c *Conn) tryWrite(b []byte) (int, error) {
 	return n, err
 }
 
-// write writes Out and then b, with as few system calls as possible.
-func (c *Conn) write(b []byte) error {
-	defer func() {
-		c.Out = c.Out[:0]
-		if cap(c.Out) > maxPooled {
-			c.Out = nil // do not keep the buffer of a large answer
-		}
-	}()
+// write writes Out and the long slices in it, with as few system calls as possible.
+func (c *Conn) write() error {
 	if err := c.WriteError(); err != nil {
 		return err
 	}
 	written, paid := 0, c.Meter.Taken()
-	if len(b) == 0 || len(c.Out) > max(paid, smallAnswer) {
+	if len(c.long) == 0 || len(c.Out) > max(paid, smallAnswer) {
+		first := c.Out
+		if len(c.long) > 0 {
+			first = first[:c.long[0].at]
+		}
 		var err error
-		if written, err = c.tryWrite(c.Out); err != nil {
+		if written, err = c.tryWrite(first); err != nil {
 			return c.answers.fail(err)
 		}
 	}
 	if written == len(c.Out) {
 		c.Out, written = c.Out[:0], 0
 	}
-	if len(c.Out)+len(b) == 0 {
+	if len(c.Out)+len(c.long) == 0 {
 		return nil
 	}
 	// The write may block. Answers to small requests are gathered without paying, so they pay now.
@@ -171,28 +193,44 @@ func (c *Conn) write(b []byte) error {
 		}
 		defer c.Meter.Account.GiveBack(int64(unpaid))
 	}
-	c.parkBuffer()
-	return c.writeBlocking(c.Meter.Account, c.Out[written:], b)
+	if cap(c.Out) > paid {
+		c.parkBuffer()
+	}
+	pieces := make(net.Buffers, 0, 2*len(c.long)+1)
+	for _, l := range c.long {
+		at := min(l.at, len(c.Out)) // Out may be written
+		pieces, written = append(pieces, c.Out[written:at], l.bytes), at
+	}
+	return c.writeBlocking(c.Meter.Account, append(pieces, c.Out[written:]))
 }
 
-// writeBlocking writes a and then b, and waits for the client to read them. memory has paid for them.
-func (c *Conn) writeBlocking(memory *limit.Account, a, b []byte) error {
-	for len(a)+len(b) > 0 {
-		n, m := min(len(a), writeChunk), 0
-		if n == len(a) {
-			m = min(len(b), writeChunk)
-		}
+// writeBlocking writes pieces, which it changes, and waits for the client to read them. memory has paid for them.
+func (c *Conn) writeBlocking(memory *limit.Account, pieces net.Buffers) error {
+	var chunk net.Buffers
+	for len(pieces) > 0 {
 		if err := c.stream.SetWriteDeadline(time.Now().Add(c.server.Limits.Timeouts.Write)); err != nil {
 			return c.answers.fail(err)
 		}
+		last, room := 0, writeChunk
+		for ; last < len(pieces)-1 && len(pieces[last]) < room; last++ {
+			room -= len(pieces[last])
+		}
+		cut := min(room, len(pieces[last]))
+		rest := pieces[last][cut:]
+		pieces[last] = pieces[last][:cut]
+		chunk, pieces = pieces[:last+1], pieces[last:]
+
 		memory.AwaitClient(c.hangUp)
-		_, err := transport.WriteBuffers(c.stream, &net.Buffers{a[:n], b[:m]})
-		memory.Resume(n + m)
-		c.server.sentBytes.Add(uint64(n + m))
+		n, err := transport.WriteBuffers(c.stream, &chunk)
+		memory.Resume(int(n))
+		c.server.sentBytes.Add(uint64(n))
 		if err != nil {
 			return c.answers.fail(err)
 		}
-		a, b = a[n:], b[m:]
+		pieces[0] = rest
+		if len(rest) == 0 {
+			pieces = pieces[1:]
+		}
 	}
 	if err := c.stream.SetWriteDeadline(time.Time{}); err != nil {
 		return c.answers.fail(err)

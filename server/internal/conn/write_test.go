@@ -1,0 +1,49 @@
+package conn
+
+import (
+	"io"
+	"math/rand/v2"
+	"net"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// Copied and uncopied bytes arrive in their order, wherever a chunk ends, and however much a write without a wait takes.
+func TestSendKeepsOrder(t *testing.T) {
+	random, data := rand.NewChaCha8([32]byte{}), make([]byte, 3*writeChunk)
+	_, _ = random.Read(data) // never fails
+	r := rand.New(random)
+	sizes := []int{0, 1, limit.MaxCopy, limit.MaxCopy + 1, limit.MaxCopy + 1, writeChunk - batch.FrameSize, writeChunk, len(data)}
+	for round := range 60 {
+		socket, client := net.Pipe()
+		received := make(chan []byte)
+		go func() {
+			b, _ := io.ReadAll(client) // the comparison shows an error
+			received <- b
+		}()
+		limits := limit.New(limit.Plan{Requests: 64 << 20, Request: 64 << 20})
+		c := &Conn{server: &Server{Options: Options{Limits: limits}}, socket: socket, stream: socket, Meter: limits.NewMeter("")}
+		c.try = func(b []byte) (int, error) { return socket.Write(b[:min(len(b), r.IntN(2*len(b)+1))]) }
+		require.NoError(t, c.Meter.Take(round%2*maxPooled))
+		var want []byte
+		for i := range r.IntN(3 * maxUncopied) {
+			body := data[:sizes[r.IntN(len(sizes)-round%4)]]
+			if round%3 == 0 {
+				body = data[i:][:limit.MaxCopy+1]
+			}
+			require.NoError(t, c.SendBatch(uint64(i), 7, body))
+			require.Less(t, len(c.long), maxUncopied)
+			want = append(batch.AppendFrame(want, uint64(i), 7, len(body)), body...)
+		}
+		last := data[:sizes[round%len(sizes)]]
+		require.NoError(t, c.Send(last))
+		require.Empty(t, c.long, "the caller releases the bodies now")
+		require.NoError(t, c.Flush())
+		c.HangUp()
+		require.True(t, string(append(want, last...)) == string(<-received), "round %d", round)
+	}
+}
