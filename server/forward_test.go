@@ -55,3 +55,31 @@ func TestLongNamesAreNotForwarded(t *testing.T) {
 	require.NoError(t, kerr.ErrorForCode(a.Topics[0].ErrorCode))
 	require.Equal(t, kerr.InvalidTopicException.Code, a.Topics[1].ErrorCode)
 }
+
+// The leader's refusals repeat the names, and JSON needs six bytes for each "<". They would not fit into a frame.
+func TestInvalidNamesAreNotForwarded(t *testing.T) {
+	k := startCluster(t, 3)
+	k.whole(0)
+	r := createTopicsRequest(wire.MaxTopics, 1, false)
+	for i := range r.Topics[1:] {
+		r.Topics[1+i].Topic += strings.Repeat("<", 160)
+	}
+	a := askKafka[*kmsg.CreateTopicsResponse](t, dial(t, k.followers(k.leader())[0].addr), r)
+	require.NoError(t, kerr.ErrorForCode(a.Topics[0].ErrorCode))
+	require.Equal(t, kerr.InvalidTopicException.Code, a.Topics[1].ErrorCode)
+}
+
+// A panic in a forwarded request fails that request, and the leader goes on.
+func TestPanicInForwardedRequest(t *testing.T) {
+	k := startCluster(t, 3)
+	k.whole(0)
+	led := k.leader()
+	follower, b := k.followers(led)[0].current.cluster, led.current.broker
+	keys := b.Keys
+	b.Keys = nil // a change of a user looks at them first
+	answer, err := follower.Forward(t.Context(), led.id, forgedUser(t))
+	b.Keys = keys
+	require.NoError(t, err)
+	require.Contains(t, string(answer), "panic")
+	require.EqualValues(t, 1, led.current.reached("panic"))
+}

@@ -11,7 +11,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/limit"
 )
@@ -158,7 +157,7 @@ func TestPanicInSharedState(t *testing.T) {
 	m.Join(time.Now(), "g", groups.JoinRequest{Profile: groups.Profile{Session: time.Second, Protocols: make([]groups.Protocol, 1)}},
 		func(groups.JoinResponse, error) { panic("planted") })
 	require.PanicsWithValue(t, "planted", func() {
-		defer func() { new(conn.Conn).Survive(recover()) }()
+		defer func() { new(limit.Limits).Survive(recover(), nil, "") }()
 		m.Close()
 	})
 }

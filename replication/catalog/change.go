@@ -54,8 +54,8 @@ type Change struct {
 	Settings []SettingValue
 }
 
-// checkName returns an error unless the name is valid.
-func checkName(name string) error {
+// CheckName returns an error that wraps [ErrInvalid] unless a topic can have this name.
+func CheckName(name string) error {
 	if len(name) == 0 || len(name) > MaxName {
 		return fmt.Errorf("%w: name %.40q has %d characters: 1 to %d are allowed", ErrInvalid, name, len(name), MaxName)
 	}
@@ -147,7 +147,7 @@ func (c *Catalog) encodeChanges(changes []Change, in views, state *summary) (bod
 // checkChange returns the first partition of the topic, if it exists, and how many partitions the change adds. All
 // topics together have this number of partitions now, and next is the number of the next new one.
 func (c *Catalog) checkChange(ch *Change, in views, partitions int, next uint64) (first uint32, more int, err error) {
-	if err := checkName(ch.Name); err != nil {
+	if err := CheckName(ch.Name); err != nil {
 		return 0, 0, err
 	}
 	if strings.ContainsAny(ch.Name, level2Characters) {
@@ -342,7 +342,7 @@ func parseChanges(body []byte) (first uint32, changes []loggedChange, err error)
 // readName decodes a valid name of this length.
 func readName(d *field.Reader, length byte) string {
 	name := string(d.Bytes(uint64(length)))
-	if checkName(name) != nil {
+	if CheckName(name) != nil {
 		d.Fail("invalid name")
 	}
 	return name

@@ -94,6 +94,12 @@ func (b *Broker) Answer(request []byte) []byte {
 }
 
 func (b *Broker) runForwarded(encoded []byte) (result any, err error) {
+	defer func() {
+		if value := recover(); value != nil {
+			b.Limits.Survive(value, b.Logger, "another node")
+			err = fault.New(fault.IO, "the request has ended with a panic on the leader")
+		}
+	}()
 	var request forwardedRequest
 	if err := decode(encoded, &request); err != nil {
 		return nil, err

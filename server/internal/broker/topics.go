@@ -173,10 +173,8 @@ func (c *Caller) ChangeTopics(changes []Change, dryRun bool) error {
 			continue
 		}
 		settings, invalid := parseSettings(ch.Settings)
-		ch.Err = cmp.Or(c.CheckTopic(wire.RightAdmin, ch.Name), c.broker.Fault(invalid))
-		if ch.Err == nil && len(ch.Name) > catalog.MaxName { // the request has not paid for forwarding it
-			ch.Err = fault.New(fault.InvalidTopic, "name %.40q has %d characters: 1 to %d are allowed", ch.Name, len(ch.Name), catalog.MaxName)
-		}
+		// Only valid names go to the leader: others could make the request or its answer too large.
+		ch.Err = cmp.Or(c.CheckTopic(wire.RightAdmin, ch.Name), c.broker.Fault(cmp.Or(invalid, catalog.CheckName(ch.Name))))
 		if ch.Err == nil && len(pending) == wire.MaxTopics {
 			ch.Err = errManyChanges
 		}

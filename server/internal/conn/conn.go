@@ -296,6 +296,15 @@ func (c *Conn) Close() {
 	c.leave()
 }
 
+// CloseAfterPanic closes the connection if its goroutine panics: see [limit.Limits.Survive]. It must be deferred.
+func (c *Conn) CloseAfterPanic() {
+	if value := recover(); value != nil {
+		c.server.Limits.Survive(value, c.server.Logger, c.socket.RemoteAddr().String())
+		_ = c.answers.fail(errors.New("panic in a request")) // appends in flight must not answer out of order
+		c.Close()
+	}
+}
+
 func (c *Conn) leave() {
 	c.Meter.Account.Close()
 	c.LogOut()

@@ -234,7 +234,7 @@ func (s *Server) handler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		defer func() {
 			if value := recover(); value != nil {
-				connOf(r).Survive(value)
+				s.o.Broker.Limits.Survive(value, s.o.Broker.Logger, r.RemoteAddr)
 				panic(http.ErrAbortHandler)
 			}
 		}()

@@ -1,8 +1,8 @@
-package conn
+package limit
 
 import (
-	"errors"
 	"fmt"
+	"log/slog"
 	"runtime"
 	"runtime/debug"
 	"slices"
@@ -15,30 +15,25 @@ var sharedCode = []string{
 	module + "server/internal/limit.", module + "server/internal/cluster.", module + "server/internal/conn.(*guests).",
 }
 
-const module = "github.com/zue-log/zue/"
+const (
+	module = "github.com/zue-log/zue/"
+	// forwardedRoot begins the handling of a forwarded request. Its callers have changed nothing.
+	forwardedRoot = module + "server/internal/broker.(*Broker).Answer"
+)
 
 // Survive logs and counts a panic in the handling of a request. If shared state may be inconsistent, it panics again, which
 // ends the process. The deferred function that has recovered the value must call it, because it looks at the stack of
 // the panic.
-func (c *Conn) Survive(value any) {
+func (l *Limits) Survive(value any, logger *slog.Logger, client string) {
 	calls := make([]uintptr, 256)
-	frames := runtime.CallersFrames(calls[:runtime.Callers(0, calls)])
-	for more := true; more; {
-		var f runtime.Frame
+	frames := runtime.CallersFrames(calls[:runtime.Callers(2, calls)]) // without Survive itself
+	var f runtime.Frame
+	for more := true; more && f.Function != forwardedRoot; {
 		f, more = frames.Next()
 		if slices.ContainsFunc(sharedCode, func(prefix string) bool { return strings.HasPrefix(f.Function, prefix) }) {
 			panic(value)
 		}
 	}
-	c.server.Limits.Reached.Panics.Add()
-	c.server.Logger.Error("panic in a request: closed the connection", "client", c.socket.RemoteAddr().String(), "panic", fmt.Sprint(value), "stack", string(debug.Stack()))
-}
-
-// CloseAfterPanic closes the connection if its goroutine panics. It must be deferred.
-func (c *Conn) CloseAfterPanic() {
-	if value := recover(); value != nil {
-		c.Survive(value)
-		_ = c.answers.fail(errors.New("panic in a request")) // appends in flight must not answer out of order
-		c.Close()
-	}
+	l.Reached.Panics.Add()
+	logger.Error("panic in a request", "client", client, "panic", fmt.Sprint(value), "stack", string(debug.Stack()))
 }
