@@ -107,7 +107,7 @@ func (c *Caller) checkBatches(a *Append) {
 var errTwoBatches = fault.New(fault.InvalidRequest, "the request has two batches for this partition")
 
 func (c *Caller) checkBatch(b *Batch, correctTime bool) error {
-	number, err := c.resolveToChange(wire.RightWrite, &b.To)
+	number, err := c.ResolveOnLeader(wire.RightWrite, &b.To)
 	if err != nil {
 		return err
 	}
@@ -291,7 +291,7 @@ func (r *Run) Takes(partition uint32, size int) bool {
 // valid until AppendRun. The topic's max.message.bytes applies to a batch with only this record.
 func (c *Caller) AddRecord(r *Run, partition uint32, rec batch.Record, size int) error {
 	if len(r.records) == 0 {
-		if _, err := c.resolveToChange(wire.RightWrite, &PartitionRef{number: partition}); err != nil {
+		if _, err := c.ResolveOnLeader(wire.RightWrite, &PartitionRef{number: partition}); err != nil {
 			return err
 		}
 		r.partition = partition

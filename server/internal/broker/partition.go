@@ -80,9 +80,9 @@ func (c *Caller) checkNumber(right wire.Right, number uint32) error {
 	return c.CheckTopic(right, name)
 }
 
-// resolveToChange is like Resolve, for appends and trims. It refuses an unknown partition only on the leader and after a
-// barrier, because a new leader may not have applied all changes of topics yet.
-func (c *Caller) resolveToChange(right wire.Right, p *PartitionRef) (uint32, error) {
+// ResolveOnLeader is like Resolve, for requests that only the leader answers. It refuses an unknown partition only on the leader
+// and after a barrier, because a new leader may not have applied all changes of topics yet.
+func (c *Caller) ResolveOnLeader(right wire.Right, p *PartitionRef) (uint32, error) {
 	number, err := c.Resolve(right, p)
 	if err == nil || c.caughtUp || !errors.Is(err, fault.UnknownTopic) && !errors.Is(err, catalog.ErrIncomplete) {
 		return number, err

@@ -280,7 +280,7 @@ func (b *Broker) checkRoom() error {
 // must lead.
 func (c *Caller) Trim(p PartitionRef, before uint64) (start uint64, err error) {
 	b := c.broker
-	number, err := c.resolveToChange(wire.RightAdmin, &p)
+	number, err := c.ResolveOnLeader(wire.RightAdmin, &p)
 	if err = cmp.Or(err, c.Meter.Account.Err()); err != nil { // a request with many trims may have taken too long
 		return 0, err
 	}

@@ -21,24 +21,17 @@ type Offset struct {
 	Err error
 }
 
-// resolve sets Err for each partition that is unknown, or on whose topic the caller lacks a right. A new leader may not have
-// applied all changes of topics yet, so a partition is unknown only after a barrier.
+// resolve sets Err for each partition that is unknown, or on whose topic the caller lacks a right.
 func (c *Coordinator) resolve(caller *broker.Caller, right wire.Right, offsets []Offset) error {
 	if err := c.runner.Load(c.broker.Limits.Stopping); err != nil { // otherwise a name could still mean a deleted topic
 		return c.fault(err)
 	}
-	caughtUp := false
 	for i := range offsets {
-		o := &offsets[i]
-		_, o.Err = caller.Resolve(right, &o.Partition)
-		if o.Err == nil || caughtUp || errors.Is(o.Err, fault.TopicForbidden) {
-			continue
-		}
-		o.Err, caughtUp = nil, true
-		if _, err := caller.Barrier(0); err != nil {
+		_, err := caller.ResolveOnLeader(right, &offsets[i].Partition)
+		if errors.Is(err, fault.NotLeader) || errors.Is(err, fault.Overloaded) {
 			return c.fault(err)
 		}
-		_, o.Err = caller.Resolve(right, &o.Partition)
+		offsets[i].Err = err
 	}
 	return nil
 }

@@ -119,35 +119,6 @@ func (s *session) dropFrame() {
 	s.frame = nil
 }
 
-// afterHeader returns the name of the client in the header of a request, and the request after the header.
-func afterHeader(b []byte, flexible bool) (client, body []byte, err error) {
-	name := int(int16(binary.BigEndian.Uint16(b[8:])))
-	b = b[10:]
-	if name > len(b) {
-		return nil, nil, io.ErrUnexpectedEOF
-	}
-	client, b = b[:max(name, 0)], b[max(name, 0):]
-	if !flexible {
-		return client, b, nil
-	}
-	tags, n := binary.Uvarint(b)
-	for b = b[max(n, 0):]; n > 0 && tags > 0; tags-- {
-		if _, n = binary.Uvarint(b); n <= 0 {
-			break
-		}
-		b = b[n:]
-		var size uint64
-		if size, n = binary.Uvarint(b); n <= 0 || size > uint64(len(b)-n) {
-			return nil, nil, io.ErrUnexpectedEOF
-		}
-		b = b[n+int(size):]
-	}
-	if n <= 0 {
-		return nil, nil, io.ErrUnexpectedEOF
-	}
-	return client, b, nil
-}
-
 // appendResponse appends a response with its header.
 func appendResponse(out []byte, correlation int32, a kmsg.Response) []byte {
 	at := len(out)

@@ -68,6 +68,15 @@ type requestScan struct {
 	longest  int // string
 }
 
+// afterHeader returns the name of the client in the header of a request, and the request after the header.
+func afterHeader(frame []byte, flexible bool) (client, body []byte, err error) {
+	s := requestScan{Reader: kbin.Reader{Src: frame[8:]}} // after key, version and correlation id
+	client = s.Span(s.length(textKind))
+	s.flexible = flexible // the name has the same form in all versions
+	s.tags()
+	return client, s.Src, s.Complete()
+}
+
 // scanRequest returns the bytes that are needed to decode and answer a request, besides its frame. It refuses a request that
 // is malformed, or has a string that no answer could repeat.
 func scanRequest(r kmsg.Request, layout []field, body []byte) (memory int, err error) {
