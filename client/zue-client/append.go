@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 )
 
 // nullKey is the argument for the null key.
@@ -32,7 +33,7 @@ keys are all stored in the same partition. append prints which one it is.`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if fromStdin {
 				if len(args) == 4 {
-					return &usageError{"--stdin replaces <key> and <value>: omit them", cmd}
+					return program.Usagef("--stdin replaces <key> and <value>: omit them")
 				}
 				return checkArgs(cmd, args, []string{"host", "port"})
 			}
@@ -41,16 +42,16 @@ keys are all stored in the same partition. append prints which one it is.`,
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			if fromStdin {
 				if o.batchBytes < 1 || o.batchBytes > maxBatchBytes {
-					return &usageError{fmt.Sprintf("--batch-bytes %d: must be between 1 and %d", o.batchBytes, maxBatchBytes), cmd}
+					return program.Usagef("--batch-bytes %d: must be between 1 and %d", o.batchBytes, maxBatchBytes)
 				}
 				if o.separator == "" && cmd.Flags().Changed("key-separator") {
-					return &usageError{"--key-separator: must not be empty", cmd}
+					return program.Usagef("--key-separator: must not be empty")
 				}
 				return a.appendLines(cmd.Context(), s, to, o)
 			}
 			for _, flag := range []string{"idempotent", "batch-bytes", "key-separator"} {
 				if cmd.Flags().Changed(flag) {
-					return &usageError{"--" + flag + ": needs --stdin", cmd}
+					return program.Usagef("--%s: needs --stdin", flag)
 				}
 			}
 			key := []byte(args[2])

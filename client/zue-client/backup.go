@@ -14,6 +14,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/backup"
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/progress"
 	"github.com/zue-log/zue/storage/vfs"
 )
@@ -39,11 +40,11 @@ archive to that file, or to standard output.`,
 			isDirectory := args[2] != "-" && !strings.HasSuffix(args[2], archiveSuffix)
 			switch {
 			case args[2] == "":
-				return &usageError{"directory \"\": must not be empty", cmd}
+				return program.Usagef("directory \"\": must not be empty")
 			case cmd.Flags().Changed("keep") && keep < 1:
-				return &usageError{fmt.Sprintf("--keep %d: must be at least 1", keep), cmd}
+				return program.Usagef("--keep %d: must be at least 1", keep)
 			case keep > 0 && !isDirectory:
-				return &usageError{"--keep is for backups in a directory", cmd}
+				return program.Usagef("--keep is for backups in a directory")
 			}
 			return a.backup(cmd.Context(), s, args[2], isDirectory, keep)
 		}),

@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -46,7 +47,7 @@ random one. With other types of work, each client uses one partition.`,
 		Args: wantArgs("host", "port"),
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			if err := b.validate(); err != nil {
-				return &usageError{err.Error(), cmd}
+				return program.Usagef("%w", err)
 			}
 			return a.bench(cmd.Context(), s, b)
 		}),

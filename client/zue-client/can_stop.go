@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/internal/program"
 )
 
 func (a *app) canStopCommand() *cobra.Command {
@@ -38,7 +40,7 @@ func (a *app) canStop(ctx context.Context, s server, node uint16) error {
 		Reasons []string `json:"reasons"`
 	}{node, can, reasons})
 	if err == nil && !can {
-		return errReported
+		return program.ErrReported
 	}
 	return err
 }

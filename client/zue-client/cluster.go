@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 )
 
 const clusterCommands = "add, replace, remove, transfer, raise-level, can-stop or verify"
@@ -32,7 +33,7 @@ in "zue-client status".`,
 func (a *app) nodeCommand(cmd *cobra.Command, least uint64, do func(ctx context.Context, s server, node uint16) error) *cobra.Command {
 	cmd.Args = wantArgs("host", "port", "id")
 	cmd.RunE = a.onServer(func(cmd *cobra.Command, s server, args []string) error {
-		node, err := parseNode(cmd, args[2], least)
+		node, err := parseNode(args[2], least)
 		if err != nil {
 			return err
 		}
@@ -42,10 +43,10 @@ func (a *app) nodeCommand(cmd *cobra.Command, least uint64, do func(ctx context.
 }
 
 // parseNode parses the number of a node, from least on.
-func parseNode(cmd *cobra.Command, text string, least uint64) (uint16, error) {
+func parseNode(text string, least uint64) (uint16, error) {
 	node, err := strconv.ParseUint(text, 10, 16)
 	if err != nil || node < least || node > maxNode {
-		return 0, &usageError{fmt.Sprintf("node id %q: must be a number from %d to %d", text, least, maxNode), cmd}
+		return 0, program.Usagef("node id %q: must be a number from %d to %d", text, least, maxNode)
 	}
 	return uint16(node), nil
 }
@@ -101,7 +102,7 @@ run and know the level: see "zue-client status". Afterwards, programs that do no
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			level, err := strconv.ParseUint(args[2], 10, 8)
 			if err != nil || level == 0 {
-				return &usageError{fmt.Sprintf("level %q: must be a number from 1 to 255", args[2]), cmd}
+				return program.Usagef("level %q: must be a number from 1 to 255", args[2])
 			}
 			return a.withClient(cmd.Context(), s, client.Options{}, func(ctx context.Context, c *client.Client) error {
 				if err := c.RaiseLevel(ctx, uint8(level)); err != nil {

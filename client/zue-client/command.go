@@ -19,13 +19,8 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-// Exit codes.
-const (
-	exitOK     = 0
-	exitFailed = 1
-	exitUsage  = 2
-	exitPipe   = 141 // the exit code that shells report for SIGPIPE
-)
+// exitPipe is the exit code that shells report for SIGPIPE.
+const exitPipe = 141
 
 const commands = "append, read, tail, status, doctor, topic, group, user, grant, revoke, cluster, backup or bench"
 
@@ -42,58 +37,44 @@ type app struct {
 	login   login
 }
 
-// errReported makes the exit code 1 without a message, because the printed result has the reason.
-var errReported = errors.New("the result has the reason")
-
-// usageError is a mistake in how the program was called. Its message is followed by the usage of cmd.
-type usageError struct {
-	message string
-	cmd     *cobra.Command
-}
-
-func (e *usageError) Error() string { return e.message }
-
-// help returns the usage of the command without its flags, or the list of its subcommands.
-func (e *usageError) help() string {
-	if e.cmd.HasAvailableSubCommands() {
-		return e.cmd.UsageString()
-	}
-	return fmt.Sprintf("Usage:\n  %s\n\nExamples:\n%s\n\n\"%s --help\" shows all flags\n", e.cmd.UseLine(), e.cmd.Example, e.cmd.CommandPath())
-}
-
 // run runs the program with args, which exclude its name, and returns the exit code. When ctx ends, it stops and
 // reports how far it got.
 func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	a := &app{stdin: stdin, stdout: stdout, stderr: stderr}
-	root := a.rootCommand()
-	root.SetArgs(args)
-	root.SetIn(stdin)
-	root.SetOut(stdout)
-	root.SetErr(stderr)
-	err := root.ExecuteContext(ctx)
+	cmd, err := program.Execute(ctx, a.rootCommand(), args, stdout, stderr)
 	if err == nil {
-		return exitOK
+		return program.ExitOK
 	}
 	if errors.Is(err, errOutputClosed) {
 		return exitPipe
 	}
-	if errors.Is(err, errReported) {
-		return exitFailed
+	if errors.Is(err, program.ErrReported) {
+		return program.ExitFailed
 	}
 	fmt.Fprintf(stderr, "zue-client: %s\n", printable(a.explain(ctx, err).Error()))
 	var partial *partialError
 	if errors.As(err, &partial) {
 		fmt.Fprintln(stderr, partial.tally.report())
 	}
-	var usage *usageError
-	if errors.As(err, &usage) {
-		fmt.Fprintf(stderr, "\n%s", usage.help())
-		return exitUsage
+	if errors.As(err, new(program.UsageError)) {
+		fmt.Fprintf(stderr, "\n%s", usageOf(cmd))
+		return program.ExitUsage
 	}
 	if h := hint(err); h != "" {
 		fmt.Fprintf(stderr, "hint: %s\n", h)
 	}
-	return exitFailed
+	return program.ExitFailed
+}
+
+// usageOf returns the usage of a command without its flags, or the list of its subcommands.
+func usageOf(cmd *cobra.Command) string {
+	if cmd.Name() == "help" {
+		cmd = cmd.Root()
+	}
+	if cmd.HasAvailableSubCommands() {
+		return cmd.UsageString()
+	}
+	return program.ShortUsage(cmd)
 }
 
 // explain adds the reason to an error of the context, such as the length of the timeout.
@@ -117,11 +98,9 @@ func (a *app) rootCommand() *cobra.Command {
 any node of the cluster.`,
 		Example: `  zue-client append 127.0.0.1 9000 user-17 "logged in"
   zue-client read 127.0.0.1 9000 0`,
-		Version:       program.Version(client.Version),
-		SilenceErrors: true,
-		SilenceUsage:  true,
-		Args:          cobra.ArbitraryArgs, // RunE reports unknown commands
-		RunE:          unknownCommand(commands),
+		Version: program.Version(client.Version),
+		Args:    cobra.ArbitraryArgs, // RunE reports unknown commands
+		RunE:    unknownCommand(commands),
 	}
 	root.SetVersionTemplate("{{.Name}} {{.Version}}\n")
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
@@ -129,7 +108,7 @@ any node of the cluster.`,
 		if strings.HasPrefix(message, "unknown") && cmd.Name() == "append" {
 			message += `; if it is the key or the value, write "--" before the key`
 		}
-		return &usageError{message, cmd}
+		return program.Usagef("%s", message)
 	})
 	flags := root.PersistentFlags()
 	flags.DurationVar(&a.timeout, "timeout", defaultTimeout, "longest wait for the server")
@@ -147,11 +126,11 @@ any node of the cluster.`,
 
 // unknownCommand returns the RunE of a command that has only subcommands. known lists them.
 func unknownCommand(known string) func(*cobra.Command, []string) error {
-	return func(cmd *cobra.Command, args []string) error {
+	return func(_ *cobra.Command, args []string) error {
 		if len(args) == 0 {
-			return &usageError{"missing: <command>", cmd}
+			return program.Usagef("missing: <command>")
 		}
-		return &usageError{fmt.Sprintf("unknown command %q: must be %s", args[0], known), cmd}
+		return program.Usagef("unknown command %q: must be %s", args[0], known)
 	}
 }
 
@@ -176,10 +155,9 @@ func helpCommand() *cobra.Command {
 		Short: "Show the help of a command",
 		Args:  cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			root := cmd.Root()
-			about, rest, err := root.Find(args)
+			about, rest, err := cmd.Root().Find(args)
 			if err != nil || len(rest) > 0 {
-				return &usageError{fmt.Sprintf("unknown command %q: must be %s", strings.Join(args, " "), commands), root}
+				return program.Usagef("unknown command %q: must be %s", strings.Join(args, " "), commands)
 			}
 			about.InitDefaultHelpFlag() // so that the help lists it
 			about.InitDefaultVersionFlag()
@@ -200,18 +178,12 @@ func checkArgs(cmd *cobra.Command, args, names []string) error {
 		// SplitHostPort fails for an IPv6 address without brackets.
 		host, port, err := net.SplitHostPort(args[0])
 		if _, notANumber := strconv.ParseUint(port, 10, 16); err == nil && notANumber == nil {
-			return &usageError{fmt.Sprintf("%q: must be two arguments: %s %s", args[0], host, port), cmd}
+			return program.Usagef("%q: must be two arguments: %s %s", args[0], host, port)
 		}
 	}
-	if len(args) < len(names) {
-		return &usageError{"missing: <" + strings.Join(names[len(args):], "> <") + ">", cmd}
+	err := program.CheckArgs(args, names...)
+	if len(args) > len(names) && cmd.Name() == "append" {
+		return fmt.Errorf("%w; write quotes around a key or value with spaces", err)
 	}
-	if len(args) > len(names) {
-		message := fmt.Sprintf("too many arguments, from %q on", args[len(names)])
-		if cmd.Name() == "append" {
-			message += "; write quotes around a key or value with spaces"
-		}
-		return &usageError{message, cmd}
-	}
-	return nil
+	return err
 }

@@ -20,6 +20,13 @@ import (
 	"github.com/zue-log/zue/tests/wiretest"
 )
 
+// Exit codes.
+const (
+	exitOK     = 0
+	exitFailed = 1
+	exitUsage  = 2
+)
+
 func TestMain(m *testing.M) {
 	if os.Getenv(asCommand) != "" {
 		main()
@@ -246,7 +253,7 @@ func TestIPv6Hosts(t *testing.T) {
 	for host, want := range map[string]string{
 		"::1": "[::1]:9001", "[::1]": "[::1]:9001", "localhost": "localhost:9001", "fe80::1%eth0": "[fe80::1%eth0]:9001",
 	} {
-		s, err := a.parseServer(nil, host, "09001")
+		s, err := a.parseServer(t.Context(), host, "09001")
 		require.NoError(t, err)
 		require.Equal(t, want, s.address())
 	}

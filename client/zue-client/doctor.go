@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/internal/health"
+	"github.com/zue-log/zue/internal/program"
 )
 
 func (a *app) doctorCommand() *cobra.Command {
@@ -48,7 +49,7 @@ func (a *app) doctor(ctx context.Context, s server) error {
 		Problems []health.Problem `json:"problems"`
 	}{append([]health.Problem{}, found...)})
 	if err == nil && len(found) > 0 && found[0].Urgent {
-		return errReported
+		return program.ErrReported
 	}
 	return err
 }

@@ -10,7 +10,6 @@ import (
 	"os"
 	"strings"
 
-	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
@@ -41,7 +40,7 @@ func (l *login) flags(f *pflag.FlagSet) {
 }
 
 // readLogin reads the files that the flags name, and asks for the password if necessary.
-func (a *app) readLogin(cmd *cobra.Command) (err error) {
+func (a *app) readLogin(ctx context.Context) (err error) {
 	l := &a.login
 	if l.password != "" {
 		return nil
@@ -51,7 +50,7 @@ func (a *app) readLogin(cmd *cobra.Command) (err error) {
 	}
 	if l.keyFile != "" {
 		if l.user != "" || l.passwordFile != "" {
-			return &usageError{"--key-file replaces --user and --password-file: leave them out", cmd}
+			return program.Usagef("--key-file replaces --user and --password-file: leave them out")
 		}
 		l.password, err = firstLine(l.keyFile, " \t\r\n")
 		l.user = wire.KeyUser(l.password)
@@ -60,12 +59,12 @@ func (a *app) readLogin(cmd *cobra.Command) (err error) {
 	l.user = cmp.Or(l.user, os.Getenv("ZUE_USER"))
 	switch file := cmp.Or(l.passwordFile, os.Getenv("ZUE_PASSWORD_FILE")); {
 	case l.user == "" && l.passwordFile != "":
-		return &usageError{"--password-file needs --user", cmd}
+		return program.Usagef("--password-file needs --user")
 	case l.user == "":
 	case file != "":
 		l.password, err = firstLine(file, "\r\n")
 	default:
-		l.password, err = askPassword(cmd.Context(), "Password of "+l.user)
+		l.password, err = askPassword(ctx, "Password of "+l.user)
 	}
 	return err
 }

@@ -17,17 +17,15 @@
 package main
 
 import (
-	"context"
 	"os"
 	"os/signal"
 	"syscall"
+
+	"github.com/zue-log/zue/internal/program"
 )
 
 func main() {
 	// By default, SIGPIPE would end the program before it reports which records are stored.
 	signal.Ignore(syscall.SIGPIPE)
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	// Restore the default action after the first signal, so that the second one ends the program at once.
-	context.AfterFunc(ctx, stop)
-	os.Exit(run(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
+	os.Exit(run(program.SignalContext(), os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
 }

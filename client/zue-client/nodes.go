@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -34,7 +35,7 @@ func (s server) addresses() []string { return append([]string{s.address()}, s.ot
 // onServer returns the RunE of a command whose first arguments are host and port. run gets all arguments.
 func (a *app) onServer(run func(cmd *cobra.Command, s server, args []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
-		s, err := a.parseServer(cmd, args[0], args[1])
+		s, err := a.parseServer(cmd.Context(), args[0], args[1])
 		if err != nil {
 			return err
 		}
@@ -43,30 +44,30 @@ func (a *app) onServer(run func(cmd *cobra.Command, s server, args []string) err
 }
 
 // parseServer checks the settings that all commands share: host, port, other nodes, timeout and login.
-func (a *app) parseServer(cmd *cobra.Command, host, port string) (server, error) {
+func (a *app) parseServer(ctx context.Context, host, port string) (server, error) {
 	if host == "" {
-		return server{}, &usageError{"host \"\": must not be empty", cmd}
+		return server{}, program.Usagef("host \"\": must not be empty")
 	}
 	n, err := strconv.ParseUint(port, 10, 16)
 	if err != nil || n == 0 {
-		return server{}, &usageError{fmt.Sprintf("port %q: must be a number from 1 to 65535", port), cmd}
+		return server{}, program.Usagef("port %q: must be a number from 1 to 65535", port)
 	}
 	if a.timeout <= 0 {
-		return server{}, &usageError{fmt.Sprintf("--timeout %v: must be more than 0, such as 10s", a.timeout), cmd}
+		return server{}, program.Usagef("--timeout %v: must be more than 0, such as 10s", a.timeout)
 	}
 	// JoinHostPort adds brackets to an IPv6 address.
 	if strings.HasPrefix(host, "[") && strings.HasSuffix(host, "]") {
 		host = host[1 : len(host)-1]
 	}
 	s := server{host: host, port: strconv.FormatUint(n, 10)}
-	if s.others, err = a.parseNodes(cmd, s.address()); err != nil {
+	if s.others, err = a.parseNodes(s.address()); err != nil {
 		return s, err
 	}
-	return s, a.readLogin(cmd)
+	return s, a.readLogin(ctx)
 }
 
 // parseNodes returns the addresses of --node or, without it, of ZUE_NODES. It omits first, and repeated ones.
-func (a *app) parseNodes(cmd *cobra.Command, first string) ([]string, error) {
+func (a *app) parseNodes(first string) ([]string, error) {
 	given, from := a.nodes, "--node"
 	if len(given) == 0 {
 		given, from = strings.Split(os.Getenv(nodesVariable), ","), nodesVariable
@@ -79,7 +80,7 @@ func (a *app) parseNodes(cmd *cobra.Command, first string) ([]string, error) {
 		host, port, err := net.SplitHostPort(node)
 		n, notANumber := strconv.ParseUint(port, 10, 16)
 		if err != nil || host == "" || notANumber != nil || n == 0 {
-			return nil, &usageError{fmt.Sprintf("%s %q: must be host:port, such as 127.0.0.1:9002", from, node), cmd}
+			return nil, program.Usagef("%s %q: must be host:port, such as 127.0.0.1:9002", from, node)
 		}
 		if node != first && !slices.Contains(others, node) {
 			others = append(others, node)

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -50,12 +51,12 @@ again.`,
 func (a *app) joinCommand(cmd *cobra.Command, replace bool) *cobra.Command {
 	cmd.Args = wantArgs("host", "port", "id", "address")
 	cmd.RunE = a.onServer(func(cmd *cobra.Command, s server, args []string) error {
-		node, err := parseNode(cmd, args[2], 1)
+		node, err := parseNode(args[2], 1)
 		if err != nil {
 			return err
 		}
 		if host, port, err := net.SplitHostPort(args[3]); err != nil || host == "" || port == "" {
-			return &usageError{fmt.Sprintf("address %q: must be host:port, such as 10.0.0.2:9001", args[3]), cmd}
+			return program.Usagef("address %q: must be host:port, such as 10.0.0.2:9001", args[3])
 		}
 		return a.join(cmd.Context(), s, newcomer{node, args[3]}, replace)
 	})
@@ -280,7 +281,7 @@ afterwards. A node that is only down for a while can stay. If remove fails, run 
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			var nodes []uint16
 			for _, text := range args[2:] {
-				node, err := parseNode(cmd, text, 1)
+				node, err := parseNode(text, 1)
 				if err != nil {
 					return err
 				}

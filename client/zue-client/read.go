@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 )
 
 func (a *app) readCommand() *cobra.Command {
@@ -29,31 +30,31 @@ Each partition of a topic has offsets of its own. If there are several, choose o
 		Args: func(cmd *cobra.Command, args []string) error {
 			if cmd.Flags().Changed("from") {
 				if len(args) == 3 {
-					return &usageError{"--from replaces <offset>: give only one of them", cmd}
+					return program.Usagef("--from replaces <offset>: give only one of them")
 				}
 				return checkArgs(cmd, args, []string{"host", "port"})
 			}
 			if cmd.Flags().Changed("to") {
-				return &usageError{"--to: needs --from", cmd}
+				return program.Usagef("--to: needs --from")
 			}
 			return checkArgs(cmd, args, []string{"host", "port", "offset"})
 		},
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			if raw && a.json {
-				return &usageError{"--raw and --json cannot be combined", cmd}
+				return program.Usagef("--raw and --json cannot be combined")
 			}
 			if cmd.Flags().Changed("from") {
 				if !cmd.Flags().Changed("to") {
 					to = math.MaxUint64
 				}
 				if to < from {
-					return &usageError{fmt.Sprintf("--to %d: must not be less than --from %d", to, from), cmd}
+					return program.Usagef("--to %d: must not be less than --from %d", to, from)
 				}
 				return a.readRange(cmd.Context(), s, of, from, to, raw)
 			}
 			offset, err := strconv.ParseUint(args[2], 10, 64)
 			if err != nil {
-				return &usageError{fmt.Sprintf("offset %q: must be a number, 0 or more", args[2]), cmd}
+				return program.Usagef("offset %q: must be a number, 0 or more", args[2])
 			}
 			return a.read(cmd.Context(), s, of, offset, raw)
 		}),

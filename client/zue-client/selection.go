@@ -2,11 +2,11 @@ package main
 
 import (
 	"context"
-	"fmt"
 
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 )
 
 // selection holds the values of --topic and --partition. Without them, a command uses partition 0 of the topic
@@ -74,7 +74,7 @@ func (s *selection) one(ctx context.Context, c *client.Client) (*client.Partitio
 		return nil, err
 	}
 	if n := len(partitions); n > 1 {
-		return nil, &usageError{fmt.Sprintf("missing: --partition, from 0 to %d, because topic %q has %d partitions", n-1, s.topic, n), s.cmd}
+		return nil, program.Usagef("missing: --partition, from 0 to %d, because topic %q has %d partitions", n-1, s.topic, n)
 	}
 	return partitions[0], nil
 }

@@ -6,14 +6,13 @@ import (
 	"strings"
 	"unicode"
 
-	"github.com/spf13/cobra"
-
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 )
 
 // splitSettings separates settings, such as "retention.ms=1000", from the other arguments. An invalid setting is
 // reported by the server, except one that is given twice, and a value with a unit.
-func splitSettings(cmd *cobra.Command, args []string) (others []string, settings client.Settings, err error) {
+func splitSettings(args []string) (others []string, settings client.Settings, err error) {
 	settings = client.Settings{}
 	for _, arg := range args {
 		name, value, ok := strings.Cut(arg, "=")
@@ -22,10 +21,10 @@ func splitSettings(cmd *cobra.Command, args []string) (others []string, settings
 			continue
 		}
 		if _, twice := settings[name]; twice {
-			return nil, nil, &usageError{fmt.Sprintf("%s: is given twice", name), cmd}
+			return nil, nil, program.Usagef("%s: is given twice", name)
 		}
 		if explanation := explainUnit(name, value); explanation != "" {
-			return nil, nil, &usageError{fmt.Sprintf("%s: %s", arg, explanation), cmd}
+			return nil, nil, program.Usagef("%s: %s", arg, explanation)
 		}
 		settings[name] = value
 	}

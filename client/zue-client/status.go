@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -55,7 +56,7 @@ func (a *app) status(ctx context.Context, s server, check bool) error {
 		return fmt.Errorf("print the status: %w", outputError(err))
 	}
 	if check && !healthy {
-		return errReported
+		return program.ErrReported
 	}
 	return nil
 }

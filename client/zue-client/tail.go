@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 )
 
 // tailFlags holds the flags of tail.
@@ -39,10 +40,10 @@ it has skipped.`,
 		Args: wantArgs("host", "port"),
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			if f.raw && a.json {
-				return &usageError{"--raw and --json cannot be combined", cmd}
+				return program.Usagef("--raw and --json cannot be combined")
 			}
 			if f.all && f.of.given() {
-				return &usageError{"--all prints all topics: omit --topic and --partition", cmd}
+				return program.Usagef("--all prints all topics: omit --topic and --partition")
 			}
 			f.fromEnd = !cmd.Flags().Changed("from")
 			return a.tail(cmd.Context(), s, f)
@@ -131,8 +132,8 @@ func (f *tailFlags) start(ctx context.Context, c *client.Client, o client.TailOp
 	case len(partitions) == 1:
 		offsets, out.partition = []uint64{f.from}, partitions[0]
 	case f.from > 0:
-		err = &usageError{fmt.Sprintf("--from %d: needs --partition, because topic %q has %d partitions, with offsets of their own; "+
-			"--from 0 starts with the first record of each", f.from, topic.Name(), len(partitions)), f.of.cmd}
+		err = program.Usagef("--from %d: needs --partition, because topic %q has %d partitions, with offsets of their own; "+
+			"--from 0 starts with the first record of each", f.from, topic.Name(), len(partitions))
 	}
 	if err != nil {
 		return nil, out, err

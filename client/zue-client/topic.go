@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/progress"
 	"github.com/zue-log/zue/net/wire"
 )
@@ -53,12 +54,12 @@ func (a *app) namesCommand(cmd *cobra.Command, do func(ctx context.Context, s se
 	var fromStdin bool
 	cmd.Flags().BoolVar(&fromStdin, "stdin", false, "read the names from standard input, one on each line")
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
-		args, _, err := splitSettings(cmd, args)
+		args, _, err := splitSettings(args)
 		if err != nil {
 			return err
 		}
 		if fromStdin && len(args) == 3 {
-			return &usageError{"--stdin replaces <name>: omit it", cmd}
+			return program.Usagef("--stdin replaces <name>: omit it")
 		}
 		if fromStdin {
 			return checkArgs(cmd, args, []string{"host", "port"})
@@ -66,11 +67,11 @@ func (a *app) namesCommand(cmd *cobra.Command, do func(ctx context.Context, s se
 		return checkArgs(cmd, args, []string{"host", "port", "name"})
 	}
 	cmd.RunE = a.onServer(func(cmd *cobra.Command, s server, args []string) error {
-		args, settings, err := splitSettings(cmd, args)
+		args, settings, err := splitSettings(args)
 		if err != nil {
 			return err
 		}
-		t := topicNames{cmd: cmd, settings: settings}
+		t := topicNames{settings: settings}
 		if !fromStdin {
 			t.name = &args[2]
 		}
@@ -90,7 +91,7 @@ settings.`,
 		Example: `  zue-client topic create 127.0.0.1 9000 orders --partitions 4 retention.ms=604800000
   seq -f device-%g 100000 | zue-client topic create 127.0.0.1 9000 --stdin`,
 	}, func(ctx context.Context, s server, t topicNames) error {
-		if err := checkPartitions(t.cmd, partitions); err != nil {
+		if err := checkPartitions(partitions); err != nil {
 			return err
 		}
 		return a.changeTopics(ctx, s, t, "creating", "created", func(ctx context.Context, c *client.Client, names []string) error {
@@ -102,9 +103,9 @@ settings.`,
 }
 
 // checkPartitions checks the value of --partitions. The server checks its maximum.
-func checkPartitions(cmd *cobra.Command, n int) error {
+func checkPartitions(n int) error {
 	if n < 1 {
-		return &usageError{fmt.Sprintf("--partitions %d: must be at least 1", n), cmd}
+		return program.Usagef("--partitions %d: must be at least 1", n)
 	}
 	return nil
 }
@@ -120,10 +121,10 @@ asks before it does so, unless you add --yes.`,
   zue-client topic list 127.0.0.1 9000 | grep '^device-' | zue-client topic delete 127.0.0.1 9000 --stdin --yes`,
 	}, func(ctx context.Context, s server, t topicNames) error {
 		for name := range t.settings {
-			return &usageError{name + ": delete takes no settings", t.cmd}
+			return program.Usagef("%s: delete takes no settings", name)
 		}
 		if !yes && (t.name == nil || !progress.IsTerminal(a.stdin)) {
-			return &usageError{"missing: --yes, because delete can ask only if standard input is a terminal", t.cmd}
+			return program.Usagef("missing: --yes, because delete can ask only if standard input is a terminal")
 		}
 		if !yes {
 			if err := a.confirm(ctx, fmt.Sprintf("delete topic %q with all its records?", *t.name)); err != nil {

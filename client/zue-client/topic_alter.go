@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/progress"
 )
 
@@ -26,23 +27,23 @@ move to other partitions. So new records of a key are no longer in order with it
   zue-client topic alter 127.0.0.1 9000 orders retention.ms=
   zue-client topic alter 127.0.0.1 9000 orders --partitions 8`,
 		Args: func(cmd *cobra.Command, args []string) error {
-			args, _, err := splitSettings(cmd, args)
+			args, _, err := splitSettings(args)
 			return cmp.Or(err, checkArgs(cmd, args, []string{"host", "port", "name"}))
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			args, settings, err := splitSettings(cmd, args)
+			args, settings, err := splitSettings(args)
 			if err != nil {
 				return err
 			}
-			s, err := a.parseServer(cmd, args[0], args[1])
+			s, err := a.parseServer(cmd.Context(), args[0], args[1])
 			if err != nil {
 				return err
 			}
 			if !cmd.Flags().Changed("partitions") {
 				if len(settings) == 0 {
-					return &usageError{"missing: <setting>=<value> or --partitions", cmd}
+					return program.Usagef("missing: <setting>=<value> or --partitions")
 				}
-			} else if err := checkPartitions(cmd, partitions); err != nil {
+			} else if err := checkPartitions(partitions); err != nil {
 				return err
 			}
 			return a.alterTopic(cmd.Context(), s, args[2], settings, partitions)
@@ -112,11 +113,11 @@ Offsets do not change: the next record gets the same offset as without trim.`,
 			_, invalid := strconv.ParseUint(before, 10, 64)
 			switch {
 			case before == "":
-				return &usageError{"missing: --before", cmd}
+				return program.Usagef("missing: --before")
 			case invalid != nil && before != "end":
-				return &usageError{fmt.Sprintf("--before %s: must be an offset, or end for all records", before), cmd}
+				return program.Usagef("--before %s: must be an offset, or end for all records", before)
 			case !yes && !progress.IsTerminal(a.stdin):
-				return &usageError{"missing: --yes, because trim can ask only if standard input is a terminal", cmd}
+				return program.Usagef("missing: --yes, because trim can ask only if standard input is a terminal")
 			}
 			of := &selection{cmd: cmd, topic: args[2], partition: partition, argument: true}
 			return a.trimTopic(cmd.Context(), s, of, before, yes)

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 )
 
 func (a *app) copyTopicCommand() *cobra.Command {
@@ -24,11 +25,11 @@ without gaps, and their retention starts again.`,
 		Args: wantArgs("host", "port", "name"),
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			if from == "" {
-				return &usageError{"missing: --from", cmd}
+				return program.Usagef("missing: --from")
 			}
 			host, port, err := net.SplitHostPort(from)
 			if err != nil {
-				return &usageError{fmt.Sprintf("--from %q: must be host:port, such as 127.0.0.1:9001", from), cmd}
+				return program.Usagef("--from %q: must be host:port, such as 127.0.0.1:9001", from)
 			}
 			source, err := a.dial(cmd.Context(), server{host: host, port: port}, client.Options{NoRetry: true})
 			if err != nil {

@@ -8,15 +8,12 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"github.com/spf13/cobra"
-
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/wire"
 )
 
 // topicNames says which topics a command changes.
 type topicNames struct {
-	cmd  *cobra.Command
 	name *string // nil: the lines of standard input
 	// settings are the settings in the arguments.
 	settings client.Settings

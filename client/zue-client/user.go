@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/progress"
 	"github.com/zue-log/zue/net/wire"
 )
@@ -159,6 +160,6 @@ read on group:<name> reserves a consumer group for the users with this grant.`,
 				}, nil
 			}
 		}
-		return nil, &usageError{fmt.Sprintf("right %q: must be read, write, admin or describe", args[1]), cmd}
+		return nil, program.Usagef("right %q: must be read, write, admin or describe", args[1])
 	}, "user", "right", "topic")
 }

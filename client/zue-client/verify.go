@@ -14,6 +14,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/health"
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -29,7 +30,7 @@ answer. It uses global offsets, which count the records of all topics in the ord
 		Args: wantArgs("host", "port"),
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			if to <= from {
-				return &usageError{fmt.Sprintf("--to %d: must be more than --from %d", to, from), cmd}
+				return program.Usagef("--to %d: must be more than --from %d", to, from)
 			}
 			return a.verify(cmd.Context(), s, from, to)
 		}),
@@ -86,7 +87,7 @@ func (a *app) verify(ctx context.Context, s server, from, to uint64) error {
 		return err
 	}
 	if !v.Same || slices.ContainsFunc(sv.Nodes, func(n health.Node) bool { return n.Err != nil }) {
-		return errReported
+		return program.ErrReported
 	}
 	return nil
 }

@@ -21,6 +21,12 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
+// Exit codes.
+const (
+	exitFailed = 1
+	exitUsage  = 2
+)
+
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // write creates a file and returns its name.

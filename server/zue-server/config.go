@@ -170,10 +170,10 @@ func invalid(flag *pflag.Flag, err error) string {
 }
 
 // flagError converts an error of the command line's parser.
-func flagError(cmd *cobra.Command, err error) error {
+func flagError(_ *cobra.Command, err error) error {
 	var value *pflag.InvalidValueError
 	if !errors.As(err, &value) {
-		return usageError{err, cmd}
+		return program.Usagef("%w", err)
 	}
 	flag := value.GetFlag()
 	return valueError{fmt.Errorf("%s: %s", setting(flag.Name, value.GetValue()), invalid(flag, value.Unwrap()))}

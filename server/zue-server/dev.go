@@ -58,9 +58,9 @@ func devCommand(stderr io.Writer) *cobra.Command {
 you choose a directory with --dir.`,
 		Example: `  zue-server dev
   zue-server dev --nodes 5 --dir ./cluster`,
-		Args: func(cmd *cobra.Command, args []string) error {
+		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) > 0 {
-				return usageError{fmt.Errorf("dev takes no arguments: %q", args[0]), cmd}
+				return program.Usagef("dev takes no arguments: %q", args[0])
 			}
 			return nil
 		},
@@ -72,7 +72,6 @@ you choose a directory with --dir.`,
 			return d.run(cmd.Context())
 		},
 	}
-	cmd.SetFlagErrorFunc(flagError)
 	f := cmd.Flags()
 	f.SortFlags = false
 	f.IntVar(&d.nodes, "nodes", 3, fmt.Sprintf("`number` of nodes, 1 to %d", maxDevNodes))

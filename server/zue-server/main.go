@@ -12,7 +12,6 @@ import (
 	"runtime"
 	"runtime/debug"
 	"strconv"
-	"strings"
 	"syscall"
 	"time"
 
@@ -28,8 +27,6 @@ import (
 )
 
 const (
-	exitFailed = 1
-	exitUsage  = 2
 	exitSignal = 128 // plus the number of the second signal, the convention of shells
 
 	// stopTimeout limits how long a stopping server waits for its clients.
@@ -64,38 +61,17 @@ func handleSignals(signals <-chan os.Signal, stop context.CancelCauseFunc, exit 
 	exit(code)
 }
 
-// usageError is a mistake in how the program was called. Its message is followed by the usage.
-type usageError struct {
-	error
-	cmd *cobra.Command
-}
-
 // valueError says which values of arguments, flags or files are invalid. The usage would not help.
 type valueError struct{ error }
 
 // run runs the program until ctx ends, and returns the exit code.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
-	cmd := command(stderr)
-	cmd.SetArgs(args)
-	cmd.SetOut(stdout)
-	cmd.SetErr(stderr)
-	err := cmd.ExecuteContext(ctx)
-	var usage usageError
-	var value valueError
-	switch {
-	case err == nil:
-		return 0
-	case errors.As(err, &value):
-		fmt.Fprintf(stderr, "zue-server: %v\n", err)
-		return exitUsage
-	case errors.As(err, &usage):
-		fmt.Fprintf(stderr, "zue-server: %v\n\nUsage:\n  %s\n\nExamples:\n%s\n\n\"%s --help\" shows all flags\n",
-			err, usage.cmd.UseLine(), usage.cmd.Example, usage.cmd.CommandPath())
-		return exitUsage
-	default:
-		fmt.Fprintf(stderr, "zue-server: %v\n", err)
-		return exitFailed
+	cmd, err := program.Execute(ctx, command(stderr), args, stdout, stderr)
+	code := program.Report(cmd, err, "\n"+program.ShortUsage(cmd))
+	if errors.As(err, new(valueError)) {
+		return program.ExitUsage
 	}
+	return code
 }
 
 func command(stderr io.Writer) *cobra.Command {
@@ -112,10 +88,8 @@ describes the flags and cluster.conf.`,
 		Example: `  zue-server 9000 ./data
   zue-server 9001 /var/lib/zue cluster.conf 1
   zue-server --join 2 9001 /var/lib/zue --listen 0.0.0.0`,
-		Version:       fmt.Sprintf("%s (storage %s, format %d, wire %s, protocol %d, peers %d, level %d, %s)", program.Version(server.Version), storage.Version, storage.FormatVersion, wire.Version, wire.ProtocolVersion, wire.PeerVersion, catalog.MaxLevel, runtime.Version()),
-		SilenceErrors: true,
-		SilenceUsage:  true,
-		Args:          checkArgs,
+		Version: fmt.Sprintf("%s (storage %s, format %d, wire %s, protocol %d, peers %d, level %d, %s)", program.Version(server.Version), storage.Version, storage.FormatVersion, wire.Version, wire.ProtocolVersion, wire.PeerVersion, catalog.MaxLevel, runtime.Version()),
+		Args:    checkArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := c.read(args, cmd.Flags(), stderr); err != nil {
 				return valueError{err}
@@ -130,17 +104,14 @@ describes the flags and cluster.conf.`,
 	return cmd
 }
 
-func checkArgs(cmd *cobra.Command, args []string) error {
-	names := []string{"<port>", "<data_dir>", "<cluster.conf>", "<node_id>"}
-	switch n := len(args); {
-	case n < 2:
-		return usageError{fmt.Errorf("missing: %s", strings.Join(names[n:2], " ")), cmd}
-	case n == 3:
-		return usageError{errors.New("missing: <node_id>, the number of this node in cluster.conf"), cmd}
-	case n > 4:
-		return usageError{fmt.Errorf("too many arguments, from %q on", args[4]), cmd}
+func checkArgs(_ *cobra.Command, args []string) error {
+	switch {
+	case len(args) < 3:
+		return program.CheckArgs(args, "port", "data_dir")
+	case len(args) == 3:
+		return program.Usagef("missing: <node_id>, the number of this node in cluster.conf")
 	}
-	return nil
+	return program.CheckArgs(args, "port", "data_dir", "cluster.conf", "node_id")
 }
 
 // serve runs the server until ctx ends or the server fails. It listens before it opens the log, so that it creates no

@@ -84,15 +84,7 @@ func dirCommand(use, short, long, example string, args []string, run func(r *reb
 	r := &rebuilder{}
 	cmd := &cobra.Command{
 		Use: use, Short: short, Long: long, Example: example,
-		Args: func(cmd *cobra.Command, given []string) error {
-			if len(given) < len(args) {
-				return usageError{fmt.Errorf("missing: %s", strings.Join(args[len(given):], " ")), cmd}
-			}
-			if len(given) > len(args) {
-				return usageError{fmt.Errorf("too many arguments, from %q on", given[len(args)]), cmd}
-			}
-			return nil
-		},
+		Args: func(_ *cobra.Command, given []string) error { return program.CheckArgs(given, args...) },
 		RunE: func(cmd *cobra.Command, given []string) error {
 			r.out, r.stderr, r.in = cmd.OutOrStdout(), cmd.ErrOrStderr(), cmd.InOrStdin()
 			if r.json {
@@ -113,7 +105,6 @@ func dirCommand(use, short, long, example string, args []string, run func(r *reb
 		},
 	}
 	cmd.Flags().BoolVar(&r.json, "json", false, "print the result as JSON, and all other text to standard error")
-	cmd.SetFlagErrorFunc(flagError)
 	return cmd, r
 }
 
@@ -122,7 +113,7 @@ func recoverCommand() *cobra.Command {
 		`recover makes the log of one surviving node that of a new cluster, whose only member is this node. Use it
 only if a majority of the nodes has lost its disks for good. Choose the survivor with the latest records.
 
-The old directory is kept under another name.`, "  zue-server recover /var/lib/zue", []string{"<data_dir>"}, (*rebuilder).recover)
+The old directory is kept under another name.`, "  zue-server recover /var/lib/zue", []string{"data_dir"}, (*rebuilder).recover)
 	cmd.Flags().BoolVar(&r.yes, "yes", false, "do not ask for confirmation")
 	return cmd
 }
@@ -135,7 +126,7 @@ to a new cluster with one member. <data_dir> must not exist, or be empty. The ba
 is a directory with several backups, restore takes the newest one.`,
 		`  zue-server restore /backups/20270115T080000Z /var/lib/zue
   zue-server restore /backups/20270115T080000Z /var/lib/zue --until 2027-01-15T07:30:00Z`,
-		[]string{"<backup>", "<data_dir>"}, func(r *rebuilder, ctx context.Context, dirs []string) error {
+		[]string{"backup", "data_dir"}, func(r *rebuilder, ctx context.Context, dirs []string) error {
 			o := rebuild.Options{Copy: true}
 			if until != "" {
 				var err error
@@ -343,7 +334,7 @@ func salvageCommand() *cobra.Command {
 		`salvage makes a new log with all undamaged records of a damaged one. They keep their offsets. It lists the
 records that are lost. Use it for a single server; a node of a cluster gets its records from the other nodes.
 
-The damaged directory is kept under another name.`, "  zue-server salvage /var/lib/zue", []string{"<data_dir>"}, (*rebuilder).salvage)
+The damaged directory is kept under another name.`, "  zue-server salvage /var/lib/zue", []string{"data_dir"}, (*rebuilder).salvage)
 	cmd.Flags().BoolVar(&r.yes, "yes", false, "do not ask for confirmation")
 	return cmd
 }

@@ -20,7 +20,7 @@ func verifyCommand() *cobra.Command {
 restored from it. It needs no running server. The exit code is 1 if the backup is damaged. In a directory with
 several backups, verify checks the newest one.`,
 		`  zue-server verify /backups/20270115T080000Z
-  zue-server verify zue.tar --json`, []string{"<backup>"}, (*rebuilder).verify)
+  zue-server verify zue.tar --json`, []string{"backup"}, (*rebuilder).verify)
 	return cmd
 }
 

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -20,13 +19,6 @@ import (
 	"github.com/zue-log/zue/tools/deploy/internal/machine"
 )
 
-// Exit codes.
-const (
-	exitOK     = 0
-	exitFailed = 1
-	exitUsage  = 2
-)
-
 // app is one run of the program.
 type app struct {
 	stdin          io.Reader
@@ -39,28 +31,13 @@ type app struct {
 	started   time.Time
 }
 
-// usageError is a mistake in how the program was called.
-type usageError struct{ error }
-
 func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	a := &app{stdin: stdin, stdout: stdout, stderr: stderr, started: time.Now()}
-	root := a.rootCommand()
-	root.SetArgs(args)
-	root.SetOut(stdout)
-	root.SetErr(stderr)
-	cmd, err := root.ExecuteContextC(ctx)
-	if err == nil {
-		return exitOK
+	cmd, err := program.Execute(ctx, a.rootCommand(), args, stdout, stderr)
+	if err != nil && a.json {
+		a.report(cluster.Event{Time: time.Now(), Event: "failed", Message: err.Error()})
 	}
-	if a.json {
-		_ = json.NewEncoder(stdout).Encode(cluster.Event{Time: time.Now(), Event: "failed", Message: err.Error()})
-	}
-	fmt.Fprintf(stderr, "zue-deploy: %v\n", err)
-	if errors.As(err, &usageError{}) {
-		fmt.Fprintf(stderr, "\nUsage:\n  %s\n\n\"%s --help\" explains it\n", cmd.UseLine(), cmd.CommandPath())
-		return exitUsage
-	}
-	return exitFailed
+	return program.Report(cmd, err, fmt.Sprintf("\nUsage:\n  %s\n\n\"%s --help\" explains it\n", cmd.UseLine(), cmd.CommandPath()))
 }
 
 func (a *app) rootCommand() *cobra.Command {
@@ -71,17 +48,16 @@ func (a *app) rootCommand() *cobra.Command {
 user with sudo without a password. An inventory lists the machines; "zue-deploy init" creates it.
 
 After a failure, run a command again: it continues where it stopped.`,
-		Version:       program.Version(client.Version),
-		SilenceErrors: true, SilenceUsage: true,
-		Args: cobra.ArbitraryArgs, // RunE reports unknown commands
+		Version: program.Version(client.Version),
+		Args:    cobra.ArbitraryArgs, // RunE reports unknown commands
 		RunE: func(_ *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return usageError{errors.New("missing: <command>")}
+				return program.Usagef("missing: <command>")
 			}
-			return usageError{fmt.Errorf("unknown command %q", args[0])}
+			return program.Usagef("unknown command %q", args[0])
 		},
 	}
-	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return usageError{err} })
+	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return program.Usagef("%w", err) })
 	flags := root.PersistentFlags()
 	flags.StringVarP(&a.inventory, "inventory", "i", cluster.InventoryName, "`file` that lists the machines")
 	flags.StringVar(&a.programs, "programs", "", "`directory` with the zue-server and zue-client to install (default as in the inventory, or that of zue-deploy)")
@@ -106,16 +82,11 @@ inventory before, so that it has the new machine. replace returns when the node 
 
 // noArgs and oneArg check the number of arguments.
 
-func noArgs(_ *cobra.Command, args []string) error {
-	if len(args) > 0 {
-		return usageError{fmt.Errorf("too many arguments, from %q on", args[0])}
-	}
-	return nil
-}
+func noArgs(_ *cobra.Command, args []string) error { return program.CheckArgs(args) }
 
 func oneArg(_ *cobra.Command, args []string) error {
 	if len(args) != 1 {
-		return usageError{fmt.Errorf("want one <id>, not %d arguments", len(args))}
+		return program.Usagef("want one <id>, not %d arguments", len(args))
 	}
 	return nil
 }
@@ -142,7 +113,7 @@ func parseNodes(args []string) (ids []core.NodeID, err error) {
 	for _, arg := range args {
 		id, err := strconv.ParseUint(arg, 10, 16)
 		if err != nil || id < 1 || id > core.MaxNodeID {
-			return nil, usageError{fmt.Errorf("node id %q: must be a number from 1 to %d", arg, core.MaxNodeID)}
+			return nil, program.Usagef("node id %q: must be a number from 1 to %d", arg, core.MaxNodeID)
 		}
 		ids = append(ids, core.NodeID(id))
 	}

@@ -9,11 +9,10 @@
 package main
 
 import (
-	"context"
 	"fmt"
 	"os"
-	"os/signal"
-	"syscall"
+
+	"github.com/zue-log/zue/internal/program"
 )
 
 func main() {
@@ -21,11 +20,8 @@ func main() {
 	if dir := os.Getenv("BUILD_WORKING_DIRECTORY"); dir != "" {
 		if err := os.Chdir(dir); err != nil {
 			fmt.Fprintf(os.Stderr, "zue-deploy: %v\n", err)
-			os.Exit(exitFailed)
+			os.Exit(program.ExitFailed)
 		}
 	}
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	// Restore the default action after the first signal, so that the second one ends the program at once.
-	context.AfterFunc(ctx, stop)
-	os.Exit(run(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
+	os.Exit(run(program.SignalContext(), os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
 }

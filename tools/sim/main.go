@@ -11,41 +11,27 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
-	"os/signal"
 	"reflect"
 	"runtime"
 	"runtime/debug"
 	"strconv"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/replication/sim"
 	"github.com/zue-log/zue/server/groupsim"
 )
 
-// Exit statuses.
-const (
-	exitOK     = 0
-	exitFailed = 1
-	exitUsage  = 2
-)
-
 func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, stop)
-	os.Exit(run(ctx, os.Args[1:], os.Stdout, os.Stderr))
+	os.Exit(run(program.SignalContext(), os.Args[1:], os.Stdout, os.Stderr))
 }
-
-// errFound means that a run has found violations, which it has printed.
-var errFound = errors.New("violations were found")
 
 // options are the flags.
 type options struct {
@@ -62,12 +48,10 @@ type options struct {
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	var o options
 	cmd := &cobra.Command{
-		Use:           "sim",
-		Short:         "Run simulated clusters and check that they keep their promises",
-		Example:       "  sim --seeds 20000\n  sim --seed 4711 --verbose",
-		Args:          cobra.NoArgs,
-		SilenceUsage:  true,
-		SilenceErrors: true,
+		Use:     "sim",
+		Short:   "Run simulated clusters and check that they keep their promises",
+		Example: "  sim --seeds 20000\n  sim --seed 4711 --verbose",
+		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if o.seeds == 0 {
 				o.seeds = 1
@@ -76,7 +60,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 				}
 			}
 			if o.nodes < 0 || o.nodes > 7 || o.workers < 1 || o.every < 1 || o.duration <= 0 || o.timeout <= 0 {
-				return usageError{errors.New("--nodes must be between 0 and 7, --workers at least 1, and --duration and --timeout more than 0")}
+				return program.Usagef("--nodes must be between 0 and 7, --workers at least 1, and --duration and --timeout more than 0")
 			}
 			switch {
 			case o.worker:
@@ -99,26 +83,10 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	f.Uint64Var(&o.every, "every", 1, "")
 	_ = f.MarkHidden("worker")
 	_ = f.MarkHidden("every")
-	cmd.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return usageError{err} })
-	cmd.SetArgs(args)
-	cmd.SetOut(stdout)
-	cmd.SetErr(stderr)
-	err := cmd.ExecuteContext(ctx)
-	var usage usageError
-	switch {
-	case err == nil:
-		return exitOK
-	case errors.As(err, &usage):
-		fmt.Fprintf(stderr, "sim: %v\n%s", err, cmd.UsageString())
-		return exitUsage
-	case !errors.Is(err, errFound):
-		fmt.Fprintf(stderr, "sim: %v\n", err)
-	}
-	return exitFailed
+	cmd.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return program.Usagef("%w", err) })
+	_, err := program.Execute(ctx, cmd, args, stdout, stderr)
+	return program.Report(cmd, err, cmd.UsageString())
 }
-
-// usageError is an error in the command line.
-type usageError struct{ error }
 
 func (o *options) options(seed uint64) sim.Options {
 	return sim.Options{Seed: seed, Nodes: o.nodes, Duration: o.duration, NewGroups: groupsim.New}
@@ -130,7 +98,7 @@ func (o *options) simulate(s sim.Options) (sim.Result, error) {
 		stacks := make([]byte, 1<<20)
 		stacks = stacks[:runtime.Stack(stacks, true)]
 		fmt.Fprintf(os.Stderr, "%s\nsim: seed %d has not finished after %v; look for an endless loop above, or raise --timeout\n", stacks, s.Seed, o.timeout)
-		os.Exit(exitFailed)
+		os.Exit(program.ExitFailed)
 	})
 	defer timer.Stop()
 	return sim.Run(s)
@@ -153,7 +121,7 @@ func (o *options) runOne(stdout io.Writer) error {
 		return fmt.Errorf("print: %w", flushErr)
 	}
 	if err != nil {
-		return errFound
+		return program.ErrReported
 	}
 	return nil
 }
@@ -229,7 +197,7 @@ func (o *options) runAll(ctx context.Context, stdout, stderr io.Writer) error {
 	default:
 	}
 	if found > 0 {
-		return errFound
+		return program.ErrReported
 	}
 	return nil
 }

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/internal/program"
 )
 
 // TestMain runs main instead of the tests if this process is a worker.
@@ -47,14 +49,14 @@ func TestTimeout(t *testing.T) {
 	require.Contains(t, string(out), "seed 7 has not finished after 1ms")
 
 	code, _, stderr := runSim(t, "--seed", "7", "--seeds", "2", "--workers", "1", "--duration", "1h", "--timeout", "1ms")
-	require.Equal(t, exitFailed, code)
+	require.Equal(t, program.ExitFailed, code)
 	require.Contains(t, stderr, "worker 0: exit status 1")
 }
 
 func TestUsage(t *testing.T) {
 	for _, args := range [][]string{{"--nodes", "8"}, {"--bogus"}, {"--duration", "0s"}, {"--timeout", "0s"}, {"--workers", "0"}} {
 		code, _, stderr := runSim(t, args...)
-		require.Equal(t, exitUsage, code)
+		require.Equal(t, program.ExitUsage, code)
 		require.Contains(t, stderr, "sim: ")
 	}
 	code, _, stderr := runSim(t, "word")

@@ -27,45 +27,19 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// Exit statuses.
-const (
-	exitOK     = 0
-	exitFailed = 1
-	exitUsage  = 2
-)
-
 func main() {
 	// By default, SIGPIPE would end "zuedump | head" with an error status.
 	signal.Ignore(syscall.SIGPIPE)
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, stop)
-	os.Exit(run(ctx, os.Args[1:], os.Stdout, os.Stderr))
+	os.Exit(run(program.SignalContext(), os.Args[1:], os.Stdout, os.Stderr))
 }
-
-// usageError is an error in the command line.
-type usageError struct{ error }
 
 // errDamaged is the result of a dump that found damage. The dump has printed the damage.
 var errDamaged = errors.New("the log is damaged")
 
 // run runs the command with args, which do not include its name, and returns the exit status.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
-	cmd := command()
-	cmd.SetArgs(args)
-	cmd.SetOut(stdout)
-	cmd.SetErr(stderr)
-	err := cmd.ExecuteContext(ctx)
-	var usage usageError
-	switch {
-	case err == nil:
-		return exitOK
-	case errors.As(err, &usage):
-		fmt.Fprintf(stderr, "zuedump: %v\n\n%s", err, cmd.UsageString())
-		return exitUsage
-	default:
-		fmt.Fprintf(stderr, "zuedump: %v\n", err)
-		return exitFailed
-	}
+	cmd, err := program.Execute(ctx, command(), args, stdout, stderr)
+	return program.Report(cmd, err, "\n"+cmd.UsageString())
 }
 
 // config has the values of the command line.
@@ -101,12 +75,10 @@ func command() *cobra.Command {
 		Long:  longHelp,
 		Example: `  zuedump ./data                              # one line for each entry
   zuedump --check ./data                      # a summary and all damage`,
-		Version:       storage.Version,
-		SilenceErrors: true,
-		SilenceUsage:  true,
+		Version: storage.Version,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) != 1 || args[0] == "" {
-				return usageError{fmt.Errorf("got %d arguments, want the path of a data directory or of a .log file", len(args))}
+				return program.Usagef("got %d arguments, want the path of a data directory or of a .log file", len(args))
 			}
 			c.path = program.FromCaller(args[0])
 			return c.validate()
@@ -116,7 +88,7 @@ func command() *cobra.Command {
 		},
 	}
 	cmd.SetVersionTemplate("{{.Name}} {{.Version}}\n")
-	cmd.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return usageError{err} })
+	cmd.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return program.Usagef("%w", err) })
 	flags := cmd.Flags()
 	flags.BoolVar(&c.records, "records", false, "print the records, with long keys and values truncated")
 	flags.BoolVar(&c.full, "full", false, "print the records with complete keys and values")
@@ -143,7 +115,7 @@ func (c *config) validate() error {
 		errs = append(errs, errors.New("--check cannot be combined with --index or --state"))
 	}
 	if err := errors.Join(errs...); err != nil {
-		return usageError{err}
+		return program.Usagef("%w", err)
 	}
 	return nil
 }
@@ -155,7 +127,7 @@ func dump(ctx context.Context, c config, stdout io.Writer) error {
 		return err
 	}
 	if c.state && !st.IsDir() {
-		return usageError{fmt.Errorf("--state needs a data directory; %s is a file", c.path)}
+		return program.Usagef("--state needs a data directory; %s is a file", c.path)
 	}
 	d := newDumper(ctx, c, stdout, !st.IsDir())
 	options := inspect.Options{Batches: c.check}

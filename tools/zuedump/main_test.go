@@ -14,9 +14,17 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/executor"
+)
+
+// Exit codes.
+const (
+	exitOK     = 0
+	exitFailed = 1
+	exitUsage  = 2
 )
 
 var update = flag.Bool("update", false, "write the golden files")
