@@ -4,11 +4,12 @@ package progress
 import (
 	"io"
 	"os"
-	"sync"
 	"time"
 
 	"github.com/schollz/progressbar/v3"
 	"golang.org/x/term"
+
+	"github.com/zue-log/zue/internal/program"
 )
 
 const interval = 100 * time.Millisecond
@@ -47,29 +48,17 @@ func draw(w io.Writer, what, unit string, size int64, done func() int64) (stop f
 	bar := progressbar.NewOptions64(size, options...)
 	// Start measuring the rate, but draw nothing yet: the first rate needs some time.
 	bar.StartWithoutRender()
-	stopped := make(chan struct{})
-	var task sync.WaitGroup
-	task.Go(func() {
-		ticker := time.NewTicker(interval)
-		defer ticker.Stop()
-		for {
-			select {
-			case <-ticker.C:
-			case <-stopped:
-				_ = bar.Clear()
-				return
-			}
-			n := done()
-			if size >= 0 {
-				n = min(n, size) // a file may have grown
-			}
-			if n > 0 {
-				_ = bar.Set64(n)
-			}
+	stopDrawing := program.Repeat(interval, func() {
+		n := done()
+		if size >= 0 {
+			n = min(n, size) // a file may have grown
+		}
+		if n > 0 {
+			_ = bar.Set64(n)
 		}
 	})
 	return func() {
-		close(stopped)
-		task.Wait()
+		stopDrawing()
+		_ = bar.Clear()
 	}
 }

@@ -2,10 +2,11 @@ package main
 
 import (
 	"log/slog"
-	"sync"
 	"time"
 
 	"github.com/coreos/go-systemd/v22/daemon"
+
+	"github.com/zue-log/zue/internal/program"
 )
 
 // notifySystemd tells systemd that the server is ready. If the unit has a watchdog, it also reports at regular intervals
@@ -22,29 +23,18 @@ func notifySystemd(logger *slog.Logger, alive func() error) (stopping func()) {
 		logger.Warn("cannot read the watchdog's timeout: systemd will restart the server if it expects reports", "err", err)
 	}
 	notify(daemon.SdNotifyReady)
-	end := make(chan struct{})
-	var reports sync.WaitGroup
+	stopReports := func() {}
 	if timeout > 0 {
-		reports.Go(func() {
-			ticker := time.NewTicker(max(timeout/4, time.Millisecond)) // one late or failed check must not end the server
-			defer ticker.Stop()
-			for {
-				if err := alive(); err != nil {
-					logger.Warn("the server is not alive: systemd will restart it", "watchdog_timeout", timeout, "err", err)
-				} else {
-					notify(daemon.SdNotifyWatchdog)
-				}
-				select {
-				case <-ticker.C:
-				case <-end:
-					return
-				}
+		stopReports = program.Repeat(max(timeout/4, time.Millisecond), func() { // one late or failed check must not end the server
+			if err := alive(); err != nil {
+				logger.Warn("the server is not alive: systemd will restart it", "watchdog_timeout", timeout, "err", err)
+			} else {
+				notify(daemon.SdNotifyWatchdog)
 			}
 		})
 	}
 	return func() {
-		close(end)
-		reports.Wait()
+		stopReports()
 		notify(daemon.SdNotifyStopping)
 	}
 }

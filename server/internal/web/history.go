@@ -1,7 +1,6 @@
 package web
 
 import (
-	"context"
 	"math"
 	"slices"
 	"sync"
@@ -9,6 +8,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
+
+	"github.com/zue-log/zue/internal/program"
 )
 
 const (
@@ -31,21 +32,14 @@ type history struct {
 	samples []sample // oldest first
 }
 
-// run takes a sample at each interval, until ctx ends.
-func (h *history) run(ctx context.Context, m *Metrics) {
-	ticks := time.NewTicker(sampleInterval)
-	defer ticks.Stop()
+// start takes a sample at each interval, until stop is called.
+func (h *history) start(m *Metrics) (stop func()) {
 	last, before := time.Now(), m.read()
-	for {
-		select {
-		case <-ticks.C:
-		case <-ctx.Done():
-			return
-		}
+	return program.Repeat(sampleInterval, func() {
 		now, counts := time.Now(), m.read()
 		h.add(newSample(now, now.Sub(last), &before, &counts))
 		last, before = now, counts
-	}
+	})
 }
 
 func (h *history) add(s sample) {

@@ -68,15 +68,14 @@ type Options struct {
 
 // Server answers HTTP requests. Its methods may be called concurrently.
 type Server struct {
-	o       Options
-	http    http.Server
-	conns   chan net.Conn
-	working *limit.Quota // counts the requests in Server.shared, which can outlive their connections
-	running *limit.Gate  // see maxRunning
-	ended   chan struct{}
-	history history
-	end     context.CancelFunc
-	done    chan struct{} // closed when the history has ended
+	o           Options
+	http        http.Server
+	conns       chan net.Conn
+	working     *limit.Quota // counts the requests in Server.shared, which can outlive their connections
+	running     *limit.Gate  // see maxRunning
+	ended       chan struct{}
+	history     history
+	stopHistory func()
 
 	mu   sync.Mutex
 	open []net.Conn // the least recently used one first
@@ -84,11 +83,10 @@ type Server struct {
 
 // New returns a server that waits for connections: see [Server.Protocol]. The caller must close it.
 func New(o Options) *Server {
-	ctx, end := context.WithCancel(context.Background())
 	s := &Server{
 		o: o, conns: make(chan net.Conn),
 		working: limit.NewQuota(maxConnections, &o.Broker.Limits.Reached.Busy), running: limit.NewGate(maxRunning),
-		ended: make(chan struct{}), end: end, done: make(chan struct{}),
+		ended: make(chan struct{}),
 	}
 	s.http = http.Server{
 		Handler: s.handler(), ReadTimeout: requestTimeout, IdleTimeout: idleTimeout, WriteTimeout: answerTimeout, MaxHeaderBytes: maxHeaderBytes,
@@ -102,10 +100,7 @@ func New(o Options) *Server {
 	go func() {
 		_ = s.http.Serve(listener{s}) // always http.ErrServerClosed
 	}()
-	go func() {
-		defer close(s.done)
-		s.history.run(ctx, o.Metrics)
-	}()
+	s.stopHistory = s.history.start(o.Metrics)
 	return s
 }
 
@@ -181,10 +176,9 @@ func (s *Server) serve(client *conn.Conn) {
 
 // Close closes all connections, and waits until the server has stopped.
 func (s *Server) Close() {
-	s.end()
 	close(s.ended)
 	_ = s.http.Close()
-	<-s.done
+	s.stopHistory()
 	s.o.Metrics.registry.Unregister(stateCollector(s.state))
 }
 

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/tools/deploy/internal/machine"
 )
@@ -115,24 +116,11 @@ func (c *Cluster) event(n *node, kind, format string, args ...any) {
 
 // progress reports the state of a long step at intervals, unless it is "", until stop is called.
 func (c *Cluster) progress(n *node, state func() string) (stop func()) {
-	done := make(chan struct{})
-	var task sync.WaitGroup
-	task.Go(func() {
-		for {
-			select {
-			case <-done:
-				return
-			case <-time.After(patience):
-			}
-			if text := state(); text != "" {
-				c.event(n, "progress", "%s", text)
-			}
+	return program.Repeat(patience, func() {
+		if text := state(); text != "" {
+			c.event(n, "progress", "%s", text)
 		}
 	})
-	return func() {
-		close(done)
-		task.Wait()
-	}
 }
 
 // each calls do for several nodes at the same time, and joins the errors.

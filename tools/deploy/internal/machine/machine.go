@@ -16,6 +16,8 @@ import (
 
 	"github.com/pkg/sftp"
 	"golang.org/x/crypto/ssh"
+
+	"github.com/zue-log/zue/internal/program"
 )
 
 const (
@@ -41,6 +43,7 @@ type Machine struct {
 	closed  chan struct{}
 	lost    chan struct{} // closed when the connection is
 	watcher sync.WaitGroup
+	unwatch func() // ends the calls of watch
 
 	filesMu sync.Mutex
 	sftp    *sftp.Client // nil before the first access to a file
@@ -83,7 +86,7 @@ func Dial(ctx context.Context, l *Login, name string, route ...Hop) (*Machine, e
 	}
 	m.release = context.AfterFunc(ctx, m.closeClients)
 	m.watcher.Go(m.ping)
-	m.watcher.Go(m.watch)
+	m.unwatch = program.Repeat(aliveInterval/2, m.watch)
 	return m, nil
 }
 
@@ -112,18 +115,8 @@ func (m *Machine) ping() {
 
 // watch closes the connection when the machine is no longer heard, so that commands in progress fail.
 func (m *Machine) watch() {
-	ticker := time.NewTicker(aliveInterval / 2)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-m.lost:
-			return
-		case <-ticker.C:
-		}
-		if time.Since(m.heard.last()) > aliveTimeout {
-			m.closeClients()
-			return
-		}
+	if time.Since(m.heard.last()) > aliveTimeout {
+		m.closeClients()
 	}
 }
 
@@ -135,6 +128,7 @@ func (m *Machine) Close() {
 	m.release()
 	close(m.closed)
 	m.closeClients()
+	m.unwatch()
 	m.watcher.Wait()
 }
 
