@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"errors"
@@ -156,7 +157,7 @@ func cause(ctx context.Context, t tally, err error) error {
 		return fmt.Errorf("line %d: %w", t.failedLine, t.failure)
 	case ctx.Err() != nil && err != nil:
 		return errors.New("interrupted")
-	case errors.Is(err, errLineTooLong):
+	case errors.Is(err, bufio.ErrTooLong):
 		return fmt.Errorf("line %d is too long: the largest record has %d bytes", t.answered+1, wire.MaxRecord)
 	case err != nil:
 		return fmt.Errorf("line %d: %w", t.answered+1, err)
@@ -165,7 +166,7 @@ func cause(ctx context.Context, t tally, err error) error {
 }
 
 // send sends lines until the input ends or a line fails.
-func (l *lineAppender) send(ctx context.Context, r *lineReader) error {
+func (l *lineAppender) send(ctx context.Context, r lineReader) error {
 	for number := uint64(1); ; number++ {
 		line, size, err := r.next()
 		if err == io.EOF {

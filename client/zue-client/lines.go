@@ -2,59 +2,39 @@ package main
 
 import (
 	"bufio"
-	"errors"
+	"bytes"
+	"cmp"
 	"io"
 )
 
-var errLineTooLong = errors.New("line is too long")
+// lineReader splits its input into lines.
+type lineReader struct{ scanner *bufio.Scanner }
 
-// lineReader splits its input into lines. bufio.Scanner does not suit: if reading fails, it returns the beginning of a
-// line as a whole line.
-type lineReader struct {
-	r     *bufio.Reader
-	limit int    // bytes of the longest line, without its line feed
-	long  []byte // a line that is longer than r's buffer
-	ended bool   // a terminal can return more input after io.EOF
-}
-
-func newLineReader(r io.Reader, limit int) *lineReader {
-	return &lineReader{r: bufio.NewReaderSize(r, 64<<10), limit: limit}
+// newLineReader returns a reader of lines with up to limit bytes, without the line feed.
+func newLineReader(r io.Reader, limit int) lineReader {
+	s := bufio.NewScanner(r)
+	s.Buffer(make([]byte, 64<<10), limit+1)
+	s.Split(func(data []byte, ended bool) (int, []byte, error) {
+		line, _, complete := bytes.Cut(data, []byte("\n"))
+		switch {
+		case len(line) > limit:
+			return 0, nil, bufio.ErrTooLong
+		case complete:
+			return len(line) + 1, data[:len(line)+1], nil
+		case ended && len(line) > 0 && s.Err() == nil: // if reading has failed, this is only the beginning of a line
+			return len(line), line, nil
+		}
+		return 0, nil, nil
+	})
+	return lineReader{s}
 }
 
 // next returns the next line without its line feed, and its size in the input. The line is valid until the next call.
-// The last line needs no line feed. The error is io.EOF, errLineTooLong or the reader's.
-func (l *lineReader) next() (line []byte, size int, err error) {
-	if cap(l.long) > 1<<20 {
-		l.long = nil // free the memory of a very long line
+// The last line needs no line feed. The error is io.EOF, bufio.ErrTooLong or the reader's.
+func (l lineReader) next() (line []byte, size int, err error) {
+	if !l.scanner.Scan() {
+		return nil, 0, cmp.Or(l.scanner.Err(), io.EOF)
 	}
-	l.long = l.long[:0]
-	if l.ended {
-		return nil, 0, io.EOF
-	}
-	for {
-		part, err := l.r.ReadSlice('\n')
-		size += len(part)
-		switch err {
-		case nil:
-			part = part[:len(part)-1]
-		case bufio.ErrBufferFull:
-		case io.EOF:
-			l.ended = true
-			if size == 0 {
-				return nil, 0, io.EOF
-			}
-		default:
-			return nil, 0, err
-		}
-		if len(part) > l.limit-len(l.long) {
-			return nil, 0, errLineTooLong
-		}
-		if err != bufio.ErrBufferFull && len(l.long) == 0 {
-			return part, size, nil
-		}
-		l.long = append(l.long, part...)
-		if err != bufio.ErrBufferFull {
-			return l.long, size, nil
-		}
-	}
+	line = l.scanner.Bytes()
+	return bytes.TrimSuffix(line, []byte("\n")), len(line), nil
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -82,7 +83,7 @@ func (a *app) printChanged(text, done string, changed int, refused client.TopicE
 
 // changeLines calls step for the names in the lines of r, many at once. It returns the number of changed topics, and
 // the refused ones. report gets the number and the size of the lines of each step.
-func changeLines(r *lineReader, step func(names []string) error, report func(lines, bytes int)) (changed int, refused client.TopicErrors, err error) {
+func changeLines(r lineReader, step func(names []string) error, report func(lines, bytes int)) (changed int, refused client.TopicErrors, err error) {
 	var names []string
 	size := 0
 	for line := 1; ; line++ {
@@ -103,7 +104,7 @@ func changeLines(r *lineReader, step func(names []string) error, report func(lin
 		switch {
 		case err == io.EOF:
 			return changed, refused, nil
-		case errors.Is(err, errLineTooLong):
+		case errors.Is(err, bufio.ErrTooLong):
 			return changed, refused, fmt.Errorf("line %d is too long for the name of a topic", line)
 		case err != nil:
 			return changed, refused, fmt.Errorf("line %d: %w", line, err)
