@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/progress"
 	"github.com/zue-log/zue/net/wire"
 )
@@ -78,15 +79,10 @@ func (a *app) appendLines(ctx context.Context, s server, to *selection, o lineOp
 	sending, stop := context.WithCancel(ctx)
 	defer stop()
 	l.stop = stop
-	stdin, release, err := interruptible(sending, a.stdin)
-	if err != nil {
-		return fmt.Errorf("read standard input: %w", err)
-	}
-	defer release()
 
 	stopProgress := a.startProgress("appending", "records", l.snapshot)
 	started := time.Now()
-	err = l.send(sending, newLineReader(stdin, wire.MaxRecord))
+	err = l.send(sending, newLineReader(program.Interruptible(sending, a.stdin), wire.MaxRecord))
 	l.close()
 	stopProgress()
 

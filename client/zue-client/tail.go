@@ -6,8 +6,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"os"
+	"time"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
@@ -177,4 +181,20 @@ func (a *app) printTail(ctx context.Context, t *client.Tail, out *bufio.Writer, 
 	}
 	// Records that arrived before the failure are printed, too. If Flush has failed before, it returns the same error.
 	return cmp.Or(outputError(out.Flush()), t.Err())
+}
+
+// whileRead returns a context that ends with ctx, or with the cause errOutputClosed when the reader of w has closed it.
+// So a command that waits does not outlive "head" after a pipe. The caller must call release.
+func whileRead(ctx context.Context, w io.Writer) (_ context.Context, release func()) {
+	f, ok := w.(*os.File)
+	if !ok {
+		return ctx, func() {}
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	file := []unix.PollFd{{Fd: int32(f.Fd())}} // without events, poll reports only errors and hang-ups
+	return ctx, program.Repeat(100*time.Millisecond, func() {
+		if n, _ := unix.Poll(file, 0); n > 0 {
+			cancel(errOutputClosed)
+		}
+	})
 }

@@ -141,13 +141,8 @@ asks before it does so, unless you add --yes.`,
 
 // confirm asks a question on the terminal, and returns an error unless the answer is yes.
 func (a *app) confirm(ctx context.Context, question string) error {
-	stdin, release, err := interruptible(ctx, a.stdin)
-	if err != nil {
-		return fmt.Errorf("read standard input: %w", err)
-	}
-	defer release()
 	fmt.Fprintf(a.stderr, "%s [y/N] ", question)
-	answer, size, err := newLineReader(stdin, maxMessage).next()
+	answer, size, err := newLineReader(program.Interruptible(ctx, a.stdin), maxMessage).next()
 	if size == len(answer) {
 		fmt.Fprintln(a.stderr) // the user has not ended the line
 	}

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -42,14 +43,9 @@ func (a *app) changeTopics(ctx context.Context, s server, t topicNames, doing, d
 		}
 		return a.printChanged(fmt.Sprintf("%s topic %s\n", done, *t.name), done, 1, nil)
 	}
-	stdin, release, err := interruptible(ctx, a.stdin)
-	if err != nil {
-		return fmt.Errorf("read standard input: %w", err)
-	}
-	defer release()
 	var lines, bytes atomic.Uint64
 	stopProgress := a.startProgress(doing, "topics", func() tally { return tally{stored: lines.Load(), bytes: bytes.Load()} })
-	changed, refused, err := changeLines(newLineReader(stdin, wire.MaxTopicName), step, func(l, b int) {
+	changed, refused, err := changeLines(newLineReader(program.Interruptible(ctx, a.stdin), wire.MaxTopicName), step, func(l, b int) {
 		lines.Add(uint64(l))
 		bytes.Add(uint64(b))
 	})

@@ -222,17 +222,9 @@ func (r *rebuilder) confirm(ctx context.Context) error {
 		return valueError{errors.New("nothing was changed: confirm with --yes")}
 	}
 	fmt.Fprint(r.out, "Continue? [y/N] ")
-	answer := make(chan string, 1)
-	go func() { // a read from a terminal cannot be interrupted; the process ends soon
-		line, _ := bufio.NewReader(r.in).ReadString('\n')
-		answer <- line
-	}()
-	select {
-	case line := <-answer:
-		if a := strings.ToLower(strings.TrimSpace(line)); a == "y" || a == "yes" {
-			return nil
-		}
-	case <-ctx.Done():
+	line, _ := bufio.NewReader(program.Interruptible(ctx, r.in)).ReadString('\n') // without an answer, it is no
+	if a := strings.ToLower(strings.TrimSpace(line)); ctx.Err() == nil && (a == "y" || a == "yes") {
+		return nil
 	}
 	return errors.New("nothing was changed")
 }
