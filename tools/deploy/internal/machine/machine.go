@@ -5,6 +5,7 @@ package machine
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -44,9 +45,7 @@ type Machine struct {
 	lost    chan struct{} // closed when the connection is
 	watcher sync.WaitGroup
 	unwatch func() // ends the calls of watch
-
-	filesMu sync.Mutex
-	sftp    *sftp.Client // nil before the first access to a file
+	sftp    *sftp.Client
 }
 
 // CommandError says which command failed on which machine, and what it printed.
@@ -87,6 +86,10 @@ func Dial(ctx context.Context, l *Login, name string, route ...Hop) (*Machine, e
 	m.release = context.AfterFunc(ctx, m.closeClients)
 	m.watcher.Go(m.ping)
 	m.unwatch = program.Repeat(aliveInterval/2, m.watch)
+	if err := m.startSFTP(); err != nil {
+		m.Close()
+		return nil, err
+	}
 	return m, nil
 }
 
@@ -139,26 +142,31 @@ func (m *Machine) DialContext(ctx context.Context, network, address string) (net
 
 // Run runs a command as root, and returns what it prints to standard output. The error is a [*CommandError].
 func (m *Machine) Run(ctx context.Context, args ...string) (string, error) {
-	var out bytes.Buffer
-	err := m.Stream(ctx, &out, args...)
-	var failed *CommandError
-	if errors.As(err, &failed) && failed.Output == "" {
-		failed.Output = lastLines(out.String())
-	}
-	return out.String(), err
-}
-
-// Stream is like Run, but writes the output to w while the command runs.
-func (m *Machine) Stream(ctx context.Context, w io.Writer, args ...string) error {
-	var stderr bytes.Buffer
+	var stdout, stderr bytes.Buffer
 	s, err := m.client().NewSession()
 	if err == nil {
 		defer s.Close()
 		defer context.AfterFunc(ctx, func() { _ = s.Close() })()
-		s.Stdout, s.Stderr = w, &stderr
+		s.Stdout, s.Stderr = &stdout, &stderr
 		err = s.Run(m.commandLine(args))
 	}
-	return m.failure(ctx, args, stderr.String(), err)
+	return stdout.String(), m.failure(ctx, args, cmp.Or(strings.TrimSpace(stderr.String()), stdout.String()), err)
+}
+
+// start starts a command as root, with pipes for its standard input and output.
+func (m *Machine) start(args []string, stderr io.Writer) (*ssh.Session, io.WriteCloser, io.Reader, error) {
+	s, err := m.client().NewSession()
+	if err != nil {
+		return nil, nil, nil, err
+	}
+	s.Stderr = stderr
+	stdin, _ := s.StdinPipe() // fails only if it is called twice, or after Start
+	stdout, _ := s.StdoutPipe()
+	if err := s.Start(m.commandLine(args)); err != nil {
+		_ = s.Close()
+		return nil, nil, nil, err
+	}
+	return s, stdin, stdout, nil
 }
 
 // failure returns a *CommandError for the error of a command, or nil if err is nil.
@@ -183,18 +191,8 @@ func (m *Machine) failure(ctx context.Context, args []string, output string, err
 func (m *Machine) Hold(ctx context.Context, args ...string) (stop func() error, err error) {
 	var stderr bytes.Buffer
 	fail := func(err error) (func() error, error) { return nil, m.failure(ctx, args, stderr.String(), err) }
-	s, err := m.client().NewSession()
+	s, stdin, stdout, err := m.start(args, &stderr)
 	if err != nil {
-		return fail(err)
-	}
-	s.Stderr = &stderr
-	stdin, err := s.StdinPipe()
-	stdout, err2 := s.StdoutPipe()
-	if err = errors.Join(err, err2); err == nil {
-		err = s.Start(m.commandLine(args))
-	}
-	if err != nil {
-		_ = s.Close()
 		return fail(err)
 	}
 	release := context.AfterFunc(ctx, func() { _ = s.Close() })
@@ -226,17 +224,14 @@ func (m *Machine) Hold(ctx context.Context, args ...string) (stop func() error, 
 
 // commandLine returns the line for the shell of the machine's user.
 func (m *Machine) commandLine(args []string) string {
-	var b strings.Builder
+	var words []string
 	if m.user != "root" {
-		b.WriteString("sudo -n ")
+		words = append(words, "sudo", "-n")
 	}
-	for i, arg := range args {
-		if i > 0 {
-			b.WriteByte(' ')
-		}
-		b.WriteString("'" + strings.ReplaceAll(arg, "'", `'\''`) + "'")
+	for _, arg := range args {
+		words = append(words, "'"+strings.ReplaceAll(arg, "'", `'\''`)+"'")
 	}
-	return b.String()
+	return strings.Join(words, " ")
 }
 
 // short returns the command on one line for errors. Scripts are cut.
