@@ -63,7 +63,10 @@ After a failure, run a command again: it continues where it stopped.`,
 	flags.StringVar(&a.programs, "programs", "", "`directory` with the zue-server and zue-client to install (default as in the inventory, or that of zue-deploy)")
 	flags.DurationVar(&a.timeout, "timeout", 5*time.Minute, "longest wait for the cluster in one step")
 	flags.BoolVar(&a.json, "json", false, "print each step as a JSON object")
-	root.AddCommand(a.initCommand(), a.upgradeCommand(), a.restartCommand(), a.downCommand(), a.statusCommand(), a.logsCommand(), a.collectCommand(),
+	root.AddCommand(a.initCommand(), a.upgradeCommand(), a.restartCommand(), a.downCommand(), a.logsCommand(),
+		a.simple("status", "Show all machines and nodes", `status shows which machines can be reached, which programs they run, and the output of "zue-client status".`, a.status),
+		a.simple("collect", "Write an archive for a bug report", `collect writes an archive with the status, the metrics, the log lines and the settings of all servers. It has no
+records and no secrets. It has the names of topics and machines.`, a.collect),
 		a.simple("check", "Look for problems of the machines", `check tries each machine: ssh, connections to the ports of all nodes in every direction, clocks, free disk space
 and limits. It changes nothing.`, (*cluster.Cluster).Check),
 		a.simple("plan", "Show what up and upgrade would change", `plan shows how each machine differs from the inventory, and changes nothing.`, (*cluster.Cluster).Plan),

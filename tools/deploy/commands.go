@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -119,23 +120,13 @@ func (a *app) downCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) statusCommand() *cobra.Command {
-	return &cobra.Command{
-		Use:   "status",
-		Short: "Show all machines and nodes",
-		Long:  `status shows which machines can be reached, which programs they run, and the output of "zue-client status".`,
-		Args:  noArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withCluster(cmd.Context(), func(c *cluster.Cluster) error {
-				text, err := c.Status(cmd.Context(), a.json)
-				if err != nil {
-					return err
-				}
-				_, err = fmt.Fprint(a.stdout, text)
-				return err
-			})
-		},
+func (a *app) status(c *cluster.Cluster, ctx context.Context) error {
+	text, err := c.Status(ctx, a.json)
+	if err != nil {
+		return err
 	}
+	_, err = fmt.Fprint(a.stdout, text)
+	return err
 }
 
 func (a *app) logsCommand() *cobra.Command {
@@ -158,30 +149,19 @@ func (a *app) logsCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) collectCommand() *cobra.Command {
-	return &cobra.Command{
-		Use:   "collect",
-		Short: "Write an archive for a bug report",
-		Long: `collect writes an archive with the status, the metrics, the log lines and the settings of all servers. It has no
-records and no secrets. It has the names of topics and machines.`,
-		Args: noArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withCluster(cmd.Context(), func(c *cluster.Cluster) error {
-				name := "zue-" + time.Now().UTC().Format("20060102T150405Z") + ".tar.gz"
-				f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-				if err != nil {
-					return fmt.Errorf("create the archive: %w", err)
-				}
-				if err = errors.Join(c.Collect(cmd.Context(), f), f.Close()); err != nil {
-					return fmt.Errorf("write %s: %w", name, err)
-				}
-				if a.json {
-					a.report(cluster.Event{Time: time.Now(), Event: "written", Message: name})
-					return nil
-				}
-				_, err = fmt.Fprintln(a.stdout, name)
-				return err
-			})
-		},
+func (a *app) collect(c *cluster.Cluster, ctx context.Context) error {
+	name := "zue-" + time.Now().UTC().Format("20060102T150405Z") + ".tar.gz"
+	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return fmt.Errorf("create the archive: %w", err)
 	}
+	if err = errors.Join(c.Collect(ctx, f), f.Close()); err != nil {
+		return fmt.Errorf("write %s: %w", name, err)
+	}
+	if a.json {
+		a.report(cluster.Event{Time: time.Now(), Event: "written", Message: name})
+		return nil
+	}
+	_, err = fmt.Fprintln(a.stdout, name)
+	return err
 }
