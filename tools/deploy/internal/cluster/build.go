@@ -171,9 +171,10 @@ func (n *node) versions(ctx context.Context, server string) (map[string]string, 
 	return versions, nil
 }
 
-// checkVersions returns an error if a build cannot work together with the nodes that are running. All machines must
-// have the build.
+// checkVersions returns an error if a build cannot work together with the nodes that are running, or does not know the
+// cluster's format level. All machines must have the build.
 func (c *Cluster) checkVersions(ctx context.Context, id string) error {
+	var lowered uint8 // the build's highest level, if a running server knows a higher one
 	for _, n := range c.choose(running) {
 		old, err := n.versions(ctx, serverPath)
 		if err != nil {
@@ -183,7 +184,10 @@ func (c *Cluster) checkVersions(ctx context.Context, id string) error {
 		if err != nil {
 			return err
 		}
-		delete(old, "level") // see checkLevel
+		if highestLevel(next) < highestLevel(old) {
+			lowered = highestLevel(next)
+		}
+		delete(old, "level")
 		for _, name := range sortedKeys(old) {
 			if version, ok := next[name]; ok && version != old[name] { // older programs may not print all versions
 				return fmt.Errorf("%v runs %s version %s, and build %s has version %s: they cannot work together, so the nodes cannot be upgraded one after the other",
@@ -191,5 +195,8 @@ func (c *Cluster) checkVersions(ctx context.Context, id string) error {
 			}
 		}
 	}
-	return nil
+	if lowered == 0 {
+		return nil // without asking the cluster, so that an upgrade can replace servers that do not answer
+	}
+	return c.checkLevel(ctx, id, lowered)
 }

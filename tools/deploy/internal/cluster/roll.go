@@ -53,9 +53,6 @@ func (c *Cluster) Upgrade(ctx context.Context, to string) error {
 	if err := c.checkVersions(ctx, b.id); err != nil {
 		return err
 	}
-	if err := c.checkLevel(ctx, b.id); err != nil {
-		return err
-	}
 	for _, old := range sortedKeys(before) {
 		c.event(nil, "upgrading", "upgrading from build %s to %s; \"zue-deploy upgrade --to %s\" goes back", old, b.id, old)
 	}
