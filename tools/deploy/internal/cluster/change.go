@@ -10,7 +10,6 @@ import (
 	"path"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/zue-log/zue/tools/deploy/internal/machine"
@@ -131,7 +130,7 @@ func (c *Cluster) apply(ctx context.Context, n *node, ch change) error {
 		return err
 	}
 	for _, f := range ch.files {
-		if err := n.machine.Stage(f.path, bytes.NewReader(f.content), f.mode, gid); err != nil {
+		if err := n.machine.Stage(f.path, bytes.NewReader(f.content), f.mode, int(gid)); err != nil {
 			return err
 		}
 		staged, names = append(staged, f.path), append(names, path.Base(f.path))
@@ -152,6 +151,15 @@ func (c *Cluster) apply(ctx context.Context, n *node, ch change) error {
 	return n.removeBuilds(before, n.build)
 }
 
+// update applies the change that [Cluster.compare] finds.
+func (c *Cluster) update(ctx context.Context, n *node, join bool, founders []byte, b *build) error {
+	ch, err := c.compare(n, join, founders, b)
+	if err != nil {
+		return err
+	}
+	return c.apply(ctx, n, ch)
+}
+
 // createDir creates the directory of the service, but does not take over a directory with files of others. A new file
 // system has only the directory lost+found.
 const createDir = `if [ -d "$1" ] && [ "$(stat -L -c %U "$1")" != zue ] && [ -n "$(ls -A -I lost+found "$1/")" ]; then
@@ -162,7 +170,7 @@ install -d -o zue -g zue -m 0750 "$1"`
 
 // createUser creates the user and the directory of the service, unless they exist. It returns the number of the user's
 // group.
-func (n *node) createUser(ctx context.Context) (gid int, err error) {
+func (n *node) createUser(ctx context.Context) (gid int64, err error) {
 	if _, err := n.machine.Run(ctx, "getent", "passwd", "zue"); err != nil {
 		_, err := n.machine.Run(ctx, "useradd", "--system", "--user-group", "--home-dir", DefaultDir, "--no-create-home", "--shell", "/usr/sbin/nologin", "zue")
 		if err != nil {
@@ -172,14 +180,7 @@ func (n *node) createUser(ctx context.Context) (gid int, err error) {
 	if _, err := n.machine.Run(ctx, "sh", "-c", createDir, "sh", n.Dir); err != nil {
 		return 0, err
 	}
-	out, err := n.machine.Run(ctx, "id", "-g", "zue")
-	if err != nil {
-		return 0, err
-	}
-	if gid, err = strconv.Atoi(strings.TrimSpace(out)); err != nil {
-		return 0, fmt.Errorf("%v: id -g zue: %w", n, err)
-	}
-	return gid, nil
+	return n.number(ctx, "id -g zue")
 }
 
 // restart starts the service, now and whenever the machine starts. Before, it stops the service if stop is true, and gives

@@ -63,11 +63,9 @@ func Connect(ctx context.Context, inv *Inventory, login *machine.Login, opts Opt
 		c.nodes = append(c.nodes, &node{Node: n})
 	}
 	_ = c.each(c.nodes, func(n *node) error {
-		if n.machine, n.err = machine.Dial(ctx, login, n.String(), n.Route...); n.err != nil {
-			n.machine = nil
-			return nil
+		if n.machine, n.err = machine.Dial(ctx, login, n.String(), n.Route...); n.err == nil {
+			n.err = n.inspect(ctx)
 		}
-		n.err = n.inspect(ctx)
 		return nil
 	})
 	return c

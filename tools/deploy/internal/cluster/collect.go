@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"path"
 	"sync"
 	"time"
 
@@ -57,38 +58,26 @@ func (c *Cluster) Collect(ctx context.Context, w io.Writer) error {
 }
 
 func (c *Cluster) collectNode(ctx context.Context, n *node, a *archive) {
-	run := func(args ...string) func() (string, error) {
-		return func() (string, error) { return n.machine.Run(ctx, args...) }
+	add := func(name, content string, err error) { a.add(fmt.Sprintf("node-%d/%s", n.ID, name), content, err) }
+	out, err := n.machine.Run(ctx, "sh", "-c", describe, "sh", n.Dir)
+	add("machine.txt", out, err)
+	out, err = n.machine.Run(ctx, "systemctl", "cat", service)
+	add("service.txt", out, err)
+	for _, file := range []string{settingsPath, confPath} {
+		content, err := n.machine.ReadFile(file)
+		add(path.Base(file), string(content), err)
 	}
-	read := func(path string) func() (string, error) {
-		return func() (string, error) {
-			content, err := n.machine.ReadFile(path)
-			return string(content), err
-		}
-	}
-	get := func(path string) func() (string, error) {
-		return func() (string, error) { return n.get(ctx, path) }
-	}
-	for _, item := range []struct {
-		name string
-		get  func() (string, error)
-	}{
-		{"machine.txt", run("sh", "-c", describe, "sh", n.Dir)},
-		{"service.txt", run("systemctl", "cat", service)},
-		{"server.env", read(settingsPath)},
-		{"cluster.conf", read(confPath)},
-		{"log.txt", func() (string, error) { return n.journal(ctx, collectedLines, "") }},
-		{"status.json", get("/status")},
-		{"metrics.txt", get("/metrics")},
-	} {
-		content, err := item.get()
-		a.add(fmt.Sprintf("node-%d/%s", n.ID, item.name), content, err)
-	}
+	out, err = n.journal(ctx, collectedLines, "")
+	add("log.txt", out, err)
+	out, err = n.get(ctx, "/status")
+	add("status.json", out, err)
+	out, err = n.get(ctx, "/metrics")
+	add("metrics.txt", out, err)
 }
 
 // get requests a page from the server. It logs in only over TLS, because the login sends the secret.
-func (n *node) get(ctx context.Context, path string) (string, error) {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+n.Address+path, nil)
+func (n *node) get(ctx context.Context, page string) (string, error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+n.Address+page, nil)
 	if err != nil {
 		return "", err
 	}

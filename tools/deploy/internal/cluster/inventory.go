@@ -4,6 +4,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"path"
 	"path/filepath"
@@ -43,6 +44,7 @@ const DefaultDir = "/var/lib/zue"
 // ParseInventory parses an inventory. path is its name for errors, of which there is one for each invalid line.
 func ParseInventory(path string, text []byte) (*Inventory, error) {
 	p := parser{path: path, seen: map[string]int{}}
+	files := map[string]*string{"secret": &p.inv.Secret, "tls": &p.inv.TLS, "programs": &p.inv.Programs}
 	var all []string
 	allLine := 0
 	type line struct {
@@ -60,8 +62,8 @@ func ParseInventory(path string, text []byte) (*Inventory, error) {
 			nodes = append(nodes, line{p.line, words[1:]}) // "all" may follow
 		case words[0] == "all" && p.once("all"):
 			all, allLine = words[1:], p.line
-		case words[0] == "secret" || words[0] == "tls" || words[0] == "programs":
-			p.file(words)
+		case files[words[0]] != nil:
+			p.file(words, files[words[0]])
 		case words[0] != "all":
 			p.fault("%q: must be node, all, secret, tls or programs", words[0])
 		}
@@ -109,8 +111,8 @@ func (p *parser) once(what string) bool {
 	return true
 }
 
-// file parses a line that names a file.
-func (p *parser) file(words []string) {
+// file parses a line that names a file, and sets field to the name.
+func (p *parser) file(words []string, field *string) {
 	if len(words) != 2 {
 		p.fault("%s: must have one value, not %d", words[0], len(words)-1)
 		return
@@ -120,14 +122,7 @@ func (p *parser) file(words []string) {
 		name = filepath.Join(filepath.Dir(p.path), name)
 	}
 	if p.once(words[0]) {
-		switch words[0] {
-		case "secret":
-			p.inv.Secret = name
-		case "tls":
-			p.inv.TLS = name
-		default:
-			p.inv.Programs = name
-		}
+		*field = name
 	}
 }
 
@@ -138,10 +133,7 @@ func (p *parser) node(words []string, common Node) {
 		return
 	}
 	n := common
-	n.Route, n.Flags = slices.Clone(n.Route), map[string]string{}
-	for flag, value := range common.Flags {
-		n.Flags[flag] = value
-	}
+	n.Route, n.Flags = slices.Clone(n.Route), maps.Clone(n.Flags)
 	id, err := strconv.ParseUint(words[0], 10, 16)
 	if err != nil || id < 1 || id > core.MaxNodeID {
 		p.fault("node %q: must be a number from 1 to %d", words[0], core.MaxNodeID)

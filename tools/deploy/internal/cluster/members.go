@@ -71,11 +71,7 @@ func (c *Cluster) installNew(ctx context.Context, n *node) (err error) {
 			break
 		}
 	}
-	ch, err := c.compare(n, true, nil, b)
-	if err != nil {
-		return err
-	}
-	return c.apply(ctx, n, ch)
+	return c.update(ctx, n, true, nil, b)
 }
 
 // Remove removes a node from the cluster, and stops its server. The machine need not be reachable. Its log stays there,

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path"
+	"slices"
 	"strings"
 
 	"github.com/zue-log/zue/tools/packaging"
@@ -146,12 +147,9 @@ func (n *node) difference(f file) ([]string, error) {
 		return lines, nil
 	}
 	only := func(sign string, a, b []byte) {
-		in := map[string]bool{}
-		for line := range strings.Lines(string(b)) {
-			in[line] = true
-		}
+		in := slices.Collect(strings.Lines(string(b)))
 		for line := range strings.Lines(string(a)) {
-			if !in[line] {
+			if !slices.Contains(in, line) {
 				lines = append(lines, "  "+sign+" "+strings.TrimSuffix(line, "\n"))
 			}
 		}

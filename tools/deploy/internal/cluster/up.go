@@ -90,11 +90,7 @@ func (c *Cluster) found(ctx context.Context) error {
 		return err
 	}
 	err = c.each(c.nodes, func(n *node) error {
-		ch, err := c.compare(n, false, founders, nil)
-		if err != nil {
-			return err
-		}
-		return c.apply(ctx, n, ch)
+		return c.update(ctx, n, false, founders, nil)
 	})
 	if err != nil {
 		return err
@@ -108,11 +104,7 @@ func (c *Cluster) startStopped(ctx context.Context, members []*node, b *build) e
 		if err := n.checkActive(ctx); err != nil || n.active {
 			return err
 		}
-		ch, err := c.compare(n, n.joined(), nil, b)
-		if err != nil {
-			return err
-		}
-		return c.apply(ctx, n, ch)
+		return c.update(ctx, n, n.joined(), nil, b)
 	})
 }
 

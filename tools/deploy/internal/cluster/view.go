@@ -69,24 +69,19 @@ type view struct{ health.Cluster }
 
 // look returns the state of all nodes.
 func (c *Cluster) look(ctx context.Context) (*view, error) {
-	out, err := c.ask(ctx, nil, "status", "--json")
-	if err != nil {
-		return nil, err
-	}
-	return parseView(out)
+	return parseView(c.ask(ctx, nil, "status", "--json"))
 }
 
 // lookFrom returns the state of all nodes that one server knows.
 func (c *Cluster) lookFrom(ctx context.Context, n *node) (*view, error) {
-	out, err := c.runClient(ctx, n, "status", "--json")
+	return parseView(c.runClient(ctx, n, "status", "--json"))
+}
+
+// parseView parses the output of "zue-client status --json", unless the command has failed with err.
+func parseView(out string, err error) (*view, error) {
 	if err != nil {
 		return nil, err
 	}
-	return parseView(out)
-}
-
-// parseView parses the output of "zue-client status --json".
-func parseView(out string) (*view, error) {
 	var printed struct {
 		wire.Status // a single server prints only its own status
 		Nodes       []struct {
@@ -114,12 +109,7 @@ func parseView(out string) (*view, error) {
 
 // founded reports whether a node is or was a member of a cluster.
 func (v *view) founded() bool {
-	for _, n := range v.Nodes {
-		if n.Status != nil && n.Status.Role != wire.RoleWaiting {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(v.Nodes, func(n health.Node) bool { return n.Status != nil && n.Status.Role != wire.RoleWaiting })
 }
 
 // waitReady waits until the cluster accepts appends and these nodes are in sync.
