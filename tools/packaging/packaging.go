@@ -8,8 +8,3 @@ import _ "embed"
 //
 //go:embed zue-server.service
 var Unit []byte
-
-// Settings is the default content of /etc/zue/server.env.
-//
-//go:embed server.env
-var Settings []byte

@@ -10,8 +10,8 @@ import (
 	"compress/gzip"
 	"crypto/sha256"
 	"encoding/json"
+	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path"
 	"runtime"
@@ -44,33 +44,22 @@ func run(output, server, copyright string) error {
 	if err != nil {
 		return err
 	}
-	image, err := build(program, license)
-	if err != nil {
-		return fmt.Errorf("build the image: %w", err)
-	}
-	return os.WriteFile(output, image, 0o644)
+	return os.WriteFile(output, build(program, license), 0o644)
 }
 
 // build returns the archive. The only layer has the program, its license, and the directories to which the server may
 // write.
-func build(program, license []byte) ([]byte, error) {
-	files, err := archive([]file{
+func build(program, license []byte) []byte {
+	files := archive([]file{
 		{name: "tmp/", mode: 0o1777},
 		{name: "usr/bin/zue-server", mode: 0o755, data: program},
 		{name: "usr/share/doc/zue-server/copyright", mode: 0o644, data: license},
 		{name: "var/lib/zue/", mode: 0o750, owner: user},
 	})
-	if err != nil {
-		return nil, err
-	}
 	var layer bytes.Buffer
 	z := gzip.NewWriter(&layer)
-	if _, err := z.Write(files); err != nil {
-		return nil, err
-	}
-	if err := z.Close(); err != nil {
-		return nil, err
-	}
+	_, err := z.Write(files)
+	must(errors.Join(err, z.Close()))
 	var blobs []file
 	add := func(mediaType string, data []byte) object {
 		digest := fmt.Sprintf("%x", sha256.Sum256(data))
@@ -111,9 +100,7 @@ type object map[string]any
 // encode returns v as JSON, with sorted keys.
 func encode(v object) []byte {
 	b, err := json.Marshal(v)
-	if err != nil {
-		panic(err) // objects contain only texts, numbers, lists and objects
-	}
+	must(err)
 	return b
 }
 
@@ -126,19 +113,21 @@ type file struct {
 }
 
 // archive returns a tar archive with the files. They have no time.
-func archive(files []file) ([]byte, error) {
+func archive(files []file) []byte {
 	var b bytes.Buffer
 	w := tar.NewWriter(&b)
 	for _, f := range files {
-		if err := w.WriteHeader(&tar.Header{Name: f.name, Mode: f.mode, Uid: f.owner, Gid: f.owner, Size: int64(len(f.data))}); err != nil {
-			return nil, fmt.Errorf("%s: %w", f.name, err)
-		}
-		if _, err := io.Copy(w, bytes.NewReader(f.data)); err != nil {
-			return nil, fmt.Errorf("%s: %w", f.name, err)
-		}
+		must(w.WriteHeader(&tar.Header{Name: f.name, Mode: f.mode, Uid: f.owner, Gid: f.owner, Size: int64(len(f.data))}))
+		_, err := w.Write(f.data)
+		must(err)
 	}
-	if err := w.Close(); err != nil {
-		return nil, err
+	must(w.Close())
+	return b.Bytes()
+}
+
+// must panics at an error that only a bug can cause: the image is built in memory, with fixed names and types.
+func must(err error) {
+	if err != nil {
+		panic(err)
 	}
-	return b.Bytes(), nil
 }

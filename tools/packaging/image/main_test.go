@@ -36,10 +36,8 @@ func files(t *testing.T, archive io.Reader) (contents map[string][]byte, owners 
 
 // The index leads to the program, as a container runtime follows it.
 func TestImage(t *testing.T) {
-	image, err := build([]byte("the program"), []byte("the license"))
-	require.NoError(t, err)
-	again, err := build([]byte("the program"), []byte("the license"))
-	require.NoError(t, err)
+	image := build([]byte("the program"), []byte("the license"))
+	again := build([]byte("the program"), []byte("the license"))
 	require.Equal(t, image, again)
 
 	contents, _ := files(t, bytes.NewReader(image))
