@@ -1,15 +1,12 @@
 package main
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
 	"sync"
-	"text/tabwriter"
 	"time"
 
 	"github.com/HdrHistogram/hdrhistogram-go"
@@ -183,8 +180,8 @@ func (a *app) bench(ctx context.Context, s server, b bench) error {
 			all.err = m.err
 		}
 	}
-	if _, err := a.stdout.Write(a.benchText(b, all, took)); err != nil {
-		return fmt.Errorf("print the result: %w", outputError(err))
+	if err := a.printBench(b, all, took); err != nil {
+		return err
 	}
 	if all.err != nil {
 		return fmt.Errorf("%d requests failed, the first with: %w", all.failed, all.err)
@@ -313,27 +310,23 @@ func (w *worker) produce(ctx context.Context, a *app, b bench, p *client.Partiti
 // benchQuantiles are the printed percentiles.
 var benchQuantiles = []float64{50, 90, 99, 99.9, 99.99}
 
-func (a *app) benchText(b bench, m *meter, took time.Duration) []byte {
+func (a *app) printBench(b bench, m *meter, took time.Duration) error {
 	n := m.times.TotalCount()
 	rate := float64(n) / took.Seconds()
-	if a.json {
-		micros := map[string]float64{"mean": m.times.Mean() / 1e3, "max": float64(m.times.Max()) / 1e3}
-		for _, q := range benchQuantiles {
-			micros[fmt.Sprintf("p%v", q)] = float64(m.times.ValueAtQuantile(q)) / 1e3
-		}
-		out, _ := json.Marshal(struct { // cannot fail
-			bench
-			Seconds    float64            `json:"seconds"`
-			Operations int64              `json:"operations"`
-			Failed     uint64             `json:"failed"`
-			PerSecond  float64            `json:"per_second"`
-			Bytes      float64            `json:"bytes_per_second"`
-			Micros     map[string]float64 `json:"latency_us"`
-		}{b, took.Seconds(), n, m.failed, rate, rate * float64(b.Size), micros})
-		return append(out, '\n')
+	micros := map[string]float64{"mean": m.times.Mean() / 1e3, "max": float64(m.times.Max()) / 1e3}
+	for _, q := range benchQuantiles {
+		micros[fmt.Sprintf("p%v", q)] = float64(m.times.ValueAtQuantile(q)) / 1e3
 	}
-	var out bytes.Buffer
-	w := tabwriter.NewWriter(&out, 0, 0, 2, ' ', 0)
+	result := struct {
+		bench
+		Seconds    float64            `json:"seconds"`
+		Operations int64              `json:"operations"`
+		Failed     uint64             `json:"failed"`
+		PerSecond  float64            `json:"per_second"`
+		Bytes      float64            `json:"bytes_per_second"`
+		Micros     map[string]float64 `json:"latency_us"`
+	}{b, took.Seconds(), n, m.failed, rate, rate * float64(b.Size), micros}
+	var t table
 	loop := "closed loop"
 	if b.Rate > 0 {
 		loop = fmt.Sprintf("open loop, target %.0f records/s", b.Rate)
@@ -341,13 +334,12 @@ func (a *app) benchText(b bench, m *meter, took time.Duration) []byte {
 	if b.Topics > 0 {
 		loop += fmt.Sprintf(", %d topics", b.Topics)
 	}
-	fmt.Fprintf(w, "work\t%s, %d bytes, %d clients, pipeline %d, %s\n", b.Work, b.Size, b.Clients, b.Pipeline, loop)
-	fmt.Fprintf(w, "records\t%d in %v, %d failed\n", n, took.Round(time.Millisecond), m.failed)
-	fmt.Fprintf(w, "throughput\t%.0f records/s, %.1f MB/s\n", rate, rate*float64(b.Size)/1e6)
+	t.add("work\t%s, %d bytes, %d clients, pipeline %d, %s", b.Work, b.Size, b.Clients, b.Pipeline, loop)
+	t.add("records\t%d in %v, %d failed", n, took.Round(time.Millisecond), m.failed)
+	t.add("throughput\t%.0f records/s, %.1f MB/s", rate, rate*float64(b.Size)/1e6)
 	for _, q := range benchQuantiles {
-		fmt.Fprintf(w, "p%v\t%v\n", q, time.Duration(m.times.ValueAtQuantile(q)).Round(time.Microsecond))
+		t.add("p%v\t%v", q, time.Duration(m.times.ValueAtQuantile(q)).Round(time.Microsecond))
 	}
-	fmt.Fprintf(w, "max\t%v\n", time.Duration(m.times.Max()).Round(time.Microsecond))
-	_ = w.Flush() // cannot fail: out is in memory
-	return out.Bytes()
+	t.add("max\t%v", time.Duration(m.times.Max()).Round(time.Microsecond))
+	return a.print(t.String(), result)
 }

@@ -120,15 +120,3 @@ func nodeOrNone(node uint16) string {
 	}
 	return fmt.Sprintf("node %d", node)
 }
-
-// print prints a result as text or as JSON.
-func (a *app) print(text string, result any) error {
-	out := []byte(text)
-	if a.json {
-		out = jsonLine(result)
-	}
-	if _, err := a.stdout.Write(out); err != nil {
-		return fmt.Errorf("print the result: %w", outputError(err))
-	}
-	return nil
-}

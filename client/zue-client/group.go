@@ -1,12 +1,10 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"strconv"
-	"text/tabwriter"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -73,25 +71,18 @@ func (a *app) listGroups(ctx context.Context, c *kadm.Client, _ []string) error 
 	if err != nil {
 		return fmt.Errorf("list groups: %w", err)
 	}
-	var out bytes.Buffer
-	w := tabwriter.NewWriter(&out, 0, 0, 2, ' ', 0)
-	if !a.json {
-		fmt.Fprintln(w, "GROUP\tSTATE\tMEMBERS\tLAG")
-	}
+	var t table
+	var items []any
+	t.add("GROUP\tSTATE\tMEMBERS\tLAG")
 	for _, g := range all.Sorted() {
 		if err := g.Error(); err != nil {
 			return fmt.Errorf("group %q: %w", g.Group, err)
 		}
 		s := groupSummary{g.Group, g.State, len(g.Members), g.Lag.Total()}
-		if a.json {
-			out.Write(jsonLine(s))
-		} else {
-			fmt.Fprintf(w, "%s\t%s\t%d\t%d\n", printable(s.Group), s.State, s.Members, s.Lag)
-		}
+		items = append(items, s)
+		t.add("%s\t%s\t%d\t%d", printable(s.Group), s.State, s.Members, s.Lag)
 	}
-	_ = w.Flush() // a bytes.Buffer does not fail
-	_, err = a.stdout.Write(out.Bytes())
-	return outputError(err)
+	return a.printList(t.String(), items)
 }
 
 // groupPartition is a partition in the output of describe. Committed is -1 if the group has committed no offset.
@@ -117,25 +108,18 @@ func (a *app) describeGroup(ctx context.Context, c *kadm.Client, args []string) 
 	if g.State == "Dead" {
 		return fmt.Errorf("group %q does not exist", args[0])
 	}
-	var out bytes.Buffer
-	w := tabwriter.NewWriter(&out, 0, 0, 2, ' ', 0)
-	if !a.json {
-		fmt.Fprintf(w, "%s has %d members, and is in the state %s.\n\nTOPIC\tPARTITION\tCOMMITTED\tEND\tLAG\tMEMBER\n", printable(g.Group), len(g.Members), g.State)
-	}
+	var t table
+	var items []any
+	t.add("%s has %d members, and is in the state %s.\n\nTOPIC\tPARTITION\tCOMMITTED\tEND\tLAG\tMEMBER", printable(g.Group), len(g.Members), g.State)
 	for _, l := range g.Lag.Sorted() {
 		p := groupPartition{Topic: l.Topic, Partition: l.Partition, Committed: l.Commit.At, End: l.End.Offset, Lag: l.Lag}
 		if l.Member != nil {
 			p.Client, p.Host = l.Member.ClientID, l.Member.ClientHost
 		}
-		if a.json {
-			out.Write(jsonLine(p))
-		} else {
-			fmt.Fprintf(w, "%s\t%d\t%d\t%d\t%d\t%s\n", printable(p.Topic), p.Partition, p.Committed, p.End, p.Lag, printable(p.Client+p.Host))
-		}
+		items = append(items, p)
+		t.add("%s\t%d\t%d\t%d\t%d\t%s", printable(p.Topic), p.Partition, p.Committed, p.End, p.Lag, printable(p.Client+p.Host))
 	}
-	_ = w.Flush() // a bytes.Buffer does not fail
-	_, err = a.stdout.Write(out.Bytes())
-	return outputError(err)
+	return a.printList(t.String(), items)
 }
 
 func (a *app) deleteGroup(ctx context.Context, c *kadm.Client, args []string) error {

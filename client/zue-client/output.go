@@ -10,7 +10,9 @@ import (
 	"io"
 	"maps"
 	"slices"
+	"strings"
 	"syscall"
+	"text/tabwriter"
 	"unicode/utf8"
 
 	"github.com/zue-log/zue/client"
@@ -27,6 +29,54 @@ func outputError(err error) error {
 		return fmt.Errorf("%w: %w", errOutputClosed, err)
 	}
 	return err
+}
+
+// print prints a result as text or as JSON.
+func (a *app) print(text string, result any) error {
+	out := []byte(text)
+	if a.json {
+		out = jsonLine(result)
+	}
+	if _, err := a.stdout.Write(out); err != nil {
+		return fmt.Errorf("print the result: %w", outputError(err))
+	}
+	return nil
+}
+
+// printList prints a list as text, or each item as a line of JSON.
+func (a *app) printList(text string, items []any) error {
+	out := []byte(text)
+	if a.json {
+		out = nil
+		for _, item := range items {
+			out = append(out, jsonLine(item)...)
+		}
+	}
+	_, err := a.stdout.Write(out)
+	return outputError(err)
+}
+
+// jsonLine returns result as a line of JSON. Encoding must not fail.
+func jsonLine(result any) []byte {
+	var b bytes.Buffer
+	e := json.NewEncoder(&b)
+	e.SetEscapeHTML(false) // keep "<" readable
+	_ = e.Encode(result)
+	return b.Bytes()
+}
+
+// table collects lines whose columns are separated by tabs.
+type table struct{ lines []byte }
+
+func (t *table) add(format string, args ...any) { t.lines = fmt.Appendf(t.lines, format+"\n", args...) }
+
+// String returns the lines with aligned columns.
+func (t table) String() string {
+	var b strings.Builder
+	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
+	_, _ = w.Write(t.lines) // cannot fail: b is in memory
+	_ = w.Flush()
+	return b.String()
 }
 
 // place says in which partition something is, in text and as JSON. The zero value says nothing.
@@ -93,12 +143,8 @@ func appendJSONField(dst []byte, name string, value []byte) []byte {
 		dst = base64.StdEncoding.AppendEncode(dst, value)
 		return append(dst, '"')
 	}
-	var b bytes.Buffer
-	e := json.NewEncoder(&b)
-	e.SetEscapeHTML(false) // keep "<" readable
-	_ = e.Encode(string(value))
 	dst = fmt.Appendf(dst, `"%s":`, name)
-	return append(dst, bytes.TrimSuffix(b.Bytes(), []byte("\n"))...)
+	return append(dst, bytes.TrimSuffix(jsonLine(string(value)), []byte("\n"))...)
 }
 
 // printSpans prints the first and the last offset of the records of --stdin, for each partition that has some.
@@ -144,10 +190,6 @@ func (a *app) printPartial(t tally) error {
 	if from, to := t.maybe(); from > 0 {
 		result.UnknownFrom, result.UnknownTo = &from, &to
 	}
-	out, err := json.Marshal(result)
-	if err != nil {
-		return err
-	}
-	_, err = fmt.Fprintf(a.stdout, "{%s%s\n", t.at.json, out[1:])
+	_, err := fmt.Fprintf(a.stdout, "{%s%s", t.at.json, jsonLine(result)[1:])
 	return err
 }

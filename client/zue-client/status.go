@@ -1,13 +1,12 @@
 package main
 
 import (
-	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"strconv"
-	"text/tabwriter"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -65,47 +64,42 @@ func (a *app) statusText(st client.Status) []byte {
 	if a.json {
 		return append(st.JSON, '\n')
 	}
-	var b bytes.Buffer
-	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
-	line := func(name, format string, args ...any) { fmt.Fprintf(w, name+"\t"+format+"\n", args...) }
-	line("server", "%s", printable(st.Address))
-	line("role", "%s", printable(st.Role))
-	line("version", "%s, storage %s, protocol %d", printable(st.Version), printable(st.Storage), st.Protocol)
-	line("format level", "%d; the program knows levels up to %d", st.FormatLevel, st.MaxFormatLevel)
-	line("up for", "%v", time.Duration(st.Uptime*float64(time.Second)).Round(time.Second))
-	line("records", "%d; first offset %d, next offset %d", st.EndOffset-st.FirstOffset, st.FirstOffset, st.EndOffset)
-	line("entries", "last index %d, durable up to %d", st.LastIndex, st.DurableIndex)
-	line("files", "%d segments, %d bytes", st.Segments, st.FileBytes)
-	line("batches", "%d bytes live, %d bytes removed but still on disk", st.LiveBytes, st.DeadBytes)
-	line("sync", "%s: %s", printable(st.Sync), printable(st.SyncMeaning))
-	line("connections", "%d of at most %d", st.Connections, st.MaxConnections)
+	var t table
+	t.add("server\t%s", printable(st.Address))
+	t.add("role\t%s", printable(st.Role))
+	t.add("version\t%s, storage %s, protocol %d", printable(st.Version), printable(st.Storage), st.Protocol)
+	t.add("format level\t%d; the program knows levels up to %d", st.FormatLevel, st.MaxFormatLevel)
+	t.add("up for\t%v", time.Duration(st.Uptime*float64(time.Second)).Round(time.Second))
+	t.add("records\t%d; first offset %d, next offset %d", st.EndOffset-st.FirstOffset, st.FirstOffset, st.EndOffset)
+	t.add("entries\tlast index %d, durable up to %d", st.LastIndex, st.DurableIndex)
+	t.add("files\t%d segments, %d bytes", st.Segments, st.FileBytes)
+	t.add("batches\t%d bytes live, %d bytes removed but still on disk", st.LiveBytes, st.DeadBytes)
+	t.add("sync\t%s: %s", printable(st.Sync), printable(st.SyncMeaning))
+	t.add("connections\t%d of at most %d", st.Connections, st.MaxConnections)
 	for _, warning := range st.Warnings {
-		line("WARNING", "%s", printable(warning))
+		t.add("WARNING\t%s", printable(warning))
 	}
 	if st.Failed != "" {
-		line("FAILED", "%s", printable(st.Failed))
+		t.add("FAILED\t%s", printable(st.Failed))
 	}
-	_ = w.Flush() // cannot fail: b is in memory
-	writeTopics(&b, &st.Topics)
-	return b.Bytes()
+	addTopics(&t, &st.Topics)
+	return []byte(t.String())
 }
 
-// writeTopics writes a table of the busiest topics, unless there is only the default one.
-func writeTopics(b *bytes.Buffer, t *wire.TopicsStatus) {
-	if t.Count <= 1 {
+// addTopics adds the busiest topics, unless there is only the default one.
+func addTopics(t *table, topics *wire.TopicsStatus) {
+	if topics.Count <= 1 {
 		return
 	}
 	which := ""
-	if len(t.Busiest) < t.Count {
+	if len(topics.Busiest) < topics.Count {
 		which = "; the busiest"
 	}
-	fmt.Fprintf(b, "\n%d topics with %d partitions%s:\n", t.Count, t.Partitions, which)
-	w := tabwriter.NewWriter(b, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "topic\trecords\tbytes\trecords/s\tbytes/s")
-	for _, topic := range t.Busiest {
-		fmt.Fprintf(w, "%s\t%d\t%d\t%.1f\t%.0f\n", printable(topic.Name), topic.Records, topic.Bytes, topic.RecordsPerSecond, topic.BytesPerSecond)
+	t.add("\n%d topics with %d partitions%s:", topics.Count, topics.Partitions, which)
+	t.add("topic\trecords\tbytes\trecords/s\tbytes/s")
+	for _, topic := range topics.Busiest {
+		t.add("%s\t%d\t%d\t%.1f\t%.0f", printable(topic.Name), topic.Records, topic.Bytes, topic.RecordsPerSecond, topic.BytesPerSecond)
 	}
-	_ = w.Flush() // cannot fail: b is in memory
 }
 
 // printableWarnings returns the warnings, each as one short line.
@@ -119,38 +113,36 @@ func (sv *survey) printableWarnings() []string {
 
 // text returns a table of the nodes, and the warnings.
 func (sv *survey) text(warnings []string) []byte {
-	var b bytes.Buffer
+	var t table
 	if sv.Leader != nil {
 		c := sv.Leader.Cluster
-		fmt.Fprintf(&b, "cluster %s: node %d leads in term %d; %d of %d voters are in sync, appends need %d; format level %d\n\n",
+		t.add("cluster %s: node %d leads in term %d; %d of %d voters are in sync, appends need %d; format level %d\n",
 			printable(c.ID), c.Node, c.Term, sv.InSync(), len(c.Voters), c.Quorum, sv.Leader.FormatLevel)
 	}
-	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "node\taddress\trole\tterm\tfirst\tcommitted\tend\tlag\tin sync\tlast contact\tversion\tmax level")
+	t.add("node\taddress\trole\tterm\tfirst\tcommitted\tend\tlag\tin sync\tlast contact\tversion\tmax level")
 	for i := range sv.Nodes {
 		n := &sv.Nodes[i]
-		fmt.Fprintf(w, "%d\t%s\t", n.ID, orDash(printable(n.Address)))
+		address := cmp.Or(printable(n.Address), "-")
 		lag, inSync, contact := sv.asReplica(n.ID)
 		if n.Status == nil {
-			fmt.Fprintf(w, "no answer\t-\t-\t-\t-\t%s\t%s\t%s\t-\t-\n", lag, inSync, contact)
+			t.add("%d\t%s\tno answer\t-\t-\t-\t-\t%s\t%s\t%s\t-\t-", n.ID, address, lag, inSync, contact)
 			continue
 		}
 		st := n.Status
-		fmt.Fprintf(w, "%s\t%d\t%d\t%d\t%d\t%s\t%s\t%s\t%s\t%d\n", printable(st.Role), st.Cluster.Term,
+		t.add("%d\t%s\t%s\t%d\t%d\t%d\t%d\t%s\t%s\t%s\t%s\t%d", n.ID, address, printable(st.Role), st.Cluster.Term,
 			st.FirstOffset, st.CommittedOffset, st.EndOffset, lag, inSync, contact, printable(st.Version), st.MaxFormatLevel)
 	}
-	_ = w.Flush() // cannot fail: b is in memory
 	if st := sv.anyStatus(); st != nil {
-		fmt.Fprintf(&b, "\nnode %d has %d bytes live, %d bytes removed but still on disk\n", st.Cluster.Node, st.LiveBytes, st.DeadBytes)
-		writeTopics(&b, &st.Topics)
+		t.add("\nnode %d has %d bytes live, %d bytes removed but still on disk", st.Cluster.Node, st.LiveBytes, st.DeadBytes)
+		addTopics(&t, &st.Topics)
 	}
 	if len(warnings) > 0 {
-		fmt.Fprintln(&b)
+		t.add("")
 	}
 	for _, warning := range warnings {
-		fmt.Fprintf(&b, "WARNING: %s\n", warning)
+		t.add("WARNING: %s", warning)
 	}
-	return b.Bytes()
+	return []byte(t.String())
 }
 
 // anyStatus returns the status of the leader or, without one, of the first node that has answered.
@@ -160,13 +152,6 @@ func (sv *survey) anyStatus() *wire.Status {
 		st = sv.Nodes[i].Status
 	}
 	return st
-}
-
-func orDash(s string) string {
-	if s == "" {
-		return "-"
-	}
-	return s
 }
 
 // asReplica returns the columns of the table that come from the leader's view of a node.
@@ -214,13 +199,4 @@ func (sv *survey) json(warnings []string) []byte {
 		result.Nodes = append(result.Nodes, out)
 	}
 	return jsonLine(result)
-}
-
-// jsonLine returns result as a line of JSON. Encoding must not fail.
-func jsonLine(result any) []byte {
-	var b bytes.Buffer
-	e := json.NewEncoder(&b)
-	e.SetEscapeHTML(false) // keep "<" readable
-	_ = e.Encode(result)
-	return b.Bytes()
 }

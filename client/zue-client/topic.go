@@ -1,13 +1,11 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"strings"
-	"text/tabwriter"
 
 	"github.com/spf13/cobra"
 
@@ -177,25 +175,22 @@ func (a *app) listTopicsCommand() *cobra.Command {
 
 func (a *app) listTopics(ctx context.Context, s server, all bool) error {
 	return a.withClient(ctx, s, s.reading(), func(ctx context.Context, c *client.Client) error {
-		var out bytes.Buffer
+		type item struct {
+			Topic      string `json:"topic"`
+			Partitions int    `json:"partitions"`
+		}
+		var text strings.Builder
+		var items []any
 		for topic, err := range c.Topics(ctx) {
 			if err != nil {
 				return err
 			}
-			if wire.ReservedTopic(topic.Name()) && !all {
-				continue
+			if all || !wire.ReservedTopic(topic.Name()) {
+				fmt.Fprintln(&text, printable(topic.Name()))
+				items = append(items, item{topic.Name(), len(topic.Partitions())})
 			}
-			if !a.json {
-				fmt.Fprintln(&out, printable(topic.Name()))
-				continue
-			}
-			out.Write(jsonLine(struct {
-				Topic      string `json:"topic"`
-				Partitions int    `json:"partitions"`
-			}{topic.Name(), len(topic.Partitions())}))
 		}
-		_, err := a.stdout.Write(out.Bytes())
-		return outputError(err)
+		return a.printList(text.String(), items)
 	})
 }
 
@@ -244,17 +239,15 @@ func (a *app) describeTopic(ctx context.Context, s server, name string) error {
 		if err != nil {
 			return err
 		}
-		var text bytes.Buffer
-		w := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
-		fmt.Fprintln(w, "partition\tfirst\tnext\tbytes\tnumber")
+		var t table
+		t.add("partition\tfirst\tnext\tbytes\tnumber")
 		partitions := make([]partitionUsage, len(usage))
 		for i, u := range usage {
 			p := partitionUsage{i, u.First, u.End, u.Bytes, topic.Partitions()[i].Number()}
 			partitions[i] = p
-			fmt.Fprintf(w, "%d\t%d\t%d\t%d\t%d\n", p.Partition, p.First, p.End, p.Bytes, p.Number)
+			t.add("%d\t%d\t%d\t%d\t%d", p.Partition, p.First, p.End, p.Bytes, p.Number)
 		}
-		_ = w.Flush() // cannot fail: text is in memory
-		fmt.Fprintln(w, "\nsetting\tvalue")
+		t.add("\nsetting\tvalue")
 		shown := make([]topicSetting, len(settings))
 		for i, set := range settings {
 			shown[i] = topicSetting{set.Name, set.Value, !set.Own}
@@ -262,10 +255,9 @@ func (a *app) describeTopic(ctx context.Context, s server, name string) error {
 			if !set.Own {
 				value += " (default)"
 			}
-			fmt.Fprintf(w, "%s\t%s\n", printable(set.Name), value)
+			t.add("%s\t%s", printable(set.Name), value)
 		}
-		_ = w.Flush()
-		return a.print(text.String(), struct {
+		return a.print(t.String(), struct {
 			Topic      string           `json:"topic"`
 			Partitions []partitionUsage `json:"partitions"`
 			Settings   []topicSetting   `json:"settings"`

@@ -2,14 +2,12 @@ package main
 
 import (
 	"bufio"
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"strings"
-	"text/tabwriter"
 
 	"github.com/spf13/cobra"
 
@@ -124,19 +122,18 @@ func (a *app) listUsers(ctx context.Context, c *client.Client) error {
 	if err != nil {
 		return err
 	}
-	var table bytes.Buffer
-	w, list := tabwriter.NewWriter(&table, 0, 0, 2, ' ', 0), []user{}
-	fmt.Fprintln(w, "user\trights")
+	var t table
+	list := []user{}
+	t.add("user\trights")
 	for _, u := range all {
 		grants, texts := []grant{}, []string{}
 		for _, g := range u.Grants {
 			grants, texts = append(grants, grant{g.Right.String(), g.Pattern}), append(texts, fmt.Sprint(g.Right, " ", g.Pattern))
 		}
 		list = append(list, user{u.Name, grants})
-		fmt.Fprintf(w, "%s\t%s\n", printable(u.Name), printable(cmp.Or(strings.Join(texts, ", "), "none")))
+		t.add("%s\t%s", printable(u.Name), printable(cmp.Or(strings.Join(texts, ", "), "none")))
 	}
-	_ = w.Flush() // a buffer does not fail
-	return a.print(table.String(), list)
+	return a.print(t.String(), list)
 }
 
 // grantCommand returns the command grant or revoke. done is the format of its result.

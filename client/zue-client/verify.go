@@ -232,7 +232,7 @@ func (c *comparison) places(ctx context.Context, offset uint64) ([]client.Place,
 
 // text returns the result as text.
 func (v *verification) text() string {
-	nodes := numbers(v.Nodes)
+	nodes := numberList(v.Nodes)
 	if v.Same {
 		return fmt.Sprintf("the same: nodes %s, at global offsets %d to %d\n", nodes, v.From, v.To-1)
 	}
@@ -250,7 +250,7 @@ func (v *verification) text() string {
 		if len(nodes) > 1 {
 			word = "nodes"
 		}
-		fmt.Fprintf(&b, "  %s %s: entry %d of term %d, global offsets %d to %d, chain %s\n", word, numbers(nodes), p.Index, p.Term, p.First, p.Next-1, p.Chain)
+		fmt.Fprintf(&b, "  %s %s: entry %d of term %d, global offsets %d to %d, chain %s\n", word, numberList(nodes), p.Index, p.Term, p.First, p.Next-1, p.Chain)
 	}
 	b.WriteString("  first copy the data directories of all nodes: some acknowledged records may be on one node only\n")
 	return b.String()
@@ -268,12 +268,4 @@ func (v *verification) groups() (groups [][]nodePlace) {
 	}
 	slices.SortStableFunc(groups, func(a, b []nodePlace) int { return len(b) - len(a) })
 	return groups
-}
-
-func numbers(nodes []uint16) string {
-	words := make([]string, len(nodes))
-	for i, n := range nodes {
-		words[i] = fmt.Sprint(n)
-	}
-	return strings.Join(words, ", ")
 }
