@@ -30,7 +30,7 @@ func hint(err error) string {
 		if known && op.Op == client.OpTrim && refusal.Code == wire.CodeInvalidOffset {
 			return "to remove all records, use --before end"
 		}
-		return codeHint(refusal.Code)
+		return codeHints[refusal.Code]
 	}
 	if !known {
 		return ""
@@ -108,34 +108,26 @@ func maybeHint(err error) string {
 	return ""
 }
 
-func codeHint(c wire.Code) string {
-	switch c {
-	case wire.CodeInvalidOffset:
-		return "start at an offset that the log has; a follower may get the next ones a little later"
-	case wire.CodeRecordNotFound:
-		return "\"zue-client read --from\" prints the next records"
-	case wire.CodeNotLeader:
-		return "start more nodes: a leader needs most of them. \"zue-client status\" shows which are up"
-	case wire.CodeInsufficientISR:
-		return "start more nodes, and try again; \"zue-client status\" shows which are up"
-	case wire.CodeQuorumFailed, wire.CodeReplicationTimeout:
-		return "before you append again, check the end of the log for the record, and \"zue-client status\" for nodes that are down"
-	case wire.CodeChangeRefused:
-		return "\"zue-client status\" shows the nodes"
-	case wire.CodeUnknownTopic:
-		return "\"zue-client topic list\" shows all topics, and \"zue-client topic describe\" shows the partitions of one"
-	case wire.CodeTopicExists:
-		return "\"zue-client topic describe\" shows the topic"
-	case wire.CodeTLSRequired:
-		return "set --tls-ca to the file with the certificate of the server's authority"
-	case wire.CodeUnauthenticated:
-		return "--user or --key-file logs in; \"zue-client user --help\" says more"
-	case wire.CodeForbidden, wire.CodeUnknownUser:
-		return "\"zue-client user list\" shows the rights, and an administrator can add some with \"zue-client grant\""
-	case wire.CodeIOError:
-		return "check the server's log and disk"
-	case wire.CodeInvalidMessage:
-		return "client and server may have incompatible versions; \"zue-client status\" shows the server's"
-	}
-	return ""
+const (
+	hintCheckLog = "before you append again, check the end of the log for the record, and \"zue-client status\" for nodes that are down"
+	hintRights   = "\"zue-client user list\" shows the rights, and an administrator can add some with \"zue-client grant\""
+)
+
+// codeHints has the hints for the errors of a server.
+var codeHints = map[wire.Code]string{
+	wire.CodeInvalidOffset:      "start at an offset that the log has; a follower may get the next ones a little later",
+	wire.CodeRecordNotFound:     "\"zue-client read --from\" prints the next records",
+	wire.CodeNotLeader:          "start more nodes: a leader needs most of them. \"zue-client status\" shows which are up",
+	wire.CodeInsufficientISR:    "start more nodes, and try again; \"zue-client status\" shows which are up",
+	wire.CodeQuorumFailed:       hintCheckLog,
+	wire.CodeReplicationTimeout: hintCheckLog,
+	wire.CodeChangeRefused:      "\"zue-client status\" shows the nodes",
+	wire.CodeUnknownTopic:       "\"zue-client topic list\" shows all topics, and \"zue-client topic describe\" shows the partitions of one",
+	wire.CodeTopicExists:        "\"zue-client topic describe\" shows the topic",
+	wire.CodeTLSRequired:        "set --tls-ca to the file with the certificate of the server's authority",
+	wire.CodeUnauthenticated:    "--user or --key-file logs in; \"zue-client user --help\" says more",
+	wire.CodeForbidden:          hintRights,
+	wire.CodeUnknownUser:        hintRights,
+	wire.CodeIOError:            "check the server's log and disk",
+	wire.CodeInvalidMessage:     "client and server may have incompatible versions; \"zue-client status\" shows the server's",
 }
