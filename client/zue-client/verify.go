@@ -9,6 +9,7 @@ import (
 	"sort"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -63,16 +64,11 @@ type nodePlace struct {
 }
 
 func (a *app) verify(ctx context.Context, s server, from, to uint64) error {
-	sv, _, err := a.survey(ctx, s)
-	if err != nil {
-		return err
+	sv, v, err := a.compare(ctx, s, from, to)
+	// Retention and compaction may have removed entries since the survey.
+	for retries := 0; retries < 3 && isCode(err, wire.CodeInvalidOffset); retries++ {
+		sv, v, err = a.compare(ctx, s, from, to)
 	}
-	c, err := a.compare(ctx, sv)
-	if err != nil {
-		return err
-	}
-	defer c.close()
-	v, err := c.verify(ctx, from, to)
 	if err != nil {
 		return err
 	}
@@ -99,89 +95,49 @@ func hasLog(n *health.Node) bool {
 
 // comparison compares the chains of nodes.
 type comparison struct {
-	app     *app
-	nodes   []health.Node
-	clients []*client.Client
-	others  []uint16 // not compared
+	timeout time.Duration
+	nodes   []uint16
+	clients []*client.Client // one for each node
 }
 
-// compare connects to all nodes that have the log. It fails if there are fewer than two.
-func (a *app) compare(ctx context.Context, sv *survey) (*comparison, error) {
-	c := &comparison{app: a, others: []uint16{}}
+// compare surveys the cluster, and compares the nodes that have the log from offset from to before to, as far as all of them
+// have these records. It fails if there are fewer than two.
+func (a *app) compare(ctx context.Context, s server, from, to uint64) (*survey, *verification, error) {
+	sv, _, err := a.survey(ctx, s)
+	if err != nil {
+		return nil, nil, err
+	}
+	c := comparison{timeout: a.timeout}
+	v := &verification{From: from, To: to, NotCompared: []uint16{}}
+	var ranges []string
 	for _, n := range sv.Nodes {
 		if !hasLog(&n) {
-			c.others = append(c.others, n.ID)
+			v.NotCompared = append(v.NotCompared, n.ID)
 			continue
 		}
 		cl, err := a.dialAddresses(ctx, []string{n.Dialed}, client.Options{NoRetry: true})
 		if err != nil {
-			c.close()
-			return nil, fmt.Errorf("node %d: %w", n.ID, err)
+			return nil, nil, fmt.Errorf("node %d: %w", n.ID, err)
 		}
-		c.nodes, c.clients = append(c.nodes, n), append(c.clients, cl)
+		defer cl.Close()
+		c.nodes, c.clients = append(c.nodes, n.ID), append(c.clients, cl)
+		first := max(n.Status.FirstOffset, n.Status.FirstChainOffset)
+		v.From, v.To = max(v.From, first), min(v.To, n.Status.CommittedOffset)
+		ranges = append(ranges, fmt.Sprintf("node %d has global offsets %d to before %d", n.ID, first, n.Status.CommittedOffset))
 	}
-	if len(c.nodes) < 2 {
-		c.close()
-		return nil, fmt.Errorf("cannot compare: only %d of %d nodes have a log and answer", len(c.nodes), len(sv.Nodes))
+	switch {
+	case len(c.nodes) < 2:
+		return nil, nil, fmt.Errorf("cannot compare: only %d of %d nodes have a log and answer", len(c.nodes), len(sv.Nodes))
+	case v.From >= v.To:
+		return nil, nil, fmt.Errorf("nothing to compare: %s", strings.Join(ranges, ", "))
 	}
-	return c, nil
-}
-
-func (c *comparison) close() {
-	for _, cl := range c.clients {
-		_ = cl.Close()
-	}
-}
-
-// verify compares the nodes from offset from to before to, as far as all of them have these records.
-func (c *comparison) verify(ctx context.Context, from, to uint64) (*verification, error) {
-	for attempt := 0; ; attempt++ {
-		v := &verification{From: from, To: to, NotCompared: c.others}
-		for _, n := range c.nodes {
-			v.Nodes = append(v.Nodes, n.ID)
-			v.From, v.To = max(v.From, n.Status.FirstOffset, n.Status.FirstChainOffset), min(v.To, n.Status.CommittedOffset)
-		}
-		if v.From >= v.To {
-			return nil, fmt.Errorf("nothing to compare: %s", c.ranges())
-		}
-		err := c.search(ctx, v)
-		// Retention and compaction may have removed entries since the status.
-		if err == nil || attempt == 3 || !isCode(err, wire.CodeInvalidOffset) {
-			return v, err
-		}
-		if err := c.refresh(ctx); err != nil {
-			return nil, err
-		}
-	}
+	v.Nodes = c.nodes
+	return sv, v, c.search(ctx, v)
 }
 
 func isCode(err error, code wire.Code) bool {
 	var refusal *wire.Error
 	return errors.As(err, &refusal) && refusal.Code == code
-}
-
-// ranges describes the offsets that each node has.
-func (c *comparison) ranges() string {
-	has := make([]string, len(c.nodes))
-	for i, n := range c.nodes {
-		first := max(n.Status.FirstOffset, n.Status.FirstChainOffset)
-		has[i] = fmt.Sprintf("node %d has global offsets %d to before %d", n.ID, first, n.Status.CommittedOffset)
-	}
-	return strings.Join(has, ", ")
-}
-
-// refresh updates the statuses of the nodes.
-func (c *comparison) refresh(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, c.app.timeout)
-	defer cancel()
-	for i := range c.nodes {
-		st, err := c.clients[i].Status(ctx)
-		if err != nil {
-			return err
-		}
-		setStatus(&c.nodes[i], &st)
-	}
-	return nil
 }
 
 // search finds the first offset at which the nodes differ, by binary search: a chain depends on all entries before, so
@@ -208,21 +164,21 @@ func (c *comparison) search(ctx context.Context, v *verification) error {
 	}
 	v.Offset = &first
 	for i, p := range places {
-		v.Places = append(v.Places, nodePlace{c.nodes[i].ID, p.Index, p.Term, p.First, p.Next, fmt.Sprintf("%016x", p.Chain)})
+		v.Places = append(v.Places, nodePlace{c.nodes[i], p.Index, p.Term, p.First, p.Next, fmt.Sprintf("%016x", p.Chain)})
 	}
 	return nil
 }
 
 // places gets the place of an offset from all nodes concurrently.
 func (c *comparison) places(ctx context.Context, offset uint64) ([]client.Place, error) {
-	ctx, cancel := context.WithTimeout(ctx, c.app.timeout)
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	places, errs := make([]client.Place, len(c.nodes)), make([]error, len(c.nodes))
 	var wg sync.WaitGroup
 	for i := range c.nodes {
 		wg.Go(func() {
 			if places[i], errs[i] = c.clients[i].Chain(ctx, offset); errs[i] != nil {
-				errs[i] = fmt.Errorf("node %d: %w", c.nodes[i].ID, errs[i])
+				errs[i] = fmt.Errorf("node %d: %w", c.nodes[i], errs[i])
 			}
 		})
 	}
