@@ -68,9 +68,7 @@ func (a *app) appendLines(ctx context.Context, s server, to *selection, o lineOp
 		return err
 	}
 	defer c.Close()
-	limited, cancel := context.WithTimeout(ctx, a.timeout)
-	defer cancel()
-	l, err := newLineAppender(limited, c, to, o)
+	l, err := newLineAppender(a.limit(ctx), c, to, o)
 	if err != nil {
 		return err
 	}

@@ -60,17 +60,13 @@ func (a *app) backup(ctx context.Context, s server, to string, isDirectory bool,
 		return err
 	}
 	defer c.Close()
-	limited, cancel := context.WithTimeout(ctx, a.timeout)
-	defer cancel()
-	if _, err := c.Log().Barrier(limited); err != nil { // so that the backup has all records that were acknowledged before
+	if _, err := c.Log().Barrier(a.limit(ctx)); err != nil { // so that the backup has all records that were acknowledged before
 		if ctx.Err() != nil {
 			return err
 		}
 		fmt.Fprintf(a.stderr, "zue-client: the backup may lack the newest records: %s\n", printable(err.Error()))
-		limited, cancel = context.WithTimeout(ctx, a.timeout)
-		defer cancel()
 	}
-	from, err := c.Backup(limited)
+	from, err := c.Backup(a.limit(ctx))
 	if err != nil {
 		return err
 	}
@@ -135,11 +131,9 @@ func archiveTo(ctx context.Context, from *client.Backup, path string, o backup.O
 
 // readDamage makes the server read a damaged entry, so that it notices the damage, and repairs it.
 func (a *app) readDamage(ctx context.Context, c *client.Client, damage *backup.DamageError) {
-	ctx, cancel := context.WithTimeout(ctx, a.timeout)
-	defer cancel()
 	t := c.Log().Tail(damage.Err.Offset, client.TailOptions{})
 	defer t.Close()
-	t.Next(ctx) // whatever it returns, the user runs the command again
+	t.Next(a.limit(ctx)) // whatever it returns, the user runs the command again
 }
 
 // reportBackup prints the result. The output of "backup -" is the archive, so the result goes to standard error.

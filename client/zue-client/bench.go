@@ -118,12 +118,7 @@ func (p *pacer) wait(ctx context.Context) (time.Time, bool) {
 	at := p.next
 	p.next = at.Add(p.step)
 	if d := at.Sub(now); d > 0 {
-		timer := time.NewTimer(d)
-		defer timer.Stop()
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-		}
+		_ = pause(ctx, d) // the result checks ctx
 	}
 	return at, at.Before(p.until) && ctx.Err() == nil
 }
@@ -191,10 +186,8 @@ func (a *app) bench(ctx context.Context, s server, b bench) error {
 
 // benchPartitions returns the partitions to use. It creates the topics of --topics.
 func (a *app) benchPartitions(ctx context.Context, c *client.Client, b bench) ([]*client.Partition, error) {
-	limited, cancel := context.WithTimeout(ctx, a.timeout)
-	defer cancel()
 	if b.Topics == 0 {
-		_, partitions, err := b.of.partitions(limited, c)
+		_, partitions, err := b.of.partitions(a.limit(ctx), c)
 		return partitions, err
 	}
 	names := make([]string, b.Topics)
@@ -204,11 +197,8 @@ func (a *app) benchPartitions(ctx context.Context, c *client.Client, b bench) ([
 		wanted[names[i]] = true
 	}
 	for step := range slices.Chunk(names, topicStep) {
-		limited, cancel := context.WithTimeout(ctx, a.timeout)
-		err := c.CreateTopics(limited, 1, step...)
-		cancel()
-		var refused client.TopicErrors
-		errors.As(err, &refused)
+		err := c.CreateTopics(a.limit(ctx), 1, step...)
+		refused, _ := errors.AsType[client.TopicErrors](err)
 		for _, r := range refused {
 			if r.Err.Code != wire.CodeTopicExists { // otherwise an earlier benchmark has created it
 				return nil, refused
@@ -218,10 +208,8 @@ func (a *app) benchPartitions(ctx context.Context, c *client.Client, b bench) ([
 			return nil, err
 		}
 	}
-	limited, cancel = context.WithTimeout(ctx, a.timeout)
-	defer cancel()
 	var partitions []*client.Partition
-	for topic, err := range c.Topics(limited) {
+	for topic, err := range c.Topics(a.limit(ctx)) {
 		if err != nil {
 			return nil, err
 		}
@@ -234,8 +222,7 @@ func (a *app) benchPartitions(ctx context.Context, c *client.Client, b bench) ([
 
 // benchEnds returns the end offsets of partitions, none of which may be empty.
 func (a *app) benchEnds(ctx context.Context, partitions []*client.Partition) ([]uint64, error) {
-	ctx, cancel := context.WithTimeout(ctx, a.timeout)
-	defer cancel()
+	ctx = a.limit(ctx)
 	ends := make([]uint64, len(partitions))
 	for i, p := range partitions {
 		end, err := p.Barrier(ctx)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"strconv"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -71,7 +70,7 @@ func (a *app) transfer(ctx context.Context, s server, node uint16) error {
 			return err
 		}
 		leader := uint16(0)
-		for leader != to {
+		for {
 			st, err := c.Status(ctx)
 			if err == nil && st.Cluster != nil {
 				leader = st.Cluster.Leader
@@ -79,9 +78,7 @@ func (a *app) transfer(ctx context.Context, s server, node uint16) error {
 			if leader == to {
 				break
 			}
-			select {
-			case <-time.After(electionPoll):
-			case <-ctx.Done():
+			if pause(ctx, electionPoll) != nil {
 				return fmt.Errorf("timed out after %v waiting for node %d to become leader; according to %s, the leader is %s", a.timeout, to, c.Address(), nodeOrNone(leader))
 			}
 		}

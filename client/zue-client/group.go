@@ -48,8 +48,7 @@ func (a *app) admin(cmd *cobra.Command, names []string, do func(ctx context.Cont
 			return err
 		}
 		defer c.Close()
-		ctx, cancel := context.WithTimeout(cmd.Context(), a.timeout)
-		defer cancel()
+		ctx := a.limit(cmd.Context())
 		if err := c.Ping(ctx); err != nil {
 			return fmt.Errorf("connect to %s: %w", s.address(), err)
 		}

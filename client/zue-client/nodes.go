@@ -89,16 +89,31 @@ func (a *app) parseNodes(first string) ([]string, error) {
 	return others, nil
 }
 
+// limit returns a context that ends after --timeout. It needs no cancel function, because a run makes few of them.
+func (a *app) limit(ctx context.Context) context.Context {
+	ctx, cancel := context.WithTimeout(ctx, a.timeout)
+	_ = cancel // the timeout releases the context
+	return ctx
+}
+
+// pause waits for some time. It fails if ctx ends before.
+func pause(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
 // dial connects within the timeout.
 func (a *app) dial(ctx context.Context, s server, opts client.Options) (*client.Client, error) {
 	return a.dialAddresses(ctx, s.addresses(), opts)
 }
 
 func (a *app) dialAddresses(ctx context.Context, addresses []string, opts client.Options) (*client.Client, error) {
-	ctx, cancel := context.WithTimeout(ctx, a.timeout)
-	defer cancel()
 	opts.DialTimeout, opts.StallTimeout = a.timeout, a.timeout
-	return client.Dial(ctx, addresses, a.login.options(opts))
+	return client.Dial(a.limit(ctx), addresses, a.login.options(opts))
 }
 
 // electionPoll is the time between two attempts to reach the leader.
@@ -112,8 +127,7 @@ func (a *app) dialLeader(ctx context.Context, s server, opts client.Options) (*c
 	if err != nil {
 		return nil, err
 	}
-	limited, cancel := context.WithTimeout(ctx, a.timeout)
-	defer cancel()
+	limited := a.limit(ctx)
 	var cause error // of the last attempt that was not cut short by the timeout
 	for {
 		leader, err := a.findLeader(limited, c)
@@ -134,9 +148,7 @@ func (a *app) dialLeader(ctx context.Context, s server, opts client.Options) (*c
 			_ = c.Close()
 			return nil, err // not a Zue server: retrying is useless
 		}
-		select {
-		case <-time.After(electionPoll):
-		case <-limited.Done():
+		if pause(limited, electionPoll) != nil {
 			_ = c.Close()
 			return nil, cause
 		}
@@ -167,9 +179,7 @@ func (a *app) withClient(ctx context.Context, s server, opts client.Options, do 
 		return err
 	}
 	defer c.Close()
-	ctx, cancel := context.WithTimeout(ctx, a.timeout)
-	defer cancel()
-	return do(ctx, c)
+	return do(a.limit(ctx), c)
 }
 
 // reading returns the options for requests that any node can answer. They retry on another node if there is one.

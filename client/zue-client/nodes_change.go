@@ -137,7 +137,7 @@ func (a *app) join(ctx context.Context, s server, n newcomer, replace bool) erro
 		if w.same(reason) > w.patience {
 			return fmt.Errorf("node %d has not joined: %s. Correct this, and run the command again", n.node, reason)
 		}
-		if err := pause(ctx); err != nil {
+		if err := pause(ctx, changePoll); err != nil {
 			return fmt.Errorf("node %d has not joined yet: %s; run the command again to wait for it: %w", n.node, reason, err)
 		}
 		if sv, err = a.look(ctx, &s); err != nil && ctx.Err() == nil && w.same(err.Error()) > w.patience {
@@ -158,15 +158,6 @@ func (w *waiter) same(state string) time.Duration {
 		w.last, w.since = state, time.Now()
 	}
 	return time.Since(w.since)
-}
-
-func pause(ctx context.Context) error {
-	select {
-	case <-time.After(changePoll):
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }
 
 // checkNewcomer returns the status of a new node. The error says why it cannot join.
@@ -329,7 +320,7 @@ func (a *app) remove(ctx context.Context, s server, nodes []uint16) error {
 		if w.same(state) > w.patience {
 			return fmt.Errorf("remove nodes %s: not complete after %v: %s. Run the command again", numberList(nodes), w.patience, state)
 		}
-		if err := pause(ctx); err != nil {
+		if err := pause(ctx, changePoll); err != nil {
 			return fmt.Errorf("remove nodes %s: %s: %w", numberList(nodes), state, err)
 		}
 	}

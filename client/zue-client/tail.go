@@ -67,10 +67,8 @@ func (a *app) tail(ctx context.Context, s server, f tailFlags) error {
 		return err
 	}
 	defer c.Close()
-	limited, cancel := context.WithTimeout(ctx, a.timeout)
-	defer cancel()
 	out := bufio.NewWriterSize(a.stdout, outputBuffer)
-	t, p, err := f.start(limited, c, a.tailOptions(out))
+	t, p, err := f.start(a.limit(ctx), c, a.tailOptions(out))
 	if err != nil {
 		return err
 	}
@@ -84,9 +82,7 @@ func (a *app) tail(ctx context.Context, s server, f tailFlags) error {
 	if ctx.Err() != nil && errors.Is(err, context.Canceled) {
 		return nil // Ctrl-C is the normal end
 	}
-	limited, cancel = context.WithTimeout(ctx, a.timeout)
-	defer cancel()
-	return a.addRange(limited, c, s, p.partition, err)
+	return a.addRange(a.limit(ctx), c, s, p.partition, err)
 }
 
 // outputBuffer is the size of the buffer of a command that prints many records, in bytes.

@@ -136,8 +136,7 @@ func (a *app) trimTopic(ctx context.Context, s server, of *selection, before str
 		return err
 	}
 	defer c.Close()
-	limited, cancel := context.WithTimeout(ctx, a.timeout)
-	defer cancel()
+	limited := a.limit(ctx)
 	p, err := of.one(limited, c)
 	if err != nil {
 		return err
@@ -153,9 +152,7 @@ func (a *app) trimTopic(ctx context.Context, s server, of *selection, before str
 			return err
 		}
 	}
-	limited, cancel = context.WithTimeout(ctx, a.timeout)
-	defer cancel()
-	first, err := p.Trim(limited, offset)
+	first, err := p.Trim(a.limit(ctx), offset)
 	if err != nil {
 		return err
 	}

@@ -51,8 +51,7 @@ without gaps, and their retention starts again.`,
 
 // copyTopic copies the topic name of source to the new topic as of target.
 func (a *app) copyTopic(ctx context.Context, source, target *client.Client, name, as string) error {
-	limited, cancel := context.WithTimeout(ctx, a.timeout)
-	defer cancel()
+	limited := a.limit(ctx)
 	from, err := source.Topic(limited, name)
 	if err != nil {
 		return err
@@ -86,9 +85,7 @@ func (a *app) copyTopic(ctx context.Context, source, target *client.Client, name
 		records += n
 	}
 	if err == nil {
-		limited, cancel := context.WithTimeout(ctx, a.timeout)
-		defer cancel()
-		err = target.AlterTopics(limited, limit, as)
+		err = target.AlterTopics(a.limit(ctx), limit, as)
 	}
 	if err != nil {
 		return fmt.Errorf("the copy is incomplete: delete the new topic %s, and run the command again: %w", as, err)

@@ -32,11 +32,7 @@ func (a *app) changeTopics(ctx context.Context, s server, t topicNames, doing, d
 		return err
 	}
 	defer c.Close()
-	step := func(names []string) error {
-		ctx, cancel := context.WithTimeout(ctx, a.timeout)
-		defer cancel()
-		return change(ctx, c, names)
-	}
+	step := func(names []string) error { return change(a.limit(ctx), c, names) }
 	if t.name != nil {
 		if err := step([]string{*t.name}); err != nil {
 			return err
