@@ -76,15 +76,19 @@ const (
 
 func (a *app) appendOne(ctx context.Context, s server, to *selection, key, value []byte) error {
 	return a.withClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error {
-		p, at, err := to.forKey(ctx, c, key)
+		topic, partitions, err := to.partitions(ctx, c)
 		if err != nil {
 			return err
+		}
+		p, several := partitions[0], len(partitions) > 1
+		if several {
+			p = topic.PartitionFor(key)
 		}
 		offset, err := p.Append(ctx, key, value)
 		if err != nil {
 			return err
 		}
-		if err := a.printOffset(offset, at); err != nil {
+		if err := a.printOffset(offset, to.placeOf(p, several)); err != nil {
 			return fmt.Errorf("the record is stored at offset %d, but printing the offset failed: %w", offset, err)
 		}
 		return nil

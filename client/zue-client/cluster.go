@@ -11,8 +11,6 @@ import (
 	"github.com/zue-log/zue/internal/program"
 )
 
-const clusterCommands = "add, replace, remove, transfer, raise-level, can-stop or verify"
-
 func (a *app) clusterCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "cluster",
@@ -22,7 +20,7 @@ in "zue-client status".`,
 		Example: `  zue-client cluster can-stop 127.0.0.1 9000 2
   zue-client cluster transfer 127.0.0.1 9000 1`,
 		Args: cobra.ArbitraryArgs, // RunE reports unknown commands
-		RunE: unknownCommand(clusterCommands),
+		RunE: unknownCommand("add, replace, remove, transfer, raise-level, can-stop or verify"),
 	}
 	cmd.AddCommand(a.addCommand(), a.replaceCommand(), a.removeCommand(), a.transferCommand(), a.raiseLevelCommand(), a.canStopCommand(), a.verifyCommand())
 	return cmd

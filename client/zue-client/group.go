@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,8 +14,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-const groupCommands = "list, describe, reset or delete"
-
 func (a *app) groupCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "group",
@@ -24,7 +23,7 @@ share the partitions of their topics. The lag is the number of records that a gr
 		Example: `  zue-client group list 127.0.0.1 9000
   zue-client group describe 127.0.0.1 9000 billing`,
 		Args: cobra.ArbitraryArgs, // RunE reports unknown commands
-		RunE: unknownCommand(groupCommands),
+		RunE: unknownCommand("list, describe, reset or delete"),
 	}
 	list := a.admin(&cobra.Command{
 		Use: "list <host> <port>", Short: "List all groups with their lag", Example: "  zue-client group list 127.0.0.1 9000",
@@ -97,11 +96,8 @@ type groupPartition struct {
 
 func (a *app) describeGroup(ctx context.Context, c *kadm.Client, args []string) error {
 	all, err := c.Lag(ctx, args[0])
-	if err != nil {
-		return fmt.Errorf("describe group %q: %w", args[0], err)
-	}
 	g := all[args[0]]
-	if err := g.Error(); err != nil {
+	if err := cmp.Or(err, g.Error()); err != nil {
 		return fmt.Errorf("describe group %q: %w", args[0], err)
 	}
 	if g.State == "Dead" {
@@ -160,10 +156,7 @@ With --to, choose earliest, latest, an offset, or a time such as 2027-01-15T07:3
 
 func (a *app) resetGroup(ctx context.Context, c *kadm.Client, group, topic, to string) error {
 	listed, err := findPlace(ctx, c, topic, to)
-	if err == nil {
-		err = listed.Error()
-	}
-	if err != nil {
+	if err := cmp.Or(err, listed.Error()); err != nil {
 		return fmt.Errorf("find the offsets of topic %q: %w", topic, err)
 	}
 	offsets := listed.Offsets()

@@ -54,19 +54,6 @@ func (s *selection) partitions(ctx context.Context, c *client.Client) (*client.T
 	return topic, []*client.Partition{p}, err
 }
 
-// forKey returns the partition for the records with a key.
-func (s *selection) forKey(ctx context.Context, c *client.Client, key []byte) (*client.Partition, place, error) {
-	topic, partitions, err := s.partitions(ctx, c)
-	if err != nil {
-		return nil, place{}, err
-	}
-	p, several := partitions[0], len(partitions) > 1
-	if several {
-		p = topic.PartitionFor(key)
-	}
-	return p, s.placeOf(p, several), nil
-}
-
 // one returns the selected partition. It fails if there are several.
 func (s *selection) one(ctx context.Context, c *client.Client) (*client.Partition, error) {
 	_, partitions, err := s.partitions(ctx, c)

@@ -15,8 +15,6 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-const topicCommands = "create, list, describe, alter, trim, copy or delete"
-
 func (a *app) topicCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "topic",
@@ -31,7 +29,7 @@ A topic without a setting uses the server's default.`,
 		Example: `  zue-client topic create 127.0.0.1 9000 orders --partitions 4
   zue-client topic list 127.0.0.1 9000`,
 		Args: cobra.ArbitraryArgs, // RunE reports unknown commands
-		RunE: unknownCommand(topicCommands),
+		RunE: unknownCommand("create, list, describe, alter, trim, copy or delete"),
 	}
 	cmd.AddCommand(a.createTopicCommand(), a.listTopicsCommand(), a.describeTopicCommand(), a.alterTopicCommand(), a.trimTopicCommand(),
 		a.copyTopicCommand(), a.deleteTopicCommand())
