@@ -93,7 +93,7 @@ func (a *app) backup(ctx context.Context, s server, to string, isDirectory bool,
 	if stopProgress != nil {
 		stopProgress()
 	}
-	if damage := (*backup.DamageError)(nil); errors.As(err, &damage) {
+	if damage, ok := errors.AsType[*backup.DamageError](err); ok {
 		a.readDamage(ctx, c, damage)
 	}
 	if err != nil {

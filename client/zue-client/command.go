@@ -52,8 +52,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		return program.ExitFailed
 	}
 	fmt.Fprintf(stderr, "zue-client: %s\n", printable(a.explain(ctx, err).Error()))
-	var partial *partialError
-	if errors.As(err, &partial) {
+	if partial, ok := errors.AsType[*partialError](err); ok {
 		fmt.Fprintln(stderr, partial.tally.report())
 	}
 	if errors.As(err, new(program.UsageError)) {

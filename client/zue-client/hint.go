@@ -16,17 +16,14 @@ import (
 
 // hint returns what the user can do about an error, or "".
 func hint(err error) string {
-	var offset *offsetError
-	if errors.As(err, &offset) {
+	if offset, ok := errors.AsType[*offsetError](err); ok {
 		return offset.hint()
 	}
 	if errors.As(err, new(*backup.DamageError)) {
 		return "the node repairs the damage if another node has a copy; run the command again, or back up another node"
 	}
-	var op *client.OpError
-	known := errors.As(err, &op)
-	var refusal *wire.Error
-	if errors.As(err, &refusal) {
+	op, known := errors.AsType[*client.OpError](err)
+	if refusal, ok := errors.AsType[*wire.Error](err); ok {
 		if known && op.Op == client.OpTrim && refusal.Code == wire.CodeInvalidOffset {
 			return "to remove all records, use --before end"
 		}
@@ -35,7 +32,6 @@ func hint(err error) string {
 	if !known {
 		return ""
 	}
-	var dns *net.DNSError
 	switch {
 	case errors.Is(err, context.Canceled):
 		return ""
@@ -43,7 +39,7 @@ func hint(err error) string {
 		return "the server does not speak TLS: leave out --tls and --tls-ca, and unset ZUE_TLS_CA"
 	case errors.As(err, new(*tls.CertificateVerificationError)):
 		return "set --tls-ca to the authority that has signed the server's certificate, and use a host that the certificate names"
-	case errors.As(err, &dns):
+	case errors.As(err, new(*net.DNSError)):
 		return "check the name of the host"
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return "check that zue-server is running on this host and port, or name another node with --node"

@@ -297,7 +297,7 @@ func (r *rebuilder) running(ctx context.Context, src *rebuild.Source, nodes []co
 			continue
 		}
 		st, err := status(ctx, n.Address)
-		if e := (*wire.Error)(nil); errors.As(err, &e) && (e.Code == wire.CodeTLSRequired || e.Code == wire.CodeUnauthenticated) {
+		if e, ok := errors.AsType[*wire.Error](err); ok && (e.Code == wire.CodeTLSRequired || e.Code == wire.CodeUnauthenticated) {
 			running = append(running, nodes[i])
 			fmt.Fprintf(r.out, "Node %d runs at %s, and does not tell strangers which records it has. If it has lost its disk, stop it.\n", n.ID, n.Address)
 		}

@@ -194,8 +194,7 @@ func (c *Cluster) restart(ctx context.Context, n *node, stop bool, staged ...str
 		c.event(n, "restarting", "restarts")
 	}
 	_, err := n.machine.Run(ctx, append([]string{"sh", "-c", restartScript, "sh", first}, staged...)...)
-	var failed *machine.CommandError
-	if errors.As(err, &failed) {
+	if failed, ok := errors.AsType[*machine.CommandError](err); ok {
 		failed.Command = "restart " + service
 		if failed.Exited { // the server's own log says why
 			log, _ := n.machine.Run(ctx, "journalctl", "-u", service, "-n", "10", "--no-pager", "-o", "cat")
