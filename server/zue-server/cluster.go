@@ -115,7 +115,7 @@ func (c *config) listenHost(ctx context.Context) (string, error) {
 	}
 	address, what := c.member.Advertise, "--advertise "+c.member.Advertise
 	if address == "" {
-		if address = server.Address(c.dataDir); address == "" {
+		if address = server.Address(c.member.Dir); address == "" {
 			return defaultListen, nil
 		}
 		what = fmt.Sprintf("%s, the address that the cluster has for this node", address)

@@ -34,8 +34,7 @@ type config struct {
 
 	// The flags that need a conversion.
 	port                uint16
-	dataDir, listen     string
-	listenSet           bool           // by flag or environment
+	listen              string         // "": see listenHost
 	cluster             *clusterConfig // nil without a cluster.conf
 	join                uint16         // number of a new node; 0: not set
 	sync, compression   string
@@ -196,12 +195,8 @@ func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) err
 	if args[1] == "" {
 		errs = append(errs, errors.New("data directory \"\": must not be empty"))
 	}
-	c.port, c.dataDir = uint16(port), program.FromCaller(args[1])
-	c.listenSet = flags.Changed("listen") || c.listen != ""
-	check(!c.listenSet || c.listen != "", "listen", "must be an address; 0.0.0.0 listens on all")
-	if c.listen == "" {
-		c.listen = defaultListen
-	}
+	c.port, c.member.Dir = uint16(port), program.FromCaller(args[1])
+	check(c.listen != "" || !flags.Changed("listen"), "listen", "must be an address; 0.0.0.0 listens on all")
 	c.member.Storage.Sync, err = storage.ParseSyncPolicy(c.sync)
 	check(err == nil, "sync", mustBeSync)
 	c.member.Storage.Compression, err = batch.ParseCodec(c.compression)

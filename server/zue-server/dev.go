@@ -43,6 +43,7 @@ type dev struct {
 	tls        server.TLSOptions
 	client     client.Options
 
+	policy  storage.SyncPolicy
 	conf    conf.Conf
 	members []*server.Member
 	stdout  io.Writer
@@ -92,7 +93,8 @@ func (d *dev) read(stderr io.Writer) error {
 	if d.port < 1 || d.port > 65535-maxDevNodes {
 		errs = append(errs, fmt.Errorf("--port %d: must be between 1 and %d", d.port, 65535-maxDevNodes))
 	}
-	if _, err := storage.ParseSyncPolicy(d.sync); err != nil {
+	var err error
+	if d.policy, err = storage.ParseSyncPolicy(d.sync); err != nil {
 		errs = append(errs, fmt.Errorf("%s: %s", setting("sync", d.sync), mustBeSync))
 	}
 	var level slog.Level
@@ -178,10 +180,6 @@ func (d *dev) configure() error {
 
 // start starts the nodes.
 func (d *dev) start() error {
-	policy, err := storage.ParseSyncPolicy(d.sync)
-	if err != nil {
-		return err
-	}
 	for _, n := range d.conf.Nodes {
 		listener, err := listen(config{listen: n.Host, port: n.Port})
 		if err != nil {
@@ -189,7 +187,7 @@ func (d *dev) start() error {
 		}
 		m, err := server.StartMember(server.MemberOptions{
 			Dir: filepath.Join(d.dir, fmt.Sprintf("node%d", n.ID)), Conf: d.conf, Self: n.ID, Listener: listener, SecretFile: d.secretFile, TLS: d.tls,
-			Storage: storage.Options{Sync: policy, Logger: d.logger}, Server: server.Options{Logger: d.logger},
+			Storage: storage.Options{Sync: d.policy, Logger: d.logger}, Server: server.Options{Logger: d.logger},
 		})
 		if err != nil {
 			return fmt.Errorf("start node %d: %w", n.ID, err)
@@ -236,8 +234,6 @@ func (d *dev) readAt(ctx context.Context, address string, offset uint64, want st
 		return err
 	}
 	defer c.Close()
-	poll := time.NewTicker(5 * time.Millisecond)
-	defer poll.Stop()
 	for {
 		rec, err := c.Read(ctx, offset)
 		var refused *wire.Error
@@ -250,7 +246,7 @@ func (d *dev) readAt(ctx context.Context, address string, offset uint64, want st
 			return err
 		}
 		select {
-		case <-poll.C:
+		case <-time.After(5 * time.Millisecond):
 		case <-ctx.Done():
 			return err
 		}

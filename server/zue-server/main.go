@@ -42,23 +42,18 @@ func main() {
 	ctx, stop := context.WithCancelCause(context.Background())
 	signals := make(chan os.Signal, 2)
 	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM)
-	go handleSignals(signals, stop, func(code int) {
-		fmt.Fprintln(os.Stderr, "zue-server: second signal received, exiting at once")
-		os.Exit(code)
-	})
+	go handleSignals(signals, stop)
 	os.Exit(run(ctx, os.Args[1:], os.Stdout, os.Stderr))
 }
 
 // handleSignals stops the server at the first signal, and ends the process at the second. Restoring the default
 // action after the first signal would not work: a script's shell starts background programs with SIGINT ignored, so
 // the second SIGINT would be ignored, too.
-func handleSignals(signals <-chan os.Signal, stop context.CancelCauseFunc, exit func(code int)) {
+func handleSignals(signals <-chan os.Signal, stop context.CancelCauseFunc) {
 	stop(fmt.Errorf("%v signal received", <-signals))
-	code := exitSignal
-	if n, ok := (<-signals).(syscall.Signal); ok {
-		code += int(n)
-	}
-	exit(code)
+	second := (<-signals).(syscall.Signal)
+	fmt.Fprintln(os.Stderr, "zue-server: second signal received, exiting at once")
+	os.Exit(exitSignal + int(second))
 }
 
 // valueError says which values of arguments, flags or files are invalid. The usage would not help.
@@ -120,14 +115,14 @@ func serve(ctx context.Context, c config) error {
 	logger := c.member.Server.Logger
 	limitRuntime(c.member.Server.MaxMemory)
 	o := c.member
-	o.Dir, o.SecretFile = c.dataDir, program.FromCaller(c.secretFile)
+	o.SecretFile = program.FromCaller(c.secretFile)
 	if c.cluster != nil {
 		o.Conf, o.Self = c.cluster.conf, c.cluster.self
 	}
 	if c.join != 0 {
 		o.Join, o.Self = true, core.NodeID(c.join)
 	}
-	if !c.listenSet {
+	if c.listen == "" {
 		host, err := c.listenHost(ctx)
 		if err != nil {
 			return err
