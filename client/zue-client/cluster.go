@@ -80,9 +80,7 @@ func (a *app) transfer(ctx context.Context, s server, node uint16) error {
 				return fmt.Errorf("timed out after %v waiting for node %d to become leader; according to %s, the leader is %s", a.timeout, to, c.Address(), nodeOrNone(leader))
 			}
 		}
-		return a.print(fmt.Sprintf("node %d leads\n", to), struct {
-			Leader uint16 `json:"leader"`
-		}{to})
+		return a.print(fmt.Sprintf("node %d leads\n", to), map[string]any{"leader": to})
 	})
 }
 

@@ -45,9 +45,7 @@ func (a *app) doctor(ctx context.Context, s server) error {
 	if len(found) == 0 {
 		fmt.Fprintf(&text, "no problems found on %d nodes\n", len(sv.Nodes))
 	}
-	err = a.print(text.String(), struct {
-		Problems []health.Problem `json:"problems"`
-	}{append([]health.Problem{}, found...)})
+	err = a.print(text.String(), map[string]any{"problems": append([]health.Problem{}, found...)})
 	if err == nil && len(found) > 0 && found[0].Urgent {
 		return program.ErrReported
 	}

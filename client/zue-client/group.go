@@ -121,9 +121,7 @@ func (a *app) deleteGroup(ctx context.Context, c *kadm.Client, args []string) er
 	if _, err := c.DeleteGroup(ctx, args[0]); err != nil {
 		return explainGroup(args[0], err)
 	}
-	return a.print(fmt.Sprintf("deleted group %s\n", printable(args[0])), struct {
-		Group string `json:"group"`
-	}{args[0]})
+	return a.print(fmt.Sprintf("deleted group %s\n", printable(args[0])), map[string]any{"group": args[0]})
 }
 
 // explainGroup names the group, and says what to do.
@@ -168,9 +166,7 @@ func (a *app) resetGroup(ctx context.Context, c *kadm.Client, group, topic, to s
 		return explainGroup(group, err)
 	}
 	n := len(offsets[topic])
-	return a.print(fmt.Sprintf("reset %d partitions of %s\n", n, printable(topic)), struct {
-		Partitions int `json:"partitions"`
-	}{n})
+	return a.print(fmt.Sprintf("reset %d partitions of %s\n", n, printable(topic)), map[string]any{"partitions": n})
 }
 
 // findPlace returns an offset for each partition of a topic.

@@ -42,9 +42,6 @@ func (l *login) flags(f *pflag.FlagSet) {
 // readLogin reads the files that the flags name, and asks for the password if necessary.
 func (a *app) readLogin(ctx context.Context) (err error) {
 	l := &a.login
-	if l.password != "" {
-		return nil
-	}
 	if err := l.readAuthorities(); err != nil {
 		return err
 	}

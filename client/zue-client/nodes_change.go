@@ -332,7 +332,5 @@ func (a *app) printRemoved(nodes []uint16, removed bool) error {
 	if !removed {
 		text = fmt.Sprintf("not in the cluster: %s\n", numberList(nodes))
 	}
-	return a.print(text, struct {
-		Removed []uint16 `json:"removed"`
-	}{nodes})
+	return a.print(text, map[string]any{"removed": nodes})
 }
