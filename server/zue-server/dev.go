@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
@@ -292,24 +293,18 @@ func (d *dev) printCommands() {
 
 // serve waits until ctx ends or a node stops.
 func (d *dev) serve(ctx context.Context) error {
-	failed := make(chan int, len(d.members))
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
+	tasks, ctx := errgroup.WithContext(ctx)
 	for i, m := range d.members {
-		go func() {
+		tasks.Go(func() error {
 			select {
 			case <-m.Done():
-				failed <- i
+				return fmt.Errorf("node %d stopped: %w", d.conf.Nodes[i].ID, m.Err())
 			case <-ctx.Done():
+				return nil
 			}
-		}()
+		})
 	}
-	select {
-	case i := <-failed:
-		return fmt.Errorf("node %d stopped: %w", d.conf.Nodes[i].ID, d.members[i].Err())
-	case <-ctx.Done():
-		return nil
-	}
+	return tasks.Wait()
 }
 
 // stop stops the followers first, so that the leader does not hand over to a node that is about to stop.
