@@ -67,7 +67,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 
 // usageOf returns the usage of a command without its flags, or the list of its subcommands.
 func usageOf(cmd *cobra.Command) string {
-	if cmd.Name() == "help" {
+	if cmd.Name() == "help" && cmd.Flags().NArg() > 0 { // it was asked about an unknown command
 		cmd = cmd.Root()
 	}
 	if cmd.HasAvailableSubCommands() {

@@ -1,5 +1,5 @@
-// Package program has what Zue's programs share: exit codes and errors of usage, the commit in --version, and the hidden
-// command that writes man pages and shell completions.
+// Package program has what Zue's programs share: exit codes and errors of usage, interruptible input, periodic tasks, the
+// commit in --version, and the hidden command that writes man pages and shell completions.
 package program
 
 import (
