@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"errors"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/progress"
 	"github.com/zue-log/zue/net/wire"
 )
@@ -66,9 +68,7 @@ func (a *app) appendLines(ctx context.Context, s server, to *selection, o lineOp
 		return err
 	}
 	defer c.Close()
-	limited, cancel := context.WithTimeout(ctx, a.timeout)
-	defer cancel()
-	l, err := newLineAppender(limited, c, to, o)
+	l, err := newLineAppender(a.limit(ctx), c, to, o)
 	if err != nil {
 		return err
 	}
@@ -77,15 +77,10 @@ func (a *app) appendLines(ctx context.Context, s server, to *selection, o lineOp
 	sending, stop := context.WithCancel(ctx)
 	defer stop()
 	l.stop = stop
-	stdin, release, err := interruptible(sending, a.stdin)
-	if err != nil {
-		return fmt.Errorf("read standard input: %w", err)
-	}
-	defer release()
 
 	stopProgress := a.startProgress("appending", "records", l.snapshot)
 	started := time.Now()
-	err = l.send(sending, newLineReader(stdin, wire.MaxRecord))
+	err = l.send(sending, newLineReader(program.Interruptible(sending, a.stdin), wire.MaxRecord))
 	l.close()
 	stopProgress()
 
@@ -156,7 +151,7 @@ func cause(ctx context.Context, t tally, err error) error {
 		return fmt.Errorf("line %d: %w", t.failedLine, t.failure)
 	case ctx.Err() != nil && err != nil:
 		return errors.New("interrupted")
-	case errors.Is(err, errLineTooLong):
+	case errors.Is(err, bufio.ErrTooLong):
 		return fmt.Errorf("line %d is too long: the largest record has %d bytes", t.answered+1, wire.MaxRecord)
 	case err != nil:
 		return fmt.Errorf("line %d: %w", t.answered+1, err)
@@ -165,7 +160,7 @@ func cause(ctx context.Context, t tally, err error) error {
 }
 
 // send sends lines until the input ends or a line fails.
-func (l *lineAppender) send(ctx context.Context, r *lineReader) error {
+func (l *lineAppender) send(ctx context.Context, r lineReader) error {
 	for number := uint64(1); ; number++ {
 		line, size, err := r.next()
 		if err == io.EOF {

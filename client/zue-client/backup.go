@@ -14,6 +14,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/backup"
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/progress"
 	"github.com/zue-log/zue/storage/vfs"
 )
@@ -39,11 +40,11 @@ archive to that file, or to standard output.`,
 			isDirectory := args[2] != "-" && !strings.HasSuffix(args[2], archiveSuffix)
 			switch {
 			case args[2] == "":
-				return &usageError{"directory \"\": must not be empty", cmd}
+				return program.Usagef("directory \"\": must not be empty")
 			case cmd.Flags().Changed("keep") && keep < 1:
-				return &usageError{fmt.Sprintf("--keep %d: must be at least 1", keep), cmd}
+				return program.Usagef("--keep %d: must be at least 1", keep)
 			case keep > 0 && !isDirectory:
-				return &usageError{"--keep is for backups in a directory", cmd}
+				return program.Usagef("--keep is for backups in a directory")
 			}
 			return a.backup(cmd.Context(), s, args[2], isDirectory, keep)
 		}),
@@ -59,17 +60,13 @@ func (a *app) backup(ctx context.Context, s server, to string, isDirectory bool,
 		return err
 	}
 	defer c.Close()
-	limited, cancel := context.WithTimeout(ctx, a.timeout)
-	defer cancel()
-	if _, err := c.Log().Barrier(limited); err != nil { // so that the backup has all records that were acknowledged before
+	if _, err := c.Log().Barrier(a.limit(ctx)); err != nil { // so that the backup has all records that were acknowledged before
 		if ctx.Err() != nil {
 			return err
 		}
 		fmt.Fprintf(a.stderr, "zue-client: the backup may lack the newest records: %s\n", printable(err.Error()))
-		limited, cancel = context.WithTimeout(ctx, a.timeout)
-		defer cancel()
 	}
-	from, err := c.Backup(limited)
+	from, err := c.Backup(a.limit(ctx))
 	if err != nil {
 		return err
 	}
@@ -96,7 +93,7 @@ func (a *app) backup(ctx context.Context, s server, to string, isDirectory bool,
 	if stopProgress != nil {
 		stopProgress()
 	}
-	if damage := (*backup.DamageError)(nil); errors.As(err, &damage) {
+	if damage, ok := errors.AsType[*backup.DamageError](err); ok {
 		a.readDamage(ctx, c, damage)
 	}
 	if err != nil {
@@ -134,11 +131,9 @@ func archiveTo(ctx context.Context, from *client.Backup, path string, o backup.O
 
 // readDamage makes the server read a damaged entry, so that it notices the damage, and repairs it.
 func (a *app) readDamage(ctx context.Context, c *client.Client, damage *backup.DamageError) {
-	ctx, cancel := context.WithTimeout(ctx, a.timeout)
-	defer cancel()
 	t := c.Log().Tail(damage.Err.Offset, client.TailOptions{})
 	defer t.Close()
-	t.Next(ctx) // whatever it returns, the user runs the command again
+	t.Next(a.limit(ctx)) // whatever it returns, the user runs the command again
 }
 
 // reportBackup prints the result. The output of "backup -" is the archive, so the result goes to standard error.

@@ -1,21 +1,19 @@
 package main
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
 	"sync"
-	"text/tabwriter"
 	"time"
 
 	"github.com/HdrHistogram/hdrhistogram-go"
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -46,7 +44,7 @@ random one. With other types of work, each client uses one partition.`,
 		Args: wantArgs("host", "port"),
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			if err := b.validate(); err != nil {
-				return &usageError{err.Error(), cmd}
+				return program.Usagef("%w", err)
 			}
 			return a.bench(cmd.Context(), s, b)
 		}),
@@ -120,12 +118,7 @@ func (p *pacer) wait(ctx context.Context) (time.Time, bool) {
 	at := p.next
 	p.next = at.Add(p.step)
 	if d := at.Sub(now); d > 0 {
-		timer := time.NewTimer(d)
-		defer timer.Stop()
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-		}
+		_ = pause(ctx, d) // the result checks ctx
 	}
 	return at, at.Before(p.until) && ctx.Err() == nil
 }
@@ -182,8 +175,8 @@ func (a *app) bench(ctx context.Context, s server, b bench) error {
 			all.err = m.err
 		}
 	}
-	if _, err := a.stdout.Write(a.benchText(b, all, took)); err != nil {
-		return fmt.Errorf("print the result: %w", outputError(err))
+	if err := a.printBench(b, all, took); err != nil {
+		return err
 	}
 	if all.err != nil {
 		return fmt.Errorf("%d requests failed, the first with: %w", all.failed, all.err)
@@ -193,10 +186,8 @@ func (a *app) bench(ctx context.Context, s server, b bench) error {
 
 // benchPartitions returns the partitions to use. It creates the topics of --topics.
 func (a *app) benchPartitions(ctx context.Context, c *client.Client, b bench) ([]*client.Partition, error) {
-	limited, cancel := context.WithTimeout(ctx, a.timeout)
-	defer cancel()
 	if b.Topics == 0 {
-		_, partitions, err := b.of.partitions(limited, c)
+		_, partitions, err := b.of.partitions(a.limit(ctx), c)
 		return partitions, err
 	}
 	names := make([]string, b.Topics)
@@ -206,11 +197,8 @@ func (a *app) benchPartitions(ctx context.Context, c *client.Client, b bench) ([
 		wanted[names[i]] = true
 	}
 	for step := range slices.Chunk(names, topicStep) {
-		limited, cancel := context.WithTimeout(ctx, a.timeout)
-		err := c.CreateTopics(limited, 1, step...)
-		cancel()
-		var refused client.TopicErrors
-		errors.As(err, &refused)
+		err := c.CreateTopics(a.limit(ctx), 1, step...)
+		refused, _ := errors.AsType[client.TopicErrors](err)
 		for _, r := range refused {
 			if r.Err.Code != wire.CodeTopicExists { // otherwise an earlier benchmark has created it
 				return nil, refused
@@ -220,10 +208,8 @@ func (a *app) benchPartitions(ctx context.Context, c *client.Client, b bench) ([
 			return nil, err
 		}
 	}
-	limited, cancel = context.WithTimeout(ctx, a.timeout)
-	defer cancel()
 	var partitions []*client.Partition
-	for topic, err := range c.Topics(limited) {
+	for topic, err := range c.Topics(a.limit(ctx)) {
 		if err != nil {
 			return nil, err
 		}
@@ -236,8 +222,7 @@ func (a *app) benchPartitions(ctx context.Context, c *client.Client, b bench) ([
 
 // benchEnds returns the end offsets of partitions, none of which may be empty.
 func (a *app) benchEnds(ctx context.Context, partitions []*client.Partition) ([]uint64, error) {
-	ctx, cancel := context.WithTimeout(ctx, a.timeout)
-	defer cancel()
+	ctx = a.limit(ctx)
 	ends := make([]uint64, len(partitions))
 	for i, p := range partitions {
 		end, err := p.Barrier(ctx)
@@ -312,27 +297,23 @@ func (w *worker) produce(ctx context.Context, a *app, b bench, p *client.Partiti
 // benchQuantiles are the printed percentiles.
 var benchQuantiles = []float64{50, 90, 99, 99.9, 99.99}
 
-func (a *app) benchText(b bench, m *meter, took time.Duration) []byte {
+func (a *app) printBench(b bench, m *meter, took time.Duration) error {
 	n := m.times.TotalCount()
 	rate := float64(n) / took.Seconds()
-	if a.json {
-		micros := map[string]float64{"mean": m.times.Mean() / 1e3, "max": float64(m.times.Max()) / 1e3}
-		for _, q := range benchQuantiles {
-			micros[fmt.Sprintf("p%v", q)] = float64(m.times.ValueAtQuantile(q)) / 1e3
-		}
-		out, _ := json.Marshal(struct { // cannot fail
-			bench
-			Seconds    float64            `json:"seconds"`
-			Operations int64              `json:"operations"`
-			Failed     uint64             `json:"failed"`
-			PerSecond  float64            `json:"per_second"`
-			Bytes      float64            `json:"bytes_per_second"`
-			Micros     map[string]float64 `json:"latency_us"`
-		}{b, took.Seconds(), n, m.failed, rate, rate * float64(b.Size), micros})
-		return append(out, '\n')
+	micros := map[string]float64{"mean": m.times.Mean() / 1e3, "max": float64(m.times.Max()) / 1e3}
+	for _, q := range benchQuantiles {
+		micros[fmt.Sprintf("p%v", q)] = float64(m.times.ValueAtQuantile(q)) / 1e3
 	}
-	var out bytes.Buffer
-	w := tabwriter.NewWriter(&out, 0, 0, 2, ' ', 0)
+	result := struct {
+		bench
+		Seconds    float64            `json:"seconds"`
+		Operations int64              `json:"operations"`
+		Failed     uint64             `json:"failed"`
+		PerSecond  float64            `json:"per_second"`
+		Bytes      float64            `json:"bytes_per_second"`
+		Micros     map[string]float64 `json:"latency_us"`
+	}{b, took.Seconds(), n, m.failed, rate, rate * float64(b.Size), micros}
+	var t table
 	loop := "closed loop"
 	if b.Rate > 0 {
 		loop = fmt.Sprintf("open loop, target %.0f records/s", b.Rate)
@@ -340,13 +321,12 @@ func (a *app) benchText(b bench, m *meter, took time.Duration) []byte {
 	if b.Topics > 0 {
 		loop += fmt.Sprintf(", %d topics", b.Topics)
 	}
-	fmt.Fprintf(w, "work\t%s, %d bytes, %d clients, pipeline %d, %s\n", b.Work, b.Size, b.Clients, b.Pipeline, loop)
-	fmt.Fprintf(w, "records\t%d in %v, %d failed\n", n, took.Round(time.Millisecond), m.failed)
-	fmt.Fprintf(w, "throughput\t%.0f records/s, %.1f MB/s\n", rate, rate*float64(b.Size)/1e6)
+	t.add("work\t%s, %d bytes, %d clients, pipeline %d, %s", b.Work, b.Size, b.Clients, b.Pipeline, loop)
+	t.add("records\t%d in %v, %d failed", n, took.Round(time.Millisecond), m.failed)
+	t.add("throughput\t%.0f records/s, %.1f MB/s", rate, rate*float64(b.Size)/1e6)
 	for _, q := range benchQuantiles {
-		fmt.Fprintf(w, "p%v\t%v\n", q, time.Duration(m.times.ValueAtQuantile(q)).Round(time.Microsecond))
+		t.add("p%v\t%v", q, time.Duration(m.times.ValueAtQuantile(q)).Round(time.Microsecond))
 	}
-	fmt.Fprintf(w, "max\t%v\n", time.Duration(m.times.Max()).Round(time.Microsecond))
-	_ = w.Flush() // cannot fail: out is in memory
-	return out.Bytes()
+	t.add("max\t%v", time.Duration(m.times.Max()).Round(time.Microsecond))
+	return a.print(t.String(), result)
 }

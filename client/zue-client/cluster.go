@@ -4,14 +4,12 @@ import (
 	"context"
 	"fmt"
 	"strconv"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 )
-
-const clusterCommands = "add, replace, remove, transfer, raise-level, can-stop or verify"
 
 func (a *app) clusterCommand() *cobra.Command {
 	cmd := &cobra.Command{
@@ -22,7 +20,7 @@ in "zue-client status".`,
 		Example: `  zue-client cluster can-stop 127.0.0.1 9000 2
   zue-client cluster transfer 127.0.0.1 9000 1`,
 		Args: cobra.ArbitraryArgs, // RunE reports unknown commands
-		RunE: unknownCommand(clusterCommands),
+		RunE: unknownCommand("add, replace, remove, transfer, raise-level, can-stop or verify"),
 	}
 	cmd.AddCommand(a.addCommand(), a.replaceCommand(), a.removeCommand(), a.transferCommand(), a.raiseLevelCommand(), a.canStopCommand(), a.verifyCommand())
 	return cmd
@@ -32,7 +30,7 @@ in "zue-client status".`,
 func (a *app) nodeCommand(cmd *cobra.Command, least uint64, do func(ctx context.Context, s server, node uint16) error) *cobra.Command {
 	cmd.Args = wantArgs("host", "port", "id")
 	cmd.RunE = a.onServer(func(cmd *cobra.Command, s server, args []string) error {
-		node, err := parseNode(cmd, args[2], least)
+		node, err := parseNode(args[2], least)
 		if err != nil {
 			return err
 		}
@@ -42,10 +40,10 @@ func (a *app) nodeCommand(cmd *cobra.Command, least uint64, do func(ctx context.
 }
 
 // parseNode parses the number of a node, from least on.
-func parseNode(cmd *cobra.Command, text string, least uint64) (uint16, error) {
+func parseNode(text string, least uint64) (uint16, error) {
 	node, err := strconv.ParseUint(text, 10, 16)
 	if err != nil || node < least || node > maxNode {
-		return 0, &usageError{fmt.Sprintf("node id %q: must be a number from %d to %d", text, least, maxNode), cmd}
+		return 0, program.Usagef("node id %q: must be a number from %d to %d", text, least, maxNode)
 	}
 	return uint16(node), nil
 }
@@ -70,7 +68,7 @@ func (a *app) transfer(ctx context.Context, s server, node uint16) error {
 			return err
 		}
 		leader := uint16(0)
-		for leader != to {
+		for {
 			st, err := c.Status(ctx)
 			if err == nil && st.Cluster != nil {
 				leader = st.Cluster.Leader
@@ -78,15 +76,11 @@ func (a *app) transfer(ctx context.Context, s server, node uint16) error {
 			if leader == to {
 				break
 			}
-			select {
-			case <-time.After(electionPoll):
-			case <-ctx.Done():
+			if pause(ctx, electionPoll) != nil {
 				return fmt.Errorf("timed out after %v waiting for node %d to become leader; according to %s, the leader is %s", a.timeout, to, c.Address(), nodeOrNone(leader))
 			}
 		}
-		return a.print(fmt.Sprintf("node %d leads\n", to), struct {
-			Leader uint16 `json:"leader"`
-		}{to})
+		return a.print(fmt.Sprintf("node %d leads\n", to), map[string]any{"leader": to})
 	})
 }
 
@@ -101,7 +95,7 @@ run and know the level: see "zue-client status". Afterwards, programs that do no
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			level, err := strconv.ParseUint(args[2], 10, 8)
 			if err != nil || level == 0 {
-				return &usageError{fmt.Sprintf("level %q: must be a number from 1 to 255", args[2]), cmd}
+				return program.Usagef("level %q: must be a number from 1 to 255", args[2])
 			}
 			return a.withClient(cmd.Context(), s, client.Options{}, func(ctx context.Context, c *client.Client) error {
 				if err := c.RaiseLevel(ctx, uint8(level)); err != nil {
@@ -118,16 +112,4 @@ func nodeOrNone(node uint16) string {
 		return "none"
 	}
 	return fmt.Sprintf("node %d", node)
-}
-
-// print prints a result as text or as JSON.
-func (a *app) print(text string, result any) error {
-	out := []byte(text)
-	if a.json {
-		out = jsonLine(result)
-	}
-	if _, err := a.stdout.Write(out); err != nil {
-		return fmt.Errorf("print the result: %w", outputError(err))
-	}
-	return nil
 }

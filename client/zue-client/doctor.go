@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/internal/health"
+	"github.com/zue-log/zue/internal/program"
 )
 
 func (a *app) doctorCommand() *cobra.Command {
@@ -44,11 +45,9 @@ func (a *app) doctor(ctx context.Context, s server) error {
 	if len(found) == 0 {
 		fmt.Fprintf(&text, "no problems found on %d nodes\n", len(sv.Nodes))
 	}
-	err = a.print(text.String(), struct {
-		Problems []health.Problem `json:"problems"`
-	}{append([]health.Problem{}, found...)})
+	err = a.print(text.String(), map[string]any{"problems": append([]health.Problem{}, found...)})
 	if err == nil && len(found) > 0 && found[0].Urgent {
-		return errReported
+		return program.ErrReported
 	}
 	return err
 }

@@ -1,12 +1,11 @@
 package main
 
 import (
-	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"strconv"
-	"text/tabwriter"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -14,8 +13,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 )
-
-const groupCommands = "list, describe, reset or delete"
 
 func (a *app) groupCommand() *cobra.Command {
 	cmd := &cobra.Command{
@@ -26,7 +23,7 @@ share the partitions of their topics. The lag is the number of records that a gr
 		Example: `  zue-client group list 127.0.0.1 9000
   zue-client group describe 127.0.0.1 9000 billing`,
 		Args: cobra.ArbitraryArgs, // RunE reports unknown commands
-		RunE: unknownCommand(groupCommands),
+		RunE: unknownCommand("list, describe, reset or delete"),
 	}
 	list := a.admin(&cobra.Command{
 		Use: "list <host> <port>", Short: "List all groups with their lag", Example: "  zue-client group list 127.0.0.1 9000",
@@ -50,8 +47,7 @@ func (a *app) admin(cmd *cobra.Command, names []string, do func(ctx context.Cont
 			return err
 		}
 		defer c.Close()
-		ctx, cancel := context.WithTimeout(cmd.Context(), a.timeout)
-		defer cancel()
+		ctx := a.limit(cmd.Context())
 		if err := c.Ping(ctx); err != nil {
 			return fmt.Errorf("connect to %s: %w", s.address(), err)
 		}
@@ -73,25 +69,18 @@ func (a *app) listGroups(ctx context.Context, c *kadm.Client, _ []string) error 
 	if err != nil {
 		return fmt.Errorf("list groups: %w", err)
 	}
-	var out bytes.Buffer
-	w := tabwriter.NewWriter(&out, 0, 0, 2, ' ', 0)
-	if !a.json {
-		fmt.Fprintln(w, "GROUP\tSTATE\tMEMBERS\tLAG")
-	}
+	var t table
+	var items []any
+	t.add("GROUP\tSTATE\tMEMBERS\tLAG")
 	for _, g := range all.Sorted() {
 		if err := g.Error(); err != nil {
 			return fmt.Errorf("group %q: %w", g.Group, err)
 		}
 		s := groupSummary{g.Group, g.State, len(g.Members), g.Lag.Total()}
-		if a.json {
-			out.Write(jsonLine(s))
-		} else {
-			fmt.Fprintf(w, "%s\t%s\t%d\t%d\n", printable(s.Group), s.State, s.Members, s.Lag)
-		}
+		items = append(items, s)
+		t.add("%s\t%s\t%d\t%d", printable(s.Group), s.State, s.Members, s.Lag)
 	}
-	_ = w.Flush() // a bytes.Buffer does not fail
-	_, err = a.stdout.Write(out.Bytes())
-	return outputError(err)
+	return a.printList(t.String(), items)
 }
 
 // groupPartition is a partition in the output of describe. Committed is -1 if the group has committed no offset.
@@ -107,44 +96,32 @@ type groupPartition struct {
 
 func (a *app) describeGroup(ctx context.Context, c *kadm.Client, args []string) error {
 	all, err := c.Lag(ctx, args[0])
-	if err != nil {
-		return fmt.Errorf("describe group %q: %w", args[0], err)
-	}
 	g := all[args[0]]
-	if err := g.Error(); err != nil {
+	if err := cmp.Or(err, g.Error()); err != nil {
 		return fmt.Errorf("describe group %q: %w", args[0], err)
 	}
 	if g.State == "Dead" {
 		return fmt.Errorf("group %q does not exist", args[0])
 	}
-	var out bytes.Buffer
-	w := tabwriter.NewWriter(&out, 0, 0, 2, ' ', 0)
-	if !a.json {
-		fmt.Fprintf(w, "%s has %d members, and is in the state %s.\n\nTOPIC\tPARTITION\tCOMMITTED\tEND\tLAG\tMEMBER\n", printable(g.Group), len(g.Members), g.State)
-	}
+	var t table
+	var items []any
+	t.add("%s has %d members, and is in the state %s.\n\nTOPIC\tPARTITION\tCOMMITTED\tEND\tLAG\tMEMBER", printable(g.Group), len(g.Members), g.State)
 	for _, l := range g.Lag.Sorted() {
 		p := groupPartition{Topic: l.Topic, Partition: l.Partition, Committed: l.Commit.At, End: l.End.Offset, Lag: l.Lag}
 		if l.Member != nil {
 			p.Client, p.Host = l.Member.ClientID, l.Member.ClientHost
 		}
-		if a.json {
-			out.Write(jsonLine(p))
-		} else {
-			fmt.Fprintf(w, "%s\t%d\t%d\t%d\t%d\t%s\n", printable(p.Topic), p.Partition, p.Committed, p.End, p.Lag, printable(p.Client+p.Host))
-		}
+		items = append(items, p)
+		t.add("%s\t%d\t%d\t%d\t%d\t%s", printable(p.Topic), p.Partition, p.Committed, p.End, p.Lag, printable(p.Client+p.Host))
 	}
-	_ = w.Flush() // a bytes.Buffer does not fail
-	_, err = a.stdout.Write(out.Bytes())
-	return outputError(err)
+	return a.printList(t.String(), items)
 }
 
 func (a *app) deleteGroup(ctx context.Context, c *kadm.Client, args []string) error {
 	if _, err := c.DeleteGroup(ctx, args[0]); err != nil {
 		return explainGroup(args[0], err)
 	}
-	return a.print(fmt.Sprintf("deleted group %s\n", printable(args[0])), struct {
-		Group string `json:"group"`
-	}{args[0]})
+	return a.print(fmt.Sprintf("deleted group %s\n", printable(args[0])), map[string]any{"group": args[0]})
 }
 
 // explainGroup names the group, and says what to do.
@@ -177,10 +154,7 @@ With --to, choose earliest, latest, an offset, or a time such as 2027-01-15T07:3
 
 func (a *app) resetGroup(ctx context.Context, c *kadm.Client, group, topic, to string) error {
 	listed, err := findPlace(ctx, c, topic, to)
-	if err == nil {
-		err = listed.Error()
-	}
-	if err != nil {
+	if err := cmp.Or(err, listed.Error()); err != nil {
 		return fmt.Errorf("find the offsets of topic %q: %w", topic, err)
 	}
 	offsets := listed.Offsets()
@@ -192,9 +166,7 @@ func (a *app) resetGroup(ctx context.Context, c *kadm.Client, group, topic, to s
 		return explainGroup(group, err)
 	}
 	n := len(offsets[topic])
-	return a.print(fmt.Sprintf("reset %d partitions of %s\n", n, printable(topic)), struct {
-		Partitions int `json:"partitions"`
-	}{n})
+	return a.print(fmt.Sprintf("reset %d partitions of %s\n", n, printable(topic)), map[string]any{"partitions": n})
 }
 
 // findPlace returns an offset for each partition of a topic.

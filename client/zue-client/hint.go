@@ -16,26 +16,22 @@ import (
 
 // hint returns what the user can do about an error, or "".
 func hint(err error) string {
-	var offset *offsetError
-	if errors.As(err, &offset) {
+	if offset, ok := errors.AsType[*offsetError](err); ok {
 		return offset.hint()
 	}
 	if errors.As(err, new(*backup.DamageError)) {
 		return "the node repairs the damage if another node has a copy; run the command again, or back up another node"
 	}
-	var op *client.OpError
-	known := errors.As(err, &op)
-	var refusal *wire.Error
-	if errors.As(err, &refusal) {
+	op, known := errors.AsType[*client.OpError](err)
+	if refusal, ok := errors.AsType[*wire.Error](err); ok {
 		if known && op.Op == client.OpTrim && refusal.Code == wire.CodeInvalidOffset {
 			return "to remove all records, use --before end"
 		}
-		return codeHint(refusal.Code)
+		return codeHints[refusal.Code]
 	}
 	if !known {
 		return ""
 	}
-	var dns *net.DNSError
 	switch {
 	case errors.Is(err, context.Canceled):
 		return ""
@@ -43,7 +39,7 @@ func hint(err error) string {
 		return "the server does not speak TLS: leave out --tls and --tls-ca, and unset ZUE_TLS_CA"
 	case errors.As(err, new(*tls.CertificateVerificationError)):
 		return "set --tls-ca to the authority that has signed the server's certificate, and use a host that the certificate names"
-	case errors.As(err, &dns):
+	case errors.As(err, new(*net.DNSError)):
 		return "check the name of the host"
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return "check that zue-server is running on this host and port, or name another node with --node"
@@ -108,34 +104,26 @@ func maybeHint(err error) string {
 	return ""
 }
 
-func codeHint(c wire.Code) string {
-	switch c {
-	case wire.CodeInvalidOffset:
-		return "start at an offset that the log has; a follower may get the next ones a little later"
-	case wire.CodeRecordNotFound:
-		return "\"zue-client read --from\" prints the next records"
-	case wire.CodeNotLeader:
-		return "start more nodes: a leader needs most of them. \"zue-client status\" shows which are up"
-	case wire.CodeInsufficientISR:
-		return "start more nodes, and try again; \"zue-client status\" shows which are up"
-	case wire.CodeQuorumFailed, wire.CodeReplicationTimeout:
-		return "before you append again, check the end of the log for the record, and \"zue-client status\" for nodes that are down"
-	case wire.CodeChangeRefused:
-		return "\"zue-client status\" shows the nodes"
-	case wire.CodeUnknownTopic:
-		return "\"zue-client topic list\" shows all topics, and \"zue-client topic describe\" shows the partitions of one"
-	case wire.CodeTopicExists:
-		return "\"zue-client topic describe\" shows the topic"
-	case wire.CodeTLSRequired:
-		return "set --tls-ca to the file with the certificate of the server's authority"
-	case wire.CodeUnauthenticated:
-		return "--user or --key-file logs in; \"zue-client user --help\" says more"
-	case wire.CodeForbidden, wire.CodeUnknownUser:
-		return "\"zue-client user list\" shows the rights, and an administrator can add some with \"zue-client grant\""
-	case wire.CodeIOError:
-		return "check the server's log and disk"
-	case wire.CodeInvalidMessage:
-		return "client and server may have incompatible versions; \"zue-client status\" shows the server's"
-	}
-	return ""
+const (
+	hintCheckLog = "before you append again, check the end of the log for the record, and \"zue-client status\" for nodes that are down"
+	hintRights   = "\"zue-client user list\" shows the rights, and an administrator can add some with \"zue-client grant\""
+)
+
+// codeHints has the hints for the errors of a server.
+var codeHints = map[wire.Code]string{
+	wire.CodeInvalidOffset:      "start at an offset that the log has; a follower may get the next ones a little later",
+	wire.CodeRecordNotFound:     "\"zue-client read --from\" prints the next records",
+	wire.CodeNotLeader:          "start more nodes: a leader needs most of them. \"zue-client status\" shows which are up",
+	wire.CodeInsufficientISR:    "start more nodes, and try again; \"zue-client status\" shows which are up",
+	wire.CodeQuorumFailed:       hintCheckLog,
+	wire.CodeReplicationTimeout: hintCheckLog,
+	wire.CodeChangeRefused:      "\"zue-client status\" shows the nodes",
+	wire.CodeUnknownTopic:       "\"zue-client topic list\" shows all topics, and \"zue-client topic describe\" shows the partitions of one",
+	wire.CodeTopicExists:        "\"zue-client topic describe\" shows the topic",
+	wire.CodeTLSRequired:        "set --tls-ca to the file with the certificate of the server's authority",
+	wire.CodeUnauthenticated:    "--user or --key-file logs in; \"zue-client user --help\" says more",
+	wire.CodeForbidden:          hintRights,
+	wire.CodeUnknownUser:        hintRights,
+	wire.CodeIOError:            "check the server's log and disk",
+	wire.CodeInvalidMessage:     "client and server may have incompatible versions; \"zue-client status\" shows the server's",
 }

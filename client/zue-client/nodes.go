@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -34,7 +35,7 @@ func (s server) addresses() []string { return append([]string{s.address()}, s.ot
 // onServer returns the RunE of a command whose first arguments are host and port. run gets all arguments.
 func (a *app) onServer(run func(cmd *cobra.Command, s server, args []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
-		s, err := a.parseServer(cmd, args[0], args[1])
+		s, err := a.parseServer(cmd.Context(), args[0], args[1])
 		if err != nil {
 			return err
 		}
@@ -43,30 +44,30 @@ func (a *app) onServer(run func(cmd *cobra.Command, s server, args []string) err
 }
 
 // parseServer checks the settings that all commands share: host, port, other nodes, timeout and login.
-func (a *app) parseServer(cmd *cobra.Command, host, port string) (server, error) {
+func (a *app) parseServer(ctx context.Context, host, port string) (server, error) {
 	if host == "" {
-		return server{}, &usageError{"host \"\": must not be empty", cmd}
+		return server{}, program.Usagef("host \"\": must not be empty")
 	}
 	n, err := strconv.ParseUint(port, 10, 16)
 	if err != nil || n == 0 {
-		return server{}, &usageError{fmt.Sprintf("port %q: must be a number from 1 to 65535", port), cmd}
+		return server{}, program.Usagef("port %q: must be a number from 1 to 65535", port)
 	}
 	if a.timeout <= 0 {
-		return server{}, &usageError{fmt.Sprintf("--timeout %v: must be more than 0, such as 10s", a.timeout), cmd}
+		return server{}, program.Usagef("--timeout %v: must be more than 0, such as 10s", a.timeout)
 	}
 	// JoinHostPort adds brackets to an IPv6 address.
 	if strings.HasPrefix(host, "[") && strings.HasSuffix(host, "]") {
 		host = host[1 : len(host)-1]
 	}
 	s := server{host: host, port: strconv.FormatUint(n, 10)}
-	if s.others, err = a.parseNodes(cmd, s.address()); err != nil {
+	if s.others, err = a.parseNodes(s.address()); err != nil {
 		return s, err
 	}
-	return s, a.readLogin(cmd)
+	return s, a.readLogin(ctx)
 }
 
 // parseNodes returns the addresses of --node or, without it, of ZUE_NODES. It omits first, and repeated ones.
-func (a *app) parseNodes(cmd *cobra.Command, first string) ([]string, error) {
+func (a *app) parseNodes(first string) ([]string, error) {
 	given, from := a.nodes, "--node"
 	if len(given) == 0 {
 		given, from = strings.Split(os.Getenv(nodesVariable), ","), nodesVariable
@@ -79,7 +80,7 @@ func (a *app) parseNodes(cmd *cobra.Command, first string) ([]string, error) {
 		host, port, err := net.SplitHostPort(node)
 		n, notANumber := strconv.ParseUint(port, 10, 16)
 		if err != nil || host == "" || notANumber != nil || n == 0 {
-			return nil, &usageError{fmt.Sprintf("%s %q: must be host:port, such as 127.0.0.1:9002", from, node), cmd}
+			return nil, program.Usagef("%s %q: must be host:port, such as 127.0.0.1:9002", from, node)
 		}
 		if node != first && !slices.Contains(others, node) {
 			others = append(others, node)
@@ -88,16 +89,31 @@ func (a *app) parseNodes(cmd *cobra.Command, first string) ([]string, error) {
 	return others, nil
 }
 
+// limit returns a context that ends after --timeout. It needs no cancel function, because a run makes few of them.
+func (a *app) limit(ctx context.Context) context.Context {
+	ctx, cancel := context.WithTimeout(ctx, a.timeout)
+	_ = cancel // the timeout releases the context
+	return ctx
+}
+
+// pause waits for some time. It fails if ctx ends before.
+func pause(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
 // dial connects within the timeout.
 func (a *app) dial(ctx context.Context, s server, opts client.Options) (*client.Client, error) {
 	return a.dialAddresses(ctx, s.addresses(), opts)
 }
 
 func (a *app) dialAddresses(ctx context.Context, addresses []string, opts client.Options) (*client.Client, error) {
-	ctx, cancel := context.WithTimeout(ctx, a.timeout)
-	defer cancel()
 	opts.DialTimeout, opts.StallTimeout = a.timeout, a.timeout
-	return client.Dial(ctx, addresses, a.login.options(opts))
+	return client.Dial(a.limit(ctx), addresses, a.login.options(opts))
 }
 
 // electionPoll is the time between two attempts to reach the leader.
@@ -111,8 +127,7 @@ func (a *app) dialLeader(ctx context.Context, s server, opts client.Options) (*c
 	if err != nil {
 		return nil, err
 	}
-	limited, cancel := context.WithTimeout(ctx, a.timeout)
-	defer cancel()
+	limited := a.limit(ctx)
 	var cause error // of the last attempt that was not cut short by the timeout
 	for {
 		leader, err := a.findLeader(limited, c)
@@ -133,9 +148,7 @@ func (a *app) dialLeader(ctx context.Context, s server, opts client.Options) (*c
 			_ = c.Close()
 			return nil, err // not a Zue server: retrying is useless
 		}
-		select {
-		case <-time.After(electionPoll):
-		case <-limited.Done():
+		if pause(limited, electionPoll) != nil {
 			_ = c.Close()
 			return nil, cause
 		}
@@ -166,9 +179,7 @@ func (a *app) withClient(ctx context.Context, s server, opts client.Options, do 
 		return err
 	}
 	defer c.Close()
-	ctx, cancel := context.WithTimeout(ctx, a.timeout)
-	defer cancel()
-	return do(ctx, c)
+	return do(a.limit(ctx), c)
 }
 
 // reading returns the options for requests that any node can answer. They retry on another node if there is one.

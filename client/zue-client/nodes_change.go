@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -50,12 +51,12 @@ again.`,
 func (a *app) joinCommand(cmd *cobra.Command, replace bool) *cobra.Command {
 	cmd.Args = wantArgs("host", "port", "id", "address")
 	cmd.RunE = a.onServer(func(cmd *cobra.Command, s server, args []string) error {
-		node, err := parseNode(cmd, args[2], 1)
+		node, err := parseNode(args[2], 1)
 		if err != nil {
 			return err
 		}
 		if host, port, err := net.SplitHostPort(args[3]); err != nil || host == "" || port == "" {
-			return &usageError{fmt.Sprintf("address %q: must be host:port, such as 10.0.0.2:9001", args[3]), cmd}
+			return program.Usagef("address %q: must be host:port, such as 10.0.0.2:9001", args[3])
 		}
 		return a.join(cmd.Context(), s, newcomer{node, args[3]}, replace)
 	})
@@ -136,7 +137,7 @@ func (a *app) join(ctx context.Context, s server, n newcomer, replace bool) erro
 		if w.same(reason) > w.patience {
 			return fmt.Errorf("node %d has not joined: %s. Correct this, and run the command again", n.node, reason)
 		}
-		if err := pause(ctx); err != nil {
+		if err := pause(ctx, changePoll); err != nil {
 			return fmt.Errorf("node %d has not joined yet: %s; run the command again to wait for it: %w", n.node, reason, err)
 		}
 		if sv, err = a.look(ctx, &s); err != nil && ctx.Err() == nil && w.same(err.Error()) > w.patience {
@@ -157,15 +158,6 @@ func (w *waiter) same(state string) time.Duration {
 		w.last, w.since = state, time.Now()
 	}
 	return time.Since(w.since)
-}
-
-func pause(ctx context.Context) error {
-	select {
-	case <-time.After(changePoll):
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }
 
 // checkNewcomer returns the status of a new node. The error says why it cannot join.
@@ -280,7 +272,7 @@ afterwards. A node that is only down for a while can stay. If remove fails, run 
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			var nodes []uint16
 			for _, text := range args[2:] {
-				node, err := parseNode(cmd, text, 1)
+				node, err := parseNode(text, 1)
 				if err != nil {
 					return err
 				}
@@ -328,7 +320,7 @@ func (a *app) remove(ctx context.Context, s server, nodes []uint16) error {
 		if w.same(state) > w.patience {
 			return fmt.Errorf("remove nodes %s: not complete after %v: %s. Run the command again", numberList(nodes), w.patience, state)
 		}
-		if err := pause(ctx); err != nil {
+		if err := pause(ctx, changePoll); err != nil {
 			return fmt.Errorf("remove nodes %s: %s: %w", numberList(nodes), state, err)
 		}
 	}
@@ -340,7 +332,5 @@ func (a *app) printRemoved(nodes []uint16, removed bool) error {
 	if !removed {
 		text = fmt.Sprintf("not in the cluster: %s\n", numberList(nodes))
 	}
-	return a.print(text, struct {
-		Removed []uint16 `json:"removed"`
-	}{nodes})
+	return a.print(text, map[string]any{"removed": nodes})
 }

@@ -2,11 +2,11 @@ package main
 
 import (
 	"context"
-	"fmt"
 
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 )
 
 // selection holds the values of --topic and --partition. Without them, a command uses partition 0 of the topic
@@ -54,19 +54,6 @@ func (s *selection) partitions(ctx context.Context, c *client.Client) (*client.T
 	return topic, []*client.Partition{p}, err
 }
 
-// forKey returns the partition for the records with a key.
-func (s *selection) forKey(ctx context.Context, c *client.Client, key []byte) (*client.Partition, place, error) {
-	topic, partitions, err := s.partitions(ctx, c)
-	if err != nil {
-		return nil, place{}, err
-	}
-	p, several := partitions[0], len(partitions) > 1
-	if several {
-		p = topic.PartitionFor(key)
-	}
-	return p, s.placeOf(p, several), nil
-}
-
 // one returns the selected partition. It fails if there are several.
 func (s *selection) one(ctx context.Context, c *client.Client) (*client.Partition, error) {
 	_, partitions, err := s.partitions(ctx, c)
@@ -74,7 +61,7 @@ func (s *selection) one(ctx context.Context, c *client.Client) (*client.Partitio
 		return nil, err
 	}
 	if n := len(partitions); n > 1 {
-		return nil, &usageError{fmt.Sprintf("missing: --partition, from 0 to %d, because topic %q has %d partitions", n-1, s.topic, n), s.cmd}
+		return nil, program.Usagef("missing: --partition, from 0 to %d, because topic %q has %d partitions", n-1, s.topic, n)
 	}
 	return partitions[0], nil
 }

@@ -6,10 +6,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"os"
+	"time"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 )
 
 // tailFlags holds the flags of tail.
@@ -39,10 +44,10 @@ it has skipped.`,
 		Args: wantArgs("host", "port"),
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			if f.raw && a.json {
-				return &usageError{"--raw and --json cannot be combined", cmd}
+				return program.Usagef("--raw and --json cannot be combined")
 			}
 			if f.all && f.of.given() {
-				return &usageError{"--all prints all topics: omit --topic and --partition", cmd}
+				return program.Usagef("--all prints all topics: omit --topic and --partition")
 			}
 			f.fromEnd = !cmd.Flags().Changed("from")
 			return a.tail(cmd.Context(), s, f)
@@ -62,10 +67,8 @@ func (a *app) tail(ctx context.Context, s server, f tailFlags) error {
 		return err
 	}
 	defer c.Close()
-	limited, cancel := context.WithTimeout(ctx, a.timeout)
-	defer cancel()
 	out := bufio.NewWriterSize(a.stdout, outputBuffer)
-	t, p, err := f.start(limited, c, a.tailOptions(out))
+	t, p, err := f.start(a.limit(ctx), c, a.tailOptions(out))
 	if err != nil {
 		return err
 	}
@@ -79,9 +82,7 @@ func (a *app) tail(ctx context.Context, s server, f tailFlags) error {
 	if ctx.Err() != nil && errors.Is(err, context.Canceled) {
 		return nil // Ctrl-C is the normal end
 	}
-	limited, cancel = context.WithTimeout(ctx, a.timeout)
-	defer cancel()
-	return a.addRange(limited, c, s, p.partition, err)
+	return a.addRange(a.limit(ctx), c, s, p.partition, err)
 }
 
 // outputBuffer is the size of the buffer of a command that prints many records, in bytes.
@@ -131,8 +132,8 @@ func (f *tailFlags) start(ctx context.Context, c *client.Client, o client.TailOp
 	case len(partitions) == 1:
 		offsets, out.partition = []uint64{f.from}, partitions[0]
 	case f.from > 0:
-		err = &usageError{fmt.Sprintf("--from %d: needs --partition, because topic %q has %d partitions, with offsets of their own; "+
-			"--from 0 starts with the first record of each", f.from, topic.Name(), len(partitions)), f.of.cmd}
+		err = program.Usagef("--from %d: needs --partition, because topic %q has %d partitions, with offsets of their own; "+
+			"--from 0 starts with the first record of each", f.from, topic.Name(), len(partitions))
 	}
 	if err != nil {
 		return nil, out, err
@@ -176,4 +177,20 @@ func (a *app) printTail(ctx context.Context, t *client.Tail, out *bufio.Writer, 
 	}
 	// Records that arrived before the failure are printed, too. If Flush has failed before, it returns the same error.
 	return cmp.Or(outputError(out.Flush()), t.Err())
+}
+
+// whileRead returns a context that ends with ctx, or with the cause errOutputClosed when the reader of w has closed it.
+// So a command that waits does not outlive "head" after a pipe. The caller must call release.
+func whileRead(ctx context.Context, w io.Writer) (_ context.Context, release func()) {
+	f, ok := w.(*os.File)
+	if !ok {
+		return ctx, func() {}
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	file := []unix.PollFd{{Fd: int32(f.Fd())}} // without events, poll reports only errors and hang-ups
+	return ctx, program.Repeat(100*time.Millisecond, func() {
+		if n, _ := unix.Poll(file, 0); n > 0 {
+			cancel(errOutputClosed)
+		}
+	})
 }

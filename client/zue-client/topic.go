@@ -1,22 +1,19 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"strings"
-	"text/tabwriter"
 
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/progress"
 	"github.com/zue-log/zue/net/wire"
 )
-
-const topicCommands = "create, list, describe, alter, trim, copy or delete"
 
 func (a *app) topicCommand() *cobra.Command {
 	cmd := &cobra.Command{
@@ -32,7 +29,7 @@ A topic without a setting uses the server's default.`,
 		Example: `  zue-client topic create 127.0.0.1 9000 orders --partitions 4
   zue-client topic list 127.0.0.1 9000`,
 		Args: cobra.ArbitraryArgs, // RunE reports unknown commands
-		RunE: unknownCommand(topicCommands),
+		RunE: unknownCommand("create, list, describe, alter, trim, copy or delete"),
 	}
 	cmd.AddCommand(a.createTopicCommand(), a.listTopicsCommand(), a.describeTopicCommand(), a.alterTopicCommand(), a.trimTopicCommand(),
 		a.copyTopicCommand(), a.deleteTopicCommand())
@@ -53,12 +50,12 @@ func (a *app) namesCommand(cmd *cobra.Command, do func(ctx context.Context, s se
 	var fromStdin bool
 	cmd.Flags().BoolVar(&fromStdin, "stdin", false, "read the names from standard input, one on each line")
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
-		args, _, err := splitSettings(cmd, args)
+		args, _, err := splitSettings(args)
 		if err != nil {
 			return err
 		}
 		if fromStdin && len(args) == 3 {
-			return &usageError{"--stdin replaces <name>: omit it", cmd}
+			return program.Usagef("--stdin replaces <name>: omit it")
 		}
 		if fromStdin {
 			return checkArgs(cmd, args, []string{"host", "port"})
@@ -66,11 +63,11 @@ func (a *app) namesCommand(cmd *cobra.Command, do func(ctx context.Context, s se
 		return checkArgs(cmd, args, []string{"host", "port", "name"})
 	}
 	cmd.RunE = a.onServer(func(cmd *cobra.Command, s server, args []string) error {
-		args, settings, err := splitSettings(cmd, args)
+		args, settings, err := splitSettings(args)
 		if err != nil {
 			return err
 		}
-		t := topicNames{cmd: cmd, settings: settings}
+		t := topicNames{settings: settings}
 		if !fromStdin {
 			t.name = &args[2]
 		}
@@ -90,7 +87,7 @@ settings.`,
 		Example: `  zue-client topic create 127.0.0.1 9000 orders --partitions 4 retention.ms=604800000
   seq -f device-%g 100000 | zue-client topic create 127.0.0.1 9000 --stdin`,
 	}, func(ctx context.Context, s server, t topicNames) error {
-		if err := checkPartitions(t.cmd, partitions); err != nil {
+		if err := checkPartitions(partitions); err != nil {
 			return err
 		}
 		return a.changeTopics(ctx, s, t, "creating", "created", func(ctx context.Context, c *client.Client, names []string) error {
@@ -102,9 +99,9 @@ settings.`,
 }
 
 // checkPartitions checks the value of --partitions. The server checks its maximum.
-func checkPartitions(cmd *cobra.Command, n int) error {
+func checkPartitions(n int) error {
 	if n < 1 {
-		return &usageError{fmt.Sprintf("--partitions %d: must be at least 1", n), cmd}
+		return program.Usagef("--partitions %d: must be at least 1", n)
 	}
 	return nil
 }
@@ -120,10 +117,10 @@ asks before it does so, unless you add --yes.`,
   zue-client topic list 127.0.0.1 9000 | grep '^device-' | zue-client topic delete 127.0.0.1 9000 --stdin --yes`,
 	}, func(ctx context.Context, s server, t topicNames) error {
 		for name := range t.settings {
-			return &usageError{name + ": delete takes no settings", t.cmd}
+			return program.Usagef("%s: delete takes no settings", name)
 		}
 		if !yes && (t.name == nil || !progress.IsTerminal(a.stdin)) {
-			return &usageError{"missing: --yes, because delete can ask only if standard input is a terminal", t.cmd}
+			return program.Usagef("missing: --yes, because delete can ask only if standard input is a terminal")
 		}
 		if !yes {
 			if err := a.confirm(ctx, fmt.Sprintf("delete topic %q with all its records?", *t.name)); err != nil {
@@ -140,13 +137,8 @@ asks before it does so, unless you add --yes.`,
 
 // confirm asks a question on the terminal, and returns an error unless the answer is yes.
 func (a *app) confirm(ctx context.Context, question string) error {
-	stdin, release, err := interruptible(ctx, a.stdin)
-	if err != nil {
-		return fmt.Errorf("read standard input: %w", err)
-	}
-	defer release()
 	fmt.Fprintf(a.stderr, "%s [y/N] ", question)
-	answer, size, err := newLineReader(stdin, maxMessage).next()
+	answer, size, err := newLineReader(program.Interruptible(ctx, a.stdin), maxMessage).next()
 	if size == len(answer) {
 		fmt.Fprintln(a.stderr) // the user has not ended the line
 	}
@@ -181,25 +173,22 @@ func (a *app) listTopicsCommand() *cobra.Command {
 
 func (a *app) listTopics(ctx context.Context, s server, all bool) error {
 	return a.withClient(ctx, s, s.reading(), func(ctx context.Context, c *client.Client) error {
-		var out bytes.Buffer
+		type item struct {
+			Topic      string `json:"topic"`
+			Partitions int    `json:"partitions"`
+		}
+		var text strings.Builder
+		var items []any
 		for topic, err := range c.Topics(ctx) {
 			if err != nil {
 				return err
 			}
-			if wire.ReservedTopic(topic.Name()) && !all {
-				continue
+			if all || !wire.ReservedTopic(topic.Name()) {
+				fmt.Fprintln(&text, printable(topic.Name()))
+				items = append(items, item{topic.Name(), len(topic.Partitions())})
 			}
-			if !a.json {
-				fmt.Fprintln(&out, printable(topic.Name()))
-				continue
-			}
-			out.Write(jsonLine(struct {
-				Topic      string `json:"topic"`
-				Partitions int    `json:"partitions"`
-			}{topic.Name(), len(topic.Partitions())}))
 		}
-		_, err := a.stdout.Write(out.Bytes())
-		return outputError(err)
+		return a.printList(text.String(), items)
 	})
 }
 
@@ -248,17 +237,15 @@ func (a *app) describeTopic(ctx context.Context, s server, name string) error {
 		if err != nil {
 			return err
 		}
-		var text bytes.Buffer
-		w := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
-		fmt.Fprintln(w, "partition\tfirst\tnext\tbytes\tnumber")
+		var t table
+		t.add("partition\tfirst\tnext\tbytes\tnumber")
 		partitions := make([]partitionUsage, len(usage))
 		for i, u := range usage {
 			p := partitionUsage{i, u.First, u.End, u.Bytes, topic.Partitions()[i].Number()}
 			partitions[i] = p
-			fmt.Fprintf(w, "%d\t%d\t%d\t%d\t%d\n", p.Partition, p.First, p.End, p.Bytes, p.Number)
+			t.add("%d\t%d\t%d\t%d\t%d", p.Partition, p.First, p.End, p.Bytes, p.Number)
 		}
-		_ = w.Flush() // cannot fail: text is in memory
-		fmt.Fprintln(w, "\nsetting\tvalue")
+		t.add("\nsetting\tvalue")
 		shown := make([]topicSetting, len(settings))
 		for i, set := range settings {
 			shown[i] = topicSetting{set.Name, set.Value, !set.Own}
@@ -266,10 +253,9 @@ func (a *app) describeTopic(ctx context.Context, s server, name string) error {
 			if !set.Own {
 				value += " (default)"
 			}
-			fmt.Fprintf(w, "%s\t%s\n", printable(set.Name), value)
+			t.add("%s\t%s", printable(set.Name), value)
 		}
-		_ = w.Flush()
-		return a.print(text.String(), struct {
+		return a.print(t.String(), struct {
 			Topic      string           `json:"topic"`
 			Partitions []partitionUsage `json:"partitions"`
 			Settings   []topicSetting   `json:"settings"`

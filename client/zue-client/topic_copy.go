@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 )
 
 func (a *app) copyTopicCommand() *cobra.Command {
@@ -24,11 +25,11 @@ without gaps, and their retention starts again.`,
 		Args: wantArgs("host", "port", "name"),
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			if from == "" {
-				return &usageError{"missing: --from", cmd}
+				return program.Usagef("missing: --from")
 			}
 			host, port, err := net.SplitHostPort(from)
 			if err != nil {
-				return &usageError{fmt.Sprintf("--from %q: must be host:port, such as 127.0.0.1:9001", from), cmd}
+				return program.Usagef("--from %q: must be host:port, such as 127.0.0.1:9001", from)
 			}
 			source, err := a.dial(cmd.Context(), server{host: host, port: port}, client.Options{NoRetry: true})
 			if err != nil {
@@ -50,8 +51,7 @@ without gaps, and their retention starts again.`,
 
 // copyTopic copies the topic name of source to the new topic as of target.
 func (a *app) copyTopic(ctx context.Context, source, target *client.Client, name, as string) error {
-	limited, cancel := context.WithTimeout(ctx, a.timeout)
-	defer cancel()
+	limited := a.limit(ctx)
 	from, err := source.Topic(limited, name)
 	if err != nil {
 		return err
@@ -85,9 +85,7 @@ func (a *app) copyTopic(ctx context.Context, source, target *client.Client, name
 		records += n
 	}
 	if err == nil {
-		limited, cancel := context.WithTimeout(ctx, a.timeout)
-		defer cancel()
-		err = target.AlterTopics(limited, limit, as)
+		err = target.AlterTopics(a.limit(ctx), limit, as)
 	}
 	if err != nil {
 		return fmt.Errorf("the copy is incomplete: delete the new topic %s, and run the command again: %w", as, err)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -8,15 +9,13 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"github.com/spf13/cobra"
-
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/wire"
 )
 
 // topicNames says which topics a command changes.
 type topicNames struct {
-	cmd  *cobra.Command
 	name *string // nil: the lines of standard input
 	// settings are the settings in the arguments.
 	settings client.Settings
@@ -33,25 +32,16 @@ func (a *app) changeTopics(ctx context.Context, s server, t topicNames, doing, d
 		return err
 	}
 	defer c.Close()
-	step := func(names []string) error {
-		ctx, cancel := context.WithTimeout(ctx, a.timeout)
-		defer cancel()
-		return change(ctx, c, names)
-	}
+	step := func(names []string) error { return change(a.limit(ctx), c, names) }
 	if t.name != nil {
 		if err := step([]string{*t.name}); err != nil {
 			return err
 		}
 		return a.printChanged(fmt.Sprintf("%s topic %s\n", done, *t.name), done, 1, nil)
 	}
-	stdin, release, err := interruptible(ctx, a.stdin)
-	if err != nil {
-		return fmt.Errorf("read standard input: %w", err)
-	}
-	defer release()
 	var lines, bytes atomic.Uint64
 	stopProgress := a.startProgress(doing, "topics", func() tally { return tally{stored: lines.Load(), bytes: bytes.Load()} })
-	changed, refused, err := changeLines(newLineReader(stdin, wire.MaxTopicName), step, func(l, b int) {
+	changed, refused, err := changeLines(newLineReader(program.Interruptible(ctx, a.stdin), wire.MaxTopicName), step, func(l, b int) {
 		lines.Add(uint64(l))
 		bytes.Add(uint64(b))
 	})
@@ -85,7 +75,7 @@ func (a *app) printChanged(text, done string, changed int, refused client.TopicE
 
 // changeLines calls step for the names in the lines of r, many at once. It returns the number of changed topics, and
 // the refused ones. report gets the number and the size of the lines of each step.
-func changeLines(r *lineReader, step func(names []string) error, report func(lines, bytes int)) (changed int, refused client.TopicErrors, err error) {
+func changeLines(r lineReader, step func(names []string) error, report func(lines, bytes int)) (changed int, refused client.TopicErrors, err error) {
 	var names []string
 	size := 0
 	for line := 1; ; line++ {
@@ -106,7 +96,7 @@ func changeLines(r *lineReader, step func(names []string) error, report func(lin
 		switch {
 		case err == io.EOF:
 			return changed, refused, nil
-		case errors.Is(err, errLineTooLong):
+		case errors.Is(err, bufio.ErrTooLong):
 			return changed, refused, fmt.Errorf("line %d is too long for the name of a topic", line)
 		case err != nil:
 			return changed, refused, fmt.Errorf("line %d: %w", line, err)

@@ -2,18 +2,17 @@ package main
 
 import (
 	"bufio"
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"strings"
-	"text/tabwriter"
 
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/progress"
 	"github.com/zue-log/zue/net/wire"
 )
@@ -123,19 +122,18 @@ func (a *app) listUsers(ctx context.Context, c *client.Client) error {
 	if err != nil {
 		return err
 	}
-	var table bytes.Buffer
-	w, list := tabwriter.NewWriter(&table, 0, 0, 2, ' ', 0), []user{}
-	fmt.Fprintln(w, "user\trights")
+	var t table
+	list := []user{}
+	t.add("user\trights")
 	for _, u := range all {
 		grants, texts := []grant{}, []string{}
 		for _, g := range u.Grants {
 			grants, texts = append(grants, grant{g.Right.String(), g.Pattern}), append(texts, fmt.Sprint(g.Right, " ", g.Pattern))
 		}
 		list = append(list, user{u.Name, grants})
-		fmt.Fprintf(w, "%s\t%s\n", printable(u.Name), printable(cmp.Or(strings.Join(texts, ", "), "none")))
+		t.add("%s\t%s", printable(u.Name), printable(cmp.Or(strings.Join(texts, ", "), "none")))
 	}
-	_ = w.Flush() // a buffer does not fail
-	return a.print(table.String(), list)
+	return a.print(t.String(), list)
 }
 
 // grantCommand returns the command grant or revoke. done is the format of its result.
@@ -159,6 +157,6 @@ read on group:<name> reserves a consumer group for the users with this grant.`,
 				}, nil
 			}
 		}
-		return nil, &usageError{fmt.Sprintf("right %q: must be read, write, admin or describe", args[1]), cmd}
+		return nil, program.Usagef("right %q: must be read, write, admin or describe", args[1])
 	}, "user", "right", "topic")
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
@@ -43,6 +44,7 @@ type dev struct {
 	tls        server.TLSOptions
 	client     client.Options
 
+	policy  storage.SyncPolicy
 	conf    conf.Conf
 	members []*server.Member
 	stdout  io.Writer
@@ -58,9 +60,9 @@ func devCommand(stderr io.Writer) *cobra.Command {
 you choose a directory with --dir.`,
 		Example: `  zue-server dev
   zue-server dev --nodes 5 --dir ./cluster`,
-		Args: func(cmd *cobra.Command, args []string) error {
+		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) > 0 {
-				return usageError{fmt.Errorf("dev takes no arguments: %q", args[0]), cmd}
+				return program.Usagef("dev takes no arguments: %q", args[0])
 			}
 			return nil
 		},
@@ -72,7 +74,6 @@ you choose a directory with --dir.`,
 			return d.run(cmd.Context())
 		},
 	}
-	cmd.SetFlagErrorFunc(flagError)
 	f := cmd.Flags()
 	f.SortFlags = false
 	f.IntVar(&d.nodes, "nodes", 3, fmt.Sprintf("`number` of nodes, 1 to %d", maxDevNodes))
@@ -93,7 +94,8 @@ func (d *dev) read(stderr io.Writer) error {
 	if d.port < 1 || d.port > 65535-maxDevNodes {
 		errs = append(errs, fmt.Errorf("--port %d: must be between 1 and %d", d.port, 65535-maxDevNodes))
 	}
-	if _, err := storage.ParseSyncPolicy(d.sync); err != nil {
+	var err error
+	if d.policy, err = storage.ParseSyncPolicy(d.sync); err != nil {
 		errs = append(errs, fmt.Errorf("%s: %s", setting("sync", d.sync), mustBeSync))
 	}
 	var level slog.Level
@@ -179,10 +181,6 @@ func (d *dev) configure() error {
 
 // start starts the nodes.
 func (d *dev) start() error {
-	policy, err := storage.ParseSyncPolicy(d.sync)
-	if err != nil {
-		return err
-	}
 	for _, n := range d.conf.Nodes {
 		listener, err := listen(config{listen: n.Host, port: n.Port})
 		if err != nil {
@@ -190,7 +188,7 @@ func (d *dev) start() error {
 		}
 		m, err := server.StartMember(server.MemberOptions{
 			Dir: filepath.Join(d.dir, fmt.Sprintf("node%d", n.ID)), Conf: d.conf, Self: n.ID, Listener: listener, SecretFile: d.secretFile, TLS: d.tls,
-			Storage: storage.Options{Sync: policy, Logger: d.logger}, Server: server.Options{Logger: d.logger},
+			Storage: storage.Options{Sync: d.policy, Logger: d.logger}, Server: server.Options{Logger: d.logger},
 		})
 		if err != nil {
 			return fmt.Errorf("start node %d: %w", n.ID, err)
@@ -237,8 +235,6 @@ func (d *dev) readAt(ctx context.Context, address string, offset uint64, want st
 		return err
 	}
 	defer c.Close()
-	poll := time.NewTicker(5 * time.Millisecond)
-	defer poll.Stop()
 	for {
 		rec, err := c.Read(ctx, offset)
 		var refused *wire.Error
@@ -251,7 +247,7 @@ func (d *dev) readAt(ctx context.Context, address string, offset uint64, want st
 			return err
 		}
 		select {
-		case <-poll.C:
+		case <-time.After(5 * time.Millisecond):
 		case <-ctx.Done():
 			return err
 		}
@@ -297,24 +293,18 @@ func (d *dev) printCommands() {
 
 // serve waits until ctx ends or a node stops.
 func (d *dev) serve(ctx context.Context) error {
-	failed := make(chan int, len(d.members))
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
+	tasks, ctx := errgroup.WithContext(ctx)
 	for i, m := range d.members {
-		go func() {
+		tasks.Go(func() error {
 			select {
 			case <-m.Done():
-				failed <- i
+				return fmt.Errorf("node %d stopped: %w", d.conf.Nodes[i].ID, m.Err())
 			case <-ctx.Done():
+				return nil
 			}
-		}()
+		})
 	}
-	select {
-	case i := <-failed:
-		return fmt.Errorf("node %d stopped: %w", d.conf.Nodes[i].ID, d.members[i].Err())
-	case <-ctx.Done():
-		return nil
-	}
+	return tasks.Wait()
 }
 
 // stop stops the followers first, so that the leader does not hand over to a node that is about to stop.

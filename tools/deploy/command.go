@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -20,13 +19,6 @@ import (
 	"github.com/zue-log/zue/tools/deploy/internal/machine"
 )
 
-// Exit codes.
-const (
-	exitOK     = 0
-	exitFailed = 1
-	exitUsage  = 2
-)
-
 // app is one run of the program.
 type app struct {
 	stdin          io.Reader
@@ -39,28 +31,13 @@ type app struct {
 	started   time.Time
 }
 
-// usageError is a mistake in how the program was called.
-type usageError struct{ error }
-
 func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	a := &app{stdin: stdin, stdout: stdout, stderr: stderr, started: time.Now()}
-	root := a.rootCommand()
-	root.SetArgs(args)
-	root.SetOut(stdout)
-	root.SetErr(stderr)
-	cmd, err := root.ExecuteContextC(ctx)
-	if err == nil {
-		return exitOK
+	cmd, err := program.Execute(ctx, a.rootCommand(), args, stdout, stderr)
+	if err != nil && a.json {
+		a.report(cluster.Event{Time: time.Now(), Event: "failed", Message: err.Error()})
 	}
-	if a.json {
-		_ = json.NewEncoder(stdout).Encode(cluster.Event{Time: time.Now(), Event: "failed", Message: err.Error()})
-	}
-	fmt.Fprintf(stderr, "zue-deploy: %v\n", err)
-	if errors.As(err, &usageError{}) {
-		fmt.Fprintf(stderr, "\nUsage:\n  %s\n\n\"%s --help\" explains it\n", cmd.UseLine(), cmd.CommandPath())
-		return exitUsage
-	}
-	return exitFailed
+	return program.Report(cmd, err, fmt.Sprintf("\nUsage:\n  %s\n\n\"%s --help\" explains it\n", cmd.UseLine(), cmd.CommandPath()))
 }
 
 func (a *app) rootCommand() *cobra.Command {
@@ -71,23 +48,25 @@ func (a *app) rootCommand() *cobra.Command {
 user with sudo without a password. An inventory lists the machines; "zue-deploy init" creates it.
 
 After a failure, run a command again: it continues where it stopped.`,
-		Version:       program.Version(client.Version),
-		SilenceErrors: true, SilenceUsage: true,
-		Args: cobra.ArbitraryArgs, // RunE reports unknown commands
+		Version: program.Version(client.Version),
+		Args:    cobra.ArbitraryArgs, // RunE reports unknown commands
 		RunE: func(_ *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return usageError{errors.New("missing: <command>")}
+				return program.Usagef("missing: <command>")
 			}
-			return usageError{fmt.Errorf("unknown command %q", args[0])}
+			return program.Usagef("unknown command %q", args[0])
 		},
 	}
-	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return usageError{err} })
+	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return program.Usagef("%w", err) })
 	flags := root.PersistentFlags()
 	flags.StringVarP(&a.inventory, "inventory", "i", cluster.InventoryName, "`file` that lists the machines")
 	flags.StringVar(&a.programs, "programs", "", "`directory` with the zue-server and zue-client to install (default as in the inventory, or that of zue-deploy)")
 	flags.DurationVar(&a.timeout, "timeout", 5*time.Minute, "longest wait for the cluster in one step")
 	flags.BoolVar(&a.json, "json", false, "print each step as a JSON object")
-	root.AddCommand(a.initCommand(), a.upgradeCommand(), a.restartCommand(), a.downCommand(), a.statusCommand(), a.logsCommand(), a.collectCommand(),
+	root.AddCommand(a.initCommand(), a.upgradeCommand(), a.restartCommand(), a.downCommand(), a.logsCommand(),
+		a.simple("status", "Show all machines and nodes", `status shows which machines can be reached, which programs they run, and the output of "zue-client status".`, a.status),
+		a.simple("collect", "Write an archive for a bug report", `collect writes an archive with the status, the metrics, the log lines and the settings of all servers. It has no
+records and no secrets. It has the names of topics and machines.`, a.collect),
 		a.simple("check", "Look for problems of the machines", `check tries each machine: ssh, connections to the ports of all nodes in every direction, clocks, free disk space
 and limits. It changes nothing.`, (*cluster.Cluster).Check),
 		a.simple("plan", "Show what up and upgrade would change", `plan shows how each machine differs from the inventory, and changes nothing.`, (*cluster.Cluster).Plan),
@@ -106,16 +85,11 @@ inventory before, so that it has the new machine. replace returns when the node 
 
 // noArgs and oneArg check the number of arguments.
 
-func noArgs(_ *cobra.Command, args []string) error {
-	if len(args) > 0 {
-		return usageError{fmt.Errorf("too many arguments, from %q on", args[0])}
-	}
-	return nil
-}
+func noArgs(_ *cobra.Command, args []string) error { return program.CheckArgs(args) }
 
 func oneArg(_ *cobra.Command, args []string) error {
 	if len(args) != 1 {
-		return usageError{fmt.Errorf("want one <id>, not %d arguments", len(args))}
+		return program.Usagef("want one <id>, not %d arguments", len(args))
 	}
 	return nil
 }
@@ -142,7 +116,7 @@ func parseNodes(args []string) (ids []core.NodeID, err error) {
 	for _, arg := range args {
 		id, err := strconv.ParseUint(arg, 10, 16)
 		if err != nil || id < 1 || id > core.MaxNodeID {
-			return nil, usageError{fmt.Errorf("node id %q: must be a number from 1 to %d", arg, core.MaxNodeID)}
+			return nil, program.Usagef("node id %q: must be a number from 1 to %d", arg, core.MaxNodeID)
 		}
 		ids = append(ids, core.NodeID(id))
 	}

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/tools/deploy/internal/machine"
 )
@@ -62,11 +63,9 @@ func Connect(ctx context.Context, inv *Inventory, login *machine.Login, opts Opt
 		c.nodes = append(c.nodes, &node{Node: n})
 	}
 	_ = c.each(c.nodes, func(n *node) error {
-		if n.machine, n.err = machine.Dial(ctx, login, n.String(), n.Route...); n.err != nil {
-			n.machine = nil
-			return nil
+		if n.machine, n.err = machine.Dial(ctx, login, n.String(), n.Route...); n.err == nil {
+			n.err = n.inspect(ctx)
 		}
-		n.err = n.inspect(ctx)
 		return nil
 	})
 	return c
@@ -115,24 +114,11 @@ func (c *Cluster) event(n *node, kind, format string, args ...any) {
 
 // progress reports the state of a long step at intervals, unless it is "", until stop is called.
 func (c *Cluster) progress(n *node, state func() string) (stop func()) {
-	done := make(chan struct{})
-	var task sync.WaitGroup
-	task.Go(func() {
-		for {
-			select {
-			case <-done:
-				return
-			case <-time.After(patience):
-			}
-			if text := state(); text != "" {
-				c.event(n, "progress", "%s", text)
-			}
+	return program.Repeat(patience, func() {
+		if text := state(); text != "" {
+			c.event(n, "progress", "%s", text)
 		}
 	})
-	return func() {
-		close(done)
-		task.Wait()
-	}
 }
 
 // each calls do for several nodes at the same time, and joins the errors.
