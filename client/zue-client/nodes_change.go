@@ -121,7 +121,9 @@ func (a *app) join(ctx context.Context, s server, n newcomer, replace bool) erro
 	w := &waiter{patience: a.timeout}
 	for {
 		reason := "no node leads"
-		if sv != nil && sv.Leader != nil {
+		if err != nil {
+			reason = err.Error()
+		} else if sv.Leader != nil {
 			if address, _ := sv.listed(n.node); address != n.address {
 				err := a.withClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error { return c.AddNode(ctx, n.node, n.address) })
 				if err != nil {
@@ -140,9 +142,7 @@ func (a *app) join(ctx context.Context, s server, n newcomer, replace bool) erro
 		if err := pause(ctx, changePoll); err != nil {
 			return fmt.Errorf("node %d has not joined yet: %s; run the command again to wait for it: %w", n.node, reason, err)
 		}
-		if sv, err = a.look(ctx, &s); err != nil && ctx.Err() == nil && w.same(err.Error()) > w.patience {
-			return err
-		}
+		sv, err = a.look(ctx, &s)
 	}
 }
 

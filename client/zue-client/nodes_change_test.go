@@ -1,11 +1,13 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"net"
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -100,4 +102,20 @@ func TestAddFails(t *testing.T) {
 	got := runCommand(t.Context(), nil, "cluster", "add", "127.0.0.1", port, "2", secret, "--timeout", "2s")
 	require.Equal(t, exitFailed, got.code)
 	require.Contains(t, got.stderr, "node 2 has not joined: node 1, the leader, cannot connect to it (node 2 has a cluster secret, but node 1 has none: give all nodes the same secret)")
+}
+
+// The command gives up if the cluster stops while it waits for the new node.
+func TestAddGivesUpWithoutCluster(t *testing.T) {
+	port, first := startServer(t, "a")
+	neverJoins, _ := startNewNode(t, 2, []byte("secret")...)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	ended := make(chan result, 1)
+	go func() {
+		ended <- runCommand(ctx, nil, "cluster", "add", "127.0.0.1", port, "2", neverJoins, "--timeout", "2s")
+	}()
+	require.Eventually(t, func() bool { return len(first.Status().Cluster.Nodes) == 2 }, time.Minute, time.Millisecond)
+	require.NoError(t, first.Stop(t.Context()))
+	require.Equal(t, exitFailed, (<-ended).code)
+	require.NoError(t, ctx.Err(), "the command has waited for ever")
 }
