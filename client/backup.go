@@ -60,7 +60,7 @@ func (c *Client) Backup(ctx context.Context) (*Backup, error) {
 		if err := b.receive(wire.TypeSnapshotResponse); err != nil {
 			return err
 		}
-		m, err := wire.ParseSnapshotResponse(b.buf)
+		m, err := wire.Parse[wire.SnapshotResponse](b.buf)
 		if err != nil {
 			return fmt.Errorf("%w: %w", ErrProtocol, err)
 		}

@@ -22,7 +22,7 @@ func backupServer(t *testing.T, stall time.Duration, read func(wire.SnapshotRead
 			m := wire.SnapshotResponse{End: 7, Files: []wire.SnapshotFile{{Name: "a", Size: 9 << 20, ID: 3}, {Name: "b", Size: 1}}}
 			return &wiretest.Action{Reply: m.AppendTo(nil)}
 		}
-		r, err := wire.ParseSnapshotReadRequest(f.Payload)
+		r, err := wire.Parse[wire.SnapshotReadRequest](f.Payload)
 		if err != nil {
 			t.Error(err)
 		}

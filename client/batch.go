@@ -131,7 +131,7 @@ func batchRequest(s subject, m wire.BatchAppendRequest) (*request, error) {
 // parseReceipts returns a parser of the receipts for batches with these numbers of records.
 func parseReceipts(counts []int) func([]byte) ([]Receipt, error) {
 	return func(payload []byte) ([]Receipt, error) {
-		m, err := wire.ParseBatchAppendResponse(payload)
+		m, err := wire.Parse[wire.BatchAppendResponse](payload)
 		if err == nil && len(m.Batches) != len(counts) {
 			err = fmt.Errorf("response is for %d batches, but the request has %d", len(m.Batches), len(counts))
 		}

@@ -293,7 +293,7 @@ func statusRequest() *request {
 }
 
 func parseStatus(payload []byte) (Status, error) {
-	m, err := wire.ParseStatusResponse(payload)
+	m, err := wire.Parse[wire.StatusResponse](payload)
 	if err != nil {
 		return Status{}, err
 	}

@@ -26,7 +26,7 @@ func (c *Client) Chain(ctx context.Context, offset uint64) (Place, error) {
 		encode: infallible(wire.ChainRequest{Offset: offset}),
 	}
 	return do(ctx, c.main, r, func(payload []byte) (Place, error) {
-		m, err := wire.ParseChainResponse(payload)
+		m, err := wire.Parse[wire.ChainResponse](payload)
 		return Place(m), err
 	})
 }
@@ -40,7 +40,7 @@ func (c *Client) Chain(ctx context.Context, offset uint64) (Place, error) {
 func (c *Client) Transfer(ctx context.Context, node uint16) (uint16, error) {
 	r := &request{subject: subject{op: OpTransfer}, want: wire.TypeTransferResponse, size: smallRequest, encode: infallible(wire.TransferRequest{Node: node})}
 	return do(ctx, c.lead, r, func(payload []byte) (uint16, error) {
-		m, err := wire.ParseTransferResponse(payload)
+		m, err := wire.Parse[wire.TransferResponse](payload)
 		return m.Node, err
 	})
 }
@@ -53,7 +53,7 @@ func (c *Client) Transfer(ctx context.Context, node uint16) (uint16, error) {
 // *wire.Error of code [wire.CodeChangeRefused].
 func (c *Client) Remove(ctx context.Context, nodes ...uint16) error {
 	r := &request{subject: subject{op: OpRemove}, want: wire.TypeRemoveResponse, size: smallRequest, encode: infallible(wire.RemoveRequest{Nodes: nodes})}
-	_, err := do(ctx, c.lead, r, wire.ParseRemoveResponse)
+	_, err := do(ctx, c.lead, r, wire.Parse[wire.RemoveResponse])
 	return err
 }
 
@@ -67,7 +67,7 @@ func (c *Client) AddNode(ctx context.Context, node uint16, address string) error
 		subject: subject{op: OpAddNode}, want: wire.TypeAddNodeResponse, size: smallRequest,
 		encode: infallible(wire.AddNodeRequest{Node: node, Address: address, Leader: c.LeaderAddress()}),
 	}
-	_, err := do(ctx, c.lead, r, wire.ParseAddNodeResponse)
+	_, err := do(ctx, c.lead, r, wire.Parse[wire.AddNodeResponse])
 	return err
 }
 
@@ -78,6 +78,6 @@ func (c *Client) AddNode(ctx context.Context, node uint16, address string) error
 // [wire.CodeChangeRefused].
 func (c *Client) RaiseLevel(ctx context.Context, level uint8) error {
 	r := &request{subject: subject{op: OpRaiseLevel}, want: wire.TypeRaiseLevelResponse, size: smallRequest, encode: infallible(wire.RaiseLevelRequest{Level: level})}
-	_, err := do(ctx, c.lead, r, wire.ParseRaiseLevelResponse)
+	_, err := do(ctx, c.lead, r, wire.Parse[wire.RaiseLevelResponse])
 	return err
 }

@@ -73,7 +73,7 @@ func dialConn(ctx context.Context, address string, opts Options) (*conn, error) 
 		return nil, err
 	}
 	c := newConn(nc, address, opts)
-	if _, err := roundTrip(ctx, c, hello, wire.ParseHelloResponse); err != nil {
+	if _, err := roundTrip(ctx, c, hello, wire.Parse[wire.HelloResponse]); err != nil {
 		c.Close()
 		return nil, err
 	}

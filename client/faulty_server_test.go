@@ -34,7 +34,7 @@ func TestTailOfForgedEntries(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := wiretest.Start(t, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
-				m, err := wire.ParseFetchRequest(f.Payload)
+				m, err := wire.Parse[wire.FetchRequest](f.Payload)
 				if err != nil || answers[m.Partitions[0].Offset] == nil {
 					return &wiretest.Action{Ignore: true}
 				}

@@ -119,7 +119,7 @@ func (c *Client) fetchRequest(s subject, o FetchOptions, partitions []wire.Fetch
 		WaitMillis: uint32(wait.Milliseconds()),
 		Partitions: partitions,
 	}
-	return &request{subject: s, want: wire.TypeFetchResponse, size: m.Size(), encode: infallible(m)}
+	return &request{subject: s, want: wire.TypeFetchResponse, size: len(m.AppendTo(nil)), encode: infallible(m)}
 }
 
 func clampUint32(n int) uint32 { return uint32(max(0, min(n, math.MaxUint32))) }
@@ -127,7 +127,7 @@ func clampUint32(n int) uint32 { return uint32(max(0, min(n, math.MaxUint32))) }
 // parseFetched returns a parser of the response to a fetch of one partition from offset.
 func parseFetched(offset uint64) func([]byte) (*Fetched, error) {
 	return func(payload []byte) (*Fetched, error) {
-		m, err := wire.ParseFetchResponse(payload)
+		m, err := wire.Parse[wire.FetchResponse](payload)
 		if err != nil {
 			return nil, err
 		}

@@ -56,7 +56,7 @@ func (p *Producer) dropUnknownID(err error) {
 // newProducerID requests an id. It may be retried, because an unused id does no harm.
 func (c *Client) newProducerID(ctx context.Context) (wire.ProducerResponse, error) {
 	r := &request{subject: subject{op: OpProducerID}, want: wire.TypeProducerResponse, size: smallRequest, encode: infallible(wire.ProducerRequest{})}
-	return do(ctx, c.lead, r, wire.ParseProducerResponse)
+	return do(ctx, c.lead, r, wire.Parse[wire.ProducerResponse])
 }
 
 // worthRetrying returns whether to send a batch again after an error. p.mu is held.

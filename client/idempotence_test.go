@@ -71,7 +71,7 @@ func idempotent(t *testing.T, m *server.Member, o ProducerOptions, script func(n
 			return nil
 		}
 		n++
-		m, err := wire.ParseBatchAppendRequest(f.Payload)
+		m, err := wire.Parse[wire.BatchAppendRequest](f.Payload)
 		require.NoError(t, err)
 		h, err := batch.ParseHeader(m.Batches[0].Body)
 		require.NoError(t, err)

@@ -104,7 +104,7 @@ func (p *Partition) appendRequest(key, value []byte) (request, error) {
 }
 
 func parseOffset(payload []byte) (uint64, error) {
-	m, err := wire.ParseAppendResponse(payload)
+	m, err := wire.Parse[wire.AppendResponse](payload)
 	return m.Offset, err
 }
 
@@ -122,7 +122,7 @@ func (p *Partition) Read(ctx context.Context, offset uint64) (Record, error) {
 		r.encode = infallible(wire.PartitionReadRequest{Partition: p.number, Offset: offset})
 	}
 	parse := func(payload []byte) (Record, error) {
-		m, err := wire.ParseReadResponse(payload)
+		m, err := wire.Parse[wire.ReadResponse](payload)
 		if err != nil {
 			return Record{}, err
 		}
@@ -163,7 +163,7 @@ func (p *Partition) OffsetForTime(ctx context.Context, t time.Time) (uint64, err
 		encode: infallible(wire.OffsetForTimeRequest{Partition: p.number, Timestamp: ms}),
 	}
 	return ask(ctx, p.client.main, r, func(payload []byte) (uint64, error) {
-		m, err := wire.ParseOffsetForTimeResponse(payload)
+		m, err := wire.Parse[wire.OffsetForTimeResponse](payload)
 		return m.Offset, err
 	})
 }
@@ -177,7 +177,7 @@ func (p *Partition) Trim(ctx context.Context, before uint64) (first uint64, err 
 		encode: infallible(wire.TrimRequest{Partition: p.number, Before: before}),
 	}
 	return do(ctx, p.client.lead, r, func(payload []byte) (uint64, error) {
-		m, err := wire.ParseTrimResponse(payload)
+		m, err := wire.Parse[wire.TrimResponse](payload)
 		return m.First, err
 	})
 }
@@ -201,7 +201,7 @@ func (p *Partition) barrierRequest() *request {
 }
 
 func parseBarrier(payload []byte) (uint64, error) {
-	m, err := wire.ParseBarrierResponse(payload)
+	m, err := wire.Parse[wire.BarrierResponse](payload)
 	return m.End, err
 }
 

@@ -222,7 +222,7 @@ func unexpected(f wire.Frame) error {
 func parseRefusal(f wire.Frame) (*wire.Error, error) {
 	switch f.Type {
 	case wire.TypeRefusal:
-		m, err := wire.ParseRefusal(f.Payload)
+		m, err := wire.Parse[wire.Refusal](f.Payload)
 		return (*wire.Error)(&m), err
 	case wire.TypeError: // sent before the hello
 		return wire.ParseError(f.Payload)

@@ -98,7 +98,7 @@ func (t *Tail) request(ctx context.Context, c *conn) error {
 
 // parseFetches parses a copy of the response to a fetch.
 func parseFetches(payload []byte) (wire.FetchResponse, error) {
-	return wire.ParseFetchResponse(bytes.Clone(payload))
+	return wire.Parse[wire.FetchResponse](bytes.Clone(payload))
 }
 
 // minWait is the time below which an empty response means that the server did not wait for records.

@@ -230,7 +230,7 @@ func TestTopicAtALaggingFollower(t *testing.T) {
 		case f.Type == wire.TypeTopicsRequest && lags.Load():
 			return &wiretest.Action{Reply: wire.TopicsResponse{Topics: []wire.Topic{{Name: "new"}}}.AppendTo(nil)}
 		case f.Type == wire.TypeFetchRequest && lags.Load():
-			m, err := wire.ParseFetchRequest(f.Payload)
+			m, err := wire.Parse[wire.FetchRequest](f.Payload)
 			require.NoError(t, err)
 			return fetched(wire.FetchedPartition{Partition: m.Partitions[0].Partition, Error: &wire.Error{Code: wire.CodeUnknownTopic, Message: "lag"}})
 		}
@@ -401,7 +401,7 @@ func TestTailStartsAfterRetention(t *testing.T) {
 			return nil
 		}
 		fetches.Add(1)
-		m, err := wire.ParseFetchRequest(f.Payload)
+		m, err := wire.Parse[wire.FetchRequest](f.Payload)
 		require.NoError(t, err)
 		var out []wire.FetchedPartition
 		for _, p := range m.Partitions {

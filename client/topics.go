@@ -19,7 +19,7 @@ func (c *Client) Topics(ctx context.Context) iter.Seq2[*Topic, error] {
 	return func(yield func(*Topic, error) bool) {
 		after := ""
 		for {
-			found, err := do(ctx, c.main, topicsRequest(wire.TopicsRequest{After: after}), wire.ParseTopicsResponse)
+			found, err := do(ctx, c.main, topicsRequest(wire.TopicsRequest{After: after}), wire.Parse[wire.TopicsResponse])
 			if err != nil {
 				yield(nil, err)
 				return
@@ -39,7 +39,7 @@ func (c *Client) Topics(ctx context.Context) iter.Seq2[*Topic, error] {
 // findTopic looks up a topic.
 func (c *Client) findTopic(ctx context.Context, name string, usage bool) (wire.Topic, error) {
 	return ask(ctx, c.main, topicsRequest(wire.TopicsRequest{Names: []string{name}, Usage: usage}), func(payload []byte) (wire.Topic, error) {
-		m, err := wire.ParseTopicsResponse(payload)
+		m, err := wire.Parse[wire.TopicsResponse](payload)
 		switch {
 		case err != nil:
 			return wire.Topic{}, err
@@ -130,7 +130,7 @@ func (c *Client) changeTopics(ctx context.Context, op Op, change wire.TopicChang
 		}
 		r := &request{subject: subject{op: op}, want: wire.TypeTopicChangeResponse, size: size, encode: infallible(m)}
 		errs, err := do(ctx, c.lead, r, func(payload []byte) ([]*wire.Error, error) {
-			m, err := wire.ParseTopicChangeResponse(payload)
+			m, err := wire.Parse[wire.TopicChangeResponse](payload)
 			if err == nil && len(m.Errors) != len(part) {
 				err = fmt.Errorf("response is for %d changes, but the request has %d", len(m.Errors), len(part))
 			}
@@ -173,7 +173,7 @@ func (c *Client) acceptRepeated(ctx context.Context, change wire.TopicChange, na
 			m.Names = append(m.Names, names[i])
 		}
 		topics, err := do(ctx, c.lead, topicsRequest(m), func(payload []byte) ([]wire.Topic, error) {
-			found, err := wire.ParseTopicsResponse(payload)
+			found, err := wire.Parse[wire.TopicsResponse](payload)
 			if n := len(found.Topics); err == nil && (n == 0 || n > len(exist)) {
 				err = fmt.Errorf("response has %d topics, but the request has %d", n, len(exist))
 			}

@@ -48,7 +48,7 @@ func (c *Client) Revoke(ctx context.Context, name string, g wire.Grant) error {
 
 func (c *Client) changeUser(ctx context.Context, m wire.UserChangeRequest) error {
 	r := &request{subject: subject{op: OpChangeUser}, want: wire.TypeUserChangeResponse, size: len(m.AppendTo(nil)), encode: infallible(m)}
-	_, err := do(ctx, c.main, r, wire.ParseUserChangeResponse)
+	_, err := do(ctx, c.main, r, wire.Parse[wire.UserChangeResponse])
 	return err
 }
 
@@ -56,6 +56,6 @@ func (c *Client) changeUser(ctx context.Context, m wire.UserChangeRequest) error
 // All errors are [*OpError]s.
 func (c *Client) Users(ctx context.Context) ([]wire.User, error) {
 	r := &request{subject: subject{op: OpUsers}, want: wire.TypeUsersResponse, size: smallRequest, encode: infallible(wire.UsersRequest{})}
-	m, err := do(ctx, c.main, r, wire.ParseUsersResponse)
+	m, err := do(ctx, c.main, r, wire.Parse[wire.UsersResponse])
 	return m.Users, err
 }

@@ -25,7 +25,7 @@ func (p *peer) snapshot() wire.SnapshotResponse {
 	p.send(wire.SnapshotRequest{})
 	f := p.frame()
 	require.Equal(p.t, wire.TypeSnapshotResponse, f.Type, "%s", f.Payload)
-	m, err := wire.ParseSnapshotResponse(f.Payload)
+	m, err := wire.Parse[wire.SnapshotResponse](f.Payload)
 	require.NoError(p.t, err)
 	return m
 }

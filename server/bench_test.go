@@ -99,7 +99,7 @@ func BenchmarkAppendWithConsumers(b *testing.B) {
 								return
 							}
 							if ok {
-								if r, err := wire.ParseFetchResponse(f.Payload); err == nil {
+								if r, err := wire.Parse[wire.FetchResponse](f.Payload); err == nil {
 									next = r.Partitions[0].End
 								}
 								break

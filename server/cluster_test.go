@@ -215,7 +215,7 @@ func (p *peer) offset() uint64 {
 		e, _ := wire.ParseError(f.Payload)
 		p.t.Fatal(e)
 	}
-	m, err := wire.ParseAppendResponse(f.Payload)
+	m, err := wire.Parse[wire.AppendResponse](f.Payload)
 	require.NoError(p.t, err)
 	return m.Offset
 }
@@ -226,7 +226,7 @@ func (p *peer) value(offset uint64) string {
 	p.send(wire.ReadRequest{Offset: offset})
 	f := p.frame()
 	require.Equal(p.t, wire.TypeReadResponse, f.Type, "%q", f.Payload)
-	m, err := wire.ParseReadResponse(f.Payload)
+	m, err := wire.Parse[wire.ReadResponse](f.Payload)
 	require.NoError(p.t, err)
 	return string(m.Value)
 }
@@ -237,7 +237,7 @@ func (p *peer) barrier() uint64 {
 	p.send(wire.BarrierRequest{})
 	f := p.frame()
 	require.Equal(p.t, wire.TypeBarrierResponse, f.Type, "%q", f.Payload)
-	m, err := wire.ParseBarrierResponse(f.Payload)
+	m, err := wire.Parse[wire.BarrierResponse](f.Payload)
 	require.NoError(p.t, err)
 	return m.End
 }
@@ -628,7 +628,7 @@ func TestManage(t *testing.T) {
 	for _, n := range c.nodes {
 		q := n.dial()
 		q.send(wire.ChainRequest{Offset: 1})
-		m, err := wire.ParseChainResponse(q.frame().Payload)
+		m, err := wire.Parse[wire.ChainResponse](q.frame().Payload)
 		require.NoError(t, err)
 		require.EqualValues(t, 1, m.First)
 		require.EqualValues(t, 2, m.Next)
@@ -660,7 +660,7 @@ func TestManage(t *testing.T) {
 	require.Contains(t, p.refused(wire.CodeChangeRefused), "it is not in the cluster")
 	next := c.followers(led)[1]
 	p.send(wire.TransferRequest{Node: uint16(next.id)})
-	m, err := wire.ParseTransferResponse(p.frame().Payload)
+	m, err := wire.Parse[wire.TransferResponse](p.frame().Payload)
 	require.NoError(t, err)
 	require.EqualValues(t, next.id, m.Node)
 	c.eventually("another leader", func() error {

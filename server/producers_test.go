@@ -29,7 +29,7 @@ import (
 func (p *peer) producer() int64 {
 	p.t.Helper()
 	p.send(wire.ProducerRequest{})
-	m, err := wire.ParseProducerResponse(p.frame().Payload)
+	m, err := wire.Parse[wire.ProducerResponse](p.frame().Payload)
 	require.NoError(p.t, err)
 	require.Zero(p.t, m.Epoch)
 	return m.ID
@@ -146,7 +146,7 @@ func (p *peer) isDuplicate(m firstBatches) bool {
 	p.send(m)
 	f := p.frame()
 	require.Equal(p.t, wire.TypeBatchAppendResponse, f.Type, "%q", f.Payload)
-	a, err := wire.ParseBatchAppendResponse(f.Payload)
+	a, err := wire.Parse[wire.BatchAppendResponse](f.Payload)
 	require.NoError(p.t, err)
 	return a.Batches[0].Duplicate
 }

@@ -76,7 +76,7 @@ func (p *peer) refusal() wire.Refusal {
 	p.t.Helper()
 	f := p.frame()
 	require.Equal(p.t, wire.TypeRefusal, f.Type)
-	m, err := wire.ParseRefusal(f.Payload)
+	m, err := wire.Parse[wire.Refusal](f.Payload)
 	require.NoError(p.t, err)
 	return m
 }
@@ -98,9 +98,9 @@ type receipt struct {
 	Copies uint32
 }
 
-// parseReceipt is like wire.ParseBatchAppendResponse, for one batch.
+// parseReceipt is like wire.Parse[wire.BatchAppendResponse], for one batch.
 func parseReceipt(payload []byte) (receipt, error) {
-	m, err := wire.ParseBatchAppendResponse(payload)
+	m, err := wire.Parse[wire.BatchAppendResponse](payload)
 	if err != nil || len(m.Batches) != 1 {
 		return receipt{}, fmt.Errorf("receipt for %d batches: %w", len(m.Batches), err)
 	}
@@ -159,7 +159,7 @@ func (p *peer) fetched() wire.FetchedPartition {
 	p.t.Helper()
 	f := p.frame()
 	require.Equal(p.t, wire.TypeFetchResponse, f.Type)
-	a, err := wire.ParseFetchResponse(f.Payload)
+	a, err := wire.Parse[wire.FetchResponse](f.Payload)
 	require.NoError(p.t, err)
 	require.Len(p.t, a.Partitions, 1)
 	return a.Partitions[0]
@@ -275,15 +275,15 @@ func TestOrder(t *testing.T) {
 	_, err := p.c.Write(out)
 	require.NoError(t, err)
 	for i := range uint64(50) {
-		one, err := wire.ParseAppendResponse(p.frame().Payload)
+		one, err := wire.Parse[wire.AppendResponse](p.frame().Payload)
 		require.NoError(t, err)
 		require.Equal(t, 4*i, one.Offset)
 		require.Equal(t, 4*i+1, p.receipt().First)
 		p.refused(wire.CodeInvalidMessage)
-		four, err := wire.ParseAppendResponse(p.frame().Payload)
+		four, err := wire.Parse[wire.AppendResponse](p.frame().Payload)
 		require.NoError(t, err)
 		require.Equal(t, 4*i+3, four.Offset)
-		end, err := wire.ParseBarrierResponse(p.frame().Payload)
+		end, err := wire.Parse[wire.BarrierResponse](p.frame().Payload)
 		require.NoError(t, err)
 		require.Equal(t, 4*i+4, end.End)
 	}
@@ -362,7 +362,7 @@ func TestOffsetForTime(t *testing.T) {
 	p.batch(encoded(batch.CodecNone, "a", "b")) // at 1000
 	for ms, want := range map[int64]uint64{-5: 0, 1000: 0, 1001: 2} {
 		p.send(wire.OffsetForTimeRequest{Timestamp: ms})
-		m, err := wire.ParseOffsetForTimeResponse(p.frame().Payload)
+		m, err := wire.Parse[wire.OffsetForTimeResponse](p.frame().Payload)
 		require.NoError(t, err)
 		require.Equal(t, want, m.Offset)
 	}
@@ -374,14 +374,14 @@ func TestStatusAndHello(t *testing.T) {
 	addr, _, _ := start(t, storage.Options{Sync: storage.SyncInterval(time.Second)})
 	p := newPeer(t, addr)
 	p.send(wire.HelloRequest{Version: 9, Client: "test"})
-	h, err := wire.ParseHelloResponse(p.frame().Payload)
+	h, err := wire.Parse[wire.HelloResponse](p.frame().Payload)
 	require.NoError(t, err)
 	require.Equal(t, wire.HelloResponse{Version: 1, Server: "zue-server/" + Version, MaxFrame: wire.MaxLargeFrame}, h)
 	p.send(wire.HelloRequest{})
 	require.Equal(t, wire.Refusal{Code: wire.CodeInvalidMessage, Message: "hello with version 0: versions start at 1"}, p.refusal())
 	p.batch(encoded(batch.CodecNone, "a", "b"))
 	p.send(wire.StatusRequest{})
-	m, err := wire.ParseStatusResponse(p.frame().Payload)
+	m, err := wire.Parse[wire.StatusResponse](p.frame().Payload)
 	require.NoError(t, err)
 	var st wire.Status
 	require.NoError(t, json.Unmarshal(m.JSON, &st))

@@ -24,7 +24,7 @@ func (p *peer) change(changes ...wire.TopicChange) (codes []string) {
 	p.send(wire.TopicChangeRequest{Changes: changes})
 	f := p.frame()
 	require.Equal(p.t, wire.TypeTopicChangeResponse, f.Type, "%s", f.Payload)
-	m, err := wire.ParseTopicChangeResponse(f.Payload)
+	m, err := wire.Parse[wire.TopicChangeResponse](f.Payload)
 	require.NoError(p.t, err)
 	for _, e := range m.Errors {
 		if e == nil {
@@ -41,7 +41,7 @@ func (p *peer) topics(m wire.TopicsRequest) wire.TopicsResponse {
 	p.send(m)
 	f := p.frame()
 	require.Equal(p.t, wire.TypeTopicsResponse, f.Type, "%s", f.Payload)
-	a, err := wire.ParseTopicsResponse(f.Payload)
+	a, err := wire.Parse[wire.TopicsResponse](f.Payload)
 	require.NoError(p.t, err)
 	return a
 }
@@ -78,7 +78,7 @@ func (p *peer) fetchSeveral(m wire.FetchRequest) []wire.FetchedPartition {
 	p.send(m)
 	f := p.frame()
 	require.Equal(p.t, wire.TypeFetchResponse, f.Type, "%s", f.Payload)
-	a, err := wire.ParseFetchResponse(f.Payload)
+	a, err := wire.Parse[wire.FetchResponse](f.Payload)
 	require.NoError(p.t, err)
 	return a.Partitions
 }
@@ -232,7 +232,7 @@ func TestMaxPartitions(t *testing.T) {
 	p := c.leader().dial()
 	p.create("a", 3)
 	p.send(wire.TopicChangeRequest{Changes: []wire.TopicChange{{Op: wire.CreateTopic, Name: "b", Partitions: 2}}})
-	m, err := wire.ParseTopicChangeResponse(p.frame().Payload)
+	m, err := wire.Parse[wire.TopicChangeResponse](p.frame().Payload)
 	require.NoError(t, err)
 	require.Equal(t, wire.CodeInvalidTopic, m.Errors[0].Code)
 	require.Contains(t, m.Errors[0].Message, "5")
@@ -276,7 +276,7 @@ func TestPartitions(t *testing.T) {
 
 	for partition, end := range map[uint32]uint64{0: 6, a[0]: 4, a[1]: 1, wire.WholeLog: 11} {
 		p.send(wire.BarrierRequest{Partition: partition})
-		b, err := wire.ParseBarrierResponse(p.frame().Payload)
+		b, err := wire.Parse[wire.BarrierResponse](p.frame().Payload)
 		require.NoError(t, err)
 		require.Equal(t, end, b.End)
 	}
@@ -341,7 +341,7 @@ func TestAtomicAppend(t *testing.T) {
 	p.appendTo(a[1], "before")
 	one, two := encoded(batch.CodecNone, "a0", "a1").to(a[0]), encoded(batch.CodecZstd, "b1").to(a[1])
 	send(request(one, two))
-	m, err := wire.ParseBatchAppendResponse(p.frame().Payload)
+	m, err := wire.Parse[wire.BatchAppendResponse](p.frame().Payload)
 	require.NoError(t, err)
 	require.Equal(t, []wire.AppendedBatch{{First: 0, Count: 2}, {First: 1, Count: 1}}, m.Batches)
 
@@ -418,7 +418,7 @@ func TestFetchWaitsForPartitions(t *testing.T) {
 	q.append("in another topic")
 	q.appendTo(a[500], "a")
 	q.appendTo(a[7], strings.Repeat("b", 100))
-	m, err := wire.ParseFetchResponse(p.frame().Payload)
+	m, err := wire.Parse[wire.FetchResponse](p.frame().Payload)
 	require.NoError(t, err)
 	require.Len(t, m.Partitions, 2)
 	require.Equal(t, []uint32{a[7], a[500]}, []uint32{m.Partitions[0].Partition, m.Partitions[1].Partition})
@@ -507,7 +507,7 @@ func TestOffsetForTimeInPartition(t *testing.T) {
 		{wire.WholeLog, 201, 3}, {wire.WholeLog, math.MaxInt64, 10},
 	} {
 		p.send(wire.OffsetForTimeRequest{Partition: c.partition, Timestamp: c.ms})
-		m, err := wire.ParseOffsetForTimeResponse(p.frame().Payload)
+		m, err := wire.Parse[wire.OffsetForTimeResponse](p.frame().Payload)
 		require.NoError(t, err)
 		require.Equal(t, c.want, m.Offset, "partition %d, time %d", c.partition, c.ms)
 	}
@@ -583,7 +583,7 @@ func TestPipelinedAppendsToPartitions(t *testing.T) {
 	for range want {
 		switch f := p.frame(); f.Type {
 		case wire.TypeAppendResponse:
-			m, err := wire.ParseAppendResponse(f.Payload)
+			m, err := wire.Parse[wire.AppendResponse](f.Payload)
 			require.NoError(t, err)
 			got = append(got, fmt.Sprint(m.Offset))
 		case wire.TypeBatchAppendResponse:
@@ -622,7 +622,7 @@ func (p *peer) trim(partition uint32, before uint64) uint64 {
 	p.send(wire.TrimRequest{Partition: partition, Before: before})
 	f := p.frame()
 	require.Equal(p.t, wire.TypeTrimResponse, f.Type, "%s", f.Payload)
-	m, err := wire.ParseTrimResponse(f.Payload)
+	m, err := wire.Parse[wire.TrimResponse](f.Payload)
 	require.NoError(p.t, err)
 	return m.First
 }
@@ -653,7 +653,7 @@ func TestTrim(t *testing.T) {
 		require.Equal(t, wire.CodeInvalidOffset, f.Error.Code)
 		require.Equal(t, first, f.First)
 		p.send(wire.OffsetForTimeRequest{Partition: partition})
-		m, err := wire.ParseOffsetForTimeResponse(p.frame().Payload)
+		m, err := wire.Parse[wire.OffsetForTimeResponse](p.frame().Payload)
 		require.NoError(t, err)
 		require.Equal(t, first, m.Offset)
 	}
@@ -771,7 +771,7 @@ func TestPartitionRead(t *testing.T) {
 	p.appendTo(orders, "c")
 	for offset, value := range []string{"a", strings.Repeat("b", 100), "c"} {
 		p.send(wire.PartitionReadRequest{Partition: orders, Offset: uint64(offset)})
-		m, err := wire.ParseReadResponse(p.frame().Payload)
+		m, err := wire.Parse[wire.ReadResponse](p.frame().Payload)
 		require.NoError(t, err)
 		require.Equal(t, value, string(m.Value))
 	}

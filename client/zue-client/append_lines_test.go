@@ -242,7 +242,7 @@ func TestLineReader(t *testing.T) {
 
 func BenchmarkAppendLines(b *testing.B) {
 	s := wiretest.Start(b, wiretest.Options{Script: func(_ int, f wire.Frame) *wiretest.Action {
-		m, err := wire.ParseBatchAppendRequest(f.Payload)
+		m, err := wire.Parse[wire.BatchAppendRequest](f.Payload)
 		require.NoError(b, err)
 		h, err := batch.ParseHeader(m.Batches[0].Body)
 		require.NoError(b, err)

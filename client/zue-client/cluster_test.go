@@ -44,7 +44,7 @@ func forge(t *testing.T, c *wiretest.Cluster, direct *client.Client, offset uint
 		if node != 2 || f.Type != wire.TypeChainRequest {
 			return nil
 		}
-		request, err := wire.ParseChainRequest(f.Payload)
+		request, err := wire.Parse[wire.ChainRequest](f.Payload)
 		require.NoError(t, err)
 		at, err := direct.Chain(t.Context(), request.Offset)
 		require.NoError(t, err)

@@ -106,7 +106,7 @@ func (t *Transport) dialHandshake(conn net.Conn, to uint16, priority Priority) (
 	if f.Type != wire.TypePeerWelcome {
 		return nil, unexpectedFrame(f, to)
 	}
-	if _, err := wire.ParsePeerWelcome(f.Payload); err != nil {
+	if _, err := wire.Parse[wire.PeerWelcome](f.Payload); err != nil {
 		return nil, malformed(err)
 	}
 	return dec, conn.SetDeadline(time.Time{})
@@ -121,7 +121,7 @@ func (t *Transport) checkChallenge(dec *wire.Decoder, hello wire.PeerHello) (pro
 	if f.Type != wire.TypePeerChallenge {
 		return nil, unexpectedFrame(f, hello.To)
 	}
-	c, err := wire.ParsePeerChallenge(f.Payload)
+	c, err := wire.Parse[wire.PeerChallenge](f.Payload)
 	if err != nil {
 		return nil, malformed(err)
 	}
@@ -172,7 +172,7 @@ func (t *Transport) checkProof(got []byte, valid [][]byte, other uint16) error {
 
 // acceptHandshake is the acceptor's part of the handshake, after the hello has arrived.
 func (t *Transport) acceptHandshake(conn net.Conn, dec *wire.Decoder, f wire.Frame) (wire.PeerHello, error) {
-	hello, err := wire.ParsePeerHello(f.Payload)
+	hello, err := wire.Parse[wire.PeerHello](f.Payload)
 	if err != nil {
 		return hello, malformed(err)
 	}
@@ -192,7 +192,7 @@ func (t *Transport) acceptHandshake(conn net.Conn, dec *wire.Decoder, f wire.Fra
 	if f.Type != wire.TypePeerProof {
 		return hello, unexpectedFrame(f, hello.From)
 	}
-	p, err := wire.ParsePeerProof(f.Payload)
+	p, err := wire.Parse[wire.PeerProof](f.Payload)
 	if err != nil {
 		return hello, malformed(err)
 	}

@@ -1,7 +1,6 @@
 package wire
 
 import (
-	"encoding/binary"
 	"fmt"
 	"slices"
 )
@@ -73,7 +72,6 @@ const (
 	appendBatchFixed     = 4 + 1 + 8 + 4 + lengthSize
 	appendedBatchFixed   = 8 + 4 + 1
 	partitionAppendFixed = 4 + 4
-	partitionReadSize    = 4 + 4 + 8
 )
 
 // BatchSizeError reports batches that do not fit in a frame.
@@ -105,38 +103,15 @@ func (m BatchAppendRequest) AppendTo(dst []byte) ([]byte, error) {
 	if n := m.bodies(); n > MaxBatchBody {
 		return dst, &BatchSizeError{Size: n}
 	}
-	size := m.Size()
-	dst = appendHeader(slices.Grow(dst, size), TypeBatchAppendRequest, size-HeaderSize-typeSize)
-	dst = binary.LittleEndian.AppendUint32(dst, uint32(m.Log))
-	dst = binary.LittleEndian.AppendUint32(dst, uint32(len(m.Batches)))
-	for i := range m.Batches {
-		b := &m.Batches[i]
-		dst = binary.LittleEndian.AppendUint32(dst, b.Partition)
-		dst = appendBool(dst, b.Conditional)
-		dst = binary.LittleEndian.AppendUint64(dst, b.EndOffset)
-		dst = binary.LittleEndian.AppendUint32(dst, b.Checksum)
-		dst = appendBytes(dst, b.Body)
-	}
-	return dst, nil
+	return appendFrame(slices.Grow(dst, m.Size()), &m), nil
 }
 
 // AppendTo appends the frame to dst and returns the longer slice.
-func (m BatchAppendResponse) AppendTo(dst []byte) []byte {
-	dst = appendHeader(dst, TypeBatchAppendResponse, 8+4+countSize+len(m.Batches)*appendedBatchFixed)
-	dst = binary.LittleEndian.AppendUint64(dst, m.Term)
-	dst = binary.LittleEndian.AppendUint32(dst, m.Copies)
-	dst = binary.LittleEndian.AppendUint32(dst, uint32(len(m.Batches)))
-	for _, b := range m.Batches {
-		dst = binary.LittleEndian.AppendUint64(dst, b.First)
-		dst = binary.LittleEndian.AppendUint32(dst, b.Count)
-		dst = appendBool(dst, b.Duplicate)
-	}
-	return dst
-}
+func (m BatchAppendResponse) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
 // Size returns the size of the frame in bytes, length field included. The record must fit in a frame.
 func (m PartitionAppendRequest) Size() int {
-	return partitionAppendFixed + recordFrameSize(m.Key, m.Value)
+	return partitionAppendFixed + AppendRequest{m.Key, m.Value}.Size()
 }
 
 // AppendTo appends the frame to dst and returns the longer slice. If the record has more than [MaxRecord] bytes, it
@@ -145,70 +120,19 @@ func (m PartitionAppendRequest) AppendTo(dst []byte) ([]byte, error) {
 	if err := CheckRecord(m.Key, m.Value); err != nil {
 		return dst, err
 	}
-	size := m.Size()
-	dst = appendHeader(slices.Grow(dst, size), TypePartitionAppendRequest, size-HeaderSize-typeSize)
-	dst = binary.LittleEndian.AppendUint32(dst, uint32(m.Log))
-	dst = binary.LittleEndian.AppendUint32(dst, m.Partition)
-	return append(appendRecord(dst, m.Key, m.Value), m.Value...), nil
+	return appendFrame(slices.Grow(dst, m.Size()), &m), nil
 }
 
 // AppendTo appends the frame to dst and returns the longer slice.
-func (m PartitionReadRequest) AppendTo(dst []byte) []byte {
-	dst = appendHeader(dst, TypePartitionReadRequest, partitionReadSize)
-	dst = binary.LittleEndian.AppendUint32(dst, uint32(m.Log))
-	dst = binary.LittleEndian.AppendUint32(dst, m.Partition)
-	return binary.LittleEndian.AppendUint64(dst, m.Offset)
-}
+func (m PartitionReadRequest) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
-// ParseBatchAppendRequest parses the payload of a frame of [TypeBatchAppendRequest]. Each Body is a part of payload,
-// and not checked. The error is a [*MalformedError].
-func ParseBatchAppendRequest(payload []byte) (BatchAppendRequest, error) {
-	p := parser{t: TypeBatchAppendRequest, b: payload}
-	m := BatchAppendRequest{Log: LogID(p.uint32("log"))}
-	m.Batches = make([]AppendBatch, p.count("batches", 1, MaxAppendBatches, appendBatchFixed))
-	for i := range m.Batches {
-		b := &m.Batches[i]
-		*b = AppendBatch{Partition: p.partition(), Conditional: p.bool("conditional"), EndOffset: p.uint64("end offset"),
-			Checksum: p.uint32("checksum"), Body: p.bytes("body", MaxBatchBody, false)}
-		if !b.Conditional && b.EndOffset != 0 {
-			p.fail("end offset without a condition")
-		}
+func (c *codec) appendBatch(b *AppendBatch) {
+	c.partition(&b.Partition)
+	c.bool(&b.Conditional, "conditional")
+	c.uint64(&b.EndOffset, "end offset")
+	c.uint32(&b.Checksum, "checksum")
+	c.bytes(&b.Body, "body", MaxBatchBody, false)
+	if !b.Conditional && b.EndOffset != 0 {
+		c.fail("end offset without a condition")
 	}
-	if n := m.bodies(); n > MaxBatchBody {
-		p.fail(fmt.Sprintf("bodies of %d bytes: must have at most %d", n, MaxBatchBody))
-	}
-	return m, p.end()
-}
-
-// ParseBatchAppendResponse parses the payload of a frame of [TypeBatchAppendResponse]. The error is a
-// [*MalformedError].
-func ParseBatchAppendResponse(payload []byte) (BatchAppendResponse, error) {
-	p := parser{t: TypeBatchAppendResponse, b: payload}
-	m := BatchAppendResponse{Term: p.uint64("term"), Copies: p.uint32("copies")}
-	m.Batches = make([]AppendedBatch, p.count("batches", 1, MaxAppendBatches, appendedBatchFixed))
-	for i := range m.Batches {
-		m.Batches[i] = AppendedBatch{First: p.uint64("first offset"), Count: p.uint32("count"), Duplicate: p.bool("duplicate")}
-	}
-	return m, p.end()
-}
-
-// ParsePartitionAppendRequest parses the payload of a frame of [TypePartitionAppendRequest]. Key and Value are parts of
-// payload. The error is a [*MalformedError].
-func ParsePartitionAppendRequest(payload []byte) (PartitionAppendRequest, error) {
-	p := parser{t: TypePartitionAppendRequest, b: payload}
-	m := PartitionAppendRequest{Log: LogID(p.uint32("log")), Partition: p.partition()}
-	m.Key = p.bytes("key", MaxRecord, true)
-	m.Value = p.bytes("value", MaxRecord, false)
-	if n := len(m.Key) + len(m.Value); n > MaxRecord {
-		p.fail(fmt.Sprintf("record of %d bytes: must have at most %d", n, MaxRecord))
-	}
-	return m, p.end()
-}
-
-// ParsePartitionReadRequest parses the payload of a frame of [TypePartitionReadRequest]. The error is a
-// [*MalformedError].
-func ParsePartitionReadRequest(payload []byte) (PartitionReadRequest, error) {
-	p := parser{t: TypePartitionReadRequest, b: payload}
-	m := PartitionReadRequest{Log: LogID(p.uint32("log")), Partition: p.partition(), Offset: p.uint64("offset")}
-	return m, p.end()
 }

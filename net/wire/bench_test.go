@@ -24,7 +24,7 @@ func BenchmarkAppendRequestParse(b *testing.B) {
 	b.ReportAllocs()
 	b.SetBytes(int64(len(frame)))
 	for b.Loop() {
-		if _, err := ParseAppendRequest(frame[HeaderSize+1:]); err != nil {
+		if _, err := Parse[AppendRequest](frame[HeaderSize+1:]); err != nil {
 			b.Fatal(err)
 		}
 	}

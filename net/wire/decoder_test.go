@@ -75,7 +75,7 @@ func TestDecoderReturnsAllFramesOfOneRead(t *testing.T) {
 		f, ok, err := d.Next()
 		require.NoError(t, err)
 		require.True(t, ok)
-		m, err := ParseAppendResponse(f.Payload)
+		m, err := Parse[AppendResponse](f.Payload)
 		require.NoError(t, err)
 		require.Equal(t, want, m.Offset)
 	}

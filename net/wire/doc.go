@@ -16,8 +16,8 @@
 //
 // # Decoding
 //
-// A [Decoder] splits a stream into frames. The caller looks at the type of each [Frame] and calls the Parse function
-// for it. Parsing is strict: it accepts a payload only if encoding the message gives the same bytes. (The text of an
+// A [Decoder] splits a stream into frames. The caller looks at the type of each [Frame] and calls [Parse] for
+// that message. Parsing is strict: it accepts a payload only if encoding the message gives the same bytes. (The text of an
 // [Error] is the exception, see [ParseError].) Invalid input never causes a panic or a large allocation.
 //
 // A nil Key is the null key. A non-nil Key of length 0 is the empty key, which is different.

@@ -26,13 +26,13 @@ func Exchange(conn io.ReadWriter, request []byte, want Type) ([]byte, error) {
 		}
 		return nil, e
 	case TypeRefusal:
-		r, err := ParseRefusal(f.Payload)
+		r, err := Parse[Refusal](f.Payload)
 		if err != nil {
 			return nil, err
 		}
 		return nil, (*Error)(&r)
 	}
-	return nil, malformed(f.Type, fmt.Sprintf("expected %s", want))
+	return nil, &MalformedError{Type: f.Type, Reason: fmt.Sprintf("expected %s", want)}
 }
 
 // Login logs in on a connection that has no request in flight. The error is that of [Exchange] or of [scram.Login].
@@ -42,7 +42,7 @@ func Login(conn io.ReadWriter, user, password string) error {
 		if err != nil {
 			return "", err
 		}
-		m, err := ParseLoginResponse(payload)
+		m, err := Parse[LoginResponse](payload)
 		return m.Message, err
 	})
 }

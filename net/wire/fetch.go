@@ -2,7 +2,6 @@ package wire
 
 import (
 	"encoding/binary"
-	"slices"
 )
 
 const (
@@ -72,50 +71,15 @@ const (
 
 // Sizes of the fixed parts of payloads and of their elements.
 const (
-	fetchFixed          = 4 + 4 + 4 + 4 + countSize
 	fetchPartitionFixed = 4 + 8
 	fetchedFixed        = 4 + 8 + 8 + partErrorFixed + 1 + 4 + lengthSize
 )
 
-// Size returns the size of the frame in bytes, length field included.
-func (m FetchRequest) Size() int {
-	return HeaderSize + typeSize + fetchFixed + len(m.Partitions)*fetchPartitionFixed
-}
+// AppendTo appends the frame to dst and returns the longer slice.
+func (m FetchRequest) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
 // AppendTo appends the frame to dst and returns the longer slice.
-func (m FetchRequest) AppendTo(dst []byte) []byte {
-	dst = appendHeader(dst, TypeFetchRequest, m.Size()-HeaderSize-typeSize)
-	dst = binary.LittleEndian.AppendUint32(dst, uint32(m.Log))
-	dst = binary.LittleEndian.AppendUint32(dst, m.MaxBytes)
-	dst = binary.LittleEndian.AppendUint32(dst, m.MinBytes)
-	dst = binary.LittleEndian.AppendUint32(dst, m.WaitMillis)
-	dst = binary.LittleEndian.AppendUint32(dst, uint32(len(m.Partitions)))
-	for _, p := range m.Partitions {
-		dst = binary.LittleEndian.AppendUint32(dst, p.Partition)
-		dst = binary.LittleEndian.AppendUint64(dst, p.Offset)
-	}
-	return dst
-}
-
-// Size returns the size of the frame in bytes, length field included.
-func (m FetchResponse) Size() int {
-	n := HeaderSize + typeSize + countSize
-	for i := range m.Partitions {
-		n += m.Partitions[i].Size()
-	}
-	return n
-}
-
-// AppendTo appends the frame to dst and returns the longer slice.
-func (m FetchResponse) AppendTo(dst []byte) []byte {
-	size := m.Size()
-	dst = AppendFetchHeader(slices.Grow(dst, size), len(m.Partitions), size-HeaderSize-typeSize-countSize)
-	for i := range m.Partitions {
-		p := &m.Partitions[i]
-		dst = append(p.AppendHeaderTo(dst, len(p.Data)), p.Data...)
-	}
-	return dst
-}
+func (m FetchResponse) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
 // AppendFetchHeader appends the start of a [FetchResponse] to dst, and returns the longer slice. The caller sends the
 // partitions after it, which have size bytes together: for each, [FetchedPartition.AppendHeaderTo] and the data. So the
@@ -130,39 +94,17 @@ func (p *FetchedPartition) Size() int { return fetchedFixed + partMessageLen(p.E
 // AppendHeaderTo appends the encoded partition without the data, which has the given length, and returns the longer
 // slice. It ignores p.Data.
 func (p *FetchedPartition) AppendHeaderTo(dst []byte, length int) []byte {
-	dst = binary.LittleEndian.AppendUint32(dst, p.Partition)
-	dst = binary.LittleEndian.AppendUint64(dst, p.First)
-	dst = binary.LittleEndian.AppendUint64(dst, p.End)
-	dst = appendPartError(dst, p.Error)
-	dst = append(dst, byte(p.Format))
-	dst = binary.LittleEndian.AppendUint32(dst, p.Seed)
-	return binary.LittleEndian.AppendUint32(dst, uint32(length))
+	c := codec{b: dst}
+	c.fetchedHeader(p)
+	return binary.LittleEndian.AppendUint32(c.b, uint32(length))
 }
 
-// ParseFetchRequest parses the payload of a frame of [TypeFetchRequest]. The error is a [*MalformedError].
-func ParseFetchRequest(payload []byte) (FetchRequest, error) {
-	p := parser{t: TypeFetchRequest, b: payload}
-	m := FetchRequest{Log: LogID(p.uint32("log")), MaxBytes: p.uint32("max bytes"), MinBytes: p.uint32("min bytes"), WaitMillis: p.uint32("wait")}
-	m.Partitions = make([]FetchPartition, p.count("partitions", 1, MaxFetchPartitions, fetchPartitionFixed))
-	for i := range m.Partitions {
-		m.Partitions[i] = FetchPartition{Partition: p.uint32("partition"), Offset: p.uint64("offset")}
-		if m.Partitions[i].Partition == WholeLog && len(m.Partitions) > 1 {
-			p.fail("the whole log together with partitions")
-		}
-	}
-	return m, p.end()
-}
-
-// ParseFetchResponse parses the payload of a frame of [TypeFetchResponse]. Each Data is a part of payload, and not
-// checked. The error is a [*MalformedError].
-func ParseFetchResponse(payload []byte) (FetchResponse, error) {
-	p := parser{t: TypeFetchResponse, b: payload}
-	m := FetchResponse{make([]FetchedPartition, p.count("partitions", 1, MaxFetchPartitions, fetchedFixed))}
-	for i := range m.Partitions {
-		m.Partitions[i] = FetchedPartition{
-			Partition: p.uint32("partition"), First: p.uint64("first offset"), End: p.uint64("end offset"), Error: p.partError(),
-			Format: Format(p.uint8("format")), Seed: p.uint32("seed"), Data: p.bytes("data", MaxFetchData, false),
-		}
-	}
-	return m, p.end()
+// fetchedHeader is for the fields before Data.
+func (c *codec) fetchedHeader(p *FetchedPartition) {
+	c.uint32(&p.Partition, "partition")
+	c.uint64(&p.First, "first offset")
+	c.uint64(&p.End, "end offset")
+	c.partError(&p.Error)
+	c.uint8((*uint8)(&p.Format), "format")
+	c.uint32(&p.Seed, "seed")
 }

@@ -71,13 +71,13 @@ var golden = map[string]any{
 	}},
 	"topic_change_response": TopicChangeResponse{[]*Error{nil, {Code: CodeTopicExists, Message: "topic exists"}}},
 	"topics_request":        TopicsRequest{Usage: true, Names: []string{"orders", "lost"}},
-	"topics_request_after":  TopicsRequest{Names: []string{}, After: "events"},
+	"topics_request_after":  TopicsRequest{After: "events"},
 	"topics_response": TopicsResponse{Topics: []Topic{
 		{Name: "orders", Partitions: []TopicPartition{{Number: 4, First: 2, End: 9, Bytes: 700}, {Number: 5}},
 			Settings: []Setting{{"retention.ms", "60000", true}, {"retention.bytes", "-1", false}}},
-		{Name: "lost", Partitions: []TopicPartition{}},
+		{Name: "lost"},
 	}},
-	"topics_response_more": TopicsResponse{More: true, Topics: []Topic{}},
+	"topics_response_more": TopicsResponse{More: true},
 	"trim_request":         TrimRequest{Partition: 4, Before: 7},
 	"trim_response":        TrimResponse{First: 7},
 
@@ -179,107 +179,107 @@ func encode(t testing.TB, message any) []byte {
 func parse(f Frame) (any, error) {
 	switch f.Type {
 	case TypeAppendRequest:
-		return ParseAppendRequest(f.Payload)
+		return Parse[AppendRequest](f.Payload)
 	case TypeAppendResponse:
-		return ParseAppendResponse(f.Payload)
+		return Parse[AppendResponse](f.Payload)
 	case TypeReadRequest:
-		return ParseReadRequest(f.Payload)
+		return Parse[ReadRequest](f.Payload)
 	case TypeReadResponse:
-		return ParseReadResponse(f.Payload)
+		return Parse[ReadResponse](f.Payload)
 	case TypePeerHello:
-		return ParsePeerHello(f.Payload)
+		return Parse[PeerHello](f.Payload)
 	case TypePeerChallenge:
-		return ParsePeerChallenge(f.Payload)
+		return Parse[PeerChallenge](f.Payload)
 	case TypePeerProof:
-		return ParsePeerProof(f.Payload)
+		return Parse[PeerProof](f.Payload)
 	case TypePeerWelcome:
-		return ParsePeerWelcome(f.Payload)
+		return Parse[PeerWelcome](f.Payload)
 	case TypeHelloRequest:
-		return ParseHelloRequest(f.Payload)
+		return Parse[HelloRequest](f.Payload)
 	case TypeHelloResponse:
-		return ParseHelloResponse(f.Payload)
+		return Parse[HelloResponse](f.Payload)
 	case TypeBatchAppendRequest:
-		return ParseBatchAppendRequest(f.Payload)
+		return Parse[BatchAppendRequest](f.Payload)
 	case TypeBatchAppendResponse:
-		return ParseBatchAppendResponse(f.Payload)
+		return Parse[BatchAppendResponse](f.Payload)
 	case TypeFetchRequest:
-		return ParseFetchRequest(f.Payload)
+		return Parse[FetchRequest](f.Payload)
 	case TypeFetchResponse:
-		return ParseFetchResponse(f.Payload)
+		return Parse[FetchResponse](f.Payload)
 	case TypeOffsetForTimeRequest:
-		return ParseOffsetForTimeRequest(f.Payload)
+		return Parse[OffsetForTimeRequest](f.Payload)
 	case TypeOffsetForTimeResponse:
-		return ParseOffsetForTimeResponse(f.Payload)
+		return Parse[OffsetForTimeResponse](f.Payload)
 	case TypeStatusRequest:
-		return ParseStatusRequest(f.Payload)
+		return Parse[StatusRequest](f.Payload)
 	case TypeStatusResponse:
-		return ParseStatusResponse(f.Payload)
+		return Parse[StatusResponse](f.Payload)
 	case TypeBarrierRequest:
-		return ParseBarrierRequest(f.Payload)
+		return Parse[BarrierRequest](f.Payload)
 	case TypeBarrierResponse:
-		return ParseBarrierResponse(f.Payload)
+		return Parse[BarrierResponse](f.Payload)
 	case TypeProducerRequest:
-		return ParseProducerRequest(f.Payload)
+		return Parse[ProducerRequest](f.Payload)
 	case TypeProducerResponse:
-		return ParseProducerResponse(f.Payload)
+		return Parse[ProducerResponse](f.Payload)
 	case TypeTransferRequest:
-		return ParseTransferRequest(f.Payload)
+		return Parse[TransferRequest](f.Payload)
 	case TypeTransferResponse:
-		return ParseTransferResponse(f.Payload)
+		return Parse[TransferResponse](f.Payload)
 	case TypeChainRequest:
-		return ParseChainRequest(f.Payload)
+		return Parse[ChainRequest](f.Payload)
 	case TypeChainResponse:
-		return ParseChainResponse(f.Payload)
+		return Parse[ChainResponse](f.Payload)
 	case TypeRemoveRequest:
-		return ParseRemoveRequest(f.Payload)
+		return Parse[RemoveRequest](f.Payload)
 	case TypeRemoveResponse:
-		return ParseRemoveResponse(f.Payload)
+		return Parse[RemoveResponse](f.Payload)
 	case TypeRaiseLevelRequest:
-		return ParseRaiseLevelRequest(f.Payload)
+		return Parse[RaiseLevelRequest](f.Payload)
 	case TypeRaiseLevelResponse:
-		return ParseRaiseLevelResponse(f.Payload)
+		return Parse[RaiseLevelResponse](f.Payload)
 	case TypeAddNodeRequest:
-		return ParseAddNodeRequest(f.Payload)
+		return Parse[AddNodeRequest](f.Payload)
 	case TypeAddNodeResponse:
-		return ParseAddNodeResponse(f.Payload)
+		return Parse[AddNodeResponse](f.Payload)
 	case TypePartitionAppendRequest:
-		return ParsePartitionAppendRequest(f.Payload)
+		return Parse[PartitionAppendRequest](f.Payload)
 	case TypePartitionReadRequest:
-		return ParsePartitionReadRequest(f.Payload)
+		return Parse[PartitionReadRequest](f.Payload)
 	case TypeTopicChangeRequest:
-		return ParseTopicChangeRequest(f.Payload)
+		return Parse[TopicChangeRequest](f.Payload)
 	case TypeTopicChangeResponse:
-		return ParseTopicChangeResponse(f.Payload)
+		return Parse[TopicChangeResponse](f.Payload)
 	case TypeTopicsRequest:
-		return ParseTopicsRequest(f.Payload)
+		return Parse[TopicsRequest](f.Payload)
 	case TypeTopicsResponse:
-		return ParseTopicsResponse(f.Payload)
+		return Parse[TopicsResponse](f.Payload)
 	case TypeTrimRequest:
-		return ParseTrimRequest(f.Payload)
+		return Parse[TrimRequest](f.Payload)
 	case TypeTrimResponse:
-		return ParseTrimResponse(f.Payload)
+		return Parse[TrimResponse](f.Payload)
 	case TypeSnapshotRequest:
-		return ParseSnapshotRequest(f.Payload)
+		return Parse[SnapshotRequest](f.Payload)
 	case TypeSnapshotResponse:
-		return ParseSnapshotResponse(f.Payload)
+		return Parse[SnapshotResponse](f.Payload)
 	case TypeSnapshotReadRequest:
-		return ParseSnapshotReadRequest(f.Payload)
+		return Parse[SnapshotReadRequest](f.Payload)
 	case TypeSnapshotReadResponse:
-		return ParseSnapshotReadResponse(f.Payload)
+		return Parse[SnapshotReadResponse](f.Payload)
 	case TypeLoginRequest:
-		return ParseLoginRequest(f.Payload)
+		return Parse[LoginRequest](f.Payload)
 	case TypeLoginResponse:
-		return ParseLoginResponse(f.Payload)
+		return Parse[LoginResponse](f.Payload)
 	case TypeUserChangeRequest:
-		return ParseUserChangeRequest(f.Payload)
+		return Parse[UserChangeRequest](f.Payload)
 	case TypeUserChangeResponse:
-		return ParseUserChangeResponse(f.Payload)
+		return Parse[UserChangeResponse](f.Payload)
 	case TypeUsersRequest:
-		return ParseUsersRequest(f.Payload)
+		return Parse[UsersRequest](f.Payload)
 	case TypeUsersResponse:
-		return ParseUsersResponse(f.Payload)
+		return Parse[UsersResponse](f.Payload)
 	case TypeRefusal:
-		return ParseRefusal(f.Payload)
+		return Parse[Refusal](f.Payload)
 	case TypeError:
 		return ParseError(f.Payload)
 	}

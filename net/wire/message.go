@@ -3,7 +3,6 @@ package wire
 import (
 	"encoding/binary"
 	"fmt"
-	"math"
 	"slices"
 	"strings"
 	"unicode/utf8"
@@ -91,151 +90,61 @@ func CheckRecord(key, value []byte) error {
 }
 
 // Size returns the size of the frame in bytes, length field included. The record must fit in a frame.
-func (m AppendRequest) Size() int { return recordFrameSize(m.Key, m.Value) }
+func (m AppendRequest) Size() int {
+	return HeaderSize + typeSize + 2*lengthSize + len(m.Key) + len(m.Value)
+}
 
 // AppendTo appends the frame to dst and returns the longer slice. If the record does not fit in a frame, it returns dst
 // unchanged and a [*RecordSizeError].
 func (m AppendRequest) AppendTo(dst []byte) ([]byte, error) {
-	return appendRecordFrame(dst, TypeAppendRequest, m.Key, m.Value)
+	if err := CheckRecord(m.Key, m.Value); err != nil {
+		return dst, err
+	}
+	return appendFrame(slices.Grow(dst, m.Size()), &m), nil
 }
 
 // AppendTo appends the frame to dst and returns the longer slice.
 func (m AppendResponse) AppendTo(dst []byte) []byte {
-	dst = appendHeader(dst, TypeAppendResponse, offsetSize)
+	dst = appendHeader(dst, TypeAppendResponse, offsetSize) // without a codec, because a server sends one for each record
 	return binary.LittleEndian.AppendUint64(dst, m.Offset)
 }
 
 // AppendTo appends the frame to dst and returns the longer slice.
-func (m ReadRequest) AppendTo(dst []byte) []byte {
-	dst = appendHeader(dst, TypeReadRequest, offsetSize)
-	return binary.LittleEndian.AppendUint64(dst, m.Offset)
-}
-
-// Size returns the size of the frame in bytes, length field included.
-func (m ReadRequest) Size() int { return HeaderSize + typeSize + offsetSize }
-
-// Size returns the size of the frame in bytes, length field included. The record must fit in a frame.
-func (m ReadResponse) Size() int { return recordFrameSize(m.Key, m.Value) }
+func (m ReadRequest) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
 // AppendTo appends the frame to dst and returns the longer slice. If the record does not fit in a frame, it returns dst
 // unchanged and a [*RecordSizeError].
 func (m ReadResponse) AppendTo(dst []byte) ([]byte, error) {
-	return appendRecordFrame(dst, TypeReadResponse, m.Key, m.Value)
+	if err := CheckRecord(m.Key, m.Value); err != nil {
+		return dst, err
+	}
+	return appendFrame(dst, &m), nil
 }
 
 // AppendHeaderTo appends the frame without the value to dst, and returns the longer slice. The caller sends the value
 // after it, without copying it. Errors are those of [ReadResponse.AppendTo].
 func (m ReadResponse) AppendHeaderTo(dst []byte) ([]byte, error) {
-	return appendRecordHeader(dst, TypeReadResponse, m.Key, m.Value)
+	if err := CheckRecord(m.Key, m.Value); err != nil {
+		return dst, err
+	}
+	c := codec{b: appendHeader(dst, TypeReadResponse, 2*lengthSize+len(m.Key)+len(m.Value))}
+	c.bytes(&m.Key, "key", MaxRecord, true)
+	return binary.LittleEndian.AppendUint32(c.b, uint32(len(m.Value))), nil
 }
 
 // AppendTo appends the frame to dst and returns the longer slice. It replaces invalid UTF-8 in the message by U+FFFD,
 // and truncates the message to [MaxErrorMessage] bytes.
-func (e *Error) AppendTo(dst []byte) []byte {
-	message := truncateText(e.Message, MaxErrorMessage)
-	dst = slices.Grow(dst, HeaderSize+typeSize+codeSize+lengthSize+len(message))
-	dst = appendHeader(dst, TypeError, codeSize+lengthSize+len(message))
-	dst = append(dst, byte(e.Code))
-	dst = binary.LittleEndian.AppendUint32(dst, uint32(len(message)))
-	return append(dst, message...)
-}
-
-// ParseAppendRequest parses the payload of a frame of [TypeAppendRequest]. Key and
-// Value are parts of payload. The error is a [*MalformedError].
-func ParseAppendRequest(payload []byte) (AppendRequest, error) {
-	key, value, err := parseRecord(TypeAppendRequest, payload)
-	return AppendRequest{Key: key, Value: value}, err
-}
-
-// ParseAppendResponse parses the payload of a frame of [TypeAppendResponse]. The
-// error is a [*MalformedError].
-func ParseAppendResponse(payload []byte) (AppendResponse, error) {
-	offset, err := parseOffset(TypeAppendResponse, payload)
-	return AppendResponse{Offset: offset}, err
-}
-
-// ParseReadRequest parses the payload of a frame of [TypeReadRequest]. The error
-// is a [*MalformedError].
-func ParseReadRequest(payload []byte) (ReadRequest, error) {
-	offset, err := parseOffset(TypeReadRequest, payload)
-	return ReadRequest{Offset: offset}, err
-}
-
-// ParseReadResponse parses the payload of a frame of [TypeReadResponse]. Key and
-// Value are parts of payload. The error is a [*MalformedError].
-func ParseReadResponse(payload []byte) (ReadResponse, error) {
-	key, value, err := parseRecord(TypeReadResponse, payload)
-	return ReadResponse{Key: key, Value: value}, err
-}
+func (e *Error) AppendTo(dst []byte) []byte { return appendFrame(dst, e) }
 
 // ParseError parses the payload of a frame of [TypeError]. The message is a copy. Invalid UTF-8 in it becomes U+FFFD,
 // because the client needs the code in any case. The error is a [*MalformedError].
 func ParseError(payload []byte) (*Error, error) {
-	p := parser{t: TypeError, b: payload}
-	code, message := Code(p.uint8("code")), p.bytes("message", math.MaxInt32, false)
-	if err := p.end(); err != nil {
+	e, err := Parse[Error](payload)
+	if err != nil {
 		return nil, err
 	}
-	return &Error{Code: code, Message: strings.ToValidUTF8(string(message), "\uFFFD")}, nil
+	return &e, nil
 }
-
-func recordFrameSize(key, value []byte) int {
-	return HeaderSize + typeSize + 2*lengthSize + len(key) + len(value)
-}
-
-func appendRecordFrame(dst []byte, t Type, key, value []byte) ([]byte, error) {
-	if err := CheckRecord(key, value); err != nil {
-		return dst, err
-	}
-	dst, err := appendRecordHeader(slices.Grow(dst, recordFrameSize(key, value)), t, key, value)
-	return append(dst, value...), err
-}
-
-// appendRecordHeader appends the frame of a record without the value.
-func appendRecordHeader(dst []byte, t Type, key, value []byte) ([]byte, error) {
-	if err := CheckRecord(key, value); err != nil {
-		return dst, err
-	}
-	return appendRecord(appendHeader(dst, t, 2*lengthSize+len(key)+len(value)), key, value), nil
-}
-
-// appendRecord appends the payload of a record without the value.
-func appendRecord(dst, key, value []byte) []byte {
-	keyLen := int32(len(key))
-	if key == nil {
-		keyLen = -1
-	}
-	dst = binary.LittleEndian.AppendUint32(dst, uint32(keyLen))
-	dst = append(dst, key...)
-	return binary.LittleEndian.AppendUint32(dst, uint32(len(value)))
-}
-
-func parseRecord(t Type, payload []byte) (key, value []byte, err error) {
-	p := parser{t: t, b: payload}
-	key, value = p.bytes("key", math.MaxInt32, true), p.bytes("value", math.MaxInt32, false)
-	if err := p.end(); err != nil {
-		return nil, nil, err
-	}
-	return key, value, nil
-}
-
-func parseOffset(t Type, payload []byte) (uint64, error) {
-	p := parser{t: t, b: payload}
-	offset := p.uint64("offset")
-	if err := p.end(); err != nil {
-		return 0, err
-	}
-	return offset, nil
-}
-
-func checkEnd(t Type, rest []byte) error {
-	if len(rest) > 0 {
-		return malformed(t, fmt.Sprintf("%d bytes too many", len(rest)))
-	}
-	return nil
-}
-
-func malformed(t Type, reason string) error { return &MalformedError{Type: t, Reason: reason} }
 
 // truncateText returns s as valid UTF-8 of at most limit bytes.
 func truncateText(s string, limit int) string {

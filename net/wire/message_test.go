@@ -98,7 +98,7 @@ func TestParseRefusesMalformedPayloads(t *testing.T) {
 
 func TestParsedFieldsAliasThePayload(t *testing.T) {
 	frame := encode(t, AppendRequest{Key: []byte("key"), Value: []byte("value")})
-	m, err := ParseAppendRequest(frame[HeaderSize+1:])
+	m, err := Parse[AppendRequest](frame[HeaderSize+1:])
 	require.NoError(t, err)
 	require.Same(t, &frame[HeaderSize+1+4], &m.Key[0])
 	_ = append(m.Key, "XXXXX"...)
@@ -267,4 +267,38 @@ func TestTypes(t *testing.T) {
 	} {
 		require.Equal(t, name, typ.String())
 	}
+}
+
+// The messages of appends and reads need no memory, except for the list of a parsed message.
+func TestAllocations(t *testing.T) {
+	dst, value := make([]byte, 0, 1<<10), []byte("value")
+	require.Zero(t, testing.AllocsPerRun(10, func() {
+		_, _ = AppendRequest{Value: value}.AppendTo(dst)
+		_, _ = PartitionAppendRequest{Value: value}.AppendTo(dst)
+		_, _ = BatchAppendRequest{Batches: []AppendBatch{aBatch}}.AppendTo(dst)
+		_, _ = ReadResponse{Key: value}.AppendHeaderTo(dst)
+		AppendResponse{}.AppendTo(dst)
+		BatchAppendResponse{Batches: []AppendedBatch{{}}}.AppendTo(dst)
+		ReadRequest{}.AppendTo(dst)
+		FetchRequest{Partitions: []FetchPartition{{}}}.AppendTo(dst)
+		(&FetchedPartition{}).AppendHeaderTo(dst, 1)
+	}))
+	require.Zero(t, allocsOfParse[AppendRequest](t, "append_request"))
+	require.Zero(t, allocsOfParse[AppendResponse](t, "append_response"))
+	require.Zero(t, allocsOfParse[PartitionAppendRequest](t, "partition_append_request"))
+	require.Zero(t, allocsOfParse[ReadRequest](t, "read_request"))
+	require.Zero(t, allocsOfParse[PartitionReadRequest](t, "partition_read_request"))
+	require.Zero(t, allocsOfParse[ReadResponse](t, "read_response"))
+	require.Equal(t, 1.0, allocsOfParse[BatchAppendRequest](t, "batch_append_request"))
+	require.Equal(t, 1.0, allocsOfParse[FetchRequest](t, "fetch_request"))
+	require.Equal(t, 1.0, allocsOfParse[FetchResponse](t, "fetch_response"))
+}
+
+func allocsOfParse[M any](t *testing.T, name string) float64 {
+	payload := encode(t, golden[name])[HeaderSize+1:]
+	return testing.AllocsPerRun(10, func() {
+		if _, err := Parse[M](payload); err != nil {
+			t.Error(err)
+		}
+	})
 }

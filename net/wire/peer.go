@@ -87,79 +87,29 @@ type PeerProof struct {
 type PeerWelcome struct{}
 
 // AppendTo appends the frame to dst and returns the longer slice. The nonce must have a valid length.
-func (m PeerHello) AppendTo(dst []byte) []byte {
-	dst = appendHeader(dst, TypePeerHello, 4+2+2+1+8+2*lengthSize+len(m.Address)+len(m.Nonce))
-	dst = binary.LittleEndian.AppendUint32(dst, m.Version)
-	dst = binary.LittleEndian.AppendUint16(dst, m.From)
-	dst = binary.LittleEndian.AppendUint16(dst, m.To)
-	dst = binary.LittleEndian.AppendUint64(append(dst, byte(m.Priority)), m.Cluster)
-	return appendBytes(appendBytes(dst, []byte(m.Address)), m.Nonce)
-}
+func (m PeerHello) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
 // AppendTo appends the frame to dst and returns the longer slice. Nonce and proof must have valid lengths.
-func (m PeerChallenge) AppendTo(dst []byte) []byte {
-	dst = appendHeader(dst, TypePeerChallenge, 4+2+2*lengthSize+len(m.Nonce)+len(m.Proof))
-	dst = binary.LittleEndian.AppendUint32(dst, m.Version)
-	dst = binary.LittleEndian.AppendUint16(dst, m.Node)
-	return appendBytes(appendBytes(dst, m.Nonce), m.Proof)
-}
+func (m PeerChallenge) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
 // AppendTo appends the frame to dst and returns the longer slice. The proof must have a valid length.
-func (m PeerProof) AppendTo(dst []byte) []byte {
-	return appendBytes(appendHeader(dst, TypePeerProof, lengthSize+len(m.Proof)), m.Proof)
-}
+func (m PeerProof) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
 // AppendTo appends the frame to dst and returns the longer slice.
-func (PeerWelcome) AppendTo(dst []byte) []byte { return appendHeader(dst, TypePeerWelcome, 0) }
+func (m PeerWelcome) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
-// ParsePeerHello parses the payload of a frame of [TypePeerHello]. The nonce is a part of
-// payload. The error is a [*MalformedError].
-func ParsePeerHello(payload []byte) (PeerHello, error) {
-	p := parser{t: TypePeerHello, b: payload}
-	m := PeerHello{Version: p.uint32("version"), From: p.uint16("sender"), To: p.uint16("recipient"), Priority: Priority(p.uint8("priority"))}
-	if m.Priority >= Priorities {
-		p.fail(fmt.Sprintf("priority is %d: must be 0 or 1", m.Priority))
+func (c *codec) nonce(v *[]byte) {
+	c.bytes(v, "nonce", MaxNonce, false)
+	if len(*v) < MinNonce {
+		c.fail(fmt.Sprintf("nonce of length %d: must be at least %d", len(*v), MinNonce))
 	}
-	m.Cluster, m.Address, m.Nonce = p.uint64("cluster"), p.text("address", MaxAddress), p.nonce()
-	return m, p.end()
 }
 
-// ParsePeerChallenge parses the payload of a frame of [TypePeerChallenge]. Nonce and proof
-// are parts of payload. The error is a [*MalformedError].
-func ParsePeerChallenge(payload []byte) (PeerChallenge, error) {
-	p := parser{t: TypePeerChallenge, b: payload}
-	m := PeerChallenge{Version: p.uint32("version"), Node: p.uint16("node"), Nonce: p.nonce(), Proof: p.proof()}
-	return m, p.end()
-}
-
-// ParsePeerProof parses the payload of a frame of [TypePeerProof]. The proof is a part of
-// payload. The error is a [*MalformedError].
-func ParsePeerProof(payload []byte) (PeerProof, error) {
-	p := parser{t: TypePeerProof, b: payload}
-	m := PeerProof{p.proof()}
-	return m, p.end()
-}
-
-// ParsePeerWelcome parses the payload of a frame of [TypePeerWelcome], which is empty. The
-// error is a [*MalformedError].
-func ParsePeerWelcome(payload []byte) (PeerWelcome, error) {
-	return PeerWelcome{}, checkEnd(TypePeerWelcome, payload)
-}
-
-func (p *parser) nonce() []byte {
-	b := p.bytes("nonce", MaxNonce, false)
-	if p.err == nil && len(b) < MinNonce {
-		p.fail(fmt.Sprintf("nonce of length %d: must be at least %d", len(b), MinNonce))
+func (c *codec) proof(v *[]byte) {
+	c.bytes(v, "proof", ProofSize, false)
+	if len(*v) != 0 && len(*v) != ProofSize {
+		c.fail(fmt.Sprintf("proof of length %d: must be 0 or %d", len(*v), ProofSize))
 	}
-	return b
-}
-
-func (p *parser) proof() []byte {
-	b := p.bytes("proof", ProofSize, false)
-	if p.err == nil && len(b) != 0 && len(b) != ProofSize {
-		p.fail(fmt.Sprintf("proof of length %d: must be 0 or %d", len(b), ProofSize))
-	}
-	return b
 }
 
 // PeerProofs returns the proofs by which two nodes show each other that they have the same secret. Without a secret,
@@ -177,11 +127,11 @@ func PeerProofs(secret []byte, hello PeerHello, challenge PeerChallenge) (dialer
 	fields = binary.LittleEndian.AppendUint16(fields, hello.From)
 	fields = binary.LittleEndian.AppendUint16(fields, hello.To)
 	fields = binary.LittleEndian.AppendUint64(append(fields, byte(hello.Priority)), hello.Cluster)
-	fields = appendBytes(fields, []byte(hello.Address))
+	fields = appendBytes(fields, hello.Address)
 	fields = appendBytes(appendBytes(fields, hello.Nonce), challenge.Nonce)
 	prove := func(role string) []byte {
 		h := hmac.New(sha256.New, secret)
-		h.Write(appendBytes(nil, []byte(role)))
+		h.Write(appendBytes(nil, role))
 		h.Write(fields)
 		return h.Sum(nil)
 	}

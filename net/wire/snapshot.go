@@ -1,10 +1,5 @@
 package wire
 
-import (
-	"encoding/binary"
-	"fmt"
-)
-
 const (
 	// MaxSnapshotFiles is the maximum number of files in a [SnapshotResponse].
 	MaxSnapshotFiles = 130_000
@@ -50,36 +45,13 @@ type SnapshotReadResponse struct {
 const snapshotFileFixed = lengthSize + 8 + 8
 
 // AppendTo appends the frame to dst and returns the longer slice.
-func (m SnapshotRequest) AppendTo(dst []byte) []byte {
-	return binary.LittleEndian.AppendUint32(appendHeader(dst, TypeSnapshotRequest, 4), uint32(m.Log))
-}
+func (m SnapshotRequest) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
 // AppendTo appends the frame to dst and returns the longer slice.
-func (m SnapshotResponse) AppendTo(dst []byte) []byte {
-	size := 8 + countSize + len(m.Files)*snapshotFileFixed
-	for i := range m.Files {
-		size += len(m.Files[i].Name)
-	}
-	dst = appendHeader(dst, TypeSnapshotResponse, size)
-	dst = binary.LittleEndian.AppendUint64(dst, m.End)
-	dst = binary.LittleEndian.AppendUint32(dst, uint32(len(m.Files)))
-	for i := range m.Files {
-		f := &m.Files[i]
-		dst = appendBytes(dst, []byte(f.Name))
-		dst = binary.LittleEndian.AppendUint64(dst, f.Size)
-		dst = binary.LittleEndian.AppendUint64(dst, f.ID)
-	}
-	return dst
-}
+func (m SnapshotResponse) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
 // AppendTo appends the frame to dst and returns the longer slice.
-func (m SnapshotReadRequest) AppendTo(dst []byte) []byte {
-	dst = appendHeader(dst, TypeSnapshotReadRequest, 4+4+8+4)
-	dst = binary.LittleEndian.AppendUint32(dst, uint32(m.Log))
-	dst = binary.LittleEndian.AppendUint32(dst, m.File)
-	dst = binary.LittleEndian.AppendUint64(dst, m.Offset)
-	return binary.LittleEndian.AppendUint32(dst, m.Length)
-}
+func (m SnapshotReadRequest) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
 // AppendTo appends the frame to dst and returns the longer slice.
 func (m SnapshotReadResponse) AppendTo(dst []byte) []byte {
@@ -90,39 +62,4 @@ func (m SnapshotReadResponse) AppendTo(dst []byte) []byte {
 // sends size bytes of data after it, without copying them.
 func AppendSnapshotReadHeader(dst []byte, size int) []byte {
 	return appendHeader(dst, TypeSnapshotReadResponse, size)
-}
-
-// ParseSnapshotRequest parses the payload of a frame of [TypeSnapshotRequest]. The error is a [*MalformedError].
-func ParseSnapshotRequest(payload []byte) (SnapshotRequest, error) {
-	p := parser{t: TypeSnapshotRequest, b: payload}
-	m := SnapshotRequest{Log: LogID(p.uint32("log"))}
-	return m, p.end()
-}
-
-// ParseSnapshotResponse parses the payload of a frame of [TypeSnapshotResponse]. The error is a [*MalformedError].
-func ParseSnapshotResponse(payload []byte) (SnapshotResponse, error) {
-	p := parser{t: TypeSnapshotResponse, b: payload}
-	m := SnapshotResponse{End: p.uint64("end offset")}
-	m.Files = make([]SnapshotFile, p.count("files", 1, MaxSnapshotFiles, snapshotFileFixed))
-	for i := range m.Files {
-		m.Files[i] = SnapshotFile{Name: p.text("name", MaxSnapshotName), Size: p.uint64("size"), ID: p.uint64("id")}
-	}
-	return m, p.end()
-}
-
-// ParseSnapshotReadRequest parses the payload of a frame of [TypeSnapshotReadRequest]. The error is a
-// [*MalformedError].
-func ParseSnapshotReadRequest(payload []byte) (SnapshotReadRequest, error) {
-	p := parser{t: TypeSnapshotReadRequest, b: payload}
-	m := SnapshotReadRequest{Log: LogID(p.uint32("log")), File: p.uint32("file"), Offset: p.uint64("offset"), Length: p.uint32("length")}
-	if m.Length > MaxSnapshotRead {
-		p.fail(fmt.Sprintf("length %d: must be at most %d", m.Length, MaxSnapshotRead))
-	}
-	return m, p.end()
-}
-
-// ParseSnapshotReadResponse parses the payload of a frame of [TypeSnapshotReadResponse]. Data is the payload. The error
-// is always nil.
-func ParseSnapshotReadResponse(payload []byte) (SnapshotReadResponse, error) {
-	return SnapshotReadResponse{Data: payload}, nil
 }

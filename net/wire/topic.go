@@ -1,7 +1,6 @@
 package wire
 
 import (
-	"encoding/binary"
 	"fmt"
 )
 
@@ -136,108 +135,22 @@ const (
 )
 
 // AppendTo appends the frame to dst and returns the longer slice. It truncates long names and values.
-func (m TopicChangeRequest) AppendTo(dst []byte) []byte {
-	start := len(dst)
-	dst = binary.LittleEndian.AppendUint32(appendHeader(dst, TypeTopicChangeRequest, 0), uint32(m.Log))
-	dst = binary.LittleEndian.AppendUint32(dst, uint32(len(m.Changes)))
-	for i := range m.Changes {
-		c := &m.Changes[i]
-		dst = binary.LittleEndian.AppendUint32(append(dst, byte(c.Op)), c.Partitions)
-		dst = appendBytes(dst, []byte(truncateText(c.Name, MaxTopicName)))
-		dst = binary.LittleEndian.AppendUint32(dst, uint32(len(c.Settings)))
-		for _, s := range c.Settings {
-			dst = appendBytes(dst, []byte(truncateText(s.Name, MaxSettingText)))
-			if s.Value == "" {
-				dst = binary.LittleEndian.AppendUint32(dst, ^uint32(0))
-			} else {
-				dst = appendBytes(dst, []byte(truncateText(s.Value, MaxSettingText)))
-			}
-		}
-	}
-	return setLength(dst, start)
-}
+func (m TopicChangeRequest) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
 // AppendTo appends the frame to dst and returns the longer slice.
-func (m TopicChangeResponse) AppendTo(dst []byte) []byte {
-	start := len(dst)
-	dst = binary.LittleEndian.AppendUint32(appendHeader(dst, TypeTopicChangeResponse, 0), uint32(len(m.Errors)))
-	for _, e := range m.Errors {
-		dst = appendPartError(dst, e)
-	}
-	return setLength(dst, start)
-}
+func (m TopicChangeResponse) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
 // AppendTo appends the frame to dst and returns the longer slice. It truncates long names.
-func (m TopicsRequest) AppendTo(dst []byte) []byte {
-	start := len(dst)
-	dst = binary.LittleEndian.AppendUint32(appendHeader(dst, TypeTopicsRequest, 0), uint32(m.Log))
-	dst = appendBool(dst, m.Usage)
-	dst = binary.LittleEndian.AppendUint32(dst, uint32(len(m.Names)))
-	for _, name := range m.Names {
-		dst = appendBytes(dst, []byte(truncateText(name, MaxTopicName)))
-	}
-	return setLength(appendBytes(dst, []byte(truncateText(m.After, MaxTopicName))), start)
-}
+func (m TopicsRequest) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
-// Size returns the size of the encoded topic in bytes.
-func (t *Topic) Size() int {
-	n := topicFixed + len(t.Name) + len(t.Partitions)*topicPartitionFixed
-	for i := range t.Settings {
-		n += settingFixed + len(t.Settings[i].Name) + len(t.Settings[i].Value)
-	}
-	return n
-}
-
-// AppendTo appends the frame to dst and returns the longer slice. The topics must fit in a frame: [Topic.Size].
-func (m TopicsResponse) AppendTo(dst []byte) []byte {
-	start := len(dst)
-	dst = appendBool(appendHeader(dst, TypeTopicsResponse, 0), m.More)
-	dst = binary.LittleEndian.AppendUint32(dst, uint32(len(m.Topics)))
-	for i := range m.Topics {
-		t := &m.Topics[i]
-		dst = appendBytes(dst, []byte(truncateText(t.Name, MaxTopicName)))
-		dst = binary.LittleEndian.AppendUint32(dst, uint32(len(t.Partitions)))
-		for _, p := range t.Partitions {
-			dst = binary.LittleEndian.AppendUint32(dst, p.Number)
-			dst = binary.LittleEndian.AppendUint64(dst, p.First)
-			dst = binary.LittleEndian.AppendUint64(dst, p.End)
-			dst = binary.LittleEndian.AppendUint64(dst, p.Bytes)
-		}
-		dst = binary.LittleEndian.AppendUint32(dst, uint32(len(t.Settings)))
-		for _, s := range t.Settings {
-			dst = appendBytes(dst, []byte(truncateText(s.Name, MaxSettingText)))
-			dst = appendBytes(dst, []byte(truncateText(s.Value, MaxSettingText)))
-			dst = appendBool(dst, s.Own)
-		}
-	}
-	return setLength(dst, start)
-}
+// AppendTo appends the frame to dst and returns the longer slice. The topics must fit in a frame.
+func (m TopicsResponse) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
 // AppendTo appends the frame to dst and returns the longer slice.
-func (m TrimRequest) AppendTo(dst []byte) []byte {
-	dst = binary.LittleEndian.AppendUint32(appendHeader(dst, TypeTrimRequest, 4+4+offsetSize), uint32(m.Log))
-	dst = binary.LittleEndian.AppendUint32(dst, m.Partition)
-	return binary.LittleEndian.AppendUint64(dst, m.Before)
-}
+func (m TrimRequest) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
 // AppendTo appends the frame to dst and returns the longer slice.
-func (m TrimResponse) AppendTo(dst []byte) []byte {
-	return binary.LittleEndian.AppendUint64(appendHeader(dst, TypeTrimResponse, offsetSize), m.First)
-}
-
-// setLength sets the length field of the frame that starts at start and ends with dst.
-func setLength(dst []byte, start int) []byte {
-	binary.LittleEndian.PutUint32(dst[start:], uint32(len(dst)-start-HeaderSize))
-	return dst
-}
-
-// appendPartError appends an error that concerns only a part of a request; nil means that the part succeeded.
-func appendPartError(dst []byte, e *Error) []byte {
-	if e == nil {
-		return binary.LittleEndian.AppendUint32(append(dst, 0), ^uint32(0))
-	}
-	return appendBytes(append(dst, byte(e.Code)), []byte(truncateText(e.Message, MaxPartMessage)))
-}
+func (m TrimResponse) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
 // partMessageLen returns the encoded length of the message of e, which may be nil.
 func partMessageLen(e *Error) int {
@@ -247,113 +160,66 @@ func partMessageLen(e *Error) int {
 	return len(truncateText(e.Message, MaxPartMessage))
 }
 
-// ParseTopicChangeRequest parses the payload of a frame of [TypeTopicChangeRequest]. The error is a [*MalformedError].
-func ParseTopicChangeRequest(payload []byte) (TopicChangeRequest, error) {
-	p := parser{t: TypeTopicChangeRequest, b: payload}
-	m := TopicChangeRequest{Log: LogID(p.uint32("log"))}
-	m.Changes = make([]TopicChange, p.count("changes", 1, MaxTopics, topicChangeFixed))
-	for i := range m.Changes {
-		c := TopicChange{Op: TopicOp(p.uint8("operation")), Partitions: p.uint32("number of partitions"), Name: p.text("name", MaxTopicName)}
-		c.Settings = p.settingChanges()
-		switch {
-		case c.Op < CreateTopic || c.Op > AlterTopic:
-			p.fail(fmt.Sprintf("operation is %d: must be 1 to 4", c.Op))
-		case c.Partitions != 0 && (c.Op == DeleteTopic || c.Op == AlterTopic):
-			p.fail(fmt.Sprintf("number of partitions with operation %d", c.Op))
-		case len(c.Settings) > 0 && (c.Op == DeleteTopic || c.Op == GrowTopic):
-			p.fail(fmt.Sprintf("settings with operation %d", c.Op))
-		}
-		m.Changes[i] = c
+func (c *codec) topicChange(t *TopicChange) {
+	c.uint8((*uint8)(&t.Op), "operation")
+	c.uint32(&t.Partitions, "number of partitions")
+	c.truncated(&t.Name, "name", MaxTopicName)
+	for i := range list(c, &t.Settings, "settings", 0, MaxSettings, settingChangeFixed) {
+		c.settingChange(&t.Settings[i])
 	}
-	return m, p.end()
+	switch {
+	case t.Op < CreateTopic || t.Op > AlterTopic:
+		c.fail(fmt.Sprintf("operation is %d: must be 1 to 4", t.Op))
+	case t.Partitions != 0 && (t.Op == DeleteTopic || t.Op == AlterTopic):
+		c.fail(fmt.Sprintf("number of partitions with operation %d", t.Op))
+	case len(t.Settings) > 0 && (t.Op == DeleteTopic || t.Op == GrowTopic):
+		c.fail(fmt.Sprintf("settings with operation %d", t.Op))
+	}
 }
 
-// settingChanges parses the settings of a [TopicChange]. It returns nil if there are none.
-func (p *parser) settingChanges() []SettingChange {
-	n := p.count("settings", 0, MaxSettings, settingChangeFixed)
-	if n == 0 {
-		return nil
+func (c *codec) settingChange(s *SettingChange) {
+	c.truncated(&s.Name, "name of the setting", MaxSettingText)
+	var value []byte // null for the default
+	if s.Value != "" {
+		value = []byte(truncateText(s.Value, MaxSettingText))
 	}
-	settings := make([]SettingChange, n)
-	for i := range settings {
-		name, value := p.text("name of the setting", MaxSettingText), p.bytes("value of the setting", MaxSettingText, true)
-		if value != nil && len(value) == 0 {
-			p.fail("value of the setting is empty: the length must be -1 for the default")
-		}
-		settings[i] = SettingChange{name, p.utf8(value, "value of the setting")}
+	c.bytes(&value, "value of the setting", MaxSettingText, true)
+	if value != nil && len(value) == 0 {
+		c.fail("value of the setting is empty: the length must be -1 for the default")
 	}
-	return settings
+	if c.parsing {
+		s.Value = c.utf8(value, "value of the setting")
+	}
 }
 
-// ParseTopicChangeResponse parses the payload of a frame of [TypeTopicChangeResponse]. The error is a
-// [*MalformedError].
-func ParseTopicChangeResponse(payload []byte) (TopicChangeResponse, error) {
-	p := parser{t: TypeTopicChangeResponse, b: payload}
-	m := TopicChangeResponse{make([]*Error, p.count("changes", 1, MaxTopics, partErrorFixed))}
-	for i := range m.Errors {
-		m.Errors[i] = p.partError()
+func (c *codec) topic(t *Topic) {
+	c.truncated(&t.Name, "name", MaxTopicName)
+	for i := range list(c, &t.Partitions, "partitions", 0, MaxFrame, topicPartitionFixed) {
+		c.partition(&t.Partitions[i].Number)
+		c.uint64(&t.Partitions[i].First, "first offset")
+		c.uint64(&t.Partitions[i].End, "end offset")
+		c.uint64(&t.Partitions[i].Bytes, "bytes")
 	}
-	return m, p.end()
+	for i := range list(c, &t.Settings, "settings", 0, MaxFrame, settingFixed) {
+		c.truncated(&t.Settings[i].Name, "name of the setting", MaxSettingText)
+		c.truncated(&t.Settings[i].Value, "value of the setting", MaxSettingText)
+		c.bool(&t.Settings[i].Own, "own")
+	}
 }
 
-// ParseTopicsRequest parses the payload of a frame of [TypeTopicsRequest]. The error is a [*MalformedError].
-func ParseTopicsRequest(payload []byte) (TopicsRequest, error) {
-	p := parser{t: TypeTopicsRequest, b: payload}
-	m := TopicsRequest{Log: LogID(p.uint32("log")), Usage: p.bool("usage")}
-	m.Names = make([]string, p.count("names", 0, MaxTopics, lengthSize))
-	for i := range m.Names {
-		m.Names[i] = p.text("name", MaxTopicName)
+// partError is for an error that concerns only a part of a request; nil means that the part succeeded.
+func (c *codec) partError(v **Error) {
+	var code Code
+	var message []byte // null without an error
+	if e := *v; e != nil {
+		code, message = e.Code, []byte(truncateText(e.Message, MaxPartMessage))
 	}
-	if m.After = p.text("after", MaxTopicName); m.After != "" && len(m.Names) > 0 {
-		p.fail("names together with a name to start after")
+	c.uint8((*uint8)(&code), "code")
+	c.bytes(&message, "message", MaxPartMessage, true)
+	if message == nil && code != 0 {
+		c.fail(fmt.Sprintf("%s without a message", code))
 	}
-	return m, p.end()
-}
-
-// ParseTopicsResponse parses the payload of a frame of [TypeTopicsResponse]. The error is a [*MalformedError].
-func ParseTopicsResponse(payload []byte) (TopicsResponse, error) {
-	p := parser{t: TypeTopicsResponse, b: payload}
-	m := TopicsResponse{More: p.bool("more")}
-	m.Topics = make([]Topic, p.count("topics", 0, MaxFrame, topicFixed))
-	for i := range m.Topics {
-		t := &m.Topics[i]
-		t.Name = p.text("name", MaxTopicName)
-		t.Partitions = make([]TopicPartition, p.count("partitions", 0, MaxFrame, topicPartitionFixed))
-		for j := range t.Partitions {
-			t.Partitions[j] = TopicPartition{Number: p.partition(), First: p.uint64("first offset"), End: p.uint64("end offset"), Bytes: p.uint64("bytes")}
-		}
-		if n := p.count("settings", 0, MaxFrame, settingFixed); n > 0 {
-			t.Settings = make([]Setting, n)
-		}
-		for j := range t.Settings {
-			t.Settings[j] = Setting{p.text("name of the setting", MaxSettingText), p.text("value of the setting", MaxSettingText), p.bool("own")}
-		}
+	if c.parsing && message != nil {
+		*v = &Error{Code: code, Message: c.utf8(message, "message")}
 	}
-	return m, p.end()
-}
-
-// ParseTrimRequest parses the payload of a frame of [TypeTrimRequest]. The error is a [*MalformedError].
-func ParseTrimRequest(payload []byte) (TrimRequest, error) {
-	p := parser{t: TypeTrimRequest, b: payload}
-	m := TrimRequest{Log: LogID(p.uint32("log")), Partition: p.partition(), Before: p.uint64("before")}
-	return m, p.end()
-}
-
-// ParseTrimResponse parses the payload of a frame of [TypeTrimResponse]. The error is a [*MalformedError].
-func ParseTrimResponse(payload []byte) (TrimResponse, error) {
-	offset, err := parseOffset(TypeTrimResponse, payload)
-	return TrimResponse{offset}, err
-}
-
-// partError parses an error that concerns only a part of a request. It returns nil if the part succeeded.
-func (p *parser) partError() *Error {
-	code := Code(p.uint8("code"))
-	message := p.bytes("message", MaxPartMessage, true)
-	if message != nil {
-		return &Error{Code: code, Message: p.utf8(message, "message")}
-	}
-	if code != 0 {
-		p.fail(fmt.Sprintf("%s without a message", code))
-	}
-	return nil
 }

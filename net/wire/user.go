@@ -2,7 +2,6 @@ package wire
 
 import (
 	"crypto/sha256"
-	"encoding/binary"
 	"fmt"
 
 	"github.com/zue-log/zue/net/scram"
@@ -106,118 +105,52 @@ type UsersRequest struct{}
 // UsersResponse has all users for an administrator, sorted by name. Other users get only themselves.
 type UsersResponse struct{ Users []User }
 
-func appendFrame(dst []byte, t Type, payload []byte) []byte {
-	return append(appendHeader(dst, t, len(payload)), payload...)
-}
+// AppendTo appends the frame to dst and returns the longer slice.
+func (m LoginRequest) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
 // AppendTo appends the frame to dst and returns the longer slice.
-func (m LoginRequest) AppendTo(dst []byte) []byte {
-	return appendFrame(dst, TypeLoginRequest, appendBytes(nil, []byte(m.Message)))
-}
+func (m LoginResponse) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
 // AppendTo appends the frame to dst and returns the longer slice.
-func (m LoginResponse) AppendTo(dst []byte) []byte {
-	return appendFrame(dst, TypeLoginResponse, appendBytes(nil, []byte(m.Message)))
-}
+func (m UserChangeRequest) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
 // AppendTo appends the frame to dst and returns the longer slice.
-func (m UserChangeRequest) AppendTo(dst []byte) []byte {
-	b := appendBytes([]byte{byte(m.Op)}, []byte(m.Name))
-	switch c := &m.Credential; m.Op {
+func (m UserChangeResponse) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
+
+// AppendTo appends the frame to dst and returns the longer slice.
+func (m UsersRequest) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
+
+// AppendTo appends the frame to dst and returns the longer slice.
+func (m UsersResponse) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
+
+func (c *codec) userChange(m *UserChangeRequest) {
+	c.uint8((*uint8)(&m.Op), "operation")
+	c.text(&m.Name, "name", MaxUserName)
+	switch m.Op {
 	case UserAdd, UserPassword:
-		b = append(binary.LittleEndian.AppendUint32(b, c.Iterations), c.Salt[:]...)
-		b = append(append(b, c.StoredKey[:]...), c.ServerKey[:]...)
+		c.uint32(&m.Credential.Iterations, "iterations")
+		c.array(m.Credential.Salt[:], "credential")
+		c.array(m.Credential.StoredKey[:], "credential")
+		c.array(m.Credential.ServerKey[:], "credential")
 	case UserGrant, UserRevoke:
-		b = m.Grant.appendTo(b)
-	}
-	return appendFrame(dst, TypeUserChangeRequest, b)
-}
-
-func (g Grant) appendTo(dst []byte) []byte {
-	return appendBytes(append(dst, byte(g.Right)), []byte(g.Pattern))
-}
-
-// AppendTo appends the frame to dst and returns the longer slice.
-func (UserChangeResponse) AppendTo(dst []byte) []byte {
-	return appendHeader(dst, TypeUserChangeResponse, 0)
-}
-
-// AppendTo appends the frame to dst and returns the longer slice.
-func (UsersRequest) AppendTo(dst []byte) []byte { return appendHeader(dst, TypeUsersRequest, 0) }
-
-// AppendTo appends the frame to dst and returns the longer slice.
-func (m UsersResponse) AppendTo(dst []byte) []byte {
-	b := binary.LittleEndian.AppendUint32(nil, uint32(len(m.Users)))
-	for _, u := range m.Users {
-		b = binary.LittleEndian.AppendUint32(appendBytes(b, []byte(u.Name)), uint32(len(u.Grants)))
-		for _, g := range u.Grants {
-			b = g.appendTo(b)
-		}
-	}
-	return appendFrame(dst, TypeUsersResponse, b)
-}
-
-// ParseLoginRequest parses the payload of a frame of [TypeLoginRequest]. The error is a [*MalformedError].
-func ParseLoginRequest(payload []byte) (LoginRequest, error) {
-	p := parser{t: TypeLoginRequest, b: payload}
-	m := LoginRequest{p.text("message", MaxLoginMessage)}
-	return m, p.end()
-}
-
-// ParseLoginResponse parses the payload of a frame of [TypeLoginResponse]. The error is a [*MalformedError].
-func ParseLoginResponse(payload []byte) (LoginResponse, error) {
-	p := parser{t: TypeLoginResponse, b: payload}
-	m := LoginResponse{p.text("message", MaxLoginMessage)}
-	return m, p.end()
-}
-
-// ParseUserChangeRequest parses the payload of a frame of [TypeUserChangeRequest]. The error is a [*MalformedError].
-func ParseUserChangeRequest(payload []byte) (UserChangeRequest, error) {
-	p := parser{t: TypeUserChangeRequest, b: payload}
-	m := UserChangeRequest{Op: UserOp(p.uint8("operation")), Name: p.text("name", MaxUserName)}
-	switch c := &m.Credential; m.Op {
-	case UserAdd, UserPassword:
-		c.Iterations = p.uint32("iterations")
-		for _, field := range [][]byte{c.Salt[:], c.StoredKey[:], c.ServerKey[:]} {
-			copy(field, p.take(len(field), "credential"))
-		}
-	case UserGrant, UserRevoke:
-		m.Grant = p.grant()
+		c.grant(&m.Grant)
 	case UserDelete:
 	default:
-		p.fail(fmt.Sprintf("operation %d: must be %d to %d", m.Op, UserAdd, UserRevoke))
+		c.fail(fmt.Sprintf("operation %d: must be %d to %d", m.Op, UserAdd, UserRevoke))
 	}
-	return m, p.end()
 }
 
-func (p *parser) grant() Grant {
-	g := Grant{Right(p.uint8("right")), p.text("pattern", MaxPattern)}
+func (c *codec) user(u *User) {
+	c.text(&u.Name, "name", MaxUserName)
+	for i := range list(c, &u.Grants, "grants", 0, MaxGrants, 1+lengthSize) {
+		c.grant(&u.Grants[i])
+	}
+}
+
+func (c *codec) grant(g *Grant) {
+	c.uint8((*uint8)(&g.Right), "right")
+	c.text(&g.Pattern, "pattern", MaxPattern)
 	if g.Right < RightDescribe || g.Right > RightAdmin {
-		p.fail(fmt.Sprintf("right %d: must be %d to %d", g.Right, RightDescribe, RightAdmin))
+		c.fail(fmt.Sprintf("right %d: must be %d to %d", g.Right, RightDescribe, RightAdmin))
 	}
-	return g
-}
-
-// ParseUserChangeResponse parses the payload of a frame of [TypeUserChangeResponse]. The error is a [*MalformedError].
-func ParseUserChangeResponse(payload []byte) (UserChangeResponse, error) {
-	return UserChangeResponse{}, checkEnd(TypeUserChangeResponse, payload)
-}
-
-// ParseUsersRequest parses the payload of a frame of [TypeUsersRequest]. The error is a [*MalformedError].
-func ParseUsersRequest(payload []byte) (UsersRequest, error) {
-	return UsersRequest{}, checkEnd(TypeUsersRequest, payload)
-}
-
-// ParseUsersResponse parses the payload of a frame of [TypeUsersResponse]. The error is a [*MalformedError].
-func ParseUsersResponse(payload []byte) (UsersResponse, error) {
-	p := parser{t: TypeUsersResponse, b: payload}
-	m := UsersResponse{make([]User, p.count("users", 0, MaxUsers, lengthSize+countSize))}
-	for i := range m.Users {
-		u := &m.Users[i]
-		u.Name = p.text("name", MaxUserName)
-		for range p.count("grants", 0, MaxGrants, 1+lengthSize) {
-			u.Grants = append(u.Grants, p.grant())
-		}
-	}
-	return m, p.end()
 }

@@ -70,7 +70,7 @@ func (d *door) from(c net.Conn) (k *link, first []byte, err error) {
 		return nil, nil, err
 	}
 	if size > 0 && wire.Type(first[wire.HeaderSize]) == wire.TypePeerHello {
-		if hello, err := wire.ParsePeerHello(first[wire.HeaderSize+1:]); err == nil && d.links[int(hello.From)] != nil {
+		if hello, err := wire.Parse[wire.PeerHello](first[wire.HeaderSize+1:]); err == nil && d.links[int(hello.From)] != nil {
 			return d.links[int(hello.From)], first, nil
 		}
 	}

@@ -107,7 +107,7 @@ func (c *Cluster) notLeader() *Action {
 }
 
 func (c *Cluster) transfer(f wire.Frame) *Action {
-	m, err := wire.ParseTransferRequest(f.Payload)
+	m, err := wire.Parse[wire.TransferRequest](f.Payload)
 	if err != nil || int(m.Node) > len(c.Nodes) {
 		return Refuse(wire.CodeChangeRefused, fmt.Sprintf("node %d is no voter that is in sync", m.Node))
 	}
@@ -119,7 +119,7 @@ func (c *Cluster) transfer(f wire.Frame) *Action {
 }
 
 func (c *Cluster) remove(f wire.Frame) *Action {
-	m, err := wire.ParseRemoveRequest(f.Payload)
+	m, err := wire.Parse[wire.RemoveRequest](f.Payload)
 	if err != nil {
 		return Refuse(wire.CodeInvalidMessage, err.Error())
 	}

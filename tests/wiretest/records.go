@@ -30,7 +30,7 @@ func (s *Server) RecordsOf(topic string, partition int) (records []Record) {
 	defer conn.Close()
 	payload, err := wire.Exchange(conn, wire.TopicsRequest{Usage: true, Names: []string{topic}}.AppendTo(nil), wire.TypeTopicsResponse)
 	require.NoError(s.t, err)
-	found, err := wire.ParseTopicsResponse(payload)
+	found, err := wire.Parse[wire.TopicsResponse](payload)
 	require.NoError(s.t, err)
 	p := found.Topics[0].Partitions[partition]
 	var reads []byte
@@ -43,7 +43,7 @@ func (s *Server) RecordsOf(topic string, partition int) (records []Record) {
 		f, err := responses.Read()
 		require.NoError(s.t, err)
 		require.Equal(s.t, wire.TypeReadResponse, f.Type)
-		r, err := wire.ParseReadResponse(bytes.Clone(f.Payload))
+		r, err := wire.Parse[wire.ReadResponse](bytes.Clone(f.Payload))
 		require.NoError(s.t, err)
 		records = append(records, Record{r.Key, r.Value})
 	}

@@ -224,7 +224,7 @@ func Parse(b []byte) (*Table, error) {
 		}
 		var m wire.UserChangeRequest
 		if err == nil {
-			m, err = wire.ParseUserChangeRequest(f.Payload)
+			m, err = wire.Parse[wire.UserChangeRequest](f.Payload)
 		}
 		if err == nil {
 			err = t.apply(m)

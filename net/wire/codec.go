@@ -1,0 +1,199 @@
+package wire
+
+import (
+	"encoding/binary"
+	"fmt"
+	"unicode/utf8"
+)
+
+// Parse parses the payload of a frame that has a message of type M. The byte slices in the message are parts of payload,
+// and their contents are not checked. Empty lists are nil. The error is a [*MalformedError].
+func Parse[M any](payload []byte) (m M, err error) {
+	c := codec{parsing: true, b: payload}
+	c.message(&m)
+	if len(c.b) > 0 {
+		c.fail(fmt.Sprintf("%d bytes too many", len(c.b)))
+	}
+	return m, c.err
+}
+
+// appendFrame appends the frame of the message that m points to.
+func appendFrame(dst []byte, m any) []byte {
+	c := codec{b: appendHeader(dst, 0, 0)}
+	c.message(m)
+	appendHeader(c.b[:len(dst)], c.t, len(c.b)-len(dst)-HeaderSize-typeSize) // type and length are known only now
+	return c.b
+}
+
+// codec encodes or parses the fields of a payload, in order. Its methods take a pointer to a field, and the field's name for
+// errors. They append the field to b, or set it from the start of b.
+type codec struct {
+	parsing bool
+	t       Type
+	b       []byte // the encoded bytes, or the rest of the payload
+	err     error  // the first error of parsing; all later fields stay zero
+}
+
+// fail rejects the payload that is being parsed. Encoding checks nothing.
+func (c *codec) fail(reason string) {
+	if c.parsing && c.err == nil {
+		c.b, c.err = nil, &MalformedError{Type: c.t, Reason: reason}
+	}
+}
+
+// take returns the next n bytes of the payload, or nil if there are fewer.
+func (c *codec) take(n int, field string) []byte {
+	if len(c.b) < n {
+		c.fail("payload ends in the " + field)
+		return nil
+	}
+	b := c.b[:n:n]
+	c.b = c.b[n:]
+	return b
+}
+
+func (c *codec) uint8(v *uint8, field string) {
+	if !c.parsing {
+		c.b = append(c.b, *v)
+	} else if b := c.take(1, field); b != nil {
+		*v = b[0]
+	}
+}
+
+func (c *codec) uint16(v *uint16, field string) {
+	if !c.parsing {
+		c.b = binary.LittleEndian.AppendUint16(c.b, *v)
+	} else if b := c.take(2, field); b != nil {
+		*v = binary.LittleEndian.Uint16(b)
+	}
+}
+
+func (c *codec) uint32(v *uint32, field string) {
+	if !c.parsing {
+		c.b = binary.LittleEndian.AppendUint32(c.b, *v)
+	} else if b := c.take(4, field); b != nil {
+		*v = binary.LittleEndian.Uint32(b)
+	}
+}
+
+func (c *codec) uint64(v *uint64, field string) {
+	if !c.parsing {
+		c.b = binary.LittleEndian.AppendUint64(c.b, *v)
+	} else if b := c.take(8, field); b != nil {
+		*v = binary.LittleEndian.Uint64(b)
+	}
+}
+
+func (c *codec) int64(v *int64, field string) {
+	if !c.parsing {
+		c.b = binary.LittleEndian.AppendUint64(c.b, uint64(*v))
+	} else if b := c.take(8, field); b != nil {
+		*v = int64(binary.LittleEndian.Uint64(b))
+	}
+}
+
+func (c *codec) bool(v *bool, field string) {
+	var n uint8
+	if *v {
+		n = 1
+	}
+	c.uint8(&n, field)
+	if n > 1 {
+		c.fail(fmt.Sprintf("%s is %d: must be 0 or 1", field, n))
+	}
+	if c.parsing {
+		*v = n == 1
+	}
+}
+
+// array is for len(v) bytes without a length field.
+func (c *codec) array(v []byte, field string) {
+	if c.parsing {
+		copy(v, c.take(len(v), field))
+	} else {
+		c.b = append(c.b, v...)
+	}
+}
+
+// bytes is for an i32 length, at most limit, and the bytes after it. If nullable is set, nil has the length -1.
+func (c *codec) bytes(v *[]byte, field string, limit int, nullable bool) {
+	switch {
+	case c.parsing:
+		*v = c.takeBytes(field, limit, nullable)
+	case *v == nil && nullable:
+		c.b = binary.LittleEndian.AppendUint32(c.b, ^uint32(0))
+	default:
+		c.b = appendBytes(c.b, *v)
+	}
+}
+
+// takeBytes parses what bytes describes. Without an error, the result is nil only if the length is -1.
+func (c *codec) takeBytes(field string, limit int, nullable bool) []byte {
+	if len(c.b) < lengthSize {
+		c.fail("payload ends in the length of the " + field)
+		return nil
+	}
+	n := int(int32(binary.LittleEndian.Uint32(c.b)))
+	c.b = c.b[lengthSize:]
+	switch {
+	case n == -1 && nullable:
+	case n < 0:
+		c.fail(fmt.Sprintf("%s of length %d", field, n))
+	case n > len(c.b):
+		c.fail(fmt.Sprintf("%s of length %d, but %d bytes follow", field, n, len(c.b)))
+	case n > limit:
+		c.fail(fmt.Sprintf("%s of length %d: must be at most %d", field, n, limit))
+	default:
+		return c.take(n, field)
+	}
+	return nil
+}
+
+// text is like bytes, but requires UTF-8.
+func (c *codec) text(v *string, field string, limit int) {
+	if c.parsing {
+		*v = c.utf8(c.takeBytes(field, limit, false), field)
+	} else {
+		c.b = appendBytes(c.b, *v)
+	}
+}
+
+// truncated is like text, but encoding replaces invalid UTF-8 and truncates the text to limit.
+func (c *codec) truncated(v *string, field string, limit int) {
+	if c.parsing {
+		c.text(v, field, limit)
+	} else {
+		c.b = appendBytes(c.b, truncateText(*v, limit))
+	}
+}
+
+func (c *codec) utf8(b []byte, field string) string {
+	if !utf8.Valid(b) {
+		c.fail(field + " is not UTF-8")
+	}
+	return string(b)
+}
+
+// list is for the number of elements of a list, which must be between least and most. It returns the list, and the caller
+// goes on with its elements. Each element has at least size bytes, which bounds the memory that parsing allocates.
+func list[E any](c *codec, v *[]E, field string, least, most, size int) []E {
+	count := uint32(len(*v))
+	if c.parsing && len(c.b) < countSize {
+		c.fail("payload ends in the number of " + field)
+	}
+	c.uint32(&count, field)
+	switch n := int64(count); {
+	case !c.parsing:
+	case n < int64(least) || n > int64(most):
+		c.fail(fmt.Sprintf("%d %s: must be %d to %d", n, field, least, most))
+	case n > int64(len(c.b)/size):
+		c.fail(fmt.Sprintf("%d %s, but %d bytes follow", n, field, len(c.b)))
+	case n > 0:
+		*v = make([]E, n)
+	}
+	return *v
+}
+
+func appendBytes[B []byte | string](dst []byte, b B) []byte {
+	return append(binary.LittleEndian.AppendUint32(dst, uint32(len(b))), b...)
+}

@@ -1,0 +1,291 @@
+package wire
+
+import (
+	"fmt"
+	"math"
+	"strings"
+)
+
+// message encodes or parses the message that m points to. It has the type and the fields of each message, as in
+// PROTOCOL.md. With a method for each message, called through an interface, m and c would be allocated on the heap.
+func (c *codec) message(m any) {
+	switch m := m.(type) {
+	case *AppendRequest:
+		c.t = TypeAppendRequest
+		c.bytes(&m.Key, "key", math.MaxInt32, true)
+		c.bytes(&m.Value, "value", math.MaxInt32, false)
+	case *AppendResponse:
+		c.t = TypeAppendResponse
+		c.uint64(&m.Offset, "offset")
+	case *ReadRequest:
+		c.t = TypeReadRequest
+		c.uint64(&m.Offset, "offset")
+	case *ReadResponse:
+		c.t = TypeReadResponse
+		c.bytes(&m.Key, "key", math.MaxInt32, true)
+		c.bytes(&m.Value, "value", math.MaxInt32, false)
+	case *Error:
+		c.t = TypeError
+		c.uint8((*uint8)(&m.Code), "code")
+		if c.parsing { // the client needs the code even if the message is not UTF-8
+			m.Message = strings.ToValidUTF8(string(c.takeBytes("message", math.MaxInt32, false)), "\uFFFD")
+		} else {
+			c.truncated(&m.Message, "message", MaxErrorMessage)
+		}
+	case *Refusal:
+		c.t = TypeRefusal
+		c.uint8((*uint8)(&m.Code), "code")
+		c.truncated(&m.Leader, "leader", MaxName)
+		c.truncated(&m.Message, "message", maxRefusalMessage)
+
+	case *PartitionAppendRequest:
+		c.t = TypePartitionAppendRequest
+		c.log(&m.Log)
+		c.partition(&m.Partition)
+		c.bytes(&m.Key, "key", MaxRecord, true)
+		c.bytes(&m.Value, "value", MaxRecord, false)
+		if n := len(m.Key) + len(m.Value); n > MaxRecord {
+			c.fail(fmt.Sprintf("record of %d bytes: must have at most %d", n, MaxRecord))
+		}
+	case *PartitionReadRequest:
+		c.t = TypePartitionReadRequest
+		c.log(&m.Log)
+		c.partition(&m.Partition)
+		c.uint64(&m.Offset, "offset")
+	case *BatchAppendRequest:
+		c.t = TypeBatchAppendRequest
+		c.log(&m.Log)
+		for i := range list(c, &m.Batches, "batches", 1, MaxAppendBatches, appendBatchFixed) {
+			c.appendBatch(&m.Batches[i])
+		}
+		if n := m.bodies(); n > MaxBatchBody {
+			c.fail(fmt.Sprintf("bodies of %d bytes: must have at most %d", n, MaxBatchBody))
+		}
+	case *BatchAppendResponse:
+		c.t = TypeBatchAppendResponse
+		c.uint64(&m.Term, "term")
+		c.uint32(&m.Copies, "copies")
+		for i := range list(c, &m.Batches, "batches", 1, MaxAppendBatches, appendedBatchFixed) {
+			c.uint64(&m.Batches[i].First, "first offset")
+			c.uint32(&m.Batches[i].Count, "count")
+			c.bool(&m.Batches[i].Duplicate, "duplicate")
+		}
+	case *FetchRequest:
+		c.t = TypeFetchRequest
+		c.log(&m.Log)
+		c.uint32(&m.MaxBytes, "max bytes")
+		c.uint32(&m.MinBytes, "min bytes")
+		c.uint32(&m.WaitMillis, "wait")
+		for i := range list(c, &m.Partitions, "partitions", 1, MaxFetchPartitions, fetchPartitionFixed) {
+			c.uint32(&m.Partitions[i].Partition, "partition")
+			c.uint64(&m.Partitions[i].Offset, "offset")
+			if m.Partitions[i].Partition == WholeLog && len(m.Partitions) > 1 {
+				c.fail("the whole log together with partitions")
+			}
+		}
+	case *FetchResponse:
+		c.t = TypeFetchResponse
+		for i := range list(c, &m.Partitions, "partitions", 1, MaxFetchPartitions, fetchedFixed) {
+			c.fetchedHeader(&m.Partitions[i])
+			c.bytes(&m.Partitions[i].Data, "data", MaxFetchData, false)
+		}
+
+	case *HelloRequest:
+		c.t = TypeHelloRequest
+		c.uint32(&m.Version, "version")
+		c.uint64((*uint64)(&m.Features), "features")
+		c.truncated(&m.Client, "client", MaxName)
+		c.bytes(&m.Credentials, "credentials", MaxCredentials, true)
+	case *HelloResponse:
+		c.t = TypeHelloResponse
+		c.uint32(&m.Version, "version")
+		c.uint64((*uint64)(&m.Features), "features")
+		c.truncated(&m.Server, "server", MaxName)
+		c.uint32(&m.MaxFrame, "maximum frame")
+	case *OffsetForTimeRequest:
+		c.t = TypeOffsetForTimeRequest
+		c.log(&m.Log)
+		c.uint32(&m.Partition, "partition")
+		c.int64(&m.Timestamp, "timestamp")
+	case *OffsetForTimeResponse:
+		c.t = TypeOffsetForTimeResponse
+		c.uint64(&m.Offset, "offset")
+	case *StatusRequest:
+		c.t = TypeStatusRequest
+		c.log(&m.Log)
+	case *StatusResponse:
+		c.t = TypeStatusResponse
+		c.bytes(&m.JSON, "status", MaxFrame, false)
+	case *BarrierRequest:
+		c.t = TypeBarrierRequest
+		c.log(&m.Log)
+		c.uint32(&m.Partition, "partition")
+	case *BarrierResponse:
+		c.t = TypeBarrierResponse
+		c.uint64(&m.End, "offset")
+	case *ProducerRequest:
+		c.t = TypeProducerRequest
+		c.log(&m.Log)
+	case *ProducerResponse:
+		c.t = TypeProducerResponse
+		c.int64(&m.ID, "id")
+		c.uint16(&m.Epoch, "epoch")
+
+	case *TransferRequest:
+		c.t = TypeTransferRequest
+		c.log(&m.Log)
+		c.uint16(&m.Node, "node")
+	case *TransferResponse:
+		c.t = TypeTransferResponse
+		c.uint16(&m.Node, "node")
+	case *ChainRequest:
+		c.t = TypeChainRequest
+		c.log(&m.Log)
+		c.uint64(&m.Offset, "offset")
+	case *ChainResponse:
+		c.t = TypeChainResponse
+		c.uint64(&m.Index, "index")
+		c.uint64(&m.Term, "term")
+		c.uint64(&m.First, "first offset")
+		c.uint64(&m.Next, "next offset")
+		c.uint64(&m.Chain, "chain")
+	case *RemoveRequest:
+		c.t = TypeRemoveRequest
+		c.log(&m.Log)
+		for i := range list(c, &m.Nodes, "nodes", 1, MaxNodes, 2) {
+			c.uint16(&m.Nodes[i], "node")
+		}
+	case *RemoveResponse:
+		c.t = TypeRemoveResponse
+	case *AddNodeRequest:
+		c.t = TypeAddNodeRequest
+		c.log(&m.Log)
+		c.uint16(&m.Node, "node")
+		c.text(&m.Address, "address", MaxAddress)
+		c.text(&m.Leader, "leader's address", MaxAddress)
+	case *AddNodeResponse:
+		c.t = TypeAddNodeResponse
+	case *RaiseLevelRequest:
+		c.t = TypeRaiseLevelRequest
+		c.log(&m.Log)
+		c.uint8(&m.Level, "level")
+	case *RaiseLevelResponse:
+		c.t = TypeRaiseLevelResponse
+
+	case *TopicChangeRequest:
+		c.t = TypeTopicChangeRequest
+		c.log(&m.Log)
+		for i := range list(c, &m.Changes, "changes", 1, MaxTopics, topicChangeFixed) {
+			c.topicChange(&m.Changes[i])
+		}
+	case *TopicChangeResponse:
+		c.t = TypeTopicChangeResponse
+		for i := range list(c, &m.Errors, "changes", 1, MaxTopics, partErrorFixed) {
+			c.partError(&m.Errors[i])
+		}
+	case *TopicsRequest:
+		c.t = TypeTopicsRequest
+		c.log(&m.Log)
+		c.bool(&m.Usage, "usage")
+		for i := range list(c, &m.Names, "names", 0, MaxTopics, lengthSize) {
+			c.truncated(&m.Names[i], "name", MaxTopicName)
+		}
+		c.truncated(&m.After, "after", MaxTopicName)
+		if m.After != "" && len(m.Names) > 0 {
+			c.fail("names together with a name to start after")
+		}
+	case *TopicsResponse:
+		c.t = TypeTopicsResponse
+		c.bool(&m.More, "more")
+		for i := range list(c, &m.Topics, "topics", 0, MaxFrame, topicFixed) {
+			c.topic(&m.Topics[i])
+		}
+	case *TrimRequest:
+		c.t = TypeTrimRequest
+		c.log(&m.Log)
+		c.partition(&m.Partition)
+		c.uint64(&m.Before, "before")
+	case *TrimResponse:
+		c.t = TypeTrimResponse
+		c.uint64(&m.First, "offset")
+
+	case *SnapshotRequest:
+		c.t = TypeSnapshotRequest
+		c.log(&m.Log)
+	case *SnapshotResponse:
+		c.t = TypeSnapshotResponse
+		c.uint64(&m.End, "end offset")
+		for i := range list(c, &m.Files, "files", 1, MaxSnapshotFiles, snapshotFileFixed) {
+			c.text(&m.Files[i].Name, "name", MaxSnapshotName)
+			c.uint64(&m.Files[i].Size, "size")
+			c.uint64(&m.Files[i].ID, "id")
+		}
+	case *SnapshotReadRequest:
+		c.t = TypeSnapshotReadRequest
+		c.log(&m.Log)
+		c.uint32(&m.File, "file")
+		c.uint64(&m.Offset, "offset")
+		c.uint32(&m.Length, "length")
+		if m.Length > MaxSnapshotRead {
+			c.fail(fmt.Sprintf("length %d: must be at most %d", m.Length, MaxSnapshotRead))
+		}
+	case *SnapshotReadResponse: // only for parsing: see its AppendTo
+		m.Data = c.take(len(c.b), "data")
+
+	case *LoginRequest:
+		c.t = TypeLoginRequest
+		c.text(&m.Message, "message", MaxLoginMessage)
+	case *LoginResponse:
+		c.t = TypeLoginResponse
+		c.text(&m.Message, "message", MaxLoginMessage)
+	case *UserChangeRequest:
+		c.t = TypeUserChangeRequest
+		c.userChange(m)
+	case *UserChangeResponse:
+		c.t = TypeUserChangeResponse
+	case *UsersRequest:
+		c.t = TypeUsersRequest
+	case *UsersResponse:
+		c.t = TypeUsersResponse
+		for i := range list(c, &m.Users, "users", 0, MaxUsers, lengthSize+countSize) {
+			c.user(&m.Users[i])
+		}
+
+	case *PeerHello:
+		c.t = TypePeerHello
+		c.uint32(&m.Version, "version")
+		c.uint16(&m.From, "sender")
+		c.uint16(&m.To, "recipient")
+		c.uint8((*uint8)(&m.Priority), "priority")
+		if m.Priority >= Priorities {
+			c.fail(fmt.Sprintf("priority is %d: must be 0 or 1", m.Priority))
+		}
+		c.uint64(&m.Cluster, "cluster")
+		c.text(&m.Address, "address", MaxAddress)
+		c.nonce(&m.Nonce)
+	case *PeerChallenge:
+		c.t = TypePeerChallenge
+		c.uint32(&m.Version, "version")
+		c.uint16(&m.Node, "node")
+		c.nonce(&m.Nonce)
+		c.proof(&m.Proof)
+	case *PeerProof:
+		c.t = TypePeerProof
+		c.proof(&m.Proof)
+	case *PeerWelcome:
+		c.t = TypePeerWelcome
+
+	default:
+		panic("wire: the Go type is not a message")
+	}
+}
+
+func (c *codec) log(v *LogID) { c.uint32((*uint32)(v), "log") }
+
+// partition is for the number of a partition, which cannot be [WholeLog].
+func (c *codec) partition(v *uint32) {
+	c.uint32(v, "partition")
+	if *v == WholeLog {
+		c.fail(fmt.Sprintf("partition is %d, which means the whole log", *v))
+	}
+}
