@@ -50,35 +50,3 @@ type call struct {
 	end    uint64 // position of the end of the request in all bytes sent on the connection
 	waiter waiter
 }
-
-// callQueue is a queue of calls, in the order of the requests and responses. It is a ring buffer, so a long pipeline
-// neither moves nor allocates memory.
-type callQueue struct {
-	ring  []call // its length is 0 or a power of two
-	head  int
-	count int
-}
-
-func (q *callQueue) push(c call) {
-	if q.count == len(q.ring) {
-		ring := make([]call, max(16, 2*len(q.ring)))
-		for i := range q.count {
-			ring[i] = q.ring[(q.head+i)&(len(q.ring)-1)]
-		}
-		q.ring, q.head = ring, 0
-	}
-	q.ring[(q.head+q.count)&(len(q.ring)-1)] = c
-	q.count++
-}
-
-// oldest returns the oldest call. The queue must not be empty.
-func (q *callQueue) oldest() *call { return &q.ring[q.head] }
-
-// pop removes the oldest call. The queue must not be empty.
-func (q *callQueue) pop() call {
-	c := q.ring[q.head]
-	q.ring[q.head] = call{} // release the waiter's memory
-	q.head = (q.head + 1) & (len(q.ring) - 1)
-	q.count--
-	return c
-}

@@ -24,15 +24,14 @@ type conn struct {
 	space      chan struct{} // capacity 1: there may be room in the window
 	wake       chan struct{} // capacity 1: there are frames to send
 	down       chan struct{} // closed when err is set
-	finished   chan struct{} // closed when all calls have completed
+	finished   chan struct{} // closed when the sender has ended and all calls have completed
 
 	closing sync.Once
-	tasks   sync.WaitGroup // the sender and the receiver
 
 	mu       sync.Mutex
-	err      error // why the connection was lost; set once
-	retired  bool  // accepts no more requests; ends after the last response
-	queue    callQueue
+	err      error  // why the connection was lost; set once
+	retired  bool   // accepts no more requests; ends after the last response
+	queue    []call // in the order of the requests and responses
 	inFlight int    // bytes of all requests in the queue
 	out      []byte // frames that the sender has not taken yet
 	queued   uint64 // bytes ever added to out
@@ -47,11 +46,6 @@ type conn struct {
 
 	deadline time.Time // for receiving; zero: none
 	reread   bool      // rereadOnce was called after the connection was lost
-
-	// answered has the calls whose responses were received, in order. completed is how many of them have been
-	// completed. Only the receiver uses these fields.
-	answered  []call
-	completed int
 
 	// cluster is the server's view of its cluster shortly after connecting; nil if it is not known.
 	cluster atomic.Pointer[wire.ClusterStatus]
@@ -93,11 +87,8 @@ func newConn(nc net.Conn, address string, opts Options) *conn {
 		finished:   make(chan struct{}),
 	}
 	senderDone := make(chan struct{})
-	c.tasks.Go(func() {
-		defer close(senderDone)
-		c.sendAll()
-	})
-	c.tasks.Go(func() { c.receiveAll(senderDone) })
+	go c.sendAll(senderDone)
+	go c.receiveAll(senderDone)
 	return c
 }
 
@@ -120,14 +111,14 @@ func (c *conn) usable() bool {
 func (c *conn) Close() {
 	c.setLost(ErrClosed)
 	c.disconnect()
-	c.tasks.Wait()
+	<-c.finished
 }
 
 // retire makes the connection reject new requests, and close after the last response. It does not wait for that.
 func (c *conn) retire() {
 	c.mu.Lock()
 	c.retired = true
-	idle := c.queue.count == 0
+	idle := len(c.queue) == 0
 	c.mu.Unlock()
 	if idle {
 		c.setLost(errRetired)
@@ -139,8 +130,7 @@ func (c *conn) retire() {
 // wait. If it returns an error, an *OpError, the request was not submitted, and w is not called.
 //
 // The server processes requests in the order in which they were submitted. w runs in the receiver's goroutine, so it
-// must be quick, and must not wait for another request or for Close. If it calls runtime.Goexit, as t.FailNow does, the
-// connection is lost.
+// must be quick, and must not wait for another request or for Close. It never runs a function of the user.
 func (c *conn) start(ctx context.Context, r *request, w waiter) error {
 	if err := c.submit(ctx, r, w); err != nil {
 		return c.opError(r.subject, ErrNotApplied, err)
@@ -214,9 +204,9 @@ func (c *conn) submit(ctx context.Context, r *request, w waiter) error {
 	q := call{subject: r.subject, want: r.want, size: len(out) - before, waiter: w}
 	c.queued += uint64(q.size)
 	q.end = c.queued
-	c.queue.push(q)
+	c.queue = append(c.queue, q)
 	c.inFlight += q.size
-	if c.queue.count == 1 {
+	if len(c.queue) == 1 {
 		c.expectProgress()
 	}
 	c.startChecks()
@@ -229,10 +219,10 @@ func (c *conn) submit(ctx context.Context, r *request, w waiter) error {
 func (c *conn) hasRoom(size int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.queue.count == 0 {
+	if len(c.queue) == 0 {
 		return true
 	}
-	return c.queue.count < c.opts.MaxInFlight && size <= c.opts.MaxInFlightBytes-c.inFlight
+	return len(c.queue) < c.opts.MaxInFlight && size <= c.opts.MaxInFlightBytes-c.inFlight
 }
 
 // opError returns an *OpError. outcome is used for appends only.

@@ -167,23 +167,3 @@ func TestRequestLargerThanTheWindow(t *testing.T) {
 	close(stop)
 	wg.Wait()
 }
-
-func TestCallQueueKeepsOrder(t *testing.T) {
-	var q callQueue
-	next, want := uint64(0), uint64(0)
-	for round := range 200 {
-		for range round % 37 {
-			q.push(call{subject: subject{offset: next}})
-			next++
-		}
-		for range min(q.count, round%31) {
-			require.Equal(t, want, q.pop().offset)
-			want++
-		}
-	}
-	for q.count > 0 {
-		require.Equal(t, want, q.pop().offset)
-		want++
-	}
-	require.Equal(t, next, want)
-}

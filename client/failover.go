@@ -111,18 +111,18 @@ func (c *conn) startChecks() {
 	if c.onSilence == nil || c.checking {
 		return
 	}
-	c.checking, c.oldest, c.silentFor = true, c.queue.oldest().end, 0
+	c.checking, c.oldest, c.silentFor = true, c.queue[0].end, 0
 	time.AfterFunc(nextCheck(0), c.checkProgress)
 }
 
 // checkProgress checks whether there was a response since the last check.
 func (c *conn) checkProgress() {
 	c.mu.Lock()
-	if c.checking = c.err == nil && c.queue.count > 0; !c.checking {
+	if c.checking = c.err == nil && len(c.queue) > 0; !c.checking {
 		c.mu.Unlock()
 		return
 	}
-	if oldest := c.queue.oldest().end; oldest == c.oldest {
+	if oldest := c.queue[0].end; oldest == c.oldest {
 		c.silentFor += nextCheck(c.silentFor)
 	} else {
 		c.oldest, c.silentFor = oldest, 0

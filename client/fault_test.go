@@ -1,12 +1,9 @@
 package client
 
 import (
-	"bytes"
-	"io"
 	"net"
 	"os"
 	"runtime"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -179,42 +176,6 @@ func TestIdleClientReleasesLargeResponses(t *testing.T) {
 	}
 	require.Less(t, heldMemory(before+large), before+large, "four clients")
 	runtime.KeepAlive(clients)
-}
-
-// If a callback ends the receiver's goroutine, the other calls still complete.
-func TestGoexitInACallback(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		near, far := net.Pipe()
-		c := newConn(near, "pipe", Options{})
-		var errs []error
-		var wg sync.WaitGroup
-		for i := range 6 {
-			wg.Add(1)
-			require.NoError(t, c.AppendAsync(t.Context(), nil, nil, func(_ uint64, err error) {
-				defer wg.Done()
-				errs = append(errs, err)
-				if i != 3 {
-					runtime.Goexit()
-				}
-			}))
-		}
-		requests := make([]byte, 6*wire.AppendRequest{}.Size())
-		_, err := io.ReadFull(far, requests)
-		require.NoError(t, err)
-		_, err = far.Write(bytes.Repeat(wire.AppendResponse{}.AppendTo(nil), 3))
-		require.NoError(t, err)
-		wg.Wait()
-		require.Len(t, errs, 6)
-		require.NoError(t, errs[0])
-		for _, err := range errs[1:] {
-			requireOutcome(t, ErrMaybeApplied, err)
-			require.ErrorContains(t, err, "Goexit")
-		}
-		_, err = c.Append(t.Context(), nil, nil)
-		requireOutcome(t, ErrNotApplied, err)
-		c.Close()
-		require.NoError(t, far.Close())
-	})
 }
 
 func TestDoneAndErr(t *testing.T) {

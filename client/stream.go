@@ -23,7 +23,8 @@ const (
 
 // sendAll is the sender's goroutine. Each write contains all frames that were queued during the last one. It ends when
 // the connection is lost.
-func (c *conn) sendAll() {
+func (c *conn) sendAll(done chan<- struct{}) {
+	defer close(done)
 	var spare []byte
 	for {
 		select {
@@ -60,7 +61,7 @@ func (c *conn) send(frames []byte) error {
 		n, err := c.conn.Write(chunk)
 		c.mu.Lock()
 		c.sent += uint64(n)
-		if c.err == nil && n > 0 && c.queue.count > 0 {
+		if c.err == nil && n > 0 && len(c.queue) > 0 {
 			c.expectProgress()
 		}
 		c.mu.Unlock()
@@ -75,56 +76,19 @@ func (c *conn) send(frames []byte) error {
 	return nil
 }
 
-// errExited is the cause if a callback has ended the receiver's goroutine.
-var errExited = errors.New("a callback has called runtime.Goexit")
-
 // receiveAll is the receiver's goroutine. It completes calls until the connection is lost, and then fails the remaining
 // ones.
 func (c *conn) receiveAll(senderDone <-chan struct{}) {
-	// Deferred, because a callback may call runtime.Goexit, as t.FailNow does. The remaining calls must complete even
-	// then.
 	defer close(c.finished)
-	defer c.tearDown(senderDone)
 	c.setLost(c.receive())
-}
-
-func (c *conn) tearDown(senderDone <-chan struct{}) {
-	if p := recover(); p != nil {
-		panic(p) // without calling the other callbacks, because the program is about to crash
-	}
-	c.setLost(errExited) // has no effect if receive has returned, because receiveAll has set the error then
 	c.disconnect()
 	// The number of sent bytes is final only after the sender has ended.
 	<-senderDone
-	var left callQueue
-	for _, q := range c.answered[c.completed:] {
-		q.end = 0 // a response has arrived, so the request was sent
-		left.push(q)
-	}
 	c.mu.Lock()
-	for c.queue.count > 0 {
-		left.push(c.queue.pop())
-	}
-	c.queue, c.inFlight, c.out = callQueue{}, 0, nil
-	sent, err := c.sent, c.err
+	left, sent, err := c.queue, c.sent, c.err
+	c.queue, c.inFlight, c.out = nil, 0, nil
 	c.mu.Unlock()
-	c.answered, c.completed = nil, 0
-	c.failAll(&left, sent, err)
-}
-
-// failAll fails the remaining calls of a lost connection. sent is the number of bytes that were sent on it. failAll
-// continues if a callback calls runtime.Goexit.
-func (c *conn) failAll(left *callQueue, sent uint64, err error) {
-	defer func() {
-		if p := recover(); p != nil {
-			panic(p) // as in tearDown
-		}
-		if left.count > 0 {
-			c.failAll(left, sent, err)
-		}
-	}()
-	for left.count > 0 {
-		q := left.pop()
+	for _, q := range left {
 		// The server ignores a frame that was not sent completely.
 		outcome := ErrNotApplied
 		if q.end <= sent {
@@ -137,37 +101,23 @@ func (c *conn) failAll(left *callQueue, sent uint64, err error) {
 // receive completes calls until the connection is lost, and returns the cause.
 func (c *conn) receive() error {
 	d := wire.NewDecoder(c.conn, wire.MaxLargeFrame)
-	var frames []wire.Frame
 	for {
-		var lost error
-		for lost == nil {
-			f, ok, err := d.Next()
-			if err != nil {
-				lost = fmt.Errorf("%w: %w", ErrProtocol, err)
+		f, ok, err := d.Next()
+		if err != nil {
+			return fmt.Errorf("%w: %w", ErrProtocol, err)
+		}
+		if !ok {
+			if err := c.fill(d); err != nil {
+				return receiveError(err)
 			}
-			if !ok {
-				break
-			}
-			frames = append(frames, f)
+			continue
 		}
-		c.takeAnswered(len(frames))
-		for i, q := range c.answered {
-			c.completed++ // before the call, because a callback may call runtime.Goexit
-			if err := c.answer(q, frames[i]); err != nil {
-				return err
-			}
+		q, ok := c.takeOldest()
+		if !ok {
+			return unexpected(f)
 		}
-		if lost == nil && len(c.answered) < len(frames) {
-			lost = unexpected(frames[len(c.answered)])
-		}
-		if lost != nil {
-			return lost
-		}
-		clear(c.answered) // release the memory of the callbacks
-		clear(frames)     // release large payloads while the client is idle
-		c.answered, c.completed, frames = c.answered[:0], 0, frames[:0]
-		if err := c.fill(d); err != nil {
-			return receiveError(err)
+		if err := c.answer(q, f); err != nil {
+			return err
 		}
 	}
 }
@@ -179,7 +129,7 @@ func (c *conn) fill(d *wire.Decoder) error {
 	if c.err == nil {
 		c.expectProgress()
 	}
-	retired := c.retired && c.queue.count == 0
+	retired := c.retired && len(c.queue) == 0
 	c.mu.Unlock()
 	if retired {
 		return errRetired
@@ -230,22 +180,20 @@ func parseRefusal(f wire.Frame) (*wire.Error, error) {
 	return nil, nil
 }
 
-// takeAnswered removes the n oldest calls from the queue, and makes room for others. It removes fewer if the server
-// cannot have received that number of complete requests.
-func (c *conn) takeAnswered(n int) {
+// takeOldest removes the oldest call from the queue, and makes room for others. It returns false if there is no call
+// whose request the server can have received completely.
+func (c *conn) takeOldest() (call, bool) {
 	c.mu.Lock()
-	for range n {
-		if c.queue.count == 0 || c.queue.oldest().end > c.offered {
-			break
-		}
-		q := c.queue.pop()
-		c.inFlight -= q.size
-		c.answered = append(c.answered, q)
+	defer c.mu.Unlock()
+	if len(c.queue) == 0 || c.queue[0].end > c.offered {
+		return call{}, false
 	}
-	c.mu.Unlock()
-	if len(c.answered) > 0 {
-		signal(c.space)
-	}
+	q := c.queue[0]
+	c.queue[0] = call{} // release the waiter's memory
+	c.queue = c.queue[1:]
+	c.inFlight -= q.size
+	signal(c.space)
+	return q, true
 }
 
 // answer completes a call with its response. If it returns an error, the following data cannot be trusted.
@@ -309,7 +257,7 @@ func (c *conn) expectProgress() {
 		return
 	}
 	var deadline time.Time
-	if c.queue.count > 0 {
+	if len(c.queue) > 0 {
 		deadline = time.Now().Add(c.opts.StallTimeout)
 	}
 	c.setDeadline(deadline)
