@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -97,10 +98,7 @@ func (c *Client) Close() error {
 	c.mu.Lock()
 	conns := c.conns
 	c.conns, c.idle = nil, nil
-	var producers []*Producer
-	for p := range c.producers {
-		producers = append(producers, p)
-	}
+	producers := slices.Collect(maps.Keys(c.producers))
 	c.mu.Unlock()
 	for _, cn := range conns {
 		cn.Close()
@@ -166,8 +164,7 @@ func (c *Client) giveBack(l *link, due bool) {
 	cn := l.conn
 	l.mu.Unlock()
 	if !keep && cn != nil {
-		cn.setLost(errRetired) // no other request uses it
-		cn.disconnect()
+		cn.abort(errRetired) // no other request uses it
 	}
 }
 
@@ -229,10 +226,10 @@ func after(err, before error) error {
 	return fmt.Errorf("%w; last error: %w", err, before)
 }
 
-// refusedWith returns whether err is a refusal by the server with this code.
-func refusedWith(err error, code wire.Code) bool {
-	var refusal *wire.Error
-	return errors.As(err, &refusal) && refusal.Code == code
+// refusedWith returns whether err is a refusal by the server with one of these codes.
+func refusedWith(err error, codes ...wire.Code) bool {
+	refusal, ok := errors.AsType[*wire.Error](err)
+	return ok && slices.Contains(codes, refusal.Code)
 }
 
 // cause returns the cause of an *OpError, and other errors as they are.
@@ -255,8 +252,7 @@ func (c *Client) worthRetrying(err error) bool {
 	if c.opts.NoRetry || c.closed.Err() != nil || errors.Is(err, ErrMaybeApplied) || errors.Is(err, ErrProtocol) {
 		return false
 	}
-	var refusal *wire.Error
-	if errors.As(err, &refusal) {
+	if refusal, ok := errors.AsType[*wire.Error](err); ok {
 		switch refusal.Code {
 		case wire.CodeNotLeader, wire.CodeInsufficientISR, wire.CodeOverloaded:
 			return true

@@ -74,12 +74,12 @@ func dialConn(ctx context.Context, address string, opts Options) (*conn, error) 
 	return c, nil
 }
 
-// newConn starts the goroutines of a connection. A StallTimeout of 0 means no limit.
+// newConn starts the goroutines of a connection.
 func newConn(nc net.Conn, address string, opts Options) *conn {
 	c := &conn{
 		address:    address,
 		conn:       nc,
-		opts:       opts.withWindow(),
+		opts:       opts.withDefaults(),
 		submitLock: make(chan struct{}, 1),
 		space:      make(chan struct{}, 1),
 		wake:       make(chan struct{}, 1),
@@ -109,8 +109,7 @@ func (c *conn) usable() bool {
 // Close closes the connection. Requests in flight fail with ErrClosed. Close returns when they have completed and both
 // goroutines have ended, so it must not be called from a waiter.
 func (c *conn) Close() {
-	c.setLost(ErrClosed)
-	c.disconnect()
+	c.abort(ErrClosed)
 	<-c.finished
 }
 
@@ -121,8 +120,7 @@ func (c *conn) retire() {
 	idle := len(c.queue) == 0
 	c.mu.Unlock()
 	if idle {
-		c.setLost(errRetired)
-		c.disconnect()
+		c.abort(errRetired)
 	}
 }
 

@@ -128,8 +128,7 @@ func newOpError(s subject, address string, outcome, err error) *OpError {
 	if s.op == OpAppend {
 		e.Outcome = outcome
 	}
-	var refusal *wire.Error
-	if errors.As(err, &refusal) {
+	if refusal, ok := errors.AsType[*wire.Error](err); ok {
 		e.Leader = refusal.Leader
 	}
 	return e
@@ -177,14 +176,10 @@ func (e *OpError) Unwrap() []error {
 	if e.Outcome != nil {
 		tree = append(tree, e.Outcome)
 	}
-	var refusal *wire.Error
-	if !errors.As(e.Err, &refusal) {
-		return tree
-	}
-	switch refusal.Code {
-	case wire.CodeNotLeader, wire.CodeOverloaded:
+	if refusedWith(e.Err, wire.CodeNotLeader, wire.CodeOverloaded) {
 		tree = append(tree, ErrElsewhere)
-	case wire.CodeUnknownTopic:
+	}
+	if refusedWith(e.Err, wire.CodeUnknownTopic) {
 		tree = append(tree, ErrUnknownTopic)
 	}
 	return tree

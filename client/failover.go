@@ -94,8 +94,7 @@ func (c *Client) findNewLeader(old *conn) {
 	}
 	err = fmt.Errorf("no response for %v, and node %d is the new leader", silence, now.Leader)
 	c.lead.leave(old, &OpError{Leader: now.LeaderAddress, Err: err})
-	old.setLost(err)
-	old.disconnect()
+	old.abort(err)
 }
 
 // watch makes the connection call onSilence repeatedly while its requests get no response. The first call comes when

@@ -2,6 +2,7 @@ package client
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"iter"
 	"math"
@@ -114,8 +115,8 @@ func (c *Client) fetchRequest(s subject, o FetchOptions, partitions []wire.Fetch
 	// The server must respond before the connection counts as stalled.
 	wait := max(0, min(o.Wait, c.opts.StallTimeout/2, math.MaxUint32*time.Millisecond))
 	m := wire.FetchRequest{
-		MaxBytes:   clampUint32(orDefault(o.MaxBytes, defaultFetchBytes)),
-		MinBytes:   clampUint32(orDefault(o.MinBytes, 1)),
+		MaxBytes:   clampUint32(cmp.Or(o.MaxBytes, defaultFetchBytes)),
+		MinBytes:   clampUint32(cmp.Or(o.MinBytes, 1)),
 		WaitMillis: uint32(wait.Milliseconds()),
 		Partitions: partitions,
 	}

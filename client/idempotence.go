@@ -43,8 +43,7 @@ func (p *Producer) sign(b *outBatch) error {
 // dropUnknownID makes the producer sign its batches again with a new id, if err says that the cluster does not know its id.
 // That happens when the cluster was replaced. p.mu is held, and no batch is in flight.
 func (p *Producer) dropUnknownID(err error) {
-	var refusal *wire.Error
-	if !errors.As(err, &refusal) || refusal.Code != wire.CodeUnknownProducer {
+	if !refusedWith(err, wire.CodeUnknownProducer) {
 		return
 	}
 	p.identity = identity{}

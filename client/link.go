@@ -279,8 +279,8 @@ func (l *link) advance() {
 // c if the error came from the leader itself. It returns true if the next attempt need not wait, because another server
 // may accept it.
 func (l *link) leave(c *conn, err error) (soon bool) {
-	if fromLeader(err) {
-		return false
+	if refusedWith(err, wire.CodeInsufficientISR, wire.CodeReplicationTimeout) {
+		return false // the server leads, so no other server can do better
 	}
 	leader := ""
 	if op := (*OpError)(nil); errors.As(err, &op) {
@@ -303,12 +303,6 @@ func (l *link) leave(c *conn, err error) (soon bool) {
 	}
 	l.leader = leader
 	return true
-}
-
-// fromLeader returns whether the error comes from a server that leads, so that no other server can do better.
-func fromLeader(err error) bool {
-	var refusal *wire.Error
-	return errors.As(err, &refusal) && (refusal.Code == wire.CodeInsufficientISR || refusal.Code == wire.CodeReplicationTimeout)
 }
 
 // drop closes the connection and waits for its end. The link can be used again.

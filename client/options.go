@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -85,27 +86,12 @@ func (o Options) Validate() error {
 	return errors.Join(errs...)
 }
 
-// orDefault returns v, or def if v is the zero value.
-func orDefault[T comparable](v, def T) T {
-	var zero T
-	if v == zero {
-		return def
-	}
-	return v
-}
-
-// withWindow sets the defaults of MaxInFlight and MaxInFlightBytes.
-func (o Options) withWindow() Options {
-	o.MaxInFlight = orDefault(o.MaxInFlight, defaultMaxInFlight)
-	o.MaxInFlightBytes = orDefault(o.MaxInFlightBytes, defaultMaxInFlightBytes)
-	return o
-}
-
 func (o Options) withDefaults() Options {
-	o = o.withWindow()
-	o.StallTimeout = orDefault(o.StallTimeout, defaultStallTimeout)
-	o.DialTimeout = orDefault(o.DialTimeout, defaultDialTimeout)
-	o.Backoff = orDefault(o.Backoff, defaultBackoff)
-	o.MaxBackoff = max(orDefault(o.MaxBackoff, defaultMaxBackoff), o.Backoff)
+	o.MaxInFlight = cmp.Or(o.MaxInFlight, defaultMaxInFlight)
+	o.MaxInFlightBytes = cmp.Or(o.MaxInFlightBytes, defaultMaxInFlightBytes)
+	o.StallTimeout = cmp.Or(o.StallTimeout, defaultStallTimeout)
+	o.DialTimeout = cmp.Or(o.DialTimeout, defaultDialTimeout)
+	o.Backoff = cmp.Or(o.Backoff, defaultBackoff)
+	o.MaxBackoff = max(cmp.Or(o.MaxBackoff, defaultMaxBackoff), o.Backoff)
 	return o
 }

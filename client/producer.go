@@ -127,13 +127,13 @@ func (p *Partition) Producer(o ProducerOptions) (*Producer, error) {
 	if err := o.Validate(); err != nil {
 		return nil, fmt.Errorf("producer options: %w", err)
 	}
-	o.MaxBytes = orDefault(o.MaxBytes, defaultBatchBytes)
+	o.MaxBytes = cmp.Or(o.MaxBytes, defaultBatchBytes)
 	if o.Idempotent {
-		o.MaxInFlight, o.StopOnError = orDefault(o.MaxInFlight, batch.MaxInFlight), true
+		o.MaxInFlight, o.StopOnError = cmp.Or(o.MaxInFlight, batch.MaxInFlight), true
 	}
-	o.MaxInFlight = orDefault(o.MaxInFlight, defaultBatchesInFlight)
-	o.MaxBuffered = orDefault(o.MaxBuffered, defaultProducerBuffered)
-	o.Timeout = orDefault(o.Timeout, defaultProducerTimeout)
+	o.MaxInFlight = cmp.Or(o.MaxInFlight, defaultBatchesInFlight)
+	o.MaxBuffered = cmp.Or(o.MaxBuffered, defaultProducerBuffered)
+	o.Timeout = cmp.Or(o.Timeout, defaultProducerTimeout)
 	c := p.client
 	out := &Producer{
 		client: c, partition: p, opts: o,

@@ -80,8 +80,7 @@ func (c *conn) send(frames []byte) error {
 // ones.
 func (c *conn) receiveAll(senderDone <-chan struct{}) {
 	defer close(c.finished)
-	c.setLost(c.receive())
-	c.disconnect()
+	c.abort(c.receive())
 	// The number of sent bytes is final only after the sender has ended.
 	<-senderDone
 	c.mu.Lock()
@@ -245,17 +244,15 @@ func (c *conn) setLost(err error) {
 	c.setDeadline(time.Now().Add(drainTimeout))
 }
 
-// disconnect closes the connection, which ends the sender and the receiver.
-func (c *conn) disconnect() {
+// abort is like setLost, but also closes the connection, which ends the sender and the receiver at once.
+func (c *conn) abort(err error) {
+	c.setLost(err)
 	// An error would change nothing: no more data is expected.
 	c.closing.Do(func() { _ = c.conn.Close() })
 }
 
 // expectProgress restarts the stall timeout if a response is due, and stops it otherwise. c.mu is held.
 func (c *conn) expectProgress() {
-	if c.opts.StallTimeout == 0 {
-		return
-	}
 	var deadline time.Time
 	if len(c.queue) > 0 {
 		deadline = time.Now().Add(c.opts.StallTimeout)

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"math"
 	"slices"
@@ -103,7 +104,7 @@ func (p *Partition) Tail(offset uint64, o TailOptions) *Tail {
 func (c *Client) tail(o TailOptions, positions ...position) *Tail {
 	t := &Tail{
 		client: c, link: c.borrow(), positions: positions,
-		fetch:   FetchOptions{MaxBytes: o.MaxBytes, MinBytes: o.MinBytes, Wait: orDefault(max(o.Wait, 0), defaultTailWait)},
+		fetch:   FetchOptions{MaxBytes: o.MaxBytes, MinBytes: o.MinBytes, Wait: cmp.Or(max(o.Wait, 0), defaultTailWait)},
 		bounded: o.To != nil, skipped: o.Skipped, waiting: o.Waiting,
 	}
 	if t.waiting == nil {

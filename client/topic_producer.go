@@ -26,7 +26,7 @@ func (t *Topic) Producer(o ProducerOptions) (*TopicProducer, error) {
 	if err := o.Validate(); err != nil {
 		return nil, fmt.Errorf("producer options: %w", err)
 	}
-	o.MaxBuffered = max(1, orDefault(o.MaxBuffered, defaultProducerBuffered)/len(t.Partitions()))
+	o.MaxBuffered = max(1, cmp.Or(o.MaxBuffered, defaultProducerBuffered)/len(t.Partitions()))
 	return &TopicProducer{topic: t, opts: o, producers: map[*Partition]*Producer{}}, nil
 }
 
