@@ -6,14 +6,21 @@ import "github.com/zue-log/zue/net/wire"
 type request struct {
 	subject
 	want   wire.Type // the type of a successful response
-	size   int       // upper limit of the frame's size, for MaxInFlightBytes
+	size   int       // of the frame, for MaxInFlightBytes
 	encode func(dst []byte) ([]byte, error)
 
 	repeated bool // set by do if an earlier attempt may have been processed
 }
 
-// smallRequest is the upper limit for requests with a few fixed fields.
-const smallRequest = 64
+// message is a request of package wire other than an append.
+type message interface{ AppendTo([]byte) []byte }
+
+// newRequest encodes a message. Appends are encoded only when they are submitted, which saves a copy of their records.
+func newRequest(s subject, m message, want wire.Type) *request {
+	frame := m.AppendTo(make([]byte, 0, 64)) // enough for most messages
+	encode := func(dst []byte) ([]byte, error) { return append(dst, frame...), nil }
+	return &request{subject: s, want: want, size: len(frame), encode: encode}
+}
 
 // waiter gets the response to a request. The receiver's goroutine calls either answered or failed, once. If answered
 // returns an error, it also calls failed.

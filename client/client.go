@@ -285,7 +285,7 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 }
 
 func statusRequest() *request {
-	return &request{subject: subject{op: OpStatus}, want: wire.TypeStatusResponse, size: smallRequest, encode: infallible(wire.StatusRequest{})}
+	return newRequest(subject{op: OpStatus}, wire.StatusRequest{}, wire.TypeStatusResponse)
 }
 
 func parseStatus(payload []byte) (Status, error) {

@@ -21,14 +21,9 @@ type Place struct {
 // All errors are [*OpError]s. If the log does not have the offset, the cause is a *wire.Error of code
 // [wire.CodeInvalidOffset].
 func (c *Client) Chain(ctx context.Context, offset uint64) (Place, error) {
-	r := &request{
-		subject: subject{op: OpChain, offset: offset}, want: wire.TypeChainResponse, size: smallRequest,
-		encode: infallible(wire.ChainRequest{Offset: offset}),
-	}
-	return do(ctx, c.main, r, func(payload []byte) (Place, error) {
-		m, err := wire.Parse[wire.ChainResponse](payload)
-		return Place(m), err
-	})
+	r := newRequest(subject{op: OpChain, offset: offset}, wire.ChainRequest{Offset: offset}, wire.TypeChainResponse)
+	m, err := do(ctx, c.main, r, wire.Parse[wire.ChainResponse])
+	return Place(m), err
 }
 
 // Transfer asks the leader to transfer leadership to a node, by its number. 0 selects the node with the
@@ -38,11 +33,9 @@ func (c *Client) Chain(ctx context.Context, offset uint64) (Place, error) {
 // The client retries Transfer like [Partition.Append]. All errors are [*OpError]s. If the node cannot lead, the cause
 // is a *wire.Error of code [wire.CodeChangeRefused].
 func (c *Client) Transfer(ctx context.Context, node uint16) (uint16, error) {
-	r := &request{subject: subject{op: OpTransfer}, want: wire.TypeTransferResponse, size: smallRequest, encode: infallible(wire.TransferRequest{Node: node})}
-	return do(ctx, c.lead, r, func(payload []byte) (uint16, error) {
-		m, err := wire.Parse[wire.TransferResponse](payload)
-		return m.Node, err
-	})
+	r := newRequest(subject{op: OpTransfer}, wire.TransferRequest{Node: node}, wire.TypeTransferResponse)
+	m, err := do(ctx, c.lead, r, wire.Parse[wire.TransferResponse])
+	return m.Node, err
 }
 
 // Remove asks the leader to remove nodes permanently from the cluster, by their numbers, all in one step. It returns as
@@ -52,7 +45,7 @@ func (c *Client) Transfer(ctx context.Context, node uint16) (uint16, error) {
 // All errors are [*OpError]s. If a node is not in the cluster, or too few nodes would be left, the cause is a
 // *wire.Error of code [wire.CodeChangeRefused].
 func (c *Client) Remove(ctx context.Context, nodes ...uint16) error {
-	r := &request{subject: subject{op: OpRemove}, want: wire.TypeRemoveResponse, size: smallRequest, encode: infallible(wire.RemoveRequest{Nodes: nodes})}
+	r := newRequest(subject{op: OpRemove}, wire.RemoveRequest{Nodes: nodes}, wire.TypeRemoveResponse)
 	_, err := do(ctx, c.lead, r, wire.Parse[wire.RemoveResponse])
 	return err
 }
@@ -63,10 +56,8 @@ func (c *Client) Remove(ctx context.Context, nodes ...uint16) error {
 //
 // All errors are [*OpError]s. If the node cannot join, the cause is a *wire.Error of code [wire.CodeChangeRefused].
 func (c *Client) AddNode(ctx context.Context, node uint16, address string) error {
-	r := &request{
-		subject: subject{op: OpAddNode}, want: wire.TypeAddNodeResponse, size: smallRequest,
-		encode: infallible(wire.AddNodeRequest{Node: node, Address: address, Leader: c.LeaderAddress()}),
-	}
+	m := wire.AddNodeRequest{Node: node, Address: address, Leader: c.LeaderAddress()}
+	r := newRequest(subject{op: OpAddNode}, m, wire.TypeAddNodeResponse)
 	_, err := do(ctx, c.lead, r, wire.Parse[wire.AddNodeResponse])
 	return err
 }
@@ -77,7 +68,7 @@ func (c *Client) AddNode(ctx context.Context, node uint16, address string) error
 // All errors are [*OpError]s. If a member is down or does not know the level, the cause is a *wire.Error of code
 // [wire.CodeChangeRefused].
 func (c *Client) RaiseLevel(ctx context.Context, level uint8) error {
-	r := &request{subject: subject{op: OpRaiseLevel}, want: wire.TypeRaiseLevelResponse, size: smallRequest, encode: infallible(wire.RaiseLevelRequest{Level: level})}
+	r := newRequest(subject{op: OpRaiseLevel}, wire.RaiseLevelRequest{Level: level}, wire.TypeRaiseLevelResponse)
 	_, err := do(ctx, c.lead, r, wire.Parse[wire.RaiseLevelResponse])
 	return err
 }

@@ -55,10 +55,7 @@ type conn struct {
 var errRetired = errors.New("the client has connected to another server")
 
 // hello is the first request on a connection. After it, the server's refusals name the leader.
-var hello = &request{
-	subject: subject{op: OpDial}, want: wire.TypeHelloResponse, size: smallRequest,
-	encode: infallible(wire.HelloRequest{Version: wire.ProtocolVersion, Client: "zue-go/" + wire.Version}),
-}
+var hello = newRequest(subject{op: OpDial}, wire.HelloRequest{Version: wire.ProtocolVersion, Client: "zue-go/" + wire.Version}, wire.TypeHelloResponse)
 
 // dialConn connects to the server at address. ctx limits dialConn only, not the connection.
 func dialConn(ctx context.Context, address string, opts Options) (*conn, error) {

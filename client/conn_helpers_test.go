@@ -27,7 +27,7 @@ func (c *conn) Append(ctx context.Context, key, value []byte) (uint64, error) {
 }
 
 func (c *conn) Read(ctx context.Context, offset uint64) (Record, error) {
-	r := &request{subject: subject{op: OpRead, offset: offset}, want: wire.TypeReadResponse, size: smallRequest, encode: infallible(wire.ReadRequest{Offset: offset})}
+	r := newRequest(subject{op: OpRead, offset: offset}, wire.ReadRequest{Offset: offset}, wire.TypeReadResponse)
 	return roundTrip(ctx, c, r, func(payload []byte) (Record, error) {
 		m, err := wire.Parse[wire.ReadResponse](payload)
 		return newRecord(offset, m.Key, m.Value), err

@@ -120,7 +120,7 @@ func (c *Client) fetchRequest(s subject, o FetchOptions, partitions []wire.Fetch
 		WaitMillis: uint32(wait.Milliseconds()),
 		Partitions: partitions,
 	}
-	return &request{subject: s, want: wire.TypeFetchResponse, size: len(m.AppendTo(nil)), encode: infallible(m)}
+	return newRequest(s, m, wire.TypeFetchResponse)
 }
 
 func clampUint32(n int) uint32 { return uint32(max(0, min(n, math.MaxUint32))) }

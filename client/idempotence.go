@@ -25,7 +25,8 @@ func (p *Producer) sign(b *outBatch) error {
 	if !p.identity.known {
 		ctx, cancel := context.WithDeadline(p.ctx, b.since.Add(p.opts.Timeout))
 		defer cancel()
-		m, err := p.client.newProducerID(ctx)
+		r := newRequest(subject{op: OpProducerID}, wire.ProducerRequest{}, wire.TypeProducerResponse)
+		m, err := do(ctx, p.client.lead, r, wire.Parse[wire.ProducerResponse]) // it may retry: an unused id does no harm
 		if err != nil {
 			return err
 		}
@@ -50,12 +51,6 @@ func (p *Producer) dropUnknownID(err error) {
 	for _, b := range p.queue {
 		b.request = nil
 	}
-}
-
-// newProducerID requests an id. It may be retried, because an unused id does no harm.
-func (c *Client) newProducerID(ctx context.Context) (wire.ProducerResponse, error) {
-	r := &request{subject: subject{op: OpProducerID}, want: wire.TypeProducerResponse, size: smallRequest, encode: infallible(wire.ProducerRequest{})}
-	return do(ctx, c.lead, r, wire.Parse[wire.ProducerResponse])
 }
 
 // worthRetrying returns whether to send a batch again after an error. p.mu is held.

@@ -117,10 +117,11 @@ func parseOffset(payload []byte) (uint64, error) {
 // is a *wire.Error of code [wire.CodeInvalidOffset]. If compaction has removed the record, the code is
 // [wire.CodeRecordNotFound].
 func (p *Partition) Read(ctx context.Context, offset uint64) (Record, error) {
-	r := &request{subject: subject{op: OpRead, partition: p, offset: offset}, want: wire.TypeReadResponse, size: smallRequest}
-	if r.encode = infallible(wire.ReadRequest{Offset: offset}); p.number != 0 {
-		r.encode = infallible(wire.PartitionReadRequest{Partition: p.number, Offset: offset})
+	var m message = wire.ReadRequest{Offset: offset}
+	if p.number != 0 {
+		m = wire.PartitionReadRequest{Partition: p.number, Offset: offset}
 	}
+	r := newRequest(subject{op: OpRead, partition: p, offset: offset}, m, wire.TypeReadResponse)
 	parse := func(payload []byte) (Record, error) {
 		m, err := wire.Parse[wire.ReadResponse](payload)
 		if err != nil {
@@ -133,11 +134,6 @@ func (p *Partition) Read(ctx context.Context, offset uint64) (Record, error) {
 		return do(ctx, p.client.lead, r, parse)
 	}
 	return rec, err
-}
-
-// infallible returns the encode function of a message that fits into every frame.
-func infallible(m interface{ AppendTo([]byte) []byte }) func([]byte) ([]byte, error) {
-	return func(dst []byte) ([]byte, error) { return m.AppendTo(dst), nil }
 }
 
 // newRecord copies a record from the receiver's buffer, with one allocation.
@@ -158,51 +154,35 @@ func (p *Partition) OffsetForTime(ctx context.Context, t time.Time) (uint64, err
 	if time.UnixMilli(ms).Before(t) {
 		ms++
 	}
-	r := &request{
-		subject: subject{op: OpOffsetForTime, partition: p}, want: wire.TypeOffsetForTimeResponse, size: smallRequest,
-		encode: infallible(wire.OffsetForTimeRequest{Partition: p.number, Timestamp: ms}),
-	}
-	return ask(ctx, p.client.main, r, func(payload []byte) (uint64, error) {
-		m, err := wire.Parse[wire.OffsetForTimeResponse](payload)
-		return m.Offset, err
-	})
+	s := subject{op: OpOffsetForTime, partition: p}
+	r := newRequest(s, wire.OffsetForTimeRequest{Partition: p.number, Timestamp: ms}, wire.TypeOffsetForTimeResponse)
+	m, err := ask(ctx, p.client.main, r, wire.Parse[wire.OffsetForTimeResponse])
+	return m.Offset, err
 }
 
 // Trim removes the records before an offset, which must be at most the end offset. It returns the first offset that the
 // partition has then. That is above the given one if the records after it had been removed already. All errors are
 // [*OpError]s; after an error, the records may be removed nevertheless.
 func (p *Partition) Trim(ctx context.Context, before uint64) (first uint64, err error) {
-	r := &request{
-		subject: subject{op: OpTrim, partition: p, offset: before}, want: wire.TypeTrimResponse, size: smallRequest,
-		encode: infallible(wire.TrimRequest{Partition: p.number, Before: before}),
-	}
-	return do(ctx, p.client.lead, r, func(payload []byte) (uint64, error) {
-		m, err := wire.Parse[wire.TrimResponse](payload)
-		return m.First, err
-	})
+	s := subject{op: OpTrim, partition: p, offset: before}
+	r := newRequest(s, wire.TrimRequest{Partition: p.number, Before: before}, wire.TypeTrimResponse)
+	m, err := do(ctx, p.client.lead, r, wire.Parse[wire.TrimResponse])
+	return m.First, err
 }
 
 // Barrier returns the current end offset of the partition: it is above every record that was acknowledged to any client
 // before the call. A follower asks the leader for it, and answers when it has all these records itself. All errors are
 // [*OpError]s.
 func (p *Partition) Barrier(ctx context.Context) (uint64, error) {
-	end, err := ask(ctx, p.client.main, p.barrierRequest(), parseBarrier)
+	m, err := ask(ctx, p.client.main, p.barrierRequest(), wire.Parse[wire.BarrierResponse])
 	if err == nil {
-		p.learnEnd(end)
+		p.learnEnd(m.End)
 	}
-	return end, err
+	return m.End, err
 }
 
 func (p *Partition) barrierRequest() *request {
-	return &request{
-		subject: subject{op: OpBarrier, partition: p}, want: wire.TypeBarrierResponse, size: smallRequest,
-		encode: infallible(wire.BarrierRequest{Partition: p.number}),
-	}
-}
-
-func parseBarrier(payload []byte) (uint64, error) {
-	m, err := wire.Parse[wire.BarrierResponse](payload)
-	return m.End, err
+	return newRequest(subject{op: OpBarrier, partition: p}, wire.BarrierRequest{Partition: p.number}, wire.TypeBarrierResponse)
 }
 
 // ask is like do, but tries again if the server does not know the partition: it may be a lagging follower, and learns
@@ -217,6 +197,6 @@ func ask[T any](ctx context.Context, l *link, r *request, parse func([]byte) (T,
 
 // catchUp waits until the server knows all topics that exist now.
 func (l *link) catchUp(ctx context.Context) error {
-	_, err := do(ctx, l, l.client.Log().all.barrierRequest(), parseBarrier)
+	_, err := do(ctx, l, l.client.Log().all.barrierRequest(), wire.Parse[wire.BarrierResponse])
 	return err
 }

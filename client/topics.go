@@ -59,11 +59,7 @@ func unknownTopic(name string) error {
 type Settings map[string]string
 
 func topicsRequest(m wire.TopicsRequest) *request {
-	size := smallRequest
-	for _, name := range m.Names {
-		size += smallRequest + len(name)
-	}
-	return &request{subject: subject{op: OpTopics}, want: wire.TypeTopicsResponse, size: size, encode: infallible(m)}
+	return newRequest(subject{op: OpTopics}, m, wire.TypeTopicsResponse)
 }
 
 // CreateTopics creates topics with this number of partitions, from 1 to 10,000. A name has 1 to 249 of the characters
@@ -113,22 +109,17 @@ func (c *Client) SetPartitions(ctx context.Context, name string, partitions int)
 // changeTopics makes the same change to all named topics.
 func (c *Client) changeTopics(ctx context.Context, op Op, change wire.TopicChange, names []string) error {
 	var refused TopicErrors
-	inRequest, settings := wire.MaxTopics, 0
-	for _, s := range change.Settings {
-		settings += smallRequest + len(s.Name) + len(s.Value)
-	}
-	if settings > 0 {
+	inRequest := wire.MaxTopics
+	if len(change.Settings) > 0 {
 		inRequest /= 10 // so that the request fits in a frame
 	}
 	for part := range slices.Chunk(names, inRequest) {
 		m := wire.TopicChangeRequest{Changes: make([]wire.TopicChange, len(part))}
-		size := smallRequest + len(part)*settings
 		for i, name := range part {
 			m.Changes[i] = change
 			m.Changes[i].Name = name
-			size += smallRequest + len(name)
 		}
-		r := &request{subject: subject{op: op}, want: wire.TypeTopicChangeResponse, size: size, encode: infallible(m)}
+		r := newRequest(subject{op: op}, m, wire.TypeTopicChangeResponse)
 		errs, err := do(ctx, c.lead, r, func(payload []byte) ([]*wire.Error, error) {
 			m, err := wire.Parse[wire.TopicChangeResponse](payload)
 			if err == nil && len(m.Errors) != len(part) {

@@ -47,7 +47,7 @@ func (c *Client) Revoke(ctx context.Context, name string, g wire.Grant) error {
 }
 
 func (c *Client) changeUser(ctx context.Context, m wire.UserChangeRequest) error {
-	r := &request{subject: subject{op: OpChangeUser}, want: wire.TypeUserChangeResponse, size: len(m.AppendTo(nil)), encode: infallible(m)}
+	r := newRequest(subject{op: OpChangeUser}, m, wire.TypeUserChangeResponse)
 	_, err := do(ctx, c.main, r, wire.Parse[wire.UserChangeResponse])
 	return err
 }
@@ -55,7 +55,7 @@ func (c *Client) changeUser(ctx context.Context, m wire.UserChangeRequest) error
 // Users returns all users with their grants, sorted by name. A client that is no administrator gets only its own user.
 // All errors are [*OpError]s.
 func (c *Client) Users(ctx context.Context) ([]wire.User, error) {
-	r := &request{subject: subject{op: OpUsers}, want: wire.TypeUsersResponse, size: smallRequest, encode: infallible(wire.UsersRequest{})}
+	r := newRequest(subject{op: OpUsers}, wire.UsersRequest{}, wire.TypeUsersResponse)
 	m, err := do(ctx, c.main, r, wire.Parse[wire.UsersResponse])
 	return m.Users, err
 }
