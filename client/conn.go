@@ -133,17 +133,25 @@ func (c *conn) start(ctx context.Context, r *request, w waiter) error {
 	return nil
 }
 
+// result is a parsed response, or an *OpError.
+type result[T any] struct {
+	value T
+	err   error
+}
+
+// send is like conn.start, but returns a channel that gets the result.
+func send[T any](ctx context.Context, c *conn, r *request, parse func([]byte) (T, error)) (<-chan result[T], error) {
+	answer := make(chan result[T], 1)
+	w := &waiting[T]{parse, func(value T, err error) { answer <- result[T]{value, err} }}
+	return answer, c.start(ctx, r, w)
+}
+
 // roundTrip sends a request and waits for its response. If the context ends first, the server may still process the
 // request.
 func roundTrip[T any](ctx context.Context, c *conn, r *request, parse func([]byte) (T, error)) (T, error) {
-	type result struct {
-		value T
-		err   error
-	}
 	var none T
-	answer := make(chan result, 1)
-	w := &waiting[T]{parse, func(value T, err error) { answer <- result{value, err} }}
-	if err := c.start(ctx, r, w); err != nil {
+	answer, err := send(ctx, c, r, parse)
+	if err != nil {
 		return none, err
 	}
 	select {

@@ -16,12 +16,7 @@ import (
 type pendingFetch struct {
 	conn   *conn
 	since  time.Time
-	answer chan fetchAnswer
-}
-
-type fetchAnswer struct {
-	response wire.FetchResponse
-	err      error
+	answer <-chan result[wire.FetchResponse]
 }
 
 // refill waits for the next response. If it returns false, it has set err or ctxErr.
@@ -52,7 +47,7 @@ func (t *Tail) refill(ctx context.Context) bool {
 			fetch := t.pending
 			t.pending = nil
 			if a.err == nil {
-				return t.take(ctx, fetch, a.response.Partitions)
+				return t.take(ctx, fetch, a.value.Partitions)
 			}
 			if !t.recover(ctx, fetch.conn, t.position(0), a.err) {
 				return false
@@ -87,9 +82,8 @@ func (t *Tail) request(ctx context.Context, c *conn) error {
 			partitions = append(partitions, wire.FetchPartition{Partition: p.partition.number, Offset: p.from})
 		}
 	}
-	answer := make(chan fetchAnswer, 1)
-	w := &waiting[wire.FetchResponse]{parseFetches, func(r wire.FetchResponse, err error) { answer <- fetchAnswer{r, err} }}
-	if err := c.start(ctx, t.client.fetchRequest(t.subject(), t.fetch, partitions), w); err != nil {
+	answer, err := send(ctx, c, t.client.fetchRequest(t.subject(), t.fetch, partitions), parseFetches)
+	if err != nil {
 		return err
 	}
 	t.pending = &pendingFetch{c, time.Now(), answer}
