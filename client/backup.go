@@ -49,7 +49,6 @@ func (c *Client) Backup(ctx context.Context) (*Backup, error) {
 		return nil, err
 	}
 	err = b.during(ctx, func() error {
-		hello := wire.HelloRequest{Version: wire.ProtocolVersion, Client: "zue-go/" + wire.Version}
 		b.next = wire.SnapshotRequest{}.AppendTo(hello.AppendTo(b.next[:0]))
 		if err := b.send(); err != nil {
 			return err
@@ -189,7 +188,8 @@ func (b *Backup) send() error {
 	return nil
 }
 
-// receive reads the next response into b.buf. It does not use a wire.Decoder, which would copy large frames.
+// receive reads the next response into b.buf. It does not use a conn or a wire.Decoder, which would copy large frames:
+// BenchmarkToArchive is then less than half as fast.
 func (b *Backup) receive(want wire.Type) error {
 	if err := b.read(b.head[:]); err != nil {
 		return err
@@ -208,7 +208,7 @@ func (b *Backup) receive(want wire.Type) error {
 		return err
 	}
 	f.Payload = b.buf
-	refusal, err := parseRefusal(f)
+	refusal, err := f.Refusal()
 	switch {
 	case err != nil:
 		return fmt.Errorf("%w: %w", ErrProtocol, err)

@@ -55,7 +55,7 @@ type conn struct {
 var errRetired = errors.New("the client has connected to another server")
 
 // hello is the first request on a connection. After it, the server's refusals name the leader.
-var hello = newRequest(subject{op: OpDial}, wire.HelloRequest{Version: wire.ProtocolVersion, Client: "zue-go/" + wire.Version}, wire.TypeHelloResponse)
+var hello = wire.HelloRequest{Version: wire.ProtocolVersion, Client: "zue-go/" + wire.Version}
 
 // dialConn connects to the server at address. ctx limits dialConn only, not the connection.
 func dialConn(ctx context.Context, address string, opts Options) (*conn, error) {
@@ -64,7 +64,8 @@ func dialConn(ctx context.Context, address string, opts Options) (*conn, error) 
 		return nil, err
 	}
 	c := newConn(nc, address, opts)
-	if _, err := roundTrip(ctx, c, hello, wire.Parse[wire.HelloResponse]); err != nil {
+	r := newRequest(subject{op: OpDial}, hello, wire.TypeHelloResponse)
+	if _, err := roundTrip(ctx, c, r, wire.Parse[wire.HelloResponse]); err != nil {
 		c.Close()
 		return nil, err
 	}

@@ -161,22 +161,10 @@ func (c *conn) rereadOnce() bool {
 // unexpected returns the error for a response without a request.
 func unexpected(f wire.Frame) error {
 	// A server may send an error without a request before it closes the connection.
-	if refusal, err := parseRefusal(f); refusal != nil && err == nil {
+	if refusal, err := f.Refusal(); refusal != nil && err == nil {
 		return fmt.Errorf("the server closed the connection: %w", refusal)
 	}
 	return fmt.Errorf("%w: %s without a request", ErrProtocol, f.Type)
-}
-
-// parseRefusal returns the server's error in a frame, or nil if the frame is something else.
-func parseRefusal(f wire.Frame) (*wire.Error, error) {
-	switch f.Type {
-	case wire.TypeRefusal:
-		m, err := wire.Parse[wire.Refusal](f.Payload)
-		return (*wire.Error)(&m), err
-	case wire.TypeError: // sent before the hello
-		return wire.ParseError(f.Payload)
-	}
-	return nil, nil
 }
 
 // takeOldest removes the oldest call from the queue, and makes room for others. It returns false if there is no call
@@ -197,7 +185,7 @@ func (c *conn) takeOldest() (call, bool) {
 
 // answer completes a call with its response. If it returns an error, the following data cannot be trusted.
 func (c *conn) answer(q call, f wire.Frame) error {
-	refusal, err := parseRefusal(f)
+	refusal, err := f.Refusal()
 	if err != nil {
 		return c.distrust(q, err)
 	}

@@ -7,6 +7,19 @@ import (
 	"github.com/zue-log/zue/net/scram"
 )
 
+// Refusal returns the server's error if the frame is an [Error] or a [Refusal], and otherwise nil. err is a
+// [*MalformedError].
+func (f Frame) Refusal() (refusal *Error, err error) {
+	switch f.Type {
+	case TypeRefusal:
+		m, err := Parse[Refusal](f.Payload)
+		return (*Error)(&m), err
+	case TypeError:
+		return ParseError(f.Payload)
+	}
+	return nil, nil
+}
+
 // Exchange sends a request on a connection that has none in flight, and returns the payload of the response, which
 // must have type want. The error is an [*Error] if the server has refused, a [*MalformedError] or [*FrameError] for an
 // invalid response, or that of the connection.
@@ -18,19 +31,12 @@ func Exchange(conn io.ReadWriter, request []byte, want Type) ([]byte, error) {
 	if err != nil || f.Type == want {
 		return f.Payload, err
 	}
-	switch f.Type {
-	case TypeError:
-		e, err := ParseError(f.Payload)
-		if err != nil {
-			return nil, err
-		}
-		return nil, e
-	case TypeRefusal:
-		r, err := Parse[Refusal](f.Payload)
-		if err != nil {
-			return nil, err
-		}
-		return nil, (*Error)(&r)
+	refusal, err := f.Refusal()
+	if err != nil {
+		return nil, err
+	}
+	if refusal != nil {
+		return nil, refusal
 	}
 	return nil, &MalformedError{Type: f.Type, Reason: fmt.Sprintf("expected %s", want)}
 }
