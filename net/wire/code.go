@@ -66,63 +66,40 @@ const (
 	CodeUnknownUser Code = 0x1D
 )
 
+var codeNames = map[Code]string{
+	CodeUnknown:            "unknown",
+	CodeInvalidOffset:      "invalid_offset",
+	CodeRecordNotFound:     "record_not_found",
+	CodeIOError:            "io_error",
+	CodeSerialization:      "serialization_error",
+	CodeInvalidMessage:     "invalid_message",
+	CodeLogFull:            "log_full",
+	CodeUnknownLog:         "unknown_log",
+	CodeOverloaded:         "overloaded",
+	CodeProducerFenced:     "producer_fenced",
+	CodeSequenceGap:        "sequence_gap",
+	CodeDuplicateForgotten: "duplicate_forgotten",
+	CodeUnknownProducer:    "unknown_producer",
+	CodeNotLeader:          "not_leader",
+	CodeQuorumFailed:       "quorum_failed",
+	CodeReplicationTimeout: "replication_timeout",
+	CodeOffsetMismatch:     "offset_mismatch",
+	CodeInsufficientISR:    "insufficient_isr",
+	CodeChangeRefused:      "change_refused",
+	CodeUnknownTopic:       "unknown_topic",
+	CodeTopicExists:        "topic_exists",
+	CodeInvalidTopic:       "invalid_topic",
+	CodeUnauthenticated:    "unauthenticated",
+	CodeForbidden:          "forbidden",
+	CodeTLSRequired:        "tls_required",
+	CodeInvalidUser:        "invalid_user",
+	CodeUnknownUser:        "unknown_user",
+}
+
 // String returns the name of the code, such as "invalid_offset", or "code 0x42" for an unknown code.
 func (c Code) String() string {
-	switch c {
-	case CodeUnknown:
-		return "unknown"
-	case CodeInvalidOffset:
-		return "invalid_offset"
-	case CodeRecordNotFound:
-		return "record_not_found"
-	case CodeIOError:
-		return "io_error"
-	case CodeSerialization:
-		return "serialization_error"
-	case CodeInvalidMessage:
-		return "invalid_message"
-	case CodeLogFull:
-		return "log_full"
-	case CodeUnknownLog:
-		return "unknown_log"
-	case CodeOverloaded:
-		return "overloaded"
-	case CodeProducerFenced:
-		return "producer_fenced"
-	case CodeSequenceGap:
-		return "sequence_gap"
-	case CodeDuplicateForgotten:
-		return "duplicate_forgotten"
-	case CodeUnknownProducer:
-		return "unknown_producer"
-	case CodeNotLeader:
-		return "not_leader"
-	case CodeQuorumFailed:
-		return "quorum_failed"
-	case CodeReplicationTimeout:
-		return "replication_timeout"
-	case CodeOffsetMismatch:
-		return "offset_mismatch"
-	case CodeInsufficientISR:
-		return "insufficient_isr"
-	case CodeChangeRefused:
-		return "change_refused"
-	case CodeUnknownTopic:
-		return "unknown_topic"
-	case CodeTopicExists:
-		return "topic_exists"
-	case CodeInvalidTopic:
-		return "invalid_topic"
-	case CodeUnauthenticated:
-		return "unauthenticated"
-	case CodeForbidden:
-		return "forbidden"
-	case CodeTLSRequired:
-		return "tls_required"
-	case CodeInvalidUser:
-		return "invalid_user"
-	case CodeUnknownUser:
-		return "unknown_user"
+	if name, ok := codeNames[c]; ok {
+		return name
 	}
 	return fmt.Sprintf("code 0x%02x", uint8(c))
 }

@@ -63,11 +63,10 @@ type Decoder struct {
 // NewDecoder returns a Decoder that reads from r. It accepts frames whose length field is at most maxFrame; if maxFrame
 // is 0 or less, the limit is [MaxFrame].
 func NewDecoder(r io.Reader, maxFrame int) *Decoder {
-	if maxFrame <= 0 {
-		maxFrame = MaxFrame
-	}
 	small := make([]byte, startBuffer)
-	return &Decoder{r: r, maxFrame: maxFrame, buf: small, small: small}
+	d := &Decoder{r: r, buf: small, small: small}
+	d.SetMaxFrame(maxFrame)
+	return d
 }
 
 // SetMaxFrame changes the limit of the length field, from the next frame on. If maxFrame is 0 or less, the limit is
