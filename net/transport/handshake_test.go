@@ -3,7 +3,9 @@ package transport
 import (
 	"context"
 	"errors"
+	"maps"
 	"net"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -67,7 +69,7 @@ func TestNodesWithDifferentConfigurationsRefuseEachOther(t *testing.T) {
 				}
 				require.Equal(t, 1, refused, b.log.String())
 				require.Greater(t, f.dialed("2"), 50, "node 1 keeps trying")
-				require.Positive(t, a.lost(sorted(oa.Cluster.Peers)[0]))
+				require.Positive(t, a.lost(slices.Sorted(maps.Keys(oa.Cluster.Peers))[0]))
 			})
 		})
 	}

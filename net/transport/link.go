@@ -145,8 +145,7 @@ func (l *link) signal() {
 
 // run keeps the link up until the peer is forgotten or the transport is closed.
 func (l *link) run() {
-	o := &l.t.o
-	wait := o.Backoff
+	wait := minBackoff
 	for l.peer.ctx.Err() == nil {
 		up, err := l.connect()
 		if l.peer.ctx.Err() != nil {
@@ -154,8 +153,8 @@ func (l *link) run() {
 		}
 		l.disconnected(err)
 		// Without this condition, a peer that accepts and closes connections at once would be dialed without pauses.
-		if up >= o.MaxBackoff {
-			wait = o.Backoff
+		if up >= maxBackoff {
+			wait = minBackoff
 		}
 		pause := time.NewTimer(wait/2 + rand.N(wait/2+1))
 		select {
@@ -163,7 +162,7 @@ func (l *link) run() {
 		case <-l.peer.ctx.Done():
 			pause.Stop()
 		}
-		wait = min(2*wait, max(o.MaxBackoff, o.Backoff))
+		wait = min(2*wait, maxBackoff)
 	}
 }
 
@@ -219,7 +218,7 @@ func (l *link) dial(address string) (net.Conn, *wire.Decoder, error) {
 	if address == "" {
 		return nil, nil, fmt.Errorf("the address of node %d is unknown: set --listen or --advertise there", l.peer.id)
 	}
-	ctx, cancel := context.WithTimeout(l.peer.ctx, l.t.o.DialTimeout)
+	ctx, cancel := context.WithTimeout(l.peer.ctx, dialTimeout)
 	conn, err := l.t.o.Dial(ctx, address)
 	cancel()
 	if err != nil {
@@ -269,7 +268,7 @@ func awaitEnd(dec *wire.Decoder, from uint16) error {
 // writeFrames writes queued frames. It returns nil when the connection has ended or the transport is closed, and
 // otherwise the write error.
 func (l *link) writeFrames(conn net.Conn, ended <-chan struct{}) error {
-	stable := time.NewTimer(l.t.o.MaxBackoff)
+	stable := time.NewTimer(maxBackoff)
 	defer stable.Stop()
 	for {
 		frames, bytes := l.nextBatch()
@@ -361,7 +360,7 @@ func (l *link) writeParts(conn net.Conn) error {
 	}
 }
 
-// logUp logs that the link is up, once a connection has stayed up for MaxBackoff.
+// logUp logs that the link is up, once a connection has stayed up for maxBackoff.
 func (l *link) logUp() {
 	if l.lastLogged != stateUp {
 		l.lastLogged = stateUp

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/zue-log/zue/net/wire"
@@ -22,7 +23,7 @@ type Cluster struct {
 
 func (c *Cluster) validate(self uint16) error {
 	var errs []error
-	for _, id := range sorted(c.Peers) {
+	for _, id := range slices.Sorted(maps.Keys(c.Peers)) {
 		switch {
 		case id == 0:
 			errs = append(errs, errors.New("addresses for node 0: node numbers start at 1"))

@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,15 +27,15 @@ const (
 	Bulk = wire.PriorityBulk
 )
 
-// Defaults of [Options].
-const (
-	DefaultMaxQueueBytes = 64 << 20
-	DefaultDialTimeout   = 2 * time.Second
-	DefaultBackoff       = 20 * time.Millisecond
-	DefaultMaxBackoff    = time.Second
-)
+// DefaultMaxQueueBytes is the default of [Options.MaxQueueBytes].
+const DefaultMaxQueueBytes = 64 << 20
 
 const (
+	// dialTimeout limits one attempt to connect.
+	dialTimeout = 2 * time.Second
+	// minBackoff is the pause after the first failure to connect. It doubles with each further failure, up to maxBackoff,
+	// and half of each pause is random.
+	minBackoff, maxBackoff = 20 * time.Millisecond, time.Second
 	// handshakeTimeout limits a handshake, from the dialer's hello on.
 	handshakeTimeout = 5 * time.Second
 	// stallTimeout is how long a peer may accept no data before the connection is closed.
@@ -76,7 +77,7 @@ type Options struct {
 	// dropped. It is called at most every 100 ms for each node, from one goroutine per node. It must return once Close
 	// has been called. Default: no call.
 	Unreachable func(to uint16)
-	// Logger gets a line when a connection has lasted for MaxBackoff, when connecting fails for a new reason, and when
+	// Logger gets a line when a connection has lasted for 1 s, when connecting fails for a new reason, and when
 	// another node is refused. Default: no log.
 	Logger *slog.Logger
 
@@ -84,13 +85,8 @@ type Options struct {
 	// limit for urgent frames is a sixteenth of it. An empty queue accepts a frame of any size. Default:
 	// [DefaultMaxQueueBytes].
 	MaxQueueBytes int
-	// Dial connects to an address. Its context expires after DialTimeout. Default: TCP.
+	// Dial connects to an address. Its context expires after 2 s. Default: TCP.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
-	// DialTimeout limits one attempt to connect. Default: [DefaultDialTimeout].
-	DialTimeout time.Duration
-	// Backoff is the pause after the first failure to connect. It doubles with each further failure, up to MaxBackoff,
-	// and half of each pause is random. Defaults: [DefaultBackoff], [DefaultMaxBackoff].
-	Backoff, MaxBackoff time.Duration
 }
 
 // Validate returns an error that names every invalid field of o.
@@ -105,9 +101,6 @@ func (o *Options) Validate() error {
 	errs = append(errs, o.Cluster.validate(o.Self))
 	check(o.Receive != nil, "Receive is required")
 	check(o.MaxQueueBytes >= 0, "MaxQueueBytes is %d: must be positive, or 0 for %d", o.MaxQueueBytes, DefaultMaxQueueBytes)
-	check(o.DialTimeout >= 0, "DialTimeout is %v: must be positive, or 0 for %v", o.DialTimeout, DefaultDialTimeout)
-	check(o.Backoff >= 0, "Backoff is %v: must be positive, or 0 for %v", o.Backoff, DefaultBackoff)
-	check(o.MaxBackoff >= 0, "MaxBackoff is %v: must be positive, or 0 for %v", o.MaxBackoff, DefaultMaxBackoff)
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("transport options: %w", err)
 	}
@@ -121,25 +114,7 @@ func (o *Options) setDefaults() {
 	if o.Dial == nil {
 		o.Dial = dialTCP
 	}
-	setDefault(&o.MaxQueueBytes, DefaultMaxQueueBytes)
-	setDefault(&o.DialTimeout, DefaultDialTimeout)
-	setDefault(&o.Backoff, DefaultBackoff)
-	setDefault(&o.MaxBackoff, DefaultMaxBackoff)
-}
-
-func setDefault[T int | time.Duration](v *T, value T) {
-	if *v == 0 {
-		*v = value
-	}
-}
-
-func sorted[V any](m map[uint16]V) []uint16 {
-	ids := make([]uint16, 0, len(m))
-	for id := range m {
-		ids = append(ids, id)
-	}
-	slices.Sort(ids)
-	return ids
+	o.MaxQueueBytes = cmp.Or(o.MaxQueueBytes, DefaultMaxQueueBytes)
 }
 
 // Transport connects a node to all other nodes of its cluster. Its methods may be called concurrently.
@@ -255,7 +230,7 @@ func (t *Transport) Links() []Link {
 	peers := maps.Clone(t.peers)
 	t.mu.Unlock()
 	links := make([]Link, 0, len(peers))
-	for _, id := range sorted(peers) {
+	for _, id := range slices.Sorted(maps.Keys(peers)) {
 		p := peers[id]
 		l := Link{Node: id, Address: t.addresses(p)[0], Urgent: t.status(p, Urgent), Bulk: t.status(p, Bulk)}
 		if l.Urgent.Connected {

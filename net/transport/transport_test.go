@@ -274,9 +274,9 @@ func TestSendReturnsFalse(t *testing.T) {
 
 func TestValidate(t *testing.T) {
 	_, err := New(Options{
-		Self: 0, Cluster: Cluster{Peers: map[uint16][]string{0: {"x"}, 2: {""}}}, MaxQueueBytes: -1, DialTimeout: -1, Backoff: -1, MaxBackoff: -1,
+		Self: 0, Cluster: Cluster{Peers: map[uint16][]string{0: {"x"}, 2: {""}}}, MaxQueueBytes: -1,
 	})
-	for _, want := range []string{"Self is 0", "node 0", "an address of node 2 is empty", "Receive", "MaxQueueBytes", "DialTimeout", "Backoff is", "MaxBackoff is"} {
+	for _, want := range []string{"Self is 0", "node 0", "an address of node 2 is empty", "Receive", "MaxQueueBytes"} {
 		require.ErrorContains(t, err, want)
 	}
 	_, err = New(Options{Self: 1, Cluster: Cluster{Peers: map[uint16][]string{1: {"x"}}}, Receive: func(uint16, wire.Frame) error { return nil }})
