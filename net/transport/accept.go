@@ -115,33 +115,23 @@ func (t *Transport) receiveExclusively(dec *wire.Decoder, from uint16, in *incom
 		return net.ErrClosed
 	}
 	defer func() { <-in.receiving }()
-	return t.receive(dec, from, in)
+	return t.receive(dec, from)
 }
 
 // refusalTimeout limits how long the transport tries to send the reason before it closes a connection.
 const refusalTimeout = time.Second
 
 // receive passes frames to Receive until the connection ends.
-func (t *Transport) receive(dec *wire.Decoder, from uint16, in *incoming) error {
+func (t *Transport) receive(dec *wire.Decoder, from uint16) error {
 	for {
-		for {
-			f, ok, err := dec.Next()
-			if err != nil {
-				return err
-			}
-			if !ok {
-				break
-			}
-			if !f.Type.IsPeer() {
-				return unexpectedFrame(f, from)
-			}
-			if err := t.o.Receive(from, f); err != nil {
-				return err
-			}
-			in.received.Add(1)
-			in.bytes.Add(uint64(wire.PeerHeaderSize + len(f.Payload)))
+		f, err := dec.Read()
+		if err != nil {
+			return err
 		}
-		if err := dec.Fill(); err != nil {
+		if !f.Type.IsPeer() {
+			return unexpectedFrame(f, from)
+		}
+		if err := t.o.Receive(from, f); err != nil {
 			return err
 		}
 	}

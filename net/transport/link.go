@@ -40,11 +40,8 @@ type link struct {
 	writing   bool                            // a goroutine is writing to conn
 	partial   queued                          // the rest of a frame that writeDirect has written in part; size 0: none
 	closed    bool
-	connected bool
 	address   string // of the last connection
 	lastError string
-	sent      uint64
-	sentBytes uint64
 	dropped   uint64
 
 	// Used only by the link's goroutine.
@@ -123,8 +120,6 @@ func (l *link) writeDirect(frame net.Buffers) {
 	l.writing = false
 	switch {
 	case n == len(b):
-		l.sent++
-		l.sentBytes += uint64(n)
 	case err != nil || l.conn != conn:
 		l.dropped++
 	default:
@@ -234,7 +229,7 @@ func (l *link) dial(address string) (net.Conn, *wire.Decoder, error) {
 		return nil, nil, err
 	}
 	l.mu.Lock()
-	l.connected, l.address, l.conn, l.tryWrite = true, address, conn, TryWriter(conn)
+	l.address, l.conn, l.tryWrite = address, conn, TryWriter(conn)
 	l.mu.Unlock()
 	return conn, dec, nil
 }
@@ -271,7 +266,7 @@ func (l *link) writeFrames(conn net.Conn, ended <-chan struct{}) error {
 	stable := time.NewTimer(maxBackoff)
 	defer stable.Stop()
 	for {
-		frames, bytes := l.nextBatch()
+		frames := l.nextBatch()
 		if frames == 0 {
 			select {
 			case <-l.wake:
@@ -299,8 +294,6 @@ func (l *link) writeFrames(conn net.Conn, ended <-chan struct{}) error {
 		}
 		l.mu.Lock()
 		l.writing = false
-		l.sent += uint64(frames)
-		l.sentBytes += uint64(bytes)
 		l.mu.Unlock()
 		select {
 		case <-stable.C:
@@ -312,13 +305,14 @@ func (l *link) writeFrames(conn net.Conn, ended <-chan struct{}) error {
 
 // nextBatch moves frames from the queue to parts, and sets writing if there are any. It returns 0 while writeDirect is
 // writing; writeDirect signals when it is done.
-func (l *link) nextBatch() (frames, bytes int) {
+func (l *link) nextBatch() (frames int) {
 	l.parts, l.callbacks = l.parts[:0], l.callbacks[:0]
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.writing {
-		return 0, 0
+		return 0
 	}
+	bytes := 0
 	add := func(f *queued) {
 		l.parts = append(l.parts, f.frame...)
 		if f.done != nil {
@@ -340,7 +334,7 @@ func (l *link) nextBatch() (frames, bytes int) {
 		l.queue.pop()
 	}
 	l.writing = frames > 0
-	return frames, bytes
+	return frames
 }
 
 // writeParts writes all parts. It fails if the peer accepts no data for stallTimeout.
@@ -372,7 +366,7 @@ func (l *link) logUp() {
 func (l *link) disconnected(err error) {
 	text := explain(err, l.peer.id)
 	l.mu.Lock()
-	l.connected, l.lastError = false, text
+	l.lastError = text
 	l.clear()
 	l.mu.Unlock()
 	if l.lastLogged != text {
@@ -386,7 +380,7 @@ func (l *link) disconnected(err error) {
 func (l *link) close() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.closed, l.connected = true, false
+	l.closed = true
 	l.clear()
 }
 
@@ -403,8 +397,5 @@ func (l *link) clear() {
 func (l *link) status() ConnStatus {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return ConnStatus{
-		Connected: l.connected, LastError: l.lastError, QueuedBytes: l.queue.bytes,
-		Sent: l.sent, SentBytes: l.sentBytes, Dropped: l.dropped,
-	}
+	return ConnStatus{Connected: l.conn != nil, LastError: l.lastError, QueuedBytes: l.queue.bytes, Dropped: l.dropped}
 }

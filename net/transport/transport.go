@@ -10,7 +10,6 @@ import (
 	"net"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/zue-log/zue/net/wire"
@@ -141,8 +140,7 @@ type incoming struct {
 	seq      uint64        // the connection's number, in the order of the calls of Serve
 	replaced chan struct{} // closed when a newer connection replaces this one
 
-	receiving       chan struct{} // holds a token while a connection is being received from
-	received, bytes atomic.Uint64
+	receiving chan struct{} // holds a token while a connection is being received from
 }
 
 // New returns a transport that starts to dial all other nodes. Invalid options are the only error.
@@ -210,7 +208,7 @@ type Link struct {
 	Bulk    ConnStatus
 }
 
-// ConnStatus is the status of the connections of one priority. Its counters start at 0 when the transport is created.
+// ConnStatus is the status of the connections of one priority.
 type ConnStatus struct {
 	// Connected is true while this node has a connection to the other node, Accepted while the other node has a
 	// connection to this node.
@@ -220,8 +218,8 @@ type ConnStatus struct {
 	LastError string
 	// QueuedBytes is the size of the frames that wait to be written.
 	QueuedBytes int
-	// Counters of frames and bytes that were sent and received, and of frames that were dropped.
-	Sent, SentBytes, Received, ReceivedBytes, Dropped uint64
+	// Dropped counts the frames that were dropped.
+	Dropped uint64
 }
 
 // Links returns the status of the links to all other nodes, ordered by node.
@@ -243,10 +241,8 @@ func (t *Transport) Links() []Link {
 
 func (t *Transport) status(p *peer, priority Priority) ConnStatus {
 	s := p.out[priority].status()
-	in := &p.in[priority]
-	s.Received, s.ReceivedBytes = in.received.Load(), in.bytes.Load()
 	t.mu.Lock()
-	s.Accepted = in.conn != nil
+	s.Accepted = p.in[priority].conn != nil
 	t.mu.Unlock()
 	return s
 }

@@ -235,13 +235,10 @@ func TestFramesArriveInOrderWithBothPriorities(t *testing.T) {
 		require.Equal(t, "2", links[0].Address)
 		bulk := links[0].Bulk
 		require.True(t, bulk.Connected && bulk.Accepted)
-		require.EqualValues(t, n, bulk.Sent)
 		require.Zero(t, bulk.QueuedBytes+int(bulk.Dropped))
 		require.EqualValues(t, 3, links[1].Node)
 		from := b.Links()[0]
 		require.EqualValues(t, 1, from.Node)
-		require.Equal(t, bulk.Sent, from.Bulk.Received)
-		require.Equal(t, bulk.SentBytes, from.Bulk.ReceivedBytes)
 	})
 }
 
@@ -482,7 +479,6 @@ func TestCallersAndLinkWriteInOrder(t *testing.T) {
 	require.Eventually(t, func() bool { return done.Load() == n }, time.Minute, time.Millisecond)
 	link := nodes[0].Links()[0].Bulk
 	require.Zero(t, link.QueuedBytes)
-	require.GreaterOrEqual(t, link.Sent, uint64(n))
 }
 
 func TestErrorsOfServe(t *testing.T) {
