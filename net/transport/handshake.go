@@ -56,6 +56,21 @@ func unexpectedFrame(f wire.Frame, from uint16) error {
 	return &refusal{local: fmt.Sprintf("node %d closed the connection: %.300q", from, e.Message)}
 }
 
+// expect reads the next message of a handshake, which must have the type want.
+func expect[M any](dec *wire.Decoder, want wire.Type, from uint16) (m M, err error) {
+	f, err := dec.Read()
+	if err != nil {
+		return m, err
+	}
+	if f.Type != want {
+		return m, unexpectedFrame(f, from)
+	}
+	if m, err = wire.Parse[M](f.Payload); err != nil {
+		return m, malformed(err)
+	}
+	return m, nil
+}
+
 // explain describes why a connection ended. The same cause always gives the same text, which therefore has no port
 // numbers.
 func explain(err error, node uint16) string {
@@ -99,31 +114,17 @@ func (t *Transport) dialHandshake(conn net.Conn, to uint16, priority Priority) (
 	if _, err := conn.Write(wire.PeerProof{Proof: proof}.AppendTo(nil)); err != nil {
 		return nil, err
 	}
-	f, err := dec.Read()
-	if err != nil {
+	if _, err := expect[wire.PeerWelcome](dec, wire.TypePeerWelcome, to); err != nil {
 		return nil, err
-	}
-	if f.Type != wire.TypePeerWelcome {
-		return nil, unexpectedFrame(f, to)
-	}
-	if _, err := wire.Parse[wire.PeerWelcome](f.Payload); err != nil {
-		return nil, malformed(err)
 	}
 	return dec, conn.SetDeadline(time.Time{})
 }
 
 // checkChallenge checks that the dialer has reached the right node, and returns the dialer's proof.
 func (t *Transport) checkChallenge(dec *wire.Decoder, hello wire.PeerHello) (proof []byte, err error) {
-	f, err := dec.Read()
+	c, err := expect[wire.PeerChallenge](dec, wire.TypePeerChallenge, hello.To)
 	if err != nil {
 		return nil, err
-	}
-	if f.Type != wire.TypePeerChallenge {
-		return nil, unexpectedFrame(f, hello.To)
-	}
-	c, err := wire.Parse[wire.PeerChallenge](f.Payload)
-	if err != nil {
-		return nil, malformed(err)
 	}
 	if err := t.checkVersion(c.Version, hello.To); err != nil {
 		return nil, err
@@ -186,15 +187,9 @@ func (t *Transport) acceptHandshake(conn net.Conn, dec *wire.Decoder, f wire.Fra
 	if _, err := conn.Write(c.AppendTo(nil)); err != nil {
 		return hello, err
 	}
-	if f, err = dec.Read(); err != nil {
-		return hello, err
-	}
-	if f.Type != wire.TypePeerProof {
-		return hello, unexpectedFrame(f, hello.From)
-	}
-	p, err := wire.Parse[wire.PeerProof](f.Payload)
+	p, err := expect[wire.PeerProof](dec, wire.TypePeerProof, hello.From)
 	if err != nil {
-		return hello, malformed(err)
+		return hello, err
 	}
 	if err := t.checkProof(p.Proof, dialer, hello.From); err != nil {
 		return hello, err
