@@ -160,11 +160,8 @@ func (c *Client) giveBack(l *link, due bool) {
 		c.idle = append(c.idle, l)
 	}
 	c.mu.Unlock()
-	l.mu.Lock()
-	cn := l.conn
-	l.mu.Unlock()
-	if !keep && cn != nil {
-		cn.abort(errRetired) // no other request uses it
+	if !keep {
+		l.drop()
 	}
 }
 

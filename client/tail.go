@@ -190,12 +190,7 @@ func (t *Tail) End() uint64 { return t.end }
 // Err returns why Next returned false: the context's error, [ErrClosed], an [*OpError], an error that wraps
 // [ErrCorrupt], or the error of [TailOptions.Waiting]. It returns nil after Next has returned true, and at the offsets
 // of [TailOptions.To].
-func (t *Tail) Err() error {
-	if t.err != nil {
-		return t.err
-	}
-	return t.ctxErr
-}
+func (t *Tail) Err() error { return cmp.Or(t.err, t.ctxErr) }
 
 // Close ends the tail, and a concurrent Next. It always returns nil, and further calls have no effect.
 func (t *Tail) Close() error {
