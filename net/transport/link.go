@@ -86,18 +86,18 @@ func (l *link) send(frame net.Buffers, done func()) bool {
 	for l.queue.len() > 0 && l.queue.cost()+size+frameCost > l.limit {
 		l.dropped++
 		if l.priority == Bulk {
-			l.peer.notifyUnreachable()
+			signal(l.peer.unreachable)
 			return false
 		}
 		l.queue.front().callDone()
 		l.queue.pop()
 	}
 	if l.dropped > dropped {
-		l.peer.notifyUnreachable()
+		signal(l.peer.unreachable)
 	}
 	l.queue.push(queued{frame, size, done})
 	if l.queue.len() == 1 {
-		l.signal()
+		signal(l.wake)
 	}
 	return true
 }
@@ -126,15 +126,15 @@ func (l *link) writeDirect(frame net.Buffers) {
 		l.partial = queued{frame: net.Buffers{b[n:]}, size: len(b) - n}
 	}
 	if l.partial.size > 0 || l.queue.len() > 0 {
-		l.signal()
+		signal(l.wake)
 	}
 }
 
-// signal wakes the link's goroutine.
-func (l *link) signal() {
+// signal sends to a channel of capacity 1, unless it is full.
+func signal(ch chan struct{}) {
 	select {
-	case l.wake <- struct{}{}:
-	default: // it will wake anyway
+	case ch <- struct{}{}:
+	default:
 	}
 }
 
@@ -373,7 +373,7 @@ func (l *link) disconnected(err error) {
 		l.lastLogged = text
 		l.t.o.Logger.Warn("link is down", "node", l.peer.id, "priority", l.priority, "address", l.t.addresses(l.peer)[0], "err", text)
 	}
-	l.peer.notifyUnreachable()
+	signal(l.peer.unreachable)
 }
 
 // close drops all queued frames and makes send drop new ones.

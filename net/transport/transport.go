@@ -191,14 +191,6 @@ func (t *Transport) callUnreachable(p *peer) {
 	}
 }
 
-// notifyUnreachable makes a call of Unreachable due.
-func (p *peer) notifyUnreachable() {
-	select {
-	case p.unreachable <- struct{}{}:
-	default: // a call is due already
-	}
-}
-
 // Link is the status of the connections with another node, in both directions.
 type Link struct {
 	Node uint16
