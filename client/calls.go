@@ -6,14 +6,21 @@ import "github.com/zue-log/zue/net/wire"
 type request struct {
 	subject
 	want   wire.Type // the type of a successful response
-	size   int       // upper limit of the frame's size, for MaxInFlightBytes
+	size   int       // of the frame, for MaxInFlightBytes
 	encode func(dst []byte) ([]byte, error)
 
 	repeated bool // set by do if an earlier attempt may have been processed
 }
 
-// smallRequest is the upper limit for requests with a few fixed fields.
-const smallRequest = 64
+// message is a request of package wire other than an append.
+type message interface{ AppendTo([]byte) []byte }
+
+// newRequest encodes a message. Appends are encoded only when they are submitted, which saves a copy of their records.
+func newRequest(s subject, m message, want wire.Type) *request {
+	frame := m.AppendTo(make([]byte, 0, 64)) // enough for most messages
+	encode := func(dst []byte) ([]byte, error) { return append(dst, frame...), nil }
+	return &request{subject: s, want: want, size: len(frame), encode: encode}
+}
 
 // waiter gets the response to a request. The receiver's goroutine calls either answered or failed, once. If answered
 // returns an error, it also calls failed.
@@ -49,36 +56,4 @@ type call struct {
 	size   int    // of the request
 	end    uint64 // position of the end of the request in all bytes sent on the connection
 	waiter waiter
-}
-
-// callQueue is a queue of calls, in the order of the requests and responses. It is a ring buffer, so a long pipeline
-// neither moves nor allocates memory.
-type callQueue struct {
-	ring  []call // its length is 0 or a power of two
-	head  int
-	count int
-}
-
-func (q *callQueue) push(c call) {
-	if q.count == len(q.ring) {
-		ring := make([]call, max(16, 2*len(q.ring)))
-		for i := range q.count {
-			ring[i] = q.ring[(q.head+i)&(len(q.ring)-1)]
-		}
-		q.ring, q.head = ring, 0
-	}
-	q.ring[(q.head+q.count)&(len(q.ring)-1)] = c
-	q.count++
-}
-
-// oldest returns the oldest call. The queue must not be empty.
-func (q *callQueue) oldest() *call { return &q.ring[q.head] }
-
-// pop removes the oldest call. The queue must not be empty.
-func (q *callQueue) pop() call {
-	c := q.ring[q.head]
-	q.ring[q.head] = call{} // release the waiter's memory
-	q.head = (q.head + 1) & (len(q.ring) - 1)
-	q.count--
-	return c
 }

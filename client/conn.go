@@ -24,15 +24,14 @@ type conn struct {
 	space      chan struct{} // capacity 1: there may be room in the window
 	wake       chan struct{} // capacity 1: there are frames to send
 	down       chan struct{} // closed when err is set
-	finished   chan struct{} // closed when all calls have completed
+	finished   chan struct{} // closed when the sender has ended and all calls have completed
 
 	closing sync.Once
-	tasks   sync.WaitGroup // the sender and the receiver
 
 	mu       sync.Mutex
-	err      error // why the connection was lost; set once
-	retired  bool  // accepts no more requests; ends after the last response
-	queue    callQueue
+	err      error  // why the connection was lost; set once
+	retired  bool   // accepts no more requests; ends after the last response
+	queue    []call // in the order of the requests and responses
 	inFlight int    // bytes of all requests in the queue
 	out      []byte // frames that the sender has not taken yet
 	queued   uint64 // bytes ever added to out
@@ -48,11 +47,6 @@ type conn struct {
 	deadline time.Time // for receiving; zero: none
 	reread   bool      // rereadOnce was called after the connection was lost
 
-	// answered has the calls whose responses were received, in order. completed is how many of them have been
-	// completed. Only the receiver uses these fields.
-	answered  []call
-	completed int
-
 	// cluster is the server's view of its cluster shortly after connecting; nil if it is not known.
 	cluster atomic.Pointer[wire.ClusterStatus]
 }
@@ -61,10 +55,7 @@ type conn struct {
 var errRetired = errors.New("the client has connected to another server")
 
 // hello is the first request on a connection. After it, the server's refusals name the leader.
-var hello = &request{
-	subject: subject{op: OpDial}, want: wire.TypeHelloResponse, size: smallRequest,
-	encode: infallible(wire.HelloRequest{Version: wire.ProtocolVersion, Client: "zue-go/" + wire.Version}),
-}
+var hello = wire.HelloRequest{Version: wire.ProtocolVersion, Client: "zue-go/" + wire.Version}
 
 // dialConn connects to the server at address. ctx limits dialConn only, not the connection.
 func dialConn(ctx context.Context, address string, opts Options) (*conn, error) {
@@ -73,19 +64,20 @@ func dialConn(ctx context.Context, address string, opts Options) (*conn, error) 
 		return nil, err
 	}
 	c := newConn(nc, address, opts)
-	if _, err := roundTrip(ctx, c, hello, wire.ParseHelloResponse); err != nil {
+	r := newRequest(subject{op: OpDial}, hello, wire.TypeHelloResponse)
+	if _, err := roundTrip(ctx, c, r, wire.Parse[wire.HelloResponse]); err != nil {
 		c.Close()
 		return nil, err
 	}
 	return c, nil
 }
 
-// newConn starts the goroutines of a connection. A StallTimeout of 0 means no limit.
+// newConn starts the goroutines of a connection.
 func newConn(nc net.Conn, address string, opts Options) *conn {
 	c := &conn{
 		address:    address,
 		conn:       nc,
-		opts:       opts.withWindow(),
+		opts:       opts.withDefaults(),
 		submitLock: make(chan struct{}, 1),
 		space:      make(chan struct{}, 1),
 		wake:       make(chan struct{}, 1),
@@ -93,11 +85,8 @@ func newConn(nc net.Conn, address string, opts Options) *conn {
 		finished:   make(chan struct{}),
 	}
 	senderDone := make(chan struct{})
-	c.tasks.Go(func() {
-		defer close(senderDone)
-		c.sendAll()
-	})
-	c.tasks.Go(func() { c.receiveAll(senderDone) })
+	go c.sendAll(senderDone)
+	go c.receiveAll(senderDone)
 	return c
 }
 
@@ -118,20 +107,18 @@ func (c *conn) usable() bool {
 // Close closes the connection. Requests in flight fail with ErrClosed. Close returns when they have completed and both
 // goroutines have ended, so it must not be called from a waiter.
 func (c *conn) Close() {
-	c.setLost(ErrClosed)
-	c.disconnect()
-	c.tasks.Wait()
+	c.abort(ErrClosed)
+	<-c.finished
 }
 
 // retire makes the connection reject new requests, and close after the last response. It does not wait for that.
 func (c *conn) retire() {
 	c.mu.Lock()
 	c.retired = true
-	idle := c.queue.count == 0
+	idle := len(c.queue) == 0
 	c.mu.Unlock()
 	if idle {
-		c.setLost(errRetired)
-		c.disconnect()
+		c.abort(errRetired)
 	}
 }
 
@@ -139,8 +126,7 @@ func (c *conn) retire() {
 // wait. If it returns an error, an *OpError, the request was not submitted, and w is not called.
 //
 // The server processes requests in the order in which they were submitted. w runs in the receiver's goroutine, so it
-// must be quick, and must not wait for another request or for Close. If it calls runtime.Goexit, as t.FailNow does, the
-// connection is lost.
+// must be quick, and must not wait for another request or for Close. It never runs a function of the user.
 func (c *conn) start(ctx context.Context, r *request, w waiter) error {
 	if err := c.submit(ctx, r, w); err != nil {
 		return c.opError(r.subject, ErrNotApplied, err)
@@ -148,17 +134,25 @@ func (c *conn) start(ctx context.Context, r *request, w waiter) error {
 	return nil
 }
 
+// result is a parsed response, or an *OpError.
+type result[T any] struct {
+	value T
+	err   error
+}
+
+// send is like conn.start, but returns a channel that gets the result.
+func send[T any](ctx context.Context, c *conn, r *request, parse func([]byte) (T, error)) (<-chan result[T], error) {
+	answer := make(chan result[T], 1)
+	w := &waiting[T]{parse, func(value T, err error) { answer <- result[T]{value, err} }}
+	return answer, c.start(ctx, r, w)
+}
+
 // roundTrip sends a request and waits for its response. If the context ends first, the server may still process the
 // request.
 func roundTrip[T any](ctx context.Context, c *conn, r *request, parse func([]byte) (T, error)) (T, error) {
-	type result struct {
-		value T
-		err   error
-	}
 	var none T
-	answer := make(chan result, 1)
-	w := &waiting[T]{parse, func(value T, err error) { answer <- result{value, err} }}
-	if err := c.start(ctx, r, w); err != nil {
+	answer, err := send(ctx, c, r, parse)
+	if err != nil {
 		return none, err
 	}
 	select {
@@ -214,9 +208,9 @@ func (c *conn) submit(ctx context.Context, r *request, w waiter) error {
 	q := call{subject: r.subject, want: r.want, size: len(out) - before, waiter: w}
 	c.queued += uint64(q.size)
 	q.end = c.queued
-	c.queue.push(q)
+	c.queue = append(c.queue, q)
 	c.inFlight += q.size
-	if c.queue.count == 1 {
+	if len(c.queue) == 1 {
 		c.expectProgress()
 	}
 	c.startChecks()
@@ -229,10 +223,10 @@ func (c *conn) submit(ctx context.Context, r *request, w waiter) error {
 func (c *conn) hasRoom(size int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.queue.count == 0 {
+	if len(c.queue) == 0 {
 		return true
 	}
-	return c.queue.count < c.opts.MaxInFlight && size <= c.opts.MaxInFlightBytes-c.inFlight
+	return len(c.queue) < c.opts.MaxInFlight && size <= c.opts.MaxInFlightBytes-c.inFlight
 }
 
 // opError returns an *OpError. outcome is used for appends only.

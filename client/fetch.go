@@ -2,6 +2,7 @@ package client
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"iter"
 	"math"
@@ -114,12 +115,12 @@ func (c *Client) fetchRequest(s subject, o FetchOptions, partitions []wire.Fetch
 	// The server must respond before the connection counts as stalled.
 	wait := max(0, min(o.Wait, c.opts.StallTimeout/2, math.MaxUint32*time.Millisecond))
 	m := wire.FetchRequest{
-		MaxBytes:   clampUint32(orDefault(o.MaxBytes, defaultFetchBytes)),
-		MinBytes:   clampUint32(orDefault(o.MinBytes, 1)),
+		MaxBytes:   clampUint32(cmp.Or(o.MaxBytes, defaultFetchBytes)),
+		MinBytes:   clampUint32(cmp.Or(o.MinBytes, 1)),
 		WaitMillis: uint32(wait.Milliseconds()),
 		Partitions: partitions,
 	}
-	return &request{subject: s, want: wire.TypeFetchResponse, size: m.Size(), encode: infallible(m)}
+	return newRequest(s, m, wire.TypeFetchResponse)
 }
 
 func clampUint32(n int) uint32 { return uint32(max(0, min(n, math.MaxUint32))) }
@@ -127,7 +128,7 @@ func clampUint32(n int) uint32 { return uint32(max(0, min(n, math.MaxUint32))) }
 // parseFetched returns a parser of the response to a fetch of one partition from offset.
 func parseFetched(offset uint64) func([]byte) (*Fetched, error) {
 	return func(payload []byte) (*Fetched, error) {
-		m, err := wire.ParseFetchResponse(payload)
+		m, err := wire.Parse[wire.FetchResponse](payload)
 		if err != nil {
 			return nil, err
 		}

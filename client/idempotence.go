@@ -25,7 +25,8 @@ func (p *Producer) sign(b *outBatch) error {
 	if !p.identity.known {
 		ctx, cancel := context.WithDeadline(p.ctx, b.since.Add(p.opts.Timeout))
 		defer cancel()
-		m, err := p.client.newProducerID(ctx)
+		r := newRequest(subject{op: OpProducerID}, wire.ProducerRequest{}, wire.TypeProducerResponse)
+		m, err := do(ctx, p.client.lead, r, wire.Parse[wire.ProducerResponse]) // it may retry: an unused id does no harm
 		if err != nil {
 			return err
 		}
@@ -43,20 +44,13 @@ func (p *Producer) sign(b *outBatch) error {
 // dropUnknownID makes the producer sign its batches again with a new id, if err says that the cluster does not know its id.
 // That happens when the cluster was replaced. p.mu is held, and no batch is in flight.
 func (p *Producer) dropUnknownID(err error) {
-	var refusal *wire.Error
-	if !errors.As(err, &refusal) || refusal.Code != wire.CodeUnknownProducer {
+	if !refusedWith(err, wire.CodeUnknownProducer) {
 		return
 	}
 	p.identity = identity{}
 	for _, b := range p.queue {
 		b.request = nil
 	}
-}
-
-// newProducerID requests an id. It may be retried, because an unused id does no harm.
-func (c *Client) newProducerID(ctx context.Context) (wire.ProducerResponse, error) {
-	r := &request{subject: subject{op: OpProducerID}, want: wire.TypeProducerResponse, size: smallRequest, encode: infallible(wire.ProducerRequest{})}
-	return do(ctx, c.lead, r, wire.ParseProducerResponse)
 }
 
 // worthRetrying returns whether to send a batch again after an error. p.mu is held.

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"math"
 	"slices"
@@ -103,7 +104,7 @@ func (p *Partition) Tail(offset uint64, o TailOptions) *Tail {
 func (c *Client) tail(o TailOptions, positions ...position) *Tail {
 	t := &Tail{
 		client: c, link: c.borrow(), positions: positions,
-		fetch:   FetchOptions{MaxBytes: o.MaxBytes, MinBytes: o.MinBytes, Wait: orDefault(max(o.Wait, 0), defaultTailWait)},
+		fetch:   FetchOptions{MaxBytes: o.MaxBytes, MinBytes: o.MinBytes, Wait: cmp.Or(max(o.Wait, 0), defaultTailWait)},
 		bounded: o.To != nil, skipped: o.Skipped, waiting: o.Waiting,
 	}
 	if t.waiting == nil {
@@ -189,12 +190,7 @@ func (t *Tail) End() uint64 { return t.end }
 // Err returns why Next returned false: the context's error, [ErrClosed], an [*OpError], an error that wraps
 // [ErrCorrupt], or the error of [TailOptions.Waiting]. It returns nil after Next has returned true, and at the offsets
 // of [TailOptions.To].
-func (t *Tail) Err() error {
-	if t.err != nil {
-		return t.err
-	}
-	return t.ctxErr
-}
+func (t *Tail) Err() error { return cmp.Or(t.err, t.ctxErr) }
 
 // Close ends the tail, and a concurrent Next. It always returns nil, and further calls have no effect.
 func (t *Tail) Close() error {

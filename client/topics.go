@@ -19,7 +19,7 @@ func (c *Client) Topics(ctx context.Context) iter.Seq2[*Topic, error] {
 	return func(yield func(*Topic, error) bool) {
 		after := ""
 		for {
-			found, err := do(ctx, c.main, topicsRequest(wire.TopicsRequest{After: after}), wire.ParseTopicsResponse)
+			found, err := do(ctx, c.main, topicsRequest(wire.TopicsRequest{After: after}), wire.Parse[wire.TopicsResponse])
 			if err != nil {
 				yield(nil, err)
 				return
@@ -39,7 +39,7 @@ func (c *Client) Topics(ctx context.Context) iter.Seq2[*Topic, error] {
 // findTopic looks up a topic.
 func (c *Client) findTopic(ctx context.Context, name string, usage bool) (wire.Topic, error) {
 	return ask(ctx, c.main, topicsRequest(wire.TopicsRequest{Names: []string{name}, Usage: usage}), func(payload []byte) (wire.Topic, error) {
-		m, err := wire.ParseTopicsResponse(payload)
+		m, err := wire.Parse[wire.TopicsResponse](payload)
 		switch {
 		case err != nil:
 			return wire.Topic{}, err
@@ -59,11 +59,7 @@ func unknownTopic(name string) error {
 type Settings map[string]string
 
 func topicsRequest(m wire.TopicsRequest) *request {
-	size := smallRequest
-	for _, name := range m.Names {
-		size += smallRequest + len(name)
-	}
-	return &request{subject: subject{op: OpTopics}, want: wire.TypeTopicsResponse, size: size, encode: infallible(m)}
+	return newRequest(subject{op: OpTopics}, m, wire.TypeTopicsResponse)
 }
 
 // CreateTopics creates topics with this number of partitions, from 1 to 10,000. A name has 1 to 249 of the characters
@@ -113,24 +109,19 @@ func (c *Client) SetPartitions(ctx context.Context, name string, partitions int)
 // changeTopics makes the same change to all named topics.
 func (c *Client) changeTopics(ctx context.Context, op Op, change wire.TopicChange, names []string) error {
 	var refused TopicErrors
-	inRequest, settings := wire.MaxTopics, 0
-	for _, s := range change.Settings {
-		settings += smallRequest + len(s.Name) + len(s.Value)
-	}
-	if settings > 0 {
+	inRequest := wire.MaxTopics
+	if len(change.Settings) > 0 {
 		inRequest /= 10 // so that the request fits in a frame
 	}
 	for part := range slices.Chunk(names, inRequest) {
 		m := wire.TopicChangeRequest{Changes: make([]wire.TopicChange, len(part))}
-		size := smallRequest + len(part)*settings
 		for i, name := range part {
 			m.Changes[i] = change
 			m.Changes[i].Name = name
-			size += smallRequest + len(name)
 		}
-		r := &request{subject: subject{op: op}, want: wire.TypeTopicChangeResponse, size: size, encode: infallible(m)}
+		r := newRequest(subject{op: op}, m, wire.TypeTopicChangeResponse)
 		errs, err := do(ctx, c.lead, r, func(payload []byte) ([]*wire.Error, error) {
-			m, err := wire.ParseTopicChangeResponse(payload)
+			m, err := wire.Parse[wire.TopicChangeResponse](payload)
 			if err == nil && len(m.Errors) != len(part) {
 				err = fmt.Errorf("response is for %d changes, but the request has %d", len(m.Errors), len(part))
 			}
@@ -173,7 +164,7 @@ func (c *Client) acceptRepeated(ctx context.Context, change wire.TopicChange, na
 			m.Names = append(m.Names, names[i])
 		}
 		topics, err := do(ctx, c.lead, topicsRequest(m), func(payload []byte) ([]wire.Topic, error) {
-			found, err := wire.ParseTopicsResponse(payload)
+			found, err := wire.Parse[wire.TopicsResponse](payload)
 			if n := len(found.Topics); err == nil && (n == 0 || n > len(exist)) {
 				err = fmt.Errorf("response has %d topics, but the request has %d", n, len(exist))
 			}

@@ -40,11 +40,8 @@ type link struct {
 	writing   bool                            // a goroutine is writing to conn
 	partial   queued                          // the rest of a frame that writeDirect has written in part; size 0: none
 	closed    bool
-	connected bool
 	address   string // of the last connection
 	lastError string
-	sent      uint64
-	sentBytes uint64
 	dropped   uint64
 
 	// Used only by the link's goroutine.
@@ -89,18 +86,18 @@ func (l *link) send(frame net.Buffers, done func()) bool {
 	for l.queue.len() > 0 && l.queue.cost()+size+frameCost > l.limit {
 		l.dropped++
 		if l.priority == Bulk {
-			l.peer.notifyUnreachable()
+			signal(l.peer.unreachable)
 			return false
 		}
 		l.queue.front().callDone()
 		l.queue.pop()
 	}
 	if l.dropped > dropped {
-		l.peer.notifyUnreachable()
+		signal(l.peer.unreachable)
 	}
 	l.queue.push(queued{frame, size, done})
 	if l.queue.len() == 1 {
-		l.signal()
+		signal(l.wake)
 	}
 	return true
 }
@@ -123,30 +120,27 @@ func (l *link) writeDirect(frame net.Buffers) {
 	l.writing = false
 	switch {
 	case n == len(b):
-		l.sent++
-		l.sentBytes += uint64(n)
 	case err != nil || l.conn != conn:
 		l.dropped++
 	default:
 		l.partial = queued{frame: net.Buffers{b[n:]}, size: len(b) - n}
 	}
 	if l.partial.size > 0 || l.queue.len() > 0 {
-		l.signal()
+		signal(l.wake)
 	}
 }
 
-// signal wakes the link's goroutine.
-func (l *link) signal() {
+// signal sends to a channel of capacity 1, unless it is full.
+func signal(ch chan struct{}) {
 	select {
-	case l.wake <- struct{}{}:
-	default: // it will wake anyway
+	case ch <- struct{}{}:
+	default:
 	}
 }
 
 // run keeps the link up until the peer is forgotten or the transport is closed.
 func (l *link) run() {
-	o := &l.t.o
-	wait := o.Backoff
+	wait := minBackoff
 	for l.peer.ctx.Err() == nil {
 		up, err := l.connect()
 		if l.peer.ctx.Err() != nil {
@@ -154,8 +148,8 @@ func (l *link) run() {
 		}
 		l.disconnected(err)
 		// Without this condition, a peer that accepts and closes connections at once would be dialed without pauses.
-		if up >= o.MaxBackoff {
-			wait = o.Backoff
+		if up >= maxBackoff {
+			wait = minBackoff
 		}
 		pause := time.NewTimer(wait/2 + rand.N(wait/2+1))
 		select {
@@ -163,7 +157,7 @@ func (l *link) run() {
 		case <-l.peer.ctx.Done():
 			pause.Stop()
 		}
-		wait = min(2*wait, max(o.MaxBackoff, o.Backoff))
+		wait = min(2*wait, maxBackoff)
 	}
 }
 
@@ -219,7 +213,7 @@ func (l *link) dial(address string) (net.Conn, *wire.Decoder, error) {
 	if address == "" {
 		return nil, nil, fmt.Errorf("the address of node %d is unknown: set --listen or --advertise there", l.peer.id)
 	}
-	ctx, cancel := context.WithTimeout(l.peer.ctx, l.t.o.DialTimeout)
+	ctx, cancel := context.WithTimeout(l.peer.ctx, dialTimeout)
 	conn, err := l.t.o.Dial(ctx, address)
 	cancel()
 	if err != nil {
@@ -235,7 +229,7 @@ func (l *link) dial(address string) (net.Conn, *wire.Decoder, error) {
 		return nil, nil, err
 	}
 	l.mu.Lock()
-	l.connected, l.address, l.conn, l.tryWrite = true, address, conn, TryWriter(conn)
+	l.address, l.conn, l.tryWrite = address, conn, TryWriter(conn)
 	l.mu.Unlock()
 	return conn, dec, nil
 }
@@ -269,10 +263,10 @@ func awaitEnd(dec *wire.Decoder, from uint16) error {
 // writeFrames writes queued frames. It returns nil when the connection has ended or the transport is closed, and
 // otherwise the write error.
 func (l *link) writeFrames(conn net.Conn, ended <-chan struct{}) error {
-	stable := time.NewTimer(l.t.o.MaxBackoff)
+	stable := time.NewTimer(maxBackoff)
 	defer stable.Stop()
 	for {
-		frames, bytes := l.nextBatch()
+		frames := l.nextBatch()
 		if frames == 0 {
 			select {
 			case <-l.wake:
@@ -300,8 +294,6 @@ func (l *link) writeFrames(conn net.Conn, ended <-chan struct{}) error {
 		}
 		l.mu.Lock()
 		l.writing = false
-		l.sent += uint64(frames)
-		l.sentBytes += uint64(bytes)
 		l.mu.Unlock()
 		select {
 		case <-stable.C:
@@ -313,13 +305,14 @@ func (l *link) writeFrames(conn net.Conn, ended <-chan struct{}) error {
 
 // nextBatch moves frames from the queue to parts, and sets writing if there are any. It returns 0 while writeDirect is
 // writing; writeDirect signals when it is done.
-func (l *link) nextBatch() (frames, bytes int) {
+func (l *link) nextBatch() (frames int) {
 	l.parts, l.callbacks = l.parts[:0], l.callbacks[:0]
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.writing {
-		return 0, 0
+		return 0
 	}
+	bytes := 0
 	add := func(f *queued) {
 		l.parts = append(l.parts, f.frame...)
 		if f.done != nil {
@@ -341,7 +334,7 @@ func (l *link) nextBatch() (frames, bytes int) {
 		l.queue.pop()
 	}
 	l.writing = frames > 0
-	return frames, bytes
+	return frames
 }
 
 // writeParts writes all parts. It fails if the peer accepts no data for stallTimeout.
@@ -361,7 +354,7 @@ func (l *link) writeParts(conn net.Conn) error {
 	}
 }
 
-// logUp logs that the link is up, once a connection has stayed up for MaxBackoff.
+// logUp logs that the link is up, once a connection has stayed up for maxBackoff.
 func (l *link) logUp() {
 	if l.lastLogged != stateUp {
 		l.lastLogged = stateUp
@@ -373,21 +366,21 @@ func (l *link) logUp() {
 func (l *link) disconnected(err error) {
 	text := explain(err, l.peer.id)
 	l.mu.Lock()
-	l.connected, l.lastError = false, text
+	l.lastError = text
 	l.clear()
 	l.mu.Unlock()
 	if l.lastLogged != text {
 		l.lastLogged = text
 		l.t.o.Logger.Warn("link is down", "node", l.peer.id, "priority", l.priority, "address", l.t.addresses(l.peer)[0], "err", text)
 	}
-	l.peer.notifyUnreachable()
+	signal(l.peer.unreachable)
 }
 
 // close drops all queued frames and makes send drop new ones.
 func (l *link) close() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.closed, l.connected = true, false
+	l.closed = true
 	l.clear()
 }
 
@@ -404,8 +397,5 @@ func (l *link) clear() {
 func (l *link) status() ConnStatus {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return ConnStatus{
-		Connected: l.connected, LastError: l.lastError, QueuedBytes: l.queue.bytes,
-		Sent: l.sent, SentBytes: l.sentBytes, Dropped: l.dropped,
-	}
+	return ConnStatus{Connected: l.conn != nil, LastError: l.lastError, QueuedBytes: l.queue.bytes, Dropped: l.dropped}
 }

@@ -235,13 +235,10 @@ func TestFramesArriveInOrderWithBothPriorities(t *testing.T) {
 		require.Equal(t, "2", links[0].Address)
 		bulk := links[0].Bulk
 		require.True(t, bulk.Connected && bulk.Accepted)
-		require.EqualValues(t, n, bulk.Sent)
 		require.Zero(t, bulk.QueuedBytes+int(bulk.Dropped))
 		require.EqualValues(t, 3, links[1].Node)
 		from := b.Links()[0]
 		require.EqualValues(t, 1, from.Node)
-		require.Equal(t, bulk.Sent, from.Bulk.Received)
-		require.Equal(t, bulk.SentBytes, from.Bulk.ReceivedBytes)
 	})
 }
 
@@ -274,9 +271,9 @@ func TestSendReturnsFalse(t *testing.T) {
 
 func TestValidate(t *testing.T) {
 	_, err := New(Options{
-		Self: 0, Cluster: Cluster{Peers: map[uint16][]string{0: {"x"}, 2: {""}}}, MaxQueueBytes: -1, DialTimeout: -1, Backoff: -1, MaxBackoff: -1,
+		Self: 0, Cluster: Cluster{Peers: map[uint16][]string{0: {"x"}, 2: {""}}}, MaxQueueBytes: -1,
 	})
-	for _, want := range []string{"Self is 0", "node 0", "an address of node 2 is empty", "Receive", "MaxQueueBytes", "DialTimeout", "Backoff is", "MaxBackoff is"} {
+	for _, want := range []string{"Self is 0", "node 0", "an address of node 2 is empty", "Receive", "MaxQueueBytes"} {
 		require.ErrorContains(t, err, want)
 	}
 	_, err = New(Options{Self: 1, Cluster: Cluster{Peers: map[uint16][]string{1: {"x"}}}, Receive: func(uint16, wire.Frame) error { return nil }})
@@ -482,7 +479,6 @@ func TestCallersAndLinkWriteInOrder(t *testing.T) {
 	require.Eventually(t, func() bool { return done.Load() == n }, time.Minute, time.Millisecond)
 	link := nodes[0].Links()[0].Bulk
 	require.Zero(t, link.QueuedBytes)
-	require.GreaterOrEqual(t, link.Sent, uint64(n))
 }
 
 func TestErrorsOfServe(t *testing.T) {
