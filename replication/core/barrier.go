@@ -6,6 +6,8 @@ import (
 	"slices"
 
 	"go.etcd.io/raft/v3"
+
+	"github.com/zue-log/zue/replication/internal/planted"
 )
 
 // ErrNoLeader reports that no leader answered a barrier in time.
@@ -123,7 +125,7 @@ func (c *Core) mayAnswerReadIndex() bool {
 	if c.err != nil || c.rn == nil {
 		return false
 	}
-	if c.role != raft.StateLeader || planted("barrier before commit") {
+	if c.role != raft.StateLeader || planted.Bug("barrier before commit") {
 		return true
 	}
 	p, err := c.tail.placeAfter(c.visible)

@@ -3,6 +3,8 @@ package core
 import (
 	"slices"
 	"time"
+
+	"github.com/zue-log/zue/replication/internal/planted"
 )
 
 const (
@@ -47,7 +49,7 @@ func (c *clock) read() int64 {
 // the present is between them. It returns false if the leader does not know the clocks of a majority.
 func (c *Core) Clocks() (low, high int64, ok bool) {
 	own := c.retention.clock.read()
-	if planted("one wrong clock") {
+	if planted.Bug("one wrong clock") {
 		return own, own, own > 0
 	}
 	voters := c.conf().GetVoters()

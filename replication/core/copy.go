@@ -7,6 +7,7 @@ import (
 	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
 
+	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -167,7 +168,7 @@ func (c *Core) requestCopy() {
 func (c *Core) tickCopy() {
 	p := c.copier
 	if p.step == nil && !p.saving && c.ticks-p.asked >= uint64(c.cfg.ElectionTicks) {
-		if planted("unfinished copy") {
+		if planted.Bug("unfinished copy") {
 			p.next = &Message{Stored: &storage.Stored{Through: p.end.Index}, Source: Source{Moved: c.st.target.moved}}
 			c.useStored()
 			return

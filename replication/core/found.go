@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -208,10 +209,10 @@ func (c *Core) joinCluster(m *Message) {
 		return
 	}
 	c.st.cluster, c.st.founders = m.Cluster, m.Founders
-	if !planted("list lost at snapshot") {
+	if !planted.Bug("list lost at snapshot") {
 		c.learnList(m.list)
 	}
-	if planted("vote while blank") {
+	if planted.Bug("vote while blank") {
 		for _, p := range m.Founders {
 			if p.Node() == c.cfg.Self {
 				c.st.self = p

@@ -1,6 +1,10 @@
 package core
 
-import "fmt"
+import (
+	"fmt"
+
+	"github.com/zue-log/zue/replication/internal/planted"
+)
 
 // NodeID is the number of a node in cluster.conf, from 1 to [MaxNodeID].
 type NodeID uint16
@@ -16,7 +20,7 @@ type PeerID uint64
 const incarnationBits = 48
 
 func newPeerID(node NodeID, incarnation uint64) PeerID {
-	if planted("old incarnation") {
+	if planted.Bug("old incarnation") {
 		incarnation = 1
 	}
 	return PeerID(uint64(node)<<incarnationBits | incarnation&(1<<incarnationBits-1))

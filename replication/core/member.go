@@ -9,6 +9,8 @@ import (
 	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
 	"go.etcd.io/raft/v3/tracker"
+
+	"github.com/zue-log/zue/replication/internal/planted"
 )
 
 // membership is what a node knows about the members, in addition to raft's configuration.
@@ -98,7 +100,7 @@ func (c *Core) stepRaft(m *pb.Message) error {
 	if m.GetType() == pb.MsgHeartbeat && m.GetTerm() >= c.rn.BasicStatus().GetTerm() {
 		c.processReady()
 		// A leader never sends a commit index beyond the entries that this node has acknowledged.
-		if m.GetCommit() > c.tail.last.Index && !planted("loss not noticed") {
+		if m.GetCommit() > c.tail.last.Index && !planted.Bug("loss not noticed") {
 			c.reincarnate() // it has lost some
 			return nil
 		}
@@ -311,7 +313,7 @@ func (c *Core) promotable(learners []PeerID) []PeerID {
 		return learners[i : i+1]
 	}
 	add := 1 + len(voters)%2
-	if c.cfg.Quorum > len(voters) || planted("second voter alone") {
+	if c.cfg.Quorum > len(voters) || planted.Bug("second voter alone") {
 		add = 1
 	}
 	if i := slices.IndexFunc(learners, func(p PeerID) bool { return p.Node() == c.cfg.Preferred }); i >= 0 && c.cfg.Static {

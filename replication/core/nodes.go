@@ -10,6 +10,7 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 
 	"github.com/zue-log/zue/replication/internal/field"
+	"github.com/zue-log/zue/replication/internal/planted"
 )
 
 // How the nodes know each other. Each node has the list of all nodes with their addresses in its state, so that it can
@@ -52,7 +53,7 @@ func (l *nodeList) get(id NodeID) (Node, bool) {
 // mayJoin reports whether a node may become a member.
 func (l *nodeList) mayJoin(id NodeID) bool {
 	_, listed := l.get(id)
-	return listed && !slices.Contains(l.leaving, id) || planted("removed node joins")
+	return listed && !slices.Contains(l.leaving, id) || planted.Bug("removed node joins")
 }
 
 // with returns the list with this node added or replaced.

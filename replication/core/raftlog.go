@@ -12,6 +12,7 @@ import (
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/internal/field"
+	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -119,7 +120,7 @@ func (r *raftLog) Entries(lo, hi, maxSize uint64) ([]*pb.Entry, error) {
 
 // Term implements raft.Storage.
 func (r *raftLog) Term(i uint64) (uint64, error) {
-	if planted("boundary term lost") && i == r.log.FirstPlace().Index && i > 1 {
+	if planted.Bug("boundary term lost") && i == r.log.FirstPlace().Index && i > 1 {
 		return 0, raft.ErrCompacted
 	}
 	p, err := r.log.PlaceAfter(i)
@@ -192,7 +193,7 @@ func snapshotPlace(s *pb.Snapshot) (p storage.Place, first uint64, err error) {
 	if len(b) < snapshotFixedBytes {
 		return p, 0, fmt.Errorf("snapshot of %d bytes: %w", len(b), ErrMessage)
 	}
-	if planted("chain lost at install") {
+	if planted.Bug("chain lost at install") {
 		clear(b[9:17])
 	}
 	return storage.Place{
@@ -217,7 +218,7 @@ func snapshotMet(s *pb.Snapshot) uint64 { return binary.LittleEndian.Uint64(s.Ge
 
 // snapshotList returns the list of nodes in a snapshot. It is empty if the snapshot is invalid.
 func snapshotList(s *pb.Snapshot) nodeList {
-	if planted("list lost at snapshot") {
+	if planted.Bug("list lost at snapshot") {
 		return nodeList{}
 	}
 	r := field.NewReader(s.GetData()[snapshotFixedBytes:])

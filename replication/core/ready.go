@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -123,7 +124,7 @@ func (c *Core) write(m *pb.Message) {
 			return
 		}
 	}
-	if mustSave && !planted("vote not saved") {
+	if mustSave && !planted.Bug("vote not saved") {
 		c.attachState(w, c.st.commit)
 	}
 	w.responses = m.GetResponses()
@@ -132,7 +133,7 @@ func (c *Core) write(m *pb.Message) {
 		return
 	}
 	c.issue(w)
-	if planted("acknowledge before fsync") {
+	if planted.Bug("acknowledge before fsync") {
 		c.deliverResponses(w)
 		w.responses = nil
 	}
@@ -200,7 +201,7 @@ func (c *Core) appendEntry(w *Write, e *pb.Entry) error {
 	}
 	if e.GetType() != pb.EntryNormal {
 		c.membership.pending = s.Index
-		if planted("membership at append") {
+		if planted.Bug("membership at append") {
 			if err := c.applyConf(e); err != nil {
 				return err
 			}
@@ -287,7 +288,7 @@ func (c *Core) apply(m *pb.Message) {
 		var err error
 		if list := listIn(e); list != nil {
 			err = c.applyList(e.GetIndex(), list)
-		} else if e.GetType() != pb.EntryNormal && !planted("membership at append") {
+		} else if e.GetType() != pb.EntryNormal && !planted.Bug("membership at append") {
 			err = c.applyConf(e)
 		}
 		if err != nil {
@@ -298,7 +299,7 @@ func (c *Core) apply(m *pb.Message) {
 	c.raft.applied = entries[len(entries)-1].GetIndex()
 	c.applied = c.raft.applied
 	c.makeVisible(c.applied)
-	if planted("serve above commit") {
+	if planted.Bug("serve above commit") {
 		c.makeVisible(min(c.tail.last.Index, c.log.LastPlace().Index))
 	}
 	for _, r := range m.GetResponses() {

@@ -9,6 +9,7 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -72,7 +73,7 @@ func Refound(log *storage.Log, f *Former, topics *catalog.Catalog, rng *rand.Ran
 		return Identity{}, fmt.Errorf("found a new cluster after entry %d: the log has uncleaned entries from %d on, and its catalog ends before entry %d (complete: %t)",
 			last.Index, log.FirstPlace().Index+1, topics.Next(), topics.Complete())
 	}
-	if !planted("same producer ids") {
+	if !planted.Bug("same producer ids") {
 		topics.Refound(rng.Uint32(), f.Level)
 	}
 	term, end := max(f.state.term, last.Term)+1, last.Index

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -28,7 +29,7 @@ func (c *Core) single() bool {
 	if c.st.phase < phaseActive {
 		return len(c.cfg.Nodes) == 1 && !c.cfg.Join
 	}
-	return c.st.alone() && c.grow == nil && (!c.saved.shared && len(c.st.list.nodes) == 1 || planted("grown server stays solo"))
+	return c.st.alone() && c.grow == nil && (!c.saved.shared && len(c.st.list.nodes) == 1 || planted.Bug("grown server stays solo"))
 }
 
 // Solo reports whether this node leads without raft. Then it sends no messages, so its caller may wait for its writes.
@@ -52,7 +53,7 @@ func (c *Core) leadSolo(last storage.Place) {
 	c.solo, c.tail.last, c.leader = &solo{}, last, c.st.self
 	c.st.term, c.st.vote, c.st.commit, c.st.applied = c.st.term+1, uint64(c.st.self), last.Index, last.Index
 	c.term, c.electedAt = c.st.term, c.ticks
-	if !planted("barrier before commit") {
+	if !planted.Bug("barrier before commit") {
 		c.makeVisible(last.Index)
 	}
 	c.saveState(nil)

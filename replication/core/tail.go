@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -66,7 +67,7 @@ func (t *tail) truncate(index uint64) error {
 	}
 	at, _ := t.find(index)
 	t.entries, t.last = slices.Delete(t.entries, at, len(t.entries)), before
-	if !planted("no catalog rollback") {
+	if !planted.Bug("no catalog rollback") {
 		t.catalog.Truncate(index)
 	}
 	return nil

@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/raft/v3"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -270,7 +271,7 @@ func (c *Core) tickCheckpoint() {
 		return
 	}
 	s.running = !last
-	if planted("stale checkpoint") {
+	if planted.Bug("stale checkpoint") {
 		body, s.stale = s.stale, body
 		if body == nil {
 			return

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/inspect"
 	"github.com/zue-log/zue/storage/vfs"
@@ -183,7 +184,7 @@ func (s *Source) rewrite(ctx context.Context, log *storage.Log, segments []segme
 	first := r.at.Index
 	visit := func(item inspect.Item) error {
 		s.progress(item)
-		if e, ok := item.(*inspect.EntryItem); ok && (e.Entry.Index > s.End.Index || planted("end not recovered") && e.Entry.Index > s.Committed) {
+		if e, ok := item.(*inspect.EntryItem); ok && (e.Entry.Index > s.End.Index || planted.Bug("end not recovered") && e.Entry.Index > s.Committed) {
 			return errEnd
 		} else if ok && e.Entry.Index > first {
 			return errors.Join(r.add(&e.Entry), ctx.Err())

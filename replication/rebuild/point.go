@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/inspect"
@@ -113,7 +114,7 @@ func (s *Source) has(r *batch.Row) {
 // compare checks that the log still has the records that it had at Options.Until. Later entries may be the reason why
 // earlier records were removed. end is the catalog at the end of the log. Segments up to index clean may have been cleaned.
 func (s *Source) compare(end *catalog.Catalog, clean uint64) error {
-	if clean > 0 && end.Limits().CompactSince > s.End.Index && !planted("later records ignored") {
+	if clean > 0 && end.Limits().CompactSince > s.End.Index && !planted.Bug("later records ignored") {
 		return fmt.Errorf("%w: a topic was compacted since, and may have lost records; use an older backup", ErrIncomplete)
 	}
 	for _, t := range s.catalog.List("", math.MaxInt) {
@@ -123,7 +124,7 @@ func (s *Source) compare(end *catalog.Catalog, clean uint64) error {
 			if err != nil {
 				return err
 			}
-			if policy.Compact && s.End.Index < clean && !planted("later records ignored") {
+			if policy.Compact && s.End.Index < clean && !planted.Bug("later records ignored") {
 				return fmt.Errorf("%w: topic %q was compacted since, so the log cannot end before entry %d; use an older backup", ErrIncomplete, t.Name, clean)
 			}
 			if hasAll := s.whole[n] <= u.Start && s.ends[n] >= u.End; hasAll || u.Start == u.End {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -93,7 +94,7 @@ func (l *Leader[M]) loaded() *instance[M] {
 
 // valid reports whether a machine's term still lasts, and none of its appends has failed.
 func (l *Leader[M]) valid(i *instance[M]) bool {
-	return !i.dropped.Load() && (l.node.Term() == i.term || planted("machine of an old term"))
+	return !i.dropped.Load() && (l.node.Term() == i.term || planted.Bug("machine of an old term"))
 }
 
 // Load loads a machine unless there is one, and then calls done, for which the rules of [Change.Answers] apply.
@@ -112,7 +113,7 @@ func (l *Leader[M]) Load(done func(error)) {
 	l.loading = append(l.loading, done)
 	switch {
 	case len(l.loading) > 1: // the load has begun
-	case planted("load without barrier"):
+	case planted.Bug("load without barrier"):
 		l.read(term, nil)
 	default:
 		l.node.Barrier(func(err error) { l.read(term, err) })
@@ -212,7 +213,7 @@ func (l *Leader[M]) confirm(i *instance[M], answers []func(error)) {
 		return
 	}
 	last := i.last
-	if planted("read before commit") {
+	if planted.Bug("read before commit") {
 		last = &outcome{known: true}
 	}
 	confirmed := func(err error) {
@@ -223,7 +224,7 @@ func (l *Leader[M]) confirm(i *instance[M], answers []func(error)) {
 			last.await(func(failed error) { answer(cmp.Or(err, failed)) })
 		}
 	}
-	if planted("read without barrier") {
+	if planted.Bug("read without barrier") {
 		confirmed(nil)
 		return
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -99,7 +100,7 @@ type round struct {
 // run goes through the segments, which must be all that take part, oldest first.
 func (r *round) run(segments []segment) error {
 	r.tombstones = nil
-	if planted("uncommitted value kills") {
+	if planted.Bug("uncommitted value kills") {
 		before := *r.compaction
 		if starts := r.cleaner.log.Starts(); len(starts) > 0 && starts[len(starts)-1].Index >= r.limit {
 			_ = r.read(storage.Segment{Before: starts[len(starts)-1], Last: r.cleaner.log.LastPlace()})
@@ -217,7 +218,7 @@ func (r *round) examine(index uint64, row batch.Row, p *catalog.Policy, body []b
 	r.cleaner.work += int64(expanded)
 	r.quotas[row.Partition].expand(int64(expanded), r.cleaner.o.SegmentBytes)
 	gone := min(r.gone, r.cleaner.deletable(p.DeleteRetentionMillis))
-	if planted("tombstone goes early") {
+	if planted.Bug("tombstone goes early") {
 		gone = r.gone
 	}
 	err = r.eachGroup(&b, row.Partition, r.add(index, row, b.Header().Count), func() {
