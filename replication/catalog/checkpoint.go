@@ -39,16 +39,10 @@ func (p *part) appendHeader(dst []byte) []byte {
 		flags |= 1
 	}
 	dst = append(dst, controlPart, flags)
-	dst = binary.AppendUvarint(dst, p.number)
-	dst = binary.AppendUvarint(dst, uint64(p.nextPartition))
-	dst = binary.AppendUvarint(dst, p.plainEnd+1) // math.MaxUint64 becomes 0
-	dst = binary.AppendUvarint(dst, p.ids.origin)
-	dst = binary.AppendUvarint(dst, p.ids.skipped)
+	dst = field.AppendUvarints(dst, p.number, uint64(p.nextPartition), p.plainEnd+1, p.ids.origin, p.ids.skipped) // math.MaxUint64 becomes 0
 	if p.number == 0 {
 		l := &p.limits
-		for _, v := range []uint64{uint64(l.Time - l.Now), l.Clean, l.Tombstones, l.CompactSince, l.Moved, l.Highest, l.MovedSince} {
-			dst = binary.AppendUvarint(dst, v)
-		}
+		dst = field.AppendUvarints(dst, uint64(l.Time-l.Now), l.Clean, l.Tombstones, l.CompactSince, l.Moved, l.Highest, l.MovedSince)
 		dst = p.marks.appendTo(dst)
 	}
 	return dst
@@ -60,10 +54,7 @@ func appendTopic(dst []byte, t *partTopic) []byte {
 	dst = t.settings.appendTo(dst)
 	dst = binary.AppendUvarint(dst, uint64(len(t.partitions)))
 	for i, n := range t.partitions {
-		dst = binary.AppendUvarint(dst, uint64(n))
-		dst = binary.AppendUvarint(dst, t.usage[i].Start)
-		dst = binary.AppendUvarint(dst, t.usage[i].End)
-		dst = binary.AppendUvarint(dst, t.usage[i].Bytes)
+		dst = field.AppendUvarints(dst, uint64(n), t.usage[i].Start, t.usage[i].End, t.usage[i].Bytes)
 	}
 	return dst
 }
@@ -72,23 +63,17 @@ func appendTopic(dst []byte, t *partTopic) []byte {
 func appendFloors(dst []byte, floors []floor) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(floors)))
 	for _, f := range floors {
-		dst = binary.AppendUvarint(dst, uint64(f.scope))
-		dst = binary.AppendUvarint(dst, f.position)
+		dst = field.AppendUvarints(dst, uint64(f.scope), f.position)
 	}
 	return dst
 }
 
 // appendProducer appends a producer. They continue to the end of the body.
 func appendProducer(dst []byte, p *producer) []byte {
-	dst = binary.AppendUvarint(dst, uint64(p.id))
-	dst = binary.AppendUvarint(dst, uint64(p.partition))
-	dst = binary.AppendUvarint(dst, uint64(uint16(p.epoch)))
+	dst = field.AppendUvarints(dst, uint64(p.id), uint64(p.partition), uint64(uint16(p.epoch)))
 	dst = append(dst, p.n)
 	for _, b := range p.batches[:p.n] {
-		dst = binary.AppendUvarint(dst, uint64(uint32(b.sequence)))
-		dst = binary.AppendUvarint(dst, uint64(b.count))
-		dst = binary.AppendUvarint(dst, b.first)
-		dst = binary.AppendUvarint(dst, b.index)
+		dst = field.AppendUvarints(dst, uint64(uint32(b.sequence)), uint64(b.count), b.first, b.index)
 	}
 	return dst
 }

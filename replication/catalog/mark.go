@@ -28,10 +28,7 @@ type Limits struct {
 // of it. If CompactSince is not that of the catalog when the entry is added, Tombstones has no effect.
 func EncodeMark(l Limits) []byte {
 	body := binary.LittleEndian.AppendUint64([]byte{controlMark}, uint64(l.Time))
-	for _, v := range []uint64{uint64(l.Time - l.Now), l.Clean, l.Tombstones, l.CompactSince} {
-		body = binary.AppendUvarint(body, v)
-	}
-	return body
+	return field.AppendUvarints(body, uint64(l.Time-l.Now), l.Clean, l.Tombstones, l.CompactSince)
 }
 
 // parseMark decodes the body of a control entry.
@@ -158,8 +155,7 @@ func (l marks) appendTo(dst []byte) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(l)))
 	last := mark{}
 	for _, m := range l {
-		dst = binary.AppendUvarint(dst, m.index-last.index)
-		dst = binary.AppendUvarint(dst, m.steady-last.steady)
+		dst = field.AppendUvarints(dst, m.index-last.index, m.steady-last.steady)
 		dst = binary.AppendVarint(dst, m.time-last.time) // may overflow, and the reader's sum, too
 		dst = binary.AppendUvarint(dst, m.tombstones-last.tombstones)
 		last = m

@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"math"
@@ -28,16 +29,12 @@ func EncodeStarts(starts []Start) []byte {
 	}
 	starts = slices.Clone(starts)
 	slices.SortFunc(starts, func(a, b Start) int {
-		if a.Partition == b.Partition && a.Offset > b.Offset || a.Partition < b.Partition {
-			return -1
-		}
-		return 1
+		return cmp.Or(cmp.Compare(a.Partition, b.Partition), cmp.Compare(b.Offset, a.Offset)) // the highest offset stays
 	})
 	starts = slices.CompactFunc(starts, func(a, b Start) bool { return a.Partition == b.Partition })
 	body := []byte{controlStarts}
 	for _, s := range starts {
-		body = binary.AppendUvarint(body, uint64(s.Partition))
-		body = binary.AppendUvarint(body, min(s.Offset, maxOffset))
+		body = field.AppendUvarints(body, uint64(s.Partition), min(s.Offset, maxOffset))
 	}
 	return body
 }

@@ -138,108 +138,98 @@ func (m *Message) Encode(reserve int) [][]byte {
 		b = appendIDs(b, m.Founders)
 	case KindReport:
 		r := &m.Report
-		b = appendUvarints(b, r.First, r.Commit, r.End, r.Last, uint64(r.Clock), r.Compacted, r.Since, uint64(r.Room), r.Checkpoint)
+		b = field.AppendUvarints(b, r.First, r.Commit, r.End, r.Last, uint64(r.Clock), r.Compacted, r.Since, uint64(r.Room), r.Checkpoint)
 		b = append(b, byte(r.MaxLevel))
 	case KindFetch, KindCopy:
-		b = appendUvarints(b, m.FirstIndex, m.LastIndex)
+		b = field.AppendUvarints(b, m.FirstIndex, m.LastIndex)
 	case KindStored:
 		return m.appendStored(b)
 	case KindEntries:
-		b = appendUvarints(b, m.FirstIndex, m.LastIndex)
+		b = field.AppendUvarints(b, m.FirstIndex, m.LastIndex)
 		return appendEntries(b, entries, m.loaded, 0, m.FirstIndex-1)
 	}
 	return [][]byte{b}
-}
-
-func appendUvarints(b []byte, values ...uint64) []byte {
-	for _, v := range values {
-		b = binary.AppendUvarint(b, v)
-	}
-	return b
 }
 
 func appendLong(b, data []byte) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(data))), data...)
 }
 
+// raftNumber is an optional number in a message of raft.
+type raftNumber struct {
+	bit   uint16
+	id    bool // it has 8 bytes; other numbers are uvarints
+	field **uint64
+}
+
+// raftNumbers returns the numbers of a message in the order of their encoding.
+func raftNumbers(m *pb.Message) [8]raftNumber {
+	return [8]raftNumber{
+		{hasTo, true, &m.To}, {hasFrom, true, &m.From}, {hasVote, true, &m.Vote},
+		{hasTerm, false, &m.Term}, {hasLogTerm, false, &m.LogTerm}, {hasIndex, false, &m.Index},
+		{hasCommit, false, &m.Commit}, {hasRejectHint, false, &m.RejectHint},
+	}
+}
+
+// bitIf returns bit if set is true, and otherwise 0.
+func bitIf(set bool, bit uint16) uint16 {
+	if set {
+		return bit
+	}
+	return 0
+}
+
 // appendRaft appends a message of raft without its entries.
 func appendRaft(b []byte, m *pb.Message) []byte {
-	b = append(b, byte(m.GetType()))
-	has := uint16(0)
-	note := func(is bool, bit uint16) {
-		if is {
-			has |= bit
+	b = append(b, byte(m.GetType()), 0, 0)
+	hasAt := len(b) - 2
+	has := bitIf(m.Reject != nil, hasReject) | bitIf(m.GetReject(), isReject)
+	for _, n := range raftNumbers(m) {
+		if *n.field == nil {
+			continue
+		}
+		has |= n.bit
+		if n.id {
+			b = binary.LittleEndian.AppendUint64(b, **n.field)
+		} else {
+			b = binary.AppendUvarint(b, **n.field)
 		}
 	}
-	if m != nil {
-		note(m.To != nil, hasTo)
-		note(m.From != nil, hasFrom)
-		note(m.Term != nil, hasTerm)
-		note(m.LogTerm != nil, hasLogTerm)
-		note(m.Index != nil, hasIndex)
-		note(m.Commit != nil, hasCommit)
-		note(m.Vote != nil, hasVote)
-		note(m.Reject != nil, hasReject)
-		note(m.GetReject(), isReject)
-		note(m.RejectHint != nil, hasRejectHint)
-		note(m.Context != nil, hasContext)
-		note(m.Snapshot != nil, hasSnapshot)
+	if m.Context != nil {
+		has |= hasContext
+		b = appendLong(b, m.Context)
 	}
-	b = binary.LittleEndian.AppendUint16(b, has)
-	for _, id := range [3]struct {
-		bit uint16
-		id  uint64
-	}{{hasTo, m.GetTo()}, {hasFrom, m.GetFrom()}, {hasVote, m.GetVote()}} {
-		if has&id.bit != 0 {
-			b = binary.LittleEndian.AppendUint64(b, id.id)
-		}
+	if m.Snapshot != nil {
+		has |= hasSnapshot
+		b = appendSnapshot(b, m.Snapshot)
 	}
-	for _, v := range [5]struct {
-		bit   uint16
-		value uint64
-	}{{hasTerm, m.GetTerm()}, {hasLogTerm, m.GetLogTerm()}, {hasIndex, m.GetIndex()}, {hasCommit, m.GetCommit()}, {hasRejectHint, m.GetRejectHint()}} {
-		if has&v.bit != 0 {
-			b = binary.AppendUvarint(b, v.value)
-		}
-	}
-	if has&hasContext != 0 {
-		b = appendLong(b, m.GetContext())
-	}
-	if has&hasSnapshot != 0 {
-		b = appendSnapshot(b, m.GetSnapshot())
-	}
+	binary.LittleEndian.PutUint16(b[hasAt:], has)
 	return b
 }
 
 func appendSnapshot(b []byte, s *pb.Snapshot) []byte {
-	has := byte(0)
-	note := func(is bool, bit byte) {
-		if is {
-			has |= bit
-		}
+	hasAt := len(b)
+	b = append(b, 0)
+	if s.Data != nil {
+		b[hasAt] |= snapData
+		b = appendLong(b, s.Data)
 	}
-	meta, conf := s.GetMetadata(), s.GetMetadata().GetConfState()
-	note(s.Data != nil, snapData)
-	note(meta != nil, snapMeta)
-	note(meta != nil && meta.Index != nil, snapIndex)
-	note(meta != nil && meta.Term != nil, snapTerm)
-	note(conf != nil, snapConf)
-	note(conf != nil && conf.AutoLeave != nil, snapAutoLeave)
-	note(conf.GetAutoLeave(), snapLeaves)
-	b = append(b, has)
-	if has&snapData != 0 {
-		b = appendLong(b, s.GetData())
+	meta := s.Metadata
+	if meta == nil {
+		return b
 	}
-	if has&snapIndex != 0 {
-		b = binary.AppendUvarint(b, meta.GetIndex())
+	b[hasAt] |= snapMeta
+	if meta.Index != nil {
+		b[hasAt] |= snapIndex
+		b = binary.AppendUvarint(b, *meta.Index)
 	}
-	if has&snapTerm != 0 {
-		b = binary.AppendUvarint(b, meta.GetTerm())
+	if meta.Term != nil {
+		b[hasAt] |= snapTerm
+		b = binary.AppendUvarint(b, *meta.Term)
 	}
-	if has&snapConf != 0 {
-		for _, ids := range [][]uint64{conf.GetVoters(), conf.GetLearners(), conf.GetVotersOutgoing(), conf.GetLearnersNext()} {
-			b = appendIDs(b, ids)
-		}
+	if conf := meta.ConfState; conf != nil {
+		b[hasAt] |= byte(snapConf | bitIf(conf.AutoLeave != nil, snapAutoLeave) | bitIf(conf.GetAutoLeave(), snapLeaves))
+		b = appendMembers(b, conf)
 	}
 	return b
 }
@@ -379,10 +369,10 @@ func readIDs[T ~uint64](r *field.Reader) (ids []T) {
 
 // raftFields has a message of raft, and the values that it points to.
 type raftFields struct {
-	m                                                        pb.Message
-	typ                                                      pb.MessageType
-	to, from, term, logTerm, index, commit, vote, rejectHint uint64
-	reject                                                   bool
+	m       pb.Message
+	typ     pb.MessageType
+	numbers [8]uint64 // see raftNumbers
+	reject  bool
 }
 
 func (r *messageReader) raft() *pb.Message {
@@ -399,29 +389,14 @@ func (r *messageReader) raft() *pb.Message {
 	if has&^allHas != 0 || has&(hasReject|isReject) == isReject {
 		r.Fail("unknown fields in a raft message")
 	}
-	if has&hasTo != 0 {
-		f.to, m.To = r.Uint64(), &f.to
-	}
-	if has&hasFrom != 0 {
-		f.from, m.From = r.Uint64(), &f.from
-	}
-	if has&hasVote != 0 {
-		f.vote, m.Vote = r.Uint64(), &f.vote
-	}
-	if has&hasTerm != 0 {
-		f.term, m.Term = r.Uvarint(), &f.term
-	}
-	if has&hasLogTerm != 0 {
-		f.logTerm, m.LogTerm = r.Uvarint(), &f.logTerm
-	}
-	if has&hasIndex != 0 {
-		f.index, m.Index = r.Uvarint(), &f.index
-	}
-	if has&hasCommit != 0 {
-		f.commit, m.Commit = r.Uvarint(), &f.commit
-	}
-	if has&hasRejectHint != 0 {
-		f.rejectHint, m.RejectHint = r.Uvarint(), &f.rejectHint
+	for i, n := range raftNumbers(m) {
+		switch {
+		case has&n.bit == 0:
+		case n.id:
+			f.numbers[i], *n.field = r.Uint64(), &f.numbers[i]
+		default:
+			f.numbers[i], *n.field = r.Uvarint(), &f.numbers[i]
+		}
 	}
 	if has&hasReject != 0 {
 		f.reject, m.Reject = has&isReject != 0, &f.reject
@@ -432,7 +407,7 @@ func (r *messageReader) raft() *pb.Message {
 	if has&hasSnapshot != 0 {
 		m.Snapshot = r.snapshot()
 	}
-	m.Entries = r.entries(f.logTerm, f.index)
+	m.Entries = r.entries(m.GetLogTerm(), m.GetIndex())
 	return m
 }
 
@@ -456,14 +431,10 @@ func (r *messageReader) snapshot() *pb.Snapshot {
 		s.Metadata.Term = new(r.Uvarint())
 	}
 	if has&snapConf != 0 {
-		conf := &pb.ConfState{}
-		for _, ids := range []*[]uint64{&conf.Voters, &conf.Learners, &conf.VotersOutgoing, &conf.LearnersNext} {
-			*ids = readIDs[uint64](&r.Reader)
-		}
-		if has&snapAutoLeave != 0 {
-			conf.AutoLeave = new(has&snapLeaves != 0)
-		}
-		s.Metadata.ConfState = conf
+		s.Metadata.ConfState = readMembers(&r.Reader)
+	}
+	if has&snapAutoLeave != 0 {
+		s.Metadata.ConfState.AutoLeave = new(has&snapLeaves != 0)
 	}
 	return s
 }
@@ -566,12 +537,12 @@ func (r *messageReader) report() Report {
 
 // appendStored appends the fields of a KindStored, and returns the parts of the message.
 func (m *Message) appendStored(b []byte) [][]byte {
-	b = appendUvarints(b, m.FirstIndex, m.LastIndex)
+	b = field.AppendUvarints(b, m.FirstIndex, m.LastIndex)
 	if m.Stored == nil {
 		return [][]byte{append(b, 0)}
 	}
 	s, from := m.Stored, &m.Source
-	b = appendUvarints(append(b, 1), from.Compacted, from.Since, from.Moved, s.Through)
+	b = field.AppendUvarints(append(b, 1), from.Compacted, from.Since, from.Moved, s.Through)
 	b = appendPlace(appendPlace(b, &from.Origin), &s.Upto)
 	b = append(b, s.Format)
 	b = binary.LittleEndian.AppendUint32(b, s.Seed)
@@ -579,7 +550,7 @@ func (m *Message) appendStored(b []byte) [][]byte {
 }
 
 func appendPlace(b []byte, p *storage.Place) []byte {
-	return binary.LittleEndian.AppendUint64(appendUvarints(b, p.Index, p.Term, p.Offset), p.Chain)
+	return binary.LittleEndian.AppendUint64(field.AppendUvarints(b, p.Index, p.Term, p.Offset), p.Chain)
 }
 
 func (r *messageReader) stored(m *Message) {

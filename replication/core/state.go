@@ -93,6 +93,19 @@ func appendIDs[T ~uint64](b []byte, ids []T) []byte {
 	return b
 }
 
+// appendMembers appends the four lists of a membership.
+func appendMembers(b []byte, conf *pb.ConfState) []byte {
+	for _, ids := range [][]uint64{conf.GetVoters(), conf.GetLearners(), conf.GetVotersOutgoing(), conf.GetLearnersNext()} {
+		b = appendIDs(b, ids)
+	}
+	return b
+}
+
+// readMembers decodes what appendMembers has appended.
+func readMembers(r *field.Reader) *pb.ConfState {
+	return &pb.ConfState{Voters: readIDs[uint64](r), Learners: readIDs[uint64](r), VotersOutgoing: readIDs[uint64](r), LearnersNext: readIDs[uint64](r)}
+}
+
 func appendBool(b []byte, v bool) []byte {
 	if v {
 		return append(b, 1)
@@ -105,27 +118,22 @@ func (s *state) encode() []byte {
 	b = binary.LittleEndian.AppendUint64(b, s.cluster)
 	b = binary.LittleEndian.AppendUint64(b, uint64(s.self))
 	b = appendIDs(b, s.founders)
-	for _, v := range []uint64{s.term, s.vote, s.commit, s.applied, uint64(len(s.confs))} {
-		b = binary.AppendUvarint(b, v)
-	}
+	b = field.AppendUvarints(b, s.term, s.vote, s.commit, s.applied, uint64(len(s.confs)))
 	for _, c := range s.confs {
 		b = binary.AppendUvarint(b, c.index)
-		for _, ids := range [][]uint64{c.conf.GetVoters(), c.conf.GetLearners(), c.conf.GetVotersOutgoing(), c.conf.GetLearnersNext()} {
-			b = appendIDs(b, ids)
-		}
+		b = appendMembers(b, c.conf)
 		b = appendBool(b, c.conf.GetAutoLeave())
 	}
 	b = binary.AppendUvarint(b, s.target.Index)
 	if t := &s.target; t.Index > 0 {
-		b = appendUvarints(b, t.Term, t.Offset, t.moved, t.met)
+		b = field.AppendUvarints(b, t.Term, t.Offset, t.moved, t.met)
 		b = binary.LittleEndian.AppendUint64(b, t.Chain)
 	}
 	b = appendIndexedList(b, &s.list)
-	b = appendUvarints(b, s.compacted, s.since, s.moved, s.met)
+	b = field.AppendUvarints(b, s.compacted, s.since, s.moved, s.met)
 	b = appendBool(b, s.plain)
 	b = appendBool(b, s.clean)
-	b = binary.AppendUvarint(b, uint64(len(s.boot)))
-	return append(b, s.boot...)
+	return appendLong(b, []byte(s.boot))
 }
 
 // decodeState decodes a log's state, which is empty if the log is new. Errors wrap ErrState or catalog.ErrNewerFormat. A
@@ -155,10 +163,7 @@ func decodeAnyState(b []byte) (s state, err error) {
 	s.founders = readIDs[PeerID](&d)
 	s.term, s.vote, s.commit, s.applied = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()
 	for n := d.Uvarint(); n > 0 && !d.Failed(); n-- {
-		c := confAt{index: d.Uvarint(), conf: &pb.ConfState{}}
-		for _, ids := range []*[]uint64{&c.conf.Voters, &c.conf.Learners, &c.conf.VotersOutgoing, &c.conf.LearnersNext} {
-			*ids = readIDs[uint64](&d)
-		}
+		c := confAt{index: d.Uvarint(), conf: readMembers(&d)}
 		c.conf.AutoLeave = new(d.Bool())
 		s.confs = append(s.confs, c)
 	}

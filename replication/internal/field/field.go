@@ -1,4 +1,4 @@
-// Package field reads the fields of messages, states and control entries. FORMAT.md describes their bytes.
+// Package field reads and writes the fields of messages, states and control entries. FORMAT.md describes their bytes.
 package field
 
 import (
@@ -6,6 +6,14 @@ import (
 	"fmt"
 	"math"
 )
+
+// AppendUvarints appends numbers of variable length.
+func AppendUvarints(b []byte, values ...uint64) []byte {
+	for _, v := range values {
+		b = binary.AppendUvarint(b, v)
+	}
+	return b
+}
 
 // Reader reads fields in order. Numbers of fixed length are little-endian. After the first fault, all fields are zero and
 // no bytes are left, so a decoder checks for a fault only once, at its end.
