@@ -5,7 +5,6 @@ import (
 	"fmt"
 
 	"go.etcd.io/raft/v3"
-	pb "go.etcd.io/raft/v3/raftpb"
 
 	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage"
@@ -82,31 +81,27 @@ func (t *turns) pass(members []NodeID) (exhausted bool) {
 // exhausted reports whether each member has failed twice since the last progress.
 func (t *turns) exhausted(members []NodeID) bool { return t.failures >= 2*len(members) }
 
-// needsCopy reports whether this node must copy entries before it can use a leader's snapshot.
-func (c *Core) needsCopy(m *pb.Message) bool {
-	p, first, err := snapshotPlace(m.GetSnapshot())
-	if err != nil || first == p.Offset || m.GetTerm() < c.term || p.Index <= c.applied {
+// needsCopy reports whether this node must copy entries before it can use the snapshot of the leader of a term.
+func (c *Core) needsCopy(s *snapshot, term uint64) bool {
+	if s.first == s.Offset || term < c.term || s.Index <= c.applied {
 		return false // there are no records before it, or raft ignores it
 	}
-	own, err := c.tail.placeAfter(p.Index)
-	return err != nil || own.Term != p.Term // otherwise the log has all entries
+	own, err := c.tail.placeAfter(s.Index)
+	return err != nil || own.Term != s.Term // otherwise the log has all entries
 }
 
 // startCopy stops raft, and copies the entries before a leader's snapshot.
-func (c *Core) startCopy(s *pb.Snapshot) {
-	p, _, _ := snapshotPlace(s)
+func (c *Core) startCopy(s *snapshot) {
 	c.completeAll(ErrQuorumFailed)
 	c.dropCopier()
 	c.repairs = repairs{repaired: c.repairs.repaired, failed: c.repairs.failed}
 	c.role, c.rn, c.raft = raft.StateFollower, nil, nil
-	c.st.commit, c.st.applied, c.st.target = c.applied, c.applied, target{Place: p, met: snapshotMet(s)}
+	c.st.commit, c.st.applied, c.st.target = c.applied, c.applied, target{Place: s.Place, met: s.met}
 	if c.copied.Index == c.applied { // the leader has cleaned more during the last copy, which this one continues
 		c.st.target.moved = c.copied.moved
 	}
-	c.st.confs = []confAt{{p.Index, s.GetMetadata().GetConfState()}}
-	c.updatePhase(s.GetMetadata().GetConfState())
+	c.st.confs = []confAt{{s.Index, s.conf}}
 	c.learnSnapshot(s)
-	c.resetCatalog(p)
 	c.saveState(c.startOrFail)
 }
 

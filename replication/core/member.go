@@ -85,12 +85,13 @@ func (c *Core) stepRaft(m *pb.Message) error {
 		}
 	}
 	if m.GetType() == pb.MsgSnap {
-		if err := snapshotLevel(m.GetSnapshot()).Check(); err != nil {
+		s, invalid := parseSnapshot(m.GetSnapshot()) // write fails if raft accepts an invalid one
+		if err := s.level.Check(); err != nil {
 			c.fail(fmt.Errorf("the leader's log has %w", err))
 			return nil
 		}
-		if c.processReady(); c.rn != nil && c.needsCopy(m) {
-			c.startCopy(m.GetSnapshot())
+		if c.processReady(); c.rn != nil && invalid == nil && c.needsCopy(&s, m.GetTerm()) {
+			c.startCopy(&s)
 			return nil
 		}
 	}

@@ -171,58 +171,44 @@ func (r *raftLog) Snapshot() (*pb.Snapshot, error) {
 	if p.Index == 0 || len(r.confAt(p.Index).GetVoters()) == 0 {
 		return nil, raft.ErrSnapshotTemporarilyUnavailable // no entries were removed, or boundConfs has dropped the membership
 	}
+	data := []byte{byte(*r.level)}
+	for _, v := range []uint64{p.Offset, p.Chain, r.log.FirstOffset(), *r.met} {
+		data = binary.LittleEndian.AppendUint64(data, v)
+	}
 	return &pb.Snapshot{
-		Data: appendIndexedList(appendFixed([]byte{byte(*r.level)}, p.Offset, p.Chain, r.log.FirstOffset(), *r.met), r.list),
+		Data: appendIndexedList(data, r.list),
 		Metadata: &pb.SnapshotMetadata{
 			Index: new(p.Index), Term: new(p.Term), ConfState: r.confAt(p.Index),
 		},
 	}, nil
 }
 
-func appendFixed(b []byte, values ...uint64) []byte {
-	for _, v := range values {
-		b = binary.LittleEndian.AppendUint64(b, v)
-	}
-	return b
+// snapshot is a decoded snapshot of raft.
+type snapshot struct {
+	storage.Place               // at which it restarts a log
+	conf          *pb.ConfState // the membership there
+	first         uint64        // offset of the first record that the sender still has
+	level         catalog.Level // level, met and list are from the sender's state
+	met           uint64
+	list          nodeList // empty if it is invalid
 }
 
-// snapshotPlace returns the place at which a snapshot restarts a log, and the offset of the first record that the
-// leader still has.
-func snapshotPlace(s *pb.Snapshot) (p storage.Place, first uint64, err error) {
-	b := s.GetData()
-	if len(b) < snapshotFixedBytes {
-		return p, 0, fmt.Errorf("snapshot of %d bytes: %w", len(b), ErrMessage)
+// parseSnapshot decodes a snapshot. The level is valid even after an error, because other levels may have other fields.
+func parseSnapshot(from *pb.Snapshot) (s snapshot, err error) {
+	meta, r := from.GetMetadata(), field.NewReader(from.GetData())
+	s.Index, s.Term, s.conf = meta.GetIndex(), meta.GetTerm(), meta.GetConfState()
+	s.level = catalog.Level(r.Byte())
+	s.Offset, s.Chain, s.first, s.met = r.Uint64(), r.Uint64(), r.Uint64(), r.Uint64()
+	if r.Failed() {
+		return s, fmt.Errorf("snapshot of %d bytes: %w", len(from.GetData()), ErrMessage)
 	}
 	if planted.Bug("chain lost at install") {
-		clear(b[9:17])
+		s.Chain = 0
 	}
-	return storage.Place{
-		Index: s.GetMetadata().GetIndex(), Term: s.GetMetadata().GetTerm(),
-		Offset: binary.LittleEndian.Uint64(b[1:]), Chain: binary.LittleEndian.Uint64(b[9:]),
-	}, binary.LittleEndian.Uint64(b[17:]), nil
-}
-
-// snapshotFixedBytes is the length of the numbers in a snapshot, before the list of nodes.
-const snapshotFixedBytes = 33
-
-// snapshotLevel returns state.level of the sender of a snapshot, or 0 if the snapshot is empty.
-func snapshotLevel(s *pb.Snapshot) catalog.Level {
-	if len(s.GetData()) == 0 {
-		return 0
+	if !planted.Bug("list lost at snapshot") {
+		s.list = readIndexedList(&r)
 	}
-	return catalog.Level(s.GetData()[0])
-}
-
-// snapshotMet returns state.met of the sender of a valid snapshot.
-func snapshotMet(s *pb.Snapshot) uint64 { return binary.LittleEndian.Uint64(s.GetData()[25:]) }
-
-// snapshotList returns the list of nodes in a snapshot. It is empty if the snapshot is invalid.
-func snapshotList(s *pb.Snapshot) nodeList {
-	if planted.Bug("list lost at snapshot") {
-		return nodeList{}
-	}
-	r := field.NewReader(s.GetData()[snapshotFixedBytes:])
-	return readIndexedList(&r)
+	return s, nil
 }
 
 // confAt returns the membership at entry index. neededConfs must have kept it.

@@ -97,17 +97,16 @@ func (c *Core) write(m *pb.Message) {
 		c.st.term, c.st.vote = m.GetTerm(), m.GetVote()
 		c.st.commit = max(c.st.commit, m.GetCommit())
 	}
-	if s := m.GetSnapshot(); !raft.IsEmptySnap(s) {
-		p, _, err := snapshotPlace(s)
+	if !raft.IsEmptySnap(m.GetSnapshot()) {
+		s, err := parseSnapshot(m.GetSnapshot())
 		if err != nil {
 			c.fail(err)
 			return
 		}
-		c.restore(p, s.GetMetadata().GetConfState())
-		c.learnSnapshot(s)
-		w.reset = &p
-		w.then = func() { c.visible = max(c.visible, p.Index) } // Reset has made it visible
-		c.attachState(w, p.Index)
+		c.restore(&s)
+		w.reset = &s.Place
+		w.then = func() { c.visible = max(c.visible, s.Index) } // Reset has made it visible
+		c.attachState(w, s.Index)
 		c.issue(w)
 		w, mustSave = &Write{}, false
 	}
@@ -158,20 +157,22 @@ func (c *Core) beforeChange(w *Write, index uint64) *Write {
 	return &Write{ordered: true}
 }
 
-// restore resets the core to a snapshot that ends at p. The log follows when the Reset write is done.
-func (c *Core) restore(p storage.Place, cs *pb.ConfState) {
-	c.tail.reset(p)
-	c.resetCatalog(p)
+// restore resets the core to a snapshot. The log follows when the Reset write is done.
+func (c *Core) restore(s *snapshot) {
+	c.tail.reset(s.Place)
 	c.raft.clearRecent()
-	c.raft.confs, c.raft.applied, c.membership.formerVoters = []confAt{{p.Index, cs}}, p.Index, 1
-	c.st.commit = max(c.st.commit, p.Index)
-	c.updatePhase(cs)
+	c.raft.confs, c.raft.applied, c.membership.formerVoters = []confAt{{s.Index, s.conf}}, s.Index, 1
+	c.st.commit = max(c.st.commit, s.Index)
+	c.learnSnapshot(s)
 }
 
-// learnSnapshot takes the list of nodes and the format level from a snapshot. The caller saves the state.
-func (c *Core) learnSnapshot(s *pb.Snapshot) {
-	c.learnList(snapshotList(s))
-	c.st.level = max(c.st.level, snapshotLevel(s))
+// learnSnapshot empties the catalog, and takes the phase, the list of nodes and the format level from a snapshot. The caller
+// saves the state.
+func (c *Core) learnSnapshot(s *snapshot) {
+	c.resetCatalog(s.Place)
+	c.updatePhase(s.conf)
+	c.learnList(s.list)
+	c.st.level = max(c.st.level, s.level)
 }
 
 // updatePhase ends the joining phase if the node is a voter in this membership.
