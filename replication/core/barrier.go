@@ -51,15 +51,20 @@ func (s *barriers) complete(b *Barrier) {
 	s.done = append(s.done, b)
 }
 
-// completeAll completes all barriers with an error.
-func (s *barriers) completeAll(err error) {
-	waiting := s.waiting
-	s.waiting = nil
-	for _, b := range waiting {
-		b.Err = err
+// completeIf completes the selected barriers, with this end offset or this error.
+func (s *barriers) completeIf(selected func(*Barrier) bool, end uint64, err error) {
+	s.waiting = slices.DeleteFunc(s.waiting, func(b *Barrier) bool {
+		if !selected(b) {
+			return false
+		}
+		b.End, b.Err = end, err
 		s.complete(b)
-	}
+		return true
+	})
 }
+
+// completeAll completes all barriers with an error.
+func (s *barriers) completeAll(err error) { s.completeIf(func(*Barrier) bool { return true }, 0, err) }
 
 // setIndex records raft's answer to a request.
 func (s *barriers) setIndex(r raft.ReadState) {
@@ -72,14 +77,7 @@ func (s *barriers) setIndex(r raft.ReadState) {
 
 // completeVisible completes the barriers whose index is visible to readers. end is the end offset that readers see.
 func (s *barriers) completeVisible(visible, end uint64) {
-	s.waiting = slices.DeleteFunc(s.waiting, func(b *Barrier) bool {
-		if b.index == 0 || max(b.index, b.after) > visible {
-			return false
-		}
-		b.End = end
-		s.complete(b)
-		return true
-	})
+	s.completeIf(func(b *Barrier) bool { return b.index > 0 && max(b.index, b.after) <= visible }, end, nil)
 }
 
 // Barrier starts a barrier. The next [Output] or a later one contains it when it is complete.
@@ -165,14 +163,8 @@ func (c *Core) completeRefused() {
 
 // tickBarriers completes barriers whose time is up, and repeats requests that were not answered.
 func (c *Core) tickBarriers() {
-	c.barriers.waiting = slices.DeleteFunc(c.barriers.waiting, func(b *Barrier) bool {
-		if c.ticks-b.since >= uint64(c.cfg.TimeoutTicks) {
-			b.Err = ErrNoLeader
-			c.barriers.complete(b)
-			return true
-		}
-		return false
-	})
+	late := func(b *Barrier) bool { return c.ticks-b.since >= uint64(c.cfg.TimeoutTicks) }
+	c.barriers.completeIf(late, 0, ErrNoLeader)
 	for _, b := range slices.Clone(c.barriers.waiting) { // raft may answer at once, and change the slice
 		if b.index == 0 && (b.term != c.term || c.ticks-b.asked >= uint64(c.cfg.ElectionTicks)) {
 			c.requestReadIndex(b)

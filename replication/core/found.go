@@ -57,14 +57,7 @@ func (c *Core) tickFounding() {
 func (c *Core) founds() bool { return c.cfg.Self == c.cfg.Nodes[0].ID && !c.cfg.Join }
 
 // founders returns the other nodes that must found the cluster.
-func (c *Core) founders() (ids []NodeID) {
-	for _, n := range c.cfg.Nodes {
-		if n.ID != c.cfg.Self {
-			ids = append(ids, n.ID)
-		}
-	}
-	return ids
-}
+func (c *Core) founders() []NodeID { return c.otherIDs(c.cfg.Nodes) }
 
 // sendHello sends a KindHello or a KindWelcome.
 func (c *Core) sendHello(n NodeID, kind Kind, nonce uint64) {
@@ -203,12 +196,11 @@ func (c *Core) answerPromise(m *Message) {
 // joinCluster makes the node a member of an existing cluster: as a founder if it has promised, otherwise in a new
 // incarnation.
 func (c *Core) joinCluster(m *Message) {
+	c.st.cluster, c.st.founders = m.Cluster, m.Founders
 	if c.st.phase == phasePromised && slices.Contains(m.Founders, c.st.self) {
-		c.st.cluster, c.st.founders = m.Cluster, m.Founders
 		c.found()
 		return
 	}
-	c.st.cluster, c.st.founders = m.Cluster, m.Founders
 	if !planted.Bug("list lost at snapshot") {
 		c.learnList(m.list)
 	}

@@ -136,8 +136,11 @@ func (c *Core) known() []Node {
 }
 
 // others returns the numbers of all known nodes, without this one.
-func (c *Core) others() (ids []NodeID) {
-	for _, n := range c.known() {
+func (c *Core) others() []NodeID { return c.otherIDs(c.known()) }
+
+// otherIDs returns the numbers of nodes, without that of this node.
+func (c *Core) otherIDs(nodes []Node) (ids []NodeID) {
+	for _, n := range nodes {
 		if n.ID != c.cfg.Self {
 			ids = append(ids, n.ID)
 		}
@@ -281,18 +284,9 @@ func (c *Core) Remove(ids ...NodeID) error {
 			return fmt.Errorf("remove node %d: it is not in the cluster", id)
 		}
 	}
-	stays := func(p PeerID) bool { return !slices.Contains(ids, p.Node()) }
-	left, inSync := 0, 0
-	for _, p := range peerIDs(c.conf().GetVoters()) {
-		if stays(p) {
-			left++
-		}
-	}
-	for _, p := range c.inSync() {
-		if stays(p) {
-			inSync++
-		}
-	}
+	leaves := func(p PeerID) bool { return slices.Contains(ids, p.Node()) }
+	left := len(slices.DeleteFunc(peerIDs(c.conf().GetVoters()), leaves))
+	inSync := len(slices.DeleteFunc(c.inSync(), leaves))
 	switch {
 	case left < max(c.cfg.Quorum, 1):
 		return fmt.Errorf("remove nodes %v: %d voters would remain, but the configured quorum is %d", ids, left, max(c.cfg.Quorum, 1))

@@ -132,14 +132,6 @@ func (r *repairs) add(e *storage.CorruptionError, tick uint64) {
 	}
 }
 
-// count returns the number of damaged places, without postponed ones.
-func (r *repairs) count() int {
-	if r.current != nil {
-		return len(r.waiting) + 1
-	}
-	return len(r.waiting)
-}
-
 // Damaged reports damage in the node's log. The core repairs it with copies from another member. If that fails, it
 // ignores this damage for ten election timeouts, and tries again when it is reported after that.
 func (c *Core) Damaged(e *storage.CorruptionError) {

@@ -124,8 +124,13 @@ func peerIDs(ids []uint64) (peers []PeerID) {
 	return peers
 }
 
-// Damage returns the number of known damages that are not repaired yet. It is cheap.
-func (c *Core) Damage() int { return c.repairs.count() }
+// Damage returns the number of known damages that are not repaired yet, without postponed ones. It is cheap.
+func (c *Core) Damage() int {
+	if c.repairs.current != nil {
+		return len(c.repairs.waiting) + 1
+	}
+	return len(c.repairs.waiting)
+}
 
 // Status returns the status of the node.
 func (c *Core) Status() Status {

@@ -198,11 +198,7 @@ func (c *Core) settled() bool {
 // encodeChanges returns the data of an entry that changes topics. It returns nil if no change is possible, or if the
 // append must wait.
 func (c *Core) encodeChanges(a *Append) []byte {
-	if c.changes.inFlight {
-		c.appends.changes = append(c.appends.changes, a)
-		return nil
-	}
-	if !c.markTopics() {
+	if c.changes.inFlight || !c.markTopics() {
 		c.appends.changes = append(c.appends.changes, a)
 		return nil
 	}
