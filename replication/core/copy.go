@@ -276,9 +276,7 @@ func (c *Core) restartCopy(from *Source) {
 	}
 	c.st.commit, c.st.applied, t.moved = from.Origin.Index, from.Origin.Index, from.Moved
 	c.visible, c.applied = 0, 0
-	w := &Write{reset: &from.Origin, then: c.startOrFail}
-	c.attachState(w, from.Origin.Index)
-	c.issue(w)
+	c.issueWithState(&Write{reset: &from.Origin, then: c.startOrFail}, from.Origin.Index)
 }
 
 // stepCopied reports that a step of copying is done.

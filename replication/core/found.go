@@ -140,8 +140,7 @@ func (c *Core) found() {
 		}
 		c.startOrFail()
 	}}
-	c.attachState(w, c.st.commit)
-	c.issue(w)
+	c.issueWithState(w, c.st.commit)
 }
 
 // stepFounding processes the messages by which a cluster is founded.
@@ -245,9 +244,7 @@ func (c *Core) nameVoter() {
 	e := storage.NewEntry(last.Index+1, last.Term+1, storage.KindControl, append([]byte{controlConfV2}, data...))
 	c.st.phase, c.st.term, c.st.commit, c.st.applied, c.st.list = phaseActive, e.Term, e.Index, e.Index, nodeList{nodes: c.cfg.Nodes}
 	c.st.confs = []confAt{{c.log.FirstPlace().Index, pb.EnsureConfState(&pb.ConfState{Voters: []uint64{uint64(c.st.self)}})}}
-	w := &Write{entries: []storage.Entry{e}, then: c.startOrFail}
-	c.attachState(w, e.Index)
-	c.issue(w)
+	c.issueWithState(&Write{entries: []storage.Entry{e}, then: c.startOrFail}, e.Index)
 }
 
 // adoptLogTerm raises the term of the only voter to that of the last entry. It can be higher than the saved term,

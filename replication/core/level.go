@@ -75,7 +75,6 @@ func (c *Core) beforeLevel(w *Write, e *pb.Entry) (*Write, error) {
 		return nil, fmt.Errorf("entry %d has %w", e.GetIndex(), err)
 	}
 	c.st.level = l
-	c.attachState(w, min(c.st.commit, e.GetIndex()-1))
-	c.issue(w)
+	c.issueWithState(w, min(c.st.commit, e.GetIndex()-1))
 	return &Write{ordered: true}, nil
 }

@@ -106,8 +106,7 @@ func (c *Core) write(m *pb.Message) {
 		c.restore(&s)
 		w.reset = &s.Place
 		w.then = func() { c.visible = max(c.visible, s.Index) } // Reset has made it visible
-		c.attachState(w, s.Index)
-		c.issue(w)
+		c.issueWithState(w, s.Index)
 		w, mustSave = &Write{}, false
 	}
 	for _, e := range m.GetEntries() {
@@ -152,8 +151,7 @@ func (c *Core) beforeChange(w *Write, index uint64) *Write {
 		w.ordered = true // the write that saves the commit may still be in flight
 		return w
 	}
-	c.attachState(w, commit)
-	c.issue(w)
+	c.issueWithState(w, commit)
 	return &Write{ordered: true}
 }
 
@@ -261,12 +259,14 @@ func (c *Core) issue(w *Write) {
 	c.out.Writes = append(c.out.Writes, w)
 }
 
-// saveState issues a write that saves only the state, and calls then when it is durable.
-func (c *Core) saveState(then func()) {
-	w := &Write{then: then}
-	c.attachState(w, c.st.commit)
+// issueWithState issues a write that also saves the current state, with this commit index.
+func (c *Core) issueWithState(w *Write, commit uint64) {
+	c.attachState(w, commit)
 	c.issue(w)
 }
+
+// saveState issues a write that saves only the state, and calls then when it is durable.
+func (c *Core) saveState(then func()) { c.issueWithState(&Write{then: then}, c.st.commit) }
 
 // deliverResponses delivers raft's responses to a finished write.
 func (c *Core) deliverResponses(w *Write) {

@@ -117,9 +117,7 @@ func (c *Core) resetLog() {
 	c.incomplete, c.copied = false, target{}
 	c.st.commit, c.st.applied, c.st.confs, c.visible, c.applied = 0, 0, nil, 0, 0
 	c.resetCatalog(storage.Place{})
-	w := &Write{reset: &storage.Place{}, then: c.startOrFail}
-	c.attachState(w, 0)
-	c.issue(w)
+	c.issueWithState(&Write{reset: &storage.Place{}, then: c.startOrFail}, 0)
 }
 
 // reincarnate gives the node a new incarnation in the same cluster. The log stays: raft replaces entries that differ
