@@ -555,15 +555,6 @@ func (n *Node) updateStatus(s core.BasicStatus) {
 
 // submit passes input to the core. do may run before submit returns.
 func (n *Node) submit(ctx context.Context, do func(*core.Core)) error {
-	err := n.enqueue(ctx, do)
-	if err == nil {
-		n.runCore()
-	}
-	return err
-}
-
-// enqueue queues input for the next goroutine that runs the core.
-func (n *Node) enqueue(ctx context.Context, do func(*core.Core)) error {
 	select {
 	case <-n.ended:
 		return ErrStopped
@@ -571,6 +562,7 @@ func (n *Node) enqueue(ctx context.Context, do func(*core.Core)) error {
 	}
 	select {
 	case n.inputs <- do:
+		n.runCore()
 		return nil
 	case <-n.ended:
 		return ErrStopped
@@ -581,39 +573,34 @@ func (n *Node) enqueue(ctx context.Context, do func(*core.Core)) error {
 
 // call is like submit, and returns the result of do.
 func call[T any](ctx context.Context, n *Node, do func(*core.Core) (T, error)) (T, error) {
-	type result struct {
-		value T
-		err   error
-	}
-	var none T
-	answer := make(chan result, 1)
-	err := n.submit(ctx, func(c *core.Core) {
+	answer := make(chan result[T], 1)
+	return await(ctx, n, answer, func(c *core.Core) {
 		value, err := do(c)
-		answer <- result{value, err}
+		answer <- result[T]{value, err}
 	})
-	if err != nil {
-		return none, err
-	}
-	r, err := await(ctx, n, answer)
-	if err != nil {
-		return none, err
-	}
-	return r.value, r.err
 }
 
-// await waits for a result of the core. The error is the context's or ErrStopped.
-func await[T any](ctx context.Context, n *Node, answer <-chan T) (T, error) {
-	var none T
+// result is an answer of the core.
+type result[T any] struct {
+	value T
+	err   error
+}
+
+// await submits do, and waits for the answer. Its own errors are the context's and ErrStopped.
+func await[T any](ctx context.Context, n *Node, answer <-chan result[T], do func(*core.Core)) (none T, err error) {
+	if err := n.submit(ctx, do); err != nil {
+		return none, err
+	}
 	select {
-	case a := <-answer:
-		return a, nil
+	case r := <-answer:
+		return r.value, r.err
 	case <-ctx.Done():
 		return none, ctx.Err()
 	case <-n.ended:
 	}
 	select {
-	case a := <-answer: // the node has answered before it stopped
-		return a, nil
+	case r := <-answer: // the node has answered before it stopped
+		return r.value, r.err
 	default:
 		return none, ErrStopped
 	}
@@ -661,8 +648,7 @@ func (n *Node) Catalog() *catalog.Catalog { return n.catalog }
 // changes. err is as for [Node.Append].
 func (n *Node) ChangeTopics(ctx context.Context, changes []catalog.Change) (refused []error, err error) {
 	a := core.NewChanges(changes...)
-	err = n.Append(ctx, a)
-	if err != nil {
+	if err := n.Append(ctx, a); err != nil {
 		return nil, err
 	}
 	return a.ChangeErrors, nil
@@ -674,13 +660,9 @@ func (n *Node) Partitions() partition.Reader { return partition.Reader{Log: n.lo
 // Barrier returns an up-to-date end offset: all records that were acknowledged to any client before the call are below
 // it. The error is the context's, ErrStopped, or one of the core's, such as core.ErrNoLeader.
 func (n *Node) Barrier(ctx context.Context) (uint64, error) {
-	answer := make(chan core.Barrier, 1)
-	b := &core.Barrier{Tag: func(b *core.Barrier) { answer <- *b }}
-	if err := n.submit(ctx, func(c *core.Core) { c.Barrier(b) }); err != nil {
-		return 0, err
-	}
-	done, err := await(ctx, n, answer)
-	return done.End, cmp.Or(err, done.Err)
+	answer := make(chan result[uint64], 1)
+	b := &core.Barrier{Tag: func(b *core.Barrier) { answer <- result[uint64]{b.End, b.Err} }}
+	return await(ctx, n, answer, func(c *core.Core) { c.Barrier(b) })
 }
 
 // Status returns the status of the node.
@@ -692,10 +674,8 @@ func (n *Node) Status(ctx context.Context) (core.Status, error) {
 // know the clocks of a majority, or ctx ends, or the node has stopped.
 func (n *Node) Clocks(ctx context.Context) (low, high int64) {
 	both, _ := call(ctx, n, func(c *core.Core) ([2]int64, error) {
-		if low, high, ok := c.Clocks(); ok {
-			return [2]int64{low, high}, nil
-		}
-		return [2]int64{}, nil
+		low, high, _ := c.Clocks()
+		return [2]int64{low, high}, nil
 	})
 	return both[0], both[1]
 }
