@@ -45,11 +45,9 @@ func (l *limiter) wait(ctx context.Context) error {
 		if d == 0 {
 			return ctx.Err()
 		}
-		pause := time.NewTimer(d)
 		select {
-		case <-pause.C:
+		case <-time.After(d):
 		case <-ctx.Done():
-			pause.Stop()
 			return ctx.Err()
 		}
 	}

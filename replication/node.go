@@ -326,12 +326,12 @@ func (n *Node) round() core.Output {
 	out := n.handleOutput(c, streams)
 	err := c.Err()
 	if err != nil {
-		n.fail(err)
+		n.opts.Logger.Error("the node has failed", "node", n.opts.Core.Self, "err", err)
 	}
 	if err != nil || n.closing && n.writer.unfinished == 0 {
 		n.stopped = true
 		n.term.Store(0)
-		n.rejectRemaining(c)
+		n.rejectRemaining(c, cmp.Or(err, ErrStopped))
 	}
 	return out
 }
@@ -343,17 +343,12 @@ func (n *Node) takeInputs(c *core.Core) {
 		case do := <-n.inputs:
 			do(c)
 		case f := <-n.writer.done:
-			n.written(c, f)
+			n.writer.unfinished--
+			c.Written(f.write, f.err)
 		default:
 			return
 		}
 	}
-}
-
-// written reports a finished write to the core.
-func (n *Node) written(c *core.Core, f writeResult) {
-	n.writer.unfinished--
-	c.Written(f.write, f.err)
 }
 
 // handleOutput sends the core's messages, and starts its writes and repairs. streams reports that a caller has more
@@ -507,12 +502,10 @@ func (n *Node) updateDamage(c *core.Core) {
 // Damage returns the number of damaged places that are known and being repaired. It does not block, and is cheap.
 func (n *Node) Damage() int { return int(n.damage.Load()) }
 
-// rejectRemaining rejects requests that arrived before the node stopped.
-func (n *Node) rejectRemaining(c *core.Core) {
+// rejectRemaining records why the node has stopped, and rejects requests that arrived before that.
+func (n *Node) rejectRemaining(c *core.Core, reason error) {
 	n.mu.Lock()
-	if n.err == nil {
-		n.err = ErrStopped
-	}
+	n.err = reason
 	n.mu.Unlock()
 	c.Close()
 	for {
@@ -531,13 +524,6 @@ func (n *Node) rejectRemaining(c *core.Core) {
 
 // stoppedError returns the error of appends after the node has stopped. The caller holds n.mu.
 func (n *Node) stoppedError() error { return fmt.Errorf("%w: %w", core.ErrNotLeader, n.err) }
-
-func (n *Node) fail(err error) {
-	n.mu.Lock()
-	n.err = err
-	n.mu.Unlock()
-	n.opts.Logger.Error("the node has failed", "node", n.opts.Core.Self, "err", err)
-}
 
 // updateStatus reports the node's basic status if it has changed.
 func (n *Node) updateStatus(s core.BasicStatus) {
