@@ -163,7 +163,7 @@ func (c *Catalog) reset(p storage.Place, complete bool, start uint64) {
 	c.producers = newProducers()
 	if complete {
 		c.added.topics, c.added.partitions, c.added.level = 1, 1, FirstLevel
-		c.topics.insert([]newTopic{{Default, []uint32{0}}})
+		c.topics.insert([]Topic{{Default, []uint32{0}}})
 		c.topics.create(0, Usage{Start: min(start, p.Offset), End: p.Offset})
 		c.topics.commit(0)
 		c.producers.complete = true
@@ -354,7 +354,7 @@ func (c *Catalog) create(op *control, numbers []uint32, usage []Usage) error {
 }
 
 // insert inserts topics whose partitions were created.
-func (c *Catalog) insert(created []newTopic) {
+func (c *Catalog) insert(created []Topic) {
 	if len(created) == 0 {
 		return
 	}

@@ -232,7 +232,7 @@ func (c *Catalog) addChange(e *storage.Entry) error {
 	if next < s.nextPartition || next > s.nextPartition && s.complete {
 		return fmt.Errorf("%w: new partition %d; the next one is %d", ErrMalformed, next, s.nextPartition)
 	}
-	var created []newTopic
+	var created []Topic
 	for i := range changes {
 		ch := &changes[i]
 		numbers := make([]uint32, ch.Partitions)
@@ -269,7 +269,7 @@ func (c *Catalog) addChange(e *storage.Entry) error {
 		}
 		if ch.Op == Create {
 			first = numbers[0]
-			created = append(created, newTopic{ch.Name, numbers})
+			created = append(created, Topic{ch.Name, numbers})
 		} else {
 			c.mu.Lock()
 			c.topics.grow(first, numbers)

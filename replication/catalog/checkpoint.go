@@ -161,7 +161,7 @@ func (c *Catalog) Part(first bool, maxBytes int) (body []byte, last bool) {
 	}
 	at := &c.cursor
 	p := part{level: c.added.level, number: at.parts, nextPartition: c.added.nextPartition, plainEnd: c.added.plainEnd, ids: c.added.ids}
-	later := c.notCommitted(p.number == 0)
+	later := c.notCommitted()
 	if p.number == 0 {
 		p.limits, p.marks = c.added.limits, later.marks
 	}
@@ -215,11 +215,8 @@ type notCommitted struct {
 }
 
 // notCommitted returns what Part cannot find elsewhere. A leader has few entries that are not committed.
-func (c *Catalog) notCommitted(withMarks bool) notCommitted {
-	later := notCommitted{settings: map[uint32]settings{}, starts: map[uint32]uint64{}}
-	if withMarks {
-		later.marks = slices.Clone(c.marks)
-	}
+func (c *Catalog) notCommitted() notCommitted {
+	later := notCommitted{settings: map[uint32]settings{}, starts: map[uint32]uint64{}, marks: slices.Clone(c.marks)}
 	for n := c.controls.first(); n <= c.controls.last(); n++ {
 		op := c.controls.at(n)
 		for _, a := range op.altered {
@@ -232,9 +229,7 @@ func (c *Catalog) notCommitted(withMarks bool) notCommitted {
 		for _, s := range op.starts {
 			later.starts[s.Partition] = max(later.starts[s.Partition], s.Offset)
 		}
-		if withMarks {
-			op.updateMarks(&later.marks)
-		}
+		op.updateMarks(&later.marks)
 	}
 	return later
 }
@@ -258,15 +253,12 @@ func (c *Catalog) addPart(e *storage.Entry) error {
 	op, s := c.addControl(e.Index), &c.added
 	if p.number == 0 {
 		s.firstPart, s.parts = e.Index, 0
+		s.limits, op.marks = p.limits, p.marks
 	}
 	if p.number != s.parts { // a part is missing
 		s.firstPart = 0
 	}
 	s.parts++
-	if p.number == 0 {
-		s.limits = p.limits
-		op.marks = p.marks
-	}
 	s.ids, s.level = p.ids, max(s.level, p.level) // Refound changes them
 	if !s.complete {
 		s.nextPartition, s.plainEnd = p.nextPartition, min(s.plainEnd, p.plainEnd)
@@ -290,7 +282,7 @@ func (c *Catalog) addPart(e *storage.Entry) error {
 
 // addTopics adds the topics of a checkpoint. If the catalog knows a topic already, the checkpoint must agree with it.
 func (c *Catalog) addTopics(op *control, topics []partTopic) error {
-	var unknown []newTopic
+	var unknown []Topic
 	at := 0 // both are sorted by name, so the next topic is often the right one
 	for i := range topics {
 		t := &topics[i]
@@ -300,7 +292,7 @@ func (c *Catalog) addTopics(op *control, topics []partTopic) error {
 		first, found := c.topics.findFrom(at, t.name, added)
 		at++
 		if !found && !c.added.complete {
-			unknown = append(unknown, newTopic{t.name, t.partitions})
+			unknown = append(unknown, Topic{t.name, t.partitions})
 			if err := c.create(op, t.partitions, t.usage); err != nil {
 				return err
 			}

@@ -127,7 +127,7 @@ func (s *Salvager) Finish(next uint64, ends map[uint32]uint64) (unnamed []string
 		p.applied.end = p.end
 	})
 	op := c.addControl(next - 1)
-	var created []newTopic
+	var created []Topic
 	for _, n := range slices.Sorted(maps.Keys(s.unknown)) {
 		name := Default
 		if n > 0 {
@@ -137,10 +137,10 @@ func (s *Salvager) Finish(next uint64, ends map[uint32]uint64) (unnamed []string
 		u := *s.unknown[n]
 		u.End += s.lost - s.known[n]
 		if err := c.create(op, []uint32{n}, []Usage{u}); err == nil {
-			created = append(created, newTopic{name, []uint32{n}})
+			created = append(created, Topic{name, []uint32{n}})
 		}
 	}
-	slices.SortFunc(created, func(a, b newTopic) int { return cmp.Compare(a.name, b.name) })
+	slices.SortFunc(created, func(a, b Topic) int { return cmp.Compare(a.Name, b.Name) })
 	c.insert(created)
 	c.added.complete = true
 	op.completes, op.after = true, c.added

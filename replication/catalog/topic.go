@@ -79,24 +79,18 @@ func (s *topics) firstPartitions() map[uint32]uint32 {
 	return firsts
 }
 
-// newTopic is a topic that is about to be inserted.
-type newTopic struct {
-	name       string
-	partitions []uint32
-}
-
 // insert inserts topics. They are sorted by name, and their names are different.
-func (s *topics) insert(created []newTopic) {
+func (s *topics) insert(created []Topic) {
 	old := len(s.sorted)
 	s.sorted = append(s.sorted, make([]topic, len(created))...)
 	for i := len(created) - 1; i >= 0; i-- { // moves each topic once, from the end
 		t := &created[i]
-		at := sort.Search(old, func(k int) bool { return string(s.name(k)) >= t.name })
+		at := sort.Search(old, func(k int) bool { return string(s.name(k)) >= t.Name })
 		copy(s.sorted[at+i+1:], s.sorted[at:old])
-		s.sorted[at+i] = topic{uint32(len(s.names)), t.partitions[0], uint8(len(t.name))}
-		s.names = append(s.names, t.name...)
-		if len(t.partitions) > 1 {
-			s.grown[t.partitions[0]] = slices.Clone(t.partitions)
+		s.sorted[at+i] = topic{uint32(len(s.names)), t.Partitions[0], uint8(len(t.Name))}
+		s.names = append(s.names, t.Name...)
+		if len(t.Partitions) > 1 {
+			s.grown[t.Partitions[0]] = slices.Clone(t.Partitions)
 		}
 		old = at
 	}
