@@ -331,7 +331,7 @@ func (c *Catalog) addBatch(index uint64, p *partition, r *batch.Row) error {
 // addControl adds an entry that will change c.added. The caller sets its field after to the result.
 func (c *Catalog) addControl(index uint64) *control {
 	c.controls.push(control{index: index})
-	return c.controls.at(c.controls.last())
+	return c.controls.back()
 }
 
 // create creates partitions that readers do not see yet. usage is nil if they are empty.
@@ -368,24 +368,21 @@ func (c *Catalog) insert(created []Topic) {
 // reservations: see [Catalog.ForgetReserved].
 func (c *Catalog) Truncate(index uint64) {
 	c.ForgetReserved()
-	for c.batches.len() > 0 {
-		b := c.batches.at(c.batches.last())
-		if b.index < index {
-			break
-		}
+	for c.batches.len() > 0 && c.batches.back().index >= index {
+		b := c.batches.back()
 		b.partition.end -= uint64(b.count)
 		b.partition.bytes -= b.bytes
 		c.batches.popLast()
 	}
 	c.producers.truncate(index)
 	c.next = min(c.next, index)
-	if c.controls.len() == 0 || c.controls.at(c.controls.last()).index < index {
+	if c.controls.len() == 0 || c.controls.back().index < index {
 		return
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for c.controls.len() > 0 && c.controls.at(c.controls.last()).index >= index {
-		op := c.controls.at(c.controls.last())
+	for c.controls.len() > 0 && c.controls.back().index >= index {
+		op := c.controls.back()
 		for _, n := range op.deleted {
 			c.topics.setAdded(n, true)
 		}
@@ -396,7 +393,7 @@ func (c *Catalog) Truncate(index uint64) {
 	}
 	c.added = c.applied
 	if c.controls.len() > 0 {
-		c.added = c.controls.at(c.controls.last()).after
+		c.added = c.controls.back().after
 	}
 	c.topics.sweep()
 }
@@ -407,21 +404,15 @@ func (c *Catalog) Commit(index uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.appliedIndex = max(c.appliedIndex, min(index, c.next-1))
-	for c.controls.len() > 0 {
-		op := c.controls.at(c.controls.first())
-		if op.index > index {
-			break
-		}
+	for c.controls.len() > 0 && c.controls.front().index <= index {
+		op := c.controls.front()
 		c.commitProducers(op.index)
 		c.commitControl(op)
 		c.controls.popFirst()
 	}
 	c.commitProducers(index)
-	for c.batches.len() > 0 {
-		b := c.batches.at(c.batches.first())
-		if b.index > index {
-			break
-		}
+	for c.batches.len() > 0 && c.batches.front().index <= index {
+		b := c.batches.front()
 		c.load.add(b.number, b.partition)
 		b.partition.applied.end += uint64(b.count)
 		b.partition.applied.bytes += uint64(b.bytes)

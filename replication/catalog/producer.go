@@ -103,11 +103,8 @@ func (t *producers) add(r *batch.Row, h *batch.Header, index uint64) {
 
 // truncate removes the added batches from an index on.
 func (t *producers) truncate(index uint64) {
-	for t.added.len() > 0 {
-		b := t.added.at(t.added.last())
-		if b.index < index {
-			return
-		}
+	for t.added.len() > 0 && t.added.back().index >= index {
+		b := t.added.back()
 		if b.previous >= t.added.first() {
 			t.newest[b.pair] = b.previous
 		} else {
@@ -120,14 +117,10 @@ func (t *producers) truncate(index uint64) {
 // commitProducers remembers the added batches up to an index. The caller holds c.mu.
 func (c *Catalog) commitProducers(index uint64) {
 	t := &c.producers
-	for t.added.len() > 0 {
-		number := t.added.first()
-		b := t.added.at(number)
-		if b.index > index {
-			return
-		}
+	for t.added.len() > 0 && t.added.front().index <= index {
+		b := t.added.front()
 		t.use(b.pair).add(b.epoch, b.storedBatch)
-		if t.newest[b.pair] == number {
+		if t.newest[b.pair] == t.added.first() {
 			delete(t.newest, b.pair)
 		}
 		t.added.popFirst()

@@ -20,6 +20,10 @@ func (q *queue[T]) last() uint64  { return q.popped + uint64(q.len()) }
 // at returns the item with this number.
 func (q *queue[T]) at(number uint64) *T { return &q.items[q.head+int(number-q.first())] }
 
+// front and back return the first and the last item. The queue must not be empty.
+func (q *queue[T]) front() *T { return &q.items[q.head] }
+func (q *queue[T]) back() *T  { return &q.items[len(q.items)-1] }
+
 // push appends an item.
 func (q *queue[T]) push(item T) {
 	if len(q.items) == cap(q.items) && q.head > len(q.items)/2 {
