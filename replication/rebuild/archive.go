@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"path"
 	"path/filepath"
 	"slices"
@@ -84,12 +85,7 @@ func (a *archive) List(dir string) ([]string, error) {
 	if dir != a.path {
 		return a.FS.List(dir)
 	}
-	names := make([]string, 0, len(a.files))
-	for name := range a.files {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	return names, nil
+	return slices.Sorted(maps.Keys(a.files)), nil
 }
 
 // Open implements [vfs.FS].

@@ -18,7 +18,6 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
-	"github.com/zue-log/zue/storage/executor"
 	"github.com/zue-log/zue/storage/inspect"
 	"github.com/zue-log/zue/storage/vfs"
 )
@@ -46,10 +45,9 @@ type Options struct {
 	// Progress, if set, is called with the number of bytes that were read since its last call. Open reads the log once, or
 	// up to three times with Until. Install and Replace read at most all of it again.
 	Progress func(bytes int)
-	// FS, Executor and Rand are for simulations. Default: the file system, processors and random numbers of the machine.
-	FS       vfs.FS
-	Executor executor.Executor
-	Rand     *rand.Rand
+	// FS and Rand are for simulations. Default: the file system and the random numbers of the machine.
+	FS   vfs.FS
+	Rand *rand.Rand
 }
 
 func (o Options) withDefaults() Options {
