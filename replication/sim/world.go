@@ -1,13 +1,14 @@
 package sim
 
 import (
-	"container/heap"
 	"crypto/rand"
+	"encoding/binary"
 	"fmt"
 	"hash/fnv"
 	"io"
 	mathrand "math/rand/v2"
 	"slices"
+	"sort"
 	"time"
 
 	"github.com/zue-log/zue/replication/core"
@@ -27,18 +28,8 @@ type Options struct {
 	NewGroups func() Groups
 }
 
-// Violation is a broken promise that a run has found.
-type Violation struct {
-	Seed  uint64
-	Event uint64        // number of the event, from 1
-	Time  time.Duration // simulated time
-	What  string
-}
-
-// Error implements error.
-func (v *Violation) Error() string {
-	return fmt.Sprintf("seed %d, event %d, at %v: %s", v.Seed, v.Event, v.Time, v.What)
-}
+// violation is a broken promise that a run has found.
+type violation struct{ error }
 
 // Result is the result of a run.
 type Result struct {
@@ -53,8 +44,8 @@ type world struct {
 	rng   *mathrand.Rand
 	plan  plan
 	now   time.Duration
-	queue events
-	count uint64 // number of events
+	queue []event // sorted by time
+	count uint64  // number of events
 	trace uint64
 	stats Stats
 
@@ -68,37 +59,17 @@ type world struct {
 	checker
 }
 
-// event is a function call at a simulated time. Events at the same time happen in the order of seq.
+// event is a function call at a simulated time.
 type event struct {
-	at  time.Duration
-	seq uint64
-	do  func()
+	at time.Duration
+	do func()
 }
 
-type events struct {
-	heap []event
-	seq  uint64
-}
-
-func (q *events) Len() int { return len(q.heap) }
-func (q *events) Less(i, j int) bool {
-	a, b := q.heap[i], q.heap[j]
-	return a.at < b.at || a.at == b.at && a.seq < b.seq
-}
-func (q *events) Swap(i, j int) { q.heap[i], q.heap[j] = q.heap[j], q.heap[i] }
-func (q *events) Push(x any)    { q.heap = append(q.heap, x.(event)) }
-func (q *events) Pop() any {
-	last := len(q.heap) - 1
-	e := q.heap[last]
-	q.heap[last] = event{}
-	q.heap = q.heap[:last]
-	return e
-}
-
-// after calls do when d has passed.
+// after calls do when d has passed. Events at the same time happen in the order of the calls.
 func (w *world) after(d time.Duration, do func()) {
-	w.queue.seq++
-	heap.Push(&w.queue, event{w.now + max(d, 0), w.queue.seq, do})
+	at := w.now + max(d, 0)
+	i := sort.Search(len(w.queue), func(i int) bool { return w.queue[i].at > at })
+	w.queue = slices.Insert(w.queue, i, event{at, do})
 }
 
 // chance returns true once in n calls. It returns false if n is 0 and when the faults are over.
@@ -120,28 +91,21 @@ func (w *world) note(format string, args ...any) {
 	}
 }
 
-// violated ends the run with a [Violation].
+// violated ends the run with a violation.
 func (w *world) violated(format string, args ...any) {
-	panic(&Violation{w.opts.Seed, w.count, w.now, fmt.Sprintf(format, args...)})
+	panic(violation{fmt.Errorf("seed %d, event %d, at %v: %s", w.opts.Seed, w.count, w.now, fmt.Sprintf(format, args...))})
 }
 
-// deterministic replaces crypto/rand's Reader, from which raft draws its election timeouts.
-type deterministic struct{ rng *mathrand.ChaCha8 }
-
-func (d deterministic) Read(p []byte) (int, error) { return d.rng.Read(p) }
-
-// Run runs a simulation. The error is a [*Violation]. A process can run only one simulation at a time, because Run
+// Run runs a simulation. The error is a broken promise. A process can run only one simulation at a time, because Run
 // replaces crypto/rand's Reader until it returns.
 func Run(o Options) (r Result, err error) {
 	if o.Duration == 0 {
 		o.Duration = time.Minute
 	}
 	var key [32]byte
-	for i := range 8 {
-		key[i] = byte(o.Seed >> (8 * i))
-	}
+	binary.LittleEndian.PutUint64(key[:], o.Seed)
 	before := rand.Reader
-	rand.Reader = deterministic{mathrand.NewChaCha8(key)}
+	rand.Reader = mathrand.NewChaCha8(key) // raft draws its election timeouts from it
 	defer func() { rand.Reader = before }()
 	w := &world{opts: o, rng: mathrand.New(mathrand.NewPCG(o.Seed, 1)), blocked: map[[2]core.NodeID]bool{}, producers: map[int64]bool{}}
 	w.checker = newChecker()
@@ -149,7 +113,7 @@ func Run(o Options) (r Result, err error) {
 		r = Result{w.trace, w.stats}
 		switch v := recover().(type) {
 		case nil:
-		case *Violation:
+		case violation:
 			err = v
 		default:
 			panic(v)
@@ -193,9 +157,9 @@ const maxEvents = 500_000
 
 // runUntil runs all events up to time t.
 func (w *world) runUntil(t time.Duration) {
-	for len(w.queue.heap) > 0 && w.queue.heap[0].at <= t {
-		e := heap.Pop(&w.queue).(event)
-		w.now = e.at
+	for len(w.queue) > 0 && w.queue[0].at <= t {
+		e := w.queue[0]
+		w.queue, w.now = w.queue[1:], e.at
 		if w.count++; w.count > maxEvents {
 			w.violated("the nodes exchange messages without end")
 		}
@@ -253,12 +217,7 @@ func (w *world) noteNodes() {
 
 // idle reports whether no client is waiting for a response.
 func (w *world) idle() bool {
-	for _, c := range w.clients {
-		if c.waiting {
-			return false
-		}
-	}
-	return true
+	return !slices.ContainsFunc(w.clients, func(c *client) bool { return c.waiting })
 }
 
 // agreed reports whether all nodes are running, are voters, and have committed and applied the same log. One node may be a
