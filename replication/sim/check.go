@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -55,6 +56,10 @@ type durableState struct {
 	base          uint64 // the log has what is left of all entries up to this index
 }
 
+func newDurableState() durableState {
+	return durableState{chains: map[uint64]uint64{}, former: map[uint64]uint64{}, startedTerms: map[uint64]uint64{}}
+}
+
 // writeStarted records the entries that a write will truncate, before the write starts.
 func (n *node) writeStarted(w *core.Write) {
 	if p := w.Reset(); p != nil {
@@ -64,15 +69,10 @@ func (n *node) writeStarted(w *core.Write) {
 		n.truncatedFrom = 1
 		return
 	}
-	if n.startedTerms == nil {
-		n.startedTerms = map[uint64]uint64{}
+	for _, e := range w.Entries() {
+		n.startedTerms[e.Index] = e.Term
 	}
 	first, _ := w.Span()
-	defer func() {
-		for _, e := range w.Entries() {
-			n.startedTerms[e.Index] = e.Term
-		}
-	}()
 	if w.Truncates() {
 		n.stats.Truncations++
 		// Other nodes may have committed the entry in the meantime, but without counting this node's copy. So a
@@ -111,9 +111,6 @@ func (n *node) writeDurable(w *core.Write) {
 
 // markDurable records that entries are durable.
 func (n *node) markDurable(first, last uint64) {
-	if n.chains == nil {
-		n.chains = map[uint64]uint64{}
-	}
 	for i := first; i <= last; i++ {
 		p, err := n.log.PlaceAfter(i)
 		if err != nil {
@@ -146,10 +143,10 @@ func (n *node) checkRecovery() {
 			}
 		}
 	}
-	n.truncatedFrom, n.startedTerms = 0, nil
+	n.truncatedFrom, n.startedTerms = 0, map[uint64]uint64{}
 	if n.damaged {
 		// Storage may have mistaken damage for an interrupted write, and truncated the log: see storage/FORMAT.md.
-		n.rememberFormer()
+		maps.Copy(n.former, n.chains)
 	}
 	n.chains = map[uint64]uint64{first.Index: first.Chain}
 	n.last = first.Index
@@ -167,25 +164,15 @@ func (n *node) copying() {
 func (n *node) copied(err error) {
 	first, last := n.log.FirstPlace(), n.log.LastPlace()
 	if n.base = first.Index; err == nil && last.Index <= first.Index {
-		n.truncatedFrom, n.startedTerms, n.last = 0, nil, last.Index
-	}
-}
-
-// rememberFormer remembers the entries that were durable, because the node may have lost them.
-func (n *node) rememberFormer() {
-	if n.former == nil {
-		n.former = map[uint64]uint64{}
-	}
-	for i, c := range n.chains {
-		n.former[i] = c
+		n.truncatedFrom, n.startedTerms, n.last = 0, map[uint64]uint64{}, last.Index
 	}
 }
 
 // diskLost records that the node has lost its disk.
 func (n *node) diskLost() {
-	n.rememberFormer()
-	n.chains, n.last, n.base, n.damaged, n.lostAt = nil, 0, 0, false, n.now
-	n.startedTerms, n.truncatedFrom = nil, 0
+	maps.Copy(n.former, n.chains)
+	n.chains, n.last, n.base, n.damaged, n.lostAt = map[uint64]uint64{}, 0, 0, false, n.now
+	n.startedTerms, n.truncatedFrom = map[uint64]uint64{}, 0
 }
 
 // durableOn returns the number of nodes on which an entry is durable, or was before they lost their disks.
@@ -333,10 +320,7 @@ func (n *node) checkMembers(s *core.Status) {
 // majority returns the minimum number of nodes that must have a committed entry.
 func (w *world) majority() int {
 	voters, known := len(w.nodes), false // some of them may have been removed
-	for _, n := range w.nodes {
-		if n.core == nil {
-			continue
-		}
+	for _, n := range w.running() {
 		s := n.core.Status()
 		for _, members := range [][]core.PeerID{s.Voters, s.Outgoing} { // the entry may be older than the change
 			if len(members) > 0 {

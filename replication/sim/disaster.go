@@ -172,7 +172,8 @@ func (w *world) restart(n *node) {
 	}
 	w.plan.founders, w.plan.quorum, w.plan.static = 1, 0, false
 	for _, x := range w.nodes {
-		x.durableState, x.off, x.joins = durableState{truncatedFrom: 1}, false, true
+		x.durableState, x.off, x.joins = newDurableState(), false, true
+		x.truncatedFrom = 1
 		if x != n {
 			x.disk = vfs.NewMem()
 		}

@@ -51,18 +51,18 @@ func (w *world) every(mean time.Duration, do func()) {
 	})
 }
 
-// some returns a random node, or nil if that node is down.
-func (w *world) some() *node {
-	if n := w.nodes[w.rng.IntN(len(w.nodes))]; n.core != nil {
-		return n
-	}
-	return nil
+// randomNode returns a random node, which may be down.
+func (w *world) randomNode() *node { return w.nodes[w.rng.IntN(len(w.nodes))] }
+
+// running returns the nodes that run a process.
+func (w *world) running() []*node {
+	return slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n.core == nil })
 }
 
 // everyRandomNode is like every, and passes a random running node to do.
 func (w *world) everyRandomNode(mean time.Duration, do func(n *node)) {
 	w.every(mean, func() {
-		if n := w.some(); n != nil {
+		if n := w.randomNode(); n.core != nil {
 			do(n)
 		}
 	})
@@ -96,12 +96,12 @@ func (w *world) scheduleFaults() {
 		w.after(w.between(0, 5*time.Second), func() { n.fault.full = false })
 	})
 	w.every(p.wipes, func() {
-		if n := w.nodes[w.rng.IntN(len(w.nodes))]; w.mayLose(n) {
+		if n := w.randomNode(); w.mayLose(n) {
 			n.wipe()
 		}
 	})
 	w.every(p.bitFlips, func() {
-		if n := w.nodes[w.rng.IntN(len(w.nodes))]; w.mayLose(n) {
+		if n := w.randomNode(); w.mayLose(n) {
 			n.flip()
 		}
 	})
@@ -129,10 +129,8 @@ func (w *world) scheduleFaults() {
 	if p.blackout {
 		w.every(20*time.Second, func() {
 			w.stats.Blackouts++
-			for _, n := range w.nodes {
-				if n.core != nil {
-					n.crash()
-				}
+			for _, n := range w.running() {
+				n.crash()
 			}
 		})
 	}
@@ -140,10 +138,7 @@ func (w *world) scheduleFaults() {
 
 // leader returns the leader with the highest term and its status, or false without a leader.
 func (w *world) leader() (leader *node, s core.Status, ok bool) {
-	for _, n := range w.nodes {
-		if n.core == nil {
-			continue
-		}
+	for _, n := range w.running() {
 		if st := n.core.Status(); st.Role == core.RoleLeader && st.Term > s.Term {
 			leader, s, ok = n, st, true
 		}
@@ -160,8 +155,8 @@ func (w *world) correctClocks() {
 
 // removeNodes removes one or two random nodes from the cluster.
 func (w *world) removeNodes() {
-	gone := []*node{w.nodes[w.rng.IntN(len(w.nodes))]}
-	if x := w.nodes[w.rng.IntN(len(w.nodes))]; w.rng.IntN(2) == 0 && x != gone[0] {
+	gone := []*node{w.randomNode()}
+	if x := w.randomNode(); w.rng.IntN(2) == 0 && x != gone[0] {
 		gone = append(gone, x)
 	}
 	leader, _, ok := w.leader()
@@ -181,7 +176,7 @@ func (w *world) removeNodes() {
 
 // replaceNode replaces a random machine with an empty one.
 func (w *world) replaceNode() {
-	x := w.nodes[w.rng.IntN(len(w.nodes))]
+	x := w.randomNode()
 	leader, _, ok := w.leader()
 	if !ok || leader == x || w.now < leader.pausedUntil || !w.mayLose(x) || !listed(leader, x.id) {
 		return

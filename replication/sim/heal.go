@@ -12,7 +12,7 @@ import (
 // the other faults. All nodes may then restart, and one may lose its disk. The cluster must repair each entry, without a
 // node that gives up its log, and without a deleted key that comes back.
 func (w *world) damageAll() {
-	lost := w.nodes[w.rng.IntN(len(w.nodes))]
+	lost := w.randomNode()
 	if w.rng.IntN(4) > 0 || !w.mayLose(lost) {
 		lost = nil
 	}
@@ -105,10 +105,8 @@ func (w *world) awaitRepairs(check func()) {
 			w.noteNodes()
 			w.violated("the cluster has not healed %v after damage on several nodes", timeout)
 		}
-		for _, n := range w.nodes {
-			if n.core != nil {
-				n.scrubOnce()
-			}
+		for _, n := range w.running() {
+			n.scrubOnce()
 		}
 	}
 }

@@ -52,7 +52,6 @@ type node struct {
 	fault       fault
 	diskFailed  bool // a disk operation has failed since the process started
 	pausedUntil time.Duration
-	boots       int
 	joins       bool // waits until it is added to a cluster
 	address     string
 	known       []core.Node // with which the process may exchange messages
@@ -74,6 +73,7 @@ type node struct {
 
 func (w *world) newNode(id core.NodeID) *node {
 	n := &node{world: w, id: id, disk: vfs.NewMem(), rate: 1, joins: int(id) > w.plan.founders, address: fmt.Sprintf("node%d:1", id)}
+	n.durableState = newDurableState()
 	if w.plan.drift > 0 {
 		n.rate += float64(w.rng.IntN(2*w.plan.drift+1)-w.plan.drift) / 100
 	}
@@ -129,7 +129,6 @@ func (n *node) boot() {
 	if n.core != nil || n.off {
 		return
 	}
-	n.boots++
 	n.diskFailed = false
 	n.feeds = map[core.NodeID]*feed{}
 	n.ex = executor.NewManual(time.Unix(1, 0).Add(n.now))
@@ -181,20 +180,16 @@ func (n *node) boot() {
 func (n *node) bootFailed(err error) {
 	n.note("%d: cannot boot: %v", n.id, err)
 	n.stats.FailedBoots++
-	damaged := errors.Is(err, storage.ErrCorrupt)
 	switch {
 	case n.fault.powerOff:
 		n.crash()
-		return
-	case damaged && !n.damaged && !n.diskFailed:
-		n.violated("node %d cannot boot: %v", n.id, err)
-	case damaged:
+	case errors.Is(err, storage.ErrCorrupt) && (n.damaged || n.diskFailed):
 		n.wipe()
-		return
-	case !n.diskFailed:
+	case n.diskFailed:
+		n.kill()
+	default:
 		n.violated("node %d cannot boot: %v", n.id, err)
 	}
-	n.kill()
 }
 
 func (n *node) period() time.Duration { return time.Duration(float64(tick) / n.rate) }
@@ -355,7 +350,7 @@ func (n *node) repair(r *core.Repair) {
 		n.copied(r.Err())
 	}
 	n.note("%d: repair of %v: %d entries, %v", n.id, r.Damage(), r.Replaced(), r.Err())
-	if r.Replaced() > 0 && r.Err() == nil {
+	if r.Err() == nil {
 		n.stats.Repaired += r.Replaced()
 	}
 	n.core.Repaired(r)

@@ -184,7 +184,7 @@ func (w *world) converge() {
 	copied := len(w.nodes) < 3
 	for w.now < deadline {
 		w.runUntil(w.now + 100*time.Millisecond)
-		if x := w.nodes[w.rng.IntN(len(w.nodes))]; !copied && w.probed && w.mayLose(x) {
+		if x := w.randomNode(); !copied && w.probed && w.mayLose(x) {
 			x.wipe()
 			copied = true
 		}
