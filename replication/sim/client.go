@@ -325,7 +325,7 @@ func (c *client) read() {
 		u, err := n.core.Catalog().Usage(p.number)
 		known := err == nil && offset >= u.Start && offset < u.End
 		if known {
-			found, next, err := n.readPartition(p.number, offset, 1+n.rng.IntN(1000))
+			found, next, err := n.readPartition(p, offset, 1+n.rng.IntN(1000))
 			if err != nil && !n.damaged {
 				c.violated("node %d: read offset %d of partition %d: %v", n.id, offset, p.number, err)
 			}

@@ -112,20 +112,13 @@ func (w *world) addEntry(e *storage.Entry) error {
 		if row.Offset != uint64(len(p.records)) {
 			return fmt.Errorf("partition %d has %d records, and the next batch starts at %d", row.Partition, len(p.records), row.Offset)
 		}
-		r, err := batch.NewReader(body, row.Offset)
+		records, err := p.decode(body, row.Offset)
 		if err != nil {
 			return err
 		}
-		for rec := (storage.Record{}); ; global++ {
-			if more, err := r.Next(&rec); err != nil || !more {
-				if err != nil {
-					return err
-				}
-				break
-			}
-			r := &record{p, rec.Offset, name(&rec), string(rec.Key), rec.Value == nil}
+		for _, r := range records {
 			if at, ok := p.offsets[r.name]; ok {
-				return fmt.Errorf("%s is at offset %d and at offset %d of partition %d", r.name, at, rec.Offset, p.number)
+				return fmt.Errorf("%s is at offset %d and at offset %d of partition %d", r.name, at, r.offset, p.number)
 			}
 			p.records, p.offsets[r.name], p.latest[r.key] = append(p.records, r), r.offset, r.offset
 			if uint64(len(w.records)) != global {
@@ -133,9 +126,22 @@ func (w *world) addEntry(e *storage.Entry) error {
 			}
 			w.records = append(w.records, r)
 			w.stats.Records++
+			global++
 		}
 	}
 	return nil
+}
+
+// decode returns the records of a batch that begins at this offset of the partition.
+func (p *partition) decode(body []byte, offset uint64) (records []*record, err error) {
+	r, err := batch.NewReader(body, offset)
+	for more := err == nil; more; {
+		var rec storage.Record
+		if more, err = r.Next(&rec); more {
+			records = append(records, &record{p, rec.Offset, name(&rec), string(rec.Key), rec.Value == nil})
+		}
+	}
+	return records, err
 }
 
 // somePartition returns a random partition, mostly one that exists.
@@ -297,16 +303,16 @@ func (n *node) reader() readpath.Reader {
 }
 
 // readPartition reads the records of a partition from an offset on, which must be below the partition's end. It returns
-// their offsets and names, as many as one call of the log returns for maxBytes. next is the offset at which to continue.
-func (n *node) readPartition(number uint32, offset uint64, maxBytes int) (found []readRecord, next uint64, err error) {
-	u, err := n.core.Catalog().Usage(number)
+// as many as one call of the log returns for maxBytes. next is the offset at which to continue.
+func (n *node) readPartition(p *partition, offset uint64, maxBytes int) (found []*record, next uint64, err error) {
+	u, err := n.core.Catalog().Usage(p.number)
 	if err != nil {
 		return nil, 0, err
 	}
 	if offset < u.Start {
 		return nil, 0, storage.ErrOutOfRange
 	}
-	batches, lease, err := n.reader().Batches(nil, number, offset, u.End, maxBytes)
+	batches, lease, err := n.reader().Batches(nil, p.number, offset, u.End, maxBytes)
 	if err != nil || len(batches) == 0 {
 		return nil, u.End, err
 	}
@@ -314,33 +320,20 @@ func (n *node) readPartition(number uint32, offset uint64, maxBytes int) (found 
 	next = offset
 	for _, b := range batches {
 		if b.Offset < next && b.Offset >= offset {
-			return nil, 0, fmt.Errorf("a batch of partition %d starts at %d, not at %d or later", number, b.Offset, next)
+			return nil, 0, fmt.Errorf("a batch of partition %d starts at %d, not at %d or later", p.number, b.Offset, next)
 		}
-		r, err := batch.NewReader(b.Body, b.Offset)
-		for rec := (storage.Record{}); err == nil; {
-			var more bool
-			if more, err = r.Next(&rec); err != nil || !more {
-				break
-			}
-			if rec.Offset >= offset {
-				found = append(found, readRecord{rec.Offset, name(&rec)})
-			}
-		}
+		records, err := p.decode(b.Body, b.Offset)
 		if err != nil {
 			return nil, 0, err
 		}
+		found = append(found, slices.DeleteFunc(records, func(r *record) bool { return r.offset < offset })...)
 		next = readpath.Next(&b)
 	}
 	return found, next, nil
 }
 
-type readRecord struct {
-	offset uint64
-	name   string
-}
-
 // checkRead checks what readPartition has returned for an offset.
-func (n *node) checkRead(p *partition, offset, next uint64, found []readRecord) {
+func (n *node) checkRead(p *partition, offset, next uint64, found []*record) {
 	for ; offset < next && offset < uint64(len(p.records)); offset++ {
 		r := p.records[offset]
 		switch {
@@ -401,7 +394,7 @@ func (n *node) checkPartition(p *partition, u catalog.Usage) {
 func (n *node) checkRecords(p *partition, u catalog.Usage) (last map[string]string, ok bool) {
 	last = map[string]string{}
 	for offset := u.Start; offset < u.End; {
-		found, next, err := n.readPartition(p.number, offset, 1<<20)
+		found, next, err := n.readPartition(p, offset, 1<<20)
 		if err != nil && n.damaged {
 			return nil, false
 		}
