@@ -67,9 +67,8 @@ func (c *Catalog) addID(e *storage.Entry) error {
 // ProducerID returns the producer id that the committed entry with this index has issued. Its owner is the zero Owner: see
 // [Owner.Claim]. It is for readers.
 func (c *Catalog) ProducerID(index uint64) int64 {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	return Owner(0).id(c.applied.ids.origin + c.applied.ids.skipped + index)
+	ids := c.committed().ids
+	return Owner(0).id(ids.origin + ids.skipped + index)
 }
 
 // position returns the position of an id, and whether the log has reached it.

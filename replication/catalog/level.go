@@ -54,11 +54,7 @@ func (c *Catalog) addLevel(e *storage.Entry) error {
 }
 
 // Level returns the committed level of the log. It may be 0 while the catalog is incomplete. It is for readers.
-func (c *Catalog) Level() Level {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	return c.applied.level
-}
+func (c *Catalog) Level() Level { return c.committed().level }
 
 // Require returns an error that wraps [ErrLevel] if a feature needs a higher level than l.
 func (l Level) Require(needed Level, feature string) error {

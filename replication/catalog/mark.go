@@ -182,11 +182,7 @@ func readMarks(d *field.Reader) marks {
 }
 
 // Limits returns the limits in the newest committed mark.
-func (c *Catalog) Limits() Limits {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	return c.applied.limits
-}
+func (c *Catalog) Limits() Limits { return c.committed().limits }
 
 // OlderThan returns an index up to which all entries were appended at least age milliseconds before now, or 0 if there
 // is none. There can be more such entries, because old times are known only to a few percent of their age. OlderThan

@@ -33,19 +33,21 @@ func (c *Catalog) List(after string, limit int) []Topic {
 	return topics
 }
 
-// Counts returns the number of topics, and of all their partitions.
-func (c *Catalog) Counts() (topics, partitions int) {
+// committed returns what readers know about the whole log.
+func (c *Catalog) committed() summary {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
-	return c.applied.topics, c.applied.partitions
+	return c.applied
+}
+
+// Counts returns the number of topics, and of all their partitions.
+func (c *Catalog) Counts() (topics, partitions int) {
+	s := c.committed()
+	return s.topics, s.partitions
 }
 
 // HadTopics reports whether any partition except the first one was ever created.
-func (c *Catalog) HadTopics() bool {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	return c.applied.nextPartition > 1
-}
+func (c *Catalog) HadTopics() bool { return c.committed().nextPartition > 1 }
 
 // Usage returns the usage of a partition. The error wraps [ErrUnknown] if the partition does not exist, or
 // [ErrIncomplete] if it may exist, but the catalog is incomplete.
