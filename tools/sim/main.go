@@ -21,11 +21,12 @@ import (
 	"runtime"
 	"runtime/debug"
 	"strconv"
-	"sync"
 	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/zue-log/zue/replication/sim"
 	"github.com/zue-log/zue/server/groupsim"
@@ -188,21 +189,13 @@ func (o *options) runAll(ctx context.Context, stdout, stderr io.Writer) error {
 	if err != nil {
 		return fmt.Errorf("find the path of this program: %w", err)
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	outcomes := make(chan outcome)
-	errs := make(chan error, o.workers)
-	var workers sync.WaitGroup
-	for i := range o.workers {
-		workers.Go(func() {
-			if err := o.runWorker(ctx, self, uint64(i), outcomes); err != nil {
-				errs <- err
-				cancel()
-			}
-		})
+	workers, ctx := errgroup.WithContext(ctx)
+	for i := range min(uint64(o.workers), o.seeds) {
+		workers.Go(func() error { return o.runWorker(ctx, self, i, outcomes) })
 	}
 	go func() {
-		workers.Wait()
+		_ = workers.Wait() // the call below returns the error
 		close(outcomes)
 	}()
 	var sum sim.Stats
@@ -223,10 +216,8 @@ func (o *options) runAll(ctx context.Context, stdout, stderr io.Writer) error {
 	}
 	fmt.Fprintf(stdout, "%d seeds from %d, %d with violations, %v\n", done, o.seed, found, time.Since(began).Round(time.Second))
 	printStats(stdout, &sum)
-	select {
-	case err := <-errs:
+	if err := workers.Wait(); err != nil {
 		return err
-	default:
 	}
 	if found > 0 {
 		return errFound
@@ -235,9 +226,6 @@ func (o *options) runAll(ctx context.Context, stdout, stderr io.Writer) error {
 }
 
 func (o *options) runWorker(ctx context.Context, self string, i uint64, outcomes chan<- outcome) error {
-	if i >= o.seeds {
-		return nil
-	}
 	cmd := exec.CommandContext(ctx, self, "--worker",
 		"--seed", strconv.FormatUint(o.seed+i, 10), "--seeds", strconv.FormatUint(o.seeds-i, 10), "--every", strconv.Itoa(o.workers),
 		"--nodes", strconv.Itoa(o.nodes), "--duration", o.duration.String(), "--timeout", o.timeout.String())
