@@ -326,12 +326,12 @@ func (n *Node) round() core.Output {
 	out := n.handleOutput(c, streams)
 	err := c.Err()
 	if err != nil {
-		n.fail(err)
+		n.opts.Logger.Error("the node has failed", "node", n.opts.Core.Self, "err", err)
 	}
 	if err != nil || n.closing && n.writer.unfinished == 0 {
 		n.stopped = true
 		n.term.Store(0)
-		n.rejectRemaining(c)
+		n.rejectRemaining(c, cmp.Or(err, ErrStopped))
 	}
 	return out
 }
@@ -343,17 +343,12 @@ func (n *Node) takeInputs(c *core.Core) {
 		case do := <-n.inputs:
 			do(c)
 		case f := <-n.writer.done:
-			n.written(c, f)
+			n.writer.unfinished--
+			c.Written(f.write, f.err)
 		default:
 			return
 		}
 	}
-}
-
-// written reports a finished write to the core.
-func (n *Node) written(c *core.Core, f writeResult) {
-	n.writer.unfinished--
-	c.Written(f.write, f.err)
 }
 
 // handleOutput sends the core's messages, and starts its writes and repairs. streams reports that a caller has more
@@ -507,12 +502,10 @@ func (n *Node) updateDamage(c *core.Core) {
 // Damage returns the number of damaged places that are known and being repaired. It does not block, and is cheap.
 func (n *Node) Damage() int { return int(n.damage.Load()) }
 
-// rejectRemaining rejects requests that arrived before the node stopped.
-func (n *Node) rejectRemaining(c *core.Core) {
+// rejectRemaining records why the node has stopped, and rejects requests that arrived before that.
+func (n *Node) rejectRemaining(c *core.Core, reason error) {
 	n.mu.Lock()
-	if n.err == nil {
-		n.err = ErrStopped
-	}
+	n.err = reason
 	n.mu.Unlock()
 	c.Close()
 	for {
@@ -532,13 +525,6 @@ func (n *Node) rejectRemaining(c *core.Core) {
 // stoppedError returns the error of appends after the node has stopped. The caller holds n.mu.
 func (n *Node) stoppedError() error { return fmt.Errorf("%w: %w", core.ErrNotLeader, n.err) }
 
-func (n *Node) fail(err error) {
-	n.mu.Lock()
-	n.err = err
-	n.mu.Unlock()
-	n.opts.Logger.Error("the node has failed", "node", n.opts.Core.Self, "err", err)
-}
-
 // updateStatus reports the node's basic status if it has changed.
 func (n *Node) updateStatus(s core.BasicStatus) {
 	if s.Term != n.logged.Term {
@@ -555,15 +541,6 @@ func (n *Node) updateStatus(s core.BasicStatus) {
 
 // submit passes input to the core. do may run before submit returns.
 func (n *Node) submit(ctx context.Context, do func(*core.Core)) error {
-	err := n.enqueue(ctx, do)
-	if err == nil {
-		n.runCore()
-	}
-	return err
-}
-
-// enqueue queues input for the next goroutine that runs the core.
-func (n *Node) enqueue(ctx context.Context, do func(*core.Core)) error {
 	select {
 	case <-n.ended:
 		return ErrStopped
@@ -571,6 +548,7 @@ func (n *Node) enqueue(ctx context.Context, do func(*core.Core)) error {
 	}
 	select {
 	case n.inputs <- do:
+		n.runCore()
 		return nil
 	case <-n.ended:
 		return ErrStopped
@@ -581,39 +559,34 @@ func (n *Node) enqueue(ctx context.Context, do func(*core.Core)) error {
 
 // call is like submit, and returns the result of do.
 func call[T any](ctx context.Context, n *Node, do func(*core.Core) (T, error)) (T, error) {
-	type result struct {
-		value T
-		err   error
-	}
-	var none T
-	answer := make(chan result, 1)
-	err := n.submit(ctx, func(c *core.Core) {
+	answer := make(chan result[T], 1)
+	return await(ctx, n, answer, func(c *core.Core) {
 		value, err := do(c)
-		answer <- result{value, err}
+		answer <- result[T]{value, err}
 	})
-	if err != nil {
-		return none, err
-	}
-	r, err := await(ctx, n, answer)
-	if err != nil {
-		return none, err
-	}
-	return r.value, r.err
 }
 
-// await waits for a result of the core. The error is the context's or ErrStopped.
-func await[T any](ctx context.Context, n *Node, answer <-chan T) (T, error) {
-	var none T
+// result is an answer of the core.
+type result[T any] struct {
+	value T
+	err   error
+}
+
+// await submits do, and waits for the answer. Its own errors are the context's and ErrStopped.
+func await[T any](ctx context.Context, n *Node, answer <-chan result[T], do func(*core.Core)) (none T, err error) {
+	if err := n.submit(ctx, do); err != nil {
+		return none, err
+	}
 	select {
-	case a := <-answer:
-		return a, nil
+	case r := <-answer:
+		return r.value, r.err
 	case <-ctx.Done():
 		return none, ctx.Err()
 	case <-n.ended:
 	}
 	select {
-	case a := <-answer: // the node has answered before it stopped
-		return a, nil
+	case r := <-answer: // the node has answered before it stopped
+		return r.value, r.err
 	default:
 		return none, ErrStopped
 	}
@@ -661,8 +634,7 @@ func (n *Node) Catalog() *catalog.Catalog { return n.catalog }
 // changes. err is as for [Node.Append].
 func (n *Node) ChangeTopics(ctx context.Context, changes []catalog.Change) (refused []error, err error) {
 	a := core.NewChanges(changes...)
-	err = n.Append(ctx, a)
-	if err != nil {
+	if err := n.Append(ctx, a); err != nil {
 		return nil, err
 	}
 	return a.ChangeErrors, nil
@@ -674,13 +646,9 @@ func (n *Node) Partitions() partition.Reader { return partition.Reader{Log: n.lo
 // Barrier returns an up-to-date end offset: all records that were acknowledged to any client before the call are below
 // it. The error is the context's, ErrStopped, or one of the core's, such as core.ErrNoLeader.
 func (n *Node) Barrier(ctx context.Context) (uint64, error) {
-	answer := make(chan core.Barrier, 1)
-	b := &core.Barrier{Tag: func(b *core.Barrier) { answer <- *b }}
-	if err := n.submit(ctx, func(c *core.Core) { c.Barrier(b) }); err != nil {
-		return 0, err
-	}
-	done, err := await(ctx, n, answer)
-	return done.End, cmp.Or(err, done.Err)
+	answer := make(chan result[uint64], 1)
+	b := &core.Barrier{Tag: func(b *core.Barrier) { answer <- result[uint64]{b.End, b.Err} }}
+	return await(ctx, n, answer, func(c *core.Core) { c.Barrier(b) })
 }
 
 // Status returns the status of the node.
@@ -692,10 +660,8 @@ func (n *Node) Status(ctx context.Context) (core.Status, error) {
 // know the clocks of a majority, or ctx ends, or the node has stopped.
 func (n *Node) Clocks(ctx context.Context) (low, high int64) {
 	both, _ := call(ctx, n, func(c *core.Core) ([2]int64, error) {
-		if low, high, ok := c.Clocks(); ok {
-			return [2]int64{low, high}, nil
-		}
-		return [2]int64{}, nil
+		low, high, _ := c.Clocks()
+		return [2]int64{low, high}, nil
 	})
 	return both[0], both[1]
 }

@@ -39,16 +39,10 @@ func (p *part) appendHeader(dst []byte) []byte {
 		flags |= 1
 	}
 	dst = append(dst, controlPart, flags)
-	dst = binary.AppendUvarint(dst, p.number)
-	dst = binary.AppendUvarint(dst, uint64(p.nextPartition))
-	dst = binary.AppendUvarint(dst, p.plainEnd+1) // math.MaxUint64 becomes 0
-	dst = binary.AppendUvarint(dst, p.ids.origin)
-	dst = binary.AppendUvarint(dst, p.ids.skipped)
+	dst = field.AppendUvarints(dst, p.number, uint64(p.nextPartition), p.plainEnd+1, p.ids.origin, p.ids.skipped) // math.MaxUint64 becomes 0
 	if p.number == 0 {
 		l := &p.limits
-		for _, v := range []uint64{uint64(l.Time - l.Now), l.Clean, l.Tombstones, l.CompactSince, l.Moved, l.Highest, l.MovedSince} {
-			dst = binary.AppendUvarint(dst, v)
-		}
+		dst = field.AppendUvarints(dst, uint64(l.Time-l.Now), l.Clean, l.Tombstones, l.CompactSince, l.Moved, l.Highest, l.MovedSince)
 		dst = p.marks.appendTo(dst)
 	}
 	return dst
@@ -60,10 +54,7 @@ func appendTopic(dst []byte, t *partTopic) []byte {
 	dst = t.settings.appendTo(dst)
 	dst = binary.AppendUvarint(dst, uint64(len(t.partitions)))
 	for i, n := range t.partitions {
-		dst = binary.AppendUvarint(dst, uint64(n))
-		dst = binary.AppendUvarint(dst, t.usage[i].Start)
-		dst = binary.AppendUvarint(dst, t.usage[i].End)
-		dst = binary.AppendUvarint(dst, t.usage[i].Bytes)
+		dst = field.AppendUvarints(dst, uint64(n), t.usage[i].Start, t.usage[i].End, t.usage[i].Bytes)
 	}
 	return dst
 }
@@ -72,23 +63,17 @@ func appendTopic(dst []byte, t *partTopic) []byte {
 func appendFloors(dst []byte, floors []floor) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(floors)))
 	for _, f := range floors {
-		dst = binary.AppendUvarint(dst, uint64(f.scope))
-		dst = binary.AppendUvarint(dst, f.position)
+		dst = field.AppendUvarints(dst, uint64(f.scope), f.position)
 	}
 	return dst
 }
 
 // appendProducer appends a producer. They continue to the end of the body.
 func appendProducer(dst []byte, p *producer) []byte {
-	dst = binary.AppendUvarint(dst, uint64(p.id))
-	dst = binary.AppendUvarint(dst, uint64(p.partition))
-	dst = binary.AppendUvarint(dst, uint64(uint16(p.epoch)))
+	dst = field.AppendUvarints(dst, uint64(p.id), uint64(p.partition), uint64(uint16(p.epoch)))
 	dst = append(dst, p.n)
 	for _, b := range p.batches[:p.n] {
-		dst = binary.AppendUvarint(dst, uint64(uint32(b.sequence)))
-		dst = binary.AppendUvarint(dst, uint64(b.count))
-		dst = binary.AppendUvarint(dst, b.first)
-		dst = binary.AppendUvarint(dst, b.index)
+		dst = field.AppendUvarints(dst, uint64(uint32(b.sequence)), uint64(b.count), b.first, b.index)
 	}
 	return dst
 }
@@ -176,7 +161,7 @@ func (c *Catalog) Part(first bool, maxBytes int) (body []byte, last bool) {
 	}
 	at := &c.cursor
 	p := part{level: c.added.level, number: at.parts, nextPartition: c.added.nextPartition, plainEnd: c.added.plainEnd, ids: c.added.ids}
-	later := c.notCommitted(p.number == 0)
+	later := c.notCommitted()
 	if p.number == 0 {
 		p.limits, p.marks = c.added.limits, later.marks
 	}
@@ -230,11 +215,8 @@ type notCommitted struct {
 }
 
 // notCommitted returns what Part cannot find elsewhere. A leader has few entries that are not committed.
-func (c *Catalog) notCommitted(withMarks bool) notCommitted {
-	later := notCommitted{settings: map[uint32]settings{}, starts: map[uint32]uint64{}}
-	if withMarks {
-		later.marks = slices.Clone(c.marks)
-	}
+func (c *Catalog) notCommitted() notCommitted {
+	later := notCommitted{settings: map[uint32]settings{}, starts: map[uint32]uint64{}, marks: slices.Clone(c.marks)}
 	for n := c.controls.first(); n <= c.controls.last(); n++ {
 		op := c.controls.at(n)
 		for _, a := range op.altered {
@@ -247,9 +229,7 @@ func (c *Catalog) notCommitted(withMarks bool) notCommitted {
 		for _, s := range op.starts {
 			later.starts[s.Partition] = max(later.starts[s.Partition], s.Offset)
 		}
-		if withMarks {
-			op.updateMarks(&later.marks)
-		}
+		op.updateMarks(&later.marks)
 	}
 	return later
 }
@@ -273,15 +253,12 @@ func (c *Catalog) addPart(e *storage.Entry) error {
 	op, s := c.addControl(e.Index), &c.added
 	if p.number == 0 {
 		s.firstPart, s.parts = e.Index, 0
+		s.limits, op.marks = p.limits, p.marks
 	}
 	if p.number != s.parts { // a part is missing
 		s.firstPart = 0
 	}
 	s.parts++
-	if p.number == 0 {
-		s.limits = p.limits
-		op.marks = p.marks
-	}
 	s.ids, s.level = p.ids, max(s.level, p.level) // Refound changes them
 	if !s.complete {
 		s.nextPartition, s.plainEnd = p.nextPartition, min(s.plainEnd, p.plainEnd)
@@ -305,7 +282,7 @@ func (c *Catalog) addPart(e *storage.Entry) error {
 
 // addTopics adds the topics of a checkpoint. If the catalog knows a topic already, the checkpoint must agree with it.
 func (c *Catalog) addTopics(op *control, topics []partTopic) error {
-	var unknown []newTopic
+	var unknown []Topic
 	at := 0 // both are sorted by name, so the next topic is often the right one
 	for i := range topics {
 		t := &topics[i]
@@ -315,7 +292,7 @@ func (c *Catalog) addTopics(op *control, topics []partTopic) error {
 		first, found := c.topics.findFrom(at, t.name, added)
 		at++
 		if !found && !c.added.complete {
-			unknown = append(unknown, newTopic{t.name, t.partitions})
+			unknown = append(unknown, Topic{t.name, t.partitions})
 			if err := c.create(op, t.partitions, t.usage); err != nil {
 				return err
 			}

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -56,14 +57,7 @@ func (c *Core) tickFounding() {
 func (c *Core) founds() bool { return c.cfg.Self == c.cfg.Nodes[0].ID && !c.cfg.Join }
 
 // founders returns the other nodes that must found the cluster.
-func (c *Core) founders() (ids []NodeID) {
-	for _, n := range c.cfg.Nodes {
-		if n.ID != c.cfg.Self {
-			ids = append(ids, n.ID)
-		}
-	}
-	return ids
-}
+func (c *Core) founders() []NodeID { return c.otherIDs(c.cfg.Nodes) }
 
 // sendHello sends a KindHello or a KindWelcome.
 func (c *Core) sendHello(n NodeID, kind Kind, nonce uint64) {
@@ -146,8 +140,7 @@ func (c *Core) found() {
 		}
 		c.startOrFail()
 	}}
-	c.attachState(w, c.st.commit)
-	c.issue(w)
+	c.issueWithState(w, c.st.commit)
 }
 
 // stepFounding processes the messages by which a cluster is founded.
@@ -202,16 +195,15 @@ func (c *Core) answerPromise(m *Message) {
 // joinCluster makes the node a member of an existing cluster: as a founder if it has promised, otherwise in a new
 // incarnation.
 func (c *Core) joinCluster(m *Message) {
+	c.st.cluster, c.st.founders = m.Cluster, m.Founders
 	if c.st.phase == phasePromised && slices.Contains(m.Founders, c.st.self) {
-		c.st.cluster, c.st.founders = m.Cluster, m.Founders
 		c.found()
 		return
 	}
-	c.st.cluster, c.st.founders = m.Cluster, m.Founders
-	if !planted("list lost at snapshot") {
+	if !planted.Bug("list lost at snapshot") {
 		c.learnList(m.list)
 	}
-	if planted("vote while blank") {
+	if planted.Bug("vote while blank") {
 		for _, p := range m.Founders {
 			if p.Node() == c.cfg.Self {
 				c.st.self = p
@@ -252,9 +244,7 @@ func (c *Core) nameVoter() {
 	e := storage.NewEntry(last.Index+1, last.Term+1, storage.KindControl, append([]byte{controlConfV2}, data...))
 	c.st.phase, c.st.term, c.st.commit, c.st.applied, c.st.list = phaseActive, e.Term, e.Index, e.Index, nodeList{nodes: c.cfg.Nodes}
 	c.st.confs = []confAt{{c.log.FirstPlace().Index, pb.EnsureConfState(&pb.ConfState{Voters: []uint64{uint64(c.st.self)}})}}
-	w := &Write{entries: []storage.Entry{e}, then: c.startOrFail}
-	c.attachState(w, e.Index)
-	c.issue(w)
+	c.issueWithState(&Write{entries: []storage.Entry{e}, then: c.startOrFail}, e.Index)
 }
 
 // adoptLogTerm raises the term of the only voter to that of the last entry. It can be higher than the saved term,

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -96,18 +97,16 @@ func (c *Core) write(m *pb.Message) {
 		c.st.term, c.st.vote = m.GetTerm(), m.GetVote()
 		c.st.commit = max(c.st.commit, m.GetCommit())
 	}
-	if s := m.GetSnapshot(); !raft.IsEmptySnap(s) {
-		p, _, err := snapshotPlace(s)
+	if !raft.IsEmptySnap(m.GetSnapshot()) {
+		s, err := parseSnapshot(m.GetSnapshot())
 		if err != nil {
 			c.fail(err)
 			return
 		}
-		c.restore(p, s.GetMetadata().GetConfState())
-		c.learnSnapshot(s)
-		w.reset = &p
-		w.then = func() { c.visible = max(c.visible, p.Index) } // Reset has made it visible
-		c.attachState(w, p.Index)
-		c.issue(w)
+		c.restore(&s)
+		w.reset = &s.Place
+		w.then = func() { c.visible = max(c.visible, s.Index) } // Reset has made it visible
+		c.issueWithState(w, s.Index)
 		w, mustSave = &Write{}, false
 	}
 	for _, e := range m.GetEntries() {
@@ -123,7 +122,7 @@ func (c *Core) write(m *pb.Message) {
 			return
 		}
 	}
-	if mustSave && !planted("vote not saved") {
+	if mustSave && !planted.Bug("vote not saved") {
 		c.attachState(w, c.st.commit)
 	}
 	w.responses = m.GetResponses()
@@ -132,7 +131,7 @@ func (c *Core) write(m *pb.Message) {
 		return
 	}
 	c.issue(w)
-	if planted("acknowledge before fsync") {
+	if planted.Bug("acknowledge before fsync") {
 		c.deliverResponses(w)
 		w.responses = nil
 	}
@@ -152,25 +151,26 @@ func (c *Core) beforeChange(w *Write, index uint64) *Write {
 		w.ordered = true // the write that saves the commit may still be in flight
 		return w
 	}
-	c.attachState(w, commit)
-	c.issue(w)
+	c.issueWithState(w, commit)
 	return &Write{ordered: true}
 }
 
-// restore resets the core to a snapshot that ends at p. The log follows when the Reset write is done.
-func (c *Core) restore(p storage.Place, cs *pb.ConfState) {
-	c.tail.reset(p)
-	c.resetCatalog(p)
+// restore resets the core to a snapshot. The log follows when the Reset write is done.
+func (c *Core) restore(s *snapshot) {
+	c.tail.reset(s.Place)
 	c.raft.clearRecent()
-	c.raft.confs, c.raft.applied, c.membership.formerVoters = []confAt{{p.Index, cs}}, p.Index, 1
-	c.st.commit = max(c.st.commit, p.Index)
-	c.updatePhase(cs)
+	c.raft.confs, c.raft.applied, c.membership.formerVoters = []confAt{{s.Index, s.conf}}, s.Index, 1
+	c.st.commit = max(c.st.commit, s.Index)
+	c.learnSnapshot(s)
 }
 
-// learnSnapshot takes the list of nodes and the format level from a snapshot. The caller saves the state.
-func (c *Core) learnSnapshot(s *pb.Snapshot) {
-	c.learnList(snapshotList(s))
-	c.st.level = max(c.st.level, snapshotLevel(s))
+// learnSnapshot empties the catalog, and takes the phase, the list of nodes and the format level from a snapshot. The caller
+// saves the state.
+func (c *Core) learnSnapshot(s *snapshot) {
+	c.resetCatalog(s.Place)
+	c.updatePhase(s.conf)
+	c.learnList(s.list)
+	c.st.level = max(c.st.level, s.level)
 }
 
 // updatePhase ends the joining phase if the node is a voter in this membership.
@@ -200,7 +200,7 @@ func (c *Core) appendEntry(w *Write, e *pb.Entry) error {
 	}
 	if e.GetType() != pb.EntryNormal {
 		c.membership.pending = s.Index
-		if planted("membership at append") {
+		if planted.Bug("membership at append") {
 			if err := c.applyConf(e); err != nil {
 				return err
 			}
@@ -259,12 +259,14 @@ func (c *Core) issue(w *Write) {
 	c.out.Writes = append(c.out.Writes, w)
 }
 
-// saveState issues a write that saves only the state, and calls then when it is durable.
-func (c *Core) saveState(then func()) {
-	w := &Write{then: then}
-	c.attachState(w, c.st.commit)
+// issueWithState issues a write that also saves the current state, with this commit index.
+func (c *Core) issueWithState(w *Write, commit uint64) {
+	c.attachState(w, commit)
 	c.issue(w)
 }
+
+// saveState issues a write that saves only the state, and calls then when it is durable.
+func (c *Core) saveState(then func()) { c.issueWithState(&Write{then: then}, c.st.commit) }
 
 // deliverResponses delivers raft's responses to a finished write.
 func (c *Core) deliverResponses(w *Write) {
@@ -287,7 +289,7 @@ func (c *Core) apply(m *pb.Message) {
 		var err error
 		if list := listIn(e); list != nil {
 			err = c.applyList(e.GetIndex(), list)
-		} else if e.GetType() != pb.EntryNormal && !planted("membership at append") {
+		} else if e.GetType() != pb.EntryNormal && !planted.Bug("membership at append") {
 			err = c.applyConf(e)
 		}
 		if err != nil {
@@ -298,7 +300,7 @@ func (c *Core) apply(m *pb.Message) {
 	c.raft.applied = entries[len(entries)-1].GetIndex()
 	c.applied = c.raft.applied
 	c.makeVisible(c.applied)
-	if planted("serve above commit") {
+	if planted.Bug("serve above commit") {
 		c.makeVisible(min(c.tail.last.Index, c.log.LastPlace().Index))
 	}
 	for _, r := range m.GetResponses() {

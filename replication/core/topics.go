@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/raft/v3"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -197,11 +198,7 @@ func (c *Core) settled() bool {
 // encodeChanges returns the data of an entry that changes topics. It returns nil if no change is possible, or if the
 // append must wait.
 func (c *Core) encodeChanges(a *Append) []byte {
-	if c.changes.inFlight {
-		c.appends.changes = append(c.appends.changes, a)
-		return nil
-	}
-	if !c.markTopics() {
+	if c.changes.inFlight || !c.markTopics() {
 		c.appends.changes = append(c.appends.changes, a)
 		return nil
 	}
@@ -270,7 +267,7 @@ func (c *Core) tickCheckpoint() {
 		return
 	}
 	s.running = !last
-	if planted("stale checkpoint") {
+	if planted.Bug("stale checkpoint") {
 		body, s.stale = s.stale, body
 		if body == nil {
 			return
