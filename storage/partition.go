@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"runtime/debug"
 	"slices"
-	"sort"
 
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/internal/layout"
@@ -39,9 +38,7 @@ func (l *Log) ReadPartition(dst []PartitionBatch, partition uint32, offset, end 
 	r := partitionRead{dst: dst, partition: partition, offset: offset, end: end, maxBytes: maxBytes}
 	out := dst
 	s, err := l.consistent(func() (s *segment, err error) {
-		for gone := true; gone; {
-			s, out, gone, err = l.readPartition(&r)
-		}
+		s, out, err = l.readPartition(&r)
 		return s, err
 	})
 	if err != nil {
@@ -64,33 +61,29 @@ type partitionRead struct {
 }
 
 // readPartition implements ReadPartition. It returns the segment that it has read last, which the caller must release.
-// It returns gone if a segment was removed before it could be searched; then the caller must try again.
-func (l *Log) readPartition(r *partitionRead) (s *segment, out []PartitionBatch, gone bool, err error) {
-	if l.done.Load() {
-		return nil, r.dst, false, ErrClosed
-	}
+func (l *Log) readPartition(r *partitionRead) (s *segment, out []PartitionBatch, err error) {
 	segments := *l.segments.Load()
 	limit := min(1+max(r.maxBytes, 0)/batch.HeaderSize, maxRead) // no batch is shorter than its header
 	search := partitionSearch{log: l, partition: r.partition, offset: r.offset, limit: limit}
 	if err := search.run(segments); err != nil || search.best == nil {
-		return nil, r.dst, search.gone, err
+		return search.best, r.dst, err
 	}
 	s, rows, first := search.best, search.rows, search.first
 	for i := slices.Index(segments, s); ; {
 		out, err = s.readRows(rows, r)
 		if err != nil || len(out) > len(r.dst) || r.offset >= r.end || len(rows) > 0 && first >= r.end {
-			return s, out, false, err
+			return s, out, err
 		}
 		// The batch with the record at offset was removed, with all later ones in this segment.
 		Lease{s}.Release()
 		if i++; i == len(segments) {
-			return nil, out, false, nil
+			return nil, out, nil
 		}
 		if s = segments[i]; !s.acquire() {
-			return nil, out, true, nil
+			return nil, out, errGone
 		}
 		if rows, first, err = l.findRows(s, r.partition, r.offset, limit); err != nil {
-			return s, out, false, err
+			return s, out, err
 		}
 	}
 }
@@ -103,23 +96,23 @@ type partitionSearch struct {
 	offset    uint64
 	limit     int // see findRows
 
-	best   *segment // acquired
+	best   *segment // acquired, also after an error
 	rows   partitionRows
 	first  uint64 // offset of the first row
 	before bool   // in best, the partition starts at or before offset
-	gone   bool   // a segment was removed, so the caller must search again
 }
 
 func (p *partitionSearch) run(segments []*segment) error {
+	if p.log.done.Load() {
+		return ErrClosed
+	}
 	lo, hi := 0, len(segments)
 	// Most readers follow the end of the log, so the first guess is the newest segment.
 	for guess := hi - 1; lo < hi; guess = (lo + hi) / 2 {
 		at, err := guess, error(nil)
 		before, found := false, false
 		for ; at >= lo && !found; at-- {
-			if before, found, err = p.try(segments[at]); err != nil || p.gone {
-				Lease{p.best}.Release()
-				p.best = nil
+			if before, found, err = p.try(segments[at]); err != nil {
 				return err
 			}
 		}
@@ -135,8 +128,7 @@ func (p *partitionSearch) run(segments []*segment) error {
 // try looks for the partition in s, and makes s the best segment if it is better than the best one so far.
 func (p *partitionSearch) try(s *segment) (before, found bool, err error) {
 	if !s.acquire() {
-		p.gone = true
-		return false, false, nil
+		return false, false, errGone
 	}
 	rows, first, err := p.log.findRows(s, p.partition, p.offset, p.limit)
 	before, found = first <= p.offset, len(rows) > 0
@@ -224,9 +216,7 @@ func (s *segment) corruptBatch(r *layout.PartitionRow, reason error) error {
 // Errors: *CorruptionError, *FaultError, ErrClosed.
 func (l *Log) FindInPartition(partition uint32, global uint64) (offset uint64, found bool, err error) {
 	_, err = l.consistent(func() (_ *segment, err error) {
-		for gone := true; gone; {
-			offset, found, gone, err = l.findInPartition(partition, global)
-		}
+		offset, found, err = l.findInPartition(partition, global)
 		return nil, err
 	})
 	if err != nil {
@@ -236,31 +226,29 @@ func (l *Log) FindInPartition(partition uint32, global uint64) (offset uint64, f
 	return offset, found, nil
 }
 
-// findInPartition implements FindInPartition. It returns gone if a segment was removed before it could be searched;
-// then the caller must try again.
-func (l *Log) findInPartition(partition uint32, global uint64) (offset uint64, found, gone bool, err error) {
+func (l *Log) findInPartition(partition uint32, global uint64) (offset uint64, found bool, err error) {
 	if l.done.Load() {
-		return 0, false, false, ErrClosed
+		return 0, false, ErrClosed
 	}
 	end := l.end.Load()
 	segments := *l.segments.Load()
 	if global > 0 && global >= end {
-		return 0, false, false, nil
+		return 0, false, nil
 	}
 	for i, s := range segments {
 		if i+1 < len(segments) && segments[i+1].before.Offset <= global {
 			continue
 		}
 		if !s.acquire() {
-			return 0, false, true, nil
+			return 0, false, errGone
 		}
 		offset, found, err = l.findInSegment(s, partition, global)
 		Lease{s}.Release()
 		if found || err != nil {
-			return offset, found, false, err
+			return offset, found, err
 		}
 	}
-	return 0, false, false, nil
+	return 0, false, nil
 }
 
 // findInSegment implements FindInPartition for a segment.
@@ -271,34 +259,33 @@ func (l *Log) findInSegment(s *segment, partition uint32, global uint64) (offset
 			return 0, false, err
 		}
 	}
-	for {
-		rows, _, err := l.findRows(s, partition, offset, maxRead)
-		if err != nil || len(rows) == 0 {
-			return 0, false, err
-		}
-		last, ok, err := s.firstRow(rows, partition, from)
-		if ok || err != nil {
-			return last, ok, err
-		}
-		if last < offset {
-			return 0, false, nil
-		}
-		offset = last + 1 // there may be newer rows
-	}
+	err = l.eachRow(s, partition, func(r layout.PartitionRow) bool {
+		offset, found = r.Offset, int64(r.Position) >= from
+		return !found
+	})
+	return offset, found, err
 }
 
-// firstRow returns the offset of the first row of the partition whose batch is at or after position from. If there is
-// none, it returns false and the offset of the last row. The first of rows must belong to the partition.
-func (s *segment) firstRow(rows partitionRows, partition uint32, from int64) (offset uint64, found bool, err error) {
+// eachRow calls visit for the rows of a partition in s, in order, until it returns false.
+func (l *Log) eachRow(s *segment, partition uint32, visit func(layout.PartitionRow) bool) (err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	i := sort.Search(rows.count(), func(i int) bool {
-		r := rows.row(i)
-		return r.Partition != partition || int64(r.Position) >= from
-	})
-	if i < rows.count() && rows.row(i).Partition == partition {
-		return rows.row(i).Offset, true, nil
+	for next, more := uint64(0), true; more; {
+		rows, _, err := l.findRows(s, partition, next, maxRead) // possibly only the first ones
+		if err != nil {
+			return err
+		}
+		more = false
+		for ; len(rows) > 0; rows = rows[layout.PartitionRowSize:] {
+			r := layout.ParsePartitionRow(rows)
+			if r.Partition != partition || r.Offset >= next && !visit(r) {
+				return nil
+			}
+			if r.Offset >= next {
+				next, more = r.Offset+1, true
+			}
+		}
 	}
-	return rows.row(i - 1).Offset, false, nil
+	return nil
 }
 
 // batchWith returns the position of the batch with the record that has this offset in the log, or of the next batch if

@@ -95,13 +95,17 @@ func (l *Log) ReadInto(offset uint64, dst []byte) (Record, []byte, error) {
 	return rec, out, nil
 }
 
+// errGone says that a segment was removed or replaced before a read could acquire it.
+var errGone = errors.New("the segment is gone")
+
 // consistent calls read, and repeats the call if TruncateSuffix or Reset changed the log in the meantime: then read may
-// have seen the log partly as it was before and partly as it was after. read returns the segment that it holds, or nil.
+// have seen the log partly as it was before and partly as it was after. It also repeats the call after errGone. read
+// returns the segment that it holds, or nil.
 func (l *Log) consistent(read func() (*segment, error)) (*segment, error) {
 	for {
 		epoch := l.epoch.Load()
 		s, err := read()
-		if l.epoch.Load() == epoch {
+		if l.epoch.Load() == epoch && !errors.Is(err, errGone) {
 			return s, err
 		}
 		Lease{s}.Release()

@@ -141,9 +141,9 @@ func (r partitionRows) newest(from, to int64, wanted func(partition uint32) bool
 // Errors: *CorruptionError, *FaultError, ErrClosed.
 func (l *Log) StartForSize(partition uint32, end uint64, maxBytes int64) (start uint64, err error) {
 	start = end
-	for err == nil && start > 0 {
+	for start > 0 {
 		var rows []layout.PartitionRow
-		if rows, err = l.rowsBefore(partition, start); len(rows) == 0 {
+		if rows, err = l.rowsBefore(partition, start); err != nil || len(rows) == 0 {
 			break
 		}
 		for _, r := range slices.Backward(rows) {
@@ -166,39 +166,22 @@ func (l *Log) StartForSize(partition uint32, end uint64, maxBytes int64) (start 
 // rowsBefore returns the rows of a partition in the segment with its last batch that starts before offset end, up to
 // this batch. It returns nothing if there is none.
 func (l *Log) rowsBefore(partition uint32, end uint64) (out []layout.PartitionRow, err error) {
-	search := partitionSearch{gone: true}
-	for search.gone {
-		if l.done.Load() {
-			return nil, ErrClosed
-		}
-		search = partitionSearch{log: l, partition: partition, offset: end - 1, limit: 1}
-		if err := search.run(*l.segments.Load()); err != nil {
-			return nil, err
-		}
-	}
-	s := search.best
-	if s == nil {
-		return nil, nil
-	}
+	s, err := l.consistent(func() (*segment, error) {
+		search := partitionSearch{log: l, partition: partition, offset: end - 1, limit: 1}
+		err := search.run(*l.segments.Load())
+		return search.best, err
+	})
 	defer Lease{s}.Release()
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	for next, more := uint64(0), true; more; {
-		rows, _, err := l.findRows(s, partition, next, maxRead) // possibly only the first ones
-		if err != nil {
-			return nil, err
-		}
-		more = false
-		for ; len(rows) > 0; rows = rows[layout.PartitionRowSize:] {
-			r := layout.ParsePartitionRow(rows)
-			if r.Partition != partition || r.Offset >= end {
-				return out, nil
-			}
-			if r.Offset >= next {
-				out, next, more = append(out, r), r.Offset+1, true
-			}
-		}
+	if err != nil || s == nil {
+		return nil, err
 	}
-	return out, nil
+	err = l.eachRow(s, partition, func(r layout.PartitionRow) bool {
+		if r.Offset < end {
+			out = append(out, r)
+		}
+		return r.Offset < end
+	})
+	return out, err
 }
 
 // plainStart continues StartForSize with the entries of KindData before offset start.

@@ -25,9 +25,7 @@ func (l *Log) OffsetForTime(ms int64) (offset uint64, err error) {
 // [Log.ReadReserving]. It has one such batch at a time.
 func (l *Log) OffsetForTimeReserving(ms int64, reserve func(bytes int) error) (offset uint64, err error) {
 	_, err = l.consistent(func() (_ *segment, err error) {
-		for gone := true; gone; {
-			offset, gone, err = l.offsetForTime(ms, unzipper{&l.unzip, reserve})
-		}
+		offset, err = l.offsetForTime(ms, unzipper{&l.unzip, reserve})
 		return nil, err
 	})
 	if err != nil {
@@ -37,11 +35,9 @@ func (l *Log) OffsetForTimeReserving(ms int64, reserve func(bytes int) error) (o
 	return offset, nil
 }
 
-// offsetForTime implements OffsetForTime. It returns gone if a segment was removed before it could be searched; then
-// the caller must try again.
-func (l *Log) offsetForTime(ms int64, z unzipper) (offset uint64, gone bool, err error) {
+func (l *Log) offsetForTime(ms int64, z unzipper) (offset uint64, err error) {
 	if l.done.Load() {
-		return 0, false, ErrClosed
+		return 0, ErrClosed
 	}
 	// Load end before segments, so that the segments hold all records before end.
 	end := l.end.Load()
@@ -50,15 +46,15 @@ func (l *Log) offsetForTime(ms int64, z unzipper) (offset uint64, gone bool, err
 			continue
 		}
 		if !s.acquire() {
-			return 0, true, nil
+			return 0, errGone
 		}
 		offset, found, err := s.offsetForTime(ms, end, z)
 		Lease{s}.Release()
 		if found || err != nil {
-			return offset, false, err
+			return offset, err
 		}
 	}
-	return end, false, nil
+	return end, nil
 }
 
 // offsetForTime finds the segment's first record before offset end with a timestamp of at least ms.
