@@ -144,16 +144,16 @@ func (l *Log) PlaceAfter(index uint64) (Place, error) {
 	return p, nil
 }
 
-func (l *Log) placeAfter(index uint64) (Place, *segment, error) {
-	s, err := l.holderOf(index)
+func (l *Log) placeAfter(index uint64) (p Place, s *segment, err error) {
+	s, err = l.holderOf(index)
 	if base := l.base.Load(); base.Index == index && !errors.Is(err, ErrClosed) {
-		Lease{s}.Release()
-		return *base, nil, nil
+		return *base, s, nil
 	}
 	if err != nil {
 		return Place{}, nil, err
 	}
-	h, err := s.header(index)
+	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+	_, h, err := s.locateIndex(index, s.end.Load())
 	return h.After(), s, err
 }
 
@@ -164,8 +164,8 @@ func (l *Log) placeAfter(index uint64) (Place, *segment, error) {
 // Errors: *OffsetError if the log does not have the offset; *CorruptionError; *FaultError; ErrClosed.
 func (l *Log) FindEntry(offset uint64) (index uint64, err error) {
 	lease, err := l.readAt(offset, func(s *segment) (err error) {
-		h, err := s.headerOf(offset)
-		index = h.Index
+		e, err := s.headerOf(offset)
+		index = e.h.Index
 		return err
 	})
 	lease.Release()
@@ -305,32 +305,26 @@ func withoutData(h layout.EntryHeader, body []byte) (Header, error) {
 	return Header{e, len(body)}, err
 }
 
-// header returns the header of the entry with this index.
-func (s *segment) header(index uint64) (h layout.EntryHeader, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	_, h, err = s.locateIndex(index, s.end.Load())
-	return h, err
-}
-
-// headerOf returns the header of the entry that holds the record at offset. If a cleaned segment lacks this entry,
-// headerOf returns the next one, or only the index after the segment.
-func (s *segment) headerOf(offset uint64) (h layout.EntryHeader, err error) {
+// headerOf is like entryWith, but does not verify the body. If a cleaned segment has no such entry, headerOf returns only
+// the position and the index after the segment.
+func (s *segment) headerOf(offset uint64) (e foundEntry, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	end := s.end.Load()
-	pos, _, err := s.locate(offset, end)
-	if err != nil {
-		return h, err
-	}
-	if s.cleaned && pos == end {
-		return layout.EntryHeader{Index: s.last.Index + 1}, nil
-	}
-	if h, err = layout.ParseEntryHeader(s.b[pos:], s.seed); err == nil {
-		err = s.reaches(&h, offset)
+	e.pos, _, err = s.locate(offset, end)
+	if errors.Is(err, ErrNoRecord) {
+		e.h.Index = s.last.Index + 1
+		return e, nil
 	}
 	if err != nil {
-		return h, s.corrupt(pos, h.Index, offset, err)
+		return e, err
 	}
-	return h, nil
+	if e.h, e.body, err = layout.SplitEntry(s.b[e.pos:end], s.seed); err == nil {
+		err = s.reaches(&e.h, offset)
+	}
+	if err != nil {
+		return e, s.corrupt(e.pos, e.h.Index, offset, err)
+	}
+	return e, nil
 }
 
 // kindOfLast returns the kind of the last data entry in segments, or 0 if there is none.
@@ -352,20 +346,18 @@ func (s *segment) kindOfLast() (Kind, error) {
 		h, err := s.lastHeader()
 		return Kind(h.Kind), err
 	}
-	h, err := s.headerOf(s.last.Offset - 1)
-	return Kind(h.Kind), err
+	e, err := s.headerOf(s.last.Offset - 1)
+	return Kind(e.h.Kind), err
 }
 
 // lastHeader returns the header of the segment's last entry, or the zero header if there is none.
-func (s *segment) lastHeader() (h layout.EntryHeader, err error) {
+func (s *segment) lastHeader() (last layout.EntryHeader, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.end.Load()
-	for pos := s.ix.findEntry(uint32(end - 1)); pos+layout.EntryHeaderSize <= end; pos += layout.EntrySize(h.BodyLen) {
-		if h, err = layout.ParseEntryHeader(s.b[pos:], s.seed); err != nil {
-			return h, s.corrupt(pos, 0, 0, err)
-		}
-	}
-	return h, nil
+	_, _, err = s.seek(s.ix.findEntry(uint32(s.end.Load()-1)), func(_ int64, h *layout.EntryHeader) bool {
+		last = *h
+		return false
+	})
+	return last, err
 }
 
 // locateIndex returns the position and the header of the entry with this index. It walks there from the last index

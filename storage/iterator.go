@@ -321,28 +321,20 @@ func (it *Iterator) enter() error {
 func (it *Iterator) seek() (err error) {
 	s := it.s
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.end.Load()
-	pos, record, err := s.locate(it.next, end)
-	if err != nil {
-		return err
-	}
-	it.pos = pos
-	if s.cleaned && pos == end {
+	e, err := s.entryWith(it.next, s.end.Load())
+	it.pos = e.pos
+	if errors.Is(err, ErrNoRecord) {
 		it.place = s.before
 		return nil
 	}
-	h, body, err := s.entry(pos, end)
-	if err == nil {
-		err = s.reaches(&h, it.next)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		err = it.begin(&h, body)
-	}
-	if err == nil && record > 0 {
-		err = it.records.batch.Seek(record)
+	if err = it.begin(&e.h, e.body); err == nil && e.record > 0 {
+		err = it.records.batch.Seek(e.record)
 	}
 	if err != nil {
-		return s.corrupt(pos, h.Index, it.next, err)
+		return s.corrupt(e.pos, e.h.Index, it.next, err)
 	}
 	return nil
 }

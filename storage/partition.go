@@ -193,19 +193,13 @@ func (s *segment) batchAt(r *layout.PartitionRow, end int64) ([]byte, error) {
 // corruptBatch returns the error for a damaged batch, with the place of its entry.
 func (s *segment) corruptBatch(r *layout.PartitionRow, reason error) error {
 	reason = fmt.Errorf("%w in the batch of partition %d at offset %d", reason, r.Partition, r.Offset)
-	pos, end := s.ix.findEntry(r.Position), s.end.Load()
-	for pos < end {
-		h, err := layout.ParseEntryHeader(s.b[pos:end], s.seed)
-		if err != nil {
-			return s.corrupt(pos, 0, s.before.Offset, err)
-		}
-		next := pos + layout.EntrySize(h.BodyLen)
-		if next > int64(r.Position) {
-			return s.corrupt(pos, h.Index, h.Offset, reason)
-		}
-		pos = next
+	pos, h, err := s.seek(s.ix.findEntry(r.Position), func(pos int64, h *layout.EntryHeader) bool {
+		return pos+layout.EntrySize(h.BodyLen) > int64(r.Position)
+	})
+	if err != nil {
+		return err
 	}
-	return s.corrupt(int64(r.Position), 0, s.before.Offset, reason)
+	return s.corrupt(min(pos, int64(r.Position)), h.Index, max(h.Offset, s.before.Offset), reason)
 }
 
 // FindInPartition returns an offset in a partition for an offset in the log, named global: that of the first record in
@@ -292,40 +286,20 @@ func (l *Log) eachRow(s *segment, partition uint32, visit func(layout.PartitionR
 // that was removed.
 func (s *segment) batchWith(offset uint64) (pos int64, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.end.Load()
-	pos, _, err = s.locate(offset, end)
+	e, err := s.headerOf(offset)
+	if err != nil || e.h.Kind != layout.KindBatches || e.h.Offset > offset {
+		return e.pos, err
+	}
+	t, err := layout.ParseTable(e.body, e.h.BodyCRC)
 	if err != nil {
-		return 0, err
+		return 0, s.corrupt(e.pos, e.h.Index, offset, err)
 	}
-	if s.cleaned && pos == end {
-		return end, nil
-	}
-	h, body, err := layout.SplitEntry(s.b[pos:end], s.seed)
-	if err == nil {
-		err = s.reaches(&h, offset)
-	}
-	if err == nil && h.Offset <= offset && h.Kind == layout.KindBatches {
-		var t batch.Table
-		if t, err = layout.ParseTable(body, h.BodyCRC); err == nil {
-			return pos + layout.EntryHeaderSize + batchPosition(t, offset-h.Offset), nil
-		}
-	}
-	if err != nil {
-		return 0, s.corrupt(pos, h.Index, offset, err)
-	}
-	return pos, nil
-}
-
-// batchPosition returns the position in the body of the batch with record n of the entry.
-func batchPosition(t batch.Table, n uint64) int64 {
-	pos := int64(len(t))
-	for i := range t.Len() {
-		r := t.Row(i)
-		if n < uint64(r.Count) {
+	pos, next := e.pos+layout.EntryHeaderSize+int64(len(t)), e.h.Offset
+	for r := range t.Batches(e.body) {
+		if next += uint64(r.Count); next > offset {
 			break
 		}
-		n -= uint64(r.Count)
 		pos += int64(r.Length)
 	}
-	return pos
+	return pos, nil
 }

@@ -80,20 +80,14 @@ func (l *Log) ReadRaw(offset, limit uint64, maxBytes int) (RawEntries, Lease, er
 func (s *segment) raw(offset, end uint64, maxBytes int) (raw RawEntries, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	limit := s.end.Load()
-	pos, _, err := s.locate(offset, limit)
+	e, err := s.entryWith(offset, limit)
+	if errors.Is(err, ErrNoRecord) {
+		return RawEntries{Next: min(s.last.Offset, end)}, nil
+	}
 	if err != nil {
 		return raw, err
 	}
-	if s.cleaned && pos == limit {
-		return RawEntries{Next: min(s.last.Offset, end)}, nil
-	}
-	h, _, err := s.entry(pos, limit)
-	if err == nil {
-		err = s.reaches(&h, offset)
-	}
-	if err != nil {
-		return raw, s.corrupt(pos, h.Index, offset, err)
-	}
+	pos, h := e.pos, e.h
 	if h.Offset >= end {
 		return RawEntries{Next: end}, nil
 	}
@@ -152,7 +146,7 @@ func (s *segment) data(dst []PartitionBatch, offset, end uint64, maxBytes int) (
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	limit := s.end.Load()
 	pos, _, err := s.locate(offset, limit)
-	if err != nil {
+	if err != nil && !errors.Is(err, ErrNoRecord) {
 		return dst, 0, err
 	}
 	var last layout.EntryHeader

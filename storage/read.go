@@ -85,8 +85,12 @@ func (l *Log) ReadInto(offset uint64, dst []byte) (Record, []byte, error) {
 	var rec Record
 	out := dst
 	lease, err := l.readAt(offset, func(s *segment) (err error) {
-		out, err = s.readInto(offset, unzipper{cache: &l.unzip}, &rec, dst)
-		return err
+		defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+		if err := s.read(offset, unzipper{cache: &l.unzip}, &rec); err != nil {
+			return err
+		}
+		out = copyRecord(&rec, dst)
+		return nil
 	})
 	lease.Release()
 	if err != nil {
@@ -197,21 +201,6 @@ func (l *Log) copyOf(s *segment) *segment {
 	}
 }
 
-// read finds the record at offset, which the segment holds.
-func (s *segment) read(offset uint64, z unzipper, rec *Record) (err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	return s.find(offset, z, rec)
-}
-
-// readInto is like read, but appends the record's key, value and headers to dst.
-func (s *segment) readInto(offset uint64, z unzipper, rec *Record, dst []byte) (out []byte, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	if err := s.find(offset, z, rec); err != nil {
-		return dst, err
-	}
-	return copyRecord(rec, dst), nil
-}
-
 // copyRecord makes rec's slices point to copies at the end of dst.
 func copyRecord(rec *Record, dst []byte) []byte {
 	n := len(rec.Key) + len(rec.Value)
@@ -235,63 +224,77 @@ func copyRecord(rec *Record, dst []byte) []byte {
 	return dst
 }
 
-// find decodes the record at offset. Only a cleaned segment may lack it.
-func (s *segment) find(offset uint64, z unzipper, rec *Record) error {
-	end := s.end.Load()
-	pos, record, err := s.locate(offset, end)
+// read decodes the record at offset. Only a cleaned segment may lack it.
+func (s *segment) read(offset uint64, z unzipper, rec *Record) (err error) {
+	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+	e, err := s.entryWith(offset, s.end.Load())
 	if err != nil {
 		return err
 	}
-	if s.cleaned && pos == end {
-		return ErrNoRecord
+	err = e.read(offset, z, rec)
+	switch {
+	case err == nil, errors.Is(err, errReserve):
+		return err
+	case s.cleaned && errors.Is(err, errNoRecord):
+		return ErrNoRecord // the checksum of the entry is right
 	}
-	h, body, err := s.entry(pos, end)
-	if err == nil {
-		err = s.reaches(&h, offset)
+	return s.corrupt(e.pos, e.h.Index, offset, err)
+}
+
+// foundEntry is an entry that was found by an offset.
+type foundEntry struct {
+	pos    int64
+	record int // see locate
+	h      layout.EntryHeader
+	body   []byte
+}
+
+// entryWith returns the verified entry that holds the record at offset or, if a cleaned segment lacks it, the next one
+// before position end. The error is ErrNoRecord if there is none.
+func (s *segment) entryWith(offset uint64, end int64) (e foundEntry, err error) {
+	if e.pos, e.record, err = s.locate(offset, end); err != nil {
+		return e, err
+	}
+	if e.h, e.body, err = s.entry(e.pos, end); err == nil {
+		err = s.reaches(&e.h, offset)
 	}
 	if err != nil {
-		return s.corrupt(pos, h.Index, offset, err)
+		return e, s.corrupt(e.pos, e.h.Index, offset, err)
 	}
-	body, first, err := batchWith(&h, body, offset)
-	if s.cleaned && errors.Is(err, errNoRecord) {
-		return ErrNoRecord
-	}
+	return e, nil
+}
+
+// read decodes the record at offset, or returns errNoRecord.
+func (e *foundEntry) read(offset uint64, z unzipper, rec *Record) error {
+	body, first, err := batchWith(&e.h, e.body, offset)
 	if err != nil {
-		return s.corrupt(pos, h.Index, offset, err)
-	}
-	r, err := z.reader(&h, first, body)
-	if errors.Is(err, errReserve) {
 		return err
 	}
-	if err == nil && record > 0 {
-		err = r.Seek(record)
+	r, err := z.reader(&e.h, first, body)
+	if err == nil && e.record > 0 {
+		err = r.Seek(e.record)
 	}
 	for err == nil {
 		at := r.Position()
-		here, ok, e := r.Skip()
+		here, ok, err := r.Skip()
 		switch {
-		case e != nil:
-			err = e
+		case err != nil:
+			return err
 		case !ok || here > offset:
-			err = errNoRecord
+			return errNoRecord
 		case here == offset:
 			if err = r.Seek(at); err == nil {
 				_, err = r.Next(rec)
 			}
-			if err == nil {
-				return nil
-			}
+			return err
 		}
 	}
-	if s.cleaned && errors.Is(err, errNoRecord) {
-		return ErrNoRecord // the checksum of the batch is right
-	}
-	return s.corrupt(pos, h.Index, offset, err)
+	return err
 }
 
 // locate returns the position of the entry that holds the record at offset, and the position in its body at which to
 // start looking for the record; 0 stands for the first record. If this entry is missing in a cleaned segment, locate
-// returns the position of the next one, which is end if there is none.
+// returns the position of the next one, or end and ErrNoRecord if there is none.
 //
 // locate does not verify the lengths that it follows, so the caller must verify the entry, and that it reaches the
 // offset. A wrong length leads to bytes that are no valid entry for this offset.
@@ -350,7 +353,7 @@ func (s *segment) locateNext(offset uint64, p *layout.Point, exact bool, end int
 		}
 		pos += layout.EntrySize(h.BodyLen)
 	}
-	return end, 0, nil
+	return end, 0, ErrNoRecord
 }
 
 // reaches returns ErrBreak unless h has the record at offset or, in a cleaned segment, is the next entry after it.

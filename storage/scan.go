@@ -366,7 +366,7 @@ func (s *segment) seek(pos int64, found func(pos int64, h *layout.EntryHeader) b
 	for pos < end {
 		h, err := layout.ParseEntryHeader(s.b[pos:end], s.seed)
 		if err != nil {
-			return 0, h, s.corrupt(pos, 0, 0, err)
+			return 0, h, s.corrupt(pos, 0, s.before.Offset, err)
 		}
 		if found(pos, &h) {
 			return pos, h, nil
