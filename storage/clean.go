@@ -162,48 +162,29 @@ type cleaning struct {
 	body    []byte
 }
 
+// copyAll copies the entries of old that remain.
 func (c *cleaning) copyAll(old []*segment) error {
 	for _, s := range old {
-		if err := c.copy(s); err != nil {
+		at, err := c.log.readAll(s, &c.source, c.entry)
+		if err != nil {
 			return err
+		}
+		if err := layout.CanEnd(at, s.last, s.cleaned); err != nil {
+			return s.corrupt(s.end.Load(), at.Index+1, at.Offset, err)
 		}
 	}
 	return nil
 }
 
-// copy copies the entries of s that remain.
-func (c *cleaning) copy(s *segment) error {
-	end := s.end.Load()
-	w := s.walk(end)
-	if f := c.log.openAgain(s); f != nil {
-		defer f.Close() // only read, so the error does not matter
-		c.source.Reset(f)
-		w.Source = &c.source
+// entry copies what remains of an entry.
+func (c *cleaning) entry(h layout.EntryHeader, body []byte) error {
+	if err := c.log.closing(); err != nil || h.Kind == layout.KindControl {
+		return err
 	}
-	for pos := int64(layout.SegmentHeaderSize); pos < end; {
-		if err := c.log.closing(); err != nil {
-			return err
-		}
-		h, body, err := w.EntryAt(pos)
-		if err != nil {
-			return s.corrupt(pos, w.At.Index+1, w.At.Offset, err)
-		}
-		w.At = h.After()
-		pos += layout.EntrySize(h.BodyLen)
-		switch h.Kind {
-		case layout.KindData:
-			err = c.data(&h, body)
-		case layout.KindBatches:
-			err = c.table(&h, body)
-		}
-		if err != nil {
-			return err
-		}
+	if h.Kind == layout.KindData {
+		return c.data(&h, body)
 	}
-	if err := layout.CanEnd(w.At, s.last, s.cleaned); err != nil {
-		return s.corrupt(end, w.At.Index+1, w.At.Offset, err)
-	}
-	return nil
+	return c.table(&h, body)
 }
 
 // data copies an entry of KindData, if its batch remains.

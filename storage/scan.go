@@ -329,21 +329,7 @@ func (l *Log) visitRows(s *segment, visit func(partition uint32, offset uint64, 
 //
 // Errors: *IndexError if the log has no such segment; *CorruptionError for the first damage; *FaultError; ErrClosed.
 func (l *Log) ReadBatches(index uint64, visit func(index uint64, r batch.Row, body []byte) error) error {
-	return l.scanSegment(index, func(s *segment) error { return l.readBatches(s, visit) })
-}
-
-func (l *Log) readBatches(s *segment, visit func(index uint64, r batch.Row, body []byte) error) error {
-	w := s.walk(s.end.Load())
-	if f := l.openAgain(s); f != nil {
-		w.Source.Reset(f)
-		defer f.Close()
-	}
-	for pos := int64(layout.SegmentHeaderSize); pos < w.Limit; {
-		w.Known = false // entries may be missing
-		h, body, err := w.EntryAt(pos)
-		if err != nil {
-			return s.corrupt(pos, w.At.Index+1, w.At.Offset, err)
-		}
+	entry := func(h layout.EntryHeader, body []byte) error {
 		e := asEntry(&h, body)
 		for r, b := range e.Batches() {
 			if r.IsGap() {
@@ -353,10 +339,31 @@ func (l *Log) readBatches(s *segment, visit func(index uint64, r batch.Row, body
 				return err
 			}
 		}
+		return nil
+	}
+	return l.scanSegment(index, func(s *segment) error {
+		_, err := l.readAll(s, new(layout.Source), entry)
+		return err
+	})
+}
+
+// readAll calls visit for each entry of s, in order, until there is damage or visit fails. It returns the place after the
+// last entry. The caller holds a reference to s.
+func (l *Log) readAll(s *segment, source *layout.Source, visit func(h layout.EntryHeader, body []byte) error) (Place, error) {
+	w, done := l.walkFile(s, s.end.Load(), source)
+	defer done()
+	for pos := int64(layout.SegmentHeaderSize); pos < w.Limit; {
+		h, body, err := w.EntryAt(pos)
+		if err != nil {
+			return w.At, s.corrupt(pos, w.At.Index+1, w.At.Offset, err)
+		}
+		if err := visit(h, body); err != nil {
+			return w.At, err
+		}
 		w.At = h.After()
 		pos += layout.EntrySize(h.BodyLen)
 	}
-	return nil
+	return w.At, nil
 }
 
 // seek returns the position and the header of the first entry from pos on for which found returns true. If there is

@@ -8,7 +8,6 @@ import (
 
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/internal/layout"
-	"github.com/zue-log/zue/storage/vfs"
 )
 
 // verifyStep is the number of bytes after which Verify checks whether it must stop.
@@ -109,15 +108,11 @@ func (v *logVerify) walk(s *segment) error {
 	v.log.mu.Unlock()
 	v.known = false
 	end := s.end.Load()
-	w := s.walk(end)
+	w, done := v.log.walkFile(s, end, &v.file)
+	defer done()
 	w.Entry, w.Damage = v.entry, func(d layout.Damage) error {
 		v.damage(s.corrupt(d.From, d.Index, d.Offset, d.Err))
 		return v.stop()
-	}
-	if f := v.log.openAgain(s); f != nil {
-		v.file.Reset(f)
-		w.Source = &v.file
-		defer f.Close()
 	}
 	_, _, err := w.Run(layout.SegmentHeaderSize)
 	v.at, v.known = w.At, w.Known
@@ -130,27 +125,28 @@ func (v *logVerify) walk(s *segment) error {
 	return err
 }
 
-// openAgain opens the file of s for reading, or returns nil if the file may differ from the mapping. Reading a file
-// takes a fraction of the time of accessing each page of a mapping for the first time, and needs no memory for page
-// tables. The caller holds a reference to s.
-func (l *Log) openAgain(s *segment) vfs.File {
+// walkFile is like s.walk, but reads the file of s through source, unless the file may differ from the mapping. Reading a
+// file takes a fraction of the time of accessing each page of a mapping for the first time, and needs no memory for page
+// tables. The caller holds a reference to s, and must call done after the walk.
+func (l *Log) walkFile(s *segment, end int64, source *layout.Source) (w *layout.Walk, done func()) {
+	w, done = s.walk(end), func() {}
 	// During and after a truncation of the log's end, the file name may belong to a shorter copy.
 	epoch := l.epoch.Load()
 	if epoch%2 != 0 || !slices.Contains(*l.segments.Load(), s) {
-		return nil
+		return w, done
 	}
 	f, err := l.fs.Open(s.path, false)
 	if err != nil {
-		return nil
+		return w, done
 	}
 	// Clean may have given the name to another segment, which has another seed.
 	var b [layout.SegmentHeaderSize]byte
 	_, err = f.ReadAt(b[:], 0)
-	if h, _ := layout.ParseSegmentHeader(b[:]); err != nil || h.Seed != s.stored || l.epoch.Load() != epoch {
-		_ = f.Close()
-		return nil
+	if h, _ := layout.ParseSegmentHeader(b[:]); err == nil && h.Seed == s.stored && l.epoch.Load() == epoch {
+		source.Reset(f)
+		w.Source = source
 	}
-	return f
+	return w, func() { _ = f.Close() } // only read, so the error does not matter
 }
 
 func (v *logVerify) entry(_ int64, h layout.EntryHeader, body []byte) error {
