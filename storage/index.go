@@ -245,36 +245,16 @@ func (ix *index) interpolate(n, field int, v uint32) int {
 	if last <= v {
 		return n
 	}
-	// Invariant: at(lo) <= v < at(hi).
-	lo, hi := 0, n-1
-	guess := int(uint64(v-first) * uint64(n-1) / uint64(last-first))
-	if at(guess) <= v {
-		lo = guess
-		for step := 1; lo+step < hi; step *= 2 {
-			if at(lo+step) > v {
-				hi = lo + step
-				break
-			}
-			lo += step
-		}
-	} else {
-		hi = guess
-		for step := 1; hi-step > lo; step *= 2 {
-			if at(hi-step) <= v {
-				lo = hi - step
-				break
-			}
-			hi -= step
-		}
+	// Move lo and hi in growing steps, until at(lo) <= v < at(hi).
+	lo := int(uint64(v-first) * uint64(n-1) / uint64(last-first))
+	hi := lo + 1
+	for step := 1; lo > 0 && at(lo) > v; step *= 2 {
+		lo, hi = max(lo-step, 0), lo
 	}
-	for hi-lo > 1 {
-		if m := (lo + hi) / 2; at(m) <= v {
-			lo = m
-		} else {
-			hi = m
-		}
+	for step := 1; hi < n-1 && at(hi) <= v; step *= 2 {
+		lo, hi = hi, min(hi+step, n-1)
 	}
-	return lo + 1
+	return lo + 1 + sort.Search(hi-lo-1, func(i int) bool { return at(lo+1+i) > v })
 }
 
 func (ix *index) close() error {
