@@ -561,7 +561,7 @@ func (l *Log) openGroup(size int64, span uint64) *group {
 		newSize = l.newSize(size)
 		newSeedValue = l.generateSeed()
 		l.tail = tail{place: before.place, kind: before.kind, pos: layout.SegmentHeaderSize, room: layout.Room(newSize), seed: layout.NewSeed(newSeedValue),
-			start: before.place, created: l.opts.Executor.Now().UnixMilli(), unfilled: l.next.ready == nil || !l.next.ready.filled || l.next.ready.size != newSize}
+			start: before.place, created: l.opts.Executor.Now().UnixMilli(), unfilled: l.next.ready == nil || !l.next.ready.filled || l.next.ready.fileSize() != newSize}
 	}
 	g := l.queue.spare
 	l.queue.spare = nil
@@ -578,7 +578,7 @@ func (l *Log) openGroup(size int64, span uint64) *group {
 // disk cannot reject the entry. l.mu is held.
 func (l *Log) rollsEarly(size int64) bool {
 	t := &l.tail
-	if l.next.ready == nil || layout.SizeFor(size) > l.next.ready.size {
+	if l.next.ready == nil || layout.SizeFor(size) > l.next.ready.fileSize() {
 		return false
 	}
 	if l.active == nil || l.active.before != t.start {

@@ -524,7 +524,7 @@ func TestPreallocate(t *testing.T) {
 	appendValue(t, l, "a")
 	require.Len(t, l.active.b, 8<<20)
 	ex.Advance(0)
-	require.EqualValues(t, 8<<20, l.next.ready.size)
+	require.EqualValues(t, 8<<20, l.next.ready.fileSize())
 	require.NoError(t, l.Close())
 }
 

@@ -105,7 +105,7 @@ func (l *Log) clean(after, last uint64, keep KeepFunc) error {
 		s, err = w.finish(newest.last)
 	}
 	if err != nil {
-		return errors.Join(err, w.discard())
+		return errors.Join(err, l.discard(w.s))
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -25,16 +25,15 @@ type cleanedWriter struct {
 	rows *liveRows
 }
 
-// newCleaned creates the file of a segment that starts after the place before. The caller must call finish or discard.
+// newCleaned creates the file of a segment that starts after the place before. The caller must call finish, or discard the segment.
 func (l *Log) newCleaned(before Place, created int64, seed uint32) (*cleanedWriter, error) {
 	path := l.tempName()
 	f, err := l.fs.Create(path)
 	if err != nil {
 		return nil, err
 	}
-	s := &segment{path: path, file: f, ix: &index{b: make([]byte, layout.IndexHeaderSize)}}
-	s.refs.Store(1)
-	s.maxTime.Store(layout.NoTime)
+	s := segmentIn(f, path)
+	s.ix = &index{b: make([]byte, layout.IndexHeaderSize)}
 	h := layout.SegmentHeader{Before: before, Created: created, Seed: seed, Flags: layout.FlagCleaned}
 	s.begin(h)
 	buf := h.Encode() // grows up to writeChunk
@@ -102,7 +101,7 @@ func (w *cleanedWriter) flush() error {
 }
 
 // finish writes the rest of the segment, which ends at last, and its index. All but the names is durable afterwards.
-// After ErrTooLarge, nothing has changed; after other errors, the caller must call discard.
+// After ErrTooLarge, nothing has changed; after other errors, the caller must discard the segment.
 func (w *cleanedWriter) finish(last Place) (*segment, error) {
 	s := w.s
 	if w.pos > layout.SegmentHeaderSize { // an empty segment may be longer, since its index has no points
@@ -123,50 +122,30 @@ func (w *cleanedWriter) finish(last Place) (*segment, error) {
 	if err := w.log.timedSync(s, s.fileSize()); err != nil {
 		return nil, err
 	}
-	ix, err := w.log.saveIndex(s.ix, s.coverage())
-	if err != nil {
+	if err := w.log.saveIndex(s); err != nil {
 		return nil, err
 	}
-	s.ix = ix
-	if s.m, err = s.file.Map(int(s.fileSize()), false); err != nil {
-		return nil, fmt.Errorf("map segment: %w", err)
+	if err := s.mapFile(s.fileSize()); err != nil {
+		return nil, err
 	}
-	s.b = s.m.Bytes()
 	s.partitions.sorted.Store(&sortedRows{rows: w.rows.sort()})
 	return s, s.closeFiles()
 }
 
-// saveIndex writes an index that is on the heap to a file with a temporary name, durably, and maps it.
-func (l *Log) saveIndex(heap *index, c layout.IndexHeader) (*index, error) {
-	c.Count = uint32(heap.count.Load())
-	b := heap.b[:layout.IndexHeaderSize+int(c.Count)*layout.PointSize]
-	c.Put(b)
-	path := l.tempName()
-	f, err := l.fs.Create(path)
+// saveIndex moves the index of s from the heap to a file with a temporary name, durably.
+func (l *Log) saveIndex(s *segment) error {
+	count := s.ix.count.Load()
+	b := s.ix.b[:layout.IndexHeaderSize+count*layout.PointSize]
+	ix, err := createIndex(l.fs, l.tempName(), int64(len(b)))
 	if err != nil {
-		return nil, fmt.Errorf("create index: %w", err)
+		return err
 	}
-	if _, err = f.WriteAt(b, 0); err == nil {
-		err = f.Sync()
+	s.ix = ix
+	ix.count.Store(count)
+	if _, err := ix.file.WriteAt(b, 0); err != nil {
+		return fmt.Errorf("write index: %w", err)
 	}
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("write index: %w", err), f.Close(), l.fs.Remove(path))
-	}
-	ix, err := mapIndex(f, path, int64(len(b)), false)
-	if err != nil {
-		return nil, errors.Join(err, l.fs.Remove(path))
-	}
-	ix.count.Store(int64(c.Count))
-	return ix, nil
-}
-
-// discard closes and removes the files.
-func (w *cleanedWriter) discard() error {
-	err := errors.Join(w.s.release(), w.log.fs.Remove(w.s.path))
-	if w.s.ix.path != "" {
-		err = errors.Join(err, w.log.fs.Remove(w.s.ix.path))
-	}
-	return err
+	return ix.seal(s.coverage())
 }
 
 // ErrNotSealed says that the log has no sealed segments with the given ends, or no longer has them. See [Log.Sealed].

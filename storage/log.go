@@ -446,7 +446,7 @@ func (l *Log) release() error {
 	l.retired.release()
 	var err error
 	if l.next.ready != nil {
-		err = errors.Join(err, l.next.ready.discard(l.fs))
+		err = l.discard(l.next.ready)
 	}
 	if segments := l.segments.Load(); segments != nil {
 		for _, s := range *segments {

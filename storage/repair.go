@@ -273,13 +273,16 @@ func (r *repair) try() (again bool, err error) {
 	return false, nil
 }
 
-// swap replaces old with s in the log. After an error, the log must fail. l.mu must be held, and no write or sync may
-// be running.
+// swap replaces old with s in the log. Readers with a lease keep old. After an error, the log must fail: only opening it
+// again can tell which of the two it has. l.mu must be held, and no write or sync may be running.
 func (r *repair) swap(old, s *segment) error {
 	l := r.log
 	// The batches stay where they are.
 	s.partitions.live.Store(old.partitions.live.Load())
-	if err := l.replace(old, s); err != nil {
+	if err := l.takeNames(s); err != nil {
+		return errors.Join(err, s.release())
+	}
+	if err := l.exchange(old, s); err != nil {
 		return err
 	}
 	if l.active == old {
@@ -309,32 +312,29 @@ func (r *repair) build(old *segment) (*segment, error) {
 	if err != nil {
 		return nil, err
 	}
-	var ready *readySegment
+	var s *segment
 	if !old.sealed {
-		ready = l.takeReady(old.fileSize())
+		s = l.takeReady(old.fileSize())
 	}
-	s, err := l.makeCopy(old, ready, old.fileSize(), func(s *segment) error { return r.fill(s, old, at) })
-	if err != nil {
-		return nil, err
+	if s == nil {
+		if s, err = l.makeReady(old.fileSize(), false); err != nil {
+			return nil, err
+		}
 	}
-	if old.sealed {
-		err = l.seal(s)
-	} else {
-		// All entries of the copy are durable. Sealing the index records this, so that Open does not check them after a
-		// crash. Otherwise Open would fail because of other damage in the segment, which only the next call of Repair
-		// removes.
-		err = s.ix.seal(s.coverage())
-	}
-	if err != nil {
+	s.begin(old.ownHeader())
+	if err := r.fill(s, old, at); err != nil {
 		return nil, errors.Join(err, l.discard(s))
 	}
 	s.sealed = old.sealed
 	return s, nil
 }
 
-// fill writes the entries of s, a copy of old, with the new entries at at.
+// fill makes s a durable copy of old, with the new entries at at.
 func (r *repair) fill(s, old *segment, at location) error {
-	end := old.end.Load()
+	// The header is encoded again, since the one in the file may be damaged.
+	if _, err := s.file.WriteAt(s.ownHeader().Encode(), 0); err != nil {
+		return err
+	}
 	if err := old.copyTo(s.file, layout.SegmentHeaderSize, at.from); err != nil {
 		return err
 	}
@@ -344,19 +344,42 @@ func (r *repair) fill(s, old *segment, at location) error {
 	}); err != nil {
 		return err
 	}
-	if err := old.copyTo(s.file, at.to, end); err != nil {
+	if err := old.copyTo(s.file, at.to, old.end.Load()); err != nil {
 		return err
 	}
-	return r.log.reindexFrom(s, old)
+	if err := r.log.reindex(s, old); err != nil {
+		return err
+	}
+	if err := s.file.Sync(); err != nil {
+		return err
+	}
+	if old.sealed {
+		return r.log.seal(s)
+	}
+	// All entries of the copy are durable. Sealing the index records this, so that Open does not check them after a
+	// crash. Otherwise Open would fail because of other damage in the segment, which only the next call of Repair
+	// removes.
+	return s.ix.seal(s.coverage())
 }
 
-// reindexFrom builds the index of s, which has the entries of old. Damaged entries have unknown timestamps. Therefore
-// the index points after them get the segment's largest timestamp as the upper bound of the timestamps before them.
-func (l *Log) reindexFrom(s, old *segment) error {
-	return l.reindex(s, old.end.Load(), old.last, func(layout.Damage) error {
+// reindex builds the index of s, which has the entries of old, and sets its end. Damaged entries have unknown
+// timestamps. Therefore the index points after them get the segment's largest timestamp as the upper bound of the
+// timestamps before them.
+func (l *Log) reindex(s, old *segment) (err error) {
+	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+	s.last = old.last
+	s.end.Store(old.end.Load())
+	w := s.walk(s.end.Load())
+	w.Damage = func(layout.Damage) error {
 		s.maxTime.Store(old.maxTime.Load())
 		return nil
-	})
+	}
+	w.Entry = func(pos int64, h layout.EntryHeader, body []byte) error {
+		s.addPoints(pos, &h, body, int64(l.opts.IndexInterval))
+		return nil
+	}
+	_, _, err = w.Run(layout.SegmentHeaderSize)
+	return err
 }
 
 // mapAgain returns a new segment, without an index, for the file of old.
@@ -365,11 +388,10 @@ func (l *Log) mapAgain(old *segment) (*segment, error) {
 	if err != nil {
 		return nil, err
 	}
-	m, err := f.Map(int(old.fileSize()), false)
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("map segment: %w", err), f.Close())
+	s := segmentIn(f, old.path)
+	if err := s.mapFile(old.fileSize()); err != nil {
+		return nil, errors.Join(err, s.release())
 	}
-	s := mappedSegment(f, old.path, m)
 	s.begin(old.ownHeader())
 	s.filled, s.foot = old.filled, old.foot
 	return s, nil
@@ -389,7 +411,7 @@ func (l *Log) reopen(old *segment) (*segment, error) {
 	if s.ix, err = createIndex(l.fs, l.tempName(), indexCapacity(old.fileSize(), l.opts.IndexInterval)); err != nil {
 		return nil, errors.Join(err, s.release())
 	}
-	if err = l.reindexFrom(s, old); err == nil {
+	if err = l.reindex(s, old); err == nil {
 		if s.sealed {
 			err = errors.Join(s.ix.seal(s.coverage()), s.closeFiles())
 		} else {

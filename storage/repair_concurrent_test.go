@@ -352,7 +352,7 @@ func TestRepairFullDisk(t *testing.T) {
 		m := newRepairTest(t, vfs.NewMem(), Options{})
 		m.flip(i, 10)
 		if m.l.next.ready != nil { // otherwise the copy of the last segment would use it
-			require.NoError(t, m.l.next.ready.discard(m.l.fs))
+			require.NoError(t, m.l.discard(m.l.next.ready))
 			m.l.next.ready = nil
 		}
 		before := m.contents()

@@ -42,77 +42,44 @@ func (l *Log) nextSize() int64 {
 // newSize returns the size of the segment that starts with an entry of size bytes. It is that of the prepared file, if
 // the entry fits. l.mu is held.
 func (l *Log) newSize(size int64) int64 {
-	if l.next.ready != nil && l.next.ready.size >= layout.SizeFor(size) {
-		return l.next.ready.size
+	if l.next.ready != nil && l.next.ready.fileSize() >= layout.SizeFor(size) {
+		return l.next.ready.fileSize()
 	}
 	return max(l.nextSize(), layout.SizeFor(size))
 }
 
-// readySegment is a prepared file for the next segment, without a header, and an empty index. Both have temporary
-// names.
-type readySegment struct {
-	file   vfs.File
-	path   string
-	size   int64
-	filled bool // the file was filled with zeros
-	ix     *index
-}
-
 // nextSegment is the preparation of the next segment's file.
 type nextSegment struct {
-	ready     *readySegment // nil if there is no prepared file
-	preparing bool          // a task is preparing one
-	retry     backoff       // after a failure
-	groups    int64         // groups that this process wrote to the active segment
-	temps     atomic.Int64  // number of temporary files so far
+	ready     *segment     // made by makeReady; nil if there is no prepared file
+	preparing bool         // a task is preparing one
+	retry     backoff      // after a failure
+	groups    int64        // groups that this process wrote to the active segment
+	temps     atomic.Int64 // number of temporary files so far
 }
 
-// discard closes and removes the files.
-func (r *readySegment) discard(fsys vfs.FS) error {
-	return errors.Join(r.file.Close(), fsys.Remove(r.path), r.ix.close(), fsys.Remove(r.ix.path))
-}
-
-// takeReady returns the prepared file if it has size bytes; otherwise nil. l.mu is held.
-func (l *Log) takeReady(size int64) *readySegment {
-	r := l.next.ready
-	if r == nil || r.size != size {
+// takeReady returns the prepared segment if its file has size bytes; otherwise nil. l.mu is held.
+func (l *Log) takeReady(size int64) *segment {
+	s := l.next.ready
+	if s == nil || s.fileSize() != size {
 		return nil
 	}
 	l.next.ready = nil
-	return r
+	return s
 }
 
 // newSegment returns the segment that g starts, without a header yet, and with an empty index. The files have temporary
 // names. After an error no file is left.
-func (l *Log) newSegment(g *group) (*segment, error) {
+func (l *Log) newSegment(g *group) (s *segment, err error) {
 	l.mu.Lock()
-	r := l.takeReady(g.newSize)
+	s = l.takeReady(g.newSize)
 	l.mu.Unlock()
-	if r == nil {
-		var err error
-		if r, err = l.makeReady(g.newSize, false); err != nil {
+	if s == nil {
+		if s, err = l.makeReady(g.newSize, false); err != nil {
 			return nil, err
 		}
 	}
-	s, err := l.mapReady(r, layout.SegmentHeader{Before: g.before.place, Created: l.opts.Executor.Now().UnixMilli(), Seed: g.newSeed})
-	if err == nil {
-		s.partitions.live.Store(newLiveRows(len(s.b)))
-	}
-	return s, err
-}
-
-// mapReady makes a segment of r. The caller must write the header h to it. After an error, the files of r are gone.
-func (l *Log) mapReady(r *readySegment, h layout.SegmentHeader) (*segment, error) {
-	m, err := r.file.Map(int(r.size), false)
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("map segment: %w", err), r.discard(l.fs))
-	}
-	s := mappedSegment(r.file, r.path, m)
-	s.begin(h)
-	s.ix, s.filled = r.ix, r.filled
-	if err := l.mapForStores(s); err != nil {
-		return nil, errors.Join(err, l.discard(s))
-	}
+	s.begin(layout.SegmentHeader{Before: g.before.place, Created: l.opts.Executor.Now().UnixMilli(), Seed: g.newSeed})
+	s.partitions.live.Store(newLiveRows(len(s.b)))
 	return s, nil
 }
 
@@ -122,7 +89,10 @@ func (l *Log) discard(s *segment) error {
 	if s.path != l.path(layout.SegmentName(s.first())) {
 		err = errors.Join(err, l.fs.Remove(s.path))
 	}
-	return errors.Join(err, l.fs.Remove(s.ix.path))
+	if s.ix != nil && s.ix.path != "" {
+		err = errors.Join(err, l.fs.Remove(s.ix.path))
+	}
+	return err
 }
 
 // mapForStores maps an active segment for writing, if single appends are stored through a mapping. Only SyncNever does
@@ -228,26 +198,34 @@ func isTemp(name string) bool {
 	return ok && dot && err == nil
 }
 
-// makeReady creates a segment file with allocated blocks, and its index. If fill is true, it fills the file with zeros.
-// That takes long, but then syncs take half the time, because the blocks count as written, and the file system need not
-// record that. After an error no file is left.
-func (l *Log) makeReady(size int64, fill bool) (*readySegment, error) {
+// makeReady creates a segment with allocated blocks and an empty index, both with temporary names. The caller must call
+// begin, and write the header. If fill is true, makeReady fills the file with zeros. That takes long, but then syncs take
+// half the time, because the blocks count as written, and the file system need not record that. After an error no file
+// is left.
+func (l *Log) makeReady(size int64, fill bool) (*segment, error) {
 	path := l.tempName()
 	f, err := l.fs.Create(path)
 	if err != nil {
 		return nil, err
 	}
+	s := segmentIn(f, path)
+	s.filled = fill
 	if err = f.Allocate(size); err == nil && fill {
 		err = l.fill(f, size)
 	}
-	var ix *index
 	if err == nil {
-		ix, err = createIndex(l.fs, l.tempName(), indexCapacity(size, l.opts.IndexInterval))
+		s.ix, err = createIndex(l.fs, l.tempName(), indexCapacity(size, l.opts.IndexInterval))
+	}
+	if err == nil {
+		err = s.mapFile(size)
+	}
+	if err == nil {
+		err = l.mapForStores(s)
 	}
 	if err != nil {
-		return nil, errors.Join(err, f.Close(), l.fs.Remove(path))
+		return nil, errors.Join(err, l.discard(s))
 	}
-	return &readySegment{file: f, path: path, size: size, filled: fill, ix: ix}, nil
+	return s, nil
 }
 
 // fill writes zeros to the whole file of a new segment.

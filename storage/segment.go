@@ -66,11 +66,10 @@ func openSegment(fsys vfs.FS, path string, writable bool) (*segment, error) {
 	if size < layout.SegmentHeaderSize || size > math.MaxUint32 {
 		return nil, errors.Join(fmt.Errorf("%s: %d bytes: %w", path, size, layout.ErrNoSegment), f.Close())
 	}
-	m, err := f.Map(int(size), false)
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("map segment: %w", err), f.Close())
+	s := segmentIn(f, path)
+	if err := s.mapFile(size); err != nil {
+		return nil, errors.Join(err, s.close())
 	}
-	s := mappedSegment(f, path, m)
 	h, err := layout.ParseSegmentHeader(s.b)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("%s: %w", path, err), s.close())
@@ -90,12 +89,22 @@ func openSegment(fsys vfs.FS, path string, writable bool) (*segment, error) {
 	return s, nil
 }
 
-// mappedSegment returns a segment for a mapped file, with one reference, which the log holds.
-func mappedSegment(f vfs.File, path string, m vfs.Mapping) *segment {
-	s := &segment{path: path, file: f, m: m, b: m.Bytes()}
+// segmentIn returns a segment for a file that is not mapped yet, with one reference, which the log holds.
+func segmentIn(f vfs.File, path string) *segment {
+	s := &segment{path: path, file: f}
 	s.maxTime.Store(layout.NoTime)
 	s.refs.Store(1)
 	return s
+}
+
+// mapFile maps the first size bytes of the file for reading.
+func (s *segment) mapFile(size int64) error {
+	m, err := s.file.Map(int(size), false)
+	if err != nil {
+		return fmt.Errorf("map segment: %w", err)
+	}
+	s.m, s.b = m, m.Bytes()
+	return nil
 }
 
 // begin sets the fields that the segment's header determines.

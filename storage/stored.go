@@ -378,5 +378,5 @@ func (w *SegmentWriter) Discard() error {
 	if l.closed { // another process may have files with these names; the next Open removes the ones of the writer
 		return c.s.release()
 	}
-	return c.discard()
+	return l.discard(c.s)
 }

@@ -199,43 +199,6 @@ func (l *Log) lowerMark(index uint64) error {
 	return l.state.saveMark(l.durable.Load(), true)
 }
 
-// makeCopy makes a segment that starts at the same place as old, in the files of r, or in new files of size bytes if r
-// is nil. fill writes the entries and adds the index points. All but the index is durable afterwards. The files have
-// temporary names. After an error no file is left.
-func (l *Log) makeCopy(old *segment, r *readySegment, size int64, fill func(s *segment) error) (*segment, error) {
-	if r == nil {
-		var err error
-		if r, err = l.makeReady(size, false); err != nil {
-			return nil, err
-		}
-	}
-	h := old.ownHeader()
-	s, err := l.mapReady(r, h)
-	if err != nil {
-		return nil, err
-	}
-	// The header is encoded again, since the one in the file may be damaged.
-	if _, err = s.file.WriteAt(h.Encode(), 0); err == nil {
-		err = fill(s)
-	}
-	if err == nil {
-		err = s.file.Sync()
-	}
-	if err != nil {
-		return nil, errors.Join(err, l.discard(s))
-	}
-	return s, nil
-}
-
-// replace replaces old with its copy s. Readers with a lease keep old. After an error, only opening the log again can
-// tell which of the two it has. l.mu is held, and nothing is written or synced in the meantime.
-func (l *Log) replace(old, s *segment) error {
-	if err := l.takeNames(s); err != nil {
-		return errors.Join(err, s.release())
-	}
-	return l.exchange(old, s)
-}
-
 // exchange makes readers see s instead of old.
 func (l *Log) exchange(old, s *segment) error {
 	segments := slices.Clone(*l.segments.Load())
@@ -285,24 +248,6 @@ func (s *segment) copyTo(f vfs.File, from, to int64) error {
 func (s *segment) ReadAt(b []byte, pos int64) (n int, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	return copy(b, s.b[pos:]), nil
-}
-
-// reindex adds the index points of s, and sets its end to position end and place p. It skips damaged entries for which
-// damaged returns nil.
-func (l *Log) reindex(s *segment, end int64, p Place, damaged func(layout.Damage) error) (err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	w := s.walk(end)
-	w.Damage = damaged
-	w.Entry = func(pos int64, h layout.EntryHeader, body []byte) error {
-		s.addPoints(pos, &h, body, int64(l.opts.IndexInterval))
-		return nil
-	}
-	if _, _, err := w.Run(layout.SegmentHeaderSize); err != nil {
-		return err
-	}
-	s.last = p
-	s.end.Store(end)
-	return nil
 }
 
 // walk returns a walk through the mapped entries of s before position end.
