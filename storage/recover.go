@@ -163,7 +163,9 @@ func (r *recovering) begin() error {
 			return err
 		}
 	default:
-		if err := r.dropBefore(now.Origin.Index + 1); err != nil {
+		// According to the state, the segments before the origin are no longer part of the log.
+		n, _ := slices.BinarySearch(r.starts, now.Origin.Index+1)
+		if err := r.drop(0, n); err != nil {
 			return err
 		}
 	}
@@ -174,16 +176,12 @@ func (r *recovering) begin() error {
 
 // finishReset removes all segments, because a Reset was interrupted.
 func (r *recovering) finishReset() error {
-	starts := r.starts
-	r.starts = nil
+	if err := r.drop(0, len(r.starts)); err != nil {
+		return err
+	}
 	if r.opts.ReadOnly {
 		r.state.mark = r.state.now.Origin.Index
 		return nil
-	}
-	for i := len(starts) - 1; i >= 0; i-- {
-		if err := r.removeFiles(starts[i]); err != nil {
-			return err
-		}
 	}
 	return r.endReset()
 }
@@ -201,18 +199,15 @@ func (l *Log) endReset() error {
 	return l.state.save(next)
 }
 
-// dropBefore removes the segments before the one that starts with entry first. According to the state, they are no
-// longer part of the log.
-func (r *recovering) dropBefore(first uint64) error {
-	for len(r.starts) > 0 && r.starts[0] < first {
-		if !r.opts.ReadOnly {
-			if err := r.removeFiles(r.starts[0]); err != nil {
-				return err
-			}
-			r.dirty = true
+// drop forgets the segments r.starts[i:k]. Unless the log is read-only, it removes their files, newest first.
+func (r *recovering) drop(i, k int) error {
+	for n := k - 1; n >= i && !r.opts.ReadOnly; n-- {
+		r.dirty = true
+		if err := r.removeFiles(r.starts[n]); err != nil {
+			return err
 		}
-		r.starts = r.starts[1:]
 	}
+	r.starts = slices.Delete(r.starts, i, k)
 	return nil
 }
 
@@ -324,19 +319,9 @@ func (r *recovering) dropCovered(s *segment, i int) error {
 	if !s.sealed {
 		return s.corrupt(int64(len(s.b)), s.first(), s.before.Offset, errors.New("the footer and the index of a cleaned segment are damaged"))
 	}
-	n := i
-	for ; n < len(r.starts) && r.starts[n] <= s.last.Index; n++ {
-		if r.opts.ReadOnly {
-			continue
-		}
-		if err := r.removeFiles(r.starts[n]); err != nil {
-			return err
-		}
-		r.dirty = true
-	}
-	r.starts = slices.Delete(r.starts, i, n)
 	r.limit = math.MaxUint64 // no truncated entries follow
-	return nil
+	n, _ := slices.BinarySearch(r.starts[i:], s.last.Index+1)
+	return r.drop(i, i+n)
 }
 
 // restoreFooter writes the footer of s again, if s is the last segment: the footer may be in the page cache only, and
@@ -399,20 +384,12 @@ func (r *recovering) openSealed(s *segment) error {
 		err = errors.Join(errors.New("the index belongs to another segment"), ix.close())
 	}
 	last, end := s.last, s.end.Load()
-	r.at = s.before
-	s.maxTime.Store(layout.NoTime)
-	if err := r.rebuild(s, err); err != nil {
-		return err
-	}
-	stop, err := r.scanFrom(s, layout.SegmentHeaderSize)
+	stop, err := r.rebuild(s, err)
 	if err != nil {
 		return err
 	}
 	if s.end.Load() != end || layout.CanEnd(r.at, last, s.cleaned) != nil {
-		if stop == nil {
-			stop = layout.ErrBreak
-		}
-		return s.corrupt(s.end.Load(), r.at.Index+1, r.at.Offset, stop)
+		return s.corrupt(s.end.Load(), r.at.Index+1, r.at.Offset, cmp.Or(stop, layout.ErrBreak))
 	}
 	r.at, s.last = last, last
 	if !r.opts.ReadOnly {
@@ -435,22 +412,26 @@ func (r *recovering) cutToSize(s *segment) error {
 	return s.closeFiles()
 }
 
-// rebuild gives s a new, empty index. reason says what was wrong with the old one.
-func (r *recovering) rebuild(s *segment, reason error) error {
+// rebuild gives s a new index, and scans all its entries like scanFrom. reason says what was wrong with the old index.
+func (r *recovering) rebuild(s *segment, reason error) (stop, err error) {
 	r.opts.Logger.Info("rebuilding index", "file", s.indexPath(), "reason", reason)
 	r.recovery.IndexesRebuilt++
+	capacity := indexCapacity(int64(len(s.b)), r.opts.IndexInterval)
 	if r.opts.ReadOnly {
-		s.ix = &index{path: s.indexPath(), b: make([]byte, indexCapacity(int64(len(s.b)), r.opts.IndexInterval))}
-		return nil
+		s.ix = &index{path: s.indexPath(), b: make([]byte, capacity)}
+	} else {
+		r.dirty = true
+		if s.ix, err = createIndex(r.fs, s.indexPath(), capacity); err != nil {
+			return nil, err
+		}
+		// After a crash, the old index must not be back next to a new footer.
+		if err := r.fs.SyncDir(r.dir); err != nil {
+			return nil, err
+		}
 	}
-	r.dirty = true
-	var err error
-	s.ix, err = createIndex(r.fs, s.indexPath(), indexCapacity(int64(len(s.b)), r.opts.IndexInterval))
-	if err != nil {
-		return err
-	}
-	// After a crash, the old index must not be back next to a new footer.
-	return r.fs.SyncDir(r.dir)
+	r.at = s.before
+	s.maxTime.Store(layout.NoTime)
+	return r.scanFrom(s, layout.SegmentHeaderSize)
 }
 
 // scan checks the entries of a segment that is not sealed, except those that its index covers. It returns in stop why
@@ -458,32 +439,26 @@ func (r *recovering) rebuild(s *segment, reason error) error {
 func (r *recovering) scan(s *segment) (stop, err error) {
 	ix, cov, err := openIndex(r.fs, s.indexPath(), !r.opts.ReadOnly)
 	if err == nil {
-		if err = r.checkIndex(s, ix, cov); err == nil {
-			if r.opts.ReadOnly { // points are added to it in memory
-				if ix, err = ix.inMemory(); err != nil {
-					return nil, err
-				}
-			}
-			s.ix = ix
-			if !r.opts.ReadOnly {
-				if err := ix.rewrite(); err != nil {
-					return nil, err
-				}
-			}
-			r.at = cov.Last
-			s.maxTime.Store(cov.MaxTime)
-			r.collectCovered(s, cov)
-			return r.scanFrom(s, cov.End)
+		if err = r.checkIndex(s, ix, cov); err != nil {
+			err = errors.Join(err, ix.close())
 		}
-		err = errors.Join(err, ix.close())
 	}
-	if err := r.rebuild(s, err); err != nil {
+	if err != nil {
+		s.partitions.live.Store(newLiveRows(len(s.b)))
+		return r.rebuild(s, err)
+	}
+	if r.opts.ReadOnly { // points are added to it in memory
+		s.ix, err = ix.inMemory()
+	} else {
+		s.ix, err = ix, ix.rewrite()
+	}
+	if err != nil {
 		return nil, err
 	}
-	r.at = s.before
-	s.maxTime.Store(layout.NoTime)
-	s.partitions.live.Store(newLiveRows(len(s.b)))
-	return r.scanFrom(s, layout.SegmentHeaderSize)
+	r.at = cov.Last
+	s.maxTime.Store(cov.MaxTime)
+	r.collectCovered(s, cov)
+	return r.scanFrom(s, cov.End)
 }
 
 // collectCovered builds the partition index of s for the entries that its index covers. If one of them is damaged, s
@@ -589,7 +564,7 @@ func (s *segment) footerFollows(pos int64) bool {
 }
 
 // cut ends the log at r.at, in segment i. If any entry after it was durable once, cut fails and changes nothing;
-// otherwise it removes everything after r.at.
+// otherwise it removes the later segments, and overwrites the bytes after r.at with zeros.
 func (r *recovering) cut(i int, why error) error {
 	s := r.segments[i]
 	pos := s.end.Load()
@@ -615,30 +590,17 @@ func (r *recovering) cut(i int, why error) error {
 	}
 	// A segment gets its name when its first entry is durable, so a segment without entries is damaged.
 	if r.mark > r.at.Index || pos == layout.SegmentHeaderSize {
-		if why == nil {
-			why = layout.ErrNoEntry
-		}
-		return s.corrupt(pos, r.at.Index+1, r.at.Offset, why)
+		return s.corrupt(pos, r.at.Index+1, r.at.Offset, cmp.Or(why, layout.ErrNoEntry))
 	}
 	if r.opts.ReadOnly {
 		return nil // readers see nothing after the end
 	}
 	r.recovery.Torn += torn
-	return r.removeBeyond(i, used)
-}
-
-// removeBeyond removes the segments after i, newest first, and fills the used bytes after the last entry of segment i
-// with zeros.
-func (r *recovering) removeBeyond(i int, used int64) error {
-	for k := len(r.starts) - 1; k > i; k-- {
-		r.dirty = true
-		if err := r.removeFiles(r.starts[k]); err != nil {
-			return err
-		}
+	if err := r.drop(i+1, len(r.starts)); err != nil {
+		return err
 	}
 	r.dirty = r.dirty || used > 0
-	s := r.segments[i]
-	return writeZeros(s.file, s.end.Load(), used, zeroChunk, nil)
+	return writeZeros(s.file, pos, used, zeroChunk, nil)
 }
 
 // finish makes all entries durable, since they may be in the page cache only.
