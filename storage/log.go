@@ -186,19 +186,6 @@ func (l *Log) refuseShared() error {
 	return nil
 }
 
-// openState opens the state file, or creates it.
-func (l *Log) openState() (err error) {
-	path := l.path(layout.StateName)
-	l.state, err = openState(l.fs, path, !l.opts.ReadOnly)
-	if errors.Is(err, fs.ErrNotExist) && !l.opts.ReadOnly {
-		l.state, err = createState(l.fs, l.dir, path)
-	}
-	if errors.Is(err, fs.ErrNotExist) {
-		l.state, err = &stateFile{path: path}, nil // recovery warns about it
-	}
-	return err
-}
-
 func (l *Log) path(name string) string { return filepath.Join(l.dir, name) }
 
 // FirstOffset returns the first offset in the log. If the log has no records, that is the end offset. After [Log.Clean],

@@ -454,10 +454,17 @@ func TestInterruptedSealAtAnyAlignment(t *testing.T) {
 	}
 }
 
+// stateIn opens or creates the state file in the root of fsys.
+func stateIn(fsys vfs.FS, writable bool) (*stateFile, error) {
+	l := &Log{fs: fsys, dir: ".", opts: Options{ReadOnly: !writable}}
+	err := l.openState()
+	return l.state, err
+}
+
 // TestStateCopies damages one copy of the state, then both.
 func TestStateCopies(t *testing.T) {
 	mem := vfs.NewMem()
-	sf, err := createState(mem, ".", layout.StateName)
+	sf, err := stateIn(mem, true)
 	require.NoError(t, err)
 	for n := range byte(4) {
 		want := layout.State{Sequence: uint64(n) + 1, Origin: Place{1, 2, 3, uint64(n)}, Reset: n%2 == 1,
@@ -465,14 +472,14 @@ func TestStateCopies(t *testing.T) {
 		require.NoError(t, sf.save(want))
 		require.NoError(t, sf.saveMark(uint64(n)+10, true))
 		want.User = State(want.User).clone()
-		again, err := openState(mem.Crash(nil), layout.StateName, true)
+		again, err := stateIn(mem.Crash(nil), true)
 		require.NoError(t, err)
 		require.Equal(t, want, again.now)
 		require.EqualValues(t, n+10, again.mark)
 		for _, at := range []int64{0, layout.StateSlot} {
 			_, err = sf.file.WriteAt([]byte{0xff}, at+30)
 			require.NoError(t, err)
-			again, err = openState(mem, layout.StateName, true)
+			again, err = stateIn(mem, true)
 			require.NoError(t, err)
 			require.Equal(t, want, again.now)
 		}
@@ -480,13 +487,13 @@ func TestStateCopies(t *testing.T) {
 		require.NoError(t, err)
 		_, err = sf.file.WriteAt([]byte{0xff}, layout.StateSlot+30)
 		require.NoError(t, err)
-		_, err = openState(mem, layout.StateName, true)
+		_, err = stateIn(mem, true)
 		require.ErrorIs(t, err, ErrCorrupt)
 		require.NoError(t, sf.write(sf.now))
 	}
 	_, err = sf.file.WriteAt([]byte{0xff}, layout.MarkAt+17)
 	require.NoError(t, err)
-	again, err := openState(mem, layout.StateName, false)
+	again, err := stateIn(mem, false)
 	require.NoError(t, err)
 	require.Zero(t, again.mark)
 }
@@ -496,7 +503,7 @@ func TestStateTornAtAnyWrite(t *testing.T) {
 	for seed := range uint64(300) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		mem := vfs.NewMem()
-		sf, err := createState(mem, ".", layout.StateName)
+		sf, err := stateIn(mem, true)
 		require.NoError(t, err)
 		require.NoError(t, sf.save(layout.State{User: State{Data: bytes.Repeat([]byte("a"), 3000)}}))
 		left := 1 + rng.IntN(4)
@@ -508,7 +515,7 @@ func TestStateTornAtAnyWrite(t *testing.T) {
 		})
 		saved := sf.save(layout.State{User: State{Data: bytes.Repeat([]byte("b"), 3000)}}) == nil
 		mem.Inject(nil)
-		again, err := openState(mem.Crash(rng), layout.StateName, true)
+		again, err := stateIn(mem.Crash(rng), true)
 		require.NoError(t, err)
 		got := string(again.now.User.Data)
 		require.True(t, got == string(bytes.Repeat([]byte("b"), 3000)) || !saved && got == string(bytes.Repeat([]byte("a"), 3000)))

@@ -3,6 +3,7 @@ package storage
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"math"
 	"sync"
 
@@ -49,37 +50,33 @@ type stateFile struct {
 	markSynced    bool
 }
 
-// createState creates the state file of a new log.
-func createState(fsys vfs.FS, dir, path string) (*stateFile, error) {
-	f, err := fsys.Create(path)
+// openState opens the state file, or creates it. Also after an error, release closes it.
+func (l *Log) openState() (err error) {
+	sf := &stateFile{path: l.path(layout.StateName)}
+	l.state = sf
+	sf.file, err = l.fs.Open(sf.path, !l.opts.ReadOnly)
+	switch {
+	case err == nil:
+		return sf.read(!l.opts.ReadOnly)
+	case !errors.Is(err, fs.ErrNotExist):
+		return fmt.Errorf("open state: %w", err)
+	case l.opts.ReadOnly:
+		return nil // recovery warns about it
+	}
+	if sf.file, err = l.fs.Create(sf.path); err == nil {
+		err = sf.file.Allocate(layout.StateFileSize)
+	}
+	if err == nil {
+		err = l.fs.SyncDir(l.dir)
+	}
 	if err != nil {
-		return nil, fmt.Errorf("create state: %w", err)
+		return fmt.Errorf("create state: %w", err)
 	}
-	sf := &stateFile{file: f, path: path}
-	if err = f.Allocate(layout.StateFileSize); err == nil {
-		err = fsys.SyncDir(dir)
-	}
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("create state: %w", err), f.Close())
-	}
-	return sf, nil
+	return nil
 }
 
-// openState opens the state file. If there is none, the error wraps fs.ErrNotExist. If writable, it writes both copies
-// again: one may be damaged, and both may be in the page cache only, if an earlier process was killed or a sync failed.
-// Then one crash could damage both.
-func openState(fsys vfs.FS, path string, writable bool) (*stateFile, error) {
-	f, err := fsys.Open(path, writable)
-	if err != nil {
-		return nil, fmt.Errorf("open state: %w", err)
-	}
-	sf := &stateFile{file: f, path: path}
-	if err := sf.read(writable); err != nil {
-		return nil, errors.Join(err, f.Close())
-	}
-	return sf, nil
-}
-
+// read reads the file. If repair is true, it writes both copies again: one may be damaged, and both may be in the page
+// cache only, if an earlier process was killed or a sync failed. Then one crash could damage both.
 func (sf *stateFile) read(repair bool) error {
 	s, err := layout.ParseState(sf.file)
 	if err != nil {
