@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -351,8 +352,7 @@ func (p Pending) Refused() error {
 	if p.group != nil {
 		return nil
 	}
-	_, err := p.Wait()
-	return err
+	return cmp.Or(p.err, errEmpty)
 }
 
 // Done returns a channel that is closed when Wait will not block.
@@ -373,22 +373,17 @@ var closed = func() chan struct{} {
 // Wait waits until the append has succeeded or failed, and returns what [Log.Append] would have returned. It may be
 // called more than once. For the zero Pending it returns an error.
 func (p Pending) Wait() (first uint64, err error) {
-	if p.group != nil {
-		if !p.group.ended() {
-			p.log.help(p.group)
-			<-p.group.done
-		}
-		err = p.group.err
+	if p.group == nil {
+		return 0, cmp.Or(p.err, errEmpty)
 	}
-	switch {
-	case err != nil:
-	case p.err != nil:
-		err = p.err
-	case p.group == nil:
-		err = errors.New("wait for an append: the Pending is empty")
+	if !p.group.ended() {
+		p.log.help(p.group)
+		<-p.group.done
 	}
-	return p.first, err
+	return p.first, p.group.err
 }
+
+var errEmpty = errors.New("wait for an append: the Pending is empty")
 
 // help commits the groups up to g in the caller's goroutine, unless another goroutine is committing.
 func (l *Log) help(g *group) {

@@ -99,14 +99,6 @@ type RepairEvent struct {
 	Entries int    // number of replaced entries; 0 if only the index was rebuilt
 }
 
-// sawCorruption counts and reports damage that a read found.
-func (l *Log) sawCorruption(err *CorruptionError) {
-	l.stats.corruptions.Add(1)
-	if hook := l.opts.Events.Corrupted; hook != nil {
-		hook(err)
-	}
-}
-
 // stats counts events for Metrics.
 type stats struct {
 	counts                       Metrics // guarded by Log.mu

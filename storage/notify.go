@@ -16,12 +16,9 @@ type notifier struct {
 
 // notify wakes all waiting goroutines. The caller must have stored the change before, atomically.
 func (n *notifier) notify() {
-	if n.waiting.Load() > 0 {
-		n.wake()
+	if n.waiting.Load() == 0 {
+		return
 	}
-}
-
-func (n *notifier) wake() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.changed != nil {

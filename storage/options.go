@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -102,13 +103,9 @@ func (o *Options) Validate() error {
 
 // withDefaults replaces zero fields with their defaults.
 func (o Options) withDefaults() Options {
-	if o.SegmentBytes == 0 {
-		o.SegmentBytes = DefaultSegmentBytes
-	}
+	o.SegmentBytes = cmp.Or(o.SegmentBytes, DefaultSegmentBytes)
 	o.SegmentBytes &^= layout.FooterSize - 1 // so that a footer can be the last sector of any segment file
-	if o.IndexInterval == 0 {
-		o.IndexInterval = DefaultIndexInterval
-	}
+	o.IndexInterval = cmp.Or(o.IndexInterval, DefaultIndexInterval)
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}

@@ -153,9 +153,11 @@ func (l *Log) readError(offset uint64, s *segment, err error) error {
 
 // report counts the damage in err, if there is any, and calls the hook for it.
 func (l *Log) report(err error) {
-	var damage *CorruptionError
-	if errors.As(err, &damage) {
-		l.sawCorruption(damage)
+	if damage, ok := errors.AsType[*CorruptionError](err); ok {
+		l.stats.corruptions.Add(1)
+		if hook := l.opts.Events.Corrupted; hook != nil {
+			hook(damage)
+		}
 	}
 }
 
@@ -490,23 +492,14 @@ func (z unzipper) reader(h *layout.EntryHeader, first uint64, body []byte) (batc
 			return batch.Reader{}, fmt.Errorf("%w: %w", errReserve, err)
 		}
 	}
-	if body, err = z.cache.body(h, first, body); err != nil {
-		return batch.Reader{}, err
-	}
-	return batch.NewReader(body, first)
-}
-
-// body returns the decompressed batch. The caller must not modify it.
-func (z *unzipped) body(h *layout.EntryHeader, first uint64, body []byte) ([]byte, error) {
-	if p := z.last.Load(); p != nil {
+	if p := z.cache.last.Load(); p != nil {
 		if last := p.Value(); last != nil && last.chain == h.Chain && last.sum == h.BodyCRC && last.first == first {
-			return last.body, nil
+			return batch.NewReader(last.body, first)
 		}
 	}
-	out, err := batch.Decompress(nil, body, MaxDecompressedBytes)
-	if err != nil {
-		return nil, err
+	if body, err = batch.Decompress(nil, body, MaxDecompressedBytes); err != nil {
+		return batch.Reader{}, err
 	}
-	z.last.Store(new(weak.Make(&unzippedBody{h.Chain, h.BodyCRC, first, out})))
-	return out, nil
+	z.cache.last.Store(new(weak.Make(&unzippedBody{h.Chain, h.BodyCRC, first, body})))
+	return batch.NewReader(body, first)
 }

@@ -525,8 +525,7 @@ func (r *recovering) scanFrom(s *segment, pos int64) (stop, err error) {
 		if err != nil {
 			return nil, err
 		}
-		var unreadable *layout.UnreadableError
-		if errors.As(bad, &unreadable) {
+		if _, unreadable := errors.AsType[*layout.UnreadableError](bad); unreadable {
 			return nil, fmt.Errorf("%s: %w", s.path, bad)
 		}
 		if bad != nil {

@@ -112,25 +112,17 @@ func (l *Log) partitionEnds(s *segment, after, last uint64, wanted func(uint32) 
 
 // newest returns the last row of each wanted partition among the rows of batches between the positions from and to.
 func (r partitionRows) newest(from, to int64, wanted func(partition uint32) bool) (out []layout.PartitionRow) {
-	known, want := false, false // want is the answer for the partition of the previous row
-	var partition uint32
-	for ; len(r) > 0; r = r[layout.PartitionRowSize:] {
-		row := layout.ParsePartitionRow(r)
+	for i := range r.count() {
+		row := r.row(i)
 		if at := int64(row.Position); at < from || at >= to {
 			continue
 		}
-		same := known && row.Partition == partition
-		if !same {
-			known, partition, want = true, row.Partition, wanted(row.Partition)
+		if n := len(out); n > 0 && out[n-1].Partition == row.Partition {
+			out = out[:n-1]
 		}
-		switch {
-		case want && same:
-			out[len(out)-1] = row
-		case want:
-			out = append(out, row)
-		}
+		out = append(out, row)
 	}
-	return out
+	return slices.DeleteFunc(out, func(row layout.PartitionRow) bool { return !wanted(row.Partition) })
 }
 
 // StartForSize returns the smallest offset from which on the batches of a partition take up at most maxBytes together.
@@ -249,10 +241,7 @@ func (l *Log) plainStartIn(s *segment, start uint64, one bool, maxBytes int64) (
 	case one:
 		start = newest
 	}
-	if left = maxBytes - (to - layout.SegmentHeaderSize); left < 0 {
-		left = -1
-	}
-	return start, left, nil
+	return start, max(maxBytes-(to-layout.SegmentHeaderSize), -1), nil
 }
 
 // VisitRows calls visit for each batch in the segment that holds the entry with this index, with the offset of its

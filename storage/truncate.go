@@ -295,7 +295,8 @@ func (l *Log) Reset(p Place, state State) error {
 	if len(state.Data) > MaxStateBytes {
 		return fmt.Errorf("reset with a state of %d bytes: %w (at most %d bytes)", len(state.Data), ErrTooLarge, MaxStateBytes)
 	}
-	if err := l.saveState(p.reset(state)); err != nil {
+	reset := func(s *layout.State) { s.Origin, s.Reset, s.User = p, true, state.clone() }
+	if err := l.saveState(reset); err != nil {
 		return l.fail(fmt.Errorf("reset to entry %d: %w", p.Index, err))
 	}
 	names, err := l.fs.List(l.dir) // includes files that could not be removed earlier
@@ -330,11 +331,6 @@ func (l *Log) Reset(p Place, state State) error {
 		return l.fail(fmt.Errorf("reset to entry %d: %w", p.Index, err))
 	}
 	return nil
-}
-
-// reset returns the change of a log's state that makes p the beginning of the log.
-func (p Place) reset(user State) func(s *layout.State) {
-	return func(s *layout.State) { s.Origin, s.Reset, s.User = p, true, user.clone() }
 }
 
 // TruncatePrefix removes old segments, as long as all their entries are before index. So it may keep entries before
@@ -423,19 +419,12 @@ func (l *Log) scheduleRetention() {
 		return
 	}
 	l.background(min(max(l.opts.RetentionAge/10, time.Second), time.Minute), func() {
-		l.retainNow()
 		l.mu.Lock()
 		defer l.mu.Unlock()
+		l.awaitSync()
+		l.retain()
 		l.scheduleRetention()
 	})
-}
-
-// retainNow applies retention as soon as no sync is in progress.
-func (l *Log) retainNow() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.awaitSync()
-	l.retain()
 }
 
 // dropFirst removes the k oldest segments; at least one must stay. First it saves the new beginning of the log in the

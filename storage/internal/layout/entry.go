@@ -8,6 +8,7 @@ import (
 	"unsafe"
 
 	"github.com/cespare/xxhash/v2"
+
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -288,25 +289,17 @@ func checkBatches(body []byte, sum uint32) error {
 // MaxTime returns the largest timestamp of the records in a body. It returns NoTime if there are no records, or if a
 // batch is malformed.
 func MaxTime(kind uint8, body []byte) int64 {
+	latest := int64(NoTime)
 	switch kind {
 	case KindData:
 		if h, err := batch.ParseHeader(body); err == nil {
-			return h.MaxTimestamp
+			latest = h.MaxTimestamp
 		}
 	case KindBatches:
-		return maxTimeOf(body)
-	}
-	return NoTime
-}
-
-func maxTimeOf(body []byte) int64 {
-	t, err := batch.ParseCleaned(body)
-	if err != nil {
-		return NoTime
-	}
-	latest := int64(NoTime)
-	for _, b := range t.Batches(body) {
-		latest = max(latest, MaxTime(KindData, b))
+		t, _ := batch.ParseCleaned(body) // has no rows after an error
+		for _, b := range t.Batches(body) {
+			latest = max(latest, MaxTime(KindData, b))
+		}
 	}
 	return latest
 }

@@ -178,13 +178,9 @@ func (w *Walk) scan(pos int64, visit func(at int64, h *EntryHeader) bool) (used 
 	used = pos
 	for pos < w.Limit {
 		b, err := w.Source.Read(pos, min(walkChunk, w.Limit-pos))
-		var bad *UnreadableError
-		if errors.As(err, &bad) {
-			if bad.From > pos {
-				if b, err = w.Source.Read(pos, bad.From-pos); err != nil {
-					b = nil
-				}
-			}
+		bad, _ := errors.AsType[*UnreadableError](err)
+		if bad != nil && bad.From > pos {
+			b, _ = w.Source.Read(pos, bad.From-pos) // returns no bytes after an error
 		}
 		if n := lastNonZero(b); n > 0 {
 			used = pos + n
