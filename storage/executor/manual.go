@@ -2,6 +2,7 @@ package executor
 
 import (
 	"slices"
+	"sort"
 	"sync"
 	"time"
 )
@@ -12,13 +13,11 @@ import (
 type Manual struct {
 	mu    sync.Mutex
 	now   time.Time
-	seq   uint64
-	tasks []*manualTask // sorted by due time, then seq
+	tasks []*manualTask // sorted by due time, then by submission
 }
 
 type manualTask struct {
 	due time.Time
-	seq uint64
 	run func()
 }
 
@@ -36,14 +35,8 @@ func (m *Manual) Now() time.Time {
 func (m *Manual) After(d time.Duration, task func()) (stop func() bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.seq++
-	t := &manualTask{due: m.now.Add(max(d, 0)), seq: m.seq, run: task}
-	at, _ := slices.BinarySearchFunc(m.tasks, t, func(a, b *manualTask) int {
-		if c := a.due.Compare(b.due); c != 0 {
-			return c
-		}
-		return int(a.seq) - int(b.seq)
-	})
+	t := &manualTask{due: m.now.Add(max(d, 0)), run: task}
+	at := sort.Search(len(m.tasks), func(i int) bool { return m.tasks[i].due.After(t.due) })
 	m.tasks = slices.Insert(m.tasks, at, t)
 	return func() bool {
 		m.mu.Lock()

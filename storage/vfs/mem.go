@@ -440,14 +440,7 @@ func (f *memFile) ReadAt(p []byte, off int64) (int, error) {
 	}
 	f.inode.mu.Lock()
 	defer f.inode.mu.Unlock()
-	if off >= int64(len(f.inode.data)) {
-		return 0, io.EOF
-	}
-	n := copy(p, f.inode.data[off:])
-	if n < len(p) {
-		return n, io.EOF
-	}
-	return n, nil
+	return bytes.NewReader(f.inode.data).ReadAt(p, off)
 }
 
 func (f *memFile) WriteAt(p []byte, off int64) (int, error) {
