@@ -118,7 +118,7 @@ func DecompressedSize(body []byte, limit int) int {
 	case CodecGzip:
 		size, _ = gzipSize(src)
 	case CodecSnappy:
-		n, _ := snappyTotal(src, limit)
+		n, _ := snappySize(src, limit)
 		size = int64(n)
 	case CodecLZ4:
 		if f, blocks, err := parseLZ4(src); err == nil {
@@ -140,7 +140,7 @@ func compress(dst, src []byte, codec Codec) ([]byte, error) {
 	case CodecLZ4:
 		return appendLZ4(dst, src)
 	default:
-		return appendZstd(dst, src)
+		return appendZstd(dst, src), nil
 	}
 }
 

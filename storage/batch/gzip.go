@@ -10,15 +10,10 @@ import (
 	"github.com/klauspost/compress/gzip"
 )
 
-// gzipWriter is an encoder and the slice to which it appends.
+// gzipWriter is an encoder and its output.
 type gzipWriter struct {
 	z   *gzip.Writer
-	out []byte
-}
-
-func (w *gzipWriter) Write(p []byte) (int, error) {
-	w.out = append(w.out, p...)
-	return len(p), nil
+	out bytes.Buffer
 }
 
 // gzipReader is a decoder and its input.
@@ -29,25 +24,21 @@ type gzipReader struct {
 }
 
 var (
-	gzipWriters = sync.Pool{New: func() any {
-		w := new(gzipWriter)
-		w.z = gzip.NewWriter(w)
-		return w
-	}}
+	gzipWriters = sync.Pool{New: func() any { return &gzipWriter{z: gzip.NewWriter(nil)} }}
 	gzipReaders = sync.Pool{New: func() any { return new(gzipReader) }}
 )
 
 func appendGzip(dst, src []byte) ([]byte, error) {
 	w := gzipWriters.Get().(*gzipWriter)
 	defer gzipWriters.Put(w)
-	w.out = dst
-	w.z.Reset(w)
+	w.out = *bytes.NewBuffer(dst)
+	w.z.Reset(&w.out)
 	_, err := w.z.Write(src)
 	if err == nil {
 		err = w.z.Close()
 	}
-	out := w.out
-	w.out = nil
+	out := w.out.Bytes()
+	w.out = bytes.Buffer{}
 	return out, err
 }
 

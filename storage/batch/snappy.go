@@ -25,89 +25,64 @@ func appendSnappy(dst, src []byte) []byte {
 	return dst[:start+len(block)]
 }
 
-// snappyTotal returns the decompressed size that all blocks of src state.
-func snappyTotal(src []byte, limit int) (total int, err error) {
+// eachSnappyBlock calls visit for each block of src, until it returns an error.
+func eachSnappyBlock(src []byte, visit func(block []byte) error) error {
 	if !bytes.HasPrefix(src, []byte(xerialMagic)) {
-		return snappySize(src, limit)
+		return visit(src)
 	}
 	for at := xerialHeader; at != len(src); {
-		_, size, next, err := xerialBlock(src, at, limit)
-		if err != nil {
-			return 0, err
+		if at > len(src)-4 || int64(binary.BigEndian.Uint32(src[at:])) > int64(len(src)-at-4) {
+			return badData(CodecSnappy, io.ErrUnexpectedEOF)
 		}
-		if total += size; total > limit {
-			return 0, tooLarge(CodecSnappy, limit)
+		next := at + 4 + int(binary.BigEndian.Uint32(src[at:]))
+		if err := visit(src[at+4 : next]); err != nil {
+			return err
 		}
 		at = next
 	}
-	return total, nil
-}
-
-func readSnappy(dst, src []byte, limit int) ([]byte, error) {
-	total, err := snappyTotal(src, limit)
-	if err != nil {
-		return nil, err
-	}
-	dst = slices.Grow(dst, total)
-	if !bytes.HasPrefix(src, []byte(xerialMagic)) {
-		return readSnappyBlock(dst, src, total)
-	}
-	for at := xerialHeader; at != len(src); {
-		block, size, next, err := xerialBlock(src, at, limit)
-		if err != nil {
-			return nil, err
-		}
-		if dst, err = readSnappyBlock(dst, block, size); err != nil {
-			return nil, err
-		}
-		at = next
-	}
-	return dst, nil
-}
-
-// xerialBlock returns the block whose length is at src[at:], the decompressed size that it states, and the position of
-// the next block.
-func xerialBlock(src []byte, at, limit int) (block []byte, size, next int, err error) {
-	if at > len(src)-4 {
-		return nil, 0, 0, badData(CodecSnappy, io.ErrUnexpectedEOF)
-	}
-	n := int64(binary.BigEndian.Uint32(src[at:]))
-	at += 4
-	if n > int64(len(src)-at) {
-		return nil, 0, 0, badData(CodecSnappy, io.ErrUnexpectedEOF)
-	}
-	next = at + int(n)
-	block = src[at:next]
-	size, err = snappySize(block, limit)
-	return block, size, next, err
+	return nil
 }
 
 // snappyRatio is the maximum number of bytes that one compressed byte can stand for, rounded up: a copy of 64 bytes
 // takes 3.
 const snappyRatio = 22
 
-// snappySize returns the decompressed size that a block states.
-func snappySize(block []byte, limit int) (int, error) {
-	size, err := s2.DecodedLen(block)
+// snappySize returns the decompressed size that all blocks of src state.
+func snappySize(src []byte, limit int) (total int, err error) {
+	err = eachSnappyBlock(src, func(block []byte) error {
+		size, err := s2.DecodedLen(block)
+		switch {
+		case err != nil:
+			return badData(CodecSnappy, err)
+		case size <= limit && int64(size) > int64(len(block))*snappyRatio:
+			return badData(CodecSnappy, "claims more bytes than it can contain")
+		case size > limit-total:
+			return tooLarge(CodecSnappy, limit)
+		}
+		total += size
+		return nil
+	})
 	if err != nil {
-		return 0, badData(CodecSnappy, err)
+		return 0, err
 	}
-	if size > limit {
-		return 0, tooLarge(CodecSnappy, limit)
-	}
-	if int64(size) > int64(len(block))*snappyRatio {
-		return 0, badData(CodecSnappy, "claims more bytes than it can contain")
-	}
-	return size, nil
+	return total, nil
 }
 
-// readSnappyBlock appends the size decompressed bytes of a block to dst, which must have room for them. It uses the
-// strict decoder, because the default one accepts blocks that other clients cannot read.
-func readSnappyBlock(dst, block []byte, size int) ([]byte, error) {
-	start := len(dst)
-	end := start + size
-	if _, err := snappy.DecodeStrict(dst[start:end:end], block); err != nil {
-		return nil, badData(CodecSnappy, err)
+// readSnappy uses the strict decoder, because the default one accepts blocks that other clients cannot read.
+func readSnappy(dst, src []byte, limit int) ([]byte, error) {
+	total, err := snappySize(src, limit)
+	if err != nil {
+		return nil, err
 	}
-	return dst[:end], nil
+	dst = slices.Grow(dst, total)
+	err = eachSnappyBlock(src, func(block []byte) error {
+		size, _ := s2.DecodedLen(block) // snappySize has checked it
+		start, end := len(dst), len(dst)+size
+		dst = dst[:end]
+		if _, err := snappy.DecodeStrict(dst[start:end:end], block); err != nil {
+			return badData(CodecSnappy, err)
+		}
+		return nil
+	})
+	return dst, err
 }

@@ -1,9 +1,9 @@
 package batch
 
-import "math/bits"
-
-// maxVarint is the length in bytes of the longest varint.
-const maxVarint = 10
+import (
+	"encoding/binary"
+	"math/bits"
+)
 
 // The functions that read take a position in b and return the position after the bytes read. After an error they return
 // a negative position, and they pass a negative position on. So callers check it once per record.
@@ -20,15 +20,8 @@ func varint(b []byte, at int) (int64, int) {
 	if len(b) >= 2 && b[1] < 0x80 {
 		return unzigzag(uint64(b[0]&0x7f) | uint64(b[1])<<7), at + 2
 	}
-	var u uint64
-	for i, c := range b[:min(len(b), maxVarint)] {
-		if i == maxVarint-1 && c > 1 {
-			break // exceeds 64 bits
-		}
-		u |= uint64(c&0x7f) << (7 * i)
-		if c < 0x80 {
-			return unzigzag(u), at + i + 1
-		}
+	if v, n := binary.Varint(b); n > 0 {
+		return v, at + n
 	}
 	return 0, -1
 }

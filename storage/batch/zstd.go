@@ -26,45 +26,32 @@ const (
 	zstdLongWindow = 8 << 20
 )
 
-// The pools contain zstdWriters and zstdReaders: an encoder or decoder, or the error of creating one.
-type zstdWriter struct {
-	z   *zstd.Encoder
-	err error
-}
-
-type zstdReader struct {
-	z   *zstd.Decoder
-	err error
-}
-
+// The pools contain encoders and decoders. Creating one fails only if an option is invalid, and the options are constant.
 var (
 	zstdWriters     = sync.Pool{New: func() any { return newZstdWriter(zstdWindow, zstd.SpeedDefault) }}
 	longZstdWriters = sync.Pool{New: func() any { return newZstdWriter(zstdLongWindow, zstd.SpeedBetterCompression) }}
 	zstdReaders     = sync.Pool{New: func() any {
-		z, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(true),
+		z, _ := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(true),
 			zstd.WithDecoderMaxWindow(zstdMaxWindow), zstd.WithDecodeAllCapLimit(true))
-		return &zstdReader{z, err}
+		return z
 	}}
 )
 
-func newZstdWriter(window int, level zstd.EncoderLevel) *zstdWriter {
+func newZstdWriter(window int, level zstd.EncoderLevel) *zstd.Encoder {
 	// The batch has a checksum, so the frame needs none, as in the Java client.
-	z, err := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithEncoderCRC(false), zstd.WithEncoderLevel(level),
+	z, _ := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithEncoderCRC(false), zstd.WithEncoderLevel(level),
 		zstd.WithWindowSize(window), zstd.WithLowerEncoderMem(true))
-	return &zstdWriter{z, err}
+	return z
 }
 
-func appendZstd(dst, src []byte) ([]byte, error) {
+func appendZstd(dst, src []byte) []byte {
 	writers := &zstdWriters
 	if len(src) > 2*zstdWindow {
 		writers = &longZstdWriters
 	}
-	w := writers.Get().(*zstdWriter)
-	if w.err != nil {
-		return nil, w.err
-	}
-	defer writers.Put(w)
-	return w.z.EncodeAll(src, dst), nil
+	z := writers.Get().(*zstd.Encoder)
+	defer writers.Put(z)
+	return z.EncodeAll(src, dst)
 }
 
 func readZstd(dst, src []byte, limit int) ([]byte, error) {
@@ -75,11 +62,6 @@ func readZstd(dst, src []byte, limit int) ([]byte, error) {
 	if least > int64(limit) {
 		return nil, tooLarge(CodecZstd, limit)
 	}
-	r := zstdReaders.Get().(*zstdReader)
-	if r.err != nil {
-		return nil, r.err
-	}
-	defer zstdReaders.Put(r)
 	room := int(min(most, int64(limit)))
 	if least < most && room <= maxScratch {
 		// Only a bound of the size is known, and it may be far too large for a small frame. Decode into a scratch
@@ -87,7 +69,7 @@ func readZstd(dst, src []byte, limit int) ([]byte, error) {
 		s := getScratch()
 		defer s.put()
 		s.b = slices.Grow(s.b[:0], room+zstdSlack)
-		out, err := r.decode(s.b, src, room, limit)
+		out, err := decodeZstd(s.b, src, room, limit)
 		if err != nil {
 			return nil, err
 		}
@@ -95,16 +77,18 @@ func readZstd(dst, src []byte, limit int) ([]byte, error) {
 	}
 	start := len(dst)
 	dst = slices.Grow(dst, room+zstdSlack)
-	out, err := r.decode(dst[start:start], src, room, limit)
+	out, err := decodeZstd(dst[start:start], src, room, limit)
 	if err != nil {
 		return nil, err
 	}
 	return dst[:start+len(out)], nil
 }
 
-// decode decodes src into dst, an empty slice with a capacity of at least room+zstdSlack.
-func (r *zstdReader) decode(dst, src []byte, room, limit int) ([]byte, error) {
-	out, err := r.z.DecodeAll(src, dst[:0:room+zstdSlack])
+// decodeZstd decodes src into dst, an empty slice with a capacity of at least room+zstdSlack.
+func decodeZstd(dst, src []byte, room, limit int) ([]byte, error) {
+	z := zstdReaders.Get().(*zstd.Decoder)
+	defer zstdReaders.Put(z)
+	out, err := z.DecodeAll(src, dst[:0:room+zstdSlack])
 	// The decoder returns the same errors for a block that does not fit and for an invalid one. out has the blocks
 	// before it.
 	full := err != nil && room == limit && len(out) > room-zstdBlock
