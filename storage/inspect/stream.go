@@ -11,8 +11,7 @@ import (
 // tailBytes is the most that a sealed segment has after its last entry: zeros, and the footer.
 const tailBytes = 2*layout.FooterSize - 1
 
-// SegmentCheck verifies a sealed segment while it is being copied. Pass its bytes to Write, in order and in any parts. It
-// copies only entries that are split between two parts.
+// SegmentCheck verifies a sealed segment while it is being copied. Pass its bytes to Write, in order and in any parts.
 type SegmentCheck struct {
 	name string
 	size int64
@@ -33,28 +32,15 @@ func NewSegmentCheck(name string, size int64) *SegmentCheck {
 
 // Write implements [io.Writer]. The error is a [*storage.CorruptionError], which later calls return, too.
 func (c *SegmentCheck) Write(b []byte) (int, error) {
-	n := len(b)
-	for c.err == nil && len(b) > 0 {
-		if len(c.rest) == 0 {
-			b = b[c.items(b):]
-			c.rest, b = append(c.rest, b...), nil
-			break
-		}
-		need, err := c.need(c.rest)
-		if err != nil {
-			c.fail(err)
-			break
-		}
-		more := min(int(need)-len(c.rest), len(b))
-		c.rest, b = append(c.rest, b[:more]...), b[more:]
-		if c.items(c.rest) > 0 {
-			c.rest = c.rest[:0]
-		}
+	if c.err == nil {
+		c.rest = append(c.rest, b...)
+		done := c.items(c.rest)
+		c.rest = append(c.rest[:0], c.rest[done:]...)
 	}
 	if c.err != nil {
 		return 0, c.err
 	}
-	return n, nil
+	return len(b), nil
 }
 
 // Close returns the error of Write, or another one if the segment is not complete.
@@ -67,20 +53,6 @@ func (c *SegmentCheck) Close() error {
 
 func (c *SegmentCheck) fail(err error) {
 	c.err = &storage.CorruptionError{Path: c.name, Position: c.pos, Index: c.at.Index + 1, Offset: c.at.Offset, Reason: err.Error()}
-}
-
-// need returns the size of the item that begins with b, or more than len(b) if that is not known yet.
-func (c *SegmentCheck) need(b []byte) (int64, error) {
-	switch {
-	case c.pos == 0:
-		return layout.SegmentHeaderSize, nil
-	case c.size-c.pos <= tailBytes:
-		return max(c.size-c.pos, int64(len(b))+1), nil // more bytes than the file has are an error
-	case len(b) < layout.EntryHeaderSize:
-		return layout.EntryHeaderSize, nil
-	}
-	h, err := layout.ParseEntryHeader(b, c.seed)
-	return layout.EntrySize(h.BodyLen), err
 }
 
 // items checks the complete items at the start of b, and returns their size.
@@ -123,12 +95,9 @@ func (c *SegmentCheck) header(b []byte) (int64, error) {
 }
 
 func (c *SegmentCheck) entry(b []byte) (int64, error) {
-	h, body, err := layout.SplitEntry(b, c.seed)
+	h, body, err := layout.ParseEntry(b, c.seed)
 	if errors.Is(err, layout.ErrShortEntry) {
 		return 0, nil
-	}
-	if err == nil {
-		err = layout.CheckBody(h.Kind, body, h.BodyCRC)
 	}
 	if err == nil {
 		err = h.Continues(c.at, c.gaps)
