@@ -152,8 +152,7 @@ func footerDiagnosis(b []byte, pos int64, last storage.Place, known bool) diagno
 func entryDiagnosis(w *layout.Walk, pos int64, bad error) diagnosis {
 	at, known := w.At, w.Known && !w.Gaps
 	return func() []Flaw {
-		var unreadable *layout.UnreadableError
-		if errors.As(bad, &unreadable) {
+		if unreadable, ok := errors.AsType[*layout.UnreadableError](bad); ok {
 			return []Flaw{{Field: "block", Position: unreadable.From, Found: "unreadable: " + unreadable.Err.Error()}}
 		}
 		b, err := w.Source.Read(pos, min(layout.EntryHeaderSize, w.Limit-pos))
@@ -176,7 +175,7 @@ func entryDiagnosis(w *layout.Walk, pos int64, bad error) diagnosis {
 			flaws = append(flaws, s.entryFields(at, known, w.Limit-pos)...)
 		}
 		if flaws == nil {
-			return bodyFlaws(w.Source, pos, bad)
+			return bodyFlaws(w.Source, pos, layout.DecodeEntryHeader(s.b), bad)
 		}
 		return flaws
 	}
@@ -220,18 +219,14 @@ func (s *structure) entryFields(at storage.Place, known bool, room int64) []Flaw
 	return flaws
 }
 
-// bodyFlaws returns the flaws of an entry with a valid header.
-func bodyFlaws(src *layout.Source, pos int64, bad error) []Flaw {
+// bodyFlaws returns the flaws of an entry with the valid header h.
+func bodyFlaws(src *layout.Source, pos int64, h layout.EntryHeader, bad error) []Flaw {
 	if errors.Is(bad, batch.ErrMalformed) || errors.Is(bad, batch.ErrUnsupported) || errors.Is(bad, batch.ErrTooLarge) {
 		return []Flaw{{"entry body", pos + layout.EntryHeaderSize, bad.Error(), "a record batch"}}
 	}
-	b, err := src.Read(pos, layout.EntryHeaderSize)
-	if err != nil || len(b) < layout.EntryHeaderSize {
-		return nil
-	}
-	h := layout.DecodeEntryHeader(b)
 	size := layout.EntrySize(h.BodyLen)
-	if b, err = src.Read(pos, size); err != nil {
+	b, err := src.Read(pos, size)
+	if err != nil {
 		return nil
 	}
 	if int64(len(b)) < size {

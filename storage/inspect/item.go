@@ -153,16 +153,7 @@ const (
 
 // String returns good, open, missing or wrong.
 func (h IndexHealth) String() string {
-	switch h {
-	case IndexGood:
-		return "good"
-	case IndexOpen:
-		return "open"
-	case IndexMissing:
-		return "missing"
-	default:
-		return "wrong"
-	}
+	return [...]string{"good", "open", "missing", "wrong"}[min(uint(h), uint(IndexWrong))]
 }
 
 // IndexItem is the index file of a segment.

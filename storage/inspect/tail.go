@@ -163,7 +163,7 @@ var (
 // entries.
 func (t *tailWalk) finishFooter(f *layout.Footer, at int64) error {
 	d, w := t.d, t.w
-	wrong := w.Known && (layout.CanEnd(w.At, f.Last, w.Gaps) != nil || !d.damaged && d.maxTime != f.MaxTime)
+	wrong := w.Known && (layout.CanEnd(w.At, f.Last, w.Gaps) != nil || !d.index.damaged && d.maxTime != f.MaxTime)
 	found := w.At
 	d.at, d.known = f.Last, true
 	if wrong {

@@ -112,7 +112,6 @@ type dirWalk struct {
 	item        EntryItem    // reused for each entry
 	index       *indexCheck  // of the current segment
 	maxTime     int64        // largest timestamp in the current segment so far
-	damaged     bool         // the current segment has damaged entries
 }
 
 // walkedSegment describes a segment before the walk reads its entries.
@@ -155,10 +154,7 @@ func (d *dirWalk) readState() error {
 			break
 		}
 	}
-	d.mark = DurableMark{}
-	if d.state.Mark > 0 {
-		d.mark = DurableMark{Index: d.state.Mark, Source: MarkState, Path: d.state.Path, Position: layout.MarkAt}
-	}
+	d.raise(DurableMark{Index: d.state.Mark, Source: MarkState, Path: d.state.Path, Position: layout.MarkAt})
 	if d.state.Reset {
 		d.mark.Index = min(d.mark.Index, d.state.Origin.Index)
 	}
@@ -342,9 +338,8 @@ func (d *dirWalk) continues(s *walkedSegment) bool {
 // index.
 func (d *dirWalk) walkEntries(s *walkedSegment, f vfs.File) error {
 	d.source.Reset(f)
-	w := &layout.Walk{Source: &d.source, Limit: s.size, Entry: d.entry, Damage: d.damage}
+	w := &layout.Walk{Source: &d.source, Limit: s.size, Gaps: s.cleaned(), Entry: d.entry, Damage: d.damage}
 	d.walk = w
-	w.Gaps = s.cleaned()
 	if s.sealed {
 		w.Limit = s.footer.End
 	}
@@ -365,7 +360,7 @@ func (d *dirWalk) walkEntries(s *walkedSegment, f vfs.File) error {
 		return err
 	}
 	d.index = d.openIndex(s)
-	d.maxTime, d.damaged = layout.NoTime, false
+	d.maxTime = layout.NoTime
 	t := &tailWalk{d: d, s: s, w: w}
 	if !s.sealed {
 		w.MayEnd = t.mayEnd
@@ -472,7 +467,7 @@ func (d *dirWalk) entry(pos int64, h layout.EntryHeader, body []byte) error {
 
 // damage visits a damaged range among the entries of the current segment.
 func (d *dirWalk) damage(bad layout.Damage) error {
-	d.damaged, d.index.damaged = true, true
+	d.index.damaged = true
 	item := DamageItem{Path: d.segments[d.now].path, From: bad.From, To: bad.To, Index: bad.Index, Offset: bad.Offset, Err: bad.Err,
 		diagnosis: entryDiagnosis(d.walk, bad.From, bad.Err)}
 	if d.mark.Index > d.walk.At.Index { // otherwise the mark says nothing about these bytes
@@ -483,9 +478,6 @@ func (d *dirWalk) damage(bad layout.Damage) error {
 
 // checkRecords checks that all records of a data entry can be decoded, and that their offsets match the entry's header.
 func checkRecords(h layout.EntryHeader, body []byte) error {
-	if h.Kind == layout.KindControl {
-		return nil
-	}
 	e := storage.Entry{Kind: storage.Kind(h.Kind), Offset: h.Offset, Span: h.Span, Body: body}
 	r, err := e.Records()
 	if err != nil {
