@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"context"
 	"fmt"
-	"io"
 	"iter"
 	"strconv"
 	"strings"
@@ -30,10 +29,6 @@ type dumper struct {
 	sealed    bool
 	heading   bool // the column headings must still be printed
 	explained bool // a first damaged place was explained; later ones are only listed
-}
-
-func newDumper(ctx context.Context, c config, out io.Writer, alone bool) *dumper {
-	return &dumper{ctx: ctx, config: c, out: bufio.NewWriterSize(out, 64<<10), alone: alone}
 }
 
 func (d *dumper) visit(item inspect.Item) error {
@@ -190,7 +185,7 @@ func (d *dumper) entry(item *inspect.EntryItem) error {
 	if !d.config.records {
 		return d.err()
 	}
-	return d.eachRecord(e, func(partition uint32, offset uint64, r *storage.Record) error {
+	return d.eachRecord(item, func(partition uint32, offset uint64, r *storage.Record) error {
 		d.printf("%12s offset %d  ", "", r.Offset)
 		if e.Kind == storage.KindBatches {
 			d.printf("partition %d offset %d  ", partition, offset)
@@ -249,17 +244,17 @@ type batchItem struct {
 	first    uint64 // global offset of the first record
 }
 
-// batches returns the batches of an entry with a table, and its gap rows.
+// batches returns the batches of an entry, and its gap rows.
 func batches(item *inspect.EntryItem) iter.Seq[batchItem] {
 	return func(yield func(batchItem) bool) {
 		e := &item.Entry
-		t, err := batch.ParseCleaned(e.Body)
-		if err != nil {
-			return // impossible, since the entry is not damaged
-		}
 		header := (item.Size - int64(len(e.Body))) &^ 7 // without the padding
-		b := batchItem{position: item.Position + header + int64(len(t)), first: e.Offset}
-		for b.Row, b.body = range t.Batches(e.Body) {
+		b := batchItem{position: item.Position + header, first: e.Offset}
+		if e.Kind == storage.KindBatches {
+			t, _ := batch.ParseCleaned(e.Body) // cannot fail, since the entry is not damaged
+			b.position += int64(len(t))
+		}
+		for b.Row, b.body = range e.Batches() {
 			if !yield(b) {
 				return
 			}
@@ -272,14 +267,12 @@ func batches(item *inspect.EntryItem) iter.Seq[batchItem] {
 // eachRecord calls print for the records of a data entry that are in the requested range, with the partition and the
 // offset there. If a batch cannot be decoded, it prints a note and returns no error: --check reports such batches as
 // damage.
-func (d *dumper) eachRecord(e *storage.Entry, print func(partition uint32, offset uint64, r *storage.Record) error) error {
-	first := e.Offset
-	for row, body := range e.Batches() {
-		if row.IsGap() {
-			first += uint64(row.Count)
+func (d *dumper) eachRecord(item *inspect.EntryItem, print func(partition uint32, offset uint64, r *storage.Record) error) error {
+	for b := range batches(item) {
+		if b.IsGap() {
 			continue
 		}
-		one := storage.Entry{Kind: storage.KindData, Offset: first, Span: row.Count, Body: body}
+		one := storage.Entry{Kind: storage.KindData, Offset: b.first, Span: b.Count, Body: b.body}
 		r, err := one.Records()
 		var rec storage.Record
 		for err == nil {
@@ -290,14 +283,13 @@ func (d *dumper) eachRecord(e *storage.Entry, print func(partition uint32, offse
 			if rec.Offset < d.config.from || rec.Offset > d.config.to {
 				continue
 			}
-			if err := print(row.Partition, row.Offset+rec.Offset-first, &rec); err != nil {
+			if err := print(b.Partition, b.Offset+rec.Offset-b.first, &rec); err != nil {
 				return err
 			}
 		}
 		if err != nil && !d.config.json {
 			d.printf("%12s records cannot be read: %v\n", "", err)
 		}
-		first += uint64(row.Count)
 	}
 	return d.err()
 }

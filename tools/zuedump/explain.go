@@ -45,12 +45,7 @@ func (d *dumper) damage(x *inspect.DamageItem) {
 		where = fmt.Sprintf("position %d of %s", x.From, x.Path)
 	}
 	d.printf("DAMAGE: %s%s: %v\n", where, expected(x.Index, x.Offset), x.Err)
-	if d.explained {
-		return
-	}
-	d.explained = true
-	d.where(x.Flaws())
-	d.explanation(d.explainDamage(x))
+	d.explainFirst(x.Flaws, d.explainDamage(x))
 }
 
 func expected(index, offset uint64) string {
@@ -60,7 +55,13 @@ func expected(index, offset uint64) string {
 	return fmt.Sprintf(" (where entry %d, offset %d, should be)", index, offset)
 }
 
-func (d *dumper) explanation(e explanation) {
+// explainFirst prints the flaws and e, unless an earlier place was explained.
+func (d *dumper) explainFirst(flaws func() []inspect.Flaw, e explanation) {
+	if d.explained {
+		return
+	}
+	d.explained = true
+	d.where(flaws())
 	d.printf("  means: %s\n  do:    %s\n", e.meaning, e.advice)
 }
 
@@ -111,11 +112,7 @@ func (d *dumper) explainDamage(x *inspect.DamageItem) explanation {
 // gap prints missing entries.
 func (d *dumper) gap(g *inspect.GapItem) {
 	d.printf("DAMAGE: %s%s: %s\n", g.Path, expected(g.Want.Index+1, g.Want.Offset), g.Corruption().Reason)
-	if d.explained {
-		return
-	}
-	d.explained = true
-	d.explanation(explainGap(g))
+	d.explainFirst(func() []inspect.Flaw { return nil }, explainGap(g))
 }
 
 func explainGap(g *inspect.GapItem) explanation {
@@ -146,12 +143,7 @@ func (d *dumper) space(s *inspect.SpaceItem) {
 	}
 	d.printf("torn write: position %d to %d of %s (where entry %d, offset %d, will be): %s\n", s.From, s.From+s.Used-1, s.Path,
 		s.Next.Index+1, s.Next.Offset, reason)
-	if d.explained {
-		return
-	}
-	d.explained = true
-	d.where(s.Flaws())
-	d.explanation(d.explainSpace(s))
+	d.explainFirst(s.Flaws, d.explainSpace(s))
 }
 
 func (d *dumper) explainSpace(s *inspect.SpaceItem) explanation {

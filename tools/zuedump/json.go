@@ -13,20 +13,10 @@ import (
 // object is a JSON object. README.md documents the names of its fields, which never change.
 type object map[string]any
 
-// write prints o as one line, starting with its type.
+// write prints o, which has at least one field, as one line that starts with its type.
 func (d *dumper) write(kind string, o object) {
-	d.printf("{\"type\":%q", kind)
-	text, err := json.Marshal(o) // sorts the keys
-	if err != nil {
-		// cannot happen: o contains only strings, numbers and objects
-		d.printf(",\"error\":%q}\n", err.Error())
-		return
-	}
-	if len(text) > 2 {
-		d.printf(",%s\n", text[1:])
-	} else {
-		d.printf("}\n")
-	}
+	text, _ := json.Marshal(o) // sorts the keys; cannot fail, because o contains only strings, numbers and objects
+	d.printf("{\"type\":%q,%s\n", kind, text[1:])
 }
 
 // json prints an item as JSON, and the records of an entry if they were requested.
@@ -39,15 +29,13 @@ func (d *dumper) json(item inspect.Item) error {
 			"sealed": item.Sealed, "cleaned": item.Cleaned, "void": item.Void, "beyond": item.Beyond, "error": text(item.Err)})
 	case *inspect.EntryItem:
 		d.write("entry", entryObject(item))
-		if item.Entry.Kind == storage.KindBatches {
-			for b := range batches(item) {
-				if !b.IsGap() {
-					d.write("batch", batchObject(&b))
-				}
+		for b := range batches(item) {
+			if item.Entry.Kind == storage.KindBatches && !b.IsGap() {
+				d.write("batch", batchObject(&b))
 			}
 		}
 		if d.config.records {
-			return d.eachRecord(&item.Entry, func(partition uint32, offset uint64, r *storage.Record) error {
+			return d.eachRecord(item, func(partition uint32, offset uint64, r *storage.Record) error {
 				d.write("record", recordObject(partition, offset, r))
 				return d.err()
 			})

@@ -10,6 +10,7 @@
 package main
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -157,7 +158,7 @@ func dump(ctx context.Context, c config, stdout io.Writer) error {
 	if c.state && !st.IsDir() {
 		return usageError{fmt.Errorf("--state needs a data directory; %s is a file", c.path)}
 	}
-	d := newDumper(ctx, c, stdout, !st.IsDir())
+	d := &dumper{ctx: ctx, config: c, out: bufio.NewWriterSize(stdout, 64<<10), alone: !st.IsDir()}
 	options := inspect.Options{Batches: c.check}
 	if st.IsDir() {
 		err = inspect.Walk(vfs.OS{}, c.path, options, d.visit)
