@@ -294,14 +294,6 @@ func (l *Log) findRows(s *segment, partition uint32, offset uint64, limit int) (
 	return rows, first, err
 }
 
-// allRows returns all rows of the partition index of s.
-func (l *Log) allRows(s *segment) (partitionRows, error) {
-	if live := s.partitions.live.Load(); live != nil {
-		return live.sort(), nil
-	}
-	return l.selectRows(s, (*sortedRows).all)
-}
-
 // selectRows calls query with the sorted rows of s, which gets no more entries. If query fails, the rows are damaged or
 // unreadable; then selectRows builds them again, and repeats the call.
 func (l *Log) selectRows(s *segment, query func(*sortedRows) (partitionRows, error)) (rows partitionRows, err error) {

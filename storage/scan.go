@@ -62,7 +62,7 @@ func (l *Log) acquireNext(after, last uint64) (s *segment, end uint64, err error
 
 func (l *Log) partitionEnds(s *segment, after, last uint64, wanted func(uint32) bool, visit func(uint32, uint64)) (err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	rows, err := l.allRows(s)
+	rows, plain, err := l.contents(s)
 	if err != nil {
 		return err
 	}
@@ -72,10 +72,6 @@ func (l *Log) partitionEnds(s *segment, after, last uint64, wanted func(uint32) 
 	}
 	to, _, err := s.entryAfter(last)
 	if err != nil || from == to {
-		return err
-	}
-	plain, err := s.plainEnd(rows)
-	if err != nil {
 		return err
 	}
 	if plain = min(plain, to); from < plain && wanted(0) {
@@ -207,11 +203,7 @@ func (l *Log) plainStart(start, end uint64, maxBytes int64) (uint64, error) {
 // returns start, or, if one must stay, the last entry's offset.
 func (l *Log) plainStartIn(s *segment, start uint64, one bool, maxBytes int64) (first uint64, left int64, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	rows, err := l.allRows(s)
-	if err != nil {
-		return 0, 0, err
-	}
-	plain, err := s.plainEnd(rows)
+	_, plain, err := l.contents(s)
 	if err != nil {
 		return 0, 0, err
 	}
@@ -256,13 +248,9 @@ func (l *Log) VisitRows(index uint64, visit func(partition uint32, offset uint64
 
 // scanSegment calls scan with the segment that holds the entry with this index.
 func (l *Log) scanSegment(index uint64, scan func(s *segment) error) error {
-	s, _, err := l.acquireNext(max(index, 1)-1, index)
-	switch {
-	case err != nil:
-		return err
-	case s == nil:
-		first, last := l.indexes()
-		return &IndexError{Index: index, First: first, Last: last}
+	s, err := l.segmentHolding(index)
+	if err != nil {
+		return l.entryError(index, nil, err)
 	}
 	defer Lease{s}.Release()
 	if err := scan(s); err != nil {
@@ -275,11 +263,7 @@ func (l *Log) scanSegment(index uint64, scan func(s *segment) error) error {
 func (l *Log) visitRows(s *segment, visit func(partition uint32, offset uint64, bytes int)) (err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	end := s.end.Load() // before the rows, so that there is a row for each batch before end
-	rows, err := l.allRows(s)
-	if err != nil {
-		return err
-	}
-	plain, err := s.plainEnd(rows)
+	rows, plain, err := l.contents(s)
 	if err != nil {
 		return err
 	}
@@ -382,14 +366,19 @@ func (s *segment) entryAfter(index uint64) (int64, layout.EntryHeader, error) {
 	return s.seek(from, func(_ int64, h *layout.EntryHeader) bool { return h.Index > index })
 }
 
-// plainEnd returns the position after the entries of KindData. In a log, entries of KindBatches come after them. rows
-// are all rows of the segment.
-func (s *segment) plainEnd(rows partitionRows) (int64, error) {
-	if len(rows) == 0 {
-		return s.end.Load(), nil
+// contents returns all rows of s, and the position after its entries of KindData. In a log, entries of KindBatches come
+// after them.
+func (l *Log) contents(s *segment) (rows partitionRows, plain int64, err error) {
+	if live := s.partitions.live.Load(); live != nil {
+		rows = live.sort()
+	} else {
+		rows, err = l.selectRows(s, (*sortedRows).all)
 	}
-	end, _, err := s.seek(layout.SegmentHeaderSize, func(_ int64, h *layout.EntryHeader) bool {
+	if err != nil || len(rows) == 0 {
+		return nil, s.end.Load(), err
+	}
+	plain, _, err = s.seek(layout.SegmentHeaderSize, func(_ int64, h *layout.EntryHeader) bool {
 		return h.Kind == layout.KindBatches
 	})
-	return end, err
+	return rows, plain, err
 }
