@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -351,8 +352,7 @@ func (p Pending) Refused() error {
 	if p.group != nil {
 		return nil
 	}
-	_, err := p.Wait()
-	return err
+	return cmp.Or(p.err, errEmpty)
 }
 
 // Done returns a channel that is closed when Wait will not block.
@@ -373,22 +373,17 @@ var closed = func() chan struct{} {
 // Wait waits until the append has succeeded or failed, and returns what [Log.Append] would have returned. It may be
 // called more than once. For the zero Pending it returns an error.
 func (p Pending) Wait() (first uint64, err error) {
-	if p.group != nil {
-		if !p.group.ended() {
-			p.log.help(p.group)
-			<-p.group.done
-		}
-		err = p.group.err
+	if p.group == nil {
+		return 0, cmp.Or(p.err, errEmpty)
 	}
-	switch {
-	case err != nil:
-	case p.err != nil:
-		err = p.err
-	case p.group == nil:
-		err = errors.New("wait for an append: the Pending is empty")
+	if !p.group.ended() {
+		p.log.help(p.group)
+		<-p.group.done
 	}
-	return p.first, err
+	return p.first, p.group.err
 }
+
+var errEmpty = errors.New("wait for an append: the Pending is empty")
 
 // help commits the groups up to g in the caller's goroutine, unless another goroutine is committing.
 func (l *Log) help(g *group) {
@@ -561,7 +556,7 @@ func (l *Log) openGroup(size int64, span uint64) *group {
 		newSize = l.newSize(size)
 		newSeedValue = l.generateSeed()
 		l.tail = tail{place: before.place, kind: before.kind, pos: layout.SegmentHeaderSize, room: layout.Room(newSize), seed: layout.NewSeed(newSeedValue),
-			start: before.place, created: l.opts.Executor.Now().UnixMilli(), unfilled: l.next.ready == nil || !l.next.ready.filled || l.next.ready.size != newSize}
+			start: before.place, created: l.opts.Executor.Now().UnixMilli(), unfilled: l.next.ready == nil || !l.next.ready.filled || l.next.ready.fileSize() != newSize}
 	}
 	g := l.queue.spare
 	l.queue.spare = nil
@@ -578,7 +573,7 @@ func (l *Log) openGroup(size int64, span uint64) *group {
 // disk cannot reject the entry. l.mu is held.
 func (l *Log) rollsEarly(size int64) bool {
 	t := &l.tail
-	if l.next.ready == nil || layout.SizeFor(size) > l.next.ready.size {
+	if l.next.ready == nil || layout.SizeFor(size) > l.next.ready.fileSize() {
 		return false
 	}
 	if l.active == nil || l.active.before != t.start {

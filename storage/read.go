@@ -85,8 +85,12 @@ func (l *Log) ReadInto(offset uint64, dst []byte) (Record, []byte, error) {
 	var rec Record
 	out := dst
 	lease, err := l.readAt(offset, func(s *segment) (err error) {
-		out, err = s.readInto(offset, unzipper{cache: &l.unzip}, &rec, dst)
-		return err
+		defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+		if err := s.read(offset, unzipper{cache: &l.unzip}, &rec); err != nil {
+			return err
+		}
+		out = copyRecord(&rec, dst)
+		return nil
 	})
 	lease.Release()
 	if err != nil {
@@ -95,13 +99,17 @@ func (l *Log) ReadInto(offset uint64, dst []byte) (Record, []byte, error) {
 	return rec, out, nil
 }
 
+// errGone says that a segment was removed or replaced before a read could acquire it.
+var errGone = errors.New("the segment is gone")
+
 // consistent calls read, and repeats the call if TruncateSuffix or Reset changed the log in the meantime: then read may
-// have seen the log partly as it was before and partly as it was after. read returns the segment that it holds, or nil.
+// have seen the log partly as it was before and partly as it was after. It also repeats the call after errGone. read
+// returns the segment that it holds, or nil.
 func (l *Log) consistent(read func() (*segment, error)) (*segment, error) {
 	for {
 		epoch := l.epoch.Load()
 		s, err := read()
-		if l.epoch.Load() == epoch {
+		if l.epoch.Load() == epoch && !errors.Is(err, errGone) {
 			return s, err
 		}
 		Lease{s}.Release()
@@ -145,9 +153,11 @@ func (l *Log) readError(offset uint64, s *segment, err error) error {
 
 // report counts the damage in err, if there is any, and calls the hook for it.
 func (l *Log) report(err error) {
-	var damage *CorruptionError
-	if errors.As(err, &damage) {
-		l.sawCorruption(damage)
+	if damage, ok := errors.AsType[*CorruptionError](err); ok {
+		l.stats.corruptions.Add(1)
+		if hook := l.opts.Events.Corrupted; hook != nil {
+			hook(damage)
+		}
 	}
 }
 
@@ -193,21 +203,6 @@ func (l *Log) copyOf(s *segment) *segment {
 	}
 }
 
-// read finds the record at offset, which the segment holds.
-func (s *segment) read(offset uint64, z unzipper, rec *Record) (err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	return s.find(offset, z, rec)
-}
-
-// readInto is like read, but appends the record's key, value and headers to dst.
-func (s *segment) readInto(offset uint64, z unzipper, rec *Record, dst []byte) (out []byte, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	if err := s.find(offset, z, rec); err != nil {
-		return dst, err
-	}
-	return copyRecord(rec, dst), nil
-}
-
 // copyRecord makes rec's slices point to copies at the end of dst.
 func copyRecord(rec *Record, dst []byte) []byte {
 	n := len(rec.Key) + len(rec.Value)
@@ -231,63 +226,77 @@ func copyRecord(rec *Record, dst []byte) []byte {
 	return dst
 }
 
-// find decodes the record at offset. Only a cleaned segment may lack it.
-func (s *segment) find(offset uint64, z unzipper, rec *Record) error {
-	end := s.end.Load()
-	pos, record, err := s.locate(offset, end)
+// read decodes the record at offset. Only a cleaned segment may lack it.
+func (s *segment) read(offset uint64, z unzipper, rec *Record) (err error) {
+	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+	e, err := s.entryWith(offset, s.end.Load())
 	if err != nil {
 		return err
 	}
-	if s.cleaned && pos == end {
-		return ErrNoRecord
+	err = e.read(offset, z, rec)
+	switch {
+	case err == nil, errors.Is(err, errReserve):
+		return err
+	case s.cleaned && errors.Is(err, errNoRecord):
+		return ErrNoRecord // the checksum of the entry is right
 	}
-	h, body, err := s.entry(pos, end)
-	if err == nil {
-		err = s.reaches(&h, offset)
+	return s.corrupt(e.pos, e.h.Index, offset, err)
+}
+
+// foundEntry is an entry that was found by an offset.
+type foundEntry struct {
+	pos    int64
+	record int // see locate
+	h      layout.EntryHeader
+	body   []byte
+}
+
+// entryWith returns the verified entry that holds the record at offset or, if a cleaned segment lacks it, the next one
+// before position end. The error is ErrNoRecord if there is none.
+func (s *segment) entryWith(offset uint64, end int64) (e foundEntry, err error) {
+	if e.pos, e.record, err = s.locate(offset, end); err != nil {
+		return e, err
+	}
+	if e.h, e.body, err = s.entry(e.pos, end); err == nil {
+		err = s.reaches(&e.h, offset)
 	}
 	if err != nil {
-		return s.corrupt(pos, h.Index, offset, err)
+		return e, s.corrupt(e.pos, e.h.Index, offset, err)
 	}
-	body, first, err := batchWith(&h, body, offset)
-	if s.cleaned && errors.Is(err, errNoRecord) {
-		return ErrNoRecord
-	}
+	return e, nil
+}
+
+// read decodes the record at offset, or returns errNoRecord.
+func (e *foundEntry) read(offset uint64, z unzipper, rec *Record) error {
+	body, first, err := batchWith(&e.h, e.body, offset)
 	if err != nil {
-		return s.corrupt(pos, h.Index, offset, err)
-	}
-	r, err := z.reader(&h, first, body)
-	if errors.Is(err, errReserve) {
 		return err
 	}
-	if err == nil && record > 0 {
-		err = r.Seek(record)
+	r, err := z.reader(&e.h, first, body)
+	if err == nil && e.record > 0 {
+		err = r.Seek(e.record)
 	}
 	for err == nil {
 		at := r.Position()
-		here, ok, e := r.Skip()
+		here, ok, err := r.Skip()
 		switch {
-		case e != nil:
-			err = e
+		case err != nil:
+			return err
 		case !ok || here > offset:
-			err = errNoRecord
+			return errNoRecord
 		case here == offset:
 			if err = r.Seek(at); err == nil {
 				_, err = r.Next(rec)
 			}
-			if err == nil {
-				return nil
-			}
+			return err
 		}
 	}
-	if s.cleaned && errors.Is(err, errNoRecord) {
-		return ErrNoRecord // the checksum of the batch is right
-	}
-	return s.corrupt(pos, h.Index, offset, err)
+	return err
 }
 
 // locate returns the position of the entry that holds the record at offset, and the position in its body at which to
 // start looking for the record; 0 stands for the first record. If this entry is missing in a cleaned segment, locate
-// returns the position of the next one, which is end if there is none.
+// returns the position of the next one, or end and ErrNoRecord if there is none.
 //
 // locate does not verify the lengths that it follows, so the caller must verify the entry, and that it reaches the
 // offset. A wrong length leads to bytes that are no valid entry for this offset.
@@ -346,7 +355,7 @@ func (s *segment) locateNext(offset uint64, p *layout.Point, exact bool, end int
 		}
 		pos += layout.EntrySize(h.BodyLen)
 	}
-	return end, 0, nil
+	return end, 0, ErrNoRecord
 }
 
 // reaches returns ErrBreak unless h has the record at offset or, in a cleaned segment, is the next entry after it.
@@ -483,23 +492,14 @@ func (z unzipper) reader(h *layout.EntryHeader, first uint64, body []byte) (batc
 			return batch.Reader{}, fmt.Errorf("%w: %w", errReserve, err)
 		}
 	}
-	if body, err = z.cache.body(h, first, body); err != nil {
-		return batch.Reader{}, err
-	}
-	return batch.NewReader(body, first)
-}
-
-// body returns the decompressed batch. The caller must not modify it.
-func (z *unzipped) body(h *layout.EntryHeader, first uint64, body []byte) ([]byte, error) {
-	if p := z.last.Load(); p != nil {
+	if p := z.cache.last.Load(); p != nil {
 		if last := p.Value(); last != nil && last.chain == h.Chain && last.sum == h.BodyCRC && last.first == first {
-			return last.body, nil
+			return batch.NewReader(last.body, first)
 		}
 	}
-	out, err := batch.Decompress(nil, body, MaxDecompressedBytes)
-	if err != nil {
-		return nil, err
+	if body, err = batch.Decompress(nil, body, MaxDecompressedBytes); err != nil {
+		return batch.Reader{}, err
 	}
-	z.last.Store(new(weak.Make(&unzippedBody{h.Chain, h.BodyCRC, first, out})))
-	return out, nil
+	z.cache.last.Store(new(weak.Make(&unzippedBody{h.Chain, h.BodyCRC, first, body})))
+	return batch.NewReader(body, first)
 }

@@ -62,7 +62,7 @@ func (l *Log) acquireNext(after, last uint64) (s *segment, end uint64, err error
 
 func (l *Log) partitionEnds(s *segment, after, last uint64, wanted func(uint32) bool, visit func(uint32, uint64)) (err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	rows, err := l.allRows(s)
+	rows, plain, err := l.contents(s)
 	if err != nil {
 		return err
 	}
@@ -72,10 +72,6 @@ func (l *Log) partitionEnds(s *segment, after, last uint64, wanted func(uint32) 
 	}
 	to, _, err := s.entryAfter(last)
 	if err != nil || from == to {
-		return err
-	}
-	plain, err := s.plainEnd(rows)
-	if err != nil {
 		return err
 	}
 	if plain = min(plain, to); from < plain && wanted(0) {
@@ -112,25 +108,17 @@ func (l *Log) partitionEnds(s *segment, after, last uint64, wanted func(uint32) 
 
 // newest returns the last row of each wanted partition among the rows of batches between the positions from and to.
 func (r partitionRows) newest(from, to int64, wanted func(partition uint32) bool) (out []layout.PartitionRow) {
-	known, want := false, false // want is the answer for the partition of the previous row
-	var partition uint32
-	for ; len(r) > 0; r = r[layout.PartitionRowSize:] {
-		row := layout.ParsePartitionRow(r)
+	for i := range r.count() {
+		row := r.row(i)
 		if at := int64(row.Position); at < from || at >= to {
 			continue
 		}
-		same := known && row.Partition == partition
-		if !same {
-			known, partition, want = true, row.Partition, wanted(row.Partition)
+		if n := len(out); n > 0 && out[n-1].Partition == row.Partition {
+			out = out[:n-1]
 		}
-		switch {
-		case want && same:
-			out[len(out)-1] = row
-		case want:
-			out = append(out, row)
-		}
+		out = append(out, row)
 	}
-	return out
+	return slices.DeleteFunc(out, func(row layout.PartitionRow) bool { return !wanted(row.Partition) })
 }
 
 // StartForSize returns the smallest offset from which on the batches of a partition take up at most maxBytes together.
@@ -141,9 +129,9 @@ func (r partitionRows) newest(from, to int64, wanted func(partition uint32) bool
 // Errors: *CorruptionError, *FaultError, ErrClosed.
 func (l *Log) StartForSize(partition uint32, end uint64, maxBytes int64) (start uint64, err error) {
 	start = end
-	for err == nil && start > 0 {
+	for start > 0 {
 		var rows []layout.PartitionRow
-		if rows, err = l.rowsBefore(partition, start); len(rows) == 0 {
+		if rows, err = l.rowsBefore(partition, start); err != nil || len(rows) == 0 {
 			break
 		}
 		for _, r := range slices.Backward(rows) {
@@ -166,39 +154,22 @@ func (l *Log) StartForSize(partition uint32, end uint64, maxBytes int64) (start 
 // rowsBefore returns the rows of a partition in the segment with its last batch that starts before offset end, up to
 // this batch. It returns nothing if there is none.
 func (l *Log) rowsBefore(partition uint32, end uint64) (out []layout.PartitionRow, err error) {
-	search := partitionSearch{gone: true}
-	for search.gone {
-		if l.done.Load() {
-			return nil, ErrClosed
-		}
-		search = partitionSearch{log: l, partition: partition, offset: end - 1, limit: 1}
-		if err := search.run(*l.segments.Load()); err != nil {
-			return nil, err
-		}
-	}
-	s := search.best
-	if s == nil {
-		return nil, nil
-	}
+	s, err := l.consistent(func() (*segment, error) {
+		search := partitionSearch{log: l, partition: partition, offset: end - 1, limit: 1}
+		err := search.run(*l.segments.Load())
+		return search.best, err
+	})
 	defer Lease{s}.Release()
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	for next, more := uint64(0), true; more; {
-		rows, _, err := l.findRows(s, partition, next, maxRead) // possibly only the first ones
-		if err != nil {
-			return nil, err
-		}
-		more = false
-		for ; len(rows) > 0; rows = rows[layout.PartitionRowSize:] {
-			r := layout.ParsePartitionRow(rows)
-			if r.Partition != partition || r.Offset >= end {
-				return out, nil
-			}
-			if r.Offset >= next {
-				out, next, more = append(out, r), r.Offset+1, true
-			}
-		}
+	if err != nil || s == nil {
+		return nil, err
 	}
-	return out, nil
+	err = l.eachRow(s, partition, func(r layout.PartitionRow) bool {
+		if r.Offset < end {
+			out = append(out, r)
+		}
+		return r.Offset < end
+	})
+	return out, err
 }
 
 // plainStart continues StartForSize with the entries of KindData before offset start.
@@ -232,11 +203,7 @@ func (l *Log) plainStart(start, end uint64, maxBytes int64) (uint64, error) {
 // returns start, or, if one must stay, the last entry's offset.
 func (l *Log) plainStartIn(s *segment, start uint64, one bool, maxBytes int64) (first uint64, left int64, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	rows, err := l.allRows(s)
-	if err != nil {
-		return 0, 0, err
-	}
-	plain, err := s.plainEnd(rows)
+	_, plain, err := l.contents(s)
 	if err != nil {
 		return 0, 0, err
 	}
@@ -266,10 +233,7 @@ func (l *Log) plainStartIn(s *segment, start uint64, one bool, maxBytes int64) (
 	case one:
 		start = newest
 	}
-	if left = maxBytes - (to - layout.SegmentHeaderSize); left < 0 {
-		left = -1
-	}
-	return start, left, nil
+	return start, max(maxBytes-(to-layout.SegmentHeaderSize), -1), nil
 }
 
 // VisitRows calls visit for each batch in the segment that holds the entry with this index, with the offset of its
@@ -284,13 +248,9 @@ func (l *Log) VisitRows(index uint64, visit func(partition uint32, offset uint64
 
 // scanSegment calls scan with the segment that holds the entry with this index.
 func (l *Log) scanSegment(index uint64, scan func(s *segment) error) error {
-	s, _, err := l.acquireNext(max(index, 1)-1, index)
-	switch {
-	case err != nil:
-		return err
-	case s == nil:
-		first, last := l.indexes()
-		return &IndexError{Index: index, First: first, Last: last}
+	s, err := l.segmentHolding(index)
+	if err != nil {
+		return l.entryError(index, nil, err)
 	}
 	defer Lease{s}.Release()
 	if err := scan(s); err != nil {
@@ -303,11 +263,7 @@ func (l *Log) scanSegment(index uint64, scan func(s *segment) error) error {
 func (l *Log) visitRows(s *segment, visit func(partition uint32, offset uint64, bytes int)) (err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	end := s.end.Load() // before the rows, so that there is a row for each batch before end
-	rows, err := l.allRows(s)
-	if err != nil {
-		return err
-	}
-	plain, err := s.plainEnd(rows)
+	rows, plain, err := l.contents(s)
 	if err != nil {
 		return err
 	}
@@ -346,21 +302,7 @@ func (l *Log) visitRows(s *segment, visit func(partition uint32, offset uint64, 
 //
 // Errors: *IndexError if the log has no such segment; *CorruptionError for the first damage; *FaultError; ErrClosed.
 func (l *Log) ReadBatches(index uint64, visit func(index uint64, r batch.Row, body []byte) error) error {
-	return l.scanSegment(index, func(s *segment) error { return l.readBatches(s, visit) })
-}
-
-func (l *Log) readBatches(s *segment, visit func(index uint64, r batch.Row, body []byte) error) error {
-	w := s.walk(s.end.Load())
-	if f := l.openAgain(s); f != nil {
-		w.Source.Reset(f)
-		defer f.Close()
-	}
-	for pos := int64(layout.SegmentHeaderSize); pos < w.Limit; {
-		w.Known = false // entries may be missing
-		h, body, err := w.EntryAt(pos)
-		if err != nil {
-			return s.corrupt(pos, w.At.Index+1, w.At.Offset, err)
-		}
+	entry := func(h layout.EntryHeader, body []byte) error {
 		e := asEntry(&h, body)
 		for r, b := range e.Batches() {
 			if r.IsGap() {
@@ -370,10 +312,31 @@ func (l *Log) readBatches(s *segment, visit func(index uint64, r batch.Row, body
 				return err
 			}
 		}
+		return nil
+	}
+	return l.scanSegment(index, func(s *segment) error {
+		_, err := l.readAll(s, new(layout.Source), entry)
+		return err
+	})
+}
+
+// readAll calls visit for each entry of s, in order, until there is damage or visit fails. It returns the place after the
+// last entry. The caller holds a reference to s.
+func (l *Log) readAll(s *segment, source *layout.Source, visit func(h layout.EntryHeader, body []byte) error) (Place, error) {
+	w, done := l.walkFile(s, s.end.Load(), source)
+	defer done()
+	for pos := int64(layout.SegmentHeaderSize); pos < w.Limit; {
+		h, body, err := w.EntryAt(pos)
+		if err != nil {
+			return w.At, s.corrupt(pos, w.At.Index+1, w.At.Offset, err)
+		}
+		if err := visit(h, body); err != nil {
+			return w.At, err
+		}
 		w.At = h.After()
 		pos += layout.EntrySize(h.BodyLen)
 	}
-	return nil
+	return w.At, nil
 }
 
 // seek returns the position and the header of the first entry from pos on for which found returns true. If there is
@@ -383,7 +346,7 @@ func (s *segment) seek(pos int64, found func(pos int64, h *layout.EntryHeader) b
 	for pos < end {
 		h, err := layout.ParseEntryHeader(s.b[pos:end], s.seed)
 		if err != nil {
-			return 0, h, s.corrupt(pos, 0, 0, err)
+			return 0, h, s.corrupt(pos, 0, s.before.Offset, err)
 		}
 		if found(pos, &h) {
 			return pos, h, nil
@@ -403,14 +366,19 @@ func (s *segment) entryAfter(index uint64) (int64, layout.EntryHeader, error) {
 	return s.seek(from, func(_ int64, h *layout.EntryHeader) bool { return h.Index > index })
 }
 
-// plainEnd returns the position after the entries of KindData. In a log, entries of KindBatches come after them. rows
-// are all rows of the segment.
-func (s *segment) plainEnd(rows partitionRows) (int64, error) {
-	if len(rows) == 0 {
-		return s.end.Load(), nil
+// contents returns all rows of s, and the position after its entries of KindData. In a log, entries of KindBatches come
+// after them.
+func (l *Log) contents(s *segment) (rows partitionRows, plain int64, err error) {
+	if live := s.partitions.live.Load(); live != nil {
+		rows = live.sort()
+	} else {
+		rows, err = l.selectRows(s, (*sortedRows).all)
 	}
-	end, _, err := s.seek(layout.SegmentHeaderSize, func(_ int64, h *layout.EntryHeader) bool {
+	if err != nil || len(rows) == 0 {
+		return nil, s.end.Load(), err
+	}
+	plain, _, err = s.seek(layout.SegmentHeaderSize, func(_ int64, h *layout.EntryHeader) bool {
 		return h.Kind == layout.KindBatches
 	})
-	return end, err
+	return rows, plain, err
 }
