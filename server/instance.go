@@ -235,8 +235,6 @@ func (in *instance) unprotected() bool {
 // watch reloads the keyring and the users, and notes when the catalog has forgotten producers, until the server stops.
 func (in *instance) watch() {
 	m, limits := in.member, in.broker.Limits
-	ticks := time.NewTicker(reloadInterval)
-	defer ticks.Stop()
 	for warned := false; ; {
 		_, _ = in.users.Table(limits.Stopping, 5*reloadInterval) // requests get the error
 		if m.keys.Reload(m.logger) {
@@ -247,9 +245,7 @@ func (in *instance) watch() {
 			m.logger.Warn(unprotectedWarning)
 		}
 		limits.Reached.Producers.RaiseTo(in.node.Catalog().EvictedProducers())
-		select {
-		case <-ticks.C:
-		case <-limits.Stopping.Done():
+		if limit.Sleep(limits.Stopping, reloadInterval) != nil {
 			return
 		}
 	}

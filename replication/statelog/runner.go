@@ -43,11 +43,9 @@ func StartRunner[M Machine](ctx context.Context, node *replication.Node, topic s
 func (r *Runner[M]) Wait() { r.node.tasks.Wait() }
 
 func (r *Runner[M]) tick() {
-	ticks := time.NewTicker(TickInterval)
-	defer ticks.Stop()
 	for {
 		select {
-		case <-ticks.C:
+		case <-time.After(TickInterval):
 			_ = r.admit(M.Tick) // the next tick tries again
 		case <-r.node.ctx.Done():
 			return

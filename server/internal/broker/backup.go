@@ -80,13 +80,11 @@ func (b *Backup) EndOffset() uint64 { return b.snap.EndOffset() }
 // watch returns when the backup has ended, and ends it if necessary.
 func (b *Backup) watch() {
 	idle := b.broker.Limits.Timeouts.BackupIdle
-	ticks := time.NewTicker(min(time.Second, idle/4))
-	defer ticks.Stop()
 	for {
 		select {
 		case <-b.ended:
 			return
-		case now := <-ticks.C:
+		case now := <-time.After(min(time.Second, idle/4)):
 			if b.broker.DiskTight() {
 				b.end("the disk of this node is almost full, and the backup kept the space of removed records: back up another node, or free some space")
 			} else if now.Sub(time.Unix(0, b.used.Load())) > idle {

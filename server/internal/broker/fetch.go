@@ -214,10 +214,8 @@ func (f *Fetch) await() error {
 // awaitRecords waits until a partition has records that the fetch has not read. gather makes it wait gatherTime at least.
 func (f *Fetch) awaitRecords(ctx context.Context, gather bool) error {
 	if gather {
-		select {
-		case <-time.After(gatherTime):
-		case <-ctx.Done():
-			return ctx.Err()
+		if err := limit.Sleep(ctx, gatherTime); err != nil {
+			return err
 		}
 	}
 	if f.Partitions[0].Ref.wholeLog() {

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -39,35 +40,20 @@ func (c *Caller) retry(err error) bool {
 		return false
 	}
 	c.repaired = true
-	timeout := time.NewTimer(repairTimeout)
-	defer timeout.Stop()
-	poll := time.NewTicker(repairPoll)
-	defer poll.Stop()
-	for c.broker.Node.Damage() > 0 {
-		select {
-		case <-poll.C:
-		case <-timeout.C:
-			return true // the remaining damage may be elsewhere
-		case <-c.broker.Limits.Stopping.Done():
+	deadline := time.Now().Add(repairTimeout)
+	for c.broker.Node.Damage() > 0 && time.Now().Before(deadline) {
+		if limit.Sleep(c.broker.Limits.Stopping, repairPoll) != nil {
 			return false
 		}
 	}
-	return true
+	return true // any remaining damage may be elsewhere
 }
 
 // scrubRegularly reads the whole log every ScrubInterval until the server stops, to find damage while other nodes still have
 // copies.
 func (b *Broker) scrubRegularly() {
-	pause := time.NewTimer(min(firstScrub, b.ScrubInterval))
-	defer pause.Stop()
-	for {
-		select {
-		case <-pause.C:
-		case <-b.Limits.Stopping.Done():
-			return
-		}
+	for pause := min(firstScrub, b.ScrubInterval); limit.Sleep(b.Limits.Stopping, pause) == nil; pause = b.ScrubInterval {
 		b.Scrub()
-		pause.Reset(b.ScrubInterval)
 	}
 }
 
@@ -75,14 +61,7 @@ func (b *Broker) scrubRegularly() {
 func (b *Broker) Scrub() {
 	began, damaged := time.Now(), int64(0)
 	report, err := b.Log.VerifyPaced(b.Limits.Stopping, func(n int64) error {
-		pause := time.NewTimer(time.Duration(float64(n) / float64(b.ScrubRate) * float64(time.Second)))
-		defer pause.Stop()
-		select {
-		case <-pause.C:
-			return nil
-		case <-b.Limits.Stopping.Done():
-			return b.Limits.Stopping.Err()
-		}
+		return limit.Sleep(b.Limits.Stopping, time.Duration(float64(n)/float64(b.ScrubRate)*float64(time.Second)))
 	}, func(e *storage.CorruptionError) {
 		b.Logger.Error("scrub found damage", "err", e)
 		if b.foundDamage(e) {

@@ -76,15 +76,13 @@ const changePoll = 20 * time.Millisecond
 
 // whenStable repeats a change as long as another one is in progress, until ctx ends.
 func whenStable(ctx context.Context, change func() error) error {
-	poll := time.NewTicker(changePoll)
-	defer poll.Stop()
 	for {
 		err := change()
 		if !errors.Is(err, core.ErrChanging) {
 			return err
 		}
 		select {
-		case <-poll.C:
+		case <-time.After(changePoll):
 		case <-ctx.Done():
 			return err
 		}
@@ -177,8 +175,7 @@ func (c *Cluster) Resign(ctx context.Context) {
 		c.o.Logger.Warn("leadership not transferred", "node", c.o.Self, "to", to, "err", err)
 		return
 	}
-	poll := time.NewTicker(max(conf.ElectionTimeout/(5*ElectionTicks), time.Millisecond))
-	defer poll.Stop()
+	poll := max(conf.ElectionTimeout/(5*ElectionTicks), time.Millisecond)
 	for {
 		st, err := c.node.Status(ctx)
 		switch {
@@ -190,7 +187,7 @@ func (c *Cluster) Resign(ctx context.Context) {
 			return
 		}
 		select {
-		case <-poll.C:
+		case <-time.After(poll):
 		case <-ctx.Done(): // Status returns the error
 		}
 	}

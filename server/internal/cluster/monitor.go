@@ -10,13 +10,11 @@ import (
 // monitor reads the status of the node four times per election timeout, and logs what operators should know, until the node or
 // the cluster stops.
 func (c *Cluster) monitor() {
-	ticks := time.NewTicker(max(c.o.Conf.ElectionTimeout/4, 10*time.Millisecond))
-	defer ticks.Stop()
 	var inSync map[core.PeerID]bool
 	var missing []core.NodeID
 	for {
 		select {
-		case <-ticks.C:
+		case <-time.After(max(c.o.Conf.ElectionTimeout/4, 10*time.Millisecond)):
 		case <-c.ctx.Done():
 			return
 		}

@@ -185,9 +185,6 @@ func (g *guests) checkPassword(ctx context.Context, conn net.Conn, name string, 
 	}
 	g.failedLogins.Add(1)
 	time.AfterFunc(g.timeouts.LoginDelay, pass)
-	select {
-	case <-time.After(g.timeouts.LoginDelay):
-	case <-ctx.Done():
-	}
+	_ = limit.Sleep(ctx, g.timeouts.LoginDelay) // the login has failed in any case
 	return ErrLogin
 }

@@ -113,16 +113,9 @@ func (c *Coordinator) Memory() (members, offsets int64) {
 // maintain loads the machine when the node has become the leader, and expires offsets. Lag and expiry must not wait for the
 // request of a client: all members may be dead.
 func (c *Coordinator) maintain() {
-	ticks := time.NewTicker(loadInterval)
-	defer ticks.Stop()
 	var last *groups.Machine // only its address is used
 	var searched time.Time
-	for {
-		select {
-		case <-ticks.C:
-		case <-c.broker.Limits.Stopping.Done():
-			return
-		}
+	for limit.Sleep(c.broker.Limits.Stopping, loadInterval) == nil {
 		// A new machine waits one interval, in which members that its predecessor could not save come back.
 		if m := c.readClock(); m != last {
 			last, searched = m, time.Now()

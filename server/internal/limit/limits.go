@@ -150,3 +150,13 @@ func (w *Window) GiveBack(held int64) {
 
 // Taken returns the bytes of the appends in flight.
 func (w *Window) Taken() int64 { return w.taken.Load() }
+
+// Sleep waits for d, and returns nil. If ctx ends first, it returns its error.
+func Sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
