@@ -83,46 +83,46 @@ func (c *Caller) changeCluster(do func(context.Context) error) error {
 	return c.broker.Cluster.Change(c.broker.Limits.Stopping, do)
 }
 
-// Transfer makes another node the leader, and returns its number. If to is 0, the leader chooses. Like all changes of the
+// Transfer makes another node the leader, and returns its number. If m.Node is 0, the leader chooses. Like all changes of the
 // cluster, it is for administrators, and this node must lead.
-func (c *Caller) Transfer(to uint16) (uint16, error) {
+func (c *Caller) Transfer(m wire.TransferRequest) (wire.TransferResponse, error) {
 	var next core.NodeID
 	err := c.changeCluster(func(ctx context.Context) (err error) {
-		next, err = c.broker.Cluster.Transfer(ctx, core.NodeID(to))
+		next, err = c.broker.Cluster.Transfer(ctx, core.NodeID(m.Node))
 		return err
 	})
-	return uint16(next), err
+	return wire.TransferResponse{Node: uint16(next)}, err
 }
 
 // RemoveNodes removes nodes from the cluster.
-func (c *Caller) RemoveNodes(nodes []uint16) error {
-	ids := make([]core.NodeID, len(nodes))
-	for i, n := range nodes {
+func (c *Caller) RemoveNodes(m wire.RemoveRequest) (wire.RemoveResponse, error) {
+	ids := make([]core.NodeID, len(m.Nodes))
+	for i, n := range m.Nodes {
 		ids[i] = core.NodeID(n)
 	}
-	return c.changeCluster(func(ctx context.Context) error { return c.broker.Cluster.Remove(ctx, ids) })
+	return wire.RemoveResponse{}, c.changeCluster(func(ctx context.Context) error { return c.broker.Cluster.Remove(ctx, ids) })
 }
 
-// AddNode lets a new node join, or changes the address of a node. reached is the address at which the client reached this server.
-func (c *Caller) AddNode(id uint16, address, reached string) error {
-	return c.changeCluster(func(ctx context.Context) error {
-		return c.broker.Cluster.Add(ctx, core.Node{ID: core.NodeID(id), Address: address}, reached)
+// AddNode lets a new node join, or changes the address of a node.
+func (c *Caller) AddNode(m wire.AddNodeRequest) (wire.AddNodeResponse, error) {
+	return wire.AddNodeResponse{}, c.changeCluster(func(ctx context.Context) error {
+		return c.broker.Cluster.Add(ctx, core.Node{ID: core.NodeID(m.Node), Address: m.Address}, m.Leader)
 	})
 }
 
 // RaiseLevel raises the cluster's format level.
-func (c *Caller) RaiseLevel(level uint8) error {
-	return c.changeCluster(func(ctx context.Context) error { return c.broker.Node.RaiseLevel(ctx, catalog.Level(level)) })
+func (c *Caller) RaiseLevel(m wire.RaiseLevelRequest) (wire.RaiseLevelResponse, error) {
+	return wire.RaiseLevelResponse{}, c.changeCluster(func(ctx context.Context) error { return c.broker.Node.RaiseLevel(ctx, catalog.Level(m.Level)) })
 }
 
 // Chain describes the entry with the record at a global offset, in the log of this node. It is for administrators.
-func (c *Caller) Chain(offset uint64) (wire.ChainResponse, error) {
+func (c *Caller) Chain(m wire.ChainRequest) (wire.ChainResponse, error) {
 	if err := c.CheckAdministrator(); err != nil {
 		return wire.ChainResponse{}, err
 	}
-	chain, err := c.broker.chain(offset)
+	chain, err := c.broker.chain(m.Offset)
 	if c.retry(err) {
-		chain, err = c.broker.chain(offset)
+		chain, err = c.broker.chain(m.Offset)
 	}
 	return chain, c.broker.Fault(err)
 }

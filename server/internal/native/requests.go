@@ -33,29 +33,29 @@ const (
 // requests has an entry for each type of request.
 var requests = [256]request{
 	wire.TypeAppendRequest:          {atOnce, (*session).takeRecord},
-	wire.TypePartitionAppendRequest: {atOnce, onLog(wire.Parse[wire.PartitionAppendRequest], (*session).takePartitionRecord)},
-	wire.TypeBatchAppendRequest:     {atOnce, onLog(wire.Parse[wire.BatchAppendRequest], (*session).takeBatches)},
-	wire.TypeProducerRequest:        {onLeader, onLog(wire.Parse[wire.ProducerRequest], reply(newProducer))},
-	wire.TypeReadRequest:            {onMember, parsed(wire.Parse[wire.ReadRequest], (*session).read)},
-	wire.TypePartitionReadRequest:   {onMember, onLog(wire.Parse[wire.PartitionReadRequest], (*session).readPartition)},
-	wire.TypeFetchRequest:           {onMember, onLog(wire.Parse[wire.FetchRequest], (*session).fetch)},
-	wire.TypeOffsetForTimeRequest:   {onMember, onLog(wire.Parse[wire.OffsetForTimeRequest], reply(offsetForTime))},
-	wire.TypeBarrierRequest:         {onAnyNode, onLog(wire.Parse[wire.BarrierRequest], reply(barrier))},
-	wire.TypeTopicsRequest:          {onMember, onLog(wire.Parse[wire.TopicsRequest], reply(topics))},
-	wire.TypeTopicChangeRequest:     {onLeader, onLog(wire.Parse[wire.TopicChangeRequest], reply(changeTopics))},
-	wire.TypeTrimRequest:            {onLeader, onLog(wire.Parse[wire.TrimRequest], reply(trim))},
-	wire.TypeHelloRequest:           {beforeLogin, parsed(wire.Parse[wire.HelloRequest], (*session).hello)},
-	wire.TypeLoginRequest:           {beforeLogin, parsed(wire.Parse[wire.LoginRequest], (*session).login)},
-	wire.TypeUsersRequest:           {onMember, parsed(wire.Parse[wire.UsersRequest], reply(listUsers))},
-	wire.TypeUserChangeRequest:      {onMember, parsed(wire.Parse[wire.UserChangeRequest], reply(changeUser))},
-	wire.TypeStatusRequest:          {onAnyNode, onLog(wire.Parse[wire.StatusRequest], reply(status))},
-	wire.TypeChainRequest:           {onAnyNode, onLog(wire.Parse[wire.ChainRequest], reply(chain))},
-	wire.TypeTransferRequest:        {onAnyNode, onLog(wire.Parse[wire.TransferRequest], reply(transfer))},
-	wire.TypeRemoveRequest:          {onAnyNode, onLog(wire.Parse[wire.RemoveRequest], reply(removeNodes))},
-	wire.TypeAddNodeRequest:         {onAnyNode, onLog(wire.Parse[wire.AddNodeRequest], reply(addNode))},
-	wire.TypeRaiseLevelRequest:      {onAnyNode, onLog(wire.Parse[wire.RaiseLevelRequest], reply(raiseLevel))},
-	wire.TypeSnapshotRequest:        {onAnyNode, onLog(wire.Parse[wire.SnapshotRequest], (*session).snapshot)},
-	wire.TypeSnapshotReadRequest:    {onAnyNode, onLog(wire.Parse[wire.SnapshotReadRequest], (*session).readSnapshot)},
+	wire.TypePartitionAppendRequest: {atOnce, onLog((*session).takePartitionRecord)},
+	wire.TypeBatchAppendRequest:     {atOnce, onLog((*session).takeBatches)},
+	wire.TypeProducerRequest:        {onLeader, onLog(reply(newProducer))},
+	wire.TypeReadRequest:            {onMember, parsed((*session).read)},
+	wire.TypePartitionReadRequest:   {onMember, onLog((*session).readPartition)},
+	wire.TypeFetchRequest:           {onMember, onLog((*session).fetch)},
+	wire.TypeOffsetForTimeRequest:   {onMember, onLog(reply(offsetForTime))},
+	wire.TypeBarrierRequest:         {onAnyNode, onLog(reply(barrier))},
+	wire.TypeTopicsRequest:          {onMember, onLog(reply(topics))},
+	wire.TypeTopicChangeRequest:     {onLeader, onLog(reply(changeTopics))},
+	wire.TypeTrimRequest:            {onLeader, onLog(reply(trim))},
+	wire.TypeHelloRequest:           {beforeLogin, parsed((*session).hello)},
+	wire.TypeLoginRequest:           {beforeLogin, parsed((*session).login)},
+	wire.TypeUsersRequest:           {onMember, parsed(reply(listUsers))},
+	wire.TypeUserChangeRequest:      {onMember, parsed(reply(changeUser))},
+	wire.TypeStatusRequest:          {onAnyNode, onLog(reply(status))},
+	wire.TypeChainRequest:           {onAnyNode, onLog(reply((*broker.Caller).Chain))},
+	wire.TypeTransferRequest:        {onAnyNode, onLog(reply((*broker.Caller).Transfer))},
+	wire.TypeRemoveRequest:          {onAnyNode, onLog(reply((*broker.Caller).RemoveNodes))},
+	wire.TypeAddNodeRequest:         {onAnyNode, onLog(reply((*broker.Caller).AddNode))},
+	wire.TypeRaiseLevelRequest:      {onAnyNode, onLog(reply((*broker.Caller).RaiseLevel))},
+	wire.TypeSnapshotRequest:        {onAnyNode, onLog((*session).snapshot)},
+	wire.TypeSnapshotReadRequest:    {onAnyNode, onLog((*session).readSnapshot)},
 	wire.TypePeerHello:              {beforeLogin, (*session).refusePeer},
 }
 
@@ -64,9 +64,9 @@ var requests = [256]request{
 type handler func(s *session, payload []byte) error
 
 // parsed returns a handler that parses the request and passes it to answer.
-func parsed[M any](parse func([]byte) (M, error), answer func(*session, M) error) handler {
+func parsed[M any](answer func(*session, M) error) handler {
 	return func(s *session, payload []byte) error {
-		m, err := parse(payload)
+		m, err := wire.Parse[M](payload)
 		if err != nil {
 			return err
 		}
@@ -75,8 +75,8 @@ func parsed[M any](parse func([]byte) (M, error), answer func(*session, M) error
 }
 
 // onLog is like parsed, for requests that start with the id of a log. The only log is 0.
-func onLog[M any](parse func([]byte) (M, error), answer func(*session, M) error) handler {
-	handle := parsed(parse, answer)
+func onLog[M any](answer func(*session, M) error) handler {
+	handle := parsed(answer)
 	return func(s *session, payload []byte) error {
 		if len(payload) < 4 || binary.LittleEndian.Uint32(payload) == 0 {
 			return handle(s, payload)
@@ -138,25 +138,4 @@ func status(c *broker.Caller, _ wire.StatusRequest) (wire.StatusResponse, error)
 	defer leave()
 	st, err := c.Status()
 	return st.Response(), err
-}
-
-func chain(c *broker.Caller, m wire.ChainRequest) (wire.ChainResponse, error) {
-	return c.Chain(m.Offset)
-}
-
-func transfer(c *broker.Caller, m wire.TransferRequest) (wire.TransferResponse, error) {
-	to, err := c.Transfer(m.Node)
-	return wire.TransferResponse{Node: to}, err
-}
-
-func removeNodes(c *broker.Caller, m wire.RemoveRequest) (wire.RemoveResponse, error) {
-	return wire.RemoveResponse{}, c.RemoveNodes(m.Nodes)
-}
-
-func addNode(c *broker.Caller, m wire.AddNodeRequest) (wire.AddNodeResponse, error) {
-	return wire.AddNodeResponse{}, c.AddNode(m.Node, m.Address, m.Leader)
-}
-
-func raiseLevel(c *broker.Caller, m wire.RaiseLevelRequest) (wire.RaiseLevelResponse, error) {
-	return wire.RaiseLevelResponse{}, c.RaiseLevel(m.Level)
 }
