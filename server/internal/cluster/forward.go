@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -48,7 +47,7 @@ type forwardID struct {
 // Forward sends a request to the leader, and returns its answer: see [Options.Answer]. The error is a fault. After one of kind
 // QuorumFailed, the leader may have got the request.
 func (c *Cluster) Forward(ctx context.Context, leader core.NodeID, request []byte) ([]byte, error) {
-	if !slices.ContainsFunc(c.links(), func(l peerLink) bool { return l.node == leader && l.up }) {
+	if !c.links()[leader].up {
 		return nil, c.NotLeader(leader)
 	}
 	id := forwardID{uint16(leader), rand.Uint64()}

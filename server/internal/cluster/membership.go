@@ -37,8 +37,11 @@ func (c *Cluster) Change(ctx context.Context, do func(context.Context) error) er
 
 // Transfer makes another node the leader, and returns its number. If to is 0, the node chooses.
 func (c *Cluster) Transfer(ctx context.Context, to core.NodeID) (core.NodeID, error) {
-	if err := c.reachable(to); err != nil {
-		return 0, err
+	if to != 0 && to != c.o.Self && !c.knows(to) {
+		return 0, fmt.Errorf("node %d is not in the cluster", to)
+	}
+	if l := c.links()[to]; l.trouble != "" {
+		return 0, fmt.Errorf("node %d cannot become the leader: there is no connection to it: %s", to, l.trouble)
 	}
 	return c.node.Transfer(ctx, to)
 }
@@ -87,22 +90,6 @@ func whenStable(ctx context.Context, change func() error) error {
 			return err
 		}
 	}
-}
-
-// reachable returns an error if a node is known to be unable to become the leader.
-func (c *Cluster) reachable(id core.NodeID) error {
-	if id == 0 || id == c.o.Self {
-		return nil
-	}
-	if !c.knows(id) {
-		return fmt.Errorf("node %d is not in the cluster", id)
-	}
-	for _, l := range c.links() {
-		if l.node == id && !l.up && l.trouble != "" {
-			return fmt.Errorf("node %d cannot become the leader: there is no connection to it: %s", id, l.trouble)
-		}
-	}
-	return nil
 }
 
 // checkNew checks the address of a new node. It returns the address at which that node reaches this
@@ -196,14 +183,11 @@ func (c *Cluster) Resign(ctx context.Context) {
 // successor returns the next leader: among the connected voters in sync, the one with the smallest lag; 0 if there is
 // none. The node could choose one itself, but it does not know which nodes are connected.
 func (c *Cluster) successor(st *core.Status) (best core.NodeID) {
-	up := map[core.NodeID]bool{}
-	for _, link := range c.links() {
-		up[link.node] = link.up
-	}
+	links := c.links()
 	var least uint64
 	for i := range st.Replicas {
 		r := &st.Replicas[i]
-		if up[r.Peer.Node()] && r.InSync && slices.Contains(st.Voters, r.Peer) && (best == 0 || r.Lag < least) {
+		if links[r.Peer.Node()].up && r.InSync && slices.Contains(st.Voters, r.Peer) && (best == 0 || r.Lag < least) {
 			best, least = r.Peer.Node(), r.Lag
 		}
 	}

@@ -12,8 +12,7 @@ import (
 
 // peerLink is the state of the link to another node.
 type peerLink struct {
-	node core.NodeID
-	up   bool // connected for both priorities
+	up bool // connected for both priorities
 	// since is when the link was first found down, and trouble the last error of its connections, if any.
 	since   time.Time
 	trouble string
@@ -98,11 +97,12 @@ func (c *Cluster) send(m *core.Message, done func()) bool {
 }
 
 // links returns the state of the link to each other node. A link is up if it is connected for both priorities.
-func (c *Cluster) links() (links []peerLink) {
+func (c *Cluster) links() map[core.NodeID]peerLink {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	links := map[core.NodeID]peerLink{}
 	for _, l := range c.peers.Links() {
-		to := peerLink{node: core.NodeID(l.Node), up: l.Urgent.Connected && l.Bulk.Connected}
+		to := peerLink{up: l.Urgent.Connected && l.Bulk.Connected}
 		if to.up {
 			delete(c.since, l.Node)
 		} else {
@@ -116,7 +116,7 @@ func (c *Cluster) links() (links []peerLink) {
 				}
 			}
 		}
-		links = append(links, to)
+		links[core.NodeID(l.Node)] = to
 	}
 	return links
 }

@@ -50,7 +50,10 @@ func (c *Cluster) Describe(st *wire.Status, sync storage.SyncPolicy) {
 	}
 	c.fillReplicas(out, &s)
 	links := c.links()
-	c.fillNodes(out, links)
+	for _, n := range c.list() {
+		l := links[n.ID]
+		out.Nodes = append(out.Nodes, wire.NodeStatus{Node: uint16(n.ID), Address: n.Address, Connected: l.up || n.ID == c.o.Self, Trouble: l.trouble})
+	}
 	if waited := time.Duration(s.Writing) * c.Tick(); waited > statusTimeout {
 		st.Warnings = append(st.Warnings, fmt.Sprintf("the server has waited %v for a write: check its disk", waited.Round(time.Second)))
 	}
@@ -97,21 +100,8 @@ func (c *Cluster) fillReplicas(out *wire.ClusterStatus, s *core.Status) {
 	}
 }
 
-func (c *Cluster) fillNodes(out *wire.ClusterStatus, links []peerLink) {
-	for _, n := range c.list() {
-		to := wire.NodeStatus{Node: uint16(n.ID), Address: n.Address, Connected: n.ID == c.o.Self}
-		for i := range links {
-			if l := &links[i]; l.node == n.ID {
-				to.Connected = l.up
-				to.Trouble = l.trouble
-			}
-		}
-		out.Nodes = append(out.Nodes, to)
-	}
-}
-
 // warnings returns the problems that need the attention of an operator.
-func (c *Cluster) warnings(st *wire.Status, s *core.Status, links []peerLink, sync storage.SyncPolicy) (w []string) {
+func (c *Cluster) warnings(st *wire.Status, s *core.Status, links map[core.NodeID]peerLink, sync storage.SyncPolicy) (w []string) {
 	warn := func(is bool, format string, args ...any) {
 		if is {
 			w = append(w, fmt.Sprintf(format, args...))
@@ -122,7 +112,7 @@ func (c *Cluster) warnings(st *wire.Status, s *core.Status, links []peerLink, sy
 		"the cluster has not started yet: its first start needs all nodes of cluster.conf; start %s", c.nodeList(s.Missing))
 	warn(s.Role == core.RoleWaiting && len(s.Missing) == 0,
 		"this node waits until it is added to a cluster: zue-client cluster add <host> <port> %d <address of this node>", c.o.Self)
-	warn(s.Role == core.RoleJoining && !slices.ContainsFunc(s.Learners, func(p core.PeerID) bool { return p == s.Self }),
+	warn(s.Role == core.RoleJoining && !slices.Contains(s.Learners, s.Self),
 		"this node is joining, and has not heard from a leader that accepts it: if this lasts, add it again (zue-client cluster add)")
 	warn(s.Role == core.RoleJoining, "this node does not vote yet, and does not count for the quorum: it becomes a voter when it has caught up, "+
 		"and together with another new node if the number of voters would be even")
@@ -135,16 +125,13 @@ func (c *Cluster) warnings(st *wire.Status, s *core.Status, links []peerLink, sy
 		warn(s.Role == core.RoleLeader && !slices.Contains(members, uint16(n.ID)),
 			"%s was added, but has not joined: start it there with zue-server --join %d <port> <data_dir>", c.nodeList([]core.NodeID{n.ID}), n.ID)
 	}
-	for i := range links {
-		l := &links[i]
-		if l.up || !c.knows(l.node) {
-			continue
-		}
+	for _, n := range c.list() {
+		l, linked := links[n.ID]
 		trouble := ""
 		if l.trouble != "" {
 			trouble = ": " + l.trouble
 		}
-		warn(true, "no connection to %s since %s%s", c.nodeList([]core.NodeID{l.node}), l.since.UTC().Format(time.RFC3339), trouble)
+		warn(linked && !l.up, "no connection to %s since %s%s", c.nodeList([]core.NodeID{n.ID}), l.since.UTC().Format(time.RFC3339), trouble)
 	}
 	warn(s.Damage > 0, "the log is damaged in %d places: the node is repairing it with copies from other nodes", s.Damage)
 	warn(s.FailedRepairs > 0, "this node could not repair damage in its log (failed attempts since its start: %d): start all nodes, "+
@@ -155,18 +142,14 @@ func (c *Cluster) warnings(st *wire.Status, s *core.Status, links []peerLink, sy
 
 // meaning explains what an acknowledgement guarantees in the cluster with a sync policy.
 func (c *Cluster) meaning(p storage.SyncPolicy) string {
+	copies := "a majority of the nodes"
+	if c.o.Conf.Quorum != 0 {
+		copies = fmt.Sprintf("%d nodes", c.o.Conf.Quorum)
+	}
 	if p == storage.SyncAlways() {
-		return fmt.Sprintf("an acknowledged record is on the disks of %s", c.copies())
+		return "an acknowledged record is on the disks of " + copies
 	}
-	return fmt.Sprintf("an acknowledged record is in the memory of %s, and reaches their disks later: it is lost if all these machines lose power at once", c.copies())
-}
-
-// copies names the nodes that have an acknowledged record.
-func (c *Cluster) copies() string {
-	if c.o.Conf.Quorum == 0 {
-		return "a majority of the nodes"
-	}
-	return fmt.Sprintf("%d nodes", c.o.Conf.Quorum)
+	return fmt.Sprintf("an acknowledged record is in the memory of %s, and reaches their disks later: it is lost if all these machines lose power at once", copies)
 }
 
 // meaning explains what an acknowledgement guarantees on a single server with a sync policy.
