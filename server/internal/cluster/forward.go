@@ -34,9 +34,7 @@ var errNoAnswer = fault.New(fault.QuorumFailed, "the leader has not answered thi
 // forwards has the requests that wait for the leader's answer.
 type forwards struct {
 	answering atomic.Int32 // requests of other nodes
-
-	mu      sync.Mutex
-	waiting map[forwardID]chan []byte // gets the answer, or nil if there will be none
+	waiting   sync.Map     // has a channel for each forwardID, which gets the answer, or nil if there will be none
 }
 
 type forwardID struct {
@@ -51,18 +49,18 @@ func (c *Cluster) Forward(ctx context.Context, leader core.NodeID, request []byt
 		return nil, c.NotLeader(leader)
 	}
 	id := forwardID{uint16(leader), rand.Uint64()}
-	answer := c.forwards.add(id)
-	defer c.forwards.finish(id, nil)
+	answer := make(chan []byte, 1)
+	c.forwards.waiting.Store(id, answer)
+	defer c.forwards.waiting.Delete(id)
 	if err := c.sendForward(wire.TypeForward, id, request); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, forwardTimeout)
-	defer cancel()
 	select {
 	case b := <-answer:
 		if b != nil {
 			return b, nil
 		}
+	case <-time.After(forwardTimeout):
 	case <-ctx.Done():
 	}
 	return nil, errNoAnswer
@@ -104,34 +102,18 @@ func (c *Cluster) receiveForward(from uint16, f wire.Frame) error {
 	return nil
 }
 
-func (f *forwards) add(id forwardID) <-chan []byte {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.waiting == nil {
-		f.waiting = map[forwardID]chan []byte{}
-	}
-	f.waiting[id] = make(chan []byte, 1)
-	return f.waiting[id]
-}
-
 // finish ends the wait of a request, unless it has ended.
 func (f *forwards) finish(id forwardID, answer []byte) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if waiting := f.waiting[id]; waiting != nil {
-		waiting <- answer
-		delete(f.waiting, id)
+	if waiting, ok := f.waiting.LoadAndDelete(id); ok {
+		waiting.(chan []byte) <- answer
 	}
 }
 
 // fail ends the waits for a node to which messages were lost.
 func (f *forwards) fail(leader uint16) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	for id, waiting := range f.waiting {
-		if id.node == leader {
-			waiting <- nil
-			delete(f.waiting, id)
+	for key := range f.waiting.Range {
+		if id := key.(forwardID); id.node == leader {
+			f.finish(id, nil)
 		}
 	}
 }
