@@ -39,19 +39,17 @@ const (
 type Member struct {
 	opts     MemberOptions
 	logger   *slog.Logger
-	stopping chan struct{} // closed by Stop
+	stopping chan context.Context // gets the context of Stop
 	// inSyncChanges counts how often a replica got in sync or fell out of sync.
 	inSyncChanges atomic.Uint64
 	metrics       *web.Metrics
 	keys          *auth.Keyring
 	lastLeader    core.PeerID // used only by the node
-	once          sync.Once
 	done          chan struct{}
 	closeListener func() error // closes the listener once, and returns the result to each caller
 
 	mu         sync.Mutex
-	grace      context.Context // the context of Stop
-	current    *instance       // the latest one, which may have ended
+	current    *instance // the latest one, which may have ended
 	err        error
 	movedAside []string // new names of damaged data directories
 	// rejoin is the state for the new log after a damaged data directory was moved aside; nil otherwise. StartMember
@@ -112,7 +110,7 @@ func newMember(o MemberOptions) (*Member, error) {
 		return nil, err
 	}
 	return &Member{
-		opts: o, keys: keys, logger: o.Server.Logger, metrics: web.NewMetrics(Version), stopping: make(chan struct{}), done: make(chan struct{}),
+		opts: o, keys: keys, logger: o.Server.Logger, metrics: web.NewMetrics(Version), stopping: make(chan context.Context), done: make(chan struct{}),
 		closeListener: sync.OnceValue(func() error {
 			if err := o.Listener.Close(); err != nil {
 				return fmt.Errorf("close the listener: %w", err)
@@ -219,10 +217,15 @@ func (m *Member) run(in *instance) {
 // nil and the error that ended the member.
 func (m *Member) await(in *instance) (*instance, error) {
 	failed := in.node.Done()
-	for stopping := false; !stopping; {
+	for {
 		select {
-		case <-m.stopping:
-			stopping = true
+		case grace := <-m.stopping:
+			if in.conns.StopAccepting() == nil {
+				in.conns.AcceptWaiting()
+			}
+			_ = m.closeListener() // run returns the error
+			in.cluster.Resign(grace)
+			return nil, in.stop(grace)
 		case <-failed:
 			if !in.cluster.Alone() {
 				return m.restart(in)
@@ -234,15 +237,6 @@ func (m *Member) await(in *instance) (*instance, error) {
 			return nil, in.stop(grace)
 		}
 	}
-	m.mu.Lock()
-	grace := m.grace
-	m.mu.Unlock()
-	if in.conns.StopAccepting() == nil {
-		in.conns.AcceptWaiting()
-	}
-	_ = m.closeListener() // run returns the error
-	in.cluster.Resign(grace)
-	return nil, in.stop(grace)
 }
 
 // restart ends an instance whose node has failed. If the log is damaged, it starts a new instance with an empty log.
@@ -283,13 +277,11 @@ func explain(cause error) error {
 // requests that have arrived, and closes the log. When ctx ends, it closes the remaining connections without waiting
 // for answers. It returns [Member.Err].
 func (m *Member) Stop(ctx context.Context) error {
-	m.once.Do(func() {
-		m.mu.Lock()
-		m.grace = ctx
-		m.mu.Unlock()
-		close(m.stopping)
-	})
-	<-m.done
+	select {
+	case m.stopping <- ctx:
+		<-m.done
+	case <-m.done:
+	}
 	return m.Err()
 }
 
