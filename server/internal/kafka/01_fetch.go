@@ -126,14 +126,10 @@ func sameTopic(answer []broker.Fetched) (n int) {
 
 // emptyBatch returns a batch without records, after which clients continue at offset next.
 func emptyBatch(offset, next uint64) []byte {
-	h := make([]byte, batch.HeaderSize)
-	be := binary.BigEndian
-	be.PutUint32(h[2:], uint32(min(next-offset-1, math.MaxInt32)))
-	for _, none := range []int{6, 14, 22} { // timestamps and producer id
-		be.PutUint64(h[none:], math.MaxUint64)
+	empty := kmsg.RecordBatch{
+		LastOffsetDelta: int32(min(next-offset-1, math.MaxInt32)), FirstTimestamp: -1, MaxTimestamp: -1, ProducerID: -1, ProducerEpoch: -1, FirstSequence: -1,
 	}
-	be.PutUint16(h[30:], math.MaxUint16)
-	be.PutUint32(h[32:], math.MaxUint32)
+	h := empty.AppendTo(nil)[batch.FrameSize:]
 	return append(batch.AppendFrame(nil, offset, batch.Checksum(h), len(h)), h...)
 }
 

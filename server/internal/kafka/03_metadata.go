@@ -34,10 +34,7 @@ const (
 func metadata(s *session, r *kmsg.MetadataRequest, a *kmsg.MetadataResponse) error {
 	s.catchUp()
 	c, b := &s.caller, s.brokers()
-	a.ClusterID, a.ControllerID = &b.id, b.leader
-	for _, n := range b.nodes {
-		a.Brokers = append(a.Brokers, kmsg.MetadataResponseBroker{NodeID: n.id, Host: n.host, Port: n.port})
-	}
+	a.ClusterID, a.ControllerID, a.Brokers = &b.id, b.leader, b.nodes
 	if r.Topics == nil || r.Version == 0 && len(r.Topics) == 0 {
 		return describeAll(c, &b, a)
 	}

@@ -19,13 +19,13 @@ func findCoordinator(s *session, r *kmsg.FindCoordinatorRequest, a *kmsg.FindCoo
 	const group = 0
 	b := s.brokers()
 	a.NodeID, a.Port = -1, -1
-	switch i := slices.IndexFunc(b.nodes, func(n node) bool { return n.id == b.leader }); {
+	switch i := slices.IndexFunc(b.nodes, func(n node) bool { return n.NodeID == b.leader }); {
 	case r.CoordinatorType != group:
 		a.ErrorCode, a.ErrorMessage = codeAndText(errTransactions)
 	case i < 0:
 		a.ErrorCode = kerr.CoordinatorNotAvailable.Code
 	default:
-		a.NodeID, a.Host, a.Port = b.nodes[i].id, b.nodes[i].host, b.nodes[i].port
+		a.NodeID, a.Host, a.Port = b.nodes[i].NodeID, b.nodes[i].Host, b.nodes[i].Port
 	}
 	return nil
 }

@@ -11,7 +11,7 @@ func describeCluster(s *session, _ *kmsg.DescribeClusterRequest, a *kmsg.Describ
 	b := s.brokers()
 	a.ClusterID, a.ControllerID = b.id, b.leader
 	for _, n := range b.nodes {
-		a.Brokers = append(a.Brokers, kmsg.DescribeClusterResponseBroker{NodeID: n.id, Host: n.host, Port: n.port})
+		a.Brokers = append(a.Brokers, kmsg.DescribeClusterResponseBroker{NodeID: n.NodeID, Host: n.Host, Port: n.Port})
 	}
 	return nil
 }

@@ -10,6 +10,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
 )
@@ -26,11 +28,7 @@ type brokers struct {
 	unknown error // why there is no leader
 }
 
-type node struct {
-	id   int32
-	host string
-	port int32
-}
+type node = kmsg.MetadataResponseBroker
 
 // brokers describes the cluster. The client reaches a server without an address as it has reached it now.
 func (s *session) brokers() brokers {
@@ -39,7 +37,7 @@ func (s *session) brokers() brokers {
 	for _, n := range liveNodes(c) {
 		if host, port, err := net.SplitHostPort(cmp.Or(n.Address, s.LocalAddr().String())); err == nil {
 			number, _ := strconv.Atoi(port) // node addresses were checked
-			b.nodes = append(b.nodes, node{int32(n.Node), host, int32(number)})
+			b.nodes = append(b.nodes, node{NodeID: int32(n.Node), Host: host, Port: int32(number)})
 		}
 	}
 	for _, v := range c.Voters {
@@ -48,7 +46,7 @@ func (s *session) brokers() brokers {
 			b.inSync = append(b.inSync, int32(v))
 		}
 	}
-	if b.leader == 0 || !slices.ContainsFunc(b.nodes, func(n node) bool { return n.id == b.leader }) {
+	if b.leader == 0 || !slices.ContainsFunc(b.nodes, func(n node) bool { return n.NodeID == b.leader }) {
 		b.leader, b.unknown = -1, kerr.LeaderNotAvailable
 	}
 	if i := slices.Index(b.voters, b.leader); i > 0 { // otherwise Kafka's tools want to move the leader to the first one
