@@ -85,21 +85,6 @@ type state struct {
 	busiest                    []broker.Load
 }
 
-// metric is a value of the state.
-type metric struct {
-	desc  *prometheus.Desc
-	kind  prometheus.ValueType
-	value func(*state) float64
-}
-
-func gauge(name, help string, value func(*state) float64) metric {
-	return metric{prometheus.NewDesc(name, help, nil, nil), prometheus.GaugeValue, value}
-}
-
-func total(name, help string, value func(*state) float64) metric {
-	return metric{prometheus.NewDesc(name, help, nil, nil), prometheus.CounterValue, value}
-}
-
 func truth(b bool) float64 {
 	if b {
 		return 1
@@ -107,74 +92,73 @@ func truth(b bool) float64 {
 	return 0
 }
 
-var metrics = []metric{
-	total("zue_failed_logins_total", "Logins with a wrong name or password.", func(s *state) float64 { return float64(s.Security.FailedLogins) }),
-	gauge("zue_guest_connections", "Connections before their TLS handshake or login.", func(s *state) float64 { return float64(s.Security.Guests) }),
-	gauge("zue_certificate_expiry_timestamp_seconds", "Unix time at which the certificate expires; 0 without TLS.", func(s *state) float64 { return float64(s.Security.CertificateExpires) }),
-	gauge("zue_log_first_offset", "Global offset of the oldest record.", func(s *state) float64 { return float64(s.FirstOffset) }),
-	gauge("zue_log_committed_offset", "Global offset after the newest record that readers see.", func(s *state) float64 { return float64(s.CommittedOffset) }),
-	gauge("zue_log_end_offset", "Global offset after the newest record.", func(s *state) float64 { return float64(s.EndOffset) }),
-	gauge("zue_log_segments", "Segment files. Each needs two memory mappings.", func(s *state) float64 { return float64(s.Segments) }),
-	gauge("zue_log_file_bytes", "Size of the segment files.", func(s *state) float64 { return float64(s.FileBytes) }),
-	gauge("zue_log_live_bytes", "Size of the batches that readers can read.", func(s *state) float64 { return float64(s.LiveBytes) }),
-	gauge("zue_log_dead_bytes", "Size of removed batches that still take disk space.", func(s *state) float64 { return float64(s.DeadBytes) }),
-	gauge("zue_log_queued_bytes", "Appended bytes that wait for the disk.", func(s *state) float64 { return float64(s.Log.QueuedBytes) }),
-	gauge("zue_log_failed", "1 if the log takes no more appends until the server is restarted.", func(s *state) float64 { return truth(s.Failed != "") }),
-	gauge("zue_disk_free_bytes", "Free space on the disk of the log.", func(s *state) float64 { return float64(s.Host.FreeBytes) }),
-	gauge("zue_disk_size_bytes", "Size of the disk of the log.", func(s *state) float64 { return float64(s.Host.DiskBytes) }),
-	total("zue_damaged_reads_total", "Reads that found damage.", func(s *state) float64 { return float64(s.Log.Corruptions) }),
-	total("zue_repaired_entries_total", "Damaged entries that were replaced with the copies of other nodes.", func(s *state) float64 { return float64(s.Log.Repaired) }),
-	total("zue_sent_bytes_total", "Bytes of all answers to clients.", func(s *state) float64 { return float64(s.sentBytes) }),
-	total("zue_sent_records_total", "Records in all answers to clients.", func(s *state) float64 { return float64(s.SentRecords) }),
-	gauge("zue_request_memory_bytes", "Memory for large requests and answers. When the limit is reached, they wait.", func(s *state) float64 { return float64(s.requests) }),
-	gauge("zue_request_memory_limit_bytes", "Limit of the memory for large requests and answers.", func(s *state) float64 { return float64(s.limits.Plan.Requests) }),
-	gauge("zue_append_memory_bytes", "Memory for appends in flight. When the limit is reached, clients wait.", func(s *state) float64 { return float64(s.limits.Appends.Taken()) }),
-	gauge("zue_append_memory_limit_bytes", "Limit of the memory for appends in flight.", func(s *state) float64 { return float64(s.limits.Plan.Appends) }),
-	gauge("zue_group_memory_bytes", "Memory for the members of consumer groups, on the leader.", func(s *state) float64 { return float64(s.members) }),
-	gauge("zue_group_memory_limit_bytes", "Limit of the memory for members. One user gets three quarters of it.", func(s *state) float64 { return float64(s.limits.Plan.Members) }),
-	gauge("zue_offset_memory_bytes", "Memory for committed offsets, on the leader.", func(s *state) float64 { return float64(s.offsets) }),
-	gauge("zue_offset_memory_limit_bytes", "Limit of the memory for offsets. One user gets three quarters of it.", func(s *state) float64 { return float64(s.limits.Plan.Offsets) }),
-	gauge("zue_backups", "Backups in progress.", func(s *state) float64 { return float64(s.Backups) }),
-	gauge("zue_backups_limit", "Limit of the backups in progress.", func(*state) float64 { return broker.MaxBackups }),
-	gauge("zue_connections", "Client connections.", func(s *state) float64 { return float64(s.Connections) }),
-	gauge("zue_connections_limit", "Limit of the client connections.", func(s *state) float64 { return float64(s.MaxConnections) }),
-	gauge("zue_topics", "Topics.", func(s *state) float64 { return float64(s.Topics.Count) }),
-	gauge("zue_partitions", "Partitions of all topics.", func(s *state) float64 { return float64(s.Topics.Partitions) }),
-	gauge("zue_partitions_limit", "Limit of the partitions of all topics.", func(s *state) float64 { return float64(s.Topics.MaxPartitions) }),
-	gauge("zue_format_level", "Format level of the cluster.", func(s *state) float64 { return float64(s.FormatLevel) }),
-	gauge("zue_is_leader", "1 if this server accepts appends.", func(s *state) float64 { return truth(s.Role == wire.RoleLeader || s.Role == wire.RoleAlone) }),
-	gauge("zue_has_leader", "1 if this server knows which node leads.", func(s *state) float64 { return truth(s.Cluster.Leader != 0) }),
-	total("zue_failed_repairs_total", "Repairs that this node has given up, until it finds the damage again.", func(s *state) float64 { return float64(s.Cluster.FailedRepairs) }),
-	gauge("zue_damaged_places", "Damaged places in the log that are not repaired yet.", func(s *state) float64 { return float64(s.Cluster.Damaged) }),
+// collectPlain sends the metrics without labels.
+func (s *state) collectPlain(out chan<- prometheus.Metric) {
+	gauge := func(name, help string, value float64) {
+		out <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, nil), prometheus.GaugeValue, value)
+	}
+	total := func(name, help string, value float64) {
+		out <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, nil), prometheus.CounterValue, value)
+	}
+	total("zue_failed_logins_total", "Logins with a wrong name or password.", float64(s.Security.FailedLogins))
+	gauge("zue_guest_connections", "Connections before their TLS handshake or login.", float64(s.Security.Guests))
+	gauge("zue_certificate_expiry_timestamp_seconds", "Unix time at which the certificate expires; 0 without TLS.", float64(s.Security.CertificateExpires))
+	gauge("zue_log_first_offset", "Global offset of the oldest record.", float64(s.FirstOffset))
+	gauge("zue_log_committed_offset", "Global offset after the newest record that readers see.", float64(s.CommittedOffset))
+	gauge("zue_log_end_offset", "Global offset after the newest record.", float64(s.EndOffset))
+	gauge("zue_log_segments", "Segment files. Each needs two memory mappings.", float64(s.Segments))
+	gauge("zue_log_file_bytes", "Size of the segment files.", float64(s.FileBytes))
+	gauge("zue_log_live_bytes", "Size of the batches that readers can read.", float64(s.LiveBytes))
+	gauge("zue_log_dead_bytes", "Size of removed batches that still take disk space.", float64(s.DeadBytes))
+	gauge("zue_log_queued_bytes", "Appended bytes that wait for the disk.", float64(s.Log.QueuedBytes))
+	gauge("zue_log_failed", "1 if the log takes no more appends until the server is restarted.", truth(s.Failed != ""))
+	gauge("zue_disk_free_bytes", "Free space on the disk of the log.", float64(s.Host.FreeBytes))
+	gauge("zue_disk_size_bytes", "Size of the disk of the log.", float64(s.Host.DiskBytes))
+	total("zue_damaged_reads_total", "Reads that found damage.", float64(s.Log.Corruptions))
+	total("zue_repaired_entries_total", "Damaged entries that were replaced with the copies of other nodes.", float64(s.Log.Repaired))
+	total("zue_sent_bytes_total", "Bytes of all answers to clients.", float64(s.sentBytes))
+	total("zue_sent_records_total", "Records in all answers to clients.", float64(s.SentRecords))
+	gauge("zue_request_memory_bytes", "Memory for large requests and answers. When the limit is reached, they wait.", float64(s.requests))
+	gauge("zue_request_memory_limit_bytes", "Limit of the memory for large requests and answers.", float64(s.limits.Plan.Requests))
+	gauge("zue_append_memory_bytes", "Memory for appends in flight. When the limit is reached, clients wait.", float64(s.limits.Appends.Taken()))
+	gauge("zue_append_memory_limit_bytes", "Limit of the memory for appends in flight.", float64(s.limits.Plan.Appends))
+	gauge("zue_group_memory_bytes", "Memory for the members of consumer groups, on the leader.", float64(s.members))
+	gauge("zue_group_memory_limit_bytes", "Limit of the memory for members. One user gets three quarters of it.", float64(s.limits.Plan.Members))
+	gauge("zue_offset_memory_bytes", "Memory for committed offsets, on the leader.", float64(s.offsets))
+	gauge("zue_offset_memory_limit_bytes", "Limit of the memory for offsets. One user gets three quarters of it.", float64(s.limits.Plan.Offsets))
+	gauge("zue_backups", "Backups in progress.", float64(s.Backups))
+	gauge("zue_backups_limit", "Limit of the backups in progress.", broker.MaxBackups)
+	gauge("zue_connections", "Client connections.", float64(s.Connections))
+	gauge("zue_connections_limit", "Limit of the client connections.", float64(s.MaxConnections))
+	gauge("zue_topics", "Topics.", float64(s.Topics.Count))
+	gauge("zue_partitions", "Partitions of all topics.", float64(s.Topics.Partitions))
+	gauge("zue_partitions_limit", "Limit of the partitions of all topics.", float64(s.Topics.MaxPartitions))
+	gauge("zue_format_level", "Format level of the cluster.", float64(s.FormatLevel))
+	gauge("zue_is_leader", "1 if this server accepts appends.", truth(s.Role == wire.RoleLeader || s.Role == wire.RoleAlone))
+	gauge("zue_has_leader", "1 if this server knows which node leads.", truth(s.Cluster.Leader != 0))
+	total("zue_failed_repairs_total", "Repairs that this node has given up, until it finds the damage again.", float64(s.Cluster.FailedRepairs))
+	gauge("zue_damaged_places", "Damaged places in the log that are not repaired yet.", float64(s.Cluster.Damaged))
 }
 
 // Metrics with labels.
 var (
-	replicaLag      = prometheus.NewDesc("zue_replica_lag_records", "Records that a replica lacks, as the leader knows it.", []string{"replica"}, nil)
-	replicaInSync   = prometheus.NewDesc("zue_replica_in_sync", "1 if a replica is in sync, as the leader knows it.", []string{"replica"}, nil)
-	replicaContact  = prometheus.NewDesc("zue_replica_last_contact_seconds", "Time since the leader has heard from a replica.", []string{"replica"}, nil)
-	nodeConnected   = prometheus.NewDesc("zue_node_connected", "1 if this node is connected to another one.", []string{"peer"}, nil)
-	topicRecords    = prometheus.NewDesc("zue_topic_records_total", "Records that were appended to a topic; only for the busiest topics.", []string{"topic"}, nil)
-	topicBytes      = prometheus.NewDesc("zue_topic_bytes_total", "Size of the batches that were appended to a topic; only for the busiest topics.", []string{"topic"}, nil)
-	groupLag        = prometheus.NewDesc("zue_group_lag_records", "Records of a topic that a consumer group has not committed, as the leader knows it; only for the groups with the largest lag.", []string{"group", "topic"}, nil)
-	partitionLag    = prometheus.NewDesc("zue_group_partition_lag_records", "Like zue_group_lag_records, for the partitions with the largest lag.", []string{"group", "topic", "partition"}, nil)
-	groupMembers    = prometheus.NewDesc("zue_group_members", "Members of a consumer group, as the leader knows it.", []string{"group"}, nil)
-	limitReached    = prometheus.NewDesc("zue_limit_reached_total", "How often a limit has refused or delayed a client; the limit \"panic\" counts panics in requests.", []string{"limit"}, nil)
-	labelledMetrics = []*prometheus.Desc{limitReached, groupLag, partitionLag, groupMembers, replicaLag, replicaInSync, replicaContact, nodeConnected, topicRecords, topicBytes}
+	replicaLag     = prometheus.NewDesc("zue_replica_lag_records", "Records that a replica lacks, as the leader knows it.", []string{"replica"}, nil)
+	replicaInSync  = prometheus.NewDesc("zue_replica_in_sync", "1 if a replica is in sync, as the leader knows it.", []string{"replica"}, nil)
+	replicaContact = prometheus.NewDesc("zue_replica_last_contact_seconds", "Time since the leader has heard from a replica.", []string{"replica"}, nil)
+	nodeConnected  = prometheus.NewDesc("zue_node_connected", "1 if this node is connected to another one.", []string{"peer"}, nil)
+	topicRecords   = prometheus.NewDesc("zue_topic_records_total", "Records that were appended to a topic; only for the busiest topics.", []string{"topic"}, nil)
+	topicBytes     = prometheus.NewDesc("zue_topic_bytes_total", "Size of the batches that were appended to a topic; only for the busiest topics.", []string{"topic"}, nil)
+	groupLag       = prometheus.NewDesc("zue_group_lag_records", "Records of a topic that a consumer group has not committed, as the leader knows it; only for the groups with the largest lag.", []string{"group", "topic"}, nil)
+	partitionLag   = prometheus.NewDesc("zue_group_partition_lag_records", "Like zue_group_lag_records, for the partitions with the largest lag.", []string{"group", "topic", "partition"}, nil)
+	groupMembers   = prometheus.NewDesc("zue_group_members", "Members of a consumer group, as the leader knows it.", []string{"group"}, nil)
+	limitReached   = prometheus.NewDesc("zue_limit_reached_total", "How often a limit has refused or delayed a client; the limit \"panic\" counts panics in requests.", []string{"limit"}, nil)
 )
 
 // stateCollector implements prometheus.Collector.
 type stateCollector func() *state
 
-// Describe implements prometheus.Collector.
-func (stateCollector) Describe(out chan<- *prometheus.Desc) {
-	for i := range metrics {
-		out <- metrics[i].desc
-	}
-	for _, d := range labelledMetrics {
-		out <- d
-	}
-}
+// Describe implements prometheus.Collector. Without descriptions, the registry checks the metrics only at a scrape.
+func (stateCollector) Describe(chan<- *prometheus.Desc) {}
 
 // state returns the present state of the server.
 func (s *Server) state() *state {
@@ -189,10 +173,7 @@ func (s *Server) state() *state {
 // Collect implements prometheus.Collector.
 func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 	s := c()
-	for i := range metrics {
-		m := &metrics[i]
-		out <- prometheus.MustNewConstMetric(m.desc, m.kind, m.value(s))
-	}
+	s.collectPlain(out)
 	send := func(d *prometheus.Desc, kind prometheus.ValueType, v float64, labels ...string) {
 		out <- prometheus.MustNewConstMetric(d, kind, v, labels...)
 	}

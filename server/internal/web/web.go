@@ -27,6 +27,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/server/internal/coordinator"
@@ -59,8 +61,7 @@ type Options struct {
 	SentBytes func() uint64
 	// Hosts are names under which browsers reach this server, in addition to IP addresses, localhost and the node's address.
 	Hosts []string
-	// Metrics are the server's metrics. The history of the page comes from them. Until Close, they include the state of the
-	// server.
+	// Metrics are the server's metrics. The history of the page comes from them. /metrics adds the state of the server.
 	Metrics *Metrics
 	// Pprof adds Go's profiles at /debug/pprof/.
 	Pprof bool
@@ -96,7 +97,6 @@ func New(o Options) *Server {
 		// Otherwise "OPTIONS *" needs no login, and can be repeated without end.
 		DisableGeneralOptionsHandler: true,
 	}
-	o.Metrics.registry.MustRegister(stateCollector(s.state))
 	go func() {
 		_ = s.http.Serve(listener{s}) // always http.ErrServerClosed
 	}()
@@ -179,7 +179,6 @@ func (s *Server) Close() {
 	close(s.ended)
 	_ = s.http.Close()
 	s.stopHistory()
-	s.o.Metrics.registry.Unregister(stateCollector(s.state))
 }
 
 // listener passes the connections of serve to the HTTP server.
@@ -217,7 +216,9 @@ func (s *Server) handler() http.Handler {
 	m.Handle("GET /records.json", s.private(readRecords))
 	m.HandleFunc("GET /livez", s.health(false))
 	m.HandleFunc("GET /readyz", s.health(true))
-	metrics := promhttp.HandlerFor(s.o.Metrics.registry, promhttp.HandlerOpts{MaxRequestsInFlight: maxScrapes, Timeout: answerTimeout})
+	states := prometheus.NewRegistry()
+	states.MustRegister(stateCollector(s.state))
+	metrics := promhttp.HandlerFor(prometheus.Gatherers{s.o.Metrics.registry, states}, promhttp.HandlerOpts{MaxRequestsInFlight: maxScrapes, Timeout: answerTimeout})
 	m.Handle("GET /metrics", s.shared(metrics.ServeHTTP))
 	if s.o.Pprof {
 		m.HandleFunc("GET /debug/pprof/", s.onlyFrom(pprof.Index))
