@@ -114,7 +114,7 @@ func (c *Conn) LogOut() {
 
 func (c *Conn) setIdentity(id auth.Identity, owner string) {
 	c.Identity = id
-	c.Meter.SetOwner(owner)
+	c.Meter.Account.SetOwner(owner)
 	c.answers.mu.Lock()
 	defer c.answers.mu.Unlock()
 	c.answers.owner = owner

@@ -126,14 +126,12 @@ type Window struct {
 }
 
 // Take waits until an append of n bytes may begin, and returns the argument for GiveBack. If it must wait, it first calls
-// beforeWait, unless that is nil. When ctx ends, the append may begin, too.
+// beforeWait. When ctx ends, the append may begin, too.
 func (w *Window) Take(ctx context.Context, n int, beforeWait func()) (held int64) {
 	held = min(int64(n), w.size)
 	if !w.free.TryAcquire(held) {
 		w.Delayed.Add()
-		if beforeWait != nil {
-			beforeWait()
-		}
+		beforeWait()
 		if w.free.Acquire(ctx, held) != nil {
 			return 0
 		}

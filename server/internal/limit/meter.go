@@ -34,7 +34,6 @@ type Meter struct {
 	Account *Account
 
 	limits  *Limits
-	owner   string
 	request int           // bytes until the current request is answered
 	batch   int           // bytes for a decompressed batch
 	turnEnd time.Duration // since Limits.Started
@@ -43,19 +42,13 @@ type Meter struct {
 // NewMeter returns a meter without memory. The caller must close its account.
 func (l *Limits) NewMeter(owner string) *Meter {
 	return &Meter{
-		limits: l, owner: owner, Account: l.Requests.Open(owner),
+		limits: l, Account: l.Requests.Open(owner),
 		BeforeWait: func() error { return nil }, Gone: func() bool { return false },
 	}
 }
 
 // Owner returns the name under which the connection uses the limits: its user, or else its address.
-func (m *Meter) Owner() string { return m.owner }
-
-// SetOwner changes the owner of the connection and its memory.
-func (m *Meter) SetOwner(owner string) {
-	m.owner = owner
-	m.Account.SetOwner(owner)
-}
+func (m *Meter) Owner() string { return m.Account.owner }
 
 // Take takes n bytes until the current request is answered. It waits until they are free.
 func (m *Meter) Take(n int) error {
@@ -166,7 +159,7 @@ func (m *Meter) enter(g *Gate) (leave func(), err error) {
 	defer cancel()
 	m.Account.OnEviction(cancel)
 	defer m.Account.OnEviction(nil)
-	return m.limits.Enter(ctx, g, m.owner)
+	return m.limits.Enter(ctx, g, m.Account.owner)
 }
 
 // TakeTurn lets other goroutines run first, if the connection's turn is over. Go's scheduler gives each goroutine 10 ms, so a
@@ -177,7 +170,7 @@ func (m *Meter) TakeTurn() {
 		return
 	}
 	_ = m.BeforeWait() // the connection's next write fails, too
-	if leave, err := l.Turns.Enter(l.Aborted, m.owner); err == nil {
+	if leave, err := l.Turns.Enter(l.Aborted, m.Account.owner); err == nil {
 		runtime.Gosched()
 		leave()
 	}
