@@ -72,7 +72,7 @@ func (s *Server) cluster(r *http.Request) (any, error) {
 	}
 	var tasks sync.WaitGroup
 	for i := 1; i < len(c.Nodes); i++ {
-		tasks.Go(func() { c.Nodes[i].ask(r.Context(), s.askNode, since(r)) })
+		tasks.Go(func() { s.ask(r.Context(), &c.Nodes[i], since(r)) })
 	}
 	tasks.Wait()
 	slices.SortFunc(c.Nodes, func(a, b node) int { return int(a.Node) - int(b.Node) })
@@ -97,43 +97,39 @@ func (c *cluster) warn() {
 }
 
 // ask gets the state of another node.
-func (n *node) ask(ctx context.Context, send func(*http.Request) (*http.Response, error), since int64) {
-	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
-	defer cancel()
+func (s *Server) ask(ctx context.Context, n *node, since int64) {
 	address := n.Address
-	err := func() error {
-		r, err := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("http://%s/node.json?since=%d", address, since), nil)
-		if err != nil {
-			return err
-		}
-		r.Host = "localhost" // the node may not know its own name
-		answer, err := send(r)
-		if err != nil {
-			return err
-		}
-		defer answer.Body.Close()
-		if answer.StatusCode != http.StatusOK {
-			return fmt.Errorf("it answers %s", answer.Status)
-		}
-		return json.NewDecoder(http.MaxBytesReader(nil, answer.Body, maxNodeBytes)).Decode(n)
-	}()
-	if system := syscall.Errno(0); errors.As(err, &system) {
+	err := s.get(ctx, fmt.Sprintf("http://%s/node.json?since=%d", address, since), n)
+	if system, ok := errors.AsType[syscall.Errno](err); ok {
 		err = system // without the address, which the page shows
 	}
 	if err != nil {
-		*n = node{Node: n.Node, Address: address, Error: err.Error()}
+		*n = node{Node: n.Node, Error: err.Error()}
 	}
 	n.Address = address
 }
 
-// askNode sends a request to another node.
-func (s *Server) askNode(r *http.Request) (*http.Response, error) {
+// get sends a request to another node, and decodes its answer into n.
+func (s *Server) get(ctx context.Context, url string, n *node) error {
+	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
+	defer cancel()
+	r, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+	if err != nil {
+		return err
+	}
+	r.Host = "localhost" // the node may not know its own name
 	keys := s.o.Broker.Keys
 	if token := keys.NodeToken(); token != "" {
 		r.Header.Set("Authorization", token)
 	}
-	dial := func(_ context.Context, _, address string) (net.Conn, error) {
-		return keys.DialNode(r.Context(), address)
+	dial := func(_ context.Context, _, address string) (net.Conn, error) { return keys.DialNode(ctx, address) }
+	answer, err := (&http.Transport{DialContext: dial, DisableKeepAlives: true}).RoundTrip(r)
+	if err != nil {
+		return err
 	}
-	return (&http.Transport{DialContext: dial, DisableKeepAlives: true}).RoundTrip(r)
+	defer answer.Body.Close()
+	if answer.StatusCode != http.StatusOK {
+		return fmt.Errorf("it answers %s", answer.Status)
+	}
+	return json.NewDecoder(http.MaxBytesReader(nil, answer.Body, maxNodeBytes)).Decode(n)
 }
