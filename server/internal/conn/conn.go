@@ -77,7 +77,7 @@ func (c *Conn) run(extra bool) {
 		c.Close()
 	case errors.Is(err, fault.TLSRequired):
 		c.Warn("refused a connection without TLS")
-		c.Out = p.refusal(err)
+		c.Out = p.Refusal(err)
 		c.Linger()
 		c.Close()
 	case err != nil && !c.Stopped(err): // the protocol may have a last word for the clients of a stopping server
@@ -168,13 +168,6 @@ func (c *Conn) handshake(config *tls.Config) error {
 	return nil
 }
 
-func (p *Protocol) refusal(err error) []byte {
-	if p.Refusal == nil {
-		return nil
-	}
-	return p.Refusal(err)
-}
-
 // refuseConnection tells the client that there are too many connections, without waiting for it, and closes the socket.
 func (c *Conn) refuseConnection(p *Protocol) {
 	limits := c.server.Limits
@@ -182,7 +175,7 @@ func (c *Conn) refuseConnection(p *Protocol) {
 	c.Warn("connection refused: too many connections", "max_connections", limits.Plan.Connections)
 	// The send buffer of a new connection is empty, so the write does not block.
 	if _, required := c.server.Keys.Accepting(); (c.Encrypted() || !required) && c.stream.SetWriteDeadline(time.Now().Add(time.Second)) == nil {
-		_, _ = c.stream.Write(p.refusal(fault.New(fault.Overloaded, "this server has its maximum of %d connections: retry later", limits.Plan.Connections)))
+		_, _ = c.stream.Write(p.Refusal(fault.New(fault.Overloaded, "this server has its maximum of %d connections: retry later", limits.Plan.Connections)))
 	}
 	_ = c.stream.Close()
 }

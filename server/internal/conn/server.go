@@ -38,7 +38,7 @@ type Protocol struct {
 	Starts func(start []byte) bool
 	// Serve takes over a connection, and must close or detach it.
 	Serve func(*Conn)
-	// Refusal returns the bytes that tell a client why its connection is closed before any request. Default: none.
+	// Refusal returns the bytes that tell a client why its connection is closed before any request.
 	Refusal func(error) []byte
 	// Unlimited protocols are served even at the limit of connections, so clients cannot lock out other nodes or the metrics.
 	Unlimited bool

@@ -30,8 +30,9 @@ type Options struct {
 // Protocol returns the protocol. Its requests begin with a length below 16 MiB, and a key below 256. No message of Zue has type 0.
 func Protocol(o Options) conn.Protocol {
 	return conn.Protocol{
-		Starts: func(start []byte) bool { return start[0] == 0 && start[4] == 0 },
-		Serve:  func(c *conn.Conn) { (&session{Conn: c, options: &o}).run() },
+		Starts:  func(start []byte) bool { return start[0] == 0 && start[4] == 0 },
+		Serve:   func(c *conn.Conn) { (&session{Conn: c, options: &o}).run() },
+		Refusal: func(error) []byte { return nil }, // each response needs a request
 	}
 }
 
