@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"fmt"
@@ -31,9 +32,6 @@ type Backup struct {
 	stall   time.Duration
 	files   []storage.SnapshotFile
 	end     uint64
-	head    [wire.HeaderSize + 1]byte
-	buf     []byte // the last payload
-	next    []byte // requests that are being encoded
 }
 
 // Backup starts a backup of the server to which the client is connected. ctx limits this call only.
@@ -48,35 +46,37 @@ func (c *Client) Backup(ctx context.Context) (*Backup, error) {
 	if b.conn, err = c.opts.connect(dialling, b.address); err != nil {
 		return nil, err
 	}
-	err = b.during(ctx, func() error {
-		b.next = wire.SnapshotRequest{}.AppendTo(hello.AppendTo(b.next[:0]))
-		if err := b.send(); err != nil {
-			return err
-		}
-		if err := b.receive(wire.TypeHelloResponse); err != nil {
-			return err
-		}
-		if err := b.receive(wire.TypeSnapshotResponse); err != nil {
-			return err
-		}
-		m, err := wire.Parse[wire.SnapshotResponse](b.buf)
-		if err != nil {
-			return fmt.Errorf("%w: %w", ErrProtocol, err)
-		}
-		b.end = m.End
-		for _, f := range m.Files {
-			if f.Size == 0 || f.Size > math.MaxInt64 {
-				return fmt.Errorf("%w: file %q has %d bytes", ErrProtocol, f.Name, f.Size)
-			}
-			b.files = append(b.files, storage.SnapshotFile{Name: f.Name, Size: int64(f.Size), ID: f.ID})
-		}
-		return nil
-	})
-	if err != nil {
+	if err := b.during(ctx, b.start); err != nil {
 		b.Close()
 		return nil, err
 	}
 	return b, nil
+}
+
+// start asks the server for a snapshot.
+func (b *Backup) start() error {
+	if err := b.send(wire.SnapshotRequest{}.AppendTo(hello.AppendTo(nil))); err != nil {
+		return err
+	}
+	if _, err := b.receive(wire.TypeHelloResponse); err != nil {
+		return err
+	}
+	payload, err := b.receive(wire.TypeSnapshotResponse)
+	if err != nil {
+		return err
+	}
+	m, err := wire.Parse[wire.SnapshotResponse](payload)
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrProtocol, err)
+	}
+	b.end = m.End
+	for _, f := range m.Files {
+		if f.Size == 0 || f.Size > math.MaxInt64 {
+			return fmt.Errorf("%w: file %q has %d bytes", ErrProtocol, f.Name, f.Size)
+		}
+		b.files = append(b.files, storage.SnapshotFile{Name: f.Name, Size: int64(f.Size), ID: f.ID})
+	}
+	return nil
 }
 
 // EndOffset returns the global offset after the last record of the backup.
@@ -94,130 +94,129 @@ func (b *Backup) Close() {
 	_ = b.conn.Close() // nothing that matters is on its way
 }
 
-// Copy reads files, given by their positions in Files, and passes their contents to write, in order and in parts. data is
-// valid during the call. The contents have not been verified.
+// Contents returns a reader of files, one after the other. files are their positions in Files. The contents have not been
+// verified. ctx limits all reads.
 //
-// The error is that of write, or an [*OpError]. The backup must be closed then.
-func (b *Backup) Copy(ctx context.Context, files []int, write func(file int, data []byte) error) error {
-	parts := &backupParts{of: b.files, files: files}
-	ahead := make([]wire.SnapshotReadRequest, 0, backupAhead)
-	var failed error
-	err := b.during(ctx, func() error {
-		for {
-			b.next = b.next[:0]
-			for len(ahead) < backupAhead {
-				r, ok := parts.take()
-				if !ok {
-					break
-				}
-				ahead, b.next = append(ahead, r), r.AppendTo(b.next)
-			}
-			if len(ahead) == 0 {
-				return nil
-			}
-			if err := b.send(); err != nil {
+// The errors of the reader are [*OpError]s. Unless it was read to its end, the backup can only be closed.
+func (b *Backup) Contents(ctx context.Context, files []int) io.Reader {
+	return &backupReader{backup: b, ctx: ctx, files: files}
+}
+
+// backupReader requests files in parts, and reads the responses straight into the caller's memory.
+type backupReader struct {
+	backup *Backup
+	ctx    context.Context
+	files  []int // that were not requested completely
+	at     int64 // position of the next request in the first of them
+	ahead  []int // lengths of the requests in flight
+	left   int   // unread bytes of the current response
+}
+
+// Read implements io.Reader.
+func (r *backupReader) Read(p []byte) (int, error) {
+	if len(r.files) == 0 && len(r.ahead) == 0 && r.left == 0 {
+		return 0, io.EOF
+	}
+	err := r.backup.during(r.ctx, func() error {
+		if r.left == 0 {
+			if err := r.nextPart(); err != nil {
 				return err
 			}
-			if err := b.receive(wire.TypeSnapshotReadResponse); err != nil {
-				return err
-			}
-			r := ahead[0]
-			if len(b.buf) != int(r.Length) {
-				return fmt.Errorf("%w: %d bytes instead of %d", ErrProtocol, len(b.buf), r.Length)
-			}
-			if failed = write(int(r.File), b.buf); failed != nil {
-				return nil
-			}
-			if err := ctx.Err(); err != nil {
-				return err
-			}
-			ahead = append(ahead[:0], ahead[1:]...)
 		}
+		p = p[:min(len(p), r.left)]
+		r.left -= len(p)
+		return r.backup.read(p)
 	})
-	if failed != nil {
-		return failed
+	if err != nil {
+		return 0, err
 	}
-	return err
+	return len(p), nil
 }
 
-// backupParts splits files into requests.
-type backupParts struct {
-	of    []storage.SnapshotFile
-	files []int // that are left
-	at    int64 // position in the first of them
-}
-
-func (p *backupParts) take() (r wire.SnapshotReadRequest, ok bool) {
-	for len(p.files) > 0 {
-		f := p.files[0]
-		if n := min(p.of[f].Size-p.at, backupPart); n > 0 {
-			r = wire.SnapshotReadRequest{File: uint32(f), Offset: uint64(p.at), Length: uint32(n)}
-			p.at += n
-			return r, true
+// nextPart sends more requests, and reads up to the payload of the next response.
+func (r *backupReader) nextPart() (err error) {
+	var requests []byte
+	for len(r.files) > 0 && len(r.ahead) < backupAhead {
+		file := r.files[0]
+		n := min(r.backup.files[file].Size-r.at, backupPart)
+		requests = wire.SnapshotReadRequest{File: uint32(file), Offset: uint64(r.at), Length: uint32(n)}.AppendTo(requests)
+		r.ahead = append(r.ahead, int(n))
+		r.at += n
+		if r.at == r.backup.files[file].Size {
+			r.files, r.at = r.files[1:], 0
 		}
-		p.files, p.at = p.files[1:], 0
 	}
-	return r, false
+	if err := r.backup.send(requests); err != nil {
+		return err
+	}
+	if r.left, err = r.backup.expect(wire.TypeSnapshotReadResponse); err != nil {
+		return err
+	}
+	if r.left != r.ahead[0] {
+		return fmt.Errorf("%w: %d bytes instead of %d", ErrProtocol, r.left, r.ahead[0])
+	}
+	r.ahead = r.ahead[1:]
+	return nil
 }
 
 // during runs do, and makes its reads and writes fail when ctx ends. It returns an *OpError.
 func (b *Backup) during(ctx context.Context, do func() error) error {
-	stop := context.AfterFunc(ctx, func() { _ = b.conn.Close() })
-	defer stop()
-	err := do()
-	if ended := ctx.Err(); err != nil && ended != nil {
-		err = ended
-	}
-	if err != nil {
-		return newOpError(subject{op: OpBackup}, b.address, nil, err)
+	defer context.AfterFunc(ctx, b.Close)()
+	if err := do(); err != nil || ctx.Err() != nil {
+		return newOpError(subject{op: OpBackup}, b.address, nil, cmp.Or(ctx.Err(), err))
 	}
 	return nil
 }
 
-// send sends the requests in b.next.
-func (b *Backup) send() error {
-	if len(b.next) == 0 {
+func (b *Backup) send(requests []byte) error {
+	if len(requests) == 0 {
 		return nil
 	}
 	if err := b.conn.SetWriteDeadline(time.Now().Add(b.stall)); err != nil {
 		return err
 	}
-	if _, err := b.conn.Write(b.next); err != nil {
+	if _, err := b.conn.Write(requests); err != nil {
 		return fmt.Errorf("connection lost while sending: %w", withoutAddress(err))
 	}
 	return nil
 }
 
-// receive reads the next response into b.buf. It does not use a conn or a wire.Decoder, which would copy large frames:
-// BenchmarkToArchive is then less than half as fast.
-func (b *Backup) receive(want wire.Type) error {
-	if err := b.read(b.head[:]); err != nil {
-		return err
+// receive returns the payload of the next response.
+func (b *Backup) receive(want wire.Type) ([]byte, error) {
+	size, err := b.expect(want)
+	if err != nil {
+		return nil, err
 	}
-	length := binary.LittleEndian.Uint32(b.head[:])
-	f := wire.Frame{Type: wire.Type(b.head[wire.HeaderSize])}
+	payload := make([]byte, size)
+	return payload, b.read(payload)
+}
+
+// expect reads up to the payload of the next response, and returns its size. It does not use a conn or a wire.Decoder,
+// which would copy large frames: BenchmarkToArchive is then less than half as fast.
+func (b *Backup) expect(want wire.Type) (size int, err error) {
+	head := make([]byte, wire.HeaderSize+1)
+	if err := b.read(head); err != nil {
+		return 0, err
+	}
+	length, got := binary.LittleEndian.Uint32(head), wire.Type(head[wire.HeaderSize])
 	if length == 0 || length > wire.MaxFrame {
-		return fmt.Errorf("%w: %w", ErrProtocol, &wire.FrameError{Length: length, Limit: wire.MaxFrame})
+		return 0, fmt.Errorf("%w: %w", ErrProtocol, &wire.FrameError{Length: length, Limit: wire.MaxFrame})
 	}
-	size := int(length) - 1
-	if cap(b.buf) < size {
-		b.buf = make([]byte, max(size, backupPart))
+	if got == want {
+		return int(length) - 1, nil
 	}
-	b.buf = b.buf[:size]
-	if err := b.read(b.buf); err != nil {
-		return err
+	f := wire.Frame{Type: got, Payload: make([]byte, length-1)}
+	if err := b.read(f.Payload); err != nil {
+		return 0, err
 	}
-	f.Payload = b.buf
 	refusal, err := f.Refusal()
 	switch {
 	case err != nil:
-		return fmt.Errorf("%w: %w", ErrProtocol, err)
+		return 0, fmt.Errorf("%w: %w", ErrProtocol, err)
 	case refusal != nil:
-		return refusal
-	case f.Type != want:
-		return fmt.Errorf("%w: expected %s, but got %s", ErrProtocol, want, f.Type)
+		return 0, refusal
 	}
-	return nil
+	return 0, fmt.Errorf("%w: expected %s, but got %s", ErrProtocol, want, got)
 }
 
 // read fills p. The server may take StallTimeout for each part of it that arrives.

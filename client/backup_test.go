@@ -1,8 +1,9 @@
 package client
 
 import (
+	"bytes"
 	"context"
-	"errors"
+	"io"
 	"math"
 	"testing"
 	"time"
@@ -14,7 +15,7 @@ import (
 	"github.com/zue-log/zue/tests/wiretest"
 )
 
-// backupServer returns a server with a snapshot of two files. Its contents are zeros. read returns the answer to a request
+// backupServer returns a server with a snapshot of two files. Each of their bytes is the position of the file. read returns the answer to a request
 // for a part, or nil for the right one.
 func backupServer(t *testing.T, stall time.Duration, read func(wire.SnapshotReadRequest) *wiretest.Action) *Client {
 	s := wiretest.Start(t, wiretest.Options{Script: func(_ int, f wire.Frame) *wiretest.Action {
@@ -29,7 +30,7 @@ func backupServer(t *testing.T, stall time.Duration, read func(wire.SnapshotRead
 		if a := read(r); a != nil {
 			return a
 		}
-		return &wiretest.Action{Reply: wire.SnapshotReadResponse{Data: make([]byte, r.Length)}.AppendTo(nil)}
+		return &wiretest.Action{Reply: wire.SnapshotReadResponse{Data: bytes.Repeat([]byte{byte(r.File)}, int(r.Length))}.AppendTo(nil)}
 	}})
 	return dialClient(t, Options{StallTimeout: stall}, s.Address())
 }
@@ -43,13 +44,10 @@ func TestBackup(t *testing.T) {
 	require.EqualValues(t, 7, b.EndOffset())
 	require.Equal(t, []storage.SnapshotFile{{Name: "a", Size: 9 << 20, ID: 3}, {Name: "b", Size: 1}}, b.Files())
 	for range 2 {
-		var got [2]int
-		require.NoError(t, b.Copy(t.Context(), []int{1, 0}, func(file int, data []byte) error {
-			got[file] += len(data)
-			require.Equal(t, 1, got[1], "in order")
-			return nil
-		}))
-		require.Equal(t, [2]int{9 << 20, 1}, got)
+		got, err := io.ReadAll(b.Contents(t.Context(), []int{1, 0}))
+		require.NoError(t, err)
+		require.Len(t, got, 1+9<<20)
+		require.EqualValues(t, 1, got[0], "in order")
 	}
 }
 
@@ -60,7 +58,6 @@ func TestBackupFails(t *testing.T) {
 		}
 		return a
 	}
-	ignore := func(int, []byte) error { return nil }
 	for name, c := range map[string]struct {
 		answer *wiretest.Action
 		want   error
@@ -81,7 +78,7 @@ func TestBackupFails(t *testing.T) {
 			b, err := backupServer(t, stall, func(r wire.SnapshotReadRequest) *wiretest.Action { return later(r, c.answer) }).Backup(t.Context())
 			require.NoError(t, err)
 			defer b.Close()
-			err = b.Copy(t.Context(), []int{0}, ignore)
+			_, err = io.Copy(io.Discard, b.Contents(t.Context(), []int{0}))
 			var op *OpError
 			require.ErrorAs(t, err, &op)
 			require.Equal(t, OpBackup, op.Op)
@@ -93,13 +90,13 @@ func TestBackupFails(t *testing.T) {
 	b, err := backupServer(t, 0, right).Backup(t.Context())
 	require.NoError(t, err)
 	defer b.Close()
-	full := errors.New("full")
-	require.ErrorIs(t, b.Copy(t.Context(), []int{0}, func(int, []byte) error { return full }), full)
-	b, err = backupServer(t, 0, right).Backup(t.Context())
-	require.NoError(t, err)
-	defer b.Close()
 	ctx, cancel := context.WithCancel(t.Context())
-	require.ErrorIs(t, b.Copy(ctx, []int{0}, func(int, []byte) error { cancel(); return nil }), context.Canceled)
+	contents := b.Contents(ctx, []int{0})
+	_, err = contents.Read(make([]byte, 10))
+	require.NoError(t, err)
+	cancel()
+	_, err = contents.Read(make([]byte, 10))
+	require.ErrorIs(t, err, context.Canceled)
 }
 
 func TestBackupIsRefused(t *testing.T) {

@@ -136,10 +136,9 @@ func TestLargeRecordAndBackupWithTLS(t *testing.T) {
 	defer b.Close()
 	var all []byte
 	for i := range b.Files() {
-		require.NoError(t, b.Copy(t.Context(), []int{i}, func(_ int, data []byte) error {
-			all = append(all, data...)
-			return nil
-		}))
+		data, err := io.ReadAll(b.Contents(t.Context(), []int{i}))
+		require.NoError(t, err)
+		all = append(all, data...)
 	}
 	require.True(t, bytes.Contains(all, value))
 	require.False(t, bytes.Contains(all, []byte(passwordOf("root"))))

@@ -12,6 +12,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -63,71 +64,55 @@ func (e *DamageError) Error() string {
 // Unwrap returns Err.
 func (e *DamageError) Unwrap() error { return e.Err }
 
-// sink gets the files of a backup, one after the other.
-type sink interface {
-	// begin starts a file.
-	begin(f *storage.SnapshotFile) error
-	write(b []byte) error
-	// end is called when the file is complete, and verified.
-	end() error
-}
+// sink stores a file of a backup. It calls fill, which writes the contents and verifies them.
+type sink func(f storage.SnapshotFile, fill func(io.Writer) error) error
 
-// copying copies files from a server to a sink, and verifies them.
-type copying struct {
-	from    *client.Backup
-	to      sink
-	options Options
-
-	done, total int64
-	file        int   // the current one, or -1
-	left        int64 // bytes that it lacks
-	check       *inspect.SegmentCheck
-}
-
-// copyFiles copies the files with these positions in from.Files.
-func copyFiles(ctx context.Context, from *client.Backup, files []int, to sink, o Options) (copied int64, err error) {
-	c := &copying{from: from, to: to, options: o, file: -1}
+// copyFiles copies the files with these positions in from.Files, and returns their size.
+func copyFiles(ctx context.Context, from *client.Backup, files []int, store sink, o Options) (copied int64, err error) {
+	out := &output{progress: o.Progress}
 	for _, i := range files {
-		c.total += from.Files()[i].Size
+		out.total += from.Files()[i].Size
 	}
-	err = from.Copy(ctx, files, c.write)
-	return c.done, err
+	contents := from.Contents(ctx, files)
+	for _, i := range files {
+		f := from.Files()[i]
+		err := store(f, func(w io.Writer) error {
+			out.file = w
+			if isSegment(f.Name) {
+				return inspect.CheckSegment(f.Name, f.Size, io.TeeReader(io.LimitReader(contents, f.Size), out))
+			}
+			_, err := io.CopyN(out, contents, f.Size)
+			return err
+		})
+		if damage := storage.DamageIn(err); damage != nil {
+			return 0, &DamageError{from.Address(), damage}
+		}
+		if err != nil {
+			return 0, err
+		}
+	}
+	return out.total, nil
 }
 
-func (c *copying) write(file int, data []byte) error {
-	f := &c.from.Files()[file]
-	if file != c.file {
-		c.file, c.left, c.check = file, f.Size, nil
-		if isSegment(f.Name) {
-			c.check = inspect.NewSegmentCheck(f.Name, f.Size)
-		}
-		if err := c.to.begin(f); err != nil {
-			return err
-		}
-	}
-	c.left -= int64(len(data))
-	c.done += int64(len(data))
-	if c.check != nil {
-		_, err := c.check.Write(data)
-		if err == nil && c.left == 0 {
-			err = c.check.Close()
-		}
-		if damage := storage.DamageIn(err); damage != nil {
-			return &DamageError{c.from.Address(), damage}
-		}
-	}
+// output writes to the current file, and reports the progress of all files.
+type output struct {
+	file        io.Writer
+	done, total int64
+	progress    func(done, total int64) // may be nil
+}
+
+// Write implements io.Writer.
+func (o *output) Write(data []byte) (int, error) {
 	for part := range slices.Chunk(data, writeBytes) {
-		if err := c.to.write(part); err != nil {
-			return err
+		if _, err := o.file.Write(part); err != nil {
+			return 0, err
 		}
 	}
-	if c.options.Progress != nil {
-		c.options.Progress(c.done, c.total)
+	o.done += int64(len(data))
+	if o.progress != nil {
+		o.progress(o.done, o.total)
 	}
-	if c.left > 0 {
-		return nil
-	}
-	return c.to.end()
+	return len(data), nil
 }
 
 func isSegment(name string) bool { return strings.HasSuffix(name, ".log") }

@@ -5,13 +5,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/storage"
@@ -36,7 +38,7 @@ const (
 // The directory gets its name when it is complete and durable. If ToDirectory fails, or the process is killed, the next
 // call uses the files that are complete.
 //
-// Errors: *DamageError, errors of the file system, and errors of [client.Backup.Copy].
+// Errors: *DamageError, errors of the file system, and errors of [client.Backup.Contents].
 func ToDirectory(ctx context.Context, from *client.Backup, dir string, o Options) (Result, error) {
 	files := from.Files()
 	if err := checkNames(files); err != nil {
@@ -145,16 +147,11 @@ func removeAll(complete, others []string) error {
 	return nil
 }
 
-// directory is a sink. It syncs complete files while the next ones are written.
+// directory is a new backup.
 type directory struct {
 	path    string
-	earlier []string // directories with files that can be linked
-	file    *os.File
-
-	syncing sync.WaitGroup
-	room    chan struct{}
-	mu      sync.Mutex
-	err     error // the first error of a sync
+	earlier []string        // directories with files that can be linked
+	syncing *errgroup.Group // syncs complete files while the next ones are written
 }
 
 // fill writes all files, durably, and checks that they are a log.
@@ -166,17 +163,10 @@ func (d *directory) fill(ctx context.Context, from *client.Backup, o Options) (c
 	if err := os.Mkdir(d.path, mode); err != nil {
 		return 0, err
 	}
-	missing, err := d.link(from.Files())
-	if err != nil {
-		return 0, err
-	}
-	d.room = make(chan struct{}, maxSyncing)
-	copied, err = copyFiles(ctx, from, missing, d, o)
-	d.syncing.Wait()
-	if d.file != nil {
-		_ = d.file.Close() // it is incomplete
-	}
-	if err = cmp.Or(err, d.err); err != nil {
+	d.syncing, ctx = errgroup.WithContext(ctx)
+	d.syncing.SetLimit(maxSyncing)
+	copied, err = copyFiles(ctx, from, d.link(from.Files()), d.store, o)
+	if err := cmp.Or(d.syncing.Wait(), err); err != nil { // a failed sync ends the copying
 		return 0, err
 	}
 	if err := (vfs.OS{}).SyncDir(d.path); err != nil {
@@ -196,7 +186,7 @@ func (d *directory) fill(ctx context.Context, from *client.Backup, o Options) (c
 
 // link links the files that an earlier backup has, and returns the positions of the others. It never links the last
 // segment, which a restored log may write to.
-func (d *directory) link(files []storage.SnapshotFile) (missing []int, err error) {
+func (d *directory) link(files []storage.SnapshotFile) (missing []int) {
 	last := -1
 	for i := range files {
 		if isSegment(files[i].Name) {
@@ -216,7 +206,7 @@ func (d *directory) link(files []storage.SnapshotFile) (missing []int, err error
 			missing = append(missing, i) // some file systems have no links, or limit their number
 		}
 	}
-	return missing, nil
+	return missing
 }
 
 // find returns the directory that has segment f already, or "".
@@ -244,32 +234,22 @@ func hasSize(path string, size int64) bool {
 	return err == nil && info.Mode().IsRegular() && info.Size() == size
 }
 
-func (d *directory) begin(f *storage.SnapshotFile) (err error) {
-	d.file, err = os.OpenFile(filepath.Join(d.path, f.Name+unsynced), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
-	return err
-}
-
-func (d *directory) write(b []byte) error {
-	_, err := d.file.Write(b)
-	return err
-}
-
-// end gives the file its name when it is durable. So a file with its own name in a partial backup is complete.
-func (d *directory) end() error {
-	f := d.file
-	d.file = nil
-	d.room <- struct{}{}
-	d.syncing.Go(func() {
-		defer func() { <-d.room }()
-		err := cmp.Or(f.Sync(), f.Close())
-		if err == nil {
-			err = os.Rename(f.Name(), strings.TrimSuffix(f.Name(), unsynced))
+// store is a sink. It gives the file its name when it is durable. So a file with its own name in a partial backup is complete.
+func (d *directory) store(file storage.SnapshotFile, fill func(io.Writer) error) error {
+	path := filepath.Join(d.path, file.Name)
+	f, err := os.OpenFile(path+unsynced, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
+	if err != nil {
+		return err
+	}
+	if err := fill(f); err != nil {
+		_ = f.Close() // it is incomplete
+		return err
+	}
+	d.syncing.Go(func() error {
+		if err := cmp.Or(f.Sync(), f.Close()); err != nil {
+			return err
 		}
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		d.err = cmp.Or(d.err, err)
+		return os.Rename(f.Name(), path)
 	})
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.err
+	return nil
 }

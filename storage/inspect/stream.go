@@ -1,8 +1,10 @@
 package inspect
 
 import (
+	"bufio"
 	"errors"
 	"fmt"
+	"io"
 
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/internal/layout"
@@ -11,128 +13,95 @@ import (
 // tailBytes is the most that a sealed segment has after its last entry: zeros, and the footer.
 const tailBytes = 2*layout.FooterSize - 1
 
-// SegmentCheck verifies a sealed segment while it is being copied. Pass its bytes to Write, in order and in any parts.
-type SegmentCheck struct {
-	name string
-	size int64
+// CheckSegment reads r to its end, and verifies that it is the sealed segment with that name, which has size bytes. The
+// error is that of r, or a [*storage.CorruptionError].
+func CheckSegment(name string, size int64, r io.Reader) error {
+	buffer := min(size+1, layout.EntrySize(layout.MaxEntryBytes))
+	c := &segmentCheck{r: bufio.NewReaderSize(r, int(buffer)), maxTime: layout.NoTime}
+	err := c.segment(name, size)
+	if c.readErr == nil && err != nil {
+		return &storage.CorruptionError{Path: name, Position: c.pos, Index: c.at.Index + 1, Offset: c.at.Offset, Reason: err.Error()}
+	}
+	return c.readErr
+}
 
-	pos     int64  // of the next item: the header, an entry, or the tail
-	rest    []byte // the beginning of the next item, from earlier calls
+// segmentCheck is one call of CheckSegment.
+type segmentCheck struct {
+	r       *bufio.Reader
+	readErr error
+	pos     int64 // of r in the file
+
 	seed    layout.Seed
 	gaps    bool
 	at      storage.Place // after the last entry so far
 	maxTime int64
-	err     error
 }
 
-// NewSegmentCheck returns a check of the segment file with that name, which has size bytes.
-func NewSegmentCheck(name string, size int64) *SegmentCheck {
-	return &SegmentCheck{name: name, size: size, maxTime: layout.NoTime}
+// peek returns the next n bytes, or fewer if the file ends or cannot be read.
+func (c *segmentCheck) peek(n int64) []byte {
+	b, err := c.r.Peek(int(n))
+	if err != nil && err != io.EOF && err != bufio.ErrBufferFull { // the latter means more than the file has
+		c.readErr = err
+	}
+	return b
 }
 
-// Write implements [io.Writer]. The error is a [*storage.CorruptionError], which later calls return, too.
-func (c *SegmentCheck) Write(b []byte) (int, error) {
-	if c.err == nil {
-		c.rest = append(c.rest, b...)
-		done := c.items(c.rest)
-		c.rest = append(c.rest[:0], c.rest[done:]...)
-	}
-	if c.err != nil {
-		return 0, c.err
-	}
-	return len(b), nil
+// skip skips n bytes that peek has returned.
+func (c *segmentCheck) skip(n int64) {
+	_, _ = c.r.Discard(int(n)) // cannot fail
+	c.pos += n
 }
 
-// Close returns the error of Write, or another one if the segment is not complete.
-func (c *SegmentCheck) Close() error {
-	if c.err == nil && c.pos < c.size {
-		c.fail(layout.ErrShortEntry)
-	}
-	return c.err
-}
-
-func (c *SegmentCheck) fail(err error) {
-	c.err = &storage.CorruptionError{Path: c.name, Position: c.pos, Index: c.at.Index + 1, Offset: c.at.Offset, Reason: err.Error()}
-}
-
-// items checks the complete items at the start of b, and returns their size.
-func (c *SegmentCheck) items(b []byte) (done int) {
-	for c.err == nil && done < len(b) {
-		var n int64
-		var err error
-		switch left := b[done:]; {
-		case c.pos == 0:
-			n, err = c.header(left)
-		case c.size-c.pos > tailBytes:
-			n, err = c.entry(left)
-		case int64(len(left)) > c.size-c.pos:
-			err = errors.New("the file is too long")
-		case int64(len(left)) == c.size-c.pos:
-			n, err = c.tail(left)
-		}
-		if err != nil {
-			c.fail(err)
-		}
-		if n == 0 {
-			break
-		}
-		c.pos += n
-		done += int(n)
-	}
-	return done
-}
-
-func (c *SegmentCheck) header(b []byte) (int64, error) {
-	if len(b) < layout.SegmentHeaderSize {
-		return 0, nil
-	}
-	h, err := layout.ParseSegmentHeader(b[:layout.SegmentHeaderSize])
-	if err == nil && layout.SegmentName(h.Before.Index+1) != c.name {
-		err = fmt.Errorf("the segment follows entry %d, which its name does not say", h.Before.Index)
-	}
+func (c *segmentCheck) segment(name string, size int64) error {
+	h, err := layout.ParseSegmentHeader(c.peek(layout.SegmentHeaderSize))
 	c.seed, c.gaps, c.at = layout.NewSeed(h.Seed), h.Flags&layout.FlagCleaned != 0, h.Before
-	return layout.SegmentHeaderSize, err
-}
-
-func (c *SegmentCheck) entry(b []byte) (int64, error) {
-	h, body, err := layout.ParseEntry(b, c.seed)
-	if errors.Is(err, layout.ErrShortEntry) {
-		return 0, nil
-	}
-	if err == nil {
-		err = h.Continues(c.at, c.gaps)
-	}
 	if err != nil {
-		return 0, err
+		return err
 	}
-	c.at, c.maxTime = h.After(), max(c.maxTime, layout.MaxTime(h.Kind, body))
-	return layout.EntrySize(h.BodyLen), nil
-}
-
-// tail checks the last entries, and the footer.
-func (c *SegmentCheck) tail(b []byte) (int64, error) {
-	if len(b) < layout.FooterSize {
-		return 0, errors.New("there is no footer")
+	if layout.SegmentName(h.Before.Index+1) != name {
+		return fmt.Errorf("the segment follows entry %d, which its name does not say", h.Before.Index)
 	}
-	at := c.size - layout.FooterSize
-	f, err := layout.ParseFooter(b[len(b)-layout.FooterSize:], at)
+	c.skip(layout.SegmentHeaderSize)
+	if err := c.entries(size - tailBytes); err != nil {
+		return err
+	}
+	// Only the footer says whether the tail begins with more entries.
+	tail := c.peek(max(size-c.pos, 0) + 1)
+	switch {
+	case c.pos+int64(len(tail)) != size:
+		return fmt.Errorf("the file does not have %d bytes", size)
+	case len(tail) < layout.FooterSize:
+		return errors.New("there is no footer")
+	}
+	f, err := layout.ParseFooter(tail[len(tail)-layout.FooterSize:], size-layout.FooterSize)
 	if err != nil {
-		return 0, err
+		return err
 	}
-	start := c.pos
-	for c.pos < f.End {
-		n, err := c.entry(b[c.pos-start : at-start])
-		if err == nil && n == 0 {
-			err = layout.ErrShortEntry
-		}
-		if err != nil {
-			return 0, err
-		}
-		c.pos += n
+	if err := c.entries(f.End); err != nil {
+		return err
 	}
 	if c.pos != f.End || layout.CanEnd(c.at, f.Last, c.gaps) != nil || c.maxTime != f.MaxTime {
-		return 0, errFooterLast
+		return errFooterLast
 	}
-	c.pos, c.at = start, f.Last
-	return int64(len(b)), nil
+	return nil
+}
+
+// entries checks the entries that begin before position end.
+func (c *segmentCheck) entries(end int64) error {
+	for c.pos < end {
+		h, err := layout.ParseEntryHeader(c.peek(layout.EntryHeaderSize), c.seed)
+		if err != nil {
+			return err
+		}
+		_, body, err := layout.ParseEntry(c.peek(layout.EntrySize(h.BodyLen)), c.seed)
+		if err != nil {
+			return err
+		}
+		if err := h.Continues(c.at, c.gaps); err != nil {
+			return err
+		}
+		c.at, c.maxTime = h.After(), max(c.maxTime, layout.MaxTime(h.Kind, body))
+		c.skip(layout.EntrySize(h.BodyLen))
+	}
+	return nil
 }

@@ -1,8 +1,11 @@
 package inspect
 
 import (
+	"bytes"
+	"io"
 	"math/rand/v2"
 	"testing"
+	"testing/iotest"
 
 	"github.com/stretchr/testify/require"
 
@@ -41,20 +44,33 @@ func segments(t *testing.T) map[string][]byte {
 	return all
 }
 
-// check passes b to a SegmentCheck in parts of at most widest bytes.
-func check(name string, b []byte, size int, widest int, rng *rand.Rand) error {
-	c := NewSegmentCheck(name, int64(size))
-	for len(b) > 0 {
-		n := min(1+rng.IntN(widest), len(b))
-		if _, err := c.Write(b[:n]); err != nil {
-			return err
-		}
-		b = b[n:]
-	}
-	return c.Close()
+// parts is a reader that returns at most widest bytes at a time.
+type parts struct {
+	io.Reader
+	widest int
+	rng    *rand.Rand
 }
 
-func TestSegmentCheck(t *testing.T) {
+func (p parts) Read(b []byte) (int, error) {
+	return p.Reader.Read(b[:min(1+p.rng.IntN(p.widest), len(b))])
+}
+
+// check passes b to CheckSegment in parts of at most widest bytes.
+func check(name string, b []byte, size int, widest int, rng *rand.Rand) error {
+	return CheckSegment(name, int64(size), parts{bytes.NewReader(b), widest, rng})
+}
+
+// An error of the reader is no damage, wherever it occurs.
+func TestCheckSegmentReadFails(t *testing.T) {
+	for name, b := range segments(t) {
+		for _, n := range []int{0, 10, 100, len(b) / 2, len(b) - 1, len(b)} {
+			r := io.MultiReader(bytes.NewReader(b[:n]), iotest.ErrReader(io.ErrClosedPipe))
+			require.Equal(t, io.ErrClosedPipe, CheckSegment(name, int64(len(b)), r))
+		}
+	}
+}
+
+func TestCheckSegment(t *testing.T) {
 	rng := rand.New(rand.NewPCG(2, 2))
 	damaged := 0
 	for name, b := range segments(t) {
