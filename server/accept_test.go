@@ -89,7 +89,7 @@ func TestWaitingConnectionsOutliveAnInstance(t *testing.T) {
 
 // The same for a node of a cluster.
 func TestNodeStopAnswersWaitingConnections(t *testing.T) {
-	parsed, err := conf.Parse([]byte("node 1 127.0.0.1 1 leader"))
+	parsed, err := conf.Parse("cluster.conf", []byte("node 1 127.0.0.1 1 leader"))
 	require.NoError(t, err)
 	l := listenLazily(t)
 	m, err := StartMember(MemberOptions{Dir: filepath.Join(t.TempDir(), "data"), Conf: parsed, Self: 1, Listener: l})

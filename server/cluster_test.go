@@ -64,7 +64,7 @@ func startCluster(t testing.TB, n int, tune ...func(*MemberOptions)) *testCluste
 	}
 	lines.WriteString("election_timeout 2000\nheartbeat 300\nmax_lag 1000000\n")
 	var err error
-	c.conf, err = conf.Parse([]byte(lines.String()))
+	c.conf, err = conf.Parse("cluster.conf", []byte(lines.String()))
 	require.NoError(t, err)
 	for i, l := range listeners {
 		node := &testNode{testCluster: c, id: core.NodeID(i + 1), addr: l.Addr().String(), dir: filepath.Join(t.TempDir(), "data"), log: &harness.Output{}}

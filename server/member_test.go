@@ -292,7 +292,7 @@ func TestPeerHelloMustBeFirst(t *testing.T) {
 
 // Invalid options and data directories are rejected, and the listener is closed.
 func TestStartMemberFails(t *testing.T) {
-	parsed, err := conf.Parse([]byte("node 1 127.0.0.1 1 leader"))
+	parsed, err := conf.Parse("cluster.conf", []byte("node 1 127.0.0.1 1 leader"))
 	require.NoError(t, err)
 	listen := func() Listener {
 		l, err := net.Listen("tcp", "127.0.0.1:0")

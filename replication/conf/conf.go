@@ -15,7 +15,6 @@
 package conf
 
 import (
-	"fmt"
 	"net"
 	"strconv"
 	"strings"
@@ -75,32 +74,6 @@ func (c *Conf) Node(id core.NodeID) (Node, bool) {
 	return Node{}, false
 }
 
-// Fault is an error in a cluster.conf.
-type Fault struct {
-	Line int // from 1; 0: the fault is not in a single line
-	What string
-}
-
-// String returns the fault in the form "line 3: ...".
-func (f Fault) String() string {
-	if f.Line == 0 {
-		return f.What
-	}
-	return fmt.Sprintf("line %d: %s", f.Line, f.What)
-}
-
-// Error has all faults of a cluster.conf.
-type Error struct{ Faults []Fault }
-
-// Error returns one line for each fault.
-func (e *Error) Error() string {
-	lines := make([]string, len(e.Faults))
-	for i, f := range e.Faults {
-		lines[i] = f.String()
-	}
-	return strings.Join(lines, "\n")
-}
-
 // Limits of a cluster.conf.
 const (
 	// MaxNodes is the maximum number of nodes.
@@ -112,14 +85,8 @@ const (
 
 // parser is the state of Parse.
 type parser struct {
-	conf   Conf
-	faults []Fault
-	line   int
-	seen   map[string]int // the line of each setting, node, and address
-}
-
-func (p *parser) fault(format string, args ...any) {
-	p.faults = append(p.faults, Fault{p.line, fmt.Sprintf(format, args...)})
+	File
+	conf Conf
 }
 
 // defaults has the values of settings that the file does not have.
@@ -132,32 +99,17 @@ func Alone(id core.NodeID) Conf {
 	return c
 }
 
-// Parse parses a cluster.conf. The error is an [*Error] with all faults.
-func Parse(text []byte) (Conf, error) {
-	p := &parser{seen: map[string]int{}, conf: defaults}
-	for line := range strings.Lines(strings.TrimPrefix(string(text), "\ufeff")) {
-		p.line++
-		line, _, _ = strings.Cut(line, "#")
-		if words := strings.Fields(line); len(words) > 0 {
-			p.parse(words)
-		}
+// Parse parses a cluster.conf. The error is that of [File.Err], in which the file has the name path.
+func Parse(path string, text []byte) (Conf, error) {
+	p := &parser{File{Path: path}, defaults}
+	for words := range p.Lines(text) {
+		p.parse(words)
 	}
-	p.line = 0
 	p.check()
-	if len(p.faults) > 0 {
-		return Conf{}, &Error{p.faults}
+	if err := p.Err(); err != nil {
+		return Conf{}, err
 	}
 	return p.conf, nil
-}
-
-// once records the line of something that may occur only once. It returns false if it has occurred before.
-func (p *parser) once(what string) bool {
-	if line := p.seen[what]; line > 0 {
-		p.fault("%s is already on line %d", what, line)
-		return false
-	}
-	p.seen[what] = p.line
-	return true
 }
 
 // parse parses the words of a line.
@@ -180,23 +132,23 @@ func (p *parser) parse(words []string) {
 	number, ok := numbers[key]
 	switch {
 	case !ok && key != "election":
-		p.fault("%q: must be node, quorum, timeout, max_lag, heartbeat, election or election_timeout", key)
+		p.Fault("%q: must be node, quorum, timeout, max_lag, heartbeat, election or election_timeout", key)
 		return
 	case len(values) != 1:
-		p.fault("%s: must have one value, not %d", key, len(values))
+		p.Fault("%s: must have one value, not %d", key, len(values))
 		return
-	case !p.once(key):
+	case !p.Once(key):
 		return
 	}
 	if key == "election" {
 		if p.conf.Static = values[0] == "static"; !p.conf.Static && values[0] != "auto" {
-			p.fault("election %q: must be auto or static", values[0])
+			p.Fault("election %q: must be auto or static", values[0])
 		}
 		return
 	}
 	n, err := strconv.ParseUint(values[0], 10, 64)
 	if err != nil || n < number.min || n > number.max {
-		p.fault("%s %q: must be a number from %d to %d", key, values[0], number.min, number.max)
+		p.Fault("%s %q: must be a number from %d to %d", key, values[0], number.min, number.max)
 		return
 	}
 	number.set(n)
@@ -205,35 +157,29 @@ func (p *parser) parse(words []string) {
 // node parses the words after "node".
 func (p *parser) node(words []string) {
 	if len(words) != 4 {
-		p.fault("node: must have 4 values, not %d: a number, a host, a port, and leader or follower", len(words))
+		p.Fault("node: must have 4 values, not %d: a number, a host, a port, and leader or follower", len(words))
 		return
 	}
 	var n Node
-	id, err := strconv.ParseUint(words[0], 10, 64)
-	if err != nil || id < 1 || id > core.MaxNodeID {
-		p.fault("node %q: must be a number from 1 to %d", words[0], core.MaxNodeID)
-	} else {
-		p.once(fmt.Sprintf("node %d", id))
-	}
-	n.ID = core.NodeID(id)
+	n.ID, _ = p.NodeID(words[0])
 	if n.Host = strings.Trim(words[1], "[]"); n.Host == "" || strings.ContainsAny(n.Host, "[]/ ") {
-		p.fault("host %q: must be a name or an address", words[1])
+		p.Fault("host %q: must be a name or an address", words[1])
 	}
 	port, err := strconv.ParseUint(words[2], 10, 16)
 	if err != nil || port < 1 {
-		p.fault("port %q: must be a number from 1 to 65535", words[2])
+		p.Fault("port %q: must be a number from 1 to 65535", words[2])
 	}
 	n.Port = uint16(port)
 	if err == nil && n.Host != "" {
-		p.once("address " + n.Address())
+		p.Once("address " + n.Address())
 	}
 	switch words[3] {
 	case "leader":
 		n.Preferred = true
-		p.once("the leader")
+		p.Once("the leader")
 	case "follower":
 	default:
-		p.fault("%q: must be leader or follower", words[3])
+		p.Fault("%q: must be leader or follower", words[3])
 	}
 	p.conf.Nodes = append(p.conf.Nodes, n)
 }
@@ -244,16 +190,16 @@ func (p *parser) check() {
 	majority := n/2 + 1
 	switch {
 	case n == 0:
-		p.fault("no nodes: add a line such as \"node 1 127.0.0.1 9001 leader\"")
+		p.Fault("no nodes: add a line such as \"node 1 127.0.0.1 9001 leader\"")
 		return
 	case n > MaxNodes:
-		p.fault("%d nodes: must be at most %d", n, MaxNodes)
+		p.Fault("%d nodes: must be at most %d", n, MaxNodes)
 	}
 	if p.seen["the leader"] == 0 {
-		p.fault("no leader: exactly one node must be marked as leader")
+		p.Fault("no leader: exactly one node must be marked as leader")
 	}
 	if q := p.conf.Quorum; q > 0 && (q < majority || q > n) {
-		p.line = p.seen["quorum"]
-		p.fault("quorum %d of %d nodes: must be a majority, from %d to %d", q, n, majority, n)
+		p.Line = p.seen["quorum"]
+		p.Fault("quorum %d of %d nodes: must be a majority, from %d to %d", q, n, majority, n)
 	}
 }

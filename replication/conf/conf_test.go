@@ -8,7 +8,7 @@ import (
 )
 
 func TestParse(t *testing.T) {
-	c, err := Parse([]byte("\ufeff# a cluster\nnode 1 192.168.1.10 9001 leader\r\n\tnode  2 [::1]\t9002 follower # two\nnode 3 c.example 9003 follower\n\n" +
+	c, err := Parse("f", []byte("\ufeff# a cluster\nnode 1 192.168.1.10 9001 leader\r\n\tnode  2 [::1]\t9002 follower # two\nnode 3 c.example 9003 follower\n\n"+
 		"quorum 3\ntimeout 500\nmax_lag 10\nheartbeat 200\nelection static\nelection_timeout 300"))
 	require.NoError(t, err)
 	require.Equal(t, Conf{
@@ -25,7 +25,7 @@ func TestParse(t *testing.T) {
 }
 
 func TestDefaults(t *testing.T) {
-	c, err := Parse([]byte("node 5 h 1 leader\nnode 2 h 2 follower\nnode 3 h 3 follower\nnode 4 h 4 follower"))
+	c, err := Parse("f", []byte("node 5 h 1 leader\nnode 2 h 2 follower\nnode 3 h 3 follower\nnode 4 h 4 follower"))
 	require.NoError(t, err)
 	require.Zero(t, c.Quorum, "a majority of the members")
 	require.Equal(t, 5*time.Second, c.Timeout)
@@ -38,36 +38,34 @@ func TestDefaults(t *testing.T) {
 // Parse returns all faults at once, each with its line.
 func TestFaults(t *testing.T) {
 	for text, want := range map[string]string{
-		"": `no nodes: add a line such as "node 1 127.0.0.1 9001 leader"`,
-		"node 1 h 9001 follower\nnode 1 h 9001 follower\nquorum 3": `line 2: node 1 is already on line 1
-line 2: address h:9001 is already on line 1
-no leader: exactly one node must be marked as leader
-line 3: quorum 3 of 2 nodes: must be a majority, from 2 to 2`,
-		"node x h 0 boss\nnode 2 h 9\nwhat 3\nnode 3 h 70000 leader\nnode 4 h 1 leader\nquorum\nquorum 0\nquorum 2\ntimeout -1\nelection maybe\nelection_timeout 1": `line 1: node "x": must be a number from 1 to 65534
-line 1: port "0": must be a number from 1 to 65535
-line 1: "boss": must be leader or follower
-line 2: node: must have 4 values, not 3: a number, a host, a port, and leader or follower
-line 3: "what": must be node, quorum, timeout, max_lag, heartbeat, election or election_timeout
-line 4: port "70000": must be a number from 1 to 65535
-line 5: the leader is already on line 4
-line 6: quorum: must have one value, not 0
-line 7: quorum "0": must be a number from 1 to 31
-line 8: quorum is already on line 7
-line 9: timeout "-1": must be a number from 1 to 86400000
-line 10: election "maybe": must be auto or static
-line 11: election_timeout "1": must be a number from 50 to 86400000`,
+		"": `f: no nodes: add a line such as "node 1 127.0.0.1 9001 leader"`,
+		"node 1 h 9001 follower\nnode 1 h 9001 follower\nquorum 3": `f:2: node 1 is already on line 1
+f:2: address h:9001 is already on line 1
+f: no leader: exactly one node must be marked as leader
+f:3: quorum 3 of 2 nodes: must be a majority, from 2 to 2`,
+		"node x h 0 boss\nnode 2 h 9\nwhat 3\nnode 3 h 70000 leader\nnode 4 h 1 leader\nquorum\nquorum 0\nquorum 2\ntimeout -1\nelection maybe\nelection_timeout 1": `f:1: node "x": must be a number from 1 to 65534
+f:1: port "0": must be a number from 1 to 65535
+f:1: "boss": must be leader or follower
+f:2: node: must have 4 values, not 3: a number, a host, a port, and leader or follower
+f:3: "what": must be node, quorum, timeout, max_lag, heartbeat, election or election_timeout
+f:4: port "70000": must be a number from 1 to 65535
+f:5: the leader is already on line 4
+f:6: quorum: must have one value, not 0
+f:7: quorum "0": must be a number from 1 to 31
+f:8: quorum is already on line 7
+f:9: timeout "-1": must be a number from 1 to 86400000
+f:10: election "maybe": must be auto or static
+f:11: election_timeout "1": must be a number from 50 to 86400000`,
 	} {
-		_, err := Parse([]byte(text))
-		var faults *Error
-		require.ErrorAs(t, err, &faults)
-		require.Equal(t, want, err.Error())
+		_, err := Parse("f", []byte(text))
+		require.EqualError(t, err, want)
 	}
 }
 
 func FuzzParse(f *testing.F) {
 	f.Add([]byte("node 1 h 9001 leader\nquorum 1"))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		c, err := Parse(text)
+		c, err := Parse("f", text)
 		if err != nil {
 			require.NotEmpty(t, err.Error())
 			return

@@ -29,8 +29,8 @@ func (c *config) readCluster(path, id string) error {
 	text, err := os.ReadFile(program.FromCaller(path))
 	if err != nil {
 		errs = append(errs, fmt.Errorf("read cluster.conf: %w", err))
-	} else if m.conf, err = conf.Parse(text); err != nil {
-		errs = append(errs, faultsIn(path, err))
+	} else if m.conf, err = conf.Parse(path, text); err != nil {
+		errs = append(errs, err)
 	}
 	n, idErr := strconv.ParseUint(id, 10, 16)
 	if idErr != nil || n < 1 || n > core.MaxNodeID {
@@ -49,23 +49,6 @@ func (c *config) readCluster(path, id string) error {
 	}
 	c.cluster = m
 	return nil
-}
-
-// faultsIn returns the faults of a cluster.conf as path:line: text.
-func faultsIn(path string, err error) error {
-	var faults *conf.Error
-	if !errors.As(err, &faults) {
-		return fmt.Errorf("%s: %w", path, err)
-	}
-	var errs []error
-	for _, f := range faults.Faults {
-		if f.Line > 0 {
-			errs = append(errs, fmt.Errorf("%s:%d: %s", path, f.Line, f.What))
-		} else {
-			errs = append(errs, fmt.Errorf("%s: %s", path, f.What))
-		}
-	}
-	return errors.Join(errs...)
 }
 
 // nodeNumbers returns text such as "nodes 1, 2 and 3".

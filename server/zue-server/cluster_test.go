@@ -118,7 +118,7 @@ func TestSecretFile(t *testing.T) {
 // TestListenHost checks that a node listens on its host in cluster.conf, if that is an address of this machine.
 func TestListenHost(t *testing.T) {
 	listens := func(host, others string) (string, error) {
-		parsed, err := conf.Parse([]byte("node 1 " + host + " 9001 leader\n" + others))
+		parsed, err := conf.Parse("cluster.conf", []byte("node 1 "+host+" 9001 leader\n"+others))
 		require.NoError(t, err)
 		c := config{cluster: &clusterConfig{path: "cluster.conf", conf: parsed, self: 1}}
 		return c.listenHost(t.Context())

@@ -170,8 +170,8 @@ func (d *dev) configure() error {
 	if err != nil {
 		return err
 	}
-	if d.conf, err = conf.Parse(text); err != nil {
-		return faultsIn(path, err)
+	if d.conf, err = conf.Parse(path, text); err != nil {
+		return err
 	}
 	if n := len(d.conf.Nodes); d.nodesSet && n != d.nodes {
 		return fmt.Errorf("--nodes %d: %s has %d nodes: omit --nodes, or choose another --dir", d.nodes, path, n)

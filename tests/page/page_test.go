@@ -46,7 +46,7 @@ func startCluster(t *testing.T) *cluster {
 		listeners = append(listeners, harness.Listen(t).(*net.TCPListener))
 		addresses = append(addresses, listeners[i].Addr().String())
 	}
-	cfg, err := conf.Parse([]byte(harness.ClusterConf(addresses...)))
+	cfg, err := conf.Parse("cluster.conf", []byte(harness.ClusterConf(addresses...)))
 	require.NoError(t, err)
 	for i, l := range listeners {
 		c.members = append(c.members, member.Start(t, server.MemberOptions{Conf: cfg, Self: core.NodeID(i + 1), Listener: l}))

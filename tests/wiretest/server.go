@@ -71,7 +71,7 @@ func StartMember(t testing.TB) *server.Member {
 // StartCompacting starts a real server that soon compacts all full segments. They have [storage.MinSegmentBytes].
 func StartCompacting(t testing.TB) *server.Member {
 	l := harness.Listen(t).(server.Listener)
-	shortTicks, err := conf.Parse([]byte(harness.ClusterConf(l.Addr().String()) + "election_timeout 100\nheartbeat 10\n"))
+	shortTicks, err := conf.Parse("cluster.conf", []byte(harness.ClusterConf(l.Addr().String())+"election_timeout 100\nheartbeat 10\n"))
 	require.NoError(t, err)
 	return member.Start(t, server.MemberOptions{
 		Listener: l, Conf: shortTicks, Self: 1, CleanInterval: time.Millisecond,

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"crypto/rand"
-	"errors"
 	"fmt"
 	"maps"
 	"net"
@@ -43,7 +42,7 @@ const DefaultDir = "/var/lib/zue"
 
 // ParseInventory parses an inventory. path is its name for errors, of which there is one for each invalid line.
 func ParseInventory(path string, text []byte) (*Inventory, error) {
-	p := parser{path: path, seen: map[string]int{}}
+	p := parser{File: conf.File{Path: path}}
 	files := map[string]*string{"secret": &p.inv.Secret, "tls": &p.inv.TLS, "programs": &p.inv.Programs}
 	var all []string
 	allLine := 0
@@ -52,76 +51,51 @@ func ParseInventory(path string, text []byte) (*Inventory, error) {
 		words  []string
 	}
 	var nodes []line
-	for text := range strings.Lines(string(text)) {
-		p.line++
-		text, _, _ = strings.Cut(text, "#")
-		words := strings.Fields(text)
+	for words := range p.Lines(text) {
 		switch {
-		case len(words) == 0:
 		case words[0] == "node":
-			nodes = append(nodes, line{p.line, words[1:]}) // "all" may follow
-		case words[0] == "all" && p.once("all"):
-			all, allLine = words[1:], p.line
+			nodes = append(nodes, line{p.Line, words[1:]}) // "all" may follow
+		case words[0] == "all" && p.Once("all"):
+			all, allLine = words[1:], p.Line
 		case files[words[0]] != nil:
 			p.file(words, files[words[0]])
 		case words[0] != "all":
-			p.fault("%q: must be node, all, secret, tls or programs", words[0])
+			p.Fault("%q: must be node, all, secret, tls or programs", words[0])
 		}
 	}
 	common := Node{Dir: DefaultDir, Flags: map[string]string{}}
-	p.line = allLine
+	p.Line = allLine
 	p.options(&common, all)
 	for _, n := range nodes {
-		p.line = n.number
+		p.Line = n.number
 		p.node(n.words, common)
 	}
-	if p.line = 0; len(nodes) == 0 {
-		p.fault("no nodes: add a line such as \"node 1 10.0.0.1:9000\"")
+	if p.Line = 0; len(nodes) == 0 {
+		p.Fault("no nodes: add a line such as \"node 1 10.0.0.1:9000\"")
 	}
 	if p.inv.Secret == "" {
-		p.fault("no secret: add a line such as \"secret %s\"; \"zue-deploy init\" creates the file", SecretName)
+		p.Fault("no secret: add a line such as \"secret %s\"; \"zue-deploy init\" creates the file", SecretName)
 	}
-	return &p.inv, errors.Join(p.faults...)
+	return &p.inv, p.Err()
 }
 
 // parser is the state of ParseInventory.
 type parser struct {
-	inv    Inventory
-	path   string
-	line   int // 0: the fault is not in a single line
-	faults []error
-	seen   map[string]int // the line of each thing that may occur only once
-}
-
-func (p *parser) fault(format string, args ...any) {
-	place := p.path
-	if p.line > 0 {
-		place = fmt.Sprintf("%s:%d", p.path, p.line)
-	}
-	p.faults = append(p.faults, fmt.Errorf("%s: %s", place, fmt.Sprintf(format, args...)))
-}
-
-// once reports whether the file has not had what before.
-func (p *parser) once(what string) bool {
-	if line := p.seen[what]; line > 0 {
-		p.fault("%s is already on line %d", what, line)
-		return false
-	}
-	p.seen[what] = p.line
-	return true
+	conf.File
+	inv Inventory
 }
 
 // file parses a line that names a file, and sets field to the name.
 func (p *parser) file(words []string, field *string) {
 	if len(words) != 2 {
-		p.fault("%s: must have one value, not %d", words[0], len(words)-1)
+		p.Fault("%s: must have one value, not %d", words[0], len(words)-1)
 		return
 	}
 	name := words[1]
 	if !filepath.IsAbs(name) {
-		name = filepath.Join(filepath.Dir(p.path), name)
+		name = filepath.Join(filepath.Dir(p.Path), name)
 	}
-	if p.once(words[0]) {
+	if p.Once(words[0]) {
 		*field = name
 	}
 }
@@ -129,23 +103,22 @@ func (p *parser) file(words []string, field *string) {
 // node parses the words after "node". common has the options of all nodes.
 func (p *parser) node(words []string, common Node) {
 	if len(words) < 2 {
-		p.fault("node: must have a number and an address, such as \"node 1 10.0.0.1:9000\"")
+		p.Fault("node: must have a number and an address, such as \"node 1 10.0.0.1:9000\"")
 		return
 	}
 	n := common
 	n.Route, n.Flags = slices.Clone(n.Route), maps.Clone(n.Flags)
-	id, err := strconv.ParseUint(words[0], 10, 16)
-	if err != nil || id < 1 || id > core.MaxNodeID {
-		p.fault("node %q: must be a number from 1 to %d", words[0], core.MaxNodeID)
+	id, ok := p.NodeID(words[0])
+	if !ok {
 		return
 	}
-	n.ID, n.Address = core.NodeID(id), words[1]
+	n.ID, n.Address = id, words[1]
 	host, port, err := net.SplitHostPort(n.Address)
 	if number, notANumber := strconv.ParseUint(port, 10, 16); err != nil || host == "" || notANumber != nil || number == 0 {
-		p.fault("address %q: must be host:port, such as 10.0.0.1:9000", n.Address)
+		p.Fault("address %q: must be host:port, such as 10.0.0.1:9000", n.Address)
 		return
 	}
-	if !p.once(fmt.Sprintf("node %d", id)) || !p.once("address "+n.Address) {
+	if !p.Once("address " + n.Address) {
 		return
 	}
 	ssh := machine.Hop{User: "root", Address: net.JoinHostPort(host, "22")}
@@ -155,9 +128,9 @@ func (p *parser) node(words []string, common Node) {
 	for _, hop := range n.Route {
 		route = append(route, hop.Address)
 	}
-	p.once("machine " + strings.Join(route, ",")) // a machine has only one service
+	p.Once("machine " + strings.Join(route, ",")) // a machine has only one service
 	if net.ParseIP(host) == nil && n.Flags["listen"] == "" {
-		p.fault("address %s: must have an IP address, or the node needs --listen=<address>", n.Address)
+		p.Fault("address %s: must have an IP address, or the node needs --listen=<address>", n.Address)
 	}
 	if p.inv.TLS != "" {
 		n.Flags["tls-cert"], n.Flags["tls-key"], n.Flags["tls-ca"] = certPath, certPath, caPath
@@ -178,21 +151,21 @@ func (p *parser) options(n *Node, words []string) {
 		flag, isFlag := strings.CutPrefix(name, "--")
 		switch {
 		case !ok || value == "":
-			p.fault("option %q: must be name=value", word)
+			p.Fault("option %q: must be name=value", word)
 		case strings.ContainsAny(value, "\"'\\$`%"):
-			p.fault("option %q: must not have quotes, backslashes, $ or %%", word)
+			p.Fault("option %q: must not have quotes, backslashes, $ or %%", word)
 		case isFlag && slices.Contains(managed, flag):
-			p.fault("%s: zue-deploy sets this flag itself", name)
+			p.Fault("%s: zue-deploy sets this flag itself", name)
 		case name == "--tls" && (p.inv.TLS == "" || value != tlsOptional && value != tlsRequired):
-			p.fault("%s: must be optional or required, and needs a line such as \"tls %s\"", word, TLSName)
+			p.Fault("%s: must be optional or required, and needs a line such as \"tls %s\"", word, TLSName)
 		case isFlag:
 			n.Flags[flag] = value
 		case name == "dir" && hidden.MatchString(path.Clean(value)):
-			p.fault("dir %q: must not be in /home, /root or /run/user, which the service cannot access", value)
+			p.Fault("dir %q: must not be in /home, /root or /run/user, which the service cannot access", value)
 		case name == "dir" && path.IsAbs(value) && path.Clean(value) != "/":
 			n.Dir = path.Clean(value)
 		case name == "dir":
-			p.fault("dir %q: must be an absolute path below /", value)
+			p.Fault("dir %q: must be an absolute path below /", value)
 		case name == "ssh" && n.ID != 0:
 			n.Route[len(n.Route)-1] = p.hop(value)
 		case name == "jump":
@@ -205,7 +178,7 @@ func (p *parser) options(n *Node, words []string) {
 			}
 			n.Route = route
 		default:
-			p.fault("option %q: must be ssh, jump, dir or a flag of zue-server such as --sync", name)
+			p.Fault("option %q: must be ssh, jump, dir or a flag of zue-server such as --sync", name)
 		}
 	}
 }
@@ -220,7 +193,7 @@ func (p *parser) hop(text string) machine.Hop {
 		h.Address = net.JoinHostPort(strings.Trim(h.Address, "[]"), "22")
 	}
 	if host, _, err := net.SplitHostPort(h.Address); err != nil || host == "" || h.User == "" {
-		p.fault("ssh server %q: must be user@host or user@host:port", text)
+		p.Fault("ssh server %q: must be user@host or user@host:port", text)
 	}
 	return h
 }
@@ -247,7 +220,7 @@ func (inv *Inventory) founders() ([]byte, error) {
 		}
 		text = fmt.Appendf(text, "node %d %s %s %s\n", n.ID, n.Host(), n.Port(), role)
 	}
-	if _, err := conf.Parse(text); err != nil {
+	if _, err := conf.Parse("cluster.conf", text); err != nil {
 		return nil, fmt.Errorf("the inventory makes no valid cluster.conf: %w", err)
 	}
 	return text, nil
