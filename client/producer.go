@@ -9,6 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -92,15 +94,14 @@ type Producer struct {
 	cancel    context.CancelFunc
 	tasks     sync.WaitGroup // the sender and the deliverer
 
-	sendLock chan struct{} // held by the Send that waits for room; the others wait for the lock
-	space    chan struct{} // capacity 1: there may be room
-	wake     chan struct{} // capacity 1: the sender has work
-	ready    chan struct{} // capacity 1: the deliverer has work
+	accepting     context.Context // ends when the producer begins to close
+	stopAccepting context.CancelFunc
+
+	room  *semaphore.Weighted // MaxBuffered bytes, which records hold until they are delivered
+	wake  chan struct{}       // capacity 1: the sender has work
+	ready chan struct{}       // capacity 1: the deliverer has work
 
 	mu          sync.Mutex
-	closing     bool
-	waiting     int         // number of Sends that wait for room or for sendLock
-	buffered    int         // size of all records that were not delivered
 	open        *outBatch   // the batch that gets new records; nil: none
 	queue       []*outBatch // closed batches, to be sent in this order
 	inFlight    int         // number of batches in flight
@@ -136,11 +137,11 @@ func (p *Partition) Producer(o ProducerOptions) (*Producer, error) {
 	o.Timeout = cmp.Or(o.Timeout, defaultProducerTimeout)
 	c := p.client
 	out := &Producer{
-		client: c, partition: p, opts: o,
-		sendLock: make(chan struct{}, 1), space: make(chan struct{}, 1),
+		client: c, partition: p, opts: o, room: semaphore.NewWeighted(int64(o.MaxBuffered)),
 		wake: make(chan struct{}, 1), ready: make(chan struct{}, 1),
 	}
 	out.ctx, out.cancel = context.WithCancel(context.Background())
+	out.accepting, out.stopAccepting = context.WithCancel(context.Background())
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.conns == nil {
@@ -210,7 +211,7 @@ func (p *Producer) enqueue(ctx context.Context, rec *Record, size int, single bo
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.waiting > 0 || !p.hasRoom(size) {
+	if !p.room.TryAcquire(p.roomFor(size)) {
 		if p.open != nil {
 			p.closeBatch() // otherwise the lingering batch would delay this record
 		}
@@ -218,10 +219,11 @@ func (p *Producer) enqueue(ctx context.Context, rec *Record, size int, single bo
 			return err
 		}
 	}
-	if p.closing {
-		return ErrClosed
+	if p.accepting.Err() != nil {
+		return ErrClosed // no Send needs the room any more
 	}
 	if p.stopped != nil {
+		p.room.Release(p.roomFor(size))
 		return p.stopped
 	}
 	if b := p.open; b != nil && (b.bytes+size > p.opts.MaxBytes || single) {
@@ -231,7 +233,6 @@ func (p *Producer) enqueue(ctx context.Context, rec *Record, size int, single bo
 		p.open = p.newBatch()
 		signal(p.wake)
 	}
-	p.buffered += size
 	p.open.add(rec, size, done)
 	if p.open.single = single; single || p.open.bytes >= p.opts.MaxBytes {
 		p.closeBatch()
@@ -239,39 +240,21 @@ func (p *Producer) enqueue(ctx context.Context, rec *Record, size int, single bo
 	return nil
 }
 
-// hasRoom returns whether a record of this size may be added. A record larger than MaxBuffered is accepted alone. p.mu
-// is held.
-func (p *Producer) hasRoom(size int) bool {
-	return p.buffered == 0 || p.buffered+size <= p.opts.MaxBuffered
-}
+// roomFor returns the room for records of this size. A record larger than MaxBuffered takes all of it, so it is alone in
+// its batch.
+func (p *Producer) roomFor(size int) int64 { return int64(min(size, p.opts.MaxBuffered)) }
 
-// waitForRoom waits for room, after the Sends that already wait. p.mu is held, but released while waiting.
+// waitForRoom takes room, after the Sends that already wait. p.mu is held, but released while waiting.
 func (p *Producer) waitForRoom(ctx context.Context, size int) error {
-	p.waiting++
 	p.mu.Unlock()
-	var err error
-	select {
-	case p.sendLock <- struct{}{}:
-		defer func() { <-p.sendLock }()
-	case <-p.ctx.Done():
-		err = ErrClosed
-	case <-ctx.Done():
-		err = ctx.Err()
+	defer p.mu.Lock()
+	waiting, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(p.accepting, cancel)()
+	if p.room.Acquire(waiting, p.roomFor(size)) != nil {
+		return cmp.Or(ctx.Err(), ErrClosed)
 	}
-	p.mu.Lock()
-	for err == nil && !p.closing && !p.hasRoom(size) {
-		p.mu.Unlock()
-		select {
-		case <-p.space:
-		case <-p.ctx.Done():
-			err = ErrClosed
-		case <-ctx.Done():
-			err = ctx.Err()
-		}
-		p.mu.Lock()
-	}
-	p.waiting--
-	return err
+	return nil
 }
 
 // closeBatch moves the open batch to the queue. p.mu is held.
@@ -319,10 +302,7 @@ func (p *Producer) Flush(ctx context.Context) error {
 // Close accepts no more records, waits like Flush, and ends the producer. To end it sooner, close the client. It always
 // returns nil, and further calls have no effect.
 func (p *Producer) Close() error {
-	p.mu.Lock()
-	p.closing = true
-	p.mu.Unlock()
-	signal(p.space)
+	p.stopAccepting()
 	_ = p.Flush(context.Background()) // this context never ends
 	p.abort()
 	return nil
@@ -331,9 +311,7 @@ func (p *Producer) Close() error {
 // abort ends the producer. Records that were not sent fail. The connection of records in flight must be closed already,
 // or about to be.
 func (p *Producer) abort() {
-	p.mu.Lock()
-	p.closing = true
-	p.mu.Unlock()
+	p.stopAccepting()
 	p.cancel()
 	p.tasks.Wait()
 	p.client.mu.Lock()
@@ -573,7 +551,7 @@ func (p *Producer) nextCompleted() *outBatch {
 func (p *Producer) release(b *outBatch) {
 	p.mu.Lock()
 	p.undelivered = slices.Delete(p.undelivered, 0, 1)
-	p.buffered -= b.bytes
+	p.room.Release(p.roomFor(b.bytes))
 	flushers := b.flushers
 	if b.reset(p.opts.MaxBytes); len(p.spare) < 4*p.opts.MaxInFlight {
 		p.spare = append(p.spare, b)
@@ -582,5 +560,4 @@ func (p *Producer) release(b *outBatch) {
 	for _, f := range flushers {
 		close(f)
 	}
-	signal(p.space)
 }

@@ -284,7 +284,7 @@ func TestProducerLimitsItsMemory(t *testing.T) {
 		close(answer)
 		waiting.Wait()
 		require.NoError(t, p.Flush(t.Context()))
-		require.Zero(t, p.buffered)
+		require.True(t, p.room.TryAcquire(1000), "all room is free")
 	})
 }
 
