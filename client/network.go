@@ -6,6 +6,7 @@ import (
 	"net"
 	"time"
 
+	"github.com/zue-log/zue/net/transport"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -15,10 +16,15 @@ const deadPeerTimeout = 8 * time.Second
 
 // dialTCP connects by TCP.
 func dialTCP(ctx context.Context, address string) (net.Conn, error) {
-	// Probes cover idle connections; limitUnacknowledged covers connections with unacknowledged data.
+	// Probes cover idle connections; the user timeout covers connections with unacknowledged data.
 	probes := net.KeepAliveConfig{Enable: true, Idle: deadPeerTimeout - 3*time.Second, Interval: time.Second, Count: 3}
-	d := net.Dialer{KeepAliveConfig: probes, Control: limitUnacknowledged}
-	return d.DialContext(ctx, "tcp", address)
+	d := net.Dialer{KeepAliveConfig: probes}
+	conn, err := d.DialContext(ctx, "tcp", address)
+	if err != nil {
+		return nil, err
+	}
+	transport.SetUserTimeout(conn.(*net.TCPConn), deadPeerTimeout)
+	return conn, nil
 }
 
 // connect returns a connection after the TLS handshake and the login, if the options ask for them. The error is an *OpError.

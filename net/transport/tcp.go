@@ -21,6 +21,6 @@ func tune(conn net.Conn) {
 	}
 	if c, ok := conn.(*net.TCPConn); ok {
 		_ = c.SetKeepAliveConfig(keepAlive) // if this fails, write deadlines still detect a dead peer
-		setUserTimeout(c, stallTimeout)
+		SetUserTimeout(c, stallTimeout)
 	}
 }

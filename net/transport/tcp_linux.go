@@ -12,9 +12,9 @@ import (
 // tcpUserTimeout is TCP_USER_TIMEOUT from linux/tcp.h, which package syscall lacks.
 const tcpUserTimeout = 18
 
-// setUserTimeout makes the kernel close the connection if the other end acknowledges nothing for d. The kernel's
-// default is many minutes.
-func setUserTimeout(c *net.TCPConn, d time.Duration) {
+// SetUserTimeout makes the kernel close the connection if the other end acknowledges nothing for d. The kernel's
+// default is many minutes. On other systems than Linux, it does nothing.
+func SetUserTimeout(c *net.TCPConn, d time.Duration) {
 	raw, err := c.SyscallConn()
 	if err != nil {
 		return // the connection is closed

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// setUserTimeout does nothing: only Linux has this option.
-func setUserTimeout(*net.TCPConn, time.Duration) {}
+// SetUserTimeout does nothing: only Linux has this option.
+func SetUserTimeout(*net.TCPConn, time.Duration) {}
 
 // socketTryWriter returns nil: it is implemented only on Linux.
 func socketTryWriter(net.Conn) func(b []byte) (n int, err error) { return nil }
