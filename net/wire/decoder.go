@@ -108,9 +108,6 @@ func (d *Decoder) Read() (Frame, error) {
 // are the beginning of a frame.
 func (d *Decoder) Buffered() int { return d.end - d.start }
 
-// Unread returns these bytes, for a reader of another protocol. They are valid until the next call of another method.
-func (d *Decoder) Unread() []byte { return d.buf[d.start:d.end] }
-
 // Fill reads once from the stream, which blocks until at least one byte arrives. If a whole frame has already arrived,
 // Fill does nothing. It invalidates all payloads that [Decoder.Next] has returned.
 //
