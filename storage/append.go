@@ -136,7 +136,6 @@ type Pending struct {
 	log   *Log
 	group *group
 	first uint64
-	index uint64
 	err   error
 }
 
@@ -159,43 +158,20 @@ func (l *Log) AppendAsync(records ...Record) Pending {
 // is written. The caller may reuse body afterwards.
 //
 // Errors: batch.ErrMalformed, batch.ErrUnsupported and batch.ErrTooLarge mean that the batch is invalid (see
-// [CheckBatch]) and was not appended. [Log.Append] describes other errors.
+// [batch.Check]) and was not appended. [Log.Append] describes other errors.
 func (l *Log) AppendBatch(body []byte, checksum uint32) Pending {
-	return l.appendBatch(body, checksum, anywhere)
-}
-
-// AppendBatchAt is [Log.AppendBatch] on condition that the batch gets the offset end. If the log, with all pending
-// appends, ends at another offset, the error wraps ErrNotAtEnd, and nothing was appended.
-func (l *Log) AppendBatchAt(end uint64, body []byte, checksum uint32) Pending {
-	return l.appendBatch(body, checksum, int64(min(end, math.MaxInt64)))
-}
-
-// anywhere is the value of payload.at for an append without such a condition.
-const anywhere = -1
-
-// CheckBatch verifies an encoded record batch and its checksum as [Log.AppendBatch] does, with the same errors, and
-// returns the batch's header.
-func CheckBatch(body []byte, checksum uint32) (batch.Header, error) {
 	if len(body) > MaxEntryBytes {
-		return batch.Header{}, tooLarge(len(body))
+		return Pending{err: tooLarge(len(body))}
 	}
 	if got := batch.Checksum(body); got != checksum {
-		return batch.Header{}, fmt.Errorf("append batch: %w: checksum is %#x, not %#x", batch.ErrMalformed, got, checksum)
+		return Pending{err: fmt.Errorf("append batch: %w: checksum is %#x, not %#x", batch.ErrMalformed, got, checksum)}
 	}
 	h, err := batch.Check(body, MaxDecompressedBytes)
 	if err != nil {
-		return batch.Header{}, fmt.Errorf("append batch: %w", err)
-	}
-	return h, nil
-}
-
-func (l *Log) appendBatch(body []byte, checksum uint32, at int64) Pending {
-	h, err := CheckBatch(body, checksum)
-	if err != nil {
-		return Pending{err: err}
+		return Pending{err: fmt.Errorf("append batch: %w", err)}
 	}
 	return l.submit([]payload{{kind: KindData, span: uint32(h.LastOffsetDelta) + 1, size: len(body), body: body, sum: checksum,
-		born: checksum, at: at, maxTime: h.MaxTimestamp}})
+		born: checksum, maxTime: h.MaxTimestamp}})
 }
 
 // AppendControl appends a control entry with this body (see [KindControl]). Like [Log.AppendAsync], it does not wait
@@ -205,7 +181,7 @@ func (l *Log) AppendControl(body []byte) Pending {
 		return Pending{err: tooLarge(len(body))}
 	}
 	sum := batch.Checksum(body)
-	return l.submit([]payload{{kind: KindControl, at: anywhere, size: len(body), body: body, sum: sum, born: sum}})
+	return l.submit([]payload{{kind: KindControl, size: len(body), body: body, sum: sum, born: sum}})
 }
 
 // AppendEntries appends entries that already have an index and a term, as a replica does. Each index must be the next
@@ -265,7 +241,7 @@ func replicatedAll(dst []payload, entries []Entry) ([]payload, error) {
 
 // replicated returns the payload of an entry that was first appended to another log.
 func replicated(e *Entry) (payload, error) {
-	w := payload{kind: e.Kind, at: anywhere, index: e.Index, term: e.Term, size: len(e.Body), body: e.Body, sum: e.Checksum, born: e.Born,
+	w := payload{kind: e.Kind, index: e.Index, term: e.Term, size: len(e.Body), body: e.Body, sum: e.Checksum, born: e.Born,
 		maxTime: layout.NoTime}
 	switch {
 	case e.Index == 0 || e.Term == 0:
@@ -343,9 +319,6 @@ func tooLarge(n int) error {
 // First returns the offset of the first record. If the append fails, another record may get this offset.
 func (p Pending) First() uint64 { return p.first }
 
-// Index returns the index of the first entry. If the append fails, another entry may get this index.
-func (p Pending) Index() uint64 { return p.index }
-
 // Refused returns the error of an append that was rejected at once; Wait returns it, too. It returns nil for an append
 // that is in progress, which may still fail.
 func (p Pending) Refused() error {
@@ -407,7 +380,7 @@ func (l *Log) submit(payloads []payload) Pending {
 	if l.queue.state == committerIdle {
 		l.handOver()
 	}
-	return Pending{log: l, group: g, first: first, index: l.tail.place.Index - uint64(len(payloads)) + 1}
+	return Pending{log: l, group: g, first: first}
 }
 
 // bodies has buffers for compressed bodies.
@@ -434,7 +407,7 @@ func (l *Log) encode(records []Record) (w payload, pooled *[]byte, err error) {
 	if len(records) == 0 {
 		return w, nil, errors.New("append: no records")
 	}
-	w = payload{kind: KindData, at: anywhere, span: uint32(len(records)), records: records, now: l.opts.Executor.Now().UnixMilli()}
+	w = payload{kind: KindData, span: uint32(len(records)), records: records, now: l.opts.Executor.Now().UnixMilli()}
 	if w.size, err = CheckRecords(records, w.now); err != nil {
 		return w, nil, err
 	}
@@ -470,9 +443,6 @@ func (l *Log) enqueue(payloads []payload) (*group, uint64, error) {
 	}
 	if w.index == 0 {
 		w.term = max(p.Term, l.term)
-	}
-	if w.at != anywhere && uint64(w.at) != p.Offset {
-		return nil, 0, fmt.Errorf("append at offset %d: %w: it ends at offset %d", w.at, ErrNotAtEnd, p.Offset)
 	}
 	if err := l.checkKinds(payloads); err != nil {
 		return nil, 0, err

@@ -552,8 +552,6 @@ func TestAppendControl(t *testing.T) {
 	q := l.AppendControl(nil)
 	require.NoError(t, errorOf(p.Wait()))
 	require.NoError(t, errorOf(q.Wait()))
-	require.EqualValues(t, 2, p.Index())
-	require.EqualValues(t, 3, q.Index())
 	require.EqualValues(t, 1, p.First())
 	entries, lease, err := l.ReadEntries(nil, 2, 3, 100)
 	require.NoError(t, err)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/executor"
+	"github.com/zue-log/zue/storage/internal/layout"
 	"github.com/zue-log/zue/storage/vfs"
 )
 
@@ -51,7 +52,7 @@ func TestBatchesAreVerified(t *testing.T) {
 	l := open(t, "d", Options{FS: vfs.NewMem()})
 	body := batchesBody(part{7, 100, []string{"a", "b"}}, part{3, 0, []string{"c"}})
 	whole := NewEntry(1, 1, KindBatches, body)
-	sum, err := BodyChecksum(KindBatches, body)
+	sum, err := layout.BodyChecksum(layout.KindBatches, body)
 	require.NoError(t, err)
 	require.Equal(t, batch.Checksum(body[:batch.TableBytes(2)]), sum)
 	require.Equal(t, sum, whole.Checksum)

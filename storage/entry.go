@@ -56,19 +56,12 @@ type Entry struct {
 	// Body is a record batch from its attributes on (see package batch), the bytes of a control entry, or a table with
 	// its batches.
 	Body     []byte
-	Checksum uint32 // of Body: see [BodyChecksum]
+	Checksum uint32 // CRC-32C (Castagnoli) of Body or, for KindBatches, of its table, which has that of each batch
 	// Born is the checksum that the body had when the entry was created. It differs from Checksum if the body was
 	// compacted since. The chain includes Born, so that compaction does not change the chain.
 	Born  uint32
 	Chain uint64 // hash of this entry and all entries before it; all nodes compute the same one
 	Mark  uint64 // all entries up to this index were durable when this one was written
-}
-
-// BodyChecksum returns the checksum of an entry's body: the CRC-32C (Castagnoli) of the whole body or, for KindBatches,
-// of the table only. The table has the checksum of each batch. The error wraps batch.ErrMalformed if body has no valid
-// table.
-func BodyChecksum(kind Kind, body []byte) (uint32, error) {
-	return layout.BodyChecksum(uint8(kind), body)
 }
 
 // CheckBody verifies the body of an entry with this Checksum, including all batches of KindBatches. It returns an error
@@ -80,7 +73,7 @@ func CheckBody(kind Kind, body []byte, checksum uint32) error {
 // NewEntry returns an entry with this body and its checksums. The entry keeps a reference to body. If the body has an
 // invalid table, the checksums are 0, and a log refuses the entry.
 func NewEntry(index, term uint64, kind Kind, body []byte) Entry {
-	sum, _ := BodyChecksum(kind, body)
+	sum, _ := layout.BodyChecksum(uint8(kind), body)
 	return Entry{Index: index, Term: term, Kind: kind, Body: body, Checksum: sum, Born: sum}
 }
 
@@ -97,7 +90,6 @@ type payload struct {
 	kind  Kind
 	index uint64 // the index that the caller requires, or 0 for the next one
 	term  uint64 // the term that the caller requires, if index is not 0
-	at    int64  // the offset that the caller requires, or anywhere
 	span  uint32
 	size  int    // length of the body
 	body  []byte // nil if records is set

@@ -29,7 +29,7 @@ var (
 	ErrTopics = errors.New("the log has topics; only zue-server can append to it")
 	// ErrNotNext says that an entry does not have the next index, or has a lower term than the entry before.
 	ErrNotNext = errors.New("entry does not follow the last one")
-	// ErrNotAtEnd says that the log does not end at the offset that an append was given. See [Log.AppendBatchAt].
+	// ErrNotAtEnd says that a conditional append did not find the end offset that it was given. Replication returns it.
 	ErrNotAtEnd = errors.New("log does not end there")
 	// ErrCommitted says that a truncation would remove committed entries.
 	ErrCommitted = errors.New("entries are committed")

@@ -27,7 +27,7 @@ func TestFormatExamples(t *testing.T) {
 		}
 	}
 	b := layout.SegmentHeader{Created: 1_700_000_000_000, Seed: 0x5eed}.Encode()
-	b, _ = appendEntry(b, layout.NewSeed(0x5eed), Place{}, 0, &payload{kind: KindData, term: 1, at: anywhere, span: 1,
+	b, _ = appendEntry(b, layout.NewSeed(0x5eed), Place{}, 0, &payload{kind: KindData, term: 1, span: 1,
 		records: []Record{{Timestamp: 1_700_000_000_123, Key: []byte("k"), Value: []byte("hello")}}})
 	require.Equal(t, hex.EncodeToString(b), dumps[3])
 

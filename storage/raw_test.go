@@ -158,8 +158,8 @@ func TestEntryReaderFindsDamage(t *testing.T) {
 }
 
 func FuzzEntryReader(f *testing.F) {
-	b, p := appendEntry(nil, layout.NewSeed(7), Place{}, 0, &payload{kind: KindData, at: anywhere, span: 1, records: []Record{{Value: []byte("v")}}, now: 1})
-	b, _ = appendEntry(b, layout.NewSeed(7), p, 0, &payload{kind: KindControl, at: anywhere, body: []byte("c")})
+	b, p := appendEntry(nil, layout.NewSeed(7), Place{}, 0, &payload{kind: KindData, span: 1, records: []Record{{Value: []byte("v")}}, now: 1})
+	b, _ = appendEntry(b, layout.NewSeed(7), p, 0, &payload{kind: KindControl, body: []byte("c")})
 	f.Add(b, uint32(7))
 	f.Fuzz(func(t *testing.T, b []byte, seed uint32) {
 		// Set the right checksums. Otherwise the reader would reject nearly all inputs at once.
@@ -185,20 +185,6 @@ func FuzzEntryReader(f *testing.F) {
 			}
 		}
 	})
-}
-
-func TestAppendBatchAt(t *testing.T) {
-	l := open(t, "d", Options{FS: vfs.NewMem(), Executor: manual(), SegmentBytes: MinSegmentBytes})
-	body := batch.Append(nil, []Record{{Value: []byte("v")}}, 1)
-	sum := batch.Checksum(body)
-	require.ErrorIs(t, errorOf(l.AppendBatchAt(1, body, sum).Wait()), ErrNotAtEnd)
-	first := l.AppendBatchAt(0, body, sum)
-	require.ErrorIs(t, errorOf(l.AppendBatchAt(0, body, sum).Wait()), ErrNotAtEnd, "the first batch has this offset")
-	require.NoError(t, errorOf(first.Wait()))
-	require.NoError(t, errorOf(l.AppendBatchAt(1, body, sum).Wait()))
-	require.EqualValues(t, 2, l.EndOffset())
-	require.ErrorIs(t, errorOf(l.AppendBatchAt(1<<63, body, sum).Wait()), ErrNotAtEnd)
-	require.NoError(t, l.Close())
 }
 
 func TestWaitFor(t *testing.T) {

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"sort"
 	"sync/atomic"
-	"unsafe"
 	"weak"
 
 	"github.com/zue-log/zue/storage/batch"
@@ -24,20 +23,6 @@ func (l Lease) Release() {
 		// The error can be ignored: the log has synced the file's bytes.
 		_ = l.s.release()
 	}
-}
-
-// Maps reports whether b, a slice that came with the lease, points into the mapped file and not to the heap, where the
-// records of a compressed batch are. It returns true if b is empty.
-func (l Lease) Maps(b []byte) bool {
-	if len(b) == 0 {
-		return true
-	}
-	if l.s == nil || len(l.s.b) == 0 {
-		return false
-	}
-	first := uintptr(unsafe.Pointer(unsafe.SliceData(l.s.b)))
-	at := uintptr(unsafe.Pointer(unsafe.SliceData(b)))
-	return first <= at && at < first+uintptr(len(l.s.b))
 }
 
 // Append appends b, a slice that came with the lease, to dst. It returns a *FaultError if the disk fails to deliver the

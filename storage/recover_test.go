@@ -386,7 +386,7 @@ func TestDirectoryThatIsAFile(t *testing.T) {
 // TestValueThatLooksLikeAnEntry stores a valid entry as a record's value, and damages the entry around it. Recovery
 // must not take the value for an entry.
 func TestValueThatLooksLikeAnEntry(t *testing.T) {
-	forged, _ := appendEntry(nil, 0, Place{Index: 1000}, 999, &payload{kind: KindData, at: anywhere, span: 1, records: []Record{{Value: []byte("forged")}}, now: 1})
+	forged, _ := appendEntry(nil, 0, Place{Index: 1000}, 999, &payload{kind: KindData, span: 1, records: []Record{{Value: []byte("forged")}}, now: 1})
 	dir := t.TempDir()
 	l := open(t, dir, small)
 	appendValue(t, l, "first")
