@@ -106,15 +106,9 @@ func (o Options) withDefaults() Options {
 	o.SegmentBytes = cmp.Or(o.SegmentBytes, DefaultSegmentBytes)
 	o.SegmentBytes &^= layout.FooterSize - 1 // so that a footer can be the last sector of any segment file
 	o.IndexInterval = cmp.Or(o.IndexInterval, DefaultIndexInterval)
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
-	if o.FS == nil {
-		o.FS = vfs.OS{}
-	}
-	if o.Executor == nil {
-		o.Executor = executor.System{}
-	}
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
+	o.FS = cmp.Or[vfs.FS](o.FS, vfs.OS{})
+	o.Executor = cmp.Or[executor.Executor](o.Executor, executor.System{})
 	return o
 }
 

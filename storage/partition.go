@@ -9,12 +9,8 @@ import (
 	"github.com/zue-log/zue/storage/internal/layout"
 )
 
-// PartitionBatch is a batch of one partition.
-type PartitionBatch struct {
-	Offset   uint64 // of the first record, in the partition
-	Checksum uint32 // CRC-32C (Castagnoli) of Body
-	Body     []byte // the record batch, from its attributes on (see package batch)
-}
+// PartitionBatch is a batch of one partition. Its Offset is that of the first record in the partition.
+type PartitionBatch = batch.Framed
 
 // maxRead is the maximum number of batches that ReadPartition returns.
 const maxRead = 1000

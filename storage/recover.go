@@ -114,16 +114,13 @@ func (r *recovering) list() error {
 	if err != nil {
 		return err
 	}
-	has := map[string]bool{}
-	for _, name := range names {
-		has[name] = true
-	}
 	for _, name := range names {
 		first, ext, ok := layout.ParseName(name)
+		_, hasSegment := slices.BinarySearch(names, layout.SegmentName(first))
 		switch {
 		case ok && ext == ".log":
 			r.starts = append(r.starts, first)
-		case ok && has[layout.SegmentName(first)], name == lockName, name == layout.StateName:
+		case ok && hasSegment, name == lockName, name == layout.StateName:
 		case (ok || isTemp(name)) && r.opts.ReadOnly:
 		case ok, isTemp(name):
 			if err := r.fs.Remove(r.path(name)); err != nil {
@@ -599,7 +596,7 @@ func (r *recovering) cut(i int, why error) error {
 		return err
 	}
 	r.dirty = r.dirty || used > 0
-	return writeZeros(s.file, pos, used, zeroChunk, nil)
+	return writeZeros(s.file, pos, used, zeroChunk, r.closing)
 }
 
 // finish makes all entries durable, since they may be in the page cache only.
@@ -674,15 +671,12 @@ func (r *recovering) beyond(s *segment, pos int64) (used int64, err error) {
 	return used, nil
 }
 
-// writeZeros overwrites n bytes from pos on, chunk by chunk. If stop is not nil, writeZeros calls it before each chunk,
-// and returns its error.
+// writeZeros overwrites n bytes from pos on, chunk by chunk. It calls stop before each chunk, and returns its error.
 func writeZeros(f vfs.File, pos, n int64, chunk int, stop func() error) error {
 	zeros := make([]byte, min(n, int64(chunk)))
 	for end := pos + n; pos < end; pos += int64(len(zeros)) {
-		if stop != nil {
-			if err := stop(); err != nil {
-				return err
-			}
+		if err := stop(); err != nil {
+			return err
 		}
 		if _, err := f.WriteAt(zeros[:min(int64(len(zeros)), end-pos)], pos); err != nil {
 			return err

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -180,9 +181,4 @@ func (v *logVerify) damage(e *CorruptionError) {
 }
 
 // stop returns an error if Verify must stop.
-func (v *logVerify) stop() error {
-	if v.log.done.Load() {
-		return ErrClosed
-	}
-	return v.ctx.Err()
-}
+func (v *logVerify) stop() error { return cmp.Or(v.log.closing(), v.ctx.Err()) }
