@@ -242,7 +242,9 @@ func (l *Log) SetState(s State) error {
 		l.state.mu.Unlock()
 		return ErrClosed // release may have closed the file
 	}
-	err = l.state.change(func(next *layout.State) { next.User = s.clone() })
+	next := l.state.now
+	next.User = s.clone()
+	err = l.state.save(next)
 	if err == nil {
 		l.setKeep(&s)
 	}

@@ -28,14 +28,6 @@ type partitionIndex struct {
 	m       vfs.Mapping // of the file, or nil
 }
 
-// close unmaps the file.
-func (x *partitionIndex) close() error {
-	if x.m == nil {
-		return nil
-	}
-	return x.m.Close()
-}
-
 // partitionRows are encoded rows, sorted by partition and offset.
 type partitionRows []byte
 

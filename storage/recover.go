@@ -156,7 +156,12 @@ func (r *recovering) begin() error {
 		}
 		r.state.now.Origin = now.Origin
 	case now.Reset:
-		if err := r.finishReset(); err != nil {
+		if err := r.drop(0, len(r.starts)); err != nil {
+			return err
+		}
+		if r.opts.ReadOnly {
+			r.state.mark = now.Origin.Index
+		} else if err := r.endReset(); err != nil {
 			return err
 		}
 	default:
@@ -169,18 +174,6 @@ func (r *recovering) begin() error {
 	r.at = r.state.now.Origin
 	r.mark = r.state.mark
 	return nil
-}
-
-// finishReset removes all segments, because a Reset was interrupted.
-func (r *recovering) finishReset() error {
-	if err := r.drop(0, len(r.starts)); err != nil {
-		return err
-	}
-	if r.opts.ReadOnly {
-		r.state.mark = r.state.now.Origin.Index
-		return nil
-	}
-	return r.endReset()
 }
 
 // endReset saves that all segments from before the reset are gone.

@@ -68,11 +68,11 @@ func openSegment(fsys vfs.FS, path string, writable bool) (*segment, error) {
 	}
 	s := segmentIn(f, path)
 	if err := s.mapFile(size); err != nil {
-		return nil, errors.Join(err, s.close())
+		return nil, errors.Join(err, s.release())
 	}
 	h, err := layout.ParseSegmentHeader(s.b)
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("%s: %w", path, err), s.close())
+		return nil, errors.Join(fmt.Errorf("%s: %w", path, err), s.release())
 	}
 	s.begin(h)
 	if at := size - layout.FooterSize; at >= layout.SegmentHeaderSize {
@@ -83,7 +83,7 @@ func openSegment(fsys vfs.FS, path string, writable bool) (*segment, error) {
 			s.maxTime.Store(f.MaxTime)
 			s.foot, s.sealed = at, true
 		} else if errors.Is(err, ErrVersion) {
-			return nil, errors.Join(fmt.Errorf("%s: %w", path, err), s.close())
+			return nil, errors.Join(fmt.Errorf("%s: %w", path, err), s.release())
 		}
 	}
 	return s, nil
@@ -146,11 +146,10 @@ func (s *segment) release() error {
 	if s.refs.Add(-1) > 0 {
 		return nil
 	}
-	return s.close()
-}
-
-func (s *segment) close() error {
-	err := errors.Join(s.closeFiles(), s.partitions.close())
+	err := s.closeFiles()
+	if s.partitions.m != nil {
+		err = errors.Join(err, s.partitions.m.Close())
+	}
 	if s.m != nil {
 		err = errors.Join(err, s.m.Close())
 	}

@@ -105,13 +105,6 @@ func (sf *stateFile) read(repair bool) error {
 	return nil
 }
 
-// change changes the state, durably.
-func (sf *stateFile) change(change func(s *layout.State)) error {
-	next := sf.now
-	change(&next)
-	return sf.save(next)
-}
-
 // save replaces the state with next, durably.
 func (sf *stateFile) save(next layout.State) error {
 	next.Sequence = sf.now.Sequence + 1

@@ -479,5 +479,7 @@ func (l *Log) raiseBase(p *Place) {
 func (l *Log) saveState(change func(s *layout.State)) error {
 	l.state.mu.Lock()
 	defer l.state.mu.Unlock()
-	return l.state.change(change)
+	next := l.state.now
+	change(&next)
+	return l.state.save(next)
 }
