@@ -181,21 +181,16 @@ func (c *cleaning) entry(h layout.EntryHeader, body []byte) error {
 	if err := c.log.closing(); err != nil || h.Kind == layout.KindControl {
 		return err
 	}
-	if h.Kind == layout.KindData {
-		return c.data(&h, body)
+	if h.Kind == layout.KindBatches {
+		return c.table(&h, body)
 	}
-	return c.table(&h, body)
-}
-
-// data copies an entry of KindData, if its batch remains.
-func (c *cleaning) data(h *layout.EntryHeader, body []byte) error {
 	row := batch.Row{Count: h.Span, Offset: h.Offset, Length: uint32(len(body)), Checksum: h.BodyCRC}
 	left, err := c.ask(h.Index, &row, body)
 	if err != nil || left == nil {
 		return err
 	}
 	h.BodyCRC = row.Checksum
-	return c.add(h, left)
+	return c.add(&h, left)
 }
 
 // table copies an entry of KindBatches with the batches that remain.

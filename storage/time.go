@@ -86,16 +86,13 @@ func (s *segment) offsetForTime(ms int64, end uint64, z unzipper) (offset uint64
 }
 
 // firstSince finds the first record of an entry with a timestamp of at least ms. It starts at position record of the
-// body; 0 stands for the first record.
+// body; 0 stands for the first record. Only an entry of KindData has index points for other records.
 func firstSince(ms int64, h *layout.EntryHeader, body []byte, record int, z unzipper) (offset uint64, found bool, err error) {
-	if h.Kind == layout.KindData {
-		return firstInBatch(ms, h, h.Offset, body, record, z)
-	}
 	e := asEntry(h, body)
 	first := h.Offset
 	for row, b := range e.Batches() {
 		if !row.IsGap() {
-			if offset, found, err = firstInBatch(ms, h, first, b, 0, z); found || err != nil {
+			if offset, found, err = firstInBatch(ms, h, first, b, record, z); found || err != nil {
 				return offset, found, err
 			}
 		}
