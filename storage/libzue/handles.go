@@ -95,28 +95,22 @@ func (t *table[T]) put(value T) (handle uint64, ok bool) {
 
 // replace changes the value of handle. It does nothing if the handle is invalid.
 func (t *table[T]) replace(handle uint64, value T) {
-	s := t.slot(handle)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if e := s.entry.Load(); e != nil && e.handle == handle {
-		s.entry.Store(&entry[T]{handle, value})
+	if _, ok := t.get(handle); ok {
+		t.slot(handle).entry.Store(&entry[T]{handle, value})
 	}
 }
 
 // take is like get, and invalidates the handle. If several calls take the same handle, one of them gets the value.
 func (t *table[T]) take(handle uint64) (value T, ok bool) {
-	s := t.slot(handle)
-	if s == nil {
-		return value, false
-	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	e := s.entry.Load()
-	if e == nil || e.handle != handle {
-		return value, false
+	value, ok = t.get(handle)
+	if ok {
+		t.release(t.slot(handle), uint32(handle&(1<<slotBits-1)))
 	}
-	t.release(s, uint32(handle&(1<<slotBits-1)))
-	return e.value, true
+	return value, ok
 }
 
 // takeAll takes all handles whose values satisfy wanted, and returns the values.

@@ -490,7 +490,22 @@ func (f *memFile) Allocate(size int64) error {
 	return f.change(OpAllocate, func(n *inode) error { return n.grow(int(size)) })
 }
 
-func (f *memFile) Sync() error {
+func (f *memFile) Sync() error { return f.sync((*inode).sync) }
+
+func (f *memFile) WriteSync(p []byte, off int64) error {
+	if _, err := f.WriteAt(p, off); err != nil {
+		return err
+	}
+	return f.sync(func(n *inode) {
+		// The length and the written sectors are now durable.
+		n.synced = append(n.synced, make([]byte, max(0, len(n.data)-len(n.synced)))...)
+		from, to := int(off)&^(sectorSize-1), min((int(off)+len(p)+sectorSize-1)&^(sectorSize-1), len(n.data))
+		copy(n.synced[from:to], n.data[from:to])
+	})
+}
+
+// sync calls makeDurable with n.mu held, unless the injected fault makes the sync fail.
+func (f *memFile) sync(makeDurable func(n *inode)) error {
 	fault := f.fs.check(OpSync, f.name)
 	f.inode.mu.Lock()
 	defer f.inode.mu.Unlock()
@@ -498,26 +513,7 @@ func (f *memFile) Sync() error {
 		f.inode.failSync()
 		return fault
 	}
-	f.inode.sync()
-	return nil
-}
-
-func (f *memFile) WriteSync(p []byte, off int64) error {
-	if _, err := f.WriteAt(p, off); err != nil {
-		return err
-	}
-	fault := f.fs.check(OpSync, f.name)
-	n := f.inode
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if fault != nil {
-		n.failSync()
-		return fault
-	}
-	// The length and the written sectors are now durable.
-	n.synced = append(n.synced, make([]byte, max(0, len(n.data)-len(n.synced)))...)
-	from, to := int(off)&^(sectorSize-1), min((int(off)+len(p)+sectorSize-1)&^(sectorSize-1), len(n.data))
-	copy(n.synced[from:to], n.data[from:to])
+	makeDurable(f.inode)
 	return nil
 }
 
