@@ -43,7 +43,7 @@ func (m *partitionModel) scan(l *Log, plain uint64) (segments [][]scanned) {
 			} else {
 				b := want[0]
 				require.Equal(m.t, b.index, index)
-				require.Equal(m.t, b.part, decodePart(m.t, r.Partition, PartitionBatch{r.Offset, r.Checksum, body}))
+				require.Equal(m.t, b.part, decodePart(m.t, r.Partition, PartitionBatch{Offset: r.Offset, Checksum: r.Checksum, Body: body}))
 				want = want[1:]
 			}
 			out = append(out, scanned{r, index, size})
