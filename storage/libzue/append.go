@@ -34,19 +34,13 @@ const (
 
 //export zueGoAppend
 func zueGoAppend(handle C.zue_log, key unsafe.Pointer, keySize C.size_t, value unsafe.Pointer, valueSize C.size_t, offset *C.zue_u64) C.int {
-	l := lookUpLog(handle)
-	if l == nil {
-		return refuse(C.ZUE_EBADF)
-	}
-	if keySize|valueSize >= tooLarge || key == nil && keySize != 0 || value == nil && valueSize != 0 {
-		return badField(0, key, keySize, value, valueSize)
-	}
-	first, err := l.Append(storage.Record{Key: view(key, keySize), Value: view(value, valueSize)})
-	if err != nil {
-		return fail(err)
-	}
-	*offset = C.zue_u64(first)
-	return C.ZUE_OK
+	return withLog(handle, func(l *openLog) C.int {
+		if keySize|valueSize >= tooLarge || key == nil && keySize != 0 || value == nil && valueSize != 0 {
+			return badField(0, key, keySize, value, valueSize)
+		}
+		first, err := l.Append(storage.Record{Key: view(key, keySize), Value: view(value, valueSize)})
+		return deliver(offset, first, err)
+	})
 }
 
 // badField returns the error for a record with an invalid key or value.
@@ -167,21 +161,15 @@ func (r *records) fillHeaders(n int, v *C.zue_record) C.int {
 
 //export zueGoAppendBatch
 func zueGoAppendBatch(handle C.zue_log, first *C.zue_record, count C.size_t, offset *C.zue_u64) C.int {
-	l := lookUpLog(handle)
-	if l == nil {
-		return refuse(C.ZUE_EBADF)
-	}
-	r := lists.Get().(*records)
-	defer r.keep()
-	if code := r.fill(first, count); code != C.ZUE_OK {
-		return code
-	}
-	n, err := l.Append(r.list...)
-	if err != nil {
-		return fail(err)
-	}
-	*offset = C.zue_u64(n)
-	return C.ZUE_OK
+	return withLog(handle, func(l *openLog) C.int {
+		r := lists.Get().(*records)
+		defer r.keep()
+		if code := r.fill(first, count); code != C.ZUE_OK {
+			return code
+		}
+		n, err := l.Append(r.list...)
+		return deliver(offset, n, err)
+	})
 }
 
 // pending is the append that a zue_pending handle refers to.
@@ -194,30 +182,28 @@ var pendings = newTable[pending](3, maxHandles)
 
 //export zueGoAppendAsync
 func zueGoAppendAsync(handle C.zue_log, first *C.zue_record, count C.size_t, out *C.zue_pending) C.int {
-	l := lookUpLog(handle)
-	if l == nil {
-		return refuse(C.ZUE_EBADF)
-	}
-	r := lists.Get().(*records)
-	defer r.keep()
-	if code := r.fill(first, count); code != C.ZUE_OK {
-		return code
-	}
-	// Create the handle first, because an append without one could not be undone.
-	h, ok := pendings.put(pending{log: l})
-	if !ok {
-		return refuse(C.ZUE_ELIMIT)
-	}
-	p := l.AppendAsync(r.list...)
-	if err := p.Refused(); err != nil {
-		pendings.take(h)
-		return fail(err)
-	}
-	// If the log was closed in the meantime, the handle is no longer valid, as if the log had been closed a moment
-	// later.
-	pendings.replace(h, pending{l, p})
-	*out = C.zue_pending(h)
-	return C.ZUE_OK
+	return withLog(handle, func(l *openLog) C.int {
+		r := lists.Get().(*records)
+		defer r.keep()
+		if code := r.fill(first, count); code != C.ZUE_OK {
+			return code
+		}
+		// Create the handle first, because an append without one could not be undone.
+		h, ok := pendings.put(pending{log: l})
+		if !ok {
+			return refuse(C.ZUE_ELIMIT)
+		}
+		p := l.AppendAsync(r.list...)
+		if err := p.Refused(); err != nil {
+			pendings.take(h)
+			return fail(err)
+		}
+		// If the log was closed in the meantime, the handle is no longer valid, as if the log had been closed a moment
+		// later.
+		pendings.replace(h, pending{l, p})
+		*out = C.zue_pending(h)
+		return C.ZUE_OK
+	})
 }
 
 //export zueGoWait
@@ -231,11 +217,7 @@ func zueGoWait(handle C.zue_pending, timeout C.zue_i64, first *C.zue_u64) C.int 
 	}
 	n, err := p.Wait()
 	pendings.take(uint64(handle))
-	if err != nil {
-		return fail(err)
-	}
-	*first = C.zue_u64(n)
-	return C.ZUE_OK
+	return deliver(first, n, err)
 }
 
 // within waits up to timeout milliseconds, and reports whether the append is done.

@@ -62,6 +62,14 @@ func fail(err error) C.int {
 	return explain(codeOf(err), err.Error())
 }
 
+// deliver is like fail, and stores offset in *out if err is nil.
+func deliver(out *C.zue_u64, offset uint64, err error) C.int {
+	if err == nil {
+		*out = C.zue_u64(offset)
+	}
+	return fail(err)
+}
+
 // failOpen is like fail, for zue_open.
 func failOpen(err error) C.int {
 	code := codeOf(err)

@@ -43,46 +43,44 @@ var iterators = newTable[*iterator](2, maxIterators)
 
 //export zueGoIterOpen
 func zueGoIterOpen(handle C.zue_log, from C.zue_u64, out *C.zue_iter) C.int {
-	l := lookUpLog(handle)
-	if l == nil {
-		return refuse(C.ZUE_EBADF)
-	}
-	it, err := l.Iterate(uint64(from))
-	if err != nil {
-		return fail(err)
-	}
-	i := &iterator{log: l, it: it}
-	i.ctx, i.cancel = context.WithCancel(context.Background())
-	h, ok := iterators.put(i)
-	if !ok {
-		i.close()
-		return refuse(C.ZUE_ELIMIT)
-	}
-	// zue_close may have closed the log's iterators before this one was added.
-	if l.closed.Load() {
-		if _, ok := iterators.take(h); ok {
-			i.close()
+	return withLog(handle, func(l *openLog) C.int {
+		it, err := l.Iterate(uint64(from))
+		if err != nil {
+			return fail(err)
 		}
-		return refuse(C.ZUE_ECLOSED)
-	}
-	*out = C.zue_iter(h)
-	return C.ZUE_OK
+		i := &iterator{log: l, it: it}
+		i.ctx, i.cancel = context.WithCancel(context.Background())
+		h, ok := iterators.put(i)
+		if !ok {
+			i.close()
+			return refuse(C.ZUE_ELIMIT)
+		}
+		// zue_close may have closed the log's iterators before this one was added.
+		if l.closed.Load() {
+			if _, ok := iterators.take(h); ok {
+				i.close()
+			}
+			return refuse(C.ZUE_ECLOSED)
+		}
+		*out = C.zue_iter(h)
+		return C.ZUE_OK
+	})
 }
 
-// acquire returns the iterator of a handle with its mutex locked, or nil and a code.
-func acquire(handle C.zue_iter) (*iterator, C.int) {
+// withIterator is like withLog, for an iterator. It holds the iterator's mutex during call.
+func withIterator(handle C.zue_iter, call func(*iterator) C.int) C.int {
 	i, ok := iterators.get(uint64(handle))
 	if !ok {
-		return nil, refuse(C.ZUE_EBADF)
+		return refuse(C.ZUE_EBADF)
 	}
 	if !i.mu.TryLock() {
-		return nil, refuse(C.ZUE_EBUSY)
+		return refuse(C.ZUE_EBUSY)
 	}
+	defer i.mu.Unlock()
 	if i.closed {
-		i.mu.Unlock()
-		return nil, refuse(C.ZUE_EBADF)
+		return refuse(C.ZUE_EBADF)
 	}
-	return i, C.ZUE_OK
+	return call(i)
 }
 
 // close ends a waiting call, waits for a call that is using the iterator, and frees the memory.
@@ -108,17 +106,14 @@ func zueGoIterClose(handle C.zue_iter) C.int {
 
 //export zueGoIterNext
 func zueGoIterNext(handle C.zue_iter, out *C.zue_record, capacity C.size_t, count *C.size_t) C.int {
-	i, code := acquire(handle)
-	if i == nil {
+	return withIterator(handle, func(i *iterator) C.int {
+		// Almost all records have at least one byte, so one call returns at most about iteratorBytes records. The minimum
+		// avoids a slice that is too long for Go.
+		views := unsafe.Slice((*C.zue_internal_record)(unsafe.Pointer(out)), int(min(capacity, iteratorBytes)))
+		n, code := i.next(views)
+		*count = C.size_t(n)
 		return code
-	}
-	defer i.mu.Unlock()
-	// Almost all records have at least one byte, so one call returns at most about iteratorBytes records. The minimum
-	// avoids a slice that is too long for Go.
-	views := unsafe.Slice((*C.zue_internal_record)(unsafe.Pointer(out)), int(min(capacity, iteratorBytes)))
-	n, code := i.next(views)
-	*count = C.size_t(n)
-	return code
+	})
 }
 
 // next returns as many records as there are, up to the length of views and the size of memory. It returns their number,
@@ -181,33 +176,27 @@ func (i *iterator) grow(size uintptr) bool {
 
 //export zueGoIterWait
 func zueGoIterWait(handle C.zue_iter, timeout C.zue_i64) C.int {
-	i, code := acquire(handle)
-	if i == nil {
-		return code
-	}
-	defer i.mu.Unlock()
-	if i.held {
-		return C.ZUE_OK
-	}
-	ctx := i.ctx
-	if timeout >= 0 && uint64(timeout) <= maxMilliseconds {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, time.Duration(timeout)*time.Millisecond)
-		defer cancel()
-	}
-	return fail(i.it.Wait(ctx))
+	return withIterator(handle, func(i *iterator) C.int {
+		if i.held {
+			return C.ZUE_OK
+		}
+		ctx := i.ctx
+		if timeout >= 0 && uint64(timeout) <= maxMilliseconds {
+			var cancel context.CancelFunc
+			ctx, cancel = context.WithTimeout(ctx, time.Duration(timeout)*time.Millisecond)
+			defer cancel()
+		}
+		return fail(i.it.Wait(ctx))
+	})
 }
 
 //export zueGoIterOffset
 func zueGoIterOffset(handle C.zue_iter, offset *C.zue_u64) C.int {
-	i, code := acquire(handle)
-	if i == nil {
-		return code
-	}
-	defer i.mu.Unlock()
-	*offset = C.zue_u64(i.it.Offset())
-	if i.held {
-		*offset = C.zue_u64(i.it.Record().Offset)
-	}
-	return C.ZUE_OK
+	return withIterator(handle, func(i *iterator) C.int {
+		*offset = C.zue_u64(i.it.Offset())
+		if i.held {
+			*offset = C.zue_u64(i.it.Record().Offset)
+		}
+		return C.ZUE_OK
+	})
 }

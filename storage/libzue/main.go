@@ -38,10 +38,13 @@ var logs = newTable[*openLog](1, maxHandles)
 // empty is used for all slices that are empty, but not nil.
 var empty = []byte{}
 
-// lookUpLog returns the log of a handle, or nil if the handle is invalid.
-func lookUpLog(handle C.zue_log) *openLog {
-	l, _ := logs.get(uint64(handle))
-	return l
+// withLog returns the result of call for the log of a handle, or ZUE_EBADF if the handle is invalid.
+func withLog(handle C.zue_log, call func(*openLog) C.int) C.int {
+	l, ok := logs.get(uint64(handle))
+	if !ok {
+		return refuse(C.ZUE_EBADF)
+	}
+	return call(l)
 }
 
 //export zueGoOpen
@@ -146,72 +149,58 @@ func zueGoClose(handle C.zue_log) C.int {
 
 //export zueGoRange
 func zueGoRange(handle C.zue_log, first, end *C.zue_u64) C.int {
-	l := lookUpLog(handle)
-	if l == nil {
-		return refuse(C.ZUE_EBADF)
-	}
-	// Load the end last: the first offset is never larger than the end at a later time.
-	*first = C.zue_u64(l.FirstOffset())
-	*end = C.zue_u64(l.EndOffset())
-	return C.ZUE_OK
+	return withLog(handle, func(l *openLog) C.int {
+		// Load the end last: the first offset is never larger than the end at a later time.
+		*first = C.zue_u64(l.FirstOffset())
+		*end = C.zue_u64(l.EndOffset())
+		return C.ZUE_OK
+	})
 }
 
 //export zueGoOffsetForTime
 func zueGoOffsetForTime(handle C.zue_log, timestamp C.zue_i64, out *C.zue_u64) C.int {
-	l := lookUpLog(handle)
-	if l == nil {
-		return refuse(C.ZUE_EBADF)
-	}
-	offset, err := l.OffsetForTime(int64(timestamp))
-	if err != nil {
-		return fail(err)
-	}
-	*out = C.zue_u64(offset)
-	return C.ZUE_OK
+	return withLog(handle, func(l *openLog) C.int {
+		offset, err := l.OffsetForTime(int64(timestamp))
+		return deliver(out, offset, err)
+	})
 }
 
 //export zueGoSync
 func zueGoSync(handle C.zue_log) C.int {
-	l := lookUpLog(handle)
-	if l == nil {
-		return refuse(C.ZUE_EBADF)
-	}
-	return fail(l.Sync())
+	return withLog(handle, func(l *openLog) C.int {
+		return fail(l.Sync())
+	})
 }
 
 //export zueGoTruncatePrefix
 func zueGoTruncatePrefix(handle C.zue_log, offset C.zue_u64) C.int {
-	l := lookUpLog(handle)
-	if l == nil {
-		return refuse(C.ZUE_EBADF)
-	}
-	index := uint64(0)
-	for _, s := range l.Sealed() {
-		if s.Last.Offset <= uint64(offset) {
-			index = s.Last.Index + 1
+	return withLog(handle, func(l *openLog) C.int {
+		index := uint64(0)
+		for _, s := range l.Sealed() {
+			if s.Last.Offset <= uint64(offset) {
+				index = s.Last.Index + 1
+			}
 		}
-	}
-	return fail(l.TruncatePrefix(index))
+		return fail(l.TruncatePrefix(index))
+	})
 }
 
 //export zueGoMetrics
 func zueGoMetrics(handle C.zue_log, out *C.zue_metrics) C.int {
-	l := lookUpLog(handle)
-	if l == nil {
-		return refuse(C.ZUE_EBADF)
-	}
-	m, recovery := l.Metrics(), l.Recovery()
-	*out = C.zue_metrics{
-		first_offset: C.zue_u64(m.FirstOffset), end_offset: C.zue_u64(m.EndOffset),
-		segments: C.zue_u64(m.Segments), file_bytes: C.zue_u64(m.FileBytes), queued_bytes: C.zue_u64(m.QueuedBytes),
-		groups: C.zue_u64(m.Groups), entries: C.zue_u64(m.Entries), records: C.zue_u64(m.Records), bytes: C.zue_u64(m.Bytes),
-		syncs: C.zue_u64(m.Syncs), sync_ns: C.zue_u64(m.SyncTime), removed_segments: C.zue_u64(m.RemovedSegments),
-		corruptions: C.zue_u64(m.Corruptions), recovery_scanned: C.zue_u64(recovery.Scanned), recovery_torn: C.zue_u64(recovery.Torn),
-	}
-	if m.Failed != nil {
-		out.failed = 1
-	}
-	return C.ZUE_OK
+	return withLog(handle, func(l *openLog) C.int {
+		m, recovery := l.Metrics(), l.Recovery()
+		*out = C.zue_metrics{
+			first_offset: C.zue_u64(m.FirstOffset), end_offset: C.zue_u64(m.EndOffset),
+			segments: C.zue_u64(m.Segments), file_bytes: C.zue_u64(m.FileBytes), queued_bytes: C.zue_u64(m.QueuedBytes),
+			groups: C.zue_u64(m.Groups), entries: C.zue_u64(m.Entries), records: C.zue_u64(m.Records), bytes: C.zue_u64(m.Bytes),
+			syncs: C.zue_u64(m.Syncs), sync_ns: C.zue_u64(m.SyncTime), removed_segments: C.zue_u64(m.RemovedSegments),
+			corruptions: C.zue_u64(m.Corruptions), recovery_scanned: C.zue_u64(recovery.Scanned), recovery_torn: C.zue_u64(recovery.Torn),
+		}
+		if m.Failed != nil {
+			out.failed = 1
+		}
+		return C.ZUE_OK
+	})
 }
 
 // zueGoNothing does nothing. It is the first Go function that a thread calls. The benchmark uses it to measure the cost

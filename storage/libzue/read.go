@@ -22,26 +22,24 @@ const (
 //export zueGoRead
 func zueGoRead(handle C.zue_log, offset C.zue_u64, buffer unsafe.Pointer, capacity C.size_t, record *C.zue_record, needed *C.size_t) C.int {
 	out := (*C.zue_internal_record)(unsafe.Pointer(record))
-	l := lookUpLog(handle)
-	if l == nil {
-		return refuse(C.ZUE_EBADF)
-	}
-	rec, lease, err := l.Read(uint64(offset))
-	if err != nil {
-		return fail(err)
-	}
-	defer lease.Release()
-	size := packedSize(&rec)
-	if C.size_t(size) > capacity {
+	return withLog(handle, func(l *openLog) C.int {
+		rec, lease, err := l.Read(uint64(offset))
+		if err != nil {
+			return fail(err)
+		}
+		defer lease.Release()
+		size := packedSize(&rec)
+		if C.size_t(size) > capacity {
+			*needed = C.size_t(size)
+			describe(&rec, out)
+			return refuse(C.ZUE_ESMALL)
+		}
+		if faulted := packOne(&rec, buffer, out); faulted {
+			return refuse(C.ZUE_EFAULT)
+		}
 		*needed = C.size_t(size)
-		describe(&rec, out)
-		return refuse(C.ZUE_ESMALL)
-	}
-	if faulted := packOne(&rec, buffer, out); faulted {
-		return refuse(C.ZUE_EFAULT)
-	}
-	*needed = C.size_t(size)
-	return C.ZUE_OK
+		return C.ZUE_OK
+	})
 }
 
 // packOne is like pack, and reports whether a fault occurred.
