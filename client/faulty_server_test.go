@@ -226,10 +226,7 @@ const entrySeed = 0x5eed
 // encodeEntry returns an encoded entry with correct checksums, in the format of storage/FORMAT.md. Its chain is 0, so it is
 // valid only as the first entry of a response.
 func encodeEntry(index, offset uint64, span uint32, kind storage.Kind, body []byte) []byte {
-	sum, err := storage.BodyChecksum(kind, body)
-	if err != nil {
-		panic(err) // a mistake in the test
-	}
+	sum := storage.NewEntry(index, 1, kind, body).Checksum
 	le := binary.LittleEndian
 	h := make([]byte, 64)
 	le.PutUint32(h[4:], sum)
