@@ -124,7 +124,7 @@ type requestBatch struct {
 	conditional bool
 	end         uint64 // at which the partition must end
 	endBefore   uint64 // at which it ended when the request was sent
-	op          int    // its number in the partition's history
+	op          *history.Operation
 }
 
 // add adds a batch of new records to a request, and records the call.
@@ -174,7 +174,7 @@ func (c *client) append(conditional bool) {
 	if r.independent && c.rng.IntN(2) == 0 {
 		c.add(r, &partition{number: math.MaxUint32, dropping: true}) // it never exists
 	}
-	c.tryAppend(r, func(err error) { c.recordFailure(r, err) }, c.done)
+	c.tryAppend(r, r.recordFailure, c.done)
 }
 
 // tryAppend sends a request. If it fails, or may have failed, tryAppend calls failed and then after.
@@ -240,7 +240,7 @@ func (c *client) acknowledged(r *request, i int, a *core.Append) {
 	b, first := &r.batches[i], a.Batches[i].First
 	if err := a.Batches[i].Err; err != nil {
 		c.checkRefusal(r.batches[i:i+1], err)
-		b.partition.operations[b.op].Rejected = !r.idempotent // an earlier attempt may have succeeded
+		b.op.Rejected = !r.idempotent // an earlier attempt may have succeeded
 		return
 	}
 	if a.Batches[i].Duplicate {
@@ -259,7 +259,7 @@ func (c *client) acknowledged(r *request, i int, a *core.Append) {
 	if b.conditional && first != b.end {
 		c.violated("client %d appended at offset %d, but required offset %d", c.id, first, b.end)
 	}
-	c.recordResponse(b.partition, b.op, first)
+	b.op.Returned, b.op.Offset = c.now, first
 }
 
 // idempotent appends new batches as an idempotent producer, with retries until it succeeds.
@@ -336,7 +336,7 @@ func (c *client) read() {
 		answer(func() {
 			c.stats.Reads++
 			if known {
-				c.recordResponse(p, op, offset)
+				op.Returned, op.Offset = c.now, offset
 			}
 			c.done()
 		})
@@ -353,7 +353,7 @@ func (c *client) barrier() {
 			answer(func() {
 				if b.Err == nil && err == nil {
 					c.stats.Barriers++
-					c.recordResponse(p, op, u.End)
+					op.Returned, op.Offset = c.now, u.End
 				}
 				c.done()
 			})
@@ -368,7 +368,7 @@ func (w *world) probe() {
 	try = func() {
 		r := &request{}
 		c.add(r, c.known(0))
-		c.tryAppend(r, func(err error) { c.recordFailure(r, err) }, func() { c.after(100*time.Millisecond, try) })
+		c.tryAppend(r, r.recordFailure, func() { c.after(100*time.Millisecond, try) })
 	}
 	c.afterRequest = func() { w.probed = true }
 	w.after(0, try)

@@ -6,23 +6,17 @@ import (
 	"github.com/zue-log/zue/replication/history"
 )
 
-// recordCall adds a call to the history of a partition and returns its number.
-func (c *client) recordCall(p *partition, kind history.Kind, values []string) int {
-	p.operations = append(p.operations, &history.Operation{Client: c.id, Kind: kind, Values: values, Called: c.now})
-	return len(p.operations) - 1
-}
-
-// recordResponse adds the response to a call.
-func (c *client) recordResponse(p *partition, op int, offset uint64) {
-	o := p.operations[op]
-	o.Returned, o.Offset = c.now, offset
+// recordCall adds a call to the history of a partition. The caller fills in the response.
+func (c *client) recordCall(p *partition, kind history.Kind, values []string) *history.Operation {
+	op := &history.Operation{Client: c.id, Kind: kind, Values: values, Called: c.now}
+	p.operations = append(p.operations, op)
+	return op
 }
 
 // recordFailure adds the outcome of a failed append.
-func (c *client) recordFailure(r *request, err error) {
-	for i := range r.batches {
-		b := &r.batches[i]
-		b.partition.operations[b.op].Rejected = !maybeApplied(err)
+func (r *request) recordFailure(err error) {
+	for _, b := range r.batches {
+		b.op.Rejected = !maybeApplied(err)
 	}
 }
 

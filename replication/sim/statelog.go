@@ -105,9 +105,9 @@ func (n stateNode) Append(_, end uint64, records []storage.Record, done func(err
 	a := core.NewAppend([]core.Batch{{Partition: p.number, Checksum: batch.Checksum(body), Conditional: true, EndOffset: end}}, body)
 	n.append(&a, func(a *core.Append) {
 		if a.Err == nil {
-			c.recordResponse(p, op, end)
+			op.Returned, op.Offset = n.now, end
 		}
-		p.operations[op].Rejected = a.Err != nil && !maybeApplied(a.Err)
+		op.Rejected = a.Err != nil && !maybeApplied(a.Err)
 		done(a.Err)
 	})
 }
