@@ -110,6 +110,22 @@ func (c *client) ask(do func(n *node, answer func(func())), timedOut func()) {
 	})
 }
 
+// submit sends an append without batches, and calls succeeded at the client if the response has no error.
+func (c *client) submit(a *core.Append, succeeded func()) {
+	c.ask(func(n *node, answer func(func())) {
+		n.append(a, func(*core.Append) {
+			answer(func() {
+				if a.Err != nil {
+					c.followLeader(a)
+				} else {
+					succeeded()
+				}
+				c.done()
+			})
+		})
+	}, c.done)
+}
+
 // request is an append of batches to different partitions.
 type request struct {
 	batches     []requestBatch
@@ -325,7 +341,7 @@ func (c *client) read() {
 		u, err := n.core.Catalog().Usage(p.number)
 		known := err == nil && offset >= u.Start && offset < u.End
 		if known {
-			found, next, err := n.readPartition(p, offset, 1+n.rng.IntN(1000))
+			found, next, err := n.readPartition(p, u, offset, 1+n.rng.IntN(1000))
 			if err != nil && !n.damaged {
 				c.violated("node %d: read offset %d of partition %d: %v", n.id, offset, p.number, err)
 			}

@@ -184,18 +184,12 @@ func (c *client) trim() {
 	p := c.somePartition()
 	offset := uint64(c.rng.IntN(len(p.records) + 2))
 	p.trimmed = max(p.trimmed, offset)
-	c.ask(func(n *node, answer func(func())) {
-		n.append(core.NewStarts(0, catalog.Start{Partition: p.number, Offset: offset}), func(a *core.Append) {
-			answer(func() {
-				if a.Err != nil {
-					c.followLeader(a)
-				} else if u, err := c.world.catalog.Usage(p.number); err == nil && u.Start < offset && a.Index <= c.lastCommitted { // else it is damaged on this node
-					c.violated("client %d has removed the records before offset %d of partition %d, which starts at %d", c.id, offset, p.number, u.Start)
-				}
-				c.done()
-			})
-		})
-	}, c.done)
+	a := core.NewStarts(0, catalog.Start{Partition: p.number, Offset: offset})
+	c.submit(a, func() {
+		if u, err := c.world.catalog.Usage(p.number); err == nil && u.Start < offset && a.Index <= c.lastCommitted { // else it is damaged on this node
+			c.violated("client %d has removed the records before offset %d of partition %d, which starts at %d", c.id, offset, p.number, u.Start)
+		}
+	})
 }
 
 // changeTopics creates, extends or deletes a topic.
@@ -221,18 +215,8 @@ func (c *client) changeTopics() {
 		c.created++
 		change.Name = fmt.Sprintf("topic-%d", c.created)
 	}
-	c.ask(func(n *node, answer func(func())) {
-		n.append(core.NewChanges(change), func(a *core.Append) {
-			answer(func() {
-				if a.Err != nil {
-					c.followLeader(a)
-				} else {
-					c.changed(change, a.ChangeErrors[0])
-				}
-				c.done()
-			})
-		})
-	}, c.done)
+	a := core.NewChanges(change)
+	c.submit(a, func() { c.changed(change, a.ChangeErrors[0]) })
 }
 
 // changed checks the outcome of a change.
@@ -302,16 +286,9 @@ func (n *node) reader() readpath.Reader {
 	return readpath.Reader{Log: n.log, Catalog: n.core.Catalog()}
 }
 
-// readPartition reads the records of a partition from an offset on, which must be below the partition's end. It returns
+// readPartition reads the records of a partition from an offset on, which must be within the partition's usage u. It returns
 // as many as one call of the log returns for maxBytes. next is the offset at which to continue.
-func (n *node) readPartition(p *partition, offset uint64, maxBytes int) (found []*record, next uint64, err error) {
-	u, err := n.core.Catalog().Usage(p.number)
-	if err != nil {
-		return nil, 0, err
-	}
-	if offset < u.Start {
-		return nil, 0, storage.ErrOutOfRange
-	}
+func (n *node) readPartition(p *partition, u catalog.Usage, offset uint64, maxBytes int) (found []*record, next uint64, err error) {
 	batches, lease, err := n.reader().Batches(nil, p.number, offset, u.End, maxBytes)
 	if err != nil || len(batches) == 0 {
 		return nil, u.End, err
@@ -394,7 +371,7 @@ func (n *node) checkPartition(p *partition, u catalog.Usage) {
 func (n *node) checkRecords(p *partition, u catalog.Usage) (last map[string]string, ok bool) {
 	last = map[string]string{}
 	for offset := u.Start; offset < u.End; {
-		found, next, err := n.readPartition(p, offset, 1<<20)
+		found, next, err := n.readPartition(p, u, offset, 1<<20)
 		if err != nil && n.damaged {
 			return nil, false
 		}
