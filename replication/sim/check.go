@@ -153,17 +153,15 @@ func (n *node) checkRecovery() {
 	n.markDurable(first.Index+1, last.Index)
 }
 
-// copying is called before a step in which the node copies entries. It may remove entries that are not committed.
-func (n *node) copying() {
+// copy runs a repair that copies entries. It may remove entries that are not committed.
+func (n *node) copy(r *core.Repair) {
 	n.stats.Copied++
 	n.truncatedFrom = 1
 	n.last = min(n.last, n.core.Status().Committed)
-}
-
-// copied is called after a step in which the node has copied entries.
-func (n *node) copied(err error) {
+	r.Do(n.log)
 	first, last := n.log.FirstPlace(), n.log.LastPlace()
-	if n.base = first.Index; err == nil && last.Index <= first.Index {
+	n.base = first.Index
+	if r.Err() == nil && last.Index <= first.Index {
 		n.truncatedFrom, n.startedTerms, n.last = 0, map[uint64]uint64{}, last.Index
 	}
 }

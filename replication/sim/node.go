@@ -293,7 +293,6 @@ func (n *node) load(m *core.Message) {
 		onWire, err := core.DecodeMessage(bytes.Join(loaded.Encode(0), nil))
 		if err != nil {
 			n.violated("node %d: message %+v: %v", n.id, loaded, err)
-			return
 		}
 		release()
 		n.stats.Loaded++
@@ -343,11 +342,9 @@ func (n *node) clean() {
 // repair runs a repair and reports it to the core.
 func (n *node) repair(r *core.Repair) {
 	if r.Copies() {
-		n.copying()
-	}
-	r.Do(n.log)
-	if r.Copies() {
-		n.copied(r.Err())
+		n.copy(r)
+	} else {
+		r.Do(n.log)
 	}
 	n.note("%d: repair of %v: %d entries, %v", n.id, r.Damage(), r.Replaced(), r.Err())
 	if r.Err() == nil {

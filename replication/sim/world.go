@@ -196,9 +196,7 @@ func (w *world) converge() {
 			w.damageAll()
 			return
 		}
-		if !w.stopClients && w.probed {
-			w.stopClients = true
-		}
+		w.stopClients = w.stopClients || w.probed
 	}
 	w.noteNodes()
 	w.violated("the cluster has not recovered %v after the last fault (append succeeded: %t, clients idle: %t)", timeout, w.probed, w.idle())

@@ -88,30 +88,27 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	return program.Report(cmd, err, cmd.UsageString())
 }
 
-func (o *options) options(seed uint64) sim.Options {
-	return sim.Options{Seed: seed, Nodes: o.nodes, Duration: o.duration, NewGroups: groupsim.New}
-}
-
-// simulate runs a simulation. After the timeout, it prints the stacks and exits, because a simulation cannot be interrupted.
-func (o *options) simulate(s sim.Options) (sim.Result, error) {
+// simulate runs a seed. log may be nil. After the timeout, it prints the stacks and exits, because a simulation cannot be
+// interrupted.
+func (o *options) simulate(seed uint64, log io.Writer) (sim.Result, error) {
 	timer := time.AfterFunc(o.timeout, func() {
 		stacks := make([]byte, 1<<20)
 		stacks = stacks[:runtime.Stack(stacks, true)]
-		fmt.Fprintf(os.Stderr, "%s\nsim: seed %d has not finished after %v; look for an endless loop above, or raise --timeout\n", stacks, s.Seed, o.timeout)
+		fmt.Fprintf(os.Stderr, "%s\nsim: seed %d has not finished after %v; look for an endless loop above, or raise --timeout\n", stacks, seed, o.timeout)
 		os.Exit(program.ExitFailed)
 	})
 	defer timer.Stop()
-	return sim.Run(s)
+	return sim.Run(sim.Options{Seed: seed, Nodes: o.nodes, Duration: o.duration, Log: log, NewGroups: groupsim.New})
 }
 
 // runOne runs one seed.
 func (o *options) runOne(stdout io.Writer) error {
-	s := o.options(o.seed)
 	w := bufio.NewWriter(stdout)
+	var log io.Writer
 	if o.verbose {
-		s.Log = w
+		log = w
 	}
-	r, err := o.simulate(s)
+	r, err := o.simulate(o.seed, log)
 	if err != nil {
 		fmt.Fprintln(w, err)
 	}
@@ -128,7 +125,6 @@ func (o *options) runOne(stdout io.Writer) error {
 
 // outcome is the outcome of one seed.
 type outcome struct {
-	Seed      uint64
 	Violation string `json:",omitempty"`
 	Stats     sim.Stats
 }
@@ -138,8 +134,8 @@ func (o *options) runShare(ctx context.Context, stdout io.Writer) error {
 	debug.SetGCPercent(800) // the heap is small: this doubles the speed
 	e := json.NewEncoder(stdout)
 	for i := uint64(0); i < o.seeds && ctx.Err() == nil; i += o.every {
-		r, err := o.simulate(o.options(o.seed + i))
-		out := outcome{Seed: o.seed + i, Stats: r.Stats}
+		r, err := o.simulate(o.seed+i, nil)
+		out := outcome{Stats: r.Stats}
 		if err != nil {
 			out.Violation = err.Error()
 		}
