@@ -128,7 +128,6 @@ type control struct {
 	marks     marks      // from a checkpoint; otherwise nil
 	producers []producer // from a checkpoint
 	floors    []floor    // from a checkpoint
-	completes bool       // an incomplete catalog becomes complete
 }
 
 // New returns the catalog of an empty log, which has only the topic "default" with partition 0. [Catalog.Change]
@@ -302,9 +301,8 @@ func (c *Catalog) addBatches(e *storage.Entry, offset uint64) error {
 // startTables is called for each entry with a table. It notes where the first one is.
 func (c *Catalog) startTables(index, offset uint64) {
 	if c.added.plainEnd == math.MaxUint64 {
-		op := c.addControl(index)
 		c.added.plainEnd = offset
-		op.after = c.added
+		c.addControl(index)
 	}
 }
 
@@ -328,9 +326,9 @@ func (c *Catalog) addBatch(index uint64, p *partition, r *batch.Row) error {
 	return nil
 }
 
-// addControl adds an entry that will change c.added. The caller sets its field after to the result.
+// addControl adds an entry that has changed c.added. A caller that changes c.added further must update the field after.
 func (c *Catalog) addControl(index uint64) *control {
-	c.controls.push(control{index: index})
+	c.controls.push(control{index: index, after: c.added})
 	return c.controls.back()
 }
 
@@ -450,7 +448,7 @@ func (c *Catalog) commitControl(op *control) {
 	for _, f := range op.floors {
 		c.producers.raise(f)
 	}
-	if op.completes {
+	if op.after.complete && !c.applied.complete {
 		c.producers.complete = true
 		c.wakeAll()
 	}

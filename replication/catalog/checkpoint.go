@@ -272,7 +272,6 @@ func (c *Catalog) addPart(e *storage.Entry) error {
 		return err
 	}
 	if p.last && s.firstPart != 0 {
-		op.completes = !s.complete
 		s.complete, s.keep, s.firstPart = true, s.firstPart, 0
 		c.grown = 0
 	}

@@ -59,7 +59,7 @@ func (c *Catalog) addID(e *storage.Entry) error {
 	}
 	if origin != c.added.ids.origin {
 		c.added.ids.origin = origin
-		c.addControl(e.Index).after = c.added
+		c.addControl(e.Index)
 	}
 	return nil
 }

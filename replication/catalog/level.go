@@ -47,9 +47,8 @@ func (c *Catalog) addLevel(e *storage.Entry) error {
 	if len(e.Body) != 2 {
 		return fmt.Errorf("%w: format level", ErrMalformed)
 	}
-	op := c.addControl(e.Index)
 	c.added.level = max(c.added.level, LevelIn(e.Body))
-	op.after = c.added
+	c.addControl(e.Index)
 	return nil
 }
 

@@ -70,9 +70,8 @@ func (c *Catalog) addMark(e *storage.Entry) error {
 	if err != nil {
 		return err
 	}
-	op := c.addControl(e.Index)
 	c.added.limits.mark(e.Index, &l)
-	op.marked, op.after = true, c.added
+	c.addControl(e.Index).marked = true
 	return nil
 }
 

@@ -143,7 +143,7 @@ func (s *Salvager) Finish(next uint64, ends map[uint32]uint64) (unnamed []string
 	slices.SortFunc(created, func(a, b Topic) int { return cmp.Compare(a.Name, b.Name) })
 	c.insert(created)
 	c.added.complete = true
-	op.completes, op.after = true, c.added
+	op.after = c.added
 	c.next = next
 	c.Commit(next)
 	return unnamed, s.holes

@@ -67,7 +67,6 @@ func (c *Catalog) addStarts(e *storage.Entry) error {
 			known = append(known, Start{s.Partition, min(s.Offset, p.end)})
 		}
 	}
-	op := c.addControl(e.Index)
-	op.starts, op.after = known, c.added
+	c.addControl(e.Index).starts = known
 	return nil
 }
