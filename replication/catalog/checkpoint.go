@@ -180,8 +180,8 @@ func (c *Catalog) Part(first bool, maxBytes int) (body []byte, last bool) {
 			}
 			t = partTopic{string(c.topics.name(i)), s, c.topics.numbers(number, added), t.usage[:0]}
 			for _, n := range t.partitions {
-				u := c.topics.get(n, added).added()
-				t.usage = append(t.usage, Usage{max(*c.topics.start(n), later.starts[n]), u.end, u.bytes})
+				q := c.topics.get(n, added)
+				t.usage = append(t.usage, Usage{max(*c.topics.start(n), later.starts[n]), q.end, q.applied.bytes + uint64(q.bytes)})
 			}
 			topics, at.name = appendTopic(topics, &t), t.name
 		}

@@ -23,9 +23,6 @@ type partition struct {
 	exists views
 }
 
-// added returns the count after all added entries.
-func (p *partition) added() appended { return appended{p.end, p.applied.bytes + uint64(p.bytes)} }
-
 // views is a set of views of the catalog.
 type views uint8
 

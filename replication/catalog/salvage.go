@@ -39,16 +39,9 @@ func NewSalvager(c *Catalog) *Salvager {
 func (s *Salvager) Lose(records uint64) {
 	if !s.hurt {
 		s.hurt, s.complete = true, s.c.Complete()
-		s.c.setComplete(false) // so that it accepts changes after lost ones
+		s.c.added.complete, s.c.applied.complete = false, false // so that it accepts changes after lost ones
 	}
 	s.lost += records
-}
-
-// setComplete changes whether the catalog is complete.
-func (c *Catalog) setComplete(complete bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.added.complete, c.applied.complete = complete, complete
 }
 
 // Add adds the next entry that remains. It ignores an entry that contradicts the ones before it.
@@ -79,6 +72,7 @@ func (s *Salvager) Add(e *storage.Entry) {
 func (s *Salvager) addBatch(index uint64, r *batch.Row, body []byte) {
 	c := s.c
 	end := r.Offset + uint64(r.Count)
+	s.known[r.Partition] = s.lost
 	if h, err := batch.ParseHeader(body); err == nil && h.ProducerID >= 0 {
 		c.producers.add(r, &h, index)
 	}
@@ -86,7 +80,6 @@ func (s *Salvager) addBatch(index uint64, r *batch.Row, body []byte) {
 		if r.Offset > p.end {
 			s.holes = append(s.holes, Hole{r.Partition, p.end, r.Offset})
 		}
-		s.known[r.Partition] = s.lost
 		p.end = max(p.end, end)
 		p.applied = appended{p.end, p.applied.bytes + uint64(r.Length)}
 		return
@@ -97,7 +90,6 @@ func (s *Salvager) addBatch(index uint64, r *batch.Row, body []byte) {
 		s.unknown[r.Partition] = u
 	}
 	u.End, u.Bytes = max(u.End, end), u.Bytes+uint64(r.Length)
-	s.known[r.Partition] = s.lost
 }
 
 // SetPlainEnd sets [Catalog.PlainEnd], after the last call of Add. The Salvager cannot find it, because the first entry with a
