@@ -104,23 +104,18 @@ func (s *Source) copyFile(ctx context.Context, from, to string) (err error) {
 	}
 	defer func() { err = errors.Join(err, dst.Close()) }()
 	b := make([]byte, copyBytes)
-	for at := int64(0); ; {
-		n, err := src.ReadAt(b, at)
-		if err != nil && !errors.Is(err, io.EOF) {
+	for at := int64(0); ctx.Err() == nil; {
+		n, err := io.CopyBuffer(io.NewOffsetWriter(dst, at), io.NewSectionReader(src, at, copyBytes), b)
+		if err != nil {
 			return err
 		}
 		if n == 0 {
 			return dst.Sync()
 		}
-		if _, err := dst.WriteAt(b[:n], at); err != nil {
-			return err
-		}
-		at += int64(n)
-		s.o.Progress(n)
-		if err := ctx.Err(); err != nil {
-			return err
-		}
+		at += n
+		s.o.Progress(int(n))
 	}
+	return ctx.Err()
 }
 
 // rewriter appends entries to the new log, as cleaned segments.

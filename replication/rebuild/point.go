@@ -1,8 +1,8 @@
 package rebuild
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"math"
 	"time"
@@ -60,7 +60,7 @@ func (s *Source) find(ctx context.Context) (uint64, error) {
 	}
 	var marked, last uint64 // indexes of the last mark that is not later, and of the last entry with such records
 	passed := false
-	err := inspect.Walk(s.o.FS, s.dir, inspect.Options{}, func(item inspect.Item) error {
+	err := s.walk(ctx, func(item inspect.Item) error {
 		s.progress(item)
 		e, ok := item.(*inspect.EntryItem)
 		switch {
@@ -79,15 +79,9 @@ func (s *Source) find(ctx context.Context) (uint64, error) {
 		default:
 			passed = true // but a later mark may prove that the entry is old enough
 		}
-		return ctx.Err()
+		return nil
 	})
-	if errors.Is(err, errEnd) {
-		err = nil
-	}
-	if marked > 0 {
-		return marked, err
-	}
-	return last, err
+	return cmp.Or(marked, last), err
 }
 
 // includes reports whether an entry with records comes before p, without considering marks.

@@ -146,14 +146,14 @@ var errEnd = errors.New("end")
 func (s *Source) load(ctx context.Context) error {
 	s.catalog = catalog.New(core.DefaultMaxPartitions, catalog.DefaultPolicy)
 	s.segments, s.Damage, s.Newest, s.ends, s.whole = nil, nil, time.Time{}, map[uint32]uint64{}, map[uint32]uint64{}
-	err := inspect.Walk(s.o.FS, s.dir, inspect.Options{}, func(item inspect.Item) error {
-		if err := s.visit(item); err != nil {
-			return err
-		}
-		return ctx.Err()
-	})
+	return s.walk(ctx, s.visit)
+}
+
+// walk calls visit for each item of the old log, until it returns errEnd.
+func (s *Source) walk(ctx context.Context, visit func(inspect.Item) error) error {
+	err := inspect.Walk(s.o.FS, s.dir, inspect.Options{}, func(item inspect.Item) error { return cmp.Or(visit(item), ctx.Err()) })
 	if errors.Is(err, errEnd) {
-		err = nil
+		return nil
 	}
 	return err
 }
