@@ -26,7 +26,7 @@ func FreePorts(t testing.TB, n int) (ports []int) {
 	return ports
 }
 
-// used are the ports that this process has chosen so far.
+// used are the ports that this process has listened on so far.
 var (
 	usedMu sync.Mutex
 	used   = map[int]bool{}
@@ -44,12 +44,10 @@ func listenInRow(t testing.TB, n int) []net.Listener {
 			if err != nil {
 				break
 			}
+			used[port] = true
 			listeners = append(listeners, l)
 		}
 		if len(listeners) == n {
-			for _, l := range listeners {
-				used[l.Addr().(*net.TCPAddr).Port] = true
-			}
 			return listeners
 		}
 		for _, l := range listeners {

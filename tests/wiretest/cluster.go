@@ -82,7 +82,7 @@ func (c *Cluster) act(node int, f wire.Frame) *Action {
 	case wire.TypeAppendRequest, wire.TypePartitionAppendRequest, wire.TypeBatchAppendRequest, wire.TypeProducerRequest,
 		wire.TypeTopicChangeRequest, wire.TypeTransferRequest, wire.TypeRemoveRequest, wire.TypeAddNodeRequest:
 		if c.leader != node {
-			return c.notLeader()
+			return NotLeader(c.leaderAddress())
 		}
 	}
 	switch f.Type {
@@ -98,12 +98,12 @@ func (c *Cluster) act(node int, f wire.Frame) *Action {
 	return nil
 }
 
-// notLeader returns a follower's refusal. c.mu is held, also in the functions below.
-func (c *Cluster) notLeader() *Action {
+// leaderAddress returns the address of the leader, or "". c.mu is held, also in the functions below.
+func (c *Cluster) leaderAddress() string {
 	if c.leader == 0 {
-		return NotLeader("")
+		return ""
 	}
-	return NotLeader(c.Nodes[c.leader-1].Address())
+	return c.Nodes[c.leader-1].Address()
 }
 
 func (c *Cluster) transfer(f wire.Frame) *Action {
@@ -141,20 +141,16 @@ func (c *Cluster) status(node int) wire.Status {
 		}
 		cl.Voters = append(cl.Voters, uint16(i+1))
 		cl.Nodes = append(cl.Nodes, wire.NodeStatus{Node: uint16(i + 1), Address: n.Address(), Connected: true})
+		if c.leader == node && i+1 != node {
+			cl.Replicas = append(cl.Replicas, wire.ReplicaStatus{
+				Node: uint16(i + 1), Address: n.Address(), Kind: "voter", InSync: true, Lag: new(uint64),
+				LastContactMillis: 120, Committed: s.CommittedOffset, End: s.EndOffset,
+			})
+		}
 	}
-	if c.leader > 0 {
-		cl.LeaderAddress = c.Nodes[c.leader-1].Address()
-	}
+	cl.LeaderAddress = c.leaderAddress()
 	if c.leader == node {
 		s.Role, cl.InSync = "leader", len(c.Nodes)
-		for i, n := range c.Nodes {
-			if i+1 != node && !c.gone[i+1] {
-				cl.Replicas = append(cl.Replicas, wire.ReplicaStatus{
-					Node: uint16(i + 1), Address: n.Address(), Kind: "voter", InSync: true, Lag: new(uint64),
-					LastContactMillis: 120, Committed: s.CommittedOffset, End: s.EndOffset,
-				})
-			}
-		}
 	}
 	if c.change != nil {
 		c.change(node, &s)
