@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	pb "go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/internal/field"
@@ -17,7 +18,7 @@ import (
 // slow for them: decoding 64 entries of 1 KiB takes 41 us and 335 allocations with protobuf, but 21 us and 5
 // allocations with this code (BenchmarkMessage). Encoding them takes 2 us, because their data is not copied.
 //
-// Each message has exactly one valid encoding.
+// Snapshots are rare, so they use protobuf. Apart from them, each message has exactly one valid encoding.
 
 const (
 	messageVersion = 1
@@ -83,18 +84,6 @@ const (
 	hasContext
 	hasSnapshot
 	allHas = 1<<iota - 1
-)
-
-// Bits of a snapshot's first field.
-const (
-	snapData = 1 << iota
-	snapMeta
-	snapIndex
-	snapTerm
-	snapConf
-	snapAutoLeave
-	snapLeaves
-	allSnap = 1<<iota - 1
 )
 
 // The first byte of an entry has two bits each for type, term and index, and one bit that is set if the entry has data,
@@ -201,36 +190,10 @@ func appendRaft(b []byte, m *pb.Message) []byte {
 	}
 	if m.Snapshot != nil {
 		has |= hasSnapshot
-		b = appendSnapshot(b, m.Snapshot)
+		data, _ := proto.Marshal(m.Snapshot) // cannot fail: it has no strings, and no required fields
+		b = appendLong(b, data)
 	}
 	binary.LittleEndian.PutUint16(b[hasAt:], has)
-	return b
-}
-
-func appendSnapshot(b []byte, s *pb.Snapshot) []byte {
-	hasAt := len(b)
-	b = append(b, 0)
-	if s.Data != nil {
-		b[hasAt] |= snapData
-		b = appendLong(b, s.Data)
-	}
-	meta := s.Metadata
-	if meta == nil {
-		return b
-	}
-	b[hasAt] |= snapMeta
-	if meta.Index != nil {
-		b[hasAt] |= snapIndex
-		b = binary.AppendUvarint(b, *meta.Index)
-	}
-	if meta.Term != nil {
-		b[hasAt] |= snapTerm
-		b = binary.AppendUvarint(b, *meta.Term)
-	}
-	if conf := meta.ConfState; conf != nil {
-		b[hasAt] |= byte(snapConf | bitIf(conf.AutoLeave != nil, snapAutoLeave) | bitIf(conf.GetAutoLeave(), snapLeaves))
-		b = appendMembers(b, conf)
-	}
 	return b
 }
 
@@ -405,38 +368,13 @@ func (r *messageReader) raft() *pb.Message {
 		m.Context = r.long()
 	}
 	if has&hasSnapshot != 0 {
-		m.Snapshot = r.snapshot()
+		m.Snapshot = &pb.Snapshot{}
+		if proto.Unmarshal(r.Bytes(r.Uvarint()), m.Snapshot) != nil {
+			r.Fail("its snapshot is malformed")
+		}
 	}
 	m.Entries = r.entries(m.GetLogTerm(), m.GetIndex())
 	return m
-}
-
-func (r *messageReader) snapshot() *pb.Snapshot {
-	s := &pb.Snapshot{}
-	has := r.Byte()
-	if has&^allSnap != 0 || has&snapMeta == 0 && has&^snapData != 0 || has&snapConf == 0 && has&snapAutoLeave != 0 || has&(snapAutoLeave|snapLeaves) == snapLeaves {
-		r.Fail("unknown fields in a snapshot")
-		return s
-	}
-	if has&snapData != 0 {
-		s.Data = r.long()
-	}
-	if has&snapMeta != 0 {
-		s.Metadata = &pb.SnapshotMetadata{}
-	}
-	if has&snapIndex != 0 {
-		s.Metadata.Index = new(r.Uvarint())
-	}
-	if has&snapTerm != 0 {
-		s.Metadata.Term = new(r.Uvarint())
-	}
-	if has&snapConf != 0 {
-		s.Metadata.ConfState = readMembers(&r.Reader)
-	}
-	if has&snapAutoLeave != 0 {
-		s.Metadata.ConfState.AutoLeave = new(has&snapLeaves != 0)
-	}
-	return s
 }
 
 // entryFields has an entry, and the values that it points to.

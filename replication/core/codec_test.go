@@ -161,8 +161,6 @@ func TestMessageFields(t *testing.T) {
 	require.Equal(t, 9, count(reflect.TypeFor[Report]())+count(reflect.TypeFor[Cleaned]())-2)
 	require.Equal(t, 14, count(reflect.TypeFor[pb.Message]()))
 	require.Equal(t, 4, count(reflect.TypeFor[pb.Entry]()))
-	require.Equal(t, 2, count(reflect.TypeFor[pb.Snapshot]()))
-	require.Equal(t, 3, count(reflect.TypeFor[pb.SnapshotMetadata]()))
 	require.Equal(t, 5, count(reflect.TypeFor[pb.ConfState]()))
 }
 
@@ -328,8 +326,8 @@ func TestDecodeRejectsInvalidMessages(t *testing.T) {
 		"missing data":             {raft(app, 0, 0, 1, entryData, 2, 'x'), "2 bytes of data, but 1 follow"},
 		"data too long":            {raft(app, 0, 0, 1, entryData, 0xff, 0xff, 0xff, 0xff, 0x0f), "too long"},
 		"too much data":            {raft(app, 0, 0, 1, entryData, 0, 'x'), "0 bytes of data, but 1 follow"},
-		"a snapshot's fields":      {raft(app, 0, 8, 0x80, 0), "unknown fields in a snapshot"},
-		"a term without metadata":  {raft(app, 0, 8, snapTerm, 1, 0), "unknown fields in a snapshot"},
+		"a malformed snapshot":     {raft(app, 0, 8, 1, 0x80, 0), "snapshot is malformed"},
+		"a missing snapshot":       {raft(app, 0, 8, 9, 0), "ends in a field"},
 		"extra bytes":              {head(KindJoin, 0), "extra bytes at its end"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -385,7 +383,9 @@ func FuzzDecodeMessage(f *testing.F) {
 		}
 		m.Urgent()
 		_ = m.check(1)
-		require.Equal(t, b, encoded(m))
+		if m.Raft.GetSnapshot() == nil { // protobuf has several encodings
+			require.Equal(t, b, encoded(m))
+		}
 		again, err := DecodeMessage(encoded(m))
 		require.NoError(t, err)
 		sameMessage(t, m, again)

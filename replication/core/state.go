@@ -93,19 +93,6 @@ func appendIDs[T ~uint64](b []byte, ids []T) []byte {
 	return b
 }
 
-// appendMembers appends the four lists of a membership.
-func appendMembers(b []byte, conf *pb.ConfState) []byte {
-	for _, ids := range [][]uint64{conf.GetVoters(), conf.GetLearners(), conf.GetVotersOutgoing(), conf.GetLearnersNext()} {
-		b = appendIDs(b, ids)
-	}
-	return b
-}
-
-// readMembers decodes what appendMembers has appended.
-func readMembers(r *field.Reader) *pb.ConfState {
-	return &pb.ConfState{Voters: readIDs[uint64](r), Learners: readIDs[uint64](r), VotersOutgoing: readIDs[uint64](r), LearnersNext: readIDs[uint64](r)}
-}
-
 func appendBool(b []byte, v bool) []byte {
 	if v {
 		return append(b, 1)
@@ -121,7 +108,9 @@ func (s *state) encode() []byte {
 	b = field.AppendUvarints(b, s.term, s.vote, s.commit, s.applied, uint64(len(s.confs)))
 	for _, c := range s.confs {
 		b = binary.AppendUvarint(b, c.index)
-		b = appendMembers(b, c.conf)
+		for _, ids := range [][]uint64{c.conf.GetVoters(), c.conf.GetLearners(), c.conf.GetVotersOutgoing(), c.conf.GetLearnersNext()} {
+			b = appendIDs(b, ids)
+		}
 		b = appendBool(b, c.conf.GetAutoLeave())
 	}
 	b = binary.AppendUvarint(b, s.target.Index)
@@ -163,7 +152,9 @@ func decodeAnyState(b []byte) (s state, err error) {
 	s.founders = readIDs[PeerID](&d)
 	s.term, s.vote, s.commit, s.applied = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()
 	for n := d.Uvarint(); n > 0 && !d.Failed(); n-- {
-		c := confAt{index: d.Uvarint(), conf: readMembers(&d)}
+		c := confAt{index: d.Uvarint(), conf: &pb.ConfState{}}
+		c.conf.Voters, c.conf.Learners = readIDs[uint64](&d), readIDs[uint64](&d)
+		c.conf.VotersOutgoing, c.conf.LearnersNext = readIDs[uint64](&d), readIDs[uint64](&d)
 		c.conf.AutoLeave = new(d.Bool())
 		s.confs = append(s.confs, c)
 	}
