@@ -118,17 +118,15 @@ func (c *Core) foundIfPromised() {
 // found makes a node that has promised a member.
 func (c *Core) found() {
 	var voters []uint64
+	c.st.list = nodeList{}
 	for _, p := range c.st.founders {
 		voters = append(voters, uint64(p))
+		n, _ := (&nodeList{nodes: c.cfg.Nodes}).get(p.Node())
+		c.st.list = c.st.list.with(Node{p.Node(), n.Address})
 	}
 	place := origin(c.st.cluster)
 	c.st.phase, c.st.term, c.st.commit, c.st.applied = phaseActive, 1, place.Index, place.Index
 	c.st.confs = []confAt{{place.Index, pb.EnsureConfState(&pb.ConfState{Voters: voters})}}
-	c.st.list = nodeList{}
-	for _, p := range c.st.founders {
-		n, _ := (&nodeList{nodes: c.cfg.Nodes}).get(p.Node())
-		c.st.list = c.st.list.with(Node{p.Node(), n.Address})
-	}
 	c.nodesChanged = true
 	if c.cfg.Unsynced {
 		c.st.boot = c.cfg.BootID

@@ -212,13 +212,19 @@ func (c *Core) addLearner(p PeerID) {
 		return
 	}
 	changes := []*pb.ConfChangeSingle{{Type: pb.ConfChangeAddLearnerNode.Enum(), NodeId: new(uint64(p))}}
-	for _, id := range conf.GetLearners() {
-		if PeerID(id).Node() == p.Node() {
-			changes = append(changes, &pb.ConfChangeSingle{Type: pb.ConfChangeRemoveNode.Enum(), NodeId: new(id)})
-		}
-	}
+	changes = append(changes, removals(peerIDs(conf.GetLearners()), func(l PeerID) bool { return l.Node() == p.Node() })...)
 	c.membership.peer(p).heard = c.ticks + 1
 	_ = c.change(changes) // the node repeats its request
+}
+
+// removals returns the changes that remove the selected peers from the membership.
+func removals(peers []PeerID, selected func(PeerID) bool) (changes []*pb.ConfChangeSingle) {
+	for _, p := range peers {
+		if selected(p) {
+			changes = append(changes, &pb.ConfChangeSingle{Type: pb.ConfChangeRemoveNode.Enum(), NodeId: new(uint64(p))})
+		}
+	}
+	return changes
 }
 
 // dropStale removes a learner that no longer exists. A late message of a former incarnation can have added it after the
@@ -331,11 +337,7 @@ func (c *Core) promote(learners []PeerID) {
 	var changes []*pb.ConfChangeSingle
 	for _, p := range c.promotable(learners) {
 		changes = append(changes, &pb.ConfChangeSingle{Type: pb.ConfChangeAddNode.Enum(), NodeId: new(uint64(p))})
-		for _, m := range members(c.conf()) {
-			if m != p && m.Node() == p.Node() {
-				changes = append(changes, &pb.ConfChangeSingle{Type: pb.ConfChangeRemoveNode.Enum(), NodeId: new(uint64(m))})
-			}
-		}
+		changes = append(changes, removals(members(c.conf()), func(m PeerID) bool { return m != p && m.Node() == p.Node() })...)
 	}
 	if len(changes) > 0 {
 		_ = c.change(changes) // if it fails, the next tick tries again

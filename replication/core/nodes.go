@@ -176,11 +176,7 @@ func (c *Core) applyList(index uint64, body []byte) error {
 		return nil // after a restart, or a snapshot with a newer list
 	}
 	c.learnList(l)
-	c.membership.unsaved++
-	c.saveState(func() {
-		c.membership.unsaved--
-		c.makeVisible(c.applied)
-	})
+	c.saveMembership()
 	return nil
 }
 
@@ -320,12 +316,7 @@ func (c *Core) tickList() {
 	if c.membership.pending > c.raft.applied {
 		return // one of these nodes may be joining
 	}
-	var changes []*pb.ConfChangeSingle
-	for _, p := range all {
-		if slices.Contains(l.leaving, p.Node()) {
-			changes = append(changes, &pb.ConfChangeSingle{Type: pb.ConfChangeRemoveNode.Enum(), NodeId: new(uint64(p))})
-		}
-	}
+	changes := removals(all, func(p PeerID) bool { return slices.Contains(l.leaving, p.Node()) })
 	if len(changes) > 0 {
 		_ = c.change(changes) // if it fails, the next tick tries again
 		return

@@ -340,12 +340,17 @@ func (c *Core) applyConf(e *pb.Entry) error {
 	c.raft.confs = append(c.raft.confs, confAt{e.GetIndex(), cs})
 	c.raft.applied = e.GetIndex()
 	c.updatePhase(cs)
+	c.saveMembership()
+	return nil
+}
+
+// saveMembership saves a new membership or list of nodes. No further entries become visible until it is durable.
+func (c *Core) saveMembership() {
 	c.membership.unsaved++
 	c.saveState(func() {
 		c.membership.unsaved--
 		c.makeVisible(c.applied)
 	})
-	return nil
 }
 
 // send adds a message of raft to the output.
@@ -373,14 +378,11 @@ func (c *Core) post(m *Message) {
 // snapshot whose recipient is no member. Our snapshots have the membership at the beginning of the log, which never
 // includes a new node. A learner has no vote. The entry that adds it for all nodes follows later.
 func addRecipient(m *pb.Message) *pb.Message {
-	cs := m.GetSnapshot().GetMetadata().GetConfState()
-	for _, ids := range [][]uint64{cs.GetVoters(), cs.GetLearners(), cs.GetVotersOutgoing()} {
-		if slices.Contains(ids, m.GetTo()) {
-			return m
-		}
+	if slices.Contains(members(m.GetSnapshot().GetMetadata().GetConfState()), PeerID(m.GetTo())) {
+		return m
 	}
 	m = proto.Clone(m).(*pb.Message)
-	cs = m.GetSnapshot().GetMetadata().GetConfState()
+	cs := m.GetSnapshot().GetMetadata().GetConfState()
 	cs.Learners = append(cs.Learners, m.GetTo())
 	return m
 }

@@ -144,11 +144,8 @@ func (c *Core) Status() Status {
 	if len(c.tail.writes) > 0 {
 		s.Writing = c.ticks - c.tail.writes[0].issued
 	}
-	if c.solo != nil {
-		s.Voters, s.Quorum, s.Alone = []PeerID{c.st.self}, 1, c.grow == nil
-		return s
-	}
 	if c.rn == nil {
+		s.Alone = c.solo != nil && c.grow == nil
 		switch {
 		case c.st.phase < phaseActive:
 			s.Missing = c.missing()
