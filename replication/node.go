@@ -102,14 +102,14 @@ type Node struct {
 	ended chan struct{} // closed when all goroutines have returned
 	tasks sync.WaitGroup
 
-	damage   atomic.Int64  // see Damage
-	inFlight atomic.Int64  // number of entries and batches that are not complete
-	term     atomic.Uint64 // see Term
+	damage   atomic.Int64          // see Damage
+	inFlight atomic.Int64          // number of entries and batches that are not complete
+	term     atomic.Uint64         // see Term
+	refusal  atomic.Pointer[error] // see Refusal
 
 	mu        sync.Mutex
 	gathering gathering
 	err       error // why the node has stopped
-	refusal   error // see Refusal
 
 	// coreLock is the lock of the core and of the following fields. A goroutine that has put a token into it holds the
 	// lock.
@@ -163,6 +163,7 @@ func Start(o Options) (*Node, error) {
 		stop: make(chan struct{}), ended: make(chan struct{}),
 		feeds: map[core.NodeID]*feed{}, limiter: limiter{rate: o.CatchUpRate},
 	}
+	n.refusal.Store(new(error))
 	n.gathering.unsynced = o.Core.Unsynced
 	n.gathering.solo = c.Solo()
 	n.gathering.timer = time.NewTimer(0)
@@ -231,7 +232,7 @@ func (n *Node) run(endTasks func()) {
 			event = func() {
 				n.checkDisk()
 				n.core.Tick()
-				n.updateRefusal()
+				n.refusal.Store(new(n.core.Refusal()))
 				n.catalog.AdvanceLoad(time.Now())
 			}
 		case <-stop:
@@ -404,18 +405,7 @@ func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 func (n *Node) Term() uint64 { return n.term.Load() }
 
 // Refusal returns [core.Core.Refusal] as of the last tick. It does not block, and is cheap.
-func (n *Node) Refusal() error {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.refusal
-}
-
-func (n *Node) updateRefusal() {
-	err := n.core.Refusal()
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.refusal = err
-}
+func (n *Node) Refusal() error { return *n.refusal.Load() }
 
 // updateSolo records whether the node leads without raft.
 func (n *Node) updateSolo(solo bool) {
