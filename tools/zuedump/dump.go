@@ -43,9 +43,12 @@ func (d *dumper) visit(item inspect.Item) error {
 		return nil
 	}
 	if d.config.json {
-		return d.json(item)
+		d.json(item)
+	} else {
+		d.text(item)
 	}
-	return d.text(item)
+	_, err := d.out.Write(nil) // the buffer keeps its first error
+	return err
 }
 
 // wanted reports whether the item is printed. Damage is always printed.
@@ -71,14 +74,14 @@ func (d *dumper) wanted(item inspect.Item) bool {
 }
 
 // text prints an item as text.
-func (d *dumper) text(item inspect.Item) error {
+func (d *dumper) text(item inspect.Item) {
 	switch item := item.(type) {
 	case *inspect.StateItem:
 		d.state(item)
 	case *inspect.SegmentItem:
 		d.segment(item)
 	case *inspect.EntryItem:
-		return d.entry(item)
+		d.entry(item)
 	case *inspect.DamageItem:
 		d.damage(item)
 	case *inspect.GapItem:
@@ -91,17 +94,10 @@ func (d *dumper) text(item inspect.Item) error {
 	case *inspect.IndexItem:
 		d.index(item)
 	}
-	return d.err()
 }
 
-// printf prints to the buffer. err returns the first error.
+// printf prints to the buffer. visit and finish return the first error.
 func (d *dumper) printf(format string, args ...any) { _, _ = fmt.Fprintf(d.out, format, args...) }
-
-// err returns the first error of writing the output.
-func (d *dumper) err() error {
-	_, err := d.out.Write(nil)
-	return err
-}
 
 // start describes the start of a log or segment, which is at p.
 func start(p storage.Place) string {
@@ -167,7 +163,7 @@ func (d *dumper) segment(s *inspect.SegmentItem) {
 	d.printf("\n")
 }
 
-func (d *dumper) entry(item *inspect.EntryItem) error {
+func (d *dumper) entry(item *inspect.EntryItem) {
 	if d.heading {
 		d.heading = false
 		d.printf("%12s %8s %5s %-14s %-7s %8s %-6s %-16s %s\n", "position", "index", "term", "global offsets", "kind", "bytes", "codec", "chain", "timestamps")
@@ -183,9 +179,9 @@ func (d *dumper) entry(item *inspect.EntryItem) error {
 		d.table(item)
 	}
 	if !d.config.records {
-		return d.err()
+		return
 	}
-	return d.eachRecord(item, func(partition uint32, offset uint64, r *storage.Record) error {
+	d.eachRecord(item, func(partition uint32, offset uint64, r *storage.Record) {
 		d.printf("%12s offset %d  ", "", r.Offset)
 		if e.Kind == storage.KindBatches {
 			d.printf("partition %d offset %d  ", partition, offset)
@@ -195,7 +191,6 @@ func (d *dumper) entry(item *inspect.EntryItem) error {
 			d.printf("  %s: %s", quote(h.Key, d.config.full), quote(h.Value, d.config.full))
 		}
 		d.printf("\n")
-		return d.err()
 	})
 }
 
@@ -265,9 +260,8 @@ func batches(item *inspect.EntryItem) iter.Seq[batchItem] {
 }
 
 // eachRecord calls print for the records of a data entry that are in the requested range, with the partition and the
-// offset there. If a batch cannot be decoded, it prints a note and returns no error: --check reports such batches as
-// damage.
-func (d *dumper) eachRecord(item *inspect.EntryItem, print func(partition uint32, offset uint64, r *storage.Record) error) error {
+// offset there. If a batch cannot be decoded, it prints a note: --check reports such batches as damage.
+func (d *dumper) eachRecord(item *inspect.EntryItem, print func(partition uint32, offset uint64, r *storage.Record)) {
 	for b := range batches(item) {
 		if b.IsGap() {
 			continue
@@ -280,18 +274,14 @@ func (d *dumper) eachRecord(item *inspect.EntryItem, print func(partition uint32
 			if ok, err = r.Next(&rec); !ok {
 				break
 			}
-			if rec.Offset < d.config.from || rec.Offset > d.config.to {
-				continue
-			}
-			if err := print(b.Partition, b.Offset+rec.Offset-b.first, &rec); err != nil {
-				return err
+			if d.config.inRange(rec.Offset) {
+				print(b.Partition, b.Offset+rec.Offset-b.first, &rec)
 			}
 		}
 		if err != nil && !d.config.json {
 			d.printf("%12s records cannot be read: %v\n", "", err)
 		}
 	}
-	return d.err()
 }
 
 // quote formats bytes as one line of text.
@@ -325,7 +315,7 @@ func (d *dumper) index(x *inspect.IndexItem) {
 		d.printf("%12s %12s %12s %12s  %s\n", "offset", "index", "position", "record at", "latest timestamp before")
 	}
 	for p := range x.Points() {
-		if p.Offset >= d.config.from && p.Offset <= d.config.to {
+		if d.config.inRange(p.Offset) {
 			d.printf("%12d %12d %12d %12d  %s\n", p.Offset, p.Index, p.Position, p.Record, stamp(p.Before, p.HasTime))
 		}
 	}

@@ -20,7 +20,7 @@ func (d *dumper) write(kind string, o object) {
 }
 
 // json prints an item as JSON, and the records of an entry if they were requested.
-func (d *dumper) json(item inspect.Item) error {
+func (d *dumper) json(item inspect.Item) {
 	switch item := item.(type) {
 	case *inspect.StateItem:
 		d.write("state", stateObject(item))
@@ -35,9 +35,8 @@ func (d *dumper) json(item inspect.Item) error {
 			}
 		}
 		if d.config.records {
-			return d.eachRecord(item, func(partition uint32, offset uint64, r *storage.Record) error {
+			d.eachRecord(item, func(partition uint32, offset uint64, r *storage.Record) {
 				d.write("record", recordObject(partition, offset, r))
-				return d.err()
 			})
 		}
 	case *inspect.DamageItem:
@@ -60,12 +59,11 @@ func (d *dumper) json(item inspect.Item) error {
 			d.jsonPoints(item)
 		}
 	}
-	return d.err()
 }
 
 func (d *dumper) jsonPoints(x *inspect.IndexItem) {
 	for p := range x.Points() {
-		if p.Offset >= d.config.from && p.Offset <= d.config.to {
+		if d.config.inRange(p.Offset) {
 			d.write("point", object{"offset": p.Offset, "index": p.Index, "position": p.Position, "record": p.Record,
 				"max_timestamp_before": optional(p.Before, p.HasTime)})
 		}

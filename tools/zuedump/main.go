@@ -34,9 +34,6 @@ func main() {
 	os.Exit(run(program.SignalContext(), os.Args[1:], os.Stdout, os.Stderr))
 }
 
-// errDamaged is the result of a dump that found damage. The dump has printed the damage.
-var errDamaged = errors.New("the log is damaged")
-
 // run runs the command with args, which do not include its name, and returns the exit status.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	cmd, err := program.Execute(ctx, command(), args, stdout, stderr)
@@ -57,6 +54,9 @@ type config struct {
 
 // entries reports whether entries are printed.
 func (c *config) entries() bool { return !c.check && !c.index && !c.state }
+
+// inRange reports whether a global offset is printed.
+func (c *config) inRange(offset uint64) bool { return c.from <= offset && offset <= c.to }
 
 const longHelp = `zuedump shows the contents of a Zue log: of a data directory, or of a single .log file.
 It prints a line for each entry, and explains damage. It changes no files and takes no lock, so a server may
@@ -150,7 +150,7 @@ func dump(ctx context.Context, c config, stdout io.Writer) error {
 		return errors.New("interrupted")
 	}
 	if n := len(d.report.Damage); err == nil && n > 0 {
-		return fmt.Errorf("%s: %w (places: %d)", c.path, errDamaged, n)
+		return fmt.Errorf("%s: the log is damaged (places: %d)", c.path, n)
 	}
 	return err
 }
