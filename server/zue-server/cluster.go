@@ -15,39 +15,32 @@ import (
 	"github.com/zue-log/zue/server"
 )
 
-// clusterConfig holds the settings of a node of a cluster.
-type clusterConfig struct {
-	path string // of cluster.conf, as the user wrote it
-	conf conf.Conf
-	self core.NodeID
-}
-
 // readCluster reads cluster.conf and the number of this node. The error has a line for each fault.
 func (c *config) readCluster(path, id string) error {
-	m := &clusterConfig{path: path}
+	m := &c.member
 	var errs []error
 	text, err := os.ReadFile(program.FromCaller(path))
 	if err != nil {
 		errs = append(errs, fmt.Errorf("read cluster.conf: %w", err))
-	} else if m.conf, err = conf.Parse(path, text); err != nil {
+	} else if m.Conf, err = conf.Parse(path, text); err != nil {
 		errs = append(errs, err)
 	}
 	n, idErr := strconv.ParseUint(id, 10, 16)
 	if idErr != nil || n < 1 || n > core.MaxNodeID {
 		errs = append(errs, fmt.Errorf("node id %q: must be a number from 1 to %d", id, core.MaxNodeID))
 	}
-	m.self = core.NodeID(n)
+	m.Self = core.NodeID(n)
 	if len(errs) > 0 {
 		return errors.Join(errs...)
 	}
-	node, ok := m.conf.Node(m.self)
+	node, ok := m.Conf.Node(m.Self)
 	switch {
 	case !ok:
-		return fmt.Errorf("node id %d: %s has only %s", m.self, path, nodeNumbers(&m.conf))
+		return fmt.Errorf("node id %d: %s has only %s", m.Self, path, nodeNumbers(&m.Conf))
 	case c.port != node.Port:
-		return fmt.Errorf("port %d: must be %d, the port of node %d in %s", c.port, node.Port, m.self, path)
+		return fmt.Errorf("port %d: must be %d, the port of node %d in %s", c.port, node.Port, m.Self, path)
 	}
-	c.cluster = m
+	c.confPath = path
 	return nil
 }
 
@@ -65,7 +58,7 @@ func nodeNumbers(c *conf.Conf) string {
 
 // readSecret checks the file of --cluster-secret-file.
 func (c *config) readSecret() error {
-	path := program.FromCaller(c.secretFile)
+	path := c.member.SecretFile
 	if _, err := server.ReadSecrets(path); err != nil {
 		return err
 	}
@@ -77,10 +70,10 @@ func (c *config) readSecret() error {
 
 // warnHosts warns of nodes with the host 0.0.0.0 or ::. Other machines cannot reach them.
 func (c *config) warnHosts() {
-	for _, n := range c.cluster.conf.Nodes {
+	for _, n := range c.member.Conf.Nodes {
 		if ip := net.ParseIP(n.Host); ip != nil && ip.IsUnspecified() {
 			c.warnings = append(c.warnings, warning{"clients and other nodes cannot connect to this host: replace it by the node's address, and set --listen 0.0.0.0 on the node",
-				[]any{"file", c.cluster.path, "node", n.ID, "host", n.Host}})
+				[]any{"file", c.confPath, "node", n.ID, "host", n.Host}})
 		}
 	}
 }
@@ -88,13 +81,13 @@ func (c *config) warnHosts() {
 // listenHost returns the address on which the server listens without --listen: the host at which other nodes reach it,
 // or 127.0.0.1 if it is a single server.
 func (c *config) listenHost(ctx context.Context) (string, error) {
-	if c.cluster != nil {
+	if c.confPath != "" {
 		var hosts []string
-		for _, n := range c.cluster.conf.Nodes {
+		for _, n := range c.member.Conf.Nodes {
 			hosts = append(hosts, n.Host)
 		}
-		node, _ := c.cluster.conf.Node(c.cluster.self)
-		return ownAddress(ctx, fmt.Sprintf("host %s of node %d in %s", node.Host, node.ID, c.cluster.path), node.Host, hosts)
+		node, _ := c.member.Conf.Node(c.member.Self)
+		return ownAddress(ctx, fmt.Sprintf("host %s of node %d in %s", node.Host, node.ID, c.confPath), node.Host, hosts)
 	}
 	address, what := c.member.Advertise, "--advertise "+c.member.Advertise
 	if address == "" {

@@ -99,19 +99,19 @@ func TestFlagsOutOfRange(t *testing.T) {
 }
 
 func TestSecretFile(t *testing.T) {
-	c := config{cluster: &clusterConfig{}, secretFile: write(t, "secret", " \n")}
+	c := config{member: server.MemberOptions{SecretFile: write(t, "secret", " \n")}}
 	require.ErrorContains(t, c.readSecret(), "the file is empty")
-	c.secretFile = write(t, "secret", "a secret\n")
+	c.member.SecretFile = write(t, "secret", "a secret\n")
 	require.NoError(t, c.readSecret())
-	secrets, err := server.ReadSecrets(c.secretFile)
+	secrets, err := server.ReadSecrets(c.member.SecretFile)
 	require.NoError(t, err)
 	require.Equal(t, []string{"a secret"}, secrets)
 	require.Empty(t, c.warnings)
-	require.NoError(t, os.Chmod(c.secretFile, 0o644))
+	require.NoError(t, os.Chmod(c.member.SecretFile, 0o644))
 	require.NoError(t, c.readSecret())
 	require.Len(t, c.warnings, 1)
 	require.Contains(t, c.warnings[0].message, "all users of this machine can read")
-	c.secretFile += "x"
+	c.member.SecretFile += "x"
 	require.Error(t, c.readSecret())
 }
 
@@ -120,7 +120,7 @@ func TestListenHost(t *testing.T) {
 	listens := func(host, others string) (string, error) {
 		parsed, err := conf.Parse("cluster.conf", []byte("node 1 "+host+" 9001 leader\n"+others))
 		require.NoError(t, err)
-		c := config{cluster: &clusterConfig{path: "cluster.conf", conf: parsed, self: 1}}
+		c := config{confPath: "cluster.conf", member: server.MemberOptions{Conf: parsed, Self: 1}}
 		return c.listenHost(t.Context())
 	}
 	for host, want := range map[string]string{"127.0.0.1": "127.0.0.1", "127.0.0.2": "127.0.0.2", "0.0.0.0": "0.0.0.0", "localhost": "127.0.0.1"} {

@@ -34,11 +34,11 @@ type config struct {
 
 	// The flags that need a conversion.
 	port                uint16
-	listen              string         // "": see listenHost
-	cluster             *clusterConfig // nil without a cluster.conf
-	join                uint16         // number of a new node; 0: not set
+	listen              string // "": see listenHost
+	confPath            string // of cluster.conf, as the user wrote it; "": none
+	join                uint16 // number of a new node; 0: not set
 	sync, compression   string
-	secretFile, tlsMode string
+	tlsMode             string
 	protocols           []string
 	autoCreate          bool
 	logFormat, logLevel string
@@ -87,7 +87,7 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.BoolVar(&c.autoCreate, "auto-create-topics", true, "create topics when Kafka clients first use them")
 	f.StringSliceVar(&c.member.HTTPHosts, "http-host", nil, "`name` under which browsers reach this server, besides its IP addresses")
 	f.BoolVar(&c.member.Pprof, "pprof", false, "serve Go's profiles at /debug/pprof/")
-	f.StringVar(&c.secretFile, "cluster-secret-file", "", "`file` with the secret that the nodes of the cluster share")
+	f.StringVar(&c.member.SecretFile, "cluster-secret-file", "", "`file` with the secret that the nodes of the cluster share")
 	f.StringVar(&c.member.TLS.CertFile, "tls-cert", "", "`file` with this server's certificate; turns TLS on")
 	f.StringVar(&c.member.TLS.KeyFile, "tls-key", "", "`file` with the private key of the certificate")
 	f.StringVar(&c.member.TLS.CAFile, "tls-ca", "", "`file` with the authorities that sign the certificates of nodes")
@@ -222,14 +222,13 @@ func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) err
 		_, _, err := net.SplitHostPort(c.member.Advertise)
 		check(err == nil, "advertise", "must be a host and a port, such as log1.example:9001")
 	}
-	check(c.secretFile != "" || !flags.Changed("cluster-secret-file"), "cluster-secret-file", "must be the name of a file")
-	if c.secretFile != "" {
+	check(c.member.SecretFile != "" || !flags.Changed("cluster-secret-file"), "cluster-secret-file", "must be the name of a file")
+	if c.member.SecretFile != "" {
+		c.member.SecretFile = program.FromCaller(c.member.SecretFile)
 		err := c.readSecret()
 		check(err == nil, "cluster-secret-file", "%v", err)
 	}
-	if c.cluster != nil {
-		c.warnHosts()
-	}
+	c.warnHosts()
 	return errors.Join(errs...)
 }
 

@@ -115,10 +115,6 @@ func serve(ctx context.Context, c config) error {
 	logger := c.member.Server.Logger
 	limitRuntime(c.member.Server.MaxMemory)
 	o := c.member
-	o.SecretFile = program.FromCaller(c.secretFile)
-	if c.cluster != nil {
-		o.Conf, o.Self = c.cluster.conf, c.cluster.self
-	}
 	if c.join != 0 {
 		o.Join, o.Self = true, core.NodeID(c.join)
 	}
