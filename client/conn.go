@@ -129,7 +129,7 @@ func (c *conn) retire() {
 // must be quick, and must not wait for another request or for Close. It never runs a function of the user.
 func (c *conn) start(ctx context.Context, r *request, w waiter) error {
 	if err := c.submit(ctx, r, w); err != nil {
-		return c.opError(r.subject, ErrNotApplied, err)
+		return newOpError(r.subject, c.address, ErrNotApplied, err)
 	}
 	return nil
 }
@@ -164,7 +164,7 @@ func roundTrip[T any](ctx context.Context, c *conn, r *request, parse func([]byt
 	case a := <-answer: // both have happened; the response says more
 		return a.value, a.err
 	default:
-		return none, c.opError(r.subject, ErrMaybeApplied, ctx.Err())
+		return none, newOpError(r.subject, c.address, ErrMaybeApplied, ctx.Err())
 	}
 }
 
@@ -227,11 +227,6 @@ func (c *conn) hasRoom(size int) bool {
 		return true
 	}
 	return len(c.queue) < c.opts.MaxInFlight && size <= c.opts.MaxInFlightBytes-c.inFlight
-}
-
-// opError returns an *OpError. outcome is used for appends only.
-func (c *conn) opError(s subject, outcome, err error) error {
-	return newOpError(s, c.address, outcome, err)
 }
 
 // signal sends to a channel of capacity 1, unless it is full.

@@ -13,7 +13,7 @@ var anywhere = new(Partition)
 func (c *conn) AppendAsync(ctx context.Context, key, value []byte, done func(uint64, error)) error {
 	r, err := anywhere.appendRequest(key, value)
 	if err != nil {
-		return c.opError(subject{op: OpAppend}, ErrNotApplied, err)
+		return newOpError(subject{op: OpAppend}, c.address, ErrNotApplied, err)
 	}
 	return c.start(ctx, &r, &waiting[uint64]{parseOffset, done})
 }
@@ -21,7 +21,7 @@ func (c *conn) AppendAsync(ctx context.Context, key, value []byte, done func(uin
 func (c *conn) Append(ctx context.Context, key, value []byte) (uint64, error) {
 	r, err := anywhere.appendRequest(key, value)
 	if err != nil {
-		return 0, c.opError(subject{op: OpAppend}, ErrNotApplied, err)
+		return 0, newOpError(subject{op: OpAppend}, c.address, ErrNotApplied, err)
 	}
 	return roundTrip(ctx, c, &r, parseOffset)
 }

@@ -85,8 +85,7 @@ func (c *cursor) open() (bool, error) {
 			c.row, c.rest, c.first = c.row+1, c.rest[r.Length:], first+uint64(r.Count)
 			if c.first > c.offset && !r.IsGap() {
 				c.partition, c.shift = r.Partition, r.Offset-first
-				records, err := batch.Open(body, first, storage.MaxDecompressedBytes)
-				return true, c.enter(records, err, first, r.Count)
+				return true, c.enter(body, first, r.Count)
 			}
 		}
 		e, ok, err := c.entries.Next()
@@ -107,8 +106,7 @@ func (c *cursor) open() (bool, error) {
 		}
 		if e.Kind == storage.KindData {
 			c.partition, c.shift = 0, 0
-			records, err := batch.Open(e.Body, e.Offset, storage.MaxDecompressedBytes)
-			return true, c.enter(records, err, e.Offset, e.Span)
+			return true, c.enter(e.Body, e.Offset, e.Span)
 		}
 		if c.table, err = batch.ParseCleaned(e.Body); err != nil {
 			return false, fmt.Errorf("%w: records %d to %d: %w", ErrCorrupt, e.Offset, e.Offset+uint64(e.Span)-1, err)
@@ -125,8 +123,9 @@ func (c *cursor) checkRange(first, end uint64) error {
 	return nil
 }
 
-// enter starts a batch with count offsets from first on. err is the error of opening it.
-func (c *cursor) enter(records batch.Reader, err error, first uint64, count uint32) error {
+// enter starts a batch with count offsets from first on.
+func (c *cursor) enter(body []byte, first uint64, count uint32) error {
+	records, err := batch.Open(body, first, storage.MaxDecompressedBytes)
 	if err != nil {
 		return fmt.Errorf("%w: records %d to %d: %w", ErrCorrupt, first, first+uint64(count)-1, err)
 	}
@@ -159,8 +158,7 @@ func (c *cursor) openFramed() (bool, error) {
 		return false, fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
 	c.rest, c.offset = rest, max(c.offset, b.Offset) // the records in between were removed
-	records, err := batch.Open(b.Body, b.Offset, storage.MaxDecompressedBytes)
-	return true, c.enter(records, err, b.Offset, uint32(b.end-b.Offset))
+	return true, c.enter(b.Body, b.Offset, uint32(b.end-b.Offset))
 }
 
 // framed is a batch of [wire.FormatBatches].

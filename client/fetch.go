@@ -87,7 +87,7 @@ func (p *Partition) Fetch(ctx context.Context, offset uint64, o FetchOptions) (*
 	f, err := p.fetchHere(ctx, offset, o)
 	if err != nil && p.mayLag(err, offset) {
 		o.Wait = 0 // do not delay appends; the leader has records to return
-		f, err = do(ctx, p.client.lead, p.fetchRequest(OpFetch, offset, o), parseFetched(offset))
+		f, err = do(ctx, p.client.lead, p.fetchRequest(offset, o), parseFetched(offset))
 	}
 	if err == nil {
 		p.learnEnd(f.End)
@@ -97,7 +97,7 @@ func (p *Partition) Fetch(ctx context.Context, offset uint64, o FetchOptions) (*
 
 // fetchHere fetches from the server to which the client is connected.
 func (p *Partition) fetchHere(ctx context.Context, offset uint64, o FetchOptions) (*Fetched, error) {
-	r := p.fetchRequest(OpFetch, offset, o)
+	r := p.fetchRequest(offset, o)
 	if o.Wait <= 0 {
 		return ask(ctx, p.client.main, r, parseFetched(offset))
 	}
@@ -107,8 +107,8 @@ func (p *Partition) fetchHere(ctx context.Context, offset uint64, o FetchOptions
 	return f, err
 }
 
-func (p *Partition) fetchRequest(op Op, offset uint64, o FetchOptions) *request {
-	return p.client.fetchRequest(subject{op: op, partition: p, offset: offset}, o, []wire.FetchPartition{{Partition: p.number, Offset: offset}})
+func (p *Partition) fetchRequest(offset uint64, o FetchOptions) *request {
+	return p.client.fetchRequest(subject{op: OpFetch, partition: p, offset: offset}, o, []wire.FetchPartition{{Partition: p.number, Offset: offset}})
 }
 
 func (c *Client) fetchRequest(s subject, o FetchOptions, partitions []wire.FetchPartition) *request {

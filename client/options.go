@@ -62,24 +62,17 @@ const (
 // Validate returns an error for each invalid field, joined.
 func (o Options) Validate() error {
 	var errs []error
-	for _, d := range []struct {
-		name  string
-		value time.Duration
-	}{
-		{"StallTimeout", o.StallTimeout}, {"DialTimeout", o.DialTimeout}, {"Backoff", o.Backoff}, {"MaxBackoff", o.MaxBackoff},
-	} {
-		if d.value < 0 {
-			errs = append(errs, fmt.Errorf("%s is %v: must not be negative", d.name, d.value))
+	check := func(ok bool, name string, value any) {
+		if !ok {
+			errs = append(errs, fmt.Errorf("%s is %v: must not be negative", name, value))
 		}
 	}
-	for _, n := range []struct {
-		name  string
-		value int
-	}{{"MaxInFlight", o.MaxInFlight}, {"MaxInFlightBytes", o.MaxInFlightBytes}} {
-		if n.value < 0 {
-			errs = append(errs, fmt.Errorf("%s is %d: must not be negative", n.name, n.value))
-		}
-	}
+	check(o.StallTimeout >= 0, "StallTimeout", o.StallTimeout)
+	check(o.DialTimeout >= 0, "DialTimeout", o.DialTimeout)
+	check(o.Backoff >= 0, "Backoff", o.Backoff)
+	check(o.MaxBackoff >= 0, "MaxBackoff", o.MaxBackoff)
+	check(o.MaxInFlight >= 0, "MaxInFlight", o.MaxInFlight)
+	check(o.MaxInFlightBytes >= 0, "MaxInFlightBytes", o.MaxInFlightBytes)
 	if (o.User == "") != (o.Password == "") {
 		errs = append(errs, errors.New("only one of User and Password is set: set both or none"))
 	}

@@ -216,7 +216,7 @@ func (c *conn) distrust(q call, err error) error {
 
 // fail completes a call with an error. outcome is used for appends only.
 func (c *conn) fail(q call, outcome, err error) {
-	q.waiter.failed(c.opError(q.subject, outcome, err))
+	q.waiter.failed(newOpError(q.subject, c.address, outcome, err))
 }
 
 // setLost sets why the connection is lost, unless it is lost already. New requests are rejected, and the sender ends.
