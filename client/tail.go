@@ -43,11 +43,7 @@ const defaultTailWait = 10 * time.Second
 type Tail struct {
 	client *Client
 	link   *link
-	fetch  FetchOptions
-	// skipped and waiting are the functions of TailOptions, or do nothing. bounded reports that TailOptions.To is set.
-	skipped func(p *Partition, first, next uint64)
-	waiting func() error
-	bounded bool
+	opts   TailOptions
 
 	topic     *Topic     // nil unless the tail reads all partitions of a topic
 	positions []position // one for each partition, in the order of the topic; Log.Tail has one for the whole log
@@ -102,17 +98,8 @@ func (p *Partition) Tail(offset uint64, o TailOptions) *Tail {
 }
 
 func (c *Client) tail(o TailOptions, positions ...position) *Tail {
-	t := &Tail{
-		client: c, link: c.borrow(), positions: positions,
-		fetch:   FetchOptions{MaxBytes: o.MaxBytes, MinBytes: o.MinBytes, Wait: cmp.Or(max(o.Wait, 0), defaultTailWait)},
-		bounded: o.To != nil, skipped: o.Skipped, waiting: o.Waiting,
-	}
-	if t.waiting == nil {
-		t.waiting = func() error { return nil }
-	}
-	if t.skipped == nil {
-		t.skipped = func(*Partition, uint64, uint64) {}
-	}
+	o.Wait = cmp.Or(max(o.Wait, 0), defaultTailWait)
+	t := &Tail{client: c, link: c.borrow(), opts: o, positions: positions}
 	for i := range positions {
 		if positions[i].to = math.MaxUint64; i < len(o.To) {
 			positions[i].to = o.To[i]

@@ -21,8 +21,10 @@ type pendingFetch struct {
 
 // refill waits for the next response. If it returns false, it has set err or ctxErr.
 func (t *Tail) refill(ctx context.Context) bool {
-	if t.err = t.waiting(); t.err != nil {
-		return false
+	if t.opts.Waiting != nil {
+		if t.err = t.opts.Waiting(); t.err != nil {
+			return false
+		}
 	}
 	// Close also ends the waits for a connection and for a retry.
 	ctx, cancel := context.WithCancel(ctx)
@@ -71,7 +73,7 @@ func (p *position) subject() subject {
 
 // request sends a fetch.
 func (t *Tail) request(ctx context.Context, c *conn) error {
-	if t.topic != nil && !t.bounded {
+	if t.topic != nil && t.opts.To == nil {
 		for _, p := range t.topic.current(tailRefresh)[len(t.positions):] { // partitions that were added
 			t.positions = append(t.positions, position{partition: p, to: math.MaxUint64, atStart: true})
 		}
@@ -82,7 +84,8 @@ func (t *Tail) request(ctx context.Context, c *conn) error {
 			partitions = append(partitions, wire.FetchPartition{Partition: p.partition.number, Offset: p.from})
 		}
 	}
-	answer, err := send(ctx, c, t.client.fetchRequest(t.subject(), t.fetch, partitions), parseFetches)
+	o := FetchOptions{MaxBytes: t.opts.MaxBytes, MinBytes: t.opts.MinBytes, Wait: t.opts.Wait}
+	answer, err := send(ctx, c, t.client.fetchRequest(t.subject(), o, partitions), parseFetches)
 	if err != nil {
 		return err
 	}
@@ -116,8 +119,8 @@ func (t *Tail) take(ctx context.Context, fetch *pendingFetch, response []wire.Fe
 			if f.Error.Code != wire.CodeInvalidOffset || f.First <= p.from {
 				return t.recover(ctx, fetch.conn, p, newOpError(p.subject(), fetch.conn.address, nil, f.Error))
 			}
-			if !p.atStart { // the tail should have read these records, but they were removed
-				t.skipped(p.partition, p.from, min(f.First, p.to))
+			if !p.atStart && t.opts.Skipped != nil { // the tail should have read these records, but they were removed
+				t.opts.Skipped(p.partition, p.from, min(f.First, p.to))
 			}
 			p.from, empty = f.First, false
 			continue
