@@ -9,7 +9,6 @@ import (
 	"sort"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -51,6 +50,8 @@ type verification struct {
 	NotCompared []uint16    `json:"not_compared"`
 	Offset      *uint64     `json:"offset,omitempty"` // the first offset at which they differ
 	Places      []nodePlace `json:"places,omitempty"`
+
+	clients []*client.Client // one for each of Nodes
 }
 
 // nodePlace is the entry that a node has at an offset.
@@ -93,13 +94,6 @@ func hasLog(n *health.Node) bool {
 	return n.Status != nil && n.Status.Role != wire.RoleWaiting && n.Status.Role != wire.RoleJoining && n.Status.Role != wire.RoleRemoved
 }
 
-// comparison compares the chains of nodes.
-type comparison struct {
-	timeout time.Duration
-	nodes   []uint16
-	clients []*client.Client // one for each node
-}
-
 // compare surveys the cluster, and compares the nodes that have the log from offset from to before to, as far as all of them
 // have these records. It fails if there are fewer than two.
 func (a *app) compare(ctx context.Context, s server, from, to uint64) (*survey, *verification, error) {
@@ -107,7 +101,6 @@ func (a *app) compare(ctx context.Context, s server, from, to uint64) (*survey, 
 	if err != nil {
 		return nil, nil, err
 	}
-	c := comparison{timeout: a.timeout}
 	v := &verification{From: from, To: to, NotCompared: []uint16{}}
 	var ranges []string
 	for _, n := range sv.Nodes {
@@ -120,19 +113,18 @@ func (a *app) compare(ctx context.Context, s server, from, to uint64) (*survey, 
 			return nil, nil, fmt.Errorf("node %d: %w", n.ID, err)
 		}
 		defer cl.Close()
-		c.nodes, c.clients = append(c.nodes, n.ID), append(c.clients, cl)
+		v.Nodes, v.clients = append(v.Nodes, n.ID), append(v.clients, cl)
 		first := max(n.Status.FirstOffset, n.Status.FirstChainOffset)
 		v.From, v.To = max(v.From, first), min(v.To, n.Status.CommittedOffset)
 		ranges = append(ranges, fmt.Sprintf("node %d has global offsets %d to before %d", n.ID, first, n.Status.CommittedOffset))
 	}
 	switch {
-	case len(c.nodes) < 2:
-		return nil, nil, fmt.Errorf("cannot compare: only %d of %d nodes have a log and answer", len(c.nodes), len(sv.Nodes))
+	case len(v.Nodes) < 2:
+		return nil, nil, fmt.Errorf("cannot compare: only %d of %d nodes have a log and answer", len(v.Nodes), len(sv.Nodes))
 	case v.From >= v.To:
 		return nil, nil, fmt.Errorf("nothing to compare: %s", strings.Join(ranges, ", "))
 	}
-	v.Nodes = c.nodes
-	return sv, v, c.search(ctx, v)
+	return sv, v, a.search(ctx, v)
 }
 
 func isCode(err error, code wire.Code) bool {
@@ -142,10 +134,10 @@ func isCode(err error, code wire.Code) bool {
 
 // search finds the first offset at which the nodes differ, by binary search: a chain depends on all entries before, so
 // logs that differ at an offset differ at all later ones.
-func (c *comparison) search(ctx context.Context, v *verification) error {
+func (a *app) search(ctx context.Context, v *verification) error {
 	var failed error
 	differ := func(offset uint64) []client.Place {
-		places, err := c.places(ctx, offset)
+		places, err := v.placesAt(a.limit(ctx), offset)
 		if failed = errors.Join(failed, err); err != nil || !slices.ContainsFunc(places, func(p client.Place) bool { return p != places[0] }) {
 			return nil
 		}
@@ -164,21 +156,19 @@ func (c *comparison) search(ctx context.Context, v *verification) error {
 	}
 	v.Offset = &first
 	for i, p := range places {
-		v.Places = append(v.Places, nodePlace{c.nodes[i], p.Index, p.Term, p.First, p.Next, fmt.Sprintf("%016x", p.Chain)})
+		v.Places = append(v.Places, nodePlace{v.Nodes[i], p.Index, p.Term, p.First, p.Next, fmt.Sprintf("%016x", p.Chain)})
 	}
 	return nil
 }
 
-// places gets the place of an offset from all nodes concurrently.
-func (c *comparison) places(ctx context.Context, offset uint64) ([]client.Place, error) {
-	ctx, cancel := context.WithTimeout(ctx, c.timeout)
-	defer cancel()
-	places, errs := make([]client.Place, len(c.nodes)), make([]error, len(c.nodes))
+// placesAt gets the place of an offset from all nodes concurrently.
+func (v *verification) placesAt(ctx context.Context, offset uint64) ([]client.Place, error) {
+	places, errs := make([]client.Place, len(v.Nodes)), make([]error, len(v.Nodes))
 	var wg sync.WaitGroup
-	for i := range c.nodes {
+	for i := range v.Nodes {
 		wg.Go(func() {
-			if places[i], errs[i] = c.clients[i].Chain(ctx, offset); errs[i] != nil {
-				errs[i] = fmt.Errorf("node %d: %w", c.nodes[i], errs[i])
+			if places[i], errs[i] = v.clients[i].Chain(ctx, offset); errs[i] != nil {
+				errs[i] = fmt.Errorf("node %d: %w", v.Nodes[i], errs[i])
 			}
 		})
 	}
