@@ -48,31 +48,23 @@ const settingsHelp = `  retention.ms           remove records that are older tha
 // of standard input. The arguments can also have settings.
 func (a *app) namesCommand(cmd *cobra.Command, do func(ctx context.Context, s server, t topicNames) error) *cobra.Command {
 	var fromStdin bool
+	var t topicNames
 	cmd.Flags().BoolVar(&fromStdin, "stdin", false, "read the names from standard input, one on each line")
-	cmd.Args = func(cmd *cobra.Command, args []string) error {
-		args, _, err := splitSettings(args)
-		if err != nil {
+	cmd.Args = func(cmd *cobra.Command, args []string) (err error) {
+		args, t.settings, err = splitSettings(args)
+		switch {
+		case err != nil:
 			return err
-		}
-		if fromStdin && len(args) == 3 {
+		case fromStdin && len(args) == 3:
 			return program.Usagef("--stdin replaces <name>: omit it")
-		}
-		if fromStdin {
+		case fromStdin:
 			return checkArgs(cmd, args, []string{"host", "port"})
+		case len(args) == 3:
+			t.name = &args[2]
 		}
 		return checkArgs(cmd, args, []string{"host", "port", "name"})
 	}
-	cmd.RunE = a.onServer(func(cmd *cobra.Command, s server, args []string) error {
-		args, settings, err := splitSettings(args)
-		if err != nil {
-			return err
-		}
-		t := topicNames{settings: settings}
-		if !fromStdin {
-			t.name = &args[2]
-		}
-		return do(cmd.Context(), s, t)
-	})
+	cmd.RunE = a.onServer(func(cmd *cobra.Command, s server, _ []string) error { return do(cmd.Context(), s, t) })
 	return cmd
 }
 

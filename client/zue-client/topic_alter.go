@@ -26,13 +26,10 @@ move to other partitions. So new records of a key are no longer in order with it
 		Example: `  zue-client topic alter 127.0.0.1 9000 orders retention.ms=86400000 cleanup.policy=compact,delete
   zue-client topic alter 127.0.0.1 9000 orders retention.ms=
   zue-client topic alter 127.0.0.1 9000 orders --partitions 8`,
-		Args: func(cmd *cobra.Command, args []string) error {
-			args, _, err := splitSettings(args)
-			return cmp.Or(err, checkArgs(cmd, args, []string{"host", "port", "name"}))
-		},
+		Args: cobra.ArbitraryArgs, // RunE checks them, without the settings
 		RunE: func(cmd *cobra.Command, args []string) error {
 			args, settings, err := splitSettings(args)
-			if err != nil {
+			if err := cmp.Or(err, checkArgs(cmd, args, []string{"host", "port", "name"})); err != nil {
 				return err
 			}
 			s, err := a.parseServer(cmd.Context(), args[0], args[1])
