@@ -521,7 +521,6 @@ func (p *Producer) deliverAll() {
 
 // nextCompleted waits for the oldest batch to complete, and returns it. It returns nil when the producer has ended.
 func (p *Producer) nextCompleted() *outBatch {
-	over := p.ctx.Done()
 	for {
 		p.mu.Lock()
 		var b *outBatch
@@ -530,19 +529,18 @@ func (p *Producer) nextCompleted() *outBatch {
 		}
 		done := b != nil && b.completed
 		p.mu.Unlock()
-		if done {
+		switch {
+		case done:
 			return b
-		}
-		if b == nil && p.ctx.Err() != nil {
-			return nil
-		}
-		if b != nil {
+		case b != nil:
 			<-p.ready // every batch completes
-			continue
-		}
-		select {
-		case <-p.ready:
-		case <-over:
+		case p.ctx.Err() != nil:
+			return nil
+		default:
+			select {
+			case <-p.ready:
+			case <-p.ctx.Done():
+			}
 		}
 	}
 }
