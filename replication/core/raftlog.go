@@ -27,11 +27,9 @@ const (
 // raftLog lets raft read the log. Writes do not go through it: see Write.
 type raftLog struct {
 	log       *storage.Log
-	hardState *pb.HardState  // initial state
-	confs     []confAt       // the last one is the membership at applied
-	list      *nodeList      // the current one
-	level     *catalog.Level // of the state
-	met       *uint64        // the current state.met
+	hardState *pb.HardState // initial state
+	confs     []confAt      // the last one is the membership at applied
+	st        *state        // the current one, for snapshots
 	// applied is the index of the last applied entry.
 	applied uint64
 	// recent has the newest entries that raft has appended, without gaps. recentBytes is their memory. raft commits
@@ -171,12 +169,12 @@ func (r *raftLog) Snapshot() (*pb.Snapshot, error) {
 	if p.Index == 0 || len(r.confAt(p.Index).GetVoters()) == 0 {
 		return nil, raft.ErrSnapshotTemporarilyUnavailable // no entries were removed, or boundConfs has dropped the membership
 	}
-	data := []byte{byte(*r.level)}
-	for _, v := range []uint64{p.Offset, p.Chain, r.log.FirstOffset(), *r.met} {
+	data := []byte{byte(r.st.level)}
+	for _, v := range []uint64{p.Offset, p.Chain, r.log.FirstOffset(), r.st.met} {
 		data = binary.LittleEndian.AppendUint64(data, v)
 	}
 	return &pb.Snapshot{
-		Data: appendIndexedList(data, r.list),
+		Data: appendIndexedList(data, &r.st.list),
 		Metadata: &pb.SnapshotMetadata{
 			Index: new(p.Index), Term: new(p.Term), ConfState: r.confAt(p.Index),
 		},

@@ -67,7 +67,7 @@ func (c *Core) start() error {
 	commit := min(max(c.st.commit, first.Index), last.Index)
 	applied := min(max(c.st.applied, first.Index), commit)
 	c.raft = &raftLog{
-		log: c.log, applied: applied, maxRecent: c.cfg.RecentBytes, list: &c.st.list, met: &c.st.met, level: &c.st.level,
+		log: c.log, applied: applied, maxRecent: c.cfg.RecentBytes, st: &c.st,
 		confs:     slices.DeleteFunc(slices.Clone(c.st.confs), func(conf confAt) bool { return conf.index > applied }),
 		hardState: &pb.HardState{Term: new(c.st.term), Vote: new(c.st.vote), Commit: new(commit)},
 	}
