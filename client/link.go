@@ -280,7 +280,7 @@ func (l *link) advance() {
 // may accept it.
 func (l *link) leave(c *conn, err error) (soon bool) {
 	if refusedWith(err, wire.CodeInsufficientISR, wire.CodeReplicationTimeout) {
-		return false // the server leads, so no other server can do better
+		return false // the server leads, so a retry elsewhere would fail too
 	}
 	leader := ""
 	if op := (*OpError)(nil); errors.As(err, &op) {

@@ -237,7 +237,7 @@ type foundEntry struct {
 }
 
 // entryWith returns the verified entry that holds the record at offset or, if a cleaned segment lacks it, the next one
-// before position end. The error is ErrNoRecord if there is none.
+// before position end. Without such an entry, the error is ErrNoRecord.
 func (s *segment) entryWith(offset uint64, end int64) (e foundEntry, err error) {
 	if e.pos, e.record, err = s.locate(offset, end); err != nil {
 		return e, err
@@ -281,7 +281,7 @@ func (e *foundEntry) read(offset uint64, z unzipper, rec *Record) error {
 
 // locate returns the position of the entry that holds the record at offset, and the position in its body at which to
 // start looking for the record; 0 stands for the first record. If this entry is missing in a cleaned segment, locate
-// returns the position of the next one, or end and ErrNoRecord if there is none.
+// returns the position of the next one, or end and ErrNoRecord after the last entry.
 //
 // locate does not verify the lengths that it follows, so the caller must verify the entry, and that it reaches the
 // offset. A wrong length leads to bytes that are no valid entry for this offset.

@@ -56,7 +56,7 @@ func unexpectedFrame(f wire.Frame, from uint16) error {
 	return &refusal{local: fmt.Sprintf("node %d closed the connection: %.300q", from, e.Message)}
 }
 
-// expect reads the next message of a handshake, which must have the type want.
+// expect reads the next message of a handshake, whose type must be want.
 func expect[M any](dec *wire.Decoder, want wire.Type, from uint16) (m M, err error) {
 	f, err := dec.Read()
 	if err != nil {

@@ -37,7 +37,7 @@ func (m *Machine) startSFTP() error {
 	return nil
 }
 
-// wrap adds the machine's name and what has failed to an error. It returns nil if err is nil.
+// wrap adds the name of the machine and the failed action to an error. It returns nil if err is nil.
 func (m *Machine) wrap(err error, format string, args ...any) error {
 	if err == nil {
 		return nil
