@@ -14,8 +14,12 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// errDropped fails the changes of a machine that was dropped while they were in flight.
-var errDropped = fmt.Errorf("%w: the state must be loaded again", core.ErrQuorumFailed)
+var (
+	// errDropped fails the changes of a machine that was dropped while they were in flight.
+	errDropped = fmt.Errorf("%w: the state must be loaded again", core.ErrQuorumFailed)
+	// errInDoubt refuses changes until a machine's first append has shown that it has all records.
+	errInDoubt = fmt.Errorf("%w: earlier changes may still be committed", core.ErrOverloaded)
+)
 
 // Machine is state and its rules. It has no goroutines, timers, clock or locks: its methods are called one at a time.
 type Machine interface {
@@ -66,6 +70,7 @@ type Leader[M Machine] struct {
 	mu      sync.Mutex
 	current *instance[M]  // use loaded to get it
 	loading []func(error) // callers that wait for the load
+	inDoubt bool          // appends of an earlier machine may get into the log after the load of the current one
 }
 
 // instance is a loaded machine.
@@ -73,6 +78,7 @@ type instance[M Machine] struct {
 	machine M
 	term    uint64
 	end     uint64   // of the topic, after all changes
+	first   *outcome // of the first append, or nil
 	last    *outcome // of the last append
 	dropped atomic.Bool
 }
@@ -88,6 +94,9 @@ func (l *Leader[M]) loaded() *instance[M] {
 		i.dropped.Store(true)
 		i.machine.Close()
 		l.current = nil
+		if i.first != nil {
+			l.inDoubt = !i.last.succeeded()
+		}
 	}
 	return l.current
 }
@@ -174,6 +183,9 @@ func (l *Leader[M]) Write(decide func(m M, now time.Time) Change) error {
 		if err := l.node.Refusal(); err != nil {
 			return err
 		}
+		if first := l.current.first; l.inDoubt && first != nil && !first.succeeded() {
+			return errInDoubt
+		}
 		l.submit(l.current, decide(m, now))
 		return nil
 	})
@@ -186,7 +198,7 @@ func (l *Leader[M]) submit(i *instance[M], c Change) {
 		return
 	}
 	o := &outcome{waiting: c.Answers}
-	i.last = o
+	i.first, i.last = cmp.Or(i.first, o), o
 	done := func(err error) {
 		// If an earlier append has timed out, this one can still succeed, but the next machine may lack both.
 		if i.dropped.Load() {
@@ -246,6 +258,12 @@ func (o *outcome) set(err error) {
 		answer(err)
 	}
 	o.known, o.err, o.waiting = true, err, nil
+}
+
+func (o *outcome) succeeded() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.known && o.err == nil
 }
 
 // await calls answer when the result is known.

@@ -127,3 +127,36 @@ func TestKnownRefusalKeepsTheMachine(t *testing.T) {
 	require.NoError(t, *read)
 	require.False(t, m.closed)
 }
+
+// The appends of a dropped machine may still get into the log. Then the first append of the next machine fails, but a later
+// one could require just the end that the log has by then. Seed 1226447700 of the simulator has found this.
+func TestOneAppendInFlightAfterFailure(t *testing.T) {
+	n, _ := load(t)
+	reload := func() {
+		n.Load(func(error) {})
+		n.barriers[len(n.barriers)-1](nil)
+		n.read()
+	}
+	n.write(t)
+	n.appends[0](core.ErrReplicationTimeout)
+	reload()
+	n.write(t)
+	require.ErrorIs(t, n.Write((*counter).Tick), core.ErrOverloaded)
+
+	n.appends[1](storage.ErrNotAtEnd)
+	reload()
+	n.term++ // a machine without appends proves nothing
+	reload()
+	n.write(t)
+	require.ErrorIs(t, n.Write((*counter).Tick), core.ErrOverloaded)
+	n.appends[2](nil)
+	n.write(t)
+	n.write(t)
+
+	n.appends[3](nil)
+	n.appends[4](nil)
+	n.term++
+	reload()
+	n.write(t)
+	n.write(t)
+}
