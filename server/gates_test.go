@@ -76,6 +76,7 @@ func TestScrapesOfOneUser(t *testing.T) {
 	var blocked atomic.Bool
 	resume := make(chan struct{})
 	c := startSecure(t, 1, false, func(s *broker.Options) {
+		s.Limits.Timeouts.Guest = time.Hour // all logins wait for each other
 		describe := s.Describe
 		s.Describe = func(st *wire.Status) {
 			if blocked.Load() {
