@@ -402,7 +402,7 @@ func (r *recovering) cutToSize(s *segment) error {
 	return s.closeFiles()
 }
 
-// rebuild gives s a new index, and scans the whole segment like scanFrom. reason says what was wrong with the old index.
+// rebuild gives s a new index, and scans the whole segment like scanFrom. reason is the error of the old index.
 func (r *recovering) rebuild(s *segment, reason error) (stop, err error) {
 	r.opts.Logger.Info("rebuilding index", "file", s.indexPath(), "reason", reason)
 	r.recovery.IndexesRebuilt++

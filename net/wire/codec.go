@@ -106,7 +106,7 @@ func (c *codec) bool(v *bool, field string) {
 	}
 }
 
-// array is for len(v) bytes without a length field.
+// array encodes or parses len(v) bytes without a length field.
 func (c *codec) array(v []byte, field string) {
 	if c.parsing {
 		copy(v, c.take(len(v), field))
@@ -115,7 +115,7 @@ func (c *codec) array(v []byte, field string) {
 	}
 }
 
-// bytes is for an i32 length, at most limit, and the bytes after it. If nullable is set, nil has the length -1.
+// bytes encodes or parses an i32 length, at most limit, and the bytes after it. If nullable is set, nil has the length -1.
 func (c *codec) bytes(v *[]byte, field string, limit int, nullable bool) {
 	switch {
 	case c.parsing:
@@ -174,7 +174,7 @@ func (c *codec) utf8(b []byte, field string) string {
 	return string(b)
 }
 
-// list is for the number of elements of a list, which must be between least and most. It returns the list, and the caller
+// list encodes or parses the number of elements of a list, which must be between least and most. It returns the list, and the caller
 // goes on with its elements. Each element has at least size bytes, which bounds the memory that parsing allocates.
 func list[E any](c *codec, v *[]E, field string, least, most, size int) []E {
 	count := uint32(len(*v))

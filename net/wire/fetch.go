@@ -99,7 +99,7 @@ func (p *FetchedPartition) AppendHeaderTo(dst []byte, length int) []byte {
 	return binary.LittleEndian.AppendUint32(c.b, uint32(length))
 }
 
-// fetchedHeader is for the fields before Data.
+// fetchedHeader encodes or parses the fields before Data.
 func (c *codec) fetchedHeader(p *FetchedPartition) {
 	c.uint32(&p.Partition, "partition")
 	c.uint64(&p.First, "first offset")

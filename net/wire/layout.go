@@ -282,7 +282,7 @@ func (c *codec) message(m any) {
 
 func (c *codec) log(v *LogID) { c.uint32((*uint32)(v), "log") }
 
-// partition is for the number of a partition, which cannot be [WholeLog].
+// partition encodes or parses the number of a partition, which cannot be [WholeLog].
 func (c *codec) partition(v *uint32) {
 	c.uint32(v, "partition")
 	if *v == WholeLog {

@@ -207,7 +207,7 @@ func (c *codec) topic(t *Topic) {
 	}
 }
 
-// partError is for an error that concerns only a part of a request; nil means that the part succeeded.
+// partError encodes or parses an error that concerns only a part of a request; nil means that the part succeeded.
 func (c *codec) partError(v **Error) {
 	var code Code
 	var message []byte // null without an error

@@ -326,7 +326,7 @@ func (c *Catalog) addBatch(index uint64, p *partition, r *batch.Row) error {
 	return nil
 }
 
-// addControl adds an entry that has changed c.added. A caller that changes c.added further must update the field after.
+// addControl adds an entry that has changed c.added. A caller that changes c.added further must update control.after.
 func (c *Catalog) addControl(index uint64) *control {
 	c.controls.push(control{index: index, after: c.added})
 	return c.controls.back()

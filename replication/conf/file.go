@@ -12,8 +12,8 @@ import (
 
 // File collects the faults of a file with the syntax of cluster.conf, such as the inventory of zue-deploy.
 type File struct {
-	Path string // its name in faults
-	Line int    // to which faults belong, from 1; 0: no single line
+	Path string // the name of the file in messages
+	Line int    // the line that Fault reports, from 1; 0: the whole file
 
 	faults []error
 	seen   map[string]int // the line of each thing that may occur only once

@@ -40,7 +40,7 @@ type segmentCheck struct {
 // peek returns the next n bytes, or fewer if the file ends or cannot be read.
 func (c *segmentCheck) peek(n int64) []byte {
 	b, err := c.r.Peek(int(n))
-	if err != nil && err != io.EOF && err != bufio.ErrBufferFull { // the latter means more than the file has
+	if err != nil && err != io.EOF && err != bufio.ErrBufferFull { // ErrBufferFull: n exceeds the size of the file
 		c.readErr = err
 	}
 	return b
