@@ -54,7 +54,7 @@ var (
 
 // Catalog is the catalog of a log. Any goroutine may call the methods for readers: Check, Complete, Lookup, List, Usage,
 // PlainEnd, Wait, Counts, HadTopics, Busiest, Settings, Policy, Policies, Defaults, AnyPolicy, Oversized, Limits, OlderThan,
-// Level, ProducerID and EvictedProducers. Only one goroutine at a time may call the other methods.
+// Level, LookupID, TopicID, ProducerID and EvictedProducers. Only one goroutine at a time may call the other methods.
 //
 // A topic with one partition and a name of 24 characters takes about 85 bytes of memory, and no time while it is idle.
 type Catalog struct {
@@ -67,6 +67,7 @@ type Catalog struct {
 	mu           sync.RWMutex
 	appliedIndex uint64 // see Applied
 	saved        uint64 // see SetSaved
+	cluster      uint64 // see SetCluster
 	applied      summary
 	topics       topics
 	policies     policies
@@ -162,9 +163,9 @@ func (c *Catalog) reset(p storage.Place, complete bool, start uint64) {
 	c.producers = newProducers()
 	if complete {
 		c.added.topics, c.added.partitions, c.added.level = 1, 1, FirstLevel
-		c.topics.insert([]Topic{{Default, []uint32{0}}})
 		c.topics.create(0, Usage{Start: min(start, p.Offset), End: p.Offset})
 		c.topics.commit(0)
+		c.topics.insert([]Topic{{Default, []uint32{0}}})
 		c.producers.complete = true
 	}
 	c.applied, c.appliedIndex = c.added, p.Index

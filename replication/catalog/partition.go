@@ -45,6 +45,7 @@ type (
 	page struct {
 		partitions [pagePartitions]partition
 		starts     [pagePartitions]uint64
+		names      [pagePartitions]uint32 // see namePosition
 	}
 	block [blockPages]*page
 )
@@ -68,6 +69,11 @@ func (s partitions) get(number uint32, in views) *partition {
 // start returns the start of an existing partition.
 func (s partitions) start(number uint32) *uint64 {
 	return &s[number/blockPartitions][number/pagePartitions%blockPages].starts[number%pagePartitions]
+}
+
+// namePosition returns the position in topics.names of the topic that begins with an existing partition, or 0.
+func (s partitions) namePosition(number uint32) *uint32 {
+	return &s[number/blockPartitions][number/pagePartitions%blockPages].names[number%pagePartitions]
 }
 
 // visit calls f for each existing partition.
@@ -101,7 +107,7 @@ func (s *partitions) create(number uint32, u Usage) {
 	}
 	at = int(number % pagePartitions)
 	(*p).partitions[at] = partition{applied: appended{u.End, u.Bytes}, end: u.End, exists: pending | added}
-	(*p).starts[at] = u.Start
+	(*p).starts[at], (*p).names[at] = u.Start, 0
 }
 
 // commit shows a partition to readers.

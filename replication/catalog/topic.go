@@ -7,9 +7,8 @@ import (
 
 // topic is a topic in topics. It exists if its first partition exists.
 type topic struct {
-	name   uint32 // position in topics.names
-	first  uint32 // number of its first partition, which identifies the topic
-	length uint8  // of its name
+	name  uint32 // position in topics.names
+	first uint32 // number of its first partition, which identifies the topic
 }
 
 // topics has the topics by name, and the partitions by number. Until sweep, it may have topics that do not exist any
@@ -17,16 +16,24 @@ type topic struct {
 type topics struct {
 	partitions
 	sorted []topic // by name
-	names  []byte
+	names  []byte  // each one follows its length
 	// grown has the partitions of each topic with several ones, by the number of the first one. New partitions are
 	// appended, so that readers can keep the slices.
 	grown map[uint32][]uint32
 }
 
 // name returns the bytes of a topic's name.
-func (s *topics) name(i int) []byte {
-	t := &s.sorted[i]
-	return s.names[t.name:][:t.length]
+func (s *topics) name(i int) []byte { return s.nameAt(s.sorted[i].name) }
+
+// nameAt returns the name at a position in s.names.
+func (s *topics) nameAt(position uint32) []byte { return s.names[position:][:s.names[position-1]] }
+
+// addName stores the name of the topic with this first partition.
+func (s *topics) addName(name []byte, first uint32) topic {
+	t := topic{uint32(len(s.names)) + 1, first}
+	s.names = append(append(s.names, byte(len(name))), name...)
+	*s.namePosition(first) = t.name
+	return t
 }
 
 // search returns the position of the first topic with this name, or with a greater one.
@@ -87,8 +94,7 @@ func (s *topics) insert(created []Topic) {
 		t := &created[i]
 		at := sort.Search(old, func(k int) bool { return string(s.name(k)) >= t.Name })
 		copy(s.sorted[at+i+1:], s.sorted[at:old])
-		s.sorted[at+i] = topic{uint32(len(s.names)), t.Partitions[0], uint8(len(t.Name))}
-		s.names = append(s.names, t.Name...)
+		s.sorted[at+i] = s.addName([]byte(t.Name), t.Partitions[0])
 		if len(t.Partitions) > 1 {
 			s.grown[t.Partitions[0]] = slices.Clone(t.Partitions)
 		}
@@ -106,17 +112,13 @@ func (s *topics) grow(first uint32, numbers []uint32) {
 
 // sweep removes topics and partitions that do not exist.
 func (s *topics) sweep() {
-	names := make([]byte, 0, len(s.names))
-	kept := s.sorted[:0]
-	for i, t := range s.sorted {
+	old := *s
+	s.sorted, s.names = s.sorted[:0], make([]byte, 0, len(s.names))
+	for _, t := range old.sorted {
 		if s.get(t.first, applied|pending) != nil {
-			at := uint32(len(names))
-			names = append(names, s.name(i)...)
-			t.name = at
-			kept = append(kept, t)
+			s.sorted = append(s.sorted, s.addName(old.nameAt(t.name), t.first))
 		}
 	}
-	s.sorted, s.names = kept, names
 	for first, numbers := range s.grown {
 		n := len(numbers)
 		for n > 0 && s.get(numbers[n-1], applied|pending) == nil {

@@ -113,6 +113,7 @@ func New(cfg Config) (*Core, error) {
 	topics := catalog.New(cfg.MaxPartitions, cfg.Defaults)
 	topics.KeepRoomFor(cfg.ReservedTopics)
 	topics.SetSaved(st.moved)
+	topics.SetCluster(st.cluster)
 	cleaned := Cleaned{Compacted: st.compacted, Since: st.since}
 	c := &Core{
 		cfg: cfg, log: cfg.Log, st: st, nonce: cfg.Rand.Uint64(), catalog: topics,

@@ -102,6 +102,7 @@ func (c *Core) requestPromises() {
 // promise stores the promise to be a founder, and then calls then.
 func (c *Core) promise(cluster uint64, founders []PeerID, then func()) {
 	c.st.phase, c.st.cluster, c.st.founders = phasePromised, cluster, founders
+	c.catalog.SetCluster(cluster)
 	c.saveState(then)
 }
 
@@ -194,6 +195,7 @@ func (c *Core) answerPromise(m *Message) {
 // incarnation.
 func (c *Core) joinCluster(m *Message) {
 	c.st.cluster, c.st.founders = m.Cluster, m.Founders
+	c.catalog.SetCluster(m.Cluster)
 	if c.st.phase == phasePromised && slices.Contains(m.Founders, c.st.self) {
 		c.found()
 		return

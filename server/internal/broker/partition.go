@@ -10,12 +10,14 @@ import (
 	"github.com/zue-log/zue/server/internal/fault"
 )
 
-// PartitionRef names a partition: by its topic and its index there, as Kafka does, or by its number in the log.
+// PartitionRef names a partition: by its topic's name or id and its index there, as Kafka does, or by its number in the log.
 type PartitionRef struct {
 	topic    string
+	id       TopicID
 	index    int32
 	number   uint32
 	named    bool // topic and index are set
+	byID     bool // id and index are set; Resolve sets topic
 	numbered bool // number is set
 }
 
@@ -24,13 +26,21 @@ func Named(topic string, index int32) PartitionRef {
 	return PartitionRef{topic: topic, index: index, named: true}
 }
 
+// Identified refers to a partition of the topic with an id.
+func Identified(id TopicID, index int32) PartitionRef {
+	return PartitionRef{id: id, index: index, byID: true}
+}
+
 // Numbered refers to a partition by its number in the log. Fetches and searches by time also accept [wire.WholeLog].
 func Numbered(number uint32) PartitionRef { return PartitionRef{number: number, numbered: true} }
 
-// Topic returns the topic of a reference from [Named].
+// ID returns the id of a reference from [Identified].
+func (p *PartitionRef) ID() TopicID { return p.id }
+
+// Topic returns the topic of a reference from [Named], or of one from [Identified] whose topic [Caller.Resolve] has found.
 func (p *PartitionRef) Topic() string { return p.topic }
 
-// Index returns the index of a reference from [Named].
+// Index returns the index of a reference from [Named] or [Identified].
 func (p *PartitionRef) Index() int32 { return p.index }
 
 // Number returns the number of a reference from [Numbered], or of one that [Caller.Resolve] has resolved.
@@ -41,13 +51,23 @@ func (p *PartitionRef) wholeLog() bool { return !p.named && p.number == wire.Who
 // Resolve returns the number of a partition in the log, if the caller has a right on its topic. All methods for partitions
 // begin with it. p remembers the number, so it never refers to a topic that is created again.
 func (c *Caller) Resolve(right wire.Right, p *PartitionRef) (uint32, error) {
-	if !p.named {
+	var t Topic
+	switch {
+	case p.byID && !p.numbered:
+		var err error
+		if t, err = c.TopicByID(p.id); err != nil {
+			return 0, err
+		}
+		p.topic, p.named = t.Name, true
+	case !p.named:
 		return p.number, c.checkNumber(right, p.number)
+	case !p.numbered:
+		found, _ := c.broker.catalog.Lookup(p.topic)
+		t = Topic(found)
 	}
 	if err := c.CheckTopic(right, p.topic); err != nil || p.numbered {
 		return p.number, err
 	}
-	t, _ := c.broker.catalog.Lookup(p.topic)
 	switch {
 	case p.index >= 0 && int(p.index) < len(t.Partitions):
 		p.number, p.numbered = t.Partitions[p.index], true
@@ -84,7 +104,7 @@ func (c *Caller) checkNumber(right wire.Right, number uint32) error {
 // and after a barrier, because a new leader may not have applied all changes of topics yet.
 func (c *Caller) ResolveOnLeader(right wire.Right, p *PartitionRef) (uint32, error) {
 	number, err := c.Resolve(right, p)
-	if err == nil || c.caughtUp || !errors.Is(err, fault.UnknownTopic) && !errors.Is(err, catalog.ErrIncomplete) {
+	if err == nil || c.caughtUp || !mayExist(err) {
 		return number, err
 	}
 	if err := c.CheckLeader(); err != nil {
@@ -96,6 +116,11 @@ func (c *Caller) ResolveOnLeader(right wire.Right, p *PartitionRef) (uint32, err
 	c.caughtUp = true
 	c.refresh()
 	return c.Resolve(right, p)
+}
+
+// mayExist reports whether an error of Resolve could be due to a node that lags.
+func mayExist(err error) bool {
+	return errors.Is(err, fault.UnknownTopic) || errors.Is(err, fault.UnknownTopicID) || errors.Is(err, catalog.ErrIncomplete)
 }
 
 // Bounds say which records of a partition readers see.
@@ -113,6 +138,9 @@ func (c *Caller) bounds(right wire.Right, p *PartitionRef) (Bounds, error) {
 		return Bounds{Start: c.broker.Log.FirstOffset(), End: c.broker.Log.EndOffset()}, nil
 	}
 	bounds, err := c.broker.catalog.Usage(number)
+	if p.byID && errors.Is(err, catalog.ErrUnknown) { // the topic was deleted after p was resolved
+		return Bounds{}, errUnknownTopicID
+	}
 	return bounds, c.broker.Fault(err)
 }
 

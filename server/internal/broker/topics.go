@@ -47,6 +47,34 @@ func (c *Caller) Topic(name string) (Topic, error) {
 
 var errUnknownTopic = fault.New(fault.UnknownTopic, "the topic does not exist")
 
+// TopicID identifies a topic for ever. A topic that is created again, also in another cluster, has another id.
+type TopicID = catalog.TopicID
+
+// TopicID returns the id of a topic. For the zero Topic, it returns the zero id, which no topic has.
+func (c *Caller) TopicID(t Topic) TopicID {
+	if len(t.Partitions) == 0 {
+		return TopicID{}
+	}
+	return c.broker.catalog.TopicID(catalog.Topic(t))
+}
+
+// TopicByID is like [Caller.Topic] for the topic with an id. If there is none, the fault is of kind UnknownTopicID.
+func (c *Caller) TopicByID(id TopicID) (Topic, error) {
+	t, exists := c.broker.catalog.LookupID(id)
+	switch {
+	case !exists:
+		return Topic{}, cmp.Or(c.CheckCatalog(), error(errUnknownTopicID))
+	case !c.May(wire.RightDescribe, t.Name):
+		return Topic{}, cmp.Or(c.Err, error(errHiddenTopic))
+	}
+	return Topic(t), nil
+}
+
+var (
+	errUnknownTopicID = fault.New(fault.UnknownTopicID, "no topic has this id")
+	errHiddenTopic    = fault.New(fault.TopicForbidden, "the user lacks the right describe on the topic with this id") // keeps its name secret
+)
+
 // CheckCatalog returns a fault while the node may not know all topics, because it copies the log.
 func (c *Caller) CheckCatalog() error {
 	if c.Err != nil || c.broker.catalog.Complete() {

@@ -36,6 +36,7 @@ const (
 	NoRecord           Kind = "no record at this offset"
 	NotAtEnd           Kind = "the partition has another end"
 	UnknownTopic       Kind = "unknown topic or partition"
+	UnknownTopicID     Kind = "no topic has this id"
 	TopicExists        Kind = "the topic exists"
 	InvalidTopic       Kind = "invalid topic"
 	InvalidPartitions  Kind = "invalid number of partitions"

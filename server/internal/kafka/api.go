@@ -56,6 +56,7 @@ var codes = map[fault.Kind]*kerr.Error{
 	fault.TooLarge:           kerr.MessageTooLarge,
 	fault.OutOfRange:         kerr.OffsetOutOfRange,
 	fault.UnknownTopic:       kerr.UnknownTopicOrPartition,
+	fault.UnknownTopicID:     kerr.UnknownTopicID,
 	fault.TopicExists:        kerr.TopicAlreadyExists,
 	fault.InvalidTopic:       kerr.InvalidTopicException,
 	fault.InvalidPartitions:  kerr.InvalidPartitions,
