@@ -29,7 +29,7 @@ func KeyUser(key string) string {
 // Right is what a grant allows.
 type Right uint8
 
-// The rights. Each includes RightDescribe, and RightAdmin includes all others.
+// The rights. The first four include RightDescribe, and RightAdmin includes all others.
 const (
 	// RightDescribe allows seeing the partitions, offsets and settings of a topic.
 	RightDescribe Right = 1 + iota
@@ -39,14 +39,36 @@ const (
 	RightWrite
 	// RightAdmin allows creating, changing, trimming and deleting topics. On "*", it allows everything.
 	RightAdmin
+
+	// The other rights are the parts of RightAdmin that Kafka's ACLs can allow one by one.
+
+	// RightCreate allows creating topics.
+	RightCreate
+	// RightDelete allows deleting and trimming topics, and deleting groups and their offsets.
+	RightDelete
+	// RightAlter allows adding partitions. On the cluster, it allows changing ACLs and passwords.
+	RightAlter
+	// RightDescribeConfigs allows seeing settings.
+	RightDescribeConfigs
+	// RightAlterConfigs allows seeing and changing settings.
+	RightAlterConfigs
+	// RightIdempotentWrite on the cluster allows getting the id of a producer.
+	RightIdempotentWrite
+	// RightClusterAction on the cluster is the right of Kafka's own nodes.
+	RightClusterAction
+
+	// MaxRight is the last right.
+	MaxRight = RightClusterAction
 )
 
 // String returns the name of the right, such as "read".
 func (r Right) String() string {
-	if r < RightDescribe || r > RightAdmin {
+	if r < RightDescribe || r > MaxRight {
 		return fmt.Sprintf("right %d", uint8(r))
 	}
-	return [...]string{"describe", "read", "write", "admin"}[r-1]
+	return [...]string{
+		"describe", "read", "write", "admin", "create", "delete", "alter", "describe-configs", "alter-configs", "idempotent-write", "cluster-action",
+	}[r-1]
 }
 
 // GroupPrefix starts the pattern of a grant on consumer groups.

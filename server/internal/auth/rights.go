@@ -109,7 +109,7 @@ func (r Rights) Administrator() bool { return r.user.administrator() }
 // client has any other right. No client has any right on [wire.UsersTopic].
 func (r Rights) May(right wire.Right, topic string) bool {
 	if wire.ReservedTopic(topic) {
-		reads := right == wire.RightDescribe || right == wire.RightRead
+		reads := right == wire.RightDescribe || right == wire.RightDescribeConfigs || right == wire.RightRead
 		return reads && topic != wire.UsersTopic && r.Administrator()
 	}
 	return slices.ContainsFunc(r.user.Grants, func(g wire.Grant) bool {
@@ -138,6 +138,9 @@ func (r Rights) MayUseGroup(right wire.Right, group string) bool {
 	if r.Administrator() {
 		return true
 	}
+	if right == wire.RightDelete {
+		right = wire.RightRead
+	}
 	name := wire.GroupPrefix + group
 	free := !slices.ContainsFunc(r.table.reserved, func(pattern string) bool { return Matches(pattern, name) })
 	return slices.ContainsFunc(r.user.Grants, func(g wire.Grant) bool {
@@ -159,6 +162,17 @@ func (r Rights) CheckAdministrator() error {
 		return r.Err
 	}
 	return r.user.checkAdministrator()
+}
+
+// MayUseCluster reports whether the client has a right on the cluster.
+func (r Rights) MayUseCluster(wire.Right) bool { return r.Administrator() }
+
+// CheckCluster is like MayUseCluster.
+func (r Rights) CheckCluster(right wire.Right) error {
+	if r.Err != nil || r.MayUseCluster(right) {
+		return r.Err
+	}
+	return fault.New(fault.ClusterForbidden, "user %s lacks the right %s on the cluster", r.user.Name, right)
 }
 
 // CheckWriter checks that the client may append to some topic.

@@ -54,7 +54,7 @@ func (u *User) checkAdministrator() error {
 }
 
 func includes(has, wanted wire.Right) bool {
-	return has == wanted || has == wire.RightAdmin || wanted == wire.RightDescribe
+	return has == wanted || has == wire.RightAdmin || wanted == wire.RightDescribe || wanted == wire.RightDescribeConfigs
 }
 
 func onGroups(g wire.Grant) bool { return strings.HasPrefix(g.Pattern, wire.GroupPrefix) }

@@ -19,12 +19,6 @@ import (
 
 const principalPrefix = "User:"
 
-// aclOperations has Kafka's operation for each right.
-var aclOperations = []kmsg.ACLOperation{
-	wire.RightDescribe: kmsg.ACLOperationDescribe, wire.RightRead: kmsg.ACLOperationRead,
-	wire.RightWrite: kmsg.ACLOperationWrite, wire.RightAdmin: kmsg.ACLOperationAll,
-}
-
 // acl is a grant of a user, and the same in Kafka's terms.
 type acl struct {
 	kmsg.DeleteACLsResponseResultMatchingACL
