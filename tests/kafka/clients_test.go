@@ -27,6 +27,8 @@ type client interface {
 	consume(ctx context.Context, servers []string, topic string, n int) ([]record, error)
 	// produceAs logs in over TLS, and sends one record.
 	produceAs(ctx context.Context, l *login, topic string) error
+	// version returns the version that runs.
+	version(t *testing.T) string
 }
 
 // tested is a client with what it can do.
@@ -46,6 +48,22 @@ var clients = []tested{
 	{name: "confluent-kafka-go", client: confluent{}, codecs: allCodecs, idempotent: true},
 	{name: "kcat", client: kcat{}, codecs: allCodecs, idempotent: true, setsTimes: true, needs: []string{"kcat", "-V"}},
 	{name: "kafkajs", client: kafkajs{}, codecs: []string{"none", "gzip"}, idempotent: true, needs: []string{"node", "-e", "require('kafkajs')"}},
+}
+
+func init() {
+	for _, d := range clients {
+		codecs, records := "all codecs", "each record at least once"
+		if len(d.codecs) < len(allCodecs) {
+			codecs = strings.Join(d.codecs[1:], ", ")
+		}
+		if d.idempotent {
+			records = "each record once"
+		}
+		programs = append(programs, program{name: d.name, checks: "groups, logins, " + codecs + "; " + records, version: func(t *testing.T) string {
+			d.skipIfMissing(t)
+			return d.client.version(t)
+		}})
+	}
 }
 
 // allCodecs has the names of the codecs by their numbers in a batch.

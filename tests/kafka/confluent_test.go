@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"strings"
+	"testing"
 	"time"
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
@@ -11,6 +12,11 @@ import (
 
 // confluent is github.com/confluentinc/confluent-kafka-go, which contains a newer librdkafka than kcat.
 type confluent struct{}
+
+func (confluent) version(*testing.T) string {
+	_, version := kafka.LibraryVersion()
+	return "librdkafka " + version
+}
 
 func (confluent) createTopic(ctx context.Context, servers []string, topic string) error {
 	admin, err := kafka.NewAdminClient(&kafka.ConfigMap{"bootstrap.servers": strings.Join(servers, ",")})

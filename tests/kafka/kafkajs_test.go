@@ -8,12 +8,17 @@ import (
 	"os/exec"
 	"strconv"
 	"strings"
+	"testing"
 
 	"github.com/zue-log/zue/tests/harness"
 )
 
 // kafkajs is the npm package of that name. kafkajs.js uses it.
 type kafkajs struct{}
+
+func (kafkajs) version(t *testing.T) string {
+	return printedVersion(t, exec.Command("node", "-p", "require('kafkajs/package.json').version"), `.+`)
+}
 
 func runKafkajs(ctx context.Context, servers []string, args ...string) (*exec.Cmd, *harness.Output) {
 	cmd, out := exec.CommandContext(ctx, "node", append([]string{"kafkajs.js", strings.Join(servers, ",")}, args...)...), &harness.Output{}

@@ -9,12 +9,17 @@ import (
 	"os/exec"
 	"strconv"
 	"strings"
+	"testing"
 
 	"github.com/zue-log/zue/tests/harness"
 )
 
 // kcat is the program of that name, with Debian's librdkafka.
 type kcat struct{}
+
+func (kcat) version(t *testing.T) string {
+	return printedVersion(t, exec.Command("kcat", "-V"), `librdkafka [\d.]+`)
+}
 
 // These separate the input of kcat.
 const afterKey, afterValue = "<after key>", "<after value>"

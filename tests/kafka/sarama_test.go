@@ -3,6 +3,7 @@ package kafka
 import (
 	"context"
 	"errors"
+	"testing"
 	"time"
 
 	"github.com/IBM/sarama"
@@ -10,6 +11,8 @@ import (
 
 // ibm is github.com/IBM/sarama.
 type ibm struct{}
+
+func (ibm) version(t *testing.T) string { return moduleVersion(t, "github.com/IBM/sarama") }
 
 var saramaCodecs = map[string]sarama.CompressionCodec{
 	"none": sarama.CompressionNone, "gzip": sarama.CompressionGZIP, "snappy": sarama.CompressionSnappy, "lz4": sarama.CompressionLZ4, "zstd": sarama.CompressionZSTD,

@@ -2,6 +2,7 @@ package kafka
 
 import (
 	"context"
+	"testing"
 	"time"
 
 	"github.com/segmentio/kafka-go"
@@ -9,6 +10,10 @@ import (
 
 // segmentio is github.com/segmentio/kafka-go.
 type segmentio struct{}
+
+func (segmentio) version(t *testing.T) string {
+	return moduleVersion(t, "github.com/segmentio/kafka-go")
+}
 
 var segmentioCodecs = map[string]kafka.Compression{
 	"gzip": kafka.Gzip, "snappy": kafka.Snappy, "lz4": kafka.Lz4, "zstd": kafka.Zstd,
