@@ -15,8 +15,11 @@ import (
 //   - While a group has members, only they may commit, in the current generation.
 func init() {
 	register(api{
-		key: kmsg.OffsetCommit, min: 2, max: 8, answer: reply(offsetCommit), streaming: true,
-		layout: []field{text, fixed(4), text, text.since(7), fixed(8).until(4), structs(text, structs(fixed(12), fixed(4).since(6), text))},
+		key: kmsg.OffsetCommit, min: 0, max: 8, answer: reply(offsetCommit), streaming: true,
+		layout: []field{
+			text, fixed(4).since(1), text.since(1), text.since(7), fixed(8).since(2).until(4),
+			structs(text, structs(fixed(12), fixed(8).since(1).until(1), fixed(4).since(6), text)),
+		},
 	})
 }
 

@@ -16,7 +16,7 @@ import (
 //
 //   - A partition without an offset, or an unknown one, has the offset -1.
 func init() {
-	register(api{key: kmsg.OffsetFetch, min: 1, max: 7, answer: reply(offsetFetch), layout: []field{text, structs(text, values(fixed(4))), fixed(1).since(7)}})
+	register(api{key: kmsg.OffsetFetch, min: 0, max: 7, answer: reply(offsetFetch), layout: []field{text, structs(text, values(fixed(4))), fixed(1).since(7)}})
 }
 
 func offsetFetch(s *session, r *kmsg.OffsetFetchRequest, a *kmsg.OffsetFetchResponse) error {
