@@ -1,0 +1,189 @@
+// Package comparison compares Zue's answers with those of Apache Kafka. README.md explains it.
+package comparison
+
+import (
+	"flag"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/tests/harness"
+	"github.com/zue-log/zue/tests/harness/apache"
+	"github.com/zue-log/zue/tests/harness/member"
+)
+
+var (
+	record  = flag.Bool("record", false, "record Kafka's answers again")
+	running = flag.String("kafka", "", "addresses of a running new and old Kafka, with a comma, for the setup plain")
+)
+
+func TestMain(m *testing.M) {
+	code := m.Run()
+	for _, k := range startedKafkas {
+		k.Stop()
+	}
+	if code == 0 && flag.Lookup("test.run").Value.String() == "" && flag.Lookup("test.list").Value.String() == "" {
+		for _, pattern := range differences.unused() {
+			fmt.Println("differences.txt: no difference matches", pattern)
+			code = 1
+		}
+	}
+	os.Exit(code)
+}
+
+// setup configures Kafka and Zue alike.
+type setup struct {
+	kafka []string                  // lines of server.properties, besides sharedSettings
+	zue   func(t *testing.T) string // starts Zue until the test ends, and returns its address
+	login func(c *client)           // unless it is nil, it is called for each new connection
+
+	kafkas []*target // the new and the old one, once they run
+}
+
+// sharedSettings give Kafka the timers of Zue's groups, and keep it from deleting records with old timestamps.
+var sharedSettings = []string{"group.initial.rebalance.delay.ms=300", "group.min.session.timeout.ms=100", "log.initial.task.delay.ms=86400000"}
+
+// plain has the default settings, and no users.
+var plain = &setup{zue: func(t *testing.T) string {
+	l := harness.Listen(t)
+	member.Start(t, server.MemberOptions{Listener: l.(server.Listener)})
+	return l.Addr().String()
+}}
+
+var (
+	kafkasMu      sync.Mutex // guards startedKafkas and setup.kafkas
+	startedKafkas []*apache.Kafka
+)
+
+// startKafkas returns the new and the old Kafka. The first call starts them.
+func (u *setup) startKafkas(t *testing.T) []*target {
+	kafkasMu.Lock()
+	defer kafkasMu.Unlock()
+	for i := len(u.kafkas); i < 2; i++ {
+		var address string
+		if u == plain && *running != "" {
+			address = strings.Split(*running, ",")[i]
+		} else {
+			k := apache.Start(t, []string{apache.New, apache.Old}[i], slices.Concat(sharedSettings, u.kafka)...)
+			startedKafkas, address = append(startedKafkas, k), k.Address
+		}
+		u.kafkas = append(u.kafkas, newTarget(t, u, address))
+	}
+	return u.kafkas
+}
+
+// target is a server that scripts talk to.
+type target struct {
+	*setup
+	address  string
+	versions map[kmsg.Key][2]int16 // the oldest and the newest one of each request
+	epoch    int32                 // the leader epoch of a new topic
+}
+
+// newTarget waits until a server serves topics and groups.
+func newTarget(t *testing.T, u *setup, address string) *target {
+	to := &target{setup: u, address: address, versions: map[kmsg.Key][2]int16{kmsg.SASLHandshake: {1, 1}, kmsg.SASLAuthenticate: {1, 1}}}
+	s := newScript(t, to, kmsg.ApiVersions, 0)
+	for _, k := range s.send(kmsg.NewPtrApiVersionsRequest()).(*kmsg.ApiVersionsResponse).ApiKeys {
+		if r := kmsg.RequestForKey(k.ApiKey); r != nil {
+			to.versions[kmsg.Key(k.ApiKey)] = [2]int16{k.MinVersion, min(k.MaxVersion, r.MaxVersion())}
+		}
+	}
+	first := s.topic("first", 1)
+	metadata := s.send(&kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: &first.name}}}).(*kmsg.MetadataResponse)
+	to.epoch = metadata.Topics[0].Partitions[0].LeaderEpoch
+	s.use(kmsg.FindCoordinator, 0)
+	s.use(kmsg.OffsetFetch, 2)
+	s.until("a coordinator", func() int16 {
+		s.send(&kmsg.FindCoordinatorRequest{CoordinatorKey: "first"}) // Kafka creates its topic for offsets
+		return s.send(&kmsg.OffsetFetchRequest{Group: "first"}).(*kmsg.OffsetFetchResponse).ErrorCode
+	})
+	return to
+}
+
+// firstWithBatches has the first version of each request that has the records of Kafka 0.11.
+var firstWithBatches = map[kmsg.Key]int16{kmsg.Produce: 3, kmsg.Fetch: 4}
+
+// compare runs a script against Zue, once for each version of a request that Kafka serves, and compares the answers with Kafka's.
+func compare(t *testing.T, u *setup, key kmsg.Key, run func(*script)) {
+	t.Parallel()
+	name := strings.TrimPrefix(t.Name(), "Test")
+	path := "testdata/" + name + ".txt"
+	if *record {
+		kafkas := u.startKafkas(t)
+		targets := map[int16]*target{}
+		for _, k := range slices.Backward(kafkas) {
+			if served, ok := k.versions[key]; ok {
+				for v := max(served[0], firstWithBatches[key]); v <= served[1]; v++ {
+					targets[v] = k
+				}
+			}
+		}
+		r := runScript(t, "kafka", key, targets, run)
+		require.False(t, t.Failed(), "the recording is unchanged")
+		require.NoError(t, os.WriteFile(path, r.format(key), 0o644))
+	}
+	_, want := readRecording(t, path)
+	zue, targets := newTarget(t, u, u.zue(t)), map[int16]*target{}
+	for v := range want {
+		targets[v] = zue
+	}
+	got := runScript(t, "zue", key, targets, run)
+	var unexplained []string
+	for _, v := range slices.Sorted(maps.Keys(got)) {
+		for _, d := range diffCases(want[v], got[v]) {
+			if line := fmt.Sprintf("%s v%d %s", name, v, d); !differences.explain(line) {
+				unexplained = append(unexplained, line)
+			}
+		}
+	}
+	if len(unexplained) > 0 {
+		t.Errorf("%d differences (Kafka => Zue):\n%s", len(unexplained), strings.Join(condense(unexplained), "\n"))
+	}
+}
+
+// runScript runs a script for each version, all at once because scripts mostly wait.
+func runScript(t *testing.T, system string, key kmsg.Key, targets map[int16]*target, run func(*script)) recording {
+	var mu sync.Mutex
+	var versions sync.WaitGroup
+	r := recording{}
+	for v, to := range targets {
+		versions.Go(func() {
+			t.Run(fmt.Sprintf("%s-v%d", system, v), func(t *testing.T) {
+				s := newScript(t, to, key, v)
+				run(s)
+				require.NotEmpty(t, s.cases)
+				mu.Lock()
+				defer mu.Unlock()
+				r[v] = s.cases
+			})
+		})
+	}
+	versions.Wait()
+	return r
+}
+
+// condense joins differences that are the same in several versions.
+func condense(lines []string) (condensed []string) {
+	versions := map[string][]string{}
+	for _, line := range lines {
+		p := strings.SplitN(line, " ", 3)
+		general := p[0] + " * " + p[2]
+		if versions[general] == nil {
+			condensed = append(condensed, general)
+		}
+		versions[general] = append(versions[general], p[1])
+	}
+	for i, general := range condensed {
+		condensed[i] = strings.Replace(general, "*", strings.Join(versions[general], ","), 1)
+	}
+	return condensed
+}

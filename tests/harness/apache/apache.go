@@ -1,0 +1,132 @@
+// Package apache gives tests the jars of Java programs, and a real Apache Kafka. It needs Java and Maven.
+package apache
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/tests/harness"
+)
+
+// The versions of Kafka with which Zue is compared. Old is the last one that serves the oldest versions of requests.
+const (
+	New = "4.4.0"
+	Old = "3.9.2"
+)
+
+// Classpath returns a class path with artifacts of Maven, each as "group:artifact:version", their dependencies, and a logger.
+// The first call fetches them into the user's cache directory. It may be called concurrently.
+func Classpath(t testing.TB, artifacts ...string) string {
+	t.Helper()
+	for _, program := range []string{"java", "mvn"} {
+		if _, err := exec.LookPath(program); err != nil {
+			harness.Missing(t, "%v", err)
+		}
+	}
+	pom := "<project><modelVersion>4.0.0</modelVersion><groupId>zue</groupId><artifactId>test</artifactId><version>1</version><dependencies>"
+	for _, artifact := range slices.Concat(artifacts, []string{"org.slf4j:slf4j-simple:1.7.36"}) {
+		p := strings.Split(artifact, ":")
+		require.Len(t, p, 3, artifact)
+		pom += fmt.Sprintf("<dependency><groupId>%s</groupId><artifactId>%s</artifactId><version>%s</version></dependency>", p[0], p[1], p[2])
+	}
+	pom += "</dependencies></project>"
+	cache, err := os.UserCacheDir()
+	require.NoError(t, err)
+	dir := filepath.Join(cache, "zue-jars", fmt.Sprintf("%.8x", sha256.Sum256([]byte(pom))))
+	if _, err := os.Stat(dir); err != nil {
+		fetch(t, pom, dir)
+	}
+	return filepath.Join(dir, "*")
+}
+
+// fetch creates dir with the dependencies of a project. The directory is complete when it appears.
+func fetch(t testing.TB, pom, dir string) {
+	require.NoError(t, os.MkdirAll(filepath.Dir(dir), 0o755))
+	partial, err := os.MkdirTemp(filepath.Dir(dir), "partial")
+	require.NoError(t, err)
+	defer os.RemoveAll(partial)
+	file := filepath.Join(partial, "pom.xml")
+	require.NoError(t, os.WriteFile(file, []byte(pom), 0o644))
+	out, err := exec.Command("mvn", "-q", "-B", "-f", file, "dependency:copy-dependencies", "-DoutputDirectory="+partial).CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	_ = os.Rename(partial, dir) // another test may have been faster
+	require.DirExists(t, dir)
+}
+
+// Java returns a command that runs Java with these arguments. Its options make short runs cheap.
+func Java(classpath string, args ...string) *exec.Cmd {
+	options := []string{"-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", classpath}
+	return exec.Command("java", append(options, args...)...)
+}
+
+// Kafka is a real Kafka with one node, whose number is 1.
+type Kafka struct {
+	Address string // host:port for clients
+
+	cmd *exec.Cmd
+	dir string
+}
+
+// Start starts a version of Kafka, and returns when it accepts connections. Settings are lines of server.properties; the
+// listeners are called CLIENT and CONTROLLER. Kafka outlives the test, so that tests can share it: the caller must call Stop.
+func Start(t testing.TB, version string, settings ...string) *Kafka {
+	t.Helper()
+	classpath, ports := Classpath(t, "org.apache.kafka:kafka_2.13:"+version), harness.FreePorts(t, 2)
+	dir, err := os.MkdirTemp("", "kafka")
+	require.NoError(t, err)
+	k, file := &Kafka{Address: fmt.Sprintf("127.0.0.1:%d", ports[0]), dir: dir}, filepath.Join(dir, "server.properties")
+	require.NoError(t, os.WriteFile(file, fmt.Appendf(nil, `process.roles=broker,controller
+node.id=1
+controller.quorum.voters=1@127.0.0.1:%[2]d
+listeners=CLIENT://%[1]s,CONTROLLER://127.0.0.1:%[2]d
+listener.security.protocol.map=CLIENT:PLAINTEXT,CONTROLLER:PLAINTEXT
+inter.broker.listener.name=CLIENT
+controller.listener.names=CONTROLLER
+log.dirs=%[3]s/data
+offsets.topic.replication.factor=1
+offsets.topic.num.partitions=1
+transaction.state.log.replication.factor=1
+transaction.state.log.min.isr=1
+share.coordinator.state.topic.replication.factor=1
+share.coordinator.state.topic.min.isr=1
+%[4]s
+`, k.Address, ports[1], dir, strings.Join(settings, "\n")), 0o644))
+	out, err := Java(classpath, "kafka.tools.StorageTool", "format", "-t", "enVlLWNvbXBhcmlzb24tMQ", "-c", file).CombinedOutput()
+	require.NoError(t, err, "%s", out)
+
+	log := &harness.Output{}
+	k.cmd = Java(classpath, "kafka.Kafka", file)
+	k.cmd.Stdout, k.cmd.Stderr = log, log
+	require.NoError(t, k.cmd.Start())
+	started := false
+	defer func() {
+		if !started {
+			k.Stop()
+		}
+	}()
+	harness.Eventually(t, "Kafka", func() error {
+		c, err := net.Dial("tcp", k.Address)
+		if err != nil {
+			return fmt.Errorf("%w\n%s", err, log)
+		}
+		return c.Close()
+	})
+	started = true
+	return k
+}
+
+// Stop kills Kafka, and removes its data.
+func (k *Kafka) Stop() {
+	_ = k.cmd.Process.Kill()
+	_ = k.cmd.Wait() // its error says "killed"
+	_ = os.RemoveAll(k.dir)
+}
