@@ -188,7 +188,7 @@ func (in *instance) serve() {
 	}
 	in.users = auth.NewStore(in.node, o.Dir, m.keys, m.logger)
 	parts := broker.Options{
-		Log: in.log, Sync: o.Storage.Sync, Node: in.node, Cluster: in.cluster, Keys: m.keys, Users: in.users, Limits: limit.New(o.Server.plan()),
+		Log: in.log, Dir: o.Dir, Sync: o.Storage.Sync, Node: in.node, Cluster: in.cluster, Keys: m.keys, Users: in.users, Limits: limit.New(o.Server.plan()),
 		Describe: in.describe, DiskTight: in.node.DiskTight, ScrubInterval: o.Server.ScrubInterval, ScrubRate: o.Server.ScrubRate, Logger: m.logger,
 	}
 	if o.test.tune != nil {

@@ -151,6 +151,27 @@ func (l *Log) StartForSize(partition uint32, end uint64, maxBytes int64) (start 
 	return start, nil
 }
 
+// PartitionBytes returns the length of the batches of a partition from the one with offset start up to offset end. It reads the
+// partition indexes only, so it does not count entries of KindData.
+//
+// Errors: *CorruptionError, *FaultError, ErrClosed.
+func (l *Log) PartitionBytes(partition uint32, start, end uint64) (bytes int64, err error) {
+	for end > start {
+		rows, err := l.rowsBefore(partition, end)
+		if err != nil {
+			l.report(err)
+			return 0, fmt.Errorf("measure partition %d: %w", partition, err)
+		}
+		if len(rows) == 0 {
+			break
+		}
+		for i := len(rows) - 1; i >= 0 && end > start; i-- {
+			bytes, end = bytes+int64(rows[i].Length), rows[i].Offset
+		}
+	}
+	return bytes, nil
+}
+
 // rowsBefore returns the rows of a partition in the segment with its last batch that starts before offset end, up to
 // this batch. It returns nothing if there is none.
 func (l *Log) rowsBefore(partition uint32, end uint64) (out []layout.PartitionRow, err error) {

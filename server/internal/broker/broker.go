@@ -30,6 +30,7 @@ import (
 // Options are the parts that a [Broker] works with. All fields are required.
 type Options struct {
 	Log     *storage.Log
+	Dir     string             // of Log
 	Sync    storage.SyncPolicy // of Log
 	Node    *replication.Node
 	Cluster *cluster.Cluster

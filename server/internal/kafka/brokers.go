@@ -29,15 +29,19 @@ type brokers struct {
 
 type node = kmsg.MetadataResponseBroker
 
-// brokers describes the cluster. The client reaches a server without an address as it has reached it now.
+// node returns the address of a node. The client reaches a server without an address as it has reached it now.
+func (s *session) node(n wire.NodeStatus) node {
+	host, port, _ := net.SplitHostPort(cmp.Or(n.Address, s.LocalAddr().String())) // node addresses were checked
+	number, _ := strconv.Atoi(port)
+	return node{NodeID: int32(n.Node), Host: host, Port: int32(number)}
+}
+
+// brokers describes the cluster.
 func (s *session) brokers() brokers {
 	c := s.caller.Nodes()
 	b := brokers{id: c.ID, leader: int32(c.Leader), epoch: int32(c.Term), quorum: max(c.Quorum, 1)}
 	for _, n := range liveNodes(c) {
-		if host, port, err := net.SplitHostPort(cmp.Or(n.Address, s.LocalAddr().String())); err == nil {
-			number, _ := strconv.Atoi(port) // node addresses were checked
-			b.nodes = append(b.nodes, node{NodeID: int32(n.Node), Host: host, Port: int32(number)})
-		}
+		b.nodes = append(b.nodes, s.node(n))
 	}
 	for _, v := range c.Voters {
 		b.voters = append(b.voters, int32(v))

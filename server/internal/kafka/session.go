@@ -119,7 +119,7 @@ func (s *session) handle() error {
 	key, version := kmsg.Key(binary.BigEndian.Uint16(s.frame)), int16(binary.BigEndian.Uint16(s.frame[2:]))
 	s.correlation = int32(binary.BigEndian.Uint32(s.frame[4:]))
 	a := apis[key]
-	if key == kmsg.ApiVersions && version > a.max {
+	if key == kmsg.ApiVersions && (version < a.min || version > a.max) {
 		return s.refuseVersions()
 	}
 	r, err := s.decode(a, version)

@@ -1,0 +1,87 @@
+package broker
+
+import (
+	"iter"
+	"path/filepath"
+
+	"github.com/zue-log/zue/net/wire"
+)
+
+// Inventory shows the partitions of all topics to a caller with a right on the cluster, whatever its rights on the topics.
+type Inventory struct{ broker *Broker }
+
+// Inventory returns the inventory of this node, if the caller has a right on the cluster.
+func (c *Caller) Inventory(right wire.Right) (*Inventory, error) {
+	if err := c.CheckCluster(right); err != nil {
+		return nil, err
+	}
+	return &Inventory{c.broker}, c.CheckCatalog()
+}
+
+// Topic returns a topic, and whether it exists.
+func (v *Inventory) Topic(name string) (Topic, bool) {
+	if name == wire.UsersTopic {
+		return Topic{}, false
+	}
+	t, exists := v.broker.catalog.Lookup(name)
+	return Topic(t), exists
+}
+
+// Topics returns all topics, in order. The request must have entered [limit.Meter.EnterScan].
+func (v *Inventory) Topics() iter.Seq[Topic] {
+	return func(yield func(Topic) bool) {
+		for t := range allTopics(v.broker.catalog, "") {
+			if t.Name != wire.UsersTopic && !yield(Topic(t)) {
+				return
+			}
+		}
+	}
+}
+
+// Size returns the length of the batches that readers of a partition see. The request must have entered [limit.Meter.EnterScan].
+func (v *Inventory) Size(t Topic, index int) (bytes int64, err error) {
+	b, number := v.broker, t.Partitions[index]
+	u, err := b.catalog.Usage(number)
+	policy, _, _ := b.catalog.Policy(number)
+	switch {
+	case err != nil:
+	case u.Start == 0 && !policy.Compact:
+		bytes = int64(u.Bytes)
+	case number == 0 && u.Start < min(u.End, b.catalog.PlainEnd()): // no index has the lengths of these entries
+		bytes = int64(float64(u.Bytes) * float64(u.End-u.Start) / float64(u.End))
+	default:
+		bytes, err = b.Log.PartitionBytes(number, u.Start, u.End)
+	}
+	return bytes, b.Fault(err)
+}
+
+// Disk returns the data directory, and the state of its machine.
+func (v *Inventory) Disk() (dir string, host wire.HostStatus, err error) {
+	var st wire.Status
+	v.broker.Describe(&st)
+	dir, err = filepath.Abs(v.broker.Dir)
+	return dir, st.Host, v.broker.Fault(err)
+}
+
+// Quorum is the state of all members, which only the leader knows.
+type Quorum struct {
+	wire.ClusterStatus
+	// Committed and End are global offsets of the leader's log.
+	Committed, End uint64
+}
+
+var describeQuorum = onLeader("describe quorum", func(b *Broker, _ struct{}) (Quorum, error) {
+	var st wire.Status
+	committed := b.Log.EndOffset()
+	b.Cluster.Describe(&st, b.Sync)
+	return Quorum{*st.Cluster, committed, max(st.EndOffset, committed)}, nil
+})
+
+// Quorum asks the leader for the state of all members. It needs the right describe on the cluster.
+func (c *Caller) Quorum() (Quorum, error) {
+	if err := c.CheckCluster(wire.RightDescribe); err != nil {
+		return Quorum{}, err
+	}
+	q, _, err := describeQuorum(c, struct{}{})
+	return q, err
+}

@@ -1,0 +1,86 @@
+package kafka
+
+import (
+	"cmp"
+	"errors"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/limit"
+)
+
+// DescribeLogDirs returns the sizes of partitions on this node. Right: describe on the cluster.
+//
+//   - A node has one directory, with all partitions.
+//   - A size counts the batches that consumers can read, because partitions share their files.
+func init() {
+	register(api{
+		key: kmsg.DescribeLogDirs, min: 0, max: 5, answer: reply(describeLogDirs), layout: []field{structs(text, values(fixed(4)))},
+	})
+}
+
+// sizeMemory is the approximate memory, in bytes, for a partition in the answer.
+const sizeMemory = 120
+
+func describeLogDirs(s *session, r *kmsg.DescribeLogDirsRequest, a *kmsg.DescribeLogDirsResponse) error {
+	inventory, err := s.inventory(wire.RightDescribe)
+	if err != nil {
+		a.ErrorCode = code(err)
+		return nil
+	}
+	leave, err := s.Meter.EnterScan()
+	if err != nil {
+		return err
+	}
+	defer leave()
+	wanted := map[string]map[int32]bool{}
+	for _, t := range r.Topics {
+		if wanted[t.Topic] == nil {
+			wanted[t.Topic] = map[int32]bool{}
+		}
+		for _, p := range t.Partitions {
+			wanted[t.Topic][p] = true
+		}
+	}
+	path, host, failed := inventory.Disk()
+	dir := kmsg.DescribeLogDirsResponseDir{Dir: path, TotalBytes: -1, UsableBytes: -1}
+	if host.DiskBytes > 0 {
+		dir.TotalBytes, dir.UsableBytes = host.DiskBytes, host.FreeBytes
+	}
+	for t := range inventory.Topics() {
+		if r.Topics != nil && wanted[t.Name] == nil {
+			continue
+		}
+		if err := s.Meter.Take(min(topicMemory+limit.TextFactor*len(t.Name)+len(t.Partitions)*sizeMemory, s.Meter.Room())); err != nil {
+			return err
+		}
+		sizes, err := partitionSizes(inventory, t, wanted[t.Name])
+		if failed = cmp.Or(failed, err); len(sizes) > 0 {
+			dir.Topics = append(dir.Topics, kmsg.DescribeLogDirsResponseDirTopic{Topic: t.Name, Partitions: sizes})
+		}
+	}
+	dir.ErrorCode = code(failed)
+	a.Dirs = append(a.Dirs, dir)
+	return nil
+}
+
+// partitionSizes measures the wanted partitions of a topic, or all if wanted is nil.
+func partitionSizes(v *broker.Inventory, t broker.Topic, wanted map[int32]bool) (sizes []kmsg.DescribeLogDirsResponseDirTopicPartition, err error) {
+	for i := range t.Partitions {
+		if wanted != nil && !wanted[int32(i)] {
+			continue
+		}
+		switch size, err := v.Size(t, i); {
+		case errors.Is(err, fault.UnknownTopic): // it was just deleted
+			return nil, nil
+		case err != nil:
+			return nil, err
+		default:
+			sizes = append(sizes, kmsg.DescribeLogDirsResponseDirTopicPartition{Partition: int32(i), Size: size})
+		}
+	}
+	return sizes, nil
+}

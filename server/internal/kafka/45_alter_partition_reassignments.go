@@ -1,0 +1,56 @@
+package kafka
+
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/net/wire"
+)
+
+// AlterPartitionReassignments changes nothing. Right: alter on the cluster.
+//
+//   - Each voter has a copy of each partition, so an assignment to voters is complete at once. The other voters keep their copies.
+func init() {
+	register(api{
+		key: kmsg.AlterPartitionAssignments, min: 0, max: 1, answer: reply(alterReassignments),
+		layout: []field{fixed(4), fixed(1).since(1), structs(text, structs(fixed(4), values(fixed(4))))},
+	})
+}
+
+func alterReassignments(s *session, r *kmsg.AlterPartitionAssignmentsRequest, a *kmsg.AlterPartitionAssignmentsResponse) error {
+	inventory, refused := s.inventory(wire.RightAlter)
+	a.ErrorCode, a.ErrorMessage = codeAndText(refused)
+	a.AllowReplicationFactorChange = r.AllowReplicationFactorChange || refused != nil
+	b := s.brokers()
+	for _, t := range r.Topics {
+		out := kmsg.AlterPartitionAssignmentsResponseTopic{Topic: t.Topic}
+		for _, in := range t.Partitions {
+			err := refused
+			if err == nil {
+				err = cmp.Or(checkPartition(inventory, t.Topic, in.Partition), b.checkReassignment(in.Replicas, r.AllowReplicationFactorChange))
+			}
+			p := kmsg.AlterPartitionAssignmentsResponseTopicPartition{Partition: in.Partition}
+			p.ErrorCode, p.ErrorMessage = codeAndText(err)
+			out.Partitions = append(out.Partitions, p)
+		}
+		a.Topics = append(a.Topics, out)
+	}
+	return nil
+}
+
+// checkReassignment checks the new replicas of a partition. nil cancels a reassignment.
+func (b *brokers) checkReassignment(replicas []int32, anyNumber bool) error {
+	if replicas == nil {
+		return kerr.NoReassignmentInProgress
+	}
+	if err := b.checkAssignment(replicas); err != nil {
+		return err
+	}
+	if !anyNumber && len(replicas) != len(b.voters) {
+		return fmt.Errorf("%w: %d replicas: the partition has %d", kerr.InvalidReplicationFactor, len(replicas), len(b.voters))
+	}
+	return nil
+}

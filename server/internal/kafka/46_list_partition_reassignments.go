@@ -1,0 +1,32 @@
+package kafka
+
+import (
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/net/wire"
+)
+
+// ListPartitionReassignments lists the partitions that are moving. Right: describe on the cluster.
+//
+//   - The list is empty, because each reassignment is complete at once. DescribeQuorum shows a new node as an observer.
+func init() {
+	register(api{
+		key: kmsg.ListPartitionReassignments, min: 0, max: 0, answer: reply(listReassignments),
+		layout: []field{fixed(4), structs(text, values(fixed(4)))},
+	})
+}
+
+func listReassignments(s *session, r *kmsg.ListPartitionReassignmentsRequest, a *kmsg.ListPartitionReassignmentsResponse) error {
+	a.ErrorCode, a.ErrorMessage = codeAndText(s.caller.CheckCluster(wire.RightDescribe))
+	if a.ErrorCode == 0 {
+		return nil
+	}
+	for _, t := range r.Topics { // Kafka's refusal repeats the request
+		out := kmsg.ListPartitionReassignmentsResponseTopic{Topic: t.Topic}
+		for _, index := range t.Partitions {
+			out.Partitions = append(out.Partitions, kmsg.ListPartitionReassignmentsResponseTopicPartition{Partition: index})
+		}
+		a.Topics = append(a.Topics, out)
+	}
+	return nil
+}

@@ -1,0 +1,49 @@
+package kafka
+
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/net/wire"
+)
+
+// DescribeClientQuotas lists the quotas that match a filter. Right: describe-configs on the cluster.
+//
+//   - The list is empty, because Zue has no quotas. kafka-configs needs it to describe users.
+func init() {
+	register(api{
+		key: kmsg.DescribeClientQuotas, min: 0, max: 1, answer: reply(describeClientQuotas), layout: []field{structs(text, fixed(1), text), fixed(1)},
+	})
+}
+
+func describeClientQuotas(s *session, r *kmsg.DescribeClientQuotasRequest, a *kmsg.DescribeClientQuotasResponse) error {
+	a.ErrorCode, a.ErrorMessage = codeAndText(cmp.Or(s.caller.CheckCluster(wire.RightDescribeConfigs), checkQuotaFilter(r.Components)))
+	if a.ErrorCode == 0 {
+		a.Entries, a.ErrorMessage = []kmsg.DescribeClientQuotasResponseEntry{}, new("")
+	}
+	return nil
+}
+
+func checkQuotaFilter(components []kmsg.DescribeClientQuotasRequestComponent) error {
+	seen := map[string]bool{}
+	for _, c := range components {
+		switch {
+		case c.EntityType == "" || seen[c.EntityType]:
+			return fmt.Errorf("%w: type of entity %q: must be neither empty nor repeated", kerr.InvalidRequest, c.EntityType)
+		case c.EntityType != "user" && c.EntityType != "client-id" && c.EntityType != "ip":
+			return fmt.Errorf("%w: type of entity %q: must be user, client-id or ip", kerr.UnsupportedVersion, c.EntityType)
+		case c.MatchType < kmsg.QuotasMatchTypeExact || c.MatchType > kmsg.QuotasMatchTypeAny:
+			return fmt.Errorf("%w: type of match %d: must be 0 to 2", kerr.InvalidRequest, c.MatchType)
+		case (c.MatchType == kmsg.QuotasMatchTypeExact) != (c.Match != nil):
+			return fmt.Errorf("%w: an exact match needs a name, and other matches must have none", kerr.InvalidRequest)
+		}
+		seen[c.EntityType] = true
+	}
+	if seen["ip"] && len(seen) > 1 {
+		return fmt.Errorf("%w: a filter for ip cannot have further types of entities", kerr.InvalidRequest)
+	}
+	return nil
+}
