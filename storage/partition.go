@@ -54,6 +54,7 @@ type partitionRead struct {
 	partition   uint32
 	offset, end uint64
 	maxBytes    int
+	uniform     bool // all entries of the current segment have the term of the entry before it
 }
 
 // readPartition implements ReadPartition. It returns the segment that it has read last, which the caller must release.
@@ -66,6 +67,7 @@ func (l *Log) readPartition(r *partitionRead) (s *segment, out []PartitionBatch,
 	}
 	s, rows, first := search.best, search.rows, search.first
 	for i := slices.Index(segments, s); ; {
+		r.uniform = i+1 < len(segments) && segments[i+1].before.Term == s.before.Term
 		out, err = s.readRows(rows, r)
 		if err != nil || len(out) > len(r.dst) || r.offset >= r.end || len(rows) > 0 && first >= r.end {
 			return s, out, err
@@ -142,6 +144,7 @@ func (s *segment) readRows(rows partitionRows, read *partitionRead) (out []Parti
 	dst := read.dst
 	out = dst
 	limit, total := s.end.Load(), 0
+	var first partitionRows // from the first batch of the result on
 	if planted("stale partition index") {
 		limit = int64(len(s.b)) // includes truncated entries
 	}
@@ -162,9 +165,47 @@ func (s *segment) readRows(rows partitionRows, read *partitionRead) (out []Parti
 			total = 0
 			continue // the record at offset was removed
 		}
+		if len(out) == len(dst) {
+			first = rows
+		}
 		out = append(out, PartitionBatch{Offset: r.Offset, Checksum: r.Checksum, Body: body})
 	}
+	s.setTerms(out[len(dst):], first, read.uniform)
 	return out, nil
+}
+
+// setTerms sets the terms of batches, which have these rows. Terms never fall and rarely rise, so the headers of the first and
+// the last entry usually tell them all.
+func (s *segment) setTerms(batches []PartitionBatch, rows partitionRows, uniform bool) {
+	termOf := func(i int) uint64 {
+		if uniform {
+			return s.before.Term
+		}
+		_, h, _ := s.entryAt(layout.ParsePartitionRow(rows[i*layout.PartitionRowSize:]).Position)
+		return h.Term // 0 if a header is damaged, which is no reason to withhold an intact batch
+	}
+	if len(batches) == 0 {
+		return
+	}
+	last := termOf(len(batches) - 1)
+	for i, reached := 0, len(batches) == 1; i < len(batches); i++ {
+		batches[i].Term = last
+		if !reached {
+			batches[i].Term = termOf(i)
+			reached = batches[i].Term == last
+		}
+	}
+}
+
+// entryAt returns the position and the header of the entry that contains a position.
+func (s *segment) entryAt(position uint32) (int64, layout.EntryHeader, error) {
+	pos, h, err := s.seek(s.ix.findEntry(position), func(pos int64, h *layout.EntryHeader) bool {
+		return pos+layout.EntrySize(h.BodyLen) > int64(position)
+	})
+	if err != nil {
+		return 0, layout.EntryHeader{}, err
+	}
+	return pos, h, nil
 }
 
 // reaches reports whether a batch has a record with at least this offset delta.
@@ -189,9 +230,7 @@ func (s *segment) batchAt(r *layout.PartitionRow, end int64) ([]byte, error) {
 // corruptBatch returns the error for a damaged batch, with the place of its entry.
 func (s *segment) corruptBatch(r *layout.PartitionRow, reason error) error {
 	reason = fmt.Errorf("%w in the batch of partition %d at offset %d", reason, r.Partition, r.Offset)
-	pos, h, err := s.seek(s.ix.findEntry(r.Position), func(pos int64, h *layout.EntryHeader) bool {
-		return pos+layout.EntrySize(h.BodyLen) > int64(r.Position)
-	})
+	pos, h, err := s.entryAt(r.Position)
 	if err != nil {
 		return err
 	}

@@ -168,7 +168,7 @@ func (s *segment) data(dst []PartitionBatch, offset, end uint64, maxBytes int) (
 		case err != nil || h.Offset >= end || h.Kind == layout.KindBatches: // a read that starts at a damaged entry returns the error
 			return out, end, nil
 		case h.Kind == layout.KindData:
-			out, maxBytes = append(out, PartitionBatch{Offset: h.Offset, Checksum: h.BodyCRC, Body: body}), maxBytes-len(body)
+			out, maxBytes = append(out, PartitionBatch{Offset: h.Offset, Term: h.Term, Checksum: h.BodyCRC, Body: body}), maxBytes-len(body)
 		}
 		last = h
 	}

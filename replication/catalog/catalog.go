@@ -54,7 +54,8 @@ var (
 
 // Catalog is the catalog of a log. Any goroutine may call the methods for readers: Check, Complete, Lookup, List, Usage,
 // PlainEnd, Wait, Counts, HadTopics, Busiest, Settings, Policy, Policies, Defaults, AnyPolicy, Oversized, Limits, OlderThan,
-// Level, LookupID, TopicID, ProducerID and EvictedProducers. Only one goroutine at a time may call the other methods.
+// Level, LookupID, TopicID, Term, ProducerID, Producers and EvictedProducers.
+// Only one goroutine at a time may call the other methods.
 //
 // A topic with one partition and a name of 24 characters takes about 85 bytes of memory, and no time while it is idle.
 type Catalog struct {
@@ -105,6 +106,8 @@ type summary struct {
 	limits        Limits
 	altered       uint64 // see SettingsIndex
 	ids           idSpace
+	ancestors     ancestors
+	term          uint64 // see Term
 	level         Level
 }
 
@@ -123,6 +126,7 @@ type control struct {
 	after     summary  // after the entry
 	created   []uint32 // partitions
 	deleted   []uint32
+	slots     map[uint32]uint32 // of the deleted partitions
 	altered   []alteration
 	starts    []Start    // at most the ends of the partitions
 	marked    bool       // the entry has a time: that of after.limits
@@ -156,7 +160,7 @@ func (c *Catalog) reset(p storage.Place, complete bool, start uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.next, c.grown = p.Index+1, 0
-	c.added = summary{complete: complete, keep: c.next, nextPartition: 1, plainEnd: math.MaxUint64}
+	c.added = summary{complete: complete, keep: c.next, nextPartition: 1, plainEnd: math.MaxUint64, term: p.Term}
 	c.topics = topics{grown: map[uint32][]uint32{}}
 	c.policies, c.marks = newPolicies(c.policies.defaults), nil
 	c.batches, c.controls = queue[addedBatch]{}, queue[control]{}
@@ -189,6 +193,10 @@ func (c *Catalog) Add(e *storage.Entry, offset uint64) error {
 	}
 	c.next++
 	c.grown += int64(len(e.Body))
+	if e.Term > c.added.term {
+		c.added.term = e.Term
+		c.addControl(e.Index)
+	}
 	var err error
 	switch e.Kind {
 	case storage.KindData:
@@ -434,6 +442,9 @@ func (c *Catalog) commitControl(op *control) {
 		delete(c.topics.grown, n)
 		c.policies.set(n, settings{})
 		c.wake(n, math.MaxUint64)
+	}
+	if len(op.slots) > 0 {
+		c.producers.markDeleted(op.slots)
 	}
 	for i := range op.altered {
 		c.policies.alter(&op.altered[i])

@@ -249,11 +249,7 @@ func (c *Catalog) addChange(e *storage.Entry) error {
 			return fmt.Errorf("%w: operation %d of topic %q", ErrMalformed, ch.Op, ch.Name)
 		}
 		if ch.Op == Delete {
-			numbers = c.topics.numbers(first, added)
-			c.setAdded(numbers, false)
-			op.deleted = append(op.deleted, numbers...)
-			s.topics--
-			s.partitions -= len(numbers)
+			c.addDeletion(op, Topic{ch.Name, c.topics.numbers(first, added)})
 			continue
 		}
 		if ch.Op == Alter {
@@ -282,6 +278,20 @@ func (c *Catalog) addChange(e *storage.Entry) error {
 	c.insert(created)
 	op.after = *s
 	return nil
+}
+
+// addDeletion adds the deletion of a topic to an entry.
+func (c *Catalog) addDeletion(op *control, t Topic) {
+	c.setAdded(t.Partitions, false)
+	op.deleted = append(op.deleted, t.Partitions...)
+	if op.slots == nil {
+		op.slots = map[uint32]uint32{}
+	}
+	for i, n := range t.Partitions {
+		op.slots[n] = slot(t.Name, i)
+	}
+	c.added.topics--
+	c.added.partitions -= len(t.Partitions)
 }
 
 // maxChangeBytes is an upper bound of what appendChange appends: a name, and a value for each setting.

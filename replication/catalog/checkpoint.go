@@ -18,7 +18,8 @@ type part struct {
 	nextPartition uint32
 	plainEnd      uint64
 	ids           idSpace
-	limits        Limits // only in part 0, like marks; Time is that of the newest mark
+	ancestors     ancestors // only in part 0, and only if ids were skipped
+	limits        Limits    // only in part 0, like marks; Time is that of the newest mark
 	marks         marks
 	topics        []partTopic
 	floors        []floor
@@ -32,6 +33,9 @@ type partTopic struct {
 	usage      []Usage // of the partitions
 }
 
+// hasAncestors reports whether the part has the list of ancestors. Only Refound adds one, and it also skips ids.
+func (p *part) hasAncestors() bool { return p.number == 0 && p.ids.skipped > 0 }
+
 // appendHeader appends the fields before the topics to the body of a control entry.
 func (p *part) appendHeader(dst []byte) []byte {
 	flags := byte(p.level-FirstLevel) << 1
@@ -44,6 +48,9 @@ func (p *part) appendHeader(dst []byte) []byte {
 		l := &p.limits
 		dst = field.AppendUvarints(dst, uint64(l.Time-l.Now), l.Clean, l.Tombstones, l.CompactSince, l.Moved, l.Highest, l.MovedSince)
 		dst = p.marks.appendTo(dst)
+	}
+	if p.hasAncestors() {
+		dst = p.ancestors.appendTo(dst)
 	}
 	return dst
 }
@@ -97,6 +104,9 @@ func parsePart(body []byte) (*part, error) {
 		}
 		l.Now = l.Time - uncertainty
 	}
+	if p.hasAncestors() {
+		p.ancestors = readAncestors(&d)
+	}
 	last := ""
 	for length := d.Byte(); length > 0 && !d.Failed(); length = d.Byte() {
 		t := partTopic{name: readName(&d, length), settings: readSettings(&d)}
@@ -120,7 +130,7 @@ func parsePart(body []byte) (*part, error) {
 		p.floors = append(p.floors, floor{scope(d.Uvarint()), d.UvarintUpTo(serials)})
 	}
 	for d.Len() > 0 {
-		q := producer{pair: pair{int64(d.UvarintUpTo(math.MaxInt64)), uint32(d.UvarintUpTo(math.MaxUint32))}, epoch: int16(d.UvarintUpTo(math.MaxUint16)), n: d.Byte()}
+		q := producer{pair: pair{int64(d.Uvarint()), uint32(d.UvarintUpTo(math.MaxUint32))}, epoch: int16(d.UvarintUpTo(math.MaxUint16)), n: d.Byte()}
 		if q.n == 0 || q.n > MaxBatches {
 			d.Fail("invalid number of batches")
 			break
@@ -163,7 +173,7 @@ func (c *Catalog) Part(first bool, maxBytes int) (body []byte, last bool) {
 	p := part{level: c.added.level, number: at.parts, nextPartition: c.added.nextPartition, plainEnd: c.added.plainEnd, ids: c.added.ids}
 	later := c.notCommitted()
 	if p.number == 0 {
-		p.limits, p.marks = c.added.limits, later.marks
+		p.limits, p.marks, p.ancestors = c.added.limits, later.marks, c.added.ancestors
 	}
 	var topics, producers []byte
 	if at.producers == nil {
@@ -253,7 +263,7 @@ func (c *Catalog) addPart(e *storage.Entry) error {
 	op, s := c.addControl(e.Index), &c.added
 	if p.number == 0 {
 		s.firstPart, s.parts = e.Index, 0
-		s.limits, op.marks = p.limits, p.marks
+		s.limits, op.marks, s.ancestors = p.limits, p.marks, p.ancestors
 	}
 	if p.number != s.parts { // a part is missing
 		s.firstPart = 0

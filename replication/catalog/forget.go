@@ -57,7 +57,9 @@ func (c *Catalog) EvictedProducers() uint64 {
 func (c *Catalog) forgetProducers() {
 	t := &c.producers
 	idle := c.marks.olderThan(c.applied.limits.Now, idleAge.Milliseconds()).index
-	c.forget(func(p *producer) bool { return p.last().index <= idle || c.topics.get(p.partition, applied) == nil })
+	c.forget(func(p *producer) bool {
+		return p.last().index <= idle || p.deleted() || c.topics.get(p.partition, applied) == nil
+	})
 	active := len(t.all)
 	c.evict(c.maxProducers * 9 / 10)
 	t.evicted += uint64(active - len(t.all))
@@ -126,7 +128,7 @@ func (c *Catalog) forget(selected func(*producer) bool) {
 			return false
 		}
 		delete(t.known, p.pair)
-		if position, issued := c.position(p.id); issued {
+		if position, issued := c.position(p.id); issued && !p.deleted() {
 			owner, partition := p.scopes()
 			t.raise(floor{owner, position + 1})
 			t.raise(floor{partition, position + 1})

@@ -79,7 +79,7 @@ func (c *Catalog) position(id int64) (position uint64, issued bool) {
 }
 
 // Refound is called when the log becomes that of a new cluster. All added entries must be committed. The next checkpoint
-// tells other nodes.
+// tells other nodes. Topics keep their ids, for which the catalog needs [Catalog.SetCluster] with the former cluster.
 //
 // It skips 2^32+n producer ids, where n is random: entries that the log has lost, and other logs that began with a copy of it,
 // may have issued ids, too. It forgets up to where the former members had one record of each key. And it lets nodes clean all
@@ -88,6 +88,7 @@ func (c *Catalog) Refound(n uint32, level Level) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.added.ids.skipped += 1<<32 + uint64(n)
+	c.retireCluster()
 	c.added.level = max(c.added.level, level, FirstLevel)
 	l := &c.added.limits
 	l.Clean, l.Tombstones, l.Moved, l.Highest, l.MovedSince = c.next-1, 0, c.next, 0, 0

@@ -71,7 +71,7 @@ func (s partitions) start(number uint32) *uint64 {
 	return &s[number/blockPartitions][number/pagePartitions%blockPages].starts[number%pagePartitions]
 }
 
-// namePosition returns the position in topics.names of the topic that begins with an existing partition, or 0.
+// namePosition returns the position in topics.names of the topic of an existing partition, or 0 until the topic was inserted.
 func (s partitions) namePosition(number uint32) *uint32 {
 	return &s[number/blockPartitions][number/pagePartitions%blockPages].names[number%pagePartitions]
 }

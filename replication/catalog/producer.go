@@ -68,6 +68,9 @@ func (p *producer) add(epoch int16, b storedBatch) {
 // last returns the newest batch.
 func (p *producer) last() *storedBatch { return &p.batches[p.n-1] }
 
+// next returns the sequence number that follows the newest batch.
+func (p *producer) next() int32 { return wrap(int64(p.last().sequence) + int64(p.last().count)) }
+
 // addedProducer is a producer's batch that is not committed yet.
 type addedProducer struct {
 	pair
@@ -181,7 +184,7 @@ func (t *producers) pairs() []pair {
 // the batch must be rejected, the error wraps [ErrUnknownProducer], [ErrFenced], [ErrGap] or [ErrForgotten].
 //
 // Each producer has separate sequence numbers in each partition. They start at 0, also in each new epoch. A producer
-// that was forgotten may continue with any number.
+// that was forgotten may continue with any number. In a topic that was created again, a producer may continue where it was.
 func (c *Catalog) CheckProducer(sender Owner, partition uint32, h *batch.Header) (first, index uint64, duplicate bool, err error) {
 	p := c.producers.latest(pair{h.ProducerID, partition})
 	fail := func(err error, format string, args ...any) (uint64, uint64, bool, error) {
@@ -193,7 +196,7 @@ func (c *Catalog) CheckProducer(sender Owner, partition uint32, h *batch.Header)
 	switch {
 	case ownerOfID(h.ProducerID) != sender, p.n == 0 && !issued && !recovers:
 		return fail(ErrUnknownProducer, "")
-	case p.n == 0 && h.BaseSequence != 0 && position >= c.producers.floor(p.pair):
+	case p.n == 0 && h.BaseSequence != 0 && position >= c.producers.floor(p.pair) && !c.continuesDeleted(partition, h):
 		return fail(ErrGap, ": the producer has appended nothing yet")
 	case p.n == 0:
 		return 0, 0, false, nil
@@ -209,7 +212,7 @@ func (c *Catalog) CheckProducer(sender Owner, partition uint32, h *batch.Header)
 			return b.first, b.index, true, nil
 		}
 	}
-	next := wrap(int64(p.last().sequence) + int64(p.last().count))
+	next := p.next()
 	if h.BaseSequence == next {
 		return 0, 0, false, nil
 	}
@@ -217,6 +220,30 @@ func (c *Catalog) CheckProducer(sender Owner, partition uint32, h *batch.Header)
 		return fail(ErrForgotten, " (next sequence: %d)", next)
 	}
 	return fail(ErrGap, ", or the batch was sent before with other records (next sequence: %d)", next)
+}
+
+// ProducerState describes the last committed batch of a producer in a partition.
+type ProducerState struct {
+	ID           int64
+	Epoch        int16
+	LastSequence int32  // of the batch's last record
+	Offset       uint64 // of its first record
+}
+
+// Producers returns the producers that the catalog remembers in each of these partitions. It visits all pairs. It is for readers.
+func (c *Catalog) Producers(partitions []uint32) map[uint32][]ProducerState {
+	states := make(map[uint32][]ProducerState, len(partitions))
+	for _, n := range partitions {
+		states[n] = nil
+	}
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	for _, p := range c.producers.all {
+		if found, wanted := states[p.partition]; wanted && !p.deleted() {
+			states[p.partition] = append(found, ProducerState{p.id, p.epoch, wrap(int64(p.next()) - 1), p.last().first})
+		}
+	}
+	return states
 }
 
 // wrap returns the sequence number n modulo 2^31: 0 follows the largest.

@@ -46,6 +46,9 @@ func (c *Catalog) Counts() (topics, partitions int) {
 	return s.topics, s.partitions
 }
 
+// Term returns the term of the last committed entry.
+func (c *Catalog) Term() uint64 { return c.committed().term }
+
 // HadTopics reports whether any partition except the first one was ever created.
 func (c *Catalog) HadTopics() bool { return c.committed().nextPartition > 1 }
 

@@ -32,8 +32,28 @@ func (s *topics) nameAt(position uint32) []byte { return s.names[position:][:s.n
 func (s *topics) addName(name []byte, first uint32) topic {
 	t := topic{uint32(len(s.names)) + 1, first}
 	s.names = append(append(s.names, byte(len(name))), name...)
-	*s.namePosition(first) = t.name
+	s.setNames(s.numbers(first, applied|pending), t.name)
 	return t
+}
+
+// setNames notes the position of their topic's name in partitions.
+func (s *topics) setNames(numbers []uint32, position uint32) {
+	for _, n := range numbers {
+		*s.namePosition(n) = position
+	}
+}
+
+// with returns the topic of a partition, if both exist in the view.
+func (s *topics) with(partition uint32, in views) (t Topic, found bool) {
+	if s.get(partition, in) == nil || *s.namePosition(partition) == 0 {
+		return Topic{}, false
+	}
+	name := string(s.nameAt(*s.namePosition(partition)))
+	first, found := s.find(name, in)
+	if !found {
+		return Topic{}, false
+	}
+	return Topic{name, s.numbers(first, in)}, true
 }
 
 // search returns the position of the first topic with this name, or with a greater one.
@@ -94,10 +114,10 @@ func (s *topics) insert(created []Topic) {
 		t := &created[i]
 		at := sort.Search(old, func(k int) bool { return string(s.name(k)) >= t.Name })
 		copy(s.sorted[at+i+1:], s.sorted[at:old])
-		s.sorted[at+i] = s.addName([]byte(t.Name), t.Partitions[0])
 		if len(t.Partitions) > 1 {
 			s.grown[t.Partitions[0]] = slices.Clone(t.Partitions)
 		}
+		s.sorted[at+i] = s.addName([]byte(t.Name), t.Partitions[0])
 		old = at
 	}
 }
@@ -108,6 +128,7 @@ func (s *topics) grow(first uint32, numbers []uint32) {
 		s.grown[first] = []uint32{first}
 	}
 	s.grown[first] = append(s.grown[first], numbers...)
+	s.setNames(numbers, *s.namePosition(first))
 }
 
 // sweep removes topics and partitions that do not exist.

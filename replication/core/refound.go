@@ -3,8 +3,10 @@ package core
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"slices"
+	"time"
 
 	pb "go.etcd.io/raft/v3/raftpb"
 
@@ -64,19 +66,20 @@ func (f *Former) StartCatalog(c *catalog.Catalog, p storage.Place, keep, start u
 // Refound makes a log that of a new cluster. Its only member is a new incarnation of the former node, or of node 1. The log
 // must be open with ManualCommit, and end with a cleaned segment, because to raft it begins there. topics is the complete
 // catalog of all entries. Refound appends a checkpoint of it, in which producer ids skip a range, and sets the log's
-// state. So the two logs share no history that raft, or a producer, could confuse.
+// state. So the two logs share no history that raft, a producer or a consumer could confuse.
 //
 // After an error, the log must not be used.
-func Refound(log *storage.Log, f *Former, topics *catalog.Catalog, rng *rand.Rand) (Identity, error) {
+func Refound(log *storage.Log, f *Former, topics *catalog.Catalog, rng *rand.Rand, now time.Time) (Identity, error) {
 	last := log.LastPlace()
 	if log.FirstPlace() != last || topics.Next() != last.Index+1 || !topics.Complete() {
 		return Identity{}, fmt.Errorf("found a new cluster after entry %d: the log has uncleaned entries from %d on, and its catalog ends before entry %d (complete: %t)",
 			last.Index, log.FirstPlace().Index+1, topics.Next(), topics.Complete())
 	}
+	topics.SetCluster(f.Cluster)
 	if !planted.Bug("same producer ids") {
 		topics.Refound(rng.Uint32(), f.Level)
 	}
-	term, end := max(f.state.term, last.Term)+1, last.Index
+	term, end := firstTerm(max(f.state.term, last.Term), now), last.Index
 	for first, done := true, false; !done; first = false {
 		var body []byte
 		if body, done = topics.Part(first, maxPartBytes); body == nil {
@@ -103,4 +106,22 @@ func Refound(log *storage.Log, f *Former, topics *catalog.Catalog, rng *rand.Ran
 		return Identity{}, fmt.Errorf("found a new cluster: %w", err)
 	}
 	return Identity{Peer: self, Cluster: st.cluster, Member: true, Alone: true}, nil
+}
+
+const (
+	termOrigin = 1_735_689_600 // the start of 2025, in seconds since 1970
+	// maxFirstTerm leaves room for elections in the 31 bits of Kafka's leader epochs. A working clock reaches it in 2092.
+	maxFirstTerm = math.MaxInt32 - 1<<24
+	termGap      = 1000
+)
+
+// firstTerm returns the first term of a new cluster whose log knows the terms up to former. Kafka's clients ignore a leader with
+// a lower term than they have seen, also in elections that the log has lost, or in another cluster from the same backup. So the
+// term is the number of seconds since termOrigin: no cluster keeps up one election per second. If the clock is plainly wrong,
+// firstTerm skips termGap terms instead.
+func firstTerm(former uint64, now time.Time) uint64 {
+	if seconds := now.Unix() - termOrigin; seconds > int64(former) && seconds <= maxFirstTerm {
+		return uint64(seconds)
+	}
+	return former + termGap
 }

@@ -197,24 +197,11 @@ const NoTime = -1
 // OffsetForTime returns the offset and the timestamp of a partition's first record with a timestamp of at least ms, or else
 // the partition's end and NoTime. If ctx ends first, it returns its error, and an offset before which there is no such record.
 func (r Reader) OffsetForTime(ctx context.Context, partition uint32, ms int64, reserve Reserve) (offset uint64, at int64, err error) {
-	global, err := r.Log.OffsetForTimeReserving(ms, reserve) // no earlier record of any partition has such a timestamp
+	offset, end, err := r.rangeForTime(partition, ms, reserve)
 	if err != nil {
-		return 0, NoTime, err
+		return end, NoTime, err
 	}
-	u, err := r.Catalog.Usage(partition)
-	if err != nil {
-		return 0, NoTime, err
-	}
-	offset = global
-	if global >= r.plainEnd(partition, u.End) {
-		var found bool
-		offset, found, err = r.Log.FindInPartition(partition, global)
-		if !found {
-			return u.End, NoTime, err
-		}
-	}
-	offset = max(offset, u.Start)
-	for b, err := range r.scan(ctx, partition, offset, u.End) {
+	for b, err := range r.scan(ctx, partition, offset, end) {
 		if err != nil {
 			return offset, NoTime, err
 		}
@@ -223,7 +210,72 @@ func (r Reader) OffsetForTime(ctx context.Context, partition uint32, ms int64, r
 		}
 		offset = Next(b)
 	}
-	return u.End, NoTime, nil
+	return end, NoTime, nil
+}
+
+// rangeForTime returns offsets between which a partition has all its records with a timestamp of at least ms.
+func (r Reader) rangeForTime(partition uint32, ms int64, reserve Reserve) (offset, end uint64, err error) {
+	global, err := r.Log.OffsetForTimeReserving(ms, reserve) // no earlier record of any partition has such a timestamp
+	if err != nil {
+		return 0, 0, err
+	}
+	u, err := r.Catalog.Usage(partition)
+	if err != nil {
+		return 0, 0, err
+	}
+	offset = global
+	if global >= r.plainEnd(partition, u.End) {
+		var found bool
+		offset, found, err = r.Log.FindInPartition(partition, global)
+		if !found {
+			return u.End, u.End, err
+		}
+	}
+	return max(offset, u.Start), u.End, nil
+}
+
+// LatestRecord returns the offset and the timestamp of a partition's first record with the greatest timestamp, or else the
+// partition's end and NoTime. It is fast if the last record is about as recent. An error may be that of ctx.
+func (r Reader) LatestRecord(ctx context.Context, partition uint32, reserve Reserve) (offset uint64, at int64, err error) {
+	u, err := r.Catalog.Usage(partition)
+	if err != nil || u.Start == u.End {
+		return u.End, NoTime, err
+	}
+	_, last, err := r.latestIn(ctx, partition, u.End-1, u.End, reserve)
+	if err != nil {
+		return 0, NoTime, err
+	}
+	from, end, err := r.rangeForTime(partition, last, reserve)
+	if err != nil {
+		return 0, NoTime, err
+	}
+	return r.latestIn(ctx, partition, from, end, reserve)
+}
+
+// latestIn is like LatestRecord for the records from an offset to end.
+func (r Reader) latestIn(ctx context.Context, partition uint32, from, end uint64, reserve Reserve) (offset uint64, at int64, err error) {
+	offset, at = end, NoTime
+	for b, err := range r.scan(ctx, partition, from, end) {
+		if err != nil {
+			return 0, NoTime, err
+		}
+		if h, _ := batch.ParseHeader(b.Body); h.MaxTimestamp <= at { // the log has verified the batch
+			continue
+		}
+		records, err := open(b, reserve)
+		for more := err == nil; more; {
+			var next uint64
+			var ms int64
+			next, ms, more, err = records.SkipTime()
+			if more && next >= from && ms > at {
+				offset, at = next, ms
+			}
+		}
+		if err != nil {
+			return 0, NoTime, err
+		}
+	}
+	return offset, at, nil
 }
 
 // findTime looks in a batch for the first record from an offset on with a timestamp of at least ms.

@@ -45,7 +45,7 @@ func (s *Source) build(ctx context.Context, dir string) (id core.Identity, err e
 		err = s.rewrite(ctx, log, s.segments[shared:])
 	}
 	if err == nil && !s.library() {
-		id, err = core.Refound(log, &s.Former, s.catalog, s.o.Rand)
+		id, err = core.Refound(log, &s.Former, s.catalog, s.o.Rand, s.o.Now())
 	}
 	if err = errors.Join(err, log.Close()); err != nil {
 		return id, err

@@ -45,9 +45,10 @@ type Options struct {
 	// Progress, if set, is called with the number of bytes that were read since its last call. Open reads the log once, or
 	// up to three times with Until. Install and Replace read at most all of it again.
 	Progress func(bytes int)
-	// FS and Rand are for simulations. Default: the file system and the random numbers of the machine.
+	// FS, Rand and Now are for simulations. Default: the file system, the random numbers and the clock of the machine.
 	FS   vfs.FS
 	Rand *rand.Rand
+	Now  func() time.Time
 }
 
 func (o Options) withDefaults() Options {
@@ -57,6 +58,9 @@ func (o Options) withDefaults() Options {
 	}
 	if o.Progress == nil {
 		o.Progress = func(int) {}
+	}
+	if o.Now == nil {
+		o.Now = time.Now
 	}
 	if o.Rand == nil {
 		o.Rand = rand.New(rand.NewPCG(rand.Uint64(), rand.Uint64()))

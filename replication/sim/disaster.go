@@ -45,6 +45,7 @@ func (n *node) rebuild() bool {
 	n.fault = fault{}
 	n.disk.Inject(nil)
 	o := rebuild.Options{FS: n.disk, SegmentBytes: storage.MinSegmentBytes, Rand: rand.New(rand.NewPCG(n.rng.Uint64(), 3))}
+	o.Now = func() time.Time { return time.Unix(0, 0).Add(epoch + n.now + n.clockError) }
 	from := dir
 	if o.Copy = n.rng.IntN(2) == 0; o.Copy {
 		from = oldDir

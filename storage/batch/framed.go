@@ -17,16 +17,22 @@ const afterLength = 4 + 1 + 4
 // Framed is a batch with the fields that Kafka's protocol puts in front of its body.
 type Framed struct {
 	Offset   uint64 // offset of the first record
+	Term     uint64 // of its entry, if a log has returned the batch and can tell; otherwise 0
 	Checksum uint32 // CRC-32C (Castagnoli) of Body
 	Body     []byte // from the attributes on
 }
 
 // AppendFrame appends the header of a framed batch to dst. The body, which has length bytes, must follow.
 func AppendFrame(dst []byte, offset uint64, checksum uint32, length int) []byte {
+	return AppendFrameInEpoch(dst, offset, -1, checksum, length)
+}
+
+// AppendFrameInEpoch is like [AppendFrame] for a batch whose leader epoch is known.
+func AppendFrameInEpoch(dst []byte, offset uint64, epoch int32, checksum uint32, length int) []byte {
 	be := binary.BigEndian
 	dst = be.AppendUint64(dst, offset)
 	dst = be.AppendUint32(dst, uint32(afterLength+length))
-	dst = be.AppendUint32(dst, ^uint32(0)) // leader epoch -1: unknown
+	dst = be.AppendUint32(dst, uint32(epoch))
 	return be.AppendUint32(append(dst, magic), checksum)
 }
 

@@ -66,24 +66,32 @@ func (c *Caller) OffsetForTime(p PartitionRef, ms int64) (offset uint64, at int6
 	if _, err := c.Resolve(wire.RightDescribe, &p); err != nil {
 		return 0, NoTime, err
 	}
-	leave, err := c.Meter.EnterScan()
-	if err != nil {
-		return 0, NoTime, err
-	}
-	defer leave()
-	defer c.Meter.FreeBatch() // so that the request does not hold this memory while its next search waits
-	offset, at, err = c.search(&p, ms)
-	if c.retry(err) {
+	err = c.scan(func() (err error) {
 		offset, at, err = c.search(&p, ms)
-	}
-	switch {
-	case errors.Is(err, context.Canceled):
-		err = cluster.ErrUnavailable
-	case errors.Is(err, context.DeadlineExceeded):
+		return err
+	})
+	if errors.Is(err, context.DeadlineExceeded) {
 		err = fault.New(fault.SearchTooLong, "search for the first record from %v on: it took too long, "+
 			"because many records are older than those before them; it is not before offset %d", time.UnixMilli(ms).UTC(), offset)
 	}
-	return offset, at, c.broker.Fault(err)
+	return offset, at, err
+}
+
+// scan runs a read that may take long, within the limit of such reads.
+func (c *Caller) scan(read func() error) error {
+	leave, err := c.Meter.EnterScan()
+	if err != nil {
+		return err
+	}
+	defer leave()
+	defer c.Meter.FreeBatch() // so that the request does not hold this memory while its next search waits
+	if err = read(); c.retry(err) {
+		err = read()
+	}
+	if errors.Is(err, context.Canceled) {
+		return cluster.ErrUnavailable
+	}
+	return c.broker.Fault(err)
 }
 
 func (c *Caller) search(p *PartitionRef, ms int64) (offset uint64, at int64, err error) {

@@ -37,6 +37,8 @@ const (
 	NotAtEnd           Kind = "the partition has another end"
 	UnknownTopic       Kind = "unknown topic or partition"
 	UnknownTopicID     Kind = "no topic has this id"
+	FencedEpoch        Kind = "the leader epoch is over"
+	UnknownEpoch       Kind = "unknown leader epoch"
 	TopicExists        Kind = "the topic exists"
 	InvalidTopic       Kind = "invalid topic"
 	InvalidPartitions  Kind = "invalid number of partitions"

@@ -57,6 +57,8 @@ var codes = map[fault.Kind]*kerr.Error{
 	fault.OutOfRange:         kerr.OffsetOutOfRange,
 	fault.UnknownTopic:       kerr.UnknownTopicOrPartition,
 	fault.UnknownTopicID:     kerr.UnknownTopicID,
+	fault.FencedEpoch:        kerr.FencedLeaderEpoch,
+	fault.UnknownEpoch:       kerr.UnknownLeaderEpoch,
 	fault.TopicExists:        kerr.TopicAlreadyExists,
 	fault.InvalidTopic:       kerr.InvalidTopicException,
 	fault.InvalidPartitions:  kerr.InvalidPartitions,

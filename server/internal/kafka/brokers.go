@@ -39,7 +39,7 @@ func (s *session) node(n wire.NodeStatus) node {
 // brokers describes the cluster.
 func (s *session) brokers() brokers {
 	c := s.caller.Nodes()
-	b := brokers{id: c.ID, leader: int32(c.Leader), epoch: int32(c.Term), quorum: max(c.Quorum, 1)}
+	b := brokers{id: c.ID, leader: int32(c.Leader), epoch: s.caller.Epoch(), quorum: max(c.Quorum, 1)}
 	for _, n := range liveNodes(c) {
 		b.nodes = append(b.nodes, s.node(n))
 	}

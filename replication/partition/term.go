@@ -1,0 +1,51 @@
+package partition
+
+import "github.com/zue-log/zue/storage"
+
+// TermAt returns the term of the batch with the record at offset or, if it was removed, of the next batch. If there is none
+// before end, found is false. end must not exceed the partition's end.
+func (r Reader) TermAt(partition uint32, offset, end uint64) (term uint64, found bool, err error) {
+	b, found, err := r.firstBatch(partition, offset, end)
+	return b.Term, found, err
+}
+
+// firstBatch returns the first batch of [Reader.Batches], without its body.
+func (r Reader) firstBatch(partition uint32, offset, end uint64) (b storage.PartitionBatch, found bool, err error) {
+	if offset >= end {
+		return b, false, nil
+	}
+	batches, lease, err := r.Batches(nil, partition, offset, end, 1)
+	lease.Release()
+	if len(batches) == 0 {
+		return b, false, err
+	}
+	return storage.PartitionBatch{Offset: batches[0].Offset, Term: batches[0].Term}, true, nil
+}
+
+// EndOfTerm returns the offset of a partition's first batch from a later term, or else the partition's end. It is at least the
+// partition's start. Removed records count for the earlier term, so no reader of this log has passed the result in that term.
+//
+// It reads about 2*log2(n) batches, where n is the distance from the end, at which most readers are.
+func (r Reader) EndOfTerm(partition uint32, term uint64) (offset uint64, err error) {
+	u, err := r.Catalog.Usage(partition)
+	if err != nil {
+		return 0, err
+	}
+	// No batch before low is from a later term. The first batch from high on is, and it begins at offset.
+	low, high, offset := u.Start, u.End, u.End
+	for step := uint64(1); low < high; step = min(2*step, u.End) {
+		probe := high - min(step, (high-low+1)/2)
+		b, found, err := r.firstBatch(partition, probe, u.End)
+		switch {
+		case err != nil:
+			return 0, err
+		case !found:
+			high = probe
+		case b.Term > term:
+			high, offset = min(probe, b.Offset), max(b.Offset, u.Start)
+		default:
+			low = max(probe, b.Offset) + 1
+		}
+	}
+	return offset, nil
+}

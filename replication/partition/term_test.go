@@ -1,0 +1,129 @@
+package partition
+
+import (
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// modelLog is a log with two partitions, and a list of the batches that it should have.
+type modelLog struct {
+	Reader
+	t       *testing.T
+	rng     *rand.Rand
+	term    uint64
+	batches []modelBatch
+}
+
+type modelBatch struct {
+	partition                uint32
+	offset, end, index, term uint64
+	times                    []int64
+}
+
+func (m *modelLog) append(kind storage.Kind, body []byte) {
+	last := m.Log.LastPlace()
+	e := storage.NewEntry(last.Index+1, m.term, kind, body)
+	require.NoError(m.t, m.Catalog.Add(&e, last.Offset))
+	require.NoError(m.t, m.Log.WriteEntries(e))
+	m.Catalog.Commit(e.Index)
+}
+
+// appendBatch appends a batch with random records, sometimes in a new term.
+func (m *modelLog) appendBatch(kind storage.Kind, partition uint32) {
+	if m.rng.IntN(25) == 0 {
+		m.term += 1 + m.rng.Uint64N(2)
+	}
+	u, _ := m.Catalog.Usage(partition)
+	records := make([]batch.Record, 1+m.rng.IntN(4))
+	b := modelBatch{partition, u.End, u.End + uint64(len(records)), m.Catalog.Next(), m.term, nil}
+	for i := range records {
+		b.times = append(b.times, 1000+int64(b.index/4)+m.rng.Int64N(50))
+		records[i] = batch.Record{Value: make([]byte, 200), Timestamp: b.times[i]}
+	}
+	body := batch.Append(nil, records, time.Now().UnixMilli())
+	if kind == storage.KindBatches {
+		row := batch.Row{Partition: partition, Count: uint32(len(records)), Offset: u.End, Length: uint32(len(body)), Checksum: batch.Checksum(body)}
+		body = append(batch.AppendTable(nil, []batch.Row{row}), body...)
+	}
+	m.append(kind, body)
+	m.batches = append(m.batches, b)
+}
+
+// clean removes runs of batches from the sealed segments.
+func (m *modelLog) clean() {
+	for _, s := range m.Log.Sealed() {
+		removed := func(index uint64) bool { return index > s.Before.Index && index <= s.Last.Index && index/15%2 == 0 }
+		require.NoError(m.t, m.Log.Clean(s.Before.Index, s.Last.Index, func(index uint64, _ batch.Row, body []byte) ([]byte, error) {
+			if removed(index) {
+				return nil, nil
+			}
+			return body, nil
+		}))
+		m.batches = slices.DeleteFunc(m.batches, func(b modelBatch) bool { return removed(b.index) })
+	}
+}
+
+func (m *modelLog) check(partition uint32) {
+	u, _ := m.Catalog.Usage(partition)
+	want := slices.DeleteFunc(slices.Clone(m.batches), func(b modelBatch) bool { return b.partition != partition || b.end <= u.Start })
+	for term := range m.term + 2 {
+		end := u.End
+		if i := slices.IndexFunc(want, func(b modelBatch) bool { return b.term > term }); i >= 0 {
+			end = max(want[i].offset, u.Start)
+		}
+		got, err := m.EndOfTerm(partition, term)
+		require.NoError(m.t, err)
+		require.Equal(m.t, end, got, "term %d", term)
+	}
+	latest, at, n := u.End, int64(NoTime), 0
+	for b, err := range m.scan(m.t.Context(), partition, u.Start, u.End) {
+		require.NoError(m.t, err)
+		require.Equal(m.t, want[n].term, b.Term)
+		for i, ms := range want[n].times {
+			if offset := b.Offset + uint64(i); ms > at && offset >= u.Start {
+				latest, at = offset, ms
+			}
+		}
+		n++
+	}
+	require.Len(m.t, want, n)
+	offset, ms, err := m.LatestRecord(m.t.Context(), partition, Unreserved)
+	require.NoError(m.t, err)
+	require.Equal(m.t, []any{latest, at}, []any{offset, ms})
+}
+
+func TestTermsAndLatestRecord(t *testing.T) {
+	for seed := range uint64(20) {
+		log, err := storage.Open("log", storage.Options{FS: vfs.NewMem(), SegmentBytes: 16 << 10})
+		require.NoError(t, err)
+		m := &modelLog{Reader: Reader{log, catalog.New(10, catalog.DefaultPolicy)}, t: t, rng: rand.New(rand.NewPCG(seed, 0)), term: 1}
+		m.check(0)
+		for range 100 {
+			m.appendBatch(storage.KindData, 0)
+		}
+		body, _ := m.Catalog.Change([]catalog.Change{{Op: catalog.Create, Name: "a", Partitions: 1}})
+		m.append(storage.KindControl, body)
+		for range 300 {
+			m.appendBatch(storage.KindBatches, m.rng.Uint32N(2))
+		}
+		require.Equal(t, m.term, m.Catalog.Term())
+		trim := func() {
+			m.append(storage.KindControl, catalog.EncodeStarts([]catalog.Start{{Partition: 0, Offset: 100 + seed}, {Partition: 1, Offset: 10 * seed}}))
+		}
+		for _, step := range []func(){func() {}, m.clean, trim} {
+			step()
+			m.check(0)
+			m.check(1)
+		}
+		require.NoError(t, log.Close())
+	}
+}

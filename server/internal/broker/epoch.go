@@ -1,0 +1,79 @@
+package broker
+
+import (
+	"math"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/storage"
+)
+
+// A leader epoch is Kafka's name for a term. Consumers remember the epoch of their last batch, and ask each new leader where that
+// epoch has ended. A failover loses no record that a consumer saw. A restore does, and it begins a higher epoch: see core.Refound.
+
+// NoEpoch stands for an unknown leader epoch.
+const NoEpoch = -1
+
+// epochOf returns the leader epoch of a term. Epochs begin at 0, as in Kafka, and terms at 1.
+func epochOf(term uint64) int32 { return int32(min(term, math.MaxInt32)) - 1 }
+
+// BatchEpoch returns the leader epoch in which a batch was appended, or NoEpoch.
+func BatchEpoch(b *storage.PartitionBatch) int32 { return epochOf(b.Term) }
+
+// Epoch returns the leader epoch of all partitions: that of the last entry that this node knows to be committed.
+func (c *Caller) Epoch() int32 { return epochOf(c.broker.catalog.Term()) }
+
+var (
+	errFencedEpoch  = fault.New(fault.FencedEpoch, "the leader has changed: ask for metadata again")
+	errUnknownEpoch = fault.New(fault.UnknownEpoch, "this node does not know the client's leader epoch yet: retry")
+)
+
+// CheckEpoch returns a fault unless the epoch that a client takes for the current one is [Caller.Epoch] or NoEpoch.
+func (c *Caller) CheckEpoch(current int32) error {
+	if current == NoEpoch {
+		return nil
+	}
+	switch own := c.Epoch(); {
+	case current < own:
+		return errFencedEpoch
+	case current > own:
+		return errUnknownEpoch
+	}
+	return nil
+}
+
+// EndOfEpoch returns the offset at which a leader epoch has ended in a partition, or the partition's end for the current epoch.
+// For NoEpoch and for future epochs, it returns -1. It needs the right describe.
+func (c *Caller) EndOfEpoch(p PartitionRef, epoch int32) (int64, error) {
+	bounds, err := c.bounds(wire.RightDescribe, &p)
+	switch current := c.Epoch(); {
+	case err != nil, epoch == NoEpoch, epoch > current:
+		return -1, err
+	case epoch == current:
+		return int64(bounds.End), nil
+	}
+	var end uint64
+	err = c.scan(func() (err error) {
+		end, err = c.broker.partitions.EndOfTerm(p.number, uint64(max(epoch+1, 0)))
+		return err
+	})
+	if err != nil {
+		return -1, err
+	}
+	return int64(end), nil
+}
+
+// EpochAt returns the leader epoch of the first batch of a partition from an offset on, or the current one if there is none.
+// It needs the right describe. If it cannot tell, it returns NoEpoch, with which clients still work.
+func (c *Caller) EpochAt(p PartitionRef, offset uint64) int32 {
+	c.Meter.TakeTurn()
+	bounds, err := c.bounds(wire.RightDescribe, &p)
+	if err != nil {
+		return NoEpoch
+	}
+	term, found, err := c.broker.partitions.TermAt(p.number, offset, bounds.End)
+	if err == nil && !found {
+		return c.Epoch()
+	}
+	return epochOf(term)
+}
