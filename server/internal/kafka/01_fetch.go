@@ -70,13 +70,14 @@ func (s *session) finishLongPoll() error {
 	if noLeader != nil && !errors.Is(noLeader, fault.NotLeader) {
 		return noLeader
 	}
+	e.epoch = s.caller.Epoch()
 	ends := e.encode(s.correlation, f.Answer, noLeader)
 	s.TakeBuffer()
 	from := 0
 	for i, end := range ends {
 		s.Out, from = append(s.Out, e.b[from:end]...), end
 		for _, b := range f.Answer[i].Batches {
-			if err := s.SendBatch(b.Offset, b.Checksum, b.Body); err != nil {
+			if err := s.SendBatchInEpoch(b.Offset, broker.BatchEpoch(&b), b.Checksum, b.Body); err != nil {
 				return err
 			}
 		}
@@ -101,7 +102,7 @@ func (e *fetchEncoder) encode(correlation int32, answer []broker.Fetched, err er
 			p := &answer[i]
 			var gap []byte
 			if err == nil && p.Bytes == 0 && p.Next > p.Offset {
-				gap = emptyBatch(p.Offset, p.Next)
+				gap = emptyBatch(p.Offset, p.Next, e.epoch)
 			}
 			e.partition(p, code(cmp.Or(err, p.Err)), p.Bytes+len(gap))
 			e.b = append(e.b, gap...)
@@ -125,17 +126,18 @@ func sameTopic(answer []broker.Fetched) (n int) {
 }
 
 // emptyBatch returns a batch without records, after which clients continue at offset next.
-func emptyBatch(offset, next uint64) []byte {
+func emptyBatch(offset, next uint64, epoch int32) []byte {
 	empty := kmsg.RecordBatch{
 		LastOffsetDelta: int32(min(next-offset-1, math.MaxInt32)), FirstTimestamp: -1, MaxTimestamp: -1, ProducerID: -1, ProducerEpoch: -1, FirstSequence: -1,
 	}
 	h := empty.AppendTo(nil)[batch.FrameSize:]
-	return append(batch.AppendFrame(nil, offset, batch.Checksum(h), len(h)), h...)
+	return append(batch.AppendFrameInEpoch(nil, offset, epoch, batch.Checksum(h), len(h)), h...)
 }
 
 // fetchEncoder encodes a fetch response without its records.
 type fetchEncoder struct {
 	version int16
+	epoch   int32 // the current leader epoch
 	b       []byte
 }
 
