@@ -37,10 +37,10 @@ type Options struct {
 	NoRetry bool
 
 	// TLS encrypts all connections; nil means no TLS. Without a ServerName, the certificate of each node must have the host
-	// of its address. The client does not modify it.
+	// of its address. A user's certificate in it logs in without User and Password. The client does not modify it.
 	TLS *tls.Config
 
-	// User and Password log in on each connection, with SCRAM-SHA-256, which does not send the password. An empty User means no
+	// User and Password log in on each connection, with SCRAM, which does not send the password. An empty User means no
 	// login. To log in with a key, set Password to the key and User to [wire.KeyUser] of it. The client does not retry a
 	// refused login: the cause is a *wire.Error of code [wire.CodeUnauthenticated].
 	User, Password string

@@ -28,7 +28,7 @@ func (c *Client) setCredential(ctx context.Context, op wire.UserOp, name, passwo
 	if password == "" {
 		return &OpError{Op: OpChangeUser, Address: c.Address(), Err: errors.New("the password must not be empty")}
 	}
-	return c.changeUser(ctx, wire.UserChangeRequest{Op: op, Name: name, Credential: scram.NewCredential(password)})
+	return c.changeUser(ctx, wire.UserChangeRequest{Op: op, Name: name, Credentials: scram.NewCredentials(password)})
 }
 
 // DeleteUser deletes a user, and ends its logins. [Client.AddUser] lists the errors.
@@ -41,7 +41,7 @@ func (c *Client) Grant(ctx context.Context, name string, g wire.Grant) error {
 	return c.changeUser(ctx, wire.UserChangeRequest{Op: wire.UserGrant, Name: name, Grant: g})
 }
 
-// Revoke removes a grant with exactly this right and pattern. [Client.AddUser] lists the errors.
+// Revoke removes a grant with exactly this right and pattern, also if it is an ACL. [Client.AddUser] lists the errors.
 func (c *Client) Revoke(ctx context.Context, name string, g wire.Grant) error {
 	return c.changeUser(ctx, wire.UserChangeRequest{Op: wire.UserRevoke, Name: name, Grant: g})
 }

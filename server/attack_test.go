@@ -57,7 +57,7 @@ func TestThiefCannotUndoLockout(t *testing.T) {
 		require.NoError(t, change(root, lockout))
 	}
 	password := func(p string) wire.UserChangeRequest {
-		return wire.UserChangeRequest{Op: wire.UserPassword, Name: "reader", Credential: scram.NewCredential(p)}
+		return wire.UserChangeRequest{Op: wire.UserPassword, Name: "reader", Credentials: scram.NewCredentials(p)}
 	}
 	for _, n := range []*testNode{c.led, c.followers(c.led)[0]} {
 		race(n, password(passwordOf("reader")), password("not stolen"))

@@ -15,8 +15,9 @@ import (
 
 // forgedUser returns a forwarded request that adds a user, and claims to be from a key.
 func forgedUser(t *testing.T) []byte {
-	change := wire.UserChangeRequest{Op: wire.UserAdd, Name: "thief", Credential: scram.NewCredential("password")}
-	request, err := json.Marshal(map[string]any{"operation": "change user", "argument": map[string]any{"Change": change}})
+	change := wire.UserChangeRequest{Op: wire.UserAdd, Name: "thief", Credentials: scram.NewCredentials("password")}
+	argument := map[string]any{"Changes": []any{change}, "By": map[string]any{"Name": "@key"}}
+	request, err := json.Marshal(map[string]any{"operation": "change users", "argument": argument})
 	require.NoError(t, err)
 	return request
 }

@@ -39,7 +39,7 @@ func TestSlowRequestsOfOneUser(t *testing.T) {
 	for _, m := range []message{
 		wire.StatusRequest{}, wire.TopicsRequest{}, wire.OffsetForTimeRequest{Partition: c.partitions["mine"]},
 		wire.TopicChangeRequest{Changes: []wire.TopicChange{{Op: wire.CreateTopic, Name: "mine2", Partitions: 1}}},
-		wire.UserChangeRequest{Op: wire.UserPassword, Name: "writer", Credential: scram.NewCredential("another password")},
+		wire.UserChangeRequest{Op: wire.UserPassword, Name: "writer", Credentials: scram.NewCredentials("another password")},
 	} {
 		busy.send(m)
 		require.Contains(t, busy.refused(wire.CodeOverloaded), "too many slow requests", "%T", m)

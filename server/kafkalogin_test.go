@@ -1,6 +1,8 @@
 package server
 
 import (
+	"crypto/pbkdf2"
+	"crypto/sha512"
 	"fmt"
 	"testing"
 
@@ -36,6 +38,7 @@ func TestKafkaLogin(t *testing.T) {
 	old.SetMaxKeyVersion(int16(kmsg.SASLHandshake), 0)
 	require.NoError(t, c.kafka("reader", kgo.MaxVersions(old)).Ping(ctx))
 	require.NoError(t, c.kafka("", withPlain(passwordOf("reader"))).Ping(ctx))
+	require.NoError(t, c.kafka("", kgo.SASL(scram.Auth{User: "reader", Pass: passwordOf("reader")}.AsSha512Mechanism())).Ping(ctx))
 	require.ErrorIs(t, c.kafka("", withPlain("wrong")).Ping(ctx), kerr.SaslAuthenticationFailed)
 	require.ErrorIs(t, c.kafka("stranger").Ping(ctx), kerr.SaslAuthenticationFailed)
 
@@ -80,8 +83,13 @@ func TestKafkaRights(t *testing.T) {
 		&kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "mine"}}},
 		&kmsg.DeleteRecordsRequest{Topics: []kmsg.DeleteRecordsRequestTopic{{Topic: "mine", Partitions: make([]kmsg.DeleteRecordsRequestTopicPartition, 1)}}})
 	refused(kerr.UnknownTopicOrPartition, &kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new("mind")}}})
-	refused(kerr.ClusterAuthorizationFailed, &kmsg.InitProducerIDRequest{}, &kmsg.DescribeACLsRequest{},
-		&kmsg.CreateACLsRequest{Creations: make([]kmsg.CreateACLsRequestCreation, 1)}, &kmsg.DeleteACLsRequest{Filters: make([]kmsg.DeleteACLsRequestFilter, 1)})
+	refused(kerr.ClusterAuthorizationFailed, &kmsg.InitProducerIDRequest{},
+		&kmsg.DescribeACLsRequest{ResourceType: 1, ResourcePatternType: 1, Operation: 1, PermissionType: 1},
+		&kmsg.CreateACLsRequest{Creations: []kmsg.CreateACLsRequestCreation{{ResourceType: 2, ResourcePatternType: 3, Operation: 2, PermissionType: 3}}},
+		&kmsg.DeleteACLsRequest{Filters: []kmsg.DeleteACLsRequestFilter{{ResourceType: 1, ResourcePatternType: 1, Operation: 1, PermissionType: 1}}},
+		&kmsg.DescribeLogDirsRequest{}, &kmsg.DescribeQuorumRequest{}, &kmsg.ElectLeadersRequest{}, &kmsg.AlterPartitionAssignmentsRequest{},
+		&kmsg.ListPartitionReassignmentsRequest{}, &kmsg.DescribeClientQuotasRequest{}, &kmsg.DescribeUserSCRAMCredentialsRequest{},
+		&kmsg.AlterUserSCRAMCredentialsRequest{Deletions: []kmsg.AlterUserSCRAMCredentialsRequestDeletion{{Name: "reader", Mechanism: 1}}})
 	_, err := reader.SeedBrokers()[0].Request(ctx, commit("mine")) // only a group that exists gets answers for partitions
 	require.NoError(t, err)
 	refused(kerr.TopicAuthorizationFailed, &kmsg.OffsetDeleteRequest{Group: "g", Topics: []kmsg.OffsetDeleteRequestTopic{
@@ -115,7 +123,7 @@ func TestKafkaACLs(t *testing.T) {
 	for _, b := range []*kadm.ACLBuilder{
 		acls(kadm.ACLPatternLiteral, "a").Deny("User:reader"), acls(kadm.ACLPatternLiteral, "a").Allow("User:reader").AllowHosts("10.0.0.1"),
 		acls(kadm.ACLPatternLiteral, "a*").Allow("User:reader"), acls(kadm.ACLPatternLiteral, "group:a").Allow("User:reader"),
-		acls(kadm.ACLPatternLiteral, "a").Allow("User:stranger"),
+		acls(kadm.ACLPatternLiteral, "a").Allow("Group:readers"), acls(kadm.ACLPatternLiteral, "theirs").Allow("User:*").Deny("User:writer"),
 	} {
 		require.ErrorIs(t, create(b), kerr.InvalidRequest)
 	}
@@ -131,4 +139,43 @@ func TestKafkaACLs(t *testing.T) {
 	require.Len(t, deleted[0].Deleted, 1)
 	p.send(wire.PartitionReadRequest{Partition: c.partitions["theirs"]})
 	p.refused(wire.CodeForbidden)
+}
+
+// A user of Kafka's tools has only the mechanism that was set, and the ACLs that were created before it. Any node makes the changes.
+func TestKafkaUsers(t *testing.T) {
+	ctx, c := t.Context(), startSecure(t, 3, false)
+	for _, n := range c.nodes {
+		user := fmt.Sprint("user ", n.addr)
+		ask := func(r kmsg.Request) string {
+			root := kafkaClient(t, n.addr, kgo.SASL(scram.Auth{User: "root", Pass: passwordOf("root")}.AsSha512Mechanism()))
+			a, err := root.SeedBrokers()[0].Request(ctx, r)
+			require.NoError(t, err)
+			return fmt.Sprintf("%+v", a)
+		}
+		require.Contains(t, ask(&kmsg.CreateACLsRequest{Creations: []kmsg.CreateACLsRequestCreation{{
+			ResourceType: kmsg.ACLResourceTypeTopic, ResourceName: "theirs", ResourcePatternType: kmsg.ACLResourcePatternTypeLiteral,
+			Principal: "User:" + user, Host: "*", Operation: kmsg.ACLOperationRead, PermissionType: kmsg.ACLPermissionTypeAllow,
+		}}}), "ErrorCode:0")
+		salt := []byte("a salt that is longer than Zue's")
+		salted, err := pbkdf2.Key(sha512.New, "secret", salt, 4096, sha512.Size)
+		require.NoError(t, err)
+		require.Contains(t, ask(&kmsg.AlterUserSCRAMCredentialsRequest{Upsertions: []kmsg.AlterUserSCRAMCredentialsRequestUpsertion{
+			{Name: user, Mechanism: 2, Iterations: 4096, Salt: salt, SaltedPassword: salted},
+		}}), "ErrorCode:0")
+
+		login := scram.Auth{User: user, Pass: "secret"}
+		require.NoError(t, kafkaClient(t, n.addr, kgo.SASL(login.AsSha512Mechanism())).Ping(ctx))
+		require.ErrorIs(t, kafkaClient(t, n.addr, kgo.SASL(login.AsSha256Mechanism())).Ping(ctx), kerr.SaslAuthenticationFailed)
+		conn := dial(t, n.addr)
+		require.NoError(t, wire.Login(conn, user, "secret"))
+		p := peerOn(t, conn)
+		p.send(wire.PartitionReadRequest{Partition: c.partitions["theirs"]})
+		require.Equal(t, wire.TypeReadResponse, p.frame().Type)
+
+		require.Contains(t, ask(&kmsg.AlterUserSCRAMCredentialsRequest{
+			Deletions: []kmsg.AlterUserSCRAMCredentialsRequestDeletion{{Name: user, Mechanism: 2}},
+		}), "ErrorCode:0")
+		p.send(wire.PartitionReadRequest{Partition: c.partitions["theirs"]})
+		p.refused(wire.CodeUnauthenticated)
+	}
 }

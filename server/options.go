@@ -25,7 +25,7 @@ const (
 	LoginRequiredFile = auth.LoginRequiredFile
 )
 
-// TLSOptions configure TLS: the files CertFile, KeyFile and CAFile, and whether it is Optional. The zero value turns it off.
+// TLSOptions configure TLS: the files CertFile, KeyFile, CAFile and ClientCAFile, and whether it is Optional. The zero value turns it off.
 type TLSOptions = auth.TLSOptions
 
 // ReadSecrets returns the secrets in a file: its lines that are not empty, without white space at their ends. It fails if

@@ -74,7 +74,8 @@ func (a testAuthority) trust() *tls.Config {
 // reader may read mine, and the user writer may write it.
 type secureCluster struct {
 	*testCluster
-	ca         testAuthority
+	ca         testAuthority // of the nodes
+	usersCA    testAuthority
 	tls        *tls.Config // nil: no TLS
 	files      string      // directory of certificates and secrets
 	led        *testNode
@@ -85,10 +86,11 @@ type secureCluster struct {
 func passwordOf(user string) string { return "password of " + user }
 
 func startSecure(t testing.TB, nodes int, withTLS bool, tune ...func(*broker.Options)) *secureCluster {
-	c := &secureCluster{ca: newAuthority(t), files: t.TempDir(), partitions: map[string]uint32{}}
+	c := &secureCluster{ca: newAuthority(t), usersCA: newAuthority(t), files: t.TempDir(), partitions: map[string]uint32{}}
 	var files TLSOptions
 	if withTLS {
 		c.tls, files = c.ca.trust(), c.ca.files(c.files, c.ca.issue(true, time.Hour))
+		files.ClientCAFile = writeFile(t, filepath.Join(c.files, "users-ca"), string(c.usersCA.Cert))
 	}
 	c.testCluster = startCluster(t, nodes, func(o *MemberOptions) {
 		o.TLS, o.Pprof, o.SecretFile = files, true, writeFile(t, filepath.Join(c.files, fmt.Sprint("secret", o.Self)), testSecret)
@@ -293,7 +295,7 @@ func TestRights(t *testing.T) {
 		wire.RemoveRequest{Nodes: []uint16{1}}, wire.RaiseLevelRequest{Level: 1}, wire.AddNodeRequest{Node: 2, Address: "127.0.0.1:1"},
 		wire.TopicChangeRequest{Changes: []wire.TopicChange{{Op: wire.TopicOp(catalog.Delete), Name: "mine"}}},
 		wire.UserChangeRequest{Op: wire.UserGrant, Name: "reader", Grant: wire.Grant{Right: wire.RightAdmin, Pattern: "*"}},
-		wire.UserChangeRequest{Op: wire.UserPassword, Name: "root", Credential: scram.NewCredential("mine now")})
+		wire.UserChangeRequest{Op: wire.UserPassword, Name: "root", Credentials: scram.NewCredentials("mine now")})
 	require.Len(t, reader.topics(wire.TopicsRequest{}).Topics, 1)
 
 	// Changes apply to open connections, and to new topics.

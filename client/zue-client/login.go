@@ -25,6 +25,7 @@ import (
 type login struct {
 	useTLS                              bool
 	caFile, user, passwordFile, keyFile string
+	certFile, certKeyFile               string
 
 	// Set by readLogin.
 	tls      *tls.Config
@@ -34,6 +35,8 @@ type login struct {
 func (l *login) flags(f *pflag.FlagSet) {
 	f.BoolVar(&l.useTLS, "tls", false, "use TLS, and trust the authorities of this machine")
 	f.StringVar(&l.caFile, "tls-ca", "", "use TLS, and trust the authorities in this `file` (default $ZUE_TLS_CA)")
+	f.StringVar(&l.certFile, "tls-cert", "", "use TLS, and log in with the certificate in this `file` (default $ZUE_TLS_CERT)")
+	f.StringVar(&l.certKeyFile, "tls-key", "", "`file` with the private key of the certificate (default $ZUE_TLS_KEY)")
 	f.StringVar(&l.user, "user", "", "log in with this `name` (default $ZUE_USER)")
 	f.StringVar(&l.passwordFile, "password-file", "", "`file` with the password (default $ZUE_PASSWORD_FILE, or ask on the terminal)")
 	f.StringVar(&l.keyFile, "key-file", "", "log in as an administrator with this `file`: admin.key in the server's data directory, or the cluster's secret")
@@ -43,6 +46,9 @@ func (l *login) flags(f *pflag.FlagSet) {
 func (a *app) readLogin(ctx context.Context) (err error) {
 	l := &a.login
 	if err := l.readAuthorities(); err != nil {
+		return err
+	}
+	if err := l.readCertificate(); err != nil {
 		return err
 	}
 	if l.keyFile != "" {
@@ -81,6 +87,23 @@ func (l *login) readAuthorities() error {
 	if l.tls = (&tls.Config{RootCAs: x509.NewCertPool()}); !l.tls.RootCAs.AppendCertsFromPEM(b) {
 		return fmt.Errorf("--tls-ca %s: has no certificate in PEM format", file)
 	}
+	return nil
+}
+
+func (l *login) readCertificate() error {
+	cert, key := cmp.Or(l.certFile, os.Getenv("ZUE_TLS_CERT")), cmp.Or(l.certKeyFile, os.Getenv("ZUE_TLS_KEY"))
+	if (cert == "") != (key == "") {
+		return program.Usagef("--tls-cert and --tls-key need each other")
+	}
+	if cert == "" {
+		return nil
+	}
+	pair, err := tls.LoadX509KeyPair(program.FromCaller(cert), program.FromCaller(key))
+	if err != nil {
+		return fmt.Errorf("--tls-cert %s with --tls-key %s: %w", cert, key, err)
+	}
+	l.tls = cmp.Or(l.tls, &tls.Config{})
+	l.tls.Certificates = []tls.Certificate{pair}
 	return nil
 }
 

@@ -113,6 +113,7 @@ func (a *app) listUsers(ctx context.Context, c *client.Client) error {
 	type grant struct {
 		Right string `json:"right"`
 		On    string `json:"on"`
+		ACL   bool   `json:"acl,omitempty"`
 	}
 	type user struct {
 		Name   string  `json:"name"`
@@ -128,7 +129,11 @@ func (a *app) listUsers(ctx context.Context, c *client.Client) error {
 	for _, u := range all {
 		grants, texts := []grant{}, []string{}
 		for _, g := range u.Grants {
-			grants, texts = append(grants, grant{g.Right.String(), g.Pattern}), append(texts, fmt.Sprint(g.Right, " ", g.Pattern))
+			text := fmt.Sprint(g.Right, " ", g.Pattern)
+			if g.ACL {
+				text += " (ACL)"
+			}
+			grants, texts = append(grants, grant{g.Right.String(), g.Pattern, g.ACL}), append(texts, text)
 		}
 		list = append(list, user{u.Name, grants})
 		t.add("%s\t%s", printable(u.Name), printable(cmp.Or(strings.Join(texts, ", "), "none")))
@@ -147,10 +152,11 @@ func (a *app) grantCommand(name, short, done string, change func(*client.Client,
   admin     both, and create, change, trim and delete topics; on * also manage users, nodes and backups
   describe  only see partitions, offsets and settings
 
-read on group:<name> reserves a consumer group for the users with this grant.`,
+read on group:<name> reserves a consumer group for the users with this grant. revoke also removes
+the ACLs that "user list" shows.`,
 		Example: fmt.Sprintf("  zue-client %s 127.0.0.1 9000 shop write orders --user root\n  zue-client %[1]s 127.0.0.1 9000 billing read 'orders*' --user root", name),
 	}, func(cmd *cobra.Command, args []string) (userAction, error) {
-		for right := wire.RightDescribe; right <= wire.RightAdmin; right++ {
+		for right := wire.RightDescribe; right <= wire.MaxRight; right++ {
 			if right.String() == args[1] {
 				return func(ctx context.Context, c *client.Client) error {
 					return a.userChanged(change(c, ctx, args[0], wire.Grant{Right: right, Pattern: args[2]}), fmt.Sprintf(done, right, args[2]), args[0])

@@ -2,6 +2,7 @@
 package authority
 
 import (
+	"cmp"
 	"crypto"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -39,8 +40,9 @@ func New(expires time.Time) (Pair, error) {
 
 // Request describes a certificate.
 type Request struct {
-	Hosts   []string // names and IP addresses
-	Node    bool     // see IsNode
+	Subject pkix.Name // its CommonName is "Zue" if it is empty
+	Hosts   []string  // names and IP addresses
+	Node    bool      // see IsNode
 	Expires time.Time
 }
 
@@ -50,8 +52,9 @@ func Issue(authority Pair, r Request) (Pair, error) {
 	if err != nil {
 		return Pair{}, fmt.Errorf("read the authority: %w", err)
 	}
+	r.Subject.CommonName = cmp.Or(r.Subject.CommonName, "Zue")
 	template := &x509.Certificate{
-		Subject: pkix.Name{CommonName: "Zue"}, NotAfter: r.Expires, KeyUsage: x509.KeyUsageDigitalSignature,
+		Subject: r.Subject, NotAfter: r.Expires, KeyUsage: x509.KeyUsageDigitalSignature,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	}
 	if r.Node {

@@ -1,5 +1,5 @@
-// Package scram implements SCRAM-SHA-256 (RFC 5802 and 7677) without channel binding: a login in which client and server
-// prove that they know a password, without sending it. Like Kafka, it does not normalize names and passwords.
+// Package scram implements SCRAM-SHA-256 (RFC 5802 and 7677) and SCRAM-SHA-512, without channel binding: a login in which client
+// and server prove that they know a password, without sending it. Like Kafka, it does not normalize names and passwords.
 package scram
 
 import (
@@ -7,65 +7,112 @@ import (
 	"crypto/pbkdf2"
 	"crypto/rand"
 	"crypto/sha256"
+	"crypto/sha512"
 	"crypto/subtle"
 	"encoding/base64"
 	"errors"
 	"fmt"
+	"hash"
 	"strconv"
 	"strings"
 )
 
 const (
-	// Iterations is the work factor of new credentials. Kafka's Java client accepts 4,096 to 16,384.
+	// Iterations is the work factor of new credentials.
 	Iterations = 8192
-	// SaltSize is the length of a salt, in bytes.
-	SaltSize = 16
-	// A client refuses other work factors: fewer would help a false server to guess the password, and more would stall it.
-	minIterations, maxIterations = 4096, 1 << 17
+	// MinIterations and MaxIterations are Kafka's bounds of the work factor. A client refuses others: fewer would help a false
+	// server to guess the password, and more would stall it.
+	MinIterations, MaxIterations = 4096, 16384
+	// SaltSize is the length of a new salt, and MaxSalt that of the longest one, in bytes.
+	SaltSize, MaxSalt = 16, 256
 )
 
 var (
 	// ErrMalformed is wrapped by the error for an invalid message.
-	ErrMalformed = errors.New("invalid SCRAM-SHA-256 message")
+	ErrMalformed = errors.New("invalid SCRAM message")
 	// ErrProof means that the other side does not know the password.
 	ErrProof = errors.New("wrong proof of the password")
 )
 
-// Credential is what a server stores instead of a password. It does not suffice to log in, but to test guesses.
-type Credential struct {
-	Iterations           uint32
-	Salt                 [SaltSize]byte
-	StoredKey, ServerKey [sha256.Size]byte
-}
+// Mechanism is a variant of SCRAM. Its values are Kafka's.
+type Mechanism uint8
 
-// NewCredential returns the credential of a password, with a random salt. It takes some milliseconds.
-func NewCredential(password string) Credential {
-	c := Credential{Iterations: Iterations}
-	_, _ = rand.Read(c.Salt[:]) // never fails
-	_, c.StoredKey, c.ServerKey = keys(password, c.Salt[:], Iterations)
-	return c
-}
+// The mechanisms.
+const (
+	SHA256 Mechanism = 1 + iota
+	SHA512
+)
 
-// Matches reports whether c is the credential of a password. It takes some milliseconds.
-func (c Credential) Matches(password string) bool {
-	_, stored, _ := keys(password, c.Salt[:], int(c.Iterations))
-	return hmac.Equal(stored[:], c.StoredKey[:])
-}
+// Mechanisms has all mechanisms, in ascending order. Do not modify it.
+var Mechanisms = []Mechanism{SHA256, SHA512}
 
-func keys(password string, salt []byte, iterations int) (client []byte, stored, server [sha256.Size]byte) {
-	salted, err := pbkdf2.Key(sha256.New, password, salt, iterations, sha256.Size)
-	if err != nil { // FIPS mode refuses a short salt
-		salted = []byte(rand.Text()) // so the login fails
+// String returns the name of the mechanism in SASL, such as "SCRAM-SHA-256".
+func (m Mechanism) String() string { return fmt.Sprintf("SCRAM-SHA-%d", 8*m.KeySize()) }
+
+// KeySize returns the length of the mechanism's keys, in bytes.
+func (m Mechanism) KeySize() int { return m.newHash().Size() }
+
+func (m Mechanism) newHash() hash.Hash {
+	if m == SHA512 {
+		return sha512.New()
 	}
-	client = mac(salted, "Client Key")
-	return client, sha256.Sum256(client), [sha256.Size]byte(mac(salted, "Server Key"))
+	return sha256.New()
 }
 
-func mac(key []byte, message string) []byte {
-	h := hmac.New(sha256.New, key)
+func (m Mechanism) sum(b []byte) []byte {
+	h := m.newHash()
+	h.Write(b)
+	return h.Sum(nil)
+}
+
+func (m Mechanism) mac(key []byte, message string) []byte {
+	h := hmac.New(m.newHash, key)
 	h.Write([]byte(message))
 	return h.Sum(nil)
 }
+
+// Credential is what a server stores instead of a password. It does not suffice to log in, but to test guesses.
+type Credential struct {
+	Mechanism                  Mechanism
+	Iterations                 uint32
+	Salt, StoredKey, ServerKey []byte
+}
+
+// NewCredentials returns the credentials of a password for all mechanisms, with random salts. It takes some milliseconds.
+func NewCredentials(password string) (all []Credential) {
+	for _, m := range Mechanisms {
+		c := Credential{Mechanism: m, Iterations: Iterations, Salt: make([]byte, SaltSize)}
+		_, _ = rand.Read(c.Salt) // never fails
+		c.SetKeys(c.salted(password))
+		all = append(all, c)
+	}
+	return all
+}
+
+// SetKeys derives the keys from the salted password of RFC 5802.
+func (c *Credential) SetKeys(salted []byte) {
+	c.StoredKey, c.ServerKey = c.Mechanism.sum(c.clientKey(salted)), c.Mechanism.mac(salted, "Server Key")
+}
+
+// Matches reports whether c is the credential of a password. It takes some milliseconds.
+func (c Credential) Matches(password string) bool { return c.accepts(c.clientKey(c.salted(password))) }
+
+func (c *Credential) clientKey(salted []byte) []byte { return c.Mechanism.mac(salted, "Client Key") }
+
+func (c *Credential) accepts(clientKey []byte) bool {
+	return hmac.Equal(c.Mechanism.sum(clientKey), c.StoredKey)
+}
+
+func (c *Credential) salted(password string) []byte {
+	salted, err := pbkdf2.Key(c.Mechanism.newHash, password, c.Salt, int(c.Iterations), c.Mechanism.KeySize())
+	if err != nil { // FIPS mode refuses a short salt
+		return []byte(rand.Text()) // so the login fails
+	}
+	return salted
+}
+
+// sha512Extension ends the challenge for SHA512, if the client has left the choice of the mechanism to the server.
+const sha512Extension = ",h=SHA-512"
 
 var (
 	encode   = base64.StdEncoding.EncodeToString
@@ -86,8 +133,8 @@ func attributes(message, names string) ([]string, error) {
 	return values, nil
 }
 
-// Login is the client's side of a login. It calls exchange twice, to send a message and receive the server's answer.
-// The error is that of exchange, or wraps [ErrMalformed] or [ErrProof].
+// Login is the client's side of a login, in which the server chooses the mechanism. It calls exchange twice, to send a message and
+// receive the server's answer. The error is that of exchange, or wraps [ErrMalformed] or [ErrProof].
 func Login(user, password string, exchange func(message string) (string, error)) error {
 	return login(user, password, rand.Text(), exchange)
 }
@@ -108,18 +155,24 @@ func login(user, password, nonce string, exchange func(string) (string, error)) 
 		return fmt.Errorf("%w: wrong nonce or salt", ErrMalformed)
 	}
 	iterations, err := strconv.Atoi(a[2])
-	if err != nil || iterations < minIterations || iterations > maxIterations {
-		return fmt.Errorf("%w: %.20q iterations: must be %d to %d", ErrMalformed, a[2], minIterations, maxIterations)
+	if err != nil || iterations < MinIterations || iterations > MaxIterations {
+		return fmt.Errorf("%w: %.20q iterations: must be %d to %d", ErrMalformed, a[2], MinIterations, MaxIterations)
 	}
-	proof, stored, server := keys(password, salt, iterations)
+	c := Credential{Mechanism: SHA256, Iterations: uint32(iterations), Salt: salt}
+	if strings.HasSuffix(challenge, sha512Extension) {
+		c.Mechanism = SHA512
+	}
+	salted := c.salted(password)
+	c.SetKeys(salted)
+	proof := c.clientKey(salted)
 	final := "c=" + encode([]byte(header)) + ",r=" + a[0]
 	transcript := first + "," + challenge + "," + final
-	subtle.XORBytes(proof, proof, mac(stored[:], transcript))
+	subtle.XORBytes(proof, proof, c.Mechanism.mac(c.StoredKey, transcript))
 	verifier, err := exchange(final + ",p=" + encode(proof))
 	if err != nil {
 		return err
 	}
-	if !hmac.Equal([]byte(verifier), []byte("v="+encode(mac(server[:], transcript)))) {
+	if !hmac.Equal([]byte(verifier), []byte("v="+encode(c.Mechanism.mac(c.ServerKey, transcript)))) {
 		return fmt.Errorf("check the server: %w", ErrProof)
 	}
 	return nil
@@ -151,9 +204,13 @@ func NewServer(first string) (*Server, error) {
 	}, nil
 }
 
-// Challenge returns the answer to the first message. c is the user's credential.
-func (s *Server) Challenge(c Credential) string {
-	challenge := fmt.Sprintf("r=%s,s=%s,i=%d", s.nonce, encode(c.Salt[:]), c.Iterations)
+// Challenge returns the answer to the first message. c is the user's credential. announce says that the client does not know
+// its mechanism, as with [Login].
+func (s *Server) Challenge(c Credential, announce bool) string {
+	challenge := fmt.Sprintf("r=%s,s=%s,i=%d", s.nonce, encode(c.Salt), c.Iterations)
+	if announce && c.Mechanism == SHA512 {
+		challenge += sha512Extension
+	}
 	s.credential, s.transcript = c, s.transcript+","+challenge
 	return challenge
 }
@@ -165,17 +222,18 @@ func (s *Server) Verify(message string) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	c := &s.credential
 	key, err := base64.StdEncoding.DecodeString(encoded)
-	if err != nil || len(key) != sha256.Size || a[0] != encode([]byte(s.header)) {
+	if err != nil || len(key) != c.Mechanism.KeySize() || a[0] != encode([]byte(s.header)) {
 		return "", fmt.Errorf("%w: wrong header or proof", ErrMalformed)
 	}
 	if a[1] != s.nonce && a[1] != s.clientNonce+s.nonce { // librdkafka before 2.6.1 repeats its nonce
 		return "", ErrProof
 	}
 	transcript := s.transcript + "," + final
-	subtle.XORBytes(key, key, mac(s.credential.StoredKey[:], transcript))
-	if stored := sha256.Sum256(key); !hmac.Equal(stored[:], s.credential.StoredKey[:]) {
+	subtle.XORBytes(key, key, c.Mechanism.mac(c.StoredKey, transcript))
+	if !c.accepts(key) {
 		return "", ErrProof
 	}
-	return "v=" + encode(mac(s.credential.ServerKey[:], transcript)), nil
+	return "v=" + encode(c.Mechanism.mac(c.ServerKey, transcript)), nil
 }

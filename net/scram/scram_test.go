@@ -22,8 +22,8 @@ const (
 func example(t testing.TB) Credential {
 	b, err := base64.StdEncoding.DecodeString(salt)
 	require.NoError(t, err)
-	c := Credential{Iterations: 4096, Salt: [SaltSize]byte(b)}
-	_, c.StoredKey, c.ServerKey = keys("pencil", b, 4096)
+	c := Credential{Mechanism: SHA256, Iterations: 4096, Salt: b}
+	c.SetKeys(c.salted("pencil"))
 	return c
 }
 
@@ -44,7 +44,7 @@ func TestServer(t *testing.T) {
 	s, err := NewServer(first)
 	require.NoError(t, err)
 	s.nonce = nonce
-	require.Equal(t, challenge, s.Challenge(example(t)))
+	require.Equal(t, challenge, s.Challenge(example(t), true))
 	_, err = s.Verify(strings.Replace(final, "p=d", "p=e", 1))
 	require.ErrorIs(t, err, ErrProof)
 	got, err := s.Verify(final)
@@ -57,6 +57,23 @@ func TestServer(t *testing.T) {
 	require.False(t, example(t).Matches("pencil "))
 }
 
+func TestServerChoosesMechanism(t *testing.T) {
+	for _, c := range NewCredentials("pencil") {
+		for password, want := range map[string]error{"pencil": nil, "pen": ErrProof} {
+			var s *Server
+			err := Login("user", password, func(m string) (answer string, err error) {
+				if s != nil {
+					return s.Verify(m)
+				}
+				s, err = NewServer(m)
+				require.NoError(t, err)
+				return s.Challenge(c, true), nil
+			})
+			require.ErrorIs(t, err, want, c.Mechanism)
+		}
+	}
+}
+
 // No fixed messages log in, not even those of an earlier login.
 func FuzzServer(f *testing.F) {
 	f.Add(first, final)
@@ -64,7 +81,7 @@ func FuzzServer(f *testing.F) {
 	f.Fuzz(func(t *testing.T, first, final string) {
 		s, err := NewServer(first)
 		if err == nil {
-			s.Challenge(c)
+			s.Challenge(c, false)
 			_, err = s.Verify(final)
 		}
 		require.Error(t, err)

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"bytes"
 	"encoding/hex"
 	"os"
 	"path/filepath"
@@ -109,13 +110,16 @@ var golden = map[string]any{
 
 	"login_request":       LoginRequest{"n,,n=al,r=xy"},
 	"login_response":      LoginResponse{"v=AAAA"},
-	"user_change_request": UserChangeRequest{Op: UserGrant, Name: "al", Grant: Grant{RightRead, "eu.*"}},
-	"user_change_request_add": UserChangeRequest{Op: UserAdd, Name: "al", Credential: scram.Credential{
-		Iterations: 8192, Salt: [16]byte{1}, StoredKey: [32]byte{2}, ServerKey: [32]byte{3},
+	"user_change_request": UserChangeRequest{Op: UserGrant, Name: "al", Grant: Grant{Right: RightRead, Pattern: "eu.*"}},
+	"user_change_request_add": UserChangeRequest{Op: UserAdd, Name: "al", Credentials: []scram.Credential{
+		{Mechanism: scram.SHA256, Iterations: 8192, Salt: []byte{1}, StoredKey: bytes.Repeat([]byte{2}, 32), ServerKey: bytes.Repeat([]byte{3}, 32)},
+		{Mechanism: scram.SHA512, Iterations: 4096, Salt: []byte{4}, StoredKey: bytes.Repeat([]byte{5}, 64), ServerKey: bytes.Repeat([]byte{6}, 64)},
 	}},
-	"user_change_response": UserChangeResponse{},
-	"users_request":        UsersRequest{},
-	"users_response":       UsersResponse{[]User{{"al", []Grant{{RightRead, "eu.*"}}}}},
+	"user_change_request_acl":               UserChangeRequest{Op: UserGrant, Name: "*", Grant: Grant{Right: RightCreate, Pattern: "eu.*", ACL: true}},
+	"user_change_request_delete_credential": UserChangeRequest{Op: UserDeleteCredential, Name: "al", Mechanism: scram.SHA512},
+	"user_change_response":                  UserChangeResponse{},
+	"users_request":                         UsersRequest{},
+	"users_response":                        UsersResponse{[]User{{"al", []Grant{{Right: RightRead, Pattern: "eu.*"}}}}},
 }
 
 func TestGoldenFilesEncodeAndDecode(t *testing.T) {

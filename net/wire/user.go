@@ -3,6 +3,7 @@ package wire
 import (
 	"crypto/sha256"
 	"fmt"
+	"slices"
 
 	"github.com/zue-log/zue/net/scram"
 )
@@ -12,7 +13,7 @@ const (
 	// MaxLoginMessage is the maximum length of a SCRAM message, in bytes.
 	MaxLoginMessage = 1024
 	// MaxUserName and MaxPattern are the maximum lengths of a user's name and of a grant's pattern, in bytes.
-	MaxUserName = 64
+	MaxUserName = 256
 	MaxPattern  = 256
 	// MaxUsers is the maximum number of users, and MaxGrants that of the grants of one user.
 	MaxUsers  = 5000
@@ -71,14 +72,21 @@ func (r Right) String() string {
 	}[r-1]
 }
 
-// GroupPrefix starts the pattern of a grant on consumer groups.
-const GroupPrefix = "group:"
+const (
+	// GroupPrefix starts the pattern of a grant on consumer groups, and ClusterPrefix that of an ACL on the cluster.
+	GroupPrefix, ClusterPrefix = "group:", "cluster:"
+	// Everyone is the name under which the ACLs for all users are kept.
+	Everyone = "*"
+)
 
-// Grant is a right on topics or consumer groups.
+// Grant is a right on topics, on consumer groups or on the cluster.
 type Grant struct {
 	Right Right
-	// Pattern is a name, or a prefix followed by "*". It means topics, unless it starts with [GroupPrefix].
+	// Pattern is a name, or a prefix followed by "*". It means topics, unless it starts with [GroupPrefix] or [ClusterPrefix].
 	Pattern string
+	// ACL marks a grant that allows only what an ACL of Kafka allows. On topics, it includes no rights on groups or on the cluster.
+	// Only ACLs can have the rights after RightAdmin, and be granted to a name that is not a user yet.
+	ACL bool
 }
 
 // User is a user with its grants.
@@ -87,10 +95,10 @@ type User struct {
 	Grants []Grant
 }
 
-// LoginRequest has one of the client's two messages of SCRAM-SHA-256. The response is a [LoginResponse] or an [Error].
+// LoginRequest has one of the client's two messages of SCRAM. The response is a [LoginResponse] or an [Error].
 type LoginRequest struct{ Message string }
 
-// LoginResponse has the server's answer to a message of SCRAM-SHA-256.
+// LoginResponse has the server's answer to a message of SCRAM.
 type LoginResponse struct{ Message string }
 
 // UserOp is the kind of a [UserChangeRequest].
@@ -98,24 +106,29 @@ type UserOp uint8
 
 // The kinds of changes.
 const (
-	// UserAdd adds a user with a credential.
+	// UserAdd adds a user with credentials.
 	UserAdd UserOp = 1 + iota
-	// UserPassword replaces a user's credential.
+	// UserPassword replaces all credentials of a user.
 	UserPassword
 	// UserDelete deletes a user.
 	UserDelete
 	// UserGrant adds a grant to a user.
 	UserGrant
-	// UserRevoke removes a grant from a user.
+	// UserRevoke removes a user's grants with this right and pattern, whether they are ACLs or not.
 	UserRevoke
+	// UserSetCredentials replaces the credentials of some mechanisms, and adds the user if necessary.
+	UserSetCredentials
+	// UserDeleteCredential deletes the credential of one mechanism. The user keeps its grants.
+	UserDeleteCredential
 )
 
 // UserChangeRequest changes one user. The response is a [UserChangeResponse] or an [Error].
 type UserChangeRequest struct {
-	Op         UserOp
-	Name       string
-	Credential scram.Credential // only for UserAdd and UserPassword
-	Grant      Grant            // only for UserGrant and UserRevoke
+	Op          UserOp
+	Name        string
+	Credentials []scram.Credential // only for UserAdd, UserPassword and UserSetCredentials
+	Mechanism   scram.Mechanism    // only for UserDeleteCredential
+	Grant       Grant              // only for UserGrant and UserRevoke
 }
 
 // UserChangeResponse says that the change is committed.
@@ -149,17 +162,37 @@ func (c *codec) userChange(m *UserChangeRequest) {
 	c.uint8((*uint8)(&m.Op), "operation")
 	c.text(&m.Name, "name", MaxUserName)
 	switch m.Op {
-	case UserAdd, UserPassword:
-		c.uint32(&m.Credential.Iterations, "iterations")
-		c.array(m.Credential.Salt[:], "credential")
-		c.array(m.Credential.StoredKey[:], "credential")
-		c.array(m.Credential.ServerKey[:], "credential")
+	case UserAdd, UserPassword, UserSetCredentials:
+		for i := range list(c, &m.Credentials, "credentials", 0, len(scram.Mechanisms), 1) {
+			c.credential(&m.Credentials[i])
+		}
+	case UserDeleteCredential:
+		c.mechanism(&m.Mechanism)
 	case UserGrant, UserRevoke:
 		c.grant(&m.Grant)
 	case UserDelete:
 	default:
-		c.fail(fmt.Sprintf("operation %d: must be %d to %d", m.Op, UserAdd, UserRevoke))
+		c.fail(fmt.Sprintf("operation %d: must be %d to %d", m.Op, UserAdd, UserDeleteCredential))
 	}
+}
+
+func (c *codec) mechanism(m *scram.Mechanism) {
+	c.uint8((*uint8)(m), "mechanism")
+	if !slices.Contains(scram.Mechanisms, *m) {
+		c.fail(fmt.Sprintf("mechanism %d: must be %d or %d", *m, scram.SHA256, scram.SHA512))
+	}
+}
+
+func (c *codec) credential(v *scram.Credential) {
+	c.mechanism(&v.Mechanism)
+	c.uint32(&v.Iterations, "iterations")
+	c.bytes(&v.Salt, "salt", scram.MaxSalt, false)
+	if c.parsing { // the payload may be reused
+		size := v.Mechanism.KeySize()
+		v.Salt, v.StoredKey, v.ServerKey = slices.Clone(v.Salt), make([]byte, size), make([]byte, size)
+	}
+	c.array(v.StoredKey, "stored key")
+	c.array(v.ServerKey, "server key")
 }
 
 func (c *codec) user(u *User) {
@@ -170,9 +203,17 @@ func (c *codec) user(u *User) {
 }
 
 func (c *codec) grant(g *Grant) {
-	c.uint8((*uint8)(&g.Right), "right")
+	const aclBit = 0x80
+	right := uint8(g.Right)
+	if g.ACL {
+		right |= aclBit
+	}
+	c.uint8(&right, "right")
+	if c.parsing {
+		g.Right, g.ACL = Right(right&^aclBit), right&aclBit != 0
+	}
 	c.text(&g.Pattern, "pattern", MaxPattern)
-	if g.Right < RightDescribe || g.Right > RightAdmin {
-		c.fail(fmt.Sprintf("right %d: must be %d to %d", g.Right, RightDescribe, RightAdmin))
+	if g.Right < RightDescribe || g.Right > MaxRight {
+		c.fail(fmt.Sprintf("right %d: must be %d to %d", g.Right, RightDescribe, MaxRight))
 	}
 }

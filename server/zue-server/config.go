@@ -91,6 +91,7 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.StringVar(&c.member.TLS.CertFile, "tls-cert", "", "`file` with this server's certificate; turns TLS on")
 	f.StringVar(&c.member.TLS.KeyFile, "tls-key", "", "`file` with the private key of the certificate")
 	f.StringVar(&c.member.TLS.CAFile, "tls-ca", "", "`file` with the authorities that sign the certificates of nodes")
+	f.StringVar(&c.member.TLS.ClientCAFile, "tls-client-ca", "", "`file` with the authorities that sign the certificates with which users log in")
 	f.StringVar(&c.tlsMode, "tls", "", "`mode` of TLS: required, or optional while a cluster changes over (default required with --tls-cert)")
 	c.member.Storage.SegmentBytes = storage.DefaultSegmentBytes
 	f.Var((*size)(&c.member.Storage.SegmentBytes), "segment-size", "size of a segment file, 16KiB to 1GiB")
@@ -236,7 +237,7 @@ func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) err
 func (c *config) readTLS(check func(ok bool, flag, format string, args ...any), inCluster bool) {
 	o := &c.member.TLS
 	check(slices.Contains([]string{"", "required", "optional"}, c.tlsMode), "tls", "must be required or optional")
-	for _, flag := range [][2]string{{"tls", c.tlsMode}, {"tls-key", o.KeyFile}, {"tls-ca", o.CAFile}} {
+	for _, flag := range [][2]string{{"tls", c.tlsMode}, {"tls-key", o.KeyFile}, {"tls-ca", o.CAFile}, {"tls-client-ca", o.ClientCAFile}} {
 		check(flag[1] == "" || o.CertFile != "", flag[0], "needs --tls-cert")
 	}
 	check(o.CertFile == "" || o.KeyFile != "", "tls-cert", "needs --tls-key")

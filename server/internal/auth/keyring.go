@@ -41,8 +41,8 @@ type Keyring struct {
 // secrets is one version of the file with the cluster's secrets.
 type secrets struct {
 	all    []string
-	strong bool                               // there are secrets, and all have minSecret bytes
-	keys   map[string]func() scram.Credential // by the names that log in with them
+	strong bool                    // there are secrets, and all have minSecret bytes
+	keys   map[string]func() *User // by the names that log in with them
 }
 
 // NewKeyring reads the files, of which each may be missing from the options.
@@ -73,7 +73,7 @@ func ReadSecrets(path string) (all []string, err error) {
 }
 
 func (k *Keyring) loadSecrets() (err error) {
-	s := &secrets{keys: map[string]func() scram.Credential{}}
+	s := &secrets{keys: map[string]func() *User{}}
 	if k.secretFile != "" {
 		if s.all, err = ReadSecrets(k.secretFile); err != nil {
 			return fmt.Errorf("read the cluster's secret: %w", err)
@@ -89,7 +89,7 @@ func (k *Keyring) loadSecrets() (err error) {
 	}
 	for _, key := range append([]string{k.adminKey}, s.all...) {
 		if len(key) >= minSecret {
-			s.keys[wire.KeyUser(key)] = sync.OnceValue(func() scram.Credential { return scram.NewCredential(key) })
+			s.keys[wire.KeyUser(key)] = sync.OnceValue(func() *User { return &User{Credentials: scram.NewCredentials(key)} })
 		}
 	}
 	k.secrets.Store(s)

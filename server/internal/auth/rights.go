@@ -1,7 +1,9 @@
 package auth
 
 import (
+	"bytes"
 	"context"
+	"crypto/x509"
 	"slices"
 	"strings"
 
@@ -21,6 +23,7 @@ type Identity struct {
 	Name       string
 	Credential scram.Credential // the login ends when the user has another one
 	Exists     bool             // otherwise no password matches Credential
+	Certified  bool             // the client has shown the user's certificate, and has no Credential
 }
 
 // IsUser reports whether id is that of a user, and not of a key or of a client without a login.
@@ -28,33 +31,47 @@ func (id *Identity) IsUser() bool { return id.Name != "" && !id.isKey() }
 
 func (id *Identity) isKey() bool { return strings.HasPrefix(id.Name, "@") }
 
-// Author returns the author of the changes that id asks for.
-func (id *Identity) Author() Author {
-	if !id.IsUser() {
-		return Author{}
-	}
-	return Author{id.Name, id.Credential.Salt}
+// Author returns what the leader needs to tell whether a login has ended. It has nothing that helps to guess the password.
+func (id *Identity) Author() Identity {
+	author := *id
+	author.Credential = scram.Credential{Mechanism: id.Credential.Mechanism, StoredKey: id.Credential.StoredKey}
+	return author
 }
 
-// Claim returns the identity that a client must prove to log in with this name. The error is a fault.
-func (s *Store) Claim(ctx context.Context, name string) (Identity, error) {
-	id := Identity{Name: name}
-	if id.isKey() {
-		id.Credential = new(Table).Credential(name)
+// Claim returns the identity that a client must prove to log in with this name and mechanism. Mechanism 0 stands for the first one
+// that the user has. The error is a fault.
+func (s *Store) Claim(ctx context.Context, name string, m scram.Mechanism) (Identity, error) {
+	if strings.HasPrefix(name, "@") {
 		if key := s.keys.secrets.Load().keys[name]; key != nil {
-			id.Credential, id.Exists = key(), true
+			return Identity{Name: name, Credential: *key().Credential(m), Exists: true}, nil
 		}
-		return id, nil
+		return noUsers.claim(name, m), nil
 	}
 	t, err := s.Table(ctx, CatchUpWait)
 	if err != nil {
-		return id, err
+		return Identity{}, err
 	}
 	if !s.loginRequired.Load() {
-		return id, fault.New(fault.Unauthenticated, "this server has no users: connect without a login")
+		return Identity{}, fault.New(fault.Unauthenticated, "this server has no users: connect without a login")
 	}
-	id.Credential, id.Exists = t.Credential(name), t.users[name] != nil
-	return id, nil
+	return t.claim(name, m), nil
+}
+
+// Certify returns the identity that a verified certificate proves: the user that has the whole subject as its name, or else the
+// common name. The error is a fault, of kind Unauthenticated if there is no such user.
+func (s *Store) Certify(ctx context.Context, c *x509.Certificate) (Identity, error) {
+	t, err := s.Table(ctx, CatchUpWait)
+	if err != nil {
+		return Identity{}, err
+	}
+	name := subject(c)
+	if t.users[name] == nil && plainName.MatchString(c.Subject.CommonName) { // so that it cannot pose as another subject
+		name = c.Subject.CommonName
+	}
+	if t.users[name] == nil {
+		return Identity{}, fault.New(fault.Unauthenticated, "the certificate of %.300q belongs to no user", subject(c))
+	}
+	return Identity{Name: name, Exists: true, Certified: true}, nil
 }
 
 // Rights say what a client may do at one moment. The methods that begin with Check return nil, or a fault that names the
@@ -72,12 +89,13 @@ var (
 	// Observer has no grants, but a valid login. So it may see only the state of the server.
 	Observer = Rights{user: new(User), table: noUsers}
 	// All are the rights of keys, and of all clients of a cluster without users.
-	All = Rights{user: &User{User: wire.User{Grants: []wire.Grant{everything}}}, table: noUsers}
+	All = Rights{user: &User{User: wire.User{Grants: []wire.Grant{Everything}}}, table: noUsers}
 )
+
+func deny(err error) Rights { return Rights{Err: err, user: Observer.user, table: noUsers} }
 
 // Authorize returns the present rights of an identity. It allocates only if the users have changed.
 func (s *Store) Authorize(ctx context.Context, id *Identity) Rights {
-	deny := func(err error) Rights { return Rights{Err: err, user: Observer.user, table: noUsers} }
 	switch {
 	case id.Name == "" && s.loginRequired.Load():
 		return deny(ErrNoLogin)
@@ -93,10 +111,35 @@ func (s *Store) Authorize(ctx context.Context, id *Identity) Rights {
 	case id.Name == "":
 		return deny(ErrNoLogin)
 	}
-	if u := t.users[id.Name]; u != nil && u.Credential == id.Credential {
-		return Rights{user: u, table: t}
+	return t.rights(id)
+}
+
+// rights returns the rights of a user, unless its login has ended.
+func (t *Table) rights(id *Identity) Rights {
+	if u := t.users[id.Name]; u != nil {
+		if c := u.Credential(id.Credential.Mechanism); id.Certified || c != nil && bytes.Equal(c.StoredKey, id.Credential.StoredKey) {
+			return Rights{user: u, table: t}
+		}
 	}
 	return deny(ErrLoginEnded)
+}
+
+// includes reports whether a grant includes a right. The rules for ACLs are Kafka's.
+func includes(g wire.Grant, wanted wire.Right) bool {
+	switch {
+	case g.Right == wanted || g.Right == wire.RightAdmin:
+		return true
+	case wanted == wire.RightDescribe:
+		return g.Right == wire.RightRead || g.Right == wire.RightWrite || g.Right == wire.RightDelete || g.Right == wire.RightAlter
+	case wanted == wire.RightDescribeConfigs:
+		return g.Right == wire.RightAlterConfigs || !g.ACL
+	}
+	return false
+}
+
+// has reports whether one of the client's grants, or of the ACLs for all users, fulfils a condition.
+func (r Rights) has(condition func(wire.Grant) bool) bool {
+	return slices.ContainsFunc(r.user.Grants, condition) || slices.ContainsFunc(r.table.everyone, condition)
 }
 
 // User returns the client's user with its grants, which the caller must not modify.
@@ -105,22 +148,23 @@ func (r Rights) User() wire.User { return r.user.User }
 // Administrator reports whether the client may manage users and nodes, and read the whole log.
 func (r Rights) Administrator() bool { return r.user.administrator() }
 
-// May reports whether the client has a right on a topic. On reserved topics, administrators may describe and read, and no
-// client has any other right. No client has any right on [wire.UsersTopic].
+// May reports whether the client has a right on a topic. On reserved topics, administrators may describe and read, and ACLs can allow
+// that on [wire.OffsetsTopic]. No client has any other right on them, or any right on [wire.UsersTopic].
 func (r Rights) May(right wire.Right, topic string) bool {
-	if wire.ReservedTopic(topic) {
-		reads := right == wire.RightDescribe || right == wire.RightDescribeConfigs || right == wire.RightRead
-		return reads && topic != wire.UsersTopic && r.Administrator()
+	allows := func(g wire.Grant) bool { return includes(g, right) && onTopics(g) && Matches(g.Pattern, topic) }
+	if !wire.ReservedTopic(topic) {
+		return r.has(allows)
 	}
-	return slices.ContainsFunc(r.user.Grants, func(g wire.Grant) bool {
-		return includes(g.Right, right) && !onGroups(g) && Matches(g.Pattern, topic)
-	})
+	if topic == wire.UsersTopic || right != wire.RightDescribe && right != wire.RightDescribeConfigs && right != wire.RightRead {
+		return false
+	}
+	return r.Administrator() || topic == wire.OffsetsTopic && r.has(func(g wire.Grant) bool { return g.ACL && allows(g) })
 }
 
-// CheckTopic is like May.
+// CheckTopic is like May, but the right create on the cluster also counts for all topics.
 func (r Rights) CheckTopic(right wire.Right, topic string) error {
 	switch {
-	case r.May(right, topic):
+	case r.May(right, topic), right == wire.RightCreate && !wire.ReservedTopic(topic) && r.MayUseCluster(right):
 		return nil
 	case r.Err != nil:
 		return r.Err
@@ -129,22 +173,31 @@ func (r Rights) CheckTopic(right wire.Right, topic string) error {
 	case wire.ReservedTopic(topic) && r.Administrator():
 		return fault.New(fault.InvalidTopic, "only the server may change %s", topic)
 	}
-	return fault.New(fault.TopicForbidden, "user %s lacks the right %s on topic %.250q", r.user.Name, right, topic)
+	return fault.New(fault.TopicForbidden, "user %s lacks the right %s on topic %.250q", r.user.Name, remedy(right), topic)
 }
 
-// MayUseGroup reports whether the client has a right on a consumer group. All users that may read some topic may use a group,
-// until a grant of read or admin reserves it.
+// remedy names a right, and the grant that includes it if only an ACL can allow it alone.
+func remedy(right wire.Right) string {
+	switch {
+	case right == wire.RightDescribeConfigs:
+		return "describe (or an ACL for describe-configs)"
+	case right > wire.RightAdmin:
+		return "admin (or an ACL for " + right.String() + ")"
+	}
+	return right.String()
+}
+
+// MayUseGroup reports whether the client has a right on a consumer group. Grants on topics also count for all groups that no grant of
+// read or admin has reserved, and read includes delete. Neither holds for ACLs.
 func (r Rights) MayUseGroup(right wire.Right, group string) bool {
 	if r.Administrator() {
 		return true
 	}
-	if right == wire.RightDelete {
-		right = wire.RightRead
-	}
 	name := wire.GroupPrefix + group
 	free := !slices.ContainsFunc(r.table.reserved, func(pattern string) bool { return Matches(pattern, name) })
-	return slices.ContainsFunc(r.user.Grants, func(g wire.Grant) bool {
-		return includes(g.Right, right) && (onGroups(g) && Matches(g.Pattern, name) || !onGroups(g) && free)
+	return r.has(func(g wire.Grant) bool {
+		included := includes(g, right) || !g.ACL && g.Right == wire.RightRead && right == wire.RightDelete
+		return included && (onGroups(g) && Matches(g.Pattern, name) || !g.ACL && onTopics(g) && free)
 	})
 }
 
@@ -158,39 +211,46 @@ func (r Rights) CheckGroup(right wire.Right, group string) error {
 
 // CheckAdministrator is like Administrator.
 func (r Rights) CheckAdministrator() error {
-	if r.Err != nil {
+	if r.Err != nil || r.Administrator() {
 		return r.Err
 	}
-	return r.user.checkAdministrator()
+	return fault.New(fault.ClusterForbidden, "user %s lacks the right admin on *", r.user.Name)
 }
 
 // MayUseCluster reports whether the client has a right on the cluster.
-func (r Rights) MayUseCluster(wire.Right) bool { return r.Administrator() }
+func (r Rights) MayUseCluster(right wire.Right) bool {
+	return r.Administrator() || r.has(func(g wire.Grant) bool { return onCluster(g) && includes(g, right) })
+}
 
 // CheckCluster is like MayUseCluster.
 func (r Rights) CheckCluster(right wire.Right) error {
 	if r.Err != nil || r.MayUseCluster(right) {
 		return r.Err
 	}
-	return fault.New(fault.ClusterForbidden, "user %s lacks the right %s on the cluster", r.user.Name, right)
+	return fault.New(fault.ClusterForbidden, "user %s lacks the right admin on *, or an ACL for %s on the cluster", r.user.Name, right)
 }
 
-// CheckWriter checks that the client may append to some topic.
+// CheckWriter checks that the client may append to some topic, or has the right idempotent-write.
 func (r Rights) CheckWriter() error {
-	writes := func(g wire.Grant) bool { return includes(g.Right, wire.RightWrite) && !onGroups(g) }
-	if r.Err != nil || slices.ContainsFunc(r.user.Grants, writes) {
+	writes := func(g wire.Grant) bool { return includes(g, wire.RightWrite) && onTopics(g) }
+	if r.Err != nil || r.has(writes) || r.MayUseCluster(wire.RightIdempotentWrite) {
 		return r.Err
 	}
 	return fault.New(fault.ClusterForbidden, "user %s has the right write on no topic", r.user.Name)
 }
 
-// CheckChange checks that a client with this identity may ask for a change of a user.
+// CheckChange checks that a client with this identity may ask for a change of a user. A certificate does not allow setting
+// a password, which would outlast it.
 func (r Rights) CheckChange(m wire.UserChangeRequest, id *Identity) error {
 	switch {
 	case r.Err != nil:
 		return r.Err
 	case id.Name == "":
 		return fault.New(fault.Unauthenticated, "there are no users yet: add the first one on a server's machine, with --key-file <data_dir>/%s", AdminKeyFile)
+	case m.Op == wire.UserPassword && m.Name == id.Name && !id.Certified:
+		return nil
+	case m.Op == wire.UserSetCredentials || m.Op == wire.UserDeleteCredential || m.Grant.ACL:
+		return r.CheckCluster(wire.RightAlter)
 	}
-	return r.table.checkAuthor(m, id.Author())
+	return r.CheckAdministrator()
 }

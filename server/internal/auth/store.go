@@ -180,14 +180,14 @@ func (s *Store) remember(version uint64) error {
 	return errors.Join(err, f.Sync(), f.Close(), vfs.OS{}.SyncDir(s.dir))
 }
 
-// Change changes a user, if this node leads. The error is a fault, or one of [statelog.Follower.Write].
-func (s *Store) Change(ctx context.Context, m wire.UserChangeRequest, by Author) error {
+// Change changes users in one step, if this node leads. The error is a fault, or one of [statelog.Follower.Write].
+func (s *Store) Change(ctx context.Context, changes []wire.UserChangeRequest, by Identity) error {
 	return s.follower.Write(ctx, func() (version uint64, records []batch.Record, err error) {
 		t, err := s.load()
 		if err != nil {
 			return 0, nil, err
 		}
-		table, err := t.Change(m, by)
+		table, err := t.Change(changes, by)
 		return t.version, []batch.Record{{Key: []byte("users"), Value: table}}, err
 	})
 }

@@ -4,6 +4,8 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/asn1"
 	"errors"
 	"fmt"
 	"net"
@@ -14,8 +16,8 @@ import (
 	"github.com/zue-log/zue/net/transport"
 )
 
-// nodeProtocol is the application protocol (ALPN) that nodes offer. The server asks only them for a certificate, because a
-// browser would ask its user to choose one.
+// nodeProtocol is the application protocol (ALPN) that nodes offer. Only their certificates are checked against the authorities
+// of nodes. Other clients are asked for a certificate only with ClientCAFile, because a browser would ask its user to choose one.
 const nodeProtocol = "zue-node"
 
 // TLSOptions configure TLS. The zero value turns it off. The files are PEM, and the server reloads them when they change.
@@ -25,13 +27,15 @@ type TLSOptions struct {
 	// CAFile has the authorities that sign the certificates of nodes. A single server needs none. With it, the server's own
 	// certificate must be that of a node, too: it must have the alternative name URI:zue:node.
 	CAFile string
+	// ClientCAFile has the authorities that sign the certificates with which users log in. Without it, they cannot.
+	ClientCAFile string
 	// Optional also allows connections without TLS, from clients and between nodes.
 	Optional bool
 }
 
 // certificates is one version of the files of TLSOptions.
 type certificates struct {
-	files       [3]string // their contents
+	files       [4]string // their contents
 	own         tls.Certificate
 	authorities *x509.CertPool
 	accepting   *tls.Config
@@ -43,7 +47,7 @@ func (k *Keyring) loadCertificates() (err error) {
 		return nil
 	}
 	c := &certificates{authorities: x509.NewCertPool()}
-	for i, path := range []string{o.CertFile, o.KeyFile, o.CAFile} {
+	for i, path := range []string{o.CertFile, o.KeyFile, o.CAFile, o.ClientCAFile} {
 		b, err := os.ReadFile(path)
 		if err != nil && path != "" {
 			return fmt.Errorf("read a file for TLS: %w", err)
@@ -66,6 +70,12 @@ func (k *Keyring) loadCertificates() (err error) {
 	}
 	// A resumed session would skip the check of a certificate.
 	c.accepting = &tls.Config{Certificates: []tls.Certificate{c.own}, SessionTicketsDisabled: true, DynamicRecordSizingDisabled: true}
+	if o.ClientCAFile != "" {
+		c.accepting.ClientAuth, c.accepting.ClientCAs = tls.VerifyClientCertIfGiven, x509.NewCertPool()
+		if !c.accepting.ClientCAs.AppendCertsFromPEM([]byte(c.files[3])) {
+			return fmt.Errorf("%s has no certificate in PEM format", o.ClientCAFile)
+		}
+	}
 	c.accepting.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if slices.Contains(hello.SupportedProtos, nodeProtocol) {
 			return c.betweenNodes(""), nil
@@ -142,8 +152,32 @@ func (k *Keyring) Accepting() (c *tls.Config, required bool) {
 
 // CheckNode returns an error if a connection uses TLS, and the client has not shown the certificate of a node.
 func CheckNode(conn net.Conn) error {
+	secure, ok := conn.(*transport.TLSConn)
+	if !ok {
+		return nil
+	}
+	state := secure.ConnectionState()
+	if state.NegotiatedProtocol != nodeProtocol { // an authority of users may have signed the certificate
+		return checkNode(nil)
+	}
+	return checkNode(state.PeerCertificates)
+}
+
+// UserCertificate returns the verified certificate that a client has shown, or nil. A node's certificate is no user's.
+func UserCertificate(conn net.Conn) *x509.Certificate {
 	if secure, ok := conn.(*transport.TLSConn); ok {
-		return checkNode(secure.ConnectionState().PeerCertificates)
+		if chains := secure.ConnectionState().VerifiedChains; len(chains) > 0 && !authority.IsNode(chains[0][0]) {
+			return chains[0][0]
+		}
 	}
 	return nil
+}
+
+// subject returns the subject of a certificate as Kafka does, such as CN=shop,O=Example. c.Subject has lost the order of the parts.
+func subject(c *x509.Certificate) string {
+	var parts pkix.RDNSequence
+	if _, err := asn1.Unmarshal(c.RawSubject, &parts); err != nil {
+		return ""
+	}
+	return parts.String()
 }

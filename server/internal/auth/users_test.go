@@ -13,7 +13,25 @@ import (
 )
 
 func add(name string) wire.UserChangeRequest {
-	return wire.UserChangeRequest{Op: wire.UserAdd, Name: name, Credential: scram.Credential{Iterations: scram.Iterations}}
+	return wire.UserChangeRequest{Op: wire.UserAdd, Name: name, Credentials: []scram.Credential{credential(scram.SHA256)}}
+}
+
+func credential(m scram.Mechanism) scram.Credential {
+	key := make([]byte, m.KeySize())
+	return scram.Credential{Mechanism: m, Iterations: scram.Iterations, Salt: []byte{9}, StoredKey: key, ServerKey: key}
+}
+
+var byKey = Identity{Name: "@key"}
+
+func acl(name string, right wire.Right, pattern string) wire.UserChangeRequest {
+	m := grant(name, right, pattern)
+	m.Grant.ACL = true
+	return m
+}
+
+func revoke(m wire.UserChangeRequest) wire.UserChangeRequest {
+	m.Op = wire.UserRevoke
+	return m
 }
 
 func grant(name string, right wire.Right, pattern string) wire.UserChangeRequest {
@@ -22,7 +40,7 @@ func grant(name string, right wire.Right, pattern string) wire.UserChangeRequest
 
 func changed(t testing.TB, table *Table, changes ...wire.UserChangeRequest) *Table {
 	for _, m := range changes {
-		b, err := table.Change(m, Author{})
+		b, err := table.Change([]wire.UserChangeRequest{m}, byKey)
 		require.NoError(t, err)
 		table, err = Parse(b)
 		require.NoError(t, err)
@@ -31,10 +49,12 @@ func changed(t testing.TB, table *Table, changes ...wire.UserChangeRequest) *Tab
 }
 
 func TestGolden(t *testing.T) {
-	table := changed(t, &Table{}, add("al"))
+	table := changed(t, &Table{}, add("al"), acl("*", wire.RightCreate, "a"))
 	table.seed = [32]byte{7}
-	want := "01 07" + strings.Repeat("00", 31) + // version, seed
-		"5c000000 54 01 02000000 616c 00200000" + strings.Repeat("00", 80) + // add al
+	want := "02 07" + strings.Repeat("00", 31) + // version, seed
+		"0b000000 54 01 01000000 2a 00000000" + // add * without credentials
+		"0d000000 54 04 01000000 2a 85 01000000 61" + // its ACL: create on a
+		"56000000 54 01 02000000 616c 01000000 01 00200000 01000000 09" + strings.Repeat("00", 64) + // add al
 		"0e000000 54 04 02000000 616c 04 01000000 2a" // grant admin on *
 	require.Equal(t, strings.ReplaceAll(want, " ", ""), hex.EncodeToString(table.encode()))
 }
@@ -54,28 +74,76 @@ func TestRights(t *testing.T) {
 	}
 }
 
+// An ACL allows what Kafka's allows, and nothing else.
+func TestACLsAreExact(t *testing.T) {
+	implied := map[wire.Right]wire.Right{
+		wire.RightRead: wire.RightDescribe, wire.RightWrite: wire.RightDescribe, wire.RightDelete: wire.RightDescribe,
+		wire.RightAlter: wire.RightDescribe, wire.RightAlterConfigs: wire.RightDescribeConfigs,
+	}
+	for _, name := range []string{"a", wire.Everyone} {
+		for on, pattern := range []string{"*", "group:*", "cluster:kafka-cluster"} {
+			for has := wire.RightDescribe; has <= wire.MaxRight; has++ {
+				table := changed(t, &Table{}, add("root"), add("a"), acl(name, has, pattern))
+				r := table.rights(new(table.claim("a", 0)))
+				require.False(t, r.Administrator() || r.May(wire.RightWrite, wire.OffsetsTopic) || r.May(wire.RightRead, wire.UsersTopic))
+				for wanted := wire.RightDescribe; wanted <= wire.MaxRight; wanted++ {
+					var want [3]bool
+					want[on] = has == wanted || has == wire.RightAdmin || implied[has] == wanted
+					got := [3]bool{r.May(wanted, "x"), r.MayUseGroup(wanted, "x"), r.MayUseCluster(wanted)}
+					require.Equal(t, want, got, "%s with %s on %s", wanted, has, pattern)
+				}
+			}
+		}
+	}
+}
+
+func TestUsersWithoutPasswords(t *testing.T) {
+	early := acl("CN=a", wire.RightRead, "x")
+	table := changed(t, &Table{}, add("root"), early, revoke(acl("root", wire.RightAdmin, "*")))
+	require.True(t, table.users["root"].administrator())
+	require.False(t, table.claim("CN=a", 0).Exists)
+
+	table = changed(t, table, wire.UserChangeRequest{Op: wire.UserSetCredentials, Name: "CN=a", Credentials: []scram.Credential{credential(scram.SHA512)}})
+	require.False(t, table.claim("CN=a", scram.SHA256).Exists)
+	id := table.claim("CN=a", 0)
+	require.True(t, table.rights(&id).May(wire.RightRead, "x"))
+	_, err := table.Change([]wire.UserChangeRequest{acl("CN=a", wire.RightWrite, "x")}, id.Author())
+	require.ErrorIs(t, err, fault.ClusterForbidden)
+
+	table = changed(t, table, wire.UserChangeRequest{Op: wire.UserDeleteCredential, Name: "CN=a", Mechanism: scram.SHA512})
+	require.Equal(t, ErrLoginEnded, table.rights(&id).Err)
+	require.Len(t, table.List(), 2)
+	require.Len(t, changed(t, table, revoke(early)).List(), 1)
+}
+
 func TestInvalidChanges(t *testing.T) {
 	table := changed(t, &Table{}, add("root"), add("root")) // a retry
 	before := table.encode()
 	for _, m := range []wire.UserChangeRequest{
 		add(""), add("@key"), add("a\n"), add(strings.Repeat("a", 65)), {Op: wire.UserAdd, Name: "weak"},
-		{Op: wire.UserAdd, Name: "root", Credential: scram.NewCredential("other")},
+		{Op: wire.UserAdd, Name: "root", Credentials: scram.NewCredentials("other")},
+		{Op: wire.UserSetCredentials, Name: "*", Credentials: add("").Credentials},
+		{Op: wire.UserPassword, Name: "root", Credentials: []scram.Credential{credential(scram.SHA256), credential(scram.SHA256)}},
+		{Op: wire.UserDeleteCredential, Name: "root", Mechanism: scram.SHA256},
+		grant("root", wire.RightCreate, "a"), grant("root", wire.RightAdmin, "cluster:kafka-cluster"), acl("@key", wire.RightRead, "a"),
 		grant("nobody", wire.RightRead, "a"), grant("root", wire.RightRead, ""), grant("root", wire.RightRead, "a*b"),
 		grant("root", wire.RightWrite, "group:a"), grant("root", wire.RightRead, "group:\xff"),
-		{Op: wire.UserDelete, Name: "root"}, {Op: wire.UserRevoke, Name: "root", Grant: everything},
+		{Op: wire.UserDelete, Name: "root"}, {Op: wire.UserRevoke, Name: "root", Grant: Everything},
 		{Op: wire.UserRevoke, Name: "root", Grant: wire.Grant{Right: wire.RightRead, Pattern: "a"}},
 	} {
-		_, err := table.Change(m, Author{})
+		_, err := table.Change([]wire.UserChangeRequest{add("half"), m}, byKey)
 		require.ErrorAs(t, err, new(*fault.Error), "%+v", m)
 	}
 	require.Equal(t, before, table.encode())
+	_, err := new(Table).Change([]wire.UserChangeRequest{acl("a", wire.RightRead, "a")}, byKey)
+	require.ErrorIs(t, err, fault.UnknownUser, "an ACL would turn on logins without an administrator")
 }
 
 func TestUnknownUsersHaveStableSalts(t *testing.T) {
 	table := changed(t, &Table{}, add("root"))
-	require.Equal(t, table.Credential("x"), changed(t, table, add("a")).Credential("x"))
-	require.NotEqual(t, table.Credential("x"), table.Credential("y"))
-	require.NotEqual(t, table.Credential("x"), changed(t, &Table{}, add("root")).Credential("x"))
+	require.Equal(t, table.claim("x", 0).Credential, changed(t, table, add("a")).claim("x", 0).Credential)
+	require.NotEqual(t, table.claim("x", 0).Credential, table.claim("y", 0).Credential)
+	require.NotEqual(t, table.claim("x", 0).Credential, changed(t, &Table{}, add("root")).claim("x", 0).Credential)
 }
 
 // A table that can be read can be written and read again. Otherwise one change would lock out all users.

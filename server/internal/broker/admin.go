@@ -14,9 +14,22 @@ import (
 )
 
 // Users returns all users to an administrator, and its own to any other user.
-func (c *Caller) Users() ([]wire.User, error) {
+func (c *Caller) Users() (users []wire.User, err error) {
 	if !c.Administrator() {
 		return []wire.User{c.User()}, c.Err
+	}
+	all, err := c.AllUsers()
+	for _, u := range all {
+		users = append(users, u.User)
+	}
+	return users, err
+}
+
+// AllUsers returns all users with their credentials, which the caller must neither modify nor reveal. It needs the right describe on
+// the cluster.
+func (c *Caller) AllUsers() ([]*auth.User, error) {
+	if err := c.CheckCluster(wire.RightDescribe); err != nil {
+		return nil, err
 	}
 	t, err := c.broker.Users.Table(c.broker.Limits.Stopping, auth.CatchUpWait)
 	if err != nil {
@@ -25,18 +38,21 @@ func (c *Caller) Users() ([]wire.User, error) {
 	return t.List(), nil
 }
 
-// userChange is the argument of changeUser.
-type userChange struct {
-	Change wire.UserChangeRequest
-	By     auth.Author
+// maxUserChanges is the number of changes of users that one request can make, as in Kafka.
+const maxUserChanges = 10_000
+
+// userChanges is the argument of changeUsers.
+type userChanges struct {
+	Changes []wire.UserChangeRequest
+	By      auth.Identity
 }
 
-var changeUser = onLeader("change user", func(b *Broker, request userChange) (done struct{}, err error) {
+var changeUsers = onLeader("change users", func(b *Broker, request userChanges) (done struct{}, err error) {
 	// The leader checks this, because any host can pose as a node without a secret.
 	if err := b.Keys.CheckStrong(); err != nil && !b.Cluster.Alone() {
 		return done, err
 	}
-	err = b.Users.Change(b.Limits.Aborted, request.Change, request.By)
+	err = b.Users.Change(b.Limits.Aborted, request.Changes, request.By)
 	switch {
 	case errors.Is(err, storage.ErrNotAtEnd):
 		return done, fault.New(fault.Overloaded, "the users have changed in the meantime: retry")
@@ -47,19 +63,27 @@ var changeUser = onLeader("change user", func(b *Broker, request userChange) (do
 	return done, b.syncNow()                                  // or a crash could bring back a revoked right
 })
 
-// ChangeUser changes a user. Administrators may make all changes, and users may change their own passwords. Any node may be
-// asked, and has the change afterwards.
-func (c *Caller) ChangeUser(m wire.UserChangeRequest) error {
+// ChangeUsers makes all changes, or none. [auth.Rights.CheckChange] has the rights that they need. Any node may be asked, and has
+// the changes afterwards.
+func (c *Caller) ChangeUsers(changes ...wire.UserChangeRequest) error {
 	b := c.broker
-	if err := c.CheckChange(m, c.id); err != nil {
-		return err
+	for _, m := range changes {
+		if err := cmp.Or(c.CheckChange(m, c.id), auth.Validate(m)); err != nil { // JSON would alter invalid text
+			return err
+		}
+	}
+	if len(changes) == 0 {
+		return nil
+	}
+	if len(changes) > maxUserChanges {
+		return fault.New(fault.InvalidUser, "%d changes of users and grants: a request can make at most %d", len(changes), maxUserChanges)
 	}
 	leave, err := c.Meter.EnterChange()
 	if err != nil {
 		return err
 	}
 	defer leave()
-	_, forwarded, err := changeUser(c, userChange{m, c.id.Author()})
+	_, forwarded, err := changeUsers(c, userChanges{changes, c.id.Author()})
 	if err != nil {
 		return err
 	}
@@ -67,12 +91,19 @@ func (c *Caller) ChangeUser(m wire.UserChangeRequest) error {
 		_, _ = b.barrier(b.Limits.Stopping) // the change is committed even if this fails
 		_, _ = b.Users.Table(b.Limits.Stopping, auth.CatchUpWait)
 	}
-	attrs := []any{"user", m.Name, "by", c.id.Name}
-	if m.Grant.Right != 0 {
-		attrs = append(attrs, "right", m.Grant.Right.String(), "on", m.Grant.Pattern)
+	for _, m := range changes {
+		attrs := []any{"user", m.Name, "by", c.id.Name}
+		if m.Grant.Right != 0 {
+			attrs = append(attrs, "right", m.Grant.Right.String(), "on", m.Grant.Pattern)
+		}
+		b.Logger.Info(userEvents[m.Op], attrs...)
 	}
-	b.Logger.Info([...]string{"user added", "password changed", "user deleted", "right granted", "right revoked"}[m.Op-1], attrs...)
 	return nil
+}
+
+var userEvents = map[wire.UserOp]string{
+	wire.UserAdd: "user added", wire.UserPassword: "password changed", wire.UserDelete: "user deleted", wire.UserGrant: "right granted",
+	wire.UserRevoke: "right revoked", wire.UserSetCredentials: "credential set", wire.UserDeleteCredential: "credential deleted",
 }
 
 // changeCluster runs a change of the cluster, if the caller is an administrator and this node leads.

@@ -188,7 +188,17 @@ var (
 		"this user has created too many partitions, and may create only %d per second: retry later", limit.PartitionsPerSecond)
 )
 
-// ChangeTopics creates, deletes and changes topics on which the caller has the right admin. The changes are independent of each
+// changeRights has the right that each kind of change needs.
+var changeRights = map[wire.TopicOp]wire.Right{
+	wire.CreateTopic: wire.RightCreate, wire.DeleteTopic: wire.RightDelete, wire.GrowTopic: wire.RightAlter, wire.AlterTopic: wire.RightAlterConfigs,
+}
+
+// CheckTopicChange checks that the caller has the right for a change.
+func (c *Caller) CheckTopicChange(ch *wire.TopicChange) error {
+	return c.CheckTopic(cmp.Or(changeRights[ch.Op], wire.RightAdmin), ch.Name)
+}
+
+// ChangeTopics creates, deletes and changes topics, as far as the caller has the rights. The changes are independent of each
 // other, but share one entry. Any node may be asked, and has the changes afterwards. A dry run only checks them.
 //
 // If the request as a whole has failed, ChangeTopics also returns the error.
@@ -202,7 +212,7 @@ func (c *Caller) ChangeTopics(changes []Change, dryRun bool) error {
 		}
 		settings, invalid := parseSettings(ch.Settings)
 		// Only valid names go to the leader: others could make the request or its answer too large.
-		ch.Err = cmp.Or(c.CheckTopic(wire.RightAdmin, ch.Name), c.broker.Fault(cmp.Or(invalid, catalog.CheckName(ch.Name))))
+		ch.Err = cmp.Or(c.CheckTopicChange(&ch.TopicChange), c.broker.Fault(cmp.Or(invalid, catalog.CheckName(ch.Name))))
 		if ch.Err == nil && len(pending) == wire.MaxTopics {
 			ch.Err = errManyChanges
 		}
@@ -304,11 +314,11 @@ func (b *Broker) checkRoom() error {
 	return err
 }
 
-// Trim removes the records of a partition before an offset, and returns its new start. It needs the right admin, and this node
+// Trim removes the records of a partition before an offset, and returns its new start. It needs the right delete, and this node
 // must lead.
 func (c *Caller) Trim(p PartitionRef, before uint64) (start uint64, err error) {
 	b := c.broker
-	number, err := c.ResolveOnLeader(wire.RightAdmin, &p)
+	number, err := c.ResolveOnLeader(wire.RightDelete, &p)
 	if err = cmp.Or(err, c.Meter.Account.Err()); err != nil { // a request with many trims may have taken too long
 		return 0, err
 	}

@@ -164,6 +164,8 @@ func (c *Conn) handshake(config *tls.Config) error {
 	c.stream, c.try, c.start = secure, transport.TryWriter(secure), nil
 	if !c.server.Users.LoginRequired() {
 		c.Admit()
+	} else if err := c.LoginCertificate(); !errors.Is(err, fault.Unauthenticated) { // otherwise the client may have a password
+		return err
 	}
 	return nil
 }

@@ -45,15 +45,16 @@ func (c *Conn) CountRequest() error {
 
 // LoginPlain logs in with a password that the client has sent. The error is a fault.
 func (c *Conn) LoginPlain(name, password string) error {
-	id, err := c.claim(name)
+	id, err := c.claim(name, 0)
 	if err != nil {
 		return err
 	}
 	return c.prove(id, func() bool { return id.Credential.Matches(password) })
 }
 
-// LoginSCRAM returns the answer to the next message of SCRAM, and whether the client must send another one. The error is a fault.
-func (c *Conn) LoginSCRAM(message string) (answer string, more bool, err error) {
+// LoginSCRAM returns the answer to the next message of SCRAM, and whether the client must send another one. With mechanism 0,
+// the server chooses one that the user has. The error is a fault.
+func (c *Conn) LoginSCRAM(mechanism scram.Mechanism, message string) (answer string, more bool, err error) {
 	if l := c.scram; l != nil {
 		c.scram = nil
 		err = c.prove(l.claimed, func() bool {
@@ -67,24 +68,36 @@ func (c *Conn) LoginSCRAM(message string) (answer string, more bool, err error) 
 	if l.Server, err = scram.NewServer(message); err != nil {
 		return "", false, fault.New(fault.Unauthenticated, "%w", err)
 	}
-	if l.claimed, err = c.claim(l.User); err != nil {
+	if l.claimed, err = c.claim(l.User, mechanism); err != nil {
 		return "", false, err
 	}
 	c.scram = l
-	return l.Challenge(l.claimed.Credential), true, nil
+	return l.Challenge(l.claimed.Credential, mechanism == 0), true, nil
 }
 
-// AbandonLogin forgets the first message of LoginSCRAM.
-func (c *Conn) AbandonLogin() { c.scram = nil }
+// LoginCertificate logs in with the certificate of the TLS handshake. The error is a fault, of kind Unauthenticated if there was
+// none, or it belongs to no user.
+func (c *Conn) LoginCertificate() error {
+	certificate := auth.UserCertificate(c.stream)
+	if certificate == nil {
+		return auth.ErrNoLogin
+	}
+	id, err := c.server.Users.Certify(c.server.Limits.Stopping, certificate)
+	if err != nil {
+		c.Warn("no login by certificate", "err", err)
+		return err
+	}
+	return c.logIn(id)
+}
 
 // claim starts a login, and returns the identity that the client must prove.
-func (c *Conn) claim(name string) (auth.Identity, error) {
+func (c *Conn) claim(name string, mechanism scram.Mechanism) (auth.Identity, error) {
 	c.LogOut()
 	c.Restrict()
-	return c.server.Users.Claim(c.server.Limits.Stopping, name)
+	return c.server.Users.Claim(c.server.Limits.Stopping, name, mechanism)
 }
 
-// prove completes a login if correct returns true, unless the user has too many connections.
+// prove completes a login if correct returns true.
 func (c *Conn) prove(id auth.Identity, correct func() bool) error {
 	err := c.server.guests.checkPassword(c.guest, c.socket, id.Name, correct)
 	switch {
@@ -94,7 +107,13 @@ func (c *Conn) prove(id auth.Identity, correct func() bool) error {
 	case err != nil:
 		c.Warn("login failed: no such user or key") // the name may be a misplaced password
 		return err
-	case id.IsUser() && !c.server.Limits.Logins.Take(id.Name, 1):
+	}
+	return c.logIn(id)
+}
+
+// logIn sets an identity that the client has proved, unless the user has too many connections.
+func (c *Conn) logIn(id auth.Identity) error {
+	if id.IsUser() && !c.server.Limits.Logins.Take(id.Name, 1) {
 		return errUserConnections
 	}
 	c.setIdentity(id, id.Name)

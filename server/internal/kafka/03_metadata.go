@@ -115,7 +115,7 @@ func (b *brokers) describe(name string, partitions int) kmsg.MetadataResponseTop
 func autoCreate(c *broker.Caller, names []string) map[string]error {
 	var changes []broker.Change
 	for _, name := range names {
-		if _, err := c.Topic(name); errors.Is(err, fault.UnknownTopic) && c.May(wire.RightAdmin, name) && len(changes) < wire.MaxTopics {
+		if _, err := c.Topic(name); errors.Is(err, fault.UnknownTopic) && c.CheckTopic(wire.RightCreate, name) == nil && len(changes) < wire.MaxTopics {
 			changes = append(changes, broker.Change{TopicChange: wire.TopicChange{Op: wire.CreateTopic, Name: name, Partitions: 1}})
 		}
 	}

@@ -5,38 +5,48 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/net/scram"
 )
 
 // SASLHandshake chooses the mechanism of a login. Right: none.
 //
 //   - PLAIN needs TLS.
+//   - A connection logs in once. The login replaces that by a certificate.
 //   - After version 0, the messages of the login have only a length, and no header.
 func init() {
 	register(api{key: kmsg.SASLHandshake, min: 0, max: 1, answer: reply(saslHandshake), beforeLogin: true, layout: []field{text}})
 }
 
-// The mechanisms of SASL.
-const (
-	saslSCRAM = "SCRAM-SHA-256"
-	saslPlain = "PLAIN"
-)
+// saslPlain is the mechanism that sends the password.
+const saslPlain = "PLAIN"
 
-// saslLogin is the state of a login. The zero value means that none is under way.
+// saslLogin is the state of the login with SASL. The zero value means that none has begun.
 type saslLogin struct {
-	mechanism string
-	bare      bool // its messages have no header
+	begun, done bool
+	scram       scram.Mechanism // 0: PLAIN
+	bare        bool            // the next message has no header
 }
 
 func saslHandshake(s *session, r *kmsg.SASLHandshakeRequest, a *kmsg.SASLHandshakeResponse) error {
-	a.SupportedMechanisms = []string{saslSCRAM}
+	if s.sasl.begun {
+		a.ErrorCode = kerr.IllegalSaslState.Code
+		return nil
+	}
+	login := saslLogin{begun: true, bare: r.Version == 0}
 	if s.Encrypted() {
-		a.SupportedMechanisms = append(a.SupportedMechanisms, saslPlain)
+		a.SupportedMechanisms = []string{saslPlain}
+	}
+	for _, m := range scram.Mechanisms {
+		a.SupportedMechanisms = append(a.SupportedMechanisms, m.String())
+		if r.Mechanism == m.String() {
+			login.scram = m
+		}
 	}
 	if !slices.Contains(a.SupportedMechanisms, r.Mechanism) {
 		a.ErrorCode = kerr.UnsupportedSaslMechanism.Code
 		return nil
 	}
-	s.AbandonLogin()
-	s.sasl = saslLogin{r.Mechanism, r.Version == 0}
+	s.sasl = login
 	return nil
 }

@@ -2,24 +2,93 @@ package kafka
 
 import (
 	"cmp"
+	"fmt"
+	"slices"
+	"strings"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/auth"
 )
 
-// CreateACLs grants rights: see acl.go. Right: administrator.
+// CreateACLs grants rights: see acl.go. Right: alter on the cluster.
+//
+//   - If Zue cannot express an ACL that Kafka accepts, it creates none of the request: the others may rely on one that denies.
 func init() {
-	register(api{key: kmsg.CreateACLs, min: 0, max: 2, answer: reply(createACLs), layout: []field{structs(aclLayout...)}})
+	register(api{key: kmsg.CreateACLs, min: 0, max: 3, answer: reply(createACLs), layout: []field{structs(aclLayout...)}})
 }
 
 func createACLs(s *session, r *kmsg.CreateACLsRequest, a *kmsg.CreateACLsResponse) error {
-	a.Results = make([]kmsg.CreateACLsResponseResult, len(r.Creations))
+	denied := s.checkACLs(wire.RightAlter)
+	errs := make([]error, len(r.Creations))
+	var changes []wire.UserChangeRequest
+	var failed error
 	for i := range r.Creations {
-		m, invalid := grantFor(&r.Creations[i])
-		err := cmp.Or(s.checkACLs(), invalid)
-		if err == nil {
-			err = s.caller.ChangeUser(m)
+		c := &r.Creations[i]
+		if hasUnknown(c.ResourceType, c.ResourcePatternType, c.Operation, c.PermissionType) {
+			return errUnknownInACL
 		}
-		a.Results[i].ErrorCode, a.Results[i].ErrorMessage = codeAndText(err)
+		if errs[i] = cmp.Or(denied, checkCreation(c)); errs[i] != nil {
+			continue
+		}
+		m, err := grantFor(c)
+		if changes = append(changes, m); err != nil && failed == nil {
+			failed = fmt.Errorf("%w; no ACL of this request was created", err)
+		}
+	}
+	if failed == nil {
+		failed = s.changeUsers(changes)
+	}
+	a.Results = make([]kmsg.CreateACLsResponseResult, len(errs))
+	for i, err := range errs {
+		out := &a.Results[i]
+		if out.ErrorCode, out.ErrorMessage = codeAndText(cmp.Or(err, failed)); out.ErrorCode == 0 {
+			out.ErrorMessage = new("")
+		}
 	}
 	return nil
+}
+
+// checkCreation refuses the ACLs that Kafka refuses, too.
+func checkCreation(c *kmsg.CreateACLsRequestCreation) error {
+	concrete := c.ResourceType != kmsg.ACLResourceTypeAny && c.Operation != kmsg.ACLOperationAny && c.PermissionType != kmsg.ACLPermissionTypeAny &&
+		(c.ResourcePatternType == kmsg.ACLResourcePatternTypeLiteral || c.ResourcePatternType == kmsg.ACLResourcePatternTypePrefixed)
+	switch {
+	case !concrete:
+		return fmt.Errorf("%w: only a filter can have ANY or MATCH", kerr.InvalidRequest)
+	case c.ResourceName == "":
+		return fmt.Errorf("%w: the name of the resource is empty", kerr.InvalidRequest)
+	case c.ResourceType == kmsg.ACLResourceTypeCluster && c.ResourceName != "kafka-cluster":
+		return fmt.Errorf("%w: name of the cluster %q: must be kafka-cluster", kerr.InvalidRequest, c.ResourceName)
+	case !strings.Contains(c.Principal, ":"):
+		return fmt.Errorf("%w: principal %q: must be User:<name>", kerr.InvalidRequest, c.Principal)
+	}
+	return nil
+}
+
+// grantFor returns the change that creates an ACL. The grant must mean exactly what the client has asked for.
+func grantFor(c *kmsg.CreateACLsRequestCreation) (m wire.UserChangeRequest, err error) {
+	g := wire.Grant{Right: wire.Right(max(slices.Index(aclOperations, c.Operation), 0)), Pattern: resourcePrefixes[c.ResourceType] + c.ResourceName}
+	if c.ResourcePatternType == kmsg.ACLResourcePatternTypePrefixed {
+		g.Pattern += "*"
+	}
+	a := newACL(strings.TrimPrefix(c.Principal, principalPrefix), g)
+	var refused string
+	switch {
+	case a.PermissionType != c.PermissionType:
+		refused = "that deny"
+	case a.Host != c.Host:
+		refused = "for the host " + c.Host
+	case a.Principal != c.Principal:
+		refused = "for the principal " + c.Principal
+	case g.Right == 0:
+		refused = "for the operation " + c.Operation.String()
+	case a.ResourceType != c.ResourceType || a.ResourcePatternType != c.ResourcePatternType:
+		refused = fmt.Sprintf("on %s %q", c.ResourceType, c.ResourceName)
+	default:
+		return a.change(wire.UserGrant), auth.Validate(a.change(wire.UserGrant))
+	}
+	return m, fmt.Errorf("%w: Zue has no ACLs %s: allow User:<name> from the host * on topics, groups or the cluster", kerr.InvalidRequest, refused)
 }

@@ -6,21 +6,39 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-// DeleteACLs revokes the grants that match filters: see acl.go. Right: administrator.
+// DeleteACLs revokes the grants that match filters, all in one step: see acl.go. Right: alter on the cluster.
 func init() {
-	register(api{key: kmsg.DeleteACLs, min: 0, max: 2, answer: reply(deleteACLs), layout: []field{structs(aclLayout...)}})
+	register(api{key: kmsg.DeleteACLs, min: 0, max: 3, answer: reply(deleteACLs), layout: []field{structs(aclLayout...)}})
 }
 
 func deleteACLs(s *session, r *kmsg.DeleteACLsRequest, a *kmsg.DeleteACLsResponse) error {
+	all, err := s.allACLs(wire.RightAlter)
 	a.Results = make([]kmsg.DeleteACLsResponseResult, len(r.Filters))
+	var changes []wire.UserChangeRequest
 	for i := range r.Filters {
-		out := &a.Results[i]
-		found, err := s.findACLs(&r.Filters[i])
-		out.ErrorCode, out.ErrorMessage = codeAndText(err)
-		for _, f := range found {
-			err := s.caller.ChangeUser(wire.UserChangeRequest{Op: wire.UserRevoke, Name: f.user, Grant: f.grant})
-			f.ErrorCode, f.ErrorMessage = codeAndText(err)
-			out.MatchingACLs = append(out.MatchingACLs, f.DeleteACLsResponseResultMatchingACL)
+		f, out := &r.Filters[i], &a.Results[i]
+		if hasUnknown(f.ResourceType, f.ResourcePatternType, f.Operation, f.PermissionType) {
+			return errUnknownInACL
+		}
+		if err := s.Meter.Account.Err(); err != nil { // a request with many filters may have taken too long
+			return err
+		}
+		for j := range all {
+			if found := &all[j]; found.matches(f) {
+				if err := s.Meter.Take(aclMemory(found.user, found.grant)); err != nil {
+					return err
+				}
+				out.MatchingACLs, changes = append(out.MatchingACLs, found.DeleteACLsResponseResultMatchingACL), append(changes, found.change(wire.UserRevoke))
+			}
+		}
+	}
+	if err == nil {
+		err = s.changeUsers(changes)
+	}
+	for i := range a.Results {
+		if out := &a.Results[i]; err != nil {
+			out.ErrorCode, out.ErrorMessage = codeAndText(err)
+			out.MatchingACLs = nil
 		}
 	}
 	return nil

@@ -29,6 +29,9 @@ func saslAuthenticate(s *session, r kmsg.Request) error {
 	a.SASLAuthBytes = []byte(answer)
 	a.ErrorCode, a.ErrorMessage = codeAndText(err)
 	s.respond(a)
+	if errors.Is(err, kerr.IllegalSaslState) && s.caller.Err == nil {
+		return nil
+	}
 	return errors.Join(err, s.Flush())
 }
 
@@ -45,19 +48,19 @@ func (s *session) saslBare() error {
 func (s *session) saslStep(message string) (answer string, err error) {
 	more := false
 	switch fields := strings.SplitN(message, "\x00", 3); {
-	case s.sasl.mechanism == "":
-		err = kerr.IllegalSaslState
+	case !s.sasl.begun || s.sasl.done:
+		return "", kerr.IllegalSaslState
 	case len(message) > conn.GuestFrame:
 		err = conn.ErrLogin
-	case s.sasl.mechanism == saslSCRAM:
-		answer, more, err = s.LoginSCRAM(message)
+	case s.sasl.scram != 0:
+		answer, more, err = s.LoginSCRAM(s.sasl.scram, message)
 	case len(fields) == 3 && (fields[0] == "" || fields[0] == fields[1]):
 		err = s.LoginPlain(fields[1], fields[2])
 	default:
 		err = conn.ErrLogin
 	}
 	if !more {
-		s.sasl = saslLogin{}
+		s.sasl.done, s.sasl.bare = true, false
 	}
 	return answer, err
 }

@@ -2,6 +2,7 @@ package kafka
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -11,13 +12,18 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/auth"
-	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
-// Kafka's tools see each grant as an ACL that allows one operation from all hosts. The server refuses other ACLs.
+// Kafka's tools see each grant as an ACL that allows one operation from all hosts. They do not see the grant that makes an
+// administrator, which is like Kafka's super.users.
 
 const principalPrefix = "User:"
+
+// resourcePrefixes has the start of the patterns for each type of resource, except for topics.
+var resourcePrefixes = map[kmsg.ACLResourceType]string{
+	kmsg.ACLResourceTypeGroup: wire.GroupPrefix, kmsg.ACLResourceTypeCluster: wire.ClusterPrefix,
+}
 
 // acl is a grant of a user, and the same in Kafka's terms.
 type acl struct {
@@ -27,13 +33,14 @@ type acl struct {
 }
 
 func newACL(user string, g wire.Grant) acl {
+	g.ACL = true
 	a := acl{user: user, grant: g}
 	a.Principal, a.Host, a.Operation, a.PermissionType = principalPrefix+user, "*", aclOperations[g.Right], kmsg.ACLPermissionTypeAllow
-	a.ResourceType, a.ResourcePatternType = kmsg.ACLResourceTypeTopic, kmsg.ACLResourcePatternTypeLiteral
-	var group bool
-	a.ResourceName, group = strings.CutPrefix(g.Pattern, wire.GroupPrefix)
-	if group {
-		a.ResourceType = kmsg.ACLResourceTypeGroup
+	a.ResourceType, a.ResourceName, a.ResourcePatternType = kmsg.ACLResourceTypeTopic, g.Pattern, kmsg.ACLResourcePatternTypeLiteral
+	for resource, prefix := range resourcePrefixes {
+		if name, ok := strings.CutPrefix(g.Pattern, prefix); ok {
+			a.ResourceType, a.ResourceName = resource, name
+		}
 	}
 	if prefix, wild := strings.CutSuffix(a.ResourceName, "*"); wild && prefix != "" {
 		a.ResourceName, a.ResourcePatternType = prefix, kmsg.ACLResourcePatternTypePrefixed
@@ -41,32 +48,20 @@ func newACL(user string, g wire.Grant) acl {
 	return a
 }
 
-// grantFor returns the change that creates an ACL.
-func grantFor(c *kmsg.CreateACLsRequestCreation) (wire.UserChangeRequest, error) {
-	g := wire.Grant{Right: wire.Right(max(slices.Index(aclOperations, c.Operation), 0)), Pattern: c.ResourceName}
-	if c.ResourceType == kmsg.ACLResourceTypeGroup {
-		g.Pattern = wire.GroupPrefix + g.Pattern
-	}
-	if c.ResourcePatternType == kmsg.ACLResourcePatternTypePrefixed {
-		g.Pattern += "*"
-	}
-	// The grant must mean exactly what the client has asked for.
-	a := newACL(strings.TrimPrefix(c.Principal, principalPrefix), g)
-	if g.Right == 0 || a.Principal != c.Principal || a.Host != c.Host || a.PermissionType != c.PermissionType ||
-		a.ResourceType != c.ResourceType || a.ResourcePatternType != c.ResourcePatternType {
-		return wire.UserChangeRequest{}, fault.New(fault.InvalidUser,
-			"an ACL must allow DESCRIBE, READ, WRITE or ALL on topics or groups, for User:<name> from the host *")
-	}
-	return wire.UserChangeRequest{Op: wire.UserGrant, Name: a.user, Grant: g}, nil
+func (a *acl) change(op wire.UserOp) wire.UserChangeRequest {
+	return wire.UserChangeRequest{Op: op, Name: a.user, Grant: a.grant}
 }
 
-func (a *acl) matches(f *kmsg.DeleteACLsRequestFilter) bool {
+// aclFilter is the filter of DeleteACLs, and of DescribeACLs.
+type aclFilter = kmsg.DeleteACLsRequestFilter
+
+func (a *acl) matches(f *aclFilter) bool {
 	is := func(want *string, have string) bool { return want == nil || *want == have }
 	name := is(f.ResourceName, a.ResourceName)
 	switch f.ResourcePatternType {
 	case kmsg.ACLResourcePatternTypeAny:
 	case kmsg.ACLResourcePatternTypeMatch:
-		name = name || auth.Matches(strings.TrimPrefix(a.grant.Pattern, wire.GroupPrefix), *f.ResourceName)
+		name = name || auth.Matches(strings.TrimPrefix(a.grant.Pattern, resourcePrefixes[a.ResourceType]), *f.ResourceName)
 	default:
 		name = name && f.ResourcePatternType == a.ResourcePatternType
 	}
@@ -79,32 +74,66 @@ func (a *acl) matches(f *kmsg.DeleteACLsRequestFilter) bool {
 // aclLayout has the fields of an ACL, and of a filter for ACLs.
 var aclLayout = []field{fixed(1), text, fixed(1).since(1), text, text, fixed(2)}
 
-// checkACLs returns an error unless the client may see and change ACLs.
-func (s *session) checkACLs() error {
+// errUnknownInACL ends the connection, as in Kafka.
+var errUnknownInACL = errors.New("an ACL has the value UNKNOWN")
+
+// hasUnknown reports whether one of the enumerations of an ACL or a filter is UNKNOWN.
+func hasUnknown(r kmsg.ACLResourceType, p kmsg.ACLResourcePatternType, o kmsg.ACLOperation, t kmsg.ACLPermissionType) bool {
+	return r == 0 || p == 0 || o == 0 || t == 0
+}
+
+// checkACLs returns an error unless the cluster has ACLs, and the client has a right on the cluster.
+func (s *session) checkACLs(right wire.Right) error {
 	if s.Identity.Name == "" {
 		return fmt.Errorf("%w: the cluster has no users", kerr.SecurityDisabled)
 	}
-	return cmp.Or(s.caller.CheckAdministrator(), s.Meter.Account.Err())
+	return s.caller.CheckCluster(right)
 }
 
-// findACLs returns the ACLs that match a filter.
-func (s *session) findACLs(f *kmsg.DeleteACLsRequestFilter) (found []acl, err error) {
-	if err := s.checkACLs(); err != nil {
+// users catches up, because clients ask any node, and returns all users. It needs the right describe on the cluster.
+func (s *session) users() ([]*auth.User, error) {
+	if err := s.caller.CheckCluster(wire.RightDescribe); err != nil {
 		return nil, err
 	}
-	if _, err := s.caller.Barrier(0); err != nil { // clients send these requests to any node
-		return nil, kerr.RequestTimedOut
+	if _, err := s.caller.Barrier(0); err != nil {
+		return nil, fmt.Errorf("%w: %v", kerr.RequestTimedOut, err)
 	}
-	users, err := s.caller.Users()
+	return s.caller.AllUsers()
+}
+
+// allACLs returns all ACLs, sorted by their resources, if the client has a right on the cluster.
+func (s *session) allACLs(right wire.Right) (all []acl, err error) {
+	if err := s.checkACLs(right); err != nil {
+		return nil, err
+	}
+	users, err := s.users()
 	for _, u := range users {
 		for _, g := range u.Grants {
-			if a := newACL(u.Name, g); a.matches(f) {
-				if err := s.Meter.Take(elementMemory + limit.GrowthFactor*(len(u.Name)+len(g.Pattern))); err != nil {
-					return nil, err
-				}
-				found = append(found, a)
+			if err := s.Meter.Take(aclMemory(u.Name, g)); err != nil {
+				return nil, err
+			}
+			if g != auth.Everything {
+				all = append(all, newACL(u.Name, g))
 			}
 		}
 	}
-	return found, err
+	order := func(a, b acl) int {
+		return cmp.Or(strings.Compare(a.grant.Pattern, b.grant.Pattern), strings.Compare(a.user, b.user), cmp.Compare(a.Operation, b.Operation))
+	}
+	slices.SortFunc(all, order)
+	return slices.CompactFunc(all, func(a, b acl) bool { return order(a, b) == 0 }), err // a grant and its ACL look the same
+}
+
+// aclMemory returns the approximate memory, in bytes, for an ACL in an answer.
+func aclMemory(user string, g wire.Grant) int {
+	return elementMemory + limit.GrowthFactor*(len(user)+len(g.Pattern))
+}
+
+// changeUsers makes all changes, or none. Without a leader, the error is NOT_CONTROLLER, as for changes of topics.
+func (s *session) changeUsers(changes []wire.UserChangeRequest) error {
+	err := s.caller.ChangeUsers(changes...)
+	if code(err) == kerr.NotLeaderForPartition.Code {
+		return fmt.Errorf("%w: %v", kerr.NotController, err)
+	}
+	return err
 }

@@ -108,7 +108,7 @@ func (s *session) hello(m wire.HelloRequest) error {
 }
 
 func (s *session) login(m wire.LoginRequest) error {
-	answer, _, err := s.LoginSCRAM(m.Message)
+	answer, _, err := s.LoginSCRAM(0, m.Message)
 	if err != nil {
 		return &finalRefusal{err}
 	}
@@ -127,7 +127,7 @@ func listUsers(c *broker.Caller, _ wire.UsersRequest) (m wire.UsersResponse, err
 }
 
 func changeUser(c *broker.Caller, m wire.UserChangeRequest) (wire.UserChangeResponse, error) {
-	return wire.UserChangeResponse{}, c.ChangeUser(m)
+	return wire.UserChangeResponse{}, c.ChangeUsers(m)
 }
 
 func status(c *broker.Caller, _ wire.StatusRequest) (wire.StatusResponse, error) {

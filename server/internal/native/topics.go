@@ -25,7 +25,7 @@ func changeTopics(c *broker.Caller, m wire.TopicChangeRequest) (wire.TopicChange
 	changes := make([]broker.Change, len(m.Changes))
 	for i := range changes {
 		changes[i].TopicChange = m.Changes[i]
-		if err := c.CheckTopic(wire.RightAdmin, changes[i].Name); err != nil { // in this protocol, it refuses the whole request
+		if err := c.CheckTopicChange(&m.Changes[i]); err != nil { // in this protocol, it refuses the whole request
 			return wire.TopicChangeResponse{}, err
 		}
 	}

@@ -62,14 +62,16 @@ func (s *Server) login(c *conn.Conn, r *http.Request) (broker.Caller, error) {
 	if address, ok := c.RemoteAddr().(*net.TCPAddr); !c.Encrypted() && (!ok || !address.IP.IsLoopback()) {
 		return broker.Caller{}, fault.New(fault.TLSRequired, "a login over HTTP needs TLS, because it sends the password: give the server a certificate, and use https")
 	}
-	name, password, given := r.BasicAuth()
-	if !given {
-		return broker.Caller{}, auth.ErrNoLogin
+	var err error
+	if name, password, given := r.BasicAuth(); given {
+		err = c.LoginPlain(name, password)
+	} else {
+		err = c.LoginCertificate()
 	}
-	if err := c.LoginPlain(name, password); err != nil {
+	if err != nil {
 		return broker.Caller{}, err
 	}
 	defer c.LogOut()
-	caller := b.As(new(c.Identity), b.Limits.NewMeter(name))
+	caller := b.As(new(c.Identity), b.Limits.NewMeter(c.Identity.Name))
 	return caller, caller.Err
 }

@@ -1,0 +1,97 @@
+package server
+
+import (
+	"crypto/tls"
+	"crypto/x509/pkix"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/authority"
+	"github.com/zue-log/zue/net/wire"
+)
+
+// certified returns the configuration of a client that shows a certificate, whichever authorities the server names.
+func (c *secureCluster) certified(by testAuthority, r authority.Request) *tls.Config {
+	r.Expires = time.Now().Add(time.Hour)
+	p, err := authority.Issue(by.Pair, r)
+	require.NoError(c.t, err)
+	pair, err := tls.X509KeyPair(p.Cert, p.Key)
+	require.NoError(c.t, err)
+	config := c.tls.Clone()
+	config.ServerName = "127.0.0.1"
+	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
+	return config
+}
+
+func named(name string, organization ...string) authority.Request {
+	return authority.Request{Subject: pkix.Name{CommonName: name, Organization: organization}}
+}
+
+func TestLoginByCertificate(t *testing.T) {
+	ctx, c := t.Context(), startSecure(t, 1, true)
+	whoami := func(o client.Options) (string, error) {
+		o.NoRetry = true
+		own, err := client.Dial(ctx, []string{c.led.addr}, o)
+		if err != nil {
+			return "", err
+		}
+		defer own.Close()
+		users, err := own.Users(ctx)
+		if err != nil {
+			return "", err
+		}
+		return users[0].Name, nil
+	}
+	for _, g := range [][2]string{{"CN=reader,O=Shop", "theirs"}, {wire.Everyone, "default"}} {
+		require.NoError(t, c.root.Grant(ctx, g[0], wire.Grant{Right: wire.RightRead, Pattern: g[1], ACL: true}))
+	}
+	reader, shop := c.certified(c.usersCA, named("reader", "Other")), c.certified(c.usersCA, named("reader", "Shop"))
+	for want, o := range map[string]client.Options{
+		"reader": {TLS: reader}, "CN=reader,O=Shop": {TLS: shop}, "writer": {TLS: reader, User: "writer", Password: passwordOf("writer")},
+	} {
+		name, err := whoami(o)
+		require.NoError(t, err)
+		require.Equal(t, want, name)
+	}
+	topics, err := kadm.NewClient(kafkaClient(t, c.led.addr, kgo.DialTLSConfig(shop))).ListTopics(ctx)
+	require.NoError(t, err)
+	require.Equal(t, []string{"default", "theirs"}, topics.Names())
+	get := func(config *tls.Config) int {
+		a, err := (&http.Client{Transport: &http.Transport{TLSClientConfig: config, DisableKeepAlives: true}}).Get("https://" + c.led.addr + "/metrics")
+		require.NoError(t, err)
+		require.NoError(t, a.Body.Close())
+		return a.StatusCode
+	}
+	require.Equal(t, http.StatusOK, get(reader))
+
+	node := named("root")
+	node.Node = true
+	for _, r := range []authority.Request{node, named("stranger"), named("*"), named("CN=reader,O=Shop"), named(withKey(t, c.led.dir, nil).User)} {
+		config := c.certified(c.usersCA, r)
+		_, err := whoami(client.Options{TLS: config})
+		requireCode(t, wire.CodeUnauthenticated, err)
+		require.Equal(t, http.StatusUnauthorized, get(config))
+	}
+	_, err = whoami(client.Options{TLS: c.certified(c.ca, named("root"))})
+	require.Error(t, err, "the authority of the nodes vouches for no users")
+
+	open := connect(t, c.led.addr, client.Options{TLS: reader})
+	requireCode(t, wire.CodeForbidden, open.SetPassword(ctx, "reader", "outlasts the certificate"))
+	require.NoError(t, c.root.DeleteUser(ctx, "reader"))
+	_, err = open.Users(ctx)
+	requireCode(t, wire.CodeUnauthenticated, err)
+}
+
+// The authority of the users cannot make nodes.
+func TestUserAuthorityMakesNoNodes(t *testing.T) {
+	c := startSecure(t, 1, true)
+	p := peerOn(t, tls.Client(dial(t, c.led.addr), c.certified(c.usersCA, authority.Request{Node: true})))
+	p.send(peerHelloTo(1))
+	require.Contains(t, p.refused(wire.CodeUnauthenticated), "URI:zue:node")
+}

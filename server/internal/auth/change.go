@@ -1,0 +1,182 @@
+package auth
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/rand"
+	"maps"
+	"regexp"
+	"slices"
+	"unicode/utf8"
+
+	"github.com/zue-log/zue/net/scram"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/fault"
+)
+
+// Change returns the encoded table after all changes, or a fault if one of them is impossible. The first user becomes an
+// administrator. Adding a user again with the same credentials succeeds, so that clients can retry.
+func (t *Table) Change(changes []wire.UserChangeRequest, by Identity) ([]byte, error) {
+	rights := All
+	if by.IsUser() { // checked again, or a waiting change could undo the lockout of its author
+		rights = t.rights(&by)
+	}
+	next := &Table{seed: t.seed, users: map[string]*User{}}
+	maps.Copy(next.users, t.users)
+	for _, m := range changes {
+		if err := cmp.Or(rights.CheckChange(m, &by), Validate(m)); err != nil {
+			return nil, err
+		}
+		first := len(next.users) == 0
+		if first && len(m.Credentials) == 0 {
+			return nil, fault.New(fault.UnknownUser, "there is no user %s: add an administrator first", m.Name)
+		}
+		if err := next.apply(m); err != nil {
+			return nil, err
+		}
+		if u := next.users[m.Name]; first {
+			_, _ = rand.Read(next.seed[:]) // never fails
+			u.Grants = []wire.Grant{Everything}
+		} else if len(u.Credentials) == 0 && len(u.Grants) == 0 {
+			delete(next.users, m.Name)
+		}
+		if u := t.users[m.Name]; u != nil && u.canAdminister() && !next.hasAdministrator() {
+			return nil, fault.New(fault.InvalidUser, "%s is the last administrator: first grant admin on * to another user", m.Name)
+		}
+	}
+	b := next.encode()
+	if len(b) > maxBytes || len(next.users) > wire.MaxUsers {
+		return nil, fault.New(fault.InvalidUser, "too many users and grants: the limits are %d users and %d bytes", wire.MaxUsers, maxBytes)
+	}
+	return b, nil
+}
+
+// canAdminister reports whether u is an administrator with a password.
+func (u *User) canAdminister() bool { return u.administrator() && len(u.Credentials) > 0 }
+
+func (t *Table) hasAdministrator() bool {
+	for _, u := range t.users {
+		if u.canAdminister() {
+			return true
+		}
+	}
+	return false
+}
+
+var (
+	// plainName matches the names that UserAdd accepts. Kafka's tools may use others, such as the subject of a certificate.
+	plainName    = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9._@-]{0,63}$`)
+	validName    = regexp.MustCompile(`^[^@\pC]\PC*$`)
+	validPattern = regexp.MustCompile(`^(\*|[a-zA-Z0-9._-]+\*?|group:(\*|[^*\pC]+\*?)|cluster:kafka-cluster\*?)$`)
+)
+
+// Validate returns a fault if no table would accept a change.
+func Validate(m wire.UserChangeRequest) error {
+	switch {
+	case m.Op == wire.UserAdd && !plainName.MatchString(m.Name):
+		return fault.New(fault.InvalidUser,
+			"user name %.100q: must start with a letter or digit, and have up to 64 letters, digits, '.', '_', '@' and '-'", m.Name)
+	case len(m.Credentials) == 0 && (m.Op == wire.UserAdd || m.Op == wire.UserPassword || m.Op == wire.UserSetCredentials):
+		return fault.New(fault.InvalidUser, "user %.100q needs a credential", m.Name)
+	}
+	return checkFields(m)
+}
+
+// checkFields returns a fault if a table cannot have the name, the credentials or the grant of a change.
+func checkFields(m wire.UserChangeRequest) error {
+	switch {
+	case !validName.MatchString(m.Name) || len(m.Name) > wire.MaxUserName || !utf8.ValidString(m.Name):
+		return fault.New(fault.InvalidUser, "user name %.100q: must have 1 to %d bytes of printable text, and not start with @", m.Name, wire.MaxUserName)
+	case m.Name == wire.Everyone && (len(m.Credentials) > 0 || m.Op == wire.UserGrant && !m.Grant.ACL):
+		return fault.New(fault.InvalidUser, "the name * means all users, and can have only ACLs")
+	case m.Op == wire.UserGrant:
+		return checkGrant(m.Grant)
+	}
+	for i, c := range m.Credentials {
+		switch {
+		case i > 0 && c.Mechanism <= m.Credentials[i-1].Mechanism:
+			return fault.New(fault.InvalidUser, "the mechanisms of the credentials must ascend")
+		case c.Iterations < scram.MinIterations || c.Iterations > scram.MaxIterations:
+			return fault.New(fault.InvalidUser, "%d iterations: must be %d to %d", int32(c.Iterations), scram.MinIterations, scram.MaxIterations)
+		case len(c.Salt) > scram.MaxSalt:
+			return fault.New(fault.InvalidUser, "salt of %d bytes: must have at most %d", len(c.Salt), scram.MaxSalt)
+		}
+	}
+	return nil
+}
+
+func checkGrant(g wire.Grant) error {
+	switch {
+	case !validPattern.MatchString(g.Pattern) || len(g.Pattern) > wire.MaxPattern || !utf8.ValidString(g.Pattern):
+		return fault.New(fault.InvalidUser, "%.300q: must be a topic, a prefix followed by *, or either of them after %q", g.Pattern, wire.GroupPrefix)
+	case g.ACL:
+		return nil
+	case g.Right > wire.RightAdmin || onCluster(g):
+		return fault.New(fault.InvalidUser, "only an ACL can allow %s on %s: use kafka-acls", g.Right, g.Pattern)
+	case onGroups(g) && g.Right == wire.RightWrite:
+		return fault.New(fault.InvalidUser, "consumer groups have no right write: their members need read")
+	}
+	return nil
+}
+
+// apply makes a change that has passed checkFields, in a table that is not in use yet. A deleted user stays, with nothing.
+func (t *Table) apply(m wire.UserChangeRequest) error {
+	u := &User{User: wire.User{Name: m.Name}}
+	if old := t.users[m.Name]; old != nil {
+		*u = *old
+	} else if m.Op != wire.UserAdd && m.Op != wire.UserSetCredentials && !m.Grant.ACL {
+		return fault.New(fault.UnknownUser, "there is no user %s", m.Name)
+	}
+	t.users[m.Name] = u
+	switch m.Op {
+	case wire.UserAdd:
+		same := func(a, b scram.Credential) bool { return bytes.Equal(a.StoredKey, b.StoredKey) }
+		if len(u.Credentials) > 0 && !slices.EqualFunc(u.Credentials, m.Credentials, same) {
+			return fault.New(fault.InvalidUser, "user %s exists already", m.Name)
+		}
+		u.Credentials = m.Credentials
+	case wire.UserPassword:
+		u.Credentials = m.Credentials
+	case wire.UserSetCredentials:
+		for _, c := range m.Credentials {
+			u.Credentials = append(u.credentialsWithout(c.Mechanism), c)
+		}
+		slices.SortFunc(u.Credentials, func(a, b scram.Credential) int { return cmp.Compare(a.Mechanism, b.Mechanism) })
+	case wire.UserDeleteCredential:
+		u.Credentials = u.credentialsWithout(m.Mechanism)
+	case wire.UserDelete:
+		u.Credentials, u.Grants = nil, nil
+	case wire.UserGrant:
+		return u.grant(m.Grant)
+	case wire.UserRevoke:
+		return u.revoke(m.Grant)
+	}
+	return nil
+}
+
+func (u *User) credentialsWithout(m scram.Mechanism) []scram.Credential {
+	return slices.DeleteFunc(slices.Clone(u.Credentials), func(c scram.Credential) bool { return c.Mechanism == m })
+}
+
+func (u *User) grant(g wire.Grant) error {
+	switch {
+	case slices.Contains(u.Grants, g):
+	case len(u.Grants) == wire.MaxGrants:
+		return fault.New(fault.InvalidUser, "user %s has the maximum of %d grants: replace some with a prefix", u.Name, wire.MaxGrants)
+	default:
+		u.Grants = append(slices.Clip(u.Grants), g)
+	}
+	return nil
+}
+
+// revoke removes the grants with the right and the pattern of g. If g is an ACL, it may be missing, and an administrator stays one.
+func (u *User) revoke(g wire.Grant) error {
+	before := len(u.Grants)
+	u.Grants = slices.DeleteFunc(slices.Clone(u.Grants), func(has wire.Grant) bool {
+		return has.Right == g.Right && has.Pattern == g.Pattern && !(g.ACL && has == Everything)
+	})
+	if len(u.Grants) == before && !g.ACL {
+		return fault.New(fault.UnknownUser, "user %s has no grant of %s on %.300q", u.Name, g.Right, g.Pattern)
+	}
+	return nil
+}
