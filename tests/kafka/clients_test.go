@@ -27,6 +27,8 @@ type client interface {
 	consume(ctx context.Context, servers []string, topic string, n int) ([]record, error)
 	// produceAs logs in over TLS, and sends one record.
 	produceAs(ctx context.Context, l *login, topic string) error
+	// member returns the process of a member of a group: see members_test.go.
+	member(m membership) *exec.Cmd
 	// version returns the version that runs.
 	version(t *testing.T) string
 }
@@ -38,23 +40,32 @@ type tested struct {
 	codecs     []string
 	idempotent bool
 	setsTimes  bool     // records have their times from the client, not from the test
+	terse      bool     // it does not report why the server has refused it
 	needs      []string // a command that succeeds if the client is installed
 }
 
 var clients = []tested{
 	{name: "franz-go", client: franz{}, codecs: allCodecs, idempotent: true},
-	{name: "sarama", client: ibm{}, codecs: allCodecs, idempotent: true},
+	{name: "sarama", client: driver{"installed/new", "sarama"}, codecs: allCodecs, idempotent: true},
+	{name: "sarama-1.38", client: driver{"installed/old", "sarama"}, codecs: allCodecs[:4], idempotent: true, terse: true},
 	{name: "kafka-go", client: segmentio{}, codecs: allCodecs},
-	{name: "confluent-kafka-go", client: confluent{}, codecs: allCodecs, idempotent: true},
+	{name: "confluent-kafka-go", client: driver{"installed/new", "confluent"}, codecs: allCodecs, idempotent: true},
+	{name: "confluent-kafka-go-1.4", client: driver{"installed/old", "confluent"}, codecs: allCodecs, idempotent: true, terse: true},
 	{name: "kcat", client: kcat{}, codecs: allCodecs, idempotent: true, setsTimes: true, needs: []string{"kcat", "-V"}},
-	{name: "kafkajs", client: kafkajs{}, codecs: []string{"none", "gzip"}, idempotent: true, needs: []string{"node", "-e", "require('kafkajs')"}},
+	{
+		name: "kafkajs", client: driver{"node", "driver/kafkajs.js"}, codecs: allCodecs[:2], idempotent: true,
+		needs: []string{"node", "-e", "require('kafkajs')"},
+	},
+	kafkaPython("kafka-python", "3.0.13"),
+	kafkaPython("kafka-python-2.3", "2.3.3"),
+	kafkaPython("kafka-python-2.0", "2.0.2"),
 }
 
 func init() {
 	for _, d := range clients {
 		codecs, records := "all codecs", "each record at least once"
 		if len(d.codecs) < len(allCodecs) {
-			codecs = strings.Join(d.codecs[1:], ", ")
+			codecs = "codecs " + strings.Join(d.codecs, " ")
 		}
 		if d.idempotent {
 			records = "each record once"

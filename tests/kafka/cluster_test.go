@@ -23,6 +23,10 @@ const timeout = 90 * time.Second
 func TestMain(m *testing.M) {
 	if len(os.Args) < 2 || os.Args[1] != "member" {
 		os.Exit(harness.With(func() int {
+			if err := buildDrivers(); err != nil {
+				fmt.Fprintln(os.Stderr, err)
+				return 1
+			}
 			syscall.Sync() // writing back what the builds have left could stall a leader's disk, and so change the leader
 			return m.Run()
 		}))

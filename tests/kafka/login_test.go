@@ -12,8 +12,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/IBM/sarama"
-	rdkafka "github.com/confluentinc/confluent-kafka-go/v2/kafka"
 	kafkago "github.com/segmentio/kafka-go"
 	kafkagoplain "github.com/segmentio/kafka-go/sasl/plain"
 	kafkagoscram "github.com/segmentio/kafka-go/sasl/scram"
@@ -21,7 +19,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
-	xdg "github.com/xdg-go/scram"
 
 	"github.com/zue-log/zue/tests/harness"
 )
@@ -52,9 +49,15 @@ func TestLogin(t *testing.T) {
 				require.NoError(t, tested.client.produceAs(ctx, &l, topic), l.mechanism)
 				wrong := l
 				wrong.password = "a guess"
-				require.Regexp(t, "wrong user name or password|SASL Authentication failed", tested.client.produceAs(ctx, &wrong, topic), l.mechanism)
+				refused := tested.client.produceAs(ctx, &wrong, topic)
+				require.Error(t, refused, l.mechanism)
+				if !tested.terse {
+					require.Regexp(t, "wrong user name or password|SASL Authentication failed", refused, l.mechanism)
+				}
 			}
-			require.Regexp(t, "(?i)topic.authorization.failed|not authorized to access this topic", tested.client.produceAs(ctx, &l, "default"))
+			if !tested.terse {
+				require.Regexp(t, "(?i)topic.authorization.failed|not authorized", tested.client.produceAs(ctx, &l, "default"))
+			}
 			require.Equal(t, "v\nv\n", admin(t, "read", "--topic", topic, "--from", "0"))
 		})
 	}
@@ -94,33 +97,6 @@ func (franz) produceAs(ctx context.Context, l *login, topic string) error {
 	return cl.ProduceSync(ctx, &kgo.Record{Topic: topic, Value: []byte("v")}).FirstErr()
 }
 
-// saramaSCRAM is the adapter of sarama's examples.
-type saramaSCRAM struct{ *xdg.ClientConversation }
-
-func (s *saramaSCRAM) Begin(user, password, actAs string) error {
-	c, err := xdg.SHA256.NewClient(user, password, actAs)
-	if err == nil {
-		s.ClientConversation = c.NewConversation()
-	}
-	return err
-}
-
-func (ibm) produceAs(_ context.Context, l *login, topic string) error {
-	config := sarama.NewConfig()
-	config.Producer.Return.Successes, config.Metadata.Retry.Max = true, 0
-	config.Net.TLS.Enable, config.Net.TLS.Config = true, l.tls
-	s := &config.Net.SASL
-	s.Enable, s.Mechanism, s.User, s.Password = true, sarama.SASLMechanism(l.mechanism), l.user, l.password
-	s.SCRAMClientGeneratorFunc = func() sarama.SCRAMClient { return &saramaSCRAM{} }
-	p, err := sarama.NewSyncProducer([]string{l.server}, config)
-	if err != nil {
-		return err
-	}
-	defer p.Close()
-	_, _, err = p.SendMessage(&sarama.ProducerMessage{Topic: topic, Value: sarama.StringEncoder("v")})
-	return err
-}
-
 func (segmentio) produceAs(ctx context.Context, l *login, topic string) error {
 	mechanism, err := kafkagoscram.Mechanism(kafkagoscram.SHA256, l.user, l.password)
 	if err != nil {
@@ -137,30 +113,10 @@ func (segmentio) produceAs(ctx context.Context, l *login, topic string) error {
 }
 
 // librdkafka returns the settings of docs/security.md.
-func (l *login) librdkafka() rdkafka.ConfigMap {
-	return rdkafka.ConfigMap{
+func (l *login) librdkafka() map[string]string {
+	return map[string]string{
 		"bootstrap.servers": l.server, "security.protocol": "SASL_SSL", "ssl.ca.location": l.caFile,
 		"sasl.mechanism": l.mechanism, "sasl.username": l.user, "sasl.password": l.password,
-	}
-}
-
-func (confluent) produceAs(ctx context.Context, l *login, topic string) error {
-	p, err := rdkafka.NewProducer(new(l.librdkafka()))
-	if err != nil {
-		return err
-	}
-	defer p.Close()
-	if err := p.Produce(&rdkafka.Message{TopicPartition: rdkafka.TopicPartition{Topic: &topic}, Value: []byte("v")}, nil); err != nil {
-		return err
-	}
-	select {
-	case e := <-p.Events():
-		if m, ok := e.(*rdkafka.Message); ok {
-			return m.TopicPartition.Error
-		}
-		return fmt.Errorf("%v", e)
-	case <-ctx.Done():
-		return ctx.Err()
 	}
 }
 
@@ -171,10 +127,6 @@ func (kcat) produceAs(ctx context.Context, l *login, topic string) error {
 	}
 	cmd.Stdin = strings.NewReader("v\n")
 	return runWithOutput(cmd, out)
-}
-
-func (kafkajs) produceAs(ctx context.Context, l *login, topic string) error {
-	return runWithOutput(runKafkajs(ctx, []string{l.server}, "login", topic, l.mechanism, l.user, l.password, l.caFile))
 }
 
 func runWithOutput(cmd *exec.Cmd, out *harness.Output) error {

@@ -2,18 +2,16 @@ package kafka
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"os/signal"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
-	"github.com/IBM/sarama"
-	rdkafka "github.com/confluentinc/confluent-kafka-go/v2/kafka"
 	kafkago "github.com/segmentio/kafka-go"
 	"github.com/twmb/franz-go/pkg/kgo"
 )
@@ -31,34 +29,38 @@ type membership struct {
 	session time.Duration
 }
 
-// command returns the process of a member. For Go's clients, this is the test program: see runMember.
-func (m membership) command(client string) *exec.Cmd {
-	servers, session := strings.Join(m.servers, ","), fmt.Sprint(m.session.Milliseconds())
-	switch client {
-	case "kcat":
-		args := []string{"-b", servers, "-u", "-E"}
-		for name, value := range m.librdkafka() {
-			args = append(args, "-X", fmt.Sprint(name, "=", value))
-		}
-		return exec.Command("kcat", append(args, "-G", m.name, m.name)...)
-	case "kafkajs":
-		return exec.Command("node", "kafkajs.js", servers, "member", m.name, session)
-	}
-	return exec.Command(os.Args[0], "member", client, servers, m.name, session)
+// command returns the process of a member that uses a client.
+func (m membership) command(name string) *exec.Cmd {
+	i := slices.IndexFunc(clients, func(d tested) bool { return d.name == name })
+	return clients[i].client.member(m)
 }
 
-// runMember runs a member with the arguments from command.
+func (franz) member(m membership) *exec.Cmd {
+	return driver{os.Args[0], "member", "franz-go"}.member(m)
+}
+func (segmentio) member(m membership) *exec.Cmd {
+	return driver{os.Args[0], "member", "kafka-go"}.member(m)
+}
+
+func (kcat) member(m membership) *exec.Cmd {
+	cmd, _ := runKcat(context.Background(), m.servers, "-u", "-E", "-X", "auto.offset.reset=earliest")
+	for name, value := range map[string]time.Duration{"session.timeout": m.session, "heartbeat.interval": heartbeat, "auto.commit.interval": heartbeat} {
+		cmd.Args = append(cmd.Args, "-X", fmt.Sprint(name, ".ms=", value.Milliseconds()))
+	}
+	cmd.Args = append(cmd.Args, "-G", m.name, m.name)
+	return cmd
+}
+
+// runMember runs a member in the test program. Its arguments are the name of the client, and the arguments of a driver.
 func runMember(args []string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
-	millis, err := strconv.Atoi(args[3])
+	millis, err := strconv.Atoi(args[4])
 	if err != nil {
 		return err
 	}
-	m := membership{strings.Split(args[1], ","), args[2], time.Duration(millis) * time.Millisecond}
-	return map[string]func(context.Context) error{
-		"franz-go": m.franz, "sarama": m.sarama, "kafka-go": m.segmentio, "confluent-kafka-go": m.confluent,
-	}[args[0]](ctx)
+	m := membership{strings.Split(args[1], ","), args[3], time.Duration(millis) * time.Millisecond}
+	return map[string]func(context.Context) error{"franz-go": m.franz, "kafka-go": m.segmentio}[args[0]](ctx)
 }
 
 // franz rebalances cooperatively, which is its default.
@@ -79,37 +81,6 @@ func (m membership) franz(ctx context.Context) error {
 	return nil
 }
 
-func (m membership) sarama(ctx context.Context) error {
-	config := sarama.NewConfig()
-	config.Consumer.Offsets.Initial = sarama.OffsetOldest
-	config.Consumer.Offsets.AutoCommit.Interval = heartbeat
-	config.Consumer.Group.Session.Timeout = m.session
-	config.Consumer.Group.Heartbeat.Interval = heartbeat
-	g, err := sarama.NewConsumerGroup(m.servers, m.name, config)
-	if err != nil {
-		return err
-	}
-	for ctx.Err() == nil {
-		if err := g.Consume(ctx, []string{m.name}, saramaPrinter{}); err != nil {
-			fmt.Fprintln(os.Stderr, err)
-		}
-	}
-	return g.Close()
-}
-
-type saramaPrinter struct{}
-
-func (saramaPrinter) Setup(sarama.ConsumerGroupSession) error   { return nil }
-func (saramaPrinter) Cleanup(sarama.ConsumerGroupSession) error { return nil }
-
-func (saramaPrinter) ConsumeClaim(s sarama.ConsumerGroupSession, c sarama.ConsumerGroupClaim) error {
-	for r := range c.Messages() {
-		fmt.Printf("%s\n", r.Value)
-		s.MarkMessage(r, "")
-	}
-	return nil
-}
-
 func (m membership) segmentio(ctx context.Context) error {
 	in := kafkago.NewReader(kafkago.ReaderConfig{
 		Brokers: m.servers, GroupID: m.name, Topic: m.name, SessionTimeout: m.session, HeartbeatInterval: heartbeat,
@@ -126,28 +97,4 @@ func (m membership) segmentio(ctx context.Context) error {
 		}
 	}
 	return in.Close()
-}
-
-func (m membership) librdkafka() rdkafka.ConfigMap {
-	return rdkafka.ConfigMap{
-		"auto.offset.reset": "earliest", "session.timeout.ms": int(m.session.Milliseconds()),
-		"heartbeat.interval.ms": int(heartbeat.Milliseconds()), "auto.commit.interval.ms": int(heartbeat.Milliseconds()),
-	}
-}
-
-func (m membership) confluent(ctx context.Context) error {
-	config := m.librdkafka()
-	config["bootstrap.servers"], config["group.id"] = strings.Join(m.servers, ","), m.name
-	config["partition.assignment.strategy"], config["enable.auto.offset.store"] = "cooperative-sticky", false
-	c, err := rdkafka.NewConsumer(&config)
-	if err != nil {
-		return err
-	}
-	for err = c.Subscribe(m.name, nil); err == nil && ctx.Err() == nil; {
-		if r, err := c.ReadMessage(heartbeat); err == nil {
-			fmt.Printf("%s\n", r.Value)
-			_, _ = c.StoreMessage(r) // fails if the member has lost the partition
-		}
-	}
-	return errors.Join(err, c.Close())
 }

@@ -6,7 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 )
@@ -15,7 +14,8 @@ import (
 // The producer is idle then, and the cluster has one node, because librdkafka gives up if a retry gets UNKNOWN_PRODUCER_ID.
 func TestClusterReplaced(t *testing.T) {
 	for _, d := range clients {
-		if d.idempotent && d.name != "kcat" { // kcat exits when all nodes are down
+		// kcat exits when all nodes are down. kafka-python 2.3 keeps its id, and its last records never fail.
+		if d.idempotent && d.name != "kcat" && d.name != "kafka-python-2.3" {
 			t.Run(d.name, func(t *testing.T) {
 				t.Parallel()
 				d.skipIfMissing(t)
@@ -45,9 +45,10 @@ func (d *tested) checkReplaced(t *testing.T) {
 		require.ErrorContains(t, <-produced, "UNKNOWN_PRODUCER_ID")
 		return
 	}
-	if failed := <-produced; d.name == "sarama" { // it reports the refused records, and continues with the next ones
-		require.ErrorIs(t, failed, sarama.ErrUnknownProducerID)
-	} else {
+	switch failed := <-produced; d.name {
+	case "sarama", "sarama-1.38", "kafka-python": // they report the refused records, and continue with the next ones
+		require.Regexp(t, "could not locate the producer metadata|UnknownProducerIdError", failed)
+	default:
 		require.NoError(t, failed)
 	}
 	require.NoError(t, err)

@@ -1,9 +1,4 @@
-// Uses kafkajs for the tests. Records are lines of JSON.
-//   node kafkajs.js SERVERS create TOPIC
-//   node kafkajs.js SERVERS produce TOPIC CODEC
-//   node kafkajs.js SERVERS consume TOPIC NUMBER
-//   node kafkajs.js SERVERS member TOPIC SESSION_MS
-//   node kafkajs.js SERVERS login TOPIC MECHANISM USER PASSWORD CA_FILE
+// Uses kafkajs for the tests: see ../driver_test.go.
 const { Kafka, CompressionTypes, logLevel } = require('kafkajs')
 const readline = require('node:readline')
 
@@ -72,7 +67,6 @@ async function consume() {
   process.stdout.write('', () => process.exit(0)) // after a failover, kafkajs may leave a socket open, which keeps node running
 }
 
-// See members_test.go.
 async function member() {
   const consumer = kafka.consumer({ groupId: topic, sessionTimeout: Number(option), heartbeatInterval: 200, maxWaitTimeInMs: 200 })
   process.on('SIGTERM', () => consumer.disconnect().then(() => process.exit(0)))
@@ -81,7 +75,6 @@ async function member() {
   await consumer.run({ eachMessage: async ({ message }) => console.log(String(message.value)) })
 }
 
-// See login_test.go.
 async function login() {
   const [username, password, caFile] = process.argv.slice(6)
   const ssl = { ca: require('node:fs').readFileSync(caFile) }
@@ -91,7 +84,9 @@ async function login() {
   await producer.disconnect()
 }
 
-const commands = { create, produce, consume, member, login }
+const version = async () => console.log(require('kafkajs/package.json').version)
+
+const commands = { version, create, produce, consume, member, login }
 commands[command]().catch((err) => {
   console.error(err)
   process.exit(1)

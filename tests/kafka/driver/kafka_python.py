@@ -1,0 +1,90 @@
+"""Uses kafka-python for the tests: see ../driver_test.go.
+
+    python3 kafka_python.py DIRECTORY_OF_KAFKA_PYTHON SERVERS COMMAND ARGUMENTS...
+"""
+import base64
+import json
+import logging
+import os
+import signal
+import sys
+
+sys.path.insert(0, sys.argv[1])
+import kafka.admin
+
+servers = sys.argv[2].split(',')
+
+
+def version():
+    print(kafka.__version__)
+
+
+def create(topic):
+    admin = kafka.KafkaAdminClient(bootstrap_servers=servers)
+    admin.create_topics([kafka.admin.NewTopic(topic, num_partitions=1, replication_factor=3)])
+    assert topic in admin.list_topics()  # version 2.3 needs the authorized operations for this
+    admin.close()
+
+
+def decode(text):
+    return None if text is None else base64.b64decode(text)
+
+
+def encode(data):
+    return None if data is None else base64.b64encode(data).decode()
+
+
+def produce(topic, codec):
+    settings = {'acks': 'all', 'retries': 1000, 'max_in_flight_requests_per_connection': 1, 'linger_ms': 5}
+    if 'enable_idempotence' in kafka.KafkaProducer.DEFAULT_CONFIG:
+        settings['enable_idempotence'] = True
+    producer = kafka.KafkaProducer(bootstrap_servers=servers, compression_type=None if codec == 'none' else codec, **settings)
+    sent = []
+    for record in map(json.loads, sys.stdin):
+        headers = [(h['Key'], decode(h['Value'])) for h in record['Headers'] or []]
+        sent.append(producer.send(topic, decode(record['Value']), decode(record['Key']), headers, timestamp_ms=record['Millis']))
+    for future in sent:
+        future.get()
+    producer.close()
+
+
+def consume(topic, number):
+    consumer = kafka.KafkaConsumer(bootstrap_servers=servers, auto_offset_reset='earliest')
+    consumer.assign([kafka.TopicPartition(topic, 0)])
+    for _, record in zip(range(int(number)), consumer):
+        headers = [{'Key': key, 'Value': encode(value)} for key, value in record.headers]
+        print(json.dumps({'Key': encode(record.key), 'Value': encode(record.value), 'Headers': headers or None, 'Millis': record.timestamp}))
+    consumer.close()
+
+
+def member(topic, session_ms):
+    signals = []
+    signal.signal(signal.SIGTERM, lambda number, _: signals.append(number))
+    consumer = kafka.KafkaConsumer(topic, bootstrap_servers=servers, group_id=topic, auto_offset_reset='earliest',
+                                   session_timeout_ms=int(session_ms), heartbeat_interval_ms=200, auto_commit_interval_ms=200)
+    while not signals:
+        for records in consumer.poll(timeout_ms=200).values():
+            sys.stdout.write(''.join(record.value.decode() + '\n' for record in records))
+            sys.stdout.flush()
+    consumer.close()
+
+
+class ExitWhenRefused(logging.Handler):
+    """kafka-python logs a refused login, and retries it for a minute."""
+
+    def emit(self, record):
+        if 'wrong user name or password' in record.getMessage():
+            os._exit(1)
+
+
+def login(topic, mechanism, user, password, ca_file):
+    logging.getLogger().addHandler(ExitWhenRefused())
+    producer = kafka.KafkaProducer(bootstrap_servers=servers, security_protocol='SASL_SSL', ssl_cafile=ca_file,
+                                   sasl_mechanism=mechanism, sasl_plain_username=user, sasl_plain_password=password)
+    producer.send(topic, b'v').get()
+    producer.close()
+
+
+logging.basicConfig(level=logging.WARNING)
+commands = {command.__name__: command for command in (version, create, produce, consume, member, login)}
+commands[sys.argv[3]](*sys.argv[4:])

@@ -1,0 +1,109 @@
+// Driver uses sarama or confluent-kafka-go for the tests: see ../driver_test.go. The tests build it twice, with new and with old
+// versions, so it uses only what both versions have.
+//
+//	driver sarama|confluent SERVERS COMMAND ARGUMENTS...
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"iter"
+	"log"
+	"os"
+	"os/signal"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// heartbeat is the time between two heartbeats and commits of a member.
+const heartbeat = 200 * time.Millisecond
+
+// client has a method for each command.
+type client interface {
+	version() string
+	create() error
+	produce(codec string, records iter.Seq[record]) error
+	consume(n int) error
+	member(ctx context.Context, session time.Duration) error
+	login(mechanism, user, password, caFile string) error
+}
+
+// target is where a client works. A group has the name of its topic.
+type target struct {
+	servers []string
+	topic   string
+}
+
+type record struct {
+	Key, Value []byte
+	Headers    []header
+	Millis     int64
+}
+
+type header struct {
+	Key   string
+	Value []byte
+}
+
+func main() {
+	if len(os.Args) < 4 {
+		log.Fatal("usage: driver sarama|confluent SERVERS COMMAND ARGUMENTS...")
+	}
+	to, args := target{servers: strings.Split(os.Args[2], ",")}, os.Args[4:]
+	if len(args) > 0 {
+		to.topic, args = args[0], args[1:]
+	}
+	var c client = ibm(to)
+	if os.Args[1] == "confluent" {
+		c = confluent(to)
+	}
+	if err := run(c, os.Args[3], args); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func run(c client, command string, args []string) error {
+	switch command {
+	case "version":
+		fmt.Println(c.version())
+		return nil
+	case "create":
+		return c.create()
+	case "produce":
+		return c.produce(args[0], readRecords)
+	case "consume":
+		return c.consume(number(args[0]))
+	case "member":
+		ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+		defer stop()
+		return c.member(ctx, time.Duration(number(args[0]))*time.Millisecond)
+	case "login":
+		return c.login(args[0], args[1], args[2], args[3])
+	}
+	return fmt.Errorf("unknown command %q", command)
+}
+
+func number(arg string) int {
+	n, err := strconv.Atoi(arg)
+	if err != nil {
+		log.Fatal(err)
+	}
+	return n
+}
+
+func readRecords(yield func(record) bool) {
+	for in := json.NewDecoder(os.Stdin); in.More(); {
+		var r record
+		if err := in.Decode(&r); err != nil {
+			log.Fatal(err)
+		}
+		if !yield(r) {
+			return
+		}
+	}
+}
+
+func (r record) print() error { return json.NewEncoder(os.Stdout).Encode(r) }

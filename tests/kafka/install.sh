@@ -1,0 +1,11 @@
+#!/bin/bash
+# Installs the clients for Node.js and Python next to the tests.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")"
+
+npm install --no-package-lock --no-audit --no-fund
+# Each version has its own directory, with the libraries for the codecs.
+for version in 2.0.2 2.3.3 3.0.13; do
+    dir=installed/kafka-python-$version
+    [ -d "$dir" ] || python3 -m pip install --quiet --target "$dir" "kafka-python==$version" lz4==4.4.4 python-snappy==0.7.3 zstandard==0.23.0
+done
