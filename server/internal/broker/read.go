@@ -77,6 +77,25 @@ func (c *Caller) OffsetForTime(p PartitionRef, ms int64) (offset uint64, at int6
 	return offset, at, err
 }
 
+// LatestRecord returns the offset and the timestamp of a partition's first record with the greatest timestamp. Otherwise, it is like
+// OffsetForTime.
+func (c *Caller) LatestRecord(p PartitionRef) (offset uint64, at int64, err error) {
+	number, err := c.Resolve(wire.RightDescribe, &p)
+	if err != nil {
+		return 0, NoTime, err
+	}
+	err = c.scan(func() (err error) {
+		ctx, cancel := context.WithTimeout(c.broker.Limits.Stopping, c.broker.Limits.Timeouts.Search)
+		defer cancel()
+		offset, at, err = c.broker.partitions.LatestRecord(ctx, number, c.Meter.ReserveBatch)
+		return err
+	})
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = fault.New(fault.SearchTooLong, "search for the greatest timestamp: it took too long, because the last record is older than many others")
+	}
+	return offset, at, err
+}
+
 // scan runs a read that may take long, within the limit of such reads.
 func (c *Caller) scan(read func() error) error {
 	leave, err := c.Meter.EnterScan()

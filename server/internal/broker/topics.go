@@ -75,6 +75,14 @@ var (
 	errHiddenTopic    = fault.New(fault.TopicForbidden, "the user lacks the right describe on the topic with this id") // keeps its name secret
 )
 
+// CheckName returns a fault unless a topic can have this name.
+func CheckName(name string) error {
+	if err := catalog.CheckName(name); err != nil {
+		return fault.New(fault.InvalidTopic, "%w", err)
+	}
+	return nil
+}
+
 // CheckCatalog returns a fault while the node may not know all topics, because it copies the log.
 func (c *Caller) CheckCatalog() error {
 	if c.Err != nil || c.broker.catalog.Complete() {
@@ -312,6 +320,13 @@ func (b *Broker) checkRoom() error {
 		return b.Fault(fmt.Errorf("only an administrator may change topics now, and none may add partitions: %w", core.ErrDiskFull))
 	}
 	return err
+}
+
+// OnlyCompacted reports whether a partition's cleanup.policy lacks "delete", and the caller may trim it.
+func (c *Caller) OnlyCompacted(p PartitionRef) bool {
+	number, err := c.Resolve(wire.RightDelete, &p)
+	policy, _, exists := c.broker.catalog.Policy(number)
+	return err == nil && exists && !policy.Delete
 }
 
 // Trim removes the records of a partition before an offset, and returns its new start. It needs the right delete, and this node

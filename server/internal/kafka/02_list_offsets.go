@@ -1,32 +1,73 @@
 package kafka
 
 import (
+	"cmp"
+
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/server/internal/broker"
 )
 
-// ListOffsets returns the start or the end of partitions, or their first record since a time. Right: describe on each topic.
+// ListOffsets returns the start or the end of partitions, their first record since a time, or their record with the greatest
+// timestamp. Right: describe on each topic.
 //
 //   - Any node answers, after a barrier.
+//   - For a time, version 0 returns the exact offset, and not the starts of segments.
 func init() {
 	register(api{
-		key: kmsg.ListOffsets, min: 1, max: 6, answer: reply(listOffsets),
-		layout: []field{fixed(4), fixed(1).since(2), structs(text, structs(fixed(12), fixed(4).since(4)))},
+		key: kmsg.ListOffsets, min: 0, max: 11, answer: reply(listOffsets),
+		layout: []field{
+			fixed(4), fixed(1).since(2), structs(text, structs(fixed(12), fixed(4).since(4), fixed(4).until(0))), fixed(4).since(10),
+		},
 	})
 }
 
+// Timestamps with a special meaning.
+const (
+	latestOffset          = -1
+	earliestOffset        = -2
+	maxTimestampOffset    = -3
+	earliestLocalOffset   = -4
+	latestTieredOffset    = -5
+	earliestPendingOffset = -6
+)
+
+// specialSince has the first version with each special timestamp.
+var specialSince = map[int64]int16{
+	latestOffset: 0, earliestOffset: 0, maxTimestampOffset: 7, earliestLocalOffset: 8, latestTieredOffset: 9, earliestPendingOffset: 11,
+}
+
+type (
+	offsetQuery  = kmsg.ListOffsetsRequestTopicPartition
+	listedOffset = kmsg.ListOffsetsResponseTopicPartition
+)
+
 func listOffsets(s *session, r *kmsg.ListOffsetsRequest, a *kmsg.ListOffsetsResponse) error {
 	_, stale := s.caller.Barrier(0)
+	asked := newPartitionSet[offsetQuery]()
 	for _, t := range r.Topics {
-		topic := kmsg.ListOffsetsResponseTopic{Topic: t.Topic}
 		for _, p := range t.Partitions {
-			out := kmsg.NewListOffsetsResponseTopicPartition()
-			out.Partition, out.Offset, out.Timestamp, out.ErrorCode = p.Partition, -1, -1, code(stale)
-			if stale == nil {
-				out.ErrorCode = code(findOffset(&s.caller, broker.Named(t.Topic, p.Partition), p.Timestamp, &out))
+			asked.add(t.Topic, p.Partition, p)
+		}
+	}
+	for _, t := range asked.topics {
+		topic := kmsg.ListOffsetsResponseTopic{Topic: t.name}
+		for _, p := range t.partitions {
+			out, err := kmsg.NewListOffsetsResponseTopicPartition(), stale
+			out.Partition = p.Partition
+			switch since, special := specialSince[p.Timestamp]; {
+			case err != nil:
+			case r.Version > 0 && asked.repeated[topicPartition{t.name, p.Partition}]:
+				err = kerr.InvalidRequest
+			case p.Timestamp < 0 && (!special || r.Version < since):
+				err = kerr.UnsupportedVersion
+			case r.Version == 0:
+				out.OldStyleOffsets, err = findOldStyleOffsets(&s.caller, broker.Named(t.name, p.Partition), p)
+			default:
+				err = findOffset(&s.caller, broker.Named(t.name, p.Partition), p, r.Version, &out)
 			}
+			out.ErrorCode = code(err)
 			topic.Partitions = append(topic.Partitions, out)
 		}
 		a.Topics = append(a.Topics, topic)
@@ -34,26 +75,54 @@ func listOffsets(s *session, r *kmsg.ListOffsetsRequest, a *kmsg.ListOffsetsResp
 	return nil
 }
 
-// findOffset finds the offset for a time, or for one of Kafka's special values. If it finds none, out is unchanged.
-func findOffset(c *broker.Caller, p broker.PartitionRef, ms int64, out *kmsg.ListOffsetsResponseTopicPartition) error {
-	const latest, earliest = -1, -2
-	if ms >= 0 {
-		offset, at, err := c.OffsetForTime(p, ms)
-		if err == nil && at != broker.NoTime {
-			out.Offset, out.Timestamp = int64(offset), at
-		}
+// findOffset finds the offset for a time, or for a special timestamp. If it finds none, out is unchanged.
+func findOffset(c *broker.Caller, ref broker.PartitionRef, p offsetQuery, version int16, out *listedOffset) error {
+	bounds, err := c.Bounds(ref)
+	if err = cmp.Or(err, c.CheckEpoch(p.CurrentLeaderEpoch)); err != nil {
 		return err
 	}
-	bounds, err := c.Bounds(p)
-	switch {
-	case err != nil:
-		return err
-	case ms == latest:
-		out.Offset = int64(bounds.End)
-	case ms == earliest:
-		out.Offset = int64(bounds.Start)
+	offset, at := bounds.Start, int64(broker.NoTime)
+	switch p.Timestamp {
+	case latestTieredOffset, earliestPendingOffset: // all records are local
+		return nil
+	case earliestOffset, earliestLocalOffset:
+	case latestOffset:
+		out.Offset, out.LeaderEpoch = int64(bounds.End), c.Epoch()
+		return nil
 	default:
-		return kerr.UnsupportedForMessageFormat
+		if p.Timestamp == maxTimestampOffset {
+			offset, at, err = c.LatestRecord(ref)
+		} else {
+			offset, at, err = c.OffsetForTime(ref, p.Timestamp)
+		}
+		if err != nil || at == broker.NoTime {
+			return err
+		}
+	}
+	out.Offset, out.Timestamp = int64(offset), at
+	if version >= 4 {
+		out.LeaderEpoch = c.EpochAt(ref, offset)
 	}
 	return nil
+}
+
+// findOldStyleOffsets answers version 0, which lists offsets from before a time, the newest first. Clients use the first one.
+func findOldStyleOffsets(c *broker.Caller, ref broker.PartitionRef, p offsetQuery) ([]int64, error) {
+	bounds, err := c.Bounds(ref)
+	newest := bounds.End
+	switch {
+	case err != nil:
+	case p.Timestamp == earliestOffset:
+		newest = bounds.Start
+	case p.Timestamp >= 0:
+		newest, _, err = c.OffsetForTime(ref, p.Timestamp)
+	}
+	if err != nil {
+		return nil, err
+	}
+	offsets := []int64{int64(newest)}
+	if newest > bounds.Start {
+		offsets = append(offsets, int64(bounds.Start))
+	}
+	return offsets[:min(len(offsets), max(int(p.MaxNumOffsets), 0))], nil
 }

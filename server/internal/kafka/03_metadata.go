@@ -17,11 +17,11 @@ import (
 // Metadata describes the nodes, and some or all topics. Right: describe on each topic.
 //
 //   - The leader leads all partitions, and is the controller.
-//   - It creates missing topics if the client and the server allow that. This needs the right admin on them.
+//   - It creates missing topics if the client and the server allow that, and describes them at once. This needs the right create.
 func init() {
 	register(api{
-		key: kmsg.Metadata, min: 0, max: 9, answer: reply(metadata),
-		layout: []field{structs(text), fixed(1).since(4), fixed(2).since(8)},
+		key: kmsg.Metadata, min: 0, max: 13, answer: reply(metadata),
+		layout: []field{structs(fixed(16).since(10), text), fixed(1).since(4), fixed(1).since(8).until(10), fixed(1).since(8)},
 	})
 }
 
@@ -31,43 +31,119 @@ const (
 	partitionMemory = 250
 )
 
-func metadata(s *session, r *kmsg.MetadataRequest, a *kmsg.MetadataResponse) error {
+// metadataByID is the first version in which a request may name topics by id. Versions 10 and 11 only have the field.
+const metadataByID = 12
+
+func metadata(s *session, r *kmsg.MetadataRequest, a *kmsg.MetadataResponse) (err error) {
+	hasID := slices.ContainsFunc(r.Topics, func(t kmsg.MetadataRequestTopic) bool { return t.TopicID != broker.TopicID{} })
+	lacksName := slices.ContainsFunc(r.Topics, func(t kmsg.MetadataRequestTopic) bool { return t.Topic == nil })
+	if hasID && r.Version < metadataByID || lacksName && !hasID {
+		refuseMetadata(r, a)
+		return nil
+	}
 	s.catchUp()
 	c, b := &s.caller, s.brokers()
 	a.ClusterID, a.ControllerID, a.Brokers = &b.id, b.leader, b.nodes
-	if r.Topics == nil || r.Version == 0 && len(r.Topics) == 0 {
-		return describeAll(c, &b, a)
+	switch {
+	case r.Topics == nil || r.Version == 0 && len(r.Topics) == 0:
+		err = describeAll(c, &b, a)
+	case hasID: // Kafka ignores the names then
+		err = describeFound(c, &b, findByID(c, r.Topics), a)
+	default:
+		err = describeFound(c, &b, s.findByName(r), a)
 	}
-	var names []string
-	for i := range r.Topics {
-		if r.Topics[i].Topic != nil {
-			names = append(names, *r.Topics[i].Topic)
+	if r.IncludeClusterAuthorizedOperations {
+		a.AuthorizedOperations = clusterOperations(c)
+	}
+	for i := range a.Topics {
+		if t := &a.Topics[i]; r.IncludeTopicAuthorizedOperations && t.Topic != nil && t.ErrorCode != kerr.TopicAuthorizationFailed.Code {
+			t.AuthorizedOperations = topicOperations(c, *t.Topic)
 		}
+	}
+	return err
+}
+
+// refuseMetadata answers a request that does not say which topics it means.
+func refuseMetadata(r *kmsg.MetadataRequest, a *kmsg.MetadataResponse) {
+	a.ErrorCode = kerr.InvalidRequest.Code
+	for _, in := range r.Topics {
+		out := kmsg.NewMetadataResponseTopic()
+		out.ErrorCode, out.Topic, out.TopicID = a.ErrorCode, new(orEmpty(in.Topic)), in.TopicID
+		a.Topics = append(a.Topics, out)
+	}
+}
+
+// foundTopic is the result of a search for a topic.
+type foundTopic struct {
+	name       *string // nil if a search by id has failed
+	id         broker.TopicID
+	partitions int
+	err        error
+}
+
+// findByID looks up each id of a request once.
+func findByID(c *broker.Caller, topics []kmsg.MetadataRequestTopic) (found []foundTopic) {
+	seen := map[broker.TopicID]bool{{}: true}
+	for _, in := range topics {
+		if seen[in.TopicID] {
+			continue
+		}
+		seen[in.TopicID] = true
+		t, err := c.TopicByID(in.TopicID)
+		f := foundTopic{id: in.TopicID, partitions: len(t.Partitions), err: err}
+		if err == nil {
+			f.name = &t.Name
+		}
+		found = append(found, f)
+	}
+	return found
+}
+
+// findByName looks up each name of a request once, after it has created the missing topics.
+func (s *session) findByName(r *kmsg.MetadataRequest) (found []foundTopic) {
+	names := make([]string, len(r.Topics))
+	for i := range r.Topics {
+		names[i] = *r.Topics[i].Topic
 	}
 	slices.Sort(names)
 	names = slices.Compact(names)
 	var refused map[string]error
 	if s.options.AutoCreate && (r.Version < 4 || r.AllowAutoTopicCreation) {
-		refused = autoCreate(c, names)
+		refused = autoCreate(&s.caller, names)
 	}
-	size := 0
 	for _, name := range names {
-		t, _ := c.Topic(name)
-		size += metadataMemory(t)
+		t, err := lookUpTopic(&s.caller, name)
+		if errors.Is(err, fault.UnknownTopic) {
+			err = cmp.Or(refused[name], err)
+		}
+		found = append(found, foundTopic{&name, s.caller.TopicID(t), len(t.Partitions), err})
+	}
+	return found
+}
+
+// lookUpTopic is like [broker.Caller.Topic], but tells an invalid name from an unknown one.
+func lookUpTopic(c *broker.Caller, name string) (broker.Topic, error) {
+	t, err := c.Topic(name)
+	switch {
+	case errors.Is(err, fault.Overloaded):
+		err = kerr.LeaderNotAvailable // clients try again
+	case errors.Is(err, fault.UnknownTopic):
+		err = cmp.Or(broker.CheckName(name), err)
+	}
+	return t, err
+}
+
+// describeFound adds the topics that the request names.
+func describeFound(c *broker.Caller, b *brokers, found []foundTopic, a *kmsg.MetadataResponse) error {
+	size := 0
+	for _, f := range found {
+		size += metadataMemory(orEmpty(f.name), f.partitions)
 	}
 	if err := c.Meter.Take(min(size, c.Meter.Room())); err != nil {
 		return err
 	}
-	for _, name := range names {
-		t, err := c.Topic(name)
-		out := b.describe(name, len(t.Partitions))
-		switch {
-		case errors.Is(err, fault.Overloaded):
-			out.ErrorCode = kerr.LeaderNotAvailable.Code // clients try again
-		case err != nil:
-			out.ErrorCode = code(cmp.Or(refused[name], err))
-		}
-		a.Topics = append(a.Topics, out)
+	for _, f := range found {
+		a.Topics = append(a.Topics, b.describe(f))
 	}
 	return nil
 }
@@ -81,7 +157,7 @@ func describeAll(c *broker.Caller, b *brokers, a *kmsg.MetadataResponse) error {
 	defer leave()
 	count, size := 0, 0
 	for t := range c.Topics("") {
-		count, size = count+1, size+metadataMemory(t)
+		count, size = count+1, size+metadataMemory(t.Name, len(t.Partitions))
 	}
 	// --max-partitions bounds the answer, too. If it could be too large, a user with many topics could keep others from
 	// listing theirs.
@@ -90,23 +166,25 @@ func describeAll(c *broker.Caller, b *brokers, a *kmsg.MetadataResponse) error {
 	}
 	a.Topics = make([]kmsg.MetadataResponseTopic, 0, count)
 	for t := range c.Topics("") {
-		a.Topics = append(a.Topics, b.describe(t.Name, len(t.Partitions)))
+		a.Topics = append(a.Topics, b.describe(foundTopic{name: &t.Name, id: c.TopicID(t), partitions: len(t.Partitions)}))
 	}
 	return nil
 }
 
-func metadataMemory(t broker.Topic) int {
-	return topicMemory + limit.TextFactor*len(t.Name) + len(t.Partitions)*partitionMemory
+func metadataMemory(name string, partitions int) int {
+	return topicMemory + limit.TextFactor*len(name) + partitions*partitionMemory
 }
 
-// describe returns the metadata of a topic with a number of partitions.
-func (b *brokers) describe(name string, partitions int) kmsg.MetadataResponseTopic {
+// describe returns the metadata of a topic.
+func (b *brokers) describe(f foundTopic) kmsg.MetadataResponseTopic {
 	t := kmsg.NewMetadataResponseTopic()
-	t.Topic, t.IsInternal = &name, wire.ReservedTopic(name)
-	t.Partitions = make([]kmsg.MetadataResponseTopicPartition, partitions)
+	t.ErrorCode, t.Topic, t.TopicID = code(f.err), f.name, f.id
+	t.IsInternal = wire.ReservedTopic(orEmpty(f.name)) && !errors.Is(f.err, fault.TopicForbidden)
+	t.Partitions = make([]kmsg.MetadataResponseTopicPartition, f.partitions)
 	for i := range t.Partitions {
 		p := &t.Partitions[i]
-		p.ErrorCode, p.Partition, p.Leader, p.LeaderEpoch, p.Replicas, p.ISR = code(b.unknown), int32(i), b.leader, b.epoch, b.voters, b.inSync
+		p.ErrorCode, p.Partition, p.Leader, p.LeaderEpoch = code(b.unknown), int32(i), b.leader, b.epoch
+		p.Replicas, p.ISR, p.OfflineReplicas = b.voters, b.inSync, b.offline
 	}
 	return t
 }
@@ -115,7 +193,7 @@ func (b *brokers) describe(name string, partitions int) kmsg.MetadataResponseTop
 func autoCreate(c *broker.Caller, names []string) map[string]error {
 	var changes []broker.Change
 	for _, name := range names {
-		if _, err := c.Topic(name); errors.Is(err, fault.UnknownTopic) && c.CheckTopic(wire.RightCreate, name) == nil && len(changes) < wire.MaxTopics {
+		if _, err := c.Topic(name); errors.Is(err, fault.UnknownTopic) && !wire.ReservedTopic(name) && len(changes) < wire.MaxTopics {
 			changes = append(changes, broker.Change{TopicChange: wire.TopicChange{Op: wire.CreateTopic, Name: name, Partitions: 1}})
 		}
 	}
@@ -123,7 +201,7 @@ func autoCreate(c *broker.Caller, names []string) map[string]error {
 	refused := map[string]error{}
 	for _, ch := range changes {
 		refused[ch.Name] = ch.Err
-		if failed != nil || ch.Err == nil || errors.Is(ch.Err, fault.TopicExists) {
+		if errors.Is(ch.Err, failed) || ch.Err == nil || errors.Is(ch.Err, fault.TopicExists) {
 			refused[ch.Name] = kerr.LeaderNotAvailable // if this node lacks the topic, clients try again
 		}
 	}

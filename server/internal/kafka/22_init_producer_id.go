@@ -14,11 +14,15 @@ import (
 //   - Each request gets a new id, as with Kafka. Any node answers.
 //   - A transactional id is refused.
 func init() {
-	register(api{key: kmsg.InitProducerID, min: 0, max: 4, answer: reply(initProducerID), layout: []field{text, fixed(4), fixed(10).since(3)}})
+	register(api{key: kmsg.InitProducerID, min: 0, max: 5, answer: reply(initProducerID), layout: []field{text, fixed(4), fixed(10).since(3)}})
 }
 
 func initProducerID(s *session, r *kmsg.InitProducerIDRequest, a *kmsg.InitProducerIDResponse) error {
 	a.ProducerID, a.ProducerEpoch = -1, -1
+	if (r.ProducerID == -1) != (r.ProducerEpoch == -1) || r.TransactionalID != nil && *r.TransactionalID == "" {
+		a.ErrorCode = kerr.InvalidRequest.Code
+		return nil
+	}
 	if r.TransactionalID != nil {
 		a.ErrorCode = code(errTransactions)
 		return nil

@@ -8,26 +8,33 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 )
 
-// OffsetForLeaderEpoch tells clients whether records were replaced after a change of leader. Right: describe on each topic.
+// OffsetForLeaderEpoch returns where leader epochs have ended in partitions. Consumers ask after each change of leader, and so
+// notice that a restore has lost records. Right: describe on each topic.
 //
-//   - Committed records are never replaced, so each epoch ends at the end of the partition.
+//   - Any node answers, after a barrier.
+//   - Each epoch up to the current one exists in each partition, perhaps without records.
 func init() {
 	register(api{
-		key: kmsg.OffsetForLeaderEpoch, min: 2, max: 4, answer: reply(offsetForLeaderEpoch),
-		layout: []field{fixed(4).since(3), structs(text, structs(fixed(12)))},
+		key: kmsg.OffsetForLeaderEpoch, min: 0, max: 4, answer: reply(offsetForLeaderEpoch),
+		layout: []field{fixed(4).since(3), structs(text, structs(fixed(8), fixed(4).since(2)))},
 	})
 }
 
 func offsetForLeaderEpoch(s *session, r *kmsg.OffsetForLeaderEpochRequest, a *kmsg.OffsetForLeaderEpochResponse) error {
-	_, stale := s.caller.Barrier(0)
+	c := &s.caller
+	_, stale := c.Barrier(0)
 	for _, t := range r.Topics {
 		topic := kmsg.OffsetForLeaderEpochResponseTopic{Topic: t.Topic}
 		for _, p := range t.Partitions {
-			bounds, err := s.caller.Bounds(broker.Named(t.Topic, p.Partition))
-			out := kmsg.OffsetForLeaderEpochResponseTopicPartition{Partition: p.Partition, LeaderEpoch: p.LeaderEpoch, EndOffset: int64(bounds.End)}
-			if err := cmp.Or(stale, err); err != nil {
-				out.ErrorCode, out.LeaderEpoch, out.EndOffset = code(err), -1, -1
+			ref, out := broker.Named(t.Topic, p.Partition), kmsg.NewOffsetForLeaderEpochResponseTopicPartition()
+			_, err := c.Bounds(ref)
+			if err = cmp.Or(stale, err, c.CheckEpoch(p.CurrentLeaderEpoch)); err == nil {
+				out.EndOffset, err = c.EndOfEpoch(ref, p.LeaderEpoch)
 			}
+			if out.EndOffset >= 0 {
+				out.LeaderEpoch = p.LeaderEpoch
+			}
+			out.Partition, out.ErrorCode = p.Partition, code(err)
 			topic.Partitions = append(topic.Partitions, out)
 		}
 		a.Topics = append(a.Topics, topic)

@@ -23,6 +23,7 @@ type brokers struct {
 	epoch   int32
 	voters  []int32 // have a copy of each partition
 	inSync  []int32
+	offline []int32 // voters that are not in nodes
 	quorum  int
 	unknown error // why there is no leader
 }
@@ -45,7 +46,12 @@ func (s *session) brokers() brokers {
 	}
 	for _, v := range c.Voters {
 		b.voters = append(b.voters, int32(v))
-		if i := slices.IndexFunc(c.Replicas, func(r wire.ReplicaStatus) bool { return r.Node == v }); i < 0 || c.Replicas[i].InSync {
+		// Only the leader knows which voters lag.
+		lags := slices.ContainsFunc(c.Replicas, func(r wire.ReplicaStatus) bool { return r.Node == v && r.Kind == "voter" && !r.InSync })
+		switch {
+		case !slices.ContainsFunc(b.nodes, func(n node) bool { return n.NodeID == int32(v) }):
+			b.offline = append(b.offline, int32(v))
+		case !lags:
 			b.inSync = append(b.inSync, int32(v))
 		}
 	}

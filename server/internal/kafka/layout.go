@@ -30,9 +30,10 @@ const (
 	fixedKind fieldKind = iota
 	textKind
 	bytesKind
-	recordsKind // bytes that are not copied
-	structsKind // a list whose elements end with tags
-	valuesKind  // a list of numbers or strings
+	recordsKind  // bytes that are not copied
+	structsKind  // a list whose elements end with tags
+	nullableKind // a struct that may be null
+	valuesKind   // a list of numbers or strings
 )
 
 // The fields that are no numbers and no lists. text is a string.
@@ -48,6 +49,11 @@ func structs(fields ...field) field {
 	return field{kind: structsKind, fields: fields, last: math.MaxInt16}
 }
 func values(of field) field { return field{kind: valuesKind, fields: []field{of}, last: math.MaxInt16} }
+
+// nullable is a struct that may be null.
+func nullable(fields ...field) field {
+	return field{kind: nullableKind, fields: fields, last: math.MaxInt16}
+}
 
 func (f field) since(version int16) field {
 	f.first = version
@@ -105,6 +111,11 @@ func (s *requestScan) scan(fields []field) {
 			s.memory += len(s.Span(s.length(f.kind)))
 		case recordsKind:
 			s.Span(s.length(f.kind))
+		case nullableKind:
+			if s.Int8() != -1 {
+				s.scan(f.fields)
+				s.tags()
+			}
 		default:
 			for n := s.length(f.kind); n > 0 && s.Ok(); n-- {
 				s.memory += elementMemory

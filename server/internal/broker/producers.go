@@ -1,0 +1,70 @@
+package broker
+
+import (
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// producerMemory is the approximate memory, in bytes, for a producer in an answer.
+const producerMemory = 200
+
+// Producer describes the last batch of an idempotent producer in a partition.
+type Producer struct {
+	catalog.ProducerState
+	// LastTimestamp is the greatest one in the batch, or NoTime if the batch was removed or is damaged.
+	LastTimestamp int64
+}
+
+// PartitionProducers has the producers of a partition, or the reason why it has none.
+type PartitionProducers struct {
+	Producers []Producer
+	Err       error
+}
+
+// Producers returns the producers that each partition remembers. It needs the right read. It fails if the request exceeds its limits.
+func (c *Caller) Producers(partitions []PartitionRef) ([]PartitionProducers, error) {
+	result, numbers := make([]PartitionProducers, len(partitions)), make([]uint32, len(partitions))
+	for i := range partitions {
+		numbers[i], result[i].Err = c.Resolve(wire.RightRead, &partitions[i])
+	}
+	leave, err := c.Meter.EnterScan()
+	if err != nil {
+		return nil, err
+	}
+	defer leave()
+	states, count := c.broker.catalog.Producers(numbers), 0
+	for i, n := range numbers {
+		if result[i].Err == nil {
+			count += len(states[n])
+		}
+	}
+	if err := c.Meter.Take(count * producerMemory); err != nil {
+		return nil, err
+	}
+	for i, n := range numbers {
+		if result[i].Err != nil {
+			continue
+		}
+		for _, state := range states[n] {
+			c.Meter.TakeTurn()
+			if err := c.Meter.Account.Err(); err != nil { // the request has taken too long
+				return nil, err
+			}
+			result[i].Producers = append(result[i].Producers, Producer{state, c.broker.batchTime(n, state.Offset)})
+		}
+	}
+	return result, nil
+}
+
+// batchTime returns the greatest timestamp of the committed batch that begins at an offset, or NoTime.
+func (b *Broker) batchTime(partition uint32, offset uint64) int64 {
+	u, _ := b.catalog.Usage(partition)
+	batches, lease, _ := b.partitions.Batches(nil, partition, offset, u.End, 1)
+	defer lease.Release()
+	if len(batches) == 0 || batches[0].Offset != offset {
+		return NoTime
+	}
+	h, _ := batch.ParseHeader(batches[0].Body) // the log has verified the batch
+	return h.MaxTimestamp
+}

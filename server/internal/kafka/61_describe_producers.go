@@ -1,0 +1,60 @@
+package kafka
+
+import (
+	"cmp"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/server/internal/broker"
+)
+
+// DescribeProducers lists the idempotent producers that partitions remember. Right: read on each topic.
+//
+//   - Any node answers, after a barrier.
+//   - The last timestamp of a producer is -1 if its last batch was removed.
+func init() {
+	register(api{key: kmsg.DescribeProducers, answer: reply(describeProducers), layout: []field{structs(text, values(fixed(4)))}})
+}
+
+func describeProducers(s *session, r *kmsg.DescribeProducersRequest, a *kmsg.DescribeProducersResponse) error {
+	_, stale := s.caller.Barrier(0)
+	var asked []broker.PartitionRef
+	for _, t := range r.Topics {
+		for _, index := range t.Partitions {
+			asked = append(asked, broker.Named(t.Topic, index))
+		}
+	}
+	found, err := s.caller.Producers(asked)
+	if err != nil {
+		return err
+	}
+	for _, t := range r.Topics {
+		topic := kmsg.DescribeProducersResponseTopic{Topic: t.Topic}
+		for i, index := range t.Partitions {
+			out := kmsg.DescribeProducersResponseTopicPartition{Partition: index}
+			err := cmp.Or(stale, broker.CheckName(t.Topic), found[i].Err)
+			out.ErrorCode, out.ErrorMessage = codeAndText(err)
+			if out.ErrorCode == kerr.UnknownTopicOrPartition.Code {
+				out.ErrorMessage = nil
+			}
+			if err == nil {
+				out.ActiveProducers = activeProducers(found[i].Producers)
+			}
+			topic.Partitions = append(topic.Partitions, out)
+		}
+		a.Topics, found = append(a.Topics, topic), found[len(t.Partitions):]
+	}
+	return nil
+}
+
+func activeProducers(producers []broker.Producer) []kmsg.DescribeProducersResponseTopicPartitionActiveProducer {
+	active := make([]kmsg.DescribeProducersResponseTopicPartitionActiveProducer, len(producers))
+	for i, p := range producers {
+		active[i] = kmsg.DescribeProducersResponseTopicPartitionActiveProducer{
+			ProducerID: p.ID, ProducerEpoch: int32(p.Epoch), LastSequence: p.LastSequence, LastTimestamp: p.LastTimestamp,
+			CoordinatorEpoch: -1, CurrentTxnStartOffset: -1,
+		}
+	}
+	return active
+}

@@ -1,0 +1,118 @@
+package kafka
+
+import (
+	"errors"
+	"iter"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
+)
+
+// DescribeTopicPartitions describes some or all topics, in pages that are sorted by name. Right: describe on each topic.
+//
+//   - Raft elects the leader, so the lists of eligible leaders are empty.
+func init() {
+	register(api{
+		key: kmsg.DescribeTopicPartitions, answer: reply(describeTopicPartitions),
+		layout: []field{structs(text), fixed(4), nullable(text, fixed(4))},
+	})
+}
+
+// maxPagePartitions limits the partitions in an answer, like Kafka's max.request.partition.size.limit.
+const maxPagePartitions = 2000
+
+type describedTopic = kmsg.DescribeTopicPartitionsResponseTopic
+
+func describeTopicPartitions(s *session, r *kmsg.DescribeTopicPartitionsRequest, a *kmsg.DescribeTopicPartitionsResponse) error {
+	var from topicPartition
+	if r.Cursor != nil {
+		from = topicPartition{r.Cursor.Topic, r.Cursor.Partition}
+	}
+	var names []string
+	for _, t := range r.Topics {
+		names = append(names, t.Topic)
+	}
+	if from.index < 0 || r.Cursor != nil && len(names) > 0 && !slices.Contains(names, from.topic) {
+		for _, name := range names {
+			a.Topics = append(a.Topics, newDescribedTopic(name, kerr.InvalidRequest))
+		}
+		return nil
+	}
+	s.catchUp()
+	c, b := &s.caller, s.brokers()
+	leave, err := c.Meter.EnterScan()
+	if err != nil {
+		return err
+	}
+	defer leave()
+	room := min(max(r.ResponsePartitionLimit, 1), maxPagePartitions)
+	for name := range namesFrom(c, names, from.topic) {
+		t, err := lookUpTopic(c, name)
+		out, first := newDescribedTopic(name, err), int32(0)
+		if errors.Is(err, fault.TopicForbidden) {
+			a.Topics = append(a.Topics, out)
+			continue
+		}
+		if room == 0 {
+			a.NextCursor = &kmsg.DescribeTopicPartitionsResponseNextCursor{Topic: name}
+			break
+		}
+		if name == from.topic {
+			first = min(from.index, int32(len(t.Partitions)))
+		}
+		end := min(first+room, int32(len(t.Partitions)))
+		if err := c.Meter.Take(metadataMemory(name, int(end-first))); err != nil {
+			return err
+		}
+		out.TopicID, out.IsInternal, out.AuthorizedOperations = c.TopicID(t), wire.ReservedTopic(name), topicOperations(c, name)
+		out.Partitions, room = b.describePartitions(first, end), room-(end-first)
+		a.Topics = append(a.Topics, out)
+		if int(end) < len(t.Partitions) {
+			a.NextCursor = &kmsg.DescribeTopicPartitionsResponseNextCursor{Topic: name, Partition: end}
+			break
+		}
+	}
+	return nil
+}
+
+// namesFrom returns the names from first on, in order and each once. Without names, it returns those of the caller's topics.
+func namesFrom(c *broker.Caller, names []string, first string) iter.Seq[string] {
+	if len(names) > 0 {
+		slices.Sort(names)
+		at, _ := slices.BinarySearch(names, first)
+		return slices.Values(slices.Compact(names[at:]))
+	}
+	return func(yield func(string) bool) {
+		if _, err := c.Topic(first); err == nil && !yield(first) {
+			return
+		}
+		for t := range c.Topics(first) {
+			if !yield(t.Name) {
+				return
+			}
+		}
+	}
+}
+
+func newDescribedTopic(name string, err error) describedTopic {
+	t := kmsg.NewDescribeTopicPartitionsResponseTopic()
+	t.Topic, t.ErrorCode = &name, code(err)
+	return t
+}
+
+// describePartitions describes the partitions of any topic from first to before end.
+func (b *brokers) describePartitions(first, end int32) []kmsg.DescribeTopicPartitionsResponseTopicPartition {
+	partitions := make([]kmsg.DescribeTopicPartitionsResponseTopicPartition, end-first)
+	for i := range partitions {
+		partitions[i] = kmsg.DescribeTopicPartitionsResponseTopicPartition{
+			Partition: first + int32(i), Leader: b.leader, LeaderEpoch: b.epoch, Replicas: b.voters, ISR: b.inSync, OfflineReplicas: b.offline,
+			EligibleLeaderReplicas: []int32{}, LastKnownELR: []int32{},
+		}
+	}
+	return partitions
+}

@@ -1,0 +1,42 @@
+package kafka
+
+// topicPartition names a partition in a request.
+type topicPartition struct {
+	topic string
+	index int32
+}
+
+// requestedTopic has what a request says about the partitions of a topic.
+type requestedTopic[P any] struct {
+	name       string
+	partitions []P
+}
+
+// partitionSet merges the partitions of a request, as Kafka does for some requests: the answer has each topic and each partition
+// once, and no topic without partitions.
+type partitionSet[P any] struct {
+	topics   []requestedTopic[P]
+	repeated map[topicPartition]bool
+
+	topicAt     map[string]int
+	partitionAt map[topicPartition]int
+}
+
+func newPartitionSet[P any]() *partitionSet[P] {
+	return &partitionSet[P]{repeated: map[topicPartition]bool{}, topicAt: map[string]int{}, partitionAt: map[topicPartition]int{}}
+}
+
+// add adds a partition, or replaces it.
+func (s *partitionSet[P]) add(topic string, index int32, p P) {
+	i, known := s.topicAt[topic]
+	if !known {
+		i = len(s.topics)
+		s.topicAt[topic], s.topics = i, append(s.topics, requestedTopic[P]{name: topic})
+	}
+	t, key := &s.topics[i], topicPartition{topic, index}
+	if at, known := s.partitionAt[key]; known {
+		t.partitions[at], s.repeated[key] = p, true
+		return
+	}
+	s.partitionAt[key], t.partitions = len(t.partitions), append(t.partitions, p)
+}
