@@ -47,6 +47,10 @@ func listOffsets(s *session, r *kmsg.ListOffsetsRequest, a *kmsg.ListOffsetsResp
 	_, stale := s.caller.Barrier(0)
 	asked := newPartitionSet[offsetQuery]()
 	for _, t := range r.Topics {
+		if r.Version == 0 { // Kafka does not merge these
+			asked.topics = append(asked.topics, requestedTopic[offsetQuery]{t.Topic, t.Partitions})
+			continue
+		}
 		for _, p := range t.Partitions {
 			asked.add(t.Topic, p.Partition, p)
 		}
@@ -58,7 +62,7 @@ func listOffsets(s *session, r *kmsg.ListOffsetsRequest, a *kmsg.ListOffsetsResp
 			out.Partition = p.Partition
 			switch since, special := specialSince[p.Timestamp]; {
 			case err != nil:
-			case r.Version > 0 && asked.repeated[topicPartition{t.name, p.Partition}]:
+			case asked.repeated[topicPartition{t.name, p.Partition}], r.IsolationLevel < 0, r.IsolationLevel > 1, p.MaxNumOffsets < 0:
 				err = kerr.InvalidRequest
 			case p.Timestamp < 0 && (!special || r.Version < since):
 				err = kerr.UnsupportedVersion
@@ -124,5 +128,5 @@ func findOldStyleOffsets(c *broker.Caller, ref broker.PartitionRef, p offsetQuer
 	if newest > bounds.Start {
 		offsets = append(offsets, int64(bounds.Start))
 	}
-	return offsets[:min(len(offsets), max(int(p.MaxNumOffsets), 0))], nil
+	return offsets[:min(len(offsets), int(p.MaxNumOffsets))], nil
 }

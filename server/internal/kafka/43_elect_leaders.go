@@ -71,7 +71,7 @@ func electAll(s *session, inventory *broker.Inventory, outcome *kerr.Error, a *k
 		if outcome == kerr.ElectionNotNeeded {
 			t.Partitions = nil
 		}
-		if err := s.Meter.Take(min(metadataMemory(t), s.Meter.Room())); err != nil {
+		if err := s.Meter.Take(min(metadataMemory(t.Name, len(t.Partitions)), s.Meter.Room())); err != nil {
 			return err
 		}
 		out := kmsg.ElectLeadersResponseTopic{Topic: t.Name}

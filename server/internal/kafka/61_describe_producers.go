@@ -2,11 +2,12 @@ package kafka
 
 import (
 	"cmp"
+	"errors"
 
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
 )
 
 // DescribeProducers lists the idempotent producers that partitions remember. Right: read on each topic.
@@ -31,11 +32,12 @@ func describeProducers(s *session, r *kmsg.DescribeProducersRequest, a *kmsg.Des
 	}
 	for _, t := range r.Topics {
 		topic := kmsg.DescribeProducersResponseTopic{Topic: t.Topic}
+		_, topicErr := s.caller.Topic(t.Topic)
 		for i, index := range t.Partitions {
 			out := kmsg.DescribeProducersResponseTopicPartition{Partition: index}
 			err := cmp.Or(stale, broker.CheckName(t.Topic), found[i].Err)
 			out.ErrorCode, out.ErrorMessage = codeAndText(err)
-			if out.ErrorCode == kerr.UnknownTopicOrPartition.Code {
+			if topicErr == nil && errors.Is(err, fault.UnknownTopic) { // Kafka explains only an unknown topic
 				out.ErrorMessage = nil
 			}
 			if err == nil {

@@ -110,7 +110,7 @@ func (b *brokers) describePartitions(first, end int32) []kmsg.DescribeTopicParti
 	partitions := make([]kmsg.DescribeTopicPartitionsResponseTopicPartition, end-first)
 	for i := range partitions {
 		partitions[i] = kmsg.DescribeTopicPartitionsResponseTopicPartition{
-			Partition: first + int32(i), Leader: b.leader, LeaderEpoch: b.epoch, Replicas: b.voters, ISR: b.inSync, OfflineReplicas: b.offline,
+			Partition: first + int32(i), LeaderID: b.leader, LeaderEpoch: b.epoch, Replicas: b.voters, ISR: b.inSync, OfflineReplicas: b.offline,
 			EligibleLeaderReplicas: []int32{}, LastKnownELR: []int32{},
 		}
 	}
