@@ -158,7 +158,7 @@ func (t *Topic) Usage(ctx context.Context) ([]Usage, error) {
 	return usage, nil
 }
 
-// Settings returns all settings of the topic, and the defaults for settings that it does not have itself. All errors are
+// Settings returns the topic's own settings, and the defaults for the other ones that have an effect. All errors are
 // [*OpError]s.
 func (t *Topic) Settings(ctx context.Context) ([]wire.Setting, error) {
 	found, err := t.find(ctx, true)

@@ -175,7 +175,7 @@ func (c *Client) acceptRepeated(ctx context.Context, change wire.TopicChange, na
 		}
 		for k, t := range topics {
 			if len(t.Partitions) == int(change.Partitions) && !slices.ContainsFunc(change.Settings, func(s wire.SettingChange) bool {
-				return s.Value != "" && !slices.Contains(t.Settings, wire.Setting{Name: s.Name, Value: s.Value, Own: true})
+				return s.Value != "" && !slices.Contains(t.Settings, wire.Setting{Name: s.Name, Value: strings.ReplaceAll(s.Value, " ", ""), Own: true})
 			}) {
 				errs[exist[k]] = nil
 			}

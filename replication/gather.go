@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -238,7 +239,7 @@ func (n *Node) enterTerm(term uint64) {
 }
 
 // encode completes the batches of a sealed entry.
-func (e *entry) encode(codec batch.Codec) {
+func (e *entry) encode(codec batch.Codec, topics *catalog.Catalog) {
 	data := e.joined[:0]
 	if len(e.parts) > 1 {
 		data = append(data, make([]byte, core.Headroom(len(e.parts)))...)
@@ -247,6 +248,9 @@ func (e *entry) encode(codec batch.Codec) {
 		p := &e.parts[i]
 		whole := p.batch.Body()
 		p.buffer = whole[:core.Headroom(1)]
+		if policy, _, _ := topics.Policy(p.partition); policy.LogAppendTime {
+			batch.MarkAppendTime(whole[core.Headroom(1):])
+		}
 		if codec != batch.CodecNone {
 			if smaller, err := batch.Compress(make([]byte, core.Headroom(1)), whole[core.Headroom(1):], codec); err == nil {
 				whole = smaller
@@ -268,6 +272,8 @@ func (e *entry) encode(codec batch.Codec) {
 
 // AppendRecords appends records at consecutive offsets of a partition. It copies them, and may put records of other
 // callers into the same entry. The node appends the records and batches of one goroutine in the order of the calls.
+//
+// Records whose Timestamp is 0 get the current time. If the topic has LogAppendTime, all must be such records.
 //
 // Records that [storage.CheckRecords] refuses fail with storage.ErrTooLarge, and are surely not appended.
 //
@@ -352,7 +358,7 @@ func (n *Node) propose(c *core.Core) (streams bool) {
 	n.mu.Unlock()
 	for _, a := range ready {
 		if e, ok := a.Tag.(*entry); ok {
-			e.encode(n.opts.Compression)
+			e.encode(n.opts.Compression, c.Catalog())
 			streams = streams || slices.ContainsFunc(e.waiters, func(w waiter) bool { return w.next != NextWhenDone })
 		}
 		c.Append(a)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -125,7 +126,7 @@ func TestRecycledEntriesAreSmall(t *testing.T) {
 			}
 			g.add(uint32(p), anyEnd, r, waiter{}, time.Now())
 		}
-		g.open.encode(batch.CodecNone)
+		g.open.encode(batch.CodecNone, catalog.New(1, catalog.DefaultPolicy))
 		g.open.release()
 	}
 	e := entries.Get().(*entry)

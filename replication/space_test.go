@@ -63,9 +63,9 @@ func startDay(t *testing.T, topics ...*dayTopic) *day {
 		require.NoError(t, d.log.Close())
 	})
 	for _, topic := range topics {
-		setting := catalog.SettingValue{Setting: catalog.RetentionMillis, Value: topic.age.Milliseconds()}
+		setting := catalog.SettingValue{Setting: catalog.RetentionMillis, Value: fmt.Sprint(topic.age.Milliseconds())}
 		if topic.keys > 0 {
-			setting = catalog.SettingValue{Setting: catalog.CleanupPolicy, Value: catalog.PolicyCompact}
+			setting = catalog.SettingValue{Setting: catalog.CleanupPolicy, Value: "compact"}
 		}
 		change := catalog.Change{Op: catalog.Create, Name: topic.name, Partitions: 1, Settings: []catalog.SettingValue{setting}}
 		require.Eventually(t, func() bool {

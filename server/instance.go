@@ -150,6 +150,7 @@ func (in *instance) nodeOptions() replication.Options {
 	}
 	// Nothing after the newest checkpoint is cleaned, so smaller segments need more checkpoints.
 	c.CheckpointBytes = int(min(cmp.Or(c.SegmentBytes, storage.DefaultSegmentBytes), core.DefaultCheckpointBytes))
+	c.Defaults.MaxMessageBytes = broker.LargestBatch
 	if o.RetentionAge > 0 {
 		c.Defaults.RetentionMillis = o.RetentionAge.Milliseconds()
 	}
@@ -205,7 +206,10 @@ func (in *instance) serve() {
 		protocols = append(protocols, in.web.Protocol())
 	}
 	if !o.Server.NoKafka {
-		protocols = append(protocols, kafka.Protocol(kafka.Options{Access: in.broker.As, Groups: in.groups, AutoCreate: !o.Server.NoAutoCreate}))
+		protocols = append(protocols, kafka.Protocol(kafka.Options{
+			Access: in.broker.As, Groups: in.groups, AutoCreate: !o.Server.NoAutoCreate, DefaultPartitions: o.Server.DefaultPartitions,
+			OffsetsRetention: o.Server.OffsetsRetention, CleanInterval: o.CleanInterval, SegmentBytes: cmp.Or(o.Storage.SegmentBytes, storage.DefaultSegmentBytes),
+		}))
 	}
 	protocols = append(protocols, native.Protocol(in.broker.As, "zue-server/"+Version))
 	in.conns = conn.NewServer(o.Listener, conn.Options{

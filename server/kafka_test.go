@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/kafka"
@@ -26,7 +27,7 @@ import (
 
 func kafkaClient(t testing.TB, addr string, opts ...kgo.Opt) *kgo.Client {
 	t.Helper()
-	c, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(addr), kgo.AllowAutoTopicCreation(), kgo.DefaultProduceTopic("orders")}, opts...)...)
+	c, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(addr), produceByName(), kgo.AllowAutoTopicCreation(), kgo.DefaultProduceTopic("orders")}, opts...)...)
 	require.NoError(t, err)
 	t.Cleanup(c.Close)
 	return c
@@ -70,6 +71,16 @@ func TestKafka(t *testing.T) {
 }
 
 // produceRequest returns a request with a batch for each partition of a topic.
+// lastProduceByName is the last version of Produce that has the names of topics, which [produceRequest] fills in.
+const lastProduceByName = 12
+
+// produceByName keeps a client at lastProduceByName.
+func produceByName() kgo.Opt {
+	versions := kversion.Stable()
+	versions.SetMaxKeyVersion(int16(kmsg.Produce), lastProduceByName)
+	return kgo.MaxVersions(versions)
+}
+
 func produceRequest(topic string, batches ...[]byte) *kmsg.ProduceRequest {
 	r := kmsg.NewPtrProduceRequest()
 	r.Acks, r.TimeoutMillis = -1, 1000
@@ -131,7 +142,7 @@ func TestKafkaRefusals(t *testing.T) {
 	}{
 		{func(r *kmsg.ProduceRequest) { r.Topics[0].Partitions[0].Records[40] ^= 1 }, kerr.CorruptMessage},
 		{func(r *kmsg.ProduceRequest) { r.Topics[0].Partitions[0].Records = nil }, kerr.InvalidRecord},
-		{func(r *kmsg.ProduceRequest) { r.TransactionID = new("t") }, kerr.TransactionalIDAuthorizationFailed},
+		{func(r *kmsg.ProduceRequest) { r.Topics[0].Partitions[0].Records[batch.FrameSize+1] |= 0x10 }, kerr.TransactionalIDAuthorizationFailed},
 		{func(r *kmsg.ProduceRequest) { r.Topics[0].Topic = "none" }, kerr.UnknownTopicOrPartition},
 		{func(r *kmsg.ProduceRequest) { r.Topics[0].Partitions[0].Partition = -1 }, kerr.UnknownTopicOrPartition},
 	} {

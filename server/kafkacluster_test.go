@@ -32,6 +32,9 @@ func askKafka[A kmsg.Response](t *testing.T, c net.Conn, r kmsg.Request) A {
 	t.Helper()
 	require.NoError(t, c.SetDeadline(time.Now().Add(patience)))
 	r.SetVersion(versionsOf(r).MaxVersion)
+	if r.Key() == int16(kmsg.Produce) {
+		r.SetVersion(lastProduceByName)
+	}
 	sendKafka(t, c, r)
 	var size uint32
 	require.NoError(t, binary.Read(c, binary.BigEndian, &size))

@@ -55,7 +55,7 @@ func TestKafkaRights(t *testing.T) {
 	require.NoError(t, member.CommitUncommittedOffsets(ctx))
 	member.Close()
 
-	reader := c.kafka("reader")
+	reader := c.kafka("reader", produceByName())
 	refused := func(want *kerr.Error, requests ...kmsg.Request) {
 		t.Helper()
 		for _, r := range requests { // straight to the node, or the client would give up after the metadata
@@ -77,12 +77,16 @@ func TestKafkaRights(t *testing.T) {
 			&kmsg.DescribeConfigsRequest{Resources: []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic}}})
 	}
 	refused(kerr.TopicAuthorizationFailed, produceRequest("mine", producedBy(t, 1, 0)),
-		&kmsg.DeleteTopicsRequest{TopicNames: []string{"mine"}},
+		&kmsg.DeleteTopicsRequest{Topics: []kmsg.DeleteTopicsRequestTopic{{Topic: new("mine")}}},
+		&kmsg.AlterConfigsRequest{Resources: []kmsg.AlterConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "mine"}}},
 		&kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{{Topic: "mind", NumPartitions: 1, ReplicationFactor: 1}}},
 		&kmsg.CreatePartitionsRequest{Topics: []kmsg.CreatePartitionsRequestTopic{{Topic: "mine", Count: 2}}},
 		&kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "mine"}}},
 		&kmsg.DeleteRecordsRequest{Topics: []kmsg.DeleteRecordsRequestTopic{{Topic: "mine", Partitions: make([]kmsg.DeleteRecordsRequestTopicPartition, 1)}}})
 	refused(kerr.UnknownTopicOrPartition, &kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new("mind")}}})
+	refused(kerr.ClusterAuthorizationFailed, &kmsg.ListConfigResourcesRequest{},
+		&kmsg.DescribeConfigsRequest{Resources: []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeBroker}}},
+		&kmsg.AlterConfigsRequest{Resources: []kmsg.AlterConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeBroker}}})
 	refused(kerr.ClusterAuthorizationFailed, &kmsg.InitProducerIDRequest{},
 		&kmsg.DescribeACLsRequest{ResourceType: 1, ResourcePatternType: 1, Operation: 1, PermissionType: 1},
 		&kmsg.CreateACLsRequest{Creations: []kmsg.CreateACLsRequestCreation{{ResourceType: 2, ResourcePatternType: 3, Operation: 2, PermissionType: 3}}},

@@ -108,6 +108,8 @@ type Options struct {
 	MaxPartitions int
 	// NoKafka turns off Kafka's protocol. NoAutoCreate keeps the server from creating topics that Kafka's clients ask for.
 	NoKafka, NoAutoCreate bool
+	// DefaultPartitions is the number of partitions of a new topic for which Kafka's clients name none. Default: 1.
+	DefaultPartitions int
 	// OffsetsRetention is how long the offsets of a consumer group without members are kept. Default: DefaultOffsetsRetention.
 	OffsetsRetention time.Duration
 	// ScrubInterval is the time between two scrubs. A scrub reads the whole log and logs damage, which a node of a
@@ -127,6 +129,7 @@ const (
 	MinMaxMemory          = 64 << 20
 	DefaultMaxConnections = 20_000
 	DefaultMaxPartitions  = core.DefaultMaxPartitions
+	MaxTopicPartitions    = broker.MaxPartitions
 	// DefaultOffsetsRetention is that of Kafka.
 	DefaultOffsetsRetention = 7 * 24 * time.Hour
 )
@@ -142,6 +145,9 @@ func (o *Options) Validate() error {
 	}
 	if o.MaxPartitions < 0 {
 		errs = append(errs, fmt.Errorf("MaxPartitions is %d: must be positive, or 0 for the default, %d", o.MaxPartitions, DefaultMaxPartitions))
+	}
+	if o.DefaultPartitions < 0 || o.DefaultPartitions > MaxTopicPartitions {
+		errs = append(errs, fmt.Errorf("DefaultPartitions is %d: must be 1 to %d, or 0 for the default, 1", o.DefaultPartitions, MaxTopicPartitions))
 	}
 	if o.ScrubRate < 0 {
 		errs = append(errs, fmt.Errorf("ScrubRate is %d: must be positive, or 0 for the default, %d", o.ScrubRate, DefaultScrubRate))
@@ -160,7 +166,7 @@ func (o *MemberOptions) setDefaults() {
 	s.Logger = cmp.Or(s.Logger, o.Storage.Logger)
 	s.MaxMemory, s.MaxPartitions = cmp.Or(s.MaxMemory, DefaultMaxMemory), cmp.Or(s.MaxPartitions, DefaultMaxPartitions)
 	s.ScrubInterval, s.ScrubRate = cmp.Or(s.ScrubInterval, DefaultScrubInterval), cmp.Or(s.ScrubRate, DefaultScrubRate)
-	s.OffsetsRetention = cmp.Or(s.OffsetsRetention, DefaultOffsetsRetention)
+	s.OffsetsRetention, s.DefaultPartitions = cmp.Or(s.OffsetsRetention, DefaultOffsetsRetention), cmp.Or(s.DefaultPartitions, 1)
 	connections := int(DefaultMaxConnections * min(s.MaxMemory, DefaultMaxMemory) / DefaultMaxMemory)
 	if o.TLS.CertFile != "" {
 		connections /= tlsConnectionCost

@@ -113,7 +113,7 @@ func TestKafkaChangesShareAnEntry(t *testing.T) {
 			ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic.Topic,
 			Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: "max.message.bytes", Value: new("1000")}},
 		})
-		remove.TopicNames = append(remove.TopicNames, topic.Topic)
+		remove.Topics = append(remove.Topics, kmsg.DeleteTopicsRequestTopic{Topic: &topic.Topic})
 	}
 	for _, step := range []struct {
 		kmsg.Request

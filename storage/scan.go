@@ -121,28 +121,28 @@ func (r partitionRows) newest(from, to int64, wanted func(partition uint32) bool
 	return slices.DeleteFunc(out, func(row layout.PartitionRow) bool { return !wanted(row.Partition) })
 }
 
-// StartForSize returns the smallest offset from which on the batches of a partition take up at most maxBytes together.
-// It is the offset of a batch: at least the last batch stays. StartForSize ignores batches from offset end on; the
+// StartForSize returns the greatest offset from which on the batches of a partition take up at least minBytes together, or else
+// the offset of its first batch. At least the last batch stays. StartForSize ignores batches from offset end on; the
 // caller must know that the records before end are committed. Batches in entries of KindData belong to partition 0, and
 // count with their entries' headers. If the log has no batch of the partition before end, StartForSize returns end.
 //
 // Errors: *CorruptionError, *FaultError, ErrClosed.
-func (l *Log) StartForSize(partition uint32, end uint64, maxBytes int64) (start uint64, err error) {
-	start = end
+func (l *Log) StartForSize(partition uint32, end uint64, minBytes int64) (start uint64, err error) {
+	start, minBytes = end, max(minBytes, 1)
 	for start > 0 {
 		var rows []layout.PartitionRow
 		if rows, err = l.rowsBefore(partition, start); err != nil || len(rows) == 0 {
 			break
 		}
 		for _, r := range slices.Backward(rows) {
-			if maxBytes -= int64(r.Length); maxBytes < 0 && start < end {
+			start, minBytes = r.Offset, minBytes-int64(r.Length)
+			if minBytes <= 0 {
 				return start, nil
 			}
-			start = r.Offset
 		}
 	}
 	if err == nil && partition == 0 {
-		start, err = l.plainStart(start, end, maxBytes)
+		start, err = l.plainStart(start, minBytes)
 	}
 	if err != nil {
 		l.report(err)
@@ -194,9 +194,9 @@ func (l *Log) rowsBefore(partition uint32, end uint64) (out []layout.PartitionRo
 }
 
 // plainStart continues StartForSize with the entries of KindData before offset start.
-func (l *Log) plainStart(start, end uint64, maxBytes int64) (uint64, error) {
+func (l *Log) plainStart(start uint64, minBytes int64) (uint64, error) {
 	segments := *l.segments.Load()
-	for i := len(segments) - 1; i >= 0 && (maxBytes >= 0 || start == end); i-- {
+	for i := len(segments) - 1; i >= 0 && minBytes > 0; i-- {
 		s := segments[i]
 		if s.before.Offset >= start {
 			continue
@@ -210,7 +210,7 @@ func (l *Log) plainStart(start, end uint64, maxBytes int64) (uint64, error) {
 			continue
 		}
 		var err error
-		start, maxBytes, err = l.plainStartIn(s, start, start == end, maxBytes)
+		start, minBytes, err = l.plainStartIn(s, start, minBytes)
 		Lease{s}.Release()
 		if err != nil {
 			return 0, err
@@ -219,10 +219,9 @@ func (l *Log) plainStart(start, end uint64, maxBytes int64) (uint64, error) {
 	return start, nil
 }
 
-// plainStartIn returns the offset of the first entry of KindData in s from which on the entries before offset start
-// take up at most maxBytes, and what is left of maxBytes, or -1 if an older entry does not fit. If no entry fits, it
-// returns start, or, if one must stay, the last entry's offset.
-func (l *Log) plainStartIn(s *segment, start uint64, one bool, maxBytes int64) (first uint64, left int64, err error) {
+// plainStartIn returns the offset of the last entry of KindData in s from which on the entries before offset start take up at
+// least minBytes. If there is none, it returns the first one, or else start, and the bytes that are still missing.
+func (l *Log) plainStartIn(s *segment, start uint64, minBytes int64) (first uint64, missing int64, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	_, plain, err := l.contents(s)
 	if err != nil {
@@ -240,21 +239,22 @@ func (l *Log) plainStartIn(s *segment, start uint64, one bool, maxBytes int64) (
 		return pos >= plain || h.Offset >= start
 	})
 	if err != nil || newest == start {
-		return start, maxBytes, err // there are only control entries
+		return start, minBytes, err // there are only control entries
 	}
-	from := max(to-max(maxBytes, 0), layout.SegmentHeaderSize)
-	at, h, err := s.seek(s.ix.findEntry(uint32(from)), func(pos int64, h *layout.EntryHeader) bool {
-		return pos >= to || pos >= from && h.Kind == layout.KindData
+	from := to - minBytes
+	first, missing = start, max(layout.SegmentHeaderSize-from, 1)
+	_, _, err = s.seek(s.ix.findEntry(uint32(max(from, layout.SegmentHeaderSize))), func(pos int64, h *layout.EntryHeader) bool {
+		switch {
+		case pos >= to || h.Kind != layout.KindData:
+			return pos >= to
+		case pos <= from:
+			first, missing = h.Offset, 0
+		case missing > 0:
+			first = h.Offset
+		}
+		return pos > from
 	})
-	switch {
-	case err != nil:
-		return 0, 0, err
-	case at < to:
-		start = h.Offset
-	case one:
-		start = newest
-	}
-	return start, max(maxBytes-(to-layout.SegmentHeaderSize), -1), nil
+	return first, missing, err
 }
 
 // VisitRows calls visit for each batch in the segment that holds the entry with this index, with the offset of its

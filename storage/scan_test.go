@@ -92,10 +92,10 @@ func (m *partitionModel) checkScans(l *Log, plain uint64) {
 			if b.Partition != partition || b.Offset >= end {
 				continue
 			}
-			if left -= b.size; left < 0 && want < end {
+			want, left = b.Offset, left-b.size
+			if left <= 0 {
 				break
 			}
-			want = b.Offset
 		}
 		got, err := l.StartForSize(partition, end, limit)
 		require.NoError(m.t, err)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/net/wire"
 )
 
 func (a *app) copyTopicCommand() *cobra.Command {
@@ -64,16 +65,7 @@ func (a *app) copyTopic(ctx context.Context, source, target *client.Client, name
 	if err != nil {
 		return err
 	}
-	own := client.Settings{}
-	for _, s := range settings {
-		if s.Own {
-			own[s.Name] = s.Value
-		}
-	}
-	// The copy has other batches than the original, so their limit applies only afterwards.
-	const maxBytes = "max.message.bytes"
-	limit := client.Settings{maxBytes: own[maxBytes]}
-	delete(own, maxBytes)
+	own, later := copiedSettings(settings)
 	if err := target.CreateTopicsWith(limited, len(ends), own, as); err != nil {
 		return err
 	}
@@ -85,7 +77,7 @@ func (a *app) copyTopic(ctx context.Context, source, target *client.Client, name
 		records += n
 	}
 	if err == nil {
-		err = target.AlterTopics(a.limit(ctx), limit, as)
+		err = target.AlterTopics(a.limit(ctx), later, as)
 	}
 	if err != nil {
 		return fmt.Errorf("the copy is incomplete: delete the new topic %s, and run the command again: %w", as, err)
@@ -94,6 +86,25 @@ func (a *app) copyTopic(ctx context.Context, source, target *client.Client, name
 		Topic   string `json:"topic"`
 		Records uint64 `json:"records"`
 	}{as, records})
+}
+
+// copiedSettings returns the settings with which a copy is created, and those that it gets when it has its records. The copy has
+// other batches than the original, its records keep their timestamps, and they may be older than the rules of the original.
+func copiedSettings(original []wire.Setting) (first, later client.Settings) {
+	first, later = client.Settings{}, client.Settings{}
+	for _, s := range original {
+		if s.Own {
+			first[s.Name] = cmp.Or(s.Value, " ") // an empty list; "" would mean the default
+		}
+	}
+	const forever = "9223372036854775807"
+	for name, lenient := range map[string]string{
+		"max.message.bytes": "", "max.decompressed.message.bytes": "", "cleanup.policy": " ",
+		"message.timestamp.type": "", "message.timestamp.before.max.ms": "", "message.timestamp.after.max.ms": forever,
+	} {
+		first[name], later[name] = lenient, first[name]
+	}
+	return first, later
 }
 
 // copyPartition appends the records before offset end to another partition, and returns their number.

@@ -13,7 +13,7 @@ const (
 	MaxTopics = 10_000
 
 	// MaxSettings is the maximum number of settings in a [TopicChange].
-	MaxSettings = 32
+	MaxSettings = 64
 
 	// MaxSettingText is the maximum length of the name and of the value of a setting, in bytes.
 	MaxSettingText = 100
@@ -94,7 +94,8 @@ type Topic struct {
 	Name string
 	// Partitions are in the order in which keys are assigned to them. Empty if the topic does not exist.
 	Partitions []TopicPartition
-	// Settings are all settings of the topic. Empty if the topic does not exist, or the request does not have Usage.
+	// Settings are those that have an effect, and the others that the topic has itself.
+	// Empty if the topic does not exist, or the request does not have Usage.
 	Settings []Setting
 }
 

@@ -17,7 +17,7 @@ import (
 func names(first, count int) []Change {
 	changes := make([]Change, count)
 	for i := range changes {
-		changes[i] = Change{Create, fmt.Sprintf("%08x-topic-%09d", uint32(first+i)*2654435761, first+i), 1, nil}
+		changes[i] = changeOf(Create, fmt.Sprintf("%08x-topic-%09d", uint32(first+i)*2654435761, first+i), 1, nil)
 	}
 	return changes
 }
@@ -61,7 +61,7 @@ func TestMemory(t *testing.T) {
 
 	var changes []Change
 	for _, ch := range names(0, topics) {
-		changes = append(changes, Change{Alter, ch.Name, 0, []SettingValue{{RetentionMillis, 1000}}})
+		changes = append(changes, changeOf(Alter, ch.Name, 0, []SettingValue{set(RetentionMillis, "1000")}))
 	}
 	body, _ := c.Change(changes)
 	applyControl(t, c, body)
@@ -155,7 +155,7 @@ func BenchmarkCreateOne(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		for _, op := range []Op{Create, Delete} {
-			body, errs := c.Change([]Change{{op, "new", 1, nil}})
+			body, errs := c.Change([]Change{changeOf(op, "new", 1, nil)})
 			if errs[0] != nil {
 				b.Fatal(errs[0])
 			}
@@ -213,7 +213,7 @@ func BenchmarkPolicy(b *testing.B) {
 			if settings {
 				changes := names(0, 100_000)
 				for i := range changes {
-					changes[i].Op, changes[i].Settings = Alter, []SettingValue{{RetentionMillis, int64(i % 10)}}
+					changes[i].Op, changes[i].Settings = Alter, []SettingValue{set(RetentionMillis, fmt.Sprint(i%10))}
 				}
 				change(b, c, changes...)
 			}

@@ -54,7 +54,7 @@ var (
 
 // Catalog is the catalog of a log. Any goroutine may call the methods for readers: Check, Complete, Lookup, List, Usage,
 // PlainEnd, Wait, Counts, HadTopics, Busiest, Settings, Policy, Policies, Defaults, AnyPolicy, Oversized, Limits, OlderThan,
-// Level, LookupID, TopicID, Term, ProducerID, Producers and EvictedProducers.
+// Level, Namesake, LookupID, TopicID, Term, ProducerID, Producers and EvictedProducers.
 // Only one goroutine at a time may call the other methods.
 //
 // A topic with one partition and a name of 24 characters takes about 85 bytes of memory, and no time while it is idle.
@@ -127,6 +127,7 @@ type control struct {
 	created   []uint32 // partitions
 	deleted   []uint32
 	slots     map[uint32]uint32 // of the deleted partitions
+	dropped   []uint32          // first partitions of the deleted topics
 	altered   []alteration
 	starts    []Start    // at most the ends of the partitions
 	marked    bool       // the entry has a time: that of after.limits
@@ -436,6 +437,9 @@ func (c *Catalog) commitControl(op *control) {
 	for _, n := range op.created {
 		c.topics.commit(n)
 		c.wake(n, math.MaxUint64)
+	}
+	for _, first := range op.dropped {
+		c.policies.bytes -= len(c.policies.settings(first).encoded)
 	}
 	for _, n := range op.deleted {
 		c.topics.remove(n)

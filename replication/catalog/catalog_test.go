@@ -47,33 +47,33 @@ func appendTo(t testing.TB, c *Catalog, partitions ...uint32) (e storage.Entry) 
 
 func TestChange(t *testing.T) {
 	c := New(20, DefaultPolicy)
-	change(t, c, Change{Create, "b", 2, nil}, Change{Create, "a", 1, nil})
+	change(t, c, changeOf(Create, "b", 2, nil), changeOf(Create, "a", 1, nil))
 	long := strings.Repeat("x", MaxName)
 	for _, test := range []struct {
 		change Change
 		want   error
 		text   string
 	}{
-		{Change{Create, long, 1, nil}, nil, ""},
-		{Change{Create, "a-Z_0.9", 1, nil}, nil, ""},
-		{Change{Grow, "a", 5, nil}, nil, ""},
-		{Change{Grow, "b", 2, nil}, nil, ""},
-		{Change{Delete, "a", 0, nil}, nil, ""},
-		{Change{Create, "a", 1, nil}, ErrExists, `topic exists: "a"`},
-		{Change{Create, Default, 1, nil}, ErrExists, `topic exists: "default"`},
-		{Change{Delete, "c", 0, nil}, ErrUnknown, `unknown topic or partition: "c"`},
-		{Change{Grow, "c", 1, nil}, ErrUnknown, `unknown topic or partition: "c"`},
-		{Change{Delete, Default, 0, nil}, ErrInvalid, `invalid topic: "default" cannot be deleted`},
-		{Change{Grow, "b", 1, nil}, ErrInvalid, `invalid topic: "b" with 1 partitions: it has 2, and cannot shrink`},
-		{Change{Create, "c", 0, nil}, ErrInvalid, `invalid topic: "c" with 0 partitions: 1 to 10000 are allowed`},
-		{Change{Create, "c", 10_001, nil}, ErrInvalid, `invalid topic: "c" with 10001 partitions: 1 to 10000 are allowed`},
-		{Change{Create, "c", 17, nil}, ErrInvalid, `invalid topic: "c" with 17 partitions: all topics have 4, and at most 20 are allowed`},
-		{Change{Create, "", 1, nil}, ErrInvalid, `invalid topic: name "" has 0 characters: 1 to 249 are allowed`},
-		{Change{Create, long + "x", 1, nil}, ErrInvalid, `invalid topic: name "` + long[:40] + `" has 250 characters: 1 to 249 are allowed`},
-		{Change{Create, ".", 1, nil}, ErrInvalid, `invalid topic: name "." is not allowed`},
-		{Change{Create, "..", 1, nil}, ErrInvalid, `invalid topic: name ".." is not allowed`},
-		{Change{Create, "a b", 1, nil}, ErrInvalid, `invalid topic: name "a b": only a-z, A-Z, 0-9, '.', '_' and '-' are allowed`},
-		{Change{9, "a", 1, nil}, ErrInvalid, `invalid topic: "a": unknown operation 9`},
+		{changeOf(Create, long, 1, nil), nil, ""},
+		{changeOf(Create, "a-Z_0.9", 1, nil), nil, ""},
+		{changeOf(Grow, "a", 5, nil), nil, ""},
+		{changeOf(Grow, "b", 2, nil), nil, ""},
+		{changeOf(Delete, "a", 0, nil), nil, ""},
+		{changeOf(Create, "a", 1, nil), ErrExists, `topic exists: "a"`},
+		{changeOf(Create, Default, 1, nil), ErrExists, `topic exists: "default"`},
+		{changeOf(Delete, "c", 0, nil), ErrUnknown, `unknown topic or partition: "c"`},
+		{changeOf(Grow, "c", 1, nil), ErrUnknown, `unknown topic or partition: "c"`},
+		{changeOf(Delete, Default, 0, nil), ErrInvalid, `invalid topic: "default" cannot be deleted`},
+		{changeOf(Grow, "b", 1, nil), ErrInvalid, `invalid topic: "b" with 1 partitions: it has 2, and cannot shrink`},
+		{changeOf(Create, "c", 0, nil), ErrInvalid, `invalid topic: "c" with 0 partitions: 1 to 10000 are allowed`},
+		{changeOf(Create, "c", 10_001, nil), ErrInvalid, `invalid topic: "c" with 10001 partitions: 1 to 10000 are allowed`},
+		{changeOf(Create, "c", 17, nil), ErrInvalid, `invalid topic: "c" with 17 partitions: all topics have 4, and at most 20 are allowed`},
+		{changeOf(Create, "", 1, nil), ErrInvalid, `invalid topic: name "" has 0 characters: 1 to 249 are allowed`},
+		{changeOf(Create, long+"x", 1, nil), ErrInvalid, `invalid topic: name "` + long[:40] + `" has 250 characters: 1 to 249 are allowed`},
+		{changeOf(Create, ".", 1, nil), ErrInvalid, `invalid topic: name "." is not allowed`},
+		{changeOf(Create, "..", 1, nil), ErrInvalid, `invalid topic: name ".." is not allowed`},
+		{changeOf(Create, "a b", 1, nil), ErrInvalid, `invalid topic: name "a b": only a-z, A-Z, 0-9, '.', '_' and '-' are allowed`},
+		{changeOf(9, "a", 1, nil), ErrInvalid, `invalid topic: "a": unknown operation 9`},
 	} {
 		_, errs := c.Change([]Change{test.change})
 		c.ForgetReserved()
@@ -88,10 +88,10 @@ func TestChange(t *testing.T) {
 
 func TestSeveralChanges(t *testing.T) {
 	c := New(20, DefaultPolicy)
-	body, errs := c.Change([]Change{{Grow, Default, 1, nil}})
+	body, errs := c.Change([]Change{changeOf(Grow, Default, 1, nil)})
 	require.Nil(t, body, "nothing changes")
 	require.NoError(t, errs[0])
-	body, errs = c.Change([]Change{{Create, "b", 2, nil}, {Create, "a", 1, nil}, {Create, "b", 1, nil}, {Delete, "a", 0, nil}, {Grow, Default, 2, nil}, {Grow, Default, 3, nil}, {Create, "c", 18, nil}})
+	body, errs = c.Change([]Change{changeOf(Create, "b", 2, nil), changeOf(Create, "a", 1, nil), changeOf(Create, "b", 1, nil), changeOf(Delete, "a", 0, nil), changeOf(Grow, Default, 2, nil), changeOf(Grow, Default, 3, nil), changeOf(Create, "c", 18, nil)})
 	require.NoError(t, errs[0])
 	require.NoError(t, errs[1])
 	require.ErrorIs(t, errs[2], ErrExists)
@@ -109,9 +109,9 @@ func TestLastPartition(t *testing.T) {
 	c := New(20, DefaultPolicy)
 	c.added.nextPartition = math.MaxUint32 - 1
 	c.applied = c.added
-	change(t, c, Change{Create, "a", 1, nil})
+	change(t, c, changeOf(Create, "a", 1, nil))
 	require.Equal(t, []Topic{{"a", []uint32{math.MaxUint32 - 1}}}, c.List("", 1))
-	_, errs := c.Change([]Change{{Create, "b", 1, nil}})
+	_, errs := c.Change([]Change{changeOf(Create, "b", 1, nil)})
 	require.ErrorIs(t, errs[0], ErrInvalid)
 	require.ErrorContains(t, errs[0], "the log has used all numbers of partitions")
 }
@@ -119,7 +119,7 @@ func TestLastPartition(t *testing.T) {
 // TestMalformed adds entries that contradict the catalog. They must have no effect.
 func TestMalformed(t *testing.T) {
 	c := New(20, DefaultPolicy)
-	change(t, c, Change{Create, "a", 2, nil})
+	change(t, c, changeOf(Create, "a", 2, nil))
 	appendTo(t, c, 1, 2, 1)
 	one := batch.Append(nil, []batch.Record{{Value: []byte("v")}}, 1)
 	table := func(rows ...batch.Row) []byte {
@@ -201,7 +201,7 @@ func TestOldLog(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, Usage{40, 108, uint64(len(e.Body))}, u)
 	require.ErrorIs(t, c.Skip(&storage.Entry{Index: 10, Kind: storage.KindData, Offset: 107, Span: 5}), ErrMalformed)
-	change(t, c, Change{Create, "a", 1, nil})
+	change(t, c, changeOf(Create, "a", 1, nil))
 	table := batch.AppendTable(nil, []batch.Row{{Partition: 0, Offset: 108, Count: 2}, {Partition: 1, Count: 3}})
 	require.NoError(t, c.Skip(&storage.Entry{Index: 11, Kind: storage.KindBatches, Offset: 108, Span: 5, Body: table}))
 	appendTo(t, c, 0, 1)
@@ -216,7 +216,7 @@ func TestOldLog(t *testing.T) {
 
 func TestBusiest(t *testing.T) {
 	c := New(20, DefaultPolicy)
-	change(t, c, Change{Create, "a", 2, nil}, Change{Create, "b", 1, nil}, Change{Create, "c", 1, nil})
+	change(t, c, changeOf(Create, "a", 2, nil), changeOf(Create, "b", 1, nil), changeOf(Create, "c", 1, nil))
 	e := appendTo(t, c, 1, 2, 2, 2, 3)
 	c.Commit(e.Index)
 	start := time.Now().Add(time.Hour)
@@ -273,9 +273,9 @@ func TestReaders(t *testing.T) {
 	}
 	for i := range 300 {
 		name := fmt.Sprint(i)
-		change(t, c, Change{Create, name, 1 + uint32(i%20), nil})
+		change(t, c, changeOf(Create, name, 1+uint32(i%20), nil))
 		if i%3 > 0 {
-			change(t, c, Change{Grow, name, 25, nil})
+			change(t, c, changeOf(Grow, name, 25, nil))
 		}
 		if i%3 == 1 {
 			e := appendTo(t, c, 0)
@@ -285,10 +285,10 @@ func TestReaders(t *testing.T) {
 		applyControl(t, c, body)
 		e := appendTo(t, c, 0, 0)
 		c.Commit(e.Index)
-		change(t, c, Change{Alter, name, 0, []SettingValue{{RetentionBytes, int64(i)}}})
+		change(t, c, changeOf(Alter, name, 0, []SettingValue{set(RetentionBytes, fmt.Sprint(i))}))
 		applyControl(t, c, EncodeMark(Limits{Time: int64(i)}))
 		applyControl(t, c, EncodeStarts([]Start{{0, uint64(i)}}))
-		change(t, c, Change{Delete, name, 0, nil})
+		change(t, c, changeOf(Delete, name, 0, nil))
 		c.AdvanceLoad(time.Now().Add(time.Duration(i) * loadPeriod))
 	}
 	cancel()

@@ -25,6 +25,8 @@ var (
 	// ErrInvalid is wrapped by the error for a change with an invalid name, number of partitions or setting, and for one
 	// that is never possible.
 	ErrInvalid = errors.New("invalid topic")
+	// ErrOtherID is wrapped by the error for a change with an id that the topic does not have. It wraps [ErrUnknown].
+	ErrOtherID = fmt.Errorf("%w", ErrUnknown)
 	// ErrPartitions is wrapped by the error for a change that exceeds the limit of all partitions. It wraps ErrInvalid.
 	ErrPartitions = fmt.Errorf("%w", ErrInvalid)
 	// ErrCount is wrapped by the error for a number of partitions that a topic cannot have. It wraps ErrInvalid.
@@ -42,6 +44,8 @@ const (
 	Delete Op = 2 // delete a topic and its records
 	Grow   Op = 3 // set the number of partitions; a topic cannot shrink
 	Alter  Op = 4 // change settings
+	// Replace changes settings, and removes all others. The log has it as Alter.
+	Replace Op = 5
 )
 
 // Change is a change of one topic.
@@ -49,9 +53,11 @@ type Change struct {
 	Op Op
 	// Name has 1 to 249 characters of a-zA-Z0-9._-, and is not "." or "..".
 	Name       string
-	Partitions uint32 // number of partitions after the change, 1 to 10,000; Delete and Alter ignore it
-	// Settings are those to change, each at most once. Only Create and Alter use them.
+	Partitions uint32 // number of partitions after the change, 1 to 10,000; only Create and Grow use it
+	// Settings are those to change, each at most once. Delete and Grow ignore them.
 	Settings []SettingValue
+	// ID, unless it is zero, is the id that the topic must have. Create ignores it.
+	ID TopicID
 }
 
 // CheckName returns an error that wraps [ErrInvalid] unless a topic can have this name.
@@ -108,6 +114,13 @@ func (c *Catalog) encodeChanges(changes []Change, in views, state *summary) (bod
 	for _, i := range order {
 		ch := &changes[i]
 		first, more, err := c.checkChange(ch, in, partitions, next)
+		var old, change settings
+		if err == nil && ch.Op != Create {
+			old = c.policies.settings(first)
+		}
+		if err == nil && ch.Op != Delete && ch.Op != Grow {
+			change, err = old.resolve(ch, c.policies.defaults)
+		}
 		if err == nil && last != nil && last.Name == ch.Name {
 			err = fmt.Errorf("%w: %q: only one change of a topic is possible at a time", ErrInvalid, ch.Name)
 			if ch.Op == Create {
@@ -123,23 +136,20 @@ func (c *Catalog) encodeChanges(changes []Change, in views, state *summary) (bod
 		}
 		last = ch
 		partitions, next = partitions+more, next+uint64(max(more, 0))
-		change, old := settings{}, c.policies.settings(first)
-		switch ch.Op {
+		op := min(ch.Op, Alter)
+		switch op {
 		case Create:
-			change, _ = newSettings(ch.Settings)
-			change = settings{}.with(change) // without those that are Unset
+			change = old.with(change) // without those that it removes
 		case Delete:
 			deleting = append(deleting, c.topics.numbers(first, in)...)
-		case Alter:
-			change, _ = newSettings(ch.Settings)
 		}
-		if ch.Op == Grow && more == 0 || ch.Op == Alter && old.with(change) == old {
+		if op == Grow && more == 0 || op == Alter && old.with(change) == old {
 			continue
 		}
 		if body == nil {
 			body = binary.LittleEndian.AppendUint32([]byte{controlChange}, state.nextPartition)
 		}
-		body = appendChange(body, ch.Op, ch.Name, max(more, 0), change)
+		body = appendChange(body, op, ch.Name, max(more, 0), change)
 	}
 	return body, deleting, errs
 }
@@ -160,24 +170,21 @@ func (c *Catalog) checkChange(ch *Change, in views, partitions int, next uint64)
 	if found {
 		old = len(c.topics.numbers(first, in))
 	}
-	if ch.Op == Create || ch.Op == Alter {
-		if _, err := newSettings(ch.Settings); err != nil {
-			return 0, 0, err
-		}
-	}
 	more = int(ch.Partitions) - old
 	switch {
-	case ch.Op < Create || ch.Op > Alter:
+	case ch.Op < Create || ch.Op > Replace:
 		return 0, 0, fmt.Errorf("%w: %q: unknown operation %d", ErrInvalid, ch.Name, ch.Op)
 	case ch.Op == Create && found:
 		return 0, 0, fmt.Errorf("%w: %q", ErrExists, ch.Name)
+	case ch.Op != Create && ch.ID != (TopicID{}) && (!found || ch.ID != c.topicID(first)):
+		return 0, 0, fmt.Errorf("%w: %q with this id", ErrOtherID, ch.Name)
 	case ch.Op != Create && !found:
 		return 0, 0, fmt.Errorf("%w: %q", ErrUnknown, ch.Name)
 	case ch.Op == Delete && ch.Name == Default:
 		return 0, 0, fmt.Errorf("%w: %q cannot be deleted", ErrInvalid, ch.Name)
 	case ch.Op == Delete:
 		return first, -old, nil
-	case ch.Op == Alter:
+	case ch.Op == Alter || ch.Op == Replace:
 		return first, 0, nil
 	case ch.Partitions == 0 || ch.Partitions > MaxPartitions:
 		return 0, 0, fmt.Errorf("%w: %q with %d partitions: 1 to %d are allowed", ErrCount, ch.Name, ch.Partitions, MaxPartitions)
@@ -284,6 +291,7 @@ func (c *Catalog) addChange(e *storage.Entry) error {
 func (c *Catalog) addDeletion(op *control, t Topic) {
 	c.setAdded(t.Partitions, false)
 	op.deleted = append(op.deleted, t.Partitions...)
+	op.dropped = append(op.dropped, t.Partitions[0])
 	if op.slots == nil {
 		op.slots = map[uint32]uint32{}
 	}
@@ -295,7 +303,7 @@ func (c *Catalog) addDeletion(op *control, t Topic) {
 }
 
 // maxChangeBytes is an upper bound of what appendChange appends: a name, and a value for each setting.
-const maxChangeBytes = 1 << 10
+const maxChangeBytes = 2 << 10
 
 // appendChange appends a change to the body of a control entry. The body starts with its type, and the number of the
 // first new partition. more is the number of new partitions.

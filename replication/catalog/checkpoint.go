@@ -246,7 +246,7 @@ func (c *Catalog) notCommitted() notCommitted {
 
 // Size returns the approximate length of a checkpoint in bytes.
 func (c *Catalog) Size() int {
-	topics := len(c.topics.names) + 14*c.added.partitions + 7*len(c.policies.of)
+	topics := len(c.topics.names) + 14*c.added.partitions + c.policies.bytes
 	return topics + 12*len(c.marks) + 80*len(c.producers.all) + floorBytes*len(c.producers.floors)
 }
 

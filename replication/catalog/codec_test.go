@@ -13,7 +13,7 @@ import (
 )
 
 // altered are settings, with one that is removed.
-var altered = settings{has: 1<<(RetentionMillis-1) | 1<<(CleanupPolicy-1) | 1<<(DeleteRetentionMillis-1), values: [numSettings]int64{-1, 0, PolicyDelete + PolicyCompact, Unset}}
+var altered = settingsOf(set(RetentionMillis, "-1"), set(CleanupPolicy, "compact"), unset(DeleteRetentionMillis))
 
 var goldenChanges = []loggedChange{{Delete, "clicks", 0, settings{}}, {Create, "orders", 4, settings{}}, {Grow, "users", 1, settings{}}, {Alter, "views", 0, altered}}
 
@@ -49,7 +49,7 @@ func TestGolden(t *testing.T) {
 	first := part{level: 1, nextPartition: 12, plainEnd: 1000, ids: idSpace{3, 1 << 42}, limits: goldenLimits, ancestors: ancestors{{0x1122334455667789, 9}},
 		marks: marks{{20, 1_800_000_000_000, 0, 0}, {180, 1_800_000_005_000, 5000, 100}}, topics: []partTopic{
 			{Default, settings{}, []uint32{0}, []Usage{{400, 1000, 70000}}},
-			{"orders", settings{has: 1, values: [numSettings]int64{3_600_000}}, []uint32{7, 8, 9, 10}, []Usage{{0, 300, 40000}, {}, {1, 1, 100}, {}}},
+			{"orders", settingsOf(set(RetentionMillis, "3600000")), []uint32{7, 8, 9, 10}, []Usage{{0, 300, 40000}, {}, {1, 1, 100}, {}}},
 		}}
 	last := part{level: 1, number: 1, last: true, nextPartition: 12, plainEnd: 1000, ids: idSpace{3, 1 << 42}, floors: []floor{{7, 5}}, producers: []producer{
 		{pair: pair{3, 7}, epoch: 1, n: 2, batches: [MaxBatches]storedBatch{{0, 100, 0, 200}, {100, 200, 100, 201}}},
@@ -136,7 +136,7 @@ func FuzzParseStarts(f *testing.F) {
 // fuzzed returns a catalog with some topics, and the same catalog without its beginning.
 func fuzzed(t testing.TB) (whole, part *Catalog) {
 	whole, part = New(100, DefaultPolicy), New(100, DefaultPolicy)
-	change(t, whole, Change{Create, "a", 2, nil}, Change{Create, "b", 1, nil}, Change{Create, "c", 3, nil})
+	change(t, whole, changeOf(Create, "a", 2, nil), changeOf(Create, "b", 1, nil), changeOf(Create, "c", 3, nil))
 	whole.Commit(appendTo(t, whole, 0, 2, 3, 2).Index)
 	part.Reset(storage.Place{Index: 2, Offset: 4})
 	for _, body := range [][]byte{EncodeMark(Limits{Now: 900, Time: 1000, Clean: 2, Tombstones: 1}), EncodeStarts([]Start{{2, 1}})} {

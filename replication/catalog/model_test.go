@@ -6,6 +6,8 @@ import (
 	"math"
 	"math/rand/v2"
 	"slices"
+	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -18,7 +20,7 @@ import (
 type model struct {
 	topics    map[string][]uint32
 	usage     map[uint32]Usage
-	settings  map[string]map[Setting]int64 // of topics that have some
+	settings  map[string]map[Setting]string // of topics that have some
 	limits    Limits
 	marks     []mark
 	next      uint32
@@ -29,7 +31,7 @@ type model struct {
 }
 
 func newModel() *model {
-	return &model{topics: map[string][]uint32{Default: {0}}, usage: map[uint32]Usage{0: {}}, settings: map[string]map[Setting]int64{}, next: 1, plainEnd: math.MaxUint64,
+	return &model{topics: map[string][]uint32{Default: {0}}, usage: map[uint32]Usage{0: {}}, settings: map[string]map[Setting]string{}, next: 1, plainEnd: math.MaxUint64,
 		keep: 1, producers: map[pair]*producer{}}
 }
 
@@ -54,12 +56,12 @@ func (m *model) change(ch Change, maxPartitions int) error {
 	switch {
 	case ch.Name == "" || ch.Name == ".." || ch.Name == "ä":
 		return ErrInvalid
-	case (ch.Op == Create || ch.Op == Alter) && slices.Contains(ch.Settings, SettingValue{CleanupPolicy, 4}):
-		return ErrInvalid
 	case ch.Op == Create && old != nil:
 		return ErrExists
 	case ch.Op != Create && old == nil:
 		return ErrUnknown
+	case (ch.Op == Create || ch.Op == Alter) && slices.Contains(ch.Settings, set(CleanupPolicy, "4")):
+		return ErrInvalid
 	case ch.Op == Delete && ch.Name == Default:
 		return ErrInvalid
 	case ch.Op == Delete:
@@ -91,10 +93,10 @@ func (m *model) change(ch Change, maxPartitions int) error {
 func (m *model) alter(ch *Change) {
 	altered := maps.Clone(m.settings[ch.Name])
 	if altered == nil {
-		altered = map[Setting]int64{}
+		altered = map[Setting]string{}
 	}
 	for _, v := range ch.Settings {
-		if altered[v.Setting] = v.Value; v.Value == Unset {
+		if altered[v.Setting] = v.Value; v.Op == Unset {
 			delete(altered, v.Setting)
 		}
 	}
@@ -107,13 +109,14 @@ func (m *model) alter(ch *Change) {
 func (m *model) policy(name string) Policy {
 	get := func(s Setting, otherwise int64) int64 {
 		if v, ok := m.settings[name][s]; ok {
-			return v
+			n, _ := strconv.ParseInt(v, 10, 64)
+			return n
 		}
 		return otherwise
 	}
 	p := testPolicy
-	cleanup := get(CleanupPolicy, PolicyDelete)
-	p.Delete, p.Compact = cleanup == 1 || cleanup == 3, cleanup > 1
+	cleanup := cmp.Or(m.settings[name][CleanupPolicy], "delete")
+	p.Delete, p.Compact = cleanup != "compact", cleanup != "delete"
 	p.RetentionMillis, p.RetentionBytes = -1, -1
 	if p.Delete {
 		p.RetentionMillis, p.RetentionBytes = get(RetentionMillis, testPolicy.RetentionMillis), get(RetentionBytes, -1)
@@ -278,7 +281,7 @@ func (h *history) appendChange() {
 	names := []string{Default, "a", "b", "c", "d", "e", "..", "ä", ""}
 	changes := make([]Change, 1+h.rng.IntN(4))
 	for i := range changes {
-		changes[i] = Change{Op(1 + h.rng.IntN(4)), names[h.rng.IntN(len(names))], uint32(h.rng.IntN(8)), h.newSettings()}
+		changes[i] = changeOf(Op(1+h.rng.IntN(4)), names[h.rng.IntN(len(names))], uint32(h.rng.IntN(8)), h.newSettings())
 	}
 	slices.SortFunc(changes, func(a, b Change) int { return cmp.Compare(a.Name, b.Name) })
 	changes = slices.CompactFunc(changes, func(a, b Change) bool { return a.Name == b.Name })
@@ -309,7 +312,7 @@ func (h *history) appendChange() {
 		h.changed = index
 		h.append(storage.KindControl, body, 0, func(m *model) {
 			for _, ch := range changes {
-				compacts := func(v SettingValue) bool { return v.Setting == CleanupPolicy && v.Value > 1 }
+				compacts := func(v SettingValue) bool { return v.Setting == CleanupPolicy && strings.HasPrefix(v.Value, "compact") }
 				if m.change(ch, testPartitions) == nil && ch.Op == Alter && slices.ContainsFunc(ch.Settings, compacts) {
 					m.compacts(index)
 				}
@@ -321,15 +324,19 @@ func (h *history) appendChange() {
 // newSettings returns changes of settings, which are invalid now and then.
 func (h *history) newSettings() (changes []SettingValue) {
 	for _, s := range []Setting{MaxMessageBytes, RetentionMillis, CleanupPolicy, RetentionBytes} {
+		values := []string{"1", "2", "3"}
+		if s == CleanupPolicy {
+			values = []string{"delete", "compact", "compact,delete"}
+		}
 		if h.rng.IntN(3) == 0 {
-			changes = append(changes, SettingValue{s, 1 + h.rng.Int64N(3)})
+			changes = append(changes, set(s, values[h.rng.IntN(3)]))
 			if h.rng.IntN(3) == 0 {
-				changes[len(changes)-1].Value = Unset
+				changes[len(changes)-1] = unset(s)
 			}
 		}
 	}
 	if h.rng.IntN(20) == 0 {
-		return []SettingValue{{CleanupPolicy, 4}}
+		return []SettingValue{set(CleanupPolicy, "4")}
 	}
 	return changes
 }

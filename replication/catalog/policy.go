@@ -7,6 +7,7 @@ type policies struct {
 	defaults Policy // of topics without settings
 	distinct map[settings]*topicPolicy
 	of       map[uint32]*topicPolicy // by partition
+	bytes    int                     // of the settings of all topics in a checkpoint
 }
 
 // topicPolicy is the policy of all topics with the same settings.
@@ -17,7 +18,7 @@ type topicPolicy struct {
 }
 
 func newPolicies(defaults Policy) policies {
-	return policies{settings{}.policy(defaults), map[settings]*topicPolicy{}, map[uint32]*topicPolicy{}}
+	return policies{defaults: settings{}.policy(defaults), distinct: map[settings]*topicPolicy{}, of: map[uint32]*topicPolicy{}}
 }
 
 // settings returns the settings of a partition's topic.
@@ -57,7 +58,9 @@ type alteration struct {
 
 // alter applies an alteration.
 func (p *policies) alter(a *alteration) {
-	s := p.settings(a.first).with(a.change)
+	old := p.settings(a.first)
+	s := old.with(a.change)
+	p.bytes += len(s.encoded) - len(old.encoded)
 	for _, n := range a.partitions {
 		p.set(n, s)
 	}
@@ -134,7 +137,7 @@ func (c *Catalog) Oversized() []uint32 {
 	return found
 }
 
-// Settings returns the settings of a topic that are not the default, in ascending order, and whether the topic exists.
+// Settings returns the settings that a topic has itself, in ascending order, and whether the topic exists.
 func (c *Catalog) Settings(topic string) (values []SettingValue, exists bool) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
@@ -142,5 +145,5 @@ func (c *Catalog) Settings(topic string) (values []SettingValue, exists bool) {
 	if !exists {
 		return nil, false
 	}
-	return c.policies.settings(first).list(), true
+	return slices.Collect(c.policies.settings(first).all()), true
 }

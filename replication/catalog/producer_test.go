@@ -26,7 +26,7 @@ type producerLog struct {
 // newProducerLog returns a catalog with the topics "default" (partition 0), "a" (1 to 1,000) and "b" (1,001 to 1,003).
 func newProducerLog(t *testing.T) *producerLog {
 	p := &producerLog{t, New(2000, DefaultPolicy)}
-	change(t, p.Catalog, Change{Create, "a", 1000, nil}, Change{Create, "b", 3, nil})
+	change(t, p.Catalog, changeOf(Create, "a", 1000, nil), changeOf(Create, "b", 3, nil))
 	p.Commit(p.Next())
 	return p
 }
@@ -256,7 +256,7 @@ func TestUnusedProducersAreForgottenFirst(t *testing.T) {
 				applyControl(t, p.Catalog, EncodeMark(Limits{Now: now, Time: now}))
 			}
 		} else {
-			change(t, p.Catalog, Change{Delete, "a", 0, nil})
+			change(t, p.Catalog, changeOf(Delete, "a", 0, nil))
 		}
 		for range 100 {
 			p.Commit(p.has(0, 0, header(p.issue(0), 0, 0, 1)))

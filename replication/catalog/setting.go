@@ -1,101 +1,151 @@
 package catalog
 
 import (
-	"encoding/binary"
 	"fmt"
 	"math"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
-
-	"github.com/zue-log/zue/replication/internal/field"
-	"github.com/zue-log/zue/storage"
 )
 
-// Setting is a setting of a topic. It has Kafka's name and meaning.
+// Setting is a setting of a topic, with the name and the values that it has in Kafka 4.4. A topic without a setting has the
+// default. The log has the numbers of settings, so they never change.
 type Setting uint8
 
-// Settings, with Kafka's names. A topic without a setting has the server's default.
+// The settings that have a name in the code. Those up to MaxDecompressedMessageBytes make up a [Policy]. All others are only
+// stored.
 const (
-	RetentionMillis        Setting = 1 // retention.ms; -1: no limit
-	RetentionBytes         Setting = 2 // retention.bytes, of each partition; -1: no limit
-	CleanupPolicy          Setting = 3 // cleanup.policy: PolicyDelete, PolicyCompact, or the sum of both
-	DeleteRetentionMillis  Setting = 4 // delete.retention.ms
-	MinCompactionLagMillis Setting = 5 // min.compaction.lag.ms
-	MaxMessageBytes        Setting = 6 // max.message.bytes
+	RetentionMillis Setting = iota + 1
+	RetentionBytes
+	CleanupPolicy
+	DeleteRetentionMillis
+	MinCompactionLagMillis
+	MaxMessageBytes
+	TimestampType
+	TimestampBeforeMillis
+	TimestampAfterMillis
+	MaxDecompressedMessageBytes
+	MinInSyncReplicas
 )
 
-// Values of [CleanupPolicy].
+// NumSettings is the number of settings. The first one is 1.
+const NumSettings = 37
+
+// MaxValue is the maximum length of a setting's value, in bytes. Only lists of replicas can reach it.
+const MaxValue = 100
+
+// ValueType is the type of a setting's values.
+type ValueType uint8
+
+// Types of values.
 const (
-	PolicyDelete  = 1
-	PolicyCompact = 2
+	Boolean ValueType = iota + 1
+	Word              // one of a few words
+	Int32
+	Int64
+	Ratio // from 0 to 1
+	List  // with commas between its elements
 )
 
-// Unset is the value of a [SettingValue] that removes the setting from a topic.
-const Unset = math.MinInt64
-
-// numSettings is the number of settings.
-const numSettings = 6
-
-var settingInfo = [numSettings + 1]struct {
+// settingInfo describes a setting.
+type settingInfo struct {
 	name     string
-	min, max int64
-}{
-	RetentionMillis:        {"retention.ms", -1, math.MaxInt64},
-	RetentionBytes:         {"retention.bytes", -1, math.MaxInt64},
-	CleanupPolicy:          {"cleanup.policy", PolicyDelete, PolicyDelete + PolicyCompact},
-	DeleteRetentionMillis:  {"delete.retention.ms", 0, math.MaxInt64},
-	MinCompactionLagMillis: {"min.compaction.lag.ms", 0, math.MaxInt64},
-	MaxMessageBytes:        {"max.message.bytes", 0, math.MaxInt32},
+	kind     ValueType
+	initial  string   // Kafka's default
+	min, max int64    // of an integer
+	words    []string // of a word, or of a list; a list without words has replicas
+	// missing names the feature that Zue needs for any value other than initial.
+	missing string
 }
 
-var cleanupPolicies = []string{
-	PolicyDelete:                 "delete",
-	PolicyCompact:                "compact",
-	PolicyDelete + PolicyCompact: "compact,delete",
+const forever = "9223372036854775807"
+
+func int32Setting(name, initial string, least, most int64) settingInfo {
+	return settingInfo{name: name, kind: Int32, initial: initial, min: least, max: most}
+}
+
+func int64Setting(name, initial string, least int64) settingInfo {
+	return settingInfo{name: name, kind: Int64, initial: initial, min: least, max: math.MaxInt64}
+}
+
+func booleanSetting(name string) settingInfo {
+	return settingInfo{name: name, kind: Boolean, initial: "false"}
+}
+
+var settingInfos = [NumSettings + 1]settingInfo{
+	RetentionMillis:             int64Setting("retention.ms", "604800000", -1),
+	RetentionBytes:              int64Setting("retention.bytes", "-1", math.MinInt64),
+	CleanupPolicy:               {name: "cleanup.policy", kind: List, initial: "delete", words: []string{"delete", "compact"}},
+	DeleteRetentionMillis:       int64Setting("delete.retention.ms", "86400000", 0),
+	MinCompactionLagMillis:      int64Setting("min.compaction.lag.ms", "0", 0),
+	MaxMessageBytes:             int32Setting("max.message.bytes", "1048588", 0, math.MaxInt32),
+	TimestampType:               {name: "message.timestamp.type", kind: Word, initial: "CreateTime", words: []string{"CreateTime", logAppendTime}},
+	TimestampBeforeMillis:       int64Setting("message.timestamp.before.max.ms", forever, 0),
+	TimestampAfterMillis:        int64Setting("message.timestamp.after.max.ms", "3600000", 0),
+	MaxDecompressedMessageBytes: int32Setting("max.decompressed.message.bytes", "2147483639", 1, maxRecordBytes),
+	MinInSyncReplicas:           int32Setting("min.insync.replicas", "1", 1, math.MaxInt32),
+
+	12: {name: "max.compaction.lag.ms", kind: Int64, initial: forever, min: 1, max: math.MaxInt64, missing: "deadline for compaction"},
+	13: {name: "remote.storage.enable", kind: Boolean, initial: "false", missing: "remote storage"},
+	14: {name: "compression.type", kind: Word, initial: "producer", words: []string{"producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"}},
+	15: int32Setting("compression.gzip.level", "-1", 1, 9),
+	16: int32Setting("compression.lz4.level", "9", 1, 17),
+	17: int32Setting("compression.zstd.level", "3", -131072, 22),
+	18: int32Setting("segment.bytes", "1073741824", 1<<20, math.MaxInt32),
+	19: int64Setting("segment.ms", "604800000", 1),
+	20: int64Setting("segment.jitter.ms", "0", 0),
+	21: int32Setting("segment.index.bytes", "10485760", 4, math.MaxInt32),
+	22: int32Setting("index.interval.bytes", "4096", 0, math.MaxInt32),
+	23: booleanSetting("preallocate"),
+	24: int64Setting("file.delete.delay.ms", "60000", 0),
+	25: int64Setting("flush.messages", forever, 1),
+	26: int64Setting("flush.ms", forever, 0),
+	27: {name: "min.cleanable.dirty.ratio", kind: Ratio, initial: "0.5"},
+	28: booleanSetting("unclean.leader.election.enable"),
+	29: {name: "leader.replication.throttled.replicas", kind: List},
+	30: {name: "follower.replication.throttled.replicas", kind: List},
+	31: int64Setting("local.retention.ms", "-2", -2),
+	32: int64Setting("local.retention.bytes", "-2", -2),
+	33: booleanSetting("remote.log.copy.disable"),
+	34: booleanSetting("remote.log.delete.on.disable"),
+	35: int64Setting("remote.copy.lag.ms", "0", -1),
+	36: int64Setting("remote.copy.lag.bytes", "-1", -1),
+	37: booleanSetting("errors.deadletterqueue.group.enable"),
+}
+
+const (
+	logAppendTime  = "LogAppendTime"
+	maxRecordBytes = math.MaxInt32 - 8 // in Kafka
+)
+
+// FindSetting returns the setting with a name. The error wraps [ErrSetting].
+func FindSetting(name string) (Setting, error) {
+	if i := slices.IndexFunc(settingInfos[1:], func(info settingInfo) bool { return info.name == name }); i >= 0 {
+		return Setting(i + 1), nil
+	}
+	return 0, settingError(fmt.Sprintf("unknown setting %.100q: topics have the settings of Kafka 4.4, such as retention.ms and cleanup.policy", name))
 }
 
 // valid reports whether the setting exists.
-func (s Setting) valid() bool { return s >= 1 && s <= numSettings }
+func (s Setting) valid() bool { return s >= 1 && s <= NumSettings }
 
 // String returns the name of the setting.
 func (s Setting) String() string {
 	if !s.valid() {
 		return fmt.Sprintf("setting %d", uint8(s))
 	}
-	return settingInfo[s].name
+	return settingInfos[s].name
 }
 
-// Format returns a value of the setting as text, which [ParseSetting] understands.
-func (s Setting) Format(value int64) string {
-	switch {
-	case value == Unset:
-		return ""
-	case s == CleanupPolicy && value > 0 && value < int64(len(cleanupPolicies)):
-		return cleanupPolicies[value]
-	}
-	return strconv.FormatInt(value, 10)
-}
+// Type returns the type of the setting, which must exist.
+func (s Setting) Type() ValueType { return settingInfos[s].kind }
 
-// allowed describes the values of the setting.
-func (s Setting) allowed() string {
-	info := &settingInfo[s]
-	switch {
-	case s == CleanupPolicy:
-		return "delete, compact or compact,delete"
-	case info.min < 0:
-		return "a number from 0 on, or -1 for no limit"
-	case info.max < math.MaxInt64:
-		return fmt.Sprintf("a number from %d to %d", info.min, info.max)
-	}
-	return "a number from 0 on"
-}
+// KafkaDefault returns the default that the setting, which must exist, has in Kafka. [Policy.Default] returns the one that applies.
+func (s Setting) KafkaDefault() string { return settingInfos[s].initial }
 
-// SettingValue is a setting with its value.
-type SettingValue struct {
-	Setting Setting
-	Value   int64 // in the unit of the setting: milliseconds or bytes. Unset removes the setting.
-}
+// InPolicy reports whether the setting is a part of a [Policy]. Other settings are only stored.
+func (s Setting) InPolicy() bool { return s >= 1 && s <= MaxDecompressedMessageBytes }
 
 // settingError is an error about a setting. It wraps [ErrSetting].
 type settingError string
@@ -103,175 +153,149 @@ type settingError string
 func (e settingError) Error() string { return string(e) }
 func (e settingError) Unwrap() error { return ErrSetting }
 
-// check returns an error unless the setting and its value are valid.
-func (v SettingValue) check() error {
-	if !v.Setting.valid() {
-		return settingError(fmt.Sprintf("unknown setting %d", v.Setting))
+// normalize checks a value as Kafka does, and returns it as Kafka describes it.
+func (s Setting) normalize(value string) (string, error) {
+	info := &settingInfos[s]
+	normal, ok := info.parse(trim(value))
+	switch {
+	case !ok:
+		return "", settingError(fmt.Sprintf("%s=%.100s: must be %s", s, value, info.allowed()))
+	case len(normal) > MaxValue:
+		return "", settingError(fmt.Sprintf("%s has %d bytes: must have at most %d", s, len(normal), MaxValue))
+	case info.missing != "" && normal != info.initial:
+		return "", settingError(fmt.Sprintf("%s=%s: must be %s, because Zue has no %s", s, normal, info.initial, info.missing))
 	}
-	if info := &settingInfo[v.Setting]; v.Value != Unset && (v.Value < info.min || v.Value > info.max) {
-		return settingError(fmt.Sprintf("%s=%d: must be %s", v.Setting, v.Value, v.Setting.allowed()))
-	}
-	return nil
+	return normal, nil
 }
 
-// ParseSetting returns the setting with this name and value, which are Kafka's. An empty value means [Unset]. An error
-// wraps [ErrInvalid], and says what is allowed.
-func ParseSetting(name, value string) (SettingValue, error) {
-	v := SettingValue{Value: Unset}
-	var names []string
-	for s := Setting(1); s <= numSettings; s++ {
-		if s.String() == name {
-			v.Setting = s
-		}
-		names = append(names, s.String())
+// trim removes what Java's String.trim removes.
+func trim(text string) string { return strings.TrimFunc(text, func(r rune) bool { return r <= ' ' }) }
+
+// parse returns the normal form of a trimmed value, and whether the value is valid.
+func (info *settingInfo) parse(value string) (normal string, ok bool) {
+	switch info.kind {
+	case Boolean:
+		normal = strings.ToLower(value)
+		return normal, normal == "true" || normal == "false"
+	case Word:
+		return value, slices.Contains(info.words, value)
+	case Ratio:
+		return parseRatio(value)
+	case List:
+		return info.parseList(value)
 	}
-	if v.Setting == 0 {
-		text := fmt.Sprintf("unknown setting %q: must be one of %s", name, strings.Join(names, ", "))
-		return SettingValue{}, settingError(text)
-	}
-	if value == "" {
-		return v, nil
-	}
-	var err error
-	if v.Setting == CleanupPolicy {
-		if value == "delete,compact" {
-			value = "compact,delete"
-		}
-		v.Value = int64(slices.Index(cleanupPolicies, value))
-	} else {
-		v.Value, err = strconv.ParseInt(value, 10, 64)
-	}
-	if err != nil || v.Value == Unset || v.check() != nil {
-		return SettingValue{}, settingError(fmt.Sprintf("%s=%s: must be %s", name, value, v.Setting.allowed()))
-	}
-	return v, nil
+	n, err := strconv.ParseInt(value, 10, 64)
+	normal = strconv.FormatInt(n, 10)
+	return normal, err == nil && (info.min <= n && n <= info.max || normal == info.initial) // gzip's default level is outside its range
 }
 
-// Policy says how long the records of a partition are kept.
-type Policy struct {
-	// RetentionMillis and RetentionBytes are -1 if there is no limit, and always without Delete.
-	RetentionMillis, RetentionBytes int64
-	Delete, Compact                 bool
-	DeleteRetentionMillis           int64 // how long compaction keeps tombstones
-	MinCompactionLagMillis          int64 // how long compaction keeps all records
-	MaxMessageBytes                 int64 // maximum length of a batch
-}
-
-// DefaultPolicy keeps all records forever.
-var DefaultPolicy = Policy{
-	RetentionMillis:       -1,
-	RetentionBytes:        -1,
-	Delete:                true,
-	DeleteRetentionMillis: 86_400_000,
-	MaxMessageBytes:       storage.MaxEntryBytes,
-}
-
-// settings are the settings of a topic. The zero value has none.
-type settings struct {
-	has    uint8              // bit s-1 is set if the topic has setting s
-	values [numSettings]int64 // 0 if the topic does not have the setting
-}
-
-// newSettings returns valid settings, some of which may be Unset. Each may occur once.
-func newSettings(values []SettingValue) (s settings, err error) {
-	for _, v := range values {
-		if err := v.check(); err != nil {
-			return s, err
-		}
-		bit := uint8(1) << (v.Setting - 1)
-		if s.has&bit != 0 {
-			return s, settingError(fmt.Sprintf("%s occurs twice", v.Setting))
-		}
-		s.has |= bit
-		s.values[v.Setting-1] = v.Value
+// parseRatio reads and writes a number as Java does.
+func parseRatio(value string) (normal string, ok bool) {
+	if last := len(value) - 1; last > 0 && strings.IndexByte("fFdD", value[last]) >= 0 {
+		value = value[:last]
 	}
-	return s, nil
+	ratio, err := strconv.ParseFloat(value, 64)
+	if err != nil || math.IsNaN(ratio) || ratio < 0 || ratio > 1 {
+		return "", false
+	}
+	digits, exponent := strconv.FormatFloat(ratio, 'f', -1, 64), ""
+	if ratio > 0 && ratio < 0.001 {
+		digits, exponent, _ = strings.Cut(strconv.FormatFloat(ratio, 'E', -1, 64), "E-")
+		exponent = "E-" + strings.TrimPrefix(exponent, "0")
+	}
+	if !strings.Contains(digits, ".") {
+		digits += ".0"
+	}
+	return digits + exponent, true
 }
 
-// with returns the settings after a change, whose values may be Unset.
-func (s settings) with(change settings) settings {
-	for i, v := range change.values {
-		if bit := uint8(1) << i; change.has&bit != 0 {
-			if s.has, s.values[i] = s.has|bit, v; v == Unset {
-				s.has, s.values[i] = s.has&^bit, 0
-			}
+var replicaList = regexp.MustCompile(`^(,*\*,*|(\d+:\d+)?(,(\d+:\d+)?)*)$`)
+
+func (info *settingInfo) parseList(value string) (normal string, ok bool) {
+	var list []string
+	for element := range strings.SplitSeq(value, ",") {
+		element = trim(element)
+		switch {
+		case len(list) > MaxValue: // the result is too long anyway
+		case info.words == nil:
+			list = append(list, element)
+		case value != "" && !slices.Contains(info.words, element):
+			return "", false
+		case !slices.Contains(list, element):
+			list = append(list, element)
 		}
 	}
-	return s
+	normal = strings.Join(list, ",")
+	return normal, info.words != nil || len(normal) > MaxValue || replicaList.MatchString(normal)
 }
 
-// list returns the settings in ascending order.
-func (s settings) list() (values []SettingValue) {
-	for i, v := range s.values {
-		if s.has&(1<<i) != 0 {
-			values = append(values, SettingValue{Setting(i + 1), v})
-		}
+// allowed describes the values of the setting.
+func (info *settingInfo) allowed() string {
+	switch {
+	case info.kind == Boolean:
+		return "true or false"
+	case info.kind == Word:
+		return "one of " + strings.Join(info.words, ", ")
+	case info.kind == Ratio:
+		return "a number from 0 to 1"
+	case info.kind == List && info.words == nil:
+		return "*, or a list such as 0:1,0:2 of partitions and nodes"
+	case info.kind == List:
+		return "delete, compact or compact,delete"
+	case strings.HasPrefix(info.name, "retention."):
+		return "a number from 0 on, or -1 for no limit"
+	case info.max < math.MaxInt64:
+		return fmt.Sprintf("a number from %d to %d", info.min, info.max)
 	}
-	return values
+	return fmt.Sprintf("a number from %d on", info.min)
 }
 
-// appendTo appends the settings to the body of a control entry.
-func (s settings) appendTo(dst []byte) []byte {
-	values := s.list()
-	dst = append(dst, byte(len(values)))
-	for _, v := range values {
-		dst = append(dst, byte(v.Setting))
-		if v.Value == Unset {
-			v.Value = -2
-		}
-		dst = binary.AppendUvarint(dst, uint64(v.Value)+2)
-	}
-	return dst
+// SettingOp says what a change does with the value of a setting.
+type SettingOp uint8
+
+// Operations on settings.
+const (
+	Set      SettingOp = iota
+	Unset              // the topic has the default again; the value is ignored
+	Append             // adds the elements that a list lacks
+	Subtract           // removes elements from a list
+)
+
+// SettingValue is a setting with its value, or a change of it.
+type SettingValue struct {
+	Setting Setting
+	Value   string
+	Op      SettingOp
 }
 
-// readSettings decodes settings.
-func readSettings(d *field.Reader) (s settings) {
-	last := Setting(0)
-	for n := d.Byte(); n > 0 && !d.Failed(); n-- {
-		v := SettingValue{Setting(d.Byte()), int64(d.UvarintUpTo(math.MaxInt64+2) - 2)}
-		if v.Value == -2 {
-			v.Value = Unset
-		}
-		if v.Setting <= last || v.check() != nil {
-			d.Fail("invalid setting")
-			break
-		}
-		last = v.Setting
-		s.has |= 1 << (v.Setting - 1)
-		s.values[v.Setting-1] = v.Value
+// Normalize checks a change as far as that is possible without its topic. It returns the change with a value of at most
+// [MaxValue] bytes. The error wraps [ErrSetting], and says what is allowed.
+func (v SettingValue) Normalize() (_ SettingValue, err error) {
+	switch {
+	case !v.Setting.valid() || v.Op > Subtract:
+		err = settingError(fmt.Sprintf("unknown operation %d or setting %d", v.Op, v.Setting))
+	case v.Op == Set:
+		v.Value, err = v.Setting.normalize(v.Value)
+	case v.Op == Unset:
+		v.Value = ""
+	case v.Setting.Type() != List:
+		err = settingError(fmt.Sprintf("%s is no list: it can only be set or removed", v.Setting))
+	case len(v.Value) > MaxValue:
+		err = settingError(fmt.Sprintf("the change of %s has %d bytes: must have at most %d", v.Setting, len(v.Value), MaxValue))
 	}
-	return s
+	return v, err
 }
 
-// compacts reports whether a change with these settings makes a topic compacted, which it may have been before.
-func (s settings) compacts() bool {
-	return s.values[CleanupPolicy-1] > 0 && s.values[CleanupPolicy-1]&PolicyCompact != 0
-}
-
-// unsets reports whether a value is Unset.
-func (s settings) unsets() bool { return slices.Contains(s.values[:], Unset) }
-
-// policy returns the policy of a topic with these settings.
-func (s settings) policy(defaults Policy) Policy {
-	p := defaults
-	for _, v := range s.list() {
-		switch v.Setting {
-		case RetentionMillis:
-			p.RetentionMillis = v.Value
-		case RetentionBytes:
-			p.RetentionBytes = v.Value
-		case CleanupPolicy:
-			p.Delete, p.Compact = v.Value&PolicyDelete != 0, v.Value&PolicyCompact != 0
-		case DeleteRetentionMillis:
-			p.DeleteRetentionMillis = v.Value
-		case MinCompactionLagMillis:
-			p.MinCompactionLagMillis = v.Value
-		case MaxMessageBytes:
-			p.MaxMessageBytes = v.Value
+// edit returns the change that sets a list to the result of v, an [Append] or a [Subtract].
+func (v SettingValue) edit(old string) (SettingValue, error) {
+	list := strings.FieldsFunc(old, func(r rune) bool { return r == ',' })
+	for element := range strings.SplitSeq(strings.TrimRight(v.Value, ","), ",") {
+		at := slices.Index(list, trim(element))
+		if v.Op == Append && at < 0 {
+			list = append(list, trim(element))
+		} else if v.Op == Subtract && at >= 0 {
+			list = slices.Delete(list, at, at+1)
 		}
 	}
-	if !p.Delete {
-		p.RetentionMillis, p.RetentionBytes = -1, -1
-	}
-	return p
+	return SettingValue{Setting: v.Setting, Value: strings.Join(list, ",")}.Normalize()
 }

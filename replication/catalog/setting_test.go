@@ -1,71 +1,145 @@
 package catalog
 
 import (
-	"math"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 )
 
-func TestParseSetting(t *testing.T) {
-	for _, test := range []struct {
-		name, value string
-		want        SettingValue
-		text        string // of the error
-	}{
-		{"retention.ms", "604800000", SettingValue{RetentionMillis, 604_800_000}, ""},
-		{"retention.ms", "9223372036854775807", SettingValue{RetentionMillis, math.MaxInt64}, ""},
-		{"retention.bytes", "-1", SettingValue{RetentionBytes, -1}, ""},
-		{"cleanup.policy", "delete", SettingValue{CleanupPolicy, PolicyDelete}, ""},
-		{"cleanup.policy", "compact,delete", SettingValue{CleanupPolicy, PolicyCompact + PolicyDelete}, ""},
-		{"delete.retention.ms", "0", SettingValue{DeleteRetentionMillis, 0}, ""},
-		{"min.compaction.lag.ms", "", SettingValue{MinCompactionLagMillis, Unset}, ""},
-		{"max.message.bytes", "1048588", SettingValue{MaxMessageBytes, 1_048_588}, ""},
-		{"retention.ms", "-2", SettingValue{}, "retention.ms=-2: must be a number from 0 on, or -1 for no limit"},
-		{"retention.ms", "7d", SettingValue{}, "retention.ms=7d: must be a number from 0 on, or -1 for no limit"},
-		{"retention.ms", "-9223372036854775808", SettingValue{}, "retention.ms=-9223372036854775808: must be a number from 0 on, or -1 for no limit"},
-		{"cleanup.policy", "3", SettingValue{}, "cleanup.policy=3: must be delete, compact or compact,delete"},
-		{"delete.retention.ms", "-1", SettingValue{}, "delete.retention.ms=-1: must be a number from 0 on"},
-		{"max.message.bytes", "2147483648", SettingValue{}, "max.message.bytes=2147483648: must be a number from 0 to 2147483647"},
-		{"segment.ms", "1", SettingValue{}, `unknown setting "segment.ms": must be one of retention.ms, retention.bytes, cleanup.policy, delete.retention.ms, min.compaction.lag.ms, max.message.bytes`},
+func set(s Setting, value string) SettingValue { return SettingValue{Setting: s, Value: value} }
+func unset(s Setting) SettingValue             { return SettingValue{Setting: s, Op: Unset} }
+
+func settingsOf(values ...SettingValue) settings {
+	var t settingTable
+	for _, v := range values {
+		t[v.Setting] = v
+	}
+	return t.settings()
+}
+
+func TestNormalize(t *testing.T) {
+	const replicas = "leader.replication.throttled.replicas"
+	for _, test := range []struct{ name, value, want, err string }{
+		{"retention.ms", " +0604800000\n", "604800000", ""},
+		{"retention.bytes", "-5", "-5", ""},
+		{"cleanup.policy", "delete , compact,delete", "delete,compact", ""},
+		{"cleanup.policy", " ", "", ""},
+		{"preallocate", "TRUE", "true", ""},
+		{"min.cleanable.dirty.ratio", "1", "1.0", ""},
+		{"min.cleanable.dirty.ratio", ".010f", "0.01", ""},
+		{"min.cleanable.dirty.ratio", "0.0001", "1.0E-4", ""},
+		{"compression.gzip.level", "-1", "-1", ""},
+		{replicas, "0:1, 0:2", "0:1,0:2", ""},
+		{replicas, "*", "*", ""},
+		{"retention.ms", "-2", "", "retention.ms=-2: must be a number from 0 on, or -1 for no limit"},
+		{"retention.ms", "7d", "", "retention.ms=7d: must be a number from 0 on, or -1 for no limit"},
+		{"cleanup.policy", "delete,", "", "cleanup.policy=delete,: must be delete, compact or compact,delete"},
+		{"delete.retention.ms", "-1", "", "delete.retention.ms=-1: must be a number from 0 on"},
+		{"max.message.bytes", "2147483648", "", "max.message.bytes=2147483648: must be a number from 0 to 2147483647"},
+		{"compression.gzip.level", "0", "", "compression.gzip.level=0: must be a number from 1 to 9"},
+		{"max.compaction.lag.ms", "1", "", "max.compaction.lag.ms=1: must be 9223372036854775807, because Zue has no deadline for compaction"},
+		{"remote.storage.enable", "true", "", "remote.storage.enable=true: must be false, because Zue has no remote storage"},
+		{replicas, "*,0:1", "", replicas + "=*,0:1: must be *, or a list such as 0:1,0:2 of partitions and nodes"},
+		{replicas, strings.Repeat("0:1,", 30), "", replicas + " has 120 bytes: must have at most 100"},
 	} {
-		got, err := ParseSetting(test.name, test.value)
-		require.Equal(t, test.want, got)
-		if test.text != "" {
-			require.ErrorIs(t, err, ErrInvalid)
-			require.EqualError(t, err, test.text)
+		s, err := FindSetting(test.name)
+		require.NoError(t, err)
+		got, err := set(s, test.value).Normalize()
+		if test.err != "" {
+			require.ErrorIs(t, err, ErrSetting)
+			require.EqualError(t, err, test.err)
 			continue
 		}
 		require.NoError(t, err)
-		require.Equal(t, test.name, got.Setting.String())
-		require.Equal(t, test.value, got.Setting.Format(got.Value))
+		require.Equal(t, set(s, test.want), got)
 	}
-	got, err := ParseSetting("cleanup.policy", "delete,compact")
+	_, err := FindSetting("")
+	require.ErrorIs(t, err, ErrSetting)
+}
+
+// TestLargestSettings gives a topic all settings with long values. They survive a checkpoint, and count in its size.
+func TestLargestSettings(t *testing.T) {
+	var all []SettingValue
+	for s := Setting(1); s <= NumSettings; s++ {
+		longest := s.KafkaDefault()
+		for _, value := range []string{forever, "2147483639", "1.2345678901234567E-300", strings.Repeat("0:1,", MaxValue/4)} {
+			if v, err := set(s, value).Normalize(); err == nil && len(v.Value) > len(longest) {
+				longest = v.Value
+			}
+		}
+		all = append(all, set(s, longest))
+	}
+	name := strings.Repeat("n", MaxName)
+	require.Less(t, len(appendChange(nil, Create, name, 1, settingsOf(all...))), maxChangeBytes)
+
+	c := New(20, DefaultPolicy)
+	change(t, c, changeOf(Create, name, 2, all))
+	change(t, c, changeOf(Grow, name, 3, nil))
+	require.Equal(t, len(settingsOf(all...).encoded), c.policies.bytes)
+	body, _ := c.Part(true, 1<<20)
+	p, err := parsePart(body)
 	require.NoError(t, err)
-	require.Equal(t, SettingValue{CleanupPolicy, 3}, got)
-	require.Equal(t, "setting 9", Setting(9).String())
-	require.Equal(t, "7", Setting(9).Format(7))
-	require.Equal(t, "7", CleanupPolicy.Format(7))
+	require.Equal(t, all, slices.Collect(p.topics[1].settings.all()))
+	change(t, c, changeOf(Delete, name, 0, nil))
+	require.Zero(t, c.policies.bytes)
+}
+
+func TestEditAndReplace(t *testing.T) {
+	c := New(20, DefaultPolicy)
+	change(t, c, changeOf(Create, "a", 1, []SettingValue{set(RetentionMillis, "5")}))
+	for _, step := range []struct {
+		op    SettingOp
+		value string
+		want  string
+	}{
+		{Append, "compact", "delete,compact"}, {Append, "compact, delete", "delete,compact"}, {Subtract, "delete,other", "compact"},
+		{Subtract, "compact", ""}, {Append, "compact,", "compact"},
+	} {
+		if body, errs := c.Change([]Change{changeOf(Alter, "a", 0, []SettingValue{{CleanupPolicy, step.value, step.op}})}); body != nil {
+			require.NoError(t, errs[0])
+			c.ForgetReserved()
+			change(t, c, changeOf(Alter, "a", 0, []SettingValue{{CleanupPolicy, step.value, step.op}}))
+		}
+		values, _ := c.Settings("a")
+		require.Equal(t, []SettingValue{set(RetentionMillis, "5"), set(CleanupPolicy, step.want)}, values)
+	}
+	change(t, c, changeOf(Replace, "a", 0, []SettingValue{set(TimestampType, "LogAppendTime")}))
+	want := DefaultPolicy
+	want.LogAppendTime = true
+	got, _, _ := c.Policy(1)
+	require.Equal(t, want, got)
+}
+
+func TestNamesake(t *testing.T) {
+	c := New(20, DefaultPolicy)
+	change(t, c, changeOf(Create, "a.b_c", 1, nil), changeOf(Create, "a_b.d", 1, nil), changeOf(Create, "gone.", 1, nil))
+	change(t, c, changeOf(Delete, "gone.", 0, nil))
+	for name, want := range map[string]string{"a_b.c": "a.b_c", "a.b.d": "a_b.d", "a.b_c": "", "a.b": "", "a-b-c": "", "gone_": ""} {
+		require.Equal(t, want, c.Namesake(name), name)
+	}
 }
 
 func TestAlter(t *testing.T) {
 	defaults := DefaultPolicy
 	defaults.RetentionBytes = 90
 	c := New(20, defaults)
-	change(t, c, Change{Create, "a", 1, []SettingValue{{RetentionMillis, 5}, {RetentionBytes, Unset}}}, Change{Create, "b", 1, nil})
+	change(t, c, changeOf(Create, "a", 1, []SettingValue{set(RetentionMillis, "5"), unset(RetentionBytes)}), changeOf(Create, "b", 1, nil))
 	for _, test := range []struct {
 		changes []SettingValue
 		text    string // of the error
 	}{
 		{nil, ""},
-		{[]SettingValue{{RetentionMillis, 5}, {CleanupPolicy, Unset}}, ""},
-		{[]SettingValue{{RetentionMillis, 5}, {RetentionMillis, 6}}, "retention.ms occurs twice"},
-		{[]SettingValue{{RetentionMillis, -5}}, "retention.ms=-5: must be a number from 0 on, or -1 for no limit"},
-		{[]SettingValue{{CleanupPolicy, 0}}, "cleanup.policy=0: must be delete, compact or compact,delete"},
-		{[]SettingValue{{7, 0}}, "unknown setting 7"},
-		{[]SettingValue{{0, 0}}, "unknown setting 0"},
+		{[]SettingValue{set(RetentionMillis, "05"), unset(CleanupPolicy)}, ""},
+		{[]SettingValue{set(RetentionMillis, "5"), set(RetentionMillis, "6")}, "retention.ms occurs twice"},
+		{[]SettingValue{set(RetentionMillis, "-5")}, "retention.ms=-5: must be a number from 0 on, or -1 for no limit"},
+		{[]SettingValue{{CleanupPolicy, "other", Append}}, "cleanup.policy=delete,other: must be delete, compact or compact,delete"},
+		{[]SettingValue{{RetentionMillis, "5", Subtract}}, "retention.ms is no list: it can only be set or removed"},
+		{[]SettingValue{set(NumSettings+1, "0")}, "unknown operation 0 or setting 38"},
+		{[]SettingValue{set(0, "0")}, "unknown operation 0 or setting 0"},
 	} {
-		body, errs := c.Change([]Change{{Alter, "a", 0, test.changes}})
+		body, errs := c.Change([]Change{changeOf(Alter, "a", 0, test.changes)})
 		require.Nil(t, body, "nothing changes")
 		if test.text == "" {
 			require.NoError(t, errs[0])
@@ -77,12 +151,29 @@ func TestAlter(t *testing.T) {
 	e := appendTo(t, c, 0, 0, 1, 1, 2)
 	c.Commit(e.Index)
 	require.Equal(t, []uint32{0, 1}, c.Oversized(), "they have two batches")
-	change(t, c, Change{Alter, "a", 0, []SettingValue{{CleanupPolicy, PolicyCompact}}}, Change{Alter, "b", 0, []SettingValue{{RetentionBytes, 10}}})
+	change(t, c, changeOf(Alter, "a", 0, []SettingValue{set(CleanupPolicy, "compact")}), changeOf(Alter, "b", 0, []SettingValue{set(RetentionBytes, "10")}))
 	require.Equal(t, []uint32{0, 2}, c.Oversized(), "compaction alone has no limit")
 	p, _, _ := c.Policy(1)
-	require.Equal(t, Policy{-1, -1, false, true, 86_400_000, 0, defaults.MaxMessageBytes}, p)
+	want := DefaultPolicy
+	want.Delete, want.Compact = false, true
+	require.Equal(t, want, p)
 	_, exists := c.Settings("c")
 	require.False(t, exists)
 	_, _, exists = c.Policy(3)
 	require.False(t, exists)
+}
+
+func changeOf(op Op, name string, partitions uint32, values []SettingValue) Change {
+	return Change{Op: op, Name: name, Partitions: partitions, Settings: values}
+}
+
+// TestDeleteByID checks that a change for a deleted topic does not hit its successor.
+func TestDeleteByID(t *testing.T) {
+	c := New(20, DefaultPolicy)
+	change(t, c, changeOf(Create, "a", 1, nil))
+	old, _ := c.Lookup("a")
+	deletion := Change{Op: Delete, Name: "a", ID: c.TopicID(old)}
+	change(t, c, deletion)
+	change(t, c, changeOf(Create, "a", 1, nil))
+	require.ErrorIs(t, c.Check([]Change{deletion})[0], ErrOtherID)
 }

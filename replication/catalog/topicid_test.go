@@ -43,13 +43,13 @@ func TestTopicIDs(t *testing.T) {
 	otherCluster[15]++
 	first, second := p.restored(3), p.restored(5)
 
-	p.commitChanges(Change{Delete, "a", 0, nil})
+	p.commitChanges(changeOf(Delete, "a", 0, nil))
 	seen := map[TopicID]bool{a: true, b: true, p.id(Default): true}
 	require.Equal(t, a, first.id("a"))
-	first.commitChanges(Change{Delete, "a", 0, nil})
-	second.commitChanges(Change{Delete, "a", 0, nil})
+	first.commitChanges(changeOf(Delete, "a", 0, nil))
+	second.commitChanges(changeOf(Delete, "a", 0, nil))
 	for _, c := range []*producerLog{p, first, second, first.restored(7)} {
-		c.commitChanges(Change{Create, "a", 1, nil}, Change{Grow, "b", 4, nil})
+		c.commitChanges(changeOf(Create, "a", 1, nil), changeOf(Grow, "b", 4, nil))
 		require.Equal(t, b, c.id("b"))
 		require.False(t, seen[c.id("a")])
 		seen[c.id("a")] = true
@@ -64,10 +64,10 @@ func TestTopicIDs(t *testing.T) {
 
 func TestTopicIDsAfterManyDeletions(t *testing.T) {
 	p := newProducerLog(t)
-	p.commitChanges(Change{Delete, "a", 0, nil})
+	p.commitChanges(changeOf(Delete, "a", 0, nil))
 	for i := range 100 {
-		p.commitChanges(Change{Create, fmt.Sprint("short-lived", i), 2, nil})
-		p.commitChanges(Change{Delete, fmt.Sprint("short-lived", i), 0, nil})
+		p.commitChanges(changeOf(Create, fmt.Sprint("short-lived", i), 2, nil))
+		p.commitChanges(changeOf(Delete, fmt.Sprint("short-lived", i), 0, nil))
 		p.id("b")
 	}
 	require.Less(t, len(p.topics.sorted), 100, "the names have moved")
@@ -80,9 +80,9 @@ func TestProducerContinuesInRecreatedTopic(t *testing.T) {
 	p.Commit(p.has(inB+1, 2, header(id, 0, 2, 3)))
 	require.Equal(t, map[uint32][]ProducerState{inB: nil, inB + 1: {{id, 0, 4, 2}}}, p.Producers([]uint32{inB, inB + 1}))
 	for _, next := range []int32{5, 6} {
-		p.commitChanges(Change{Delete, "b", 0, nil})
-		p.commitChanges(Change{Create, "b", 1, nil})
-		p.commitChanges(Change{Grow, "b", 2, nil})
+		p.commitChanges(changeOf(Delete, "b", 0, nil))
+		p.commitChanges(changeOf(Create, "b", 1, nil))
+		p.commitChanges(changeOf(Grow, "b", 2, nil))
 		b, _ := p.Lookup("b")
 		for _, c := range []*producerLog{p, p.reloaded()} {
 			c.check("new", b.Partitions[1], header(id, 0, next, 1))

@@ -14,7 +14,7 @@ import (
 func TestWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := New(10, DefaultPolicy)
-		change(t, c, Change{Create, "a", 3, nil})
+		change(t, c, changeOf(Create, "a", 3, nil))
 		grow := func(partition uint32) {
 			e := appendTo(t, c, partition)
 			c.Commit(e.Index)
@@ -96,7 +96,7 @@ func TestWaitWhileIncomplete(t *testing.T) {
 
 func BenchmarkWait(b *testing.B) {
 	c := New(MaxPartitions+1, DefaultPolicy)
-	change(b, c, Change{Create, "a", MaxPartitions, nil})
+	change(b, c, changeOf(Create, "a", MaxPartitions, nil))
 	positions := make([]Position, MaxPartitions)
 	for i := range positions {
 		positions[i].Partition = uint32(i + 1)

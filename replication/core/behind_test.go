@@ -12,7 +12,7 @@ import (
 )
 
 // lagging are the settings of a compacted topic whose records are too young to be compacted.
-var lagging = append(slices.Clone(compacted), catalog.SettingValue{Setting: catalog.MinCompactionLagMillis, Value: 365 * 86400_000})
+var lagging = append(slices.Clone(compacted), catalog.SettingValue{Setting: catalog.MinCompactionLagMillis, Value: "31536000000"})
 
 // startTwoTopics starts a history whose nodes remove tombstones. Only the first topic is compacted.
 func startTwoTopics(t *testing.T) *history {

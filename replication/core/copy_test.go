@@ -47,7 +47,7 @@ func (h *history) create(settings ...catalog.SettingValue) {
 
 // compacted are the settings of a topic whose tombstones can go at once.
 var compacted = []catalog.SettingValue{
-	{Setting: catalog.CleanupPolicy, Value: catalog.PolicyCompact}, {Setting: catalog.DeleteRetentionMillis, Value: 0},
+	{Setting: catalog.CleanupPolicy, Value: "compact"}, {Setting: catalog.DeleteRetentionMillis, Value: "0"},
 }
 
 func (h *history) change(c catalog.Change) {
@@ -298,7 +298,7 @@ func TestCopyAfterChangeOfLag(t *testing.T) {
 	h.create(compacted...) // goes on being compacted
 	h.removeTombstones()
 	h.change(catalog.Change{Op: catalog.Alter, Name: "topic1", Settings: []catalog.SettingValue{
-		{Setting: catalog.MinCompactionLagMillis, Value: 365 * 86400_000},
+		{Setting: catalog.MinCompactionLagMillis, Value: "31536000000"},
 	}})
 	for range 10 {
 		h.cleanAll(h.nodes)

@@ -205,13 +205,13 @@ func TestNoRepairWithOldRecords(t *testing.T) {
 
 // No action of a client makes a node begin its copy again and again.
 func TestCopyGoesOn(t *testing.T) {
-	policy := func(h *keyed, value int64) {
+	policy := func(h *keyed, value string) {
 		h.change(catalog.Change{Op: catalog.Alter, Name: "topic2", Settings: []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: value}}})
 	}
 	for name, act := range map[string]func(h *keyed){
 		"a topic becomes compacted": func(h *keyed) {
-			policy(h, catalog.PolicyDelete)
-			policy(h, catalog.PolicyCompact)
+			policy(h, "delete")
+			policy(h, "compact")
 		},
 		"topics come and go": func(h *keyed) {
 			h.change(catalog.Change{Op: catalog.Create, Name: "brief", Partitions: 1, Settings: compacted})

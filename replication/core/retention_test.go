@@ -56,7 +56,7 @@ func TestOneWrongClock(t *testing.T) {
 		for _, leads := range []bool{false, true} {
 			s := startThree(t)
 			led, n := s.nodes[0], s.nodes[1]
-			retention := []catalog.SettingValue{{Setting: catalog.RetentionMillis, Value: 60_000}}
+			retention := []catalog.SettingValue{{Setting: catalog.RetentionMillis, Value: "60000"}}
 			topic := catalog.Change{Op: catalog.Create, Name: "a", Partitions: 1, Settings: retention}
 			a := led.do(core.NewChanges(topic))
 			require.NoError(t, errors.Join(a.Err, a.ChangeErrors[0]))

@@ -90,7 +90,7 @@ func TestUntilBeforeCompaction(t *testing.T) {
 	s.create("accounts", 1)
 	s.write(5, 1)
 	before := s.log.EndOffset()
-	compact := []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: catalog.PolicyCompact}}
+	compact := []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: "compact"}}
 	s.do(core.NewChanges(catalog.Change{Op: catalog.Alter, Name: "accounts", Settings: compact}))
 	s.write(100, 1)
 	s.tick(10)

@@ -99,7 +99,7 @@ func (c *client) consume() {
 		return // the join would fail when the node wakes up, and with it the fetches that test this moment
 	}
 	if _, exists := c.catalog.Lookup(offsetsTopic); !exists {
-		compact := []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: catalog.PolicyCompact}}
+		compact := []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: "compact"}}
 		create := catalog.Change{Op: catalog.Create, Name: offsetsTopic, Partitions: 1, Settings: compact}
 		c.ask(func(n *node, _ func(func())) { n.append(core.NewChanges(create), func(*core.Append) {}) }, c.done)
 		return

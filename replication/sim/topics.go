@@ -164,16 +164,20 @@ func (c *client) somePartition() *partition {
 func (c *client) someSettings() (settings []catalog.SettingValue) {
 	for _, s := range []struct {
 		setting catalog.Setting
-		values  []int64
+		values  []string // "" removes the setting
 	}{
-		{catalog.RetentionMillis, []int64{-1, 15_000, 20_000, catalog.Unset}},
-		{catalog.RetentionBytes, []int64{-1, -1, 3000, catalog.Unset}},
-		{catalog.CleanupPolicy, []int64{1, 2, 2, 3, catalog.Unset}},
-		{catalog.DeleteRetentionMillis, []int64{0, 1000, 5000}},
-		{catalog.MinCompactionLagMillis, []int64{0, 0, 3000}},
+		{catalog.RetentionMillis, []string{"-1", "15000", "20000", ""}},
+		{catalog.RetentionBytes, []string{"-1", "-1", "3000", ""}},
+		{catalog.CleanupPolicy, []string{"delete", "compact", "compact", "compact,delete", ""}},
+		{catalog.DeleteRetentionMillis, []string{"0", "1000", "5000"}},
+		{catalog.MinCompactionLagMillis, []string{"0", "0", "3000"}},
 	} {
 		if c.rng.IntN(3) == 0 {
-			settings = append(settings, catalog.SettingValue{Setting: s.setting, Value: s.values[c.rng.IntN(len(s.values))]})
+			v := catalog.SettingValue{Setting: s.setting, Value: s.values[c.rng.IntN(len(s.values))]}
+			if v.Value == "" {
+				v.Op = catalog.Unset
+			}
+			settings = append(settings, v)
 		}
 	}
 	return settings

@@ -107,7 +107,7 @@ func createTopic(ctx context.Context, node *replication.Node, name string) (uint
 	if t, exists := node.Catalog().Lookup(name); exists {
 		return t.Partitions[0], nil
 	}
-	compact := []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: catalog.PolicyCompact}}
+	compact := []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: "compact"}}
 	refused, err := node.ChangeTopics(ctx, []catalog.Change{{Op: catalog.Create, Name: name, Partitions: 1, Settings: compact}})
 	if err == nil && !errors.Is(refused[0], catalog.ErrExists) {
 		err = refused[0]

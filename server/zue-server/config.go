@@ -85,6 +85,7 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.Uint16Var(&c.join, "join", 0, "start a new node with this `number`, which waits until \"zue-client cluster add\" adds it to a cluster")
 	f.StringSliceVar(&c.protocols, "protocols", []string{"zue", "http", "kafka"}, "`protocols` that the port serves: zue, and optionally http and kafka")
 	f.BoolVar(&c.autoCreate, "auto-create-topics", true, "create topics when Kafka clients first use them")
+	f.IntVar(&c.member.Server.DefaultPartitions, "default-partitions", 1, "`number` of partitions of a new topic if the Kafka client names none")
 	f.StringSliceVar(&c.member.HTTPHosts, "http-host", nil, "`name` under which browsers reach this server, besides its IP addresses")
 	f.BoolVar(&c.member.Pprof, "pprof", false, "serve Go's profiles at /debug/pprof/")
 	f.StringVar(&c.member.SecretFile, "cluster-secret-file", "", "`file` with the secret that the nodes of the cluster share")
@@ -96,7 +97,7 @@ func (c *config) flags(f *pflag.FlagSet) {
 	c.member.Storage.SegmentBytes = storage.DefaultSegmentBytes
 	f.Var((*size)(&c.member.Storage.SegmentBytes), "segment-size", "size of a segment file, 16KiB to 1GiB")
 	f.DurationVar(&c.member.Storage.SegmentAge, "segment-age", 0, "start a new segment after this time, so that removed records free disk space sooner (default never)")
-	f.Var((*size)(&c.member.RetentionBytes), "retention-size", "default of retention.bytes: remove the oldest records of a partition while it is larger than this (default never)")
+	f.Var((*size)(&c.member.RetentionBytes), "retention-size", "default of retention.bytes: remove the oldest records of a partition as long as this much remains (default never)")
 	f.DurationVar(&c.member.RetentionAge, "retention-age", 0, "default of retention.ms: remove records that are older than this (default never)")
 	f.DurationVar(&c.member.CleanInterval, "clean-interval", server.DefaultCleanInterval, "look for records to remove this often")
 	f.DurationVar(&c.member.MaxDowntime, "max-downtime", server.DefaultMaxDowntime, "keep removed records this long for a node that is down; after that, it copies the whole remaining log")
@@ -262,6 +263,8 @@ func (c *config) readNumbers(check func(ok bool, flag, format string, args ...an
 	check(c.member.Server.OffsetsRetention >= time.Millisecond, "offsets-retention", interval)
 	check(c.member.Server.MaxConnections >= 0, "max-connections", "must be at least 1")
 	check(c.member.Server.MaxPartitions >= 0, "max-partitions", "must be at least 1")
+	check(c.member.Server.DefaultPartitions >= 1 && c.member.Server.DefaultPartitions <= server.MaxTopicPartitions,
+		"default-partitions", "must be between 1 and %d", server.MaxTopicPartitions)
 	check(within(c.member.Server.MaxMemory, server.MinMaxMemory, maxMaxMemory), "max-memory", "must be between %v and %v", size(server.MinMaxMemory), size(maxMaxMemory))
 	check(c.member.Server.ScrubInterval >= 0, "scrub-interval", "must not be negative")
 

@@ -233,6 +233,14 @@ func ParseHeader(body []byte) (Header, error) {
 // the body must have at least HeaderSize bytes.
 func ProducerID(body []byte) int64 { return int64(binary.BigEndian.Uint64(body[22:])) }
 
+// CodecOf returns the codec in the header of a body. It checks nothing: the body must have at least HeaderSize bytes.
+func CodecOf(body []byte) Codec { return Codec(body[1] & attrCodecMask) }
+
+// Transactional reports whether a body, which may be malformed, says that it belongs to a transaction.
+func Transactional(body []byte) bool {
+	return len(body) >= HeaderSize && body[1]&attrTransactional != 0
+}
+
 // recordSize returns the length of a record without its length prefix.
 func recordSize(r *Record, timestampDelta int64, offsetDelta int) int {
 	n := 1 + varintSize(timestampDelta) + varintSize(int64(offsetDelta)) +

@@ -17,57 +17,53 @@ import (
 //
 // The CRC is not part of the body; see Checksum. Check allocates nothing for a valid uncompressed body.
 func Check(body []byte, limit int) (Header, error) {
-	h, latest, err := checkBody(body, limit)
+	h, err := ParseHeader(body)
 	if err != nil {
 		return Header{}, err
 	}
-	if latest != h.MaxTimestamp {
-		return Header{}, fmt.Errorf("%w: maximum timestamp %d, but the records' maximum is %d", ErrMalformed, h.MaxTimestamp, latest)
+	c := checker{Rules: NoRules(limit)}
+	if err := c.checkBody(body, h); err != nil {
+		return Header{}, err
 	}
 	return h, nil
 }
 
-// Correct is like [Check], but accepts a wrong maximum timestamp, as Kafka's brokers do: several clients send -1, or the
-// time of the last record. Correct writes the right one into f.Body, and updates f.Checksum. The caller must have verified
-// the checksum before.
-func (f *Framed) Correct(limit int) error {
-	h, latest, err := checkBody(f.Body, limit)
-	if err != nil {
-		return err
-	}
-	if latest != h.MaxTimestamp {
-		h.MaxTimestamp = latest
-		appendHeader(f.Body[:0], h)
-		f.Checksum = Checksum(f.Body)
-	}
-	return nil
+// checker checks one batch.
+type checker struct {
+	Rules
+	latest  int64 // the maximum of the records' timestamps
+	refused *RecordsError
 }
 
-// checkBody checks all of a body except its maximum timestamp. latest is the maximum of the records' timestamps.
-func checkBody(body []byte, limit int) (h Header, latest int64, err error) {
-	if h, err = ParseHeader(body); err != nil {
-		return h, 0, err
-	}
-	if err := h.check(limit); err != nil {
-		return h, 0, err
+// checkBody checks a body with this header.
+func (c *checker) checkBody(body []byte, h Header) (err error) {
+	if err := h.check(c.MaxBytes); err != nil {
+		return err
 	}
 	section := body[HeaderSize:]
-	if c := h.Codec(); c != CodecNone {
+	if codec := h.Codec(); codec != CodecNone {
 		s := getScratch()
 		defer s.put()
-		if section, err = decompress(s.b[:0], section, c, limit); err != nil {
-			return h, 0, err
+		if section, err = decompress(s.b[:0], section, codec, c.MaxBytes); err != nil {
+			return err
 		}
 		s.b = section
 	}
-	if len(section) > limit {
-		return h, 0, tooLarge(h.Codec(), limit)
+	if len(section) > c.MaxBytes {
+		return tooLarge(h.Codec(), c.MaxBytes)
 	}
 	if int(h.Count) > len(section)/minRecord {
-		return h, 0, fmt.Errorf("%w: %d records in %d bytes", ErrMalformed, h.Count, len(section))
+		return fmt.Errorf("%w: %d records in %d bytes", ErrMalformed, h.Count, len(section))
 	}
-	latest, err = checkRecords(section, h)
-	return h, latest, err
+	switch err := c.checkRecords(section, h); {
+	case err != nil:
+		return err
+	case c.refused != nil:
+		return c.refused
+	case c.latest != h.MaxTimestamp && !c.Lenient:
+		return fmt.Errorf("%w: maximum timestamp %d, but the records' maximum is %d", ErrMalformed, h.MaxTimestamp, c.latest)
+	}
+	return nil
 }
 
 // check checks the header alone, before the records are decompressed.
@@ -80,87 +76,113 @@ func (h Header) check(limit int) error {
 	case int(h.Count) > limit/minRecord:
 		return fmt.Errorf("%w: %d records in at most %d bytes", ErrTooLarge, h.Count, limit)
 	}
-	// Without a producer, some clients (franz-go, Sarama) write the sequence 0. kafkajs also writes the epoch 0.
-	none := h.ProducerID == -1 && (h.ProducerEpoch == -1 || h.ProducerEpoch == 0) && (h.BaseSequence == -1 || h.BaseSequence == 0)
-	if !none && (h.ProducerID < 0 || h.ProducerEpoch < 0 || h.BaseSequence < 0) {
+	if !h.withoutProducer() && (h.ProducerID < 0 || h.ProducerEpoch < 0 || h.BaseSequence < 0) {
 		return fmt.Errorf("%w: producer %d, epoch %d, sequence %d", ErrMalformed, h.ProducerID, h.ProducerEpoch, h.BaseSequence)
 	}
 	return nil
 }
 
-// checkRecords checks the decompressed records against the header, and returns the maximum of their timestamps.
-func checkRecords(section []byte, h Header) (int64, error) {
-	at, latest := 0, int64(math.MinInt64)
-	for i := range int64(h.Count) {
-		delta, offset, next := checkSimple(section, at)
-		if next < 0 {
-			var err error
-			if delta, offset, next, err = checkRecord(section, at); err != nil {
-				return 0, fmt.Errorf("%w: record %d, at byte %d of the records", err, i, at)
-			}
-		}
-		stamp := h.BaseTimestamp + delta
-		switch {
-		case offset != i:
-			return 0, fmt.Errorf("%w: record %d has the offset delta %d", ErrMalformed, i, offset)
-		case stamp < h.BaseTimestamp != (delta < 0):
-			return 0, fmt.Errorf("%w: timestamp of record %d overflows", ErrMalformed, i)
-		}
-		latest = max(latest, stamp)
-		at = next
-	}
-	if at != len(section) {
-		return 0, fmt.Errorf("%w: %d bytes after the last record", ErrMalformed, len(section)-at)
-	}
-	return latest, nil
+// withoutProducer reports whether the fields of the producer are unset. Some clients (franz-go, Sarama) then write the sequence 0.
+// kafkajs also writes the epoch 0.
+func (h Header) withoutProducer() bool {
+	return h.ProducerID == -1 && (h.ProducerEpoch == -1 || h.ProducerEpoch == 0) && (h.BaseSequence == -1 || h.BaseSequence == 0)
 }
 
-// checkSimple reads the record at b[at:] if it is simple (see parseHead and simpleValue). It returns the record's
-// deltas and the position after it, or -1 if checkRecord must read it.
-func checkSimple(b []byte, at int) (timestampDelta, offsetDelta int64, next int) {
+// checkRecords checks the decompressed records against the header and the rules, and sets c.latest and c.refused.
+func (c *checker) checkRecords(section []byte, h Header) error {
+	at, latest, longest := 0, int64(math.MinInt64), math.MaxInt
+	if h.Codec() != CodecNone {
+		longest = c.MaxCompressedRecord
+	}
+	for i := range int64(h.Count) {
+		r := checkSimple(section, at)
+		if r.end < 0 {
+			var err error
+			if r, err = checkRecord(section, at, c.Lenient); err != nil {
+				return fmt.Errorf("%w: record %d, at byte %d of the records", err, i, at)
+			}
+		}
+		stamp := h.BaseTimestamp + r.timestampDelta
+		switch {
+		case r.offsetDelta != i:
+			return fmt.Errorf("%w: record %d has the offset delta %d", ErrMalformed, i, r.offsetDelta)
+		case stamp < h.BaseTimestamp != (r.timestampDelta < 0):
+			return fmt.Errorf("%w: timestamp of record %d overflows", ErrMalformed, i)
+		case r.end-at > longest && recordLength(section, at) > longest:
+			return fmt.Errorf("%w: record %d has %d bytes after decompression, but max.decompressed.message.bytes is %d",
+				ErrTooLarge, i, recordLength(section, at), longest)
+		case c.KeyRequired && !r.hasKey:
+			c.refuse(RefusedRecord{Index: int32(i), NoKey: true})
+		case (stamp < c.Earliest || stamp > c.Latest) && stamp != noTimestamp:
+			c.refuse(RefusedRecord{Index: int32(i), Timestamp: stamp})
+		}
+		latest = max(latest, stamp)
+		at = r.end
+	}
+	if at != len(section) {
+		return fmt.Errorf("%w: %d bytes after the last record", ErrMalformed, len(section)-at)
+	}
+	c.latest = latest
+	return nil
+}
+
+// recordLength returns the length of the valid record at b[at:], without its length prefix.
+func recordLength(b []byte, at int) int {
+	n, _ := varint(b, at)
+	return int(n)
+}
+
+// checkedRecord is what the check of a batch needs to know about a record.
+type checkedRecord struct {
+	timestampDelta, offsetDelta int64
+	end                         int // position after the record
+	hasKey                      bool
+}
+
+// checkSimple reads the record at b[at:] if it is simple (see parseHead and simpleValue). Otherwise its end is -1, and
+// checkRecord must read it.
+func checkSimple(b []byte, at int) checkedRecord {
 	timestampDelta, offsetDelta, key, keyLength, end := parseHead(b, at)
-	if end < 0 || keyLength < -1 || keyLength > end-key {
-		return 0, 0, -1
+	if end < 0 || keyLength < -1 || keyLength > end-key || simpleValue(b[:end], key+max(keyLength, 0)) < 0 {
+		end = -1
 	}
-	if value := simpleValue(b[:end], key+max(keyLength, 0)); value < 0 {
-		return 0, 0, -1
-	}
-	return timestampDelta, offsetDelta, end
+	return checkedRecord{timestampDelta, offsetDelta, end, keyLength >= 0}
 }
 
 // checkRecord is like checkSimple, for any record. Its error wraps ErrMalformed, ErrUnsupported or ErrTooLarge.
-func checkRecord(b []byte, at int) (timestampDelta, offsetDelta int64, next int, err error) {
+func checkRecord(b []byte, at int, lenient bool) (r checkedRecord, err error) {
 	n, at := varint32(b, at)
 	if at < 0 || n < 1 || n > int64(len(b)-at) {
-		return 0, 0, 0, ErrMalformed
+		return r, ErrMalformed
 	}
-	end := at + int(n)
-	b = b[:end]
-	if b[at] != 0 {
-		return 0, 0, 0, ErrUnsupported // an attribute: none are defined
+	r.end = at + int(n)
+	b = b[:r.end]
+	if b[at] != 0 && !lenient {
+		return r, ErrUnsupported // an attribute: none are defined
 	}
-	timestampDelta, at = varint(b, at+1)
-	offsetDelta, at = varint32(b, at)
+	r.timestampDelta, at = varint(b, at+1)
+	r.offsetDelta, at = varint32(b, at)
 	keyLength, at := checkField(b, at, -1)
 	valueLength, at := checkField(b, at, -1)
 	count, at := varint32(b, at)
-	if at < 0 || count < 0 || count > int64(end-at)/2 {
-		return 0, 0, 0, ErrMalformed
+	if at < 0 || count < 0 || count > int64(r.end-at)/2 {
+		return r, ErrMalformed
 	}
 	if count > MaxHeaders {
-		return 0, 0, 0, fmt.Errorf("%w: %d headers, but at most %d are allowed", ErrTooLarge, count, MaxHeaders)
+		return r, fmt.Errorf("%w: %d headers, but at most %d are allowed", ErrTooLarge, count, MaxHeaders)
 	}
 	for range count {
 		_, at = checkField(b, at, 0)
 		_, at = checkField(b, at, -1)
 	}
-	if at != end {
-		return 0, 0, 0, ErrMalformed
+	if at != r.end {
+		return r, ErrMalformed
 	}
-	if size := keyLength + valueLength; size > MaxRecordBytes {
-		return 0, 0, 0, fmt.Errorf("%w: key and value have %d bytes, but at most %d are allowed", ErrTooLarge, size, MaxRecordBytes)
+	if size := max(keyLength, 0) + max(valueLength, 0); size > MaxRecordBytes {
+		return r, fmt.Errorf("%w: key and value have %d bytes, but at most %d are allowed", ErrTooLarge, size, MaxRecordBytes)
 	}
-	return timestampDelta, offsetDelta, end, nil
+	r.hasKey = keyLength >= 0
+	return r, nil
 }
 
 // checkField returns the length of the field at b[at:], and the position after it. least is the smallest valid length: 0,
@@ -170,8 +192,7 @@ func checkField(b []byte, at int, least int64) (length, next int) {
 	if at < 0 || n < least || n > int64(len(b)-at) {
 		return 0, -1
 	}
-	length = max(int(n), 0)
-	return length, at + length
+	return int(n), at + max(int(n), 0)
 }
 
 // varint32 is like varint, for numbers that have 32 bits in Kafka. Kafka's clients read at most five bytes of them.

@@ -14,7 +14,7 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-var compact = catalog.SettingValue{Setting: catalog.CleanupPolicy, Value: catalog.PolicyCompact}
+var compact = catalog.SettingValue{Setting: catalog.CleanupPolicy, Value: "compact"}
 
 // testNode returns a node whose log is in memory.
 func testNode(t *testing.T) (*node, *vfs.Mem) {
@@ -81,7 +81,7 @@ func TestBeginning(t *testing.T) {
 // TestTombstonesGo deletes all keys of a topic. In the end, nothing is left of them, although nothing more is appended.
 func TestTombstonesGo(t *testing.T) {
 	n, _ := testNode(t)
-	partition := n.change(catalog.Create, "t", 1, compact, catalog.SettingValue{Setting: catalog.DeleteRetentionMillis, Value: 1000})[0]
+	partition := n.change(catalog.Create, "t", 1, compact, catalog.SettingValue{Setting: catalog.DeleteRetentionMillis, Value: "1000"})[0]
 	n.fill(partition, 100, 500)
 	for i := range 50 {
 		p := part{partition: partition}

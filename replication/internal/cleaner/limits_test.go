@@ -195,7 +195,7 @@ func shuffled(partition uint32, name string) part {
 // one keeps a deleted record, so the tombstone must stay. The cluster's limit for tombstones has already passed the entry.
 func TestEntryCannotGrow(t *testing.T) {
 	n, _ := testNode(t)
-	partitions := n.change(catalog.Create, "t", 2, compact, catalog.SettingValue{Setting: catalog.DeleteRetentionMillis, Value: 0})
+	partitions := n.change(catalog.Create, "t", 2, compact, catalog.SettingValue{Setting: catalog.DeleteRetentionMillis, Value: "0"})
 	grows, stays := partitions[0], partitions[1]
 	large := n.append(storage.KindBatches, n.body(shuffled(grows, "a"), shuffled(stays, "b")))
 	c := n.smallCleaner(nil)
@@ -236,8 +236,8 @@ func TestManyRetentions(t *testing.T) {
 	n, _ := testNode(t)
 	var want []catalog.Start
 	for i := range int64(200) {
-		partition := n.change(catalog.Create, fmt.Sprint(i), 1, catalog.SettingValue{Setting: catalog.RetentionMillis, Value: 1000 + i},
-			catalog.SettingValue{Setting: catalog.RetentionBytes, Value: 1})[0]
+		partition := n.change(catalog.Create, fmt.Sprint(i), 1, catalog.SettingValue{Setting: catalog.RetentionMillis, Value: fmt.Sprint(1000 + i)},
+			catalog.SettingValue{Setting: catalog.RetentionBytes, Value: "1"})[0]
 		n.fill(partition, 1, 1)
 		if i <= 150 {
 			want = append(want, catalog.Start{Partition: partition, Offset: 10})
@@ -265,7 +265,7 @@ func TestRaisedLag(t *testing.T) {
 	n, partition, _, tombstone := deletedKey(t)
 	n.put(partition, "young", []byte("1"))
 	n.put(partition, "young", []byte("2"))
-	n.change(catalog.Alter, "t", 0, catalog.SettingValue{Setting: catalog.MinCompactionLagMillis, Value: 1 << 40})
+	n.change(catalog.Alter, "t", 0, catalog.SettingValue{Setting: catalog.MinCompactionLagMillis, Value: fmt.Sprint(1 << 40)})
 	n.allow(tombstone)
 	c := n.smallCleaner(nil)
 	require.NoError(t, c.Run())

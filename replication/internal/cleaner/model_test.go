@@ -295,10 +295,10 @@ func TestModel(t *testing.T) {
 				r := m.record()
 				m.note(m.append(storage.KindData, batch.Append(nil, []storage.Record{r}, 1)), part{records: []storage.Record{r}})
 			}
-			set := func(s catalog.Setting, v int64) catalog.SettingValue {
-				return catalog.SettingValue{Setting: s, Value: v}
+			set := func(s catalog.Setting, v any) catalog.SettingValue {
+				return catalog.SettingValue{Setting: s, Value: fmt.Sprint(v)}
 			}
-			both := set(catalog.CleanupPolicy, catalog.PolicyCompact|catalog.PolicyDelete)
+			both := set(catalog.CleanupPolicy, "compact,delete")
 			partitions := slices.Concat([]uint32{0},
 				m.change(catalog.Create, "compact", 2, compact, set(catalog.DeleteRetentionMillis, 100)),
 				m.change(catalog.Create, "both", 2, both, set(catalog.RetentionMillis, 500),
@@ -339,7 +339,7 @@ func TestModel(t *testing.T) {
 					require.NoError(t, m.log.Close())
 					m.reopen()
 				case n < 97 && m.rng.IntN(4) == 0:
-					m.change(catalog.Alter, "default", 0, set(catalog.CleanupPolicy, int64(1+m.rng.IntN(3))))
+					m.change(catalog.Alter, "default", 0, set(catalog.CleanupPolicy, []string{"delete", "compact", "compact,delete"}[m.rng.IntN(3)]))
 					m.check()
 				}
 			}

@@ -2,8 +2,6 @@ package broker
 
 import (
 	"cmp"
-	"fmt"
-	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -12,7 +10,6 @@ import (
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -33,8 +30,8 @@ type Append struct {
 	// Batches are appended all or none, unless Independent is set. They are unused for a [Run].
 	Batches     []Batch
 	Independent bool
-	// CorrectTime accepts batches with a wrong maximum timestamp, and corrects it, as Kafka does.
-	CorrectTime bool
+	// Lenient accepts and corrects the headers that Kafka accepts: see [batch.Rules].
+	Lenient bool
 	// AnswerBytes is the memory that the caller keeps until Done, besides AppendOverhead for each batch.
 	AnswerBytes int
 	// Done is called once when the outcome is known: from any goroutine, possibly at once. It must not block.
@@ -54,12 +51,14 @@ type Append struct {
 // Batch is a batch of an [Append].
 type Batch struct {
 	To PartitionRef
-	// Body is the record batch from its attributes on. The broker copies it before Append returns.
+	// Body is the record batch from its attributes on. The broker may change its header, and copies it before Append returns.
 	Body     []byte
 	Checksum uint32
 	// If Conditional is set, the partition must end at EndOffset.
 	Conditional bool
 	EndOffset   uint64
+	// Malformed is why the protocol has found no body. It becomes Err if the caller may append to the partition.
+	Malformed error
 
 	// Err is why an independent batch has failed. If the caller sets it, the broker skips the batch.
 	Err error
@@ -68,6 +67,9 @@ type Batch struct {
 	First, Start uint64
 	Count        uint32
 	Duplicate    bool
+	// MaxTimestamp is the greatest timestamp in the batch. LogAppendTime says that the broker has given it to all records.
+	LogAppendTime bool
+	MaxTimestamp  int64
 }
 
 // Append appends batches, if the caller has the right write on their topics. It returns when the batches have their place in
@@ -80,79 +82,6 @@ func (c *Caller) Append(a *Append) {
 		rest = c.submit(a, rest)
 	}
 	a.finish()
-}
-
-// checkBatches sets the errors of invalid batches, or else of the whole append.
-func (c *Caller) checkBatches(a *Append) {
-	seen := map[uint32]bool{}
-	for i := range a.Batches {
-		b := &a.Batches[i]
-		if b.Err == nil {
-			b.Err = c.checkBatch(b, a.CorrectTime)
-		}
-		switch {
-		case b.Err != nil && !a.Independent:
-			a.Err = b.Err
-			return
-		case b.Err != nil:
-			b.Body, a.AnswerBytes = nil, a.AnswerBytes+AppendOverhead+fault.MaxMessage
-		case a.Independent && seen[b.To.number]:
-			b.Body, b.Err = nil, errTwoBatches
-		case a.Independent:
-			seen[b.To.number] = true
-		}
-	}
-}
-
-var errTwoBatches = fault.New(fault.InvalidRequest, "the request has two batches for this partition")
-
-func (c *Caller) checkBatch(b *Batch, correctTime bool) error {
-	number, err := c.ResolveOnLeader(wire.RightWrite, &b.To)
-	if err != nil {
-		return err
-	}
-	if len(b.Body) > wire.MaxBatchBody {
-		return fault.New(fault.TooLarge, "the batch has %d bytes: must have at most %d", len(b.Body), wire.MaxBatchBody)
-	}
-	var maxMessage int
-	maxMessage, b.Start = c.broker.maxMessage(number)
-	if err := checkMessage(len(b.Body), maxMessage); err != nil {
-		return err
-	}
-	if got := batch.Checksum(b.Body); got != b.Checksum {
-		return fault.New(fault.Checksum, "append batch: checksum is %#x, not %#x", got, b.Checksum)
-	}
-	if err := c.Meter.ReserveBatch(batch.DecompressedSize(b.Body, storage.MaxDecompressedBytes)); err != nil {
-		return err
-	}
-	if correctTime {
-		f := batch.Framed{Body: b.Body, Checksum: b.Checksum}
-		err = f.Correct(storage.MaxDecompressedBytes)
-		b.Checksum = f.Checksum
-	} else {
-		_, err = batch.Check(b.Body, storage.MaxDecompressedBytes)
-	}
-	if err != nil {
-		return c.broker.Fault(fmt.Errorf("append batch: %w", err))
-	}
-	return nil
-}
-
-// maxMessage returns the maximum length of a batch for a partition, as Kafka counts it, and the partition's start.
-func (b *Broker) maxMessage(partition uint32) (length int, start uint64) {
-	p, start, exists := b.catalog.Policy(partition)
-	if exists && p.MaxMessageBytes < storage.MaxEntryBytes {
-		return int(p.MaxMessageBytes), start
-	}
-	return math.MaxInt, start // other limits apply, or the core refuses the append
-}
-
-// checkMessage returns an error if a batch whose body has size bytes is longer than limit.
-func checkMessage(size, limit int) error {
-	if size+batch.FrameSize <= limit {
-		return nil
-	}
-	return fault.New(fault.TooLarge, "record too large: its batch has %d bytes, but max.message.bytes of the topic is %d", size+batch.FrameSize, limit)
 }
 
 // submit passes the next entry of an append to the node, and returns the batches after it.
@@ -200,6 +129,7 @@ func (a *Append) finish() {
 type entry struct {
 	broker  *Broker
 	of      *Append
+	client  string  // for the log
 	batches []Batch // those without an error are in append
 	append  core.Append
 	held    int64 // bytes taken from Limits.Appends
@@ -219,7 +149,7 @@ func (c *Caller) newEntry(a *Append, size int, r *Run) *entry {
 		e = new(entry)
 		e.onBatches, e.onRecords = e.batchesDone, e.recordsDone
 	}
-	e.broker, e.of = c.broker, a
+	e.broker, e.of, e.client = c.broker, a, c.Meter.Owner()
 	e.held = c.broker.Limits.Appends.Take(c.broker.Limits.Aborted, size, func() {
 		_ = c.Meter.BeforeWait() // the connection's next write fails, too
 		if r != nil {
@@ -246,6 +176,9 @@ func (e *entry) batchesDone(done *core.Append) {
 		}
 		row := &rows[0]
 		b.First, b.Count, b.Duplicate, b.Err = row.First, row.Count(), row.Duplicate, cmp.Or(err, e.broker.Fault(row.Err))
+		if b.Err != nil {
+			e.broker.noteRefusal(e.client, &b.To, b.Err)
+		}
 		rows = rows[1:]
 	}
 	e.finish()
@@ -266,11 +199,12 @@ func (e *entry) finish() {
 
 // Run gathers single records for one partition, so that the node gets them in one call. The zero value is empty.
 type Run struct {
-	partition  uint32
-	maxMessage int
-	bytes      int
-	records    []batch.Record
-	pooled     *[]batch.Record // owns records, unless it is nil
+	partition   uint32
+	maxMessage  int64
+	keyRequired bool
+	bytes       int
+	records     []batch.Record
+	pooled      *[]batch.Record // owns records, unless it is nil
 }
 
 var runBuffers = sync.Pool{New: func() any { return new([]batch.Record) }}
@@ -287,20 +221,19 @@ func (r *Run) Takes(partition uint32, size int) bool {
 	return len(r.records) == 0 || partition == r.partition && len(r.records) < maxRun && r.bytes+size <= maxEntry
 }
 
-// AddRecord adds a record to a run that takes it, if the caller has the right write on the partition. The record must stay
-// valid until AppendRun. The topic's max.message.bytes applies to a batch with only this record.
+// AddRecord adds a record to a run that takes it, if the caller has the right write on the partition. The record must have no
+// timestamp, and stay valid until AppendRun. The topic's max.message.bytes applies to a batch with only this record.
 func (c *Caller) AddRecord(r *Run, partition uint32, rec batch.Record, size int) error {
 	if len(r.records) == 0 {
 		if _, err := c.ResolveOnLeader(wire.RightWrite, &PartitionRef{number: partition}); err != nil {
 			return err
 		}
-		r.partition = partition
-		r.maxMessage, _ = c.broker.maxMessage(partition)
+		policy, _ := c.broker.policy(partition)
+		r.partition, r.maxMessage, r.keyRequired = partition, policy.MaxMessageBytes, policy.Compact
 	}
-	if size+maxRecordOverhead > r.maxMessage {
-		if err := checkMessage(batch.Size([]batch.Record{rec}, 0), r.maxMessage); err != nil {
-			return err
-		}
+	if err := r.checkRecord(&rec, size); err != nil {
+		c.broker.noteRefusal(c.Meter.Owner(), &PartitionRef{number: partition}, err)
+		return err
 	}
 	if r.records == nil {
 		r.pooled = runBuffers.Get().(*[]batch.Record)

@@ -58,6 +58,7 @@ type Broker struct {
 	badPlaces   atomic.Int64 // places in segment files that the last scrub has found; at least 1 if a reader has found one since
 	backups     atomic.Int64
 	sentRecords atomic.Uint64
+	refusals    refusals
 	tasks       sync.WaitGroup // the scrub, and the watches of backups
 }
 
@@ -82,9 +83,10 @@ type Caller struct {
 	Meter *limit.Meter
 
 	broker   *Broker
-	id       *auth.Identity // nil: Rights never change
-	caughtUp bool           // a barrier has succeeded
-	repaired bool           // the request has waited for a repair, and does not wait again
+	id       *auth.Identity   // nil: Rights never change
+	defaults *settingDefaults // nil until the request needs them
+	caughtUp bool             // a barrier has succeeded
+	repaired bool             // the request has waited for a repair, and does not wait again
 }
 
 // Access returns the caller for the next request of a connection. It is [Broker.As], and all that a protocol gets of the broker.
@@ -149,6 +151,9 @@ func (c *Caller) Barrier(timeout time.Duration) (end uint64, err error) {
 	return end, err
 }
 
+// CaughtUp reports whether a barrier of this request has succeeded.
+func (c *Caller) CaughtUp() bool { return c.caughtUp }
+
 func (b *Broker) barrier(ctx context.Context) (end uint64, err error) {
 	end, err = b.Node.Barrier(ctx)
 	switch {
@@ -194,6 +199,7 @@ var kinds = []kindOf{
 	{catalog.ErrGap, fault.SequenceGap},
 	{catalog.ErrForgotten, fault.DuplicateForgotten},
 	{catalog.ErrIncomplete, fault.Overloaded},
+	{catalog.ErrOtherID, fault.UnknownTopicID},
 	{catalog.ErrUnknown, fault.UnknownTopic},
 	{catalog.ErrExists, fault.TopicExists},
 	{catalog.ErrCount, fault.InvalidPartitions},
@@ -203,6 +209,8 @@ var kinds = []kindOf{
 	{storage.ErrNoRecord, fault.NoRecord},
 	{storage.ErrTooLarge, fault.TooLarge},
 	{storage.ErrNotAtEnd, fault.NotAtEnd},
+	{batch.ErrNoKey, fault.NoKey},
+	{batch.ErrTimestamp, fault.InvalidTimestamp},
 	{batch.ErrMalformed, fault.InvalidRecord},
 	{batch.ErrUnsupported, fault.InvalidRecord},
 	{batch.ErrTooLarge, fault.InvalidRecord},

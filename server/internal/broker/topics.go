@@ -16,11 +16,13 @@ import (
 )
 
 const (
+	// MaxPartitions is the maximum number of a topic's partitions.
+	MaxPartitions = catalog.MaxPartitions
 	// listPage is the number of topics that are listed with one lock of the catalog.
 	listPage = 1000
 	// Approximate memory, in bytes, for a refused change, and for one of its settings.
 	changeMemory  = limit.TextFactor * fault.MaxMessage
-	settingMemory = 50
+	settingMemory = 200
 )
 
 // Topic is a topic with the numbers of its partitions, which the caller must not modify.
@@ -129,63 +131,18 @@ func (c *Caller) Busiest(n int) []Load {
 	return slices.DeleteFunc(c.broker.catalog.Busiest(n, time.Now()), func(l Load) bool { return l.Name == wire.UsersTopic })
 }
 
-// Settings returns all settings of a topic: its own ones, and the defaults for the others. It needs the right describe.
-func (c *Caller) Settings(name string) ([]wire.Setting, error) {
-	if _, err := c.Topic(name); err != nil {
-		return nil, err
-	}
-	own, _ := c.broker.catalog.Settings(name)
-	return allSettings(own, c.broker.catalog.Defaults()), nil
-}
-
-// NewSettings returns all settings of a topic that was created with these, which must be valid.
-func (c *Caller) NewSettings(changes []wire.SettingChange) []wire.Setting {
-	own, _ := parseSettings(changes)
-	own = slices.DeleteFunc(own, func(v catalog.SettingValue) bool { return v.Value == catalog.Unset })
-	return allSettings(own, c.broker.catalog.Defaults())
-}
-
-func allSettings(own []catalog.SettingValue, defaults catalog.Policy) []wire.Setting {
-	cleanup := int64(0)
-	if defaults.Delete {
-		cleanup += catalog.PolicyDelete
-	}
-	if defaults.Compact {
-		cleanup += catalog.PolicyCompact
-	}
-	var all []wire.Setting
-	for _, v := range []catalog.SettingValue{
-		{Setting: catalog.RetentionMillis, Value: defaults.RetentionMillis}, {Setting: catalog.RetentionBytes, Value: defaults.RetentionBytes},
-		{Setting: catalog.CleanupPolicy, Value: cleanup}, {Setting: catalog.DeleteRetentionMillis, Value: defaults.DeleteRetentionMillis},
-		{Setting: catalog.MinCompactionLagMillis, Value: defaults.MinCompactionLagMillis},
-		{Setting: catalog.MaxMessageBytes, Value: defaults.MaxMessageBytes},
-	} {
-		at := slices.IndexFunc(own, func(o catalog.SettingValue) bool { return o.Setting == v.Setting })
-		if at >= 0 {
-			v = own[at]
-		}
-		all = append(all, wire.Setting{Name: v.Setting.String(), Value: v.Setting.Format(v.Value), Own: at >= 0})
-	}
-	return all
-}
-
-func parseSettings(changes []wire.SettingChange) ([]catalog.SettingValue, error) {
-	if len(changes) > wire.MaxSettings {
-		return nil, fault.New(fault.InvalidSetting, "%d settings: a change can have at most %d", len(changes), wire.MaxSettings)
-	}
-	values := make([]catalog.SettingValue, len(changes))
-	for i, ch := range changes {
-		var err error
-		if values[i], err = catalog.ParseSetting(ch.Name, ch.Value); err != nil {
-			return nil, err
-		}
-	}
-	return values, nil
-}
-
 // Change is a change of one topic, and its outcome.
 type Change struct {
-	wire.TopicChange
+	Op         wire.TopicOp
+	Name       string
+	ID         TopicID // unless it is zero, the topic must have this id
+	Partitions uint32  // that the topic will have, if it is created or grows
+	Settings   []SettingChange
+	// Replace makes [wire.AlterTopic] remove all other settings.
+	Replace bool
+	// Objection is a reason of the protocol to refuse the change. As in Kafka, reasons in the name and the settings come first.
+	Objection error
+
 	// Err is why the change was refused, or why its outcome is unknown. If the caller sets it, the broker skips the change.
 	Err error
 }
@@ -218,15 +175,14 @@ func (c *Caller) ChangeTopics(changes []Change, dryRun bool) error {
 		if ch.Err != nil {
 			continue
 		}
-		settings, invalid := parseSettings(ch.Settings)
-		// Only valid names go to the leader: others could make the request or its answer too large.
-		ch.Err = cmp.Or(c.CheckTopicChange(&ch.TopicChange), c.broker.Fault(cmp.Or(invalid, catalog.CheckName(ch.Name))))
+		var checked catalog.Change
+		checked, ch.Err = c.checkChange(ch)
 		if ch.Err == nil && len(pending) == wire.MaxTopics {
 			ch.Err = errManyChanges
 		}
 		if ch.Err == nil {
 			pending = append(pending, ch)
-			request.Changes = append(request.Changes, catalog.Change{Op: catalog.Op(ch.Op), Name: ch.Name, Partitions: ch.Partitions, Settings: settings})
+			request.Changes = append(request.Changes, checked)
 		}
 	}
 	if len(pending) == 0 {
@@ -240,6 +196,33 @@ func (c *Caller) ChangeTopics(changes []Change, dryRun bool) error {
 		}
 	}
 	return err
+}
+
+// checkChange checks what this node can, so that only short and valid changes go to the leader.
+func (c *Caller) checkChange(ch *Change) (checked catalog.Change, err error) {
+	if err := cmp.Or(c.CheckTopicChange(&wire.TopicChange{Op: ch.Op, Name: ch.Name}), c.broker.Fault(catalog.CheckName(ch.Name))); err != nil {
+		return checked, err
+	}
+	checked = catalog.Change{Op: catalog.Op(ch.Op), Name: ch.Name, ID: ch.ID, Partitions: ch.Partitions}
+	if ch.Replace {
+		checked.Op = catalog.Replace
+	}
+	checked.Settings, err = c.parseSettings(ch.Settings)
+	err = cmp.Or(err, ch.Objection)
+	if ch.Op != wire.CreateTopic {
+		return checked, err
+	}
+	_, exists := c.broker.catalog.Lookup(ch.Name)
+	switch {
+	case exists && err != nil: // many programs create their topics at each start, and ignore only this error
+		return checked, c.broker.Fault(fmt.Errorf("%w: %q", catalog.ErrExists, ch.Name))
+	case exists:
+		return checked, nil // the leader decides
+	}
+	if c.broker.catalog.Namesake(ch.Name) != "" {
+		return checked, fault.New(fault.InvalidTopic, "name %q: a topic has the same name, except for '.' and '_', which Kafka forbids", ch.Name)
+	}
+	return checked, err
 }
 
 // changeWithinLimits applies the limits of the caller's user, on the node that the client has asked. They spare administrators,

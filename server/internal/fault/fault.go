@@ -29,6 +29,8 @@ const (
 const (
 	InvalidRequest     Kind = "invalid request"
 	InvalidRecord      Kind = "invalid record"
+	NoKey              Kind = "record without a key in a compacted topic"
+	InvalidTimestamp   Kind = "invalid timestamp"
 	Checksum           Kind = "wrong checksum"
 	TooLarge           Kind = "too large"
 	OutOfRange         Kind = "offset out of range"

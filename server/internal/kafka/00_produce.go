@@ -1,7 +1,8 @@
 package kafka
 
 import (
-	"cmp"
+	"encoding/binary"
+	"errors"
 	"fmt"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -20,8 +21,8 @@ import (
 //   - Versions 0 to 2 are refused. But if the server did not offer them, librdkafka before 2.11.1 would not compress.
 func init() {
 	register(api{
-		key: kmsg.Produce, min: 0, max: 9, answer: produce, pipelined: true, streaming: true,
-		layout: []field{text.since(3), fixed(6), structs(text, structs(fixed(4), records))},
+		key: kmsg.Produce, min: 0, max: 13, answer: produce, pipelined: true, streaming: true,
+		layout: []field{text.since(3), fixed(6), structs(text.until(12), fixed(16).since(13), structs(fixed(4), records))},
 	})
 }
 
@@ -31,80 +32,158 @@ type produceRequest struct {
 	append      broker.Append
 	conn        *conn.Conn
 	correlation int32
-	silent      bool // the client wants no answer
-	answer      *kmsg.ProduceResponse
+	version     int16
+	silent      bool     // the client wants no answer
+	brokers     *brokers // if this node did not lead when the request arrived, and the answer can name the leader
 }
 
 func produce(s *session, request kmsg.Request) error {
 	r := request.(*kmsg.ProduceRequest)
-	p := &produceRequest{conn: s.Conn, correlation: s.correlation, silent: r.Acks == 0, answer: r.ResponseKind().(*kmsg.ProduceResponse)}
+	p := &produceRequest{conn: s.Conn, correlation: s.correlation, version: r.Version, silent: r.Acks == 0}
+	if r.Version >= 10 && s.caller.CheckLeader() != nil {
+		p.brokers = new(s.brokers())
+	}
 	a := &p.append
-	a.Independent, a.CorrectTime, a.Done = true, true, p.slot.Complete
-	p.answer.Topics = make([]kmsg.ProduceResponseTopic, len(r.Topics))
+	a.Independent, a.Lenient, a.Done = true, true, p.slot.Complete
 	count := 0
 	for i := range r.Topics {
-		t := &r.Topics[i]
-		p.answer.Topics[i] = kmsg.ProduceResponseTopic{Topic: t.Topic, Partitions: make([]kmsg.ProduceResponseTopicPartition, len(t.Partitions))}
-		a.AnswerBytes += broker.AppendOverhead + len(t.Topic)
-		count += len(t.Partitions)
+		a.AnswerBytes += broker.AppendOverhead + len(r.Topics[i].Topic)
+		count += len(r.Topics[i].Partitions)
 	}
 	a.Batches = make([]broker.Batch, 0, count)
-	refused := checkProduce(r)
+	var refused error // for all partitions
+	if r.Version < 3 {
+		refused = fmt.Errorf("%w: this version has no record batches", kerr.UnsupportedForMessageFormat)
+	}
 	for i := range r.Topics {
-		for _, in := range r.Topics[i].Partitions {
-			f, rest, err := batch.ParseFrame(in.Records)
-			if err == nil && len(rest) > 0 {
-				err = fmt.Errorf("%d bytes after the first batch", len(rest))
+		t := &r.Topics[i]
+		for _, in := range t.Partitions {
+			b := broker.Batch{To: broker.Named(t.Topic, in.Partition)}
+			if r.Version >= 13 {
+				b.To = broker.Identified(t.TopicID, in.Partition)
 			}
-			if err != nil {
-				err = fault.New(fault.InvalidRecord, "%w", err)
+			b.Body, b.Checksum, b.Malformed = producedBatch(r, in.Records)
+			if batch.Transactional(b.Body) {
+				refused = errTransactions
 			}
-			a.Batches = append(a.Batches, broker.Batch{
-				To: broker.Named(r.Topics[i].Topic, in.Partition), Body: f.Body, Checksum: f.Checksum, Err: cmp.Or(refused, err),
-			})
+			a.Batches = append(a.Batches, b)
 		}
+	}
+	for i := range a.Batches {
+		a.Batches[i].Err = refused
 	}
 	s.Defer(&p.slot, p, len(s.frame)+count*broker.AppendOverhead+a.AnswerBytes)
 	s.caller.Append(a)
 	return s.WriteError()
 }
 
-// checkProduce returns the error for all partitions of a request, or nil.
-func checkProduce(r *kmsg.ProduceRequest) error {
+// producedBatch returns the only batch in the records for a partition, or why Kafka would not pass them to its log.
+func producedBatch(r *kmsg.ProduceRequest, records []byte) (body []byte, checksum uint32, err error) {
+	f, rest, err := batch.ParseFrame(records)
 	switch {
-	case r.Version < 3:
-		return fmt.Errorf("%w: this version has no record batches", kerr.UnsupportedForMessageFormat)
-	case r.TransactionID != nil:
-		return errTransactions
+	case err != nil && corruptFrame(records):
+		err = fault.New(fault.Checksum, "%w", err)
+	case err != nil:
+		err = fault.New(fault.InvalidRecord, "%w", err)
+	case r.Version < 7 && batch.CodecOf(f.Body) == batch.CodecZstd:
+		err = fault.New(fault.InvalidRecord, "%w: zstd needs version 7 of this request", kerr.UnsupportedCompressionType)
+	case len(rest) > 0:
+		err = fault.New(fault.InvalidRecord, "%d bytes after the first batch: a request can have one for each partition", len(rest))
 	case r.Acks < -1 || r.Acks > 1:
-		return kerr.InvalidRequiredAcks
+		err = fault.New(fault.InvalidRequest, "%w: acks is %d", kerr.InvalidRequiredAcks, r.Acks)
+	case f.Offset != 0:
+		err = fault.New(fault.InvalidRecord, "the batch has the offset %d: must be 0", f.Offset)
+	}
+	return f.Body, f.Checksum, err
+}
+
+// corruptFrame reports whether Kafka takes a frame for damaged, and not for invalid: no format has its length or its magic.
+func corruptFrame(b []byte) bool {
+	const lengthAt, lengthEnd, magicAt, shortest = 8, 12, 16, 14
+	if len(b) < lengthEnd {
+		return false
+	}
+	length := int(int32(binary.BigEndian.Uint32(b[lengthAt:])))
+	if length < shortest || len(b) <= magicAt {
+		return length < shortest
+	}
+	lacksHeader := lengthEnd+length < batch.FrameSize+batch.HeaderSize && lengthEnd+length <= len(b)
+	return b[magicAt] > 2 || b[magicAt] == 2 && lacksHeader
+}
+
+// AppendTo implements conn.Answer. As with Kafka, the answer has each topic once.
+func (p *produceRequest) AppendTo(out []byte) []byte {
+	if p.silent {
+		p.hangUpIfRefused()
+		return out
+	}
+	type topicKey struct {
+		name string
+		id   broker.TopicID
+	}
+	a, positions := &kmsg.ProduceResponse{Version: p.version}, map[topicKey]int{}
+	for i := range p.append.Batches {
+		b := &p.append.Batches[i]
+		key := topicKey{b.To.Topic(), b.To.ID()}
+		at, seen := positions[key]
+		if !seen {
+			at, positions[key] = len(a.Topics), len(a.Topics)
+			a.Topics = append(a.Topics, kmsg.ProduceResponseTopic{Topic: key.name, TopicID: key.id})
+		}
+		to := producedPartition(b)
+		if to.ErrorCode == kerr.NotLeaderForPartition.Code && p.brokers != nil && p.brokers.leader >= 0 {
+			to.CurrentLeader.LeaderID, to.CurrentLeader.LeaderEpoch = p.brokers.leader, p.brokers.epoch
+			a.Brokers = p.brokers.leaderEndpoint()
+		}
+		a.Topics[at].Partitions = append(a.Topics[at].Partitions, to)
+	}
+	return appendResponse(out, p.correlation, a)
+}
+
+func (p *produceRequest) hangUpIfRefused() {
+	for i := range p.append.Batches {
+		if err := p.append.Batches[i].Err; err != nil {
+			p.conn.Warn("closed the connection of a Kafka client", "err", fmt.Errorf("produce request without an answer: %w", err))
+			p.conn.HangUp()
+			return
+		}
+	}
+}
+
+// leaderEndpoint returns the address of the leader.
+func (b *brokers) leaderEndpoint() []kmsg.ProduceResponseBroker {
+	for _, n := range b.nodes {
+		if n.NodeID == b.leader {
+			return []kmsg.ProduceResponseBroker{{NodeID: n.NodeID, Host: n.Host, Port: n.Port}}
+		}
 	}
 	return nil
 }
 
-// AppendTo implements conn.Answer.
-func (p *produceRequest) AppendTo(out []byte) []byte {
-	batches := p.append.Batches
-	for i := range p.answer.Topics {
-		partitions := p.answer.Topics[i].Partitions
-		for j := range partitions {
-			b, to := &batches[j], &partitions[j]
-			if b.Err != nil && p.silent {
-				p.conn.Warn("closed the connection of a Kafka client", "err", fmt.Errorf("produce request without an answer: %w", b.Err))
-				p.conn.HangUp()
-				return out
-			}
-			to.Default() // with a leader of -1, which is not encoded
-			to.Partition, to.BaseOffset = b.To.Index(), -1
-			to.ErrorCode, to.ErrorMessage = codeAndText(b.Err)
-			if b.Err == nil {
-				to.BaseOffset, to.LogStartOffset = int64(b.First), int64(b.Start)
-			}
+// producedPartition returns the answer for a batch.
+func producedPartition(b *broker.Batch) kmsg.ProduceResponseTopicPartition {
+	to := kmsg.NewProduceResponseTopicPartition()
+	to.Partition, to.BaseOffset = b.To.Index(), -1
+	if b.Err == nil {
+		to.BaseOffset, to.LogStartOffset = int64(b.First), int64(b.Start)
+		if b.LogAppendTime || b.Duplicate {
+			to.LogAppendTime = b.MaxTimestamp
 		}
-		batches = batches[len(partitions):]
+		return to
 	}
-	if p.silent {
-		return out
+	to.ErrorCode, to.ErrorMessage = codeAndReason(b.Err)
+	switch fault.Of(b.Err).Kind {
+	case fault.InvalidRecord, fault.NoKey, fault.InvalidTimestamp, fault.UnknownProducer, fault.ProducerFenced, fault.SequenceGap:
+		if b.Malformed == nil {
+			to.LogStartOffset = int64(b.Start)
+		}
 	}
-	return appendResponse(out, p.correlation, p.answer)
+	if refused, ok := errors.AsType[*batch.RecordsError](b.Err); ok {
+		for _, r := range refused.Records {
+			to.ErrorRecords = append(to.ErrorRecords, kmsg.ProduceResponseTopicPartitionErrorRecord{
+				RelativeOffset: r.Index, ErrorMessage: new(refused.Reason(r).Error()),
+			})
+		}
+	}
+	return to
 }

@@ -109,7 +109,7 @@ func (s *session) findByName(r *kmsg.MetadataRequest) (found []foundTopic) {
 	names = slices.Compact(names)
 	var refused map[string]error
 	if s.options.AutoCreate && (r.Version < 4 || r.AllowAutoTopicCreation) {
-		refused = autoCreate(&s.caller, names)
+		refused = autoCreate(&s.caller, names, s.options.DefaultPartitions)
 	}
 	for _, name := range names {
 		t, err := lookUpTopic(&s.caller, name)
@@ -190,11 +190,11 @@ func (b *brokers) describe(f foundTopic) kmsg.MetadataResponseTopic {
 }
 
 // autoCreate creates the topics that do not exist, as far as the caller may. It returns the reasons why it has not created some.
-func autoCreate(c *broker.Caller, names []string) map[string]error {
+func autoCreate(c *broker.Caller, names []string, partitions int) map[string]error {
 	var changes []broker.Change
 	for _, name := range names {
 		if _, err := c.Topic(name); errors.Is(err, fault.UnknownTopic) && !wire.ReservedTopic(name) && len(changes) < wire.MaxTopics {
-			changes = append(changes, broker.Change{TopicChange: wire.TopicChange{Op: wire.CreateTopic, Name: name, Partitions: 1}})
+			changes = append(changes, broker.Change{Op: wire.CreateTopic, Name: name, Partitions: uint32(partitions)})
 		}
 	}
 	failed := c.ChangeTopics(changes, false)

@@ -1,44 +1,62 @@
 package kafka
 
 import (
+	"cmp"
+	"crypto/rand"
 	"fmt"
+	"slices"
+	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
 )
 
-// CreateTopics creates topics. Right: admin on each topic.
+// CreateTopics creates topics. Right: create on each topic. The answer has their settings if the client may describe them.
 //
 //   - All topics of a request share one entry. validate_only makes the same checks.
-//   - Each voter has a copy of each partition, so any replication factor up to their number is accepted.
+//   - Each voter has a copy of each partition, so any replication factor up to their number is accepted, and any assignment to them.
 func init() {
 	register(api{
-		key: kmsg.CreateTopics, min: 2, max: 5, answer: reply(createTopics),
-		layout: []field{structs(text, fixed(6), structs(fixed(4), values(fixed(4))), structs(text, text)), fixed(5)},
+		key: kmsg.CreateTopics, min: 0, max: 7, answer: reply(createTopics),
+		layout: []field{structs(text, fixed(6), structs(fixed(4), values(fixed(4))), structs(text, text)), fixed(4), fixed(1).since(1)},
 	})
 }
 
+// createdMemory is the memory, in bytes, for the settings of a topic in the answer.
+const createdMemory = 5 << 10
+
 func createTopics(s *session, r *kmsg.CreateTopicsRequest, a *kmsg.CreateTopicsResponse) error {
-	if err := s.Meter.Take(len(r.Topics) * settingsMemory); err != nil {
-		return err
+	topics, repeated := withoutRepeats(r.Topics, func(t *kmsg.CreateTopicsRequestTopic) string { return t.Topic })
+	b, changes := s.brokers(), make([]broker.Change, len(topics))
+	if r.Version >= 5 {
+		if err := s.Meter.Take(min(len(topics), wire.MaxTopics) * createdMemory); err != nil {
+			return err
+		}
 	}
-	b, changes := s.brokers(), make([]broker.Change, len(r.Topics))
-	for i := range r.Topics {
-		changes[i] = b.creation(&r.Topics[i])
+	for i, in := range topics {
+		changes[i] = b.creation(in, s.options.DefaultPartitions)
+		if repeated[in.Topic] {
+			changes[i].Err = errRepeated
+		}
 	}
 	_ = s.caller.ChangeTopics(changes, r.ValidateOnly) // each change has the error
+	defaults := s.caller.DefaultSettings()
+	slices.SortFunc(defaults, func(a, b broker.Setting) int { return strings.Compare(a.Name, b.Name) })
 	for i := range changes {
 		c, out := &changes[i], kmsg.NewCreateTopicsResponseTopic()
-		out.Topic = c.Name
-		out.ErrorCode, out.ErrorMessage = changeError(c)
-		if c.Err == nil {
+		out.Topic, out.Configs = c.Name, []kmsg.CreateTopicsResponseTopicConfig{}
+		out.ErrorCode, out.ErrorMessage = changeError(c.Err)
+		switch {
+		case c.Err != nil || r.Version < 5:
+		case !s.caller.May(wire.RightDescribeConfigs, c.Name):
+			out.TopicID, out.ConfigErrorCode = s.createdID(c.Name, r.ValidateOnly), kerr.TopicAuthorizationFailed.Code
+		default:
+			out.TopicID, out.Configs = s.createdID(c.Name, r.ValidateOnly), createdConfigs(defaults, c.Settings)
 			out.NumPartitions, out.ReplicationFactor = int32(c.Partitions), int16(len(b.voters))
-			for _, setting := range b.withFixedSettings(s.caller.NewSettings(c.Settings)) {
-				out.Configs = append(out.Configs, kmsg.CreateTopicsResponseTopicConfig{Name: setting.Name, Value: &setting.Value, Source: int8(sourceOf(setting))})
-			}
 		}
 		a.Topics = append(a.Topics, out)
 	}
@@ -46,19 +64,83 @@ func createTopics(s *session, r *kmsg.CreateTopicsRequest, a *kmsg.CreateTopicsR
 }
 
 // creation returns the change that creates a topic.
-func (b *brokers) creation(in *kmsg.CreateTopicsRequestTopic) broker.Change {
-	c := broker.Change{TopicChange: wire.TopicChange{Op: wire.CreateTopic, Name: in.Topic, Partitions: uint32(max(in.NumPartitions, 0))}}
-	if in.NumPartitions == -1 {
-		c.Partitions = 1
-	}
-	switch factor := int(in.ReplicationFactor); {
+func (b *brokers) creation(in *kmsg.CreateTopicsRequestTopic, defaultPartitions int) broker.Change {
+	partitions, factor := int(in.NumPartitions), int(in.ReplicationFactor)
+	c := broker.Change{Op: wire.CreateTopic, Name: in.Topic}
+	switch {
 	case len(in.ReplicaAssignment) > 0:
-		c.Err = errAssignment
-	case factor != -1 && (factor < 1 || factor > len(b.voters)):
-		c.Err = fmt.Errorf("%w: %d copies of a partition are impossible: each of the %d voters has one", kerr.InvalidReplicationFactor, factor, len(b.voters))
+		partitions, c.Objection = len(in.ReplicaAssignment), b.checkNewAssignment(in)
+	case factor == 0 || factor < -1 || factor > len(b.voters) && (partitions > 0 || partitions == -1):
+		c.Objection = fmt.Errorf("%w: %d copies of a partition are impossible: each of the %d voters has one",
+			kerr.InvalidReplicationFactor, factor, len(b.voters))
+	case partitions == -1:
+		partitions = defaultPartitions
 	}
+	c.Partitions, c.Err = uint32(max(partitions, 0)), checkPartitions(partitions)
+	if in.Topic == "__cluster_metadata" {
+		c.Err = fault.New(fault.InvalidRequest, "Kafka's tools take this name for the log of the controllers: choose another one")
+	}
+	positions := map[string]int{}
 	for _, setting := range in.Configs {
-		b.addSetting(&c, setting.Name, orEmpty(setting.Value))
+		at, seen := positions[setting.Name]
+		switch {
+		case setting.Value == nil:
+			c.Objection = fault.New(fault.InvalidSetting, "%s is null: leave it out to get the default", setting.Name)
+		case seen: // the last value counts
+			c.Settings[at].Value = *setting.Value
+		default:
+			positions[setting.Name] = len(c.Settings)
+			c.Settings = append(c.Settings, broker.SettingChange{Name: setting.Name, Value: *setting.Value})
+		}
 	}
 	return c
+}
+
+// checkNewAssignment checks the nodes that a client has chosen for the partitions of a new topic.
+func (b *brokers) checkNewAssignment(in *kmsg.CreateTopicsRequestTopic) error {
+	if in.NumPartitions != -1 || in.ReplicationFactor != -1 {
+		return fault.New(fault.InvalidRequest, "with a replica assignment, the number of partitions and the replication factor must be -1")
+	}
+	assigned := make([]bool, len(in.ReplicaAssignment))
+	for _, p := range in.ReplicaAssignment {
+		if p.Partition < 0 || int(p.Partition) >= len(assigned) || assigned[p.Partition] {
+			return fmt.Errorf("%w: partition %d: must have each of 0 to %d once", kerr.InvalidReplicaAssignment, p.Partition, len(assigned)-1)
+		}
+		assigned[p.Partition] = true
+		if err := cmp.Or(b.checkAssignment(p.Replicas), checkSameCount(p.Replicas, in.ReplicaAssignment[0].Replicas)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkSameCount checks that a partition has as many replicas as the first one in the request.
+func checkSameCount(replicas, first []int32) error {
+	if len(replicas) != len(first) {
+		return fmt.Errorf("%w: a partition has %d replicas, and another one %d", kerr.InvalidReplicaAssignment, len(first), len(replicas))
+	}
+	return nil
+}
+
+// createdID returns the id of a new topic, or zero if this node does not have it. After a dry run the id is random, as with Kafka.
+func (s *session) createdID(name string, dryRun bool) (id broker.TopicID) {
+	if dryRun {
+		_, _ = rand.Read(id[:]) // it never fails
+		return id
+	}
+	t, _ := s.caller.Topic(name)
+	return s.caller.TopicID(t)
+}
+
+// createdConfigs returns the settings of a new topic. As with Kafka, its own ones are as the client has written them.
+func createdConfigs(defaults []broker.Setting, own []broker.SettingChange) []kmsg.CreateTopicsResponseTopicConfig {
+	configs := make([]kmsg.CreateTopicsResponseTopicConfig, len(defaults))
+	for i := range defaults {
+		d := &defaults[i]
+		configs[i] = kmsg.CreateTopicsResponseTopicConfig{Name: d.Name, Value: &d.Value, Source: int8(defaultSource(d))}
+		if at := slices.IndexFunc(own, func(c broker.SettingChange) bool { return c.Name == d.Name }); at >= 0 {
+			configs[i].Value, configs[i].Source = &own[at].Value, int8(kmsg.ConfigSourceDynamicTopicConfig)
+		}
+	}
+	return configs
 }

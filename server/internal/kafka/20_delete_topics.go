@@ -5,25 +5,81 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
 )
 
-// DeleteTopics deletes topics with their records. Right: admin on each topic.
+// DeleteTopics deletes topics with their records, by name or by id. Right: delete on each topic.
 //
 //   - All topics of a request share one entry.
+//   - The topic "default" and the reserved topics cannot be deleted.
 func init() {
-	register(api{key: kmsg.DeleteTopics, min: 1, max: 4, answer: reply(deleteTopics), layout: []field{values(text), fixed(4)}})
+	register(api{
+		key: kmsg.DeleteTopics, min: 0, max: 6, answer: reply(deleteTopics),
+		layout: []field{values(text).until(5), structs(text, fixed(16)).since(6), fixed(4)},
+	})
+}
+
+// deletedTopic is a topic as a request names it.
+type deletedTopic struct {
+	name  string
+	named bool
+	id    broker.TopicID
 }
 
 func deleteTopics(s *session, r *kmsg.DeleteTopicsRequest, a *kmsg.DeleteTopicsResponse) error {
-	changes := make([]broker.Change, len(r.TopicNames))
-	for i, name := range r.TopicNames {
-		changes[i].TopicChange = wire.TopicChange{Op: wire.DeleteTopic, Name: name}
+	var all []deletedTopic
+	for _, name := range r.TopicNames {
+		all = append(all, deletedTopic{name: name, named: true})
 	}
-	_ = s.caller.ChangeTopics(changes, false) // each change has the error
-	for i := range changes {
-		out := kmsg.DeleteTopicsResponseTopic{Topic: &changes[i].Name}
-		out.ErrorCode, out.ErrorMessage = changeError(&changes[i])
+	for _, in := range r.Topics {
+		if hasID := in.TopicID != [16]byte{}; hasID != (in.Topic != nil) {
+			all = append(all, deletedTopic{orEmpty(in.Topic), in.Topic != nil, in.TopicID})
+			continue
+		}
+		out := kmsg.DeleteTopicsResponseTopic{Topic: in.Topic, TopicID: in.TopicID}
+		out.ErrorCode, out.ErrorMessage = codeAndText(errNameOrID)
 		a.Topics = append(a.Topics, out)
 	}
+	s.catchUp()
+	changes, answers := s.deletions(all)
+	_ = s.caller.ChangeTopics(changes, false) // each change has the error
+	for i := range changes {
+		answers[i].ErrorCode, answers[i].ErrorMessage = changeError(changes[i].Err)
+	}
+	a.Topics = append(a.Topics, answers...)
 	return nil
+}
+
+var errNameOrID = fault.New(fault.InvalidRequest, "a topic to delete must have either a name or an id")
+
+// deletions returns a change, and an answer without its error, for each different topic.
+func (s *session) deletions(all []deletedTopic) (changes []broker.Change, answers []kmsg.DeleteTopicsResponseTopic) {
+	topics, repeated := withoutRepeats(all, func(t *deletedTopic) deletedTopic { return *t })
+	for _, in := range topics {
+		c, out := broker.Change{Op: wire.DeleteTopic, Name: in.name, ID: in.id}, kmsg.DeleteTopicsResponseTopic{TopicID: in.id}
+		if in.named {
+			out.Topic = &in.name
+		}
+		var t broker.Topic
+		switch {
+		case repeated[*in]:
+			c.Err = errRepeated
+		case in.named:
+			t, c.Err = s.changedTopic(in.name)
+			out.TopicID = s.caller.TopicID(t)
+			if _, alsoByID := repeated[deletedTopic{id: out.TopicID}]; alsoByID {
+				c.Err = errRepeated
+			}
+		default:
+			if t, c.Err = s.caller.TopicByID(in.id); c.Err != nil {
+				break
+			}
+			if twice, alsoByName := repeated[deletedTopic{name: t.Name, named: true}]; alsoByName && !twice {
+				continue // the name gets the error
+			}
+			c.Name, out.Topic = t.Name, &t.Name
+		}
+		changes, answers = append(changes, c), append(answers, out)
+	}
+	return changes, answers
 }

@@ -3,15 +3,16 @@ package kafka
 import (
 	"slices"
 
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/fault"
 )
 
-// DescribeConfigs returns the settings of topics. Right: describe on each topic.
+// DescribeConfigs returns the settings of topics and of this node. Right: describe-configs on the topic, group or cluster.
 //
-//   - The nodes have no settings that Kafka's tools know.
+//   - A node has only those of Kafka's settings that mean something in Zue, and none can be changed.
+//   - Groups, loggers and subscriptions to the metrics of clients have no settings.
 func init() {
 	register(api{
 		key: kmsg.DescribeConfigs, min: 0, max: 4, answer: reply(describeConfigs),
@@ -19,34 +20,108 @@ func init() {
 	})
 }
 
+// Memory, in bytes, for a setting in the answer, and for its synonyms and documentation.
+const (
+	configMemory = 250
+	extrasMemory = 350
+)
+
 func describeConfigs(s *session, r *kmsg.DescribeConfigsRequest, a *kmsg.DescribeConfigsResponse) error {
-	if err := s.Meter.Take(len(r.Resources) * settingsMemory); err != nil {
-		return err
-	}
 	s.catchUp()
 	b := s.brokers()
-	for _, in := range r.Resources {
-		var settings []wire.Setting
-		var err error
-		switch in.ResourceType {
-		case kmsg.ConfigResourceTypeBroker:
-		case kmsg.ConfigResourceTypeTopic:
-			if settings, err = s.caller.Settings(in.ResourceName); err == nil {
-				settings = b.withFixedSettings(settings)
-			}
-		default:
-			err = kerr.InvalidRequest
+	defaults := s.caller.DefaultSettings()
+	node := s.nodeConfigs(&b, defaults)
+	each, size := configMemory, 0
+	if r.IncludeSynonyms || r.IncludeDocumentation {
+		each += extrasMemory
+	}
+	for i := range r.Resources {
+		count := len(defaults)
+		if r.Resources[i].ResourceType == kmsg.ConfigResourceTypeBroker {
+			count = len(node)
 		}
-		out := kmsg.DescribeConfigsResponseResource{ResourceType: in.ResourceType, ResourceName: in.ResourceName}
-		out.ErrorCode, out.ErrorMessage = codeAndText(err)
-		for _, setting := range settings {
-			if in.ConfigNames == nil || slices.Contains(in.ConfigNames, setting.Name) {
-				out.Configs = append(out.Configs, kmsg.DescribeConfigsResponseResourceConfig{
-					Name: setting.Name, Value: &setting.Value, IsDefault: !setting.Own, Source: sourceOf(setting),
-				})
+		if wanted := len(r.Resources[i].ConfigNames); wanted > 0 {
+			count = min(count, wanted)
+		}
+		size += count * each
+	}
+	if err := s.Meter.Take(size); err != nil {
+		return err
+	}
+	for _, in := range r.Resources {
+		all, err := s.resourceConfigs(configResource{in.ResourceType, in.ResourceName}, &b, node)
+		out := kmsg.DescribeConfigsResponseResource{ResourceType: in.ResourceType, ResourceName: in.ResourceName, ErrorMessage: new("")}
+		if err != nil {
+			out.ErrorCode, out.ErrorMessage = codeAndText(err)
+		}
+		for i := range all {
+			if len(in.ConfigNames) == 0 || slices.Contains(in.ConfigNames, all[i].name) {
+				out.Configs = append(out.Configs, all[i].describe(r))
 			}
 		}
 		a.Resources = append(a.Resources, out)
 	}
 	return nil
+}
+
+// resourceConfigs returns all settings of a resource. node has those of this node.
+func (s *session) resourceConfigs(r configResource, b *brokers, node []config) ([]config, error) {
+	if r.kind == kmsg.ConfigResourceTypeTopic {
+		settings, err := s.caller.Settings(r.name)
+		configs := make([]config, len(settings))
+		for i := range settings {
+			configs[i] = topicConfig(&settings[i])
+		}
+		return configs, err
+	}
+	if err := s.checkResource(r, wire.RightDescribeConfigs, b); err != nil || r.kind != kmsg.ConfigResourceTypeBroker {
+		return nil, err
+	}
+	if r.name == "" { // the settings of the whole cluster
+		return slices.DeleteFunc(slices.Clone(node), func(c config) bool { return c.source != kmsg.ConfigSourceDynamicDefaultBrokerConfig }), nil
+	}
+	return node, nil
+}
+
+// configResource is something that has settings.
+type configResource struct {
+	kind kmsg.ConfigResourceType
+	name string
+}
+
+// checkResource checks the name of a resource other than a topic, and that the caller has a right on it.
+func (s *session) checkResource(r configResource, right wire.Right, b *brokers) error {
+	err := s.caller.CheckCluster(right)
+	switch r.kind {
+	case kmsg.ConfigResourceTypeBroker, kmsg.ConfigResourceTypeBrokerLogger:
+		wholeCluster := r.name == "" && r.kind == kmsg.ConfigResourceTypeBroker
+		if err == nil && !wholeCluster && !b.isSelf(r.name) {
+			return fault.New(fault.InvalidRequest, "node %q: this is node %d, and each node answers only for itself", r.name, b.self)
+		}
+		return err
+	case kmsg.ConfigResourceTypeGroupConfig:
+		err = s.caller.CheckGroup(right, r.name)
+	case kmsg.ConfigResourceTypeClientMetrics:
+	default:
+		return fault.New(fault.InvalidRequest, "unknown type of resource %d", r.kind)
+	}
+	if err == nil && r.name == "" {
+		return fault.New(fault.InvalidRequest, "the name of the resource is empty")
+	}
+	return err
+}
+
+// describe returns the setting with the parts that a request asks for.
+func (c *config) describe(r *kmsg.DescribeConfigsRequest) kmsg.DescribeConfigsResponseResourceConfig {
+	out := kmsg.DescribeConfigsResponseResourceConfig{
+		Name: c.name, Value: new(c.value), ReadOnly: c.readOnly, Source: c.source, ConfigType: c.kind,
+		IsDefault: c.source != kmsg.ConfigSourceDynamicTopicConfig && (c.source == kmsg.ConfigSourceDefaultConfig || !c.readOnly),
+	}
+	if r.IncludeSynonyms {
+		out.ConfigSynonyms = c.synonyms()
+	}
+	if r.IncludeDocumentation {
+		out.Documentation = new(c.doc)
+	}
+	return out
 }

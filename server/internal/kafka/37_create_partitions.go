@@ -1,6 +1,11 @@
 package kafka
 
 import (
+	"cmp"
+	"errors"
+	"fmt"
+
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/net/wire"
@@ -8,10 +13,10 @@ import (
 	"github.com/zue-log/zue/server/internal/fault"
 )
 
-// CreatePartitions adds partitions to topics. Right: admin on each topic.
+// CreatePartitions adds partitions to topics. Right: alter on each topic.
 //
 //   - All topics of a request share one entry. validate_only makes the same checks.
-//   - As with Kafka, the count must be greater than the present one.
+//   - Each voter has a copy of each partition, so any assignment to them is accepted.
 func init() {
 	register(api{
 		key: kmsg.CreatePartitions, min: 0, max: 3, answer: reply(createPartitions),
@@ -20,21 +25,44 @@ func init() {
 }
 
 func createPartitions(s *session, r *kmsg.CreatePartitionsRequest, a *kmsg.CreatePartitionsResponse) error {
-	changes := make([]broker.Change, len(r.Topics))
-	for i, in := range r.Topics {
-		c := &changes[i]
-		c.TopicChange = wire.TopicChange{Op: wire.GrowTopic, Name: in.Topic, Partitions: uint32(max(in.Count, 0))}
-		if t, err := s.caller.Topic(in.Topic); err == nil && int(in.Count) == len(t.Partitions) {
-			c.Err = fault.New(fault.InvalidPartitions, "the topic has %d partitions", len(t.Partitions))
-		} else if len(in.Assignment) > 0 {
-			c.Err = errAssignment
+	s.catchUp()
+	topics, repeated := withoutRepeats(r.Topics, func(t *kmsg.CreatePartitionsRequestTopic) string { return t.Topic })
+	b, changes := s.brokers(), make([]broker.Change, len(topics))
+	for i, in := range topics {
+		t, err := s.changedTopic(in.Topic)
+		if repeated[in.Topic] {
+			err = errRepeated
+		}
+		changes[i] = broker.Change{Op: wire.GrowTopic, Name: in.Topic, Partitions: uint32(max(in.Count, 0)), Err: err}
+		if len(t.Partitions) > 0 {
+			changes[i].Objection = b.checkGrowth(in, len(t.Partitions))
 		}
 	}
 	_ = s.caller.ChangeTopics(changes, r.ValidateOnly) // each change has the error
 	for i := range changes {
 		out := kmsg.CreatePartitionsResponseTopic{Topic: changes[i].Name}
-		out.ErrorCode, out.ErrorMessage = changeError(&changes[i])
+		out.ErrorCode, out.ErrorMessage = changeError(changes[i].Err)
+		if errors.Is(changes[i].Err, fault.UnknownTopic) {
+			out.ErrorMessage = nil
+		}
 		a.Topics = append(a.Topics, out)
 	}
 	return nil
+}
+
+// checkGrowth checks the request for a topic that has a number of partitions.
+func (b *brokers) checkGrowth(in *kmsg.CreatePartitionsRequestTopic, partitions int) error {
+	more := int(in.Count) - partitions
+	switch {
+	case more <= 0:
+		return fault.New(fault.InvalidPartitions, "%d partitions: the topic has %d, and can only grow", in.Count, partitions)
+	case in.Assignment != nil && len(in.Assignment) != more:
+		return fmt.Errorf("%w: it is for %d partitions, but %d are new", kerr.InvalidReplicaAssignment, len(in.Assignment), more)
+	}
+	for _, p := range in.Assignment {
+		if err := cmp.Or(b.checkAssignment(p.Replicas), checkSameCount(p.Replicas, in.Assignment[0].Replicas)); err != nil {
+			return err
+		}
+	}
+	return checkPartitions(int(in.Count))
 }

@@ -1,6 +1,9 @@
 package kafka
 
 import (
+	"slices"
+	"strings"
+
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/net/wire"
@@ -8,10 +11,7 @@ import (
 	"github.com/zue-log/zue/server/internal/fault"
 )
 
-// IncrementalAlterConfigs sets and deletes settings of topics. Right: admin on each topic.
-//
-//   - All topics of a request share one entry. validate_only makes the same checks.
-//   - Lists cannot be extended or shortened.
+// IncrementalAlterConfigs changes some settings of topics. Right: alter-configs on each resource. See alterConfigs for the rules.
 func init() {
 	register(api{
 		key: kmsg.IncrementalAlterConfigs, min: 0, max: 1, answer: reply(incrementalAlterConfigs),
@@ -20,30 +20,108 @@ func init() {
 }
 
 func incrementalAlterConfigs(s *session, r *kmsg.IncrementalAlterConfigsRequest, a *kmsg.IncrementalAlterConfigsResponse) error {
-	b, changes := s.brokers(), make([]broker.Change, len(r.Resources))
+	all := make([]alteration, len(r.Resources))
 	for i, in := range r.Resources {
-		c := &changes[i]
-		c.TopicChange = wire.TopicChange{Op: wire.AlterTopic, Name: in.ResourceName}
-		if in.ResourceType != kmsg.ConfigResourceTypeTopic {
-			c.Err = fault.New(fault.InvalidRequest, "only topics have settings that can be changed")
-			continue
-		}
-		for _, setting := range in.Configs {
-			switch setting.Op {
-			case kmsg.IncrementalAlterConfigOpSet:
-				b.addSetting(c, setting.Name, orEmpty(setting.Value))
-			case kmsg.IncrementalAlterConfigOpDelete:
-				b.addSetting(c, setting.Name, "")
-			default:
-				c.Err = fault.New(fault.InvalidRequest, "values can only be set and deleted")
-			}
+		all[i].configResource = configResource{in.ResourceType, in.ResourceName}
+		for _, c := range in.Configs {
+			all[i].add(c.Name, c.Op, c.Value)
 		}
 	}
-	_ = s.caller.ChangeTopics(changes, r.ValidateOnly) // each change has the error
-	for i := range changes {
-		out := kmsg.IncrementalAlterConfigsResponseResource{ResourceType: r.Resources[i].ResourceType, ResourceName: changes[i].Name}
-		out.ErrorCode, out.ErrorMessage = changeError(&changes[i])
+	for i, err := range s.alterConfigs(all, r.ValidateOnly) {
+		out := kmsg.IncrementalAlterConfigsResponseResource{ResourceType: all[i].kind, ResourceName: all[i].name}
+		out.ErrorCode, out.ErrorMessage = changeError(err)
 		a.Resources = append(a.Resources, out)
+	}
+	return nil
+}
+
+// alteration changes the settings of one resource.
+type alteration struct {
+	configResource
+	settings []broker.SettingChange
+	replace  bool  // removes all other settings
+	invalid  error // why the request for this resource is malformed
+}
+
+var settingOps = map[kmsg.IncrementalAlterConfigOp]broker.SettingOp{
+	kmsg.IncrementalAlterConfigOpSet:      broker.SetSetting,
+	kmsg.IncrementalAlterConfigOpDelete:   broker.UnsetSetting,
+	kmsg.IncrementalAlterConfigOpAppend:   broker.AppendToList,
+	kmsg.IncrementalAlterConfigOpSubtract: broker.RemoveFromList,
+}
+
+// add adds the change of a setting.
+func (a *alteration) add(name string, kafkaOp kmsg.IncrementalAlterConfigOp, value *string) {
+	op, known := settingOps[kafkaOp]
+	switch {
+	case a.invalid != nil:
+	case !known:
+		a.invalid = fault.New(fault.InvalidRequest, "%s: unknown operation %d", name, kafkaOp)
+	case value == nil && op != broker.UnsetSetting:
+		a.invalid = fault.New(fault.InvalidRequest, "%s: the value is null", name)
+	default:
+		a.settings = append(a.settings, broker.SettingChange{Name: name, Value: orEmpty(value), Op: op})
+	}
+}
+
+// alterConfigs returns nil or an error for each alteration. All topics share one entry, and a dry run makes the same checks. Other
+// resources have no settings that clients can change: see checkUnchanged.
+func (s *session) alterConfigs(all []alteration, dryRun bool) []error {
+	var changes []broker.Change
+	var positions []int // of changes in all
+	b := s.brokers()
+	_, repeated := withoutRepeats(all, func(a *alteration) configResource { return a.configResource })
+	errs := make([]error, len(all))
+	for i := range all {
+		a := &all[i]
+		different, _ := withoutRepeats(a.settings, func(c *broker.SettingChange) string { return c.Name })
+		switch {
+		case repeated[a.configResource]:
+			errs[i] = fault.New(fault.InvalidRequest, "the request names this resource more than once")
+		case a.invalid != nil:
+			errs[i] = a.invalid
+		case len(different) < len(a.settings):
+			errs[i] = fault.New(fault.InvalidRequest, "the request names a setting of this resource more than once")
+		case a.kind != kmsg.ConfigResourceTypeTopic:
+			errs[i] = s.checkUnchanged(a, &b)
+		case a.name == "":
+			errs[i] = fault.New(fault.InvalidRequest, "the name of the topic is empty")
+		default:
+			changes = append(changes, broker.Change{Op: wire.AlterTopic, Name: a.name, Settings: a.settings, Replace: a.replace})
+			positions = append(positions, i)
+		}
+	}
+	_ = s.caller.ChangeTopics(changes, dryRun) // each change has the error
+	for i, at := range positions {
+		errs[at] = changes[i].Err
+	}
+	return errs
+}
+
+// idleNodeSettings are the beginnings of the names of settings that tune what Zue never does, so that any value is kept.
+var idleNodeSettings = []string{
+	"leader.replication.throttled.rate", "follower.replication.throttled.rate", "replica.alter.log.dirs.io.max.bytes.per.second",
+	"sasl.kerberos.",
+}
+
+// checkUnchanged accepts an alteration of a resource other than a topic if nothing needs to happen. Kafka's tool for reassignments,
+// for example, sets and removes limits for the traffic between nodes.
+func (s *session) checkUnchanged(a *alteration, b *brokers) error {
+	if err := s.checkResource(a.configResource, wire.RightAlterConfigs, b); err != nil {
+		return err
+	}
+	if a.kind == kmsg.ConfigResourceTypeBrokerLogger && a.replace {
+		return fault.New(fault.InvalidRequest, "this request is not for loggers")
+	}
+	for _, c := range a.settings {
+		idle := slices.ContainsFunc(idleNodeSettings, func(start string) bool { return strings.HasPrefix(c.Name, start) })
+		switch {
+		case c.Op == broker.UnsetSetting, a.kind == kmsg.ConfigResourceTypeBroker && idle:
+		case a.kind == kmsg.ConfigResourceTypeBroker, a.kind == kmsg.ConfigResourceTypeBrokerLogger:
+			return fault.New(fault.InvalidRequest, "%s cannot change while the node runs: set the flags of zue-server, or the settings of topics", c.Name)
+		default:
+			return fault.New(fault.InvalidSetting, "unknown setting %q: only topics have settings that clients can change", c.Name)
+		}
 	}
 	return nil
 }

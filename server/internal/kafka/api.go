@@ -52,6 +52,8 @@ var codes = map[fault.Kind]*kerr.Error{
 	fault.Overloaded:         kerr.RequestTimedOut,
 	fault.InvalidRequest:     kerr.InvalidRequest,
 	fault.InvalidRecord:      kerr.InvalidRecord,
+	fault.NoKey:              kerr.InvalidRecord,
+	fault.InvalidTimestamp:   kerr.InvalidTimestamp,
 	fault.Checksum:           kerr.CorruptMessage,
 	fault.TooLarge:           kerr.MessageTooLarge,
 	fault.OutOfRange:         kerr.OffsetOutOfRange,

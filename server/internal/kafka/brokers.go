@@ -2,7 +2,6 @@ package kafka
 
 import (
 	"cmp"
-	"fmt"
 	"net"
 	"slices"
 	"strconv"
@@ -12,13 +11,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/server/internal/broker"
 )
 
 // brokers is what Kafka's clients learn about the nodes.
 type brokers struct {
 	id      string
 	nodes   []node
+	self    int32
 	leader  int32 // -1: unknown
 	epoch   int32
 	voters  []int32 // have a copy of each partition
@@ -40,7 +39,7 @@ func (s *session) node(n wire.NodeStatus) node {
 // brokers describes the cluster.
 func (s *session) brokers() brokers {
 	c := s.caller.Nodes()
-	b := brokers{id: c.ID, leader: int32(c.Leader), epoch: s.caller.Epoch(), quorum: max(c.Quorum, 1)}
+	b := brokers{id: c.ID, self: int32(c.Node), leader: int32(c.Leader), epoch: s.caller.Epoch(), quorum: max(c.Quorum, 1)}
 	for _, n := range liveNodes(c) {
 		b.nodes = append(b.nodes, s.node(n))
 	}
@@ -91,13 +90,8 @@ func (s *session) catchUp() {
 	_, _ = s.caller.Barrier(metadataWait) // after an error, the node answers with what it knows
 }
 
-// changeError is like codeAndText for a change of a topic. Clients send most of them to the controller, which is the leader.
-func changeError(c *broker.Change) (int16, *string) {
-	if code(c.Err) == kerr.NotLeaderForPartition.Code {
-		return codeAndText(kerr.NotController) // clients try again
-	}
-	return codeAndText(c.Err)
+// isSelf reports whether a text is the number of this node.
+func (b *brokers) isSelf(text string) bool {
+	n, err := strconv.ParseInt(text, 10, 32)
+	return err == nil && int32(n) == b.self
 }
-
-// errAssignment refuses a choice of nodes for a partition.
-var errAssignment = fmt.Errorf("%w: each node has a copy of each partition", kerr.InvalidReplicaAssignment)

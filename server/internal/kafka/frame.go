@@ -42,10 +42,15 @@ func (s *session) awaitRequest() error {
 	return err
 }
 
+// longestRequest returns the length of the longest request for which the server has the memory.
+func (s *session) longestRequest() int {
+	return int(min(maxRequest, s.Limits().Plan.Request*frameGrowth/(frameGrowth+1)))
+}
+
 // readFrame reads the next request into s.frame.
 func (s *session) readFrame() error {
 	n := int(binary.BigEndian.Uint32(s.unread))
-	most := int(min(maxRequest, s.Limits().Plan.Request*frameGrowth/(frameGrowth+1)))
+	most := s.longestRequest()
 	if s.Guest() {
 		most = conn.GuestFrame
 	}

@@ -1,67 +1,167 @@
 package kafka
 
 import (
+	"cmp"
 	"fmt"
-	"slices"
+	"net"
 	"strconv"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/groups"
 )
 
-// fixedSettings are Kafka's settings of topics that always have the same value here.
-var fixedSettings = []wire.Setting{
-	{Name: "compression.type", Value: "producer"},
-	{Name: "message.timestamp.type", Value: "CreateTime"},
-	{Name: "unclean.leader.election.enable", Value: "false"},
+// config is a setting of a topic or a node, as Kafka's clients see it.
+type config struct {
+	name, value string
+	kind        kmsg.ConfigType
+	source      kmsg.ConfigSource
+	readOnly    bool
+	doc         string
+	topic       *broker.Setting // nil for a node
 }
 
-// segmentSettings are Kafka's settings for the files of a topic, with their lowest values. They are accepted and have no
-// effect, because all topics share their segments.
-var segmentSettings = map[string]int64{
-	"segment.bytes": 1 << 20, "segment.ms": 1, "segment.jitter.ms": 0, "segment.index.bytes": 4, "index.interval.bytes": 0,
+var configTypes = map[broker.SettingType]kmsg.ConfigType{
+	broker.BooleanSetting: kmsg.ConfigTypeBoolean, broker.WordSetting: kmsg.ConfigTypeString, broker.Int32Setting: kmsg.ConfigTypeInt,
+	broker.Int64Setting: kmsg.ConfigTypeLong, broker.RatioSetting: kmsg.ConfigTypeDouble, broker.ListSetting: kmsg.ConfigTypeList,
 }
 
-const (
-	minInSync = "min.insync.replicas"
-	// settingsMemory is the memory, in bytes, for the settings of a topic in an answer.
-	settingsMemory = 4 << 10
-)
+const minInSync = "min.insync.replicas"
 
-// addSetting adds a setting to a change of a topic. An empty value removes the setting. Settings that only Kafka has are not
-// stored, and refused if the cluster cannot keep them.
-func (b *brokers) addSetting(c *broker.Change, name, value string) {
-	n, notNumber := strconv.ParseInt(value, 10, 64)
-	least, ofSegments := segmentSettings[name]
-	fixed := slices.IndexFunc(fixedSettings, func(s wire.Setting) bool { return s.Name == name })
-	problem := ""
+// topicSettings has, for a setting of topics, the name of the node's setting with its default. It also has a description if the value
+// says something about Zue. Nodes show only those.
+var topicSettings = map[string]struct{ ofNode, doc string }{
+	"retention.ms":                    {"log.retention.ms", "Records are removed this long after their append. -1: never."},
+	"retention.bytes":                 {"log.retention.bytes", "The oldest records are removed while a partition has this size without them. -1: never."},
+	"cleanup.policy":                  {"log.cleanup.policy", "delete: retention applies. compact: the last record of each key stays."},
+	"delete.retention.ms":             {"log.cleaner.delete.retention.ms", "Compaction keeps tombstones this long."},
+	"min.compaction.lag.ms":           {"log.cleaner.min.compaction.lag.ms", "Compaction keeps records that are younger than this."},
+	"max.compaction.lag.ms":           {"log.cleaner.max.compaction.lag.ms", "Compaction has no deadline, so only the default is accepted."},
+	"max.message.bytes":               {"message.max.bytes", "The longest batch. A value above the default has the effect of the default."},
+	"max.decompressed.message.bytes":  {"max.decompressed.message.bytes", "The longest record in a compressed batch."},
+	"message.timestamp.type":          {"log.message.timestamp.type", "Whether the producer or the leader sets the timestamps."},
+	"message.timestamp.before.max.ms": {"log.message.timestamp.before.max.ms", "How far a timestamp may be before the leader's clock."},
+	"message.timestamp.after.max.ms":  {"log.message.timestamp.after.max.ms", "How far a timestamp may be after the leader's clock."},
+	minInSync:                         {minInSync, "Each record is on the quorum of the cluster before it is acknowledged."},
+	"compression.type":                {"compression.type", "No effect: each batch keeps the codec of its producer."},
+	"unclean.leader.election.enable":  {"unclean.leader.election.enable", "No effect: a node that lacks committed records never leads."},
+	"remote.storage.enable":           {doc: "There is no remote storage, so only false is accepted."},
+	"compression.gzip.level":          {ofNode: "compression.gzip.level"},
+	"compression.lz4.level":           {ofNode: "compression.lz4.level"},
+	"compression.zstd.level":          {ofNode: "compression.zstd.level"},
+	"segment.bytes":                   {ofNode: "log.segment.bytes"},
+	"segment.index.bytes":             {ofNode: "log.index.size.max.bytes"},
+	"index.interval.bytes":            {ofNode: "log.index.interval.bytes"},
+	"preallocate":                     {ofNode: "log.preallocate"},
+	"file.delete.delay.ms":            {ofNode: "log.segment.delete.delay.ms"},
+	"flush.messages":                  {ofNode: "log.flush.interval.messages"},
+	"min.cleanable.dirty.ratio":       {ofNode: "log.cleaner.min.cleanable.ratio"},
+	"local.retention.ms":              {ofNode: "log.local.retention.ms"},
+	"local.retention.bytes":           {ofNode: "log.local.retention.bytes"},
+	"remote.copy.lag.ms":              {ofNode: "log.remote.copy.lag.ms"},
+	"remote.copy.lag.bytes":           {ofNode: "log.remote.copy.lag.bytes"},
+}
+
+// defaultSource returns where the default of a setting comes from.
+func defaultSource(s *broker.Setting) kmsg.ConfigSource {
 	switch {
-	case name != minInSync && !ofSegments && fixed < 0:
-		c.Settings = append(c.Settings, wire.SettingChange{Name: name, Value: value})
-	case value == "":
-	case name == minInSync && (notNumber != nil || n < 1 || n > int64(b.quorum)):
-		problem = fmt.Sprintf("each record is on %d nodes before it is acknowledged", b.quorum)
-	case ofSegments && (notNumber != nil || n < least):
-		problem = fmt.Sprintf("must be a number from %d on", least)
-	case fixed >= 0 && value != fixedSettings[fixed].Value:
-		problem = "must be " + fixedSettings[fixed].Value
-	}
-	if problem != "" && c.Err == nil {
-		c.Err = fault.New(fault.InvalidSetting, "%s=%s: %s", name, value, problem)
-	}
-}
-
-// withFixedSettings returns all settings that Kafka's clients see of a topic with these ones.
-func (b *brokers) withFixedSettings(settings []wire.Setting) []wire.Setting {
-	return append(append(settings, fixedSettings...), wire.Setting{Name: minInSync, Value: strconv.Itoa(b.quorum)})
-}
-
-func sourceOf(s wire.Setting) kmsg.ConfigSource {
-	if s.Own {
-		return kmsg.ConfigSourceDynamicTopicConfig
+	case s.Name == minInSync:
+		return kmsg.ConfigSourceDynamicDefaultBrokerConfig // the cluster has it
+	case (s.Name == "retention.ms" || s.Name == "retention.bytes") && s.Default != "-1":
+		return kmsg.ConfigSourceStaticBrokerConfig // a flag has set it
 	}
 	return kmsg.ConfigSourceDefaultConfig
+}
+
+func topicConfig(s *broker.Setting) config {
+	c := config{
+		name: s.Name, value: s.Value, kind: configTypes[s.Type], source: defaultSource(s), topic: s,
+		doc: cmp.Or(topicSettings[s.Name].doc, "No effect: Zue only stores the value."),
+	}
+	if s.Own {
+		c.source = kmsg.ConfigSourceDynamicTopicConfig
+	}
+	return c
+}
+
+type synonym = kmsg.DescribeConfigsResponseResourceConfigConfigSynonym
+
+// synonyms returns the settings from which the value could come. The first one applies.
+func (c *config) synonyms() (all []synonym) {
+	if c.topic == nil || c.topic.Own {
+		all = append(all, synonym{Name: c.name, Value: new(c.value), Source: c.source})
+	}
+	if c.topic == nil {
+		return all
+	}
+	name, source := topicSettings[c.name].ofNode, defaultSource(c.topic)
+	// Kafka has this default in log.retention.hours, and does not name it.
+	if name == "" || c.name == "retention.ms" && source == kmsg.ConfigSourceDefaultConfig {
+		return all
+	}
+	all = append(all, synonym{Name: name, Value: new(c.topic.Default), Source: source})
+	if c.name == minInSync {
+		all = append(all, synonym{Name: name, Value: new("1"), Source: kmsg.ConfigSourceDefaultConfig})
+	}
+	return all
+}
+
+// nodeConfigs returns the settings of this node, under the names that they have in Kafka.
+func (s *session) nodeConfigs(b *brokers, defaults []broker.Setting) (all []config) {
+	for i := range defaults {
+		d := &defaults[i]
+		if t := topicSettings[d.Name]; t.ofNode != "" && t.doc != "" {
+			all = append(all, config{name: t.ofNode, value: d.Value, kind: configTypes[d.Type], source: defaultSource(d), readOnly: true, doc: t.doc})
+		}
+	}
+	// add adds a setting. Its source is the default if Kafka's default is the same.
+	add := func(name string, kind kmsg.ConfigType, value, kafkas any, doc string) {
+		c := config{name: name, value: fmt.Sprint(value), kind: kind, source: kmsg.ConfigSourceStaticBrokerConfig, readOnly: true, doc: doc}
+		if c.value == fmt.Sprint(kafkas) {
+			c.source = kmsg.ConfigSourceDefaultConfig
+		}
+		all = append(all, c)
+	}
+	const boolean, short, integer, long, list = kmsg.ConfigTypeBoolean, kmsg.ConfigTypeShort, kmsg.ConfigTypeInt, kmsg.ConfigTypeLong, kmsg.ConfigTypeList
+	o := s.options
+	add("node.id", integer, b.self, nil, "The number of this node.")
+	add("broker.id", integer, b.self, nil, "The number of this node.")
+	add("process.roles", list, "broker,controller", nil, "Each node has both roles.")
+	add("advertised.listeners", list, s.listener(b), nil, "The address at which clients reach this node.")
+	add("auto.create.topics.enable", boolean, o.AutoCreate, true, "--auto-create-topics")
+	add("num.partitions", integer, o.DefaultPartitions, 1, "--default-partitions")
+	add("default.replication.factor", integer, len(b.voters), 1, "Each voter has a copy of each partition.")
+	add("delete.topic.enable", boolean, true, true, "Topics can be deleted.")
+	add("log.segment.bytes", integer, o.SegmentBytes, 1<<30, "--segment-size. All topics share the segments.")
+	add("log.retention.check.interval.ms", long, o.CleanInterval.Milliseconds(), 300_000, "--clean-interval")
+	add("log.cleaner.enable", boolean, true, true, "Compaction is always on.")
+	add("remote.log.storage.system.enable", boolean, false, false, "There is no remote storage.")
+	add("socket.request.max.bytes", integer, s.longestRequest(), maxRequest, "The longest request. It follows from --max-memory.")
+	add("max.connections", integer, s.Limits().Plan.Connections, nil, "--max-connections")
+	add("offsets.retention.minutes", integer, int64(o.OffsetsRetention/time.Minute), 7*24*60, "--offsets-retention")
+	add("offsets.topic.num.partitions", integer, 1, nil, "The partitions of "+wire.OffsetsTopic+".")
+	add("offsets.topic.replication.factor", short, len(b.voters), 3, "Each voter has a copy of each partition.")
+	add("offset.metadata.max.bytes", integer, groups.MaxMetadata, 4096, "The longest text of a committed offset.")
+	add("group.coordinator.rebalance.protocols", list, "classic", nil, "The protocols of groups.")
+	return all
+}
+
+// listener returns the address of this node as Kafka writes it, with the protocol of the client's connection.
+func (s *session) listener(b *brokers) string {
+	protocol := "PLAINTEXT"
+	if s.Encrypted() {
+		protocol = "SSL"
+	}
+	if s.Identity.Name != "" {
+		protocol = "SASL_" + protocol
+	}
+	for _, n := range b.nodes {
+		if n.NodeID == b.self {
+			return protocol + "://" + net.JoinHostPort(n.Host, strconv.Itoa(int(n.Port)))
+		}
+	}
+	return ""
 }

@@ -19,6 +19,8 @@ var codes = map[fault.Kind]wire.Code{
 	fault.InvalidRequest:     wire.CodeInvalidMessage,
 	fault.InvalidRecord:      wire.CodeInvalidMessage,
 	fault.Checksum:           wire.CodeInvalidMessage,
+	fault.NoKey:              wire.CodeSerialization,
+	fault.InvalidTimestamp:   wire.CodeSerialization,
 	fault.TooLarge:           wire.CodeSerialization,
 	fault.OutOfRange:         wire.CodeInvalidOffset,
 	fault.SearchTooLong:      wire.CodeUnknown,

@@ -18,13 +18,13 @@ const (
 	listedMemory    = 320
 	topicMemory     = 100
 	partitionMemory = 64
-	settingsMemory  = 800
+	settingsMemory  = 3000
 )
 
 func changeTopics(c *broker.Caller, m wire.TopicChangeRequest) (wire.TopicChangeResponse, error) {
 	changes := make([]broker.Change, len(m.Changes))
 	for i := range changes {
-		changes[i].TopicChange = m.Changes[i]
+		changes[i] = changeOf(&m.Changes[i])
 		if err := c.CheckTopicChange(&m.Changes[i]); err != nil { // in this protocol, it refuses the whole request
 			return wire.TopicChangeResponse{}, err
 		}
@@ -35,6 +35,18 @@ func changeTopics(c *broker.Caller, m wire.TopicChangeRequest) (wire.TopicChange
 		a.Errors[i] = refusal(changes[i].Err)
 	}
 	return a, err
+}
+
+func changeOf(in *wire.TopicChange) broker.Change {
+	change := broker.Change{Op: in.Op, Name: in.Name, Partitions: in.Partitions}
+	for _, s := range in.Settings {
+		setting := broker.SettingChange{Name: s.Name, Value: s.Value}
+		if s.Value == "" {
+			setting.Op = broker.UnsetSetting
+		}
+		change.Settings = append(change.Settings, setting)
+	}
+	return change
 }
 
 func trim(c *broker.Caller, m wire.TrimRequest) (wire.TrimResponse, error) {
@@ -109,8 +121,14 @@ func describe(c *broker.Caller, name string, usage bool) (out wire.Topic, err er
 		}
 		out.Partitions[i] = wire.TopicPartition{Number: number, First: bounds.Start, End: bounds.End, Bytes: bounds.Bytes}
 	}
-	if usage {
-		out.Settings, err = c.Settings(name)
+	if !usage {
+		return out, nil
+	}
+	all, err := c.Settings(name)
+	for _, s := range all {
+		if s.Effective || s.Own {
+			out.Settings = append(out.Settings, s.Setting)
+		}
 	}
 	return out, err
 }

@@ -79,6 +79,7 @@ type state struct {
 	broker.Usage
 	limits    *limit.Limits
 	sentBytes uint64
+	refused   uint64 // batches
 	// Memory in bytes.
 	requests, members, offsets int64
 	lags                       []coordinator.Lag
@@ -116,6 +117,7 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	gauge("zue_disk_size_bytes", "Size of the disk of the log.", float64(s.Host.DiskBytes))
 	total("zue_damaged_reads_total", "Reads that found damage.", float64(s.Log.Corruptions))
 	total("zue_repaired_entries_total", "Damaged entries that were replaced with the copies of other nodes.", float64(s.Log.Repaired))
+	total("zue_refused_batches_total", "Batches that were refused because of their contents. The log has the reasons.", float64(s.refused))
 	total("zue_sent_bytes_total", "Bytes of all answers to clients.", float64(s.sentBytes))
 	total("zue_sent_records_total", "Records in all answers to clients.", float64(s.SentRecords))
 	gauge("zue_request_memory_bytes", "Memory for large requests and answers. When the limit is reached, they wait.", float64(s.requests))
@@ -165,6 +167,7 @@ func (s *Server) state() *state {
 	b, system := s.o.Broker, s.o.Broker.System()
 	st := &state{Usage: b.Usage(), limits: b.Limits, sentBytes: s.o.SentBytes(), lags: s.o.Groups.Lags(), busiest: system.Busiest(metricTopics)}
 	st.Status, _ = system.Status() // only a missing right makes it fail
+	st.refused = b.RefusedBatches()
 	st.requests, _ = b.Limits.Requests.Usage()
 	st.members, st.offsets = s.o.Groups.Memory()
 	return st

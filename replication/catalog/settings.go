@@ -1,0 +1,233 @@
+package catalog
+
+import (
+	"fmt"
+	"iter"
+	"math"
+	"strconv"
+	"strings"
+
+	"github.com/zue-log/zue/replication/internal/field"
+	"github.com/zue-log/zue/storage"
+)
+
+// settings are the settings of a topic, or a change of them that only sets and removes values. The zero value has none.
+type settings struct {
+	encoded string // as in the log, without the count. The values are normalized, so equal settings have equal bytes.
+}
+
+// all returns the settings in ascending order.
+func (s settings) all() iter.Seq[SettingValue] {
+	return func(yield func(SettingValue) bool) {
+		for rest := s.encoded; rest != ""; {
+			v := SettingValue{Setting: Setting(rest[0]), Op: Unset}
+			if length := int(rest[1]); length > 0 {
+				v.Op, v.Value = Set, rest[2:2+length-1]
+			}
+			if !yield(v) {
+				return
+			}
+			rest = rest[2+len(v.Value):]
+		}
+	}
+}
+
+// settingTable has settings by their numbers. The elements for missing settings are zero.
+type settingTable [NumSettings + 1]SettingValue
+
+func (s settings) table() (t settingTable) {
+	for v := range s.all() {
+		t[v.Setting] = v
+	}
+	return t
+}
+
+func (t *settingTable) settings() settings {
+	var encoded []byte
+	for _, v := range t {
+		switch {
+		case v.Setting == 0:
+		case v.Op == Unset:
+			encoded = append(encoded, byte(v.Setting), 0)
+		default:
+			encoded = append(append(encoded, byte(v.Setting), byte(len(v.Value)+1)), v.Value...)
+		}
+	}
+	return settings{string(encoded)}
+}
+
+// resolve checks the settings of a change of a topic that has s, and returns them as the log stores them.
+func (s settings) resolve(ch *Change, defaults Policy) (settings, error) {
+	if len(ch.Settings) == 0 && ch.Op != Replace {
+		return settings{}, nil
+	}
+	var change settingTable
+	old := s.table()
+	for _, v := range ch.Settings {
+		v, err := v.Normalize()
+		if err == nil && (v.Op == Append || v.Op == Subtract) {
+			list := defaults.Default(v.Setting)
+			if old[v.Setting].Setting != 0 {
+				list = old[v.Setting].Value
+			}
+			v, err = v.edit(list)
+		}
+		if err != nil {
+			return settings{}, err
+		}
+		if change[v.Setting].Setting != 0 {
+			return settings{}, settingError(fmt.Sprintf("%s occurs twice", v.Setting))
+		}
+		change[v.Setting] = v
+	}
+	for v := range s.all() {
+		if ch.Op == Replace && change[v.Setting].Setting == 0 {
+			change[v.Setting] = SettingValue{Setting: v.Setting, Op: Unset}
+		}
+	}
+	return change.settings(), nil
+}
+
+// with returns the settings after a change.
+func (s settings) with(change settings) settings {
+	if change == (settings{}) {
+		return s
+	}
+	t := s.table()
+	for v := range change.all() {
+		t[v.Setting] = v
+		if v.Op == Unset {
+			t[v.Setting] = SettingValue{}
+		}
+	}
+	return t.settings()
+}
+
+// appendTo appends the settings to the body of a control entry.
+func (s settings) appendTo(dst []byte) []byte {
+	count := byte(0)
+	for range s.all() {
+		count++
+	}
+	return append(append(dst, count), s.encoded...)
+}
+
+// readSettings decodes settings.
+func readSettings(d *field.Reader) settings {
+	n := d.Byte()
+	if n == 0 {
+		return settings{}
+	}
+	var t settingTable
+	for last := Setting(0); n > 0 && !d.Failed(); n-- {
+		v := SettingValue{Setting: Setting(d.Byte()), Op: Unset}
+		if length := d.Byte(); length > 0 {
+			v.Op, v.Value = Set, string(d.Bytes(uint64(length-1)))
+		}
+		if normal, err := v.Normalize(); err != nil || normal != v || v.Setting <= last {
+			d.Fail("invalid setting")
+			break
+		}
+		t[v.Setting], last = v, v.Setting
+	}
+	return t.settings()
+}
+
+// compacts reports whether a change with these settings makes a topic compacted, which it may have been before.
+func (s settings) compacts() bool { return s.policy(Policy{}).Compact }
+
+// unsets reports whether a change removes a setting.
+func (s settings) unsets() bool {
+	for v := range s.all() {
+		if v.Op == Unset {
+			return true
+		}
+	}
+	return false
+}
+
+// Policy says which records a partition accepts, and how long it keeps them.
+type Policy struct {
+	// RetentionMillis and RetentionBytes are -1 if there is no limit, and always without Delete.
+	RetentionMillis, RetentionBytes int64
+	Delete, Compact                 bool
+	LogAppendTime                   bool  // the leader sets the timestamps
+	DeleteRetentionMillis           int64 // how long compaction keeps tombstones
+	MinCompactionLagMillis          int64 // how long compaction keeps all records
+	MaxMessageBytes                 int64 // maximum length of a batch
+	MaxDecompressedMessageBytes     int64 // maximum length of a record in a compressed batch
+	// How far a producer's timestamps may be before and after the leader's clock.
+	TimestampBeforeMillis, TimestampAfterMillis int64
+}
+
+// DefaultPolicy keeps all records forever.
+var DefaultPolicy = Policy{
+	RetentionMillis:             -1,
+	RetentionBytes:              -1,
+	Delete:                      true,
+	DeleteRetentionMillis:       86_400_000,
+	MaxMessageBytes:             storage.MaxEntryBytes,
+	MaxDecompressedMessageBytes: maxRecordBytes,
+	TimestampBeforeMillis:       math.MaxInt64,
+	TimestampAfterMillis:        3_600_000,
+}
+
+// number returns the field for a setting whose values are numbers, or nil.
+func (p *Policy) number(s Setting) *int64 {
+	switch s {
+	case RetentionMillis:
+		return &p.RetentionMillis
+	case RetentionBytes:
+		return &p.RetentionBytes
+	case DeleteRetentionMillis:
+		return &p.DeleteRetentionMillis
+	case MinCompactionLagMillis:
+		return &p.MinCompactionLagMillis
+	case MaxMessageBytes:
+		return &p.MaxMessageBytes
+	case MaxDecompressedMessageBytes:
+		return &p.MaxDecompressedMessageBytes
+	case TimestampBeforeMillis:
+		return &p.TimestampBeforeMillis
+	case TimestampAfterMillis:
+		return &p.TimestampAfterMillis
+	}
+	return nil
+}
+
+// Default returns the value of a setting for topics that do not have it, if p is their policy. The setting must exist.
+func (p Policy) Default(s Setting) string {
+	switch number := p.number(s); {
+	case number != nil:
+		return strconv.FormatInt(*number, 10)
+	case s == CleanupPolicy && p.Compact && p.Delete:
+		return "compact,delete"
+	case s == CleanupPolicy && p.Compact:
+		return "compact"
+	case s == CleanupPolicy && !p.Delete:
+		return ""
+	case s == TimestampType && p.LogAppendTime:
+		return logAppendTime
+	}
+	return s.KafkaDefault()
+}
+
+// policy returns the policy of a topic with these settings.
+func (s settings) policy(defaults Policy) Policy {
+	p := defaults
+	for v := range s.all() {
+		switch number := p.number(v.Setting); {
+		case number != nil:
+			n, _ := strconv.ParseInt(v.Value, 10, 64) // it was checked
+			*number = max(n, -1)                      // each negative retention.bytes means no limit
+		case v.Setting == CleanupPolicy:
+			p.Delete, p.Compact = strings.Contains(v.Value, "delete"), strings.Contains(v.Value, "compact")
+		case v.Setting == TimestampType:
+			p.LogAppendTime = v.Value == logAppendTime
+		}
+	}
+	if !p.Delete {
+		p.RetentionMillis, p.RetentionBytes = -1, -1
+	}
+	return p
+}

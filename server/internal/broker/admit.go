@@ -1,0 +1,160 @@
+package broker
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+const (
+	// maxListed is the number of refused records that the errors of an append name, besides one for each batch.
+	maxListed = 1000
+	// listedMemory is the memory, in bytes, for such a record in an error and in an answer.
+	listedMemory = 300
+)
+
+// checkBatches sets the errors of invalid batches, or else of the whole append.
+func (c *Caller) checkBatches(a *Append) {
+	seen, listed := map[uint32]bool{}, 0
+	for i := range a.Batches {
+		b := &a.Batches[i]
+		if b.Err == nil {
+			b.Err = c.checkBatch(b, a.Lenient, maxListed-listed)
+		}
+		if b.Err == nil && a.Independent && seen[b.To.number] {
+			b.Err = errTwoBatches
+		}
+		if b.Err == nil {
+			seen[b.To.number] = true
+			continue
+		}
+		c.broker.noteRefusal(c.Meter.Owner(), &b.To, b.Err)
+		if !a.Independent {
+			a.Err = b.Err
+			return
+		}
+		b.Body, a.AnswerBytes = nil, a.AnswerBytes+AppendOverhead+fault.MaxMessage
+		if refused, ok := errors.AsType[*batch.RecordsError](b.Err); ok {
+			listed, a.AnswerBytes = listed+len(refused.Records), a.AnswerBytes+len(refused.Records)*listedMemory
+		}
+	}
+}
+
+var errTwoBatches = fault.New(fault.InvalidRequest, "the request has two batches for this partition")
+
+// checkBatch checks a batch against the settings of its topic. Its error names up to listed records.
+func (c *Caller) checkBatch(b *Batch, lenient bool, listed int) error {
+	number, err := c.ResolveOnLeader(wire.RightWrite, &b.To)
+	if err != nil {
+		return err
+	}
+	if b.Malformed != nil {
+		return b.Malformed
+	}
+	policy, start := c.broker.policy(number)
+	b.Start = start
+	if err := checkMessage(len(b.Body), min(policy.MaxMessageBytes, LargestBatch)); err != nil {
+		return err
+	}
+	if got := batch.Checksum(b.Body); got != b.Checksum {
+		return fault.New(fault.Checksum, "append batch: checksum is %#x, not %#x", got, b.Checksum)
+	}
+	if err := c.Meter.ReserveBatch(batch.DecompressedSize(b.Body, storage.MaxDecompressedBytes)); err != nil {
+		return err
+	}
+	rules, f := rulesOf(&policy, time.Now().UnixMilli()), batch.Framed{Body: b.Body, Checksum: b.Checksum}
+	rules.Lenient, rules.MaxListed = lenient, listed
+	if b.MaxTimestamp, err = f.Admit(rules); err != nil {
+		return c.broker.Fault(fmt.Errorf("append batch: %w", err))
+	}
+	b.Checksum, b.LogAppendTime = f.Checksum, policy.LogAppendTime
+	return nil
+}
+
+// policy returns the policy and the start of a partition.
+func (b *Broker) policy(partition uint32) (p catalog.Policy, start uint64) {
+	p, start, exists := b.catalog.Policy(partition)
+	if !exists {
+		return b.catalog.Defaults(), 0 // the core refuses the append
+	}
+	return p, start
+}
+
+// rulesOf returns the rules for batches at a time, in milliseconds since 1970.
+func rulesOf(p *catalog.Policy, now int64) batch.Rules {
+	rules := batch.NoRules(storage.MaxDecompressedBytes)
+	rules.KeyRequired, rules.MaxCompressedRecord = p.Compact, int(p.MaxDecompressedMessageBytes)
+	if p.LogAppendTime {
+		rules.AppendTime = now
+		return rules
+	}
+	rules.Earliest, rules.Latest = now-p.TimestampBeforeMillis, now+min(p.TimestampAfterMillis, math.MaxInt64-now)
+	return rules
+}
+
+// checkMessage returns an error if a batch whose body has size bytes is longer than limit.
+func checkMessage(size int, limit int64) error {
+	length := int64(size + batch.FrameSize)
+	switch {
+	case length <= limit:
+		return nil
+	case limit == LargestBatch:
+		return fault.New(fault.TooLarge, "record too large: its batch has %d bytes, but no topic accepts more than %d", length, limit)
+	}
+	return fault.New(fault.TooLarge, "record too large: its batch has %d bytes, but max.message.bytes of the topic is %d", length, limit)
+}
+
+// checkRecord checks a record for a run. It gets its timestamp from the server, so the bounds for timestamps do not apply.
+func (r *Run) checkRecord(rec *batch.Record, size int) error {
+	if r.keyRequired && rec.Key == nil {
+		return errNoKey
+	}
+	if r.maxMessage >= LargestBatch || int64(size+maxRecordOverhead) <= r.maxMessage { // the node checks the limit for records
+		return nil
+	}
+	return checkMessage(batch.Size([]batch.Record{*rec}, 0), r.maxMessage)
+}
+
+var errNoKey = fault.New(fault.NoKey, "append record: %w", batch.ErrNoKey)
+
+// refusals counts the batches that were refused because of their contents.
+type refusals struct {
+	count    atomic.Uint64
+	loggedAt atomic.Int64 // Unix time in seconds
+}
+
+// contentFaults are the kinds of faults that the program of a producer causes.
+var contentFaults = []fault.Kind{
+	fault.InvalidRequest, fault.InvalidRecord, fault.NoKey, fault.InvalidTimestamp, fault.Checksum, fault.TooLarge,
+	fault.UnknownProducer, fault.ProducerFenced, fault.SequenceGap,
+}
+
+// noteRefusal logs why a batch was refused, because most of Kafka's clients do not show the reason. It logs at most one
+// line per second.
+func (b *Broker) noteRefusal(client string, to *PartitionRef, err error) {
+	f, isFault := errors.AsType[*fault.Error](err)
+	if !isFault || !slices.Contains(contentFaults, f.Kind) {
+		return
+	}
+	count, now := b.refusals.count.Add(1), time.Now().Unix()
+	if b.refusals.loggedAt.Swap(now) == now {
+		return
+	}
+	topic := to.topic
+	if !to.named {
+		topic, _ = b.names.lookup(b.catalog, to.number)
+	}
+	b.Logger.Warn("refused a batch", "client", client, "topic", topic, "err", err, "refused_since_start", count)
+}
+
+// RefusedBatches returns how many batches and single records the node has refused because of their contents.
+func (b *Broker) RefusedBatches() uint64 { return b.refusals.count.Load() }

@@ -1,0 +1,142 @@
+package broker
+
+import (
+	"slices"
+	"strconv"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// LargestBatch is the length of the longest batch that a client can append, as max.message.bytes counts it.
+const LargestBatch = wire.MaxBatchBody + batch.FrameSize
+
+// SettingType is the type of a setting's values.
+type SettingType = catalog.ValueType
+
+// Types of settings.
+const (
+	BooleanSetting = catalog.Boolean
+	WordSetting    = catalog.Word
+	Int32Setting   = catalog.Int32
+	Int64Setting   = catalog.Int64
+	RatioSetting   = catalog.Ratio
+	ListSetting    = catalog.List
+)
+
+// Setting is a setting of a topic.
+type Setting struct {
+	wire.Setting
+	Type    SettingType
+	Default string // the value for topics that do not have the setting
+	// Effective says that the setting changes what the server does. Otherwise it is only stored.
+	Effective bool
+}
+
+// SettingOp says what a [SettingChange] does.
+type SettingOp = catalog.SettingOp
+
+// Operations on settings.
+const (
+	SetSetting     = catalog.Set
+	UnsetSetting   = catalog.Unset
+	AppendToList   = catalog.Append
+	RemoveFromList = catalog.Subtract
+)
+
+// SettingChange changes one setting of a topic.
+type SettingChange struct {
+	Name, Value string
+	Op          SettingOp
+}
+
+// settingDefaults is what a request needs to know about the cluster for the settings of all its topics.
+type settingDefaults struct {
+	all            []Setting
+	quorum, voters int
+}
+
+func (c *Caller) settingDefaults() *settingDefaults {
+	if c.defaults != nil {
+		return c.defaults
+	}
+	all, defaults, nodes := make([]Setting, catalog.NumSettings), c.broker.catalog.Defaults(), c.Nodes()
+	quorum := max(nodes.Quorum, 1)
+	for i := range all {
+		s := catalog.Setting(i + 1)
+		value := defaults.Default(s)
+		if s == catalog.MinInSyncReplicas {
+			value = strconv.Itoa(quorum)
+		}
+		all[i] = Setting{Setting: wire.Setting{Name: s.String(), Value: value}, Type: s.Type(), Default: value, Effective: s.InPolicy()}
+	}
+	c.defaults = &settingDefaults{all, quorum, len(nodes.Voters)}
+	return c.defaults
+}
+
+// DefaultSettings returns all settings of a topic that has none itself.
+func (c *Caller) DefaultSettings() []Setting { return slices.Clone(c.settingDefaults().all) }
+
+// Settings returns all settings of a topic: its own ones, and the defaults for the others. It needs the right describe-configs.
+func (c *Caller) Settings(name string) ([]Setting, error) {
+	if err := c.CheckTopic(wire.RightDescribeConfigs, name); err != nil {
+		return nil, err
+	}
+	own, exists := c.broker.catalog.Settings(name)
+	if !exists {
+		return nil, c.missingTopic(name)
+	}
+	all := c.DefaultSettings()
+	for _, v := range own {
+		all[v.Setting-1].Value, all[v.Setting-1].Own = v.Value, true
+	}
+	return all, nil
+}
+
+// missingTopic returns why the catalog lacks a topic.
+func (c *Caller) missingTopic(name string) error {
+	if err := catalog.CheckName(name); err != nil {
+		return c.broker.Fault(err)
+	}
+	if err := c.CheckCatalog(); err != nil {
+		return err
+	}
+	return errUnknownTopic
+}
+
+// parseSettings checks changes of settings, as far as that is possible without their topic.
+func (c *Caller) parseSettings(changes []SettingChange) (values []catalog.SettingValue, err error) {
+	for _, ch := range changes {
+		setting, err := catalog.FindSetting(ch.Name)
+		if err != nil && ch.Op == UnsetSetting {
+			continue // as in Kafka: the topic does not have it
+		}
+		if err != nil {
+			return nil, c.broker.Fault(err)
+		}
+		if slices.ContainsFunc(values, func(v catalog.SettingValue) bool { return v.Setting == setting }) {
+			return nil, fault.New(fault.InvalidSetting, "%s occurs twice", setting)
+		}
+		v, err := catalog.SettingValue{Setting: setting, Value: ch.Value, Op: ch.Op}.Normalize()
+		if err == nil && setting == catalog.MinInSyncReplicas && v.Op == SetSetting {
+			err = c.checkMinInSync(v.Value)
+		}
+		if err != nil {
+			return nil, c.broker.Fault(err)
+		}
+		values = append(values, v)
+	}
+	return values, nil
+}
+
+// checkMinInSync refuses a value of min.insync.replicas that promises more copies than the cluster waits for. As in Kafka, a
+// value above the number of replicas means all of them.
+func (c *Caller) checkMinInSync(value string) error {
+	copies, _ := strconv.Atoi(value) // it was checked
+	if d := c.settingDefaults(); min(copies, d.voters) > d.quorum {
+		return fault.New(fault.InvalidSetting, "min.insync.replicas=%d: must be at most %d, the quorum in cluster.conf", copies, d.quorum)
+	}
+	return nil
+}

@@ -1,0 +1,29 @@
+package kafka
+
+import (
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// AlterConfigs replaces all settings of topics. Right: alter-configs on each resource. See alterConfigs for the rules.
+func init() {
+	register(api{
+		key: kmsg.AlterConfigs, min: 0, max: 2, answer: reply(replaceConfigs),
+		layout: []field{structs(fixed(1), text, structs(text, text)), fixed(1)},
+	})
+}
+
+func replaceConfigs(s *session, r *kmsg.AlterConfigsRequest, a *kmsg.AlterConfigsResponse) error {
+	all := make([]alteration, len(r.Resources))
+	for i, in := range r.Resources {
+		all[i] = alteration{configResource: configResource{in.ResourceType, in.ResourceName}, replace: true}
+		for _, c := range in.Configs {
+			all[i].add(c.Name, kmsg.IncrementalAlterConfigOpSet, c.Value)
+		}
+	}
+	for i, err := range s.alterConfigs(all, r.ValidateOnly) {
+		out := kmsg.AlterConfigsResponseResource{ResourceType: all[i].kind, ResourceName: all[i].name}
+		out.ErrorCode, out.ErrorMessage = changeError(err)
+		a.Resources = append(a.Resources, out)
+	}
+	return nil
+}

@@ -1,0 +1,71 @@
+package kafka
+
+import (
+	"slices"
+	"strconv"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/limit"
+)
+
+// ListConfigResources lists the topics and nodes. Right: describe-configs on the cluster.
+//
+//   - No group and no subscription to the metrics of clients has settings. Version 0 lists only the latter.
+func init() {
+	register(api{key: kmsg.ListConfigResources, min: 0, max: 1, answer: reply(listConfigResources), layout: []field{values(fixed(1)).since(1)}})
+}
+
+// resourceMemory is the memory, in bytes, for a resource in the answer, without its name.
+const resourceMemory = 100
+
+var resourceTypes = []kmsg.ConfigResourceType{
+	kmsg.ConfigResourceTypeTopic, kmsg.ConfigResourceTypeBroker, kmsg.ConfigResourceTypeBrokerLogger, kmsg.ConfigResourceTypeClientMetrics,
+	kmsg.ConfigResourceTypeGroupConfig,
+}
+
+func listConfigResources(s *session, r *kmsg.ListConfigResourcesRequest, a *kmsg.ListConfigResourcesResponse) error {
+	s.catchUp()
+	inventory, err := s.caller.Inventory(wire.RightDescribeConfigs)
+	unknown := func(kind int8) bool { return !slices.Contains(resourceTypes, kmsg.ConfigResourceType(kind)) }
+	if err == nil && slices.ContainsFunc(r.ResourceTypes, unknown) {
+		err = kerr.UnsupportedVersion
+	}
+	if err != nil || r.Version == 0 {
+		a.ErrorCode = code(err)
+		return nil
+	}
+	wanted := func(kind kmsg.ConfigResourceType) bool {
+		return len(r.ResourceTypes) == 0 || slices.Contains(r.ResourceTypes, int8(kind))
+	}
+	add := func(kind kmsg.ConfigResourceType, name string) {
+		a.ConfigResources = append(a.ConfigResources, kmsg.ListConfigResourcesResponseConfigResource{Name: name, Type: int8(kind)})
+	}
+	nodes := s.brokers().nodes
+	for _, kind := range []kmsg.ConfigResourceType{kmsg.ConfigResourceTypeBrokerLogger, kmsg.ConfigResourceTypeBroker} {
+		for i := 0; wanted(kind) && i < len(nodes); i++ {
+			add(kind, strconv.Itoa(int(nodes[i].NodeID)))
+		}
+	}
+	if !wanted(kmsg.ConfigResourceTypeTopic) {
+		return nil
+	}
+	leave, err := s.Meter.EnterScan()
+	if err != nil {
+		return err
+	}
+	defer leave()
+	size := 0
+	for t := range inventory.Topics() {
+		size += resourceMemory + limit.TextFactor*len(t.Name)
+	}
+	if err := s.Meter.Take(min(size, s.Meter.Room())); err != nil { // --max-partitions bounds the answer, too
+		return err
+	}
+	for t := range inventory.Topics() {
+		add(kmsg.ConfigResourceTypeTopic, t.Name)
+	}
+	return nil
+}
