@@ -27,7 +27,7 @@ import (
 
 func kafkaClient(t testing.TB, addr string, opts ...kgo.Opt) *kgo.Client {
 	t.Helper()
-	c, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(addr), produceByName(), kgo.AllowAutoTopicCreation(), kgo.DefaultProduceTopic("orders")}, opts...)...)
+	c, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(addr), byName(), kgo.AllowAutoTopicCreation(), kgo.DefaultProduceTopic("orders")}, opts...)...)
 	require.NoError(t, err)
 	t.Cleanup(c.Close)
 	return c
@@ -70,17 +70,19 @@ func TestKafka(t *testing.T) {
 	require.Equal(t, at, last.Timestamp)
 }
 
-// produceRequest returns a request with a batch for each partition of a topic.
-// lastProduceByName is the last version of Produce that has the names of topics, which [produceRequest] fills in.
-const lastProduceByName = 12
+// lastByName has the last versions with the fields that these tests fill in: the names of topics, and a single group.
+var lastByName = map[kmsg.Key]int16{kmsg.Produce: 12, kmsg.OffsetCommit: 9, kmsg.OffsetFetch: 7, kmsg.FindCoordinator: 3}
 
-// produceByName keeps a client at lastProduceByName.
-func produceByName() kgo.Opt {
+// byName keeps a client at the versions of lastByName.
+func byName() kgo.Opt {
 	versions := kversion.Stable()
-	versions.SetMaxKeyVersion(int16(kmsg.Produce), lastProduceByName)
+	for key, version := range lastByName {
+		versions.SetMaxKeyVersion(int16(key), version)
+	}
 	return kgo.MaxVersions(versions)
 }
 
+// produceRequest returns a request with a batch for each partition of a topic.
 func produceRequest(topic string, batches ...[]byte) *kmsg.ProduceRequest {
 	r := kmsg.NewPtrProduceRequest()
 	r.Acks, r.TimeoutMillis = -1, 1000

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"io"
@@ -27,14 +28,11 @@ func versionsOf(r kmsg.Request) kmsg.ApiVersionsResponseApiKey {
 	return all[slices.IndexFunc(all, func(api kmsg.ApiVersionsResponseApiKey) bool { return api.ApiKey == r.Key() })]
 }
 
-// askKafka sends a request in its newest version, and returns the answer. Unlike a client, it never tries again.
+// askKafka sends a request in its newest version that has names, and returns the answer. Unlike a client, it never tries again.
 func askKafka[A kmsg.Response](t *testing.T, c net.Conn, r kmsg.Request) A {
 	t.Helper()
 	require.NoError(t, c.SetDeadline(time.Now().Add(patience)))
-	r.SetVersion(versionsOf(r).MaxVersion)
-	if r.Key() == int16(kmsg.Produce) {
-		r.SetVersion(lastProduceByName)
-	}
+	r.SetVersion(cmp.Or(lastByName[kmsg.Key(r.Key())], versionsOf(r).MaxVersion))
 	sendKafka(t, c, r)
 	var size uint32
 	require.NoError(t, binary.Read(c, binary.BigEndian, &size))
@@ -179,9 +177,12 @@ func TestKafkaGroupAfterFailover(t *testing.T) {
 	}
 	for _, group := range []string{"before the topic of offsets exists", "afterwards"} {
 		j := askKafka[*kmsg.JoinGroupResponse](t, c, &kmsg.JoinGroupRequest{
-			Group: group, InstanceID: new("i"), SessionTimeoutMillis: 60_000, RebalanceTimeoutMillis: 60_000, Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "p"}},
+			Group: group, InstanceID: new("i"), SessionTimeoutMillis: 60_000, RebalanceTimeoutMillis: 60_000, ProtocolType: "consumer",
+			Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "p"}},
 		})
-		askKafka[*kmsg.SyncGroupResponse](t, c, &kmsg.SyncGroupRequest{Group: group, MemberID: j.MemberID, Generation: j.Generation})
+		askKafka[*kmsg.SyncGroupResponse](t, c, &kmsg.SyncGroupRequest{
+			Group: group, MemberID: j.MemberID, Generation: j.Generation, ProtocolType: j.ProtocolType, Protocol: j.Protocol,
+		})
 		r := &kmsg.OffsetCommitRequest{Group: group, MemberID: j.MemberID, Generation: j.Generation, Topics: []kmsg.OffsetCommitRequestTopic{
 			{Topic: "default", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{}}},
 		}}

@@ -55,7 +55,7 @@ func TestKafkaRights(t *testing.T) {
 	require.NoError(t, member.CommitUncommittedOffsets(ctx))
 	member.Close()
 
-	reader := c.kafka("reader", produceByName())
+	reader := c.kafka("reader")
 	refused := func(want *kerr.Error, requests ...kmsg.Request) {
 		t.Helper()
 		for _, r := range requests { // straight to the node, or the client would give up after the metadata
@@ -104,7 +104,8 @@ func TestKafkaRights(t *testing.T) {
 	require.Equal(t, []string{"mine"}, topics.Names())
 
 	require.NoError(t, c.root.Grant(ctx, "writer", wire.Grant{Right: wire.RightRead, Pattern: "group:g"}))
-	refused(kerr.GroupAuthorizationFailed, commit("mine"), &kmsg.JoinGroupRequest{Group: "g"}, &kmsg.SyncGroupRequest{Group: "g"},
+	refused(kerr.GroupAuthorizationFailed, commit("mine"), &kmsg.JoinGroupRequest{Group: "g"}, &kmsg.FindCoordinatorRequest{CoordinatorKey: "g"},
+		&kmsg.SyncGroupRequest{Group: "g", ProtocolType: new(""), Protocol: new("")},
 		&kmsg.HeartbeatRequest{Group: "g"}, &kmsg.LeaveGroupRequest{Group: "g"}, &kmsg.OffsetFetchRequest{Group: "g"},
 		&kmsg.DescribeGroupsRequest{Groups: []string{"g"}}, &kmsg.DeleteGroupsRequest{Groups: []string{"g"}}, &kmsg.OffsetDeleteRequest{Group: "g"})
 }

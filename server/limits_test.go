@@ -138,7 +138,7 @@ func TestKafkaOffsetQuota(t *testing.T) {
 			break
 		}
 	}
-	require.InDelta(t, 87, groups, 1, "three quarters of the limit")
+	require.InDelta(t, 86, groups, 1, "three quarters of the limit")
 	used := c.led.current.offsetBytes()
 	c.led.stop()
 	c.led = c.leader()
@@ -218,7 +218,7 @@ func TestWaitsEndWithTheirConnections(t *testing.T) {
 	addr, s, _ := start(t, storage.Options{})
 	join := func(member string) *kmsg.JoinGroupRequest {
 		return &kmsg.JoinGroupRequest{
-			Group: "g", InstanceID: &member, SessionTimeoutMillis: 1_000_000, RebalanceTimeoutMillis: math.MaxInt32,
+			Group: "g", InstanceID: &member, SessionTimeoutMillis: 1_000_000, RebalanceTimeoutMillis: math.MaxInt32, ProtocolType: "consumer",
 			Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "p", Metadata: make([]byte, 1<<20)}},
 		}
 	}

@@ -9,8 +9,10 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/limit"
 )
@@ -79,7 +81,8 @@ func TestKafkaOffsetsOfVisitedGroup(t *testing.T) {
 	for range 4 {
 		require.Equal(t, []string{"g"}, clocks.pass(k, 4*time.Minute))
 		j := askKafka[*kmsg.JoinGroupResponse](t, c, &kmsg.JoinGroupRequest{
-			Group: "g", InstanceID: new("i"), SessionTimeoutMillis: 60_000, Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "p"}},
+			Group: "g", InstanceID: new("i"), SessionTimeoutMillis: 60_000, ProtocolType: "consumer",
+			Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "p"}},
 		})
 		require.Zero(t, j.ErrorCode)
 		askKafka[*kmsg.LeaveGroupResponse](t, c, &kmsg.LeaveGroupRequest{Group: "g", Members: []kmsg.LeaveGroupRequestMember{{MemberID: j.MemberID}}})
@@ -154,10 +157,49 @@ func TestKafkaCommitWithoutQuorum(t *testing.T) {
 // A panic that has passed through code with shared state is not survived.
 func TestPanicInSharedState(t *testing.T) {
 	m := groups.New(groups.Config{Members: limit.NewQuota(1<<20, new(limit.Counter))})
-	m.Join(time.Now(), "g", groups.JoinRequest{Profile: groups.Profile{Session: time.Second, Protocols: make([]groups.Protocol, 1)}},
+	m.Join(time.Now(), "g", groups.JoinRequest{Type: "t", Profile: groups.Profile{Session: time.Second, Protocols: make([]groups.Protocol, 1)}},
 		func(groups.JoinResponse, error) { panic("planted") })
 	require.PanicsWithValue(t, "planted", func() {
 		defer func() { new(limit.Limits).Survive(recover(), nil, "") }()
 		m.Close()
 	})
+}
+
+// A monitor of lag reads Kafka's records. It can start before the first group, and needs a grant that names the topic.
+func TestKafkaMonitor(t *testing.T) {
+	ctx, c := t.Context(), startSecure(t, 3, false)
+	require.NoError(t, c.root.Grant(ctx, "reader", wire.Grant{Right: wire.RightRead, Pattern: "__*"}))
+	ask := func() error {
+		r := &kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new(wire.OffsetsTopic)}}}
+		a, err := r.RequestWith(ctx, c.kafka("reader", kgo.SeedBrokers(c.followers(c.led)[0].addr)).SeedBrokers()[0])
+		require.NoError(t, err)
+		return kerr.ErrorForCode(a.Topics[0].ErrorCode)
+	}
+	require.Equal(t, kerr.TopicAuthorizationFailed, ask())
+	require.NoError(t, c.root.Grant(ctx, "reader", wire.Grant{Right: wire.RightRead, Pattern: wire.OffsetsTopic}))
+	c.eventually("the topic", ask)
+
+	admin := kadm.NewClient(c.kafka("root"))
+	require.NoError(t, admin.CommitAllOffsets(ctx, "g", kadm.OffsetsList{{Topic: "mine", At: 7, LeaderEpoch: -1, Metadata: "note"}}.Offsets()))
+	_, err := admin.DeleteGroup(ctx, "g")
+	require.NoError(t, err)
+	topics, err := admin.ListTopics(ctx, "mine")
+	require.NoError(t, err)
+	var records []*kgo.Record
+	for monitor := c.kafka("reader", kgo.ConsumeTopics(wire.OffsetsTopic)); len(records) < 3; {
+		fetches := monitor.PollFetches(ctx)
+		require.NoError(t, fetches.Err())
+		records = append(records, fetches.Records()...)
+	}
+	key, value := kmsg.OffsetCommitKey{Version: 1, Group: "g", Topic: "mine"}, kmsg.OffsetCommitValue{}
+	require.NoError(t, value.ReadFrom(records[0].Value))
+	require.WithinDuration(t, time.Now(), time.UnixMilli(value.CommitTimestamp), time.Hour)
+	require.Equal(t, kmsg.OffsetCommitValue{
+		Version: 4, Offset: 7, LeaderEpoch: -1, Metadata: "note", CommitTimestamp: value.CommitTimestamp, ExpireTimestamp: -1,
+		TopicID: topics["mine"].ID,
+	}, value)
+	for i, want := range [][]byte{key.AppendTo(nil), key.AppendTo(nil), (&kmsg.GroupMetadataKey{Version: 2, Group: "g"}).AppendTo(nil)} {
+		require.Equal(t, want, records[i].Key)
+		require.Equal(t, i > 0, records[i].Value == nil, "a tombstone")
+	}
 }

@@ -15,7 +15,6 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -32,11 +31,9 @@ func TestReservedTopics(t *testing.T) {
 		require.NotZero(t, createTopic(t, c, name).ErrorCode, name)
 		askKafka[*kmsg.MetadataResponse](t, c, &kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: &name}}})
 	}
-	require.Equal(t, 1, s.member.Status().Topics.Count)
+	require.Equal(t, 2, s.member.Status().Topics.Count, "the server has created only the topic of offsets")
 	p.appendTo(p.create("__debezium-heartbeat.db", 1)[0], "other names are free")
 
-	_, err := s.node.ChangeTopics(t.Context(), []catalog.Change{{Op: catalog.Create, Name: wire.OffsetsTopic, Partitions: 1}})
-	require.NoError(t, err)
 	offsets, _ := s.node.Catalog().Lookup(wire.OffsetsTopic)
 	number := offsets.Partitions[0]
 	record, err := wire.PartitionAppendRequest{Partition: number}.AppendTo(nil)

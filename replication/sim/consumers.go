@@ -3,7 +3,6 @@ package sim
 import (
 	"time"
 
-	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/statelog"
 )
@@ -99,9 +98,9 @@ func (c *client) consume() {
 		return // the join would fail when the node wakes up, and with it the fetches that test this moment
 	}
 	if _, exists := c.catalog.Lookup(offsetsTopic); !exists {
-		compact := []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: "compact"}}
-		create := catalog.Change{Op: catalog.Create, Name: offsetsTopic, Partitions: 1, Settings: compact}
-		c.ask(func(n *node, _ func(func())) { n.append(core.NewChanges(create), func(*core.Append) {}) }, c.done)
+		c.ask(func(n *node, _ func(func())) {
+			n.append(core.NewChanges(statelog.Creation(offsetsTopic)), func(*core.Append) {})
+		}, c.done)
 		return
 	}
 	m := Member{Group: c.rng.IntN(1 + c.rng.IntN(groups))}

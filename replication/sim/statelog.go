@@ -50,7 +50,7 @@ func (n stateNode) Barrier(done func(error)) {
 }
 
 // Read reads in several steps, between which the cleaner may compact the topic.
-func (n stateNode) Read(apply func(key, value []byte) error, done func(end uint64, err error)) {
+func (n stateNode) Read(apply func(*storage.Record) error, done func(end uint64, err error)) {
 	topic, exists := n.core.Catalog().Lookup(offsetsTopic)
 	if !exists {
 		n.resume(func() { done(0, nil) })
@@ -64,7 +64,7 @@ func (n stateNode) Read(apply func(key, value []byte) error, done func(end uint6
 		for r, failed := range n.reader().Records(context.Background(), topic.Partitions[0], offset, end, readpath.Unreserved) {
 			err = failed
 			if err == nil {
-				err = apply(r.Key, r.Value)
+				err = apply(r)
 			}
 			if err != nil {
 				break
@@ -97,7 +97,7 @@ func (n stateNode) Append(_, end uint64, records []storage.Record, done func(err
 	for i := range records {
 		names[i] = fmt.Sprint("state ", len(n.sent))
 		n.sent[names[i]] = n.now
-		records[i].Headers = []batch.RecordHeader{{Key: []byte("name"), Value: []byte(names[i])}}
+		records[i].Headers = append([]batch.RecordHeader{{Key: []byte("name"), Value: []byte(names[i])}}, records[i].Headers...)
 	}
 	c := &client{world: n.world, id: -int(n.id) - 1}
 	op := c.recordCall(p, history.Append, names)

@@ -22,7 +22,7 @@ import (
 type Follower struct {
 	node  *replication.Node
 	topic string
-	apply func(key, value []byte) error
+	apply func(*storage.Record) error
 
 	partition atomic.Uint32 // 0 until the topic is known
 	reading   sync.Mutex
@@ -31,8 +31,8 @@ type Follower struct {
 }
 
 // NewFollower returns a follower of a topic, which need not exist, and must never be deleted. apply gets the records in
-// order, one at a time. Key and value are valid only during the call.
-func NewFollower(node *replication.Node, topic string, apply func(key, value []byte) error) *Follower {
+// order, one at a time. A record is valid only during the call.
+func NewFollower(node *replication.Node, topic string, apply func(*storage.Record) error) *Follower {
 	return &Follower{node: node, topic: topic, apply: apply}
 }
 
@@ -67,7 +67,7 @@ func (f *Follower) CatchUp(ctx context.Context) (version uint64, err error) {
 			f.node.Damaged(damage)
 		}
 		if err == nil {
-			err = f.apply(r.Key, r.Value)
+			err = f.apply(r)
 		}
 		if err != nil {
 			return 0, fmt.Errorf("read %s from offset %d: %w", f.topic, f.next, err)
@@ -102,13 +102,18 @@ func (f *Follower) Write(ctx context.Context, decide func() (version uint64, rec
 	return f.node.Append(ctx, &a)
 }
 
+// Creation returns the change that creates a topic for state: it is compacted, and has one partition.
+func Creation(topic string) catalog.Change {
+	compact := []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: "compact"}}
+	return catalog.Change{Op: catalog.Create, Name: topic, Partitions: 1, Settings: compact}
+}
+
 // createTopic creates a compacted topic unless it exists, and returns the number of its only partition.
 func createTopic(ctx context.Context, node *replication.Node, name string) (uint32, error) {
 	if t, exists := node.Catalog().Lookup(name); exists {
 		return t.Partitions[0], nil
 	}
-	compact := []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: "compact"}}
-	refused, err := node.ChangeTopics(ctx, []catalog.Change{{Op: catalog.Create, Name: name, Partitions: 1, Settings: compact}})
+	refused, err := node.ChangeTopics(ctx, []catalog.Change{Creation(name)})
 	if err == nil && !errors.Is(refused[0], catalog.ErrExists) {
 		err = refused[0]
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
 )
 
 var (
@@ -23,8 +24,8 @@ var (
 
 // Machine is state and its rules. It has no goroutines, timers, clock or locks: its methods are called one at a time.
 type Machine interface {
-	// Apply applies a record, which is the only way in which durable state changes. It must not keep key or value.
-	Apply(key, value []byte) error
+	// Apply applies a record, which is the only way in which durable state changes. It must not keep the record's bytes.
+	Apply(r *storage.Record) error
 	// Tick handles timeouts. The first call follows the loaded records, and precedes all operations.
 	Tick(now time.Time) Change
 	// Close fails the requests that wait in the machine. It is the last call.
@@ -41,8 +42,8 @@ type Change struct {
 }
 
 // Put adds a record. A nil value deletes the key.
-func (c *Change) Put(key, value []byte) {
-	c.Records = append(c.Records, storage.Record{Key: key, Value: value})
+func (c *Change) Put(key, value []byte, headers ...batch.RecordHeader) {
+	c.Records = append(c.Records, storage.Record{Key: key, Value: value, Headers: headers})
 }
 
 // Node is what a [Leader] needs of a node, which may be simulated. No method blocks. Only Append may call done before it returns.
@@ -56,7 +57,7 @@ type Node interface {
 	// Barrier calls done when the node has all records that were committed before.
 	Barrier(done func(error))
 	// Read passes all records of the topic to apply, and then its end offset to done. A missing topic is empty.
-	Read(apply func(key, value []byte) error, done func(end uint64, err error))
+	Read(apply func(*storage.Record) error, done func(end uint64, err error))
 	// Append appends records, unless the term has ended or the topic has another end. Appends keep their order.
 	Append(term, end uint64, records []storage.Record, done func(error))
 }
@@ -210,7 +211,7 @@ func (l *Leader[M]) submit(i *instance[M], c Change) {
 		o.set(err)
 	}
 	for k := range c.Records {
-		if err := i.machine.Apply(c.Records[k].Key, c.Records[k].Value); err != nil {
+		if err := i.machine.Apply(&c.Records[k]); err != nil {
 			done(err)
 			return
 		}

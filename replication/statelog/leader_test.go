@@ -17,7 +17,7 @@ type counter struct {
 	closed  bool
 }
 
-func (c *counter) Apply(_, _ []byte) error {
+func (c *counter) Apply(*storage.Record) error {
 	c.records++
 	return nil
 }
@@ -40,7 +40,7 @@ func (n *manualNode) Term() uint64             { return n.term }
 func (n *manualNode) Refusal() error           { return n.refusal }
 func (n *manualNode) Barrier(done func(error)) { n.barriers = append(n.barriers, done) }
 
-func (n *manualNode) Read(_ func(key, value []byte) error, done func(uint64, error)) {
+func (n *manualNode) Read(_ func(*storage.Record) error, done func(uint64, error)) {
 	n.read = func() { done(0, nil) }
 }
 

@@ -149,7 +149,7 @@ func (n *topicNode) Barrier(done func(error)) {
 	})
 }
 
-func (n *topicNode) Read(apply func(key, value []byte) error, done func(end uint64, err error)) {
+func (n *topicNode) Read(apply func(*storage.Record) error, done func(end uint64, err error)) {
 	n.tasks.Go(func() {
 		version, err := NewFollower(n.Node, n.topic, apply).CatchUp(n.ctx)
 		if err != nil {

@@ -30,7 +30,7 @@ var allowed = map[string]string{
 	"fault":       "",
 	"limit":       "fault",
 	"auth":        "fault net/ replication/ storage/ internal/",
-	"groups":      "fault limit replication/statelog",
+	"groups":      "fault limit replication/statelog storage/batch",
 	"cluster":     "fault auth net/ replication/ storage/",
 	"conn":        "fault limit auth net/ storage/batch",
 	"broker":      "fault limit auth cluster net/ replication/ storage/",

@@ -148,8 +148,8 @@ func (r Rights) User() wire.User { return r.user.User }
 // Administrator reports whether the client may manage users and nodes, and read the whole log.
 func (r Rights) Administrator() bool { return r.user.administrator() }
 
-// May reports whether the client has a right on a topic. On reserved topics, administrators may describe and read, and ACLs can allow
-// that on [wire.OffsetsTopic]. No client has any other right on them, or any right on [wire.UsersTopic].
+// May reports whether the client has a right on a topic. On reserved topics, administrators may describe and read, and an ACL or a
+// grant without a wildcard can allow that on [wire.OffsetsTopic]. No client has any other right on them, or any on [wire.UsersTopic].
 func (r Rights) May(right wire.Right, topic string) bool {
 	allows := func(g wire.Grant) bool { return includes(g, right) && onTopics(g) && Matches(g.Pattern, topic) }
 	if !wire.ReservedTopic(topic) {
@@ -158,7 +158,8 @@ func (r Rights) May(right wire.Right, topic string) bool {
 	if topic == wire.UsersTopic || right != wire.RightDescribe && right != wire.RightDescribeConfigs && right != wire.RightRead {
 		return false
 	}
-	return r.Administrator() || topic == wire.OffsetsTopic && r.has(func(g wire.Grant) bool { return g.ACL && allows(g) })
+	monitors := func(g wire.Grant) bool { return (g.ACL || g.Pattern == topic) && allows(g) }
+	return r.Administrator() || topic == wire.OffsetsTopic && r.has(monitors)
 }
 
 // CheckTopic is like May, but the right create on the cluster also counts for all topics.

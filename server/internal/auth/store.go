@@ -19,6 +19,7 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/vfs"
 )
@@ -58,8 +59,8 @@ type Store struct {
 // NewStore returns the store of a node with its data directory.
 func NewStore(node *replication.Node, dir string, keys *Keyring, logger *slog.Logger) *Store {
 	s := &Store{keys: keys, dir: dir, logger: logger, node: node}
-	s.follower = statelog.NewFollower(node, wire.UsersTopic, func(_, value []byte) error {
-		s.encoded = append(s.encoded[:0], value...)
+	s.follower = statelog.NewFollower(node, wire.UsersTopic, func(r *storage.Record) error {
+		s.encoded = append(s.encoded[:0], r.Value...)
 		return nil
 	})
 	if b, err := os.ReadFile(filepath.Join(dir, LoginRequiredFile)); !errors.Is(err, fs.ErrNotExist) {

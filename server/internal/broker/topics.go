@@ -11,6 +11,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/limit"
 )
@@ -223,6 +224,19 @@ func (c *Caller) checkChange(ch *Change) (checked catalog.Change, err error) {
 		return checked, fault.New(fault.InvalidTopic, "name %q: a topic has the same name, except for '.' and '_', which Kafka forbids", ch.Name)
 	}
 	return checked, err
+}
+
+// CreateOffsetsTopic creates [wire.OffsetsTopic] unless it exists, which otherwise the first request of a group does. It needs
+// the right describe on that topic.
+func (c *Caller) CreateOffsetsTopic() error {
+	if _, err := c.Topic(wire.OffsetsTopic); !errors.Is(err, fault.UnknownTopic) {
+		return err
+	}
+	refused, err := c.changeWithinLimits(topicChanges{Administrator: true, Changes: []catalog.Change{statelog.Creation(wire.OffsetsTopic)}})
+	if err == nil && refused[0] != nil && refused[0].Kind != fault.TopicExists {
+		return refused[0]
+	}
+	return err
 }
 
 // changeWithinLimits applies the limits of the caller's user, on the node that the client has asked. They spare administrators,

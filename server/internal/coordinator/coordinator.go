@@ -27,7 +27,7 @@ type Coordinator struct {
 	runner    *statelog.Runner[*groups.Machine]
 	retention time.Duration
 	tasks     sync.WaitGroup
-	measuring sync.Mutex // held by Lags, which needs memory for all partitions
+	measuring sync.Mutex // held by Lags, which copies the offsets of each group
 }
 
 // New starts a coordinator, which keeps the offsets of an unused group for the retention time. The caller must call Wait.
@@ -63,9 +63,9 @@ func (c *Coordinator) read(caller *broker.Caller, right wire.Right, group string
 	return c.fault(c.runner.Read(c.broker.Limits.Stopping, look))
 }
 
-// write changes a group, if the caller has the right read on it. It returns when the change is committed.
-func (c *Coordinator) write(caller *broker.Caller, group string, decide func(*groups.Machine, time.Time) (statelog.Change, error)) error {
-	if err := caller.CheckGroup(wire.RightRead, group); err != nil {
+// write changes a group, if the caller has a right on it. It returns when the change is committed.
+func (c *Coordinator) write(caller *broker.Caller, right wire.Right, group string, decide func(*groups.Machine, time.Time) (statelog.Change, error)) error {
+	if err := caller.CheckGroup(right, group); err != nil {
 		return err
 	}
 	return c.fault(c.runner.Write(c.broker.Limits.Aborted, decide))

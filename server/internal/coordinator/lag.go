@@ -36,28 +36,18 @@ type PartitionLag struct {
 func (c *Coordinator) Lags() (lags []Lag) {
 	c.measuring.Lock()
 	defer c.measuring.Unlock()
-	all := c.list()
-	if len(all) == 0 {
-		return nil
-	}
-	system, partitions := c.broker.System(), map[uint32]broker.PartitionRef{}
-	for t := range system.Topics("") {
-		for i, number := range t.Partitions {
-			partitions[number] = t.Partition(i)
-		}
-	}
-	for _, d := range all {
+	system := c.broker.System()
+	for _, d := range c.list() {
 		members := 0
-		offsets := peek(c, func(m *groups.Machine, _ time.Time) map[uint32]groups.Offset {
+		offsets := peek(c, func(m *groups.Machine, _ time.Time) map[groups.Partition]groups.Offset {
 			members = m.Size(d.Name).Members
 			return m.Offsets(d.Name)
 		})
 		byTopic := map[string][]PartitionLag{}
-		for number, o := range offsets {
-			p, listed := partitions[number]
-			if b, err := system.Bounds(p); listed && err == nil && o.Next >= 0 {
+		for p, o := range offsets {
+			if b, err := system.Bounds(broker.Numbered(p.Number)); err == nil && o.Next >= 0 {
 				lag := b.End - min(max(uint64(o.Next), b.Start), b.End)
-				byTopic[p.Topic()] = append(byTopic[p.Topic()], PartitionLag{int(p.Index()), lag})
+				byTopic[p.Topic] = append(byTopic[p.Topic], PartitionLag{int(p.Index), lag})
 			}
 		}
 		for topic, each := range byTopic {

@@ -67,9 +67,9 @@ func (c *Coordinator) Join(caller *broker.Caller, group string, r groups.JoinReq
 }
 
 // Sync is [groups.Machine.Sync].
-func (c *Coordinator) Sync(caller *broker.Caller, group string, s groups.Sender, assignments map[string][]byte) *Pending[groups.SyncResponse] {
+func (c *Coordinator) Sync(caller *broker.Caller, group string, r groups.SyncRequest) *Pending[groups.SyncResponse] {
 	return begin(c, caller, group, func(m *groups.Machine, now time.Time, answer func(groups.SyncResponse, error)) statelog.Change {
-		return m.Sync(now, group, s, assignments, answer)
+		return m.Sync(now, group, r, answer)
 	})
 }
 
@@ -84,9 +84,9 @@ func (c *Coordinator) Heartbeat(caller *broker.Caller, group string, s groups.Se
 
 // Leave is [groups.Machine.Leave]. refused is valid if err is nil.
 func (c *Coordinator) Leave(caller *broker.Caller, group string, members []groups.Sender) (refused []error, err error) {
-	err = c.write(caller, group, func(m *groups.Machine, now time.Time) (change statelog.Change, _ error) {
-		change, refused = m.Leave(now, group, members)
-		return change, nil
+	err = c.write(caller, wire.RightRead, group, func(m *groups.Machine, now time.Time) (change statelog.Change, err error) {
+		change, refused, err = m.Leave(now, group, members)
+		return change, err
 	})
 	return refused, err
 }

@@ -1,7 +1,9 @@
 package coordinator
 
 import (
+	"cmp"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -21,6 +23,11 @@ type Offset struct {
 	Err error
 }
 
+// partition returns a partition that has been resolved.
+func (o *Offset) partition() groups.Partition {
+	return groups.Partition{Topic: o.Partition.Topic(), Index: o.Partition.Index(), Number: o.Partition.Number()}
+}
+
 // resolve sets Err for each partition that is unknown, or on whose topic the caller lacks a right.
 func (c *Coordinator) resolve(caller *broker.Caller, right wire.Right, offsets []Offset) error {
 	if err := c.runner.Load(c.broker.Limits.Stopping); err != nil { // otherwise a name could still mean a deleted topic
@@ -36,30 +43,45 @@ func (c *Coordinator) resolve(caller *broker.Caller, right wire.Right, offsets [
 	return nil
 }
 
-// Commit stores offsets in one entry. It needs the right read on the group, and on each topic. The caller pays for them.
-func (c *Coordinator) Commit(caller *broker.Caller, group string, s groups.Sender, offsets []Offset) error {
+// Commit stores offsets in one entry. It needs the right read on the group, and on each topic. The caller pays for them. r has
+// the sender and the retention. Commit sets Err for each offset, unless it returns an error.
+func (c *Coordinator) Commit(caller *broker.Caller, group string, r groups.CommitRequest, offsets []Offset) error {
+	if err := caller.CheckGroup(wire.RightRead, group); err != nil {
+		return err
+	}
 	if err := c.resolve(caller, wire.RightRead, offsets); err != nil {
 		return err
 	}
-	accepted, owner := make(map[uint32]groups.Offset, len(offsets)), caller.Meter.Owner()
+	r.Owner, r.Offsets, r.TopicIDs = caller.Meter.Owner(), make(map[groups.Partition]groups.Offset, len(offsets)), map[string][16]byte{}
 	for i := range offsets {
 		o := &offsets[i]
-		if o.Err == nil && len(o.Metadata) > groups.MaxMetadata {
-			o.Err = fault.MetadataTooLarge
+		if o.Err != nil || o.Check() != nil {
+			continue
 		}
-		if o.Err == nil {
-			accepted[o.Partition.Number()] = o.Offset
+		p := o.partition()
+		r.Offsets[p] = o.Offset
+		if _, known := r.TopicIDs[p.Topic]; !known {
+			t, _ := c.broker.Node.Catalog().Lookup(p.Topic)
+			r.TopicIDs[p.Topic] = caller.TopicID(broker.Topic(t))
 		}
 	}
-	size, err := groups.CommitSize(group, owner, accepted)
+	refused := c.commit(caller, group, &r)
+	for i := range offsets {
+		offsets[i].Err = cmp.Or(offsets[i].Err, refused, offsets[i].Check())
+	}
+	return nil
+}
+
+func (c *Coordinator) commit(caller *broker.Caller, group string, r *groups.CommitRequest) error {
+	size, err := r.Size(group)
 	if err != nil {
 		return err
 	}
 	if err := caller.Meter.Take(2 * size); err != nil {
 		return c.fault(err)
 	}
-	return c.write(caller, group, func(m *groups.Machine, now time.Time) (statelog.Change, error) {
-		return m.Commit(now, group, s, owner, accepted)
+	return c.write(caller, wire.RightRead, group, func(m *groups.Machine, now time.Time) (statelog.Change, error) {
+		return m.Commit(now, group, r)
 	})
 }
 
@@ -71,7 +93,10 @@ func (c *Coordinator) Fetch(caller *broker.Caller, group string, offsets []Offse
 	}
 	return c.read(caller, wire.RightDescribe, group, func(m *groups.Machine, _ time.Time) error {
 		for i := range offsets {
-			if found, ok := m.Offset(group, offsets[i].Partition.Number()); ok && offsets[i].Err == nil {
+			if offsets[i].Err != nil {
+				continue
+			}
+			if found, ok := m.Offset(group, offsets[i].partition()); ok {
 				offsets[i].Offset = found
 			}
 		}
@@ -90,55 +115,58 @@ func (c *Coordinator) FetchAll(caller *broker.Caller, group string) (offsets []O
 	if err := caller.Meter.Take(c.measure(func(m *groups.Machine) int { return m.Size(group).Offsets }) * answeredMemory); err != nil {
 		return nil, nil, err
 	}
-	var byNumber map[uint32]groups.Offset
-	err = c.read(caller, wire.RightDescribe, group, func(m *groups.Machine, _ time.Time) error {
-		byNumber = m.Offsets(group)
+	var all map[groups.Partition]groups.Offset
+	refused = c.read(caller, wire.RightDescribe, group, func(m *groups.Machine, _ time.Time) error {
+		all = m.Offsets(group)
 		return nil
 	})
-	if err != nil || len(byNumber) == 0 {
-		return nil, err, nil
+	if refused != nil {
+		return nil, refused, nil
 	}
-	for t := range caller.Topics("") {
-		for i, number := range t.Partitions {
-			if o, ok := byNumber[number]; ok {
-				offsets = append(offsets, Offset{Partition: t.Partition(i), Offset: o})
-			}
+	for _, p := range slices.SortedFunc(maps.Keys(all), comparePartitions) {
+		ref := broker.Named(p.Topic, p.Index)
+		if number, err := caller.Resolve(wire.RightDescribe, &ref); err == nil && number == p.Number {
+			offsets = append(offsets, Offset{Partition: ref, Offset: all[p]})
 		}
 	}
 	return offsets, nil, nil
 }
 
-// Delete deletes all offsets of a group without members. It needs the right read on the group, and on the offsets' topics.
+func comparePartitions(a, b groups.Partition) int {
+	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Index, b.Index))
+}
+
+// Delete deletes an empty group with its offsets. It needs the right delete on the group, and read on the offsets' topics.
 func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 	leave, err := caller.Meter.EnterScan()
 	if err != nil {
 		return c.fault(err)
 	}
 	defer leave()
-	var partitions []uint32
-	err = c.read(caller, wire.RightRead, group, func(m *groups.Machine, _ time.Time) error {
-		partitions = m.Partitions(group)
-		if len(partitions) == 0 && m.Size(group).Members == 0 {
+	var partitions []groups.Partition
+	err = c.read(caller, wire.RightDelete, group, func(m *groups.Machine, _ time.Time) error {
+		if m.Summary(group).State == groups.Dead {
 			return fault.UnknownGroup
 		}
+		partitions = slices.Collect(maps.Keys(m.Offsets(group)))
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	forbidden := func(number uint32) bool {
-		_, err := caller.Resolve(wire.RightRead, new(broker.Numbered(number)))
+	forbidden := func(p groups.Partition) bool {
+		_, err := caller.Resolve(wire.RightRead, new(broker.Numbered(p.Number)))
 		return err != nil && !errors.Is(err, fault.UnknownTopic)
 	}
 	if slices.ContainsFunc(partitions, forbidden) {
 		return fault.New(fault.GroupForbidden, "the group has offsets in a topic that the user may not read")
 	}
 	for {
-		err := c.write(caller, group, func(m *groups.Machine, _ time.Time) (change statelog.Change, _ error) {
-			if m.Size(group).Members > 0 {
+		err := c.write(caller, wire.RightDelete, group, func(m *groups.Machine, now time.Time) (change statelog.Change, _ error) {
+			if state := m.Summary(group).State; state != groups.Empty && state != groups.Dead {
 				return change, fault.GroupNotEmpty
 			}
-			change, partitions = m.Delete(group, partitions)
+			change, partitions = m.Delete(now, group, partitions, false)
 			return change, nil
 		})
 		if err != nil || len(partitions) == 0 {
@@ -147,11 +175,9 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 	}
 }
 
-// DeleteOffsets deletes a group's offsets in these partitions. It needs the right read on the group, and on each topic.
-//
-// Only the protocol can read what the members subscribe to. So before each change, keep sees the group, and sets Err for the
-// offsets that must stay, or refuses the whole request. All groups wait while it runs.
-func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets []Offset, keep func(groups.Description, []Offset) error) error {
+// DeleteOffsets deletes a group's offsets in these partitions. It needs the right delete on the group, and read on each topic.
+// It sets Err for the offsets that stay because a member subscribes to their topic: see [groups.Machine.Subscribed].
+func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets []Offset) error {
 	if group == "" {
 		return fault.InvalidGroup
 	}
@@ -163,35 +189,39 @@ func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets
 		return c.fault(err)
 	}
 	defer leave()
+	var partitions []groups.Partition
+	for i := range offsets {
+		if offsets[i].Err == nil {
+			partitions = append(partitions, offsets[i].partition())
+		}
+	}
+	slices.SortFunc(partitions, comparePartitions)
+	partitions = slices.Compact(partitions)
 	for {
-		var rest []uint32 // did not fit into this change
-		err := c.write(caller, group, func(m *groups.Machine, _ time.Time) (change statelog.Change, _ error) {
-			d := m.Describe(group)
-			if d.State == groups.Dead {
+		var subscribed map[string]bool
+		err := c.write(caller, wire.RightDelete, group, func(m *groups.Machine, now time.Time) (change statelog.Change, err error) {
+			if m.Summary(group).State == groups.Dead {
 				return change, fault.UnknownGroup
 			}
-			if err := keep(d, offsets); err != nil {
+			if subscribed, err = m.Subscribed(group, partitions); err != nil {
 				return change, err
 			}
-			var partitions []uint32
-			for i := range offsets {
-				number := offsets[i].Partition.Number()
-				if _, stored := m.Offset(group, number); stored && offsets[i].Err == nil {
-					partitions = append(partitions, number)
-				}
-			}
-			slices.Sort(partitions)
-			change, rest = m.Delete(group, slices.Compact(partitions))
+			partitions = slices.DeleteFunc(partitions, func(p groups.Partition) bool { return subscribed[p.Topic] })
+			change, partitions = m.Delete(now, group, partitions, true)
 			return change, nil
 		})
-		if err != nil || len(rest) == 0 {
+		for i := range offsets {
+			if o := &offsets[i]; o.Err == nil && subscribed[o.Partition.Topic()] {
+				o.Err = fault.Subscribed
+			}
+		}
+		if err != nil || len(partitions) == 0 {
 			return err
 		}
 	}
 }
 
-// Expire deletes the offsets of groups that had no members and no commits for the retention time, and the offsets in deleted
-// topics. The coordinator calls it regularly.
+// Expire deletes the offsets that have expired: see [groups.Machine.Expired]. The coordinator calls it regularly.
 func (c *Coordinator) Expire() {
 	c.readClock()
 	deleted := func(partition uint32) bool {
@@ -201,7 +231,7 @@ func (c *Coordinator) Expire() {
 	for _, d := range c.list() {
 		for peek(c, func(m *groups.Machine, now time.Time) bool { return len(m.Expired(now, d.Name, deleted)) > 0 }) {
 			err := c.runner.Write(c.broker.Limits.Stopping, func(m *groups.Machine, now time.Time) (statelog.Change, error) {
-				change, _ := m.Delete(d.Name, m.Expired(now, d.Name, deleted))
+				change, _ := m.Delete(now, d.Name, m.Expired(now, d.Name, deleted), false)
 				return change, nil
 			})
 			if err != nil {

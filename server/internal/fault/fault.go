@@ -69,6 +69,7 @@ const (
 	InvalidGroup           Kind = "invalid name of a group"
 	UnknownGroup           Kind = "unknown group"
 	GroupNotEmpty          Kind = "the group has members"
+	Subscribed             Kind = "a member of the group subscribes to the topic"
 	GroupFull              Kind = "no room for further members"
 	InvalidSession         Kind = "invalid session timeout"
 	InconsistentProtocol   Kind = "no protocol in common with the group"

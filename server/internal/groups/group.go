@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// firstDelay is how long an empty group waits for further members after the first one has joined. Otherwise each of them
+	// firstDelay is how long an empty group waits for further members, again and again while they come. Otherwise each of them
 	// would cause a rebalance.
 	firstDelay = 300 * time.Millisecond
 	// smallGroup is the number of members up to which each leave is saved. A save writes all members.
@@ -40,43 +40,91 @@ type group struct {
 
 // generationState is the current generation of a group, and the way to the next one.
 type generationState struct {
-	state                  State
-	generation             int32
-	skip                   int32 // generations to leave out before the next one
-	protocolType, protocol string
-	leader                 string    // id
-	deadline               time.Time // of the state Joining or Syncing
-	first                  bool      // the group was empty before it began to join
+	history
+	state    State
+	skip     int32 // generations to leave out before the next one
+	protocol string
+	leader   string    // id
+	deadline time.Time // for the joins, for the syncs, or of an idle group
+	forming  *forming  // nil, unless the group was empty before it began to join
 }
 
-func newGroup(m *Machine, name string) *group {
-	return &group{
+// history is what a group keeps without members.
+type history struct {
+	protocolType string
+	generation   int32
+}
+
+// forming is the wait of a group for its first members.
+type forming struct {
+	grown bool      // a member has come during this delay
+	end   time.Time // of the last delay
+}
+
+// addGroup adds an empty group. The caller must settle it.
+func (m *Machine) addGroup(name string) *group {
+	g := &group{
 		machine: m, name: name, generationState: generationState{state: Empty}, saved: Empty, due: m.now.Add(maxSession),
 		members: map[string]*member{}, static: map[string]*member{}, expected: map[string]*expectedMember{}, supporters: map[string]int{},
 	}
+	if offsets := m.offsets[name]; offsets != nil {
+		g.history = offsets.history
+	}
+	m.groups[name] = g
+	return g
 }
 
-// settle ends an operation: it saves the group if necessary, and deletes it if it is unused.
+// unused reports whether the group neither has nor expects members.
+func (g *group) unused() bool { return g.state == Empty && len(g.expected) == 0 }
+
+// settle ends an operation: it saves the group if necessary, and frees what the group no longer needs.
 func (g *group) settle() {
+	offsets := g.machine.offsets[g.name]
 	// The next machine loads the saved state, so that must not be much larger than what the members pay for.
-	if g.saved != g.phase() || g.saved != Empty && g.paid < g.paidAtSave/3*2 {
+	shrunk := g.saved != Empty && g.paid < g.paidAtSave/3*2
+	if g.saved != g.phase() || shrunk || g.unused() && offsets != nil && offsets.history != g.history.kept() {
 		g.save()
 	}
-	switch n := len(g.members) + len(g.expected); {
-	case n == 0:
-		g.refund(&g.assignments)
-		delete(g.machine.groups, g.name)
-	case n < g.peak/4:
+	n := len(g.members) + len(g.expected)
+	if n < g.peak/4 {
 		g.members, g.static, g.expected, g.supporters = remake(g.members), remake(g.static), remake(g.expected), remake(g.supporters)
 		g.peak = n
-	default:
-		g.peak = max(g.peak, n)
 	}
+	g.peak = max(g.peak, n)
+	switch {
+	case g.unused() && offsets != nil:
+		delete(g.machine.groups, g.name)
+	case g.unused():
+		g.idle()
+	}
+}
+
+// idle keeps an unused group for a while. It has no record, and no owner pays for it.
+func (g *group) idle() {
+	m := g.machine
+	g.deadline, g.due = m.now.Add(idleTime), m.now.Add(maxSession)
+	m.idle = append(m.idle, g)
+	if len(m.idle) > maxIdle {
+		m.idle[0].end()
+	}
+}
+
+func (g *group) stopIdling() {
+	g.machine.idle = slices.DeleteFunc(g.machine.idle, func(o *group) bool { return o == g })
+}
+
+// end removes an empty group.
+func (g *group) end() {
+	for id := range g.expected {
+		g.stopExpecting(id)
+	}
+	g.stopIdling()
+	delete(g.machine.groups, g.name)
 }
 
 // sorted returns the members, sorted by id, so that a simulation is repeatable.
 func (g *group) sorted() []*member {
-	return slices.SortedFunc(maps.Values(g.members), func(a, b *member) int { return cmp.Compare(a.ID, b.ID) })
+	return slices.SortedFunc(maps.Values(g.members), func(a, b *member) int { return cmp.Compare(a.id, b.id) })
 }
 
 // payment is memory that a group has taken from an owner's share.
@@ -88,9 +136,12 @@ type payment struct {
 // memory returns the bytes that a member needs. Its strings count twice, because a save copies them.
 func (g *group) memory(id, protocolType string, p *Profile) int64 {
 	const protocolMemory = 40
-	n := len(g.name) + savedLength(id, p.Instance, p.ClientID, p.ClientHost, protocolType)
+	n := len(g.name) + len(id) + len(p.ClientID) + len(p.ClientHost) + len(protocolType)
+	if p.Instance != nil {
+		n += len(*p.Instance)
+	}
 	for _, o := range p.Protocols {
-		n += protocolMemory + savedLength(o.Name) + len(o.Metadata)
+		n += protocolMemory + len(o.Name) + len(o.Metadata)
 	}
 	return int64(memberMemory + 2*n)
 }
@@ -132,12 +183,14 @@ func (g *group) passed(at time.Time) bool {
 	return left <= 0
 }
 
-// tick removes the members whose time is up, and ends a state whose deadline has passed.
+// tick removes the members whose time is up, and ends a wait whose deadline has passed.
 func (g *group) tick() {
 	g.due = g.machine.now.Add(maxSession)
 	for _, m := range g.sorted() {
-		if m.joined == nil && m.synced == nil && g.members[m.ID] == m && g.passed(m.expires) {
-			g.remove(m)
+		waits := m.joined != nil || m.synced != nil
+		if g.members[m.id] == m && (m.fresh || !waits) && g.passed(m.expires) {
+			g.drop(m)
+			g.regroup()
 		}
 	}
 	for id, e := range g.expected {
@@ -145,12 +198,27 @@ func (g *group) tick() {
 			g.forget(id)
 		}
 	}
-	switch leader := g.members[g.leader]; {
-	case g.state == Joining && g.passed(g.deadline):
-		g.first = false
+	switch f, now := g.forming, g.machine.now; {
+	case g.state == Empty || !g.passed(g.deadline):
+	case g.state != Joining:
+		g.dropUnsynced()
+	case f != nil && f.grown && now.Before(f.end):
+		f.grown, g.deadline = false, g.after(min(firstDelay, f.end.Sub(now)))
+	default:
 		g.begin()
-	case g.state == Syncing && g.passed(g.deadline) && leader != nil: // it has not assigned the partitions in time
-		g.remove(leader)
+	}
+}
+
+// dropUnsynced removes the members that have not asked for their assignments. No client would read their partitions.
+func (g *group) dropUnsynced() {
+	before := len(g.members)
+	for _, m := range g.sorted() {
+		if m.unsynced {
+			g.drop(m)
+		}
+	}
+	if len(g.members) < before {
+		g.regroup()
 	}
 }
 
@@ -159,85 +227,110 @@ func (g *group) await(m *member, answer func(JoinResponse, error)) {
 	m.endJoin(fault.Rebalancing) // an earlier request of the same member
 	m.joined = answer
 	g.joined++
-	g.rebalance()
-	g.joinedAll()
+	g.regroup()
 }
 
-// rebalance lets all members join again.
-func (g *group) rebalance() {
-	if g.state == Joining {
-		return
-	}
-	g.first, g.state = g.state == Empty, Joining
-	patience := firstDelay
-	for _, m := range g.sorted() {
-		if !g.first {
-			patience = max(patience, m.Rebalance)
+// regroup follows each change of the members. It lets all of them join again, unless they are doing that.
+func (g *group) regroup() {
+	switch {
+	case g.state == Joining:
+		g.joinedAll()
+	case len(g.members) == 0 && g.state == Empty:
+	case len(g.members) == 0:
+		g.begin()
+	case g.state == Empty:
+		g.state, g.deadline, g.forming = Joining, g.after(firstDelay), &forming{end: g.machine.now.Add(g.patience())}
+	default:
+		if g.state == Syncing {
+			g.assign("", nil) // drops those of the generation before, as Kafka does
 		}
-		m.endSync(fault.Rebalancing)
+		g.state, g.deadline = Joining, g.after(g.patience())
+		for _, m := range g.sorted() {
+			m.endSync(fault.Rebalancing)
+		}
+		g.joinedAll()
 	}
-	g.deadline = g.after(patience)
+}
+
+// patience returns how long the group waits for the joins of its members, and then for their syncs.
+func (g *group) patience() time.Duration {
+	longest := firstDelay
+	for _, m := range g.members {
+		longest = max(longest, m.Rebalance)
+	}
+	return longest
 }
 
 // joinedAll begins the next generation if all members have joined.
 func (g *group) joinedAll() {
-	if g.state == Joining && !g.first && g.joined == len(g.members) && len(g.expected) == 0 {
+	if g.state == Joining && g.forming == nil && g.joined == len(g.members) && len(g.expected) == 0 {
 		g.begin()
 	}
 }
 
-// begin begins the next generation with the members that have joined.
+// begin begins the next generation with the static members, and the members that have joined. It may be empty.
 func (g *group) begin() {
 	for _, m := range g.members {
-		if m.joined == nil && m.Instance == "" {
+		if m.joined == nil && m.Instance == nil {
 			g.drop(m)
 		}
 	}
-	if len(g.members) == 0 {
-		g.state = Empty
-		return
-	}
-	if g.joined == 0 {
-		g.deadline = g.after(firstDelay) // all of them are static, and busy
-		return
+	g.forming, g.deadline = nil, g.after(g.patience())
+	if g.joined == 0 && len(g.members) > 0 {
+		return // all of them are static, and busy
 	}
 	g.generation, g.skip = g.generation+g.skip+1, 0
-	g.state, g.protocol = Syncing, g.vote()
-	members := g.sorted()
-	if leader := g.members[g.leader]; leader == nil || leader.joined == nil {
-		g.leader = members[slices.IndexFunc(members, func(m *member) bool { return m.joined != nil })].ID
+	if len(g.members) == 0 {
+		g.refund(&g.assignments)
+		g.state, g.protocol, g.leader = Empty, "", ""
+		return
 	}
-	g.refund(&g.assignments)
-	patience := firstDelay
-	for _, m := range members {
-		patience = max(patience, m.Rebalance)
-		m.Assignment, m.admitted = nil, true
+	g.state, g.protocol, g.leader = Syncing, g.vote(), g.elect().id
+	for _, m := range g.sorted() {
+		m.admitted, m.fresh, m.unsynced = true, false, true
 		m.endJoin(nil)
 		m.alive()
 	}
-	g.deadline = g.after(patience)
+}
+
+// elect returns a leader among the members that have joined: the last leader, or else an old member, or else a new one.
+func (g *group) elect() (leader *member) {
+	for _, m := range g.sorted() {
+		switch {
+		case m.joined == nil:
+		case m.id == g.leader:
+			return m
+		case leader == nil || leader.fresh && !m.fresh:
+			leader = m
+		}
+	}
+	return leader
 }
 
 // answer returns the answer to a member's join request.
 func (g *group) answer(m *member) JoinResponse {
-	return JoinResponse{Generation: g.generation, Type: g.protocolType, Protocol: g.protocol, Leader: g.leader, Member: m.ID, Assigns: m.ID == g.leader}
+	return JoinResponse{Generation: g.generation, Type: g.protocolType, Protocol: g.protocol, Leader: g.leader, Member: m.id}
 }
 
-// sync handles a sync request. It arranges for the answer, unless it returns an error.
-func (g *group) sync(s Sender, assignments map[string][]byte, answer func(SyncResponse, error)) error {
-	m, err := g.find(s)
-	if err != nil {
-		return err
-	}
-	m.alive()
+// sync handles a member's sync request. It arranges for the answer, unless it returns an error.
+func (g *group) sync(m *member, r *SyncRequest, answer func(SyncResponse, error)) error {
+	differs := func(claimed *string, actual string) bool { return claimed != nil && actual != "" && *claimed != actual }
 	switch {
+	case differs(r.Type, g.protocolType) || differs(r.Protocol, g.protocol):
+		return fault.InconsistentProtocol
 	case g.state == Joining:
 		return fault.Rebalancing
-	case g.state == Syncing && m.ID == g.leader && !g.assign(m.Owner, assignments):
-		return fault.GroupFull
+	case g.state == Syncing && m.id == g.leader:
+		if !g.assign(m.Owner, r.Assignments) {
+			return fault.GroupFull
+		}
+		g.state = Stable
+		for _, o := range g.sorted() {
+			o.endSync(nil)
+		}
 	}
 	m.endSync(fault.Rebalancing) // an earlier request of the same member
-	m.synced = answer
+	m.synced, m.unsynced = answer, false
 	if g.state == Stable {
 		m.endSync(nil)
 	}
@@ -253,10 +346,8 @@ func (g *group) assign(owner string, assignments map[string][]byte) bool {
 	if !g.pay(&g.assignments, owner, 2*int64(size)) {
 		return false
 	}
-	g.state = Stable
-	for _, m := range g.sorted() {
-		m.Assignment = assignments[m.ID]
-		m.endSync(nil)
+	for id, m := range g.members {
+		m.assignment = assignments[id]
 	}
 	return true
 }
@@ -271,16 +362,10 @@ func (g *group) countProtocols(m *member, n int) {
 	}
 }
 
-// supports reports whether a member supports a protocol that all others support, too.
+// supports reports whether a request has a protocol that all members support. As in Kafka, these include its sender.
 func (g *group) supports(r *JoinRequest) bool {
-	others := len(g.members)
-	if self := cmp.Or(g.members[r.Member], g.static[r.Instance]); self != nil {
-		others--
-		g.countProtocols(self, -1)
-		defer g.countProtocols(self, 1)
-	}
-	common := func(p Protocol) bool { return g.supporters[p.Name] == others }
-	return others == 0 || r.Type == g.protocolType && slices.ContainsFunc(r.Protocols, common)
+	common := func(p Protocol) bool { return g.supporters[p.Name] == len(g.members) }
+	return r.Type != "" && (g.state == Empty || r.Type == g.protocolType) && slices.ContainsFunc(r.Protocols, common)
 }
 
 // vote returns the protocol that most members prefer. All members support it.

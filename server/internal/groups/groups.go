@@ -1,13 +1,13 @@
 // Package groups is the machine of consumer groups: their members, and their committed offsets. It has no goroutines, timers,
 // clock or locks: see package statelog. Its errors are kinds of package fault.
 //
-// Members agree with Kafka's classic protocol on which member reads which partitions. What they tell each other about
-// partitions is opaque to the machine. A group goes through these states:
+// Members agree with Kafka's classic protocol on which member reads which partitions. The states and timers are those of
+// Kafka's GroupMetadataManager:
 //
 //	Empty --join--> Joining --all have joined--> Syncing --the leader has assigned--> Stable
-//	                   ^------- a member joins, leaves, or is silent for too long --------|
+//	  ^--no member--'  ^------- a member joins, leaves, or is silent for too long -------|
 //
-// The next machine continues the groups. records.go has the format of the records.
+// The next machine continues the groups. FORMAT.md describes the records.
 package groups
 
 import (
@@ -20,6 +20,7 @@ import (
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/storage/batch"
 )
 
 const (
@@ -30,6 +31,8 @@ const (
 	maxProtocols           = 64
 	// memberMemory is the memory, in bytes, for a member without its strings, including its group.
 	memberMemory = 1024
+	// A group without members and offsets is idle. It ends after idleTime, or when it is the oldest of more than maxIdle.
+	idleTime, maxIdle = 10 * time.Minute, 1000
 )
 
 // State is the state of a group.
@@ -46,19 +49,18 @@ const (
 
 // Protocol is a way to assign partitions that a member supports. Metadata is for the leader.
 type Protocol struct {
-	Name     string `json:"name"`
-	Metadata []byte `json:"metadata"`
+	Name     string
+	Metadata []byte
 }
 
-// Profile is what a member says about itself when it joins. It is stored as JSON, so its tags must not change.
+// Profile is what a member says about itself when it joins.
 type Profile struct {
-	Instance   string        `json:"instance,omitempty"` // "" for a dynamic member
-	ClientID   string        `json:"client"`
-	ClientHost string        `json:"host"`
-	Session    time.Duration `json:"session_ns"`   // how long the member may be silent
-	Rebalance  time.Duration `json:"rebalance_ns"` // how long it may take to join again
-	Protocols  []Protocol    `json:"protocols"`    // the preferred one comes first
-	Owner      string        `json:"owner"`        // pays for the member
+	Instance             *string // nil for a dynamic member
+	ClientID, ClientHost string
+	Session              time.Duration // how long the member may be silent
+	Rebalance            time.Duration // how long it may take to join again, and then to sync
+	Protocols            []Protocol    // the preferred one comes first
+	Owner                string        // pays for the member
 }
 
 // JoinRequest is a member's request to take part in the next generation.
@@ -68,15 +70,25 @@ type JoinRequest struct {
 	Type   string // of the protocols
 	// Confirm makes a new member ask twice, so that a lost answer leaves no member behind.
 	Confirm bool
+	// CanSkip reports that the member understands [JoinResponse.Skip].
+	CanSkip bool
 }
 
 // JoinResponse is the outcome for a member. After an error, only Member is valid.
 type JoinResponse struct {
 	Generation             int32
 	Type, Protocol, Leader string
-	Member                 string
-	// Assigns reports that the member must assign the partitions. It needs all members for that: see [Machine.Describe].
-	Assigns bool
+	// Member is the member's id. If it is Leader, the member needs all members: see [Machine.Describe].
+	Member string
+	// Skip tells a leader that the partitions are assigned already.
+	Skip bool
+}
+
+// SyncRequest is a member's request for its assignment.
+type SyncRequest struct {
+	Sender
+	Type, Protocol *string           // unless they are nil, they must be those of the group
+	Assignments    map[string][]byte // by member, from the leader
 }
 
 // SyncResponse is the outcome of a rebalance for a member.
@@ -85,16 +97,20 @@ type SyncResponse struct {
 	Assignment     []byte
 }
 
-// Sender is the member that a request claims to be from. Without an ID, and with a negative generation, it is no member.
+// Sender is the member that a request claims to be from.
 type Sender struct {
-	ID, Instance string
-	Generation   int32
+	ID         string
+	Instance   *string // unless it is nil, it must be that of the member
+	Generation int32
 }
 
 // Member describes a member.
 type Member struct {
-	ID, Instance, ClientID, ClientHost string
-	Metadata, Assignment               []byte
+	ID, ClientID, ClientHost string
+	Instance                 *string
+	Metadata, Assignment     []byte
+	// New reports that the member waits for its first generation.
+	New bool
 }
 
 // Description describes a group.
@@ -110,17 +126,18 @@ type Config struct {
 	// Members and Offsets provide the memory for them, in bytes. Each machine needs new quotas. Loaded state counts for its
 	// owners even beyond a quota.
 	Members, Offsets *limit.Quota
-	// Retention is how long the offsets of a group stay without members and commits.
+	// Retention is how long an offset stays that no member needs.
 	Retention time.Duration
 }
 
 // Machine has all groups. It implements [statelog.Machine].
 type Machine struct {
 	config      Config
-	groups      map[string]*group            // with members, or expected ones
+	groups      map[string]*group            // all except for those that have only offsets
+	idle        []*group                     // the oldest first
 	unconfirmed map[string][]*expectedMember // by owner, the oldest first
 	offsets     map[string]*groupOffsets     // by the name of the group
-	unrestored  map[string][]byte            // loaded records of groups; nil after the first tick
+	unrestored  map[string]savedGroup        // loaded records of groups; nil after the first tick
 	clock       majorityClock
 
 	// Of the operation that is running.
@@ -132,16 +149,17 @@ type Machine struct {
 func New(c Config) *Machine {
 	return &Machine{
 		config: c, groups: map[string]*group{}, unconfirmed: map[string][]*expectedMember{}, offsets: map[string]*groupOffsets{},
-		unrestored: map[string][]byte{},
+		unrestored: map[string]savedGroup{},
 	}
 }
 
-// update runs an operation on the members of a group. A group that does not exist is empty.
+// update runs an operation on the members of a group, which it creates if necessary.
 func (m *Machine) update(name string, do func(g *group)) {
 	g := m.groups[name]
 	if g == nil {
-		g = newGroup(m, name)
-		m.groups[name] = g
+		g = m.addGroup(name)
+	} else if g.unused() {
+		g.stopIdling()
 	}
 	do(g)
 	g.settle()
@@ -157,10 +175,13 @@ func (m *Machine) takeChange() statelog.Change {
 // Tick removes silent members, and ends the waits of rebalances. It leaves groups to the next tick if its change gets large.
 func (m *Machine) Tick(now time.Time) statelog.Change {
 	m.now = now
-	for name, value := range m.unrestored {
-		m.restore(name, value)
+	for name, saved := range m.unrestored {
+		m.restore(name, saved)
 	}
 	m.unrestored = nil
+	for len(m.idle) > 0 && !now.Before(m.idle[0].deadline) {
+		m.idle[0].end()
+	}
 	var due []string
 	for name, g := range m.groups {
 		if !now.Before(g.due) {
@@ -172,10 +193,7 @@ func (m *Machine) Tick(now time.Time) statelog.Change {
 	for _, name := range due {
 		before := len(m.change.Records)
 		m.update(name, (*group).tick)
-		for _, r := range m.change.Records[before:] {
-			size += len(r.Key) + len(r.Value) + recordOverhead
-		}
-		if size > maxPart {
+		if size += batch.Size(m.change.Records[before:], 0); size > maxPart {
 			break
 		}
 	}
@@ -204,6 +222,9 @@ func (m *Machine) Memory() (members, offsets int64) {
 func (m *Machine) Join(now time.Time, name string, r JoinRequest, answer func(JoinResponse, error)) statelog.Change {
 	m.now = now
 	err := r.check(name)
+	if err == nil && r.Member != "" && m.groups[name] == nil {
+		err = fault.UnknownMember
+	}
 	if err == nil {
 		r.Protocols = distinct(r.Protocols)
 		m.update(name, func(g *group) { err = g.join(&r, answer) })
@@ -219,26 +240,26 @@ func reply[T any](m *Machine, answer func(T, error), a T, err error) {
 	m.change.Answers = append(m.change.Answers, func(failed error) { answer(a, cmp.Or(failed, err)) })
 }
 
-// check refuses a request that no group accepts. The bounds ensure that each string fits into an answer, also after JSON has
-// replaced invalid bytes in it.
+// check refuses a request that no group accepts. The bounds ensure that each string fits into an answer.
 func (r *JoinRequest) check(group string) error {
 	switch {
-	case !validName(group):
+	case group == "" || !validName(group):
 		return fault.InvalidGroup
 	case r.Session < minSession || r.Session > maxSession:
 		return fault.InvalidSession
-	case len(r.Protocols) == 0 || len(r.Protocols) > maxProtocols || len(r.Type) > maxName:
+	case len(r.Protocols) > maxProtocols || len(r.Type) > maxName:
 		return fault.InconsistentProtocol
 	case slices.ContainsFunc(r.Protocols, func(p Protocol) bool { return len(p.Name) > maxName }):
 		return fault.InconsistentProtocol
-	case len(r.Instance) > maxName || len(r.ClientID) > maxName:
+	case r.Instance != nil && len(*r.Instance) > maxName || len(r.ClientID) > maxName:
 		return fault.InvalidRequest
 	}
 	return nil
 }
 
-// validName reports whether a group can have this name, which metrics show: 1 to 1024 bytes of UTF-8.
-func validName(name string) bool { return name != "" && len(name) <= maxName && utf8.ValidString(name) }
+// validName reports whether a group can have this name, which metrics show: at most 1024 bytes of UTF-8. As in Kafka, the group
+// with the empty name can have offsets, but no members.
+func validName(name string) bool { return len(name) <= maxName && utf8.ValidString(name) }
 
 // distinct returns the first protocol with each name.
 func distinct(protocols []Protocol) (first []Protocol) {
@@ -252,14 +273,27 @@ func distinct(protocols []Protocol) (first []Protocol) {
 
 // Sync asks for a member's assignment, and answers like Join. The leader passes the assignments of all members, which the group
 // keeps. The other members wait for it.
-func (m *Machine) Sync(now time.Time, name string, s Sender, assignments map[string][]byte, answer func(SyncResponse, error)) statelog.Change {
+func (m *Machine) Sync(now time.Time, name string, r SyncRequest, answer func(SyncResponse, error)) statelog.Change {
 	m.now = now
-	m.update(name, func(g *group) {
-		if err := g.sync(s, assignments, answer); err != nil {
-			reply(m, answer, SyncResponse{}, err)
-		}
-	})
+	member, err := m.find(name, r.Sender)
+	if err == nil {
+		m.update(name, func(g *group) { err = g.sync(member, &r, answer) })
+	}
+	if err != nil {
+		reply(m, answer, SyncResponse{}, err)
+	}
 	return m.takeChange()
+}
+
+// find is [group.find] for the group with a name.
+func (m *Machine) find(name string, s Sender) (*member, error) {
+	switch {
+	case name == "":
+		return nil, fault.InvalidGroup
+	case m.groups[name] == nil:
+		return nil, fault.UnknownMember
+	}
+	return m.groups[name].find(s)
 }
 
 // Heartbeat keeps a member in its group. fault.Rebalancing tells it to join again.
@@ -270,63 +304,68 @@ func (m *Machine) Heartbeat(now time.Time, name string, s Sender) error {
 // hear restarts the session of a member. The error is fault.Rebalancing if the group is in the state busy.
 func (m *Machine) hear(now time.Time, name string, s Sender, busy State) error {
 	m.now = now
-	g := m.groups[name]
-	if g == nil {
-		return fault.UnknownMember
-	}
-	member, err := g.find(s)
+	member, err := m.find(name, s)
 	if err != nil {
 		return err
 	}
 	member.alive()
-	if g.state == busy {
+	if member.group.state == busy {
 		return fault.Rebalancing
 	}
 	return nil
 }
 
 // Leave removes members, whatever their generation, and returns an error or nil for each. A static member needs no ID.
-func (m *Machine) Leave(now time.Time, name string, members []Sender) (c statelog.Change, refused []error) {
+func (m *Machine) Leave(now time.Time, name string, members []Sender) (c statelog.Change, refused []error, err error) {
 	m.now = now
+	switch {
+	case name == "":
+		return c, nil, fault.InvalidGroup
+	case m.groups[name] == nil:
+		return c, slices.Repeat([]error{fault.UnknownMember}, len(members)), nil
+	}
 	m.update(name, func(g *group) {
 		for _, s := range members {
 			refused = append(refused, g.leave(s))
 		}
+		if slices.Contains(refused, nil) {
+			g.regroup()
+		}
 	})
-	return m.takeChange(), refused
+	return m.takeChange(), refused, nil
 }
 
 // Describe returns a group with its members.
 func (m *Machine) Describe(name string) Description {
-	d := m.summary(name)
+	d := m.Summary(name)
 	if g := m.groups[name]; g != nil {
 		for _, o := range g.sorted() {
-			d.Members = append(d.Members, Member{o.ID, o.Instance, o.ClientID, o.ClientHost, o.metadata(g.protocol), o.Assignment})
+			d.Members = append(d.Members, Member{o.id, o.ClientID, o.ClientHost, o.Instance, o.metadata(g.protocol), o.assignment, o.fresh})
 		}
 	}
 	return d
 }
 
-// summary returns a group without its members.
-func (m *Machine) summary(name string) Description {
+// Summary returns a group without its members.
+func (m *Machine) Summary(name string) Description {
 	if g := m.groups[name]; g != nil {
 		return Description{Name: name, State: g.state, Type: g.protocolType, Protocol: g.protocol}
 	}
-	if m.offsets[name] != nil {
-		return Description{Name: name, State: Empty, Type: "consumer"}
+	if o := m.offsets[name]; o != nil {
+		return Description{Name: name, State: Empty, Type: o.protocolType}
 	}
 	return Description{Name: name, State: Dead}
 }
 
-// List returns all groups with members or offsets, without their members, in no order.
+// List returns all groups, without their members, in no order.
 func (m *Machine) List() []Description {
 	all := make([]Description, 0, m.Count())
 	for name := range m.groups {
-		all = append(all, m.summary(name))
+		all = append(all, m.Summary(name))
 	}
 	for name := range m.offsets {
 		if m.groups[name] == nil {
-			all = append(all, m.summary(name))
+			all = append(all, m.Summary(name))
 		}
 	}
 	return all

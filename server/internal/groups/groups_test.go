@@ -19,6 +19,7 @@ import (
 type client struct {
 	c          *coordinator
 	request    joinRequest
+	instance   string
 	heartbeat  time.Duration
 	mu         sync.Mutex
 	assignment string
@@ -36,6 +37,7 @@ func newClient(c *coordinator, name string) *client {
 
 // run takes part in the group until ctx ends.
 func (m *client) run(ctx context.Context) {
+	m.request.Instance = optional(m.instance)
 	for ctx.Err() == nil {
 		j, err := m.c.Join(ctx, &m.request)
 		m.request.Member = j.Member
@@ -49,13 +51,13 @@ func (m *client) run(ctx context.Context) {
 			continue
 		}
 		assignments := map[string][]byte{}
-		if j.Assigns {
+		if j.Member == j.Leader {
 			d := m.c.Describe()
 			for i, o := range d.Members {
 				assignments[o.ID] = fmt.Appendf(nil, "%d of %d", i, len(d.Members))
 			}
 		}
-		synced, err := m.c.Sync(ctx, "g", j.Member, m.request.Instance, j.Generation, assignments)
+		synced, err := m.c.Sync(ctx, "g", j.Member, m.instance, j.Generation, assignments)
 		if err != nil {
 			continue
 		}
@@ -68,7 +70,7 @@ func (m *client) run(ctx context.Context) {
 			case <-time.After(m.heartbeat):
 			case <-ctx.Done():
 			}
-			err = m.c.Heartbeat(j.Member, m.request.Instance, j.Generation)
+			err = m.c.Heartbeat(j.Member, m.instance, j.Generation)
 		}
 	}
 }
@@ -136,14 +138,14 @@ func TestStaticMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCoordinator(t)
 		a, b := newClient(c, "a"), newClient(c, "b")
-		a.request.Instance = "one"
+		a.instance = "one"
 		stopA, stopB := a.start(t), b.start(t)
 		time.Sleep(time.Second)
 		synctest.Wait()
 		before := states(a, b)
 		stopA()
 		again := newClient(c, "a")
-		again.request.Instance = "one"
+		again.instance = "one"
 		again.request.Protocols[0].Metadata = []byte("owns no partitions") // as after each restart of a real client
 		stopA = again.start(t)
 		time.Sleep(20 * time.Second)
@@ -173,7 +175,7 @@ func TestMayCommit(t *testing.T) {
 		stop()
 		time.Sleep(time.Minute)
 		synctest.Wait()
-		require.Empty(t, c.List(), "the member was removed")
+		require.Equal(t, Empty, c.Describe().State, "the member was removed")
 	})
 }
 
@@ -200,7 +202,7 @@ func TestProtocols(t *testing.T) {
 
 func request(instance, member string) *joinRequest {
 	r := newClient(nil, "c").request
-	r.Instance, r.Member, r.Session = instance, member, 45*time.Second
+	r.Instance, r.Member, r.Session = optional(instance), member, 45*time.Second
 	return &r
 }
 
@@ -309,8 +311,8 @@ func TestRestore(t *testing.T) {
 		j, err = c.Join(t.Context(), request("other", ""))
 		require.NoError(t, err)
 		synctest.Wait()
-		require.Contains(t, c.saved(), `"rebalancing":true`)
-		require.Empty(t, silent.List(), "the session of the restored member has ended")
+		require.True(t, c.saved().decode().rebalancing)
+		require.Empty(t, silent.Describe().Members, "the session of the restored member has ended")
 		_, err = c.Sync(t.Context(), "g", j.Member, "other", j.Generation, nil)
 		require.NoError(t, err)
 		require.NotEmpty(t, c.saved())
@@ -370,8 +372,9 @@ func TestLeaveIsSaved(t *testing.T) {
 		a, b := newClient(nil, "a"), newClient(nil, "b")
 		c := failOverInRebalance(t, a, b)
 		require.NoError(t, c.Leave(b.request.Member, ""))
-		require.Contains(t, c.saved(), `"id":"a-`)
-		require.NotContains(t, c.saved(), `"id":"b-`)
+		members := c.saved().decode().members
+		require.Len(t, members, 1)
+		require.Equal(t, a.request.Member, members[0].id)
 	})
 }
 
@@ -387,40 +390,5 @@ func TestClose(t *testing.T) {
 		j, err := c.Join(t.Context(), request("s", ""))
 		require.Equal(t, fault.NotCoordinator, err)
 		require.Equal(t, c.Describe().Members[0].ID, j.Member)
-	})
-}
-
-// Offsets expire by the clock of a majority, and the next machine knows when the last member has gone.
-func TestExpiry(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		expired := func(c *coordinator, at time.Duration) []uint32 {
-			return peek(c, func(m *Machine) []uint32 {
-				m.SetClock(time.Now(), at.Milliseconds(), at.Milliseconds())
-				return m.Expired(time.Now(), "g", func(partition uint32) bool { return partition == 2 })
-			})
-		}
-		c := newCoordinator(t)
-		require.NoError(t, c.Commit("", "", -1, 1, 2))
-		require.Equal(t, []uint32{2}, expired(c, 0), "without a clock")
-		require.Equal(t, []uint32{2}, expired(c, 10*time.Hour), "the time of the commit was unknown")
-		require.Len(t, expired(c, 12*time.Hour), 2)
-		j, err := c.Join(t.Context(), request("s", ""))
-		require.NoError(t, err)
-		require.Len(t, expired(c, 20*time.Hour), 1, "with a member")
-		_, err = c.Sync(t.Context(), "g", j.Member, "s", j.Generation, nil)
-		require.NoError(t, err)
-		require.NoError(t, c.Commit(j.Member, "s", j.Generation, 1, 2))
-		require.Len(t, expired(c, 30*time.Hour), 1)
-		require.NoError(t, c.Leave("", "s"))
-		c = c.next()
-		require.Len(t, expired(c, 30*time.Hour+59*time.Minute), 1)
-		all := expired(c, 31*time.Hour+time.Minute)
-		c.write(func(m *Machine, _ time.Time) statelog.Change {
-			change, _ := m.Delete("g", all)
-			return change
-		})
-		require.Empty(t, c.saved())
-		require.Empty(t, c.next().List())
-		require.Zero(t, c.machine.config.Offsets.Taken())
 	})
 }

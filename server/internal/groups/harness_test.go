@@ -3,6 +3,7 @@ package groups
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"sync"
 	"testing"
 	"time"
@@ -57,8 +58,8 @@ func (c *coordinator) write(decide func(*Machine, time.Time) statelog.Change) {
 	defer c.mu.Unlock()
 	change := decide(c.machine, time.Now())
 	for _, r := range change.Records {
-		require.NoError(c.t, c.machine.Apply(r.Key, r.Value))
-		c.log.Put(r.Key, r.Value)
+		require.NoError(c.t, c.machine.Apply(&r))
+		c.log.Put(r.Key, r.Value, r.Headers...)
 	}
 	for _, answer := range change.Answers {
 		answer(nil)
@@ -72,16 +73,27 @@ func peek[T any](c *coordinator, look func(m *Machine) T) T {
 	return look(c.machine)
 }
 
-// saved returns the value of the group's last record.
-func (c *coordinator) saved() (value string) {
+// saved returns the group's last record. It is empty if that is a tombstone.
+func (c *coordinator) saved() (s savedGroup) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, r := range c.log.Records {
 		if string(r.Key) == string(groupKey("g")) {
-			value = string(r.Value)
+			s = savedGroup{}
+			if r.Value != nil {
+				s = savedGroup{r.Value, r.Headers[0].Value}
+			}
 		}
 	}
-	return value
+	return s
+}
+
+// optional returns nil for an empty instance id.
+func optional(instance string) *string {
+	if instance == "" {
+		return nil
+	}
+	return &instance
 }
 
 // await starts a request, and waits for its answer.
@@ -119,34 +131,60 @@ func (c *coordinator) Join(ctx context.Context, r *joinRequest) (JoinResponse, e
 
 func (c *coordinator) Sync(ctx context.Context, group, id, instance string, generation int32, assignments map[string][]byte) (SyncResponse, error) {
 	return await(ctx, c, func(m *Machine, now time.Time, answer func(SyncResponse, error)) statelog.Change {
-		return m.Sync(now, group, Sender{id, instance, generation}, assignments, answer)
+		return m.Sync(now, group, SyncRequest{Sender: Sender{id, optional(instance), generation}, Assignments: assignments}, answer)
 	})
 }
 
 func (c *coordinator) Heartbeat(id, instance string, generation int32) error {
-	return peek(c, func(m *Machine) error { return m.Heartbeat(time.Now(), "g", Sender{id, instance, generation}) })
+	return peek(c, func(m *Machine) error {
+		return m.Heartbeat(time.Now(), "g", Sender{id, optional(instance), generation})
+	})
 }
 
 func (c *coordinator) Leave(id, instance string) error {
 	var refused []error
 	c.write(func(m *Machine, now time.Time) (change statelog.Change) {
-		change, refused = m.Leave(now, "g", []Sender{{ID: id, Instance: instance}})
+		change, refused, _ = m.Leave(now, "g", []Sender{{ID: id, Instance: optional(instance)}})
 		return change
 	})
 	return refused[0]
 }
 
+// partition returns the only partition of the topic "t1", "t2", and so on.
+func partition(number uint32) Partition {
+	return Partition{Topic: fmt.Sprint("t", number), Number: number}
+}
+
 // Commit commits the offset 1 in the partitions.
-func (c *coordinator) Commit(id, instance string, generation int32, partitions ...uint32) (err error) {
-	offsets := map[uint32]Offset{}
-	for _, p := range partitions {
-		offsets[p] = Offset{Next: 1}
+func (c *coordinator) Commit(id, instance string, generation int32, numbers ...uint32) error {
+	r := &CommitRequest{Sender: Sender{id, optional(instance), generation}, Offsets: map[Partition]Offset{}}
+	for _, n := range numbers {
+		r.Offsets[partition(n)] = Offset{Next: 1}
 	}
+	return c.commit(r)
+}
+
+func (c *coordinator) commit(r *CommitRequest) (err error) {
 	c.write(func(m *Machine, now time.Time) (change statelog.Change) {
-		change, err = m.Commit(now, "g", Sender{id, instance, generation}, "", offsets)
+		change, err = m.Commit(now, "g", r)
 		return change
 	})
 	return err
+}
+
+func (c *coordinator) Delete(keep bool, partitions ...Partition) {
+	c.write(func(m *Machine, now time.Time) statelog.Change {
+		change, _ := m.Delete(now, "g", partitions, keep)
+		return change
+	})
+}
+
+// expired returns the expired offsets when the clocks of a majority show this time. The partition 2 is deleted.
+func (c *coordinator) expired(at time.Duration) []Partition {
+	return peek(c, func(m *Machine) []Partition {
+		m.SetClock(time.Now(), at.Milliseconds(), at.Milliseconds())
+		return m.Expired(time.Now(), "g", func(partition uint32) bool { return partition == 2 })
+	})
 }
 
 func (c *coordinator) Describe() Description {

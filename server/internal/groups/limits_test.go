@@ -27,7 +27,7 @@ func TestUnconfirmedIDs(t *testing.T) {
 			_, err := c.Join(t.Context(), r)
 			require.Equal(t, fault.MemberIDRequired, err)
 		}
-		require.Len(t, c.List(), maxUnconfirmed+1)
+		require.Len(t, c.List(), 1+maxUnconfirmed+maxIdle)
 		require.Less(t, c.members.Taken(), int64(2<<20))
 		honest.Member = j.Member
 		_, err = c.Join(t.Context(), honest)
@@ -36,6 +36,7 @@ func TestUnconfirmedIDs(t *testing.T) {
 		synctest.Wait()
 		require.Zero(t, c.members.Taken())
 		require.Empty(t, c.machine.unconfirmed)
+		require.Len(t, c.List(), maxIdle)
 	})
 }
 
@@ -93,13 +94,13 @@ func TestStringsSurviveASave(t *testing.T) {
 
 // The saved states have no more bytes than the members pay for. Otherwise the next coordinator would load any amount.
 func TestSavedStatesArePaid(t *testing.T) {
-	escaped := make([]Protocol, maxProtocols)
-	for i := range escaped {
-		escaped[i].Name = strings.Repeat("\x01", maxName)
+	named := make([]Protocol, maxProtocols)
+	for i := range named {
+		named[i].Name = fmt.Sprintf("%0*d", maxName, i)
 	}
 	for name, joins := range map[string][][]Protocol{
 		"metadata that shrinks in a rebalance": {{{Name: "p", Metadata: make([]byte, 1<<20)}}, {{Name: "p"}}},
-		"names that JSON escapes":              {escaped},
+		"long names":                           {named},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			c := newCoordinator(t)
@@ -112,7 +113,7 @@ func TestSavedStatesArePaid(t *testing.T) {
 			}
 			synctest.Wait()
 			require.NotEmpty(t, c.saved())
-			require.LessOrEqual(t, int64(len(c.saved())), c.members.Taken(), name)
+			require.LessOrEqual(t, int64(len(c.saved().value)+len(c.saved().header)), c.members.Taken(), name)
 		})
 	}
 }
@@ -129,6 +130,6 @@ func TestLargeTick(t *testing.T) {
 	for _, members := range []bool{true, true, false} {
 		c := m.Tick(now.Add(firstDelay))
 		require.Len(t, c.Records, 1)
-		require.Equal(t, members, strings.Contains(string(c.Records[0].Value), `"members"`))
+		require.Equal(t, members, len(c.Records[0].Value) > maxPart)
 	}
 }

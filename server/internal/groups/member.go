@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"cmp"
 	"crypto/rand"
+	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -17,18 +19,22 @@ const (
 	// maxUnconfirmed is the number of new members of an owner that can wait to confirm their ids. A further one replaces the
 	// oldest one, whose client then starts again.
 	maxUnconfirmed = 1000
+	// freshTimeout is how long a new member can wait for its first generation. Its client may have given up by then.
+	freshTimeout = 5 * time.Minute
 )
 
-// member is a member of a group. Its exported fields are stored as JSON, so their tags must not change.
+// member is a member of a group.
 type member struct {
-	ID string `json:"id"`
 	Profile
-	Assignment []byte `json:"assignment"`
+	id         string
+	assignment []byte
 
 	group    *group
 	paid     payment
 	expires  time.Time // end of its session, unless a request waits
-	admitted bool      // it has been in a generation, so its client keeps its id
+	fresh    bool      // it is new, and waits for its first generation; it expires although it waits
+	admitted bool      // its id has been in a generation, so its client keeps it
+	unsynced bool      // it has not asked for its assignment in this generation
 	restored bool      // it has sent no request to this machine yet
 
 	// Answers to the requests that wait, or nil.
@@ -36,10 +42,15 @@ type member struct {
 	synced func(SyncResponse, error)
 }
 
-// newID returns the id of a new member.
+// newID returns the id of a new member in Kafka's form: its instance id or client id, and a UUID.
 func newID(p *Profile) string {
-	prefix := cmp.Or(p.Instance, p.ClientID, "member")
-	return strings.ToValidUTF8(prefix[:min(len(prefix), maxPrefix)], "") + "-" + rand.Text() // or JSON would change the id
+	prefix := *cmp.Or(p.Instance, &p.ClientID)
+	var u [16]byte
+	rand.Read(u[:])
+	u[6], u[8] = u[6]&0x0f|0x40, u[8]&0x3f|0x80 // version 4
+	// Clients would not send invalid UTF-8 back unchanged.
+	prefix = strings.ToValidUTF8(prefix[:min(len(prefix), maxPrefix)], "")
+	return fmt.Sprintf("%s-%x-%x-%x-%x-%x", prefix, u[:4], u[4:6], u[6:8], u[8:10], u[10:])
 }
 
 // alive restarts the member's session.
@@ -49,7 +60,11 @@ func (m *member) alive() { m.expires = m.group.after(m.Session) }
 func (m *member) endJoin(err error) {
 	g := m.group
 	if m.joined != nil {
-		reply(g.machine, m.joined, g.answer(m), err)
+		a := g.answer(m)
+		if errors.Is(err, fault.UnknownMember) {
+			a.Member = "" // it must start again
+		}
+		reply(g.machine, m.joined, a, err)
 		m.joined = nil
 		g.joined--
 	}
@@ -59,7 +74,7 @@ func (m *member) endJoin(err error) {
 func (m *member) endSync(err error) {
 	g := m.group
 	if m.synced != nil {
-		reply(g.machine, m.synced, SyncResponse{g.protocolType, g.protocol, m.Assignment}, err)
+		reply(g.machine, m.synced, SyncResponse{g.protocolType, g.protocol, m.assignment}, err)
 		m.synced = nil
 		m.alive() // it could send no heartbeats while it waited
 	}
@@ -80,23 +95,30 @@ func (m *member) metadata(protocol string) []byte {
 	return nil
 }
 
+// instance returns the static member with an instance id, or nil.
+func (g *group) instance(id *string) *member {
+	if id == nil {
+		return nil
+	}
+	return g.static[*id]
+}
+
 // find returns the sender of a request, if it is a member in this generation.
 func (g *group) find(s Sender) (*member, error) {
+	switch m, static := g.members[s.ID], g.instance(s.Instance); {
 	// The id of a restored member may be out of date. A client that is fenced gives up, but an unknown one joins again.
-	if known := g.static[s.Instance]; known != nil && known.ID != s.ID && !known.restored {
+	case static != nil && static != m && !static.restored:
 		return nil, fault.InstanceFenced
-	}
-	m := g.members[s.ID]
-	switch {
-	case m == nil:
+	case m == nil || s.Instance != nil && static != m:
 		return nil, fault.UnknownMember
 	case s.Generation > g.generation && m.restored && g.state == Joining: // the last machine has not saved that generation
 		return nil, fault.Rebalancing
 	case s.Generation != g.generation:
 		return nil, fault.IllegalGeneration
+	default:
+		m.restored = false
+		return m, nil
 	}
-	m.restored = false
-	return m, nil
 }
 
 // join handles a join request. It arranges for the answer, unless it returns an error. It sets the id of a new member in r.
@@ -106,7 +128,7 @@ func (g *group) join(r *JoinRequest, answer func(JoinResponse, error)) error {
 		return fault.InconsistentProtocol
 	case r.Member == "":
 		return g.joinNew(r, answer)
-	case g.expected[r.Member] != nil:
+	case g.expected[r.Member] != nil && r.Instance == nil:
 		g.stopExpecting(r.Member)
 		return g.add(r, r.Member, answer)
 	}
@@ -115,13 +137,13 @@ func (g *group) join(r *JoinRequest, answer func(JoinResponse, error)) error {
 		return err
 	}
 	same := slices.EqualFunc(m.Protocols, r.Protocols, func(a, b Protocol) bool { return a.Name == b.Name && bytes.Equal(a.Metadata, b.Metadata) })
-	if same && (g.state == Syncing || g.state == Stable && m.ID != g.leader) { // it has not received the last answer
+	if same && (g.state == Syncing || g.state == Stable && m.id != g.leader) { // it has not received the last answer
 		m.alive()
 		reply(g.machine, answer, g.answer(m), nil)
 		return nil
 	}
 	r.Instance, r.ClientID, r.ClientHost = m.Instance, m.ClientID, m.ClientHost // the member keeps them
-	if !g.pay(&m.paid, r.Owner, g.memory(m.ID, r.Type, &r.Profile)) {
+	if !g.pay(&m.paid, r.Owner, g.memory(m.id, r.Type, &r.Profile)) {
 		return fault.GroupFull
 	}
 	g.countProtocols(m, -1)
@@ -135,11 +157,11 @@ func (g *group) join(r *JoinRequest, answer func(JoinResponse, error)) error {
 func (g *group) joinNew(r *JoinRequest, answer func(JoinResponse, error)) error {
 	id := newID(&r.Profile)
 	switch {
+	case g.instance(r.Instance) != nil:
+		return g.replace(r, id, answer)
 	case len(g.members)+len(g.expected) >= maxMembers:
 		return fault.GroupFull
-	case g.static[r.Instance] != nil:
-		return g.replace(r, id, answer)
-	case !r.Confirm || r.Instance != "":
+	case !r.Confirm || r.Instance != nil:
 		return g.add(r, id, answer)
 	case !g.expect(id, r.Owner, r.Session):
 		return fault.GroupFull
@@ -148,50 +170,58 @@ func (g *group) joinNew(r *JoinRequest, answer func(JoinResponse, error)) error 
 	return fault.MemberIDRequired
 }
 
-// add adds a new member, which waits for the next generation.
+// add adds a new member, which waits for the next generation. The first member leads.
 func (g *group) add(r *JoinRequest, id string, answer func(JoinResponse, error)) error {
-	m := &member{ID: id, Profile: r.Profile}
+	m := &member{id: id, Profile: r.Profile, fresh: true}
 	if !g.pay(&m.paid, r.Owner, g.memory(id, r.Type, &r.Profile)) {
 		g.joinedAll() // the others may have waited only for this member
 		return fault.GroupFull
 	}
 	if len(g.members) == 0 {
-		g.protocolType = r.Type
+		g.protocolType, g.leader = r.Type, id
+	}
+	if g.forming != nil {
+		g.forming.grown = true
 	}
 	g.insert(m)
+	m.expires = g.after(freshTimeout)
 	g.await(m, answer)
 	return nil
 }
 
 // replace gives a static member that has restarted a new id. The generation goes on, unless the group now prefers another
-// protocol. The metadata does not count, because it has the partitions that the member owned when it joined.
+// protocol, or the member other topics. The rest of its metadata does not count: that has the partitions that it owned.
 func (g *group) replace(r *JoinRequest, id string, answer func(JoinResponse, error)) error {
-	old, leader := g.static[r.Instance], g.leader
+	old, leader := g.instance(r.Instance), g.leader
 	if !g.pay(&old.paid, r.Owner, g.memory(id, r.Type, &r.Profile)) {
 		return fault.GroupFull
 	}
 	g.delete(old, fault.InstanceFenced)
-	m := &member{ID: id, Profile: r.Profile, Assignment: old.Assignment, paid: old.paid}
+	m := &member{id: id, Profile: r.Profile, assignment: old.assignment, paid: old.paid, unsynced: old.unsynced}
 	g.insert(m)
-	if leader == old.ID {
+	if leader == old.id {
 		g.leader = id
 	}
-	if g.state != Stable || g.vote() != g.protocol {
+	if g.state != Stable || g.vote() != g.protocol || !g.sameTopics(old, m) {
 		g.await(m, answer)
 		return nil
 	}
 	g.saved, m.admitted = "", true
 	a := g.answer(m)
-	a.Leader, a.Assigns = leader, false // the member must not assign partitions again
+	if r.CanSkip {
+		a.Skip = g.leader == id
+	} else {
+		a.Leader = leader // the member must not assign partitions again
+	}
 	reply(g.machine, answer, a, nil)
 	return nil
 }
 
 // insert makes a member, which is paid for, a part of the group.
 func (g *group) insert(m *member) {
-	m.group, g.members[m.ID] = g, m
-	if m.Instance != "" {
-		g.static[m.Instance] = m
+	m.group, g.members[m.id] = g, m
+	if m.Instance != nil {
+		g.static[*m.Instance] = m
 	}
 	g.countProtocols(m, 1)
 	m.alive()
@@ -200,14 +230,14 @@ func (g *group) insert(m *member) {
 // delete undoes insert, and fails the member's requests.
 func (g *group) delete(m *member, err error) {
 	m.end(err)
-	delete(g.members, m.ID)
-	if g.static[m.Instance] == m {
-		delete(g.static, m.Instance)
+	delete(g.members, m.id)
+	if m.Instance != nil {
+		delete(g.static, *m.Instance)
 	}
 	g.countProtocols(m, -1)
 }
 
-// drop removes a member without starting a rebalance.
+// drop removes a member. The caller must regroup.
 func (g *group) drop(m *member) {
 	g.delete(m, fault.UnknownMember)
 	g.refund(&m.paid)
@@ -216,29 +246,20 @@ func (g *group) drop(m *member) {
 	}
 }
 
-// remove removes a member, and lets the others join again.
-func (g *group) remove(m *member) {
-	g.drop(m)
-	if len(g.members) > 0 {
-		g.rebalance()
-		g.joinedAll()
-	}
-}
-
-// leave handles a member's request to leave.
+// leave handles a member's request to leave. The caller must regroup, unless it returns an error.
 func (g *group) leave(s Sender) error {
-	if known := g.static[s.Instance]; known != nil && s.ID == "" {
-		s.ID = known.ID
+	if static := g.instance(s.Instance); static != nil && s.ID == "" {
+		s.ID = static.id
 	}
 	if g.expected[s.ID] != nil {
-		g.forget(s.ID)
+		g.stopExpecting(s.ID)
 		return nil
 	}
 	m, err := g.find(Sender{s.ID, s.Instance, g.generation})
 	if err != nil {
 		return err
 	}
-	g.remove(m)
+	g.drop(m)
 	return nil
 }
 

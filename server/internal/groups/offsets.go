@@ -1,9 +1,9 @@
 package groups
 
 import (
-	"maps"
 	"slices"
 	"time"
+	"unicode/utf16"
 	"unique"
 
 	"github.com/zue-log/zue/replication/statelog"
@@ -12,11 +12,23 @@ import (
 )
 
 const (
-	// MaxMetadata is the maximum length of the text that a client commits with an offset.
+	// MaxMetadata is the maximum length of the text that a client commits with an offset, in units of UTF-16, as in Kafka.
 	MaxMetadata = 4096
 	// maxCommit is the maximum length of the records of a commit, which are in one entry.
 	maxCommit = 8 << 20
+	// maxKeptType is the length, in bytes, up to which a group that has only offsets keeps the type of its protocols.
+	maxKeptType = 64
+	// usualRetention is the retention of an offset for which Config.Retention applies.
+	usualRetention = -1
 )
+
+// Partition is a partition of a topic.
+type Partition struct {
+	Topic string
+	Index int32
+	// Number is its number in the log. A topic that is created again has higher numbers, so its groups start afresh.
+	Number uint32
+}
 
 // Offset is an offset that a group has committed.
 type Offset struct {
@@ -25,89 +37,132 @@ type Offset struct {
 	Metadata string
 }
 
-// memory returns the bytes that the owner pays. The metadata counts twice, so that one answer can have all of it.
-func (o Offset) memory() int64 { return int64(128 + 2*len(o.Metadata)) }
+// Check returns an error if no group accepts the offset.
+func (o Offset) Check() error {
+	length := 0
+	for _, r := range o.Metadata {
+		length += utf16.RuneLen(r)
+	}
+	if length > MaxMetadata {
+		return fault.MetadataTooLarge
+	}
+	return nil
+}
+
+// memory returns the bytes that the owner pays. The strings count twice, so that one answer can have all of them.
+func (o Offset) memory(topic string) int64 { return int64(160 + 2*(len(topic)+len(o.Metadata))) }
+
+// partitionName is what the key of a record says about a partition. As in the log, a group has one offset for each name.
+type partitionName struct {
+	topic unique.Handle[string]
+	index int32
+}
+
+func (p Partition) name() partitionName { return partitionName{unique.Make(p.Topic), p.Index} }
 
 type storedOffset struct {
 	Offset
-	owner unique.Handle[string] // pays for it
-	at    int64                 // time of the commit
+	number    uint32                // of the partition
+	owner     unique.Handle[string] // pays for it
+	at        int64                 // time of the commit
+	retention int64                 // in milliseconds from the commit, or usualRetention
 }
 
 // groupOffsets has the offsets of a group, at least one.
 type groupOffsets struct {
-	owner       string                  // pays for the group
-	byPartition map[uint32]storedOffset // by the number of the partition
-	peak        int                     // the most offsets since the map was made
-	emptySince  int64                   // when the last member has gone
+	history            // out of date while the group is in Machine.groups
+	owner       string // pays for the group
+	byPartition map[partitionName]storedOffset
+	peak        int   // the most offsets since the map was made
+	emptySince  int64 // when the last member has gone
+}
+
+// kept returns the part of a history for which a group with offsets has paid.
+func (h history) kept() history {
+	if len(h.protocolType) > maxKeptType {
+		h.protocolType = ""
+	}
+	return h
 }
 
 // groupMemory returns the bytes for a group with offsets. Its name counts so often that one answer can list all groups.
-func groupMemory(nameLength int) int64 { return int64(800 + limit.GrowthFactor*nameLength) }
+func groupMemory(name string) int64 { return int64(900 + limit.GrowthFactor*len(name)) }
 
 // stored returns the offsets of a group, or nil.
-func (m *Machine) stored(group string) map[uint32]storedOffset {
+func (m *Machine) stored(group string) map[partitionName]storedOffset {
 	if g := m.offsets[group]; g != nil {
 		return g.byPartition
 	}
 	return nil
 }
 
-// applyOffset applies the record of an offset, whatever the quota says.
-func (m *Machine) applyOffset(group []byte, partition uint32, value []byte) {
-	memory, g := m.config.Offsets, m.offsets[string(group)]
-	o, exists := parseOffset(value)
-	if g == nil && !exists {
-		return
-	}
+// putOffset stores an offset, whatever the quota says.
+func (m *Machine) putOffset(group string, p partitionName, o storedOffset) {
+	memory, g := m.config.Offsets, m.offsets[group]
 	if g == nil {
-		g = &groupOffsets{owner: o.owner.Value(), byPartition: map[uint32]storedOffset{}}
-		m.offsets[string(group)] = g
-		memory.Add(g.owner, groupMemory(len(group)))
+		g = &groupOffsets{owner: o.owner.Value(), byPartition: map[partitionName]storedOffset{}}
+		m.offsets[group] = g
+		memory.Add(g.owner, groupMemory(group))
 	}
-	if old, replaced := g.byPartition[partition]; replaced {
-		memory.Add(old.owner.Value(), -old.memory())
+	if old, replaced := g.byPartition[p]; replaced {
+		memory.Add(old.owner.Value(), -old.memory(p.topic.Value()))
 	}
-	if exists {
-		memory.Add(o.owner.Value(), o.memory())
-		g.byPartition[partition] = o
-		g.peak = max(g.peak, len(g.byPartition))
+	memory.Add(o.owner.Value(), o.memory(p.topic.Value()))
+	g.byPartition[p] = o
+	g.peak = max(g.peak, len(g.byPartition))
+}
+
+// removeOffset removes an offset, if the group has it.
+func (m *Machine) removeOffset(group string, p partitionName) {
+	old, exists := m.stored(group)[p]
+	if !exists {
 		return
 	}
-	delete(g.byPartition, partition)
+	memory, g := m.config.Offsets, m.offsets[group]
+	memory.Add(old.owner.Value(), -old.memory(p.topic.Value()))
+	delete(g.byPartition, p)
 	switch n := len(g.byPartition); {
 	case n == 0:
-		delete(m.offsets, string(group))
-		memory.Add(g.owner, -groupMemory(len(group)))
+		delete(m.offsets, group)
+		memory.Add(g.owner, -groupMemory(group))
 	case n < g.peak/2:
 		g.byPartition, g.peak = remake(g.byPartition), n
 	}
 }
 
 // Offset returns the offset of a group in a partition, if it has one.
-func (m *Machine) Offset(group string, partition uint32) (Offset, bool) {
-	o, ok := m.stored(group)[partition]
-	return o.Offset, ok
+func (m *Machine) Offset(group string, p Partition) (Offset, bool) {
+	o, ok := m.stored(group)[p.name()]
+	if !ok || o.number != p.Number {
+		return Offset{}, false
+	}
+	return o.Offset, true
 }
 
-// Offsets returns a copy of a group's offsets, by the numbers of their partitions.
-func (m *Machine) Offsets(group string) map[uint32]Offset {
-	offsets := map[uint32]Offset{}
-	for partition, o := range m.stored(group) {
-		offsets[partition] = o.Offset
+// Offsets returns a copy of a group's offsets. Some may be in deleted topics.
+func (m *Machine) Offsets(group string) map[Partition]Offset {
+	offsets := map[Partition]Offset{}
+	for p, o := range m.stored(group) {
+		offsets[Partition{p.topic.Value(), p.index, o.number}] = o.Offset
 	}
 	return offsets
 }
 
-// Partitions returns the partitions in which a group has offsets, in no order.
-func (m *Machine) Partitions(group string) []uint32 {
-	return slices.Collect(maps.Keys(m.stored(group)))
+// CommitRequest is a request to store offsets.
+type CommitRequest struct {
+	// Sender needs a negative generation if it is no member. Only an empty group accepts that.
+	Sender
+	Owner    string // pays for the offsets
+	Offsets  map[Partition]Offset
+	TopicIDs map[string][16]byte // by name; they are only for the readers of the records
+	// Retention replaces Config.Retention, unless it is nil. It is in milliseconds, and counts from the commit.
+	Retention *int64
 }
 
-// CommitSize returns at least the length of a commit's records, or an error if no group accepts the commit.
-func CommitSize(group, owner string, offsets map[uint32]Offset) (size int, err error) {
-	for _, o := range offsets {
-		size += 2*recordOverhead + len(group) + len(owner) + len(o.Metadata)
+// Size returns at least the length of the commit's records, or an error if no group accepts the commit.
+func (r *CommitRequest) Size(group string) (size int, err error) {
+	for p, o := range r.Offsets {
+		size += recordOverhead + len(group) + len(p.Topic) + len(r.Owner) + len(o.Metadata)
 	}
 	switch {
 	case !validName(group):
@@ -118,88 +173,112 @@ func CommitSize(group, owner string, offsets map[uint32]Offset) (size int, err e
 	return size, nil
 }
 
-// Commit stores offsets that [CommitSize] has accepted, for an owner who pays for them. Only a group without members accepts
-// them from a sender that is no member.
-func (m *Machine) Commit(now time.Time, group string, s Sender, owner string, offsets map[uint32]Offset) (c statelog.Change, err error) {
-	if s.ID != "" || s.Generation >= 0 {
-		err = m.hear(now, group, s, Syncing)
-	} else if m.Size(group).Members > 0 {
+// Commit stores the offsets of a request that [CommitRequest.Size] has accepted. If the sender claims a generation of a group
+// that does not exist, the error is fault.UnknownGroup.
+func (m *Machine) Commit(now time.Time, group string, r *CommitRequest) (c statelog.Change, err error) {
+	switch state := m.Summary(group).State; {
+	case r.Generation < 0 && (state == Empty || state == Dead):
+	case state == Dead:
+		err = fault.UnknownGroup
+	case state == Empty:
 		err = fault.UnknownMember
+	default:
+		err = m.hear(now, group, r.Sender, Syncing)
 	}
-	if err != nil || len(offsets) == 0 {
+	if err != nil || len(r.Offsets) == 0 {
 		return c, err
 	}
-	growth := m.growth(group, owner, offsets)
-	if !m.config.Offsets.Take(owner, growth) {
+	growth := m.growth(group, r)
+	if !m.config.Offsets.Take(r.Owner, growth) {
 		return c, fault.CommitTooLarge
 	}
-	m.config.Offsets.Add(owner, -growth) // Apply charges for the offsets
-	at := m.clock.latest(now)
-	for partition, o := range offsets {
-		c.Put(offsetKey(group, partition), offsetValue(o, at, owner))
+	m.config.Offsets.Add(r.Owner, -growth) // Apply charges for the offsets
+	if g := m.groups[group]; g != nil && g.unused() {
+		g.due = now // the next tick saves its history
+	}
+	stored := m.stored(group)
+	for p := range r.Offsets {
+		if stored[p.name()].number <= p.Number { // otherwise the topic was created again after the request has named it
+			c.Records = append(c.Records, r.record(group, p, now, m.clock.latest(now)))
+		}
 	}
 	return c, nil
 }
 
-// growth returns how many more bytes an owner needs for these offsets. It is 0 for a commit that replaces offsets, so a full
-// quota does not stop running consumers.
-func (m *Machine) growth(group, owner string, offsets map[uint32]Offset) (n int64) {
+// growth returns how many more bytes the owner of a commit needs. It is 0 for a commit that replaces offsets, so a full quota
+// does not stop running consumers.
+func (m *Machine) growth(group string, r *CommitRequest) (n int64) {
 	stored := m.stored(group)
 	if stored == nil {
-		n = groupMemory(len(group))
+		n = groupMemory(group)
 	}
-	for partition, o := range offsets {
-		n += o.memory()
-		if old, ok := stored[partition]; ok && old.owner.Value() == owner {
-			n -= old.memory()
+	for p, o := range r.Offsets {
+		n += o.memory(p.Topic)
+		if old, ok := stored[p.name()]; ok && old.owner.Value() == r.Owner {
+			n -= old.memory(p.Topic)
 		}
 	}
 	return n
 }
 
-// Delete deletes the offsets of a group in distinct partitions, in which it has or had some. It returns the partitions that
-// need a further change.
-func (m *Machine) Delete(group string, partitions []uint32) (c statelog.Change, rest []uint32) {
-	n := min(len(partitions), maxPart/(len(group)+recordOverhead))
-	stored := m.stored(group)
-	for _, partition := range partitions[:n] {
-		if _, ok := stored[partition]; ok {
-			c.Put(offsetKey(group, partition), nil)
+// Delete deletes the offsets of a group in distinct partitions. It returns the partitions that need a further change. An empty
+// group ends with its last offset, unless keep is set.
+func (m *Machine) Delete(now time.Time, group string, partitions []Partition, keep bool) (c statelog.Change, rest []Partition) {
+	m.now = now
+	for size := 0; len(partitions) > 0 && size < maxPart; partitions = partitions[1:] {
+		if _, stored := m.Offset(group, partitions[0]); stored {
+			c.Put(offsetKey(group, partitions[0]), nil)
+			size += recordOverhead + len(group) + len(partitions[0].Topic)
 		}
 	}
-	if len(stored) > 0 && len(c.Records) == len(stored) && m.Size(group).Members == 0 {
+	if len(c.Records) < len(m.stored(group)) || m.Summary(group).State != Empty {
+		return c, partitions
+	}
+	if len(c.Records) > 0 {
 		c.Put(groupKey(group), nil)
 	}
-	return c, partitions[n:]
+	switch g := m.groups[group]; {
+	case keep && g == nil:
+		m.addGroup(group).idle()
+	case !keep && g != nil:
+		g.end()
+	}
+	return c, nil
 }
 
-// Expired returns the partitions in which a group's offsets have expired: all of them, if the group has had no members and no
-// commits for the retention time, and otherwise the deleted partitions.
-func (m *Machine) Expired(now time.Time, group string, deleted func(partition uint32) bool) []uint32 {
-	partitions := m.Partitions(group)
-	if len(partitions) > 0 && m.abandoned(now, group) {
-		return partitions
+// Expired returns the partitions in which a group's offsets have expired: the deleted ones, and those whose retention has ended.
+// As in Kafka, the retention does not end during a rebalance, or while a member may need the offset.
+func (m *Machine) Expired(now time.Time, group string, deleted func(partition uint32) bool) (expired []Partition) {
+	g, state, present := m.offsets[group], m.Summary(group).State, m.clock.latest(now)
+	if g == nil {
+		return nil
 	}
-	return slices.DeleteFunc(partitions, func(p uint32) bool { return !deleted(p) })
-}
-
-// abandoned reports whether a group with offsets has had no members and no commits for the retention time. It replaces times
-// that are unknown, or come from clocks that were ahead, with the present.
-func (m *Machine) abandoned(now time.Time, group string) bool {
-	g, present := m.offsets[group], m.clock.latest(now)
-	if m.Size(group).Members > 0 || present == unknownTime {
-		return false
-	}
-	g.emptySince = min(g.emptySince, present)
-	last := g.emptySince
-	for partition, o := range g.byPartition {
+	g.emptySince = min(g.emptySince, present) // it was unknown, or came from clocks that were ahead
+	var old []Partition
+	for name, o := range g.byPartition {
 		if o.at > present {
 			o.at = present
-			g.byPartition[partition] = o
+			g.byPartition[name] = o
 		}
-		last = max(last, o.at)
+		since, retention := o.at, o.retention
+		if retention == usualRetention {
+			retention = m.config.Retention.Milliseconds()
+			if state == Empty {
+				since = max(since, g.emptySince)
+			}
+		}
+		switch p := (Partition{name.topic.Value(), name.index, o.number}); {
+		case deleted(p.Number):
+			expired = append(expired, p)
+		case present != unknownTime && m.clock.low-since > retention:
+			old = append(old, p)
+		}
 	}
-	return m.clock.low-last > m.config.Retention.Milliseconds()
+	if len(old) == 0 || state == Joining || state == Syncing {
+		return expired
+	}
+	subscribed, err := m.Subscribed(group, old)
+	return append(expired, slices.DeleteFunc(old, func(p Partition) bool { return err != nil || subscribed[p.Topic] })...)
 }
 
 // majorityClock is a reading of the clocks of a majority of the nodes: the present was between low and high at a moment.

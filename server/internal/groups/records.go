@@ -2,36 +2,28 @@ package groups
 
 import (
 	"bytes"
-	"encoding/binary"
-	"encoding/json"
 	"math"
 	"slices"
-	"strings"
 	"time"
 	"unique"
+
+	"github.com/twmb/franz-go/pkg/kbin"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/storage/batch"
 )
 
-// Each committed offset is a record. A topic that is created again has other partition numbers, so its groups start afresh.
-//
-//	key    1 byte: 1 | 4 bytes: number of the partition in the log | name of the group
-//	value  8 bytes: offset | 4 bytes: leader epoch of the client | 8 bytes: time | 1 byte: length of the owner | owner |
-//	       metadata of the client
-//
-// Each group has a record, too, so that the next machine continues the group or its time without members.
-//
-//	key    1 byte: 2 | name of the group
-//	value  savedGroup as JSON
-//
-// Numbers are big-endian. Times are Unix milliseconds on the clocks of a majority, or unknownTime.
+// This file writes and reads the records that FORMAT.md describes. Keys and values are Kafka's, and one header has the rest.
 
 const (
+	// The first two bytes of a key.
 	offsetKind, groupKind = 1, 2
-	// Lengths of the fixed parts of an offset's record, in bytes.
-	offsetKeyHeader, offsetValueHeader = 5, 21
+	// Versions of the values.
+	offsetVersion, expiringOffsetVersion, groupVersion = 4, 1, 3
 	// unknownTime is in the future, so it expires nothing. The expiry replaces such times with the present.
 	unknownTime = math.MaxInt64
-	// recordOverhead is more than the bytes that a batch needs for a record besides its strings.
-	recordOverhead = 32
+	// recordOverhead is more than the bytes that a batch needs for the record of an offset besides its strings.
+	recordOverhead = 100
 	// maxPart is the length of the records at which work that can be split continues in another change.
 	maxPart = 1 << 20
 	// maxSaved is the maximum length of a group's record. A larger group rebalances after a change of leader.
@@ -42,81 +34,83 @@ const (
 	lostGenerations = 1000
 )
 
-func offsetKey(group string, partition uint32) []byte {
-	b := append(make([]byte, 0, offsetKeyHeader+len(group)), offsetKind)
-	return append(binary.BigEndian.AppendUint32(b, partition), group...)
+var headerKey = []byte("zue")
+
+func offsetKey(group string, p Partition) []byte {
+	k := kmsg.OffsetCommitKey{Version: offsetKind, Group: group, Topic: p.Topic, Partition: p.Index}
+	return k.AppendTo(make([]byte, 0, 10+len(group)+len(p.Topic)))
 }
 
-func groupKey(group string) []byte { return append([]byte{groupKind}, group...) }
-
-func offsetValue(o Offset, at int64, owner string) []byte {
-	b := make([]byte, 0, offsetValueHeader+len(owner)+len(o.Metadata))
-	b = binary.BigEndian.AppendUint64(b, uint64(o.Next))
-	b = binary.BigEndian.AppendUint32(b, uint32(o.Epoch))
-	b = binary.BigEndian.AppendUint64(b, uint64(at))
-	return append(append(append(b, byte(len(owner))), owner...), o.Metadata...)
+func groupKey(group string) []byte {
+	return (&kmsg.GroupMetadataKey{Version: groupKind, Group: group}).AppendTo(nil)
 }
 
-// parseOffset parses the value of a record. It returns false for a tombstone.
-func parseOffset(b []byte) (o storedOffset, ok bool) {
-	if len(b) < offsetValueHeader {
+// record returns the record of the offset in a partition. at is the time of a majority.
+func (r *CommitRequest) record(group string, p Partition, now time.Time, at int64) batch.Record {
+	o := r.Offsets[p]
+	v := kmsg.OffsetCommitValue{
+		Version: offsetVersion, Offset: o.Next, LeaderEpoch: o.Epoch, Metadata: o.Metadata, CommitTimestamp: now.UnixMilli(),
+		TopicID: r.TopicIDs[p.Topic],
+	}
+	if r.Retention != nil {
+		v.Version, v.ExpireTimestamp = expiringOffsetVersion, v.CommitTimestamp+*r.Retention
+	}
+	header := kbin.AppendUint32(make([]byte, 0, 14+len(r.Owner)), p.Number)
+	header = kbin.AppendString(kbin.AppendInt64(header, at), r.Owner)
+	return batch.Record{
+		Key: offsetKey(group, p), Value: v.AppendTo(make([]byte, 0, 48+len(o.Metadata))),
+		Headers: []batch.RecordHeader{{Key: headerKey, Value: header}},
+	}
+}
+
+// parseOffset parses the value and the header of an offset's record. It returns false for a tombstone.
+func parseOffset(value, header []byte) (o storedOffset, ok bool) {
+	var v kmsg.OffsetCommitValue
+	h := kbin.Reader{Src: header}
+	o.number, o.at, o.owner = h.Uint32(), h.Int64(), unique.Make(h.UnsafeString())
+	if !h.Ok() || v.ReadFrom(value) != nil {
 		return o, false
 	}
-	rest := b[offsetValueHeader:]
-	n := min(int(b[offsetValueHeader-1]), len(rest))
-	o.Offset = Offset{int64(binary.BigEndian.Uint64(b)), int32(binary.BigEndian.Uint32(b[8:])), string(rest[n:])}
-	o.at, o.owner = int64(binary.BigEndian.Uint64(b[12:])), unique.Make(string(rest[:n]))
+	o.Offset, o.retention = Offset{v.Offset, v.LeaderEpoch, v.Metadata}, usualRetention
+	if v.Version == expiringOffsetVersion {
+		o.Epoch, o.retention = -1, v.ExpireTimestamp-v.CommitTimestamp
+	}
 	return o, true
 }
 
 // Apply implements statelog.Machine. The record of a group is a copy of its members, so only a load needs it.
-func (m *Machine) Apply(key, value []byte) error {
-	switch {
-	case len(key) >= offsetKeyHeader && key[0] == offsetKind:
-		m.applyOffset(key[offsetKeyHeader:], binary.BigEndian.Uint32(key[1:]), value)
-	case len(key) == 0 || key[0] != groupKind || m.unrestored == nil:
-	case len(value) == 0:
-		delete(m.unrestored, string(key[1:]))
+func (m *Machine) Apply(r *batch.Record) error {
+	var header []byte
+	for _, h := range r.Headers {
+		if bytes.Equal(h.Key, headerKey) {
+			header = h.Value
+		}
+	}
+	key := kbin.Reader{Src: r.Key}
+	switch kind, group := key.Int16(), key.String(); {
+	case kind == offsetKind:
+		p := partitionName{unique.Make(key.UnsafeString()), key.Int32()}
+		if o, exists := parseOffset(r.Value, header); exists {
+			m.putOffset(group, p, o)
+		} else {
+			m.removeOffset(group, p)
+		}
+	case kind != groupKind || m.unrestored == nil:
+	case r.Value == nil:
+		delete(m.unrestored, group)
 	default:
-		m.unrestored[string(key[1:])] = bytes.Clone(value)
+		m.unrestored[group] = savedGroup{bytes.Clone(r.Value), bytes.Clone(header)}
 	}
 	return nil
 }
 
-// savedGroup is the record of a group. Its tags must not change.
-type savedGroup struct {
-	EmptySince  int64     `json:"empty_since"` // time at which the last member has gone
-	Generation  int32     `json:"generation,omitempty"`
-	Type        string    `json:"type,omitempty"`
-	Protocol    string    `json:"protocol,omitempty"`
-	Leader      string    `json:"leader,omitempty"`
-	Members     []*member `json:"members,omitempty"`
-	Rebalancing bool      `json:"rebalancing,omitempty"`
-}
-
-func (s *savedGroup) encode() []byte {
-	value, _ := json.Marshal(s) // cannot fail with these types
-	return value
-}
-
-// savedLength returns at least the bytes that the strings have in memory, and in JSON.
-func savedLength(texts ...string) (n int) {
-	for _, s := range texts {
-		for _, r := range s {
-			if r < ' ' || r > '~' || strings.ContainsRune(`"\<>&`, r) {
-				n += len(`\u0000`)
-			} else {
-				n++
-			}
-		}
-	}
-	return n
-}
+// savedGroup is the record of a group.
+type savedGroup struct{ value, header []byte }
 
 // phase returns Stable, Joining for all steps of a rebalance, or Empty if there are no members to save.
 func (g *group) phase() State {
 	switch {
-	case len(g.members) == 0 || g.generation == 0:
+	case len(g.members) == 0 || g.forming != nil:
 		return Empty
 	case g.state == Stable:
 		return Stable
@@ -129,59 +123,125 @@ func (g *group) phase() State {
 func (g *group) save() {
 	m := g.machine
 	g.saved, g.paidAtSave = g.phase(), g.paid
-	var value []byte
-	if g.saved != Empty {
-		value = g.encode()
-	} else if offsets := m.offsets[g.name]; offsets != nil {
-		offsets.emptySince = m.clock.latest(m.now)
-		value = (&savedGroup{EmptySince: offsets.emptySince}).encode()
+	var s savedGroup
+	switch offsets := m.offsets[g.name]; {
+	case g.saved != Empty:
+		s = g.encodeMembers()
+	case offsets != nil:
+		offsets.history, offsets.emptySince = g.history.kept(), m.clock.latest(m.now)
+		s = g.encode(nil, offsets.emptySince)
+	default:
+		m.change.Put(groupKey(g.name), nil)
+		return
 	}
-	m.change.Put(groupKey(g.name), value)
+	m.change.Put(groupKey(g.name), s.value, batch.RecordHeader{Key: headerKey, Value: s.header})
 }
 
-// encode returns the record of a group with members. It leaves them out if they are too large.
-func (g *group) encode() []byte {
+// encodeMembers returns the record of a group with members. It leaves them out if they are too large.
+func (g *group) encodeMembers() savedGroup {
 	if data := (g.paid - int64(len(g.members)+len(g.expected))*memberMemory) / 2; data <= maxSaved {
-		s := savedGroup{
-			EmptySince: unknownTime, Generation: g.generation, Type: g.protocolType, Protocol: g.protocol, Leader: g.leader,
-			Members: slices.DeleteFunc(g.sorted(), func(m *member) bool { return !m.admitted }), Rebalancing: g.state != Stable,
-		}
-		if value := s.encode(); len(value) <= maxSaved {
-			return value
+		s := g.encode(slices.DeleteFunc(g.sorted(), func(m *member) bool { return !m.admitted }), unknownTime)
+		if len(s.value)+len(s.header) <= maxSaved {
+			return s
 		}
 	}
-	return (&savedGroup{EmptySince: unknownTime}).encode()
+	return g.encode(nil, unknownTime)
+}
+
+// encode returns the group's record with these members.
+func (g *group) encode(members []*member, emptySince int64) savedGroup {
+	v := kmsg.GroupMetadataValue{
+		Version: groupVersion, ProtocolType: g.protocolType, Generation: g.generation, CurrentStateTimestamp: g.machine.now.UnixMilli(),
+	}
+	if len(members) > 0 {
+		v.Protocol, v.Leader = &g.protocol, &g.leader
+	}
+	header := kbin.AppendBool(kbin.AppendInt64(nil, emptySince), g.saved == Joining)
+	for _, m := range members {
+		v.Members = append(v.Members, kmsg.GroupMetadataValueMember{
+			MemberID: m.id, InstanceID: m.Instance, ClientID: m.ClientID, ClientHost: m.ClientHost,
+			RebalanceTimeoutMillis: int32(m.Rebalance.Milliseconds()), SessionTimeoutMillis: int32(m.Session.Milliseconds()),
+			Subscription: m.metadata(g.protocol), Assignment: m.assignment,
+		})
+		header = kbin.AppendArrayLen(kbin.AppendString(header, m.Owner), len(m.Protocols))
+		for _, p := range m.Protocols {
+			header = kbin.AppendString(header, p.Name)
+			if p.Name != g.protocol {
+				header = kbin.AppendBytes(header, p.Metadata)
+			}
+		}
+	}
+	return savedGroup{v.AppendTo(nil), header}
+}
+
+// decodedGroup is the content of a group's record.
+type decodedGroup struct {
+	history
+	protocol, leader string
+	members          []*member // they do not refer to the record
+	emptySince       int64
+	rebalancing      bool
+}
+
+// decode undoes encode. For a malformed record, it returns a group without members, so these join again.
+func (s savedGroup) decode() decodedGroup {
+	var v kmsg.GroupMetadataValue
+	malformed, h := decodedGroup{emptySince: unknownTime}, kbin.Reader{Src: s.header}
+	if v.ReadFrom(s.value) != nil {
+		return malformed
+	}
+	d := decodedGroup{history: history{v.ProtocolType, v.Generation}, emptySince: h.Int64(), rebalancing: h.Bool()}
+	if v.Protocol != nil && v.Leader != nil {
+		d.protocol, d.leader = *v.Protocol, *v.Leader
+	}
+	for _, o := range v.Members {
+		m := &member{id: o.MemberID, assignment: bytes.Clone(o.Assignment), Profile: Profile{
+			Instance: o.InstanceID, ClientID: o.ClientID, ClientHost: o.ClientHost, Owner: h.String(),
+			Session: time.Duration(o.SessionTimeoutMillis) * time.Millisecond, Rebalance: time.Duration(o.RebalanceTimeoutMillis) * time.Millisecond,
+		}}
+		for range min(h.ArrayLen(), maxProtocols) {
+			name, metadata := h.String(), o.Subscription
+			if name != d.protocol {
+				metadata = h.Bytes()
+			}
+			m.Protocols = append(m.Protocols, Protocol{name, bytes.Clone(metadata)})
+		}
+		d.members = append(d.members, m)
+	}
+	if !h.Ok() {
+		return malformed
+	}
+	return d
 }
 
 // restore continues a group with its record. The sessions of its members begin now, and an unfinished rebalance begins again.
-func (m *Machine) restore(name string, value []byte) {
-	var s savedGroup
-	if json.Unmarshal(value, &s) != nil || slices.Contains(s.Members, nil) {
-		s = savedGroup{EmptySince: unknownTime} // its members join again
+func (m *Machine) restore(name string, saved savedGroup) {
+	s, offsets := saved.decode(), m.offsets[name]
+	if offsets != nil {
+		offsets.history, offsets.emptySince = s.history.kept(), s.emptySince
+		if len(s.members) == 0 {
+			return
+		}
 	}
-	if offsets := m.offsets[name]; offsets != nil {
-		offsets.emptySince = s.EmptySince
-	}
-	if len(s.Members) == 0 {
+	g := m.addGroup(name)
+	g.history = s.history
+	if len(s.members) == 0 {
+		g.saved, g.due = "", m.now // the tick deletes the record
 		return
 	}
-	g := newGroup(m, name)
-	m.groups[name] = g
-	g.generationState = generationState{
-		state: Stable, generation: s.Generation, skip: lostGenerations, protocolType: s.Type, protocol: s.Protocol, leader: s.Leader,
-	}
-	for _, o := range s.Members {
-		o.paid, o.admitted, o.restored = payment{o.Owner, g.memory(o.ID, s.Type, &o.Profile)}, true, true
+	g.state, g.skip, g.protocol, g.leader = Stable, lostGenerations, s.protocol, s.leader
+	for _, o := range s.members {
+		o.paid, o.admitted, o.restored = payment{o.Owner, g.memory(o.id, s.protocolType, &o.Profile)}, true, true
 		g.charge(o.paid)
 		g.insert(o)
-		g.assignments.bytes += 2 * int64(len(o.Assignment))
-		if o.ID == s.Leader {
+		g.assignments.bytes += 2 * int64(len(o.assignment))
+		if o.id == s.leader {
 			g.assignments.owner = o.Owner
 		}
 	}
 	g.charge(g.assignments)
-	if s.Rebalancing {
-		g.rebalance()
+	if s.rebalancing {
+		g.regroup()
 		// No member has this id, so the whole delay passes. Without memory for it, new members cause another rebalance.
 		g.expect(newID(&Profile{}), g.assignments.owner, returnDelay)
 	}

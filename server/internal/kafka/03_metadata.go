@@ -199,6 +199,9 @@ func autoCreate(c *broker.Caller, names []string, partitions int) map[string]err
 	}
 	failed := c.ChangeTopics(changes, false)
 	refused := map[string]error{}
+	if slices.Contains(names, wire.OffsetsTopic) && c.May(wire.RightDescribe, wire.OffsetsTopic) && c.CreateOffsetsTopic() != nil {
+		refused[wire.OffsetsTopic] = kerr.LeaderNotAvailable // monitors of lag need it before the first group does
+	}
 	for _, ch := range changes {
 		refused[ch.Name] = ch.Err
 		if errors.Is(ch.Err, failed) || ch.Err == nil || errors.Is(ch.Err, fault.TopicExists) {

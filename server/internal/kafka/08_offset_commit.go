@@ -2,23 +2,28 @@ package kafka
 
 import (
 	"cmp"
+	"errors"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/coordinator"
+	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/groups"
 )
 
 // OffsetCommit stores offsets of a group, in one entry. Right: read on the group, and on each topic.
 //
 //   - While a group has members, only they may commit, in the current generation.
+//   - Version 0 is a commit by no member. Kafka has stored these in ZooKeeper.
+//   - The timestamps of version 1 are ignored.
 func init() {
 	register(api{
-		key: kmsg.OffsetCommit, min: 0, max: 8, answer: reply(offsetCommit), streaming: true,
+		key: kmsg.OffsetCommit, min: 0, max: 10, answer: reply(offsetCommit), streaming: true,
 		layout: []field{
 			text, fixed(4).since(1), text.since(1), text.since(7), fixed(8).since(2).until(4),
-			structs(text, structs(fixed(12), fixed(8).since(1).until(1), fixed(4).since(6), text)),
+			structs(text.until(9), fixed(16).since(10), structs(fixed(12), fixed(8).since(1).until(1), fixed(4).since(6), text)),
 		},
 	})
 }
@@ -28,20 +33,42 @@ func offsetCommit(s *session, r *kmsg.OffsetCommitRequest, a *kmsg.OffsetCommitR
 	for _, t := range r.Topics {
 		for _, p := range t.Partitions {
 			o := groups.Offset{Next: p.Offset, Epoch: p.LeaderEpoch, Metadata: orEmpty(p.Metadata)}
-			offsets = append(offsets, coordinator.Offset{Partition: broker.Named(t.Topic, p.Partition), Offset: o})
+			offsets = append(offsets, coordinator.Offset{Partition: offsetPartition(r.Version, t.Topic, t.TopicID, p.Partition), Offset: o})
 		}
 	}
-	err := s.options.Groups.Commit(&s.caller, r.Group, sender(r.MemberID, r.InstanceID, r.Generation), offsets)
+	commit := groups.CommitRequest{Sender: groups.Sender{ID: r.MemberID, Instance: r.InstanceID, Generation: r.Generation}}
+	if r.RetentionTimeMillis != -1 {
+		commit.Retention = &r.RetentionTimeMillis
+	}
+	refused := s.options.Groups.Commit(&s.caller, r.Group, commit, offsets)
 	for _, t := range r.Topics {
-		topic := kmsg.OffsetCommitResponseTopic{Topic: t.Topic}
+		if len(t.Partitions) == 0 && refused == nil && s.mayRead(offsetPartition(r.Version, t.Topic, t.TopicID, 0)) {
+			continue
+		}
+		topic := kmsg.OffsetCommitResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
 		for i, p := range t.Partitions {
-			topic.Partitions = append(topic.Partitions, kmsg.OffsetCommitResponseTopicPartition{Partition: p.Partition, ErrorCode: code(cmp.Or(offsets[i].Err, err))})
+			err := cmp.Or(refused, offsets[i].Err)
+			if r.Version < 9 && errors.Is(err, fault.UnknownGroup) {
+				err = fault.IllegalGeneration
+			}
+			topic.Partitions = append(topic.Partitions, kmsg.OffsetCommitResponseTopicPartition{Partition: p.Partition, ErrorCode: code(err)})
 		}
 		a.Topics, offsets = append(a.Topics, topic), offsets[len(t.Partitions):]
 	}
 	return nil
 }
 
-func sender(id string, instance *string, generation int32) groups.Sender {
-	return groups.Sender{ID: id, Instance: orEmpty(instance), Generation: generation}
+// offsetPartition refers to a partition of an OffsetCommit or an OffsetFetch. Both have ids from version 10 on.
+func offsetPartition(version int16, topic string, id broker.TopicID, index int32) broker.PartitionRef {
+	if version >= 10 {
+		return broker.Identified(id, index)
+	}
+	return broker.Named(topic, index)
+}
+
+// mayRead reports whether a partition exists, and the client may read it. Kafka leaves the topic of such a partition out of an
+// answer about offsets if the request names none of its partitions.
+func (s *session) mayRead(p broker.PartitionRef) bool {
+	_, err := s.caller.Resolve(wire.RightRead, &p)
+	return err == nil
 }

@@ -5,59 +5,114 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
-// OffsetFetch returns some or all offsets of a group. Right: describe on the group, and on each topic.
+// OffsetFetch returns some or all offsets of groups. Right: describe on each group, and on each topic.
 //
 //   - A partition without an offset, or an unknown one, has the offset -1.
+//   - Version 0 is like version 1. Kafka has read its offsets from ZooKeeper.
 func init() {
-	register(api{key: kmsg.OffsetFetch, min: 0, max: 7, answer: reply(offsetFetch), layout: []field{text, structs(text, values(fixed(4))), fixed(1).since(7)}})
+	topics := structs(text.until(9), fixed(16).since(10), values(fixed(4)))
+	register(api{
+		key: kmsg.OffsetFetch, min: 0, max: 10, answer: reply(offsetFetch),
+		layout: []field{text.until(7), topics.until(7), structs(text, text.since(9), fixed(4).since(9), topics).since(8), fixed(1).since(7)},
+	})
 }
 
 func offsetFetch(s *session, r *kmsg.OffsetFetchRequest, a *kmsg.OffsetFetchResponse) error {
-	none := groups.Offset{Next: -1, Epoch: -1}
+	if r.Version < 8 {
+		return s.fetchOneGroup(r, a)
+	}
+	for i := range r.Groups {
+		out, err := s.fetchGroup(r.Version, &r.Groups[i])
+		if err != nil {
+			return err
+		}
+		a.Groups = append(a.Groups, out)
+	}
+	return nil
+}
+
+// fetchOneGroup answers the versions that have one group.
+func (s *session) fetchOneGroup(r *kmsg.OffsetFetchRequest, a *kmsg.OffsetFetchResponse) error {
+	in := kmsg.OffsetFetchRequestGroup{Group: r.Group}
+	if r.Topics != nil {
+		in.Topics = make([]kmsg.OffsetFetchRequestGroupTopic, len(r.Topics))
+	}
+	for i, t := range r.Topics {
+		in.Topics[i].Topic, in.Topics[i].Partitions = t.Topic, t.Partitions
+	}
+	out, err := s.fetchGroup(r.Version, &in)
+	a.ErrorCode = out.ErrorCode
+	for _, t := range out.Topics {
+		topic := kmsg.OffsetFetchResponseTopic{Topic: t.Topic, Partitions: make([]kmsg.OffsetFetchResponseTopicPartition, len(t.Partitions))}
+		for i, p := range t.Partitions {
+			topic.Partitions[i] = kmsg.OffsetFetchResponseTopicPartition(p)
+		}
+		a.Topics = append(a.Topics, topic)
+	}
+	return err
+}
+
+// noOffset is the answer for a partition without an offset.
+var noOffset = groups.Offset{Next: -1, Epoch: -1}
+
+// fetchGroup returns the answer for one group. The error is that of the meter.
+func (s *session) fetchGroup(version int16, in *kmsg.OffsetFetchRequestGroup) (out kmsg.OffsetFetchResponseGroup, err error) {
 	var offsets []coordinator.Offset
-	for _, t := range r.Topics {
+	for _, t := range in.Topics {
 		for _, p := range t.Partitions {
-			offsets = append(offsets, coordinator.Offset{Partition: broker.Named(t.Topic, p), Offset: none})
+			offsets = append(offsets, coordinator.Offset{Partition: offsetPartition(version, t.Topic, t.TopicID, p), Offset: noOffset})
 		}
 	}
-	var refused, err error
-	if r.Topics == nil {
-		offsets, refused, err = s.options.Groups.FetchAll(&s.caller, r.Group)
+	var refused error
+	if in.Topics == nil {
+		offsets, refused, err = s.options.Groups.FetchAll(&s.caller, in.Group)
+		in.Topics = s.topicsOf(offsets)
 	} else {
-		refused = s.options.Groups.Fetch(&s.caller, r.Group, offsets)
+		refused = s.options.Groups.Fetch(&s.caller, in.Group, offsets)
 	}
 	if errors.Is(refused, fault.CoordinatorUnavailable) {
 		refused = fault.NotCoordinator // clients do not expect the other error
 	}
-	a.ErrorCode = code(refused)
-	if err != nil || refused != nil && r.Version >= 2 {
-		return err
+	out.Group, out.ErrorCode = in.Group, code(refused)
+	if err != nil || refused != nil && version >= 2 {
+		return out, err
 	}
 	size := 0 // of the strings in the answer
-	for i := range offsets {
-		o := &offsets[i]
-		if refused != nil {
-			o.Offset = none
+	for _, t := range in.Topics {
+		topic := kmsg.OffsetFetchResponseGroupTopic{Topic: t.Topic, TopicID: t.TopicID}
+		for i, p := range t.Partitions {
+			o := &offsets[i]
+			if refused != nil {
+				o.Offset, o.Err = noOffset, refused
+			} else if !errors.Is(o.Err, fault.TopicForbidden) && !errors.Is(o.Err, fault.UnknownTopicID) {
+				o.Err = nil
+			}
+			topic.Partitions = append(topic.Partitions, kmsg.OffsetFetchResponseGroupTopicPartition{
+				Partition: p, Offset: o.Next, LeaderEpoch: o.Epoch, Metadata: &o.Metadata, ErrorCode: code(o.Err),
+			})
+			size += len(o.Metadata)
 		}
-		if !errors.Is(o.Err, fault.TopicForbidden) {
-			o.Err = refused
-		}
-		if i == 0 || o.Partition.Topic() != offsets[i-1].Partition.Topic() {
-			a.Topics = append(a.Topics, kmsg.OffsetFetchResponseTopic{Topic: o.Partition.Topic()})
-			size += len(o.Partition.Topic())
-		}
-		t := &a.Topics[len(a.Topics)-1]
-		t.Partitions = append(t.Partitions, kmsg.OffsetFetchResponseTopicPartition{
-			Partition: o.Partition.Index(), Offset: o.Next, LeaderEpoch: o.Epoch, Metadata: &o.Metadata, ErrorCode: code(o.Err),
-		})
-		size += len(o.Metadata)
+		out.Topics, offsets, size = append(out.Topics, topic), offsets[len(t.Partitions):], size+len(t.Topic)
 	}
-	return s.Meter.Take(limit.GrowthFactor * size)
+	return out, s.Meter.Take(limit.GrowthFactor * size)
+}
+
+// topicsOf returns the topics of a request for these offsets, which are sorted by topic.
+func (s *session) topicsOf(offsets []coordinator.Offset) (topics []kmsg.OffsetFetchRequestGroupTopic) {
+	for i := range offsets {
+		p := &offsets[i].Partition
+		if i == 0 || p.Topic() != topics[len(topics)-1].Topic {
+			t, _ := s.caller.Topic(p.Topic()) // if it has just been deleted, its id is zero
+			topics = append(topics, kmsg.OffsetFetchRequestGroupTopic{Topic: p.Topic(), TopicID: s.caller.TopicID(t)})
+		}
+		last := &topics[len(topics)-1]
+		last.Partitions = append(last.Partitions, p.Index())
+	}
+	return topics
 }

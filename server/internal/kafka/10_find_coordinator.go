@@ -1,31 +1,67 @@
 package kafka
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/limit"
 )
 
-// FindCoordinator names the leader, which coordinates all groups. Right: none.
+// FindCoordinator names the leader, which coordinates all groups. Right: describe on each group.
 //
-//   - Coordinators of transactions are refused.
+//   - Coordinators of transactions and of share groups are refused.
 //   - librdkafka compresses with lz4 only if there is version 0 of this request.
 func init() {
-	register(api{key: kmsg.FindCoordinator, min: 0, max: 3, answer: reply(findCoordinator), layout: []field{text, fixed(1).since(1)}})
+	register(api{
+		key: kmsg.FindCoordinator, min: 0, max: 6, answer: reply(findCoordinator),
+		layout: []field{text.until(3), fixed(1).since(1), values(text).since(4)},
+	})
 }
 
 func findCoordinator(s *session, r *kmsg.FindCoordinatorRequest, a *kmsg.FindCoordinatorResponse) error {
-	const group = 0
 	b := s.brokers()
-	a.NodeID, a.Port = -1, -1
-	switch i := slices.IndexFunc(b.nodes, func(n node) bool { return n.NodeID == b.leader }); {
-	case r.CoordinatorType != group:
-		a.ErrorCode, a.ErrorMessage = codeAndText(errTransactions)
-	case i < 0:
-		a.ErrorCode = kerr.CoordinatorNotAvailable.Code
-	default:
-		a.NodeID, a.Host, a.Port = b.nodes[i].NodeID, b.nodes[i].Host, b.nodes[i].Port
+	if r.Version < 4 {
+		n, err := s.coordinator(&b, r.CoordinatorType, r.CoordinatorKey)
+		a.NodeID, a.Host, a.Port, a.ErrorMessage = n.NodeID, n.Host, n.Port, new("NONE") // as in Kafka
+		if err != nil {
+			a.ErrorCode, a.ErrorMessage = codeAndText(err)
+		}
+		return nil
+	}
+	for _, key := range r.CoordinatorKeys {
+		n, err := s.coordinator(&b, r.CoordinatorType, key)
+		out := kmsg.FindCoordinatorResponseCoordinator{Key: key, NodeID: n.NodeID, Host: n.Host, Port: n.Port, ErrorMessage: new("")}
+		if err != nil {
+			out.ErrorCode, out.ErrorMessage = codeAndText(err)
+		}
+		if err := s.Meter.Take(limit.GrowthFactor * (len(out.Host) + len(*out.ErrorMessage))); err != nil {
+			return err
+		}
+		a.Coordinators = append(a.Coordinators, out)
 	}
 	return nil
+}
+
+// coordinator returns the coordinator for a key.
+func (s *session) coordinator(b *brokers, keyType int8, key string) (node, error) {
+	const group, transaction = 0, 1
+	none := node{NodeID: -1, Port: -1}
+	switch {
+	case keyType == transaction:
+		return none, errTransactions
+	case keyType != group:
+		return none, fmt.Errorf("%w: key type %d: Zue has only coordinators of consumer groups", kerr.InvalidRequest, keyType)
+	}
+	if err := s.caller.CheckGroup(wire.RightDescribe, key); err != nil {
+		return none, err
+	}
+	i := slices.IndexFunc(b.nodes, func(n node) bool { return n.NodeID == b.leader })
+	if i < 0 {
+		return none, kerr.CoordinatorNotAvailable
+	}
+	return b.nodes[i], nil
 }

@@ -1,7 +1,7 @@
 package kafka
 
 import (
-	"cmp"
+	"errors"
 	"net"
 	"slices"
 	"time"
@@ -9,15 +9,17 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/server/internal/coordinator"
+	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/groups"
 )
 
 // JoinGroup lets a member take part in the next generation of a group. Right: read on the group.
 //
 //   - The answer follows when all members have joined. The group's leader gets all members.
+//   - A static member that restarts with other topics causes a rebalance. In Kafka, it keeps its old partitions.
 func init() {
 	register(api{
-		key: kmsg.JoinGroup, min: 0, max: 8, answer: reply(joinGroup),
+		key: kmsg.JoinGroup, min: 0, max: 9, answer: reply(joinGroup),
 		layout: []field{text, fixed(4), fixed(4).since(1), text, text.since(5), text, structs(text, blob), text.since(8)},
 	})
 }
@@ -25,7 +27,7 @@ func init() {
 func joinGroup(s *session, r *kmsg.JoinGroupRequest, a *kmsg.JoinGroupResponse) error {
 	host, _, _ := net.SplitHostPort(s.RemoteAddr().String())
 	p := groups.Profile{
-		Instance: orEmpty(r.InstanceID), ClientID: s.client, ClientHost: "/" + host,
+		Instance: r.InstanceID, ClientID: s.client, ClientHost: "/" + host,
 		Session: time.Duration(r.SessionTimeoutMillis) * time.Millisecond, Rebalance: time.Duration(r.RebalanceTimeoutMillis) * time.Millisecond,
 	}
 	if r.Version == 0 {
@@ -35,21 +37,26 @@ func joinGroup(s *session, r *kmsg.JoinGroupRequest, a *kmsg.JoinGroupResponse) 
 		p.Protocols = append(p.Protocols, groups.Protocol{Name: o.Name, Metadata: slices.Clone(o.Metadata)})
 	}
 	group, member := r.Group, r.MemberID
-	pending := s.options.Groups.Join(&s.caller, group, groups.JoinRequest{Profile: p, Member: member, Type: r.ProtocolType, Confirm: r.Version >= 4})
-	out, refused := awaitGroup(s, r, pending)
-	if refused == nil && out.Assigns {
+	join := groups.JoinRequest{Profile: p, Member: member, Type: r.ProtocolType, Confirm: r.Version >= 4, CanSkip: r.Version >= 9}
+	out, refused := awaitGroup(s, r, s.options.Groups.Join(&s.caller, group, join))
+	if refused == nil && out.Member == out.Leader {
 		described, err := s.options.Groups.Describe(&s.caller, group)
 		if err != nil {
 			return err
 		}
 		refused = described[0].Err
 		for _, m := range described[0].Members {
-			a.Members = append(a.Members, kmsg.JoinGroupResponseMember{MemberID: m.ID, InstanceID: orNull(m.Instance), ProtocolMetadata: m.Metadata})
+			if !m.New { // otherwise it has come since the generation began
+				a.Members = append(a.Members, kmsg.JoinGroupResponseMember{MemberID: m.ID, InstanceID: m.Instance, ProtocolMetadata: m.Metadata})
+			}
 		}
 	}
-	a.ErrorCode, a.Generation, a.MemberID = code(refused), -1, cmp.Or(out.Member, member)
+	a.ErrorCode, a.Generation, a.MemberID = code(refused), -1, out.Member
 	if refused == nil {
-		a.Generation, a.LeaderID, a.ProtocolType, a.Protocol = out.Generation, out.Leader, &out.Type, &out.Protocol
+		a.Generation, a.LeaderID, a.SkipAssignment = out.Generation, out.Leader, out.Skip
+		a.ProtocolType, a.Protocol = &out.Type, orNull(out.Protocol)
+	} else if out.Member == "" && !errors.Is(refused, fault.UnknownMember) && !errors.Is(refused, fault.GroupForbidden) {
+		a.MemberID = member // some clients take their id from each answer
 	}
 	return nil
 }

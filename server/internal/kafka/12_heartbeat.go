@@ -1,6 +1,10 @@
 package kafka
 
-import "github.com/twmb/franz-go/pkg/kmsg"
+import (
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/server/internal/groups"
+)
 
 // Heartbeat keeps a member in its group, or tells it to join again. Right: read on the group.
 func init() {
@@ -8,6 +12,6 @@ func init() {
 }
 
 func heartbeat(s *session, r *kmsg.HeartbeatRequest, a *kmsg.HeartbeatResponse) error {
-	a.ErrorCode = code(s.options.Groups.Heartbeat(&s.caller, r.Group, sender(r.MemberID, r.InstanceID, r.Generation)))
+	a.ErrorCode = code(s.options.Groups.Heartbeat(&s.caller, r.Group, groups.Sender{ID: r.MemberID, Instance: r.InstanceID, Generation: r.Generation}))
 	return nil
 }

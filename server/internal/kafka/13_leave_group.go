@@ -21,18 +21,18 @@ func leaveGroup(s *session, r *kmsg.LeaveGroupRequest, a *kmsg.LeaveGroupRespons
 	}
 	var members []groups.Sender
 	for _, m := range r.Members {
-		members = append(members, sender(m.MemberID, m.InstanceID, 0))
+		members = append(members, groups.Sender{ID: m.MemberID, Instance: m.InstanceID})
 	}
 	refused, err := s.options.Groups.Leave(&s.caller, r.Group, members)
 	if err == nil && single {
 		err = refused[0]
 	}
 	a.ErrorCode = code(err)
+	if err != nil {
+		return nil
+	}
 	for i, m := range r.Members {
-		a.Members = append(a.Members, kmsg.LeaveGroupResponseMember{MemberID: m.MemberID, InstanceID: m.InstanceID})
-		if err == nil {
-			a.Members[i].ErrorCode = code(refused[i])
-		}
+		a.Members = append(a.Members, kmsg.LeaveGroupResponseMember{MemberID: m.MemberID, InstanceID: m.InstanceID, ErrorCode: code(refused[i])})
 	}
 	return nil
 }

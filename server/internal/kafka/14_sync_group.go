@@ -4,11 +4,15 @@ import (
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/groups"
 )
 
 // SyncGroup returns a member's assignment. Right: read on the group.
 //
 //   - The group's leader sends the assignments of all members. The other members wait for it.
+//   - A member that does not send this request within the rebalance timeout is removed.
 func init() {
 	register(api{
 		key: kmsg.SyncGroup, min: 0, max: 5, answer: reply(syncGroup),
@@ -17,11 +21,18 @@ func init() {
 }
 
 func syncGroup(s *session, r *kmsg.SyncGroupRequest, a *kmsg.SyncGroupResponse) error {
-	assignments := map[string][]byte{}
-	for _, o := range r.GroupAssignment {
-		assignments[o.MemberID] = slices.Clone(o.MemberAssignment)
+	if r.Version >= 5 && (r.ProtocolType == nil || r.Protocol == nil) {
+		a.ErrorCode = code(fault.InconsistentProtocol)
+		return nil
 	}
-	out, err := awaitGroup(s, r, s.options.Groups.Sync(&s.caller, r.Group, sender(r.MemberID, r.InstanceID, r.Generation), assignments))
+	sync := groups.SyncRequest{
+		Sender: groups.Sender{ID: r.MemberID, Instance: r.InstanceID, Generation: r.Generation},
+		Type:   r.ProtocolType, Protocol: r.Protocol, Assignments: map[string][]byte{},
+	}
+	for _, o := range r.GroupAssignment {
+		sync.Assignments[o.MemberID] = slices.Clone(o.MemberAssignment)
+	}
+	out, err := awaitGroup(s, r, s.options.Groups.Sync(&s.caller, r.Group, sync))
 	a.ErrorCode = code(err)
 	if err == nil {
 		a.ProtocolType, a.Protocol, a.MemberAssignment = &out.Type, &out.Protocol, out.Assignment

@@ -1,29 +1,39 @@
 package kafka
 
 import (
-	"slices"
-
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/groups"
 )
 
 // DescribeGroups describes groups with their members. Right: describe on each group.
 //
-//   - A group without members and offsets is Dead.
+//   - A group that does not exist is Dead. From version 6 on, that is an error.
+//   - Only a stable group shows its protocol, and the metadata of its members.
 func init() {
-	register(api{key: kmsg.DescribeGroups, min: 0, max: 5, answer: reply(describeGroups), layout: []field{values(text), fixed(1).since(3)}})
+	register(api{key: kmsg.DescribeGroups, min: 0, max: 6, answer: reply(describeGroups), layout: []field{values(text), fixed(1).since(3)}})
 }
 
 func describeGroups(s *session, r *kmsg.DescribeGroupsRequest, a *kmsg.DescribeGroupsResponse) error {
-	slices.Sort(r.Groups)
-	all, err := s.options.Groups.Describe(&s.caller, slices.Compact(r.Groups)...)
+	all, err := s.options.Groups.Describe(&s.caller, r.Groups...)
 	for _, d := range all {
 		out := kmsg.NewDescribeGroupsResponseGroup()
-		out.Group, out.ErrorCode, out.State, out.ProtocolType, out.Protocol = d.Name, code(d.Err), string(d.State), d.Type, d.Protocol
+		out.Group, out.ErrorCode, out.State, out.ProtocolType = d.Name, code(d.Err), string(d.State), d.Type
+		if d.State == groups.Dead && r.Version >= 6 {
+			out.ErrorCode, out.ErrorMessage = code(fault.UnknownGroup), new("Group "+fault.Shorten(d.Name)+" not found.") // tools print it
+		}
+		if r.IncludeAuthorizedOperations && out.ErrorCode == 0 {
+			out.AuthorizedOperations = groupOperations(&s.caller, d.Name)
+		}
 		for _, m := range d.Members {
-			out.Members = append(out.Members, kmsg.DescribeGroupsResponseGroupMember{
-				MemberID: m.ID, InstanceID: orNull(m.Instance), ClientID: m.ClientID, ClientHost: m.ClientHost,
-				ProtocolMetadata: m.Metadata, MemberAssignment: m.Assignment,
-			})
+			member := kmsg.DescribeGroupsResponseGroupMember{
+				MemberID: m.ID, InstanceID: m.Instance, ClientID: m.ClientID, ClientHost: m.ClientHost, MemberAssignment: m.Assignment,
+			}
+			if d.State == groups.Stable {
+				out.Protocol, member.ProtocolMetadata = d.Protocol, m.Metadata
+			}
+			out.Members = append(out.Members, member)
 		}
 		a.Groups = append(a.Groups, out)
 	}

@@ -3,6 +3,7 @@ package kafka
 import (
 	"errors"
 	"slices"
+	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -15,7 +16,7 @@ import (
 //
 //   - Clients ask all nodes, so a follower answers with an empty list.
 func init() {
-	register(api{key: kmsg.ListGroups, min: 0, max: 4, answer: reply(listGroups), layout: []field{values(text).since(4)}})
+	register(api{key: kmsg.ListGroups, min: 0, max: 5, answer: reply(listGroups), layout: []field{values(text).since(4), values(text).since(5)}})
 }
 
 func listGroups(s *session, r *kmsg.ListGroupsRequest, a *kmsg.ListGroupsResponse) error {
@@ -29,12 +30,19 @@ func listGroups(s *session, r *kmsg.ListGroupsRequest, a *kmsg.ListGroupsRespons
 	if err != nil {
 		return err
 	}
-	slices.Sort(r.StatesFilter)
+	const classic = "classic" // the type of all groups
+	if len(r.TypesFilter) > 0 && !slices.ContainsFunc(r.TypesFilter, func(t string) bool { return strings.EqualFold(t, classic) }) {
+		return nil
+	}
+	states := map[string]bool{}
+	for _, state := range r.StatesFilter {
+		states[strings.ToLower(strings.TrimSpace(state))] = true
+	}
 	size := 0
 	for _, d := range all {
-		if _, wanted := slices.BinarySearch(r.StatesFilter, string(d.State)); wanted || len(r.StatesFilter) == 0 {
+		if len(states) == 0 || states[strings.ToLower(string(d.State))] {
 			size += len(d.Name) + len(d.Type)
-			a.Groups = append(a.Groups, kmsg.ListGroupsResponseGroup{Group: d.Name, ProtocolType: d.Type, GroupState: string(d.State)})
+			a.Groups = append(a.Groups, kmsg.ListGroupsResponseGroup{Group: d.Name, ProtocolType: d.Type, GroupState: string(d.State), GroupType: classic})
 		}
 	}
 	return s.Meter.Take(limit.GrowthFactor * size)

@@ -2,13 +2,18 @@ package kafka
 
 import "github.com/twmb/franz-go/pkg/kmsg"
 
-// DeleteGroups deletes the offsets of groups without members. Right: read on each group, and on the topics of its offsets.
+// DeleteGroups deletes empty groups with their offsets. Right: delete on each group, and read on the topics of its offsets.
 func init() {
-	register(api{key: kmsg.DeleteGroups, min: 0, max: 2, answer: reply(deleteGroups), layout: []field{values(text)}})
+	register(api{key: kmsg.DeleteGroups, min: 0, max: 3, answer: reply(deleteGroups), layout: []field{values(text)}})
 }
 
 func deleteGroups(s *session, r *kmsg.DeleteGroupsRequest, a *kmsg.DeleteGroupsResponse) error {
+	seen := map[string]bool{}
 	for _, name := range r.Groups {
+		if seen[name] {
+			continue
+		}
+		seen[name] = true
 		a.Groups = append(a.Groups, kmsg.DeleteGroupsResponseGroup{Group: name, ErrorCode: code(s.options.Groups.Delete(&s.caller, name))})
 	}
 	return nil

@@ -81,6 +81,7 @@ var codes = map[fault.Kind]*kerr.Error{
 	fault.InvalidGroup:           kerr.InvalidGroupID,
 	fault.UnknownGroup:           kerr.GroupIDNotFound,
 	fault.GroupNotEmpty:          kerr.NonEmptyGroup,
+	fault.Subscribed:             kerr.GroupSubscribedToTopic,
 	fault.GroupFull:              kerr.GroupMaxSizeReached,
 	fault.InvalidSession:         kerr.InvalidSessionTimeout,
 	fault.InconsistentProtocol:   kerr.InconsistentGroupProtocol,

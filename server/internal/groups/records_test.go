@@ -1,0 +1,84 @@
+package groups
+
+import (
+	"encoding/hex"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// golden has key, value and header of an offset, of one with its own retention, and of a group. They follow FORMAT.md.
+var golden = [][3]string{
+	{
+		"0001 000167 000174 00000002",
+		"0004 0000000000000007 00000005 026d 00000000000003e8 01 00 10 09000000000000000000000000000000",
+		"00000003 00000000000007d0 000175",
+	},
+	{
+		"0001 000167 000174 00000002",
+		"0001 0000000000000007 00016d 00000000000003e8 00000000000003e9",
+		"00000003 00000000000007d0 000175",
+	},
+	{
+		"0002 000167",
+		"0003 000163 00000004 000170 00016c 00000000000003e8 00000001 00016c 000169 00016b 000168 00000020 00000010 00000001aa 00000001cc",
+		"7fffffffffffffff 01 000175 00000002 000171 00000001bb 000170",
+	},
+}
+
+func goldenRecord(t testing.TB, i int) batch.Record {
+	var parts [3][]byte
+	for k, text := range golden[i] {
+		var err error
+		parts[k], err = hex.DecodeString(strings.ReplaceAll(text, " ", ""))
+		require.NoError(t, err)
+	}
+	return batch.Record{Key: parts[0], Value: parts[1], Headers: []batch.RecordHeader{{Key: []byte("zue"), Value: parts[2]}}}
+}
+
+func newMachine() *Machine {
+	return New(Config{Members: limit.NewQuota(1<<20, new(limit.Counter)), Offsets: limit.NewQuota(1<<20, new(limit.Counter))})
+}
+
+func TestGoldenRecords(t *testing.T) {
+	now, p := time.UnixMilli(1000), Partition{"t", 2, 3}
+	r := CommitRequest{Owner: "u", Offsets: map[Partition]Offset{p: {7, 5, "m"}}, TopicIDs: map[string][16]byte{"t": {9}}}
+	require.Equal(t, goldenRecord(t, 0), r.record("g", p, now, 2000))
+	r.Retention = new(int64(1))
+	require.Equal(t, goldenRecord(t, 1), r.record("g", p, now, 2000))
+
+	m := newMachine()
+	require.NoError(t, m.Apply(new(goldenRecord(t, 0))))
+	require.NoError(t, m.Apply(new(goldenRecord(t, 2))))
+	m.Tick(now)
+	require.Equal(t, r.Offsets, m.Offsets("g"))
+	require.Equal(t, Profile{
+		Instance: new("i"), ClientID: "k", ClientHost: "h", Session: 16 * time.Millisecond, Rebalance: 32 * time.Millisecond,
+		Protocols: []Protocol{{"q", []byte{0xbb}}, {"p", []byte{0xaa}}}, Owner: "u",
+	}, m.groups["g"].members["l"].Profile)
+	m.groups["g"].save()
+	require.Equal(t, []batch.Record{goldenRecord(t, 2)}, m.takeChange().Records)
+}
+
+// No record makes a machine panic, or keep memory after its members and offsets have gone.
+func FuzzApply(f *testing.F) {
+	for i := range golden {
+		r := goldenRecord(f, i)
+		f.Add(r.Key, r.Value, r.Headers[0].Value)
+	}
+	f.Fuzz(func(t *testing.T, key, value, header []byte) {
+		m := newMachine()
+		require.NoError(t, m.Apply(&batch.Record{Key: key, Value: value, Headers: []batch.RecordHeader{{Key: headerKey, Value: header}}}))
+		for year := range 3 {
+			m.Tick(time.Time{}.AddDate(year, 0, 0))
+		}
+		require.NoError(t, m.Apply(&batch.Record{Key: key}))
+		require.Empty(t, m.List())
+		require.Zero(t, m.config.Offsets.Taken())
+	})
+}

@@ -1,0 +1,65 @@
+package groups
+
+import (
+	"hash/maphash"
+
+	"github.com/twmb/franz-go/pkg/kbin"
+
+	"github.com/zue-log/zue/server/internal/fault"
+)
+
+// consumerType is the type of the protocols in which a member's metadata begins with its topics. All other metadata is opaque.
+const consumerType = "consumer"
+
+// visitTopics calls visit with each topic that a consumer subscribes to. It reports whether the metadata is well-formed.
+func (m *member) visitTopics(protocol string, visit func(topic []byte)) bool {
+	b := kbin.Reader{Src: m.metadata(protocol)}
+	b.Int16() // the version; all begin like version 0
+	topics := b.ArrayLen()
+	for range topics {
+		visit(b.Span(int(b.Int16())))
+	}
+	b.NullableBytes() // for the assignor
+	return b.Ok() && topics >= 0
+}
+
+// sameTopics reports whether two members subscribe to the same topics, in any order. It is true unless both are consumers with
+// well-formed metadata. It compares sums of hashes, because sets could need much more memory than the members have paid for.
+func (g *group) sameTopics(a, b *member) bool {
+	seed, difference := maphash.MakeSeed(), uint64(0)
+	known := g.protocolType == consumerType &&
+		a.visitTopics(g.protocol, func(topic []byte) { difference += maphash.Bytes(seed, topic) }) &&
+		b.visitTopics(g.protocol, func(topic []byte) { difference -= maphash.Bytes(seed, topic) })
+	return !known || difference == 0
+}
+
+// Subscribed reports for the topics of some partitions whether a member subscribes to them. As in Kafka, that is true for all
+// topics if a subscription cannot be read, or the group has not chosen its protocol yet. If the members are no consumers, the
+// error is fault.GroupNotEmpty.
+func (m *Machine) Subscribed(group string, partitions []Partition) (map[string]bool, error) {
+	g := m.groups[group]
+	switch {
+	case g == nil || g.state == Empty:
+		return nil, nil
+	case g.protocolType != consumerType:
+		return nil, fault.GroupNotEmpty
+	}
+	subscribed := map[string]bool{}
+	for _, p := range partitions {
+		subscribed[p.Topic] = false
+	}
+	note := func(topic []byte) {
+		if already, asked := subscribed[string(topic)]; asked && !already {
+			subscribed[string(topic)] = true
+		}
+	}
+	for _, o := range g.members {
+		if !o.visitTopics(g.protocol, note) {
+			for topic := range subscribed {
+				subscribed[topic] = true
+			}
+			break
+		}
+	}
+	return subscribed, nil
+}
