@@ -188,7 +188,7 @@ func (o *Options) nodeMemory() int { return int(max(o.MaxMemory/4, replication.M
 func (o *Options) plan() limit.Plan {
 	return limit.Plan{
 		Requests: o.MaxMemory / 8, Request: max(o.MaxMemory/4, minRequestMemory), Members: o.MaxMemory / 16, Offsets: o.MaxMemory / 8,
-		Appends:     int64(replication.MaxInFlightBytes(o.nodeMemory())) / 4 * 3, // the rest is for entries of the node itself
-		Connections: o.MaxConnections, Partitions: o.MaxPartitions,
+		Appends:  int64(replication.MaxInFlightBytes(o.nodeMemory())) / 4 * 3, // the rest is for entries of the node itself
+		Sessions: o.MaxMemory / 32, Connections: o.MaxConnections, Partitions: o.MaxPartitions,
 	}
 }

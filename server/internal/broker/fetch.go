@@ -29,7 +29,7 @@ const (
 	maxBatches = 1000
 	// Approximate memory, in bytes, for a partition of a fetch that waits, for a partition in the answer with its error, and for
 	// a batch in the answer.
-	waitingMemory  = 96
+	waitingMemory  = 128
 	answeredMemory = 384
 	batchMemory    = 48
 	// smallFetch is the memory, in bytes, of the slices that a fetch keeps while it waits.
@@ -46,6 +46,8 @@ type FetchOptions struct {
 	// AllPartitions puts each partition into the answer. Otherwise, it has only those with records or an error, and those whose
 	// last records were removed, or else the first one; and they count for MaxBytes with their size in Zue's protocol.
 	AllPartitions bool
+	// CheckEpochs makes Epoch and LastEpoch of the partitions count.
+	CheckEpochs bool
 }
 
 // FetchPartition is a partition that a [Fetch] reads.
@@ -53,6 +55,8 @@ type FetchPartition struct {
 	Ref      PartitionRef
 	Offset   uint64
 	MaxBytes int // of its batches; 0: only FetchOptions.MaxBytes applies
+	// Epoch is the leader epoch that the client takes for the current one, and LastEpoch that of its last batch. Both may be NoEpoch.
+	Epoch, LastEpoch int32
 }
 
 // Fetched is a partition in the answer to a [Fetch].
@@ -65,6 +69,9 @@ type Fetched struct {
 	Bytes   int
 	// Next is the offset at which to continue. Without batches, the records from Offset to Next were removed.
 	Next uint64
+	// Diverged says that the client has read records that the log has lost: LastEpoch has ended at EpochEnd, before Offset.
+	Diverged bool
+	EpochEnd uint64
 
 	records uint64
 }
@@ -126,7 +133,7 @@ func (f *Fetch) Read() error {
 }
 
 func beyondEnd(p Fetched) bool {
-	return p.Err != nil && p.Offset > p.End && errors.Is(p.Err, fault.OutOfRange)
+	return p.Offset > p.End && (p.Diverged || errors.Is(p.Err, fault.OutOfRange))
 }
 
 // Waits reports whether Finish will wait for more records. The protocol should free the memory of the request before.
@@ -283,12 +290,12 @@ func (f *Fetch) read() {
 		}
 		f.next[i] = catalog.Position{Partition: p.Ref.number, Offset: p.Next}
 		removed := p.Bytes == 0 && p.Next > p.Offset // the client has to move on
-		f.final = f.final || full || removed || p.Err != nil || p.Next < p.End
+		f.final = f.final || full || removed || p.Err != nil || p.Diverged || p.Next < p.End
 		if !all && p.Err == nil && p.Offset == p.End {
 			continue
 		}
 		size := f.sizeOf(&p)
-		if f.some() && f.size+size > f.options.MaxBytes {
+		if f.some() && (f.size+size > f.options.MaxBytes || all && p.Bytes > p.MaxBytes) { // only the first batch may exceed a limit
 			f.final = true
 			if !all {
 				return
@@ -322,13 +329,29 @@ func (f *Fetch) readPartition(i int, full bool) Fetched {
 	p := Fetched{FetchPartition: &f.Partitions[i], Next: f.Partitions[i].Offset}
 	bounds, err := f.caller.bounds(wire.RightRead, &p.Ref)
 	p.Start, p.End = bounds.Start, bounds.End
-	if err == nil && !full && p.Offset != p.End {
+	if err == nil && f.options.CheckEpochs {
+		err = f.checkEpochs(&p)
+	}
+	if err == nil && !full && p.Offset != p.End && !p.Diverged {
 		if err = f.readRecords(&p); err != nil && f.caller.retry(err) {
 			err = f.readRecords(&p)
 		}
 	}
 	p.Err = f.caller.broker.Fault(err)
 	return p
+}
+
+// checkEpochs compares the client's leader epochs with those of the partition (KIP-320, KIP-595).
+func (f *Fetch) checkEpochs(p *Fetched) error {
+	if err := f.caller.CheckEpoch(p.Epoch); err != nil || p.LastEpoch == NoEpoch || int64(p.Offset) < int64(p.Start) {
+		return err
+	}
+	end, err := f.caller.EndOfEpoch(p.Ref, p.LastEpoch)
+	if err == nil && end < 0 {
+		return fault.New(fault.OutOfRange, "the partition has no leader epoch %d", p.LastEpoch)
+	}
+	p.Diverged, p.EpochEnd = err == nil && uint64(end) < p.Offset, uint64(end)
+	return err
 }
 
 func (f *Fetch) readRecords(p *Fetched) error {
@@ -356,6 +379,10 @@ func (f *Fetch) readRecords(p *Fetched) error {
 	f.batches, f.leases = batches, append(f.leases, lease)
 	p.Batches, p.Next = batches[before:], p.End // without batches, compaction has removed the last records
 	for i := range p.Batches {
+		if i > 0 && p.Bytes+batch.FrameSize+len(p.Batches[i].Body) > maxBytes { // the log has not counted the frames
+			p.Batches = p.Batches[:i]
+			break
+		}
 		h, _ := batch.ParseHeader(p.Batches[i].Body) // the log has verified the batch
 		p.Bytes, p.records = p.Bytes+batch.FrameSize+len(p.Batches[i].Body), p.records+uint64(h.Count)
 		p.Next = p.Batches[i].Offset + uint64(h.LastOffsetDelta) + 1

@@ -81,6 +81,7 @@ func (b *Broker) limitsStatus() (all []wire.LimitStatus) {
 		{"busy_user", &reached.Busy, "requests have waited for other slow requests of their user, or were refused: look for a client that floods the server"},
 		{"group_memory", &reached.Members, "members of consumer groups were refused" + raise},
 		{"offset_memory", &reached.Offsets, "commits of offsets were refused: delete unused consumer groups, or raise --max-memory"},
+		{"fetch_sessions", &reached.Sessions, "fetch sessions were refused, so consumers send all their partitions in each request" + raise},
 		{"partitions", &reached.Partitions, "new partitions were refused: delete unused topics, or raise --max-partitions"},
 		{"producers", &reached.Producers, "active idempotent producers were forgotten, so their retries can be stored twice: use fewer producers for each partition"},
 		{"panic", &reached.Panics, "requests have ended with a panic: please report this bug, with the stack in the server's log"},

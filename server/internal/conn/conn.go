@@ -301,7 +301,7 @@ func (c *Conn) CloseAfterPanic() {
 }
 
 func (c *Conn) leave() {
-	c.Meter.Account.Close()
+	c.Meter.Close()
 	c.LogOut()
 	c.server.forget(c)
 }

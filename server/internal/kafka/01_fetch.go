@@ -5,8 +5,11 @@ import (
 	"encoding/binary"
 	"errors"
 	"math"
+	"slices"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kbin"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/server/internal/broker"
@@ -16,15 +19,17 @@ import (
 
 // Fetch returns batches of several partitions, and waits for them. Right: read on each topic.
 //
-//   - Any node answers, with committed records.
-//   - There are no fetch sessions, so each request and answer has all partitions.
+//   - Any node answers, with committed records. Each client counts as a consumer, whatever its replica id.
+//   - fetchsession.go has the sessions.
 //   - If compaction has removed a partition's last records, an empty batch moves the client past them.
 func init() {
+	topic, topicID := text.until(12), fixed(16).since(13)
 	register(api{
-		key: kmsg.Fetch, min: 4, max: 12, answer: fetch, streaming: true,
+		key: kmsg.Fetch, min: 4, max: 18, answer: fetch, streaming: true,
 		layout: []field{
-			fixed(17), fixed(8).since(7), structs(text, structs(fixed(16), fixed(8).since(5), fixed(4).since(9), fixed(4).since(12))),
-			structs(text, values(fixed(4))).since(7), text.since(11),
+			fixed(4).until(14), fixed(13), fixed(8).since(7),
+			structs(topic, topicID, structs(fixed(16), fixed(8).since(5), fixed(4).since(9), fixed(4).since(12))),
+			structs(topic, topicID, values(fixed(4))).since(7), text.since(11),
 		},
 	})
 }
@@ -32,25 +37,26 @@ func init() {
 // longPoll is a fetch request that waits for records. It has only what the answer needs.
 type longPoll struct {
 	*broker.Fetch
-	version int16
+	version       int16
+	readCommitted bool
+	inSession     bool // it fetches the partitions of the connection's session
 }
 
 func fetch(s *session, request kmsg.Request) error {
-	r, count := request.(*kmsg.FetchRequest), 0
-	for i := range r.Topics {
-		count += len(r.Topics[i].Partitions)
+	r := request.(*kmsg.FetchRequest)
+	partitions, inSession, err := s.updateSession(r)
+	if err != nil {
+		s.respond(&kmsg.FetchResponse{Version: r.Version, ErrorCode: code(err)})
+		return nil
 	}
-	f := s.caller.NewFetch(count, broker.FetchOptions{
-		MaxBytes: int(r.MaxBytes), MinBytes: int(r.MinBytes), Wait: time.Duration(r.MaxWaitMillis) * time.Millisecond, AllPartitions: true,
+	f := s.caller.NewFetch(len(partitions), broker.FetchOptions{
+		MaxBytes: int(r.MaxBytes), MinBytes: int(r.MinBytes), Wait: time.Duration(r.MaxWaitMillis) * time.Millisecond,
+		AllPartitions: true, CheckEpochs: true,
 	})
-	for i := range r.Topics {
-		for _, p := range r.Topics[i].Partitions {
-			f.Partitions = append(f.Partitions, broker.FetchPartition{
-				Ref: broker.Named(r.Topics[i].Topic, p.Partition), Offset: uint64(p.FetchOffset), MaxBytes: int(max(p.PartitionMaxBytes, 1)),
-			})
-		}
+	for i := range partitions {
+		f.Partitions = append(f.Partitions, partitions[i].FetchPartition)
 	}
-	s.longPoll = longPoll{f, r.Version}
+	s.longPoll = longPoll{f, r.Version, r.IsolationLevel != 0, inSession}
 	if err := f.Read(); err != nil {
 		return err
 	}
@@ -61,22 +67,46 @@ func fetch(s *session, request kmsg.Request) error {
 	return s.finishLongPoll()
 }
 
+func fetchPartition(version int16, t *kmsg.FetchRequestTopic, p *kmsg.FetchRequestTopicPartition) broker.FetchPartition {
+	return broker.FetchPartition{
+		Ref: fetchRef(version, t.Topic, t.TopicID, p.Partition), Offset: uint64(p.FetchOffset), MaxBytes: int(max(p.PartitionMaxBytes, 1)),
+		Epoch: p.CurrentLeaderEpoch, LastEpoch: p.LastFetchedEpoch,
+	}
+}
+
+func fetchRef(version int16, topic string, id [16]byte, index int32) broker.PartitionRef {
+	if version >= 13 {
+		return broker.Identified(id, index)
+	}
+	return broker.Named(topic, index)
+}
+
 // finishLongPoll answers s.longPoll when there are enough records, or its time is up.
 func (s *session) finishLongPoll() error {
-	f, e := s.longPoll.Fetch, fetchEncoder{version: s.longPoll.version}
+	e := fetchEncoder{longPoll: s.longPoll}
 	s.longPoll, s.streaming = longPoll{}, true
-	defer f.Release()
-	noLeader := f.Finish()
+	defer e.Release()
+	noLeader := e.Finish()
 	if noLeader != nil && !errors.Is(noLeader, fault.NotLeader) {
 		return noLeader
 	}
+	answer := e.Answer
 	e.epoch = s.caller.Epoch()
-	ends := e.encode(s.correlation, f.Answer, noLeader)
+	for i := range answer {
+		answer[i].Err = cmp.Or(noLeader, answer[i].Err)
+	}
+	if e.version >= 16 && slices.ContainsFunc(answer, wrongLeader) {
+		e.cluster = new(s.brokers())
+	}
+	if e.inSession {
+		answer, e.session = s.fetchSession.news(answer), s.fetchSession.id
+	}
+	ends := e.encode(s.correlation, answer)
 	s.TakeBuffer()
 	from := 0
 	for i, end := range ends {
 		s.Out, from = append(s.Out, e.b[from:end]...), end
-		for _, b := range f.Answer[i].Batches {
+		for _, b := range answer[i].Batches {
 			if err := s.SendBatchInEpoch(b.Offset, broker.BatchEpoch(&b), b.Checksum, b.Body); err != nil {
 				return err
 			}
@@ -86,43 +116,9 @@ func (s *session) finishLongPoll() error {
 	return s.Flush()
 }
 
-// encode encodes the response around its batches, which go from the mapped files to the connection. It returns the position of
-// the batches of each partition. err, unless it is nil, is the error of all partitions.
-func (e *fetchEncoder) encode(correlation int32, answer []broker.Fetched, err error) (ends []int) {
-	ends = make([]int, 0, len(answer))
-	topics, length := 0, 0
-	for rest := answer; len(rest) > 0; rest = rest[sameTopic(rest):] {
-		topics++
-	}
-	e.begin(correlation, topics)
-	for len(answer) > 0 {
-		n := sameTopic(answer)
-		e.topic(answer[0].Ref.Topic(), n)
-		for i := range answer[:n] {
-			p := &answer[i]
-			var gap []byte
-			if err == nil && p.Bytes == 0 && p.Next > p.Offset {
-				gap = emptyBatch(p.Offset, p.Next, e.epoch)
-			}
-			e.partition(p, code(cmp.Or(err, p.Err)), p.Bytes+len(gap))
-			e.b = append(e.b, gap...)
-			ends, length = append(ends, len(e.b)), length+p.Bytes
-			e.tags()
-		}
-		e.tags()
-		answer = answer[n:]
-	}
-	e.tags()
-	binary.BigEndian.PutUint32(e.b, uint32(len(e.b)-4+length))
-	return ends
-}
-
-// sameTopic returns the number of partitions at the beginning of answer that belong to one topic.
-func sameTopic(answer []broker.Fetched) (n int) {
-	for n < len(answer) && answer[n].Ref.Topic() == answer[0].Ref.Topic() {
-		n++
-	}
-	return n
+// wrongLeader reports whether the answer for a partition should name the leader (KIP-951).
+func wrongLeader(p broker.Fetched) bool {
+	return p.Err != nil && (errors.Is(p.Err, fault.NotLeader) || errors.Is(p.Err, fault.FencedEpoch))
 }
 
 // emptyBatch returns a batch without records, after which clients continue at offset next.
@@ -134,69 +130,143 @@ func emptyBatch(offset, next uint64, epoch int32) []byte {
 	return append(batch.AppendFrameInEpoch(nil, offset, epoch, batch.Checksum(h), len(h)), h...)
 }
 
-// fetchEncoder encodes a fetch response without its records.
+// fetchEncoder encodes a fetch response around its batches, which go from the mapped files to the connection.
 type fetchEncoder struct {
-	version int16
-	epoch   int32 // the current leader epoch
+	longPoll
+	session int32
+	epoch   int32    // the current leader epoch
+	cluster *brokers // nil: the response does not name the leader
 	b       []byte
+}
+
+// encode encodes the response, and returns the position of the batches of each partition.
+func (e *fetchEncoder) encode(correlation int32, answer []broker.Fetched) (ends []int) {
+	ends = make([]int, 0, len(answer))
+	topics, length := 0, 0
+	for rest := answer; len(rest) > 0; rest = rest[sameTopic(rest):] {
+		topics++
+	}
+	e.b = kbin.AppendInt32(make([]byte, 4, 256), correlation) // after room for the length
+	e.tags()
+	e.b = kbin.AppendInt32(e.b, 0) // throttle time
+	if e.version >= 7 {
+		e.b = kbin.AppendInt32(kbin.AppendInt16(e.b, 0), e.session)
+	}
+	e.count(topics)
+	for len(answer) > 0 {
+		n := sameTopic(answer)
+		e.topic(&answer[0].Ref)
+		e.count(n)
+		for i := range answer[:n] {
+			e.partition(&answer[i])
+			ends, length = append(ends, len(e.b)), length+answer[i].Bytes
+			e.tags(e.divergingEpoch(&answer[i]), e.currentLeader(&answer[i]))
+		}
+		e.tags()
+		answer = answer[n:]
+	}
+	e.tags(e.leaderEndpoint())
+	binary.BigEndian.PutUint32(e.b, uint32(len(e.b)-4+length))
+	return ends
+}
+
+// sameTopic returns the number of partitions at the beginning of answer that belong to one topic.
+func sameTopic(answer []broker.Fetched) (n int) {
+	for first := &answer[0].Ref; n < len(answer) && answer[n].Ref.Topic() == first.Topic() && answer[n].Ref.ID() == first.ID(); {
+		n++
+	}
+	return n
 }
 
 func (e *fetchEncoder) flexible() bool { return e.version >= 12 }
 
-// tags appends an empty list of tags.
-func (e *fetchEncoder) tags() {
-	if e.flexible() {
-		e.b = append(e.b, 0)
+// tags appends the tags 0, 1, ... with these values, except for those that are nil.
+func (e *fetchEncoder) tags(values ...[]byte) {
+	if !e.flexible() {
+		return
+	}
+	count := len(e.b)
+	e.b = append(e.b, 0)
+	for tag, value := range values {
+		if value != nil {
+			e.b[count]++
+			e.b = append(kbin.AppendUvarint(append(e.b, byte(tag)), uint32(len(value))), value...)
+		}
 	}
 }
 
-// count appends the length of an array.
+// count appends the length of an array, or -1 for null.
 func (e *fetchEncoder) count(n int) {
 	if e.flexible() {
-		e.b = binary.AppendUvarint(e.b, uint64(n+1))
+		e.b = kbin.AppendCompactArrayLen(e.b, n)
 	} else {
-		e.b = binary.BigEndian.AppendUint32(e.b, uint32(n))
+		e.b = kbin.AppendArrayLen(e.b, n)
 	}
 }
 
-// begin appends the beginning of the response. Its first 4 bytes are for the length.
-func (e *fetchEncoder) begin(correlation int32, topics int) {
-	e.b = binary.BigEndian.AppendUint32(make([]byte, 4, 256), uint32(correlation))
-	e.tags()
-	e.b = append(e.b, 0, 0, 0, 0) // throttle time
-	if e.version >= 7 {
-		e.b = append(e.b, 0, 0, 0, 0, 0, 0) // error code, and session id: there are no sessions
+func (e *fetchEncoder) topic(ref *broker.PartitionRef) {
+	switch {
+	case e.version >= 13:
+		e.b = kbin.AppendUuid(e.b, ref.ID())
+	case e.flexible():
+		e.b = kbin.AppendCompactString(e.b, ref.Topic())
+	default:
+		e.b = kbin.AppendString(e.b, ref.Topic())
 	}
-	e.count(topics)
 }
 
-func (e *fetchEncoder) topic(name string, partitions int) {
-	if e.flexible() {
-		e.b = binary.AppendUvarint(e.b, uint64(len(name)+1))
-	} else {
-		e.b = binary.BigEndian.AppendUint16(e.b, uint16(len(name)))
+// partition appends a partition up to its batches.
+func (e *fetchEncoder) partition(p *broker.Fetched) {
+	errorCode, start, end, aborted := code(p.Err), int64(p.Start), int64(p.End), -1
+	if errorCode == kerr.KafkaStorageError.Code && e.version <= 5 {
+		errorCode = kerr.NotLeaderForPartition.Code // these clients would not retry the other one
 	}
-	e.b = append(e.b, name...)
-	e.count(partitions)
-}
-
-// partition appends a partition up to its records, which have length bytes.
-func (e *fetchEncoder) partition(p *broker.Fetched, code int16, length int) {
-	be := binary.BigEndian
-	e.b = be.AppendUint32(e.b, uint32(p.Ref.Index()))
-	e.b = be.AppendUint16(e.b, uint16(code))
-	end, first := p.End, p.Start
-	if code != 0 && end == 0 {
-		end, first = math.MaxUint64, math.MaxUint64 // unknown
+	var gap []byte
+	switch {
+	case errors.Is(p.Err, fault.UnknownTopic), errors.Is(p.Err, fault.UnknownTopicID), errors.Is(p.Err, fault.TopicForbidden):
+		start, end, aborted = -1, -1, 0
+	case p.Err != nil:
+		start, end = -1, -1
+	case p.Bytes == 0 && p.Next > p.Offset:
+		gap = emptyBatch(p.Offset, p.Next, e.epoch)
 	}
-	e.b = be.AppendUint64(e.b, end) // high watermark
-	e.b = be.AppendUint64(e.b, end) // last stable offset
+	if e.readCommitted && p.Err == nil {
+		aborted = 0
+	}
+	e.b = kbin.AppendInt16(kbin.AppendInt32(e.b, p.Ref.Index()), errorCode)
+	e.b = kbin.AppendInt64(kbin.AppendInt64(e.b, end), end) // high watermark and last stable offset
 	if e.version >= 5 {
-		e.b = be.AppendUint64(e.b, first)
+		e.b = kbin.AppendInt64(e.b, start)
 	}
-	e.count(-1) // aborted transactions: null
+	e.count(aborted) // transactions
 	if e.version >= 11 {
-		e.b = be.AppendUint32(e.b, math.MaxUint32) // no preferred replica
+		e.b = kbin.AppendInt32(e.b, -1) // no preferred replica
 	}
-	e.count(length)
+	e.count(p.Bytes + len(gap))
+	e.b = append(e.b, gap...)
+}
+
+// The values of tags, or nil. Each struct in them ends with 0 tags.
+
+func (e *fetchEncoder) divergingEpoch(p *broker.Fetched) []byte {
+	if !p.Diverged || p.Err != nil {
+		return nil
+	}
+	return append(kbin.AppendInt64(kbin.AppendInt32(nil, p.LastEpoch), int64(p.EpochEnd)), 0)
+}
+
+func (e *fetchEncoder) currentLeader(p *broker.Fetched) []byte {
+	if e.cluster == nil || !wrongLeader(*p) {
+		return nil
+	}
+	return append(kbin.AppendInt32(kbin.AppendInt32(nil, e.cluster.leader), e.epoch), 0)
+}
+
+func (e *fetchEncoder) leaderEndpoint() []byte {
+	if e.cluster == nil || e.cluster.leader < 0 {
+		return nil
+	}
+	n := e.cluster.nodes[slices.IndexFunc(e.cluster.nodes, func(n node) bool { return n.NodeID == e.cluster.leader })]
+	b := kbin.AppendCompactString(kbin.AppendInt32(kbin.AppendCompactArrayLen(nil, 1), n.NodeID), n.Host)
+	return append(kbin.AppendCompactNullableString(kbin.AppendInt32(b, n.Port), n.Rack), 0)
 }

@@ -58,6 +58,8 @@ type session struct {
 	sasl      saslLogin
 	streaming bool     // the session does not expect a long wait: see run
 	longPoll  longPoll // waits for records; without a fetch, the session waits for a request
+
+	fetchSession fetchSession
 }
 
 // violation is why a request cannot be answered. As with Kafka, the connection ends.

@@ -37,6 +37,7 @@ type Plan struct {
 	Appends  int64 // memory of appends in flight
 	Members  int64 // memory of the members of consumer groups
 	Offsets  int64 // memory of the offsets that consumer groups have committed
+	Sessions int64 // memory of the fetch sessions of Kafka's clients
 
 	Connections, Partitions int
 }
@@ -54,7 +55,7 @@ type Timeouts struct {
 
 // Reached counts how often clients have reached the limits that have no counter of their own.
 type Reached struct {
-	Connections, Busy, Members, Offsets, Partitions, Producers, Unread, Panics Counter
+	Connections, Busy, Members, Offsets, Partitions, Producers, Sessions, Unread, Panics Counter
 }
 
 // Limits has what all clients of a server share. Its fields do not change while the server runs.
@@ -66,6 +67,7 @@ type Limits struct {
 	Requests  *Budget
 	Appends   *Window
 	Logins    *Quota // connections of users
+	Sessions  *Quota // see [Meter.HoldSession]
 	Turns     *Gate  // see [Meter.TakeTurn]
 	Scans     *Gate  // see MaxScans
 	Changes   *Gate  // see MaxChanges
@@ -94,6 +96,7 @@ func New(p Plan) *Limits {
 		Forwarded: NewGate(maxForwarded), Created: NewRate(PartitionsPerSecond, min(p.Partitions, math.MaxInt32)),
 	}
 	l.Logins = NewQuota(int64(max(p.Connections, 2)), &l.Reached.Connections)
+	l.Sessions = NewQuota(p.Sessions, &l.Reached.Sessions)
 	l.Stopping, l.Stop = context.WithCancel(context.Background())
 	l.Aborted, l.Abort = context.WithCancel(context.Background())
 	return l

@@ -37,9 +37,12 @@ type Meter struct {
 	request int           // bytes until the current request is answered
 	batch   int           // bytes for a decompressed batch
 	turnEnd time.Duration // since Limits.Started
+
+	session      int // bytes of Limits.Sessions
+	sessionOwner string
 }
 
-// NewMeter returns a meter without memory. The caller must close its account.
+// NewMeter returns a meter without memory. The caller must close it.
 func (l *Limits) NewMeter(owner string) *Meter {
 	return &Meter{
 		limits: l, Account: l.Requests.Open(owner),
@@ -119,6 +122,26 @@ func (m *Meter) FreeBatch() {
 func (m *Meter) FreeRequest() {
 	m.FreeBatch()
 	m.Keep(0)
+}
+
+// HoldSession sets the bytes that the connection's fetch session needs between requests. If they are not free, it returns false,
+// and the connection holds none. It does not wait.
+func (m *Meter) HoldSession(n int) bool {
+	if n == m.session {
+		return true
+	}
+	m.limits.Sessions.Add(m.sessionOwner, -int64(m.session))
+	m.session, m.sessionOwner = 0, m.Owner()
+	if m.limits.Sessions.Take(m.sessionOwner, int64(n)) {
+		m.session = n
+	}
+	return m.session == n
+}
+
+// Close gives back all memory.
+func (m *Meter) Close() {
+	m.HoldSession(0)
+	m.Account.Close()
 }
 
 // Watch returns a context for a long wait. It ends with parent, or soon after the client has closed the connection.

@@ -40,7 +40,7 @@ func (s *Server) withLogin(next http.Handler, w http.ResponseWriter, r *http.Req
 		refuse(w, err)
 		return
 	}
-	defer caller.Meter.Account.Close()
+	defer caller.Meter.Close()
 	next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), callerKey{}, &caller)))
 }
 

@@ -128,6 +128,8 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	gauge("zue_group_memory_limit_bytes", "Limit of the memory for members. One user gets three quarters of it.", float64(s.limits.Plan.Members))
 	gauge("zue_offset_memory_bytes", "Memory for committed offsets, on the leader.", float64(s.offsets))
 	gauge("zue_offset_memory_limit_bytes", "Limit of the memory for offsets. One user gets three quarters of it.", float64(s.limits.Plan.Offsets))
+	gauge("zue_fetch_session_memory_bytes", "Memory for the fetch sessions of Kafka's clients.", float64(s.limits.Sessions.Taken()))
+	gauge("zue_fetch_session_memory_limit_bytes", "Limit of the memory for fetch sessions.", float64(s.limits.Plan.Sessions))
 	gauge("zue_backups", "Backups in progress.", float64(s.Backups))
 	gauge("zue_backups_limit", "Limit of the backups in progress.", broker.MaxBackups)
 	gauge("zue_connections", "Client connections.", float64(s.Connections))

@@ -1,0 +1,159 @@
+package kafka
+
+import (
+	"math"
+	"math/rand/v2"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/server/internal/broker"
+)
+
+// fetchSession remembers the partitions that a client fetches, so that its requests and their answers have only changes
+// (KIP-227). It belongs to the connection, and ends with it. The zero value is no session.
+type fetchSession struct {
+	id         int32
+	epoch      int32 // of the next request
+	topicIDs   bool
+	partitions []sessionPartition
+}
+
+// sessionPartition is a partition of a session.
+type sessionPartition struct {
+	broker.FetchPartition        // its Ref is not resolved, so that a name can refer to a topic that is created again
+	start, end            uint64 // in the last answer
+}
+
+const (
+	// The epochs of requests that have all partitions. The first one asks for a new session.
+	initialEpoch = 0
+	finalEpoch   = -1
+	// sessionMemory is the memory, in bytes, for a partition of a session besides the name of its topic. The slice can have twice its length.
+	sessionMemory = 200
+	// notSent is the end of a partition about which the client knows nothing.
+	notSent = math.MaxUint64
+)
+
+// updateSession applies a request to the connection's session. It returns the partitions to fetch, and whether they are those of
+// the session. If the memory for sessions is used up, a client that wants one gets none, as with Kafka.
+func (s *session) updateSession(r *kmsg.FetchRequest) (partitions []sessionPartition, inSession bool, err error) {
+	current := &s.fetchSession
+	switch full := r.SessionEpoch == initialEpoch || r.SessionEpoch == finalEpoch; {
+	case full:
+		partitions = mergePartitions(nil, r)
+		if r.SessionEpoch == initialEpoch {
+			return partitions, s.keepSession(fetchSession{1 + rand.Int32N(math.MaxInt32), 1, r.Version >= 13, partitions}), nil
+		}
+		if r.SessionID != 0 && r.SessionID == current.id {
+			s.endSession()
+		}
+		return partitions, false, nil
+	case r.SessionID == 0 || r.SessionID != current.id:
+		return nil, false, kerr.FetchSessionIDNotFound
+	case r.SessionEpoch != current.epoch:
+		return nil, false, kerr.InvalidFetchSessionEpoch
+	case current.topicIDs != (r.Version >= 13):
+		return nil, false, kerr.FetchSessionTopicIDError
+	}
+	partitions = forgetPartitions(mergePartitions(current.partitions, r), r)
+	if len(partitions) == 0 {
+		s.endSession()
+		return mergePartitions(nil, r), false, nil
+	}
+	if !s.keepSession(fetchSession{current.id, current.epoch%math.MaxInt32 + 1, current.topicIDs, partitions}) {
+		return nil, false, kerr.FetchSessionIDNotFound // the client starts again, and then fetches without a session
+	}
+	return partitions, true, nil
+}
+
+// keepSession replaces the connection's session. If the new one finds no memory, it returns false, and leaves none.
+func (s *session) keepSession(next fetchSession) bool {
+	size := 0
+	for i := range next.partitions {
+		size += sessionMemory + len(next.partitions[i].Ref.Topic())
+	}
+	if !s.Meter.HoldSession(size) {
+		s.endSession()
+		return false
+	}
+	s.fetchSession = next
+	return true
+}
+
+func (s *session) endSession() { s.keepSession(fetchSession{}) }
+
+// mergePartitions updates partitions with those of a request, and appends the new ones. If the request has a partition twice, the
+// last one counts.
+func mergePartitions(partitions []sessionPartition, r *kmsg.FetchRequest) []sessionPartition {
+	if len(r.Topics) == 0 {
+		return partitions
+	}
+	var added []sessionPartition
+	at := map[broker.PartitionRef]int{} // in added
+	for i := range r.Topics {
+		t := &r.Topics[i]
+		for j := range t.Partitions {
+			p := sessionPartition{FetchPartition: fetchPartition(r.Version, t, &t.Partitions[j]), end: notSent}
+			if k, twice := at[p.Ref]; twice {
+				added[k] = p
+			} else {
+				at[p.Ref], added = len(added), append(added, p)
+			}
+		}
+	}
+	if len(partitions) == 0 {
+		return added
+	}
+	for i := range partitions {
+		if k, changed := at[partitions[i].Ref]; changed {
+			partitions[i].FetchPartition = added[k].FetchPartition
+			delete(at, partitions[i].Ref)
+		}
+	}
+	for _, p := range added {
+		if _, isNew := at[p.Ref]; isNew {
+			partitions = append(partitions, p)
+		}
+	}
+	return partitions
+}
+
+// forgetPartitions removes the partitions that a request wants to forget.
+func forgetPartitions(partitions []sessionPartition, r *kmsg.FetchRequest) []sessionPartition {
+	if len(r.ForgottenTopics) == 0 {
+		return partitions
+	}
+	forgotten := map[broker.PartitionRef]bool{}
+	for _, t := range r.ForgottenTopics {
+		for _, index := range t.Partitions {
+			forgotten[fetchRef(r.Version, t.Topic, t.TopicID, index)] = true
+		}
+	}
+	return slices.Clone(slices.DeleteFunc(partitions, func(p sessionPartition) bool { return forgotten[p.Ref] })) // frees the spare room
+}
+
+// news removes from the answer to all partitions of the session those about which the client knows all. Partitions with records
+// move to the end of the session, so that they cannot keep the others from getting a part of the next answer.
+func (f *fetchSession) news(answer []broker.Fetched) []broker.Fetched {
+	var served []sessionPartition
+	news, waiting := answer[:0], f.partitions[:0]
+	for i, p := range f.partitions {
+		a := answer[i]
+		if a.Next > a.Offset || a.Err != nil || a.End != p.end || a.Start != p.start {
+			news = append(news, a)
+		}
+		p.start, p.end = a.Start, a.End
+		if a.Err != nil {
+			p.end = notSent
+		}
+		if a.Bytes > 0 {
+			served = append(served, p)
+		} else {
+			waiting = append(waiting, p)
+		}
+	}
+	f.partitions = append(waiting, served...)
+	return news
+}
