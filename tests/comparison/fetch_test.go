@@ -90,8 +90,16 @@ func TestFetch(t *testing.T) {
 		s.ask("unknown isolation level", changed(fetchRequest(at(a, 0, 2)), func(r *request) { r.IsolationLevel = 2 }))
 		s.ask("rack", changed(fetchRequest(at(a, 0, 2)), func(r *request) { r.Rack = "elsewhere" }))
 		s.ask("other cluster", changed(fetchRequest(at(a, 0, 2)), func(r *request) { r.ClusterID = new("other") }))
-		s.ask("debugging replica", changed(fetchRequest(at(a, 0, 2)), func(r *request) { r.ReplicaID, r.ReplicaState.ID = -2, -2 }))
-		s.ask("unknown replica", changed(fetchRequest(at(a, 0, 2)), func(r *request) { r.ReplicaID, r.ReplicaState.ID = 7, 7 }))
+		fromReplica := func(id int32) *request {
+			r := fetchRequest(at(a, 0, 2))
+			r.ReplicaID = id
+			if s.version >= 15 {
+				r.ReplicaState.ID = id
+			}
+			return r
+		}
+		s.ask("debugging replica", fromReplica(-2))
+		s.ask("unknown replica", fromReplica(7))
 	})
 }
 

@@ -3,9 +3,7 @@ package kafka
 
 import (
 	"context"
-	"fmt"
 	"math/rand/v2"
-	"os"
 	"os/exec"
 	"strings"
 	"testing"
@@ -13,7 +11,6 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/tests/harness"
 )
@@ -179,19 +176,4 @@ func channelOf(records []record) <-chan record {
 
 func (d *tested) missing() bool {
 	return len(d.needs) > 0 && exec.Command(d.needs[0], d.needs[1:]...).Run() != nil
-}
-
-// TestDocumentedVersions checks the table of requests in docs/kafka.md.
-func TestDocumentedVersions(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t)
-	versions, err := kmsg.NewPtrApiVersionsRequest().RequestWith(t.Context(), c.client)
-	require.NoError(t, err)
-	page, err := os.ReadFile("../../docs/kafka.md")
-	require.NoError(t, err)
-	var table strings.Builder
-	for _, k := range versions.ApiKeys {
-		fmt.Fprintf(&table, "| %s | %d | %d to %d |\n", kmsg.NameForKey(k.ApiKey), k.ApiKey, k.MinVersion, k.MaxVersion)
-	}
-	require.True(t, strings.HasSuffix(string(page), "|---|---|---|\n"+table.String()), "the table must be:\n%s", table.String())
 }

@@ -1,0 +1,44 @@
+package server
+
+import (
+	"net"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/tests/harness"
+)
+
+// Beyond the memory for sessions, clients fetch without one. The memory of a session is free when its connection has closed.
+func TestFetchSessionLimit(t *testing.T) {
+	var sessions *limit.Quota
+	addr, s, _ := start(t, storage.Options{}, func(o *broker.Options) {
+		sessions = limit.NewQuota(4000, &o.Limits.Reached.Sessions) // an owner gets 15 partitions
+		o.Limits.Sessions = sessions
+	})
+	fetch := func(c net.Conn, id, epoch, partitions int32) *kmsg.FetchResponse {
+		r := &kmsg.FetchRequest{SessionID: id, SessionEpoch: epoch, Topics: []kmsg.FetchRequestTopic{{TopicID: [16]byte{1}}}}
+		for p := range partitions {
+			r.Topics[0].Partitions = append(r.Topics[0].Partitions, kmsg.FetchRequestTopicPartition{Partition: p})
+		}
+		return askKafka[*kmsg.FetchResponse](t, c, r)
+	}
+	first, second := dial(t, addr), dial(t, addr)
+	require.NotZero(t, fetch(first, 0, 0, 10).SessionID)
+	refused := fetch(second, 0, 0, 10)
+	require.Zero(t, refused.SessionID)
+	require.Len(t, refused.Topics[0].Partitions, 10)
+
+	small := fetch(second, 0, 0, 5).SessionID
+	require.NotZero(t, small)
+	require.Equal(t, kerr.FetchSessionIDNotFound.Code, fetch(second, small, 1, 6).ErrorCode, "the session cannot grow")
+	require.EqualValues(t, 2, s.reached("fetch_sessions"))
+
+	require.NoError(t, first.Close())
+	require.Eventually(t, func() bool { return sessions.Taken() == 0 }, harness.Timeout, harness.Timeout/6000)
+}

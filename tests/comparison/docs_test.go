@@ -1,0 +1,68 @@
+package comparison
+
+import (
+	"flag"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+var update = flag.Bool("update", false, "rewrite the lists in docs/kafka.md")
+
+// TestDocs checks the lists of differences and of requests in docs/kafka.md.
+func TestDocs(t *testing.T) {
+	t.Parallel()
+	const path = "../../docs/kafka.md"
+	offered := newTarget(t, plain, plain.zue(t)).versions
+	var requests []string
+	for _, key := range slices.Sorted(maps.Keys(offered)) {
+		requests = append(requests, fmt.Sprintf("%s %d-%d", key.Name(), offered[key][0], offered[key][1]))
+	}
+	old, err := os.ReadFile(path)
+	require.NoError(t, err)
+	page := replaceList(t, string(old), "differences", differences.text)
+	lines := ""
+	for line := range slices.Chunk(requests, 5) {
+		lines += strings.Join(line, ", ") + ",\n"
+	}
+	page = replaceList(t, page, "requests", strings.TrimSuffix(lines, ",\n")+".\n")
+	if *update {
+		require.NoError(t, os.WriteFile(path, []byte(page), 0o644))
+		return
+	}
+	require.Equal(t, page, string(old), "the page is stale: run go test ./tests/comparison -run TestDocs -update")
+}
+
+// replaceList replaces the text between the comments that have a name.
+func replaceList(t *testing.T, page, name, text string) string {
+	begin, end := "<!-- "+name+": tests/comparison writes this -->\n", "<!-- end of "+name+" -->\n"
+	before, rest, _ := strings.Cut(page, begin)
+	_, after, found := strings.Cut(rest, end)
+	require.True(t, found, "the page lacks the comments around the %s", name)
+	return before + begin + text + end + after
+}
+
+// TestCoverage checks that each version of each request that Zue offers has a recording.
+func TestCoverage(t *testing.T) {
+	t.Parallel()
+	paths, err := filepath.Glob("testdata/*.txt")
+	require.NoError(t, err)
+	recorded := map[kmsg.Key][]int16{}
+	for _, path := range paths {
+		key, r := readRecording(t, path)
+		recorded[key] = slices.AppendSeq(recorded[key], maps.Keys(r))
+	}
+	for key, offered := range newTarget(t, plain, plain.zue(t)).versions {
+		for v := max(offered[0], firstWithBatches[key]); v <= offered[1] && key != kmsg.ConsumerGroupHeartbeat; v++ { // which Zue only refuses
+			assert.Contains(t, recorded[key], v, "%s has no script", key.Name())
+		}
+	}
+}
