@@ -32,8 +32,6 @@ const (
 	waitingMemory  = 128
 	answeredMemory = 384
 	batchMemory    = 48
-	// smallFetch is the memory, in bytes, of the slices that a fetch keeps while it waits.
-	smallFetch = 2 << 10
 )
 
 // FetchOptions say when a [Fetch] is answered, and with how much.
@@ -80,22 +78,31 @@ type Fetched struct {
 // Read, then Finish, and then Release. The batches stay in the mapped files.
 type Fetch struct {
 	Partitions []FetchPartition
-	// Answer is valid from Finish to Release.
+	// The result is valid from Finish to Release. A fetch that waits has none.
+	*fetchResult
+
+	options FetchOptions
+	caller  Caller
+	next    []catalog.Position // for each partition, the offset after the records that were read
+}
+
+// fetchResult is what a [Fetch] has read.
+type fetchResult struct {
 	Answer []Fetched
 	// Entries has the records in the answer to a fetch of the whole log, which is the only partition then.
 	Entries storage.RawEntries
 
-	options FetchOptions
-	caller  Caller
 	batches []storage.PartitionBatch // of all partitions in Answer
 	leases  []storage.Lease
-	next    []catalog.Position // for each partition, the offset after the records that were read
-	size    int                // of the answer
-	records int                // bytes of the records in it
-	final   bool               // waiting is useless: there is an error, or there are records that do not fit in the answer
+	size    int  // of the answer
+	records int  // bytes of the records in it
+	final   bool // waiting is useless: there is an error, or there are records that do not fit in the answer
 }
 
-var fetches = sync.Pool{New: func() any { return new(Fetch) }}
+var (
+	fetches      = sync.Pool{New: func() any { return new(Fetch) }}
+	fetchResults = sync.Pool{New: func() any { return new(fetchResult) }}
+)
 
 // NewFetch returns a fetch with room for n partitions.
 func (c *Caller) NewFetch(n int, o FetchOptions) *Fetch {
@@ -121,7 +128,7 @@ func (f *Fetch) Read() error {
 		return nil
 	}
 	// Another node may have committed more than this one knows. If the client got OutOfRange, it would reset its offset.
-	f.shrink()
+	f.dropResult()
 	_, stale := f.caller.Barrier(0)
 	f.read()
 	for i := range f.Answer {
@@ -198,7 +205,7 @@ func (f *Fetch) await() error {
 	}
 	for closed := false; !f.enough() && ctx.Err() == nil && !closed; {
 		gather := f.records > 0
-		f.shrink()
+		f.dropResult()
 		m.Keep(keep)
 		if m.Account.InTheWay() && cancel != nil {
 			cancel()
@@ -206,7 +213,8 @@ func (f *Fetch) await() error {
 		m.Account.AwaitClient(cancel)
 		closed = errors.Is(f.awaitRecords(ctx, gather), storage.ErrClosed)
 		m.Account.Resume(0)
-		if !m.Account.Charged() { // otherwise other requests may be waiting for its memory
+		idle := ctx.Err() != nil && !gather // it will read no records
+		if !idle && !m.Account.Charged() {  // otherwise other requests may be waiting for its memory
 			m.TakeTurn()
 		}
 		if err := m.Take(f.answerMemory()); err != nil {
@@ -238,24 +246,16 @@ func (f *Fetch) payForRecords() error {
 	if f.records == 0 || f.caller.Meter.TryTake(min(f.size, buffer)+cap(f.batches)*batchMemory) {
 		return nil
 	}
-	f.shrink()
+	f.dropResult()
 	if err := f.caller.Meter.Take(buffer + 2*maxBatches*batchMemory); err != nil {
 		return err
 	}
 	return f.Read()
 }
 
-// shrink releases the records, and large slices.
-func (f *Fetch) shrink() {
-	f.releaseRecords()
-	if cap(f.Answer)*answeredMemory+cap(f.batches)*batchMemory > smallFetch {
-		f.Answer, f.batches, f.leases = nil, nil, nil
-	}
-}
-
 // Release ends the use of the fetch and its records.
 func (f *Fetch) Release() {
-	f.releaseRecords()
+	f.dropResult()
 	clear(f.Partitions)
 	f.caller, f.Partitions = Caller{}, f.Partitions[:0]
 	if cap(f.Partitions) <= maxFetched {
@@ -263,19 +263,27 @@ func (f *Fetch) Release() {
 	}
 }
 
-func (f *Fetch) releaseRecords() {
+// dropResult releases the records, if the fetch has a result.
+func (f *Fetch) dropResult() {
+	if f.fetchResult == nil {
+		return
+	}
 	for _, lease := range f.leases {
 		lease.Release()
 	}
 	clear(f.Answer)
 	clear(f.batches)
 	clear(f.leases)
-	f.Answer, f.batches, f.leases, f.Entries = f.Answer[:0], f.batches[:0], f.leases[:0], storage.RawEntries{}
-	f.size, f.records, f.final = 0, 0, false
+	if cap(f.Answer) <= maxFetched {
+		*f.fetchResult = fetchResult{Answer: f.Answer[:0], batches: f.batches[:0], leases: f.leases[:0]}
+		fetchResults.Put(f.fetchResult)
+	}
+	f.fetchResult = nil
 }
 
 // read reads the partitions in order, until the answer is full.
 func (f *Fetch) read() {
+	f.fetchResult = fetchResults.Get().(*fetchResult)
 	all := f.options.AllPartitions
 	var first Fetched
 	for i := range f.Partitions {
