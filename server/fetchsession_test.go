@@ -1,7 +1,10 @@
 package server
 
 import (
+	"errors"
+	"fmt"
 	"net"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -18,7 +21,7 @@ import (
 func TestFetchSessionLimit(t *testing.T) {
 	var sessions *limit.Quota
 	addr, s, _ := start(t, storage.Options{}, func(o *broker.Options) {
-		sessions = limit.NewQuota(4000, &o.Limits.Reached.Sessions) // an owner gets 15 partitions
+		sessions = limit.NewQuota(20*256, &o.Limits.Reached.Sessions) // an owner gets 15 partitions
 		o.Limits.Sessions = sessions
 	})
 	fetch := func(c net.Conn, id, epoch, partitions int32) *kmsg.FetchResponse {
@@ -41,4 +44,36 @@ func TestFetchSessionLimit(t *testing.T) {
 
 	require.NoError(t, first.Close())
 	require.Eventually(t, func() bool { return sessions.Taken() == 0 }, harness.Timeout, harness.Timeout/6000)
+}
+
+// After a change of leader, a session's fetch is fenced, and its answer names the new leader.
+func TestFetchNamesNewLeader(t *testing.T) {
+	k := startCluster(t, 3)
+	old := k.leader()
+	follower := k.nodes[slices.IndexFunc(k.nodes, func(n *testNode) bool { return n != old })]
+	c := dial(t, follower.addr)
+	describe := func() *kmsg.MetadataResponse {
+		return askKafka[*kmsg.MetadataResponse](t, c, &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: new("default")}}})
+	}
+	before := describe().Topics[0]
+	r := &kmsg.FetchRequest{Topics: []kmsg.FetchRequestTopic{{TopicID: before.TopicID, Partitions: []kmsg.FetchRequestTopicPartition{
+		{CurrentLeaderEpoch: before.Partitions[0].LeaderEpoch, LastFetchedEpoch: -1},
+	}}}}
+	r = &kmsg.FetchRequest{SessionID: askKafka[*kmsg.FetchResponse](t, c, r).SessionID}
+	old.stop()
+	k.eventually("a fenced fetch", func() error {
+		r.SessionEpoch++
+		now, a := describe(), askKafka[*kmsg.FetchResponse](t, c, r)
+		require.Zero(t, a.ErrorCode)
+		if len(a.Topics) == 0 || len(a.Brokers) == 0 {
+			return errors.New("no news")
+		}
+		p, leader := a.Topics[0].Partitions[0], now.Topics[0].Partitions[0]
+		if p.ErrorCode != kerr.FencedLeaderEpoch.Code || p.CurrentLeader.LeaderID != leader.Leader || p.CurrentLeader.LeaderEpoch != leader.LeaderEpoch {
+			return fmt.Errorf("%+v", p)
+		}
+		require.Equal(t, leader.Leader, a.Brokers[0].NodeID)
+		require.Equal(t, k.nodes[leader.Leader-1].addr, fmt.Sprintf("%s:%d", a.Brokers[0].Host, a.Brokers[0].Port))
+		return nil
+	})
 }

@@ -71,7 +71,7 @@ func TestKafka(t *testing.T) {
 }
 
 // lastByName has the last versions with the fields that these tests fill in: the names of topics, and a single group.
-var lastByName = map[kmsg.Key]int16{kmsg.Produce: 12, kmsg.OffsetCommit: 9, kmsg.OffsetFetch: 7, kmsg.FindCoordinator: 3}
+var lastByName = map[kmsg.Key]int16{kmsg.Produce: 12, kmsg.Fetch: 12, kmsg.OffsetCommit: 9, kmsg.OffsetFetch: 7, kmsg.FindCoordinator: 3}
 
 // byName keeps a client at the versions of lastByName.
 func byName() kgo.Opt {

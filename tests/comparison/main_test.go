@@ -10,11 +10,13 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/tests/harness"
 	"github.com/zue-log/zue/tests/harness/apache"
 	"github.com/zue-log/zue/tests/harness/member"
@@ -52,11 +54,16 @@ type setup struct {
 var sharedSettings = []string{"group.initial.rebalance.delay.ms=300", "group.min.session.timeout.ms=100", "log.initial.task.delay.ms=86400000"}
 
 // plain has the default settings, and no users.
-var plain = &setup{zue: func(t *testing.T) string {
+var plain = &setup{zue: func(t *testing.T) string { return startZue(t, server.MemberOptions{}) }}
+
+// startZue starts a server, and returns its address. Like Kafka, it ends a fetch at the end of a segment. So it must not start a
+// segment at a moment that depends on the disk, which it does if it syncs, or cleans.
+func startZue(t *testing.T, o server.MemberOptions) string {
 	l := harness.Listen(t)
-	member.Start(t, server.MemberOptions{Listener: l.(server.Listener)})
+	o.Listener, o.Storage.Sync, o.CleanInterval = l.(server.Listener), storage.SyncNever(), time.Hour
+	member.Start(t, o)
 	return l.Addr().String()
-}}
+}
 
 var (
 	kafkasMu      sync.Mutex // guards startedKafkas and setup.kafkas

@@ -70,7 +70,7 @@ func fetch(s *session, request kmsg.Request) error {
 func fetchPartition(version int16, t *kmsg.FetchRequestTopic, p *kmsg.FetchRequestTopicPartition) broker.FetchPartition {
 	return broker.FetchPartition{
 		Ref: fetchRef(version, t.Topic, t.TopicID, p.Partition), Offset: uint64(p.FetchOffset), MaxBytes: int(max(p.PartitionMaxBytes, 1)),
-		Epoch: p.CurrentLeaderEpoch, LastEpoch: p.LastFetchedEpoch,
+		Epoch: max(p.CurrentLeaderEpoch, broker.NoEpoch), LastEpoch: max(p.LastFetchedEpoch, broker.NoEpoch),
 	}
 }
 
@@ -99,7 +99,7 @@ func (s *session) finishLongPoll() error {
 		e.cluster = new(s.brokers())
 	}
 	if e.inSession {
-		answer, e.session = s.fetchSession.news(answer), s.fetchSession.id
+		answer, e.session = s.fetchSession.news(&s.caller, answer), s.fetchSession.id
 	}
 	ends := e.encode(s.correlation, answer)
 	s.TakeBuffer()

@@ -1,6 +1,8 @@
 package kafka
 
 import (
+	"cmp"
+	"errors"
 	"math"
 	"math/rand/v2"
 	"slices"
@@ -9,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
 )
 
 // fetchSession remembers the partitions that a client fetches, so that its requests and their answers have only changes
@@ -24,6 +27,7 @@ type fetchSession struct {
 type sessionPartition struct {
 	broker.FetchPartition        // its Ref is not resolved, so that a name can refer to a topic that is created again
 	start, end            uint64 // in the last answer
+	topic                 string // the name for the id in Ref, once it is known
 }
 
 const (
@@ -31,7 +35,7 @@ const (
 	initialEpoch = 0
 	finalEpoch   = -1
 	// sessionMemory is the memory, in bytes, for a partition of a session besides the name of its topic. The slice can have twice its length.
-	sessionMemory = 200
+	sessionMemory = 256
 	// notSent is the end of a partition about which the client knows nothing.
 	notSent = math.MaxUint64
 )
@@ -72,7 +76,7 @@ func (s *session) updateSession(r *kmsg.FetchRequest) (partitions []sessionParti
 func (s *session) keepSession(next fetchSession) bool {
 	size := 0
 	for i := range next.partitions {
-		size += sessionMemory + len(next.partitions[i].Ref.Topic())
+		size += sessionMemory + max(len(next.partitions[i].Ref.Topic()), len(next.partitions[i].topic))
 	}
 	if !s.Meter.HoldSession(size) {
 		s.endSession()
@@ -136,11 +140,16 @@ func forgetPartitions(partitions []sessionPartition, r *kmsg.FetchRequest) []ses
 
 // news removes from the answer to all partitions of the session those about which the client knows all. Partitions with records
 // move to the end of the session, so that they cannot keep the others from getting a part of the next answer.
-func (f *fetchSession) news(answer []broker.Fetched) []broker.Fetched {
+func (f *fetchSession) news(c *broker.Caller, answer []broker.Fetched) []broker.Fetched {
 	var served []sessionPartition
 	news, waiting := answer[:0], f.partitions[:0]
 	for i, p := range f.partitions {
 		a := answer[i]
+		p.topic = cmp.Or(a.Ref.Topic(), p.topic)
+		if p.topic != "" && errors.Is(a.Err, fault.UnknownTopicID) { // the topic was deleted during the session
+			_, a.Err = c.Topic(p.topic)
+			a.Err = cmp.Or(a.Err, error(kerr.InconsistentTopicID))
+		}
 		if a.Next > a.Offset || a.Err != nil || a.End != p.end || a.Start != p.start {
 			news = append(news, a)
 		}
