@@ -60,9 +60,10 @@ func TestSlowKafkaRequests(t *testing.T) {
 	joined := askKafka[*kmsg.JoinGroupResponse](t, c, &kmsg.JoinGroupRequest{Group: "g"})
 	require.Equal(t, kerr.CoordinatorNotAvailable.Code, joined.ErrorCode)
 	found := askKafka[*kmsg.ListOffsetsResponse](t, c, &kmsg.ListOffsetsRequest{Topics: []kmsg.ListOffsetsRequestTopic{
-		{Topic: "default", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: 1}, {Timestamp: -1}}},
-	}}).Topics[0].Partitions
-	require.Equal(t, []int16{kerr.RequestTimedOut.Code, 0}, []int16{found[0].ErrorCode, found[1].ErrorCode})
+		{Topic: "default", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: 1}}},
+		{Topic: wire.OffsetsTopic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: -1}}},
+	}}).Topics
+	require.Equal(t, []int16{kerr.RequestTimedOut.Code, 0}, []int16{found[0].Partitions[0].ErrorCode, found[1].Partitions[0].ErrorCode})
 	for _, r := range []kmsg.Request{&kmsg.MetadataRequest{Version: 8}, &kmsg.OffsetFetchRequest{Version: 5, Group: "g"}} {
 		c := dial(t, addr)
 		sendKafka(t, c, r)

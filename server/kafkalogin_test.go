@@ -72,6 +72,9 @@ func TestKafkaRights(t *testing.T) {
 		refused(kerr.TopicAuthorizationFailed, commit(topic),
 			&kmsg.FetchRequest{MaxBytes: 1 << 20, Topics: []kmsg.FetchRequestTopic{{Topic: topic, Partitions: make([]kmsg.FetchRequestTopicPartition, 1)}}},
 			&kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: &topic}}},
+			&kmsg.DescribeTopicPartitionsRequest{Topics: []kmsg.DescribeTopicPartitionsRequestTopic{{Topic: topic}}},
+			&kmsg.DescribeProducersRequest{Topics: []kmsg.DescribeProducersRequestTopic{{Topic: topic, Partitions: []int32{0}}}},
+			epochEndRequest(topic, -1, 0),
 			&kmsg.ListOffsetsRequest{Topics: []kmsg.ListOffsetsRequestTopic{{Topic: topic, Partitions: make([]kmsg.ListOffsetsRequestTopicPartition, 1)}}},
 			&kmsg.OffsetFetchRequest{Group: "g", Topics: []kmsg.OffsetFetchRequestTopic{{Topic: topic, Partitions: []int32{0}}}},
 			&kmsg.DescribeConfigsRequest{Resources: []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic}}})
@@ -83,7 +86,13 @@ func TestKafkaRights(t *testing.T) {
 		&kmsg.CreatePartitionsRequest{Topics: []kmsg.CreatePartitionsRequestTopic{{Topic: "mine", Count: 2}}},
 		&kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "mine"}}},
 		&kmsg.DeleteRecordsRequest{Topics: []kmsg.DeleteRecordsRequestTopic{{Topic: "mine", Partitions: make([]kmsg.DeleteRecordsRequestTopicPartition, 1)}}})
-	refused(kerr.UnknownTopicOrPartition, &kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new("mind")}}})
+	refused(kerr.TopicAuthorizationFailed, &kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new("mind")}}})
+	all, err := kadm.NewClient(c.kafka("root")).ListTopics(ctx)
+	require.NoError(t, err)
+	hidden, err := (&kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{TopicID: all[theirs].ID}}}).RequestWith(ctx, reader.SeedBrokers()[0])
+	require.NoError(t, err)
+	require.Equal(t, kerr.TopicAuthorizationFailed.Code, hidden.Topics[0].ErrorCode)
+	require.Nil(t, hidden.Topics[0].Topic)
 	refused(kerr.ClusterAuthorizationFailed, &kmsg.ListConfigResourcesRequest{},
 		&kmsg.DescribeConfigsRequest{Resources: []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeBroker}}},
 		&kmsg.AlterConfigsRequest{Resources: []kmsg.AlterConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeBroker}}})
@@ -94,7 +103,7 @@ func TestKafkaRights(t *testing.T) {
 		&kmsg.DescribeLogDirsRequest{}, &kmsg.DescribeQuorumRequest{}, &kmsg.ElectLeadersRequest{}, &kmsg.AlterPartitionAssignmentsRequest{},
 		&kmsg.ListPartitionReassignmentsRequest{}, &kmsg.DescribeClientQuotasRequest{}, &kmsg.DescribeUserSCRAMCredentialsRequest{},
 		&kmsg.AlterUserSCRAMCredentialsRequest{Deletions: []kmsg.AlterUserSCRAMCredentialsRequestDeletion{{Name: "reader", Mechanism: 1}}})
-	_, err := reader.SeedBrokers()[0].Request(ctx, commit("mine")) // only a group that exists gets answers for partitions
+	_, err = reader.SeedBrokers()[0].Request(ctx, commit("mine")) // only a group that exists gets answers for partitions
 	require.NoError(t, err)
 	refused(kerr.TopicAuthorizationFailed, &kmsg.OffsetDeleteRequest{Group: "g", Topics: []kmsg.OffsetDeleteRequestTopic{
 		{Topic: theirs, Partitions: make([]kmsg.OffsetDeleteRequestTopicPartition, 1)},

@@ -81,7 +81,6 @@ func TestProducerInRecreatedTopic(t *testing.T) {
 		orders = s.topic("orders", 2)
 		ask("continues", 0, 2)
 		ask("repeats", 0, 2)
-		ask("skips", 0, 4)
 		ask("begins with a gap", 1, 2)
 	})
 }

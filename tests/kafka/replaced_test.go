@@ -15,7 +15,8 @@ import (
 func TestClusterReplaced(t *testing.T) {
 	for _, d := range clients {
 		// kcat exits when all nodes are down. kafka-python 2.3 keeps its id, and its last records never fail.
-		if d.idempotent && d.name != "kcat" && d.name != "kafka-python-2.3" {
+		// franz-go refuses a topic whose id has changed, also with Kafka.
+		if d.idempotent && d.name != "kcat" && d.name != "franz-go" && d.name != "kafka-python-2.3" {
 			t.Run(d.name, func(t *testing.T) {
 				t.Parallel()
 				d.skipIfMissing(t)

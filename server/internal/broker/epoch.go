@@ -14,14 +14,23 @@ import (
 // NoEpoch stands for an unknown leader epoch.
 const NoEpoch = -1
 
-// epochOf returns the leader epoch of a term. Epochs begin at 0, as in Kafka, and terms at 1.
-func epochOf(term uint64) int32 { return int32(min(term, math.MaxInt32)) - 1 }
+// firstTerm is the term of a new cluster's first leader, which has epoch 0, as in Kafka.
+const firstTerm = 2
+
+// epochOf returns the leader epoch of a term. Term 0 is unknown, and only the storage library appends records in term 1.
+func epochOf(term uint64) int32 {
+	if term == 0 {
+		return NoEpoch
+	}
+	return int32(min(max(term, firstTerm)-firstTerm, math.MaxInt32))
+}
 
 // BatchEpoch returns the leader epoch in which a batch was appended, or NoEpoch.
 func BatchEpoch(b *storage.PartitionBatch) int32 { return epochOf(b.Term) }
 
-// Epoch returns the leader epoch of all partitions: that of the last entry that this node knows to be committed.
-func (c *Caller) Epoch() int32 { return epochOf(c.broker.catalog.Term()) }
+// Epoch returns the leader epoch of all partitions: that in which this node leads, or else that of its last committed entry. The term
+// of a candidate does not count, because clients would ignore a leader with a lower one.
+func (c *Caller) Epoch() int32 { return epochOf(max(c.broker.Node.Term(), c.broker.catalog.Term())) }
 
 var (
 	errFencedEpoch  = fault.New(fault.FencedEpoch, "the leader has changed: ask for metadata again")
@@ -52,9 +61,12 @@ func (c *Caller) EndOfEpoch(p PartitionRef, epoch int32) (int64, error) {
 	case epoch == current:
 		return int64(bounds.End), nil
 	}
-	var end uint64
+	var end, term uint64
+	if epoch >= 0 {
+		term = uint64(epoch) + firstTerm
+	}
 	err = c.scan(func() (err error) {
-		end, err = c.broker.partitions.EndOfTerm(p.number, uint64(max(epoch+1, 0)))
+		end, err = c.broker.partitions.EndOfTerm(p.number, term)
 		return err
 	})
 	if err != nil {

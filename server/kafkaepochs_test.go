@@ -1,0 +1,69 @@
+package server
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/storage"
+)
+
+func epochEndRequest(topic string, current, epoch int32) *kmsg.OffsetForLeaderEpochRequest {
+	return &kmsg.OffsetForLeaderEpochRequest{Topics: []kmsg.OffsetForLeaderEpochRequestTopic{
+		{Topic: topic, Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{{CurrentLeaderEpoch: current, LeaderEpoch: epoch}}},
+	}}
+}
+
+// describeDefault returns the metadata of the topic "default".
+func describeDefault(t *testing.T, addr string) kmsg.MetadataResponseTopic {
+	r := &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: new("default")}}}
+	return askKafka[*kmsg.MetadataResponse](t, dial(t, addr), r).Topics[0]
+}
+
+// A single server begins its term without an entry. Its first append must not fence its clients.
+func TestKafkaFirstEpoch(t *testing.T) {
+	addr, s, _ := start(t, storage.Options{})
+	require.Zero(t, describeDefault(t, addr).Partitions[0].LeaderEpoch)
+	s.append(t, storage.Record{})
+	require.Zero(t, describeDefault(t, addr).Partitions[0].LeaderEpoch)
+}
+
+// After a failover, the leader and the follower give the same answers.
+func TestKafkaEpochsAfterFailover(t *testing.T) {
+	k := startCluster(t, 3)
+	k.whole(0)
+	old := k.leader()
+	old.dial().append("a")
+	old.dial().append("b")
+	before := describeDefault(t, old.addr)
+	old.stop()
+	led := k.leader()
+	led.dial().append("c")
+	first, second := before.Partitions[0].LeaderEpoch, describeDefault(t, led.addr).Partitions[0].LeaderEpoch
+	require.Greater(t, second, first)
+	for _, n := range k.followers(old) {
+		k.eventually("the old leader is offline", func() error {
+			p := describeDefault(t, n.addr).Partitions[0]
+			if len(p.Replicas) != 3 || len(p.ISR) != 2 || len(p.OfflineReplicas) != 1 || p.OfflineReplicas[0] != before.Partitions[0].Leader {
+				return fmt.Errorf("%+v", p)
+			}
+			return nil
+		})
+		require.Equal(t, before.TopicID, describeDefault(t, n.addr).TopicID)
+		c := dial(t, n.addr)
+		end := func(current, epoch int32) kmsg.OffsetForLeaderEpochResponseTopicPartition {
+			return askKafka[*kmsg.OffsetForLeaderEpochResponse](t, c, epochEndRequest("default", current, epoch)).Topics[0].Partitions[0]
+		}
+		require.EqualValues(t, 2, end(-1, first).EndOffset)
+		require.EqualValues(t, 3, end(-1, second).EndOffset)
+		require.Equal(t, kerr.FencedLeaderEpoch.Code, end(first, first).ErrorCode)
+		require.Equal(t, kerr.UnknownLeaderEpoch.Code, end(second+1000, first).ErrorCode)
+		start := askKafka[*kmsg.ListOffsetsResponse](t, c, &kmsg.ListOffsetsRequest{Topics: []kmsg.ListOffsetsRequestTopic{
+			{Topic: "default", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{CurrentLeaderEpoch: -1, Timestamp: -2}}},
+		}})
+		require.Equal(t, first, start.Topics[0].Partitions[0].LeaderEpoch)
+	}
+}
