@@ -116,7 +116,8 @@ func TestKafkaRights(t *testing.T) {
 	refused(kerr.GroupAuthorizationFailed, commit("mine"), &kmsg.JoinGroupRequest{Group: "g"}, &kmsg.FindCoordinatorRequest{CoordinatorKey: "g"},
 		&kmsg.SyncGroupRequest{Group: "g", ProtocolType: new(""), Protocol: new("")},
 		&kmsg.HeartbeatRequest{Group: "g"}, &kmsg.LeaveGroupRequest{Group: "g"}, &kmsg.OffsetFetchRequest{Group: "g"},
-		&kmsg.DescribeGroupsRequest{Groups: []string{"g"}}, &kmsg.DeleteGroupsRequest{Groups: []string{"g"}}, &kmsg.OffsetDeleteRequest{Group: "g"})
+		&kmsg.DescribeGroupsRequest{Groups: []string{"g"}}, &kmsg.DeleteGroupsRequest{Groups: []string{"g"}}, &kmsg.OffsetDeleteRequest{Group: "g"},
+		&kmsg.ConsumerGroupDescribeRequest{Groups: []string{"g"}})
 }
 
 func TestKafkaACLs(t *testing.T) {

@@ -32,7 +32,7 @@ share the partitions of their topics. The lag is the number of records that a gr
 		Use: "describe <host> <port> <group>", Short: "Show the offsets, the lag and the members of a group", Example: "  zue-client group describe 127.0.0.1 9000 billing",
 	}, []string{"host", "port", "group"}, a.describeGroup)
 	remove := a.admin(&cobra.Command{
-		Use: "delete <host> <port> <group>", Short: "Delete the offsets of a group without members", Example: "  zue-client group delete 127.0.0.1 9000 billing",
+		Use: "delete <host> <port> <group>", Short: "Delete a group without members, and its offsets", Example: "  zue-client group delete 127.0.0.1 9000 billing",
 	}, []string{"host", "port", "group"}, a.deleteGroup)
 	cmd.AddCommand(list, describe, a.resetGroupCommand(), remove)
 	return cmd
@@ -73,8 +73,11 @@ func (a *app) listGroups(ctx context.Context, c *kadm.Client, _ []string) error 
 	var items []any
 	t.add("GROUP\tSTATE\tMEMBERS\tLAG")
 	for _, g := range all.Sorted() {
-		if err := g.Error(); err != nil {
-			return fmt.Errorf("group %q: %w", g.Group, err)
+		switch err := g.Error(); {
+		case errors.Is(err, kerr.GroupIDNotFound): // it has ended since it was listed
+			continue
+		case err != nil:
+			return explainGroup(g.Group, err)
 		}
 		s := groupSummary{g.Group, g.State, len(g.Members), g.Lag.Total()}
 		items = append(items, s)
@@ -98,10 +101,7 @@ func (a *app) describeGroup(ctx context.Context, c *kadm.Client, args []string) 
 	all, err := c.Lag(ctx, args[0])
 	g := all[args[0]]
 	if err := cmp.Or(err, g.Error()); err != nil {
-		return fmt.Errorf("describe group %q: %w", args[0], err)
-	}
-	if g.State == "Dead" {
-		return fmt.Errorf("group %q does not exist", args[0])
+		return explainGroup(args[0], err)
 	}
 	var t table
 	var items []any

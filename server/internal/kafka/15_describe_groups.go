@@ -21,7 +21,7 @@ func describeGroups(s *session, r *kmsg.DescribeGroupsRequest, a *kmsg.DescribeG
 		out := kmsg.NewDescribeGroupsResponseGroup()
 		out.Group, out.ErrorCode, out.State, out.ProtocolType = d.Name, code(d.Err), string(d.State), d.Type
 		if d.State == groups.Dead && r.Version >= 6 {
-			out.ErrorCode, out.ErrorMessage = code(fault.UnknownGroup), new("Group "+fault.Shorten(d.Name)+" not found.") // tools print it
+			out.ErrorCode, out.ErrorMessage = groupNotFound(d.Name)
 		}
 		if r.IncludeAuthorizedOperations && out.ErrorCode == 0 {
 			out.AuthorizedOperations = groupOperations(&s.caller, d.Name)
@@ -38,4 +38,9 @@ func describeGroups(s *session, r *kmsg.DescribeGroupsRequest, a *kmsg.DescribeG
 		a.Groups = append(a.Groups, out)
 	}
 	return err
+}
+
+// groupNotFound returns the code and the text for a group that does not exist. Kafka's tools print the text.
+func groupNotFound(name string) (int16, *string) {
+	return code(fault.UnknownGroup), new("Group " + fault.Shorten(name) + " not found.")
 }
