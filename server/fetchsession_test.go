@@ -1,7 +1,6 @@
 package server
 
 import (
-	"errors"
 	"fmt"
 	"net"
 	"slices"
@@ -25,7 +24,7 @@ func TestFetchSessionLimit(t *testing.T) {
 		o.Limits.Sessions = sessions
 	})
 	fetch := func(c net.Conn, id, epoch, partitions int32) *kmsg.FetchResponse {
-		r := &kmsg.FetchRequest{SessionID: id, SessionEpoch: epoch, Topics: []kmsg.FetchRequestTopic{{TopicID: [16]byte{1}}}}
+		r := &kmsg.FetchRequest{SessionID: id, SessionEpoch: epoch, Topics: []kmsg.FetchRequestTopic{{}}}
 		for p := range partitions {
 			r.Topics[0].Partitions = append(r.Topics[0].Partitions, kmsg.FetchRequestTopicPartition{Partition: p})
 		}
@@ -56,17 +55,17 @@ func TestFetchNamesNewLeader(t *testing.T) {
 		return askKafka[*kmsg.MetadataResponse](t, c, &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: new("default")}}})
 	}
 	before := describe().Topics[0]
-	r := &kmsg.FetchRequest{Topics: []kmsg.FetchRequestTopic{{TopicID: before.TopicID, Partitions: []kmsg.FetchRequestTopicPartition{
+	r := &kmsg.FetchRequest{Version: 16, Topics: []kmsg.FetchRequestTopic{{TopicID: before.TopicID, Partitions: []kmsg.FetchRequestTopicPartition{
 		{CurrentLeaderEpoch: before.Partitions[0].LeaderEpoch, LastFetchedEpoch: -1},
 	}}}}
-	r = &kmsg.FetchRequest{SessionID: askKafka[*kmsg.FetchResponse](t, c, r).SessionID}
+	r = &kmsg.FetchRequest{Version: 16, SessionID: askKafka[*kmsg.FetchResponse](t, c, r).SessionID}
 	old.stop()
 	k.eventually("a fenced fetch", func() error {
 		r.SessionEpoch++
 		now, a := describe(), askKafka[*kmsg.FetchResponse](t, c, r)
 		require.Zero(t, a.ErrorCode)
 		if len(a.Topics) == 0 || len(a.Brokers) == 0 {
-			return errors.New("no news")
+			return fmt.Errorf("%+v", a)
 		}
 		p, leader := a.Topics[0].Partitions[0], now.Topics[0].Partitions[0]
 		if p.ErrorCode != kerr.FencedLeaderEpoch.Code || p.CurrentLeader.LeaderID != leader.Leader || p.CurrentLeader.LeaderEpoch != leader.LeaderEpoch {

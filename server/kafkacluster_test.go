@@ -32,7 +32,7 @@ func versionsOf(r kmsg.Request) kmsg.ApiVersionsResponseApiKey {
 func askKafka[A kmsg.Response](t *testing.T, c net.Conn, r kmsg.Request) A {
 	t.Helper()
 	require.NoError(t, c.SetDeadline(time.Now().Add(patience)))
-	r.SetVersion(cmp.Or(lastByName[kmsg.Key(r.Key())], versionsOf(r).MaxVersion))
+	r.SetVersion(cmp.Or(r.GetVersion(), lastByName[kmsg.Key(r.Key())], versionsOf(r).MaxVersion))
 	sendKafka(t, c, r)
 	var size uint32
 	require.NoError(t, binary.Read(c, binary.BigEndian, &size))

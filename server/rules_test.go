@@ -166,7 +166,7 @@ func TestEachReadRepairs(t *testing.T) {
 			require.Positive(t, a.Topics[0].Partitions[0].Timestamp)
 		},
 		"Kafka's fetch": func() {
-			a := askKafka[*kmsg.FetchResponse](t, dial(t, n.addr), &kmsg.FetchRequest{Version: 12, Topics: []kmsg.FetchRequestTopic{
+			a := askKafka[*kmsg.FetchResponse](t, dial(t, n.addr), &kmsg.FetchRequest{Topics: []kmsg.FetchRequestTopic{
 				{Topic: "default", Partitions: make([]kmsg.FetchRequestTopicPartition, 1)},
 			}})
 			require.Contains(t, string(a.Topics[0].Partitions[0].RecordBatches), value)
