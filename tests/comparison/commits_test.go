@@ -21,7 +21,9 @@ func commitRequest(group string, topics ...kmsg.OffsetCommitRequestTopic) *kmsg.
 func committing(t topic, partitions ...int32) kmsg.OffsetCommitRequestTopic {
 	out := kmsg.OffsetCommitRequestTopic{Topic: t.name, TopicID: t.id}
 	for _, p := range partitions {
-		out.Partitions = append(out.Partitions, committedPartition{Partition: p, Offset: int64(p) + 10, Timestamp: -1, LeaderEpoch: 3, Metadata: new("note")})
+		out.Partitions = append(out.Partitions, committedPartition{
+			Partition: p, Offset: int64(p) + 10, Timestamp: -1, LeaderEpoch: 3, Metadata: new("note"),
+		})
 	}
 	return out
 }
@@ -83,7 +85,9 @@ func TestOffsetCommit(t *testing.T) {
 		try("longest metadata", one(func(p *committedPartition) { p.Metadata = new(strings.Repeat("€", 4096)) }))
 		try("long metadata", one(func(p *committedPartition) { p.Metadata = new(strings.Repeat("m", 4097)) }))
 		try("long metadata of pairs", one(func(p *committedPartition) { p.Metadata = new(strings.Repeat("😀", 2049)) }))
-		s.ask("retention", changed(commitRequest(s.name("g"), committing(orders, 0)), func(r *kmsg.OffsetCommitRequest) { r.RetentionTimeMillis = 1e9 }))
+		kept := commitRequest(s.name("g"), committing(orders, 0))
+		kept.RetentionTimeMillis = 1e9
+		s.ask("retention", kept)
 		s.ask("retention: fetched", fetchOffsets(s.name("g")))
 		s.ask("empty group name", commitRequest("", committing(orders, 0)))
 		s.ask("empty group name: fetched", fetchOffsets("", fetching(orders, 0)))

@@ -70,7 +70,8 @@ func (m *groupMember) sync(members ...*groupMember) *kmsg.SyncGroupRequest {
 		ProtocolType: &m.request.ProtocolType, Protocol: &m.request.Protocols[0].Name,
 	}
 	for _, o := range members {
-		r.GroupAssignment = append(r.GroupAssignment, kmsg.SyncGroupRequestGroupAssignment{MemberID: o.request.MemberID, MemberAssignment: []byte(o.id)})
+		assigned := kmsg.SyncGroupRequestGroupAssignment{MemberID: o.request.MemberID, MemberAssignment: []byte(o.id)}
+		r.GroupAssignment = append(r.GroupAssignment, assigned)
 	}
 	return r
 }
@@ -356,7 +357,8 @@ func TestSyncGroup(t *testing.T) {
 		type request = kmsg.SyncGroupRequest
 		for _, m := range s.senders() {
 			s.ask(m.name, &request{
-				Group: m.group, MemberID: m.id, InstanceID: m.instance, Generation: m.generation, ProtocolType: new("consumer"), Protocol: new("range"),
+				Group: m.group, MemberID: m.id, InstanceID: m.instance, Generation: m.generation,
+				ProtocolType: new("consumer"), Protocol: new("range"),
 			})
 		}
 		a, b, c := s.newMember("g", "leader"), s.newMember("g", "follower"), s.newMember("g", "forgotten")
@@ -475,7 +477,9 @@ func TestListGroups(t *testing.T) {
 		s.inEachState()
 		s.commit(s.name("simple"), s.topic("orders", 1), 0)
 		s.listGroups("all", &kmsg.ListGroupsRequest{})
-		for _, states := range [][]string{{"Stable"}, {" sTABLE "}, {"Empty", "PreparingRebalance", "Empty"}, {"CompletingRebalance"}, {"Dead"}, {"x"}, {""}} {
+		for _, states := range [][]string{
+			{"Stable"}, {" sTABLE "}, {"Empty", "PreparingRebalance", "Empty"}, {"CompletingRebalance"}, {"Dead"}, {"x"}, {""},
+		} {
 			s.listGroups(fmt.Sprint("states ", states), &kmsg.ListGroupsRequest{StatesFilter: states})
 		}
 		for _, types := range [][]string{{"classic"}, {"Classic"}, {" classic"}, {"consumer"}, {"share", "classic"}, {"x"}, {""}} {

@@ -64,7 +64,9 @@ func (c *Coordinator) read(caller *broker.Caller, right wire.Right, group string
 }
 
 // write changes a group, if the caller has a right on it. It returns when the change is committed.
-func (c *Coordinator) write(caller *broker.Caller, right wire.Right, group string, decide func(*groups.Machine, time.Time) (statelog.Change, error)) error {
+func (c *Coordinator) write(
+	caller *broker.Caller, right wire.Right, group string, decide func(*groups.Machine, time.Time) (statelog.Change, error),
+) error {
 	if err := caller.CheckGroup(right, group); err != nil {
 		return err
 	}

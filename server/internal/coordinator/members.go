@@ -109,7 +109,7 @@ func (c *Coordinator) Describe(caller *broker.Caller, names ...string) ([]Descri
 	}
 	size := c.measure(func(m *groups.Machine) (size int) {
 		for _, d := range allowed {
-			size += m.Size(d.Name).MemberBytes
+			size += m.Size(d.Name).Bytes
 		}
 		return size
 	})

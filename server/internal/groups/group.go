@@ -242,7 +242,7 @@ func (g *group) regroup() {
 		g.state, g.deadline, g.forming = Joining, g.after(firstDelay), &forming{end: g.machine.now.Add(g.patience())}
 	default:
 		if g.state == Syncing {
-			g.assign("", nil) // drops those of the generation before, as Kafka does
+			g.assign("", nil) // drops the assignments of the generation before, as Kafka does
 		}
 		g.state, g.deadline = Joining, g.after(g.patience())
 		for _, m := range g.sorted() {

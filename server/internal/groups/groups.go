@@ -1,7 +1,7 @@
 // Package groups is the machine of consumer groups: their members, and their committed offsets. It has no goroutines, timers,
 // clock or locks: see package statelog. Its errors are kinds of package fault.
 //
-// Members agree with Kafka's classic protocol on which member reads which partitions. The states and timers are those of
+// Members agree with Kafka's classic protocol on which member reads which partitions. The states and timers follow
 // Kafka's GroupMetadataManager:
 //
 //	Empty --join--> Joining --all have joined--> Syncing --the leader has assigned--> Stable
@@ -87,7 +87,7 @@ type JoinResponse struct {
 // SyncRequest is a member's request for its assignment.
 type SyncRequest struct {
 	Sender
-	Type, Protocol *string           // unless they are nil, they must be those of the group
+	Type, Protocol *string           // unless they are nil, they must match the group
 	Assignments    map[string][]byte // by member, from the leader
 }
 
@@ -133,7 +133,7 @@ type Config struct {
 // Machine has all groups. It implements [statelog.Machine].
 type Machine struct {
 	config      Config
-	groups      map[string]*group            // all except for those that have only offsets
+	groups      map[string]*group            // lacks the groups that have only offsets
 	idle        []*group                     // the oldest first
 	unconfirmed map[string][]*expectedMember // by owner, the oldest first
 	offsets     map[string]*groupOffsets     // by the name of the group
@@ -377,13 +377,13 @@ func (m *Machine) Count() int { return len(m.groups) + len(m.offsets) }
 // Size is the size of a group.
 type Size struct {
 	Members, Offsets int
-	MemberBytes      int // about the bytes in the descriptions of the members
+	Bytes            int // about the bytes in its description
 }
 
 // Size returns the size of a group.
 func (m *Machine) Size(name string) (s Size) {
 	if g := m.groups[name]; g != nil {
-		s.Members, s.MemberBytes = len(g.members), int(g.paid/2)
+		s.Members, s.Bytes = len(g.members), int(g.paid/2)+len(g.protocolType)
 	}
 	if o := m.offsets[name]; o != nil {
 		s.Offsets = len(o.byPartition)

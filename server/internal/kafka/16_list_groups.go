@@ -42,7 +42,9 @@ func listGroups(s *session, r *kmsg.ListGroupsRequest, a *kmsg.ListGroupsRespons
 	for _, d := range all {
 		if len(states) == 0 || states[strings.ToLower(string(d.State))] {
 			size += len(d.Name) + len(d.Type)
-			a.Groups = append(a.Groups, kmsg.ListGroupsResponseGroup{Group: d.Name, ProtocolType: d.Type, GroupState: string(d.State), GroupType: classic})
+			a.Groups = append(a.Groups, kmsg.ListGroupsResponseGroup{
+				Group: d.Name, ProtocolType: d.Type, GroupState: string(d.State), GroupType: classic,
+			})
 		}
 	}
 	return s.Meter.Take(limit.GrowthFactor * size)

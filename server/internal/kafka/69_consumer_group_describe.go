@@ -7,7 +7,7 @@ import (
 	"github.com/zue-log/zue/server/internal/fault"
 )
 
-// ConsumerGroupDescribe finds no group, because it describes only those of KIP-848. Right: describe on each group.
+// ConsumerGroupDescribe finds no group, because it describes only groups of KIP-848. Right: describe on each group.
 //
 //   - Clients use it together with DescribeGroups. Without it, franz-go calls the server too old if a group does not exist.
 func init() {
