@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/tests/harness"
+	"github.com/zue-log/zue/tests/harness/apache"
 )
 
 // client is one of Kafka's clients. Topics have one partition.
@@ -39,6 +40,7 @@ type tested struct {
 	setsTimes  bool     // records have their times from the client, not from the test
 	terse      bool     // it does not report why the server has refused it
 	needs      []string // a command that succeeds if the client is installed
+	long       bool     // it runs only with -long
 }
 
 var clients = []tested{
@@ -56,6 +58,8 @@ var clients = []tested{
 	kafkaPython("kafka-python", "3.0.13"),
 	kafkaPython("kafka-python-2.3", "2.3.3"),
 	kafkaPython("kafka-python-2.0", "2.0.2"),
+	{name: "java", client: newJavaClient(apache.New), codecs: allCodecs, idempotent: true, needs: []string{"which", "javac", "mvn"}},
+	{name: "java-3.9", client: newJavaClient(apache.Old), codecs: allCodecs, idempotent: true, needs: []string{"which", "javac", "mvn"}, long: true},
 }
 
 func init() {
@@ -160,7 +164,10 @@ func requireEqual(t *testing.T, want, got []record) {
 }
 
 func (d *tested) skipIfMissing(t *testing.T) {
-	if d.missing() {
+	if d.long {
+		skipUnlessLong(t)
+	}
+	if !d.prepare(t) {
 		harness.Missing(t, "%s is not installed: %s fails", d.name, strings.Join(d.needs, " "))
 	}
 }
@@ -174,6 +181,14 @@ func channelOf(records []record) <-chan record {
 	return to
 }
 
-func (d *tested) missing() bool {
-	return len(d.needs) > 0 && exec.Command(d.needs[0], d.needs[1:]...).Run() != nil
+// prepare builds the client if it is Java's, and reports whether the test can use it.
+func (d *tested) prepare(t *testing.T) bool {
+	missing := len(d.needs) > 0 && exec.Command(d.needs[0], d.needs[1:]...).Run() != nil
+	if missing || d.long && !*long {
+		return false
+	}
+	if java, ok := d.client.(javaClient); ok {
+		java.program.build(t)
+	}
+	return true
 }

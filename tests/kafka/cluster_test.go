@@ -2,8 +2,11 @@ package kafka
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"os"
+	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -12,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"github.com/zue-log/zue/tests/harness"
 )
@@ -42,6 +46,7 @@ type cluster struct {
 	t       *testing.T
 	servers []string // their addresses
 	nodes   []*harness.Node
+	login   []kgo.Opt // for a cluster with users
 	client  *kgo.Client
 	admin   *kadm.Client
 }
@@ -50,10 +55,10 @@ type cluster struct {
 func newCluster(t *testing.T) *cluster { return newClusterOf(t, 3) }
 
 // newClusterOf starts a cluster and waits until it has a leader. The servers are killed at the end of the test.
-func newClusterOf(t *testing.T, n int) *cluster {
+func newClusterOf(t *testing.T, n int, flags ...string) *cluster {
 	c := &cluster{t: t}
 	for i := range n {
-		c.nodes = append(c.nodes, harness.NewNode(t, i+1))
+		c.nodes = append(c.nodes, harness.NewNode(t, i+1, flags...))
 		c.servers = append(c.servers, c.nodes[i].Address())
 	}
 	for _, node := range c.nodes {
@@ -66,9 +71,30 @@ func newClusterOf(t *testing.T, n int) *cluster {
 	return c
 }
 
+// root is the administrator of a cluster with users.
+var root = scram.Auth{User: "root", Pass: "a password"}
+
+// newClusterWithUsers starts a cluster of three nodes, to which clients must log in. It has no TLS.
+func newClusterWithUsers(t *testing.T) *cluster {
+	secret := writeFile(t, rand.Text()+rand.Text())
+	c := newClusterOf(t, 3, "--cluster-secret-file", secret)
+	r := harness.RunClient(t, strings.NewReader(root.Pass), "user", "add", "127.0.0.1", fmt.Sprint(c.nodes[0].Port), root.User, "--key-file", secret)
+	require.Zero(t, r.Code, r.Stderr)
+	c.login = []kgo.Opt{kgo.SASL(root.AsSha256Mechanism())}
+	c.client = c.newClient()
+	c.admin = kadm.NewClient(c.client)
+	for _, node := range c.nodes {
+		c.eventually("a login", func(ctx context.Context) error {
+			_, err := c.client.Broker(node.ID).Request(ctx, kmsg.NewPtrApiVersionsRequest())
+			return err
+		})
+	}
+	return c
+}
+
 // newClient returns a client of franz-go, which is closed at the end of the test.
 func (c *cluster) newClient(opts ...kgo.Opt) *kgo.Client {
-	cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(c.servers...))...)
+	cl, err := kgo.NewClient(append(slices.Concat(opts, c.login), kgo.SeedBrokers(c.servers...))...)
 	require.NoError(c.t, err)
 	c.t.Cleanup(cl.Close)
 	return cl
@@ -88,6 +114,16 @@ func (c *cluster) leader() (leader int) {
 		return nil
 	})
 	return leader
+}
+
+// killLeader kills the leader. restart waits for the next leader, and starts the killed node again.
+func (c *cluster) killLeader() (restart func()) {
+	node := c.nodes[c.leader()]
+	node.Kill()
+	return func() {
+		c.leader()
+		node.Start()
+	}
 }
 
 func (c *cluster) createTopic(name string, partitions int32) {

@@ -32,6 +32,9 @@ type failover struct {
 // TestLeaderKilled kills leaders while all clients produce and consume. It runs alone, because the many processes of
 // the tests of groups would starve its producers on a busy machine.
 func TestLeaderKilled(t *testing.T) {
+	for _, d := range clients {
+		d.prepare(t) // before the timeout begins
+	}
 	c := newCluster(t)
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
@@ -40,7 +43,7 @@ func TestLeaderKilled(t *testing.T) {
 	for _, d := range clients {
 		f := &failover{tested: d}
 		running = append(running, f)
-		if f.missing() {
+		if !f.prepare(t) {
 			continue
 		}
 		require.NoError(t, f.client.createTopic(ctx, c.servers, f.name), f.name)

@@ -215,7 +215,7 @@ func TestCoordinatorKilled(t *testing.T) {
 	c := newCluster(t)
 	slow, stop, committed := map[*group]*exec.Cmd{}, map[*group]func(){}, map[*group]int{}
 	for _, d := range clients {
-		if !d.missing() {
+		if d.prepare(t) {
 			g := newGroup(t, c, d.name)
 			g.join(longSession)
 			slow[g], stop[g] = g.join(longSession), g.keepProducing()
@@ -228,10 +228,7 @@ func TestCoordinatorKilled(t *testing.T) {
 	}
 	kill := func() {
 		each(func(g *group) { committed[g] = g.awaitCommitted(1) })
-		leader := c.leader()
-		c.nodes[leader].Kill()
-		c.leader()
-		c.nodes[leader].Start()
+		c.killLeader()()
 		each(func(g *group) {
 			if g.name != "kafka-go" { // it may go back by itself: see awaitNoLag
 				require.GreaterOrEqual(t, g.awaitCommitted(0), committed[g], g.name)

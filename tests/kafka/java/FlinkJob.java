@@ -1,0 +1,41 @@
+import java.io.File;
+import java.util.Map;
+import org.apache.flink.api.common.eventtime.WatermarkStrategy;
+import org.apache.flink.api.common.serialization.SimpleStringSchema;
+import org.apache.flink.api.common.typeinfo.Types;
+import org.apache.flink.api.java.tuple.Tuple2;
+import org.apache.flink.configuration.Configuration;
+import org.apache.flink.connector.base.DeliveryGuarantee;
+import org.apache.flink.connector.kafka.sink.*;
+import org.apache.flink.connector.kafka.source.KafkaSource;
+import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
+import org.apache.kafka.clients.producer.ProducerRecord;
+
+/** Counts the orders of each customer in Flink's MiniCluster: see flink_test.go. The arguments are the servers and a file that causes a failure. */
+public class FlinkJob {
+    public static void main(String[] args) throws Exception {
+        var settings = Configuration.fromMap(Map.of("execution.checkpointing.interval", "500 ms", "restart-strategy.type", "fixed-delay",
+            "restart-strategy.fixed-delay.attempts", "1", "rest.bind-address", "127.0.0.1")); // a second failure would be Zue's fault
+        var flink = StreamExecutionEnvironment.createLocalEnvironment(2, settings);
+        var source = KafkaSource.<String>builder().setBootstrapServers(args[0]).setTopics("orders").setGroupId("flink")
+            .setProperty("partition.discovery.interval.ms", "1000").setValueOnlyDeserializer(new SimpleStringSchema()).build();
+        var sink = KafkaSink.<Tuple2<String, Integer>>builder().setBootstrapServers(args[0]).setDeliveryGuarantee(DeliveryGuarantee.AT_LEAST_ONCE)
+            .setRecordSerializer(new Counts()).build();
+        var poison = new File(args[1]);
+        flink.fromSource(source, WatermarkStrategy.noWatermarks(), "orders")
+            .map(customer -> {
+                if (poison.delete()) {
+                    throw new IllegalStateException("the test wants a restart from the last checkpoint");
+                }
+                return Tuple2.of(customer, 1);
+            }, Types.<Tuple2<String, Integer>>TUPLE(Types.STRING, Types.INT))
+            .keyBy(count -> count.f0).sum(1).sinkTo(sink);
+        flink.execute();
+    }
+
+    static class Counts implements KafkaRecordSerializationSchema<Tuple2<String, Integer>> {
+        public ProducerRecord<byte[], byte[]> serialize(Tuple2<String, Integer> count, KafkaSinkContext context, Long timestamp) {
+            return new ProducerRecord<>("counts", count.f0.getBytes(), count.f1.toString().getBytes());
+        }
+    }
+}
