@@ -42,15 +42,12 @@ share the partitions of their topics. The lag is the number of records that a gr
 func (a *app) admin(cmd *cobra.Command, names []string, do func(ctx context.Context, c *kadm.Client, args []string) error) *cobra.Command {
 	cmd.Args = wantArgs(names...)
 	cmd.RunE = a.onServer(func(cmd *cobra.Command, s server, args []string) error {
-		c, err := kgo.NewClient(a.login.kafkaOptions(kgo.SeedBrokers(s.addresses()...), kgo.RequestRetries(3), kgo.RetryTimeout(a.timeout))...)
-		if err != nil {
-			return err
-		}
-		defer c.Close()
 		ctx := a.limit(cmd.Context())
-		if err := c.Ping(ctx); err != nil {
+		c, err := a.login.dialKafka(ctx, kgo.SeedBrokers(s.addresses()...), kgo.RequestRetries(3), kgo.RetryTimeout(a.timeout))
+		if err != nil {
 			return fmt.Errorf("connect to %s: %w", s.address(), err)
 		}
+		defer c.Close()
 		return do(ctx, kadm.NewClient(c), args[2:])
 	})
 	return cmd

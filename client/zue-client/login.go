@@ -11,7 +11,9 @@ import (
 	"strings"
 
 	"github.com/spf13/pflag"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 	"golang.org/x/term"
 
@@ -157,13 +159,27 @@ func (l *login) options(o client.Options) client.Options {
 	return o
 }
 
-// kafkaOptions is like options, for a Kafka client.
-func (l *login) kafkaOptions(o ...kgo.Opt) []kgo.Opt {
+// dialKafka returns a Kafka client that has logged in. A user of Kafka's tools may have only the second mechanism.
+func (l *login) dialKafka(ctx context.Context, o ...kgo.Opt) (c *kgo.Client, err error) {
 	if l.tls != nil {
 		o = append(o, kgo.DialTLSConfig(l.tls))
 	}
-	if l.user != "" {
-		o = append(o, kgo.SASL(scram.Auth{User: l.user, Pass: l.password}.AsSha256Mechanism()))
+	user := scram.Auth{User: l.user, Pass: l.password}
+	for _, mechanism := range []sasl.Mechanism{user.AsSha256Mechanism(), user.AsSha512Mechanism()} {
+		all := o
+		if l.user != "" {
+			all = append(all, kgo.SASL(mechanism))
+		}
+		if c, err = kgo.NewClient(all...); err != nil {
+			return nil, err
+		}
+		if err = c.Ping(ctx); err == nil {
+			return c, nil
+		}
+		c.Close()
+		if !errors.Is(err, kerr.SaslAuthenticationFailed) {
+			break
+		}
 	}
-	return o
+	return nil, err
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// TestSecurityGuide runs the five steps of docs/security.md, and then the other commands for users.
+// TestSecurityGuide runs the five steps of docs/security.md, the login of docs/logins.md, and then the other commands for users.
 func TestSecurityGuide(t *testing.T) {
 	if version, _ := exec.Command("openssl", "version").Output(); string(version) < "OpenSSL 3" {
 		harness.Missing(t, "OpenSSL 3 is not installed")
@@ -24,7 +24,8 @@ func TestSecurityGuide(t *testing.T) {
 		steps[i], _, _ = strings.Cut(steps[i], "```")
 	}
 	sh.run(0, steps[0]+steps[1])
-	log := sh.serve(steps[2], "listening")
+	sh.run(0, strings.NewReplacer("ca.", "users-ca.", ">secret", "").Replace(steps[0]))
+	log := sh.serve(strings.TrimSpace(steps[2])+" --tls-client-ca users-ca.pem", "listening")
 	require.Equal(t, `added user root
 added user shop
 granted write on orders* to shop
@@ -34,6 +35,9 @@ user  rights
 root  admin *
 shop  write orders*
 `, sh.run(0, steps[3]+steps[4]))
+	_, certified, _ := strings.Cut(strings.ReplaceAll(document(t, "docs/logins.md"), "9000", port), "```sh\n")
+	certified, _, _ = strings.Cut(certified, "```")
+	require.Contains(t, sh.run(0, certified), "user  rights\nshop  write orders*\n")
 
 	as := func(user, command, args string) string {
 		return fmt.Sprintf("zue-client %s 127.0.0.1 %s %s --tls-ca ca.pem --user %s --password-file %[4]s.password", command, port, args, user)

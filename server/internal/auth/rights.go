@@ -202,6 +202,13 @@ func (r Rights) MayUseGroup(right wire.Right, group string) bool {
 	})
 }
 
+// HasGroupACL reports whether an ACL gives the client a right on a group.
+func (r Rights) HasGroupACL(right wire.Right, group string) bool {
+	return r.has(func(g wire.Grant) bool {
+		return g.ACL && includes(g, right) && onGroups(g) && Matches(g.Pattern, wire.GroupPrefix+group)
+	})
+}
+
 // CheckGroup is like MayUseGroup.
 func (r Rights) CheckGroup(right wire.Right, group string) error {
 	if r.Err != nil || r.MayUseGroup(right, group) {

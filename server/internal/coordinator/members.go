@@ -130,8 +130,8 @@ func (c *Coordinator) Describe(caller *broker.Caller, names ...string) ([]Descri
 	return all, nil
 }
 
-// List returns the groups that the caller may describe, without their members, sorted by name. The error is that of the meter,
-// or else a fault of the kind NotCoordinator.
+// List returns the groups that the caller may describe, or all if it may describe the cluster. They have no members, and are sorted
+// by name. The error is that of the meter, or else a fault of the kind NotCoordinator.
 func (c *Coordinator) List(caller *broker.Caller) (all []groups.Description, err error) {
 	if err := caller.Meter.Take(c.measure((*groups.Machine).Count) * answeredMemory); err != nil {
 		return nil, err
@@ -143,7 +143,9 @@ func (c *Coordinator) List(caller *broker.Caller) (all []groups.Description, err
 	if err != nil {
 		return nil, fault.New(fault.NotCoordinator, "%v", err)
 	}
-	all = slices.DeleteFunc(all, func(d groups.Description) bool { return !caller.MayUseGroup(wire.RightDescribe, d.Name) })
+	if !caller.MayUseCluster(wire.RightDescribe) {
+		all = slices.DeleteFunc(all, func(d groups.Description) bool { return !caller.MayUseGroup(wire.RightDescribe, d.Name) })
+	}
 	slices.SortFunc(all, func(a, b groups.Description) int { return cmp.Compare(a.Name, b.Name) })
 	return all, nil
 }

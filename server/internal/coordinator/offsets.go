@@ -136,7 +136,8 @@ func comparePartitions(a, b groups.Partition) int {
 	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Index, b.Index))
 }
 
-// Delete deletes an empty group with its offsets. It needs the right delete on the group, and read on the offsets' topics.
+// Delete deletes an empty group with its offsets. It needs the right delete on the group. Unless an ACL allows that, it also needs
+// read on the offsets' topics, because grants on any topic count for groups that are not reserved.
 func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 	leave, err := caller.Meter.EnterScan()
 	if err != nil {
@@ -158,7 +159,7 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 		_, err := caller.Resolve(wire.RightRead, new(broker.Numbered(p.Number)))
 		return err != nil && !errors.Is(err, fault.UnknownTopic)
 	}
-	if slices.ContainsFunc(partitions, forbidden) {
+	if !caller.HasGroupACL(wire.RightDelete, group) && slices.ContainsFunc(partitions, forbidden) {
 		return fault.New(fault.GroupForbidden, "the group has offsets in a topic that the user may not read")
 	}
 	for {

@@ -13,6 +13,7 @@ import (
 )
 
 // ListGroups lists the groups that this node coordinates, and on which the client has the right describe.
+// The same right on the cluster shows all groups.
 //
 //   - Clients ask all nodes, so a follower answers with an empty list.
 func init() {

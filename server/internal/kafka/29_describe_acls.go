@@ -22,9 +22,7 @@ func describeACLs(s *session, r *kmsg.DescribeACLsRequest, a *kmsg.DescribeACLsR
 		Principal: r.Principal, Host: r.Host, Operation: r.Operation, PermissionType: r.PermissionType,
 	}
 	all, err := s.allACLs(wire.RightDescribe)
-	if a.ErrorCode, a.ErrorMessage = codeAndText(err); err == nil {
-		a.ErrorMessage = new("")
-	}
+	a.ErrorCode, a.ErrorMessage = codeAndTextOrEmpty(err)
 	found := slices.DeleteFunc(all, func(a acl) bool { return !a.matches(&filter) })
 	for i, f := range found {
 		if i == 0 || f.grant.Pattern != found[i-1].grant.Pattern {

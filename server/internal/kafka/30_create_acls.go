@@ -43,10 +43,7 @@ func createACLs(s *session, r *kmsg.CreateACLsRequest, a *kmsg.CreateACLsRespons
 	}
 	a.Results = make([]kmsg.CreateACLsResponseResult, len(errs))
 	for i, err := range errs {
-		out := &a.Results[i]
-		if out.ErrorCode, out.ErrorMessage = codeAndText(cmp.Or(err, failed)); out.ErrorCode == 0 {
-			out.ErrorMessage = new("")
-		}
+		a.Results[i].ErrorCode, a.Results[i].ErrorMessage = codeAndTextOrEmpty(cmp.Or(err, failed))
 	}
 	return nil
 }
@@ -56,8 +53,8 @@ func checkCreation(c *kmsg.CreateACLsRequestCreation) error {
 	concrete := c.ResourceType != kmsg.ACLResourceTypeAny && c.Operation != kmsg.ACLOperationAny && c.PermissionType != kmsg.ACLPermissionTypeAny &&
 		(c.ResourcePatternType == kmsg.ACLResourcePatternTypeLiteral || c.ResourcePatternType == kmsg.ACLResourcePatternTypePrefixed)
 	switch {
-	case !concrete:
-		return fmt.Errorf("%w: only a filter can have ANY or MATCH", kerr.InvalidRequest)
+	case !concrete || beyondKafka(c.ResourceType, c.ResourcePatternType, c.Operation, c.PermissionType):
+		return fmt.Errorf("%w: the ACL has ANY, MATCH or an unknown value", kerr.InvalidRequest)
 	case c.ResourceName == "":
 		return fmt.Errorf("%w: the name of the resource is empty", kerr.InvalidRequest)
 	case c.ResourceType == kmsg.ACLResourceTypeCluster && c.ResourceName != "kafka-cluster":

@@ -1,6 +1,9 @@
 package kafka
 
 import (
+	"fmt"
+
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/net/wire"
@@ -22,6 +25,9 @@ func deleteACLs(s *session, r *kmsg.DeleteACLsRequest, a *kmsg.DeleteACLsRespons
 		}
 		if err := s.Meter.Account.Err(); err != nil { // a request with many filters may have taken too long
 			return err
+		}
+		if beyondKafka(f.ResourceType, f.ResourcePatternType, f.Operation, f.PermissionType) {
+			out.ErrorCode, out.ErrorMessage = codeAndText(fmt.Errorf("%w: the filter has an unknown value", kerr.InvalidRequest))
 		}
 		for j := range all {
 			if found := &all[j]; found.matches(f) {

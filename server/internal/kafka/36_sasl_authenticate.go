@@ -21,17 +21,22 @@ func init() {
 }
 
 func saslAuthenticate(s *session, r kmsg.Request) error {
+	a := r.ResponseKind().(*kmsg.SASLAuthenticateResponse)
+	if !s.sasl.begun && s.caller.Err != nil {
+		return &violation{s.caller.Err}
+	}
+	if !s.sasl.begun || s.sasl.done {
+		a.ErrorCode, a.ErrorMessage = codeAndText(kerr.IllegalSaslState)
+		s.respond(a)
+		return nil
+	}
 	answer, err := s.saslStep(string(r.(*kmsg.SASLAuthenticateRequest).SASLAuthBytes))
 	if errors.Is(err, fault.Overloaded) {
 		return err
 	}
-	a := r.ResponseKind().(*kmsg.SASLAuthenticateResponse)
 	a.SASLAuthBytes = []byte(answer)
-	a.ErrorCode, a.ErrorMessage = codeAndText(err)
+	a.ErrorCode, a.ErrorMessage = codeAndTextOrEmpty(err)
 	s.respond(a)
-	if errors.Is(err, kerr.IllegalSaslState) && s.caller.Err == nil {
-		return nil
-	}
 	return errors.Join(err, s.Flush())
 }
 
@@ -48,8 +53,6 @@ func (s *session) saslBare() error {
 func (s *session) saslStep(message string) (answer string, err error) {
 	more := false
 	switch fields := strings.SplitN(message, "\x00", 3); {
-	case !s.sasl.begun || s.sasl.done:
-		return "", kerr.IllegalSaslState
 	case len(message) > conn.GuestFrame:
 		err = conn.ErrLogin
 	case s.sasl.scram != 0:

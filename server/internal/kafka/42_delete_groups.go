@@ -2,7 +2,8 @@ package kafka
 
 import "github.com/twmb/franz-go/pkg/kmsg"
 
-// DeleteGroups deletes empty groups with their offsets. Right: delete on each group, and read on the topics of its offsets.
+// DeleteGroups deletes empty groups with their offsets. Right: delete on each group. Unless an ACL allows that, also read on the
+// topics of its offsets.
 func init() {
 	register(api{key: kmsg.DeleteGroups, min: 0, max: 3, answer: reply(deleteGroups), layout: []field{values(text)}})
 }

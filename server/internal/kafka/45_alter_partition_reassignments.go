@@ -23,7 +23,10 @@ func init() {
 func alterReassignments(s *session, r *kmsg.AlterPartitionAssignmentsRequest, a *kmsg.AlterPartitionAssignmentsResponse) error {
 	inventory, refused := s.inventory(wire.RightAlter)
 	a.ErrorCode, a.ErrorMessage = codeAndText(refused)
-	a.AllowReplicationFactorChange = r.AllowReplicationFactorChange || refused != nil
+	a.AllowReplicationFactorChange = r.AllowReplicationFactorChange || refused != nil || len(r.Topics) == 0
+	if refused == nil && len(r.Topics) == 0 {
+		a.ErrorMessage = new("")
+	}
 	b := s.brokers()
 	for _, t := range r.Topics {
 		out := kmsg.AlterPartitionAssignmentsResponseTopic{Topic: t.Topic}
@@ -33,7 +36,9 @@ func alterReassignments(s *session, r *kmsg.AlterPartitionAssignmentsRequest, a 
 				err = cmp.Or(checkPartition(inventory, t.Topic, in.Partition), b.checkReassignment(in.Replicas, r.AllowReplicationFactorChange))
 			}
 			p := kmsg.AlterPartitionAssignmentsResponseTopicPartition{Partition: in.Partition}
-			p.ErrorCode, p.ErrorMessage = codeAndText(err)
+			if p.ErrorCode = code(err); err != error(kerr.NoReassignmentInProgress) {
+				_, p.ErrorMessage = codeAndText(err)
+			}
 			out.Partitions = append(out.Partitions, p)
 		}
 		a.Topics = append(a.Topics, out)

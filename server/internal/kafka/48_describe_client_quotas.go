@@ -20,9 +20,9 @@ func init() {
 }
 
 func describeClientQuotas(s *session, r *kmsg.DescribeClientQuotasRequest, a *kmsg.DescribeClientQuotasResponse) error {
-	a.ErrorCode, a.ErrorMessage = codeAndText(cmp.Or(s.caller.CheckCluster(wire.RightDescribeConfigs), checkQuotaFilter(r.Components)))
+	a.ErrorCode, a.ErrorMessage = codeAndTextOrEmpty(cmp.Or(s.caller.CheckCluster(wire.RightDescribeConfigs), checkQuotaFilter(r.Components)))
 	if a.ErrorCode == 0 {
-		a.Entries, a.ErrorMessage = []kmsg.DescribeClientQuotasResponseEntry{}, new("")
+		a.Entries = []kmsg.DescribeClientQuotasResponseEntry{}
 	}
 	return nil
 }

@@ -19,9 +19,7 @@ func init() {
 
 func describeCredentials(s *session, r *kmsg.DescribeUserSCRAMCredentialsRequest, a *kmsg.DescribeUserSCRAMCredentialsResponse) error {
 	users, failed := s.usersWithPasswords()
-	if a.ErrorCode, a.ErrorMessage = codeAndText(failed); failed == nil {
-		a.ErrorMessage = new("")
-	}
+	a.ErrorCode, a.ErrorMessage = codeAndTextOrEmpty(failed)
 	asked := map[string]int{}
 	for _, u := range r.Users {
 		if asked[u.Name]++; failed != nil { // Kafka's refusal has a result without a name for each user

@@ -82,6 +82,13 @@ func hasUnknown(r kmsg.ACLResourceType, p kmsg.ACLResourcePatternType, o kmsg.AC
 	return r == 0 || p == 0 || o == 0 || t == 0
 }
 
+// beyondKafka reports whether one of the enumerations of an ACL or a filter has a value that Kafka 4.4 does not define.
+func beyondKafka(r kmsg.ACLResourceType, p kmsg.ACLResourcePatternType, o kmsg.ACLOperation, t kmsg.ACLPermissionType) bool {
+	const twoPhaseCommit = 15
+	return r < 0 || r > kmsg.ACLResourceTypeUser || p < 0 || p > kmsg.ACLResourcePatternTypePrefixed ||
+		o < 0 || o > twoPhaseCommit || t < 0 || t > kmsg.ACLPermissionTypeAllow
+}
+
 // checkACLs returns an error unless the cluster has ACLs, and the client has a right on the cluster.
 func (s *session) checkACLs(right wire.Right) error {
 	if s.Identity.Name == "" {

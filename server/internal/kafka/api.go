@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -110,7 +111,19 @@ func codeAndText(err error) (int16, *string) {
 	if err == nil {
 		return 0, nil
 	}
-	return code(err), new(fault.Shorten(err.Error()))
+	text := err.Error()
+	if own, ok := errors.AsType[*kerr.Error](err); ok { // the client knows the general text of the code
+		text = strings.TrimPrefix(text, own.Error()+": ")
+	}
+	return code(err), new(fault.Shorten(text))
+}
+
+// codeAndTextOrEmpty is like codeAndText, for the answers in which Kafka sends an empty text with success.
+func codeAndTextOrEmpty(err error) (int16, *string) {
+	if err == nil {
+		return 0, new("")
+	}
+	return codeAndText(err)
 }
 
 // errTransactions refuses transactions.

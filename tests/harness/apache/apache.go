@@ -77,13 +77,22 @@ type Kafka struct {
 }
 
 // Start starts a version of Kafka, and returns when it accepts connections. Settings are lines of server.properties; the
-// listeners are called CLIENT and CONTROLLER. Kafka outlives the test, so that tests can share it: the caller must call Stop.
+// listeners are called CLIENT and CONTROLLER. Settings that begin with -- are flags of kafka-storage instead.
+// Kafka outlives the test, so that tests can share it: the caller must call Stop.
 func Start(t testing.TB, version string, settings ...string) *Kafka {
 	t.Helper()
 	classpath, ports := Classpath(t, "org.apache.kafka:kafka_2.13:"+version), harness.FreePorts(t, 2)
 	dir, err := os.MkdirTemp("", "kafka")
 	require.NoError(t, err)
 	k, file := &Kafka{Address: fmt.Sprintf("127.0.0.1:%d", ports[0]), dir: dir}, filepath.Join(dir, "server.properties")
+	format, lines := []string{"kafka.tools.StorageTool", "format", "-t", "enVlLWNvbXBhcmlzb24tMQ", "-c", file}, ""
+	for _, s := range settings {
+		if strings.HasPrefix(s, "--") {
+			format = append(format, s)
+		} else {
+			lines += s + "\n"
+		}
+	}
 	require.NoError(t, os.WriteFile(file, fmt.Appendf(nil, `process.roles=broker,controller
 node.id=1
 controller.quorum.voters=1@127.0.0.1:%[2]d
@@ -99,8 +108,8 @@ transaction.state.log.min.isr=1
 share.coordinator.state.topic.replication.factor=1
 share.coordinator.state.topic.min.isr=1
 %[4]s
-`, k.Address, ports[1], dir, strings.Join(settings, "\n")), 0o644))
-	out, err := Java(classpath, "kafka.tools.StorageTool", "format", "-t", "enVlLWNvbXBhcmlzb24tMQ", "-c", file).CombinedOutput()
+`, k.Address, ports[1], dir, lines), 0o644))
+	out, err := Java(classpath, format...).CombinedOutput()
 	require.NoError(t, err, "%s", out)
 
 	log := &harness.Output{}

@@ -1,0 +1,88 @@
+package server
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// Each node answers the requests about the cluster, also while another one is down.
+func TestKafkaDescribesCluster(t *testing.T) {
+	k := startCluster(t, 3)
+	led := k.leader()
+	p := led.dial()
+	partition := p.create("orders", 2)[0]
+	for range 2 {
+		p.appendTo(partition, strings.Repeat("a", 1000))
+	}
+	end := led.Status().EndOffset
+	k.whole(end)
+	ask := func(n *testNode, r kmsg.Request) kmsg.Response {
+		c := kafkaClient(t, n.addr)
+		defer c.Close()
+		a, err := c.SeedBrokers()[0].Request(t.Context(), r)
+		require.NoError(t, err)
+		return a
+	}
+	// check returns an error while n does not know yet which nodes are down.
+	check := func(n *testNode, down int32) error {
+		cluster := ask(n, &kmsg.DescribeClusterRequest{EndpointType: 1, IncludeFencedBrokers: true}).(*kmsg.DescribeClusterResponse)
+		require.Len(t, cluster.Brokers, 3)
+		for _, b := range cluster.Brokers {
+			if b.IsFenced != (b.NodeID == down) {
+				return fmt.Errorf("nodes: %+v", cluster.Brokers)
+			}
+		}
+		quorum := ask(n, &kmsg.DescribeQuorumRequest{Topics: []kmsg.DescribeQuorumRequestTopic{
+			{Topic: "__cluster_metadata", Partitions: make([]kmsg.DescribeQuorumRequestTopicPartition, 1)},
+		}}).(*kmsg.DescribeQuorumResponse)
+		q := quorum.Topics[0].Partitions[0]
+		if q.ErrorCode != 0 || q.LeaderID != cluster.ControllerID || q.HighWatermark != int64(end) || len(q.CurrentVoters) != 3 {
+			return fmt.Errorf("quorum: %+v", q)
+		}
+		for _, v := range q.CurrentVoters {
+			if (v.LogEndOffset == int64(end)) == (v.ReplicaID == down) {
+				return fmt.Errorf("voters: %+v", q.CurrentVoters)
+			}
+		}
+		require.Len(t, quorum.Nodes, 3)
+		return nil
+	}
+	size := func(n *testNode) int64 {
+		r := &kmsg.DescribeLogDirsRequest{Topics: []kmsg.DescribeLogDirsRequestTopic{{Topic: "orders", Partitions: []int32{0}}}}
+		dir := ask(n, r).(*kmsg.DescribeLogDirsResponse).Dirs[0]
+		require.Equal(t, n.dir, dir.Dir)
+		return dir.Topics[0].Partitions[0].Size
+	}
+	for _, n := range k.nodes {
+		k.eventually("all nodes", func() error { return check(n, 0) })
+		require.InDelta(t, 2100, size(n), 99)
+	}
+
+	gone, other := k.followers(led)[0], k.followers(led)[1]
+	down := int32(gone.Status().Cluster.Node)
+	gone.stop()
+	p.appendTo(partition, "a")
+	end++
+	trimmed := ask(led, &kmsg.DeleteRecordsRequest{Topics: []kmsg.DeleteRecordsRequestTopic{
+		{Topic: "orders", Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Offset: 1}}},
+	}}).(*kmsg.DeleteRecordsResponse)
+	require.Zero(t, trimmed.Topics[0].Partitions[0].ErrorCode)
+	for _, n := range []*testNode{led, other} {
+		k.eventually("two nodes", func() error { return check(n, down) })
+		require.InDelta(t, 1150, size(n), 99)
+		elected := ask(n, &kmsg.ElectLeadersRequest{Topics: []kmsg.ElectLeadersRequestTopic{{Topic: "orders", Partitions: []int32{1}}}})
+		require.Equal(t, kerr.ElectionNotNeeded.Code, elected.(*kmsg.ElectLeadersResponse).Topics[0].Partitions[0].ErrorCode)
+		moved := ask(n, &kmsg.AlterPartitionAssignmentsRequest{Topics: []kmsg.AlterPartitionAssignmentsRequestTopic{{
+			Topic:      "orders",
+			Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{Replicas: []int32{3, 1, 2}}, {Replicas: []int32{1, 2}}, {Replicas: []int32{1, 2, 4}}},
+		}}}).(*kmsg.AlterPartitionAssignmentsResponse)
+		for i, want := range []error{nil, kerr.InvalidReplicationFactor, kerr.InvalidReplicaAssignment} {
+			require.Equal(t, want, kerr.ErrorForCode(moved.Topics[0].Partitions[i].ErrorCode))
+		}
+	}
+}
