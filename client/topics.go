@@ -111,7 +111,7 @@ func (c *Client) changeTopics(ctx context.Context, op Op, change wire.TopicChang
 	var refused TopicErrors
 	inRequest := wire.MaxTopics
 	if len(change.Settings) > 0 {
-		inRequest /= 10 // so that the request fits in a frame
+		inRequest /= 20 // so that the request fits in a frame
 	}
 	for part := range slices.Chunk(names, inRequest) {
 		m := wire.TopicChangeRequest{Changes: make([]wire.TopicChange, len(part))}

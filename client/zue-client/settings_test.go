@@ -16,13 +16,17 @@ func TestTopicSettings(t *testing.T) {
 	require.Equal(t, ok(`partition  first  next  bytes  number
 0          0      0     0      1
 
-setting                value
-retention.ms           -1 (default)
-retention.bytes        -1 (default)
-cleanup.policy         compact,delete
-delete.retention.ms    86400000 (default)
-min.compaction.lag.ms  0 (default)
-max.message.bytes      10518528 (default)
+setting                          value
+retention.ms                     -1 (default)
+retention.bytes                  -1 (default)
+cleanup.policy                   compact,delete
+delete.retention.ms              86400000 (default)
+min.compaction.lag.ms            0 (default)
+max.message.bytes                10485781 (default)
+message.timestamp.type           CreateTime (default)
+message.timestamp.before.max.ms  9223372036854775807 (default)
+message.timestamp.after.max.ms   3600000 (default)
+max.decompressed.message.bytes   2147483639 (default)
 `), at(t, s, "topic describe", "orders"))
 	require.Equal(t, ok(`{"topic":"orders","partitions":8,"settings":{"retention.ms":"5"}}`+"\n"), ignoreStderr(at(t, s, "topic alter", "orders retention.ms=5 --partitions 8 --json")))
 	require.Contains(t, at(t, s, "topic describe", "orders --json").stdout, `"settings":[{"name":"retention.ms","value":"5","default":false},`)
@@ -31,7 +35,7 @@ max.message.bytes      10518528 (default)
 	requireFailure(t, s, `create topic "a": unknown setting "retention"`, at(t, s, "topic create", "a retention=5"))
 	requireFailure(t, s, `the settings were changed, but not the number of partitions: add partitions to topic "orders"`, at(t, s, "topic alter", "orders retention.ms=6 --partitions 1"))
 	require.Equal(t, ok("created 2 topics\n"), lines(t, s, "a\nb\n", "topic create", "retention.ms=7"))
-	require.Contains(t, at(t, s, "topic describe", "b").stdout, "retention.ms           7\n")
+	require.Contains(t, at(t, s, "topic describe", "b").stdout, "retention.ms                     7\n")
 }
 
 func ignoreStderr(r result) result {

@@ -20,7 +20,7 @@ func TestCopyTopic(t *testing.T) {
 	}
 	_, source := start()
 	port, target := start()
-	require.NoError(t, source.CreateTopicsWith(ctx, 3, client.Settings{"cleanup.policy": "compact"}, "orders"))
+	require.NoError(t, source.CreateTopicsWith(ctx, 3, client.Settings{"segment.ms": "5"}, "orders"))
 	from, err := source.Topic(ctx, "orders")
 	require.NoError(t, err)
 	want := []client.Record{
@@ -36,7 +36,9 @@ func TestCopyTopic(t *testing.T) {
 	require.NoError(t, p.Close())
 	_, err = from.Partitions()[1].Trim(ctx, 1)
 	require.NoError(t, err)
-	require.NoError(t, source.AlterTopics(ctx, client.Settings{"max.message.bytes": "1000"}, "orders"))
+	// The records break each of these rules.
+	rules := client.Settings{"cleanup.policy": "compact", "max.message.bytes": "1000", "message.timestamp.type": "LogAppendTime"}
+	require.NoError(t, source.AlterTopics(ctx, rules, "orders"))
 
 	args := []string{"topic", "copy", "127.0.0.1", port, "orders", "--from", source.Address()}
 	r := runCommand(ctx, nil, args...)

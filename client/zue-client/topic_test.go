@@ -46,13 +46,17 @@ func TestTopicCommands(t *testing.T) {
 2          0      0     0      3
 3          0      1     51     4
 
-setting                value
-retention.ms           -1 (default)
-retention.bytes        -1 (default)
-cleanup.policy         delete (default)
-delete.retention.ms    86400000 (default)
-min.compaction.lag.ms  0 (default)
-max.message.bytes      10518528 (default)
+setting                          value
+retention.ms                     -1 (default)
+retention.bytes                  -1 (default)
+cleanup.policy                   delete (default)
+delete.retention.ms              86400000 (default)
+min.compaction.lag.ms            0 (default)
+max.message.bytes                10485781 (default)
+message.timestamp.type           CreateTime (default)
+message.timestamp.before.max.ms  9223372036854775807 (default)
+message.timestamp.after.max.ms   3600000 (default)
+max.decompressed.message.bytes   2147483639 (default)
 `), at(t, s, "topic describe", "orders"))
 	require.Contains(t, at(t, s, "topic describe", "users --json").stdout, `{"topic":"users","partitions":[{"partition":0,"first_offset":0,"end_offset":0,"bytes":0,"number":5}],`+
 		`"settings":[{"name":"retention.ms","value":"-1","default":true},{"name":"retention.bytes",`)

@@ -41,10 +41,8 @@ func (f *Framed) Admit(rules Rules) (maxTimestamp int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	if sent.Attributes&attrLogAppendTime != 0 && rules.AppendTime != 0 {
-		return 0, fmt.Errorf("%w: the batch has the type LogAppendTime, which only the server may set", ErrTimestamp)
-	}
 	h, c := sent, checker{Rules: rules}
+	c.prestamped = sent.Attributes&attrLogAppendTime != 0 && rules.AppendTime != 0
 	if rules.Lenient {
 		h.Attributes &= attrCodecMask
 		if h.ProducerID < 0 && !h.withoutProducer() {
@@ -84,6 +82,7 @@ type RecordsError struct {
 	Count   int             // of all refused records
 
 	earliest, latest int64
+	prestamped       bool
 	example          RefusedRecord
 }
 
@@ -97,7 +96,7 @@ type RefusedRecord struct {
 // refuse adds a record to c.refused.
 func (c *checker) refuse(r RefusedRecord) {
 	if c.refused == nil {
-		c.refused = &RecordsError{earliest: c.Earliest, latest: c.Latest, example: r}
+		c.refused = &RecordsError{earliest: c.Earliest, latest: c.Latest, prestamped: c.prestamped, example: r}
 	}
 	e := c.refused
 	if e.example.NoKey && !r.NoKey {
@@ -114,6 +113,8 @@ func (e *RecordsError) Reason(r RefusedRecord) error {
 	switch {
 	case r.NoKey:
 		return ErrNoKey
+	case e.prestamped:
+		return fmt.Errorf("%w: the batch has the type LogAppendTime, which only the server may set", ErrTimestamp)
 	case r.Timestamp < e.earliest:
 		return fmt.Errorf("%w %d: message.timestamp.before.max.ms allows none before %d", ErrTimestamp, r.Timestamp, e.earliest)
 	}

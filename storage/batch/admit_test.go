@@ -57,6 +57,7 @@ func TestAdmitSetsAppendTime(t *testing.T) {
 		require.NoError(t, err)
 		require.EqualValues(t, 77, stamp)
 	}
+	rules.Lenient = true
 	_, err = f.Admit(rules)
 	require.ErrorIs(t, err, ErrTimestamp, "only the server sets the type")
 }

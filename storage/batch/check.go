@@ -33,6 +33,8 @@ type checker struct {
 	Rules
 	latest  int64 // the maximum of the records' timestamps
 	refused *RecordsError
+	// prestamped says that the producer has marked the batch as LogAppendTime, although the server sets the time.
+	prestamped bool
 }
 
 // checkBody checks a body with this header.
@@ -113,7 +115,7 @@ func (c *checker) checkRecords(section []byte, h Header) error {
 				ErrTooLarge, i, recordLength(section, at), longest)
 		case c.KeyRequired && !r.hasKey:
 			c.refuse(RefusedRecord{Index: int32(i), NoKey: true})
-		case (stamp < c.Earliest || stamp > c.Latest) && stamp != noTimestamp:
+		case (stamp < c.Earliest || stamp > c.Latest) && stamp != noTimestamp, c.prestamped:
 			c.refuse(RefusedRecord{Index: int32(i), Timestamp: stamp})
 		}
 		latest = max(latest, stamp)

@@ -52,6 +52,12 @@ type SettingChange struct {
 	Op          SettingOp
 }
 
+// IsSetting reports whether topics can have a setting with this name.
+func IsSetting(name string) bool {
+	_, err := catalog.FindSetting(name)
+	return err == nil
+}
+
 // settingDefaults is what a request needs to know about the cluster for the settings of all its topics.
 type settingDefaults struct {
 	all            []Setting
@@ -110,9 +116,6 @@ func (c *Caller) missingTopic(name string) error {
 func (c *Caller) parseSettings(changes []SettingChange) (values []catalog.SettingValue, err error) {
 	for _, ch := range changes {
 		setting, err := catalog.FindSetting(ch.Name)
-		if err != nil && ch.Op == UnsetSetting {
-			continue // as in Kafka: the topic does not have it
-		}
 		if err != nil {
 			return nil, c.broker.Fault(err)
 		}

@@ -87,7 +87,9 @@ func (s *session) alterConfigs(all []alteration, dryRun bool) []error {
 		case a.name == "":
 			errs[i] = fault.New(fault.InvalidRequest, "the name of the topic is empty")
 		default:
-			changes = append(changes, broker.Change{Op: wire.AlterTopic, Name: a.name, Settings: a.settings, Replace: a.replace})
+			// Kafka lets clients remove settings that do not exist.
+			settings := slices.DeleteFunc(a.settings, func(c broker.SettingChange) bool { return c.Op == broker.UnsetSetting && !broker.IsSetting(c.Name) })
+			changes = append(changes, broker.Change{Op: wire.AlterTopic, Name: a.name, Settings: settings, Replace: a.replace})
 			positions = append(positions, i)
 		}
 	}
