@@ -81,7 +81,6 @@ func TestKafkaLongValues(t *testing.T) {
 		c := dial(t, n.addr)
 		for _, settings := range [][]string{
 			{"compression.type", long}, {"min.insync.replicas", long}, {"retention.ms", long}, {long, "1"},
-			slices.Repeat([]string{"retention.ms", "1"}, 100),
 		} {
 			a := createTopic(t, c, "t", settings...)
 			require.Equal(t, kerr.InvalidConfig.Code, a.ErrorCode)

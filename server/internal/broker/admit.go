@@ -57,11 +57,11 @@ func (c *Caller) checkBatch(b *Batch, lenient bool, listed int) error {
 	if err != nil {
 		return err
 	}
+	policy, start := c.broker.policy(number)
+	b.Start = start
 	if b.Malformed != nil {
 		return b.Malformed
 	}
-	policy, start := c.broker.policy(number)
-	b.Start = start
 	if err := checkMessage(len(b.Body), min(policy.MaxMessageBytes, LargestBatch)); err != nil {
 		return err
 	}

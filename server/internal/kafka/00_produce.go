@@ -77,12 +77,14 @@ func produce(s *session, request kmsg.Request) error {
 	return s.WriteError()
 }
 
-// producedBatch returns the only batch in the records for a partition, or why Kafka would not pass them to its log.
+// producedBatch returns the only batch in the records for a partition. Its checks have the order of Kafka's.
 func producedBatch(r *kmsg.ProduceRequest, records []byte) (body []byte, checksum uint32, err error) {
 	f, rest, err := batch.ParseFrame(records)
 	switch {
 	case err != nil && corruptFrame(records):
 		err = fault.New(fault.Checksum, "%w", err)
+	case err != nil && len(records) > batch.FrameSize && int8(records[0]) < 0:
+		err = errFirstOffset
 	case err != nil:
 		err = fault.New(fault.InvalidRecord, "%w", err)
 	case r.Version < 7 && batch.CodecOf(f.Body) == batch.CodecZstd:
@@ -92,10 +94,12 @@ func producedBatch(r *kmsg.ProduceRequest, records []byte) (body []byte, checksu
 	case r.Acks < -1 || r.Acks > 1:
 		err = fault.New(fault.InvalidRequest, "%w: acks is %d", kerr.InvalidRequiredAcks, r.Acks)
 	case f.Offset != 0:
-		err = fault.New(fault.InvalidRecord, "the batch has the offset %d: must be 0", f.Offset)
+		err = errFirstOffset
 	}
 	return f.Body, f.Checksum, err
 }
+
+var errFirstOffset = fault.New(fault.InvalidRecord, "the first offset of a produced batch must be 0")
 
 // corruptFrame reports whether Kafka takes a frame for damaged, and not for invalid: no format has its length or its magic.
 func corruptFrame(b []byte) bool {
@@ -103,12 +107,7 @@ func corruptFrame(b []byte) bool {
 	if len(b) < lengthEnd {
 		return false
 	}
-	length := int(int32(binary.BigEndian.Uint32(b[lengthAt:])))
-	if length < shortest || len(b) <= magicAt {
-		return length < shortest
-	}
-	lacksHeader := lengthEnd+length < batch.FrameSize+batch.HeaderSize && lengthEnd+length <= len(b)
-	return b[magicAt] > 2 || b[magicAt] == 2 && lacksHeader
+	return int32(binary.BigEndian.Uint32(b[lengthAt:])) < shortest || len(b) > magicAt && b[magicAt] > 2
 }
 
 // AppendTo implements conn.Answer. As with Kafka, the answer has each topic once.
@@ -174,7 +173,7 @@ func producedPartition(b *broker.Batch) kmsg.ProduceResponseTopicPartition {
 	to.ErrorCode, to.ErrorMessage = codeAndReason(b.Err)
 	switch fault.Of(b.Err).Kind {
 	case fault.InvalidRecord, fault.NoKey, fault.InvalidTimestamp, fault.UnknownProducer, fault.ProducerFenced, fault.SequenceGap:
-		if b.Malformed == nil {
+		if b.Malformed == nil || b.Malformed == error(errFirstOffset) { // in Kafka, the log finds these faults
 			to.LogStartOffset = int64(b.Start)
 		}
 	}

@@ -1,0 +1,149 @@
+package server
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// partitionWith creates a topic with one partition through Zue's own protocol.
+func partitionWith(t *testing.T, addr, name string, settings client.Settings) *client.Partition {
+	c, err := client.Dial(t.Context(), []string{addr}, client.Options{})
+	require.NoError(t, err)
+	t.Cleanup(func() { c.Close() })
+	require.NoError(t, c.CreateTopicsWith(t.Context(), 1, settings, name))
+	topic, err := c.Topic(t.Context(), name)
+	require.NoError(t, err)
+	return topic.Partitions()[0]
+}
+
+// sendBatch appends a record in a batch of the client.
+func sendBatch(t *testing.T, to *client.Partition, r client.Record) (refused error) {
+	p, err := to.Producer(client.ProducerOptions{Idempotent: true})
+	require.NoError(t, err)
+	require.NoError(t, p.Send(t.Context(), r, func(_ uint64, err error) { refused = err }))
+	require.NoError(t, p.Close())
+	return refused
+}
+
+// The comparison with Kafka checks the same rules in Kafka's protocol.
+func TestRulesForRecords(t *testing.T) {
+	n := startCluster(t, 1).leader()
+	refused := func(reason string, err error) {
+		t.Helper()
+		var e *wire.Error
+		require.ErrorAs(t, err, &e)
+		require.Equal(t, wire.CodeSerialization, e.Code)
+		require.Contains(t, e.Message, reason)
+	}
+	p := partitionWith(t, n.addr, "users", client.Settings{"cleanup.policy": "compact, delete", "message.timestamp.before.max.ms": "3600000"})
+	_, err := p.Append(t.Context(), nil, []byte("v"))
+	refused("each record needs a key", err)
+	refused("each record needs a key", sendBatch(t, p, client.Record{}))
+	refused("message.timestamp.before.max.ms", sendBatch(t, p, client.Record{Key: []byte("k"), Timestamp: 5}))
+	refused("message.timestamp.after.max.ms", sendBatch(t, p, client.Record{Key: []byte("k"), Timestamp: time.Now().Add(2 * time.Hour).UnixMilli()}))
+	offset, err := p.Append(t.Context(), []byte{}, nil)
+	require.NoError(t, err)
+	require.Zero(t, offset)
+	require.EqualValues(t, 4, n.current.broker.RefusedBatches())
+}
+
+func TestRefusalsAreLogged(t *testing.T) {
+	n := startCluster(t, 1).leader()
+	partitionWith(t, n.addr, "users", client.Settings{"cleanup.policy": "compact"})
+	c, began := dial(t, n.addr), time.Now().Unix()
+	for range 50 {
+		askKafka[*kmsg.ProduceResponse](t, c, produceRequest("users", batch.Append(nil, []storage.Record{{}}, 1)))
+	}
+	require.Regexp(t, `refused a batch.* topic=users .*record 0: the topic is compacted`, n.log.String())
+	require.LessOrEqual(t, int64(strings.Count(n.log.String(), "refused a batch")), time.Now().Unix()-began+1)
+}
+
+func TestLogAppendTime(t *testing.T) {
+	n, began := startCluster(t, 1).leader(), time.Now().Truncate(time.Millisecond)
+	p := partitionWith(t, n.addr, "orders", client.Settings{"message.timestamp.type": "LogAppendTime"})
+	_, err := p.Append(t.Context(), nil, []byte("single"))
+	require.NoError(t, err)
+	require.NoError(t, sendBatch(t, p, client.Record{Timestamp: 5}))
+	consumer := kafkaClient(t, n.addr, kgo.ConsumeTopics("orders"), kgo.ConsumeResetOffset(kgo.NewOffset().AfterMilli(began.UnixMilli())))
+	for count := 0; count < 2; {
+		fetches := consumer.PollFetches(t.Context())
+		require.NoError(t, fetches.Err())
+		for _, r := range fetches.Records() {
+			require.EqualValues(t, 1, r.Attrs.TimestampType())
+			require.WithinRange(t, r.Timestamp, began, time.Now())
+			count++
+		}
+	}
+}
+
+func TestRetentionBytesIsALowerBound(t *testing.T) {
+	k := startCluster(t, 1, func(o *MemberOptions) { o.CleanInterval = 10 * time.Millisecond })
+	n := k.leader()
+	p := partitionWith(t, n.addr, "orders", client.Settings{"retention.bytes": "100000"})
+	for _, size := range []int{1, 200_000, 5000} {
+		_, err := p.Append(t.Context(), nil, make([]byte, size))
+		require.NoError(t, err)
+	}
+	start := func() uint64 {
+		_, start, _ := n.current.node.Catalog().Policy(p.Number())
+		return start
+	}
+	k.eventually("retention", func() error {
+		if start() == 0 {
+			return fmt.Errorf("partition %d starts at offset 0", p.Number())
+		}
+		return nil
+	})
+	require.EqualValues(t, 1, start())
+}
+
+func TestDefaultPartitions(t *testing.T) {
+	c := dial(t, startCluster(t, 1, func(o *MemberOptions) { o.Server.DefaultPartitions = 3 }).leader().addr)
+	require.EqualValues(t, 3, askKafka[*kmsg.CreateTopicsResponse](t, c, createTopicsRequest(1, -1, false)).Topics[0].NumPartitions)
+	used := &kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new("used")}}}
+	require.Len(t, askKafka[*kmsg.MetadataResponse](t, c, used).Topics[0].Partitions, 3)
+	described := askKafka[*kmsg.DescribeConfigsResponse](t, c, &kmsg.DescribeConfigsRequest{Resources: []kmsg.DescribeConfigsRequestResource{
+		{ResourceType: kmsg.ConfigResourceTypeBroker, ResourceName: "1", ConfigNames: []string{"num.partitions"}},
+	}})
+	require.Equal(t, "3", *described.Resources[0].Configs[0].Value)
+}
+
+// The comparison has only one node.
+func TestKafkaTopicsInCluster(t *testing.T) {
+	k := startCluster(t, 3)
+	k.whole(0)
+	led := k.leader()
+	c := dial(t, k.followers(led)[0].addr)
+	create := createTopicsRequest(4, -1, false)
+	create.Topics[0].Configs = []kmsg.CreateTopicsRequestTopicConfig{{Name: "min.insync.replicas", Value: new("2")}}
+	create.Topics[1].Configs = []kmsg.CreateTopicsRequestTopicConfig{{Name: "min.insync.replicas", Value: new("3")}}
+	create.Topics[2].ReplicaAssignment = []kmsg.CreateTopicsRequestTopicReplicaAssignment{{Replicas: []int32{3, 1}}, {Partition: 1, Replicas: []int32{1, 2}}}
+	create.Topics[3].ReplicaAssignment = []kmsg.CreateTopicsRequestTopicReplicaAssignment{{Replicas: []int32{3, 1}}, {Partition: 1, Replicas: []int32{1}}}
+	created := askKafka[*kmsg.CreateTopicsResponse](t, c, create).Topics
+	for i, want := range []error{nil, kerr.InvalidConfig, nil, kerr.InvalidReplicaAssignment} {
+		require.Equal(t, want, kerr.ErrorForCode(created[i].ErrorCode), i)
+	}
+
+	metadata := askKafka[*kmsg.MetadataResponse](t, c, &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: new("t0")}}})
+	a := askKafka[*kmsg.ProduceResponse](t, c, produceRequest("t0", batch.Append(nil, []storage.Record{{}}, 1)))
+	want, got := metadata.Topics[0].Partitions[0], a.Topics[0].Partitions[0]
+	require.Equal(t, kerr.NotLeaderForPartition.Code, got.ErrorCode)
+	require.Equal(t, []int32{want.Leader, want.LeaderEpoch}, []int32{got.CurrentLeader.LeaderID, got.CurrentLeader.LeaderEpoch})
+	require.Equal(t, led.addr, fmt.Sprintf("%s:%d", a.Brokers[0].Host, a.Brokers[0].Port))
+
+	byID := &kmsg.DeleteTopicsRequest{Topics: []kmsg.DeleteTopicsRequestTopic{{TopicID: created[0].TopicID}}}
+	require.Zero(t, askKafka[*kmsg.DeleteTopicsResponse](t, c, byID).Topics[0].ErrorCode)
+	require.Equal(t, kerr.UnknownTopicID.Code, askKafka[*kmsg.DeleteTopicsResponse](t, c, byID).Topics[0].ErrorCode)
+}
