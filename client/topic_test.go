@@ -531,7 +531,7 @@ func TestSettingsAndTrim(t *testing.T) {
 
 	p := topic.Partitions()[0]
 	for range 5 {
-		_, err := p.Append(ctx, nil, nil)
+		_, err := p.Append(ctx, []byte("key"), nil)
 		require.NoError(t, err)
 	}
 	action = &wiretest.Action{ApplyAndHang: true}

@@ -37,11 +37,13 @@ A topic without a setting uses the server's default.`,
 }
 
 const settingsHelp = `  retention.ms           remove records that are older than this, in milliseconds; -1: never
-  retention.bytes        remove the oldest records of a partition while it is larger than this; -1: never
+  retention.bytes        remove the oldest records of a partition as long as this much remains; -1: never
   cleanup.policy         delete: remove records as above; compact: keep the last record of each key; or compact,delete
   delete.retention.ms    with compact: how long a record without a value, which deletes its key, can be read
   min.compaction.lag.ms  with compact: keep all records that are younger than this
   max.message.bytes      longest batch of records
+
+Topics also have the other settings of Kafka, such as message.timestamp.type: see docs/topics.md.
 `
 
 // namesCommand completes a command that changes the topic in its last argument, or with --stdin the topics in the lines

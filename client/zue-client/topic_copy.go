@@ -88,7 +88,7 @@ func (a *app) copyTopic(ctx context.Context, source, target *client.Client, name
 	}{as, records})
 }
 
-// copiedSettings returns the settings with which a copy is created, and those that it gets when it has its records. The copy has
+// copiedSettings returns the settings with which a copy is created, and the changes for when it has its records. The copy has
 // other batches than the original, its records keep their timestamps, and they may be older than the rules of the original.
 func copiedSettings(original []wire.Setting) (first, later client.Settings) {
 	first, later = client.Settings{}, client.Settings{}

@@ -94,7 +94,7 @@ type Topic struct {
 	Name string
 	// Partitions are in the order in which keys are assigned to them. Empty if the topic does not exist.
 	Partitions []TopicPartition
-	// Settings are those that have an effect, and the others that the topic has itself.
+	// Settings has the topic's own settings, and the defaults that have an effect.
 	// Empty if the topic does not exist, or the request does not have Usage.
 	Settings []Setting
 }

@@ -141,6 +141,7 @@ func alterInBothWays(s *script, alter alterFunc) {
 	s.ask("no settings", alter(ofTopic, orders.name, false))
 	s.expectOwn("after no settings", orders)
 	s.ask("missing topic", alter(ofTopic, s.missing().name, false, "retention.ms=6"))
+	s.ask("missing topic, deadline for compaction", alter(ofTopic, s.missing().name, false, "max.compaction.lag.ms=3600000"))
 	s.ask("missing topic, invalid value", alter(ofTopic, s.missing().name, false, "retention.ms=x"))
 	for i, name := range append(s.badTopicNames(), "") {
 		s.ask(fmt.Sprint("bad name ", i), alter(ofTopic, name, false, "retention.ms=6"))

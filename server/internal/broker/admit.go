@@ -3,6 +3,7 @@ package broker
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"math"
 	"slices"
 	"sync/atomic"
@@ -149,11 +150,11 @@ func (b *Broker) noteRefusal(client string, to *PartitionRef, err error) {
 	if b.refusals.loggedAt.Swap(now) == now {
 		return
 	}
-	topic := to.topic
-	if !to.named {
-		topic, _ = b.names.lookup(b.catalog, to.number)
+	where := slog.String("topic", to.topic)
+	if !to.named { // the node's callbacks must not wait for a search of the name
+		where = slog.Any("partition_number", to.number)
 	}
-	b.Logger.Warn("refused a batch", "client", client, "topic", topic, "err", err, "refused_since_start", count)
+	b.Logger.Warn("refused a batch", "client", client, where, "err", err, "refused_since_start", count)
 }
 
 // RefusedBatches returns how many batches and single records the node has refused because of their contents.

@@ -1,8 +1,10 @@
 package broker
 
 import (
+	"cmp"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
@@ -112,32 +114,35 @@ func (c *Caller) missingTopic(name string) error {
 	return errUnknownTopic
 }
 
-// parseSettings checks changes of settings, as far as that is possible without their topic.
-func (c *Caller) parseSettings(changes []SettingChange) (values []catalog.SettingValue, err error) {
+// parseSettings checks changes of settings, as far as that is possible without their topic. unkept refuses a value that Kafka
+// accepts, and Zue cannot keep.
+func (c *Caller) parseSettings(changes []SettingChange) (values []catalog.SettingValue, unkept, err error) {
 	for _, ch := range changes {
 		setting, err := catalog.FindSetting(ch.Name)
 		if err != nil {
-			return nil, c.broker.Fault(err)
+			return nil, nil, c.broker.Fault(err)
 		}
 		if slices.ContainsFunc(values, func(v catalog.SettingValue) bool { return v.Setting == setting }) {
-			return nil, fault.New(fault.InvalidSetting, "%s occurs twice", setting)
+			return nil, nil, fault.New(fault.InvalidSetting, "%s occurs twice", setting)
 		}
 		v, err := catalog.SettingValue{Setting: setting, Value: ch.Value, Op: ch.Op}.Normalize()
-		if err == nil && setting == catalog.MinInSyncReplicas && v.Op == SetSetting {
-			err = c.checkMinInSync(v.Value)
-		}
-		if err != nil {
-			return nil, c.broker.Fault(err)
+		number, notNumber := strconv.ParseInt(strings.TrimSpace(ch.Value), 10, 64)
+		switch {
+		case err != nil && ch.Op == SetSetting && ch.Name == "max.compaction.lag.ms" && notNumber == nil && number > 0:
+			unkept = c.broker.Fault(err)
+		case err != nil:
+			return nil, nil, c.broker.Fault(err)
+		case ch.Op == SetSetting && setting == catalog.MinInSyncReplicas:
+			unkept = cmp.Or(unkept, c.checkMinInSync(int(number)))
 		}
 		values = append(values, v)
 	}
-	return values, nil
+	return values, unkept, nil
 }
 
 // checkMinInSync refuses a value of min.insync.replicas that promises more copies than the cluster waits for. As in Kafka, a
 // value above the number of replicas means all of them.
-func (c *Caller) checkMinInSync(value string) error {
-	copies, _ := strconv.Atoi(value) // it was checked
+func (c *Caller) checkMinInSync(copies int) error {
 	if d := c.settingDefaults(); min(copies, d.voters) > d.quorum {
 		return fault.New(fault.InvalidSetting, "min.insync.replicas=%d: must be at most %d, the quorum in cluster.conf", copies, d.quorum)
 	}

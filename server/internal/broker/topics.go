@@ -176,11 +176,12 @@ func (c *Caller) ChangeTopics(changes []Change, dryRun bool) error {
 		if ch.Err != nil {
 			continue
 		}
+		if len(pending) == wire.MaxTopics {
+			ch.Err = errManyChanges
+			continue
+		}
 		var checked catalog.Change
 		checked, ch.Err = c.checkChange(ch)
-		if ch.Err == nil && len(pending) == wire.MaxTopics {
-			ch.Err = errManyChanges
-		}
 		if ch.Err == nil {
 			pending = append(pending, ch)
 			request.Changes = append(request.Changes, checked)
@@ -208,13 +209,16 @@ func (c *Caller) checkChange(ch *Change) (checked catalog.Change, err error) {
 	if ch.Replace {
 		checked.Op = catalog.Replace
 	}
-	checked.Settings, err = c.parseSettings(ch.Settings)
-	err = cmp.Or(err, ch.Objection)
-	if ch.Op != wire.CreateTopic {
-		return checked, err
-	}
+	settings, unkept, err := c.parseSettings(ch.Settings)
+	checked.Settings = settings
 	_, exists := c.broker.catalog.Lookup(ch.Name)
+	if unkept != nil && ch.Op == wire.AlterTopic && !exists {
+		unkept = c.missingTopic(ch.Name) // as Kafka answers
+	}
+	err = cmp.Or(err, unkept, ch.Objection)
 	switch {
+	case ch.Op != wire.CreateTopic:
+		return checked, err
 	case exists && err != nil: // many programs create their topics at each start, and ignore only this error
 		return checked, c.broker.Fault(fmt.Errorf("%w: %q", catalog.ErrExists, ch.Name))
 	case exists:

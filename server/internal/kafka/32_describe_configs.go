@@ -11,7 +11,7 @@ import (
 
 // DescribeConfigs returns the settings of topics and of this node. Right: describe-configs on the topic, group or cluster.
 //
-//   - A node has only those of Kafka's settings that mean something in Zue, and none can be changed.
+//   - A node describes only the settings that mean something in Zue. They are read-only.
 //   - Groups, loggers and subscriptions to the metrics of clients have no settings.
 func init() {
 	register(api{
@@ -54,6 +54,9 @@ func describeConfigs(s *session, r *kmsg.DescribeConfigsRequest, a *kmsg.Describ
 		if err != nil {
 			out.ErrorCode, out.ErrorMessage = codeAndText(err)
 		}
+		if len(in.ConfigNames) == 0 {
+			out.Configs = slices.Grow(out.Configs, len(all))
+		}
 		for i := range all {
 			if len(in.ConfigNames) == 0 || slices.Contains(in.ConfigNames, all[i].name) {
 				out.Configs = append(out.Configs, all[i].describe(r))
@@ -64,7 +67,7 @@ func describeConfigs(s *session, r *kmsg.DescribeConfigsRequest, a *kmsg.Describ
 	return nil
 }
 
-// resourceConfigs returns all settings of a resource. node has those of this node.
+// resourceConfigs returns all settings of a resource. node has the settings of this node.
 func (s *session) resourceConfigs(r configResource, b *brokers, node []config) ([]config, error) {
 	if r.kind == kmsg.ConfigResourceTypeTopic {
 		settings, err := s.caller.Settings(r.name)

@@ -32,7 +32,7 @@ var configTypes = map[broker.SettingType]kmsg.ConfigType{
 const minInSync = "min.insync.replicas"
 
 // topicSettings has, for a setting of topics, the name of the node's setting with its default. It also has a description if the value
-// says something about Zue. Nodes show only those.
+// says something about Zue. Nodes show only settings with a description.
 var topicSettings = map[string]struct{ ofNode, doc string }{
 	"retention.ms":                    {"log.retention.ms", "Records are removed this long after their append. -1: never."},
 	"retention.bytes":                 {"log.retention.bytes", "The oldest records are removed while a partition has this size without them. -1: never."},

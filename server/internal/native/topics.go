@@ -121,7 +121,7 @@ func describe(c *broker.Caller, name string, usage bool) (out wire.Topic, err er
 		}
 		out.Partitions[i] = wire.TopicPartition{Number: number, First: bounds.Start, End: bounds.End, Bytes: bounds.Bytes}
 	}
-	if !usage {
+	if !usage || !c.May(wire.RightDescribeConfigs, name) {
 		return out, nil
 	}
 	all, err := c.Settings(name)
