@@ -147,7 +147,7 @@ func TestKafkaOffsets(t *testing.T) {
 	_, err := kmsg.NewPtrDeleteTopicsRequest().RequestWith(t.Context(), c)
 	require.NoError(t, err)
 	r := kmsg.NewPtrDeleteTopicsRequest()
-	r.TopicNames = []string{"orders"}
+	r.Topics = []kmsg.DeleteTopicsRequestTopic{{Topic: new("orders")}}
 	_, err = r.RequestWith(t.Context(), c)
 	require.NoError(t, err)
 	own.create("orders", 2)

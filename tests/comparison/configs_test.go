@@ -63,7 +63,7 @@ func TestSettingValues(t *testing.T) {
 			names = append(names, c.Name)
 		}
 		for _, name := range names {
-			r := changed(creation(), func(r *kmsg.CreateTopicsRequest) { r.ValidateOnly = true })
+			r := changed(createTopics(), func(r *kmsg.CreateTopicsRequest) { r.ValidateOnly = true })
 			for i, value := range trialValues {
 				r.Topics = append(r.Topics, newTopic(s.name(fmt.Sprint(i)), 1, 1, name+"="+value))
 			}

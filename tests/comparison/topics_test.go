@@ -26,7 +26,7 @@ func splitSetting(setting string) (name string, value *string) {
 	return name, &text
 }
 
-func creation(topics ...kmsg.CreateTopicsRequestTopic) *kmsg.CreateTopicsRequest {
+func createTopics(topics ...kmsg.CreateTopicsRequestTopic) *kmsg.CreateTopicsRequest {
 	return &kmsg.CreateTopicsRequest{Topics: topics, TimeoutMillis: 60_000}
 }
 
@@ -42,7 +42,7 @@ func assigned(name string, replicas ...[]int32) kmsg.CreateTopicsRequestTopic {
 func TestCreateTopics(t *testing.T) {
 	compare(t, plain, kmsg.CreateTopics, func(s *script) {
 		create := func(name string, partitions int32, factor int16, settings ...string) {
-			s.ask(name, creation(newTopic(s.name(strings.ReplaceAll(name, " ", "-")), partitions, factor, settings...)))
+			s.ask(name, createTopics(newTopic(s.name(strings.ReplaceAll(name, " ", "-")), partitions, factor, settings...)))
 		}
 		create("ordinary", 2, 1, "cleanup.policy=compact, delete", "segment.ms=5", "retention.ms=1", "retention.ms=+2")
 		create("defaults", -1, -1)
@@ -59,22 +59,22 @@ func TestCreateTopics(t *testing.T) {
 		create("unknown setting", 1, 1, "color=red")
 		create("setting without a name", 1, 1, "=1")
 		create("bad setting and factor", 1, 2, "retention.ms=x")
-		s.ask("no topics", creation())
-		s.ask("exists", creation(newTopic(s.name("ordinary"), 1, 1)))
-		s.ask("exists, and is invalid", creation(newTopic(s.name("ordinary"), 0, 3, "color=red")))
-		s.ask("twice", creation(newTopic(s.name("twice"), 1, 1), newTopic(s.name("zero"), 0, 1), newTopic(s.name("twice"), 2, 1)))
+		s.ask("no topics", createTopics())
+		s.ask("exists", createTopics(newTopic(s.name("ordinary"), 1, 1)))
+		s.ask("exists, and is invalid", createTopics(newTopic(s.name("ordinary"), 0, 3, "color=red")))
+		s.ask("twice", createTopics(newTopic(s.name("twice"), 1, 1), newTopic(s.name("zero"), 0, 1), newTopic(s.name("twice"), 2, 1)))
 		for i, name := range append(s.badTopicNames(), "", "__cluster_metadata") {
-			s.ask(fmt.Sprint("bad name ", i), creation(newTopic(name, 1, 1)))
+			s.ask(fmt.Sprint("bad name ", i), createTopics(newTopic(name, 1, 1)))
 		}
 		s.topic("a.b_c", 1)
-		s.ask("collision", creation(newTopic(s.name("a_b.c"), 1, 1), newTopic(s.name("a.b.c"), 1, 2)))
+		s.ask("collision", createTopics(newTopic(s.name("a_b.c"), 1, 1), newTopic(s.name("a.b.c"), 1, 2)))
 		if s.version >= 1 {
-			dry := creation(newTopic(s.name("dry"), 1, 1), newTopic(s.name("ordinary"), 1, 1), newTopic(s.name("wrong"), 1, 1, "flush.ms=-1"))
+			dry := createTopics(newTopic(s.name("dry"), 1, 1), newTopic(s.name("ordinary"), 1, 1), newTopic(s.name("wrong"), 1, 1, "flush.ms=-1"))
 			s.ask("validate only", changed(dry, func(r *kmsg.CreateTopicsRequest) { r.ValidateOnly = true }))
 			s.topic("dry", 1)
 		}
 		if s.version == 4 { // the newest one whose answers have no settings
-			many := creation(newTopic(s.name("a"), 6000, 1), newTopic(s.name("b"), 6000, 1))
+			many := createTopics(newTopic(s.name("a"), 6000, 1), newTopic(s.name("b"), 6000, 1))
 			s.ask("12000 partitions", changed(many, func(r *kmsg.CreateTopicsRequest) { r.ValidateOnly = true }))
 		}
 		createAssigned(s)
@@ -86,7 +86,7 @@ func createAssigned(s *script) {
 	with := func(name string, change func(*kmsg.CreateTopicsRequestTopic)) kmsg.CreateTopicsRequestTopic {
 		return *changed(new(assigned(s.name(name), one, one)), change)
 	}
-	s.ask("assignments", creation(
+	s.ask("assignments", createTopics(
 		with("reversed", func(t *kmsg.CreateTopicsRequestTopic) {
 			t.ReplicaAssignment[0].Partition, t.ReplicaAssignment[1].Partition = 1, 0
 		}),
