@@ -46,8 +46,9 @@ func (p *part) encode() []byte {
 // TestGolden pins the bytes that FORMAT.md describes, and checks that incomplete entries are rejected.
 func TestGolden(t *testing.T) {
 	changes := reencode(7, goldenChanges)
-	first := part{level: 1, nextPartition: 12, plainEnd: 1000, ids: idSpace{3, 1 << 42}, limits: goldenLimits, ancestors: ancestors{{0x1122334455667789, 9}},
-		marks: marks{{20, 1_800_000_000_000, 0, 0}, {180, 1_800_000_005_000, 5000, 100}}, topics: []partTopic{
+	first := part{level: 1, nextPartition: 12, plainEnd: 1000, ids: idSpace{3, 1 << 42}, limits: goldenLimits,
+		ancestors: ancestors{{0x1122334455667789, 9}},
+		marks:     marks{{20, 1_800_000_000_000, 0, 0}, {180, 1_800_000_005_000, 5000, 100}}, topics: []partTopic{
 			{Default, settings{}, []uint32{0}, []Usage{{400, 1000, 70000}}},
 			{"orders", settingsOf(set(RetentionMillis, "3600000")), []uint32{7, 8, 9, 10}, []Usage{{0, 300, 40000}, {}, {1, 1, 100}, {}}},
 		}}

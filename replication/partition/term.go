@@ -2,8 +2,8 @@ package partition
 
 import "github.com/zue-log/zue/storage"
 
-// TermAt returns the term of the batch with the record at offset or, if it was removed, of the next batch. If there is none
-// before end, found is false. end must not exceed the partition's end.
+// TermAt returns the term of the batch with the record at offset or, if it was removed, of the next batch. found is false if no such
+// batch begins before end. end must not exceed the partition's end.
 func (r Reader) TermAt(partition uint32, offset, end uint64) (term uint64, found bool, err error) {
 	b, found, err := r.firstBatch(partition, offset, end)
 	return b.Term, found, err

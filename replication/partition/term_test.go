@@ -117,7 +117,8 @@ func TestTermsAndLatestRecord(t *testing.T) {
 		}
 		require.Equal(t, m.term, m.Catalog.Term())
 		trim := func() {
-			m.append(storage.KindControl, catalog.EncodeStarts([]catalog.Start{{Partition: 0, Offset: 100 + seed}, {Partition: 1, Offset: 10 * seed}}))
+			starts := []catalog.Start{{Partition: 0, Offset: 100 + seed}, {Partition: 1, Offset: 10 * seed}}
+			m.append(storage.KindControl, catalog.EncodeStarts(starts))
 		}
 		for _, step := range []func(){func() {}, m.clean, trim} {
 			step()

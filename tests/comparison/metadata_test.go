@@ -30,8 +30,9 @@ func TestMetadata(t *testing.T) {
 		s.ask("a topic twice", metadataOf(users.name, orders.name, users.name))
 		s.ask("empty name", metadataOf(""))
 		s.ask("illegal names", metadataOf(s.badTopicNames()...))
-		s.ask("illegal names may be created", changed(metadataOf(s.badTopicNames()...), func(r *request) { r.AllowAutoTopicCreation = true }))
-		s.ask("created by first use", changed(metadataOf(s.name("new")), func(r *request) { r.AllowAutoTopicCreation = true }))
+		create := func(r *request) { r.AllowAutoTopicCreation = true }
+		s.ask("illegal names may be created", changed(metadataOf(s.badTopicNames()...), create))
+		s.ask("created by first use", changed(metadataOf(s.name("new")), create))
 		if s.version > 0 {
 			s.ask("no topics", metadataOf())
 		}
@@ -42,7 +43,9 @@ func TestMetadata(t *testing.T) {
 			return
 		}
 		s.ask("unknown", metadataOf(orders.name, missing.name, s.name(strings.Repeat("z", 238))))
-		s.ask("operations on topics", changed(metadataOf(orders.name, missing.name, ".."), func(r *request) { r.IncludeTopicAuthorizedOperations = true }))
+		s.ask("operations on topics", changed(metadataOf(orders.name, missing.name, ".."), func(r *request) {
+			r.IncludeTopicAuthorizedOperations = true
+		}))
 		s.ask("operations on the cluster", changed(metadataOf(), func(r *request) { r.IncludeClusterAuthorizedOperations = true }))
 		if s.version >= 10 {
 			metadataByID(s, orders, users)

@@ -12,7 +12,9 @@ import (
 func offsetsAt(name string, ms int64, partitions ...int32) *kmsg.ListOffsetsRequest {
 	in := kmsg.ListOffsetsRequestTopic{Topic: name}
 	for _, p := range partitions {
-		in.Partitions = append(in.Partitions, kmsg.ListOffsetsRequestTopicPartition{Partition: p, CurrentLeaderEpoch: -1, Timestamp: ms, MaxNumOffsets: 1})
+		in.Partitions = append(in.Partitions, kmsg.ListOffsetsRequestTopicPartition{
+			Partition: p, CurrentLeaderEpoch: -1, Timestamp: ms, MaxNumOffsets: 1,
+		})
 	}
 	return &kmsg.ListOffsetsRequest{ReplicaID: -1, Topics: []kmsg.ListOffsetsRequestTopic{in}, TimeoutMillis: 60_000}
 }
@@ -51,7 +53,9 @@ func TestListOffsets(t *testing.T) {
 		s.ask("no topics", &request{ReplicaID: -1})
 		s.ask("no partitions", offsetsAt(orders.name, -1))
 		s.ask("a partition twice", offsetsAt(orders.name, -1, 0, 1, 0))
-		s.ask("a topic twice", changed(offsetsAt(orders.name, -1, 0), func(r *request) { r.Topics = append(r.Topics, offsetsAt(orders.name, -2, 2).Topics...) }))
+		s.ask("a topic twice", changed(offsetsAt(orders.name, -1, 0), func(r *request) {
+			r.Topics = append(r.Topics, offsetsAt(orders.name, -2, 2).Topics...)
+		}))
 		for _, id := range []int32{-2, -3, 7} {
 			s.ask(fmt.Sprint("replica ", id), changed(offsetsAt(orders.name, -1, 0), func(r *request) { r.ReplicaID = id }))
 		}
@@ -87,7 +91,9 @@ func TestOffsetForLeaderEpoch(t *testing.T) {
 		ends := func(name string, current, epoch int32, partitions ...int32) *request {
 			in := kmsg.OffsetForLeaderEpochRequestTopic{Topic: name}
 			for _, p := range partitions {
-				in.Partitions = append(in.Partitions, kmsg.OffsetForLeaderEpochRequestTopicPartition{Partition: p, CurrentLeaderEpoch: current, LeaderEpoch: epoch})
+				in.Partitions = append(in.Partitions, kmsg.OffsetForLeaderEpochRequestTopicPartition{
+					Partition: p, CurrentLeaderEpoch: current, LeaderEpoch: epoch,
+				})
 			}
 			return &request{ReplicaID: -1, Topics: []kmsg.OffsetForLeaderEpochRequestTopic{in}}
 		}
@@ -101,7 +107,9 @@ func TestOffsetForLeaderEpoch(t *testing.T) {
 		s.ask("no topics", &request{})
 		s.ask("no partitions", ends(orders.name, -1, now))
 		s.ask("a partition twice", ends(orders.name, -1, now, 0, 0))
-		s.ask("a topic twice", changed(ends(orders.name, -1, now, 0), func(r *request) { r.Topics = append(r.Topics, ends(orders.name, -1, now, 1).Topics...) }))
+		s.ask("a topic twice", changed(ends(orders.name, -1, now, 0), func(r *request) {
+			r.Topics = append(r.Topics, ends(orders.name, -1, now, 1).Topics...)
+		}))
 		s.ask("from a replica", changed(ends(orders.name, -1, now, 0), func(r *request) { r.ReplicaID = 7 }))
 	})
 }
@@ -118,7 +126,8 @@ func recordsBefore(name string, offset int64, partitions ...int32) *kmsg.DeleteR
 func TestDeleteRecords(t *testing.T) {
 	compare(t, plain, kmsg.DeleteRecords, func(s *script) {
 		type request = kmsg.DeleteRecordsRequest
-		orders, compacted, both := s.topic("orders", 2), s.topic("compacted", 1, "cleanup.policy=compact"), s.topic("both", 1, "cleanup.policy=compact,delete")
+		orders, compacted := s.topic("orders", 2), s.topic("compacted", 1, "cleanup.policy=compact")
+		both := s.topic("both", 1, "cleanup.policy=compact,delete")
 		for _, t := range []topic{orders, compacted, both} {
 			s.produce(t, 0, "a", "b", "c", "d", "e", "f", "g", "h")
 		}
@@ -129,7 +138,9 @@ func TestDeleteRecords(t *testing.T) {
 			s.ask(fmt.Sprint("offset ", offset), recordsBefore(orders.name, offset, 0))
 		}
 		s.ask("a partition twice", changed(recordsBefore(orders.name, 5, 0, 0), func(r *request) { r.Topics[0].Partitions[1].Offset = 3 }))
-		s.ask("a topic twice", changed(recordsBefore(orders.name, 4, 0), func(r *request) { r.Topics = append(r.Topics, recordsBefore(orders.name, 0, 1).Topics...) }))
+		s.ask("a topic twice", changed(recordsBefore(orders.name, 4, 0), func(r *request) {
+			r.Topics = append(r.Topics, recordsBefore(orders.name, 0, 1).Topics...)
+		}))
 		s.ask("timeout 0", changed(recordsBefore(orders.name, 5, 0), func(r *request) { r.TimeoutMillis = 0 }))
 		s.ask("negative timeout", changed(recordsBefore(orders.name, 6, 0), func(r *request) { r.TimeoutMillis = -1 }))
 		s.ask("all", recordsBefore(orders.name, -1, 0, 1))

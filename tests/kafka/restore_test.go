@@ -1,9 +1,11 @@
 package kafka
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -38,7 +40,8 @@ func startConsumers(c *cluster, topic string) *runningConsumers {
 	r, ctx := &runningConsumers{cluster: c, topic: topic}, c.t.Context()
 	cl := c.newClient(kgo.ConsumeTopics(topic), kgo.MetadataMinAge(100*time.Millisecond))
 	rd, err := kafka.NewConsumer(&kafka.ConfigMap{
-		"bootstrap.servers": strings.Join(c.servers, ","), "group.id": "unused", "enable.auto.commit": false, "reconnect.backoff.max.ms": 500, "log_level": 0,
+		"bootstrap.servers": strings.Join(c.servers, ","), "group.id": "unused", "enable.auto.commit": false,
+		"reconnect.backoff.max.ms": 500, "log_level": 0,
 	})
 	require.NoError(c.t, err)
 	require.NoError(c.t, rd.Assign([]kafka.TopicPartition{{Topic: &topic}}))
@@ -116,7 +119,7 @@ func (c *cluster) backUp() string {
 }
 
 // rebuild runs a command of zue-server that makes a new cluster in the directory of a node. The node gets these values at another
-// port first, so that its partition is long enough again when the consumers come back. They must get all values.
+// port first, so that its partition is long enough again when the consumers come back.
 func (r *runningConsumers) rebuild(n *harness.Node, command []string, values ...string) {
 	r.t.Helper()
 	out, err := exec.Command(harness.Server, command...).CombinedOutput()
@@ -128,10 +131,9 @@ func (r *runningConsumers) rebuild(n *harness.Node, command []string, values ...
 	n.Stop()
 	n.Port = port
 	n.Start()
-	r.expect(append([]string{truncated}, values...)...)
 }
 
-// restore replaces the cluster with one node that has the records of a backup, and then these values.
+// restore replaces the cluster with one node that has the records of a backup, and then these values. The consumers must get them all.
 func (r *runningConsumers) restore(backup string, values ...string) {
 	r.t.Helper()
 	for _, n := range r.nodes {
@@ -139,6 +141,7 @@ func (r *runningConsumers) restore(backup string, values ...string) {
 		n.Wipe()
 	}
 	r.rebuild(r.nodes[0], []string{"restore", backup, r.nodes[0].Dir}, values...)
+	r.expect(append([]string{truncated}, values...)...)
 }
 
 func TestConsumersNoticeRestore(t *testing.T) {
@@ -191,4 +194,24 @@ func TestConsumersNoticeRecover(t *testing.T) {
 		n.Kill()
 	}
 	r.rebuild(survivor, []string{"recover", survivor.Dir, "--yes"}, "c1", "c2", "c3", "c4", "c5")
+	r.expect(truncated, "c1", "c2", "c3", "c4", "c5")
+}
+
+// salvage uses no offset again, so the consumers just continue.
+func TestConsumersContinueAfterSalvage(t *testing.T) {
+	t.Parallel()
+	c := newClusterOf(t, 1)
+	c.createTopic("orders", 1)
+	r, n := startConsumers(c, "orders"), c.nodes[0]
+	r.appendAndExpect("a1", "damaged", "a3")
+	n.Stop()
+	segments, err := filepath.Glob(filepath.Join(n.Dir, "*.log"))
+	require.NoError(t, err)
+	data, err := os.ReadFile(segments[0])
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(segments[0], bytes.Replace(data, []byte("damaged"), []byte("DAMAGED"), 1), 0o600))
+	r.rebuild(n, []string{"salvage", n.Dir, "--yes"}, "b1", "b2")
+	kept, _ := filepath.Glob(n.Dir + ".damaged-*")
+	require.Len(t, kept, 1)
+	r.expect("b1", "b2")
 }

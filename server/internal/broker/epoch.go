@@ -75,7 +75,7 @@ func (c *Caller) EndOfEpoch(p PartitionRef, epoch int32) (int64, error) {
 	return int64(end), nil
 }
 
-// EpochAt returns the leader epoch of the first batch of a partition from an offset on, or the current one if there is none.
+// EpochAt returns the leader epoch of the first batch of a partition from an offset on, or else the current epoch.
 // It needs the right describe. If it cannot tell, it returns NoEpoch, with which clients still work.
 func (c *Caller) EpochAt(p PartitionRef, offset uint64) int32 {
 	c.Meter.TakeTurn()

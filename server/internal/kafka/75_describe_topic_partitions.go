@@ -80,7 +80,7 @@ func describeTopicPartitions(s *session, r *kmsg.DescribeTopicPartitionsRequest,
 	return nil
 }
 
-// namesFrom returns the names from first on, in order and each once. Without names, it returns those of the caller's topics.
+// namesFrom returns the names from first on, in order and each once. Without names, it lists the caller's topics.
 func namesFrom(c *broker.Caller, names []string, first string) iter.Seq[string] {
 	if len(names) > 0 {
 		slices.Sort(names)
