@@ -45,7 +45,7 @@ func TestLogin(t *testing.T) {
 			admin(t, "topic create", topic)
 			admin(t, "user add", l.user)
 			admin(t, "grant", l.user, "write", topic)
-			for _, l.mechanism = range []string{"SCRAM-SHA-256", "PLAIN"} {
+			for _, l.mechanism = range []string{"SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN"} {
 				require.NoError(t, tested.client.produceAs(ctx, &l, topic), l.mechanism)
 				wrong := l
 				wrong.password = "a guess"
@@ -58,7 +58,7 @@ func TestLogin(t *testing.T) {
 			if !tested.terse {
 				require.Regexp(t, "(?i)topic.authorization.failed|not authorized", tested.client.produceAs(ctx, &l, "default"))
 			}
-			require.Equal(t, "v\nv\n", admin(t, "read", "--topic", topic, "--from", "0"))
+			require.Equal(t, "v\nv\nv\n", admin(t, "read", "--topic", topic, "--from", "0"))
 		})
 	}
 }
@@ -82,8 +82,12 @@ func startSecured(t *testing.T) (l login, admin func(t *testing.T, command strin
 }
 
 func (franz) produceAs(ctx context.Context, l *login, topic string) error {
-	mechanism := scram.Auth{User: l.user, Pass: l.password}.AsSha256Mechanism()
-	if l.mechanism == "PLAIN" {
+	user := scram.Auth{User: l.user, Pass: l.password}
+	mechanism := user.AsSha256Mechanism()
+	switch l.mechanism {
+	case "SCRAM-SHA-512":
+		mechanism = user.AsSha512Mechanism()
+	case "PLAIN":
 		mechanism = plain.Auth{User: l.user, Pass: l.password}.AsMechanism()
 	}
 	cl, err := kgo.NewClient(kgo.SeedBrokers(l.server), kgo.DialTLSConfig(l.tls), kgo.SASL(mechanism))
@@ -98,7 +102,11 @@ func (franz) produceAs(ctx context.Context, l *login, topic string) error {
 }
 
 func (segmentio) produceAs(ctx context.Context, l *login, topic string) error {
-	mechanism, err := kafkagoscram.Mechanism(kafkagoscram.SHA256, l.user, l.password)
+	hash := kafkagoscram.SHA256
+	if l.mechanism == "SCRAM-SHA-512" {
+		hash = kafkagoscram.SHA512
+	}
+	mechanism, err := kafkagoscram.Mechanism(hash, l.user, l.password)
 	if err != nil {
 		return err
 	}

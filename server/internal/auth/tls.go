@@ -4,8 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
-	"crypto/x509/pkix"
-	"encoding/asn1"
 	"errors"
 	"fmt"
 	"net"
@@ -171,13 +169,4 @@ func UserCertificate(conn net.Conn) *x509.Certificate {
 		}
 	}
 	return nil
-}
-
-// subject returns the subject of a certificate as Kafka does, such as CN=shop,O=Example. c.Subject has lost the order of the parts.
-func subject(c *x509.Certificate) string {
-	var parts pkix.RDNSequence
-	if _, err := asn1.Unmarshal(c.RawSubject, &parts); err != nil {
-		return ""
-	}
-	return parts.String()
 }

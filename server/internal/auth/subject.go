@@ -1,0 +1,49 @@
+package auth
+
+import (
+	"cmp"
+	"crypto/x509"
+	"encoding/asn1"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// attributeSET is one part of a subject. Package asn1 needs the suffix.
+type attributeSET []struct {
+	Type  asn1.ObjectIdentifier
+	Value asn1.RawValue
+}
+
+var (
+	// attributeNames has the keywords of RFC 2253.
+	attributeNames = map[string]string{
+		"2.5.4.3": "CN", "2.5.4.6": "C", "2.5.4.7": "L", "2.5.4.8": "ST", "2.5.4.9": "STREET", "2.5.4.10": "O", "2.5.4.11": "OU",
+		"0.9.2342.19200300.100.1.25": "DC", "0.9.2342.19200300.100.1.1": "UID",
+	}
+	textTags       = []int{asn1.TagUTF8String, asn1.TagPrintableString, asn1.TagT61String, asn1.TagIA5String}
+	specialInValue = regexp.MustCompile(`[,=+<>#;"\\]|^ | $`)
+)
+
+// subject returns the subject of a certificate as Java writes it, such as CN=shop,O=Example, because Kafka's ACLs have this name.
+// Package pkix has another order, other keywords, and other escapes.
+func subject(c *x509.Certificate) string {
+	var sets []attributeSET
+	if _, err := asn1.Unmarshal(c.RawSubject, &sets); err != nil {
+		return ""
+	}
+	var parts []string
+	for _, set := range slices.Backward(sets) {
+		var attributes []string
+		for _, a := range set {
+			name, value := attributeNames[a.Type.String()], fmt.Sprintf("#%x", a.Value.FullBytes)
+			if name != "" && slices.Contains(textTags, a.Value.Tag) {
+				value = specialInValue.ReplaceAllString(string(a.Value.Bytes), `\$0`)
+			}
+			attributes = append(attributes, cmp.Or(name, a.Type.String())+"="+value)
+		}
+		parts = append(parts, strings.Join(attributes, "+"))
+	}
+	return strings.Join(parts, ",")
+}
