@@ -78,8 +78,10 @@ func TestKafkaDescribesCluster(t *testing.T) {
 		elected := ask(n, &kmsg.ElectLeadersRequest{Topics: []kmsg.ElectLeadersRequestTopic{{Topic: "orders", Partitions: []int32{1}}}})
 		require.Equal(t, kerr.ElectionNotNeeded.Code, elected.(*kmsg.ElectLeadersResponse).Topics[0].Partitions[0].ErrorCode)
 		moved := ask(n, &kmsg.AlterPartitionAssignmentsRequest{Topics: []kmsg.AlterPartitionAssignmentsRequestTopic{{
-			Topic:      "orders",
-			Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{Replicas: []int32{3, 1, 2}}, {Replicas: []int32{1, 2}}, {Replicas: []int32{1, 2, 4}}},
+			Topic: "orders",
+			Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{
+				{Replicas: []int32{3, 1, 2}}, {Replicas: []int32{1, 2}}, {Replicas: []int32{1, 2, 4}},
+			},
 		}}}).(*kmsg.AlterPartitionAssignmentsResponse)
 		for i, want := range []error{nil, kerr.InvalidReplicationFactor, kerr.InvalidReplicaAssignment} {
 			require.Equal(t, want, kerr.ErrorForCode(moved.Topics[0].Partitions[i].ErrorCode))

@@ -37,7 +37,8 @@ var rightsRequests = map[kmsg.Key]func(resources) kmsg.Request{
 	kmsg.OffsetCommit: func(r resources) kmsg.Request {
 		p := []kmsg.OffsetCommitRequestTopicPartition{{Offset: 1, LeaderEpoch: -1, Timestamp: -1}}
 		return &kmsg.OffsetCommitRequest{
-			Group: r.group, Generation: -1, RetentionTimeMillis: -1, Topics: []kmsg.OffsetCommitRequestTopic{{Topic: r.name, TopicID: r.id, Partitions: p}},
+			Group: r.group, Generation: -1, RetentionTimeMillis: -1,
+			Topics: []kmsg.OffsetCommitRequestTopic{{Topic: r.name, TopicID: r.id, Partitions: p}},
 		}
 	},
 	kmsg.OffsetFetch: func(r resources) kmsg.Request {
@@ -69,7 +70,8 @@ var rightsRequests = map[kmsg.Key]func(resources) kmsg.Request{
 	kmsg.ListGroups: func(resources) kmsg.Request { return &kmsg.ListGroupsRequest{} },
 	kmsg.CreateTopics: func(r resources) kmsg.Request {
 		return &kmsg.CreateTopicsRequest{
-			TimeoutMillis: 60_000, ValidateOnly: true, Topics: []kmsg.CreateTopicsRequestTopic{{Topic: r.name + "2", NumPartitions: 1, ReplicationFactor: 1}},
+			TimeoutMillis: 60_000, ValidateOnly: true,
+			Topics: []kmsg.CreateTopicsRequestTopic{{Topic: r.name + "2", NumPartitions: 1, ReplicationFactor: 1}},
 		}
 	},
 	kmsg.DeleteTopics: func(r resources) kmsg.Request {
@@ -105,7 +107,9 @@ var rightsRequests = map[kmsg.Key]func(resources) kmsg.Request{
 		return &kmsg.DescribeLogDirsRequest{Topics: []kmsg.DescribeLogDirsRequestTopic{}}
 	},
 	kmsg.CreatePartitions: func(r resources) kmsg.Request {
-		return &kmsg.CreatePartitionsRequest{TimeoutMillis: 60_000, ValidateOnly: true, Topics: []kmsg.CreatePartitionsRequestTopic{{Topic: r.name, Count: 2}}}
+		return &kmsg.CreatePartitionsRequest{
+			TimeoutMillis: 60_000, ValidateOnly: true, Topics: []kmsg.CreatePartitionsRequestTopic{{Topic: r.name, Count: 2}},
+		}
 	},
 	kmsg.DeleteGroups: func(r resources) kmsg.Request { return &kmsg.DeleteGroupsRequest{Groups: []string{r.group}} },
 	kmsg.ElectLeaders: func(r resources) kmsg.Request {
@@ -154,7 +158,8 @@ func rightsUsers() (names []string, acls []creation) {
 			if names = append(names, name); resource == cluster {
 				acls = append(acls, allow(name, cluster, "kafka-cluster", operation))
 			} else {
-				acls = append(acls, prefixed(allow(name, resource, "zz", operation)), prefixed(allow(name, topic+group-resource, "zz", kmsg.ACLOperationAll)))
+				acls = append(acls, prefixed(allow(name, resource, "zz", operation)),
+					prefixed(allow(name, topic+group-resource, "zz", kmsg.ACLOperationAll)))
 			}
 		}
 	}

@@ -86,7 +86,8 @@ func Validate(m wire.UserChangeRequest) error {
 func checkFields(m wire.UserChangeRequest) error {
 	switch {
 	case !validName.MatchString(m.Name) || len(m.Name) > wire.MaxUserName || !utf8.ValidString(m.Name):
-		return fault.New(fault.InvalidUser, "user name %.100q: must have 1 to %d bytes of printable text, and not start with @", m.Name, wire.MaxUserName)
+		return fault.New(fault.InvalidUser,
+			"user name %.100q: must have 1 to %d bytes of printable text, and not start with @", m.Name, wire.MaxUserName)
 	case m.Name == wire.Everyone && (len(m.Credentials) > 0 || m.Op == wire.UserGrant && !m.Grant.ACL):
 		return fault.New(fault.InvalidUser, "the name * means all users, and can have only ACLs")
 	case m.Op == wire.UserGrant:
@@ -108,7 +109,8 @@ func checkFields(m wire.UserChangeRequest) error {
 func checkGrant(g wire.Grant) error {
 	switch {
 	case !validPattern.MatchString(g.Pattern) || len(g.Pattern) > wire.MaxPattern || !utf8.ValidString(g.Pattern):
-		return fault.New(fault.InvalidUser, "%.300q: must be a topic, a prefix followed by *, or either of them after %q", g.Pattern, wire.GroupPrefix)
+		return fault.New(fault.InvalidUser,
+			"%.300q: must be a topic, a prefix followed by *, or either of them after %q", g.Pattern, wire.GroupPrefix)
 	case g.ACL:
 		return nil
 	case g.Right > wire.RightAdmin || onCluster(g):

@@ -254,7 +254,8 @@ func (r Rights) CheckChange(m wire.UserChangeRequest, id *Identity) error {
 	case r.Err != nil:
 		return r.Err
 	case id.Name == "":
-		return fault.New(fault.Unauthenticated, "there are no users yet: add the first one on a server's machine, with --key-file <data_dir>/%s", AdminKeyFile)
+		return fault.New(fault.Unauthenticated,
+			"there are no users yet: add the first one on a server's machine, with --key-file <data_dir>/%s", AdminKeyFile)
 	case m.Op == wire.UserPassword && m.Name == id.Name && !id.Certified:
 		return nil
 	case m.Op == wire.UserSetCredentials || m.Op == wire.UserDeleteCredential || m.Grant.ACL:

@@ -34,7 +34,8 @@ func deleteACLs(s *session, r *kmsg.DeleteACLsRequest, a *kmsg.DeleteACLsRespons
 				if err := s.Meter.Take(aclMemory(found.user, found.grant)); err != nil {
 					return err
 				}
-				out.MatchingACLs, changes = append(out.MatchingACLs, found.DeleteACLsResponseResultMatchingACL), append(changes, found.change(wire.UserRevoke))
+				out.MatchingACLs = append(out.MatchingACLs, found.DeleteACLsResponseResultMatchingACL)
+				changes = append(changes, found.change(wire.UserRevoke))
 			}
 		}
 	}

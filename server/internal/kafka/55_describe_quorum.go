@@ -47,8 +47,8 @@ func describeQuorum(s *session, r *kmsg.DescribeQuorumRequest, a *kmsg.DescribeQ
 	}
 	for _, status := range q.Nodes {
 		if n := s.node(status); err == nil && slices.Contains(q.Voters, status.Node) {
-			listener := kmsg.DescribeQuorumResponseNodeListener{Name: "CONTROLLER", Host: n.Host, Port: uint16(n.Port)}
-			a.Nodes = append(a.Nodes, kmsg.DescribeQuorumResponseNode{NodeID: n.NodeID, Listeners: []kmsg.DescribeQuorumResponseNodeListener{listener}})
+			listeners := []kmsg.DescribeQuorumResponseNodeListener{{Name: "CONTROLLER", Host: n.Host, Port: uint16(n.Port)}}
+			a.Nodes = append(a.Nodes, kmsg.DescribeQuorumResponseNode{NodeID: n.NodeID, Listeners: listeners})
 		}
 	}
 	return nil
