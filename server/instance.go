@@ -208,7 +208,8 @@ func (in *instance) serve() {
 	if !o.Server.NoKafka {
 		protocols = append(protocols, kafka.Protocol(kafka.Options{
 			Access: in.broker.As, Groups: in.groups, AutoCreate: !o.Server.NoAutoCreate, DefaultPartitions: o.Server.DefaultPartitions,
-			OffsetsRetention: o.Server.OffsetsRetention, CleanInterval: o.CleanInterval, SegmentBytes: cmp.Or(o.Storage.SegmentBytes, storage.DefaultSegmentBytes),
+			OffsetsRetention: o.Server.OffsetsRetention, CleanInterval: o.CleanInterval,
+			SegmentBytes: cmp.Or(o.Storage.SegmentBytes, storage.DefaultSegmentBytes),
 		}))
 	}
 	protocols = append(protocols, native.Protocol(in.broker.As, "zue-server/"+Version))

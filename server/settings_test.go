@@ -126,11 +126,12 @@ func TestKafkaTopicsInCluster(t *testing.T) {
 	k.whole(0)
 	led := k.leader()
 	c := dial(t, k.followers(led)[0].addr)
+	type assignment = []kmsg.CreateTopicsRequestTopicReplicaAssignment
 	create := createTopicsRequest(4, -1, false)
 	create.Topics[0].Configs = []kmsg.CreateTopicsRequestTopicConfig{{Name: "min.insync.replicas", Value: new("2")}}
 	create.Topics[1].Configs = []kmsg.CreateTopicsRequestTopicConfig{{Name: "min.insync.replicas", Value: new("3")}}
-	create.Topics[2].ReplicaAssignment = []kmsg.CreateTopicsRequestTopicReplicaAssignment{{Replicas: []int32{3, 1}}, {Partition: 1, Replicas: []int32{1, 2}}}
-	create.Topics[3].ReplicaAssignment = []kmsg.CreateTopicsRequestTopicReplicaAssignment{{Replicas: []int32{3, 1}}, {Partition: 1, Replicas: []int32{1}}}
+	create.Topics[2].ReplicaAssignment = assignment{{Replicas: []int32{3, 1}}, {Partition: 1, Replicas: []int32{1, 2}}}
+	create.Topics[3].ReplicaAssignment = assignment{{Replicas: []int32{3, 1}}, {Partition: 1, Replicas: []int32{1}}}
 	created := askKafka[*kmsg.CreateTopicsResponse](t, c, create).Topics
 	for i, want := range []error{nil, kerr.InvalidConfig, nil, kerr.InvalidReplicaAssignment} {
 		require.Equal(t, want, kerr.ErrorForCode(created[i].ErrorCode), i)

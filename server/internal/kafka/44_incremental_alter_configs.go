@@ -87,8 +87,7 @@ func (s *session) alterConfigs(all []alteration, dryRun bool) []error {
 		case a.name == "":
 			errs[i] = fault.New(fault.InvalidRequest, "the name of the topic is empty")
 		default:
-			// Kafka lets clients remove settings that do not exist.
-			settings := slices.DeleteFunc(a.settings, func(c broker.SettingChange) bool { return c.Op == broker.UnsetSetting && !broker.IsSetting(c.Name) })
+			settings := slices.DeleteFunc(a.settings, removesUnknown)
 			changes = append(changes, broker.Change{Op: wire.AlterTopic, Name: a.name, Settings: settings, Replace: a.replace})
 			positions = append(positions, i)
 		}
@@ -98,6 +97,11 @@ func (s *session) alterConfigs(all []alteration, dryRun bool) []error {
 		errs[at] = changes[i].Err
 	}
 	return errs
+}
+
+// removesUnknown reports whether a change removes a setting that does not exist, which Kafka allows.
+func removesUnknown(c broker.SettingChange) bool {
+	return c.Op == broker.UnsetSetting && !broker.IsSetting(c.Name)
 }
 
 // idleNodeSettings are the beginnings of the names of settings that tune what Zue never does, so that any value is kept.
@@ -120,7 +124,7 @@ func (s *session) checkUnchanged(a *alteration, b *brokers) error {
 		switch {
 		case c.Op == broker.UnsetSetting, a.kind == kmsg.ConfigResourceTypeBroker && idle:
 		case a.kind == kmsg.ConfigResourceTypeBroker, a.kind == kmsg.ConfigResourceTypeBrokerLogger:
-			return fault.New(fault.InvalidRequest, "%s cannot change while the node runs: set the flags of zue-server, or the settings of topics", c.Name)
+			return fault.New(fault.InvalidRequest, "%s cannot change while the node runs: set a flag of zue-server, or change a topic", c.Name)
 		default:
 			return fault.New(fault.InvalidSetting, "unknown setting %q: only topics have settings that clients can change", c.Name)
 		}

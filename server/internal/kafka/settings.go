@@ -35,7 +35,7 @@ const minInSync = "min.insync.replicas"
 // says something about Zue. Nodes show only settings with a description.
 var topicSettings = map[string]struct{ ofNode, doc string }{
 	"retention.ms":                    {"log.retention.ms", "Records are removed this long after their append. -1: never."},
-	"retention.bytes":                 {"log.retention.bytes", "The oldest records are removed while a partition has this size without them. -1: never."},
+	"retention.bytes":                 {"log.retention.bytes", "Old records are removed as long as this much of a partition remains. -1: never."},
 	"cleanup.policy":                  {"log.cleanup.policy", "delete: retention applies. compact: the last record of each key stays."},
 	"delete.retention.ms":             {"log.cleaner.delete.retention.ms", "Compaction keeps tombstones this long."},
 	"min.compaction.lag.ms":           {"log.cleaner.min.compaction.lag.ms", "Compaction keeps records that are younger than this."},
@@ -114,7 +114,9 @@ func (s *session) nodeConfigs(b *brokers, defaults []broker.Setting) (all []conf
 	for i := range defaults {
 		d := &defaults[i]
 		if t := topicSettings[d.Name]; t.ofNode != "" && t.doc != "" {
-			all = append(all, config{name: t.ofNode, value: d.Value, kind: configTypes[d.Type], source: defaultSource(d), readOnly: true, doc: t.doc})
+			all = append(all, config{
+				name: t.ofNode, value: d.Value, kind: configTypes[d.Type], source: defaultSource(d), readOnly: true, doc: t.doc,
+			})
 		}
 	}
 	// add adds a setting. Its source is the default if Kafka's default is the same.
@@ -125,7 +127,8 @@ func (s *session) nodeConfigs(b *brokers, defaults []broker.Setting) (all []conf
 		}
 		all = append(all, c)
 	}
-	const boolean, short, integer, long, list = kmsg.ConfigTypeBoolean, kmsg.ConfigTypeShort, kmsg.ConfigTypeInt, kmsg.ConfigTypeLong, kmsg.ConfigTypeList
+	const boolean, list = kmsg.ConfigTypeBoolean, kmsg.ConfigTypeList
+	const short, integer, long = kmsg.ConfigTypeShort, kmsg.ConfigTypeInt, kmsg.ConfigTypeLong
 	o := s.options
 	add("node.id", integer, b.self, nil, "The number of this node.")
 	add("broker.id", integer, b.self, nil, "The number of this node.")
