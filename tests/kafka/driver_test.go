@@ -13,6 +13,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/zue-log/zue/tests/harness"
 )
 
@@ -55,8 +57,17 @@ func kafkaPython(name, version string) tested {
 	dir := "installed/kafka-python-" + version
 	return tested{
 		name: name, client: driver{"python3", "driver/kafka_python.py", dir}, codecs: allCodecs, idempotent: version >= "2.2",
-		terse: version < "2.1", needs: []string{"test", "-d", dir},
+		terse: version < "2.1", long: version == "2.3.3", needs: []string{"test", "-d", dir},
 	}
+}
+
+// TestPythonListsTopics runs the part of kafka-python 2.3 that needs authorized operations, also without -long.
+func TestPythonListsTopics(t *testing.T) {
+	t.Parallel()
+	d := kafkaPython("kafka-python-2.3", "2.3.3")
+	d.long = false
+	d.skipIfMissing(t)
+	require.NoError(t, d.client.createTopic(t.Context(), newCluster(t).servers, "listed"))
 }
 
 // command returns a process of the driver, and its output.

@@ -20,6 +20,8 @@ const (
 	produced = 5000
 	pause    = time.Millisecond
 	kills    = 2
+	// buffered is more records than a client keeps back while it waits for input, as kcat does.
+	buffered = 500
 )
 
 // failover is the work of one client while leaders are killed.
@@ -32,25 +34,27 @@ type failover struct {
 // TestLeaderKilled kills leaders while all clients produce and consume. It runs alone, because the many processes of
 // the tests of groups would starve its producers on a busy machine.
 func TestLeaderKilled(t *testing.T) {
-	for _, d := range clients {
-		d.prepare(t) // before the timeout begins
-	}
 	c := newCluster(t)
+	for _, d := range clients { // before the timeout begins
+		if d.prepare(t) {
+			require.NoError(t, d.client.createTopic(t.Context(), c.servers, d.name), d.name)
+		}
+	}
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	var topics []string
 	var running []*failover
+	killing := [kills]chan struct{}{make(chan struct{}), make(chan struct{})}
 	for _, d := range clients {
 		f := &failover{tested: d}
 		running = append(running, f)
 		if !f.prepare(t) {
 			continue
 		}
-		require.NoError(t, f.client.createTopic(ctx, c.servers, f.name), f.name)
 		topics = append(topics, f.name)
 		t.Cleanup(f.done.Wait)
 		f.done.Go(func() {
-			assert.NoError(t, f.client.produce(ctx, c.servers, f.name, "none", numbers(ctx)), "producing with %s", f.name)
+			assert.NoError(t, f.client.produce(ctx, c.servers, f.name, "none", numbers(ctx, killing)), "producing with %s", f.name)
 		})
 		f.done.Go(func() {
 			var err error
@@ -63,13 +67,14 @@ func TestLeaderKilled(t *testing.T) {
 			ends, err := c.admin.ListEndOffsets(ctx, topics...)
 			err = cmp.Or(err, ends.Error())
 			ends.Each(func(o kadm.ListedOffset) {
-				if err == nil && o.Offset < int64((i+1)*produced/(kills+2)) {
+				if err == nil && o.Offset < int64(beforeKill(i)) {
 					err = fmt.Errorf("%s has only %d records", o.Topic, o.Offset)
 				}
 			})
 			return err
 		})
 		leader := c.leader()
+		close(killing[i])
 		c.nodes[leader].Kill()
 		t.Logf("killed node %d", leader+1)
 		c.leader()
@@ -83,14 +88,25 @@ func TestLeaderKilled(t *testing.T) {
 	}
 }
 
-// numbers returns records whose values count from 0.
-func numbers(ctx context.Context) <-chan record {
+// beforeKill returns the number of records that each client must have stored before a kill.
+func beforeKill(kill int) int { return (kill + 1) * produced / (kills + 2) }
+
+// numbers returns records whose values count from 0. It waits for each kill, so that no client ends before a slow one starts.
+func numbers(ctx context.Context, killing [kills]chan struct{}) <-chan record {
 	to := make(chan record, 100)
 	go func() {
 		defer close(to)
 		next := time.NewTicker(pause)
 		defer next.Stop()
 		for i := range produced {
+			for kill, begun := range killing {
+				if i == beforeKill(kill)+buffered {
+					select {
+					case <-begun:
+					case <-ctx.Done():
+					}
+				}
+			}
 			select {
 			case <-next.C:
 			case <-ctx.Done():

@@ -16,7 +16,7 @@ type confluent target
 
 func (confluent) version() string {
 	_, version := kafka.LibraryVersion()
-	return "librdkafka " + version
+	return "librdkafka " + strings.TrimSuffix(version, "-dirty")
 }
 
 // config adds the servers to settings.
