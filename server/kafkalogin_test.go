@@ -100,6 +100,9 @@ func TestKafkaRights(t *testing.T) {
 		&kmsg.DescribeACLsRequest{ResourceType: 1, ResourcePatternType: 1, Operation: 1, PermissionType: 1},
 		&kmsg.CreateACLsRequest{Creations: []kmsg.CreateACLsRequestCreation{{ResourceType: 2, ResourcePatternType: 3, Operation: 2, PermissionType: 3}}},
 		&kmsg.DeleteACLsRequest{Filters: []kmsg.DeleteACLsRequestFilter{{ResourceType: 1, ResourcePatternType: 1, Operation: 1, PermissionType: 1}}},
+		&kmsg.AlterReplicaLogDirsRequest{Dirs: []kmsg.AlterReplicaLogDirsRequestDir{
+			{Topics: []kmsg.AlterReplicaLogDirsRequestDirTopic{{Topic: "mine", Partitions: []int32{0}}}},
+		}},
 		&kmsg.DescribeLogDirsRequest{}, &kmsg.DescribeQuorumRequest{}, &kmsg.ElectLeadersRequest{}, &kmsg.AlterPartitionAssignmentsRequest{},
 		&kmsg.ListPartitionReassignmentsRequest{}, &kmsg.DescribeClientQuotasRequest{}, &kmsg.DescribeUserSCRAMCredentialsRequest{},
 		&kmsg.AlterUserSCRAMCredentialsRequest{Deletions: []kmsg.AlterUserSCRAMCredentialsRequestDeletion{{Name: "reader", Mechanism: 1}}})

@@ -243,3 +243,22 @@ func TestDescribeClientQuotas(t *testing.T) {
 		}
 	})
 }
+
+func TestAlterReplicaLogDirs(t *testing.T) {
+	compare(t, plain, kmsg.AlterReplicaLogDirs, func(s *script) {
+		orders := s.topic("orders", 2).name
+		own := s.send(&kmsg.DescribeLogDirsRequest{Topics: []kmsg.DescribeLogDirsRequestTopic{}}).(*kmsg.DescribeLogDirsResponse).Dirs[0].Dir
+		move := func(dir, topic string, partitions ...int32) kmsg.AlterReplicaLogDirsRequestDir {
+			return kmsg.AlterReplicaLogDirsRequestDir{Dir: dir, Topics: []kmsg.AlterReplicaLogDirsRequestDirTopic{{Topic: topic, Partitions: partitions}}}
+		}
+		ask := func(name string, dirs ...kmsg.AlterReplicaLogDirsRequestDir) {
+			s.ask(name, &kmsg.AlterReplicaLogDirsRequest{Dirs: dirs})
+		}
+		ask("nothing")
+		ask("no partitions", move(own, orders))
+		ask("own directory", move(own, orders, 0, 1, 2, -1))
+		ask("unknown topic", move(own, s.missing().name, 0))
+		ask("other directories", move("/other", orders, 0, 2), move("", orders, 1))
+		ask("twice", move("/other", orders, 0), move(own, orders, 0, 0))
+	})
+}

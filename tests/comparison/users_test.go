@@ -21,7 +21,6 @@ import (
 	zue "github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server"
-	"github.com/zue-log/zue/tests/harness/member"
 )
 
 // password is that of all users.
@@ -38,7 +37,7 @@ var withUsers = &setup{
 	},
 	zue: func(t *testing.T) string {
 		dir := t.TempDir()
-		address := member.Start(t, server.MemberOptions{Dir: dir}).Addr().String()
+		address := startZue(t, server.MemberOptions{Dir: dir})
 		text, err := os.ReadFile(filepath.Join(dir, server.AdminKeyFile))
 		require.NoError(t, err)
 		key := strings.TrimSpace(string(text))

@@ -36,7 +36,7 @@ var allowed = map[string]string{
 	"broker":      "fault limit auth cluster net/ replication/ storage/",
 	"coordinator": "fault limit auth broker groups net/wire replication/",
 	"native":      "fault limit auth broker conn coordinator net/wire storage/batch",
-	"kafka":       "fault limit auth broker conn coordinator groups net/wire storage/batch",
+	"kafka":       "fault limit auth broker conn coordinator groups net/scram net/wire storage/batch",
 	"web":         "fault limit auth broker conn coordinator net/wire internal/",
 }
 

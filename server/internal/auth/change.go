@@ -34,7 +34,8 @@ func (t *Table) Change(changes []wire.UserChangeRequest, by Identity) ([]byte, e
 		if err := next.apply(m); err != nil {
 			return nil, err
 		}
-		if u := next.users[m.Name]; first {
+		u := next.users[m.Name]
+		if first {
 			_, _ = rand.Read(next.seed[:]) // never fails
 			u.Grants = []wire.Grant{Everything}
 		} else if len(u.Credentials) == 0 && len(u.Grants) == 0 {

@@ -34,7 +34,8 @@ func createACLs(s *session, r *kmsg.CreateACLsRequest, a *kmsg.CreateACLsRespons
 			continue
 		}
 		m, err := grantFor(c)
-		if changes = append(changes, m); err != nil && failed == nil {
+		changes = append(changes, m)
+		if err != nil && failed == nil {
 			failed = fmt.Errorf("%w; no ACL of this request was created", err)
 		}
 	}

@@ -43,7 +43,8 @@ func deleteACLs(s *session, r *kmsg.DeleteACLsRequest, a *kmsg.DeleteACLsRespons
 		err = s.changeUsers(changes)
 	}
 	for i := range a.Results {
-		if out := &a.Results[i]; err != nil {
+		out := &a.Results[i]
+		if err != nil {
 			out.ErrorCode, out.ErrorMessage = codeAndText(err)
 			out.MatchingACLs = nil
 		}

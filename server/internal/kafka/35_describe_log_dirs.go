@@ -58,7 +58,8 @@ func describeLogDirs(s *session, r *kmsg.DescribeLogDirsRequest, a *kmsg.Describ
 			return err
 		}
 		sizes, err := partitionSizes(inventory, t, wanted[t.Name])
-		if failed = cmp.Or(failed, err); len(sizes) > 0 {
+		failed = cmp.Or(failed, err)
+		if len(sizes) > 0 {
 			dir.Topics = append(dir.Topics, kmsg.DescribeLogDirsResponseDirTopic{Topic: t.Name, Partitions: sizes})
 		}
 	}

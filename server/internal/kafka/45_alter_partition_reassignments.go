@@ -36,7 +36,8 @@ func alterReassignments(s *session, r *kmsg.AlterPartitionAssignmentsRequest, a 
 				err = cmp.Or(checkPartition(inventory, t.Topic, in.Partition), b.checkReassignment(in.Replicas, r.AllowReplicationFactorChange))
 			}
 			p := kmsg.AlterPartitionAssignmentsResponseTopicPartition{Partition: in.Partition}
-			if p.ErrorCode = code(err); err != error(kerr.NoReassignmentInProgress) {
+			p.ErrorCode = code(err)
+			if err != error(kerr.NoReassignmentInProgress) {
 				_, p.ErrorMessage = codeAndText(err)
 			}
 			out.Partitions = append(out.Partitions, p)

@@ -22,7 +22,8 @@ func describeCredentials(s *session, r *kmsg.DescribeUserSCRAMCredentialsRequest
 	a.ErrorCode, a.ErrorMessage = codeAndTextOrEmpty(failed)
 	asked := map[string]int{}
 	for _, u := range r.Users {
-		if asked[u.Name]++; failed != nil { // Kafka's refusal has a result without a name for each user
+		asked[u.Name]++
+		if failed != nil { // Kafka's refusal has a result without a name for each user
 			a.Results = append(a.Results, kmsg.DescribeUserSCRAMCredentialsResponseResult{ErrorCode: a.ErrorCode, ErrorMessage: a.ErrorMessage})
 		}
 	}

@@ -38,7 +38,8 @@ func describeQuorum(s *session, r *kmsg.DescribeQuorumRequest, a *kmsg.DescribeQ
 		out := kmsg.DescribeQuorumResponseTopic{Topic: t.Topic}
 		for _, in := range t.Partitions {
 			p := kmsg.DescribeQuorumResponseTopicPartition{Partition: in.Partition}
-			if p.ErrorCode, p.ErrorMessage = codeAndText(err); err == nil {
+			p.ErrorCode, p.ErrorMessage = codeAndText(err)
+			if err == nil {
 				p = quorumPartition(&q)
 			}
 			out.Partitions = append(out.Partitions, p)
