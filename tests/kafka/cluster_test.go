@@ -3,7 +3,10 @@ package kafka
 import (
 	"context"
 	"crypto/rand"
+	"encoding/binary"
 	"fmt"
+	"io"
+	"net"
 	"os"
 	"slices"
 	"strings"
@@ -137,4 +140,36 @@ func (c *cluster) eventually(what string, holds func(context.Context) error) {
 	ctx, cancel := context.WithTimeout(c.t.Context(), timeout)
 	defer cancel()
 	harness.Eventually(c.t, what, func() error { return holds(ctx) })
+}
+
+func dial(t *testing.T, addr string) net.Conn {
+	conn, err := net.Dial("tcp", addr)
+	require.NoError(t, err)
+	t.Cleanup(func() { conn.Close() })
+	require.NoError(t, conn.SetDeadline(time.Now().Add(timeout)))
+	return conn
+}
+
+var formatter = kmsg.NewRequestFormatter(kmsg.FormatterClientID("test"))
+
+// ask sends a request, and reads the answer. Unlike a client, it changes nothing and never tries again.
+func ask(conn io.ReadWriter, r kmsg.Request) (kmsg.Response, error) {
+	if _, err := conn.Write(formatter.AppendRequest(make([]byte, 0, 128), r, 1)); err != nil {
+		return nil, err
+	}
+	b := make([]byte, 128)
+	n, err := io.ReadAtLeast(conn, b, 4)
+	if err != nil {
+		return nil, err
+	}
+	size := 4 + int(binary.BigEndian.Uint32(b))
+	b = slices.Grow(b[:n], size-n)[:size]
+	if _, err := io.ReadFull(conn, b[n:]); err != nil {
+		return nil, err
+	}
+	a := r.ResponseKind()
+	if b = b[8:]; a.IsFlexible() {
+		b = b[1:]
+	}
+	return a, a.ReadFrom(b)
 }
