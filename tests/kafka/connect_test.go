@@ -15,7 +15,9 @@ import (
 	"github.com/zue-log/zue/tests/harness/apache"
 )
 
-var connectors = &javaProgram{name: "connect", classes: []string{"Connectors"}, artifacts: []string{"org.apache.kafka:connect-runtime:" + apache.New}}
+var connectors = &javaProgram{
+	name: "connect", classes: []string{"Connectors"}, artifacts: []string{"org.apache.kafka:connect-runtime:" + apache.New},
+}
 
 func init() {
 	programs = append(programs, program{
@@ -26,7 +28,7 @@ func init() {
 // connect is a cluster of Kafka Connect with the connectors of java/Connectors.java.
 type connect struct {
 	*cluster
-	workers []*harness.Process // also those that have ended
+	workers []*harness.Process // including ended workers
 	url     string             // of the newest worker
 }
 
@@ -66,10 +68,12 @@ func TestConnect(t *testing.T) {
 
 func (c *connect) startWorker() *harness.Process {
 	c.url = fmt.Sprint("http://127.0.0.1:", harness.FreePorts(c.t, 1)[0])
-	worker := startJava(c.t, connectors.classpath(), "org.apache.kafka.connect.cli.ConnectDistributed", writeFile(c.t, fmt.Sprintf(`
+	classpath := connectors.classpath() + ":java" // for META-INF
+	worker := startJava(c.t, classpath, "org.apache.kafka.connect.cli.ConnectDistributed", writeFile(c.t, fmt.Sprintf(`
 bootstrap.servers=%s
 listeners=%s
 group.id=connect
+plugin.discovery=service_load
 config.storage.topic=connect-configs
 offset.storage.topic=connect-offsets
 status.storage.topic=connect-status
@@ -80,28 +84,30 @@ scheduled.rebalance.max.delay.ms=0
 consumer.session.timeout.ms=10000
 `, strings.Join(c.servers, ","), c.url)))
 	c.workers = append(c.workers, worker)
-	c.request("GET", "/health", "", `"healthy"`)
+	awaitStart(c.t, worker, func() bool { return c.try("GET", "/health", "", `"healthy"`) == nil })
 	return worker
 }
 
 // request repeats a request to the newest worker until the answer matches a pattern. Workers refuse requests during a rebalance.
 func (c *connect) request(method, path, body, pattern string) {
 	c.t.Helper()
-	harness.Eventually(c.t, method+" "+path, func() error {
-		r, err := http.NewRequestWithContext(c.t.Context(), method, c.url+path, strings.NewReader(body))
-		require.NoError(c.t, err)
-		r.Header.Set("Content-Type", "application/json")
-		response, err := http.DefaultClient.Do(r)
-		if err != nil {
-			return err
-		}
-		defer response.Body.Close()
-		answer, err := io.ReadAll(response.Body)
-		if err == nil && !regexp.MustCompile(pattern).Match(answer) {
-			err = fmt.Errorf("%s lacks %s", answer, pattern)
-		}
+	harness.Eventually(c.t, method+" "+path, func() error { return c.try(method, path, body, pattern) })
+}
+
+func (c *connect) try(method, path, body, pattern string) error {
+	r, err := http.NewRequestWithContext(c.t.Context(), method, c.url+path, strings.NewReader(body))
+	require.NoError(c.t, err)
+	r.Header.Set("Content-Type", "application/json")
+	response, err := http.DefaultClient.Do(r)
+	if err != nil {
 		return err
-	})
+	}
+	defer response.Body.Close()
+	answer, err := io.ReadAll(response.Body)
+	if err == nil && !regexp.MustCompile(pattern).Match(answer) {
+		err = fmt.Errorf("%s lacks %s", answer, pattern)
+	}
+	return err
 }
 
 // countTo creates the source, or changes its last number. Connect creates the topic.

@@ -67,12 +67,15 @@ func mustRun(t *testing.T, cmd *exec.Cmd) {
 	require.NoError(t, err, "%s: %s", cmd, out)
 }
 
-// start runs the main class until the test ends. If the test fails, the end of its output is shown.
+// start starts the main class, and waits until it prints "started".
 func (p *javaProgram) start(t *testing.T, args ...string) *harness.Process {
 	p.build(t)
-	return startJava(t, p.classpath(), append([]string{p.classes[0]}, args...)...)
+	process := startJava(t, p.classpath(), append([]string{p.classes[0]}, args...)...)
+	awaitStart(t, process, func() bool { return strings.Contains(process.Log.String(), "started\n") })
+	return process
 }
 
+// startJava runs Java until the test ends. If the test fails, the end of the output is shown.
 func startJava(t *testing.T, classpath string, args ...string) *harness.Process {
 	process := harness.Start(t, apache.Java(classpath, args...))
 	t.Cleanup(func() {
@@ -81,6 +84,20 @@ func startJava(t *testing.T, classpath string, args ...string) *harness.Process 
 		}
 	})
 	return process
+}
+
+// awaitStart waits until a framework has started. On a busy machine, that takes longer than harness.Eventually waits.
+func awaitStart(t *testing.T, p *harness.Process, started func() bool) {
+	t.Helper()
+	for deadline := time.After(5 * time.Minute); !started(); {
+		select {
+		case <-p.Done:
+			t.Fatal("the program has exited")
+		case <-deadline:
+			t.Fatal("timed out waiting for the program to start")
+		case <-time.After(100 * time.Millisecond):
+		}
+	}
 }
 
 // jarVersion returns the version of a jar that Maven has chosen for the program.
@@ -112,7 +129,8 @@ func newJavaClient(version string) javaClient {
 	p := &javaProgram{name: "client-" + version, classes: []string{"Client"}, artifacts: []string{"org.apache.kafka:kafka-clients:" + version, gson}}
 	// The tests start dozens of JVMs. An archive of the loaded classes halves their processor time.
 	p.warmUp = func(t *testing.T) {
-		mustRun(t, apache.Java(p.classpath(), "-XX:ArchiveClassesAtExit="+p.path("archive"), "Client", newClusterOf(t, 1).servers[0], "warm-up", "default"))
+		server := newClusterOf(t, 1).servers[0]
+		mustRun(t, apache.Java(p.classpath(), "-XX:ArchiveClassesAtExit="+p.path("archive"), "Client", server, "warm-up", "default"))
 	}
 	return javaClient{apache.Java(p.classpath(), "-XX:SharedArchiveFile="+p.path("archive"), "Client").Args, p}
 }

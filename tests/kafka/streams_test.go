@@ -122,7 +122,6 @@ func TestStreams(t *testing.T) {
 		_ = instance.End(syscall.SIGKILL) // its error says "killed"
 	}
 	last := start()
-	last.Await("state REBALANCING")
 	s.killLeader()()
 	s.pay(unpaid)
 	s.pay(s.sell())

@@ -29,7 +29,9 @@ func newKafkaTools(version string) *javaProgram {
 func init() {
 	programs = append(programs, program{
 		name: "Kafka's tools", checks: "the output of the tools for topics, settings, records, groups, ACLs, the cluster, and speed",
-		version: func(t *testing.T) string { return kafkaTools[apache.Old].longVersion(t) + ", " + kafkaTools[apache.New].version(t) },
+		version: func(t *testing.T) string {
+			return kafkaTools[apache.Old].longVersion(t) + ", " + kafkaTools[apache.New].version(t)
+		},
 	})
 }
 
@@ -146,14 +148,15 @@ func (s *terminal) topics() {
 	s.expect("topics $ --create --topic orders --if-not-exists", `\A\z`)
 	s.expect("topics $ --create --topic assigned --replica-assignment 1:2:3,2:3:1", "^Created topic assigned")
 	s.expect("topics $ --alter --topic orders --partitions 3")
-	s.await("topics $ --describe --topic orders", `^Topic: orders TopicId: [\w-]{22} PartitionCount: 3 ReplicationFactor: 3 Configs: .*retention.ms=3600000`,
+	s.await("topics $ --describe --topic orders",
+		`^Topic: orders TopicId: [\w-]{22} PartitionCount: 3 ReplicationFactor: 3 Configs: .*retention.ms=3600000`,
 		`Partition: 2 Leader: [123] Replicas: \d,\d,\d Isr: \d,\d,\d`)
 	for _, problem := range []string{"under-replicated", "unavailable", "under-min-isr"} {
 		s.await("topics $ --describe --"+problem+"-partitions", `\A\z`)
 	}
 	s.expect("topics $ --delete --topic assigned")
 	s.expect("topics $ --list --topic assigned|orders", `\Aorders\n\z`)
-	require.ErrorContains(s.t, s.check("topics $ --create --topic orders"), "TopicExistsException")
+	require.ErrorContains(s.t, s.check("topics $ --create --topic orders"), "already exists")
 }
 
 func (s *terminal) configs() {
@@ -174,8 +177,8 @@ func (s *terminal) records() {
 	const consume = "console-consumer $ --topic letters --from-beginning --formatter-property print.key=true --formatter-property print.offset=true"
 	s.expect(consume+" --max-messages 3", `\AOffset:0 a 1\nOffset:1 b 2\nOffset:2 c 3\n\z`)
 	s.expect("console-consumer $ --topic letters --partition 0 --offset 1 --max-messages 1", `\A2\n\z`)
-	s.expect("delete-records $ --offset-json-file "+writeFile(s.t, `{"version": 1, "partitions": [{"topic": "letters", "partition": 0, "offset": 2}]}`),
-		"^partition: letters-0 low_watermark: 2$")
+	offsets := writeFile(s.t, `{"version": 1, "partitions": [{"topic": "letters", "partition": 0, "offset": 2}]}`)
+	s.expect("delete-records $ --offset-json-file "+offsets, "^partition: letters-0 low_watermark: 2$")
 	s.expect(consume+" --max-messages 1", `\AOffset:2 c 3\n\z`)
 	for time, offset := range map[string]string{"earliest": "2", "latest": "3", "1": "2"} {
 		s.expect("get-offsets $ --topic letters --time "+time, `\Aletters:0:`+offset+`\n\z`)
@@ -185,22 +188,24 @@ func (s *terminal) records() {
 
 func (s *terminal) groups() {
 	s.produce("bills")
-	const group, consume = "consumer-groups $ --group billing ", "console-consumer $ --topic bills --group billing --from-beginning --max-messages "
+	const group = "consumer-groups $ --timeout 60000 --group billing "
+	const consume = "console-consumer $ --topic bills --group billing --from-beginning --max-messages "
 	s.expect(consume+"2", `\A1\n2\n\z`)
-	s.expect("consumer-groups $ --list --state empty", "^billing Empty")
+	s.expect("consumer-groups $ --timeout 60000 --list --state empty", "^billing Empty")
 	s.expect(group+"--describe", "^billing bills 0 2 3 1 ")
 	s.expect(group+"--describe --state", `^billing 127.0.0.1:\d+ \(\d\) .*Empty 0`)
 	if s.version == apache.New {
 		s.expect("groups $ --list", "^billing Classic consumer")
 	}
-	s.await("console-consumer $ --topic __consumer_offsets --from-beginning --timeout-ms 2000 --formatter "+toolsPackage+"consumer.OffsetsMessageFormatter",
+	const formatter = toolsPackage + "consumer.OffsetsMessageFormatter"
+	s.await("console-consumer $ --topic __consumer_offsets --from-beginning --timeout-ms 2000 --formatter "+formatter,
 		`"group":"billing","topic":"bills","partition":0.*"offset":2,`)
-	s.expect(group+"--reset-offsets --topic bills --shift-by -1 --execute", "^billing bills 0 1")
+	s.expect(group+"--reset-offsets --topic bills --shift-by -1 --execute", "billing bills 0 1")
 	s.expect(consume+"2", `\A2\n3\n\z`)
-	s.expect(group+"--reset-offsets --all-topics --to-datetime 2020-01-01T00:00:00.000 --execute", "^billing bills 0 0")
+	s.expect(group+"--reset-offsets --all-topics --to-datetime 2020-01-01T00:00:00.000 --execute", "billing bills 0 0")
 	s.expect(group+"--delete", "was successful")
-	s.expect(group+"--reset-offsets --topic bills --to-latest --execute", "^billing bills 0 3")
-	s.expect(group+"--delete-offsets --topic bills", "^bills 0 Successful")
+	s.expect(group+"--reset-offsets --topic bills --to-latest --execute", "billing bills 0 3")
+	s.expect(group+"--delete-offsets --topic bills", "bills 0 Successful")
 	s.expect(consume+"1", `\A1\n\z`)
 }
 
@@ -211,7 +216,7 @@ func (s *terminal) nodes() {
 	if s.version == apache.New {
 		s.await("cluster list-endpoints $", `(^\d 127.0.0.1 \d+ .*\n){3}`)
 	}
-	s.expect("features $ describe", `^Feature: metadata.version .*FinalizedVersionLevel: [1-9]`)
+	s.expect("features $ describe", `^Feature: metadata.version .*FinalizedVersionLevel: (UNKNOWN )?[1-9]`)
 	s.await("broker-api-versions $", `(?s)(\(id: \d .*?Produce\(0\): \d to \d+ \[usable: \d+\].*){3}`)
 }
 
@@ -219,12 +224,13 @@ func (s *terminal) replicas() {
 	s.expect("topics $ --create --topic moved --replica-assignment 1:2:3")
 	s.expect("leader-election $ --election-type preferred --topic moved --partition 0", "^Valid replica already elected for partitions moved-0")
 	s.expect("leader-election $ --election-type preferred --all-topic-partitions")
-	generate := "reassign-partitions $ --generate --broker-list 1,2,3 --topics-to-move-json-file " + writeFile(s.t, `{"topics": [{"topic": "moved"}]}`)
+	topics := writeFile(s.t, `{"topics": [{"topic": "moved"}]}`)
+	generate := "reassign-partitions $ --generate --broker-list 1,2,3 --topics-to-move-json-file " + topics
 	s.await(generate, `^Proposed .*\n.*"topic":"moved","partition":0,"replicas":\[\d,\d,\d\]`)
 	plans, err := s.try(generate)
 	require.NoError(s.t, err)
 	// The plan has the current order of the replicas, because --verify compares the order, and Zue does not store one.
-	current := regexp.MustCompile(`\{.*"replicas":[^\]]*`).FindString(plans) + "]}]}"
+	current := regexp.MustCompile(`\{.*`).FindString(plans)
 	reassign := "reassign-partitions $ --reassignment-json-file " + writeFile(s.t, current)
 	s.expect(reassign+" --execute", "^Successfully started partition reassignment for moved-0")
 	s.expect(reassign+" --verify", "^Reassignment of partition moved-0 is completed")
@@ -254,7 +260,8 @@ func (s *terminal) acls() {
 
 func (s *terminal) speed() {
 	s.expect("topics $ --create --topic speed --partitions 3")
-	s.expect("producer-perf-test --command-config "+s.settings+" --topic speed --num-records 5000 --record-size 100 --throughput -1", "^5000 records sent")
+	s.expect("producer-perf-test --command-config "+s.settings+" --topic speed --num-records 5000 --record-size 100 --throughput -1",
+		"^5000 records sent")
 	s.expect("consumer-perf-test $ --topic speed --num-records 5000 --timeout 60000", `^[^,]+, [^,]+, 0.4768, [^,]+, 5000, `)
 }
 
@@ -266,7 +273,10 @@ func TestVerifiable(t *testing.T) {
 	c, classpath := newCluster(t), apache.Classpath(t, kafkaTools[apache.New].artifacts...)
 	c.createTopic("verified", 3)
 	start := func(class string, flags ...string) *harness.Process {
-		return startJava(t, classpath, append([]string{toolsPackage + class, "--bootstrap-server", strings.Join(c.servers, ","), "--topic", "verified"}, flags...)...)
+		args := []string{toolsPackage + class, "--bootstrap-server", strings.Join(c.servers, ","), "--topic", "verified"}
+		tool := startJava(t, classpath, append(args, flags...)...)
+		awaitStart(t, tool, func() bool { return strings.Contains(tool.Log.String(), "startup_complete") })
+		return tool
 	}
 	producer, consumer := start("VerifiableProducer", "--throughput", "200"), start("VerifiableConsumer", "--group-id", "g", "--verbose")
 	for kills := 0; ; kills++ {

@@ -171,6 +171,8 @@ public class AdminChecks {
                 assertEquals(Collections.singleton(path), dirs.keySet());
                 var dir = dirs.get(path);
                 assertNull(dir.error());
+                admin.alterReplicaLogDirs(Map.of(replica, path)).all().get();
+                assertFails(LogDirNotFoundException.class, admin.alterReplicaLogDirs(Map.of(replica, "/unknown")).all());
                 assertTrue(dir.totalBytes().getAsLong() >= dir.usableBytes().getAsLong());
                 assertTrue(dir.replicaInfos().containsKey(first) && dir.replicaInfos().get(first).size() >= 5 * 1000, dir.toString());
             });
@@ -182,7 +184,8 @@ public class AdminChecks {
         try (var consumer = join()) {
             var options = new DescribeConsumerGroupsOptions().includeAuthorizedOperations(true);
             var group = admin.describeConsumerGroups(List.of(name), options).all().get().get(name);
-            assertEquals(List.of(ConsumerGroupState.STABLE, GroupType.CLASSIC, "range"), List.of(group.state(), group.type(), group.partitionAssignor()));
+            assertEquals(List.of(ConsumerGroupState.STABLE, GroupType.CLASSIC, "range"),
+                List.of(group.state(), group.type(), group.partitionAssignor()));
             assertTrue(group.authorizedOperations().contains(AclOperation.READ));
             var member = group.members().iterator().next();
             assertEquals(List.of(consumer.groupMetadata().memberId(), Optional.of("instance"), "client", "/127.0.0.1", Set.of(first)),
@@ -291,7 +294,8 @@ public class AdminChecks {
 
     /** Calls for features that Zue lacks must say so, and not run into a timeout. */
     public void unsupported() {
-        var quota = new ClientQuotaAlteration(new ClientQuotaEntity(Map.of("user", "root")), List.of(new ClientQuotaAlteration.Op("producer_byte_rate", 1e6)));
+        var quota = new ClientQuotaAlteration(new ClientQuotaEntity(Map.of("user", "root")),
+            List.of(new ClientQuotaAlteration.Op("producer_byte_rate", 1e6)));
         assertFails(UnsupportedVersionException.class, admin.alterClientQuotas(List.of(quota)).all());
         assertFails(UnsupportedVersionException.class, admin.describeDelegationToken().delegationTokens());
         assertFails(UnsupportedVersionException.class, admin.unregisterBroker(1).all());

@@ -69,8 +69,9 @@ public class Client {
             while (consumer.position(partition) < n) {
                 for (var r : consumer.poll(Duration.ofSeconds(1))) {
                     var headers = Arrays.stream(r.headers().toArray()).map(h -> new Header(h.key(), encode(h.value()))).toList();
+                    var line = new Line(encode(r.key()), encode(r.value()), headers.isEmpty() ? null : headers, r.timestamp());
                     if (r.offset() < n) {
-                        System.out.println(json.toJson(new Line(encode(r.key()), encode(r.value()), headers.isEmpty() ? null : headers, r.timestamp())));
+                        System.out.println(json.toJson(line));
                     }
                 }
             }

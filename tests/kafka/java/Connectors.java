@@ -12,7 +12,9 @@ public class Connectors {
         String last;
 
         public void start(Map<String, String> settings) { last = settings.get("last"); }
-        public List<Map<String, String>> taskConfigs(int n) { return IntStream.range(0, n).mapToObj(i -> Map.of("task", "" + i, "last", last)).toList(); }
+        public List<Map<String, String>> taskConfigs(int n) {
+            return IntStream.range(0, n).mapToObj(i -> Map.of("task", "" + i, "last", last)).toList();
+        }
         public Class<NumbersTask> taskClass() { return NumbersTask.class; }
         public ConfigDef config() { return new ConfigDef(); }
         public String version() { return "1"; }

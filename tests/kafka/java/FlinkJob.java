@@ -30,7 +30,9 @@ public class FlinkJob {
                 return Tuple2.of(customer, 1);
             }, Types.<Tuple2<String, Integer>>TUPLE(Types.STRING, Types.INT))
             .keyBy(count -> count.f0).sum(1).sinkTo(sink);
-        flink.execute();
+        var job = flink.executeAsync();
+        System.out.println("started");
+        job.getJobExecutionResult().get();
     }
 
     static class Counts implements KafkaRecordSerializationSchema<Tuple2<String, Integer>> {

@@ -26,6 +26,7 @@ public class StreamsJob {
         });
         Runtime.getRuntime().addShutdownHook(new Thread(streams::close));
         streams.start();
+        System.out.println("started");
     }
 
     static Topology topology() {
@@ -38,7 +39,8 @@ public class StreamsJob {
             .toStream((key, value) -> key.key() + "@" + key.window().start()).to("by-minute");
         orders.join(builder.<String, String>stream("payments"), (customer, amount) -> customer + " pays " + amount,
             JoinWindows.ofTimeDifferenceAndGrace(minute, grace)).to("paid");
-        orders.toTable().join(builder.<String, String>table("addresses"), customer -> customer, (customer, address) -> address).toStream().to("shipped");
+        orders.toTable().join(builder.<String, String>table("addresses"), customer -> customer, (customer, address) -> address)
+            .toStream().to("shipped");
         return builder.build();
     }
 
