@@ -21,7 +21,7 @@ const (
 
 var (
 	// ErrExists is wrapped by the error for a change that creates a topic that exists.
-	ErrExists = errors.New("topic exists")
+	ErrExists = errors.New("topic already exists")
 	// ErrInvalid is wrapped by the error for a change with an invalid name, number of partitions or setting, and for one
 	// that is never possible.
 	ErrInvalid = errors.New("invalid topic")
