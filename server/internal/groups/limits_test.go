@@ -12,6 +12,7 @@ import (
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/storage/batch"
 )
 
 // A flood of unconfirmed ids from one user does not replace the ids of another user.
@@ -132,4 +133,16 @@ func TestLargeTick(t *testing.T) {
 		require.Len(t, c.Records, 1)
 		require.Equal(t, members, len(c.Records[0].Value) > maxPart)
 	}
+}
+
+// The first tick also runs while the disk is full. If it wrote a record, each load would fail, and no group could send heartbeats.
+func TestLoadWritesNothing(t *testing.T) {
+	first, now, r := New(Config{Members: limit.NewQuota(1<<30, new(limit.Counter))}), time.Now(), request("s", "")
+	first.Tick(now)
+	r.Protocols[0].Metadata = make([]byte, maxSaved) // so the record has no members
+	first.Join(now, "g", r.JoinRequest, func(JoinResponse, error) {})
+	next := newMachine()
+	require.NoError(t, next.Apply(&first.Tick(now.Add(firstDelay)).Records[0]))
+	require.Empty(t, next.Tick(now).Records)
+	require.Equal(t, []batch.Record{{Key: groupKey("g")}}, next.Tick(now.Add(statelog.TickInterval)).Records)
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -226,7 +227,7 @@ func (m *Machine) restore(name string, saved savedGroup) {
 	g := m.addGroup(name)
 	g.history = s.history
 	if len(s.members) == 0 {
-		g.saved, g.due = "", m.now // the tick deletes the record
+		g.saved, g.due = "", m.now.Add(statelog.TickInterval) // the next tick deletes the record; this one may run on a full disk
 		return
 	}
 	g.state, g.skip, g.protocol, g.leader = Stable, lostGenerations, s.protocol, s.leader
