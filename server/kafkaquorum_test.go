@@ -8,6 +8,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/storage"
 )
 
 // Each node answers the requests about the cluster, also while another one is down.
@@ -87,4 +90,21 @@ func TestKafkaDescribesCluster(t *testing.T) {
 			require.Equal(t, want, kerr.ErrorForCode(moved.Topics[0].Partitions[i].ErrorCode))
 		}
 	}
+}
+
+// The size of a compacted or trimmed partition needs its whole index. A monitor that gives up and asks again must not pile up such
+// scans, for which its user's joins would wait.
+func TestSizesForClientThatHasGone(t *testing.T) {
+	addr, s, _ := start(t, storage.Options{})
+	require.NoError(t, commitOffset(t, dial(t, addr), "g", 1))
+	caller := s.broker.System()
+	inventory, err := caller.Inventory(wire.RightDescribe)
+	require.NoError(t, err)
+	compacted, _ := inventory.Topic(wire.OffsetsTopic)
+	size, err := inventory.Size(compacted, 0)
+	require.NoError(t, err)
+	require.Positive(t, size)
+	caller.Meter.Gone = func() bool { return true }
+	_, err = inventory.Size(compacted, 0)
+	require.Error(t, err)
 }

@@ -5,17 +5,22 @@ import (
 	"path/filepath"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/limit"
 )
 
 // Inventory shows the partitions of all topics to a caller with a right on the cluster, whatever its rights on the topics.
-type Inventory struct{ broker *Broker }
+type Inventory struct {
+	broker *Broker
+	meter  *limit.Meter
+}
 
 // Inventory returns the inventory of this node, if the caller has a right on the cluster.
 func (c *Caller) Inventory(right wire.Right) (*Inventory, error) {
 	if err := c.CheckCluster(right); err != nil {
 		return nil, err
 	}
-	return &Inventory{c.broker}, c.CheckCatalog()
+	return &Inventory{c.broker, c.Meter}, c.CheckCatalog()
 }
 
 // Topic returns a topic, and whether it exists.
@@ -49,6 +54,8 @@ func (v *Inventory) Size(t Topic, index int) (bytes int64, err error) {
 		bytes = int64(u.Bytes)
 	case number == 0 && u.Start < min(u.End, b.catalog.PlainEnd()): // no index has the lengths of these entries
 		bytes = int64(float64(u.Bytes) * float64(u.End-u.Start) / float64(u.End))
+	case v.meter.Gone() || v.meter.Account.Err() != nil || b.Limits.Stopping.Err() != nil: // reading all indexes can take minutes
+		err = fault.New(fault.Overloaded, "the server has stopped measuring partitions: retry with fewer ones")
 	default:
 		bytes, err = b.Log.PartitionBytes(number, u.Start, u.End)
 	}
