@@ -67,3 +67,34 @@ func TestKafkaEpochsAfterFailover(t *testing.T) {
 		require.Equal(t, first, start.Topics[0].Partitions[0].LeaderEpoch)
 	}
 }
+
+// fetchAfterEpoch fetches the topic "default" for a client whose last batch had this epoch.
+func fetchAfterEpoch(offset int64, epoch int32) *kmsg.FetchRequest {
+	return &kmsg.FetchRequest{Version: 12, Topics: []kmsg.FetchRequestTopic{
+		{Topic: "default", Partitions: []kmsg.FetchRequestTopicPartition{{FetchOffset: offset, CurrentLeaderEpoch: -1, LastFetchedEpoch: epoch}}},
+	}}
+}
+
+// A session reports a diverging epoch, although the partition has not changed since the last answer.
+func TestKafkaDivergenceInSession(t *testing.T) {
+	addr, s, _ := start(t, storage.Options{})
+	s.append(t, storage.Record{})
+	c, r := dial(t, addr), fetchAfterEpoch(5, 0)
+	r.SessionID, r.SessionEpoch = askKafka[*kmsg.FetchResponse](t, c, fetchAfterEpoch(1, 0)).SessionID, 1
+	a := askKafka[*kmsg.FetchResponse](t, c, r)
+	require.Len(t, a.Topics, 1)
+	require.EqualValues(t, 1, a.Topics[0].Partitions[0].DivergingEpoch.EndOffset)
+}
+
+// A node that is cut off may have missed an election. If it took the client's epoch for out of range, the client would reset its offset.
+func TestKafkaLaterEpochOnLonelyNode(t *testing.T) {
+	k := startCluster(t, 3)
+	k.whole(0)
+	led := k.leader()
+	followers, epoch := k.followers(led), describeDefault(t, led.addr).Partitions[0].LeaderEpoch
+	followers[1].stop()
+	led.stop()
+	a := askKafka[*kmsg.FetchResponse](t, dial(t, followers[0].addr), fetchAfterEpoch(0, epoch+1000))
+	err := kerr.ErrorForCode(a.Topics[0].Partitions[0].ErrorCode)
+	require.True(t, kerr.IsRetriable(err), err)
+}

@@ -126,6 +126,7 @@ func TestKafkaTopicsInCluster(t *testing.T) {
 	k.whole(0)
 	led := k.leader()
 	c := dial(t, k.followers(led)[0].addr)
+	require.Equal(t, kerr.InvalidConfig.Code, createTopic(t, c, "u", "min.insync.replicas", "3\x00").ErrorCode, "Java trims control characters")
 	type assignment = []kmsg.CreateTopicsRequestTopicReplicaAssignment
 	create := createTopicsRequest(4, -1, false)
 	create.Topics[0].Configs = []kmsg.CreateTopicsRequestTopicConfig{{Name: "min.insync.replicas", Value: new("2")}}

@@ -139,9 +139,12 @@ func (f *Fetch) Read() error {
 	return nil
 }
 
+// beyondEnd reports whether the client has got further than this node's log.
 func beyondEnd(p Fetched) bool {
-	return p.Offset > p.End && (p.Diverged || errors.Is(p.Err, fault.OutOfRange))
+	return p.Offset > p.End && (p.Diverged || errors.Is(p.Err, fault.OutOfRange)) || errors.Is(p.Err, errLaterEpoch)
 }
+
+var errLaterEpoch = fault.New(fault.OutOfRange, "the epoch of the client's last batch is later than the current leader epoch")
 
 // Waits reports whether Finish will wait for more records. The protocol should free the memory of the request before.
 func (f *Fetch) Waits() bool { return f.options.Wait > 0 && len(f.Partitions) > 0 && !f.enough() }
@@ -356,7 +359,7 @@ func (f *Fetch) checkEpochs(p *Fetched) error {
 	}
 	end, err := f.caller.EndOfEpoch(p.Ref, p.LastEpoch)
 	if err == nil && end < 0 {
-		return fault.New(fault.OutOfRange, "the partition has no leader epoch %d", p.LastEpoch)
+		return errLaterEpoch
 	}
 	p.Diverged, p.EpochEnd = err == nil && uint64(end) < p.Offset, uint64(end)
 	return err

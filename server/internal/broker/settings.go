@@ -126,7 +126,7 @@ func (c *Caller) parseSettings(changes []SettingChange) (values []catalog.Settin
 			return nil, nil, fault.New(fault.InvalidSetting, "%s occurs twice", setting)
 		}
 		v, err := catalog.SettingValue{Setting: setting, Value: ch.Value, Op: ch.Op}.Normalize()
-		number, notNumber := strconv.ParseInt(strings.TrimSpace(ch.Value), 10, 64)
+		number, notNumber := strconv.ParseInt(cmp.Or(v.Value, strings.TrimSpace(ch.Value)), 10, 64)
 		switch {
 		case err != nil && ch.Op == SetSetting && ch.Name == "max.compaction.lag.ms" && notNumber == nil && number > 0:
 			unkept = c.broker.Fault(err)

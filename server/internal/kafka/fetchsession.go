@@ -150,7 +150,7 @@ func (f *fetchSession) news(c *broker.Caller, answer []broker.Fetched) []broker.
 			_, a.Err = c.Topic(p.topic)
 			a.Err = cmp.Or(a.Err, error(kerr.InconsistentTopicID))
 		}
-		if a.Next > a.Offset || a.Err != nil || a.End != p.end || a.Start != p.start {
+		if a.Next > a.Offset || a.Err != nil || a.Diverged || a.End != p.end || a.Start != p.start {
 			news = append(news, a)
 		}
 		p.start, p.end = a.Start, a.End
