@@ -131,14 +131,19 @@ func TestCodecs(t *testing.T) {
 	})
 }
 
-func (d *tested) checkCodec(t *testing.T, c *cluster, codec string) {
+// oneCall returns the context for one call of a client. Each call may start a process, which takes long on a busy machine.
+func oneCall(t *testing.T) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
-	defer cancel()
+	t.Cleanup(cancel)
+	return ctx
+}
+
+func (d *tested) checkCodec(t *testing.T, c *cluster, codec string) {
 	topic := d.name + "." + codec
-	require.NoError(t, d.client.createTopic(ctx, c.servers, topic))
+	require.NoError(t, d.client.createTopic(oneCall(t), c.servers, topic))
 	want := newRecords()
-	require.NoError(t, d.client.produce(ctx, c.servers, topic, codec, channelOf(want)))
-	stored, codecs, err := fetchAll(ctx, c.servers, topic, len(want))
+	require.NoError(t, d.client.produce(oneCall(t), c.servers, topic, codec, channelOf(want)))
+	stored, codecs, err := fetchAll(oneCall(t), c.servers, topic, len(want))
 	require.NoError(t, err)
 	if d.setsTimes {
 		for i := range want {
@@ -149,7 +154,7 @@ func (d *tested) checkCodec(t *testing.T, c *cluster, codec string) {
 	requireEqual(t, want, stored)
 	require.Contains(t, codecs, codec) // clients do not compress a batch that would grow
 
-	got, err := d.client.consume(ctx, c.servers, topic, len(want))
+	got, err := d.client.consume(oneCall(t), c.servers, topic, len(want))
 	require.NoError(t, err)
 	requireEqual(t, want, got)
 }

@@ -67,7 +67,8 @@ func TestPythonListsTopics(t *testing.T) {
 	d := kafkaPython("kafka-python-2.3", "2.3.3")
 	d.long = false
 	d.skipIfMissing(t)
-	require.NoError(t, d.client.createTopic(t.Context(), newCluster(t).servers, "listed"))
+	c := newCluster(t)
+	require.NoError(t, d.client.createTopic(oneCall(t), c.servers, "listed"))
 }
 
 // command returns a process of the driver, and its output.

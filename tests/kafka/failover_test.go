@@ -37,7 +37,7 @@ func TestLeaderKilled(t *testing.T) {
 	c := newCluster(t)
 	for _, d := range clients { // before the timeout begins
 		if d.prepare(t) {
-			require.NoError(t, d.client.createTopic(t.Context(), c.servers, d.name), d.name)
+			require.NoError(t, d.client.createTopic(oneCall(t), c.servers, d.name), d.name)
 		}
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)

@@ -38,25 +38,25 @@ func TestLogin(t *testing.T) {
 		t.Run(tested.name, func(t *testing.T) {
 			t.Parallel()
 			tested.skipIfMissing(t)
-			ctx, cancel := context.WithTimeout(t.Context(), timeout)
-			defer cancel()
 			l, topic := shared, tested.name
 			l.user = tested.name
 			admin(t, "topic create", topic)
 			admin(t, "user add", l.user)
 			admin(t, "grant", l.user, "write", topic)
 			for _, l.mechanism = range []string{"SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN"} {
-				require.NoError(t, tested.client.produceAs(ctx, &l, topic), l.mechanism)
+				require.NoError(t, tested.client.produceAs(oneCall(t), &l, topic), l.mechanism)
 				wrong := l
 				wrong.password = "a guess"
+				ctx := oneCall(t)
 				refused := tested.client.produceAs(ctx, &wrong, topic)
+				require.NoError(t, ctx.Err(), "the client must give up by itself: %v", refused)
 				require.Error(t, refused, l.mechanism)
 				if !tested.terse {
 					require.Regexp(t, "wrong user name or password|SASL Authentication failed", refused, l.mechanism)
 				}
 			}
 			if !tested.terse {
-				require.Regexp(t, "(?i)topic.authorization.failed|not authorized", tested.client.produceAs(ctx, &l, "default"))
+				require.Regexp(t, "(?i)topic.authorization.failed|not authorized", tested.client.produceAs(oneCall(t), &l, "default"))
 			}
 			require.Equal(t, "v\nv\nv\n", admin(t, "read", "--topic", topic, "--from", "0"))
 		})
