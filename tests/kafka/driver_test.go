@@ -57,7 +57,7 @@ func kafkaPython(name, version string) tested {
 	dir := "installed/kafka-python-" + version
 	return tested{
 		name: name, client: driver{"python3", "driver/kafka_python.py", dir}, codecs: allCodecs, idempotent: version >= "2.2",
-		terse: version < "2.1", long: version == "2.3.3", needs: []string{"test", "-d", dir},
+		terse: version != "2.3.3", long: version == "2.3.3", needs: []string{"test", "-d", dir},
 	}
 }
 

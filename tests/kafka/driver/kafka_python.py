@@ -70,15 +70,14 @@ def member(topic, session_ms):
 
 
 class ExitWhenRefused(logging.Handler):
-    """kafka-python logs a refused login, and retries it for a minute."""
+    """kafka-python logs a refused login as an error, and retries it for a minute."""
 
     def emit(self, record):
-        if 'wrong user name or password' in record.getMessage():
-            os._exit(1)
+        os._exit(1)
 
 
 def login(topic, mechanism, user, password, ca_file):
-    logging.getLogger().addHandler(ExitWhenRefused())
+    logging.getLogger().addHandler(ExitWhenRefused(logging.ERROR))
     producer = kafka.KafkaProducer(bootstrap_servers=servers, security_protocol='SASL_SSL', ssl_cafile=ca_file,
                                    sasl_mechanism=mechanism, sasl_plain_username=user, sasl_plain_password=password)
     producer.send(topic, b'v').get()
