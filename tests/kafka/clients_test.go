@@ -66,7 +66,7 @@ func init() {
 	for _, d := range clients {
 		codecs, records := "all codecs", "each record at least once"
 		if len(d.codecs) < len(allCodecs) {
-			codecs = "codecs " + strings.Join(d.codecs, " ")
+			codecs = strings.Join(d.codecs[1:], ", ")
 		}
 		if d.idempotent {
 			records = "each record once"
