@@ -48,12 +48,12 @@ func TestLoginByCertificate(t *testing.T) {
 		}
 		return users[0].Name, nil
 	}
-	for _, g := range [][2]string{{"CN=reader,O=Shop", "theirs"}, {wire.Everyone, "default"}} {
+	for _, g := range [][2]string{{"CN=till,O=Shop", "theirs"}, {"CN=reader,O=Shop", "theirs"}, {wire.Everyone, "default"}} {
 		require.NoError(t, c.root.Grant(ctx, g[0], wire.Grant{Right: wire.RightRead, Pattern: g[1], ACL: true}))
 	}
-	reader, shop := c.certified(c.usersCA, named("reader", "Other")), c.certified(c.usersCA, named("reader", "Shop"))
+	reader, shop := c.certified(c.usersCA, named("reader", "Other")), c.certified(c.usersCA, named("till", "Shop"))
 	for want, o := range map[string]client.Options{
-		"reader": {TLS: reader}, "CN=reader,O=Shop": {TLS: shop}, "writer": {TLS: reader, User: "writer", Password: passwordOf("writer")},
+		"reader": {TLS: reader}, "CN=till,O=Shop": {TLS: shop}, "writer": {TLS: reader, User: "writer", Password: passwordOf("writer")},
 	} {
 		name, err := whoami(o)
 		require.NoError(t, err)
@@ -72,7 +72,8 @@ func TestLoginByCertificate(t *testing.T) {
 
 	node := named("root")
 	node.Node = true
-	for _, r := range []authority.Request{node, named("stranger"), named("*"), named("CN=reader,O=Shop"), named(withKey(t, c.led.dir, nil).User)} {
+	twoUsers, key := named("reader", "Shop"), named(withKey(t, c.led.dir, nil).User)
+	for _, r := range []authority.Request{node, named("stranger"), named("*"), named("CN=till,O=Shop"), twoUsers, key} {
 		config := c.certified(c.usersCA, r)
 		_, err := whoami(client.Options{TLS: config})
 		requireCode(t, wire.CodeUnauthenticated, err)

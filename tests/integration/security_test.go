@@ -23,8 +23,9 @@ func TestSecurityGuide(t *testing.T) {
 	for i := range steps {
 		steps[i], _, _ = strings.Cut(steps[i], "```")
 	}
-	sh.run(0, steps[0]+steps[1])
-	sh.run(0, strings.NewReplacer("ca.", "users-ca.", ">secret", "").Replace(steps[0]))
+	logins := strings.Split(strings.ReplaceAll(document(t, "docs/logins.md"), "9000", port), "```")
+	usersCA, certified := strings.TrimPrefix(logins[1], "sh"), strings.TrimPrefix(logins[3], "sh")
+	sh.run(0, steps[0]+steps[1]+usersCA)
 	log := sh.serve(strings.TrimSpace(steps[2])+" --tls-client-ca users-ca.pem", "listening")
 	require.Equal(t, `added user root
 added user shop
@@ -35,8 +36,6 @@ user  rights
 root  admin *
 shop  write orders*
 `, sh.run(0, steps[3]+steps[4]))
-	_, certified, _ := strings.Cut(strings.ReplaceAll(document(t, "docs/logins.md"), "9000", port), "```sh\n")
-	certified, _, _ = strings.Cut(certified, "```")
 	require.Contains(t, sh.run(0, certified), "user  rights\nshop  write orders*\n")
 
 	as := func(user, command, args string) string {

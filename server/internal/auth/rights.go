@@ -57,21 +57,25 @@ func (s *Store) Claim(ctx context.Context, name string, m scram.Mechanism) (Iden
 	return t.claim(name, m), nil
 }
 
-// Certify returns the identity that a verified certificate proves: the user that has the whole subject as its name, or else the
-// common name. The error is a fault, of kind Unauthenticated if there is no such user.
+// Certify returns the identity that a verified certificate proves: the user that has the whole subject or the common name as its
+// name. The error is a fault, of kind Unauthenticated if there is no such user, or there are two.
 func (s *Store) Certify(ctx context.Context, c *x509.Certificate) (Identity, error) {
 	t, err := s.Table(ctx, CatchUpWait)
 	if err != nil {
 		return Identity{}, err
 	}
-	name := subject(c)
-	if t.users[name] == nil && plainName.MatchString(c.Subject.CommonName) { // so that it cannot pose as another subject
-		name = c.Subject.CommonName
+	whole, common := subject(c), c.Subject.CommonName
+	byWhole := t.users[whole] != nil
+	byCommon := t.users[common] != nil && plainName.MatchString(common) // so that it cannot pose as another subject
+	switch {
+	case byWhole && byCommon: // otherwise, deleting its user would give the certificate the rights of the other one
+		return Identity{}, fault.New(fault.Unauthenticated, "the certificate has two users, %.200q and %s: delete one of them", whole, common)
+	case byWhole:
+		return Identity{Name: whole, Exists: true, Certified: true}, nil
+	case byCommon:
+		return Identity{Name: common, Exists: true, Certified: true}, nil
 	}
-	if t.users[name] == nil {
-		return Identity{}, fault.New(fault.Unauthenticated, "the certificate of %.300q belongs to no user", subject(c))
-	}
-	return Identity{Name: name, Exists: true, Certified: true}, nil
+	return Identity{}, fault.New(fault.Unauthenticated, "the certificate of %.300q belongs to no user", whole)
 }
 
 // Rights say what a client may do at one moment. The methods that begin with Check return nil, or a fault that names the
