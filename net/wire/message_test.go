@@ -73,7 +73,7 @@ func TestParseRefusesMalformedPayloads(t *testing.T) {
 		{"unknown operation", TypeTopicChangeRequest, "log1" + i32(1) + "\x05" + i32(1) + i32(0) + i32(0), "operation is 5: must be 1 to 4"},
 		{"partitions of a topic to delete", TypeTopicChangeRequest, "log1" + i32(1) + "\x02" + i32(1) + i32(0) + i32(0), "number of partitions with operation 2"},
 		{"settings of a topic to grow", TypeTopicChangeRequest, "log1" + i32(1) + "\x03" + i32(1) + i32(0) + i32(1) + i32(0) + i32(-1), "settings with operation 3"},
-		{"too many settings", TypeTopicChangeRequest, "log1" + i32(1) + "\x04" + i32(0) + i32(0) + i32(33), "33 settings: must be 0 to 32"},
+		{"too many settings", TypeTopicChangeRequest, "log1" + i32(1) + "\x04" + i32(0) + i32(0) + i32(65), "65 settings: must be 0 to 64"},
 		{"empty value", TypeTopicChangeRequest, "log1" + i32(1) + "\x04" + i32(0) + i32(0) + i32(1) + i32(0) + i32(0), "value of the setting is empty: the length must be -1 for the default"},
 		{"long value", TypeTopicChangeRequest, "log1" + i32(1) + "\x04" + i32(0) + i32(0) + i32(1) + i32(0) + i32(101) + strings.Repeat("v", 101), "value of the setting of length 101: must be at most 100"},
 		{"trim of the whole log", TypeTrimRequest, "log1" + whole + "8 bytes.", "partition is 4294967295, which means the whole log"},
