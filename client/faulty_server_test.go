@@ -178,8 +178,9 @@ func TestCanceledFetchesCloseTheirConnections(t *testing.T) {
 
 // A record with an invalid timestamp is refused, and the others of its batch are appended.
 func TestProducerRefusesAnExtremeTimestamp(t *testing.T) {
-	s := startReal(t)
-	p := newProducer(t, dialClient(t, Options{}, s.address), ProducerOptions{Linger: 5 * time.Millisecond})
+	c := dialClient(t, Options{}, startReal(t).address)
+	require.NoError(t, c.AlterTopics(t.Context(), Settings{"message.timestamp.after.max.ms": "9223372036854775807"}, "default"))
+	p := newProducer(t, c, ProducerOptions{Linger: 5 * time.Millisecond})
 	for _, ts := range []int64{math.MinInt64, 1, math.MaxInt64, -maxTimestamp, maxTimestamp} {
 		err := p.Send(t.Context(), Record{Timestamp: ts}, func(_ uint64, err error) { require.NoError(t, err) })
 		require.Equal(t, ts < -maxTimestamp || ts > maxTimestamp, err != nil, "%d: %v", ts, err)
