@@ -2,6 +2,7 @@ package server
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"io"
@@ -76,8 +77,8 @@ var lastByName = map[kmsg.Key]int16{kmsg.Produce: 12, kmsg.Fetch: 12, kmsg.Offse
 // byName keeps a client at the versions of lastByName.
 func byName() kgo.Opt {
 	versions := kversion.Stable()
-	for key, version := range lastByName {
-		versions.SetMaxKeyVersion(int16(key), version)
+	for _, api := range kafka.Versions() {
+		versions.SetMaxKeyVersion(api.ApiKey, cmp.Or(lastByName[kmsg.Key(api.ApiKey)], api.MaxVersion))
 	}
 	return kgo.MaxVersions(versions)
 }
@@ -175,7 +176,7 @@ func TestKafkaVersions(t *testing.T) {
 	a := kmsg.NewPtrApiVersionsResponse()
 	require.NoError(t, a.ReadFrom(answer[4:]))
 	require.Equal(t, kerr.UnsupportedVersion.Code, a.ErrorCode)
-	require.Len(t, a.ApiKeys, len(kafka.Versions()))
+	require.Equal(t, []kmsg.ApiVersionsResponseApiKey{versionsOf(new(kmsg.ApiVersionsRequest))}, a.ApiKeys)
 }
 
 // FuzzKafka sends bytes after the header of each type of request. The server must survive.
@@ -298,7 +299,7 @@ func TestKafkaSmallLimit(t *testing.T) {
 	require.Len(t, r.PollFetches(t.Context()).Records(), 1)
 }
 
-// The topic with the offsets of consumer groups belongs to the server. Clients neither create nor change it.
+// The topic with the offsets of consumer groups belongs to the server. A monitor can ask for it, but no client changes it.
 func TestKafkaInternalTopic(t *testing.T) {
 	addr, _, _ := start(t, storage.Options{})
 	c := kafkaClient(t, addr)
@@ -312,7 +313,8 @@ func TestKafkaInternalTopic(t *testing.T) {
 	a, err := m.RequestWith(t.Context(), c)
 	require.NoError(t, err)
 	require.Len(t, a.Topics, 1)
-	require.Equal(t, kerr.UnknownTopicOrPartition.Code, a.Topics[0].ErrorCode)
+	require.Zero(t, a.Topics[0].ErrorCode)
+	require.True(t, a.Topics[0].IsInternal)
 	_, errs := answers(t, c, produceRequest(wire.OffsetsTopic, batch.Append(nil, []storage.Record{{Value: []byte("v")}}, 1)))
 	require.Equal(t, []error{kerr.InvalidTopicException}, errs)
 

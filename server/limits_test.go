@@ -212,6 +212,17 @@ func TestStalledRequestsAreEvicted(t *testing.T) {
 	s.awaitMemory(t, 0, 0)
 }
 
+// wideFetch creates a topic, and returns a request that waits for a record in any of its partitions.
+func wideFetch(t *testing.T, c net.Conn, partitions int32) *kmsg.FetchRequest {
+	create := &kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{{Topic: "wide", NumPartitions: partitions, ReplicationFactor: -1}}}
+	require.Zero(t, askKafka[*kmsg.CreateTopicsResponse](t, c, create).Topics[0].ErrorCode)
+	topic := kmsg.FetchRequestTopic{Topic: "wide"}
+	for p := range partitions {
+		topic.Partitions = append(topic.Partitions, kmsg.FetchRequestTopicPartition{Partition: p, CurrentLeaderEpoch: -1})
+	}
+	return &kmsg.FetchRequest{Version: 11, MaxWaitMillis: math.MaxInt32, MinBytes: 1, Topics: []kmsg.FetchRequestTopic{topic}}
+}
+
 // Requests that wait hold little memory, and end when their connections close.
 func TestWaitsEndWithTheirConnections(t *testing.T) {
 	addr, s, _ := start(t, storage.Options{})
@@ -228,10 +239,8 @@ func TestWaitsEndWithTheirConnections(t *testing.T) {
 	sendKafka(t, joining, second)
 	require.Eventually(t, func() bool { return s.memberBytes() > 4<<20 }, patience, time.Millisecond)
 	s.awaitMemory(t, 0, 0)
-	sendKafka(t, fetching, &kmsg.FetchRequest{Version: 11, MaxWaitMillis: math.MaxInt32, MinBytes: 1, Topics: []kmsg.FetchRequestTopic{
-		{Topic: "default", Partitions: make([]kmsg.FetchRequestTopicPartition, 10_000)},
-	}})
-	s.awaitMemory(t, 10_000*90, 10_000*100)
+	sendKafka(t, fetching, wideFetch(t, fetching, 10_000))
+	s.awaitMemory(t, 10_000*120, 10_000*130)
 	for _, c := range []net.Conn{first, joining, fetching} {
 		require.NoError(t, c.Close())
 	}
@@ -330,14 +339,14 @@ func TestCommitWithoutFreePartitions(t *testing.T) {
 // A long poll ends at once if it would keep the overdraft from others. Otherwise each would stop all large requests for a second.
 func TestLongPollsPassTheOverdraftOn(t *testing.T) {
 	addr, s, _ := start(t, storage.Options{}, func(s *broker.Options) { s.Limits.Requests = limit.NewBudget(1<<10, minRequestMemory) })
+	poll := wideFetch(t, dial(t, addr), 120)
+	s.awaitMemory(t, 0, 0)
 	first := s.broker.Limits.Requests.Open("first")
 	require.NoError(t, first.Take(t.Context(), 1<<20))
-	polls := []net.Conn{dial(t, addr), dial(t, addr)}
+	delayed, polls := s.reached("request_memory"), []net.Conn{dial(t, addr), dial(t, addr)}
 	for i, c := range polls {
-		sendKafka(t, c, &kmsg.FetchRequest{Version: 11, MaxWaitMillis: math.MaxInt32, MinBytes: 1, Topics: []kmsg.FetchRequestTopic{
-			{Topic: "default", Partitions: make([]kmsg.FetchRequestTopicPartition, 120)},
-		}})
-		require.Eventually(t, func() bool { return s.reached("request_memory") > uint64(i) }, patience, time.Millisecond)
+		sendKafka(t, c, poll)
+		require.Eventually(t, func() bool { return s.reached("request_memory") > delayed+uint64(i) }, patience, time.Millisecond)
 	}
 	evicted := s.reached("slow_request")
 	first.Close()

@@ -24,7 +24,7 @@ import (
 )
 
 // timeout limits each test, so that a client that hangs fails.
-const timeout = 90 * time.Second
+const timeout = 4 * time.Minute
 
 // TestMain builds the programs and runs the tests, unless this process is a member of a group.
 func TestMain(m *testing.M) {

@@ -207,9 +207,16 @@ func TestConsumersContinueAfterSalvage(t *testing.T) {
 	n.Stop()
 	segments, err := filepath.Glob(filepath.Join(n.Dir, "*.log"))
 	require.NoError(t, err)
-	data, err := os.ReadFile(segments[0])
-	require.NoError(t, err)
-	require.NoError(t, os.WriteFile(segments[0], bytes.Replace(data, []byte("damaged"), []byte("DAMAGED"), 1), 0o600))
+	damaged := 0
+	for _, path := range segments { // the speed of the disk decides when the second one begins
+		data, err := os.ReadFile(path)
+		require.NoError(t, err)
+		if at := bytes.Index(data, []byte("damaged")); at >= 0 {
+			data[at], damaged = 'D', damaged+1
+			require.NoError(t, os.WriteFile(path, data, 0o600))
+		}
+	}
+	require.Equal(t, 1, damaged)
 	r.rebuild(n, []string{"salvage", n.Dir, "--yes"}, "b1", "b2")
 	kept, _ := filepath.Glob(n.Dir + ".damaged-*")
 	require.Len(t, kept, 1)
