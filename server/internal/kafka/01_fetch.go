@@ -180,7 +180,7 @@ func sameTopic(answer []broker.Fetched) (n int) {
 
 func (e *fetchEncoder) flexible() bool { return e.version >= 12 }
 
-// tags appends the tags 0, 1, ... with these values, except for those that are nil.
+// tags appends the tags 0, 1, ... with these values. It leaves out a tag whose value is nil.
 func (e *fetchEncoder) tags(values ...[]byte) {
 	if !e.flexible() {
 		return
