@@ -56,7 +56,7 @@ func TestDue(t *testing.T) {
 	}
 }
 
-// An entry that is due is proposed at once. All appends are complete when the node has stopped.
+// An entry that is due is proposed as soon as the core is free. All appends are complete when the node has stopped.
 func TestDueEntriesAreProposed(t *testing.T) {
 	for seed := range uint64(3) {
 		synctest.Test(t, func(t *testing.T) { dueEntriesAreProposed(t, rand.New(rand.NewPCG(seed, 1))) })
@@ -66,9 +66,6 @@ func TestDueEntriesAreProposed(t *testing.T) {
 func dueEntriesAreProposed(t *testing.T, rng *rand.Rand) {
 	mem := vfs.NewMem()
 	n := startSoloOn(t, mem, 100*time.Millisecond)
-	n.coreLock <- struct{}{}
-	n.gathering.solo = false // a node of a larger cluster does not wait for its disk
-	<-n.coreLock
 	var slow atomic.Int64
 	mem.Inject(func(op vfs.Op, _ string) error {
 		if op == vfs.OpSync {
@@ -99,7 +96,8 @@ func dueEntriesAreProposed(t *testing.T, rng *rand.Rand) {
 		n.mu.Lock()
 		overdue := len(n.gathering.sealed) > 0 || n.gathering.due(time.Now().Add(-1))
 		n.mu.Unlock()
-		require.False(t, overdue)
+		writing := len(n.coreLock) > 0 // a solo node may keep the core while it waits for its disk
+		require.False(t, overdue && !writing)
 		if rng.IntN(50) == 0 {
 			slow.Store(rng.Int64N(2) * rng.Int64N(int64(20*time.Millisecond)))
 		}
