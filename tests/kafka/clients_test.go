@@ -37,16 +37,19 @@ type tested struct {
 	client     client
 	codecs     []string
 	idempotent bool
-	setsTimes  bool     // records have their times from the client, not from the test
-	terse      bool     // it does not report why the server has refused it
-	needs      []string // a command that succeeds if the client is installed
-	long       bool     // it runs only with -long
+	// regroups says that it puts records into other batches when it retries, which no broker can match with the first ones
+	// (IBM/sarama#1070, #1430). So it does not produce while a leader is killed, or its topic is deleted.
+	regroups  bool
+	setsTimes bool     // records have their times from the client, not from the test
+	terse     bool     // it does not report why the server has refused it
+	needs     []string // a command that succeeds if the client is installed
+	long      bool     // it runs only with -long
 }
 
 var clients = []tested{
 	{name: "franz-go", client: franz{}, codecs: allCodecs, idempotent: true},
 	{name: "sarama", client: driver{"installed/new", "sarama"}, codecs: allCodecs, idempotent: true},
-	{name: "sarama-1.38", client: driver{"installed/old", "sarama"}, codecs: allCodecs[:4], idempotent: true, terse: true},
+	{name: "sarama-1.38", client: driver{"installed/old", "sarama"}, codecs: allCodecs[:4], idempotent: true, regroups: true, terse: true},
 	{name: "kafka-go", client: segmentio{}, codecs: allCodecs},
 	{name: "confluent-kafka-go", client: driver{"installed/new", "confluent"}, codecs: allCodecs, idempotent: true},
 	{name: "confluent-kafka-go-1.4", client: driver{"installed/old", "confluent"}, codecs: allCodecs, idempotent: true, terse: true},
@@ -70,6 +73,9 @@ func init() {
 		}
 		if d.idempotent {
 			records = "each record once"
+		}
+		if d.regroups {
+			records = "consumes each record once, but does not produce during the kills"
 		}
 		programs = append(programs, program{name: d.name, checks: "groups, logins, " + codecs + "; " + records, version: func(t *testing.T) string {
 			d.skipIfMissing(t)

@@ -53,8 +53,12 @@ func TestLeaderKilled(t *testing.T) {
 		}
 		topics = append(topics, f.name)
 		t.Cleanup(f.done.Wait)
+		producer := f.client
+		if f.regroups {
+			producer = franz{}
+		}
 		f.done.Go(func() {
-			assert.NoError(t, f.client.produce(ctx, c.servers, f.name, "none", numbers(ctx, killing)), "producing with %s", f.name)
+			assert.NoError(t, producer.produce(ctx, c.servers, f.name, "none", numbers(ctx, killing)), "producing with %s", f.name)
 		})
 		f.done.Go(func() {
 			var err error

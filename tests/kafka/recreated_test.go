@@ -18,7 +18,7 @@ func TestTopicRecreated(t *testing.T) {
 			continue
 		}
 		for _, state := range []string{"idle", "busy"} {
-			if d.name == "sarama-1.38" && state == "busy" { // it confuses its sequence numbers when it retries
+			if d.regroups && state == "busy" {
 				continue
 			}
 			t.Run(d.name+"/"+state, func(t *testing.T) {
