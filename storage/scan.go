@@ -219,8 +219,8 @@ func (l *Log) plainStart(start uint64, minBytes int64) (uint64, error) {
 	return start, nil
 }
 
-// plainStartIn returns the offset of the last entry of KindData in s from which on the entries before offset start take up at
-// least minBytes. If there is none, it returns the first one, or else start, and the bytes that are still missing.
+// plainStartIn goes back from offset start through the entries of KindData in s, until they take up minBytes. It returns the
+// offset at which it has stopped, and the bytes that are still missing.
 func (l *Log) plainStartIn(s *segment, start uint64, minBytes int64) (first uint64, missing int64, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	_, plain, err := l.contents(s)

@@ -139,7 +139,7 @@ func (c *Catalog) encodeChanges(changes []Change, in views, state *summary) (bod
 		op := min(ch.Op, Alter)
 		switch op {
 		case Create:
-			change = old.with(change) // without those that it removes
+			change = old.with(change) // a new topic has no settings to remove
 		case Delete:
 			deleting = append(deleting, c.topics.numbers(first, in)...)
 		}

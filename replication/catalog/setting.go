@@ -141,7 +141,7 @@ func (s Setting) String() string {
 // Type returns the type of the setting, which must exist.
 func (s Setting) Type() ValueType { return settingInfos[s].kind }
 
-// KafkaDefault returns the default that the setting, which must exist, has in Kafka. [Policy.Default] returns the one that applies.
+// KafkaDefault returns Kafka's default for the setting, which must exist. [Policy.Default] returns Zue's.
 func (s Setting) KafkaDefault() string { return settingInfos[s].initial }
 
 // InPolicy reports whether the setting is a part of a [Policy]. Other settings are only stored.

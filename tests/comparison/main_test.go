@@ -1,4 +1,4 @@
-// Package comparison compares Zue's answers with those of Apache Kafka. README.md explains it.
+// Package comparison compares Zue's answers with Apache Kafka's. README.md explains it.
 package comparison
 
 import (

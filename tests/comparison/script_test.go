@@ -235,7 +235,12 @@ func (s *script) deleteTopic(t topic) {
 		out := s.send(&kmsg.DeleteTopicsRequest{TopicNames: []string{t.name}, TimeoutMillis: 60_000}).(*kmsg.DeleteTopicsResponse)
 		require.NoError(s.t, kerr.ErrorForCode(out.Topics[0].ErrorCode))
 	})
-	s.until("the end of "+t.name, func() int16 { return s.probe(t, 0) ^ kerr.UnknownTopicOrPartition.Code })
+	harness.Eventually(s.t, "the end of "+t.name, func() error {
+		if code := s.probe(t, 0); code != kerr.UnknownTopicOrPartition.Code {
+			return fmt.Errorf("ListOffsets has the error code %d", code)
+		}
+		return nil
+	})
 }
 
 // probe returns the error code of a request for the end of a partition.

@@ -31,11 +31,13 @@ func (c *Caller) checkBatches(a *Append) {
 		if b.Err == nil {
 			b.Err = c.checkBatch(b, a.Lenient, maxListed-listed)
 		}
-		if b.Err == nil && a.Independent && seen[b.To.number] {
-			b.Err = errTwoBatches
+		if b.Err == nil && a.Independent {
+			if seen[b.To.number] {
+				b.Err = errTwoBatches
+			}
+			seen[b.To.number] = true
 		}
 		if b.Err == nil {
-			seen[b.To.number] = true
 			continue
 		}
 		c.broker.noteRefusal(c.Meter.Owner(), &b.To, b.Err)

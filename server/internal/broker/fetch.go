@@ -352,7 +352,7 @@ func (f *Fetch) readPartition(i int, full bool) Fetched {
 	return p
 }
 
-// checkEpochs compares the client's leader epochs with those of the partition (KIP-320, KIP-595).
+// checkEpochs refuses a wrong current epoch, and finds out whether the client's last batch is lost (KIP-320, KIP-595).
 func (f *Fetch) checkEpochs(p *Fetched) error {
 	if err := f.caller.CheckEpoch(p.Epoch); err != nil || p.LastEpoch == NoEpoch || int64(p.Offset) < int64(p.Start) {
 		return err

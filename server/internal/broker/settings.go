@@ -105,13 +105,7 @@ func (c *Caller) Settings(name string) ([]Setting, error) {
 
 // missingTopic returns why the catalog lacks a topic.
 func (c *Caller) missingTopic(name string) error {
-	if err := catalog.CheckName(name); err != nil {
-		return c.broker.Fault(err)
-	}
-	if err := c.CheckCatalog(); err != nil {
-		return err
-	}
-	return errUnknownTopic
+	return cmp.Or(CheckName(name), c.CheckCatalog(), error(errUnknownTopic))
 }
 
 // parseSettings checks changes of settings, as far as that is possible without their topic. unkept refuses a value that Kafka

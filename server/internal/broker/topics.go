@@ -61,7 +61,7 @@ func (c *Caller) TopicID(t Topic) TopicID {
 	return c.broker.catalog.TopicID(catalog.Topic(t))
 }
 
-// TopicByID is like [Caller.Topic] for the topic with an id. If there is none, the fault is of kind UnknownTopicID.
+// TopicByID is like [Caller.Topic] for the topic with an id. An unknown id gives a fault of kind UnknownTopicID.
 func (c *Caller) TopicByID(id TopicID) (Topic, error) {
 	t, exists := c.broker.catalog.LookupID(id)
 	switch {
@@ -160,7 +160,7 @@ var changeRights = map[wire.TopicOp]wire.Right{
 }
 
 // CheckTopicChange checks that the caller has the right for a change.
-func (c *Caller) CheckTopicChange(ch *wire.TopicChange) error {
+func (c *Caller) CheckTopicChange(ch *Change) error {
 	return c.CheckTopic(cmp.Or(changeRights[ch.Op], wire.RightAdmin), ch.Name)
 }
 
@@ -202,7 +202,7 @@ func (c *Caller) ChangeTopics(changes []Change, dryRun bool) error {
 
 // checkChange checks what this node can, so that only short and valid changes go to the leader.
 func (c *Caller) checkChange(ch *Change) (checked catalog.Change, err error) {
-	if err := cmp.Or(c.CheckTopicChange(&wire.TopicChange{Op: ch.Op, Name: ch.Name}), c.broker.Fault(catalog.CheckName(ch.Name))); err != nil {
+	if err := cmp.Or(c.CheckTopicChange(ch), CheckName(ch.Name)); err != nil {
 		return checked, err
 	}
 	checked = catalog.Change{Op: catalog.Op(ch.Op), Name: ch.Name, ID: ch.ID, Partitions: ch.Partitions}

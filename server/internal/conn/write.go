@@ -119,12 +119,8 @@ func (c *Conn) Send(b []byte) error {
 
 // SendBatch sends a batch of the log after Out, in the form that it has in Kafka's protocol. Many batches share a system call, so
 // body must stay valid until the next call of Send or Flush, or an error.
-func (c *Conn) SendBatch(offset uint64, checksum uint32, body []byte) error {
-	return c.SendBatchInEpoch(offset, -1, checksum, body)
-}
-
-// SendBatchInEpoch is like SendBatch for a batch whose leader epoch is known.
-func (c *Conn) SendBatchInEpoch(offset uint64, epoch int32, checksum uint32, body []byte) error {
+// epoch is the batch's leader epoch, or -1.
+func (c *Conn) SendBatch(offset uint64, epoch int32, checksum uint32, body []byte) error {
 	c.TakeBuffer()
 	c.Out = batch.AppendFrameInEpoch(c.Out, offset, epoch, checksum, len(body))
 	c.gather(body)

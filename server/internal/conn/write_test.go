@@ -35,7 +35,7 @@ func TestSendKeepsOrder(t *testing.T) {
 			if round%3 == 0 {
 				body = data[i:][:limit.MaxCopy+1]
 			}
-			require.NoError(t, c.SendBatch(uint64(i), 7, body))
+			require.NoError(t, c.SendBatch(uint64(i), -1, 7, body))
 			require.Less(t, len(c.long), maxUncopied)
 			want = append(batch.AppendFrame(want, uint64(i), 7, len(body)), body...)
 		}

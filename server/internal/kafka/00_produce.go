@@ -58,10 +58,7 @@ func produce(s *session, request kmsg.Request) error {
 	for i := range r.Topics {
 		t := &r.Topics[i]
 		for _, in := range t.Partitions {
-			b := broker.Batch{To: broker.Named(t.Topic, in.Partition)}
-			if r.Version >= 13 {
-				b.To = broker.Identified(t.TopicID, in.Partition)
-			}
+			b := broker.Batch{To: partitionRef(r.Version >= 13, t.Topic, t.TopicID, in.Partition)}
 			b.Body, b.Checksum, b.Malformed = producedBatch(r, in.Records)
 			if batch.Transactional(b.Body) {
 				refused = errTransactions
@@ -101,7 +98,7 @@ func producedBatch(r *kmsg.ProduceRequest, records []byte) (body []byte, checksu
 
 var errFirstOffset = fault.New(fault.InvalidRecord, "the first offset of a produced batch must be 0")
 
-// corruptFrame reports whether Kafka takes a frame for damaged, and not for invalid: no format has its length or its magic.
+// corruptFrame reports whether a frame has an impossible length or magic. Kafka then answers CORRUPT_MESSAGE, not INVALID_RECORD.
 func corruptFrame(b []byte) bool {
 	const lengthAt, lengthEnd, magicAt, shortest = 8, 12, 16, 14
 	if len(b) < lengthEnd {
@@ -132,7 +129,8 @@ func (p *produceRequest) AppendTo(out []byte) []byte {
 		to := producedPartition(b)
 		if to.ErrorCode == kerr.NotLeaderForPartition.Code && p.brokers != nil && p.brokers.leader >= 0 {
 			to.CurrentLeader.LeaderID, to.CurrentLeader.LeaderEpoch = p.brokers.leader, p.brokers.epoch
-			a.Brokers = p.brokers.leaderEndpoint()
+			n := p.brokers.find(p.brokers.leader)
+			a.Brokers = []kmsg.ProduceResponseBroker{{NodeID: n.NodeID, Host: n.Host, Port: n.Port}}
 		}
 		a.Topics[at].Partitions = append(a.Topics[at].Partitions, to)
 	}
@@ -147,16 +145,6 @@ func (p *produceRequest) hangUpIfRefused() {
 			return
 		}
 	}
-}
-
-// leaderEndpoint returns the address of the leader.
-func (b *brokers) leaderEndpoint() []kmsg.ProduceResponseBroker {
-	for _, n := range b.nodes {
-		if n.NodeID == b.leader {
-			return []kmsg.ProduceResponseBroker{{NodeID: n.NodeID, Host: n.Host, Port: n.Port}}
-		}
-	}
-	return nil
 }
 
 // producedPartition returns the answer for a batch.

@@ -69,17 +69,14 @@ func fetch(s *session, request kmsg.Request) error {
 
 func fetchPartition(version int16, t *kmsg.FetchRequestTopic, p *kmsg.FetchRequestTopicPartition) broker.FetchPartition {
 	return broker.FetchPartition{
-		Ref: fetchRef(version, t.Topic, t.TopicID, p.Partition), Offset: uint64(p.FetchOffset), MaxBytes: int(max(p.PartitionMaxBytes, 1)),
+		Ref:    partitionRef(version >= fetchByID, t.Topic, t.TopicID, p.Partition),
+		Offset: uint64(p.FetchOffset), MaxBytes: int(max(p.PartitionMaxBytes, 1)),
 		Epoch: max(p.CurrentLeaderEpoch, broker.NoEpoch), LastEpoch: max(p.LastFetchedEpoch, broker.NoEpoch),
 	}
 }
 
-func fetchRef(version int16, topic string, id [16]byte, index int32) broker.PartitionRef {
-	if version >= 13 {
-		return broker.Identified(id, index)
-	}
-	return broker.Named(topic, index)
-}
+// fetchByID is the first version that has the ids of topics instead of their names.
+const fetchByID = 13
 
 // finishLongPoll answers s.longPoll when there are enough records, or its time is up.
 func (s *session) finishLongPoll() error {
@@ -107,7 +104,7 @@ func (s *session) finishLongPoll() error {
 	for i, end := range ends {
 		s.Out, from = append(s.Out, e.b[from:end]...), end
 		for _, b := range answer[i].Batches {
-			if err := s.SendBatchInEpoch(b.Offset, broker.BatchEpoch(&b), b.Checksum, b.Body); err != nil {
+			if err := s.SendBatch(b.Offset, broker.BatchEpoch(&b), b.Checksum, b.Body); err != nil {
 				return err
 			}
 		}
@@ -206,7 +203,7 @@ func (e *fetchEncoder) count(n int) {
 
 func (e *fetchEncoder) topic(ref *broker.PartitionRef) {
 	switch {
-	case e.version >= 13:
+	case e.version >= fetchByID:
 		e.b = kbin.AppendUuid(e.b, ref.ID())
 	case e.flexible():
 		e.b = kbin.AppendCompactString(e.b, ref.Topic())
@@ -246,7 +243,7 @@ func (e *fetchEncoder) partition(p *broker.Fetched) {
 	e.b = append(e.b, gap...)
 }
 
-// The values of tags, or nil. Each struct in them ends with 0 tags.
+// The next three methods return the value of a tag, or nil to leave it out. The final 0 is the empty list of nested tags.
 
 func (e *fetchEncoder) divergingEpoch(p *broker.Fetched) []byte {
 	if !p.Diverged || p.Err != nil {
@@ -266,7 +263,7 @@ func (e *fetchEncoder) leaderEndpoint() []byte {
 	if e.cluster == nil || e.cluster.leader < 0 {
 		return nil
 	}
-	n := e.cluster.nodes[slices.IndexFunc(e.cluster.nodes, func(n node) bool { return n.NodeID == e.cluster.leader })]
+	n := e.cluster.find(e.cluster.leader)
 	b := kbin.AppendCompactString(kbin.AppendInt32(kbin.AppendCompactArrayLen(nil, 1), n.NodeID), n.Host)
 	return append(kbin.AppendCompactNullableString(kbin.AppendInt32(b, n.Port), n.Rack), 0)
 }

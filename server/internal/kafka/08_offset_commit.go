@@ -33,7 +33,8 @@ func offsetCommit(s *session, r *kmsg.OffsetCommitRequest, a *kmsg.OffsetCommitR
 	for _, t := range r.Topics {
 		for _, p := range t.Partitions {
 			o := groups.Offset{Next: p.Offset, Epoch: p.LeaderEpoch, Metadata: orEmpty(p.Metadata)}
-			offsets = append(offsets, coordinator.Offset{Partition: offsetPartition(r.Version, t.Topic, t.TopicID, p.Partition), Offset: o})
+			ref := partitionRef(r.Version >= offsetsByID, t.Topic, t.TopicID, p.Partition)
+			offsets = append(offsets, coordinator.Offset{Partition: ref, Offset: o})
 		}
 	}
 	commit := groups.CommitRequest{Sender: groups.Sender{ID: r.MemberID, Instance: r.InstanceID, Generation: r.Generation}}
@@ -42,7 +43,7 @@ func offsetCommit(s *session, r *kmsg.OffsetCommitRequest, a *kmsg.OffsetCommitR
 	}
 	refused := s.options.Groups.Commit(&s.caller, r.Group, commit, offsets)
 	for _, t := range r.Topics {
-		if len(t.Partitions) == 0 && refused == nil && s.mayRead(offsetPartition(r.Version, t.Topic, t.TopicID, 0)) {
+		if len(t.Partitions) == 0 && refused == nil && s.mayRead(partitionRef(r.Version >= offsetsByID, t.Topic, t.TopicID, 0)) {
 			continue
 		}
 		topic := kmsg.OffsetCommitResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
@@ -58,13 +59,8 @@ func offsetCommit(s *session, r *kmsg.OffsetCommitRequest, a *kmsg.OffsetCommitR
 	return nil
 }
 
-// offsetPartition refers to a partition of an OffsetCommit or an OffsetFetch. Both have ids from version 10 on.
-func offsetPartition(version int16, topic string, id broker.TopicID, index int32) broker.PartitionRef {
-	if version >= 10 {
-		return broker.Identified(id, index)
-	}
-	return broker.Named(topic, index)
-}
+// offsetsByID is the first version of OffsetCommit and OffsetFetch that has the ids of topics instead of their names.
+const offsetsByID = 10
 
 // mayRead reports whether a partition exists, and the client may read it. Kafka leaves the topic of such a partition out of an
 // answer about offsets if the request names none of its partitions.

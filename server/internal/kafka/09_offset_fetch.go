@@ -66,7 +66,7 @@ func (s *session) fetchGroup(version int16, in *kmsg.OffsetFetchRequestGroup) (o
 	var offsets []coordinator.Offset
 	for _, t := range in.Topics {
 		for _, p := range t.Partitions {
-			offsets = append(offsets, coordinator.Offset{Partition: offsetPartition(version, t.Topic, t.TopicID, p), Offset: noOffset})
+			offsets = append(offsets, coordinator.Offset{Partition: partitionRef(version >= offsetsByID, t.Topic, t.TopicID, p), Offset: noOffset})
 		}
 	}
 	var refused error

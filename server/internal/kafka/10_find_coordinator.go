@@ -2,7 +2,6 @@ package kafka
 
 import (
 	"fmt"
-	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -59,9 +58,9 @@ func (s *session) coordinator(b *brokers, keyType int8, key string) (node, error
 	if err := s.caller.CheckGroup(wire.RightDescribe, key); err != nil {
 		return none, err
 	}
-	i := slices.IndexFunc(b.nodes, func(n node) bool { return n.NodeID == b.leader })
-	if i < 0 {
+	leader := b.find(b.leader)
+	if leader == nil {
 		return none, kerr.CoordinatorNotAvailable
 	}
-	return b.nodes[i], nil
+	return *leader, nil
 }

@@ -77,7 +77,7 @@ func (b *brokers) creation(in *kmsg.CreateTopicsRequestTopic, defaultPartitions 
 		partitions = defaultPartitions
 	}
 	c.Partitions, c.Err = uint32(max(partitions, 0)), checkPartitions(partitions)
-	if in.Topic == "__cluster_metadata" {
+	if in.Topic == quorumTopic {
 		c.Err = fault.New(fault.InvalidRequest, "Kafka's tools take this name for the log of the controllers: choose another one")
 	}
 	positions := map[string]int{}

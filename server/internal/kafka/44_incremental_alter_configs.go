@@ -104,7 +104,7 @@ func removesUnknown(c broker.SettingChange) bool {
 	return c.Op == broker.UnsetSetting && !broker.IsSetting(c.Name)
 }
 
-// idleNodeSettings are the beginnings of the names of settings that tune what Zue never does, so that any value is kept.
+// idleNodeSettings are prefixes of settings for features that Zue lacks. A node accepts any value for them, and forgets it.
 var idleNodeSettings = []string{
 	"leader.replication.throttled.rate", "follower.replication.throttled.rate", "replica.alter.log.dirs.io.max.bytes.per.second",
 	"sasl.kerberos.",

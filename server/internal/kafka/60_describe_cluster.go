@@ -2,7 +2,6 @@ package kafka
 
 import (
 	"fmt"
-	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -41,7 +40,7 @@ func describeCluster(s *session, r *kmsg.DescribeClusterRequest, a *kmsg.Describ
 	}
 	for _, status := range s.caller.Nodes().Nodes {
 		n := s.node(status)
-		fenced := !slices.ContainsFunc(b.nodes, func(live node) bool { return live.NodeID == n.NodeID })
+		fenced := b.find(n.NodeID) == nil
 		if !fenced || r.IncludeFencedBrokers {
 			a.Brokers = append(a.Brokers, kmsg.DescribeClusterResponseBroker{NodeID: n.NodeID, Host: n.Host, Port: n.Port, IsFenced: fenced})
 		}

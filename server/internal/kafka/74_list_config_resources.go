@@ -27,8 +27,7 @@ var resourceTypes = []kmsg.ConfigResourceType{
 }
 
 func listConfigResources(s *session, r *kmsg.ListConfigResourcesRequest, a *kmsg.ListConfigResourcesResponse) error {
-	s.catchUp()
-	inventory, err := s.caller.Inventory(wire.RightDescribeConfigs)
+	inventory, err := s.inventory(wire.RightDescribeConfigs)
 	unknown := func(kind int8) bool { return !slices.Contains(resourceTypes, kmsg.ConfigResourceType(kind)) }
 	if err == nil && slices.ContainsFunc(r.ResourceTypes, unknown) {
 		err = kerr.UnsupportedVersion

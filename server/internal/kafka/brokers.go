@@ -23,8 +23,7 @@ type brokers struct {
 	voters  []int32 // have a copy of each partition
 	inSync  []int32
 	offline []int32 // voters that are not in nodes
-	quorum  int
-	unknown error // why there is no leader
+	unknown error   // why there is no leader
 }
 
 type node = kmsg.MetadataResponseBroker
@@ -39,7 +38,7 @@ func (s *session) node(n wire.NodeStatus) node {
 // brokers describes the cluster.
 func (s *session) brokers() brokers {
 	c := s.caller.Nodes()
-	b := brokers{id: c.ID, self: int32(c.Node), leader: int32(c.Leader), epoch: s.caller.Epoch(), quorum: max(c.Quorum, 1)}
+	b := brokers{id: c.ID, self: int32(c.Node), leader: int32(c.Leader), epoch: s.caller.Epoch()}
 	for _, n := range liveNodes(c) {
 		b.nodes = append(b.nodes, s.node(n))
 	}
@@ -48,19 +47,29 @@ func (s *session) brokers() brokers {
 		// Only the leader knows which voters lag.
 		lags := slices.ContainsFunc(c.Replicas, func(r wire.ReplicaStatus) bool { return r.Node == v && r.Kind == "voter" && !r.InSync })
 		switch {
-		case !slices.ContainsFunc(b.nodes, func(n node) bool { return n.NodeID == int32(v) }):
+		case b.find(int32(v)) == nil:
 			b.offline = append(b.offline, int32(v))
 		case !lags:
 			b.inSync = append(b.inSync, int32(v))
 		}
 	}
-	if b.leader == 0 || !slices.ContainsFunc(b.nodes, func(n node) bool { return n.NodeID == b.leader }) {
+	if b.leader == 0 || b.find(b.leader) == nil {
 		b.leader, b.unknown = -1, kerr.LeaderNotAvailable
 	}
 	if i := slices.Index(b.voters, b.leader); i > 0 { // otherwise Kafka's tools want to move the leader to the first one
 		b.voters[0], b.voters[i] = b.voters[i], b.voters[0]
 	}
 	return b
+}
+
+// find returns the node with this number, or nil if it is down or unknown.
+func (b *brokers) find(id int32) *node {
+	for i := range b.nodes {
+		if b.nodes[i].NodeID == id {
+			return &b.nodes[i]
+		}
+	}
+	return nil
 }
 
 // liveNodes leaves out nodes that are down, as Kafka does, because some calls of clients need an answer from each node. A

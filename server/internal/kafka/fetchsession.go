@@ -31,34 +31,33 @@ type sessionPartition struct {
 }
 
 const (
-	// The epochs of requests that have all partitions. The first one asks for a new session.
+	// A request with one of these epochs lists all its partitions. initialEpoch asks for a new session, and finalEpoch for none.
 	initialEpoch = 0
 	finalEpoch   = -1
-	// sessionMemory is the memory, in bytes, for a partition of a session besides the name of its topic. The slice can have twice its length.
+	// sessionMemory is the memory, in bytes, for a partition of a session, with spare room in the slice, but without its topic's name.
 	sessionMemory = 256
 	// notSent is the end of a partition about which the client knows nothing.
 	notSent = math.MaxUint64
 )
 
-// updateSession applies a request to the connection's session. It returns the partitions to fetch, and whether they are those of
+// updateSession applies a request to the connection's session. It returns the partitions to fetch, and whether they belong to
 // the session. If the memory for sessions is used up, a client that wants one gets none, as with Kafka.
 func (s *session) updateSession(r *kmsg.FetchRequest) (partitions []sessionPartition, inSession bool, err error) {
-	current := &s.fetchSession
-	switch full := r.SessionEpoch == initialEpoch || r.SessionEpoch == finalEpoch; {
-	case full:
-		partitions = mergePartitions(nil, r)
-		if r.SessionEpoch == initialEpoch {
-			return partitions, s.keepSession(fetchSession{1 + rand.Int32N(math.MaxInt32), 1, r.Version >= 13, partitions}), nil
-		}
+	current, byID := &s.fetchSession, r.Version >= fetchByID
+	switch {
+	case r.SessionEpoch == initialEpoch:
+		next := fetchSession{id: 1 + rand.Int32N(math.MaxInt32), epoch: 1, topicIDs: byID, partitions: mergePartitions(nil, r)}
+		return next.partitions, s.keepSession(next), nil
+	case r.SessionEpoch == finalEpoch:
 		if r.SessionID != 0 && r.SessionID == current.id {
 			s.endSession()
 		}
-		return partitions, false, nil
+		return mergePartitions(nil, r), false, nil
 	case r.SessionID == 0 || r.SessionID != current.id:
 		return nil, false, kerr.FetchSessionIDNotFound
 	case r.SessionEpoch != current.epoch:
 		return nil, false, kerr.InvalidFetchSessionEpoch
-	case current.topicIDs != (r.Version >= 13):
+	case current.topicIDs != byID:
 		return nil, false, kerr.FetchSessionTopicIDError
 	}
 	partitions = forgetPartitions(mergePartitions(current.partitions, r), r)
@@ -88,8 +87,8 @@ func (s *session) keepSession(next fetchSession) bool {
 
 func (s *session) endSession() { s.keepSession(fetchSession{}) }
 
-// mergePartitions updates partitions with those of a request, and appends the new ones. If the request has a partition twice, the
-// last one counts.
+// mergePartitions applies the offsets and limits of a request to partitions, and appends new partitions. If the request names
+// a partition twice, the second entry counts.
 func mergePartitions(partitions []sessionPartition, r *kmsg.FetchRequest) []sessionPartition {
 	if len(r.Topics) == 0 {
 		return partitions
@@ -132,14 +131,14 @@ func forgetPartitions(partitions []sessionPartition, r *kmsg.FetchRequest) []ses
 	forgotten := map[broker.PartitionRef]bool{}
 	for _, t := range r.ForgottenTopics {
 		for _, index := range t.Partitions {
-			forgotten[fetchRef(r.Version, t.Topic, t.TopicID, index)] = true
+			forgotten[partitionRef(r.Version >= fetchByID, t.Topic, t.TopicID, index)] = true
 		}
 	}
 	return slices.Clone(slices.DeleteFunc(partitions, func(p sessionPartition) bool { return forgotten[p.Ref] })) // frees the spare room
 }
 
-// news removes from the answer to all partitions of the session those about which the client knows all. Partitions with records
-// move to the end of the session, so that they cannot keep the others from getting a part of the next answer.
+// news takes the answer for all partitions of the session, and returns only the partitions that have changed for the client.
+// It moves partitions with records to the end of the session, so that the other partitions come first in the next answer.
 func (f *fetchSession) news(c *broker.Caller, answer []broker.Fetched) []broker.Fetched {
 	var served []sessionPartition
 	news, waiting := answer[:0], f.partitions[:0]

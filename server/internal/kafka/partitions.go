@@ -1,5 +1,15 @@
 package kafka
 
+import "github.com/zue-log/zue/server/internal/broker"
+
+// partitionRef refers to a partition of a request. Newer versions name its topic by id, and older ones by name.
+func partitionRef(byID bool, topic string, id broker.TopicID, index int32) broker.PartitionRef {
+	if byID {
+		return broker.Identified(id, index)
+	}
+	return broker.Named(topic, index)
+}
+
 // topicPartition names a partition in a request.
 type topicPartition struct {
 	topic string

@@ -161,10 +161,8 @@ func (s *session) listener(b *brokers) string {
 	if s.Identity.Name != "" {
 		protocol = "SASL_" + protocol
 	}
-	for _, n := range b.nodes {
-		if n.NodeID == b.self {
-			return protocol + "://" + net.JoinHostPort(n.Host, strconv.Itoa(int(n.Port)))
-		}
+	if n := b.find(b.self); n != nil {
+		return protocol + "://" + net.JoinHostPort(n.Host, strconv.Itoa(int(n.Port)))
 	}
 	return ""
 }

@@ -74,7 +74,7 @@ func (s *session) sendFetched(f *broker.Fetch) error {
 		header := headerOf(f, p)
 		s.Out = header.AppendHeaderTo(s.Out, p.Bytes)
 		for _, b := range p.Batches {
-			if err := s.SendBatch(b.Offset, b.Checksum, b.Body); err != nil {
+			if err := s.SendBatch(b.Offset, broker.NoEpoch, b.Checksum, b.Body); err != nil {
 				return err
 			}
 		}

@@ -25,7 +25,7 @@ func changeTopics(c *broker.Caller, m wire.TopicChangeRequest) (wire.TopicChange
 	changes := make([]broker.Change, len(m.Changes))
 	for i := range changes {
 		changes[i] = changeOf(&m.Changes[i])
-		if err := c.CheckTopicChange(&m.Changes[i]); err != nil { // in this protocol, it refuses the whole request
+		if err := c.CheckTopicChange(&changes[i]); err != nil { // in this protocol, it refuses the whole request
 			return wire.TopicChangeResponse{}, err
 		}
 	}
