@@ -20,7 +20,7 @@ import (
 func TestFetchSessionLimit(t *testing.T) {
 	var sessions *limit.Quota
 	addr, s, _ := start(t, storage.Options{}, func(o *broker.Options) {
-		sessions = limit.NewQuota(20*256, &o.Limits.Reached.Sessions) // an owner gets 15 partitions
+		sessions = limit.NewQuota(20*128, &o.Limits.Reached.Sessions) // an owner gets 15 partitions
 		o.Limits.Sessions = sessions
 	})
 	fetch := func(c net.Conn, id, epoch, partitions int32) *kmsg.FetchResponse {
@@ -43,6 +43,9 @@ func TestFetchSessionLimit(t *testing.T) {
 
 	require.NoError(t, first.Close())
 	require.Eventually(t, func() bool { return sessions.Taken() == 0 }, harness.Timeout, harness.Timeout/6000)
+
+	repeated := &kmsg.FetchRequest{Topics: []kmsg.FetchRequestTopic{{Partitions: make([]kmsg.FetchRequestTopicPartition, 100)}}}
+	require.Zero(t, askKafka[*kmsg.FetchResponse](t, second, repeated).SessionID, "a session pays for its spare room")
 }
 
 // After a change of leader, a session's fetch is fenced, and its answer names the new leader.

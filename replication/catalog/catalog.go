@@ -73,7 +73,7 @@ type Catalog struct {
 	topics       topics
 	policies     policies
 	marks        marks
-	waiters      map[uint32]*waiter // the first one of each partition
+	waiters      map[uint32]*Position // the first one of each partition
 	load         load
 
 	// The state after all added entries, and the changes that are not committed yet.
@@ -139,7 +139,7 @@ type control struct {
 // New returns the catalog of an empty log, which has only the topic "default" with partition 0. [Catalog.Change]
 // refuses to create more than maxPartitions partitions. defaults is the policy of topics without settings.
 func New(maxPartitions int, defaults Policy) *Catalog {
-	c := &Catalog{maxPartitions: maxPartitions, maxProducers: MaxProducers, saved: math.MaxUint64, waiters: map[uint32]*waiter{}}
+	c := &Catalog{maxPartitions: maxPartitions, maxProducers: MaxProducers, saved: math.MaxUint64, waiters: map[uint32]*Position{}}
 	c.policies.defaults = defaults
 	c.Reset(storage.Place{})
 	return c

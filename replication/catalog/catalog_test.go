@@ -267,7 +267,7 @@ func TestReaders(t *testing.T) {
 				c.Policies()
 				c.Oversized()
 				c.OlderThan(c.Limits().Time, 10)
-				_ = c.Wait(ctx, Position{uint32(i), uint64(i)}, Position{uint32(i / 2), math.MaxUint64})
+				_ = c.Wait(ctx, at(uint32(i), uint64(i)), at(uint32(i/2), math.MaxUint64))
 			}
 		})
 	}

@@ -3,36 +3,36 @@ package catalog
 import (
 	"context"
 	"math"
+	"slices"
 )
 
-// Position is an offset in a partition.
+// waitChunk is the number of positions for which Wait takes the lock once. A limit keeps a long list from delaying commits.
+const waitChunk = 128
+
+// Position is an offset in a partition, at which a reader waits for a record.
 type Position struct {
 	Partition uint32
 	Offset    uint64
-}
 
-// waiter waits for a partition. The waiters of a partition are a linked list, so that one can leave at no cost for the
-// others.
-type waiter struct {
-	Position
+	// During a wait, the positions of a partition are a linked list, so that one can leave at no cost for the others.
 	changed        chan<- struct{} // has capacity 1
-	previous, next *waiter
+	previous, next *Position
 }
 
 // Wait waits until one of the partitions has a record at or after the given offset, or does not exist. It can also return
 // for no reason, so callers must check what has changed. It fails only when ctx ends. While the catalog is incomplete,
-// Wait also waits for partitions that it does not know.
+// Wait also waits for partitions that it does not know. No other goroutine may use the positions until it returns.
 func (c *Catalog) Wait(ctx context.Context, positions ...Position) error {
 	changed := make(chan struct{}, 1)
-	waiters := make([]waiter, len(positions))
-	for i := range waiters {
-		waiters[i] = waiter{Position: positions[i], changed: changed}
-		if !c.join(&waiters[i]) {
-			c.leave(waiters[:i])
+	joined := 0
+	defer func() { c.leave(positions[:joined]) }()
+	for chunk := range slices.Chunk(positions, waitChunk) {
+		n := c.join(chunk, changed)
+		joined += n
+		if n < len(chunk) {
 			return nil
 		}
 	}
-	defer c.leave(waiters)
 	select {
 	case <-changed:
 		return nil
@@ -41,39 +41,49 @@ func (c *Catalog) Wait(ctx context.Context, positions ...Position) error {
 	}
 }
 
-// join adds w to the waiters. It returns false if there is nothing to wait for.
-func (c *Catalog) join(w *waiter) bool {
+// join adds positions to the waiters, and returns their number. It stops at a position that has nothing to wait for.
+func (c *Catalog) join(positions []Position, changed chan<- struct{}) int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	p := c.topics.get(w.Partition, applied)
-	if p == nil && c.applied.complete || p != nil && p.applied.end > w.Offset {
-		return false
+	for i := range positions {
+		w := &positions[i]
+		p := c.topics.get(w.Partition, applied)
+		if p == nil && c.applied.complete || p != nil && p.applied.end > w.Offset {
+			return i
+		}
+		w.changed, w.next = changed, c.waiters[w.Partition]
+		if w.next != nil {
+			w.next.previous = w
+		}
+		c.waiters[w.Partition] = w
 	}
-	if w.next = c.waiters[w.Partition]; w.next != nil {
-		w.next.previous = w
-	}
-	c.waiters[w.Partition] = w
-	return true
+	return len(positions)
 }
 
-// leave removes waiters. It takes the lock for each one, so that a long list does not delay commits.
-func (c *Catalog) leave(waiters []waiter) {
-	for i := range waiters {
-		w := &waiters[i]
+// leave removes positions from the waiters.
+func (c *Catalog) leave(positions []Position) {
+	for chunk := range slices.Chunk(positions, waitChunk) {
 		c.mu.Lock()
-		if w.next != nil {
-			w.next.previous = w.previous
-		}
-		switch {
-		case w.previous != nil:
-			w.previous.next = w.next
-		case w.next != nil:
-			c.waiters[w.Partition] = w.next
-		default:
-			delete(c.waiters, w.Partition)
+		for i := range chunk {
+			c.unlink(&chunk[i])
 		}
 		c.mu.Unlock()
 	}
+}
+
+func (c *Catalog) unlink(w *Position) {
+	if w.next != nil {
+		w.next.previous = w.previous
+	}
+	switch {
+	case w.previous != nil:
+		w.previous.next = w.next
+	case w.next != nil:
+		c.waiters[w.Partition] = w.next
+	default:
+		delete(c.waiters, w.Partition)
+	}
+	w.changed, w.previous, w.next = nil, nil, nil
 }
 
 // wake wakes the waiters of a partition whose end offset is now end.

@@ -11,6 +11,10 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
+func at(partition uint32, offset uint64) Position {
+	return Position{Partition: partition, Offset: offset}
+}
+
 func TestWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := New(10, DefaultPolicy)
@@ -39,16 +43,16 @@ func TestWait(t *testing.T) {
 			}
 			clear(woken)
 		}
-		wait("grown already", Position{0, 0}, Position{7, 5}) // partition 7 does not exist
+		wait("grown already", at(0, 0), at(7, 5)) // partition 7 does not exist
 		expect("grown already")
 		require.Empty(t, c.waiters)
 
-		wait("1", Position{1, 0})
-		wait("1 again", Position{1, 0}, Position{1, 0})
-		wait("1 from 1 on", Position{1, 1})
-		wait("1 and 2", Position{1, 3}, Position{2, 0})
-		wait("2", Position{2, 0})
-		wait("3", Position{3, 0})
+		wait("1", at(1, 0))
+		wait("1 again", at(1, 0), at(1, 0))
+		wait("1 from 1 on", at(1, 1))
+		wait("1 and 2", at(1, 3), at(2, 0))
+		wait("2", at(2, 0))
+		wait("3", at(3, 0))
 		expect()
 		grow(1)
 		expect("1", "1 again")
@@ -60,13 +64,43 @@ func TestWait(t *testing.T) {
 		change(t, c, Change{Op: Delete, Name: "a"})
 		expect("3")
 
-		wait("0", Position{0, 0})
-		wait("0 again", Position{0, 0})
+		wait("0", at(0, 0))
+		wait("0 again", at(0, 0))
 		synctest.Wait()
 		cancel()
 		synctest.Wait()
 		require.Equal(t, map[string]bool{"0": false, "0 again": false}, woken)
 		require.Empty(t, c.waiters, "nothing remains")
+	})
+}
+
+// A reader uses the same positions for each wait, and has more of them than Wait handles at once.
+func TestWaitAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const n = 2*waitChunk + 1
+		c := New(n+1, DefaultPolicy)
+		change(t, c, changeOf(Create, "a", n, nil))
+		readers := make([][]Position, 3)
+		for i := range n * len(readers) {
+			readers[i/n] = append(readers[i/n], at(uint32(1+i%n), 0))
+		}
+		for _, grown := range []uint32{1, waitChunk, waitChunk + 1, n} {
+			woken := make(chan error, len(readers))
+			for _, positions := range readers {
+				go func() { woken <- c.Wait(t.Context(), positions...) }()
+			}
+			synctest.Wait()
+			require.Empty(t, woken)
+			c.Commit(appendTo(t, c, grown).Index)
+			for range readers {
+				require.NoError(t, <-woken)
+			}
+			for _, positions := range readers {
+				require.NoError(t, c.Wait(t.Context(), positions...), "the record is there already")
+				positions[grown-1].Offset++
+			}
+			require.Empty(t, c.waiters)
+		}
 	})
 }
 
@@ -76,7 +110,7 @@ func TestWaitWhileIncomplete(t *testing.T) {
 		c := New(10, DefaultPolicy)
 		c.Reset(storage.Place{Index: 2, Offset: 1})
 		woken := false
-		go func() { woken = c.Wait(t.Context(), Position{5, 0}) == nil }()
+		go func() { woken = c.Wait(t.Context(), at(5, 0)) == nil }()
 		synctest.Wait()
 		require.False(t, woken)
 		from := New(10, DefaultPolicy)

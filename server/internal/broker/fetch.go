@@ -288,6 +288,7 @@ func (f *Fetch) dropResult() {
 func (f *Fetch) read() {
 	f.fetchResult = fetchResults.Get().(*fetchResult)
 	all := f.options.AllPartitions
+	topics := resolver{caller: &f.caller, right: wire.RightRead}
 	var first Fetched
 	for i := range f.Partitions {
 		full := f.some() && f.size >= f.options.MaxBytes || len(f.leases) >= maxFetched || len(f.batches) >= maxBatches
@@ -295,7 +296,7 @@ func (f *Fetch) read() {
 			f.final = true
 			return
 		}
-		p := f.readPartition(i, full)
+		p := f.readPartition(&topics, i, full)
 		if i == 0 {
 			first = p
 		}
@@ -336,9 +337,9 @@ func (f *Fetch) sizeOf(p *Fetched) int {
 }
 
 // readPartition reads the bounds of a partition, and its records unless the answer is full.
-func (f *Fetch) readPartition(i int, full bool) Fetched {
+func (f *Fetch) readPartition(topics *resolver, i int, full bool) Fetched {
 	p := Fetched{FetchPartition: &f.Partitions[i], Next: f.Partitions[i].Offset}
-	bounds, err := f.caller.bounds(wire.RightRead, &p.Ref)
+	bounds, err := topics.bounds(&p.Ref)
 	p.Start, p.End = bounds.Start, bounds.End
 	if err == nil && f.options.CheckEpochs {
 		err = f.checkEpochs(&p)

@@ -51,31 +51,63 @@ func (p *PartitionRef) wholeLog() bool { return !p.named && p.number == wire.Who
 // Resolve returns the number of a partition in the log, if the caller has a right on its topic. All methods for partitions
 // begin with it. p remembers the number, so it never refers to a topic that is created again.
 func (c *Caller) Resolve(right wire.Right, p *PartitionRef) (uint32, error) {
-	var t Topic
-	switch {
-	case p.byID && !p.numbered:
-		var err error
-		if t, err = c.TopicByID(p.id); err != nil {
-			return 0, err
+	r := resolver{caller: c, right: right}
+	return r.resolve(p)
+}
+
+// resolver resolves partitions for one right. It looks up a topic and checks the right only once for consecutive partitions of
+// that topic, so it serves only one pass over a request.
+type resolver struct {
+	caller *Caller
+	right  wire.Right
+
+	last  PartitionRef // the reference that gave topic, as it was before and without its partition
+	topic Topic
+}
+
+func (r *resolver) resolve(p *PartitionRef) (uint32, error) {
+	c := r.caller
+	if !p.named && !p.byID {
+		return p.number, c.checkNumber(r.right, p.number)
+	}
+	ref := *p
+	ref.index, ref.number = 0, 0
+	if ref != r.last {
+		t, err := c.topicOf(r.right, p)
+		if err != nil {
+			return p.number, err
 		}
-		p.topic, p.named = t.Name, true
-	case !p.named:
-		return p.number, c.checkNumber(right, p.number)
-	case !p.numbered:
-		found, _ := c.broker.catalog.Lookup(p.topic)
-		t = Topic(found)
+		r.last, r.topic = ref, t
 	}
-	if err := c.CheckTopic(right, p.topic); err != nil || p.numbered {
-		return p.number, err
-	}
+	p.topic, p.named = r.topic.Name, true
 	switch {
-	case p.index >= 0 && int(p.index) < len(t.Partitions):
-		p.number, p.numbered = t.Partitions[p.index], true
+	case p.numbered:
+		return p.number, nil
+	case p.index >= 0 && int(p.index) < len(r.topic.Partitions):
+		p.number, p.numbered = r.topic.Partitions[p.index], true
 		return p.number, nil
 	case !c.broker.catalog.Complete():
 		return 0, c.broker.Fault(catalog.ErrIncomplete)
 	}
 	return 0, fault.New(fault.UnknownTopic, "%v: partition %d of %q", fault.UnknownTopic, p.index, p.topic)
+}
+
+// topicOf returns the topic of p, if the caller has a right on it. The result has no partitions if the topic does not exist, or
+// p has its number already.
+func (c *Caller) topicOf(right wire.Right, p *PartitionRef) (t Topic, err error) {
+	switch {
+	case p.numbered:
+	case p.byID:
+		if t, err = c.TopicByID(p.id); err != nil {
+			return Topic{}, err
+		}
+		p.topic, p.named = t.Name, true // also if the right is missing
+	default:
+		found, _ := c.broker.catalog.Lookup(p.topic)
+		t.Partitions = found.Partitions
+	}
+	t.Name = p.topic
+	return t, c.CheckTopic(right, p.topic)
 }
 
 // checkNumber checks that a partition exists, and that the caller has a right on its topic.
@@ -130,7 +162,13 @@ type Bounds = catalog.Usage
 func (c *Caller) Bounds(p PartitionRef) (Bounds, error) { return c.bounds(wire.RightDescribe, &p) }
 
 func (c *Caller) bounds(right wire.Right, p *PartitionRef) (Bounds, error) {
-	number, err := c.Resolve(right, p)
+	r := resolver{caller: c, right: right}
+	return r.bounds(p)
+}
+
+func (r *resolver) bounds(p *PartitionRef) (Bounds, error) {
+	c := r.caller
+	number, err := r.resolve(p)
 	switch {
 	case err != nil:
 		return Bounds{}, err

@@ -34,8 +34,8 @@ const (
 	// A request with one of these epochs lists all its partitions. initialEpoch asks for a new session, and finalEpoch for none.
 	initialEpoch = 0
 	finalEpoch   = -1
-	// sessionMemory is the memory, in bytes, for a partition of a session, with spare room in the slice, but without its topic's name.
-	sessionMemory = 256
+	// sessionMemory is the memory, in bytes, for each place in the slice of a session's partitions, without the topic's name.
+	sessionMemory = 128
 	// notSent is the end of a partition about which the client knows nothing.
 	notSent = math.MaxUint64
 )
@@ -73,9 +73,9 @@ func (s *session) updateSession(r *kmsg.FetchRequest) (partitions []sessionParti
 
 // keepSession replaces the connection's session. If the new one finds no memory, it returns false, and leaves none.
 func (s *session) keepSession(next fetchSession) bool {
-	size := 0
+	size := cap(next.partitions) * sessionMemory
 	for i := range next.partitions {
-		size += sessionMemory + max(len(next.partitions[i].Ref.Topic()), len(next.partitions[i].topic))
+		size += max(len(next.partitions[i].Ref.Topic()), len(next.partitions[i].topic))
 	}
 	if !s.Meter.HoldSession(size) {
 		s.endSession()
@@ -93,8 +93,12 @@ func mergePartitions(partitions []sessionPartition, r *kmsg.FetchRequest) []sess
 	if len(r.Topics) == 0 {
 		return partitions
 	}
-	var added []sessionPartition
-	at := map[broker.PartitionRef]int{} // in added
+	n := 0
+	for i := range r.Topics {
+		n += len(r.Topics[i].Partitions)
+	}
+	added := make([]sessionPartition, 0, n)
+	at := make(map[broker.PartitionRef]int, n) // in added
 	for i := range r.Topics {
 		t := &r.Topics[i]
 		for j := range t.Partitions {
