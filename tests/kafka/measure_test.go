@@ -44,10 +44,10 @@ func TestRates(t *testing.T) {
 	var consumed, server []float64
 	const all = 2 * rounds * perRound
 	for range rounds {
-		before, start := c.leaderTime(), time.Now()
+		before, start := processorTime(t, c.leaderPid()), time.Now()
 		c.consumeAll(t, all)
 		consumed = append(consumed, all/time.Since(start).Seconds())
-		server = append(server, (c.leaderTime()-before).Seconds()*1e6/all)
+		server = append(server, (processorTime(t, c.leaderPid())-before).Seconds()*1e6/all)
 	}
 	t.Logf("consumed records/s, median: %.0f; leader's processor time for 1,000,000 records: %.3f s", median(consumed), median(server))
 }
@@ -107,14 +107,16 @@ func (c *cluster) consumeAll(t *testing.T, n int) {
 	}
 }
 
-// leaderTime returns the processor time that the leader has used.
-func (c *cluster) leaderTime() (sum time.Duration) {
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", c.nodes[c.leader()].Cmd.Process.Pid))
-	require.NoError(c.t, err)
+func (c *cluster) leaderPid() int { return c.nodes[c.leader()].Cmd.Process.Pid }
+
+// processorTime returns the processor time that a process has used.
+func processorTime(t *testing.T, pid int) (sum time.Duration) {
+	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	require.NoError(t, err)
 	fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
 	for _, ticks := range fields[11:13] { // in user mode and in the kernel; 100 are a second
 		number, err := strconv.Atoi(ticks)
-		require.NoError(c.t, err)
+		require.NoError(t, err)
 		sum += time.Duration(number) * time.Second / 100
 	}
 	return sum

@@ -17,43 +17,67 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	zue "github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/tests/harness"
+	"github.com/zue-log/zue/tests/harness/apache"
 )
 
-// TestIdleGroups logs what 1,000 groups with nothing to read cost the leader. By default, a fetch of franz-go waits for 5 s,
-// and one of librdkafka or Java for 500 ms.
+// TestIdleGroups logs what 1,000 groups with nothing to read cost Zue's leader, and a single Kafka. By default, a fetch of
+// franz-go waits for 5 s, and one of librdkafka or Java for 500 ms.
 func TestIdleGroups(t *testing.T) {
-	for _, wait := range []time.Duration{5 * time.Second, 500 * time.Millisecond} {
-		t.Run(wait.String(), func(t *testing.T) {
-			c := newMeasured(t)
-			c.createTopic("idle", 1)
-			empty := c.leaderMegabytes("VmRSS")
-			for i := range 1000 {
-				go c.newClient(kgo.ConsumerGroup(fmt.Sprint("g", i)), kgo.ConsumeTopics("idle"), kgo.FetchMaxWait(wait)).PollFetches(t.Context())
-				time.Sleep(3 * time.Millisecond) // spreads the heartbeats: bursts would be cheaper
-			}
-			c.eventually("stable groups", func(ctx context.Context) error {
-				if stable, err := c.admin.ListGroups(ctx, "Stable"); len(stable) < 1000 {
-					return fmt.Errorf("%d: %v", len(stable), err)
-				}
-				return nil
-			})
-			const period = 30 * time.Second // long enough for the heap to reach its full size
-			before := c.leaderTime()
-			time.Sleep(period)
-			t.Logf("%.3f cores; resident memory %.1f MB, of which %.1f MB are mapped files; without groups %.1f MB",
-				(c.leaderTime()-before).Seconds()/period.Seconds(), c.leaderMegabytes("VmRSS"), c.leaderMegabytes("RssFile"), empty)
+	harness.SkipUnlessMeasuring(t)
+	for _, load := range []idleLoad{{5 * time.Second, 1}, {500 * time.Millisecond, 1}, {500 * time.Millisecond, 100}} {
+		name := fmt.Sprintf("%v,%d/", load.wait, load.partitions)
+		t.Run(name+"zue", func(t *testing.T) {
+			c := newCluster(t)
+			load.measure(c, c.leaderPid())
+		})
+		t.Run(name+"kafka", func(t *testing.T) {
+			k := apache.Start(t, apache.New)
+			t.Cleanup(k.Stop)
+			c := &cluster{t: t, servers: []string{k.Address}}
+			c.admin = kadm.NewClient(c.newClient())
+			load.measure(c, k.Pid())
 		})
 	}
 }
 
-// leaderMegabytes returns a field of the leader's /proc/pid/status.
-func (c *cluster) leaderMegabytes(field string) float64 {
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", c.nodes[c.leader()].Cmd.Process.Pid))
-	require.NoError(c.t, err)
+// idleLoad says how long each fetch of a consumer waits, and for how many partitions.
+type idleLoad struct {
+	wait       time.Duration
+	partitions int32
+}
+
+// measure starts the consumers, and logs what the process pid uses.
+func (l idleLoad) measure(c *cluster, pid int) {
+	t := c.t
+	c.createTopic("idle", l.partitions)
+	empty := megabytes(t, pid, "VmRSS")
+	for i := range 1000 {
+		go c.newClient(kgo.ConsumerGroup(fmt.Sprint("g", i)), kgo.ConsumeTopics("idle"), kgo.FetchMaxWait(l.wait)).PollFetches(t.Context())
+		time.Sleep(3 * time.Millisecond) // spreads the heartbeats: bursts would be cheaper
+	}
+	c.eventually("stable groups", func(ctx context.Context) error {
+		if stable, err := c.admin.ListGroups(ctx, "Stable"); len(stable) < 1000 {
+			return fmt.Errorf("%d: %v", len(stable), err)
+		}
+		return nil
+	})
+	const period = 30 * time.Second
+	time.Sleep(period) // the heap reaches its full size, and Java compiles its code
+	before := processorTime(t, pid)
+	time.Sleep(period)
+	t.Logf("%.3f cores; resident memory %.1f MB, of which %.1f MB are mapped files; without groups %.1f MB",
+		(processorTime(t, pid)-before).Seconds()/period.Seconds(), megabytes(t, pid, "VmRSS"), megabytes(t, pid, "RssFile"), empty)
+}
+
+// megabytes returns a field of /proc/pid/status.
+func megabytes(t *testing.T, pid int, field string) float64 {
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	require.NoError(t, err)
 	_, rest, _ := strings.Cut(string(status), field+":")
 	var kib float64
 	_, err = fmt.Sscan(rest, &kib)
-	require.NoError(c.t, err)
+	require.NoError(t, err)
 	return kib * 1024 / 1e6
 }
 

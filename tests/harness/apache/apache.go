@@ -62,9 +62,13 @@ func fetch(t testing.TB, pom, dir string) {
 	require.DirExists(t, dir)
 }
 
-// Java returns a command that runs Java with these arguments. Its options make short runs cheap.
+// Java returns a command that runs Java with these arguments. Its options make short runs cheap, except with -measure.
 func Java(classpath string, args ...string) *exec.Cmd {
-	options := []string{"-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", classpath}
+	options := []string{"-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"}
+	if *harness.Measure {
+		options = []string{"-Xmx1G", "-Xms1G", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20"} // as in Kafka's start script
+	}
+	options = append(options, "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", classpath)
 	return exec.Command("java", append(options, args...)...)
 }
 
@@ -132,6 +136,9 @@ share.coordinator.state.topic.min.isr=1
 	started = true
 	return k
 }
+
+// Pid returns the id of Kafka's process.
+func (k *Kafka) Pid() int { return k.cmd.Process.Pid }
 
 // Stop kills Kafka, and removes its data.
 func (k *Kafka) Stop() {
