@@ -105,6 +105,7 @@ func TestKafkaRights(t *testing.T) {
 		}},
 		&kmsg.DescribeLogDirsRequest{}, &kmsg.DescribeQuorumRequest{}, &kmsg.ElectLeadersRequest{}, &kmsg.AlterPartitionAssignmentsRequest{},
 		&kmsg.ListPartitionReassignmentsRequest{}, &kmsg.DescribeClientQuotasRequest{}, &kmsg.DescribeUserSCRAMCredentialsRequest{},
+		&kmsg.UpdateFeaturesRequest{},
 		&kmsg.AlterUserSCRAMCredentialsRequest{Deletions: []kmsg.AlterUserSCRAMCredentialsRequestDeletion{{Name: "reader", Mechanism: 1}}})
 	_, err = reader.SeedBrokers()[0].Request(ctx, commit("mine")) // only a group that exists gets answers for partitions
 	require.NoError(t, err)

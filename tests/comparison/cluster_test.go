@@ -226,6 +226,41 @@ func TestListPartitionReassignments(t *testing.T) {
 	})
 }
 
+// featureUpdate returns a request for the levels of one feature. Kafka does not apply it, except in version 0.
+func featureUpdate(feature string, kind int8, levels ...int16) *kmsg.UpdateFeaturesRequest {
+	r := &kmsg.UpdateFeaturesRequest{TimeoutMillis: 60_000, ValidateOnly: true}
+	for _, level := range levels {
+		u := kmsg.UpdateFeaturesRequestFeatureUpdate{Feature: feature, MaxVersionLevel: level, AllowDowngrade: kind > 1, UpgradeType: kind}
+		r.FeatureUpdates = append(r.FeatureUpdates, u)
+	}
+	return r
+}
+
+func TestUpdateFeatures(t *testing.T) {
+	compare(t, plain, kmsg.UpdateFeatures, func(s *script) {
+		const feature, level = "metadata.version", 33
+		s.ask("none", featureUpdate(feature, 1))
+		for _, kind := range []int8{1, 2, 3, 0, 4, -1} {
+			s.ask(fmt.Sprintf("same level, type %d", kind), featureUpdate(feature, kind, level))
+		}
+		for _, other := range []int16{-1, 0, level - 1, 1000} {
+			s.ask(fmt.Sprintf("level %d", other), featureUpdate(feature, 1, other))
+		}
+		for _, name := range []string{"kraft.version", "unknown", "", strings.Repeat("x", 1000)} {
+			s.ask(fmt.Sprintf("%.20q off", name), featureUpdate(name, 2, 0))
+			s.ask(fmt.Sprintf("%.20q at level 9", name), featureUpdate(name, 1, 9))
+		}
+		s.ask("twice, wrong first", featureUpdate(feature, 1, 1000, level))
+		s.ask("twice, wrong last", featureUpdate(feature, 1, level, 1000))
+		both := featureUpdate("unknown", 1, 1)
+		both.FeatureUpdates = append(both.FeatureUpdates, featureUpdate(feature, 1, level).FeatureUpdates...)
+		s.ask("one of two is wrong", both)
+		if s.version >= 1 {
+			s.ask("another level that Kafka supports", featureUpdate("transaction.version", 2, 1))
+		}
+	})
+}
+
 func TestDescribeClientQuotas(t *testing.T) {
 	type component = kmsg.DescribeClientQuotasRequestComponent
 	compare(t, plain, kmsg.DescribeClientQuotas, func(s *script) {

@@ -115,6 +115,7 @@ var rightsRequests = map[kmsg.Key]func(resources) kmsg.Request{
 	kmsg.ElectLeaders: func(r resources) kmsg.Request {
 		return &kmsg.ElectLeadersRequest{TimeoutMillis: 60_000, Topics: []kmsg.ElectLeadersRequestTopic{{Topic: r.name, Partitions: []int32{0}}}}
 	},
+	kmsg.UpdateFeatures: func(resources) kmsg.Request { return featureUpdate("metadata.version", 1, 33) },
 	kmsg.IncrementalAlterConfigs: func(r resources) kmsg.Request {
 		return &kmsg.IncrementalAlterConfigsRequest{ValidateOnly: true, Resources: []kmsg.IncrementalAlterConfigsRequestResource{
 			{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: r.name}, {ResourceType: kmsg.ConfigResourceTypeBroker, ResourceName: "1"},

@@ -20,11 +20,13 @@ func init() {
 	})
 }
 
-// features has the only level that Zue supports of each of Kafka's features. Level 0 means that the feature is off.
-var features = []struct {
+// feature is one of Kafka's features (KIP-584), with the only level that Zue supports. Level 0 means that the feature is off.
+type feature struct {
 	name  string
 	level int16
-}{
+}
+
+var features = []feature{
 	{"eligible.leader.replicas.version", 0},
 	{"group.version", 0},
 	{"kraft.version", 0},

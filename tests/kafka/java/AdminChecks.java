@@ -246,6 +246,13 @@ public class AdminChecks {
             assertTrue(range.maxVersionLevel() <= features.supportedFeatures().get(feature).maxVersion(), feature));
     }
 
+    public void updateFeatures() throws Exception {
+        short level = admin.describeFeatures().featureMetadata().get().finalizedFeatures().get("metadata.version").maxVersionLevel();
+        var same = new FeatureUpdate(level, FeatureUpdate.UpgradeType.UPGRADE);
+        admin.updateFeatures(Map.of("metadata.version", same), new UpdateFeaturesOptions()).all().get();
+        assertFails(InvalidUpdateVersionException.class, admin.updateFeatures(Map.of("share.version", same), new UpdateFeaturesOptions()).all());
+    }
+
     public void electLeaders() throws Exception {
         createTopic(1);
         for (var type : ElectionType.values()) {

@@ -1,0 +1,61 @@
+package kafka
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/net/wire"
+)
+
+// UpdateFeatures changes nothing. Right: alter on the cluster.
+//
+//   - Zue supports one level of each feature. It accepts that level, and refuses all others.
+//   - As in Kafka, the updates succeed or fail together, and the last one for a feature counts.
+func init() {
+	register(api{
+		key: kmsg.UpdateFeatures, min: 0, max: 2, answer: reply(updateFeatures),
+		layout: []field{fixed(4), structs(text, fixed(3)), fixed(1).since(1)},
+	})
+}
+
+// The first and the last type of an update.
+const (
+	upgrade         = 1
+	unsafeDowngrade = 3
+)
+
+func updateFeatures(s *session, r *kmsg.UpdateFeaturesRequest, a *kmsg.UpdateFeaturesResponse) error {
+	err := s.caller.CheckCluster(wire.RightAlter)
+	seen := map[string]bool{}
+	for i := len(r.FeatureUpdates) - 1; i >= 0 && err == nil; i-- {
+		if u := &r.FeatureUpdates[i]; !seen[u.Feature] {
+			seen[u.Feature] = true
+			err = checkFeatureUpdate(u)
+		}
+	}
+	a.ErrorCode, a.ErrorMessage = codeAndText(err)
+	if err != nil {
+		return nil
+	}
+	for _, u := range r.FeatureUpdates {
+		a.Results = append(a.Results, kmsg.UpdateFeaturesResponseResult{Feature: u.Feature, ErrorMessage: new("NONE")}) // Kafka's text
+	}
+	return nil
+}
+
+func checkFeatureUpdate(u *kmsg.UpdateFeaturesRequestFeatureUpdate) error {
+	if u.UpgradeType < upgrade || u.UpgradeType > unsafeDowngrade {
+		return fmt.Errorf("%w: type of update %d: must be 1 to 3", kerr.InvalidUpdateVersion, u.UpgradeType)
+	}
+	i := slices.IndexFunc(features, func(f feature) bool { return f.name == u.Feature })
+	if i < 0 {
+		return fmt.Errorf("%w: unknown feature %.250q", kerr.InvalidUpdateVersion, u.Feature)
+	}
+	if only := features[i].level; u.MaxVersionLevel != only {
+		return fmt.Errorf("%w: level %d of %s: Zue supports only level %d", kerr.InvalidUpdateVersion, u.MaxVersionLevel, u.Feature, only)
+	}
+	return nil
+}
