@@ -1,6 +1,7 @@
 package server
 
 import (
+	"errors"
 	"fmt"
 	"testing"
 
@@ -97,4 +98,21 @@ func TestKafkaLaterEpochOnLonelyNode(t *testing.T) {
 	a := askKafka[*kmsg.FetchResponse](t, dial(t, followers[0].addr), fetchAfterEpoch(0, epoch+1000))
 	err := kerr.ErrorForCode(a.Topics[0].Partitions[0].ErrorCode)
 	require.True(t, kerr.IsRetriable(err), err)
+}
+
+// A node with an empty log has the topic "default", but does not know its id. Clients take another id for a topic that was created again.
+func TestKafkaTopicIDOnNewNode(t *testing.T) {
+	k := newServers(t, t.TempDir(), 2)
+	first, second := k.nodes[0], k.nodes[1]
+	require.Zero(t, describeDefault(t, second.addr).TopicID)
+	first.add(second)
+	want := describeDefault(t, first.addr).TopicID
+	require.NotZero(t, want)
+	k.eventually("the new node knows the id", func() error {
+		if got := describeDefault(t, second.addr).TopicID; got != want {
+			require.Zero(t, got)
+			return errors.New("it has no id")
+		}
+		return nil
+	})
 }

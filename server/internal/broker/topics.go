@@ -53,9 +53,10 @@ var errUnknownTopic = fault.New(fault.UnknownTopic, "the topic does not exist")
 // TopicID identifies a topic for ever. A topic that is created again, also in another cluster, has another id.
 type TopicID = catalog.TopicID
 
-// TopicID returns the id of a topic. For the zero Topic, it returns the zero id, which no topic has.
+// TopicID returns the id of a topic. It returns the zero id, which no topic has, for the zero Topic and while the node has no
+// committed entry. Such a node has the topic "default", but does not know yet which cluster has created it.
 func (c *Caller) TopicID(t Topic) TopicID {
-	if len(t.Partitions) == 0 {
+	if len(t.Partitions) == 0 || c.broker.catalog.Term() == 0 {
 		return TopicID{}
 	}
 	return c.broker.catalog.TopicID(catalog.Topic(t))
