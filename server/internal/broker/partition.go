@@ -61,7 +61,7 @@ type resolver struct {
 	caller *Caller
 	right  wire.Right
 
-	last  PartitionRef // the reference that gave topic, as it was before and without its partition
+	last  PartitionRef // the last reference whose topic was checked, as it came and with index and number 0
 	topic Topic
 }
 
@@ -96,7 +96,7 @@ func (r *resolver) resolve(p *PartitionRef) (uint32, error) {
 // p has its number already.
 func (c *Caller) topicOf(right wire.Right, p *PartitionRef) (t Topic, err error) {
 	switch {
-	case p.numbered:
+	case p.numbered: // only the right can have changed
 	case p.byID:
 		if t, err = c.TopicByID(p.id); err != nil {
 			return Topic{}, err
