@@ -29,7 +29,8 @@ public class AdminChecks4 extends AdminChecks {
     public void listConfigResources() throws Exception {
         createTopic(1);
         var node = new ConfigResource(ConfigResource.Type.BROKER, "1");
-        assertTrue(admin.listConfigResources().all().get().containsAll(List.of(resource, node)));
+        assertTrue(admin.listConfigResources().all().get().contains(resource));
+        eventually(() -> assertTrue(admin.listConfigResources().all().get().contains(node))); // as in Kafka, not while the node is down
         var topics = admin.listConfigResources(Set.of(ConfigResource.Type.TOPIC), new ListConfigResourcesOptions()).all().get();
         assertTrue(topics.contains(resource) && !topics.contains(node), topics.toString());
     }
