@@ -100,7 +100,8 @@ func TestKafkaLaterEpochOnLonelyNode(t *testing.T) {
 	require.True(t, kerr.IsRetriable(err), err)
 }
 
-// A node with an empty log has the topic "default", but does not know its id. Clients take another id for a topic that was created again.
+// A node with an empty log has the topic "default", but does not know its id. If the id changed later, clients would assume
+// that the topic was created again.
 func TestKafkaTopicIDOnNewNode(t *testing.T) {
 	k := newServers(t, t.TempDir(), 2)
 	first, second := k.nodes[0], k.nodes[1]

@@ -21,7 +21,7 @@ type Position struct {
 
 // Wait waits until one of the partitions has a record at or after the given offset, or does not exist. It can also return
 // for no reason, so callers must check what has changed. It fails only when ctx ends. While the catalog is incomplete,
-// Wait also waits for partitions that it does not know. No other goroutine may use the positions during the call.
+// Wait also waits for partitions that it does not know. Wait modifies positions, so concurrent calls need separate slices.
 func (c *Catalog) Wait(ctx context.Context, positions ...Position) error {
 	changed := make(chan struct{}, 1)
 	joined := 0

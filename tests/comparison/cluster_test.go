@@ -226,7 +226,7 @@ func TestListPartitionReassignments(t *testing.T) {
 	})
 }
 
-// featureUpdate returns a request for the levels of one feature. Kafka does not apply it, except in version 0.
+// featureUpdate returns a request with one update for each level. It sets ValidateOnly, which version 0 lacks.
 func featureUpdate(feature string, kind int8, levels ...int16) *kmsg.UpdateFeaturesRequest {
 	r := &kmsg.UpdateFeaturesRequest{TimeoutMillis: 60_000, ValidateOnly: true}
 	for _, level := range levels {

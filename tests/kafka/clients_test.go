@@ -37,8 +37,8 @@ type tested struct {
 	client     client
 	codecs     []string
 	idempotent bool
-	// regroups says that it puts records into other batches when it retries, which no broker can match with the first ones
-	// (IBM/sarama#1070, #1430). So it does not produce while a leader is killed, or its topic is deleted.
+	// regroups says that the producer forms new batches when it retries, so that a broker cannot recognise the retry
+	// (IBM/sarama#1070, #1430). Such a client does not produce while a test kills the leader or deletes the topic.
 	regroups  bool
 	setsTimes bool     // records have their times from the client, not from the test
 	terse     bool     // it does not report why the server has refused it

@@ -56,13 +56,20 @@ func (c *Caller) Resolve(right wire.Right, p *PartitionRef) (uint32, error) {
 }
 
 // resolver resolves partitions for one right. It looks up a topic and checks the right only once for consecutive partitions of
-// that topic, so it serves only one pass over a request.
+// that topic. Rights and topics can change, so each pass over a request needs a new resolver.
 type resolver struct {
 	caller *Caller
 	right  wire.Right
 
-	last  PartitionRef // the last reference whose topic was checked, as it came and with index and number 0
-	topic Topic
+	topic Topic        // the last one that has passed the check
+	key   PartitionRef // the topicKey for which it was checked
+}
+
+// topicKey returns p without its partition. References that name the same topic in the same way have equal keys.
+func (p *PartitionRef) topicKey() PartitionRef {
+	key := *p
+	key.index, key.number = 0, 0
+	return key
 }
 
 func (r *resolver) resolve(p *PartitionRef) (uint32, error) {
@@ -70,14 +77,12 @@ func (r *resolver) resolve(p *PartitionRef) (uint32, error) {
 	if !p.named && !p.byID {
 		return p.number, c.checkNumber(r.right, p.number)
 	}
-	ref := *p
-	ref.index, ref.number = 0, 0
-	if ref != r.last {
+	if key := p.topicKey(); key != r.key {
 		t, err := c.topicOf(r.right, p)
 		if err != nil {
 			return p.number, err
 		}
-		r.last, r.topic = ref, t
+		r.topic, r.key = t, key
 	}
 	p.topic, p.named = r.topic.Name, true
 	switch {
@@ -93,7 +98,7 @@ func (r *resolver) resolve(p *PartitionRef) (uint32, error) {
 }
 
 // topicOf returns the topic of p, if the caller has a right on it. The result has no partitions if the topic does not exist, or
-// p has its number already.
+// p has its number already. If p has an id, topicOf adds the topic's name to p, even if the right is missing.
 func (c *Caller) topicOf(right wire.Right, p *PartitionRef) (t Topic, err error) {
 	switch {
 	case p.numbered: // only the right can have changed
@@ -101,7 +106,7 @@ func (c *Caller) topicOf(right wire.Right, p *PartitionRef) (t Topic, err error)
 		if t, err = c.TopicByID(p.id); err != nil {
 			return Topic{}, err
 		}
-		p.topic, p.named = t.Name, true // also if the right is missing
+		p.topic, p.named = t.Name, true
 	default:
 		found, _ := c.broker.catalog.Lookup(p.topic)
 		t.Partitions = found.Partitions

@@ -21,7 +21,7 @@ func init() {
 	})
 }
 
-// The first and the last type of an update.
+// The types of an update range from upgrade to unsafeDowngrade.
 const (
 	upgrade         = 1
 	unsafeDowngrade = 3

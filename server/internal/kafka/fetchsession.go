@@ -34,7 +34,7 @@ const (
 	// A request with one of these epochs lists all its partitions. initialEpoch asks for a new session, and finalEpoch for none.
 	initialEpoch = 0
 	finalEpoch   = -1
-	// sessionMemory is the memory, in bytes, for each place in the slice of a session's partitions, without the topic's name.
+	// sessionMemory is the memory, in bytes, for a sessionPartition without its topic's name. A session also pays for spare capacity.
 	sessionMemory = 128
 	// notSent is the end of a partition about which the client knows nothing.
 	notSent = math.MaxUint64
@@ -88,7 +88,7 @@ func (s *session) keepSession(next fetchSession) bool {
 func (s *session) endSession() { s.keepSession(fetchSession{}) }
 
 // mergePartitions applies the offsets and limits of a request to partitions, and appends new partitions. If the request names
-// a partition twice, the second entry counts.
+// a partition more than once, the last entry counts.
 func mergePartitions(partitions []sessionPartition, r *kmsg.FetchRequest) []sessionPartition {
 	if len(r.Topics) == 0 {
 		return partitions

@@ -30,7 +30,7 @@ public class AdminChecks4 extends AdminChecks {
         createTopic(1);
         var node = new ConfigResource(ConfigResource.Type.BROKER, "1");
         assertTrue(admin.listConfigResources().all().get().contains(resource));
-        eventually(() -> assertTrue(admin.listConfigResources().all().get().contains(node))); // as in Kafka, not while the node is down
+        eventually(() -> assertTrue(admin.listConfigResources().all().get().contains(node))); // the list omits a node that is down
         var topics = admin.listConfigResources(Set.of(ConfigResource.Type.TOPIC), new ListConfigResourcesOptions()).all().get();
         assertTrue(topics.contains(resource) && !topics.contains(node), topics.toString());
     }
