@@ -70,7 +70,7 @@ func (m *Member) open() (*instance, error) {
 
 func (m *Member) openLog() (*storage.Log, error) {
 	o := m.opts.Storage
-	o.ManualCommit, o.Preallocate, o.OtherFiles = true, true, []string{AdminKeyFile, LoginRequiredFile}
+	o.ManualCommit, o.OtherFiles = true, []string{AdminKeyFile, LoginRequiredFile}
 	o.Events.Synced = func(e storage.SyncEvent) {
 		m.metrics.Synced(e.Duration)
 		if synced := m.opts.Storage.Events.Synced; synced != nil {

@@ -71,7 +71,7 @@ type MemberOptions struct {
 	// MaxDowntime is how long the other nodes keep removed records for a node that is down. After that, it copies what
 	// is left of the log. Default: [DefaultMaxDowntime].
 	MaxDowntime time.Duration
-	// Storage configures the log; the member sets ManualCommit and Preallocate. It must have no retention of its own,
+	// Storage configures the log; the member sets ManualCommit. It must have no retention of its own,
 	// which does not know topics. Logger and Compression also apply to the member. With a Sync other than
 	// storage.SyncAlways, an append is acknowledged when a quorum has it in memory.
 	Storage storage.Options

@@ -546,8 +546,8 @@ func (l *Log) rollsEarly(size int64) bool {
 	if l.next.ready == nil || layout.SizeFor(size) > l.next.ready.fileSize() {
 		return false
 	}
-	if l.active == nil || l.active.before != t.start {
-		return false // the tail's segment has not been started, and will use the prepared file
+	if l.rollQueued() {
+		return false // the tail's segment will use the prepared file
 	}
 	return l.tooOld(t.created) || t.unfilled && l.next.ready.filled && t.room-t.pos >= minEarlyRoll
 }

@@ -517,24 +517,14 @@ func TestFirstSegmentIsSmall(t *testing.T) {
 	require.NoError(t, l.Close())
 }
 
-// TestPreallocate: a server's log has segments of full size, and the next one is prepared after the first append.
-func TestPreallocate(t *testing.T) {
-	ex := manual()
-	l := open(t, t.TempDir(), Options{Executor: ex, SegmentBytes: 8 << 20, Preallocate: true})
-	appendValue(t, l, "a")
-	require.Len(t, l.active.b, 8<<20)
-	ex.Advance(0)
-	require.EqualValues(t, 8<<20, l.next.ready.fileSize())
-	require.NoError(t, l.Close())
-}
-
 // TestEarlyRollFromUnfilledSegment: the first segment is needed before it can be filled with zeros. A log with many
 // appends leaves it for a filled one.
 func TestEarlyRollFromUnfilledSegment(t *testing.T) {
 	ex := executor.NewManual(time.Unix(1, 0))
-	l := open(t, "d", Options{FS: vfs.NewMem(), Executor: ex})
-	appendValue(t, l, strings.Repeat("a", firstSegment/16))
-	appendValue(t, l, "b")
+	l := open(t, "d", Options{FS: vfs.NewMem(), Executor: ex, Sync: SyncNever()})
+	for range 100 {
+		appendValue(t, l, strings.Repeat("a", firstSegment/16/100))
+	}
 	require.Len(t, *l.segments.Load(), 1)
 	ex.Advance(0)
 	for range 3 {

@@ -15,6 +15,20 @@ import (
 // 3.6 us written.
 const maxStored = 512
 
+// Under SyncAlways, the log writes zerosAhead bytes of zeros ahead of small groups: those of at most smallGroup bytes, after
+// smallStreak of them in a row. See zeroAhead.
+const (
+	zerosAhead  = 512 << 10
+	smallGroup  = 64 << 10
+	smallStreak = 8
+)
+
+// zeroing is the state of zeroAhead. Only the committer uses it.
+type zeroing struct {
+	end    int64 // position in the active segment up to which zeros were written
+	streak int   // number of small groups since the last large one
+}
+
 // commit writes g, makes it as durable as Options.Sync asks, and shows it to readers. If it returns an error and final
 // is false, nothing has changed. If final is true, the log has failed.
 func (l *Log) commit(g *group) (final bool, err error) {
@@ -62,6 +76,7 @@ func (l *Log) write(g *group, s *segment) (final bool, err error) {
 	final = true
 	switch {
 	case g.rolls():
+		l.zeroing.end = 0
 		final, err = l.startSegment(g, s)
 	case s.w != nil && (s.filled || len(g.buf) <= maxStored):
 		err = s.store(g.buf, s.end.Load())
@@ -69,12 +84,31 @@ func (l *Log) write(g *group, s *segment) (final bool, err error) {
 		_, err = s.file.WriteAt(g.buf, s.end.Load())
 	}
 	if err == nil && l.opts.Sync.always() && !g.rolls() {
-		err = l.timedSync(s, int64(len(g.buf)))
+		if err = l.zeroAhead(g, s); err == nil {
+			err = l.timedSync(s, int64(len(g.buf)))
+		}
 	}
 	if err != nil {
 		return final, fmt.Errorf("append at offset %d to %s: %w", g.before.place.Offset, s.path, err)
 	}
 	return false, nil
+}
+
+// zeroAhead writes zeros after g, which was just written to s, if further small groups are likely, and g has used up the earlier
+// zeros. The file reads as zeros there already. But the first sync of an allocated block also changes the file's metadata, which
+// doubles the time of a small sync. For large groups, writing each block twice would cost more than that.
+func (l *Log) zeroAhead(g *group, s *segment) error {
+	z, end := &l.zeroing, s.end.Load()+int64(len(g.buf))
+	if len(g.buf) > smallGroup {
+		z.streak = 0
+		return nil
+	}
+	z.streak = min(z.streak+1, smallStreak)
+	if z.streak < smallStreak || end <= z.end {
+		return nil
+	}
+	z.end = min((end+zerosAhead)&^(zeroChunk-1), g.before.room)
+	return writeZeros(s.file, end, z.end-end, zeroChunk, func() error { return nil })
 }
 
 // startSegment writes the header of s and g, its first entries, and then renames s to its final name. It syncs under

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -115,14 +116,16 @@ func TestFullDiskTruncate(t *testing.T) {
 func TestFullDiskEarlyRoll(t *testing.T) {
 	for _, age := range []time.Duration{0, time.Hour} {
 		mem, ex := vfs.NewMem(), manual()
-		l := open(t, "d", Options{FS: mem, Executor: ex, SegmentBytes: 8 << 20, SegmentAge: age})
+		l := open(t, "d", Options{FS: mem, Executor: ex, SegmentBytes: 8 << 20, SegmentAge: age, Sync: SyncNever()})
 		full(mem)
 		// The first segment cannot be created.
 		_, err := l.Append(Record{Value: []byte("a")})
 		require.True(t, IsFull(err), "%v", err)
 		mem.Inject(nil)
-		a := strings.Repeat("a", firstSegment/16)
-		appendValue(t, l, a)
+		values := slices.Repeat([]string{strings.Repeat("a", 1<<10)}, firstSegment/16>>10)
+		for _, v := range values {
+			appendValue(t, l, v)
+		}
 		full(mem)
 		ex.Advance(2 * time.Hour) // the next segment cannot be prepared
 		appendValue(t, l, "b")
@@ -132,7 +135,7 @@ func TestFullDiskEarlyRoll(t *testing.T) {
 		full(mem)
 		appendValue(t, l, "c")
 		require.EqualValues(t, 2, l.Metrics().Rolls, "the next segment was prepared")
-		checkValues(t, l, a, "b", "c")
+		checkValues(t, l, append(values, "b", "c")...)
 		require.NoError(t, l.Close())
 	}
 }

@@ -41,6 +41,7 @@ type Log struct {
 	stats     stats
 	repairing sync.Mutex // held during Repair; mu may be locked while it is held
 	retired   retiredSegments
+	zeroing   zeroing
 
 	view
 
@@ -99,7 +100,7 @@ type tail struct {
 	// start is the place before the active segment's first entry; created is when it was created, in Unix ms.
 	start   Place
 	created int64
-	// unfilled says that the active segment's file was not filled with zeros, which makes appends and syncs slower.
+	// unfilled says that the active segment's file was not filled with zeros, which makes appends without a sync slower.
 	unfilled bool
 }
 

@@ -30,12 +30,9 @@ type Options struct {
 	Sync SyncPolicy
 	// SegmentBytes is the size of a segment file, from MinSegmentBytes to MaxSegmentBytes. An entry that does not fit
 	// gets a segment of its size. A log starts with a segment of 1 MiB. Each new segment is four times as large as the
-	// one before, up to SegmentBytes. Its file is allocated when a sixteenth of the active segment is used. Sizes are
-	// multiples of 512 bytes. Default: DefaultSegmentBytes.
+	// one before, up to SegmentBytes. Its file is allocated when a sixteenth of the active segment is used. If a segment
+	// ends before that, the next one has 1 MiB again. Sizes are multiples of 512 bytes. Default: DefaultSegmentBytes.
 	SegmentBytes int64
-	// Preallocate makes all segments SegmentBytes large, and with SyncAlways prepares the next one after the first
-	// append. So a new log is fast at once, but takes twice SegmentBytes. It is for servers.
-	Preallocate bool
 	// IndexInterval is the number of bytes of log for each index point, from MinIndexInterval to MaxIndexInterval. To
 	// find a record, a reader scans half of that on average. Default: DefaultIndexInterval.
 	IndexInterval int

@@ -28,16 +28,17 @@ const (
 )
 
 // nextSize returns the size of the segment after the active one: four times as large, from firstSegment to
-// Options.SegmentBytes. So a small log takes little space, and a large log has few segments. l.mu is held.
+// Options.SegmentBytes. So a small log takes little space, and a large log has few segments. After a segment that ends
+// nearly empty, the sizes begin again. l.mu is held.
 func (l *Log) nextSize() int64 {
-	switch {
-	case l.opts.Preallocate:
-		return l.opts.SegmentBytes
-	case l.tail.room == 0:
+	if l.tail.room == 0 || l.tail.nearlyEmpty() {
 		return min(firstSegment, l.opts.SegmentBytes)
 	}
 	return min(max(firstSegment, 4*(l.tail.room+2*layout.FooterSize)), l.opts.SegmentBytes)
 }
+
+// nearlyEmpty says whether less than a sixteenth of the active segment is used.
+func (t *tail) nearlyEmpty() bool { return t.pos < t.room/16 }
 
 // newSize returns the size of the segment that starts with an entry of size bytes. It is that of the prepared file, if
 // the entry fits. l.mu is held.
@@ -143,34 +144,50 @@ func (l *Log) activate(s *segment) {
 }
 
 // prepareNext schedules the preparation of the next segment's file when a sixteenth of the active segment is used. Not
-// earlier, since filling the file keeps the disk busy, and a log with few records does not need it. With
-// Options.SegmentAge or Options.Preallocate, one append suffices. l.mu is held.
+// earlier, since a log with few records does not need it. With Options.SegmentAge, a small file is prepared after the
+// first append, and a larger one replaces it later. l.mu is held.
 func (l *Log) prepareNext() {
-	soon := l.opts.SegmentAge > 0 || l.opts.Preallocate && l.opts.Sync.always()
-	if l.next.ready != nil || l.next.preparing || !soon && l.tail.pos < l.tail.room/16 || !l.next.retry.due(l.opts.Executor) {
+	if l.next.preparing || l.opts.SegmentAge == 0 && l.tail.nearlyEmpty() {
+		return
+	}
+	size := l.nextSize()
+	if l.next.ready != nil && (l.next.ready.fileSize() >= size || l.rollQueued()) || !l.next.retry.due(l.opts.Executor) {
 		return
 	}
 	l.next.preparing = true
-	size := l.nextSize()
-	// For large groups, filling does not pay: writing them is as fast without it.
-	fill := l.opts.Sync.always() || l.next.groups > 0 && l.tail.pos/l.next.groups <= pageSize
+	// Small writes to the page cache are faster if its pages exist. For SyncAlways, see zeroAhead.
+	fill := !l.opts.Sync.always() && l.next.groups > 0 && l.tail.pos/l.next.groups <= pageSize
 	l.background(0, func() {
-		r, err := l.makeReady(size, fill)
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		l.next.preparing = false
-		switch {
-		case err == nil:
-			l.next.ready, l.next.retry = r, backoff{}
-		case !errors.Is(err, ErrClosed):
-			// The append that needs the segment will try again, and report the error.
-			if l.next.retry.wait == 0 {
-				l.opts.Logger.Warn("could not prepare the next segment", "dir", l.dir, "err", err)
-			}
-			l.next.retry.failed(l.opts.Executor.Now())
+		s, err := l.makeReady(size, fill)
+		if unused := l.setReady(s, err); unused != nil {
+			_ = l.discard(unused) // Open removes a file that is left
 		}
 	})
 }
+
+// setReady records the result of a preparation. It returns the prepared segment that the log no longer needs, or nil.
+func (l *Log) setReady(s *segment, err error) (unused *segment) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.next.preparing = false
+	switch {
+	case errors.Is(err, ErrClosed):
+	case err != nil:
+		// The append that needs the segment will try again, and report the error.
+		if l.next.retry.wait == 0 {
+			l.opts.Logger.Warn("could not prepare the next segment", "dir", l.dir, "err", err)
+		}
+		l.next.retry.failed(l.opts.Executor.Now())
+	case l.next.ready != nil && l.rollQueued():
+		unused = s // the queued group relies on the earlier file
+	default:
+		unused, l.next.ready, l.next.retry = l.next.ready, s, backoff{}
+	}
+	return unused
+}
+
+// rollQueued says whether the tail is in a segment that has not been started yet. l.mu is held.
+func (l *Log) rollQueued() bool { return l.active == nil || l.active.before != l.tail.start }
 
 // backoff spaces out the attempts of an operation that fails. The zero value means that the last attempt did not fail.
 type backoff struct {
@@ -199,9 +216,8 @@ func isTemp(name string) bool {
 }
 
 // makeReady creates a segment with allocated blocks and an empty index, both with temporary names. The caller must call
-// begin, and write the header. If fill is true, makeReady fills the file with zeros. That takes long, but then syncs take
-// half the time, because the blocks count as written, and the file system need not record that. After an error no file
-// is left.
+// begin, and write the header. If fill is true, makeReady fills the file with zeros, which brings its pages into the page
+// cache. After an error no file is left.
 func (l *Log) makeReady(size int64, fill bool) (*segment, error) {
 	path := l.tempName()
 	f, err := l.fs.Create(path)
@@ -234,10 +250,7 @@ func (l *Log) fill(f vfs.File, size int64) error {
 	if l.opts.Sync.never {
 		chunk = hugePage
 	}
-	if err := writeZeros(f, 0, size, chunk, l.closing); err != nil || !l.opts.Sync.always() {
-		return err
-	}
-	return f.Sync()
+	return writeZeros(f, 0, size, chunk, l.closing)
 }
 
 // sealRolled seals the segments before the active one, oldest first. So a footer proves that all entries before it are

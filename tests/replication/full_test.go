@@ -35,6 +35,22 @@ func newSmallCluster(t *testing.T, flags ...string) *cluster {
 	return c
 }
 
+// The files of a node with one record take less than 4 MB.
+func TestNewNodesAreSmall(t *testing.T) {
+	for _, c := range []*cluster{newCluster(t, 1, ""), newCluster(t, 3, "", "--segment-age", "1h")} {
+		c.eventually("an append", func() error {
+			_, err := c.dial().Append(t.Context(), nil, []byte("a"))
+			return err
+		})
+		c.waitEqual()
+		for _, n := range c.nodes {
+			used, err := n.usedSpace()
+			require.NoError(t, err)
+			require.Less(t, used, int64(4_000_000))
+		}
+	}
+}
+
 // useReserve commits offsets on full disks, until that is refused, too.
 func (c *cluster) useReserve() {
 	commits := 0

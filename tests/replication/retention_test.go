@@ -390,18 +390,23 @@ func (s *stream) checkLast(n *node) {
 	require.Equal(s.t, want, got, "node %d", n.ID)
 }
 
-// checkSpace returns an error if a node uses much more disk space than its live records need. Mapped files that were
-// removed count, too.
-func (n *node) checkSpace(live int64) error {
+// usedSpace returns the bytes of disk space that the node's files take.
+func (n *node) usedSpace() (used int64, err error) {
 	files, err := os.ReadDir(n.Dir)
-	if err != nil {
-		return err
-	}
-	var used int64
 	for _, f := range files {
 		if info, err := f.Info(); err == nil {
 			used += info.Sys().(*syscall.Stat_t).Blocks * 512
 		}
+	}
+	return used, err
+}
+
+// checkSpace returns an error if a node uses much more disk space than its live records need. Mapped files that were
+// removed count, too.
+func (n *node) checkSpace(live int64) error {
+	used, err := n.usedSpace()
+	if err != nil {
+		return err
 	}
 	maps, _ := os.ReadFile(fmt.Sprintf("/proc/%d/maps", n.Cmd.Process.Pid))
 	if deleted := strings.Count(string(maps), "(deleted)"); deleted > 0 || used > live*3/2+8<<20 {
