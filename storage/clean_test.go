@@ -254,7 +254,7 @@ func (m *cleanModel) partition(l *Log, number uint32) {
 		}
 	}
 	for at := from; ; {
-		batches, lease, err := l.ReadPartition(nil, number, at, end, m.rng.IntN(1000))
+		batches, lease, err := l.ReadPartition(nil, number, at, end, Limit{Bytes: m.rng.IntN(1000)})
 		require.NoError(m.t, err)
 		if len(batches) == 0 {
 			break

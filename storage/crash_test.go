@@ -313,7 +313,7 @@ func (r *crashRun) checkPartition(l *Log, i int) error {
 	if !r.topics {
 		return nil
 	}
-	got, lease, err := l.ReadPartition(nil, uint32(i%3), uint64(i/3), uint64(r.end()-i%3+2)/3, 3000)
+	got, lease, err := l.ReadPartition(nil, uint32(i%3), uint64(i/3), uint64(r.end()-i%3+2)/3, Limit{Bytes: 3000})
 	if err != nil {
 		return err
 	}

@@ -13,6 +13,8 @@ var (
 	ErrOutOfRange = errors.New("offset out of range")
 	// ErrNoRecord says that the record at an offset was removed, although the log has records before it. See [Log.Clean].
 	ErrNoRecord = errors.New("the record was removed by retention or compaction")
+	// ErrBeyondLimit says that a read with a strict [Limit] has found a batch, but that it is too long.
+	ErrBeyondLimit = errors.New("the next batch exceeds the limit of the read")
 	// ErrCorrupt is wrapped by [*CorruptionError].
 	ErrCorrupt = errors.New("corrupt log")
 	// ErrVersion says that a file has a format version that this library does not know.

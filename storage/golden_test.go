@@ -124,7 +124,7 @@ func TestGoldenTopics(t *testing.T) {
 	require.Equal(t, State{Data: []byte("state"), Topics: true, Keep: 3}, l.State())
 	require.EqualValues(t, 61, l.EndOffset())
 	for offset := uint64(0); offset < 20; {
-		got, lease, err := l.ReadPartition(nil, 70_000, offset, 20, 1<<20)
+		got, lease, err := l.ReadPartition(nil, 70_000, offset, 20, Limit{Bytes: 1 << 20})
 		require.NoError(t, err)
 		require.NotEmpty(t, got)
 		for _, b := range got {

@@ -36,7 +36,7 @@ func TestPartitionIndexDamagedInUse(t *testing.T) {
 	require.NoError(t, l.Close())
 
 	read := func(partition uint32, offset, end uint64, maxBytes int) any {
-		batches, lease, err := l.ReadPartition(nil, partition, offset, end, maxBytes)
+		batches, lease, err := l.ReadPartition(nil, partition, offset, end, Limit{Bytes: maxBytes})
 		defer lease.Release()
 		require.NoError(t, err)
 		var found []uint64
@@ -129,14 +129,14 @@ func TestLongBatchDamagedInUse(t *testing.T) {
 	disk := vfs.NewMem()
 	l := open(t, "d", Options{FS: disk, Executor: manual(), SegmentBytes: MinSegmentBytes})
 	appendParts(t, l, part{1, 0, []string{strings.Repeat("v", checkedBlock), "second"}})
-	batches, lease, err := l.ReadPartition(nil, 1, 1, 2, 1)
+	batches, lease, err := l.ReadPartition(nil, 1, 1, 2, Limit{})
 	require.NoError(t, err)
 	name := "d/" + layout.SegmentName(1)
 	const lastOffsetDelta = 2 // position in a batch
 	writeMem(t, disk, name, make([]byte, 4), int64(bytes.Index(memFile(t, disk, name), batches[0].Body))+lastOffsetDelta)
 	lease.Release()
 
-	_, _, err = l.ReadPartition(nil, 1, 1, 2, 1)
+	_, _, err = l.ReadPartition(nil, 1, 1, 2, Limit{})
 	require.ErrorIs(t, err, ErrCorrupt)
 	require.ErrorIs(t, l.PartitionEnds(0, 1, func(uint32) bool { return true }, func(uint32, uint64) {}), ErrCorrupt)
 	require.NoError(t, l.Close())

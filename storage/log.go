@@ -42,6 +42,7 @@ type Log struct {
 	repairing sync.Mutex // held during Repair; mu may be locked while it is held
 	retired   retiredSegments
 	zeroing   zeroing
+	disk      *diskReads
 
 	view
 
@@ -120,7 +121,7 @@ func Open(dir string, opts Options) (*Log, error) {
 		return nil, err
 	}
 	opts = opts.withDefaults()
-	l := &Log{dir: dir, opts: opts, fs: opts.FS, tasks: map[*task]struct{}{}}
+	l := &Log{dir: dir, opts: opts, fs: opts.FS, tasks: map[*task]struct{}{}, disk: newDiskReads(opts.Executor)}
 	l.changed.L = &l.mu
 	if err := l.open(); err != nil {
 		l.report(err)

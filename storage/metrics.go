@@ -33,6 +33,9 @@ type Metrics struct {
 	Seals    uint64 // segments sealed
 	// RemovedSegments counts the segments that retention and TruncatePrefix removed.
 	RemovedSegments uint64
+	// LoadedBytes counts the bytes that reads of batches and raw entries did not find in memory, and LoadTime how long they waited.
+	LoadedBytes uint64
+	LoadTime    time.Duration
 	// Corruptions counts reads that found damage. Each read of the same damaged entry counts.
 	Corruptions uint64
 	// Repaired counts the damaged entries that Repair replaced.
@@ -56,6 +59,7 @@ func (l *Log) Metrics() Metrics {
 		m.EntryBytes += s.end.Load() - layout.SegmentHeaderSize
 	}
 	m.Syncs, m.SyncTime = uint64(l.stats.syncs.Load()), time.Duration(l.stats.syncTime.Load())
+	m.LoadedBytes, m.LoadTime = uint64(l.disk.bytes.Load()), time.Duration(l.disk.waited.Load())
 	m.Corruptions, m.Failed = uint64(l.stats.corruptions.Load()), l.failed
 	return m
 }

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"errors"
 	"fmt"
 	"runtime/debug"
 	"slices"
@@ -15,29 +16,42 @@ type PartitionBatch = batch.Framed
 // maxRead is the maximum number of batches that ReadPartition returns.
 const maxRead = 1000
 
+// Limit bounds the batches of a read.
+type Limit struct {
+	// Bytes is their maximum length together, with [batch.FrameSize] for each one. The first batch may exceed it, unless Strict is set.
+	Bytes  int
+	Strict bool
+}
+
+// take reports whether a read that has this many batches may get another one, whose body has n bytes. It subtracts that batch.
+func (l *Limit) take(batches, n int) bool {
+	l.Bytes -= batch.FrameSize + n
+	return batches < maxRead && (l.Bytes >= 0 || batches == 0 && !l.Strict)
+}
+
 // ReadPartition appends to dst the batches of a partition in order. It starts with the batch that holds the record at
 // offset or, if retention has removed this record, with the first remaining batch. It returns only batches that start
 // before offset end. The caller must know that the records before end are committed, because ReadPartition also finds
 // entries that are written but not yet visible to readers.
 //
-// All batches come from one segment, and take up at most maxBytes together. There are at most 1,000. But ReadPartition
-// returns at least one batch, even if that is longer, unless the log has none in this range; then there is no lease. It
-// finds only batches in entries of KindBatches.
+// All batches come from one segment, and there are at most 1,000. If ReadPartition returns neither a batch nor an error, the log
+// has none in this range, and there is no lease. It finds only batches in entries of KindBatches. It reads only their pages from
+// the disk, many at a time.
 //
 // The bodies point into the mapped file, must not be modified, and stay valid until the lease is released. See
 // [Log.Read] for failures of the disk. ReadPartition verifies the checksums of the batches.
 //
 // If a batch after the first one is damaged, ReadPartition returns the batches before it. With an error, it returns dst
 // unchanged and no lease. Errors: *CorruptionError if the first batch is damaged; its Offset is that of the damaged
-// entry in the log; *FaultError; ErrClosed.
-func (l *Log) ReadPartition(dst []PartitionBatch, partition uint32, offset, end uint64, maxBytes int) ([]PartitionBatch, Lease, error) {
-	r := partitionRead{dst: dst, partition: partition, offset: offset, end: end, maxBytes: maxBytes}
+// entry in the log; *FaultError; ErrBeyondLimit; ErrClosed.
+func (l *Log) ReadPartition(dst []PartitionBatch, partition uint32, offset, end uint64, limit Limit) ([]PartitionBatch, Lease, error) {
+	r := partitionRead{dst: dst, partition: partition, offset: offset, end: end, limit: limit}
 	out := dst
 	s, err := l.consistent(func() (s *segment, err error) {
 		s, out, err = l.readPartition(&r)
 		return s, err
 	})
-	if err != nil {
+	if err != nil && !errors.Is(err, ErrBeyondLimit) {
 		l.report(err)
 		err = fmt.Errorf("read offset %d of partition %d: %w", offset, partition, err)
 	}
@@ -53,14 +67,14 @@ type partitionRead struct {
 	dst         []PartitionBatch
 	partition   uint32
 	offset, end uint64
-	maxBytes    int
+	limit       Limit
 	uniform     bool // all entries of the current segment have the term of the entry before it
 }
 
 // readPartition implements ReadPartition. It returns the segment that it has read last, which the caller must release.
 func (l *Log) readPartition(r *partitionRead) (s *segment, out []PartitionBatch, err error) {
 	segments := *l.segments.Load()
-	limit := min(1+max(r.maxBytes, 0)/batch.HeaderSize, maxRead) // no batch is shorter than its header
+	limit := min(1+max(r.limit.Bytes, 0)/batch.HeaderSize, maxRead) // no batch is shorter than its header
 	search := partitionSearch{log: l, partition: r.partition, offset: r.offset, limit: limit}
 	if err := search.run(segments); err != nil || search.best == nil {
 		return search.best, r.dst, err
@@ -68,7 +82,7 @@ func (l *Log) readPartition(r *partitionRead) (s *segment, out []PartitionBatch,
 	s, rows, first := search.best, search.rows, search.first
 	for i := slices.Index(segments, s); ; {
 		r.uniform = i+1 < len(segments) && segments[i+1].before.Term == s.before.Term
-		out, err = s.readRows(rows, r)
+		out, err = s.readRows(rows, r, l.disk)
 		if err != nil || len(out) > len(r.dst) || r.offset >= r.end || len(rows) > 0 && first >= r.end {
 			return s, out, err
 		}
@@ -139,39 +153,56 @@ func (p *partitionSearch) try(s *segment) (before, found bool, err error) {
 }
 
 // readRows implements ReadPartition for a segment.
-func (s *segment) readRows(rows partitionRows, read *partitionRead) (out []PartitionBatch, err error) {
+func (s *segment) readRows(rows partitionRows, read *partitionRead, disk *diskReads) (out []PartitionBatch, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	dst := read.dst
-	out = dst
-	limit, total := s.end.Load(), 0
-	var first partitionRows // from the first batch of the result on
+	end := s.end.Load()
 	if planted("stale partition index") {
-		limit = int64(len(s.b)) // includes truncated entries
+		end = int64(len(s.b)) // includes truncated entries
 	}
-	for ; len(rows) > 0; rows = rows[layout.PartitionRowSize:] {
-		r := layout.ParsePartitionRow(rows)
-		total += int(r.Length)
-		if r.Partition != read.partition || r.Offset >= read.end || total > read.maxBytes && len(out) > len(dst) || len(out) == len(dst)+maxRead {
+	pages := disk.loader(s.m, &s.resident, end)
+	// The first batch may end before the offset, if the records in between were removed.
+	if read.wants(rows, 0) && rows.row(0).Offset < read.offset {
+		r := rows.row(0)
+		pages.load(int64(r.Position), int64(r.Length))
+		body, err := s.batchAt(&r, end)
+		if err != nil {
+			return read.dst, s.corruptBatch(&r, err)
+		}
+		if !reaches(body, read.offset-r.Offset) {
+			rows = rows[layout.PartitionRowSize:]
+		}
+	}
+	n := 0
+	for limit := read.limit; read.wants(rows, n); n++ {
+		r := rows.row(n)
+		if !limit.take(n, int(r.Length)) {
 			break
 		}
-		body, err := s.batchAt(&r, limit)
-		if err != nil && len(out) > len(dst) {
+		pages.want(int64(r.Position), int64(r.Length))
+	}
+	if n == 0 && read.wants(rows, 0) {
+		return read.dst, ErrBeyondLimit
+	}
+	pages.wait()
+	out = slices.Grow(read.dst, n)
+	for i := range n {
+		r := rows.row(i)
+		body, err := s.batchAt(&r, end)
+		if err != nil && i > 0 {
 			break // a read that starts at this batch returns the error
 		}
 		if err != nil {
-			return dst, s.corruptBatch(&r, err)
-		}
-		if r.Offset < read.offset && !reaches(body, read.offset-r.Offset) {
-			total = 0
-			continue // the record at offset was removed
-		}
-		if len(out) == len(dst) {
-			first = rows
+			return read.dst, s.corruptBatch(&r, err)
 		}
 		out = append(out, PartitionBatch{Offset: r.Offset, Checksum: r.Checksum, Body: body})
 	}
-	s.setTerms(out[len(dst):], first, read.uniform)
+	s.setTerms(out[len(read.dst):], rows, read.uniform)
 	return out, nil
+}
+
+// wants reports whether rows has a row i, which belongs to the partition and starts before the end of the read.
+func (r *partitionRead) wants(rows partitionRows, i int) bool {
+	return i < rows.count() && rows.row(i).Partition == r.partition && rows.row(i).Offset < r.end
 }
 
 // setTerms sets the terms of batches, which have these rows. Terms never fall and rarely rise, so the headers of the first and

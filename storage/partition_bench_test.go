@@ -104,7 +104,7 @@ func BenchmarkReadPartition(b *testing.B) {
 				if next == m.ends[partition] {
 					partition, next = (partition+1)%1000, 0
 				}
-				got, lease, err := l.ReadPartition(batches[:0], partition, next, m.ends[partition], 1<<20)
+				got, lease, err := l.ReadPartition(batches[:0], partition, next, m.ends[partition], Limit{Bytes: 1 << 20})
 				if err != nil || len(got) == 0 {
 					b.Fatal(partition, next, err)
 				}

@@ -89,7 +89,7 @@ func (m *partitionModel) check(l *Log, partition uint32) {
 		want = want[1:]
 	}
 	for {
-		got, lease, err := l.ReadPartition(nil, partition, from, end, 1+m.rng.IntN(2000))
+		got, lease, err := l.ReadPartition(nil, partition, from, end, Limit{Bytes: 1 + m.rng.IntN(2000)})
 		require.NoError(m.t, err)
 		if len(want) == 0 {
 			require.Empty(m.t, got)
@@ -302,9 +302,9 @@ func FuzzPartitionIndex(f *testing.F) {
 		if len(found) > 0 {
 			require.Equal(t, partition, found.row(0).Partition)
 		}
-		s := &segment{b: make([]byte, 1000), ix: &index{b: make([]byte, 4096)}}
+		s := &segment{m: &coldMapping{bytes: make([]byte, 1000)}, b: make([]byte, 1000), ix: &index{b: make([]byte, 4096)}}
 		s.end.Store(1000)
-		got, err := s.readRows(found, &partitionRead{partition: partition, end: math.MaxUint64, maxBytes: 1000})
+		got, err := s.readRows(found, &partitionRead{partition: partition, end: math.MaxUint64, limit: Limit{Bytes: 1000}}, newDiskReads(executor.System{}))
 		require.True(t, err != nil || len(got) > 0 || len(found) == 0 || found.row(0).Offset == math.MaxUint64)
 		b[len(b)-1]++
 		_, _, err = layout.ParsePartitions(b)
@@ -331,7 +331,7 @@ func TestReadPartitionDamage(t *testing.T) {
 
 	l = open(t, "d", o)
 	read := func(partition uint32, offset uint64) (int, error) {
-		got, lease, err := l.ReadPartition(nil, partition, offset, math.MaxUint64, 1<<20)
+		got, lease, err := l.ReadPartition(nil, partition, offset, math.MaxUint64, Limit{Bytes: 1 << 20})
 		lease.Release()
 		return len(got), err
 	}
@@ -410,7 +410,7 @@ func TestReadPartitionWhileAppending(t *testing.T) {
 	for p := range uint32(partitions) {
 		group.Go(func() {
 			for next := uint64(0); next < entries; {
-				got, lease, err := l.ReadPartition(nil, p, next, end.Load(), 1+int(p)*100)
+				got, lease, err := l.ReadPartition(nil, p, next, end.Load(), Limit{Bytes: 1 + int(p)*100})
 				if err != nil {
 					t.Error(err)
 					return

@@ -9,6 +9,9 @@ import (
 	"github.com/zue-log/zue/storage/internal/layout"
 )
 
+// maxLoadAhead is the most bytes that a read of consecutive entries loads before it knows how many it needs.
+const maxLoadAhead = 16 << 20
+
 // RawEntries are entries as they are stored in a segment file. FORMAT.md describes their layout.
 type RawEntries struct {
 	// Bytes holds complete entries, each followed by its padding.
@@ -58,7 +61,7 @@ func (l *Log) ReadRaw(offset, limit uint64, maxBytes int) (RawEntries, Lease, er
 		for {
 			s, err := l.holder(raw.Next)
 			if err == nil {
-				raw, err = s.raw(raw.Next, min(end, limit), maxBytes)
+				raw, err = s.raw(raw.Next, min(end, limit), maxBytes, l.disk)
 			}
 			if err != nil || len(raw.Bytes) > 0 {
 				return s, err
@@ -77,9 +80,10 @@ func (l *Log) ReadRaw(offset, limit uint64, maxBytes int) (RawEntries, Lease, er
 
 // raw implements ReadRaw for a segment. It returns entries before offset end. Only from a cleaned segment, it may return
 // none; then Next is larger than offset.
-func (s *segment) raw(offset, end uint64, maxBytes int) (raw RawEntries, err error) {
+func (s *segment) raw(offset, end uint64, maxBytes int, disk *diskReads) (raw RawEntries, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	limit := s.end.Load()
+	s.loadFrom(offset, maxBytes, disk)
 	e, err := s.entryWith(offset, limit)
 	if errors.Is(err, ErrNoRecord) {
 		return RawEntries{Next: min(s.last.Offset, end)}, nil
@@ -113,20 +117,27 @@ func (s *segment) raw(offset, end uint64, maxBytes int) (raw RawEntries, err err
 	return raw, nil
 }
 
+// loadFrom brings about n bytes into memory, from the entry with the record at offset on.
+func (s *segment) loadFrom(offset uint64, n int, disk *diskReads) {
+	_, p := s.ix.find(uint32(offset - s.before.Offset))
+	pages := disk.loader(s.m, &s.resident, s.end.Load())
+	pages.load(int64(p.Entry), int64(min(n, maxLoadAhead)))
+}
+
 // ReadData is like [Log.ReadPartition] for the entries of [KindData], each of which is one batch. Their offsets are global
-// ones. limit must be the first offset of an entry, or the end offset. Unlike [Log.Read], it verifies a long entry each time.
-func (l *Log) ReadData(dst []PartitionBatch, offset, limit uint64, maxBytes int) ([]PartitionBatch, Lease, error) {
+// ones. end must be the first offset of an entry, or the end offset. Unlike [Log.Read], it verifies a long entry each time.
+func (l *Log) ReadData(dst []PartitionBatch, offset, end uint64, limit Limit) ([]PartitionBatch, Lease, error) {
 	var out []PartitionBatch
 	s, err := l.consistent(func() (*segment, error) {
 		out = dst
-		end := min(limit, l.end.Load())
+		end := min(end, l.end.Load())
 		for next := max(offset, l.FirstOffset()); next < end; next = max(next, l.FirstOffset()) {
 			s, err := l.holder(next)
 			if errors.Is(err, ErrOutOfRange) && next < l.FirstOffset() {
 				continue // the segment was removed in the meantime
 			}
 			if err == nil {
-				out, next, err = s.data(dst, next, end, maxBytes)
+				out, next, err = s.data(dst, next, end, limit, l.disk)
 			}
 			if err != nil || len(out) > len(dst) {
 				return s, err
@@ -142,19 +153,27 @@ func (l *Log) ReadData(dst []PartitionBatch, offset, limit uint64, maxBytes int)
 }
 
 // data implements ReadData for a segment. Only in a cleaned segment, it may find no batch; the records before next were removed then.
-func (s *segment) data(dst []PartitionBatch, offset, end uint64, maxBytes int) (out []PartitionBatch, next uint64, err error) {
+func (s *segment) data(dst []PartitionBatch, offset, end uint64, limit Limit, disk *diskReads) (out []PartitionBatch, next uint64, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	limit := s.end.Load()
-	pos, _, err := s.locate(offset, limit)
+	stop := s.end.Load()
+	s.loadFrom(offset, limit.Bytes, disk)
+	pos, _, err := s.locate(offset, stop)
 	if err != nil && !errors.Is(err, ErrNoRecord) {
 		return dst, 0, err
 	}
 	var last layout.EntryHeader
-	for out = dst; pos < limit && len(out)-len(dst) < maxRead; pos += layout.EntrySize(last.BodyLen) {
-		if len(out) > len(dst) && (pos+layout.EntryHeaderSize > limit || int(layout.DecodeEntryHeader(s.b[pos:]).BodyLen) > maxBytes) {
+	for out = dst; pos < stop; pos += layout.EntrySize(last.BodyLen) {
+		h, body, err := layout.SplitEntry(s.b[pos:stop], s.seed)
+		wanted := err == nil && h.Offset < end && h.Kind == layout.KindData
+		if wanted && !limit.take(len(out)-len(dst), len(body)) {
+			if len(out) == len(dst) {
+				return dst, 0, ErrBeyondLimit
+			}
 			break
 		}
-		h, body, err := layout.ParseEntry(s.b[pos:limit], s.seed)
+		if wanted {
+			err = layout.CheckBody(h.Kind, body, h.BodyCRC)
+		}
 		switch {
 		case err != nil:
 		case last.Index == 0:
@@ -168,7 +187,7 @@ func (s *segment) data(dst []PartitionBatch, offset, end uint64, maxBytes int) (
 		case err != nil || h.Offset >= end || h.Kind == layout.KindBatches: // a read that starts at a damaged entry returns the error
 			return out, end, nil
 		case h.Kind == layout.KindData:
-			out, maxBytes = append(out, PartitionBatch{Offset: h.Offset, Term: h.Term, Checksum: h.BodyCRC, Body: body}), maxBytes-len(body)
+			out = append(out, PartitionBatch{Offset: h.Offset, Term: h.Term, Checksum: h.BodyCRC, Body: body})
 		}
 		last = h
 	}

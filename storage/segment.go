@@ -23,6 +23,7 @@ type segment struct {
 	ix   *index
 	refs atomic.Int64
 
+	resident   residency // of m
 	partitions partitionIndex
 
 	stored uint32      // the seed in its header

@@ -37,14 +37,15 @@ func Unreserved(int) error { return nil }
 // Batches appends to dst the batches of a partition from the one with the record at offset on, as
 // [storage.Log.ReadPartition] does. end must not exceed the partition's end. If there are no batches, the records from offset
 // to end were removed.
-func (r Reader) Batches(dst []storage.PartitionBatch, partition uint32, offset, end uint64, maxBytes int) ([]storage.PartitionBatch, storage.Lease, error) {
+func (r Reader) Batches(dst []storage.PartitionBatch, partition uint32, offset, end uint64,
+	limit storage.Limit) ([]storage.PartitionBatch, storage.Lease, error) {
 	if plain := r.plainEnd(partition, end); offset < plain {
-		batches, lease, err := r.Log.ReadData(dst, offset, plain, maxBytes)
+		batches, lease, err := r.Log.ReadData(dst, offset, plain, limit)
 		if err != nil || len(batches) > len(dst) || plain == end {
 			return batches, lease, err
 		}
 	}
-	return r.Log.ReadPartition(dst, partition, offset, end, maxBytes)
+	return r.Log.ReadPartition(dst, partition, offset, end, limit)
 }
 
 // plainEnd returns the offset, at most end, before which a partition's records are in entries without a table.
@@ -89,7 +90,7 @@ func (r Reader) check(partition uint32, offset uint64) (end uint64, err error) {
 
 // recordInBatch returns a record from an entry with a table.
 func (r Reader) recordInBatch(partition uint32, offset, end uint64, reserve Reserve) (storage.Record, storage.Lease, error) {
-	batches, lease, err := r.Log.ReadPartition(nil, partition, offset, end, 1)
+	batches, lease, err := r.Log.ReadPartition(nil, partition, offset, end, storage.Limit{})
 	if err != nil {
 		return storage.Record{}, lease, err
 	}
@@ -143,7 +144,7 @@ func (r Reader) scan(ctx context.Context, partition uint32, offset, end uint64) 
 		for offset < end {
 			lease.Release()
 			var err error
-			batches, lease, err = r.Batches(batches[:0], partition, offset, end, scanBytes)
+			batches, lease, err = r.Batches(batches[:0], partition, offset, end, storage.Limit{Bytes: scanBytes})
 			if err = cmp.Or(err, ctx.Err()); err != nil {
 				yield(nil, err)
 				return

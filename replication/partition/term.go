@@ -14,7 +14,7 @@ func (r Reader) firstBatch(partition uint32, offset, end uint64) (b storage.Part
 	if offset >= end {
 		return b, false, nil
 	}
-	batches, lease, err := r.Batches(nil, partition, offset, end, 1)
+	batches, lease, err := r.Batches(nil, partition, offset, end, storage.Limit{})
 	lease.Release()
 	if len(batches) == 0 {
 		return b, false, err

@@ -293,7 +293,7 @@ func (n *node) reader() readpath.Reader {
 // readPartition reads the records of a partition from an offset on, which must be within the partition's usage u. It returns
 // as many as one call of the log returns for maxBytes. next is the offset at which to continue.
 func (n *node) readPartition(p *partition, u catalog.Usage, offset uint64, maxBytes int) (found []*record, next uint64, err error) {
-	batches, lease, err := n.reader().Batches(nil, p.number, offset, u.End, maxBytes)
+	batches, lease, err := n.reader().Batches(nil, p.number, offset, u.End, storage.Limit{Bytes: maxBytes})
 	if err != nil || len(batches) == 0 {
 		return nil, u.End, err
 	}

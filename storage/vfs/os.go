@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 
 	mmap "github.com/edsrzf/mmap-go"
@@ -207,6 +208,22 @@ func (m *osMapping) Bytes() []byte { return m.m }
 func (m *osMapping) Close() error  { return m.m.Unmap() }
 
 func (m *osMapping) Store(p []byte, off int64) { copy(m.m[off:], p) }
+
+// prefetchChunk is the most bytes for one madvise. Linux ignores all beyond the disk's largest request, which can be this small.
+const prefetchChunk = 128 << 10
+
+func (m *osMapping) Resident(off, n int64) bool { return resident(m.pages(off, n)) }
+
+func (m *osMapping) Prefetch(off, n int64) {
+	for chunk := range slices.Chunk(m.pages(off, n), prefetchChunk) {
+		_ = unix.Madvise(chunk, unix.MADV_WILLNEED)
+	}
+}
+
+func (m *osMapping) Load(off, n int64) { populate(m.pages(off, n)) }
+
+// pages returns n bytes from position off on, and before them the rest of their first page.
+func (m *osMapping) pages(off, n int64) []byte { return m.m[off&^int64(os.Getpagesize()-1) : off+n] }
 
 // writeZeros allocates disk space by writing zeros, on systems without fallocate.
 func writeZeros(f *os.File, at, n int64) error {

@@ -3,6 +3,8 @@ package vfs
 import (
 	"errors"
 	"os"
+	"slices"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -39,3 +41,19 @@ func allocate(f *os.File, have, size int64) error {
 	}
 	return err
 }
+
+// resident reports whether all pages of b are in memory, or that is unknown.
+func resident(b []byte) bool {
+	var status [256]byte
+	size := os.Getpagesize()
+	for chunk := range slices.Chunk(b, len(status)*size) {
+		_, _, errno := unix.Syscall(unix.SYS_MINCORE, uintptr(unsafe.Pointer(&chunk[0])), uintptr(len(chunk)), uintptr(unsafe.Pointer(&status)))
+		if errno == 0 && slices.ContainsFunc(status[:(len(chunk)+size-1)/size], func(s byte) bool { return s&1 == 0 }) {
+			return false
+		}
+	}
+	return true
+}
+
+// populate waits until the pages of b are in memory, and maps them. Before Linux 5.14, it does nothing.
+func populate(b []byte) { _ = unix.Madvise(b, unix.MADV_POPULATE_READ) }

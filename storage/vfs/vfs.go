@@ -71,6 +71,12 @@ type Mapping interface {
 	Bytes() []byte
 	// Store copies p to position off of a writable mapping. It may be called during a Sync of the file.
 	Store(p []byte, off int64)
+	// Resident reports whether the pages with the n bytes from position off on are in memory. Prefetch begins to read them, and no
+	// others. Load returns when an access to them need not wait for the disk. All three are hints: if they fail, they do nothing,
+	// and Resident returns true.
+	Resident(off, n int64) bool
+	Prefetch(off, n int64)
+	Load(off, n int64)
 	// Close unmaps the region. It must be called once.
 	Close() error
 }

@@ -65,7 +65,7 @@ func TestBeginning(t *testing.T) {
 
 	n.append(storage.KindControl, catalog.EncodeStarts([]catalog.Start{{Partition: 0, Offset: 495}}))
 	require.NoError(t, c.Run())
-	got, lease, err := n.log.ReadPartition(nil, 0, 0, 1000, 1)
+	got, lease, err := n.log.ReadPartition(nil, 0, 0, 1000, storage.Limit{})
 	require.NoError(t, err)
 	require.LessOrEqual(t, got[0].Offset, uint64(490))
 	require.Greater(t, got[0].Offset, uint64(300))

@@ -384,7 +384,7 @@ func (f *Fetch) readRecords(p *Fetched) error {
 		return nil
 	}
 	before := len(f.batches)
-	batches, lease, err := b.partitions.Batches(f.batches, p.Ref.number, p.Offset, p.End, maxBytes)
+	batches, lease, err := b.partitions.Batches(f.batches, p.Ref.number, p.Offset, p.End, storage.Limit{Bytes: maxBytes})
 	if err != nil {
 		return err
 	}

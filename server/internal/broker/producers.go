@@ -3,6 +3,7 @@ package broker
 import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -60,7 +61,7 @@ func (c *Caller) Producers(partitions []PartitionRef) ([]PartitionProducers, err
 // batchTime returns the greatest timestamp of the committed batch that begins at an offset, or NoTime.
 func (b *Broker) batchTime(partition uint32, offset uint64) int64 {
 	u, _ := b.catalog.Usage(partition)
-	batches, lease, _ := b.partitions.Batches(nil, partition, offset, u.End, 1)
+	batches, lease, _ := b.partitions.Batches(nil, partition, offset, u.End, storage.Limit{})
 	defer lease.Release()
 	if len(batches) == 0 || batches[0].Offset != offset {
 		return NoTime

@@ -115,6 +115,8 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	gauge("zue_log_failed", "1 if the log takes no more appends until the server is restarted.", truth(s.Failed != ""))
 	gauge("zue_disk_free_bytes", "Free space on the disk of the log.", float64(s.Host.FreeBytes))
 	gauge("zue_disk_size_bytes", "Size of the disk of the log.", float64(s.Host.DiskBytes))
+	total("zue_cold_read_bytes_total", "Bytes that reads of records did not find in the page cache.", float64(s.Log.LoadedBytes))
+	total("zue_cold_read_seconds_total", "Time for which these reads waited for the disk.", s.Log.LoadTime.Seconds())
 	total("zue_damaged_reads_total", "Reads that found damage.", float64(s.Log.Corruptions))
 	total("zue_repaired_entries_total", "Damaged entries that were replaced with the copies of other nodes.", float64(s.Log.Repaired))
 	total("zue_refused_batches_total", "Batches that were refused because of their contents. The log has the reasons.", float64(s.refused))

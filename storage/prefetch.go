@@ -1,0 +1,157 @@
+package storage
+
+import (
+	"sync/atomic"
+	"time"
+
+	"github.com/zue-log/zue/storage/executor"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// A page fault reads up to half a megabyte around its page, and blocks a thread without Go's scheduler knowing. So a reader
+// first loads the pages that it needs, with system calls. LARGE.md has the design.
+const (
+	// A reader loads a whole block of blockPages once readers have asked for denseReads ranges in it. These ranges have then cost
+	// the disk about as much time as the block does.
+	blockPages = 256
+	denseReads = 32
+	// A reader has at most loadRanges ranges and loadPages pages in flight, so that a sync does not wait long behind them.
+	loadRanges = 64
+	loadPages  = 2 * blockPages
+	// maxLoaders is the number of readers that wait for the disk at a time. Each blocks a thread. Reads from memory pass them.
+	maxLoaders = 16
+	// loadedFor is how long a loaded page counts as being in memory. If the kernel evicts it sooner, a page fault reads it again.
+	loadedFor = 10 * time.Second
+)
+
+// residency remembers which pages of a mapping were loaded lately, so that reads from memory need no system calls. The zero value
+// knows of none. It is safe for concurrent use.
+type residency struct {
+	current atomic.Pointer[loadedPages]
+}
+
+type loadedPages struct {
+	since  time.Time
+	blocks []loadedBlock
+}
+
+type loadedBlock struct {
+	pages [blockPages / 64]atomic.Uint64 // a bit for each page
+	reads atomic.Int32
+}
+
+func (p *loadedPages) word(page int) *atomic.Uint64 {
+	return &p.blocks[page/blockPages].pages[page%blockPages/64]
+}
+
+func (p *loadedPages) has(page int) bool { return p.word(page).Load()>>(page%64)&1 != 0 }
+
+func (p *loadedPages) add(r pageRange) {
+	for page := r.from; page < r.to; page++ {
+		p.word(page).Or(1 << (page % 64))
+	}
+}
+
+// diskReads is what the readers of a log share.
+type diskReads struct {
+	turns         chan struct{} // has a token for each reader that waits for the disk
+	clock         executor.Executor
+	bytes, waited atomic.Int64 // for Metrics
+}
+
+func newDiskReads(clock executor.Executor) *diskReads {
+	return &diskReads{turns: make(chan struct{}, maxLoaders), clock: clock}
+}
+
+// loader returns a loader for the bytes of m before position end. r belongs to m.
+func (d *diskReads) loader(m vfs.Mapping, r *residency, end int64) loader {
+	p, now := r.current.Load(), d.clock.Now()
+	if p == nil || now.Sub(p.since).Abs() > loadedFor {
+		p = &loadedPages{since: now, blocks: make([]loadedBlock, len(m.Bytes())/(blockPages*pageSize)+1)}
+		r.current.Store(p)
+	}
+	return loader{disk: d, m: m, loaded: p, end: end}
+}
+
+// loader brings ranges of a mapping into memory, many at a time. Its user calls want for each range, in ascending order, and then wait.
+type loader struct {
+	disk   *diskReads
+	m      vfs.Mapping
+	loaded *loadedPages
+	end    int64
+
+	ranges [loadRanges]pageRange
+	count  int // of ranges
+	pages  int // in these
+}
+
+type pageRange struct{ from, to int }
+
+// want asks for n bytes from position pos on. It may wait for earlier ranges.
+func (l *loader) want(pos, n int64) {
+	last := int((l.end + pageSize - 1) / pageSize)
+	stop := int((min(pos+n, l.end) + pageSize - 1) / pageSize)
+	for page := int(pos / pageSize); page < stop; {
+		var previous *pageRange
+		if l.count > 0 {
+			previous = &l.ranges[l.count-1]
+		}
+		if l.loaded.has(page) || previous != nil && previous.from <= page && page < previous.to {
+			page++
+			continue
+		}
+		start := page / blockPages * blockPages
+		r := pageRange{page, min(stop, start+blockPages)}
+		switch {
+		case previous != nil && previous.to == page:
+			r.from = previous.from
+			l.count, l.pages = l.count-1, l.pages-(previous.to-previous.from)
+		case l.loaded.blocks[page/blockPages].reads.Add(1) > denseReads:
+			r = pageRange{start, min(last, start+blockPages)}
+		}
+		l.ranges[l.count] = r
+		l.count, l.pages, page = l.count+1, l.pages+r.to-r.from, r.to
+		if l.count == loadRanges || l.pages >= loadPages {
+			l.wait()
+		}
+	}
+}
+
+// wait returns when the wanted ranges are in memory, or cannot be read. The access to them reports that.
+func (l *loader) wait() {
+	missing := l.ranges[:0]
+	for _, r := range l.ranges[:l.count] {
+		if l.m.Resident(l.bytesOf(r)) {
+			l.loaded.add(r)
+		} else {
+			missing = append(missing, r)
+		}
+	}
+	l.count, l.pages = 0, 0
+	if len(missing) == 0 {
+		return
+	}
+	d, began := l.disk, l.disk.clock.Now()
+	d.turns <- struct{}{}
+	for _, r := range missing {
+		l.m.Prefetch(l.bytesOf(r))
+	}
+	for _, r := range missing {
+		l.m.Load(l.bytesOf(r))
+		l.loaded.add(r)
+		d.bytes.Add(int64(r.to-r.from) * pageSize)
+	}
+	<-d.turns
+	d.waited.Add(int64(d.clock.Now().Sub(began)))
+}
+
+func (l *loader) bytesOf(r pageRange) (pos, n int64) {
+	pos = int64(r.from) * pageSize
+	return pos, min(int64(r.to)*pageSize, l.end) - pos
+}
+
+// load loads one range.
+func (l *loader) load(pos, n int64) {
+	l.want(pos, n)
+	l.wait()
+}

@@ -1,0 +1,182 @@
+package storage
+
+import (
+	"math/rand/v2"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/storage/executor"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// coldMapping is a mapping of which no page is in memory at first. It counts what its user asks for.
+type coldMapping struct {
+	vfs.Mapping
+	bytes []byte
+	wait  func() // called by Load; may be nil
+
+	mu                sync.Mutex
+	cached            map[int64]bool // by page; false while the page is in flight
+	calls, reads      int
+	inFlight, deepest int // pages
+}
+
+func (m *coldMapping) Bytes() []byte { return m.bytes }
+
+func (m *coldMapping) each(off, n int64, visit func(page int64)) {
+	_ = m.bytes[off : off+n]
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.cached == nil {
+		m.cached = map[int64]bool{}
+	}
+	m.calls++
+	for page := off / pageSize; page*pageSize < off+n; page++ {
+		visit(page)
+	}
+}
+
+func (m *coldMapping) Resident(off, n int64) bool {
+	all := true
+	m.each(off, n, func(page int64) { all = all && m.cached[page] })
+	return all
+}
+
+func (m *coldMapping) Prefetch(off, n int64) {
+	m.each(off, n, func(page int64) {
+		if page == off/pageSize {
+			m.reads++
+		}
+		if _, known := m.cached[page]; !known {
+			m.cached[page] = false
+			m.inFlight++
+			m.deepest = max(m.deepest, m.inFlight)
+		}
+	})
+}
+
+func (m *coldMapping) Load(off, n int64) {
+	if m.wait != nil {
+		m.wait()
+	}
+	m.each(off, n, func(page int64) {
+		if !m.cached[page] {
+			m.inFlight--
+		}
+		m.cached[page] = true
+	})
+}
+
+// loadEach loads n bytes at every step bytes of m, from a position on.
+func loadEach(d *diskReads, m *coldMapping, r *residency, from, n, step int64) {
+	size := int64(len(m.bytes))
+	pages := d.loader(m, r, size)
+	for pos := from; pos+n <= size; pos += step {
+		pages.want(pos, n)
+	}
+	pages.wait()
+}
+
+func TestLoadScatteredRanges(t *testing.T) {
+	clock := executor.NewManual(time.Unix(1, 0))
+	d, m, r := newDiskReads(clock), &coldMapping{bytes: make([]byte, 64<<20)}, new(residency)
+	loadEach(d, m, r, 4000, 1000, 1<<20)
+	require.Len(t, m.cached, 2*64, "only the pages of the ranges")
+	require.Equal(t, 2*64, m.deepest, "all at once")
+	require.EqualValues(t, 2*64*pageSize, d.bytes.Load())
+
+	m.calls = 0
+	loadEach(d, m, r, 4000, 1000, 1<<20)
+	require.Zero(t, m.calls, "a read from memory makes no system call")
+
+	clear(m.cached)
+	clock.Advance(loadedFor + 1)
+	loadEach(d, m, r, 4000, 1000, 1<<20)
+	require.Len(t, m.cached, 2*64, "evicted pages are loaded again")
+}
+
+// Readers of many partitions cause few, large reads, but never keep the disk busy for long.
+func TestLoadDenseRanges(t *testing.T) {
+	d, m, r := newDiskReads(executor.NewManual(time.Unix(1, 0))), &coldMapping{bytes: make([]byte, 16<<20+100)}, new(residency)
+	for _, partition := range rand.Perm(1024) {
+		loadEach(d, m, r, int64(partition)<<10, 1<<10, 1<<20)
+	}
+	require.GreaterOrEqual(t, len(m.cached), 16<<20/pageSize)
+	require.LessOrEqual(t, m.reads, 16*(denseReads+1))
+	require.LessOrEqual(t, m.deepest, loadPages+blockPages)
+}
+
+func TestLoadAnyRanges(t *testing.T) {
+	for seed := range uint64(200) {
+		rng := rand.New(rand.NewPCG(seed, 0))
+		size := 1 + rng.Int64N(5<<20)
+		d, m, r := newDiskReads(executor.System{}), &coldMapping{bytes: make([]byte, size)}, new(residency)
+		for range 5 {
+			end := rng.Int64N(size + 1)
+			pages := d.loader(m, r, end)
+			var wanted [][2]int64
+			for pos := int64(0); pos < end; pos += rng.Int64N(1 << rng.IntN(20)) {
+				n := 1 + rng.Int64N(1<<rng.IntN(22))
+				pages.want(pos, n)
+				wanted, pos = append(wanted, [2]int64{pos, min(n, end-pos)}), pos+n
+			}
+			pages.wait()
+			for _, w := range wanted {
+				require.True(t, m.Resident(w[0], w[1]), "seed %d, range %v", seed, w)
+			}
+		}
+	}
+}
+
+// While the disk hangs, only maxLoaders readers block a thread, and a reader of pages that are in memory passes them.
+func TestLoadFromMemoryPassesTheDisk(t *testing.T) {
+	d, hang, entered := newDiskReads(executor.System{}), make(chan struct{}), make(chan struct{}, 3*maxLoaders)
+	m := &coldMapping{bytes: make([]byte, 64<<20)}
+	m.Load(0, pageSize)
+	m.wait = func() {
+		entered <- struct{}{}
+		<-hang
+	}
+	var r residency
+	load := func(pos int64) {
+		pages := d.loader(m, &r, 64<<20)
+		pages.load(pos, 1)
+	}
+	var readers sync.WaitGroup
+	for i := range int64(cap(entered)) {
+		readers.Go(func() { load((i + 1) << 20) })
+	}
+	for range maxLoaders {
+		<-entered
+	}
+	load(0)
+	require.Empty(t, entered)
+	close(hang)
+	readers.Wait()
+}
+
+func TestReadWithStrictLimit(t *testing.T) {
+	l := open(t, "d", Options{FS: vfs.NewMem()})
+	for range 3 {
+		_, err := l.Append(Record{Value: make([]byte, 100)})
+		require.NoError(t, err)
+	}
+	require.NoError(t, l.WriteEntries(newEntryMaker(1, 3, 1, 100).next(4)))
+	for name, read := range map[string]func(Limit) ([]PartitionBatch, Lease, error){
+		"ReadData":      func(limit Limit) ([]PartitionBatch, Lease, error) { return l.ReadData(nil, 0, 3, limit) },
+		"ReadPartition": func(limit Limit) ([]PartitionBatch, Lease, error) { return l.ReadPartition(nil, 0, 0, 3, limit) },
+	} {
+		const framed = 170
+		for limit, want := range map[Limit]int{{0, false}: 1, {framed - 1, true}: 0, {framed, true}: 1, {2*framed - 1, false}: 1, {2 * framed, true}: 2} {
+			got, lease, err := read(limit)
+			lease.Release()
+			require.Len(t, got, want, "%s %v", name, limit)
+			if want == 0 {
+				require.ErrorIs(t, err, ErrBeyondLimit)
+			}
+		}
+	}
+}
