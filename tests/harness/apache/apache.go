@@ -1,8 +1,10 @@
-// Package apache gives tests the jars of Java programs, and a real Apache Kafka. It needs Java and Maven.
+// Package apache gives tests and tools/compare the jars of Java programs, and a real Apache Kafka. It needs Java and Maven.
 package apache
 
 import (
+	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -23,50 +25,80 @@ const (
 	Old = "3.9.2"
 )
 
-// Classpath returns a class path with artifacts of Maven, each as "group:artifact:version", their dependencies, and a logger.
-// The first call fetches them into the user's cache directory. It may be called concurrently.
+// ScriptOptions are the options that Kafka's start script gives Java.
+var ScriptOptions = []string{
+	"-Xmx1G", "-Xms1G", "-server", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35",
+	"-XX:+ExplicitGCInvokesConcurrent", "-XX:MaxInlineLevel=15",
+}
+
+// Classpath is [Jars] for tests. It skips the test if Java or Maven is missing.
 func Classpath(t testing.TB, artifacts ...string) string {
 	t.Helper()
+	classpath, err := Jars(context.Background(), artifacts...)
+	if errors.Is(err, exec.ErrNotFound) {
+		harness.Missing(t, "%v", err)
+	}
+	require.NoError(t, err)
+	return classpath
+}
+
+// Jars returns a class path with artifacts of Maven, each as "group:artifact:version", their dependencies, and a logger.
+// The first call fetches them into the user's cache directory. It may be called concurrently.
+// The error wraps [exec.ErrNotFound] if Java or Maven is missing.
+func Jars(ctx context.Context, artifacts ...string) (string, error) {
 	for _, program := range []string{"java", "mvn"} {
 		if _, err := exec.LookPath(program); err != nil {
-			harness.Missing(t, "%v", err)
+			return "", err
 		}
 	}
 	pom := "<project><modelVersion>4.0.0</modelVersion><groupId>zue</groupId><artifactId>test</artifactId><version>1</version><dependencies>"
 	for _, artifact := range slices.Concat(artifacts, []string{"org.slf4j:slf4j-simple:1.7.36"}) {
 		p := strings.Split(artifact, ":")
-		require.Len(t, p, 3, artifact)
+		if len(p) != 3 {
+			return "", fmt.Errorf("artifact %q: must be group:artifact:version", artifact)
+		}
 		pom += fmt.Sprintf("<dependency><groupId>%s</groupId><artifactId>%s</artifactId><version>%s</version></dependency>", p[0], p[1], p[2])
 	}
 	pom += "</dependencies></project>"
 	cache, err := os.UserCacheDir()
-	require.NoError(t, err)
-	dir := filepath.Join(cache, "zue-jars", fmt.Sprintf("%.8x", sha256.Sum256([]byte(pom))))
-	if _, err := os.Stat(dir); err != nil {
-		fetch(t, pom, dir)
+	if err != nil {
+		return "", err
 	}
-	return filepath.Join(dir, "*")
+	dir := filepath.Join(cache, "zue-jars", fmt.Sprintf("%.8x", sha256.Sum256([]byte(pom))))
+	if _, err = os.Stat(dir); err != nil {
+		err = fetch(ctx, pom, dir)
+	}
+	return filepath.Join(dir, "*"), err
 }
 
 // fetch creates dir with the dependencies of a project. The directory is complete when it appears.
-func fetch(t testing.TB, pom, dir string) {
-	require.NoError(t, os.MkdirAll(filepath.Dir(dir), 0o755))
+func fetch(ctx context.Context, pom, dir string) error {
+	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
+		return err
+	}
 	partial, err := os.MkdirTemp(filepath.Dir(dir), "partial")
-	require.NoError(t, err)
+	if err != nil {
+		return err
+	}
 	defer os.RemoveAll(partial)
 	file := filepath.Join(partial, "pom.xml")
-	require.NoError(t, os.WriteFile(file, []byte(pom), 0o644))
-	out, err := exec.Command("mvn", "-q", "-B", "-f", file, "dependency:copy-dependencies", "-DoutputDirectory="+partial).CombinedOutput()
-	require.NoError(t, err, "%s", out)
+	if err := os.WriteFile(file, []byte(pom), 0o644); err != nil {
+		return err
+	}
+	mvn := exec.CommandContext(ctx, "mvn", "-q", "-B", "-f", file, "dependency:copy-dependencies", "-DoutputDirectory="+partial)
+	if out, err := mvn.CombinedOutput(); err != nil {
+		return fmt.Errorf("mvn: %w\n%s", err, out)
+	}
 	_ = os.Rename(partial, dir) // another test may have been faster
-	require.DirExists(t, dir)
+	_, err = os.Stat(dir)
+	return err
 }
 
 // Java returns a command that runs Java with these arguments. Its options make short runs cheap, except with -measure.
 func Java(classpath string, args ...string) *exec.Cmd {
 	options := []string{"-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"}
 	if *harness.Measure {
-		options = []string{"-Xmx1G", "-Xms1G", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20"} // as in Kafka's start script
+		options = slices.Clone(ScriptOptions)
 	}
 	options = append(options, "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", classpath)
 	return exec.Command("java", append(options, args...)...)

@@ -1,0 +1,214 @@
+package main
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/zue-log/zue/tests/harness"
+	"github.com/zue-log/zue/tests/harness/apache"
+)
+
+// nodeTimeout limits the start and the graceful stop of a node.
+const nodeTimeout = 5 * time.Minute
+
+// cluster is Zue or Kafka on 127.0.0.1, with one node or three.
+type cluster struct {
+	system    system
+	dir       string
+	nodes     []*node
+	startTime time.Duration // until all nodes answered
+	warmUps   []*job        // that the current processes have had
+}
+
+type node struct {
+	address string
+	args    []string
+
+	cmd    *exec.Cmd // nil before the first start
+	log    *harness.Output
+	exited chan struct{}
+}
+
+// startCluster starts a cluster without data. The caller must close it.
+func (c *comparison) startCluster(ctx context.Context, sys system, nodes int) (*cluster, error) {
+	var addresses []string // the second half is for Kafka's controllers
+	for i := range 2 * nodes {
+		l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", c.port+i))
+		if err != nil {
+			return nil, fmt.Errorf("%w: choose other ports with -port", err)
+		}
+		addresses = append(addresses, l.Addr().String())
+		_ = l.Close()
+	}
+	dir, err := os.MkdirTemp(c.dir, sys.name)
+	if err != nil {
+		return nil, err
+	}
+	cl := &cluster{system: sys, dir: dir}
+	if sys.kafka {
+		err = cl.configureKafka(ctx, c.classpath, addresses[:nodes], addresses[nodes:])
+	} else {
+		err = cl.configureZue(c.server, addresses[:nodes])
+	}
+	if err == nil {
+		err = cl.start(ctx)
+	}
+	if err != nil {
+		cl.close()
+		return nil, err
+	}
+	return cl, nil
+}
+
+func (cl *cluster) configureZue(server string, addresses []string) error {
+	conf := filepath.Join(cl.dir, "cluster.conf")
+	for i, address := range addresses {
+		_, port, _ := strings.Cut(address, ":")
+		id := strconv.Itoa(i + 1)
+		args := []string{server, port, filepath.Join(cl.dir, id)}
+		if len(addresses) > 1 {
+			args = append(args, conf, id)
+		}
+		if cl.system.variant {
+			args = append(args, "--sync", "never")
+		}
+		cl.nodes = append(cl.nodes, &node{address: address, args: args})
+	}
+	return os.WriteFile(conf, []byte(harness.ClusterConf(addresses...)), 0o600)
+}
+
+const kafkaProperties = `process.roles=broker,controller
+node.id=%d
+controller.quorum.voters=%s
+listeners=PLAINTEXT://%s,CONTROLLER://%s
+controller.listener.names=CONTROLLER
+log.dirs=%s
+`
+
+func (cl *cluster) configureKafka(ctx context.Context, classpath string, addresses, controllers []string) error {
+	var voters []string
+	for i, address := range controllers {
+		voters = append(voters, fmt.Sprintf("%d@%s", i+1, address))
+	}
+	java := slices.Concat([]string{"java"}, apache.ScriptOptions, []string{"-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", classpath})
+	for i, address := range addresses {
+		data := filepath.Join(cl.dir, strconv.Itoa(i+1))
+		file := data + ".properties"
+		properties := fmt.Appendf(nil, kafkaProperties, i+1, strings.Join(voters, ","), address, controllers[i], data)
+		if err := os.WriteFile(file, properties, 0o600); err != nil {
+			return err
+		}
+		format := slices.Concat(java, []string{"kafka.tools.StorageTool", "format", "-t", "emJlbmNoLWthZmthLTAwMQ", "-c", file})
+		if out, err := command(ctx, format...).CombinedOutput(); err != nil {
+			return fmt.Errorf("cannot format the directory of Kafka, which needs Java 17 or later: %w\n%s", err, out)
+		}
+		cl.nodes = append(cl.nodes, &node{address: address, args: slices.Concat(java, []string{"kafka.Kafka", file})})
+	}
+	return nil
+}
+
+// start starts all nodes, and waits until they answer. They are killed when ctx ends.
+func (cl *cluster) start(ctx context.Context) error {
+	began := time.Now()
+	for _, n := range cl.nodes {
+		cmd, exited := command(ctx, n.args...), make(chan struct{})
+		n.log = &harness.Output{}
+		cmd.Stdout, cmd.Stderr = n.log, n.log
+		if err := cmd.Start(); err != nil {
+			return err
+		}
+		n.cmd, n.exited = cmd, exited
+		go func() {
+			_ = cmd.Wait() // the log says more
+			close(exited)
+		}()
+	}
+	timeout := time.After(nodeTimeout)
+	for _, n := range cl.nodes {
+		for !answers(n.address) {
+			select {
+			case <-n.exited:
+				return fmt.Errorf("the node at %s has exited:\n%s", n.address, n.log)
+			case <-timeout:
+				return fmt.Errorf("the node at %s does not answer after %v:\n%s", n.address, nodeTimeout, n.log)
+			case <-time.After(10 * time.Millisecond):
+			}
+		}
+	}
+	cl.startTime, cl.warmUps = time.Since(began), nil
+	return nil
+}
+
+// answers reports whether a node answers Metadata, and names at least one broker. A client's back-off would distort the time of a start.
+func answers(address string) bool {
+	conn, err := net.DialTimeout("tcp", address, time.Second)
+	if err != nil {
+		return false
+	}
+	defer conn.Close()
+	_ = conn.SetDeadline(time.Now().Add(time.Second))
+	// Size, key 3, version 1, correlation id, no client id, no topics.
+	if _, err := conn.Write([]byte{0, 0, 0, 14, 0, 3, 0, 1, 0, 0, 0, 1, 0xff, 0xff, 0, 0, 0, 0}); err != nil {
+		return false
+	}
+	var response [12]byte // size, correlation id, number of brokers
+	_, err = io.ReadFull(conn, response[:])
+	return err == nil && binary.BigEndian.Uint32(response[8:]) > 0
+}
+
+// restart stops the nodes gracefully, starts them, and gives them time for the work that follows a start.
+func (cl *cluster) restart(ctx context.Context, settle time.Duration) error {
+	for _, n := range cl.nodes {
+		_ = n.cmd.Process.Signal(syscall.SIGTERM) // it may have exited
+		select {
+		case <-n.exited:
+		case <-time.After(nodeTimeout):
+			return fmt.Errorf("the node at %s still runs %v after SIGTERM:\n%s", n.address, nodeTimeout, n.log)
+		}
+	}
+	if err := cl.start(ctx); err != nil {
+		return err
+	}
+	select {
+	case <-ctx.Done():
+	case <-time.After(settle):
+	}
+	return ctx.Err()
+}
+
+// dropCache removes the cluster's files from the page cache.
+func (cl *cluster) dropCache() error {
+	return filepath.WalkDir(cl.dir, func(path string, entry fs.DirEntry, err error) error {
+		if err == nil && entry.Type().IsRegular() {
+			err = evict(path)
+		}
+		if errors.Is(err, fs.ErrNotExist) { // a node has removed the file
+			return nil
+		}
+		return err
+	})
+}
+
+// close kills the nodes, and removes their files.
+func (cl *cluster) close() {
+	for _, n := range cl.nodes {
+		if n.cmd != nil {
+			_ = n.cmd.Process.Kill() // it may have exited
+			<-n.exited
+		}
+	}
+	_ = os.RemoveAll(cl.dir)
+}

@@ -1,0 +1,158 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// jobVariable is the environment variable that makes this program run a job. Its value is the job as JSON.
+const jobVariable = "ZUE_COMPARE_JOB"
+
+// job is the clients' side of a work. Each job runs in a new process, so that it inherits neither a heap nor connections.
+// That process exits at its first error, and its clients end with it.
+type job struct {
+	Kind       string // a key of kinds
+	Topic      string // "": a new topic
+	ColdTopic  string // the topic that disturbs the producers
+	Partitions int
+	Clients    int
+	Size       int   // bytes in a value; at least 8
+	Rate       int   // records per second
+	Batch      int   // records per partition and request of a fill
+	Bytes      int64 // of a fill; -bytes is the default and the maximum
+	Flush      bool  // the topic has flush.messages=1, so that Kafka syncs before it answers
+	Duration   time.Duration
+	Brokers    []string
+	Pids       []int // of the brokers
+
+	figures []figure
+}
+
+// figure is one result of a job. Its name ends with the unit.
+type figure struct {
+	Name  string
+	Value float64
+}
+
+// run runs the job in a new process, and returns its figures.
+func (j job) run(ctx context.Context) ([]figure, error) {
+	self, err := os.Executable()
+	if err != nil {
+		return nil, err
+	}
+	encoded, err := json.Marshal(j)
+	if err != nil {
+		return nil, err
+	}
+	const slowest = 5 << 20 // bytes per second
+	timeout := 5*time.Minute + 5*j.Duration + time.Duration(j.Bytes/slowest)*time.Second
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	var stderr bytes.Buffer
+	cmd := command(ctx, self)
+	cmd.Env, cmd.Stderr = append(os.Environ(), jobVariable+"="+string(encoded)), &stderr
+	out, err := cmd.Output()
+	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return nil, fmt.Errorf("no result after %v", timeout)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%w: %s", err, bytes.TrimSpace(stderr.Bytes()))
+	}
+	var figures []figure
+	err = json.Unmarshal(out, &figures)
+	return figures, err
+}
+
+// runJob is the main function of a job's process.
+func runJob(encoded string) {
+	var j job
+	check(json.Unmarshal([]byte(encoded), &j))
+	if j.Topic == "" {
+		j.Topic = "bench-" + strconv.FormatInt(time.Now().UnixNano(), 36)
+	}
+	kinds[j.Kind](&j)
+	check(json.NewEncoder(os.Stdout).Encode(j.figures))
+}
+
+// check ends a job's process if err is not nil.
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+func must[T any](v T, err error) T {
+	check(err)
+	return v
+}
+
+func (j *job) report(name string, value float64) { j.figures = append(j.figures, figure{name, value}) }
+
+// reportRate reports the rate of records since start, and what the brokers have used for them.
+func (j *job) reportRate(records int64, start time.Time, before usage) {
+	j.report("rate, records/s", float64(records)/time.Since(start).Seconds())
+	after := j.used()
+	j.report("processor, us/record", (after.processor-before.processor)/float64(records)*1e6)
+	j.report("memory, MiB", after.memory/(1<<20))
+}
+
+func (j *job) reportLatencies(latencies []time.Duration) {
+	j.report("p50, ms", percentile(latencies, 50))
+	j.report("p99, ms", percentile(latencies, 99))
+	j.report("longest, ms", percentile(latencies, 100))
+}
+
+// percentile sorts latencies, which must not be empty, and returns a percentile in milliseconds.
+func percentile(latencies []time.Duration, p int) float64 {
+	slices.Sort(latencies)
+	return latencies[min(len(latencies)*p/100, len(latencies)-1)].Seconds() * 1000
+}
+
+// usage is what processes have used since they started.
+type usage struct {
+	processor     float64 // seconds
+	read, written float64 // bytes, from and to the disk
+	memory        float64 // bytes now, without mapped files
+}
+
+// used returns the usage of all brokers.
+func (j *job) used() usage { return must(usageOf(j.Pids...)) }
+
+func usageOf(pids ...int) (u usage, err error) {
+	for _, pid := range pids {
+		var words []string
+		for _, name := range []string{"stat", "io", "status"} {
+			text, err := os.ReadFile(fmt.Sprintf("/proc/%d/%s", pid, name))
+			if err != nil {
+				return u, err
+			}
+			if name == "stat" { // the program's name may have spaces
+				text = text[bytes.LastIndexByte(text, ')')+1:]
+			}
+			words = append(words, strings.Fields(string(text))...)
+		}
+		number := func(i int) float64 {
+			v, invalid := strconv.ParseFloat(words[i], 64)
+			if invalid != nil {
+				err = fmt.Errorf("/proc/%d lacks a figure: the process may have exited", pid)
+			}
+			return v
+		}
+		// Without the label, this reads the first word, which is a letter.
+		after := func(label string) float64 { return number(slices.Index(words, label) + 1) }
+		u.processor += (number(11) + number(12)) / 100 // ticks in user mode and in the kernel
+		u.read += after("read_bytes:")
+		u.written += after("write_bytes:")
+		u.memory += after("RssAnon:") * 1024
+	}
+	return u, err
+}

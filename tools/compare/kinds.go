@@ -1,0 +1,371 @@
+package main
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/binary"
+	"errors"
+	"log"
+	mathrand "math/rand/v2"
+	"slices"
+	"strconv"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/zue-log/zue/client"
+)
+
+var kinds = map[string]func(*job){
+	"create": (*job).create, "stream": (*job).stream, "single": (*job).single, "native": (*job).native, "latency": (*job).latency,
+	"idle": (*job).idle, "fill": (*job).fill, "consume": (*job).consume, "replay": (*job).replay, "seek": (*job).seek,
+	"disturb": (*job).disturb, "failover": (*job).failover,
+}
+
+// forever is the context of all requests. The parent kills a job that takes too long.
+var forever = context.Background()
+
+func (j *job) connect(more ...kgo.Opt) *kgo.Client {
+	return must(kgo.NewClient(append([]kgo.Opt{
+		kgo.SeedBrokers(j.Brokers...), kgo.DefaultProduceTopic(j.Topic), kgo.DisableClientMetrics(),
+		kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.MetadataMinAge(100 * time.Millisecond), kgo.ProducerLinger(0),
+	}, more...)...))
+}
+
+// createTopic creates the topic with a copy on each broker, and returns when each partition has accepted a record.
+func (j *job) createTopic() {
+	c := j.connect(kgo.RequestTimeoutOverhead(time.Minute), kgo.UnknownTopicRetries(-1))
+	defer c.Close()
+	n := len(j.Brokers)
+	settings := map[string]*string{"min.insync.replicas": kadm.StringPtr(strconv.Itoa(n/2 + 1))}
+	if j.Flush {
+		settings["flush.messages"] = kadm.StringPtr("1")
+	}
+	for {
+		_, err := kadm.NewClient(c).CreateTopic(forever, int32(j.Partitions), int16(n), settings, j.Topic)
+		if err == nil || errors.Is(err, kerr.TopicAlreadyExists) { // an earlier attempt has created it
+			break
+		}
+		// A new cluster may still lack its leader, or a broker.
+		if !kerr.IsRetriable(err) && !errors.Is(err, kerr.InvalidReplicationFactor) {
+			log.Fatal(err)
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
+	records := make([]*kgo.Record, j.Partitions)
+	for p := range records {
+		records[p] = &kgo.Record{Partition: int32(p), Value: make([]byte, 8)}
+	}
+	check(c.ProduceSync(forever, records...).FirstErr())
+}
+
+func (j *job) randomValue() []byte {
+	value := make([]byte, j.Size)
+	rand.Read(value)
+	return value
+}
+
+func (j *job) randomPartition() int32 { return mathrand.Int32N(int32(j.Partitions)) }
+
+func checkProduced(_ *kgo.Record, err error) { check(err) }
+
+func poll(c *kgo.Client) kgo.Fetches {
+	fetches := c.PollFetches(forever)
+	check(fetches.Err())
+	return fetches
+}
+
+// consumerAtEnd returns a consumer that has read the records of createTopic.
+func (j *job) consumerAtEnd() *kgo.Client {
+	c := j.connect(kgo.ConsumeTopics(j.Topic), kgo.FetchMaxWait(500*time.Millisecond))
+	for n := 0; n < j.Partitions; {
+		n += poll(c).NumRecords()
+	}
+	return c
+}
+
+// create measures the time until all partitions of a new topic have accepted a record.
+func (j *job) create() {
+	start := time.Now()
+	j.createTopic()
+	j.report("time, s", time.Since(start).Seconds())
+	j.report("memory, MiB", j.used().memory/(1<<20))
+}
+
+// stream produces as fast as one client can, to all partitions in turn.
+func (j *job) stream() {
+	j.createTopic()
+	c := j.connect(kgo.ProducerLinger(5*time.Millisecond), kgo.MaxBufferedRecords(1<<20), kgo.MaxBufferedBytes(16<<20))
+	value, before, start, n := j.randomValue(), j.used(), time.Now(), int64(0)
+	for ; n == 0 || n%256 != 0 || time.Since(start) < j.Duration; n++ {
+		c.Produce(forever, &kgo.Record{Value: value, Partition: int32(n % int64(j.Partitions))}, checkProduced)
+	}
+	check(c.Flush(forever))
+	j.reportRate(n, start, before)
+}
+
+// span is the time of one request.
+type span struct{ start, end time.Time }
+
+func latenciesOf(spans []span) []time.Duration {
+	latencies := make([]time.Duration, len(spans))
+	for i, s := range spans {
+		latencies[i] = s.end.Sub(s.start)
+	}
+	return latencies
+}
+
+// repeat calls each step again and again in its own goroutine, at least once, until ctx ends. It returns the times of all calls.
+func repeat(ctx context.Context, steps []func()) []span {
+	spans := make([][]span, len(steps))
+	var wg sync.WaitGroup
+	for i, step := range steps {
+		wg.Go(func() {
+			for len(spans[i]) == 0 || ctx.Err() == nil {
+				start := time.Now()
+				step()
+				spans[i] = append(spans[i], span{start, time.Now()})
+			}
+		})
+	}
+	wg.Wait()
+	return slices.Concat(spans...)
+}
+
+func repeatFor(d time.Duration, steps []func()) []span {
+	ctx, cancel := context.WithTimeout(forever, d)
+	defer cancel()
+	return repeat(ctx, steps)
+}
+
+// producers creates the topic, and returns one step for each client. Each step has run once, so its client is connected.
+func (j *job) producers(newStep func() func()) []func() {
+	j.createTopic()
+	steps := make([]func(), j.Clients)
+	for i := range steps {
+		steps[i] = newStep()
+		steps[i]()
+	}
+	return steps
+}
+
+// kafkaStep returns a function that produces one record to a random partition, with a new client of Kafka.
+func (j *job) kafkaStep() func() {
+	c, value := j.connect(), j.randomValue()
+	return func() {
+		check(c.ProduceSync(forever, &kgo.Record{Value: value, Partition: j.randomPartition()}).FirstErr())
+	}
+}
+
+// nativeStep returns a function that appends one record to a random partition, with a new client of Zue's own protocol.
+func (j *job) nativeStep() func() {
+	c, value := must(client.Dial(forever, j.Brokers, client.Options{})), j.randomValue()
+	partitions := must(c.Topic(forever, j.Topic)).Partitions()
+	return func() { must(partitions[j.randomPartition()].Append(forever, nil, value)) }
+}
+
+func (j *job) single() { j.oneAtATime(j.kafkaStep) }
+func (j *job) native() { j.oneAtATime(j.nativeStep) }
+
+// oneAtATime lets each client wait for the acknowledgement of a record before it sends the next one.
+func (j *job) oneAtATime(newStep func() func()) {
+	steps := j.producers(newStep)
+	before, start := j.used(), time.Now()
+	spans := repeatFor(j.Duration, steps)
+	j.reportRate(int64(len(spans)), start, before)
+	j.reportLatencies(latenciesOf(spans))
+}
+
+// latency produces at a fixed rate, and measures the time from when each record was due until a consumer has it.
+func (j *job) latency() {
+	j.createTopic()
+	producer, consumer := j.connect(), j.consumerAtEnd()
+	total := int(j.Duration.Seconds() * float64(j.Rate))
+	before, start := j.used(), time.Now()
+	go func() {
+		for i := range total {
+			due := time.Duration(i) * time.Second / time.Duration(j.Rate)
+			time.Sleep(due - time.Since(start))
+			value := make([]byte, j.Size)
+			binary.BigEndian.PutUint64(value, uint64(due))
+			producer.Produce(forever, &kgo.Record{Value: value, Partition: j.randomPartition()}, checkProduced)
+		}
+	}()
+	var latencies []time.Duration
+	for len(latencies) < total {
+		poll(consumer).EachRecord(func(r *kgo.Record) {
+			latencies = append(latencies, time.Since(start)-time.Duration(binary.BigEndian.Uint64(r.Value)))
+		})
+	}
+	j.reportLatencies(latencies)
+	j.report("processor, cores", (j.used().processor-before.processor)/time.Since(start).Seconds())
+}
+
+// idle measures what consumers of all partitions cost while no records arrive.
+func (j *job) idle() {
+	j.createTopic()
+	for range j.Clients {
+		go j.consumerAtEnd().PollFetches(forever)
+	}
+	time.Sleep(j.Duration / 2)
+	before := j.used()
+	time.Sleep(j.Duration)
+	after := j.used()
+	j.report("processor, cores", (after.processor-before.processor)/j.Duration.Seconds())
+	j.report("memory, MiB", after.memory/(1<<20))
+}
+
+// fill writes Bytes. Each round gives every partition Batch records, so the partitions are interleaved as in production.
+// The bytes to disk count from the start of the brokers.
+func (j *job) fill() {
+	j.createTopic()
+	c := j.connect(kgo.ManualFlushing(), kgo.MaxBufferedRecords(j.Partitions*j.Batch+1))
+	value, before, start, n := j.randomValue(), j.used(), time.Now(), int64(0)
+	for n*int64(j.Size) < j.Bytes {
+		for i := range j.Partitions * j.Batch {
+			c.Produce(forever, &kgo.Record{Value: value, Partition: int32(i % j.Partitions)}, checkProduced)
+			n++
+		}
+		check(c.Flush(forever))
+	}
+	j.reportRate(n, start, before)
+	j.report("bytes to disk/byte", j.used().written/float64(n*int64(j.Size)))
+}
+
+func (j *job) endOffsets() map[int32]kadm.ListedOffset {
+	listed := must(kadm.NewClient(j.connect()).ListEndOffsets(forever, j.Topic))
+	check(listed.Error())
+	return listed[j.Topic]
+}
+
+// read reads partitions from their start to their end.
+func (j *job) read(ends map[int32]kadm.ListedOffset) {
+	starts, want := map[int32]kgo.Offset{}, int64(0)
+	for p, end := range ends {
+		starts[p] = kgo.NewOffset().AtStart()
+		want += end.Offset
+	}
+	c := j.connect(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{j.Topic: starts}))
+	before, start, n, bytes := j.used(), time.Now(), int64(0), 0
+	for n < want {
+		poll(c).EachRecord(func(r *kgo.Record) { n, bytes = n+1, bytes+len(r.Value) })
+	}
+	j.report("time, s", time.Since(start).Seconds())
+	j.reportRate(n, start, before)
+	j.report("bytes from disk/byte", (j.used().read-before.read)/float64(bytes))
+}
+
+// consume reads all partitions of an existing topic.
+func (j *job) consume() { j.read(j.endOffsets()) }
+
+// replay reads one partition of an existing topic.
+func (j *job) replay() {
+	ends := j.endOffsets()
+	p := int32(len(ends) / 2)
+	j.read(map[int32]kadm.ListedOffset{p: ends[p]})
+}
+
+// seek looks up, in all partitions of an existing topic, the offset for the time of the record in its middle.
+func (j *job) seek() {
+	middle := j.endOffsets()[0].Offset / 2
+	c := j.connect(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{j.Topic: {0: kgo.NewOffset().At(middle)}}),
+		kgo.FetchMaxPartitionBytes(1), kgo.RequestTimeoutOverhead(time.Minute), kgo.RequestRetries(0))
+	ms := poll(c).Records()[0].Timestamp.UnixMilli()
+	start := time.Now()
+	listed := must(kadm.NewClient(c).ListOffsetsAfterMilli(forever, ms, j.Topic))
+	j.report("time, s", time.Since(start).Seconds())
+	check(listed.Error())
+	if got := listed[j.Topic][0].Offset; got > middle {
+		log.Fatalf("offset %d for the time of offset %d", got, middle)
+	}
+}
+
+// disturb measures producers alone, and then while a consumer reads all partitions of ColdTopic. The consumer has its own
+// process, so that its garbage does not delay the producers.
+//
+// A broker that reads ahead can serve the rest of the topic from memory. So a request counts only if it overlaps an
+// interval in which the broker read from the disk.
+func (j *job) disturb() {
+	steps := j.producers(j.kafkaStep)
+	alone := percentile(latenciesOf(repeatFor(j.Duration, steps)), 99)
+
+	reader := job{Kind: "consume", Topic: j.ColdTopic, Bytes: j.Bytes, Brokers: j.Brokers, Pids: j.Pids}
+	ctx, cancel := context.WithCancel(forever)
+	go func() {
+		defer cancel()
+		must(reader.run(forever))
+	}()
+	watched, start := make(chan []span), time.Now()
+	go func() { watched <- j.diskReads(ctx) }()
+	requests := repeat(ctx, steps)
+	intervals := <-watched
+
+	var onDisk time.Duration
+	for _, d := range latenciesOf(intervals) {
+		onDisk += d
+	}
+	j.report("reader's time, s", time.Since(start).Seconds())
+	j.report("of it with reads from disk, s", onDisk.Seconds())
+	j.report("p99 alone, ms", alone)
+	if disturbed := overlapping(requests, intervals); len(disturbed) > 0 {
+		p99 := percentile(latenciesOf(disturbed), 99)
+		j.report("p99 with reader, ms", p99)
+		j.report("p99 with reader/alone", p99/alone)
+	}
+}
+
+// diskReads returns the intervals of 100 ms in which the brokers read from the disk, until ctx ends.
+func (j *job) diskReads(ctx context.Context) (intervals []span) {
+	const least = 256 << 10 // bytes; a write also causes a few reads, of the file system's metadata
+	start, before := time.Now(), j.used()
+	for ctx.Err() == nil {
+		select {
+		case <-ctx.Done():
+		case <-time.After(100 * time.Millisecond):
+		}
+		end, after := time.Now(), j.used()
+		if after.read-before.read >= least {
+			intervals = append(intervals, span{start, end})
+		}
+		start, before = end, after
+	}
+	return intervals
+}
+
+// overlapping returns the requests that overlap one of the intervals, which are in order and do not overlap each other.
+func overlapping(requests, intervals []span) (found []span) {
+	for _, r := range requests {
+		i, _ := slices.BinarySearchFunc(intervals, r.start, func(s span, t time.Time) int { return s.end.Compare(t) })
+		if i < len(intervals) && intervals[i].start.Before(r.end) {
+			found = append(found, r)
+		}
+	}
+	return found
+}
+
+// failover produces one record at a time to each partition, kills the first broker, and reports the longest wait.
+func (j *job) failover() {
+	const pause = 10 * time.Millisecond
+	j.createTopic()
+	c, value := j.connect(kgo.RetryBackoffFn(func(int) time.Duration { return 100 * time.Millisecond })), j.randomValue()
+	steps := make([]func(), j.Partitions)
+	for p := range steps {
+		steps[p] = func() {
+			time.Sleep(pause)
+			check(c.ProduceSync(forever, &kgo.Record{Value: value, Partition: int32(p)}).FirstErr())
+		}
+	}
+	ctx, cancel := context.WithCancel(forever)
+	go func() {
+		defer cancel()
+		time.Sleep(2 * j.Duration)
+		check(syscall.Kill(j.Pids[0], syscall.SIGKILL))
+		time.Sleep(3 * j.Duration)
+	}()
+	j.report("longest wait, s", (slices.Max(latenciesOf(repeat(ctx, steps))) - pause).Seconds())
+}

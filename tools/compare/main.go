@@ -1,0 +1,248 @@
+// Command compare gives Zue and Apache Kafka the same works, and prints a table of the medians. README.md describes it.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"log"
+	"os"
+	"os/exec"
+	"os/signal"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/dustin/go-humanize"
+
+	"github.com/zue-log/zue/tests/harness/apache"
+)
+
+// options are the flags of the command.
+type options struct {
+	nodes    []int
+	systems  []system
+	works    *regexp.Regexp
+	passes   int
+	duration time.Duration
+	bytes    int64
+	server   string
+	port     int
+}
+
+func main() {
+	log.SetFlags(0)
+	if encoded := os.Getenv(jobVariable); encoded != "" {
+		runJob(encoded)
+		return
+	}
+	o, err := parseFlags(os.Args[1:])
+	if err != nil {
+		log.Print(err)
+		os.Exit(2)
+	}
+	if err := checkMachine(o); err != nil {
+		log.Fatal(err)
+	}
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
+	err = compare(ctx, o, os.Stdout, log.New(os.Stderr, "", log.Ltime))
+	stop()
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+func parseFlags(args []string) (o options, err error) {
+	flags := flag.NewFlagSet("compare", flag.ExitOnError)
+	nodes := flags.String("nodes", "1,3", "`sizes` of the clusters: 1, 3 or both")
+	names := flags.String("systems", "zue,kafka", "`columns` of the table: any of zue, kafka, zue-nosync and kafka-sync")
+	works := flags.String("works", "", "run only the works whose name, such as stream-100B/3, matches this `regexp` (default all)")
+	bytes := flags.String("bytes", "2GiB", "`size` of each cold topic")
+	flags.IntVar(&o.passes, "passes", 3, "`number` of times that each work runs")
+	flags.DurationVar(&o.duration, "duration", 4*time.Second, "length of a measurement; warm-ups and pauses are proportional to it")
+	flags.StringVar(&o.server, "server", "", "`path` of zue-server (default: build it)")
+	flags.IntVar(&o.port, "port", 19092, "first of six `ports` on 127.0.0.1")
+	_ = flags.Parse(args) // it exits after an error
+	if flags.NArg() > 0 {
+		return o, fmt.Errorf("unexpected argument %q: -help lists the flags", flags.Arg(0))
+	}
+	if o.passes < 1 || o.duration < 10*time.Millisecond {
+		return o, fmt.Errorf("-passes %d -duration %v: must be at least 1 and 10ms", o.passes, o.duration)
+	}
+	o.nodes = map[string][]int{"1": {1}, "3": {3}, "1,3": {1, 3}}[*nodes]
+	if o.nodes == nil {
+		return o, fmt.Errorf("-nodes %s: must be 1, 3 or 1,3", *nodes)
+	}
+	for name := range strings.SplitSeq(*names, ",") {
+		i := slices.IndexFunc(systems, func(s system) bool { return s.name == name })
+		if i < 0 {
+			return o, fmt.Errorf("-systems %s: must be zue, kafka, zue-nosync or kafka-sync", name)
+		}
+		o.systems = append(o.systems, systems[i])
+	}
+	size, err := humanize.ParseBytes(*bytes)
+	if err != nil || size == 0 || size > 1<<50 {
+		return o, fmt.Errorf("-bytes %s: must be a size such as 2GiB", *bytes)
+	}
+	o.bytes = int64(size)
+	if o.works, err = regexp.Compile(*works); err != nil {
+		return o, fmt.Errorf("-works: %w", err)
+	}
+	if len(o.sessions()) == 0 {
+		return o, fmt.Errorf("-works %s: matches no work of these nodes and systems; tools/compare/README.md lists the works", *works)
+	}
+	return o, nil
+}
+
+// comparison is one run of the command.
+type comparison struct {
+	options
+	dir       string // of all files
+	classpath string // of Kafka
+	progress  *log.Logger
+	table     table
+}
+
+// compare runs the selected works, and writes the table to out. A failed work leaves its cells empty, and the others go on.
+// If ctx ends, the table has the results so far. No process or file remains.
+func compare(ctx context.Context, o options, out io.Writer, progress *log.Logger) error {
+	dir, err := os.MkdirTemp("", "zue-compare-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	c := &comparison{options: o, dir: dir, progress: progress}
+	if err := c.findPrograms(ctx); err != nil {
+		return err
+	}
+	defer c.table.write(out, o.systems)
+	var failures []error
+	for pass := range o.passes {
+		progress.Printf("pass %d of %d", pass+1, o.passes)
+		for _, s := range o.sessions() {
+			err := c.runSession(ctx, s)
+			if ctx.Err() != nil {
+				return fmt.Errorf("interrupted in pass %d", pass+1)
+			}
+			failures = append(failures, err)
+		}
+	}
+	return errors.Join(failures...)
+}
+
+// findPrograms fetches Kafka and builds zue-server, if they are needed.
+func (c *comparison) findPrograms(ctx context.Context) (err error) {
+	if slices.ContainsFunc(c.systems, func(s system) bool { return s.kafka }) {
+		c.progress.Printf("fetching Kafka %s, unless it is in the cache", apache.New)
+		if c.classpath, err = apache.Jars(ctx, "org.apache.kafka:kafka_2.13:"+apache.New); err != nil {
+			return fmt.Errorf("cannot get Kafka: install Java 17 or later and Maven, or use -systems zue: %w", err)
+		}
+	}
+	if c.server != "" {
+		_, err := exec.LookPath(c.server)
+		return err
+	}
+	c.progress.Print("building zue-server")
+	c.server = filepath.Join(c.dir, "zue-server")
+	if out, err := command(ctx, "go", "build", "-o", c.server, "github.com/zue-log/zue/server/zue-server").CombinedOutput(); err != nil {
+		return fmt.Errorf("cannot build zue-server: run this command in Zue's repository, or use -server: %w\n%s", err, out)
+	}
+	return nil
+}
+
+// runSession starts a new cluster, and runs the works of the session on it.
+func (c *comparison) runSession(ctx context.Context, s session) error {
+	cl, err := c.startCluster(ctx, s.system, s.nodes)
+	if err != nil {
+		err = fmt.Errorf("%s, %d nodes: %w", s.system.name, s.nodes, err)
+		c.progress.Print(err)
+		return err
+	}
+	defer cl.close()
+	var failures []error
+	for _, w := range s.works {
+		name := w.nameWith(s.nodes)
+		figures, err := c.runWork(ctx, cl, w)
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		if err != nil {
+			err = fmt.Errorf("%s, %s: %w", s.system.name, name, err)
+			c.progress.Print(err)
+			failures = append(failures, err)
+			continue
+		}
+		for _, f := range figures {
+			c.progress.Printf("%s, %s: %s: %s", s.system.name, name, f.Name, format(f.Value))
+			c.table.add(name, s.system.name, f)
+		}
+	}
+	return errors.Join(failures...)
+}
+
+// runWork prepares the cluster for a work, and measures it.
+func (c *comparison) runWork(ctx context.Context, cl *cluster, w work) ([]figure, error) {
+	if w.job.Kind == "" {
+		return []figure{{"time, s", cl.startTime.Seconds()}}, nil
+	}
+	if w.cold {
+		// The kernel keeps pages that are mapped, so the server restarts before its files leave the page cache.
+		if err := cl.restart(ctx, c.duration*3/4); err != nil {
+			return nil, err
+		}
+	}
+	if err := c.warmUp(ctx, cl, w.warmUps); err != nil {
+		return nil, err
+	}
+	if w.fill.Kind != "" {
+		if _, err := c.jobFor(cl, w.fill).run(ctx); err != nil {
+			return nil, err
+		}
+	}
+	if w.cold {
+		if err := cl.dropCache(); err != nil {
+			return nil, err
+		}
+	}
+	j := c.jobFor(cl, w.job)
+	j.Flush = cl.system.kafka && cl.system.variant
+	return j.run(ctx)
+}
+
+// warmUp runs the jobs that Kafka's processes have not had yet. Java compiles the hot code while it runs, and three brokers
+// on two cores need minutes for that.
+func (c *comparison) warmUp(ctx context.Context, cl *cluster, jobs []*job) error {
+	for _, warmUp := range jobs {
+		if !cl.system.kafka || slices.Contains(cl.warmUps, warmUp) {
+			continue
+		}
+		j := c.jobFor(cl, *warmUp)
+		if j.Kind != "stream" { // a longer stream would fill the disk
+			j.Duration *= time.Duration(5 * len(cl.nodes))
+		}
+		c.progress.Printf("%s: warming up with %s for %v", cl.system.name, j.Kind, j.Duration)
+		if _, err := j.run(ctx); err != nil {
+			return fmt.Errorf("warm-up: %w", err)
+		}
+		cl.warmUps = append(cl.warmUps, warmUp)
+	}
+	return nil
+}
+
+// jobFor completes a job of the plan with the cluster and the options.
+func (c *comparison) jobFor(cl *cluster, j job) job {
+	for _, n := range cl.nodes {
+		j.Brokers = append(j.Brokers, n.address)
+		j.Pids = append(j.Pids, n.cmd.Process.Pid)
+	}
+	j.Duration = c.duration
+	if j.Bytes == 0 || j.Bytes > c.bytes {
+		j.Bytes = c.bytes
+	}
+	return j
+}
