@@ -3,6 +3,8 @@ package storage
 import (
 	"errors"
 	"fmt"
+	"slices"
+	"sort"
 	"sync"
 	"unsafe"
 
@@ -21,16 +23,30 @@ type Segment struct {
 
 // Sealed returns the sealed segments, oldest first. They are adjacent: each starts where the one before it ends.
 func (l *Log) Sealed() []Segment {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	var sealed []Segment
-	for _, s := range *l.segments.Load() {
-		if !s.sealed {
-			break
-		}
+	segments := l.sealedSegments()
+	sealed := slices.Grow([]Segment(nil), len(segments))
+	for _, s := range segments {
 		sealed = append(sealed, s.describe())
 	}
 	return sealed
+}
+
+// SealedFrom returns the first sealed segment that ends with the entry with this index, or later. It returns false if there is none.
+// Unlike [Log.Sealed], it does not visit all segments.
+func (l *Log) SealedFrom(index uint64) (Segment, bool) {
+	segments := l.sealedSegments()
+	i := sort.Search(len(segments), func(i int) bool { return segments[i].last.Index >= index })
+	if i == len(segments) {
+		return Segment{}, false
+	}
+	return segments[i].describe(), true
+}
+
+// sealedSegments returns the sealed segments. Their places and sizes do not change, so the caller needs no lock.
+func (l *Log) sealedSegments() []*segment {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return (*l.segments.Load())[:l.countSealed()]
 }
 
 // describe returns the Segment for s, which is sealed.
@@ -84,10 +100,6 @@ func (l *Log) clean(after, last uint64, keep KeepFunc) error {
 		l.mu.Unlock()
 		return err
 	}
-	for _, s := range old {
-		s.acquire() // succeeds, because the log has a reference
-	}
-	defer l.retire(old)
 	seed := l.seedAfter(old[0])
 	l.mu.Unlock()
 
@@ -97,6 +109,7 @@ func (l *Log) clean(after, last uint64, keep KeepFunc) error {
 		return err
 	}
 	c := cleaning{cleanedWriter: w, keep: keep}
+	defer func() { l.retire(c.held) }()
 	if err = w.fits(0, newest.last); err == nil {
 		err = c.copyAll(old)
 	}
@@ -155,6 +168,7 @@ type cleaning struct {
 	*cleanedWriter
 	keep   KeepFunc
 	source layout.Source
+	held   []*segment // references to the first old segments, for retire
 
 	// The rest are buffers for an entry with a table.
 	rows    []batch.Row
@@ -165,7 +179,7 @@ type cleaning struct {
 // copyAll copies the entries of old that remain.
 func (c *cleaning) copyAll(old []*segment) error {
 	for _, s := range old {
-		at, err := c.log.readAll(s, &c.source, c.entry)
+		at, err := c.copy(s)
 		if err != nil {
 			return err
 		}
@@ -174,6 +188,26 @@ func (c *cleaning) copyAll(old []*segment) error {
 		}
 	}
 	return nil
+}
+
+// maxRetired is the number of old segments that Clean keeps mapped, to release them in the background.
+const maxRetired = 64
+
+// copy copies the entries of s that remain. It returns the place after the last entry.
+func (c *cleaning) copy(s *segment) (Place, error) {
+	if err := s.pin(); errors.Is(err, errGone) {
+		if s = c.log.copyOf(s); s == nil {
+			return Place{}, fmt.Errorf("%w any more", ErrNotSealed)
+		}
+	} else if err != nil {
+		return Place{}, err
+	}
+	if len(c.held) < maxRetired {
+		c.held = append(c.held, s)
+	} else {
+		defer Lease{s}.Release()
+	}
+	return c.log.readAll(s, &c.source, c.entry)
 }
 
 // entry copies what remains of an entry.

@@ -32,7 +32,7 @@ func (l *Log) newCleaned(before Place, created int64, seed uint32) (*cleanedWrit
 	if err != nil {
 		return nil, err
 	}
-	s := segmentIn(f, path)
+	s := l.segmentIn(f, path)
 	s.ix = &index{b: make([]byte, layout.IndexHeaderSize)}
 	h := layout.SegmentHeader{Before: before, Created: created, Seed: seed, Flags: layout.FlagCleaned}
 	s.begin(h)
@@ -179,6 +179,14 @@ func (l *Log) replaceSealed(old []*segment, s *segment) error {
 	if err == nil && (gone != nil || !slices.EqualFunc(now, old, same)) {
 		err = fmt.Errorf("%w any more", ErrNotSealed)
 	}
+	if err == nil {
+		// s gets the names of the first segment before readers find s. If that one is missing, no reader can map it.
+		if err = now[0].pin(); err == nil {
+			defer l.releaseUnlocked(now[0])
+		} else if DamageIn(err) != nil {
+			err = nil
+		}
+	}
 	if err != nil {
 		return errors.Join(err, l.discard(s))
 	}
@@ -197,10 +205,18 @@ func (l *Log) replaceSealed(old []*segment, s *segment) error {
 	return nil
 }
 
+// releaseUnlocked releases a reference to s. l.mu is held, and released meanwhile, because it takes long to free a removed file.
+func (l *Log) releaseUnlocked(s *segment) {
+	l.mu.Unlock()
+	defer l.mu.Lock()
+	Lease{s}.Release()
+}
+
 // moveAside renames the files of segments that readers no longer see, and returns the new names. To remove a large file
 // takes long. Syncs need not wait for it, but no new segment may get the old name before.
 func (l *Log) moveAside(segments []*segment) (files []string, err error) {
 	for _, s := range segments {
+		s.leave()
 		path := l.tempName()
 		e := l.fs.Rename(l.path(layout.SegmentName(s.first())), path)
 		if e == nil {
@@ -214,7 +230,7 @@ func (l *Log) moveAside(segments []*segment) (files []string, err error) {
 // removeAside removes the files that moveAside has returned, and releases the segments.
 func (l *Log) removeAside(segments []*segment, files []string) (err error) {
 	for _, s := range segments {
-		err = errors.Join(err, s.release())
+		err = errors.Join(err, s.letGo())
 	}
 	for _, path := range files {
 		err = errors.Join(err, l.fs.Remove(path))
@@ -238,7 +254,9 @@ func (l *Log) swap(old []*segment, s *segment, resume func()) (files []string, e
 	resume()
 	l.mu.Unlock()
 	defer l.mu.Lock()
+	old[0].leave()
 	l.saveCleanedPartitions(s)
+	l.allowUnmap(s)
 	if files, err = l.moveAside(old[1:]); err != nil { // s has the name of the first one
 		l.warnLeft(err)
 	}

@@ -51,10 +51,11 @@ type crashRun struct {
 	user    []string // states that the log may have: the last successful one, and failed ones after it
 
 	// The fault of this round. It happens at the operation that brings left to 0.
-	left  int
-	once  error // only this operation fails, with this error
-	power bool  // or the power fails: this operation and all later ones fail
-	fired bool
+	left    int
+	once    error // only this operation fails, with this error
+	power   bool  // or the power fails: this operation and all later ones fail
+	fired   bool
+	reading bool // see read
 }
 
 // TestCrash causes many random faults and crashes, and checks after each:
@@ -93,6 +94,7 @@ func TestCrash(t *testing.T) {
 				r.o.Compression = batch.CodecSnappy
 			}
 			r.topics = r.rng.IntN(3) == 0
+			r.o.MappedSegments = int(seed % 3)
 			for range *crashRounds {
 				r.round()
 			}
@@ -114,7 +116,7 @@ func (r *crashRun) plan() {
 		r.power = true
 	}
 	r.disk.Inject(func(op vfs.Op, name string) error {
-		if op == vfs.OpRead {
+		if op == vfs.OpRead || r.reading && (op == vfs.OpOpen || op == vfs.OpMap) {
 			return nil
 		}
 		if r.fired && r.power {
@@ -160,6 +162,12 @@ func (r *crashRun) round() {
 	r.stop()
 }
 
+// read keeps faults from opening and mapping files until done is called, because the test's own reads may map segments.
+func (r *crashRun) read() (done func()) {
+	r.reading = true
+	return func() { r.reading = false }
+}
+
 // logf logs a step if -crash.seed is set.
 func (r *crashRun) logf(format string, args ...any) {
 	if *crashSeed != 0 {
@@ -194,6 +202,7 @@ func (r *crashRun) stop() {
 
 // check compares the reopened log with the model.
 func (r *crashRun) check() {
+	defer r.read()()
 	if r.o.ManualCommit {
 		require.NoError(r.t, r.l.Commit(r.l.LastPlace().Index))
 	}
@@ -301,6 +310,7 @@ func (r *crashRun) step() error {
 		first, end := int(r.l.FirstOffset()), int(r.l.EndOffset())
 		if end > first {
 			i := first + r.rng.IntN(end-first)
+			defer r.read()()
 			require.Equal(r.t, r.values[i-r.base], readValue(r.t, r.l, uint64(i)))
 			return r.checkPartition(r.l, i)
 		}
@@ -461,7 +471,9 @@ func (r *crashRun) truncateSuffix() error {
 		}
 	}
 	index := begin + r.rng.Uint64N(last.Index-begin+1)
+	done := r.read()
 	p, err := r.l.PlaceAfter(index)
+	done()
 	require.NoError(r.t, err)
 	err = r.l.TruncateSuffix(index)
 	r.logf("truncated after entry %d, offset %d of %d: %v", index, p.Offset, last.Offset, err)
@@ -516,7 +528,9 @@ func (r *crashRun) repair() error {
 		return nil
 	}
 	index := first + r.rng.Uint64N(last-first+1)
+	done := r.read()
 	entries, lease, err := r.l.ReadEntries(nil, index, index+r.rng.Uint64N(20), MaxEntryBytes)
+	done()
 	require.NoError(r.t, err)
 	defer lease.Release()
 	if r.rng.IntN(4) == 0 {

@@ -199,7 +199,7 @@ func (l *Log) indexes() (first, last uint64) {
 	}
 	s := segments[len(segments)-1]
 	last = max(s.before.Index, first-1)
-	if s.acquire() {
+	if s.pin() == nil {
 		if h, err := s.lastHeader(); err == nil {
 			last = h.Index
 		}
@@ -212,7 +212,7 @@ func (l *Log) indexes() (first, last uint64) {
 // must release it.
 func (l *Log) holderOf(index uint64) (*segment, error) {
 	s, err := l.segmentHolding(index)
-	if err == nil && index <= l.base.Load().Index {
+	if !errors.Is(err, ErrClosed) && index <= l.base.Load().Index {
 		Lease{s}.Release()
 		return nil, errNotInSegment
 	}
@@ -229,9 +229,11 @@ func (l *Log) segmentHolding(index uint64) (*segment, error) {
 		if s == nil {
 			return nil, errNotInSegment
 		}
-		if s.acquire() {
+		if err := s.pin(); err == nil {
 			return s, nil
-		} // otherwise the segment was just removed or replaced, or the log is being closed
+		} else if !errors.Is(err, errGone) {
+			return nil, err
+		}
 	}
 }
 
@@ -327,14 +329,21 @@ func (s *segment) headerOf(offset uint64) (e foundEntry, err error) {
 	return e, nil
 }
 
-// kindOfLast returns the kind of the last data entry in segments, or 0 if there is none.
-func kindOfLast(segments []*segment) Kind {
+// kindOfLast returns the kind of the last data entry in segments, or 0 if there is none. It skips damaged segments.
+func kindOfLast(segments []*segment) (kind Kind, err error) {
 	for _, s := range slices.Backward(segments) {
-		if kind, err := s.kindOfLast(); err == nil && kind != 0 {
-			return kind
+		if s.last.Offset == s.before.Offset {
+			continue
+		}
+		if err = s.pin(); err == nil {
+			kind, err = s.kindOfLast()
+			Lease{s}.Release()
+		}
+		if err == nil && kind != 0 || err != nil && DamageIn(err) == nil {
+			return kind, err
 		}
 	}
-	return 0
+	return 0, nil
 }
 
 // kindOfLast returns the kind of the segment's last data entry, or 0 if there is none. No entry may be added meanwhile.

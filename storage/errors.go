@@ -21,6 +21,9 @@ var (
 	ErrVersion = layout.ErrVersion
 	// ErrClosed says that the log was closed.
 	ErrClosed = errors.New("log is closed")
+	// ErrBusy says that a segment cannot be mapped now: the process has no file descriptor or mapping left, or leases hold too
+	// many segments (see Options.MappedSegments). Each method that reads may return it. Nothing is damaged; try again later.
+	ErrBusy = errors.New("too many open files; try again later")
 	// ErrReadOnly says that the log cannot be changed, because it was opened with Options.ReadOnly.
 	ErrReadOnly = errors.New("log is open for reading only")
 	// ErrShared says that Open needs Options.ManualCommit, because the log belongs to a node of a cluster with several

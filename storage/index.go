@@ -66,18 +66,27 @@ func mapIndex(f vfs.File, path string, size int64, writable bool) (*index, error
 	return &index{path: path, file: f, m: m, b: m.Bytes()}, nil
 }
 
-// openIndex opens an index file and verifies it. After any error, the caller must rebuild the index from the segment.
-func openIndex(fsys vfs.FS, path string, writable bool) (*index, layout.IndexHeader, error) {
+// openIndexFile opens an index file, and returns its size.
+func openIndexFile(fsys vfs.FS, path string, writable bool) (vfs.File, int64, error) {
 	f, err := fsys.Open(path, writable)
 	if err != nil {
-		return nil, layout.IndexHeader{}, err
+		return nil, 0, err
 	}
 	size, err := f.Size()
 	if err == nil && (size < layout.IndexHeaderSize || size > indexCapacity(math.MaxUint32, MinIndexInterval)) {
 		err = fmt.Errorf("%s: an index cannot have %d bytes", path, size)
 	}
 	if err != nil {
-		return nil, layout.IndexHeader{}, errors.Join(err, f.Close())
+		return nil, 0, errors.Join(err, f.Close())
+	}
+	return f, size, nil
+}
+
+// openIndex opens an index file and verifies it. After any error, the caller must rebuild the index from the segment.
+func openIndex(fsys vfs.FS, path string, writable bool) (*index, layout.IndexHeader, error) {
+	f, size, err := openIndexFile(fsys, path, writable)
+	if err != nil {
+		return nil, layout.IndexHeader{}, err
 	}
 	ix, err := mapIndex(f, path, size, writable)
 	if err != nil {

@@ -6,6 +6,7 @@ import (
 	"io"
 	"io/fs"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -41,6 +42,7 @@ type Log struct {
 	stats     stats
 	repairing sync.Mutex // held during Repair; mu may be locked while it is held
 	retired   retiredSegments
+	mapped    mappedSegments
 	zeroing   zeroing
 	disk      *diskReads
 
@@ -66,7 +68,7 @@ type Log struct {
 
 // view is the state that readers use without a lock. They may read all records before end.
 type view struct {
-	segments atomic.Pointer[[]*segment] // replaced, never modified
+	segments atomic.Pointer[[]*segment] // its elements are never modified
 	end      atomic.Uint64
 	first    atomic.Pointer[Place] // before the first entry: the origin in the state file
 	base     atomic.Pointer[Place] // see FirstPlace; changes before segments gets a cleaned segment
@@ -123,6 +125,7 @@ func Open(dir string, opts Options) (*Log, error) {
 	opts = opts.withDefaults()
 	l := &Log{dir: dir, opts: opts, fs: opts.FS, tasks: map[*task]struct{}{}, disk: newDiskReads(opts.Executor)}
 	l.changed.L = &l.mu
+	l.mapped.limit = int64(opts.MappedSegments) + maxLeased
 	if err := l.open(); err != nil {
 		l.report(err)
 		return nil, errors.Join(fmt.Errorf("open log in %s: %w", dir, err), l.release())
@@ -299,12 +302,7 @@ func (l *Log) syncLocked() error {
 		return l.failed
 	}
 	l.syncing = true
-	var unsealed []*segment
-	for _, s := range *l.segments.Load() {
-		if !s.sealed {
-			unsealed = append(unsealed, s)
-		}
-	}
+	unsealed := l.unsealed()
 	l.mu.Unlock()
 	var err error
 	for _, s := range unsealed {
@@ -405,10 +403,9 @@ func (l *Log) Close() error {
 // saveClean completes indexes and footers, so that the next Open need not scan entries. l.mu is held, and all other
 // work has stopped.
 func (l *Log) saveClean() error {
-	for _, s := range *l.segments.Load() {
+	for _, s := range l.unsealed() {
 		var err error
 		switch {
-		case s.sealed:
 		case s == l.active && s.foot == 0:
 			err = s.ix.seal(s.coverage())
 		default: // its sealing task was stopped
@@ -441,7 +438,7 @@ func (l *Log) release() error {
 	}
 	if segments := l.segments.Load(); segments != nil {
 		for _, s := range *segments {
-			err = errors.Join(err, s.release())
+			err = errors.Join(err, s.drop())
 		}
 	}
 	if l.state != nil && l.state.file != nil {
@@ -504,4 +501,28 @@ func (l *Log) stopTasks() {
 }
 
 // publish makes segments, which must not be modified afterwards, visible to readers. l.mu is held.
-func (l *Log) publish(segments []*segment) { l.segments.Store(&segments) }
+func (l *Log) publish(segments []*segment) {
+	l.stats.sealed = sizes{}
+	segments = slices.Clip(segments)
+	l.segments.Store(&segments)
+}
+
+// publishNext makes s, which follows the last segment, visible to readers. It may use the array of the old list, whose readers do
+// not see beyond its length. l.mu is held.
+func (l *Log) publishNext(s *segment) { l.segments.Store(new(append(*l.segments.Load(), s))) }
+
+// countSealed returns the number of sealed segments. They come before the others. l.mu is held.
+func (l *Log) countSealed() int {
+	segments := *l.segments.Load()
+	n := len(segments)
+	for n > 0 && !segments[n-1].sealed {
+		n--
+	}
+	return n
+}
+
+// unsealed returns the segments that are not sealed, oldest first. l.mu is held.
+func (l *Log) unsealed() []*segment { return (*l.segments.Load())[l.countSealed():] }
+
+// has reports whether s is in the log.
+func (l *Log) has(s *segment) bool { return segmentWith(*l.segments.Load(), s.first()) == s }

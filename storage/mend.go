@@ -55,7 +55,11 @@ func (r *recovering) mendSegmentHeader(path string) (mended bool, err error) {
 // mendEntryHeader corrects a flipped bit in the header at pos, durably, if the entry then continues the walk w. It
 // reports whether it did.
 func (r *recovering) mendEntryHeader(s *segment, f vfs.File, w *layout.Walk, pos int64) (mended bool, err error) {
-	b := correctBit(s.b[pos:pos+layout.EntryHeaderSize], func(header []byte) bool {
+	b := make([]byte, layout.EntryHeaderSize)
+	if _, err := f.ReadAt(b, pos); err != nil {
+		return false, err
+	}
+	b = correctBit(b, func(header []byte) bool {
 		h, err := layout.ParseEntryHeader(header, s.seed)
 		return err == nil && h.Follows(w.At) == nil
 	})

@@ -17,10 +17,12 @@ type Metrics struct {
 	DurableIndex   uint64
 	CommittedIndex uint64
 
-	Segments    int
-	FileBytes   int64 // size of the segments' files, including preallocated space
-	EntryBytes  int64 // size of the entries in these files
-	QueuedBytes int   // bytes that wait to be written
+	Segments int
+	// MappedSegments counts the mapped ones, including the prepared one, and removed ones that leases hold.
+	MappedSegments int
+	FileBytes      int64 // size of the segments' files, including preallocated space
+	EntryBytes     int64 // size of the entries in these files
+	QueuedBytes    int   // bytes that wait to be written
 
 	Groups  uint64 // writes; concurrent appends share one
 	Entries uint64 // appended entries
@@ -54,14 +56,30 @@ func (l *Log) Metrics() Metrics {
 	m.FirstOffset, m.EndOffset = l.FirstOffset(), l.EndOffset()
 	m.LastIndex, m.DurableIndex, m.CommittedIndex = l.written.Index, l.durable.Load(), l.visible.committed
 	m.Segments, m.QueuedBytes = len(segments), l.queue.bytes
-	for _, s := range segments {
-		m.FileBytes += s.fileSize()
-		m.EntryBytes += s.end.Load() - layout.SegmentHeaderSize
-	}
+	all := l.sizes()
+	m.MappedSegments, m.FileBytes, m.EntryBytes = int(l.mapped.count.Load()), all.files, all.entries
 	m.Syncs, m.SyncTime = uint64(l.stats.syncs.Load()), time.Duration(l.stats.syncTime.Load())
 	m.LoadedBytes, m.LoadTime = uint64(l.disk.bytes.Load()), time.Duration(l.disk.waited.Load())
 	m.Corruptions, m.Failed = uint64(l.stats.corruptions.Load()), l.failed
 	return m
+}
+
+// sizes has the sums of the first segments of a log, in bytes.
+type sizes struct {
+	segments       int
+	files, entries int64
+}
+
+// sizes returns the sums of all segments. It visits a sealed segment only once after each call of publish. l.mu is held.
+func (l *Log) sizes() sizes {
+	all := l.stats.sealed
+	for _, s := range (*l.segments.Load())[all.segments:] {
+		all = sizes{all.segments + 1, all.files + s.fileSize(), all.entries + s.end.Load() - layout.SegmentHeaderSize}
+		if s.sealed {
+			l.stats.sealed = all
+		}
+	}
+	return all
 }
 
 // Events are functions that the log calls when something happens. Each may be nil. The operation that causes the event
@@ -106,5 +124,6 @@ type RepairEvent struct {
 // stats counts events for Metrics.
 type stats struct {
 	counts                       Metrics // guarded by Log.mu
+	sealed                       sizes   // guarded by Log.mu
 	syncs, syncTime, corruptions atomic.Int64
 }

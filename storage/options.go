@@ -22,6 +22,8 @@ const (
 	DefaultIndexInterval = 4 << 10
 	MinIndexInterval     = 64
 	MaxIndexInterval     = 1 << 20
+
+	DefaultMappedSegments = 2048
 )
 
 // Options configures a log. The zero value is the default configuration.
@@ -36,6 +38,10 @@ type Options struct {
 	// IndexInterval is the number of bytes of log for each index point, from MinIndexInterval to MaxIndexInterval. To
 	// find a record, a reader scans half of that on average. Default: DefaultIndexInterval.
 	IndexInterval int
+	// MappedSegments is the number of sealed segments that stay mapped while no lease holds them. A read of another one maps
+	// it first. Leases may hold 12,288 more; then such reads fail with ErrBusy. A segment takes up to three of the process's
+	// mappings (vm.max_map_count). Default: DefaultMappedSegments.
+	MappedSegments int
 	// ReadOnly opens an existing log without changing anything. Missing indexes are built in memory, and a partly
 	// written end is ignored. Several processes may have a log open for reading, unless one has it open for writing.
 	ReadOnly bool
@@ -86,6 +92,9 @@ func (o *Options) Validate() error {
 			errs = append(errs, fmt.Errorf("%s age of %s: must be 0 or at least 1ms", age.of, age.d))
 		}
 	}
+	if o.MappedSegments < 0 {
+		errs = append(errs, fmt.Errorf("%d mapped segments: must not be negative", o.MappedSegments))
+	}
 	if o.RetentionBytes < 0 {
 		errs = append(errs, fmt.Errorf("retention of %d bytes: must not be negative", o.RetentionBytes))
 	}
@@ -103,6 +112,7 @@ func (o Options) withDefaults() Options {
 	o.SegmentBytes = cmp.Or(o.SegmentBytes, DefaultSegmentBytes)
 	o.SegmentBytes &^= layout.FooterSize - 1 // so that a footer can be the last sector of any segment file
 	o.IndexInterval = cmp.Or(o.IndexInterval, DefaultIndexInterval)
+	o.MappedSegments = cmp.Or(o.MappedSegments, DefaultMappedSegments)
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	o.FS = cmp.Or[vfs.FS](o.FS, vfs.OS{})
 	o.Executor = cmp.Or[executor.Executor](o.Executor, executor.System{})

@@ -91,8 +91,9 @@ func (l *Log) readPartition(r *partitionRead) (s *segment, out []PartitionBatch,
 		if i++; i == len(segments) {
 			return nil, out, nil
 		}
-		if s = segments[i]; !s.acquire() {
-			return nil, out, errGone
+		s = segments[i]
+		if err := s.acquire(); err != nil {
+			return nil, out, err
 		}
 		if rows, first, err = l.findRows(s, r.partition, r.offset, limit); err != nil {
 			return s, out, err
@@ -139,8 +140,8 @@ func (p *partitionSearch) run(segments []*segment) error {
 
 // try looks for the partition in s, and makes s the best segment if it is better than the best one so far.
 func (p *partitionSearch) try(s *segment) (before, found bool, err error) {
-	if !s.acquire() {
-		return false, false, errGone
+	if err := s.acquire(); err != nil {
+		return false, false, err
 	}
 	rows, first, err := p.log.findRows(s, p.partition, p.offset, p.limit)
 	before, found = first <= p.offset, len(rows) > 0
@@ -299,8 +300,8 @@ func (l *Log) findInPartition(partition uint32, global uint64) (offset uint64, f
 		if i+1 < len(segments) && segments[i+1].before.Offset <= global {
 			continue
 		}
-		if !s.acquire() {
-			return 0, false, errGone
+		if err := s.acquire(); err != nil {
+			return 0, false, err
 		}
 		offset, found, err = l.findInSegment(s, partition, global)
 		Lease{s}.Release()

@@ -324,8 +324,8 @@ func (l *Log) loadPartitions(s *segment) (sorted *sortedRows, err error) {
 	if kind, err := s.kindOfLast(); err != nil || kind != KindBatches {
 		return &sortedRows{}, err // no entry of KindData follows one of KindBatches
 	}
-	if sorted, err = l.openPartitions(s); err == nil {
-		return sorted, nil
+	if sorted, err = l.openPartitions(s); err == nil || isScarce(err) {
+		return sorted, asBusy(err)
 	}
 	rows, err := l.buildPartitions(s, err)
 	if err != nil {

@@ -158,9 +158,11 @@ func (l *Log) holder(offset uint64) (*segment, error) {
 		if offset >= end || s == nil {
 			return nil, &OffsetError{Offset: offset, First: l.FirstOffset(), End: end}
 		}
-		if s.acquire() {
+		if err := s.acquire(); err == nil {
 			return s, nil
-		} // otherwise the segment was just removed or replaced, or the log is being closed
+		} else if !errors.Is(err, errGone) {
+			return nil, err
+		}
 	}
 }
 
@@ -175,15 +177,17 @@ func segmentOf(segments []*segment, offset uint64) *segment {
 }
 
 // copyOf returns the segment that has replaced s after a repair or truncation, or nil if s is still in the log, or was
-// removed or cleaned. The entries that both have are at the same positions. The caller must release it.
+// removed or cleaned, or if the copy cannot be mapped. The entries that both have are at the same positions. The caller must release it.
 func (l *Log) copyOf(s *segment) *segment {
 	for {
 		now := segmentWith(*l.segments.Load(), s.first())
 		if now == nil || now == s || now.before != s.before || now.stored != s.stored || l.done.Load() {
 			return nil
 		}
-		if now.acquire() {
+		if err := now.pin(); err == nil {
 			return now
+		} else if !errors.Is(err, errGone) {
+			return nil
 		}
 	}
 }

@@ -441,7 +441,7 @@ func TestCopyTruncatedFile(t *testing.T) {
 		return nil
 	}
 	require.ErrorIs(t, copying(), ErrFault)
-	require.True(t, s.acquire())
+	require.NoError(t, s.acquire())
 	lease := Lease{s}
 	dst, err := lease.Append([]byte("x"), s.b[100:102])
 	require.NoError(t, err)

@@ -79,7 +79,10 @@ func (l *Log) recover() (err error) {
 		l.term = r.at.Term + 1
 	}
 	l.durable.Store(r.at.Index)
-	l.tail = tail{place: r.at, kind: kindOfLast(r.segments)}
+	l.tail = tail{place: r.at}
+	if l.tail.kind, err = kindOfLast(r.segments); err != nil {
+		return err
+	}
 	l.setKeep((*State)(&l.state.now.User))
 	l.end.Store(r.at.Offset)
 	if l.opts.ManualCommit {
@@ -219,14 +222,14 @@ func (l *Log) removeIndexes(first uint64) (err error) {
 // openSegment opens the segment that starts with entry first.
 func (r *recovering) openSegment(first uint64) (*segment, error) {
 	path := r.path(layout.SegmentName(first))
-	s, err := openSegment(r.fs, path, !r.opts.ReadOnly)
+	s, err := r.openSegmentFile(path, !r.opts.ReadOnly)
 	if !isBadHeader(err) || !r.isReplica() {
 		return s, err
 	}
 	if mended, failed := r.mendSegmentHeader(path); !mended || failed != nil {
 		return nil, cmp.Or(failed, err)
 	}
-	return openSegment(r.fs, path, true)
+	return r.openSegmentFile(path, true)
 }
 
 // isBadHeader reports whether err says that a segment's header is invalid.
@@ -286,6 +289,7 @@ func (r *recovering) openAll() error {
 			if err := r.openSealed(s); err != nil {
 				return err
 			}
+			r.allowUnmap(s)
 			continue
 		}
 		stop, err := r.scan(s)
@@ -619,6 +623,7 @@ func (r *recovering) finish() error {
 				return err
 			}
 			s.sealed = true
+			r.allowUnmap(s)
 		}
 	}
 	// Even if nothing was changed: an earlier process may have been killed before its removals and renames were
@@ -629,6 +634,10 @@ func (r *recovering) finish() error {
 // syncIndex makes the index of the last sealed segment durable. If the log was truncated there, the footer was written
 // first, and the process may have been killed before the index was durable.
 func (r *recovering) syncIndex(s *segment) (err error) {
+	if err := s.pin(); err != nil {
+		return err
+	}
+	defer Lease{s}.Release()
 	if s.ix.file, err = r.fs.Open(s.ix.path, true); err != nil {
 		return err
 	}

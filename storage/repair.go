@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"runtime/debug"
 	"slices"
+	"sync"
 
 	"github.com/zue-log/zue/storage/internal/layout"
 )
@@ -37,11 +38,15 @@ func (l *Log) Damaged(e *CorruptionError) ([]IndexRange, error) {
 		if s == nil {
 			return nil, nil
 		}
-		if !s.acquire() {
-			continue // the segment was just removed or replaced, or the log is being closed
+		err := s.pin()
+		if errors.Is(err, errGone) {
+			continue
 		}
-		ranges, err := l.damagedIn(s, e)
-		Lease{s}.Release()
+		var ranges []IndexRange
+		if err == nil {
+			ranges, err = l.damagedIn(s, e)
+			Lease{s}.Release()
+		}
 		if err != nil {
 			return nil, fmt.Errorf("look for damage in %s: %w", s.path, err)
 		}
@@ -242,15 +247,19 @@ func (r *repair) try() (again bool, err error) {
 	if err != nil {
 		return false, err
 	}
+	// old stays mapped until readers find the copy, which gets its name before.
+	if err := old.pin(); err != nil {
+		return false, err
+	}
+	unpin := sync.OnceValue(old.release)
+	defer unpin()
 	var s *segment
 	sealed := old.sealed
 	if sealed {
-		// A sealed segment does not change, so appends need not wait. acquire succeeds because the log has a reference.
-		old.acquire()
+		// A sealed segment does not change, so appends need not wait.
 		l.mu.Unlock()
 		s, err = r.build(old)
 		l.mu.Lock()
-		defer Lease{old}.Release()
 	}
 	defer l.quiesce()()
 	now, gone := r.repairable()
@@ -267,7 +276,7 @@ func (r *repair) try() (again bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	if err := r.swap(old, s); err != nil {
+	if err := errors.Join(r.swap(old, s), unpin()); err != nil {
 		return false, l.fail(err)
 	}
 	return false, nil
@@ -284,6 +293,9 @@ func (r *repair) swap(old, s *segment) error {
 	}
 	if err := l.exchange(old, s); err != nil {
 		return err
+	}
+	if s.sealed {
+		l.allowUnmap(s)
 	}
 	if l.active == old {
 		l.active = s // l.tail stays valid, because s has the same size
@@ -388,7 +400,7 @@ func (l *Log) mapAgain(old *segment) (*segment, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := segmentIn(f, old.path)
+	s := l.segmentIn(f, old.path)
 	if err := s.mapFile(old.fileSize()); err != nil {
 		return nil, errors.Join(err, s.release())
 	}

@@ -3,7 +3,6 @@ package storage
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -86,12 +85,13 @@ func (l *Log) newSegment(g *group) (s *segment, err error) {
 
 // discard closes s and removes its files: a new segment, or a new index for an existing segment, whose .log file stays.
 func (l *Log) discard(s *segment) error {
+	ix := s.ix
 	err := s.release()
 	if s.path != l.path(layout.SegmentName(s.first())) {
 		err = errors.Join(err, l.fs.Remove(s.path))
 	}
-	if s.ix != nil && s.ix.path != "" {
-		err = errors.Join(err, l.fs.Remove(s.ix.path))
+	if ix != nil && ix.path != "" {
+		err = errors.Join(err, l.fs.Remove(ix.path))
 	}
 	return err
 }
@@ -131,7 +131,7 @@ func (l *Log) activate(s *segment) {
 	if l.tail.start == s.before {
 		l.tail.unfilled = !s.filled
 	}
-	l.publish(append(slices.Clip(*l.segments.Load()), s))
+	l.publishNext(s)
 	l.stats.counts.Rolls++
 	l.next.groups = 0
 	if old != nil && !old.sealed {
@@ -224,7 +224,7 @@ func (l *Log) makeReady(size int64, fill bool) (*segment, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := segmentIn(f, path)
+	s := l.segmentIn(f, path)
 	s.filled = fill
 	if err = f.Allocate(size); err == nil && fill {
 		err = l.fill(f, size)
@@ -260,13 +260,16 @@ func (l *Log) sealRolled() {
 	defer l.mu.Unlock()
 	l.awaitSync()
 	// After a failed sync, do not sync again: the next sync could succeed although data was lost.
-	for _, s := range *l.segments.Load() {
-		if s.sealed || s == l.active || l.failed != nil || l.closed {
+	for _, s := range l.unsealed() {
+		if s == l.active || l.failed != nil || l.closed {
 			continue
 		}
 		l.syncing = true
 		l.mu.Unlock()
 		err := l.seal(s)
+		if err == nil {
+			l.allowUnmap(s)
+		}
 		l.mu.Lock()
 		l.syncing = false
 		l.changed.Broadcast()
@@ -314,7 +317,6 @@ func (l *Log) seal(s *segment) error {
 
 // writeFooter writes the segment's footer to position at.
 func (s *segment) writeFooter(at int64) error {
-	f := layout.Footer{End: s.end.Load(), Last: s.last, MaxTime: s.maxTime.Load()}
-	_, err := s.file.WriteAt(f.Encode(), at)
+	_, err := s.file.WriteAt(s.ownFooter().Encode(), at)
 	return err
 }

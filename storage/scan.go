@@ -2,6 +2,7 @@ package storage
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"math"
 	"runtime/debug"
@@ -50,12 +51,15 @@ func (l *Log) acquireNext(after, last uint64) (s *segment, end uint64, err error
 		if n == len(segments) || segments[n].before.Index >= last {
 			return nil, 0, nil
 		}
+		end = last
 		if n+1 < len(segments) {
-			last = min(last, segments[n+1].before.Index)
+			end = min(last, segments[n+1].before.Index)
 		}
-		if segments[n].acquire() {
-			return segments[n], last, nil
-		} // otherwise the segment was just removed or replaced
+		if err := segments[n].pin(); err == nil {
+			return segments[n], end, nil
+		} else if !errors.Is(err, errGone) {
+			return nil, 0, err
+		}
 	}
 	return nil, 0, ErrClosed
 }
@@ -204,12 +208,15 @@ func (l *Log) plainStart(start uint64, minBytes int64) (uint64, error) {
 		if l.done.Load() {
 			return 0, ErrClosed
 		}
-		if !s.acquire() { // it was just removed or replaced
+		err := s.pin()
+		if errors.Is(err, errGone) {
 			segments = *l.segments.Load()
 			i = len(segments)
 			continue
 		}
-		var err error
+		if err != nil {
+			return 0, err
+		}
 		start, minBytes, err = l.plainStartIn(s, start, minBytes)
 		Lease{s}.Release()
 		if err != nil {

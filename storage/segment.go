@@ -12,16 +12,17 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// segment is one .log file and its index. It counts references: the log holds one, and each lease holds one. Releasing
-// the last reference unmaps the file.
+// segment is one .log file and its index. Its mappings, and all that is derived from them, are valid only for the holder
+// of a reference: see acquire. The log holds one while the segment is not sealed.
 type segment struct {
+	log  *Log
 	path string
 	file vfs.File
 	m    vfs.Mapping
 	b    []byte      // the whole file, mapped for reading
 	w    vfs.Mapping // the file mapped for writing, so that small appends need no system call; may be nil
 	ix   *index
-	refs atomic.Int64
+	mapState
 
 	resident   residency // of m
 	partitions partitionIndex
@@ -40,6 +41,7 @@ type segment struct {
 	// maxTime is the largest timestamp of its records, or layout.NoTime if it has no records.
 	maxTime atomic.Int64
 	created int64 // when it was created, in Unix milliseconds
+	size    int64 // of the file when it was first mapped
 	filled  bool  // this process has filled the file with zeros
 	// foot is the position of the footer, or of the future footer, if entries after the last one were truncated. Then
 	// nothing is appended to the segment any more, and the footer goes after the truncated entries. Otherwise foot is 0.
@@ -53,10 +55,10 @@ type segment struct {
 // first returns the index of the segment's first entry, which is also the name of its files.
 func (s *segment) first() uint64 { return s.before.Index + 1 }
 
-// openSegment maps an existing segment file, and reads its header and its footer, if it has one. It does not open the
+// openSegmentFile maps an existing segment file, and reads its header and its footer, if it has one. It does not open the
 // index.
-func openSegment(fsys vfs.FS, path string, writable bool) (*segment, error) {
-	f, err := fsys.Open(path, writable)
+func (l *Log) openSegmentFile(path string, writable bool) (*segment, error) {
+	f, err := l.fs.Open(path, writable)
 	if err != nil {
 		return nil, err
 	}
@@ -67,7 +69,7 @@ func openSegment(fsys vfs.FS, path string, writable bool) (*segment, error) {
 	if size < layout.SegmentHeaderSize || size > math.MaxUint32 {
 		return nil, errors.Join(fmt.Errorf("%s: %d bytes: %w", path, size, layout.ErrNoSegment), f.Close())
 	}
-	s := segmentIn(f, path)
+	s := l.segmentIn(f, path)
 	if err := s.mapFile(size); err != nil {
 		return nil, errors.Join(err, s.release())
 	}
@@ -91,8 +93,9 @@ func openSegment(fsys vfs.FS, path string, writable bool) (*segment, error) {
 }
 
 // segmentIn returns a segment for a file that is not mapped yet, with one reference, which the log holds.
-func segmentIn(f vfs.File, path string) *segment {
-	s := &segment{path: path, file: f}
+func (l *Log) segmentIn(f vfs.File, path string) *segment {
+	s := &segment{log: l, path: path, file: f}
+	s.kept = true
 	s.maxTime.Store(layout.NoTime)
 	s.refs.Store(1)
 	return s
@@ -105,6 +108,10 @@ func (s *segment) mapFile(size int64) error {
 		return fmt.Errorf("map segment: %w", err)
 	}
 	s.m, s.b = m, m.Bytes()
+	s.log.mapped.count.Add(1)
+	if s.size == 0 {
+		s.size = size
+	}
 	return nil
 }
 
@@ -124,40 +131,14 @@ func (s *segment) ownHeader() layout.SegmentHeader {
 	return h
 }
 
+// ownFooter returns the segment's footer, made from memory. No entry may be added meanwhile.
+func (s *segment) ownFooter() layout.Footer {
+	return layout.Footer{End: s.end.Load(), Last: s.last, MaxTime: s.maxTime.Load()}
+}
+
 // indexPath returns the path of the segment's index file.
 func (s *segment) indexPath() string {
 	return filepath.Join(filepath.Dir(s.path), layout.IndexName(s.first()))
-}
-
-// acquire adds a reference. It returns false if the segment is closed.
-func (s *segment) acquire() bool {
-	for {
-		n := s.refs.Load()
-		if n == 0 {
-			return false
-		}
-		if s.refs.CompareAndSwap(n, n+1) {
-			return true
-		}
-	}
-}
-
-// release removes a reference, and closes the segment if it was the last one.
-func (s *segment) release() error {
-	if s.refs.Add(-1) > 0 {
-		return nil
-	}
-	err := s.closeFiles()
-	if s.partitions.m != nil {
-		err = errors.Join(err, s.partitions.m.Close())
-	}
-	if s.m != nil {
-		err = errors.Join(err, s.m.Close())
-	}
-	if s.ix != nil {
-		err = errors.Join(err, s.ix.close())
-	}
-	return err
 }
 
 // closeStores unmaps the mapping for writing.
@@ -181,10 +162,13 @@ func (s *segment) footer() int64 {
 // fileSize returns the size of the .log file. l.mu must be held.
 func (s *segment) fileSize() int64 {
 	if s.sealed {
-		return s.footer() + layout.FooterSize
+		return s.sealedSize()
 	}
-	return int64(len(s.b))
+	return s.size
 }
+
+// sealedSize returns the size that the .log file has when the segment is sealed.
+func (s *segment) sealedSize() int64 { return s.footer() + layout.FooterSize }
 
 // closeFiles closes the file descriptors. A sealed segment does not need them, because its mappings for reading remain.
 func (s *segment) closeFiles() error {

@@ -16,6 +16,9 @@ import (
 // ErrReleased is returned by [Snapshot.Read] after [Snapshot.Release].
 var ErrReleased = errors.New("the snapshot was released")
 
+// ErrOutdated is returned by [Snapshot.Read] for a file that is gone. A snapshot keeps up to 6,144 segments that leave the log.
+var ErrOutdated = errors.New("the log has removed too many segments since the snapshot; take a new one")
+
 // Snapshot has the files of a log as they were at one moment. They are a log of their own, with the committed entries
 // only. All segments are sealed. The disk space of segments that the log removes is free only after Release. Its
 // methods may be called concurrently.
@@ -23,6 +26,9 @@ type Snapshot struct {
 	dir   string
 	end   Place
 	files []snapshotFile
+
+	segments []*segment
+	whole    int // number of segments that are sealed, and have only committed entries
 
 	mu       sync.Mutex
 	released bool
@@ -37,22 +43,46 @@ type SnapshotFile struct {
 	ID uint64
 }
 
-// snapshotFile is a file whose contents are mapped bytes, and then others.
+// snapshotFile is a file whose contents are the first bytes of a segment or of its index, and then others.
 type snapshotFile struct {
 	SnapshotFile
-	s      *segment // holds a reference to it; nil if nothing is mapped
-	mapped []byte
-	rest   []byte
+	s      *segment // nil for the state
+	index  bool
+	mapped int64          // number of bytes from s
+	footer *layout.Footer // of a segment that is cut short; otherwise nil
+	state  []byte
+}
+
+// rest returns the bytes after the mapped ones.
+func (f *snapshotFile) rest() []byte {
+	if f.s == nil || f.index {
+		return f.state
+	}
+	footer := f.footer
+	if footer == nil {
+		footer = new(f.s.ownFooter())
+	}
+	return append(make([]byte, layout.FooterAt(f.mapped)-f.mapped), footer.Encode()...)
 }
 
 // Snapshot returns the files of the log, without copying them. data returns the State.Data for the copy, made from that
 // of the log. The other fields of the copy's State fit the entries, and Shared is set, so that no process appends to the copy
 // by mistake. The copy has no lock file, and lacks indexes that Open builds.
 //
-// Snapshot takes a few microseconds for each segment. Appends wait in the meantime. Release must be called.
+// Snapshot takes a few microseconds for each segment. Appends wait only for a small part of that. Release must be called.
 //
 // Errors: that of data; *CorruptionError; *FaultError; ErrClosed.
 func (l *Log) Snapshot(data func(saved []byte) ([]byte, error)) (*Snapshot, error) {
+	snap, err := l.snapshot(data)
+	if err != nil {
+		return nil, err
+	}
+	snap.addWhole()
+	return snap, nil
+}
+
+// snapshot returns a snapshot that lacks the files of Snapshot.whole.
+func (l *Log) snapshot(data func(saved []byte) ([]byte, error)) (*Snapshot, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed {
@@ -67,14 +97,19 @@ func (l *Log) Snapshot(data func(saved []byte) ([]byte, error)) (*Snapshot, erro
 	}
 	snap := &Snapshot{dir: l.dir, end: end}
 	origin := end
-	for i, s := range *l.segments.Load() {
+	segments := *l.segments.Load()
+	for i, s := range segments {
 		if s.before.Index >= end.Index {
 			break // it has no committed entries
 		}
 		if i == 0 {
 			origin = s.before // the state file may be ahead, because it changes before the segments
 		}
-		if err := snap.add(s, end, s == l.active && !s.sealed); err != nil {
+		s.countSnapshots(1)
+		snap.segments = segments[:i+1]
+		if s.sealed && s.last.Index <= end.Index {
+			snap.whole = i + 1
+		} else if err := snap.addPart(s, end, s == l.active && !s.sealed); err != nil {
 			snap.Release()
 			return nil, fmt.Errorf("snapshot: %w", err)
 		}
@@ -91,36 +126,52 @@ func (l *Log) Snapshot(data func(saved []byte) ([]byte, error)) (*Snapshot, erro
 	}
 	user.Shared = true
 	state := (&layout.State{Sequence: 1, Origin: origin, User: layout.User(user)}).EncodeFile(end.Index)
-	snap.files = append(snap.files, snapshotFile{SnapshotFile: SnapshotFile{Name: layout.StateName, Size: int64(len(state))}, rest: state})
+	snap.files = append(snap.files, snapshotFile{SnapshotFile: SnapshotFile{Name: layout.StateName, Size: int64(len(state))}, state: state})
 	return snap, nil
 }
 
-// add adds the files of a segment, without the entries after end. growing says that the segment may be getting entries.
-func (snap *Snapshot) add(s *segment, end Place, growing bool) error {
-	whole := !growing && s.last.Index <= end.Index
-	pos, newest := s.end.Load(), s.maxTime.Load()
-	if whole {
-		end = s.last
-	} else {
-		var err error
-		if pos, newest, err = s.cutAfter(end.Index, newest); err != nil {
-			return err
+// addWhole puts the files of the first snap.whole segments before the others.
+func (snap *Snapshot) addWhole() {
+	files := make([]snapshotFile, 0, 2*snap.whole+len(snap.files))
+	for _, s := range snap.segments[:snap.whole] {
+		f := s.snapshotFile(s.ownFooter())
+		size := layout.IndexHeaderSize + s.points.Load()*layout.PointSize
+		files = append(files, f)
+		if !s.log.opts.ReadOnly { // otherwise the index may be on the heap, without a header
+			files = append(files, snapshotFile{SnapshotFile: SnapshotFile{layout.IndexName(s.first()), size, f.ID}, s: s, index: true, mapped: size})
 		}
 	}
-	header, footer := s.ownHeader().Encode(), layout.Footer{End: pos, Last: end, MaxTime: newest}.Encode()
-	id := segmentID(header, footer)
-	rest := append(make([]byte, layout.FooterAt(pos)-pos, layout.FooterAt(pos)-pos+layout.FooterSize), footer...)
-	snap.addFile(s, layout.SegmentName(s.first()), id, s.b[:pos:pos], rest)
-	if whole && s.sealed && s.ix.m != nil {
-		size := layout.IndexHeaderSize + s.ix.count.Load()*layout.PointSize
-		snap.addFile(s, layout.IndexName(s.first()), id, s.ix.b[:size:size], nil)
+	snap.files = append(files, snap.files...)
+}
+
+// addPart adds the file of a segment, without the entries after end. growing says that the segment may be getting entries.
+func (snap *Snapshot) addPart(s *segment, end Place, growing bool) (err error) {
+	footer := layout.Footer{Last: end}
+	if !growing && s.last.Index <= end.Index {
+		footer = s.ownFooter()
+	} else if footer.End, footer.MaxTime, err = s.cutAfter(end.Index, s.maxTime.Load()); err != nil {
+		return err
 	}
+	f := s.snapshotFile(footer)
+	f.footer = &footer
+	snap.files = append(snap.files, f)
 	return nil
+}
+
+// snapshotFile returns the .log file of s, which ends as the footer says.
+func (s *segment) snapshotFile(footer layout.Footer) snapshotFile {
+	id := segmentID(s.ownHeader().Encode(), footer.Encode())
+	size := layout.FooterAt(footer.End) + layout.FooterSize
+	return snapshotFile{SnapshotFile: SnapshotFile{layout.SegmentName(s.first()), size, id}, s: s, mapped: footer.End}
 }
 
 // cutAfter returns the position after the entry with that index, and the largest timestamp before it. Damaged entries
 // may have had the timestamp most.
 func (s *segment) cutAfter(index uint64, most int64) (pos, newest int64, err error) {
+	if err := s.pin(); err != nil {
+		return 0, 0, err
+	}
+	defer Lease{s}.Release()
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	pos, h, err := s.locateIndex(index, s.end.Load())
 	if err != nil {
@@ -129,12 +180,6 @@ func (s *segment) cutAfter(index uint64, most int64) (pos, newest int64, err err
 	pos += layout.EntrySize(h.BodyLen)
 	newest, err = s.maxTimeBefore(pos, most)
 	return pos, newest, err
-}
-
-func (snap *Snapshot) addFile(s *segment, name string, id uint64, mapped, rest []byte) {
-	s.acquire() // succeeds, because the log has a reference
-	f := SnapshotFile{Name: name, Size: int64(len(mapped) + len(rest)), ID: id}
-	snap.files = append(snap.files, snapshotFile{f, s, mapped, rest})
 }
 
 // maxTimeBefore returns the largest timestamp of the records before position end, which is after an entry. Damaged
@@ -174,8 +219,8 @@ func (snap *Snapshot) Path(file int) string { return filepath.Join(snap.dir, sna
 
 // Read returns the n bytes from offset on of a file, by its position in Files, in two parts. The first part is in a
 // mapped file: [Log.Read] says what this means, and [Lease.Append] copies it safely. It has not been verified. Both parts
-// stay valid until the lease is released, even after Release. The error is ErrReleased, or says that the file does not have
-// the bytes.
+// stay valid until the lease is released, even after Release. Errors: ErrReleased; ErrOutdated; ErrBusy; *FaultError; or the file
+// does not have the bytes.
 func (snap *Snapshot) Read(file int, offset, n int64) (mapped, rest []byte, lease Lease, err error) {
 	snap.mu.Lock()
 	defer snap.mu.Unlock()
@@ -189,13 +234,25 @@ func (snap *Snapshot) Read(file int, offset, n int64) (mapped, rest []byte, leas
 	if offset < 0 || n < 0 || offset > f.Size || n > f.Size-offset {
 		return nil, nil, Lease{}, fmt.Errorf("%s does not have %d bytes at position %d: it has %d bytes", f.Name, n, offset, f.Size)
 	}
-	size, end := int64(len(f.mapped)), offset+n
-	mapped, rest = f.mapped[min(offset, size):min(end, size)], f.rest[max(offset-size, 0):max(end-size, 0)]
+	size, end := f.mapped, offset+n
+	rest = f.rest()[max(offset-size, 0):max(end-size, 0)]
 	if f.s == nil {
-		return mapped, rest, Lease{}, nil
+		return nil, rest, Lease{}, nil
 	}
-	f.s.acquire() // succeeds, because the snapshot has a reference
-	return mapped, rest, Lease{f.s}, nil
+	if err := f.s.pin(); errors.Is(err, errGone) {
+		return nil, nil, Lease{}, fmt.Errorf("%s: %w", f.Name, ErrOutdated)
+	} else if err != nil {
+		return nil, nil, Lease{}, err
+	}
+	b := f.s.b
+	if f.index {
+		b = f.s.ix.b
+	}
+	if int64(len(b)) < size { // the index was built again
+		Lease{f.s}.Release()
+		return nil, nil, Lease{}, fmt.Errorf("%s: %w", f.Name, ErrOutdated)
+	}
+	return b[min(offset, size):min(end, size):size], rest, Lease{f.s}, nil
 }
 
 // Release ends the snapshot. Further calls have no effect.
@@ -206,8 +263,8 @@ func (snap *Snapshot) Release() {
 		return
 	}
 	snap.released = true
-	for i := range snap.files {
-		Lease{snap.files[i].s}.Release()
+	for _, s := range snap.segments {
+		s.countSnapshots(-1)
 	}
 }
 

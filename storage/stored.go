@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"runtime/debug"
-	"slices"
 
 	"github.com/zue-log/zue/storage/internal/layout"
 )
@@ -350,11 +349,13 @@ func (l *Log) extend(s *segment) error {
 	if err := l.nameCleaned(s); err != nil {
 		return err
 	}
-	segments := append(slices.Clip(*l.segments.Load()), s)
 	l.raiseBase(new(Place(s.last)))
-	l.publish(segments)
+	l.publishNext(s)
 	l.active, l.written = s, s.last
-	l.tail = tail{place: s.last, kind: kindOfLast(segments)}
+	l.tail = tail{place: s.last, kind: l.tail.kind}
+	if kind, err := s.kindOfLast(); err == nil && kind != 0 {
+		l.tail.kind = kind
+	}
 	l.markDurable(s.last.Index)
 	if l.opts.ManualCommit {
 		l.visible.committed, l.visible.shown = max(l.visible.committed, s.last.Index), s.last.Index
@@ -362,6 +363,7 @@ func (l *Log) extend(s *segment) error {
 	l.end.Store(s.last.Offset)
 	l.grown.notify()
 	l.saveCleanedPartitions(s)
+	l.allowUnmap(s)
 	return nil
 }
 

@@ -45,8 +45,8 @@ func (l *Log) offsetForTime(ms int64, z unzipper) (offset uint64, err error) {
 		if s.maxTime.Load() < ms {
 			continue
 		}
-		if !s.acquire() {
-			return 0, errGone
+		if err := s.acquire(); err != nil {
+			return 0, err
 		}
 		offset, found, err := s.offsetForTime(ms, end, z)
 		Lease{s}.Release()

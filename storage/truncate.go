@@ -61,6 +61,10 @@ func (l *Log) truncateAfter(p Place) (final bool, err error) {
 	}
 	var short *segment
 	if n > 0 && segments[n-1].last != p {
+		if err := segments[n-1].pin(); err != nil {
+			return false, err
+		}
+		defer Lease{segments[n-1]}.Release()
 		if short, err = l.shorten(segments[n-1], p); err != nil {
 			return false, err
 		}
@@ -77,7 +81,7 @@ func (l *Log) truncateAfter(p Place) (final bool, err error) {
 	l.written = p
 	l.active, l.tail = nil, tail{place: p}
 	for k := len(segments); k > n; k-- {
-		l.publish(segments[: k-1 : k-1])
+		l.publish(segments[:k-1])
 		if err := l.dropSegment(segments[k-1]); err != nil {
 			Lease{short}.Release()
 			return true, err
@@ -88,7 +92,9 @@ func (l *Log) truncateAfter(p Place) (final bool, err error) {
 			return true, err
 		}
 	}
-	l.tail.kind = kindOfLast(*l.segments.Load())
+	if l.tail.kind, err = kindOfLast(*l.segments.Load()); err != nil {
+		return true, err
+	}
 	if n > 0 {
 		l.active = (*l.segments.Load())[n-1]
 		l.tail = l.tailOf(l.active)
@@ -161,14 +167,15 @@ func (l *Log) replaceShortened(old, short *segment) error {
 
 // sealAllBut seals all segments except one, oldest first. l.mu is held all the time, and nothing else runs.
 func (l *Log) sealAllBut(except *segment) error {
-	for _, s := range *l.segments.Load() {
-		if s.sealed || s == except {
+	for _, s := range l.unsealed() {
+		if s == except {
 			continue
 		}
 		if err := l.seal(s); err != nil {
 			return err
 		}
 		s.sealed = true
+		l.allowUnmap(s)
 		l.stats.counts.Seals++
 	}
 	return nil
@@ -176,7 +183,8 @@ func (l *Log) sealAllBut(except *segment) error {
 
 // dropSegment removes the files of s, which readers no longer see, durably.
 func (l *Log) dropSegment(s *segment) error {
-	return errors.Join(l.removeFiles(s.first()), l.fs.SyncDir(l.dir), s.release())
+	s.leave()
+	return errors.Join(l.removeFiles(s.first()), l.fs.SyncDir(l.dir), s.letGo())
 }
 
 // tailOf returns the tail of a log whose active segment is s. l.tail.kind must be right already.
@@ -204,7 +212,7 @@ func (l *Log) exchange(old, s *segment) error {
 	segments := slices.Clone(*l.segments.Load())
 	segments[slices.Index(segments, old)] = s
 	l.publish(segments)
-	return old.release()
+	return old.drop()
 }
 
 // takeNames gives the files of s, a copy, the names of the segment that it replaces. The .log file is renamed durably,
@@ -314,13 +322,16 @@ func (l *Log) Reset(p Place, state State) error {
 	if l.opts.ManualCommit {
 		l.visible.committed, l.visible.shown = p.Index, p.Index
 	}
+	for _, s := range segments {
+		s.leave()
+	}
 	for _, name := range slices.Backward(names) {
 		if first, ext, ok := layout.ParseName(name); ok && ext == ".log" {
 			err = errors.Join(err, l.removeFiles(first))
 		}
 	}
 	for _, s := range segments {
-		err = errors.Join(err, s.release())
+		err = errors.Join(err, s.letGo())
 	}
 	if err == nil {
 		l.state.mu.Lock()
@@ -384,10 +395,7 @@ func (l *Log) retain() {
 		return
 	}
 	segments := *l.segments.Load()
-	var total int64
-	for _, s := range segments {
-		total += s.fileSize()
-	}
+	total := l.sizes().files
 	oldest := l.opts.Executor.Now().Add(-l.opts.RetentionAge).UnixMilli()
 	k := 0
 	for k < len(segments) && l.removable(segments[k]) {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/internal/layout"
@@ -87,11 +86,22 @@ func (v *logVerify) segment(s *segment) error {
 		return err
 	}
 	// A reader may hold a segment that the log no longer has, so that it can still be acquired.
-	if !slices.Contains(*v.log.segments.Load(), s) || !s.acquire() {
+	err := errGone
+	if v.log.has(s) {
+		err = s.pin()
+	}
+	switch damage := DamageIn(err); {
+	case errors.Is(err, errGone):
 		if s = v.log.copyOf(s); s == nil {
 			v.known = false
 			return nil // it was removed
 		}
+	case damage != nil:
+		v.known = false
+		v.damage(damage)
+		return nil
+	case err != nil:
+		return err
 	}
 	return errors.Join(v.walk(s), s.release())
 }
@@ -133,7 +143,7 @@ func (l *Log) walkFile(s *segment, end int64, source *layout.Source) (w *layout.
 	w, done = s.walk(end), func() {}
 	// During and after a truncation of the log's end, the file name may belong to a shorter copy.
 	epoch := l.epoch.Load()
-	if epoch%2 != 0 || !slices.Contains(*l.segments.Load(), s) {
+	if epoch%2 != 0 || !l.has(s) {
 		return w, done
 	}
 	f, err := l.fs.Open(s.path, false)

@@ -132,6 +132,9 @@ func (c *Caller) ReadBackup(b *Backup, file int, offset, length int64) (Piece, e
 	if reason := b.reason.Load(); err != nil && reason != nil {
 		return Piece{}, fault.New(fault.Overloaded, "the server has ended the backup: %s", *reason)
 	}
+	if errors.Is(err, storage.ErrBusy) || errors.Is(err, storage.ErrOutdated) || errors.Is(err, storage.ErrFault) {
+		return Piece{}, c.broker.Fault(err)
+	}
 	if err != nil {
 		return Piece{}, fault.New(fault.InvalidRequest, "%w", err)
 	}

@@ -1,0 +1,288 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"sync"
+	"sync/atomic"
+	"syscall"
+
+	"github.com/zue-log/zue/storage/internal/layout"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// This file maps sealed segments on demand: see LARGE.md.
+
+// maxLeased is the number of segments that leases may keep mapped, besides Options.MappedSegments. Linux allows a process
+// 65,530 mappings by default, a segment has three, and Go ends the process if it cannot get one.
+const maxLeased = 12288
+
+// mappedSegments decides which sealed segments stay mapped while no reader uses them.
+type mappedSegments struct {
+	count atomic.Int64 // of all mapped segments
+	limit int64        // readers map no segment if count has reached it
+
+	mu   sync.Mutex
+	ring []*segment // at most Options.MappedSegments; some may have left the log
+	hand int
+}
+
+// mapState says whether a segment is mapped, and for whom.
+type mapState struct {
+	// refs counts the users of the mappings. While it is 0, the mappings change under mu.
+	refs atomic.Int64
+	used atomic.Bool // it was acquired since the ring's hand has passed it
+	// points is the number of points in the index of a sealed segment.
+	points atomic.Int64
+
+	mu        sync.Mutex
+	kept      bool // one of refs is the log's
+	gone      bool // it has left the log, so its names may belong to other files
+	snapshots int  // number of snapshots that have it
+	saved     bool // one of refs is theirs
+}
+
+// acquire adds a reference, and maps the segment if necessary. Errors: errGone if the segment has left the log and is not
+// mapped; ErrBusy; *FaultError if its file is missing.
+func (s *segment) acquire() error {
+	if s.addRef() {
+		return nil
+	}
+	if m := &s.log.mapped; m.count.Load() >= m.limit {
+		return fmt.Errorf("map %s: %w: readers hold %d segments", s.path, ErrBusy, m.limit)
+	}
+	return s.pin()
+}
+
+// pin is like acquire, but ignores the limit for leases. It is for replication and maintenance, which hold few segments, and
+// which slow readers must not stop.
+func (s *segment) pin() error {
+	if s.addRef() {
+		return nil
+	}
+	s.mu.Lock()
+	err := s.mapAndRef()
+	keep := err == nil && !s.kept
+	if keep {
+		s.kept = true
+		s.refs.Add(1)
+	}
+	s.mu.Unlock()
+	if keep {
+		s.log.addToRing(s)
+	}
+	return err
+}
+
+// addRef adds a reference if the segment has one already.
+func (s *segment) addRef() bool {
+	for {
+		n := s.refs.Load()
+		if n == 0 {
+			return false
+		}
+		if s.refs.CompareAndSwap(n, n+1) {
+			if !s.used.Load() {
+				s.used.Store(true)
+			}
+			return true
+		}
+	}
+}
+
+// mapAndRef adds a reference to a sealed segment, and maps it unless it is mapped. s.mu is held.
+func (s *segment) mapAndRef() error {
+	if s.gone {
+		return errGone
+	}
+	if s.m == nil {
+		if err := s.mapSealed(); err != nil {
+			return errors.Join(asBusy(err), s.unmap())
+		}
+		s.used.Store(false)
+	}
+	s.refs.Add(1)
+	return nil
+}
+
+// mapSealed maps a sealed segment and its index. It reads nothing, unless the index must be built again. s.mu is held.
+func (s *segment) mapSealed() error {
+	f, err := s.log.fs.Open(s.path, false)
+	if errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("%w: %w", &FaultError{Path: s.path}, err)
+	}
+	if err != nil {
+		return err
+	}
+	s.file = f
+	if err := s.mapFile(s.sealedSize()); err != nil {
+		return err
+	}
+	if s.ix, err = s.mapSealedIndex(); err != nil && !isScarce(err) {
+		err = s.rebuildSealedIndex(err)
+	}
+	if err != nil {
+		return err
+	}
+	return s.closeFiles()
+}
+
+// mapSealedIndex maps the index of a sealed segment. It does not verify it, because searches verify the points that they use.
+func (s *segment) mapSealedIndex() (*index, error) {
+	f, size, err := openIndexFile(s.log.fs, s.indexPath(), false)
+	if err != nil {
+		return nil, err
+	}
+	if size < layout.IndexHeaderSize+s.points.Load()*layout.PointSize {
+		return nil, errors.Join(fmt.Errorf("%d bytes are too few for %d points", size, s.points.Load()), f.Close())
+	}
+	ix, err := mapIndex(f, s.indexPath(), size, false)
+	if err != nil {
+		return nil, err
+	}
+	ix.count.Store(s.points.Load())
+	return ix, nil
+}
+
+// rebuildSealedIndex gives a mapped segment a new index: in a file if possible, otherwise on the heap. s.mu is held.
+func (s *segment) rebuildSealedIndex(reason error) error {
+	l := s.log
+	l.opts.Logger.Warn("rebuilding index", "file", s.indexPath(), "reason", reason)
+	capacity := indexCapacity(s.sealedSize(), l.opts.IndexInterval)
+	if !l.opts.ReadOnly {
+		s.ix, _ = createIndex(l.fs, s.indexPath(), capacity)
+	}
+	if s.ix == nil {
+		s.ix = &index{path: s.indexPath(), b: make([]byte, capacity)}
+	}
+	// Readers use the largest timestamp of s without a reference, so the points are made for a stand-in.
+	twin := &segment{log: l, path: s.path, b: s.b, ix: s.ix}
+	twin.begin(s.ownHeader())
+	twin.maxTime.Store(layout.NoTime)
+	if err := l.reindex(twin, s); err != nil {
+		return err
+	}
+	s.points.Store(s.ix.count.Load())
+	if s.ix.file == nil {
+		return nil
+	}
+	return s.ix.seal(s.coverage())
+}
+
+// isScarce reports whether err says that the process has no file descriptor or mapping left.
+func isScarce(err error) bool {
+	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.ENOMEM)
+}
+
+// asBusy wraps ErrBusy around err if isScarce is true for it.
+func asBusy(err error) error {
+	if isScarce(err) {
+		return fmt.Errorf("%w: %w", ErrBusy, err)
+	}
+	return err
+}
+
+// release removes a reference, and unmaps the segment if it was the last one.
+func (s *segment) release() error {
+	if s.refs.Add(-1) > 0 {
+		return nil
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.refs.Load() > 0 {
+		return nil // another reader has taken over the mappings
+	}
+	return s.unmap()
+}
+
+// unmap closes all files and mappings, and frees the memory that only a mapped segment needs. s.mu is held.
+func (s *segment) unmap() error {
+	err := s.closeFiles()
+	if s.m != nil {
+		s.log.mapped.count.Add(-1)
+	}
+	for _, m := range []vfs.Mapping{s.m, s.partitions.m} {
+		if m != nil {
+			err = errors.Join(err, m.Close())
+		}
+	}
+	if s.ix != nil {
+		err = errors.Join(err, s.ix.close())
+	}
+	s.m, s.b, s.ix, s.partitions.m = nil, nil, nil, nil
+	s.partitions.sorted.Store(nil)
+	s.checked.words.Store(nil)
+	s.uniform.words.Store(nil)
+	return err
+}
+
+// allowUnmap lets the log unmap s, which is sealed, has its final names, and was mapped all its life.
+func (l *Log) allowUnmap(s *segment) {
+	s.points.Store(s.ix.count.Load())
+	l.addToRing(s)
+}
+
+// addToRing adds s, which the log keeps, to the ring. If that is full, s replaces a segment that was not used lately.
+func (l *Log) addToRing(s *segment) {
+	m := &l.mapped
+	m.mu.Lock()
+	if len(m.ring) < l.opts.MappedSegments {
+		m.ring = append(m.ring, s)
+		m.mu.Unlock()
+		return
+	}
+	for range m.ring {
+		if !m.ring[m.hand].used.Swap(false) {
+			break
+		}
+		m.hand = (m.hand + 1) % len(m.ring)
+	}
+	old := m.ring[m.hand]
+	m.ring[m.hand] = s
+	m.hand = (m.hand + 1) % len(m.ring)
+	m.mu.Unlock()
+	_ = old.letGo() // the log has synced the file's bytes
+}
+
+// letGo releases the log's reference, if it has one.
+func (s *segment) letGo() error {
+	s.mu.Lock()
+	kept := s.kept
+	s.kept = false
+	s.mu.Unlock()
+	if !kept {
+		return nil
+	}
+	return s.release()
+}
+
+// leave must be called when readers no longer find s in the log, and before its files are removed. Then s is not mapped again.
+// If a snapshot has s, leave maps it for the snapshot, unless half of the room for leases is taken. letGo must follow.
+func (s *segment) leave() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	m := &s.log.mapped
+	if s.snapshots > 0 && !s.gone && m.count.Load() < m.limit-maxLeased/2 {
+		s.saved = s.mapAndRef() == nil // otherwise Snapshot.Read fails
+	}
+	s.gone = true
+}
+
+// drop is leave and letGo.
+func (s *segment) drop() error {
+	s.leave()
+	return s.letGo()
+}
+
+// countSnapshots adds n to the number of snapshots that have s.
+func (s *segment) countSnapshots(n int) {
+	s.mu.Lock()
+	s.snapshots += n
+	release := s.saved && s.snapshots == 0
+	s.saved = s.saved && !release
+	s.mu.Unlock()
+	if release {
+		Lease{s}.Release()
+	}
+}
