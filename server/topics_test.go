@@ -438,33 +438,6 @@ func TestFetchWaitsForPartitions(t *testing.T) {
 	require.Empty(t, p.fetched().Data, "a stopping server answers the fetch")
 }
 
-// An answer has a limited number of partitions, so that it needs little memory.
-func TestFetchManyErrors(t *testing.T) {
-	addr, _, _ := start(t, storage.Options{})
-	p := newPeer(t, addr)
-	list := make([]wire.FetchPartition, wire.MaxFetchPartitions)
-	for i := range list {
-		list[i].Partition = uint32(i + 1)
-	}
-	got := p.fetchSeveral(wire.FetchRequest{MaxBytes: 10 << 20, MinBytes: 10 << 20, WaitMillis: 60_000, Partitions: list})
-	require.Len(t, got, 250)
-	require.Equal(t, wire.CodeUnknownTopic, got[250-1].Error.Code)
-}
-
-// An answer has a limited number of batches, too. The client gets the others with the next fetch.
-func TestFetchManyBatches(t *testing.T) {
-	addr, _, _ := start(t, storage.Options{Sync: storage.SyncNever()})
-	p := newPeer(t, addr)
-	a := p.create("a", 1)[0]
-	for range 2500 {
-		p.batch(encoded(batch.CodecNone, "v").to(a))
-	}
-	m := fetchOne{Partition: a, MaxBytes: 10 << 20, MinBytes: 10 << 20, WaitMillis: 60_000}
-	require.Len(t, valuesOf(t, p.fetch(m), 0), 1000)
-	m.Offset, m.WaitMillis = 2000, 0
-	require.Len(t, valuesOf(t, p.fetch(m), 0), 500)
-}
-
 // The server does not read a partition forever to find a record by its timestamp.
 func TestOffsetForTimeTakesTooLong(t *testing.T) {
 	addr, _, _ := start(t, storage.Options{}, func(s *broker.Options) { s.Limits.Timeouts.Search = -1 })

@@ -164,12 +164,12 @@ func (s *segment) readRows(rows partitionRows, read *partitionRead, disk *diskRe
 	// The first batch may end before the offset, if the records in between were removed.
 	if read.wants(rows, 0) && rows.row(0).Offset < read.offset {
 		r := rows.row(0)
-		pages.load(int64(r.Position), int64(r.Length))
-		body, err := s.batchAt(&r, end)
-		if err != nil {
-			return read.dst, s.corruptBatch(&r, err)
-		}
-		if !reaches(body, read.offset-r.Offset) {
+		pages.load(int64(r.Position), batch.HeaderSize)
+		if !reaches(s.b[min(int64(r.Position), end):end], read.offset-r.Offset) {
+			pages.load(int64(r.Position), int64(r.Length))
+			if _, err := s.batchAt(&r, end); err != nil {
+				return read.dst, s.corruptBatch(&r, err)
+			}
 			rows = rows[layout.PartitionRowSize:]
 		}
 	}

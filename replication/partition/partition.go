@@ -60,7 +60,7 @@ func (r Reader) plainEnd(partition uint32, end uint64) uint64 {
 // released. The error is a [*storage.OffsetError] if readers may not read this offset, or wraps [storage.ErrNoRecord] if
 // compaction has removed the record.
 func (r Reader) Record(partition uint32, offset uint64, reserve Reserve) (rec storage.Record, lease storage.Lease, err error) {
-	end, err := r.check(partition, offset)
+	end, err := r.Check(partition, offset)
 	if err != nil {
 		return rec, lease, err
 	}
@@ -70,7 +70,7 @@ func (r Reader) Record(partition uint32, offset uint64, reserve Reserve) (rec st
 		rec, lease, err = r.recordInBatch(partition, offset, end, reserve)
 	}
 	if errors.Is(err, storage.ErrOutOfRange) || errors.Is(err, storage.ErrNoRecord) {
-		if _, err := r.check(partition, offset); err != nil { // the start has moved in the meantime
+		if _, err := r.Check(partition, offset); err != nil { // the start has moved in the meantime
 			return rec, lease, err
 		}
 		return rec, lease, fmt.Errorf("offset %d: %w: compaction has removed it", offset, storage.ErrNoRecord)
@@ -79,8 +79,8 @@ func (r Reader) Record(partition uint32, offset uint64, reserve Reserve) (rec st
 	return rec, lease, err
 }
 
-// check returns the end of a partition, and an error unless readers may read the record at offset.
-func (r Reader) check(partition uint32, offset uint64) (end uint64, err error) {
+// Check returns the end of a partition, and a [*storage.OffsetError] unless readers may read the record at offset.
+func (r Reader) Check(partition uint32, offset uint64) (end uint64, err error) {
 	u, err := r.Catalog.Usage(partition)
 	if err == nil && (offset < u.Start || offset >= u.End) {
 		err = &storage.OffsetError{Offset: offset, First: u.Start, End: u.End}

@@ -3,17 +3,14 @@ package broker
 import (
 	"context"
 	"errors"
-	"math"
 	"slices"
 	"sync"
 	"time"
 
-	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage"
-	"github.com/zue-log/zue/storage/batch"
 )
 
 const (
@@ -23,15 +20,11 @@ const (
 	// gatherTime is the time between two reads of a fetch that waits for more than the next records, so that it does not
 	// read the same ones again after each append.
 	gatherTime = 20 * time.Millisecond
-	// An answer has records of at most maxFetched partitions, and no further ones after maxBatches batches. So it needs little
-	// memory besides the records, which are in mapped files, even if the client does not read it.
-	maxFetched = 250
-	maxBatches = 1000
-	// Approximate memory, in bytes, for a partition of a fetch that waits, for a partition in the answer with its error, and for
-	// a batch in the answer.
+	// Approximate memory, in bytes, for a partition of a fetch that waits, and for a partition in the answer with its error.
 	waitingMemory  = 128
 	answeredMemory = 384
-	batchMemory    = 48
+	// maxPooled is the number of partitions of the largest fetch whose slices are used again.
+	maxPooled = 250
 )
 
 // FetchOptions say when a [Fetch] is answered, and with how much.
@@ -83,31 +76,16 @@ type Fetch struct {
 
 	options FetchOptions
 	caller  Caller
-	next    []catalog.Position // for each partition, the offset after the records that were read
+	next    []catalog.Position // for each partition, the offset for which the fetch waits
+	prepaid bool               // the request has taken basicMemory for the result
 }
 
-// fetchResult is what a [Fetch] has read.
-type fetchResult struct {
-	Answer []Fetched
-	// Entries has the records in the answer to a fetch of the whole log, which is the only partition then.
-	Entries storage.RawEntries
-
-	batches []storage.PartitionBatch // of all partitions in Answer
-	leases  []storage.Lease
-	size    int  // of the answer
-	records int  // bytes of the records in it
-	final   bool // waiting is useless: there is an error, or there are records that do not fit in the answer
-}
-
-var (
-	fetches      = sync.Pool{New: func() any { return new(Fetch) }}
-	fetchResults = sync.Pool{New: func() any { return new(fetchResult) }}
-)
+var fetches = sync.Pool{New: func() any { return new(Fetch) }}
 
 // NewFetch returns a fetch with room for n partitions.
 func (c *Caller) NewFetch(n int, o FetchOptions) *Fetch {
 	f := fetches.Get().(*Fetch)
-	o.MaxBytes = min(max(o.MaxBytes, 1), wire.MaxFetchData)
+	o.MaxBytes = max(o.MaxBytes, 1)
 	o.MinBytes, o.Wait = min(o.MinBytes, o.MaxBytes), min(o.Wait, maxWait)
 	f.caller, f.options = *c, o
 	if cap(f.Partitions) < n || cap(f.Partitions) > 2*n { // a waiting fetch pays only for n
@@ -161,7 +139,7 @@ func (f *Fetch) Finish() error {
 			return err
 		}
 	}
-	if err := f.payForRecords(); err != nil {
+	if err := f.payForAnswer(); err != nil {
 		return err
 	}
 	b := f.caller.broker
@@ -176,12 +154,12 @@ func (f *Fetch) Finish() error {
 	return nil
 }
 
-// answerMemory returns the bytes that the partitions in the answer need.
+// answerMemory returns the bytes for the partitions that each answer has.
 func (f *Fetch) answerMemory() int {
 	if f.options.AllPartitions {
 		return len(f.Partitions) * answeredMemory
 	}
-	return min(len(f.Partitions), maxFetched) * answeredMemory
+	return 0
 }
 
 // waitingMemory returns the bytes that the fetch keeps while it waits.
@@ -242,17 +220,18 @@ func (f *Fetch) awaitRecords(ctx context.Context, gather bool) error {
 	return f.caller.broker.catalog.Wait(ctx, f.next...)
 }
 
-// payForRecords takes the memory that the answer needs while a slow client reads it. If it must wait for that, it reads
+// payForAnswer takes the memory that the answer needs while a slow client reads it. If it must wait for that, it reads
 // the records again afterwards.
-func (f *Fetch) payForRecords() error {
+func (f *Fetch) payForAnswer() error {
 	const buffer = limit.FlushBytes + limit.MaxCopy
-	if f.records == 0 || f.caller.Meter.TryTake(min(f.size, buffer)+cap(f.batches)*batchMemory) {
+	if f.caller.Meter.TryTake(min(f.size, buffer) + max(f.memory-f.paid, 0)) {
 		return nil
 	}
 	f.dropResult()
-	if err := f.caller.Meter.Take(buffer + 2*maxBatches*batchMemory); err != nil {
+	if err := f.caller.Meter.Take(buffer + 2*basicMemory); err != nil { // a result exceeds its memory by one read at most
 		return err
 	}
+	f.prepaid = true
 	return f.Read()
 }
 
@@ -260,144 +239,8 @@ func (f *Fetch) payForRecords() error {
 func (f *Fetch) Release() {
 	f.dropResult()
 	clear(f.Partitions)
-	f.caller, f.Partitions = Caller{}, f.Partitions[:0]
-	if cap(f.Partitions) <= maxFetched {
+	f.caller, f.Partitions, f.prepaid = Caller{}, f.Partitions[:0], false
+	if cap(f.Partitions) <= maxPooled {
 		fetches.Put(f)
 	}
-}
-
-// dropResult releases the records, if the fetch has a result.
-func (f *Fetch) dropResult() {
-	if f.fetchResult == nil {
-		return
-	}
-	for _, lease := range f.leases {
-		lease.Release()
-	}
-	clear(f.Answer)
-	clear(f.batches)
-	clear(f.leases)
-	if cap(f.Answer) <= maxFetched {
-		*f.fetchResult = fetchResult{Answer: f.Answer[:0], batches: f.batches[:0], leases: f.leases[:0]}
-		fetchResults.Put(f.fetchResult)
-	}
-	f.fetchResult = nil
-}
-
-// read reads the partitions in order, until the answer is full.
-func (f *Fetch) read() {
-	f.fetchResult = fetchResults.Get().(*fetchResult)
-	all := f.options.AllPartitions
-	topics := resolver{caller: &f.caller, right: wire.RightRead}
-	var first Fetched
-	for i := range f.Partitions {
-		full := f.some() && f.size >= f.options.MaxBytes || len(f.leases) >= maxFetched || len(f.batches) >= maxBatches
-		if !all && (full || len(f.Answer) == maxFetched) {
-			f.final = true
-			return
-		}
-		p := f.readPartition(&topics, i, full)
-		if i == 0 {
-			first = p
-		}
-		f.next[i] = catalog.Position{Partition: p.Ref.number, Offset: p.Next}
-		removed := p.Bytes == 0 && p.Next > p.Offset // the client has to move on
-		f.final = f.final || full || removed || p.Err != nil || p.Diverged || p.Next < p.End
-		if !all && p.Err == nil && p.Offset == p.End {
-			continue
-		}
-		size := f.sizeOf(&p)
-		if f.some() && (f.size+size > f.options.MaxBytes || all && p.Bytes > p.MaxBytes) { // only the first batch may exceed a limit
-			f.final = true
-			if !all {
-				return
-			}
-			p.Batches, p.Bytes, p.Next, p.records, size = nil, 0, p.Offset, 0, 0 // they stay leased until Release
-		}
-		f.Answer, f.size, f.records = append(f.Answer, p), f.size+size, f.records+p.Bytes
-	}
-	if len(f.Answer) == 0 && len(f.Partitions) > 0 {
-		f.Answer = append(f.Answer, first)
-	}
-}
-
-// some reports whether the answer has something for the client, so that a later partition can wait for the next request.
-func (f *Fetch) some() bool { return f.records > 0 || !f.options.AllPartitions && len(f.Answer) > 0 }
-
-// sizeOf returns the bytes with which a partition counts for MaxBytes.
-func (f *Fetch) sizeOf(p *Fetched) int {
-	if f.options.AllPartitions {
-		return p.Bytes
-	}
-	size := p.Bytes + new(wire.FetchedPartition).Size()
-	if p.Err != nil {
-		size += len(p.Err.Error())
-	}
-	return size
-}
-
-// readPartition reads the bounds of a partition, and its records unless the answer is full.
-func (f *Fetch) readPartition(topics *resolver, i int, full bool) Fetched {
-	p := Fetched{FetchPartition: &f.Partitions[i], Next: f.Partitions[i].Offset}
-	bounds, err := topics.bounds(&p.Ref)
-	p.Start, p.End = bounds.Start, bounds.End
-	if err == nil && f.options.CheckEpochs {
-		err = f.checkEpochs(&p)
-	}
-	if err == nil && !full && p.Offset != p.End && !p.Diverged {
-		if err = f.readRecords(&p); err != nil && f.caller.retry(err) {
-			err = f.readRecords(&p)
-		}
-	}
-	p.Err = f.caller.broker.Fault(err)
-	return p
-}
-
-// checkEpochs refuses a wrong current epoch, and finds out whether the client's last batch is lost (KIP-320, KIP-595).
-func (f *Fetch) checkEpochs(p *Fetched) error {
-	if err := f.caller.CheckEpoch(p.Epoch); err != nil || p.LastEpoch == NoEpoch || int64(p.Offset) < int64(p.Start) {
-		return err
-	}
-	end, err := f.caller.EndOfEpoch(p.Ref, p.LastEpoch)
-	if err == nil && end < 0 {
-		return errLaterEpoch
-	}
-	p.Diverged, p.EpochEnd = err == nil && uint64(end) < p.Offset, uint64(end)
-	return err
-}
-
-func (f *Fetch) readRecords(p *Fetched) error {
-	b, maxBytes := f.caller.broker, f.options.MaxBytes-f.size
-	if p.MaxBytes > 0 {
-		maxBytes = min(maxBytes, p.MaxBytes)
-	}
-	switch {
-	case p.Offset < p.Start || p.Offset > p.End:
-		return &storage.OffsetError{Offset: p.Offset, First: p.Start, End: p.End}
-	case p.Ref.wholeLog():
-		entries, lease, err := b.Log.ReadRaw(p.Offset, math.MaxUint64, maxBytes)
-		if err != nil {
-			return err
-		}
-		f.Entries, f.leases = entries, append(f.leases, lease)
-		p.Bytes, p.Next, p.records = len(entries.Bytes), entries.Next, entries.Next-p.Offset
-		return nil
-	}
-	before := len(f.batches)
-	batches, lease, err := b.partitions.Batches(f.batches, p.Ref.number, p.Offset, p.End, storage.Limit{Bytes: maxBytes})
-	if err != nil {
-		return err
-	}
-	f.batches, f.leases = batches, append(f.leases, lease)
-	p.Batches, p.Next = batches[before:], p.End // without batches, compaction has removed the last records
-	for i := range p.Batches {
-		if i > 0 && p.Bytes+batch.FrameSize+len(p.Batches[i].Body) > maxBytes { // the log has not counted the frames
-			p.Batches = p.Batches[:i]
-			break
-		}
-		h, _ := batch.ParseHeader(p.Batches[i].Body) // the log has verified the batch
-		p.Bytes, p.records = p.Bytes+batch.FrameSize+len(p.Batches[i].Body), p.records+uint64(h.Count)
-		p.Next = p.Batches[i].Offset + uint64(h.LastOffsetDelta) + 1
-	}
-	return nil
 }

@@ -34,6 +34,9 @@ func init() {
 	})
 }
 
+// maxFetchBytes bounds the records of an answer, as the default of Kafka's fetch.max.bytes does.
+const maxFetchBytes = 55 << 20
+
 // longPoll is a fetch request that waits for records. It has only what the answer needs.
 type longPoll struct {
 	*broker.Fetch
@@ -50,7 +53,7 @@ func fetch(s *session, request kmsg.Request) error {
 		return nil
 	}
 	f := s.caller.NewFetch(len(partitions), broker.FetchOptions{
-		MaxBytes: int(r.MaxBytes), MinBytes: int(r.MinBytes), Wait: time.Duration(r.MaxWaitMillis) * time.Millisecond,
+		MaxBytes: int(min(r.MaxBytes, maxFetchBytes)), MinBytes: int(r.MinBytes), Wait: time.Duration(r.MaxWaitMillis) * time.Millisecond,
 		AllPartitions: true, CheckEpochs: true,
 	})
 	for i := range partitions {

@@ -127,6 +127,12 @@ func (a *Account) TryTake(n int64) bool {
 	return true
 }
 
+// TryTakeSpare is like [Account.TryTake], for memory that a request can do without. It leaves three quarters of the budget free.
+func (a *Account) TryTakeSpare(n int64) bool {
+	taken, size := a.budget.Usage()
+	return taken+n <= size/4 && a.TryTake(n)
+}
+
 // Take takes n bytes, and waits until they are free. The error is [ErrExhausted] if ctx ends first or the account is
 // evicted, or it wraps [ErrTooLarge].
 func (a *Account) Take(ctx context.Context, n int64) error {

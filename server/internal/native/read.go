@@ -40,7 +40,7 @@ func (s *session) readPartition(r wire.PartitionReadRequest) error {
 // fetch answers a fetch request when there are enough records, or its time is up.
 func (s *session) fetch(m wire.FetchRequest) error {
 	f := s.caller.NewFetch(len(m.Partitions), broker.FetchOptions{
-		MaxBytes: int(m.MaxBytes), MinBytes: int(m.MinBytes), Wait: time.Duration(m.WaitMillis) * time.Millisecond,
+		MaxBytes: int(min(m.MaxBytes, wire.MaxFetchData)), MinBytes: int(m.MinBytes), Wait: time.Duration(m.WaitMillis) * time.Millisecond,
 	})
 	defer f.Release()
 	for _, p := range m.Partitions {

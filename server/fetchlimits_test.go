@@ -1,0 +1,151 @@
+package server
+
+import (
+	"math"
+	"net"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// backlog is a topic whose partitions have equal batches, interleaved over many segments.
+type backlog struct {
+	*instance
+	t       *testing.T
+	addr    string
+	c       net.Conn
+	request *kmsg.FetchRequest // for all partitions from their beginning, without limits
+	batch   int                // bytes
+}
+
+func newBacklog(t *testing.T, partitions, batches, valueBytes int, tune ...func(*broker.Options)) *backlog {
+	patient := func(o *broker.Options) { o.Limits.Timeouts.Fetch = patience }
+	addr, s, log := start(t, storage.Options{Sync: storage.SyncNever(), SegmentBytes: 256 << 10}, append([]func(*broker.Options){patient}, tune...)...)
+	body := batch.Append(nil, []storage.Record{{Value: make([]byte, valueBytes)}}, 1)
+	b := &backlog{instance: s, t: t, addr: addr, c: dial(t, addr), batch: batch.FrameSize + len(body)}
+	b.request = wideFetch(t, b.c, int32(partitions))
+	b.request.MaxWaitMillis, b.request.MaxBytes, b.request.SessionEpoch = 0, math.MaxInt32, -1
+	b.limitPartitions(math.MaxInt32)
+	for range batches {
+		askKafka[*kmsg.ProduceResponse](t, b.c, produceRequest("wide", slices.Repeat([][]byte{body}, partitions)...))
+	}
+	require.Greater(t, log.Metrics().Segments, 3)
+	return b
+}
+
+func (b *backlog) limitPartitions(n int) {
+	for i := range b.request.Topics[0].Partitions {
+		b.request.Topics[0].Partitions[i].PartitionMaxBytes = int32(n)
+	}
+}
+
+// fetch returns the number of batches for each partition, and checks that they are consecutive.
+func (b *backlog) fetch() (counts []int, total int) {
+	for i, p := range askKafka[*kmsg.FetchResponse](b.t, b.c, b.request).Topics[0].Partitions {
+		require.Zero(b.t, p.ErrorCode)
+		n := 0
+		for rest := p.RecordBatches; len(rest) > 0; n++ {
+			f, after, err := batch.ParseFrame(rest)
+			require.NoError(b.t, err)
+			require.EqualValues(b.t, b.request.Topics[0].Partitions[i].FetchOffset+int64(n), f.Offset)
+			rest = after
+		}
+		counts, total = append(counts, n), total+n
+	}
+	return counts, total
+}
+
+func TestFetchHasOnlyTheClientsLimits(t *testing.T) {
+	b := newBacklog(t, 400, 30, 1000)
+	counts, _ := b.fetch()
+	require.Equal(t, slices.Repeat([]int{30}, 400), counts, "more than a frame of Zue's protocol")
+
+	b.limitPartitions(8*b.batch - 1)
+	counts, _ = b.fetch()
+	require.Equal(t, slices.Repeat([]int{7}, 400), counts)
+
+	b.request.MaxBytes = int32(1001*b.batch - 1)
+	counts, total := b.fetch()
+	require.Equal(t, 1000, total)
+	require.Equal(t, []int{2, 3}, []int{slices.Min(counts), slices.Max(counts)}, "the partitions take turns")
+
+	b.limitPartitions(1)
+	counts, total = b.fetch()
+	require.Equal(t, []int{1, 1}, []int{counts[0], total}, "only the first batch may exceed a limit")
+	b.awaitMemory(t, 0, 0)
+}
+
+func TestFetchInOwnProtocolHasOnlyTheClientsLimits(t *testing.T) {
+	b := newBacklog(t, 400, 30, 1000)
+	p := newPeer(t, b.addr)
+	m := wire.FetchRequest{}
+	for _, q := range p.topics(wire.TopicsRequest{Names: []string{"wide"}}).Topics[0].Partitions {
+		m.Partitions = append(m.Partitions, wire.FetchPartition{Partition: q.Number})
+	}
+	for _, m.MaxBytes = range []uint32{1 << 20, math.MaxUint32} {
+		got, size := p.fetchSeveral(m), 0
+		require.Equal(t, 400, len(got))
+		for i := range got {
+			size += got[i].Size()
+		}
+		room := min(int(m.MaxBytes), wire.MaxFetchData) - size
+		require.True(t, room >= 0 && room < b.batch, "%d bytes are left", room)
+	}
+}
+
+// Without spare memory, answers get shorter, and the client still gets all records.
+func TestFetchWithLittleMemory(t *testing.T) {
+	b := newBacklog(t, 10, 1500, 1, func(o *broker.Options) { o.Limits.Requests = limit.NewBudget(1<<10, minRequestMemory) })
+	fetches := 0
+	for left := 10 * 1500; left > 0; fetches++ {
+		counts, total := b.fetch()
+		require.Positive(t, total)
+		for i, n := range counts {
+			b.request.Topics[0].Partitions[i].FetchOffset += int64(n)
+		}
+		left -= total
+	}
+	require.Greater(t, fetches, 5)
+	b.awaitMemory(t, 0, 0)
+}
+
+// Clients that do not read their long answers leave most memory to other requests.
+func TestUnreadFetchesTakeOnlySpareMemory(t *testing.T) {
+	const budget, clients = 16 << 20, 20
+	b := newBacklog(t, 100, 200, 1000, func(o *broker.Options) { o.Limits.Requests = limit.NewBudget(budget, minRequestMemory) })
+	for range clients {
+		c := dial(t, b.addr)
+		sendKafka(t, c, b.request)
+		_, err := c.Read(make([]byte, 1))
+		require.NoError(t, err)
+	}
+	b.awaitMemory(t, budget/8, budget/4+clients*300<<10)
+	require.Zero(t, b.reached("request_memory"))
+}
+
+// If the disk is slow, the client gets the records that were read so far.
+func TestFetchFromSlowDisk(t *testing.T) {
+	b := newBacklog(t, 10, 100, 1000, func(o *broker.Options) { o.Limits.Timeouts.Fetch = -1 })
+	counts, total := b.fetch()
+	require.Positive(t, total)
+	require.Equal(t, total, counts[0])
+}
+
+func TestFetchManyErrors(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{})
+	list := make([]wire.FetchPartition, wire.MaxFetchPartitions)
+	for i := range list {
+		list[i].Partition = uint32(i + 1)
+	}
+	got := newPeer(t, addr).fetchSeveral(wire.FetchRequest{MaxBytes: 10 << 20, MinBytes: 10 << 20, WaitMillis: 60_000, Partitions: list})
+	require.Equal(t, len(list), len(got))
+	require.Equal(t, wire.CodeUnknownTopic, got[len(got)-1].Error.Code)
+}

@@ -1,0 +1,254 @@
+package broker
+
+import (
+	"errors"
+	"math"
+	"sync"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+const (
+	// Approximate memory, in bytes, for a batch in an answer, and for keeping a further segment mapped.
+	batchMemory   = 48
+	segmentMemory = 2 << 10
+	// basicMemory is what a result may take like any request. Beyond it, it gets only memory that the server can spare.
+	basicMemory = 64 << 10
+)
+
+// fetchResult is what a [Fetch] has read.
+type fetchResult struct {
+	Answer []Fetched
+	// Entries has the records in the answer to a fetch of the whole log, which is the only partition then.
+	Entries storage.RawEntries
+
+	leases  map[storage.Lease]struct{} // one for each segment
+	began   time.Time                  // when it read its first records
+	size    int                        // of the answer
+	records int                        // bytes of the records in it
+	memory  int                        // bytes that the result needs, besides Fetch.answerMemory
+	paid    int                        // bytes that it has taken from the account
+	full    bool                       // it gets no more records
+	final   bool                       // waiting is useless: there is an error, or there are records that do not fit in the answer
+}
+
+var fetchResults = sync.Pool{New: func() any { return &fetchResult{leases: map[storage.Lease]struct{}{}} }}
+
+// dropResult releases the records and their memory, if the fetch has a result.
+func (f *Fetch) dropResult() {
+	if f.fetchResult == nil {
+		return
+	}
+	f.caller.Meter.Account.GiveBack(int64(f.paid))
+	for lease := range f.leases {
+		lease.Release()
+	}
+	if max(cap(f.Answer), len(f.leases)) <= maxPooled {
+		clear(f.Answer)
+		clear(f.leases)
+		*f.fetchResult = fetchResult{Answer: f.Answer[:0], leases: f.leases}
+		fetchResults.Put(f.fetchResult)
+	}
+	f.fetchResult = nil
+}
+
+// read fills the answer in rounds. In each round, each partition gets its batches in one segment. So all partitions have a turn
+// before any has a second one, and a consumer of many partitions moves through the log from front to back.
+func (f *Fetch) read() {
+	f.fetchResult = fetchResults.Get().(*fetchResult)
+	unfinished := f.firstRound()
+	for len(unfinished) > 0 && !f.full {
+		next := unfinished[:0]
+		for _, i := range unfinished {
+			p := &f.Answer[i]
+			if !f.full && f.readBatches(p) == nil && p.Next < p.End { // the next fetch finds the error again
+				next = append(next, i)
+			}
+			f.settle()
+		}
+		unfinished = next
+	}
+	for i := range f.Answer {
+		p := &f.Answer[i]
+		removed := p.Bytes == 0 && p.Next > p.Offset // the client has to move on
+		f.final = f.final || removed || p.Err != nil || p.Diverged || p.Next < p.End
+	}
+}
+
+// firstRound puts the partitions into the answer. It returns the positions in it of the partitions that have further batches.
+func (f *Fetch) firstRound() (unfinished []int) {
+	topics := resolver{caller: &f.caller, right: wire.RightRead}
+	var first Fetched
+	for i := range f.Partitions {
+		p, fits := f.readPartition(&topics, i)
+		if i == 0 {
+			first = p
+		}
+		f.next[i] = catalog.Position{Partition: p.Ref.number, Offset: max(p.Next, p.End)}
+		if !f.options.AllPartitions {
+			if p.Err == nil && p.Offset == p.End {
+				continue
+			}
+			size := headerSize(&p)
+			if !fits || f.full || len(f.Answer) > 0 && f.size+size > f.options.MaxBytes {
+				f.full, f.final = true, true
+				return nil
+			}
+			f.size, f.memory = f.size+size, f.memory+answeredMemory
+		}
+		if len(p.Batches) > 0 && p.Next < p.End {
+			unfinished = append(unfinished, len(f.Answer))
+		}
+		f.Answer = append(f.Answer, p)
+		if p.Bytes > 0 || !f.options.AllPartitions {
+			f.settle()
+		}
+	}
+	if len(f.Answer) == 0 && len(f.Partitions) > 0 {
+		f.Answer = append(f.Answer, first)
+	}
+	return unfinished
+}
+
+// headerSize returns the bytes that a partition takes in an answer of Zue's protocol, without its records.
+func headerSize(p *Fetched) int {
+	size := new(wire.FetchedPartition).Size()
+	if p.Err != nil {
+		size += len(p.Err.Error())
+	}
+	return size
+}
+
+// settle pays for what was added to the answer. The answer is full if there is no memory for that, or it has all the bytes that the
+// client wants, or the client has waited long enough for a slow disk.
+func (f *Fetch) settle() {
+	if f.began.IsZero() {
+		f.began = time.Now()
+	}
+	f.full = f.full || !f.pay() || f.size >= f.options.MaxBytes || time.Since(f.began) > f.caller.broker.Limits.Timeouts.Fetch
+}
+
+// pay takes the memory that the result needs, if that is free.
+func (f *Fetch) pay() bool {
+	account, due := f.caller.Meter.Account, int64(f.memory-f.paid)
+	if f.memory <= basicMemory && f.prepaid {
+		return true
+	}
+	if f.memory <= basicMemory && account.TryTake(due) || account.TryTakeSpare(due) {
+		f.paid = f.memory
+	}
+	return f.paid == f.memory
+}
+
+// readPartition reads the bounds of a partition, and its first records. fits is false if it has records for which there is no room.
+func (f *Fetch) readPartition(topics *resolver, i int) (p Fetched, fits bool) {
+	p = Fetched{FetchPartition: &f.Partitions[i], Next: f.Partitions[i].Offset}
+	bounds, err := topics.bounds(&p.Ref)
+	p.Start, p.End = bounds.Start, bounds.End
+	if err == nil && f.options.CheckEpochs {
+		err = f.checkEpochs(&p)
+	}
+	if err == nil && p.Offset != p.End && !p.Diverged {
+		if err = f.readRecords(&p); err != nil && !errors.Is(err, storage.ErrBeyondLimit) && f.caller.retry(err) {
+			err = f.readRecords(&p)
+		}
+	}
+	if errors.Is(err, storage.ErrBeyondLimit) {
+		return p, false
+	}
+	p.Err = f.caller.broker.Fault(err)
+	return p, true
+}
+
+// checkEpochs refuses a wrong current epoch, and finds out whether the client's last batch is lost (KIP-320, KIP-595).
+func (f *Fetch) checkEpochs(p *Fetched) error {
+	if err := f.caller.CheckEpoch(p.Epoch); err != nil || p.LastEpoch == NoEpoch || int64(p.Offset) < int64(p.Start) {
+		return err
+	}
+	end, err := f.caller.EndOfEpoch(p.Ref, p.LastEpoch)
+	if err == nil && end < 0 {
+		return errLaterEpoch
+	}
+	p.Diverged, p.EpochEnd = err == nil && uint64(end) < p.Offset, uint64(end)
+	return err
+}
+
+func (f *Fetch) readRecords(p *Fetched) error {
+	switch {
+	case p.Offset < p.Start || p.Offset > p.End:
+		return &storage.OffsetError{Offset: p.Offset, First: p.Start, End: p.End}
+	case f.full:
+		return storage.ErrBeyondLimit
+	case !p.Ref.wholeLog():
+		return f.readBatches(p)
+	}
+	entries, lease, err := f.caller.broker.Log.ReadRaw(p.Offset, math.MaxUint64, f.options.MaxBytes)
+	if err != nil {
+		return err
+	}
+	f.hold(lease)
+	f.Entries, p.Next, p.records = entries, entries.Next, entries.Next-p.Offset
+	f.count(p, len(entries.Bytes))
+	return nil
+}
+
+// readBatches adds the batches that a partition has in its next segment, as far as they fit. After an error, it has added none.
+func (f *Fetch) readBatches(p *Fetched) error {
+	b, had := f.caller.broker, len(p.Batches)
+	batches, lease, err := b.partitions.Batches(p.Batches, p.Ref.number, p.Next, p.End, f.room(p))
+	if err == nil && (len(batches) == had || batches[had].Offset > p.Next) {
+		// Compaction may have made this gap. But if retention has, in the meantime, the client must learn of it.
+		_, err = b.partitions.Check(p.Ref.number, p.Next)
+	}
+	if err != nil {
+		lease.Release()
+		return err
+	}
+	if len(batches) == had {
+		p.Next = p.End // compaction has removed the last records
+		return nil
+	}
+	f.hold(lease)
+	f.memory += (cap(batches) - cap(p.Batches)) * batchMemory
+	p.Batches, p.Next = batches, partition.Next(&batches[len(batches)-1])
+	for i := had; i < len(batches); i++ {
+		h, _ := batch.ParseHeader(batches[i].Body) // the log has verified the batch
+		p.records += uint64(h.Count)
+		f.count(p, batch.FrameSize+len(batches[i].Body))
+	}
+	return nil
+}
+
+// room returns the limit for further batches of a partition. Only the first batch of the answer may exceed a limit (KIP-74).
+func (f *Fetch) room(p *Fetched) storage.Limit {
+	room := storage.Limit{Bytes: f.options.MaxBytes - f.size, Strict: f.records > 0}
+	if p.MaxBytes > 0 {
+		room.Bytes = min(room.Bytes, p.MaxBytes-p.Bytes)
+	}
+	if !f.options.AllPartitions && p.Bytes == 0 && len(f.Answer) > 0 {
+		room = storage.Limit{Bytes: room.Bytes - headerSize(p), Strict: true}
+	}
+	return room
+}
+
+// count adds n bytes of records to a partition.
+func (f *Fetch) count(p *Fetched, n int) {
+	p.Bytes, f.size, f.records = p.Bytes+n, f.size+n, f.records+n
+}
+
+// hold keeps a segment mapped until the result is dropped.
+func (f *Fetch) hold(lease storage.Lease) {
+	if _, held := f.leases[lease]; held {
+		lease.Release()
+		return
+	}
+	if len(f.leases) > 0 {
+		f.memory += segmentMemory
+	}
+	f.leases[lease] = struct{}{}
+}
