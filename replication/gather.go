@@ -13,7 +13,7 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// The node gathers single records of many callers into one entry, because an entry of many records costs the nodes,
+// The node gathers single records and small batches of many callers into one entry, because an entry of many records costs the nodes,
 // their disks and the network about as much as an entry of one. These are the rules:
 //
 //   - One gathered entry is in flight at a time, except entries of largeEntry bytes or more. These wait for expected
@@ -40,7 +40,7 @@ const (
 	anyEnd = math.MaxUint64
 )
 
-// Next tells [Node.AppendRecords] when its caller will append more records.
+// Next tells [Node.AppendRecords] and [Node.AppendShared] when its caller will append more records.
 type Next int
 
 const (
@@ -73,11 +73,11 @@ type gathering struct {
 	size      int       // size of recent entries, at most maxGatheredBytes, to allocate the next one
 }
 
-// entry gathers records, in one batch for each partition.
+// entry gathers the batches of callers, and builds one batch for each partition from single records.
 type entry struct {
 	append  core.Append
 	parts   []part
-	of      map[uint32]int // position in parts, by partition; used only if there are several
+	of      map[uint32]int // position of the last part of each partition; used only if there are several parts
 	joined  []byte         // reused buffer for the data of several parts
 	batches []core.Batch   // reused
 	records int
@@ -86,19 +86,27 @@ type entry struct {
 	callers int // number of waiters that have no more records at hand
 }
 
-// part is the batch of one partition. Its buffer begins with the headroom of an append of one batch.
+// part is one batch of an entry.
 type part struct {
 	partition uint32
-	end       uint64 // at which the partition must end, or anyEnd
-	batch     batch.Builder
-	buffer    []byte // reused
+	previous  int // position of the part before it with the same partition, or -1
+
+	// A batch that a caller has encoded.
+	given *core.Batch
+	body  []byte
+
+	// Otherwise, a batch of single records. Its buffer begins with the headroom of an append of one batch.
+	end    uint64 // at which the partition must end, or anyEnd
+	batch  batch.Builder
+	buffer []byte // reused
 }
 
-// waiter is a caller whose records are in an entry: from record first of a part on.
+// waiter is a caller whose records are in an entry: from record first of a part on, or in the batches of shared from a part on.
 type waiter struct {
 	part, first int
 	next        Next
 	done        Done
+	shared      *core.Append // its Tag is the callback
 }
 
 var entries = sync.Pool{New: func() any { return &entry{of: map[uint32]int{}} }}
@@ -115,51 +123,70 @@ func (e *entry) release() {
 		}
 	}
 	clear(e.waiters)
+	clear(e.batches)
 	clear(e.of)
 	*e = entry{parts: e.parts[:0], of: e.of, joined: e.joined, batches: e.batches[:0], waiters: e.waiters[:0]}
 	entries.Put(e)
 }
 
-// partFor returns the position of a partition's batch, and starts the batch if there is none yet. size is the expected
-// size of the first one.
-func (e *entry) partFor(partition uint32, size int) int {
-	n := len(e.parts)
-	if n > 0 && e.parts[n-1].partition == partition {
+// lastPart returns the position of a partition's last batch, or -1.
+func (e *entry) lastPart(partition uint32) int {
+	if n := len(e.parts); n > 0 && e.parts[n-1].partition == partition {
 		return n - 1
 	}
 	if at, ok := e.of[partition]; ok {
 		return at
 	}
-	if n == cap(e.parts) {
-		e.parts = append(e.parts, part{})
-	} else {
-		e.parts = e.parts[:n+1] // with the buffer of an earlier batch
-	}
-	p := &e.parts[n]
-	if p.buffer == nil {
-		p.buffer = make([]byte, core.Headroom(1), core.Headroom(1)+size)
-	}
-	p.partition, p.batch = partition, batch.NewBuilder(p.buffer)
+	return -1
+}
+
+// addPart adds an empty batch of a partition.
+func (e *entry) addPart(partition uint32) *part {
+	n, previous := len(e.parts), e.lastPart(partition)
+	e.parts = slices.Grow(e.parts, 1)[:n+1] // perhaps with the buffer of an earlier batch
 	if n == 1 {
 		e.of[e.parts[0].partition] = 0
 	}
 	if n > 0 {
 		e.of[partition] = n
 	}
-	return n
+	p := &e.parts[n]
+	p.partition, p.previous = partition, previous
+	return p
+}
+
+// partFor returns the position of the batch for a partition's next single records, and starts one if necessary. size is its
+// expected size.
+func (e *entry) partFor(partition uint32, size int) int {
+	if at := e.lastPart(partition); at >= 0 && e.parts[at].given == nil {
+		return at
+	}
+	p := e.addPart(partition)
+	if p.buffer == nil {
+		p.buffer = make([]byte, core.Headroom(1), core.Headroom(1)+size)
+	}
+	p.batch = batch.NewBuilder(p.buffer)
+	return len(e.parts) - 1
+}
+
+// enter counts a caller that adds to the open entry, and opens one if necessary.
+func (g *gathering) enter(next Next, now time.Time) *entry {
+	g.expected = max(g.expected-1, 0)
+	if g.open == nil {
+		g.open, g.since = entries.Get().(*entry), now
+	}
+	if next == NextAtOnce {
+		g.expected++
+		g.countedAt = now
+	} else {
+		g.open.callers++
+	}
+	return g.open
 }
 
 // add adds copies of records to the open entry, and their caller w to its waiters.
 func (g *gathering) add(partition uint32, end uint64, records []storage.Record, w waiter, now time.Time) {
-	g.expected = max(g.expected-1, 0)
-	if w.next == NextAtOnce {
-		g.expected++
-		g.countedAt = now
-	}
-	if g.open == nil {
-		g.open, g.since = entries.Get().(*entry), now
-	}
-	e := g.open
+	e := g.enter(w.next, now)
 	size := minPartRoom
 	if len(e.parts) == 0 {
 		size = max(g.size, size)
@@ -171,27 +198,57 @@ func (g *gathering) add(partition uint32, end uint64, records []storage.Record, 
 		e.parts[w.part].end = end
 	}
 	e.waiters = append(e.waiters, w)
-	if w.next != NextAtOnce {
-		e.callers++
-	}
 	before := b.Size()
 	b.Add(records, now.UnixMilli())
 	e.records += len(records)
 	e.bytes += b.Size() - before
 }
 
-// full reports whether records of this many bytes exceed the open entry's bounds.
-func (g *gathering) full(records, bytes int) bool {
-	return g.open != nil && (g.open.records+records > maxGatheredRecords || g.open.bytes+bytes > maxGatheredBytes)
+// share adds the batches of a valid append to the open entry, without copying them.
+func (g *gathering) share(a *core.Append, next Next, now time.Time) {
+	e := g.enter(next, now)
+	e.waiters = append(e.waiters, waiter{part: len(e.parts), next: next, shared: a})
+	rest := a.Data[core.Headroom(len(a.Batches)):]
+	for i := range a.Batches {
+		b := &a.Batches[i]
+		p := e.addPart(b.Partition)
+		p.given, p.body, rest = b, rest[:b.Length], rest[b.Length:]
+		e.records += int(b.Count())
+		e.bytes += b.Length
+	}
 }
 
-// continues reports whether records that require this end of their partition may follow those in the open entry.
-func (g *gathering) continues(partition uint32, end uint64) bool {
-	if g.open == nil || end == anyEnd {
+// hasRoom reports whether further records of this many bytes stay within the entry's bounds.
+func (e *entry) hasRoom(records, bytes int) bool {
+	return e.records+records <= maxGatheredRecords && e.bytes+bytes <= maxGatheredBytes
+}
+
+// continues reports whether single records that require this end of their partition may follow those in the entry.
+func (e *entry) continues(partition uint32, end uint64) bool {
+	at := e.lastPart(partition)
+	if at < 0 {
 		return true
 	}
-	p := &g.open.parts[g.open.of[partition]] // the first part, if there is only one
-	return p.partition != partition || p.end+uint64(p.batch.Count()) == end
+	p := &e.parts[at]
+	if p.given != nil {
+		return partition != 0 // see core.Batch.Excludes
+	}
+	return end == anyEnd || p.end+uint64(p.batch.Count()) == end
+}
+
+// takes reports whether the batches of a valid append may follow those in the entry.
+func (e *entry) takes(a *core.Append) bool {
+	records := 0
+	for i := range a.Batches {
+		b := &a.Batches[i]
+		records += int(b.Count())
+		for at := e.lastPart(b.Partition); at >= 0; at = e.parts[at].previous {
+			if given := e.parts[at].given; b.Partition == 0 || given != nil && b.Excludes(given) {
+				return false
+			}
+		}
+	}
+	return e.hasRoom(records, len(a.Data))
 }
 
 // due reports whether the core should get the open entry now.
@@ -240,34 +297,40 @@ func (n *Node) enterTerm(term uint64) {
 
 // encode completes the batches of a sealed entry.
 func (e *entry) encode(codec batch.Codec, topics *catalog.Catalog) {
-	data := e.joined[:0]
-	if len(e.parts) > 1 {
-		data = append(data, make([]byte, core.Headroom(len(e.parts)))...)
+	e.append.Independent = true
+	if p := &e.parts[0]; len(e.parts) == 1 && p.given == nil {
+		data, b := p.encode(codec, topics)
+		e.batches = append(e.batches, b)
+		e.append.Data, e.append.Batches = data, e.batches
+		return
 	}
+	e.joined = append(e.joined[:0], make([]byte, core.Headroom(len(e.parts)))...)
 	for i := range e.parts {
 		p := &e.parts[i]
-		whole := p.batch.Body()
-		p.buffer = whole[:core.Headroom(1)]
-		if policy, _, _ := topics.Policy(p.partition); policy.LogAppendTime {
-			batch.MarkAppendTime(whole[core.Headroom(1):])
+		if p.given != nil {
+			e.joined, e.batches = append(e.joined, p.body...), append(e.batches, *p.given)
+			continue
 		}
-		if codec != batch.CodecNone {
-			if smaller, err := batch.Compress(make([]byte, core.Headroom(1)), whole[core.Headroom(1):], codec); err == nil {
-				whole = smaller
-			}
-		}
-		body := whole[core.Headroom(1):]
-		e.batches = append(e.batches, core.Batch{
-			Partition: p.partition, Length: len(body), Checksum: batch.Checksum(body), Conditional: p.end != anyEnd, EndOffset: p.end,
-		})
-		if len(e.parts) == 1 {
-			data = whole
-		} else {
-			data = append(data, body...)
-			e.joined = data
+		data, b := p.encode(codec, topics)
+		e.joined, e.batches = append(e.joined, data[core.Headroom(1):]...), append(e.batches, b)
+	}
+	e.append.Data, e.append.Batches = e.joined, e.batches
+}
+
+// encode completes a batch of single records. data begins with the headroom of an append of one batch.
+func (p *part) encode(codec batch.Codec, topics *catalog.Catalog) (data []byte, b core.Batch) {
+	data = p.batch.Body()
+	p.buffer = data[:core.Headroom(1)]
+	if policy, _, _ := topics.Policy(p.partition); policy.LogAppendTime {
+		batch.MarkAppendTime(data[core.Headroom(1):])
+	}
+	if codec != batch.CodecNone {
+		if smaller, err := batch.Compress(make([]byte, core.Headroom(1)), data[core.Headroom(1):], codec); err == nil {
+			data = smaller
 		}
 	}
-	e.append.Data, e.append.Batches, e.append.Independent = data, e.batches, true
+	body := data[core.Headroom(1):]
+	return data, core.Batch{Partition: p.partition, Length: len(body), Checksum: batch.Checksum(body), Conditional: p.end != anyEnd, EndOffset: p.end}
 }
 
 // AppendRecords appends records at consecutive offsets of a partition. It copies them, and may put records of other
@@ -312,15 +375,51 @@ func (n *Node) gather(term uint64, partition uint32, end uint64, records []stora
 	}
 	defer n.mu.Unlock()
 	now := time.Now()
-	if g.full(len(records), size) || !g.continues(partition, end) {
+	if e := g.open; e != nil && !(e.hasRoom(len(records), size) && e.continues(partition, end)) {
 		n.seal()
 	}
 	g.add(partition, end, records, w, now)
-	due = g.due(now)
+	return g.schedule(now)
+}
+
+// schedule is called after an addition to the open entry. It reports whether the core must run now.
+func (g *gathering) schedule(now time.Time) bool {
+	due := g.due(now)
 	if !due && len(g.open.waiters) == 1 {
 		g.timer.Reset(g.wait(now))
 	}
 	return due || len(g.sealed) > 0
+}
+
+// AppendShared is like [Node.AppendAsync], but a small append of independent batches may share its entry with the records and
+// batches of other callers. Each batch keeps its own outcome. Only a.Err is the same for all callers.
+func (n *Node) AppendShared(a *core.Append, next Next, done func(*core.Append)) {
+	small := a.Independent && len(a.Batches) > 0 && len(a.Data) < largeEntry
+	if !small || a.Check() != nil || !n.share(a, next, done) { // an invalid append must fail alone
+		n.AppendAsync(a, done)
+	}
+}
+
+// share adds a valid append to the open entry. It returns false if the node has stopped.
+func (n *Node) share(a *core.Append, next Next, done func(*core.Append)) bool {
+	g := &n.gathering
+	n.mu.Lock()
+	if n.err != nil {
+		n.mu.Unlock()
+		return false
+	}
+	now := time.Now()
+	if g.open != nil && !g.open.takes(a) {
+		n.seal()
+	}
+	a.Tag = done
+	g.share(a, next, now)
+	due := g.schedule(now)
+	n.mu.Unlock()
+	if due {
+		n.runCore()
+	}
+	return true
 }
 
 // AppendAsync appends one entry: see [core.Append]. The node uses a,
@@ -342,7 +441,7 @@ func (n *Node) AppendAsync(a *core.Append, done func(*core.Append)) {
 }
 
 // propose passes sealed entries and batches to the core, and also the open entry if it is due. It reports whether a
-// caller has more to append before it is answered.
+// caller may have more to append before it is answered.
 func (n *Node) propose(c *core.Core) (streams bool) {
 	g := &n.gathering
 	n.mu.Lock()
@@ -360,6 +459,8 @@ func (n *Node) propose(c *core.Core) (streams bool) {
 		if e, ok := a.Tag.(*entry); ok {
 			e.encode(n.opts.Compression, c.Catalog())
 			streams = streams || slices.ContainsFunc(e.waiters, func(w waiter) bool { return w.next != NextWhenDone })
+		} else {
+			streams = streams || len(a.Data) >= largeEntry
 		}
 		c.Append(a)
 	}
@@ -405,10 +506,28 @@ func (n *Node) report(a *core.Append, now time.Time) {
 	}
 	records, bytes := 0, 0
 	for i := range a.Batches {
-		records += int(a.Batches[i].Count())
-		bytes += a.Batches[i].Length
+		if b := &a.Batches[i]; b.Err == nil {
+			records, bytes = records+int(b.Count()), bytes+b.Length
+		}
 	}
-	n.opts.Appended(records, bytes, now.Sub(a.Started))
+	if records > 0 {
+		n.opts.Appended(records, bytes, now.Sub(a.Started))
+	}
+}
+
+// answer gives a caller its part of the outcome of an entry.
+func (w *waiter) answer(whole *core.Append) {
+	batches, a := whole.Batches[w.part:], w.shared
+	if a == nil {
+		w.done(batches[0].First+uint64(w.first), whole.Leader, cmp.Or(whole.Err, batches[0].Err))
+		return
+	}
+	for i := range a.Batches {
+		b := &a.Batches[i]
+		b.First, b.Duplicate, b.Err = batches[i].First, batches[i].Duplicate, batches[i].Err
+	}
+	a.Err, a.Index, a.Term, a.Copies, a.Leader = whole.Err, whole.Index, whole.Term, whole.Copies, whole.Leader
+	a.Tag.(func(*core.Append))(a)
 }
 
 // answer calls the callbacks of appends and barriers.
@@ -419,9 +538,8 @@ func answer(appends []*core.Append, barriers []*core.Barrier) {
 			a.Tag.(func(*core.Append))(a)
 			continue
 		}
-		for _, w := range e.waiters {
-			b := &a.Batches[w.part]
-			w.done(b.First+uint64(w.first), a.Leader, cmp.Or(a.Err, b.Err))
+		for i := range e.waiters {
+			e.waiters[i].answer(a)
 		}
 		e.release()
 	}

@@ -55,12 +55,10 @@ type Append struct {
 	// caller may reuse Data when the append has succeeded. After an error, it may still be written.
 	Data []byte
 	// Batches are appended all or none, unless Independent is set: then each batch is appended, refused or found to be a
-	// duplicate by itself. A refused one has Err, and the append fails only if all are refused. Each batch must be of another
-	// partition.
+	// duplicate by itself. A refused one has Err, which counts only if the append succeeds. Each batch must be of another
+	// partition, but independent ones need only not exclude each other: see [Batch.Excludes].
 	Batches     []Batch
 	Independent bool
-	// Sender is the client's user. The producer ids of the batches must belong to it.
-	Sender catalog.Owner
 	// Tag and Started are for the caller. The core does not use them.
 	Tag     any
 	Started time.Time
@@ -97,6 +95,8 @@ type Batch struct {
 	Partition uint32
 	Length    int    // in bytes, from the attributes on
 	Checksum  uint32 // CRC-32C of the batch
+	// Sender is the client's user. The batch's producer id must belong to it.
+	Sender catalog.Owner
 	// Conditional makes the append fail with storage.ErrNotAtEnd unless the partition ends at EndOffset.
 	Conditional bool
 	EndOffset   uint64
@@ -108,7 +108,16 @@ type Batch struct {
 	// Err is why the batch was refused.
 	Err error
 
-	header batch.Header
+	header   batch.Header
+	previous *Batch // the batch before it in its append that has the same partition, or nil
+}
+
+// Excludes reports whether two independent batches cannot be in one append. Both must have passed [Append.Check].
+//
+// The catalog checks a producer's sequence against earlier entries only. And two batches of partition 0 would need a table,
+// which a log must not get while the storage library alone could have written it.
+func (b *Batch) Excludes(other *Batch) bool {
+	return b.Partition == other.Partition && (b.Partition == 0 || b.header.ProducerID >= 0 && b.header.ProducerID == other.header.ProducerID)
 }
 
 // Count returns the number of offsets that the batch takes up. It is valid when the append is complete.
@@ -151,8 +160,8 @@ func (c *Core) newControl(body []byte) *Append {
 	return &Append{kind: appendControl, control: body, since: c.ticks}
 }
 
-// check returns an error if the request is invalid.
-func (a *Append) check() error {
+// Check returns the error with which [Core.Append] would reject the request as invalid, or nil.
+func (a *Append) Check() error {
 	switch {
 	case a.kind != appendBatches && len(a.Batches) > 0:
 		return fmt.Errorf("%w: a control entry cannot have batches", ErrInvalidAppend)
@@ -170,7 +179,11 @@ func (a *Append) parse() (err error) {
 	}
 	for i := range a.Batches {
 		b := &a.Batches[i]
-		if b.header, err = batch.ParseHeader(rest[:min(b.Length, len(rest))]); err != nil {
+		if b.Length < 0 || b.Length > len(rest) {
+			return fmt.Errorf("batch of %d bytes in %d bytes: %w", b.Length, len(rest), batch.ErrMalformed)
+		}
+		b.previous = nil
+		if b.header, err = batch.ParseHeader(rest[:b.Length]); err != nil {
 			return err
 		}
 		if b.header.Count != b.header.LastOffsetDelta+1 {
@@ -182,13 +195,22 @@ func (a *Append) parse() (err error) {
 	if records > batch.MaxRecords {
 		return fmt.Errorf("append of %d records: %w (at most %d records)", records, storage.ErrTooLarge, batch.MaxRecords)
 	}
-	if len(a.Batches) > 1 {
-		seen := make(map[uint32]bool, len(a.Batches))
-		for i := range a.Batches {
-			seen[a.Batches[i].Partition] = true
-		}
-		if len(seen) < len(a.Batches) {
-			return fmt.Errorf("%d batches for %d partitions: %w: each partition can have one", len(a.Batches), len(seen), batch.ErrMalformed)
+	return a.link()
+}
+
+// link sets previous in each batch, and returns an error if two batches cannot be in the append together.
+func (a *Append) link() error {
+	if len(a.Batches) < 2 {
+		return nil
+	}
+	last := make(map[uint32]*Batch, len(a.Batches))
+	for i := range a.Batches {
+		b := &a.Batches[i]
+		b.previous, last[b.Partition] = last[b.Partition], b
+		for other := b.previous; other != nil; other = other.previous {
+			if !a.Independent || b.Excludes(other) {
+				return fmt.Errorf("two batches for partition %d: %w: each partition can have one", b.Partition, batch.ErrMalformed)
+			}
 		}
 	}
 	return nil
@@ -209,7 +231,7 @@ func (c *Core) Append(a *Append) {
 		}
 	}
 	if a.Err == nil {
-		a.Err = a.check()
+		a.Err = a.Check()
 	}
 	if a.Err == nil && c.leads() && c.inFlight() >= c.cfg.MaxInFlightBytes {
 		a.Err = ErrOverloaded
@@ -285,7 +307,7 @@ func (c *Core) propose(a *Append) {
 		c.appends.complete(a, fmt.Errorf("%w: %d in sync, %d required", ErrInsufficientISR, n, c.quorum()))
 		return
 	}
-	if !c.hasRoom(a) {
+	if !a.Independent && !c.hasRoom(a) { // for independent batches, see assignOffsets
 		c.appends.complete(a, ErrDiskFull)
 		return
 	}
@@ -404,16 +426,21 @@ func (c *Core) assignOffsets(a *Append) bool {
 	}
 	leftOut, index := 0, uint64(0) // index is that of the last entry with a duplicate
 	var refused error
+	room := c.quorumHas(RoomForAll)
 	for i := range a.Batches {
 		b := &a.Batches[i]
-		if b.Err = c.assignOffset(a.Sender, b, &index); b.leftOut() {
+		b.Duplicate, b.Err = false, ErrDiskFull
+		if room || c.reserved(b.Partition) && c.quorumHas(RoomForReserved) {
+			b.Err = c.assignOffset(b, &index)
+		}
+		if b.leftOut() {
 			leftOut++
 		}
 		if b.Err == nil && !a.Independent && leftOut > 0 && leftOut <= i {
 			b.Err = fmt.Errorf("%w: only some of the batches were appended before", catalog.ErrGap)
 		}
 		if refused = cmp.Or(refused, b.Err); refused != nil && !a.Independent {
-			c.refuse(a, refused)
+			c.refuse(refusal{append: a, err: refused})
 			return false
 		}
 	}
@@ -423,10 +450,16 @@ func (c *Core) assignOffsets(a *Append) bool {
 	case leftOut < len(a.Batches):
 		a.leaveOut()
 		return true
-	case index == 0:
-		c.refuse(a, refused)
-		return false
+	case refused != nil:
+		c.refuse(refusal{append: a, duplicate: index})
+	default:
+		c.awaitDuplicate(a, index)
 	}
+	return false
+}
+
+// awaitDuplicate completes an append without an entry of its own when the earlier entry with this index is acknowledged.
+func (c *Core) awaitDuplicate(a *Append, index uint64) {
 	p, err := c.tail.placeAfter(index)
 	switch {
 	case index <= c.log.FirstPlace().Index: // it was committed, and retention has removed it
@@ -440,7 +473,6 @@ func (c *Core) assignOffsets(a *Append) bool {
 	default:
 		c.await(a, &placed{index: index, term: p.Term})
 	}
-	return false
 }
 
 // leftOut reports whether the entry does not get the batch.
@@ -470,13 +502,18 @@ func (a *Append) hasProducer() bool {
 }
 
 // assignOffset sets First, and Duplicate if the log already has the batch. index is then raised to that of its entry.
-func (c *Core) assignOffset(sender catalog.Owner, b *Batch, index *uint64) (err error) {
-	b.Duplicate = false
+func (c *Core) assignOffset(b *Batch, index *uint64) (err error) {
 	if b.First, err = c.catalog.End(b.Partition); err != nil {
 		return err
 	}
+	for before := b.previous; before != nil; before = before.previous {
+		if !before.leftOut() {
+			b.First = before.First + uint64(before.Count())
+			break
+		}
+	}
 	if b.header.ProducerID >= 0 {
-		first, at, duplicate, err := c.catalog.CheckProducer(sender, b.Partition, &b.header)
+		first, at, duplicate, err := c.catalog.CheckProducer(b.Sender, b.Partition, &b.header)
 		if err != nil {
 			return err
 		}

@@ -55,7 +55,7 @@ func (s *appends) completeAll(leader PeerID, err error) {
 func (s *appends) records() (n uint64) {
 	for _, a := range s.proposed {
 		for i := range a.Batches {
-			if b := &a.Batches[i]; b.Err == nil {
+			if b := &a.Batches[i]; !b.leftOut() {
 				n += uint64(b.Count())
 			}
 		}

@@ -132,19 +132,20 @@ func (c *Core) mayAnswerReadIndex() bool {
 
 // refusal is the tag of a barrier that the core uses before it refuses an append: see refuse.
 type refusal struct {
-	append *Append
-	err    error
+	append    *Append
+	err       error  // nil if the append's batches or changes have their own errors
+	duplicate uint64 // if other batches of the append are duplicates: the index of the last entry with one
 }
 
-// refuse completes an append that the catalog does not permit. err is nil if the append has its own errors. A deposed
-// leader does not know what its successor has appended, and an entry of the catalog may still get lost. So refuse waits
-// until this node has confirmed that it leads, and all entries in the catalog are committed.
-func (c *Core) refuse(a *Append, err error) {
+// refuse completes an append that the catalog does not permit. A deposed leader does not know what its successor has
+// appended, and an entry of the catalog may still get lost. So refuse waits until this node has confirmed that it leads, and
+// all entries in the catalog are committed.
+func (c *Core) refuse(r refusal) {
 	if c.solo != nil {
-		c.appends.complete(a, err)
+		c.confirmRefusal(&r)
 		return
 	}
-	b := &Barrier{Tag: &refusal{a, err}}
+	b := &Barrier{Tag: &r}
 	c.Barrier(b)
 	b.after = c.tail.last.Index // Barrier has processed all proposed entries
 }
@@ -155,10 +156,23 @@ func (c *Core) completeRefused() {
 		if r := b.Tag.(*refusal); b.Err != nil {
 			c.appends.reject(r.append, c.leader, ErrNotLeader)
 		} else {
-			c.appends.complete(r.append, r.err)
+			c.confirmRefusal(r)
 		}
 	}
 	c.barriers.refusals = nil
+}
+
+// confirmRefusal completes a refused append, but not before its duplicates may be acknowledged.
+func (c *Core) confirmRefusal(r *refusal) {
+	switch {
+	case r.duplicate == 0:
+		c.appends.complete(r.append, r.err)
+	case c.err != nil || !c.leads():
+		c.appends.reject(r.append, c.leader, ErrNotLeader)
+	default:
+		c.awaitDuplicate(r.append, r.duplicate)
+		c.acknowledge()
+	}
 }
 
 // tickBarriers completes barriers whose time is up, and repeats requests that were not answered.

@@ -90,3 +90,47 @@ func TestInvalidAppends(t *testing.T) {
 	}
 	require.Equal(t, last, led.core.Status().Last)
 }
+
+// On a nearly full disk, the commits of offsets are appended although they share an entry with other records.
+func TestFullDiskRefusesBatchesOneByOne(t *testing.T) {
+	s := startThree(t)
+	led := s.nodes[0]
+	led.create("a", reservedTopic)
+	for _, n := range s.nodes {
+		n.core.SetRoom(core.RoomForReserved)
+	}
+	s.settle()
+	a := to(1, 2, 1, 2)
+	a.Independent = true
+	require.NoError(t, led.do(a).Err)
+	for i, want := range []error{core.ErrDiskFull, nil, core.ErrDiskFull, nil} {
+		require.Equal(t, want, a.Batches[i].Err)
+	}
+	require.Equal(t, []uint64{0, 2}, []uint64{led.end(1), led.end(2)})
+}
+
+// besideDuplicate returns an append with the first batch of a producer, and a batch for a partition that does not exist.
+func besideDuplicate(t *testing.T, producer int64) *core.Append {
+	again := idempotent(t, producer, 0, 10)
+	unknown, body := one(7, "a")
+	a := core.NewAppend([]core.Batch{again.Batches[0], unknown}, again.Data[core.Headroom(1):], body)
+	a.Independent, a.Tag = true, "beside"
+	return &a
+}
+
+// One client's duplicate does not let a deposed leader refuse the batch of another client.
+func TestRefusalBesideDuplicateIsConfirmed(t *testing.T) {
+	s := startThree(t)
+	led := s.nodes[0]
+	producer := led.newProducer()
+	require.NoError(t, led.do(idempotent(t, producer, 0, 10)).Err)
+	a := led.do(besideDuplicate(t, producer))
+	require.NotZero(t, a.Copies)
+	require.True(t, a.Batches[0].Duplicate)
+	require.ErrorIs(t, a.Batches[1].Err, catalog.ErrUnknown)
+
+	led.isolate()
+	a = led.do(besideDuplicate(t, producer))
+	s.tick(nil, 40)
+	require.ErrorIs(t, a.Err, core.ErrNotLeader)
+}

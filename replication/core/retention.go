@@ -188,7 +188,7 @@ func (c *Core) encodeStarts(a *Append) []byte {
 		return nil
 	}
 	if a.settings > 0 && a.settings != c.catalog.SettingsIndex()+1 {
-		c.refuse(a, errSettings)
+		c.refuse(refusal{append: a, err: errSettings})
 		return nil
 	}
 	if len(a.starts) > catalog.MaxStarts {
@@ -201,7 +201,7 @@ func (c *Core) encodeStarts(a *Append) []byte {
 			err = &storage.OffsetError{Offset: s.Offset, End: end}
 		}
 		if err != nil && a.settings == 0 {
-			c.refuse(a, err)
+			c.refuse(refusal{append: a, err: err})
 			return nil
 		}
 	}

@@ -208,7 +208,7 @@ func (c *Core) encodeChanges(a *Append) []byte {
 	body, errs := c.catalog.Change(a.changes)
 	a.ChangeErrors = errs
 	if body == nil {
-		c.refuse(a, nil)
+		c.refuse(refusal{append: a})
 		return nil
 	}
 	c.changes.inFlight = true

@@ -109,7 +109,8 @@ func TestIndependentBatches(t *testing.T) {
 	require.EqualValues(t, 1, led.end(2))
 	a = to(7)
 	a.Independent = true
-	require.ErrorIs(t, led.do(a).Err, catalog.ErrUnknown)
+	require.NoError(t, led.do(a).Err)
+	require.ErrorIs(t, a.Batches[0].Err, catalog.ErrUnknown)
 }
 
 // A batch of an unknown partition leaves no trace: the log needs no table, and the batch uses no room in flight.

@@ -219,7 +219,7 @@ func (c *client) tryAppend(r *request, failed func(error), after func()) {
 				c.done()
 			})
 		}
-		n.core.Append(&a)
+		n.appendShared(&a)
 	}, func() {
 		failed(errNoResponse)
 		after()
@@ -256,7 +256,10 @@ func (c *client) acknowledged(r *request, i int, a *core.Append) {
 	b, first := &r.batches[i], a.Batches[i].First
 	if err := a.Batches[i].Err; err != nil {
 		c.checkRefusal(r.batches[i:i+1], err)
-		b.op.Rejected = !r.idempotent // an earlier attempt may have succeeded
+		b.op.Rejected = !r.idempotent                         // an earlier attempt may have succeeded
+		if r.idempotent && errors.Is(err, core.ErrDiskFull) { // and then the sequence numbers are unknown
+			c.producer = -1
+		}
 		return
 	}
 	if a.Batches[i].Duplicate {
@@ -300,7 +303,7 @@ func (c *client) idempotent() {
 		}, c.done)
 		return
 	}
-	r := &request{idempotent: true, independent: c.rng.IntN(2) == 0}
+	r := &request{idempotent: true, independent: c.rng.IntN(2) == 0 || c.shares()}
 	c.addNext(r)
 	c.retry(r)
 }

@@ -26,6 +26,7 @@ type Stats struct {
 	Elections, Removals, Truncations, Resets                  int
 	Appends, Acknowledged, Maybe, Rejected                    int
 	Duplicates, Reads, Barriers, Records, TopicChanges        int
+	Shared                                                    int // appends with the batches of several requests
 	// Expired and Missing count records that have expired, and those of compacted topics that readers did not find. Copied
 	// counts steps of copying.
 	Expired, Missing, Copied int

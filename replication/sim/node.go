@@ -66,7 +66,8 @@ type node struct {
 	groups  *statelog.Leader[Groups]
 	feeds   map[core.NodeID]*feed
 	writes  []*core.Write
-	started int // number of writes that have started
+	started int          // number of writes that have started
+	shared  *sharedEntry // nil if no append waits
 
 	durableState
 }

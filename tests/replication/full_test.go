@@ -38,6 +38,10 @@ func newSmallCluster(t *testing.T, flags ...string) *cluster {
 // The files of a node with one record take less than 4 MB.
 func TestNewNodesAreSmall(t *testing.T) {
 	for _, c := range []*cluster{newCluster(t, 1, ""), newCluster(t, 3, "", "--segment-age", "1h")} {
+		for _, n := range c.nodes {
+			n.Start()
+		}
+		c.waitHealthy()
 		c.eventually("an append", func() error {
 			_, err := c.dial().Append(t.Context(), nil, []byte("a"))
 			return err

@@ -10,6 +10,7 @@ import (
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -34,6 +35,9 @@ type Append struct {
 	Lenient bool
 	// AnswerBytes is the memory that the caller keeps until Done, besides AppendOverhead for each batch.
 	AnswerBytes int
+	// Last says that the client has sent no further request, and Alone that this is its only append in flight. The node uses both
+	// to decide how long it gathers the records of a [Run], or small independent batches, for one entry.
+	Last, Alone bool
 	// Done is called once when the outcome is known: from any goroutine, possibly at once. It must not block.
 	Done func()
 
@@ -103,17 +107,40 @@ func (c *Caller) submit(a *Append, batches []Batch) (rest []Batch) {
 		size += a.AnswerBytes // the answer stays until the last entry is complete
 	}
 	e := c.newEntry(a, size, nil)
-	rows, bodies := make([]core.Batch, 0, valid), make([][]byte, 0, valid)
-	for i := range batches[:n] {
+	e.fill(batches[:n], valid, c.sender())
+	c.broker.Node.AppendShared(&e.append, a.next(), e.onBatches)
+	return batches[n:]
+}
+
+// fill copies the batches without an error into e.append. valid is their number.
+func (e *entry) fill(batches []Batch, valid int, sender catalog.Owner) {
+	size := core.Headroom(valid)
+	for i := range batches {
 		if b := &batches[i]; b.Err == nil {
-			rows = append(rows, core.Batch{Partition: b.To.number, Checksum: b.Checksum, Conditional: b.Conditional, EndOffset: b.EndOffset})
-			bodies, b.Body = append(bodies, b.Body), nil
+			size += len(b.Body)
 		}
 	}
-	e.batches, e.append = batches[:n], core.NewAppend(rows, bodies...)
-	e.append.Independent, e.append.Sender = a.Independent, c.sender()
-	c.broker.Node.AppendAsync(&e.append, e.onBatches)
-	return batches[n:]
+	rows, data := make([]core.Batch, 0, valid), limit.GetBuffer(size)[:core.Headroom(valid)]
+	for i := range batches {
+		if b := &batches[i]; b.Err == nil {
+			rows = append(rows, core.Batch{
+				Partition: b.To.number, Length: len(b.Body), Checksum: b.Checksum, Sender: sender, Conditional: b.Conditional, EndOffset: b.EndOffset,
+			})
+			data, b.Body = append(data, b.Body...), nil
+		}
+	}
+	e.batches, e.append = batches, core.Append{Data: data, Batches: rows, Independent: e.of.Independent}
+}
+
+// next returns when the client will append again.
+func (a *Append) next() replication.Next {
+	switch {
+	case a.Last && a.Alone:
+		return replication.NextWhenDone
+	case a.Last:
+		return replication.NextUnknown
+	}
+	return replication.NextAtOnce
 }
 
 // sender returns the owner of the caller's producer ids. All keys are one owner, together with clients that have not logged in.
@@ -180,6 +207,9 @@ func (e *entry) batchesDone(done *core.Append) {
 			e.broker.noteRefusal(e.client, &b.To, b.Err)
 		}
 		rows = rows[1:]
+	}
+	if done.Err == nil { // otherwise the node may still write it
+		limit.PutBuffer(done.Data)
 	}
 	e.finish()
 }
@@ -253,18 +283,10 @@ func (r *Run) park(records []batch.Record) {
 	r.records, r.pooled = records, nil
 }
 
-// AppendRun is like Append for the records of a run, and empties it. last says that the client has sent no further request.
-// alone says that this is the client's only append in flight. The node uses both to decide how long it gathers records.
-func (c *Caller) AppendRun(r *Run, a *Append, last, alone bool) {
-	next := replication.NextAtOnce
-	switch {
-	case last && alone:
-		next = replication.NextWhenDone
-	case last:
-		next = replication.NextUnknown
-	}
+// AppendRun is like Append for the records of a run, and empties it.
+func (c *Caller) AppendRun(r *Run, a *Append) {
 	e := c.newEntry(a, r.Bytes(), r)
-	c.broker.Node.AppendRecords(r.partition, r.records, next, e.onRecords)
+	c.broker.Node.AppendRecords(r.partition, r.records, a.next(), e.onRecords)
 	r.park(nil)
 	r.bytes = 0
 }

@@ -118,6 +118,9 @@ func (c *Caller) Alone() bool { return c.broker.Cluster.Alone() }
 // CheckLeader returns a fault that names the leader, unless this node leads.
 func (c *Caller) CheckLeader() error { return c.broker.Cluster.CheckLeader() }
 
+// Leads reports whether this node led when it last ran its core. Unlike CheckLeader, it does not wait for the core.
+func (c *Caller) Leads() bool { return c.broker.Node.Term() != 0 }
+
 // CheckMember returns a fault if this node was removed from its cluster.
 func (c *Caller) CheckMember() error { return c.broker.Cluster.CheckMember() }
 

@@ -31,6 +31,7 @@ type answerQueue struct {
 	mu          sync.Mutex
 	first, last *Slot
 	inFlight    int           // the size of the queue in bytes
+	count       int           // of its answers
 	owner       string        // pays for the answers to a slow client
 	answering   bool          // a goroutine is writing answers of the queue
 	slow        bool          // that goroutine is waiting for the client to read
@@ -56,10 +57,18 @@ func (q *answerQueue) end() {
 	q.ended = true
 }
 
+// Beyond its window, a connection reads on while fewer than overlapAppends appends, with less than overlapBytes, are in flight.
+// So it checks one large request while the disk writes another.
+const (
+	overlapAppends = 4
+	overlapBytes   = 4 << 20
+)
+
 // below reports whether awaitWindow can return. The caller holds q.mu.
 func (q *answerQueue) below(window int) bool {
 	idle := !q.answering && (q.first == nil || q.err != nil)
-	return idle || !q.slow && q.inFlight < window
+	overlaps := window > 0 && q.count < overlapAppends && q.inFlight < overlapBytes
+	return idle || !q.slow && (q.inFlight < window || overlaps)
 }
 
 // WriteError returns the first error of a write, or nil.
@@ -85,6 +94,7 @@ func (c *Conn) Defer(s *Slot, a Answer, size int) (alone bool) {
 	}
 	q.last = s
 	q.inFlight += size
+	q.count++
 	return alone
 }
 
@@ -130,7 +140,7 @@ func (c *Conn) encodeCompleted(out []byte) []byte {
 	defer q.mu.Unlock()
 	for q.first != nil && q.first.complete && len(out) < limit.FlushBytes {
 		s := q.first
-		q.first, q.inFlight = s.next, q.inFlight-s.size
+		q.first, q.inFlight, q.count = s.next, q.inFlight-s.size, q.count-1
 		out = s.answer.AppendTo(out)
 	}
 	if q.first == nil {

@@ -40,7 +40,7 @@ type produceRequest struct {
 func produce(s *session, request kmsg.Request) error {
 	r := request.(*kmsg.ProduceRequest)
 	p := &produceRequest{conn: s.Conn, correlation: s.correlation, version: r.Version, silent: r.Acks == 0}
-	if r.Version >= 10 && s.caller.CheckLeader() != nil {
+	if r.Version >= 10 && !s.caller.Leads() {
 		p.brokers = new(s.brokers())
 	}
 	a := &p.append
@@ -69,7 +69,8 @@ func produce(s *session, request kmsg.Request) error {
 	for i := range a.Batches {
 		a.Batches[i].Err = refused
 	}
-	s.Defer(&p.slot, p, len(s.frame)+count*broker.AppendOverhead+a.AnswerBytes)
+	a.Last, a.Alone = len(s.unread) == 0, s.Defer(&p.slot, p, len(s.frame)+count*broker.AppendOverhead+a.AnswerBytes)
+	s.expectProduce()
 	s.caller.Append(a)
 	return s.WriteError()
 }

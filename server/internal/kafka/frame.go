@@ -4,12 +4,12 @@ import (
 	"encoding/binary"
 	"fmt"
 	"io"
-	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/server/internal/conn"
+	"github.com/zue-log/zue/server/internal/limit"
 )
 
 const (
@@ -19,15 +19,15 @@ const (
 	maxRequest = 100 << 20
 	// maxClientID is the length, in bytes, at which the name of a client is cut.
 	maxClientID = 255
-	// readAhead is enough bytes to read a heartbeat or a small commit, with its length, in one system call.
-	readAhead = 128
+	// readAhead is enough bytes to read a heartbeat or a small commit, with its length, in one system call. produceAhead is
+	// the same for a few small produce requests.
+	readAhead    = 128
+	produceAhead = 2 << 10
 	// minRate is the rate, in bytes per second, at which a request must arrive. Clients give up after 30 s or so.
 	minRate = 1 << 20
 	// The buffer for a request has at first freeFrame bytes, which cost nothing. When these have arrived, it gets
-	// pooledFrame bytes if that is enough, or else up to wholeFrame, and then frameGrowth times as many in each step.
+	// up to limit.MaxPooled, and then frameGrowth times as many in each step.
 	freeFrame   = 4 << 10
-	pooledFrame = 64 << 10
-	wholeFrame  = 1<<20 + 64<<10 // most clients send at most 1 MiB of records
 	frameGrowth = 4
 )
 
@@ -36,10 +36,17 @@ func (s *session) awaitRequest() error {
 	if len(s.unread) >= 4 {
 		return nil
 	}
-	old := copy(s.ahead[:], s.unread)
+	old := copy(s.ahead, s.unread)
 	n, err := io.ReadAtLeast(s.Conn, s.ahead[old:], 4-old)
 	s.unread = s.ahead[:old+n]
 	return err
+}
+
+// expectProduce lets the session read further ahead, because its client is a producer.
+func (s *session) expectProduce() {
+	if len(s.ahead) < produceAhead {
+		s.ahead = make([]byte, produceAhead) // s.unread stays in the old buffer
+	}
 }
 
 // longestRequest returns the length of the longest request for which the server has the memory.
@@ -87,40 +94,29 @@ func (s *session) readFrame() error {
 	return nil
 }
 
-var frames = sync.Pool{New: func() any { return new([pooledFrame]byte) }}
-
 // growFrame moves a request of n bytes, whose buffer is full, to a larger one. So a length alone costs no memory.
 func (s *session) growFrame(n int) error {
 	size := n
-	switch had := len(s.frame); {
-	case had == 0:
+	if len(s.frame) == 0 {
 		size = min(n, freeFrame)
-	case n <= pooledFrame:
-		size = pooledFrame
-	default:
-		for size > max(wholeFrame, had*frameGrowth) {
-			size = (size + frameGrowth - 1) / frameGrowth
-		}
 	}
+	for size > max(limit.MaxPooled, len(s.frame)*frameGrowth) {
+		size = (size + frameGrowth - 1) / frameGrowth
+	}
+	size = limit.BufferSize(size)
 	if err := s.Meter.Take(size); err != nil {
 		return err
 	}
-	var frame []byte
-	if size == pooledFrame {
-		frame = frames.Get().(*[pooledFrame]byte)[:0]
-	} else {
-		frame = make([]byte, 0, size)
-	}
-	s.frame = append(frame, s.frame...)
+	frame := append(limit.GetBuffer(size), s.frame...)
+	limit.PutBuffer(s.frame)
+	s.frame = frame
 	s.Meter.Keep(size)
 	return nil
 }
 
 // dropFrame ends the use of s.frame, and of the bytes in the decoded request.
 func (s *session) dropFrame() {
-	if cap(s.frame) == pooledFrame {
-		frames.Put((*[pooledFrame]byte)(s.frame[:pooledFrame]))
-	}
+	limit.PutBuffer(s.frame)
 	s.frame = nil
 }
 

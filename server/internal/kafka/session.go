@@ -36,7 +36,7 @@ type Options struct {
 func Protocol(o Options) conn.Protocol {
 	return conn.Protocol{
 		Starts:  func(start []byte) bool { return start[0] == 0 && start[4] == 0 },
-		Serve:   func(c *conn.Conn) { (&session{Conn: c, options: &o}).run() },
+		Serve:   func(c *conn.Conn) { (&session{Conn: c, options: &o, ahead: make([]byte, readAhead)}).run() },
 		Refusal: func(error) []byte { return nil }, // each response needs a request
 	}
 }
@@ -46,7 +46,7 @@ type session struct {
 	*conn.Conn
 	options *Options
 
-	ahead  [readAhead]byte
+	ahead  []byte // the buffer of unread
 	unread []byte // the next bytes from the client
 	frame  []byte // of the current request; see growFrame
 

@@ -92,8 +92,8 @@ func (s *session) submitRecords(last bool) {
 		return
 	}
 	p, alone := s.deferAnswer(s.records.Bytes())
-	p.singles = s.records.Len()
-	s.caller.AppendRun(&s.records, &p.append, last, alone)
+	p.singles, p.append.Last, p.append.Alone = s.records.Len(), last, alone
+	s.caller.AppendRun(&s.records, &p.append)
 }
 
 // takeBatches appends all batches of a request, or none.

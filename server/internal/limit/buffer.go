@@ -1,0 +1,51 @@
+package limit
+
+import (
+	"math/bits"
+	"sync"
+)
+
+// A stream of large requests would otherwise spend a third of the server's time on allocating and collecting their buffers.
+const (
+	// MaxPooled is the size, in bytes, of the largest buffer that is used again. Most clients send at most 1 MiB of records.
+	MaxPooled = 1<<20 + 1<<18
+	// Buffers of up to 1<<unpooledBits bytes are cheap to allocate. Above, each doubling of the size has 1<<stepBits pools.
+	unpooledBits = 12
+	stepBits     = 2
+)
+
+var buffers [(20-unpooledBits)<<stepBits + 1]sync.Pool
+
+// poolFor returns the pool for a buffer of n bytes, or nil, and the size of that buffer.
+func poolFor(n int) (pool *sync.Pool, size int) {
+	if n <= 1<<unpooledBits || n > MaxPooled {
+		return nil, n
+	}
+	top := bits.Len(uint(n-1)) - 1
+	steps := (n - 1) >> (top - stepBits)
+	return &buffers[(top-unpooledBits)<<stepBits+steps-1<<stepBits], (steps + 1) << (top - stepBits)
+}
+
+// BufferSize returns the capacity of the result of GetBuffer(n). It exceeds n by less than a quarter.
+func BufferSize(n int) int {
+	_, size := poolFor(n)
+	return size
+}
+
+// GetBuffer returns an empty buffer with room for n bytes. Its capacity may hold the bytes of an earlier user.
+func GetBuffer(n int) []byte {
+	pool, size := poolFor(n)
+	if pool != nil {
+		if b, ok := pool.Get().(*[]byte); ok {
+			return (*b)[:0]
+		}
+	}
+	return make([]byte, 0, size)
+}
+
+// PutBuffer lets GetBuffer return b again. Nothing may use its bytes afterwards.
+func PutBuffer(b []byte) {
+	if pool, size := poolFor(cap(b)); pool != nil && size == cap(b) {
+		pool.Put(new(b))
+	}
+}
