@@ -86,7 +86,7 @@ func (w *cleanedWriter) add(h *layout.EntryHeader, body []byte) error {
 	w.s.addPoints(w.pos, h, body, interval)
 	if h.Kind == layout.KindBatches {
 		if t, err := batch.ParseCleaned(body); err == nil {
-			w.rows.add(w.pos, t)
+			w.rows.add(w.pos, h.Term, t, body, false)
 		}
 	}
 	w.pos += size
@@ -128,7 +128,7 @@ func (w *cleanedWriter) finish(last Place) (*segment, error) {
 	if err := s.mapFile(s.fileSize()); err != nil {
 		return nil, err
 	}
-	s.partitions.sorted.Store(&sortedRows{rows: w.rows.sort()})
+	s.partitions.sorted.Store(w.rows.sealed())
 	return s, s.closeFiles()
 }
 
@@ -290,5 +290,5 @@ func (l *Log) saveCleanedPartitions(s *segment) {
 	if err := l.fs.Remove(s.partitionsPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		l.opts.Logger.Warn("could not remove an old partition index", "file", s.partitionsPath(), "err", err)
 	}
-	x.sorted.Store(l.savePartitions(s, x.sorted.Load().rows))
+	x.sorted.Store(l.savePartitions(s, x.sorted.Load()))
 }

@@ -4,6 +4,7 @@ import (
 	"encoding/hex"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -39,8 +40,8 @@ func TestFormatExamples(t *testing.T) {
 	require.Equal(t, hex.EncodeToString(table), dumps[1])
 
 	live := newLiveRows(MinSegmentBytes)
-	live.add(4096, table)
-	b = live.sort()
-	b = append(layout.PartitionsHeader{Seed: 0x5eed, Last: Place{Index: 60, Term: 1, Offset: 1200, Chain: 0x1234}}.Encode(b), b...)
+	live.add(4096, 1, table, slices.Concat(table, one, two), true)
+	x := live.sealed()
+	b = append(layout.PartitionsHeader{Seed: 0x5eed, Last: Place{Index: 60, Term: 1, Offset: 1200, Chain: 0x1234}}.Encode(x.terms, x.rows), x.rows...)
 	require.Equal(t, hex.EncodeToString(b), dumps[2])
 }

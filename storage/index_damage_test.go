@@ -53,12 +53,16 @@ func TestPartitionIndexDamagedInUse(t *testing.T) {
 		func(p uint32, offset uint64) any { return fmt.Sprint(l.StartForSize(p, offset+1, 500)) },
 	}
 	rng := rand.New(rand.NewPCG(1, 2))
+	start := int64(len(memFile(t, disk, "d/"+name))) - partitions*entries*layout.PartitionRowSize
 	for row := range int64(partitions * entries) {
 		for i, read := range reads {
 			l = open(t, "d", o) // a read that finds damage stops using the file, so map it again
 			partition, offset := uint32(row/entries), uint64(row%entries)
 			want := read(partition, offset)
-			at := layout.PartitionsHeaderSize + row*layout.PartitionRowSize + rng.Int64N(layout.PartitionRowSize)
+			at := start + row*layout.PartitionRowSize + rng.Int64N(layout.PartitionRowSize)
+			if rng.IntN(4) == 0 { // in the row's fence
+				at = layout.PartitionsHeaderSize + layout.TermStartSize + row/layout.BlockRows*layout.FenceSize + rng.Int64N(layout.FenceSize)
+			}
 			flipped(t, disk, name, at)
 			require.Equal(t, want, read(partition, offset), "read %d, byte %d", i, at)
 			require.NoError(t, l.Close())

@@ -212,6 +212,7 @@ func (s *segment) unmap() error {
 	}
 	s.m, s.b, s.ix, s.partitions.m = nil, nil, nil, nil
 	s.partitions.sorted.Store(nil)
+	s.resident.current.Store(nil)
 	s.checked.words.Store(nil)
 	s.uniform.words.Store(nil)
 	return err

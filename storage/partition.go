@@ -68,7 +68,6 @@ type partitionRead struct {
 	partition   uint32
 	offset, end uint64
 	limit       Limit
-	uniform     bool // all entries of the current segment have the term of the entry before it
 }
 
 // readPartition implements ReadPartition. It returns the segment that it has read last, which the caller must release.
@@ -81,7 +80,6 @@ func (l *Log) readPartition(r *partitionRead) (s *segment, out []PartitionBatch,
 	}
 	s, rows, first := search.best, search.rows, search.first
 	for i := slices.Index(segments, s); ; {
-		r.uniform = i+1 < len(segments) && segments[i+1].before.Term == s.before.Term
 		out, err = s.readRows(rows, r, l.disk)
 		if err != nil || len(out) > len(r.dst) || r.offset >= r.end || len(rows) > 0 && first >= r.end {
 			return s, out, err
@@ -197,7 +195,7 @@ func (s *segment) readRows(rows partitionRows, read *partitionRead, disk *diskRe
 		}
 		out = append(out, PartitionBatch{Offset: r.Offset, Checksum: r.Checksum, Body: body})
 	}
-	s.setTerms(out[len(read.dst):], rows, read.uniform)
+	setTerms(out[len(read.dst):], rows, s.terms())
 	return out, nil
 }
 
@@ -206,26 +204,14 @@ func (r *partitionRead) wants(rows partitionRows, i int) bool {
 	return i < rows.count() && rows.row(i).Partition == r.partition && rows.row(i).Offset < r.end
 }
 
-// setTerms sets the terms of batches, which have these rows. Terms never fall and rarely rise, so the headers of the first and
-// the last entry usually tell them all.
-func (s *segment) setTerms(batches []PartitionBatch, rows partitionRows, uniform bool) {
-	termOf := func(i int) uint64 {
-		if uniform {
-			return s.before.Term
+// setTerms sets the terms of batches, which have these rows.
+func setTerms(batches []PartitionBatch, rows partitionRows, terms []layout.TermStart) {
+	term := uint64(0)
+	for i := range batches {
+		for len(terms) > 0 && terms[0].Position <= rows.row(i).Position {
+			term, terms = terms[0].Term, terms[1:]
 		}
-		_, h, _ := s.entryAt(layout.ParsePartitionRow(rows[i*layout.PartitionRowSize:]).Position)
-		return h.Term // 0 if a header is damaged, which is no reason to withhold an intact batch
-	}
-	if len(batches) == 0 {
-		return
-	}
-	last := termOf(len(batches) - 1)
-	for i, reached := 0, len(batches) == 1; i < len(batches); i++ {
-		batches[i].Term = last
-		if !reached {
-			batches[i].Term = termOf(i)
-			reached = batches[i].Term == last
-		}
+		batches[i].Term = term
 	}
 }
 

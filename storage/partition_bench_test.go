@@ -2,6 +2,7 @@ package storage
 
 import (
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 
@@ -64,12 +65,12 @@ func BenchmarkAppendPartitions(b *testing.B) {
 func BenchmarkLiveRows(b *testing.B) {
 	b.ReportAllocs()
 	m := newEntryMaker(100_000, 64, 1, 100)
-	tables := make([]batch.Table, 1<<12)
+	tables, bodies := make([]batch.Table, 1<<10), make([][]byte, 1<<10)
 	for i := range tables {
 		e := m.next(1)
 		t, err := batch.ParseTable(e.Body)
 		require.NoError(b, err)
-		tables[i] = append(batch.Table(nil), t...)
+		tables[i], bodies[i] = slices.Clone(t), slices.Clone(e.Body)
 	}
 	b.ResetTimer()
 	x := newLiveRows(64 << 20)
@@ -78,7 +79,7 @@ func BenchmarkLiveRows(b *testing.B) {
 		if k == 0 {
 			x = newLiveRows(64 << 20)
 		}
-		x.add(int64(k*64), tables[k])
+		x.add(int64(k*64), 1, tables[k], bodies[k], false)
 	}
 }
 

@@ -45,10 +45,13 @@ func (r partitionRows) find(partition uint32, offset uint64) partitionRows {
 
 // search returns the number of the first row that comes after this offset of the partition.
 func (r partitionRows) search(partition uint32, offset uint64) int {
-	return sort.Search(r.count(), func(i int) bool {
-		row := r.row(i)
-		return row.Partition > partition || row.Partition == partition && row.Offset > offset
-	})
+	return sort.Search(r.count(), func(i int) bool { return r.after(i, partition, offset) })
+}
+
+// after reports whether row i comes after this offset of the partition.
+func (r partitionRows) after(i int, partition uint32, offset uint64) bool {
+	p, o := layout.ParsePartitionKey(r[i*layout.PartitionRowSize:])
+	return p > partition || p == partition && o > offset
 }
 
 // from returns the rows from row n-1 on if that row belongs to the partition, or else from row n on. If neither row
@@ -63,28 +66,37 @@ func (r partitionRows) from(partition uint32, n int) partitionRows {
 	return r[n*layout.PartitionRowSize:]
 }
 
-// blockRows is the number of rows that share a checksum in sortedRows.
-const blockRows = 64
-
 // sortedRows are all rows of a segment that gets no more entries.
 //
 // The kernel may read a page of a mapped file from the disk again at any time, and a damaged row would look like a
-// removed batch. So each use of mapped rows verifies them against checksums on the heap.
+// removed batch. So each use of mapped rows verifies their blocks.
 type sortedRows struct {
-	rows partitionRows
-	sums []uint32 // of each block of rows; nil if the rows are on the heap
+	rows  partitionRows
+	terms []layout.TermStart
+	// The rest is zero if the rows are on the heap.
+	fences   []byte
+	m        vfs.Mapping // of the file, which ends with the fences and the rows
+	resident residency   // of m
 }
 
-// block returns the rows with the checksum sums[i].
+func (x *sortedRows) blocks() int { return len(x.fences) / layout.FenceSize }
+
+func (x *sortedRows) fence(i int) layout.Fence {
+	return layout.ParseFence(x.fences[i*layout.FenceSize:])
+}
+
+// block returns the rows of fence i.
 func (x *sortedRows) block(i int) partitionRows {
-	const size = blockRows * layout.PartitionRowSize
+	const size = layout.BlockRows * layout.PartitionRowSize
 	return x.rows[i*size : min((i+1)*size, len(x.rows))]
 }
 
+func (x *sortedRows) valid(i int) bool { return batch.Checksum(x.block(i)) == x.fence(i).Checksum }
+
 // all returns all rows, or layout.ErrPartitions if one is damaged.
 func (x *sortedRows) all() (partitionRows, error) {
-	for i, sum := range x.sums {
-		if batch.Checksum(x.block(i)) != sum {
+	for i := range x.blocks() {
+		if !x.valid(i) {
 			return nil, layout.ErrPartitions
 		}
 	}
@@ -93,17 +105,34 @@ func (x *sortedRows) all() (partitionRows, error) {
 
 // find is like partitionRows.find, but may cut the result after limit+1 rows. limit must be positive. find
 // returns layout.ErrPartitions if the result depends on a damaged row.
-func (x *sortedRows) find(partition uint32, offset uint64, limit int) (partitionRows, error) {
-	// The search has compared the rows n-1 and n. If these are undamaged, n is right, whatever the other rows are.
-	n, end := x.rows.search(partition, offset), x.rows.count()
-	for i := max(n-1, 0) / blockRows; i < len(x.sums); i++ {
-		if batch.Checksum(x.block(i)) != x.sums[i] {
+func (x *sortedRows) find(partition uint32, offset uint64, limit int, disk *diskReads) (partitionRows, error) {
+	if x.m == nil {
+		return x.rows.find(partition, offset), nil
+	}
+	size := int64(len(x.m.Bytes()))
+	pages, start := disk.loader(x.m, &x.resident, size), size-int64(len(x.rows))
+	load := func(i int) {
+		pages.load(start+int64(i)*layout.BlockRows*layout.PartitionRowSize, int64(len(x.block(i))))
+	}
+	pages.load(0, start)
+	block := sort.Search(x.blocks()-1, func(i int) bool {
+		next := x.fence(i + 1)
+		return next.Partition > partition || next.Partition == partition && next.Offset > offset
+	})
+	load(block)
+	n, end := block*layout.BlockRows+x.block(block).search(partition, offset), 0
+	for i := max(n-1, 0) / layout.BlockRows; i < x.blocks(); i++ {
+		if load(i); !x.valid(i) {
 			return nil, layout.ErrPartitions
 		}
-		end = min((i+1)*blockRows, x.rows.count())
+		end = min((i+1)*layout.BlockRows, x.rows.count())
 		if end > n+limit || end > n && x.rows.row(end-1).Partition != partition {
 			break
 		}
+	}
+	// The rows n-1 and n are undamaged. If the offset is between them, n is right, whatever the fences and the other rows are.
+	if n > 0 && x.rows.after(n-1, partition, offset) || n < end && !x.rows.after(n, partition, offset) {
+		return nil, layout.ErrPartitions
 	}
 	return x.rows[:end*layout.PartitionRowSize].from(partition, n), nil
 }
@@ -127,7 +156,8 @@ type liveRows struct {
 	sorted  partitionRows // the first nsorted rows
 	nsorted uint32
 
-	sorting sync.Mutex // held while rows are sorted
+	sorting sync.Mutex                         // held while rows are sorted
+	terms   atomic.Pointer[[]layout.TermStart] // never nil; its elements are never modified
 }
 
 type liveRow struct {
@@ -136,7 +166,11 @@ type liveRow struct {
 }
 
 // newLiveRows returns the rows of a segment without entries. size is that of the segment's file.
-func newLiveRows(size int) *liveRows { return &liveRows{hashes: size/1024 + 1} }
+func newLiveRows(size int) *liveRows {
+	x := &liveRows{hashes: size/1024 + 1}
+	x.terms.Store(new([]layout.TermStart))
+	return x
+}
 
 func (x *liveRows) hash(partition uint32) int {
 	return int(uint64(partition*0x9e3779b1) * uint64(x.hashes) >> 32)
@@ -144,25 +178,32 @@ func (x *liveRows) hash(partition uint32) int {
 
 func (x *liveRows) row(i uint32) *liveRow { return &x.chunks[i/rowChunk][i%rowChunk] }
 
-// add adds the rows of the entry at position pos, which has the table t.
-func (x *liveRows) add(pos int64, t batch.Table) {
+// add adds the rows of the entry at position pos, whose body starts with the table t. If verify is set, a batch may be damaged,
+// and then has the greatest possible timestamp.
+func (x *liveRows) add(pos int64, term uint64, t batch.Table, body []byte, verify bool) {
+	if terms := *x.terms.Load(); len(terms) == 0 || terms[len(terms)-1].Term != term {
+		x.terms.Store(new(append(terms, layout.TermStart{Position: uint32(pos), Term: term})))
+	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if x.newest == nil {
 		x.newest = make([]uint32, x.hashes)
 	}
 	at := uint32(pos) + layout.EntryHeaderSize + uint32(len(t))
-	for i := range t.Len() {
-		r := t.Row(i)
+	for r, b := range t.Batches(body) {
 		if r.IsGap() {
 			continue
+		}
+		maxTime := int64(math.MaxInt64)
+		if len(b) >= batch.HeaderSize && (!verify || batch.Checksum(b) == r.Checksum) {
+			maxTime = batch.MaxTimestamp(b)
 		}
 		if x.count%rowChunk == 0 {
 			x.chunks = append(x.chunks, make([]liveRow, rowChunk))
 		}
 		newest := &x.newest[x.hash(r.Partition)]
 		*x.row(x.count) = liveRow{layout.PartitionRow{Partition: r.Partition, Length: r.Length, Offset: r.Offset, Position: at,
-			Checksum: r.Checksum}, *newest}
+			Checksum: r.Checksum, MaxTime: maxTime}, *newest}
 		x.count++
 		*newest = x.count
 		at += r.Length
@@ -226,7 +267,7 @@ func (x *liveRows) sort() partitionRows {
 		return sorted
 	}
 	sorted = make(partitionRows, 0, int(now.count)*layout.PartitionRowSize)
-	for _, k := range now.order() {
+	for _, k := range orderByPartition(now.count, func(i uint32) uint32 { return now.row(i).Partition }) {
 		sorted = now.row(uint32(k)).AppendTo(sorted)
 	}
 	x.mu.Lock()
@@ -235,14 +276,16 @@ func (x *liveRows) sort() partitionRows {
 	return sorted
 }
 
-// order returns the number of each row, in the order of the partitions. The upper halves of the results are the
-// partitions' numbers. Rows of one partition are in order already, so a radix sort by partition suffices, which takes a
-// fifth of the time of slices.Sort.
-func (x *liveRows) order() []uint64 {
+// sealed returns all rows. No more may be added.
+func (x *liveRows) sealed() *sortedRows { return &sortedRows{rows: x.sort(), terms: *x.terms.Load()} }
+
+// orderByPartition returns the numbers below count in the order of their partitions, which are the upper halves of the results.
+// The numbers of one partition stay in order. A radix sort takes a fifth of the time of slices.Sort.
+func orderByPartition(count uint32, partition func(i uint32) uint32) []uint64 {
 	const digit = 11 // bits
-	keys, next := make([]uint64, x.count), make([]uint64, x.count)
-	for i := range x.count {
-		keys[i] = uint64(x.row(i).Partition)<<32 | uint64(i)
+	keys, next := make([]uint64, count), make([]uint64, count)
+	for i := range count {
+		keys[i] = uint64(partition(i))<<32 | uint64(i)
 	}
 	for shift := 32; shift < 64; shift += digit {
 		var ends [1 << digit]int
@@ -270,6 +313,14 @@ func (s *segment) partitionsPath() string {
 	return filepath.Join(filepath.Dir(s.path), layout.PartitionsName(s.first()))
 }
 
+// terms returns the starts of terms, after findRows has returned rows of s.
+func (s *segment) terms() []layout.TermStart {
+	if live := s.partitions.live.Load(); live != nil {
+		return *live.terms.Load()
+	}
+	return s.partitions.sorted.Load().terms
+}
+
 // findRows returns the rows of a partition in s, like partitionRows.find, and the offset of the first one. It may
 // omit rows at the end, but never the first two. limit is the most batches that the caller will read; a low limit saves
 // checksums.
@@ -278,7 +329,7 @@ func (l *Log) findRows(s *segment, partition uint32, offset uint64, limit int) (
 	if live := s.partitions.live.Load(); live != nil {
 		rows = live.find(partition, offset)
 	} else {
-		rows, err = l.selectRows(s, func(x *sortedRows) (partitionRows, error) { return x.find(partition, offset, limit) })
+		rows, err = l.selectRows(s, func(x *sortedRows) (partitionRows, error) { return x.find(partition, offset, limit, l.disk) })
 	}
 	if len(rows) > 0 {
 		first = rows.row(0).Offset
@@ -321,37 +372,39 @@ func (l *Log) loadPartitions(s *segment) (sorted *sortedRows, err error) {
 			x.sorted.Store(sorted)
 		}
 	}()
-	if kind, err := s.kindOfLast(); err != nil || kind != KindBatches {
-		return &sortedRows{}, err // no entry of KindData follows one of KindBatches
-	}
 	if sorted, err = l.openPartitions(s); err == nil || isScarce(err) {
 		return sorted, asBusy(err)
 	}
-	rows, err := l.buildPartitions(s, err)
-	if err != nil {
+	if kind, err := s.kindOfLast(); err != nil || kind != KindBatches {
+		return &sortedRows{}, err // no entry of KindData follows one of KindBatches
+	}
+	if sorted, err = l.buildPartitions(s, err); err != nil {
 		return nil, err
 	}
-	return l.savePartitions(s, rows), nil
+	return l.savePartitions(s, sorted), nil
 }
 
-// replacePartitions replaces the mapped rows of s, which are damaged, by rows on the heap. The file stays until the log
-// is opened again, because other readers may use its mapping.
+// replacePartitions replaces the mapped rows of s, which are damaged, by rows on the heap, and writes a new file. The
+// old mapping stays until s is unmapped, because other readers may use it.
 func (l *Log) replacePartitions(s *segment, damage error) (*sortedRows, error) {
 	x := &s.partitions
 	x.loading.Lock()
 	defer x.loading.Unlock()
-	if x.sorted.Load().sums != nil { // otherwise another reader has replaced them
+	if x.sorted.Load().m != nil { // otherwise another reader has replaced them
 		rows, err := l.buildPartitions(s, damage)
 		if err != nil {
 			return nil, err
 		}
-		x.sorted.Store(&sortedRows{rows: rows})
+		x.sorted.Store(rows)
+		if l.maySave(s, rows) {
+			_ = l.writePartitions(s, rows) // otherwise the rows are built again when s is mapped again
+		}
 	}
 	return x.sorted.Load(), nil
 }
 
 // buildPartitions builds the sorted rows from the entries of s. reason says why the file cannot be used.
-func (l *Log) buildPartitions(s *segment, reason error) (partitionRows, error) {
+func (l *Log) buildPartitions(s *segment, reason error) (*sortedRows, error) {
 	if !errors.Is(reason, fs.ErrNotExist) {
 		l.opts.Logger.Warn("building a partition index again", "file", s.partitionsPath(), "reason", reason)
 	}
@@ -359,12 +412,28 @@ func (l *Log) buildPartitions(s *segment, reason error) (partitionRows, error) {
 	if err := s.collectRows(live, s.end.Load()); err != nil {
 		return nil, err
 	}
-	return live.sort(), nil
+	return live.sealed(), nil
 }
 
 // openPartitions maps the file with the sorted rows of s. x.loading is held.
 func (l *Log) openPartitions(s *segment) (*sortedRows, error) {
-	f, err := l.fs.Open(s.partitionsPath(), false)
+	m, err := l.mapWhole(s.partitionsPath())
+	if err != nil {
+		return nil, err
+	}
+	x := &sortedRows{m: m}
+	pages := l.disk.loader(m, &x.resident, int64(len(m.Bytes())))
+	pages.load(0, layout.PartitionsHeaderSize)
+	if err := s.parsePartitions(x); err != nil {
+		return nil, errors.Join(err, m.Close())
+	}
+	s.partitions.m = m
+	return x, nil
+}
+
+// mapWhole maps a file of the caches for reading.
+func (l *Log) mapWhole(path string) (vfs.Mapping, error) {
+	f, err := l.fs.Open(path, false)
 	if err != nil {
 		return nil, err
 	}
@@ -373,44 +442,32 @@ func (l *Log) openPartitions(s *segment) (*sortedRows, error) {
 	if err != nil {
 		return nil, err
 	}
-	if size < layout.PartitionsHeaderSize || size > math.MaxUint32 {
-		return nil, layout.ErrPartitions
+	if size == 0 || size > math.MaxUint32 {
+		return nil, fmt.Errorf("%s cannot have %d bytes", path, size)
 	}
-	m, err := f.Map(int(size), false)
-	if err != nil {
-		return nil, err
-	}
-	rows, err := s.parsePartitions(m.Bytes())
-	if err != nil {
-		return nil, errors.Join(err, m.Close())
-	}
-	s.partitions.m = m
-	return rows, nil
+	return f.Map(int(size), false)
 }
 
-// parsePartitions returns the rows in b, the partition index of s.
-func (s *segment) parsePartitions(b []byte) (x *sortedRows, err error) {
+// parsePartitions sets the other fields of x from x.m, the partition index of s.
+func (s *segment) parsePartitions(x *sortedRows) (err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	h, rows, err := layout.ParsePartitions(b)
+	h, p, err := layout.ParsePartitions(x.m.Bytes())
 	if err != nil {
-		return nil, err
+		return err
 	}
-	if h.Seed != s.stored || h.Last != s.last {
-		return nil, errors.New("it belongs to an older version of the segment")
+	if h.Seed != s.stored || h.Last != s.last || h.Count == 0 {
+		return errors.New("it belongs to an older version of the segment")
 	}
-	x = &sortedRows{rows: rows, sums: make([]uint32, (h.Count+blockRows-1)/blockRows)}
-	for i := range x.sums {
-		x.sums[i] = batch.Checksum(x.block(i))
-	}
-	return x, nil
+	x.rows, x.terms, x.fences = p.Rows, p.Terms, p.Fences
+	return nil
 }
 
 // savePartitions writes the sorted rows of s to a file, and returns them in a mapping of this file. If that fails, or
-// if there are no rows, it returns rows. The file need not be durable, because its checksum covers everything.
+// if there are no rows, it returns rows. The file need not be durable, because checksums cover everything.
 // x.loading is held.
-func (l *Log) savePartitions(s *segment, rows partitionRows) *sortedRows {
-	if len(rows) == 0 || l.opts.ReadOnly {
-		return &sortedRows{rows: rows}
+func (l *Log) savePartitions(s *segment, rows *sortedRows) *sortedRows {
+	if !l.maySave(s, rows) {
+		return rows
 	}
 	err := l.writePartitions(s, rows)
 	if err == nil {
@@ -420,12 +477,19 @@ func (l *Log) savePartitions(s *segment, rows partitionRows) *sortedRows {
 		}
 	}
 	l.opts.Logger.Warn("could not save a partition index; it stays in memory", "file", s.partitionsPath(), "err", err)
-	return &sortedRows{rows: rows}
+	return rows
+}
+
+// maySave reports whether the rows of s need a file, and the log may write it. A lease can outlive the log.
+func (l *Log) maySave(s *segment, rows *sortedRows) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(rows.rows) > 0 && !l.opts.ReadOnly && !s.gone
 }
 
 // writePartitions writes rows to the partition index of s, and replaces an existing one. After an error there is no
 // file.
-func (l *Log) writePartitions(s *segment, rows partitionRows) error {
+func (l *Log) writePartitions(s *segment, x *sortedRows) error {
 	path := s.partitionsPath()
 	if err := l.fs.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -434,8 +498,9 @@ func (l *Log) writePartitions(s *segment, rows partitionRows) error {
 	if err != nil {
 		return err
 	}
-	if _, err = f.WriteAt(rows, layout.PartitionsHeaderSize); err == nil {
-		_, err = f.WriteAt(layout.PartitionsHeader{Seed: s.stored, Last: s.last}.Encode(rows), 0)
+	head := layout.PartitionsHeader{Seed: s.stored, Last: s.last}.Encode(x.terms, x.rows)
+	if _, err = f.WriteAt(x.rows, int64(len(head))); err == nil {
+		_, err = f.WriteAt(head, 0)
 	}
 	if err = errors.Join(err, f.Close()); err != nil {
 		return errors.Join(err, l.fs.Remove(path))
@@ -443,8 +508,8 @@ func (l *Log) writePartitions(s *segment, rows partitionRows) error {
 	return nil
 }
 
-// collectRows adds the rows of the entries of s before position end. It verifies headers and tables, but not the
-// batches.
+// collectRows adds the rows of the entries of s before position end. A damaged header or table is an error, but a
+// damaged batch is not.
 func (s *segment) collectRows(live *liveRows, end int64) (err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	p := s.before
@@ -456,7 +521,7 @@ func (s *segment) collectRows(live *liveRows, end int64) (err error) {
 		if err == nil && h.Kind == layout.KindBatches {
 			var t batch.Table
 			if t, err = layout.ParseTable(body, h.BodyCRC); err == nil {
-				live.add(pos, t)
+				live.add(pos, h.Term, t, body, true)
 			}
 		}
 		if err != nil {
@@ -477,7 +542,7 @@ func (l *Log) sealPartitions(s *segment) {
 	if live == nil {
 		return // the first reader loads it
 	}
-	x.sorted.Store(l.savePartitions(s, live.sort()))
+	x.sorted.Store(l.savePartitions(s, live.sealed()))
 	x.live.Store(nil)
 }
 
@@ -487,8 +552,9 @@ func (s *segment) addRows(buf []byte, pos int64) {
 	for len(buf) > 0 {
 		h := layout.DecodeEntryHeader(buf)
 		if h.Kind == layout.KindBatches {
-			if t, err := batch.ParseTable(buf[layout.EntryHeaderSize:][:h.BodyLen]); err == nil {
-				live.add(pos, t)
+			body := buf[layout.EntryHeaderSize:][:h.BodyLen]
+			if t, err := batch.ParseTable(body); err == nil {
+				live.add(pos, h.Term, t, body, false)
 			}
 		}
 		size := layout.EntrySize(h.BodyLen)

@@ -260,7 +260,7 @@ func TestLiveRows(t *testing.T) {
 		body = append(body, make([]byte, batch.HeaderSize)...)
 		table, err := batch.ParseTable(body)
 		require.NoError(t, err)
-		x.add(pos, table)
+		x.add(pos, 1, table, body, false)
 		pos += layout.EntrySize(uint32(len(body)))
 		if rng.IntN(300) > 0 {
 			continue
@@ -295,19 +295,23 @@ func FuzzPartitionIndex(f *testing.F) {
 	f.Fuzz(func(t *testing.T, rows []byte, partition uint32, offset uint64) {
 		n := len(rows) / layout.PartitionRowSize
 		rows = rows[:n*layout.PartitionRowSize]
-		b := append(layout.PartitionsHeader{}.Encode(rows), rows...)
-		_, parsed, err := layout.ParsePartitions(b)
-		require.NoError(t, err)
-		found := partitionRows(parsed).find(partition, offset)
+		b := append(layout.PartitionsHeader{}.Encode([]layout.TermStart{{Position: 64, Term: 1}}, rows), rows...)
+		x, disk := &sortedRows{m: &coldMapping{bytes: b}}, newDiskReads(executor.System{})
+		s := &segment{m: &coldMapping{bytes: make([]byte, 1000)}, b: make([]byte, 1000), ix: &index{b: make([]byte, 4096)}}
+		if s.parsePartitions(x) != nil {
+			require.Zero(t, n)
+			return
+		}
+		s.partitions.sorted.Store(x)
+		found, _ := x.find(partition, offset, maxRead, disk) // fails if the rows are not sorted
 		if len(found) > 0 {
 			require.Equal(t, partition, found.row(0).Partition)
 		}
-		s := &segment{m: &coldMapping{bytes: make([]byte, 1000)}, b: make([]byte, 1000), ix: &index{b: make([]byte, 4096)}}
 		s.end.Store(1000)
-		got, err := s.readRows(found, &partitionRead{partition: partition, end: math.MaxUint64, limit: Limit{Bytes: 1000}}, newDiskReads(executor.System{}))
+		got, err := s.readRows(found, &partitionRead{partition: partition, end: math.MaxUint64, limit: Limit{Bytes: 1000}}, disk)
 		require.True(t, err != nil || len(got) > 0 || len(found) == 0 || found.row(0).Offset == math.MaxUint64)
 		b[len(b)-1]++
-		_, _, err = layout.ParsePartitions(b)
+		_, err = x.all()
 		require.Error(t, err)
 	})
 }

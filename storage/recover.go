@@ -532,7 +532,7 @@ func (r *recovering) scanFrom(s *segment, pos int64) (stop, err error) {
 		s.addPoints(pos, &h, body, int64(r.opts.IndexInterval))
 		if live := s.partitions.live.Load(); live != nil && h.Kind == layout.KindBatches {
 			if t, err := batch.ParseTable(body); err == nil {
-				live.add(pos, t)
+				live.add(pos, h.Term, t, body, false)
 			}
 		}
 		r.mark = max(r.mark, h.Mark)

@@ -233,6 +233,9 @@ func ParseHeader(body []byte) (Header, error) {
 // the body must have at least HeaderSize bytes.
 func ProducerID(body []byte) int64 { return int64(binary.BigEndian.Uint64(body[22:])) }
 
+// MaxTimestamp returns the greatest timestamp in the header of a body. It checks nothing: the body must have at least HeaderSize bytes.
+func MaxTimestamp(body []byte) int64 { return int64(binary.BigEndian.Uint64(body[14:])) }
+
 // CodecOf returns the codec in the header of a body. It checks nothing: the body must have at least HeaderSize bytes.
 func CodecOf(body []byte) Codec { return Codec(body[1] & attrCodecMask) }
 

@@ -45,6 +45,8 @@ func TestFields(t *testing.T) {
 	require.Equal(t, stateHeaderSize, binary.Size(stateHeader{}))
 	require.Equal(t, MarkSize, binary.Size(markRecord{}))
 	require.Equal(t, PartitionsHeaderSize, binary.Size(PartitionsHeader{}))
+	require.Equal(t, TermStartSize, binary.Size(TermStart{}))
+	require.Equal(t, FenceSize, binary.Size(Fence{}))
 	require.Equal(t, PartitionRowSize, binary.Size(PartitionRow{}))
 }
 
@@ -66,7 +68,7 @@ func TestFieldwiseEncoding(t *testing.T) {
 	require.True(t, ValidPoint(b))
 	require.Equal(t, p, ParsePoint(b))
 
-	r := PartitionRow{Partition: 1, Length: 2, Offset: 3, Position: 4, Checksum: 5}
+	r := PartitionRow{Partition: 1, Length: 2, Offset: 3, Position: 4, Checksum: 5, MaxTime: -6}
 	_, err = binary.Encode(want, le, &r)
 	require.NoError(t, err)
 	require.Equal(t, want[:PartitionRowSize], r.AppendTo(nil))

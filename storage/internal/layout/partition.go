@@ -3,24 +3,45 @@ package layout
 import (
 	"encoding/binary"
 	"errors"
-	"hash/crc32"
 	"unsafe"
+
+	"github.com/zue-log/zue/storage/batch"
 )
 
 // Sizes in a partition index, in bytes.
 const (
-	PartitionsHeaderSize = 56
-	PartitionRowSize     = 24
+	PartitionsHeaderSize = 60
+	TermStartSize        = 12
+	FenceSize            = 16
+	PartitionRowSize     = 32
 )
+
+// BlockRows is the number of rows of a partition index that share a [Fence].
+const BlockRows = 64
 
 var partitionsMagic = magic("ZUEPART\n")
 
-// PartitionsHeader is the header of a partition index. The rows follow, sorted by partition and offset.
+// PartitionsHeader is the header of a partition index. The starts of terms follow, then the fences, and then the rows, sorted by
+// partition and offset.
 type PartitionsHeader struct {
-	Preamble        // its checksum covers the rows, too
+	Preamble        // its checksum covers the starts of terms, too
 	Count    uint32 // number of rows
 	Seed     uint32 // the seed in the segment's header
 	Last     Place  // the place after the segment's last entry
+	Terms    uint32 // number of starts of terms
+}
+
+// TermStart says that the batches from a position on have a term.
+type TermStart struct {
+	Position uint32 // in the segment
+	Term     uint64
+}
+
+// Fence describes a block of BlockRows rows, so that a search need not read the other blocks.
+type Fence struct {
+	Partition uint32 // of the first row
+	Checksum  uint32 // CRC-32C of the rows
+	Offset    uint64 // of the first row
 }
 
 // PartitionRow locates a batch in a segment.
@@ -30,28 +51,54 @@ type PartitionRow struct {
 	Offset    uint64 // of the first record, in the partition
 	Position  uint32 // in the segment
 	Checksum  uint32 // CRC-32C
+	MaxTime   int64  // no record of the batch has a greater timestamp
+}
+
+// Partitions has the parts of a partition index. Fences and Rows are encoded, and not verified.
+type Partitions struct {
+	Terms        []TermStart
+	Fences, Rows []byte
 }
 
 // ErrPartitions says that a partition index cannot be used.
 var ErrPartitions = errors.New("partition index is not valid")
 
-// Encode returns the header of the file with these encoded rows. It sets Count.
-func (h PartitionsHeader) Encode(rows []byte) []byte {
-	h.Count = uint32(len(rows) / PartitionRowSize)
-	b := make([]byte, PartitionsHeaderSize)
+// Encode returns all bytes of the file that come before these encoded rows. It sets Count and Terms.
+func (h PartitionsHeader) Encode(terms []TermStart, rows []byte) []byte {
+	h.Count, h.Terms = uint32(len(rows)/PartitionRowSize), uint32(len(terms))
+	b, _ := binary.Append(make([]byte, PartitionsHeaderSize), le, terms) // fails only for other types
 	encode(b, &h, &h.Preamble, partitionsMagic)
-	le.PutUint32(b, crc32.Update(le.Uint32(b), castagnoli, rows))
+	for len(rows) > 0 {
+		block := rows[:min(len(rows), BlockRows*PartitionRowSize)]
+		first := ParsePartitionRow(block)
+		b = le.AppendUint64(le.AppendUint32(le.AppendUint32(b, first.Partition), batch.Checksum(block)), first.Offset)
+		rows = rows[len(block):]
+	}
 	return b
 }
 
-// ParsePartitions decodes the header of a partition index, and returns the rows. It checks the checksum, but not the
-// rows.
-func ParsePartitions(b []byte) (h PartitionsHeader, rows []byte, err error) {
-	if _, err := binary.Decode(b, le, &h); err != nil || int64(h.Count) != int64(len(b)-PartitionsHeaderSize)/PartitionRowSize {
-		return h, nil, ErrPartitions
+// ParsePartitions decodes a partition index. It reads and verifies only the header and the starts of terms.
+func ParsePartitions(b []byte) (h PartitionsHeader, p Partitions, err error) {
+	if _, err := binary.Decode(b, le, &h); err != nil {
+		return h, p, ErrPartitions
 	}
-	b = b[:PartitionsHeaderSize+int(h.Count)*PartitionRowSize]
-	return h, b[PartitionsHeaderSize:], h.check(b, partitionsMagic, "partition index", ErrPartitions)
+	fences := PartitionsHeaderSize + int64(h.Terms)*TermStartSize
+	rows := fences + (int64(h.Count)+BlockRows-1)/BlockRows*FenceSize
+	if rows+int64(h.Count)*PartitionRowSize != int64(len(b)) {
+		return h, p, ErrPartitions
+	}
+	if err := h.check(b[:fences], partitionsMagic, "partition index", ErrPartitions); err != nil {
+		return h, p, err
+	}
+	p = Partitions{Terms: make([]TermStart, h.Terms), Fences: b[fences:rows], Rows: b[rows:]}
+	_, err = binary.Decode(b[PartitionsHeaderSize:], le, p.Terms)
+	return h, p, err
+}
+
+// ParseFence decodes the fence at the start of b.
+func ParseFence(b []byte) Fence {
+	b = b[:FenceSize]
+	return Fence{Partition: le.Uint32(b), Checksum: le.Uint32(b[4:]), Offset: le.Uint64(b[8:])}
 }
 
 // AppendTo appends the encoded row to dst.
@@ -60,7 +107,8 @@ func (r *PartitionRow) AppendTo(dst []byte) []byte {
 	dst = le.AppendUint32(dst, r.Length)
 	dst = le.AppendUint64(dst, r.Offset)
 	dst = le.AppendUint32(dst, r.Position)
-	return le.AppendUint32(dst, r.Checksum)
+	dst = le.AppendUint32(dst, r.Checksum)
+	return le.AppendUint64(dst, uint64(r.MaxTime))
 }
 
 // ParsePartitionRow decodes the row at the start of b.
@@ -71,5 +119,11 @@ func ParsePartitionRow(b []byte) (r PartitionRow) {
 	r.Offset = le.Uint64(b[unsafe.Offsetof(r.Offset):])
 	r.Position = le.Uint32(b[unsafe.Offsetof(r.Position):])
 	r.Checksum = le.Uint32(b[unsafe.Offsetof(r.Checksum):])
+	r.MaxTime = int64(le.Uint64(b[unsafe.Offsetof(r.MaxTime):]))
 	return r
+}
+
+// ParsePartitionKey decodes only the fields of the row at the start of b by which rows are sorted.
+func ParsePartitionKey(b []byte) (partition uint32, offset uint64) {
+	return le.Uint32(b), le.Uint64(b[unsafe.Offsetof(PartitionRow{}.Offset):])
 }
