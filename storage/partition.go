@@ -59,6 +59,7 @@ func (l *Log) ReadPartition(dst []PartitionBatch, partition uint32, offset, end 
 		Lease{s}.Release()
 		return dst, Lease{}, err
 	}
+	l.readAhead(s)
 	return out, Lease{s}, nil
 }
 

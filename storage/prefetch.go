@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"sort"
 	"sync/atomic"
 	"time"
 
@@ -33,6 +34,8 @@ type residency struct {
 type loadedPages struct {
 	since  time.Time
 	blocks []loadedBlock
+	count  atomic.Int64 // of the pages
+	ahead  atomic.Bool  // the next segment was read ahead
 }
 
 type loadedBlock struct {
@@ -48,13 +51,16 @@ func (p *loadedPages) has(page int) bool { return p.word(page).Load()>>(page%64)
 
 func (p *loadedPages) add(r pageRange) {
 	for page := r.from; page < r.to; page++ {
-		p.word(page).Or(1 << (page % 64))
+		if bit := uint64(1) << (page % 64); p.word(page).Or(bit)&bit == 0 {
+			p.count.Add(1)
+		}
 	}
 }
 
 // diskReads is what the readers of a log share.
 type diskReads struct {
 	turns         chan struct{} // has a token for each reader that waits for the disk
+	ahead         atomic.Bool   // a task reads ahead
 	clock         executor.Executor
 	bytes, waited atomic.Int64 // for Metrics
 }
@@ -131,18 +137,26 @@ func (l *loader) wait() {
 	if len(missing) == 0 {
 		return
 	}
-	d, began := l.disk, l.disk.clock.Now()
-	d.turns <- struct{}{}
+	began := l.disk.clock.Now()
+	l.read(missing...)
 	for _, r := range missing {
+		l.loaded.add(r)
+	}
+	l.disk.waited.Add(int64(l.disk.clock.Now().Sub(began)))
+}
+
+// read reads ranges from the disk.
+func (l *loader) read(ranges ...pageRange) {
+	l.disk.turns <- struct{}{}
+	defer func() { <-l.disk.turns }()
+	for _, r := range ranges {
 		l.m.Prefetch(l.bytesOf(r))
 	}
-	for _, r := range missing {
-		l.m.Load(l.bytesOf(r))
-		l.loaded.add(r)
-		d.bytes.Add(int64(r.to-r.from) * pageSize)
+	for _, r := range ranges {
+		pos, n := l.bytesOf(r)
+		l.m.Load(pos, n)
+		l.disk.bytes.Add(n)
 	}
-	<-d.turns
-	d.waited.Add(int64(d.clock.Now().Sub(began)))
 }
 
 func (l *loader) bytesOf(r pageRange) (pos, n int64) {
@@ -154,4 +168,43 @@ func (l *loader) bytesOf(r pageRange) (pos, n int64) {
 func (l *loader) load(pos, n int64) {
 	l.want(pos, n)
 	l.wait()
+}
+
+// readAhead loads the segment after s in the background, if readers have lately loaded half of s. The caller has acquired s.
+func (l *Log) readAhead(s *segment) {
+	p, segments := s.resident.current.Load(), *l.segments.Load()
+	if p == nil || p.count.Load() < max(s.end.Load()/pageSize/2, loadPages) || p.ahead.Load() {
+		return
+	}
+	i := sort.Search(len(segments), func(i int) bool { return segments[i].first() > s.first() })
+	// A reader must not wait for l.mu. If the task cannot start now, a later read starts it.
+	if i == len(segments) || l.disk.ahead.Load() || !l.mu.TryLock() {
+		return
+	}
+	defer l.mu.Unlock()
+	if l.disk.ahead.Swap(true) {
+		return
+	}
+	p.ahead.Store(true)
+	l.background(0, func() {
+		defer l.disk.ahead.Store(false)
+		l.loadSegment(segments[i])
+	})
+}
+
+// loadSegment brings all entries of s into memory. It leaves s.resident to the readers, so that it shows whether they come.
+func (l *Log) loadSegment(s *segment) {
+	if s.acquire() != nil {
+		return // the readers will get the error
+	}
+	defer Lease{s}.Release()
+	pages := loader{disk: l.disk, m: s.m, end: s.end.Load()}
+	for from := 0; int64(from)*pageSize < pages.end && l.closing() == nil; from += loadPages {
+		r := pageRange{from, from + loadPages}
+		if s.m.Resident(pages.bytesOf(r)) {
+			s.m.Load(pages.bytesOf(r)) // spares the readers a page fault for every 16 pages
+		} else {
+			pages.read(r)
+		}
+	}
 }

@@ -2,6 +2,7 @@ package storage
 
 import (
 	"math/rand/v2"
+	"path/filepath"
 	"sync"
 	"testing"
 	"time"
@@ -179,4 +180,74 @@ func TestReadWithStrictLimit(t *testing.T) {
 			}
 		}
 	}
+}
+
+// coldFS is a file system in which no page of a segment is in memory at first.
+type coldFS struct {
+	vfs.FS
+	mappings *[]*coldMapping
+}
+
+type coldFile struct {
+	vfs.File
+	fs coldFS
+}
+
+func (fs coldFS) Open(name string, writable bool) (vfs.File, error) {
+	f, err := fs.FS.Open(name, writable)
+	if err != nil || filepath.Ext(name) != ".log" {
+		return f, err
+	}
+	return coldFile{f, fs}, nil
+}
+
+func (f coldFile) Map(length int, writable bool) (vfs.Mapping, error) {
+	m, err := f.File.Map(length, writable)
+	if err != nil {
+		return nil, err
+	}
+	cold := &coldMapping{Mapping: m, bytes: m.Bytes()}
+	*f.fs.mappings = append(*f.fs.mappings, cold)
+	return cold, nil
+}
+
+// A reader of one partition loads only its batches. Readers of all partitions find the next segment in memory.
+func TestReadAhead(t *testing.T) {
+	const partitions, segmentBytes = 100, 4 << 20
+	ex, mappings := executor.NewManual(time.Unix(1, 0)), []*coldMapping{}
+	o := Options{FS: coldFS{vfs.NewMem(), &mappings}, Executor: ex, Sync: SyncNever(), SegmentBytes: segmentBytes}
+	l, m := open(t, "d", o), newEntryMaker(partitions, 64, 1, 1000)
+	for l.Metrics().Bytes < 5*segmentBytes {
+		require.NoError(t, l.WriteEntries(m.next(l.LastPlace().Index+1)))
+		ex.Advance(0)
+	}
+	require.NoError(t, l.Close())
+	l = open(t, "d", o)
+	loaded := func() (bytes int) {
+		for _, m := range mappings {
+			bytes += len(m.cached) * pageSize
+		}
+		return bytes
+	}
+	next := make([]uint64, partitions)
+	readSegment := func(partition uint32) (batches int) {
+		got, lease, err := l.ReadPartition(nil, partition, next[partition], m.ends[partition], Limit{Bytes: segmentBytes})
+		require.NoError(t, err)
+		lease.Release()
+		next[partition] += uint64(len(got))
+		ex.Advance(0)
+		return len(got)
+	}
+	for readSegment(0) > 0 {
+	}
+	require.Greater(t, loaded(), int(next[0])*len(m.body))
+	require.Less(t, loaded(), int(next[0])*len(m.body)*6)
+	require.InEpsilon(t, loaded(), l.Metrics().LoadedBytes, 0.5)
+
+	for range 2 { // the first segment is too small to count
+		for partition := range uint32(partitions) {
+			readSegment(partition)
+		}
+	}
+	require.InDelta(t, firstSegment+2*segmentBytes, loaded(), 1<<20)
 }

@@ -63,6 +63,9 @@ func (l *Log) ReadRaw(offset, limit uint64, maxBytes int) (RawEntries, Lease, er
 			if err == nil {
 				raw, err = s.raw(raw.Next, min(end, limit), maxBytes, l.disk)
 			}
+			if len(raw.Bytes) > 0 {
+				l.readAhead(s)
+			}
 			if err != nil || len(raw.Bytes) > 0 {
 				return s, err
 			}
@@ -138,6 +141,9 @@ func (l *Log) ReadData(dst []PartitionBatch, offset, end uint64, limit Limit) ([
 			}
 			if err == nil {
 				out, next, err = s.data(dst, next, end, limit, l.disk)
+			}
+			if len(out) > len(dst) {
+				l.readAhead(s)
 			}
 			if err != nil || len(out) > len(dst) {
 				return s, err

@@ -19,6 +19,8 @@ const (
 	segmentMemory = 2 << 10
 	// basicMemory is what a result may take like any request. Beyond it, it gets only memory that the server can spare.
 	basicMemory = 64 << 10
+	// An answer is full when the first batches of maxMisfits partitions were too long for its remaining bytes.
+	maxMisfits = 8
 )
 
 // fetchResult is what a [Fetch] has read.
@@ -33,6 +35,7 @@ type fetchResult struct {
 	records int                        // bytes of the records in it
 	memory  int                        // bytes that the result needs, besides Fetch.answerMemory
 	paid    int                        // bytes that it has taken from the account
+	misfits int                        // see maxMisfits
 	full    bool                       // it gets no more records
 	final   bool                       // waiting is useless: there is an error, or there are records that do not fit in the answer
 }
@@ -159,6 +162,10 @@ func (f *Fetch) readPartition(topics *resolver, i int) (p Fetched, fits bool) {
 		}
 	}
 	if errors.Is(err, storage.ErrBeyondLimit) {
+		if f.options.MaxBytes-f.size < p.MaxBytes {
+			f.misfits++
+			f.full = f.full || f.misfits == maxMisfits
+		}
 		return p, false
 	}
 	p.Err = f.caller.broker.Fault(err)
