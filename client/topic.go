@@ -140,7 +140,7 @@ func (t *Topic) Append(ctx context.Context, key, value []byte) (*Partition, uint
 type Usage struct {
 	First uint64 // the first offset
 	End   uint64 // the end offset: that of the next record
-	Bytes uint64 // size of the records in the log
+	Bytes uint64 // size of the records that readers see; an estimate if the partition has lost records
 }
 
 // Usage returns the usage of all partitions, in the order of their indexes. If the client's server is a lagging

@@ -48,21 +48,33 @@ func (n *Node) every(ctx context.Context, do func() error) {
 	}
 }
 
-// clean runs the cleaner. Damage that it finds must be repaired soon, because it keeps tombstones on all nodes.
-func (n *Node) clean() error {
+// clean runs the cleaner, and reports to the core. Damage that it finds must be repaired soon, because it keeps tombstones on all nodes.
+func (n *Node) clean(ctx context.Context) error {
 	err := n.cleaner.Run()
 	if damage := storage.DamageIn(err); damage != nil {
 		n.Damaged(damage)
 	}
+	_, _ = n.reportCleaned(ctx) // it fails only if the node stops
 	return err
 }
 
+// reportCleaned tells the core what the cleaner has done, and what it needs.
+func (n *Node) reportCleaned(ctx context.Context) (core.Expiry, error) {
+	return call(ctx, n, func(c *core.Core) (core.Expiry, error) {
+		done, needs, room := n.cleaner.Compacted(), n.cleaner.Needs(), n.checkDisk()
+		return c.Clean(core.Cleaned{Compacted: done.Index, Since: done.Since, Room: room, Wanted: needs.Wanted, Wake: needs.Wake}), nil
+	})
+}
+
+// Delay says by how much a node has missed a deadline for removing records from its files, and why: see DEADLINES.md.
+type Delay = cleaner.Delay
+
+// Delay returns the node's present delay. It does not block.
+func (n *Node) Delay() Delay { return n.cleaner.Delay() }
+
 // expire reports to the core. If this node leads, it removes the records that have expired since the last call.
 func (n *Node) expire(ctx context.Context) error {
-	e, err := call(ctx, n, func(c *core.Core) (core.Expiry, error) {
-		done, room := n.cleaner.Compacted(), n.checkDisk()
-		return c.Clean(core.Cleaned{Compacted: done.Index, Since: done.Since, Room: room}), nil
-	})
+	e, err := n.reportCleaned(ctx)
 	if err != nil {
 		return err
 	}
@@ -116,7 +128,7 @@ func (n *Node) reserve() (free, reserve int64) {
 }
 
 // Usage returns how many bytes of records readers can still read, and how many more the log has until it is cleaned. Both
-// are estimates: bytes count as live until the cleaner has found them dead in a sealed segment.
+// are estimates: bytes count as live until the cleaner has found them dead.
 func (n *Node) Usage() (live, dead int64) {
 	all := n.log.Metrics().EntryBytes
 	_, dead = n.cleaner.Usage()
@@ -124,9 +136,18 @@ func (n *Node) Usage() (live, dead int64) {
 	return all - dead, dead
 }
 
+// Size estimates the length of the batches that readers of a partition see, from its present usage. It does not block, and is cheap.
+// It falls at once when the start moves, and after a compaction when the cleaner has looked at the log again.
+func (n *Node) Size(partition uint32, u catalog.Usage) uint64 { return n.cleaner.Size(partition, u) }
+
 func (n *Node) newCleaner(ctx context.Context) *cleaner.Cleaner {
 	pace, done := limiter{rate: cleanRate}, n.core.Compacted()
+	var now func() time.Duration
+	if clocks := n.opts.Core.Now; clocks != nil {
+		now = func() time.Duration { _, uptime := clocks(); return uptime + time.Millisecond }
+	}
 	return cleaner.New(cleaner.Options{
+		Now: now, MinBound: n.opts.MinBound,
 		Log: n.log, Catalog: n.catalog, Compacted: cleaner.Compacted{Index: done.Compacted, Since: done.Since}, SegmentBytes: n.opts.Core.SegmentBytes, Logger: n.opts.Logger,
 		CompactionMemory: int64(n.opts.MemoryBytes) / 8 * 3, ReservedTopics: n.opts.Core.ReservedTopics,
 		Free: func() (free, size int64) {

@@ -55,6 +55,9 @@ type Options struct {
 	MemoryBytes int
 	// CleanInterval is the time between two attempts to remove old records. Default: 10 s.
 	CleanInterval time.Duration
+	// MinBound is the least value of segment.ms and max.compaction.lag.ms that has an effect: see DEADLINES.md. Deadlines hold if it is
+	// at least CleansPerBound times CleanInterval, which is the default.
+	MinBound time.Duration
 	// Free returns the free space and the size of the log's disk, in bytes. If little is free, the node refuses appends of
 	// records, and removes old ones more eagerly. It must return quickly. Default: unknown.
 	Free func() (free, size int64)
@@ -66,6 +69,10 @@ type Options struct {
 	// Logger logs changes of the node's role, leader and membership, repairs, and failures. Default: no logging.
 	Logger *slog.Logger
 }
+
+// CleansPerBound is how often a node must look for old records within [Options.MinBound]. In the second half of a bound, it needs one
+// interval to notice the deadline, one for the leader's mark, and one to begin the cleaning.
+const CleansPerBound = 6
 
 // DefaultCatchUpRate is 64 MiB per second.
 const DefaultCatchUpRate = 64 << 20
@@ -135,6 +142,7 @@ func Start(o Options) (*Node, error) {
 	}
 	o.CatchUpRate = cmp.Or(o.CatchUpRate, DefaultCatchUpRate)
 	o.CleanInterval = cmp.Or(o.CleanInterval, 10*time.Second)
+	o.MinBound = cmp.Or(o.MinBound, CleansPerBound*o.CleanInterval)
 	o.Core.SegmentBytes = cmp.Or(o.Core.SegmentBytes, storage.DefaultSegmentBytes)
 	o.MemoryBytes = cmp.Or(o.MemoryBytes, DefaultMemoryBytes)
 	o.Core.MaxInFlightBytes = cmp.Or(o.Core.MaxInFlightBytes, MaxInFlightBytes(o.MemoryBytes))
@@ -171,7 +179,7 @@ func Start(o Options) (*Node, error) {
 	n.feedContext = ctx
 	n.cleaner = n.newCleaner(ctx)
 	n.tasks.Go(func() { n.run(endTasks) })
-	n.tasks.Go(func() { n.every(ctx, n.clean) })
+	n.tasks.Go(func() { n.every(ctx, func() error { return n.clean(ctx) }) })
 	n.tasks.Go(func() { n.every(ctx, func() error { return n.expire(ctx) }) }) // cleaning can take hours
 	n.tasks.Go(func() { n.writer.run(n.runCore, n.wakeRun) })
 	n.tasks.Go(n.runRepairs)

@@ -15,6 +15,8 @@ func (m *Member) hostStatus() wire.HostStatus {
 	h := wire.HostStatus{Now: time.Now().UnixMilli(), Settings: map[string]string{
 		"sync": o.Storage.Sync.String(), "retention-age": o.RetentionAge.String(), "retention-size": strconv.FormatInt(o.RetentionBytes, 10),
 		"max-downtime": o.MaxDowntime.String(), "max-partitions": strconv.Itoa(o.Server.MaxPartitions),
+		"segment-age": o.Deadlines.SegmentAge.String(), "max-compaction-lag": o.Deadlines.MaxCompactionLag.String(),
+		"min-deadline":           o.Deadlines.Min.String(),
 		"default-partitions":     strconv.Itoa(o.Server.DefaultPartitions),
 		"max-memory":             strconv.FormatInt(o.Server.MaxMemory, 10),
 		"quorum in cluster.conf": strconv.Itoa(o.Conf.Quorum), "election static in cluster.conf": strconv.FormatBool(o.Conf.Static),

@@ -151,6 +151,8 @@ func (in *instance) nodeOptions() replication.Options {
 	// Nothing after the newest checkpoint is cleaned, so smaller segments need more checkpoints.
 	c.CheckpointBytes = int(min(cmp.Or(c.SegmentBytes, storage.DefaultSegmentBytes), core.DefaultCheckpointBytes))
 	c.Defaults.MaxMessageBytes = broker.LargestBatch
+	c.Defaults.SegmentMillis = o.Deadlines.SegmentAge.Milliseconds()
+	c.Defaults.MaxCompactionLagMillis = o.Deadlines.MaxCompactionLag.Milliseconds()
 	if o.RetentionAge > 0 {
 		c.Defaults.RetentionMillis = o.RetentionAge.Milliseconds()
 	}
@@ -164,7 +166,7 @@ func (in *instance) nodeOptions() replication.Options {
 	return replication.Options{
 		Core: c, Tick: tick, MemoryBytes: o.Server.nodeMemory(), Transport: in.cluster, CatchUpRate: o.CatchUpRate, CleanInterval: o.CleanInterval,
 		Free: func() (free, size int64) { return diskSpace(o.Dir) }, Compression: o.Storage.Compression, Logger: m.logger,
-		NodesChanged: in.cluster.SetNodes, StatusChanged: in.statusChanged, Appended: m.metrics.Appended,
+		MinBound: o.Deadlines.Min, NodesChanged: in.cluster.SetNodes, StatusChanged: in.statusChanged, Appended: m.metrics.Appended,
 	}
 }
 
@@ -225,6 +227,7 @@ func (in *instance) describe(st *wire.Status) {
 	stats := in.conns.Stats()
 	st.Version, st.Host = Version, in.member.hostStatus()
 	st.Connections, st.Security.Guests, st.Security.FailedLogins = stats.Connections, stats.Guests, stats.FailedLogins
+	st.Erasure.OldDirectories = oldDirectories(in.member.opts.Dir)
 	st.Warnings = append(st.Warnings, in.member.warnings()...)
 	if in.unprotected() {
 		st.Warnings = append(st.Warnings, unprotectedWarning)

@@ -96,6 +96,9 @@ func newMember(o MemberOptions) (*Member, error) {
 	if o.Storage.RetentionAge != 0 || o.Storage.RetentionBytes != 0 || o.RetentionAge < 0 || o.RetentionBytes < 0 {
 		return nil, errors.New("retention: set RetentionAge and RetentionBytes of MemberOptions, not of Storage, to 0 or more")
 	}
+	if o.Deadlines.Min < time.Millisecond {
+		return nil, errors.New("deadlines: each must be at least 1ms, or 0 for its default")
+	}
 	if o.Storage.Sync != storage.SyncAlways() && o.test.bootID == "" {
 		o.test.bootID = rand.Text() // without the file, as if the machine had restarted each time
 		if b, err := os.ReadFile(bootIDFile); err == nil {

@@ -36,6 +36,15 @@ func ReadSecrets(path string) ([]string, error) { return auth.ReadSecrets(path) 
 // stops accepts the connections that still wait in the listener's queue, if the listener is also a [syscall.Conn].
 type Listener = conn.Listener
 
+// Deadlines bound the time until records have left the files of a node: see docs/erasing.md. Each is at least 1 ms, or 0 for its default.
+type Deadlines struct {
+	// SegmentAge and MaxCompactionLag are the defaults of segment.ms and max.compaction.lag.ms. Default: [DefaultDeadline].
+	SegmentAge, MaxCompactionLag time.Duration
+	// Min is the least value of these two settings that has an effect. Lower values of SegmentAge and MaxCompactionLag lower it.
+	// Default: [DefaultMinDeadline].
+	Min time.Duration
+}
+
 // MemberOptions configure a [Member].
 type MemberOptions struct {
 	// Dir is the data directory. It is created if it does not exist.
@@ -66,7 +75,10 @@ type MemberOptions struct {
 	// settings. 0: no limit.
 	RetentionAge   time.Duration
 	RetentionBytes int64
-	// CleanInterval is the time between two decisions on which records to remove. Default: [DefaultCleanInterval].
+	// Deadlines say how long removed and overwritten records may stay in the files.
+	Deadlines Deadlines
+	// CleanInterval is the time between two decisions on which records to remove. A sixth of Deadlines.Min applies if that is less.
+	// Default: [DefaultCleanInterval].
 	CleanInterval time.Duration
 	// MaxDowntime is how long the other nodes keep removed records for a node that is down. After that, it copies what
 	// is left of the log. Default: [DefaultMaxDowntime].
@@ -122,6 +134,8 @@ type Options struct {
 // Defaults and bounds of [Options] and [MemberOptions]. Sizes are bytes.
 const (
 	DefaultCleanInterval  = 10 * time.Second
+	DefaultDeadline       = 24 * time.Hour
+	DefaultMinDeadline    = time.Minute
 	DefaultMaxDowntime    = 24 * time.Hour
 	DefaultScrubInterval  = 24 * time.Hour
 	DefaultScrubRate      = 16 << 20
@@ -163,6 +177,10 @@ func (o *MemberOptions) setDefaults() {
 	s := &o.Server
 	o.Storage.Logger = cmp.Or(o.Storage.Logger, slog.New(slog.DiscardHandler))
 	o.CleanInterval, o.MaxDowntime = cmp.Or(o.CleanInterval, DefaultCleanInterval), cmp.Or(o.MaxDowntime, DefaultMaxDowntime)
+	d := &o.Deadlines
+	d.SegmentAge, d.MaxCompactionLag = cmp.Or(d.SegmentAge, DefaultDeadline), cmp.Or(d.MaxCompactionLag, DefaultDeadline)
+	d.Min = min(cmp.Or(d.Min, DefaultMinDeadline), d.SegmentAge, d.MaxCompactionLag)
+	o.CleanInterval = min(o.CleanInterval, max(d.Min/replication.CleansPerBound, time.Millisecond))
 	s.Logger = cmp.Or(s.Logger, o.Storage.Logger)
 	s.MaxMemory, s.MaxPartitions = cmp.Or(s.MaxMemory, DefaultMaxMemory), cmp.Or(s.MaxPartitions, DefaultMaxPartitions)
 	s.ScrubInterval, s.ScrubRate = cmp.Or(s.ScrubInterval, DefaultScrubInterval), cmp.Or(s.ScrubRate, DefaultScrubRate)

@@ -549,7 +549,7 @@ func (l *Log) rollsEarly(size int64) bool {
 	if l.rollQueued() {
 		return false // the tail's segment will use the prepared file
 	}
-	return l.tooOld(t.created) || t.unfilled && l.next.ready.filled && t.room-t.pos >= minEarlyRoll
+	return t.ending || l.tooOld(t.created) || t.unfilled && l.next.ready.filled && t.room-t.pos >= minEarlyRoll
 }
 
 // tooOld says whether a segment that was created then, in Unix milliseconds, has reached Options.SegmentAge.

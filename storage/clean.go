@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sort"
 	"sync"
+	"time"
 	"unsafe"
 
 	"github.com/zue-log/zue/storage/batch"
@@ -19,14 +20,18 @@ type Segment struct {
 	Bytes  int64 // size of its entries, with their headers
 	// Cleaned says that entries, batches and records may be missing: see [Log.Clean].
 	Cleaned bool
+	// Age is the time since the segment was created; for a cleaned segment, since the newest of those that it replaces was. It is
+	// negative if the clock was set back.
+	Age time.Duration
 }
 
 // Sealed returns the sealed segments, oldest first. They are adjacent: each starts where the one before it ends.
-func (l *Log) Sealed() []Segment {
-	segments := l.sealedSegments()
-	sealed := slices.Grow([]Segment(nil), len(segments))
+func (l *Log) Sealed() []Segment { return l.describeSealed(l.sealedSegments()) }
+
+func (l *Log) describeSealed(segments []*segment) []Segment {
+	sealed, now := slices.Grow([]Segment(nil), len(segments)), l.opts.Executor.Now()
 	for _, s := range segments {
-		sealed = append(sealed, s.describe())
+		sealed = append(sealed, s.describe(s.last, now))
 	}
 	return sealed
 }
@@ -39,7 +44,7 @@ func (l *Log) SealedFrom(index uint64) (Segment, bool) {
 	if i == len(segments) {
 		return Segment{}, false
 	}
-	return segments[i].describe(), true
+	return segments[i].describe(segments[i].last, l.opts.Executor.Now()), true
 }
 
 // sealedSegments returns the sealed segments. Their places and sizes do not change, so the caller needs no lock.
@@ -49,9 +54,10 @@ func (l *Log) sealedSegments() []*segment {
 	return (*l.segments.Load())[:l.countSealed()]
 }
 
-// describe returns the Segment for s, which is sealed.
-func (s *segment) describe() Segment {
-	return Segment{Before: s.before, Last: s.last, Bytes: s.end.Load() - layout.SegmentHeaderSize, Cleaned: s.cleaned}
+// describe returns the Segment for s, which ends at last.
+func (s *segment) describe(last Place, now time.Time) Segment {
+	age := time.Duration(now.UnixMilli()-s.created) * time.Millisecond
+	return Segment{Before: s.before, Last: last, Bytes: s.end.Load() - layout.SegmentHeaderSize, Cleaned: s.cleaned, Age: age}
 }
 
 // KeepFunc decides what [Log.Clean] does with a batch, which is in the entry with this index. row says to which

@@ -103,6 +103,7 @@ type tail struct {
 	// start is the place before the active segment's first entry; created is when it was created, in Unix ms.
 	start   Place
 	created int64
+	ending  bool // see Roll
 	// unfilled says that the active segment's file was not filled with zeros, which makes appends without a sync slower.
 	unfilled bool
 }

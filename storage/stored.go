@@ -192,7 +192,7 @@ func (l *Log) Replace(index uint64) (*SegmentWriter, Segment, error) {
 	if err != nil {
 		return nil, Segment{}, fmt.Errorf("replace the segment of entry %d: %w", index, err)
 	}
-	return &SegmentWriter{w, s}, s.describe(), nil
+	return &SegmentWriter{w, s}, s.describe(s.last, l.opts.Executor.Now()), nil
 }
 
 // errFinished says that a SegmentWriter is used after Finish or Discard.

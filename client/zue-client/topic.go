@@ -41,6 +41,8 @@ const settingsHelp = `  retention.ms           remove records that are older tha
   cleanup.policy         delete: remove records as above; compact: keep the last record of each key; or compact,delete
   delete.retention.ms    with compact: how long a record without a value, which deletes its key, can be read
   min.compaction.lag.ms  with compact: keep all records that are younger than this
+  max.compaction.lag.ms  with compact: overwritten records leave the servers' files within this time
+  segment.ms             removed records leave the servers' files within this time
   max.message.bytes      longest batch of records
 
 Topics also have the other settings of Kafka, such as message.timestamp.type: see docs/topics.md.

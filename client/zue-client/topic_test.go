@@ -57,6 +57,8 @@ message.timestamp.type           CreateTime (default)
 message.timestamp.before.max.ms  9223372036854775807 (default)
 message.timestamp.after.max.ms   3600000 (default)
 max.decompressed.message.bytes   2147483639 (default)
+max.compaction.lag.ms            86400000 (default)
+segment.ms                       86400000 (default)
 `), at(t, s, "topic describe", "orders"))
 	require.Contains(t, at(t, s, "topic describe", "users --json").stdout, `{"topic":"users","partitions":[{"partition":0,"first_offset":0,"end_offset":0,"bytes":0,"number":5}],`+
 		`"settings":[{"name":"retention.ms","value":"-1","default":true},{"name":"retention.bytes",`)

@@ -39,6 +39,7 @@ type Status struct {
 	// none.
 	Failed string `json:"failed,omitempty"`
 
+	Erasure  ErasureStatus  `json:"erasure"`
 	Host     HostStatus     `json:"host"`
 	Topics   TopicsStatus   `json:"topics"`
 	Security SecurityStatus `json:"security"`
@@ -73,6 +74,19 @@ type LimitStatus struct {
 	// Count is not 0.
 	SecondsAgo float64 `json:"seconds_ago,omitempty"`
 	Problem    string  `json:"problem,omitempty"`
+}
+
+// ErasureStatus says what keeps removed and overwritten records on the disk of a server.
+type ErasureStatus struct {
+	// OverdueSeconds is the time since the earliest deadline that the server has missed, or 0. Then Waiting says that the leader has
+	// not permitted the cleaning yet, and Obstacle is the error with which it fails. Without both, the server is still cleaning.
+	OverdueSeconds float64 `json:"overdue_seconds"`
+	Waiting        bool    `json:"waiting,omitempty"`
+	Obstacle       string  `json:"obstacle,omitempty"`
+	// BackupHolds says that a backup in progress keeps files open that the server has removed.
+	BackupHolds bool `json:"backup_holds,omitempty"`
+	// OldDirectories are former data directories that a restore, a salvage or damage has put aside.
+	OldDirectories []string `json:"old_directories,omitempty"`
 }
 
 // HostStatus describes the machine of a server, and settings that should be equal on all nodes.
@@ -111,11 +125,11 @@ type TopicsStatus struct {
 	Busiest []TopicStatus `json:"busiest,omitempty"`
 }
 
-// TopicStatus says how much was appended to a topic.
+// TopicStatus says how large and how busy a topic is.
 type TopicStatus struct {
 	Name    string `json:"name"`
-	Records uint64 `json:"records"` // that were ever appended
-	Bytes   uint64 `json:"bytes"`   // length of their batches
+	Records uint64 `json:"records"` // number of offsets that readers see
+	Bytes   uint64 `json:"bytes"`   // about the length of their batches
 	// The rates are averages over about 10 seconds.
 	RecordsPerSecond float64 `json:"records_per_second"`
 	BytesPerSecond   float64 `json:"bytes_per_second"`

@@ -54,7 +54,7 @@ var (
 
 // Catalog is the catalog of a log. Any goroutine may call the methods for readers: Check, Complete, Lookup, List, Usage,
 // PlainEnd, Wait, Counts, HadTopics, Busiest, Settings, Policy, Policies, Defaults, AnyPolicy, Oversized, Limits, OlderThan,
-// Level, Namesake, LookupID, TopicID, Term, ProducerID, Producers and EvictedProducers.
+// OldAt, TombstonesAt, Deleted, Shrinking, Level, Namesake, LookupID, TopicID, Term, ProducerID, Producers and EvictedProducers.
 // Only one goroutine at a time may call the other methods.
 //
 // A topic with one partition and a name of 24 characters takes about 85 bytes of memory, and no time while it is idle.
@@ -73,6 +73,7 @@ type Catalog struct {
 	topics       topics
 	policies     policies
 	marks        marks
+	hurried      map[uint32]int64     // by partition: see Deleted
 	waiters      map[uint32]*Position // the first one of each partition
 	load         load
 
@@ -164,6 +165,7 @@ func (c *Catalog) reset(p storage.Place, complete bool, start uint64) {
 	c.added = summary{complete: complete, keep: c.next, nextPartition: 1, plainEnd: math.MaxUint64, term: p.Term}
 	c.topics = topics{grown: map[uint32][]uint32{}}
 	c.policies, c.marks = newPolicies(c.policies.defaults), nil
+	c.hurried = map[uint32]int64{}
 	c.batches, c.controls = queue[addedBatch]{}, queue[control]{}
 	c.producers = newProducers()
 	if complete {
@@ -444,6 +446,7 @@ func (c *Catalog) commitControl(op *control) {
 	for _, n := range op.deleted {
 		c.topics.remove(n)
 		delete(c.topics.grown, n)
+		c.noteDeleted(n)
 		c.policies.set(n, settings{})
 		c.wake(n, math.MaxUint64)
 	}

@@ -13,8 +13,7 @@ import (
 // default. The log has the numbers of settings, so they never change.
 type Setting uint8
 
-// The settings that have a name in the code. Those up to MaxDecompressedMessageBytes make up a [Policy]. All others are only
-// stored.
+// The settings that have a name in the code. All but MinInSyncReplicas make up a [Policy]. Others are only stored.
 const (
 	RetentionMillis Setting = iota + 1
 	RetentionBytes
@@ -27,6 +26,8 @@ const (
 	TimestampAfterMillis
 	MaxDecompressedMessageBytes
 	MinInSyncReplicas
+	MaxCompactionLagMillis
+	SegmentMillis Setting = 19
 )
 
 // NumSettings is the number of settings. The first one is 1.
@@ -85,15 +86,15 @@ var settingInfos = [NumSettings + 1]settingInfo{
 	TimestampAfterMillis:        int64Setting("message.timestamp.after.max.ms", "3600000", 0),
 	MaxDecompressedMessageBytes: int32Setting("max.decompressed.message.bytes", "2147483639", 1, maxRecordBytes),
 	MinInSyncReplicas:           int32Setting("min.insync.replicas", "1", 1, math.MaxInt32),
+	MaxCompactionLagMillis:      int64Setting("max.compaction.lag.ms", forever, 1),
+	SegmentMillis:               int64Setting("segment.ms", "604800000", 1),
 
-	12: {name: "max.compaction.lag.ms", kind: Int64, initial: forever, min: 1, max: math.MaxInt64, missing: "deadline for compaction"},
 	13: {name: "remote.storage.enable", kind: Boolean, initial: "false", missing: "remote storage"},
 	14: {name: "compression.type", kind: Word, initial: "producer", words: []string{"producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"}},
 	15: int32Setting("compression.gzip.level", "-1", 1, 9),
 	16: int32Setting("compression.lz4.level", "9", 1, 17),
 	17: int32Setting("compression.zstd.level", "3", -131072, 22),
 	18: int32Setting("segment.bytes", "1073741824", 1<<20, math.MaxInt32),
-	19: int64Setting("segment.ms", "604800000", 1),
 	20: int64Setting("segment.jitter.ms", "0", 0),
 	21: int32Setting("segment.index.bytes", "10485760", 4, math.MaxInt32),
 	22: int32Setting("index.interval.bytes", "4096", 0, math.MaxInt32),
@@ -145,7 +146,9 @@ func (s Setting) Type() ValueType { return settingInfos[s].kind }
 func (s Setting) KafkaDefault() string { return settingInfos[s].initial }
 
 // InPolicy reports whether the setting is a part of a [Policy]. Other settings are only stored.
-func (s Setting) InPolicy() bool { return s >= 1 && s <= MaxDecompressedMessageBytes }
+func (s Setting) InPolicy() bool {
+	return s >= 1 && s <= MaxDecompressedMessageBytes || s == MaxCompactionLagMillis || s == SegmentMillis
+}
 
 // settingError is an error about a setting. It wraps [ErrSetting].
 type settingError string

@@ -39,7 +39,7 @@ func TestNormalize(t *testing.T) {
 		{"delete.retention.ms", "-1", "", "delete.retention.ms=-1: must be a number from 0 on"},
 		{"max.message.bytes", "2147483648", "", "max.message.bytes=2147483648: must be a number from 0 to 2147483647"},
 		{"compression.gzip.level", "0", "", "compression.gzip.level=0: must be a number from 1 to 9"},
-		{"max.compaction.lag.ms", "1", "", "max.compaction.lag.ms=1: must be 9223372036854775807, because Zue has no deadline for compaction"},
+		{"max.compaction.lag.ms", "0", "", "max.compaction.lag.ms=0: must be a number from 1 on"},
 		{"remote.storage.enable", "true", "", "remote.storage.enable=true: must be false, because Zue has no remote storage"},
 		{replicas, "*,0:1", "", replicas + "=*,0:1: must be *, or a list such as 0:1,0:2 of partitions and nodes"},
 		{replicas, strings.Repeat("0:1,", 30), "", replicas + " has 120 bytes: must have at most 100"},

@@ -85,7 +85,18 @@ func (s settings) resolve(ch *Change, defaults Policy) (settings, error) {
 			change[v.Setting] = SettingValue{Setting: v.Setting, Op: Unset}
 		}
 	}
-	return change.settings(), nil
+	return change.settings(), s.with(change.settings()).checkLags()
+}
+
+// checkLags refuses a max.compaction.lag.ms below min.compaction.lag.ms, as Kafka does. The default does not count, because
+// Kafka's has no limit.
+func (s settings) checkLags() error {
+	p := s.policy(Policy{MaxCompactionLagMillis: math.MaxInt64})
+	if p.MinCompactionLagMillis > p.MaxCompactionLagMillis {
+		return settingError(fmt.Sprintf("%s=%d: must be at most %s, which is %d",
+			MinCompactionLagMillis, p.MinCompactionLagMillis, MaxCompactionLagMillis, p.MaxCompactionLagMillis))
+	}
+	return nil
 }
 
 // with returns the settings after a change.
@@ -154,6 +165,8 @@ type Policy struct {
 	LogAppendTime                   bool  // the leader sets the timestamps
 	DeleteRetentionMillis           int64 // how long compaction keeps tombstones
 	MinCompactionLagMillis          int64 // how long compaction keeps all records
+	MaxCompactionLagMillis          int64 // how long a record may stay after a later one with its key
+	SegmentMillis                   int64 // how long records may stay in the files after retention, a trim or a deletion has removed them
 	MaxMessageBytes                 int64 // maximum length of a batch
 	MaxDecompressedMessageBytes     int64 // maximum length of a record in a compressed batch
 	// How far a producer's timestamps may be before and after the leader's clock.
@@ -166,6 +179,8 @@ var DefaultPolicy = Policy{
 	RetentionBytes:              -1,
 	Delete:                      true,
 	DeleteRetentionMillis:       86_400_000,
+	MaxCompactionLagMillis:      86_400_000,
+	SegmentMillis:               86_400_000,
 	MaxMessageBytes:             storage.MaxEntryBytes,
 	MaxDecompressedMessageBytes: maxRecordBytes,
 	TimestampBeforeMillis:       math.MaxInt64,
@@ -183,6 +198,10 @@ func (p *Policy) number(s Setting) *int64 {
 		return &p.DeleteRetentionMillis
 	case MinCompactionLagMillis:
 		return &p.MinCompactionLagMillis
+	case MaxCompactionLagMillis:
+		return &p.MaxCompactionLagMillis
+	case SegmentMillis:
+		return &p.SegmentMillis
 	case MaxMessageBytes:
 		return &p.MaxMessageBytes
 	case MaxDecompressedMessageBytes:

@@ -128,6 +128,7 @@ func (m *Message) Encode(reserve int) [][]byte {
 	case KindReport:
 		r := &m.Report
 		b = field.AppendUvarints(b, r.First, r.Commit, r.End, r.Last, uint64(r.Clock), r.Compacted, r.Since, uint64(r.Room), r.Checkpoint)
+		b = field.AppendUvarints(b, r.Wanted, uint64(r.Wake))
 		b = append(b, byte(r.MaxLevel))
 	case KindFetch, KindCopy:
 		b = field.AppendUvarints(b, m.FirstIndex, m.LastIndex)
@@ -469,7 +470,7 @@ func (r *messageReader) report() Report {
 	if s.Room = Room(r.Byte()); s.Room > RoomForNone {
 		r.Fail("room is more than 2")
 	}
-	s.Checkpoint, s.MaxLevel = r.Uvarint(), catalog.Level(r.Byte())
+	s.Checkpoint, s.Wanted, s.Wake, s.MaxLevel = r.Uvarint(), r.Uvarint(), int64(r.Uvarint()), catalog.Level(r.Byte())
 	return s
 }
 

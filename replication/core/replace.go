@@ -35,7 +35,11 @@ func (c *Core) replaceCleaned(index, cleaned uint64) {
 		c.replaceDamaged(index)
 		return
 	}
-	c.repairs.checkpoint = max(c.repairs.checkpoint, s.Last.Index)
+	last := s.Last.Index
+	if !sealed { // a deadline has made the member clean entries that are in this node's active segment
+		last, _ = c.log.Roll() // after an error, the next attempt comes here again
+	}
+	c.repairs.checkpoint = max(c.repairs.checkpoint, last)
 	c.retryRepair()
 }
 

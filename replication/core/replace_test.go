@@ -11,6 +11,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/vfs"
 )
 
@@ -435,4 +436,34 @@ func TestNoAnswerRightAfterCopy(t *testing.T) {
 	h.scrub(h.others[1])
 	h.tick(nil, 30)
 	require.True(t, answered)
+}
+
+// A deadline has made the other nodes clean an entry that this node still has in its active segment.
+func TestDamageInActiveSegmentThatOthersHaveCleaned(t *testing.T) {
+	h := startHistory(t)
+	h.put(1, "first", []byte("v"))
+	index := h.put(1, "damaged", make([]byte, 500))
+	h.fill(2)
+	for _, n := range h.others {
+		last, err := n.log.Roll()
+		require.NoError(t, err)
+		n.core.Clean(core.Cleaned{Wanted: last})
+	}
+	h.tick(nil, 20)
+	require.Greater(t, h.limits().Clean, index)
+	for _, n := range h.others {
+		require.NoError(t, n.log.Clean(n.log.FirstPlace().Index, n.log.Sealed()[0].Last.Index, func(_ uint64, _ batch.Row, body []byte) ([]byte, error) {
+			return body, nil
+		}))
+	}
+	require.Empty(t, h.away.log.Sealed())
+	h.away.corrupt(index, false)
+	for range 2 { // the first attempt only ends the segment
+		for _, d := range h.away.damage() {
+			h.away.core.Damaged(d)
+		}
+		h.tick(nil, 120)
+	}
+	require.Empty(t, h.away.damage())
+	require.Contains(t, h.away.records(), "damaged:500")
 }

@@ -26,8 +26,9 @@ type retention struct {
 	Cleaned
 	// durable is the value of Cleaned in the saved state. The limit for tombstones must not exceed it.
 	durable Cleaned
-	marked  uint64 // tick of this leader's last mark
-	end     uint64 // end of the log at that time
+	marked  uint64 // tick at which this leader last decided about a mark
+	end     uint64 // end of the log at its last mark
+	granted uint64 // the value of wantedClean at the tick marked
 }
 
 // Cleaned is what a node's cleaner reports.
@@ -36,6 +37,10 @@ type Cleaned struct {
 	// valid for the topics that were compacted at index Since: see catalog.Limits.
 	Compacted, Since uint64
 	Room             Room
+	// Wanted is the index up to which the node must clean soon, and may not yet; or 0. Wake is a time, in Unix milliseconds,
+	// after which it needs a mark; or 0. See DEADLINES.md.
+	Wanted uint64
+	Wake   int64
 }
 
 // Room says for which records a node's disk has room. There is always room for the entries that remove records.
@@ -81,7 +86,9 @@ func (c *Core) noteMet() {
 
 // reported returns what the leader may rely on: it holds now, and after a crash.
 func (r *retention) reported() Cleaned {
-	return Cleaned{Compacted: min(r.Compacted, r.durable.compacted(r.Since)), Since: r.Since, Room: r.Room}
+	report := r.Cleaned
+	report.Compacted = min(r.Compacted, r.durable.compacted(r.Since))
+	return report
 }
 
 // Expiry is what the node's cleaner must do next.
@@ -108,7 +115,11 @@ func (c *Core) Clean(r Cleaned) (e Expiry) {
 	if r.Since != c.retention.Since { // Compacted begins again at 0
 		c.noteMet()
 	}
+	wants := r.Wanted > c.retention.Wanted
 	c.retention.Cleaned = r
+	if wants && c.err == nil {
+		c.reportNow()
+	}
 	if c.err == nil && c.leads() && c.settled() {
 		e.Now, _, _ = c.Clocks()
 		e.Settings = c.catalog.AppliedSettings() + 1
@@ -212,15 +223,17 @@ func (c *Core) encodeStarts(a *Append) []byte {
 var errSettings = fmt.Errorf("%w: the settings of a topic have changed", ErrOverloaded)
 
 // tickRetention lets a leader append a mark, which tells all nodes what time it is and what they may remove. An idle log
-// gets no marks. Neither does one from which nothing can be removed yet, so that the storage library can append to it.
+// gets only the marks that a cleaner needs. So does one from which nothing can be removed yet, so that the storage library can append
+// to it.
 func (c *Core) tickRetention() {
 	r := &c.retention
-	if c.ticks-r.marked < uint64(c.cfg.RetentionTicks) || !c.settled() {
+	wanted := c.wantedClean()
+	if c.ticks-r.marked < uint64(c.cfg.RetentionTicks) && wanted <= r.granted || !c.settled() {
 		return
 	}
 	expires := func(p catalog.Policy) bool { return p.RetentionMillis >= 0 || p.RetentionBytes >= 0 || p.Compact }
 	now, high, ok := c.Clocks()
-	if !ok || !c.saved.topics && !c.catalog.AnyPolicy(expires) || !c.markTopics() {
+	if !ok || !c.saved.topics && wanted == 0 && !c.catalog.AnyPolicy(expires) || !c.markTopics() {
 		return
 	}
 	old := c.catalog.Limits()
@@ -229,18 +242,47 @@ func (c *Core) tickRetention() {
 	if tombstones < old.Highest || !c.catalog.AnyPolicy(func(p catalog.Policy) bool { return p.Compact }) {
 		tombstones = 0
 	}
-	if c.tail.last.Offset == r.end && clean <= old.Clean && tombstones <= old.Tombstones {
+	r.marked, r.granted = c.ticks, wanted
+	if c.tail.last.Offset == r.end && clean <= old.Clean && tombstones <= old.Tombstones && !c.wakes(old.Now, now) {
 		return
 	}
-	r.marked, r.end = c.ticks, c.tail.last.Offset
+	r.end = c.tail.last.Offset
 	c.propose(c.newControl(catalog.EncodeMark(catalog.Limits{Now: now, Time: high, Clean: clean, Tombstones: tombstones, CompactSince: old.CompactSince})))
+}
+
+// wanted returns the highest index up to which a member must clean. It ignores entries that are not committed, because the leader may
+// not have them.
+func (c *Core) wanted() (index uint64) {
+	if c.retention.Wanted <= c.visible {
+		index = c.retention.Wanted
+	}
+	for _, p := range c.membership.peers {
+		if p.report.Wanted <= c.visible {
+			index = max(index, p.report.Wanted)
+		}
+	}
+	return index
+}
+
+// wantedClean returns how much of wanted the newest checkpoint permits.
+func (c *Core) wantedClean() uint64 { return min(c.wanted(), max(c.catalog.Keep(), 1)-1) }
+
+// wakes reports whether a member needs a mark for a time after the last mark, up to now.
+func (c *Core) wakes(last, now int64) bool {
+	needs := func(r *Cleaned) bool { return last < r.Wake && r.Wake <= now }
+	for _, p := range c.membership.peers {
+		if needs(&p.report.Cleaned) {
+			return true
+		}
+	}
+	return needs(&c.retention.Cleaned)
 }
 
 // limits returns the index up to which the members may clean their segments, and the index up to which they may remove
 // tombstones.
 func (c *Core) limits() (clean, tombstones uint64) {
 	since := c.catalog.Limits().CompactSince
-	clean, tombstones = c.cleanable(), c.retention.reported().compacted(since)
+	clean, tombstones = max(c.cleanable(), c.wantedClean()), c.retention.reported().compacted(since)
 	if c.solo != nil {
 		return clean, tombstones
 	}

@@ -250,11 +250,14 @@ func (c *Core) forgetReserved() {
 }
 
 // tickCheckpoint lets a leader append a checkpoint of its catalog, one part per tick. A checkpoint starts when the log has
-// grown enough, so that a restart reads little, and nodes can clean what comes before.
+// grown enough, so that a restart reads little, and nodes can clean what comes before. It also starts when a node must clean
+// entries after the last one.
 func (c *Core) tickCheckpoint() {
 	s := &c.checkpoint
 	size, grown := int64(c.catalog.Size()), c.catalog.Grown()
-	due := s.running || grown >= max(int64(c.cfg.CheckpointBytes), checkpointFactor*size) || c.repairNeedsCheckpoint()
+	wanted := c.wanted()
+	due := s.running || grown >= max(int64(c.cfg.CheckpointBytes), checkpointFactor*size) || c.repairNeedsCheckpoint() ||
+		wanted > 0 && wanted >= c.catalog.NewestKeep()
 	if !due || !c.settled() {
 		return
 	}

@@ -30,6 +30,7 @@ type Stats struct {
 	// Expired and Missing count records that have expired, and those of compacted topics that readers did not find. Copied
 	// counts steps of copying.
 	Expired, Missing, Copied int
+	Erased                   int // dead records that all nodes have removed by their deadlines
 	Added, Replaced          int // nodes
 	// Recovered counts clusters that began with the log of one node. Then LostEntries were lost.
 	Recovered, LostEntries int

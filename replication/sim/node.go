@@ -11,7 +11,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/internal/cleaner"
 	"github.com/zue-log/zue/replication/statelog"
@@ -155,7 +154,7 @@ func (n *node) boot() {
 		Self: n.id, Nodes: nodes, Join: n.joins, Preferred: preferred, Static: n.plan.static && !n.joins, Quorum: n.plan.quorum,
 		MaxLag: maxLag, RecentBytes: n.plan.recentBytes, CheckpointBytes: n.plan.checkpoint, ElectionTicks: electionTicks, ReportTicks: reportTicks, TimeoutTicks: timeoutTicks,
 		Log: log, Rand: rand.New(rand.NewPCG(n.rng.Uint64(), 2)),
-		Defaults: catalog.DefaultPolicy, RetentionTicks: 10, AwayTicks: n.plan.away, SegmentBytes: storage.MinSegmentBytes,
+		Defaults: n.plan.defaults(), RetentionTicks: 10, AwayTicks: n.plan.away, SegmentBytes: storage.MinSegmentBytes,
 		Now: func() (unix, uptime time.Duration) { return epoch + n.now + n.clockError, n.now + 1 },
 	})
 	if err != nil {
@@ -168,6 +167,7 @@ func (n *node) boot() {
 	n.checked = 0
 	n.groups = statelog.NewLeader(stateNode{n}, n.opts.NewGroups)
 	n.cleaner = cleaner.New(cleaner.Options{Log: log, Catalog: n.core.Catalog(), SegmentBytes: storage.MinSegmentBytes, CompactionMemory: 10_000,
+		Now: func() time.Duration { return n.now + time.Millisecond }, MinBound: minBound,
 		Compacted: cleaner.Compacted{Index: n.core.Compacted().Compacted, Since: n.core.Compacted().Since}})
 	n.later(n.period(), n.tick)
 	n.later(n.between(0, time.Second), n.clean)
@@ -325,8 +325,8 @@ func (n *node) clean() {
 	if err != nil && !n.diskFailed && !n.damaged && !errors.Is(err, storage.ErrNotSealed) {
 		n.violated("node %d: clean: %v", n.id, err)
 	}
-	done := n.cleaner.Compacted()
-	e := n.core.Clean(core.Cleaned{Compacted: done.Index, Since: done.Since})
+	done, needs := n.cleaner.Compacted(), n.cleaner.Needs()
+	e := n.core.Clean(core.Cleaned{Compacted: done.Index, Since: done.Since, Wanted: needs.Wanted, Wake: needs.Wake})
 	if e.Now > 0 {
 		starts, err := n.cleaner.Expired(e.Now)
 		if err != nil && !n.diskFailed && !n.damaged {

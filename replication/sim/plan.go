@@ -3,6 +3,8 @@ package sim
 import (
 	"math/rand/v2"
 	"time"
+
+	"github.com/zue-log/zue/replication/catalog"
 )
 
 // plan is what a seed draws for its run: the cluster, the kinds of faults, and their frequencies. A frequency of 0
@@ -44,6 +46,17 @@ type plan struct {
 	blackout    bool // all nodes lose power at once, about every 20 s
 	recentBytes int  // core.Config.RecentBytes
 	checkpoint  int  // core.Config.CheckpointBytes
+	// bound is the default of segment.ms and max.compaction.lag.ms; 0: a day.
+	bound time.Duration
+}
+
+// defaults returns the policy of topics without settings.
+func (p *plan) defaults() catalog.Policy {
+	policy := catalog.DefaultPolicy
+	if p.bound > 0 {
+		policy.SegmentMillis, policy.MaxCompactionLagMillis = p.bound.Milliseconds(), p.bound.Milliseconds()
+	}
+	return policy
 }
 
 func (w *world) drawPlan() plan {
@@ -81,6 +94,7 @@ func (w *world) drawPlan() plan {
 	}
 	p.recentBytes = []int{1, 1, 300, 3000, 0}[r.IntN(5)]
 	p.checkpoint = []int{500, 5000, 50_000}[r.IntN(3)]
+	p.bound = []time.Duration{0, 0, minBound, 3 * minBound}[r.IntN(4)]
 	p.founders = p.nodes
 	if p.nodes > 1 && r.IntN(3) == 0 {
 		p.founders, p.quorum = min(1+2*r.IntN(2), p.nodes), 0

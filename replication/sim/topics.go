@@ -171,6 +171,8 @@ func (c *client) someSettings() (settings []catalog.SettingValue) {
 		{catalog.CleanupPolicy, []string{"delete", "compact", "compact", "compact,delete", ""}},
 		{catalog.DeleteRetentionMillis, []string{"0", "1000", "5000"}},
 		{catalog.MinCompactionLagMillis, []string{"0", "0", "3000"}},
+		{catalog.MaxCompactionLagMillis, []string{"3000", "8000", "", ""}},
+		{catalog.SegmentMillis, []string{"100", "8000", "", ""}},
 	} {
 		if c.rng.IntN(3) == 0 {
 			v := catalog.SettingValue{Setting: s.setting, Value: s.values[c.rng.IntN(len(s.values))]}

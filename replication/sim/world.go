@@ -193,6 +193,7 @@ func (w *world) converge() {
 			w.stats.Settled += w.now - (deadline - timeout)
 			w.stats.Simulated += w.now
 			w.checkEnd()
+			w.checkErased()
 			w.damageAll()
 			return
 		}

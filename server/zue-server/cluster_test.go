@@ -91,8 +91,8 @@ func TestFlagsOutOfRange(t *testing.T) {
 		"--max-connections=-1", "--max-memory=1MiB", "--scrub-interval=-1s"}
 	require.Equal(t, `zue-server: --segment-size 1KiB: must be between 16KiB and 1GiB
 --index-interval 12: must be between 64 and 1048576
---segment-age 1ns: must be at least 1ms, or 0 for never
 --retention-age -1s: must be at least 1ms, or 0 for never
+--segment-age 1ns: must be at least 1ms
 --max-connections -1: must be at least 1
 --max-memory 1MiB: must be between 64MiB and 1024GiB
 --scrub-interval -1s: must not be negative`, refused(t, exitUsage, args...))

@@ -96,7 +96,11 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.StringVar(&c.tlsMode, "tls", "", "`mode` of TLS: required, or optional while a cluster changes over (default required with --tls-cert)")
 	c.member.Storage.SegmentBytes = storage.DefaultSegmentBytes
 	f.Var((*size)(&c.member.Storage.SegmentBytes), "segment-size", "size of a segment file, 16KiB to 1GiB")
-	f.DurationVar(&c.member.Storage.SegmentAge, "segment-age", 0, "start a new segment after this time, so that removed records free disk space sooner (default never)")
+	f.DurationVar(&c.member.Deadlines.SegmentAge, "segment-age", server.DefaultDeadline, "default of segment.ms: removed records leave the files within this time")
+	f.DurationVar(&c.member.Deadlines.MaxCompactionLag, "max-compaction-lag", server.DefaultDeadline,
+		"default of max.compaction.lag.ms: overwritten records leave the files within this time")
+	f.DurationVar(&c.member.Deadlines.Min, "min-deadline", server.DefaultMinDeadline,
+		"lower values of segment.ms and max.compaction.lag.ms of topics count as this one, or as a lower default")
 	f.Var((*size)(&c.member.RetentionBytes), "retention-size", "default of retention.bytes: remove the oldest records of a partition as long as this much remains (default never)")
 	f.DurationVar(&c.member.RetentionAge, "retention-age", 0, "default of retention.ms: remove records that are older than this (default never)")
 	f.DurationVar(&c.member.CleanInterval, "clean-interval", server.DefaultCleanInterval, "look for records to remove this often")
@@ -255,9 +259,11 @@ func (c *config) readNumbers(check func(ok bool, flag, format string, args ...an
 	check(within(int64(c.member.Storage.IndexInterval), storage.MinIndexInterval, storage.MaxIndexInterval),
 		"index-interval", "must be between %d and %d", storage.MinIndexInterval, storage.MaxIndexInterval)
 	const age = "must be at least 1ms, or 0 for never"
-	check(within(int64(c.member.Storage.SegmentAge), int64(time.Millisecond), math.MaxInt64), "segment-age", age)
 	check(within(int64(c.member.RetentionAge), int64(time.Millisecond), math.MaxInt64), "retention-age", age)
 	const interval = "must be at least 1ms"
+	check(c.member.Deadlines.SegmentAge >= time.Millisecond, "segment-age", interval)
+	check(c.member.Deadlines.MaxCompactionLag >= time.Millisecond, "max-compaction-lag", interval)
+	check(c.member.Deadlines.Min >= time.Millisecond, "min-deadline", interval)
 	check(c.member.CleanInterval >= time.Millisecond, "clean-interval", interval)
 	check(c.member.MaxDowntime >= time.Millisecond, "max-downtime", interval)
 	check(c.member.Server.OffsetsRetention >= time.Millisecond, "offsets-retention", interval)

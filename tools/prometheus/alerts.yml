@@ -37,6 +37,11 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations: {summary: "the log of {{ $labels.instance }} is damaged"}
+      - alert: ZueErasureOverdue
+        expr: zue_erasure_overdue_seconds > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} keeps removed records after their deadline"}
       - alert: ZueSlowAppends
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(zue_append_duration_seconds_bucket[5m]))) > 0.5
         for: 10m

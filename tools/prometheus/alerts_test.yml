@@ -13,6 +13,7 @@ tests:
       - {series: 'zue_disk_size_bytes{instance="a"}', values: '100x400'}
       - {series: 'zue_replica_in_sync{instance="a", replica="2"}', values: '1x10 0x3 1x47'}
       - {series: 'zue_damaged_places{instance="a"}', values: '0x10 3x5 0x45'}
+      - {series: 'zue_erasure_overdue_seconds{instance="a"}', values: '0x10 20x2 0x48'}
       - {series: 'zue_leader_changes_total{instance="a"}', values: '1x30 3x30'}
       - {series: 'zue_connections{instance="a"}', values: '80x60'}
       - {series: 'zue_connections_limit{instance="a"}', values: '100x60'}
@@ -20,6 +21,7 @@ tests:
       - {series: 'zue_append_duration_seconds_bucket{instance="a", le="+Inf"}', values: '0+1001x60'}
     alert_rule_test:
       - {eval_time: 12m, alertname: ZueReplicaNotInSync}
+      - {eval_time: 13m, alertname: ZueErasureOverdue}
       - {eval_time: 14m, alertname: ZueDamaged}
       - {eval_time: 50m, alertname: ZueServerDown}
       - {eval_time: 50m, alertname: ZueNoLeader}
@@ -40,6 +42,7 @@ tests:
       - {series: 'zue_disk_size_bytes{instance="a"}', values: '100x500'}
       - {series: 'zue_replica_in_sync{instance="a", replica="2"}', values: '0x60'}
       - {series: 'zue_damaged_places{instance="a"}', values: '3x60'}
+      - {series: 'zue_erasure_overdue_seconds{instance="a"}', values: '0+60x60'}
       - {series: 'zue_leader_changes_total{instance="a"}', values: '0+1x60'}
       - {series: 'zue_connections{instance="a"}', values: '95x60'}
       - {series: 'zue_connections_limit{instance="a"}', values: '100x60'}
@@ -59,6 +62,9 @@ tests:
       - eval_time: 50m
         alertname: ZueDiskAlmostFull
         exp_alerts: [{exp_labels: {severity: critical, instance: a}, exp_annotations: {summary: a has less than 5 % of its disk left}}]
+      - eval_time: 50m
+        alertname: ZueErasureOverdue
+        exp_alerts: [{exp_labels: {severity: warning, instance: a}, exp_annotations: {summary: a keeps removed records after their deadline}}]
       - eval_time: 480m
         alertname: ZueDiskFull24Hours
         exp_alerts: [{exp_labels: {severity: warning, instance: b}, exp_annotations: {summary: the disk of b will be full within 24 hours}}]

@@ -9,9 +9,11 @@ import (
 	"cmp"
 	"errors"
 	"log/slog"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
@@ -38,6 +40,10 @@ type Options struct {
 	CompactionMemory int64
 	// ReservedTopics are compacted even while other topics have more keys than fit into memory.
 	ReservedTopics []string
+	// Now returns the time of a clock that never jumps, and starts above 0. Default: the machine's.
+	Now func() time.Duration
+	// MinBound is the least value of segment.ms and max.compaction.lag.ms that has an effect. Lower ones count as MinBound.
+	MinBound time.Duration
 	// Compacted is what Cleaner.Compacted returned before a restart, for the same log. It saves Run from compacting the
 	// log from its beginning. The zero value is always right.
 	Compacted Compacted
@@ -63,20 +69,26 @@ type Cleaner struct {
 	mu        sync.Mutex
 	compacted Compacted
 	replaced  uint64 // lowest index that Replaced got, and that c.last does not exclude yet; or none
+	schedule  schedule
 
 	live, dead atomic.Int64
+	sizes      atomic.Pointer[map[uint32]size] // by partition, from the last pass of look
 
 	// The rest belongs to Run.
 	view
-	urgent  bool // disk space is short
+	deadlines
+	open    content // of the segments that are not sealed
+	urgent  bool    // disk space is short
 	known   map[span]content
-	next    uint64          // look continues with the segment after this entry
-	failed  map[uint64]bool // the last entries of the segments that could not be cleaned in this call
-	problem error           // the first reason for that
-	moved   int             // bytes since the last call of Pace
-	stopped error           // of Pace
-	last    compaction      // the last finished one
-	current *compaction     // the unfinished one, or nil
+	next    uint64                     // look continues with the segment after this entry
+	counts  map[uint32]*partitionCount // of that pass; nil between two passes
+	failed  map[uint64]bool            // the last entries of the segments that could not be cleaned in this call
+	problem error                      // the first reason for that
+	forced  int64                      // bytes of the segments that runOnce has cleaned because they were due
+	moved   int                        // bytes since the last call of Pace
+	stopped error                      // of Pace
+	last    compaction                 // the last finished one
+	current *compaction                // the unfinished one, or nil
 	// restarted says that last was not finished by this Cleaner.
 	restarted bool
 	runs      int // calls of Run since the last compaction began
@@ -94,7 +106,12 @@ func New(o Options) *Cleaner {
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
+	if o.Now == nil {
+		start := time.Now()
+		o.Now = func() time.Duration { return time.Since(start) + time.Millisecond }
+	}
 	return &Cleaner{
+		deadlines: deadlines{clock: math.MinInt64, timers: map[uint64]*timers{}, stripped: map[uint32]straddle{}},
 		log:       o.Log,
 		catalog:   o.Catalog,
 		o:         o,
@@ -108,13 +125,24 @@ func New(o Options) *Cleaner {
 }
 
 // Run removes what can go now: the beginning of the log if it is dead, and dead batches and records from other segments
-// if there are enough to make that worth it. It compacts topics if enough was appended to them. Run can be called at
-// any time, for example once a minute; the next call continues unfinished work.
+// if there are enough to make that worth it. It compacts topics if enough was appended to them. It also does the work
+// whose deadline is near, and may then have [Cleaner.Needs]. Run can be called at any time; the next call continues unfinished work.
+// Deadlines hold if it is called at least six times within Options.MinBound.
 //
 // If a segment is damaged, or the disk is too full to clean it, Run goes on with the others, and returns the first of
 // these errors at the end. It returns early with an error of Options.Pace, and with storage.ErrClosed and
 // storage.ErrFailed.
 func (c *Cleaner) Run() error {
+	for {
+		if err := c.runOnce(); err != nil || c.forced < maxRun*c.o.SegmentBytes {
+			return err
+		}
+	}
+}
+
+// runOnce does each kind of work once. It cleans only some of the segments that are due, so that the other work does not wait long.
+func (c *Cleaner) runOnce() error {
+	c.forced = 0
 	replaying := c.catalog.Applied() < c.since && c.since <= c.log.LastPlace().Index
 	if !c.catalog.Complete() || replaying {
 		return nil // the catalog lacks limits that the cleaner has seen, and they would look new when they arrive
@@ -147,7 +175,10 @@ func (c *Cleaner) run() error {
 	if err := c.compact(limit); err != nil {
 		return err
 	}
-	return c.rewrite(limit, c.o.SegmentBytes)
+	if err := c.rewrite(limit, c.o.SegmentBytes); err != nil {
+		return err
+	}
+	return c.request(limit)
 }
 
 // prepare looks at the disk and the segments, and removes the beginning of the log if it is dead.
@@ -156,15 +187,20 @@ func (c *Cleaner) prepare(limit uint64) error {
 		free, size := c.o.Free()
 		c.urgent = free < size/10
 	}
+	c.tick()
 	if err := c.look(); err != nil {
 		return err
 	}
-	return c.removeBeginning(limit)
+	if err := c.removeBeginning(limit); err != nil {
+		return err
+	}
+	return c.request(limit)
 }
 
 // restart forgets all compactions, because they may not cover all topics that are compacted now.
 func (c *Cleaner) restart() {
 	c.last, c.current, c.restarted = *newCompaction(0, 0), nil, false
+	c.covered = [allClasses + 1]coverage{}
 	clear(c.known)
 	c.finish()
 }
@@ -185,16 +221,21 @@ func (c *Cleaner) rewrite(limit uint64, size int64) error {
 		if err != nil {
 			return err
 		}
+		c.markDue(segments)
 		from, to := choose(segments, size, c.urgent)
 		if from == to {
 			return nil
 		}
-		failed, err := c.tolerate(c.clean(segments[from].Before.Index, segments[to-1].Last.Index, nil))
+		failed, err := c.tolerate(c.purge(segments[from:to]))
 		if err != nil {
 			return err
 		}
-		for i := from; failed && i < to; i++ {
-			c.failed[segments[i].Last.Index] = true
+		for _, s := range segments[from:to] {
+			if failed {
+				c.failed[s.Last.Index] = true
+			} else if s.due {
+				c.forced += max(s.Bytes, c.o.SegmentBytes/maxRun)
+			}
 		}
 	}
 }
@@ -215,17 +256,44 @@ func (c *Cleaner) removeBeginning(limit uint64) error {
 	return c.log.TruncatePrefix(segments[n-1].Last.Index + 1)
 }
 
+// purge replaces adjacent segments with one that has no records before the starts of their partitions.
+func (c *Cleaner) purge(old []segment) error {
+	var o obsolete
+	mayGrow, stuck := true, false
+	strip := func(_ uint64, row batch.Row, body []byte) ([]byte, error) {
+		_, start, exists := c.catalog.Policy(row.Partition)
+		if !exists || start <= row.Offset || start >= row.Offset+uint64(row.Count) {
+			return body, nil
+		}
+		out, err := o.strip(row, body, start)
+		if len(out) > len(body) && !mayGrow {
+			c.o.Logger.Warn("cannot remove the first records of a batch: compressed again, it would be too large; trim the whole batch",
+				"partition", row.Partition, "offset", row.Offset, "end", row.Offset+uint64(row.Count))
+			stuck = true
+			return body, nil
+		}
+		return out, cmp.Or(err, c.pace(len(o.plain)/expandedShare))
+	}
+	after, last := old[0].Before.Index, old[len(old)-1].Last.Index
+	err := c.clean(after, last, strip)
+	if errors.Is(err, storage.ErrTooLarge) { // the producer has compressed better
+		mayGrow = false
+		err = c.clean(after, last, strip)
+	}
+	if err == nil {
+		c.cleaned(old, stuck)
+	}
+	return err
+}
+
 // clean replaces the segments with the entries after index after, up to index last, by one without the dead batches.
-// retain may remove records from the others, or be nil.
+// retain may remove records from the others.
 func (c *Cleaner) clean(after, last uint64, retain storage.KeepFunc) error {
 	defer delete(c.known, span{after, last})
 	return c.log.Clean(after, last, func(index uint64, row batch.Row, body []byte) ([]byte, error) {
-		out := body
-		if retain != nil {
-			var err error
-			if out, err = retain(index, row, body); err != nil {
-				return nil, err
-			}
+		out, err := retain(index, row, body)
+		if err != nil {
+			return nil, err
 		}
 		if _, dead, _ := c.policy(row); dead { // after an error, the batch stays
 			out = nil
@@ -258,6 +326,6 @@ func (c *Cleaner) pace(n int) error {
 	return c.stopped
 }
 
-// Usage returns the number of bytes that the last call of Run has left in the log's sealed segments: live ones, and
+// Usage returns the number of bytes that the last call of Run has left in the log's segments: live ones, and
 // dead ones that will go later.
 func (c *Cleaner) Usage() (live, dead int64) { return c.live.Load(), c.dead.Load() }

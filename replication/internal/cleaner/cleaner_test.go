@@ -61,7 +61,7 @@ func TestBeginning(t *testing.T) {
 	require.Equal(t, before, n.log.Metrics().Segments)
 	live, dead := c.Usage()
 	require.Zero(t, dead)
-	require.Equal(t, n.sealedBytes(), live)
+	require.Equal(t, n.log.Metrics().EntryBytes, live)
 
 	n.append(storage.KindControl, catalog.EncodeStarts([]catalog.Start{{Partition: 0, Offset: 495}}))
 	require.NoError(t, c.Run())

@@ -2,6 +2,7 @@ package cleaner
 
 import (
 	"cmp"
+	"errors"
 	"maps"
 	"math"
 	"slices"
@@ -30,6 +31,12 @@ type compaction struct {
 	// unique is the index up to which there is only one record of each key, from earlier compactions.
 	unique uint64
 	added  added
+	// class is the highest class of the topics that take part. Only a compaction of all classes raises Compacted.
+	class int
+	// now and settings are view.now and deadlines.settings when it began.
+	now            int64
+	settings       uint64
+	onlyTombstones bool // it leaves the new segments alone
 
 	// excluded is the index of the first entry that did not take part, although the limit allows it. All entries can
 	// take part when those up to the limit are excludedAge milliseconds old.
@@ -58,11 +65,18 @@ func (a *added) missing(index uint64, partition uint32) uint64 {
 	return 0
 }
 
-// tombstone describes the tombstones of a segment.
+// tombstone describes the tombstones of a segment whose topics have the same delete.retention.ms.
 type tombstone struct {
 	index uint64 // of the newest one
-	age   int64  // the largest delete.retention.ms of their topics
+	age   int64  // delete.retention.ms
+	bound int64  // the shortest one for compaction of their topics
 }
+
+// maxAges is the number of values of delete.retention.ms that a round tells apart in a segment.
+const maxAges = 16
+
+// errIncomplete is the obstacle after a compaction that has left obsolete records.
+var errIncomplete = errors.New("compaction has skipped a damaged segment, or a batch that expands too much: see the server's log")
 
 const (
 	none  = math.MaxUint64 // no index or offset, such as compaction.excluded if all entries took part
@@ -70,7 +84,7 @@ const (
 )
 
 func newCompaction(limit, unique uint64) *compaction {
-	return &compaction{limit: limit, unique: unique, added: added{low: none, middle: none, high: none}, excluded: none}
+	return &compaction{limit: limit, unique: unique, class: allClasses, added: added{low: none, middle: none, high: none}, excluded: none}
 }
 
 func (c *compaction) exclude(index uint64, age int64) {
@@ -91,7 +105,9 @@ type round struct {
 	full     bool              // no more keys are added
 	then     added             // the value of added after the round, if full is true
 	gone     uint64            // tombstones up to this index may go if they are old enough
-	left     tombstone
+	left     []tombstone       // those that remain in the segment
+	// partitions has all partitions with keys in the table.
+	partitions map[uint32]bool
 	obsolete
 
 	keys []keyed // see eachGroup
@@ -99,7 +115,7 @@ type round struct {
 
 // run goes through the segments, which must be all that take part, oldest first.
 func (r *round) run(segments []segment) error {
-	r.tombstones = nil
+	r.tombstones, r.partitions = nil, map[uint32]bool{}
 	if planted.Bug("uncommitted value kills") {
 		before := *r.compaction
 		if starts := r.cleaner.log.Starts(); len(starts) > 0 && starts[len(starts)-1].Index >= r.limit {
@@ -115,9 +131,9 @@ func (r *round) run(segments []segment) error {
 		if !s.compact || s.Last.Index <= r.cleaner.log.Origin().Index { // a pause may have removed it
 			continue
 		}
-		r.left = tombstone{}
+		r.left = r.left[:0]
 		old := within(r.old, s)
-		if r.table.count == 0 && s.Last.Index <= r.unique && r.cleaner.removable(old) == 0 {
+		if r.cleaner.removable(old) == 0 && !r.concerns(s) {
 			r.tombstones = append(r.tombstones, old...) // there is nothing to remove
 			continue
 		}
@@ -127,14 +143,51 @@ func (r *round) run(segments []segment) error {
 		}
 		if failed {
 			r.exclude(max(s.Before.Index, r.unique)+1, never)
-			r.left.index = s.Last.Index // there may be tombstones
+			r.leave(tombstone{index: s.Last.Index, bound: maxBound}) // there may be tombstones
 		}
-		if r.left.index > 0 {
-			r.tombstones = append(r.tombstones, r.left)
-		}
+		r.tombstones = append(r.tombstones, r.left...)
 	}
 	slices.Reverse(r.tombstones)
 	return nil
+}
+
+// concerns reports whether the round must read a segment: it has new records, or old ones that those may replace.
+func (r *round) concerns(s *segment) bool {
+	isNew := s.Last.Index > r.unique
+	if isNew && r.class == allClasses || !isNew && r.table.count == 0 {
+		return isNew
+	}
+	found, last := false, uint64(none)
+	err := r.cleaner.log.VisitRows(s.Last.Index, func(partition uint32, _ uint64, _ int) {
+		if found || uint64(partition) == last {
+			return
+		}
+		found, last = r.partitions[partition], uint64(partition)
+		if isNew {
+			p, _, exists := r.cleaner.catalog.Policy(partition)
+			found = !exists || r.includes(&p)
+		}
+	})
+	return found || err != nil // reading reports the error
+}
+
+// includes reports whether a topic takes part.
+func (r *round) includes(p *catalog.Policy) bool {
+	return p.Compact && classOf(r.cleaner.compactionBound(p)) <= r.class
+}
+
+// leave records a tombstone that remains in the segment.
+func (r *round) leave(t tombstone) {
+	i := slices.IndexFunc(r.left, func(o tombstone) bool { return o.age == t.age })
+	if i < 0 && len(r.left) < maxAges {
+		r.left = append(r.left, t)
+		return
+	}
+	if i < 0 {
+		i = maxAges - 1
+	}
+	o := &r.left[i]
+	*o = tombstone{max(o.index, t.index), max(o.age, t.age), min(o.bound, t.bound)}
 }
 
 // within returns the tombstones that are in a segment.
@@ -167,7 +220,7 @@ func (r *round) read(s storage.Segment) error {
 			return err
 		}
 		p, dead, err := c.policy(row)
-		if err != nil || dead || !p.Compact {
+		if err != nil || dead || !r.includes(&p) {
 			return err
 		}
 		limits := c.catalog.Limits()
@@ -201,7 +254,7 @@ func (r *round) affordable(index uint64, row batch.Row, body []byte) bool {
 		return true
 	}
 	r.exclude(max(index, r.unique+1), never)
-	r.left.index = r.segment.Last.Index // there may be tombstones
+	r.leave(tombstone{index: r.segment.Last.Index, bound: maxBound}) // there may be tombstones
 	return false
 }
 
@@ -221,9 +274,13 @@ func (r *round) examine(index uint64, row batch.Row, p *catalog.Policy, body []b
 	if planted.Bug("tombstone goes early") {
 		gone = r.gone
 	}
+	if r.segment.Last.Index > r.unique {
+		r.partitions[row.Partition] = true
+	}
+	remaining := tombstone{index, p.DeleteRetentionMillis, r.cleaner.compactionBound(p)}
 	err = r.eachGroup(&b, row.Partition, r.add(index, row, b.Header().Count), func() {
 		r.lookUp(index, row.Partition)
-		r.bury(index, p.DeleteRetentionMillis, gone)
+		r.bury(remaining, gone)
 	})
 	return cmp.Or(err, r.cleaner.pace(expanded/expandedShare))
 }
@@ -347,16 +404,16 @@ func (r *round) keepWhole(index uint64, row batch.Row, body []byte, first uint32
 	})
 }
 
-// bury marks the tombstones in r.keys that can go, because they are in entries up to index gone.
-func (r *round) bury(index uint64, age int64, gone uint64) {
+// bury marks the tombstones in r.keys that can go, because they are in entries up to index gone. t describes them.
+func (r *round) bury(t tombstone, gone uint64) {
 	for i := range r.keys {
 		k := &r.keys[i]
 		switch {
 		case !k.tombstone || r.has(k.record):
-		case index <= gone:
+		case t.index <= gone:
 			r.mark(k.record)
 		default:
-			r.left = tombstone{index, max(r.left.age, age)}
+			r.leave(t)
 		}
 	}
 }

@@ -15,17 +15,26 @@ func (c *Cleaner) compact(limit uint64) error {
 		if c.current = c.due(segments); c.current == nil {
 			return nil
 		}
+		c.current.now, c.current.settings = c.now, c.settings
 	}
 	segments = slices.DeleteFunc(segments, func(s segment) bool { return s.Last.Index > c.current.limit })
+	var old []tombstone
+	if c.current.class == allClasses {
+		old = c.last.tombstones
+	}
 	for more := true; more; {
-		r := round{compaction: c.current, cleaner: c, table: newKeyTable(c.o.CompactionMemory), old: c.last.tombstones}
+		r := round{compaction: c.current, cleaner: c, table: newKeyTable(c.o.CompactionMemory), old: old}
 		if err := r.run(segments); err != nil {
 			return err
 		}
 		c.current.added, more = r.then, r.full
 	}
-	c.last, c.current = *c.current, nil
-	c.finish()
+	c.noteFinished(c.current, segments)
+	if c.current.class == allClasses {
+		c.last = *c.current
+		c.finish()
+	}
+	c.current = nil
 	return nil
 }
 
@@ -39,15 +48,11 @@ const retryRuns = 30
 // large as the others. So at most two bytes are rewritten for each new one. It does not wait if disk space is short, or if
 // this node has not compacted up to the cluster's limit for tombstones, because it is new or was away: until it has done
 // so, no other node can copy from it. A compaction that removes only tombstones leaves the new segments alone.
-// It waits until it can go through half of the segments with tombstones.
+// It waits until it can go through half of the segments with tombstones. No compaction waits if its timer is due.
 func (c *Cleaner) due(segments []segment) *compaction {
 	if c.restarted {
 		c.restarted = false
-		for i := range segments { // any of them may have tombstones
-			if s := &segments[i]; s.compact && s.Last.Index <= c.last.limit {
-				c.last.tombstones = append(c.last.tombstones, tombstone{index: s.Last.Index})
-			}
-		}
+		c.assumeTombstones(segments)
 	}
 	from := c.last.limit
 	if c.last.excluded != none && c.olderThan(c.last.excludedAge) >= from {
@@ -82,16 +87,35 @@ func (c *Cleaner) due(segments []segment) *compaction {
 		c.runs = 0
 		return newCompaction(newest, unique)
 	}
-	if n := c.removable(c.last.tombstones); n > 0 && n >= len(c.last.tombstones)/2 {
+	if class := c.dueClass(segments); class > 0 {
+		next := newCompaction(newest, unique)
+		if class < allClasses {
+			next.class, next.unique = class, max(unique, c.covered[class].unique)
+		}
+		return next
+	}
+	if n := c.removable(c.last.tombstones); n > 0 && (n >= len(c.last.tombstones)/2 || c.tombstones.isDue(c.clock)) {
 		limit := uint64(0)
 		for i := range segments { // the last segment may have been merged with newer ones
 			if last := segments[i].Last.Index; last <= c.last.limit {
 				limit = last
 			}
 		}
-		return newCompaction(limit, unique)
+		next := newCompaction(limit, unique)
+		next.onlyTombstones = true
+		return next
 	}
 	return nil
+}
+
+// assumeTombstones is called after a restart. Any segment that was compacted before may have tombstones that can go.
+func (c *Cleaner) assumeTombstones(segments []segment) {
+	bound := c.shortest(c.compactionBound)
+	for i := range segments {
+		if s := &segments[i]; s.compact && s.Last.Index <= c.last.limit {
+			c.last.tombstones = append(c.last.tombstones, tombstone{index: s.Before.Index + 1, bound: bound})
+		}
+	}
 }
 
 // removable returns the number of tombstones that can go.
@@ -119,7 +143,8 @@ func (c *Cleaner) noteReplaced() {
 	defer c.mu.Unlock()
 	if c.replaced != none {
 		c.last.exclude(c.replaced, 0)
-		c.replaced = none
+		c.replaced, c.covered = none, [allClasses + 1]coverage{}
+		clear(c.stripped)
 		clear(c.known)
 	}
 }

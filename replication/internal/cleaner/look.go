@@ -3,7 +3,9 @@ package cleaner
 import (
 	"cmp"
 	"errors"
+	"maps"
 	"math"
+	"slices"
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
@@ -79,34 +81,69 @@ func spanOf(s *storage.Segment) span { return span{s.Before.Index, s.Last.Index}
 // rowsPerRun is the number of batches that look looks at again in a call of Run. That takes about 20 ms.
 const rowsPerRun = 4 << 20
 
-// look counts the live and dead bytes of new segments, and again those of as many old ones as there is time for.
+// leastRows is the number of batches for which a segment counts at least, because it may have to be mapped.
+const leastRows = 4 << 10
+
+// look counts the live and dead bytes of new segments, and again those of as many old ones as there is time for. It sets
+// their timers.
 func (c *Cleaner) look() error {
-	sealed := c.log.Sealed()
-	known := make(map[span]content, len(sealed))
-	first := 0
-	for first < len(sealed) && sealed[first].Last.Index <= c.next {
-		first++
+	sealed, open := c.log.Segments()
+	if c.wake <= c.now {
+		c.wake = 0
 	}
-	rows := 0
+	if c.counts == nil {
+		c.next = 0
+		c.beginPass()
+	}
+	c.forgetTimers(sealed, open)
+	known, rows := make(map[span]content, len(sealed)), 0
 	for i := range sealed {
-		s := &sealed[(first+i)%len(sealed)]
+		s := &sealed[i]
 		at, ok := c.known[spanOf(s)]
-		if !ok || rows < rowsPerRun {
+		inPass := s.Last.Index > c.next && rows < rowsPerRun
+		if !ok || inPass || c.isStale(s, &at) {
 			var err error
-			if at, err = c.content(s); err != nil {
+			if at, err = c.content(s, true, inPass); err != nil {
 				return err
 			}
+		}
+		if inPass {
+			c.next = s.Last.Index
 			if ok {
-				rows += at.batches
-			}
-			if rows < rowsPerRun {
-				c.next = s.Last.Index
+				rows += max(at.batches, leastRows)
 			}
 		}
 		known[spanOf(s)] = at
 	}
 	c.known = known
+	return c.lookAtOpen(open, len(sealed) == 0 || c.next >= sealed[len(sealed)-1].Last.Index)
+}
+
+// lookAtOpen looks at the segments that are not sealed. endsPass says that the pass has seen all others.
+func (c *Cleaner) lookAtOpen(open []storage.Segment, endsPass bool) error {
+	c.open = content{}
+	for i := range open {
+		at, err := c.content(&open[i], false, endsPass)
+		if err != nil {
+			return err
+		}
+		c.open.live, c.open.dead = c.open.live+at.live, c.open.dead+at.dead
+	}
+	if endsPass {
+		c.endPass()
+	}
 	return nil
+}
+
+// forgetTimers drops the timers of segments that the log no longer has.
+func (c *Cleaner) forgetTimers(sealed, open []storage.Segment) {
+	maps.DeleteFunc(c.timers, func(before uint64, _ *timers) bool {
+		compare := func(s storage.Segment, before uint64) int { return cmp.Compare(s.Before.Index, before) }
+		_, isSealed := slices.BinarySearchFunc(sealed, before, compare)
+		_, isOpen := slices.BinarySearchFunc(open, before, compare)
+		return !isSealed && !isOpen
+	})
+	maps.DeleteFunc(c.stripped, func(partition uint32, _ straddle) bool { return c.unknown(partition) })
 }
 
 // segments returns the sealed segments up to index limit.
@@ -119,19 +156,19 @@ func (c *Cleaner) segments(limit uint64) ([]segment, error) {
 		at, ok := c.known[spanOf(&s)]
 		if !ok {
 			var err error
-			if at, err = c.content(&s); err != nil {
+			if at, err = c.content(&s, true, false); err != nil {
 				return nil, err
 			}
 			c.known[spanOf(&s)] = at
 		}
-		out = append(out, segment{s, at, c.failed[s.Last.Index]})
+		out = append(out, segment{Segment: s, content: at, failed: c.failed[s.Last.Index]})
 	}
 	return out, nil
 }
 
 // count sets the results of Usage.
 func (c *Cleaner) count() {
-	var live, dead int64
+	live, dead := c.open.live, c.open.dead
 	for _, s := range c.log.Sealed() {
 		if at, ok := c.known[spanOf(&s)]; ok {
 			live, dead = live+at.live, dead+at.dead
@@ -145,43 +182,83 @@ func (c *Cleaner) count() {
 
 // tally counts the live and dead bytes of a segment, from its batches in the order of partitions and offsets.
 type tally struct {
-	*view
+	c          *Cleaner
+	segment    *storage.Segment
+	counts     map[uint32]*partitionCount // may be nil
+	noted      catalog.Policy             // the last one that needs reflects
+	needs      bounds
 	live, dead int64 // bytes of batches
 	batches    int
+	shortest   int64 // see content.bound
 	compact    bool
 
 	// The partition of the last batch, and the length and offset of this batch.
 	partition uint32
-	start     uint64 // of the partition; math.MaxUint64 if it was deleted
+	start     uint64          // of the partition; math.MaxUint64 if it was deleted
+	bound     int64           // for its removed records
+	counted   *partitionCount // may be nil
+	end       uint64          // of the partition, if counted is set
 	bytes     int64
 	offset    uint64
 
 	// ends has the last batches of partitions that start before the partition's start, but may end after it.
-	ends map[uint32]lastBatch
+	// before has the other batches that start before it, and are followed by one that starts after it.
+	ends, before map[uint32]lastBatch
 }
 
+// straddle has the start of a partition, and the offset of its last batch in a segment that begins before the start.
+type straddle struct{ start, offset uint64 }
+
 type lastBatch struct {
-	start uint64 // of the partition
-	bytes int64
+	straddle
+	bytes, bound int64
 }
 
 func (t *tally) add(partition uint32, offset uint64, bytes int) {
 	switch {
 	case t.batches == 0 || partition != t.partition:
 		t.finish()
-		p, start, exists := t.catalog.Policy(partition)
-		if !exists && t.unknown(partition) {
-			start = math.MaxUint64
-		}
-		t.partition, t.start = partition, start
-		t.compact = t.compact || p.Compact || !exists && start == 0 // an incomplete catalog cannot tell
+		t.begin(partition)
 	case offset <= t.start:
-		t.dead += t.bytes // it ends before the next one
+		t.dead += t.bytes      // it ends before the next one
+		if t.offset < offset { // otherwise it stands for control entries
+			t.needs.removed = shorter(t.needs.removed, t.bound)
+		}
 	default:
 		t.live += t.bytes
+		if t.offset < t.start { // the start is in its middle, or after its end
+			t.before[partition] = lastBatch{straddle{t.start, t.offset}, t.bytes, t.bound}
+		}
 	}
 	t.bytes, t.offset = int64(bytes), offset
 	t.batches++
+	if t.counted != nil && offset < t.end {
+		t.counted.add(offset, uint64(bytes))
+	}
+}
+
+// hasRecords reports whether the segment has more than control entries, which VisitRows takes for batches of partition 0.
+func (t *tally) hasRecords() bool { return t.segment.Last.Offset > t.segment.Before.Offset }
+
+// begin is called before the first batch of a partition.
+func (t *tally) begin(partition uint32) {
+	p, start, exists := t.c.catalog.Policy(partition)
+	if !exists {
+		if millis, deleted := t.c.catalog.Deleted(partition); deleted {
+			start, p.SegmentMillis = math.MaxUint64, cmp.Or(millis, t.c.catalog.Defaults().SegmentMillis)
+		}
+	}
+	t.partition, t.start, t.bound = partition, start, t.c.bound(p.SegmentMillis)
+	if t.counted = t.counts[partition]; t.counted != nil {
+		u, _ := t.c.catalog.Usage(partition) // it is empty after an error
+		t.end = u.End
+	}
+	t.shortest = shorter(t.shortest, t.bound)
+	t.compact = t.compact || p.Compact || !exists && start == 0 // an incomplete catalog cannot tell
+	if p.Compact && p != t.noted && t.hasRecords() && t.segment.Last.Index > t.c.Compacted().Index {
+		t.noted = p
+		t.c.noteCompacted(&t.needs, t.segment, &p)
+	}
 }
 
 // finish counts the last batch of the partition.
@@ -190,8 +267,9 @@ func (t *tally) finish() {
 	case t.batches == 0:
 	case t.start == math.MaxUint64:
 		t.dead += t.bytes
+		t.needs.removed = shorter(t.needs.removed, t.bound)
 	case t.offset < t.start:
-		t.ends[t.partition] = lastBatch{t.start, t.bytes}
+		t.ends[t.partition] = lastBatch{straddle{t.start, t.offset}, t.bytes, t.bound}
 	default:
 		t.live += t.bytes
 	}
@@ -200,28 +278,59 @@ func (t *tally) finish() {
 // maxOverhead is the maximum number of bytes that an entry takes for a batch: header, table and padding.
 const maxOverhead = 100
 
-// content counts the live and dead bytes of a segment.
-func (c *Cleaner) content(s *storage.Segment) (content, error) {
-	t := tally{view: &c.view, ends: map[uint32]lastBatch{}}
-	err := c.log.VisitRows(s.Last.Index, t.add)
-	if err == nil {
-		t.finish()
-		err = c.resolve(s, &t)
+// count counts the batches of the segment, and sets its timers.
+func (t *tally) count(sealed bool) error {
+	s := t.segment
+	if err := t.c.log.VisitRows(s.Last.Index, t.add); err != nil {
+		return err
+	}
+	t.finish()
+	for _, batches := range []map[uint32]lastBatch{t.ends, t.before} {
+		for _, partition := range slices.Sorted(maps.Keys(batches)) { // in a fixed order, for the simulator
+			b := batches[partition]
+			sooner := t.needs.removed == 0 || b.bound < t.needs.removed
+			if sooner && (!s.Cleaned || !t.c.isStripped(partition, &b)) {
+				t.needs.removed = b.bound
+			}
+		}
+	}
+	if !t.hasRecords() {
+		t.needs = bounds{}
+	}
+	if err := t.c.resolve(s, t); err != nil {
+		return err
+	}
+	return t.c.setTimers(s, sealed, t.needs)
+}
+
+// content counts the live and dead bytes of a segment, and sets its timers. inPass also adds its batches to c.counts.
+func (c *Cleaner) content(s *storage.Segment, sealed, inPass bool) (content, error) {
+	t := tally{c: c, segment: s, ends: map[uint32]lastBatch{}, before: map[uint32]lastBatch{}}
+	if inPass {
+		t.counts = c.counts
+	}
+	err := t.count(sealed)
+	if gone := new(storage.IndexError); !sealed && errors.As(err, &gone) {
+		return content{}, nil // raft has truncated it
 	}
 	if failed, err := c.tolerate(err); failed {
+		c.suspect(s)
 		return content{live: s.Bytes, compact: true}, err // no compaction may pass over it
 	}
 	all := t.live + t.dead
+	if all == 0 && !sealed {
+		return content{live: s.Bytes}, nil
+	}
 	if all == 0 {
 		return content{dead: s.Bytes}, nil
 	}
 	var control int64 // lower bound of the bytes of control entries
-	if !s.Cleaned {
+	if sealed && !s.Cleaned {
 		control = max(0, s.Bytes-all-int64(t.batches)*maxOverhead)
 	}
 	// Round the dead bytes down. Otherwise choose could pick a segment that cleaning does not change, again and again.
 	dead := control + int64(float64(t.dead)/float64(all)*float64(s.Bytes-control))
-	return content{live: s.Bytes - dead, dead: dead, compact: t.compact, batches: t.batches}, c.pace(t.batches * 24)
+	return content{live: s.Bytes - dead, dead: dead, compact: t.compact, batches: t.batches, bound: t.shortest}, c.pace(t.batches * 24)
 }
 
 // resolve counts the batches in t.ends.

@@ -12,6 +12,7 @@ type segment struct {
 	storage.Segment
 	content
 	failed bool // cleaning it has failed in this call of Run
+	due    bool // its removed records must go now
 }
 
 // content is what the cleaner knows about a segment.
@@ -19,6 +20,7 @@ type content struct {
 	live, dead int64
 	compact    bool // it has batches of compacted topics
 	batches    int
+	bound      int64 // the shortest one for removed records of its topics; 0: unknown
 }
 
 // maxRun is the maximum size of the segments that are cleaned together, in segments of full size. It limits how long
@@ -30,12 +32,12 @@ const maxRun = 16
 //
 // A segment is worth it if its dead bytes are more than half as many as its live ones. So the log takes at most 1.5
 // times its live bytes, and at most two bytes are written for each one that becomes free. If urgent, any dead byte is
-// enough.
+// enough. A segment that is due is always cleaned, whatever that costs.
 //
 // Small segments are merged if the result is at least twice as large as the largest of them. So each merge at least
 // doubles the size of the segment that a record is in, and there are at most about 10 of them for a record.
 func choose(segments []segment, size int64, urgent bool) (from, to int) {
-	dirty := func(s *segment) bool { return s.dead > s.live/2 || urgent && s.dead > 0 }
+	dirty := func(s *segment) bool { return s.due || s.dead > s.live/2 || urgent && s.dead > 0 }
 	for i := range segments {
 		if dirty(&segments[i]) {
 			if to := extend(segments, i, size, dirty); to > i {

@@ -70,6 +70,7 @@ func (c *Caller) StartBackup() (*Backup, error) {
 	}
 	backup := &Backup{Files: snap.Files(), broker: b, snap: snap, ended: make(chan struct{}), at: -1}
 	backup.used.Store(time.Now().UnixNano())
+	b.snapshots.Store(snap, nil)
 	b.tasks.Go(backup.watch)
 	return backup, nil
 }
@@ -98,6 +99,7 @@ func (b *Backup) watch() {
 func (b *Backup) end(reason string) {
 	b.endOnce.Do(func() {
 		b.reason.Store(&reason)
+		b.broker.snapshots.Delete(b.snap)
 		b.snap.Release()
 		b.broker.backups.Add(-1)
 		close(b.ended)

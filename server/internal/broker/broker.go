@@ -57,6 +57,7 @@ type Broker struct {
 
 	badPlaces   atomic.Int64 // places in segment files that the last scrub has found; at least 1 if a reader has found one since
 	backups     atomic.Int64
+	snapshots   sync.Map // has the *storage.Snapshot of each backup as a key
 	sentRecords atomic.Uint64
 	refusals    refusals
 	tasks       sync.WaitGroup // the scrub, and the watches of backups

@@ -53,7 +53,7 @@ func (v *Inventory) Size(t Topic, index int) (bytes int64, err error) {
 	case u.Start == 0 && !policy.Compact:
 		bytes = int64(u.Bytes)
 	case number == 0 && u.Start < min(u.End, b.catalog.PlainEnd()): // no index has the lengths of these entries
-		bytes = int64(float64(u.Bytes) * float64(u.End-u.Start) / float64(u.End))
+		bytes = int64(b.Node.Size(number, u))
 	case v.meter.Gone() || v.meter.Account.Err() != nil || b.Limits.Stopping.Err() != nil: // reading all indexes can take minutes
 		err = fault.New(fault.Overloaded, "the server has stopped measuring partitions: retry with fewer ones")
 	default:

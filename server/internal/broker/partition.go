@@ -187,6 +187,20 @@ func (r *resolver) bounds(p *PartitionRef) (Bounds, error) {
 	return bounds, c.broker.Fault(err)
 }
 
+// Stored returns the number of offsets that readers of a topic see, and about the length of their batches. It is cheap. The caller
+// has checked the right to describe the topic.
+func (c *Caller) Stored(topic string) (records, bytes uint64) {
+	t, _ := c.broker.catalog.Lookup(topic)
+	for _, number := range t.Partitions {
+		u, _ := c.broker.catalog.Usage(number) // it is empty if the topic was just deleted
+		records, bytes = records+u.End-u.Start, bytes+c.Size(number, u)
+	}
+	return records, bytes
+}
+
+// Size returns about the length of the batches that readers see of the partition with this number and these bounds. It is cheap.
+func (c *Caller) Size(number uint32, b Bounds) uint64 { return c.broker.Node.Size(number, b) }
+
 // topicNames caches the topics of partitions. Numbers ascend, and are never used again, so the names never become wrong.
 type topicNames struct {
 	all      atomic.Pointer[map[uint32]string]

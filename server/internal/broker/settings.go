@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
@@ -120,14 +119,12 @@ func (c *Caller) parseSettings(changes []SettingChange) (values []catalog.Settin
 			return nil, nil, fault.New(fault.InvalidSetting, "%s occurs twice", setting)
 		}
 		v, err := catalog.SettingValue{Setting: setting, Value: ch.Value, Op: ch.Op}.Normalize()
-		number, notNumber := strconv.ParseInt(cmp.Or(v.Value, strings.TrimSpace(ch.Value)), 10, 64)
-		switch {
-		case err != nil && ch.Op == SetSetting && ch.Name == "max.compaction.lag.ms" && notNumber == nil && number > 0:
-			unkept = c.broker.Fault(err)
-		case err != nil:
+		if err != nil {
 			return nil, nil, c.broker.Fault(err)
-		case ch.Op == SetSetting && setting == catalog.MinInSyncReplicas:
-			unkept = cmp.Or(unkept, c.checkMinInSync(int(number)))
+		}
+		if ch.Op == SetSetting && setting == catalog.MinInSyncReplicas {
+			copies, _ := strconv.Atoi(v.Value) // it was checked
+			unkept = c.checkMinInSync(copies)
 		}
 		values = append(values, v)
 	}

@@ -38,6 +38,7 @@ func (c *Caller) Status() (wire.Status, error) {
 	st.Topics.Count, st.Topics.Partitions = b.catalog.Counts()
 	for _, l := range c.Busiest(busiestTopics) {
 		if l.Records > 0 {
+			l.Records, l.Bytes = c.Stored(l.Name)
 			st.Topics.Busiest = append(st.Topics.Busiest, wire.TopicStatus(l))
 		}
 	}
@@ -50,10 +51,25 @@ func (c *Caller) Status() (wire.Status, error) {
 		st.Cluster.Damaged = int(n)
 		st.Warnings = append(st.Warnings, "the log is damaged, and a single server cannot repair it: restore a backup, or stop the server and run zue-server salvage")
 	}
+	st.Erasure = b.erasureStatus()
 	st.Security.LoginRequired = b.Users.LoginRequired()
 	b.Keys.Describe(&st)
 	b.Describe(&st)
 	return st, nil
+}
+
+// erasureStatus says what keeps removed records on the node's disk.
+func (b *Broker) erasureStatus() wire.ErasureStatus {
+	delay := b.Node.Delay()
+	st := wire.ErasureStatus{OverdueSeconds: delay.Overdue.Seconds(), Waiting: delay.Waiting}
+	if delay.Err != nil {
+		st.Obstacle = delay.Err.Error()
+	}
+	b.snapshots.Range(func(snap, _ any) bool {
+		st.BackupHolds = b.Log.HoldsRemoved(snap.(*storage.Snapshot))
+		return !st.BackupHolds
+	})
+	return st
 }
 
 // Nodes returns the part of the status about the cluster. It is no scan.

@@ -39,7 +39,8 @@ var topicSettings = map[string]struct{ ofNode, doc string }{
 	"cleanup.policy":                  {"log.cleanup.policy", "delete: retention applies. compact: the last record of each key stays."},
 	"delete.retention.ms":             {"log.cleaner.delete.retention.ms", "Compaction keeps tombstones this long."},
 	"min.compaction.lag.ms":           {"log.cleaner.min.compaction.lag.ms", "Compaction keeps records that are younger than this."},
-	"max.compaction.lag.ms":           {"log.cleaner.max.compaction.lag.ms", "Compaction has no deadline, so only the default is accepted."},
+	"max.compaction.lag.ms":           {"log.cleaner.max.compaction.lag.ms", "Overwritten records leave the files within this time."},
+	"segment.ms":                      {"log.roll.ms", "Removed records leave the files within this time."},
 	"max.message.bytes":               {"message.max.bytes", "The longest batch. A value above the default has the effect of the default."},
 	"max.decompressed.message.bytes":  {"max.decompressed.message.bytes", "The longest record in a compressed batch."},
 	"message.timestamp.type":          {"log.message.timestamp.type", "Whether the producer or the leader sets the timestamps."},
@@ -70,7 +71,8 @@ func defaultSource(s *broker.Setting) kmsg.ConfigSource {
 	switch {
 	case s.Name == minInSync:
 		return kmsg.ConfigSourceDynamicDefaultBrokerConfig // the cluster has it
-	case (s.Name == "retention.ms" || s.Name == "retention.bytes") && s.Default != "-1":
+	case (s.Name == "retention.ms" || s.Name == "retention.bytes") && s.Default != "-1",
+		(s.Name == "segment.ms" || s.Name == "max.compaction.lag.ms") && s.Default != "86400000":
 		return kmsg.ConfigSourceStaticBrokerConfig // a flag has set it
 	}
 	return kmsg.ConfigSourceDefaultConfig
@@ -98,8 +100,8 @@ func (c *config) synonyms() (all []synonym) {
 		return all
 	}
 	name, source := topicSettings[c.name].ofNode, defaultSource(c.topic)
-	// Kafka has this default in log.retention.hours, and does not name it.
-	if name == "" || c.name == "retention.ms" && source == kmsg.ConfigSourceDefaultConfig {
+	// Kafka has this default in log.retention.hours or log.roll.hours, and does not name it.
+	if name == "" || (c.name == "retention.ms" || c.name == "segment.ms") && source == kmsg.ConfigSourceDefaultConfig {
 		return all
 	}
 	all = append(all, synonym{Name: name, Value: new(c.topic.Default), Source: source})

@@ -83,6 +83,7 @@ type state struct {
 	// Memory in bytes.
 	requests, members, offsets int64
 	lags                       []coordinator.Lag
+	sizes                      map[string]uint64 // of the busiest topics
 	busiest                    []broker.Load
 }
 
@@ -111,6 +112,7 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	gauge("zue_log_file_bytes", "Size of the segment files.", float64(s.FileBytes))
 	gauge("zue_log_live_bytes", "Size of the batches that readers can read.", float64(s.LiveBytes))
 	gauge("zue_log_dead_bytes", "Size of removed batches that still take disk space.", float64(s.DeadBytes))
+	gauge("zue_erasure_overdue_seconds", "Time since removed or overwritten records should have left the files; 0 if none are overdue.", s.Erasure.OverdueSeconds)
 	gauge("zue_log_queued_bytes", "Appended bytes that wait for the disk.", float64(s.Log.QueuedBytes))
 	gauge("zue_log_failed", "1 if the log takes no more appends until the server is restarted.", truth(s.Failed != ""))
 	gauge("zue_disk_free_bytes", "Free space on the disk of the log.", float64(s.Host.FreeBytes))
@@ -153,6 +155,7 @@ var (
 	replicaContact = prometheus.NewDesc("zue_replica_last_contact_seconds", "Time since the leader has heard from a replica.", []string{"replica"}, nil)
 	nodeConnected  = prometheus.NewDesc("zue_node_connected", "1 if this node is connected to another one.", []string{"peer"}, nil)
 	topicRecords   = prometheus.NewDesc("zue_topic_records_total", "Records that were appended to a topic; only for the busiest topics.", []string{"topic"}, nil)
+	topicSize      = prometheus.NewDesc("zue_topic_size_bytes", "Size of the batches that readers of a topic see; only for the busiest topics.", []string{"topic"}, nil)
 	topicBytes     = prometheus.NewDesc("zue_topic_bytes_total", "Size of the batches that were appended to a topic; only for the busiest topics.", []string{"topic"}, nil)
 	groupLag       = prometheus.NewDesc("zue_group_lag_records", "Records of a topic that a consumer group has not committed, as the leader knows it; only for the groups with the largest lag.", []string{"group", "topic"}, nil)
 	partitionLag   = prometheus.NewDesc("zue_group_partition_lag_records", "Like zue_group_lag_records, for the partitions with the largest lag.", []string{"group", "topic", "partition"}, nil)
@@ -171,6 +174,10 @@ func (s *Server) state() *state {
 	b, system := s.o.Broker, s.o.Broker.System()
 	st := &state{Usage: b.Usage(), limits: b.Limits, sentBytes: s.o.SentBytes(), lags: s.o.Groups.Lags(), busiest: system.Busiest(metricTopics)}
 	st.Status, _ = system.Status() // only a missing right makes it fail
+	st.sizes = map[string]uint64{}
+	for _, l := range st.busiest {
+		_, st.sizes[l.Name] = system.Stored(l.Name)
+	}
 	st.refused = b.RefusedBatches()
 	st.requests, _ = b.Limits.Requests.Usage()
 	st.members, st.offsets = s.o.Groups.Memory()
@@ -214,6 +221,7 @@ func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 	}
 	for _, l := range s.busiest {
 		send(topicRecords, prometheus.CounterValue, float64(l.Records), l.Name)
+		send(topicSize, prometheus.GaugeValue, float64(s.sizes[l.Name]), l.Name)
 		send(topicBytes, prometheus.CounterValue, float64(l.Bytes), l.Name)
 	}
 }

@@ -69,10 +69,7 @@ func listTopics(r *http.Request) (any, error) {
 	for _, t := range found[:min(len(found), shownTopics)] {
 		l, known := busy[t.Name]
 		row := topic{Name: t.Name, Partitions: len(t.Partitions), RecordsPerSecond: l.RecordsPerSecond, BytesPerSecond: l.BytesPerSecond, Unrated: !known && moreAreBusy}
-		for i := range t.Partitions {
-			bounds, _ := c.Bounds(t.Partition(i)) // they are empty if the topic was just deleted
-			row.Records, row.Bytes = row.Records+bounds.End-bounds.Start, row.Bytes+bounds.Bytes
-		}
+		row.Records, row.Bytes = c.Stored(t.Name)
 		out.Topics = append(out.Topics, row)
 	}
 	return out, nil

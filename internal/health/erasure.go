@@ -1,0 +1,59 @@
+package health
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+)
+
+// erasure returns what keeps removed records on the disks of the nodes.
+func (c *Cluster) erasure() (found []Problem) {
+	add := func(format string, args ...any) { found = append(found, Problem{false, fmt.Sprintf(format, args...)}) }
+	for _, n := range c.Nodes {
+		if n.Status == nil {
+			continue
+		}
+		e := &n.Status.Erasure
+		if e.OverdueSeconds > 0 {
+			late := max(time.Duration(e.OverdueSeconds)*time.Second, time.Second)
+			add("node %d: removed or overwritten records are still in its files, %v after their deadline: %s", n.ID, late, c.delayCause(&n))
+		}
+		if e.BackupHolds {
+			add("node %d: a backup in progress keeps the files of removed records open: let it finish, or end it", n.ID)
+		}
+		for _, dir := range e.OldDirectories {
+			if !slices.ContainsFunc(n.Status.Warnings, func(w string) bool { return strings.Contains(w, dir) }) {
+				add("node %d: %s is a former data directory, and keeps records that were removed since: delete it", n.ID, dir)
+			}
+		}
+	}
+	return found
+}
+
+// delayCause returns why a node has missed a deadline, and what to do.
+func (c *Cluster) delayCause(n *Node) string {
+	e := &n.Status.Erasure
+	switch {
+	case e.Obstacle != "":
+		return fmt.Sprintf("it cannot clean its log (%s): free disk space, or repair the damage", e.Obstacle)
+	case !e.Waiting:
+		return "it is still cleaning: if this lasts, raise segment.ms and max.compaction.lag.ms of large topics, or use a faster disk"
+	case c.Leader == nil:
+		return "cleaning needs a leader: start more nodes"
+	case c.Leader.Failed != "":
+		return "cleaning needs a leader that can append: restart it"
+	}
+	var absent []string
+	for _, r := range c.Leader.Cluster.Replicas {
+		other := c.Node(r.Node)
+		if id := fmt.Sprint(r.Node); (!r.InSync || other == nil || other.Status == nil) && !slices.Contains(absent, id) {
+			absent = append(absent, id)
+		}
+	}
+	if len(absent) == 0 {
+		return "it waits for a checkpoint of the leader: if this lasts, look at the leader's disk and its log"
+	}
+	return fmt.Sprintf("cleaning waits for node %s, for up to --max-downtime: start it and let it catch up, or remove it from the cluster",
+		strings.Join(absent, " and node "))
+}

@@ -1,0 +1,84 @@
+package cleaner
+
+import "github.com/zue-log/zue/replication/catalog"
+
+// The catalog knows only how many bytes were ever appended to a partition. To measure what is left takes a pass through the indexes
+// of all segments, which look makes anyway.
+
+// size is what a pass has found of a partition.
+type size struct {
+	catalog.Usage        // at the end of the pass; Start is that at its beginning
+	live          uint64 // length of the batches from Start on
+}
+
+// partitionCount counts the batches of a partition, in the order of their offsets.
+type partitionCount struct {
+	size
+	// The last batch that begins before Start, until the next one is known. bytes is 0 if there is none.
+	offset, bytes uint64
+}
+
+// add counts a batch. A batch without bytes stands for the end of the partition.
+func (p *partitionCount) add(offset, bytes uint64) {
+	if offset < p.Start {
+		p.offset, p.bytes = offset, bytes
+		return
+	}
+	p.live += bytes
+	if p.bytes > 0 {
+		p.live += share(p.bytes, offset-p.Start, offset-p.offset)
+		p.bytes = 0
+	}
+}
+
+// share returns bytes * part / whole, or 0 if whole is 0.
+func share(bytes, part, whole uint64) uint64 {
+	if part == whole && whole > 0 {
+		return bytes
+	}
+	return uint64(float64(bytes) * float64(part) / float64(max(whole, 1)))
+}
+
+// beginPass starts to measure the partitions.
+func (c *Cleaner) beginPass() {
+	c.counts = map[uint32]*partitionCount{}
+	for _, partition := range c.catalog.Shrinking() {
+		if u, err := c.catalog.Usage(partition); err == nil {
+			c.counts[partition] = &partitionCount{size: size{Usage: u}}
+		}
+	}
+}
+
+// endPass makes the results available to Size.
+func (c *Cleaner) endPass() {
+	sizes := make(map[uint32]size, len(c.counts))
+	for partition, p := range c.counts {
+		if u, err := c.catalog.Usage(partition); err == nil {
+			p.add(u.End, 0)
+			p.End, p.Bytes = u.End, u.Bytes
+			sizes[partition] = p.size
+		}
+	}
+	c.counts = nil
+	c.sizes.Store(&sizes)
+}
+
+// Size estimates the length of the batches that readers of a partition see. u is its present usage. The result is exact if the
+// partition has never lost records. Otherwise it follows from the last pass of Run through the log, and assumes that the records
+// that were removed since then had the average size.
+func (c *Cleaner) Size(partition uint32, u catalog.Usage) uint64 {
+	average := share(u.Bytes, u.End-u.Start, u.End)
+	sizes := c.sizes.Load()
+	if sizes == nil {
+		return average
+	}
+	s, measured := (*sizes)[partition]
+	if !measured || s.Start > u.Start || s.Bytes > u.Bytes { // u may be older than the pass
+		return average
+	}
+	bytes := share(s.live+u.Bytes-s.Bytes, u.End-u.Start, u.End-s.Start)
+	if partition == 0 && u.Start < c.catalog.PlainEnd() { // the pass has also counted the headers of these entries
+		return min(bytes, average)
+	}
+	return min(bytes, u.Bytes)
+}

@@ -1,0 +1,77 @@
+package cleaner
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// A trim can move the start of a partition into the middle of a batch. The records before it must leave the files, too.
+
+// errStuck is the obstacle after a batch has kept such records.
+var errStuck = errors.New("a batch would be too large without its first records: trim the whole batch, which the server's log names")
+
+// strip returns a batch without the records before offset start, or nil if it has no others. The result is valid until the next
+// call of a method of o.
+func (o *obsolete) strip(row batch.Row, body []byte, start uint64) ([]byte, error) {
+	b, _, err := o.open(row, body)
+	if err != nil {
+		return nil, err
+	}
+	o.keep = o.keep[:0]
+	for {
+		offset, ok, err := b.Skip()
+		if err != nil {
+			return nil, err
+		}
+		if !ok {
+			break
+		}
+		o.keep = append(o.keep, offset >= start)
+	}
+	switch {
+	case !slices.Contains(o.keep, true):
+		return nil, nil
+	case o.keep[0]:
+		return body, nil
+	}
+	return o.without(body)
+}
+
+// isStripped reports whether the batch at b.offset continues at the start of its partition, and has no records before it.
+func (c *Cleaner) isStripped(number uint32, b *lastBatch) bool {
+	if c.stripped[number] == b.straddle {
+		return true
+	}
+	u, err := c.catalog.Usage(number)
+	if err != nil {
+		return false
+	}
+	batches, lease, err := partition.Reader{Log: c.log, Catalog: c.catalog}.Batches(nil, number, b.start, u.End, storage.Limit{Bytes: 1})
+	if err != nil || len(batches) == 0 {
+		return false // cleaning reports the error
+	}
+	defer lease.Release()
+	if batches[0].Offset != b.offset || !beginsAt(&batches[0], lease, b.start) {
+		return false
+	}
+	c.stripped[number] = b.straddle
+	return true
+}
+
+// beginsAt reports whether the first record of a batch has at least this offset.
+func beginsAt(b *storage.PartitionBatch, lease storage.Lease, start uint64) bool {
+	body, err := lease.Append(nil, b.Body)
+	if err != nil {
+		return false
+	}
+	records, _, err := new(obsolete).open(batch.Row{Offset: b.Offset}, body)
+	if err != nil {
+		return false
+	}
+	first, ok, err := records.Skip()
+	return err == nil && ok && first >= start
+}
