@@ -26,7 +26,7 @@ const (
 // zeroing is the state of zeroAhead. Only the committer uses it.
 type zeroing struct {
 	end    int64 // position in the active segment up to which zeros were written
-	streak int   // number of small groups since the last large one
+	streak int   // number of small groups since the last large one, in this segment
 }
 
 // commit writes g, makes it as durable as Options.Sync asks, and shows it to readers. If it returns an error and final
@@ -76,7 +76,7 @@ func (l *Log) write(g *group, s *segment) (final bool, err error) {
 	final = true
 	switch {
 	case g.rolls():
-		l.zeroing.end = 0
+		l.zeroing = zeroing{}
 		final, err = l.startSegment(g, s)
 	case s.w != nil && (s.filled || len(g.buf) <= maxStored):
 		err = s.store(g.buf, s.end.Load())
@@ -108,7 +108,11 @@ func (l *Log) zeroAhead(g *group, s *segment) error {
 		return nil
 	}
 	z.end = min((end+zerosAhead)&^(zeroChunk-1), g.before.room)
-	return writeZeros(s.file, end, z.end-end, zeroChunk, func() error { return nil })
+	err := writeZeros(s.file, end, z.end-end, zeroChunk, func() error { return nil })
+	if IsFull(err) {
+		return nil // the file system has not reserved the blocks, but it has taken g
+	}
+	return err
 }
 
 // startSegment writes the header of s and g, its first entries, and then renames s to its final name. It syncs under

@@ -1,7 +1,9 @@
 package storage
 
 import (
+	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -53,6 +55,30 @@ func TestZerosOnlyAheadOfSmallAppends(t *testing.T) {
 		require.Less(t, amplification(200_000, 100, 100), 1.02)
 	}
 	checkValues(t, l, values...)
+	require.NoError(t, l.Close())
+}
+
+// TestFullDiskRefusesZeros: a file system that copies on write can have room for an entry, but not for the zeros after it.
+func TestFullDiskRefusesZeros(t *testing.T) {
+	mem := vfs.NewMem()
+	l := open(t, "d", Options{FS: mem, Executor: manual()})
+	for range smallStreak {
+		appendValue(t, l, "a")
+	}
+	writes := 0
+	mem.Inject(func(op vfs.Op, _ string) error {
+		if op != vfs.OpWrite {
+			return nil
+		}
+		if writes++; writes == 2 {
+			return syscall.ENOSPC
+		}
+		return nil
+	})
+	appendValue(t, l, "a")
+	require.Equal(t, 2, writes)
+	appendValue(t, l, "a")
+	checkValues(t, l, slices.Repeat([]string{"a"}, smallStreak+2)...)
 	require.NoError(t, l.Close())
 }
 
