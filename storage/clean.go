@@ -128,7 +128,7 @@ func (l *Log) clean(after, last uint64, keep KeepFunc) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.replaceSealed(old, s)
+	return l.replaceSealed(old, s, addsNothing)
 }
 
 // retire releases a reference to each segment in the background. Releasing the last reference to a removed file frees

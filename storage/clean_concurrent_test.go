@@ -28,7 +28,7 @@ func isKept(offset uint64) bool { return offset%10 == 0 }
 // that remain, in order, and only right ones.
 func TestCleanWhileInUse(t *testing.T) {
 	disk := vfs.NewMem()
-	l := open(t, "d", Options{FS: disk, SegmentBytes: MinSegmentBytes, Sync: SyncNever()})
+	l := open(t, "d", Options{FS: disk, SegmentBytes: MinSegmentBytes, Sync: SyncNever(), MappedSegments: 2, summarySizes: tinySummaries})
 	stop := time.Now().Add(2 * time.Second)
 	var wg sync.WaitGroup
 	run := func(seed uint64, step func(rng *rand.Rand) error) {
@@ -48,6 +48,11 @@ func TestCleanWhileInUse(t *testing.T) {
 		_, err := l.Append(records...)
 		time.Sleep(50 * time.Microsecond)
 		return err
+	})
+	run(2, func(*rand.Rand) error {
+		l.requestSummaries(0)
+		time.Sleep(10 * time.Millisecond)
+		return nil
 	})
 	for seed := range uint64(2) {
 		run(10+seed, func(rng *rand.Rand) error {

@@ -15,11 +15,12 @@ import (
 // logWith returns a log with n records. Two such logs have the same entries.
 func logWith(t *testing.T, disk *vfs.Mem, n int) *Log {
 	ex := manual()
-	l := open(t, "d", Options{FS: disk, Executor: ex, SegmentBytes: MinSegmentBytes})
+	l := open(t, "d", Options{FS: disk, Executor: ex, SegmentBytes: MinSegmentBytes, summarySizes: tinySummaries})
 	for i := range n {
 		appendValue(t, l, recordValue(i))
 	}
-	ex.Advance(0) // seals segments
+	ex.Advance(summarizeAfter) // seals and summarizes segments
+	require.NoError(t, disk.SyncDir("d"))
 	return l
 }
 
@@ -62,6 +63,10 @@ func TestCrashWhileCleaning(t *testing.T) {
 				}
 				return body, nil
 			})
+		},
+		"clean one": func(l *Log) error { // the names stay, so only the removal of the summary's file tells Open
+			s := l.Sealed()[1]
+			return l.Clean(s.Before.Index, s.Last.Index, func(uint64, batch.Row, []byte) ([]byte, error) { return nil, nil })
 		},
 		"extend": func(l *Log) error {
 			w, err := l.Extend()

@@ -286,6 +286,16 @@ func (m *cleanModel) partition(l *Log, number uint32) {
 		require.True(m.t, found)
 		require.LessOrEqual(m.t, offset, m.live[i].offset)
 	}
+	if len(m.live) == 0 {
+		return
+	}
+	ms := m.live[m.rng.IntN(len(m.live))].time
+	offset, found, err = l.FindTimeInPartition(number, from, ms)
+	require.NoError(m.t, err)
+	if i = slices.IndexFunc(m.live, func(r cleanRecord) bool { return r.partition == number && r.offset >= from && r.time >= ms }); i >= 0 {
+		require.True(m.t, found)
+		require.LessOrEqual(m.t, offset, m.live[i].offset)
+	}
 }
 
 // send reads stored entries from l, as another node would get them.
@@ -358,7 +368,8 @@ func TestCleanModel(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 1))
 			m := &cleanModel{t: t, rng: rng, topics: rng.IntN(2) == 0}
 			disk, ex := vfs.NewMem(), executor.NewManual(time.Unix(1, 0))
-			o := Options{FS: disk, Executor: ex, SegmentBytes: MinSegmentBytes, IndexInterval: 64 << rng.IntN(6)}
+			o := Options{FS: disk, Executor: ex, SegmentBytes: MinSegmentBytes, IndexInterval: 64 << rng.IntN(6), MappedSegments: int(seed % 3)}
+			o.summarySizes = tinySummaries
 			l := open(t, "d", o)
 			for range 400 {
 				switch n := rng.IntN(100); {
@@ -367,7 +378,7 @@ func TestCleanModel(t *testing.T) {
 				case n < 75:
 					m.check(l)
 				case n < 82:
-					ex.Advance(0)
+					ex.Advance(time.Duration(rng.IntN(2)) * summarizeAfter)
 				case n < 90:
 					require.NoError(t, m.clean(l))
 				case n < 92:

@@ -154,8 +154,8 @@ var ErrNotSealed = errors.New("no sealed segments have these ends")
 // sealedRange returns the sealed segments with the entries after index after, up to index last. l.mu is held.
 func (l *Log) sealedRange(after, last uint64) ([]*segment, error) {
 	segments := *l.segments.Load()
-	i := slices.IndexFunc(segments, func(s *segment) bool { return s.before.Index == after })
-	for k := max(i, 0); i >= 0 && k < len(segments) && segments[k].sealed; k++ {
+	i := positionOf(segments, after+1)
+	for k := i; i >= 0 && segments[i].before.Index == after && k < len(segments) && segments[k].sealed; k++ {
 		if segments[k].last.Index == last {
 			return segments[i : k+1], nil
 		}
@@ -164,8 +164,9 @@ func (l *Log) sealedRange(after, last uint64) ([]*segment, error) {
 }
 
 // replaceSealed replaces old, adjacent sealed segments, by the cleaned segment s. Readers with leases keep the old ones.
-// After an error, s and its files are gone. l.mu is held, and released during system calls.
-func (l *Log) replaceSealed(old []*segment, s *segment) error {
+// adds says whether s may have batches that they lack. After an error, s and its files are gone. l.mu is held, and released during
+// system calls.
+func (l *Log) replaceSealed(old []*segment, s *segment, adds bool) error {
 	l.awaitSync()
 	resume := func() {}
 	if l.active != nil && l.active.sealed { // old may include it, and the goroutine that commits uses it
@@ -191,7 +192,7 @@ func (l *Log) replaceSealed(old []*segment, s *segment) error {
 		return errors.Join(err, l.discard(s))
 	}
 	l.syncing = true
-	files, err := l.swap(now, s, resume)
+	files, err := l.swap(now, s, adds, resume)
 	l.syncing = false
 	l.changed.Broadcast()
 	if err != nil {
@@ -240,17 +241,24 @@ func (l *Log) removeAside(segments []*segment, files []string) (err error) {
 
 // swap puts s into the log in place of old, and calls resume as soon as appends may continue. It returns the files to
 // remove: see moveAside. l.mu is held, and released during system calls. l.syncing is set.
-func (l *Log) swap(old []*segment, s *segment, resume func()) (files []string, err error) {
+func (l *Log) swap(old []*segment, s *segment, adds bool, resume func()) (files []string, err error) {
+	l.mu.Unlock()
+	err = l.forgetSummaries(spanOf(s), adds)
+	l.mu.Lock()
+	if err != nil {
+		return nil, errors.Join(err, l.discard(s))
+	}
 	if err := l.nameCleaned(s); err != nil {
 		return nil, err
 	}
 	segments := *l.segments.Load()
-	i := slices.Index(segments, old[0])
+	i := positionOf(segments, s.first())
 	l.raiseBase(new(Place(s.last)))
 	l.publish(slices.Concat(segments[:i], []*segment{s}, segments[i+len(old):]))
 	if slices.Contains(old, l.active) {
 		l.active = s
 	}
+	l.scheduleSummaries(summarizeAfter)
 	resume()
 	l.mu.Unlock()
 	defer l.mu.Lock()

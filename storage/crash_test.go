@@ -95,6 +95,9 @@ func TestCrash(t *testing.T) {
 			}
 			r.topics = r.rng.IntN(3) == 0
 			r.o.MappedSegments = int(seed % 3)
+			if seed%2 == 0 {
+				r.o.summarySizes = tinySummaries
+			}
 			for range *crashRounds {
 				r.round()
 			}
@@ -290,6 +293,9 @@ func (r *crashRun) step() error {
 	case n < 43:
 		r.ex.Step()
 	case n < 48:
+		if r.o.summarySizes == tinySummaries {
+			r.ex.Advance(summarizeAfter)
+		}
 		r.ex.Advance(time.Duration(r.rng.IntN(2000)) * time.Millisecond)
 	case n < 51:
 		if err := r.l.Sync(); err != nil {

@@ -240,11 +240,15 @@ func (l *Log) segmentHolding(index uint64) (*segment, error) {
 // segmentWith returns the only segment that can hold the entry with this index, or nil if the index is before all
 // segments.
 func segmentWith(segments []*segment, index uint64) *segment {
-	n := sort.Search(len(segments), func(i int) bool { return segments[i].before.Index >= index })
-	if n == 0 {
-		return nil
+	if i := positionOf(segments, index); i >= 0 {
+		return segments[i]
 	}
-	return segments[n-1]
+	return nil
+}
+
+// positionOf returns the position of the result of segmentWith, or -1.
+func positionOf(segments []*segment, index uint64) int {
+	return sort.Search(len(segments), func(i int) bool { return segments[i].before.Index >= index }) - 1
 }
 
 // collect implements ReadEntries and ReadHeaders for a segment: it appends to dst the result of get for each entry. The

@@ -43,6 +43,7 @@ type Log struct {
 	repairing sync.Mutex // held during Repair; mu may be locked while it is held
 	retired   retiredSegments
 	mapped    mappedSegments
+	summaries summaries
 	zeroing   zeroing
 	disk      *diskReads
 
@@ -126,8 +127,11 @@ func Open(dir string, opts Options) (*Log, error) {
 	opts = opts.withDefaults()
 	l := &Log{dir: dir, opts: opts, fs: opts.FS, tasks: map[*task]struct{}{}, disk: newDiskReads(opts.Executor)}
 	l.changed.L = &l.mu
+	l.segments.Store(new([]*segment))
+	l.summaries.directory.Store(&directory{})
 	l.mapped.limit = int64(opts.MappedSegments) + maxLeased
 	if err := l.open(); err != nil {
+		l.closed = true // no task may start
 		l.report(err)
 		return nil, errors.Join(fmt.Errorf("open log in %s: %w", dir, err), l.release())
 	}
@@ -171,6 +175,9 @@ func (l *Log) open() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.scheduleRetention()
+	if l.countSealed() > 0 {
+		l.scheduleSummaries(0)
+	}
 	if l.durable.Load() > 0 {
 		l.scheduleMark()
 	}
@@ -416,7 +423,7 @@ func (l *Log) saveClean() error {
 			return err
 		}
 	}
-	return l.saveDurable()
+	return errors.Join(l.dropObsolete(), l.saveDurable())
 }
 
 // saveDurable saves the durable mark durably, if it has changed.
@@ -437,10 +444,11 @@ func (l *Log) release() error {
 	if l.next.ready != nil {
 		err = l.discard(l.next.ready)
 	}
-	if segments := l.segments.Load(); segments != nil {
-		for _, s := range *segments {
-			err = errors.Join(err, s.drop())
-		}
+	for _, s := range *l.segments.Load() {
+		err = errors.Join(err, s.drop())
+	}
+	for _, x := range l.summaries.directory.Swap(&directory{}).all {
+		x.release()
 	}
 	if l.state != nil && l.state.file != nil {
 		l.state.mu.Lock()

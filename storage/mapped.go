@@ -77,16 +77,19 @@ func (s *segment) pin() error {
 
 // addRef adds a reference if the segment has one already.
 func (s *segment) addRef() bool {
+	ok := addRef(&s.refs)
+	if ok && !s.used.Load() {
+		s.used.Store(true)
+	}
+	return ok
+}
+
+// addRef increases refs unless it is 0.
+func addRef(refs *atomic.Int64) bool {
 	for {
-		n := s.refs.Load()
-		if n == 0 {
-			return false
-		}
-		if s.refs.CompareAndSwap(n, n+1) {
-			if !s.used.Load() {
-				s.used.Store(true)
-			}
-			return true
+		n := refs.Load()
+		if n == 0 || refs.CompareAndSwap(n, n+1) {
+			return n > 0
 		}
 	}
 }

@@ -73,6 +73,8 @@ type Options struct {
 	FS vfs.FS
 	// Executor runs background work and tells the time. Default: executor.System.
 	Executor executor.Executor
+
+	summarySizes summarySizes // tests make them small
 }
 
 // Validate returns all errors in o at once. A zero field means the default, and is valid.
@@ -113,6 +115,7 @@ func (o Options) withDefaults() Options {
 	o.SegmentBytes &^= layout.FooterSize - 1 // so that a footer can be the last sector of any segment file
 	o.IndexInterval = cmp.Or(o.IndexInterval, DefaultIndexInterval)
 	o.MappedSegments = cmp.Or(o.MappedSegments, DefaultMappedSegments)
+	o.summarySizes = cmp.Or(o.summarySizes, defaultSummarySizes)
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	o.FS = cmp.Or[vfs.FS](o.FS, vfs.OS{})
 	o.Executor = cmp.Or[executor.Executor](o.Executor, executor.System{})

@@ -75,81 +75,127 @@ type partitionRead struct {
 func (l *Log) readPartition(r *partitionRead) (s *segment, out []PartitionBatch, err error) {
 	segments := *l.segments.Load()
 	limit := min(1+max(r.limit.Bytes, 0)/batch.HeaderSize, maxRead) // no batch is shorter than its header
-	search := partitionSearch{log: l, partition: r.partition, offset: r.offset, limit: limit}
-	if err := search.run(segments); err != nil || search.best == nil {
+	search := partitionSearch{log: l, segments: segments, partition: r.partition, offset: r.offset, limit: limit}
+	if err := search.run(); err != nil {
 		return search.best, r.dst, err
 	}
-	s, rows, first := search.best, search.rows, search.first
-	for i := slices.Index(segments, s); ; {
-		out, err = s.readRows(rows, r, l.disk)
-		if err != nil || len(out) > len(r.dst) || r.offset >= r.end || len(rows) > 0 && first >= r.end {
-			return s, out, err
+	s, rows, first, next := search.best, search.rows, uint64(0), search.next
+	for {
+		if len(rows) > 0 {
+			out, err = s.readRows(rows, r, l.disk)
+			if err != nil || len(out) > len(r.dst) || r.offset >= r.end || first >= r.end {
+				return s, out, err
+			}
 		}
 		// The batch with the record at offset was removed, with all later ones in this segment.
 		Lease{s}.Release()
-		if i++; i == len(segments) {
-			return nil, out, nil
+		if next, err = l.nextWith(segments, next, r.partition, layout.NoTime); err != nil || next == len(segments) {
+			return nil, r.dst, err
 		}
-		s = segments[i]
+		s, next = segments[next], next+1
 		if err := s.acquire(); err != nil {
-			return nil, out, err
+			return nil, r.dst, err
 		}
 		if rows, first, err = l.findRows(s, r.partition, r.offset, limit); err != nil {
-			return s, out, err
+			return s, r.dst, err
 		}
 	}
 }
 
-// partitionSearch is a binary search for the last segment in which the partition starts at or before offset. If there
-// is none, the search finds the first segment with the partition.
+// partitionSearch finds the last segment in which a partition starts at or before offset.
 type partitionSearch struct {
 	log       *Log
+	segments  []*segment
 	partition uint32
 	offset    uint64
 	limit     int // see findRows
 
-	best   *segment // acquired, also after an error
-	rows   partitionRows
-	first  uint64 // offset of the first row
-	before bool   // in best, the partition starts at or before offset
+	best *segment // acquired, also after an error; nil if there is no such segment
+	rows partitionRows
+	next int // the position after best, or 0
 }
 
-func (p *partitionSearch) run(segments []*segment) error {
+func (p *partitionSearch) run() error {
 	if p.log.done.Load() {
 		return ErrClosed
 	}
-	lo, hi := 0, len(segments)
-	// Most readers follow the end of the log, so the first guess is the newest segment.
-	for guess := hi - 1; lo < hi; guess = (lo + hi) / 2 {
-		at, err := guess, error(nil)
-		before, found := false, false
-		for ; at >= lo && !found; at-- {
-			if before, found, err = p.try(segments[at]); err != nil {
-				return err
-			}
+	// Most readers follow the end of the log.
+	end := len(p.segments) - 1
+	if end < 0 {
+		return nil
+	}
+	if _, err := p.try(end); err != nil || p.best != nil {
+		return err
+	}
+	d := p.log.summaries.directory.Load()
+	// The loop repeats only if cleaning has removed the first batches of a share. The segments from position end on are done.
+	for offset := p.offset; end > 0; {
+		b, err := p.log.bracket(d, p.partition, offset)
+		if err != nil {
+			return err
 		}
-		if found && !before {
-			hi = at + 1
-		} else {
-			lo = guess + 1
+		from, entries := -1, span{0, b.until}
+		if b.from != nil {
+			from, entries.after = positionOf(p.segments, b.from.first()), b.from.last.Index
+		}
+		if err := p.searchGaps(d.gaps, entries, end); err != nil || p.best != nil || from < 0 {
+			return err
+		}
+		if _, err := p.try(from); err != nil || p.best != nil || b.first == 0 {
+			return err
+		}
+		offset, end = b.first-1, from
+	}
+	return nil
+}
+
+// searchGaps searches the segments before position end that have entries in a gap and in entries.
+func (p *partitionSearch) searchGaps(gaps []span, entries span, end int) error {
+	for _, gap := range slices.Backward(gaps) {
+		if !gap.overlaps(entries) || gap.after >= p.segments[end].before.Index {
+			continue
+		}
+		segments := p.segments[:end]
+		if err := p.bisect(max(positionOf(segments, gap.after+1), 0), positionOf(segments, gap.last)+1); err != nil || p.best != nil {
+			return err
 		}
 	}
 	return nil
 }
 
-// try looks for the partition in s, and makes s the best segment if it is better than the best one so far.
-func (p *partitionSearch) try(s *segment) (before, found bool, err error) {
+// bisect searches the segments from position lo up to and excluding position hi.
+func (p *partitionSearch) bisect(lo, hi int) (err error) {
+	for lo < hi {
+		middle, found := (lo+hi)/2, false
+		at := middle + 1
+		for at > lo && !found {
+			at--
+			if found, err = p.try(at); err != nil {
+				return err
+			}
+		}
+		if found && p.next != at+1 {
+			hi = at
+		} else {
+			lo = middle + 1
+		}
+	}
+	return nil
+}
+
+// try reports whether the segment at position i has the partition. It becomes the best one if that starts at or before offset.
+func (p *partitionSearch) try(i int) (found bool, err error) {
+	s := p.segments[i]
 	if err := s.acquire(); err != nil {
-		return false, false, err
+		return false, err
 	}
 	rows, first, err := p.log.findRows(s, p.partition, p.offset, p.limit)
-	before, found = first <= p.offset, len(rows) > 0
-	if err == nil && found && (before || !p.before) {
+	if err == nil && len(rows) > 0 && first <= p.offset {
 		s, p.best = p.best, s
-		p.rows, p.first, p.before = rows, first, before
+		p.rows, p.next = rows, i+1
 	}
 	Lease{s}.Release()
-	return before, found, err
+	return len(rows) > 0, err
 }
 
 // readRows implements ReadPartition for a segment.
@@ -283,20 +329,29 @@ func (l *Log) findInPartition(partition uint32, global uint64) (offset uint64, f
 	if global > 0 && global >= end {
 		return 0, false, nil
 	}
-	for i, s := range segments {
-		if i+1 < len(segments) && segments[i+1].before.Offset <= global {
-			continue
-		}
-		if err := s.acquire(); err != nil {
-			return 0, false, err
-		}
+	from := 0
+	if s := segmentOf(segments, global); s != nil {
+		from = positionOf(segments, s.first())
+	}
+	err = l.eachSegment(segments, from, partition, layout.NoTime, func(s *segment) (done bool, err error) {
 		offset, found, err = l.findInSegment(s, partition, global)
-		Lease{s}.Release()
-		if found || err != nil {
-			return offset, found, err
+		return found, err
+	})
+	return offset, found, err
+}
+
+// eachSegment calls visit for the segments from position i on that nextWith returns, until it is done or fails.
+func (l *Log) eachSegment(segments []*segment, i int, partition uint32, ms int64, visit func(*segment) (done bool, err error)) (err error) {
+	for done := false; !done && err == nil; i++ {
+		if i, err = l.nextWith(segments, i, partition, ms); err != nil || i == len(segments) {
+			return err
+		}
+		if err = segments[i].acquire(); err == nil {
+			done, err = visit(segments[i])
+			Lease{segments[i]}.Release()
 		}
 	}
-	return 0, false, nil
+	return err
 }
 
 // findInSegment implements FindInPartition for a segment.
@@ -307,18 +362,19 @@ func (l *Log) findInSegment(s *segment, partition uint32, global uint64) (offset
 			return 0, false, err
 		}
 	}
-	err = l.eachRow(s, partition, func(r layout.PartitionRow) bool {
+	err = l.eachRow(s, partition, 0, func(r layout.PartitionRow) bool {
 		offset, found = r.Offset, int64(r.Position) >= from
 		return !found
 	})
 	return offset, found, err
 }
 
-// eachRow calls visit for the rows of a partition in s, in order, until it returns false.
-func (l *Log) eachRow(s *segment, partition uint32, visit func(layout.PartitionRow) bool) (err error) {
+// eachRow calls visit for the rows of a partition in s, in order, until it returns false. It omits the rows before the last
+// one that starts at or before offset.
+func (l *Log) eachRow(s *segment, partition uint32, offset uint64, visit func(layout.PartitionRow) bool) (err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	for next, more := uint64(0), true; more; {
-		rows, _, err := l.findRows(s, partition, next, maxRead) // possibly only the first ones
+		rows, _, err := l.findRows(s, partition, max(next, offset), maxRead) // possibly only the first ones
 		if err != nil {
 			return err
 		}

@@ -144,7 +144,10 @@ func TestPartitions(t *testing.T) {
 	for seed := range uint64(60) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		ex := executor.NewManual(time.Unix(1, 0))
-		o := Options{FS: vfs.NewMem(), Executor: ex, SegmentBytes: MinSegmentBytes, IndexInterval: 64 << rng.IntN(6)}
+		o := Options{FS: vfs.NewMem(), Executor: ex, SegmentBytes: MinSegmentBytes, IndexInterval: 64 << rng.IntN(6), MappedSegments: int(seed % 3)}
+		if seed%2 == 0 {
+			o.summarySizes = tinySummaries
+		}
 		l := open(t, "d", o)
 		m := &partitionModel{t: t, rng: rng, ends: map[uint32]uint64{}}
 		if rng.IntN(2) == 0 {
@@ -165,6 +168,9 @@ func TestPartitions(t *testing.T) {
 				m.find(l, uint32(rng.IntN(31)))
 			case n < 180:
 				ex.Step()
+				if rng.IntN(2) == 0 {
+					require.NoError(t, l.summarize())
+				}
 			case n < 185 && last > plain:
 				last -= rng.Uint64N(min(last-plain, 1+rng.Uint64N(60)) + 1)
 				if last >= l.FirstPlace().Index {
@@ -216,12 +222,12 @@ func (m *partitionModel) reopen(l *Log, o *Options) *Log {
 	return open(m.t, "d", *o)
 }
 
-// damageIndexes changes or removes partition indexes.
+// damageIndexes changes or removes partition indexes and summaries.
 func (m *partitionModel) damageIndexes(mem *vfs.Mem) {
 	names, err := mem.List("d")
 	require.NoError(m.t, err)
 	for _, name := range names {
-		if _, ext, ok := layout.ParseName(name); !ok || ext != ".partitions" || m.rng.IntN(2) == 0 {
+		if _, ext, ok := layout.ParseName(name); !ok || ext != ".partitions" && ext != ".summary" || m.rng.IntN(2) == 0 {
 			continue
 		}
 		if m.rng.IntN(3) == 0 {

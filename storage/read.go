@@ -140,6 +140,7 @@ func (l *Log) readError(offset uint64, s *segment, err error) error {
 func (l *Log) report(err error) {
 	if damage, ok := errors.AsType[*CorruptionError](err); ok {
 		l.stats.corruptions.Add(1)
+		l.suspect(damage.Path)
 		if hook := l.opts.Events.Corrupted; hook != nil {
 			hook(damage)
 		}

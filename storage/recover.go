@@ -38,6 +38,10 @@ type recovering struct {
 	mark     uint64 // the largest durable mark seen
 	dirty    bool   // files were changed
 	source   layout.Source
+
+	indexed      map[uint64]bool // the starts of segments with an index file
+	summaryFiles map[uint64]bool // the starts of summaries with a file that is not in use
+	used         []*summary
 }
 
 // recover opens the segments and scans those without a footer. It cuts off the end of the log if that was never
@@ -45,7 +49,6 @@ type recovering struct {
 func (l *Log) recover() (err error) {
 	defer catchFault(l.dir, &err, debug.SetPanicOnFault(true))
 	r := &recovering{Log: l, mark: l.state.mark}
-	l.segments.Store(new([]*segment))
 	if err := r.list(); err != nil {
 		return err
 	}
@@ -59,6 +62,7 @@ func (l *Log) recover() (err error) {
 		err = r.finish()
 	}
 	l.segments.Store(&r.segments) // also after an error, since release closes them
+	l.summaries.update(func([]*summary) []*summary { return r.used })
 	if err != nil {
 		return err
 	}
@@ -118,11 +122,19 @@ func (r *recovering) list() error {
 		return err
 	}
 	for _, name := range names {
-		first, ext, ok := layout.ParseName(name)
-		_, hasSegment := slices.BinarySearch(names, layout.SegmentName(first))
-		switch {
-		case ok && ext == ".log":
+		if first, ext, ok := layout.ParseName(name); ok && ext == ".log" {
 			r.starts = append(r.starts, first)
+		}
+	}
+	r.indexed, r.summaryFiles = make(map[uint64]bool, len(r.starts)), map[uint64]bool{}
+	for _, name := range names {
+		first, ext, ok := layout.ParseName(name)
+		_, hasSegment := slices.BinarySearch(r.starts, first)
+		switch {
+		case ok && ext == ".summary":
+			r.summaryFiles[first] = true
+		case ok && hasSegment && ext == ".index":
+			r.indexed[first] = true
 		case ok && hasSegment, name == lockName, name == layout.StateName:
 		case (ok || isTemp(name)) && r.opts.ReadOnly:
 		case ok, isTemp(name):
@@ -252,6 +264,10 @@ func (r *recovering) badHeader(first uint64, err error) error {
 // openAll opens the segments in order, until the log ends.
 func (r *recovering) openAll() error {
 	for i := 0; i < len(r.starts); i++ {
+		if n := r.useSummary(i); n > 0 {
+			i += n - 1
+			continue
+		}
 		first := r.starts[i]
 		r.limit = math.MaxUint64
 		if i+1 < len(r.starts) {
@@ -625,6 +641,9 @@ func (r *recovering) finish() error {
 			s.sealed = true
 			r.allowUnmap(s)
 		}
+	}
+	if err := r.removeUnusedSummaries(); err != nil {
+		return err
 	}
 	// Even if nothing was changed: an earlier process may have been killed before its removals and renames were
 	// durable.

@@ -276,6 +276,9 @@ func (r *repair) try() (again bool, err error) {
 	if err != nil {
 		return false, err
 	}
+	if err := l.forgetSummaries(spanOf(old), addsNothing); err != nil {
+		return false, errors.Join(err, l.discard(s))
+	}
 	if err := errors.Join(r.swap(old, s), unpin()); err != nil {
 		return false, l.fail(err)
 	}
@@ -296,6 +299,7 @@ func (r *repair) swap(old, s *segment) error {
 	}
 	if s.sealed {
 		l.allowUnmap(s)
+		l.scheduleSummaries(summarizeAfter)
 	}
 	if l.active == old {
 		l.active = s // l.tail stays valid, because s has the same size

@@ -22,6 +22,9 @@ const (
 	// each write.
 	hugePage = 2 << 20
 
+	// maxUnsealed is the number of unsealed segments at which appends wait for sealing. Each has two file descriptors.
+	maxUnsealed = 32
+
 	// firstSegment is the size of a log's first segment, in bytes, unless Options.SegmentBytes is less.
 	firstSegment = 1 << 20
 )
@@ -72,7 +75,11 @@ func (l *Log) takeReady(size int64) *segment {
 func (l *Log) newSegment(g *group) (s *segment, err error) {
 	l.mu.Lock()
 	s = l.takeReady(g.newSize)
+	behind := len(l.unsealed()) >= maxUnsealed
 	l.mu.Unlock()
+	if behind {
+		l.sealRolled()
+	}
 	if s == nil {
 		if s, err = l.makeReady(g.newSize, false); err != nil {
 			return nil, err
@@ -279,6 +286,7 @@ func (l *Log) sealRolled() {
 		}
 		s.sealed = true
 		l.stats.counts.Seals++
+		l.scheduleSummaries(summarizeAfter)
 		l.markDurable(s.last.Index)
 	}
 	l.retain()

@@ -180,15 +180,15 @@ func (l *Log) PartitionBytes(partition uint32, start, end uint64) (bytes int64, 
 // this batch. It returns nothing if there is none.
 func (l *Log) rowsBefore(partition uint32, end uint64) (out []layout.PartitionRow, err error) {
 	s, err := l.consistent(func() (*segment, error) {
-		search := partitionSearch{log: l, partition: partition, offset: end - 1, limit: 1}
-		err := search.run(*l.segments.Load())
+		search := partitionSearch{log: l, segments: *l.segments.Load(), partition: partition, offset: end - 1, limit: 1}
+		err := search.run()
 		return search.best, err
 	})
 	defer Lease{s}.Release()
 	if err != nil || s == nil {
 		return nil, err
 	}
-	err = l.eachRow(s, partition, func(r layout.PartitionRow) bool {
+	err = l.eachRow(s, partition, 0, func(r layout.PartitionRow) bool {
 		if r.Offset < end {
 			out = append(out, r)
 		}

@@ -23,6 +23,7 @@ type segment struct {
 	w    vfs.Mapping // the file mapped for writing, so that small appends need no system call; may be nil
 	ix   *index
 	mapState
+	suspect atomic.Bool // see Log.suspect
 
 	resident   residency // of m
 	partitions partitionIndex

@@ -325,7 +325,7 @@ func (w *SegmentWriter) finish(last Place) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if w.old != nil {
-		return l.replaceSealed([]*segment{w.old}, s)
+		return l.replaceSealed([]*segment{w.old}, s, addsBatches)
 	}
 	return l.extend(s)
 }
@@ -364,6 +364,7 @@ func (l *Log) extend(s *segment) error {
 	l.grown.notify()
 	l.saveCleanedPartitions(s)
 	l.allowUnmap(s)
+	l.scheduleSummaries(summarizeAfter)
 	return nil
 }
 

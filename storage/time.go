@@ -57,6 +57,36 @@ func (l *Log) offsetForTime(ms int64, z unzipper) (offset uint64, err error) {
 	return end, nil
 }
 
+// FindTimeInPartition returns the first offset of a partition's first batch that may have a record at or after offset from, with a
+// timestamp of at least ms. The batches before it have none. The batch may be written but not yet visible to readers. If there is none,
+// found is false. FindTimeInPartition finds only batches in entries of KindBatches. It reads no batches, and only the partition's parts
+// of summaries and indexes.
+//
+// Errors: *CorruptionError, *FaultError, ErrBusy, ErrClosed.
+func (l *Log) FindTimeInPartition(partition uint32, from uint64, ms int64) (offset uint64, found bool, err error) {
+	_, err = l.consistent(func() (*segment, error) {
+		search := partitionSearch{log: l, segments: *l.segments.Load(), partition: partition, offset: from, limit: 1}
+		err := search.run()
+		Lease{search.best}.Release()
+		if err != nil {
+			return nil, err
+		}
+		found = false
+		return nil, l.eachSegment(search.segments, max(search.next-1, 0), partition, ms, func(s *segment) (bool, error) {
+			err := l.eachRow(s, partition, from, func(r layout.PartitionRow) bool {
+				offset, found = r.Offset, r.MaxTime >= ms
+				return !found
+			})
+			return found, err
+		})
+	})
+	if err != nil {
+		l.report(err)
+		return 0, false, fmt.Errorf("find time %d in partition %d: %w", ms, partition, err)
+	}
+	return offset, found, nil
+}
+
 // offsetForTime finds the segment's first record before offset end with a timestamp of at least ms.
 func (s *segment) offsetForTime(ms int64, end uint64, z unzipper) (offset uint64, found bool, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"runtime/debug"
 	"slices"
 	"time"
@@ -58,6 +59,9 @@ func (l *Log) truncateAfter(p Place) (final bool, err error) {
 	n := len(segments)
 	for n > 0 && segments[n-1].before.Index >= p.Index {
 		n--
+	}
+	if err := l.forgetSummaries(span{p.Index, math.MaxUint64}, addsBatches); err != nil {
+		return false, err
 	}
 	var short *segment
 	if n > 0 && segments[n-1].last != p {
@@ -177,6 +181,7 @@ func (l *Log) sealAllBut(except *segment) error {
 		s.sealed = true
 		l.allowUnmap(s)
 		l.stats.counts.Seals++
+		l.scheduleSummaries(summarizeAfter)
 	}
 	return nil
 }
@@ -302,6 +307,9 @@ func (l *Log) Reset(p Place, state State) error {
 	}
 	if len(state.Data) > MaxStateBytes {
 		return fmt.Errorf("reset with a state of %d bytes: %w (at most %d bytes)", len(state.Data), ErrTooLarge, MaxStateBytes)
+	}
+	if err := l.forgetSummaries(span{0, math.MaxUint64}, addsBatches); err != nil {
+		return l.fail(fmt.Errorf("reset to entry %d: %w", p.Index, err))
 	}
 	reset := func(s *layout.State) { s.Origin, s.Reset, s.User = p, true, state.clone() }
 	if err := l.saveState(reset); err != nil {
@@ -454,6 +462,7 @@ func (l *Log) dropFirst(k int) error {
 		l.first.Store(&origin)
 		l.raiseBase(&origin)
 		l.publish(slices.Clone((*l.segments.Load())[k:]))
+		l.scheduleSummaries(summarizeAfter)
 		l.stats.counts.RemovedSegments += uint64(k)
 		l.mu.Unlock()
 		files, err = l.moveAside(gone)

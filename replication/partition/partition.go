@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"math"
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
@@ -198,85 +199,100 @@ const NoTime = -1
 // OffsetForTime returns the offset and the timestamp of a partition's first record with a timestamp of at least ms, or else
 // the partition's end and NoTime. If ctx ends first, it returns its error, and an offset before which there is no such record.
 func (r Reader) OffsetForTime(ctx context.Context, partition uint32, ms int64, reserve Reserve) (offset uint64, at int64, err error) {
-	offset, end, err := r.rangeForTime(partition, ms, reserve)
-	if err != nil {
-		return end, NoTime, err
-	}
-	for b, err := range r.scan(ctx, partition, offset, end) {
-		if err != nil {
-			return offset, NoTime, err
-		}
-		if found, at, ok, err := findTime(b, offset, ms, reserve); ok || err != nil {
-			return found, at, err
-		}
-		offset = Next(b)
-	}
-	return end, NoTime, nil
-}
-
-// rangeForTime returns offsets between which a partition has all its records with a timestamp of at least ms.
-func (r Reader) rangeForTime(partition uint32, ms int64, reserve Reserve) (offset, end uint64, err error) {
-	global, err := r.Log.OffsetForTimeReserving(ms, reserve) // no earlier record of any partition has such a timestamp
-	if err != nil {
-		return 0, 0, err
-	}
 	u, err := r.Catalog.Usage(partition)
 	if err != nil {
-		return 0, 0, err
+		return 0, NoTime, err
 	}
-	offset = global
-	if global >= r.plainEnd(partition, u.End) {
-		var found bool
-		offset, found, err = r.Log.FindInPartition(partition, global)
-		if !found {
-			return u.End, u.End, err
-		}
-	}
-	return max(offset, u.Start), u.End, nil
+	search := timeSearch{r, ctx, partition, u.End, reserve}
+	offset, at, _, err = search.first(u.Start, ms)
+	return offset, at, err
 }
 
 // LatestRecord returns the offset and the timestamp of a partition's first record with the greatest timestamp, or else the
-// partition's end and NoTime. It is fast if the last record is about as recent. An error may be that of ctx.
+// partition's end and NoTime. It takes three searches by time if the last record is as recent, and at most about 200. An error may
+// be that of ctx.
 func (r Reader) LatestRecord(ctx context.Context, partition uint32, reserve Reserve) (offset uint64, at int64, err error) {
 	u, err := r.Catalog.Usage(partition)
 	if err != nil || u.Start == u.End {
 		return u.End, NoTime, err
 	}
-	_, last, err := r.latestIn(ctx, partition, u.End-1, u.End, reserve)
+	search := timeSearch{r, ctx, partition, u.End, reserve}
+	_, last, _, err := search.first(u.End-1, 0)
 	if err != nil {
 		return 0, NoTime, err
 	}
-	from, end, err := r.rangeForTime(partition, last, reserve)
-	if err != nil {
-		return 0, NoTime, err
+	offset, at, found, err := search.first(u.Start, max(last, 0))
+	if !found {
+		return offset, NoTime, err
 	}
-	return r.latestIn(ctx, partition, from, end, reserve)
-}
-
-// latestIn is like LatestRecord for the records from an offset to end.
-func (r Reader) latestIn(ctx context.Context, partition uint32, from, end uint64, reserve Reserve) (offset uint64, at int64, err error) {
-	offset, at = end, NoTime
-	for b, err := range r.scan(ctx, partition, from, end) {
+	// Look for later records in steps that double until one is too long, and then in steps that halve.
+	for step, growing := int64(1), true; step > 0 && at < math.MaxInt64; {
+		step = min(step, math.MaxInt64-at)
+		next, ms, found, err := search.first(offset+1, at+step)
 		if err != nil {
 			return 0, NoTime, err
 		}
-		if h, _ := batch.ParseHeader(b.Body); h.MaxTimestamp <= at { // the log has verified the batch
+		if !found {
+			step, growing = step/2, false
 			continue
 		}
-		records, err := open(b, reserve)
-		for more := err == nil; more; {
-			var next uint64
-			var ms int64
-			next, ms, more, err = records.SkipTime()
-			if more && next >= from && ms > at {
-				offset, at = next, ms
-			}
-		}
-		if err != nil {
-			return 0, NoTime, err
+		offset, at = next, ms
+		if growing && step <= math.MaxInt64/2 {
+			step *= 2
 		}
 	}
 	return offset, at, nil
+}
+
+// timeSearch searches the records of a partition before offset end by their timestamps.
+type timeSearch struct {
+	Reader
+	ctx       context.Context
+	partition uint32
+	end       uint64
+	reserve   Reserve
+}
+
+// first is like [Reader.OffsetForTime], for the records from an offset on.
+func (s *timeSearch) first(from uint64, ms int64) (offset uint64, at int64, found bool, err error) {
+	for from < s.end {
+		var until uint64
+		if from, until, err = s.nextRange(from, ms); err != nil {
+			return from, NoTime, false, err
+		}
+		for b, err := range s.scan(s.ctx, s.partition, from, until) {
+			if err != nil {
+				return from, NoTime, false, err
+			}
+			if offset, at, found, err := findTime(b, from, ms, s.reserve); found || err != nil {
+				return offset, at, found, err
+			}
+			from = Next(b)
+		}
+		from = max(from, until)
+	}
+	return s.end, NoTime, false, nil
+}
+
+// nextRange returns the next offsets from this one on that may have a record with a timestamp of at least ms. If there are none, both
+// results are s.end. After an error, first is from.
+func (s *timeSearch) nextRange(from uint64, ms int64) (first, until uint64, err error) {
+	if plain := s.plainEnd(s.partition, s.end); from < plain {
+		global, err := s.Log.OffsetForTimeReserving(ms, s.reserve) // these entries come first in the log
+		if err != nil || global < plain {
+			return max(from, global), plain, err
+		}
+		from = plain
+	}
+	first, found, err := s.Log.FindTimeInPartition(s.partition, from, ms)
+	if err != nil {
+		return from, 0, err
+	}
+	if !found || max(first, from) >= s.end {
+		return s.end, s.end, nil
+	}
+	first = max(first, from)
+	return first, first + 1, nil
 }
 
 // findTime looks in a batch for the first record from an offset on with a timestamp of at least ms.

@@ -99,6 +99,54 @@ func (m *modelLog) check(partition uint32) {
 	offset, ms, err := m.LatestRecord(m.t.Context(), partition, Unreserved)
 	require.NoError(m.t, err)
 	require.Equal(m.t, []any{latest, at}, []any{offset, ms})
+	for range 20 {
+		m.checkTime(partition, u, want, 990+m.rng.Int64N(200))
+	}
+}
+
+// checkTime compares a search by time with the batches of a partition.
+func (m *modelLog) checkTime(partition uint32, u catalog.Usage, batches []modelBatch, since int64) {
+	first, at := u.End, int64(NoTime)
+	for _, b := range slices.Backward(batches) {
+		for i, ms := range slices.Backward(b.times) {
+			if offset := b.offset + uint64(i); ms >= since && offset >= u.Start {
+				first, at = offset, ms
+			}
+		}
+	}
+	offset, ms, err := m.OffsetForTime(m.t.Context(), partition, since, Unreserved)
+	require.NoError(m.t, err)
+	require.Equal(m.t, []any{first, at}, []any{offset, ms}, "since %d", since)
+}
+
+// TestSearchByTimeSkipsBatches counts the batches that searches decode, while one record is dated in the future.
+func TestSearchByTimeSkipsBatches(t *testing.T) {
+	log, err := storage.Open("log", storage.Options{FS: vfs.NewMem(), SegmentBytes: 64 << 10})
+	require.NoError(t, err)
+	defer log.Close()
+	m := &modelLog{Reader: Reader{log, catalog.New(10, catalog.DefaultPolicy)}, t: t, term: 1}
+	body, _ := m.Catalog.Change([]catalog.Change{{Op: catalog.Create, Name: "a", Partitions: 2}})
+	m.append(storage.KindControl, body)
+	add := func(partition uint32, ms int64) {
+		u, _ := m.Catalog.Usage(partition)
+		body := batch.Append(nil, []batch.Record{{Timestamp: ms}}, 0)
+		row := batch.Row{Partition: partition, Count: 1, Offset: u.End, Length: uint32(len(body)), Checksum: batch.Checksum(body)}
+		m.append(storage.KindBatches, append(batch.AppendTable(nil, []batch.Row{row}), body...))
+	}
+	add(2, 1<<50)
+	for i := range int64(2000) {
+		add(1, 1000+i)
+	}
+	add(1, 5) // the last record is not the latest
+	decoded := 0
+	count := func(int) error { decoded++; return nil }
+	offset, at, err := m.OffsetForTime(t.Context(), 1, 2900, count)
+	require.NoError(t, err)
+	require.Equal(t, []any{uint64(1900), int64(2900), 1}, []any{offset, at, decoded})
+	offset, at, err = m.LatestRecord(t.Context(), 1, count)
+	require.NoError(t, err)
+	require.Equal(t, []any{uint64(1999), int64(2999)}, []any{offset, at})
+	require.Less(t, decoded, 30)
 }
 
 func TestTermsAndLatestRecord(t *testing.T) {

@@ -115,12 +115,12 @@ func IndexName(first uint64) string { return fmt.Sprintf("%020d.index", first) }
 // PartitionsName returns the file name of that segment's partition index.
 func PartitionsName(first uint64) string { return fmt.Sprintf("%020d.partitions", first) }
 
-// ParseName splits the name of a segment file (ext is ".log"), an index file (".index") or a partition index
-// (".partitions").
+// ParseName splits the name of a segment file (ext is ".log"), an index file (".index"), a partition index
+// (".partitions") or a summary (".summary").
 func ParseName(name string) (first uint64, ext string, ok bool) {
 	ext = filepath.Ext(name)
 	digits := strings.TrimSuffix(name, ext)
-	if len(digits) != 20 || ext != ".log" && ext != ".index" && ext != ".partitions" {
+	if len(digits) != 20 || ext != ".log" && ext != ".index" && ext != ".partitions" && ext != ".summary" {
 		return 0, "", false
 	}
 	first, err := strconv.ParseUint(digits, 10, 64)

@@ -1,0 +1,121 @@
+package layout
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// Sizes in a summary, in bytes.
+const (
+	SummaryHeaderSize = 60
+	SummarizedSize    = 68
+	ShareSize         = 28
+)
+
+var summaryMagic = magic("ZUESUMM\n")
+
+// ErrSummary says that a summary cannot be used.
+var ErrSummary = errors.New("summary is not valid")
+
+// SummaryName returns the file name of the summary whose first segment starts with the entry first.
+func SummaryName(first uint64) string { return fmt.Sprintf("%020d.summary", first) }
+
+// SummaryHeader is the header of a summary. The segments follow, then the words of the filter, and then the shares, sorted by
+// partition and segment.
+type SummaryHeader struct {
+	Preamble        // its checksum covers the segments and the filter, too
+	Segments uint32 // number of segments
+	Words    uint32 // number of words in the filter; a power of two
+	Shares   uint32 // number of shares
+	Before   Place  // the place before the first segment
+}
+
+// Summarized has the header and the footer of a sealed segment, which starts where the one before it ends.
+type Summarized struct {
+	Last             Place
+	Created, MaxTime int64
+	End              uint32 // position after the last entry
+	Footer           uint32 // position of the footer
+	Points           uint32 // number of points in the index
+	Seed, Flags      uint32
+}
+
+// Share describes the batches of one partition in one segment. In the file, its checksum comes first.
+type Share struct {
+	Partition uint32
+	Segment   uint32 // number of the segment in the summary, from 0
+	Offset    uint64 // of the first record, in the partition
+	MaxTime   int64  // no record has a greater timestamp
+}
+
+// Summary has the parts of a summary.
+type Summary struct {
+	Before   Place
+	Segments []Summarized
+	// Filter has the bit p modulo its length for each partition p with a share.
+	Filter []uint64
+	Shares []byte // encoded, and not verified
+}
+
+// EncodeHead returns all bytes of the file that come before the shares.
+func (s *Summary) EncodeHead() []byte {
+	h := SummaryHeader{Segments: uint32(len(s.Segments)), Words: uint32(len(s.Filter)), Shares: uint32(len(s.Shares) / ShareSize), Before: s.Before}
+	b, _ := binary.Append(make([]byte, SummaryHeaderSize), le, s.Segments) // fails only for other types
+	b, _ = binary.Append(b, le, s.Filter)
+	encode(b, &h, &h.Preamble, summaryMagic)
+	return b
+}
+
+// ParseSummary decodes a summary. It reads and verifies all bytes before the shares, and first calls need with their number.
+func ParseSummary(b []byte, need func(bytes int64)) (s Summary, err error) {
+	var h SummaryHeader
+	need(SummaryHeaderSize)
+	if _, err := binary.Decode(b, le, &h); err != nil || h.Segments == 0 || h.Words == 0 || h.Words&(h.Words-1) != 0 {
+		return s, ErrSummary
+	}
+	filter := SummaryHeaderSize + int64(h.Segments)*SummarizedSize
+	shares := filter + int64(h.Words)*8
+	if shares+int64(h.Shares)*ShareSize != int64(len(b)) {
+		return s, ErrSummary
+	}
+	need(shares)
+	if err := h.check(b[:shares], summaryMagic, "summary", ErrSummary); err != nil {
+		return s, err
+	}
+	s = Summary{Before: h.Before, Segments: make([]Summarized, h.Segments), Filter: make([]uint64, h.Words), Shares: b[shares:]}
+	_, _ = binary.Decode(b[SummaryHeaderSize:], le, s.Segments) // b is long enough
+	_, _ = binary.Decode(b[filter:], le, s.Filter)
+	last := s.Before.Index
+	for i := range s.Segments {
+		x := &s.Segments[i]
+		if x.Last.Index <= last || x.End < SegmentHeaderSize || x.Footer < x.End {
+			return s, ErrSummary
+		}
+		last = x.Last.Index
+	}
+	return s, nil
+}
+
+// AppendTo appends the encoded share to dst.
+func (s *Share) AppendTo(dst []byte) []byte {
+	start := len(dst)
+	dst = le.AppendUint32(dst, 0)
+	dst = le.AppendUint32(dst, s.Partition)
+	dst = le.AppendUint32(dst, s.Segment)
+	dst = le.AppendUint64(dst, s.Offset)
+	dst = le.AppendUint64(dst, uint64(s.MaxTime))
+	le.PutUint32(dst[start:], batch.Checksum(dst[start+4:]))
+	return dst
+}
+
+// ParseShare decodes the share at the start of b. It does not verify the checksum.
+func ParseShare(b []byte) Share {
+	b = b[:ShareSize]
+	return Share{Partition: le.Uint32(b[4:]), Segment: le.Uint32(b[8:]), Offset: le.Uint64(b[12:]), MaxTime: int64(le.Uint64(b[20:]))}
+}
+
+// ValidShare reports whether the share at the start of b has the right checksum.
+func ValidShare(b []byte) bool { return le.Uint32(b) == batch.Checksum(b[4:ShareSize]) }

@@ -1,0 +1,271 @@
+package storage
+
+import (
+	"errors"
+	"math"
+	"runtime/debug"
+	"sort"
+	"sync"
+	"sync/atomic"
+
+	"github.com/zue-log/zue/storage/internal/layout"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// This file searches summaries; summarize.go makes them. LARGE.md has the design.
+
+// summary says which of some adjacent sealed segments have batches of a partition. After cleaning, it names too many.
+type summary struct {
+	span
+	filter   []uint64   // see layout.Summary
+	segments []*segment // some may have left the log
+	maxTime  int64      // of all segments
+	rows     int        // in their partition indexes; the cost of making the summary again
+
+	refs     atomic.Int64 // users of shares; the directory is one
+	shares   []byte
+	m        vfs.Mapping // of the file, which ends with the shares; nil if they are on the heap
+	resident residency   // of m
+
+	outdated atomic.Bool // it must be made again
+	unusable atomic.Bool // it is outdated, and readers must not use it
+	file     string      // path of its file, unless that was removed; see summaries.unsynced
+}
+
+// span stands for the entries after index after, up to index last.
+type span struct{ after, last uint64 }
+
+func (a span) overlaps(b span) bool { return a.after < b.last && b.after < a.last }
+
+// spanOf returns the span of adjacent sealed segments.
+func spanOf(segments ...*segment) span {
+	return span{segments[0].before.Index, segments[len(segments)-1].last.Index}
+}
+
+// directory has the summaries of a log in order. It is never modified.
+type directory struct {
+	all    []*summary
+	usable []*summary
+	gaps   []span // all entries without a usable summary, including future ones
+}
+
+// summaries is the state of a log's summaries.
+type summaries struct {
+	directory atomic.Pointer[directory]
+	mu        sync.Mutex // held while directory is replaced
+
+	// unsynced says that a file was removed after the last sync of the directory. It and summary.file belong to the goroutine that
+	// has set Log.syncing, or else to the holder of Log.mu.
+	unsynced bool
+	// scheduled says that a task is waiting or running, and again that it must look at the segments once more. Log.mu guards both.
+	scheduled, again bool
+}
+
+// update replaces the list of summaries by what change makes of it. change must not modify the list.
+func (s *summaries) update(change func(all []*summary) []*summary) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	d, at := &directory{all: change(s.directory.Load().all)}, uint64(0)
+	for _, x := range d.all {
+		if x.unusable.Load() {
+			continue
+		}
+		if x.after > at {
+			d.gaps = append(d.gaps, span{at, x.after})
+		}
+		d.usable, at = append(d.usable, x), x.last
+	}
+	d.gaps = append(d.gaps, span{at, math.MaxUint64})
+	s.directory.Store(d)
+}
+
+// disable makes readers visit the segments of x instead of using x.
+func (s *summaries) disable(x *summary) {
+	x.outdated.Store(true)
+	x.unusable.Store(true)
+	s.update(func(all []*summary) []*summary { return all })
+}
+
+// mayHave reports whether x may have shares of a partition.
+func (x *summary) mayHave(partition uint32) bool {
+	return x.filter[int(partition/64)&(len(x.filter)-1)]>>(partition%64)&1 != 0
+}
+
+func (x *summary) count() int { return len(x.shares) / layout.ShareSize }
+
+func (x *summary) release() {
+	if x.refs.Add(-1) == 0 && x.m != nil {
+		_ = x.m.Close() // only read
+	}
+}
+
+// shareReader reads the shares of a summary.
+type shareReader struct {
+	*summary
+	pages loader
+	err   error // layout.ErrSummary after a damaged share
+}
+
+// open makes r read the shares of x. If it returns true, closeShares must follow. Otherwise x was replaced.
+func (r *shareReader) open(x *summary, disk *diskReads) bool {
+	if !addRef(&x.refs) {
+		return false
+	}
+	r.summary = x
+	if x.m != nil {
+		r.pages = disk.loader(x.m, &x.resident, int64(len(x.m.Bytes())))
+	}
+	return true
+}
+
+// closeShares ends the use of r. If *err or r reports damage, it disables the summary. Then *err is errGone, so that the caller
+// starts again.
+func (l *Log) closeShares(r *shareReader, err *error) {
+	r.release()
+	if *err = errors.Join(*err, r.err); *err == nil {
+		return
+	}
+	l.opts.Logger.Warn("a summary is damaged; making it again", "first_entry", r.after+1, "err", *err)
+	l.summaries.disable(r.summary)
+	l.requestSummaries(0)
+	*err = errGone
+}
+
+// encoded returns the bytes from share i on.
+func (r *shareReader) encoded(i int) []byte {
+	b := r.shares[i*layout.ShareSize:]
+	if r.m == nil {
+		return b
+	}
+	pos, loaded := r.pages.end-int64(len(b)), r.pages.loaded
+	if !loaded.has(int(pos/pageSize)) || !loaded.has(int((pos+layout.ShareSize-1)/pageSize)) {
+		r.pages.load(pos, layout.ShareSize)
+	}
+	return b
+}
+
+// share returns share i after verifying it. It returns false if there is none, or if it is damaged.
+func (r *shareReader) share(i int) (s layout.Share, ok bool) {
+	if i < 0 || i >= r.count() {
+		return s, false
+	}
+	b := r.encoded(i)
+	s = layout.ParseShare(b)
+	if !layout.ValidShare(b) || int(s.Segment) >= len(r.segments) {
+		r.err = layout.ErrSummary
+	}
+	return s, r.err == nil
+}
+
+// search returns the number of the first share that belongs to a later partition, or to this one and is later. The result is right
+// if this share and the one before it are undamaged.
+func (r *shareReader) search(partition uint32, later func(layout.Share) bool) int {
+	return sort.Search(r.count(), func(i int) bool {
+		s := layout.ParseShare(r.encoded(i))
+		return s.Partition > partition || s.Partition == partition && later(s)
+	})
+}
+
+// bracket is the result of a search for an offset in a partition's shares.
+type bracket struct {
+	// from is the segment of the last share that starts at or before the offset, namely at first. It is nil if there is none.
+	from  *segment
+	first uint64
+	// The batches after the entry with index until start after the offset.
+	until uint64
+}
+
+// narrow moves the ends of b to the shares of x that are next to the offset. It reports whether there is one on each side.
+func (l *Log) narrow(b *bracket, x *summary, partition uint32, offset uint64) (before, after bool, err error) {
+	var r shareReader
+	if !r.open(x, l.disk) {
+		return false, false, errGone
+	}
+	defer l.closeShares(&r, &err)
+	defer catchFault(l.dir, &err, debug.SetPanicOnFault(true))
+	n := r.search(partition, func(s layout.Share) bool { return s.Offset > offset })
+	if s, ok := r.share(n - 1); ok && s.Partition == partition {
+		b.from, b.first, before = x.segments[s.Segment], s.Offset, true
+	}
+	if s, ok := r.share(n); ok && s.Partition == partition {
+		b.until, after = x.segments[s.Segment].before.Index, true
+	}
+	return before, after, nil
+}
+
+// bracket searches the summaries of d for an offset in a partition.
+func (l *Log) bracket(d *directory, partition uint32, offset uint64) (b bracket, err error) {
+	b.until = math.MaxUint64
+	for lo, hi := 0, len(d.usable); lo < hi; {
+		middle, before, after := (lo+hi)/2, false, false
+		at := middle + 1
+		for at > lo && !before && !after {
+			at--
+			if !d.usable[at].mayHave(partition) {
+				continue
+			}
+			if before, after, err = l.narrow(&b, d.usable[at], partition, offset); err != nil {
+				return b, err
+			}
+		}
+		switch {
+		case before && (after || b.first == offset):
+			return b, nil
+		case after:
+			hi = at
+		default:
+			lo = middle + 1
+		}
+	}
+	return b, nil
+}
+
+// skipIn returns the index of an entry, at least after, up to which the entries of x after that one have no batch of the partition
+// with a timestamp of at least ms. It returns the end of x if there is no such batch at all.
+func (l *Log) skipIn(x *summary, after uint64, partition uint32, ms int64) (index uint64, err error) {
+	var r shareReader
+	if !r.open(x, l.disk) {
+		return 0, errGone
+	}
+	defer l.closeShares(&r, &err)
+	defer catchFault(l.dir, &err, debug.SetPanicOnFault(true))
+	from := uint32(positionOf(x.segments, after+1))
+	n := r.search(partition, func(s layout.Share) bool { return s.Segment >= from })
+	r.share(n - 1) // only to verify it
+	for ; ; n++ {
+		s, ok := r.share(n)
+		if !ok || s.Partition != partition {
+			return x.last, nil
+		}
+		if s.MaxTime >= ms {
+			return max(after, x.segments[s.Segment].before.Index), nil
+		}
+	}
+}
+
+// nextWith returns the first position from i on whose segment may have a batch of the partition with a timestamp of at least ms,
+// or len(segments). The caller must have loaded segments before the call, and must start again after errGone.
+func (l *Log) nextWith(segments []*segment, i int, partition uint32, ms int64) (_ int, err error) {
+	usable := l.summaries.directory.Load().usable
+	for ; i < len(segments); i++ {
+		at := segments[i].before.Index
+		usable = usable[sort.Search(len(usable), func(k int) bool { return usable[k].last > at }):]
+		for ; len(usable) > 0 && usable[0].after <= at; usable = usable[1:] {
+			x := usable[0]
+			if x.maxTime < ms || !x.mayHave(partition) {
+				at = x.last
+			} else if at, err = l.skipIn(x, at, partition, ms); err != nil {
+				return 0, err
+			} else if at < x.last {
+				break
+			}
+		}
+		if at > segments[i].before.Index {
+			i += positionOf(segments[i:], at+1)
+		}
+		if segments[i].maxTime.Load() >= ms {
+			break
+		}
+	}
+	return i, nil
+}
