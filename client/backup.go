@@ -61,22 +61,31 @@ func (b *Backup) start() error {
 	if _, err := b.receive(wire.TypeHelloResponse); err != nil {
 		return err
 	}
+	for {
+		if more, err := b.receiveFiles(); !more || err != nil {
+			return err
+		}
+	}
+}
+
+// receiveFiles adds the files of a snapshot response, and reports whether another one follows.
+func (b *Backup) receiveFiles() (more bool, err error) {
 	payload, err := b.receive(wire.TypeSnapshotResponse)
 	if err != nil {
-		return err
+		return false, err
 	}
 	m, err := wire.Parse[wire.SnapshotResponse](payload)
 	if err != nil {
-		return fmt.Errorf("%w: %w", ErrProtocol, err)
+		return false, fmt.Errorf("%w: %w", ErrProtocol, err)
 	}
 	b.end = m.End
 	for _, f := range m.Files {
 		if f.Size == 0 || f.Size > math.MaxInt64 {
-			return fmt.Errorf("%w: file %q has %d bytes", ErrProtocol, f.Name, f.Size)
+			return false, fmt.Errorf("%w: file %q has %d bytes", ErrProtocol, f.Name, f.Size)
 		}
 		b.files = append(b.files, storage.SnapshotFile{Name: f.Name, Size: int64(f.Size), ID: f.ID})
 	}
-	return nil
+	return m.Continues(), nil
 }
 
 // EndOffset returns the global offset after the last record of the backup.

@@ -47,6 +47,16 @@ func (l *Log) SealedFrom(index uint64) (Segment, bool) {
 	return segments[i].describe(segments[i].last, l.opts.Executor.Now()), true
 }
 
+// SealedBefore is like [Log.SealedFrom], for the last sealed segment that ends before the entry with this index.
+func (l *Log) SealedBefore(index uint64) (Segment, bool) {
+	segments := l.sealedSegments()
+	i := sort.Search(len(segments), func(i int) bool { return segments[i].last.Index >= index })
+	if i == 0 {
+		return Segment{}, false
+	}
+	return segments[i-1].describe(segments[i-1].last, l.opts.Executor.Now()), true
+}
+
 // sealedSegments returns the sealed segments. Their places and sizes do not change, so the caller needs no lock.
 func (l *Log) sealedSegments() []*segment {
 	l.mu.Lock()

@@ -110,6 +110,15 @@ func (l *Log) Starts() []Place {
 	return starts
 }
 
+// StartFrom returns the first of [Log.Starts] whose index is at least index, without visiting all of them. It returns false if there is none.
+func (l *Log) StartFrom(index uint64) (Place, bool) {
+	segments := *l.segments.Load()
+	if i := positionOf(segments, max(index, l.base.Load().Index)) + 1; i < len(segments) {
+		return segments[i].before, true
+	}
+	return Place{}, false
+}
+
 // StartBefore returns the start of the newest segment from which on the log has at least n bytes of entries. If there
 // are fewer after the base, it returns the base: see [Log.FirstPlace].
 func (l *Log) StartBefore(n int64) Place {

@@ -313,7 +313,7 @@ func (s *segment) partitionsPath() string {
 	return filepath.Join(filepath.Dir(s.path), layout.PartitionsName(s.first()))
 }
 
-// terms returns the starts of terms, after findRows has returned rows of s.
+// terms returns the starts of terms, after rows of s were found.
 func (s *segment) terms() []layout.TermStart {
 	if live := s.partitions.live.Load(); live != nil {
 		return *live.terms.Load()
@@ -455,7 +455,7 @@ func (s *segment) parsePartitions(x *sortedRows) (err error) {
 	if err != nil {
 		return err
 	}
-	if h.Seed != s.stored || h.Last != s.last || h.Count == 0 {
+	if h.Seed != s.stored || h.Last != s.last || h.Count == 0 || h.Terms == 0 {
 		return errors.New("it belongs to an older version of the segment")
 	}
 	x.rows, x.terms, x.fences = p.Rows, p.Terms, p.Fences

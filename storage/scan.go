@@ -405,8 +405,5 @@ func (l *Log) contents(s *segment) (rows partitionRows, plain int64, err error) 
 	if err != nil || len(rows) == 0 {
 		return nil, s.end.Load(), err
 	}
-	plain, _, err = s.seek(layout.SegmentHeaderSize, func(_ int64, h *layout.EntryHeader) bool {
-		return h.Kind == layout.KindBatches
-	})
-	return rows, plain, err
+	return rows, int64(s.terms()[0].Position), nil
 }

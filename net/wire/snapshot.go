@@ -10,7 +10,7 @@ const (
 )
 
 // SnapshotRequest asks for the files of the node's log at this moment. They stay readable on this connection only, until
-// it is closed, or until the next SnapshotRequest. The response is a [SnapshotResponse] or an [Error].
+// it is closed, or until the next SnapshotRequest. The response is an [Error], or a [SnapshotResponse], which others may follow.
 type SnapshotRequest struct {
 	Log LogID
 }
@@ -19,6 +19,11 @@ type SnapshotRequest struct {
 type SnapshotResponse struct {
 	End   uint64 // the global end offset
 	Files []SnapshotFile
+}
+
+// Continues reports whether another SnapshotResponse with further files follows: m is full, and lacks the last file, the state.
+func (m *SnapshotResponse) Continues() bool {
+	return len(m.Files) == MaxSnapshotFiles && m.Files[MaxSnapshotFiles-1].Name != "state"
 }
 
 // SnapshotFile is a file in a [SnapshotResponse]. storage.SnapshotFile describes the fields.
@@ -32,7 +37,7 @@ type SnapshotFile struct {
 // [SnapshotReadResponse] or an [Error].
 type SnapshotReadRequest struct {
 	Log    LogID
-	File   uint32 // its position in [SnapshotResponse.Files]
+	File   uint32 // its position in the files of all [SnapshotResponse] frames
 	Offset uint64 // of the first byte
 	Length uint32 // at most [MaxSnapshotRead]
 }

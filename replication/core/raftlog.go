@@ -244,10 +244,10 @@ const stateReserve = 512
 // neededConfs returns the memberships that a snapshot may still need: the one at each place where the log begins or may
 // begin later, and the newest. Future segments begin after the entry that changed the membership last, because that
 // entry is committed and durable. So there are at most as many memberships as segments, plus one.
-func neededConfs(starts []storage.Place, confs []confAt) (needed []confAt) {
+func neededConfs(log *storage.Log, confs []confAt) (needed []confAt) {
 	for i, c := range confs {
 		newest := i == len(confs)-1
-		if newest || slices.ContainsFunc(starts, func(p storage.Place) bool { return c.index <= p.Index && p.Index < confs[i+1].index }) {
+		if start, ok := log.StartFrom(c.index); newest || ok && start.Index < confs[i+1].index {
 			needed = append(needed, c)
 		}
 	}

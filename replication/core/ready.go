@@ -217,7 +217,7 @@ func (c *Core) appendEntry(w *Write, e *pb.Entry) error {
 func (c *Core) attachState(w *Write, commit uint64) {
 	if c.raft != nil {
 		c.st.applied = c.raft.applied
-		c.raft.confs = neededConfs(c.log.Starts(), c.raft.confs)
+		c.raft.confs = neededConfs(c.log, c.raft.confs)
 		c.st.confs = c.raft.confs
 	}
 	c.noteMet()

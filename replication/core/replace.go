@@ -12,7 +12,7 @@ import (
 
 // replaceDamaged replaces the segment with a damaged entry.
 func (c *Core) replaceDamaged(index uint64) {
-	if s, ok := c.sealedWith(index); ok {
+	if s, ok := c.log.SealedFrom(index); ok {
 		c.repairs.current.last = s.Last.Index
 	}
 	c.replaceSegment(index)
@@ -22,7 +22,7 @@ func (c *Core) replaceDamaged(index uint64) {
 // up to index cleaned. A segment with the newest checkpoint cannot be replaced. The node then asks the leader for a newer
 // checkpoint, and asks another member for the entry.
 func (c *Core) replaceCleaned(index, cleaned uint64) {
-	s, sealed := c.sealedWith(index)
+	s, sealed := c.log.SealedFrom(index)
 	after, err := c.log.PlaceAfter(cleaned)
 	if sealed && s.Last.Index <= cleaned {
 		after, err = s.Last, nil
@@ -43,20 +43,10 @@ func (c *Core) replaceCleaned(index, cleaned uint64) {
 	c.retryRepair()
 }
 
-// sealedWith returns the first sealed segment that ends at an index or after it.
-func (c *Core) sealedWith(index uint64) (storage.Segment, bool) {
-	sealed := c.log.Sealed()
-	i := slices.IndexFunc(sealed, func(s storage.Segment) bool { return index <= s.Last.Index })
-	if i < 0 {
-		return storage.Segment{}, false
-	}
-	return sealed[i], true
-}
-
 // replaceSegment replaces the segment with an entry, and then the following ones up to the damaged one.
 func (c *Core) replaceSegment(index uint64) {
 	job, members := c.repairs.current, c.repairSources()
-	s, ok := c.sealedWith(index)
+	s, ok := c.log.SealedFrom(index)
 	if !ok || len(members) == 0 {
 		c.postponeRepair()
 		return

@@ -324,16 +324,12 @@ func (c *Core) away(id PeerID, match uint64) bool {
 // cleanable returns the last index that every node could clean. It leaves one segment before the entries that the
 // catalog needs. So on each node, an entry up to this index is in a segment that ends before these entries.
 func (c *Core) cleanable() uint64 {
-	keep, size := c.catalog.Keep(), int64(0)
-	sealed := c.log.Sealed()
-	for i := len(sealed) - 1; i >= 0; i-- {
-		s := &sealed[i]
-		if s.Last.Index >= keep {
-			continue
-		}
-		if size += s.Bytes; size >= c.cfg.SegmentBytes {
+	s, ok := c.log.SealedBefore(c.catalog.Keep())
+	for size := s.Bytes; ok; size += s.Bytes {
+		if size >= c.cfg.SegmentBytes {
 			return s.Before.Index
 		}
+		s, ok = c.log.SealedBefore(s.Before.Index + 1)
 	}
 	return 0
 }

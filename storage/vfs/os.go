@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"slices"
 	"strconv"
 
 	mmap "github.com/edsrzf/mmap-go"

@@ -11,7 +11,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -57,10 +56,6 @@ func (c *Caller) StartBackup() (*Backup, error) {
 		return nil, fault.New(fault.Overloaded, "%d backups of this node are in progress, which is the maximum: retry later, or back up another node", MaxBackups)
 	}
 	snap, err := b.Log.Snapshot(core.BackupState)
-	if err == nil && len(snap.Files()) > wire.MaxSnapshotFiles {
-		snap.Release()
-		err = fmt.Errorf("the log has %d files: %w", len(snap.Files()), storage.ErrTooLarge)
-	}
 	if errors.Is(err, core.ErrState) { // the node is still copying the log
 		err = fault.New(fault.Overloaded, "%w", err)
 	}

@@ -118,11 +118,13 @@ func (s *session) snapshot(wire.SnapshotRequest) (err error) {
 	if err := s.Meter.Take(len(files) * snapshotFileMemory); err != nil {
 		return err
 	}
-	m := wire.SnapshotResponse{End: s.backup.EndOffset(), Files: make([]wire.SnapshotFile, len(files))}
-	for i, f := range files {
-		m.Files[i] = wire.SnapshotFile{Name: f.Name, Size: uint64(f.Size), ID: f.ID}
+	for part := range slices.Chunk(files, wire.MaxSnapshotFiles) {
+		m := wire.SnapshotResponse{End: s.backup.EndOffset(), Files: make([]wire.SnapshotFile, len(part))}
+		for i, f := range part {
+			m.Files[i] = wire.SnapshotFile{Name: f.Name, Size: uint64(f.Size), ID: f.ID}
+		}
+		s.Out = m.AppendTo(s.Out)
 	}
-	s.Out = m.AppendTo(s.Out)
 	return nil
 }
 
