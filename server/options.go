@@ -77,8 +77,8 @@ type MemberOptions struct {
 	RetentionBytes int64
 	// Deadlines say how long removed and overwritten records may stay in the files.
 	Deadlines Deadlines
-	// CleanInterval is the time between two decisions on which records to remove. A sixth of Deadlines.Min applies if that is less.
-	// Default: [DefaultCleanInterval].
+	// CleanInterval is the time between two decisions on which records to remove. Deadlines hold only if it is at most a sixth
+	// of Deadlines.Min. Default: that, or [DefaultCleanInterval] if it is less.
 	CleanInterval time.Duration
 	// MaxDowntime is how long the other nodes keep removed records for a node that is down. After that, it copies what
 	// is left of the log. Default: [DefaultMaxDowntime].
@@ -176,11 +176,11 @@ func (o *Options) Validate() error {
 func (o *MemberOptions) setDefaults() {
 	s := &o.Server
 	o.Storage.Logger = cmp.Or(o.Storage.Logger, slog.New(slog.DiscardHandler))
-	o.CleanInterval, o.MaxDowntime = cmp.Or(o.CleanInterval, DefaultCleanInterval), cmp.Or(o.MaxDowntime, DefaultMaxDowntime)
+	o.MaxDowntime = cmp.Or(o.MaxDowntime, DefaultMaxDowntime)
 	d := &o.Deadlines
 	d.SegmentAge, d.MaxCompactionLag = cmp.Or(d.SegmentAge, DefaultDeadline), cmp.Or(d.MaxCompactionLag, DefaultDeadline)
 	d.Min = min(cmp.Or(d.Min, DefaultMinDeadline), d.SegmentAge, d.MaxCompactionLag)
-	o.CleanInterval = min(o.CleanInterval, max(d.Min/replication.CleansPerBound, time.Millisecond))
+	o.CleanInterval = cmp.Or(o.CleanInterval, min(DefaultCleanInterval, max(d.Min/replication.CleansPerBound, time.Millisecond)))
 	s.Logger = cmp.Or(s.Logger, o.Storage.Logger)
 	s.MaxMemory, s.MaxPartitions = cmp.Or(s.MaxMemory, DefaultMaxMemory), cmp.Or(s.MaxPartitions, DefaultMaxPartitions)
 	s.ScrubInterval, s.ScrubRate = cmp.Or(s.ScrubInterval, DefaultScrubInterval), cmp.Or(s.ScrubRate, DefaultScrubRate)

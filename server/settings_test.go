@@ -149,3 +149,18 @@ func TestKafkaTopicsInCluster(t *testing.T) {
 	require.Zero(t, askKafka[*kmsg.DeleteTopicsResponse](t, c, byID).Topics[0].ErrorCode)
 	require.Equal(t, kerr.UnknownTopicID.Code, askKafka[*kmsg.DeleteTopicsResponse](t, c, byID).Topics[0].ErrorCode)
 }
+
+// A short deadline shortens the default interval of cleaning. An operator's interval applies, because it keeps a restored log whole.
+func TestCleanIntervalFollowsDeadlines(t *testing.T) {
+	for _, test := range []struct {
+		o    MemberOptions
+		want time.Duration
+	}{
+		{MemberOptions{}, DefaultCleanInterval},
+		{MemberOptions{Deadlines: Deadlines{SegmentAge: 3 * time.Second}}, 500 * time.Millisecond},
+		{MemberOptions{CleanInterval: 24 * time.Hour}, 24 * time.Hour},
+	} {
+		test.o.setDefaults()
+		require.Equal(t, test.want, test.o.CleanInterval)
+	}
+}

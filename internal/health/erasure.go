@@ -52,7 +52,7 @@ func (c *Cluster) delayCause(n *Node) string {
 		}
 	}
 	if len(absent) == 0 {
-		return "it waits for a checkpoint of the leader: if this lasts, look at the leader's disk and its log"
+		return "it waits for the leader's permission: if this lasts, look at the leader's disk, and at the clocks of all nodes"
 	}
 	return fmt.Sprintf("cleaning waits for node %s, for up to --max-downtime: start it and let it catch up, or remove it from the cluster",
 		strings.Join(absent, " and node "))

@@ -69,7 +69,8 @@ func goldenMessages() map[string]*Message {
 	promised := message(KindPromised)
 	promised.Founders = []PeerID{other, 2}
 	report := message(KindReport)
-	report.Report = Report{First: 10, Commit: 300, End: 301, Last: 210, Clock: 1_800_000_005_000, Cleaned: Cleaned{Compacted: 150, Since: 30, Room: RoomForReserved, Wanted: 205, Wake: 1_800_000_006_000},
+	report.Report = Report{First: 10, Commit: 300, End: 301, Last: 210, Clock: 1_800_000_005_000,
+		Cleaned:    Cleaned{Compacted: 150, Since: 30, Room: RoomForReserved, Wanted: 205, Wake: 1_800_000_006_000},
 		Checkpoint: 120, MaxLevel: 1}
 	fetch := message(KindFetch)
 	fetch.FirstIndex, fetch.LastIndex = 200, 205
@@ -260,7 +261,8 @@ func someMessage(rng *rand.Rand) *Message {
 	case KindPromise, KindPromised:
 		m.Founders = someIDs[PeerID](rng)
 	case KindReport:
-		m.Report = Report{random(rng), random(rng), random(rng), random(rng), int64(random(rng)), Cleaned{random(rng), random(rng), Room(rng.IntN(3)), random(rng), int64(random(rng))},
+		m.Report = Report{random(rng), random(rng), random(rng), random(rng), int64(random(rng)),
+			Cleaned{random(rng), random(rng), Room(rng.IntN(3)), random(rng), int64(random(rng))},
 			random(rng), catalog.Level(rng.Uint32())}
 	case KindStored:
 		m.FirstIndex, m.LastIndex = random(rng), random(rng)

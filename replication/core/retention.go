@@ -26,9 +26,10 @@ type retention struct {
 	Cleaned
 	// durable is the value of Cleaned in the saved state. The limit for tombstones must not exceed it.
 	durable Cleaned
-	marked  uint64 // tick at which this leader last decided about a mark
-	end     uint64 // end of the log at its last mark
-	granted uint64 // the value of wantedClean at the tick marked
+	marked  uint64 // tick of this leader's last mark
+	end     uint64 // end of the log at that time
+	checked uint64 // tick at which it last decided whether to append a mark
+	granted uint64 // the value of wantedClean at that time
 }
 
 // Cleaned is what a node's cleaner reports.
@@ -223,12 +224,16 @@ func (c *Core) encodeStarts(a *Append) []byte {
 var errSettings = fmt.Errorf("%w: the settings of a topic have changed", ErrOverloaded)
 
 // tickRetention lets a leader append a mark, which tells all nodes what time it is and what they may remove. An idle log
-// gets only the marks that a cleaner needs. So does one from which nothing can be removed yet, so that the storage library can append
-// to it.
+// gets only the marks that a cleaner needs. A log from which nothing can be removed yet gets none, so that the storage library can
+// append to it.
 func (c *Core) tickRetention() {
 	r := &c.retention
 	wanted := c.wantedClean()
-	if c.ticks-r.marked < uint64(c.cfg.RetentionTicks) && wanted <= r.granted || !c.settled() {
+	last := r.checked
+	if c.tail.last.Offset != r.end { // the first records after a pause get their mark at once
+		last = r.marked
+	}
+	if c.ticks-last < uint64(c.cfg.RetentionTicks) && wanted <= r.granted || !c.settled() {
 		return
 	}
 	expires := func(p catalog.Policy) bool { return p.RetentionMillis >= 0 || p.RetentionBytes >= 0 || p.Compact }
@@ -242,11 +247,11 @@ func (c *Core) tickRetention() {
 	if tombstones < old.Highest || !c.catalog.AnyPolicy(func(p catalog.Policy) bool { return p.Compact }) {
 		tombstones = 0
 	}
-	r.marked, r.granted = c.ticks, wanted
+	r.checked, r.granted = c.ticks, wanted
 	if c.tail.last.Offset == r.end && clean <= old.Clean && tombstones <= old.Tombstones && !c.wakes(old.Now, now) {
 		return
 	}
-	r.end = c.tail.last.Offset
+	r.marked, r.end = c.ticks, c.tail.last.Offset
 	c.propose(c.newControl(catalog.EncodeMark(catalog.Limits{Now: now, Time: high, Clean: clean, Tombstones: tombstones, CompactSince: old.CompactSince})))
 }
 

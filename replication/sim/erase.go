@@ -15,10 +15,17 @@ const (
 	rest = 2 * minBound
 )
 
-// checkErased checks that all nodes remove from their files what is dead now, within the bound. Then the log must come to rest.
+// checkErased checks that all nodes remove from their files the records that are dead now, within the bound. Then the log must come to rest.
 // The cluster has recovered from all faults.
 func (w *world) checkErased() {
-	if w.plan.bound == 0 || len(w.nodes) == 1 && w.nodes[0].damaged {
+	wrongClocks := 0
+	for _, n := range w.nodes {
+		if n.clockError != 0 {
+			wrongClocks++
+		}
+	}
+	heldBack := len(w.nodes) == 1 && w.nodes[0].damaged || 2*wrongClocks >= len(w.nodes[0].core.Status().Voters)
+	if w.plan.bound == 0 || heldBack {
 		return
 	}
 	dead := map[*record]bool{}

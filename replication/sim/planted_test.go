@@ -40,6 +40,7 @@ func TestPlantedBugs(t *testing.T) {
 		{"grown server stays solo", 1, 60, 3},
 		{"uncommitted backup", 1, 20, 3},
 		{"same producer ids", 1970, 100, 0},
+		{"deadline ignored", 1, 60, 0},
 		{"end not recovered", 1, 300, 0},
 	} {
 		t.Run(b.bug, func(t *testing.T) {

@@ -96,14 +96,15 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.StringVar(&c.tlsMode, "tls", "", "`mode` of TLS: required, or optional while a cluster changes over (default required with --tls-cert)")
 	c.member.Storage.SegmentBytes = storage.DefaultSegmentBytes
 	f.Var((*size)(&c.member.Storage.SegmentBytes), "segment-size", "size of a segment file, 16KiB to 1GiB")
-	f.DurationVar(&c.member.Deadlines.SegmentAge, "segment-age", server.DefaultDeadline, "default of segment.ms: removed records leave the files within this time")
+	f.DurationVar(&c.member.Deadlines.SegmentAge, "segment-age", server.DefaultDeadline,
+		"default of segment.ms: removed records leave the files within this time")
 	f.DurationVar(&c.member.Deadlines.MaxCompactionLag, "max-compaction-lag", server.DefaultDeadline,
 		"default of max.compaction.lag.ms: overwritten records leave the files within this time")
 	f.DurationVar(&c.member.Deadlines.Min, "min-deadline", server.DefaultMinDeadline,
 		"lower values of segment.ms and max.compaction.lag.ms of topics count as this one, or as a lower default")
 	f.Var((*size)(&c.member.RetentionBytes), "retention-size", "default of retention.bytes: remove the oldest records of a partition as long as this much remains (default never)")
 	f.DurationVar(&c.member.RetentionAge, "retention-age", 0, "default of retention.ms: remove records that are older than this (default never)")
-	f.DurationVar(&c.member.CleanInterval, "clean-interval", server.DefaultCleanInterval, "look for records to remove this often")
+	f.DurationVar(&c.member.CleanInterval, "clean-interval", 0, "look for records to remove this often (default 10s, or a sixth of a shorter deadline)")
 	f.DurationVar(&c.member.MaxDowntime, "max-downtime", server.DefaultMaxDowntime, "keep removed records this long for a node that is down; after that, it copies the whole remaining log")
 	f.DurationVar(&c.member.Server.OffsetsRetention, "offsets-retention", server.DefaultOffsetsRetention, "keep the committed offsets of a consumer group without members this long")
 	f.StringVar(&c.compression, "compression", "none", "`codec` for records that clients send one by one: none, gzip, snappy, lz4, zstd")
@@ -264,7 +265,7 @@ func (c *config) readNumbers(check func(ok bool, flag, format string, args ...an
 	check(c.member.Deadlines.SegmentAge >= time.Millisecond, "segment-age", interval)
 	check(c.member.Deadlines.MaxCompactionLag >= time.Millisecond, "max-compaction-lag", interval)
 	check(c.member.Deadlines.Min >= time.Millisecond, "min-deadline", interval)
-	check(c.member.CleanInterval >= time.Millisecond, "clean-interval", interval)
+	check(within(int64(c.member.CleanInterval), int64(time.Millisecond), math.MaxInt64), "clean-interval", interval)
 	check(c.member.MaxDowntime >= time.Millisecond, "max-downtime", interval)
 	check(c.member.Server.OffsetsRetention >= time.Millisecond, "offsets-retention", interval)
 	check(c.member.Server.MaxConnections >= 0, "max-connections", "must be at least 1")

@@ -79,7 +79,8 @@ func TestSettingValues(t *testing.T) {
 			s.expect(name, accepted)
 		}
 		for i, lags := range [][2]string{{"5", "4"}, {"5", "5"}, {"604800000", "9223372036854775807"}} {
-			s.ask(fmt.Sprint("lags ", i), createTopics(newTopic(s.name(fmt.Sprint("lags", i)), 1, 1, "min.compaction.lag.ms="+lags[0], "max.compaction.lag.ms="+lags[1])))
+			topic := newTopic(s.name(fmt.Sprint("lags", i)), 1, 1, "min.compaction.lag.ms="+lags[0], "max.compaction.lag.ms="+lags[1])
+			s.ask(fmt.Sprint("lags ", i), createTopics(topic))
 		}
 		s.expectOwn("read back", s.topic("unusual", 1, "retention.ms= +01 ", "preallocate= TRUE", "min.cleanable.dirty.ratio=1e-4",
 			"cleanup.policy=delete , compact,delete", "message.timestamp.type= LogAppendTime", "retention.bytes=-7", "max.message.bytes=33554432",

@@ -60,7 +60,7 @@ var plain = &setup{zue: func(t *testing.T) string { return startZue(t, server.Me
 // segment at a moment that depends on the disk, which it does if it syncs, or cleans.
 func startZue(t *testing.T, o server.MemberOptions) string {
 	l := harness.Listen(t)
-	o.Listener, o.Storage.Sync, o.CleanInterval, o.Deadlines.Min = l.(server.Listener), storage.SyncNever(), time.Hour, server.DefaultDeadline
+	o.Listener, o.Storage.Sync, o.CleanInterval = l.(server.Listener), storage.SyncNever(), time.Hour
 	member.Start(t, o)
 	return l.Addr().String()
 }

@@ -105,7 +105,7 @@ type round struct {
 	full     bool              // no more keys are added
 	then     added             // the value of added after the round, if full is true
 	gone     uint64            // tombstones up to this index may go if they are old enough
-	left     []tombstone       // those that remain in the segment
+	left     []tombstone       // the tombstones that remain in the segment
 	// partitions has all partitions with keys in the table.
 	partitions map[uint32]bool
 	obsolete

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -94,7 +95,7 @@ func (c *Cleaner) shortest(bound func(*catalog.Policy) int64) int64 {
 // deadlines is the state of all timers. It belongs to Run.
 type deadlines struct {
 	clock    int64              // the time; it changes only in prepare
-	previous int64              // its value before; math.MinInt64 after the first change
+	previous int64              // its value before; math.MinInt64 during the first look
 	timers   map[uint64]*timers // by the index before the segment, which stays when the segment grows
 	// tombstones runs while tombstones can go. full runs while the last compaction has left out topics or segments.
 	tombstones, full timer
@@ -186,7 +187,7 @@ func (c *Cleaner) isStale(s *storage.Segment, at *content) bool {
 
 // markDue marks the segments that must lose their removed records now. The shortest bounds come first.
 func (c *Cleaner) markDue(segments []segment) {
-	if c.forced >= maxRun*c.o.SegmentBytes {
+	if c.forced >= maxRun*c.o.SegmentBytes || planted.Bug("deadline ignored") {
 		return
 	}
 	class := func(s *segment) int {

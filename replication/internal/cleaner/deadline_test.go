@@ -2,6 +2,7 @@ package cleaner
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"syscall"
 	"testing"
@@ -80,6 +81,12 @@ func (d *timed) trim(partition uint32, offset uint64) {
 
 // has reports whether a file has a text.
 func (d *timed) has(text string) bool {
+	name, _ := d.fileWith(text)
+	return name != ""
+}
+
+// fileWith returns the path and the contents of the first file with a text, or nothing.
+func (d *timed) fileWith(text string) (path string, content []byte) {
 	names, err := d.disk.List(d.dir)
 	require.NoError(d.t, err)
 	for _, name := range names {
@@ -91,10 +98,10 @@ func (d *timed) has(text string) bool {
 		_, _ = f.ReadAt(b, 0)
 		require.NoError(d.t, f.Close())
 		if bytes.Contains(b, []byte(text)) {
-			return true
+			return d.dir + "/" + name, b
 		}
 	}
-	return false
+	return "", nil
 }
 
 // erases checks that the secret stays for a third of a bound, and is gone after all of it. Then the log must come to rest.
@@ -177,7 +184,8 @@ func (d *timed) large() uint32 {
 func TestDeadlineOfCompaction(t *testing.T) {
 	d := newTimed(t)
 	d.large()
-	p := d.change(catalog.Create, "t", 1, compact, setting(catalog.MaxCompactionLagMillis, time.Hour), setting(catalog.DeleteRetentionMillis, time.Minute))[0]
+	p := d.change(catalog.Create, "t", 1, compact,
+		setting(catalog.MaxCompactionLagMillis, time.Hour), setting(catalog.DeleteRetentionMillis, time.Minute))[0]
 	d.put(p, "alice", secret)
 	d.rests()
 	d.put(p, "alice", "")
@@ -285,6 +293,38 @@ func TestDelay(t *testing.T) {
 	require.NoError(t, d.pass(time.Second))
 	require.Zero(t, d.c.Delay())
 	require.False(t, d.has(secret))
+}
+
+// Damage keeps a record beyond its deadline, in a segment that must be rewritten or compacted.
+func TestDelayByDamage(t *testing.T) {
+	for _, compacted := range []bool{false, true} {
+		d := newTimed(t)
+		d.put(0, "k", "DAMAGED")
+		p := d.change(catalog.Create, "t", 1, compact)[0]
+		d.put(p, "k", secret)
+		d.rests()
+		name, content := d.fileWith("DAMAGED")
+		f, err := d.disk.Open(name, true)
+		require.NoError(t, err)
+		at := int64(bytes.Index(content, []byte("DAMAGED")))
+		_, err = f.WriteAt([]byte("?"), at)
+		require.NoError(t, err)
+		if compacted {
+			d.put(p, "k", "")
+		} else {
+			d.trim(p, 1)
+		}
+		_ = d.pass(2 * day)
+		require.True(t, d.has(secret))
+		require.GreaterOrEqual(t, d.c.Delay().Overdue, day)
+		require.Error(t, d.c.Delay().Err)
+
+		_, err = f.WriteAt([]byte("D"), at)
+		require.NoError(t, errors.Join(err, f.Close()))
+		require.NoError(t, d.pass(3*day))
+		require.False(t, d.has(secret))
+		require.Zero(t, d.c.Delay())
+	}
 }
 
 // While many segments are due, one with a shorter bound does not wait for them.

@@ -2,7 +2,7 @@ package cleaner
 
 import "github.com/zue-log/zue/replication/catalog"
 
-// The catalog knows only how many bytes were ever appended to a partition. To measure what is left takes a pass through the indexes
+// The catalog knows only how many bytes were ever appended to a partition. To measure its present size takes a pass through the indexes
 // of all segments, which look makes anyway.
 
 // size is what a pass has found of a partition.
