@@ -238,14 +238,14 @@ func populate(v reflect.Value) {
 // Clients combine batches of up to 100 MiB.
 func TestKafkaLargeRequest(t *testing.T) {
 	addr, _, log := start(t, storage.Options{Sync: storage.SyncNever()})
-	newPeer(t, addr).create("orders", 40)
+	newPeer(t, addr).create("orders", 120)
 	c := kafkaClient(t, addr, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchMaxBytes(1_000_000), kgo.ProducerBatchCompression(kgo.NoCompression()))
 	var records []*kgo.Record
-	for i := range 40 {
-		records = append(records, &kgo.Record{Partition: int32(i), Value: make([]byte, 900_000)})
+	for i := range 120 {
+		records = append(records, &kgo.Record{Partition: int32(i), Value: make([]byte, 300_000)})
 	}
 	require.NoError(t, c.ProduceSync(t.Context(), records...).FirstErr())
-	require.Less(t, log.Metrics().LastIndex, uint64(30), "several batches share an entry")
+	require.Less(t, log.Metrics().LastIndex, uint64(90), "several batches share an entry")
 
 	tooLarge := batch.Append(nil, []storage.Record{{Value: make([]byte, 11<<20)}}, 1)
 	_, errs := answers(t, c, produceRequest("orders", tooLarge))

@@ -23,6 +23,8 @@ const (
 	maxGroup = 4 << 20
 	// maxSpare is the size, in bytes, of the largest buffer that is kept for the next group: room for a full group.
 	maxSpare = maxGroup + maxGroup/4
+	// largeGroup is the size, in bytes, above which a group takes its buffer from largeBuffers.
+	largeGroup = 256 << 10
 
 	// minEarlyRoll is how many bytes must be free in a segment that was not filled with zeros, for the log to start the
 	// next segment early.
@@ -451,6 +453,7 @@ func (l *Log) enqueue(payloads []payload) (*group, uint64, error) {
 		return nil, 0, fmt.Errorf("append at offset %d: the log has no more offsets", p.Offset)
 	}
 	g := l.openGroup(size, span)
+	g.reserve(int(size))
 	for i := range payloads {
 		g.add(&payloads[i], &l.tail, l.durable.Load())
 	}
@@ -474,6 +477,36 @@ func (l *Log) checkKinds(payloads []payload) error {
 		}
 	}
 	return nil
+}
+
+// largeBuffers has the buffers of written groups that had more than largeGroup bytes, except the log's spare one.
+var largeBuffers sync.Pool
+
+// reserve makes room for n more bytes. A stream of large appends has several groups at a time, and new memory for each
+// would cost more than writing it.
+func (g *group) reserve(n int) {
+	need := len(g.buf) + n
+	if need <= cap(g.buf) || need <= largeGroup {
+		return
+	}
+	b, _ := largeBuffers.Get().(*[]byte)
+	if b == nil || cap(*b) < need {
+		b = new(make([]byte, 0, max(need, min(2*need, maxSpare))))
+	}
+	g.buf = append((*b)[:0], g.buf...)
+}
+
+// recycle keeps the buffer of a written group for a later one. l.mu is held.
+func (l *Log) recycle(g *group) {
+	switch {
+	case cap(g.buf) <= maxSpare && g.done == nil:
+		return // its caller makes g the spare group
+	case cap(g.buf) <= maxSpare && l.queue.spare == nil:
+		l.queue.spare = &group{buf: g.buf} // the waiters keep g itself
+	case cap(g.buf) > largeGroup && cap(g.buf) <= maxQueued:
+		largeBuffers.Put(new(g.buf))
+	}
+	g.buf = nil
 }
 
 // add encodes an entry at the end of the group, and moves the log's tail to the entry's end.
@@ -652,14 +685,8 @@ func (l *Log) commitFirst() {
 	} else {
 		l.completeGroup(g)
 	}
-	if cap(g.buf) > maxSpare {
-		g.buf = nil
-	}
+	l.recycle(g)
 	if g.done != nil {
-		if l.queue.spare == nil {
-			l.queue.spare = &group{buf: g.buf} // the waiters keep g itself
-		}
-		g.buf = nil
 		close(g.done)
 	}
 }

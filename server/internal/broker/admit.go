@@ -23,32 +23,35 @@ const (
 	listedMemory = 300
 )
 
-// checkBatches sets the errors of invalid batches, or else of the whole append.
-func (c *Caller) checkBatches(a *Append) {
-	seen, listed := map[uint32]bool{}, 0
-	for i := range a.Batches {
-		b := &a.Batches[i]
-		if b.Err == nil {
-			b.Err = c.checkBatch(b, a.Lenient, maxListed-listed)
+// batchChecks is what admit knows about the earlier batches of an append.
+type batchChecks struct {
+	seen   map[uint32]bool // their partitions
+	listed int             // number of records that their errors name
+}
+
+// admit checks the next batch of an append. It sets the error of an invalid one, or else of the whole append.
+func (c *Caller) admit(a *Append, b *Batch, earlier *batchChecks) {
+	if b.Err == nil {
+		b.Err = c.checkBatch(b, a.Lenient, maxListed-earlier.listed)
+	}
+	if b.Err == nil && a.Independent {
+		if earlier.seen[b.To.number] {
+			b.Err = errTwoBatches
 		}
-		if b.Err == nil && a.Independent {
-			if seen[b.To.number] {
-				b.Err = errTwoBatches
-			}
-			seen[b.To.number] = true
-		}
-		if b.Err == nil {
-			continue
-		}
-		c.broker.noteRefusal(c.Meter.Owner(), &b.To, b.Err)
-		if !a.Independent {
-			a.Err = b.Err
-			return
-		}
-		b.Body, a.AnswerBytes = nil, a.AnswerBytes+AppendOverhead+fault.MaxMessage
-		if refused, ok := errors.AsType[*batch.RecordsError](b.Err); ok {
-			listed, a.AnswerBytes = listed+len(refused.Records), a.AnswerBytes+len(refused.Records)*listedMemory
-		}
+		earlier.seen[b.To.number] = true
+	}
+	if b.Err == nil {
+		return
+	}
+	c.broker.noteRefusal(c.Meter.Owner(), &b.To, b.Err)
+	if !a.Independent {
+		a.Err = b.Err
+		return
+	}
+	b.Body, a.AnswerBytes = nil, a.AnswerBytes+AppendOverhead+fault.MaxMessage
+	if refused, ok := errors.AsType[*batch.RecordsError](b.Err); ok {
+		earlier.listed += len(refused.Records)
+		a.AnswerBytes += len(refused.Records) * listedMemory
 	}
 }
 

@@ -18,8 +18,10 @@ import (
 const (
 	// AppendOverhead is the memory, in bytes, that the server needs to track an append, and each further batch in it.
 	AppendOverhead = 256
-	// maxEntry is the length, in bytes, at which independent batches, and records, continue in another entry.
-	maxEntry = 4 << 20
+	// maxEntry is the length, in bytes, at which records continue in another entry. streamEntry is the same for independent
+	// batches. It leaves room for the table in a pooled buffer.
+	maxEntry    = 4 << 20
+	streamEntry = limit.MaxPooled - 1<<10
 	// maxRun is the maximum number of records in a [Run].
 	maxRun = 1024
 	// maxRecordOverhead is the maximum difference, in bytes, between a record and a batch that has only this record.
@@ -79,48 +81,53 @@ type Batch struct {
 // Append appends batches, if the caller has the right write on their topics. It returns when the batches have their place in
 // the order of appends, and waits only while the appends of all clients exceed their limit.
 func (c *Caller) Append(a *Append) {
-	c.checkBatches(a)
-	c.Meter.FreeBatch()
 	a.open.Store(1)
-	for rest := a.Batches; len(rest) > 0 && a.Err == nil; {
-		rest = c.submit(a, rest)
-	}
+	c.submitAll(a)
 	a.finish()
 }
 
-// submit passes the next entry of an append to the node, and returns the batches after it.
-func (c *Caller) submit(a *Append, batches []Batch) (rest []Batch) {
-	n, valid, size := 0, 0, 0
-	for ; n < len(batches); n++ {
-		b := &batches[n]
-		if a.Independent && valid > 0 && size+len(b.Body) > maxEntry {
-			break
+// submitAll checks the batches of an append, and passes the valid ones to the node.
+func (c *Caller) submitAll(a *Append) {
+	checks := batchChecks{seen: map[uint32]bool{}}
+	from, size := 0, 0
+	for i := range a.Batches {
+		b := &a.Batches[i]
+		c.admit(a, b, &checks)
+		c.Meter.FreeBatch()
+		if a.Err != nil {
+			return
 		}
-		if b.Err == nil {
-			valid, size = valid+1, size+len(b.Body)+AppendOverhead
+		if b.Err != nil {
+			continue
 		}
+		if a.Independent && size > 0 && size+len(b.Body) > streamEntry { // the disk writes this entry while the next one is checked
+			c.submit(a, a.Batches[from:i], size)
+			from, size = i, 0
+		}
+		size += len(b.Body) + AppendOverhead
 	}
-	if valid == 0 {
-		return nil
+	if size > 0 {
+		c.submit(a, a.Batches[from:], size+a.AnswerBytes) // the answer stays until the last entry is complete
 	}
-	if n == len(batches) {
-		size += a.AnswerBytes // the answer stays until the last entry is complete
-	}
-	e := c.newEntry(a, size, nil)
-	e.fill(batches[:n], valid, c.sender())
-	c.broker.Node.AppendShared(&e.append, a.next(), e.onBatches)
-	return batches[n:]
 }
 
-// fill copies the batches without an error into e.append. valid is their number.
-func (e *entry) fill(batches []Batch, valid int, sender catalog.Owner) {
-	size := core.Headroom(valid)
+// submit passes the batches without an error to the node, as one entry. It needs size bytes while it is in flight.
+func (c *Caller) submit(a *Append, batches []Batch, size int) {
+	e := c.newEntry(a, size, nil)
+	e.fill(batches, c.sender())
+	c.broker.Node.AppendShared(&e.append, a.next(), e.onBatches)
+}
+
+// fill copies the batches without an error into e.append.
+func (e *entry) fill(batches []Batch, sender catalog.Owner) {
+	valid, size := 0, 0
 	for i := range batches {
 		if b := &batches[i]; b.Err == nil {
-			size += len(b.Body)
+			valid, size = valid+1, size+len(b.Body)
 		}
 	}
-	rows, data := make([]core.Batch, 0, valid), limit.GetBuffer(size)[:core.Headroom(valid)]
+	headroom := core.Headroom(valid)
+	rows, data := make([]core.Batch, 0, valid), limit.GetBuffer(headroom + size)[:headroom]
 	for i := range batches {
 		if b := &batches[i]; b.Err == nil {
 			rows = append(rows, core.Batch{
