@@ -124,8 +124,10 @@ func (p *partitionSearch) run() error {
 	if end < 0 {
 		return nil
 	}
-	if _, err := p.try(end); err != nil || p.best != nil {
-		return err
+	if live := p.segments[end].partitions.live.Load(); live == nil || !live.startsAfter(p.partition, p.offset) {
+		if _, err := p.try(end); err != nil || p.best != nil {
+			return err
+		}
 	}
 	d := p.log.summaries.directory.Load()
 	// The loop repeats only if cleaning has removed the first batches of a share. The segments from position end on are done.

@@ -152,6 +152,7 @@ type liveRows struct {
 	mu      sync.RWMutex
 	chunks  [][]liveRow
 	count   uint32
+	oldest  []uint32      // for each hash, the number of the oldest row, plus 1
 	newest  []uint32      // for each hash, the number of the newest row, plus 1
 	sorted  partitionRows // the first nsorted rows
 	nsorted uint32
@@ -187,7 +188,7 @@ func (x *liveRows) add(pos int64, term uint64, t batch.Table, body []byte, verif
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if x.newest == nil {
-		x.newest = make([]uint32, x.hashes)
+		x.oldest, x.newest = make([]uint32, x.hashes), make([]uint32, x.hashes)
 	}
 	at := uint32(pos) + layout.EntryHeaderSize + uint32(len(t))
 	for r, b := range t.Batches(body) {
@@ -201,7 +202,11 @@ func (x *liveRows) add(pos int64, term uint64, t batch.Table, body []byte, verif
 		if x.count%rowChunk == 0 {
 			x.chunks = append(x.chunks, make([]liveRow, rowChunk))
 		}
-		newest := &x.newest[x.hash(r.Partition)]
+		hash := x.hash(r.Partition)
+		newest := &x.newest[hash]
+		if *newest == 0 {
+			x.oldest[hash] = x.count + 1
+		}
 		*x.row(x.count) = liveRow{layout.PartitionRow{Partition: r.Partition, Length: r.Length, Offset: r.Offset, Position: at,
 			Checksum: r.Checksum, MaxTime: maxTime}, *newest}
 		x.count++
@@ -217,6 +222,17 @@ func (x *liveRows) find(partition uint32, offset uint64) partitionRows {
 		rows = x.sort().find(partition, offset)
 	}
 	return rows
+}
+
+// startsAfter reports whether the partition's first row is known to start after offset. That spares a lagging reader the whole list.
+func (x *liveRows) startsAfter(partition uint32, offset uint64) bool {
+	x.mu.RLock()
+	defer x.mu.RUnlock()
+	if x.count == 0 || x.oldest[x.hash(partition)] == 0 {
+		return false
+	}
+	r := x.row(x.oldest[x.hash(partition)] - 1)
+	return r.Partition == partition && r.Offset > offset
 }
 
 // walk implements find. It returns false if there are too many rows to follow.
