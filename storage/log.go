@@ -129,7 +129,7 @@ func Open(dir string, opts Options) (*Log, error) {
 	l.changed.L = &l.mu
 	l.segments.Store(new([]*segment))
 	l.summaries.directory.Store(&directory{})
-	l.mapped.limit = int64(opts.MappedSegments) + maxLeased
+	l.mapped.limit, l.mapped.opening = int64(opts.MappedSegments)+maxLeased, make(chan struct{}, maxOpening)
 	if err := l.open(); err != nil {
 		l.closed = true // no task may start
 		l.report(err)

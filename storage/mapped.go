@@ -18,14 +18,25 @@ import (
 // 65,530 mappings by default, a segment has three, and Go ends the process if it cannot get one.
 const maxLeased = 12288
 
+// maxOpening is the number of goroutines that may have files open to map them, so that readers leave descriptors for appends.
+const maxOpening = 16
+
 // mappedSegments decides which sealed segments stay mapped while no reader uses them.
 type mappedSegments struct {
 	count atomic.Int64 // of all mapped segments
 	limit int64        // readers map no segment if count has reached it
 
+	opening chan struct{} // has a token for each goroutine that has opened files to map them
+
 	mu   sync.Mutex
 	ring []*segment // at most Options.MappedSegments; some may have left the log
 	hand int
+}
+
+// enter waits until the caller may open files. It must call leave when it has closed them.
+func (m *mappedSegments) enter() (leave func()) {
+	m.opening <- struct{}{}
+	return func() { <-m.opening }
 }
 
 // mapState says whether a segment is mapped, and for whom.
@@ -111,6 +122,7 @@ func (s *segment) mapAndRef() error {
 
 // mapSealed maps a sealed segment and its index. It reads nothing, unless the index must be built again. s.mu is held.
 func (s *segment) mapSealed() error {
+	defer s.log.mapped.enter()()
 	f, err := s.log.fs.Open(s.path, false)
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%w: %w", &FaultError{Path: s.path}, err)

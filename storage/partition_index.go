@@ -449,6 +449,7 @@ func (l *Log) openPartitions(s *segment) (*sortedRows, error) {
 
 // mapWhole maps a file of the caches for reading.
 func (l *Log) mapWhole(path string) (vfs.Mapping, error) {
+	defer l.mapped.enter()()
 	f, err := l.fs.Open(path, false)
 	if err != nil {
 		return nil, err

@@ -105,7 +105,8 @@ func (c *Cluster) Problems() (found []Problem) {
 				add(false, "node %d: %s (limit %s: %d times since the start, last %v ago)", n.ID, l.Problem, l.Name, l.Count, ago)
 			}
 		}
-		if least := uint64(n.Status.MaxConnections + 2*n.Status.Segments + 100); h.MaxFiles > 0 && h.MaxFiles < least {
+		// Only segments that are not sealed, or are being mapped, have descriptors.
+		if least := uint64(n.Status.MaxConnections + 2*min(n.Status.Segments, 50) + 100); h.MaxFiles > 0 && h.MaxFiles < least {
 			add(false, "node %d: it may open only %d files, and needs up to %d: raise the limit (ulimit -n, or LimitNOFILE in its systemd unit)", n.ID, h.MaxFiles, least)
 		}
 	}

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 
@@ -308,7 +309,7 @@ func (c *Core) apply(m *pb.Message) {
 	}
 }
 
-// makeVisible makes the entries up to index visible to readers. If damage prevents that, the next tick tries again.
+// makeVisible makes the entries up to index visible to readers. If damage or a lack of descriptors prevents that, the next tick tries again.
 func (c *Core) makeVisible(index uint64) {
 	if c.membership.unsaved > 0 || index <= c.visible {
 		return
@@ -316,6 +317,9 @@ func (c *Core) makeVisible(index uint64) {
 	err := c.log.Commit(index)
 	if damage := storage.DamageIn(err); damage != nil {
 		c.Damaged(damage)
+		return
+	}
+	if errors.Is(err, storage.ErrBusy) {
 		return
 	}
 	if err != nil {
