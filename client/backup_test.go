@@ -5,6 +5,7 @@ import (
 	"context"
 	"io"
 	"math"
+	"slices"
 	"testing"
 	"time"
 
@@ -49,6 +50,19 @@ func TestBackup(t *testing.T) {
 		require.Len(t, got, 1+9<<20)
 		require.EqualValues(t, 1, got[0], "in order")
 	}
+}
+
+func TestBackupOfManyFiles(t *testing.T) {
+	full := wire.SnapshotResponse{Files: slices.Repeat([]wire.SnapshotFile{{Name: "a", Size: 1}}, wire.MaxSnapshotFiles)}
+	first := full.AppendTo(nil)
+	full.Files[wire.MaxSnapshotFiles-1].Name = "state"
+	s := wiretest.Start(t, wiretest.Options{Script: func(int, wire.Frame) *wiretest.Action {
+		return &wiretest.Action{Reply: full.AppendTo(first)}
+	}})
+	b, err := dialClient(t, Options{}, s.Address()).Backup(t.Context())
+	require.NoError(t, err)
+	defer b.Close()
+	require.Equal(t, 2*wire.MaxSnapshotFiles, len(b.Files()))
 }
 
 func TestBackupFails(t *testing.T) {

@@ -3,9 +3,12 @@ package server
 import (
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"time"
 
 	"github.com/zue-log/zue/replication/core"
@@ -41,37 +44,49 @@ func Address(dir string) string {
 	return ""
 }
 
-var errInspected = errors.New("inspected")
-
 // inspectDir returns what a data directory contains; nothing if it does not exist. It changes nothing.
 func inspectDir(dir string) (dirContents, error) {
 	var h dirContents
 	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
 		return h, nil
 	}
-	var state error
-	err := inspect.Walk(vfs.OS{}, dir, inspect.Options{}, func(i inspect.Item) error {
-		switch item := i.(type) {
-		case *inspect.StateItem:
-			if item.Copies[0] != nil && item.Copies[1] != nil {
-				state = fmt.Errorf("%s: %w", item.Path, item.Copies[0])
-			} else {
-				h.member, state = core.ReadIdentity(item.Data)
-			}
-			h.entries = item.Origin.Index > 0
-			return nil
-		case *inspect.SegmentItem:
-			h.entries = h.entries || !item.Void
-		}
-		return errInspected
-	})
-	if err != nil && err != errInspected {
+	state, err := inspect.ReadState(vfs.OS{}, dir)
+	h.entries = state.Origin.Index > 0
+	if err == nil && !h.entries && !state.Reset {
+		h.entries, err = hasSegment(dir)
+	}
+	if err != nil {
 		return h, fmt.Errorf("inspect the data directory: %w", err)
 	}
-	if state != nil {
-		return h, fmt.Errorf("inspect the data directory %s: %w", dir, state)
+	if state.Copies[0] != nil && state.Copies[1] != nil {
+		err = fmt.Errorf("%s: %w", state.Path, state.Copies[0])
+	} else {
+		h.member, err = core.ReadIdentity(state.Data)
+	}
+	if err != nil {
+		return h, fmt.Errorf("inspect the data directory %s: %w", dir, err)
 	}
 	return h, nil
+}
+
+var segmentName = regexp.MustCompile(`^\d{20}\.log$`)
+
+// hasSegment reports whether a directory has a segment's file. It stops at the first one, because there may be 200,000.
+func hasSegment(dir string) (bool, error) {
+	d, err := os.Open(dir)
+	if err != nil {
+		return false, err
+	}
+	defer d.Close()
+	for {
+		names, err := d.Readdirnames(100)
+		if found := slices.ContainsFunc(names, segmentName.MatchString); found || errors.Is(err, io.EOF) {
+			return found, nil
+		}
+		if err != nil {
+			return false, err
+		}
+	}
 }
 
 // checkMember checks that a node of a cluster can use a data directory.

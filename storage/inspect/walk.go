@@ -67,6 +67,13 @@ func Walk(fsys vfs.FS, dir string, o Options, visit func(Item) error) error {
 	return d.end()
 }
 
+// ReadState returns the first item of a [Walk], without opening the segments. An error means that the state file could not be read.
+func ReadState(fsys vfs.FS, dir string) (StateItem, error) {
+	d := &dirWalk{fs: fsys, dir: dir}
+	err := d.readState()
+	return d.state, err
+}
+
 // WalkSegment is like [Walk], for the segment in one .log file. It uses only this file to decide which bytes were
 // durable, so it finds less damage than Walk.
 func WalkSegment(fsys vfs.FS, path string, o Options, visit func(Item) error) error {
