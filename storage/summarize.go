@@ -17,9 +17,9 @@ import (
 const (
 	// summarizeAfter is the time from a change of the segments to the task that summarizes them, so that it sees many changes at once.
 	summarizeAfter = 5 * time.Second
-	// A summary has at most maxShares shares, because making it takes 70 bytes of memory for each. But each summary takes a mapping,
+	// A summary has at most maxShares shares, because making it takes about 150 bytes of memory for each. But each summary takes a mapping,
 	// so the limit grows with a log that has more than fullSummaries times as many.
-	maxShares     = 1 << 20
+	maxShares     = 1 << 19
 	fullSummaries = 2048
 	// fileRows is the number of rows in the partition indexes of a summary's segments from which on it gets a file.
 	fileRows = 1 << 16
@@ -366,12 +366,19 @@ func (l *Log) sharesOf(s *segment, count *int) (shares []layout.Share, err error
 func (x *summary) setShares(shares []layout.Share) {
 	x.shares = make([]byte, 0, len(shares)*layout.ShareSize)
 	partitions, highest := uint32(0), uint32(0)
-	for _, k := range orderByPartition(uint32(len(shares)), func(i uint32) uint32 { return shares[i].Partition }) {
+	order := orderByPartition(uint32(len(shares)), func(i uint32) uint32 { return shares[i].Partition })
+	var later *layout.Share
+	for _, k := range slices.Backward(order) {
 		s := &shares[uint32(k)]
-		x.shares = s.AppendTo(x.shares)
-		if s.Partition != highest {
-			partitions, highest = partitions+1, s.Partition
+		if later != nil && later.Partition == s.Partition {
+			s.MaxLater = max(s.MaxTime, later.MaxLater)
+		} else {
+			s.MaxLater, partitions, highest = s.MaxTime, partitions+1, max(highest, s.Partition)
 		}
+		later = s
+	}
+	for _, k := range order {
+		x.shares = shares[uint32(k)].AppendTo(x.shares)
 	}
 	// The filter is exact, unless that would take more than about two words for each partition.
 	x.filter = make([]uint64, 1<<bits.Len32(min(highest/64, max(partitions, 64))))

@@ -234,7 +234,7 @@ func (l *Log) skipIn(x *summary, after uint64, partition uint32, ms int64) (inde
 	r.share(n - 1) // only to verify it
 	for ; ; n++ {
 		s, ok := r.share(n)
-		if !ok || s.Partition != partition {
+		if !ok || s.Partition != partition || s.MaxLater < ms {
 			return x.last, nil
 		}
 		if s.MaxTime >= ms {

@@ -226,7 +226,7 @@ func FuzzSummary(f *testing.F) {
 	s.Shares = (&layout.Share{}).AppendTo(nil)
 	f.Add(append(s.EncodeHead(), s.Shares...))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		s, err := layout.ParseSummary(b, func(n int64) {})
+		s, err := layout.ParseSummary(b, func(int64) {})
 		if err == nil {
 			require.Equal(t, b, append(s.EncodeHead(), s.Shares...))
 		}

@@ -234,9 +234,10 @@ func (n *largeNode) measureReads(segments int) (read time.Duration) {
 		require.NoError(t, err)
 	}))
 	n.Stop()
-	log, err := storage.Open(n.Dir, storage.Options{ReadOnly: true, ManualCommit: true})
+	log, err := storage.Open(n.Dir, storage.Options{ManualCommit: true, SegmentBytes: 16 << 10})
 	require.NoError(t, err)
 	defer log.Close()
+	<-time.After(time.Second) // until the segments without a file have a summary, too
 	var batches []storage.PartitionBatch
 	read = median(5000, func() {
 		for offset := range uint64(quietBatches) {

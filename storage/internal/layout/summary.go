@@ -12,7 +12,7 @@ import (
 const (
 	SummaryHeaderSize = 60
 	SummarizedSize    = 68
-	ShareSize         = 28
+	ShareSize         = 36
 )
 
 var summaryMagic = magic("ZUESUMM\n")
@@ -49,6 +49,7 @@ type Share struct {
 	Segment   uint32 // number of the segment in the summary, from 0
 	Offset    uint64 // of the first record, in the partition
 	MaxTime   int64  // no record has a greater timestamp
+	MaxLater  int64  // the greatest MaxTime of this share and the later ones of the partition
 }
 
 // Summary has the parts of a summary.
@@ -107,6 +108,7 @@ func (s *Share) AppendTo(dst []byte) []byte {
 	dst = le.AppendUint32(dst, s.Segment)
 	dst = le.AppendUint64(dst, s.Offset)
 	dst = le.AppendUint64(dst, uint64(s.MaxTime))
+	dst = le.AppendUint64(dst, uint64(s.MaxLater))
 	le.PutUint32(dst[start:], batch.Checksum(dst[start+4:]))
 	return dst
 }
@@ -114,7 +116,8 @@ func (s *Share) AppendTo(dst []byte) []byte {
 // ParseShare decodes the share at the start of b. It does not verify the checksum.
 func ParseShare(b []byte) Share {
 	b = b[:ShareSize]
-	return Share{Partition: le.Uint32(b[4:]), Segment: le.Uint32(b[8:]), Offset: le.Uint64(b[12:]), MaxTime: int64(le.Uint64(b[20:]))}
+	return Share{Partition: le.Uint32(b[4:]), Segment: le.Uint32(b[8:]), Offset: le.Uint64(b[12:]),
+		MaxTime: int64(le.Uint64(b[20:])), MaxLater: int64(le.Uint64(b[28:]))}
 }
 
 // ValidShare reports whether the share at the start of b has the right checksum.
