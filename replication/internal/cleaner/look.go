@@ -137,31 +137,37 @@ func (c *Cleaner) lookAtOpen(open []storage.Segment, endsPass bool) error {
 
 // forgetTimers drops the timers of segments that the log no longer has.
 func (c *Cleaner) forgetTimers(sealed, open []storage.Segment) {
+	starts := make([]uint64, 0, len(sealed)+len(open))
+	for _, list := range [][]storage.Segment{sealed, open} {
+		for i := range list {
+			starts = append(starts, list[i].Before.Index)
+		}
+	}
 	maps.DeleteFunc(c.timers, func(before uint64, _ *timers) bool {
-		compare := func(s storage.Segment, before uint64) int { return cmp.Compare(s.Before.Index, before) }
-		_, isSealed := slices.BinarySearchFunc(sealed, before, compare)
-		_, isOpen := slices.BinarySearchFunc(open, before, compare)
-		return !isSealed && !isOpen
+		_, found := slices.BinarySearch(starts, before)
+		return !found
 	})
 	maps.DeleteFunc(c.stripped, func(partition uint32, _ straddle) bool { return c.unknown(partition) })
 }
 
 // segments returns the sealed segments up to index limit.
 func (c *Cleaner) segments(limit uint64) ([]segment, error) {
-	var out []segment
-	for _, s := range c.log.Sealed() {
+	sealed := c.log.Sealed()
+	out := make([]segment, 0, len(sealed))
+	for i := range sealed {
+		s := &sealed[i]
 		if s.Last.Index > limit {
 			break
 		}
-		at, ok := c.known[spanOf(&s)]
+		at, ok := c.known[spanOf(s)]
 		if !ok {
 			var err error
-			if at, err = c.content(&s, true, false); err != nil {
+			if at, err = c.content(s, true, false); err != nil {
 				return nil, err
 			}
-			c.known[spanOf(&s)] = at
+			c.known[spanOf(s)] = at
 		}
-		out = append(out, segment{Segment: s, content: at, failed: c.failed[s.Last.Index]})
+		out = append(out, segment{Segment: *s, content: at, failed: c.failed[s.Last.Index]})
 	}
 	return out, nil
 }
