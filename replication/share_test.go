@@ -50,7 +50,7 @@ func together(t *testing.T, n *Node, calls ...any) (offsets []uint64) {
 	return offsets
 }
 
-// startWithProducers starts a solo node, and returns n producer ids.
+// startWithProducers starts a solo node, and returns count producer ids.
 func startWithProducers(t *testing.T, count int) (n *Node, ids []int64) {
 	n = startSoloOn(t, vfs.NewMem(), 100*time.Millisecond)
 	for range count {

@@ -15,8 +15,8 @@ import (
 // 3.6 us written.
 const maxStored = 512
 
-// Under SyncAlways, the log writes zerosAhead bytes of zeros ahead of small groups: those of at most smallGroup bytes, after
-// smallStreak of them in a row. See zeroAhead.
+// Under SyncAlways, the log writes zerosAhead bytes of zeros once smallStreak groups in a row have had at most smallGroup
+// bytes. See zeroAhead.
 const (
 	zerosAhead  = 512 << 10
 	smallGroup  = 64 << 10

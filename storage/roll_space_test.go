@@ -82,7 +82,7 @@ func TestFullDiskRefusesZeros(t *testing.T) {
 	require.NoError(t, l.Close())
 }
 
-// TestSegmentSizesWithAge: the segments of a quiet log stay small, and those of a busy log do not.
+// TestSegmentSizesWithAge: a quiet log keeps small segments, and a busy log gets large ones.
 func TestSegmentSizesWithAge(t *testing.T) {
 	mem, ex := vfs.NewMem(), manual()
 	l := open(t, "d", Options{FS: mem, Executor: ex, SegmentBytes: 8 << 20, SegmentAge: time.Hour})

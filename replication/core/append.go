@@ -458,7 +458,7 @@ func (c *Core) assignOffsets(a *Append) bool {
 	return false
 }
 
-// awaitDuplicate completes an append without an entry of its own when the earlier entry with this index is acknowledged.
+// awaitDuplicate completes an append that needs no new entry, when the earlier entry with this index is acknowledged.
 func (c *Core) awaitDuplicate(a *Append, index uint64) {
 	p, err := c.tail.placeAfter(index)
 	switch {

@@ -196,7 +196,7 @@ func (c *Conn) window() int {
 	return 1 << 20
 }
 
-// AwaitWindow waits until the connection may read more requests: its appends in flight are below its window, and the
+// AwaitWindow waits until the connection may read more requests: its appends in flight are below its window or few, and the
 // client is reading its answers. It returns the error of a write.
 func (c *Conn) AwaitWindow() error {
 	c.awaitWindow(c.window())
