@@ -132,7 +132,7 @@ func TestSalvage(t *testing.T) {
 	fill(t, s.port)
 	s.Kill()
 	want := values(t, dir)
-	damage(t, dir, "value 2000 ")
+	damage(t, dir, "value 3000 ") // in the last segment, because a start checks only that one
 	out, err := exec.Command(harness.Server, "0", dir).CombinedOutput()
 	require.Error(t, err)
 	require.Contains(t, string(out), "zue-server salvage "+dir)
