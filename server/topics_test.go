@@ -265,7 +265,7 @@ func TestPartitions(t *testing.T) {
 	// The first records of partition 0 are in entries without a table.
 	f := p.fetch(fetchOne{MaxBytes: 1 << 20})
 	require.Equal(t, wire.FormatBatches, f.Format)
-	require.Equal(t, []string{"first", "second"}, valuesOf(t, f, 0))
+	require.Equal(t, []string{"first", "second", "third", "fourth", "fifth", "sixth"}, valuesOf(t, f, 0))
 	f = p.fetch(fetchOne{Offset: 2, MaxBytes: 1 << 20})
 	require.Equal(t, []uint64{0, 6}, []uint64{f.First, f.End})
 	require.Equal(t, []string{"third", "fourth", "fifth", "sixth"}, valuesOf(t, f, 2))
@@ -631,7 +631,7 @@ func TestTrim(t *testing.T) {
 		require.Equal(t, first, m.Offset)
 	}
 	require.Equal(t, []string{"2", "3"}, valuesOf(t, p.fetch(fetchOne{Partition: a, Offset: 2, MaxBytes: 1000}), 2))
-	require.Equal(t, []string{"plain", "plain"}, valuesOf(t, p.fetch(fetchOne{Offset: 3, MaxBytes: 1000}), 3))
+	require.Equal(t, []string{"plain", "plain", "with a table"}, valuesOf(t, p.fetch(fetchOne{Offset: 3, MaxBytes: 1000}), 3))
 
 	require.EqualValues(t, 4, p.trim(a, 4), "all records")
 	usage := p.topics(wire.TopicsRequest{Usage: true, Names: []string{"a"}}).Topics[0].Partitions[1]
