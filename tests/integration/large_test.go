@@ -276,7 +276,7 @@ func TestManySegments(t *testing.T) {
 // segment has two batches of one partition. That is the worst case for summaries.
 func TestManyPartitions(t *testing.T) {
 	harness.SkipUnlessMeasuring(t)
-	n := newLargeNode(t, filepath.Join(t.TempDir(), "data"))
+	n := newLargeNode(t, filepath.Join(t.TempDir(), "data"), "--max-partitions", "200001") // one is the default topic
 	n.start()
 	var all []*client.Partition
 	for i := range 20 {
