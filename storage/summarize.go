@@ -325,7 +325,7 @@ func (l *Log) sharesBySegment(x *summary, known map[*segment][]layout.Share) (er
 	defer l.closeShares(&r, &err)
 	defer catchFault(l.dir, &err, debug.SetPanicOnFault(true))
 	if x.m != nil {
-		r.pages.load(0, r.pages.end)
+		r.load(x.head, len(x.shares))
 	}
 	lists := make([][]layout.Share, len(x.segments))
 	for i := range x.count() {
@@ -460,7 +460,7 @@ func (l *Log) writeSummary(x *summary, path string) error {
 	if err != nil {
 		return errors.Join(err, l.fs.Remove(path))
 	}
-	x.shares = x.m.Bytes()[len(head):]
+	x.head, x.shares = len(head), x.m.Bytes()[len(head):]
 	return nil
 }
 
@@ -511,7 +511,7 @@ func (r *recovering) parseSummary(x *summary, starts []uint64) (err error) {
 		s.points.Store(int64(g.Points))
 		x.segments = append(x.segments, s)
 	}
-	x.filter, x.shares = file.Filter, file.Shares
+	x.filter, x.shares, x.head = file.Filter, file.Shares, len(x.m.Bytes())-len(file.Shares)
 	return nil
 }
 

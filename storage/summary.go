@@ -25,6 +25,7 @@ type summary struct {
 	refs     atomic.Int64 // users of shares; the directory is one
 	shares   []byte
 	m        vfs.Mapping // of the file, which ends with the shares; nil if they are on the heap
+	head     int         // number of bytes in the file before the shares
 	resident residency   // of m
 
 	outdated atomic.Bool // it must be made again
@@ -102,46 +103,46 @@ func (x *summary) release() {
 // shareReader reads the shares of a summary.
 type shareReader struct {
 	*summary
-	pages loader
-	err   error // layout.ErrSummary after a damaged share
+	disk *diskReads
+	err  error // layout.ErrSummary after a damaged share
 }
 
 // open makes r read the shares of x. If it returns true, closeShares must follow. Otherwise x was replaced.
 func (r *shareReader) open(x *summary, disk *diskReads) bool {
-	if !addRef(&x.refs) {
-		return false
-	}
-	r.summary = x
-	if x.m != nil {
-		r.pages = disk.loader(x.m, &x.resident, int64(len(x.m.Bytes())))
-	}
-	return true
+	r.summary, r.disk = x, disk
+	return addRef(&x.refs)
 }
 
 // closeShares ends the use of r. If *err or r reports damage, it disables the summary. Then *err is errGone, so that the caller
 // starts again.
 func (l *Log) closeShares(r *shareReader, err *error) {
 	r.release()
-	if *err = errors.Join(*err, r.err); *err == nil {
+	if *err == nil && r.err == nil {
 		return
 	}
-	l.opts.Logger.Warn("a summary is damaged; making it again", "first_entry", r.after+1, "err", *err)
+	l.opts.Logger.Warn("a summary is damaged; making it again", "first_entry", r.after+1, "err", errors.Join(*err, r.err))
 	l.summaries.disable(r.summary)
 	l.requestSummaries(0)
 	*err = errGone
 }
 
-// encoded returns the bytes from share i on.
+// encoded returns the bytes from share i on. A search calls it at each step, so it makes a loader only for a page that was not loaded.
 func (r *shareReader) encoded(i int) []byte {
 	b := r.shares[i*layout.ShareSize:]
 	if r.m == nil {
 		return b
 	}
-	pos, loaded := r.pages.end-int64(len(b)), r.pages.loaded
-	if !loaded.has(int(pos/pageSize)) || !loaded.has(int((pos+layout.ShareSize-1)/pageSize)) {
-		r.pages.load(pos, layout.ShareSize)
+	pos, loaded := r.head+i*layout.ShareSize, r.resident.current.Load()
+	if loaded == nil || !loaded.has(pos/pageSize) || !loaded.has((pos+layout.ShareSize-1)/pageSize) {
+		r.load(pos, layout.ShareSize)
 	}
 	return b
+}
+
+// load loads n bytes of the file from position pos on.
+func (r *shareReader) load(pos, n int) {
+	pages := r.disk.loader(r.m, &r.resident, int64(r.head+len(r.shares)))
+	pages.load(int64(pos), int64(n))
 }
 
 // share returns share i after verifying it. It returns false if there is none, or if it is damaged.
