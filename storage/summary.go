@@ -158,13 +158,28 @@ func (r *shareReader) share(i int) (s layout.Share, ok bool) {
 	return s, r.err == nil
 }
 
-// search returns the number of the first share that belongs to a later partition, or to this one and is later. The result is right
-// if this share and the one before it are undamaged.
-func (r *shareReader) search(partition uint32, later func(layout.Share) bool) int {
-	return sort.Search(r.count(), func(i int) bool {
-		s := layout.ParseShare(r.encoded(i))
-		return s.Partition > partition || s.Partition == partition && later(s)
-	})
+// search returns the number of the first share of a later partition, or of this partition with at least this segment and this offset.
+// The result is right if this share and the one before it are undamaged.
+func (r *shareReader) search(partition, segment uint32, offset uint64) int {
+	lo, hi := 0, r.count()
+	for page := false; lo < hi; {
+		if !page && (hi-lo)*layout.ShareSize <= pageSize {
+			page = true // the remaining shares are on the pages of the first and the last one
+			r.encoded(lo)
+			r.encoded(hi - 1)
+		}
+		i := int(uint(lo+hi) / 2)
+		b := r.shares[i*layout.ShareSize:]
+		if !page {
+			b = r.encoded(i)
+		}
+		if p, s, o := layout.ParseShareKey(b); p > partition || p == partition && s >= segment && o >= offset {
+			hi = i
+		} else {
+			lo = i + 1
+		}
+	}
+	return lo
 }
 
 // bracket is the result of a search for an offset in a partition's shares.
@@ -184,7 +199,7 @@ func (l *Log) narrow(b *bracket, x *summary, partition uint32, offset uint64) (b
 	}
 	defer l.closeShares(&r, &err)
 	defer catchFault(l.dir, &err, debug.SetPanicOnFault(true))
-	n := r.search(partition, func(s layout.Share) bool { return s.Offset > offset })
+	n := r.search(partition, 0, min(offset, math.MaxUint64-1)+1)
 	if s, ok := r.share(n - 1); ok && s.Partition == partition {
 		b.from, b.first, before = x.segments[s.Segment], s.Offset, true
 	}
@@ -230,8 +245,7 @@ func (l *Log) skipIn(x *summary, after uint64, partition uint32, ms int64) (inde
 	}
 	defer l.closeShares(&r, &err)
 	defer catchFault(l.dir, &err, debug.SetPanicOnFault(true))
-	from := uint32(positionOf(x.segments, after+1))
-	n := r.search(partition, func(s layout.Share) bool { return s.Segment >= from })
+	n := r.search(partition, uint32(positionOf(x.segments, after+1)), 0)
 	r.share(n - 1) // only to verify it
 	for ; ; n++ {
 		s, ok := r.share(n)

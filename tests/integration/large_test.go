@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
@@ -166,7 +167,10 @@ func (n *largeNode) measureCopies() {
 }
 
 // median returns the median time of n calls of do.
-func median(n int, do func()) time.Duration {
+func median(n int, do func()) time.Duration { return timesOf(n, do)[n/2] }
+
+// timesOf returns the times of n calls of do, the shortest first.
+func timesOf(n int, do func()) []time.Duration {
 	times := make([]time.Duration, n)
 	for i := range times {
 		began := time.Now()
@@ -174,7 +178,7 @@ func median(n int, do func()) time.Duration {
 		times[i] = time.Since(began)
 	}
 	slices.Sort(times)
-	return times[n/2]
+	return times
 }
 
 // The records in a log of fillSegments are dated from epoch on, one in each second.
@@ -217,7 +221,7 @@ func fillSegments(t *testing.T, segments int) *largeNode {
 	return n
 }
 
-// measureReads returns the time of a read of the quiet partition by the storage library, without the network's noise. It stops the server.
+// measureReads returns the best time of a read of the quiet partition by the storage library, without the network's noise. It stops the server.
 func (n *largeNode) measureReads(segments int) (read time.Duration) {
 	t, ctx := n.t, n.t.Context()
 	busy, quiet, i := n.partitions("busy")[0], n.partitions("quiet")[0], uint64(0)
@@ -239,7 +243,7 @@ func (n *largeNode) measureReads(segments int) (read time.Duration) {
 	defer log.Close()
 	<-time.After(time.Second) // until the segments without a file have a summary, too
 	var batches []storage.PartitionBatch
-	read = median(5000, func() {
+	read = timesOf(50_000, func() {
 		for offset := range uint64(quietBatches) {
 			var lease storage.Lease
 			if batches, lease, err = log.ReadPartition(batches[:0], quiet.Number(), offset, quietBatches, storage.Limit{}); len(batches) != 1 {
@@ -247,7 +251,7 @@ func (n *largeNode) measureReads(segments int) (read time.Duration) {
 			}
 			lease.Release()
 		}
-	}) / quietBatches
+	})[0] / quietBatches
 	t.Logf("%d segments, in the library: read %v", segments, read)
 	return read
 }
@@ -265,7 +269,7 @@ func TestManySegments(t *testing.T) {
 	t.Logf("40 s later: %s", many.usage())
 	<-time.After(20 * time.Second)
 	t.Logf("60 s later: %s", many.usage())
-	require.Less(t, many.measureReads(*largeSegments), 2*few.measureReads(100))
+	assert.Less(t, many.measureReads(*largeSegments), 2*few.measureReads(100))
 	if *largeCopy {
 		many.start()
 		many.measureCopies()

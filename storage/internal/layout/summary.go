@@ -120,5 +120,10 @@ func ParseShare(b []byte) Share {
 		MaxTime: int64(le.Uint64(b[20:])), MaxLater: int64(le.Uint64(b[28:]))}
 }
 
+// ParseShareKey decodes only the fields of the share at the start of b that searches compare.
+func ParseShareKey(b []byte) (partition, segment uint32, offset uint64) {
+	return le.Uint32(b[4:]), le.Uint32(b[8:]), le.Uint64(b[12:])
+}
+
 // ValidShare reports whether the share at the start of b has the right checksum.
 func ValidShare(b []byte) bool { return le.Uint32(b) == batch.Checksum(b[4:ShareSize]) }
