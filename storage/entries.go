@@ -110,7 +110,8 @@ func (l *Log) Starts() []Place {
 	return starts
 }
 
-// StartFrom returns the first of [Log.Starts] whose index is at least index, without visiting all of them. It returns false if there is none.
+// StartFrom returns the first of [Log.Starts] whose index is at least index, without visiting all of them. It returns false if
+// no such start exists.
 func (l *Log) StartFrom(index uint64) (Place, bool) {
 	segments := *l.segments.Load()
 	if i := positionOf(segments, max(index, l.base.Load().Index)) + 1; i < len(segments) {

@@ -39,7 +39,7 @@ func (m *mappedSegments) enter() (leave func()) {
 	return func() { <-m.opening }
 }
 
-// mapState says whether a segment is mapped, and for whom.
+// mapState has the references to the mappings of a segment.
 type mapState struct {
 	// refs counts the users of the mappings. While it is 0, the mappings change under mu.
 	refs atomic.Int64

@@ -28,7 +28,7 @@ const (
 // summarySizes has numbers of segments.
 type summarySizes struct {
 	most int // in a summary
-	file int // a summary with so many gets a file
+	file int // a summary with this many gets a file
 }
 
 var defaultSummarySizes = summarySizes{most: 4096, file: 64}
@@ -226,7 +226,7 @@ func (x *summary) positionIn(segments []*segment) int {
 	return i
 }
 
-// chooseSummary returns the segments of the next summary to make: the first ones without a current summary, or else those of two
+// chooseSummary returns the segments of the next summary to make: the first ones without a current summary, or else the segments of two
 // neighbours that can be merged. limit is the most shares for a summary.
 func (l *Log) chooseSummary(sealed []*segment, all []*summary, limit int) (merge []*segment) {
 	most := l.opts.summarySizes.most

@@ -145,7 +145,7 @@ func (r *shareReader) load(pos, n int) {
 	pages.load(int64(pos), int64(n))
 }
 
-// share returns share i after verifying it. It returns false if there is none, or if it is damaged.
+// share returns share i after verifying it. It returns false if the share does not exist, or is damaged.
 func (r *shareReader) share(i int) (s layout.Share, ok bool) {
 	if i < 0 || i >= r.count() {
 		return s, false
@@ -184,7 +184,7 @@ func (r *shareReader) search(partition, segment uint32, offset uint64) int {
 
 // bracket is the result of a search for an offset in a partition's shares.
 type bracket struct {
-	// from is the segment of the last share that starts at or before the offset, namely at first. It is nil if there is none.
+	// from is the segment of the last share that starts at or before the offset, namely at first. It is nil without such a share.
 	from  *segment
 	first uint64
 	// The batches after the entry with index until start after the offset.

@@ -274,7 +274,7 @@ func (s *timeSearch) first(from uint64, ms int64) (offset uint64, at int64, foun
 	return s.end, NoTime, false, nil
 }
 
-// nextRange returns the next offsets from this one on that may have a record with a timestamp of at least ms. If there are none, both
+// nextRange returns the next offsets from this one on that may have a record with a timestamp of at least ms. Without such offsets, both
 // results are s.end. After an error, first is from.
 func (s *timeSearch) nextRange(from uint64, ms int64) (first, until uint64, err error) {
 	if plain := s.plainEnd(s.partition, s.end); from < plain {

@@ -120,9 +120,9 @@ func (n *largeNode) measureStarts(first func()) {
 		return took
 	}
 	n.Kill()
-	require.Less(n.t, restart("after a kill"), 5*time.Second)
+	assert.Less(n.t, restart("after a kill"), 5*time.Second)
 	n.Stop()
-	require.Less(n.t, restart("after a stop"), 5*time.Second)
+	assert.Less(n.t, restart("after a stop"), 5*time.Second)
 	if *largeCold {
 		n.Stop()
 		syscall.Sync()
