@@ -97,10 +97,12 @@ func (p *Point) includes(e *storage.Entry) bool {
 	return true
 }
 
-// has notes that the log has a batch. whole has the offset from which on a partition has all batches.
-func (s *Source) has(r *batch.Row) {
-	if end, ok := s.ends[r.Partition]; !ok || end != r.Offset {
-		s.whole[r.Partition] = r.Offset
+// has notes that the log has a batch with this many records. whole has the offset from which on a partition has all records. In
+// a topic that is not compacted, a batch can lose only its first records.
+func (s *Source) has(r *batch.Row, records uint32) {
+	first := r.Offset + uint64(r.Count-records)
+	if end, ok := s.ends[r.Partition]; !ok || end != first {
+		s.whole[r.Partition] = first
 	}
 	s.ends[r.Partition] = r.Offset + uint64(r.Count)
 }

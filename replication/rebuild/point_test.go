@@ -2,6 +2,7 @@ package rebuild
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -137,4 +138,40 @@ func TestUntilWithoutLastRecords(t *testing.T) {
 	o.Until.Before = end
 	_, err := Open(t.Context(), "data", o)
 	require.ErrorContains(t, err, `topic "orders" was deleted since`)
+}
+
+// A trim into a batch removes only its first records, so the batch still covers all of its offsets.
+func TestUntilBeforeTrimInBatch(t *testing.T) {
+	disk := vfs.NewMem()
+	s := start(t, disk, "data")
+	s.create("orders", 1)
+	body := batch.Append(nil, make([]batch.Record, 3), 0)
+	a := core.NewAppend([]core.Batch{{Partition: 1, Checksum: batch.Checksum(body)}}, body)
+	s.do(&a)
+	s.write(300, 0)
+	s.tick(10)
+	s.write(1, 0)
+	beforeTrim := s.log.EndOffset()
+	s.do(core.NewStarts(0, catalog.Start{Partition: 1, Offset: 2}))
+	s.write(1, 0)
+	afterTrim := s.log.EndOffset()
+	var clock time.Duration
+	c := cleaner.New(cleaner.Options{
+		Log: s.log, Catalog: s.Catalog(), SegmentBytes: storage.MinSegmentBytes, Now: func() time.Duration { return clock },
+	})
+	for range 2 {
+		clock += 24 * time.Hour
+		require.NoError(t, c.Run())
+	}
+	require.True(t, s.log.Sealed()[0].Cleaned)
+	s.stop()
+	for before, expired := range map[uint64][]string{beforeTrim: {"topic orders, partition 0"}, afterTrim: nil} {
+		o := options(disk, 1)
+		o.Until.Before = before
+		src, err := Open(t.Context(), "data", o)
+		require.NoError(t, err)
+		require.Equal(t, expired, src.Expired)
+		_, err = src.Install(t.Context(), fmt.Sprint("restored", before))
+		require.NoError(t, err)
+	}
 }

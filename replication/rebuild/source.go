@@ -260,10 +260,14 @@ func (s *Source) entry(seg *segment, e *storage.Entry) error {
 		if row.IsGap() {
 			continue
 		}
-		if h, err := batch.ParseHeader(body); err == nil && h.MaxTimestamp > s.Newest.UnixMilli() {
-			s.Newest = time.UnixMilli(h.MaxTimestamp).UTC()
+		records := row.Count
+		if h, err := batch.ParseHeader(body); err == nil {
+			records = min(records, uint32(h.Count))
+			if h.MaxTimestamp > s.Newest.UnixMilli() {
+				s.Newest = time.UnixMilli(h.MaxTimestamp).UTC()
+			}
 		}
-		s.has(&row)
+		s.has(&row, records)
 	}
 	if s.o.Salvage {
 		return s.salvageEntry(seg, e)
