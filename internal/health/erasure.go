@@ -19,6 +19,10 @@ func (c *Cluster) erasure() (found []Problem) {
 			late := max(time.Duration(e.OverdueSeconds)*time.Second, time.Second)
 			add("node %d: removed or overwritten records are still in its files, %v after their deadline: %s", n.ID, late, c.delayCause(&n))
 		}
+		if e.TombstoneSeconds > 0 {
+			wait := max(time.Duration(e.TombstoneSeconds)*time.Second, time.Second)
+			add("node %d: tombstones, with their keys, have waited for %v until all nodes have compacted all topics: %s", n.ID, wait, c.tombstoneCause())
+		}
 		if e.BackupHolds {
 			add("node %d: a backup in progress keeps the files of removed records open: let it finish, or end it", n.ID)
 		}
@@ -44,16 +48,32 @@ func (c *Cluster) delayCause(n *Node) string {
 	case c.Leader.Failed != "":
 		return "cleaning needs a leader that can append: restart it"
 	}
-	var absent []string
-	for _, r := range c.Leader.Cluster.Replicas {
-		other := c.Node(r.Node)
-		if id := fmt.Sprint(r.Node); (!r.InSync || other == nil || other.Status == nil) && !slices.Contains(absent, id) {
-			absent = append(absent, id)
-		}
-	}
-	if len(absent) == 0 {
+	absent := c.absent()
+	if absent == "" {
 		return "it waits for the leader's permission: if this lasts, look at the leader's disk, and at the clocks of all nodes"
 	}
-	return fmt.Sprintf("cleaning waits for node %s, for up to --max-downtime: start it and let it catch up, or remove it from the cluster",
-		strings.Join(absent, " and node "))
+	return fmt.Sprintf("cleaning waits for node %s, for up to --max-downtime: start it and let it catch up, or remove it from the cluster", absent)
+}
+
+// tombstoneCause returns what to do about tombstones that wait for a compaction.
+func (c *Cluster) tombstoneCause() string {
+	if absent := c.absent(); absent != "" {
+		return fmt.Sprintf("start node %s and let it catch up, or remove it from the cluster", absent)
+	}
+	return "lower min.compaction.lag.ms of the topics that have it, or repair damaged segments"
+}
+
+// absent lists the nodes that are down or lag, for a sentence that continues after "node". It returns "" without a leader.
+func (c *Cluster) absent() string {
+	if c.Leader == nil {
+		return ""
+	}
+	var ids []string
+	for _, r := range c.Leader.Cluster.Replicas {
+		other := c.Node(r.Node)
+		if id := fmt.Sprint(r.Node); (!r.InSync || other == nil || other.Status == nil) && !slices.Contains(ids, id) {
+			ids = append(ids, id)
+		}
+	}
+	return strings.Join(ids, " and node ")
 }

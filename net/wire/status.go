@@ -83,6 +83,9 @@ type ErasureStatus struct {
 	OverdueSeconds float64 `json:"overdue_seconds"`
 	Waiting        bool    `json:"waiting,omitempty"`
 	Obstacle       string  `json:"obstacle,omitempty"`
+	// TombstoneSeconds is how long tombstones, which contain keys, have waited until all nodes have compacted past them. It is 0
+	// until that is longer than the default of max.compaction.lag.ms.
+	TombstoneSeconds float64 `json:"tombstone_seconds,omitempty"`
 	// BackupHolds says that a backup in progress keeps files open that the server has removed.
 	BackupHolds bool `json:"backup_holds,omitempty"`
 	// OldDirectories are former data directories that a restore, a salvage or damage has put aside.

@@ -261,3 +261,24 @@ func TestDoctorNamesWhatHoldsCleaningBack(t *testing.T) {
 	c.waitErased("SECRET")
 	c.eventually("the end of the delay", func() error { return within(n.metric("zue_erasure_overdue_seconds"), 0, 0) })
 }
+
+func TestDoctorNamesWhatHoldsTombstonesBack(t *testing.T) {
+	t.Parallel()
+	c := startErasing(t, 1, "--max-compaction-lag=1s")
+	n, all := c.nodes[0], c.dial()
+	topicWith(t, all, "lagging", client.Settings{"cleanup.policy": "compact", "min.compaction.lag.ms": "3600000"}, keyed("k", "v"))
+	topicWith(t, all, "table", client.Settings{"cleanup.policy": "compact", "delete.retention.ms": "100"}, client.Record{Key: []byte("SECRET")})
+	doctorSays := func(want bool) func() error {
+		return func() error {
+			if out := n.command("doctor"); strings.Contains(out, "compacted all topics: lower min.compaction.lag.ms") != want {
+				return fmt.Errorf("it is\n%s", out)
+			}
+			return nil
+		}
+	}
+	c.eventually("the diagnosis", doctorSays(true))
+	require.Error(t, c.find("SECRET"))
+	require.NoError(t, all.AlterTopics(t.Context(), client.Settings{"min.compaction.lag.ms": "0"}, "lagging"))
+	c.waitErased("SECRET")
+	c.eventually("the end of the diagnosis", doctorSays(false))
+}

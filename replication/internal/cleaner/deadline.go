@@ -5,6 +5,7 @@ import (
 	"maps"
 	"math"
 	"math/bits"
+	"slices"
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
@@ -100,6 +101,9 @@ type deadlines struct {
 	// tombstones runs while tombstones can go. full runs while the last compaction has left out topics or segments.
 	tombstones, full timer
 	failedSince      int64 // when the first of the compactions began that could not clean everything
+	// held is the index of a tombstone that has been above the cluster's limit for tombstones since the time heldSince, or 0.
+	held      uint64
+	heldSince int64
 	// covered has, for each class, the last compaction of its topics. It is valid for the settings at this index.
 	covered  [allClasses + 1]coverage
 	settings uint64
@@ -185,23 +189,28 @@ func (c *Cleaner) isStale(s *storage.Segment, at *content) bool {
 	return at.bound > 0 && c.clock-c.timersOf(s).looked >= at.bound/looksPerBound
 }
 
-// markDue marks the segments that must lose their removed records now. The shortest bounds come first.
+// markDue marks the segments that must lose their removed records now. The shortest bounds come first. But each call of runOnce
+// begins with the segment that has been due for the longest time, so that one topic cannot keep the others waiting for ever.
 func (c *Cleaner) markDue(segments []segment) {
 	if c.forced >= maxRun*c.o.SegmentBytes || planted.Bug("deadline ignored") {
 		return
 	}
-	class := func(s *segment) int {
-		if t := c.timers[s.Before.Index]; t != nil && t.removed.isDue(c.clock) && !s.failed {
-			return classOf(max(t.removed.deadline-t.removed.due, 0))
+	rank := func(s *segment) int64 {
+		switch t := c.timers[s.Before.Index]; {
+		case t == nil || !t.removed.isDue(c.clock) || s.failed:
+			return math.MaxInt64
+		case c.forced == 0:
+			return t.removed.due
+		default:
+			return int64(classOf(max(t.removed.deadline-t.removed.due, 0)))
 		}
-		return math.MaxInt
 	}
-	lowest := allClasses
+	lowest := int64(math.MaxInt64 - 1)
 	for i := range segments {
-		lowest = min(lowest, class(&segments[i]))
+		lowest = min(lowest, rank(&segments[i]))
 	}
 	for i := range segments {
-		segments[i].due = class(&segments[i]) == lowest
+		segments[i].due = rank(&segments[i]) == lowest
 	}
 }
 
@@ -341,6 +350,24 @@ func (c *Cleaner) watchTombstones() {
 	c.tombstones = c.keepRunning(c.tombstones, c.clock, bound)
 }
 
+// watchLimit returns [Delay.Tombstones].
+func (c *Cleaner) watchLimit() time.Duration {
+	limit := c.catalog.Limits().Tombstones
+	i := slices.IndexFunc(c.last.tombstones, func(t tombstone) bool { return t.index > limit })
+	if i < 0 || !c.catalog.AnyPolicy(func(p catalog.Policy) bool { return p.Compact }) {
+		c.held = 0
+		return 0
+	}
+	if c.held <= limit {
+		c.held, c.heldSince = c.last.tombstones[i].index, c.clock
+	}
+	defaults := c.catalog.Defaults()
+	if c.clock-c.heldSince <= c.compactionBound(&defaults) {
+		return 0
+	}
+	return time.Duration(c.clock-c.heldSince) * time.Millisecond
+}
+
 // Needs is what a cleaner needs from the leader to meet its deadlines.
 type Needs struct {
 	// Wanted is the index up to which it waits for the permission to clean, or 0.
@@ -352,7 +379,8 @@ type Needs struct {
 // schedule is what other goroutines know about the timers.
 type schedule struct {
 	Needs
-	first timer // the earliest one with a deadline
+	first timer         // the earliest one with a deadline
+	held  time.Duration // see Delay.Tombstones
 	// obstacle is the reason why the last call of Run has left work undone, or nil.
 	obstacle error
 }
@@ -361,7 +389,7 @@ type schedule struct {
 // to index limit.
 func (c *Cleaner) request(limit uint64) error {
 	c.watchTombstones()
-	next := schedule{Needs: Needs{Wake: c.wake}, first: earliest(c.tombstones, c.full)}
+	next := schedule{Needs: Needs{Wake: c.wake}, first: earliest(c.tombstones, c.full), held: c.watchLimit()}
 	// Until the node has compacted up to the limit for tombstones, others cannot copy from it, and the limit cannot rise.
 	required := c.catalog.Limits().Highest
 	if c.Compacted().Index >= required {
@@ -411,7 +439,11 @@ func (c *Cleaner) Needs() Needs {
 
 // Delay says by how much a cleaner has missed its earliest deadline, and why. If neither Waiting nor Err is set, it is still working.
 type Delay struct {
-	Overdue time.Duration // 0: no deadline is missed, and the other fields are zero, too
+	// Tombstones is how long tombstones have waited until all nodes have compacted past them. It is 0 until that is longer than the
+	// default of max.compaction.lag.ms.
+	Tombstones time.Duration
+
+	Overdue time.Duration // 0: no deadline is missed, and Waiting and Err are zero, too
 	Waiting bool          // the leader has not permitted the cleaning yet
 	Err     error         // why it could not clean a segment, or start a new one
 }
@@ -423,7 +455,7 @@ func (c *Cleaner) Delay() Delay {
 	defer c.mu.Unlock()
 	s := &c.schedule
 	if !s.first.running || now <= s.first.deadline {
-		return Delay{}
+		return Delay{Tombstones: s.held}
 	}
-	return Delay{time.Duration(now-s.first.deadline) * time.Millisecond, s.Wanted > 0, s.obstacle}
+	return Delay{s.held, time.Duration(now-s.first.deadline) * time.Millisecond, s.Wanted > 0, s.obstacle}
 }

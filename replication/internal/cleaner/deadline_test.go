@@ -350,6 +350,58 @@ func TestShortBoundsFirst(t *testing.T) {
 	require.False(t, d.has("OTHER"))
 }
 
+// A topic with a short bound cannot keep the cleaner from the segments of other topics, however much it removes.
+func TestShortBoundsLeaveRoom(t *testing.T) {
+	d := newTimed(t)
+	old := d.change(catalog.Create, "old", 1)[0]
+	d.put(old, "k", secret)
+	d.fill(0, 30, 1)
+	const rounds = 3
+	partitions := d.change(catalog.Create, "t", rounds, setting(catalog.SegmentMillis, time.Minute))
+	for range 60 {
+		d.fill(0, 12, 1)
+		for _, p := range partitions {
+			d.put(p, "k", "v")
+		}
+	}
+	d.fill(0, 30, 1)
+	d.allow(0)
+	d.trim(old, 1)
+	require.NoError(t, d.c.Run())
+	d.ex.Advance(day/2 - time.Second)
+	require.NoError(t, d.c.Run())
+	require.True(t, d.has(secret))
+	for _, p := range partitions {
+		d.trim(p, 60)
+		d.ex.Advance(time.Minute)
+		require.NoError(t, d.c.runOnce())
+	}
+	require.False(t, d.has(secret))
+}
+
+// The minimum lag of one topic keeps the tombstones of another one.
+func TestDelayOfTombstones(t *testing.T) {
+	d := newTimed(t)
+	lagging := d.change(catalog.Create, "lagging", 1, compact, setting(catalog.MinCompactionLagMillis, 8*day))[0]
+	p := d.change(catalog.Create, "t", 1, compact, setting(catalog.DeleteRetentionMillis, time.Minute))[0]
+	d.put(lagging, "k", "v")
+	d.put(p, secret, "")
+	d.mark(0, 0)
+	require.NoError(t, d.pass(day))
+	require.Zero(t, d.c.Delay())
+	for range 3 {
+		require.NoError(t, d.pass(day))
+	}
+	require.True(t, d.has(secret))
+	require.Greater(t, d.c.Delay().Tombstones, 2*day)
+	require.Zero(t, d.c.Delay().Overdue)
+	for range 8 {
+		require.NoError(t, d.pass(day))
+	}
+	require.False(t, d.has(secret))
+	require.Zero(t, d.c.Delay())
+}
+
 func TestSize(t *testing.T) {
 	d := newTimed(t)
 	size := func(partition uint32) int {

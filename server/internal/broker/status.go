@@ -61,7 +61,7 @@ func (c *Caller) Status() (wire.Status, error) {
 // erasureStatus says what keeps removed records on the node's disk.
 func (b *Broker) erasureStatus() wire.ErasureStatus {
 	delay := b.Node.Delay()
-	st := wire.ErasureStatus{OverdueSeconds: delay.Overdue.Seconds(), Waiting: delay.Waiting}
+	st := wire.ErasureStatus{OverdueSeconds: delay.Overdue.Seconds(), Waiting: delay.Waiting, TombstoneSeconds: delay.Tombstones.Seconds()}
 	if delay.Err != nil {
 		st.Obstacle = delay.Err.Error()
 	}
