@@ -286,7 +286,8 @@ func (c *Core) wakes(last, now int64) bool {
 // limits returns the index up to which the members may clean their segments, and the index up to which they may remove
 // tombstones.
 func (c *Core) limits() (clean, tombstones uint64) {
-	since := c.catalog.Limits().CompactSince
+	old := c.catalog.Limits()
+	since := old.CompactSince
 	clean, tombstones = max(c.cleanable(), c.wantedClean()), c.retention.reported().compacted(since)
 	if c.solo != nil {
 		return clean, tombstones
@@ -296,7 +297,8 @@ func (c *Core) limits() (clean, tombstones uint64) {
 		if p == c.st.self {
 			return
 		}
-		away := pr.Match < clean && c.away(p, pr.Match)
+		// On a quiet log, clean falls below the last limit when no cleaner waits any more.
+		away := pr.Match < max(clean, old.Clean) && c.away(p, pr.Match)
 		if !away {
 			clean = min(clean, pr.Match)
 		}

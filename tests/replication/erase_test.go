@@ -282,3 +282,27 @@ func TestDoctorNamesWhatHoldsTombstonesBack(t *testing.T) {
 	c.waitErased("SECRET")
 	c.eventually("the end of the diagnosis", doctorSays(false))
 }
+
+// After --max-downtime, a quiet cluster removes tombstones without a node. The key must not come back with the node.
+func TestEraseTombstoneWithoutNode(t *testing.T) {
+	t.Parallel()
+	c := startErasing(t, 3, "--min-deadline=1s", "--max-downtime=1s")
+	settings := client.Settings{"cleanup.policy": "compact", "max.compaction.lag.ms": "100", "delete.retention.ms": "100"}
+	p := topicWith(t, c.dial(), "table", settings, keyed("SECRET-key", "SECRET-value"), keyed("bob", "KEPT"))
+	c.waitEqual()
+	down := c.nodes[2]
+	down.Stop()
+	c.eventually("the tombstone", func() error {
+		_, err := appendBatch(t.Context(), p, client.Record{Key: []byte("SECRET-key")})
+		return err
+	})
+	c.waitErased("SECRET")
+	down.Start()
+	c.waitErased("SECRET")
+	c.eventually("the kept record", func() error {
+		if out := down.command("read", "--from=0", "--topic=table"); !strings.Contains(out, "KEPT") || strings.Contains(out, "SECRET") {
+			return fmt.Errorf("the topic has\n%s", out)
+		}
+		return nil
+	})
+}
