@@ -25,7 +25,7 @@ func TestPlantedBugs(t *testing.T) {
 		{"no catalog rollback", 1, 100, 3},
 		{"stale checkpoint", 1, 60, 0},
 		{"boundary term lost", 1, 200, 0},
-		{"suffix stays", 3700, 100, 3},
+		{"suffix stays", 3930, 100, 3},
 		{"stale partition index", 485, 150, 3},
 		{"recovery not synced", 165, 300, 0},
 		{"barrier before commit", 1, 300, 1},
