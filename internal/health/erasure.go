@@ -21,7 +21,8 @@ func (c *Cluster) erasure() (found []Problem) {
 		}
 		if e.TombstoneSeconds > 0 {
 			wait := max(time.Duration(e.TombstoneSeconds)*time.Second, time.Second)
-			add("node %d: tombstones, with their keys, have waited for %v until all nodes have compacted all topics: %s", n.ID, wait, c.tombstoneCause())
+			add("node %d: tombstones, with their keys, have waited for %v until all nodes have compacted all topics: %s",
+				n.ID, wait, c.tombstoneCause())
 		}
 		if e.BackupHolds {
 			add("node %d: a backup in progress keeps the files of removed records open: let it finish, or end it", n.ID)

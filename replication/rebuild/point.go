@@ -97,12 +97,13 @@ func (p *Point) includes(e *storage.Entry) bool {
 	return true
 }
 
-// has notes that the log has a batch with this many records. whole has the offset from which on a partition has all records. In
-// a topic that is not compacted, a batch can lose only its first records.
+// has notes that the log has a batch with this many records. Without compaction, a batch can lose only its first records.
 func (s *Source) has(r *batch.Row, records uint32) {
-	first := r.Offset + uint64(r.Count-records)
-	if end, ok := s.ends[r.Partition]; !ok || end != first {
-		s.whole[r.Partition] = first
+	if records < r.Count {
+		s.uncut[r.Partition] = r.Offset + uint64(r.Count-records)
+	}
+	if end, ok := s.ends[r.Partition]; !ok || end != r.Offset {
+		s.whole[r.Partition] = r.Offset
 	}
 	s.ends[r.Partition] = r.Offset + uint64(r.Count)
 }
@@ -123,7 +124,8 @@ func (s *Source) compare(end *catalog.Catalog, clean uint64) error {
 			if policy.Compact && s.End.Index < clean && !planted.Bug("later records ignored") {
 				return fmt.Errorf("%w: topic %q was compacted since, so the log cannot end before entry %d; use an older backup", ErrIncomplete, t.Name, clean)
 			}
-			if hasAll := s.whole[n] <= u.Start && s.ends[n] >= u.End; hasAll || u.Start == u.End {
+			hasBatches, trimmed := s.whole[n] <= u.Start && s.ends[n] >= u.End, !policy.Compact && s.uncut[n] > u.Start
+			if hasBatches && !trimmed || u.Start == u.End {
 				continue
 			}
 			_, err = end.Usage(n)

@@ -175,3 +175,22 @@ func TestUntilBeforeTrimInBatch(t *testing.T) {
 		require.NoError(t, err)
 	}
 }
+
+// A batch from which compaction removed records before the point is no reason to refuse it.
+func TestUntilBeforeDeletionOfCompactedTopic(t *testing.T) {
+	disk := vfs.NewMem()
+	s := start(t, disk, "data")
+	compact := []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: "compact"}}
+	s.do(core.NewChanges(catalog.Change{Op: catalog.Create, Name: "accounts", Partitions: 1, Settings: compact}))
+	body := batch.Append(nil, slices.Repeat([]batch.Record{{Key: []byte("k"), Value: []byte("v")}}, 2), 0)
+	a := core.NewAppend([]core.Batch{{Partition: 1, Checksum: batch.Checksum(body)}}, body)
+	s.do(&a)
+	s.write(300, 0)
+	s.clean()
+	require.True(t, s.log.Sealed()[0].Cleaned)
+	s.write(1, 0)
+	before, end := s.records(), s.log.EndOffset()
+	s.do(core.NewChanges(catalog.Change{Op: catalog.Delete, Name: "accounts"}))
+	s.stop()
+	require.Equal(t, before, until(t, disk, Point{Before: end}))
+}

@@ -92,7 +92,8 @@ type Source struct {
 	salvage  salvage
 	last     uint64 // index at which to end
 	// ends has the end of the last batch of each partition, and whole the offset from which on it has all batches.
-	ends, whole map[uint32]uint64
+	// uncut has the offset from which on no batch has lost records, if the partition is not compacted.
+	ends, whole, uncut map[uint32]uint64
 }
 
 // segment is a segment of the old log.
@@ -149,7 +150,8 @@ var errEnd = errors.New("end")
 // load reads the log up to index s.last.
 func (s *Source) load(ctx context.Context) error {
 	s.catalog = catalog.New(core.DefaultMaxPartitions, catalog.DefaultPolicy)
-	s.segments, s.Damage, s.Newest, s.ends, s.whole = nil, nil, time.Time{}, map[uint32]uint64{}, map[uint32]uint64{}
+	s.segments, s.Damage, s.Newest = nil, nil, time.Time{}
+	s.ends, s.whole, s.uncut = map[uint32]uint64{}, map[uint32]uint64{}, map[uint32]uint64{}
 	return s.walk(ctx, s.visit)
 }
 

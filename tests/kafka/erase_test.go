@@ -33,7 +33,7 @@ func (c *cluster) find(text string) error {
 	return nil
 }
 
-// The offsets of a deleted group leave the files, and the next leader loads only those of the other group.
+// The offsets of a deleted group leave the files, and the next leader loads only the offsets of the other group.
 func TestEraseGroup(t *testing.T) {
 	t.Parallel()
 	c := newClusterOf(t, 3, "--max-compaction-lag=1s")
