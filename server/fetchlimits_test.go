@@ -27,8 +27,12 @@ type backlog struct {
 }
 
 func newBacklog(t *testing.T, partitions, batches, valueBytes int, tune ...func(*broker.Options)) *backlog {
-	patient := func(o *broker.Options) { o.Limits.Timeouts.Fetch = patience }
-	addr, s, log := start(t, storage.Options{Sync: storage.SyncNever(), SegmentBytes: 256 << 10}, append([]func(*broker.Options){patient}, tune...)...)
+	return newMappedBacklog(t, storage.DefaultMappedSegments, partitions, batches, valueBytes, tune...)
+}
+
+func newMappedBacklog(t *testing.T, mapped, partitions, batches, valueBytes int, tune ...func(*broker.Options)) *backlog {
+	tune = slices.Insert(tune, 0, func(o *broker.Options) { o.Limits.Timeouts.Fetch = patience })
+	addr, s, log := start(t, storage.Options{Sync: storage.SyncNever(), SegmentBytes: 256 << 10, MappedSegments: mapped}, tune...)
 	body := batch.Append(nil, []storage.Record{{Value: make([]byte, valueBytes)}}, 1)
 	b := &backlog{instance: s, t: t, addr: addr, c: dial(t, addr), batch: batch.FrameSize + len(body)}
 	b.request = wideFetch(t, b.c, int32(partitions))
@@ -129,6 +133,16 @@ func TestUnreadFetchesTakeOnlySpareMemory(t *testing.T) {
 	}
 	b.awaitMemory(t, budget/8, budget/4+clients*300<<10)
 	require.Zero(t, b.reached("request_memory"))
+}
+
+// A client that does not read its answer must not hold all segments that the log can map.
+func TestUnreadFetchLeavesMappings(t *testing.T) {
+	const mapped = 8
+	b := newMappedBacklog(t, mapped, 2, 100, 100<<10)
+	sendKafka(t, b.c, b.request)
+	_, err := b.c.Read(make([]byte, 1))
+	require.NoError(t, err)
+	require.Less(t, b.log.Metrics().MappedSegments, 60, "of 100")
 }
 
 // If the disk is slow, the client gets the records that were read so far.

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -64,6 +65,13 @@ func (s *segment) acquire() error {
 		return fmt.Errorf("map %s: %w: readers hold %d segments", s.path, ErrBusy, m.limit)
 	}
 	return s.pin()
+}
+
+// CanSpareLeases reports whether there is room for leases that a reader could do without. A reader that holds many for a slow
+// client must stop when there is none, so that other readers do not get ErrBusy.
+func (l *Log) CanSpareLeases() bool {
+	kept := l.opts.MappedSegments
+	return l.mapped.count.Load() < int64(kept+min(4*kept, maxLeased/3))
 }
 
 // pin is like acquire, but ignores the limit for leases. It is for replication and maintenance, which hold few segments, and
@@ -155,6 +163,11 @@ func (s *segment) mapSealedIndex() (*index, error) {
 	ix, err := mapIndex(f, s.indexPath(), size, false)
 	if err != nil {
 		return nil, err
+	}
+	if s.log.opts.ReadOnly { // Open could not replace the index of another segment, which a crash may have left
+		if h, err := ix.parse(); err != nil || h.Seed != s.stored || h.Last != s.last {
+			return nil, errors.Join(cmp.Or(err, errors.New("the index belongs to another segment")), ix.close())
+		}
 	}
 	ix.count.Store(s.points.Load())
 	return ix, nil

@@ -138,6 +138,38 @@ func TestFilesOfUnmappedSegmentAreMissing(t *testing.T) {
 	require.EqualValues(t, 9, report.Entries)
 }
 
+// TestReadOnlyLogWithForeignIndex opens the files that a crash leaves between the two renames of Clean.
+func TestReadOnlyLogWithForeignIndex(t *testing.T) {
+	disk := vfs.NewMem()
+	l := open(t, "d", Options{FS: disk, Executor: manual(), SegmentBytes: MinSegmentBytes, IndexInterval: 64, MappedSegments: 1})
+	var values []string
+	for i := range 60 {
+		values = append(values, fmt.Sprintf("%0*d", 1000+8*i, i))
+		appendValue(t, l, values[i])
+		l.opts.Executor.(*executor.Manual).Advance(0)
+	}
+	var renames atomic.Int64
+	disk.Inject(func(op vfs.Op, name string) error {
+		if op == vfs.OpRename && renames.Add(1) > 1 {
+			return syscall.EIO
+		}
+		return nil
+	})
+	require.ErrorIs(t, l.Clean(0, l.Sealed()[1].Last.Index, func(index uint64, _ batch.Row, body []byte) ([]byte, error) {
+		if index == 1 {
+			return nil, nil
+		}
+		return body, nil
+	}), ErrFailed)
+	require.Error(t, l.Close())
+	l.opts.ReadOnly = true
+	l = open(t, "d", l.opts)
+	defer l.Close()
+	for i, value := range values {
+		require.Equal(t, value, readValue(t, l, uint64(i)))
+	}
+}
+
 func TestSnapshotKeepsUnmappedSegments(t *testing.T) {
 	l := openUnmapped(t, vfs.NewMem(), "d", 20)
 	defer l.Close()

@@ -19,6 +19,8 @@ const (
 	segmentMemory = 2 << 10
 	// basicMemory is what a result may take like any request. Beyond it, it gets only memory that the server can spare.
 	basicMemory = 64 << 10
+	// basicLeases is the same for the number of segments that a result keeps mapped.
+	basicLeases = 4
 	// An answer is full when the first batches of maxMisfits partitions were too long for its remaining bytes.
 	maxMisfits = 8
 )
@@ -127,13 +129,14 @@ func headerSize(p *Fetched) int {
 	return size
 }
 
-// settle pays for what was added to the answer. The answer is full if there is no memory for that, or it has all the bytes that the
-// client wants, or the client has waited long enough for a slow disk.
+// settle pays for what was added to the answer. The answer is full if there is no memory for that, or no room for further segments,
+// or it has all the bytes that the client wants, or the client has waited long enough for a slow disk.
 func (f *Fetch) settle() {
 	if f.began.IsZero() {
 		f.began = time.Now()
 	}
-	f.full = f.full || !f.pay() || f.size >= f.options.MaxBytes || time.Since(f.began) > f.caller.broker.Limits.Timeouts.Fetch
+	crowded := len(f.leases) >= basicLeases && !f.caller.broker.Log.CanSpareLeases()
+	f.full = f.full || !f.pay() || crowded || f.size >= f.options.MaxBytes || time.Since(f.began) > f.caller.broker.Limits.Timeouts.Fetch
 }
 
 // pay takes the memory that the result needs, if that is free.
