@@ -23,11 +23,17 @@ func (m *Member) hostStatus() wire.HostStatus {
 		"election_timeout in cluster.conf": o.Conf.ElectionTimeout.String(), "heartbeat in cluster.conf": o.Conf.Heartbeat.String(),
 	}}
 	h.FreeBytes, h.DiskBytes = diskSpace(o.Dir)
-	var limit unix.Rlimit
-	if unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) == nil {
-		h.MaxFiles = limit.Cur
-	}
+	h.MaxFiles = maxFiles()
 	return h
+}
+
+// maxFiles returns the number of file descriptors that the process may have, or 0 if it is unknown.
+func maxFiles() uint64 {
+	var limit unix.Rlimit
+	if unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) != nil {
+		return 0
+	}
+	return limit.Cur
 }
 
 // diskSpace returns the free space and the size of the disk with a directory, in bytes, or 0 if they are unknown.

@@ -171,11 +171,11 @@ func TestConnectionsOfOneUser(t *testing.T) {
 	})
 }
 
-// The default of the connections follows from the memory, and from TLS.
+// The default of the connections follows from the memory, from TLS, and from the limit on open files.
 func TestDefaultConnections(t *testing.T) {
 	small := startCluster(t, 1, func(o *MemberOptions) { o.Server.MaxMemory = 128 << 20 })
 	require.Equal(t, 5000, small.nodes[0].Status().MaxConnections)
-	require.Equal(t, 20_000, startSecure(t, 1, false).led.Status().MaxConnections)
+	require.EqualValues(t, min(20_000, maxFiles()-reservedFiles), startSecure(t, 1, false).led.Status().MaxConnections)
 	require.Equal(t, 5000, startSecure(t, 1, true).led.Status().MaxConnections)
 }
 

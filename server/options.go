@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"time"
 
 	"github.com/zue-log/zue/replication"
@@ -111,6 +112,7 @@ type Options struct {
 	Logger *slog.Logger
 	// MaxConnections is the maximum number of client connections. Further ones are refused with an error. Default:
 	// DefaultMaxConnections, or proportionally fewer if MaxMemory is less than DefaultMaxMemory; with TLS, a quarter of that.
+	// The default leaves 300 of the process's file descriptors to the log and the cluster, or half of them if that is less.
 	MaxConnections int
 	// MaxMemory is the memory, in bytes, from which the limits for requests, groups and replication follow: see
 	// docs/limits.md. It does not set the memory limit of Go's runtime. Minimum: MinMaxMemory. Default: DefaultMaxMemory.
@@ -189,6 +191,9 @@ func (o *MemberOptions) setDefaults() {
 	if o.TLS.CertFile != "" {
 		connections /= tlsConnectionCost
 	}
+	if files := int(min(maxFiles(), math.MaxInt32)); files > 0 {
+		connections = min(connections, max(files-reservedFiles, files/2))
+	}
 	s.MaxConnections = cmp.Or(s.MaxConnections, connections)
 }
 
@@ -197,6 +202,8 @@ const (
 	minRequestMemory = 56 << 20
 	// tlsConnectionCost is the memory of a connection with TLS, as a multiple of that of a plain one.
 	tlsConnectionCost = 4
+	// reservedFiles is the number of file descriptors that clients must not use up. The log needs some to start a segment or map one.
+	reservedFiles = 300
 )
 
 // nodeMemory returns the bytes of MaxMemory for replication and storage.

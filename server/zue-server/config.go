@@ -109,7 +109,7 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.DurationVar(&c.member.Server.OffsetsRetention, "offsets-retention", server.DefaultOffsetsRetention, "keep the committed offsets of a consumer group without members this long")
 	f.StringVar(&c.compression, "compression", "none", "`codec` for records that clients send one by one: none, gzip, snappy, lz4, zstd")
 	f.IntVar(&c.member.Storage.IndexInterval, "index-interval", storage.DefaultIndexInterval, "add an index entry after this many `bytes` of log, 64 to 1048576")
-	f.IntVar(&c.member.Server.MaxConnections, "max-connections", 0, "maximum `number` of client connections (default 20000, or 5000 with TLS; fewer with less than 512MiB of --max-memory)")
+	f.IntVar(&c.member.Server.MaxConnections, "max-connections", 0, "maximum `number` of client connections (default 20000, or 5000 with TLS; fewer with less than 512MiB of --max-memory, or a low ulimit -n)")
 	f.IntVar(&c.member.Server.MaxPartitions, "max-partitions", server.DefaultMaxPartitions, "maximum `number` of partitions of all topics together")
 	f.Var((*size)(&c.member.Server.MaxMemory), "max-memory", "memory from which the limits for requests, groups and replication follow (default 512MiB, or 3/4 of the cgroup's limit if that is less)")
 	c.member.Server.ScrubRate, c.member.CatchUpRate = server.DefaultScrubRate, replication.DefaultCatchUpRate

@@ -176,7 +176,7 @@ func TestIdleConnections(t *testing.T) {
 	var limit syscall.Rlimit
 	require.NoError(t, syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit))
 	// At startup Go raises the soft limit to the hard limit, here and in the server.
-	n := int(min(limit.Cur-200, 10_000))
+	n := int(min(limit.Cur-400, 10_000))
 	s := startServer(t, t.TempDir())
 	before := s.memory()
 	for range n {
@@ -192,4 +192,21 @@ func TestIdleConnections(t *testing.T) {
 	t.Logf("%d idle connections: %d bytes each", n, each)
 	require.Less(t, each, int64(24<<10))
 	require.NoError(t, s.End(syscall.SIGTERM))
+}
+
+// TestConnectionsLeaveDescriptors opens more connections than the server has file descriptors. It needs some to start segments, and to map them.
+func TestConnectionsLeaveDescriptors(t *testing.T) {
+	n := newLargeNode(t, t.TempDir())
+	n.start()
+	p := n.partitions("default")[0]
+	for range 1100 {
+		c, err := net.Dial("tcp", n.Address())
+		require.NoError(t, err)
+		defer c.Close()
+	}
+	n.Await(`connection refused: too many connections|cannot accept a connection`)
+	for range 3 {
+		_, err := p.Append(t.Context(), nil, make([]byte, 900<<10))
+		require.NoError(t, err)
+	}
 }

@@ -93,7 +93,7 @@ func (b *Broker) limitsStatus() (all []wire.LimitStatus) {
 		{"unread_answers", &reached.Unread, "connections were closed, because their unread answers found no memory" + raise},
 		{"request_size", &l.Requests.TooLarge, "requests were refused, because they need too much memory" + raise},
 		{"append_memory", &l.Appends.Delayed, "appends have waited for earlier ones: the disks or the network between the nodes are at their limit"},
-		{"connections", &reached.Connections, "connections were refused: look for a client that does not close them, or raise --max-connections"},
+		{"connections", &reached.Connections, "connections were refused: look for a client that does not close them, or raise --max-connections and ulimit -n"},
 		{"busy_user", &reached.Busy, "requests have waited for other slow requests of their user, or were refused: look for a client that floods the server"},
 		{"group_memory", &reached.Members, "members of consumer groups were refused" + raise},
 		{"offset_memory", &reached.Offsets, "commits of offsets were refused: delete unused consumer groups, or raise --max-memory"},
