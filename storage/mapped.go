@@ -81,6 +81,10 @@ func (s *segment) pin() error {
 		return nil
 	}
 	s.mu.Lock()
+	if s.gone && s.addRef() { // leave has just mapped it for a snapshot
+		s.mu.Unlock()
+		return nil
+	}
 	err := s.mapAndRef()
 	keep := err == nil && !s.kept
 	if keep {

@@ -1,8 +1,10 @@
 package storage
 
 import (
+	"bytes"
 	"fmt"
 	"math"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -194,6 +196,30 @@ func TestSnapshotKeepsUnmappedSegments(t *testing.T) {
 	snap.Release()
 	l.opts.Executor.(*executor.Manual).Advance(0)
 	require.LessOrEqual(t, l.Metrics().MappedSegments, 2)
+}
+
+// TestSnapshotReadWhileSegmentLeaves starts a read while the log maps the segment for the snapshot.
+func TestSnapshotReadWhileSegmentLeaves(t *testing.T) {
+	disk := vfs.NewMem()
+	l := openUnmapped(t, disk, "d", 10)
+	defer l.Close()
+	snap, err := l.Snapshot(sameData)
+	require.NoError(t, err)
+	defer snap.Release()
+	read := make(chan error, 1)
+	s := snap.segments[0]
+	s.mu.Lock()
+	go func() {
+		_, _, lease, err := snap.Read(0, 0, 1)
+		lease.Release()
+		read <- err
+	}()
+	for stack := make([]byte, 1<<20); !bytes.Contains(stack[:runtime.Stack(stack, true)], []byte("(*segment).pin(")); {
+		runtime.Gosched()
+	}
+	s.saved, s.gone = s.mapAndRef() == nil, true // as in leave, which cannot be interrupted there
+	s.mu.Unlock()
+	require.NoError(t, <-read)
 }
 
 // TestReadWhileUnmappedSegmentsChange uses real files, so that a read of unmapped memory fails.
