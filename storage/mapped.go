@@ -68,7 +68,7 @@ func (s *segment) acquire() error {
 }
 
 // CanSpareLeases reports whether there is room for leases that a reader could do without. A reader that holds many for a slow
-// client must stop when there is none, so that other readers do not get ErrBusy.
+// client must stop without that room, so that other readers do not get ErrBusy.
 func (l *Log) CanSpareLeases() bool {
 	kept := l.opts.MappedSegments
 	return l.mapped.count.Load() < int64(kept+min(4*kept, maxLeased/3))

@@ -129,7 +129,7 @@ func headerSize(p *Fetched) int {
 	return size
 }
 
-// settle pays for what was added to the answer. The answer is full if there is no memory for that, or no room for further segments,
+// settle pays for the additions to the answer. The answer is full if there is no memory for that, or no room for further segments,
 // or it has all the bytes that the client wants, or the client has waited long enough for a slow disk.
 func (f *Fetch) settle() {
 	if f.began.IsZero() {
