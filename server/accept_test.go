@@ -75,7 +75,7 @@ func TestStopAnswersWaitingConnections(t *testing.T) {
 func TestWaitingConnectionsOutliveAnInstance(t *testing.T) {
 	l := listenLazily(t)
 	defer l.Close()
-	s := conn.NewServer(l, conn.Options{Limits: limit.New(limit.Plan{})})
+	s := conn.NewServer(l, conn.Options{Limits: limit.New(limit.Plan{}), Descriptors: filesExcept(0)})
 	s.Start()
 	c := dial(t, l.Addr().String())
 	require.NoError(t, s.StopAccepting())

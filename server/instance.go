@@ -217,6 +217,7 @@ func (in *instance) serve() {
 	protocols = append(protocols, native.Protocol(in.broker.As, "zue-server/"+Version))
 	in.conns = conn.NewServer(o.Listener, conn.Options{
 		Protocols: protocols, Limits: parts.Limits, Keys: m.keys, Users: in.users, Alone: in.cluster.Alone, Logger: m.logger,
+		Descriptors: filesExcept(reservedFiles),
 	})
 	in.conns.Start()
 	in.watching.Go(in.watch)

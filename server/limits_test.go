@@ -175,7 +175,7 @@ func TestConnectionsOfOneUser(t *testing.T) {
 func TestDefaultConnections(t *testing.T) {
 	small := startCluster(t, 1, func(o *MemberOptions) { o.Server.MaxMemory = 128 << 20 })
 	require.Equal(t, 5000, small.nodes[0].Status().MaxConnections)
-	require.EqualValues(t, min(20_000, maxFiles()-reservedFiles), startSecure(t, 1, false).led.Status().MaxConnections)
+	require.EqualValues(t, min(20_000, maxFiles()-500), startSecure(t, 1, false).led.Status().MaxConnections)
 	require.Equal(t, 5000, startSecure(t, 1, true).led.Status().MaxConnections)
 }
 

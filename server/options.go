@@ -112,7 +112,7 @@ type Options struct {
 	Logger *slog.Logger
 	// MaxConnections is the maximum number of client connections. Further ones are refused with an error. Default:
 	// DefaultMaxConnections, or proportionally fewer if MaxMemory is less than DefaultMaxMemory; with TLS, a quarter of that.
-	// The default leaves 300 of the process's file descriptors to the log and the cluster, or half of them if that is less.
+	// The default leaves 500 of the process's file descriptors to the log and the cluster, or half of them if that is less.
 	MaxConnections int
 	// MaxMemory is the memory, in bytes, from which the limits for requests, groups and replication follow: see
 	// docs/limits.md. It does not set the memory limit of Go's runtime. Minimum: MinMaxMemory. Default: DefaultMaxMemory.
@@ -191,10 +191,13 @@ func (o *MemberOptions) setDefaults() {
 	if o.TLS.CertFile != "" {
 		connections /= tlsConnectionCost
 	}
-	if files := int(min(maxFiles(), math.MaxInt32)); files > 0 {
-		connections = min(connections, max(files-reservedFiles, files/2))
-	}
-	s.MaxConnections = cmp.Or(s.MaxConnections, connections)
+	s.MaxConnections = cmp.Or(s.MaxConnections, min(connections, filesExcept(reservedFiles+otherConnections)))
+}
+
+// filesExcept returns the number of file descriptors that the process may have, less n, but at least half of them.
+func filesExcept(n int) int {
+	files := int(min(cmp.Or(maxFiles(), math.MaxInt32), math.MaxInt32))
+	return max(files-n, files/2)
 }
 
 const (
@@ -202,8 +205,11 @@ const (
 	minRequestMemory = 56 << 20
 	// tlsConnectionCost is the memory of a connection with TLS, as a multiple of that of a plain one.
 	tlsConnectionCost = 4
-	// reservedFiles is the number of file descriptors that clients must not use up. The log needs some to start a segment or map one.
-	reservedFiles = 300
+	// reservedFiles is the number of file descriptors that accepted connections never get. The log needs up to 64 for segments that are
+	// not sealed, 32 to map others, and a few to clean and repair. The rest is for connections to other nodes.
+	reservedFiles = 150
+	// otherConnections is the room for HTTP, other nodes, and connections that wait for their refusal.
+	otherConnections = 350
 )
 
 // nodeMemory returns the bytes of MaxMemory for replication and storage.

@@ -131,8 +131,8 @@ func (r *raftLog) Term(i uint64) (uint64, error) {
 // readError translates an error of the log, at entry i, for raft.
 //
 // An entry that is applied but damaged counts as compacted until it is repaired: raft sends a snapshot to a follower
-// that needs the entry, and tries again later. So does one whose segment cannot be mapped now. If the entry is not applied, the error is fatal. Other nodes may have no
-// copy, and this node can neither commit nor send it.
+// that needs the entry, and tries again later. So does one whose segment cannot be mapped now. If the entry is not applied, the
+// error is fatal. Other nodes may have no copy, and this node can neither commit nor send it.
 //
 // raft panics if it cannot continue without the entry, and at fatal errors. Then the core fails.
 func (r *raftLog) readError(i uint64, err error) error {

@@ -60,6 +60,7 @@ type testNode struct {
 	*cluster
 	id         core.NodeID
 	disk       *vfs.Mem
+	mapped     int // storage.Options.MappedSegments
 	ex         *executor.Manual
 	log        *storage.Log
 	core       *core.Core // nil: the node is down
@@ -314,7 +315,7 @@ func (n *testNode) boot() {
 		sync = storage.SyncNever()
 	}
 	log, err := storage.Open("log", storage.Options{
-		FS: n.disk, Executor: n.ex, ManualCommit: true, SegmentBytes: max(n.segment, storage.MinSegmentBytes), Sync: sync,
+		FS: n.disk, Executor: n.ex, ManualCommit: true, SegmentBytes: max(n.segment, storage.MinSegmentBytes), Sync: sync, MappedSegments: n.mapped,
 	})
 	require.NoError(n.t, err)
 	n.log = log

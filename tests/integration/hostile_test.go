@@ -176,7 +176,7 @@ func TestIdleConnections(t *testing.T) {
 	var limit syscall.Rlimit
 	require.NoError(t, syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit))
 	// At startup Go raises the soft limit to the hard limit, here and in the server.
-	n := int(min(limit.Cur-400, 10_000))
+	n := int(min(limit.Cur-600, 10_000))
 	s := startServer(t, t.TempDir())
 	before := s.memory()
 	for range n {
@@ -196,17 +196,31 @@ func TestIdleConnections(t *testing.T) {
 
 // TestConnectionsLeaveDescriptors opens more connections than the server has file descriptors. It needs some to start segments, and to map them.
 func TestConnectionsLeaveDescriptors(t *testing.T) {
-	n := newLargeNode(t, t.TempDir())
-	n.start()
-	p := n.partitions("default")[0]
-	for range 1100 {
-		c, err := net.Dial("tcp", n.Address())
-		require.NoError(t, err)
-		defer c.Close()
-	}
-	n.Await(`connection refused: too many connections|cannot accept a connection`)
-	for range 3 {
-		_, err := p.Append(t.Context(), nil, make([]byte, 900<<10))
-		require.NoError(t, err)
+	for name, flags := range map[string][]string{"default": nil, "limit above ulimit": {"--max-connections", "5000"}} {
+		t.Run(name, func(t *testing.T) {
+			n := newLargeNode(t, t.TempDir(), flags...)
+			n.start()
+			p := n.partitions("default")[0]
+			dial := func(first string) net.Conn {
+				c, err := net.Dial("tcp", n.Address())
+				require.NoError(t, err)
+				t.Cleanup(func() { _ = c.Close() })
+				_, _ = c.Write([]byte(first)) // the server may have refused the connection
+				return c
+			}
+			for range 250 { // these do not count as clients
+				_, err := dial("GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n").Read(make([]byte, 1))
+				require.NoError(t, err)
+			}
+			for range 1100 {
+				dial("")
+			}
+			n.Await(`connection refused: too many connections|cannot accept a connection`)
+			for range 3 {
+				_, err := p.Append(t.Context(), nil, make([]byte, 900<<10))
+				require.NoError(t, err)
+			}
+			require.NotContains(t, n.Log.String(), "too many open files")
+		})
 	}
 }

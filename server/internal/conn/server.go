@@ -49,6 +49,9 @@ type Options struct {
 	// Protocols are asked in their order. The last one gets all other connections.
 	Protocols []Protocol
 	Limits    *limit.Limits
+	// Descriptors bounds the connections of all protocols together: the server refuses one whose file descriptor has this number
+	// or a higher one. The system always gives out the lowest free number, so the higher ones remain for the rest of the process.
+	Descriptors int
 	Keys      *auth.Keyring
 	Users     *auth.Store
 	// Alone reports whether the server is the only node of its cluster.
@@ -170,7 +173,7 @@ func (s *Server) AcceptWaiting() {
 func (s *Server) open(socket net.Conn) {
 	c := newConn(s, socket)
 	excess := s.count() - s.Limits.Plan.Connections
-	if excess >= extraConnections || excess >= 0 && socket.SetReadDeadline(time.Now().Add(extraTime)) != nil {
+	if excess >= extraConnections || s.takesReserve(socket) || excess >= 0 && socket.SetReadDeadline(time.Now().Add(extraTime)) != nil {
 		c.refuseConnection(&s.Protocols[len(s.Protocols)-1])
 		return
 	}
@@ -182,6 +185,18 @@ func (s *Server) open(socket net.Conn) {
 	s.conns[c] = struct{}{}
 	s.mu.Unlock()
 	go c.run(excess >= 0)
+}
+
+// takesReserve reports whether a socket has one of the descriptors that connections must leave free.
+func (s *Server) takesReserve(socket net.Conn) (takes bool) {
+	c, ok := socket.(syscall.Conn)
+	if !ok {
+		return false
+	}
+	if raw, err := c.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { takes = int(fd) >= s.Descriptors }) // it fails only if the socket is closed
+	}
+	return takes
 }
 
 // forget removes a connection, so that Shutdown neither stops it nor waits for it.

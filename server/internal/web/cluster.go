@@ -113,6 +113,12 @@ func (s *Server) ask(ctx context.Context, n *node, since int64) {
 func (s *Server) get(ctx context.Context, url string, n *node) error {
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
+	select {
+	case s.asking <- struct{}{}:
+		defer func() { <-s.asking }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return err

@@ -47,6 +47,8 @@ const (
 	maxRunning = 2
 	// maxScrapes is the number of requests for the metrics at a time.
 	maxScrapes = 4 * maxRunning
+	// maxAsking is the number of requests to other nodes at a time. Each takes a file descriptor that the log may need.
+	maxAsking = 16
 )
 
 //go:embed page
@@ -71,8 +73,9 @@ type Server struct {
 	o           Options
 	http        http.Server
 	conns       chan net.Conn
-	working     *limit.Quota // counts the requests in Server.shared, which can outlive their connections
-	running     *limit.Gate  // see maxRunning
+	working     *limit.Quota  // counts the requests in Server.shared, which can outlive their connections
+	running     *limit.Gate   // see maxRunning
+	asking      chan struct{} // has a token for each request to another node
 	ended       chan struct{}
 	history     history
 	stopHistory func()
@@ -86,7 +89,7 @@ func New(o Options) *Server {
 	s := &Server{
 		o: o, conns: make(chan net.Conn),
 		working: limit.NewQuota(maxConnections, &o.Broker.Limits.Reached.Busy), running: limit.NewGate(maxRunning),
-		ended: make(chan struct{}),
+		asking: make(chan struct{}, maxAsking), ended: make(chan struct{}),
 	}
 	s.http = http.Server{
 		Handler: s.handler(), ReadTimeout: requestTimeout, IdleTimeout: idleTimeout, WriteTimeout: answerTimeout, MaxHeaderBytes: maxHeaderBytes,
