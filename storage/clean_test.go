@@ -278,21 +278,13 @@ func (m *cleanModel) partition(l *Log, number uint32) {
 		lease.Release()
 	}
 	require.Equal(m.t, want, got, "partition %d from %d", number, from)
-	global := l.FirstOffset() + m.rng.Uint64N(l.EndOffset()-l.FirstOffset()+1)
-	offset, found, err := l.FindInPartition(number, global)
-	require.NoError(m.t, err)
-	i := slices.IndexFunc(m.live, func(r cleanRecord) bool { return r.partition == number && r.global >= global })
-	if i >= 0 {
-		require.True(m.t, found)
-		require.LessOrEqual(m.t, offset, m.live[i].offset)
-	}
 	if len(m.live) == 0 {
 		return
 	}
 	ms := m.live[m.rng.IntN(len(m.live))].time
-	offset, found, err = l.FindTimeInPartition(number, from, ms)
+	offset, found, err := l.FindTimeInPartition(number, from, ms)
 	require.NoError(m.t, err)
-	if i = slices.IndexFunc(m.live, func(r cleanRecord) bool { return r.partition == number && r.offset >= from && r.time >= ms }); i >= 0 {
+	if i := slices.IndexFunc(m.live, func(r cleanRecord) bool { return r.partition == number && r.offset >= from && r.time >= ms }); i >= 0 {
 		require.True(m.t, found)
 		require.LessOrEqual(m.t, offset, m.live[i].offset)
 	}

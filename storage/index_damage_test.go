@@ -49,7 +49,7 @@ func TestPartitionIndexDamagedInUse(t *testing.T) {
 		func(p uint32, _ uint64) any { return read(p, 0, entries, math.MaxInt) },
 		func(p uint32, offset uint64) any { return read(p, offset, entries, 1) },
 		func(p uint32, offset uint64) any { return read(p, offset/2, offset+1, math.MaxInt) },
-		func(p uint32, offset uint64) any { return fmt.Sprint(l.FindInPartition(p, offset*partitions)) },
+		func(p uint32, offset uint64) any { return fmt.Sprint(l.FindTimeInPartition(p, offset, 0)) },
 		func(p uint32, offset uint64) any { return fmt.Sprint(l.StartForSize(p, offset+1, 500)) },
 	}
 	rng := rand.New(rand.NewPCG(1, 2))
@@ -111,7 +111,7 @@ func readEverything(l *Log) (results []string) {
 		rec, _, err := l.ReadInto(offset, nil)
 		note("Read", offset, rec.Offset, batch.Checksum(rec.Value), err)
 		note(l.OffsetForTime(rec.Timestamp))
-		note(l.FindInPartition(1, offset))
+		note(l.FindTimeInPartition(1, offset, 0))
 		note(l.StartForSize(0, offset, 2000))
 	}
 	for index := range l.LastPlace().Index {

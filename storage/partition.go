@@ -304,44 +304,6 @@ func (s *segment) corruptBatch(r *layout.PartitionRow, reason error) error {
 	return s.corrupt(min(pos, int64(r.Position)), h.Index, max(h.Offset, s.before.Offset), reason)
 }
 
-// FindInPartition returns an offset in a partition for an offset in the log, named global: that of the first record in
-// the partition's first batch that has a record at or after global. If global is 0, that is the first record of the
-// partition in the log. The batch may be written but not yet visible to readers. If there is none, found is false.
-// FindInPartition finds only batches in entries of KindBatches.
-//
-// Errors: *CorruptionError, *FaultError, ErrClosed.
-func (l *Log) FindInPartition(partition uint32, global uint64) (offset uint64, found bool, err error) {
-	_, err = l.consistent(func() (_ *segment, err error) {
-		offset, found, err = l.findInPartition(partition, global)
-		return nil, err
-	})
-	if err != nil {
-		l.report(err)
-		return 0, false, fmt.Errorf("find offset %d in partition %d: %w", global, partition, err)
-	}
-	return offset, found, nil
-}
-
-func (l *Log) findInPartition(partition uint32, global uint64) (offset uint64, found bool, err error) {
-	if l.done.Load() {
-		return 0, false, ErrClosed
-	}
-	end := l.end.Load()
-	segments := *l.segments.Load()
-	if global > 0 && global >= end {
-		return 0, false, nil
-	}
-	from := 0
-	if s := segmentOf(segments, global); s != nil {
-		from = positionOf(segments, s.first())
-	}
-	err = l.eachSegment(segments, from, partition, layout.NoTime, func(s *segment) (done bool, err error) {
-		offset, found, err = l.findInSegment(s, partition, global)
-		return found, err
-	})
-	return offset, found, err
-}
-
 // eachSegment calls visit for the segments from position i on that nextWith returns, until it is done or fails.
 func (l *Log) eachSegment(segments []*segment, i int, partition uint32, ms int64, visit func(*segment) (done bool, err error)) (err error) {
 	for done := false; !done && err == nil; i++ {
@@ -354,21 +316,6 @@ func (l *Log) eachSegment(segments []*segment, i int, partition uint32, ms int64
 		}
 	}
 	return err
-}
-
-// findInSegment implements FindInPartition for a segment.
-func (l *Log) findInSegment(s *segment, partition uint32, global uint64) (offset uint64, found bool, err error) {
-	var from int64
-	if global > s.before.Offset {
-		if from, err = s.batchWith(global); err != nil {
-			return 0, false, err
-		}
-	}
-	err = l.eachRow(s, partition, 0, func(r layout.PartitionRow) bool {
-		offset, found = r.Offset, int64(r.Position) >= from
-		return !found
-	})
-	return offset, found, err
 }
 
 // eachRow calls visit for the rows of a partition in s, in order, until it returns false. It omits the rows before the last
@@ -392,26 +339,4 @@ func (l *Log) eachRow(s *segment, partition uint32, offset uint64, visit func(la
 		}
 	}
 	return nil
-}
-
-// batchWith returns the position of the batch with the record that has this offset in the log, or of the next batch if
-// that was removed.
-func (s *segment) batchWith(offset uint64) (pos int64, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	e, err := s.headerOf(offset)
-	if err != nil || e.h.Kind != layout.KindBatches || e.h.Offset > offset {
-		return e.pos, err
-	}
-	t, err := layout.ParseTable(e.body, e.h.BodyCRC)
-	if err != nil {
-		return 0, s.corrupt(e.pos, e.h.Index, offset, err)
-	}
-	pos, next := e.pos+layout.EntryHeaderSize+int64(len(t)), e.h.Offset
-	for r := range t.Batches(e.body) {
-		if next += uint64(r.Count); next > offset {
-			break
-		}
-		pos += int64(r.Length)
-	}
-	return pos, nil
 }

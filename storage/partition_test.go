@@ -31,13 +31,12 @@ type partitionModel struct {
 
 type modelBatch struct {
 	part
-	index, global uint64 // of the entry, and of the first record in the log
+	index uint64 // of the entry
 }
 
 // append appends an entry with random batches.
 func (m *partitionModel) append(l *Log) error {
 	p := l.LastPlace()
-	global := p.Offset
 	var parts []part
 	for range 1 + m.rng.IntN(6)*m.rng.IntN(6) {
 		b := part{partition: uint32(m.rng.IntN(1 + m.rng.IntN(30)))}
@@ -49,8 +48,7 @@ func (m *partitionModel) append(l *Log) error {
 		if m.rng.IntN(100) == 0 {
 			b.values[0] += strings.Repeat("long", 1500)
 		}
-		m.batches = append(m.batches, modelBatch{b, p.Index + 1, global})
-		global += uint64(len(b.values))
+		m.batches = append(m.batches, modelBatch{b, p.Index + 1})
 		parts = append(parts, b)
 	}
 	return l.WriteEntries(NewEntry(p.Index+1, 1, KindBatches, batchesBody(parts...)))
@@ -121,23 +119,6 @@ func decodePart(t testing.TB, partition uint32, b PartitionBatch) part {
 	}
 }
 
-// find compares FindInPartition with the model.
-func (m *partitionModel) find(l *Log, partition uint32) {
-	m.t.Helper()
-	global := m.rng.Uint64N(l.EndOffset() + 2)
-	if m.rng.IntN(4) == 0 {
-		global = 0
-	}
-	got, found, err := l.FindInPartition(partition, global)
-	require.NoError(m.t, err)
-	want := m.of(l, partition)
-	i := slices.IndexFunc(want, func(b modelBatch) bool { return b.global+uint64(len(b.values)) > global })
-	require.Equal(m.t, i >= 0, found, "partition %d after %d", partition, global)
-	if found {
-		require.Equal(m.t, want[i].offset, got, "partition %d after %d", partition, global)
-	}
-}
-
 // TestPartitions compares reads of partitions with a model, while the log is appended to, truncated at both ends,
 // repaired, and opened again after a clean close, a kill or a crash.
 func TestPartitions(t *testing.T) {
@@ -162,10 +143,8 @@ func TestPartitions(t *testing.T) {
 			switch n := rng.IntN(200); {
 			case n < 100:
 				require.NoError(t, m.append(l))
-			case n < 140:
-				m.check(l, uint32(rng.IntN(31)))
 			case n < 170:
-				m.find(l, uint32(rng.IntN(31)))
+				m.check(l, uint32(rng.IntN(31)))
 			case n < 180:
 				ex.Step()
 				if rng.IntN(2) == 0 {
@@ -188,7 +167,6 @@ func TestPartitions(t *testing.T) {
 		}
 		for p := range uint32(31) {
 			m.check(l, p)
-			m.find(l, p)
 		}
 		require.NoError(t, l.Close())
 		require.Zero(t, o.FS.(*vfs.Mem).InUse())
@@ -367,7 +345,7 @@ func TestReadPartitionDamage(t *testing.T) {
 	require.NoError(t, l.Close())
 	_, err = read(1, 0)
 	require.ErrorIs(t, err, ErrClosed)
-	_, _, err = l.FindInPartition(1, 0)
+	_, _, err = l.FindTimeInPartition(1, 0, 0)
 	require.ErrorIs(t, err, ErrClosed)
 
 	// A damaged table matters only if the index is missing, too.
@@ -382,7 +360,7 @@ func TestReadPartitionDamage(t *testing.T) {
 	_, err = read(1, 1)
 	require.ErrorAs(t, err, &damage)
 	require.EqualValues(t, 1, damage.Index)
-	_, _, err = l.FindInPartition(1, 0)
+	_, _, err = l.FindTimeInPartition(1, 0, 0)
 	require.True(t, errors.As(err, &damage))
 	require.NoError(t, l.Close())
 }

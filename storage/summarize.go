@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
-	"math/bits"
 	"path/filepath"
 	"runtime/debug"
 	"slices"
@@ -17,8 +16,8 @@ import (
 const (
 	// summarizeAfter is the time from a change of the segments to the task that summarizes them, so that it sees many changes at once.
 	summarizeAfter = 5 * time.Second
-	// A summary has at most maxShares shares, because making it takes about 150 bytes of memory for each. But each summary takes a mapping,
-	// so the limit grows with a log that has more than fullSummaries times as many.
+	// A summary has at most maxShares shares, so that it is quickly made again. But each summary takes a mapping, so the limit grows
+	// with a log that has more than fullSummaries times as many.
 	maxShares     = 1 << 19
 	fullSummaries = 2048
 	// fileRows is the number of rows in the partition indexes of a summary's segments from which on it gets a file.
@@ -100,7 +99,7 @@ func (l *Log) summarize() error {
 		if len(segments) == 0 {
 			return nil
 		}
-		x, err := l.makeSummary(segments, all, limit)
+		x, err := l.planSummary(segments, all, limit)
 		if err == nil && x != nil {
 			err = l.addSummary(x)
 		}
@@ -272,122 +271,6 @@ func firstLoose(segments []*segment, all []*summary, n int) []*segment {
 	return segments
 }
 
-// makeSummary returns a summary of segments, on the heap. It takes shares from the old summaries if it can. The summary ends before a
-// damaged segment, which becomes suspect, and when it has limit shares. It is nil if the first segment is damaged.
-func (l *Log) makeSummary(segments []*segment, old []*summary, limit int) (*summary, error) {
-	x := &summary{}
-	known := map[*segment][]layout.Share{}
-	for _, o := range old {
-		if o.overlaps(spanOf(segments...)) && !o.unusable.Load() {
-			if err := l.sharesBySegment(o, known); err != nil {
-				return nil, err
-			}
-			x.rows += o.rows
-		}
-	}
-	var shares []layout.Share
-	for i, s := range segments {
-		own, ok := known[s]
-		err := l.closing()
-		if !ok && err == nil {
-			own, err = l.sharesOf(s, &x.rows)
-		}
-		if DamageIn(err) != nil {
-			s.suspect.Store(true) // its readers report the damage
-			break
-		}
-		if err != nil {
-			return nil, err
-		}
-		if i > 0 && len(shares)+len(own) > limit {
-			break
-		}
-		for _, share := range own {
-			share.Segment = uint32(i)
-			shares = append(shares, share)
-		}
-		x.segments = append(x.segments, s)
-	}
-	if len(x.segments) == 0 {
-		return nil, nil
-	}
-	x.setShares(shares)
-	x.begin()
-	return x, nil
-}
-
-// sharesBySegment adds the shares of each segment of x to known.
-func (l *Log) sharesBySegment(x *summary, known map[*segment][]layout.Share) (err error) {
-	var r shareReader
-	if !r.open(x, l.disk) {
-		return errGone
-	}
-	defer l.closeShares(&r, &err)
-	defer catchFault(l.dir, &err, debug.SetPanicOnFault(true))
-	if x.m != nil {
-		r.load(x.head, len(x.shares))
-	}
-	lists := make([][]layout.Share, len(x.segments))
-	for i := range x.count() {
-		if s, ok := r.share(i); ok {
-			lists[s.Segment] = append(lists[s.Segment], s)
-		}
-	}
-	for i, s := range x.segments {
-		known[s] = lists[i]
-	}
-	return nil
-}
-
-// sharesOf returns the shares of a sealed segment, and adds the number of its rows to *count.
-func (l *Log) sharesOf(s *segment, count *int) (shares []layout.Share, err error) {
-	if err := s.pin(); err != nil {
-		return nil, err
-	}
-	defer Lease{s}.Release()
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	rows, err := l.selectRows(s, (*sortedRows).all)
-	if err != nil {
-		return nil, err
-	}
-	*count += rows.count()
-	for i := range rows.count() {
-		r := rows.row(i)
-		if n := len(shares); n > 0 && shares[n-1].Partition == r.Partition {
-			shares[n-1].MaxTime = max(shares[n-1].MaxTime, r.MaxTime)
-		} else {
-			shares = append(shares, layout.Share{Partition: r.Partition, Offset: r.Offset, MaxTime: r.MaxTime})
-		}
-	}
-	return shares, nil
-}
-
-// setShares sets the shares and the filter of x. shares are in the order of the segments.
-func (x *summary) setShares(shares []layout.Share) {
-	x.shares = make([]byte, 0, len(shares)*layout.ShareSize)
-	partitions, highest := uint32(0), uint32(0)
-	order := orderByPartition(uint32(len(shares)), func(i uint32) uint32 { return shares[i].Partition })
-	var later *layout.Share
-	for _, k := range slices.Backward(order) {
-		s := &shares[uint32(k)]
-		if later != nil && later.Partition == s.Partition {
-			s.MaxLater = max(s.MaxTime, later.MaxLater)
-		} else {
-			s.MaxLater, partitions, highest = s.MaxTime, partitions+1, max(highest, s.Partition)
-		}
-		later = s
-	}
-	for _, k := range order {
-		x.shares = shares[uint32(k)].AppendTo(x.shares)
-	}
-	// The filter is exact, unless that would take more than about two words for each partition.
-	x.filter = make([]uint64, 1<<bits.Len32(min(highest/64, max(partitions, 64))))
-	for i := range shares {
-		p := shares[i].Partition
-		x.filter[int(p/64)&(len(x.filter)-1)] |= 1 << (p % 64)
-	}
-}
-
 // begin sets the fields that the segments determine, and gives x the directory's reference.
 func (x *summary) begin() {
 	x.span, x.maxTime = spanOf(x.segments...), layout.NoTime
@@ -397,18 +280,24 @@ func (x *summary) begin() {
 	x.refs.Store(1)
 }
 
-// addSummary saves x if it is large, and puts it in place of the summaries that it overlaps. It returns errGone if a segment of x has
-// left the log.
-func (l *Log) addSummary(x *summary) error {
-	temp := ""
+// addSummary completes a draft, in a file if it is large, and puts it in place of the summaries that it overlaps. It returns errGone
+// if one of its segments has left the log, or one of its sources is damaged.
+func (l *Log) addSummary(d *draft) (err error) {
+	x, temp := d.summary, ""
 	if len(x.segments) >= l.opts.summarySizes.file || x.rows >= fileRows {
 		temp = l.tempName()
-		if err := l.writeSummary(x, temp); err != nil {
-			return err
-		}
+		err = l.writeSummary(d, temp)
+	} else {
+		err = l.mergeShares(d, func(shares []layout.Share) error {
+			x.shares = appendShares(x.shares, shares)
+			return nil
+		})
+	}
+	if err != nil {
+		return err
 	}
 	added := false
-	err := l.exclusively(func() error {
+	err = l.exclusively(func() error {
 		if x.positionIn(*l.segments.Load()) < 0 {
 			return errGone
 		}
@@ -437,31 +326,6 @@ func (l *Log) addSummary(x *summary) error {
 		err = errors.Join(err, l.fs.Remove(temp))
 	}
 	return err
-}
-
-// writeSummary writes x to a new file, and replaces its shares by mapped ones. After an error there is no file.
-func (l *Log) writeSummary(x *summary, path string) error {
-	s := layout.Summary{Before: x.segments[0].before, Filter: x.filter, Shares: x.shares}
-	for _, g := range x.segments {
-		s.Segments = append(s.Segments, layout.Summarized{Last: g.last, Created: g.created, MaxTime: g.maxTime.Load(), End: uint32(g.end.Load()),
-			Footer: uint32(g.footer()), Points: uint32(g.points.Load()), Seed: g.stored, Flags: g.ownHeader().Flags})
-	}
-	f, err := l.fs.Create(path)
-	if err != nil {
-		return err
-	}
-	head := s.EncodeHead()
-	if _, err = f.WriteAt(head, 0); err == nil {
-		_, err = f.WriteAt(x.shares, int64(len(head)))
-	}
-	if err = errors.Join(err, f.Close()); err == nil {
-		x.m, err = l.mapWhole(path)
-	}
-	if err != nil {
-		return errors.Join(err, l.fs.Remove(path))
-	}
-	x.head, x.shares = len(head), x.m.Bytes()[len(head):]
-	return nil
 }
 
 // useSummary adds the segments from number i on to r.segments without opening them, if they have a summary. It returns their number.

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -116,12 +117,7 @@ func TestSummariesSpareSegments(t *testing.T) {
 	require.Equal(t, segmentPaths(6, 16, 26, 36), l.opened)
 
 	l.opened = nil
-	offset, found, err := l.FindInPartition(quiet, 0)
-	require.Equal(t, "0 true <nil>", fmt.Sprint(offset, found, err))
-	require.Equal(t, segmentPaths(6), l.opened)
-
-	l.opened = nil
-	offset, found, err = l.FindTimeInPartition(busy, 0, 30)
+	offset, found, err := l.FindTimeInPartition(busy, 0, 30)
 	require.Equal(t, "29 true <nil>", fmt.Sprint(offset, found, err))
 	require.Equal(t, segmentPaths(1, 30), l.opened, "the timestamps of another partition have no effect")
 }
@@ -201,6 +197,43 @@ func TestStaleSummary(t *testing.T) {
 	require.Len(t, l.offsets(busy), 41)
 }
 
+func TestMergeOfSummariesTakesLittleMemory(t *testing.T) {
+	const segments, partitions = 16, 50_000
+	l := openUnmapped(t, nil, t.TempDir(), segments+1)
+	defer l.Close()
+	sealed := l.sealedSegments()
+	var old []*summary
+	for i := range sealed {
+		shares := make([]layout.Share, partitions)
+		for p := range shares {
+			shares[p] = layout.Share{Partition: uint32(p), Offset: uint64(i), MaxTime: int64(i % 10)}
+		}
+		old = append(old, newSource(sealed[i:i+1], shares))
+	}
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	d, err := l.planSummary(sealed, old, math.MaxInt)
+	require.NoError(t, err)
+	require.NoError(t, l.writeSummary(d, l.tempName()))
+	defer d.release()
+	runtime.ReadMemStats(&after)
+	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(12<<20), "the shares have 27 MiB")
+
+	file, err := layout.ParseSummary(d.m.Bytes(), func(int64) {})
+	require.NoError(t, err)
+	require.Len(t, file.Shares, segments*partitions*layout.ShareSize)
+	for n := range segments * partitions {
+		i := n % segments
+		want := layout.Share{Partition: uint32(n / segments), Segment: uint32(i), Offset: uint64(i), MaxTime: int64(i % 10), MaxLater: 9}
+		if i >= 10 {
+			want.MaxLater = 5
+		}
+		if got := layout.ParseShare(file.Shares[n*layout.ShareSize:]); got != want {
+			t.Fatalf("share %d is %+v, want %+v", n, got, want)
+		}
+	}
+}
+
 func TestSummariesFollowRetention(t *testing.T) {
 	l := newSummarizedLog(t)
 	require.NoError(t, l.TruncatePrefix(20))
@@ -224,11 +257,11 @@ func TestUnsealedSegmentsAreBounded(t *testing.T) {
 func FuzzSummary(f *testing.F) {
 	s := layout.Summary{Segments: []layout.Summarized{{Last: Place{Index: 1}, End: 128, Footer: 512}}, Filter: []uint64{1}}
 	s.Shares = (&layout.Share{}).AppendTo(nil)
-	f.Add(append(s.EncodeHead(), s.Shares...))
+	f.Add(append(s.EncodeHead(len(s.Shares)/layout.ShareSize), s.Shares...))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		s, err := layout.ParseSummary(b, func(int64) {})
 		if err == nil {
-			require.Equal(t, b, append(s.EncodeHead(), s.Shares...))
+			require.Equal(t, b, append(s.EncodeHead(len(s.Shares)/layout.ShareSize), s.Shares...))
 		}
 	})
 }

@@ -61,9 +61,9 @@ type Summary struct {
 	Shares []byte // encoded, and not verified
 }
 
-// EncodeHead returns all bytes of the file that come before the shares.
-func (s *Summary) EncodeHead() []byte {
-	h := SummaryHeader{Segments: uint32(len(s.Segments)), Words: uint32(len(s.Filter)), Shares: uint32(len(s.Shares) / ShareSize), Before: s.Before}
+// EncodeHead returns all bytes of the file that come before this number of shares. It ignores s.Shares.
+func (s *Summary) EncodeHead(shares int) []byte {
+	h := SummaryHeader{Segments: uint32(len(s.Segments)), Words: uint32(len(s.Filter)), Shares: uint32(shares), Before: s.Before}
 	b, _ := binary.Append(make([]byte, SummaryHeaderSize), le, s.Segments) // fails only for other types
 	b, _ = binary.Append(b, le, s.Filter)
 	encode(b, &h, &h.Preamble, summaryMagic)
