@@ -77,6 +77,7 @@ type Cleaner struct {
 	// The rest belongs to Run.
 	view
 	deadlines
+	idle    idle
 	open    content // of the segments that are not sealed
 	urgent  bool    // disk space is short
 	known   map[span]content
@@ -152,15 +153,16 @@ func (c *Cleaner) runOnce() error {
 	if c.view.refresh() {
 		c.restart()
 	}
-	err := c.run()
+	c.lookAround()
+	err := c.runUnlessIdle()
 	if errors.Is(err, catalog.ErrIncomplete) {
 		err = nil // a later call continues
 	}
-	c.count()
 	return cmp.Or(err, c.problem)
 }
 
 func (c *Cleaner) run() error {
+	defer c.count()
 	limit := c.limit()
 	if err := c.prepare(limit); err != nil {
 		return err
@@ -181,13 +183,17 @@ func (c *Cleaner) run() error {
 	return c.request(limit)
 }
 
-// prepare looks at the disk and the segments, and removes the beginning of the log if it is dead.
-func (c *Cleaner) prepare(limit uint64) error {
+// lookAround looks at the disk and the clock.
+func (c *Cleaner) lookAround() {
 	if c.o.Free != nil {
 		free, size := c.o.Free()
 		c.urgent = free < size/10
 	}
 	c.tick()
+}
+
+// prepare looks at the segments, and removes the beginning of the log if it is dead.
+func (c *Cleaner) prepare(limit uint64) error {
 	if err := c.look(); err != nil {
 		return err
 	}

@@ -95,7 +95,7 @@ func (c *Cleaner) shortest(bound func(*catalog.Policy) int64) int64 {
 
 // deadlines is the state of all timers. It belongs to Run.
 type deadlines struct {
-	clock    int64              // the time; it changes only in prepare
+	clock    int64              // the time; it changes only in lookAround
 	previous int64              // its value before; math.MinInt64 during the first look
 	timers   map[uint64]*timers // by the index before the segment, which stays when the segment grows
 	// tombstones runs while tombstones can go. full runs while the last compaction has left out topics or segments.
@@ -183,9 +183,11 @@ func (c *Cleaner) suspect(s *storage.Segment) {
 	t.removed = c.keepRunning(t.removed, t.looked, c.anyRemoved())
 }
 
+// looksPerBound is how often look visits a segment within its shortest bound, at least.
+const looksPerBound = 8
+
 // isStale reports whether look must not wait for its pass to reach a segment, because of a short bound.
 func (c *Cleaner) isStale(s *storage.Segment, at *content) bool {
-	const looksPerBound = 8
 	return at.bound > 0 && c.clock-c.timersOf(s).looked >= at.bound/looksPerBound
 }
 
