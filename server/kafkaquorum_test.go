@@ -3,6 +3,7 @@ package server
 import (
 	"fmt"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -11,6 +12,8 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/vfs"
 )
 
 // Each node answers the requests about the cluster, also while another one is down.
@@ -107,4 +110,31 @@ func TestSizesForClientThatHasGone(t *testing.T) {
 	caller.Meter.Gone = func() bool { return true }
 	_, err = inventory.Size(compacted, 0)
 	require.Error(t, err)
+}
+
+// In a large log, DescribeLogDirs estimates the size of a partition that has lost records, and maps no segment.
+func TestLogDirsOfLargeLog(t *testing.T) {
+	const batches = 1100
+	disk := vfs.NewMem()
+	addr, _, _ := start(t, storage.Options{FS: disk, Sync: storage.SyncNever(), SegmentBytes: storage.MinSegmentBytes, MappedSegments: 1})
+	c := dial(t, addr)
+	wideFetch(t, c, 1)
+	body := batch.Append(nil, []storage.Record{{Value: make([]byte, 9000)}}, 1)
+	for range batches {
+		askKafka[*kmsg.ProduceResponse](t, c, produceRequest("wide", body))
+	}
+	askKafka[*kmsg.DeleteRecordsResponse](t, c, &kmsg.DeleteRecordsRequest{TimeoutMillis: 60_000, Topics: []kmsg.DeleteRecordsRequestTopic{
+		{Topic: "wide", Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Offset: 1}}},
+	}})
+	disk.Inject(func(op vfs.Op, _ string) error {
+		if op == vfs.OpOpen {
+			return syscall.EMFILE
+		}
+		return nil
+	})
+	defer disk.Inject(nil)
+	r := &kmsg.DescribeLogDirsRequest{Topics: []kmsg.DescribeLogDirsRequestTopic{{Topic: "wide", Partitions: []int32{0}}}}
+	dir := askKafka[*kmsg.DescribeLogDirsResponse](t, c, r).Dirs[0]
+	require.Zero(t, dir.ErrorCode)
+	require.InDelta(t, (batches-1)*len(body), dir.Topics[0].Partitions[0].Size, 10)
 }

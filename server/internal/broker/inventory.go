@@ -43,7 +43,11 @@ func (v *Inventory) Topics() iter.Seq[Topic] {
 	}
 }
 
-// Size returns the length of the batches that readers of a partition see. The request must have entered [limit.Meter.EnterScan].
+// maxMeasured is the number of segments up to which Size reads their indexes. It may need all of them for each partition.
+const maxMeasured = 1024
+
+// Size returns the length of the batches that readers of a partition see. In a large log, it may be the cleaner's estimate.
+// The request must have entered [limit.Meter.EnterScan].
 func (v *Inventory) Size(t Topic, index int) (bytes int64, err error) {
 	b, number := v.broker, t.Partitions[index]
 	u, err := b.catalog.Usage(number)
@@ -53,6 +57,8 @@ func (v *Inventory) Size(t Topic, index int) (bytes int64, err error) {
 	case u.Start == 0 && !policy.Compact:
 		bytes = int64(u.Bytes)
 	case number == 0 && u.Start < min(u.End, b.catalog.PlainEnd()): // no index has the lengths of these entries
+		bytes = int64(b.Node.Size(number, u))
+	case b.Log.Metrics().Segments > maxMeasured:
 		bytes = int64(b.Node.Size(number, u))
 	case v.meter.Gone() || v.meter.Account.Err() != nil || b.Limits.Stopping.Err() != nil: // reading all indexes can take minutes
 		err = fault.New(fault.Overloaded, "the server has stopped measuring partitions: retry with fewer ones")
