@@ -495,7 +495,9 @@ func (r *crashRun) truncateSuffix() error {
 
 func (r *crashRun) truncatePrefix() error {
 	first, last := r.l.FirstPlace(), r.l.LastPlace()
+	done := r.read()
 	p, err := r.l.PlaceAfter(first.Index + r.rng.Uint64N(last.Index-first.Index+1))
+	done()
 	require.NoError(r.t, err)
 	r.asked = max(r.asked, int(p.Offset))
 	r.logf("truncating before entry %d, offset %d", p.Index+1, p.Offset)
