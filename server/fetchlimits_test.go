@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/net/wire"
@@ -162,4 +163,42 @@ func TestFetchManyErrors(t *testing.T) {
 	got := newPeer(t, addr).fetchSeveral(wire.FetchRequest{MaxBytes: 10 << 20, MinBytes: 10 << 20, WaitMillis: 60_000, Partitions: list})
 	require.Equal(t, len(list), len(got))
 	require.Equal(t, wire.CodeUnknownTopic, got[len(got)-1].Error.Code)
+}
+
+// The batches that the server reads between two fetches of a session change no answer, and do not stay.
+func TestPreparedFetch(t *testing.T) {
+	const partitions, batches = 20, 400
+	b := newBacklog(t, partitions, batches, 1000)
+	wanted := b.request.Topics[0].Partitions
+	b.limitPartitions(30 * b.batch)
+	b.request.SessionEpoch = 0
+	b.request.SessionID = askKafka[*kmsg.FetchResponse](t, b.c, b.request).SessionID
+	require.NotZero(t, b.request.SessionID)
+	fetchFrom := func(offset int64) []int {
+		b.request.SessionEpoch++
+		for i := range wanted {
+			wanted[i].FetchOffset = offset
+		}
+		counts, _ := b.fetch()
+		return counts
+	}
+	for _, offset := range []int64{30, 60, 5, 35, 100} { // twice, the client seeks
+		require.Equal(t, slices.Repeat([]int{30}, partitions), fetchFrom(offset))
+	}
+	b.limitPartitions(28 * b.batch)
+	require.Equal(t, slices.Repeat([]int{28}, partitions), fetchFrom(130))
+	b.limitPartitions(35 * b.batch)
+	require.Equal(t, slices.Repeat([]int{35}, partitions), fetchFrom(158))
+
+	p := newPeer(t, b.addr)
+	p.trim(p.topics(wire.TopicsRequest{Names: []string{"wide"}}).Topics[0].Partitions[0].Number, batches)
+	b.request.SessionEpoch++
+	for i := range wanted {
+		wanted[i].FetchOffset = 193
+	}
+	trimmed := askKafka[*kmsg.FetchResponse](t, b.c, b.request).Topics[0].Partitions[0]
+	require.Equal(t, kerr.OffsetOutOfRange.Code, trimmed.ErrorCode)
+	require.Empty(t, trimmed.RecordBatches)
+	b.awaitMemory(t, 0, 0)
+	askKafka[*kmsg.MetadataResponse](t, b.c, &kmsg.MetadataRequest{}) // the connection has outlived holdPrepared
 }

@@ -74,10 +74,11 @@ type Fetch struct {
 	// The result is valid from Finish to Release. A fetch that waits has none.
 	*fetchResult
 
-	options FetchOptions
-	caller  Caller
-	next    []catalog.Position // for each partition, the offset for which the fetch waits
-	prepaid bool               // the request has taken basicMemory for the result
+	options  FetchOptions
+	caller   Caller
+	next     []catalog.Position // for each partition, the offset for which the fetch waits
+	prepared *Prepared          // the result may have its batches
+	prepaid  bool               // the request has taken basicMemory for the result
 }
 
 var fetches = sync.Pool{New: func() any { return new(Fetch) }}

@@ -21,7 +21,7 @@ const (
 	basicMemory = 64 << 10
 	// basicLeases is the same for the number of segments that a result keeps mapped.
 	basicLeases = 4
-	// An answer is full when the first batches of maxMisfits partitions were too long for its remaining bytes.
+	// An answer is full when the next batches of maxMisfits partitions were too long for its remaining bytes.
 	maxMisfits = 8
 )
 
@@ -46,6 +46,8 @@ var fetchResults = sync.Pool{New: func() any { return &fetchResult{leases: map[s
 
 // dropResult releases the records and their memory, if the fetch has a result.
 func (f *Fetch) dropResult() {
+	f.prepared.Release()
+	f.prepared = nil
 	if f.fetchResult == nil {
 		return
 	}
@@ -165,10 +167,6 @@ func (f *Fetch) readPartition(topics *resolver, i int) (p Fetched, fits bool) {
 		}
 	}
 	if errors.Is(err, storage.ErrBeyondLimit) {
-		if f.options.MaxBytes-f.size < p.MaxBytes {
-			f.misfits++
-			f.full = f.full || f.misfits == maxMisfits
-		}
 		return p, false
 	}
 	p.Err = f.caller.broker.Fault(err)
@@ -194,6 +192,8 @@ func (f *Fetch) readRecords(p *Fetched) error {
 		return &storage.OffsetError{Offset: p.Offset, First: p.Start, End: p.End}
 	case f.full:
 		return storage.ErrBeyondLimit
+	case f.takePrepared(p):
+		return nil
 	case !p.Ref.wholeLog():
 		return f.readBatches(p)
 	}
@@ -214,6 +214,10 @@ func (f *Fetch) readBatches(p *Fetched) error {
 	if err == nil && (len(batches) == had || batches[had].Offset > p.Next) {
 		// Compaction may have made this gap. But if retention has, in the meantime, the client must learn of it.
 		_, err = b.partitions.Check(p.Ref.number, p.Next)
+	}
+	if errors.Is(err, storage.ErrBeyondLimit) && f.options.MaxBytes-f.size < p.MaxBytes-p.Bytes {
+		f.misfits++
+		f.full = f.misfits == maxMisfits
 	}
 	if err != nil {
 		lease.Release()

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"math"
+	"os"
 	"slices"
 	"time"
 
@@ -34,8 +35,12 @@ func init() {
 	})
 }
 
-// maxFetchBytes bounds the records of an answer, as the default of Kafka's fetch.max.bytes does.
-const maxFetchBytes = 55 << 20
+const (
+	// maxFetchBytes bounds the records of an answer, as the default of Kafka's fetch.max.bytes does.
+	maxFetchBytes = 55 << 20
+	// holdPrepared is how long a connection keeps the batches for its next fetch. A slower client gains little from them.
+	holdPrepared = 500 * time.Millisecond
+)
 
 // longPoll is a fetch request that waits for records. It has only what the answer needs.
 type longPoll struct {
@@ -49,6 +54,7 @@ func fetch(s *session, request kmsg.Request) error {
 	r := request.(*kmsg.FetchRequest)
 	partitions, inSession, err := s.updateSession(r)
 	if err != nil {
+		s.dropPrepared()
 		s.respond(&kmsg.FetchResponse{Version: r.Version, ErrorCode: code(err)})
 		return nil
 	}
@@ -59,7 +65,8 @@ func fetch(s *session, request kmsg.Request) error {
 	for i := range partitions {
 		f.Partitions = append(f.Partitions, partitions[i].FetchPartition)
 	}
-	s.longPoll = longPoll{f, r.Version, r.IsolationLevel != 0, inSession}
+	f.Use(s.prepared)
+	s.prepared, s.longPoll = nil, longPoll{f, r.Version, r.IsolationLevel != 0, inSession}
 	if err := f.Read(); err != nil {
 		return err
 	}
@@ -99,6 +106,7 @@ func (s *session) finishLongPoll() error {
 		e.cluster = new(s.brokers())
 	}
 	if e.inSession {
+		s.prepared = e.Following()
 		answer, e.session = s.fetchSession.news(&s.caller, answer), s.fetchSession.id
 	}
 	ends := e.encode(s.correlation, answer)
@@ -114,6 +122,25 @@ func (s *session) finishLongPoll() error {
 	}
 	s.Out = append(s.Out, e.b[from:]...)
 	return s.Flush()
+}
+
+// prepareFetch reads s.prepared, and keeps it until the next request begins, or for holdPrepared.
+func (s *session) prepareFetch() error {
+	s.prepared.Read()
+	if err := s.SetReadDeadline(time.Now().Add(holdPrepared)); err != nil {
+		return err
+	}
+	if err := s.awaitRequest(); errors.Is(err, os.ErrDeadlineExceeded) {
+		s.dropPrepared() // if the server stops, the next read fails, too
+	} else if err != nil {
+		return err
+	}
+	return s.SetReadDeadline(time.Time{})
+}
+
+func (s *session) dropPrepared() {
+	s.prepared.Release()
+	s.prepared = nil
 }
 
 // wrongLeader reports whether the answer for a partition should name the leader (KIP-951).

@@ -60,6 +60,7 @@ type session struct {
 	longPoll  longPoll // waits for records; without a fetch, the session waits for a request
 
 	fetchSession fetchSession
+	prepared     *broker.Prepared // for the next fetch; may be nil
 }
 
 // violation is why a request cannot be answered. As with Kafka, the connection ends.
@@ -106,6 +107,9 @@ func (s *session) prepareWait() error {
 	if err := s.AwaitWindow(); err != nil {
 		return err
 	}
+	if s.prepared != nil {
+		return s.prepareFetch()
+	}
 	return s.SetReadDeadline(time.Time{})
 }
 
@@ -137,6 +141,9 @@ func (s *session) handle() error {
 		if err := s.AwaitAnswers(); err != nil { // so that the answers are in order, and reads see earlier appends
 			return err
 		}
+	}
+	if key != kmsg.Fetch {
+		s.dropPrepared()
 	}
 	s.streaming = a.streaming
 	return a.answer(s, r)
@@ -178,6 +185,7 @@ func (s *session) respond(a kmsg.Response) {
 // end closes the connection after the last answer.
 func (s *session) end(err error) {
 	defer s.Close()
+	s.dropPrepared()
 	if s.longPoll.Fetch != nil {
 		s.longPoll.Release()
 	}
