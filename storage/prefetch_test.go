@@ -71,6 +71,11 @@ func (m *coldMapping) Load(off, n int64) {
 	})
 }
 
+func (m *coldMapping) LoadHuge(off, n int64) {
+	m.Prefetch(off, n)
+	m.Load(off, n)
+}
+
 // loadEach loads n bytes at every step bytes of m, from a position on.
 func loadEach(d *diskReads, m *coldMapping, r *residency, from, n, step int64) {
 	size := int64(len(m.bytes))
