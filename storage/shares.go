@@ -23,7 +23,7 @@ const (
 // draft is a summary without its shares.
 type draft struct {
 	*summary
-	sources []*summary // have the shares, and maybe those of other segments
+	sources []*summary // have the shares, and maybe shares of other segments
 	total   int        // number of shares
 }
 

@@ -375,7 +375,11 @@ func (n *node) checkAppend(a *core.Append) {
 		return // all changes of topics were refused, or the batch is old, and a producer has sent it again
 	}
 	n.stats.Acknowledged++
-	n.note("%d: acknowledges entry %d: %v", n.id, a.Index, a.Batches)
+	var results []any // not the batches themselves: they have pointers, which differ between runs
+	for _, b := range a.Batches {
+		results = append(results, []any{b.Partition, b.Checksum, b.First, b.Duplicate, b.Err})
+	}
+	n.note("%d: acknowledges entry %d: %v", n.id, a.Index, results)
 	p, ok := n.places[a.Index]
 	if !ok && n.damaged {
 		n.unread[a.Index] = true

@@ -11,7 +11,7 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// TestIdleLargeLog checks that idle runs do not visit all segments, and that sizes and deadlines hold all the same.
+// TestIdleLargeLog checks that idle runs do not visit all segments, and that sizes and deadlines still hold.
 func TestIdleLargeLog(t *testing.T) {
 	const segments = 3 * manySegments
 	d := newTimed(t)
