@@ -103,14 +103,20 @@ func (s *session) growFrame(n int) error {
 	for size > max(limit.MaxPooled, len(s.frame)*frameGrowth) {
 		size = (size + frameGrowth - 1) / frameGrowth
 	}
-	size = limit.BufferSize(size)
-	if err := s.Meter.Take(size); err != nil {
-		return err
+	var frame []byte
+	if size > limit.MaxPooled {
+		frame = limit.FindBuffer(n)
 	}
-	frame := append(limit.GetBuffer(size), s.frame...)
+	if frame == nil || !s.Meter.TryTake(cap(frame)) {
+		if err := s.Meter.Take(limit.BufferSize(size)); err != nil {
+			return err
+		}
+		frame = limit.GetBuffer(size)
+	}
+	frame = append(frame, s.frame...)
 	limit.PutBuffer(s.frame)
 	s.frame = frame
-	s.Meter.Keep(size)
+	s.Meter.Keep(cap(frame))
 	return nil
 }
 

@@ -7,14 +7,19 @@ import (
 
 // A stream of large requests would otherwise spend a third of the server's time on allocating and collecting their buffers.
 const (
-	// MaxPooled is the size, in bytes, of the largest buffer that is used again. Most clients send at most 1 MiB of records.
+	// MaxPooled is the size, in bytes, of the largest buffer that [GetBuffer] uses again. Most clients send at most 1 MiB of records.
 	MaxPooled = 1<<20 + 1<<18
+	// maxLarge is the same for [FindBuffer].
+	maxLarge = 20 << 20
 	// Buffers of up to 1<<unpooledBits bytes are cheap to allocate. Above, each doubling of the size has 1<<stepBits pools.
 	unpooledBits = 12
 	stepBits     = 2
 )
 
-var buffers [(20-unpooledBits)<<stepBits + 1]sync.Pool
+var (
+	buffers [(20-unpooledBits)<<stepBits + 1]sync.Pool
+	large   sync.Pool // buffers of more than MaxPooled bytes
+)
 
 // poolFor returns the pool for a buffer of n bytes, or nil, and the size of that buffer.
 func poolFor(n int) (pool *sync.Pool, size int) {
@@ -47,5 +52,15 @@ func GetBuffer(n int) []byte {
 func PutBuffer(b []byte) {
 	if pool, size := poolFor(cap(b)); pool != nil && size == cap(b) {
 		pool.Put(new(b))
+	} else if cap(b) > MaxPooled && cap(b) <= maxLarge {
+		large.Put(new(b))
 	}
+}
+
+// FindBuffer returns an empty buffer of any capacity from n on, where n exceeds MaxPooled. It returns nil if none is at hand.
+func FindBuffer(n int) []byte {
+	if b, ok := large.Get().(*[]byte); ok && cap(*b) >= n {
+		return (*b)[:0]
+	}
+	return nil // a smaller one is dropped, so that few buffers serve all sizes
 }

@@ -20,3 +20,16 @@ func TestBufferSizes(t *testing.T) {
 	PutBuffer(make([]byte, 5000))
 	require.Equal(t, 5120, cap(GetBuffer(5000)))
 }
+
+func TestFindBuffer(t *testing.T) {
+	PutBuffer(make([]byte, maxLarge+1))
+	PutBuffer(make([]byte, 2*MaxPooled))
+	require.Nil(t, FindBuffer(2*MaxPooled+1))
+	var found []byte
+	for found == nil { // a pool may drop any buffer
+		PutBuffer(make([]byte, 3*MaxPooled))
+		found = FindBuffer(MaxPooled + 1)
+	}
+	require.Empty(t, found)
+	require.Greater(t, cap(found), MaxPooled)
+}
