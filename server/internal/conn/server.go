@@ -52,8 +52,8 @@ type Options struct {
 	// Descriptors bounds the connections of all protocols together: the server refuses one whose file descriptor has this number
 	// or a higher one. The system always gives out the lowest free number, so the higher ones remain for the rest of the process.
 	Descriptors int
-	Keys      *auth.Keyring
-	Users     *auth.Store
+	Keys        *auth.Keyring
+	Users       *auth.Store
 	// Alone reports whether the server is the only node of its cluster.
 	Alone  func() bool
 	Logger *slog.Logger
