@@ -31,7 +31,7 @@ func (s *Source) build(ctx context.Context, dir string) (id core.Identity, err e
 	if err != nil {
 		return id, err
 	}
-	log, err := storage.Open(dir, storage.Options{ManualCommit: true, SegmentBytes: s.o.SegmentBytes, FS: s.o.FS})
+	log, err := storage.Open(dir, storage.Options{ManualCommit: true, SegmentBytes: s.o.SegmentBytes, FS: s.o.FS, Executor: s.o.Executor})
 	if err != nil {
 		return id, err
 	}

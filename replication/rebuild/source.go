@@ -18,6 +18,7 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/executor"
 	"github.com/zue-log/zue/storage/inspect"
 	"github.com/zue-log/zue/storage/vfs"
 )
@@ -49,6 +50,8 @@ type Options struct {
 	FS   vfs.FS
 	Rand *rand.Rand
 	Now  func() time.Time
+	// Executor runs the background tasks of the new log, for simulations. Default: as in storage.Options.
+	Executor executor.Executor
 }
 
 func (o Options) withDefaults() Options {

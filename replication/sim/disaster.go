@@ -13,6 +13,7 @@ import (
 	"github.com/zue-log/zue/replication/history"
 	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/executor"
 	"github.com/zue-log/zue/storage/inspect"
 	"github.com/zue-log/zue/storage/vfs"
 )
@@ -46,6 +47,7 @@ func (n *node) rebuild() bool {
 	n.disk.Inject(nil)
 	o := rebuild.Options{FS: n.disk, SegmentBytes: storage.MinSegmentBytes, Rand: rand.New(rand.NewPCG(n.rng.Uint64(), 3))}
 	o.Now = func() time.Time { return time.Unix(0, 0).Add(epoch + n.now + n.clockError) }
+	o.Executor = executor.NewManual(time.Unix(1, 0).Add(n.now))
 	from := dir
 	if o.Copy = n.rng.IntN(2) == 0; o.Copy {
 		from = oldDir
