@@ -20,7 +20,7 @@ type Segment struct {
 	Bytes  int64 // size of its entries, with their headers
 	// Cleaned says that entries, batches and records may be missing: see [Log.Clean].
 	Cleaned bool
-	// Age is the time since the segment was created; for a cleaned segment, since the newest of those that it replaces was. It is
+	// Age is the time since the segment was created; a cleaned segment has the age of the newest segment that it replaces. It is
 	// negative if the clock was set back.
 	Age time.Duration
 }

@@ -84,7 +84,7 @@ const rowsPerRun = 4 << 20
 // leastRows is the number of batches for which a segment counts at least, because it may have to be mapped.
 const leastRows = 4 << 10
 
-// look counts the live and dead bytes of new segments, and again those of as many old ones as there is time for. It sets
+// look counts the live and dead bytes of new segments, and of as many old segments as there is time for. It sets
 // their timers.
 func (c *Cleaner) look() error {
 	sealed, open := c.log.Segments()

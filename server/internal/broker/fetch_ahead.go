@@ -12,7 +12,7 @@ type Prepared struct {
 	of    map[uint32]*Fetched // by the number of the partition
 }
 
-// Following returns what follows the answer, or nil if the client has no large backlog. The partitions that have not had their turn
+// Following returns the next fetch, or nil if the client has no large backlog. Partitions without records in the answer
 // come first. The caller must call Read, and then pass the result to [Fetch.Use] or release it.
 func (f *Fetch) Following() *Prepared {
 	if f.records < minBacklog || !slices.ContainsFunc(f.Answer, hasBacklog) {
