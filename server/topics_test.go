@@ -444,8 +444,7 @@ func TestOffsetForTimeTakesTooLong(t *testing.T) {
 	p := newPeer(t, addr)
 	a := p.create("a", 1)[0]
 	p.batch(encoded(batch.CodecNone, "old").to(a)) // its timestamp is 1000
-	p.appendTo(0, "new")
-	p.batch(encoded(batch.CodecNone, "old").to(a))
+	p.appendTo(a, "new")
 	p.send(wire.OffsetForTimeRequest{Partition: a, Timestamp: 2000})
 	require.Contains(t, p.refused(wire.CodeUnknown), "it is not before offset 1")
 }

@@ -147,7 +147,10 @@ func contents(t *testing.T, fsys vfs.FS, dir string) map[string]string {
 }
 
 func options(fsys vfs.FS, seed uint64) Options {
-	return Options{FS: fsys, Marker: "marker", SegmentBytes: storage.MinSegmentBytes, Rand: rand.New(rand.NewPCG(seed, 1))}
+	return Options{
+		FS: fsys, Marker: "marker", SegmentBytes: storage.MinSegmentBytes, Rand: rand.New(rand.NewPCG(seed, 1)),
+		Executor: executor.NewManual(time.Unix(1, 0)), // so that the operations of the disk have a fixed order
+	}
 }
 
 // requireSkipped checks that the log has skipped the ids of the former log, which has issued this id.

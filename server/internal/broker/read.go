@@ -71,8 +71,8 @@ func (c *Caller) OffsetForTime(p PartitionRef, ms int64) (offset uint64, at int6
 		return err
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
-		err = fault.New(fault.SearchTooLong, "search for the first record from %v on: it took too long, "+
-			"because many records are older than those before them; it is not before offset %d", time.UnixMilli(ms).UTC(), offset)
+		err = fault.New(fault.SearchTooLong, "search for the first record from %v on: it took too long; it is not before offset %d",
+			time.UnixMilli(ms).UTC(), offset)
 	}
 	return offset, at, err
 }
@@ -91,7 +91,7 @@ func (c *Caller) LatestRecord(p PartitionRef) (offset uint64, at int64, err erro
 		return err
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
-		err = fault.New(fault.SearchTooLong, "search for the greatest timestamp: it took too long, because the last record is older than many others")
+		err = fault.New(fault.SearchTooLong, "search for the greatest timestamp: it took too long")
 	}
 	return offset, at, err
 }
