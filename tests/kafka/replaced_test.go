@@ -82,7 +82,7 @@ func endless(ctx context.Context, resume <-chan struct{}) <-chan record {
 // replace starts a new cluster with empty directories at the same addresses.
 func (c *cluster) replace() {
 	for i := range c.nodes {
-		c.nodes[i].Kill()
+		c.nodes[i].Stop() // a kill could lose the acknowledgement of a record that readers already see
 		c.nodes[i].Wipe()
 	}
 	for i := range c.nodes {
