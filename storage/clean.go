@@ -36,25 +36,21 @@ func (l *Log) describeSealed(segments []*segment) []Segment {
 	return sealed
 }
 
-// SealedFrom returns the first sealed segment that ends with the entry with this index, or later. It returns false if there is none.
+// SealedFrom returns the first sealed segment that ends with the entry with this index, or later, and whether one exists.
 // Unlike [Log.Sealed], it does not visit all segments.
-func (l *Log) SealedFrom(index uint64) (Segment, bool) {
+func (l *Log) SealedFrom(index uint64) (Segment, bool) { return l.sealedNear(index, 0) }
+
+// SealedBefore is like [Log.SealedFrom], for the last sealed segment that ends before the entry with this index.
+func (l *Log) SealedBefore(index uint64) (Segment, bool) { return l.sealedNear(index, -1) }
+
+// sealedNear returns the sealed segment that is step positions after the result of SealedFrom.
+func (l *Log) sealedNear(index uint64, step int) (Segment, bool) {
 	segments := l.sealedSegments()
-	i := sort.Search(len(segments), func(i int) bool { return segments[i].last.Index >= index })
-	if i == len(segments) {
+	i := step + sort.Search(len(segments), func(i int) bool { return segments[i].last.Index >= index })
+	if i < 0 || i >= len(segments) {
 		return Segment{}, false
 	}
 	return segments[i].describe(segments[i].last, l.opts.Executor.Now()), true
-}
-
-// SealedBefore is like [Log.SealedFrom], for the last sealed segment that ends before the entry with this index.
-func (l *Log) SealedBefore(index uint64) (Segment, bool) {
-	segments := l.sealedSegments()
-	i := sort.Search(len(segments), func(i int) bool { return segments[i].last.Index >= index })
-	if i == 0 {
-		return Segment{}, false
-	}
-	return segments[i-1].describe(segments[i-1].last, l.opts.Executor.Now()), true
 }
 
 // sealedSegments returns the sealed segments. Their places and sizes do not change, so the caller needs no lock.

@@ -74,6 +74,5 @@ func (l *Log) HasTruncated(index uint64) (has bool, err error) {
 // HoldsRemoved reports whether a snapshot of the log has a segment that the log has removed or replaced since. Its file has no name
 // any more, but stays on the disk until the snapshot is released.
 func (l *Log) HoldsRemoved(snap *Snapshot) bool {
-	segments := *l.segments.Load()
-	return slices.ContainsFunc(snap.files, func(f snapshotFile) bool { return f.s != nil && segmentWith(segments, f.s.first()) != f.s })
+	return slices.ContainsFunc(snap.files, func(f snapshotFile) bool { return f.s != nil && !l.has(f.s) })
 }

@@ -260,12 +260,18 @@ func (l *Log) fill(f vfs.File, size int64) error {
 	return writeZeros(f, 0, size, chunk, l.closing)
 }
 
-// sealRolled seals the segments before the active one, oldest first. So a footer proves that all entries before it are
-// durable. Then it applies retention.
+// sealRolled seals the segments before the active one, and applies retention.
 func (l *Log) sealRolled() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.awaitSync()
+	l.sealBeforeActive()
+	l.retain()
+}
+
+// sealBeforeActive seals the segments before the active one, oldest first. So a footer proves that all entries before it are
+// durable. An error fails the log. l.mu is held, and released during system calls. No sync is in progress.
+func (l *Log) sealBeforeActive() {
 	// After a failed sync, do not sync again: the next sync could succeed although data was lost.
 	for _, s := range l.unsealed() {
 		if s == l.active || l.failed != nil || l.closed {
@@ -289,7 +295,6 @@ func (l *Log) sealRolled() {
 		l.scheduleSummaries(summarizeAfter)
 		l.markDurable(s.last.Index)
 	}
-	l.retain()
 }
 
 // seal makes all entries of s durable, completes the index, writes the footer and truncates the file after it. Nothing

@@ -362,6 +362,9 @@ func (l *Log) TruncatePrefix(index uint64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.awaitSync()
+	if open := l.unsealed(); len(open) > 1 && open[1].before.Index < index && l.usable() == nil {
+		l.sealBeforeActive() // only sealed segments can go
+	}
 	if err := l.usable(); err != nil {
 		return err
 	}

@@ -274,7 +274,6 @@ func TestTruncatePrefix(t *testing.T) {
 	}
 	rec, lease, err := l.Read(0)
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { return l.Metrics().Seals == l.Metrics().Rolls-1 }, time.Minute, time.Millisecond)
 	require.NoError(t, l.TruncatePrefix(51))
 	first := l.FirstOffset()
 	require.Positive(t, first)
@@ -303,6 +302,17 @@ func TestTruncatePrefix(t *testing.T) {
 	require.NoError(t, os.Remove(filepath.Join(dir, layout.SegmentName(active+1))))
 	_, err = Open(dir, small)
 	require.ErrorIs(t, err, ErrCorrupt)
+}
+
+// TestTruncatePrefixSeals: full segments go, although the task that seals them has not run yet.
+func TestTruncatePrefixSeals(t *testing.T) {
+	l := open(t, "d", Options{FS: vfs.NewMem(), Executor: manual(), SegmentBytes: MinSegmentBytes})
+	for l.Metrics().Segments < 3 {
+		appendValue(t, l, recordValue(0))
+	}
+	require.Empty(t, l.Sealed())
+	require.NoError(t, l.TruncatePrefix(l.LastPlace().Index))
+	require.Equal(t, 1, l.Metrics().Segments)
 }
 
 func TestRetention(t *testing.T) {

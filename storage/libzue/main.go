@@ -176,7 +176,8 @@ func zueGoSync(handle C.zue_log) C.int {
 func zueGoTruncatePrefix(handle C.zue_log, offset C.zue_u64) C.int {
 	return withLog(handle, func(l *openLog) C.int {
 		index := uint64(0)
-		for _, s := range l.Sealed() {
+		sealed, open := l.Segments()
+		for _, s := range append(sealed, open...) {
 			if s.Last.Offset <= uint64(offset) {
 				index = s.Last.Index + 1
 			}

@@ -194,11 +194,9 @@ static void removal_and_metrics(zue_log log) {
     CALL(ZUE_OK, zue_verify(log, &damaged));
     CHECK(damaged == 0);
     CALL(ZUE_OK, zue_range(log, NULL, &end));
-    while (first == 0) { /* a full segment can go only when a background task has sealed it */
-        CALL(ZUE_OK, zue_truncate_prefix(log, end - 5));
-        CALL(ZUE_OK, zue_range(log, &first, NULL));
-    }
-    CHECK(first <= end - 5);
+    CALL(ZUE_OK, zue_truncate_prefix(log, end - 5));
+    CALL(ZUE_OK, zue_range(log, &first, NULL));
+    CHECK(first > 0 && first <= end - 5);
     CALL(ZUE_EOFFSET, zue_iter_open(log, first - 1, &(zue_iter){0}));
     CALL(ZUE_OK, zue_verify(log, NULL));
 
