@@ -16,9 +16,9 @@ import (
 const (
 	// summarizeAfter is the time from a change of the segments to the task that summarizes them, so that it sees many changes at once.
 	summarizeAfter = 5 * time.Second
-	// A summary has at most maxShares shares, so that it is quickly made again. But each summary takes a mapping, so the limit grows
+	// A summary has at most maxPostings postings, so that it is quickly made again. But each summary takes a mapping, so the limit grows
 	// with a log that has more than fullSummaries times as many.
-	maxShares     = 1 << 19
+	maxPostings   = 1 << 19
 	fullSummaries = 2048
 	// fileRows is the number of rows in the partition indexes of a summary's segments from which on it gets a file.
 	fileRows = 1 << 16
@@ -94,7 +94,7 @@ func (l *Log) summarize() error {
 		for _, x := range all {
 			limit += x.count()
 		}
-		limit = max(maxShares, limit/fullSummaries)
+		limit = max(maxPostings, limit/fullSummaries)
 		segments := l.chooseSummary(l.sealedSegments(), all, limit)
 		if len(segments) == 0 {
 			return nil
@@ -226,7 +226,7 @@ func (x *summary) positionIn(segments []*segment) int {
 }
 
 // chooseSummary returns the segments of the next summary to make: the first ones without a current summary, or else the segments of two
-// neighbours that can be merged. limit is the most shares for a summary.
+// neighbours that can be merged. limit is the most postings for a summary.
 func (l *Log) chooseSummary(sealed []*segment, all []*summary, limit int) (merge []*segment) {
 	most := l.opts.summarySizes.most
 	weight := func(x *summary) int { return max(len(x.segments)*limit, x.count()*most) }
@@ -240,7 +240,7 @@ func (l *Log) chooseSummary(sealed []*segment, all []*summary, limit int) (merge
 		if loose := firstLoose(sealed[next:i], all, most); len(loose) > 0 {
 			return loose
 		}
-		// As in a binary counter, a share is copied about once for each doubling.
+		// As in a binary counter, a posting is copied about once for each doubling.
 		if previous != nil && next == i && weight(previous) < 2*weight(x) && weight(previous)+weight(x) <= limit*most {
 			merge = sealed[i-len(previous.segments) : i+len(x.segments)]
 		}
@@ -253,7 +253,7 @@ func (l *Log) chooseSummary(sealed []*segment, all []*summary, limit int) (merge
 }
 
 // firstLoose returns the first run of at most n segments that are not suspect. It does not reach into a further outdated summary,
-// so that the shares of that one can be used again.
+// so that the postings of that one can be used again.
 func firstLoose(segments []*segment, all []*summary, n int) []*segment {
 	suspect := func(s *segment) bool { return s.suspect.Load() }
 	for len(segments) > 0 && suspect(segments[0]) {
@@ -288,8 +288,8 @@ func (l *Log) addSummary(d *draft) (err error) {
 		temp = l.tempName()
 		err = l.writeSummary(d, temp)
 	} else {
-		err = l.mergeShares(d, func(shares []layout.Share) error {
-			x.shares = appendShares(x.shares, shares)
+		err = l.mergePostings(d, func(postings []layout.Posting) error {
+			x.postings = appendPostings(x.postings, postings)
 			return nil
 		})
 	}
@@ -351,7 +351,7 @@ func (r *recovering) useSummary(i int) int {
 	return len(x.segments)
 }
 
-// parseSummary sets the segments, the filter and the shares of x from x.m. The segments must follow r.at, and be the first of starts.
+// parseSummary sets the segments, the filter and the postings of x from x.m. The segments must follow r.at, and be the first of starts.
 func (r *recovering) parseSummary(x *summary, starts []uint64) (err error) {
 	defer catchFault(x.file, &err, debug.SetPanicOnFault(true))
 	pages := r.disk.loader(x.m, &x.resident, int64(len(x.m.Bytes())))
@@ -375,7 +375,7 @@ func (r *recovering) parseSummary(x *summary, starts []uint64) (err error) {
 		s.points.Store(int64(g.Points))
 		x.segments = append(x.segments, s)
 	}
-	x.filter, x.shares, x.head = file.Filter, file.Shares, len(x.m.Bytes())-len(file.Shares)
+	x.filter, x.postings, x.head = file.Filter, file.Postings, len(x.m.Bytes())-len(file.Postings)
 	return nil
 }
 

@@ -22,10 +22,10 @@ type summary struct {
 	maxTime  int64      // of all segments
 	rows     int        // in their partition indexes; the cost of making the summary again
 
-	refs     atomic.Int64 // users of shares; the directory is one
-	shares   []byte
-	m        vfs.Mapping // of the file, which ends with the shares; nil if they are on the heap
-	head     int         // number of bytes in the file before the shares
+	refs     atomic.Int64 // users of postings; the directory is one
+	postings []byte
+	m        vfs.Mapping // of the file, which ends with the postings; nil if they are on the heap
+	head     int         // number of bytes in the file before the postings
 	resident residency   // of m
 
 	outdated atomic.Bool // it must be made again
@@ -87,12 +87,12 @@ func (s *summaries) disable(x *summary) {
 	s.update(func(all []*summary) []*summary { return all })
 }
 
-// mayHave reports whether x may have shares of a partition.
+// mayHave reports whether x may have postings of a partition.
 func (x *summary) mayHave(partition uint32) bool {
 	return x.filter[int(partition/64)&(len(x.filter)-1)]>>(partition%64)&1 != 0
 }
 
-func (x *summary) count() int { return len(x.shares) / layout.ShareSize }
+func (x *summary) count() int { return len(x.postings) / layout.PostingSize }
 
 func (x *summary) release() {
 	if x.refs.Add(-1) == 0 && x.m != nil {
@@ -100,22 +100,22 @@ func (x *summary) release() {
 	}
 }
 
-// shareReader reads the shares of a summary.
-type shareReader struct {
+// postingReader reads the postings of a summary.
+type postingReader struct {
 	*summary
 	disk *diskReads
-	err  error // layout.ErrSummary after a damaged share
+	err  error // layout.ErrSummary after a damaged posting
 }
 
-// open makes r read the shares of x. If it returns true, closeShares must follow. Otherwise x was replaced.
-func (r *shareReader) open(x *summary, disk *diskReads) bool {
+// open makes r read the postings of x. If it returns true, closePostings must follow. Otherwise x was replaced.
+func (r *postingReader) open(x *summary, disk *diskReads) bool {
 	r.summary, r.disk = x, disk
 	return addRef(&x.refs)
 }
 
-// closeShares ends the use of r. If *err or r reports damage, it disables the summary. Then *err is errGone, so that the caller
+// closePostings ends the use of r. If *err or r reports damage, it disables the summary. Then *err is errGone, so that the caller
 // starts again.
-func (l *Log) closeShares(r *shareReader, err *error) {
+func (l *Log) closePostings(r *postingReader, err *error) {
 	r.release()
 	if *err == nil && r.err == nil {
 		return
@@ -126,54 +126,54 @@ func (l *Log) closeShares(r *shareReader, err *error) {
 	*err = errGone
 }
 
-// encoded returns the bytes from share i on. A search calls it at each step, so it makes a loader only for a page that was not loaded.
-func (r *shareReader) encoded(i int) []byte {
-	b := r.shares[i*layout.ShareSize:]
+// encoded returns the bytes from posting i on. A search calls it at each step, so it makes a loader only for a page that was not loaded.
+func (r *postingReader) encoded(i int) []byte {
+	b := r.postings[i*layout.PostingSize:]
 	if r.m == nil {
 		return b
 	}
-	pos, loaded := r.head+i*layout.ShareSize, r.resident.current.Load()
-	if loaded == nil || !loaded.has(pos/pageSize) || !loaded.has((pos+layout.ShareSize-1)/pageSize) {
-		r.load(pos, layout.ShareSize)
+	pos, loaded := r.head+i*layout.PostingSize, r.resident.current.Load()
+	if loaded == nil || !loaded.has(pos/pageSize) || !loaded.has((pos+layout.PostingSize-1)/pageSize) {
+		r.load(pos, layout.PostingSize)
 	}
 	return b
 }
 
 // load loads n bytes of the file from position pos on.
-func (r *shareReader) load(pos, n int) {
-	pages := r.disk.loader(r.m, &r.resident, int64(r.head+len(r.shares)))
+func (r *postingReader) load(pos, n int) {
+	pages := r.disk.loader(r.m, &r.resident, int64(r.head+len(r.postings)))
 	pages.load(int64(pos), int64(n))
 }
 
-// share returns share i after verifying it. It returns false if the share does not exist, or is damaged.
-func (r *shareReader) share(i int) (s layout.Share, ok bool) {
+// posting returns posting i after verifying it. It returns false if the posting does not exist, or is damaged.
+func (r *postingReader) posting(i int) (s layout.Posting, ok bool) {
 	if i < 0 || i >= r.count() {
 		return s, false
 	}
 	b := r.encoded(i)
-	s = layout.ParseShare(b)
-	if !layout.ValidShare(b) || int(s.Segment) >= len(r.segments) {
+	s = layout.ParsePosting(b)
+	if !layout.ValidPosting(b) || int(s.Segment) >= len(r.segments) {
 		r.err = layout.ErrSummary
 	}
 	return s, r.err == nil
 }
 
-// search returns the number of the first share of a later partition, or of this partition with at least this segment and this offset.
-// The result is right if this share and the one before it are undamaged.
-func (r *shareReader) search(partition, segment uint32, offset uint64) int {
+// search returns the number of the first posting of a later partition, or of this partition with at least this segment and this offset.
+// The result is right if this posting and the one before it are undamaged.
+func (r *postingReader) search(partition, segment uint32, offset uint64) int {
 	lo, hi := 0, r.count()
 	for page := false; lo < hi; {
-		if !page && (hi-lo)*layout.ShareSize <= pageSize {
-			page = true // the remaining shares are on the pages of the first and the last one
+		if !page && (hi-lo)*layout.PostingSize <= pageSize {
+			page = true // the remaining postings are on the pages of the first and the last one
 			r.encoded(lo)
 			r.encoded(hi - 1)
 		}
 		i := int(uint(lo+hi) / 2)
-		b := r.shares[i*layout.ShareSize:]
+		b := r.postings[i*layout.PostingSize:]
 		if !page {
 			b = r.encoded(i)
 		}
-		if p, s, o := layout.ParseShareKey(b); p > partition || p == partition && s >= segment && o >= offset {
+		if p, s, o := layout.ParsePostingKey(b); p > partition || p == partition && s >= segment && o >= offset {
 			hi = i
 		} else {
 			lo = i + 1
@@ -182,28 +182,28 @@ func (r *shareReader) search(partition, segment uint32, offset uint64) int {
 	return lo
 }
 
-// bracket is the result of a search for an offset in a partition's shares.
+// bracket is the result of a search for an offset in a partition's postings.
 type bracket struct {
-	// from is the segment of the last share that starts at or before the offset, namely at first. It is nil without such a share.
+	// from is the segment of the last posting that starts at or before the offset, namely at first. It is nil without such a posting.
 	from  *segment
 	first uint64
 	// The batches after the entry with index until start after the offset.
 	until uint64
 }
 
-// narrow moves the ends of b to the shares of x that are next to the offset. It reports whether there is one on each side.
+// narrow moves the ends of b to the postings of x that are next to the offset. It reports whether there is one on each side.
 func (l *Log) narrow(b *bracket, x *summary, partition uint32, offset uint64) (before, after bool, err error) {
-	var r shareReader
+	var r postingReader
 	if !r.open(x, l.disk) {
 		return false, false, errGone
 	}
-	defer l.closeShares(&r, &err)
+	defer l.closePostings(&r, &err)
 	defer catchFault(l.dir, &err, debug.SetPanicOnFault(true))
 	n := r.search(partition, 0, min(offset, math.MaxUint64-1)+1)
-	if s, ok := r.share(n - 1); ok && s.Partition == partition {
+	if s, ok := r.posting(n - 1); ok && s.Partition == partition {
 		b.from, b.first, before = x.segments[s.Segment], s.Offset, true
 	}
-	if s, ok := r.share(n); ok && s.Partition == partition {
+	if s, ok := r.posting(n); ok && s.Partition == partition {
 		b.until, after = x.segments[s.Segment].before.Index, true
 	}
 	return before, after, nil
@@ -239,16 +239,16 @@ func (l *Log) bracket(d *directory, partition uint32, offset uint64) (b bracket,
 // skipIn returns the index of an entry, at least after, up to which the entries of x after that one have no batch of the partition
 // with a timestamp of at least ms. It returns the end of x if there is no such batch at all.
 func (l *Log) skipIn(x *summary, after uint64, partition uint32, ms int64) (index uint64, err error) {
-	var r shareReader
+	var r postingReader
 	if !r.open(x, l.disk) {
 		return 0, errGone
 	}
-	defer l.closeShares(&r, &err)
+	defer l.closePostings(&r, &err)
 	defer catchFault(l.dir, &err, debug.SetPanicOnFault(true))
 	n := r.search(partition, uint32(positionOf(x.segments, after+1)), 0)
-	r.share(n - 1) // only to verify it
+	r.posting(n - 1) // only to verify it
 	for ; ; n++ {
-		s, ok := r.share(n)
+		s, ok := r.posting(n)
 		if !ok || s.Partition != partition || s.MaxLater < ms {
 			return x.last, nil
 		}

@@ -164,11 +164,11 @@ func TestSummaryIsOnlyCache(t *testing.T) {
 	name := l.files()[1]
 	want := memFile(t, l.disk, "d/"+name)
 	for at := range int64(len(want)) {
-		if at > 100 && at < int64(len(want))-18*layout.ShareSize && at%16 > 0 {
+		if at > 100 && at < int64(len(want))-18*layout.PostingSize && at%16 > 0 {
 			continue // one checksum covers these bytes
 		}
 		flipped(t, l.disk, name, at)
-		if at%2 == 0 || at < int64(len(want))-17*layout.ShareSize {
+		if at%2 == 0 || at < int64(len(want))-17*layout.PostingSize {
 			l.reopen()
 		}
 		require.Equal(t, []uint64{0, 1, 2, 3}, l.offsets(quiet), "byte %d", at)
@@ -204,11 +204,11 @@ func TestMergeOfSummariesTakesLittleMemory(t *testing.T) {
 	sealed := l.sealedSegments()
 	var old []*summary
 	for i := range sealed {
-		shares := make([]layout.Share, partitions)
-		for p := range shares {
-			shares[p] = layout.Share{Partition: uint32(p), Offset: uint64(i), MaxTime: int64(i % 10)}
+		postings := make([]layout.Posting, partitions)
+		for p := range postings {
+			postings[p] = layout.Posting{Partition: uint32(p), Offset: uint64(i), MaxTime: int64(i % 10)}
 		}
-		old = append(old, newSource(sealed[i:i+1], shares))
+		old = append(old, newSource(sealed[i:i+1], postings))
 	}
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
@@ -217,19 +217,19 @@ func TestMergeOfSummariesTakesLittleMemory(t *testing.T) {
 	require.NoError(t, l.writeSummary(d, l.tempName()))
 	defer d.release()
 	runtime.ReadMemStats(&after)
-	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(12<<20), "the shares have 27 MiB")
+	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(12<<20), "the postings have 27 MiB")
 
 	file, err := layout.ParseSummary(d.m.Bytes(), func(int64) {})
 	require.NoError(t, err)
-	require.Len(t, file.Shares, segments*partitions*layout.ShareSize)
+	require.Len(t, file.Postings, segments*partitions*layout.PostingSize)
 	for n := range segments * partitions {
 		i := n % segments
-		want := layout.Share{Partition: uint32(n / segments), Segment: uint32(i), Offset: uint64(i), MaxTime: int64(i % 10), MaxLater: 9}
+		want := layout.Posting{Partition: uint32(n / segments), Segment: uint32(i), Offset: uint64(i), MaxTime: int64(i % 10), MaxLater: 9}
 		if i >= 10 {
 			want.MaxLater = 5
 		}
-		if got := layout.ParseShare(file.Shares[n*layout.ShareSize:]); got != want {
-			t.Fatalf("share %d is %+v, want %+v", n, got, want)
+		if got := layout.ParsePosting(file.Postings[n*layout.PostingSize:]); got != want {
+			t.Fatalf("posting %d is %+v, want %+v", n, got, want)
 		}
 	}
 }
@@ -256,12 +256,12 @@ func TestUnsealedSegmentsAreBounded(t *testing.T) {
 // FuzzSummary parses arbitrary files.
 func FuzzSummary(f *testing.F) {
 	s := layout.Summary{Segments: []layout.Summarized{{Last: Place{Index: 1}, End: 128, Footer: 512}}, Filter: []uint64{1}}
-	s.Shares = (&layout.Share{}).AppendTo(nil)
-	f.Add(append(s.EncodeHead(len(s.Shares)/layout.ShareSize), s.Shares...))
+	s.Postings = (&layout.Posting{}).AppendTo(nil)
+	f.Add(append(s.EncodeHead(len(s.Postings)/layout.PostingSize), s.Postings...))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		s, err := layout.ParseSummary(b, func(int64) {})
 		if err == nil {
-			require.Equal(t, b, append(s.EncodeHead(len(s.Shares)/layout.ShareSize), s.Shares...))
+			require.Equal(t, b, append(s.EncodeHead(len(s.Postings)/layout.PostingSize), s.Postings...))
 		}
 	})
 }

@@ -12,7 +12,7 @@ import (
 const (
 	SummaryHeaderSize = 60
 	SummarizedSize    = 68
-	ShareSize         = 36
+	PostingSize       = 36
 )
 
 var summaryMagic = magic("ZUESUMM\n")
@@ -23,13 +23,13 @@ var ErrSummary = errors.New("summary is not valid")
 // SummaryName returns the file name of the summary whose first segment starts with the entry first.
 func SummaryName(first uint64) string { return fmt.Sprintf("%020d.summary", first) }
 
-// SummaryHeader is the header of a summary. The segments follow, then the words of the filter, and then the shares, sorted by
+// SummaryHeader is the header of a summary. The segments follow, then the words of the filter, and then the postings, sorted by
 // partition and segment.
 type SummaryHeader struct {
 	Preamble        // its checksum covers the segments and the filter, too
 	Segments uint32 // number of segments
 	Words    uint32 // number of words in the filter; a power of two
-	Shares   uint32 // number of shares
+	Postings uint32 // number of postings
 	Before   Place  // the place before the first segment
 }
 
@@ -43,34 +43,34 @@ type Summarized struct {
 	Seed, Flags      uint32
 }
 
-// Share describes the batches of one partition in one segment. In the file, its checksum comes first.
-type Share struct {
+// Posting describes the batches of one partition in one segment. In the file, its checksum comes first.
+type Posting struct {
 	Partition uint32
 	Segment   uint32 // number of the segment in the summary, from 0
 	Offset    uint64 // of the first record, in the partition
 	MaxTime   int64  // no record has a greater timestamp
-	MaxLater  int64  // the greatest MaxTime of this share and the later ones of the partition
+	MaxLater  int64  // the greatest MaxTime of this posting and the later ones of the partition
 }
 
 // Summary has the parts of a summary.
 type Summary struct {
 	Before   Place
 	Segments []Summarized
-	// Filter has the bit p modulo its length for each partition p with a share.
-	Filter []uint64
-	Shares []byte // encoded, and not verified
+	// Filter has the bit p modulo its length for each partition p with a posting.
+	Filter   []uint64
+	Postings []byte // encoded, and not verified
 }
 
-// EncodeHead returns all bytes of the file that come before this number of shares. It ignores s.Shares.
-func (s *Summary) EncodeHead(shares int) []byte {
-	h := SummaryHeader{Segments: uint32(len(s.Segments)), Words: uint32(len(s.Filter)), Shares: uint32(shares), Before: s.Before}
+// EncodeHead returns all bytes of the file that come before this number of postings. It ignores s.Postings.
+func (s *Summary) EncodeHead(postings int) []byte {
+	h := SummaryHeader{Segments: uint32(len(s.Segments)), Words: uint32(len(s.Filter)), Postings: uint32(postings), Before: s.Before}
 	b, _ := binary.Append(make([]byte, SummaryHeaderSize), le, s.Segments) // fails only for other types
 	b, _ = binary.Append(b, le, s.Filter)
 	encode(b, &h, &h.Preamble, summaryMagic)
 	return b
 }
 
-// ParseSummary decodes a summary. It reads and verifies all bytes before the shares, and first calls need with their number.
+// ParseSummary decodes a summary. It reads and verifies all bytes before the postings, and first calls need with their number.
 func ParseSummary(b []byte, need func(bytes int64)) (s Summary, err error) {
 	var h SummaryHeader
 	need(SummaryHeaderSize)
@@ -78,15 +78,15 @@ func ParseSummary(b []byte, need func(bytes int64)) (s Summary, err error) {
 		return s, ErrSummary
 	}
 	filter := SummaryHeaderSize + int64(h.Segments)*SummarizedSize
-	shares := filter + int64(h.Words)*8
-	if shares+int64(h.Shares)*ShareSize != int64(len(b)) {
+	postings := filter + int64(h.Words)*8
+	if postings+int64(h.Postings)*PostingSize != int64(len(b)) {
 		return s, ErrSummary
 	}
-	need(shares)
-	if err := h.check(b[:shares], summaryMagic, "summary", ErrSummary); err != nil {
+	need(postings)
+	if err := h.check(b[:postings], summaryMagic, "summary", ErrSummary); err != nil {
 		return s, err
 	}
-	s = Summary{Before: h.Before, Segments: make([]Summarized, h.Segments), Filter: make([]uint64, h.Words), Shares: b[shares:]}
+	s = Summary{Before: h.Before, Segments: make([]Summarized, h.Segments), Filter: make([]uint64, h.Words), Postings: b[postings:]}
 	_, _ = binary.Decode(b[SummaryHeaderSize:], le, s.Segments) // b is long enough
 	_, _ = binary.Decode(b[filter:], le, s.Filter)
 	last := s.Before.Index
@@ -100,8 +100,8 @@ func ParseSummary(b []byte, need func(bytes int64)) (s Summary, err error) {
 	return s, nil
 }
 
-// AppendTo appends the encoded share to dst.
-func (s *Share) AppendTo(dst []byte) []byte {
+// AppendTo appends the encoded posting to dst.
+func (s *Posting) AppendTo(dst []byte) []byte {
 	start := len(dst)
 	dst = le.AppendUint32(dst, 0)
 	dst = le.AppendUint32(dst, s.Partition)
@@ -113,17 +113,17 @@ func (s *Share) AppendTo(dst []byte) []byte {
 	return dst
 }
 
-// ParseShare decodes the share at the start of b. It does not verify the checksum.
-func ParseShare(b []byte) Share {
-	b = b[:ShareSize]
-	return Share{Partition: le.Uint32(b[4:]), Segment: le.Uint32(b[8:]), Offset: le.Uint64(b[12:]),
+// ParsePosting decodes the posting at the start of b. It does not verify the checksum.
+func ParsePosting(b []byte) Posting {
+	b = b[:PostingSize]
+	return Posting{Partition: le.Uint32(b[4:]), Segment: le.Uint32(b[8:]), Offset: le.Uint64(b[12:]),
 		MaxTime: int64(le.Uint64(b[20:])), MaxLater: int64(le.Uint64(b[28:]))}
 }
 
-// ParseShareKey decodes only the fields of the share at the start of b that searches compare.
-func ParseShareKey(b []byte) (partition, segment uint32, offset uint64) {
+// ParsePostingKey decodes only the fields of the posting at the start of b that searches compare.
+func ParsePostingKey(b []byte) (partition, segment uint32, offset uint64) {
 	return le.Uint32(b[4:]), le.Uint32(b[8:]), le.Uint64(b[12:])
 }
 
-// ValidShare reports whether the share at the start of b has the right checksum.
-func ValidShare(b []byte) bool { return le.Uint32(b) == batch.Checksum(b[4:ShareSize]) }
+// ValidPosting reports whether the posting at the start of b has the right checksum.
+func ValidPosting(b []byte) bool { return le.Uint32(b) == batch.Checksum(b[4:PostingSize]) }
