@@ -124,13 +124,18 @@ func (s *session) finishLongPoll() error {
 	return s.Flush()
 }
 
-// prepareFetch reads s.prepared, and keeps it until the next request begins, or for holdPrepared.
+// prepareFetch reads s.prepared, and keeps it until the next request begins, or for holdPrepared. It reads nothing if the client
+// has missed that time before, so that the batches of a slow client are not read twice.
 func (s *session) prepareFetch() error {
-	s.prepared.Read()
+	if !s.slowFetcher {
+		s.prepared.Read()
+	}
 	if err := s.SetReadDeadline(time.Now().Add(holdPrepared)); err != nil {
 		return err
 	}
-	if err := s.awaitRequest(); errors.Is(err, os.ErrDeadlineExceeded) {
+	err := s.awaitRequest()
+	s.slowFetcher = errors.Is(err, os.ErrDeadlineExceeded)
+	if s.slowFetcher {
 		s.dropPrepared() // if the server stops, the next read fails, too
 	} else if err != nil {
 		return err

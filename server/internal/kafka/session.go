@@ -61,6 +61,7 @@ type session struct {
 
 	fetchSession fetchSession
 	prepared     *broker.Prepared // for the next fetch; may be nil
+	slowFetcher  bool             // the last prepared answer has expired
 }
 
 // violation is why a request cannot be answered. As with Kafka, the connection ends.
