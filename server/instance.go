@@ -14,7 +14,6 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
-	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/broker"
@@ -144,13 +143,12 @@ func (in *instance) nodeOptions() replication.Options {
 	c := core.Config{
 		Self: o.Self, Nodes: nodes, Join: o.Join, Preferred: o.Conf.Preferred(), Static: o.Conf.Static, Quorum: o.Conf.Quorum, MaxLag: o.Conf.MaxLag,
 		ElectionTicks: cluster.ElectionTicks, ReportTicks: ticks(o.Conf.Heartbeat), TimeoutTicks: ticks(o.Conf.Timeout),
-		MaxPartitions: o.Server.MaxPartitions, Log: in.log, Rand: newRand(), Now: o.test.now, Defaults: catalog.DefaultPolicy,
+		MaxPartitions: o.Server.MaxPartitions, Log: in.log, Rand: newRand(), Now: o.test.now, Defaults: broker.DefaultPolicy(),
 		SegmentBytes: o.Storage.SegmentBytes, RetentionTicks: ticks(o.CleanInterval), AwayTicks: ticks(o.MaxDowntime),
 		ReservedTopics: []string{wire.UsersTopic, wire.OffsetsTopic},
 	}
 	// Nothing after the newest checkpoint is cleaned, so smaller segments need more checkpoints.
 	c.CheckpointBytes = int(min(cmp.Or(c.SegmentBytes, storage.DefaultSegmentBytes), core.DefaultCheckpointBytes))
-	c.Defaults.MaxMessageBytes = broker.LargestBatch
 	c.Defaults.SegmentMillis = o.Deadlines.SegmentAge.Milliseconds()
 	c.Defaults.MaxCompactionLagMillis = o.Deadlines.MaxCompactionLag.Milliseconds()
 	if o.RetentionAge > 0 {

@@ -13,6 +13,7 @@ import (
 type Inventory struct {
 	broker *Broker
 	meter  *limit.Meter
+	large  bool // the log has more than maxMeasured segments
 }
 
 // Inventory returns the inventory of this node, if the caller has a right on the cluster.
@@ -20,7 +21,7 @@ func (c *Caller) Inventory(right wire.Right) (*Inventory, error) {
 	if err := c.CheckCluster(right); err != nil {
 		return nil, err
 	}
-	return &Inventory{c.broker, c.Meter}, c.CheckCatalog()
+	return &Inventory{c.broker, c.Meter, c.broker.Log.Metrics().Segments > maxMeasured}, c.CheckCatalog()
 }
 
 // Topic returns a topic, and whether it exists.
@@ -52,13 +53,12 @@ func (v *Inventory) Size(t Topic, index int) (bytes int64, err error) {
 	b, number := v.broker, t.Partitions[index]
 	u, err := b.catalog.Usage(number)
 	policy, _, _ := b.catalog.Policy(number)
+	unindexed := number == 0 && u.Start < min(u.End, b.catalog.PlainEnd()) // no index has the lengths of these entries
 	switch {
 	case err != nil:
 	case u.Start == 0 && !policy.Compact:
 		bytes = int64(u.Bytes)
-	case number == 0 && u.Start < min(u.End, b.catalog.PlainEnd()): // no index has the lengths of these entries
-		bytes = int64(b.Node.Size(number, u))
-	case b.Log.Metrics().Segments > maxMeasured:
+	case unindexed || v.large:
 		bytes = int64(b.Node.Size(number, u))
 	case v.meter.Gone() || v.meter.Account.Err() != nil || b.Limits.Stopping.Err() != nil: // reading all indexes can take minutes
 		err = fault.New(fault.Overloaded, "the server has stopped measuring partitions: retry with fewer ones")

@@ -14,6 +14,13 @@ import (
 // LargestBatch is the length of the longest batch that a client can append, as max.message.bytes counts it.
 const LargestBatch = wire.MaxBatchBody + batch.FrameSize
 
+// DefaultPolicy returns the policy of a topic without settings, on a server without options.
+func DefaultPolicy() catalog.Policy {
+	p := catalog.DefaultPolicy
+	p.MaxMessageBytes = LargestBatch
+	return p
+}
+
 // SettingType is the type of a setting's values.
 type SettingType = catalog.ValueType
 
@@ -32,6 +39,8 @@ type Setting struct {
 	wire.Setting
 	Type    SettingType
 	Default string // the value for topics that do not have the setting
+	// Configured says that an option of the server has changed Default.
+	Configured bool
 	// Effective says that the setting changes what the server does. Otherwise it is only stored.
 	Effective bool
 }
@@ -78,6 +87,7 @@ func (c *Caller) settingDefaults() *settingDefaults {
 			value = strconv.Itoa(quorum)
 		}
 		all[i] = Setting{Setting: wire.Setting{Name: s.String(), Value: value}, Type: s.Type(), Default: value, Effective: s.InPolicy()}
+		all[i].Configured = defaults.Default(s) != DefaultPolicy().Default(s)
 	}
 	c.defaults = &settingDefaults{all, quorum, len(nodes.Voters)}
 	return c.defaults

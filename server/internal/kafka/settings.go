@@ -71,9 +71,8 @@ func defaultSource(s *broker.Setting) kmsg.ConfigSource {
 	switch {
 	case s.Name == minInSync:
 		return kmsg.ConfigSourceDynamicDefaultBrokerConfig // the cluster has it
-	case (s.Name == "retention.ms" || s.Name == "retention.bytes") && s.Default != "-1",
-		(s.Name == "segment.ms" || s.Name == "max.compaction.lag.ms") && s.Default != "86400000":
-		return kmsg.ConfigSourceStaticBrokerConfig // a flag has set it
+	case s.Configured:
+		return kmsg.ConfigSourceStaticBrokerConfig
 	}
 	return kmsg.ConfigSourceDefaultConfig
 }
