@@ -1,6 +1,7 @@
 package harness
 
 import (
+	"bytes"
 	"fmt"
 	"net"
 	"os"
@@ -101,4 +102,22 @@ func (n *Node) Wipe() {
 	n.t.Helper()
 	require.Nil(n.t, n.Process)
 	require.NoError(n.t, os.RemoveAll(n.Dir))
+}
+
+// CheckErased returns an error if a file of the node has a text, or if the node renames a file during the search.
+func (n *Node) CheckErased(text string) error {
+	files, err := os.ReadDir(n.Dir)
+	if err != nil {
+		return err
+	}
+	for _, f := range files {
+		b, err := os.ReadFile(filepath.Join(n.Dir, f.Name()))
+		if err != nil {
+			return err
+		}
+		if bytes.Contains(b, []byte(text)) {
+			return fmt.Errorf("%s of node %d has %s", f.Name(), n.ID, text)
+		}
+	}
+	return nil
 }

@@ -1,12 +1,8 @@
 package kafka
 
 import (
-	"bytes"
 	"context"
 	"errors"
-	"fmt"
-	"os"
-	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -16,18 +12,8 @@ import (
 // find returns an error if a file of a node has a text.
 func (c *cluster) find(text string) error {
 	for _, n := range c.nodes {
-		files, err := os.ReadDir(n.Dir)
-		if err != nil {
+		if err := n.CheckErased(text); err != nil {
 			return err
-		}
-		for _, f := range files {
-			b, err := os.ReadFile(filepath.Join(n.Dir, f.Name()))
-			if err != nil {
-				return err // it was just renamed
-			}
-			if bytes.Contains(b, []byte(text)) {
-				return fmt.Errorf("%s of node %d has %s", f.Name(), n.ID, text)
-			}
 		}
 	}
 	return nil

@@ -1,7 +1,6 @@
 package replication
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"io"
@@ -39,18 +38,8 @@ func startErasing(t *testing.T, nodes int, flags ...string) *cluster {
 // find returns an error if a file of a running node has a text.
 func (c *cluster) find(text string) error {
 	for _, n := range c.running() {
-		files, err := os.ReadDir(n.Dir)
-		if err != nil {
+		if err := n.CheckErased(text); err != nil {
 			return err
-		}
-		for _, f := range files {
-			b, err := os.ReadFile(filepath.Join(n.Dir, f.Name()))
-			if err != nil {
-				return err // it was just renamed
-			}
-			if bytes.Contains(b, []byte(text)) {
-				return fmt.Errorf("%s of node %d has %s", f.Name(), n.ID, text)
-			}
 		}
 	}
 	return nil
