@@ -104,19 +104,6 @@ func checkMember(dir string, self core.NodeID, h dirContents) error {
 	return nil
 }
 
-// OldName returns a free name for a data directory that is replaced, next to it. why is a part of this name, and so is the
-// time: data.damaged-20270115T080000Z.
-func OldName(dir, why string, now time.Time) string {
-	name := fmt.Sprintf("%s.%s-%s", filepath.Clean(dir), why, now.UTC().Format("20060102T150405Z"))
-	free := name
-	for n := 2; ; n++ {
-		if _, err := os.Lstat(free); errors.Is(err, fs.ErrNotExist) {
-			return free
-		}
-		free = fmt.Sprintf("%s-%d", name, n)
-	}
-}
-
 // renameDamaged renames a damaged data directory, and returns its new name.
 func renameDamaged(dir string, now time.Time) (to string, err error) {
 	dir = filepath.Clean(dir)

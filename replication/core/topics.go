@@ -250,8 +250,8 @@ func (c *Core) forgetReserved() {
 }
 
 // tickCheckpoint lets a leader append a checkpoint of its catalog, one part per tick. A checkpoint starts when the log has
-// grown enough, so that a restart reads little, and nodes can clean what comes before. It also starts when a node must clean
-// entries after the last one.
+// grown enough, so that a restart reads little, and nodes can clean the earlier entries. It also starts when a node must clean
+// entries after the last checkpoint.
 func (c *Core) tickCheckpoint() {
 	s := &c.checkpoint
 	size, grown := int64(c.catalog.Size()), c.catalog.Grown()

@@ -200,7 +200,7 @@ func (c *Cleaner) prepare(limit uint64) error {
 	if err := c.removeBeginning(limit); err != nil {
 		return err
 	}
-	return c.request(limit)
+	return c.request(limit) // the leader can act while the cleaner rewrites segments
 }
 
 // restart forgets all compactions, because they may not cover all topics that are compacted now.

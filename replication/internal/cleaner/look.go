@@ -84,8 +84,8 @@ const rowsPerRun = 4 << 20
 // leastRows is the number of batches for which a segment counts at least, because it may have to be mapped.
 const leastRows = 4 << 10
 
-// look counts the live and dead bytes of new segments, and of as many old segments as there is time for. It sets
-// their timers.
+// look counts the live and dead bytes of segments, and sets their timers. It visits all new and all stale segments. It also
+// continues a pass through the other segments, for rowsPerRun batches.
 func (c *Cleaner) look() error {
 	sealed, open := c.log.Segments()
 	if c.wake <= c.now {

@@ -14,7 +14,7 @@ type size struct {
 // partitionCount counts the batches of a partition, in the order of their offsets.
 type partitionCount struct {
 	size
-	// The last batch that begins before Start, until the next one is known. bytes is 0 if there is none.
+	// The last batch that begins before Start, until the next one is known. Without such a batch, bytes is 0.
 	offset, bytes uint64
 }
 
@@ -26,13 +26,13 @@ func (p *partitionCount) add(offset, bytes uint64) {
 	}
 	p.live += bytes
 	if p.bytes > 0 {
-		p.live += share(p.bytes, offset-p.Start, offset-p.offset)
+		p.live += prorate(p.bytes, offset-p.Start, offset-p.offset)
 		p.bytes = 0
 	}
 }
 
-// share returns bytes * part / whole, or 0 if whole is 0.
-func share(bytes, part, whole uint64) uint64 {
+// prorate returns bytes * part / whole, or 0 if whole is 0.
+func prorate(bytes, part, whole uint64) uint64 {
 	if part == whole && whole > 0 {
 		return bytes
 	}
@@ -67,7 +67,7 @@ func (c *Cleaner) endPass() {
 // partition has never lost records. Otherwise it follows from the last pass of Run through the log, and assumes that the records
 // that were removed since then had the average size.
 func (c *Cleaner) Size(partition uint32, u catalog.Usage) uint64 {
-	average := share(u.Bytes, u.End-u.Start, u.End)
+	average := prorate(u.Bytes, u.End-u.Start, u.End)
 	sizes := c.sizes.Load()
 	if sizes == nil {
 		return average
@@ -76,7 +76,7 @@ func (c *Cleaner) Size(partition uint32, u catalog.Usage) uint64 {
 	if !measured || s.Start > u.Start || s.Bytes > u.Bytes { // u may be older than the pass
 		return average
 	}
-	bytes := share(s.live+u.Bytes-s.Bytes, u.End-u.Start, u.End-s.Start)
+	bytes := prorate(s.live+u.Bytes-s.Bytes, u.End-u.Start, u.End-s.Start)
 	if partition == 0 && u.Start < c.catalog.PlainEnd() { // the pass has also counted the headers of these entries
 		return min(bytes, average)
 	}
