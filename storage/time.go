@@ -59,8 +59,8 @@ func (l *Log) offsetForTime(ms int64, z unzipper) (offset uint64, err error) {
 
 // FindTimeInPartition returns the first offset of a partition's first batch that may have a record at or after offset from, with a
 // timestamp of at least ms. Earlier batches have no such record. The batch may be written but not yet visible to readers. Without
-// such a batch, found is false. FindTimeInPartition finds only batches in entries of KindBatches. It reads no batches, and only the partition's parts
-// of summaries and indexes.
+// such a batch, found is false. FindTimeInPartition finds only batches in entries of KindBatches. It reads no batches, and only the
+// partition's parts of summaries and indexes.
 //
 // Errors: *CorruptionError, *FaultError, ErrBusy, ErrClosed.
 func (l *Log) FindTimeInPartition(partition uint32, from uint64, ms int64) (offset uint64, found bool, err error) {
