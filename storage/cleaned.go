@@ -142,6 +142,7 @@ func (l *Log) saveIndex(s *segment) error {
 	}
 	s.ix = ix
 	ix.count.Store(count)
+	s.points.Store(count) // snapshots and summaries find s before allowUnmap
 	if _, err := ix.file.WriteAt(b, 0); err != nil {
 		return fmt.Errorf("write index: %w", err)
 	}

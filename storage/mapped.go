@@ -55,6 +55,9 @@ type mapState struct {
 	saved     bool // one of refs is theirs
 }
 
+// indexSize returns the bytes that the header and the points take in the index of a sealed segment.
+func (s *segment) indexSize() int64 { return layout.IndexHeaderSize + s.points.Load()*layout.PointSize }
+
 // acquire adds a reference, and maps the segment if necessary. Errors: errGone if the segment has left the log and is not
 // mapped; ErrBusy; *FaultError if its file is missing.
 func (s *segment) acquire() error {
@@ -161,7 +164,7 @@ func (s *segment) mapSealedIndex() (*index, error) {
 	if err != nil {
 		return nil, err
 	}
-	if size < layout.IndexHeaderSize+s.points.Load()*layout.PointSize {
+	if size < s.indexSize() {
 		return nil, errors.Join(fmt.Errorf("%d bytes are too few for %d points", size, s.points.Load()), f.Close())
 	}
 	ix, err := mapIndex(f, s.indexPath(), size, false)

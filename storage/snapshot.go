@@ -135,7 +135,7 @@ func (snap *Snapshot) addWhole() {
 	files := make([]snapshotFile, 0, 2*snap.whole+len(snap.files))
 	for _, s := range snap.segments[:snap.whole] {
 		f := s.snapshotFile(s.ownFooter())
-		size := layout.IndexHeaderSize + s.points.Load()*layout.PointSize
+		size := s.indexSize()
 		files = append(files, f)
 		if !s.log.opts.ReadOnly { // otherwise the index may be on the heap, without a header
 			files = append(files, snapshotFile{SnapshotFile: SnapshotFile{layout.IndexName(s.first()), size, f.ID}, s: s, index: true, mapped: size})
@@ -248,7 +248,7 @@ func (snap *Snapshot) Read(file int, offset, n int64) (mapped, rest []byte, leas
 	if f.index {
 		b = f.s.ix.b
 	}
-	if int64(len(b)) < size { // the index was built again
+	if f.index && f.s.indexSize() != size { // the index was built again
 		Lease{f.s}.Release()
 		return nil, nil, Lease{}, fmt.Errorf("%s: %w", f.Name, ErrOutdated)
 	}

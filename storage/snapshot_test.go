@@ -239,3 +239,31 @@ func checkSnapshot(t *testing.T, l *Log, wait time.Duration) error {
 	it.Close()
 	return errors.Join(err, c.Close())
 }
+
+// TestSnapshotOfNewlyCleanedSegment takes a snapshot when readers find a cleaned segment, and Clean has not returned yet.
+func TestSnapshotOfNewlyCleanedSegment(t *testing.T) {
+	disk, ex := vfs.NewMem(), manual()
+	l := open(t, "d", Options{FS: disk, Executor: ex, SegmentBytes: MinSegmentBytes})
+	for len(l.Sealed()) == 0 {
+		appendValue(t, l, strings.Repeat("v", 1000))
+		ex.Advance(0)
+	}
+	old := (*l.segments.Load())[0]
+	var snap *Snapshot
+	var err error
+	disk.Inject(func(op vfs.Op, name string) error {
+		if op == vfs.OpRemove && name == old.partitionsPath() && (*l.segments.Load())[0] != old && snap == nil {
+			snap, err = l.Snapshot(sameData)
+		}
+		return nil
+	})
+	require.NoError(t, l.Clean(0, old.last.Index, func(_ uint64, _ batch.Row, body []byte) ([]byte, error) { return body, nil }))
+	require.NoError(t, err)
+	require.NotNil(t, snap)
+	defer snap.Release()
+	copied, err := copySnapshot(snap)
+	require.NoError(t, err)
+	report, _, err := VerifyFiles(t.Context(), copied, "copy")
+	require.NoError(t, err)
+	require.Empty(t, report.Damage)
+}
