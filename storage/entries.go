@@ -384,14 +384,20 @@ func (s *segment) lastHeader() (last layout.EntryHeader, err error) {
 }
 
 // locateIndex returns the position and the header of the entry with this index. It walks there from the last index
-// point before the entry and verifies each header. It returns errNotInSegment if the entry is not before end.
+// point before the entry and verifies each header. It skips damaged headers of earlier entries, because another replica
+// may need this entry before it can help to repair them. It returns errNotInSegment if the entry is not before end.
 func (s *segment) locateIndex(index uint64, end int64) (pos int64, h layout.EntryHeader, err error) {
 	rel := index - s.before.Index - 1
 	if rel > math.MaxUint32 {
 		return 0, h, errNotInSegment
 	}
-	for pos = s.ix.findIndex(uint32(rel)); pos < end; pos += layout.EntrySize(h.BodyLen) {
-		if h, err = layout.ParseEntryHeader(s.b[pos:end], s.seed); err == nil && h.Index > index {
+	for pos = s.ix.findIndex(uint32(rel)); pos < end; {
+		if h, err = layout.ParseEntryHeader(s.b[pos:end], s.seed); err != nil {
+			if next, ok := s.skipDamage(pos, index-1); ok && next < end {
+				pos = next
+				continue
+			}
+		} else if h.Index > index {
 			err = layout.ErrBreak
 		}
 		if err != nil {
@@ -400,6 +406,7 @@ func (s *segment) locateIndex(index uint64, end int64) (pos int64, h layout.Entr
 		if h.Index == index {
 			return pos, h, nil
 		}
+		pos += layout.EntrySize(h.BodyLen)
 	}
 	return 0, h, errNotInSegment
 }

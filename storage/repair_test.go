@@ -791,6 +791,27 @@ func TestRepairEvent(t *testing.T) {
 	require.EqualValues(t, 4, m.l.Metrics().Repaired)
 }
 
+// TestEntriesAfterDamagedHeader checks that a damaged header hides only its own entry from reads by index.
+func TestEntriesAfterDamagedHeader(t *testing.T) {
+	m := newRepairTest(t, vfs.NewMem(), Options{})
+	damaged := func(index uint64) bool { return index%7 == 1 || index%21 == 2 }
+	for index := uint64(repairEntries); index > 0; index-- {
+		if damaged(index) {
+			m.flip(index, 9)
+		}
+	}
+	for _, want := range m.peer {
+		entries, lease, err := m.l.ReadEntries(nil, want.Index, want.Index, 0)
+		if damaged(want.Index) {
+			require.ErrorIs(t, err, ErrCorrupt, "entry %d", want.Index)
+			continue
+		}
+		require.NoError(t, err)
+		require.Equal(t, want.Body, entries[0].Body, "entry %d", want.Index)
+		lease.Release()
+	}
+}
+
 // TestCommitDamagedEntry commits an entry whose header is damaged. Commit must fail and not change the end offset until
 // the entry is repaired.
 func TestCommitDamagedEntry(t *testing.T) {

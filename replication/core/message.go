@@ -68,7 +68,8 @@ type Message struct {
 	// Report describes the sender (KindReport).
 	Report Report
 	// FirstIndex and LastIndex are the range of entries that was requested (KindFetch, KindEntries, KindCopy, KindStored).
-	// An answer without entries may have a higher FirstIndex: the sender has cleaned the entries before it (KindEntries).
+	// An answer without entries may have a higher FirstIndex: the sender has cleaned the first requested entry, and a
+	// checkpoint begins at FirstIndex or later (KindEntries).
 	FirstIndex, LastIndex uint64
 	// Stored has the entries, or is nil if the sender cannot help. Source describes the sender's log (KindStored).
 	Stored *storage.Stored

@@ -285,8 +285,8 @@ func (c *Core) tickRepair() {
 }
 
 // answerFetch sends a node copies of entries that are damaged in its log. It sends as many of the requested entries as
-// are committed here and fit into a message, perhaps none. If they were cleaned here, FirstIndex of the answer is the index
-// of the first entry after them.
+// are committed here and fit into a message, perhaps none. If they were cleaned here, FirstIndex of the answer is a later
+// index from which on a catalog can be loaded: the start of the newest checkpoint that this node knows.
 func (c *Core) answerFetch(m *Message) {
 	answer := &Message{Kind: KindEntries, To: m.From, FirstIndex: m.FirstIndex, LastIndex: m.LastIndex}
 	if last := min(m.LastIndex, c.committed()); c.raft != nil && m.FirstIndex > 0 && m.FirstIndex <= last {
@@ -296,7 +296,7 @@ func (c *Core) answerFetch(m *Message) {
 		c.reportDamage()
 	}
 	if begin := c.log.FirstPlace().Index + 1; len(answer.Entries) == 0 && c.raft != nil && m.FirstIndex < begin {
-		answer.FirstIndex = begin
+		answer.FirstIndex = max(begin, c.catalog.Keep())
 	}
 	answer.catchUp = answer.NeedsLoad()
 	c.post(answer)
@@ -314,7 +314,7 @@ func (c *Core) takeEntries(msg *Message) error {
 		return nil
 	}
 	if cleaned {
-		c.replaceCleaned(next, msg.FirstIndex-1)
+		c.replaceCleaned(next, msg.FirstIndex)
 		return nil
 	}
 	if len(msg.Entries) == 0 {

@@ -18,17 +18,17 @@ func (c *Core) replaceDamaged(index uint64) {
 	c.replaceSegment(index)
 }
 
-// replaceCleaned replaces the segment with a damaged entry, after a member has answered that it has cleaned the entries
-// up to index cleaned. A segment with the newest checkpoint cannot be replaced. The node then asks the leader for a newer
-// checkpoint, and asks another member for the entry.
-func (c *Core) replaceCleaned(index, cleaned uint64) {
+// replaceCleaned replaces the segment with a damaged entry, after a member has answered that it has cleaned the entry,
+// and that a checkpoint begins at index keep or later. A segment with the newest checkpoint cannot be replaced. The node then
+// asks the leader for a newer checkpoint, and asks another member for the entry.
+func (c *Core) replaceCleaned(index, keep uint64) {
 	s, sealed := c.log.SealedFrom(index)
-	after, err := c.log.PlaceAfter(cleaned)
-	if sealed && s.Last.Index <= cleaned {
+	after, err := c.log.PlaceAfter(keep - 1)
+	if sealed && s.Last.Index < keep {
 		after, err = s.Last, nil
 	}
 	if err == nil && c.catalog.Next() <= after.Index && after.Index <= c.committed() {
-		// The catalog cannot read the damaged entries. Since the member has cleaned them, there is a checkpoint after them.
+		// The catalog cannot read the damaged entries. It continues after them, and is complete again at the checkpoint.
 		c.resetCatalog(after)
 	}
 	if sealed && s.Last.Index < c.catalog.Keep() {

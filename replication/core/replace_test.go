@@ -467,3 +467,72 @@ func TestDamageInActiveSegmentThatOthersHaveCleaned(t *testing.T) {
 	require.Empty(t, h.away.damage())
 	require.Contains(t, h.away.records(), "damaged:500")
 }
+
+// startUneven returns a history in which all nodes but one have cleaned their logs up to an index. A mark and the newest
+// checkpoint follow. The node that has not cleaned has all of these entries in its first segment, which may be sealed.
+func startUneven(t *testing.T, sealed bool) (h *history, cleaned uint64) {
+	h = startHistoryWith(t, 1<<20)
+	h.fill(2)
+	cleaned = h.put(1, "last", []byte("v"))
+	for _, n := range h.others {
+		_, err := n.log.Roll()
+		require.NoError(t, err)
+		n.core.Clean(core.Cleaned{Wanted: cleaned})
+	}
+	h.tick(nil, 20)
+	h.fill(2)
+	h.until(func() bool { return !sealed || len(h.away.log.Sealed()) > 0 }, func() { h.fill(1) })
+	h.tick(nil, 20)
+	for _, n := range h.others {
+		n.rewrite(cleaned)
+		require.Equal(t, cleaned, n.log.FirstPlace().Index)
+	}
+	require.Equal(t, cleaned+2, h.away.log.State().Keep)
+	return h, cleaned
+}
+
+// A node restarts with damage between the entries that the others have cleaned and the newest checkpoint. Its catalog must
+// reach a later checkpoint, and it must send its good entries to members whose catalogs need them.
+func TestDamageWhereOthersHaveStoppedCleaning(t *testing.T) {
+	for name, damage := range map[string]func(h *history, cleaned uint64){
+		"its header":        func(h *history, cleaned uint64) { h.away.corrupt(cleaned, true) },
+		"an earlier header": func(h *history, cleaned uint64) { h.away.corrupt(cleaned-1, true) },
+		"its body and the checkpoint": func(h *history, cleaned uint64) {
+			for i := range uint64(3) {
+				h.away.corrupt(cleaned+i, false)
+			}
+		},
+		"its header, and the checkpoint of the others": func(h *history, cleaned uint64) {
+			h.away.corrupt(cleaned, true)
+			for _, n := range h.others {
+				n.corrupt(cleaned+2, false)
+			}
+		},
+	} {
+		for _, sealed := range []bool{true, false} {
+			t.Run(fmt.Sprintf("%s, sealed %t", name, sealed), func(t *testing.T) {
+				h, cleaned := startUneven(t, sealed)
+				records := h.led.records()
+				for _, n := range h.nodes {
+					n.stop()
+				}
+				damage(h, cleaned)
+				for _, n := range h.nodes {
+					n.boot()
+				}
+				for range 4 { // a failed repair is tried again after 100 ticks
+					h.tick(nil, 110)
+					for _, n := range h.nodes {
+						h.scrub(n)
+					}
+				}
+				for _, n := range h.nodes {
+					require.Empty(t, n.damage(), "node %d", n.id)
+					require.True(t, n.core.Catalog().Complete(), "node %d", n.id)
+					require.Equal(t, records, n.records(), "node %d", n.id)
+					require.EqualValues(t, len(records), n.end(1), "node %d", n.id)
+				}
+			})
+		}
+	}
+}

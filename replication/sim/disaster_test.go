@@ -29,6 +29,7 @@ func TestRareSeeds(t *testing.T) {
 		1227025063: "a third of a cleaned segment may be dead, but is not; the cleaner must not rewrite it forever",
 		1229004008: "a single server grows while a commit of offsets waits",
 		1229006443: "a node that copies the log must not load its uncommitted entries into the catalog",
+		1226595201: "a header is damaged just before the checkpoint, in an entry that the other node has cleaned",
 	} {
 		if _, err := Run(Options{Seed: seed, Duration: 30 * time.Second}); err != nil {
 			t.Errorf("%s: %.200v", situation, err)
