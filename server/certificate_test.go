@@ -3,7 +3,9 @@ package server
 import (
 	"crypto/tls"
 	"crypto/x509/pkix"
+	"io"
 	"net/http"
+	"os"
 	"testing"
 	"time"
 
@@ -95,4 +97,27 @@ func TestUserAuthorityMakesNoNodes(t *testing.T) {
 	p := peerOn(t, tls.Client(dial(t, c.led.addr), c.certified(c.usersCA, authority.Request{Node: true})))
 	p.send(peerHelloTo(1))
 	require.Contains(t, p.refused(wire.CodeUnauthenticated), "URI:zue:node")
+}
+
+// A node cannot check a certificate before it has copied the users. Afterwards, it must not answer that a login is missing.
+func TestCertificateBeforeUsers(t *testing.T) {
+	c := startSecure(t, 3, true)
+	for _, n := range c.nodes {
+		n.stop()
+	}
+	wiped, reader := c.nodes[2], c.certified(c.usersCA, named("reader"))
+	require.NoError(t, os.RemoveAll(wiped.dir))
+	wiped.start()
+	early := peerOn(t, tls.Client(dial(t, wiped.addr), reader))
+	early.send(wire.UsersRequest{})
+	early.refused(wire.CodeOverloaded)
+
+	c.nodes[0].start()
+	c.nodes[1].start()
+	_, err := connect(t, wiped.addr, client.Options{TLS: reader}).Users(t.Context())
+	require.NoError(t, err)
+	early.send(wire.UsersRequest{})
+	early.refused(wire.CodeOverloaded)
+	_, err = early.c.Read(make([]byte, 1))
+	require.ErrorIs(t, err, io.EOF, "the client must connect again")
 }

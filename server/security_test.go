@@ -384,6 +384,25 @@ func TestLostUsers(t *testing.T) {
 	require.NotContains(t, n.log.String(), "unknown file")
 }
 
+// A node that has missed the first user must not answer a login with "no users", because clients do not retry that.
+func TestLoginOnNodeThatMissedFirstUser(t *testing.T) {
+	secretFile := writeFile(t, filepath.Join(t.TempDir(), "secret"), testSecret)
+	c := startCluster(t, 3, func(o *MemberOptions) { o.SecretFile = secretFile })
+	c.whole(c.leader().Status().EndOffset)
+	late := c.nodes[2]
+	late.stop()
+	require.NoError(t, connect(t, c.leader().addr, client.Options{User: wire.KeyUser(testSecret), Password: testSecret}).
+		AddUser(t.Context(), "root", passwordOf("root")))
+	c.nodes[0].stop()
+	c.nodes[1].stop()
+	late.start()
+	requireCode(t, wire.CodeOverloaded, wire.Login(dial(t, late.addr), "root", passwordOf("root")))
+	c.nodes[0].start()
+	c.nodes[1].start()
+	c.whole(c.leader().Status().EndOffset)
+	connect(t, late.addr, client.Options{User: "root", Password: passwordOf("root")})
+}
+
 func TestChangeSecret(t *testing.T) {
 	const next = "the next secret of the running cluster"
 	c := startSecure(t, 3, false)

@@ -117,4 +117,12 @@ func testNewWithTLS(t *testing.T, home string, h *host) {
 	o.run(t, "init", "--tls", h.address)
 	o.run(t, "up")
 	require.Equal(t, "required", h.security(t, o.keyLogin(t)).TLS)
+
+	// A node that has just copied the users requires a login before it writes the file login-required.
+	c, err := client.Dial(t.Context(), []string{h.address + ":9000"}, o.keyLogin(t))
+	require.NoError(t, err)
+	defer c.Close()
+	require.NoError(t, c.AddUser(t.Context(), "root", "the password of root"))
+	require.NoError(t, os.Remove(filepath.Join(h.root, "var/lib/zue/data/login-required")))
+	o.run(t, "status")
 }

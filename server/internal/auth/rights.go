@@ -18,18 +18,30 @@ var (
 	ErrLoginEnded = fault.New(fault.Unauthenticated, "the login has ended: the user was deleted, or has another password")
 )
 
+// ErrReconnect replaces ErrNoLogin for an identity that is Unchecked. The protocol must close the connection.
+var ErrReconnect = fault.New(fault.Overloaded, "this node had no users when the client showed its certificate: connect again")
+
 // Identity is the user or key that a client has logged in as, or claims to be. The zero value is a client without a login.
 type Identity struct {
 	Name       string
 	Credential scram.Credential // the login ends when the user has another one
 	Exists     bool             // otherwise no password matches Credential
 	Certified  bool             // the client has shown the user's certificate, and has no Credential
+	Unchecked  bool             // the client has no login, but showed a certificate before the node had seen users
 }
 
 // IsUser reports whether id is that of a user, and not of a key or of a client without a login.
 func (id *Identity) IsUser() bool { return id.Name != "" && !id.isKey() }
 
 func (id *Identity) isKey() bool { return strings.HasPrefix(id.Name, "@") }
+
+// noLogin returns the fault for a client that needs a login, and has none.
+func (id *Identity) noLogin() error {
+	if id.Unchecked {
+		return ErrReconnect
+	}
+	return ErrNoLogin
+}
 
 // Author returns what the leader needs to tell whether a login has ended. It has nothing that helps to guess the password.
 func (id *Identity) Author() Identity {
@@ -46,6 +58,12 @@ func (s *Store) Claim(ctx context.Context, name string, m scram.Mechanism) (Iden
 			return Identity{Name: name, Credential: *key().Credential(m), Exists: true}, nil
 		}
 		return noUsers.claim(name, m), nil
+	}
+	// Clients do not retry after "no users", so the node must be sure that it has not missed the first one.
+	if s.mayHaveUsers() && !s.LoginRequired() {
+		if err := s.catchUp(ctx, CatchUpWait); err != nil {
+			return Identity{}, err
+		}
 	}
 	t, err := s.Table(ctx, CatchUpWait)
 	if err != nil {
@@ -102,7 +120,7 @@ func deny(err error) Rights { return Rights{Err: err, user: Observer.user, table
 func (s *Store) Authorize(ctx context.Context, id *Identity) Rights {
 	switch {
 	case id.Name == "" && s.loginRequired.Load():
-		return deny(ErrNoLogin)
+		return deny(id.noLogin())
 	case id.isKey() && s.keys.secrets.Load().keys[id.Name] != nil:
 		return All // keys work even if the table is damaged
 	}
@@ -113,7 +131,7 @@ func (s *Store) Authorize(ctx context.Context, id *Identity) Rights {
 	case !s.loginRequired.Load() && !id.isKey():
 		return All
 	case id.Name == "":
-		return deny(ErrNoLogin)
+		return deny(id.noLogin())
 	}
 	return t.rights(id)
 }

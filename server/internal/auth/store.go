@@ -102,13 +102,21 @@ func (s *Store) Table(ctx context.Context, patience time.Duration) (*Table, erro
 		return loaded, nil
 	}
 	if version < s.remembered.Load() || loaded == nil && s.mayHaveUsers() && s.joining(ctx) {
-		ctx, cancel := context.WithTimeout(ctx, patience)
-		defer cancel()
-		if _, err := s.node.Barrier(ctx); err != nil {
-			return nil, errUsersUnknown
+		if err := s.catchUp(ctx, patience); err != nil {
+			return nil, err
 		}
 	}
 	return s.load()
+}
+
+// catchUp waits up to patience until the node's log has all committed users. The error is a fault.
+func (s *Store) catchUp(ctx context.Context, patience time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	if _, err := s.node.Barrier(ctx); err != nil {
+		return errUsersUnknown
+	}
+	return nil
 }
 
 // version returns the version of the users in the node's log: see [statelog.Follower.Version].

@@ -42,7 +42,7 @@ type Conn struct {
 	Meter *limit.Meter
 	// Out has the answers that are not written yet. A protocol appends to it, after [Conn.TakeBuffer] and [Conn.AwaitAnswers].
 	Out []byte
-	// Identity is the user or key that the client has logged in as. Only the methods for logins change it.
+	// Identity is the user or key that the client has logged in as. Only the handshake and the methods for logins change it.
 	Identity auth.Identity
 
 	server  *Server
@@ -163,6 +163,7 @@ func (c *Conn) handshake(config *tls.Config) error {
 	}
 	c.stream, c.try, c.start = secure, transport.TryWriter(secure), nil
 	if !c.server.Users.LoginRequired() {
+		c.Identity.Unchecked = auth.UserCertificate(secure) != nil
 		c.Admit()
 	} else if err := c.LoginCertificate(); !errors.Is(err, fault.Unauthenticated) { // otherwise the client may have a password
 		return err

@@ -169,6 +169,8 @@ func (s *session) answer(r *request, f wire.Frame) error {
 	switch {
 	case r.answer == nil:
 		return &wire.Error{Code: wire.CodeInvalidMessage, Message: fmt.Sprintf("%s is not a request that this server supports", f.Type)}
+	case r.when != beforeLogin && errors.Is(s.caller.Err, auth.ErrReconnect):
+		return &finalRefusal{s.caller.Err}
 	case r.when != beforeLogin && errors.Is(s.caller.Err, fault.Unauthenticated):
 		return s.caller.Err
 	case r.when == atOnce:

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"path"
 	"slices"
 	"strings"
 	"time"
@@ -47,8 +46,8 @@ func (c *Cluster) ask(ctx context.Context, last *node, command string, args ...s
 	return "", err
 }
 
-// runClient runs a command of zue-client on a machine, for the server there. It logs in only if the server has users,
-// because older programs and short secrets allow no login.
+// runClient runs a command of zue-client on a machine, for the server there. It logs in whenever the secret allows that,
+// also without users: a node can copy the first user at any moment, and other nodes may have it already.
 func (c *Cluster) runClient(ctx context.Context, n *node, command string, args ...string) (string, error) {
 	line := slices.Concat([]string{clientPath}, strings.Fields(command), []string{n.Host(), n.Port()}, args)
 	// The client connects to all nodes in the same way, also while the cluster changes over to TLS.
@@ -56,9 +55,7 @@ func (c *Cluster) runClient(ctx context.Context, n *node, command string, args .
 	if n.has.tls == tlsRequired || n.has.tls == tlsOptional && !slices.ContainsFunc(c.nodes, plain) {
 		line = append(line, "--tls-ca", caPath)
 	}
-	if hasUsers, err := n.machine.Exists(path.Join(n.Dir, "data", "login-required")); err != nil {
-		return "", err
-	} else if hasUsers {
+	if len(n.has.secret) > 0 && !n.has.hasShortSecret() {
 		line = append(line, "--key-file", secretPath)
 	}
 	return n.machine.Run(ctx, line...)
