@@ -143,7 +143,7 @@ func (in *instance) nodeOptions() replication.Options {
 	c := core.Config{
 		Self: o.Self, Nodes: nodes, Join: o.Join, Preferred: o.Conf.Preferred(), Static: o.Conf.Static, Quorum: o.Conf.Quorum, MaxLag: o.Conf.MaxLag,
 		ElectionTicks: cluster.ElectionTicks, ReportTicks: ticks(o.Conf.Heartbeat), TimeoutTicks: ticks(o.Conf.Timeout),
-		MaxPartitions: o.Server.MaxPartitions, Log: in.log, Rand: newRand(), Now: o.test.now, Defaults: broker.DefaultPolicy(),
+		MaxPartitions: o.Server.MaxPartitions, Log: in.log, Rand: newRand(), Now: o.test.now, Defaults: broker.BuiltinPolicy(),
 		SegmentBytes: o.Storage.SegmentBytes, RetentionTicks: ticks(o.CleanInterval), AwayTicks: ticks(o.MaxDowntime),
 		ReservedTopics: []string{wire.UsersTopic, wire.OffsetsTopic},
 	}

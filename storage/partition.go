@@ -130,7 +130,7 @@ func (p *partitionSearch) run() error {
 		}
 	}
 	d := p.log.summaries.directory.Load()
-	// The loop repeats only if cleaning has removed the first batches of a posting. The segments from position end on are done.
+	// The loop repeats only if cleaning has removed the batches at which a posting begins. The segments from position end on are done.
 	for offset := p.offset; end > 0; {
 		b, err := p.log.bracket(d, p.partition, offset)
 		if err != nil {

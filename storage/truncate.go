@@ -354,7 +354,8 @@ func (l *Log) Reset(p Place, state State) error {
 
 // TruncatePrefix removes old segments, as long as all their entries are before index. So it may keep entries before
 // index, but removes none from index on. ([Log.FindEntry] returns the index for an offset.) It never removes the active
-// segment, or an entry from [State].Keep on. With Options.ManualCommit, it removes only committed entries. Leases stay valid; the disk space is free when the last of them is released. Appends continue.
+// segment, or an entry from [State].Keep on. With Options.ManualCommit, it removes only committed entries. It may seal full
+// segments first, which syncs them. Leases stay valid; the disk space is free when the last of them is released. Appends continue.
 //
 // After an error that wraps ErrFailed, the log must be opened again. After any other error, some files may be left,
 // which the next Open removes.

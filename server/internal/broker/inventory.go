@@ -3,6 +3,7 @@ package broker
 import (
 	"iter"
 	"path/filepath"
+	"sync"
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -13,7 +14,7 @@ import (
 type Inventory struct {
 	broker *Broker
 	meter  *limit.Meter
-	large  bool // the log has more than maxMeasured segments
+	large  func() bool // the log has more than maxMeasured segments; counting them can block
 }
 
 // Inventory returns the inventory of this node, if the caller has a right on the cluster.
@@ -21,7 +22,8 @@ func (c *Caller) Inventory(right wire.Right) (*Inventory, error) {
 	if err := c.CheckCluster(right); err != nil {
 		return nil, err
 	}
-	return &Inventory{c.broker, c.Meter, c.broker.Log.Metrics().Segments > maxMeasured}, c.CheckCatalog()
+	large := sync.OnceValue(func() bool { return c.broker.Log.Metrics().Segments > maxMeasured })
+	return &Inventory{c.broker, c.Meter, large}, c.CheckCatalog()
 }
 
 // Topic returns a topic, and whether it exists.
@@ -58,7 +60,7 @@ func (v *Inventory) Size(t Topic, index int) (bytes int64, err error) {
 	case err != nil:
 	case u.Start == 0 && !policy.Compact:
 		bytes = int64(u.Bytes)
-	case unindexed || v.large:
+	case unindexed || v.large():
 		bytes = int64(b.Node.Size(number, u))
 	case v.meter.Gone() || v.meter.Account.Err() != nil || b.Limits.Stopping.Err() != nil: // reading all indexes can take minutes
 		err = fault.New(fault.Overloaded, "the server has stopped measuring partitions: retry with fewer ones")

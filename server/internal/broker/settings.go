@@ -14,8 +14,8 @@ import (
 // LargestBatch is the length of the longest batch that a client can append, as max.message.bytes counts it.
 const LargestBatch = wire.MaxBatchBody + batch.FrameSize
 
-// DefaultPolicy returns the policy of a topic without settings, on a server without options.
-func DefaultPolicy() catalog.Policy {
+// BuiltinPolicy returns the policy of a topic without settings, on a server without options.
+func BuiltinPolicy() catalog.Policy {
 	p := catalog.DefaultPolicy
 	p.MaxMessageBytes = LargestBatch
 	return p
@@ -87,7 +87,7 @@ func (c *Caller) settingDefaults() *settingDefaults {
 			value = strconv.Itoa(quorum)
 		}
 		all[i] = Setting{Setting: wire.Setting{Name: s.String(), Value: value}, Type: s.Type(), Default: value, Effective: s.InPolicy()}
-		all[i].Configured = defaults.Default(s) != DefaultPolicy().Default(s)
+		all[i].Configured = defaults.Default(s) != BuiltinPolicy().Default(s)
 	}
 	c.defaults = &settingDefaults{all, quorum, len(nodes.Voters)}
 	return c.defaults

@@ -127,7 +127,9 @@ func (s *session) finishLongPoll() error {
 // prepareFetch reads s.prepared, and keeps it until the next request begins, or for holdPrepared. It reads nothing if the client
 // has missed that time before, so that the batches of a slow client are not read twice.
 func (s *session) prepareFetch() error {
-	if !s.slowFetcher {
+	if s.slowFetcher {
+		s.dropPrepared()
+	} else {
 		s.prepared.Read()
 	}
 	if err := s.SetReadDeadline(time.Now().Add(holdPrepared)); err != nil {
