@@ -76,6 +76,7 @@ type view struct {
 	epoch    atomic.Uint64         // changes when the end of the log is truncated: see beginCut
 	grown    notifier              // signals changes of end, epoch and done
 	done     atomic.Bool           // Close was called
+	failure  atomic.Pointer[error] // see Err
 	unzip    unzipped              // the last compressed body that was read
 }
 
@@ -362,12 +363,21 @@ func (l *Log) markDurable(index uint64) {
 func (l *Log) fail(err error) error {
 	if l.failed == nil {
 		l.failed = fmt.Errorf("%w: %w", ErrFailed, err)
+		l.failure.Store(&l.failed)
 		l.opts.Logger.Error("log failed; open it again to append", "dir", l.dir, "err", err)
 		if hook := l.opts.Events.Failed; hook != nil {
 			hook(l.failed)
 		}
 	}
 	return l.failed
+}
+
+// Err returns why the log has failed, or nil. The error wraps ErrFailed. Unlike [Log.Metrics], Err never blocks.
+func (l *Log) Err() error {
+	if err := l.failure.Load(); err != nil {
+		return *err
+	}
+	return nil
 }
 
 // usable returns the reason if the log cannot be changed. l.mu is held.

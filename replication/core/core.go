@@ -282,6 +282,11 @@ func (c *Core) Tick() {
 	if c.err != nil {
 		return
 	}
+	// A repair, the cleaner or a background task may have failed. The next write would show that, but there may be none.
+	if err := c.log.Err(); err != nil && c.solo == nil { // a single server goes on serving reads
+		c.fail(err)
+		return
+	}
 	c.ticks++
 	c.tail.tick(c.cfg.ElectionTicks)
 	c.tickBarriers()

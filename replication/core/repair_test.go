@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -352,4 +353,21 @@ func TestRepairFromSeveralMembers(t *testing.T) {
 	s.intercept = func(m *core.Message) bool { return m.Kind == core.KindFetch && m.From != 1 } // the others stay damaged
 	s.scrub(s.nodes[0])
 	require.Empty(t, s.nodes[0].damage())
+}
+
+// A repair or the cleaner can make the log fail while the core writes nothing. A leader must not keep leading then.
+func TestNodeStopsWhenIdleLogFails(t *testing.T) {
+	s := startThree(t)
+	led := s.nodes[0]
+	led.core.Append(values("a"))
+	s.settle()
+	led.disk.Inject(func(op vfs.Op, _ string) error {
+		if op == vfs.OpSync {
+			return syscall.EIO
+		}
+		return nil
+	})
+	require.ErrorIs(t, led.log.SetState(led.log.State()), storage.ErrFailed)
+	led.core.Tick()
+	require.ErrorIs(t, led.core.Err(), storage.ErrFailed)
 }

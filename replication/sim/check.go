@@ -45,6 +45,8 @@ type durableState struct {
 	last   uint64            // index of the last durable entry
 	former map[uint64]uint64 // chains of entries that were durable until the disk was lost or damaged
 	lostAt time.Duration     // when the disk was last lost
+	// formerBase is the highest value that base had on a lost disk.
+	formerBase uint64
 	// startedTerms are the terms of entries whose write has started, by index: after a crash they may be there or not.
 	// truncatedFrom is the first index of a truncation that has started; 0: none.
 	startedTerms  map[uint64]uint64
@@ -169,6 +171,7 @@ func (n *node) copy(r *core.Repair) {
 // diskLost records that the node has lost its disk.
 func (n *node) diskLost() {
 	maps.Copy(n.former, n.chains)
+	n.formerBase = max(n.formerBase, n.base)
 	n.chains, n.last, n.base, n.damaged, n.lostAt = map[uint64]uint64{}, 0, 0, false, n.now
 	n.startedTerms, n.truncatedFrom = map[uint64]uint64{}, 0
 }
@@ -176,7 +179,7 @@ func (n *node) diskLost() {
 // durableOn returns the number of nodes on which an entry is durable, or was before they lost their disks.
 func (w *world) durableOn(p storage.Place) (count int) {
 	for _, n := range w.nodes {
-		if p.Index <= n.base || n.chains[p.Index] == p.Chain || n.former[p.Index] == p.Chain || n.damagedUpTo >= p.Index {
+		if p.Index <= max(n.base, n.formerBase) || n.chains[p.Index] == p.Chain || n.former[p.Index] == p.Chain || n.damagedUpTo >= p.Index {
 			count++
 		}
 	}

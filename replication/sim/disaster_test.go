@@ -30,6 +30,8 @@ func TestRareSeeds(t *testing.T) {
 		1229004008: "a single server grows while a commit of offsets waits",
 		1229006443: "a node that copies the log must not load its uncommitted entries into the catalog",
 		1226595201: "a header is damaged just before the checkpoint, in an entry that the other node has cleaned",
+		1226622261: "a repair makes the log of a leader fail, which then never writes",
+		1226620906: "a duplicate is acknowledged after a node has cleaned its entry and then lost its disk",
 	} {
 		if _, err := Run(Options{Seed: seed, Duration: 30 * time.Second}); err != nil {
 			t.Errorf("%s: %.200v", situation, err)

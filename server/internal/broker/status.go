@@ -141,7 +141,7 @@ func (b *Broker) Health(ready bool) []Check {
 		err = fmt.Errorf("a write has waited for the disk for %v", waited.Round(time.Second))
 	}
 	// A single server whose disk has failed still answers reads. After a restart, it might not open the log any more.
-	if failed := b.Log.Metrics().Failed; failed != nil && !b.Cluster.Alone() {
+	if failed := b.Log.Err(); failed != nil && !b.Cluster.Alone() {
 		err = failed
 	}
 	checks := []Check{{"log", err}}
