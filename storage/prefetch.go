@@ -19,6 +19,8 @@ const (
 	// A reader has at most loadRanges ranges and loadPages pages in flight, so that a sync does not wait long behind them.
 	loadRanges = 64
 	loadPages  = 2 * blockPages
+	// aheadBytes is what the task that reads ahead has in flight. It keeps the disk busy, so nearly each sync waits for these bytes.
+	aheadBytes = 256 << 10
 	// maxLoaders is the number of readers that wait for the disk at a time. Each blocks a thread. Reads from memory pass them.
 	maxLoaders = 16
 	// loadedFor is how long a loaded page counts as being in memory. If the kernel evicts it sooner, a page fault reads it again.
@@ -171,7 +173,7 @@ func (l *Log) readAhead(s *segment) {
 	}
 	i := sort.Search(len(segments), func(i int) bool { return segments[i].first() > s.first() })
 	if i >= len(segments)-1 {
-		return // huge pages would slow down appends to the last segment
+		return // the last segment was written lately, and still grows
 	}
 	// A reader must not wait for l.mu. If the task cannot start now, a later read starts it.
 	if l.disk.ahead.Load() || !l.mu.TryLock() {
@@ -188,15 +190,15 @@ func (l *Log) readAhead(s *segment) {
 	})
 }
 
-// loadSegment brings all entries of s into memory. Huge pages save the readers a quarter of their time. It leaves s.resident
-// to the readers, so that it shows whether they come.
+// loadSegment brings all entries of s into memory. It leaves s.resident to the readers, so that it shows whether they come.
 func (l *Log) loadSegment(s *segment) {
 	if s.acquire() != nil {
 		return // the readers will get the error
 	}
 	defer Lease{s}.Release()
-	const step = loadPages * pageSize
-	for pos, end := int64(0), s.end.Load(); pos < end && l.closing() == nil; pos += step {
-		s.m.LoadHuge(pos, min(step, end-pos))
+	for pos, end := int64(0), s.end.Load(); pos < end && l.closing() == nil; pos += aheadBytes {
+		n := min(aheadBytes, end-pos)
+		s.m.Prefetch(pos, n)
+		s.m.Load(pos, n)
 	}
 }

@@ -71,11 +71,6 @@ func (m *coldMapping) Load(off, n int64) {
 	})
 }
 
-func (m *coldMapping) LoadHuge(off, n int64) {
-	m.Prefetch(off, n)
-	m.Load(off, n)
-}
-
 // loadEach loads n bytes at every step bytes of m, from a position on.
 func loadEach(d *diskReads, m *coldMapping, r *residency, from, n, step int64) {
 	size := int64(len(m.bytes))
@@ -255,4 +250,5 @@ func TestReadAhead(t *testing.T) {
 		}
 	}
 	require.InDelta(t, firstSegment+2*segmentBytes, loaded(), 1<<20)
+	require.LessOrEqual(t, mappings[2].deepest*pageSize, 256<<10, "a sync waits for the reads in flight")
 }

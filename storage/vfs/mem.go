@@ -576,7 +576,6 @@ func (m *memMapping) Bytes() []byte { return m.bytes }
 
 func (m *memMapping) Resident(_, _ int64) bool { return true }
 func (m *memMapping) Prefetch(_, _ int64)      {}
-func (m *memMapping) LoadHuge(_, _ int64)      {}
 func (m *memMapping) Load(_, _ int64)          {}
 
 func (m *memMapping) Store(p []byte, off int64) {

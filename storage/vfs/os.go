@@ -224,14 +224,6 @@ func (m *osMapping) Prefetch(off, n int64) {
 
 func (m *osMapping) Load(off, n int64) { populate(m.pages(off, n)) }
 
-func (m *osMapping) LoadHuge(off, n int64) {
-	useHugePages(m.m, true) // advice for a part would split the mapping
-	defer useHugePages(m.m, false)
-	if !populate(m.pages(off, n)) {
-		m.Prefetch(off, n)
-	}
-}
-
 // pages returns n bytes from position off on, and before them the rest of their first page.
 func (m *osMapping) pages(off, n int64) []byte { return m.m[off&^int64(os.Getpagesize()-1) : off+n] }
 

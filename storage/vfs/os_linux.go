@@ -55,14 +55,5 @@ func resident(b []byte) bool {
 	return true
 }
 
-// populate waits until the pages of b are in memory, and maps them. Before Linux 5.14, it does nothing, and returns false.
-func populate(b []byte) bool { return unix.Madvise(b, unix.MADV_POPULATE_READ) == nil }
-
-// useHugePages says whether page faults in a mapping should read into huge pages, if the file system has them.
-func useHugePages(mapping []byte, use bool) {
-	advice := unix.MADV_NOHUGEPAGE
-	if use {
-		advice = unix.MADV_HUGEPAGE
-	}
-	_ = unix.Madvise(mapping, advice)
-}
+// populate waits until the pages of b are in memory, and maps them. Before Linux 5.14, it does nothing.
+func populate(b []byte) { _ = unix.Madvise(b, unix.MADV_POPULATE_READ) }

@@ -13,6 +13,4 @@ func allocate(f *os.File, have, size int64) error { return writeZeros(f, have, m
 
 func resident([]byte) bool { return true }
 
-func populate([]byte) bool { return false }
-
-func useHugePages([]byte, bool) {}
+func populate([]byte) {}

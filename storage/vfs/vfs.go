@@ -77,8 +77,6 @@ type Mapping interface {
 	Resident(off, n int64) bool
 	Prefetch(off, n int64)
 	Load(off, n int64)
-	// LoadHuge is like Load for some MiB that will not be written again. It may read further MiB, into huge pages.
-	LoadHuge(off, n int64)
 	// Close unmaps the region. It must be called once.
 	Close() error
 }
