@@ -73,7 +73,7 @@ type Mapping interface {
 	Store(p []byte, off int64)
 	// Resident reports whether the pages with the n bytes from position off on are in memory. Prefetch begins to read them, and no
 	// others. Load returns when an access to them need not wait for the disk. All three are hints: if they fail, they do nothing,
-	// and Resident returns true.
+	// and Resident returns false. It returns true on a system that cannot load pages.
 	Resident(off, n int64) bool
 	Prefetch(off, n int64)
 	Load(off, n int64)
