@@ -106,6 +106,28 @@ func TestFetchInOwnProtocolHasOnlyTheClientsLimits(t *testing.T) {
 	}
 }
 
+func TestLongFetchTakesTurns(t *testing.T) {
+	b := newBacklog(t, 1, 100, 10_000)
+	number := newPeer(t, b.addr).topics(wire.TopicsRequest{Names: []string{"wide"}}).Topics[0].Partitions[0].Number
+	turns := func(maxBytes int) (n int) {
+		c := b.broker.System()
+		c.Meter = b.broker.Limits.NewMeter("") // its turn is over
+		defer c.Meter.FreeRequest()
+		c.Meter.BeforeWait = func() error {
+			n++
+			return nil
+		}
+		f := c.NewFetch(1, broker.FetchOptions{MaxBytes: maxBytes})
+		defer f.Release()
+		f.Partitions = append(f.Partitions, broker.FetchPartition{Ref: broker.Numbered(number)})
+		require.NoError(t, f.Read())
+		require.InDelta(t, maxBytes, f.Answer[0].Bytes, float64(b.batch))
+		return n
+	}
+	require.Zero(t, turns(25_000))
+	require.Positive(t, turns(905_000))
+}
+
 // Without spare memory, answers get shorter, and the client still gets all records.
 func TestFetchWithLittleMemory(t *testing.T) {
 	b := newBacklog(t, 10, 1500, 1, func(o *broker.Options) { o.Limits.Requests = limit.NewBudget(1<<10, minRequestMemory) })

@@ -23,6 +23,8 @@ const (
 	basicLeases = 4
 	// An answer is full when the next batches of maxMisfits partitions were too long for its remaining bytes.
 	maxMisfits = 8
+	// longAnswer is the bytes of records from which on a fetch lets other connections run between its reads.
+	longAnswer = 256 << 10
 )
 
 // fetchResult is what a [Fetch] has read.
@@ -132,13 +134,17 @@ func headerSize(p *Fetched) int {
 }
 
 // settle pays for the additions to the answer. The answer is full if there is no memory for that, or no room for further segments,
-// or it has all the bytes that the client wants, or the client has waited long enough for a slow disk.
+// or it has all the bytes that the client wants, or the client has waited long enough for a slow disk. In a long answer, the
+// connection's turn may end here.
 func (f *Fetch) settle() {
 	if f.began.IsZero() {
 		f.began = time.Now()
 	}
 	crowded := len(f.leases) >= basicLeases && !f.caller.broker.Log.CanSpareLeases()
 	f.full = f.full || !f.pay() || crowded || f.size >= f.options.MaxBytes || time.Since(f.began) > f.caller.broker.Limits.Timeouts.Fetch
+	if !f.full && f.records >= longAnswer {
+		f.caller.Meter.TakeTurn()
+	}
 }
 
 // pay takes the memory that the result needs, if that is free.

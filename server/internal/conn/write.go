@@ -119,12 +119,18 @@ func (c *Conn) Send(b []byte) error {
 
 // SendBatch sends a batch of the log after Out, in the form that it has in Kafka's protocol. Many batches share a system call, so
 // body must stay valid until the next call of Send or Flush, or an error.
-// epoch is the batch's leader epoch, or -1.
+// epoch is the batch's leader epoch, or -1. After each write, the connection's turn may end.
 func (c *Conn) SendBatch(offset uint64, epoch int32, checksum uint32, body []byte) error {
 	c.TakeBuffer()
 	c.Out = batch.AppendFrameInEpoch(c.Out, offset, epoch, checksum, len(body))
 	c.gather(body)
-	return c.FlushIfFull()
+	if err := c.FlushIfFull(); err != nil {
+		return err
+	}
+	if len(c.Out) == 0 {
+		c.Meter.TakeTurn() // writes to a fast client never block
+	}
+	return nil
 }
 
 // SendFile sends n bytes of a file after Out, from its present position. The kernel copies them from its cache to the

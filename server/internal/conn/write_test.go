@@ -47,3 +47,18 @@ func TestSendKeepsOrder(t *testing.T) {
 		require.True(t, string(append(want, last...)) == string(<-received), "round %d", round)
 	}
 }
+
+func TestLongAnswerTakesTurns(t *testing.T) {
+	limits, turns := limit.New(limit.Plan{Requests: 64 << 20, Request: 64 << 20}), 0
+	c := &Conn{server: &Server{Options: Options{Limits: limits}}, Meter: limits.NewMeter("")} // its turn is over
+	c.try = func(b []byte) (int, error) { return len(b), nil }
+	c.Meter.BeforeWait = func() error {
+		turns++
+		return c.Pause()
+	}
+	for range limit.FlushBytes / limit.MaxCopy {
+		require.Zero(t, turns, "a short answer is not interrupted")
+		require.NoError(t, c.SendBatch(0, -1, 7, make([]byte, limit.MaxCopy)))
+	}
+	require.Equal(t, 1, turns)
+}
