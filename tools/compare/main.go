@@ -199,8 +199,8 @@ func (c *comparison) runWork(ctx context.Context, cl *cluster, w work) ([]figure
 	if err := c.warmUp(ctx, cl, w.warmUps); err != nil {
 		return nil, err
 	}
-	if w.fill.Kind != "" {
-		if _, err := c.jobFor(cl, w.fill).run(ctx); err != nil {
+	for _, j := range w.before {
+		if _, err := c.jobFor(cl, j).run(ctx); err != nil {
 			return nil, err
 		}
 	}

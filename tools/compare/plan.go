@@ -19,7 +19,7 @@ type work struct {
 	name    string
 	job     job    // without a Kind, the work reports the time of the cluster's start
 	warmUps []*job // only for Kafka
-	fill    job    // runs first, and is not measured
+	before  []job  // run first, and are not measured
 	cold    bool   // the job starts with a restarted server and an empty page cache
 	writes  bool   // the variants of the systems run it, too
 }
@@ -57,7 +57,10 @@ var suites = []suite{
 		{name: "end-to-end", writes: true, warmUps: forConsumers, job: job{Kind: "latency", Rate: 5000, Partitions: 100, Size: 100}},
 		{
 			name: "consume", warmUps: forConsumers, job: job{Kind: "consume", Topic: "warm"},
-			fill: job{Kind: "fill", Topic: "warm", Partitions: 10, Size: 100, Batch: 1000, Bytes: 500_000_000},
+			before: []job{
+				{Kind: "fill", Topic: "warm", Partitions: 10, Size: 100, Batch: 1000, Bytes: 500_000_000},
+				{Kind: "consume", Topic: "warm"}, // some virtual machines evict unused pages within seconds
+			},
 		},
 		{name: "create", warmUps: forProducers, job: job{Kind: "create", Partitions: 2000}},
 		{name: "idle", warmUps: forConsumers, job: job{Kind: "idle", Clients: 10, Partitions: 500}},
