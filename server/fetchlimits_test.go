@@ -126,6 +126,14 @@ func TestLongFetchTakesTurns(t *testing.T) {
 	}
 	require.Zero(t, turns(25_000))
 	require.Positive(t, turns(905_000))
+
+	_, size := b.broker.Limits.Requests.Usage()
+	for _, owner := range []string{"a", "b", "c", "d", "e"} {
+		m := b.broker.Limits.NewMeter(owner)
+		require.True(t, m.TryTake(int(size/9)))
+		defer m.FreeRequest()
+	}
+	require.Zero(t, turns(905_000), "with little free memory, the fetch must end first")
 }
 
 // Without spare memory, answers get shorter, and the client still gets all records.

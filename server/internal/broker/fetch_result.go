@@ -143,7 +143,7 @@ func (f *Fetch) settle() {
 	crowded := len(f.leases) >= basicLeases && !f.caller.broker.Log.CanSpareLeases()
 	f.full = f.full || !f.pay() || crowded || f.size >= f.options.MaxBytes || time.Since(f.began) > f.caller.broker.Limits.Timeouts.Fetch
 	if !f.full && f.records >= longAnswer {
-		f.caller.Meter.TakeTurn()
+		f.caller.Meter.Yield()
 	}
 }
 

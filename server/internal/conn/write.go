@@ -128,7 +128,7 @@ func (c *Conn) SendBatch(offset uint64, epoch int32, checksum uint32, body []byt
 		return err
 	}
 	if len(c.Out) == 0 {
-		c.Meter.TakeTurn() // writes to a fast client never block
+		c.Meter.Yield() // writes to a fast client never block
 	}
 	return nil
 }

@@ -189,7 +189,7 @@ func (m *Meter) enter(g *Gate) (leave func(), err error) {
 // thousand busy connections would otherwise delay the node's heartbeats by seconds.
 func (m *Meter) TakeTurn() {
 	l := m.limits
-	if time.Since(l.Started) < m.turnEnd {
+	if m.hasTurn() {
 		return
 	}
 	_ = m.BeforeWait() // the connection's next write fails, too
@@ -199,3 +199,16 @@ func (m *Meter) TakeTurn() {
 	}
 	m.turnEnd = time.Since(l.Started) + turnTime
 }
+
+// Yield takes a turn in the middle of a long request, unless memory is scarce. The request keeps its memory while it waits, so
+// hundreds of them would otherwise fill the budget.
+func (m *Meter) Yield() {
+	if m.hasTurn() {
+		return
+	}
+	if taken, size := m.limits.Requests.Usage(); taken <= size/2 && !m.Account.InTheWay() {
+		m.TakeTurn()
+	}
+}
+
+func (m *Meter) hasTurn() bool { return time.Since(m.limits.Started) < m.turnEnd }
