@@ -45,6 +45,7 @@ const settingsHelp = `  retention.ms           remove records that are older tha
   segment.ms             removed records leave the servers' files within this time
   max.message.bytes      longest batch of records
 
+A max.compaction.lag.ms or segment.ms below the server's --min-deadline counts as that.
 Topics also have the other settings of Kafka, such as message.timestamp.type: see docs/topics.md.
 `
 
