@@ -19,7 +19,7 @@ const maxStored = 512
 // bytes. See zeroAhead.
 const (
 	zerosAhead  = 512 << 10
-	smallGroup  = 64 << 10
+	smallGroup  = 128 << 10
 	smallStreak = 8
 )
 

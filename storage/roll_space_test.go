@@ -52,6 +52,7 @@ func TestZerosOnlyAheadOfSmallAppends(t *testing.T) {
 	for range 2 {
 		require.Less(t, amplification(200_000), 1.02)
 		require.InDelta(t, 2, amplification(20_000), 0.2)
+		require.InDelta(t, 2, amplification(70_000), 0.3, "as from 64 callers with 1 KiB each")
 		require.Less(t, amplification(200_000, 100, 100), 1.02)
 	}
 	checkValues(t, l, values...)
