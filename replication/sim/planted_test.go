@@ -29,7 +29,7 @@ func TestPlantedBugs(t *testing.T) {
 		{"stale partition index", 485, 150, 3},
 		{"recovery not synced", 165, 300, 0},
 		{"barrier before commit", 1, 300, 1},
-		{"loss not noticed", 10380, 100, 3},
+		{"loss not noticed", 11500, 100, 3},
 		{"unfinished copy", 90001, 100, 0},
 		{"one wrong clock", 250, 100, 0},
 		{"uncommitted value kills", 5001, 100, 0},
