@@ -160,6 +160,24 @@ func TestKafkaACLs(t *testing.T) {
 	p.refused(wire.CodeForbidden)
 }
 
+func TestKafkaACLsOnTransactionalIDs(t *testing.T) {
+	ctx, c := t.Context(), startSecure(t, 1, false)
+	admin := kadm.NewClient(c.kafka("root"))
+	acls := func(pattern kadm.ACLPattern, id string) *kadm.ACLBuilder {
+		return kadm.NewACLs().TransactionalIDs(id).ResourcePatternType(pattern).Operations(kadm.OpWrite).Allow("User:reader").AllowHosts()
+	}
+	created, err := admin.CreateACLs(ctx, acls(kadm.ACLPatternPrefixed, "job-"))
+	require.NoError(t, err)
+	require.NoError(t, created[0].Err)
+	described, err := admin.DescribeACLs(ctx, acls(kadm.ACLPatternMatch, "job-1"))
+	require.NoError(t, err)
+	require.Equal(t, kadm.DescribedACLs{{
+		Principal: "User:reader", Host: "*", Type: kmsg.ACLResourceTypeTransactionalId, Name: "job-", Pattern: kadm.ACLPatternPrefixed,
+		Operation: kadm.OpWrite, Permission: kmsg.ACLPermissionTypeAllow,
+	}}, described[0].Described)
+	require.NoError(t, c.root.Revoke(ctx, "reader", wire.Grant{Right: wire.RightWrite, Pattern: "transaction:job-*"}))
+}
+
 // A user of Kafka's tools has only the mechanism that was set, and the ACLs that were created before it. Any node makes the changes.
 func TestKafkaUsers(t *testing.T) {
 	ctx, c := t.Context(), startSecure(t, 3, false)

@@ -152,8 +152,9 @@ func (a *app) grantCommand(name, short, done string, change func(*client.Client,
   admin     both, and create, change, trim and delete topics; on * also manage users, nodes and backups
   describe  only see partitions, offsets and settings
 
-read on group:<name> reserves a consumer group for the users with this grant. revoke also removes
-the ACLs that "user list" shows.`,
+read on group:<name> reserves a consumer group for the users with this grant.
+write on transaction:<id> allows using a transactional id, and describe allows seeing it.
+revoke also removes the ACLs that "user list" shows.`,
 		Example: fmt.Sprintf("  zue-client %s 127.0.0.1 9000 shop write orders --user root\n  zue-client %[1]s 127.0.0.1 9000 billing read 'orders*' --user root", name),
 	}, func(cmd *cobra.Command, args []string) (userAction, error) {
 		for right := wire.RightDescribe; right <= wire.MaxRight; right++ {

@@ -36,7 +36,7 @@ const (
 	RightDescribe Right = 1 + iota
 	// RightRead allows reading records, and being a member of a consumer group.
 	RightRead
-	// RightWrite allows appending records.
+	// RightWrite allows appending records, or using a transactional id.
 	RightWrite
 	// RightAdmin allows creating, changing, trimming and deleting topics. On "*", it allows everything.
 	RightAdmin
@@ -75,14 +75,17 @@ func (r Right) String() string {
 const (
 	// GroupPrefix starts the pattern of a grant on consumer groups, and ClusterPrefix that of an ACL on the cluster.
 	GroupPrefix, ClusterPrefix = "group:", "cluster:"
+	// TransactionPrefix starts the pattern of a grant on transactional ids.
+	TransactionPrefix = "transaction:"
 	// Everyone is the name under which the ACLs for all users are kept.
 	Everyone = "*"
 )
 
-// Grant is a right on topics, on consumer groups or on the cluster.
+// Grant is a right on topics, on consumer groups, on transactional ids or on the cluster.
 type Grant struct {
 	Right Right
-	// Pattern is a name, or a prefix followed by "*". It means topics, unless it starts with [GroupPrefix] or [ClusterPrefix].
+	// Pattern is a name, or a prefix followed by "*". It means topics, unless it starts with [GroupPrefix], [TransactionPrefix]
+	// or [ClusterPrefix].
 	Pattern string
 	// ACL marks a grant that allows only what an ACL of Kafka allows. On topics, it includes no rights on groups or on the cluster.
 	// Only ACLs can have the rights after RightAdmin, and be granted to a name that is not a user yet.

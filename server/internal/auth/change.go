@@ -68,7 +68,7 @@ var (
 	// plainName matches the names that UserAdd accepts. Kafka's tools may use others, such as the subject of a certificate.
 	plainName    = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9._@-]{0,63}$`)
 	validName    = regexp.MustCompile(`^[^@\pC]\PC*$`)
-	validPattern = regexp.MustCompile(`^(\*|[a-zA-Z0-9._-]+\*?|group:(\*|[^*\pC]+\*?)|cluster:kafka-cluster\*?)$`)
+	validPattern = regexp.MustCompile(`^(\*|[a-zA-Z0-9._-]+\*?|(group|transaction):(\*|[^*\pC]+\*?)|cluster:kafka-cluster\*?)$`)
 )
 
 // Validate returns a fault if no table would accept a change.
@@ -111,7 +111,9 @@ func checkGrant(g wire.Grant) error {
 	switch {
 	case !validPattern.MatchString(g.Pattern) || len(g.Pattern) > wire.MaxPattern || !utf8.ValidString(g.Pattern):
 		return fault.New(fault.InvalidUser,
-			"%.300q: must be a topic, a prefix followed by *, or either of them after %q", g.Pattern, wire.GroupPrefix)
+			"%.300q: must be a topic, a prefix followed by *, or either of them after %q or %q", g.Pattern, wire.GroupPrefix, wire.TransactionPrefix)
+	case !g.ACL && onTransactions(g) && g.Right != wire.RightWrite && g.Right != wire.RightDescribe:
+		return fault.New(fault.InvalidUser, "right %s on transactional ids: must be write or describe", g.Right)
 	case g.ACL:
 		return nil
 	case g.Right > wire.RightAdmin || onCluster(g):

@@ -239,6 +239,23 @@ func (r Rights) CheckGroup(right wire.Right, group string) error {
 	return fault.New(fault.GroupForbidden, "user %s lacks the right %s on group %.250q", r.user.Name, right, group)
 }
 
+// MayUseTransactionalID reports whether the client has a right on a transactional id. Grants on topics do not count, because a
+// producer that uses an id fences the id's previous producer.
+func (r Rights) MayUseTransactionalID(right wire.Right, id string) bool {
+	return r.Administrator() || r.has(func(g wire.Grant) bool {
+		pattern, ok := strings.CutPrefix(g.Pattern, wire.TransactionPrefix)
+		return ok && includes(g, right) && Matches(pattern, id)
+	})
+}
+
+// CheckTransactionalID is like MayUseTransactionalID.
+func (r Rights) CheckTransactionalID(right wire.Right, id string) error {
+	if r.Err != nil || r.MayUseTransactionalID(right, id) {
+		return r.Err
+	}
+	return fault.New(fault.TransactionalIDForbidden, "user %s lacks the right %s on %.250q", r.user.Name, right, wire.TransactionPrefix+id)
+}
+
 // CheckAdministrator is like Administrator.
 func (r Rights) CheckAdministrator() error {
 	if r.Err != nil || r.Administrator() {

@@ -59,9 +59,11 @@ func (u *User) administrator() bool { return slices.Contains(u.Grants, Everythin
 
 func onGroups(g wire.Grant) bool { return strings.HasPrefix(g.Pattern, wire.GroupPrefix) }
 
+func onTransactions(g wire.Grant) bool { return strings.HasPrefix(g.Pattern, wire.TransactionPrefix) }
+
 func onCluster(g wire.Grant) bool { return strings.HasPrefix(g.Pattern, wire.ClusterPrefix) }
 
-func onTopics(g wire.Grant) bool { return !onGroups(g) && !onCluster(g) }
+func onTopics(g wire.Grant) bool { return !onGroups(g) && !onTransactions(g) && !onCluster(g) }
 
 // Matches reports whether the pattern of a grant covers a name.
 func Matches(pattern, name string) bool {

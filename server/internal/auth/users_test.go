@@ -74,6 +74,21 @@ func TestRights(t *testing.T) {
 	}
 }
 
+func TestRightsOnTransactionalIDs(t *testing.T) {
+	table := changed(t, &Table{}, add("root"), add("topics"), add("ids"),
+		grant("topics", wire.RightWrite, "*"), grant("topics", wire.RightAdmin, "t*"),
+		grant("ids", wire.RightWrite, "transaction:a-*"), grant("ids", wire.RightDescribe, "transaction:b"))
+	topics, ids := Rights{user: table.users["topics"], table: table}, Rights{user: table.users["ids"], table: table}
+	require.NoError(t, All.CheckTransactionalID(wire.RightWrite, "t"))
+	require.ErrorIs(t, topics.CheckTransactionalID(wire.RightDescribe, "t"), fault.TransactionalIDForbidden)
+	require.Equal(t, ErrNoLogin, deny(ErrNoLogin).CheckTransactionalID(wire.RightWrite, "t"))
+	for id, want := range map[string][2]bool{"a-1": {true, true}, "b": {true, false}, "bb": {false, false}} {
+		require.Equal(t, want, [2]bool{ids.MayUseTransactionalID(wire.RightDescribe, id), ids.MayUseTransactionalID(wire.RightWrite, id)}, id)
+	}
+	require.False(t, ids.May(wire.RightWrite, "transaction:a-1") || ids.MayUseGroup(wire.RightDescribe, "g"))
+	require.ErrorIs(t, ids.CheckWriter(), fault.ClusterForbidden)
+}
+
 // An ACL allows what Kafka's allows, and nothing else.
 func TestACLsAreExact(t *testing.T) {
 	implied := map[wire.Right]wire.Right{
@@ -81,15 +96,15 @@ func TestACLsAreExact(t *testing.T) {
 		wire.RightAlter: wire.RightDescribe, wire.RightAlterConfigs: wire.RightDescribeConfigs,
 	}
 	for _, name := range []string{"a", wire.Everyone} {
-		for on, pattern := range []string{"*", "group:*", "cluster:kafka-cluster"} {
+		for on, pattern := range []string{"*", "group:*", "cluster:kafka-cluster", "transaction:*"} {
 			for has := wire.RightDescribe; has <= wire.MaxRight; has++ {
 				table := changed(t, &Table{}, add("root"), add("a"), acl(name, has, pattern))
 				r := table.rights(new(table.claim("a", 0)))
 				require.False(t, r.Administrator() || r.May(wire.RightWrite, wire.OffsetsTopic) || r.May(wire.RightRead, wire.UsersTopic))
 				for wanted := wire.RightDescribe; wanted <= wire.MaxRight; wanted++ {
-					var want [3]bool
+					var want [4]bool
 					want[on] = has == wanted || has == wire.RightAdmin || implied[has] == wanted
-					got := [3]bool{r.May(wanted, "x"), r.MayUseGroup(wanted, "x"), r.MayUseCluster(wanted)}
+					got := [4]bool{r.May(wanted, "x"), r.MayUseGroup(wanted, "x"), r.MayUseCluster(wanted), r.MayUseTransactionalID(wanted, "x")}
 					require.Equal(t, want, got, "%s with %s on %s", wanted, has, pattern)
 				}
 			}
@@ -127,6 +142,7 @@ func TestInvalidChanges(t *testing.T) {
 		{Op: wire.UserDeleteCredential, Name: "root", Mechanism: scram.SHA256},
 		grant("root", wire.RightCreate, "a"), grant("root", wire.RightAdmin, "cluster:kafka-cluster"), acl("@key", wire.RightRead, "a"),
 		grant("nobody", wire.RightRead, "a"), grant("root", wire.RightRead, ""), grant("root", wire.RightRead, "a*b"),
+		grant("root", wire.RightRead, "transaction:a"), grant("root", wire.RightWrite, "transaction:"),
 		grant("root", wire.RightWrite, "group:a"), grant("root", wire.RightRead, "group:\xff"),
 		{Op: wire.UserDelete, Name: "root"}, {Op: wire.UserRevoke, Name: "root", Grant: Everything},
 		{Op: wire.UserRevoke, Name: "root", Grant: wire.Grant{Right: wire.RightRead, Pattern: "a"}},

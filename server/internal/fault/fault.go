@@ -53,13 +53,14 @@ const (
 
 // Kinds of faults of logins, users and rights.
 const (
-	TLSRequired      Kind = "TLS is required"
-	Unauthenticated  Kind = "not logged in"
-	TopicForbidden   Kind = "no right on the topic"
-	GroupForbidden   Kind = "no right on the group"
-	ClusterForbidden Kind = "no right on the cluster"
-	InvalidUser      Kind = "invalid user or grant"
-	UnknownUser      Kind = "unknown user or grant"
+	TLSRequired              Kind = "TLS is required"
+	Unauthenticated          Kind = "not logged in"
+	TopicForbidden           Kind = "no right on the topic"
+	GroupForbidden           Kind = "no right on the group"
+	TransactionalIDForbidden Kind = "no right on the transactional id"
+	ClusterForbidden         Kind = "no right on the cluster"
+	InvalidUser              Kind = "invalid user or grant"
+	UnknownUser              Kind = "unknown user or grant"
 )
 
 // Kinds of faults of consumer groups. After the first two, a change may have been applied.

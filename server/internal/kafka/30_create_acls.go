@@ -88,5 +88,6 @@ func grantFor(c *kmsg.CreateACLsRequestCreation) (m wire.UserChangeRequest, err 
 	default:
 		return a.change(wire.UserGrant), auth.Validate(a.change(wire.UserGrant))
 	}
-	return m, fmt.Errorf("%w: Zue has no ACLs %s: allow User:<name> from the host * on topics, groups or the cluster", kerr.InvalidRequest, refused)
+	return m, fmt.Errorf("%w: Zue has no ACLs %s: allow User:<name> from the host * on topics, groups, transactional ids or the cluster",
+		kerr.InvalidRequest, refused)
 }

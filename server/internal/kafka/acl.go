@@ -22,7 +22,9 @@ const principalPrefix = "User:"
 
 // resourcePrefixes has the start of the patterns for each type of resource, except for topics.
 var resourcePrefixes = map[kmsg.ACLResourceType]string{
-	kmsg.ACLResourceTypeGroup: wire.GroupPrefix, kmsg.ACLResourceTypeCluster: wire.ClusterPrefix,
+	kmsg.ACLResourceTypeGroup:           wire.GroupPrefix,
+	kmsg.ACLResourceTypeTransactionalId: wire.TransactionPrefix,
+	kmsg.ACLResourceTypeCluster:         wire.ClusterPrefix,
 }
 
 // acl is a grant of a user, and the same in Kafka's terms.

@@ -93,6 +93,8 @@ var codes = map[fault.Kind]*kerr.Error{
 	fault.Rebalancing:            kerr.RebalanceInProgress,
 	fault.MetadataTooLarge:       kerr.OffsetMetadataTooLarge,
 	fault.CommitTooLarge:         kerr.InvalidCommitOffsetSize,
+
+	fault.TransactionalIDForbidden: kerr.TransactionalIDAuthorizationFailed,
 }
 
 // code returns Kafka's code for a fault, or for an error that wraps one of package kerr. For nil, it returns 0.
