@@ -7,7 +7,6 @@ import (
 	"sort"
 	"sync"
 	"time"
-	"unsafe"
 
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/internal/layout"
@@ -120,7 +119,7 @@ func (l *Log) clean(after, last uint64, keep KeepFunc) error {
 	if err != nil {
 		return err
 	}
-	c := cleaning{cleanedWriter: w, keep: keep}
+	c := cleaning{cleanedWriter: w, tableFilter: tableFilter{keep: keep}}
 	defer func() { l.retire(c.held) }()
 	if err = w.fits(0, newest.last); err == nil {
 		err = c.copyAll(old)
@@ -178,14 +177,9 @@ func (l *Log) cleanable(after, last uint64) ([]*segment, error) {
 // cleaning is one call of Clean.
 type cleaning struct {
 	*cleanedWriter
-	keep   KeepFunc
+	tableFilter
 	source layout.Source
 	held   []*segment // references to the first old segments, for retire
-
-	// The rest are buffers for an entry with a table.
-	rows    []batch.Row
-	batches []byte
-	body    []byte
 }
 
 // copyAll copies the entries of old that remain.
@@ -228,7 +222,11 @@ func (c *cleaning) entry(h layout.EntryHeader, body []byte) error {
 		return err
 	}
 	if h.Kind == layout.KindBatches {
-		return c.table(&h, body)
+		left, _, err := c.filter(&h, body)
+		if err != nil || left == nil {
+			return err
+		}
+		return c.add(&h, left)
 	}
 	row := batch.Row{Count: h.Span, Offset: h.Offset, Length: uint32(len(body)), Checksum: h.BodyCRC}
 	left, err := c.ask(h.Index, &row, body)
@@ -237,66 +235,4 @@ func (c *cleaning) entry(h layout.EntryHeader, body []byte) error {
 	}
 	h.BodyCRC = row.Checksum
 	return c.add(&h, left)
-}
-
-// table copies an entry of KindBatches with the batches that remain.
-func (c *cleaning) table(h *layout.EntryHeader, body []byte) error {
-	t, err := batch.ParseCleaned(body)
-	if err != nil {
-		return err // impossible, because the checksum is correct
-	}
-	c.rows, c.batches = c.rows[:0], c.batches[:0]
-	same := true
-	for row, b := range t.Batches(body) {
-		var left []byte
-		if !row.IsGap() {
-			was := row
-			if left, err = c.ask(h.Index, &row, b); err != nil {
-				return err
-			}
-			same = same && left != nil && row == was
-		}
-		n := len(c.rows)
-		switch {
-		case left != nil:
-			c.rows, c.batches = append(c.rows, row), append(c.batches, left...)
-		case n > 0 && c.rows[n-1].IsGap():
-			c.rows[n-1].Count += row.Count
-		default:
-			c.rows = append(c.rows, batch.Row{Partition: batch.GapPartition, Count: row.Count})
-		}
-	}
-	switch {
-	case same:
-		return c.add(h, body)
-	case len(c.batches) == 0:
-		return nil
-	}
-	c.body = batch.AppendTable(c.body[:0], c.rows)
-	h.BodyCRC = batch.Checksum(c.body)
-	c.body = append(c.body, c.batches...)
-	if len(c.body) > MaxEntryBytes {
-		return tooLarge(len(c.body))
-	}
-	return c.add(h, c.body)
-}
-
-// ask calls keep for a batch, and checks the result. If keep has changed the batch, ask updates the row.
-func (c *cleaning) ask(index uint64, row *batch.Row, body []byte) ([]byte, error) {
-	left, err := c.keep(index, *row, body)
-	if err != nil || left == nil || len(left) == len(body) && unsafe.SliceData(left) == unsafe.SliceData(body) {
-		return left, err
-	}
-	h, err := batch.ParseHeader(left)
-	if err == nil && int64(h.LastOffsetDelta)+1 != int64(row.Count) {
-		err = fmt.Errorf("%w: the last offset delta is %d", batch.ErrMalformed, h.LastOffsetDelta)
-	}
-	if err == nil && len(left) > MaxEntryBytes {
-		err = tooLarge(len(left))
-	}
-	if err != nil {
-		return nil, fmt.Errorf("replace the batch of partition %d at offset %d: %w", row.Partition, row.Offset, err)
-	}
-	row.Length, row.Checksum = uint32(len(left)), batch.Checksum(left)
-	return left, nil
 }

@@ -23,6 +23,8 @@ type Rules struct {
 	// Lenient accepts what Kafka's brokers accept, and corrects the header: a wrong maximum timestamp (several clients send -1, or
 	// the time of the last record), attributes without a meaning for producers, and an epoch or a sequence without a producer.
 	Lenient bool
+	// Transactional accepts the batches of transactions.
+	Transactional bool
 	// MaxListed is the maximum number of records in a [RecordsError]. It always has one.
 	MaxListed int
 }
@@ -44,7 +46,7 @@ func (f *Framed) Admit(rules Rules) (maxTimestamp int64, err error) {
 	h, c := sent, checker{Rules: rules}
 	c.prestamped = sent.Attributes&attrLogAppendTime != 0 && rules.AppendTime != 0
 	if rules.Lenient {
-		h.Attributes &= attrCodecMask
+		h.Attributes &= attrCodecMask | attrTransactional | attrControl
 		if h.ProducerID < 0 && !h.withoutProducer() {
 			h.ProducerID, h.ProducerEpoch, h.BaseSequence = -1, -1, -1
 		}

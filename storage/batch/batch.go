@@ -36,8 +36,8 @@ const MaxInFlight = 5
 // ErrMalformed is wrapped by every error about bytes that are not a valid batch.
 var ErrMalformed = errors.New("malformed record batch")
 
-// ErrUnsupported is wrapped by every error about a valid batch that this library does not support: a transactional or
-// control batch, an unknown codec, or an unknown attribute.
+// ErrUnsupported is wrapped by every error about a valid batch that this library does not support: an unknown codec, or an
+// attribute that the sender may not set.
 var ErrUnsupported = errors.New("unsupported record batch")
 
 // ErrCompressed is wrapped by the error that NewReader returns for a compressed body. Call Decompress first.
@@ -94,6 +94,9 @@ type Header struct {
 
 // Codec returns the codec that compressed the records.
 func (h Header) Codec() Codec { return Codec(h.Attributes & attrCodecMask) }
+
+// Transactional reports whether the batch belongs to a transaction.
+func (h Header) Transactional() bool { return h.Attributes&attrTransactional != 0 }
 
 // Size returns the number of bytes that Append adds for the same arguments.
 func Size(records []Record, now int64) int {
@@ -223,7 +226,7 @@ func ParseHeader(body []byte) (Header, error) {
 	if h.Count < 0 || h.LastOffsetDelta < 0 || int64(h.Count) > int64(h.LastOffsetDelta)+1 {
 		return Header{}, fmt.Errorf("%w: %d records with a last offset delta of %d", ErrMalformed, h.Count, h.LastOffsetDelta)
 	}
-	if h.Attributes&(attrTransactional|attrControl) != 0 || h.Codec() > CodecZstd {
+	if h.Codec() > CodecZstd {
 		return Header{}, fmt.Errorf("%w: attributes %#x", ErrUnsupported, uint16(h.Attributes))
 	}
 	return h, nil
@@ -243,6 +246,16 @@ func CodecOf(body []byte) Codec { return Codec(body[1] & attrCodecMask) }
 func Transactional(body []byte) bool {
 	return len(body) >= HeaderSize && body[1]&attrTransactional != 0
 }
+
+// Control reports whether a body is a control batch: it has records of a server, which are not for its clients. It checks nothing: the
+// body must have at least HeaderSize bytes.
+func Control(body []byte) bool { return body[1]&attrControl != 0 }
+
+// MarkControl makes a body a control batch. This changes its checksum. The body must have at least HeaderSize bytes.
+func MarkControl(body []byte) { body[1] |= attrControl }
+
+// MarkTransactional says in a body that it belongs to a transaction. Otherwise it is like [MarkControl].
+func MarkTransactional(body []byte) { body[1] |= attrTransactional }
 
 // recordSize returns the length of a record without its length prefix.
 func recordSize(r *Record, timestampDelta int64, offsetDelta int) int {

@@ -39,6 +39,9 @@ type checker struct {
 
 // checkBody checks a body with this header.
 func (c *checker) checkBody(body []byte, h Header) (err error) {
+	if c.Transactional && h.ProducerID >= 0 {
+		h.Attributes &^= attrTransactional
+	}
 	if err := h.check(c.MaxBytes); err != nil {
 		return err
 	}
