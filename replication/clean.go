@@ -62,7 +62,9 @@ func (n *Node) clean(ctx context.Context) error {
 func (n *Node) reportCleaned(ctx context.Context) (core.Expiry, error) {
 	return call(ctx, n, func(c *core.Core) (core.Expiry, error) {
 		done, needs, room := n.cleaner.Compacted(), n.cleaner.Needs(), n.checkDisk()
-		return c.Clean(core.Cleaned{Compacted: done.Index, Since: done.Since, Room: room, Wanted: needs.Wanted, Wake: needs.Wake}), nil
+		return c.Clean(core.Cleaned{
+			Compacted: done.Index, Since: done.Since, Purged: n.cleaner.Purged(), Room: room, Wanted: needs.Wanted, Wake: needs.Wake,
+		}), nil
 	})
 }
 

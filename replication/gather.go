@@ -96,9 +96,10 @@ type part struct {
 	body  []byte
 
 	// Otherwise, a batch of single records. Its buffer begins with the headroom of an append of one batch.
-	end    uint64 // at which the partition must end, or anyEnd
-	batch  batch.Builder
-	buffer []byte // reused
+	end     uint64 // at which the partition must end, or anyEnd
+	control bool
+	batch   batch.Builder
+	buffer  []byte // reused
 }
 
 // waiter is a caller whose records are in an entry: from record first of a part on, or in the batches of shared from a part on.
@@ -157,15 +158,15 @@ func (e *entry) addPart(partition uint32) *part {
 
 // partFor returns the position of the batch for a partition's next single records, and starts one if necessary. size is its
 // expected size.
-func (e *entry) partFor(partition uint32, size int) int {
-	if at := e.lastPart(partition); at >= 0 && e.parts[at].given == nil {
+func (e *entry) partFor(partition uint32, control bool, size int) int {
+	if at := e.lastPart(partition); at >= 0 && e.parts[at].given == nil && e.parts[at].control == control {
 		return at
 	}
 	p := e.addPart(partition)
 	if p.buffer == nil {
 		p.buffer = make([]byte, core.Headroom(1), core.Headroom(1)+size)
 	}
-	p.batch = batch.NewBuilder(p.buffer)
+	p.batch, p.control = batch.NewBuilder(p.buffer), control
 	return len(e.parts) - 1
 }
 
@@ -185,23 +186,34 @@ func (g *gathering) enter(next Next, now time.Time) *entry {
 }
 
 // add adds copies of records to the open entry, and their caller w to its waiters.
-func (g *gathering) add(partition uint32, end uint64, records []storage.Record, w waiter, now time.Time) {
+func (g *gathering) add(r *Records, w waiter, now time.Time) {
 	e := g.enter(w.next, now)
-	size := minPartRoom
+	if len(r.Ordinary) > 0 || len(r.Control) == 0 {
+		w.part, w.first = g.addTo(r.Partition, r.End, false, r.Ordinary, now)
+	}
+	if len(r.Control) > 0 { // its condition fails if the core refuses the ordinary records, and nothing else can refuse it
+		w.part, w.first = g.addTo(r.Partition, r.End+uint64(len(r.Ordinary)), true, r.Control, now)
+	}
+	e.waiters = append(e.waiters, w)
+}
+
+// addTo adds copies of records to a batch of the open entry. It returns the position of the batch, and of the first record in it.
+func (g *gathering) addTo(partition uint32, end uint64, control bool, records []storage.Record, now time.Time) (part, first int) {
+	e, size := g.open, minPartRoom
 	if len(e.parts) == 0 {
 		size = max(g.size, size)
 	}
-	w.part = e.partFor(partition, size)
-	b := &e.parts[w.part].batch
-	w.first = b.Count()
-	if w.first == 0 {
-		e.parts[w.part].end = end
+	part = e.partFor(partition, control, size)
+	b := &e.parts[part].batch
+	first = b.Count()
+	if first == 0 {
+		e.parts[part].end = end
 	}
-	e.waiters = append(e.waiters, w)
 	before := b.Size()
 	b.Add(records, now.UnixMilli())
 	e.records += len(records)
 	e.bytes += b.Size() - before
+	return part, first
 }
 
 // share adds the batches of a valid append to the open entry, without copying them.
@@ -324,7 +336,9 @@ func (p *part) encode(codec batch.Codec, topics *catalog.Catalog) (data []byte, 
 	if policy, _, _ := topics.Policy(p.partition); policy.LogAppendTime {
 		batch.MarkAppendTime(data[core.Headroom(1):])
 	}
-	if codec != batch.CodecNone {
+	if p.control {
+		batch.MarkControl(data[core.Headroom(1):])
+	} else if codec != batch.CodecNone {
 		if smaller, err := batch.Compress(make([]byte, core.Headroom(1)), data[core.Headroom(1):], codec); err == nil {
 			data = smaller
 		}
@@ -342,23 +356,39 @@ func (p *part) encode(codec batch.Codec, topics *catalog.Catalog) (data []byte, 
 //
 // The node calls done exactly once, from any goroutine, possibly before AppendRecords returns.
 func (n *Node) AppendRecords(partition uint32, records []storage.Record, next Next, done Done) {
-	if n.gather(math.MaxUint64, partition, anyEnd, records, waiter{next: next, done: done}) {
+	if n.gather(math.MaxUint64, &Records{Partition: partition, End: anyEnd, Ordinary: records}, waiter{next: next, done: done}) {
 		n.runCore()
 	}
 }
 
+// Records are appended to a partition that ends at End: all of them in one entry, or none.
+type Records struct {
+	Partition uint32
+	End       uint64
+	// Control follow Ordinary, in a control batch. They need no room on the disk, so their writer must bound them.
+	Ordinary, Control []storage.Record
+}
+
+// check returns the length of the records, or the error of [storage.CheckRecords].
+func (r *Records) check() (size int, err error) {
+	if len(r.Control) == 0 {
+		return storage.CheckRecords(r.Ordinary, 0)
+	}
+	return storage.CheckRecords(slices.Concat(r.Ordinary, r.Control), 0)
+}
+
 // AppendRecordsAt is like [Node.AppendRecords], for the only writer of a partition, whose records depend on what it knew as
-// the leader of a term. It fails with storage.ErrNotAtEnd unless the partition ends at end, with the appends in flight. After
+// the leader of a term. It fails with storage.ErrNotAtEnd unless the partition ends at r.End, with the appends in flight. After
 // the term, it fails with core.ErrNotLeader, unless this node is the only voter. It never waits, so its caller may hold a lock.
-func (n *Node) AppendRecordsAt(term uint64, partition uint32, end uint64, records []storage.Record, done Done) {
-	if n.gather(term, partition, end, records, waiter{next: NextWhenDone, done: done}) {
+func (n *Node) AppendRecordsAt(term uint64, r Records, next Next, done Done) {
+	if n.gather(term, &r, waiter{next: next, done: done}) {
 		n.wakeRun()
 	}
 }
 
 // gather adds records to the open entry, or fails them. It reports whether the core must run.
-func (n *Node) gather(term uint64, partition uint32, end uint64, records []storage.Record, w waiter) (due bool) {
-	size, err := storage.CheckRecords(records, 0) // before they share an entry, and its fate, with other callers' records
+func (n *Node) gather(term uint64, r *Records, w waiter) (due bool) {
+	size, err := r.check() // before they share an entry, and its fate, with other callers' records
 	g := &n.gathering
 	n.mu.Lock()
 	switch {
@@ -375,10 +405,10 @@ func (n *Node) gather(term uint64, partition uint32, end uint64, records []stora
 	}
 	defer n.mu.Unlock()
 	now := time.Now()
-	if e := g.open; e != nil && !(e.hasRoom(len(records), size) && e.continues(partition, end)) {
+	if e := g.open; e != nil && !(e.hasRoom(len(r.Ordinary)+len(r.Control), size) && e.continues(r.Partition, r.End)) {
 		n.seal()
 	}
-	g.add(partition, end, records, w, now)
+	g.add(r, w, now)
 	return g.schedule(now)
 }
 

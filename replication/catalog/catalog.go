@@ -1,5 +1,5 @@
 // Package catalog knows the topics of a log with their settings, the start and the end offset of each partition, the
-// last batches of each producer, and when entries were appended.
+// last batches of each producer, the open and the aborted transactions, and when entries were appended.
 //
 // A [Catalog] is a function of the log: nodes with the same log have the same catalog. It needs no file. Control
 // entries describe changes of topics, and checkpoints, so that a log whose beginning was removed still has all topics.
@@ -13,6 +13,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"sync"
 	"time"
 
@@ -22,12 +23,14 @@ import (
 
 // The first byte of the control entries that change the catalog. FORMAT.md describes them.
 const (
-	controlID     = 0x10 // issues a producer id
-	controlChange = 0x11 // changes of topics
-	controlPart   = 0x12 // part of a checkpoint
-	controlMark   = 0x13 // time, and limits of what nodes may remove
-	controlStarts = 0x14 // starts of partitions
-	controlLevel  = 0x15 // raises the format level
+	controlID           = 0x10 // issues a producer id
+	controlChange       = 0x11 // changes of topics
+	controlPart         = 0x12 // part of a checkpoint
+	controlMark         = 0x13 // time, and limits of what nodes may remove
+	controlStarts       = 0x14 // starts of partitions
+	controlLevel        = 0x15 // raises the format level
+	controlForget       = 0x16 // forgets aborted ranges
+	controlTransactions = 0x17 // transactions of a checkpoint
 )
 
 // lastCoreControl is the last type of the control entries that package core defines. The first one is 1.
@@ -35,7 +38,7 @@ const lastCoreControl = 0x04
 
 // IsControl reports whether this package defines the control entry with this body.
 func IsControl(body []byte) bool {
-	return len(body) > 0 && controlID <= body[0] && body[0] <= controlLevel
+	return len(body) > 0 && controlID <= body[0] && body[0] <= controlTransactions
 }
 
 // Default is the name of the topic that always exists. Its first partition has number 0.
@@ -54,7 +57,7 @@ var (
 
 // Catalog is the catalog of a log. Any goroutine may call the methods for readers: Check, Complete, Lookup, List, Usage,
 // PlainEnd, Wait, Counts, HadTopics, Busiest, Settings, Policy, Policies, Defaults, AnyPolicy, Oversized, Limits, OlderThan,
-// OldAt, TombstonesAt, Deleted, Shrinking, Level, Namesake, LookupID, TopicID, Term, ProducerID, Producers and EvictedProducers.
+// OldAt, TombstonesAt, Deleted, Shrinking, Level, Namesake, LookupID, TopicID, Term, and those that say so.
 // Only one goroutine at a time may call the other methods.
 //
 // A topic with one partition and a name of 24 characters takes about 85 bytes of memory, and no time while it is idle.
@@ -68,6 +71,7 @@ type Catalog struct {
 	mu           sync.RWMutex
 	appliedIndex uint64 // see Applied
 	saved        uint64 // see SetSaved
+	purged       uint64 // see SetPurged
 	cluster      uint64 // see SetCluster
 	applied      summary
 	topics       topics
@@ -76,6 +80,7 @@ type Catalog struct {
 	hurried      map[uint32]int64     // by partition: see Deleted
 	waiters      map[uint32]*Position // the first one of each partition
 	load         load
+	transactions transactions
 
 	// The state after all added entries, and the changes that are not committed yet.
 	next      uint64 // index of the next entry
@@ -110,6 +115,7 @@ type summary struct {
 	ancestors     ancestors
 	term          uint64 // see Term
 	level         Level
+	forgotten     uint64 // see Forgotten
 }
 
 // addedBatch is a batch that is not committed yet.
@@ -135,12 +141,15 @@ type control struct {
 	marks     marks      // from a checkpoint; otherwise nil
 	producers []producer // from a checkpoint
 	floors    []floor    // from a checkpoint
+
+	firstPart    bool             // the entry begins a checkpoint
+	transactions transactionState // from a checkpoint
 }
 
 // New returns the catalog of an empty log, which has only the topic "default" with partition 0. [Catalog.Change]
 // refuses to create more than maxPartitions partitions. defaults is the policy of topics without settings.
 func New(maxPartitions int, defaults Policy) *Catalog {
-	c := &Catalog{maxPartitions: maxPartitions, maxProducers: MaxProducers, saved: math.MaxUint64, waiters: map[uint32]*Position{}}
+	c := &Catalog{maxPartitions: maxPartitions, maxProducers: MaxProducers, saved: math.MaxUint64, purged: math.MaxUint64, waiters: map[uint32]*Position{}}
 	c.policies.defaults = defaults
 	c.Reset(storage.Place{})
 	return c
@@ -167,7 +176,7 @@ func (c *Catalog) reset(p storage.Place, complete bool, start uint64) {
 	c.policies, c.marks = newPolicies(c.policies.defaults), nil
 	c.hurried = map[uint32]int64{}
 	c.batches, c.controls = queue[addedBatch]{}, queue[control]{}
-	c.producers = newProducers()
+	c.producers, c.transactions = newProducers(), newTransactions()
 	if complete {
 		c.added.topics, c.added.partitions, c.added.level = 1, 1, FirstLevel
 		c.topics.create(0, Usage{Start: min(start, p.Offset), End: p.Offset})
@@ -236,6 +245,10 @@ func (c *Catalog) addControlEntry(e *storage.Entry) error {
 		return c.addStarts(e)
 	case controlLevel:
 		return c.addLevel(e)
+	case controlForget:
+		return c.addForget(e)
+	case controlTransactions:
+		return c.addTransactions(e)
 	}
 	if e.Body[0] > lastCoreControl {
 		return fmt.Errorf("control entry of unknown type 0x%02x: %w", e.Body[0], ErrNewerFormat)
@@ -247,7 +260,7 @@ func (c *Catalog) addControlEntry(e *storage.Entry) error {
 // reads only these fields of e: Index, Offset, Span, Kind, and Body, which is the table if Kind is storage.KindBatches.
 // The catalog does not learn the producers of the batches.
 //
-// The error wraps [ErrMalformed] if the entry contradicts the entries before it.
+// The error wraps [ErrMalformed] if the entry contradicts the entries before it, or may have batches or the end of a transaction.
 func (c *Catalog) Skip(e *storage.Entry) error {
 	rows := []batch.Row{{Offset: e.Offset, Count: e.Span}}
 	if e.Kind == storage.KindBatches {
@@ -257,6 +270,10 @@ func (c *Catalog) Skip(e *storage.Entry) error {
 			rows = append(rows, t.Row(len(rows)))
 		}
 	}
+	if c.mayConcernTransaction(rows) {
+		c.Truncate(e.Index)
+		return fmt.Errorf("%w %d: it is damaged, and may belong to a transaction", ErrMalformed, e.Index)
+	}
 	for i := range rows {
 		if err := c.addBatch(e.Index, c.topics.get(rows[i].Partition, added), &rows[i]); err != nil {
 			c.Truncate(e.Index)
@@ -265,6 +282,15 @@ func (c *Catalog) Skip(e *storage.Entry) error {
 	}
 	c.next++
 	return nil
+}
+
+// mayConcernTransaction reports whether a transaction is open at an entry with these rows, or may begin before its last batch.
+func (c *Catalog) mayConcernTransaction(rows []batch.Row) bool {
+	mayBegin := len(rows) > 1 && slices.ContainsFunc(rows[:len(rows)-1], func(r batch.Row) bool {
+		t, _ := c.topics.with(r.Partition, added)
+		return slices.Contains(c.reservedTopics, t.Name)
+	})
+	return mayBegin || len(c.transactions.epochs) > 0
 }
 
 func (c *Catalog) addData(e *storage.Entry, offset uint64) error {
@@ -295,12 +321,8 @@ func (c *Catalog) addBatches(e *storage.Entry, offset uint64) error {
 	rest := e.Body[len(t):]
 	for i, p := range c.found {
 		r := t.Row(i)
-		if batch.ProducerID(rest) >= 0 {
-			h, err := batch.ParseHeader(rest)
-			if err != nil {
-				return err
-			}
-			c.producers.add(&r, &h, e.Index)
+		if err := c.addHeader(e.Index, offset, &r, rest[:r.Length]); err != nil {
+			return err
 		}
 		if err := c.addBatch(e.Index, p, &r); err != nil {
 			return err
@@ -308,6 +330,21 @@ func (c *Catalog) addBatches(e *storage.Entry, offset uint64) error {
 		rest = rest[r.Length:]
 	}
 	return nil
+}
+
+// addHeader adds what a batch says about producers and transactions. Its entry has this index and this global offset.
+func (c *Catalog) addHeader(index, offset uint64, r *batch.Row, body []byte) error {
+	if batch.ProducerID(body) < 0 && !batch.Control(body) {
+		return nil
+	}
+	h, err := batch.ParseHeader(body)
+	if err != nil {
+		return err
+	}
+	if h.ProducerID >= 0 {
+		c.producers.add(r, &h, index)
+	}
+	return c.transactions.add(index, offset, r, &h, body)
 }
 
 // startTables is called for each entry with a table. It notes where the first one is.
@@ -385,6 +422,7 @@ func (c *Catalog) Truncate(index uint64) {
 		c.batches.popLast()
 	}
 	c.producers.truncate(index)
+	c.transactions.truncate(index)
 	c.next = min(c.next, index)
 	if c.controls.len() == 0 || c.controls.back().index < index {
 		return
@@ -416,10 +454,12 @@ func (c *Catalog) Commit(index uint64) {
 	c.appliedIndex = max(c.appliedIndex, min(index, c.next-1))
 	for c.controls.len() > 0 && c.controls.front().index <= index {
 		op := c.controls.front()
+		c.commitTransactions(op.index - 1)
 		c.commitProducers(op.index)
 		c.commitControl(op)
 		c.controls.popFirst()
 	}
+	c.commitTransactions(index)
 	c.commitProducers(index)
 	for c.batches.len() > 0 && c.batches.front().index <= index {
 		b := c.batches.front()
@@ -432,6 +472,7 @@ func (c *Catalog) Commit(index uint64) {
 		}
 		c.batches.popFirst()
 	}
+	c.wake(AnyEntry, c.appliedIndex)
 }
 
 // commitControl applies a control entry.
@@ -467,6 +508,7 @@ func (c *Catalog) commitControl(op *control) {
 	for _, f := range op.floors {
 		c.producers.raise(f)
 	}
+	c.transactions.commitControl(op, &c.applied)
 	if op.after.complete && !c.applied.complete {
 		c.producers.complete = true
 		c.wakeAll()

@@ -155,6 +155,8 @@ type cursor struct {
 	name      string  // the last topic
 	producers []pair  // that are missing; nil until all topics were written
 	floors    []floor // that are missing; nil until all producers were written
+
+	transactions *transactionState // that are missing; nil if none is
 }
 
 // Part returns the body of the next control entry of a checkpoint, and whether it is the last one. first starts a new
@@ -168,7 +170,23 @@ func (c *Catalog) Part(first bool, maxBytes int) (body []byte, last bool) {
 	}
 	if first {
 		c.cursor = cursor{}
+		if s := c.transactions.state(); !s.empty() || c.added.forgotten > 0 {
+			c.cursor.transactions = s
+		}
 	}
+	s := c.cursor.transactions
+	if first || s == nil {
+		return c.nextPart(maxBytes)
+	}
+	body = s.take(c.added.forgotten, maxBytes)
+	if s.empty() {
+		c.cursor.transactions = nil
+	}
+	return body, false
+}
+
+// nextPart returns the next part with topics and producers.
+func (c *Catalog) nextPart(maxBytes int) (body []byte, last bool) {
 	at := &c.cursor
 	p := part{level: c.added.level, number: at.parts, nextPartition: c.added.nextPartition, plainEnd: c.added.plainEnd, ids: c.added.ids}
 	later := c.notCommitted()
@@ -211,7 +229,7 @@ func (c *Catalog) Part(first bool, maxBytes int) (body []byte, last bool) {
 		}
 		n := min(len(at.floors), 1+max(maxBytes-len(topics)-len(producers), 0)/floorBytes)
 		p.floors, at.floors = at.floors[:n], at.floors[n:]
-		p.last = len(at.floors) == 0
+		p.last = len(at.floors) == 0 && at.transactions == nil
 	}
 	at.parts++
 	return slices.Concat(p.appendHeader(nil), topics, []byte{0}, appendFloors(nil, p.floors), producers), p.last
@@ -247,7 +265,8 @@ func (c *Catalog) notCommitted() notCommitted {
 // Size returns the approximate length of a checkpoint in bytes.
 func (c *Catalog) Size() int {
 	topics := len(c.topics.names) + 14*c.added.partitions + c.policies.bytes
-	return topics + 12*len(c.marks) + 80*len(c.producers.all) + floorBytes*len(c.producers.floors)
+	ranges := c.transactions.open.ranges + len(c.transactions.aborted.all)
+	return topics + rangeBytes*ranges + 12*len(c.marks) + 80*len(c.producers.all) + floorBytes*len(c.producers.floors)
 }
 
 // Grown returns how many bytes of entries were added after the newest complete checkpoint. It is very large after
@@ -262,7 +281,7 @@ func (c *Catalog) addPart(e *storage.Entry) error {
 	}
 	op, s := c.addControl(e.Index), &c.added
 	if p.number == 0 {
-		s.firstPart, s.parts = e.Index, 0
+		s.firstPart, s.parts, op.firstPart = e.Index, 0, true
 		s.limits, op.marks, s.ancestors = p.limits, p.marks, p.ancestors
 	}
 	if p.number != s.parts { // a part is missing

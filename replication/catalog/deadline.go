@@ -56,10 +56,7 @@ func (c *Catalog) Shrinking() (found []uint32) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	c.topics.visit(func(n uint32, p *partition) {
-		compact, start := c.policies.defaults.Compact, *c.topics.start(n)
-		if t := c.policies.of[n]; t != nil {
-			compact = t.Compact
-		}
+		compact, start := c.policies.policy(n).Compact, *c.topics.start(n)
 		if p.exists&applied != 0 && start < p.applied.end && (start > 0 || compact) {
 			found = append(found, n)
 		}

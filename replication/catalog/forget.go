@@ -120,11 +120,11 @@ func fairLevel(counts map[Owner]int, total int) int {
 	})
 }
 
-// forget calls selected for each pair in order, and forgets the pair if it returns true.
+// forget calls selected for each pair outside of open transactions, in order, and forgets the pair if it returns true.
 func (c *Catalog) forget(selected func(*producer) bool) {
 	t := &c.producers
 	t.all = slices.DeleteFunc(t.all, func(p *producer) bool {
-		if !selected(p) {
+		if c.transactions.open.find(p.pair) != nil || !selected(p) {
 			return false
 		}
 		delete(t.known, p.pair)

@@ -78,17 +78,21 @@ func (c *Catalog) position(id int64) (position uint64, issued bool) {
 	return position, ids.origin != 0 && position < ids.skipped+c.next
 }
 
+// Founding returns a number that changes only with [Catalog.Refound]. It is for readers.
+func (c *Catalog) Founding() uint64 { return c.committed().ids.skipped }
+
 // Refound is called when the log becomes that of a new cluster. All added entries must be committed. The next checkpoint
 // tells other nodes. Topics keep their ids, for which the catalog needs [Catalog.SetCluster] with the former cluster.
 //
 // It skips 2^32+n producer ids, where n is random: entries that the log has lost, and other logs that began with a copy of it,
 // may have issued ids, too. It forgets up to where the former members had one record of each key. And it lets nodes clean all
-// entries so far, which new nodes get as one cleaned segment. The log has at least this level afterwards.
+// entries so far, which new nodes get as one cleaned segment. It aborts the open transactions. The log has at least this level afterwards.
 func (c *Catalog) Refound(n uint32, level Level) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.added.ids.skipped += 1<<32 + uint64(n)
 	c.retireCluster()
+	c.transactions.abortAll()
 	c.added.level = max(c.added.level, level, FirstLevel)
 	l := &c.added.limits
 	l.Clean, l.Tombstones, l.Moved, l.Highest, l.MovedSince = c.next-1, 0, c.next, 0, 0

@@ -29,6 +29,14 @@ func (p *policies) settings(partition uint32) settings {
 	return settings{}
 }
 
+// policy returns the policy of a partition's topic. The caller must not modify it.
+func (p *policies) policy(partition uint32) *Policy {
+	if t := p.of[partition]; t != nil {
+		return &t.Policy
+	}
+	return &p.defaults
+}
+
 // set sets the settings of a partition's topic.
 func (p *policies) set(partition uint32, s settings) {
 	if old := p.of[partition]; old != nil {
@@ -74,10 +82,7 @@ func (c *Catalog) Policy(partition uint32) (p Policy, start uint64, exists bool)
 	if c.topics.get(partition, applied) == nil {
 		return Policy{}, 0, false
 	}
-	if t := c.policies.of[partition]; t != nil {
-		return t.Policy, *c.topics.start(partition), true
-	}
-	return c.policies.defaults, *c.topics.start(partition), true
+	return *c.policies.policy(partition), *c.topics.start(partition), true
 }
 
 // Policies returns the different policies that partitions have. The first one is the default, even if no partition has

@@ -127,7 +127,7 @@ func (c *Catalog) commitProducers(index uint64) {
 			delete(t.newest, b.pair)
 		}
 		t.added.popFirst()
-		if t.complete && len(t.all) > c.maxProducers {
+		if t.complete && len(t.all) > c.maxProducers+c.transactions.open.ranges {
 			c.forgetProducers()
 		}
 	}
@@ -193,8 +193,9 @@ func (c *Catalog) CheckProducer(sender Owner, partition uint32, h *batch.Header)
 	position, issued := c.position(h.ProducerID)
 	// Kafka's clients keep a refused id: they raise the epoch, and start again.
 	recovers := h.ProducerEpoch > 0 && h.BaseSequence == 0
+	foreign := ownerOfID(h.ProducerID) != sender && !h.Transactional() // several users may have the right on a transactional id
 	switch {
-	case ownerOfID(h.ProducerID) != sender, p.n == 0 && !issued && !recovers:
+	case foreign, p.n == 0 && !issued && !recovers:
 		return fail(ErrUnknownProducer, "")
 	case p.n == 0 && h.BaseSequence != 0 && position >= c.producers.floor(p.pair) && !c.continuesDeleted(partition, h):
 		return fail(ErrGap, ": the producer has appended nothing yet")
@@ -228,6 +229,8 @@ type ProducerState struct {
 	Epoch        int16
 	LastSequence int32  // of the batch's last record
 	Offset       uint64 // of its first record
+	// TransactionStart is the first offset of the producer's open transaction in the partition, or -1.
+	TransactionStart int64
 }
 
 // Producers returns the producers that the catalog remembers in each of these partitions. It visits all pairs. It is for readers.
@@ -239,9 +242,15 @@ func (c *Catalog) Producers(partitions []uint32) map[uint32][]ProducerState {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	for _, p := range c.producers.all {
-		if found, wanted := states[p.partition]; wanted && !p.deleted() {
-			states[p.partition] = append(found, ProducerState{p.id, p.epoch, wrap(int64(p.next()) - 1), p.last().first})
+		found, wanted := states[p.partition]
+		if !wanted || p.deleted() {
+			continue
 		}
+		start := int64(-1)
+		if r := c.transactions.open.find(p.pair); r != nil {
+			start = int64(r.first)
+		}
+		states[p.partition] = append(found, ProducerState{p.id, p.epoch, wrap(int64(p.next()) - 1), p.last().first, start})
 	}
 	return states
 }

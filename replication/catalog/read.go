@@ -1,7 +1,5 @@
 package catalog
 
-import "fmt"
-
 // Topic is a topic. A record's key chooses one of its partitions.
 type Topic struct {
 	Name       string
@@ -55,16 +53,8 @@ func (c *Catalog) HadTopics() bool { return c.committed().nextPartition > 1 }
 // Usage returns the usage of a partition. The error wraps [ErrUnknown] if the partition does not exist, or
 // [ErrIncomplete] if it may exist, but the catalog is incomplete.
 func (c *Catalog) Usage(partition uint32) (Usage, error) {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	p := c.topics.get(partition, applied)
-	switch {
-	case p != nil:
-		return Usage{*c.topics.start(partition), p.applied.end, p.applied.bytes}, nil
-	case !c.applied.complete:
-		return Usage{}, fmt.Errorf("partition %d: %w", partition, ErrIncomplete)
-	}
-	return Usage{}, fmt.Errorf("%w: partition %d", ErrUnknown, partition)
+	v, err := c.View(partition)
+	return v.Usage, err
 }
 
 // PlainEnd returns the global offset of the first record in an entry with a table, or math.MaxUint64 if there is none.

@@ -22,6 +22,8 @@ type Salvager struct {
 	// unknown are partitions with batches whose topics are unknown.
 	unknown map[uint32]*Usage
 	holes   []Hole
+	// torn has the transactions that were open during lost entries.
+	torn []*openTransaction
 }
 
 // Hole is a range of offsets of a partition whose records are lost.
@@ -42,6 +44,38 @@ func (s *Salvager) Lose(records uint64) {
 		s.c.added.complete, s.c.applied.complete = false, false // so that it accepts changes after lost ones
 	}
 	s.lost += records
+	t := &s.c.transactions
+	if t.loading != nil { // the rest of the checkpoint does not count
+		t.finishLoading()
+	}
+	t.open.lossy = true
+	for _, open := range t.open.sorted() {
+		open.torn = true
+		s.noteTorn(open)
+	}
+}
+
+// Correct takes the transactions from a complete catalog of the same entries.
+func (s *Salvager) Correct(exact *Catalog) {
+	s.c.transactions.restore(exact.transactions.state())
+	s.torn = nil
+}
+
+// noteTorn remembers a transaction if it is torn.
+func (s *Salvager) noteTorn(t *openTransaction) {
+	if t != nil && t.torn && !slices.Contains(s.torn, t) {
+		s.torn = append(s.torn, t)
+	}
+}
+
+// Torn returns the transactions that have ended, and count as aborted because they were open during lost entries.
+func (s *Salvager) Torn() (torn []Transaction) {
+	for _, t := range s.torn {
+		if s.c.transactions.open.byProducer[t.producer] != t {
+			torn = append(torn, t.describe())
+		}
+	}
+	return torn
 }
 
 // Add adds the next entry that remains. It ignores an entry that contradicts the ones before it.
@@ -54,7 +88,7 @@ func (s *Salvager) Add(e *storage.Entry) {
 			c.startTables(e.Index, e.Offset)
 		}
 		for row, body := range e.Batches() {
-			s.addBatch(e.Index, &row, body)
+			s.addBatch(e, &row, body)
 		}
 	case s.hurt && len(e.Body) > 0 && e.Body[0] == controlPart: // it would have to agree with the catalog
 	default:
@@ -69,12 +103,13 @@ func (s *Salvager) Add(e *storage.Entry) {
 }
 
 // addBatch adds a batch after the first loss.
-func (s *Salvager) addBatch(index uint64, r *batch.Row, body []byte) {
+func (s *Salvager) addBatch(e *storage.Entry, r *batch.Row, body []byte) {
 	c := s.c
 	end := r.Offset + uint64(r.Count)
 	s.known[r.Partition] = s.lost
-	if h, err := batch.ParseHeader(body); err == nil && h.ProducerID >= 0 {
-		c.producers.add(r, &h, index)
+	if len(body) >= batch.HeaderSize && c.addHeader(e.Index, e.Offset, r, body) == nil {
+		c.commitTransactions(e.Index)
+		s.noteTorn(c.transactions.open.byProducer[batch.ProducerID(body)])
 	}
 	if p := c.topics.get(r.Partition, added); p != nil {
 		if r.Offset > p.end {

@@ -9,9 +9,13 @@ import (
 // waitChunk is the number of positions for which Wait takes the lock once. A limit keeps a long list from delaying commits.
 const waitChunk = 128
 
+// AnyEntry is the Partition of a [Position] that waits until [Catalog.Applied] exceeds its Offset.
+const AnyEntry = math.MaxUint32
+
 // Position is an offset in a partition, at which a reader waits for a record.
 type Position struct {
 	Partition uint32
+	Stable    bool // only records before the stable end count
 	Offset    uint64
 
 	// During a wait, the positions of a partition are a linked list, so that one can leave at no cost for the others.
@@ -47,8 +51,7 @@ func (c *Catalog) join(positions []Position, changed chan<- struct{}) int {
 	defer c.mu.Unlock()
 	for i := range positions {
 		w := &positions[i]
-		p := c.topics.get(w.Partition, applied)
-		if p == nil && c.applied.complete || p != nil && p.applied.end > w.Offset {
+		if c.reached(w) {
 			return i
 		}
 		w.changed, w.next = changed, c.waiters[w.Partition]
@@ -58,6 +61,23 @@ func (c *Catalog) join(positions []Position, changed chan<- struct{}) int {
 		c.waiters[w.Partition] = w
 	}
 	return len(positions)
+}
+
+// reached reports whether a position has nothing to wait for.
+func (c *Catalog) reached(w *Position) bool {
+	if w.Partition == AnyEntry {
+		return c.appliedIndex > w.Offset
+	}
+	p := c.topics.get(w.Partition, applied)
+	if p == nil {
+		return c.applied.complete
+	}
+	return p.applied.end > w.Offset && !c.heldBack(w)
+}
+
+// heldBack reports whether a position waits for the end of a transaction.
+func (c *Catalog) heldBack(w *Position) bool {
+	return w.Stable && c.transactions.open.firstOpen(w.Partition) <= w.Offset
 }
 
 // leave removes positions from the waiters.
@@ -86,10 +106,10 @@ func (c *Catalog) unlink(w *Position) {
 	w.changed, w.previous, w.next = nil, nil, nil
 }
 
-// wake wakes the waiters of a partition whose end offset is now end.
+// wake wakes the waiters of a partition whose end offset is now end. math.MaxUint64 wakes all of them.
 func (c *Catalog) wake(partition uint32, end uint64) {
 	for w := c.waiters[partition]; w != nil; w = w.next {
-		if end > w.Offset {
+		if end == math.MaxUint64 || end > w.Offset && !c.heldBack(w) {
 			select {
 			case w.changed <- struct{}{}:
 			default: // it was woken before

@@ -109,7 +109,9 @@ type Batch struct {
 	Err error
 
 	header   batch.Header
-	previous *Batch // the batch before it in its append that has the same partition, or nil
+	control  bool
+	markers  []catalog.Marker // of a control batch
+	previous *Batch           // the batch before it in its append that has the same partition, or nil
 }
 
 // Excludes reports whether two independent batches cannot be in one append. Both must have passed [Append.Check].
@@ -188,6 +190,12 @@ func (a *Append) parse() (err error) {
 		}
 		if b.header.Count != b.header.LastOffsetDelta+1 {
 			return fmt.Errorf("batch of %d records that takes up %d offsets: %w", b.header.Count, b.header.LastOffsetDelta+1, batch.ErrMalformed)
+		}
+		b.control, b.markers = batch.Control(rest), nil
+		if b.control {
+			if b.markers, err = catalog.Markers(rest[:b.Length]); err != nil {
+				return err
+			}
 		}
 		records += int64(b.header.Count)
 		rest = rest[b.Length:]
@@ -421,20 +429,23 @@ func (c *Core) addProposed(a *Append) bool {
 // assignOffsets sets the first offset of each batch. It returns false if the append needs no entry, because the log has
 // the batches already, or because it is refused.
 func (c *Core) assignOffsets(a *Append) bool {
-	if c.appends.mayRepeat(a) && !c.addProposed(a) {
+	if c.appends.mayAffect(a) && !c.addProposed(a) {
 		return false
 	}
 	leftOut, index := 0, uint64(0) // index is that of the last entry with a duplicate
 	var refused error
+	var markers []catalog.Marker // in the entry so far
 	room := c.quorumHas(RoomForAll)
 	for i := range a.Batches {
 		b := &a.Batches[i]
 		b.Duplicate, b.Err = false, ErrDiskFull
-		if room || c.reserved(b.Partition) && c.quorumHas(RoomForReserved) {
-			b.Err = c.assignOffset(b, &index)
+		if room || c.quorumHas(c.roomForBatch(b)) {
+			b.Err = c.assignOffset(b, markers, &index)
 		}
 		if b.leftOut() {
 			leftOut++
+		} else {
+			markers = append(markers, b.markers...)
 		}
 		if b.Err == nil && !a.Independent && leftOut > 0 && leftOut <= i {
 			b.Err = fmt.Errorf("%w: only some of the batches were appended before", catalog.ErrGap)
@@ -492,6 +503,15 @@ func (a *Append) leaveOut() {
 	a.Data = a.Data[:to]
 }
 
+func (a *Append) hasMarker() bool {
+	for i := range a.Batches {
+		if len(a.Batches[i].markers) > 0 {
+			return true
+		}
+	}
+	return false
+}
+
 func (a *Append) hasProducer() bool {
 	for i := range a.Batches {
 		if a.Batches[i].header.ProducerID >= 0 {
@@ -502,7 +522,8 @@ func (a *Append) hasProducer() bool {
 }
 
 // assignOffset sets First, and Duplicate if the log already has the batch. index is then raised to that of its entry.
-func (c *Core) assignOffset(b *Batch, index *uint64) (err error) {
+// markers precede the batch in its entry.
+func (c *Core) assignOffset(b *Batch, markers []catalog.Marker, index *uint64) (err error) {
 	if b.First, err = c.catalog.End(b.Partition); err != nil {
 		return err
 	}
@@ -513,6 +534,9 @@ func (c *Core) assignOffset(b *Batch, index *uint64) (err error) {
 		}
 	}
 	if b.header.ProducerID >= 0 {
+		if err := c.catalog.CheckTransaction(&b.header, markers); err != nil {
+			return err
+		}
 		first, at, duplicate, err := c.catalog.CheckProducer(b.Sender, b.Partition, &b.header)
 		if err != nil {
 			return err

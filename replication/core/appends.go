@@ -63,9 +63,12 @@ func (s *appends) records() (n uint64) {
 	return n
 }
 
-// mayRepeat reports whether a proposed append may have a batch of the same producer as a.
-func (s *appends) mayRepeat(a *Append) bool {
+// mayAffect reports whether a proposed append may have a batch or a marker of the same producer as a.
+func (s *appends) mayAffect(a *Append) bool {
 	return a.hasProducer() && slices.ContainsFunc(s.proposed, func(p *Append) bool {
+		if p.hasMarker() {
+			return true
+		}
 		return p.hasProducer() && (len(p.Batches)+len(a.Batches) > 2 || p.Batches[0].header.ProducerID == a.Batches[0].header.ProducerID)
 	})
 }

@@ -128,7 +128,7 @@ func (m *Message) Encode(reserve int) [][]byte {
 	case KindReport:
 		r := &m.Report
 		b = field.AppendUvarints(b, r.First, r.Commit, r.End, r.Last, uint64(r.Clock), r.Compacted, r.Since, uint64(r.Room), r.Checkpoint)
-		b = field.AppendUvarints(b, r.Wanted, uint64(r.Wake))
+		b = field.AppendUvarints(b, r.Wanted, uint64(r.Wake), r.Purged)
 		b = append(b, byte(r.MaxLevel))
 	case KindFetch, KindCopy:
 		b = field.AppendUvarints(b, m.FirstIndex, m.LastIndex)
@@ -470,7 +470,7 @@ func (r *messageReader) report() Report {
 	if s.Room = Room(r.Byte()); s.Room > RoomForNone {
 		r.Fail("room is more than 2")
 	}
-	s.Checkpoint, s.Wanted, s.Wake, s.MaxLevel = r.Uvarint(), r.Uvarint(), int64(r.Uvarint()), catalog.Level(r.Byte())
+	s.Checkpoint, s.Wanted, s.Wake, s.Purged, s.MaxLevel = r.Uvarint(), r.Uvarint(), int64(r.Uvarint()), r.Uvarint(), catalog.Level(r.Byte())
 	return s
 }
 
@@ -481,7 +481,7 @@ func (m *Message) appendStored(b []byte) [][]byte {
 		return [][]byte{append(b, 0)}
 	}
 	s, from := m.Stored, &m.Source
-	b = field.AppendUvarints(append(b, 1), from.Compacted, from.Since, from.Moved, s.Through)
+	b = field.AppendUvarints(append(b, 1), from.Compacted, from.Since, from.Moved, from.Decided, from.Forgotten, s.Through)
 	b = appendPlace(appendPlace(b, &from.Origin), &s.Upto)
 	b = append(b, s.Format)
 	b = binary.LittleEndian.AppendUint32(b, s.Seed)
@@ -498,6 +498,7 @@ func (r *messageReader) stored(m *Message) {
 	}
 	s, from := &storage.Stored{}, &m.Source
 	from.Compacted, from.Since, from.Moved = r.Uvarint(), r.Uvarint(), r.Uvarint()
+	from.Decided, from.Forgotten = r.Uvarint(), r.Uvarint()
 	m.Stored, s.Through = s, r.Uvarint()
 	from.Origin, s.Upto = r.place(), r.place()
 	s.Format, s.Seed = r.Byte(), r.Uint32()

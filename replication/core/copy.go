@@ -4,8 +4,6 @@ import (
 	"errors"
 	"fmt"
 
-	"go.etcd.io/raft/v3"
-
 	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage"
 )
@@ -92,10 +90,7 @@ func (c *Core) needsCopy(s *snapshot, term uint64) bool {
 
 // startCopy stops raft, and copies the entries before a leader's snapshot.
 func (c *Core) startCopy(s *snapshot) {
-	c.completeAll(ErrQuorumFailed)
-	c.dropCopier()
-	c.repairs = repairs{repaired: c.repairs.repaired, failed: c.repairs.failed}
-	c.role, c.rn, c.raft = raft.StateFollower, nil, nil
+	c.stopRaft()
 	c.st.commit, c.st.applied, c.st.target = c.applied, c.applied, target{Place: s.Place, met: s.met}
 	if c.copied.Index == c.applied { // the leader has cleaned more during the last copy, which this one continues
 		c.st.target.moved = c.copied.moved
@@ -191,9 +186,11 @@ func (c *Core) askNext() {
 // answerCopy answers a KindCopy, unless this node may have older records of a key whose tombstone is gone elsewhere.
 func (c *Core) answerCopy(m *Message) {
 	answer := &Message{Kind: KindStored, To: m.From, FirstIndex: m.FirstIndex, LastIndex: m.LastIndex}
-	if c.raft != nil && m.FirstIndex <= c.visible && m.FirstIndex <= m.LastIndex && c.limitsCoverLog() && !c.Behind() {
+	has := c.raft != nil && m.FirstIndex <= min(c.visible, m.LastIndex)
+	if has && c.limitsCoverLog() && !c.Behind() && !c.outdated() {
 		limits := c.catalog.Limits()
 		answer.Source = Source{Compacted: c.retention.compacted(limits.CompactSince), Since: limits.CompactSince, Moved: limits.Moved}
+		answer.Source.Decided, answer.Source.Forgotten = c.st.purged, c.catalog.Forgotten()
 		answer.topics, answer.catchUp = c.catalog, true
 	}
 	c.post(answer)
@@ -214,7 +211,7 @@ func (c *Core) takeStored(m *Message) {
 // helps reports whether an answer has the next entries, and this node can use them or must begin its copy again.
 func (c *Core) helps(m *Message) bool {
 	p := c.copier
-	if m.Stored == nil || m.Stored.Through <= p.after {
+	if m.Stored == nil || m.Stored.Through <= p.after || m.Source.Decided < min(c.st.purged, m.Stored.Through) {
 		return false
 	}
 	if t := &c.st.target; t.Index > 0 {
@@ -238,7 +235,7 @@ func (c *Core) useStored() {
 		c.issueCopy(nil)
 	case !c.helps(m):
 		c.askNext()
-	case t.Index > 0 && (m.Source.Moved != t.moved || m.Source.Origin.Index > p.after):
+	case t.Index > 0 && (m.Source.Moved != t.moved || m.Source.Origin.Index > p.after || m.Source.Forgotten > c.st.purged):
 		c.restartCopy(&m.Source)
 	case t.Index > 0 || c.admit(m):
 		c.issueCopy(m.Stored)
@@ -275,7 +272,7 @@ func (c *Core) restartCopy(from *Source) {
 		return
 	}
 	c.st.commit, c.st.applied, t.moved = from.Origin.Index, from.Origin.Index, from.Moved
-	c.visible, c.applied = 0, 0
+	c.visible, c.applied, c.st.purged = 0, 0, max(c.st.purged, from.Forgotten)
 	c.issueWithState(&Write{reset: &from.Origin, then: c.startOrFail}, from.Origin.Index)
 }
 

@@ -70,6 +70,7 @@ type leadership struct {
 type saved struct {
 	commit uint64
 	keep   uint64
+	purged uint64
 	tick   uint64
 	shared bool
 	topics bool
@@ -113,10 +114,11 @@ func New(cfg Config) (*Core, error) {
 	topics := catalog.New(cfg.MaxPartitions, cfg.Defaults)
 	topics.KeepRoomFor(cfg.ReservedTopics)
 	topics.SetSaved(st.moved)
+	topics.SetPurged(st.purged)
 	topics.SetCluster(st.cluster)
-	cleaned := Cleaned{Compacted: st.compacted, Since: st.since}
+	cleaned := Cleaned{Compacted: st.compacted, Since: st.since, Purged: st.purged}
 	c := &Core{
-		cfg: cfg, log: cfg.Log, st: st, nonce: cfg.Rand.Uint64(), catalog: topics,
+		cfg: cfg, log: cfg.Log, st: st, nonce: cfg.Rand.Uint64(), catalog: topics, saved: saved{purged: st.purged},
 		tail: tail{log: cfg.Log, catalog: topics}, membership: membership{peers: map[PeerID]*peer{}},
 		retention: retention{clock: clock{now: cfg.Now}, Cleaned: cleaned, durable: cleaned},
 		founding:  founding{contacts: map[NodeID]*contact{}, promised: map[NodeID]bool{}},
@@ -221,6 +223,7 @@ func (c *Core) Written(w *Write, err error) {
 	if w.state != nil && err == nil {
 		c.retention.durable = w.cleaned
 		c.catalog.SetSaved(w.moved)
+		c.catalog.SetPurged(w.cleaned.Purged)
 	}
 	c.deliverResponses(w)
 	if w.then != nil {
@@ -304,6 +307,7 @@ func (c *Core) Tick() {
 	}
 	if c.solo != nil { // its appends may take as long as its disk needs
 		c.tickRetention()
+		c.tickForget()
 		c.tickCheckpoint()
 		c.saveLazily()
 		return
@@ -330,12 +334,17 @@ func (c *Core) Tick() {
 		return
 	}
 	c.makeVisible(c.applied)
+	if c.outdated() {
+		c.startEmpty()
+		return
+	}
 	c.appends.expire(c.ticks, uint64(c.cfg.TimeoutTicks))
 	c.proposeQueued()
 	switch {
 	case c.role == raft.StateLeader:
 		c.tickLeader()
 		c.tickRetention()
+		c.tickForget()
 		c.tickCheckpoint()
 	default:
 		c.report()
@@ -349,9 +358,9 @@ func (c *Core) Tick() {
 }
 
 // saveLazily saves the state if nothing else has saved it for a while. A new commit index can wait until the disk is idle,
-// but retention waits for State.Keep, Cleaned.Compacted and the limit for tombstones.
+// but retention waits for State.Keep, Cleaned.Compacted, Cleaned.Purged and the limit for tombstones.
 func (c *Core) saveLazily() {
-	compacted := c.st.compacted != c.retention.Compacted || c.st.since != c.retention.Since
+	compacted := c.st.compacted != c.retention.Compacted || c.st.since != c.retention.Since || c.st.purged != c.saved.purged
 	limit := c.st.moved < c.catalog.Limits().Moved || c.meetsNewLimit()
 	commit := c.st.commit > c.saved.commit && c.ticks-c.saved.tick >= lazyTicks && len(c.tail.writes) == 0
 	if c.keep() > c.saved.keep || compacted || limit || commit {

@@ -9,6 +9,7 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -107,7 +108,12 @@ func (m *Message) Load(log *storage.Log) (loaded *Message, release func(), err e
 func (m *Message) loadStored(log *storage.Log) (loaded *Message, release func(), err error) {
 	whole := *m
 	whole.topics = nil
+	view := m.topics.LogView()
 	stored, lease, err := log.ReadStored(m.FirstIndex-1, m.LastIndex, maxCopyBytes)
+	if err == nil && !planted.Bug("aborted batches copied") {
+		stored.RawEntries, err = stored.Filter(view.WithoutAborted)
+	}
+	whole.Source.Decided = max(m.Source.Decided, view.Decided)
 	if err != nil {
 		return &whole, lease.Release, err // without entries: the other node asks another member
 	}

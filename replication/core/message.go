@@ -90,6 +90,8 @@ type Source struct {
 	Compacted, Since uint64
 	// Moved is as in catalog.Limits. The sender is not behind that limit.
 	Moved uint64
+	// Up to index Decided, the answer has no batch of an aborted or an open transaction. Forgotten is that of the sender's catalog.
+	Decided, Forgotten uint64
 }
 
 // Report is what a follower reports to the leader.

@@ -224,12 +224,13 @@ func (c *Core) attachState(w *Write, commit uint64) {
 	c.noteMet()
 	if w.reset != nil {
 		c.lowerCompacted(w.reset.Index)
-		c.st.met = 0
+		c.st.met, c.st.purged = 0, max(c.st.purged, w.reset.Index)
 	}
 	c.st.compacted, c.st.since = c.retention.Compacted, c.retention.Since
 	c.st.moved = max(c.st.moved, c.catalog.Limits().Moved)
 	c.st.level = max(c.st.level, c.catalog.Level()) // the state file may have been lost
 	w.cleaned, w.moved = c.retention.Cleaned, c.st.moved
+	w.cleaned.Purged, c.saved.purged = c.st.purged, c.st.purged
 	keep := c.keep() // changes c.st
 	st := c.st
 	st.commit, st.applied = commit, min(st.applied, commit)

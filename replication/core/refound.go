@@ -63,6 +63,11 @@ func (f *Former) StartCatalog(c *catalog.Catalog, p storage.Place, keep, start u
 	}
 }
 
+// Outdated reports whether the log may have aborted batches whose ranges its catalog has forgotten.
+func (f *Former) Outdated(c *catalog.Catalog) bool {
+	return f.Peer != 0 && c.Forgotten() > f.state.purged
+}
+
 // Refound makes a log that of a new cluster. Its only member is a new incarnation of the former node, or of node 1. The log
 // must be open with ManualCommit, and end with a cleaned segment, because to raft it begins there. topics is the complete
 // catalog of all entries. Refound appends a checkpoint of it, in which producer ids skip a range, and sets the log's
@@ -98,7 +103,7 @@ func Refound(log *storage.Log, f *Former, topics *catalog.Catalog, rng *rand.Ran
 	self := newPeerID(cmp.Or(f.Peer.Node(), 1), rng.Uint64())
 	st := state{
 		phase: phaseActive, cluster: rng.Uint64() | 1, self: self, term: term, commit: end, applied: end, list: nodeList{nodes: []Node{{ID: self.Node()}}},
-		level: topics.Level(), compacted: min(f.state.compacted, last.Index), since: f.state.since,
+		level: topics.Level(), compacted: min(f.state.compacted, last.Index), since: f.state.since, purged: topics.Forgotten(),
 		confs: []confAt{{last.Index, pb.EnsureConfState(&pb.ConfState{Voters: []uint64{uint64(self)}})}},
 	}
 	// From here on, only a catalog remembers the skipped producer ids, so the log must not lose its last checkpoint.

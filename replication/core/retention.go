@@ -37,7 +37,9 @@ type Cleaned struct {
 	// Compacted is the index up to which the node's log has at most one record of each key of a compacted topic. It is
 	// valid for the topics that were compacted at index Since: see catalog.Limits.
 	Compacted, Since uint64
-	Room             Room
+	// Purged is an index up to which the log has no batch of an aborted or an open transaction.
+	Purged uint64
+	Room   Room
 	// Wanted is the index up to which the node must clean soon, and may not yet; or 0. Wake is a time, in Unix milliseconds,
 	// after which it needs a mark; or 0. See DEADLINES.md.
 	Wanted uint64
@@ -88,7 +90,7 @@ func (c *Core) noteMet() {
 // reported returns what the leader may rely on: it holds now, and after a crash.
 func (r *retention) reported() Cleaned {
 	report := r.Cleaned
-	report.Compacted = min(r.Compacted, r.durable.compacted(r.Since))
+	report.Compacted, report.Purged = min(r.Compacted, r.durable.compacted(r.Since)), r.durable.Purged
 	return report
 }
 
@@ -116,6 +118,7 @@ func (c *Core) Clean(r Cleaned) (e Expiry) {
 	if r.Since != c.retention.Since { // Compacted begins again at 0
 		c.noteMet()
 	}
+	c.notePurged(r.Purged)
 	wants := r.Wanted > c.retention.Wanted
 	c.retention.Cleaned = r
 	if wants && c.err == nil {
@@ -147,10 +150,7 @@ func (c *Core) roomFor(a *Append) Room {
 	}
 	room := RoomForNone
 	for i := range a.Batches {
-		if !c.reserved(a.Batches[i].Partition) {
-			return RoomForAll
-		}
-		room = RoomForReserved
+		room = min(room, c.roomForBatch(&a.Batches[i]))
 	}
 	for _, ch := range a.changes {
 		_, exists := c.catalog.Lookup(ch.Name)
@@ -162,6 +162,17 @@ func (c *Core) roomFor(a *Append) Room {
 		}
 	}
 	return room
+}
+
+// roomForBatch returns the least room that a batch needs. A control batch needs none, because it may abort a transaction.
+func (c *Core) roomForBatch(b *Batch) Room {
+	switch {
+	case b.control:
+		return RoomForNone
+	case c.reserved(b.Partition):
+		return RoomForReserved
+	}
+	return RoomForAll
 }
 
 // quorumHas reports whether a quorum of the voters have this room, or more.

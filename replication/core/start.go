@@ -55,6 +55,8 @@ func (c *Core) start() error {
 		}
 		c.st.list.index = min(c.st.list.index, last.Index) // later entries were lost
 		c.st.moved, c.st.met = min(c.st.moved, last.Index), min(c.st.met, last.Index)
+		c.st.purged = max(min(c.st.purged, last.Index), c.catalog.Forgotten()) // the state file may have been lost
+		c.catalog.SetPurged(c.st.purged)
 		if c.single() {
 			c.leadSolo(last)
 			return nil
@@ -114,7 +116,7 @@ func (c *Core) startIncomplete(last uint64) error {
 
 // resetLog empties an incomplete log, and starts raft. The leader sends all entries again.
 func (c *Core) resetLog() {
-	c.incomplete, c.copied = false, target{}
+	c.incomplete, c.copied, c.st.purged = false, target{}, 0
 	c.st.commit, c.st.applied, c.st.confs, c.visible, c.applied = 0, 0, nil, 0, 0
 	c.resetCatalog(storage.Place{})
 	c.issueWithState(&Write{reset: &storage.Place{}, then: c.startOrFail}, 0)

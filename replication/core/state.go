@@ -52,6 +52,8 @@ type state struct {
 	moved uint64
 	// met is the last catalog.Limits.Moved at which the node was not behind: see Core.Behind.
 	met uint64
+	// purged is an index up to which the log has no aborted batch, and never gets one. It falls only with a new incarnation.
+	purged uint64
 	// confs has the memberships that are still needed: see neededConfs. The last one is the membership at applied.
 	confs []confAt
 	// list is the newest committed list of nodes that this node knows. It may be from an entry after applied.
@@ -119,7 +121,7 @@ func (s *state) encode() []byte {
 		b = binary.LittleEndian.AppendUint64(b, t.Chain)
 	}
 	b = appendIndexedList(b, &s.list)
-	b = field.AppendUvarints(b, s.compacted, s.since, s.moved, s.met)
+	b = field.AppendUvarints(b, s.compacted, s.since, s.moved, s.met, s.purged)
 	b = appendBool(b, s.plain)
 	b = appendBool(b, s.clean)
 	return appendLong(b, []byte(s.boot))
@@ -163,7 +165,7 @@ func decodeAnyState(b []byte) (s state, err error) {
 		t.Term, t.Offset, t.moved, t.met, t.Chain = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uint64()
 	}
 	s.list = readIndexedList(&d)
-	s.compacted, s.since, s.moved, s.met = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()
+	s.compacted, s.since, s.moved, s.met, s.purged = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()
 	s.plain = d.Bool()
 	s.clean = d.Bool()
 	s.boot = string(d.Bytes(d.UvarintUpTo(maxBoot)))

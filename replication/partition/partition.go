@@ -26,6 +26,8 @@ const scanBytes = 256 << 10
 type Reader struct {
 	Log     *storage.Log
 	Catalog *catalog.Catalog
+
+	isolation Isolation
 }
 
 // Reserve is called before a batch is decompressed, with the bytes that this takes. The memory for the previous batch is
@@ -59,7 +61,7 @@ func (r Reader) plainEnd(partition uint32, end uint64) uint64 {
 
 // Record returns one record, without its headers, which could take much memory. The record is valid until the lease is
 // released. The error is a [*storage.OffsetError] if readers may not read this offset, or wraps [storage.ErrNoRecord] if
-// compaction has removed the record.
+// the record was removed, or the isolation hides it. The stable end counts only for records of transactions.
 func (r Reader) Record(partition uint32, offset uint64, reserve Reserve) (rec storage.Record, lease storage.Lease, err error) {
 	end, err := r.Check(partition, offset)
 	if err != nil {
@@ -70,11 +72,14 @@ func (r Reader) Record(partition uint32, offset uint64, reserve Reserve) (rec st
 	} else {
 		rec, lease, err = r.recordInBatch(partition, offset, end, reserve)
 	}
+	if errors.Is(err, errUndecided) {
+		return rec, lease, err
+	}
 	if errors.Is(err, storage.ErrOutOfRange) || errors.Is(err, storage.ErrNoRecord) {
 		if _, err := r.Check(partition, offset); err != nil { // the start has moved in the meantime
 			return rec, lease, err
 		}
-		return rec, lease, fmt.Errorf("offset %d: %w: compaction has removed it", offset, storage.ErrNoRecord)
+		return rec, lease, fmt.Errorf("offset %d: %w: compaction has removed it, or its transaction was aborted", offset, storage.ErrNoRecord)
 	}
 	rec.Headers = nil
 	return rec, lease, err
@@ -91,12 +96,19 @@ func (r Reader) Check(partition uint32, offset uint64) (end uint64, err error) {
 
 // recordInBatch returns a record from an entry with a table.
 func (r Reader) recordInBatch(partition uint32, offset, end uint64, reserve Reserve) (storage.Record, storage.Lease, error) {
+	view, err := r.Catalog.View(partition)
+	if err != nil {
+		return storage.Record{}, storage.Lease{}, err
+	}
 	batches, lease, err := r.Log.ReadPartition(nil, partition, offset, end, storage.Limit{})
 	if err != nil {
 		return storage.Record{}, lease, err
 	}
 	rec, err := storage.Record{}, storage.ErrNoRecord
 	if len(batches) > 0 && batches[0].Offset <= offset {
+		err = r.checkVisible(&view, partition, offset, &batches[0])
+	}
+	if err == nil {
 		rec, err = recordIn(&batches[0], offset, reserve)
 	}
 	if err != nil {
@@ -144,13 +156,14 @@ func (r Reader) scan(ctx context.Context, partition uint32, offset, end uint64) 
 		defer func() { lease.Release() }()
 		for offset < end {
 			lease.Release()
+			var next uint64
 			var err error
-			batches, lease, err = r.Batches(batches[:0], partition, offset, end, storage.Limit{Bytes: scanBytes})
+			batches, next, lease, err = r.Visible(batches[:0], partition, offset, end, storage.Limit{Bytes: scanBytes})
 			if err = cmp.Or(err, ctx.Err()); err != nil {
 				yield(nil, err)
 				return
 			}
-			if len(batches) == 0 {
+			if next == offset {
 				return
 			}
 			for i := range batches {
@@ -158,7 +171,7 @@ func (r Reader) scan(ctx context.Context, partition uint32, offset, end uint64) 
 					return
 				}
 			}
-			offset = Next(&batches[len(batches)-1])
+			offset = next
 		}
 	}
 }

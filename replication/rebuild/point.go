@@ -114,6 +114,10 @@ func (s *Source) compare(end *catalog.Catalog, clean uint64) error {
 	if clean > 0 && end.Limits().CompactSince > s.End.Index && !planted.Bug("later records ignored") {
 		return fmt.Errorf("%w: a topic was compacted since, and may have lost records; use an older backup", ErrIncomplete)
 	}
+	if first := s.catalog.CompactionLimit(); first < clean && first < end.CompactionLimit() && !planted.Bug("later commit ignored") {
+		return fmt.Errorf("%w: a transaction was open, and compaction may have removed the values before it; choose a later point, or use an older backup",
+			ErrIncomplete)
+	}
 	for _, t := range s.catalog.List("", math.MaxInt) {
 		for i, n := range t.Partitions {
 			policy, _, _ := s.catalog.Policy(n)

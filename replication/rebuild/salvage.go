@@ -37,6 +37,8 @@ type salvage struct {
 	mark     uint64 // entries up to this index were durable
 	plainEnd uint64 // global offset after the last entry of storage.KindData
 	tables   bool   // there is an entry of storage.KindBatches
+
+	torn []catalog.Transaction
 }
 
 // Bounds of what the damaged end of a log can have had.
@@ -80,6 +82,9 @@ func (s *Source) reach(index, offset uint64) {
 
 // lose tells the catalogs that entries up to this index are lost, with this many records.
 func (s *Source) lose(index, records uint64) {
+	if s.catalog.Complete() {
+		s.salvage.salvager.Correct(s.catalog)
+	}
 	s.salvage.salvager.Lose(records)
 	s.catalog.Reset(storage.Place{Index: index, Offset: 1}) // incomplete until the next checkpoint
 }
@@ -125,6 +130,6 @@ func (s *Source) finishSalvage() {
 	unnamed, holes := s.salvage.salvager.Finish(s.End.Index+1, s.ends)
 	s.Holes = holes
 	if !s.catalog.Complete() {
-		s.catalog, s.Unnamed = s.salvage.guess, unnamed
+		s.catalog, s.Unnamed, s.salvage.torn = s.salvage.guess, unnamed, s.salvage.salvager.Torn()
 	}
 }

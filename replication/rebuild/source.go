@@ -302,6 +302,8 @@ func (s *Source) check() error {
 		return fmt.Errorf("%s: %w: no server has used it", s.dir, ErrIncomplete)
 	case s.Incomplete:
 		return fmt.Errorf("%s: %w: its node was still copying it from another node", s.dir, ErrIncomplete)
+	case s.Outdated(s.catalog):
+		return fmt.Errorf("%s: %w: its node has missed the removal of aborted transactions; use another node's log", s.dir, ErrIncomplete)
 	case s.End == s.First:
 		return fmt.Errorf("%s: %w: it has no entries", s.dir, ErrIncomplete)
 	}

@@ -1,6 +1,11 @@
 package rebuild
 
-import "math"
+import (
+	"math"
+	"slices"
+
+	"github.com/zue-log/zue/replication/catalog"
+)
 
 // Topic is a topic of a log.
 type Topic struct {
@@ -28,4 +33,10 @@ func (s *Source) Topics() ([]Topic, error) {
 		topics = append(topics, topic)
 	}
 	return topics, nil
+}
+
+// Aborted returns the transactions that the new cluster aborts: the open ones, and those that may have lost entries. Call it before
+// the new log is built.
+func (s *Source) Aborted() []catalog.Transaction {
+	return slices.Concat(s.salvage.torn, s.catalog.OpenTransactions())
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/history"
 	readpath "github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -87,7 +88,8 @@ func (n stateNode) Read(apply func(*storage.Record) error, done func(end uint64,
 }
 
 // Append names the records, so that all checks of records cover them. The term lasts, because no time passes in a change.
-func (n stateNode) Append(_, end uint64, records []storage.Record, done func(error)) {
+func (n stateNode) Append(_, end uint64, change statelog.Change, done func(error)) {
+	records := change.Records
 	topic, _ := n.core.Catalog().Lookup(offsetsTopic)
 	if topic.Partitions == nil {
 		done(core.ErrNotLeader)

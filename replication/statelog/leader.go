@@ -4,6 +4,7 @@ package statelog
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -34,8 +35,10 @@ type Machine interface {
 
 // Change is the outcome of an operation.
 type Change struct {
-	// Records go into one entry.
-	Records []storage.Record
+	// Records and then Control go into one entry. Control is a control batch: clients do not see it, and it may have markers.
+	Records, Control []storage.Record
+	// Followed says that the caller appends batches at once, which should share the entry.
+	Followed bool
 	// Answers are called when the records and all earlier ones are committed, or with the reason why that is not known.
 	// They must return quickly, and call neither the machine nor the node.
 	Answers []func(error)
@@ -58,8 +61,8 @@ type Node interface {
 	Barrier(done func(error))
 	// Read passes all records of the topic to apply, and then its end offset to done. A missing topic is empty.
 	Read(apply func(*storage.Record) error, done func(end uint64, err error))
-	// Append appends records, unless the term has ended or the topic has another end. Appends keep their order.
-	Append(term, end uint64, records []storage.Record, done func(error))
+	// Append appends the records of a change, unless the term has ended or the topic has another end. Appends keep their order.
+	Append(term, end uint64, c Change, done func(error))
 }
 
 // Leader runs a machine while its node leads. It starts no goroutines, and its methods may be called concurrently. Without
@@ -179,9 +182,17 @@ func (l *Leader[M]) Read(look func(m M, now time.Time), done func(error)) error 
 }
 
 // Write calls decide with the machine, and applies and appends its change. If Write returns an error, it has not called decide.
-func (l *Leader[M]) Write(decide func(m M, now time.Time) Change) error {
+func (l *Leader[M]) Write(decide func(m M, now time.Time) Change) error { return l.write(decide, nil) }
+
+// Force is like Write, but also works on a full disk. The change must have only Control, and such changes must be few.
+func (l *Leader[M]) Force(decide func(m M, now time.Time) Change) error {
+	return l.write(decide, core.ErrDiskFull)
+}
+
+// write makes a change, unless the node has another refusal than ignored.
+func (l *Leader[M]) write(decide func(m M, now time.Time) Change, ignored error) error {
 	return l.Peek(func(m M, now time.Time) error {
-		if err := l.node.Refusal(); err != nil {
+		if err := l.node.Refusal(); err != nil && !errors.Is(err, ignored) {
 			return err
 		}
 		if first := l.current.first; l.inDoubt && first != nil && !first.succeeded() {
@@ -194,7 +205,7 @@ func (l *Leader[M]) Write(decide func(m M, now time.Time) Change) error {
 
 // submit applies and appends a change, and arranges for its answers. The caller holds l.mu.
 func (l *Leader[M]) submit(i *instance[M], c Change) {
-	if len(c.Records) == 0 {
+	if len(c.Records)+len(c.Control) == 0 {
 		l.confirm(i, c.Answers)
 		return
 	}
@@ -210,14 +221,18 @@ func (l *Leader[M]) submit(i *instance[M], c Change) {
 		}
 		o.set(err)
 	}
-	for k := range c.Records {
-		if err := i.machine.Apply(&c.Records[k]); err != nil {
-			done(err)
-			return
+	end := i.end
+	for _, records := range [][]storage.Record{c.Records, c.Control} {
+		for k := range records {
+			records[k].Offset = i.end
+			i.end++
+			if err := i.machine.Apply(&records[k]); err != nil {
+				done(err)
+				return
+			}
 		}
 	}
-	l.node.Append(i.term, i.end, c.Records, done)
-	i.end += uint64(len(c.Records))
+	l.node.Append(i.term, end, c, done)
 }
 
 // confirm calls answers when the machine's changes so far are committed, and a majority has confirmed the term.

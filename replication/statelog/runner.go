@@ -46,7 +46,7 @@ func (r *Runner[M]) tick() {
 	for {
 		select {
 		case <-time.After(TickInterval):
-			_ = r.admit(M.Tick) // the next tick tries again
+			_ = r.admit(M.Tick, nil) // the next tick tries again
 		case <-r.node.ctx.Done():
 			return
 		}
@@ -81,9 +81,18 @@ func (r *Runner[M]) Read(ctx context.Context, look func(m M, now time.Time) erro
 
 // Write calls decide, and returns when its change and the state that it has seen are committed.
 func (r *Runner[M]) Write(ctx context.Context, decide func(m M, now time.Time) (Change, error)) error {
+	return r.write(ctx, nil, decide)
+}
+
+// Force is like Write, with the rules of [Leader.Force].
+func (r *Runner[M]) Force(ctx context.Context, decide func(m M, now time.Time) (Change, error)) error {
+	return r.write(ctx, core.ErrDiskFull, decide)
+}
+
+func (r *Runner[M]) write(ctx context.Context, ignored error, decide func(m M, now time.Time) (Change, error)) error {
 	var refused error
 	done := make(result, 1)
-	err := r.Begin(ctx, func(m M, now time.Time) (c Change) {
+	err := r.begin(ctx, ignored, func(m M, now time.Time) (c Change) {
 		c, refused = decide(m, now)
 		c.Answers = append(c.Answers, done.set)
 		return c
@@ -96,23 +105,27 @@ func (r *Runner[M]) Write(ctx context.Context, decide func(m M, now time.Time) (
 
 // Begin is like Write, but does not wait for the change. If it returns an error, it has not called decide.
 func (r *Runner[M]) Begin(ctx context.Context, decide func(m M, now time.Time) Change) error {
+	return r.begin(ctx, nil, decide)
+}
+
+func (r *Runner[M]) begin(ctx context.Context, ignored error, decide func(m M, now time.Time) Change) error {
 	if err := r.Load(ctx); err != nil {
 		return err
 	}
 	if _, err := createTopic(ctx, r.node.Node, r.node.topic); err != nil {
 		return err
 	}
-	return r.admit(decide)
+	return r.admit(decide, ignored)
 }
 
 // admit makes a change when few bytes are in flight.
-func (r *Runner[M]) admit(decide func(m M, now time.Time) Change) error {
+func (r *Runner[M]) admit(decide func(m M, now time.Time) Change, ignored error) error {
 	r.admitting.Lock()
 	defer r.admitting.Unlock()
 	for r.node.inFlight.Load() >= maxInFlight {
 		<-r.node.freed // each append ends, at the latest with the node's timeout
 	}
-	return r.leader.Write(decide)
+	return r.leader.write(decide, ignored)
 }
 
 // result passes one error to a goroutine. It has room for it.
@@ -159,15 +172,19 @@ func (n *topicNode) Read(apply func(*storage.Record) error, done func(end uint64
 	})
 }
 
-func (n *topicNode) Append(term, end uint64, records []storage.Record, done func(error)) {
+func (n *topicNode) Append(term, end uint64, c Change, done func(error)) {
 	t, exists := n.Catalog().Lookup(n.topic)
 	if !exists { // the node has lost its log since
 		done(core.ErrNotLeader)
 		return
 	}
-	size := int64(batch.Size(records, 0))
+	size, next := int64(batch.Size(c.Records, 0)+batch.Size(c.Control, 0)), replication.NextWhenDone
+	if c.Followed {
+		next = replication.NextAtOnce
+	}
 	n.inFlight.Add(size)
-	n.AppendRecordsAt(term, t.Partitions[0], end, records, func(_ uint64, _ core.NodeID, err error) {
+	records := replication.Records{Partition: t.Partitions[0], End: end, Ordinary: c.Records, Control: c.Control}
+	n.AppendRecordsAt(term, records, next, func(_ uint64, _ core.NodeID, err error) {
 		n.inFlight.Add(-size)
 		select {
 		case n.freed <- struct{}{}:

@@ -1,5 +1,5 @@
 // Package cleaner removes from a node's log what readers do not need any more: records before the start of their
-// partition, records of deleted topics, and, in compacted topics, records for whose key there is a later one.
+// partition, records of deleted topics and aborted transactions, and, in compacted topics, records for whose key there is a later one.
 //
 // Entries of the log say what may go: see package catalog. Each node decides when to remove it. The cleaner rewrites
 // sealed segments without it. Offsets do not change.
@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -70,6 +71,7 @@ type Cleaner struct {
 	compacted Compacted
 	replaced  uint64 // lowest index that Replaced got, and that c.last does not exclude yet; or none
 	schedule  schedule
+	purged    purgeProgress
 
 	live, dead atomic.Int64
 	sizes      atomic.Pointer[map[uint32]size] // by partition, from the last pass of look
@@ -174,7 +176,10 @@ func (c *Cleaner) run() error {
 	if err := c.rewrite(before, c.o.SegmentBytes); err != nil {
 		return err
 	}
-	if err := c.compact(limit); err != nil {
+	if err := c.compact(c.compactionLimit(limit)); err != nil {
+		return err
+	}
+	if err := c.purgeAborted(limit); err != nil {
 		return err
 	}
 	if err := c.rewrite(limit, c.o.SegmentBytes); err != nil {
@@ -218,6 +223,17 @@ func (c *Cleaner) limit() uint64 {
 		limit = min(limit, keep-1)
 	}
 	return min(limit, c.log.Metrics().CommittedIndex)
+}
+
+// compactionLimit returns the index up to which the log may be compacted, if it may be cleaned up to index limit.
+func (c *Cleaner) compactionLimit(limit uint64) uint64 {
+	if planted.Bug("open record kills") {
+		return limit
+	}
+	if c.current != nil { // it needs all its segments
+		return limit
+	}
+	return min(limit, c.catalog.CompactionLimit())
 }
 
 // rewrite cleans segments up to index limit for as long as that is worth it. It merges them up to size bytes.
@@ -301,7 +317,7 @@ func (c *Cleaner) clean(after, last uint64, retain storage.KeepFunc) error {
 		if err != nil {
 			return nil, err
 		}
-		if _, dead, _ := c.policy(row); dead { // after an error, the batch stays
+		if _, fate, _ := c.judge(row, body); fate == unneeded { // after an error, the batch stays
 			out = nil
 		}
 		return out, c.pace(len(body) + len(out))

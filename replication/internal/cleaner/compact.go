@@ -219,9 +219,13 @@ func (r *round) read(s storage.Segment) error {
 		if err := c.pace(len(body)); err != nil {
 			return err
 		}
-		p, dead, err := c.policy(row)
-		if err != nil || dead || !r.includes(&p) {
+		p, fate, err := c.judge(row, body)
+		if err != nil || fate == unneeded || !r.includes(&p) {
 			return err
+		}
+		if fate == undecided && !planted.Bug("open record kills") { // the topic has become compacted, or this is a quick round
+			r.exclude(max(index, r.unique+1), 0)
+			return nil
 		}
 		limits := c.catalog.Limits()
 		if limits.CompactSince > c.since {

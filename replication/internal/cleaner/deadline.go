@@ -100,6 +100,7 @@ type deadlines struct {
 	timers   map[uint64]*timers // by the index before the segment, which stays when the segment grows
 	// tombstones runs while tombstones can go. full runs while the last compaction has left out topics or segments.
 	tombstones, full timer
+	abortedTimer     timer // runs while Purged does not rise although the log has aborted batches; it has no deadline
 	failedSince      int64 // when the first of the compactions began that could not clean everything
 	// held is the index of a tombstone that has been above the cluster's limit for tombstones since the time heldSince, or 0.
 	held      uint64
@@ -397,6 +398,7 @@ func (c *Cleaner) request(limit uint64) error {
 	if c.Compacted().Index >= required {
 		required = 0
 	}
+	required = max(required, c.abortedDue())
 	sealed, open := c.log.Segments()
 	all := append(sealed, open...)
 	for i := range all {

@@ -163,4 +163,5 @@ func (c *Cleaner) Replaced(index uint64) {
 	defer c.mu.Unlock()
 	c.compacted.Index = min(c.compacted.Index, max(index, 1)-1)
 	c.replaced = min(c.replaced, max(index, 1))
+	c.purged = purgeProgress{replaced: c.purged.replaced + 1}
 }

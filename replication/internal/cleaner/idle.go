@@ -73,6 +73,7 @@ func (c *Cleaner) hasWork() bool {
 // nextWork returns the earliest time at which a timer is due, or a segment is stale.
 func (c *Cleaner) nextWork() int64 {
 	first := earliest(timer{running: true, due: math.MaxInt64}, earliest(c.tombstones, c.full))
+	first = earliest(first, c.abortedTimer)
 	for _, t := range c.timers {
 		first = earliest(first, earliest(t.pending(), t.release))
 	}

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -32,14 +33,33 @@ func (v *view) refresh() (changed bool) {
 	return changed
 }
 
-// policy returns the policy of a batch's topic, and whether the batch is dead: readers no longer see it. It returns
-// catalog.ErrIncomplete if the catalog cannot tell, because the node has emptied it to copy the log.
-func (v *view) policy(row batch.Row) (p catalog.Policy, dead bool, err error) {
-	p, start, exists := v.catalog.Policy(row.Partition)
-	if !exists && !v.unknown(row.Partition) {
-		return p, false, catalog.ErrIncomplete
+// fate says whether readers need a batch.
+type fate uint8
+
+const (
+	undecided fate = iota // it is not before the stable end
+	needed
+	unneeded // it is before the start of its partition, of a deleted topic, or aborted
+)
+
+// judge returns the policy of a batch's topic, and the batch's fate. The error wraps catalog.ErrIncomplete if the catalog cannot tell,
+// because the node has emptied it to copy the log.
+func (v *view) judge(row batch.Row, body []byte) (catalog.Policy, fate, error) {
+	p, _, exists := v.catalog.Policy(row.Partition)
+	partition, err := v.catalog.View(row.Partition)
+	switch end := row.Offset + uint64(row.Count); {
+	case errors.Is(err, catalog.ErrUnknown), err == nil && end <= partition.Start:
+		return p, unneeded, nil
+	case err != nil || !exists:
+		return p, undecided, catalog.ErrIncomplete
 	}
-	return p, !exists || row.Offset+uint64(row.Count) <= start, nil
+	switch aborted, err := partition.Aborted(row.Partition, row.Offset, body); {
+	case aborted && !planted.Bug("aborted record kills"):
+		return p, unneeded, nil
+	case err != nil, row.Offset+uint64(row.Count) > partition.Stable:
+		return p, undecided, err
+	}
+	return p, needed, nil
 }
 
 // unknown reports whether a partition was deleted. The catalog may become complete at any time, so it must answer at once.

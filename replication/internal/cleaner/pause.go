@@ -47,6 +47,9 @@ func (r *round) pause() error {
 	if err := c.rewrite(limit, 0); err != nil {
 		return err
 	}
+	if err := c.purgeAborted(limit); err != nil {
+		return err
+	}
 	segments, err := c.segments(limit)
 	if err != nil {
 		return err

@@ -1,0 +1,102 @@
+package catalog
+
+import (
+	"encoding/binary"
+	"fmt"
+	"slices"
+	"sort"
+
+	"github.com/zue-log/zue/replication/internal/field"
+	"github.com/zue-log/zue/storage"
+)
+
+// MaxAborted is the number of aborted ranges at which no transaction may begin: see [Catalog.MayBegin]. An aborted transaction has one
+// range for each partition with its batches. A range takes up to 150 bytes of memory, and about 25 in a checkpoint.
+const MaxAborted = 200_000
+
+// abortedSet has aborted ranges. It only grows: to forget ranges, the catalog replaces it. So a reader that got a set before
+// it read a file knows all aborted batches in that file.
+type abortedSet struct {
+	all     []batchRange     // in the order of the aborts
+	byPair  map[pair][]int32 // positions in all, in the order of offsets
+	byOwner map[Owner]int    // number of ranges
+}
+
+func newAbortedSet(ranges []batchRange) *abortedSet {
+	s := &abortedSet{byPair: map[pair][]int32{}, byOwner: map[Owner]int{}}
+	for _, r := range ranges {
+		s.add(r)
+	}
+	return s
+}
+
+func (s *abortedSet) add(r batchRange) {
+	s.byPair[r.pair], s.all = append(s.byPair[r.pair], int32(len(s.all))), append(s.all, r)
+	s.byOwner[ownerOfID(r.id)]++
+}
+
+// has reports whether the batch of a pair at this offset is aborted.
+func (s *abortedSet) has(k pair, offset uint64) bool {
+	list := s.byPair[k]
+	i := sort.Search(len(list), func(i int) bool { return s.all[list[i]].last >= offset })
+	return i < len(list) && s.all[list[i]].first <= offset
+}
+
+// after returns a set with the ranges that end after an index.
+func (s *abortedSet) after(index uint64) *abortedSet {
+	return newAbortedSet(slices.DeleteFunc(slices.Clone(s.all), func(r batchRange) bool { return r.lastIndex <= index }))
+}
+
+// AbortedRanges returns the number of aborted ranges that are not forgotten. It is for readers.
+func (c *Catalog) AbortedRanges() int {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return len(c.transactions.aborted.all)
+}
+
+// MayBegin reports whether there is room for the ranges of a further transaction of a producer. Its owner may have three quarters of
+// what the other owners leave of [MaxAborted]. It is for readers.
+func (c *Catalog) MayBegin(producer int64) bool {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	s := c.transactions.aborted
+	return s.byOwner[ownerOfID(producer)] < 3*(MaxAborted-len(s.all))
+}
+
+// EncodeForget returns the body of a control entry that forgets the ranges that end at index purged, or before. No member may have
+// an aborted batch up to there. It returns nil if there is no such range.
+func (c *Catalog) EncodeForget(purged uint64) []byte {
+	last := uint64(0)
+	for _, r := range c.transactions.aborted.all {
+		if r.lastIndex <= purged {
+			last = max(last, r.lastIndex)
+		}
+	}
+	if last <= c.added.forgotten {
+		return nil
+	}
+	return binary.AppendUvarint([]byte{controlForget}, last)
+}
+
+// addForget adds an entry that forgets aborted ranges.
+func (c *Catalog) addForget(e *storage.Entry) error {
+	d := field.NewReader(e.Body[1:])
+	index := d.UvarintUpTo(e.Index)
+	if d.End() != nil {
+		return fmt.Errorf("%w: forgotten ranges", ErrMalformed)
+	}
+	c.added.forgotten = max(c.added.forgotten, index)
+	c.addControl(e.Index)
+	return nil
+}
+
+// Forgotten returns the index of the last entry that had a batch of a forgotten range, or 0. It is for readers.
+func (c *Catalog) Forgotten() uint64 { return c.committed().forgotten }
+
+// SetPurged sets the index up to which the node's log has no aborted batch. While that is below [Catalog.Forgotten], the catalog knows no
+// [Outcomes]. A new catalog assumes that the log has no batch of a forgotten range.
+func (c *Catalog) SetPurged(index uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.purged = index
+}

@@ -1,0 +1,86 @@
+package catalog
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+
+	"github.com/zue-log/zue/replication/internal/field"
+	"github.com/zue-log/zue/replication/internal/planted"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// Marker begins or ends the transaction of a producer. It is the header of a record in a control batch: see TRANSACTIONS.md.
+type Marker struct {
+	Kind     MarkerKind
+	Producer int64
+	Epoch    int16 // of the transaction's batches
+}
+
+// MarkerKind says what a [Marker] does.
+type MarkerKind uint8
+
+// The kinds of markers. The log has their values.
+const (
+	Begin MarkerKind = iota + 1
+	Commit
+	Abort
+)
+
+const markerKey = "txn"
+
+// Header returns the marker as the header of a record.
+func (m Marker) Header() batch.RecordHeader {
+	value := binary.LittleEndian.AppendUint64([]byte{byte(m.Kind)}, uint64(m.Producer))
+	return batch.RecordHeader{Key: []byte(markerKey), Value: binary.LittleEndian.AppendUint16(value, uint16(m.Epoch))}
+}
+
+// Markers returns the markers in a control batch, in order. The error wraps [ErrMalformed].
+func Markers(body []byte) (markers []Marker, err error) {
+	records, err := batch.NewReader(body, 0)
+	for more := err == nil; more; {
+		var r batch.Record
+		more, err = records.Next(&r)
+		for _, h := range r.Headers {
+			if string(h.Key) != markerKey {
+				continue
+			}
+			d := field.NewReader(h.Value)
+			m := Marker{MarkerKind(d.Byte()), int64(d.Uint64()), int16(d.Uint16())}
+			if d.End() != nil || m.Kind < Begin || m.Kind > Abort || m.Producer < 0 {
+				return nil, fmt.Errorf("%w: marker of a transaction", ErrMalformed)
+			}
+			markers = append(markers, m)
+		}
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%w: control batch: %w", ErrMalformed, err)
+	}
+	return markers, nil
+}
+
+// Errors of [Catalog.CheckTransaction].
+var (
+	// ErrNoTransaction is wrapped by the error for a transactional batch outside of its transaction.
+	ErrNoTransaction = errors.New("the producer has no open transaction in this epoch")
+	// ErrInTransaction is wrapped by the error for another batch of a producer with an open transaction.
+	ErrInTransaction = errors.New("the producer has an open transaction, but the batch is not transactional")
+)
+
+// CheckTransaction decides about a batch with a producer id that follows all added entries, and then these markers.
+func (c *Catalog) CheckTransaction(h *batch.Header, markers []Marker) error {
+	epoch, open := c.transactions.epochs[h.ProducerID]
+	for _, m := range markers {
+		if m.Producer == h.ProducerID {
+			epoch, open = m.Epoch, m.Kind == Begin
+		}
+	}
+	belongs := open && epoch == h.ProducerEpoch || planted.Bug("late batch accepted")
+	switch {
+	case h.Transactional() && !belongs:
+		return fmt.Errorf("producer %d, epoch %d: %w", h.ProducerID, h.ProducerEpoch, ErrNoTransaction)
+	case !h.Transactional() && open:
+		return fmt.Errorf("producer %d: %w", h.ProducerID, ErrInTransaction)
+	}
+	return nil
+}

@@ -1,0 +1,267 @@
+package catalog
+
+import (
+	"cmp"
+	"maps"
+	"math"
+	"slices"
+
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// batchRange has the batches of one transaction in one partition.
+type batchRange struct {
+	pair
+	first, last           uint64 // first offsets of its first and its last batch
+	firstIndex, lastIndex uint64 // of their entries
+}
+
+// openTransaction is a transaction that has not ended.
+type openTransaction struct {
+	producer int64
+	epoch    int16
+	ranges   []*batchRange // in the order of their first batches
+	offset   uint64        // global offset of the entry with its first batch
+	torn     bool          // a salvaged log has lost entries of its time, so it cannot commit
+}
+
+// event is a marker, or else a transactional batch, whose Kind is 0.
+type event struct {
+	Marker
+	index uint64
+
+	partition      uint32
+	offset, global uint64 // of the batch in its partition, and of its entry
+}
+
+// openSet has the open transactions at one place of the log.
+type openSet struct {
+	byProducer  map[int64]*openTransaction
+	byPartition map[uint32][]*batchRange // the oldest first
+	ranges      int
+	lossy       bool // a salvaged log has lost entries before
+}
+
+func newOpenSet() openSet {
+	return openSet{byProducer: map[int64]*openTransaction{}, byPartition: map[uint32][]*batchRange{}}
+}
+
+// apply applies an event. If that ends a transaction, it returns the transaction's ranges, and whether they are aborted.
+func (s *openSet) apply(e *event) (ended []*batchRange, aborted bool) {
+	if e.Kind == 0 {
+		s.addBatch(e)
+		return nil, false
+	}
+	if t := s.byProducer[e.Producer]; t != nil { // before a Begin, only if its end is lost
+		s.remove(t)
+		ended, aborted = t.ranges, e.Kind != Commit || t.torn
+	}
+	if e.Kind == Begin {
+		s.byProducer[e.Producer] = &openTransaction{producer: e.Producer, epoch: e.Epoch}
+	}
+	return ended, aborted
+}
+
+func (s *openSet) addBatch(e *event) {
+	t, k := s.byProducer[e.Producer], pair{e.Producer, e.partition}
+	if t == nil { // the catalog has not read its Begin
+		t = &openTransaction{producer: e.Producer, epoch: e.Epoch, torn: s.lossy}
+		s.byProducer[e.Producer] = t
+	}
+	if r := s.find(k); r != nil {
+		r.last, r.lastIndex = e.offset, e.index
+		return
+	}
+	if len(t.ranges) == 0 {
+		t.offset = e.global
+	}
+	s.addRange(t, batchRange{k, e.offset, e.offset, e.index, e.index})
+}
+
+// addRange adds a range to a transaction of the set.
+func (s *openSet) addRange(t *openTransaction, r batchRange) {
+	list := s.byPartition[r.partition]
+	at, _ := slices.BinarySearchFunc(list, r.first, func(o *batchRange, first uint64) int { return cmp.Compare(o.first, first) })
+	t.ranges, s.byPartition[r.partition] = append(t.ranges, &r), slices.Insert(list, at, &r)
+	s.ranges++
+}
+
+// insert adds a copy of a transaction.
+func (s *openSet) insert(t openTransaction) {
+	ranges := t.ranges
+	t.ranges, s.byProducer[t.producer] = nil, &t
+	for _, r := range ranges {
+		s.addRange(&t, *r)
+	}
+}
+
+func (s *openSet) remove(t *openTransaction) {
+	delete(s.byProducer, t.producer)
+	s.ranges -= len(t.ranges)
+	for _, r := range t.ranges {
+		if list := s.byPartition[r.partition]; len(list) > 1 {
+			s.byPartition[r.partition] = slices.DeleteFunc(list, func(o *batchRange) bool { return o == r })
+		} else {
+			delete(s.byPartition, r.partition)
+		}
+	}
+}
+
+// find returns the range of a producer in a partition, or nil.
+func (s *openSet) find(k pair) *batchRange {
+	for _, r := range s.byPartition[k.partition] {
+		if r.id == k.id {
+			return r
+		}
+	}
+	return nil
+}
+
+// sorted returns the transactions in the order of their producers, so that a simulation is repeatable.
+func (s *openSet) sorted() []*openTransaction {
+	return slices.SortedFunc(maps.Values(s.byProducer), func(a, b *openTransaction) int { return cmp.Compare(a.producer, b.producer) })
+}
+
+// firstOpen returns the first offset of a partition's oldest open transaction, or math.MaxUint64.
+func (s *openSet) firstOpen(partition uint32) uint64 {
+	if list := s.byPartition[partition]; len(list) > 0 {
+		return list[0].first
+	}
+	return math.MaxUint64
+}
+
+// transactions is what the catalog knows about transactions. While the catalog is incomplete, it may lack some.
+type transactions struct {
+	// For readers.
+	open    openSet
+	aborted *abortedSet
+
+	events queue[event]    // added, and not committed
+	epochs map[int64]int16 // of the producers with an open transaction after all added entries
+
+	// An incomplete catalog collects the state in a checkpoint, and the events since its first part. Otherwise both are nil.
+	loading *transactionState
+	later   []event
+}
+
+func newTransactions() transactions {
+	return transactions{open: newOpenSet(), aborted: newAbortedSet(nil), epochs: map[int64]int16{}}
+}
+
+// add adds the events of a batch in the entry with this index and this global offset.
+func (t *transactions) add(index, global uint64, r *batch.Row, h *batch.Header, body []byte) error {
+	if h.Transactional() {
+		t.events.push(event{Marker{Producer: h.ProducerID, Epoch: h.ProducerEpoch}, index, r.Partition, r.Offset, global})
+	}
+	if !batch.Control(body) {
+		return nil
+	}
+	markers, err := Markers(body)
+	for _, m := range markers {
+		t.events.push(event{Marker: m, index: index})
+		t.noteEpoch(m)
+	}
+	return err
+}
+
+func (t *transactions) noteEpoch(m Marker) {
+	switch m.Kind {
+	case Begin:
+		t.epochs[m.Producer] = m.Epoch
+	case Commit, Abort:
+		delete(t.epochs, m.Producer)
+	}
+}
+
+// truncate removes the added events from an index on.
+func (t *transactions) truncate(index uint64) {
+	for t.events.len() > 0 && t.events.back().index >= index {
+		t.events.popLast()
+	}
+	t.findEpochs()
+}
+
+// findEpochs computes t.epochs from scratch.
+func (t *transactions) findEpochs() {
+	clear(t.epochs)
+	for producer, open := range t.open.byProducer {
+		t.epochs[producer] = open.epoch
+	}
+	for n := t.events.first(); n <= t.events.last(); n++ {
+		t.noteEpoch(t.events.at(n).Marker)
+	}
+}
+
+// apply applies a committed event, and returns the ranges of the transaction that it ends.
+func (t *transactions) apply(e *event) []*batchRange {
+	ended, aborted := t.open.apply(e)
+	if aborted {
+		for _, r := range ended {
+			t.aborted.add(*r)
+		}
+	}
+	return ended
+}
+
+// commitTransactions applies the added events up to an index. The caller holds c.mu.
+func (c *Catalog) commitTransactions(index uint64) {
+	t := &c.transactions
+	for ; t.events.len() > 0 && t.events.front().index <= index; t.events.popFirst() {
+		e := t.events.front()
+		if t.loading != nil {
+			t.later = append(t.later, *e)
+		}
+		for _, r := range t.apply(e) {
+			if p := c.topics.get(r.partition, applied); p != nil {
+				c.wake(r.partition, p.applied.end)
+			}
+		}
+	}
+}
+
+// abortAll aborts the open transactions. All events must be committed.
+func (t *transactions) abortAll() {
+	for _, open := range t.open.sorted() {
+		t.apply(&event{Marker: Marker{Kind: Abort, Producer: open.producer}})
+	}
+	clear(t.epochs)
+}
+
+// Transaction describes a transaction.
+type Transaction struct {
+	Producer int64
+	// Starts has the first offset of its batches in each partition.
+	Starts []Start
+}
+
+func (t *openTransaction) describe() Transaction {
+	d := Transaction{Producer: t.producer}
+	for _, r := range t.ranges {
+		d.Starts = append(d.Starts, Start{r.partition, r.first})
+	}
+	return d
+}
+
+// OpenTransactions returns the open transactions, sorted by producer. It is for readers.
+func (c *Catalog) OpenTransactions() (open []Transaction) {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	for _, t := range c.transactions.open.sorted() {
+		open = append(open, t.describe())
+	}
+	return open
+}
+
+// CompactionLimit returns the index before the first batch of an open transaction in a compacted topic, or math.MaxUint64. It is
+// for readers.
+func (c *Catalog) CompactionLimit() uint64 {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	limit := uint64(math.MaxUint64)
+	for partition, list := range c.transactions.open.byPartition {
+		if c.policies.policy(partition).Compact {
+			limit = min(limit, list[0].firstIndex-1)
+		}
+	}
+	return limit
+}

@@ -1,0 +1,117 @@
+package partition
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/internal/planted"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// Isolation says which batches a [Reader] returns.
+type Isolation uint8
+
+const (
+	// ReadAll is for the server itself, which also needs control batches.
+	ReadAll Isolation = iota
+	// ReadUncommitted includes open transactions, and aborted ones until they are cleaned.
+	ReadUncommitted
+	// ReadCommitted stops at the stable end, and leaves out aborted transactions.
+	ReadCommitted
+)
+
+// With returns a reader with this isolation. It applies to all methods but Batches and those about terms.
+func (r Reader) With(isolation Isolation) Reader {
+	r.isolation = isolation
+	return r
+}
+
+// Visible is like [Reader.Batches], without the batches that the isolation hides. The next call continues at offset next. That is
+// greater than offset, unless the stable end is reached. The caller must release the lease even without batches.
+func (r Reader) Visible(dst []storage.PartitionBatch, partition uint32, offset, end uint64,
+	limit storage.Limit) (batches []storage.PartitionBatch, next uint64, lease storage.Lease, err error) {
+	var view catalog.View
+	if r.isolation == ReadCommitted {
+		view, err = r.Catalog.View(partition)
+		end = min(end, view.Stable)
+	}
+	if err != nil || offset >= end {
+		return dst, offset, lease, err
+	}
+	all, lease, err := r.Batches(dst, partition, offset, end, limit)
+	if err != nil || len(all) == len(dst) {
+		return dst, end, lease, err
+	}
+	batches, next = all[:len(dst)], Next(&all[len(all)-1])
+	for _, b := range all[len(dst):] {
+		hidden, err := r.hides(view.Outcomes, partition, b.Offset, b.Body)
+		if err != nil {
+			return dst, offset, lease, err
+		}
+		if !hidden {
+			batches = append(batches, b)
+		}
+	}
+	return batches, next, lease, nil
+}
+
+// hides reports whether the isolation hides a batch whose transaction, if it has one, has ended.
+func (r Reader) hides(outcomes catalog.Outcomes, partition uint32, offset uint64, body []byte) (bool, error) {
+	switch {
+	case batch.Control(body):
+		return r.isolation != ReadAll, nil
+	case r.isolation != ReadCommitted || planted.Bug("aborted records visible"):
+		return false, nil
+	}
+	return outcomes.Aborted(partition, offset, body)
+}
+
+// checkVisible returns an error unless the isolation shows the record at an offset of a batch.
+func (r Reader) checkVisible(view *catalog.View, partition uint32, offset uint64, b *storage.PartitionBatch) error {
+	if r.isolation == ReadCommitted && offset >= view.Stable && batch.Transactional(b.Body) {
+		return fmt.Errorf("%w: %w", &storage.OffsetError{Offset: offset, First: view.Start, End: view.Stable}, errUndecided)
+	}
+	hidden, err := r.hides(view.Outcomes, partition, b.Offset, b.Body)
+	if hidden {
+		return storage.ErrNoRecord
+	}
+	return err
+}
+
+// errUndecided ends a read at a batch whose outcome the view does not know.
+var errUndecided = errors.New("a transaction is still open")
+
+// Entries is like [storage.Log.ReadRaw], with the isolation ReadCommitted. It stops before the first entry with a batch that is not
+// decided in the view. If it returns no entries, their Next is end, or the offset of that entry.
+func (r Reader) Entries(view catalog.LogView, offset, end uint64, maxBytes int) (storage.RawEntries, storage.Lease, error) {
+	keep := func(index uint64, row batch.Row, body []byte) ([]byte, error) {
+		if index > view.Decided && batch.Transactional(body) {
+			return nil, errUndecided
+		}
+		if hidden, err := r.With(ReadCommitted).hides(view.Outcomes, row.Partition, row.Offset, body); hidden || err != nil {
+			return nil, err
+		}
+		return body, nil
+	}
+	for {
+		raw, lease, err := r.Log.ReadRaw(offset, end, maxBytes)
+		if err != nil || len(raw.Bytes) == 0 {
+			return raw, lease, err
+		}
+		raw, err = raw.Filter(keep)
+		undecided := errors.Is(err, errUndecided)
+		if len(raw.Bytes) > 0 && (err == nil || undecided) {
+			return raw, lease, nil
+		}
+		lease.Release()
+		offset = max(offset, raw.Next)
+		if undecided {
+			return storage.RawEntries{Next: offset}, storage.Lease{}, nil
+		}
+		if err != nil {
+			return storage.RawEntries{}, storage.Lease{}, err
+		}
+	}
+}
