@@ -191,7 +191,7 @@ func (g *gathering) add(r *Records, w waiter, now time.Time) {
 	if len(r.Ordinary) > 0 || len(r.Control) == 0 {
 		w.part, w.first = g.addTo(r.Partition, r.End, false, r.Ordinary, now)
 	}
-	if len(r.Control) > 0 { // its condition fails if the core refuses the ordinary records, and nothing else can refuse it
+	if len(r.Control) > 0 { // after ordinary records, the core refuses the batch exactly if it refuses these
 		w.part, w.first = g.addTo(r.Partition, r.End+uint64(len(r.Ordinary)), true, r.Control, now)
 	}
 	e.waiters = append(e.waiters, w)

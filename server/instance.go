@@ -196,7 +196,10 @@ func (in *instance) serve() {
 		o.test.tune(&parts)
 	}
 	in.broker = broker.New(parts)
-	in.groups = coordinator.New(in.broker, o.Server.OffsetsRetention)
+	in.groups = coordinator.New(in.broker, coordinator.Options{
+		OffsetsRetention: o.Server.OffsetsRetention, TransactionalIDRetention: o.Server.TransactionalIDRetention,
+		MaxTransactionTimeout: o.Server.MaxTransactionTimeout,
+	})
 	protocols := []conn.Protocol{in.peerProtocol()}
 	if !o.NoHTTP {
 		in.web = web.New(web.Options{
@@ -207,9 +210,9 @@ func (in *instance) serve() {
 	}
 	if !o.Server.NoKafka {
 		protocols = append(protocols, kafka.Protocol(kafka.Options{
-			Access: in.broker.As, Groups: in.groups, AutoCreate: !o.Server.NoAutoCreate, DefaultPartitions: o.Server.DefaultPartitions,
-			OffsetsRetention: o.Server.OffsetsRetention, CleanInterval: o.CleanInterval,
-			SegmentBytes: cmp.Or(o.Storage.SegmentBytes, storage.DefaultSegmentBytes),
+			Access: in.broker.As, Coordinator: in.groups, AutoCreate: !o.Server.NoAutoCreate, DefaultPartitions: o.Server.DefaultPartitions,
+			CleanInterval: o.CleanInterval,
+			SegmentBytes:  cmp.Or(o.Storage.SegmentBytes, storage.DefaultSegmentBytes),
 		}))
 	}
 	protocols = append(protocols, native.Protocol(in.broker.As, "zue-server/"+Version))

@@ -126,6 +126,10 @@ type Options struct {
 	DefaultPartitions int
 	// OffsetsRetention is how long the offsets of a consumer group without members are kept. Default: DefaultOffsetsRetention.
 	OffsetsRetention time.Duration
+	// TransactionalIDRetention is how long an unused transactional id is kept. Default: DefaultTransactionalIDRetention.
+	TransactionalIDRetention time.Duration
+	// MaxTransactionTimeout is the longest timeout that a transaction can have. Default: DefaultMaxTransactionTimeout.
+	MaxTransactionTimeout time.Duration
 	// ScrubInterval is the time between two scrubs. A scrub reads the whole log and logs damage, which a node of a
 	// cluster then repairs. Negative: no scrubs. Default: DefaultScrubInterval.
 	ScrubInterval time.Duration
@@ -146,8 +150,11 @@ const (
 	DefaultMaxConnections = 20_000
 	DefaultMaxPartitions  = core.DefaultMaxPartitions
 	MaxTopicPartitions    = broker.MaxPartitions
-	// DefaultOffsetsRetention is that of Kafka.
-	DefaultOffsetsRetention = 7 * 24 * time.Hour
+	// DefaultOffsetsRetention and DefaultTransactionalIDRetention are those of Kafka.
+	DefaultOffsetsRetention         = 7 * 24 * time.Hour
+	DefaultTransactionalIDRetention = 7 * 24 * time.Hour
+	// DefaultMaxTransactionTimeout is the timeout that Flink asks for.
+	DefaultMaxTransactionTimeout = time.Hour
 )
 
 // Validate returns an error that names every invalid field of o.
@@ -187,6 +194,8 @@ func (o *MemberOptions) setDefaults() {
 	s.MaxMemory, s.MaxPartitions = cmp.Or(s.MaxMemory, DefaultMaxMemory), cmp.Or(s.MaxPartitions, DefaultMaxPartitions)
 	s.ScrubInterval, s.ScrubRate = cmp.Or(s.ScrubInterval, DefaultScrubInterval), cmp.Or(s.ScrubRate, DefaultScrubRate)
 	s.OffsetsRetention, s.DefaultPartitions = cmp.Or(s.OffsetsRetention, DefaultOffsetsRetention), cmp.Or(s.DefaultPartitions, 1)
+	s.TransactionalIDRetention = cmp.Or(s.TransactionalIDRetention, DefaultTransactionalIDRetention)
+	s.MaxTransactionTimeout = cmp.Or(s.MaxTransactionTimeout, DefaultMaxTransactionTimeout)
 	connections := int(DefaultMaxConnections * min(s.MaxMemory, DefaultMaxMemory) / DefaultMaxMemory)
 	if o.TLS.CertFile != "" {
 		connections /= tlsConnectionCost
@@ -220,6 +229,6 @@ func (o *Options) plan() limit.Plan {
 	return limit.Plan{
 		Requests: o.MaxMemory / 8, Request: max(o.MaxMemory/4, minRequestMemory), Members: o.MaxMemory / 16, Offsets: o.MaxMemory / 8,
 		Appends:  int64(replication.MaxInFlightBytes(o.nodeMemory())) / 4 * 3, // the rest is for entries of the node itself
-		Sessions: o.MaxMemory / 32, Connections: o.MaxConnections, Partitions: o.MaxPartitions,
+		Sessions: o.MaxMemory / 32, Transactions: o.MaxMemory / 16, Connections: o.MaxConnections, Partitions: o.MaxPartitions,
 	}
 }

@@ -17,6 +17,13 @@ func (c *Catalog) Lookup(name string) (Topic, bool) {
 	return Topic{name, c.topics.numbers(first, applied)}, true
 }
 
+// TopicOf is like [Catalog.Lookup] for the topic of a partition. It is for readers.
+func (c *Catalog) TopicOf(partition uint32) (Topic, bool) {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return c.topics.with(partition, applied)
+}
+
 // List returns at most limit topics whose names are greater than after, sorted by name in byte order. Its cost depends
 // on limit, and hardly on the number of topics.
 func (c *Catalog) List(after string, limit int) []Topic {

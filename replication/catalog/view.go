@@ -90,8 +90,8 @@ func (c *Catalog) View(partition uint32) (View, error) {
 
 // LogView describes the whole log at one moment.
 type LogView struct {
-	// Applied is as for [Catalog.Applied]. Up to index Decided, no entry has a batch of an open transaction.
-	Applied, Decided uint64
+	// Up to index Decided, no entry has a batch of an open transaction.
+	Decided uint64
 	// FirstOpen is the global offset of the first entry with such a batch, or math.MaxUint64.
 	FirstOpen uint64
 	// Outcomes is final for the entries up to Decided.
@@ -102,7 +102,7 @@ type LogView struct {
 func (c *Catalog) LogView() LogView {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
-	v := LogView{c.appliedIndex, c.appliedIndex, math.MaxUint64, c.outcomes()}
+	v := LogView{c.appliedIndex, math.MaxUint64, c.outcomes()}
 	if v.aborted == nil {
 		v.Decided = 0
 	}

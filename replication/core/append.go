@@ -527,6 +527,9 @@ func (c *Core) assignOffset(b *Batch, markers []catalog.Marker, index *uint64) (
 	if b.First, err = c.catalog.End(b.Partition); err != nil {
 		return err
 	}
+	if b.control && b.previous != nil && b.previous.leftOut() { // its own condition could hold by chance
+		return fmt.Errorf("%w: the records before the control batch were refused", storage.ErrNotAtEnd)
+	}
 	for before := b.previous; before != nil; before = before.previous {
 		if !before.leftOut() {
 			b.First = before.First + uint64(before.Count())

@@ -3,7 +3,6 @@ package rebuild
 import (
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 
 	"github.com/zue-log/zue/replication/catalog"
@@ -22,6 +21,8 @@ type Losses struct {
 	Holes []catalog.Hole
 	// Unnamed are new topics with the records of partitions whose topics are unknown.
 	Unnamed []string
+	// UnknownOutcomes says that transactions may have been aborted in cleaned segments, and no checkpoint says which.
+	UnknownOutcomes bool
 }
 
 // Range is a range of offsets. End comes after the last one.
@@ -38,7 +39,9 @@ type salvage struct {
 	plainEnd uint64 // global offset after the last entry of storage.KindData
 	tables   bool   // there is an entry of storage.KindBatches
 
-	torn []catalog.Transaction
+	torn         []catalog.Transaction
+	transactions bool // the log has a transactional batch
+	outcomes     bool // the catalog was complete at some loss
 }
 
 // Bounds of what the damaged end of a log can have had.
@@ -50,10 +53,8 @@ const (
 
 // PartitionName returns the topic and the number of a partition in it, as text.
 func (s *Source) PartitionName(partition uint32) string {
-	for _, t := range s.catalog.List("", math.MaxInt) {
-		if i := slices.Index(t.Partitions, partition); i >= 0 {
-			return fmt.Sprintf("topic %s, partition %d", t.Name, i)
-		}
+	if t, exists := s.catalog.TopicOf(partition); exists {
+		return fmt.Sprintf("topic %s, partition %d", t.Name, slices.Index(t.Partitions, partition))
 	}
 	return fmt.Sprintf("a deleted topic, partition number %d in the log", partition)
 }
@@ -61,7 +62,7 @@ func (s *Source) PartitionName(partition uint32) string {
 func (s *Source) startSalvage(p storage.Place) {
 	s.salvage.guess = catalog.New(core.DefaultMaxPartitions, catalog.DefaultPolicy)
 	s.StartCatalog(s.salvage.guess, p, s.state.Keep, s.First.Offset)
-	s.salvage.salvager = catalog.NewSalvager(s.salvage.guess)
+	s.salvage.salvager, s.salvage.outcomes = catalog.NewSalvager(s.salvage.guess), false
 }
 
 // reach is called when the log has reached the place after entry index, where the next record has this offset. If there was
@@ -84,6 +85,7 @@ func (s *Source) reach(index, offset uint64) {
 func (s *Source) lose(index, records uint64) {
 	if s.catalog.Complete() {
 		s.salvage.salvager.Correct(s.catalog)
+		s.salvage.outcomes = true
 	}
 	s.salvage.salvager.Lose(records)
 	s.catalog.Reset(storage.Place{Index: index, Offset: 1}) // incomplete until the next checkpoint
@@ -131,5 +133,6 @@ func (s *Source) finishSalvage() {
 	s.Holes = holes
 	if !s.catalog.Complete() {
 		s.catalog, s.Unnamed, s.salvage.torn = s.salvage.guess, unnamed, s.salvage.salvager.Torn()
+		s.UnknownOutcomes = s.salvage.transactions && !s.salvage.outcomes
 	}
 }

@@ -268,6 +268,7 @@ func (s *Source) entry(seg *segment, e *storage.Entry) error {
 		records := row.Count
 		if h, err := batch.ParseHeader(body); err == nil {
 			records = min(records, uint32(h.Count))
+			s.salvage.transactions = s.salvage.transactions || h.Transactional()
 			if h.MaxTimestamp > s.Newest.UnixMilli() {
 				s.Newest = time.UnixMilli(h.MaxTimestamp).UTC()
 			}

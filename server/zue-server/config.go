@@ -107,6 +107,8 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.DurationVar(&c.member.CleanInterval, "clean-interval", 0, "look for records to remove this often (default 10s, or a sixth of a shorter deadline)")
 	f.DurationVar(&c.member.MaxDowntime, "max-downtime", server.DefaultMaxDowntime, "keep removed records this long for a node that is down; after that, it copies the whole remaining log")
 	f.DurationVar(&c.member.Server.OffsetsRetention, "offsets-retention", server.DefaultOffsetsRetention, "keep the committed offsets of a consumer group without members this long")
+	f.DurationVar(&c.member.Server.TransactionalIDRetention, "transactional-id-retention", server.DefaultTransactionalIDRetention, "keep an unused transactional id this long")
+	f.DurationVar(&c.member.Server.MaxTransactionTimeout, "max-transaction-timeout", server.DefaultMaxTransactionTimeout, "refuse producers with a longer transaction.timeout.ms")
 	f.StringVar(&c.compression, "compression", "none", "`codec` for records that clients send one by one: none, gzip, snappy, lz4, zstd")
 	f.IntVar(&c.member.Storage.IndexInterval, "index-interval", storage.DefaultIndexInterval, "add an index entry after this many `bytes` of log, 64 to 1048576")
 	f.IntVar(&c.member.Server.MaxConnections, "max-connections", 0, "maximum `number` of client connections (default 20000, or 5000 with TLS; fewer with less than 512MiB of --max-memory, or a low ulimit -n)")
@@ -268,6 +270,8 @@ func (c *config) readNumbers(check func(ok bool, flag, format string, args ...an
 	check(within(int64(c.member.CleanInterval), int64(time.Millisecond), math.MaxInt64), "clean-interval", interval)
 	check(c.member.MaxDowntime >= time.Millisecond, "max-downtime", interval)
 	check(c.member.Server.OffsetsRetention >= time.Millisecond, "offsets-retention", interval)
+	check(c.member.Server.TransactionalIDRetention >= time.Millisecond, "transactional-id-retention", interval)
+	check(c.member.Server.MaxTransactionTimeout >= time.Millisecond, "max-transaction-timeout", interval)
 	check(c.member.Server.MaxConnections >= 0, "max-connections", "must be at least 1")
 	check(c.member.Server.MaxPartitions >= 0, "max-partitions", "must be at least 1")
 	check(c.member.Server.DefaultPartitions >= 1 && c.member.Server.DefaultPartitions <= server.MaxTopicPartitions,

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -50,26 +51,52 @@ type rebuilt struct {
 
 // newLog describes a log that was built.
 type newLog struct {
-	Cluster   string      `json:"cluster"`
-	Node      core.NodeID `json:"node"`
-	EndOffset uint64      `json:"end_offset"`
-	OldDir    string      `json:"old_dir,omitempty"`
-	Lost      [][2]uint64 `json:"lost,omitempty"` // first and last global offsets
-	LostFrom  *uint64     `json:"lost_from,omitempty"`
+	Cluster   string               `json:"cluster"`
+	Node      core.NodeID          `json:"node"`
+	EndOffset uint64               `json:"end_offset"`
+	OldDir    string               `json:"old_dir,omitempty"`
+	Lost      [][2]uint64          `json:"lost,omitempty"` // first and last global offsets
+	LostFrom  *uint64              `json:"lost_from,omitempty"`
+	Aborted   []abortedTransaction `json:"aborted_transactions,omitempty"`
+}
+
+// abortedTransaction is a transaction that the new log has aborted.
+type abortedTransaction struct {
+	Producer int64    `json:"producer_id"`
+	From     []string `json:"from"` // its first record in each partition
+}
+
+// abortedIn returns the transactions that a new log from src aborts.
+func abortedIn(src *rebuild.Source) (all []abortedTransaction) {
+	for _, t := range src.Aborted() {
+		aborted := abortedTransaction{Producer: t.Producer, From: []string{}}
+		for _, s := range t.Starts {
+			aborted.From = append(aborted.From, fmt.Sprintf("%s, from offset %d", src.PartitionName(s.Partition), s.Offset))
+		}
+		all = append(all, aborted)
+	}
+	return all
 }
 
 // build calls do, which builds a new log from src, and shows its progress.
 func (r *rebuilder) build(src *rebuild.Source, do func() (core.Identity, error)) (core.Identity, error) {
+	aborted := abortedIn(src)
 	r.read.Store(0)
 	stopProgress := progress.Start(r.stderr, "writing", "", r.size, r.read.Load)
 	id, err := do()
 	stopProgress()
-	log := &newLog{Cluster: fmt.Sprintf("%016x", id.Cluster), Node: id.Peer.Node(), EndOffset: src.End.Offset, LostFrom: src.LostEnd}
+	if err != nil {
+		return id, err
+	}
+	for _, t := range aborted {
+		fmt.Fprintf(r.out, "Aborted the transaction of producer %d: %s.\n", t.Producer, cmp.Or(strings.Join(t.From, "; "), "no records"))
+	}
+	log := &newLog{Cluster: fmt.Sprintf("%016x", id.Cluster), Node: id.Peer.Node(), EndOffset: src.End.Offset, LostFrom: src.LostEnd, Aborted: aborted}
 	for _, l := range src.Lost {
 		log.Lost = append(log.Lost, [2]uint64{l.First, l.End - 1})
 	}
 	r.result.Changed, r.result.newLog = true, log
-	return id, err
+	return id, nil
 }
 
 // isMountPoint reports whether dir is on another file system than its parent. Then a new log that is built next to dir cannot
@@ -367,6 +394,9 @@ func (r *rebuilder) describe(src *rebuild.Source) {
 	}
 	for _, h := range src.Holes {
 		fmt.Fprintf(r.out, "- of them, %s: offsets %d to %d\n", src.PartitionName(h.Partition), h.First, h.End-1)
+	}
+	if src.UnknownOutcomes {
+		fmt.Fprintln(r.out, "\nThe list of aborted transactions is lost. Old aborted records that were not removed yet will count as committed.")
 	}
 	if len(src.Unnamed) > 0 {
 		fmt.Fprintf(r.out, "\nThe names of some topics are lost. They get new ones: %s.\n", strings.Join(src.Unnamed, ", "))

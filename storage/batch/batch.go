@@ -127,6 +127,13 @@ func Append(dst []byte, records []Record, now int64) []byte {
 	return b.Body()
 }
 
+// Empty returns a body without records, as compaction could leave it.
+func Empty(lastOffsetDelta int32) []byte {
+	return appendHeader(nil, Header{
+		LastOffsetDelta: lastOffsetDelta, BaseTimestamp: noTimestamp, MaxTimestamp: noTimestamp, ProducerID: -1, ProducerEpoch: -1, BaseSequence: -1,
+	})
+}
+
 // Builder encodes a batch whose records are added in several steps.
 type Builder struct {
 	buf        []byte

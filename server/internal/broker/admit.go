@@ -32,7 +32,7 @@ type batchChecks struct {
 // admit checks the next batch of an append. It sets the error of an invalid one, or else of the whole append.
 func (c *Caller) admit(a *Append, b *Batch, earlier *batchChecks) {
 	if b.Err == nil {
-		b.Err = c.checkBatch(b, a.Lenient, maxListed-earlier.listed)
+		b.Err = c.checkBatch(a, b, maxListed-earlier.listed)
 	}
 	if b.Err == nil && a.Independent {
 		if earlier.seen[b.To.number] {
@@ -58,7 +58,7 @@ func (c *Caller) admit(a *Append, b *Batch, earlier *batchChecks) {
 var errTwoBatches = fault.New(fault.InvalidRequest, "the request has two batches for this partition")
 
 // checkBatch checks a batch against the settings of its topic. Its error names up to listed records.
-func (c *Caller) checkBatch(b *Batch, lenient bool, listed int) error {
+func (c *Caller) checkBatch(a *Append, b *Batch, listed int) error {
 	number, err := c.ResolveOnLeader(wire.RightWrite, &b.To)
 	if err != nil {
 		return err
@@ -78,7 +78,7 @@ func (c *Caller) checkBatch(b *Batch, lenient bool, listed int) error {
 		return err
 	}
 	rules, f := rulesOf(&policy, time.Now().UnixMilli()), batch.Framed{Body: b.Body, Checksum: b.Checksum}
-	rules.Lenient, rules.MaxListed = lenient, listed
+	rules.Lenient, rules.Transactional, rules.MaxListed = a.Lenient, a.transactional, listed
 	if b.MaxTimestamp, err = f.Admit(rules); err != nil {
 		return c.broker.Fault(fmt.Errorf("append batch: %w", err))
 	}

@@ -51,7 +51,8 @@ type Append struct {
 	Term   uint64
 	Copies int
 
-	open atomic.Int32 // entries in flight, and one more while they are submitted
+	transactional bool         // see AppendTransactional
+	open          atomic.Int32 // entries in flight, and one more while they are submitted
 }
 
 // Batch is a batch of an [Append].
@@ -84,6 +85,13 @@ func (c *Caller) Append(a *Append) {
 	a.open.Store(1)
 	c.submitAll(a)
 	a.finish()
+}
+
+// AppendTransactional is like [Caller.Append], and also accepts transactional batches. It is for the coordinator, which has checked
+// that their producer belongs to a transactional id of the caller. The node refuses them unless their transaction is open.
+func (b *Broker) AppendTransactional(c *Caller, a *Append) {
+	a.transactional = true
+	c.Append(a)
 }
 
 // submitAll checks the batches of an append, and passes the valid ones to the node.
@@ -313,6 +321,11 @@ func (c *Caller) NewProducerID() (int64, error) {
 	if err := c.CheckWriter(); err != nil {
 		return 0, err
 	}
+	return c.broker.NewProducerID(c)
+}
+
+// NewProducerID is like [Caller.NewProducerID], but checks no rights.
+func (b *Broker) NewProducerID(c *Caller) (int64, error) {
 	id, _, err := newProducerID(c, struct{}{})
 	return c.sender().Claim(id), err
 }

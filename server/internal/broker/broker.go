@@ -51,7 +51,8 @@ type Options struct {
 type Broker struct {
 	Options
 	catalog    *catalog.Catalog
-	partitions partition.Reader
+	partitions partition.Reader // with ReadUncommitted
+	committed  partition.Reader
 	names      topicNames
 	deadlines  *deadlines // of long polls
 
@@ -65,7 +66,8 @@ type Broker struct {
 
 // New returns a broker, and starts its scrubs. The caller must call Wait.
 func New(o Options) *Broker {
-	b := &Broker{Options: o, catalog: o.Node.Catalog(), partitions: o.Node.Partitions(), deadlines: newDeadlines(o.Limits.Stopping)}
+	b := &Broker{Options: o, catalog: o.Node.Catalog(), deadlines: newDeadlines(o.Limits.Stopping)}
+	b.partitions, b.committed = o.Node.Partitions().With(partition.ReadUncommitted), o.Node.Partitions().With(partition.ReadCommitted)
 	if o.ScrubInterval > 0 {
 		b.tasks.Go(b.scrubRegularly)
 	}
@@ -202,6 +204,8 @@ var kinds = []kindOf{
 	{storage.ErrOutdated, fault.Overloaded},
 	{catalog.ErrUnknownProducer, fault.UnknownProducer},
 	{catalog.ErrFenced, fault.ProducerFenced},
+	{catalog.ErrNoTransaction, fault.NotEnoughReplicas}, // the coordinator has accepted the batch, and decides again about the retry
+	{catalog.ErrInTransaction, fault.TransactionState},
 	{catalog.ErrGap, fault.SequenceGap},
 	{catalog.ErrForgotten, fault.DuplicateForgotten},
 	{catalog.ErrIncomplete, fault.Overloaded},

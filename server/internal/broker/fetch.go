@@ -3,6 +3,7 @@ package broker
 import (
 	"context"
 	"errors"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
 )
 
 const (
@@ -39,6 +41,8 @@ type FetchOptions struct {
 	AllPartitions bool
 	// CheckEpochs makes Epoch and LastEpoch of the partitions count.
 	CheckEpochs bool
+	// Uncommitted includes the records of open and aborted transactions. It must not be set for the whole log.
+	Uncommitted bool
 }
 
 // FetchPartition is a partition that a [Fetch] reads.
@@ -53,18 +57,26 @@ type FetchPartition struct {
 // Fetched is a partition in the answer to a [Fetch].
 type Fetched struct {
 	*FetchPartition
-	Err        error
-	Start, End uint64
+	Err                error
+	Start, Stable, End uint64
+	// Until is the offset up to which the fetch may read: Stable or End.
+	Until uint64
 	// Batches has the records; the first batch may begin before Offset. Bytes is their length in Kafka's protocol.
 	Batches []storage.PartitionBatch
 	Bytes   int
-	// Next is the offset at which to continue. Without batches, the records from Offset to Next were removed.
+	// Next is the offset at which to continue. Without batches, the records from Offset to Next were removed or are hidden.
 	Next uint64
 	// Diverged says that the client has read records that the log has lost: LastEpoch has ended at EpochEnd, before Offset.
 	Diverged bool
 	EpochEnd uint64
 
 	records uint64
+}
+
+// EmptyBatch returns a batch without records, with its frame, that moves a client from Offset to Next.
+func (p *Fetched) EmptyBatch(epoch int32) []byte {
+	body := batch.Empty(int32(min(p.Next-p.Offset-1, math.MaxInt32)))
+	return append(batch.AppendFrameInEpoch(nil, p.Offset, epoch, batch.Checksum(body), len(body)), body...)
 }
 
 // Fetch reads batches of several partitions, for which it needs the right read. A protocol appends to Partitions, and calls
@@ -215,7 +227,7 @@ func (f *Fetch) awaitRecords(ctx context.Context, gather bool) error {
 			return err
 		}
 	}
-	if f.Partitions[0].Ref.wholeLog() {
+	if f.Partitions[0].Ref.wholeLog() && !f.next[0].Stable {
 		return f.caller.broker.Log.WaitFor(ctx, f.next[0].Offset)
 	}
 	return f.caller.broker.catalog.Wait(ctx, f.next...)

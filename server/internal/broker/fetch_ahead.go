@@ -18,7 +18,7 @@ func (f *Fetch) Following() *Prepared {
 	if f.records < minBacklog || !slices.ContainsFunc(f.Answer, hasBacklog) {
 		return nil
 	}
-	next := f.caller.NewFetch(len(f.Answer), FetchOptions{MaxBytes: f.options.MaxBytes, AllPartitions: true})
+	next := f.caller.NewFetch(len(f.Answer), FetchOptions{MaxBytes: f.options.MaxBytes, AllPartitions: true, Uncommitted: f.options.Uncommitted})
 	for _, served := range []bool{false, true} {
 		for _, p := range f.Answer {
 			if hasBacklog(p) && served == (p.Bytes > 0) {
@@ -29,7 +29,7 @@ func (f *Fetch) Following() *Prepared {
 	return &Prepared{fetch: next}
 }
 
-func hasBacklog(p Fetched) bool { return p.Err == nil && !p.Diverged && p.Next < p.End }
+func hasBacklog(p Fetched) bool { return p.Err == nil && !p.Diverged && p.Next < p.Until }
 
 // Read reads the batches, if the server can spare the memory.
 func (a *Prepared) Read() {
@@ -65,7 +65,7 @@ func (f *Fetch) Use(a *Prepared) { f.prepared = a }
 
 // takePrepared gives a partition without batches the prepared ones, if they begin at its offset and fit.
 func (f *Fetch) takePrepared(p *Fetched) bool {
-	if f.prepared == nil {
+	if f.prepared == nil || f.prepared.fetch.options.Uncommitted != f.options.Uncommitted {
 		return false
 	}
 	q := f.prepared.of[p.Ref.number]

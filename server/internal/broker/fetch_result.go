@@ -2,13 +2,11 @@ package broker
 
 import (
 	"errors"
-	"math"
 	"sync"
 	"time"
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
-	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -23,7 +21,7 @@ const (
 	basicLeases = 4
 	// An answer is full when the next batches of maxMisfits partitions were too long for its remaining bytes.
 	maxMisfits = 8
-	// longAnswer is the bytes of records from which on a fetch lets other connections run between its reads.
+	// longAnswer is a number of bytes. A fetch with more records lets other connections run between its reads.
 	longAnswer = 256 << 10
 )
 
@@ -33,6 +31,7 @@ type fetchResult struct {
 	// Entries has the records in the answer to a fetch of the whole log, which is the only partition then.
 	Entries storage.RawEntries
 
+	applied uint64                     // for the whole log: the catalog's last entry
 	leases  map[storage.Lease]struct{} // one for each segment
 	began   time.Time                  // when it read its first records
 	size    int                        // of the answer
@@ -75,7 +74,7 @@ func (f *Fetch) read() {
 		next := unfinished[:0]
 		for _, i := range unfinished {
 			p := &f.Answer[i]
-			if !f.full && f.readBatches(p) == nil && p.Next < p.End { // the next fetch finds the error again
+			if !f.full && f.readBatches(p) == nil && p.Next < p.Until { // the next fetch finds the error again
 				next = append(next, i)
 			}
 			f.settle()
@@ -85,7 +84,7 @@ func (f *Fetch) read() {
 	for i := range f.Answer {
 		p := &f.Answer[i]
 		removed := p.Bytes == 0 && p.Next > p.Offset // the client has to move on
-		f.final = f.final || removed || p.Err != nil || p.Diverged || p.Next < p.End
+		f.final = f.final || removed || p.Err != nil || p.Diverged || p.Next < p.Until
 	}
 }
 
@@ -98,9 +97,9 @@ func (f *Fetch) firstRound() (unfinished []int) {
 		if i == 0 {
 			first = p
 		}
-		f.next[i] = catalog.Position{Partition: p.Ref.number, Offset: max(p.Next, p.End)}
+		f.next[i] = f.awaited(&p)
 		if !f.options.AllPartitions {
-			if p.Err == nil && p.Offset == p.End {
+			if p.Err == nil && p.Offset >= p.Until {
 				continue
 			}
 			size := headerSize(&p)
@@ -110,7 +109,7 @@ func (f *Fetch) firstRound() (unfinished []int) {
 			}
 			f.size, f.memory = f.size+size, f.memory+answeredMemory
 		}
-		if len(p.Batches) > 0 && p.Next < p.End {
+		if !p.Ref.wholeLog() && p.Offset < p.Next && p.Next < p.Until {
 			unfinished = append(unfinished, len(f.Answer))
 		}
 		f.Answer = append(f.Answer, p)
@@ -122,6 +121,17 @@ func (f *Fetch) firstRound() (unfinished []int) {
 		f.Answer = append(f.Answer, first)
 	}
 	return unfinished
+}
+
+// awaited returns the position at which the fetch waits for further records of a partition.
+func (f *Fetch) awaited(p *Fetched) catalog.Position {
+	switch {
+	case !p.Ref.wholeLog():
+		return catalog.Position{Partition: p.Ref.number, Offset: max(p.Next, p.Until), Stable: !f.options.Uncommitted}
+	case p.Until < p.End:
+		return catalog.Position{Partition: catalog.AnyEntry, Offset: f.applied, Stable: true}
+	}
+	return catalog.Position{Offset: max(p.Next, p.End)}
 }
 
 // headerSize returns the bytes that a partition takes in an answer of Zue's protocol, without its records.
@@ -162,8 +172,14 @@ func (f *Fetch) pay() bool {
 // readPartition reads the bounds of a partition, and its first records. fits is false if it has records for which there is no room.
 func (f *Fetch) readPartition(topics *resolver, i int) (p Fetched, fits bool) {
 	p = Fetched{FetchPartition: &f.Partitions[i], Next: f.Partitions[i].Offset}
+	if p.Ref.wholeLog() {
+		f.applied = f.caller.broker.catalog.Applied() // before the bounds, so that the wait misses no end of a transaction
+	}
 	bounds, err := topics.bounds(&p.Ref)
-	p.Start, p.End = bounds.Start, bounds.End
+	p.Start, p.Stable, p.End, p.Until = bounds.Start, bounds.Stable, bounds.End, bounds.Stable
+	if f.options.Uncommitted {
+		p.Until = p.End
+	}
 	if err == nil && f.options.CheckEpochs {
 		err = f.checkEpochs(&p)
 	}
@@ -196,6 +212,8 @@ func (f *Fetch) readRecords(p *Fetched) error {
 	switch {
 	case p.Offset < p.Start || p.Offset > p.End:
 		return &storage.OffsetError{Offset: p.Offset, First: p.Start, End: p.End}
+	case p.Offset >= p.Until:
+		return nil
 	case f.full:
 		return storage.ErrBeyondLimit
 	case f.takePrepared(p):
@@ -203,9 +221,15 @@ func (f *Fetch) readRecords(p *Fetched) error {
 	case !p.Ref.wholeLog():
 		return f.readBatches(p)
 	}
-	entries, lease, err := f.caller.broker.Log.ReadRaw(p.Offset, math.MaxUint64, f.options.MaxBytes)
+	entries, lease, err := f.caller.broker.committed.Entries(f.caller.broker.catalog.LogView(), p.Offset, p.Until, f.options.MaxBytes)
 	if err != nil {
 		return err
+	}
+	if len(entries.Bytes) == 0 {
+		p.Until = entries.Next // it is lower if the catalog lags behind the log
+	}
+	if entries.Format == storage.FormatCleaned { // they may be a copy
+		f.memory += len(entries.Bytes)
 	}
 	f.hold(lease)
 	f.Entries, p.Next, p.records = entries, entries.Next, entries.Next-p.Offset
@@ -216,7 +240,11 @@ func (f *Fetch) readRecords(p *Fetched) error {
 // readBatches adds the batches that a partition has in its next segment, as far as they fit. After an error, it has added none.
 func (f *Fetch) readBatches(p *Fetched) error {
 	b, had := f.caller.broker, len(p.Batches)
-	batches, lease, err := b.partitions.Batches(p.Batches, p.Ref.number, p.Next, p.End, f.room(p))
+	reader := b.committed
+	if f.options.Uncommitted {
+		reader = b.partitions
+	}
+	batches, next, lease, err := reader.Visible(p.Batches, p.Ref.number, p.Next, p.Until, f.room(p))
 	if err == nil && (len(batches) == had || batches[had].Offset > p.Next) {
 		// Compaction may have made this gap. But if retention has, in the meantime, the client must learn of it.
 		_, err = b.partitions.Check(p.Ref.number, p.Next)
@@ -230,12 +258,13 @@ func (f *Fetch) readBatches(p *Fetched) error {
 		return err
 	}
 	if len(batches) == had {
-		p.Next = p.End // compaction has removed the last records
+		lease.Release()
+		p.Next = next // the records were removed, or are hidden
 		return nil
 	}
 	f.hold(lease)
 	f.memory += (cap(batches) - cap(p.Batches)) * batchMemory
-	p.Batches, p.Next = batches, partition.Next(&batches[len(batches)-1])
+	p.Batches, p.Next = batches, next
 	for i := had; i < len(batches); i++ {
 		h, _ := batch.ParseHeader(batches[i].Body) // the log has verified the batch
 		p.records += uint64(h.Count)

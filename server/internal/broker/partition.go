@@ -2,6 +2,7 @@ package broker
 
 import (
 	"errors"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -161,7 +162,7 @@ func mayExist(err error) bool {
 }
 
 // Bounds say which records of a partition readers see.
-type Bounds = catalog.Usage
+type Bounds = catalog.View
 
 // Bounds returns the bounds of a partition on this node. It needs the right describe.
 func (c *Caller) Bounds(p PartitionRef) (Bounds, error) { return c.bounds(wire.RightDescribe, &p) }
@@ -178,13 +179,29 @@ func (r *resolver) bounds(p *PartitionRef) (Bounds, error) {
 	case err != nil:
 		return Bounds{}, err
 	case p.wholeLog():
-		return Bounds{Start: c.broker.Log.FirstOffset(), End: c.broker.Log.EndOffset()}, nil
+		return c.broker.logBounds(), nil
 	}
-	bounds, err := c.broker.catalog.Usage(number)
+	bounds, err := c.broker.catalog.View(number)
 	if p.byID && errors.Is(err, catalog.ErrUnknown) { // the topic was deleted after p was resolved
 		return Bounds{}, errUnknownTopicID
 	}
 	return bounds, c.broker.Fault(err)
+}
+
+// logBounds returns the bounds of the whole log, in global offsets.
+func (b *Broker) logBounds() Bounds {
+	u := catalog.Usage{Start: b.Log.FirstOffset(), End: b.Log.EndOffset()}
+	return Bounds{Usage: u, Stable: max(u.Start, min(u.End, b.catalog.LogView().FirstOpen))}
+}
+
+// StableEnd returns the global offset up to which fetches of the whole log get records. It needs no right.
+func (c *Caller) StableEnd() uint64 { return c.broker.logBounds().Stable }
+
+// PartitionName returns the topic of a partition and its index there, if it exists and the caller may describe it.
+func (c *Caller) PartitionName(number uint32) (topic string, index int32, ok bool) {
+	t, _ := c.broker.catalog.TopicOf(number)
+	at, found := slices.BinarySearch(t.Partitions, number)
+	return t.Name, int32(at), found && c.May(wire.RightDescribe, t.Name)
 }
 
 // Stored returns the number of offsets that readers of a topic see, and about the length of their batches. It is cheap. The caller
@@ -192,14 +209,14 @@ func (r *resolver) bounds(p *PartitionRef) (Bounds, error) {
 func (c *Caller) Stored(topic string) (records, bytes uint64) {
 	t, _ := c.broker.catalog.Lookup(topic)
 	for _, number := range t.Partitions {
-		u, _ := c.broker.catalog.Usage(number) // it is empty if the topic was just deleted
+		u, _ := c.broker.catalog.View(number) // it is empty if the topic was just deleted
 		records, bytes = records+u.End-u.Start, bytes+c.Size(number, u)
 	}
 	return records, bytes
 }
 
 // Size returns about the length of the batches that readers see of the partition with this number and these bounds. It is cheap.
-func (c *Caller) Size(number uint32, b Bounds) uint64 { return c.broker.Node.Size(number, b) }
+func (c *Caller) Size(number uint32, b Bounds) uint64 { return c.broker.Node.Size(number, b.Usage) }
 
 // topicNames caches the topics of partitions. Numbers ascend, and are never used again, so the names never become wrong.
 type topicNames struct {

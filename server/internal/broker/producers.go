@@ -48,7 +48,7 @@ func (c *Caller) Producers(partitions []PartitionRef) ([]PartitionProducers, err
 			continue
 		}
 		for _, state := range states[n] {
-			c.Meter.TakeTurn()
+			c.Meter.Yield()
 			if err := c.Meter.Account.Err(); err != nil { // the request has taken too long
 				return nil, err
 			}

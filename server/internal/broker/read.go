@@ -19,15 +19,15 @@ import (
 // NoTime is the timestamp that [Caller.OffsetForTime] returns if it finds no record.
 const NoTime = partition.NoTime
 
-// Record returns one record without its headers. It needs the right read. The record is valid until the lease is released.
+// Record returns one committed record without its headers. It needs the right read. The record is valid until the lease is released.
 func (c *Caller) Record(p PartitionRef, offset uint64) (batch.Record, storage.Lease, error) {
 	number, err := c.Resolve(wire.RightRead, &p)
 	if err != nil {
 		return batch.Record{}, storage.Lease{}, err
 	}
-	rec, lease, err := c.broker.partitions.Record(number, offset, c.Meter.ReserveBatch)
+	rec, lease, err := c.broker.committed.Record(number, offset, c.Meter.ReserveBatch)
 	if err != nil && c.retry(err) {
-		rec, lease, err = c.broker.partitions.Record(number, offset, c.Meter.ReserveBatch)
+		rec, lease, err = c.broker.committed.Record(number, offset, c.Meter.ReserveBatch)
 	}
 	if err != nil {
 		return rec, lease, c.broker.Fault(err)
@@ -36,14 +36,14 @@ func (c *Caller) Record(p PartitionRef, offset uint64) (batch.Record, storage.Le
 	return rec, lease, nil
 }
 
-// Records returns the records of a partition from an offset to its present end. It needs the right read. A record is valid
+// Records returns the committed records of a partition from an offset to its stable end. It needs the right read. A record is valid
 // until the next one. An error is the last value.
 func (c *Caller) Records(ctx context.Context, p PartitionRef, from uint64) iter.Seq2[*batch.Record, error] {
 	return func(yield func(*batch.Record, error) bool) {
 		bounds, err := c.bounds(wire.RightRead, &p)
 		for again := err == nil; again; again = c.retry(err) {
 			err = nil
-			for rec, failed := range c.broker.partitions.Records(ctx, p.number, max(from, bounds.Start), bounds.End, c.Meter.ReserveBatch) {
+			for rec, failed := range c.broker.committed.Records(ctx, p.number, max(from, bounds.Start), bounds.Stable, c.Meter.ReserveBatch) {
 				if failed != nil {
 					err = failed
 					break

@@ -97,6 +97,8 @@ func (b *Broker) limitsStatus() (all []wire.LimitStatus) {
 		{"busy_user", &reached.Busy, "requests have waited for other slow requests of their user, or were refused: look for a client that floods the server"},
 		{"group_memory", &reached.Members, "members of consumer groups were refused" + raise},
 		{"offset_memory", &reached.Offsets, "commits of offsets were refused: delete unused consumer groups, or raise --max-memory"},
+		{"transaction_memory", &reached.Transactions, "idle transactional ids have expired early, or transactions were refused" + raise},
+		{"aborted_transactions", &reached.Aborted, "transactions were refused until all nodes have removed aborted ones: start or remove a node that is down"},
 		{"fetch_sessions", &reached.Sessions, "fetch sessions were refused, so consumers send all their partitions in each request" + raise},
 		{"partitions", &reached.Partitions, "new partitions were refused: delete unused topics, or raise --max-partitions"},
 		{"producers", &reached.Producers, "active idempotent producers were forgotten, so their retries can be stored twice: use fewer producers for each partition"},

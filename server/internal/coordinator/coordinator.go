@@ -1,5 +1,5 @@
-// Package coordinator runs the machine of consumer groups on the leader. Each of its requests takes a [broker.Caller], and checks
-// the caller's rights on the group and on topics. Its errors are faults, or errors of the connection's writes.
+// Package coordinator runs the machine of consumer groups and transactions on the leader. Each of its requests takes a [broker.Caller], and
+// checks the caller's rights. Its errors are faults, or errors of the connection's writes.
 package coordinator
 
 import (
@@ -12,6 +12,7 @@ import (
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/txn"
 )
 
 const (
@@ -21,32 +22,63 @@ const (
 	maxExpiryInterval = time.Minute
 )
 
-// Coordinator coordinates all groups while its node leads. Its methods may be called concurrently.
-type Coordinator struct {
-	broker    *broker.Broker
-	runner    *statelog.Runner[*groups.Machine]
-	retention time.Duration
-	tasks     sync.WaitGroup
-	measuring sync.Mutex // held by Lags, which copies the offsets of each group
+// Options configure a [Coordinator]. All fields are required.
+type Options struct {
+	// OffsetsRetention is how long the offsets of an unused group stay, and TransactionalIDRetention how long an unused id does.
+	OffsetsRetention, TransactionalIDRetention time.Duration
+	// MaxTransactionTimeout is the longest timeout that a producer can have.
+	MaxTransactionTimeout time.Duration
 }
 
-// New starts a coordinator, which keeps the offsets of an unused group for the retention time. The caller must call Wait.
-func New(b *broker.Broker, retention time.Duration) *Coordinator {
-	c := &Coordinator{broker: b, retention: retention}
+// Coordinator coordinates all groups and transactions while its node leads. Its methods may be called concurrently.
+type Coordinator struct {
+	broker    *broker.Broker
+	runner    *statelog.Runner[*txn.Machine]
+	options   Options
+	tasks     sync.WaitGroup
+	measuring sync.Mutex // held by Lags, which copies the offsets of each group
+
+	// The term of the last machine, and the time of that term's first one. The runner makes one machine at a time.
+	term    uint64
+	elected time.Time
+}
+
+// New starts a coordinator. The caller must call Wait.
+func New(b *broker.Broker, o Options) *Coordinator {
+	c := &Coordinator{broker: b, options: o}
 	c.runner = statelog.StartRunner(b.Limits.Stopping, b.Node, wire.OffsetsTopic, c.newMachine, b.Logger)
 	c.tasks.Go(c.maintain)
+	c.tasks.Go(c.abortOverdue)
 	return c
 }
 
-func (c *Coordinator) newMachine() *groups.Machine {
-	limits := c.broker.Limits
+// Options returns the coordinator's options.
+func (c *Coordinator) Options() Options { return c.options }
+
+func (c *Coordinator) newMachine() *txn.Machine {
+	limits, node := c.broker.Limits, c.broker.Node
+	if term := node.Term(); term != c.term {
+		c.term, c.elected = term, time.Now()
+	}
 	m := groups.New(groups.Config{
 		Members: limit.NewQuota(limits.Plan.Members, &limits.Reached.Members),
-		Offsets: limit.NewQuota(limits.Plan.Offsets, &limits.Reached.Offsets), Retention: c.retention,
+		Offsets: limit.NewQuota(limits.Plan.Offsets, &limits.Reached.Offsets), Retention: c.options.OffsetsRetention,
 	})
-	low, high := c.broker.Node.Clocks(limits.Stopping)
+	low, high := node.Clocks(limits.Stopping)
 	m.SetClock(time.Now(), low, high)
-	return m
+	return txn.New(m, txn.Config{
+		Memory: limit.NewQuota(limits.Plan.Transactions, &limits.Reached.Transactions), Retention: c.options.TransactionalIDRetention,
+		Elected: c.elected, Founding: node.Catalog().Founding, MayBegin: c.mayBegin,
+	})
+}
+
+// mayBegin is [catalog.Catalog.MayBegin], and counts the refusals.
+func (c *Coordinator) mayBegin(producer int64) bool {
+	may := c.broker.Node.Catalog().MayBegin(producer)
+	if !may {
+		c.broker.Limits.Reached.Aborted.Add()
+	}
+	return may
 }
 
 // Wait waits for the coordinator's goroutines. They end with Limits.Stopping. All requests must have ended.
@@ -56,7 +88,7 @@ func (c *Coordinator) Wait() {
 }
 
 // read looks at a group, if the caller has a right on it. It returns when the state that look has seen is committed.
-func (c *Coordinator) read(caller *broker.Caller, right wire.Right, group string, look func(*groups.Machine, time.Time) error) error {
+func (c *Coordinator) read(caller *broker.Caller, right wire.Right, group string, look func(*txn.Machine, time.Time) error) error {
 	if err := caller.CheckGroup(right, group); err != nil {
 		return err
 	}
@@ -65,7 +97,7 @@ func (c *Coordinator) read(caller *broker.Caller, right wire.Right, group string
 
 // write changes a group, if the caller has a right on it. It returns when the change is committed.
 func (c *Coordinator) write(
-	caller *broker.Caller, right wire.Right, group string, decide func(*groups.Machine, time.Time) (statelog.Change, error),
+	caller *broker.Caller, right wire.Right, group string, decide func(*txn.Machine, time.Time) (statelog.Change, error),
 ) error {
 	if err := caller.CheckGroup(right, group); err != nil {
 		return err
@@ -74,8 +106,8 @@ func (c *Coordinator) write(
 }
 
 // peek returns what look says about the machine, whose state may be out of date. Without a machine, it returns the zero value.
-func peek[T any](c *Coordinator, look func(*groups.Machine, time.Time) T) (value T) {
-	_ = c.runner.Peek(func(m *groups.Machine, now time.Time) error {
+func peek[T any](c *Coordinator, look func(*txn.Machine, time.Time) T) (value T) {
+	_ = c.runner.Peek(func(m *txn.Machine, now time.Time) error {
 		value = look(m, now)
 		return nil
 	})
@@ -83,9 +115,9 @@ func peek[T any](c *Coordinator, look func(*groups.Machine, time.Time) T) (value
 }
 
 // measure is like peek, but loads the machine first. A request uses it to pay for its answer.
-func (c *Coordinator) measure(size func(*groups.Machine) int) int {
+func (c *Coordinator) measure(size func(*txn.Machine) int) int {
 	_ = c.runner.Load(c.broker.Limits.Stopping) // the request's read gets the error, too
-	return peek(c, func(m *groups.Machine, _ time.Time) int { return size(m) })
+	return peek(c, func(m *txn.Machine, _ time.Time) int { return size(m) })
 }
 
 // fault turns an error of the runner or the meter into a fault of groups. After most of them, clients look for the coordinator,
@@ -105,7 +137,7 @@ func (c *Coordinator) fault(err error) error {
 
 // Memory returns the bytes that all members and all offsets need on this node.
 func (c *Coordinator) Memory() (members, offsets int64) {
-	_ = c.runner.Peek(func(m *groups.Machine, _ time.Time) error {
+	_ = c.runner.Peek(func(m *txn.Machine, _ time.Time) error {
 		members, offsets = m.Memory()
 		return nil
 	})
@@ -115,14 +147,14 @@ func (c *Coordinator) Memory() (members, offsets int64) {
 // maintain loads the machine when the node has become the leader, and expires offsets. Lag and expiry must not wait for the
 // request of a client: all members may be dead.
 func (c *Coordinator) maintain() {
-	var last *groups.Machine // only its address is used
+	var last *txn.Machine // only its address is used
 	var searched time.Time
 	for limit.Sleep(c.broker.Limits.Stopping, loadInterval) == nil {
 		// A new machine waits one interval, in which members that its predecessor could not save come back.
 		if m := c.readClock(); m != last {
 			last, searched = m, time.Now()
 		}
-		if time.Since(searched) > min(c.retention/10, maxExpiryInterval) {
+		if time.Since(searched) > min(c.options.OffsetsRetention/10, c.options.TransactionalIDRetention/10, maxExpiryInterval) {
 			c.Expire()
 			searched = time.Now()
 		}
@@ -130,13 +162,13 @@ func (c *Coordinator) maintain() {
 }
 
 // readClock gives the machine the time of a majority, and returns the machine, or nil.
-func (c *Coordinator) readClock() *groups.Machine {
+func (c *Coordinator) readClock() *txn.Machine {
 	ctx := c.broker.Limits.Stopping
 	if _, exists := c.broker.Node.Catalog().Lookup(wire.OffsetsTopic); !exists || c.runner.Load(ctx) != nil {
 		return nil
 	}
 	low, high := c.broker.Node.Clocks(ctx)
-	return peek(c, func(m *groups.Machine, now time.Time) *groups.Machine {
+	return peek(c, func(m *txn.Machine, now time.Time) *txn.Machine {
 		m.SetClock(now, low, high)
 		return m
 	})

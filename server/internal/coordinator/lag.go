@@ -7,6 +7,7 @@ import (
 
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/groups"
+	"github.com/zue-log/zue/server/internal/txn"
 )
 
 // The metrics and the page show maxLags pairs of a group and a topic, and maxPartitionLags partitions of each pair.
@@ -39,14 +40,14 @@ func (c *Coordinator) Lags() (lags []Lag) {
 	system := c.broker.System()
 	for _, d := range c.list() {
 		members := 0
-		offsets := peek(c, func(m *groups.Machine, _ time.Time) map[groups.Partition]groups.Offset {
+		offsets := peek(c, func(m *txn.Machine, _ time.Time) map[groups.Partition]groups.Offset {
 			members = m.Size(d.Name).Members
 			return m.Offsets(d.Name)
 		})
 		byTopic := map[string][]PartitionLag{}
 		for p, o := range offsets {
 			if b, err := system.Bounds(broker.Numbered(p.Number)); err == nil && o.Next >= 0 {
-				lag := b.End - min(max(uint64(o.Next), b.Start), b.End)
+				lag := b.Stable - min(max(uint64(o.Next), b.Start), b.Stable)
 				byTopic[p.Topic] = append(byTopic[p.Topic], PartitionLag{int(p.Index), lag})
 			}
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/txn"
 )
 
 // answeredMemory is the memory, in bytes, for a group or an offset in an answer, without its strings.
@@ -24,7 +25,7 @@ type Pending[T any] struct {
 }
 
 // begin begins a request, if the caller has the right read on the group.
-func begin[T any](c *Coordinator, caller *broker.Caller, group string, decide func(*groups.Machine, time.Time, func(T, error)) statelog.Change) *Pending[T] {
+func begin[T any](c *Coordinator, caller *broker.Caller, group string, decide func(*txn.Machine, time.Time, func(T, error)) statelog.Change) *Pending[T] {
 	p := &Pending[T]{coordinator: c, done: make(chan error, 1)}
 	if err := caller.CheckGroup(wire.RightRead, group); err != nil {
 		p.done <- err
@@ -33,7 +34,7 @@ func begin[T any](c *Coordinator, caller *broker.Caller, group string, decide fu
 	leave, err := caller.Meter.EnterScan() // the request may visit all members, and other groups wait for that
 	if err == nil {
 		defer leave()
-		err = c.runner.Begin(c.broker.Limits.Stopping, func(m *groups.Machine, now time.Time) statelog.Change {
+		err = c.runner.Begin(c.broker.Limits.Stopping, func(m *txn.Machine, now time.Time) statelog.Change {
 			return decide(m, now, func(value T, err error) {
 				p.value = value
 				p.done <- c.fault(err)
@@ -61,21 +62,21 @@ func (p *Pending[T]) Wait(caller *broker.Caller) (none T, err error) {
 // Join is [groups.Machine.Join]. The caller pays for the member.
 func (c *Coordinator) Join(caller *broker.Caller, group string, r groups.JoinRequest) *Pending[groups.JoinResponse] {
 	r.Owner = caller.Meter.Owner()
-	return begin(c, caller, group, func(m *groups.Machine, now time.Time, answer func(groups.JoinResponse, error)) statelog.Change {
+	return begin(c, caller, group, func(m *txn.Machine, now time.Time, answer func(groups.JoinResponse, error)) statelog.Change {
 		return m.Join(now, group, r, answer)
 	})
 }
 
 // Sync is [groups.Machine.Sync].
 func (c *Coordinator) Sync(caller *broker.Caller, group string, r groups.SyncRequest) *Pending[groups.SyncResponse] {
-	return begin(c, caller, group, func(m *groups.Machine, now time.Time, answer func(groups.SyncResponse, error)) statelog.Change {
+	return begin(c, caller, group, func(m *txn.Machine, now time.Time, answer func(groups.SyncResponse, error)) statelog.Change {
 		return m.Sync(now, group, r, answer)
 	})
 }
 
 // Heartbeat is [groups.Machine.Heartbeat]. It needs the right read, and waits only if it has news for the member.
 func (c *Coordinator) Heartbeat(caller *broker.Caller, group string, s groups.Sender) error {
-	heartbeat := func(m *groups.Machine, now time.Time) error { return m.Heartbeat(now, group, s) }
+	heartbeat := func(m *txn.Machine, now time.Time) error { return m.Heartbeat(now, group, s) }
 	if caller.CheckGroup(wire.RightRead, group) == nil && c.runner.Peek(heartbeat) == nil {
 		return nil
 	}
@@ -84,7 +85,7 @@ func (c *Coordinator) Heartbeat(caller *broker.Caller, group string, s groups.Se
 
 // Leave is [groups.Machine.Leave]. refused is valid if err is nil.
 func (c *Coordinator) Leave(caller *broker.Caller, group string, members []groups.Sender) (refused []error, err error) {
-	err = c.write(caller, wire.RightRead, group, func(m *groups.Machine, now time.Time) (change statelog.Change, err error) {
+	err = c.write(caller, wire.RightRead, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
 		change, refused, err = m.Leave(now, group, members)
 		return change, err
 	})
@@ -107,7 +108,7 @@ func (c *Coordinator) Describe(caller *broker.Caller, names ...string) ([]Descri
 			allowed = append(allowed, &all[i])
 		}
 	}
-	size := c.measure(func(m *groups.Machine) (size int) {
+	size := c.measure(func(m *txn.Machine) (size int) {
 		for _, d := range allowed {
 			size += m.Size(d.Name).Bytes
 		}
@@ -116,7 +117,7 @@ func (c *Coordinator) Describe(caller *broker.Caller, names ...string) ([]Descri
 	if err := caller.Meter.Take(limit.GrowthFactor * size); err != nil {
 		return nil, err
 	}
-	err := c.runner.Read(c.broker.Limits.Stopping, func(m *groups.Machine, _ time.Time) error {
+	err := c.runner.Read(c.broker.Limits.Stopping, func(m *txn.Machine, _ time.Time) error {
 		for _, d := range allowed {
 			d.Description = m.Describe(d.Name)
 		}
@@ -133,10 +134,10 @@ func (c *Coordinator) Describe(caller *broker.Caller, names ...string) ([]Descri
 // List returns the groups that the caller may describe, or all if it may describe the cluster. They have no members, and are sorted
 // by name. The error is that of the meter, or else a fault of the kind NotCoordinator.
 func (c *Coordinator) List(caller *broker.Caller) (all []groups.Description, err error) {
-	if err := caller.Meter.Take(c.measure((*groups.Machine).Count) * answeredMemory); err != nil {
+	if err := caller.Meter.Take(c.measure((*txn.Machine).Count) * answeredMemory); err != nil {
 		return nil, err
 	}
-	err = c.runner.Read(c.broker.Limits.Stopping, func(m *groups.Machine, _ time.Time) error {
+	err = c.runner.Read(c.broker.Limits.Stopping, func(m *txn.Machine, _ time.Time) error {
 		all = m.List()
 		return nil
 	})

@@ -13,12 +13,15 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/groups"
+	"github.com/zue-log/zue/server/internal/txn"
 )
 
 // Offset is the offset of a group in a partition.
 type Offset struct {
 	Partition broker.PartitionRef
 	groups.Offset
+	// Unstable is set by a fetch if an open transaction has another offset.
+	Unstable bool
 	// Err is why the request was refused for this partition alone.
 	Err error
 }
@@ -35,7 +38,7 @@ func (c *Coordinator) resolve(caller *broker.Caller, right wire.Right, offsets [
 	}
 	for i := range offsets {
 		_, err := caller.ResolveOnLeader(right, &offsets[i].Partition)
-		if errors.Is(err, fault.NotLeader) || errors.Is(err, fault.Overloaded) {
+		if concernsNode(err) {
 			return c.fault(err)
 		}
 		offsets[i].Err = err
@@ -43,9 +46,22 @@ func (c *Coordinator) resolve(caller *broker.Caller, right wire.Right, offsets [
 	return nil
 }
 
+// concernsNode reports whether an error of [broker.Caller.ResolveOnLeader] says nothing about the partition.
+func concernsNode(err error) bool {
+	return errors.Is(err, fault.NotLeader) || errors.Is(err, fault.Overloaded)
+}
+
 // Commit stores offsets in one entry. It needs the right read on the group, and on each topic. The caller pays for them. r has
 // the sender and the retention. Commit sets Err for each offset, unless it returns an error.
 func (c *Coordinator) Commit(caller *broker.Caller, group string, r groups.CommitRequest, offsets []Offset) error {
+	return c.commit(caller, group, &r, offsets, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+		return m.Commit(now, group, &r)
+	})
+}
+
+// commit completes r with the valid offsets, and makes the change that decide returns for it.
+func (c *Coordinator) commit(caller *broker.Caller, group string, r *groups.CommitRequest, offsets []Offset,
+	decide func(*txn.Machine, time.Time) (statelog.Change, error)) error {
 	if err := caller.CheckGroup(wire.RightRead, group); err != nil {
 		return err
 	}
@@ -65,24 +81,22 @@ func (c *Coordinator) Commit(caller *broker.Caller, group string, r groups.Commi
 			r.TopicIDs[p.Topic] = caller.TopicID(broker.Topic(t))
 		}
 	}
-	refused := c.commit(caller, group, &r)
+	refused := c.payForCommit(caller, group, r)
+	if refused == nil {
+		refused = c.write(caller, wire.RightRead, group, decide)
+	}
 	for i := range offsets {
 		offsets[i].Err = cmp.Or(offsets[i].Err, refused, offsets[i].Check())
 	}
 	return nil
 }
 
-func (c *Coordinator) commit(caller *broker.Caller, group string, r *groups.CommitRequest) error {
+func (c *Coordinator) payForCommit(caller *broker.Caller, group string, r *groups.CommitRequest) error {
 	size, err := r.Size(group)
 	if err != nil {
 		return err
 	}
-	if err := caller.Meter.Take(2 * size); err != nil {
-		return c.fault(err)
-	}
-	return c.write(caller, wire.RightRead, group, func(m *groups.Machine, now time.Time) (statelog.Change, error) {
-		return m.Commit(now, group, r)
-	})
+	return c.fault(caller.Meter.Take(2 * size))
 }
 
 // Fetch sets the offsets that a group has in these partitions, and leaves the others unchanged. It needs the right describe on
@@ -91,11 +105,12 @@ func (c *Coordinator) Fetch(caller *broker.Caller, group string, offsets []Offse
 	if err := c.resolve(caller, wire.RightDescribe, offsets); err != nil {
 		return err
 	}
-	return c.read(caller, wire.RightDescribe, group, func(m *groups.Machine, _ time.Time) error {
+	return c.read(caller, wire.RightDescribe, group, func(m *txn.Machine, _ time.Time) error {
 		for i := range offsets {
 			if offsets[i].Err != nil {
 				continue
 			}
+			offsets[i].Unstable = m.Unstable(group, offsets[i].partition())
 			if found, ok := m.Offset(group, offsets[i].partition()); ok {
 				offsets[i].Offset = found
 			}
@@ -112,12 +127,18 @@ func (c *Coordinator) FetchAll(caller *broker.Caller, group string) (offsets []O
 		return nil, nil, err
 	}
 	defer leave()
-	if err := caller.Meter.Take(c.measure(func(m *groups.Machine) int { return m.Size(group).Offsets }) * answeredMemory); err != nil {
+	if err := caller.Meter.Take(c.measure(func(m *txn.Machine) int { return m.Size(group).Offsets }) * answeredMemory); err != nil {
 		return nil, nil, err
 	}
 	var all map[groups.Partition]groups.Offset
-	refused = c.read(caller, wire.RightDescribe, group, func(m *groups.Machine, _ time.Time) error {
+	unstable := map[groups.Partition]bool{}
+	refused = c.read(caller, wire.RightDescribe, group, func(m *txn.Machine, _ time.Time) error {
 		all = m.Offsets(group)
+		for p := range all {
+			if m.Unstable(group, p) {
+				unstable[p] = true
+			}
+		}
 		return nil
 	})
 	if refused != nil {
@@ -126,7 +147,7 @@ func (c *Coordinator) FetchAll(caller *broker.Caller, group string) (offsets []O
 	for _, p := range slices.SortedFunc(maps.Keys(all), comparePartitions) {
 		ref := broker.Named(p.Topic, p.Index)
 		if number, err := caller.Resolve(wire.RightDescribe, &ref); err == nil && number == p.Number {
-			offsets = append(offsets, Offset{Partition: ref, Offset: all[p]})
+			offsets = append(offsets, Offset{Partition: ref, Offset: all[p], Unstable: unstable[p]})
 		}
 	}
 	return offsets, nil, nil
@@ -145,7 +166,7 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 	}
 	defer leave()
 	var partitions []groups.Partition
-	err = c.read(caller, wire.RightDelete, group, func(m *groups.Machine, _ time.Time) error {
+	err = c.read(caller, wire.RightDelete, group, func(m *txn.Machine, _ time.Time) error {
 		if m.Summary(group).State == groups.Dead {
 			return fault.UnknownGroup
 		}
@@ -163,7 +184,7 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 		return fault.New(fault.GroupForbidden, "the group has offsets in a topic that the user may not read")
 	}
 	for {
-		err := c.write(caller, wire.RightDelete, group, func(m *groups.Machine, now time.Time) (change statelog.Change, _ error) {
+		err := c.write(caller, wire.RightDelete, group, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
 			if state := m.Summary(group).State; state != groups.Empty && state != groups.Dead {
 				return change, fault.GroupNotEmpty
 			}
@@ -200,7 +221,7 @@ func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets
 	partitions = slices.Compact(partitions)
 	for {
 		var subscribed map[string]bool
-		err := c.write(caller, wire.RightDelete, group, func(m *groups.Machine, now time.Time) (change statelog.Change, err error) {
+		err := c.write(caller, wire.RightDelete, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
 			if m.Summary(group).State == groups.Dead {
 				return change, fault.UnknownGroup
 			}
@@ -222,16 +243,17 @@ func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets
 	}
 }
 
-// Expire deletes the offsets that have expired: see [groups.Machine.Expired]. The coordinator calls it regularly.
+// Expire deletes the transactional ids and the offsets that have expired. The coordinator calls it regularly.
 func (c *Coordinator) Expire() {
 	c.readClock()
+	c.expireIDs()
 	deleted := func(partition uint32) bool {
 		_, err := c.broker.Node.Catalog().Usage(partition)
 		return errors.Is(err, catalog.ErrUnknown)
 	}
 	for _, d := range c.list() {
-		for peek(c, func(m *groups.Machine, now time.Time) bool { return len(m.Expired(now, d.Name, deleted)) > 0 }) {
-			err := c.runner.Write(c.broker.Limits.Stopping, func(m *groups.Machine, now time.Time) (statelog.Change, error) {
+		for peek(c, func(m *txn.Machine, now time.Time) bool { return len(m.Expired(now, d.Name, deleted)) > 0 }) {
+			err := c.runner.Write(c.broker.Limits.Stopping, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 				change, _ := m.Delete(now, d.Name, m.Expired(now, d.Name, deleted), false)
 				return change, nil
 			})
@@ -245,5 +267,5 @@ func (c *Coordinator) Expire() {
 
 // list returns all groups, if this node leads.
 func (c *Coordinator) list() []groups.Description {
-	return peek(c, func(m *groups.Machine, _ time.Time) []groups.Description { return m.List() })
+	return peek(c, func(m *txn.Machine, _ time.Time) []groups.Description { return m.List() })
 }

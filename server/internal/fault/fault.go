@@ -83,6 +83,15 @@ const (
 	CommitTooLarge         Kind = "no room for the offsets"
 )
 
+// Kinds of faults of transactions.
+const (
+	UnknownTransactionalID    Kind = "unknown transactional id"
+	InvalidTransactionTimeout Kind = "invalid timeout of transactions"
+	WrongProducerID           Kind = "the transactional id does not have this producer id"
+	TransactionState          Kind = "the transaction is in another state"
+	NotInTransaction          Kind = "the partition was not added to the transaction"
+)
+
 // Error implements error.
 func (k Kind) Error() string { return string(k) }
 

@@ -66,6 +66,7 @@ type storedOffset struct {
 	owner     unique.Handle[string] // pays for it
 	at        int64                 // time of the commit
 	retention int64                 // in milliseconds from the commit, or usualRetention
+	position  uint64                // end of the topic when the client sent it
 }
 
 // groupOffsets has the offsets of a group, at least one.
@@ -188,14 +189,10 @@ func (m *Machine) Commit(now time.Time, group string, r *CommitRequest) (c state
 	if err != nil || len(r.Offsets) == 0 {
 		return c, err
 	}
-	growth := m.growth(group, r)
-	if !m.config.Offsets.Take(r.Owner, growth) {
-		return c, fault.CommitTooLarge
+	if err := m.checkGrowth(group, r); err != nil {
+		return c, err
 	}
-	m.config.Offsets.Add(r.Owner, -growth) // Apply charges for the offsets
-	if g := m.groups[group]; g != nil && g.unused() {
-		g.due = now // the next tick saves its history
-	}
+	m.saveHistory(now, group)
 	stored := m.stored(group)
 	for p := range r.Offsets {
 		if stored[p.name()].number <= p.Number { // otherwise the topic was created again after the request has named it
@@ -203,6 +200,23 @@ func (m *Machine) Commit(now time.Time, group string, r *CommitRequest) (c state
 		}
 	}
 	return c, nil
+}
+
+// saveHistory is called when a group gets offsets. If it is unused, the next tick saves its history.
+func (m *Machine) saveHistory(now time.Time, group string) {
+	if g := m.groups[group]; g != nil && g.unused() {
+		g.due = now
+	}
+}
+
+// checkGrowth returns an error unless the owner of a commit has the memory for it.
+func (m *Machine) checkGrowth(group string, r *CommitRequest) error {
+	growth := m.growth(group, r)
+	if !m.config.Offsets.Take(r.Owner, growth) {
+		return fault.CommitTooLarge
+	}
+	m.config.Offsets.Add(r.Owner, -growth) // Apply charges for the offsets
+	return nil
 }
 
 // growth returns how many more bytes the owner of a commit needs. It is 0 for a commit that replaces offsets, so a full quota
@@ -227,7 +241,7 @@ func (m *Machine) Delete(now time.Time, group string, partitions []Partition, ke
 	m.now = now
 	for size := 0; len(partitions) > 0 && size < maxPart; partitions = partitions[1:] {
 		if _, stored := m.Offset(group, partitions[0]); stored {
-			c.Put(offsetKey(group, partitions[0]), nil)
+			c.Put(OffsetKey(group, partitions[0]), nil)
 			size += recordOverhead + len(group) + len(partitions[0].Topic)
 		}
 	}
@@ -293,6 +307,11 @@ func (m *Machine) SetClock(now time.Time, low, high int64) {
 	if low > 0 {
 		m.clock = majorityClock{low, high, now}
 	}
+}
+
+// Clocks returns two times, in Unix milliseconds, between which the present lies. Before [Machine.SetClock], they are 0 and math.MaxInt64.
+func (m *Machine) Clocks(now time.Time) (earliest, latest int64) {
+	return m.clock.low, m.clock.latest(now)
 }
 
 // latest returns a time that is not before the present, for a record.

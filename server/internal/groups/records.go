@@ -37,7 +37,8 @@ const (
 
 var headerKey = []byte("zue")
 
-func offsetKey(group string, p Partition) []byte {
+// OffsetKey returns the key of the record with a group's offset in a partition.
+func OffsetKey(group string, p Partition) []byte {
 	k := kmsg.OffsetCommitKey{Version: offsetKind, Group: group, Topic: p.Topic, Partition: p.Index}
 	return k.AppendTo(make([]byte, 0, 10+len(group)+len(p.Topic)))
 }
@@ -59,16 +60,20 @@ func (r *CommitRequest) record(group string, p Partition, now time.Time, at int6
 	header := kbin.AppendUint32(make([]byte, 0, 14+len(r.Owner)), p.Number)
 	header = kbin.AppendString(kbin.AppendInt64(header, at), r.Owner)
 	return batch.Record{
-		Key: offsetKey(group, p), Value: v.AppendTo(make([]byte, 0, 48+len(o.Metadata))),
+		Key: OffsetKey(group, p), Value: v.AppendTo(make([]byte, 0, 48+len(o.Metadata))),
 		Headers: []batch.RecordHeader{{Key: headerKey, Value: header}},
 	}
 }
 
-// parseOffset parses the value and the header of an offset's record. It returns false for a tombstone.
-func parseOffset(value, header []byte) (o storedOffset, ok bool) {
+// parseOffset parses the value and the header of an offset's record, which has this position in the topic. It returns false for a tombstone.
+func parseOffset(value, header []byte, position uint64) (o storedOffset, ok bool) {
 	var v kmsg.OffsetCommitValue
 	h := kbin.Reader{Src: header}
 	o.number, o.at, o.owner = h.Uint32(), h.Int64(), unique.Make(h.UnsafeString())
+	o.position = position
+	if len(h.Src) > 0 { // it was pending
+		o.position = uint64(h.Int64())
+	}
 	if !h.Ok() || v.ReadFrom(value) != nil {
 		return o, false
 	}
@@ -91,7 +96,7 @@ func (m *Machine) Apply(r *batch.Record) error {
 	switch kind, group := key.Int16(), key.String(); {
 	case kind == offsetKind:
 		p := partitionName{unique.Make(key.UnsafeString()), key.Int32()}
-		if o, exists := parseOffset(r.Value, header); exists {
+		if o, exists := parseOffset(r.Value, header, r.Offset); exists {
 			m.putOffset(group, p, o)
 		} else {
 			m.removeOffset(group, p)

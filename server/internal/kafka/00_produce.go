@@ -11,13 +11,15 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/txn"
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// Produce appends one batch to each of several partitions. Right: write on each topic.
+// Produce appends one batch to each of several partitions. Right: write on each topic, and on the transactional id.
 //
 //   - The answer follows when the batches are durable on a quorum, whatever acks the client has asked for.
 //   - A client that wants no answer learns of a refusal when the connection ends, as with Kafka.
+//   - From version 12 on, a transactional batch needs no AddPartitionsToTxn.
 //   - Versions 0 to 2 are refused. But if the server did not offer them, librdkafka before 2.11.1 would not compress.
 func init() {
 	register(api{
@@ -51,6 +53,7 @@ func produce(s *session, request kmsg.Request) error {
 		count += len(r.Topics[i].Partitions)
 	}
 	a.Batches = make([]broker.Batch, 0, count)
+	transactional := false
 	var refused error // for all partitions
 	if r.Version < 3 {
 		refused = fmt.Errorf("%w: this version has no record batches", kerr.UnsupportedForMessageFormat)
@@ -60,18 +63,23 @@ func produce(s *session, request kmsg.Request) error {
 		for _, in := range t.Partitions {
 			b := broker.Batch{To: partitionRef(r.Version >= 13, t.Topic, t.TopicID, in.Partition)}
 			b.Body, b.Checksum, b.Malformed = producedBatch(r, in.Records)
-			if batch.Transactional(b.Body) {
-				refused = errTransactions
-			}
+			transactional = transactional || batch.Transactional(b.Body)
 			a.Batches = append(a.Batches, b)
 		}
+	}
+	if transactional && r.TransactionID == nil {
+		refused = fault.New(fault.TransactionalIDForbidden, "a batch is transactional, but the request has no transactional id")
 	}
 	for i := range a.Batches {
 		a.Batches[i].Err = refused
 	}
 	a.Last, a.Alone = len(s.unread) == 0, s.Defer(&p.slot, p, len(s.frame)+count*broker.AppendOverhead+a.AnswerBytes)
 	s.expectProduce()
-	s.caller.Append(a)
+	if transactional {
+		s.options.Coordinator.Append(&s.caller, txn.Request{ID: orEmpty(r.TransactionID), V2: r.Version >= 12}, a)
+	} else {
+		s.caller.Append(a)
+	}
 	return s.WriteError()
 }
 
@@ -127,7 +135,7 @@ func (p *produceRequest) AppendTo(out []byte) []byte {
 			at, positions[key] = len(a.Topics), len(a.Topics)
 			a.Topics = append(a.Topics, kmsg.ProduceResponseTopic{Topic: key.name, TopicID: key.id})
 		}
-		to := producedPartition(b)
+		to := producedPartition(b, p.version)
 		if to.ErrorCode == kerr.NotLeaderForPartition.Code && p.brokers != nil && p.brokers.leader >= 0 {
 			to.CurrentLeader.LeaderID, to.CurrentLeader.LeaderEpoch = p.brokers.leader, p.brokers.epoch
 			n := p.brokers.find(p.brokers.leader)
@@ -149,7 +157,7 @@ func (p *produceRequest) hangUpIfRefused() {
 }
 
 // producedPartition returns the answer for a batch.
-func producedPartition(b *broker.Batch) kmsg.ProduceResponseTopicPartition {
+func producedPartition(b *broker.Batch, version int16) kmsg.ProduceResponseTopicPartition {
 	to := kmsg.NewProduceResponseTopicPartition()
 	to.Partition, to.BaseOffset = b.To.Index(), -1
 	if b.Err == nil {
@@ -159,7 +167,8 @@ func producedPartition(b *broker.Batch) kmsg.ProduceResponseTopicPartition {
 		}
 		return to
 	}
-	to.ErrorCode, to.ErrorMessage = codeAndReason(b.Err)
+	_, to.ErrorMessage = codeAndReason(b.Err)
+	to.ErrorCode = abortableCode(b.Err, version >= 11)
 	switch fault.Of(b.Err).Kind {
 	case fault.InvalidRecord, fault.NoKey, fault.InvalidTimestamp, fault.UnknownProducer, fault.ProducerFenced, fault.SequenceGap:
 		if b.Malformed == nil || b.Malformed == error(errFirstOffset) { // in Kafka, the log finds these faults

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"encoding/binary"
 	"errors"
-	"math"
 	"os"
 	"slices"
 	"time"
@@ -15,14 +14,14 @@ import (
 
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
-	"github.com/zue-log/zue/storage/batch"
 )
 
 // Fetch returns batches of several partitions, and waits for them. Right: read on each topic.
 //
 //   - Any node answers, with committed records. Each client counts as a consumer, whatever its replica id.
 //   - fetchsession.go has the sessions.
-//   - If compaction has removed a partition's last records, an empty batch moves the client past them.
+//   - With read_committed, the answer has no aborted batches, and so lists no aborted transactions.
+//   - If a partition's last records are aborted or removed, an empty batch moves the client past them.
 func init() {
 	topic, topicID := text.until(12), fixed(16).since(13)
 	register(api{
@@ -60,7 +59,7 @@ func fetch(s *session, request kmsg.Request) error {
 	}
 	f := s.caller.NewFetch(len(partitions), broker.FetchOptions{
 		MaxBytes: int(min(r.MaxBytes, maxFetchBytes)), MinBytes: int(r.MinBytes), Wait: time.Duration(r.MaxWaitMillis) * time.Millisecond,
-		AllPartitions: true, CheckEpochs: true,
+		AllPartitions: true, CheckEpochs: true, Uncommitted: r.IsolationLevel == 0,
 	})
 	for i := range partitions {
 		f.Partitions = append(f.Partitions, partitions[i].FetchPartition)
@@ -153,15 +152,6 @@ func (s *session) dropPrepared() {
 // wrongLeader reports whether the answer for a partition should name the leader (KIP-951).
 func wrongLeader(p broker.Fetched) bool {
 	return p.Err != nil && (errors.Is(p.Err, fault.NotLeader) || errors.Is(p.Err, fault.FencedEpoch))
-}
-
-// emptyBatch returns a batch without records, after which clients continue at offset next.
-func emptyBatch(offset, next uint64, epoch int32) []byte {
-	empty := kmsg.RecordBatch{
-		LastOffsetDelta: int32(min(next-offset-1, math.MaxInt32)), FirstTimestamp: -1, MaxTimestamp: -1, ProducerID: -1, ProducerEpoch: -1, FirstSequence: -1,
-	}
-	h := empty.AppendTo(nil)[batch.FrameSize:]
-	return append(batch.AppendFrameInEpoch(nil, offset, epoch, batch.Checksum(h), len(h)), h...)
 }
 
 // fetchEncoder encodes a fetch response around its batches, which go from the mapped files to the connection.
@@ -262,13 +252,13 @@ func (e *fetchEncoder) partition(p *broker.Fetched) {
 	case p.Err != nil:
 		start, end = -1, -1
 	case p.Bytes == 0 && p.Next > p.Offset:
-		gap = emptyBatch(p.Offset, p.Next, e.epoch)
+		gap = p.EmptyBatch(e.epoch)
 	}
 	if e.readCommitted && p.Err == nil {
 		aborted = 0
 	}
 	e.b = kbin.AppendInt16(kbin.AppendInt32(e.b, p.Ref.Index()), errorCode)
-	e.b = kbin.AppendInt64(kbin.AppendInt64(e.b, end), end) // high watermark and last stable offset
+	e.b = kbin.AppendInt64(kbin.AppendInt64(e.b, end), min(end, int64(p.Stable))) // high watermark and last stable offset
 	if e.version >= 5 {
 		e.b = kbin.AppendInt64(e.b, start)
 	}

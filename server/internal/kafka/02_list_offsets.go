@@ -69,7 +69,7 @@ func listOffsets(s *session, r *kmsg.ListOffsetsRequest, a *kmsg.ListOffsetsResp
 			case r.Version == 0:
 				out.OldStyleOffsets, err = findOldStyleOffsets(&s.caller, broker.Named(t.name, p.Partition), p)
 			default:
-				err = findOffset(&s.caller, broker.Named(t.name, p.Partition), p, r.Version, &out)
+				err = findOffset(&s.caller, broker.Named(t.name, p.Partition), p, r, &out)
 			}
 			out.ErrorCode = code(err)
 			topic.Partitions = append(topic.Partitions, out)
@@ -80,10 +80,14 @@ func listOffsets(s *session, r *kmsg.ListOffsetsRequest, a *kmsg.ListOffsetsResp
 }
 
 // findOffset finds the offset for a time, or for a special timestamp. If it finds none, out is unchanged.
-func findOffset(c *broker.Caller, ref broker.PartitionRef, p offsetQuery, version int16, out *listedOffset) error {
+func findOffset(c *broker.Caller, ref broker.PartitionRef, p offsetQuery, r *kmsg.ListOffsetsRequest, out *listedOffset) error {
 	bounds, err := c.Bounds(ref)
 	if err = cmp.Or(err, c.CheckEpoch(p.CurrentLeaderEpoch)); err != nil {
 		return err
+	}
+	committed, end := r.IsolationLevel == 1, bounds.End
+	if committed {
+		end = bounds.Stable
 	}
 	offset, at := bounds.Start, int64(broker.NoTime)
 	switch p.Timestamp {
@@ -91,7 +95,7 @@ func findOffset(c *broker.Caller, ref broker.PartitionRef, p offsetQuery, versio
 		return nil
 	case earliestOffset, earliestLocalOffset:
 	case latestOffset:
-		out.Offset, out.LeaderEpoch = int64(bounds.End), c.Epoch()
+		out.Offset, out.LeaderEpoch = int64(end), c.Epoch()
 		return nil
 	default:
 		if p.Timestamp == maxTimestampOffset {
@@ -99,12 +103,12 @@ func findOffset(c *broker.Caller, ref broker.PartitionRef, p offsetQuery, versio
 		} else {
 			offset, at, err = c.OffsetForTime(ref, p.Timestamp)
 		}
-		if err != nil || at == broker.NoTime {
+		if err != nil || at == broker.NoTime || committed && offset >= end {
 			return err
 		}
 	}
 	out.Offset, out.Timestamp = int64(offset), at
-	if version >= 4 {
+	if r.Version >= 4 {
 		out.LeaderEpoch = c.EpochAt(ref, offset)
 	}
 	return nil

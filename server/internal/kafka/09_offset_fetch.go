@@ -3,6 +3,7 @@ package kafka
 import (
 	"errors"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/server/internal/coordinator"
@@ -28,7 +29,7 @@ func offsetFetch(s *session, r *kmsg.OffsetFetchRequest, a *kmsg.OffsetFetchResp
 		return s.fetchOneGroup(r, a)
 	}
 	for i := range r.Groups {
-		out, err := s.fetchGroup(r.Version, &r.Groups[i])
+		out, err := s.fetchGroup(r, &r.Groups[i])
 		if err != nil {
 			return err
 		}
@@ -46,7 +47,7 @@ func (s *session) fetchOneGroup(r *kmsg.OffsetFetchRequest, a *kmsg.OffsetFetchR
 	for i, t := range r.Topics {
 		in.Topics[i].Topic, in.Topics[i].Partitions = t.Topic, t.Partitions
 	}
-	out, err := s.fetchGroup(r.Version, &in)
+	out, err := s.fetchGroup(r, &in)
 	a.ErrorCode = out.ErrorCode
 	for _, t := range out.Topics {
 		topic := kmsg.OffsetFetchResponseTopic{Topic: t.Topic, Partitions: make([]kmsg.OffsetFetchResponseTopicPartition, len(t.Partitions))}
@@ -62,25 +63,25 @@ func (s *session) fetchOneGroup(r *kmsg.OffsetFetchRequest, a *kmsg.OffsetFetchR
 var noOffset = groups.Offset{Next: -1, Epoch: -1}
 
 // fetchGroup returns the answer for one group. The error is that of the meter.
-func (s *session) fetchGroup(version int16, in *kmsg.OffsetFetchRequestGroup) (out kmsg.OffsetFetchResponseGroup, err error) {
+func (s *session) fetchGroup(r *kmsg.OffsetFetchRequest, in *kmsg.OffsetFetchRequestGroup) (out kmsg.OffsetFetchResponseGroup, err error) {
 	var offsets []coordinator.Offset
 	for _, t := range in.Topics {
 		for _, p := range t.Partitions {
-			offsets = append(offsets, coordinator.Offset{Partition: partitionRef(version >= offsetsByID, t.Topic, t.TopicID, p), Offset: noOffset})
+			offsets = append(offsets, coordinator.Offset{Partition: partitionRef(r.Version >= offsetsByID, t.Topic, t.TopicID, p), Offset: noOffset})
 		}
 	}
 	var refused error
 	if in.Topics == nil {
-		offsets, refused, err = s.options.Groups.FetchAll(&s.caller, in.Group)
+		offsets, refused, err = s.options.Coordinator.FetchAll(&s.caller, in.Group)
 		in.Topics = s.topicsOf(offsets)
 	} else {
-		refused = s.options.Groups.Fetch(&s.caller, in.Group, offsets)
+		refused = s.options.Coordinator.Fetch(&s.caller, in.Group, offsets)
 	}
 	if errors.Is(refused, fault.CoordinatorUnavailable) {
 		refused = fault.NotCoordinator // clients do not expect the other error
 	}
 	out.Group, out.ErrorCode = in.Group, code(refused)
-	if err != nil || refused != nil && version >= 2 {
+	if err != nil || refused != nil && r.Version >= 2 {
 		return out, err
 	}
 	size := 0 // of the strings in the answer
@@ -88,9 +89,12 @@ func (s *session) fetchGroup(version int16, in *kmsg.OffsetFetchRequestGroup) (o
 		topic := kmsg.OffsetFetchResponseGroupTopic{Topic: t.Topic, TopicID: t.TopicID}
 		for i, p := range t.Partitions {
 			o := &offsets[i]
-			if refused != nil {
+			switch {
+			case refused != nil:
 				o.Offset, o.Err = noOffset, refused
-			} else if !errors.Is(o.Err, fault.TopicForbidden) && !errors.Is(o.Err, fault.UnknownTopicID) {
+			case o.Unstable && r.RequireStable:
+				o.Offset, o.Err = noOffset, kerr.UnstableOffsetCommit
+			case !errors.Is(o.Err, fault.TopicForbidden) && !errors.Is(o.Err, fault.UnknownTopicID):
 				o.Err = nil
 			}
 			topic.Partitions = append(topic.Partitions, kmsg.OffsetFetchResponseGroupTopicPartition{

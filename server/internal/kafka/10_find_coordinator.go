@@ -10,9 +10,9 @@ import (
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
-// FindCoordinator names the leader, which coordinates all groups. Right: describe on each group.
+// FindCoordinator names the leader, which coordinates all groups and transactions. Right: describe on each group or transactional id.
 //
-//   - Coordinators of transactions and of share groups are refused.
+//   - Coordinators of share groups are refused.
 //   - librdkafka compresses with lz4 only if there is version 0 of this request.
 func init() {
 	register(api{
@@ -49,13 +49,16 @@ func findCoordinator(s *session, r *kmsg.FindCoordinatorRequest, a *kmsg.FindCoo
 func (s *session) coordinator(b *brokers, keyType int8, key string) (node, error) {
 	const group, transaction = 0, 1
 	none := node{NodeID: -1, Port: -1}
-	switch {
-	case keyType == transaction:
-		return none, errTransactions
-	case keyType != group:
-		return none, fmt.Errorf("%w: key type %d: Zue has only coordinators of consumer groups", kerr.InvalidRequest, keyType)
+	var err error
+	switch keyType {
+	case group:
+		err = s.caller.CheckGroup(wire.RightDescribe, key)
+	case transaction:
+		err = s.caller.CheckTransactionalID(wire.RightDescribe, key)
+	default:
+		err = fmt.Errorf("%w: key type %d: Zue has only coordinators of consumer groups and transactions", kerr.InvalidRequest, keyType)
 	}
-	if err := s.caller.CheckGroup(wire.RightDescribe, key); err != nil {
+	if err != nil {
 		return none, err
 	}
 	leader := b.find(b.leader)

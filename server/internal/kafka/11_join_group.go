@@ -38,9 +38,9 @@ func joinGroup(s *session, r *kmsg.JoinGroupRequest, a *kmsg.JoinGroupResponse) 
 	}
 	group, member := r.Group, r.MemberID
 	join := groups.JoinRequest{Profile: p, Member: member, Type: r.ProtocolType, Confirm: r.Version >= 4, CanSkip: r.Version >= 9}
-	out, refused := awaitGroup(s, r, s.options.Groups.Join(&s.caller, group, join))
+	out, refused := awaitGroup(s, r, s.options.Coordinator.Join(&s.caller, group, join))
 	if refused == nil && out.Member == out.Leader {
-		described, err := s.options.Groups.Describe(&s.caller, group)
+		described, err := s.options.Coordinator.Describe(&s.caller, group)
 		if err != nil {
 			return err
 		}

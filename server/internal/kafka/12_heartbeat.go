@@ -12,6 +12,6 @@ func init() {
 }
 
 func heartbeat(s *session, r *kmsg.HeartbeatRequest, a *kmsg.HeartbeatResponse) error {
-	a.ErrorCode = code(s.options.Groups.Heartbeat(&s.caller, r.Group, groups.Sender{ID: r.MemberID, Instance: r.InstanceID, Generation: r.Generation}))
+	a.ErrorCode = code(s.options.Coordinator.Heartbeat(&s.caller, r.Group, groups.Sender{ID: r.MemberID, Instance: r.InstanceID, Generation: r.Generation}))
 	return nil
 }

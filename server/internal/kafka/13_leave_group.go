@@ -23,7 +23,7 @@ func leaveGroup(s *session, r *kmsg.LeaveGroupRequest, a *kmsg.LeaveGroupRespons
 	for _, m := range r.Members {
 		members = append(members, groups.Sender{ID: m.MemberID, Instance: m.InstanceID})
 	}
-	refused, err := s.options.Groups.Leave(&s.caller, r.Group, members)
+	refused, err := s.options.Coordinator.Leave(&s.caller, r.Group, members)
 	if err == nil && single {
 		err = refused[0]
 	}

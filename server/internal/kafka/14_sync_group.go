@@ -32,7 +32,7 @@ func syncGroup(s *session, r *kmsg.SyncGroupRequest, a *kmsg.SyncGroupResponse) 
 	for _, o := range r.GroupAssignment {
 		sync.Assignments[o.MemberID] = slices.Clone(o.MemberAssignment)
 	}
-	out, err := awaitGroup(s, r, s.options.Groups.Sync(&s.caller, r.Group, sync))
+	out, err := awaitGroup(s, r, s.options.Coordinator.Sync(&s.caller, r.Group, sync))
 	a.ErrorCode = code(err)
 	if err == nil {
 		a.ProtocolType, a.Protocol, a.MemberAssignment = &out.Type, &out.Protocol, out.Assignment

@@ -16,7 +16,7 @@ func init() {
 }
 
 func describeGroups(s *session, r *kmsg.DescribeGroupsRequest, a *kmsg.DescribeGroupsResponse) error {
-	all, err := s.options.Groups.Describe(&s.caller, r.Groups...)
+	all, err := s.options.Coordinator.Describe(&s.caller, r.Groups...)
 	for _, d := range all {
 		out := kmsg.NewDescribeGroupsResponseGroup()
 		out.Group, out.ErrorCode, out.State, out.ProtocolType = d.Name, code(d.Err), string(d.State), d.Type

@@ -21,11 +21,9 @@ func init() {
 }
 
 func listGroups(s *session, r *kmsg.ListGroupsRequest, a *kmsg.ListGroupsResponse) error {
-	all, err := s.options.Groups.List(&s.caller)
+	all, err := s.options.Coordinator.List(&s.caller)
 	if errors.Is(err, fault.NotCoordinator) {
-		if s.brokers().unknown != nil || s.caller.CheckLeader() == nil {
-			a.ErrorCode = kerr.CoordinatorLoadInProgress.Code // clients try again
-		}
+		a.ErrorCode = s.codeWithoutList()
 		return nil
 	}
 	if err != nil {
@@ -49,4 +47,12 @@ func listGroups(s *session, r *kmsg.ListGroupsRequest, a *kmsg.ListGroupsRespons
 		}
 	}
 	return s.Meter.Take(limit.GrowthFactor * size)
+}
+
+// codeWithoutList returns the code for a list that the coordinator could not give. It is 0 on a follower, whose list is empty.
+func (s *session) codeWithoutList() int16 {
+	if s.brokers().unknown != nil || s.caller.CheckLeader() == nil {
+		return kerr.CoordinatorLoadInProgress.Code // clients try again
+	}
+	return 0
 }

@@ -15,7 +15,7 @@ func deleteGroups(s *session, r *kmsg.DeleteGroupsRequest, a *kmsg.DeleteGroupsR
 			continue
 		}
 		seen[name] = true
-		a.Groups = append(a.Groups, kmsg.DeleteGroupsResponseGroup{Group: name, ErrorCode: code(s.options.Groups.Delete(&s.caller, name))})
+		a.Groups = append(a.Groups, kmsg.DeleteGroupsResponseGroup{Group: name, ErrorCode: code(s.options.Coordinator.Delete(&s.caller, name))})
 	}
 	return nil
 }

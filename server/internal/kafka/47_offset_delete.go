@@ -21,7 +21,7 @@ func offsetDelete(s *session, r *kmsg.OffsetDeleteRequest, a *kmsg.OffsetDeleteR
 			offsets = append(offsets, coordinator.Offset{Partition: broker.Named(t.Topic, p.Partition)})
 		}
 	}
-	a.ErrorCode = code(s.options.Groups.DeleteOffsets(&s.caller, r.Group, offsets))
+	a.ErrorCode = code(s.options.Coordinator.DeleteOffsets(&s.caller, r.Group, offsets))
 	if a.ErrorCode != 0 {
 		return nil
 	}

@@ -55,7 +55,7 @@ func activeProducers(producers []broker.Producer) []kmsg.DescribeProducersRespon
 	for i, p := range producers {
 		active[i] = kmsg.DescribeProducersResponseTopicPartitionActiveProducer{
 			ProducerID: p.ID, ProducerEpoch: int32(p.Epoch), LastSequence: p.LastSequence, LastTimestamp: p.LastTimestamp,
-			CoordinatorEpoch: -1, CurrentTxnStartOffset: -1,
+			CoordinatorEpoch: -1, CurrentTxnStartOffset: p.TransactionStart,
 		}
 	}
 	return active

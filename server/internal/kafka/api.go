@@ -94,6 +94,12 @@ var codes = map[fault.Kind]*kerr.Error{
 	fault.MetadataTooLarge:       kerr.OffsetMetadataTooLarge,
 	fault.CommitTooLarge:         kerr.InvalidCommitOffsetSize,
 
+	fault.UnknownTransactionalID:    kerr.TransactionalIDNotFound,
+	fault.InvalidTransactionTimeout: kerr.InvalidTransactionTimeout,
+	fault.WrongProducerID:           kerr.InvalidProducerIDMapping,
+	fault.TransactionState:          kerr.InvalidTxnState,
+	fault.NotInTransaction:          kerr.InvalidTxnState,
+
 	fault.TransactionalIDForbidden: kerr.TransactionalIDAuthorizationFailed,
 }
 
@@ -127,9 +133,6 @@ func codeAndTextOrEmpty(err error) (int16, *string) {
 	}
 	return codeAndText(err)
 }
-
-// errTransactions refuses transactions.
-var errTransactions = fmt.Errorf("%w: Zue has no transactions", kerr.TransactionalIDAuthorizationFailed)
 
 // orEmpty returns a nullable string of a request.
 func orEmpty(s *string) string {

@@ -26,7 +26,7 @@ type fetchSession struct {
 // sessionPartition is a partition of a session.
 type sessionPartition struct {
 	broker.FetchPartition        // its Ref is not resolved, so that a name can refer to a topic that is created again
-	start, end            uint64 // in the last answer
+	start, stable, end    uint64 // in the last answer
 	topic                 string // the name for the id in Ref, once it is known
 }
 
@@ -153,10 +153,11 @@ func (f *fetchSession) news(c *broker.Caller, answer []broker.Fetched) []broker.
 			_, a.Err = c.Topic(p.topic)
 			a.Err = cmp.Or(a.Err, error(kerr.InconsistentTopicID))
 		}
-		if a.Next > a.Offset || a.Err != nil || a.Diverged || a.End != p.end || a.Start != p.start {
+		moved := a.Start != p.start || a.Stable != p.stable || a.End != p.end
+		if a.Next > a.Offset || a.Err != nil || a.Diverged || moved {
 			news = append(news, a)
 		}
-		p.start, p.end = a.Start, a.End
+		p.start, p.stable, p.end = a.Start, a.Stable, a.End
 		if a.Err != nil {
 			p.end = notSent
 		}

@@ -21,15 +21,15 @@ import (
 
 // Options configure the protocol. All fields are required.
 type Options struct {
-	Access broker.Access
-	Groups *coordinator.Coordinator
+	Access      broker.Access
+	Coordinator *coordinator.Coordinator
 	// AutoCreate creates the topics that clients ask for.
 	AutoCreate bool
 	// DefaultPartitions is the number of partitions of a new topic, unless the client names one.
 	DefaultPartitions int
 	// These settings of the node are only described.
-	OffsetsRetention, CleanInterval time.Duration
-	SegmentBytes                    int64
+	CleanInterval time.Duration
+	SegmentBytes  int64
 }
 
 // Protocol returns the protocol. Its requests begin with a length below 16 MiB, and a key below 256. No message of Zue has type 0.

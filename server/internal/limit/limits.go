@@ -32,12 +32,13 @@ const (
 
 // Plan has the sizes of a server's limits. Memory is in bytes.
 type Plan struct {
-	Requests int64 // memory of the requests of all connections
-	Request  int64 // memory of the largest one, which can come on top of the others
-	Appends  int64 // memory of appends in flight
-	Members  int64 // memory of the members of consumer groups
-	Offsets  int64 // memory of the offsets that consumer groups have committed
-	Sessions int64 // memory of the fetch sessions of Kafka's clients
+	Requests     int64 // memory of the requests of all connections
+	Request      int64 // memory of the largest one, which can come on top of the others
+	Appends      int64 // memory of appends in flight
+	Members      int64 // memory of the members of consumer groups
+	Offsets      int64 // memory of the offsets that consumer groups have committed
+	Sessions     int64 // memory of the fetch sessions of Kafka's clients
+	Transactions int64 // memory of transactional ids and their open transactions
 
 	Connections, Partitions int
 }
@@ -56,7 +57,7 @@ type Timeouts struct {
 
 // Reached counts how often clients have reached the limits that have no counter of their own.
 type Reached struct {
-	Connections, Busy, Members, Offsets, Partitions, Producers, Sessions, Unread, Panics Counter
+	Connections, Busy, Members, Offsets, Partitions, Producers, Sessions, Transactions, Aborted, Unread, Panics Counter
 }
 
 // Limits has what all clients of a server share. Its fields do not change while the server runs.

@@ -12,6 +12,7 @@ import (
 // sharedCode has the prefixes of the functions that change state which all connections share.
 var sharedCode = []string{
 	module + "storage.", module + "replication", module + "server/internal/groups.", module + "server/internal/coordinator.",
+	module + "server/internal/txn.",
 	module + "server/internal/limit.", module + "server/internal/cluster.", module + "server/internal/conn.(*guests).",
 }
 

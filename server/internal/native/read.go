@@ -72,7 +72,7 @@ func (s *session) sendFetched(f *broker.Fetch) error {
 	for i := range f.Answer {
 		p := &f.Answer[i]
 		header := headerOf(f, p)
-		s.Out = header.AppendHeaderTo(s.Out, p.Bytes)
+		s.Out = append(header.AppendHeaderTo(s.Out, p.Bytes+len(header.Data)), header.Data...)
 		for _, b := range p.Batches {
 			if err := s.SendBatch(b.Offset, broker.NoEpoch, b.Checksum, b.Body); err != nil {
 				return err
@@ -84,12 +84,14 @@ func (s *session) sendFetched(f *broker.Fetch) error {
 
 // headerOf returns a partition of the answer without its records.
 func headerOf(f *broker.Fetch, p *broker.Fetched) wire.FetchedPartition {
-	header := wire.FetchedPartition{Partition: p.Ref.Number(), First: p.Start, End: p.End, Error: refusal(p.Err)}
+	header := wire.FetchedPartition{Partition: p.Ref.Number(), First: p.Start, End: p.Until, Error: refusal(p.Err)}
 	switch {
 	case len(p.Batches) > 0:
 		header.Format = wire.FormatBatches
 	case p.Bytes > 0:
 		header.Format, header.Seed = wire.Format(f.Entries.Format), f.Entries.Seed
+	case p.Offset < p.Next && p.Next < p.Until: // without data, the client would continue at the end
+		header.Format, header.Data = wire.FormatBatches, p.EmptyBatch(broker.NoEpoch)
 	}
 	return header
 }
@@ -102,10 +104,10 @@ func offsetForTime(c *broker.Caller, m wire.OffsetForTimeRequest) (wire.OffsetFo
 func barrier(c *broker.Caller, m wire.BarrierRequest) (wire.BarrierResponse, error) {
 	end, err := c.Barrier(0)
 	if err != nil || m.Partition == wire.WholeLog {
-		return wire.BarrierResponse{End: end}, err
+		return wire.BarrierResponse{End: min(end, c.StableEnd())}, err
 	}
 	bounds, err := c.Bounds(broker.Numbered(m.Partition))
-	return wire.BarrierResponse{End: bounds.End}, err
+	return wire.BarrierResponse{End: bounds.Stable}, err
 }
 
 // snapshot starts a backup, and ends the session's previous one.

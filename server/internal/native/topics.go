@@ -119,7 +119,7 @@ func describe(c *broker.Caller, name string, usage bool) (out wire.Topic, err er
 				return out, err
 			}
 		}
-		out.Partitions[i] = wire.TopicPartition{Number: number, First: bounds.Start, End: bounds.End, Bytes: c.Size(number, bounds)}
+		out.Partitions[i] = wire.TopicPartition{Number: number, First: bounds.Start, End: bounds.Stable, Bytes: c.Size(number, bounds)}
 	}
 	if !usage || !c.May(wire.RightDescribeConfigs, name) {
 		return out, nil

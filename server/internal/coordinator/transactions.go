@@ -1,0 +1,279 @@
+package coordinator
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/groups"
+	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/txn"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// All requests that change a transaction need the right write on its transactional id.
+
+// InitTransactions is [txn.Machine.Init]. The caller pays for the id.
+func (c *Coordinator) InitTransactions(caller *broker.Caller, r txn.Request, timeout time.Duration) (txn.Producer, error) {
+	switch err := caller.CheckTransactionalID(wire.RightWrite, r.ID); {
+	case err != nil:
+		return txn.NoProducer, err
+	case !txn.ValidID(r.ID) || (r.Producer.ID == -1) != (r.Producer.Epoch == -1):
+		return txn.NoProducer, fault.InvalidRequest
+	case timeout <= 0 || timeout > c.options.MaxTransactionTimeout:
+		return txn.NoProducer, fault.InvalidTransactionTimeout
+	}
+	return c.end(caller, &r, txn.Aborted, func(m *txn.Machine, now time.Time) (statelog.Change, txn.Producer, error) {
+		return m.Init(now, r, timeout, caller.Meter.Owner())
+	})
+}
+
+// EndTransaction is [txn.Machine.End].
+func (c *Coordinator) EndTransaction(caller *broker.Caller, r txn.Request, outcome txn.State) (txn.Producer, error) {
+	if err := caller.CheckTransactionalID(wire.RightWrite, r.ID); err != nil {
+		return txn.NoProducer, err
+	}
+	return c.end(caller, &r, outcome, func(m *txn.Machine, now time.Time) (statelog.Change, txn.Producer, error) {
+		return m.End(now, r, outcome)
+	})
+}
+
+// end makes a change that gives the id's open transaction an outcome, if possible also on a full disk. It sets r.NewID if necessary.
+func (c *Coordinator) end(caller *broker.Caller, r *txn.Request, outcome txn.State,
+	decide func(*txn.Machine, time.Time) (statelog.Change, txn.Producer, error)) (txn.Producer, error) {
+	var next txn.Producer
+	change := func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
+		if errors.Is(c.broker.Node.Refusal(), core.ErrDiskFull) && !m.EndsWithoutRoom(r.ID, outcome) {
+			return change, core.ErrDiskFull
+		}
+		change, next, err = decide(m, now)
+		return change, err
+	}
+	err := c.runner.Force(c.broker.Limits.Aborted, change)
+	if errors.Is(err, txn.ErrNeedsProducerID) {
+		id, failed := c.broker.NewProducerID(caller)
+		if failed != nil {
+			return txn.NoProducer, c.fault(failed)
+		}
+		r.NewID = &id
+		err = c.runner.Force(c.broker.Limits.Aborted, change)
+	}
+	if err != nil {
+		return txn.NoProducer, c.fault(err)
+	}
+	return next, nil
+}
+
+// AddPartitions adds all partitions to a transaction, or none. It needs the right write on their topics. If some of them are the reason
+// for a refusal, refused has an error or nil for each, and err is nil.
+func (c *Coordinator) AddPartitions(caller *broker.Caller, r txn.Request, partitions []broker.PartitionRef) (refused []error, err error) {
+	if err := caller.CheckTransactionalID(wire.RightWrite, r.ID); err != nil {
+		return nil, err
+	}
+	if err := c.runner.Load(c.broker.Limits.Stopping); err != nil { // otherwise a name could still mean a deleted topic
+		return nil, c.fault(err)
+	}
+	numbers, refused := make([]uint32, len(partitions)), make([]error, len(partitions))
+	for i := range partitions {
+		numbers[i], refused[i] = caller.ResolveOnLeader(wire.RightWrite, &partitions[i])
+		if concernsNode(refused[i]) {
+			return nil, c.fault(refused[i])
+		}
+	}
+	if cmp.Or(refused...) != nil {
+		return refused, nil
+	}
+	return nil, c.fault(c.runner.Write(c.broker.Limits.Aborted, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+		return m.Add(now, r, numbers, false)
+	}))
+}
+
+// AddGroup lets a transaction have offsets. It needs the right read on the group.
+func (c *Coordinator) AddGroup(caller *broker.Caller, r txn.Request, group string) error {
+	if err := caller.CheckTransactionalID(wire.RightWrite, r.ID); err != nil {
+		return err
+	}
+	return c.write(caller, wire.RightRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+		return m.Add(now, r, nil, true)
+	})
+}
+
+// AddOffsets is like [Coordinator.Commit], but the offsets count only when the transaction commits.
+func (c *Coordinator) AddOffsets(caller *broker.Caller, r txn.Request, group string, sender groups.Sender, offsets []Offset) error {
+	if err := caller.CheckTransactionalID(wire.RightWrite, r.ID); err != nil {
+		return err
+	}
+	commit := &groups.CommitRequest{Sender: sender}
+	return c.commit(caller, group, commit, offsets, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+		if !slices.ContainsFunc(offsets, func(o Offset) bool { return o.Err == nil }) {
+			return statelog.Change{}, nil
+		}
+		return m.AddOffsets(now, r, group, commit)
+	})
+}
+
+// Append is like [broker.Caller.Append] for independent batches, some of which belong to a transaction. It takes r.Producer from them.
+func (c *Coordinator) Append(caller *broker.Caller, r txn.Request, a *broker.Append) {
+	forbidden := caller.CheckTransactionalID(wire.RightWrite, r.ID)
+	var batches []*broker.Batch
+	var partitions []uint32
+	var mixed error
+	for i := range a.Batches {
+		b := &a.Batches[i]
+		b.Err = cmp.Or(b.Err, forbidden)
+		h, err := batch.ParseHeader(b.Body)
+		if cmp.Or(b.Err, b.Malformed, err) != nil || !h.Transactional() || h.ProducerID < 0 {
+			continue // the broker appends no such batch to a transaction
+		}
+		if _, b.Err = caller.ResolveOnLeader(wire.RightWrite, &b.To); b.Err != nil {
+			continue
+		}
+		sender := txn.Producer{ID: h.ProducerID, Epoch: h.ProducerEpoch}
+		if len(batches) > 0 && sender != r.Producer {
+			mixed = fault.WrongProducerID
+		}
+		r.Producer, batches, partitions = sender, append(batches, b), append(partitions, b.To.Number())
+	}
+	var missing []uint32
+	refused := mixed
+	if refused == nil && len(batches) > 0 {
+		missing, refused = c.admit(r, partitions)
+	}
+	for _, b := range batches {
+		b.Err = c.appendFault(refused)
+		if refused == nil && len(missing) > 0 && missing[0] == b.To.Number() {
+			b.Err, missing = fault.NotInTransaction, missing[1:]
+		}
+	}
+	c.broker.AppendTransactional(caller, a)
+}
+
+// admit checks the producer of a request with batches, and returns the partitions that its transaction lacks. In the second version
+// of the protocol, it adds them instead. Only a refusal waits for the log, because the core checks each batch again.
+func (c *Coordinator) admit(r txn.Request, partitions []uint32) (missing []uint32, err error) {
+	check := func(m *txn.Machine, _ time.Time) (err error) {
+		missing, err = m.Missing(r, partitions)
+		return err
+	}
+	if c.runner.Peek(check) == nil && len(missing) == 0 {
+		return nil, nil
+	}
+	if !r.V2 {
+		err := c.runner.Read(c.broker.Limits.Stopping, check)
+		return missing, err
+	}
+	var refused error
+	err = c.runner.Begin(c.broker.Limits.Stopping, func(m *txn.Machine, now time.Time) (change statelog.Change) {
+		change, refused = m.Add(now, r, partitions, false)
+		change.Followed = refused == nil
+		return change
+	})
+	if err != nil || refused == nil {
+		return nil, err
+	}
+	return nil, c.runner.Write(c.broker.Limits.Stopping, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+		return m.Add(now, r, partitions, false)
+	})
+}
+
+// appendFault turns an error of the machine or the runner into a fault of appends.
+func (c *Coordinator) appendFault(err error) error {
+	if _, refused := err.(fault.Kind); refused {
+		return err
+	}
+	return c.broker.Fault(err)
+}
+
+// Transaction describes a transactional id, unless Err is set.
+type Transaction struct {
+	txn.Description
+	Err error
+}
+
+// DescribeTransactions describes transactional ids. It needs the right describe on each.
+func (c *Coordinator) DescribeTransactions(caller *broker.Caller, ids []string) []Transaction {
+	all := make([]Transaction, len(ids))
+	failed := c.fault(c.runner.Read(c.broker.Limits.Stopping, func(m *txn.Machine, now time.Time) error {
+		for i, id := range ids {
+			var exists bool
+			if all[i].Description, exists = m.Transaction(now, id); !exists {
+				all[i].Err = fault.UnknownTransactionalID
+			}
+		}
+		return nil
+	}))
+	for i, id := range ids {
+		if id == "" {
+			all[i].Err = fault.InvalidRequest
+		}
+		if err := cmp.Or(caller.CheckTransactionalID(wire.RightDescribe, id), failed, all[i].Err); err != nil {
+			all[i] = Transaction{txn.Description{ID: id}, err}
+		}
+	}
+	return all
+}
+
+// ListTransactions returns the transactional ids that match, and that the caller may describe. They are sorted by name. The error is
+// that of the meter, or else a fault of the kind NotCoordinator.
+func (c *Coordinator) ListTransactions(caller *broker.Caller, matches func(*txn.Description) bool) (all []txn.Description, err error) {
+	leave, err := caller.Meter.EnterScan()
+	if err != nil {
+		return nil, err
+	}
+	defer leave()
+	if err := caller.Meter.Take(c.measure(func(m *txn.Machine) int { return m.Stats(time.Now()).IDs }) * answeredMemory); err != nil {
+		return nil, err
+	}
+	err = c.runner.Read(c.broker.Limits.Stopping, func(m *txn.Machine, now time.Time) error {
+		all = m.Transactions(now)
+		return nil
+	})
+	if err != nil {
+		return nil, fault.New(fault.NotCoordinator, "%v", err)
+	}
+	all = slices.DeleteFunc(all, func(d txn.Description) bool {
+		return !caller.MayUseTransactionalID(wire.RightDescribe, d.ID) || !matches(&d)
+	})
+	slices.SortFunc(all, func(a, b txn.Description) int { return cmp.Compare(a.ID, b.ID) })
+	return all, nil
+}
+
+// TransactionStats returns the figures of the transactions, if this node leads. It checks no rights.
+func (c *Coordinator) TransactionStats() txn.Stats { return peek(c, (*txn.Machine).Stats) }
+
+// timeoutInterval is the time between two searches for overdue transactions.
+const timeoutInterval = 250 * time.Millisecond
+
+// abortOverdue aborts transactions at their timeouts, until the server stops.
+func (c *Coordinator) abortOverdue() {
+	for limit.Sleep(c.broker.Limits.Stopping, timeoutInterval) == nil {
+		for ids := peek(c, (*txn.Machine).Overdue); len(ids) > 0; ids = peek(c, (*txn.Machine).Overdue) {
+			err := c.runner.Force(c.broker.Limits.Stopping, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+				return m.AbortOverdue(now), nil
+			})
+			if err != nil {
+				break // the next search tries again
+			}
+			c.broker.Logger.Info("transactions have timed out", "count", len(ids), "first", ids[0])
+		}
+	}
+}
+
+// expireIDs deletes the transactional ids that have expired.
+func (c *Coordinator) expireIDs() {
+	for len(peek(c, (*txn.Machine).ExpireIDs).Control) > 0 {
+		err := c.runner.Write(c.broker.Limits.Stopping, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+			return m.ExpireIDs(now), nil
+		})
+		if err != nil {
+			c.broker.Logger.Warn("cannot delete expired transactional ids", "err", err)
+			return
+		}
+	}
+}

@@ -1,0 +1,57 @@
+package groups
+
+import (
+	"bytes"
+	"slices"
+	"time"
+	"unique"
+
+	"github.com/twmb/franz-go/pkg/kbin"
+
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// PendingOffset is the record of an offset that waits for the commit of its transaction.
+type PendingOffset struct{ Key, Value, Header []byte }
+
+// Prepare is like [Machine.Commit] for a transaction (KIP-447), and changes nothing. position is the offset of the topic's next record.
+// As in Kafka, a sender that claims no membership may commit for any group, and a member may commit during a rebalance.
+func (m *Machine) Prepare(now time.Time, group string, r *CommitRequest, position uint64) (pending []PendingOffset, err error) {
+	switch state := m.Summary(group).State; {
+	case r.Generation < 0 && (state == Empty || state == Dead || r.ID == "" && r.Instance == nil):
+	case state == Dead:
+		err = fault.UnknownGroup
+	default:
+		_, err = m.find(group, r.Sender)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if err := m.checkGrowth(group, r); err != nil {
+		return nil, err
+	}
+	for p := range r.Offsets {
+		record := r.record(group, p, now, m.clock.latest(now))
+		pending = append(pending, PendingOffset{record.Key, record.Value, kbin.AppendInt64(record.Headers[0].Value, int64(position))})
+	}
+	slices.SortFunc(pending, func(a, b PendingOffset) int { return bytes.Compare(a.Key, b.Key) }) // a simulation must be repeatable
+	return pending, nil
+}
+
+// CommitPending returns the records that commit pending offsets. As in Kafka, it leaves out an offset if the group has one that
+// was sent later.
+func (m *Machine) CommitPending(now time.Time, pending []PendingOffset) (records []batch.Record) {
+	for _, p := range pending {
+		key := kbin.Reader{Src: p.Key}
+		key.Int16() // offsetKind
+		group := key.String()
+		stored := m.stored(group)[partitionName{unique.Make(key.UnsafeString()), key.Int32()}]
+		if o, _ := parseOffset(p.Value, p.Header, 0); o.position < stored.position || o.number < stored.number {
+			continue
+		}
+		m.saveHistory(now, group)
+		records = append(records, batch.Record{Key: p.Key, Value: p.Value, Headers: []batch.RecordHeader{{Key: headerKey, Value: p.Header}}})
+	}
+	return records
+}

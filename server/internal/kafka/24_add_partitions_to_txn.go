@@ -1,0 +1,46 @@
+package kafka
+
+import (
+	"cmp"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/server/internal/broker"
+)
+
+// AddPartitionsToTxn adds all its partitions to a transaction, or none. Right: write on the transactional id, and on each topic.
+//
+//   - Later versions are only for Kafka's brokers.
+func init() {
+	register(api{
+		key: kmsg.AddPartitionsToTxn, min: 0, max: 3, answer: reply(addPartitionsToTxn), streaming: true,
+		layout: []field{text, fixed(10), structs(text, values(fixed(4)))},
+	})
+}
+
+func addPartitionsToTxn(s *session, r *kmsg.AddPartitionsToTxnRequest, a *kmsg.AddPartitionsToTxnResponse) error {
+	asked := newPartitionSet[broker.PartitionRef]()
+	for _, t := range r.Topics {
+		for _, index := range t.Partitions {
+			asked.add(t.Topic, index, broker.Named(t.Topic, index))
+		}
+	}
+	var partitions []broker.PartitionRef
+	for _, t := range asked.topics {
+		partitions = append(partitions, t.partitions...)
+	}
+	refused, err := s.options.Coordinator.AddPartitions(&s.caller, transaction(r.TransactionalID, r.ProducerID, r.ProducerEpoch), partitions)
+	for _, t := range asked.topics {
+		topic := kmsg.AddPartitionsToTxnResponseTopic{Topic: t.name}
+		for _, p := range t.partitions {
+			if len(refused) > 0 {
+				err, refused = cmp.Or(refused[0], error(kerr.OperationNotAttempted)), refused[1:]
+			}
+			topic.Partitions = append(topic.Partitions,
+				kmsg.AddPartitionsToTxnResponseTopicPartition{Partition: p.Index(), ErrorCode: fencedCode(err, r.Version >= 2)})
+		}
+		a.Topics = append(a.Topics, topic)
+	}
+	return nil
+}

@@ -1,0 +1,56 @@
+package kafka
+
+import (
+	"cmp"
+	"errors"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/coordinator"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/groups"
+)
+
+// TxnOffsetCommit adds offsets of a group to a transaction. Right: write on the transactional id, and read on the group and each topic.
+//
+//   - From version 5 on, it needs no AddOffsetsToTxn.
+//   - The offsets commit with the transaction, even if the group is deleted in the meantime.
+func init() {
+	register(api{
+		key: kmsg.TxnOffsetCommit, min: 0, max: 5, answer: reply(txnOffsetCommit), streaming: true,
+		layout: []field{
+			text, text, fixed(10), fixed(4).since(3), text.since(3), text.since(3), structs(text, structs(fixed(12), fixed(4).since(2), text)),
+		},
+	})
+}
+
+func txnOffsetCommit(s *session, r *kmsg.TxnOffsetCommitRequest, a *kmsg.TxnOffsetCommitResponse) error {
+	var offsets []coordinator.Offset
+	for _, t := range r.Topics {
+		for _, p := range t.Partitions {
+			o := groups.Offset{Next: p.Offset, Epoch: p.LeaderEpoch, Metadata: orEmpty(p.Metadata)}
+			offsets = append(offsets, coordinator.Offset{Partition: broker.Named(t.Topic, p.Partition), Offset: o})
+		}
+	}
+	in := transaction(r.TransactionalID, r.ProducerID, r.ProducerEpoch)
+	in.V2 = r.Version >= 5
+	sender := groups.Sender{ID: r.MemberID, Instance: r.InstanceID, Generation: r.Generation}
+	refused := s.options.Coordinator.AddOffsets(&s.caller, in, r.Group, sender, offsets)
+	for _, t := range r.Topics {
+		if len(t.Partitions) == 0 && refused == nil && s.mayRead(broker.Named(t.Topic, 0)) {
+			continue
+		}
+		topic := kmsg.TxnOffsetCommitResponseTopic{Topic: t.Topic}
+		for i, p := range t.Partitions {
+			err := cmp.Or(refused, offsets[i].Err)
+			if errors.Is(err, fault.UnknownGroup) {
+				err = fault.IllegalGeneration
+			}
+			topic.Partitions = append(topic.Partitions,
+				kmsg.TxnOffsetCommitResponseTopicPartition{Partition: p.Partition, ErrorCode: abortableCode(err, r.Version >= 4)})
+		}
+		a.Topics, offsets = append(a.Topics, topic), offsets[len(t.Partitions):]
+	}
+	return nil
+}

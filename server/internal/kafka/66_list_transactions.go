@@ -1,0 +1,89 @@
+package kafka
+
+import (
+	"errors"
+	"regexp"
+	"regexp/syntax"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/txn"
+)
+
+// ListTransactions lists the transactional ids that this node coordinates, and on which the client has the right describe.
+//
+//   - Clients ask all nodes, so a follower answers with an empty list.
+//   - A pattern that is too complex is invalid.
+func init() {
+	register(api{
+		key: kmsg.ListTransactions, min: 0, max: 2, answer: reply(listTransactions),
+		layout: []field{values(text), values(fixed(8)), fixed(8).since(1), text.since(2)},
+	})
+}
+
+// transactionStates are the states that Kafka knows.
+var transactionStates = []string{"Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort", "Dead", "PrepareEpochFence"}
+
+func listTransactions(s *session, r *kmsg.ListTransactionsRequest, a *kmsg.ListTransactionsResponse) error {
+	pattern, valid := compilePattern(orEmpty(r.TransactionalIDPattern))
+	if !valid {
+		a.ErrorCode = kerr.InvalidRegularExpression.Code
+		return nil
+	}
+	states := map[string]bool{}
+	for _, state := range r.StateFilters {
+		if !states[state] && !slices.Contains(transactionStates, state) {
+			a.UnknownStateFilters = append(a.UnknownStateFilters, state)
+		}
+		states[state] = true
+	}
+	slices.Sort(r.ProducerIDFilters)
+	all, err := s.options.Coordinator.ListTransactions(&s.caller, func(d *txn.Description) bool {
+		_, producer := slices.BinarySearch(r.ProducerIDFilters, d.Producer.ID)
+		producer = producer || len(r.ProducerIDFilters) == 0
+		state := states[d.State.String()] || len(states) == 0
+		return producer && state && d.Age.Milliseconds() >= r.DurationFilterMillis && (pattern == nil || pattern.MatchString(d.ID))
+	})
+	if errors.Is(err, fault.NotCoordinator) {
+		a.ErrorCode = s.codeWithoutList()
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	size := 0
+	for _, d := range all {
+		size += len(d.ID)
+		a.TransactionStates = append(a.TransactionStates,
+			kmsg.ListTransactionsResponseTransactionState{TransactionalID: d.ID, ProducerID: d.Producer.ID, TransactionState: d.State.String()})
+	}
+	return s.Meter.Take(limit.GrowthFactor * size)
+}
+
+// maxPattern bounds the bytes of a pattern, also after its counted repetitions are written out.
+const maxPattern = 2048
+
+// compilePattern returns an expression that matches whole ids, or nil for the empty pattern.
+func compilePattern(pattern string) (_ *regexp.Regexp, valid bool) {
+	if pattern == "" || len(pattern) > maxPattern {
+		return nil, pattern == ""
+	}
+	parsed, err := syntax.Parse(pattern, syntax.Perl)
+	if err != nil || expandedSize(parsed) > maxPattern {
+		return nil, false
+	}
+	compiled, err := regexp.Compile("^(?:" + pattern + ")$")
+	return compiled, err == nil
+}
+
+func expandedSize(r *syntax.Regexp) int {
+	size := max(len(r.Rune)/2, 1)
+	for _, sub := range r.Sub {
+		size += expandedSize(sub)
+	}
+	return size * max(r.Min, r.Max, 1)
+}

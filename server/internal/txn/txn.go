@@ -1,0 +1,238 @@
+// Package txn is the machine of transactional ids. It includes the machine of consumer groups, because a commit changes both. It has no
+// goroutines, timers, clock or locks: see package statelog. Its errors are kinds of package fault, unless a comment names others.
+//
+// The rules are those of Kafka's TransactionCoordinator (KIP-98, KIP-360, KIP-447, KIP-890), without the states in which Kafka writes
+// markers into partitions. replication/TRANSACTIONS.md has the design, and FORMAT.md the records.
+package txn
+
+import (
+	"container/list"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/internal/groups"
+	"github.com/zue-log/zue/server/internal/limit"
+)
+
+// State is the state of a transactional id. The records have its values.
+type State uint8
+
+// The states. Only an id that is Ongoing has an open transaction.
+const (
+	Empty State = iota
+	Ongoing
+	Committed
+	Aborted
+)
+
+// String returns Kafka's name of the state.
+func (s State) String() string {
+	return [...]string{"Empty", "Ongoing", "CompleteCommit", "CompleteAbort"}[s]
+}
+
+// Producer is one incarnation of a transactional id.
+type Producer struct {
+	ID    int64
+	Epoch int16
+}
+
+// NoProducer stands for a producer that is not known.
+var NoProducer = Producer{-1, -1}
+
+// Config configures a [Machine]. All fields are required.
+type Config struct {
+	// Memory provides the bytes for ids and their open transactions. Each machine needs a new quota.
+	Memory *limit.Quota
+	// Retention is how long an id stays after its last change, unless it has an open transaction.
+	Retention time.Duration
+	// Elected is when the node began to lead. No timeout counts from an earlier time.
+	Elected time.Time
+	// Founding and MayBegin are the methods of the node's catalog.
+	Founding func() uint64
+	MayBegin func(producer int64) bool
+}
+
+// Machine has all transactional ids, and all groups. It implements [statelog.Machine].
+type Machine struct {
+	*groups.Machine
+
+	config   Config
+	ids      map[string]*entry
+	open     map[string]*entry
+	idle     map[string]*list.List // by owner: the other entries, in the order of their records
+	unstable map[string]int        // number of pending offsets, by the key of their records
+	next     uint64                // offset after the last applied record
+	ended    Ended
+}
+
+// entry is a transactional id.
+type entry struct {
+	id string
+	record
+	restored bool          // the record is from a former cluster, so its producer is fenced
+	deadline time.Time     // of its open transaction; zero until Overdue has seen it
+	idle     *list.Element // nil while it has an open transaction
+}
+
+// New returns a machine without ids.
+func New(g *groups.Machine, c Config) *Machine {
+	return &Machine{
+		Machine: g, config: c, ids: map[string]*entry{}, open: map[string]*entry{}, idle: map[string]*list.List{}, unstable: map[string]int{},
+	}
+}
+
+// insert adds an entry, whatever the quota says.
+func (m *Machine) insert(e *entry) {
+	m.ids[e.id] = e
+	m.config.Memory.Add(e.owner, e.memory(e.id))
+	for _, o := range e.offsets {
+		m.unstable[string(o.Key)]++
+	}
+	if e.state == Ongoing {
+		m.open[e.id] = e
+		return
+	}
+	if m.idle[e.owner] == nil {
+		m.idle[e.owner] = list.New()
+	}
+	e.idle = m.idle[e.owner].PushBack(e)
+}
+
+// remove undoes insert.
+func (m *Machine) remove(e *entry) {
+	delete(m.ids, e.id)
+	delete(m.open, e.id)
+	m.config.Memory.Add(e.owner, -e.memory(e.id))
+	for _, o := range e.offsets {
+		m.unstable[string(o.Key)]--
+		if m.unstable[string(o.Key)] == 0 {
+			delete(m.unstable, string(o.Key))
+		}
+	}
+	if e.idle == nil {
+		return
+	}
+	m.idle[e.owner].Remove(e.idle)
+	if m.idle[e.owner].Len() == 0 {
+		delete(m.idle, e.owner)
+	}
+}
+
+// longestIdle returns the first element of an owner's idle ids, or nil.
+func (m *Machine) longestIdle(owner string) *list.Element {
+	if m.idle[owner] == nil {
+		return nil
+	}
+	return m.idle[owner].Front()
+}
+
+// maxAtOnce is the number of ids that one change aborts or expires. Their records take less than 2 MiB.
+const maxAtOnce = 1000
+
+// Overdue returns the ids whose transactions have reached their timeouts, sorted by name.
+func (m *Machine) Overdue(now time.Time) (ids []string) {
+	for id, e := range m.open {
+		if e.deadline.IsZero() { // only this one reading of the wall clock counts
+			e.deadline = now.Add(e.timeout - min(e.age(now), now.Sub(m.config.Elected)))
+		}
+		if now.After(e.deadline) {
+			ids = append(ids, id)
+		}
+	}
+	slices.Sort(ids)
+	return ids
+}
+
+// AbortOverdue aborts transactions that are overdue, and fences their producers. The change suits [statelog.Leader.Force].
+func (m *Machine) AbortOverdue(now time.Time) (c statelog.Change) {
+	ids := m.Overdue(now)
+	for _, id := range ids[:min(len(ids), maxAtOnce)] {
+		next := m.ids[id].record
+		next.end(Aborted)
+		next.raiseEpoch()
+		m.put(&c, now, id, &next)
+		m.ended.Timeouts++
+	}
+	return c
+}
+
+// ExpireIDs deletes ids whose retention has ended. While it returns records, there may be more such ids.
+func (m *Machine) ExpireIDs(now time.Time) (c statelog.Change) {
+	earliest, latest := m.Clocks(now)
+	for _, owner := range slices.Sorted(maps.Keys(m.idle)) {
+		for at := m.idle[owner].Front(); at != nil && len(c.Control) < maxAtOnce; at = at.Next() {
+			e := at.Value.(*entry)
+			e.changed = min(e.changed, latest) // it was unknown, or came from clocks that were ahead
+			if earliest-e.changed > m.config.Retention.Milliseconds() {
+				c.Control = append(c.Control, tombstone(e.id))
+			}
+		}
+	}
+	return c
+}
+
+// Unstable reports whether an open transaction has an offset for a group in a partition.
+func (m *Machine) Unstable(group string, p groups.Partition) bool {
+	return len(m.unstable) > 0 && m.unstable[string(groups.OffsetKey(group, p))] > 0
+}
+
+// Description describes a transactional id.
+type Description struct {
+	ID       string
+	Producer Producer
+	State    State
+	// Started is when its last transaction began, in Unix milliseconds; -1 if the state is Empty. Age is the time since then.
+	Started      int64
+	Age, Timeout time.Duration
+	// Partitions has the numbers of the partitions of its open transaction, in ascending order. Do not modify them.
+	Partitions []uint32
+	// WithOffsets says that the open transaction may have offsets of groups.
+	WithOffsets bool
+}
+
+func (e *entry) describe(now time.Time) Description {
+	return Description{e.id, e.producer, e.state, e.started, e.age(now), e.timeout, e.partitions, e.withOffsets}
+}
+
+// Transaction describes an id, if it exists.
+func (m *Machine) Transaction(now time.Time, id string) (Description, bool) {
+	e := m.ids[id]
+	if e == nil {
+		return Description{}, false
+	}
+	return e.describe(now), true
+}
+
+// Transactions describes all ids, in no order.
+func (m *Machine) Transactions(now time.Time) []Description {
+	all := make([]Description, 0, len(m.ids))
+	for _, e := range m.ids {
+		all = append(all, e.describe(now))
+	}
+	return all
+}
+
+// Ended counts the transactions that a machine has ended. Aborts includes Timeouts.
+type Ended struct{ Commits, Aborts, Timeouts uint64 }
+
+// Stats has the figures of a machine.
+type Stats struct {
+	IDs, Open int
+	Memory    int64 // in bytes
+	Ended
+	// Oldest is the id with the oldest open transaction, or else the zero value.
+	Oldest Description
+}
+
+// Stats returns the present figures.
+func (m *Machine) Stats(now time.Time) Stats {
+	s := Stats{IDs: len(m.ids), Open: len(m.open), Memory: m.config.Memory.Taken(), Ended: m.ended}
+	for _, e := range m.open {
+		if s.Oldest.ID == "" || e.started < s.Oldest.Started {
+			s.Oldest = e.describe(now)
+		}
+	}
+	return s
+}
