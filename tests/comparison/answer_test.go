@@ -26,7 +26,7 @@ const root = "."
 
 // keys are the fields that name an element of a list. The first one that is set counts. Other elements have their position.
 var keys = []string{
-	"Topic", "TopicID", "Partition", "Group", "Key", "Name", "ResourceName", "MemberID", "ApiKey", "NodeID", "User",
+	"Topic", "TopicID", "Partition", "Group", "Key", "Name", "ResourceName", "MemberID", "ApiKey", "NodeID", "User", "TransactionalID",
 }
 
 // labels replace the values that a server chooses.

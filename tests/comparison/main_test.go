@@ -2,6 +2,7 @@
 package comparison
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"maps"
@@ -95,13 +96,17 @@ type target struct {
 	epoch    int32                 // the leader epoch of a new topic
 }
 
+// newestCompared leaves out versions that Zue does not offer. Only brokers send later versions of AddPartitionsToTxn.
+var newestCompared = map[kmsg.Key]int16{kmsg.AddPartitionsToTxn: 3, kmsg.TxnOffsetCommit: 5}
+
 // newTarget waits until a server serves topics and groups.
 func newTarget(t *testing.T, u *setup, address string) *target {
 	to := &target{setup: u, address: address, versions: map[kmsg.Key][2]int16{kmsg.SASLHandshake: {1, 1}, kmsg.SASLAuthenticate: {1, 1}}}
 	s := newScript(t, to, kmsg.ApiVersions, 0)
 	for _, k := range s.send(kmsg.NewPtrApiVersionsRequest()).(*kmsg.ApiVersionsResponse).ApiKeys {
 		if r := kmsg.RequestForKey(k.ApiKey); r != nil {
-			to.versions[kmsg.Key(k.ApiKey)] = [2]int16{k.MinVersion, min(k.MaxVersion, r.MaxVersion())}
+			newest := cmp.Or(newestCompared[kmsg.Key(k.ApiKey)], r.MaxVersion())
+			to.versions[kmsg.Key(k.ApiKey)] = [2]int16{k.MinVersion, min(k.MaxVersion, newest)}
 		}
 	}
 	first := s.topic("first", 1)

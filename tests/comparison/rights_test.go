@@ -16,6 +16,9 @@ type resources struct {
 	group string
 }
 
+// transactor returns a producer that the server does not know. It only makes requests.
+func (r resources) transactor() *transactor { return &transactor{name: r.group} }
+
 // rightsRequests has an ordinary request for each key that needs a right.
 var rightsRequests = map[kmsg.Key]func(resources) kmsg.Request{
 	kmsg.Produce: func(r resources) kmsg.Request { return produceRequest(r.topic, 0, encodeBatch(newBatch("a"))) },
@@ -86,7 +89,13 @@ var rightsRequests = map[kmsg.Key]func(resources) kmsg.Request{
 		p := []kmsg.OffsetForLeaderEpochRequestTopicPartition{{CurrentLeaderEpoch: -1}}
 		return &kmsg.OffsetForLeaderEpochRequest{ReplicaID: -1, Topics: []kmsg.OffsetForLeaderEpochRequestTopic{{Topic: r.name, Partitions: p}}}
 	},
-	kmsg.DescribeACLs: func(r resources) kmsg.Request { return describeRequest(allOf(r.name)) },
+	kmsg.AddPartitionsToTxn:   func(r resources) kmsg.Request { return r.transactor().addPartitions(r.topic, 0) },
+	kmsg.AddOffsetsToTxn:      func(r resources) kmsg.Request { return r.transactor().addGroup(r.group) },
+	kmsg.EndTxn:               func(r resources) kmsg.Request { return r.transactor().end(commit) },
+	kmsg.TxnOffsetCommit:      func(r resources) kmsg.Request { return r.transactor().commitOffset(r.group, 1, r.topic, 0) },
+	kmsg.DescribeTransactions: func(r resources) kmsg.Request { return describeTransactions(r.transactor().name) },
+	kmsg.ListTransactions:     func(resources) kmsg.Request { return kmsg.NewPtrListTransactionsRequest() },
+	kmsg.DescribeACLs:         func(r resources) kmsg.Request { return describeRequest(allOf(r.name)) },
 	kmsg.CreateACLs: func(r resources) kmsg.Request {
 		return &kmsg.CreateACLsRequest{Creations: []creation{allow(r.name, kmsg.ACLResourceTypeTopic, r.name, kmsg.ACLOperationRead)}}
 	},

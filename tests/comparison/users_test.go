@@ -34,6 +34,7 @@ var withUsers = &setup{
 		"sasl.enabled.mechanisms=SCRAM-SHA-256,SCRAM-SHA-512", "sasl.mechanism.inter.broker.protocol=SCRAM-SHA-256",
 		"listener.name.client.scram-sha-256.sasl.jaas.config=" + scramModule, "listener.name.client.scram-sha-512.sasl.jaas.config=" + scramModule,
 		"authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users=User:root;User:ANONYMOUS",
+		"transaction.state.log.num.partitions=1",
 	},
 	zue: func(t *testing.T) string {
 		dir := t.TempDir()
