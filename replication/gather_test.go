@@ -122,7 +122,7 @@ func TestRecycledEntriesAreSmall(t *testing.T) {
 			if p == long {
 				r[0].Value = value
 			}
-			g.add(uint32(p), anyEnd, r, waiter{}, time.Now())
+			g.add(&Records{Partition: uint32(p), End: anyEnd, Ordinary: r}, waiter{}, time.Now())
 		}
 		g.open.encode(batch.CodecNone, catalog.New(1, catalog.DefaultPolicy))
 		g.open.release()
@@ -175,9 +175,9 @@ func TestStalledRecordsAreWritten(t *testing.T) {
 func TestBufferAfterLongRecord(t *testing.T) {
 	var n Node
 	g := &n.gathering
-	g.add(0, anyEnd, []storage.Record{{Value: make([]byte, 10<<20)}}, waiter{}, time.Now())
+	g.add(&Records{Partition: 0, End: anyEnd, Ordinary: []storage.Record{{Value: make([]byte, 10<<20)}}}, waiter{}, time.Now())
 	n.seal()
-	g.add(0, anyEnd, []storage.Record{{}}, waiter{}, time.Now())
+	g.add(&Records{Partition: 0, End: anyEnd, Ordinary: []storage.Record{{}}}, waiter{}, time.Now())
 	require.LessOrEqual(t, cap(g.open.parts[0].buffer), maxKept)
 }
 
@@ -191,7 +191,7 @@ func TestAppendRecordsAt(t *testing.T) {
 		done.Add(len(ends))
 		led.coreLock <- struct{}{} // so that the records could share an entry
 		for i, end := range ends {
-			led.AppendRecordsAt(term, 0, end, []storage.Record{{}}, func(_ uint64, _ core.NodeID, err error) {
+			led.AppendRecordsAt(term, Records{End: end, Ordinary: []storage.Record{{}}}, NextWhenDone, func(_ uint64, _ core.NodeID, err error) {
 				errs[i] = err
 				done.Done()
 			})

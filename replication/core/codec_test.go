@@ -262,7 +262,7 @@ func someMessage(rng *rand.Rand) *Message {
 		m.Founders = someIDs[PeerID](rng)
 	case KindReport:
 		m.Report = Report{random(rng), random(rng), random(rng), random(rng), int64(random(rng)),
-			Cleaned{random(rng), random(rng), Room(rng.IntN(3)), random(rng), int64(random(rng))},
+			Cleaned{random(rng), random(rng), random(rng), Room(rng.IntN(3)), random(rng), int64(random(rng))},
 			random(rng), catalog.Level(rng.Uint32())}
 	case KindStored:
 		m.FirstIndex, m.LastIndex = random(rng), random(rng)
@@ -270,7 +270,7 @@ func someMessage(rng *rand.Rand) *Message {
 			place := func() storage.Place {
 				return storage.Place{Index: random(rng), Term: random(rng), Offset: random(rng), Chain: random(rng)}
 			}
-			m.Source = Source{place(), random(rng), random(rng), random(rng)}
+			m.Source = Source{place(), random(rng), random(rng), random(rng), random(rng), random(rng)}
 			m.Stored = &storage.Stored{RawEntries: storage.RawEntries{Format: byte(random(rng)), Seed: uint32(random(rng)), Bytes: make([]byte, rng.IntN(9))}, Through: random(rng), Upto: place()}
 		}
 	case KindFetch, KindCopy:

@@ -124,7 +124,7 @@ func TestSearchByTimeSkipsBatches(t *testing.T) {
 	log, err := storage.Open("log", storage.Options{FS: vfs.NewMem(), SegmentBytes: 64 << 10})
 	require.NoError(t, err)
 	defer log.Close()
-	m := &modelLog{Reader: Reader{log, catalog.New(10, catalog.DefaultPolicy)}, t: t, term: 1}
+	m := &modelLog{Reader: Reader{Log: log, Catalog: catalog.New(10, catalog.DefaultPolicy)}, t: t, term: 1}
 	body, _ := m.Catalog.Change([]catalog.Change{{Op: catalog.Create, Name: "a", Partitions: 2}})
 	m.append(storage.KindControl, body)
 	add := func(partition uint32, ms int64) {
@@ -153,7 +153,7 @@ func TestTermsAndLatestRecord(t *testing.T) {
 	for seed := range uint64(20) {
 		log, err := storage.Open("log", storage.Options{FS: vfs.NewMem(), SegmentBytes: 16 << 10})
 		require.NoError(t, err)
-		m := &modelLog{Reader: Reader{log, catalog.New(10, catalog.DefaultPolicy)}, t: t, rng: rand.New(rand.NewPCG(seed, 0)), term: 1}
+		m := &modelLog{Reader: Reader{Log: log, Catalog: catalog.New(10, catalog.DefaultPolicy)}, t: t, rng: rand.New(rand.NewPCG(seed, 0)), term: 1}
 		m.check(0)
 		for range 100 {
 			m.appendBatch(storage.KindData, 0)

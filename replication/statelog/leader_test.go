@@ -44,7 +44,7 @@ func (n *manualNode) Read(_ func(*storage.Record) error, done func(uint64, error
 	n.read = func() { done(0, nil) }
 }
 
-func (n *manualNode) Append(_, end uint64, _ []storage.Record, done func(error)) {
+func (n *manualNode) Append(_, end uint64, _ Change, done func(error)) {
 	n.appends, n.ends = append(n.appends, done), append(n.ends, end)
 }
 

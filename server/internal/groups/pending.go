@@ -19,6 +19,8 @@ type PendingOffset struct{ Key, Value, Header []byte }
 // As in Kafka, a sender that claims no membership may commit for any group, and a member may commit during a rebalance.
 func (m *Machine) Prepare(now time.Time, group string, r *CommitRequest, position uint64) (pending []PendingOffset, err error) {
 	switch state := m.Summary(group).State; {
+	case group == "":
+		err = fault.InvalidGroup
 	case r.Generation < 0 && (state == Empty || state == Dead || r.ID == "" && r.Instance == nil):
 	case state == Dead:
 		err = fault.UnknownGroup

@@ -20,25 +20,21 @@ func init() {
 }
 
 func addPartitionsToTxn(s *session, r *kmsg.AddPartitionsToTxnRequest, a *kmsg.AddPartitionsToTxnResponse) error {
-	asked := newPartitionSet[broker.PartitionRef]()
+	var partitions []broker.PartitionRef
 	for _, t := range r.Topics {
 		for _, index := range t.Partitions {
-			asked.add(t.Topic, index, broker.Named(t.Topic, index))
+			partitions = append(partitions, broker.Named(t.Topic, index))
 		}
 	}
-	var partitions []broker.PartitionRef
-	for _, t := range asked.topics {
-		partitions = append(partitions, t.partitions...)
-	}
 	refused, err := s.options.Coordinator.AddPartitions(&s.caller, transaction(r.TransactionalID, r.ProducerID, r.ProducerEpoch), partitions)
-	for _, t := range asked.topics {
-		topic := kmsg.AddPartitionsToTxnResponseTopic{Topic: t.name}
-		for _, p := range t.partitions {
+	for _, t := range r.Topics {
+		topic := kmsg.AddPartitionsToTxnResponseTopic{Topic: t.Topic}
+		for _, index := range t.Partitions {
 			if len(refused) > 0 {
 				err, refused = cmp.Or(refused[0], error(kerr.OperationNotAttempted)), refused[1:]
 			}
 			topic.Partitions = append(topic.Partitions,
-				kmsg.AddPartitionsToTxnResponseTopicPartition{Partition: p.Index(), ErrorCode: fencedCode(err, r.Version >= 2)})
+				kmsg.AddPartitionsToTxnResponseTopicPartition{Partition: index, ErrorCode: fencedCode(err, r.Version >= 2)})
 		}
 		a.Topics = append(a.Topics, topic)
 	}
