@@ -44,6 +44,11 @@ func (p *part) encode() []byte {
 }
 
 // TestGolden pins the bytes that FORMAT.md describes, and checks that incomplete entries are rejected.
+func goldenTransactions() *transactionState {
+	open := &openTransaction{producer: 3, epoch: 1, offset: 1300, ranges: []*batchRange{{pair{3, 7}, 0, 100, 200, 201}}}
+	return &transactionState{[]*openTransaction{open}, []batchRange{{pair{4, 9}, 0, 0, 120, 120}}}
+}
+
 func TestGolden(t *testing.T) {
 	changes := reencode(7, goldenChanges)
 	first := part{level: 1, nextPartition: 12, plainEnd: 1000, ids: idSpace{3, 1 << 42}, limits: goldenLimits,
@@ -55,7 +60,10 @@ func TestGolden(t *testing.T) {
 	last := part{level: 1, number: 1, last: true, nextPartition: 12, plainEnd: 1000, ids: idSpace{3, 1 << 42}, floors: []floor{{7, 5}}, producers: []producer{
 		{pair: pair{3, 7}, epoch: 1, n: 2, batches: [MaxBatches]storedBatch{{0, 100, 0, 200}, {100, 200, 100, 201}}},
 	}}
+	aborted := New(1, DefaultPolicy)
+	aborted.transactions.restore(goldenTransactions())
 	for name, body := range map[string][]byte{"changes": changes, "first_part": first.encode(), "last_part": last.encode(),
+		"transactions": goldenTransactions().take(2, 1000), "forget": aborted.EncodeForget(200),
 		"level": EncodeLevel(2), "id": New(1, DefaultPolicy).EncodeID(300), "mark": EncodeMark(goldenLimits), "starts": EncodeStarts([]Start{{7, 200}, {0, 400}, {7, 250}})} {
 		require.True(t, IsControl(body))
 		path := filepath.Join("testdata", "golden", name+".hex")
@@ -158,6 +166,8 @@ func FuzzAdd(f *testing.F) {
 	f.Add(reencode(7, []loggedChange{{Delete, "a", 0, settings{}}, {Create, "d", 4, settings{}}, {Grow, "b", 3, settings{}}}), body)
 	e := appendTo(f, whole, 2, 3)
 	f.Add(body, e.Body)
+	f.Add(goldenTransactions().take(2, 1000), body)
+	f.Add([]byte{controlForget, 1}, tableOf(whole, placed{2, markerBatch(Marker{Begin, 3, 1})}))
 	f.Add(EncodeMark(Limits{Now: 2000, Time: 2000, Clean: 2, Tombstones: 1}), EncodeStarts([]Start{{1, 1}, {2, 9}}))
 	f.Fuzz(func(t *testing.T, one, two []byte) {
 		whole, part := fuzzed(t)

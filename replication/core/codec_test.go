@@ -70,7 +70,7 @@ func goldenMessages() map[string]*Message {
 	promised.Founders = []PeerID{other, 2}
 	report := message(KindReport)
 	report.Report = Report{First: 10, Commit: 300, End: 301, Last: 210, Clock: 1_800_000_005_000,
-		Cleaned:    Cleaned{Compacted: 150, Since: 30, Room: RoomForReserved, Wanted: 205, Wake: 1_800_000_006_000},
+		Cleaned:    Cleaned{Compacted: 150, Since: 30, Purged: 140, Room: RoomForReserved, Wanted: 205, Wake: 1_800_000_006_000},
 		Checkpoint: 120, MaxLevel: 1}
 	fetch := message(KindFetch)
 	fetch.FirstIndex, fetch.LastIndex = 200, 205
@@ -78,7 +78,7 @@ func goldenMessages() map[string]*Message {
 	copyRequest.FirstIndex, copyRequest.LastIndex = 101, 205
 	stored := message(KindStored)
 	stored.FirstIndex, stored.LastIndex = 101, 205
-	stored.Source = Source{Origin: storage.Place{Index: 1, Term: 1, Chain: 0x1122334455667788}, Compacted: 150, Since: 30, Moved: 180}
+	stored.Source = Source{Origin: storage.Place{Index: 1, Term: 1, Chain: 0x1122334455667788}, Compacted: 150, Since: 30, Moved: 180, Decided: 190, Forgotten: 90}
 	stored.Stored = &storage.Stored{
 		RawEntries: storage.RawEntries{Format: 3, Seed: 0x5eed, Bytes: []byte("entries!")}, Through: 160,
 		Upto: storage.Place{Index: 155, Term: 6, Offset: 300, Chain: 0x1234},
@@ -159,8 +159,8 @@ func TestMessageFields(t *testing.T) {
 		return n
 	}
 	require.Equal(t, 15, count(reflect.TypeFor[Message]()))
-	require.Equal(t, 4, count(reflect.TypeFor[Source]()))
-	require.Equal(t, 11, count(reflect.TypeFor[Report]())+count(reflect.TypeFor[Cleaned]())-2)
+	require.Equal(t, 6, count(reflect.TypeFor[Source]()))
+	require.Equal(t, 12, count(reflect.TypeFor[Report]())+count(reflect.TypeFor[Cleaned]())-2)
 	require.Equal(t, 14, count(reflect.TypeFor[pb.Message]()))
 	require.Equal(t, 4, count(reflect.TypeFor[pb.Entry]()))
 	require.Equal(t, 5, count(reflect.TypeFor[pb.ConfState]()))

@@ -122,7 +122,7 @@ func (n *testNode) clean() {
 
 func (n *testNode) reportCleaned() {
 	done := n.cleaner.Compacted()
-	n.core.Clean(core.Cleaned{Compacted: done.Index, Since: done.Since})
+	n.core.Clean(core.Cleaned{Compacted: done.Index, Since: done.Since, Purged: n.cleaner.Purged()})
 }
 
 // rewrite cleans the segments up to an index without removing any records.

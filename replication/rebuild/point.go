@@ -132,9 +132,9 @@ func (s *Source) compare(end *catalog.Catalog, clean uint64) error {
 			if hasBatches && !trimmed || u.Start == u.End {
 				continue
 			}
-			_, err = end.Usage(n)
+			later, err := end.Usage(n)
 			switch {
-			case err == nil && policy.Compact:
+			case err == nil && (policy.Compact || later.Start == u.Start): // the gaps are overwritten or aborted records
 				continue
 			case err != nil:
 				return fmt.Errorf("%w: topic %q was deleted since, and its records were removed; use an older backup", ErrIncomplete, t.Name)

@@ -107,7 +107,7 @@ func TestMalformed(t *testing.T) {
 	}
 	_, err := decodeAll(append(bytes.Clone(good), 0), 0)
 	require.ErrorIs(t, err, ErrMalformed)
-	for _, attributes := range []byte{attrTransactional, attrControl, 5, 6, 7} {
+	for _, attributes := range []byte{5, 6, 7} {
 		b := bytes.Clone(good)
 		b[1] = attributes
 		_, err := decodeAll(b, 0)

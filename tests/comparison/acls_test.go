@@ -204,7 +204,7 @@ func TestCreateACLs(t *testing.T) {
 		ask("beyond Zue: deny", valid, deny)
 		ask("beyond Zue: host", changed(func(c *creation) { c.Host = "10.0.0.1" }))
 		ask("beyond Zue: group of users", changed(func(c *creation) { c.Principal = "Group:" + s.name("b") }))
-		ask("beyond Zue: transactional id", changed(func(c *creation) { c.ResourceType = kmsg.ACLResourceTypeTransactionalId }))
+		ask("transactional id", changed(func(c *creation) { c.ResourceType = kmsg.ACLResourceTypeTransactionalId }))
 		ask("beyond Zue: tokens", changed(func(c *creation) { c.Operation = kmsg.ACLOperationCreateTokens }))
 		ask("beyond Zue: illegal topic", changed(func(c *creation) { c.ResourceName += "*" }))
 		ask("beyond Zue: long name", changed(func(c *creation) { c.ResourceName += strings.Repeat("a", 300) }))

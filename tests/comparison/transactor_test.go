@@ -6,18 +6,24 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/tests/harness"
 )
 
 // withTransactions is like plain, but Kafka notices timeouts soon. It also keeps Kafka's topic for transactions out of plain.
-var withTransactions = &setup{zue: plain.zue, kafka: []string{
-	"transaction.state.log.num.partitions=1", "transaction.abort.timed.out.transaction.cleanup.interval.ms=50",
-}}
+var withTransactions = &setup{
+	zue: func(t *testing.T) string {
+		return startZue(t, server.MemberOptions{Server: server.Options{MaxTransactionTimeout: 15 * time.Minute}}) // Kafka's default
+	},
+	kafka: []string{"transaction.state.log.num.partitions=1", "transaction.abort.timed.out.transaction.cleanup.interval.ms=50"},
+}
 
 // transactor is a transactional producer.
 type transactor struct {

@@ -1,0 +1,150 @@
+package catalog
+
+import (
+	"encoding/hex"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+func markerBatch(m Marker) []byte {
+	body := batch.Append(nil, []batch.Record{{Headers: []batch.RecordHeader{m.Header()}}}, 1)
+	batch.MarkControl(body)
+	return body
+}
+
+func transactionalBatch(producer int64) []byte {
+	body := batch.Append(nil, []batch.Record{{}}, 1)
+	_ = batch.SetProducer(body, producer, 0, 0)
+	batch.MarkTransactional(body)
+	return body
+}
+
+// placed is a batch of one record for a partition.
+type placed struct {
+	partition uint32
+	body      []byte
+}
+
+// tableOf returns the body of the next entry of c.
+func tableOf(c *Catalog, b placed) []byte {
+	end, _ := c.End(b.partition)
+	return append(batch.AppendTable(nil, []batch.Row{{Partition: b.partition, Count: 1, Offset: end, Length: uint32(len(b.body))}}), b.body...)
+}
+
+func commitBatches(t *testing.T, c *Catalog, batches ...placed) {
+	for _, b := range batches {
+		e := storage.NewEntry(c.Next(), 1, storage.KindBatches, tableOf(c, b))
+		require.NoError(t, c.Add(&e, 0))
+		c.Commit(e.Index)
+	}
+}
+
+func TestGoldenMarker(t *testing.T) {
+	h := Marker{Abort, 0x0102030405060708, 9}.Header()
+	require.Equal(t, "txn 0308070605040302010900", string(h.Key)+" "+hex.EncodeToString(h.Value))
+}
+
+// A catalog that begins at a checkpoint agrees with the leader's, although transactions go on between the parts, and entries are
+// truncated.
+func TestCheckpointBetweenTransactions(t *testing.T) {
+	for seed := range uint64(300) {
+		rng, led := rand.New(rand.NewPCG(seed, 0)), New(10, DefaultPolicy)
+		change(t, led, changeOf(Create, "a", 3, nil))
+		all := []*Catalog{led}
+		add := func(kind storage.Kind, body []byte, lost bool) {
+			e := storage.NewEntry(led.Next(), 1, kind, body)
+			for _, c := range all {
+				require.NoError(t, c.Add(&e, e.Index))
+				if lost {
+					c.Truncate(e.Index)
+				}
+				c.Commit(e.Index - min(e.Index, rng.Uint64N(12)))
+			}
+		}
+		work := func(steps int) {
+			for range steps {
+				producer := rng.Int64N(4)
+				b := placed{1 + rng.Uint32N(3), transactionalBatch(producer)}
+				if _, open := led.transactions.epochs[producer]; !open {
+					b = placed{0, markerBatch(Marker{Begin, producer, 0})}
+				} else if rng.IntN(3) == 0 {
+					b = placed{0, markerBatch(Marker{Commit + MarkerKind(rng.IntN(2)), producer, 0})}
+				}
+				add(storage.KindBatches, tableOf(led, b), rng.IntN(8) == 0)
+				if body := led.EncodeForget(led.LogView().Decided / 2); body != nil && rng.IntN(8) == 0 {
+					add(storage.KindControl, body, false)
+				}
+			}
+		}
+		work(60)
+		late := New(10, DefaultPolicy)
+		late.Reset(storage.Place{Index: led.Next() - 1, Offset: 1})
+		all = append(all, late)
+		for first, last := true, false; !last; first = false {
+			work(rng.IntN(4))
+			var body []byte
+			body, last = led.Part(first, 12)
+			add(storage.KindControl, body, false)
+		}
+		work(5)
+		for _, c := range all {
+			c.Commit(math.MaxUint64)
+		}
+		require.Equal(t, led.Forgotten(), late.Forgotten(), seed)
+		require.Equal(t, led.transactions.open, late.transactions.open, seed)
+		require.Equal(t, led.transactions.epochs, late.transactions.epochs, seed)
+		require.True(t, slices.Equal(led.transactions.aborted.all, late.transactions.aborted.all), seed)
+	}
+}
+
+// A reader may still hold the file from which the cleaner has removed an aborted batch.
+func TestViewOutlivesForgetting(t *testing.T) {
+	c, body := newProducerLog(t).Catalog, transactionalBatch(7)
+	commitBatches(t, c, placed{0, markerBatch(Marker{Begin, 7, 0})}, placed{inA, body}, placed{0, markerBatch(Marker{Abort, 7, 0})})
+	view, err := c.View(inA)
+	require.NoError(t, err)
+	applyControl(t, c, c.EncodeForget(c.Applied()))
+	require.Zero(t, c.AbortedRanges())
+	aborted, err := view.Aborted(inA, 0, body)
+	require.NoError(t, err)
+	require.True(t, aborted)
+
+	c.SetPurged(0)
+	_, err = c.LogView().Aborted(inA, 0, body)
+	require.ErrorIs(t, err, ErrIncomplete, "the log of this node still has the batch")
+}
+
+func TestOpenTransactionKeepsItsSequence(t *testing.T) {
+	p := newProducerLog(t)
+	p.maxProducers = 20
+	id := p.issue(0)
+	commitBatches(t, p.Catalog, placed{0, markerBatch(Marker{Begin, id, 0})}, placed{inA, transactionalBatch(id)})
+	for range 100 {
+		p.Commit(p.has(inA, 0, header(p.issue(0), 0, 0, 1)))
+	}
+	require.NotZero(t, p.EvictedProducers())
+	p.check("duplicate of offset 0 in entry 4", inA, header(id, 0, 0, 1))
+}
+
+func TestAbortsLeaveRoomForOthers(t *testing.T) {
+	c, alice, mallory := New(1, DefaultPolicy), OwnerOf("alice").id(1), OwnerOf("mallory").id(2)
+	for offset := uint64(0); c.MayBegin(mallory); offset++ {
+		c.transactions.aborted.add(batchRange{pair{mallory, 0}, offset, offset, offset, offset})
+	}
+	require.Equal(t, MaxAborted/4*3, c.AbortedRanges())
+	require.True(t, c.MayBegin(alice))
+}
+
+func TestDamageInATransactionIsNotSkipped(t *testing.T) {
+	c := newProducerLog(t).Catalog
+	commitBatches(t, c, placed{0, markerBatch(Marker{Begin, 7, 0})})
+	e := storage.NewEntry(c.Next(), 1, storage.KindBatches, tableOf(c, placed{inA, transactionalBatch(7)})[:batch.TableBytes(1)])
+	require.ErrorIs(t, c.Skip(&e), ErrMalformed)
+}

@@ -1,0 +1,159 @@
+package core_test
+
+import (
+	"fmt"
+	"math"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// transactor writes transactions to partition 1, and their markers to partition 2.
+type transactor struct {
+	*history
+	id    int64
+	epoch int16
+}
+
+func startTransactor(t *testing.T, settings ...catalog.SettingValue) *transactor {
+	h := startHistory(t, settings...)
+	h.create()
+	return &transactor{history: h, id: h.led.core.Catalog().ProducerID(h.led.do(core.NewProducerID()).Index)}
+}
+
+func (p *transactor) marker(kind catalog.MarkerKind) []byte {
+	m := catalog.Marker{Kind: kind, Producer: p.id, Epoch: p.epoch}
+	body := batch.Append(nil, []batch.Record{{Headers: []batch.RecordHeader{m.Header()}}}, 1)
+	batch.MarkControl(body)
+	return body
+}
+
+// record returns the first batch of the epoch. It has the key "k".
+func (p *transactor) record(value []byte) []byte {
+	body := batch.Append(nil, []batch.Record{{Key: []byte("k"), Value: value}}, 1)
+	require.NoError(p.t, batch.SetProducer(body, p.id, p.epoch, 0))
+	batch.MarkTransactional(body)
+	return body
+}
+
+// entryOf returns an append of independent batches.
+func entryOf(bodies ...[]byte) *core.Append {
+	batches := make([]core.Batch, len(bodies))
+	for i, body := range bodies {
+		batches[i] = core.Batch{Partition: 2, Checksum: batch.Checksum(body)}
+		if batch.Transactional(body) {
+			batches[i].Partition = 1
+		}
+	}
+	a := core.NewAppend(batches, bodies...)
+	a.Independent, a.Tag = true, "transaction"
+	return &a
+}
+
+// begin begins a transaction with one record.
+func (p *transactor) begin(value []byte) {
+	p.epoch++
+	require.NoError(p.t, p.led.do(entryOf(p.marker(catalog.Begin), p.record(value))).Batches[1].Err)
+}
+
+func (p *transactor) end(kind catalog.MarkerKind) {
+	require.NoError(p.t, p.led.do(entryOf(p.marker(kind))).Err)
+}
+
+// committed returns the committed values of the key "k".
+func (n *testNode) committed() (values []string) {
+	r := partition.Reader{Log: n.log, Catalog: n.core.Catalog()}.With(partition.ReadCommitted)
+	for rec, err := range r.Records(n.t.Context(), 1, 0, math.MaxUint64, partition.Unreserved) {
+		require.NoError(n.t, err)
+		if string(rec.Key) == "k" {
+			values = append(values, string(rec.Value))
+		}
+	}
+	return values
+}
+
+func TestLateBatch(t *testing.T) {
+	p := startTransactor(t)
+	p.led.do(entryOf(p.marker(catalog.Begin)))
+	require.ErrorIs(t, p.led.do(entryOf(p.marker(catalog.Abort), p.record(nil))).Batches[1].Err, catalog.ErrNoTransaction, "in the same entry")
+
+	p.led.do(entryOf(p.marker(catalog.Begin)))
+	p.led.core.Append(entryOf(p.marker(catalog.Abort)))
+	require.ErrorIs(t, p.led.do(entryOf(p.record(nil))).Batches[0].Err, catalog.ErrNoTransaction, "the marker is only proposed")
+
+	old := p.record(nil)
+	p.epoch++
+	require.ErrorIs(t, p.led.do(entryOf(p.marker(catalog.Begin), old)).Batches[1].Err, catalog.ErrNoTransaction, "in the next transaction")
+}
+
+// A late append of the former machine has moved the end to where the marker expects it.
+func TestMarkerNeedsItsRecords(t *testing.T) {
+	p := startTransactor(t)
+	p.begin([]byte("output"))
+	a := entryOf(batch.Append(nil, []batch.Record{{Key: []byte("offset")}}, 1), p.marker(catalog.Commit))
+	for i := range a.Batches {
+		a.Batches[i].Conditional, a.Batches[i].EndOffset = true, uint64(i)
+	}
+	require.ErrorIs(t, p.led.do(a).Batches[1].Err, storage.ErrNotAtEnd)
+	require.Empty(t, p.led.committed())
+}
+
+func TestCompactionKeepsCommittedValues(t *testing.T) {
+	for _, value := range [][]byte{[]byte("uncommitted"), nil} {
+		p := startTransactor(t, compacted...)
+		p.put(1, "k", []byte("old"))
+		p.begin(value)
+		for range 5 {
+			p.cleanAll(p.nodes)
+		}
+		require.Equal(t, []string{"old"}, p.led.committed())
+		p.end(catalog.Abort)
+		p.until(func() bool { return p.led.core.Catalog().AbortedRanges() == 0 }, func() { p.cleanAll(p.nodes) })
+		for _, n := range p.nodes {
+			require.Equal(t, []string{"old"}, n.committed())
+		}
+		p.begin([]byte("new"))
+		p.end(catalog.Commit)
+		p.until(func() bool { return fmt.Sprint(p.led.committed()) == "[new]" }, func() { p.cleanAll(p.nodes) })
+	}
+}
+
+func TestRangesWaitForAllMembers(t *testing.T) {
+	p := startTransactor(t)
+	p.begin([]byte("aborted"))
+	p.away.isolate()
+	p.end(catalog.Abort)
+	p.leaveBehind(func() { p.cleanAll(p.others) })
+	for range 5 {
+		p.cleanAll(p.others)
+	}
+	require.NotContains(t, p.led.records(), "k:7")
+	require.Equal(t, 1, p.led.core.Catalog().AbortedRanges())
+	require.Empty(t, p.away.committed())
+	p.until(func() bool { return p.away.core.Catalog().AbortedRanges() == 0 }, func() { p.cleanAll(p.nodes) })
+	require.NotContains(t, p.away.records(), "k:7")
+}
+
+// The leader relies on a report that the node's files contradict, as after a return to an old image of its disk.
+func TestOutdatedNodeStartsEmpty(t *testing.T) {
+	p := startTransactor(t)
+	p.begin([]byte("aborted"))
+	p.end(catalog.Abort)
+	former := p.away.core.Status().Self
+	p.intercept = func(m *core.Message) bool {
+		if m.Kind == core.KindReport && m.Peer == former {
+			m.Report.Purged = m.Report.Last
+		}
+		return false
+	}
+	p.until(func() bool { return p.away.core.Status().Self != former }, func() { p.cleanAll(p.others) })
+	p.tick(nil, 100)
+	p.requireSame()
+	require.NotContains(t, p.away.records(), "k:7")
+}

@@ -1,0 +1,270 @@
+package replication
+
+import (
+	"cmp"
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/tests/harness"
+)
+
+// transactor is a producer of the second version of the protocol. Each transaction has one batch for each of its partitions.
+type transactor struct {
+	cluster *cluster
+	conn    *kafkaConn // to the leader, or nil
+	name    string
+	id      int64
+	epoch   int16
+}
+
+func (c *cluster) newTransactor(name string, timeout time.Duration) *transactor {
+	p := &transactor{cluster: c}
+	c.t.Cleanup(p.hangUp)
+	require.NoError(c.t, p.start(name, timeout))
+	return p
+}
+
+func (p *transactor) hangUp() {
+	if p.conn != nil {
+		p.conn.close()
+		p.conn = nil
+	}
+}
+
+// ask sends a request to the leader until code finds an outcome in the answer that clients do not retry.
+func (p *transactor) ask(r kmsg.Request, code func(kmsg.Response) int16) (err error) {
+	p.cluster.eventually(kmsg.NameForKey(r.Key()), func() error {
+		if p.conn == nil {
+			p.conn = dialAnonymous(p.cluster.leader())
+		}
+		a := p.conn.ask(r)
+		if err = p.conn.err; err == nil {
+			if err = kerr.ErrorForCode(code(a)); !kerr.IsRetriable(err) {
+				return nil
+			}
+		}
+		p.hangUp()
+		return err
+	})
+	return err
+}
+
+func (p *transactor) start(name string, timeout time.Duration) error {
+	r := &kmsg.InitProducerIDRequest{TransactionalID: &name, TransactionTimeoutMillis: int32(timeout.Milliseconds())}
+	return p.ask(r, func(response kmsg.Response) int16 {
+		a := response.(*kmsg.InitProducerIDResponse)
+		p.name, p.id, p.epoch = name, a.ProducerID, a.ProducerEpoch
+		return a.ErrorCode
+	})
+}
+
+// send appends a value to the first partitions of a topic.
+func (p *transactor) send(topic string, partitions int32, value string) error {
+	body := batch.Append(nil, []batch.Record{{Value: []byte(value)}}, time.Now().UnixMilli())
+	require.NoError(p.cluster.t, batch.SetProducer(body, p.id, p.epoch, 0))
+	batch.MarkTransactional(body)
+	records := append(batch.AppendFrame(nil, 0, batch.Checksum(body), len(body)), body...)
+	to := kmsg.ProduceRequestTopic{Topic: topic}
+	for i := range partitions {
+		to.Partitions = append(to.Partitions, kmsg.ProduceRequestTopicPartition{Partition: i, Records: records})
+	}
+	r := &kmsg.ProduceRequest{Version: 12, TransactionID: &p.name, Acks: -1, Topics: []kmsg.ProduceRequestTopic{to}}
+	return p.ask(r, func(a kmsg.Response) (code int16) {
+		for _, partition := range a.(*kmsg.ProduceResponse).Topics[0].Partitions {
+			code = cmp.Or(code, partition.ErrorCode)
+		}
+		return code
+	})
+}
+
+func (p *transactor) end(commit bool) error {
+	r := &kmsg.EndTxnRequest{Version: 5, TransactionalID: p.name, ProducerID: p.id, ProducerEpoch: p.epoch, Commit: commit}
+	return p.ask(r, func(response kmsg.Response) int16 {
+		a := response.(*kmsg.EndTxnResponse)
+		if a.ErrorCode == 0 {
+			p.id, p.epoch = a.ProducerID, a.ProducerEpoch
+		}
+		return a.ErrorCode
+	})
+}
+
+// transact commits or aborts a value in the topic "default".
+func (p *transactor) transact(value string, commit bool) {
+	require.NoError(p.cluster.t, cmp.Or(p.send("default", 1, value), p.end(commit)))
+}
+
+// requireCommitted waits until each node shows exactly these values in the topic "default".
+func (c *cluster) requireCommitted(want ...string) {
+	c.t.Helper()
+	c.waitHealthy()
+	for _, n := range c.nodes {
+		reader := n.client()
+		c.eventually(fmt.Sprint("the committed values on node ", n.ID), func() error {
+			var got []string
+			for offset, end := uint64(0), uint64(1); offset < end; {
+				f, err := reader.Fetch(c.t.Context(), offset, client.FetchOptions{})
+				if err != nil {
+					return err
+				}
+				for r, err := range f.Records() {
+					require.NoError(c.t, err)
+					require.Contains(c.t, want, string(r.Value))
+					got = append(got, string(r.Value))
+				}
+				offset, end = f.Next(), f.End
+			}
+			if !slices.Equal(got, want) {
+				return fmt.Errorf("it has %q", got)
+			}
+			return nil
+		})
+	}
+}
+
+func TestTransactionsOnAllNodes(t *testing.T) {
+	c := newCluster(t, 3, "", "--segment-age", "2s")
+	p := c.newTransactor("p", time.Hour)
+	p.transact("first", true)
+	p.transact("an aborted value", false)
+	require.NoError(t, p.send("default", 1, "across an election"))
+	c.requireCommitted("first")
+	former := c.leader()
+	former.Kill()
+	require.NoError(t, p.end(true))
+	former.Start()
+	c.requireCommitted("first", "across an election")
+	for _, n := range c.nodes {
+		c.eventually("the removal of aborted records", func() error { return n.CheckErased("an aborted value") })
+	}
+
+	require.NoError(t, p.send("default", 1, "open during a copy"))
+	former.Kill()
+	former.Wipe()
+	former.Start()
+	c.waitHealthy()
+	c.newTransactor("p", time.Hour).transact("successor", true)
+	require.ErrorIs(t, p.end(true), kerr.ProducerFenced)
+	c.requireCommitted("first", "across an election", "successor")
+}
+
+func TestTransactionsOnFullDisks(t *testing.T) {
+	c := newSmallCluster(t)
+	cl := c.dial()
+	require.NoError(t, cl.CreateTopics(t.Context(), 1, "large", "t-wide"))
+	large, err := cl.Topic(t.Context(), "large")
+	require.NoError(t, err)
+	abandoned, fenced, committed := c.newTransactor("a", 10*time.Second), c.newTransactor("f", time.Hour), c.newTransactor("c", time.Hour)
+	for _, p := range []*transactor{abandoned, fenced, committed} {
+		require.NoError(t, p.send("default", 1, p.name))
+	}
+	c.eventually("full disks", func() error {
+		for {
+			if _, err := large.Partitions()[0].Append(t.Context(), nil, make([]byte, 50_000)); err != nil && codeOf(err) == wire.CodeLogFull {
+				return nil
+			} else if err != nil {
+				return err
+			}
+		}
+	})
+	c.useReserve()
+	require.NoError(t, committed.end(true))
+	c.newTransactor("f", time.Hour)
+	c.requireCommitted("c")
+}
+
+func TestRebuildWithTransactions(t *testing.T) {
+	for _, command := range []string{"restore", "salvage"} {
+		t.Run(command, func(t *testing.T) {
+			c := newCluster(t, 1, "")
+			n, open, idle := c.nodes[0], c.newTransactor("open", time.Hour), c.newTransactor("idle", time.Hour)
+			require.NoError(t, c.dial().CreateTopics(t.Context(), 1, "other"))
+			idle.transact("committed", true)
+			idle.transact("aborted", false)
+			require.NoError(t, open.send("default", 1, "first half"))
+			backups := filepath.Join(t.TempDir(), "backups")
+			run(t, "backup", n.Host, fmt.Sprint(n.Port), backups)
+			require.NoError(t, cmp.Or(open.send("other", 1, "second half"), open.end(true)))
+			n.Stop()
+			args := []string{command, n.Dir, "--yes"}
+			if command == "restore" {
+				require.NoError(t, os.RemoveAll(n.Dir))
+				args = []string{command, backups, n.Dir}
+			} else {
+				n.flipLast("second half")
+			}
+			out, err := exec.Command(harness.Server, args...).CombinedOutput()
+			require.NoError(t, err, "%s", out)
+			require.Contains(t, string(out), fmt.Sprintf("Aborted the transaction of producer %d: topic default, partition 0, from offset 2.", open.id))
+			require.Equal(t, 1, strings.Count(string(out), "Aborted"))
+			n.Start()
+			require.ErrorIs(t, open.end(true), kerr.ProducerFenced)
+			require.ErrorIs(t, idle.send("default", 1, "fenced"), kerr.InvalidProducerEpoch)
+			c.newTransactor("open", time.Hour).transact("after", true)
+			c.requireCommitted("committed", "after")
+		})
+	}
+}
+
+var transactions = flag.Int("transactions", 2000, "number of ids in TestMillionTransactions")
+
+// Each id aborts one transaction.
+func TestMillionTransactions(t *testing.T) {
+	const clients = 100
+	c := newCluster(t, 1, "")
+	n := c.nodes[0]
+	var all sync.WaitGroup
+	for first := range clients {
+		p := c.newTransactor(fmt.Sprint("client ", first), time.Hour)
+		all.Go(func() {
+			for i := first; i < *transactions; i += clients {
+				require.NoError(t, p.start(fmt.Sprint("id ", i), time.Hour))
+				p.transact("aborted", false)
+				if i%(*transactions/10) == 0 {
+					memory, err := n.memory()
+					require.NoError(t, err)
+					t.Logf("%d ids: %d MiB", i, memory>>20)
+					require.Less(t, memory, int64(400<<20))
+				}
+			}
+		})
+	}
+	all.Wait()
+	n.Kill()
+	n.Start()
+	c.newTransactor("last", time.Hour).transact("committed", true)
+	c.requireCommitted("committed")
+}
+
+func TestCommitOfManyPartitions(t *testing.T) {
+	harness.SkipUnlessMeasuring(t)
+	const rounds = 301
+	c := newCluster(t, 1, "")
+	p, took := c.newTransactor("p", time.Hour), map[int32][]time.Duration{}
+	require.NoError(t, c.dial().CreateTopics(t.Context(), 1000, "wide"))
+	for range rounds {
+		for _, partitions := range []int32{1, 1000} {
+			require.NoError(t, p.send("wide", partitions, "v"))
+			began := time.Now()
+			require.NoError(t, p.end(true))
+			took[partitions] = append(took[partitions], time.Since(began))
+		}
+	}
+	one, many := slices.Sorted(slices.Values(took[1]))[rounds/2], slices.Sorted(slices.Values(took[1000]))[rounds/2]
+	t.Logf("median of EndTxn: %v with one partition, %v with 1,000", one, many)
+	require.LessOrEqual(t, many, 2*one)
+}
