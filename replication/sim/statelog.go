@@ -46,6 +46,15 @@ func (n stateNode) Term() uint64 {
 
 func (n stateNode) Refusal() error { return n.core.Refusal() }
 
+func (n stateNode) End() uint64 {
+	topic, exists := n.core.Catalog().Lookup(offsetsTopic)
+	if !exists {
+		return 0
+	}
+	u, _ := n.core.Catalog().Usage(topic.Partitions[0])
+	return u.End
+}
+
 func (n stateNode) Barrier(done func(error)) {
 	n.core.Barrier(&core.Barrier{Tag: func(b *core.Barrier) { n.resume(func() { done(b.Err) }) }})
 }

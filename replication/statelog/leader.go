@@ -57,6 +57,8 @@ type Node interface {
 	Term() uint64
 	// Refusal returns the error with which an append would fail now, if that is known.
 	Refusal() error
+	// End returns the committed end offset of the topic, or 0 if it is not known.
+	End() uint64
 	// Barrier calls done when the node has all records that were committed before.
 	Barrier(done func(error))
 	// Read passes all records of the topic to apply, and then its end offset to done. A missing topic is empty.
@@ -81,9 +83,10 @@ type Leader[M Machine] struct {
 type instance[M Machine] struct {
 	machine M
 	term    uint64
-	end     uint64   // of the topic, after all changes
-	first   *outcome // of the first append, or nil
-	last    *outcome // of the last append
+	end     atomic.Uint64 // of the topic, after all changes
+	inDoubt bool          // as in Leader, at the load
+	first   *outcome      // of the first append, or nil
+	last    *outcome      // of the last append
 	dropped atomic.Bool
 }
 
@@ -105,8 +108,11 @@ func (l *Leader[M]) loaded() *instance[M] {
 	return l.current
 }
 
-// valid reports whether a machine's term still lasts, and none of its appends has failed.
+// valid reports whether a machine's term still lasts, none of its appends has failed, and it has missed no append of a former machine.
 func (l *Leader[M]) valid(i *instance[M]) bool {
+	if i.inDoubt && l.node.End() > i.end.Load() {
+		return false
+	}
 	return !i.dropped.Load() && (l.node.Term() == i.term || planted.Bug("machine of an old term"))
 }
 
@@ -142,7 +148,9 @@ func (l *Leader[M]) read(term uint64, barrier error) {
 	}
 	m := l.newMachine()
 	l.node.Read(m.Apply, func(end uint64, err error) {
-		l.finishLoad(&instance[M]{machine: m, term: term, end: end, last: &outcome{known: true}}, err)
+		i := &instance[M]{machine: m, term: term, last: &outcome{known: true}}
+		i.end.Store(end)
+		l.finishLoad(i, err)
 	})
 }
 
@@ -150,7 +158,7 @@ func (l *Leader[M]) finishLoad(i *instance[M], err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err == nil {
-		l.current = i
+		l.current, i.inDoubt = i, l.inDoubt
 		l.submit(i, i.machine.Tick(l.node.Now()))
 	}
 	for _, done := range l.loading {
@@ -221,11 +229,10 @@ func (l *Leader[M]) submit(i *instance[M], c Change) {
 		}
 		o.set(err)
 	}
-	end := i.end
+	end := i.end.Load()
 	for _, records := range [][]storage.Record{c.Records, c.Control} {
 		for k := range records {
-			records[k].Offset = i.end
-			i.end++
+			records[k].Offset = i.end.Add(1) - 1
 			if err := i.machine.Apply(&records[k]); err != nil {
 				done(err)
 				return

@@ -28,7 +28,7 @@ func (c *counter) Close()                { c.closed = true }
 // manualNode has an empty topic, and leaves it to the test to complete barriers and appends.
 type manualNode struct {
 	*Leader[*counter]
-	term              uint64
+	term, end         uint64
 	refusal           error
 	barriers, appends []func(error)
 	read              func()
@@ -37,6 +37,7 @@ type manualNode struct {
 
 func (n *manualNode) Now() time.Time           { return time.Time{} }
 func (n *manualNode) Term() uint64             { return n.term }
+func (n *manualNode) End() uint64              { return n.end }
 func (n *manualNode) Refusal() error           { return n.refusal }
 func (n *manualNode) Barrier(done func(error)) { n.barriers = append(n.barriers, done) }
 
@@ -159,4 +160,19 @@ func TestOneAppendInFlightAfterFailure(t *testing.T) {
 	reload()
 	n.write(t)
 	n.write(t)
+}
+
+// If the late append begins a transaction, a machine that stayed would never abort it, and would refuse its commit.
+func TestLateAppendDropsAnIdleMachine(t *testing.T) {
+	n, _ := load(t)
+	n.write(t)
+	n.appends[0](core.ErrReplicationTimeout)
+	n.Load(func(error) {})
+	n.barriers[0](nil)
+	n.read()
+	read := n.look(t)
+	n.end = 2
+	n.barriers[1](nil)
+	require.Equal(t, errDropped, *read)
+	require.ErrorIs(t, n.Write((*counter).Tick), core.ErrNotLeader)
 }
