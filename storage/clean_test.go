@@ -587,3 +587,31 @@ func TestCleanReleasesOldSegments(t *testing.T) {
 	require.NoError(t, l.Close())
 	require.Zero(t, disk.InUse())
 }
+
+// A reader accepts a gap before the first entry only in FormatCleaned, also if that entry is in the next segment.
+func TestReadRawAfterRemovedEntries(t *testing.T) {
+	l, err := Open(t.TempDir(), Options{SegmentBytes: MinSegmentBytes})
+	require.NoError(t, err)
+	defer l.Close()
+	add := func() {
+		_, err := l.Append(Record{Value: []byte("a")})
+		require.NoError(t, err)
+	}
+	add()
+	add()
+	w, err := l.Extend() // seals the segment
+	require.NoError(t, err)
+	require.NoError(t, w.Discard())
+	add()
+	require.NoError(t, l.Clean(0, 2, func(index uint64, _ batch.Row, body []byte) ([]byte, error) {
+		if index == 1 {
+			return body, nil
+		}
+		return nil, nil
+	}))
+	raw, lease, err := l.ReadRaw(1, l.EndOffset(), 1)
+	require.NoError(t, err)
+	defer lease.Release()
+	require.Equal(t, l.EndOffset(), raw.Next)
+	require.EqualValues(t, FormatCleaned, raw.Format)
+}

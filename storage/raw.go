@@ -59,12 +59,16 @@ func (l *Log) ReadRaw(offset, limit uint64, maxBytes int) (RawEntries, Lease, er
 			return nil, nil
 		}
 		for {
+			skipped := raw.Next > offset
 			s, err := l.holder(raw.Next)
 			if err == nil {
 				raw, err = s.raw(raw.Next, min(end, limit), maxBytes, l.disk)
 			}
 			if len(raw.Bytes) > 0 {
 				l.readAhead(s)
+				if skipped {
+					raw.Format = FormatCleaned // only this format allows a gap before the first entry
+				}
 			}
 			if err != nil || len(raw.Bytes) > 0 {
 				return s, err

@@ -95,10 +95,13 @@ func (r Reader) Entries(view catalog.LogView, offset, end uint64, maxBytes int) 
 		}
 		return body, nil
 	}
-	for {
+	for skipped := false; ; skipped = true {
 		raw, lease, err := r.Log.ReadRaw(offset, end, maxBytes)
 		if err != nil || len(raw.Bytes) == 0 {
 			return raw, lease, err
+		}
+		if skipped {
+			raw.Format = storage.FormatCleaned // only this format allows a gap before the first entry
 		}
 		raw, err = raw.Filter(keep)
 		undecided := errors.Is(err, errUndecided)
