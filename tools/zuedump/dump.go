@@ -205,7 +205,7 @@ func offsets(first uint64, n uint32) string {
 	return fmt.Sprintf("%d-%d", first, first+uint64(n)-1)
 }
 
-// describe returns the codec and the timestamps of a batch.
+// describe returns the codec of a batch, and its timestamps, followed by its role in transactions.
 func describe(body []byte) (codec, times string) {
 	h, err := batch.ParseHeader(body)
 	if err != nil {
@@ -214,6 +214,12 @@ func describe(body []byte) (codec, times string) {
 	times = stamp(h.BaseTimestamp, true)
 	if h.MaxTimestamp != h.BaseTimestamp {
 		times += " to " + stamp(h.MaxTimestamp, true)
+	}
+	if batch.Transactional(body) {
+		times += fmt.Sprintf(", transactional (producer %d, epoch %d)", h.ProducerID, h.ProducerEpoch)
+	}
+	if batch.Control(body) {
+		times += ", control batch"
 	}
 	return h.Codec().String(), times
 }

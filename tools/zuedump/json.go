@@ -145,6 +145,12 @@ func describeBatch(o object, body []byte) {
 	if h, err := batch.ParseHeader(body); err == nil {
 		o["codec"], o["records"] = h.Codec().String(), h.Count
 		o["base_timestamp"], o["max_timestamp"] = h.BaseTimestamp, h.MaxTimestamp
+		if batch.Transactional(body) {
+			o["transactional"], o["producer_id"], o["producer_epoch"] = true, h.ProducerID, h.ProducerEpoch
+		}
+		if batch.Control(body) {
+			o["control"] = true
+		}
 	}
 }
 

@@ -78,6 +78,28 @@ func addBatches(t *testing.T, dir string) {
 	require.NoError(t, l.Close())
 }
 
+func TestBatchesOfTransactions(t *testing.T) {
+	for attributes, want := range map[byte][2]string{
+		0x10: {", transactional (producer 7, epoch 2)\n", `"transactional":true`},
+		0x20: {", control batch\n", `"control":true`},
+	} {
+		body := batch.Append(nil, []batch.Record{{Value: []byte("a")}}, 0)
+		body[1] = attributes
+		copy(body[22:], []byte{7: 7, 9: 2, 13: 0}) // producer id, epoch and sequence
+		table := batch.AppendTable(nil, []batch.Row{{Partition: 1, Count: 1, Length: uint32(len(body)), Checksum: batch.Checksum(body)}})
+		dir := t.TempDir()
+		l, err := storage.Open(dir, storage.Options{})
+		require.NoError(t, err)
+		require.NoError(t, l.WriteEntries(storage.NewEntry(1, 1, storage.KindBatches, append(table, body...))))
+		require.NoError(t, l.Close())
+		for flag, want := range map[string]string{"--records": want[0], "--json": want[1], "--check": "no damage"} {
+			status, stdout, stderr := zuedump(flag, dir)
+			require.Equal(t, exitOK, status, stderr)
+			require.Contains(t, stdout, want)
+		}
+	}
+}
+
 // edit changes a file.
 func edit(t *testing.T, path string, change func(b []byte)) {
 	t.Helper()
