@@ -210,7 +210,7 @@ func (c *Caller) Stored(topic string) (records, bytes uint64) {
 	t, _ := c.broker.catalog.Lookup(topic)
 	for _, number := range t.Partitions {
 		u, _ := c.broker.catalog.View(number) // it is empty if the topic was just deleted
-		records, bytes = records+u.End-u.Start, bytes+c.Size(number, u)
+		records, bytes = records+u.Stable-u.Start, bytes+c.Size(number, u)
 	}
 	return records, bytes
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"net/http"
+	"sort"
 	"strconv"
 	"strings"
 	"time"
@@ -142,14 +143,14 @@ func readRecords(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	from, err := firstShown(r, p, bounds.Stable)
+	ctx, cancel := context.WithTimeout(r.Context(), readTimeout)
+	defer cancel()
+	from, err := firstShown(ctx, r, p, bounds.Stable)
 	if err != nil {
 		return nil, err
 	}
-	from = min(max(from, bounds.Start), bounds.Stable)
-	out := records{First: bounds.Start, End: bounds.Stable, From: from, Next: bounds.Stable, Limit: shownRecords, Records: []record{}}
-	ctx, cancel := context.WithTimeout(r.Context(), readTimeout)
-	defer cancel()
+	from = min(max(from, bounds.Start), bounds.End)
+	out := records{First: bounds.Start, End: bounds.End, From: from, Next: bounds.End, Limit: shownRecords, Records: []record{}}
 	for rec, err := range c.Records(ctx, p, from) {
 		if err != nil {
 			return nil, err
@@ -166,8 +167,9 @@ func readRecords(r *http.Request) (any, error) {
 	return out, nil
 }
 
-// firstShown returns the offset that a request asks for. Without an offset or a time, that shows the last records before end.
-func firstShown(r *http.Request, p broker.PartitionRef, end uint64) (uint64, error) {
+// firstShown returns the offset that a request asks for. Without an offset or a time, that shows the last records before end,
+// or before the offset in the parameter "before".
+func firstShown(ctx context.Context, r *http.Request, p broker.PartitionRef, end uint64) (uint64, error) {
 	if text := r.FormValue("offset"); text != "" {
 		offset, err := strconv.ParseUint(text, 10, 64)
 		if err != nil {
@@ -183,7 +185,30 @@ func firstShown(r *http.Request, p broker.PartitionRef, end uint64) (uint64, err
 		offset, _, err := callerOf(r).OffsetForTime(p, ms)
 		return offset, err
 	}
+	if text := r.FormValue("before"); text != "" {
+		before, err := strconv.ParseUint(text, 10, 64)
+		if err != nil {
+			return 0, fault.New(fault.InvalidRequest, "before %q: must be a number", text)
+		}
+		end = min(end, before)
+	}
+	end = endOfRecords(ctx, callerOf(r), p, end)
 	return end - min(end, shownRecords), nil
+}
+
+// endOfRecords returns the offset after the last record before end, or 0. Aborted transactions and compaction can leave
+// long ranges of offsets without records.
+func endOfRecords(ctx context.Context, c *broker.Caller, p broker.PartitionRef, end uint64) uint64 {
+	emptyFrom := func(offset int) bool {
+		for rec, err := range c.Records(ctx, p, uint64(offset)) {
+			return err == nil && rec.Offset >= end // the caller's read reports an error that concerns its records
+		}
+		return true
+	}
+	if end == 0 || !emptyFrom(int(end-1)) {
+		return end
+	}
+	return uint64(sort.Search(int(end-1), emptyFrom))
 }
 
 // show returns a copy of the beginning of b: as text or, if it is not UTF-8, as bytes.
