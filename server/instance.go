@@ -224,16 +224,27 @@ func (in *instance) serve() {
 	in.watching.Go(in.watch)
 }
 
-// describe adds the connections and the machine to a status.
+// describe adds the connections, the machine and the transactions to a status.
 func (in *instance) describe(st *wire.Status) {
 	stats := in.conns.Stats()
 	st.Version, st.Host = Version, in.member.hostStatus()
 	st.Connections, st.Security.Guests, st.Security.FailedLogins = stats.Connections, stats.Guests, stats.FailedLogins
+	st.Transactions = in.transactionsStatus()
 	st.Erasure.OldDirectories = oldDirectories(in.member.opts.Dir)
 	st.Warnings = append(st.Warnings, in.member.warnings()...)
 	if in.unprotected() {
 		st.Warnings = append(st.Warnings, unprotectedWarning)
 	}
+}
+
+// transactionsStatus returns what the coordinator knows about transactions.
+func (in *instance) transactionsStatus() wire.TransactionsStatus {
+	t := in.groups.TransactionStats()
+	st := wire.TransactionsStatus{IDs: t.IDs, Open: t.Open, MemoryBytes: t.Memory, Commits: t.Commits, Aborts: t.Aborts, Timeouts: t.Timeouts}
+	if o := t.Oldest; o.ID != "" {
+		st.Oldest = &wire.OpenTransaction{ID: o.ID, AgeSeconds: o.Age.Seconds(), TimeoutSeconds: o.Timeout.Seconds(), Partitions: len(o.Partitions)}
+	}
+	return st
 }
 
 // unprotected reports whether other machines can use the server without a login.

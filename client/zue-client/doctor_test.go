@@ -49,3 +49,31 @@ func TestExamine(t *testing.T) {
 		require.Equal(t, []health.Problem{{Urgent: c.urgent, Text: c.problem}}, found)
 	}
 }
+
+func TestExamineTransactions(t *testing.T) {
+	examine := func(st wire.TransactionsStatus, absent ...int) (text string) {
+		sv := fixed(func(sv *survey) {
+			sv.Leader.Transactions, sv.Nodes[0].Dialed = st, "one:9001"
+			for _, node := range absent {
+				down(sv, node)
+			}
+		})
+		for _, p := range sv.Problems() {
+			text += p.Text
+		}
+		return text
+	}
+	open := func(id string, seconds float64) wire.TransactionsStatus {
+		return wire.TransactionsStatus{Oldest: &wire.OpenTransaction{ID: id, AgeSeconds: seconds, TimeoutSeconds: 3600, Partitions: 2}}
+	}
+	require.Empty(t, examine(open("flink-0-7", 660)))
+	require.Equal(t, `transaction "flink-0-7" has been open for 16m0s, with a timeout of 1h0m0s, and holds back the readers of 2 partitions: `+
+		`restart its application, or discard its records with "zue-client transaction abort one 9001 flink-0-7"`, examine(open("flink-0-7", 960)))
+	require.Contains(t, examine(open("a; reboot", 960)), `abort one 9001 <id>"`)
+	require.Contains(t, examine(open("", 960)), "zue-client transaction list")
+
+	require.Empty(t, examine(wire.TransactionsStatus{AbortedRanges: 30, MaxAbortedRanges: 100}))
+	many := wire.TransactionsStatus{AbortedRanges: 60, MaxAbortedRanges: 100}
+	require.Contains(t, examine(many), "before there are 100: look for a client")
+	require.Contains(t, examine(many, 3), "before there are 100: start node 3")
+}

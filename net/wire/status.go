@@ -44,6 +44,8 @@ type Status struct {
 	Topics   TopicsStatus   `json:"topics"`
 	Security SecurityStatus `json:"security"`
 
+	Transactions TransactionsStatus `json:"transactions"`
+
 	Connections    int `json:"connections"`
 	MaxConnections int `json:"max_connections"`
 
@@ -90,6 +92,32 @@ type ErasureStatus struct {
 	BackupHolds bool `json:"backup_holds,omitempty"`
 	// OldDirectories are former data directories that a restore, a salvage or damage has put aside.
 	OldDirectories []string `json:"old_directories,omitempty"`
+}
+
+// TransactionsStatus describes the transactions of Kafka's clients. Followers report only the aborted ranges.
+type TransactionsStatus struct {
+	// IDs is the number of transactional ids, and Open is that of their open transactions.
+	IDs         int   `json:"ids"`
+	Open        int   `json:"open"`
+	MemoryBytes int64 `json:"memory_bytes"`
+	// Commits, Aborts and Timeouts count the transactions that this leader has ended. Aborts includes Timeouts.
+	Commits  uint64 `json:"commits"`
+	Aborts   uint64 `json:"aborts"`
+	Timeouts uint64 `json:"timeouts"`
+	// AbortedRanges is the number of aborted transactions whose records a member may still have. MaxAbortedRanges is its limit.
+	AbortedRanges    int `json:"aborted_ranges"`
+	MaxAbortedRanges int `json:"max_aborted_ranges"`
+	// Oldest is nil if no transaction is open.
+	Oldest *OpenTransaction `json:"oldest,omitempty"`
+}
+
+// OpenTransaction is a transaction that has not ended yet.
+type OpenTransaction struct {
+	// ID is the transactional id. It is empty if the client may not describe it.
+	ID             string  `json:"id,omitempty"`
+	AgeSeconds     float64 `json:"age_seconds"`
+	TimeoutSeconds float64 `json:"timeout_seconds"`
+	Partitions     int     `json:"partitions"`
 }
 
 // HostStatus describes the machine of a server, and settings that should be equal on all nodes.

@@ -64,3 +64,12 @@ groups:
         expr: increase(zue_failed_logins_total[10m]) > 20
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} has refused more than 20 logins in 10 minutes"}
+      - alert: ZueLongTransaction
+        expr: zue_oldest_transaction_age_seconds >= 15 * 60
+        labels: {severity: warning}
+        annotations: {summary: "{{ with $labels.transactional_id }}transaction {{ . }}{{ else }}a transaction{{ end }} has held readers back for 15 minutes"}
+      - alert: ZueAbortedTransactions
+        expr: max(zue_aborted_ranges / zue_aborted_ranges_limit) > 0.5
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "aborted transactions pile up, so new transactions may soon be refused"}

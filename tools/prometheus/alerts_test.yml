@@ -101,3 +101,23 @@ tests:
       - eval_time: 15m
         alertname: ZueFailedLogins
         exp_alerts: [{exp_labels: {severity: warning, instance: a}, exp_annotations: {summary: a has refused more than 20 logins in 10 minutes}}]
+  - interval: 1m
+    input_series:
+      - {series: 'zue_oldest_transaction_age_seconds{instance="a", transactional_id="billing-1"}', values: _x15 900+60x5}
+      - {series: 'zue_oldest_transaction_age_seconds{instance="without the right"}', values: 0+60x20}
+      - {series: 'zue_oldest_transaction_age_seconds{instance="checkpoints"}', values: 0+60x10 0+60x10}
+      - {series: 'zue_aborted_ranges{instance="a"}', values: 30x10 60x10}
+      - {series: 'zue_aborted_ranges_limit{instance="a"}', values: 100x20}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: ZueLongTransaction}
+      - {eval_time: 10m, alertname: ZueAbortedTransactions}
+      - eval_time: 20m
+        alertname: ZueLongTransaction
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, transactional_id: billing-1}
+            exp_annotations: {summary: transaction billing-1 has held readers back for 15 minutes}
+          - exp_labels: {severity: warning, instance: without the right}
+            exp_annotations: {summary: a transaction has held readers back for 15 minutes}
+      - eval_time: 20m
+        alertname: ZueAbortedTransactions
+        exp_alerts: [{exp_labels: {severity: warning}, exp_annotations: {summary: "aborted transactions pile up, so new transactions may soon be refused"}}]

@@ -55,6 +55,10 @@ func (c *Caller) Status() (wire.Status, error) {
 	st.Security.LoginRequired = b.Users.LoginRequired()
 	b.Keys.Describe(&st)
 	b.Describe(&st)
+	st.Transactions.AbortedRanges, st.Transactions.MaxAbortedRanges = b.catalog.AbortedRanges(), catalog.MaxAborted
+	if oldest := st.Transactions.Oldest; oldest != nil && !c.MayUseTransactionalID(wire.RightDescribe, oldest.ID) {
+		oldest.ID = ""
+	}
 	return st, nil
 }
 

@@ -80,7 +80,7 @@ func (s *Server) cluster(r *http.Request) (any, error) {
 	return c, nil
 }
 
-// warn collects the urgent problems, and the nodes that lag.
+// warn collects the urgent problems, the problems of transactions, and the nodes that lag.
 func (c *cluster) warn() {
 	nodes := make([]health.Node, len(c.Nodes))
 	for i, n := range c.Nodes {
@@ -91,7 +91,7 @@ func (c *cluster) warn() {
 	}
 	all := health.NewCluster(nodes)
 	urgent := slices.DeleteFunc(all.Problems(), func(p health.Problem) bool { return !p.Urgent })
-	for _, p := range append(urgent, all.Lagging()...) {
+	for _, p := range slices.Concat(urgent, all.Transactions(), all.Lagging()) {
 		c.Warnings = append(c.Warnings, p.Text)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
+	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
@@ -80,6 +81,7 @@ type state struct {
 	limits    *limit.Limits
 	sentBytes uint64
 	refused   uint64 // batches
+	showIDs   bool   // the caller may see transactional ids
 	// Memory in bytes.
 	requests, members, offsets int64
 	lags                       []coordinator.Lag
@@ -135,6 +137,15 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	gauge("zue_offset_memory_limit_bytes", "Limit of the memory for offsets. One user gets three quarters of it.", float64(s.limits.Plan.Offsets))
 	gauge("zue_fetch_session_memory_bytes", "Memory for the fetch sessions of Kafka's clients.", float64(s.limits.Sessions.Taken()))
 	gauge("zue_fetch_session_memory_limit_bytes", "Limit of the memory for fetch sessions.", float64(s.limits.Plan.Sessions))
+	gauge("zue_transactional_ids", "Transactional ids, on the leader.", float64(s.Transactions.IDs))
+	gauge("zue_open_transactions", "Open transactions, on the leader.", float64(s.Transactions.Open))
+	gauge("zue_transaction_memory_bytes", "Memory for transactional ids and their transactions, on the leader.", float64(s.Transactions.MemoryBytes))
+	gauge("zue_transaction_memory_limit_bytes", "Limit of the memory for transactional ids.", float64(s.limits.Plan.Transactions))
+	total("zue_transaction_commits_total", "Transactions that this leader has committed.", float64(s.Transactions.Commits))
+	total("zue_transaction_aborts_total", "Transactions that this leader has aborted, also at their timeout.", float64(s.Transactions.Aborts))
+	total("zue_transaction_timeouts_total", "Transactions that this leader has aborted at their timeout.", float64(s.Transactions.Timeouts))
+	gauge("zue_aborted_ranges", "Aborted transactions whose records a member may still have.", float64(s.Transactions.AbortedRanges))
+	gauge("zue_aborted_ranges_limit", "Limit of the aborted ranges.", float64(s.Transactions.MaxAbortedRanges))
 	gauge("zue_backups", "Backups in progress.", float64(s.Backups))
 	gauge("zue_backups_limit", "Limit of the backups in progress.", broker.MaxBackups)
 	gauge("zue_connections", "Client connections.", float64(s.Connections))
@@ -161,6 +172,7 @@ var (
 	groupLag       = prometheus.NewDesc("zue_group_lag_records", "Records of a topic that a consumer group has not committed, as the leader knows it; only for the groups with the largest lag.", []string{"group", "topic"}, nil)
 	partitionLag   = prometheus.NewDesc("zue_group_partition_lag_records", "Like zue_group_lag_records, for the partitions with the largest lag.", []string{"group", "topic", "partition"}, nil)
 	groupMembers   = prometheus.NewDesc("zue_group_members", "Members of a consumer group, as the leader knows it.", []string{"group"}, nil)
+	transactionAge = prometheus.NewDesc("zue_oldest_transaction_age_seconds", "Age of the oldest open transaction on the leader, or 0. After 15 minutes, the label names it.", []string{"transactional_id"}, nil)
 	limitReached   = prometheus.NewDesc("zue_limit_reached_total", "How often a limit has refused or delayed a client; the limit \"panic\" counts panics in requests.", []string{"limit"}, nil)
 )
 
@@ -171,10 +183,11 @@ type stateCollector func() *state
 func (stateCollector) Describe(chan<- *prometheus.Desc) {}
 
 // state returns the present state of the server.
-func (s *Server) state() *state {
+func (s *Server) state(showIDs bool) *state {
 	b, system := s.o.Broker, s.o.Broker.System()
 	st := &state{Usage: b.Usage(), limits: b.Limits, sentBytes: s.o.SentBytes(), lags: s.o.Groups.Lags(), busiest: system.Busiest(metricTopics)}
 	st.Status, _ = system.Status() // only a missing right makes it fail
+	st.showIDs = showIDs
 	st.sizes = map[string]uint64{}
 	for _, l := range st.busiest {
 		_, st.sizes[l.Name] = system.Stored(l.Name)
@@ -183,6 +196,19 @@ func (s *Server) state() *state {
 	st.requests, _ = b.Limits.Requests.Usage()
 	st.members, st.offsets = s.o.Groups.Memory()
 	return st
+}
+
+// oldestTransaction returns the age of the oldest open transaction, and its label. Only a long transaction has a label, because
+// each label starts a time series, and Flink takes a new id for each transaction.
+func (s *state) oldestTransaction() (seconds float64, id string) {
+	t := s.Transactions.Oldest
+	switch {
+	case t == nil:
+		return 0, ""
+	case !s.showIDs || t.AgeSeconds < health.LongTransaction.Seconds():
+		return t.AgeSeconds, ""
+	}
+	return t.AgeSeconds, t.ID
 }
 
 // Collect implements prometheus.Collector.
@@ -195,6 +221,8 @@ func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 	for _, l := range s.Limits {
 		send(limitReached, prometheus.CounterValue, float64(l.Count), l.Name)
 	}
+	age, id := s.oldestTransaction()
+	send(transactionAge, prometheus.GaugeValue, age, id)
 	seen := map[string]bool{}
 	for _, g := range s.lags {
 		send(groupLag, prometheus.GaugeValue, float64(g.Lag), g.Group, g.Topic)

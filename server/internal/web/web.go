@@ -28,6 +28,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/server/internal/coordinator"
@@ -45,7 +46,7 @@ const (
 	// maxRunning is the number of a client's requests for one path that the server works on at a time. Each path has its own
 	// places, because a request for /cluster.json waits for /node.json of other nodes.
 	maxRunning = 2
-	// maxScrapes is the number of requests for the metrics at a time.
+	// maxScrapes is the number of requests for the metrics at a time, with transactional ids or without them.
 	maxScrapes = 4 * maxRunning
 	// maxAsking is the number of requests to other nodes at a time. Each takes a file descriptor that the log may need.
 	maxAsking = 16
@@ -218,10 +219,7 @@ func (s *Server) handler() http.Handler {
 	m.Handle("GET /records.json", s.private(readRecords))
 	m.HandleFunc("GET /livez", s.health(false))
 	m.HandleFunc("GET /readyz", s.health(true))
-	states := prometheus.NewRegistry()
-	states.MustRegister(stateCollector(s.state))
-	metrics := promhttp.HandlerFor(prometheus.Gatherers{s.o.Metrics.registry, states}, promhttp.HandlerOpts{MaxRequestsInFlight: maxScrapes, Timeout: answerTimeout})
-	m.Handle("GET /metrics", s.shared(metrics.ServeHTTP))
+	m.Handle("GET /metrics", s.shared(s.metrics()))
 	if s.o.Pprof {
 		m.HandleFunc("GET /debug/pprof/", s.onlyFrom(pprof.Index))
 		m.HandleFunc("GET /debug/pprof/profile", s.onlyFrom(pprof.Profile))
@@ -242,6 +240,23 @@ func (s *Server) handler() http.Handler {
 		h.Set("Referrer-Policy", "no-referrer")
 		s.withLogin(m, w, r)
 	})
+}
+
+// metrics answers with the metrics. They name a transaction only for a caller that may describe all transactional ids.
+func (s *Server) metrics() http.HandlerFunc {
+	handler := func(showIDs bool) http.Handler {
+		states := prometheus.NewRegistry()
+		states.MustRegister(stateCollector(func() *state { return s.state(showIDs) }))
+		return promhttp.HandlerFor(prometheus.Gatherers{s.o.Metrics.registry, states}, promhttp.HandlerOpts{MaxRequestsInFlight: maxScrapes, Timeout: answerTimeout})
+	}
+	withIDs, withoutIDs := handler(true), handler(false)
+	return func(w http.ResponseWriter, r *http.Request) {
+		if callerOf(r).MayUseTransactionalID(wire.RightDescribe, "") { // only the pattern * matches the empty id
+			withIDs.ServeHTTP(w, r)
+		} else {
+			withoutIDs.ServeHTTP(w, r)
+		}
+	}
 }
 
 // private answers with JSON, unless another web page may have sent the request.

@@ -24,6 +24,9 @@ func TestWarnings(t *testing.T) {
 	for want, st := range map[string]wire.Status{
 		"node 1 refuses appends (input/output error)": {Failed: "input/output error", Cluster: &wire.ClusterStatus{}},
 		"node 1: the disk has only 3 B of 100 B left": {Host: wire.HostStatus{FreeBytes: 3, DiskBytes: 100}, Cluster: &wire.ClusterStatus{}},
+		`transaction "a" has been open`: {
+			Transactions: wire.TransactionsStatus{Oldest: &wire.OpenTransaction{ID: "a", AgeSeconds: 900}}, Cluster: &wire.ClusterStatus{},
+		},
 		"node 2 lacks": {Cluster: &wire.ClusterStatus{Replicas: []wire.ReplicaStatus{{Node: 2}}}},
 	} {
 		st.Role = wire.RoleLeader
@@ -62,6 +65,20 @@ func TestMetrics(t *testing.T) {
 		require.Contains(t, text.Body.String(), line+"\n")
 	}
 	require.NotContains(t, text.Body.String(), `zue_replica_lag_records{replica="3"}`, "it is unknown")
+}
+
+func TestMetricsNameOnlyLongTransactions(t *testing.T) {
+	for _, c := range []struct {
+		age     float64
+		showIDs bool
+		want    string
+	}{{899, true, ""}, {900, true, "a"}, {900, false, ""}} {
+		st := state{showIDs: c.showIDs}
+		st.Transactions.Oldest = &wire.OpenTransaction{ID: "a", AgeSeconds: c.age}
+		age, id := st.oldestTransaction()
+		require.Equal(t, c.age, age)
+		require.Equal(t, c.want, id)
+	}
 }
 
 func BenchmarkAppended(b *testing.B) {

@@ -81,6 +81,7 @@ async function update() {
   showNodes(cluster);
   showCharts(cluster);
   showGroups(cluster);
+  showTransactions(cluster);
 }
 
 function showNodes(cluster) {
@@ -164,6 +165,17 @@ function showGroups(cluster) {
     el("td", "", g.partitions.filter((p) => p.lag > 0).map((p) => `${number(p.lag)} in ${p.partition}`).join("; ")))));
 }
 
+// showTransactions shows the transactions, which only the leader knows.
+function showTransactions(cluster) {
+  const t = cluster.nodes.map((n) => n.status && n.status.transactions).find((t) => t && t.ids > 0);
+  $("transactions-section").hidden = !t;
+  if (!t) return;
+  const name = t.oldest && t.oldest.id ? el("td", "", t.oldest.id) : el("td", "quiet", t.oldest ? "see zue-client transaction list" : "none");
+  const times = t.oldest ? [t.oldest.age_seconds, t.oldest.timeout_seconds].map(duration) : ["–", "–"];
+  const counts = [t.open, t.commits, t.aborts, t.timeouts].map(number);
+  fill("transactions", [el("tr", "", name, ...[...times, ...counts].map((text) => el("td", "n", text)))]);
+}
+
 // --- Topics
 
 async function showTopics() {
@@ -205,7 +217,7 @@ async function read(query) {
     return;
   }
   $("read-message").textContent = shown.records.length ? `The partition has the offsets ${shown.first} to ${shown.end - 1}.` :
-    shown.end > shown.first ? "There are no records from there on." : "The partition is empty.";
+    shown.end > shown.first ? "There are no records from there on." : "The partition has no committed records.";
   fill("records", shown.records.map((r) => el("tr", "", el("td", "n", r.offset),
     el("td", "", new Date(r.time).toLocaleString("sv")), text(r.key, r.key_base64), text(r.value, r.value_base64))));
   $("records").hidden = !shown.records.length;
@@ -229,7 +241,7 @@ $("read").onsubmit = (event) => {
   const at = { offset: { offset: form.offset.value }, time: { time: form.time.value && new Date(form.time.value).getTime() }, latest: {} };
   read(at[form.by.value]);
 };
-$("older").onclick = () => read({ offset: Math.max(shown.first, shown.from - shown.limit) });
+$("older").onclick = () => read({ before: shown.from });
 $("newer").onclick = () => read({ offset: shown.next });
 $("find").onsubmit = (event) => event.preventDefault();
 $("find").oninput = showTopics;

@@ -1,0 +1,58 @@
+package health
+
+import (
+	"fmt"
+	"net"
+	"regexp"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+)
+
+// LongTransaction is the age from which an open transaction is a problem, as for the alert ZueLongTransaction. A Flink job keeps a
+// transaction open from one checkpoint to the next, often for minutes. Kafka's default limit is 15 minutes.
+const LongTransaction = 15 * time.Minute
+
+// plainID matches the ids that are safe in a command that an operator copies into a shell. Clients choose their ids.
+var plainID = regexp.MustCompile(`^\w[\w.:-]*$`)
+
+// Transactions returns the transaction that has held readers back for too long, and aborted transactions that pile up.
+func (c *Cluster) Transactions() (found []Problem) {
+	if c.Leader == nil {
+		return nil
+	}
+	t := &c.Leader.Transactions
+	if t.Oldest != nil && t.Oldest.AgeSeconds >= LongTransaction.Seconds() {
+		found = append(found, Problem{false, c.longTransaction(t.Oldest)})
+	}
+	// Nodes hurry to clean at a quarter of the limit, so a healthy cluster stays below half of it.
+	if t.AbortedRanges > t.MaxAbortedRanges/2 {
+		remedy := "look for a client that aborts in a loop, and for a node that cannot clean its log"
+		if absent := c.absent(); absent != "" {
+			remedy = fmt.Sprintf("start node %s and let it catch up, or remove it from the cluster", absent)
+		}
+		found = append(found, Problem{false, fmt.Sprintf(
+			"%d aborted transactions wait until all nodes have removed their records, and new transactions are refused before there are %d: %s",
+			t.AbortedRanges, t.MaxAbortedRanges, remedy)})
+	}
+	return found
+}
+
+// longTransaction describes a transaction that holds readers back, and what to do.
+func (c *Cluster) longTransaction(t *wire.OpenTransaction) string {
+	server := "<host> <port>"
+	if n := c.Node(c.Leader.Cluster.Node); n != nil {
+		if host, port, err := net.SplitHostPort(n.Dialed); err == nil {
+			server = host + " " + port
+		}
+	}
+	name, argument := fmt.Sprintf("transaction %q", t.ID), "<id>"
+	if t.ID == "" {
+		name = `a transaction (see "zue-client transaction list")`
+	} else if plainID.MatchString(t.ID) {
+		argument = t.ID
+	}
+	return fmt.Sprintf("%s has been open for %v, with a timeout of %v, and holds back the readers of %d partitions: "+
+		`restart its application, or discard its records with "zue-client transaction abort %s %s"`,
+		name, time.Duration(t.AgeSeconds)*time.Second, time.Duration(t.TimeoutSeconds)*time.Second, t.Partitions, server, argument)
+}

@@ -1,0 +1,134 @@
+package server
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/url"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/storage"
+)
+
+// beginWithRecords begins a transaction, and appends n records to a topic.
+func beginWithRecords(t *testing.T, producer *kgo.Client, topic string, n int) {
+	t.Helper()
+	records := make([]*kgo.Record, n)
+	for i := range records {
+		records[i] = &kgo.Record{Topic: topic, Value: []byte("value")}
+	}
+	require.NoError(t, producer.BeginTransaction())
+	require.NoError(t, producer.ProduceSync(t.Context(), records...).FirstErr())
+}
+
+func TestStatusOfTransactions(t *testing.T) {
+	ctx, c := t.Context(), startSecure(t, 1, false)
+	require.NoError(t, c.root.Grant(ctx, "writer", wire.Grant{Right: wire.RightWrite, Pattern: "transaction:hidden-*"}))
+	producer := c.kafka("writer", kgo.TransactionalID("hidden-1"))
+	for _, how := range []kgo.TransactionEndTry{kgo.TryCommit, kgo.TryCommit, kgo.TryAbort} {
+		beginWithRecords(t, producer, "mine", 1)
+		require.NoError(t, producer.EndTransaction(ctx, how))
+	}
+	beginWithRecords(t, producer, "mine", 1)
+	for user, id := range map[string]string{"root": "hidden-1", "writer": "hidden-1", "reader": ""} {
+		st, err := connect(t, c.led.addr, c.as(user)).Status(ctx)
+		require.NoError(t, err)
+		got := st.Transactions
+		require.NotNil(t, got.Oldest)
+		require.Equal(t, wire.TransactionsStatus{
+			IDs: 1, Open: 1, MemoryBytes: got.MemoryBytes, Commits: 2, Aborts: 1, AbortedRanges: 1, MaxAbortedRanges: catalog.MaxAborted,
+			Oldest: &wire.OpenTransaction{ID: id, AgeSeconds: got.Oldest.AgeSeconds, TimeoutSeconds: 40, Partitions: 1},
+		}, got, user)
+	}
+	for path, want := range map[string]string{"/cluster.json": `"open":1`, "/metrics": "zue_open_transactions 1\n"} {
+		_, body := fetch(t, "http://"+url.UserPassword("reader", passwordOf("reader")).String()+"@"+c.led.addr+path)
+		require.Contains(t, body, want)
+		require.NotContains(t, body, "hidden-1")
+	}
+}
+
+func TestPageShowsOnlyCommittedRecords(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{})
+	shown := func(query string) (offsets []int) {
+		code, body := fetch(t, "http://"+addr+"/records.json?topic=default&partition=0"+query)
+		require.Equal(t, http.StatusOK, code, body)
+		var got struct{ Records []struct{ Offset int } }
+		require.NoError(t, json.Unmarshal([]byte(body), &got))
+		for _, r := range got.Records {
+			offsets = append(offsets, r.Offset)
+		}
+		return offsets
+	}
+	producer := kafkaClient(t, addr, kgo.TransactionalID("page"))
+	transact := func(n int, how kgo.TransactionEndTry) {
+		beginWithRecords(t, producer, "default", n)
+		require.NoError(t, producer.EndTransaction(t.Context(), how))
+	}
+	transact(1000, kgo.TryAbort)
+	require.Empty(t, shown(""))
+	for range 2 {
+		transact(1, kgo.TryCommit)
+		transact(999, kgo.TryAbort)
+	}
+	beginWithRecords(t, producer, "default", 100)
+	for query, want := range map[string][]int{
+		"": {2000}, "&before=1951": {1000, 2000}, "&offset=0": {1000, 2000}, "&time=1": {1000, 2000}, "&offset=2001": nil, "&offset=3010": nil,
+	} {
+		require.Equal(t, want, shown(query), query)
+	}
+	_, body := fetch(t, "http://"+addr+"/topics.json?prefix=default")
+	require.Contains(t, body, `"records":3000,`)
+}
+
+// Concurrent transactions share entries. Tails on all nodes get each committed record once, and no aborted record.
+func TestTailsDuringTransactions(t *testing.T) {
+	const producers, rounds, partitions = 4, 40, 3
+	c := startCluster(t, 3)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	require.NoError(t, connect(t, c.leader().addr, client.Options{}).CreateTopics(ctx, partitions, "orders"))
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
+	for i, n := range c.nodes {
+		reader := connect(t, n.addr, client.Options{})
+		orders, err := reader.Topic(ctx, "orders")
+		require.NoError(t, err)
+		o := client.TailOptions{MaxBytes: 1 << (9 * i)}
+		for _, tail := range []*client.Tail{orders.Tail(nil, o), reader.Log().Tail(0, o)} {
+			tasks.Go(func() {
+				defer tail.Close()
+				for seen := map[string]bool{}; len(seen) < producers*rounds/2*partitions && tail.Next(ctx); {
+					r := tail.Record()
+					assert.Equal(t, "commit: true", string(r.Value))
+					assert.False(t, seen[string(r.Key)])
+					seen[string(r.Key)] = true
+				}
+				assert.NoError(t, tail.Err())
+			})
+		}
+	}
+	for id := range producers {
+		producer := kafkaClient(t, c.leader().addr, kgo.TransactionalID(fmt.Sprint(id)), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+		tasks.Go(func() {
+			for round := range rounds {
+				commit := (id+round)%2 == 0
+				assert.NoError(t, producer.BeginTransaction())
+				for p := range int32(partitions) {
+					r := &kgo.Record{Topic: "orders", Partition: p, Key: fmt.Append(nil, id, round, p), Value: fmt.Append(nil, "commit: ", commit)}
+					assert.NoError(t, producer.ProduceSync(ctx, r).FirstErr())
+				}
+				assert.NoError(t, producer.EndTransaction(ctx, kgo.TransactionEndTry(commit)))
+			}
+		})
+	}
+}
