@@ -34,6 +34,13 @@
 // [Client.AlterTopics] changes how long records are kept, and [Partition.Trim] removes the first records of a
 // partition. A tail that has not read records in time goes on after them: see [TailOptions.Skipped].
 //
+// # Transactions
+//
+// Kafka's clients can append in transactions. This client reads only committed records: the offsets of aborted records
+// are missing. While a transaction is open, a partition ends for readers before the transaction's first record, and so
+// does the whole log. [Partition.Barrier] returns this end. Tails and fetches get later records, also this client's
+// own, when the transaction ends. [Partition.Read] refuses only the records of open and aborted transactions.
+//
 // # Clusters
 //
 // Give the client the address of any node, or of several, in case one is down at the start. If you give only one

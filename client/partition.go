@@ -114,8 +114,8 @@ func parseOffset(payload []byte) (uint64, error) {
 // returned, the client reads it from the leader.
 //
 // All errors are [*OpError]s. If the offset is beyond the end of the partition, or before its first record, the cause
-// is a *wire.Error of code [wire.CodeInvalidOffset]. If compaction has removed the record, the code is
-// [wire.CodeRecordNotFound].
+// is a *wire.Error of code [wire.CodeInvalidOffset]. If compaction has removed the record, or its transaction was
+// aborted, the code is [wire.CodeRecordNotFound].
 func (p *Partition) Read(ctx context.Context, offset uint64) (Record, error) {
 	var m message = wire.ReadRequest{Offset: offset}
 	if p.number != 0 {
@@ -171,8 +171,8 @@ func (p *Partition) Trim(ctx context.Context, before uint64) (first uint64, err 
 }
 
 // Barrier returns the current end offset of the partition: it is above every record that was acknowledged to any client
-// before the call. A follower asks the leader for it, and answers when it has all these records itself. All errors are
-// [*OpError]s.
+// before the call. A follower asks the leader for it, and answers when it has all these records itself. While a
+// transaction is open, the end is the offset of its first record. All errors are [*OpError]s.
 func (p *Partition) Barrier(ctx context.Context) (uint64, error) {
 	m, err := ask(ctx, p.client.main, p.barrierRequest(), wire.Parse[wire.BarrierResponse])
 	if err == nil {

@@ -35,7 +35,7 @@ const defaultTailWait = 10 * time.Second
 // Tail reads records from an offset on, and waits at the end for new ones. It has its own connection, reconnects when
 // that is lost, and fetches the next records while the current ones are read. It verifies checksums, and returns each
 // record exactly once. The records of a partition are in order. Offsets are missing if compaction has removed their
-// records.
+// records, or their transaction was aborted.
 //
 // [Partition.Tail] reads one partition, [Topic.Tail] all partitions of a topic, and [Log.Tail] all topics.
 //

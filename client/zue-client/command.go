@@ -117,7 +117,7 @@ any node of the cluster.`,
 	root.CompletionOptions.DisableDefaultCmd = true // it accepts any argument
 	root.SetHelpCommand(helpCommand())
 	root.AddCommand(a.appendCommand(), a.readCommand(), a.tailCommand(), a.statusCommand(), a.doctorCommand(), a.topicCommand(), a.groupCommand(), a.clusterCommand(), a.backupCommand(), a.benchCommand(), program.DocsCommand())
-	root.AddCommand(a.userCommand(),
+	root.AddCommand(a.transactionCommand(), a.userCommand(),
 		a.grantCommand("grant", "Give a user a right on topics", "granted %s on %s to", (*client.Client).Grant),
 		a.grantCommand("revoke", "Take a right on topics from a user", "revoked %s on %s from", (*client.Client).Revoke))
 	return root

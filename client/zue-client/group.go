@@ -38,8 +38,13 @@ share the partitions of their topics. The lag is the number of records that a gr
 	return cmd
 }
 
-// admin completes a command that uses Kafka's protocol. args are the arguments after host and port.
+// admin completes a command that uses Kafka's admin client. args are the arguments after host and port.
 func (a *app) admin(cmd *cobra.Command, names []string, do func(ctx context.Context, c *kadm.Client, args []string) error) *cobra.Command {
+	return a.withKafka(cmd, names, func(ctx context.Context, c *kgo.Client, args []string) error { return do(ctx, kadm.NewClient(c), args) })
+}
+
+// withKafka completes a command that uses Kafka's protocol. args are the arguments after host and port.
+func (a *app) withKafka(cmd *cobra.Command, names []string, do func(ctx context.Context, c *kgo.Client, args []string) error) *cobra.Command {
 	cmd.Args = wantArgs(names...)
 	cmd.RunE = a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 		ctx := a.limit(cmd.Context())
@@ -48,9 +53,34 @@ func (a *app) admin(cmd *cobra.Command, names []string, do func(ctx context.Cont
 			return fmt.Errorf("connect to %s: %w", s.address(), err)
 		}
 		defer c.Close()
-		return do(ctx, kadm.NewClient(c), args[2:])
+		return do(ctx, c, args[2:])
 	})
 	return cmd
+}
+
+// stableLag returns the lag of these groups, or of all. Like the server's metrics, it counts only up to the stable ends.
+func stableLag(ctx context.Context, c *kadm.Client, groups ...string) (kadm.DescribedGroupLags, error) {
+	all, err := c.Lag(ctx, groups...)
+	var topics kadm.TopicsSet
+	for _, g := range all {
+		for topic := range g.Lag {
+			topics.Add(topic)
+		}
+	}
+	if err != nil || len(topics) == 0 {
+		return all, err
+	}
+	ends, err := c.ListCommittedOffsets(ctx, topics.Topics()...)
+	for _, g := range all {
+		for _, l := range g.Lag.Sorted() {
+			end, found := ends.Lookup(l.Topic, l.Partition)
+			if held := l.End.Offset - end.Offset; found && cmp.Or(l.Err, end.Err) == nil && held > 0 {
+				l.End, l.Lag = end, max(l.Lag-held, 0)
+				g.Lag[l.Topic][l.Partition] = l
+			}
+		}
+	}
+	return all, err
 }
 
 // groupSummary is a group in the output of list.
@@ -62,7 +92,7 @@ type groupSummary struct {
 }
 
 func (a *app) listGroups(ctx context.Context, c *kadm.Client, _ []string) error {
-	all, err := c.Lag(ctx)
+	all, err := stableLag(ctx, c)
 	if err != nil {
 		return fmt.Errorf("list groups: %w", err)
 	}
@@ -95,7 +125,7 @@ type groupPartition struct {
 }
 
 func (a *app) describeGroup(ctx context.Context, c *kadm.Client, args []string) error {
-	all, err := c.Lag(ctx, args[0])
+	all, err := stableLag(ctx, c, args[0])
 	g := all[args[0]]
 	if err := cmp.Or(err, g.Error()); err != nil {
 		return explainGroup(args[0], err)
@@ -172,7 +202,7 @@ func findPlace(ctx context.Context, c *kadm.Client, topic, to string) (kadm.List
 	case "earliest":
 		return c.ListStartOffsets(ctx, topic)
 	case "latest":
-		return c.ListEndOffsets(ctx, topic)
+		return c.ListCommittedOffsets(ctx, topic) // the end may be within a transaction
 	}
 	if _, err := strconv.ParseUint(to, 10, 63); err == nil {
 		return c.ListEndOffsets(ctx, topic) // resetGroup replaces them

@@ -69,7 +69,7 @@ func (e *offsetError) hint() string {
 	case e.offset < e.first:
 		return fmt.Sprintf("retention has removed this record; the log starts at offset %d", e.first)
 	case e.offset >= e.end:
-		return fmt.Sprintf("the next record gets offset %d; to wait for it, run \"zue-client tail %s %s%s --from %d\"",
+		return fmt.Sprintf("committed records end before offset %d; to wait for more, run \"zue-client tail %s %s%s --from %d\"",
 			e.end, e.server.host, e.server.port, e.flags, e.end)
 	}
 	return "the record has arrived in the meantime; try again"

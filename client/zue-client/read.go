@@ -94,12 +94,13 @@ func (a *app) readRange(ctx context.Context, s server, of *selection, from, to u
 		if err != nil {
 			return err
 		}
-		if from <= end {
-			to = min(to, end)
-		} // otherwise the server refuses the offset, with the reason
+		if from > end { // the server refuses the offset, unless an open transaction holds its record back
+			_, err := p.Fetch(limited, from, client.FetchOptions{MaxBytes: 1})
+			return a.addRange(limited, c, s, p, err)
+		}
 		out := bufio.NewWriterSize(a.stdout, outputBuffer)
 		o := a.tailOptions(out)
-		o.To = []uint64{to}
+		o.To = []uint64{min(to, end)}
 		t := p.Tail(from, o)
 		defer t.Close()
 		// Only the search for the reason of a failure has a timeout, because printing a long range takes time.

@@ -93,7 +93,7 @@ func TestHintsOfOffsets(t *testing.T) {
 	empty, _ := startServer(t)
 	removed := fmt.Sprintf("hint: retention has removed this record; the log starts at offset %d\n", first)
 	later := func(port string, end int) string {
-		return fmt.Sprintf("hint: the next record gets offset %d; to wait for it, run \"zue-client tail 127.0.0.1 %s --from %d\"\n", end, port, end)
+		return fmt.Sprintf("hint: committed records end before offset %d; to wait for more, run \"zue-client tail 127.0.0.1 %s --from %d\"\n", end, port, end)
 	}
 	for _, c := range []struct{ command, port, args, want string }{
 		{"read", port, "0", removed},

@@ -211,7 +211,7 @@ func TestRecordsOfATopic(t *testing.T) {
 	for _, command := range []string{"append", "read", "tail", "bench"} {
 		requireFailure(t, s, `topic "lost" does not exist: create it first`, at(t, s, command, map[string]string{"append": "k v", "read": "0"}[command]+" --topic lost"))
 	}
-	requireFailure(t, s, `hint: the next record gets offset 7; to wait for it, run "zue-client tail 127.0.0.1 `+s.Port()+` --topic one --partition 0 --from 7"`,
+	requireFailure(t, s, `hint: committed records end before offset 7; to wait for more, run "zue-client tail 127.0.0.1 `+s.Port()+` --topic one --partition 0 --from 7"`,
 		at(t, s, "read", "--topic one 9"))
 }
 

@@ -1,0 +1,165 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/zue-log/zue/client"
+)
+
+// transactionServer is a server with the topic orders, which has two partitions.
+type transactionServer struct {
+	t    *testing.T
+	port string
+}
+
+func startTransactionServer(t *testing.T) transactionServer {
+	port, _ := startServer(t)
+	s := transactionServer{t, port}
+	require.Equal(t, exitOK, s.run("topic create", "orders", "--partitions", "2").code)
+	return s
+}
+
+// run runs a command. Its deadline is shorter than the wait of a fetch.
+func (s transactionServer) run(command string, args ...string) result {
+	ctx, cancel := context.WithTimeout(s.t.Context(), 8*time.Second)
+	defer cancel()
+	return runCommand(ctx, nil, slices.Concat(strings.Fields(command), []string{"127.0.0.1", s.port}, args)...)
+}
+
+// begin begins a transaction, and appends each value to partition 0 of a topic, in its own batch. It returns a function that ends it.
+func (s transactionServer) begin(id, topic string, values ...string) (end func(kgo.TransactionEndTry) error) {
+	c, err := kgo.NewClient(kgo.SeedBrokers("127.0.0.1:"+s.port), kgo.TransactionalID(id), kgo.TransactionTimeout(time.Hour),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.ProducerLinger(0))
+	require.NoError(s.t, err)
+	s.t.Cleanup(c.Close)
+	require.NoError(s.t, c.BeginTransaction())
+	for _, v := range values {
+		require.NoError(s.t, c.ProduceSync(s.t.Context(), &kgo.Record{Topic: topic, Value: []byte(v)}).FirstErr())
+	}
+	return func(how kgo.TransactionEndTry) error { return c.EndTransaction(s.t.Context(), how) }
+}
+
+func TestTransactionCommands(t *testing.T) {
+	s := startTransactionServer(t)
+	require.Equal(t, ok("ID  AGE  TIMEOUT  PARTITIONS\n"), s.run("transaction list"))
+	endStuck := s.begin("stuck", "orders", "x")
+	time.Sleep(2 * time.Millisecond)
+	endOther := s.begin("other", "default", "a")
+	require.Regexp(t, `\nstuck +\d+s +1h0m0s +orders/0\nother +\d+s +1h0m0s +default/0\n$`, s.run("transaction list").stdout)
+	require.NoError(t, endOther(kgo.TryCommit))
+	require.Regexp(t, `^{"id":"stuck","age_ms":\d+,"timeout_ms":3600000,"partitions":{"orders":\[0\]}}\n$`, s.run("transaction list", "--json").stdout)
+
+	require.Equal(t, result{exitFailed, "", "zue-client: transactional id \"other\" has no open transaction\n"}, s.run("transaction abort", "other"))
+	require.Equal(t, result{exitFailed, "", "zue-client: transactional id \"none\" does not exist\n"}, s.run("transaction abort", "none"))
+	require.Equal(t, ok("aborted the transaction of stuck\n"), s.run("transaction abort", "stuck"))
+	require.Error(t, endStuck(kgo.TryCommit))
+	require.Equal(t, ok(""), s.run("transaction list", "--json"))
+	require.Equal(t, ok(""), s.run("read", "--topic", "orders", "--partition", "0", "--from", "0"))
+}
+
+// requireReadable checks that all readers get these values from partition 0 of a topic, and then end.
+func (s transactionServer) requireReadable(topic string, values ...string) {
+	t := s.t
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
+	defer cancel()
+	c, err := client.Dial(ctx, []string{"127.0.0.1:" + s.port}, client.Options{})
+	require.NoError(t, err)
+	defer c.Close()
+	found, err := c.Topic(ctx, topic)
+	require.NoError(t, err)
+	ends, err := found.Barrier(ctx)
+	require.NoError(t, err)
+	logEnd, err := c.Log().Barrier(ctx)
+	require.NoError(t, err)
+	st, err := c.Status(ctx)
+	require.NoError(t, err)
+	_, err = c.Chain(ctx, st.CommittedOffset-1) // "cluster verify" also compares the entries that readers do not get
+	require.NoError(t, err)
+	want := strings.Join(values, "")
+	for _, maxBytes := range []int{1, 1 << 20} {
+		for name, tail := range map[string]*client.Tail{
+			"topic": found.Tail(nil, client.TailOptions{To: ends, MaxBytes: maxBytes}),
+			"log":   c.Log().Tail(0, client.TailOptions{To: []uint64{logEnd}, MaxBytes: maxBytes}),
+		} {
+			got := ""
+			for tail.Next(ctx) {
+				got += fmt.Sprintf("%.10s", tail.Record().Value)
+			}
+			require.NoError(t, tail.Err(), "%s, %d bytes", name, maxBytes)
+			require.Equal(t, want, got, "%s, %d bytes", name, maxBytes)
+			require.NoError(t, tail.Close())
+		}
+	}
+	require.Equal(t, ok(want), s.run("read", "--topic", topic, "--partition", "0", "--from", "0", "--raw"))
+	target := startTransactionServer(t)
+	require.Equal(t, ok(fmt.Sprintf("created topic copy with %d records\n", len(values))),
+		target.run("topic copy", topic, "--from", "127.0.0.1:"+s.port, "--as", "copy"))
+}
+
+func TestReadersSeeOnlyCommittedTransactions(t *testing.T) {
+	long := slices.Repeat([]string{strings.Repeat("x", 30_000)}, 100) // longer than a fetch
+	for _, topic := range []string{"default", "orders"} {
+		t.Run(topic, func(t *testing.T) {
+			s := startTransactionServer(t)
+			run := func(command string, args ...string) result {
+				return s.run(command, append(args, "--topic", topic, "--partition", "0")...)
+			}
+			end := s.begin("first", topic, long...)
+			s.requireReadable(topic)
+			require.NoError(t, end(kgo.TryAbort))
+			s.requireReadable(topic)
+			require.Contains(t, run("read", "0").stderr, "record_not_found")
+
+			require.Equal(t, exitOK, s.run("topic create", "control-entry").code)
+			require.NoError(t, s.begin("committed", topic, "a")(kgo.TryCommit))
+			end = s.begin("open", topic, "b")
+			require.NoError(t, s.begin("aborted", topic, long...)(kgo.TryAbort))
+			require.Equal(t, exitOK, run("append", "-", "c").code) // at offset 202
+			s.requireReadable(topic, "a")
+			require.Equal(t, ok("a\n"), run("read", "100"))
+			require.Contains(t, run("read", "101").stderr, "a transaction is still open")
+			require.Equal(t, ok("c\n"), run("read", "202"))
+			for _, offset := range []string{"101", "202"} {
+				require.Equal(t, ok(""), run("read", "--from", offset))
+			}
+
+			tailed := make(chan result, 2)
+			go func() { tailed <- run("tail", "--from", "202", "--count", "1") }()
+			go func() { tailed <- s.run("tail", "--all", "--from", "0", "--count", "3") }()
+			time.Sleep(100 * time.Millisecond)
+			require.Empty(t, tailed)
+			require.NoError(t, end(kgo.TryCommit))
+			all := fmt.Sprintf("%s/0: a\n%[1]s/0: b\n%[1]s/0: c\n", topic)
+			require.ElementsMatch(t, []result{ok("c\n"), ok(all)}, []result{<-tailed, <-tailed})
+
+			require.NoError(t, s.begin("last", topic, long...)(kgo.TryAbort))
+			s.requireReadable(topic, "a", "b", "c")
+			require.Equal(t, ok(""), run("read", "--from", "110", "--to", "120"))
+			require.Equal(t, ok(""), run("read", "--from", "250"))
+		})
+	}
+}
+
+func TestGroupLagWithOpenTransaction(t *testing.T) {
+	s := startTransactionServer(t)
+	appendValues(t, s.port, "a")
+	end := s.begin("open", "default", "b", "c")
+	for _, c := range []struct{ to, want string }{
+		{"earliest", `"committed":0,"end":1,"lag":1}`}, {"2", `"committed":2,"end":1,"lag":0}`}, {"latest", `"committed":1,"end":1,"lag":0}`},
+	} {
+		require.Equal(t, exitOK, s.run("group reset", "billing", "default", "--to", c.to).code)
+		require.Contains(t, s.run("group describe", "billing", "--json").stdout, c.want)
+	}
+	require.Contains(t, s.run("group list", "--json").stdout, `"lag":0}`)
+	require.NoError(t, end(kgo.TryCommit))
+	require.Contains(t, s.run("group list", "--json").stdout, `"lag":2}`)
+}
