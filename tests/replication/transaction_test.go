@@ -51,6 +51,8 @@ func (p *transactor) ask(r kmsg.Request, code func(kmsg.Response) int16) (err er
 	p.cluster.eventually(kmsg.NameForKey(r.Key()), func() error {
 		if p.conn == nil {
 			p.conn = dialAnonymous(p.cluster.leader())
+		} else {
+			p.conn.err = p.conn.SetDeadline(time.Now().Add(clusterTimeout))
 		}
 		a := p.conn.ask(r)
 		if err = p.conn.err; err == nil {

@@ -149,8 +149,8 @@ func readRecords(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	from = min(max(from, bounds.Start), bounds.End)
-	out := records{First: bounds.Start, End: bounds.End, From: from, Next: bounds.End, Limit: shownRecords, Records: []record{}}
+	from = min(max(from, bounds.Start), bounds.Stable)
+	out := records{First: bounds.Start, End: bounds.Stable, From: from, Next: bounds.Stable, Limit: shownRecords, Records: []record{}}
 	for rec, err := range c.Records(ctx, p, from) {
 		if err != nil {
 			return nil, err
