@@ -14,12 +14,16 @@ import (
 // range for each partition with its batches. A range takes up to 150 bytes of memory, and about 25 in a checkpoint.
 const MaxAborted = 200_000
 
+// maxShare is the share of the only owner. It can exceed that by the partitions that its open transactions have at this point.
+const maxShare = MaxAborted / 4 * 3
+
 // abortedSet has aborted ranges. It only grows: to forget ranges, the catalog replaces it. So a reader that got a set before
 // it read a file knows all aborted batches in that file.
 type abortedSet struct {
 	all     []batchRange     // in the order of the aborts
 	byPair  map[pair][]int32 // positions in all, in the order of offsets
 	byOwner map[Owner]int    // number of ranges
+	excess  int              // ranges beyond maxShare, of all owners
 }
 
 func newAbortedSet(ranges []batchRange) *abortedSet {
@@ -33,6 +37,9 @@ func newAbortedSet(ranges []batchRange) *abortedSet {
 func (s *abortedSet) add(r batchRange) {
 	s.byPair[r.pair], s.all = append(s.byPair[r.pair], int32(len(s.all))), append(s.all, r)
 	s.byOwner[ownerOfID(r.id)]++
+	if s.byOwner[ownerOfID(r.id)] > maxShare {
+		s.excess++
+	}
 }
 
 // has reports whether the batch of a pair at this offset is aborted.
@@ -54,13 +61,13 @@ func (c *Catalog) AbortedRanges() int {
 	return len(c.transactions.aborted.all)
 }
 
-// MayBegin reports whether there is room for the ranges of a further transaction of a producer. Its owner may have three quarters of
+// MayBegin reports whether there is room for a further transaction or partition of a producer. Its owner may have three quarters of
 // what the other owners leave of [MaxAborted]. It is for readers.
 func (c *Catalog) MayBegin(producer int64) bool {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	s := c.transactions.aborted
-	return s.byOwner[ownerOfID(producer)] < 3*(MaxAborted-len(s.all))
+	return s.byOwner[ownerOfID(producer)] < 3*(MaxAborted-len(s.all)+s.excess)
 }
 
 // EncodeForget returns the body of a control entry that forgets the ranges that end at index purged, or before. No member may have

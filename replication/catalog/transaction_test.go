@@ -140,6 +140,11 @@ func TestAbortsLeaveRoomForOthers(t *testing.T) {
 	}
 	require.Equal(t, MaxAborted/4*3, c.AbortedRanges())
 	require.True(t, c.MayBegin(alice))
+	for partition := range uint32(MaxTransactionPartitions) { // of a transaction that was open
+		c.transactions.aborted.add(batchRange{pair: pair{mallory, 1 + partition}})
+	}
+	require.False(t, c.MayBegin(mallory))
+	require.True(t, c.MayBegin(alice))
 }
 
 func TestDamageInATransactionIsNotSkipped(t *testing.T) {

@@ -171,6 +171,9 @@ func (m *Machine) Add(now time.Time, r Request, partitions []uint32, withOffsets
 	if err != nil || unchanged {
 		return c, err
 	}
+	if e.state == Ongoing && len(missing) > 0 && !m.config.MayBegin(e.producer.ID) {
+		return c, errAborted
+	}
 	next.partitions = slices.Concat(e.partitions, missing)
 	slices.Sort(next.partitions)
 	next.partitions = slices.Compact(next.partitions)

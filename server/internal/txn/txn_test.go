@@ -210,3 +210,13 @@ func FuzzDecode(f *testing.F) {
 		}
 	})
 }
+
+func TestNoFurtherPartitionsAtTheLimitOfAborts(t *testing.T) {
+	s := newStory(t)
+	r := s.start("a", "")
+	require.NoError(t, s.add(r, 1))
+	s.config.MayBegin = func(int64) bool { return false }
+	require.ErrorIs(t, s.add(r, 2), fault.Overloaded)
+	require.NoError(t, s.add(r, 1))
+	require.NoError(t, s.addOffset(r, 1))
+}
