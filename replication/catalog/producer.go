@@ -127,7 +127,7 @@ func (c *Catalog) commitProducers(index uint64) {
 			delete(t.newest, b.pair)
 		}
 		t.added.popFirst()
-		if t.complete && len(t.all) > c.maxProducers+c.transactions.open.ranges {
+		if t.complete && len(t.all) > c.maxProducers+len(c.transactions.open.byPair) {
 			c.forgetProducers()
 		}
 	}

@@ -38,12 +38,12 @@ type event struct {
 type openSet struct {
 	byProducer  map[int64]*openTransaction
 	byPartition map[uint32][]*batchRange // the oldest first
-	ranges      int
+	byPair      map[pair]*batchRange
 	lossy       bool // a salvaged log has lost entries before
 }
 
 func newOpenSet() openSet {
-	return openSet{byProducer: map[int64]*openTransaction{}, byPartition: map[uint32][]*batchRange{}}
+	return openSet{byProducer: map[int64]*openTransaction{}, byPartition: map[uint32][]*batchRange{}, byPair: map[pair]*batchRange{}}
 }
 
 // apply applies an event. If that ends a transaction, it returns the transaction's ranges, and whether they are aborted.
@@ -83,7 +83,7 @@ func (s *openSet) addRange(t *openTransaction, r batchRange) {
 	list := s.byPartition[r.partition]
 	at, _ := slices.BinarySearchFunc(list, r.first, func(o *batchRange, first uint64) int { return cmp.Compare(o.first, first) })
 	t.ranges, s.byPartition[r.partition] = append(t.ranges, &r), slices.Insert(list, at, &r)
-	s.ranges++
+	s.byPair[r.pair] = &r
 }
 
 // insert adds a copy of a transaction.
@@ -97,8 +97,8 @@ func (s *openSet) insert(t openTransaction) {
 
 func (s *openSet) remove(t *openTransaction) {
 	delete(s.byProducer, t.producer)
-	s.ranges -= len(t.ranges)
 	for _, r := range t.ranges {
+		delete(s.byPair, r.pair)
 		if list := s.byPartition[r.partition]; len(list) > 1 {
 			s.byPartition[r.partition] = slices.DeleteFunc(list, func(o *batchRange) bool { return o == r })
 		} else {
@@ -108,14 +108,7 @@ func (s *openSet) remove(t *openTransaction) {
 }
 
 // find returns the range of a producer in a partition, or nil.
-func (s *openSet) find(k pair) *batchRange {
-	for _, r := range s.byPartition[k.partition] {
-		if r.id == k.id {
-			return r
-		}
-	}
-	return nil
-}
+func (s *openSet) find(k pair) *batchRange { return s.byPair[k] }
 
 // sorted returns the transactions in the order of their producers, so that a simulation is repeatable.
 func (s *openSet) sorted() []*openTransaction {
