@@ -270,3 +270,16 @@ func TestCommitOfManyPartitions(t *testing.T) {
 	t.Logf("median of EndTxn: %v with one partition, %v with 1,000", one, many)
 	require.LessOrEqual(t, many, 2*one)
 }
+
+func TestSlowPatternOfTransactions(t *testing.T) {
+	p := newCluster(t, 1, "").newTransactor("p", time.Hour)
+	for i := range 200 {
+		require.NoError(t, p.start(fmt.Sprint(strings.Repeat("a", 1000), i), time.Hour))
+	}
+	list := func(pattern string) error {
+		r := &kmsg.ListTransactionsRequest{Version: 2, TransactionalIDPattern: &pattern}
+		return p.ask(r, func(a kmsg.Response) int16 { return a.(*kmsg.ListTransactionsResponse).ErrorCode })
+	}
+	require.NoError(t, list("a.*7"))
+	require.ErrorIs(t, list("(?:.*a){400}b"), kerr.InvalidRegularExpression)
+}

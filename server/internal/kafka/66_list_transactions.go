@@ -17,7 +17,7 @@ import (
 // ListTransactions lists the transactional ids that this node coordinates, and on which the client has the right describe.
 //
 //   - Clients ask all nodes, so a follower answers with an empty list.
-//   - A pattern that is too complex is invalid.
+//   - A pattern that is too complex, or too slow for the present ids, is invalid.
 func init() {
 	register(api{
 		key: kmsg.ListTransactions, min: 0, max: 2, answer: reply(listTransactions),
@@ -29,7 +29,7 @@ func init() {
 var transactionStates = []string{"Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort", "Dead", "PrepareEpochFence"}
 
 func listTransactions(s *session, r *kmsg.ListTransactionsRequest, a *kmsg.ListTransactionsResponse) error {
-	pattern, valid := compilePattern(orEmpty(r.TransactionalIDPattern))
+	pattern, cost, valid := compilePattern(orEmpty(r.TransactionalIDPattern))
 	if !valid {
 		a.ErrorCode = kerr.InvalidRegularExpression.Code
 		return nil
@@ -42,11 +42,17 @@ func listTransactions(s *session, r *kmsg.ListTransactionsRequest, a *kmsg.ListT
 		states[state] = true
 	}
 	slices.Sort(r.ProducerIDFilters)
+	steps := patternSteps * s.Limits().Plan.Transactions
 	all, err := s.options.Coordinator.ListTransactions(&s.caller, func(d *txn.Description) bool {
 		_, producer := slices.BinarySearch(r.ProducerIDFilters, d.Producer.ID)
 		producer = producer || len(r.ProducerIDFilters) == 0
 		state := states[d.State.String()] || len(states) == 0
-		return producer && state && d.Age.Milliseconds() >= r.DurationFilterMillis && (pattern == nil || pattern.MatchString(d.ID))
+		if !producer || !state || d.Age.Milliseconds() < r.DurationFilterMillis {
+			return false
+		}
+		s.Meter.Yield()
+		steps -= int64(cost * len(d.ID))
+		return pattern == nil || steps >= 0 && pattern.MatchString(d.ID)
 	})
 	if errors.Is(err, fault.NotCoordinator) {
 		a.ErrorCode = s.codeWithoutList()
@@ -54,6 +60,10 @@ func listTransactions(s *session, r *kmsg.ListTransactionsRequest, a *kmsg.ListT
 	}
 	if err != nil {
 		return err
+	}
+	if steps < 0 {
+		a.ErrorCode = kerr.InvalidRegularExpression.Code
+		return nil
 	}
 	size := 0
 	for _, d := range all {
@@ -67,17 +77,20 @@ func listTransactions(s *session, r *kmsg.ListTransactionsRequest, a *kmsg.ListT
 // maxPattern bounds the bytes of a pattern, also after its counted repetitions are written out.
 const maxPattern = 2048
 
-// compilePattern returns an expression that matches whole ids, or nil for the empty pattern.
-func compilePattern(pattern string) (_ *regexp.Regexp, valid bool) {
+// patternSteps bounds the work of a pattern, for each byte of the memory for ids. By default, that is at most about 2 s.
+const patternSteps = 8
+
+// compilePattern returns an expression that matches whole ids, or nil for the empty pattern. A byte of an id takes up to cost steps.
+func compilePattern(pattern string) (_ *regexp.Regexp, cost int, valid bool) {
 	if pattern == "" || len(pattern) > maxPattern {
-		return nil, pattern == ""
+		return nil, 0, pattern == ""
 	}
 	parsed, err := syntax.Parse(pattern, syntax.Perl)
 	if err != nil || expandedSize(parsed) > maxPattern {
-		return nil, false
+		return nil, 0, false
 	}
 	compiled, err := regexp.Compile("^(?:" + pattern + ")$")
-	return compiled, err == nil
+	return compiled, expandedSize(parsed), err == nil
 }
 
 func expandedSize(r *syntax.Regexp) int {
