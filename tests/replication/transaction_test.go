@@ -184,7 +184,15 @@ func TestTransactionsOnFullDisks(t *testing.T) {
 		}
 	})
 	c.useReserve()
+	for refused := time.Now(); time.Since(refused) < 2*time.Second; time.Sleep(time.Millisecond) { // the first refusal may not last
+		if fenced.conn.ask(commit(fmt.Sprint(refused), 1, 4000)).(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode == 0 {
+			refused = time.Now()
+		}
+	}
 	require.NoError(t, committed.end(true))
+	retry := &kmsg.EndTxnRequest{Version: 5, TransactionalID: "c", ProducerID: committed.id, ProducerEpoch: committed.epoch - 1, Commit: true}
+	require.Zero(t, committed.conn.ask(retry).(*kmsg.EndTxnResponse).ErrorCode)
+	require.NoError(t, committed.conn.err)
 	c.newTransactor("f", time.Hour)
 	c.requireCommitted("c")
 }

@@ -49,10 +49,14 @@ func (c *Coordinator) end(caller *broker.Caller, r *txn.Request, outcome txn.Sta
 	decide func(*txn.Machine, time.Time) (statelog.Change, txn.Producer, error)) (txn.Producer, error) {
 	var next txn.Producer
 	change := func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
-		if errors.Is(c.broker.Node.Refusal(), core.ErrDiskFull) && !m.EndsWithoutRoom(r.ID, outcome) {
+		full := errors.Is(c.broker.Node.Refusal(), core.ErrDiskFull) && !m.EndsWithoutRoom(r.ID, outcome)
+		if d, _ := m.Transaction(now, r.ID); full && d.State == txn.Ongoing {
 			return change, core.ErrDiskFull
 		}
 		change, next, err = decide(m, now)
+		if full && (len(change.Control) > 0 || errors.Is(err, txn.ErrNeedsProducerID)) { // a retry and a refusal need no room
+			return statelog.Change{}, core.ErrDiskFull
+		}
 		return change, err
 	}
 	err := c.runner.Force(c.broker.Limits.Aborted, change)
