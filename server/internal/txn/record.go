@@ -21,7 +21,7 @@ const (
 	// exhausted is the epoch that no producer gets. It lets a timeout fence the last epoch without a new producer id.
 	exhausted = math.MaxInt16
 	// Memory, in bytes, besides strings. A partition also needs memory in the catalog.
-	idMemory, partitionMemory, offsetMemory = 400, 300, 150
+	idMemory, partitionMemory = 400, 300
 )
 
 // record is the durable state of a transactional id. Its slices never change.
@@ -38,7 +38,7 @@ type record struct {
 	// Of the open transaction.
 	partitions  []uint32
 	withOffsets bool
-	offsets     []groups.PendingOffset
+	offsetBytes int // sum of pendingBytes
 }
 
 // age returns the time since the last transaction began.
@@ -47,7 +47,7 @@ func (r *record) age(now time.Time) time.Duration {
 }
 
 // end ends the open transaction, if there is one.
-func (r *record) end(s State) { r.state, r.partitions, r.withOffsets, r.offsets = s, nil, false, nil }
+func (r *record) end(s State) { r.state, r.partitions, r.withOffsets, r.offsetBytes = s, nil, false, 0 }
 
 func (r *record) raiseEpoch() {
 	if r.producer.Epoch < exhausted {
@@ -56,26 +56,25 @@ func (r *record) raiseEpoch() {
 	}
 }
 
-// offsetBytes returns the length of the pending offsets.
-func (r *record) offsetBytes() (n int) {
-	for _, o := range r.offsets {
-		n += len(o.Key) + len(o.Value) + len(o.Header)
-	}
-	return n
-}
-
 // memory returns the bytes that the owner pays.
 func (r *record) memory(id string) int64 {
-	return int64(idMemory + 2*len(id) + len(r.owner) + len(r.partitions)*partitionMemory + len(r.offsets)*offsetMemory + 2*r.offsetBytes())
+	return int64(idMemory + 2*len(id) + len(r.owner) + len(r.partitions)*partitionMemory + 3*r.offsetBytes)
 }
 
-func tombstone(id string) batch.Record { return batch.Record{Key: []byte(keyPrefix + id)} }
+// expire adds the tombstones of an idle id to a change.
+func (m *Machine) expire(c *statelog.Change, id string) {
+	m.dropPending(c, id)
+	c.Control = append(c.Control, batch.Record{Key: []byte(keyPrefix + id)})
+}
 
 // put adds the next record of an id to a change. The record has a marker if it begins or ends a transaction.
 func (m *Machine) put(c *statelog.Change, now time.Time, id string, next *record) {
 	_, next.changed = m.Clocks(now)
-	r := tombstone(id)
-	r.Value = next.encode(m.config.Founding())
+	var offsets []groups.PendingOffset
+	if next.state != Ongoing {
+		offsets = m.dropPending(c, id)
+	}
+	r := batch.Record{Key: []byte(keyPrefix + id), Value: next.encode(m.config.Founding())}
 	mark := func(kind catalog.MarkerKind, p Producer) {
 		r.Headers = append(r.Headers, catalog.Marker{Kind: kind, Producer: p.ID, Epoch: p.Epoch}.Header())
 	}
@@ -84,7 +83,7 @@ func (m *Machine) put(c *statelog.Change, now time.Time, id string, next *record
 		mark(catalog.Begin, next.producer)
 	case open != nil && next.state == Committed:
 		mark(catalog.Commit, open.producer)
-		c.Records = m.CommitPending(now, open.offsets)
+		c.Records = m.CommitPending(now, offsets)
 		m.ended.Commits++
 	case open != nil && next.state != Ongoing:
 		mark(catalog.Abort, open.producer)
@@ -107,11 +106,7 @@ func (r *record) encode(founding uint64) []byte {
 	for _, p := range r.partitions {
 		b, last = kbin.AppendUvarint(b, p-last), p
 	}
-	b = kbin.AppendArrayLen(b, len(r.offsets))
-	for _, o := range r.offsets {
-		b = kbin.AppendBytes(kbin.AppendBytes(kbin.AppendBytes(b, o.Key), o.Value), o.Header)
-	}
-	return b
+	return kbin.AppendInt32(b, int32(r.offsetBytes))
 }
 
 // decode undoes encode. The result does not refer to value.
@@ -127,15 +122,16 @@ func decode(value []byte) (r record, founding uint64, ok bool) {
 		last += b.Uvarint()
 		r.partitions = append(r.partitions, last)
 	}
-	for range b.ArrayLen() {
-		r.offsets = append(r.offsets, groups.PendingOffset{Key: bytes.Clone(b.Bytes()), Value: bytes.Clone(b.Bytes()), Header: bytes.Clone(b.Bytes())})
-	}
+	r.offsetBytes = int(b.Int32())
 	return r, founding, b.Ok() && version == recordVersion && r.state <= Aborted
 }
 
 // Apply implements statelog.Machine.
 func (m *Machine) Apply(r *batch.Record) error {
 	m.next = r.Offset + 1
+	if key, own := bytes.CutPrefix(r.Key, []byte(pendingPrefix)); own {
+		return m.applyPending(key, r.Value)
+	}
 	id, own := bytes.CutPrefix(r.Key, []byte(keyPrefix))
 	if !own {
 		return m.Machine.Apply(r)

@@ -10,13 +10,16 @@ import (
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/groups"
+	"github.com/zue-log/zue/storage/batch"
 )
 
 const (
 	// maxID is the maximum length of a transactional id, in bytes.
 	maxID = 1024
-	// maxOffsetBytes is the maximum length of a transaction's pending offsets. So its record and its commit each fit into an entry.
+	// maxOffsetBytes is the maximum length of a transaction's pending offsets. So its commit fits into an entry.
 	maxOffsetBytes = 4 << 20
+	// maxExpiredBytes is the length of the tombstones at which a request stops making room.
+	maxExpiredBytes = 1 << 20
 )
 
 // ErrNeedsProducerID asks the caller to repeat the request with [Request.NewID].
@@ -118,11 +121,13 @@ func (m *Machine) grow(now time.Time, id string, next *record) (c statelog.Chang
 		if oldest == nil {
 			return statelog.Change{}, errMemory
 		}
-		if size > maxOffsetBytes {
+		if size > maxExpiredBytes {
 			return c, errMemory // the client's retry goes on
 		}
 		if e := oldest.Value.(*entry); e.id != id {
-			c.Control, growth, size = append(c.Control, tombstone(e.id)), growth-e.memory(e.id), size+idMemory+len(e.id)
+			before := len(c.Control)
+			m.expire(&c, e.id)
+			growth, size = growth-e.memory(e.id), size+batch.Size(c.Control[before:], 0)
 		}
 	}
 	m.config.Memory.Add(next.owner, -growth) // Apply charges for the records
@@ -198,17 +203,23 @@ func (m *Machine) AddOffsets(now time.Time, r Request, group string, commit *gro
 		return c, err
 	}
 	offsets, refused := m.Prepare(now, group, commit, m.next)
-	replaced := make(map[string]bool, len(offsets))
+	next.withOffsets = true
 	for _, o := range offsets {
-		replaced[string(o.Key)] = true
+		next.offsetBytes += pendingBytes(r.ID, o)
+		if old, replaced := m.pending[r.ID][string(o.Key)]; replaced {
+			next.offsetBytes -= pendingBytes(r.ID, old.PendingOffset)
+		}
 	}
-	kept := slices.DeleteFunc(slices.Clone(e.offsets), func(o groups.PendingOffset) bool { return replaced[string(o.Key)] })
-	next.withOffsets, next.offsets = true, append(kept, offsets...)
-	if next.offsetBytes() > maxOffsetBytes {
+	if next.offsetBytes > maxOffsetBytes {
 		return c, fault.CommitTooLarge
 	}
-	if c, err = m.grow(now, r.ID, &next); err != nil {
-		return c, err
+	if !e.withOffsets || next.offsetBytes != e.offsetBytes {
+		if c, err = m.grow(now, r.ID, &next); err != nil {
+			return c, err
+		}
+	}
+	for _, o := range offsets {
+		c.Control = append(c.Control, pendingRecord(r.ID, o, m.config.Founding()))
 	}
 	return c, refused
 }
@@ -249,5 +260,5 @@ func (m *Machine) End(now time.Time, r Request, outcome State) (c statelog.Chang
 // EndsWithoutRoom reports whether an id has an open transaction whose end with this outcome suits [statelog.Leader.Force].
 func (m *Machine) EndsWithoutRoom(id string, outcome State) bool {
 	e := m.open[id]
-	return e != nil && (outcome == Aborted || len(e.offsets) == 0)
+	return e != nil && (outcome == Aborted || e.offsetBytes == 0)
 }

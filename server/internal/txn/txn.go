@@ -61,9 +61,10 @@ type Machine struct {
 	config   Config
 	ids      map[string]*entry
 	open     map[string]*entry
-	idle     map[string]*list.List // by owner: the other entries, in the order of their records
-	unstable map[string]int        // number of pending offsets, by the key of their records
-	next     uint64                // offset after the last applied record
+	idle     map[string]*list.List               // by owner: the other entries, in the order of their records
+	pending  map[string]map[string]pendingOffset // by id, and by the key of the offset
+	unstable map[string]int                      // number of pending offsets, by that key
+	next     uint64                              // offset after the last applied record
 	ended    Ended
 }
 
@@ -79,7 +80,8 @@ type entry struct {
 // New returns a machine without ids.
 func New(g *groups.Machine, c Config) *Machine {
 	return &Machine{
-		Machine: g, config: c, ids: map[string]*entry{}, open: map[string]*entry{}, idle: map[string]*list.List{}, unstable: map[string]int{},
+		Machine: g, config: c, ids: map[string]*entry{}, open: map[string]*entry{}, idle: map[string]*list.List{},
+		pending: map[string]map[string]pendingOffset{}, unstable: map[string]int{},
 	}
 }
 
@@ -87,9 +89,6 @@ func New(g *groups.Machine, c Config) *Machine {
 func (m *Machine) insert(e *entry) {
 	m.ids[e.id] = e
 	m.config.Memory.Add(e.owner, e.memory(e.id))
-	for _, o := range e.offsets {
-		m.unstable[string(o.Key)]++
-	}
 	if e.state == Ongoing {
 		m.open[e.id] = e
 		return
@@ -105,12 +104,6 @@ func (m *Machine) remove(e *entry) {
 	delete(m.ids, e.id)
 	delete(m.open, e.id)
 	m.config.Memory.Add(e.owner, -e.memory(e.id))
-	for _, o := range e.offsets {
-		m.unstable[string(o.Key)]--
-		if m.unstable[string(o.Key)] == 0 {
-			delete(m.unstable, string(o.Key))
-		}
-	}
 	if e.idle == nil {
 		return
 	}
@@ -128,7 +121,7 @@ func (m *Machine) longestIdle(owner string) *list.Element {
 	return m.idle[owner].Front()
 }
 
-// maxAtOnce is the number of ids that one change aborts or expires. Their records take less than 2 MiB.
+// maxAtOnce is the number of records at which a change aborts or expires no further id. They take less than 3 MiB.
 const maxAtOnce = 1000
 
 // Overdue returns the ids whose transactions have reached their timeouts, sorted by name.
@@ -147,8 +140,10 @@ func (m *Machine) Overdue(now time.Time) (ids []string) {
 
 // AbortOverdue aborts transactions that are overdue, and fences their producers. The change suits [statelog.Leader.Force].
 func (m *Machine) AbortOverdue(now time.Time) (c statelog.Change) {
-	ids := m.Overdue(now)
-	for _, id := range ids[:min(len(ids), maxAtOnce)] {
+	for _, id := range m.Overdue(now) {
+		if len(c.Control) >= maxAtOnce {
+			break
+		}
 		next := m.ids[id].record
 		next.end(Aborted)
 		next.raiseEpoch()
@@ -166,16 +161,11 @@ func (m *Machine) ExpireIDs(now time.Time) (c statelog.Change) {
 			e := at.Value.(*entry)
 			e.changed = min(e.changed, latest) // it was unknown, or came from clocks that were ahead
 			if earliest-e.changed > m.config.Retention.Milliseconds() {
-				c.Control = append(c.Control, tombstone(e.id))
+				m.expire(&c, e.id)
 			}
 		}
 	}
 	return c
-}
-
-// Unstable reports whether an open transaction has an offset for a group in a partition.
-func (m *Machine) Unstable(group string, p groups.Partition) bool {
-	return len(m.unstable) > 0 && m.unstable[string(groups.OffsetKey(group, p))] > 0
 }
 
 // Description describes a transactional id.

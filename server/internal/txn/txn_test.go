@@ -187,28 +187,50 @@ func TestNewClusterFences(t *testing.T) {
 		require.ErrorIs(t, err, fault.ProducerFenced)
 		require.NotEqual(t, r.Producer.ID, s.start(r.ID, "").Producer.ID, "the old producer may have any later epoch")
 	}
+	require.Empty(t, s.pending)
 }
 
 var goldenRecord = record{
 	producer: Producer{7, 2}, previous: Producer{7, 1}, state: Ongoing, timeout: time.Minute, started: 0x100, changed: 0x200, owner: "al",
-	partitions: []uint32{3, 203}, withOffsets: true, offsets: []groups.PendingOffset{{Key: []byte("k"), Value: []byte("v"), Header: []byte("h")}},
+	partitions: []uint32{3, 203}, withOffsets: true, offsetBytes: 0x68,
 }
+
+var goldenOffset = pendingRecord("a", groups.PendingOffset{Key: []byte("k"), Value: []byte("v"), Header: []byte("h")}, 9)
 
 func TestGoldenRecord(t *testing.T) {
 	const want = "0101" + "0000000000000009" + "00000000000000070002" + "00000000000000070001" + "0000ea60" + "0000000000000100" + "0000000000000200" +
-		"0002616c" + "01" + "0000000203c801" + "00000001" + "000000016b" + "0000000176" + "0000000168"
+		"0002616c" + "01" + "0000000203c801" + "00000068"
 	require.Equal(t, want, hex.EncodeToString(goldenRecord.encode(9)))
-	require.Equal(t, "txa", string(tombstone("a").Key))
+	require.Equal(t, "to\x00\x01ak", string(goldenOffset.Key))
+	require.Equal(t, "01"+"0000000000000009"+"0000000176"+"0000000168", hex.EncodeToString(goldenOffset.Value))
 }
 
-func FuzzDecode(f *testing.F) {
-	f.Add(goldenRecord.encode(9))
-	f.Fuzz(func(t *testing.T, value []byte) {
-		if r, founding, ok := decode(value); ok {
-			again, _, _ := decode(r.encode(founding))
-			require.Equal(t, r.encode(founding), again.encode(founding))
-		}
+// A tombstone undoes any record.
+func FuzzApply(f *testing.F) {
+	f.Add([]byte("txa"), goldenRecord.encode(0))
+	f.Add(goldenOffset.Key, goldenOffset.Value)
+	f.Fuzz(func(t *testing.T, key, value []byte) {
+		s := newStory(t)
+		_ = s.Apply(&batch.Record{Key: key, Value: value})
+		s.Transactions(s.now)
+		require.NoError(t, s.Apply(&batch.Record{Key: key}))
+		require.Equal(t, Stats{}, s.Stats(s.now))
+		require.Zero(t, len(s.pending)+len(s.unstable))
 	})
+}
+
+func TestRequestWritesOnlyItsOwnOffsets(t *testing.T) {
+	s := newStory(t)
+	r, many := s.start("a", ""), &groups.CommitRequest{Sender: groups.Sender{Generation: -1}, Offsets: map[groups.Partition]groups.Offset{}}
+	for i := range int32(1000) {
+		many.Offsets[groups.Partition{Index: i}] = groups.Offset{}
+	}
+	require.NoError(t, s.apply(s.AddOffsets(s.now, r, "large", many)))
+	before := len(s.log)
+	require.NoError(t, s.addOffset(r, 1))
+	require.Less(t, batch.Size(s.log[before:], 0), 500)
+	s.pass(2 * timeout)
+	require.Empty(t, s.pending)
 }
 
 func TestNoFurtherPartitionsAtTheLimitOfAborts(t *testing.T) {
