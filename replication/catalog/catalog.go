@@ -284,13 +284,18 @@ func (c *Catalog) Skip(e *storage.Entry) error {
 	return nil
 }
 
-// mayConcernTransaction reports whether a transaction is open at an entry with these rows, or may begin before its last batch.
+// mayConcernTransaction reports whether a damaged entry with these rows may end a transaction, or have a readable batch of one. The
+// only batch of an entry is not readable.
 func (c *Catalog) mayConcernTransaction(rows []batch.Row) bool {
-	mayBegin := len(rows) > 1 && slices.ContainsFunc(rows[:len(rows)-1], func(r batch.Row) bool {
+	open := len(c.transactions.epochs) > 0
+	markers := slices.ContainsFunc(rows, func(r batch.Row) bool {
 		t, _ := c.topics.with(r.Partition, added)
 		return slices.Contains(c.reservedTopics, t.Name)
 	})
-	return mayBegin || len(c.transactions.epochs) > 0
+	if len(rows) == 1 {
+		return open && markers
+	}
+	return open || markers
 }
 
 func (c *Catalog) addData(e *storage.Entry, offset uint64) error {

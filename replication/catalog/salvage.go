@@ -22,8 +22,9 @@ type Salvager struct {
 	// unknown are partitions with batches whose topics are unknown.
 	unknown map[uint32]*Usage
 	holes   []Hole
-	// torn has the transactions that were open during lost entries.
-	torn []*openTransaction
+	// torn has the transactions that may have lost entries, and withMarkers the partitions that have control batches.
+	torn        []*openTransaction
+	withMarkers map[uint32]bool
 }
 
 // Hole is a range of offsets of a partition whose records are lost.
@@ -34,7 +35,7 @@ type Hole struct {
 
 // NewSalvager returns a Salvager that continues with c. The caller must not use c until Finish.
 func NewSalvager(c *Catalog) *Salvager {
-	return &Salvager{c: c, known: map[uint32]uint64{}, unknown: map[uint32]*Usage{}}
+	return &Salvager{c: c, known: map[uint32]uint64{}, unknown: map[uint32]*Usage{}, withMarkers: map[uint32]bool{}}
 }
 
 // Lose is called before Add if the entries before the next one are lost, and with them this many records.
@@ -48,10 +49,26 @@ func (s *Salvager) Lose(records uint64) {
 	if t.loading != nil { // the rest of the checkpoint does not count
 		t.finishLoading()
 	}
-	t.open.lossy = true
-	for _, open := range t.open.sorted() {
-		open.torn = true
-		s.noteTorn(open)
+}
+
+// Tear is called after Lose if the lost entries had records. It marks the transactions that may have lost a batch or a marker: all open
+// ones, unless the only lost entry is known. Its table must be right, but its batches may be damaged.
+func (s *Salvager) Tear(lost *storage.Entry) {
+	open := &s.c.transactions.open
+	all, producers := lost == nil, map[int64]bool{}
+	if lost != nil {
+		for row, body := range lost.Batches() {
+			all = all || batch.Control(body) || s.withMarkers[row.Partition]
+			producers[batch.ProducerID(body)] = true
+			for _, r := range open.byPartition[row.Partition] {
+				producers[r.id] = true
+			}
+		}
+	}
+	open.lossy = open.lossy || all
+	for _, t := range open.sorted() {
+		t.torn = t.torn || all || producers[t.producer]
+		s.noteTorn(t)
 	}
 }
 
@@ -68,7 +85,7 @@ func (s *Salvager) noteTorn(t *openTransaction) {
 	}
 }
 
-// Torn returns the transactions that have ended, and count as aborted because they were open during lost entries.
+// Torn returns the transactions that have ended, and count as aborted because they may have lost entries.
 func (s *Salvager) Torn() (torn []Transaction) {
 	for _, t := range s.torn {
 		if s.c.transactions.open.byProducer[t.producer] != t {
@@ -82,6 +99,11 @@ func (s *Salvager) Torn() (torn []Transaction) {
 func (s *Salvager) Add(e *storage.Entry) {
 	c := s.c
 	c.next = e.Index
+	for row, body := range e.Batches() {
+		if !row.IsGap() && batch.Control(body) {
+			s.withMarkers[row.Partition] = true
+		}
+	}
 	switch {
 	case s.hurt && e.Kind != storage.KindControl:
 		if e.Kind == storage.KindBatches {

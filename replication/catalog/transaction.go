@@ -68,7 +68,7 @@ func (s *openSet) addBatch(e *event) {
 		t = &openTransaction{producer: e.Producer, epoch: e.Epoch, torn: s.lossy}
 		s.byProducer[e.Producer] = t
 	}
-	if r := s.find(k); r != nil {
+	if r := s.byPair[k]; r != nil {
 		r.last, r.lastIndex = e.offset, e.index
 		return
 	}
@@ -106,9 +106,6 @@ func (s *openSet) remove(t *openTransaction) {
 		}
 	}
 }
-
-// find returns the range of a producer in a partition, or nil.
-func (s *openSet) find(k pair) *batchRange { return s.byPair[k] }
 
 // sorted returns the transactions in the order of their producers, so that a simulation is repeatable.
 func (s *openSet) sorted() []*openTransaction {

@@ -150,6 +150,6 @@ func TestAbortsLeaveRoomForOthers(t *testing.T) {
 func TestDamageInATransactionIsNotSkipped(t *testing.T) {
 	c := newProducerLog(t).Catalog
 	commitBatches(t, c, placed{0, markerBatch(Marker{Begin, 7, 0})})
-	e := storage.NewEntry(c.Next(), 1, storage.KindBatches, tableOf(c, placed{inA, transactionalBatch(7)})[:batch.TableBytes(1)])
+	e := storage.NewEntry(c.Next(), 1, storage.KindBatches, batch.AppendTable(nil, []batch.Row{{Partition: inA, Count: 1}, {Partition: inB, Count: 1}}))
 	require.ErrorIs(t, c.Skip(&e), ErrMalformed)
 }

@@ -39,6 +39,7 @@ type salvage struct {
 	plainEnd uint64 // global offset after the last entry of storage.KindData
 	tables   bool   // there is an entry of storage.KindBatches
 
+	entry        *storage.Entry // in the last damaged range, or nil
 	torn         []catalog.Transaction
 	transactions bool // the log has a transactional batch
 	outcomes     bool // the catalog was complete at some loss
@@ -88,6 +89,11 @@ func (s *Source) lose(index, records uint64) {
 		s.salvage.outcomes = true
 	}
 	s.salvage.salvager.Lose(records)
+	if e := s.salvage.entry; e != nil && e.Index == index && uint64(e.Span) == records {
+		s.salvage.salvager.Tear(e)
+	} else if records > 0 {
+		s.salvage.salvager.Tear(nil)
+	}
 	s.catalog.Reset(storage.Place{Index: index, Offset: 1}) // incomplete until the next checkpoint
 }
 

@@ -213,6 +213,7 @@ func (s *Source) visit(item inspect.Item) (err error) {
 			if item.Index == 0 && !s.salvage.pending {
 				bytes = 0 // a footer
 			}
+			s.salvage.entry = item.Entry
 			s.damaged(item.Corruption(), bytes, item.Mark.Index)
 		}
 	case *inspect.GapItem:

@@ -75,6 +75,9 @@ type DamageItem struct {
 	Err      error  // the reason
 	// Mark proves that these bytes were durable. It is zero if their position proves it, as in a sealed segment.
 	Mark DurableMark
+	// Entry has Index, Span, Kind and a copy of Body if the range is one entry with a valid header, and a valid table without gaps.
+	// Its batches are damaged. Otherwise it is nil.
+	Entry *storage.Entry
 
 	diagnosis diagnosis
 }

@@ -19,6 +19,7 @@ import (
 	"io/fs"
 	"math"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/zue-log/zue/storage"
@@ -476,11 +477,27 @@ func (d *dirWalk) entry(pos int64, h layout.EntryHeader, body []byte) error {
 func (d *dirWalk) damage(bad layout.Damage) error {
 	d.index.damaged = true
 	item := DamageItem{Path: d.segments[d.now].path, From: bad.From, To: bad.To, Index: bad.Index, Offset: bad.Offset, Err: bad.Err,
-		diagnosis: entryDiagnosis(d.walk, bad.From, bad.Err)}
+		Entry: d.damagedEntry(&bad), diagnosis: entryDiagnosis(d.walk, bad.From, bad.Err)}
 	if d.mark.Index > d.walk.At.Index { // otherwise the mark says nothing about these bytes
 		item.Mark = d.mark
 	}
 	return d.visitor(&item)
+}
+
+// damagedEntry returns [DamageItem.Entry].
+func (d *dirWalk) damagedEntry(bad *layout.Damage) *storage.Entry {
+	b, err := d.walk.Source.Read(bad.From, min(bad.To-bad.From, layout.EntrySize(storage.MaxEntryBytes)))
+	if err != nil {
+		return nil
+	}
+	h, body, err := layout.SplitEntry(b, d.walk.Seed)
+	if err != nil || h.Kind != layout.KindBatches || layout.EntrySize(h.BodyLen) != bad.To-bad.From {
+		return nil
+	}
+	if t, err := batch.ParseTable(body); err != nil || batch.Checksum(t) != h.BodyCRC {
+		return nil
+	}
+	return &storage.Entry{Index: h.Index, Span: h.Span, Kind: storage.KindBatches, Body: slices.Clone(body)}
 }
 
 // checkRecords checks that all records of a data entry can be decoded, and that their offsets match the entry's header.

@@ -184,15 +184,14 @@ func TestTransactionsOnFullDisks(t *testing.T) {
 		}
 	})
 	c.useReserve()
-	for refused := time.Now(); time.Since(refused) < 2*time.Second; time.Sleep(time.Millisecond) { // the first refusal may not last
-		if fenced.conn.ask(commit(fmt.Sprint(refused), 1, 4000)).(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode == 0 {
-			refused = time.Now()
-		}
+	k := dialAnonymous(c.leader())
+	defer k.close()
+	for i := range 10_000 { // cleaning frees some room at first
+		k.ask(commit(fmt.Sprint("late", i), 1, 4000))
 	}
 	require.NoError(t, committed.end(true))
-	retry := &kmsg.EndTxnRequest{Version: 5, TransactionalID: "c", ProducerID: committed.id, ProducerEpoch: committed.epoch - 1, Commit: true}
-	require.Zero(t, committed.conn.ask(retry).(*kmsg.EndTxnResponse).ErrorCode)
-	require.NoError(t, committed.conn.err)
+	committed.epoch--
+	require.NoError(t, committed.end(true), "a retry")
 	c.newTransactor("f", time.Hour)
 	c.requireCommitted("c")
 }
@@ -228,6 +227,25 @@ func TestRebuildWithTransactions(t *testing.T) {
 			c.requireCommitted("committed", "after")
 		})
 	}
+}
+
+func TestDamageBesideATransaction(t *testing.T) {
+	c := newCluster(t, 1, "")
+	n, p, cl := c.nodes[0], c.newTransactor("p", time.Hour), c.dial()
+	require.NoError(t, cl.CreateTopics(t.Context(), 1, "other"))
+	other, err := cl.Topic(t.Context(), "other")
+	require.NoError(t, cmp.Or(err, p.send("default", 1, "during")))
+	_, err = other.Partitions()[0].Append(t.Context(), nil, []byte("a plain record"))
+	require.NoError(t, cmp.Or(err, p.end(true)))
+	n.Stop()
+	n.flipLast("a plain record")
+	n.Start()
+	p.transact("after", true)
+	n.Stop()
+	out, err := exec.Command(harness.Server, "salvage", n.Dir, "--yes").CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	n.Start()
+	c.requireCommitted("during", "after")
 }
 
 var transactions = flag.Int("transactions", 2000, "number of ids in TestMillionTransactions")
