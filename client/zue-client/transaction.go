@@ -33,7 +33,8 @@ transaction holds back the readers of committed records, until it ends or reache
 		RunE: unknownCommand("list or abort"),
 	}
 	list := a.admin(&cobra.Command{
-		Use: "list <host> <port>", Short: "List the open transactions, the oldest first", Example: "  zue-client transaction list 127.0.0.1 9000",
+		Use: "list <host> <port>", Short: "List the open transactions that the user may describe, the oldest first",
+		Example: "  zue-client transaction list 127.0.0.1 9000",
 	}, []string{"host", "port"}, a.listTransactions)
 	abort := a.withKafka(&cobra.Command{
 		Use:   "abort <host> <port> <id>",

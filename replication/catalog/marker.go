@@ -37,6 +37,12 @@ func (m Marker) Header() batch.RecordHeader {
 
 // Markers returns the markers in a control batch, in order. The error wraps [ErrMalformed].
 func Markers(body []byte) (markers []Marker, err error) {
+	err = VisitMarkers(body, func(m Marker, _ []byte) { markers = append(markers, m) })
+	return markers, err
+}
+
+// VisitMarkers is like [Markers]. It passes visit each marker with the key of its record, which is a part of body.
+func VisitMarkers(body []byte, visit func(m Marker, key []byte)) error {
 	records, err := batch.NewReader(body, 0)
 	for more := err == nil; more; {
 		var r batch.Record
@@ -48,15 +54,15 @@ func Markers(body []byte) (markers []Marker, err error) {
 			d := field.NewReader(h.Value)
 			m := Marker{MarkerKind(d.Byte()), int64(d.Uint64()), int16(d.Uint16())}
 			if d.End() != nil || m.Kind < Begin || m.Kind > Abort || m.Producer < 0 {
-				return nil, fmt.Errorf("%w: marker of a transaction", ErrMalformed)
+				return fmt.Errorf("%w: marker of a transaction", ErrMalformed)
 			}
-			markers = append(markers, m)
+			visit(m, r.Key)
 		}
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%w: control batch: %w", ErrMalformed, err)
+		return fmt.Errorf("%w: control batch: %w", ErrMalformed, err)
 	}
-	return markers, nil
+	return nil
 }
 
 // Errors of [Catalog.CheckTransaction].

@@ -79,7 +79,7 @@ func (r Reader) Record(partition uint32, offset uint64, reserve Reserve) (rec st
 		if _, err := r.Check(partition, offset); err != nil { // the start has moved in the meantime
 			return rec, lease, err
 		}
-		return rec, lease, fmt.Errorf("offset %d: %w: compaction has removed it, or its transaction was aborted", offset, storage.ErrNoRecord)
+		return rec, lease, fmt.Errorf("offset %d: %w, or its transaction was aborted", offset, storage.ErrNoRecord)
 	}
 	rec.Headers = nil
 	return rec, lease, err

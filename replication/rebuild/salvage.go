@@ -39,10 +39,9 @@ type salvage struct {
 	plainEnd uint64 // global offset after the last entry of storage.KindData
 	tables   bool   // there is an entry of storage.KindBatches
 
-	entry        *storage.Entry // in the last damaged range, or nil
-	torn         []catalog.Transaction
-	transactions bool // the log has a transactional batch
-	outcomes     bool // the catalog was complete at some loss
+	entry    *storage.Entry // in the last damaged range, or nil
+	torn     []catalog.Transaction
+	outcomes bool // the catalog was complete at some loss
 }
 
 // Bounds of what the damaged end of a log can have had.
@@ -139,6 +138,6 @@ func (s *Source) finishSalvage() {
 	s.Holes = holes
 	if !s.catalog.Complete() {
 		s.catalog, s.Unnamed, s.salvage.torn = s.salvage.guess, unnamed, s.salvage.salvager.Torn()
-		s.UnknownOutcomes = s.salvage.transactions && !s.salvage.outcomes
+		s.UnknownOutcomes = s.Transactional && !s.salvage.outcomes
 	}
 }

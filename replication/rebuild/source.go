@@ -85,6 +85,8 @@ type Source struct {
 	Losses
 	// Expired are partitions that lack records that they had at Options.Until, because these have expired since.
 	Expired []string
+	// Transactional says that the log has a batch of a transaction.
+	Transactional bool
 
 	dir      string
 	o        Options
@@ -97,6 +99,7 @@ type Source struct {
 	// ends has the end of the last batch of each partition, and whole the offset from which on it has all batches.
 	// uncut has the offset from which on no batch has lost records, if the partition is not compacted.
 	ends, whole, uncut map[uint32]uint64
+	markerKeys         map[int64]string // by producer: see MarkerKey
 }
 
 // segment is a segment of the old log.
@@ -155,6 +158,7 @@ func (s *Source) load(ctx context.Context) error {
 	s.catalog = catalog.New(core.DefaultMaxPartitions, catalog.DefaultPolicy)
 	s.segments, s.Damage, s.Newest = nil, nil, time.Time{}
 	s.ends, s.whole, s.uncut = map[uint32]uint64{}, map[uint32]uint64{}, map[uint32]uint64{}
+	s.markerKeys = map[int64]string{}
 	return s.walk(ctx, s.visit)
 }
 
@@ -269,12 +273,15 @@ func (s *Source) entry(seg *segment, e *storage.Entry) error {
 		records := row.Count
 		if h, err := batch.ParseHeader(body); err == nil {
 			records = min(records, uint32(h.Count))
-			s.salvage.transactions = s.salvage.transactions || h.Transactional()
+			s.Transactional = s.Transactional || h.Transactional()
 			if h.MaxTimestamp > s.Newest.UnixMilli() {
 				s.Newest = time.UnixMilli(h.MaxTimestamp).UTC()
 			}
 		}
 		s.has(&row, records)
+		if len(body) >= batch.HeaderSize && batch.Control(body) {
+			_ = catalog.VisitMarkers(body, s.noteMarker) // the catalog reports the error
+		}
 	}
 	if s.o.Salvage {
 		return s.salvageEntry(seg, e)

@@ -40,3 +40,14 @@ func (s *Source) Topics() ([]Topic, error) {
 func (s *Source) Aborted() []catalog.Transaction {
 	return slices.Concat(s.salvage.torn, s.catalog.OpenTransactions())
 }
+
+// MarkerKey returns the key of the record that began a transaction of [Source.Aborted], or "" if the log has lost that record.
+func (s *Source) MarkerKey(producer int64) string { return s.markerKeys[producer] }
+
+func (s *Source) noteMarker(m catalog.Marker, key []byte) {
+	if m.Kind == catalog.Begin {
+		s.markerKeys[m.Producer] = string(key)
+	} else if len(s.Damage) == 0 { // otherwise it may count as aborted
+		delete(s.markerKeys, m.Producer)
+	}
+}

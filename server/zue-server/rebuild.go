@@ -27,6 +27,7 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/server/internal/txn"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/vfs"
 )
@@ -62,6 +63,7 @@ type newLog struct {
 
 // abortedTransaction is a transaction that the new log has aborted.
 type abortedTransaction struct {
+	ID       string   `json:"id,omitempty"` // unless its record is lost
 	Producer int64    `json:"producer_id"`
 	From     []string `json:"from"` // its first record in each partition
 }
@@ -69,7 +71,7 @@ type abortedTransaction struct {
 // abortedIn returns the transactions that a new log from src aborts.
 func abortedIn(src *rebuild.Source) (all []abortedTransaction) {
 	for _, t := range src.Aborted() {
-		aborted := abortedTransaction{Producer: t.Producer, From: []string{}}
+		aborted := abortedTransaction{ID: txn.IDOf(src.MarkerKey(t.Producer)), Producer: t.Producer, From: []string{}}
 		for _, s := range t.Starts {
 			aborted.From = append(aborted.From, fmt.Sprintf("%s, from offset %d", src.PartitionName(s.Partition), s.Offset))
 		}
@@ -89,7 +91,10 @@ func (r *rebuilder) build(src *rebuild.Source, do func() (core.Identity, error))
 		return id, err
 	}
 	for _, t := range aborted {
-		fmt.Fprintf(r.out, "Aborted the transaction of producer %d: %s.\n", t.Producer, cmp.Or(strings.Join(t.From, "; "), "no records"))
+		fmt.Fprintf(r.out, "Aborted the transaction %q of producer %d: %s.\n", t.ID, t.Producer, cmp.Or(strings.Join(t.From, "; "), "no records"))
+	}
+	if src.Transactional {
+		fmt.Fprintln(r.out, "All transactional producers are fenced: restart their programs.")
 	}
 	log := &newLog{Cluster: fmt.Sprintf("%016x", id.Cluster), Node: id.Peer.Node(), EndOffset: src.End.Offset, LostFrom: src.LostEnd, Aborted: aborted}
 	for _, l := range src.Lost {

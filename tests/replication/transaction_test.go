@@ -218,7 +218,7 @@ func TestRebuildWithTransactions(t *testing.T) {
 			}
 			out, err := exec.Command(harness.Server, args...).CombinedOutput()
 			require.NoError(t, err, "%s", out)
-			require.Contains(t, string(out), fmt.Sprintf("Aborted the transaction of producer %d: topic default, partition 0, from offset 2.", open.id))
+			require.Contains(t, string(out), fmt.Sprintf(`Aborted the transaction "open" of producer %d: topic default, partition 0, from offset 2.`, open.id))
 			require.Equal(t, 1, strings.Count(string(out), "Aborted"))
 			n.Start()
 			require.ErrorIs(t, open.end(true), kerr.ProducerFenced)

@@ -19,6 +19,9 @@ import (
 
 // All requests that change a transaction need the right write on its transactional id.
 
+// loggedAge is the age from which the abort of a transaction by another client is logged. A loop then cannot flood the log.
+const loggedAge = time.Second
+
 // InitTransactions is [txn.Machine.Init]. The caller pays for the id.
 func (c *Coordinator) InitTransactions(caller *broker.Caller, r txn.Request, timeout time.Duration) (txn.Producer, error) {
 	switch err := caller.CheckTransactionalID(wire.RightWrite, r.ID); {
@@ -29,9 +32,15 @@ func (c *Coordinator) InitTransactions(caller *broker.Caller, r txn.Request, tim
 	case timeout <= 0 || timeout > c.options.MaxTransactionTimeout:
 		return txn.NoProducer, fault.InvalidTransactionTimeout
 	}
-	return c.end(caller, &r, txn.Aborted, func(m *txn.Machine, now time.Time) (statelog.Change, txn.Producer, error) {
+	var before txn.Description
+	next, err := c.end(caller, &r, txn.Aborted, func(m *txn.Machine, now time.Time) (statelog.Change, txn.Producer, error) {
+		before, _ = m.Transaction(now, r.ID)
 		return m.Init(now, r, timeout, caller.Meter.Owner())
 	})
+	if err == nil && before.State == txn.Ongoing && before.Age >= loggedAge {
+		c.broker.Logger.Info("a new producer has aborted a transaction", "transactional_id", r.ID, "age", before.Age, "by", caller.Meter.Owner())
+	}
+	return next, err
 }
 
 // EndTransaction is [txn.Machine.End].

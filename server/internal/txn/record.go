@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"math"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kbin"
@@ -60,6 +61,9 @@ func (r *record) raiseEpoch() {
 func (r *record) memory(id string) int64 {
 	return int64(idMemory + 2*len(id) + len(r.owner) + len(r.partitions)*partitionMemory + 3*r.offsetBytes)
 }
+
+// IDOf returns the transactional id in the key of its record.
+func IDOf(key string) string { return strings.TrimPrefix(key, keyPrefix) }
 
 // expire adds the tombstones of an idle id to a change.
 func (m *Machine) expire(c *statelog.Change, id string) {
