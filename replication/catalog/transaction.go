@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -211,6 +212,9 @@ func (c *Catalog) commitTransactions(index uint64) {
 
 // abortAll aborts the open transactions. All events must be committed.
 func (t *transactions) abortAll() {
+	if planted.Bug("transaction survives restore") {
+		return
+	}
 	for _, open := range t.open.sorted() {
 		t.apply(&event{Marker: Marker{Kind: Abort, Producer: open.producer}})
 	}

@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -104,7 +105,7 @@ type Expiry struct {
 
 // Compacted returns the part of the last report that is still valid after a restart.
 func (c *Core) Compacted() Cleaned {
-	return Cleaned{Compacted: c.retention.Compacted, Since: c.retention.Since}
+	return Cleaned{Compacted: c.retention.Compacted, Since: c.retention.Since, Purged: c.retention.durable.Purged}
 }
 
 // Clean records the report of the node's cleaner. The cleaner must know each earlier [Output.Replaced].
@@ -167,7 +168,7 @@ func (c *Core) roomFor(a *Append) Room {
 // roomForBatch returns the least room that a batch needs. A control batch needs none, because it may abort a transaction.
 func (c *Core) roomForBatch(b *Batch) Room {
 	switch {
-	case b.control:
+	case b.control && !planted.Bug("abort needs room"):
 		return RoomForNone
 	case c.reserved(b.Partition):
 		return RoomForReserved

@@ -223,7 +223,8 @@ func (r *round) read(s storage.Segment) error {
 		if err != nil || fate == unneeded || !r.includes(&p) {
 			return err
 		}
-		if fate == undecided && !planted.Bug("open record kills") { // the topic has become compacted, or this is a quick round
+		ignored := planted.Bug("open record kills") || planted.Bug("uncommitted value kills")
+		if fate == undecided && !ignored { // the topic has become compacted, or this is a quick round
 			r.exclude(max(index, r.unique+1), 0)
 			return nil
 		}

@@ -84,6 +84,9 @@ func (v *view) deletable(age int64) uint64 {
 	index, ok := v.deleted[age]
 	if !ok {
 		index = min(v.catalog.Tombstones(v.now, age), v.catalog.Limits().Tombstones)
+		if planted.Bug("tombstone ages from append") {
+			index = min(v.catalog.Tombstones(v.now, 0), v.catalog.Limits().Tombstones, v.olderThan(age))
+		}
 		v.deleted[age] = index
 	}
 	return index
