@@ -31,11 +31,13 @@ type checker struct {
 	groupOffsets [groups]uint64
 
 	topics
+	transactions
 }
 
 func newChecker() checker {
 	return checker{
 		places: map[uint64]storage.Place{}, leaders: map[uint64]core.PeerID{}, unread: map[uint64]bool{}, sent: map[string]time.Duration{}, topics: newTopics(),
+		transactions: newTransactions(),
 	}
 }
 
@@ -353,8 +355,12 @@ func (n *node) addCommitted(i uint64, p storage.Place) bool {
 	defer lease.Release()
 	n.places[i] = p
 	n.lastCommitted = max(n.lastCommitted, i)
+	forgotten := n.catalog.Forgotten()
 	if err := n.addEntry(&entries[0]); err != nil {
 		n.violated("node %d: committed entry %d: %v", n.id, i, err)
+	}
+	if index := n.catalog.Forgotten(); index > forgotten {
+		n.checkForgotten(index)
 	}
 	if n.now < n.plan.disaster {
 		e := entries[0]

@@ -19,6 +19,7 @@ const (
 // server's machine, which this module cannot import.
 type Groups interface {
 	statelog.Machine
+	Transactions
 	// Join replaces the member of a group with a new one.
 	Join(now time.Time, group int, answer func(Member, error)) statelog.Change
 	// Sync completes a join.

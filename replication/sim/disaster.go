@@ -2,6 +2,7 @@ package sim
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
@@ -23,6 +24,10 @@ const oldDir = "old"
 
 // disaster lets a new cluster begin with the log of one node. All other disks are lost.
 func (w *world) disaster() {
+	if w.plan.disaster == 0 {
+		return // it has happened earlier
+	}
+	w.plan.disaster = 0
 	for _, n := range w.nodes {
 		if n.off = true; n.core != nil {
 			n.crash()
@@ -49,12 +54,12 @@ func (n *node) rebuild() bool {
 	o.Now = func() time.Time { return time.Unix(0, 0).Add(epoch + n.now + n.clockError) }
 	o.Executor = executor.NewManual(time.Unix(1, 0).Add(n.now))
 	from := dir
-	if o.Copy = n.rng.IntN(2) == 0; o.Copy {
+	if o.Copy = n.rng.IntN(2) == 0 || n.beforeLateCommit() > 0 && n.rng.IntN(2) == 0; o.Copy {
 		from = oldDir
 		n.rename(dir, oldDir)
 		// A backup has all records that were acknowledged before it. Otherwise, it might not know how far it is compacted.
 		if n.last >= n.lastCommitted && n.rng.IntN(4) > 0 {
-			o.Until.Before = 1 + n.rng.Uint64N(uint64(len(n.records)+1))
+			o.Until.Before = cmp.Or(n.beforeLateCommit(), 1+n.rng.Uint64N(uint64(len(n.records)+1)))
 		}
 	}
 	for {
@@ -136,7 +141,7 @@ func (w *world) restart(n *node) {
 	w.correctClocks()
 	w.stats.LostEntries += max(0, int(old.lastCommitted)-int(end.Index))
 	w.checker = newChecker()
-	w.sent, w.created, w.topics.dropping = old.sent, old.created, old.topics.dropping
+	w.sent, w.created, w.topics.dropping, w.decisions = old.sent, old.created, old.topics.dropping, old.decisions
 	for _, p := range old.partitions {
 		w.known(p.number).trimmed = math.MaxUint64 // the expired records were checked before
 	}
@@ -149,13 +154,16 @@ func (w *world) restart(n *node) {
 		w.violated("node %d: the new log begins at offset %d, after %d records", n.id, end.Offset, len(w.records))
 	}
 	w.lastCommitted, w.places[end.Index] = end.Index, end
+	w.fenceAll(end.Index)
 	for i, p := range old.partitions {
 		now := w.partitions[i]
 		_, now.expired, _ = old.topics.catalog.Policy(p.number)
 		now.trimmed, now.dropping = p.trimmed, p.dropping || !slices.Contains(w.live, now) // the new log may not have it yet
 		// The node may have copied segments that others had compacted because of later entries, which are lost.
 		now.compacted, now.tombstones = now.compacted || p.compacted, min(now.tombstones, p.tombstones)
-		now.lost = p.latest
+		if n.last < old.lastCommitted || !w.transacts() {
+			now.lost = p.latest
+		}
 		if p.deleted > n.last { // the same, for a deletion that the node has never received
 			now.expired = uint64(len(now.records))
 		}
@@ -183,6 +191,7 @@ func (w *world) restart(n *node) {
 		w.after(w.between(0, 2*time.Second), x.boot)
 	}
 	w.startClients()
+	w.restartTransactors()
 }
 
 // oldEntries returns all entries of the node's old log up to index last. Entries that the node has cleaned come from the model.

@@ -15,8 +15,8 @@ const (
 	rest = 2 * minBound
 )
 
-// checkErased checks that all nodes remove from their files the records that are dead now, within the bound. Then the log must come to rest.
-// The cluster has recovered from all faults.
+// checkErased checks that all nodes remove from their files the records that are dead now, within the bound. Then all aborted ranges
+// must be forgotten, and the log must come to rest. The cluster has recovered from all faults.
 func (w *world) checkErased() {
 	wrongClocks := 0
 	for _, n := range w.nodes {
@@ -42,14 +42,14 @@ func (w *world) checkErased() {
 	w.stats.Erased += len(dead)
 	const timeout = 2 * time.Minute
 	deadline, last, since := w.now+timeout, w.lastCommitted, w.now
-	for w.now < since+rest || !w.agreed() {
+	for w.now < since+rest || !w.agreed() || w.nodes[0].core.Catalog().AbortedRanges() > 0 {
 		w.runUntil(w.now + time.Second)
 		if w.lastCommitted != last {
 			last, since = w.lastCommitted, w.now
 		}
 		if w.now > deadline {
 			w.noteNodes()
-			w.violated("the log still gets entries %v after the last request", timeout)
+			w.violated("the log still gets entries, or has aborted ranges, %v after the last request; its last entry is from %v", timeout, since)
 		}
 	}
 }

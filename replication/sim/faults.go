@@ -38,6 +38,18 @@ type Stats struct {
 	// Commits and Fetches count answered requests of consumer groups. Reloads counts the loads of their topic,
 	// and CleanedReloads counts the reloads after a compaction.
 	Commits, Fetches, Reloads, CleanedReloads int
+
+	TxnCommits, TxnAborts, TxnTimeouts int // transactions, by their ends
+	TxnOffsets                         int // commits with an offset
+	TxnRefusals                        int // mostly of fenced producers
+	FullTimeouts                       int // searches for overdue transactions that have succeeded on full disks
+	RestoredAborts                     int // transactions that were open when a new cluster began
+	LateBatches                        int // the machine has admitted them, and the core has refused them
+	SharedMarkers                      int // batches in the entry that begins their transaction
+	CommittedReads                     int
+	Forgets                            int // entries that forget aborted ranges
+	UnpurgedCopies                     int // answers to a copying node, from entries with batches of aborted or open transactions
+	Outdated                           int // nodes that started empty because they had missed the removal of aborted batches
 }
 
 // every calls do again and again until the faults are over, with random pauses whose mean is given.

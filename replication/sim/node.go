@@ -67,6 +67,7 @@ type node struct {
 	writes  []*core.Write
 	started int          // number of writes that have started
 	shared  *sharedEntry // nil if no append waits
+	coordinator
 
 	durableState
 }
@@ -150,10 +151,14 @@ func (n *node) boot() {
 			nodes = append(nodes, core.Node{ID: o.id, Address: fmt.Sprintf("node%d:1", o.id)})
 		}
 	}
+	var reserved []string
+	if n.transacts() {
+		reserved = []string{offsetsTopic}
+	}
 	n.core, err = core.New(core.Config{
 		Self: n.id, Nodes: nodes, Join: n.joins, Preferred: preferred, Static: n.plan.static && !n.joins, Quorum: n.plan.quorum,
 		MaxLag: maxLag, RecentBytes: n.plan.recentBytes, CheckpointBytes: n.plan.checkpoint, ElectionTicks: electionTicks, ReportTicks: reportTicks, TimeoutTicks: timeoutTicks,
-		Log: log, Rand: rand.New(rand.NewPCG(n.rng.Uint64(), 2)),
+		Log: log, Rand: rand.New(rand.NewPCG(n.rng.Uint64(), 2)), ReservedTopics: reserved,
 		Defaults: n.plan.defaults(), RetentionTicks: 10, AwayTicks: n.plan.away, SegmentBytes: storage.MinSegmentBytes,
 		Now: func() (unix, uptime time.Duration) { return epoch + n.now + n.clockError, n.now + 1 },
 	})
@@ -165,14 +170,19 @@ func (n *node) boot() {
 	n.pid++
 	n.note("%d: boots, %+v to %+v, %+v, status %+v", n.id, log.FirstPlace(), log.LastPlace(), log.Recovery(), n.core.Status())
 	n.checked = 0
-	n.groups = statelog.NewLeader(stateNode{n}, n.opts.NewGroups)
+	n.groups, n.coordinator = statelog.NewLeader(stateNode{n}, n.newMachine), coordinator{}
 	n.cleaner = cleaner.New(cleaner.Options{Log: log, Catalog: n.core.Catalog(), SegmentBytes: storage.MinSegmentBytes, CompactionMemory: 10_000,
-		Now: func() time.Duration { return n.now + time.Millisecond }, MinBound: minBound,
+		Now: func() time.Duration { return n.now + time.Millisecond }, MinBound: minBound, Free: n.free,
 		Compacted: cleaner.Compacted{Index: n.core.Compacted().Compacted, Since: n.core.Compacted().Since}})
 	n.later(n.period(), n.tick)
 	n.later(n.between(0, time.Second), n.clean)
 	if n.plan.bitFlips > 0 {
 		n.later(n.between(0, time.Second), n.scrub)
+	}
+	if n.transacts() {
+		n.core.SetRoom(n.room)
+		n.later(0, n.abortOverdue)
+		n.later(0, n.checkCompacted) // before later records hide what a restore has lost
 	}
 	n.handleReady()
 }
@@ -193,6 +203,14 @@ func (n *node) bootFailed(err error) {
 	}
 }
 
+// free returns the free bytes and the size of the disk, so that the cleaner hurries without room.
+func (n *node) free() (free, size int64) {
+	if n.room != core.RoomForAll {
+		return 1 << 30, 1 << 40
+	}
+	return 1 << 40, 1 << 40
+}
+
 func (n *node) period() time.Duration { return time.Duration(float64(tick) / n.rate) }
 
 func (n *node) tick() {
@@ -200,10 +218,24 @@ func (n *node) tick() {
 	if n.rng.IntN(3) == 0 {
 		n.ex.Step()
 	}
-	n.core.Tick()
+	n.tickCore()
 	_ = n.groups.Write(Groups.Tick) // the next tick tries again
 	n.later(n.period(), n.tick)
 	n.handleReady()
+}
+
+// tickCore ticks the core, and counts whether it gives up a log that may have batches of forgotten ranges.
+func (n *node) tickCore() {
+	if n.core.Catalog().Forgotten() <= n.core.Compacted().Purged {
+		n.core.Tick()
+		return
+	}
+	self := n.core.Status().Self
+	n.core.Tick()
+	if n.core.Status().Self != self {
+		n.note("%d: is outdated, and starts empty", n.id)
+		n.stats.Outdated++
+	}
 }
 
 // handleReady carries out what the core requests, and checks the node.
@@ -297,6 +329,9 @@ func (n *node) load(m *core.Message) {
 		}
 		release()
 		n.stats.Loaded++
+		if s := onWire.Stored; s != nil && n.transacts() && n.uncommitted(m.FirstIndex, s.Through) != nil {
+			n.stats.UnpurgedCopies++
+		}
 		n.send(onWire)
 	}
 	if err != nil {
@@ -313,11 +348,15 @@ func (n *node) clean() {
 	if n.chance(10) && n.plan.crashes > 0 {
 		n.fault.countdown, n.fault.once = 1+n.rng.IntN(30), false
 	}
-	before := n.cleaner.Compacted()
+	before, size := n.cleaner.Compacted(), n.log.Metrics().EntryBytes
 	err := n.cleaner.Run()
 	n.base = n.log.FirstPlace().Index
-	if n.cleaner.Compacted() != before && !n.fault.powerOff {
+	changed := n.cleaner.Compacted() != before || n.transacts() && n.log.Metrics().EntryBytes < size
+	if changed && !n.fault.powerOff {
 		n.checkCompacted()
+	}
+	if n.transacts() && n.cleaner.Compacted() != before && n.now < n.plan.disaster && n.beforeLateCommit() > 0 {
+		n.after(0, n.disaster) // earlier than planned, because this moment is rare
 	}
 	if err != nil {
 		n.note("%d: clean: %v", n.id, err)
@@ -326,7 +365,9 @@ func (n *node) clean() {
 		n.violated("node %d: clean: %v", n.id, err)
 	}
 	done, needs := n.cleaner.Compacted(), n.cleaner.Needs()
-	e := n.core.Clean(core.Cleaned{Compacted: done.Index, Since: done.Since, Wanted: needs.Wanted, Wake: needs.Wake})
+	e := n.core.Clean(core.Cleaned{
+		Compacted: done.Index, Since: done.Since, Purged: n.cleaner.Purged(), Room: n.room, Wanted: needs.Wanted, Wake: needs.Wake,
+	})
 	if e.Now > 0 {
 		starts, err := n.cleaner.Expired(e.Now)
 		if err != nil && !n.diskFailed && !n.damaged {
@@ -336,7 +377,11 @@ func (n *node) clean() {
 			n.append(core.NewStarts(e.Settings, starts...), func(*core.Append) {})
 		}
 	}
-	n.later(n.between(0, 2*time.Second), n.clean)
+	pause := 2 * time.Second
+	if n.transacts() && n.chance(15) && n.now < n.opts.Duration-5*pause { // the node keeps aborted batches longer than the others
+		pause *= 5
+	}
+	n.later(n.between(0, pause), n.clean)
 	n.handleReady()
 }
 
@@ -350,6 +395,9 @@ func (n *node) repair(r *core.Repair) {
 	n.note("%d: repair of %v: %d entries, %v", n.id, r.Damage(), r.Replaced(), r.Err())
 	if r.Err() == nil {
 		n.stats.Repaired += r.Replaced()
+	}
+	if n.transacts() {
+		n.checkPurged()
 	}
 	n.core.Repaired(r)
 	n.handleReady()
@@ -439,7 +487,11 @@ func (n *node) finishWrite() {
 	}
 	n.writes = n.writes[1:]
 	n.started--
+	purged := n.core.Compacted().Purged
 	n.core.Written(w, err)
+	if n.transacts() {
+		n.afterWrite(w, purged)
+	}
 	if n.started > 0 {
 		n.scheduleFinish()
 	}

@@ -104,6 +104,9 @@ func (w *world) drawPlan() plan {
 	if p.nodes > 1 || p.bitFlips == 0 { // otherwise the model does not know the entries that were damaged for good
 		p.disaster = drawDisaster(w.opts.Seed)
 	}
+	if w.transacts() {
+		p.clients = 1 + p.clients/5 // the transactors take their place
+	}
 	return p
 }
 

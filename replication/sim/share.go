@@ -12,6 +12,7 @@ import (
 // sharedEntry gathers the independent batches of several clients, as replication.Node does with goroutines and timers.
 type sharedEntry struct {
 	pid     uint64 // of the process that has gathered them
+	term    uint64 // of the machine whose records it has; 0: it has none
 	appends []*core.Append
 }
 
@@ -31,7 +32,11 @@ func (n *node) appendShared(a *core.Append) {
 	if n.shared == nil || e.pid != n.pid {
 		e = &sharedEntry{pid: n.pid}
 		n.shared = e
-		n.later(n.between(0, 300*time.Millisecond), func() {
+		wait := 300 * time.Millisecond
+		if n.transacts() { // a transaction needs several entries
+			wait /= 3
+		}
+		n.later(n.between(0, wait), func() {
 			if n.shared == e {
 				n.proposeShared()
 				n.handleReady()
@@ -52,13 +57,23 @@ func (e *sharedEntry) excludes(a *core.Append) bool {
 // proposeShared passes the gathered batches to the core as one append. It puts a batch of an unknown producer before them,
 // which must be refused without an effect on the others.
 func (n *node) proposeShared() {
-	appends := n.shared.appends
+	appends, term := n.shared.appends, n.shared.term
 	n.shared = nil
+	if term != 0 && term != (stateNode{n}).Term() {
+		for _, a := range appends {
+			a.Err = core.ErrNotLeader
+			a.Tag.(func(*core.Append))(a)
+		}
+		return
+	}
 	intruder := batch.Append(nil, []batch.Record{{Value: []byte("intruder")}}, 1)
 	if err := batch.SetProducer(intruder, catalog.OwnerOf("intruder").Claim(1), 0, 7); err != nil {
 		n.violated("%v", err)
 	}
 	batches := []core.Batch{{Partition: max(appends[0].Batches[0].Partition, 1), Checksum: batch.Checksum(intruder)}}
+	if t, _ := n.core.Catalog().Lookup(offsetsTopic); term != 0 && slices.Contains(t.Partitions, batches[0].Partition) {
+		batches[0].Partition++ // only the machine writes to its topic
+	}
 	bodies := [][]byte{intruder}
 	for _, a := range appends {
 		rest := a.Data[core.Headroom(len(a.Batches)):]

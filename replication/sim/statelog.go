@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -13,7 +14,7 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// offsetsTopic has the state of the consumer groups.
+// offsetsTopic has the state of the consumer groups and the transactional ids.
 const offsetsTopic = "offsets"
 
 // stateNode implements statelog.Node for offsetsTopic.
@@ -96,29 +97,53 @@ func (n stateNode) Read(apply func(*storage.Record) error, done func(end uint64,
 	n.resume(step)
 }
 
-// Append names the records, so that all checks of records cover them. The term lasts, because no time passes in a change.
-func (n stateNode) Append(_, end uint64, change statelog.Change, done func(error)) {
-	records := change.Records
+// Append names the records, so that all checks of records cover them.
+func (n stateNode) Append(term, end uint64, change statelog.Change, done func(error)) {
 	topic, _ := n.core.Catalog().Lookup(offsetsTopic)
 	if topic.Partitions == nil {
 		done(core.ErrNotLeader)
 		return
 	}
-	p, names := n.world.known(topic.Partitions[0]), make([]string, len(records))
-	for i := range records {
-		names[i] = fmt.Sprint("state ", len(n.sent))
-		n.sent[names[i]] = n.now
-		records[i].Headers = append([]batch.RecordHeader{{Key: []byte("name"), Value: []byte(names[i])}}, records[i].Headers...)
+	p := n.world.known(topic.Partitions[0])
+	var names []string
+	var batches []core.Batch
+	var bodies [][]byte
+	for i, records := range [][]storage.Record{change.Records, change.Control} {
+		if len(records) == 0 {
+			continue
+		}
+		first := end + uint64(len(names))
+		for k := range records {
+			names = append(names, n.giveName(&records[k]))
+		}
+		body := batch.Append(nil, records, 1+n.now.Milliseconds())
+		if i == 1 {
+			batch.MarkControl(body)
+		}
+		batches = append(batches, core.Batch{Partition: p.number, Checksum: batch.Checksum(body), Conditional: true, EndOffset: first})
+		bodies = append(bodies, body)
 	}
 	c := &client{world: n.world, id: -int(n.id) - 1}
 	op := c.recordCall(p, history.Append, names)
-	body := batch.Append(nil, records, 1+n.now.Milliseconds())
-	a := core.NewAppend([]core.Batch{{Partition: p.number, Checksum: batch.Checksum(body), Conditional: true, EndOffset: end}}, body)
-	n.append(&a, func(a *core.Append) {
-		if a.Err == nil {
+	a := core.NewAppend(batches, bodies...)
+	a.Independent = n.transacts()
+	a.Tag = func(a *core.Append) {
+		err := cmp.Or(a.Err, a.Batches[len(a.Batches)-1].Err)
+		if err == nil {
 			op.Returned, op.Offset = n.now, end
 		}
-		op.Rejected = a.Err != nil && !maybeApplied(a.Err)
-		done(a.Err)
-	})
+		op.Rejected = err != nil && !maybeApplied(err)
+		done(err)
+	}
+	n.appendShared(&a)
+	if e := n.shared; e != nil && a.Independent {
+		e.term = cmp.Or(e.term, term)
+	}
+}
+
+func (n stateNode) giveName(r *storage.Record) string {
+	name := fmt.Sprint("state ", len(n.sent))
+	n.sent[name], n.decisions[name] = n.now, n.deciding
+	r.Headers = append([]batch.RecordHeader{{Key: []byte("name"), Value: []byte(name)}}, r.Headers...)
+	return name
 }

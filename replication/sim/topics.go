@@ -22,6 +22,9 @@ type record struct {
 	name      string // unique
 	key       string // empty if it is null
 	tombstone bool
+	control   bool
+	index     uint64       // of its entry
+	txn       *transaction // nil if it is not transactional
 }
 
 // name returns the unique name of a record: its header or, if it has none, its value.
@@ -37,7 +40,7 @@ type partition struct {
 	number     uint32
 	records    []*record         // the committed records
 	offsets    map[string]uint64 // offset of each record, by name
-	latest     map[string]uint64 // offset of the last record of each key
+	latest     map[string]uint64 // offset of the last record of each key, without open and aborted transactions
 	lost       map[string]uint64 // latest, as it was in an old log whose end is lost
 	compacted  bool              // its topic is compacted, or was
 	tombstones time.Duration     // shortest delete.retention.ms that its topic has had
@@ -120,7 +123,8 @@ func (w *world) addEntry(e *storage.Entry) error {
 			if at, ok := p.offsets[r.name]; ok {
 				return fmt.Errorf("%s is at offset %d and at offset %d of partition %d", r.name, at, r.offset, p.number)
 			}
-			p.records, p.offsets[r.name], p.latest[r.key] = append(p.records, r), r.offset, r.offset
+			r.index, r.control = e.Index, batch.Control(body)
+			p.records, p.offsets[r.name] = append(p.records, r), r.offset
 			if uint64(len(w.records)) != global {
 				return fmt.Errorf("global offset %d follows %d records", global, len(w.records))
 			}
@@ -128,8 +132,29 @@ func (w *world) addEntry(e *storage.Entry) error {
 			w.stats.Records++
 			global++
 		}
+		if err := w.addBatch(records, body); err != nil {
+			return err
+		}
 	}
 	return nil
+}
+
+// addBatch records what a committed batch means for keys and transactions.
+func (w *world) addBatch(records []*record, body []byte) error {
+	if batch.Transactional(body) {
+		h, err := batch.ParseHeader(body)
+		w.addTransactional(Producer{h.ProducerID, h.ProducerEpoch}, records)
+		return err
+	}
+	for _, r := range records {
+		r.partition.latest[r.key] = r.offset
+	}
+	if !batch.Control(body) {
+		return nil
+	}
+	markers, err := catalog.Markers(body)
+	w.addControl(records[0], markers)
+	return err
 }
 
 // decode returns the records of a batch that begins at this offset of the partition.
@@ -138,7 +163,7 @@ func (p *partition) decode(body []byte, offset uint64) (records []*record, err e
 	for more := err == nil; more; {
 		var rec storage.Record
 		if more, err = r.Next(&rec); more {
-			records = append(records, &record{p, rec.Offset, name(&rec), string(rec.Key), rec.Value == nil})
+			records = append(records, &record{partition: p, offset: rec.Offset, name: name(&rec), key: string(rec.Key), tombstone: rec.Value == nil})
 		}
 	}
 	return records, err
@@ -201,7 +226,7 @@ func (c *client) trim() {
 // changeTopics creates, extends or deletes a topic.
 func (c *client) changeTopics() {
 	change := catalog.Change{Op: catalog.Create, Partitions: uint32(1 + c.rng.IntN(3)), Settings: c.someSettings()}
-	existing := slices.DeleteFunc(listTopics(c.world.catalog), func(t catalog.Topic) bool { return t.Name == offsetsTopic })
+	existing := slices.DeleteFunc(listTopics(c.world.catalog), func(t catalog.Topic) bool { return t.Name == offsetsTopic || t.Name == tableTopic })
 	var topic catalog.Topic
 	if len(existing) > 0 {
 		topic = existing[c.rng.IntN(len(existing))]
@@ -277,15 +302,27 @@ func (w *world) checkExpiry(before map[*partition]extent) {
 	}
 }
 
-// mayLack reports whether a node may lack a committed record: it is before the start of its partition, or a later record
+// mayLack reports whether a node may lack a committed record: it is aborted, or before the start of its partition, or a later record
 // has its key, or it is an old tombstone. A node that has copied the log may not have read yet that the record has expired.
 func (w *world) mayLack(r *record) bool {
 	p := r.partition
-	if _, start, exists := w.catalog.Policy(p.number); !exists || r.offset < max(start, p.expired) {
+	if _, start, exists := w.catalog.Policy(p.number); !exists || r.offset < max(start, p.expired) || r.aborted() {
 		return true
 	}
-	old := r.tombstone && w.now-w.sent[r.name] > p.tombstones-clockTolerance
+	old := r.tombstone && w.isOld(r)
 	return p.compacted && r.key != "" && (old || max(p.latest[r.key], p.lost[r.key]) > r.offset)
+}
+
+// isOld reports whether a tombstone may have reached delete.retention.ms. In a transaction, its age counts from the commit.
+func (w *world) isOld(r *record) bool {
+	if r.txn == nil {
+		return w.now-w.sent[r.name] > r.partition.tombstones-clockTolerance
+	}
+	tolerance := clockTolerance
+	if p := &w.plan; p.nodes == 1 || p.pauses == 0 && p.late == 0 && p.wrongClocks == 0 {
+		tolerance = 200 * time.Millisecond
+	}
+	return r.txn.ended > 0 && w.now-r.txn.endedAt > r.partition.tombstones-tolerance
 }
 
 func (n *node) reader() readpath.Reader {
@@ -328,7 +365,7 @@ func (n *node) checkRead(p *partition, offset, next uint64, found []*record) {
 		case n.mayLack(r):
 			n.stats.Missing++
 		default:
-			n.violated("node %d lacks %q at offset %d of partition %d", n.id, r.name, offset, p.number)
+			n.violated("node %d lacks %v", n.id, r)
 		}
 	}
 }
@@ -351,6 +388,9 @@ func (n *node) checkTopics() {
 			n.violated("node %d has %+v in partition %d, not %+v: %v", n.id, got, p.number, want, err)
 		}
 		n.checkPartition(p, got)
+	}
+	if n.transacts() {
+		n.checkCommitted()
 	}
 }
 
@@ -387,6 +427,9 @@ func (n *node) checkRecords(p *partition, u catalog.Usage) (last map[string]stri
 		n.checkRead(p, offset, next, found)
 		for _, r := range found {
 			record := p.records[r.offset]
+			if record.aborted() {
+				continue
+			}
 			if last[record.key] = r.name; record.tombstone {
 				delete(last, record.key)
 			}
@@ -396,8 +439,11 @@ func (n *node) checkRecords(p *partition, u catalog.Usage) (last map[string]stri
 	return last, true
 }
 
-// checkCompacted checks the records of all compacted partitions, which a compaction has just changed.
+// checkCompacted checks the records of all compacted partitions.
 func (n *node) checkCompacted() {
+	if !n.modelled() {
+		return
+	}
 	for _, p := range n.live {
 		if u, err := n.core.Catalog().Usage(p.number); err == nil && p.compacted {
 			n.checkRecords(p, u)

@@ -24,8 +24,8 @@ type Options struct {
 	Duration time.Duration
 	// Log gets a line for each event. Default: no log.
 	Log io.Writer
-	// NewGroups returns an empty machine of consumer groups. Default: the runs have no groups.
-	NewGroups func() Groups
+	// NewGroups returns an empty machine of consumer groups and transactions. Default: the runs have neither.
+	NewGroups func(MachineConfig) Groups
 }
 
 // violation is a broken promise that a run has found.
@@ -52,6 +52,8 @@ type world struct {
 	nodes       []*node                 // by id, from 1
 	blocked     map[[2]core.NodeID]bool // from and to: messages between these nodes are lost
 	clients     []*client
+	transactors []*transactor
+	room        core.Room // that all disks report
 	faultsOver  bool
 	stopClients bool           // clients send no new requests
 	producers   map[int64]bool // all producer ids that were ever given
@@ -135,6 +137,7 @@ func (w *world) run() {
 	}
 	w.startClients()
 	w.startConsumers()
+	w.startTransactions()
 	w.scheduleFaults()
 	if w.plan.disaster > 0 {
 		w.after(w.plan.disaster, w.disaster)
@@ -179,6 +182,7 @@ func (w *world) converge() {
 	}
 	const timeout = 120 * time.Second
 	deadline := w.now + timeout
+	w.awaitTimeouts(deadline)
 	w.probe()
 	// In almost every run, a node with an empty disk copies the log. It is impossible if too many others may be damaged.
 	copied := len(w.nodes) < 3
@@ -189,7 +193,7 @@ func (w *world) converge() {
 			copied = true
 		}
 		copied = copied || w.now > deadline-timeout*3/4
-		if copied && w.stopClients && w.idle() && w.agreed() {
+		if copied && w.stopClients && w.idle() && len(w.open) == 0 && w.agreed() {
 			w.stats.Settled += w.now - (deadline - timeout)
 			w.stats.Simulated += w.now
 			w.checkEnd()
@@ -201,6 +205,22 @@ func (w *world) converge() {
 	}
 	w.noteNodes()
 	w.violated("the cluster has not recovered %v after the last fault (append succeeded: %t, clients idle: %t)", timeout, w.probed, w.idle())
+}
+
+// awaitTimeouts keeps all disks full until the transactions that the clients have abandoned are aborted.
+func (w *world) awaitTimeouts(deadline time.Duration) {
+	if !w.transacts() {
+		return
+	}
+	w.setRoom(core.RoomForNone)
+	for len(w.open) > 0 {
+		if w.now > deadline {
+			w.noteNodes()
+			w.violated("the transaction of %v does not time out on full disks", w.open[0].producer)
+		}
+		w.runUntil(w.now + 100*time.Millisecond)
+	}
+	w.setRoom(core.RoomForAll)
 }
 
 // noteNodes adds the state of each node to the trace.

@@ -1,7 +1,8 @@
-// Package groupsim plugs the server's machine of consumer groups into the simulator.
+// Package groupsim plugs the server's machine of consumer groups and transactions into the simulator.
 package groupsim
 
 import (
+	"errors"
 	"strconv"
 	"strings"
 	"time"
@@ -10,17 +11,19 @@ import (
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/txn"
 )
 
 // instance is the id of the static member that each group has.
 const instance = "i"
 
-type machine struct{ *groups.Machine }
+type machine struct{ *txn.Machine }
 
 // New returns an empty machine, for [sim.Options.NewGroups].
-func New() sim.Groups {
+func New(c sim.MachineConfig) sim.Groups {
 	memory := limit.NewQuota(1<<30, new(limit.Counter))
-	return machine{groups.New(groups.Config{Members: memory, Offsets: memory})}
+	g := groups.New(groups.Config{Members: memory, Offsets: memory})
+	return machine{txn.New(g, txn.Config{Memory: memory, Retention: time.Hour, Elected: c.Elected, Founding: c.Catalog.Founding, MayBegin: c.Catalog.MayBegin})}
 }
 
 func sender(m sim.Member) groups.Sender {
@@ -46,4 +49,50 @@ func (g machine) Commit(now time.Time, m sim.Member, offset uint64, metadata int
 func (g machine) Offset(group int) uint64 {
 	o, _ := g.Machine.Offset(strconv.Itoa(group), groups.Partition{})
 	return uint64(o.Next)
+}
+
+func request(r sim.Request) txn.Request {
+	req := txn.Request{ID: strconv.Itoa(r.ID), Producer: txn.Producer(r.Producer), V2: r.V2}
+	if r.NewID >= 0 {
+		req.NewID = &r.NewID
+	}
+	return req
+}
+
+func outcome(r sim.Request) txn.State {
+	if r.Op == sim.OpCommit {
+		return txn.Committed
+	}
+	return txn.Aborted
+}
+
+func (g machine) Decide(now time.Time, r sim.Request) (c statelog.Change, _ sim.Producer, err error) {
+	req := request(r)
+	next := req.Producer
+	switch r.Op {
+	case sim.OpInit:
+		c, next, err = g.Init(now, req, r.Timeout, "")
+	case sim.OpAdd:
+		c, err = g.Add(now, req, r.Partitions, len(r.Partitions) == 0)
+	case sim.OpOffset:
+		offsets := map[groups.Partition]groups.Offset{{}: {Next: int64(r.Offset)}}
+		c, err = g.AddOffsets(now, req, req.ID, &groups.CommitRequest{Sender: groups.Sender{Generation: -1}, Offsets: offsets})
+	case sim.OpCommit, sim.OpAbort:
+		c, next, err = g.End(now, req, outcome(r))
+	case sim.OpTimeout:
+		c = g.AbortOverdue(now)
+	}
+	if errors.Is(err, txn.ErrNeedsProducerID) {
+		err = sim.ErrNeedsProducerID
+	}
+	return c, sim.Producer(next), err
+}
+
+func (g machine) Admits(r sim.Request) bool {
+	missing, err := g.Missing(request(r), r.Partitions)
+	return err == nil && len(missing) == 0
+}
+
+func (g machine) EndsWithoutRoom(r sim.Request) bool {
+	return r.Op == sim.OpTimeout || g.Machine.EndsWithoutRoom(strconv.Itoa(r.ID), outcome(r))
 }

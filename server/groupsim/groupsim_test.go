@@ -24,10 +24,24 @@ func TestSeeds(t *testing.T) {
 	require.NotZero(t, sum.CleanedReloads)
 }
 
+func TestTransactions(t *testing.T) {
+	var sum sim.Stats
+	for seed := uint64(1); seed <= 100; seed++ {
+		if sim.HasTransactions(seed) {
+			r, err := run(seed, 0)
+			require.NoError(t, err)
+			sum.Add(&r.Stats)
+		}
+	}
+	paths := []int{sum.TxnOffsets, sum.TxnAborts, sum.FullTimeouts, sum.RestoredAborts, sum.LateBatches, sum.SharedMarkers, sum.Forgets, sum.UnpurgedCopies}
+	require.NotContains(t, paths, 0)
+}
+
 func TestSameSeedGivesTheSameTrace(t *testing.T) {
-	one, err := run(sim.GroupSeeds, 3)
+	const seed = 4 * sim.GroupSeeds // it has consumers and transactions
+	one, err := run(seed, 3)
 	require.NoError(t, err)
-	two, err := run(sim.GroupSeeds, 3)
+	two, err := run(seed, 3)
 	require.NoError(t, err)
 	require.Equal(t, one, two)
 }

@@ -1,0 +1,196 @@
+package sim
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	readpath "github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// This file compares a node's readers and files with the model of transactions.
+
+// readCommitted reads a random partition, or the whole log, from a random offset on.
+func (n *node) readCommitted() {
+	if !n.modelled() || len(n.live) == 0 {
+		return
+	}
+	p := n.live[n.rng.IntN(len(n.live))]
+	var err error
+	if n.rng.IntN(8) == 0 {
+		err = n.checkEntries(n.rng.Uint64N(n.log.EndOffset() + 1))
+	} else if u, unknown := n.core.Catalog().Usage(p.number); unknown == nil {
+		err = n.checkVisible(p, u, max(u.Start, n.rng.Uint64N(u.End+1)))
+	}
+	if err != nil && !n.damaged && !errors.Is(err, catalog.ErrIncomplete) {
+		n.violated("node %d: read committed records: %v", n.id, err)
+	}
+}
+
+// checkCommitted reads all committed records of a node that has recovered.
+func (n *node) checkCommitted() {
+	err := n.checkEntries(0)
+	for _, p := range n.live {
+		u, _ := n.core.Catalog().Usage(p.number) // checkTopics has checked it
+		err = errors.Join(err, n.checkVisible(p, u, u.Start))
+	}
+	if err != nil && !n.damaged {
+		n.violated("node %d: read committed records: %v", n.id, err)
+	}
+	n.checkPurged()
+}
+
+// seen has the records that a reader has got.
+type seen map[*record]bool
+
+// see adds the records of a batch to s, and checks that readers may see them.
+func (n *node) see(s seen, p *partition, offset uint64, body []byte) error {
+	records, err := p.decode(body, offset)
+	applied := n.core.Catalog().Applied()
+	for _, got := range records {
+		r := p.records[got.offset]
+		if got.name != r.name && !n.damaged || r.control || r.aborted() || r.openAt(applied) {
+			n.violated("a reader of committed records on node %d, at entry %d, gets %v", n.id, applied, r)
+		}
+		s[r] = true
+	}
+	return err
+}
+
+// checkSeen checks that a reader has got the committed records among those that it has passed.
+func (n *node) checkSeen(s seen, passed []*record) {
+	n.stats.CommittedReads++
+	for _, r := range passed {
+		if !s[r] && !r.control && !n.mayLack(r) {
+			n.violated("a reader of committed records on node %d lacks %v", n.id, r)
+		}
+	}
+}
+
+// checkVisible reads a partition from an offset up to its stable end.
+func (n *node) checkVisible(p *partition, u catalog.Usage, from uint64) error {
+	s, offset := seen{}, from
+	for {
+		batches, next, lease, err := n.reader().With(readpath.ReadCommitted).Visible(nil, p.number, offset, u.End, storage.Limit{Bytes: 8000})
+		for _, b := range batches {
+			err = errors.Join(err, n.see(s, p, b.Offset, b.Body))
+		}
+		lease.Release()
+		if err != nil {
+			return err
+		}
+		if next == offset {
+			break
+		}
+		offset = next
+	}
+	n.checkSeen(s, p.records[from:offset])
+	stable, applied := u.End, n.core.Catalog().Applied()
+	if i := slices.IndexFunc(p.records[:u.End], func(r *record) bool { return r.openAt(applied) }); i >= 0 {
+		stable = uint64(i)
+	}
+	if offset != max(from, stable) && n.core.Catalog().Complete() {
+		n.violated("a reader of partition %d on node %d stops at %d, but the stable end is %d at entry %d", p.number, n.id, offset, stable, applied)
+	}
+	return nil
+}
+
+// checkEntries reads the whole log from a global offset on, up to a batch that is not decided.
+func (n *node) checkEntries(from uint64) error {
+	from = max(from, n.log.FirstOffset())
+	s, offset, end, view := seen{}, from, n.log.EndOffset(), n.core.Catalog().LogView()
+	if from >= end || end > uint64(len(n.records)) {
+		return nil
+	}
+	for more := true; more; {
+		raw, lease, err := n.reader().Entries(view, offset, end, 20_000)
+		more = len(raw.Bytes) > 0
+		if more {
+			err = n.seeEntries(s, raw)
+		}
+		lease.Release()
+		if err != nil {
+			return err
+		}
+		offset = raw.Next
+	}
+	n.checkSeen(s, n.records[from:offset])
+	if offset == end || view.Decided == 0 {
+		return nil
+	}
+	index, applied := n.records[offset].index, n.core.Catalog().Applied()
+	if index <= applied && !slices.ContainsFunc(n.records, func(r *record) bool { return r.index <= index && r.openAt(applied) }) {
+		n.violated("a reader of the whole log on node %d stops at entry %d, but no transaction is open there", n.id, index)
+	}
+	return nil
+}
+
+func (n *node) seeEntries(s seen, raw storage.RawEntries) error {
+	entries, err := storage.NewEntryReader(raw)
+	for err == nil {
+		e, more, failed := entries.Next()
+		if !more {
+			return failed
+		}
+		for row, body := range e.Batches() {
+			if !row.IsGap() {
+				err = errors.Join(err, n.see(s, n.world.known(row.Partition), row.Offset, body))
+			}
+		}
+	}
+	return err
+}
+
+// uncommitted returns a record of an aborted or an open transaction that the node has in the entries from first to last, or nil.
+func (n *node) uncommitted(first, last uint64) (found *record) {
+	sealed, open := n.log.Segments()
+	for _, s := range append(sealed, open...) {
+		if s.Last.Index < first || s.Before.Index >= last {
+			continue
+		}
+		_ = n.log.ReadBatches(s.Last.Index, func(index uint64, row batch.Row, body []byte) error { // other checks find unreadable entries
+			if index < first || index > min(last, n.lastCommitted) || !batch.Transactional(body) {
+				return nil
+			}
+			if r := n.world.known(row.Partition).records[row.Offset]; r.aborted() || r.openAt(n.lastCommitted) {
+				found = r
+			}
+			return nil
+		})
+	}
+	return found
+}
+
+// checkPurged checks the value of Cleaned.Purged that the node has saved.
+func (n *node) checkPurged() {
+	purged := n.core.Compacted().Purged
+	if r := n.uncommitted(1, purged); r != nil {
+		n.violated("node %d is purged up to entry %d, but has %v", n.id, purged, r)
+	}
+}
+
+// afterWrite checks a write that raises Purged from this value, or has entries below it. Sometimes it then damages the node, so that
+// the repair asks members that still have the aborted batches.
+func (n *node) afterWrite(w *core.Write, purged uint64) {
+	raised := n.core.Compacted().Purged > purged
+	if first, _ := w.Span(); raised || first > 0 && first <= purged {
+		n.checkPurged()
+	}
+	if raised && n.plan.bitFlips > 0 && n.chance(2) && !n.damaged && n.fault == (fault{}) && n.mayLose(n) {
+		n.damageEntries(nil)
+	}
+}
+
+// checkForgotten checks that no voter has a batch of the ranges that an entry, which the node has just committed, forgets.
+func (n *node) checkForgotten(index uint64) {
+	n.stats.Forgets++
+	voters := n.core.Status().Voters
+	for _, x := range n.running() {
+		if r := x.uncommitted(1, index); r != nil && slices.Contains(voters, x.core.Status().Self) {
+			n.violated("the ranges up to entry %d are forgotten, but node %d has %v", index, x.id, r)
+		}
+	}
+}
