@@ -1,4 +1,8 @@
 // Package sim simulates a cluster. It runs real [core.Core]s on real logs, with simulated disks, networks and clocks.
 // It injects faults and checks after each step that the cluster keeps its promises. One seed decides everything, so
 // every failure can be repeated.
+//
+// With [Options.NewGroups], some seeds also run consumer groups ([GroupSeeds]) or transactions ([HasTransactions]) on the server's
+// machine. For transactions, producers.go has the clients, coordinator.go the server, transactions.go the model, and isolation.go the
+// checks of readers and files. These runs do not cover salvage, exhausted epochs, the expiry of ids, or the limits of memory.
 package sim

@@ -55,8 +55,8 @@ func TestPlantedBugsOfTransactions(t *testing.T) {
 		{"aborted batches copied", 2, "is purged up to"},
 		{"open record kills", 2, "lacks"},
 		{"aborted record kills", 2, "lacks"},
-		{"tombstone ages from append", 2, "lacks .* committed"},
-		{"later commit ignored", 2, "lacks"},
+		{"tombstone ages from append", 54, "lacks .* committed"},
+		{"later commit ignored", 630, "lacks"},
 		{"transaction survives restore", 2, "stops at"},
 		{"abort needs room", 2, "does not time out"},
 		// The bugs of faultyMachine.
