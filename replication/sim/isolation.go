@@ -60,7 +60,7 @@ func (n *node) see(s seen, p *partition, offset uint64, body []byte) error {
 	return err
 }
 
-// checkSeen checks that a reader has got the committed records among those that it has passed.
+// checkSeen checks that a reader has got each committed record that it has passed.
 func (n *node) checkSeen(s seen, passed []*record) {
 	n.stats.CommittedReads++
 	for _, r := range passed {

@@ -224,9 +224,12 @@ func (n *node) tick() {
 	n.handleReady()
 }
 
-// tickCore ticks the core, and counts whether it gives up a log that may have batches of forgotten ranges.
+// outdated reports whether the log may have batches of forgotten ranges.
+func (n *node) outdated() bool { return n.core.Catalog().Forgotten() > n.core.Compacted().Purged }
+
+// tickCore ticks the core, and counts whether it gives up an outdated log.
 func (n *node) tickCore() {
-	if n.core.Catalog().Forgotten() <= n.core.Compacted().Purged {
+	if !n.outdated() {
 		n.core.Tick()
 		return
 	}

@@ -38,7 +38,7 @@ type transactionalID struct {
 	// The client that owns the id has had the producers from first to current. All others are fenced.
 	first, current Producer
 	timeout        time.Duration
-	offsets        []uint64 // 0, and then those of the committed transactions
+	offsets        []uint64 // 0, and then the offset of each commit
 	oldest         int      // position of the oldest offset that the group may have
 }
 

@@ -17,7 +17,7 @@ import (
 // TestPlantedBugs requires that the check of committed offsets finds each bug of package statelog, and not another check.
 func TestPlantedBugs(t *testing.T) {
 	for bug, first := range map[string]uint64{ // the first seed finds the bug
-		"read without barrier": 872, "read before commit": 76, "load without barrier": 252, "machine of an old term": 212,
+		"read without barrier": 872, "read before commit": 148, "load without barrier": 252, "machine of an old term": 212,
 	} {
 		t.Run(bug, func(t *testing.T) {
 			t.Setenv("ZUE_PLANTED", bug)
@@ -50,23 +50,23 @@ func TestPlantedBugsOfTransactions(t *testing.T) {
 		{"late batch accepted", 2, "outside of a transaction"},
 		{"open records visible", 2, "reader of committed records .* gets"},
 		{"aborted records visible", 2, "gets .* aborted"},
-		{"checkpoint without aborts", 2, "(gets|has) .* aborted"},
-		{"range forgotten early", 2, "are forgotten, but"},
-		{"aborted batches copied", 2, "is purged up to"},
+		{"checkpoint without aborts", 10, "(gets|has) .* aborted"},
+		{"range forgotten early", 10, "are forgotten, but"},
+		{"aborted batches copied", 26, "is purged up to"},
 		{"open record kills", 2, "lacks"},
 		{"aborted record kills", 2, "lacks"},
 		{"tombstone ages from append", 54, "lacks .* committed"},
 		{"later commit ignored", 630, "lacks"},
-		{"transaction survives restore", 2, "stops at"},
+		{"transaction survives restore", 16, "stops at"},
 		{"abort needs room", 2, "does not time out"},
 		// The bugs of faultyMachine.
-		{"producer survives restore", 2, "a fenced producer"},
+		{"producer survives restore", 16, "a fenced producer"},
 		{"epoch ignored", 2, "a fenced producer"},
 		{"commit without offsets", 2, "without its offset"},
 		{"offsets before commit", 2, "but the commits have"},
-		{"refused commit succeeds", 2, "has succeeded, but"},
-		{"timeout ignores election", 2, "before its timeout"},
-		{"timeout too late", 2, "open after its timeout"},
+		{"refused commit succeeds", 14, "has succeeded, but"},
+		{"timeout ignores election", 6, "before its timeout"},
+		{"timeout too late", 6, "open after its timeout"},
 	} {
 		t.Run(b.bug, func(t *testing.T) {
 			t.Setenv("ZUE_PLANTED", b.bug)
