@@ -390,6 +390,7 @@ func (n *node) clean() {
 
 // repair runs a repair and reports it to the core.
 func (n *node) repair(r *core.Repair) {
+	size := n.log.Metrics().EntryBytes
 	if r.Copies() {
 		n.copy(r)
 	} else {
@@ -399,7 +400,7 @@ func (n *node) repair(r *core.Repair) {
 	if r.Err() == nil {
 		n.stats.Repaired += r.Replaced()
 	}
-	if n.transacts() {
+	if n.transacts() && (r.Replaced() > 0 || n.log.Metrics().EntryBytes != size) {
 		n.checkPurged()
 	}
 	n.core.Repaired(r)
