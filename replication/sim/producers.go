@@ -20,7 +20,9 @@ const (
 
 // HasTransactions reports whether the run of a seed has transactions, if it has [Options.NewGroups]. A quarter of the seeds
 // have them, and a quarter of these also have consumers.
-func HasTransactions(seed uint64) bool { return slices.Contains([]uint64{0, 2, 6, 10}, seed%(4*GroupSeeds)) }
+func HasTransactions(seed uint64) bool {
+	return slices.Contains([]uint64{0, 2, 6, 10}, seed%(4*GroupSeeds))
+}
 
 func (w *world) transacts() bool { return w.opts.NewGroups != nil && HasTransactions(w.opts.Seed) }
 

@@ -64,7 +64,7 @@ func TestPlantedBugsOfTransactions(t *testing.T) {
 		{"epoch ignored", 2, "a fenced producer"},
 		{"commit without offsets", 2, "without its offset"},
 		{"offsets before commit", 2, "but the commits have"},
-		{"refused commit succeeds", 14, "has succeeded, but"},
+		{"refused commit succeeds", 22, "has succeeded, but"},
 		{"timeout ignores election", 6, "before its timeout"},
 		{"timeout too late", 6, "open after its timeout"},
 	} {
