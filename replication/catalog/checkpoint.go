@@ -265,7 +265,7 @@ func (c *Catalog) notCommitted() notCommitted {
 // Size returns the approximate length of a checkpoint in bytes.
 func (c *Catalog) Size() int {
 	topics := len(c.topics.names) + 14*c.added.partitions + c.policies.bytes
-	ranges := len(c.transactions.open.byPair) + len(c.transactions.aborted.all)
+	ranges := c.transactions.open.ranges + len(c.transactions.aborted.all)
 	return topics + rangeBytes*ranges + 12*len(c.marks) + 80*len(c.producers.all) + floorBytes*len(c.producers.floors)
 }
 

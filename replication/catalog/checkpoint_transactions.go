@@ -88,7 +88,7 @@ func (c *Catalog) addTransactions(e *storage.Entry) error {
 	for n := d.Uvarint(); n > 0 && !d.Failed(); n-- {
 		t := &openTransaction{producer: int64(d.UvarintUpTo(math.MaxInt64)), epoch: int16(d.UvarintUpTo(math.MaxUint16)), offset: d.Uvarint()}
 		for k := d.Uvarint(); k > 0 && !d.Failed(); k-- {
-			t.ranges = append(t.ranges, new(readRange(&d, t.producer)))
+			t.ranges = append(t.ranges, &openRange{batchRange: readRange(&d, t.producer)})
 		}
 		s.open = append(s.open, t)
 	}

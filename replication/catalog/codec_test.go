@@ -45,7 +45,7 @@ func (p *part) encode() []byte {
 
 // TestGolden pins the bytes that FORMAT.md describes, and checks that incomplete entries are rejected.
 func goldenTransactions() *transactionState {
-	open := &openTransaction{producer: 3, epoch: 1, offset: 1300, ranges: []*batchRange{{pair{3, 7}, 0, 100, 200, 201}}}
+	open := &openTransaction{producer: 3, epoch: 1, offset: 1300, ranges: []*openRange{{batchRange: batchRange{pair{3, 7}, 0, 100, 200, 201}}}}
 	return &transactionState{[]*openTransaction{open}, []batchRange{{pair{4, 9}, 0, 0, 120, 120}}}
 }
 

@@ -124,7 +124,7 @@ func fairLevel(counts map[Owner]int, total int) int {
 func (c *Catalog) forget(selected func(*producer) bool) {
 	t := &c.producers
 	t.all = slices.DeleteFunc(t.all, func(p *producer) bool {
-		if c.transactions.open.byPair[p.pair] != nil || !selected(p) {
+		if c.transactions.open.find(p.pair) != nil || !selected(p) {
 			return false
 		}
 		delete(t.known, p.pair)

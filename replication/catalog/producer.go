@@ -127,7 +127,7 @@ func (c *Catalog) commitProducers(index uint64) {
 			delete(t.newest, b.pair)
 		}
 		t.added.popFirst()
-		if t.complete && len(t.all) > c.maxProducers+len(c.transactions.open.byPair) {
+		if t.complete && len(t.all) > c.maxProducers+c.transactions.open.ranges {
 			c.forgetProducers()
 		}
 	}
@@ -247,7 +247,7 @@ func (c *Catalog) Producers(partitions []uint32) map[uint32][]ProducerState {
 			continue
 		}
 		start := int64(-1)
-		if r := c.transactions.open.byPair[p.pair]; r != nil {
+		if r := c.transactions.open.find(p.pair); r != nil {
 			start = int64(r.first)
 		}
 		states[p.partition] = append(found, ProducerState{p.id, p.epoch, wrap(int64(p.next()) - 1), p.last().first, start})

@@ -61,7 +61,7 @@ func (s *Salvager) Tear(lost *storage.Entry) {
 			all = all || batch.Control(body) || s.withMarkers[row.Partition]
 			producers[batch.ProducerID(body)] = true
 			for _, r := range open.byPartition[row.Partition] {
-				producers[r.id] = true
+				producers[r.id] = producers[r.id] || !r.ended
 			}
 		}
 	}

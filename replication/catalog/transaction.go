@@ -17,13 +17,20 @@ type batchRange struct {
 	firstIndex, lastIndex uint64 // of their entries
 }
 
+// openRange is the range of an open transaction, or of one that has ended since.
+type openRange struct {
+	batchRange
+	ended bool
+}
+
 // openTransaction is a transaction that has not ended.
 type openTransaction struct {
 	producer int64
 	epoch    int16
-	ranges   []*batchRange // in the order of their first batches
-	offset   uint64        // global offset of the entry with its first batch
-	torn     bool          // a salvaged log has lost entries of its time, so it cannot commit
+	ranges   []*openRange          // in the order of their first batches
+	in       map[uint32]*openRange // the same, by partition
+	offset   uint64                // global offset of the entry with its first batch
+	torn     bool                  // a salvaged log has lost entries of its time, so it cannot commit
 }
 
 // event is a marker, or else a transactional batch, whose Kind is 0.
@@ -37,18 +44,22 @@ type event struct {
 
 // openSet has the open transactions at one place of the log.
 type openSet struct {
-	byProducer  map[int64]*openTransaction
-	byPartition map[uint32][]*batchRange // the oldest first
-	byPair      map[pair]*batchRange
-	lossy       bool // a salvaged log has lost entries before
+	byProducer map[int64]*openTransaction
+	// byPartition has the oldest range first. An ended one stays until the partition gets a new one, so a commit changes no map for it.
+	byPartition   map[uint32][]*openRange
+	ranges, ended int  // numbers of open and of ended ranges there
+	lossy         bool // a salvaged log has lost entries before
 }
 
+// maxEnded bounds openSet.ended.
+const maxEnded = 1 << 14
+
 func newOpenSet() openSet {
-	return openSet{byProducer: map[int64]*openTransaction{}, byPartition: map[uint32][]*batchRange{}, byPair: map[pair]*batchRange{}}
+	return openSet{byProducer: map[int64]*openTransaction{}, byPartition: map[uint32][]*openRange{}}
 }
 
 // apply applies an event. If that ends a transaction, it returns the transaction's ranges, and whether they are aborted.
-func (s *openSet) apply(e *event) (ended []*batchRange, aborted bool) {
+func (s *openSet) apply(e *event) (ended []*openRange, aborted bool) {
 	if e.Kind == 0 {
 		s.addBatch(e)
 		return nil, false
@@ -69,7 +80,7 @@ func (s *openSet) addBatch(e *event) {
 		t = &openTransaction{producer: e.Producer, epoch: e.Epoch, torn: s.lossy}
 		s.byProducer[e.Producer] = t
 	}
-	if r := s.byPair[k]; r != nil {
+	if r := t.in[e.partition]; r != nil {
 		r.last, r.lastIndex = e.offset, e.index
 		return
 	}
@@ -80,32 +91,57 @@ func (s *openSet) addBatch(e *event) {
 }
 
 // addRange adds a range to a transaction of the set.
-func (s *openSet) addRange(t *openTransaction, r batchRange) {
-	list := s.byPartition[r.partition]
-	at, _ := slices.BinarySearchFunc(list, r.first, func(o *batchRange, first uint64) int { return cmp.Compare(o.first, first) })
-	t.ranges, s.byPartition[r.partition] = append(t.ranges, &r), slices.Insert(list, at, &r)
-	s.byPair[r.pair] = &r
+func (s *openSet) addRange(t *openTransaction, batches batchRange) {
+	r, list := &openRange{batchRange: batches}, s.dropEnded(s.byPartition[batches.partition])
+	at, _ := slices.BinarySearchFunc(list, r.first, func(o *openRange, first uint64) int { return cmp.Compare(o.first, first) })
+	s.byPartition[r.partition] = slices.Insert(list, at, r)
+	s.ranges++
+	if t.in == nil {
+		t.in = map[uint32]*openRange{}
+	}
+	t.ranges, t.in[r.partition] = append(t.ranges, r), r
+}
+
+// dropEnded returns the next value of a list in s.byPartition.
+func (s *openSet) dropEnded(list []*openRange) []*openRange {
+	open := slices.DeleteFunc(list, func(r *openRange) bool { return r.ended })
+	s.ended -= len(list) - len(open)
+	return open
 }
 
 // insert adds a copy of a transaction.
 func (s *openSet) insert(t openTransaction) {
 	ranges := t.ranges
-	t.ranges, s.byProducer[t.producer] = nil, &t
+	t.ranges, t.in, s.byProducer[t.producer] = nil, nil, &t
 	for _, r := range ranges {
-		s.addRange(&t, *r)
+		s.addRange(&t, r.batchRange)
 	}
 }
 
 func (s *openSet) remove(t *openTransaction) {
 	delete(s.byProducer, t.producer)
 	for _, r := range t.ranges {
-		delete(s.byPair, r.pair)
-		if list := s.byPartition[r.partition]; len(list) > 1 {
-			s.byPartition[r.partition] = slices.DeleteFunc(list, func(o *batchRange) bool { return o == r })
+		r.ended = true
+	}
+	s.ranges, s.ended = s.ranges-len(t.ranges), s.ended+len(t.ranges)
+	if s.ended <= maxEnded {
+		return
+	}
+	for partition, list := range s.byPartition {
+		if open := s.dropEnded(list); len(open) > 0 {
+			s.byPartition[partition] = open
 		} else {
-			delete(s.byPartition, r.partition)
+			delete(s.byPartition, partition)
 		}
 	}
+}
+
+// find returns the range of a producer's open transaction in a partition, or nil.
+func (s *openSet) find(k pair) *openRange {
+	if t := s.byProducer[k.id]; t != nil {
+		return t.in[k.partition]
+	}
+	return nil
 }
 
 // sorted returns the transactions in the order of their producers, so that a simulation is repeatable.
@@ -115,8 +151,10 @@ func (s *openSet) sorted() []*openTransaction {
 
 // firstOpen returns the first offset of a partition's oldest open transaction, or math.MaxUint64.
 func (s *openSet) firstOpen(partition uint32) uint64 {
-	if list := s.byPartition[partition]; len(list) > 0 {
-		return list[0].first
+	for _, r := range s.byPartition[partition] {
+		if !r.ended {
+			return r.first
+		}
 	}
 	return math.MaxUint64
 }
@@ -184,11 +222,11 @@ func (t *transactions) findEpochs() {
 }
 
 // apply applies a committed event, and returns the ranges of the transaction that it ends.
-func (t *transactions) apply(e *event) []*batchRange {
+func (t *transactions) apply(e *event) []*openRange {
 	ended, aborted := t.open.apply(e)
 	if aborted {
 		for _, r := range ended {
-			t.aborted.add(*r)
+			t.aborted.add(r.batchRange)
 		}
 	}
 	return ended
@@ -203,6 +241,9 @@ func (c *Catalog) commitTransactions(index uint64) {
 			t.later = append(t.later, *e)
 		}
 		for _, r := range t.apply(e) {
+			if c.waiters[r.partition] == nil {
+				continue
+			}
 			if p := c.topics.get(r.partition, applied); p != nil {
 				c.wake(r.partition, p.applied.end)
 			}
@@ -252,9 +293,11 @@ func (c *Catalog) CompactionLimit() uint64 {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	limit := uint64(math.MaxUint64)
-	for partition, list := range c.transactions.open.byPartition {
-		if c.policies.policy(partition).Compact {
-			limit = min(limit, list[0].firstIndex-1)
+	for _, t := range c.transactions.open.byProducer {
+		for _, r := range t.ranges {
+			if c.policies.policy(r.partition).Compact {
+				limit = min(limit, r.firstIndex-1)
+			}
 		}
 	}
 	return limit

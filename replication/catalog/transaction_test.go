@@ -98,7 +98,10 @@ func TestCheckpointBetweenTransactions(t *testing.T) {
 			c.Commit(math.MaxUint64)
 		}
 		require.Equal(t, led.Forgotten(), late.Forgotten(), seed)
-		require.Equal(t, led.transactions.open, late.transactions.open, seed)
+		require.Equal(t, led.transactions.open.byProducer, late.transactions.open.byProducer, seed)
+		for n := range uint32(4) {
+			require.Equal(t, led.transactions.open.firstOpen(n), late.transactions.open.firstOpen(n), seed)
+		}
 		require.Equal(t, led.transactions.epochs, late.transactions.epochs, seed)
 		require.True(t, slices.Equal(led.transactions.aborted.all, late.transactions.aborted.all), seed)
 	}
@@ -119,6 +122,7 @@ func TestViewOutlivesForgetting(t *testing.T) {
 	c.SetPurged(0)
 	_, err = c.LogView().Aborted(inA, 0, body)
 	require.ErrorIs(t, err, ErrIncomplete, "the log of this node still has the batch")
+	require.False(t, c.KnowsOutcomes())
 }
 
 func TestOpenTransactionKeepsItsSequence(t *testing.T) {
@@ -152,4 +156,15 @@ func TestDamageInATransactionIsNotSkipped(t *testing.T) {
 	commitBatches(t, c, placed{0, markerBatch(Marker{Begin, 7, 0})})
 	e := storage.NewEntry(c.Next(), 1, storage.KindBatches, batch.AppendTable(nil, []batch.Row{{Partition: inA, Count: 1}, {Partition: inB, Count: 1}}))
 	require.ErrorIs(t, c.Skip(&e), ErrMalformed)
+}
+
+func TestEndedRangesAreBounded(t *testing.T) {
+	s := newOpenSet()
+	s.apply(&event{Marker: Marker{Producer: 1}, offset: 5})
+	for partition := range uint32(3 * maxEnded) {
+		s.apply(&event{Marker: Marker{Producer: 2}, partition: partition, offset: 6})
+		s.apply(&event{Marker: Marker{Kind: Commit, Producer: 2}})
+		require.LessOrEqual(t, len(s.byPartition), maxEnded+1)
+	}
+	require.EqualValues(t, 5, s.firstOpen(0))
 }

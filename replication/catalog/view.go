@@ -23,6 +23,13 @@ func (c *Catalog) outcomes() Outcomes {
 	return Outcomes{c, c.transactions.aborted}
 }
 
+// KnowsOutcomes reports whether the catalog is complete, and knows each aborted batch in the node's log. It is for readers.
+func (c *Catalog) KnowsOutcomes() bool {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return c.outcomes().aborted != nil
+}
+
 // Aborted reports whether the batch that begins at an offset of a partition belongs to an aborted transaction. The error wraps
 // [ErrIncomplete] if the batch is transactional, and the node cannot tell.
 func (o Outcomes) Aborted(partition uint32, offset uint64, body []byte) (bool, error) {
