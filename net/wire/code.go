@@ -11,7 +11,8 @@ const (
 	CodeUnknown Code = 0x00
 	// CodeInvalidOffset is for an offset beyond the end of the log, or before its first record.
 	CodeInvalidOffset Code = 0x01
-	// CodeRecordNotFound is for an offset within the log that has no record: compaction has removed it.
+	// CodeRecordNotFound is for an offset within the log that has no record: compaction has removed it, or its
+	// transaction was aborted.
 	CodeRecordNotFound Code = 0x02
 	// CodeIOError is for a failure of the server's disk.
 	CodeIOError Code = 0x03

@@ -35,7 +35,7 @@ func (s *Source) Topics() ([]Topic, error) {
 	return topics, nil
 }
 
-// Aborted returns the transactions that the new cluster aborts: the open ones, and those that may have lost entries. Call it before
+// Aborted returns the transactions that the new cluster aborts: they are open, or may have lost entries. Call it before
 // the new log is built.
 func (s *Source) Aborted() []catalog.Transaction {
 	return slices.Concat(s.salvage.torn, s.catalog.OpenTransactions())

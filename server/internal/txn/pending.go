@@ -13,7 +13,7 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// Each pending offset has a record of its own, so that a request writes only its own offsets.
+// Each pending offset has a separate record, so that a request writes only its own offsets.
 
 // pendingPrefix begins the key of such a record.
 const pendingPrefix = "to"
