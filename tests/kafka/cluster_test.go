@@ -21,6 +21,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"github.com/zue-log/zue/tests/harness"
+	"github.com/zue-log/zue/tests/harness/network"
 )
 
 // timeout limits each test, so that a client that hangs fails.
@@ -49,6 +50,7 @@ type cluster struct {
 	t       *testing.T
 	servers []string // their addresses
 	nodes   []*harness.Node
+	network network.Network
 	login   []kgo.Opt // for a cluster with users
 	client  *kgo.Client
 	admin   *kadm.Client
@@ -59,15 +61,20 @@ func newCluster(t *testing.T) *cluster { return newClusterOf(t, 3) }
 
 // newClusterOf starts a cluster and waits until it has a leader. The servers are killed at the end of the test.
 func newClusterOf(t *testing.T, n int, flags ...string) *cluster {
+	return newStoppedCluster(t, n, flags...).start()
+}
+
+func newStoppedCluster(t *testing.T, n int, flags ...string) *cluster {
 	c := &cluster{t: t}
 	for i := range n {
 		c.nodes = append(c.nodes, harness.NewNode(t, i+1, flags...))
 		c.servers = append(c.servers, c.nodes[i].Address())
 	}
-	for _, node := range c.nodes {
-		node.Configure(harness.ClusterConf(c.servers...) + "election_timeout 2000\nheartbeat 300\n") // so that a busy machine causes no elections
-		node.Start()
-	}
+	return c
+}
+
+func (c *cluster) start() *cluster {
+	c.network.Start(c.nodes, "election_timeout 2000\nheartbeat 300\n") // so that a busy machine causes no elections
 	c.client = c.newClient()
 	c.admin = kadm.NewClient(c.client)
 	c.leader()

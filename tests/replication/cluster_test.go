@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"slices"
 	"testing"
 	"time"
 
@@ -14,6 +13,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/tests/harness"
+	"github.com/zue-log/zue/tests/harness/network"
 )
 
 // clusterTimeout is how long tests wait for a change of the cluster's state.
@@ -22,10 +22,9 @@ const clusterTimeout = harness.Timeout
 // cluster is a cluster of zue-servers. Each node has a door, whose address it advertises, so that a test can cut each
 // direction between two nodes.
 type cluster struct {
+	network network.Network
 	t       testing.TB
-	nodes   []*node // by number, from 1
-	links   map[[2]int]*link
-	doors   map[int]*door
+	nodes   []*node                                                     // by number, from 1
 	first   bool                                                        // clients get only the address of the first node
 	connect func(ctx context.Context, address string) (net.Conn, error) // used by clients
 }
@@ -39,23 +38,12 @@ type node struct {
 // newCluster starts a cluster of n nodes. lines are added to cluster.conf.
 func newCluster(t testing.TB, n int, lines string, flags ...string) *cluster {
 	t.Helper()
-	c := &cluster{t: t, links: map[[2]int]*link{}, doors: map[int]*door{}}
+	c := &cluster{t: t}
 	c.connect = c.connectPastDoors
 	for range n {
 		c.add(flags)
 	}
-	for _, to := range c.nodes {
-		links := map[int]*link{}
-		for _, from := range c.nodes {
-			if to != from {
-				links[from.ID] = newLink()
-				c.links[[2]int{from.ID, to.ID}] = links[from.ID]
-			}
-		}
-		d := newDoor(t, to.Address(), links)
-		c.doors[to.ID] = d
-		to.Flags = append(slices.Clone(to.Flags), "--advertise", d.listener.Addr().String())
-	}
+	c.network = network.New(t, c.harnessNodes())
 	c.startAll(lines)
 	return c
 }
@@ -68,52 +56,19 @@ func (c *cluster) add(flags []string) *node {
 }
 
 // startAll writes cluster.conf for each node and starts the nodes.
-func (c *cluster) startAll(lines string) {
-	c.t.Helper()
-	for _, from := range c.nodes {
-		var addresses []string
-		for _, to := range c.nodes {
-			address := to.Address()
-			if d := c.doors[to.ID]; d != nil && to != from {
-				address = d.listener.Addr().String()
-			}
-			addresses = append(addresses, address)
-		}
-		from.Configure(harness.ClusterConf(addresses...) + lines)
-	}
+func (c *cluster) startAll(lines string) { c.network.Start(c.harnessNodes(), lines) }
+
+func (c *cluster) harnessNodes() (nodes []*harness.Node) {
 	for _, n := range c.nodes {
-		n.Start()
+		nodes = append(nodes, n.Node)
 	}
-}
-
-// cut cuts or restores the direction from one node to another.
-func (c *cluster) cut(from, to int, cut bool) { c.links[[2]int{from, to}].setCut(cut) }
-
-// isolate cuts all links from and to a node.
-func (c *cluster) isolate(id int) {
-	for ends, k := range c.links {
-		if ends[0] == id || ends[1] == id {
-			k.setCut(true)
-		}
-	}
-}
-
-// heal restores all links.
-func (c *cluster) heal() {
-	for _, k := range c.links {
-		k.setCut(false)
-	}
+	return nodes
 }
 
 // connectPastDoors connects a client directly to a node, even if the client got the address of its door. A door would
 // accept connections for a node that is down.
 func (c *cluster) connectPastDoors(ctx context.Context, address string) (net.Conn, error) {
-	for _, d := range c.doors {
-		if d.listener.Addr().String() == address {
-			address = d.target
-		}
-	}
-	return new(net.Dialer).DialContext(ctx, "tcp", address)
+	return new(net.Dialer).DialContext(ctx, "tcp", c.network.Direct(address))
 }
 
 // client returns a client that connects only to this node, and does not retry.

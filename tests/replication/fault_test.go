@@ -60,7 +60,7 @@ func TestKillLeader(t *testing.T) {
 func TestFailover(t *testing.T) {
 	for name, how := range map[string]struct{ fail, recover func(leader *node) }{
 		"killed":   {(*node).Kill, func(n *node) { n.Start() }},
-		"isolated": {func(leader *node) { leader.isolate(leader.ID) }, func(leader *node) { leader.heal() }},
+		"isolated": {func(leader *node) { leader.network.Isolate(leader.ID) }, func(leader *node) { leader.network.Heal() }},
 	} {
 		t.Run(name, func(t *testing.T) { newCluster(t, 3, "").failover(how.fail, how.recover) })
 	}
@@ -133,32 +133,26 @@ func TestPauseLeader(t *testing.T) {
 
 func TestCutLinks(t *testing.T) {
 	for name, cut := range map[string]func(c *cluster, leader, other int){
-		"leader isolated":         func(c *cluster, leader, other int) { c.isolate(leader) },
-		"follower isolated":       func(c *cluster, leader, other int) { c.isolate(other) },
-		"leader cannot send":      func(c *cluster, leader, other int) { c.oneWay(leader, true) },
-		"leader cannot receive":   func(c *cluster, leader, other int) { c.oneWay(leader, false) },
-		"follower cannot send":    func(c *cluster, leader, other int) { c.oneWay(other, true) },
-		"follower cannot receive": func(c *cluster, leader, other int) { c.oneWay(other, false) },
-		"leader and one follower": func(c *cluster, leader, other int) { c.cut(leader, other, true); c.cut(other, leader, true) },
+		"leader isolated":         func(c *cluster, leader, other int) { c.network.Isolate(leader) },
+		"follower isolated":       func(c *cluster, leader, other int) { c.network.Isolate(other) },
+		"leader cannot send":      func(c *cluster, leader, other int) { c.network.OneWay(leader, true) },
+		"leader cannot receive":   func(c *cluster, leader, other int) { c.network.OneWay(leader, false) },
+		"follower cannot send":    func(c *cluster, leader, other int) { c.network.OneWay(other, true) },
+		"follower cannot receive": func(c *cluster, leader, other int) { c.network.OneWay(other, false) },
+		"leader and one follower": func(c *cluster, leader, other int) {
+			c.network.Cut(leader, other, true)
+			c.network.Cut(other, leader, true)
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withLoad(t, 3, fastElections, func(c *cluster, l *load) {
 				leader := c.leader()
 				cut(c, leader.ID, leader.ID%3+1)
 				l.waitAppends(200)
-				c.heal()
+				c.network.Heal()
 				c.waitHealthy()
 			})
 		})
-	}
-}
-
-// oneWay cuts everything that a node sends, or everything that it receives.
-func (c *cluster) oneWay(id int, says bool) {
-	for ends, k := range c.links {
-		if says && ends[0] == id || !says && ends[1] == id {
-			k.setCut(true)
-		}
 	}
 }
 
@@ -241,7 +235,7 @@ func TestRemoveAndAdd(t *testing.T) {
 		out.Wipe()
 		out.Start()
 		l.waitAppends(100)
-		r = run(t, "cluster", "add", "127.0.0.1", port, id, c.doors[out.ID].listener.Addr().String())
+		r = run(t, "cluster", "add", "127.0.0.1", port, id, c.network.Advertised(out.Node))
 		require.Zero(t, r.Code, r.Stderr)
 		c.waitHealthy()
 	})
@@ -311,7 +305,7 @@ func TestLongPartition(t *testing.T) {
 					var away []*node
 					for i := range (n - 1) / 2 {
 						away = append(away, c.nodes[(leader.ID-1+first+i)%n])
-						c.isolate(away[i].ID)
+						c.network.Isolate(away[i].ID)
 					}
 					start := time.Now()
 					// Until an isolated leader notices, it accepts appends whose outcome stays unknown, and isolated
@@ -330,7 +324,7 @@ func TestLongPartition(t *testing.T) {
 					for time.Since(start) < *partition {
 						l.waitAppends(100)
 					}
-					c.heal()
+					c.network.Heal()
 					c.waitHealthy()
 				}, "--segment-size", "1MiB")
 			})
@@ -425,7 +419,7 @@ func TestRandomFaults(t *testing.T) {
 	counts := map[string]int{}
 	for end := time.Now().Add(length); time.Now().Before(end); {
 		counts[c.fault(rng, l)]++
-		c.heal()
+		c.network.Heal()
 		for _, n := range c.nodes {
 			n.Start()
 			n.Signal(syscall.SIGCONT)
@@ -469,11 +463,11 @@ func (c *cluster) fault(rng *rand.Rand, l *load) string {
 		n.Signal(syscall.SIGCONT)
 		return "paused"
 	case 4:
-		c.isolate(n.ID)
+		c.network.Isolate(n.ID)
 		pause()
 		return "isolated"
 	case 5:
-		c.oneWay(n.ID, rng.IntN(2) == 0)
+		c.network.OneWay(n.ID, rng.IntN(2) == 0)
 		pause()
 		return "isolated in one direction"
 	case 6:

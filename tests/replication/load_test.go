@@ -178,7 +178,7 @@ func (l *load) check() {
 	l.t.Helper()
 	l.stop()
 	l.tasks.Wait()
-	l.heal()
+	l.network.Heal()
 	for _, n := range l.nodes {
 		if n.Process == nil {
 			n.Start()

@@ -144,7 +144,7 @@ func TestRecoveryOnOffsetMismatch(t *testing.T) {
 	old := c.leader()
 	c.appendAll("common")
 	c.waitEqual()
-	c.isolate(old.ID)
+	c.network.Isolate(old.ID)
 	var wg sync.WaitGroup
 	for i := range 5 {
 		cl := old.client()
@@ -168,7 +168,7 @@ func TestRecoveryOnOffsetMismatch(t *testing.T) {
 		_, err := cl.Append(t.Context(), nil, []byte(fmt.Sprint("kept ", i)))
 		require.NoError(t, err)
 	}
-	c.heal()
+	c.network.Heal()
 	c.requireValues(append([]string{"common"}, numbered("kept ", 10)...))
 }
 
@@ -218,7 +218,7 @@ func TestLagDetection(t *testing.T) {
 	c.waitEqual()
 	slow := c.nodes[leader.ID%3]
 	// Drop what the leader sends to the follower, but not the follower's heartbeats.
-	c.cut(leader.ID, slow.ID, true)
+	c.network.Cut(leader.ID, slow.ID, true)
 	c.appendAll(numbered("v", 200)...)
 	c.eventually("the lagging follower to be out of sync", func() error {
 		st, err := leader.status()
@@ -232,7 +232,7 @@ func TestLagDetection(t *testing.T) {
 		}
 		return fmt.Errorf("%+v", st.Cluster.Replicas)
 	})
-	c.heal()
+	c.network.Heal()
 	c.requireValues(numbered("v", 200))
 }
 
@@ -276,7 +276,7 @@ func TestNotLeader(t *testing.T) {
 		_, err := n.client().Append(t.Context(), nil, []byte("x"))
 		require.Equal(t, wire.CodeNotLeader, codeOf(err), "%v", err)
 		// The error has the leader's address from this node's cluster.conf.
-		_, port, splitErr := net.SplitHostPort(c.doors[leader.ID].listener.Addr().String())
+		_, port, splitErr := net.SplitHostPort(c.network.Advertised(leader.Node))
 		require.NoError(t, splitErr)
 		require.Contains(t, err.Error(), "127.0.0.1:"+port)
 		// zue-client follows it.
@@ -295,7 +295,7 @@ func TestPartitionAndHealing(t *testing.T) {
 		name := fmt.Sprint("round ", round, " ")
 		c.appendAll(name + "before")
 		end := c.waitEqual()
-		c.isolate(leader.ID)
+		c.network.Isolate(leader.ID)
 		var others []*node
 		for _, n := range c.nodes {
 			if n != leader {
@@ -311,7 +311,7 @@ func TestPartitionAndHealing(t *testing.T) {
 		rec, err := leader.client().Read(t.Context(), end-1)
 		require.NoError(t, err)
 		require.Equal(t, name+"before", string(rec.Value))
-		c.heal()
+		c.network.Heal()
 		c.waitEqual()
 		values := c.nodes[0].values()
 		require.Equal(t, name+"during", values[len(values)-1])

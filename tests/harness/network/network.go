@@ -1,15 +1,97 @@
-package replication
+// Package network lets tests cut each direction between two real nodes.
+package network
 
 import (
 	"encoding/binary"
 	"io"
 	"net"
+	"slices"
 	"sync"
 	"testing"
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/tests/harness"
 )
+
+// Network has a proxy in front of each node. The zero Network has no proxies.
+type Network struct {
+	doors map[int]*door
+	links map[[2]int]*link // by the numbers of sender and recipient
+}
+
+// New starts the proxies of nodes that do not run yet, and makes the nodes advertise them.
+func New(t testing.TB, nodes []*harness.Node) Network {
+	t.Helper()
+	n := Network{map[int]*door{}, map[[2]int]*link{}}
+	for _, to := range nodes {
+		links := map[int]*link{}
+		for _, from := range nodes {
+			if to != from {
+				links[from.ID] = newLink()
+				n.links[[2]int{from.ID, to.ID}] = links[from.ID]
+			}
+		}
+		n.doors[to.ID] = newDoor(t, to.Address(), links)
+		to.Flags = append(slices.Clone(to.Flags), "--advertise", n.Advertised(to))
+	}
+	return n
+}
+
+// Advertised returns the address of a node's proxy, or else of the node.
+func (n Network) Advertised(node *harness.Node) string {
+	if d := n.doors[node.ID]; d != nil {
+		return d.listener.Addr().String()
+	}
+	return node.Address()
+}
+
+// Direct returns the address behind a proxy. It returns other addresses unchanged.
+func (n Network) Direct(address string) string {
+	for _, d := range n.doors {
+		if d.listener.Addr().String() == address {
+			return d.target
+		}
+	}
+	return address
+}
+
+// Start writes cluster.conf for each node, with further lines, and starts the nodes.
+func (n Network) Start(nodes []*harness.Node, lines string) {
+	for i, from := range nodes {
+		var addresses []string
+		for _, to := range nodes {
+			addresses = append(addresses, n.Advertised(to))
+		}
+		addresses[i] = from.Address()
+		from.Configure(harness.ClusterConf(addresses...) + lines)
+		from.Start()
+	}
+}
+
+// Cut cuts or restores the direction from one node to another.
+func (n Network) Cut(from, to int, cut bool) { n.links[[2]int{from, to}].setCut(cut) }
+
+// OneWay cuts everything that a node sends, or everything that it receives.
+func (n Network) OneWay(id int, sends bool) {
+	for ends, k := range n.links {
+		if sends && ends[0] == id || !sends && ends[1] == id {
+			k.setCut(true)
+		}
+	}
+}
+
+// Isolate cuts all links from and to a node. Clients still reach the node.
+func (n Network) Isolate(id int) {
+	n.OneWay(id, true)
+	n.OneWay(id, false)
+}
+
+// Heal restores all links.
+func (n Network) Heal() {
+	for _, k := range n.links {
+		k.setCut(false)
+	}
+}
 
 // door is a TCP proxy in front of a node, at the address that the node advertises. It finds out which node a connection
 // comes from, and passes it to the link between the two.
