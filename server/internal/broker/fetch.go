@@ -43,6 +43,8 @@ type FetchOptions struct {
 	CheckEpochs bool
 	// Uncommitted includes the records of open and aborted transactions. It must not be set for the whole log.
 	Uncommitted bool
+	// WaitAtGap makes the fetch wait also if the last records of a partition are removed or hidden.
+	WaitAtGap bool
 }
 
 // FetchPartition is a partition that a [Fetch] reads.

@@ -83,7 +83,7 @@ func (f *Fetch) read() {
 	}
 	for i := range f.Answer {
 		p := &f.Answer[i]
-		removed := p.Bytes == 0 && p.Next > p.Offset // the client has to move on
+		removed := p.Bytes == 0 && p.Next > p.Offset && !f.options.WaitAtGap // the client has to move on
 		f.final = f.final || removed || p.Err != nil || p.Diverged || p.Next < p.Until
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kbin"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/storage/batch"
 )
 
 // Fetch returns batches of several partitions, and waits for them. Right: read on each topic.
@@ -21,7 +23,7 @@ import (
 //   - Any node answers, with committed records. Each client counts as a consumer, whatever its replica id.
 //   - fetchsession.go has the sessions.
 //   - With read_committed, the answer has no aborted batches, and so lists no aborted transactions.
-//   - If a partition's last records are aborted or removed, an empty batch moves the client past them.
+//   - If a partition's last records are aborted or removed, a batch without data moves the client past them: see gapBatch.
 func init() {
 	topic, topicID := text.until(12), fixed(16).since(13)
 	register(api{
@@ -47,6 +49,7 @@ type longPoll struct {
 	version       int16
 	readCommitted bool
 	inSession     bool // it fetches the partitions of the connection's session
+	waitAtGap     bool // see rewindsAtGap
 }
 
 func fetch(s *session, request kmsg.Request) error {
@@ -57,15 +60,16 @@ func fetch(s *session, request kmsg.Request) error {
 		s.respond(&kmsg.FetchResponse{Version: r.Version, ErrorCode: code(err)})
 		return nil
 	}
+	waitAtGap := rewindsAtGap(r.Version, s.client)
 	f := s.caller.NewFetch(len(partitions), broker.FetchOptions{
 		MaxBytes: int(min(r.MaxBytes, maxFetchBytes)), MinBytes: int(r.MinBytes), Wait: time.Duration(r.MaxWaitMillis) * time.Millisecond,
-		AllPartitions: true, CheckEpochs: true, Uncommitted: r.IsolationLevel == 0,
+		AllPartitions: true, CheckEpochs: true, Uncommitted: r.IsolationLevel == 0, WaitAtGap: waitAtGap,
 	})
 	for i := range partitions {
 		f.Partitions = append(f.Partitions, partitions[i].FetchPartition)
 	}
 	f.Use(s.prepared)
-	s.prepared, s.longPoll = nil, longPoll{f, r.Version, r.IsolationLevel != 0, inSession}
+	s.prepared, s.longPoll = nil, longPoll{f, r.Version, r.IsolationLevel != 0, inSession, waitAtGap}
 	if err := f.Read(); err != nil {
 		return err
 	}
@@ -251,8 +255,8 @@ func (e *fetchEncoder) partition(p *broker.Fetched) {
 		start, end, aborted = -1, -1, 0
 	case p.Err != nil:
 		start, end = -1, -1
-	case p.Bytes == 0 && p.Next > p.Offset:
-		gap = p.EmptyBatch(e.epoch)
+	case p.Bytes == 0 && p.Next > p.Offset && !e.waitAtGap:
+		gap = e.gapBatch(p.Next - 1)
 	}
 	if e.readCommitted && p.Err == nil {
 		aborted = 0
@@ -268,6 +272,34 @@ func (e *fetchEncoder) partition(p *broker.Fetched) {
 	}
 	e.count(p.Bytes + len(gap))
 	e.b = append(e.b, gap...)
+}
+
+// gapBatch returns a batch for the last offset of a gap. It begins there, because sarama 1.38 ignores the length of an empty batch.
+// With read_committed, it is a marker, as at the end of Kafka's aborted records. After an empty batch, kafkajs would repeat its
+// fetch at once, and librdkafka would not commit its new position.
+func (e *fetchEncoder) gapBatch(last uint64) []byte {
+	body := abortMarker
+	if !e.readCommitted {
+		body = batch.Empty(0)
+	}
+	return append(batch.AppendFrameInEpoch(nil, last, e.epoch, batch.Checksum(body), len(body)), body...)
+}
+
+// abortMarker is the body of a control batch in Kafka's format that aborts the transaction of no producer.
+var abortMarker = func() []byte {
+	const transactionalControl = 0x30
+	record := kmsg.Record{Length: 16, Key: make([]byte, 4), Value: make([]byte, 6)} // versions, type and coordinator epoch are 0
+	marker := kmsg.RecordBatch{
+		Attributes: transactionalControl, FirstTimestamp: -1, MaxTimestamp: -1, ProducerID: -1, ProducerEpoch: -1, FirstSequence: -1,
+		NumRecords: 1, Records: record.AppendTo(nil),
+	}
+	return marker.AppendTo(nil)[batch.FrameSize:]
+}()
+
+// rewindsAtGap reports whether the client may be the Reader of segmentio/kafka-go, whatever its name. It goes back to offset 1 after
+// an empty batch, and takes a marker for a record. So it gets neither, and stays before the gap until a record follows.
+func rewindsAtGap(version int16, client string) bool {
+	return version == 10 && !strings.HasPrefix(client, "kafka-python")
 }
 
 // The next three methods return the value of a tag, or nil to leave it out. The final 0 is the empty list of nested tags.
