@@ -18,6 +18,8 @@ import (
 //
 //   - The leader leads all partitions, and is the controller.
 //   - It creates missing topics if the client and the server allow that, and describes them at once. This needs the right create.
+//   - A librdkafka with version 13 also gets the nodes that are down, if it names topics. Its transactional producer hangs for ever
+//     when the coordinator of its group leaves the list (confluentinc/librdkafka#5511). Its calls that ask each node name no topics.
 func init() {
 	register(api{
 		key: kmsg.Metadata, min: 0, max: 13, answer: reply(metadata),
@@ -44,6 +46,9 @@ func metadata(s *session, r *kmsg.MetadataRequest, a *kmsg.MetadataResponse) (er
 	s.catchUp()
 	c, b := &s.caller, s.brokers()
 	a.ClusterID, a.ControllerID, a.Brokers = &b.id, b.leader, b.nodes
+	if s.librdkafka && r.Version >= 13 && len(r.Topics) > 0 {
+		a.Brokers = s.allNodes()
+	}
 	switch {
 	case r.Topics == nil || r.Version == 0 && len(r.Topics) == 0:
 		err = describeAll(c, &b, a)

@@ -4,6 +4,7 @@ import (
 	"maps"
 	"regexp"
 	"slices"
+	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -75,6 +76,7 @@ func apiVersions(s *session, r *kmsg.ApiVersionsRequest, a *kmsg.ApiVersionsResp
 
 // checkClient checks what a client says about itself, and about the node that it expects.
 func (s *session) checkClient(r *kmsg.ApiVersionsRequest) error {
+	s.librdkafka = strings.Contains(r.ClientSoftwareName, "rdkafka") || strings.HasPrefix(r.ClientSoftwareName, "confluent-kafka")
 	switch {
 	case r.Version >= 3 && !(validSoftware.MatchString(r.ClientSoftwareName) && validSoftware.MatchString(r.ClientSoftwareVersion)):
 		return kerr.InvalidRequest

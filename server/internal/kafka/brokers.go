@@ -72,6 +72,14 @@ func (b *brokers) find(id int32) *node {
 	return nil
 }
 
+// allNodes includes the nodes that are down.
+func (s *session) allNodes() (nodes []node) {
+	for _, n := range s.caller.Nodes().Nodes {
+		nodes = append(nodes, s.node(n))
+	}
+	return nodes
+}
+
 // liveNodes leaves out nodes that are down, as Kafka does, because some calls of clients need an answer from each node. A
 // node that reaches no majority may itself be cut off, so it names all nodes.
 func liveNodes(c *wire.ClusterStatus) (live []wire.NodeStatus) {

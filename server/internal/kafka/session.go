@@ -54,6 +54,7 @@ type session struct {
 	caller      broker.Caller
 	correlation int32
 	client      string // the name that the client gives itself
+	librdkafka  bool   // the client has named librdkafka, or a binding of it, as its software
 
 	sasl      saslLogin
 	streaming bool     // the session does not expect a long wait: see run
