@@ -5,6 +5,7 @@ import (
 	"context"
 	"math/rand/v2"
 	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -44,6 +45,8 @@ type tested struct {
 	terse     bool     // it does not report why the server has refused it
 	needs     []string // a command that succeeds if the client is installed
 	long      bool     // it runs only with -long
+
+	uncommitted bool // it lacks read_committed
 }
 
 var clients = []tested{
@@ -63,6 +66,10 @@ var clients = []tested{
 	kafkaPython("kafka-python-2.0", "2.0.2"),
 	{name: "java", client: newJavaClient(apache.New), codecs: allCodecs, idempotent: true, needs: []string{"which", "javac", "mvn"}},
 	{name: "java-3.9", client: newJavaClient(apache.Old), codecs: allCodecs, idempotent: true, needs: []string{"which", "javac", "mvn"}, long: true},
+}
+
+func clientNamed(name string) *tested {
+	return &clients[slices.IndexFunc(clients, func(d tested) bool { return d.name == name })]
 }
 
 func init() {

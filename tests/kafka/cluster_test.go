@@ -27,9 +27,10 @@ import (
 // timeout limits each test, so that a client that hangs fails.
 const timeout = 4 * time.Minute
 
-// TestMain builds the programs and runs the tests, unless this process is a member of a group.
+// TestMain builds the programs and runs the tests, unless this process is a member of a group or a worker of a pipeline.
 func TestMain(m *testing.M) {
-	if len(os.Args) < 2 || os.Args[1] != "member" {
+	roles := map[string]func([]string) error{"member": runMember, "worker": runWorker}
+	if len(os.Args) < 2 || roles[os.Args[1]] == nil {
 		os.Exit(harness.With(func() int {
 			if err := buildDrivers(); err != nil {
 				fmt.Fprintln(os.Stderr, err)
@@ -39,7 +40,7 @@ func TestMain(m *testing.M) {
 			return m.Run()
 		}))
 	}
-	if err := runMember(os.Args[2:]); err != nil {
+	if err := roles[os.Args[1]](os.Args[2:]); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}

@@ -26,6 +26,7 @@ import (
 //	SERVERS consume TOPIC NUMBER
 //	SERVERS member TOPIC SESSION_MS
 //	SERVERS login TOPIC MECHANISM USER PASSWORD CA_FILE
+//	SERVERS transform GROUP TRANSACTIONAL_ID (only for TestPipeline)
 type driver []string
 
 // buildDrivers builds the program in the directory driver with the new clients, and again with the imports of the old ones.
@@ -57,7 +58,7 @@ func kafkaPython(name, version string) tested {
 	dir := "installed/kafka-python-" + version
 	return tested{
 		name: name, client: driver{"python3", "driver/kafka_python.py", dir}, codecs: allCodecs, idempotent: version >= "2.2",
-		terse: version != "2.3.3", long: version == "2.3.3", needs: []string{"test", "-d", dir},
+		terse: version != "2.3.3", long: version == "2.3.3", needs: []string{"test", "-d", dir}, uncommitted: version < "2.2",
 	}
 }
 

@@ -81,19 +81,7 @@ func (g *group) produce() {
 
 // keepProducing produces until stop is called.
 func (g *group) keepProducing() (stop func()) {
-	ctx, cancel := context.WithCancel(g.t.Context())
-	var task sync.WaitGroup
-	task.Go(func() {
-		for ticks := time.Tick(heartbeat / 2); ctx.Err() == nil; <-ticks {
-			g.produce()
-		}
-	})
-	stop = func() {
-		cancel()
-		task.Wait()
-	}
-	g.t.Cleanup(stop)
-	return stop
+	return every(g.t, heartbeat/2, func(context.Context) { g.produce() })
 }
 
 // await waits until the group has a state and n members. In a stable group, each member must have partitions, and each
@@ -304,18 +292,13 @@ func TestManyGroups(t *testing.T) {
 	})
 }
 
-// TestUnsupported checks that librdkafka reports an error at once for transactions and for the newer protocol of groups.
+// TestUnsupported checks that librdkafka reports an error at once for the newer protocol of groups.
 // franz-go falls back to the classic one.
 func TestUnsupported(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
-	p, err := rdkafka.NewProducer(&rdkafka.ConfigMap{"bootstrap.servers": c.servers[0], "transactional.id": "t"})
-	require.NoError(t, err)
-	defer p.Close()
-	require.ErrorContains(t, p.InitTransactions(ctx), "Zue has no transactions")
-
 	m, err := rdkafka.NewConsumer(&rdkafka.ConfigMap{"bootstrap.servers": c.servers[0], "group.id": "g", "group.protocol": "consumer"})
 	require.NoError(t, err)
 	require.NoError(t, m.Subscribe("default", nil)) // m stays open, because Close hangs after a fatal error

@@ -6,7 +6,6 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -17,7 +16,7 @@ import (
 )
 
 // Each member of a group is a process, so that tests can kill and stall it. It prints the value of each record as a line, and
-// then commits it. SIGTERM stops it cleanly.
+// then commits it. It reads only committed records, if its client can. SIGTERM stops it cleanly.
 
 // heartbeat is the time between two heartbeats, commits and fetches of a member.
 const heartbeat = 200 * time.Millisecond
@@ -31,8 +30,7 @@ type membership struct {
 
 // command returns the process of a member that uses a client.
 func (m membership) command(name string) *exec.Cmd {
-	i := slices.IndexFunc(clients, func(d tested) bool { return d.name == name })
-	return clients[i].client.member(m)
+	return clientNamed(name).client.member(m)
 }
 
 func (franz) member(m membership) *exec.Cmd {
@@ -65,7 +63,7 @@ func runMember(args []string) error {
 
 // franz rebalances cooperatively, which is its default.
 func (m membership) franz(ctx context.Context) error {
-	cl, err := kgo.NewClient(kgo.SeedBrokers(m.servers...), kgo.ConsumerGroup(m.name), kgo.ConsumeTopics(m.name), kgo.AutoCommitMarks(),
+	cl, err := kgo.NewClient(kgo.SeedBrokers(m.servers...), kgo.ConsumerGroup(m.name), kgo.ConsumeTopics(m.name), kgo.AutoCommitMarks(), readCommitted,
 		kgo.SessionTimeout(m.session), kgo.HeartbeatInterval(heartbeat), kgo.AutoCommitInterval(heartbeat), kgo.BlockRebalanceOnPoll())
 	if err != nil {
 		return err
@@ -83,7 +81,7 @@ func (m membership) franz(ctx context.Context) error {
 
 func (m membership) segmentio(ctx context.Context) error {
 	in := kafkago.NewReader(kafkago.ReaderConfig{
-		Brokers: m.servers, GroupID: m.name, Topic: m.name, SessionTimeout: m.session, HeartbeatInterval: heartbeat,
+		Brokers: m.servers, GroupID: m.name, Topic: m.name, IsolationLevel: kafkago.ReadCommitted, SessionTimeout: m.session, HeartbeatInterval: heartbeat,
 		CommitInterval: heartbeat, MaxWait: time.Second, JoinGroupBackoff: heartbeat, RebalanceTimeout: 10 * time.Second,
 	})
 	for ctx.Err() == nil {

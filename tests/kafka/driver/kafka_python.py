@@ -60,8 +60,9 @@ def consume(topic, number):
 def member(topic, session_ms):
     signals = []
     signal.signal(signal.SIGTERM, lambda number, _: signals.append(number))
+    settings = {'isolation_level': 'read_committed'} if 'isolation_level' in kafka.KafkaConsumer.DEFAULT_CONFIG else {}
     consumer = kafka.KafkaConsumer(topic, bootstrap_servers=servers, group_id=topic, auto_offset_reset='earliest',
-                                   session_timeout_ms=int(session_ms), heartbeat_interval_ms=200, auto_commit_interval_ms=200)
+                                   session_timeout_ms=int(session_ms), heartbeat_interval_ms=200, auto_commit_interval_ms=200, **settings)
     while not signals:
         for records in consumer.poll(timeout_ms=200).values():
             sys.stdout.write(''.join(record.value.decode() + '\n' for record in records))

@@ -112,6 +112,7 @@ func (c ibm) consume(n int) error {
 
 func (c ibm) member(ctx context.Context, session time.Duration) error {
 	config := sarama.NewConfig()
+	config.Consumer.IsolationLevel = sarama.ReadCommitted
 	config.Consumer.Offsets.Initial = sarama.OffsetOldest
 	config.Consumer.Offsets.AutoCommit.Interval = heartbeat
 	config.Consumer.Group.Session.Timeout = session

@@ -7,6 +7,7 @@ import java.util.concurrent.Future;
 import org.apache.kafka.clients.admin.*;
 import org.apache.kafka.clients.consumer.*;
 import org.apache.kafka.clients.producer.*;
+import org.apache.kafka.common.KafkaException;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.errors.WakeupException;
 import org.apache.kafka.common.serialization.*;
@@ -29,6 +30,7 @@ public class Client {
             case "produce" -> produce(topic, args[3]);
             case "consume" -> consume(topic, Integer.parseInt(args[3]));
             case "member" -> member(topic, args[3]);
+            case "transform" -> transform(args[2], args[3]);
             case "login" -> login(topic, args[3], args[4], args[5], args[6]);
             case "warm-up" -> warmUp(topic);
             default -> throw new IllegalArgumentException("unknown command " + args[1]);
@@ -81,7 +83,7 @@ public class Client {
     /** See members_test.go. */
     static void member(String topic, String sessionMillis) {
         settings.putAll(Map.of("group.id", topic, "auto.offset.reset", "earliest", "session.timeout.ms", sessionMillis,
-            "heartbeat.interval.ms", "200", "auto.commit.interval.ms", "200"));
+            "heartbeat.interval.ms", "200", "auto.commit.interval.ms", "200", "isolation.level", "read_committed"));
         try (var consumer = newConsumer()) {
             sun.misc.Signal.handle(new sun.misc.Signal("TERM"), signal -> consumer.wakeup());
             consumer.subscribe(List.of(topic));
@@ -90,6 +92,42 @@ public class Client {
             }
         } catch (WakeupException stopped) {
             // close has committed the offsets, and left the group
+        }
+    }
+
+    /** See workers_test.go. */
+    static void transform(String group, String id) {
+        settings.putAll(Map.of("group.id", group, "auto.offset.reset", "earliest", "enable.auto.commit", "false", "isolation.level", "read_committed",
+            "session.timeout.ms", "3000", "heartbeat.interval.ms", "200", "transactional.id", id, "transaction.timeout.ms", "5000"));
+        var producer = newProducer();
+        var consumer = newConsumer();
+        producer.initTransactions();
+        consumer.subscribe(List.of("input"));
+        while (true) {
+            var batch = consumer.poll(Duration.ofSeconds(1));
+            if (batch.isEmpty()) {
+                continue;
+            }
+            boolean commit = Math.random() > 1.0 / 5;
+            producer.beginTransaction();
+            try {
+                var offsets = new HashMap<TopicPartition, OffsetAndMetadata>();
+                for (var r : batch) {
+                    byte[] key = (group + " " + new String(r.key())).getBytes(), value = commit ? r.value() : "ABORTED".getBytes();
+                    List.of("output", "latest").forEach(topic -> producer.send(new ProducerRecord<>(topic, r.partition(), key, value)));
+                    offsets.put(new TopicPartition(r.topic(), r.partition()), new OffsetAndMetadata(r.offset() + 1));
+                }
+                producer.flush(); // an abort drops the records that are not sent yet
+                producer.sendOffsetsToTransaction(offsets, consumer.groupMetadata());
+                if (commit) {
+                    producer.commitTransaction();
+                    continue;
+                }
+            } catch (KafkaException e) {
+                System.err.println(e);
+            }
+            producer.abortTransaction(); // throws if the error was fatal
+            batch.partitions().forEach(partition -> consumer.seek(partition, batch.records(partition).get(0).offset()));
         }
     }
 
