@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/zue-log/zue/tests/harness"
 	"github.com/zue-log/zue/tests/harness/apache"
@@ -21,24 +22,42 @@ var connectors = &javaProgram{
 
 func init() {
 	programs = append(programs, program{
-		name: "Kafka Connect", checks: "two workers with a source and a sink, which crash and restart; at least once", version: connectors.longVersion,
+		name: "Kafka Connect", checks: "two workers with a source and a sink, which crash and restart; at least once, and a source with exactly once",
+		version: connectors.longVersion,
 	})
 }
 
 // connect is a cluster of Kafka Connect with the connectors of java/Connectors.java.
 type connect struct {
 	*cluster
-	workers []*harness.Process // including ended workers
-	url     string             // of the newest worker
+	exactlyOnce string             // exactly.once.source.support
+	workers     []*harness.Process // including ended workers
+	url         string             // of the newest worker
 }
 
 // TestConnect copies numbers from a source to a sink while leaders are killed, and a worker. Then a new worker takes over. It must
 // find the connectors and their offsets in Zue.
-func TestConnect(t *testing.T) {
+func TestConnect(t *testing.T) { runConnect(t, "disabled") }
+
+// TestConnectExactlyOnce is TestConnect with a source that must write each number once.
+func TestConnectExactlyOnce(t *testing.T) {
+	c := runConnect(t, "enabled")
+	reader, seen := c.newClient(kgo.ConsumeTopics("numbers"), readCommitted), map[string]bool{}
+	for ctx := oneCall(t); len(seen) < 2*2100; {
+		require.NoError(t, ctx.Err())
+		for r := range reader.PollFetches(ctx).RecordsAll() {
+			require.True(t, r.Attrs.IsTransactional())
+			require.False(t, seen[string(r.Value)], "%s is doubled", r.Value)
+			seen[string(r.Value)] = true
+		}
+	}
+}
+
+func runConnect(t *testing.T, exactlyOnce string) *connect {
 	skipUnlessLong(t)
 	t.Parallel()
 	connectors.build(t)
-	c := &connect{cluster: newCluster(t)}
+	c := &connect{cluster: newCluster(t), exactlyOnce: exactlyOnce}
 	first := c.startWorker()
 	second := c.startWorker()
 	c.countTo(1000)
@@ -64,6 +83,7 @@ func TestConnect(t *testing.T) {
 	for _, name := range []string{"source", "sink"} {
 		c.request("GET", "/connectors/"+name+"/status", "", `(.*"state":"RUNNING"){3}`)
 	}
+	return c
 }
 
 func (c *connect) startWorker() *harness.Process {
@@ -82,7 +102,9 @@ value.converter=org.apache.kafka.connect.storage.StringConverter
 offset.flush.interval.ms=500
 scheduled.rebalance.max.delay.ms=0
 consumer.session.timeout.ms=10000
-`, strings.Join(c.servers, ","), c.url)))
+consumer.isolation.level=read_committed
+exactly.once.source.support=%s
+`, strings.Join(c.servers, ","), c.url, c.exactlyOnce)))
 	c.workers = append(c.workers, worker)
 	awaitStart(c.t, worker, func() bool { return c.try("GET", "/health", "", `"healthy"`) == nil })
 	return worker

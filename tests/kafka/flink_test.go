@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/tests/harness"
 )
 
 var flinkJob = &javaProgram{name: "flink", classes: []string{"FlinkJob"}, artifacts: []string{
@@ -17,7 +19,7 @@ var flinkJob = &javaProgram{name: "flink", classes: []string{"FlinkJob"}, artifa
 
 func init() {
 	programs = append(programs, program{
-		name: "Flink", checks: "exact counts after a restart from a checkpoint, new partitions; a sink with at least once",
+		name: "Flink", checks: "exact counts after a restart from a checkpoint, new partitions; a sink with at least once, and with exactly once",
 		version: func(t *testing.T) string {
 			return flinkJob.longVersion(t) + " with connector " + flinkJob.jarVersion(t, "flink-connector-kafka")
 		},
@@ -30,7 +32,7 @@ func TestFlink(t *testing.T) {
 	skipUnlessLong(t)
 	t.Parallel()
 	s, poison := newShop(t, "orders", "counts"), filepath.Join(t.TempDir(), "poison")
-	flinkJob.start(t, strings.Join(s.servers, ","), poison)
+	flinkJob.start(t, strings.Join(s.servers, ","), poison, "AT_LEAST_ONCE", t.TempDir())
 	s.sell()
 	s.awaitCounts()
 
@@ -51,14 +53,31 @@ func TestFlink(t *testing.T) {
 	require.NoFileExists(t, poison)
 }
 
+// TestFlinkExactlyOnce runs java/FlinkJob.java with a transactional sink. A new process commits the transactions of the last
+// checkpoint again, and aborts the later ones.
+func TestFlinkExactlyOnce(t *testing.T) {
+	skipUnlessLong(t)
+	t.Parallel()
+	s, dir := newShop(t, "orders", "counts"), t.TempDir()
+	s.countExactlyOnce(func() *harness.Process {
+		return flinkJob.start(t, strings.Join(s.servers, ","), "", "EXACTLY_ONCE", dir)
+	})
+	s.awaitCounts()
+}
+
+// counts returns the number of orders of each customer.
+func (s *shop) counts() map[string]string {
+	counts := map[string]string{}
+	for i := range customers {
+		counts[string(s.order(i).Value)] = fmt.Sprint((s.orders - i + customers - 1) / customers)
+	}
+	return counts
+}
+
 // awaitCounts waits until Flink has counted all orders, and a checkpoint has committed their offsets.
 func (s *shop) awaitCounts() {
 	s.t.Helper()
-	want := map[string]string{}
-	for i := range customers {
-		want[string(s.order(i).Value)] = fmt.Sprint((s.orders - i + customers - 1) / customers)
-	}
-	s.awaitTable("counts", want)
+	s.awaitTable("counts", s.counts())
 	flink := group{cluster: *s.cluster, name: "flink"}
 	require.Equal(s.t, s.orders, flink.awaitCommitted(s.orders))
 }

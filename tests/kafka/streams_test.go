@@ -3,12 +3,15 @@ package kafka
 import (
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -18,9 +21,11 @@ import (
 
 var streamsJob = &javaProgram{name: "streams", classes: []string{"StreamsJob"}, artifacts: []string{"org.apache.kafka:kafka-streams:" + apache.New}}
 
+var streamsTopics = []string{"orders", "payments", "addresses", "by-customer", "by-minute", "paid", "shipped", "counts"}
+
 func init() {
 	programs = append(programs, program{
-		name: "Kafka Streams", checks: "grouping, windows, joins, restoring state after a crash; at least once", version: streamsJob.longVersion,
+		name: "Kafka Streams", checks: "grouping, windows, joins, restoring state after a crash; at least once, and exactly once", version: streamsJob.longVersion,
 	})
 }
 
@@ -70,7 +75,7 @@ func (c *cluster) awaitTable(topic string, want map[string]string) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), timeout)
 	defer cancel()
-	reader, got := c.newClient(kgo.ConsumeTopics(topic)), map[string]string{}
+	reader, got := c.newClient(kgo.ConsumeTopics(topic), readCommitted), map[string]string{}
 	defer reader.Close()
 	for includes(got, want) != nil && ctx.Err() == nil {
 		for r := range reader.PollFetches(ctx).RecordsAll() {
@@ -95,8 +100,10 @@ func includes(got, want map[string]string) error {
 func TestStreams(t *testing.T) {
 	skipUnlessLong(t)
 	t.Parallel()
-	s := newShop(t, "orders", "payments", "addresses", "by-customer", "by-minute", "paid", "shipped")
-	start := func() *harness.Process { return streamsJob.start(t, strings.Join(s.servers, ","), t.TempDir()) }
+	s := newShop(t, streamsTopics...)
+	start := func() *harness.Process {
+		return streamsJob.start(t, strings.Join(s.servers, ","), t.TempDir(), "at_least_once")
+	}
 	instances := []*harness.Process{start(), start()}
 	s.move("Rome")
 	unpaid := s.sell()
@@ -128,6 +135,59 @@ func TestStreams(t *testing.T) {
 	s.move("Oslo")
 	s.awaitStreams("Oslo", s.orders)
 	last.Await(`restored [1-9]\d* records of customers`)
+}
+
+// TestStreamsExactlyOnce runs java/StreamsJob.java with exactly_once_v2.
+func TestStreamsExactlyOnce(t *testing.T) {
+	skipUnlessLong(t)
+	t.Parallel()
+	s, dir := newShop(t, streamsTopics...), t.TempDir()
+	s.move("Rome")
+	s.countExactlyOnce(func() *harness.Process {
+		return streamsJob.start(t, strings.Join(s.servers, ","), dir, "exactly_once_v2")
+	})
+	s.awaitStreams("Rome", 0)
+}
+
+// countExactlyOnce sells while it kills leaders, and an application that counts the orders of each customer. The topic "counts"
+// must have 1, 2, 3, ... for each customer.
+func (s *shop) countExactlyOnce(start func() *harness.Process) {
+	reader, counts, counted := s.newClient(kgo.ConsumeTopics("counts"), readCommitted), map[string]int{}, 0
+	await := func(orders int64) {
+		for ctx := oneCall(s.t); int64(counted) < orders; {
+			require.NoError(s.t, ctx.Err(), "counted %d of %d orders", counted, orders)
+			for r := range reader.PollFetches(ctx).RecordsAll() {
+				counted++
+				counts[string(r.Key)]++
+				require.Equal(s.t, fmt.Sprint(counts[string(r.Key)]), string(r.Value), "%s at offset %d", r.Key, r.Offset)
+			}
+		}
+	}
+	application := start()
+	var sold atomic.Int64
+	stop := every(s.t, 50*time.Millisecond, func(context.Context) {
+		assert.NoError(s.t, s.client.ProduceSync(context.Background(), s.order(int(sold.Load()))).FirstErr())
+		sold.Add(1)
+	})
+	for _, kill := range []struct{ application, leader bool }{{false, true}, {true, false}, {true, true}} {
+		await(sold.Load() + 20)
+		time.Sleep(rand.N(time.Second)) // await returns right after a commit
+		if kill.application {
+			_ = application.End(syscall.SIGKILL) // its error says "killed"
+		}
+		if kill.leader {
+			s.killLeader()()
+		}
+		if kill.application {
+			application = start()
+		}
+	}
+	await(sold.Load() + 20)
+	stop()
+	s.orders = int(sold.Load())
+	await(sold.Load())
+	require.Equal(s.t, fmt.Sprint(s.counts()), fmt.Sprint(counts))
+	s.t.Logf("counted %d orders", s.orders)
 }
 
 func (s *shop) pay(orders []*kgo.Record) {

@@ -15,6 +15,7 @@ public class Connectors {
         public List<Map<String, String>> taskConfigs(int n) {
             return IntStream.range(0, n).mapToObj(i -> Map.of("task", "" + i, "last", last)).toList();
         }
+        public ExactlyOnceSupport exactlyOnceSupport(Map<String, String> settings) { return ExactlyOnceSupport.SUPPORTED; }
         public Class<NumbersTask> taskClass() { return NumbersTask.class; }
         public ConfigDef config() { return new ConfigDef(); }
         public String version() { return "1"; }

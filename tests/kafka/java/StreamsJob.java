@@ -2,15 +2,17 @@ import java.time.Duration;
 import java.util.*;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.Serdes;
+import org.apache.kafka.common.utils.Bytes;
 import org.apache.kafka.streams.*;
 import org.apache.kafka.streams.kstream.*;
 import org.apache.kafka.streams.processor.StateRestoreListener;
+import org.apache.kafka.streams.state.KeyValueStore;
 
-/** An instance of an application of Kafka Streams: see streams_test.go. The arguments are the servers and the directory for RocksDB. */
+/** An instance of an application of Kafka Streams: see streams_test.go. Arguments: the servers, the directory for RocksDB, and the guarantee. */
 public class StreamsJob {
     public static void main(String[] args) {
         var settings = new Properties();
-        settings.putAll(Map.of("bootstrap.servers", args[0], "state.dir", args[1], "application.id", "shop",
+        settings.putAll(Map.of("bootstrap.servers", args[0], "state.dir", args[1], "application.id", "shop", "processing.guarantee", args[2],
             "default.key.serde", Serdes.StringSerde.class, "default.value.serde", Serdes.StringSerde.class,
             "commit.interval.ms", 200, "repartition.purge.interval.ms", 200, "session.timeout.ms", 10_000, "heartbeat.interval.ms", 500));
         var streams = new KafkaStreams(topology(), settings);
@@ -35,6 +37,8 @@ public class StreamsJob {
         KStream<String, String> orders = builder.stream("orders");
         var byCustomer = orders.map((order, customer) -> KeyValue.pair(customer, order)).groupByKey();
         byCustomer.reduce(StreamsJob::union, Materialized.as("customers")).toStream().to("by-customer");
+        byCustomer.count(Materialized.<String, Long, KeyValueStore<Bytes, byte[]>>as("counts").withCachingDisabled())
+            .toStream().mapValues(count -> count.toString()).to("counts");
         byCustomer.windowedBy(TimeWindows.ofSizeAndGrace(minute, grace)).reduce(StreamsJob::union, Materialized.as("minutes"))
             .toStream((key, value) -> key.key() + "@" + key.window().start()).to("by-minute");
         orders.join(builder.<String, String>stream("payments"), (customer, amount) -> customer + " pays " + amount,
