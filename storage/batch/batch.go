@@ -127,11 +127,9 @@ func Append(dst []byte, records []Record, now int64) []byte {
 	return b.Body()
 }
 
-// Empty returns a body without records, as compaction could leave it.
-func Empty(lastOffsetDelta int32) []byte {
-	return appendHeader(nil, Header{
-		LastOffsetDelta: lastOffsetDelta, BaseTimestamp: noTimestamp, MaxTimestamp: noTimestamp, ProducerID: -1, ProducerEpoch: -1, BaseSequence: -1,
-	})
+// Empty returns a body without records that takes up one offset.
+func Empty() []byte {
+	return appendHeader(nil, Header{BaseTimestamp: noTimestamp, MaxTimestamp: noTimestamp, ProducerID: -1, ProducerEpoch: -1, BaseSequence: -1})
 }
 
 // Builder encodes a batch whose records are added in several steps.

@@ -229,6 +229,32 @@ func TestRebuildWithTransactions(t *testing.T) {
 	}
 }
 
+// librdkafka compares positions by their epochs first, so it would not commit an offset after a gap with a later epoch.
+func TestGapHasNoLaterEpochThanTheNextBatch(t *testing.T) {
+	c := newCluster(t, 1, "")
+	p := c.newTransactor("p", time.Hour)
+	p.transact("aborted", false)
+	require.NoError(t, p.send("default", 1, "open"))
+	c.nodes[0].Stop()
+	c.nodes[0].Start()
+	epochAt := func(offset int64) int32 {
+		r, at := kmsg.NewPtrFetchRequest(), kmsg.NewFetchRequestTopicPartition()
+		r.Version, r.IsolationLevel, at.FetchOffset = 11, 1, offset
+		r.Topics = []kmsg.FetchRequestTopic{{Topic: "default", Partitions: []kmsg.FetchRequestTopicPartition{at}}}
+		var got kmsg.FetchResponseTopicPartition
+		require.NoError(t, p.ask(r, func(a kmsg.Response) int16 {
+			got = a.(*kmsg.FetchResponse).Topics[0].Partitions[0]
+			return got.ErrorCode
+		}))
+		var b kmsg.RecordBatch
+		require.NoError(t, b.ReadFrom(got.RecordBatches))
+		return b.PartitionLeaderEpoch
+	}
+	gap := epochAt(0)
+	require.NoError(t, p.end(true))
+	require.Equal(t, epochAt(1), gap)
+}
+
 func TestDamageBesideATransaction(t *testing.T) {
 	c := newCluster(t, 1, "")
 	n, p, cl := c.nodes[0], c.newTransactor("p", time.Hour), c.dial()

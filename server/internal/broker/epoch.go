@@ -78,7 +78,7 @@ func (c *Caller) EndOfEpoch(p PartitionRef, epoch int32) (int64, error) {
 // EpochAt returns the leader epoch of the first batch of a partition from an offset on, or else the current epoch.
 // It needs the right describe. If it cannot tell, it returns NoEpoch, with which clients still work.
 func (c *Caller) EpochAt(p PartitionRef, offset uint64) int32 {
-	c.Meter.TakeTurn()
+	c.Meter.Yield()
 	bounds, err := c.bounds(wire.RightDescribe, &p)
 	if err != nil {
 		return NoEpoch

@@ -3,7 +3,6 @@ package broker
 import (
 	"context"
 	"errors"
-	"math"
 	"slices"
 	"sync"
 	"time"
@@ -12,7 +11,6 @@ import (
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage"
-	"github.com/zue-log/zue/storage/batch"
 )
 
 const (
@@ -73,12 +71,6 @@ type Fetched struct {
 	EpochEnd uint64
 
 	records uint64
-}
-
-// EmptyBatch returns a batch without records, with its frame, that moves a client from Offset to Next.
-func (p *Fetched) EmptyBatch(epoch int32) []byte {
-	body := batch.Empty(int32(min(p.Next-p.Offset-1, math.MaxInt32)))
-	return append(batch.AppendFrameInEpoch(nil, p.Offset, epoch, batch.Checksum(body), len(body)), body...)
 }
 
 // Fetch reads batches of several partitions, for which it needs the right read. A protocol appends to Partitions, and calls

@@ -93,7 +93,7 @@ const fetchByID = 13
 
 // finishLongPoll answers s.longPoll when there are enough records, or its time is up.
 func (s *session) finishLongPoll() error {
-	e := fetchEncoder{longPoll: s.longPoll}
+	e := fetchEncoder{longPoll: s.longPoll, caller: &s.caller}
 	s.longPoll, s.streaming = longPoll{}, true
 	defer e.Release()
 	noLeader := e.Finish()
@@ -161,6 +161,7 @@ func wrongLeader(p broker.Fetched) bool {
 // fetchEncoder encodes a fetch response around its batches, which go from the mapped files to the connection.
 type fetchEncoder struct {
 	longPoll
+	caller  *broker.Caller
 	session int32
 	epoch   int32    // the current leader epoch
 	cluster *brokers // nil: the response does not name the leader
@@ -256,7 +257,7 @@ func (e *fetchEncoder) partition(p *broker.Fetched) {
 	case p.Err != nil:
 		start, end = -1, -1
 	case p.Bytes == 0 && p.Next > p.Offset && !e.waitAtGap:
-		gap = e.gapBatch(p.Next - 1)
+		gap = e.gapBatch(p.Ref, p.Next-1)
 	}
 	if e.readCommitted && p.Err == nil {
 		aborted = 0
@@ -277,12 +278,12 @@ func (e *fetchEncoder) partition(p *broker.Fetched) {
 // gapBatch returns a batch for the last offset of a gap. It begins there, because sarama 1.38 ignores the length of an empty batch.
 // With read_committed, it is a marker, as at the end of Kafka's aborted records. After an empty batch, kafkajs would repeat its
 // fetch at once, and librdkafka would not commit its new position.
-func (e *fetchEncoder) gapBatch(last uint64) []byte {
+func (e *fetchEncoder) gapBatch(ref broker.PartitionRef, last uint64) []byte {
 	body := abortMarker
 	if !e.readCommitted {
-		body = batch.Empty(0)
+		body = batch.Empty()
 	}
-	return append(batch.AppendFrameInEpoch(nil, last, e.epoch, batch.Checksum(body), len(body)), body...)
+	return append(batch.AppendFrameInEpoch(nil, last, e.caller.EpochAt(ref, last), batch.Checksum(body), len(body)), body...)
 }
 
 // abortMarker is the body of a control batch in Kafka's format that aborts the transaction of no producer.

@@ -7,6 +7,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/storage/batch"
 )
 
 // snapshotFileMemory is the approximate memory, in bytes, for each file in the answer to a snapshot request.
@@ -91,7 +92,8 @@ func headerOf(f *broker.Fetch, p *broker.Fetched) wire.FetchedPartition {
 	case p.Bytes > 0:
 		header.Format, header.Seed = wire.Format(f.Entries.Format), f.Entries.Seed
 	case p.Offset < p.Next && p.Next < p.Until: // without data, the client would continue at the end
-		header.Format, header.Data = wire.FormatBatches, p.EmptyBatch(broker.NoEpoch)
+		body := batch.Empty()
+		header.Format, header.Data = wire.FormatBatches, append(batch.AppendFrame(nil, p.Next-1, batch.Checksum(body), len(body)), body...)
 	}
 	return header
 }
