@@ -273,7 +273,7 @@ func (c *Core) tickLeader() {
 		if p != c.st.self && pr.State == tracker.StateSnapshot && c.ticks-c.membership.peer(p).snapshot >= uint64(c.cfg.ElectionTicks) {
 			stuck = p // the snapshot may have been lost
 		}
-		if typ == raft.ProgressTypeLearner && c.caughtUp(p, pr.Match) && c.knowsLevel(p) {
+		if typ == raft.ProgressTypeLearner && c.caughtUp(p, pr.Match) && c.knowsLevel(p) && !c.mayBeOutdated(p) {
 			learners = append(learners, p)
 		}
 	})

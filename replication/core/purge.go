@@ -40,6 +40,11 @@ func (c *Core) tickForget() {
 // outdated reports whether the log may have batches of a forgotten range.
 func (c *Core) outdated() bool { return c.catalog.Forgotten() > c.st.purged }
 
+// mayBeOutdated reports whether another node may give up its log, as far as this leader knows.
+func (c *Core) mayBeOutdated(p PeerID) bool {
+	return c.catalog.Forgotten() > c.membership.peer(p).report.Purged
+}
+
 // startEmpty stops raft, and makes the node join again with an empty log.
 func (c *Core) startEmpty() {
 	c.stopRaft()

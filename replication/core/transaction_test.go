@@ -157,3 +157,23 @@ func TestOutdatedNodeStartsEmpty(t *testing.T) {
 	p.requireSame()
 	require.NotContains(t, p.away.records(), "k:7")
 }
+
+// An outdated voter would give up its log, and the cluster could then lose no other disk.
+func TestOutdatedLearnerGetsNoVote(t *testing.T) {
+	p := startTransactor(t)
+	p.put(1, "kept", []byte("v"))
+	p.begin([]byte("aborted"))
+	p.end(catalog.Abort)
+	p.until(func() bool { return p.led.core.Catalog().Forgotten() > 0 }, func() { p.cleanAll(p.nodes) })
+	p.intercept = func(m *core.Message) bool {
+		if m.Kind == core.KindReport && m.From == p.away.id {
+			m.Report.Purged = 0
+		}
+		return false
+	}
+	p.wipe(p.away)
+	require.Contains(t, p.led.core.Status().Learners, p.away.core.Status().Self)
+	p.intercept = nil
+	p.tick(nil, 20)
+	require.Contains(t, p.led.core.Status().Voters, p.away.core.Status().Self)
+}
