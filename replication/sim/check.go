@@ -214,6 +214,13 @@ func (w *world) mayLose(lost ...*node) bool {
 	return true
 }
 
+// mayCompleteQuorum reports whether the node's last durable entry is not committed, and is on no majority without it. The node's
+// confirmation may still be in flight. Damage to that entry can look like a torn write, and then loses it: see docs/promises.md.
+func (n *node) mayCompleteQuorum() bool {
+	others := n.durableOn(storage.Place{Index: n.last, Chain: n.chains[n.last]}) - 1
+	return n.last > n.lastCommitted && others <= len(n.nodes)/2
+}
+
 // replaces reports whether a learner is another incarnation of a voter.
 func replaces(voters []core.PeerID, learner core.PeerID) bool {
 	return slices.ContainsFunc(voters, func(v core.PeerID) bool { return v.Node() == learner.Node() })

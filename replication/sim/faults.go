@@ -115,7 +115,7 @@ func (w *world) scheduleFaults() {
 		}
 	})
 	w.every(p.bitFlips, func() {
-		if n := w.randomNode(); w.mayLose(n) {
+		if n := w.randomNode(); w.mayLose(n) && !n.mayCompleteQuorum() {
 			n.flip()
 		}
 	})
