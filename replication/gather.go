@@ -488,7 +488,7 @@ func (n *Node) propose(c *core.Core) (streams bool) {
 	for _, a := range ready {
 		if e, ok := a.Tag.(*entry); ok {
 			e.encode(n.opts.Compression, c.Catalog())
-			streams = streams || slices.ContainsFunc(e.waiters, func(w waiter) bool { return w.next != NextWhenDone })
+			streams = streams || slices.ContainsFunc(e.waiters, e.streams)
 		} else {
 			streams = streams || len(a.Data) >= largeEntry
 		}
@@ -496,6 +496,9 @@ func (n *Node) propose(c *core.Core) (streams bool) {
 	}
 	return streams
 }
+
+// streams reports whether a caller may append more while the entry is written. After a control batch, its own batches tell that.
+func (e *entry) streams(w waiter) bool { return w.next != NextWhenDone && !e.parts[w.part].control }
 
 // countCompleted updates the gathering after appends are complete.
 func (n *Node) countCompleted(appends []*core.Append) {
