@@ -150,7 +150,7 @@ const (
 	DefaultMaxConnections = 20_000
 	DefaultMaxPartitions  = core.DefaultMaxPartitions
 	MaxTopicPartitions    = broker.MaxPartitions
-	// DefaultOffsetsRetention and DefaultTransactionalIDRetention are those of Kafka.
+	// DefaultOffsetsRetention and DefaultTransactionalIDRetention are Kafka's defaults.
 	DefaultOffsetsRetention         = 7 * 24 * time.Hour
 	DefaultTransactionalIDRetention = 7 * 24 * time.Hour
 	// DefaultMaxTransactionTimeout is the timeout that Flink asks for.

@@ -27,7 +27,7 @@ type transactionState struct {
 
 func (s *transactionState) empty() bool { return len(s.open)+len(s.aborted) == 0 }
 
-// state returns a copy of the state after all added entries. It may have ranges that one of these entries forgets.
+// state returns a copy of the state after all added entries. It may have ranges that an added entry forgets.
 func (t *transactions) state() *transactionState {
 	next := transactions{open: newOpenSet(), aborted: newAbortedSet(nil)}
 	for _, open := range t.open.byProducer {

@@ -158,7 +158,7 @@ func TestOutdatedNodeStartsEmpty(t *testing.T) {
 	require.NotContains(t, p.away.records(), "k:7")
 }
 
-// An outdated voter would give up its log, and the cluster could then lose no other disk.
+// An outdated voter would give up its log, and one lost disk would then end the majority.
 func TestOutdatedLearnerGetsNoVote(t *testing.T) {
 	p := startTransactor(t)
 	p.put(1, "kept", []byte("v"))

@@ -188,7 +188,7 @@ func (m *Machine) Add(now time.Time, r Request, partitions []uint32, withOffsets
 	return m.grow(now, r.ID, &next)
 }
 
-// AddOffsets adds the offsets of a request that [groups.CommitRequest.Size] has accepted to the open transaction. The errors are those of
+// AddOffsets adds the offsets of a request that [groups.CommitRequest.Size] has accepted to the open transaction. It returns the errors of
 // Add and of [groups.Machine.Prepare]. As in Kafka, a transaction of the second version begins even if the group refuses the offsets.
 func (m *Machine) AddOffsets(now time.Time, r Request, group string, commit *groups.CommitRequest) (c statelog.Change, err error) {
 	e, err := m.current(&r)

@@ -1,7 +1,7 @@
 // Package txn is the machine of transactional ids. It includes the machine of consumer groups, because a commit changes both. It has no
 // goroutines, timers, clock or locks: see package statelog. Its errors are kinds of package fault, unless a comment names others.
 //
-// The rules are those of Kafka's TransactionCoordinator (KIP-98, KIP-360, KIP-447, KIP-890), without the states in which Kafka writes
+// The rules come from Kafka's TransactionCoordinator (KIP-98, KIP-360, KIP-447, KIP-890), without the states in which Kafka writes
 // markers into partitions. replication/TRANSACTIONS.md has the design, and FORMAT.md the records.
 package txn
 
