@@ -23,7 +23,7 @@ import (
 var kinds = map[string]func(*job){
 	"create": (*job).create, "stream": (*job).stream, "single": (*job).single, "native": (*job).native, "latency": (*job).latency,
 	"idle": (*job).idle, "fill": (*job).fill, "consume": (*job).consume, "replay": (*job).replay, "seek": (*job).seek,
-	"disturb": (*job).disturb, "failover": (*job).failover,
+	"disturb": (*job).disturb, "failover": (*job).failover, "transact": (*job).transact,
 }
 
 // forever is the context of all requests. The parent kills a job that takes too long.
@@ -178,6 +178,25 @@ func (j *job) oneAtATime(newStep func() func()) {
 	before, start := j.used(), time.Now()
 	spans := repeatFor(j.Duration, steps)
 	j.reportRate(int64(len(spans)), start, before)
+	j.reportLatencies(latenciesOf(spans))
+}
+
+// transact lets each client commit one transaction after another, with one record for each partition.
+func (j *job) transact() {
+	steps := j.producers(func() func() {
+		c, value := j.connect(kgo.TransactionalID(rand.Text())), j.randomValue()
+		return func() {
+			check(c.BeginTransaction())
+			for p := range int32(j.Partitions) {
+				c.Produce(forever, &kgo.Record{Value: value, Partition: p}, checkProduced)
+			}
+			check(c.Flush(forever))
+			check(c.EndTransaction(forever, kgo.TryCommit))
+		}
+	})
+	start := time.Now()
+	spans := repeatFor(j.Duration, steps)
+	j.report("rate, transactions/s", float64(len(spans))/time.Since(start).Seconds())
 	j.reportLatencies(latenciesOf(spans))
 }
 

@@ -40,10 +40,12 @@ var (
 	warmRequests = &job{Kind: "single", Clients: 8, Partitions: 8, Size: 100}
 	warmSingle   = &job{Kind: "single", Clients: 1, Partitions: 1, Size: 100}
 	warmFetches  = &job{Kind: "latency", Rate: 2000, Partitions: 8, Size: 100}
+	warmCommits  = &job{Kind: "transact", Clients: 8, Partitions: 4, Size: 100}
 
 	forProducers = []*job{warmStream, warmRequests}
 	forOneClient = []*job{warmStream, warmRequests, warmSingle}
 	forConsumers = []*job{warmStream, warmRequests, warmFetches}
+	forCommits   = []*job{warmStream, warmRequests, warmCommits}
 )
 
 var suites = []suite{
@@ -54,6 +56,8 @@ var suites = []suite{
 		{name: "single-1", writes: true, warmUps: forOneClient, job: job{Kind: "single", Clients: 1, Partitions: 1, Size: 100}},
 		{name: "single-64", writes: true, warmUps: forProducers, job: job{Kind: "single", Clients: 64, Partitions: 100, Size: 100}},
 		{name: "single-64-native", writes: true, job: job{Kind: "native", Clients: 64, Partitions: 100, Size: 100}},
+		{name: "transact-1", writes: true, warmUps: forCommits, job: job{Kind: "transact", Clients: 1, Partitions: 4, Size: 100}},
+		{name: "transact-16", writes: true, warmUps: forCommits, job: job{Kind: "transact", Clients: 16, Partitions: 4, Size: 100}},
 		{name: "end-to-end", writes: true, warmUps: forConsumers, job: job{Kind: "latency", Rate: 5000, Partitions: 100, Size: 100}},
 		{
 			name: "consume", warmUps: forConsumers, job: job{Kind: "consume", Topic: "warm"},
