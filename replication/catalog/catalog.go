@@ -459,12 +459,10 @@ func (c *Catalog) Commit(index uint64) {
 	c.appliedIndex = max(c.appliedIndex, min(index, c.next-1))
 	for c.controls.len() > 0 && c.controls.front().index <= index {
 		op := c.controls.front()
-		c.commitTransactions(op.index - 1)
 		c.commitProducers(op.index)
 		c.commitControl(op)
 		c.controls.popFirst()
 	}
-	c.commitTransactions(index)
 	c.commitProducers(index)
 	for c.batches.len() > 0 && c.batches.front().index <= index {
 		b := c.batches.front()

@@ -117,11 +117,13 @@ func (t *producers) truncate(index uint64) {
 	}
 }
 
-// commitProducers remembers the added batches up to an index. The caller holds c.mu.
+// commitProducers remembers the added batches up to an index, and applies the events of transactions in step with them. So all nodes
+// forget the same pairs, however many entries they commit at once. The caller holds c.mu.
 func (c *Catalog) commitProducers(index uint64) {
 	t := &c.producers
 	for t.added.len() > 0 && t.added.front().index <= index {
 		b := t.added.front()
+		c.commitTransactions(b.index)
 		t.use(b.pair).add(b.epoch, b.storedBatch)
 		if t.newest[b.pair] == t.added.first() {
 			delete(t.newest, b.pair)
@@ -131,6 +133,7 @@ func (c *Catalog) commitProducers(index uint64) {
 			c.forgetProducers()
 		}
 	}
+	c.commitTransactions(index)
 }
 
 // use returns the committed batches of a pair. It adds the pair if it is unknown.

@@ -137,6 +137,27 @@ func TestOpenTransactionKeepsItsSequence(t *testing.T) {
 	p.check("duplicate of offset 0 in entry 4", inA, header(id, 0, 0, 1))
 }
 
+// Nodes commit the same entries in steps of different sizes, and must forget the same producers.
+func TestEvictionDoesNotDependOnCommitSteps(t *testing.T) {
+	remembered := func(stepwise bool) []ProducerState {
+		p := newProducerLog(t)
+		p.maxProducers = 20
+		var ids []int64
+		for range 30 {
+			ids = append(ids, p.issue(0))
+		}
+		commitBatches(t, p.Catalog, placed{0, markerBatch(Marker{Begin, ids[0], 0})}, placed{inA, transactionalBatch(ids[0])})
+		for _, id := range ids[1:] {
+			if index := p.has(inA, 0, header(id, 0, 0, 1)); stepwise {
+				p.Commit(index)
+			}
+		}
+		commitBatches(t, p.Catalog, placed{0, markerBatch(Marker{Commit, ids[0], 0})})
+		return p.Producers([]uint32{inA})[inA]
+	}
+	require.Equal(t, remembered(true), remembered(false))
+}
+
 func TestAbortsLeaveRoomForOthers(t *testing.T) {
 	c, alice, mallory := New(1, DefaultPolicy), OwnerOf("alice").id(1), OwnerOf("mallory").id(2)
 	for offset := uint64(0); c.MayBegin(mallory); offset++ {
