@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/zue-log/zue/replication/catalog"
@@ -119,28 +120,46 @@ func (s *Source) compare(end *catalog.Catalog, clean uint64) error {
 			ErrIncomplete)
 	}
 	for _, t := range s.catalog.List("", math.MaxInt) {
-		for i, n := range t.Partitions {
-			policy, _, _ := s.catalog.Policy(n)
-			u, err := s.catalog.Usage(n)
-			if err != nil {
-				return err
-			}
-			if policy.Compact && s.End.Index < clean && !planted.Bug("later records ignored") {
-				return fmt.Errorf("%w: topic %q was compacted since, so the log cannot end before entry %d; use an older backup", ErrIncomplete, t.Name, clean)
-			}
-			hasBatches, trimmed := s.whole[n] <= u.Start && s.ends[n] >= u.End, !policy.Compact && s.uncut[n] > u.Start
-			if hasBatches && !trimmed || u.Start == u.End {
-				continue
-			}
-			later, err := end.Usage(n)
-			switch {
-			case err == nil && (policy.Compact || later.Start == u.Start): // the gaps are overwritten or aborted records
-				continue
-			case err != nil:
-				return fmt.Errorf("%w: topic %q was deleted since, and its records were removed; use an older backup", ErrIncomplete, t.Name)
-			}
-			s.Expired = append(s.Expired, fmt.Sprintf("topic %s, partition %d", t.Name, i))
+		if err := s.compareTopic(t, end, clean); err != nil {
+			return err
 		}
 	}
 	return nil
+}
+
+// compareTopic is [Source.compare] for one topic.
+func (s *Source) compareTopic(t catalog.Topic, end *catalog.Catalog, clean uint64) error {
+	for i, n := range t.Partitions {
+		policy, _, _ := s.catalog.Policy(n)
+		u, err := s.catalog.Usage(n)
+		if err != nil {
+			return err
+		}
+		if policy.Compact && s.End.Index < clean && !planted.Bug("later records ignored") {
+			return fmt.Errorf("%w: topic %q was compacted since, so the log cannot end before entry %d; use an older backup", ErrIncomplete, t.Name, clean)
+		}
+		hasBatches, trimmed := s.whole[n] <= u.Start && s.ends[n] >= u.End, !policy.Compact && s.uncut[n] > u.Start
+		if hasBatches && !trimmed || u.Start == u.End {
+			continue
+		}
+		later, err := end.Usage(n)
+		switch {
+		case err == nil && (policy.Compact || later.Start == u.Start): // the gaps are overwritten or aborted records
+		case err == nil:
+			s.Expired = append(s.Expired, fmt.Sprintf("topic %s, partition %d", t.Name, i))
+		case s.mayLackOnlyAborted(t, end):
+			s.Doubtful = append(s.Doubtful, t.Name)
+			return nil
+		default:
+			return fmt.Errorf("%w: topic %q was deleted since, and its records were removed; use an older backup", ErrIncomplete, t.Name)
+		}
+	}
+	return nil
+}
+
+// mayLackOnlyAborted reports whether aborted transactions can explain the gaps of a topic. Their ranges may be forgotten, so only a
+// topic without any batch, or a log without any abort, rules that out.
+func (s *Source) mayLackOnlyAborted(t catalog.Topic, end *catalog.Catalog) bool {
+	hadAborts := end.Forgotten() > 0 || end.AbortedRanges() > 0
+	return hadAborts && slices.ContainsFunc(t.Partitions, func(n uint32) bool { return s.ends[n] > 0 })
 }

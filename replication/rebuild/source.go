@@ -85,6 +85,8 @@ type Source struct {
 	Losses
 	// Expired are partitions that lack records that they had at Options.Until, because these have expired since.
 	Expired []string
+	// Doubtful are topics with gaps that were deleted after Options.Until. Aborted transactions or the deletion may have caused the gaps.
+	Doubtful []string
 	// Transactional says that the log has a batch of a transaction.
 	Transactional bool
 

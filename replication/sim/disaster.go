@@ -96,6 +96,9 @@ func (n *node) tryRebuild(from string, o rebuild.Options) (off bool, err error) 
 	if err != nil {
 		return false, err
 	}
+	if len(src.Doubtful) > 0 { // nothing is promised about their records
+		return false, rebuild.ErrIncomplete
+	}
 	if n.rng.IntN(2) == 0 {
 		n.fault.countdown = 1 + n.rng.IntN(100)
 	}

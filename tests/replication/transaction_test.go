@@ -229,6 +229,32 @@ func TestRebuildWithTransactions(t *testing.T) {
 	}
 }
 
+// The gap that an aborted transaction has left looks like the first work of the cleaner on a deleted topic.
+func TestRestoreOfDeletedTopicWithAborts(t *testing.T) {
+	c := newCluster(t, 1, "", "--segment-age", "2s")
+	n, p := c.nodes[0], c.newTransactor("p", time.Hour)
+	require.NoError(t, c.dial().CreateTopics(t.Context(), 1, "orders"))
+	require.NoError(t, cmp.Or(p.send("orders", 1, "an aborted value"), p.end(false), p.send("orders", 1, "committed"), p.end(true)))
+	c.eventually("the removal of aborted records", func() error { return n.CheckErased("an aborted value") })
+	n.Stop()
+	n.Flags = nil // the deleted topic stays in the files
+	n.Start()
+	p.transact("before the deletion", true)
+	cl := c.dial()
+	point, err := cl.Log().Barrier(t.Context())
+	require.NoError(t, err)
+	require.NoError(t, cl.DeleteTopics(t.Context(), "orders"))
+	n.Stop()
+	old := n.Dir + ".old"
+	require.NoError(t, os.Rename(n.Dir, old))
+	out, err := exec.Command(harness.Server, "restore", old, n.Dir, "--until", fmt.Sprint(point)).CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	require.Contains(t, string(out), `The topic "orders" has gaps`)
+	n.Start()
+	c.waitHealthy()
+	require.Equal(t, "committed", run(t, "read", n.Host, fmt.Sprint(n.Port), "--topic", "orders", "--from", "0").Stdout)
+}
+
 // librdkafka compares positions by their epochs first, so it would not commit an offset after a gap with a later epoch.
 func TestGapHasNoLaterEpochThanTheNextBatch(t *testing.T) {
 	c := newCluster(t, 1, "")
