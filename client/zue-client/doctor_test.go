@@ -77,3 +77,15 @@ func TestExamineTransactions(t *testing.T) {
 	require.Contains(t, examine(many), "before there are 100: look for a client")
 	require.Contains(t, examine(many, 3), "before there are 100: start node 3")
 }
+
+func TestExamineCleaningBesideTransactions(t *testing.T) {
+	examine := func(st wire.TransactionsStatus, erasure wire.ErasureStatus) string {
+		found := fixed(func(sv *survey) { sv.Leader.Transactions, sv.Nodes[1].Status.Erasure = st, erasure }).Problems()
+		require.Len(t, found, 1)
+		return found[0].Text
+	}
+	open := wire.TransactionsStatus{Oldest: &wire.OpenTransaction{AgeSeconds: 20}}
+	require.Contains(t, examine(open, wire.ErasureStatus{OverdueSeconds: 10}), "zue-client transaction list")
+	require.Contains(t, examine(open, wire.ErasureStatus{TombstoneSeconds: 10}), "zue-client transaction list")
+	require.Contains(t, examine(open, wire.ErasureStatus{OverdueSeconds: 30}), "faster disk", "the delay is older than the transaction")
+}

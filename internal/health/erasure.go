@@ -22,7 +22,7 @@ func (c *Cluster) erasure() (found []Problem) {
 		if e.TombstoneSeconds > 0 {
 			wait := max(time.Duration(e.TombstoneSeconds)*time.Second, time.Second)
 			add("node %d: tombstones, with their keys, have waited for %v until all nodes have compacted all topics: %s",
-				n.ID, wait, c.tombstoneCause())
+				n.ID, wait, c.tombstoneCause(e.TombstoneSeconds))
 		}
 		if e.BackupHolds {
 			add("node %d: a backup in progress keeps the files of removed records open: let it finish, or end it", n.ID)
@@ -42,6 +42,8 @@ func (c *Cluster) delayCause(n *Node) string {
 	switch {
 	case e.Obstacle != "":
 		return fmt.Sprintf("it cannot clean its log (%s): free disk space, or repair the damage", e.Obstacle)
+	case !e.Waiting && c.openFor(e.OverdueSeconds):
+		return transactionCause
 	case !e.Waiting:
 		return "it is still cleaning: if this lasts, raise segment.ms and max.compaction.lag.ms of large topics, or use a faster disk"
 	case c.Leader == nil:
@@ -56,10 +58,20 @@ func (c *Cluster) delayCause(n *Node) string {
 	return fmt.Sprintf("cleaning waits for node %s, for up to --max-downtime: start it and let it catch up, or remove it from the cluster", absent)
 }
 
-// tombstoneCause returns what to do about tombstones that wait for a compaction.
-func (c *Cluster) tombstoneCause() string {
+const transactionCause = `compaction waits for open transactions in compacted topics: see "zue-client transaction list"`
+
+// openFor reports whether a transaction has been open for this many seconds, so that it can have caused a delay of that length.
+func (c *Cluster) openFor(seconds float64) bool {
+	return c.Leader != nil && c.Leader.Transactions.Oldest != nil && c.Leader.Transactions.Oldest.AgeSeconds >= seconds
+}
+
+// tombstoneCause returns what to do about tombstones that have waited for a compaction for this many seconds.
+func (c *Cluster) tombstoneCause(seconds float64) string {
 	if absent := c.absent(); absent != "" {
 		return fmt.Sprintf("start node %s and let it catch up, or remove it from the cluster", absent)
+	}
+	if c.openFor(seconds) {
+		return transactionCause
 	}
 	return "lower min.compaction.lag.ms of the topics that have it, or repair damaged segments"
 }
