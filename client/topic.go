@@ -138,9 +138,10 @@ func (t *Topic) Append(ctx context.Context, key, value []byte) (*Partition, uint
 
 // Usage describes the records of a partition that the log has.
 type Usage struct {
-	First uint64 // the first offset
-	End   uint64 // the end offset: that of the next record
-	Bytes uint64 // size of the records that readers see; an estimate if the partition has lost records
+	First    uint64 // the first offset
+	End      uint64 // the end offset: that of the next record, unless a transaction is open
+	Withheld uint64 // the number of offsets from End on, which an open transaction holds back
+	Bytes    uint64 // size of the records that readers see; an estimate if the partition has lost records
 }
 
 // Usage returns the usage of all partitions, in the order of their indexes. If the client's server is a lagging
@@ -152,7 +153,7 @@ func (t *Topic) Usage(ctx context.Context) ([]Usage, error) {
 	}
 	usage := make([]Usage, len(found.Partitions))
 	for i, p := range found.Partitions {
-		usage[i] = Usage{First: p.First, End: p.End, Bytes: p.Bytes}
+		usage[i] = Usage{First: p.First, End: p.End, Withheld: p.Withheld, Bytes: p.Bytes}
 	}
 	t.learn(found)
 	return usage, nil

@@ -82,8 +82,21 @@ func (a *app) statusText(st client.Status) []byte {
 	if st.Failed != "" {
 		t.add("FAILED\t%s", printable(st.Failed))
 	}
+	addTransactions(&t, &st.Transactions)
 	addTopics(&t, &st.Topics)
 	return []byte(t.String())
+}
+
+// addTransactions adds a line if a transaction is open.
+func addTransactions(t *table, st *wire.TransactionsStatus) {
+	if st.Oldest == nil {
+		return
+	}
+	name := "" // the user may not describe it
+	if st.Oldest.ID != "" {
+		name = fmt.Sprintf(", %q,", printable(st.Oldest.ID))
+	}
+	t.add("open transactions: %d; the oldest%s began %v ago", st.Open, name, time.Duration(st.Oldest.AgeSeconds)*time.Second)
 }
 
 // addTopics adds the busiest topics, unless there is only the default one.
@@ -134,6 +147,7 @@ func (sv *survey) text(warnings []string) []byte {
 	}
 	if st := sv.anyStatus(); st != nil {
 		t.add("\nnode %d has %d bytes live, %d bytes removed but still on disk", st.Cluster.Node, st.LiveBytes, st.DeadBytes)
+		addTransactions(&t, &st.Transactions)
 		addTopics(&t, &st.Topics)
 	}
 	if len(warnings) > 0 {

@@ -209,8 +209,27 @@ type partitionUsage struct {
 	Partition int    `json:"partition"`
 	First     uint64 `json:"first_offset"`
 	End       uint64 `json:"end_offset"`
+	Withheld  uint64 `json:"withheld,omitempty"`
 	Bytes     uint64 `json:"bytes"`
 	Number    uint32 `json:"number"`
+}
+
+// withheldOffsets returns a line for each partition in which readers cannot get the last records yet.
+func withheldOffsets(usage []client.Usage) (lines []string) {
+	for i, u := range usage {
+		if u.Withheld > 0 {
+			lines = append(lines, fmt.Sprintf("an open transaction holds back offsets %d to %d of partition %d", u.End, u.End+u.Withheld-1, i))
+		}
+	}
+	return lines
+}
+
+// currentUsage returns the usage of a topic with all records that were acknowledged before the call, also from a follower.
+func currentUsage(ctx context.Context, topic *client.Topic) ([]client.Usage, error) {
+	if _, err := topic.Barrier(ctx); err != nil {
+		return nil, err
+	}
+	return topic.Usage(ctx)
 }
 
 // topicSetting is a setting in the output of describe.
@@ -238,9 +257,12 @@ func (a *app) describeTopic(ctx context.Context, s server, name string) error {
 		t.add("partition\tfirst\tnext\tbytes\tnumber")
 		partitions := make([]partitionUsage, len(usage))
 		for i, u := range usage {
-			p := partitionUsage{i, u.First, u.End, u.Bytes, topic.Partitions()[i].Number()}
+			p := partitionUsage{i, u.First, u.End, u.Withheld, u.Bytes, topic.Partitions()[i].Number()}
 			partitions[i] = p
 			t.add("%d\t%d\t%d\t%d\t%d", p.Partition, p.First, p.End, p.Bytes, p.Number)
+		}
+		for _, line := range withheldOffsets(usage) {
+			t.add("%s", line)
 		}
 		t.add("\nsetting\tvalue")
 		shown := make([]topicSetting, len(settings))

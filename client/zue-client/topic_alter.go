@@ -140,7 +140,7 @@ func (a *app) trimTopic(ctx context.Context, s server, of *selection, before str
 	}
 	offset, err := strconv.ParseUint(before, 10, 64)
 	if err != nil { // it is "end"
-		if offset, err = p.Barrier(limited); err != nil {
+		if offset, err = nextOffset(limited, c, p); err != nil {
 			return err
 		}
 	}
@@ -158,4 +158,17 @@ func (a *app) trimTopic(ctx context.Context, s server, of *selection, before str
 		Partition int    `json:"partition"`
 		First     uint64 `json:"first_offset"`
 	}{p.Topic(), p.Index(), first})
+}
+
+// nextOffset returns the offset of the next record of a partition. Unlike a barrier, it does not stop at an open transaction.
+func nextOffset(ctx context.Context, c *client.Client, p *client.Partition) (uint64, error) {
+	topic, err := c.Topic(ctx, p.Topic())
+	if err != nil {
+		return 0, err
+	}
+	usage, err := currentUsage(ctx, topic)
+	if err != nil {
+		return 0, err
+	}
+	return usage[p.Index()].End + usage[p.Index()].Withheld, nil
 }

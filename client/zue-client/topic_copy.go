@@ -20,7 +20,7 @@ func (a *app) copyTopicCommand() *cobra.Command {
 		Short: "Copy a topic from another server",
 		Long: `copy creates the topic <name>, with the partitions, settings and records that it has now on another server.
 Records keep their partition, order, key, value, headers and timestamp. They get new offsets, from 0 on and
-without gaps, and their retention starts again.`,
+without gaps, and their retention starts again. The copy ends before an open transaction, with a warning.`,
 		Example: `  zue-client topic copy 127.0.0.1 9000 orders --from 127.0.0.1:9001
   zue-client topic copy 127.0.0.1 9000 orders --from 127.0.0.1:9001 --as old-orders`,
 		Args: wantArgs("host", "port", "name"),
@@ -57,7 +57,7 @@ func (a *app) copyTopic(ctx context.Context, source, target *client.Client, name
 	if err != nil {
 		return err
 	}
-	ends, err := from.Barrier(limited)
+	usage, err := currentUsage(limited, from)
 	if err != nil {
 		return err
 	}
@@ -66,14 +66,14 @@ func (a *app) copyTopic(ctx context.Context, source, target *client.Client, name
 		return err
 	}
 	own, later := copiedSettings(settings)
-	if err := target.CreateTopicsWith(limited, len(ends), own, as); err != nil {
+	if err := target.CreateTopicsWith(limited, len(usage), own, as); err != nil {
 		return err
 	}
 	to, err := target.Topic(limited, as)
 	var records uint64
-	for i := 0; err == nil && i < len(ends); i++ {
+	for i := 0; err == nil && i < len(usage); i++ {
 		var n uint64
-		n, err = a.copyPartition(ctx, from.Partitions()[i], to.Partitions()[i], ends[i])
+		n, err = a.copyPartition(ctx, from.Partitions()[i], to.Partitions()[i], usage[i].End)
 		records += n
 	}
 	if err == nil {
@@ -81,6 +81,9 @@ func (a *app) copyTopic(ctx context.Context, source, target *client.Client, name
 	}
 	if err != nil {
 		return fmt.Errorf("the copy is incomplete: delete the new topic %s, and run the command again: %w", as, err)
+	}
+	for _, line := range withheldOffsets(usage) {
+		fmt.Fprintf(a.stderr, "zue-client: %s: the copy lacks them\n", line)
 	}
 	return a.print(fmt.Sprintf("created topic %s with %d records\n", as, records), struct {
 		Topic   string `json:"topic"`

@@ -101,8 +101,23 @@ func (s transactionServer) requireReadable(topic string, values ...string) {
 	}
 	require.Equal(t, ok(want), s.run("read", "--topic", topic, "--partition", "0", "--from", "0", "--raw"))
 	target := startTransactionServer(t)
-	require.Equal(t, ok(fmt.Sprintf("created topic copy with %d records\n", len(values))),
-		target.run("topic copy", topic, "--from", "127.0.0.1:"+s.port, "--as", "copy"))
+	copied := target.run("topic copy", topic, "--from", "127.0.0.1:"+s.port, "--as", "copy")
+	require.Equal(t, fmt.Sprintf("created topic copy with %d records\n", len(values)), copied.stdout, copied.stderr)
+	require.Equal(t, st.Transactions.Open > 0, strings.Contains(copied.stderr, "the copy lacks"), copied.stderr)
+}
+
+// Commands about a whole topic must not take its stable end for its end.
+func TestCommandsBehindAnOpenTransaction(t *testing.T) {
+	s := startTransactionServer(t)
+	require.NotContains(t, s.run("status").stdout, "transaction")
+	end := s.begin("stuck", "orders", "open")
+	require.Equal(t, ok("1\n"), s.run("append", "--topic", "orders", "--partition", "0", "-", "plain"))
+	require.Regexp(t, `\nopen transactions: 1; the oldest, "stuck", began \d+s ago\n`, s.run("status").stdout)
+	require.Contains(t, s.run("topic describe", "orders").stdout, "an open transaction holds back offsets 0 to 1 of partition 0\n")
+	require.Contains(t, s.run("topic describe", "orders", "--json").stdout, `"end_offset":0,"withheld":2,`)
+	require.Equal(t, exitOK, s.run("topic trim", "orders", "--partition", "0", "--before", "end", "--yes").code)
+	require.NoError(t, end(kgo.TryCommit))
+	require.Contains(t, s.run("topic describe", "orders", "--json").stdout, `"first_offset":2,"end_offset":2,"bytes"`)
 }
 
 func TestReadersSeeOnlyCommittedTransactions(t *testing.T) {

@@ -109,8 +109,9 @@ type Setting struct {
 // TopicPartition is a partition of a [Topic]. All fields except Number are 0 unless the request has Usage.
 type TopicPartition struct {
 	Number     uint32 // identifies the partition in all requests, and is never used again
-	First, End uint64 // its first offset, and its end offset
-	Bytes      uint64 // length of all batches that were ever appended to it
+	First, End uint64 // its first offset, and the end offset of its committed records
+	Withheld   uint64 // number of offsets from End on, which an open transaction holds back
+	Bytes      uint64 // length of the batches that readers see
 }
 
 // TrimRequest removes the records of a partition before an offset. The response is a [TrimResponse] or an [Error].
@@ -131,7 +132,7 @@ const (
 	settingChangeFixed  = 2 * lengthSize
 	topicFixed          = lengthSize + 2*countSize
 	settingFixed        = 2*lengthSize + 1
-	topicPartitionFixed = 4 + 8 + 8 + 8
+	topicPartitionFixed = 4 + 8 + 8 + 8 + 8
 	partErrorFixed      = codeSize + lengthSize
 )
 
@@ -199,6 +200,7 @@ func (c *codec) topic(t *Topic) {
 		c.partition(&t.Partitions[i].Number)
 		c.uint64(&t.Partitions[i].First, "first offset")
 		c.uint64(&t.Partitions[i].End, "end offset")
+		c.uint64(&t.Partitions[i].Withheld, "withheld")
 		c.uint64(&t.Partitions[i].Bytes, "bytes")
 	}
 	for i := range list(c, &t.Settings, "settings", 0, MaxFrame, settingFixed) {

@@ -17,7 +17,7 @@ const (
 	// of its settings.
 	listedMemory    = 320
 	topicMemory     = 100
-	partitionMemory = 64
+	partitionMemory = 80
 	settingsMemory  = 3000
 )
 
@@ -119,7 +119,9 @@ func describe(c *broker.Caller, name string, usage bool) (out wire.Topic, err er
 				return out, err
 			}
 		}
-		out.Partitions[i] = wire.TopicPartition{Number: number, First: bounds.Start, End: bounds.Stable, Bytes: c.Size(number, bounds)}
+		out.Partitions[i] = wire.TopicPartition{
+			Number: number, First: bounds.Start, End: bounds.Stable, Withheld: bounds.End - bounds.Stable, Bytes: c.Size(number, bounds),
+		}
 	}
 	if !usage || !c.May(wire.RightDescribeConfigs, name) {
 		return out, nil
