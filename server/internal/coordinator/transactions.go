@@ -38,7 +38,7 @@ func (c *Coordinator) InitTransactions(caller *broker.Caller, r txn.Request, tim
 		return m.Init(now, r, timeout, caller.Meter.Owner())
 	})
 	if err == nil && before.State == txn.Ongoing && before.Age >= loggedAge {
-		c.broker.Logger.Info("a new producer has aborted a transaction", "transactional_id", r.ID, "age", before.Age, "by", caller.Meter.Owner())
+		c.broker.Logger.Info("a new producer or an operator has aborted a transaction", "transactional_id", r.ID, "age", before.Age, "by", caller.Meter.Owner())
 	}
 	return next, err
 }
@@ -273,7 +273,7 @@ func (c *Coordinator) abortOverdue() {
 			if err != nil {
 				break // the next search tries again
 			}
-			c.broker.Logger.Info("transactions have timed out", "count", len(ids), "first", ids[0])
+			c.broker.Logger.Info("transactions have timed out", "count", len(ids), "first_transactional_id", ids[0])
 		}
 	}
 }
