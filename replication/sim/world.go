@@ -268,6 +268,9 @@ func (w *world) agreed() bool {
 		if n.core.Catalog().Next() <= p.Index {
 			return false // the next tick reads the repaired entries
 		}
+		if n.outdated() {
+			return false // the next tick empties its log
+		}
 		if last.Index != 0 && p != last {
 			return false
 		}
