@@ -96,6 +96,8 @@ controller.quorum.voters=%s
 listeners=PLAINTEXT://%s,CONTROLLER://%s
 controller.listener.names=CONTROLLER
 log.dirs=%s
+transaction.state.log.replication.factor=%d
+transaction.state.log.min.isr=%d
 `
 
 func (cl *cluster) configureKafka(ctx context.Context, classpath string, addresses, controllers []string) error {
@@ -104,10 +106,11 @@ func (cl *cluster) configureKafka(ctx context.Context, classpath string, address
 		voters = append(voters, fmt.Sprintf("%d@%s", i+1, address))
 	}
 	java := slices.Concat([]string{"java"}, apache.ScriptOptions, []string{"-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", classpath})
+	n := len(addresses)
 	for i, address := range addresses {
 		data := filepath.Join(cl.dir, strconv.Itoa(i+1))
 		file := data + ".properties"
-		properties := fmt.Appendf(nil, kafkaProperties, i+1, strings.Join(voters, ","), address, controllers[i], data)
+		properties := fmt.Appendf(nil, kafkaProperties, i+1, strings.Join(voters, ","), address, controllers[i], data, n, n/2+1)
 		if err := os.WriteFile(file, properties, 0o600); err != nil {
 			return err
 		}
