@@ -330,21 +330,26 @@ func TestMillionTransactions(t *testing.T) {
 	c.requireCommitted("committed")
 }
 
+// Each timed commit follows an append to 1,000 partitions, because any request is slower after such an append, or after a pause.
 func TestCommitOfManyPartitions(t *testing.T) {
 	harness.SkipUnlessMeasuring(t)
 	const rounds = 301
 	c := newCluster(t, 1, "")
-	p, took := c.newTransactor("p", time.Hour), map[int32][]time.Duration{}
-	require.NoError(t, c.dial().CreateTopics(t.Context(), 1000, "wide"))
-	for range rounds {
-		for _, partitions := range []int32{1, 1000} {
-			require.NoError(t, p.send("wide", partitions, "v"))
-			began := time.Now()
-			require.NoError(t, p.end(true))
-			took[partitions] = append(took[partitions], time.Since(began))
-		}
+	narrow, wide := c.newTransactor("narrow", time.Hour), c.newTransactor("wide", time.Hour)
+	require.NoError(t, c.dial().CreateTopics(t.Context(), 1000, "t"))
+	took := map[*transactor][]time.Duration{}
+	commit := func(timed, other *transactor) {
+		require.NoError(t, cmp.Or(narrow.send("t", 1, "v"), wide.send("t", 1000, "v")))
+		began := time.Now()
+		require.NoError(t, timed.end(true))
+		took[timed] = append(took[timed], time.Since(began))
+		require.NoError(t, other.end(true))
 	}
-	one, many := slices.Sorted(slices.Values(took[1]))[rounds/2], slices.Sorted(slices.Values(took[1000]))[rounds/2]
+	for range rounds {
+		commit(narrow, wide)
+		commit(wide, narrow)
+	}
+	one, many := slices.Sorted(slices.Values(took[narrow]))[rounds/2], slices.Sorted(slices.Values(took[wide]))[rounds/2]
 	t.Logf("median of EndTxn: %v with one partition, %v with 1,000", one, many)
 	require.LessOrEqual(t, many, 2*one)
 }
