@@ -61,6 +61,8 @@ func runConnect(t *testing.T, exactlyOnce string) *connect {
 	first := c.startWorker()
 	second := c.startWorker()
 	c.countTo(1000)
+	// The source must create the topic. The sink would create it with one partition, which only one worker reads.
+	c.request("GET", "/connectors/source/offsets", "", `"number":`)
 	c.request("PUT", "/connectors/sink/config", `{"connector.class": "Connectors$Printer", "tasks.max": 2, "topics": "numbers"}`, `"name":"sink"`)
 	for _, worker := range c.workers {
 		worker.Await("sink got")
