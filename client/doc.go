@@ -39,8 +39,8 @@
 // Kafka's clients can append in transactions. This client reads only committed records: the offsets of aborted records
 // are missing. While a transaction is open, a partition ends for readers before the transaction's first record, and so
 // does the whole log. [Partition.Barrier] returns this end. Tails and fetches get later records, also this client's
-// own, when the transaction ends. [Usage] says how many offsets wait. [Partition.Read] can read behind this end, but only
-// records outside of transactions.
+// own, when the transaction ends. [Usage.Withheld] counts the offsets from this end on. At these offsets,
+// [Partition.Read] returns only records that belong to no transaction.
 //
 // # Clusters
 //

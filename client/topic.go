@@ -139,7 +139,7 @@ func (t *Topic) Append(ctx context.Context, key, value []byte) (*Partition, uint
 // Usage describes the records of a partition that the log has.
 type Usage struct {
 	First    uint64 // the first offset
-	End      uint64 // the end offset: that of the next record, unless a transaction is open
+	End      uint64 // the offset of the next record, or of the first record of the oldest open transaction
 	Withheld uint64 // the number of offsets from End on, which an open transaction holds back
 	Bytes    uint64 // size of the records that readers see; an estimate if the partition has lost records
 }

@@ -92,7 +92,7 @@ func addTransactions(t *table, st *wire.TransactionsStatus) {
 	if st.Oldest == nil {
 		return
 	}
-	name := "" // the user may not describe it
+	name := "" // the server omits the id if the user lacks the right to see it
 	if st.Oldest.ID != "" {
 		name = fmt.Sprintf(", %q,", printable(st.Oldest.ID))
 	}

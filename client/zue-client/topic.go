@@ -224,9 +224,9 @@ func withheldOffsets(usage []client.Usage) (lines []string) {
 	return lines
 }
 
-// currentUsage returns the usage of a topic with all records that were acknowledged before the call, also from a follower.
-func currentUsage(ctx context.Context, topic *client.Topic) ([]client.Usage, error) {
-	if _, err := topic.Barrier(ctx); err != nil {
+// currentUsage returns the usage of a topic. It first waits until the server has all acknowledged records.
+func currentUsage(ctx context.Context, c *client.Client, topic *client.Topic) ([]client.Usage, error) {
+	if _, err := c.Log().Barrier(ctx); err != nil {
 		return nil, err
 	}
 	return topic.Usage(ctx)

@@ -166,7 +166,7 @@ func nextOffset(ctx context.Context, c *client.Client, p *client.Partition) (uin
 	if err != nil {
 		return 0, err
 	}
-	usage, err := currentUsage(ctx, topic)
+	usage, err := currentUsage(ctx, c, topic)
 	if err != nil {
 		return 0, err
 	}

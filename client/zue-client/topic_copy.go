@@ -57,7 +57,7 @@ func (a *app) copyTopic(ctx context.Context, source, target *client.Client, name
 	if err != nil {
 		return err
 	}
-	usage, err := currentUsage(limited, from)
+	usage, err := currentUsage(limited, source, from)
 	if err != nil {
 		return err
 	}

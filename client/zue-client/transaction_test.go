@@ -102,8 +102,11 @@ func (s transactionServer) requireReadable(topic string, values ...string) {
 	require.Equal(t, ok(want), s.run("read", "--topic", topic, "--partition", "0", "--from", "0", "--raw"))
 	target := startTransactionServer(t)
 	copied := target.run("topic copy", topic, "--from", "127.0.0.1:"+s.port, "--as", "copy")
-	require.Equal(t, fmt.Sprintf("created topic copy with %d records\n", len(values)), copied.stdout, copied.stderr)
-	require.Equal(t, st.Transactions.Open > 0, strings.Contains(copied.stderr, "the copy lacks"), copied.stderr)
+	if st.Transactions.Open > 0 {
+		require.Regexp(t, `^(zue-client: an open transaction holds back .*: the copy lacks them\n)+$`, copied.stderr)
+		copied.stderr = ""
+	}
+	require.Equal(t, ok(fmt.Sprintf("created topic copy with %d records\n", len(values))), copied)
 }
 
 // Commands about a whole topic must not take its stable end for its end.

@@ -427,7 +427,7 @@ func (r *rebuilder) restore(ctx context.Context, from, dir string, o rebuild.Opt
 		fmt.Fprintf(r.out, "Some records that %s had at this point have expired since, and are missing.\n", p)
 	}
 	for _, topic := range src.Doubtful {
-		fmt.Fprintf(r.out, "The topic %q has gaps, and may be incomplete. They are aborted records, or records that were removed after its deletion.\n", topic)
+		fmt.Fprintf(r.out, "The topic %q has gaps, and may be incomplete. The missing records were aborted, or were removed after the topic was deleted.\n", topic)
 	}
 	id, err := r.build(src, func() (core.Identity, error) { return src.Install(ctx, dir) })
 	if err != nil {
