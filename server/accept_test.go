@@ -75,10 +75,10 @@ func TestStopAnswersWaitingConnections(t *testing.T) {
 func TestWaitingConnectionsOutliveAnInstance(t *testing.T) {
 	l := listenLazily(t)
 	defer l.Close()
-	s := conn.NewServer(l, conn.Options{Limits: limit.New(limit.Plan{}), Descriptors: filesExcept(0)})
+	s := conn.NewServer([]Listener{l}, conn.Options{Limits: limit.New(limit.Plan{}), Descriptors: filesExcept(0)})
 	s.Start()
 	c := dial(t, l.Addr().String())
-	require.NoError(t, s.StopAccepting())
+	s.StopAccepting()
 	require.NoError(t, s.Shutdown(context.Background()))
 	require.NoError(t, l.TCPListener.SetDeadline(time.Now().Add(20*time.Second)))
 	next, err := l.TCPListener.Accept()

@@ -8,10 +8,12 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/zue-log/zue/net/transport"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/core"
@@ -47,7 +49,10 @@ type instance struct {
 	web     *web.Server // nil: HTTP is off
 	conns   *conn.Server
 
-	watching  sync.WaitGroup // watch
+	settingUp    atomic.Bool
+	setupWarning atomic.Pointer[string] // why the setup has failed; nil: it has not
+
+	watching  sync.WaitGroup // watch and setUp
 	peers     sync.WaitGroup // connections of other nodes
 	peerCount atomic.Int32
 }
@@ -64,6 +69,9 @@ func (m *Member) open() (*instance, error) {
 	}
 	in.serve()
 	m.logger.Info("listening", "address", m.Addr().String(), "node", m.opts.Self)
+	if l := m.opts.External; l != nil {
+		m.logger.Info("external listener opened", "on", l.Addr().String(), "advertised", m.opts.ExternalAdvertise)
+	}
 	return in, nil
 }
 
@@ -100,7 +108,8 @@ func (in *instance) startNode() error {
 		return err
 	}
 	in.cluster, err = cluster.New(cluster.Options{
-		Self: o.Self, Conf: &o.Conf, Advertise: o.Advertise, Identity: identity, Join: o.Join, Keys: m.keys,
+		Self: o.Self, Conf: &o.Conf, Identity: identity, Join: o.Join, Keys: m.keys,
+		Announcement:  transport.Announcement{Address: o.Advertise, External: o.ExternalAdvertise, Rack: o.Rack},
 		InSyncChanges: &m.inSyncChanges, Logger: m.logger,
 		Trust:    func() error { return in.users.CheckSecret() },
 		Admitted: func(c net.Conn) { in.conns.Admit(c) },
@@ -139,6 +148,9 @@ func (in *instance) nodeOptions() replication.Options {
 		if n.ID == o.Self {
 			nodes[i].Address = o.Advertise
 		}
+	}
+	if len(nodes) == 1 {
+		nodes[0].Address = "" // the list keeps it, but a single server may have another one at each start
 	}
 	c := core.Config{
 		Self: o.Self, Nodes: nodes, Join: o.Join, Preferred: o.Conf.Preferred(), Static: o.Conf.Static, Quorum: o.Conf.Quorum, MaxLag: o.Conf.MaxLag,
@@ -188,9 +200,14 @@ func (in *instance) serve() {
 		m.logger.Warn("cannot write the key for local administrators", "err", err)
 	}
 	in.users = auth.NewStore(in.node, o.Dir, m.keys, m.logger)
+	if o.Setup.Admin != "" {
+		in.users.RequireLogin()
+	}
+	in.settingUp.Store(!o.Setup.empty())
 	parts := broker.Options{
 		Log: in.log, Dir: o.Dir, Sync: o.Storage.Sync, Node: in.node, Cluster: in.cluster, Keys: m.keys, Users: in.users, Limits: limit.New(o.Server.plan()),
-		Describe: in.describe, DiskTight: in.node.DiskTight, ScrubInterval: o.Server.ScrubInterval, ScrubRate: o.Server.ScrubRate, Logger: m.logger,
+		SettingUp: in.settingUp.Load,
+		Describe:  in.describe, DiskTight: in.node.DiskTight, ScrubInterval: o.Server.ScrubInterval, ScrubRate: o.Server.ScrubRate, Logger: m.logger,
 	}
 	if o.test.tune != nil {
 		o.test.tune(&parts)
@@ -216,12 +233,15 @@ func (in *instance) serve() {
 		}))
 	}
 	protocols = append(protocols, native.Protocol(in.broker.As, "zue-server/"+Version))
-	in.conns = conn.NewServer(o.Listener, conn.Options{
+	in.conns = conn.NewServer(o.listeners(), conn.Options{
 		Protocols: protocols, Limits: parts.Limits, Keys: m.keys, Users: in.users, Alone: in.cluster.Alone, Logger: m.logger,
 		Descriptors: filesExcept(reservedFiles),
 	})
 	in.conns.Start()
 	in.watching.Go(in.watch)
+	if !o.Setup.empty() {
+		in.watching.Go(in.setUp)
+	}
 }
 
 // describe adds the connections, the machine and the transactions to a status.
@@ -232,6 +252,9 @@ func (in *instance) describe(st *wire.Status) {
 	st.Transactions = in.transactionsStatus()
 	st.Erasure.OldDirectories = oldDirectories(in.member.opts.Dir)
 	st.Warnings = append(st.Warnings, in.member.warnings()...)
+	if warning := in.setupWarning.Load(); warning != nil {
+		st.Warnings = append(st.Warnings, *warning)
+	}
 	if in.unprotected() {
 		st.Warnings = append(st.Warnings, unprotectedWarning)
 	}
@@ -249,8 +272,10 @@ func (in *instance) transactionsStatus() wire.TransactionsStatus {
 
 // unprotected reports whether other machines can use the server without a login.
 func (in *instance) unprotected() bool {
-	address, ok := in.member.Addr().(*net.TCPAddr)
-	return (!ok || !address.IP.IsLoopback()) && in.users.Open()
+	return in.users.Open() && slices.ContainsFunc(in.member.opts.listeners(), func(l Listener) bool {
+		address, ok := l.Addr().(*net.TCPAddr)
+		return !ok || !address.IP.IsLoopback()
+	})
 }
 
 // watch reloads the keyring and the users, and notes when the catalog has forgotten producers, until the server stops.
@@ -274,7 +299,7 @@ func (in *instance) watch() {
 
 // stop ends an instance. Clients get the answers to their requests first, until ctx ends.
 func (in *instance) stop(ctx context.Context) error {
-	accepting := in.conns.StopAccepting()
+	in.conns.StopAccepting()
 	if err := in.conns.Shutdown(ctx); err != nil {
 		// No acknowledged record is lost: the clients were too slow to read their answers.
 		in.member.logger.Warn("connections closed with requests unanswered", "node", in.member.opts.Self, "err", err)
@@ -289,5 +314,5 @@ func (in *instance) stop(ctx context.Context) error {
 	in.node.Stop()
 	in.cluster.Close()
 	in.peers.Wait()
-	return errors.Join(accepting, in.log.Close())
+	return in.log.Close()
 }

@@ -20,7 +20,6 @@ import (
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/auth"
-	"github.com/zue-log/zue/server/internal/cluster"
 	"github.com/zue-log/zue/server/internal/web"
 	"github.com/zue-log/zue/storage"
 )
@@ -46,7 +45,7 @@ type Member struct {
 	keys          *auth.Keyring
 	lastLeader    core.PeerID // used only by the node
 	done          chan struct{}
-	closeListener func() error // closes the listener once, and returns the result to each caller
+	closeListener func() error // closes the listeners once, and returns the result to each caller
 
 	mu         sync.Mutex
 	current    *instance // the latest one, which may have ended
@@ -57,7 +56,7 @@ type Member struct {
 	rejoin []byte
 }
 
-// StartMember starts a node or a single server. If it fails, it closes the listener. The error wraps [ErrDataDir] if
+// StartMember starts a node or a single server. If it fails, it closes the listeners. The error wraps [ErrDataDir] if
 // the data directory belongs to another server; then the directory is unchanged.
 //
 // If the log is damaged and cannot be opened, StartMember renames the data directory and starts with an empty one. The
@@ -69,7 +68,7 @@ func StartMember(o MemberOptions) (*Member, error) {
 		m.current, err = m.start()
 	}
 	if err != nil {
-		return nil, errors.Join(err, o.Listener.Close())
+		return nil, errors.Join(err, o.closeListeners())
 	}
 	go m.run(m.current)
 	return m, nil
@@ -77,7 +76,7 @@ func StartMember(o MemberOptions) (*Member, error) {
 
 // newMember checks the options. It opens nothing.
 func newMember(o MemberOptions) (*Member, error) {
-	if err := errors.Join(o.Storage.Validate(), o.Server.Validate()); err != nil {
+	if err := errors.Join(o.Storage.Validate(), o.Server.Validate(), o.checkAddresses(), o.Setup.Validate()); err != nil {
 		return nil, err
 	}
 	o.setDefaults()
@@ -86,12 +85,8 @@ func newMember(o MemberOptions) (*Member, error) {
 		return nil, errors.New("join: Conf must have no nodes")
 	case len(o.Conf.Nodes) > 0 && !ok:
 		return nil, fmt.Errorf("node %d is not in cluster.conf", o.Self)
-	case o.Advertise != "":
-		if _, err := cluster.CheckAddress(o.Advertise); err != nil {
-			return nil, fmt.Errorf("address %q of this node: %w", o.Advertise, err)
-		}
 	case ok:
-		o.Advertise = n.Address()
+		o.Advertise = cmp.Or(o.Advertise, n.Address())
 	}
 	if o.Storage.RetentionAge != 0 || o.Storage.RetentionBytes != 0 || o.RetentionAge < 0 || o.RetentionBytes < 0 {
 		return nil, errors.New("retention: set RetentionAge and RetentionBytes of MemberOptions, not of Storage, to 0 or more")
@@ -112,14 +107,14 @@ func newMember(o MemberOptions) (*Member, error) {
 	if err != nil {
 		return nil, err
 	}
+	if o.Setup.Admin != "" && (len(o.Conf.Nodes) > 1 || o.Join) {
+		if err := keys.CheckStrong(); err != nil {
+			return nil, fmt.Errorf("first administrator: %w", err)
+		}
+	}
 	return &Member{
 		opts: o, keys: keys, logger: o.Server.Logger, metrics: web.NewMetrics(Version), stopping: make(chan context.Context), done: make(chan struct{}),
-		closeListener: sync.OnceValue(func() error {
-			if err := o.Listener.Close(); err != nil {
-				return fmt.Errorf("close the listener: %w", err)
-			}
-			return nil
-		}),
+		closeListener: sync.OnceValue(o.closeListeners),
 	}, nil
 }
 
@@ -223,9 +218,8 @@ func (m *Member) await(in *instance) (*instance, error) {
 	for {
 		select {
 		case grace := <-m.stopping:
-			if in.conns.StopAccepting() == nil {
-				in.conns.AcceptWaiting()
-			}
+			in.conns.StopAccepting()
+			in.conns.AcceptWaiting()
 			_ = m.closeListener() // run returns the error
 			in.cluster.Resign(grace)
 			return nil, in.stop(grace)
@@ -234,10 +228,10 @@ func (m *Member) await(in *instance) (*instance, error) {
 				return m.restart(in)
 			}
 			failed = nil // no other node has the records, so the server still answers reads
-		case <-in.conns.Done(): // the listener has failed
+		case err := <-in.conns.Failed():
 			grace, cancel := context.WithTimeout(context.Background(), failedDrain)
 			defer cancel()
-			return nil, in.stop(grace)
+			return nil, errors.Join(err, in.stop(grace))
 		}
 	}
 }

@@ -7,12 +7,14 @@ import (
 	"log/slog"
 	"math"
 	"time"
+	"unicode/utf8"
 
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/cluster"
 	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage"
@@ -61,6 +63,15 @@ type MemberOptions struct {
 	// Advertise is the host:port at which other nodes and clients reach this one. Default: the address that it has in
 	// Conf, or else in the cluster.
 	Advertise string
+	// External is a second listener, for clients in another network; nil: none. Its clients get the external addresses of all
+	// nodes. ExternalAdvertise is the host:port at which they reach this one, and is required with External. The member closes
+	// External together with Listener.
+	External          Listener
+	ExternalAdvertise string
+	// Rack is the place of the machine, such as its zone. Kafka's consumers with this client.rack read from this node (KIP-392).
+	Rack string
+	// Setup has the users and topics that the member creates when it starts.
+	Setup Setup
 	// SecretFile has the cluster's secret, the same on all nodes: see [ReadSecrets]. The member reloads it when it changes.
 	// It proves the first secret to other nodes, and accepts all. Without a secret or TLS, any host can connect as a node.
 	SecretFile string
@@ -149,6 +160,7 @@ const (
 	MinMaxMemory          = 64 << 20
 	DefaultMaxConnections = 20_000
 	DefaultMaxPartitions  = core.DefaultMaxPartitions
+	MaxRack               = 255
 	MaxTopicPartitions    = broker.MaxPartitions
 	// DefaultOffsetsRetention and DefaultTransactionalIDRetention are Kafka's defaults.
 	DefaultOffsetsRetention         = 7 * 24 * time.Hour
@@ -179,6 +191,47 @@ func (o *Options) Validate() error {
 		return fmt.Errorf("server options: %w", err)
 	}
 	return nil
+}
+
+// listeners returns Listener, and External if it is set.
+func (o *MemberOptions) listeners() []Listener {
+	if o.External == nil {
+		return []Listener{o.Listener}
+	}
+	return []Listener{o.Listener, o.External}
+}
+
+// closeListeners closes the listeners.
+func (o *MemberOptions) closeListeners() (err error) {
+	for _, l := range o.listeners() {
+		if failed := l.Close(); failed != nil {
+			err = errors.Join(err, fmt.Errorf("close the listener: %w", failed))
+		}
+	}
+	return err
+}
+
+// checkAddresses checks what the member announces.
+func (o *MemberOptions) checkAddresses() error {
+	if err := CheckAddress(o.Advertise); err != nil && o.Advertise != "" {
+		return fmt.Errorf("address %q of this node: %w", o.Advertise, err)
+	}
+	if err := CheckAddress(o.ExternalAdvertise); err != nil && o.External != nil {
+		return fmt.Errorf("external address %q of this node: %w", o.ExternalAdvertise, err)
+	}
+	if o.External == nil && o.ExternalAdvertise != "" {
+		return errors.New("external address of this node: there is no external listener")
+	}
+	if len(o.Rack) > MaxRack || !utf8.ValidString(o.Rack) {
+		return fmt.Errorf("rack %.40q: must be a text of at most %d bytes", o.Rack, MaxRack)
+	}
+	return nil
+}
+
+// CheckAddress returns an error unless address is a host:port to which clients can connect.
+func CheckAddress(address string) error {
+	_, err := cluster.CheckAddress(address)
+	return err
 }
 
 // setDefaults replaces zero values.

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"errors"
 	"time"
 
 	"github.com/zue-log/zue/net/wire"
@@ -14,6 +15,8 @@ const (
 	// maxPeers limits the connections from other nodes. Each node has two; connections that fail the handshake count, too.
 	maxPeers = 256
 )
+
+var errExternal = errors.New("this is an external listener, which serves only clients: give nodes the address of the other port")
 
 // peerProtocol returns the protocol between nodes. They connect to the same port as clients, and begin with a peer hello.
 func (in *instance) peerProtocol() conn.Protocol {
@@ -45,7 +48,10 @@ func (in *instance) servePeer(c *conn.Conn) {
 		c.Lost(err)
 		return
 	}
-	if err := auth.CheckNode(stream); err != nil {
+	if err = auth.CheckNode(stream); c.External() {
+		err = errExternal
+	}
+	if err != nil {
 		_, _ = stream.Write((&wire.Error{Code: wire.CodeUnauthenticated, Message: err.Error()}).AppendTo(nil)) // the connection ends anyway
 		return
 	}

@@ -8,9 +8,11 @@ import (
 	"net"
 	"os"
 	"syscall"
+	"time"
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/backup"
+	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -21,6 +23,9 @@ func hint(err error) string {
 	}
 	if errors.As(err, new(*backup.DamageError)) {
 		return "the node repairs the damage if another node has a copy; run the command again, or back up another node"
+	}
+	if h := leaderHint(err); h != "" {
+		return h
 	}
 	op, known := errors.AsType[*client.OpError](err)
 	if refusal, ok := errors.AsType[*wire.Error](err); ok {
@@ -51,6 +56,37 @@ func hint(err error) string {
 		return "check that zue-server is listening on this port; if it is slow, set a longer --timeout" + maybeHint(err)
 	}
 	return "check that the server is still running; its log says why it closed the connection" + maybeHint(err)
+}
+
+// leaderError is the failure to connect to the leader that another node has named.
+type leaderError struct {
+	error
+	address string
+}
+
+func (e *leaderError) Unwrap() error { return e.error }
+
+// leaderProbe limits how long leaderHint tries to reach the leader.
+const leaderProbe = 2 * time.Second
+
+// leaderHint returns a hint if a node has named the leader, and this machine cannot reach it. It tries that itself, because
+// the client goes on with other nodes, and reports only their last refusal.
+func leaderHint(err error) string {
+	address := ""
+	if failed, ok := errors.AsType[*leaderError](err); ok {
+		address = failed.address
+	} else if refusal, ok := errors.AsType[*wire.Error](err); ok {
+		address = refusal.Leader
+	}
+	if address == "" {
+		return ""
+	}
+	conn, err := net.DialTimeout("tcp", address, leaderProbe)
+	if err == nil {
+		_ = conn.Close()
+		return ""
+	}
+	return fmt.Sprintf("this machine cannot reach the leader at %s (%v): %s", printable(address), printable(err.Error()), health.AddressAdvice)
 }
 
 // offsetError is an invalid_offset error of a server, with the offsets that its log has.

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"strings"
 
 	"github.com/spf13/pflag"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -57,7 +56,7 @@ func (a *app) readLogin(ctx context.Context) (err error) {
 		if l.user != "" || l.passwordFile != "" {
 			return program.Usagef("--key-file replaces --user and --password-file: leave them out")
 		}
-		l.password, err = firstLine(l.keyFile, " \t\r\n")
+		l.password, err = program.FirstLine(l.keyFile, " \t\r\n")
 		l.user = wire.KeyUser(l.password)
 		return err
 	}
@@ -67,7 +66,7 @@ func (a *app) readLogin(ctx context.Context) (err error) {
 		return program.Usagef("--password-file needs --user")
 	case l.user == "":
 	case file != "":
-		l.password, err = firstLine(file, "\r\n")
+		l.password, err = program.FirstLine(file, "\r\n")
 	default:
 		l.password, err = askPassword(ctx, "Password of "+l.user)
 	}
@@ -107,20 +106,6 @@ func (l *login) readCertificate() error {
 	l.tls = cmp.Or(l.tls, &tls.Config{})
 	l.tls.Certificates = []tls.Certificate{pair}
 	return nil
-}
-
-// firstLine returns the first line of a file that is not empty, without the characters of cutset at its ends.
-func firstLine(path, cutset string) (string, error) {
-	b, err := os.ReadFile(program.FromCaller(path))
-	if err != nil {
-		return "", fmt.Errorf("read the password or key: %w", err)
-	}
-	for line := range strings.Lines(string(b)) {
-		if line = strings.Trim(line, cutset); line != "" {
-			return line, nil
-		}
-	}
-	return "", fmt.Errorf("read the password or key: %s is empty", path)
 }
 
 // askPassword reads a password from the terminal without showing it. Standard input may have records.

@@ -140,6 +140,7 @@ func (a *app) dialLeader(ctx context.Context, s server, opts client.Options) (*c
 				_ = c.Close()
 				return toLeader, nil
 			}
+			err = &leaderError{err, leader}
 		}
 		if cause == nil || limited.Err() == nil {
 			cause = err

@@ -89,7 +89,7 @@ func (a *app) look(ctx context.Context, s *server) (*survey, error) {
 func (sv *survey) listed(node uint16) (address string, known bool) {
 	for _, n := range sv.Leader.Cluster.Nodes {
 		if n.Node == node {
-			return n.Address, true
+			return n.Listed, true
 		}
 	}
 	return "", false
@@ -190,8 +190,8 @@ type joinProgress struct {
 // progress returns how far a node has joined. There must be a leader.
 func (sv *survey) progress(n newcomer) joinProgress {
 	view, c := sv.Node(n.node), sv.Leader.Cluster
-	switch {
-	case view == nil || view.Address != n.address:
+	switch listed, _ := sv.listed(n.node); {
+	case view == nil || listed != n.address:
 		return joinProgress{state: "the leader has not added it yet"}
 	case view.Err != nil:
 		for _, r := range c.Replicas { // the node may not have copied this client's user yet

@@ -85,6 +85,9 @@ func (a *app) discover(ctx context.Context, sv *survey) bool {
 
 // ask gets the status of a node of the cluster with this id.
 func (a *app) ask(ctx context.Context, n *health.Node, cluster string) error {
+	if n.Address == "" {
+		return errors.New("it has announced no external address")
+	}
 	st, err := a.statusAt(ctx, n.Address)
 	switch {
 	case err != nil:

@@ -26,6 +26,9 @@ type Node struct {
 	Received time.Time
 }
 
+// AddressAdvice is for a client that cannot reach a node that other nodes can reach.
+const AddressAdvice = "start the nodes with an --advertise that it can reach, or with --external-listen and --external-advertise, and connect to that port"
+
 // NoAnswer describes the problem of a node without a status.
 func (n *Node) NoAnswer() string {
 	cause := n.Err.Error()

@@ -2,10 +2,13 @@ package health
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/dustin/go-humanize"
@@ -49,6 +52,10 @@ func (c *Cluster) Warnings() []string {
 		}
 	}
 	for _, n := range c.Nodes {
+		if n.Err != nil && c.outOfReach(n.ID) {
+			add("this machine cannot reach node %d at %s, but other nodes can (%v): %s", n.ID, cmp.Or(n.Address, "any address"), n.Err, AddressAdvice)
+			continue
+		}
 		if n.Err != nil {
 			add("%s", n.NoAnswer())
 			continue
@@ -71,10 +78,24 @@ func (c *Cluster) Warnings() []string {
 		}
 	}
 	waitsAlone := len(c.Nodes) == 1 && c.Nodes[0].Status != nil && c.Nodes[0].Status.Role == wire.RoleWaiting
-	if c.Leader == nil && !waitsAlone {
+	leaderOutOfReach := slices.ContainsFunc(c.Nodes, func(n Node) bool { return n.Status != nil && c.outOfReach(n.Status.Cluster.Leader) })
+	if c.Leader == nil && !waitsAlone && !leaderOutOfReach {
 		add("no node leads, so appends fail: an election takes a few seconds; if this lasts longer, start more nodes")
 	}
 	return out
+}
+
+// outOfReach reports whether this machine cannot connect to a node, although another node is connected to it.
+func (c *Cluster) outOfReach(id uint16) bool {
+	n := c.Node(id)
+	if n == nil || n.Err == nil {
+		return false
+	}
+	unresolved := errors.As(n.Err, new(*net.DNSError))
+	refused := errors.Is(n.Err, syscall.ECONNREFUSED) || errors.Is(n.Err, syscall.ENETUNREACH) || errors.Is(n.Err, syscall.EHOSTUNREACH)
+	return (unresolved || refused || n.Address == "") && slices.ContainsFunc(c.Nodes, func(other Node) bool {
+		return other.Status != nil && slices.ContainsFunc(other.Status.Cluster.Nodes, func(s wire.NodeStatus) bool { return s.Node == id && s.Connected })
+	})
 }
 
 // Problems returns all problems, the urgent ones first. Each warning is urgent.

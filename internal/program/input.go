@@ -2,7 +2,10 @@ package program
 
 import (
 	"context"
+	"fmt"
 	"io"
+	"os"
+	"strings"
 )
 
 // Interruptible returns a reader of r whose Read fails with the context's error when ctx ends, also while it waits for a
@@ -35,4 +38,18 @@ func (i *interruptible) Read(p []byte) (int, error) {
 	case <-i.ctx.Done():
 		return 0, i.ctx.Err()
 	}
+}
+
+// FirstLine returns the first line of a file that is not empty, without the characters of cutset at its ends.
+func FirstLine(path, cutset string) (string, error) {
+	b, err := os.ReadFile(FromCaller(path))
+	if err != nil {
+		return "", fmt.Errorf("read the password or key: %w", err)
+	}
+	for line := range strings.Lines(string(b)) {
+		if line = strings.Trim(line, cutset); line != "" {
+			return line, nil
+		}
+	}
+	return "", fmt.Errorf("read the password or key: %s is empty", path)
 }

@@ -100,7 +100,7 @@ func (t *Transport) replace(h wire.PeerHello, conn net.Conn, seq uint64, replace
 		close(in.replaced)
 	}
 	in.conn, in.address, in.seq, in.replaced = conn, h.Address, seq, replaced
-	p.said = h.Address
+	p.said = Announcement{h.Address, h.External, h.Rack}
 	return p
 }
 

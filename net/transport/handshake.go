@@ -75,7 +75,12 @@ func expect[M any](dec *wire.Decoder, want wire.Type, from uint16) (m M, err err
 // numbers.
 func explain(err error, node uint16) string {
 	var op *net.OpError
+	var dns *net.DNSError
 	switch {
+	case errors.As(err, &dns) && dns.IsNotFound:
+		return fmt.Sprintf("the name %s is unknown", dns.Name)
+	case dns != nil:
+		return fmt.Sprintf("no name server has resolved %s", dns.Name)
 	case err == nil, errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 		return fmt.Sprintf("node %d closed the connection", node)
 	case errors.Is(err, os.ErrDeadlineExceeded):
@@ -100,7 +105,7 @@ func (t *Transport) dialHandshake(conn net.Conn, to uint16, priority Priority) (
 	t.mu.Lock()
 	hello := wire.PeerHello{
 		Version: wire.PeerVersion, From: t.o.Self, To: to, Priority: priority,
-		Cluster: t.cluster.ID, Address: t.cluster.Address, Nonce: nonce(),
+		Cluster: t.cluster.ID, Address: t.cluster.Address, External: t.cluster.External, Rack: t.cluster.Rack, Nonce: nonce(),
 	}
 	t.mu.Unlock()
 	if _, err := conn.Write(hello.AppendTo(nil)); err != nil {

@@ -10,12 +10,18 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
+// Announcement is what a node says about itself: see [wire.PeerHello]. Each field may be empty.
+type Announcement struct {
+	// Address is the one at which other nodes reach it. The transport only passes External and Rack on.
+	Address, External, Rack string
+}
+
 // Cluster is what a node knows about its cluster.
 type Cluster struct {
 	// ID is the id of the cluster, or 0 if the node is in none yet. Nodes of different clusters refuse each other.
 	ID uint64
-	// Address is the one at which other nodes reach this one; empty if it is unknown.
-	Address string
+	// Announcement is what this node tells the others about itself, when it connects to them.
+	Announcement
 	// Peers has the addresses of each other node, in the format that Options.Dial expects. The transport tries them in
 	// this order, and then the address that the node itself has sent.
 	Peers map[uint16][]string
@@ -47,9 +53,9 @@ type peer struct {
 	unreachable chan struct{} // holds a token while a call of Unreachable is due
 
 	// Guarded by Transport.mu.
-	listed bool     // Cluster.Peers has it
-	known  []string // its addresses there
-	said   string   // the address in its last hello
+	listed bool         // Cluster.Peers has it
+	known  []string     // its addresses there
+	said   Announcement // of its last hello
 }
 
 // SetCluster replaces what the node knows about its cluster. Connections to addresses that a node no longer has are
@@ -75,7 +81,7 @@ func (t *Transport) SetCluster(c Cluster) error {
 		moved := p.listed && !slices.Equal(p.known, addresses)
 		p.listed, p.known = true, slices.Clone(addresses)
 		if moved {
-			p.said = "" // it may be that of the node's old machine
+			p.said.Address = "" // it may be that of the node's old machine
 			for _, l := range p.out {
 				l.leaveUnless(addresses)
 			}
@@ -116,12 +122,23 @@ func (t *Transport) forgetUnused(p *peer) {
 	}
 }
 
+// Announcement returns what another node has said when it last connected to this one, or the zero value. Its Address is empty
+// if SetCluster has changed the node's addresses since.
+func (t *Transport) Announcement(node uint16) Announcement {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if p := t.peers[node]; p != nil {
+		return p.said
+	}
+	return Announcement{}
+}
+
 // addresses returns the addresses of a peer in the order in which to try them. If none is known, it returns "".
 func (t *Transport) addresses(p *peer) []string {
 	t.mu.Lock()
 	all := slices.Clone(p.known)
-	if p.said != "" && !slices.Contains(all, p.said) {
-		all = append(all, p.said)
+	if said := p.said.Address; said != "" && !slices.Contains(all, said) {
+		all = append(all, said)
 	}
 	t.mu.Unlock()
 	if len(all) == 0 {

@@ -63,13 +63,13 @@ func TestSetCluster(t *testing.T) {
 		f.start(a, f.options(a, 1))
 		f.start(b, f.options(b, 2))
 		f.start(c, f.options(c, 3))
-		require.NoError(t, a.SetCluster(Cluster{Address: "1", Peers: map[uint16][]string{2: {"2"}, 3: {"3"}}}))
+		require.NoError(t, a.SetCluster(Cluster{Announcement: Announcement{Address: "1"}, Peers: map[uint16][]string{2: {"2"}, 3: {"3"}}}))
 		wait(3 * time.Second)
 		require.Equal(t, map[uint16]string{2: "2", 3: "3"}, connected(a))
 		require.Equal(t, map[uint16]string{1: "1"}, connected(b))
 
 		// Node 3 is no longer listed, but stays as long as it is connected itself.
-		require.NoError(t, a.SetCluster(Cluster{Address: "1", Peers: map[uint16][]string{2: {"2"}}}))
+		require.NoError(t, a.SetCluster(Cluster{Announcement: Announcement{Address: "1"}, Peers: map[uint16][]string{2: {"2"}}}))
 		wait(3 * time.Second)
 		require.Equal(t, map[uint16]string{2: "2", 3: "3"}, connected(a))
 		f.stop(c)
@@ -88,7 +88,7 @@ func TestSeveralAddresses(t *testing.T) {
 	inBubble(t, func(t *testing.T, f *fabric) {
 		a, b := &node{}, &node{}
 		f.start(a, f.options(a, 1))
-		require.NoError(t, a.SetCluster(Cluster{Address: "1", Peers: map[uint16][]string{2: {"old", "older"}}}))
+		require.NoError(t, a.SetCluster(Cluster{Announcement: Announcement{Address: "1"}, Peers: map[uint16][]string{2: {"old", "older"}}}))
 		wait(3 * time.Second)
 		require.Equal(t, "old: connection refused; older: connection refused", a.Links()[0].Bulk.LastError)
 		f.start(b, f.options(b, 2), "older")
@@ -112,7 +112,7 @@ func TestReplacedMachine(t *testing.T) {
 	inBubble(t, func(t *testing.T, f *fabric) {
 		a, old, fresh := &node{}, &node{}, &node{}
 		oa := f.options(a, 1)
-		oa.Cluster = Cluster{Address: "1", Peers: map[uint16][]string{2: {"old"}}}
+		oa.Cluster = Cluster{Announcement: Announcement{Address: "1"}, Peers: map[uint16][]string{2: {"old"}}}
 		f.start(a, oa)
 		o := f.options(old, 2, 1)
 		o.Cluster.Address = "old"
@@ -123,7 +123,7 @@ func TestReplacedMachine(t *testing.T) {
 		o = f.options(fresh, 2)
 		o.Cluster.Address = "fresh"
 		f.start(fresh, o, "fresh")
-		require.NoError(t, a.SetCluster(Cluster{Address: "1", Peers: map[uint16][]string{2: {"fresh"}}}))
+		require.NoError(t, a.SetCluster(Cluster{Announcement: Announcement{Address: "1"}, Peers: map[uint16][]string{2: {"fresh"}}}))
 		wait(3 * time.Second)
 		require.Equal(t, map[uint16]string{2: "fresh"}, connected(a))
 		require.Equal(t, map[uint16]string{1: "1"}, connected(fresh))

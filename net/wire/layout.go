@@ -262,6 +262,8 @@ func (c *codec) message(m any) {
 		}
 		c.uint64(&m.Cluster, "cluster")
 		c.text(&m.Address, "address", MaxAddress)
+		c.text(&m.External, "external address", MaxAddress)
+		c.text(&m.Rack, "rack", MaxAddress)
 		c.nonce(&m.Nonce)
 	case *PeerChallenge:
 		c.t = TypePeerChallenge

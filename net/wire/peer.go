@@ -60,9 +60,12 @@ type PeerHello struct {
 	Priority Priority
 	// Cluster is the id of the dialer's cluster, or 0 if it is in none yet.
 	Cluster uint64
-	// Address is the host:port at which other nodes reach the dialer, or empty if it does not know: UTF-8, at most
+	// Address is the host:port at which nodes and clients reach the dialer, or empty if it does not know: UTF-8, at most
 	// [MaxAddress] bytes.
 	Address string
+	// External is the host:port at which clients reach the dialer's external listener, and Rack the place of its machine. Each may be
+	// empty, and has the same limits as Address.
+	External, Rack string
 	// Nonce has [MinNonce] to [MaxNonce] random bytes, and is never reused.
 	Nonce []byte
 }
@@ -127,7 +130,7 @@ func PeerProofs(secret []byte, hello PeerHello, challenge PeerChallenge) (dialer
 	fields = binary.LittleEndian.AppendUint16(fields, hello.From)
 	fields = binary.LittleEndian.AppendUint16(fields, hello.To)
 	fields = binary.LittleEndian.AppendUint64(append(fields, byte(hello.Priority)), hello.Cluster)
-	fields = appendBytes(fields, hello.Address)
+	fields = appendBytes(appendBytes(appendBytes(fields, hello.Address), hello.External), hello.Rack)
 	fields = appendBytes(appendBytes(fields, hello.Nonce), challenge.Nonce)
 	prove := func(role string) []byte {
 		h := hmac.New(sha256.New, secret)

@@ -13,9 +13,9 @@ import (
 const peerSecret = "the cluster's secret"
 
 var (
-	peerHello     = PeerHello{Version: 1, From: 1, To: 2, Priority: PriorityUrgent, Cluster: 0x1122334455667788, Address: "10.0.0.1:9001", Nonce: count(0, 16)}
-	peerChallenge = PeerChallenge{Version: 1, Node: 2, Nonce: count(0x10, 16), Proof: unhex("642ff8e4e911dcb3251432efe8fba7fccfdb83e684da97f2991ceff2ee1aff0e")}
-	peerProof     = PeerProof{Proof: unhex("453b1a5b9ada03af4e8a81e38a66874a279d8ca9d0a37e7429fbbd9b7a93661e")}
+	peerHello     = PeerHello{Version: 1, From: 1, To: 2, Priority: PriorityUrgent, Cluster: 0x1122334455667788, Address: "10.0.0.1:9001", External: "zue:9092", Rack: "a", Nonce: count(0, 16)}
+	peerChallenge = PeerChallenge{Version: 1, Node: 2, Nonce: count(0x10, 16), Proof: unhex("62ce52eb0ab15acc71ab4f0dff8dc04032014fe0e6a7938914f6fe0929fce172")}
+	peerProof     = PeerProof{Proof: unhex("9c52dad500a59ff15f7391e852698c9e822515d6bf992e3d9843a6d3b7d2c395")}
 )
 
 // count returns n bytes with ascending values.
@@ -49,6 +49,8 @@ func TestPeerProofs(t *testing.T) {
 		"priority":           func(_ *string, h *PeerHello, _ *PeerChallenge) { h.Priority = PriorityBulk },
 		"cluster":            func(_ *string, h *PeerHello, _ *PeerChallenge) { h.Cluster++ },
 		"address":            func(_ *string, h *PeerHello, _ *PeerChallenge) { h.Address = "10.0.0.2:9001" },
+		"external address":   func(_ *string, h *PeerHello, _ *PeerChallenge) { h.External = "zue:9093" },
+		"rack":               func(_ *string, h *PeerHello, _ *PeerChallenge) { h.Rack = "b" },
 		"dialer's nonce":     func(_ *string, h *PeerHello, _ *PeerChallenge) { h.Nonce = count(1, 16) },
 		"longer nonce":       func(_ *string, h *PeerHello, c *PeerChallenge) { h.Nonce, c.Nonce = count(0, 17), c.Nonce[1:] },
 		"acceptor's nonce":   func(_ *string, _ *PeerHello, c *PeerChallenge) { c.Nonce = count(1, 16) },

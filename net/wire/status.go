@@ -204,10 +204,29 @@ type ClusterStatus struct {
 	FailedRepairs uint64 `json:"failed_repairs,omitempty"`
 }
 
+// UseExternal replaces the addresses at which clients reach the nodes by those of their external listeners.
+func (c *ClusterStatus) UseExternal() {
+	external := map[uint16]string{}
+	for i := range c.Nodes {
+		n := &c.Nodes[i]
+		n.Address, external[n.Node] = n.External, n.External
+	}
+	c.Address, c.LeaderAddress = external[c.Node], external[c.Leader]
+	for i := range c.Replicas {
+		c.Replicas[i].Address = external[c.Replicas[i].Node]
+	}
+}
+
 // NodeStatus is the state of a node of the cluster.
 type NodeStatus struct {
-	Node    uint16 `json:"node"`
-	Address string `json:"address"` // host:port
+	Node uint16 `json:"node"`
+	// Address is the host:port at which the client that has asked reaches the node; empty if it is unknown.
+	Address string `json:"address"`
+	// Listed is the host:port that the cluster has for the node: other nodes connect to it first.
+	Listed string `json:"listed,omitempty"`
+	// External is the host:port of its external listener, and Rack the place of its machine, if the node has announced them.
+	External string `json:"external,omitempty"`
+	Rack     string `json:"rack,omitempty"`
 	// Connected reports whether this node is connected to it. For the node itself, it is true.
 	Connected bool `json:"connected"`
 	// Trouble is the last error of the connection while it is down.

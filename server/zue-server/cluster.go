@@ -29,18 +29,29 @@ func (c *config) readCluster(path, id string) error {
 	if idErr != nil || n < 1 || n > core.MaxNodeID {
 		errs = append(errs, fmt.Errorf("node id %q: must be a number from 1 to %d", id, core.MaxNodeID))
 	}
-	m.Self = core.NodeID(n)
-	if len(errs) > 0 {
-		return errors.Join(errs...)
-	}
+	m.Self, c.confOrigin = core.NodeID(n), path
+	return errors.Join(errs...)
+}
+
+// checkOwnNode checks that the cluster has this node. Its port there is the default with --peers. Another port is a mistake, unless
+// the user has shown by --listen or --advertise that something forwards it.
+func (c *config) checkOwnNode() error {
+	m := &c.member
 	node, ok := m.Conf.Node(m.Self)
-	switch {
-	case !ok:
-		return fmt.Errorf("node id %d: %s has only %s", m.Self, path, nodeNumbers(&m.Conf))
-	case c.port != node.Port:
-		return fmt.Errorf("port %d: must be %d, the port of node %d in %s", c.port, node.Port, m.Self, path)
+	if !ok {
+		return fmt.Errorf("node id %d: %s has only %s", m.Self, c.confOrigin, nodeNumbers(&m.Conf))
 	}
-	c.confPath = path
+	if c.portText == "" && c.peers != "" {
+		c.port = node.Port
+	}
+	if c.port != node.Port && (c.port == 0 || c.listen == "" && m.Advertise == "") {
+		return fmt.Errorf("port %d: must be %d, the port of node %d in %s. If a router or a container forwards that port to this one, set --listen",
+			c.port, node.Port, m.Self, c.confOrigin)
+	}
+	if c.port != node.Port {
+		c.warnings = append(c.warnings, warning{"other nodes connect to another port than this node listens on, so something must forward it",
+			[]any{"port", c.port, "address", node.Address()}})
+	}
 	return nil
 }
 
@@ -73,7 +84,7 @@ func (c *config) warnHosts() {
 	for _, n := range c.member.Conf.Nodes {
 		if ip := net.ParseIP(n.Host); ip != nil && ip.IsUnspecified() {
 			c.warnings = append(c.warnings, warning{"clients and other nodes cannot connect to this host: replace it by the node's address, and set --listen 0.0.0.0 on the node",
-				[]any{"file", c.confPath, "node", n.ID, "host", n.Host}})
+				[]any{"file", c.confOrigin, "node", n.ID, "host", n.Host}})
 		}
 	}
 }
@@ -81,13 +92,13 @@ func (c *config) warnHosts() {
 // listenHost returns the address on which the server listens without --listen: the host at which other nodes reach it,
 // or 127.0.0.1 if it is a single server.
 func (c *config) listenHost(ctx context.Context) (string, error) {
-	if c.confPath != "" {
+	if c.confOrigin != "" {
 		var hosts []string
 		for _, n := range c.member.Conf.Nodes {
 			hosts = append(hosts, n.Host)
 		}
 		node, _ := c.member.Conf.Node(c.member.Self)
-		return ownAddress(ctx, fmt.Sprintf("host %s of node %d in %s", node.Host, node.ID, c.confPath), node.Host, hosts)
+		return ownAddress(ctx, fmt.Sprintf("host %s of node %d in %s", node.Host, node.ID, c.confOrigin), node.Host, hosts)
 	}
 	address, what := c.member.Advertise, "--advertise "+c.member.Advertise
 	if address == "" {

@@ -53,6 +53,7 @@ node 3 127.0.0.1 9003 follower
 `
 
 func TestClusterUsage(t *testing.T) {
+	const forwarded = ". If a router or a container forwards that port to this one, set --listen"
 	dir := filepath.Join(t.TempDir(), "data")
 	good, bad := write(t, "cluster.conf", threeNodes), write(t, "bad.conf", "node 1 127.0.0.1 99999 leader\nnode 1 127.0.0.1 9002 leader\nfoo 3\n")
 	for _, c := range []struct {
@@ -63,8 +64,8 @@ func TestClusterUsage(t *testing.T) {
 		{[]string{"9001"}, "zue-server: missing: <data_dir>"},
 		{[]string{}, "zue-server: missing: <port> <data_dir>"},
 		{[]string{"9001", dir, good, "1", "2"}, `zue-server: too many arguments, from "2" on`},
-		{[]string{"9005", dir, good, "1"}, "zue-server: port 9005: must be 9001, the port of node 1 in " + good},
-		{[]string{"0", dir, good, "1"}, "zue-server: port 0: must be 9001, the port of node 1 in " + good},
+		{[]string{"9005", dir, good, "1"}, "zue-server: port 9005: must be 9001, the port of node 1 in " + good + forwarded},
+		{[]string{"0", dir, good, "1"}, "zue-server: port 0: must be 9001, the port of node 1 in " + good + forwarded},
 		{[]string{"9001", dir, good, "7"}, "zue-server: node id 7: " + good + " has only nodes 1, 2 and 3"},
 		{[]string{"9001", dir, good, "one"}, `zue-server: node id "one": must be a number from 1 to 65534`},
 		{[]string{"x", dir, bad, "0"}, `zue-server: port "x": must be a number from 0 to 65535
@@ -77,7 +78,7 @@ node id "0": must be a number from 1 to 65534`},
 		{[]string{"9001", dir, good, "1", "--join=1"}, "zue-server: --join 1: leave out <cluster.conf> and <node_id>: the cluster tells the new node about the others"},
 		{[]string{"9001", dir, "--join=0"}, "zue-server: --join 0: must be a number from 1 to 65534"},
 		{[]string{"9001", dir, "--join=65535"}, "zue-server: --join 65535: must be a number from 1 to 65534"},
-		{[]string{"9001", dir, "--advertise=host"}, "zue-server: --advertise host: must be a host and a port, such as log1.example:9001"},
+		{[]string{"9001", dir, "--advertise=host"}, "zue-server: --advertise host: must be host:port, such as log1.example:9001"},
 		{[]string{"9001", dir, good, "1", "--cluster-secret-file="}, `zue-server: --cluster-secret-file "": must be the name of a file`},
 		{[]string{"9001", dir, good, "1", "--listen="}, `zue-server: --listen "": must be an address; 0.0.0.0 listens on all`},
 	} {
@@ -120,7 +121,7 @@ func TestListenHost(t *testing.T) {
 	listens := func(host, others string) (string, error) {
 		parsed, err := conf.Parse("cluster.conf", []byte("node 1 "+host+" 9001 leader\n"+others))
 		require.NoError(t, err)
-		c := config{confPath: "cluster.conf", member: server.MemberOptions{Conf: parsed, Self: 1}}
+		c := config{confOrigin: "cluster.conf", member: server.MemberOptions{Conf: parsed, Self: 1}}
 		return c.listenHost(t.Context())
 	}
 	for host, want := range map[string]string{"127.0.0.1": "127.0.0.1", "127.0.0.2": "127.0.0.2", "0.0.0.0": "0.0.0.0", "localhost": "127.0.0.1"} {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -17,6 +18,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/zue-log/zue/internal/authority"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/core"
@@ -33,15 +35,19 @@ type config struct {
 	member server.MemberOptions // most flags set it directly
 
 	// The flags that need a conversion.
-	port                uint16
-	listen              string // "": see listenHost
-	confPath            string // of cluster.conf, as the user wrote it; "": none
-	join                uint16 // number of a new node; 0: not set
-	sync, compression   string
-	tlsMode             string
-	protocols           []string
-	autoCreate          bool
-	logFormat, logLevel string
+	portText                                 string // "": not set
+	port                                     uint16
+	listen                                   string // "": see listenHost
+	externalListen                           string // host:port, or only a port; "": none
+	confOrigin                               string // cluster.conf or the setting with the peers, as the user wrote it; "": none
+	peers                                    string
+	nodeID, join                             uint16 // 0: not set
+	adminUser, adminPasswordFile, topicsFile string
+	sync, compression                        string
+	tlsMode                                  string
+	protocols                                []string
+	autoCreate                               bool
+	logFormat, logLevel                      string
 
 	warnings []warning // logged when the server starts
 }
@@ -79,10 +85,20 @@ func (s *size) Set(text string) error {
 // flags declares the flags in the order of docs/operations.md, which describes them in detail.
 func (c *config) flags(f *pflag.FlagSet) {
 	f.SortFlags = false
+	f.StringVar(&c.portText, "port", "", "`port` to listen on, instead of <port> (default as in --peers, or 9000)")
+	f.StringVar(&c.member.Dir, "data-dir", "", "`directory` of the log, instead of <data_dir>")
+	f.StringVar(&c.peers, "peers", "", "`addresses` of nodes 1, 2, ... as host:port with commas, instead of <cluster.conf>")
+	f.Uint16Var(&c.nodeID, "node-id", 0, "`number` of this node in --peers (default the node with this machine's host name)")
 	f.StringVar(&c.sync, "sync", "always", "`policy` for syncing appends to disk: always (before acknowledging them), never, or an interval such as interval=50ms")
 	f.StringVar(&c.listen, "listen", "", "`address` to listen on (default 127.0.0.1, or the host at which other nodes reach this one)")
 	f.StringVar(&c.member.Advertise, "advertise", "", "`host:port` at which other nodes and clients reach this server (default as in cluster.conf, or in the cluster)")
+	f.StringVar(&c.externalListen, "external-listen", "", "`port`, or address:port, of a second listener, for clients in another network")
+	f.StringVar(&c.member.ExternalAdvertise, "external-advertise", "", "`host:port` at which these clients reach the second listener")
+	f.StringVar(&c.member.Rack, "rack", "", "`name` of this machine's place; Kafka consumers with the same client.rack read from this node")
 	f.Uint16Var(&c.join, "join", 0, "start a new node with this `number`, which waits until \"zue-client cluster add\" adds it to a cluster")
+	f.StringVar(&c.topicsFile, "topics-file", "", "`file` with topics to create if they do not exist, on lines such as \"orders partitions=4\"")
+	f.StringVar(&c.adminPasswordFile, "admin-password-file", "", "`file` with the password of the first user; clients must log in from the start")
+	f.StringVar(&c.adminUser, "admin-user", defaultAdmin, "`name` of the first user, an administrator")
 	f.StringSliceVar(&c.protocols, "protocols", []string{"zue", "http", "kafka"}, "`protocols` that the port serves: zue, and optionally http and kafka")
 	f.BoolVar(&c.autoCreate, "auto-create-topics", true, "create topics when Kafka clients first use them")
 	f.IntVar(&c.member.Server.DefaultPartitions, "default-partitions", 1, "`number` of partitions of a new topic if the Kafka client names none")
@@ -122,17 +138,29 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.StringVar(&c.logLevel, "log-level", "info", "lowest `level` of log lines: debug, info, warn, error")
 }
 
-// environment sets flags from environment variables, unless the command line has set them. An empty variable counts as
+// variable returns the name of the environment variable that sets a flag.
+func variable(flag string) string {
+	return envPrefix + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
+}
+
+// argumentFlags has the flags that the arguments replace, in their order.
+var argumentFlags = []string{"port", "data-dir", "peers", "node-id"}
+
+// environment sets flags from environment variables, unless the command line has set them, or its arguments replace them. An empty variable counts as
 // not set. settings has each flag with its value, as the user wrote them, for error messages: "--sync bad", or
 // "ZUE_SYNC=bad".
-func environment(f *pflag.FlagSet) (settings map[string]string, err error) {
+func environment(f *pflag.FlagSet, args []string) (settings map[string]string, err error) {
 	var errs []error
 	settings = map[string]string{}
 	f.VisitAll(func(flag *pflag.Flag) {
 		settings[flag.Name] = setting(flag.Name, flag.Value.String())
-		name := envPrefix + strings.ToUpper(strings.ReplaceAll(flag.Name, "-", "_"))
+		name := variable(flag.Name)
 		text := os.Getenv(name)
-		if text == "" || flag.Changed || flag.Name == "help" || flag.Name == "version" {
+		replaced := slices.Contains(argumentFlags[:len(args)], flag.Name)
+		if replaced && flag.Changed {
+			errs = append(errs, fmt.Errorf("%s: leave it out, because the arguments have this value", settings[flag.Name]))
+		}
+		if text == "" || flag.Changed || replaced || flag.Name == "help" || flag.Name == "version" {
 			return
 		}
 		settings[flag.Name] = name + "=" + text
@@ -187,25 +215,21 @@ func flagError(_ *cobra.Command, err error) error {
 	return valueError{fmt.Errorf("%s: %s", setting(flag.Name, value.GetValue()), invalid(flag, value.Unwrap()))}
 }
 
+// checker notes a fault of a flag's value, unless ok is set.
+type checker func(ok bool, flag, format string, args ...any)
+
 // read sets c from the arguments, the flags and the environment. The error has a line for each invalid value.
 func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) error {
 	c.warnings = append(c.warnings, unknownVariables(flags)...)
-	settings, err := environment(flags)
+	settings, err := environment(flags, args)
 	errs := []error{err}
 	check := func(ok bool, flag, format string, args ...any) {
 		if !ok {
 			errs = append(errs, fmt.Errorf("%s: %s", settings[flag], fmt.Sprintf(format, args...)))
 		}
 	}
-	port, err := strconv.ParseUint(args[0], 10, 16)
-	if err != nil {
-		errs = append(errs, fmt.Errorf("port %q: must be a number from 0 to 65535", args[0]))
-	}
-	if args[1] == "" {
-		errs = append(errs, errors.New("data directory \"\": must not be empty"))
-	}
-	c.port, c.member.Dir = uint16(port), program.FromCaller(args[1])
-	check(c.listen != "" || !flags.Changed("listen"), "listen", "must be an address; 0.0.0.0 listens on all")
+	errs = append(errs, c.readArguments(args, settings["peers"]), c.readSetup(check))
+	c.readAddresses(check, flags)
 	c.member.Storage.Sync, err = storage.ParseSyncPolicy(c.sync)
 	check(err == nil, "sync", mustBeSync)
 	c.member.Storage.Compression, err = batch.ParseCodec(c.compression)
@@ -216,21 +240,16 @@ func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) err
 	logger := newLogger(c.logFormat, level, stderr)
 	c.member.Storage.Logger, c.member.Server.Logger = logger, logger
 	c.readNumbers(check)
-	c.readTLS(check, len(args) == 4 || c.join != 0)
+	c.readTLS(check, flags)
 	check(slices.Contains(c.protocols, "zue") && !slices.ContainsFunc(c.protocols, func(p string) bool { return !slices.Contains([]string{"zue", "http", "kafka"}, p) }),
 		"protocols", "must be zue, and optionally http and kafka, separated by commas")
 	c.member.NoHTTP = !slices.Contains(c.protocols, "http")
 	c.member.Server.NoKafka, c.member.Server.NoAutoCreate = !slices.Contains(c.protocols, "kafka"), !c.autoCreate
-	if len(args) == 4 {
-		errs = append(errs, c.readCluster(args[2], args[3]))
-	}
 	check(c.join != 0 || !flags.Changed("join"), "join", "must be a number from 1 to %d", core.MaxNodeID)
 	check(c.join <= core.MaxNodeID, "join", "must be a number from 1 to %d", core.MaxNodeID)
-	check(c.join == 0 || len(args) == 2, "join", "leave out <cluster.conf> and <node_id>: the cluster tells the new node about the others")
-	if c.member.Advertise != "" || flags.Changed("advertise") {
-		_, _, err := net.SplitHostPort(c.member.Advertise)
-		check(err == nil, "advertise", "must be a host and a port, such as log1.example:9001")
-	}
+	check(c.join == 0 || len(args) < 4, "join", "leave out <cluster.conf> and <node_id>: the cluster tells the new node about the others")
+	check(c.join == 0 || c.peers == "", "join", "leave it out: with --peers, a new node also waits until it is added")
+	check(c.nodeID <= 1 || c.peers != "", "node-id", "needs --peers")
 	check(c.member.SecretFile != "" || !flags.Changed("cluster-secret-file"), "cluster-secret-file", "must be the name of a file")
 	if c.member.SecretFile != "" {
 		c.member.SecretFile = program.FromCaller(c.member.SecretFile)
@@ -241,9 +260,81 @@ func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) err
 	return errors.Join(errs...)
 }
 
+// readArguments reads the port, the data directory and the cluster, from the arguments or else from their flags. peers is the
+// setting with the peers, for messages.
+func (c *config) readArguments(args []string, peers string) error {
+	var errs []error
+	if len(args) > 0 {
+		c.portText = args[0]
+	} else if c.portText == "" || strings.HasPrefix(c.portText, "tcp://") { // Kubernetes sets such a ZUE_PORT for a Service named zue
+		c.portText, c.port = "", defaultPort
+	}
+	if len(args) > 0 || c.portText != "" {
+		port, err := strconv.ParseUint(c.portText, 10, 16)
+		if err != nil {
+			errs = append(errs, fmt.Errorf("port %q: must be a number from 0 to 65535", c.portText))
+		}
+		c.port = uint16(port)
+	}
+	if len(args) > 1 {
+		c.member.Dir = args[1]
+	}
+	if c.member.Dir == "" {
+		errs = append(errs, errors.New("data directory \"\": must not be empty"))
+	}
+	c.member.Dir = program.FromCaller(c.member.Dir)
+	var err error
+	switch {
+	case len(args) == 4:
+		err = c.readCluster(args[2], args[3])
+	case c.peers != "":
+		err = c.readPeers(peers)
+	}
+	if err == nil && c.confOrigin != "" {
+		err = c.checkOwnNode()
+	}
+	return errors.Join(append(errs, err)...)
+}
+
+// readAddresses checks the flags for listeners and their addresses.
+func (c *config) readAddresses(check checker, flags *pflag.FlagSet) {
+	m := &c.member
+	check(c.listen != "" || !flags.Changed("listen"), "listen", "must be an address; 0.0.0.0 listens on all")
+	for _, flag := range [][2]string{{"advertise", m.Advertise}, {"external-advertise", m.ExternalAdvertise}} {
+		err := server.CheckAddress(flag[1])
+		check(err == nil || flag[1] == "" && !flags.Changed(flag[0]), flag[0], "%v", err)
+	}
+	check(len(m.Rack) <= server.MaxRack, "rack", "must have at most %d bytes", server.MaxRack)
+	check(m.ExternalAdvertise == "" || c.externalListen != "", "external-advertise", "needs --external-listen")
+	if c.externalListen == "" {
+		return
+	}
+	check(m.ExternalAdvertise != "", "external-listen", "needs --external-advertise, the host:port at which clients reach it")
+	_, port, err := c.externalAddress()
+	check(err == nil, "external-listen", "must be a port from 1 to 65535, or an address and a port, such as 0.0.0.0:9092")
+	check(err != nil || port != c.port, "external-listen", "must be another port than the server's own")
+}
+
+// externalAddress returns the parts of --external-listen. If it has only a port, the host is that of the first listener.
+func (c *config) externalAddress() (host string, port uint16, err error) {
+	host, text, err := net.SplitHostPort(c.externalListen)
+	if err != nil {
+		host, text = c.listen, c.externalListen
+	}
+	n, err := strconv.ParseUint(text, 10, 16)
+	if err == nil && n == 0 {
+		err = strconv.ErrRange
+	}
+	return host, uint16(n), err
+}
+
 // readTLS checks the flags for TLS.
-func (c *config) readTLS(check func(ok bool, flag, format string, args ...any), inCluster bool) {
-	o := &c.member.TLS
+func (c *config) readTLS(check checker, flags *pflag.FlagSet) {
+	o, inCluster := &c.member.TLS, len(c.member.Conf.Nodes) > 1 || c.join != 0
+	// zue-client has this variable, too. A server needs it only for connections to other nodes.
+	if !flags.Changed("tls-ca") && (o.CertFile == "" || !inCluster && !isNodeCertificate(o.CertFile, o.KeyFile)) {
+		o.CAFile = ""
+	}
 	check(slices.Contains([]string{"", "required", "optional"}, c.tlsMode), "tls", "must be required or optional")
 	for _, flag := range [][2]string{{"tls", c.tlsMode}, {"tls-key", o.KeyFile}, {"tls-ca", o.CAFile}, {"tls-client-ca", o.ClientCAFile}} {
 		check(flag[1] == "" || o.CertFile != "", flag[0], "needs --tls-cert")
@@ -254,8 +345,14 @@ func (c *config) readTLS(check func(ok bool, flag, format string, args ...any), 
 	o.Optional = c.tlsMode == "optional"
 }
 
+// isNodeCertificate reports whether files have a certificate with which a server can connect to other nodes.
+func isNodeCertificate(certFile, keyFile string) bool {
+	pair, err := tls.LoadX509KeyPair(program.FromCaller(certFile), program.FromCaller(keyFile))
+	return err == nil && authority.IsNode(pair.Leaf)
+}
+
 // readNumbers checks the numeric flags. For sizes and counts, 0 selects the default.
-func (c *config) readNumbers(check func(ok bool, flag, format string, args ...any)) {
+func (c *config) readNumbers(check checker) {
 	within := func(n, least, most int64) bool { return n == 0 || least <= n && n <= most }
 	check(within(c.member.Storage.SegmentBytes, storage.MinSegmentBytes, storage.MaxSegmentBytes),
 		"segment-size", "must be between %v and %v", size(storage.MinSegmentBytes), size(storage.MaxSegmentBytes))
@@ -287,8 +384,11 @@ func (c *config) readNumbers(check func(ok bool, flag, format string, args ...an
 	}
 }
 
-// defaultListen is the address on which a single server listens.
-const defaultListen = "127.0.0.1"
+// The address and the port on which a single server listens.
+const (
+	defaultListen = "127.0.0.1"
+	defaultPort   = 9000
+)
 
 const (
 	mustBeSync  = "must be always, never, or an interval such as interval=50ms"

@@ -78,11 +78,12 @@ func command(stderr io.Writer) *cobra.Command {
 <node_id>, it founds a cluster together with the other nodes in the file. With --join, it waits until
 "zue-client cluster add" adds it to a running server or cluster.
 
-Flags can also be set by environment variables, such as ZUE_SYNC for --sync. docs/operations.md
-describes the flags and cluster.conf.`,
+Flags can also be set by environment variables, such as ZUE_SYNC for --sync. With ZUE_PORT, ZUE_DATA_DIR
+and ZUE_PEERS, it needs no arguments. docs/operations.md describes the flags and cluster.conf.`,
 		Example: `  zue-server 9000 ./data
   zue-server 9001 /var/lib/zue cluster.conf 1
-  zue-server --join 2 9001 /var/lib/zue --listen 0.0.0.0`,
+  zue-server --join 2 9001 /var/lib/zue --listen 0.0.0.0
+  ZUE_DATA_DIR=/var/lib/zue ZUE_PEERS=log1:9000,log2:9000,log3:9000 zue-server`,
 		Version: fmt.Sprintf("%s (storage %s, format %d, wire %s, protocol %d, peers %d, level %d, %s)", program.Version(server.Version), storage.Version, storage.FormatVersion, wire.Version, wire.ProtocolVersion, wire.PeerVersion, catalog.MaxLevel, runtime.Version()),
 		Args:    checkArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -94,13 +95,18 @@ describes the flags and cluster.conf.`,
 	}
 	cmd.SetFlagErrorFunc(flagError)
 	c.flags(cmd.Flags())
-	cmd.AddCommand(devCommand(stderr), recoverCommand(), restoreCommand(), salvageCommand(), verifyCommand(), program.DocsCommand())
+	cmd.AddCommand(devCommand(stderr), healthCommand(), recoverCommand(), restoreCommand(), salvageCommand(), verifyCommand(), program.DocsCommand())
 	cmd.CompletionOptions.HiddenDefaultCmd = true
 	return cmd
 }
 
-func checkArgs(_ *cobra.Command, args []string) error {
+func checkArgs(cmd *cobra.Command, args []string) error {
+	given := func(flag string) bool { return cmd.Flags().Changed(flag) || os.Getenv(variable(flag)) != "" }
 	switch {
+	case len(args) < 2 && given("data-dir"):
+		return nil
+	case len(args) == 0 && (given("port") || given("peers")):
+		return program.Usagef("missing: <data_dir>, or ZUE_DATA_DIR")
 	case len(args) < 3:
 		return program.CheckArgs(args, "port", "data_dir")
 	case len(args) == 3:
@@ -133,6 +139,12 @@ func serve(ctx context.Context, c config) error {
 		return err
 	}
 	o.Listener = listener
+	if c.externalListen != "" {
+		host, port, _ := c.externalAddress() // it was checked
+		if o.External, err = listen(config{listen: host, port: port}); err != nil {
+			return errors.Join(fmt.Errorf("--external-listen: %w", err), listener.Close())
+		}
+	}
 	m, err := server.StartMember(o)
 	if errors.Is(err, vfs.ErrLocked) {
 		return fmt.Errorf("%w: stop it, or choose another directory", err)

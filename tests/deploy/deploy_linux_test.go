@@ -256,7 +256,7 @@ func testDeathDuringUpgrade(t *testing.T, o *operator, l *load, build string) {
 	require.NoError(t, os.WriteFile(filepath.Join(dead.root, "etc/zue/secret"), []byte(other), 0o640))
 	dead.boot(t)
 	// If the dead machine was the jump host of node 3, the lock there stays until it expires.
-	command(t, "flock", "--wait", "60", fmt.Sprintf("/proc/%d/root/run/zue-deploy.lock", o.hosts[2].process.Process.Pid), "true")
+	harness.Command(t, "flock", "--wait", "60", fmt.Sprintf("/proc/%d/root/run/zue-deploy.lock", o.hosts[2].process.Process.Pid), "true")
 	require.Contains(t, o.run(t, "upgrade", "--to", build), "has new files: secret")
 }
 

@@ -34,33 +34,18 @@ type host struct {
 // newNetwork creates the network of the machines. It skips the test if something that it needs is missing.
 func newNetwork(t *testing.T) {
 	t.Helper()
-	if reason := os.Getenv(namespacesVariable); reason != "ready" {
-		harness.Missing(t, "needs root and namespaces: %s", reason)
-	}
-	require.NoError(t, unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""))
+	harness.NewBridge(t, "machines", network+"100/24")
 	dir := t.TempDir()
 	require.NoError(t, errors.Join(os.Mkdir(dir+"/upper", 0o755), os.Mkdir(dir+"/work", 0o755), os.Mkdir(dir+"/usr", 0o755)))
 	if err := unix.Mount("overlay", dir+"/usr", "overlay", 0, fmt.Sprintf("lowerdir=/usr,upperdir=%s/upper,workdir=%s/work", dir, dir)); err != nil {
 		harness.Missing(t, "needs overlay mounts in %s: %v", dir, err)
 	}
 	require.NoError(t, unix.Unmount(dir+"/usr", 0))
-	for _, program := range []string{"/usr/sbin/sshd", "/usr/bin/sudo", "/usr/sbin/ip", "/usr/bin/ssh-keygen"} {
+	for _, program := range []string{"/usr/sbin/sshd", "/usr/bin/sudo", "/usr/bin/ssh-keygen"} {
 		if _, err := os.Stat(program); err != nil {
-			harness.Missing(t, "needs openssh-server, sudo and iproute2: %v", err)
+			harness.Missing(t, "needs openssh-server and sudo: %v", err)
 		}
 	}
-	require.NoError(t, unix.Mount("proc", "/proc", "proc", 0, ""))
-	command(t, "ip", "link", "set", "lo", "up")
-	command(t, "ip", "link", "add", "machines", "type", "bridge")
-	t.Cleanup(func() { command(t, "ip", "link", "delete", "machines") })
-	command(t, "ip", "address", "add", network+"100/24", "dev", "machines")
-	command(t, "ip", "link", "set", "machines", "up")
-}
-
-func command(t *testing.T, name string, args ...string) {
-	t.Helper()
-	out, err := exec.Command(name, args...).CombinedOutput()
-	require.NoError(t, err, "%s %v: %s", name, args, out)
 }
 
 // newHost creates a machine with an ssh server that accepts key, for the users root and admin. admin can use sudo. If
@@ -77,7 +62,7 @@ func newHost(t *testing.T, number int, key []byte, packaged bool) *host {
 		require.NoError(t, os.Symlink("usr/"+dir, filepath.Join(h.root, dir)))
 	}
 	for _, name := range []string{"ld.so.cache", "nsswitch.conf", "login.defs", "pam.conf", "pam.d", "security"} {
-		command(t, "cp", "-a", filepath.Join("/etc", name), filepath.Join(h.root, "etc"))
+		harness.Command(t, "cp", "-a", filepath.Join("/etc", name), filepath.Join(h.root, "etc"))
 	}
 	for name, content := range map[string]string{
 		"etc/hostname": h.name + "\n",
@@ -95,10 +80,10 @@ func newHost(t *testing.T, number int, key []byte, packaged bool) *host {
 	}
 	h.sudoers(t, sudoers)
 	require.NoError(t, os.Chmod(filepath.Join(h.root, "etc/shadow"), 0o600))
-	command(t, "ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", filepath.Join(h.root, "etc/ssh/key"))
+	harness.Command(t, "ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", filepath.Join(h.root, "etc/ssh/key"))
 	if packaged {
 		installed := filepath.Join(h.root, ".upper")
-		command(t, "install", "-D", "-t", installed+"/bin", harness.Server, harness.Client)
+		harness.Command(t, "install", "-D", "-t", installed+"/bin", harness.Server, harness.Client)
 		require.NoError(t, os.MkdirAll(filepath.Join(installed, packagedUnitPath[len("/usr"):], ".."), 0o755))
 		require.NoError(t, os.WriteFile(filepath.Join(installed, packagedUnitPath[len("/usr"):]), packaging.Unit, 0o644))
 	}
@@ -137,8 +122,8 @@ func (h *host) boot(t *testing.T) {
 	ready, err := h.process.StdoutPipe()
 	require.NoError(t, err)
 	require.NoError(t, h.process.Start())
-	command(t, "ip", "link", "add", h.name, "type", "veth", "peer", "name", "eth0", "netns", fmt.Sprint(h.process.Process.Pid))
-	command(t, "ip", "link", "set", h.name, "master", "machines", "up")
+	harness.Command(t, "ip", "link", "add", h.name, "type", "veth", "peer", "name", "eth0", "netns", fmt.Sprint(h.process.Process.Pid))
+	harness.Command(t, "ip", "link", "set", h.name, "master", "machines", "up")
 	_, err = power.Write([]byte{'\n'})
 	require.NoError(t, err)
 	_, err = ready.Read(make([]byte, 1))
@@ -152,7 +137,7 @@ func (h *host) kill(t *testing.T) {
 	if h.process == nil {
 		return
 	}
-	command(t, "ip", "link", "delete", h.name)
+	harness.Command(t, "ip", "link", "delete", h.name)
 	require.NoError(t, h.process.Process.Kill())
 	_ = h.process.Wait() // it was killed
 	_ = h.power.Close()

@@ -1,7 +1,8 @@
 """Builds programs for release."""
 
-def _release_settings_impl(_settings, _attr):
+def _release_settings_impl(settings, attr):
     return {
+        "//command_line_option:platforms": [attr.platform] if attr.platform else settings["//command_line_option:platforms"],
         "//command_line_option:compilation_mode": "opt",
         "//command_line_option:stamp": True,
         "//command_line_option:strip": "always",
@@ -12,8 +13,9 @@ def _release_settings_impl(_settings, _attr):
 
 _release_settings = transition(
     implementation = _release_settings_impl,
-    inputs = [],
+    inputs = ["//command_line_option:platforms"],
     outputs = [
+        "//command_line_option:platforms",
         "//command_line_option:compilation_mode",
         "//command_line_option:stamp",
         "//command_line_option:strip",
@@ -30,6 +32,7 @@ release = rule(
     doc = "The files of srcs, built with optimization, without debugging information, and with the commit in --version.",
     attrs = {
         "srcs": attr.label_list(cfg = _release_settings),
+        "platform": attr.string(doc = "The platform to build for. Default: that of the build."),
         "_allowlist_function_transition": attr.label(default = "@bazel_tools//tools/allowlists/function_transition_allowlist"),
     },
 )

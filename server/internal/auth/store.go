@@ -79,6 +79,9 @@ func (s *Store) LoginRequired() bool {
 	return s.loginRequired.Load()
 }
 
+// RequireLogin makes clients log in, even if the log shows no users.
+func (s *Store) RequireLogin() { s.loginRequired.Store(true) }
+
 // Open reports whether the node knows that its cluster has no users.
 func (s *Store) Open() bool { return s.loaded.Load() != nil && !s.loginRequired.Load() }
 

@@ -66,9 +66,9 @@ var changeUsers = onLeader("change users", func(b *Broker, request userChanges) 
 // ChangeUsers makes all changes, or none. [auth.Rights.CheckChange] has the rights that they need. Any node may be asked, and has
 // the changes afterwards.
 func (c *Caller) ChangeUsers(changes ...wire.UserChangeRequest) error {
-	b := c.broker
+	b, by := c.broker, cmp.Or(c.id, &auth.Identity{Name: c.Meter.Owner()})
 	for _, m := range changes {
-		if err := cmp.Or(c.CheckChange(m, c.id), auth.Validate(m)); err != nil { // JSON would alter invalid text
+		if err := cmp.Or(c.CheckChange(m, by), auth.Validate(m)); err != nil { // JSON would alter invalid text
 			return err
 		}
 	}
@@ -83,7 +83,7 @@ func (c *Caller) ChangeUsers(changes ...wire.UserChangeRequest) error {
 		return err
 	}
 	defer leave()
-	_, forwarded, err := changeUsers(c, userChanges{changes, c.id.Author()})
+	_, forwarded, err := changeUsers(c, userChanges{changes, by.Author()})
 	if err != nil {
 		return err
 	}
@@ -92,7 +92,7 @@ func (c *Caller) ChangeUsers(changes ...wire.UserChangeRequest) error {
 		_, _ = b.Users.Table(b.Limits.Stopping, auth.CatchUpWait)
 	}
 	for _, m := range changes {
-		attrs := []any{"user", m.Name, "by", c.id.Name}
+		attrs := []any{"user", m.Name, "by", by.Name}
 		if m.Grant.Right != 0 {
 			attrs = append(attrs, "right", m.Grant.Right.String(), "on", m.Grant.Pattern)
 		}

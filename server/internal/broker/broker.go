@@ -39,6 +39,8 @@ type Options struct {
 	Limits  *limit.Limits
 	// Describe adds what only the broker's owner knows to a status.
 	Describe func(*wire.Status)
+	// SettingUp reports whether the owner has yet to create the users and topics that the node should start with.
+	SettingUp func() bool
 	// DiskTight is [replication.Node.DiskTight], except in tests.
 	DiskTight func() bool
 	// ScrubInterval is the time between two scrubs; negative: none. ScrubRate is the bytes per second that a scrub reads.
@@ -103,7 +105,7 @@ func (b *Broker) As(id *auth.Identity, m *limit.Meter) Caller {
 	return c
 }
 
-// System returns a caller for the server's own reads, with the rights of an administrator. It must not keep memory.
+// System returns a caller for the server's own work, with the rights of an administrator. If it takes memory, close its Meter.
 func (b *Broker) System() Caller {
 	return Caller{Rights: auth.All, Meter: b.Limits.NewMeter("@server"), broker: b}
 }
@@ -118,11 +120,17 @@ func (c *Caller) refresh() {
 // Alone reports whether the server is the only node of its cluster.
 func (c *Caller) Alone() bool { return c.broker.Cluster.Alone() }
 
+// SettingUp reports whether the node has yet to create the topics that it should start with.
+func (c *Caller) SettingUp() bool { return c.broker.SettingUp() }
+
 // CheckLeader returns a fault that names the leader, unless this node leads.
 func (c *Caller) CheckLeader() error { return c.broker.Cluster.CheckLeader() }
 
 // Leads reports whether this node led when it last ran its core. Unlike CheckLeader, it does not wait for the core.
 func (c *Caller) Leads() bool { return c.broker.Node.Term() != 0 }
+
+// ReadReplica returns the follower from which a consumer in a rack should read, or 0 if it should stay with this node.
+func (c *Caller) ReadReplica(rack string) uint16 { return uint16(c.broker.Cluster.ReadReplica(rack)) }
 
 // CheckMember returns a fault if this node was removed from its cluster.
 func (c *Caller) CheckMember() error { return c.broker.Cluster.CheckMember() }

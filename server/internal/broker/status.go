@@ -164,5 +164,8 @@ func (b *Broker) Health(ready bool) []Check {
 			err = errors.New("this node lacks records that others have, or cannot reach the leader")
 		}
 	}
+	if err == nil && b.SettingUp() {
+		err = errors.New("the first user and the topics are not created yet")
+	}
 	return append(checks, Check{"up to date", err})
 }

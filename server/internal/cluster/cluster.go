@@ -31,12 +31,12 @@ const (
 // ErrUnavailable refuses a request because the node has stopped or is too busy.
 var ErrUnavailable = fault.New(fault.NotLeader, "this node is stopping or too busy: try another node")
 
-// Options configure a [Cluster]. All fields are required, except for Advertise.
+// Options configure a [Cluster]. All fields are required, except for Announcement.
 type Options struct {
 	Self core.NodeID
 	Conf *conf.Conf
-	// Advertise is the host:port at which other nodes and clients reach this one. Default: its address in the cluster.
-	Advertise string
+	// Announcement has the addresses and the rack of this node. The default of its Address is the one in the cluster's list.
+	Announcement transport.Announcement
 	// Identity is what the node's log says about its cluster. Join says that a new node waits until a cluster adds it.
 	Identity core.Identity
 	Join     bool
@@ -65,6 +65,8 @@ type Cluster struct {
 
 	role atomic.Pointer[core.BasicStatus] // as the node has last reported it; it reports nothing while it is alone
 	only atomic.Bool                      // this was the only node at the last look
+	// racks has the follower that the consumers of a rack should read from, as of the last look. It is empty unless this node leads.
+	racks atomic.Pointer[map[string]core.NodeID]
 
 	mu    sync.Mutex
 	id    uint64               // 0: the node is in no cluster yet
@@ -75,6 +77,7 @@ type Cluster struct {
 // New returns a cluster that connects to no node until SetNodes is called. The caller must close it.
 func New(o Options) (_ *Cluster, err error) {
 	c := &Cluster{o: o, started: make(chan struct{}), since: map[uint16]time.Time{}}
+	c.racks.Store(new(map[string]core.NodeID))
 	c.only.Store(o.Identity.Alone || !o.Identity.Member && !o.Join && len(o.Conf.Nodes) == 1)
 	if o.Identity.Member {
 		c.id = o.Identity.Cluster
@@ -160,6 +163,7 @@ func (c *Cluster) SetNodes(nodes []core.Node) {
 // observe updates the cluster with the node's status.
 func (c *Cluster) observe(st *core.Status) {
 	c.only.Store(st.Alone)
+	c.racks.Store(new(c.followersByRack(st)))
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if st.Role != core.RoleWaiting && st.Cluster != c.id {
@@ -170,7 +174,7 @@ func (c *Cluster) observe(st *core.Status) {
 
 // connect tells the transport about the other nodes. The caller holds c.mu.
 func (c *Cluster) connect() {
-	view := transport.Cluster{ID: c.id, Address: c.lookup(c.o.Self), Peers: map[uint16][]string{}}
+	view := transport.Cluster{ID: c.id, Announcement: c.lookup(c.o.Self), Peers: map[uint16][]string{}}
 	for _, n := range c.nodes {
 		if n.ID == c.o.Self {
 			continue
@@ -200,34 +204,11 @@ func (c *Cluster) CheckMember() error {
 	return nil
 }
 
-// Address returns the host:port of this node, or "" if it has none.
-func (c *Cluster) Address() string { return c.address(c.o.Self) }
-
 // list returns the nodes of the cluster. The caller must not change it.
 func (c *Cluster) list() []core.Node {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.nodes
-}
-
-// address returns the host:port of a node, or "" if it is unknown.
-func (c *Cluster) address(id core.NodeID) string {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.lookup(id)
-}
-
-// lookup is like address, for callers that hold c.mu.
-func (c *Cluster) lookup(id core.NodeID) string {
-	if id == c.o.Self && c.o.Advertise != "" {
-		return c.o.Advertise
-	}
-	for _, n := range c.nodes {
-		if n.ID == id {
-			return n.Address
-		}
-	}
-	return ""
 }
 
 // knows reports whether a node is in the list of the cluster.
@@ -238,15 +219,16 @@ func (c *Cluster) knows(id core.NodeID) bool {
 // NotLeader returns the refusal of a request that only the leader can answer. leader is 0 if no leader is known.
 func (c *Cluster) NotLeader(leader core.NodeID) *fault.Error {
 	e := &fault.Error{Kind: fault.NotLeader}
-	switch addr := c.address(leader); {
+	switch n := c.announcement(leader); {
 	case leader == 0:
 		e.Message = "this node is not the leader, and knows no leader: retry, or try another node"
 	case leader == c.o.Self:
 		e.Message = "this node is transferring leadership: retry"
-	case addr == "":
+	case n.Address == "":
 		e.Message = fmt.Sprintf("this node is not the leader: send the request to node %d, whose address this node does not know", leader)
 	default:
-		e.Leader, e.Message = addr, fmt.Sprintf("this node is not the leader: send the request to node %d at %s", leader, addr)
+		e.Leader, e.ExternalLeader = n.Address, n.External
+		e.Message = fmt.Sprintf("this node is not the leader: send the request to node %d", leader)
 	}
 	return e
 }

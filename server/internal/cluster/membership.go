@@ -10,7 +10,9 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode/utf8"
 
+	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -107,8 +109,8 @@ func (c *Cluster) checkNew(n core.Node, reached string) (own string, err error) 
 	if n.ID == c.o.Self {
 		return n.Address, nil
 	}
-	own = c.Address()
-	if c.o.Advertise == "" && (own == "" || c.Alone()) {
+	own = c.address(c.o.Self)
+	if c.o.Announcement.Address == "" && (own == "" || c.Alone()) {
 		own = reached
 	}
 	ownLoopback, err := CheckAddress(own)
@@ -130,8 +132,8 @@ func (c *Cluster) checkNew(n core.Node, reached string) (own string, err error) 
 // the same machine can reach it.
 func CheckAddress(s string) (loopback bool, err error) {
 	host, port, err := net.SplitHostPort(s)
-	if err != nil {
-		return false, errors.New("must be host:port")
+	if err != nil || len(s) > wire.MaxAddress || !utf8.ValidString(s) || strings.ContainsAny(host, "/,$ ") {
+		return false, errors.New("must be host:port, such as log1.example:9001")
 	}
 	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
 		return false, errors.New("the port must be a number from 1 to 65535")

@@ -51,8 +51,10 @@ func (c *Cluster) Describe(st *wire.Status, sync storage.SyncPolicy) {
 	c.fillReplicas(out, &s)
 	links := c.links()
 	for _, n := range c.list() {
-		l := links[n.ID]
-		out.Nodes = append(out.Nodes, wire.NodeStatus{Node: uint16(n.ID), Address: n.Address, Connected: l.up || n.ID == c.o.Self, Trouble: l.trouble})
+		l, a := links[n.ID], c.announcement(n.ID)
+		out.Nodes = append(out.Nodes, wire.NodeStatus{
+			Node: uint16(n.ID), Address: a.Address, Listed: n.Address, External: a.External, Rack: a.Rack, Connected: l.up || n.ID == c.o.Self, Trouble: l.trouble,
+		})
 	}
 	if waited := time.Duration(s.Writing) * c.Tick(); waited > statusTimeout {
 		st.Warnings = append(st.Warnings, fmt.Sprintf("the server has waited %v for a write: check its disk", waited.Round(time.Second)))
@@ -132,6 +134,13 @@ func (c *Cluster) warnings(st *wire.Status, s *core.Status, links map[core.NodeI
 			trouble = ": " + l.trouble
 		}
 		warn(linked && !l.up, "no connection to %s since %s%s", c.nodeList([]core.NodeID{n.ID}), l.since.UTC().Format(time.RFC3339), trouble)
+	}
+	for _, n := range out.Nodes {
+		hasConnected := n.Connected && c.peers.Announcement(n.Node).Address != ""
+		warn(hasConnected && n.External == "" && c.o.Announcement.External != "",
+			"node %d has no external listener, so external clients cannot reach it: set --external-listen and --external-advertise on all nodes", n.Node)
+		warn(n.Node != out.Node && (n.Address == out.Address || n.External != "" && n.External == c.o.Announcement.External),
+			"nodes %d and %d announce the same address: give each its own --advertise and --external-advertise", min(n.Node, out.Node), max(n.Node, out.Node))
 	}
 	warn(s.Damage > 0, "the log is damaged in %d places: the node is repairing it with copies from other nodes", s.Damage)
 	warn(s.FailedRepairs > 0, "this node could not repair damage in its log (failed attempts since its start: %d): start all nodes, "+

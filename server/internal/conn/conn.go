@@ -56,6 +56,8 @@ type Conn struct {
 	stopBy  atomic.Int64 // set by stop: the Unix time, in ns, at which the connection must end
 	answers answerQueue
 
+	external bool
+
 	guest         context.Context // nil unless the connection is a guest; ends when its time is up
 	guestRequests int             // since it became a guest
 	scram         *scramLogin
@@ -241,6 +243,10 @@ func (c *Conn) Limits() *limit.Limits { return c.server.Limits }
 
 // Encrypted reports whether the connection uses TLS.
 func (c *Conn) Encrypted() bool { return c.stream != c.socket }
+
+// External reports whether the client has come through the external listener, and so needs the external addresses of the nodes. Any
+// goroutine may call it.
+func (c *Conn) External() bool { return c.external }
 
 // LocalAddr returns the address at which the client has reached the server.
 func (c *Conn) LocalAddr() net.Addr { return c.socket.LocalAddr() }

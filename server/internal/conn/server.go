@@ -69,83 +69,90 @@ type Listener interface {
 // Server accepts connections. Its methods may be called concurrently.
 type Server struct {
 	Options
-	listener  Listener
+	listeners []Listener // the second one, if any, is the external listener
 	guests    *guests
 	sentBytes atomic.Uint64
 	draining  atomic.Bool // Accept has to end
-	accepted  chan struct{}
-	err       error // of the listener; valid when accepted is closed
+	accepting sync.WaitGroup
+	failed    chan error // has room for the error of each listener
 
 	mu      sync.Mutex
 	conns   map[*Conn]struct{}
 	running sync.WaitGroup // connections, and their goroutines for slow clients
 }
 
-// NewServer returns a server for a listener, which it never closes. The caller must call Start, and then Shutdown.
-func NewServer(l Listener, o Options) *Server {
-	return &Server{Options: o, listener: l, guests: newGuests(o.Limits, o.Logger), accepted: make(chan struct{}), conns: map[*Conn]struct{}{}}
+// NewServer returns a server for a listener, and optionally an external one. It never closes them. The caller must call Start, and
+// then Shutdown.
+func NewServer(listeners []Listener, o Options) *Server {
+	return &Server{Options: o, listeners: listeners, guests: newGuests(o.Limits, o.Logger), failed: make(chan error, len(listeners)), conns: map[*Conn]struct{}{}}
 }
 
 // Start begins to accept connections.
 func (s *Server) Start() {
-	err := s.listener.SetDeadline(time.Time{}) // an earlier server has set one
-	go func() {
-		defer close(s.accepted)
-		if err == nil {
-			err = s.accept()
-		}
-		if err != nil {
-			s.err = fmt.Errorf("accept on %s: %w", s.listener.Addr(), err)
-		}
-	}()
+	for _, l := range s.listeners {
+		err := l.SetDeadline(time.Time{}) // an earlier server has set one
+		s.accepting.Go(func() {
+			if err == nil {
+				err = s.accept(l)
+			}
+			if err != nil {
+				s.failed <- fmt.Errorf("accept on %s: %w", l.Addr(), err)
+			}
+		})
+	}
 }
 
-// Done returns a channel that is closed when the server accepts no more connections. Before StopAccepting, that means that
-// the listener has failed.
-func (s *Server) Done() <-chan struct{} { return s.accepted }
+// Failed returns a channel that gets the error of each listener that fails.
+func (s *Server) Failed() <-chan error { return s.failed }
 
 // accept accepts connections until StopAccepting, or until the listener is closed.
-func (s *Server) accept() error {
+func (s *Server) accept(l Listener) error {
 	for {
-		socket, err := s.listener.Accept()
+		socket, err := l.Accept()
 		switch {
 		case err == nil:
-			s.open(socket)
+			s.open(socket, l)
 		case s.draining.Load():
 			return nil
 		case errors.Is(err, net.ErrClosed):
 			return err
 		default:
-			s.Logger.Warn("cannot accept a connection", "listener", s.listener.Addr().String(), "err", err)
+			s.Logger.Warn("cannot accept a connection", "listener", l.Addr().String(), "err", err)
 			time.Sleep(acceptPause)
 		}
 	}
 }
 
-// StopAccepting ends the accepting of connections, and returns the error with which the listener has failed, if any. Open
-// connections continue, and new ones wait in the listener's queue.
-func (s *Server) StopAccepting() error {
+// StopAccepting ends the accepting of connections. Open connections continue, and new ones wait in the listeners' queues.
+func (s *Server) StopAccepting() {
 	s.draining.Store(true)
-	if s.listener.SetDeadline(time.Unix(1, 0)) != nil {
-		_ = s.listener.Close() // the only other way to end Accept
+	for _, l := range s.listeners {
+		if l.SetDeadline(time.Unix(1, 0)) != nil {
+			_ = l.Close() // the only other way to end Accept
+		}
 	}
-	<-s.accepted
-	return s.err
+	s.accepting.Wait()
 }
 
-// AcceptWaiting accepts the connections in the listener's queue, after StopAccepting and before the listener is closed.
-// Closing it would reset them, and their clients could not know whether the server has received their requests.
+// AcceptWaiting accepts the connections in the listeners' queues, after StopAccepting and before the listeners are closed.
+// Closing one would reset them, and their clients could not know whether the server has received their requests.
 //
-// It polls the listener, because Accept fails after its deadline even if connections are waiting. If the listener is
+// It polls each listener, because Accept fails after its deadline even if connections are waiting. If the listener is
 // not a [syscall.Conn], it accepts none.
 func (s *Server) AcceptWaiting() {
-	l, ok := s.listener.(syscall.Conn)
+	end := time.Now().Add(maxAcceptWaiting)
+	for _, l := range s.listeners {
+		s.acceptWaiting(l, end)
+	}
+}
+
+func (s *Server) acceptWaiting(l Listener, end time.Time) {
+	file, ok := l.(syscall.Conn)
 	if !ok {
 		return
 	}
-	end := time.Now().Add(maxAcceptWaiting)
-	raw, err := l.SyscallConn()
-	if err != nil || s.listener.SetDeadline(end) != nil {
+	raw, err := file.SyscallConn()
+	if err != nil || l.SetDeadline(end) != nil {
 		return
 	}
 	for time.Now().Before(end) {
@@ -160,18 +167,19 @@ func (s *Server) AcceptWaiting() {
 		if err != nil || waiting <= 0 {
 			return
 		}
-		socket, err := s.listener.Accept()
+		socket, err := l.Accept()
 		if err != nil {
-			s.Logger.Warn("cannot accept a connection that was waiting when the server stopped", "listener", s.listener.Addr().String(), "err", err)
+			s.Logger.Warn("cannot accept a connection that was waiting when the server stopped", "listener", l.Addr().String(), "err", err)
 			return
 		}
-		s.open(socket)
+		s.open(socket, l)
 	}
 }
 
 // open starts the goroutine of a new connection.
-func (s *Server) open(socket net.Conn) {
+func (s *Server) open(socket net.Conn, from Listener) {
 	c := newConn(s, socket)
+	c.external = len(s.listeners) > 1 && from == s.listeners[1]
 	excess := s.count() - s.Limits.Plan.Connections
 	if excess >= extraConnections || s.takesReserve(socket) || excess >= 0 && socket.SetReadDeadline(time.Now().Add(extraTime)) != nil {
 		c.refuseConnection(&s.Protocols[len(s.Protocols)-1])

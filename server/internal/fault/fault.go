@@ -99,8 +99,10 @@ func (k Kind) Error() string { return string(k) }
 type Error struct {
 	Kind    Kind   `json:"kind"`
 	Message string `json:"message"`
-	// Leader is the host:port of the leader, if Kind is NotLeader and this node knows it.
-	Leader string `json:"leader,omitempty"`
+	// Leader is the host:port of the leader, if Kind is NotLeader and this node knows it. ExternalLeader is that of its external
+	// listener. Message has neither, because only the protocol knows which one its client can reach.
+	Leader         string `json:"leader,omitempty"`
+	ExternalLeader string `json:"external_leader,omitempty"`
 
 	cause error
 }

@@ -139,7 +139,7 @@ func (p *produceRequest) AppendTo(out []byte) []byte {
 		if to.ErrorCode == kerr.NotLeaderForPartition.Code && p.brokers != nil && p.brokers.leader >= 0 {
 			to.CurrentLeader.LeaderID, to.CurrentLeader.LeaderEpoch = p.brokers.leader, p.brokers.epoch
 			n := p.brokers.find(p.brokers.leader)
-			a.Brokers = []kmsg.ProduceResponseBroker{{NodeID: n.NodeID, Host: n.Host, Port: n.Port}}
+			a.Brokers = []kmsg.ProduceResponseBroker{{NodeID: n.NodeID, Host: n.Host, Port: n.Port, Rack: n.Rack}}
 		}
 		a.Topics[at].Partitions = append(a.Topics[at].Partitions, to)
 	}

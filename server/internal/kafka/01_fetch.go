@@ -21,6 +21,7 @@ import (
 // Fetch returns batches of several partitions, and waits for them. Right: read on each topic.
 //
 //   - Any node answers, with committed records. Each client counts as a consumer, whatever its replica id.
+//   - The leader sends a consumer to a follower in sync in the consumer's rack, unless it is in that rack itself (KIP-392).
 //   - fetchsession.go has the sessions.
 //   - With read_committed, the answer has no aborted batches, and so lists no aborted transactions.
 //   - If a partition's last records are aborted or removed, a batch without data moves the client past them: see gapBatch.
@@ -48,8 +49,9 @@ type longPoll struct {
 	*broker.Fetch
 	version       int16
 	readCommitted bool
-	inSession     bool // it fetches the partitions of the connection's session
-	waitAtGap     bool // see rewindsAtGap
+	inSession     bool  // it fetches the partitions of the connection's session
+	waitAtGap     bool  // see rewindsAtGap
+	replica       int32 // from which the client should read instead; -1: none
 }
 
 func fetch(s *session, request kmsg.Request) error {
@@ -60,7 +62,10 @@ func fetch(s *session, request kmsg.Request) error {
 		s.respond(&kmsg.FetchResponse{Version: r.Version, ErrorCode: code(err)})
 		return nil
 	}
-	waitAtGap := rewindsAtGap(r.Version, s.client)
+	waitAtGap, replica := rewindsAtGap(r.Version, s.client), s.readReplica(r.Rack)
+	if replica >= 0 { // the answer needs only the errors and the bounds
+		r.MaxBytes, r.MaxWaitMillis = 1, 0
+	}
 	f := s.caller.NewFetch(len(partitions), broker.FetchOptions{
 		MaxBytes: int(min(r.MaxBytes, maxFetchBytes)), MinBytes: int(r.MinBytes), Wait: time.Duration(r.MaxWaitMillis) * time.Millisecond,
 		AllPartitions: true, CheckEpochs: true, Uncommitted: r.IsolationLevel == 0, WaitAtGap: waitAtGap,
@@ -69,7 +74,7 @@ func fetch(s *session, request kmsg.Request) error {
 		f.Partitions = append(f.Partitions, partitions[i].FetchPartition)
 	}
 	f.Use(s.prepared)
-	s.prepared, s.longPoll = nil, longPoll{f, r.Version, r.IsolationLevel != 0, inSession, waitAtGap}
+	s.prepared, s.longPoll = nil, longPoll{f, r.Version, r.IsolationLevel != 0, inSession, waitAtGap, replica}
 	if err := f.Read(); err != nil {
 		return err
 	}
@@ -78,6 +83,18 @@ func fetch(s *session, request kmsg.Request) error {
 		return nil
 	}
 	return s.finishLongPoll()
+}
+
+// readReplica returns the node to which the leader sends a consumer in a rack, or -1.
+func (s *session) readReplica(rack string) int32 {
+	id := int32(s.caller.ReadReplica(rack))
+	if id == 0 {
+		return -1
+	}
+	if b := s.brokers(); b.find(id) == nil {
+		return -1 // the client could not reach it
+	}
+	return id
 }
 
 func fetchPartition(version int16, t *kmsg.FetchRequestTopic, p *kmsg.FetchRequestTopicPartition) broker.FetchPartition {
@@ -103,14 +120,20 @@ func (s *session) finishLongPoll() error {
 	answer := e.Answer
 	e.epoch = s.caller.Epoch()
 	for i := range answer {
-		answer[i].Err = cmp.Or(noLeader, answer[i].Err)
+		p := &answer[i]
+		p.Err = cmp.Or(noLeader, p.Err)
+		if e.replica >= 0 {
+			p.Batches, p.Bytes, p.Next = nil, 0, p.Offset
+		}
 	}
 	if e.version >= 16 && slices.ContainsFunc(answer, wrongLeader) {
 		e.cluster = new(s.brokers())
 	}
 	if e.inSession {
-		s.prepared = e.Following()
-		answer, e.session = s.fetchSession.news(&s.caller, answer), s.fetchSession.id
+		if e.replica < 0 {
+			s.prepared = e.Following()
+		}
+		answer, e.session = s.fetchSession.news(&s.caller, answer, e.replica >= 0), s.fetchSession.id
 	}
 	ends := e.encode(s.correlation, answer)
 	s.TakeBuffer()
@@ -251,6 +274,10 @@ func (e *fetchEncoder) partition(p *broker.Fetched) {
 		errorCode = kerr.NotLeaderForPartition.Code // these clients would not retry the other one
 	}
 	var gap []byte
+	replica := e.replica
+	if p.Err != nil || p.Diverged {
+		replica = -1
+	}
 	switch {
 	case errors.Is(p.Err, fault.UnknownTopic), errors.Is(p.Err, fault.UnknownTopicID), errors.Is(p.Err, fault.TopicForbidden):
 		start, end, aborted = -1, -1, 0
@@ -269,7 +296,7 @@ func (e *fetchEncoder) partition(p *broker.Fetched) {
 	}
 	e.count(aborted) // transactions
 	if e.version >= 11 {
-		e.b = kbin.AppendInt32(e.b, -1) // no preferred replica
+		e.b = kbin.AppendInt32(e.b, replica)
 	}
 	e.count(p.Bytes + len(gap))
 	e.b = append(e.b, gap...)

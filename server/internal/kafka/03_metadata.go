@@ -47,7 +47,7 @@ func metadata(s *session, r *kmsg.MetadataRequest, a *kmsg.MetadataResponse) (er
 	c, b := &s.caller, s.brokers()
 	a.ClusterID, a.ControllerID, a.Brokers = &b.id, b.leader, b.nodes
 	if s.librdkafka && r.Version >= 13 && len(r.Topics) > 0 {
-		a.Brokers = s.allNodes()
+		a.Brokers = s.nodes(c.Nodes().Nodes)
 	}
 	switch {
 	case r.Topics == nil || r.Version == 0 && len(r.Topics) == 0:
@@ -113,7 +113,7 @@ func (s *session) findByName(r *kmsg.MetadataRequest) (found []foundTopic) {
 	slices.Sort(names)
 	names = slices.Compact(names)
 	var refused map[string]error
-	if s.options.AutoCreate && (r.Version < 4 || r.AllowAutoTopicCreation) {
+	if s.options.AutoCreate && !s.caller.SettingUp() && (r.Version < 4 || r.AllowAutoTopicCreation) {
 		refused = autoCreate(&s.caller, names, s.options.DefaultPartitions)
 	}
 	for _, name := range names {

@@ -46,8 +46,8 @@ func describeQuorum(s *session, r *kmsg.DescribeQuorumRequest, a *kmsg.DescribeQ
 		}
 		a.Topics = append(a.Topics, out)
 	}
-	for _, status := range q.Nodes {
-		if n := s.node(status); err == nil && slices.Contains(q.Voters, status.Node) {
+	for _, n := range s.nodes(q.Nodes) {
+		if err == nil && slices.Contains(q.Voters, uint16(n.NodeID)) {
 			listeners := []kmsg.DescribeQuorumResponseNodeListener{{Name: "CONTROLLER", Host: n.Host, Port: uint16(n.Port)}}
 			a.Nodes = append(a.Nodes, kmsg.DescribeQuorumResponseNode{NodeID: n.NodeID, Listeners: listeners})
 		}

@@ -38,11 +38,10 @@ func describeCluster(s *session, r *kmsg.DescribeClusterRequest, a *kmsg.Describ
 	if r.IncludeClusterAuthorizedOperations {
 		a.ClusterAuthorizedOperations = clusterOperations(&s.caller)
 	}
-	for _, status := range s.caller.Nodes().Nodes {
-		n := s.node(status)
+	for _, n := range s.nodes(s.caller.Nodes().Nodes) {
 		fenced := b.find(n.NodeID) == nil
 		if !fenced || r.IncludeFencedBrokers {
-			a.Brokers = append(a.Brokers, kmsg.DescribeClusterResponseBroker{NodeID: n.NodeID, Host: n.Host, Port: n.Port, IsFenced: fenced})
+			a.Brokers = append(a.Brokers, kmsg.DescribeClusterResponseBroker{NodeID: n.NodeID, Host: n.Host, Port: n.Port, Rack: n.Rack, IsFenced: fenced})
 		}
 	}
 	return nil

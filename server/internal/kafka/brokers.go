@@ -28,20 +28,32 @@ type brokers struct {
 
 type node = kmsg.MetadataResponseBroker
 
-// node returns the address of a node. The client reaches a server without an address as it has reached it now.
-func (s *session) node(n wire.NodeStatus) node {
-	host, port, _ := net.SplitHostPort(cmp.Or(n.Address, s.LocalAddr().String())) // node addresses were checked
-	number, _ := strconv.Atoi(port)
-	return node{NodeID: int32(n.Node), Host: host, Port: int32(number)}
+// nodes returns the addresses of nodes. The client reaches a server without an address as it has reached it now. Like Kafka, it
+// leaves out the nodes that lack the client's listener.
+func (s *session) nodes(all []wire.NodeStatus) (nodes []node) {
+	for _, n := range all {
+		address := cmp.Or(n.Address, s.LocalAddr().String())
+		if s.External() {
+			address = n.External
+		}
+		host, port, err := net.SplitHostPort(address)
+		if err != nil {
+			continue
+		}
+		number, _ := strconv.Atoi(port) // the addresses of nodes were checked
+		out := node{NodeID: int32(n.Node), Host: host, Port: int32(number)}
+		if n.Rack != "" {
+			out.Rack = &n.Rack
+		}
+		nodes = append(nodes, out)
+	}
+	return nodes
 }
 
 // brokers describes the cluster.
 func (s *session) brokers() brokers {
 	c := s.caller.Nodes()
-	b := brokers{id: c.ID, self: int32(c.Node), leader: int32(c.Leader), epoch: s.caller.Epoch()}
-	for _, n := range liveNodes(c) {
-		b.nodes = append(b.nodes, s.node(n))
-	}
+	b := brokers{id: c.ID, self: int32(c.Node), leader: int32(c.Leader), epoch: s.caller.Epoch(), nodes: s.nodes(liveNodes(c))}
 	for _, v := range c.Voters {
 		b.voters = append(b.voters, int32(v))
 		// Only the leader knows which voters lag.
@@ -70,14 +82,6 @@ func (b *brokers) find(id int32) *node {
 		}
 	}
 	return nil
-}
-
-// allNodes includes the nodes that are down.
-func (s *session) allNodes() (nodes []node) {
-	for _, n := range s.caller.Nodes().Nodes {
-		nodes = append(nodes, s.node(n))
-	}
-	return nodes
 }
 
 // liveNodes leaves out nodes that are down, as Kafka does, because some calls of clients need an answer from each node. A

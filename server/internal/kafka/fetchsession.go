@@ -143,7 +143,8 @@ func forgetPartitions(partitions []sessionPartition, r *kmsg.FetchRequest) []ses
 
 // news takes the answer for all partitions of the session, and returns only the partitions that have changed for the client.
 // It moves partitions with records to the end of the session, so that the other partitions come first in the next answer.
-func (f *fetchSession) news(c *broker.Caller, answer []broker.Fetched) []broker.Fetched {
+// If the answer sends the client to another node, that is a change of all partitions.
+func (f *fetchSession) news(c *broker.Caller, answer []broker.Fetched, redirected bool) []broker.Fetched {
 	var served []sessionPartition
 	news, waiting := answer[:0], f.partitions[:0]
 	for i, p := range f.partitions {
@@ -154,7 +155,7 @@ func (f *fetchSession) news(c *broker.Caller, answer []broker.Fetched) []broker.
 			a.Err = cmp.Or(a.Err, error(kerr.InconsistentTopicID))
 		}
 		moved := a.Start != p.start || a.Stable != p.stable || a.End != p.end
-		if a.Next > a.Offset || a.Err != nil || a.Diverged || moved {
+		if a.Next > a.Offset || a.Err != nil || a.Diverged || moved || redirected {
 			news = append(news, a)
 		}
 		p.start, p.stable, p.end = a.Start, a.Stable, a.End

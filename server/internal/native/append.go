@@ -19,6 +19,7 @@ type pendingAppend struct {
 	append    broker.Append
 	singles   int // number of single-record requests; 0 for a batch request
 	saidHello bool
+	external  bool            // see [conn.Conn.External]
 	batches   [1]broker.Batch // for append, if it has only one
 }
 
@@ -31,7 +32,7 @@ var pendingAppends = sync.Pool{New: func() any {
 // deferAnswer gives an append of size bytes its place among the answers. alone is as for [conn.Conn.Defer].
 func (s *session) deferAnswer(size int) (p *pendingAppend, alone bool) {
 	p = pendingAppends.Get().(*pendingAppend)
-	p.saidHello = s.saidHello
+	p.saidHello, p.external = s.saidHello, s.External()
 	return p, s.Defer(&p.slot, p, size)
 }
 
@@ -40,7 +41,7 @@ func (p *pendingAppend) AppendTo(out []byte) []byte {
 	a := &p.append
 	switch {
 	case a.Err != nil:
-		e := refusal(a.Err)
+		e := refusal(a.Err, p.external)
 		for range max(p.singles, 1) {
 			out = appendRefusal(out, e, p.saidHello)
 		}

@@ -65,14 +65,14 @@ func (s *session) fetch(m wire.FetchRequest) error {
 func (s *session) sendFetched(f *broker.Fetch) error {
 	size := 0
 	for i := range f.Answer {
-		header := headerOf(f, &f.Answer[i])
+		header := s.headerOf(f, &f.Answer[i])
 		size += header.Size() + f.Answer[i].Bytes
 	}
 	s.TakeBuffer()
 	s.Out = wire.AppendFetchHeader(s.Out, len(f.Answer), size)
 	for i := range f.Answer {
 		p := &f.Answer[i]
-		header := headerOf(f, p)
+		header := s.headerOf(f, p)
 		s.Out = append(header.AppendHeaderTo(s.Out, p.Bytes+len(header.Data)), header.Data...)
 		for _, b := range p.Batches {
 			if err := s.SendBatch(b.Offset, broker.NoEpoch, b.Checksum, b.Body); err != nil {
@@ -84,8 +84,8 @@ func (s *session) sendFetched(f *broker.Fetch) error {
 }
 
 // headerOf returns a partition of the answer without its records.
-func headerOf(f *broker.Fetch, p *broker.Fetched) wire.FetchedPartition {
-	header := wire.FetchedPartition{Partition: p.Ref.Number(), First: p.Start, End: p.Until, Error: refusal(p.Err)}
+func (s *session) headerOf(f *broker.Fetch, p *broker.Fetched) wire.FetchedPartition {
+	header := wire.FetchedPartition{Partition: p.Ref.Number(), First: p.Start, End: p.Until, Error: refusal(p.Err, s.External())}
 	switch {
 	case len(p.Batches) > 0:
 		header.Format = wire.FormatBatches

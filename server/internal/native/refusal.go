@@ -44,7 +44,8 @@ var codes = map[fault.Kind]wire.Code{
 }
 
 // refusal returns the answer to a request that has failed with a fault, or with an error of package wire. For nil, it returns nil.
-func refusal(err error) *wire.Error {
+// external says that the client has come through the external listener.
+func refusal(err error, external bool) *wire.Error {
 	if err == nil {
 		return nil
 	}
@@ -62,7 +63,17 @@ func refusal(err error) *wire.Error {
 	default:
 		code = wire.CodeIOError
 	}
-	return &wire.Error{Code: code, Message: f.Message, Leader: f.Leader}
+	e := &wire.Error{Code: code, Message: f.Message, Leader: f.Leader}
+	if external {
+		e.Leader = f.ExternalLeader
+	}
+	switch {
+	case e.Leader != "":
+		e.Message += " at " + e.Leader
+	case f.Leader != "":
+		e.Message += ", which has no external listener"
+	}
+	return e
 }
 
 // appendRefusal appends e as a refusal, or as an error response if the client has not sent a hello.

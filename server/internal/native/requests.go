@@ -42,13 +42,13 @@ var requests = [256]request{
 	wire.TypeOffsetForTimeRequest:   {onMember, onLog(reply(offsetForTime))},
 	wire.TypeBarrierRequest:         {onAnyNode, onLog(reply(barrier))},
 	wire.TypeTopicsRequest:          {onMember, onLog(reply(topics))},
-	wire.TypeTopicChangeRequest:     {onLeader, onLog(reply(changeTopics))},
+	wire.TypeTopicChangeRequest:     {onLeader, onLog((*session).changeTopics)},
 	wire.TypeTrimRequest:            {onLeader, onLog(reply(trim))},
 	wire.TypeHelloRequest:           {beforeLogin, parsed((*session).hello)},
 	wire.TypeLoginRequest:           {beforeLogin, parsed((*session).login)},
 	wire.TypeUsersRequest:           {onMember, parsed(reply(listUsers))},
 	wire.TypeUserChangeRequest:      {onMember, parsed(reply(changeUser))},
-	wire.TypeStatusRequest:          {onAnyNode, onLog(reply(status))},
+	wire.TypeStatusRequest:          {onAnyNode, onLog((*session).status)},
 	wire.TypeChainRequest:           {onAnyNode, onLog(reply((*broker.Caller).Chain))},
 	wire.TypeTransferRequest:        {onAnyNode, onLog(reply((*broker.Caller).Transfer))},
 	wire.TypeRemoveRequest:          {onAnyNode, onLog(reply((*broker.Caller).RemoveNodes))},
@@ -130,12 +130,19 @@ func changeUser(c *broker.Caller, m wire.UserChangeRequest) (wire.UserChangeResp
 	return wire.UserChangeResponse{}, c.ChangeUsers(m)
 }
 
-func status(c *broker.Caller, _ wire.StatusRequest) (wire.StatusResponse, error) {
-	leave, err := c.Meter.EnterScan()
+func (s *session) status(wire.StatusRequest) error {
+	leave, err := s.Meter.EnterScan()
 	if err != nil {
-		return wire.StatusResponse{}, err
+		return err
 	}
 	defer leave()
-	st, err := c.Status()
-	return st.Response(), err
+	st, err := s.caller.Status()
+	if err != nil {
+		return err
+	}
+	if s.External() {
+		st.Cluster.UseExternal()
+	}
+	s.Out = st.Response().AppendTo(s.Out)
+	return nil
 }

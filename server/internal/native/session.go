@@ -24,7 +24,7 @@ func Protocol(access broker.Access, software string) conn.Protocol {
 			s := &session{Conn: c, access: access, software: software, dec: wire.NewDecoder(c, wire.MaxLargeFrame)}
 			s.run()
 		},
-		Refusal: func(err error) []byte { return refusal(err).AppendTo(nil) },
+		Refusal: func(err error) []byte { return refusal(err, false).AppendTo(nil) },
 	}
 }
 
@@ -161,7 +161,7 @@ func (s *session) handle(f wire.Frame) error {
 	if errors.Is(s.caller.Err, fault.Unauthenticated) {
 		s.Restrict()
 	}
-	s.Out = appendRefusal(s.Out, refusal(err), s.saidHello)
+	s.Out = appendRefusal(s.Out, refusal(err, s.External()), s.saidHello)
 	return s.FlushIfFull()
 }
 
@@ -202,7 +202,7 @@ func (s *session) end(err error) {
 	}
 	switch {
 	case invalidFrame, errors.As(err, new(*finalRefusal)), errors.Is(err, limit.ErrExhausted):
-		s.Out = appendRefusal(s.Out, refusal(fmt.Errorf("%w; closing the connection", err)), s.saidHello)
+		s.Out = appendRefusal(s.Out, refusal(fmt.Errorf("%w; closing the connection", err), s.External()), s.saidHello)
 		s.Linger()
 	case s.Stopped(err):
 		if caller := s.access(nil, s.Meter); !caller.Alone() {

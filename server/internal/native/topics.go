@@ -21,20 +21,24 @@ const (
 	settingsMemory  = 3000
 )
 
-func changeTopics(c *broker.Caller, m wire.TopicChangeRequest) (wire.TopicChangeResponse, error) {
+func (s *session) changeTopics(m wire.TopicChangeRequest) error {
+	c := &s.caller
 	changes := make([]broker.Change, len(m.Changes))
 	for i := range changes {
 		changes[i] = changeOf(&m.Changes[i])
 		if err := c.CheckTopicChange(&changes[i]); err != nil { // in this protocol, it refuses the whole request
-			return wire.TopicChangeResponse{}, err
+			return err
 		}
 	}
-	err := c.ChangeTopics(changes, false)
+	if err := c.ChangeTopics(changes, false); err != nil {
+		return err
+	}
 	a := wire.TopicChangeResponse{Errors: make([]*wire.Error, len(changes))}
 	for i := range changes {
-		a.Errors[i] = refusal(changes[i].Err)
+		a.Errors[i] = refusal(changes[i].Err, s.External())
 	}
-	return a, err
+	s.Out = a.AppendTo(s.Out)
+	return nil
 }
 
 func changeOf(in *wire.TopicChange) broker.Change {

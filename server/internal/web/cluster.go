@@ -49,9 +49,18 @@ func since(r *http.Request) int64 {
 	return ms
 }
 
+// status returns the status of this node, with the addresses at which the client of a request reaches the nodes.
+func status(r *http.Request) (wire.Status, error) {
+	st, err := callerOf(r).Status()
+	if err == nil && connOf(r).External() {
+		st.Cluster.UseExternal()
+	}
+	return st, err
+}
+
 // node returns the state of this node, with the samples that a request wants.
 func (s *Server) node(r *http.Request) (node, error) {
-	st, err := callerOf(r).Status()
+	st, err := status(r)
 	if err != nil {
 		return node{}, err
 	}
@@ -99,7 +108,7 @@ func (c *cluster) warn() {
 // ask gets the state of another node.
 func (s *Server) ask(ctx context.Context, n *node, since int64) {
 	address := n.Address
-	err := s.get(ctx, fmt.Sprintf("http://%s/node.json?since=%d", address, since), n)
+	err := s.get(ctx, fmt.Sprintf("http://%s/node.json?since=%d", s.o.Broker.Cluster.Reach(n.Node), since), n)
 	if system, ok := errors.AsType[syscall.Errno](err); ok {
 		err = system // without the address, which the page shows
 	}

@@ -61,7 +61,7 @@ type Options struct {
 	Groups *coordinator.Coordinator
 	// SentBytes returns the bytes of all answers to clients.
 	SentBytes func() uint64
-	// Hosts are names under which browsers reach this server, in addition to IP addresses, localhost and the node's address.
+	// Hosts are names under which browsers reach this server, in addition to IP addresses, localhost and the node's addresses.
 	Hosts []string
 	// Metrics are the server's metrics. The history of the page comes from them. /metrics adds the state of the server.
 	Metrics *Metrics
@@ -212,7 +212,7 @@ func (s *Server) handler() http.Handler {
 	m.Handle("GET /{$}", http.FileServerFS(files))
 	m.Handle("GET /page.css", http.FileServerFS(files))
 	m.Handle("GET /page.js", http.FileServerFS(files))
-	m.Handle("GET /status", s.private(func(r *http.Request) (any, error) { return callerOf(r).Status() }))
+	m.Handle("GET /status", s.private(func(r *http.Request) (any, error) { return status(r) }))
 	m.Handle("GET /node.json", s.private(func(r *http.Request) (any, error) { return s.node(r) }))
 	m.Handle("GET /cluster.json", s.private(s.cluster))
 	m.Handle("GET /topics.json", s.private(listTopics))
@@ -340,6 +340,7 @@ func hostName(host string) string {
 
 func (s *Server) known(host string) bool {
 	is := func(name string) bool { return host != "" && strings.EqualFold(name, host) }
+	own := s.o.Broker.Cluster.Own()
 	return net.ParseIP(host) != nil || host == "localhost" || strings.HasSuffix(host, ".localhost") ||
-		is(hostName(s.o.Broker.Cluster.Address())) || slices.ContainsFunc(s.o.Hosts, is)
+		is(hostName(own.Address)) || is(hostName(own.External)) || slices.ContainsFunc(s.o.Hosts, is)
 }

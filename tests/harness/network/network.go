@@ -55,16 +55,15 @@ func (n Network) Direct(address string) string {
 	return address
 }
 
-// Start writes cluster.conf for each node, with further lines, and starts the nodes.
+// Start writes cluster.conf for each node, with the ports of the proxies and further lines, and starts the nodes.
 func (n Network) Start(nodes []*harness.Node, lines string) {
-	for i, from := range nodes {
-		var addresses []string
-		for _, to := range nodes {
-			addresses = append(addresses, n.Advertised(to))
-		}
-		addresses[i] = from.Address()
-		from.Configure(harness.ClusterConf(addresses...) + lines)
-		from.Start()
+	var addresses []string
+	for _, node := range nodes {
+		addresses = append(addresses, n.Advertised(node))
+	}
+	for _, node := range nodes {
+		node.Configure(harness.ClusterConf(addresses...) + lines)
+		node.Start()
 	}
 }
 

@@ -1,7 +1,9 @@
-// Command image writes a container image of zue-server, as an archive in the OCI format. The image contains only this program,
-// which runs as an unprivileged user. The same files give the same image, byte for byte.
+// Command image writes the container image of Zue, as an archive in the OCI format. For each architecture, it contains only
+// zue-server and zue-client, and runs the server as an unprivileged user. The same files give the same image, byte for byte.
 //
-//	image <output.tar> <zue-server> <copyright>
+//	image <output.tar> [<copyright> <program>...]
+//
+// Without programs, it must run at the top of the repository, and builds them with Go for amd64 and arm64.
 package main
 
 import (
@@ -9,87 +11,162 @@ import (
 	"bytes"
 	"compress/gzip"
 	"crypto/sha256"
+	"debug/elf"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
+	"os/exec"
 	"path"
+	"path/filepath"
 	"runtime"
+	"slices"
+	"time"
 )
 
 const (
 	// user is the number of the user and the group as which the server runs, the usual one in images without users.
 	user = 65532
-	// name is the name of the image after "podman load".
+	// name is the name of the image after "docker load".
 	name = "localhost/zue-server:latest"
+	// indexType is the media type of a list of images.
+	indexType = "application/vnd.oci.image.index.v1+json"
 )
 
+// architectures has the names that images use.
+var architectures = map[elf.Machine]string{elf.EM_X86_64: "amd64", elf.EM_AARCH64: "arm64"}
+
 func main() {
-	if len(os.Args) != 4 {
-		fmt.Fprintln(os.Stderr, "usage: image <output.tar> <zue-server> <copyright>")
+	var err error
+	switch args := os.Args[1:]; {
+	case len(args) == 1:
+		err = buildAndWrite(args[0])
+	case len(args) > 2:
+		err = write(args[0], args[1], args[2:])
+	default:
+		fmt.Fprintln(os.Stderr, "usage: image <output.tar> [<copyright> <program>...]")
 		os.Exit(2)
 	}
-	if err := run(os.Args[1], os.Args[2], os.Args[3]); err != nil {
+	if err != nil {
 		fmt.Fprintln(os.Stderr, "image:", err)
 		os.Exit(1)
 	}
 }
 
-func run(output, server, copyright string) error {
-	program, err := os.ReadFile(server)
+// buildAndWrite builds the programs for all architectures, and writes the image.
+func buildAndWrite(output string) error {
+	dir, err := os.MkdirTemp("", "zue-image-")
 	if err != nil {
 		return err
 	}
+	defer os.RemoveAll(dir)
+	var programs []string
+	for _, architecture := range architectures {
+		to := filepath.Join(dir, architecture) + "/"
+		cmd := exec.Command("go", "build", "-trimpath", "-ldflags=-s", "-o", to, "./server/zue-server", "./client/zue-client")
+		cmd.Env, cmd.Stderr = append(os.Environ(), "CGO_ENABLED=0", "GOOS=linux", "GOARCH="+architecture), os.Stderr
+		if err := cmd.Run(); err != nil {
+			return fmt.Errorf("build the programs for %s: %w", architecture, err)
+		}
+		programs = append(programs, to+"zue-server", to+"zue-client")
+	}
+	return write(output, "tools/packaging/debian/copyright", programs)
+}
+
+// write writes the image with these programs. Their headers say for which architectures they are.
+func write(output, copyright string, programs []string) error {
 	license, err := os.ReadFile(copyright)
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(output, build(program, license), 0o644)
+	byArchitecture := map[string][]file{}
+	for _, program := range programs {
+		data, err := os.ReadFile(program)
+		if err != nil {
+			return err
+		}
+		header, err := elf.NewFile(bytes.NewReader(data))
+		if err != nil || architectures[header.Machine] == "" || header.Section(".interp") != nil {
+			return fmt.Errorf("%s: must be a static program for Linux on amd64 or arm64", program)
+		}
+		architecture := architectures[header.Machine]
+		byArchitecture[architecture] = append(byArchitecture[architecture], file{name: "usr/bin/" + filepath.Base(program), mode: 0o755, data: data})
+	}
+	return os.WriteFile(output, build(byArchitecture, license), 0o644)
 }
 
-// build returns the archive. The only layer has the program, its license, and the directories to which the server may
-// write.
-func build(program, license []byte) []byte {
-	files := archive([]file{
-		{name: "tmp/", mode: 0o1777},
-		{name: "usr/bin/zue-server", mode: 0o755, data: program},
-		{name: "usr/share/doc/zue-server/copyright", mode: 0o644, data: license},
-		{name: "var/lib/zue/", mode: 0o750, owner: user},
-	})
-	var layer bytes.Buffer
-	z := gzip.NewWriter(&layer)
-	_, err := z.Write(files)
-	must(errors.Join(err, z.Close()))
-	var blobs []file
-	add := func(mediaType string, data []byte) object {
-		digest := fmt.Sprintf("%x", sha256.Sum256(data))
-		blobs = append(blobs, file{name: path.Join("blobs/sha256", digest), mode: 0o644, data: data})
-		return object{"mediaType": mediaType, "digest": "sha256:" + digest, "size": len(data)}
+// blobs are the files of an image that their hashes name.
+type blobs []file
+
+// add adds a blob, and returns its descriptor and its path.
+func (b *blobs) add(mediaType string, data []byte) (descriptor object, name string) {
+	digest := fmt.Sprintf("%x", sha256.Sum256(data))
+	name = path.Join("blobs/sha256", digest)
+	*b = append(*b, file{name: name, mode: 0o644, data: data})
+	return object{"mediaType": mediaType, "digest": "sha256:" + digest, "size": len(data)}, name
+}
+
+// build returns the archive, given the programs of each architecture.
+func build(programs map[string][]file, license []byte) []byte {
+	var all blobs
+	var manifests, forDocker []object
+	for _, architecture := range slices.Sorted(maps.Keys(programs)) {
+		files := layer(programs[architecture], license)
+		layer, layerPath := all.add("application/vnd.oci.image.layer.v1.tar+gzip", compress(files))
+		config, configPath := all.add("application/vnd.oci.image.config.v1+json", encode(configuration(architecture, files)))
+		const manifestType = "application/vnd.oci.image.manifest.v1+json"
+		manifest, _ := all.add(manifestType, encode(object{"schemaVersion": 2, "mediaType": manifestType, "config": config, "layers": []object{layer}}))
+		manifest["platform"] = object{"os": "linux", "architecture": architecture}
+		manifests = append(manifests, manifest)
+		if architecture == runtime.GOARCH {
+			forDocker = []object{{"Config": configPath, "RepoTags": []string{name}, "Layers": []string{layerPath}}}
+		}
 	}
-	layerBlob := add("application/vnd.oci.image.layer.v1.tar+gzip", layer.Bytes())
-	config := add("application/vnd.oci.image.config.v1+json", encode(configuration(files)))
-	manifest := add("application/vnd.oci.image.manifest.v1+json", encode(object{
-		"schemaVersion": 2, "mediaType": "application/vnd.oci.image.manifest.v1+json", "config": config, "layers": []object{layerBlob},
-	}))
+	index, _ := all.add(indexType, encode(object{"schemaVersion": 2, "mediaType": indexType, "manifests": manifests}))
 	// Podman and Docker look for the name in different annotations.
-	manifest["annotations"] = object{"org.opencontainers.image.ref.name": name, "io.containerd.image.name": name}
+	index["annotations"] = object{"org.opencontainers.image.ref.name": name, "io.containerd.image.name": name}
 	return archive(append([]file{
 		{name: "oci-layout", mode: 0o644, data: encode(object{"imageLayoutVersion": "1.0.0"})},
-		{name: "index.json", mode: 0o644, data: encode(object{"schemaVersion": 2, "manifests": []object{manifest}})},
-	}, blobs...))
+		{name: "index.json", mode: 0o644, data: encode(object{"schemaVersion": 2, "manifests": []object{index}})},
+		// Without containerd, Docker reads only this file, which can name only one architecture.
+		{name: "manifest.json", mode: 0o644, data: encode(forDocker)},
+	}, all...))
 }
 
-// configuration returns the configuration of the image, whose layer is the archive files.
-func configuration(files []byte) object {
+// layer returns the only layer of an image: the programs, their license, and the directories to which the server may write.
+func layer(programs []file, license []byte) []byte {
+	var files []file
+	for _, dir := range []string{"usr/", "usr/bin/", "usr/share/", "usr/share/doc/", "usr/share/doc/zue-server/", "var/", "var/lib/"} {
+		files = append(files, file{name: dir, mode: 0o755})
+	}
+	return archive(slices.Concat(files, programs, []file{
+		{name: "tmp/", mode: 0o1777},
+		{name: "usr/share/doc/zue-server/copyright", mode: 0o644, data: license},
+		{name: "var/lib/zue/", mode: 0o750, owner: user},
+	}))
+}
+
+func compress(data []byte) []byte {
+	var b bytes.Buffer
+	z := gzip.NewWriter(&b)
+	_, err := z.Write(data)
+	must(errors.Join(err, z.Close()))
+	return b.Bytes()
+}
+
+// configuration returns the configuration of an image, whose layer is the archive files.
+func configuration(architecture string, files []byte) object {
 	return object{
-		"architecture": runtime.GOARCH, "os": "linux",
+		"architecture": architecture, "os": "linux",
 		"config": object{
 			"User":         fmt.Sprintf("%d:%d", user, user),
 			"Entrypoint":   []string{"/usr/bin/zue-server"},
-			"Cmd":          []string{"9000", "/var/lib/zue/data"},
-			"Env":          []string{"PATH=/usr/bin", "ZUE_LISTEN=0.0.0.0"},
+			"Env":          []string{"PATH=/usr/bin", "ZUE_LISTEN=0.0.0.0", "ZUE_DATA_DIR=/var/lib/zue"},
 			"ExposedPorts": object{"9000/tcp": object{}},
 			"Volumes":      object{"/var/lib/zue": object{}},
+			// Docker's extension of the format.
+			"Healthcheck": object{"Test": []string{"CMD", "zue-server", "health"}, "Interval": 5 * time.Second, "StartPeriod": 5 * time.Minute},
 		},
 		"rootfs": object{"type": "layers", "diff_ids": []string{fmt.Sprintf("sha256:%x", sha256.Sum256(files))}},
 	}
@@ -98,7 +175,7 @@ func configuration(files []byte) object {
 type object map[string]any
 
 // encode returns v as JSON, with sorted keys.
-func encode(v object) []byte {
+func encode(v any) []byte {
 	b, err := json.Marshal(v)
 	must(err)
 	return b

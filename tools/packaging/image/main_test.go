@@ -16,8 +16,9 @@ import (
 
 // descriptor refers to a blob.
 type descriptor struct {
-	Digest string
-	Size   int
+	Digest   string
+	Size     int
+	Platform struct{ Architecture string }
 }
 
 func files(t *testing.T, archive io.Reader) (contents map[string][]byte, owners map[string]int) {
@@ -34,38 +35,47 @@ func files(t *testing.T, archive io.Reader) (contents map[string][]byte, owners 
 	}
 }
 
-// The index leads to the program, as a container runtime follows it.
+// For each architecture, the index leads to its program, as a container runtime follows it.
 func TestImage(t *testing.T) {
-	image := build([]byte("the program"), []byte("the license"))
-	again := build([]byte("the program"), []byte("the license"))
-	require.Equal(t, image, again)
+	programs := map[string][]file{}
+	for _, architecture := range architectures {
+		programs[architecture] = []file{{name: "usr/bin/zue-server", data: []byte(architecture)}}
+	}
+	image := build(programs, []byte("the license"))
+	require.Equal(t, image, build(programs, []byte("the license")))
 
 	contents, _ := files(t, bytes.NewReader(image))
 	blob := func(d descriptor) []byte {
 		b := contents["blobs/sha256/"+strings.TrimPrefix(d.Digest, "sha256:")]
-		require.Equal(t, d, descriptor{fmt.Sprintf("sha256:%x", sha256.Sum256(b)), len(b)})
+		require.Equal(t, d, descriptor{fmt.Sprintf("sha256:%x", sha256.Sum256(b)), len(b), d.Platform})
 		return b
 	}
 	var index struct{ Manifests []descriptor }
 	require.NoError(t, json.Unmarshal(contents["index.json"], &index))
-	var manifest struct {
-		Config descriptor
-		Layers []descriptor
-	}
-	require.NoError(t, json.Unmarshal(blob(index.Manifests[0]), &manifest))
-	z, err := gzip.NewReader(bytes.NewReader(blob(manifest.Layers[0])))
-	require.NoError(t, err)
-	layer, err := io.ReadAll(z)
-	require.NoError(t, err)
-	var config struct {
-		RootFS struct {
-			DiffIDs []string `json:"diff_ids"`
+	require.NoError(t, json.Unmarshal(blob(index.Manifests[0]), &index))
+	require.Len(t, index.Manifests, 2)
+	for _, d := range index.Manifests {
+		var manifest struct {
+			Config descriptor
+			Layers []descriptor
 		}
-	}
-	require.NoError(t, json.Unmarshal(blob(manifest.Config), &config))
-	require.Equal(t, []string{fmt.Sprintf("sha256:%x", sha256.Sum256(layer))}, config.RootFS.DiffIDs)
+		require.NoError(t, json.Unmarshal(blob(d), &manifest))
+		z, err := gzip.NewReader(bytes.NewReader(blob(manifest.Layers[0])))
+		require.NoError(t, err)
+		layer, err := io.ReadAll(z)
+		require.NoError(t, err)
+		var config struct {
+			Architecture string
+			RootFS       struct {
+				DiffIDs []string `json:"diff_ids"`
+			}
+		}
+		require.NoError(t, json.Unmarshal(blob(manifest.Config), &config))
+		require.Equal(t, []string{fmt.Sprintf("sha256:%x", sha256.Sum256(layer))}, config.RootFS.DiffIDs)
+		require.Equal(t, d.Platform.Architecture, config.Architecture)
 
-	inside, owners := files(t, bytes.NewReader(layer))
-	require.Equal(t, "the program", string(inside["usr/bin/zue-server"]))
-	require.Equal(t, user, owners["var/lib/zue/"])
+		inside, owners := files(t, bytes.NewReader(layer))
+		require.Equal(t, config.Architecture, string(inside["usr/bin/zue-server"]))
+		require.Equal(t, user, owners["var/lib/zue/"])
+	}
 }

@@ -1,0 +1,79 @@
+package cluster
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/zue-log/zue/net/transport"
+	"github.com/zue-log/zue/replication/core"
+)
+
+// A node has two kinds of addresses. The one in the cluster's list is replicated, changes only at an operator's command, and is where
+// other nodes connect first. Those for clients are not stored: each node announces its own when it connects to another one.
+// So they change with a restart, and a wrong one cannot split the cluster. docs/addresses.md describes them for users.
+
+// Own returns the addresses and the rack of this node. Address is empty if a single server has none.
+func (c *Cluster) Own() transport.Announcement { return c.announcement(c.o.Self) }
+
+// announcement returns what clients should know about a node.
+func (c *Cluster) announcement(id core.NodeID) transport.Announcement {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.lookup(id)
+}
+
+// address returns the host:port at which clients reach a node, or "" if it is unknown.
+func (c *Cluster) address(id core.NodeID) string { return c.announcement(id).Address }
+
+// lookup is like announcement, for callers that hold c.mu. If a node has announced no address, it has the one in the list.
+func (c *Cluster) lookup(id core.NodeID) transport.Announcement {
+	a, listed := c.o.Announcement, ""
+	if id != c.o.Self {
+		a = c.peers.Announcement(uint16(id))
+		a.Address, a.External = validAddress(a.Address), validAddress(a.External)
+	}
+	if i := slices.IndexFunc(c.nodes, func(n core.Node) bool { return n.ID == id }); i >= 0 {
+		listed = c.nodes[i].Address
+	}
+	a.Address = cmp.Or(a.Address, listed)
+	return a
+}
+
+// validAddress returns address, or "" if no client can connect to it.
+func validAddress(address string) string {
+	if _, err := CheckAddress(address); err != nil {
+		return ""
+	}
+	return address
+}
+
+// Reach returns the host:port at which this node reaches another one, or "" if it knows none.
+func (c *Cluster) Reach(id uint16) string {
+	for _, l := range c.peers.Links() {
+		if l.Node == id {
+			return l.Address
+		}
+	}
+	return ""
+}
+
+// ReadReplica returns the follower from which a consumer in a rack should read (KIP-392), or 0 if it should stay with this node.
+// It does not call the node.
+func (c *Cluster) ReadReplica(rack string) core.NodeID { return (*c.racks.Load())[rack] }
+
+// followersByRack returns a connected voter in sync for each rack, except for that of this node. Only the leader knows any.
+func (c *Cluster) followersByRack(st *core.Status) map[string]core.NodeID {
+	if st.Role != core.RoleLeader {
+		return nil
+	}
+	followers, links := map[string]core.NodeID{}, c.links()
+	for i := range st.Replicas {
+		r, id := &st.Replicas[i], st.Replicas[i].Peer.Node()
+		if r.InSync && links[id].up && slices.Contains(st.Voters, r.Peer) {
+			followers[c.announcement(id).Rack] = id
+		}
+	}
+	delete(followers, "")
+	delete(followers, c.o.Announcement.Rack)
+	return followers
+}

@@ -1,0 +1,160 @@
+package server
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/net/scram"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/server/internal/auth"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/limit"
+)
+
+// setupPause is the time between two attempts to create the users and topics of a [Setup].
+const setupPause = 50 * time.Millisecond
+
+// Setup is what a member creates at each start, as soon as its cluster has a leader. It changes nothing that exists. Until then, the
+// member is not ready, and creates no topics for Kafka's clients. The zero value creates nothing.
+type Setup struct {
+	// Admin is the name of the first user, an administrator, and AdminPassword its password. They have no effect on a cluster that
+	// has users. With Admin, clients must log in from the start.
+	Admin, AdminPassword string
+	// Topics are created if they do not exist.
+	Topics []Topic
+}
+
+// Topic is a topic of a [Setup].
+type Topic struct {
+	Name       string
+	Partitions int               // 0: Options.DefaultPartitions
+	Settings   map[string]string // by Kafka's names, such as retention.ms
+}
+
+// Validate returns an error that names every invalid field of s.
+func (s *Setup) Validate() error {
+	var errs []error
+	if s.Admin != "" && s.AdminPassword == "" {
+		errs = append(errs, fmt.Errorf("user %q: needs a password", s.Admin))
+	} else if s.Admin != "" {
+		errs = append(errs, auth.Validate(s.addAdmin()))
+	}
+	for _, t := range s.Topics {
+		errs = append(errs, t.Validate())
+	}
+	return errors.Join(errs...)
+}
+
+// Validate returns an error if no cluster would create t.
+func (t *Topic) Validate() error {
+	errs := []error{broker.CheckName(t.Name)}
+	if wire.ReservedTopic(t.Name) {
+		errs = append(errs, errors.New("the server keeps this name for itself"))
+	}
+	if t.Partitions < 0 || t.Partitions > MaxTopicPartitions {
+		errs = append(errs, fmt.Errorf("%d partitions: must be 1 to %d", t.Partitions, MaxTopicPartitions))
+	}
+	for _, name := range slices.Sorted(maps.Keys(t.Settings)) {
+		setting, err := catalog.FindSetting(name)
+		if err == nil {
+			_, err = catalog.SettingValue{Setting: setting, Value: t.Settings[name], Op: catalog.Set}.Normalize()
+		}
+		errs = append(errs, err)
+	}
+	if err := cmp.Or(errs...); err != nil {
+		return fmt.Errorf("topic %.100q: %w", t.Name, err)
+	}
+	return nil
+}
+
+func (s *Setup) empty() bool { return s.Admin == "" && len(s.Topics) == 0 }
+
+func (s *Setup) addAdmin() wire.UserChangeRequest {
+	return wire.UserChangeRequest{Op: wire.UserAdd, Name: s.Admin, Credentials: scram.NewCredentials(s.AdminPassword)}
+}
+
+// passing has the kinds of faults that end when the cluster has a leader and a quorum.
+var passing = []fault.Kind{fault.NotLeader, fault.NotEnoughReplicas, fault.QuorumFailed, fault.Timeout, fault.Overloaded}
+
+// setUp creates the user and the topics of the member's setup. After a fault that would last, it gives up and leaves a warning, so
+// that the node still serves the topics that exist.
+func (in *instance) setUp() {
+	defer in.settingUp.Store(false)
+	for _, step := range []func(*broker.Caller) error{in.createAdmin, in.createTopics} {
+		err := in.trySetup(step)
+		for err != nil && slices.Contains(passing, fault.Of(err).Kind) {
+			if limit.Sleep(in.broker.Limits.Stopping, setupPause) != nil {
+				return
+			}
+			err = in.trySetup(step)
+		}
+		if err != nil {
+			warning := fmt.Sprintf("the setup has failed: %v; correct this, and restart the node", err)
+			in.member.logger.Error(warning)
+			in.setupWarning.Store(&warning)
+		}
+	}
+}
+
+// trySetup runs a step of the setup once, when the node has caught up with its cluster.
+func (in *instance) trySetup(step func(*broker.Caller) error) error {
+	system := in.broker.System()
+	defer system.Meter.Close()
+	if _, err := system.Barrier(0); err != nil {
+		return err
+	}
+	return step(&system)
+}
+
+// createAdmin adds the first user, unless there are users.
+func (in *instance) createAdmin(system *broker.Caller) error {
+	setup := &in.member.opts.Setup
+	if setup.Admin == "" {
+		return nil
+	}
+	if users, err := system.AllUsers(); err != nil || len(users) > 0 {
+		return err
+	}
+	err := system.ChangeUsers(setup.addAdmin())
+	if err == nil {
+		return nil
+	}
+	if _, failed := system.Barrier(0); failed != nil {
+		return failed
+	}
+	if users, _ := system.AllUsers(); len(users) > 0 {
+		return nil // another node was faster
+	}
+	return fmt.Errorf("add user %s: %w", setup.Admin, err)
+}
+
+// createTopics creates the topics that do not exist, and returns the first error.
+func (in *instance) createTopics(system *broker.Caller) (err error) {
+	o := &in.member.opts
+	var changes []broker.Change
+	for _, t := range o.Setup.Topics {
+		if _, exists := in.node.Catalog().Lookup(t.Name); exists {
+			continue
+		}
+		change := broker.Change{Op: wire.CreateTopic, Name: t.Name, Partitions: uint32(cmp.Or(t.Partitions, o.Server.DefaultPartitions))}
+		for name, value := range t.Settings {
+			change.Settings = append(change.Settings, broker.SettingChange{Name: name, Value: value})
+		}
+		changes = append(changes, change)
+	}
+	for request := range slices.Chunk(changes, wire.MaxTopics) {
+		_ = system.ChangeTopics(request, false) // each change has the error, too
+		for _, change := range request {
+			if err == nil && change.Err != nil && !errors.Is(change.Err, fault.TopicExists) {
+				err = fmt.Errorf("create topic %s: %w", change.Name, change.Err)
+			}
+		}
+	}
+	return err
+}

@@ -1,0 +1,70 @@
+package server
+
+import (
+	"net/http"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/conf"
+	"github.com/zue-log/zue/tests/harness"
+)
+
+func TestSetup(t *testing.T) {
+	secret := writeFile(t, filepath.Join(t.TempDir(), "secret"), testSecret)
+	setup := Setup{Admin: "root", AdminPassword: "first password", Topics: []Topic{
+		{Name: "orders", Partitions: 4, Settings: map[string]string{"retention.ms": "86400000"}}, {Name: "plain"},
+	}}
+	c := startCluster(t, 3, func(o *MemberOptions) { o.SecretFile, o.Setup, o.Server.DefaultPartitions = secret, setup, 2 })
+	_, err := connect(t, c.nodes[2].addr, client.Options{NoRetry: true}).Status(t.Context())
+	requireCode(t, wire.CodeUnauthenticated, err) // also before there is a leader
+
+	ready := func(n *testNode, partitions map[string]int) {
+		t.Helper()
+		awaitHTTP(t, "http://"+n.addr+"/readyz", http.StatusOK, "ok")
+		root := connect(t, n.addr, client.Options{User: "root", Password: "first password"})
+		for name, want := range partitions {
+			topic, err := root.Topic(t.Context(), name)
+			require.NoError(t, err)
+			require.Len(t, topic.Partitions(), want)
+		}
+		users, err := root.Users(t.Context())
+		require.NoError(t, err)
+		require.Len(t, users, 1)
+	}
+	for _, n := range c.nodes {
+		ready(n, map[string]int{"orders": 4, "plain": 2})
+		require.NotContains(t, n.log.String(), "the setup has failed")
+	}
+
+	// A follower creates new topics, and changes nothing that exists. A topic that the cluster refuses does not keep it from serving.
+	setup = Setup{Admin: "other", AdminPassword: "second password", Topics: []Topic{
+		{Name: "orders", Partitions: 8}, {Name: "unsafe", Settings: map[string]string{"min.insync.replicas": "3"}}, {Name: "new", Partitions: 3},
+	}}
+	n := c.followers(c.leader())[0]
+	n.stop()
+	n.start()
+	ready(n, map[string]int{"orders": 4, "new": 3})
+	c.awaitWarning(n, "the setup has failed: create topic unsafe: min.insync.replicas=3")
+}
+
+func TestInvalidSetup(t *testing.T) {
+	three, err := conf.Parse("cluster.conf", []byte(harness.ClusterConf("127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3")))
+	require.NoError(t, err)
+	for want, setup := range map[string]Setup{
+		"needs a password":  {Admin: "root"},
+		"must start with a": {Admin: "@root", AdminPassword: "password"},
+		"needs a secret":    {Admin: "root", AdminPassword: "password"},
+		"keeps this name":   {Topics: []Topic{{Name: wire.OffsetsTopic}}},
+		"10001 partitions":  {Topics: []Topic{{Name: "orders", Partitions: 10_001}}},
+		"must be a number":  {Topics: []Topic{{Name: "orders", Settings: map[string]string{"retention.ms": "7d"}}}},
+	} {
+		dir := filepath.Join(t.TempDir(), "data")
+		_, err := StartMember(MemberOptions{Dir: dir, Conf: three, Self: 1, Listener: harness.Listen(t).(Listener), Setup: setup})
+		require.ErrorContains(t, err, want)
+		require.NoDirExists(t, dir)
+	}
+}

@@ -1,0 +1,119 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/spf13/pflag"
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/internal/authority"
+	"github.com/zue-log/zue/server"
+)
+
+// configured returns the configuration of a command line, whose words of the form NAME=value are the environment.
+func configured(t *testing.T, line string) (c config, err error) {
+	t.Run("", func(t *testing.T) { // restores the environment
+		var words []string
+		for word := range strings.FieldsSeq(line) {
+			if name, value, _ := strings.Cut(word, "="); strings.HasPrefix(name, envPrefix) {
+				t.Setenv(name, value)
+			} else {
+				words = append(words, word)
+			}
+		}
+		flags := pflag.NewFlagSet("", pflag.ContinueOnError)
+		c.flags(flags)
+		require.NoError(t, flags.Parse(words))
+		err = c.read(flags.Args(), flags, io.Discard)
+	})
+	return c, err
+}
+
+func TestEnvironmentAlone(t *testing.T) {
+	host, err := os.Hostname()
+	require.NoError(t, err)
+	conf := write(t, "cluster.conf", threeNodes)
+	for line, want := range map[string]string{
+		"ZUE_DATA_DIR=d":                                                 "port 9000 in d, node 0 of 0",
+		"ZUE_DATA_DIR=d ZUE_PORT=0":                                      "port 0 in d, node 0 of 0",
+		"ZUE_DATA_DIR=d ZUE_PORT=tcp://10.96.0.7:80":                     "port 9000 in d, node 0 of 0",
+		"ZUE_DATA_DIR=d ZUE_PORT=1 7":                                    "port 7 in d, node 0 of 0",
+		"ZUE_DATA_DIR=d ZUE_PEERS=a:1,b:2,c:3 ZUE_NODE_ID=2":             "port 2 in d, node 2 of 3",
+		"ZUE_DATA_DIR=d ZUE_PEERS=a:1,b:2," + host + ".zue.default:3":    "port 3 in d, node 3 of 3",
+		"--data-dir d --peers a:1,b:2 --node-id 1 --port 7 --listen ::1": "port 7 in d, node 1 of 2",
+		"ZUE_DATA_DIR=d ZUE_PORT=x 7 e":                                  "port 7 in e, node 0 of 0",
+		"ZUE_PEERS=x ZUE_NODE_ID=x 9002 e " + conf + " 2":                "port 9002 in e, node 2 of 3",
+		"7 e " + conf + " 2 --listen 0.0.0.0":                            "port 7 in e, node 2 of 3",
+	} {
+		c, err := configured(t, line)
+		require.NoError(t, err, line)
+		require.Equal(t, want, fmt.Sprintf("port %d in %s, node %d of %d", c.port, c.member.Dir, c.member.Self, len(c.member.Conf.Nodes)), line)
+	}
+	for line, want := range map[string]string{
+		"ZUE_PEERS=a:1,b:2":                                    "ZUE_PEERS=a:1,b:2: no node has the name of this host, " + host + ": set ZUE_NODE_ID",
+		"ZUE_PEERS=a:1,b":                                      `ZUE_PEERS=a:1,b: "b": must be host:port`,
+		"ZUE_PEERS=a:1,a:1":                                    "a:1 occurs twice",
+		"ZUE_PEERS=a:1,b:2 ZUE_NODE_ID=3":                      "node id 3: ZUE_PEERS has only nodes 1 and 2",
+		"ZUE_PEERS=a:1,b:2 ZUE_NODE_ID=1 ZUE_PORT=2":           "port 2: must be 1, the port of node 1 in ZUE_PEERS",
+		"ZUE_PEERS=a:1,b:2 ZUE_NODE_ID=1 ZUE_JOIN=1":           "ZUE_JOIN=1: leave it out",
+		"ZUE_NODE_ID=2":                                        "ZUE_NODE_ID=2: needs --peers",
+		"1 e --port 2":                                         "--port 2: leave it out",
+		"ZUE_ADVERTISE=PLAINTEXT://a:1":                        "ZUE_ADVERTISE=PLAINTEXT://a:1: must be host:port",
+		"ZUE_ADVERTISE=0.0.0.0:1":                              "the host must be a name or an address",
+		"ZUE_EXTERNAL_LISTEN=9092":                             "needs --external-advertise",
+		"ZUE_EXTERNAL_ADVERTISE=a:1":                           "needs --external-listen",
+		"ZUE_EXTERNAL_ADVERTISE=a:1 ZUE_EXTERNAL_LISTEN=:9000": "must be another port",
+		"ZUE_EXTERNAL_ADVERTISE=a:1 ZUE_EXTERNAL_LISTEN=host":  "must be a port from 1 to 65535",
+		"ZUE_ADMIN_USER=root":                                  "needs --admin-password-file",
+		"ZUE_ADMIN_PASSWORD_FILE=" + write(t, "empty", "\n"):   "empty is empty",
+		"ZUE_TOPICS_FILE=missing":                              "no such file",
+	} {
+		_, err := configured(t, "ZUE_DATA_DIR=d "+line)
+		require.ErrorContains(t, err, want)
+	}
+}
+
+func TestFindSelf(t *testing.T) {
+	c, err := parsePeers("zue-1.zue.svc.:1, zue-10.zue.svc:1, log:1, log:2, 10.0.0.1:1")
+	require.NoError(t, err)
+	for hostname, want := range map[string]int{"zue-1": 1, "ZUE-10": 2, "log.example": 4, "zue-1.other": 0, "zue": 0, "10": 0} {
+		id, err := findSelf(c.Nodes, hostname, 2)
+		require.EqualValues(t, want, id, hostname)
+		require.Equal(t, want == 0, err != nil, hostname)
+	}
+}
+
+func TestTopicsFile(t *testing.T) {
+	topics, err := parseTopics("topics", []byte("# a comment\norders partitions=4 cleanup.policy=compact,delete\n\nplain\n"))
+	require.NoError(t, err)
+	require.Equal(t, []server.Topic{
+		{Name: "orders", Partitions: 4, Settings: map[string]string{"cleanup.policy": "compact,delete"}}, {Name: "plain", Settings: map[string]string{}},
+	}, topics)
+	_, err = parseTopics("topics", []byte("a\na\nb 4\nc partitions=0\nd/e\nf retention=1\ng segment.ms=1 segment.ms=2"))
+	for line := 2; line <= 7; line++ {
+		require.ErrorContains(t, err, fmt.Sprintf("topics:%d: ", line))
+	}
+}
+
+// The variable that docs/security.md exports for the client concerns only servers that can connect to other nodes.
+func TestAuthorityOfTheClient(t *testing.T) {
+	ca, err := authority.New(time.Now().Add(time.Hour))
+	require.NoError(t, err)
+	files := func(node bool) string {
+		p, err := authority.Issue(ca, authority.Request{Hosts: []string{"localhost"}, Node: node, Expires: time.Now().Add(time.Hour)})
+		require.NoError(t, err)
+		return " --tls-cert " + write(t, "cert", string(p.Cert)) + " --tls-key " + write(t, "key", string(p.Key))
+	}
+	for flags, want := range map[string]string{"": "", files(false): "", files(true): "ca.pem", files(false) + " --join 2": "ca.pem"} {
+		c, err := configured(t, "ZUE_TLS_CA=ca.pem 9000 data"+flags)
+		require.NoError(t, err)
+		require.Equal(t, want, c.member.TLS.CAFile)
+	}
+	_, err = configured(t, "9000 data --tls-ca ca.pem")
+	require.ErrorContains(t, err, "needs --tls-cert")
+}

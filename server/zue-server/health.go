@@ -1,0 +1,95 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/zue-log/zue/internal/program"
+)
+
+const (
+	// healthTimeout limits how long health waits for the server.
+	healthTimeout = 3 * time.Second
+	// maxHealthBytes bounds the answer of the server.
+	maxHealthBytes = 4 << 10
+)
+
+func healthCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "health [<port>]",
+		Short: "Check that the server on this machine is ready",
+		Long: `health asks /readyz of the server that the ZUE_ variables of the environment configure, and fails unless the
+server is ready. It is the health check of the container image, and needs no login.`,
+		Args: func(_ *cobra.Command, args []string) error {
+			return program.CheckArgs(args[min(len(args), 1):])
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			page, err := readyPage(args)
+			if err != nil {
+				return valueError{err}
+			}
+			if err := checkReady(cmd.Context(), page); err != nil {
+				return err
+			}
+			_, err = fmt.Fprintln(cmd.OutOrStdout(), "ready")
+			return err
+		},
+	}
+}
+
+// readyPage returns the URL of /readyz of the server that the environment configures. args may have its port.
+func readyPage(args []string) (string, error) {
+	var c config
+	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
+	c.flags(flags)
+	settings, err := environment(flags, args)
+	c.member.Dir = "." // any will do
+	if err = errors.Join(err, c.readArguments(args, settings["peers"])); err != nil {
+		return "", err
+	}
+	own, _ := c.member.Conf.Node(c.member.Self)
+	host := cmp.Or(c.listen, own.Host, defaultListen)
+	if net.ParseIP(host).IsUnspecified() {
+		host = defaultListen
+	}
+	page := url.URL{Scheme: "http", Host: net.JoinHostPort(host, strconv.Itoa(int(c.port))), Path: "/readyz"}
+	if c.member.TLS.CertFile != "" {
+		page.Scheme = "https"
+	}
+	return page.String(), nil
+}
+
+// checkReady returns an error unless a page answers with the status OK.
+func checkReady(ctx context.Context, page string) error {
+	ctx, cancel := context.WithTimeout(ctx, healthTimeout)
+	defer cancel()
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, page, nil)
+	if err != nil {
+		return err
+	}
+	// The certificate need not name loopback, and the request has no secret.
+	unverified := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}
+	answer, err := unverified.RoundTrip(request)
+	if err != nil {
+		return fmt.Errorf("get %s: %w", page, err)
+	}
+	defer answer.Body.Close()
+	if answer.StatusCode == http.StatusOK {
+		return nil
+	}
+	checks, _ := io.ReadAll(io.LimitReader(answer.Body, maxHealthBytes)) // the status is enough
+	return fmt.Errorf("get %s: %s\n%s", page, answer.Status, strings.TrimSpace(string(checks)))
+}

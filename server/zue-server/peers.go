@@ -1,0 +1,78 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/zue-log/zue/replication/conf"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server"
+)
+
+// readPeers makes the configuration of a cluster from --peers, and finds the number of this node. origin is the setting, for messages.
+func (c *config) readPeers(origin string) (err error) {
+	m := &c.member
+	if m.Conf, err = parsePeers(c.peers); err != nil {
+		return fmt.Errorf("%s: %w", origin, err)
+	}
+	c.confOrigin, _, _ = strings.Cut(strings.ReplaceAll(origin, "=", " "), " ")
+	if m.Self = core.NodeID(c.nodeID); m.Self != 0 {
+		return nil
+	}
+	host, err := os.Hostname()
+	if err == nil {
+		m.Self, err = findSelf(m.Conf.Nodes, host, c.port)
+	}
+	if err != nil {
+		return fmt.Errorf("%s: %w: set ZUE_NODE_ID to the position of this node in the list, from 1", origin, err)
+	}
+	return nil
+}
+
+// parsePeers returns the configuration of a cluster whose nodes have these addresses, with commas between them. The first is node 1.
+func parsePeers(peers string) (conf.Conf, error) {
+	c := conf.Alone(1)
+	c.Nodes = nil
+	for address := range strings.SplitSeq(peers, ",") {
+		address = strings.TrimSpace(address)
+		if err := server.CheckAddress(address); err != nil {
+			return c, fmt.Errorf("%q: %w", address, err)
+		}
+		host, text, _ := net.SplitHostPort(address) // both were checked
+		port, _ := strconv.Atoi(text)
+		n := conf.Node{ID: core.NodeID(len(c.Nodes) + 1), Host: host, Port: uint16(port), Preferred: len(c.Nodes) == 0}
+		if slices.ContainsFunc(c.Nodes, func(o conf.Node) bool { return o.Address() == n.Address() }) {
+			return c, fmt.Errorf("%s occurs twice", address)
+		}
+		c.Nodes = append(c.Nodes, n)
+	}
+	if len(c.Nodes) > conf.MaxNodes {
+		return c, fmt.Errorf("%d nodes: must be at most %d", len(c.Nodes), conf.MaxNodes)
+	}
+	return c, nil
+}
+
+// findSelf returns the node whose host is the name of this machine. One of the two may lack the end of the other's domain. If several
+// nodes match, the port decides.
+func findSelf(nodes []conf.Node, hostname string, port uint16) (core.NodeID, error) {
+	own := strings.ToLower(hostname) + "."
+	found := slices.DeleteFunc(slices.Clone(nodes), func(n conf.Node) bool {
+		host := strings.ToLower(strings.TrimSuffix(n.Host, ".")) + "."
+		return net.ParseIP(n.Host) != nil || !strings.HasPrefix(host, own) && !strings.HasPrefix(own, host)
+	})
+	if len(found) == 0 {
+		return 0, fmt.Errorf("no node has the name of this host, %s", hostname)
+	}
+	if len(found) > 1 {
+		found = slices.DeleteFunc(found, func(n conf.Node) bool { return n.Port != port })
+	}
+	if len(found) != 1 {
+		return 0, errors.New("several nodes have the name of this host")
+	}
+	return found[0].ID, nil
+}

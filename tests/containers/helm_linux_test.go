@@ -1,0 +1,121 @@
+package containers
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/tests/harness"
+)
+
+// newShell returns a function that runs the commands of docs/kubernetes.md that begin with a text, in a directory with the chart.
+func newShell(t *testing.T) (dir string, run func(beginning string) string) {
+	dir = t.TempDir()
+	harness.Command(t, "mkdir", filepath.Join(dir, "tools"))
+	harness.Command(t, "cp", "-rL", filepath.Join(repository, "tools/helm"), filepath.Join(dir, "tools"))
+	guide, err := os.ReadFile(filepath.Join(repository, "docs/kubernetes.md"))
+	require.NoError(t, err)
+	return dir, func(beginning string) string {
+		t.Helper()
+		_, rest, found := strings.Cut(string(guide), "```sh\n"+beginning)
+		require.True(t, found, beginning)
+		rest, _, _ = strings.Cut(rest, "```")
+		cmd := exec.Command("bash", "-ec", beginning+rest)
+		cmd.Dir = dir
+		out, err := output(cmd, "")
+		require.NoError(t, err)
+		return out
+	}
+}
+
+// pod returns the running container of a pod.
+func (k *kubernetes) pod(name string) *container {
+	var p pod
+	k.get(inNamespace+"pods/"+name, &p)
+	return k.pods[p.Metadata.UID]
+}
+
+// The chart's defaults start a cluster, and the disruption budget lets only one of its pods go.
+func TestChart(t *testing.T) {
+	k := startKubernetes(t)
+	dir, run := newShell(t)
+	harness.Command(t, "helm", "lint", "--strict", filepath.Join(dir, "tools/helm/zue"))
+	run("helm install zue tools/helm/zue --set")
+	k.rollOut("zue")
+	out, err := k.pod("zue-0").run("zue-client", "append", "localhost", "9000", "--topic", "orders", "user:1", "a book")
+	require.NoError(t, err)
+	require.Contains(t, out, "0 in partition")
+
+	evict := func(pod string) error {
+		return k.call("POST", inNamespace+"pods/"+pod+"/eviction", `{"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "`+pod+`"}}`, nil)
+	}
+	harness.Eventually(t, "an eviction", func() error { return evict("zue-0") })
+	require.ErrorContains(t, evict("zue-1"), "disruption budget")
+}
+
+// With TLS, a user and clients outside, an update gives each pod a new address, and loses no append.
+func TestRollingUpdate(t *testing.T) {
+	needs(t, "openssl")
+	k := startKubernetes(t)
+	dir, run := newShell(t)
+	run("umask 077")
+	run("cat >values.yaml")
+	k.rollOut("zue")
+
+	password, ca := run("kubectl get secret"), filepath.Join(dir, "ca.crt")
+	login := strings.Fields("-X security.protocol=SASL_SSL -X ssl.endpoint.identification.algorithm=https -X sasl.mechanism=SCRAM-SHA-256 " +
+		"-X sasl.username=admin -X sasl.password=" + password + " -X ssl.ca.location=" + ca)
+	options := client.Options{User: "admin", Password: password, TLS: &tls.Config{RootCAs: x509.NewCertPool()}}
+	authority, err := os.ReadFile(ca)
+	require.NoError(t, err)
+	options.TLS.RootCAs.AppendCertsFromPEM(authority)
+	l := startLoad(t, options,
+		place{"inside", k.startShell().command, "zue.default.svc.cluster.local:9000", login},
+		place{"outside", onHost, hostAddress + ":30090", login})
+
+	before := k.started
+	harness.Command(t, "helm", "upgrade", "zue", filepath.Join(dir, "tools/helm/zue"), "--reuse-values", "--set", "topics[0]=payments,minReadySeconds=5")
+	k.rollOut("zue")
+	require.Equal(t, before+3, k.started)
+	l.stop()
+
+	require.Equal(t, password, run("kubectl get secret"))
+	for command, want := range map[string]string{"topic list": "payments", "doctor": "no problems found on 3 nodes"} {
+		harness.Eventually(t, command, func() error {
+			out, err := k.pod("zue-1").run(strings.Fields("zue-client " + command + " localhost 9000 --key-file /etc/zue/secret/cluster-secret")...)
+			if err == nil && !strings.Contains(out, want) {
+				err = fmt.Errorf("%q lacks %q", out, want)
+			}
+			return err
+		})
+	}
+}
+
+// The chart refuses values that could not work, and its ServiceMonitor selects the pods that are not ready, too.
+func TestValues(t *testing.T) {
+	needs(t, "helm")
+	dir, _ := newShell(t)
+	render := func(values string) (string, error) {
+		return output(exec.Command("helm", "template", "log", filepath.Join(dir, "tools/helm/zue"), "--set", values), "")
+	}
+	for values, want := range map[string]string{
+		"replicas=2": "replicas", "replicaCount=3": "replicaCount", "external.firstPort=30001": "firstPort",
+		"external.enabled=true,external.type=LoadBalancer": "external.host", "admin=root,serviceMonitor.enabled=true": "must log in over TLS",
+	} {
+		_, err := render(values)
+		require.ErrorContains(t, err, want)
+	}
+	out, err := render("serviceMonitor.enabled=true,env.ZUE_RETENTION_SIZE=1000000000")
+	require.NoError(t, err)
+	require.Contains(t, out, "kind: ServiceMonitor")
+	require.Equal(t, 2, strings.Count(out, "app.kubernetes.io/component: nodes"))
+	require.Contains(t, out, `value: "1000000000"`)
+}

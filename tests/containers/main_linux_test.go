@@ -1,0 +1,118 @@
+// Package containers runs the container image as the Compose files and the Helm chart say, without a container engine. The tests
+// take its place: they start the image's files in namespaces, give out addresses and names, and forward ports.
+package containers
+
+import (
+	"archive/tar"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/tests/harness"
+)
+
+const (
+	// startCommand, as the first argument, makes this program the start of a container.
+	startCommand = "start-container"
+	// imageVariable has the path of the image's archive. Bazel sets it.
+	imageVariable = "TEST_IMAGE"
+	// repository is the top of the repository.
+	repository = "../.."
+)
+
+func TestMain(m *testing.M) {
+	if len(os.Args) == 2 && os.Args[1] == startCommand {
+		fmt.Fprintln(os.Stderr, "start the container:", enterContainer())
+		os.Exit(1)
+	}
+	os.Exit(withImage(m))
+}
+
+// withImage builds the image unless it exists, and runs the tests.
+func withImage(m *testing.M) int {
+	archive := os.Getenv(imageVariable)
+	if archive == "" {
+		archive = filepath.Join(os.TempDir(), fmt.Sprintf("zue-%d.tar", os.Getpid()))
+		defer os.Remove(archive)
+		build := exec.Command("go", "run", "./tools/packaging/image", archive)
+		build.Dir, build.Stderr = repository, os.Stderr
+		if build.Run() != nil {
+			return 1
+		}
+	} else if !filepath.IsAbs(archive) {
+		archive = filepath.Join(os.Getenv("TEST_SRCDIR"), archive)
+	}
+	return harness.InNamespaces(m, imageVariable+"="+archive)
+}
+
+// needs skips a test unless the programs are installed.
+func needs(t *testing.T, programs ...string) {
+	t.Helper()
+	for _, program := range programs {
+		if _, err := exec.LookPath(program); err != nil {
+			harness.Missing(t, "%s is not installed", program)
+		}
+	}
+}
+
+// image is the image for this machine's architecture.
+type image struct {
+	name, root string // root is the directory with its files
+	Config     struct {
+		User                 string
+		Entrypoint, Cmd, Env []string
+		Healthcheck          struct{ Test []string }
+	}
+}
+
+// loadImage unpacks the image as "docker load" does.
+func loadImage(t *testing.T) *image {
+	archive, err := os.Open(os.Getenv(imageVariable))
+	require.NoError(t, err)
+	defer archive.Close()
+	files := map[string][]byte{}
+	for r := tar.NewReader(archive); ; {
+		header, err := r.Next()
+		if errors.Is(err, io.EOF) {
+			break
+		}
+		require.NoError(t, err)
+		files[header.Name], err = io.ReadAll(r)
+		require.NoError(t, err)
+	}
+	var manifests []struct {
+		Config           string
+		RepoTags, Layers []string
+	}
+	require.NoError(t, json.Unmarshal(files["manifest.json"], &manifests))
+	i := &image{name: manifests[0].RepoTags[0], root: t.TempDir()}
+	require.NoError(t, json.Unmarshal(files[manifests[0].Config], i))
+	require.NoError(t, os.Chmod(i.root, 0o755))
+	unpack := exec.Command("tar", "-xzp", "--numeric-owner", "-C", i.root)
+	unpack.Stdin = strings.NewReader(string(files[manifests[0].Layers[0]]))
+	out, err := unpack.CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	return i
+}
+
+// spec returns the container that runs the image. Further variables override those of the image.
+func (i *image) spec(t *testing.T, name string, args, env []string) spec {
+	t.Helper()
+	require.Equal(t, i.name, name)
+	s := spec{Root: i.root, Command: append(i.Config.Entrypoint, args...), Mounts: map[string]mount{}}
+	if len(args) == 0 {
+		s.Command = append(s.Command, i.Config.Cmd...)
+	}
+	s.Env = (&exec.Cmd{Env: append(i.Config.Env, env...)}).Environ() // keeps the last of each name
+	_, err := fmt.Sscanf(i.Config.User, "%d:%d", &s.User, &s.Group)
+	require.NoError(t, err)
+	return s
+}

@@ -1,0 +1,24 @@
+{{/* The name of the StatefulSet and of the Service for clients. The longer names that follow from it must fit into 63 bytes. */}}
+{{- define "zue.name" -}}
+{{ ternary .Release.Name (print .Release.Name "-zue") (contains "zue" .Release.Name) | trunc 50 | trimSuffix "-" }}
+{{- end }}
+
+{{/* The end of the DNS names of Services. */}}
+{{- define "zue.domain" -}}
+{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{- define "zue.secret" -}}
+{{ .Values.existingSecret | default (include "zue.name" .) }}
+{{- end }}
+
+{{- define "zue.selector" -}}
+app.kubernetes.io/name: zue
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "zue.labels" -}}
+{{ include "zue.selector" . }}
+app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- end }}

@@ -1,0 +1,52 @@
+{{- $name := include "zue.name" . }}
+# For the first connection of clients. They then connect to the pods by name.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}
+  labels: {{- include "zue.labels" . | nindent 4 }}
+spec:
+  selector: {{- include "zue.selector" . | nindent 4 }}
+  ports:
+    - {name: zue, port: 9000, targetPort: zue}
+---
+# Gives each pod its name, also before it is ready: the nodes must find each other to become ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-nodes
+  labels: {{- include "zue.labels" . | nindent 4 }}
+    app.kubernetes.io/component: nodes
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {{- include "zue.selector" . | nindent 4 }}
+  ports:
+    - {name: zue, port: 9000, targetPort: zue}
+{{- if .Values.external.enabled }}
+{{- $external := .Values.external }}
+{{- if and (ne $external.type "NodePort") (contains "$(HOST_IP)" $external.host) }}
+{{- fail "external.host: set it to the name at which clients reach each Service, such as $(POD_NAME).example.com" }}
+{{- end }}
+{{- range $index := until (int .Values.replicas) }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-{{ $index }}-external
+  labels: {{- include "zue.labels" $ | nindent 4 }}
+  annotations: {{ toJson $external.annotations | replace "$(POD_NAME)" (printf "%s-%d" $name $index) }}
+spec:
+  type: {{ $external.type }}
+  publishNotReadyAddresses: true
+  selector: {{- include "zue.selector" $ | nindent 4 }}
+    statefulset.kubernetes.io/pod-name: {{ $name }}-{{ $index }}
+  ports:
+    - name: external
+      port: {{ add $external.firstPort $index }}
+      targetPort: external
+      {{- if eq $external.type "NodePort" }}
+      nodePort: {{ add $external.firstPort $index }}
+      {{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,68 @@
+# docs/kubernetes.md explains these values.
+
+image: localhost/zue-server:latest
+imagePullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# 1, 3 or 5. To change it later, follow docs/kubernetes.md.
+replicas: 3
+
+# How long an update waits after a new pod is ready. Until their DNS caches expire, other nodes may still know its old address.
+minReadySeconds: 30
+
+# The volume of each node. Each node has all records.
+storage:
+  size: 10Gi
+  className: "" # the cluster's default
+
+resources:
+  requests: {cpu: 250m, memory: 1Gi}
+  limits: {memory: 1Gi}
+
+# Topics to create if they do not exist, such as "orders partitions=3 retention.ms=604800000".
+topics: []
+
+# Further settings of the server, such as ZUE_RETENTION_AGE: 168h.
+env: {}
+
+# The name of the first user, an administrator. With it, all clients must log in.
+admin: ""
+
+# A Secret with the keys cluster-secret (at least 32 characters) and, with admin, admin-password. Without it, the chart makes one.
+# Set it if you use "helm template" or Argo CD, which would make new values each time.
+existingSecret: ""
+
+# A Secret with the keys tls.crt, tls.key and ca.crt. With it, all connections need TLS.
+tlsSecret: ""
+
+# A second listener and a Service for each pod, for clients outside of Kubernetes.
+external:
+  enabled: false
+  type: NodePort # or LoadBalancer, or ClusterIP for kubectl port-forward
+  # The host at which these clients reach a pod. It may have $(POD_NAME), and $(HOST_IP) for the pod's machine.
+  host: $(HOST_IP)
+  # The port at which they reach the first pod, a multiple of 10. The other pods have the next ports.
+  firstPort: 30090
+  annotations: {}
+
+# For the Prometheus Operator.
+serviceMonitor:
+  enabled: false
+  labels: {}
+  # With admin: a Secret with the keys username and password, of a user that needs no rights.
+  loginSecret: ""
+
+# required: no two pods share a machine. preferred also works with fewer machines than replicas.
+antiAffinity: preferred
+nodeSelector: {}
+tolerations: []
+podAnnotations: {}
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+
+clusterDomain: cluster.local
