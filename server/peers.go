@@ -48,7 +48,8 @@ func (in *instance) servePeer(c *conn.Conn) {
 		c.Lost(err)
 		return
 	}
-	if err = auth.CheckNode(stream); c.External() {
+	err = auth.CheckNode(stream)
+	if c.External() {
 		err = errExternal
 	}
 	if err != nil {

@@ -92,8 +92,8 @@ func (c *Cluster) outOfReach(id uint16) bool {
 		return false
 	}
 	unresolved := errors.As(n.Err, new(*net.DNSError))
-	refused := errors.Is(n.Err, syscall.ECONNREFUSED) || errors.Is(n.Err, syscall.ENETUNREACH) || errors.Is(n.Err, syscall.EHOSTUNREACH)
-	return (unresolved || refused || n.Address == "") && slices.ContainsFunc(c.Nodes, func(other Node) bool {
+	unroutable := errors.Is(n.Err, syscall.ENETUNREACH) // a refused connection more often means that the node has just stopped
+	return (unresolved || unroutable || n.Address == "") && slices.ContainsFunc(c.Nodes, func(other Node) bool {
 		return other.Status != nil && slices.ContainsFunc(other.Status.Cluster.Nodes, func(s wire.NodeStatus) bool { return s.Node == id && s.Connected })
 	})
 }

@@ -121,7 +121,7 @@ func TestListenHost(t *testing.T) {
 	listens := func(host, others string) (string, error) {
 		parsed, err := conf.Parse("cluster.conf", []byte("node 1 "+host+" 9001 leader\n"+others))
 		require.NoError(t, err)
-		c := config{confOrigin: "cluster.conf", member: server.MemberOptions{Conf: parsed, Self: 1}}
+		c := config{addressFlags: addressFlags{confOrigin: "cluster.conf"}, member: server.MemberOptions{Conf: parsed, Self: 1}}
 		return c.listenHost(t.Context())
 	}
 	for host, want := range map[string]string{"127.0.0.1": "127.0.0.1", "127.0.0.2": "127.0.0.2", "0.0.0.0": "0.0.0.0", "localhost": "127.0.0.1"} {

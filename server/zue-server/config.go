@@ -35,21 +35,26 @@ type config struct {
 	member server.MemberOptions // most flags set it directly
 
 	// The flags that need a conversion.
-	portText                                 string // "": not set
-	port                                     uint16
-	listen                                   string // "": see listenHost
-	externalListen                           string // host:port, or only a port; "": none
-	confOrigin                               string // cluster.conf or the setting with the peers, as the user wrote it; "": none
-	peers                                    string
-	nodeID, join                             uint16 // 0: not set
-	adminUser, adminPasswordFile, topicsFile string
-	sync, compression                        string
-	tlsMode                                  string
-	protocols                                []string
-	autoCreate                               bool
-	logFormat, logLevel                      string
+	addressFlags
+	setupFlags
+	sync, compression   string
+	tlsMode             string
+	protocols           []string
+	autoCreate          bool
+	logFormat, logLevel string
 
 	warnings []warning // logged when the server starts
+}
+
+// addressFlags say where the server listens, and which node it is.
+type addressFlags struct {
+	portText       string // "": not set
+	port           uint16
+	listen         string // "": see listenHost
+	externalListen string // host:port, or only a port; "": none
+	peers          string
+	confOrigin     string // cluster.conf or the setting with the peers, as the user wrote it; "": none
+	nodeID, join   uint16 // 0: not set
 }
 
 // warning is a log line.

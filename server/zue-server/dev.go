@@ -182,7 +182,7 @@ func (d *dev) configure() error {
 // start starts the nodes.
 func (d *dev) start() error {
 	for _, n := range d.conf.Nodes {
-		listener, err := listen(config{listen: n.Host, port: n.Port})
+		listener, err := listen(n.Host, n.Port)
 		if err != nil {
 			return fmt.Errorf("start node %d: %w with --port", n.ID, err)
 		}

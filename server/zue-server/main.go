@@ -134,14 +134,14 @@ func serve(ctx context.Context, c config) error {
 	for _, w := range c.warnings {
 		logger.Warn(w.message, w.attrs...)
 	}
-	listener, err := listen(c)
+	listener, err := listen(c.listen, c.port)
 	if err != nil {
 		return err
 	}
 	o.Listener = listener
 	if c.externalListen != "" {
 		host, port, _ := c.externalAddress() // it was checked
-		if o.External, err = listen(config{listen: host, port: port}); err != nil {
+		if o.External, err = listen(host, port); err != nil {
 			return errors.Join(fmt.Errorf("--external-listen: %w", err), listener.Close())
 		}
 	}
@@ -170,15 +170,15 @@ func serve(ctx context.Context, c config) error {
 	return nil
 }
 
-// listen opens the port.
-func listen(c config) (*net.TCPListener, error) {
-	addr := net.JoinHostPort(c.listen, strconv.Itoa(int(c.port)))
+// listen opens a port.
+func listen(host string, port uint16) (*net.TCPListener, error) {
+	addr := net.JoinHostPort(host, strconv.Itoa(int(port)))
 	listener, err := net.Listen("tcp", addr)
 	if errors.Is(err, syscall.EADDRINUSE) {
-		return nil, fmt.Errorf("%w: stop the program that uses port %d, or choose another port", err, c.port)
+		return nil, fmt.Errorf("%w: stop the program that uses port %d, or choose another port", err, port)
 	}
 	if errors.Is(err, syscall.EADDRNOTAVAIL) {
-		return nil, fmt.Errorf("%w: %s is not an address of this machine", err, c.listen)
+		return nil, fmt.Errorf("%w: %s is not an address of this machine", err, host)
 	}
 	if err != nil {
 		return nil, err

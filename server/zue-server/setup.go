@@ -12,6 +12,9 @@ import (
 	"github.com/zue-log/zue/server"
 )
 
+// setupFlags say what the server creates when it starts.
+type setupFlags struct{ adminUser, adminPasswordFile, topicsFile string }
+
 // readSetup reads the files of --admin-password-file and --topics-file. It returns the faults of the second one.
 func (c *config) readSetup(check checker) (err error) {
 	setup := &c.member.Setup
