@@ -431,10 +431,10 @@ func TestClusterDamaged(t *testing.T) {
 	damageHeader(t, n.dir)
 	n.start()
 	c.whole(100)
-	aside, err := filepath.Glob(n.dir + ".damaged-*")
+	aside, err := filepath.Glob(n.dir + "/old/damaged-*")
 	require.NoError(t, err)
 	require.Len(t, aside, 1)
-	require.Contains(t, n.log.String(), "renamed_to="+aside[0])
+	require.Contains(t, n.log.String(), "moved_to="+aside[0])
 	require.Contains(t, strings.Join(n.Status().Warnings, "\n"), aside[0])
 	require.Equal(t, strings.Repeat("a", 100), n.dial().value(50))
 }
@@ -502,7 +502,7 @@ func TestOnlyMemberKeepsDamagedLog(t *testing.T) {
 	_, err := StartMember(n.options(n.listen()))
 	require.ErrorIs(t, err, storage.ErrCorrupt)
 	require.ErrorContains(t, err, "zue-server salvage "+n.dir)
-	aside, err := filepath.Glob(n.dir + ".damaged-*")
+	aside, err := filepath.Glob(n.dir + "/old/damaged-*")
 	require.NoError(t, err)
 	require.Empty(t, aside)
 }

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/rebuild"
+	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/inspect"
 	"github.com/zue-log/zue/storage/vfs"
 )
@@ -30,8 +32,12 @@ type dirContents struct {
 }
 
 // Address returns the host:port that the node of a data directory has in its cluster. It is empty if the directory is
-// new, belongs to a single server, or cannot be read; then [StartMember] reports the error.
+// new, belongs to a single server, or cannot be read; then [StartMember] reports the error. Like StartMember, Address first
+// finishes an interrupted replacement of the log.
 func Address(dir string) string {
+	if _, err := rebuild.Resume(vfs.OS{}, dir); err != nil {
+		return ""
+	}
 	held, err := inspectDir(dir)
 	if err != nil || len(held.member.Nodes) < 2 {
 		return ""
@@ -104,15 +110,28 @@ func checkMember(dir string, self core.NodeID, h dirContents) error {
 	return nil
 }
 
-// renameDamaged renames a damaged data directory, and returns its new name.
-func renameDamaged(dir string, now time.Time) (to string, err error) {
-	dir = filepath.Clean(dir)
-	to = OldName(dir, "damaged", now)
-	if err := os.Rename(dir, to); err != nil {
-		return "", fmt.Errorf("rename the damaged data directory: %w; move its files to another directory, and start the node again", err)
+// replaceDamaged moves the damaged log in dir to a subdirectory, whose path it returns. The new log is empty. If the damaged
+// one belongs to a member, the new one joins the same cluster.
+func replaceDamaged(dir string, id core.Identity) (old string, err error) {
+	old = rebuild.OldPath(vfs.OS{}, dir, "damaged", time.Now())
+	err = rebuild.Swap(vfs.OS{}, dir, old, func(part string) error {
+		log, err := storage.Open(part, storage.Options{ManualCommit: true})
+		if err != nil {
+			return err
+		}
+		if id.Member {
+			err = log.SetState(storage.State{Data: id.Rejoin(newRand()), Shared: true})
+		}
+		if err = errors.Join(err, log.Close()); err != nil {
+			return err
+		}
+		if _, err := os.Stat(filepath.Join(dir, LoginRequiredFile)); err != nil {
+			return nil
+		}
+		return rebuild.CreateMarker(vfs.OS{}, filepath.Join(part, LoginRequiredFile)) // so that both logs have the file
+	})
+	if err != nil {
+		return "", fmt.Errorf("move the damaged log to %s: %w; correct that, and start the node again", old, err)
 	}
-	if err := (vfs.OS{}).SyncDir(filepath.Dir(dir)); err != nil {
-		return "", fmt.Errorf("rename the damaged data directory: %w", err)
-	}
-	return to, nil
+	return old, nil
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/cluster"
@@ -33,7 +34,7 @@ const reloadInterval = time.Second
 const unprotectedWarning = "this server listens beyond loopback and has no users, so anyone who can connect can read and write: " +
 	"add a user with \"zue-client user add\""
 
-// instance is one run of a member, from opening its log to closing it. After a damaged data directory was moved aside,
+// instance is one run of a member, from opening its log to closing it. After a damaged log was moved aside,
 // the member starts a new instance. Its parts are in the order of their start. Each one uses only those before it, except for
 // the callbacks of cluster, which come only after conns has started.
 type instance struct {
@@ -69,7 +70,7 @@ func (m *Member) open() (*instance, error) {
 
 func (m *Member) openLog() (*storage.Log, error) {
 	o := m.opts.Storage
-	o.ManualCommit, o.OtherFiles = true, []string{AdminKeyFile, LoginRequiredFile}
+	o.ManualCommit, o.OtherFiles = true, []string{AdminKeyFile, LoginRequiredFile, rebuild.OldDir, rebuild.LostAndFound}
 	o.Events.Synced = func(e storage.SyncEvent) {
 		m.metrics.Synced(e.Duration)
 		if synced := m.opts.Storage.Events.Synced; synced != nil {
@@ -79,12 +80,6 @@ func (m *Member) openLog() (*storage.Log, error) {
 	log, err := storage.Open(m.opts.Dir, o)
 	if err != nil {
 		return nil, err
-	}
-	if m.rejoin != nil {
-		if err := log.SetState(storage.State{Data: m.rejoin, Shared: true}); err != nil {
-			return nil, errors.Join(fmt.Errorf("prepare the new log: %w", err), log.Close())
-		}
-		m.rejoin = nil
 	}
 	recovery := log.Recovery()
 	m.logger.Info("log opened", "node", m.opts.Self, "data_dir", m.opts.Dir, "first_offset", log.FirstOffset(), "end_offset", log.LastPlace().Offset,

@@ -9,7 +9,6 @@ import (
 	"log/slog"
 	"net"
 	"os"
-	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -19,10 +18,12 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/cluster"
 	"github.com/zue-log/zue/server/internal/web"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/vfs"
 )
 
 const (
@@ -30,7 +31,7 @@ const (
 	failedDrain = 2 * time.Second
 	// bootIDFile has an id that changes when the machine restarts.
 	bootIDFile = "/proc/sys/kernel/random/boot_id"
-	// noLeaderAdvice is for a node that has renamed its data directory. It cannot join if a majority has done that.
+	// noLeaderAdvice is for a node that has put its log aside. It cannot join if a majority has done that.
 	noLeaderAdvice = `if the cluster elects no leader, follow "A damaged disk" in docs/operations.md`
 )
 
@@ -51,16 +52,13 @@ type Member struct {
 	mu         sync.Mutex
 	current    *instance // the latest one, which may have ended
 	err        error
-	movedAside []string // new names of damaged data directories
-	// rejoin is the state for the new log after a damaged data directory was moved aside; nil otherwise. StartMember
-	// uses it first, and then only the member's goroutine.
-	rejoin []byte
+	movedAside []string // directories with damaged logs
 }
 
 // StartMember starts a node or a single server. If it fails, it closes the listener. The error wraps [ErrDataDir] if
 // the data directory belongs to another server; then the directory is unchanged.
 //
-// If the log is damaged and cannot be opened, StartMember renames the data directory and starts with an empty one. The
+// If the log is damaged and cannot be opened, StartMember moves it to a subdirectory and starts with an empty one. The
 // node joins the cluster again as a new incarnation, and gets its records from the other nodes. The only member of a
 // cluster does not do this, because no other node has a copy.
 func StartMember(o MemberOptions) (*Member, error) {
@@ -105,9 +103,6 @@ func newMember(o MemberOptions) (*Member, error) {
 			o.test.bootID = strings.TrimSpace(string(b))
 		}
 	}
-	if dir, err := filepath.EvalSymlinks(o.Dir); err == nil {
-		o.Dir = dir // so that renameDamaged renames the directory and not the link
-	}
 	keys, err := auth.NewKeyring(o.TLS, o.SecretFile)
 	if err != nil {
 		return nil, err
@@ -125,6 +120,9 @@ func newMember(o MemberOptions) (*Member, error) {
 
 // start starts the first instance. If the log is damaged and moveAside permits it, the instance has an empty log.
 func (m *Member) start() (*instance, error) {
+	if _, err := rebuild.Resume(vfs.OS{}, m.opts.Dir); err != nil {
+		return nil, fmt.Errorf("prepare the data directory: %w", err)
+	}
 	if err := m.checkDir(); err != nil {
 		return nil, err
 	}
@@ -161,8 +159,8 @@ func (m *Member) checkDir() error {
 	return err
 }
 
-// moveAside renames the data directory of a damaged log, so that the node can start with an empty one. The log must be
-// closed; cause is the error that reported the damage. If the directory must stay, the returned error wraps cause and
+// moveAside moves a damaged log to a subdirectory, so that the node can start with an empty one. The log must be
+// closed; cause is the error that reported the damage. If the log must stay, the returned error wraps cause and
 // gives the reason.
 func (m *Member) moveAside(cause error) error {
 	held, err := inspectDir(m.opts.Dir)
@@ -171,7 +169,7 @@ func (m *Member) moveAside(cause error) error {
 	}
 	switch {
 	case err != nil:
-		return refuse(fmt.Sprintf("it cannot tell whether another node has a copy (%v). If it has other nodes that work, move %s away, and start the node again with --join or its cluster.conf", err, m.opts.Dir))
+		return refuse(fmt.Sprintf("it cannot tell whether another node has a copy (%v). If it has other nodes that work, move the files in %s away, and start the node again with --join or its cluster.conf", err, m.opts.Dir))
 	case held.member.Peer == 0, held.member.Alone, held.entries && !held.member.Member: // there is no other copy
 		return fmt.Errorf("%w; run \"zue-server salvage %s\" to keep all undamaged records", cause, m.opts.Dir)
 	}
@@ -180,16 +178,13 @@ func (m *Member) moveAside(cause error) error {
 	if len(m.movedAside) > 0 {
 		return refuse("it has already done so since it was started: the disk may be failing")
 	}
-	to, err := renameDamaged(m.opts.Dir, time.Now())
+	to, err := replaceDamaged(m.opts.Dir, held.member)
 	if err != nil {
 		return errors.Join(cause, err)
 	}
 	m.movedAside = append(m.movedAside, to)
-	if held.member.Member {
-		m.rejoin = held.member.Rejoin(newRand())
-	}
-	m.logger.Warn("the log is damaged: the node has renamed its data directory, and gets the records from other nodes. "+
-		"Keep the renamed directory until the node is in sync; "+noLeaderAdvice, "node", m.opts.Self, "data_dir", m.opts.Dir, "renamed_to", to, "err", cause)
+	m.logger.Warn("the log is damaged: the node has put it aside, and gets the records from other nodes. "+
+		"Keep the damaged log until the node is in sync; "+noLeaderAdvice, "node", m.opts.Self, "data_dir", m.opts.Dir, "moved_to", to, "err", cause)
 	return nil
 }
 
@@ -198,7 +193,7 @@ func (m *Member) warnings() (w []string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, dir := range m.movedAside {
-		w = append(w, fmt.Sprintf("the log was damaged, and the data directory was renamed to %s: delete it when this node is in sync; %s", dir, noLeaderAdvice))
+		w = append(w, fmt.Sprintf("the log was damaged, and was moved to %s: delete it when this node is in sync; %s", dir, noLeaderAdvice))
 	}
 	return w
 }

@@ -147,7 +147,7 @@ func TestClusterDamagedWhileRunning(t *testing.T) {
 	disks[int(n.id)].fail(fmt.Errorf("injected: %w", storage.ErrCorrupt))
 	p.append("damaged value")
 	c.eventually("renamed", func() error {
-		aside, err := filepath.Glob(n.dir + ".damaged-*")
+		aside, err := filepath.Glob(n.dir + "/old/damaged-*")
 		if len(aside) == 0 {
 			return errors.Join(errors.New("not yet"), err)
 		}

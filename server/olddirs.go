@@ -1,44 +1,30 @@
 package server
 
 import (
-	"errors"
-	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
-	"time"
+
+	"github.com/zue-log/zue/replication/rebuild"
 )
 
-// OldName returns a free name for a data directory that is replaced, next to it. why is a part of this name, and so is the
-// time: data.damaged-20270115T080000Z.
-func OldName(dir, why string, now time.Time) string {
-	name := fmt.Sprintf("%s.%s-%s", filepath.Clean(dir), why, now.UTC().Format("20060102T150405Z"))
-	free := name
-	for n := 2; ; n++ {
-		if _, err := os.Lstat(free); errors.Is(err, fs.ErrNotExist) {
-			return free
-		}
-		free = fmt.Sprintf("%s-%d", name, n)
-	}
-}
-
-// oldSuffix matches what [OldName] appends to the name of a data directory.
-var oldSuffix = regexp.MustCompile(`^\.[a-z-]+-\d{8}T\d{6}Z(-\d+)?$`)
-
-// oldDirectories returns the former data directories next to dir. No deadline applies to their records.
-func oldDirectories(dir string) (found []string) {
+// oldDirectories returns the directories with former logs of the data directory dir. No deadline applies to their records.
+func oldDirectories(dir string) []string {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
 		return nil
 	}
-	parent, name := filepath.Split(dir)
-	entries, _ := os.ReadDir(parent) // a server may lack the right to list it
+	removed := withPrefix(filepath.Dir(dir), filepath.Base(dir)+".removed-") // by "zue-deploy remove"
+	return append(withPrefix(filepath.Join(dir, rebuild.OldDir), ""), removed...)
+}
+
+// withPrefix returns the paths of the files in dir whose names have a prefix.
+func withPrefix(dir, prefix string) (paths []string) {
+	entries, _ := os.ReadDir(dir) // it may not exist, and a server may lack the right to list it
 	for _, e := range entries {
-		if suffix, ok := strings.CutPrefix(e.Name(), name); ok && oldSuffix.MatchString(suffix) {
-			found = append(found, filepath.Join(parent, e.Name()))
+		if strings.HasPrefix(e.Name(), prefix) {
+			paths = append(paths, filepath.Join(dir, e.Name()))
 		}
 	}
-	return found
+	return paths
 }

@@ -88,18 +88,25 @@ func Newest(dir string) string {
 	return dir
 }
 
-// Size returns the size of an archive, or of the files in a directory.
+// Size returns the size of an archive, or of the files in a directory without its subdirectories.
 func Size(path string) (size int64, err error) {
-	err = filepath.WalkDir(path, func(_ string, e fs.DirEntry, err error) error {
-		if err != nil || e.IsDir() {
-			return err
-		}
+	info, err := os.Stat(path)
+	if err != nil {
+		return 0, err
+	}
+	if !info.IsDir() {
+		return info.Size(), nil
+	}
+	entries, err := os.ReadDir(path)
+	for _, e := range entries {
 		info, err := e.Info()
-		if err == nil {
+		if err != nil {
+			return 0, err
+		}
+		if !info.IsDir() {
 			size += info.Size()
 		}
-		return err
-	})
+	}
 	return size, err
 }
 

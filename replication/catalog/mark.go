@@ -43,13 +43,14 @@ func parseMark(body []byte) (Limits, error) {
 	return l, nil
 }
 
-// MarkTime returns the time in a control entry with this body, in milliseconds since 1970, or false if it has none.
-func MarkTime(body []byte) (at int64, ok bool) {
+// MarkTime returns the times between which the control entry with this body was appended, in milliseconds since 1970, or false if
+// it is no mark.
+func MarkTime(body []byte) (earliest, latest int64, ok bool) {
 	if len(body) == 0 || body[0] != controlMark {
-		return 0, false
+		return 0, 0, false
 	}
 	l, err := parseMark(body)
-	return l.Time, err == nil
+	return l.Now, l.Time, err == nil
 }
 
 // mark updates the limits with the ones in the entry with this index.

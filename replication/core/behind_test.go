@@ -78,7 +78,7 @@ func TestGrowAfterRecovery(t *testing.T) {
 	old.led.stop()
 	source, err := rebuild.Open(t.Context(), "log", rebuild.Options{FS: old.led.disk})
 	require.NoError(t, err)
-	_, err = source.Replace(t.Context(), "old")
+	_, err = source.Replace(t.Context(), "log", "log/old/before")
 	require.NoError(t, err)
 	require.NoError(t, source.Close())
 	s, n := newSolo(t)

@@ -19,14 +19,8 @@ import (
 // copyBytes is how much of a file is copied at a time.
 const copyBytes = 1 << 20
 
-// build makes the log of a new cluster in the directory dir, which gets the entries of s. What dir had before is lost.
+// build makes the log of a new cluster in the empty directory dir, which gets the entries of s.
 func (s *Source) build(ctx context.Context, dir string) (id core.Identity, err error) {
-	if err := removeDir(s.o.FS, dir); err != nil {
-		return id, err
-	}
-	if err := s.o.FS.MkdirAll(dir); err != nil {
-		return id, err
-	}
 	shared, err := s.share(ctx, dir)
 	if err != nil {
 		return id, err
@@ -51,15 +45,18 @@ func (s *Source) build(ctx context.Context, dir string) (id core.Identity, err e
 		return id, err
 	}
 	if s.o.Marker != "" {
-		f, err := s.o.FS.Create(filepath.Join(dir, s.o.Marker))
-		if err == nil {
-			err = errors.Join(f.Sync(), f.Close())
-		}
-		if err != nil {
-			return id, err
-		}
+		err = CreateMarker(s.o.FS, filepath.Join(dir, s.o.Marker))
 	}
-	return id, s.o.FS.SyncDir(dir)
+	return id, err
+}
+
+// CreateMarker creates an empty file for a new log: see Options.Marker. [Swap] makes its name durable.
+func CreateMarker(fsys vfs.FS, path string) error {
+	f, err := fsys.Create(path)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
 }
 
 // library reports whether only the storage library has used the log. Then it stays so.
@@ -202,22 +199,4 @@ func (s *Source) rewrite(ctx context.Context, log *storage.Log, segments []segme
 		return errors.Join(fmt.Errorf("copy entries after %d: %w", r.at.Index, err), r.w.Discard())
 	}
 	return nil
-}
-
-// removeDir removes a directory with its files, if it exists.
-func removeDir(fsys vfs.FS, dir string) error {
-	names, err := fsys.List(dir)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	for _, name := range names {
-		err = errors.Join(err, fsys.Remove(filepath.Join(dir, name)))
-	}
-	if err != nil {
-		return err
-	}
-	if err := fsys.Remove(dir); err != nil {
-		return err
-	}
-	return fsys.SyncDir(filepath.Dir(dir))
 }

@@ -3,8 +3,8 @@
 //
 //	source, err := rebuild.Open(ctx, "data", rebuild.Options{})
 //	defer source.Close()
-//	id, err := source.Replace(ctx, "data.before")
+//	id, err := source.Replace(ctx, "data", rebuild.OldPath(vfs.OS{}, "data", "before", time.Now()))
 //
-// The files of the old log do not change. The new log is built in another directory, which gets its final name when it is
-// complete. So after a crash, the old directory is in place, or [Resume] finishes the work.
+// The files of the old log do not change. The new log is built in a subdirectory of the data directory, which may
+// therefore be a mount point. After a crash, the old log is in place, or [Resume] finishes the work.
 package rebuild

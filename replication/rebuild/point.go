@@ -22,6 +22,20 @@ type Point struct {
 	Time time.Time
 	// Before ends the log after the last entry that only has records before this global offset, if Time is zero.
 	Before uint64
+	// DeletionOf ends the log before the last entry that deletes a topic with this name. The other fields must be zero then.
+	DeletionOf string
+}
+
+// Ending says how a log ends at Options.Until.
+type Ending struct {
+	// Mark is the time of the mark at which the log ends for Point.Time. It is zero if the timestamps of records have decided.
+	Mark time.Time
+	// Undecided are the global offsets after the end whose records may have been appended before Point.Time.
+	Undecided Range
+	// EarlierDeletions are the global offsets at which earlier topics with the name Point.DeletionOf were deleted.
+	EarlierDeletions []uint64
+	// Recreated says that the old log ends with a later topic of that name.
+	Recreated bool
 }
 
 // cut lets the source end at Options.Until. It has been read to its end.
@@ -29,7 +43,11 @@ func (s *Source) cut(ctx context.Context) error {
 	if len(s.Damage) > 0 {
 		return nil
 	}
-	index, err := s.find(ctx)
+	find := s.find
+	if s.o.Until.DeletionOf != "" {
+		find = s.findDeletion
+	}
+	index, err := find(ctx)
 	if err != nil {
 		return err
 	}
@@ -50,10 +68,46 @@ func (s *Source) cut(ctx context.Context) error {
 	if err := s.load(ctx); err != nil {
 		return err
 	}
+	s.Undecided.First = s.End.Offset
+	s.Undecided.End = max(s.Undecided.End, s.End.Offset)
+	if _, found := s.catalog.Lookup(s.o.Until.DeletionOf); s.o.Until.DeletionOf != "" && !(found && s.catalog.Complete()) {
+		return fmt.Errorf("%w: it has lost the list of topics from before the deletion; use an older backup", ErrIncomplete)
+	}
 	return s.compare(end, clean)
 }
 
-// find returns the index of the last entry before Options.Until.
+// findDeletion returns the index of the entry before the last deletion of the topic Options.Until.DeletionOf.
+func (s *Source) findDeletion(ctx context.Context) (index uint64, err error) {
+	topic := s.o.Until.DeletionOf
+	var offsets []uint64
+	err = s.walk(ctx, func(item inspect.Item) error {
+		s.progress(item)
+		if e, ok := item.(*inspect.EntryItem); ok && e.Entry.Kind == storage.KindControl && catalog.Deletes(e.Entry.Body, topic) {
+			index, offsets = e.Entry.Index-1, append(offsets, e.Entry.Offset)
+		}
+		return nil
+	})
+	_, exists := s.catalog.Lookup(topic)
+	cleaned := s.First.Offset > 0 || slices.ContainsFunc(s.segments, func(seg segment) bool { return seg.cleaned })
+	switch {
+	case err != nil:
+		return 0, err
+	case len(offsets) > 0:
+		s.EarlierDeletions, s.Recreated = offsets[:len(offsets)-1], exists
+		return index, nil
+	case exists && cleaned: // cleaning removes the entries that delete topics
+		return 0, fmt.Errorf("%w of topic %q, and ends with such a topic: to get it, restore the whole log; to get an earlier one, use an older backup",
+			ErrNoDeletion, topic)
+	case exists:
+		return 0, fmt.Errorf("%w of topic %q, and ends with this topic: restore the whole log, or use a later backup", ErrNoDeletion, topic)
+	case cleaned:
+		return 0, fmt.Errorf("%w of topic %q, nor such a topic: check the name; if the log was cleaned since the deletion, use an older backup",
+			ErrNoDeletion, topic)
+	}
+	return 0, fmt.Errorf("%w of topic %q, and never had such a topic: check the name, or use a later backup", ErrNoDeletion, topic)
+}
+
+// find returns the index of the last entry before a time or an offset in Options.Until.
 func (s *Source) find(ctx context.Context) (uint64, error) {
 	until := s.o.Until
 	if until.Time.IsZero() && until.Before > s.End.Offset {
@@ -61,15 +115,20 @@ func (s *Source) find(ctx context.Context) (uint64, error) {
 	}
 	var marked, last uint64 // indexes of the last mark that is not later, and of the last entry with such records
 	passed := false
+	if !until.Time.IsZero() {
+		s.Undecided.End = s.End.Offset
+	}
 	err := s.walk(ctx, func(item inspect.Item) error {
 		s.progress(item)
 		e, ok := item.(*inspect.EntryItem)
 		switch {
 		case !ok:
 		case e.Entry.Kind == storage.KindControl:
-			at, ok := catalog.MarkTime(e.Entry.Body)
+			earliest, at, ok := catalog.MarkTime(e.Entry.Body)
 			if ok && at <= until.Time.UnixMilli() {
-				marked = e.Entry.Index
+				marked, s.Mark, s.Undecided.End = e.Entry.Index, time.UnixMilli(at).UTC(), s.End.Offset
+			} else if ok && earliest > until.Time.UnixMilli() {
+				s.Undecided.End = min(s.Undecided.End, e.Entry.Offset)
 			}
 			passed = passed || ok && at > until.Time.UnixMilli() && !until.Time.IsZero()
 		case passed:

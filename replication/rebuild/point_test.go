@@ -38,7 +38,7 @@ func until(t *testing.T, disk vfs.FS, p Point) string {
 	s := start(t, disk, "restored")
 	defer func() {
 		s.stop()
-		require.NoError(t, removeDir(disk, "restored"))
+		require.NoError(t, removeFiles(disk, "restored"))
 	}()
 	return s.records()
 }
@@ -193,4 +193,107 @@ func TestUntilBeforeDeletionOfCompactedTopic(t *testing.T) {
 	s.do(core.NewChanges(catalog.Change{Op: catalog.Delete, Name: "accounts"}))
 	s.stop()
 	require.Equal(t, before, until(t, disk, Point{Before: end}))
+}
+
+// openAt reads the log in "data" up to a point.
+func openAt(t *testing.T, disk vfs.FS, p Point) (*Source, error) {
+	o := options(disk, 1)
+	o.Until = p
+	src, err := Open(t.Context(), "data", o)
+	if err == nil {
+		require.NoError(t, src.Close())
+	}
+	return src, err
+}
+
+func TestBeforeDeletion(t *testing.T) {
+	disk := vfs.NewMem()
+	s := start(t, disk, "data")
+	for _, name := range []string{"orders", "other", "kept"} {
+		s.create(name, 1)
+	}
+	s.write(5, 1, 2, 3)
+	s.tick(12)
+	s.write(2, 1) // after the last mark
+	first := s.records()
+	s.do(core.NewChanges(catalog.Change{Op: catalog.Delete, Name: "orders"}, catalog.Change{Op: catalog.Delete, Name: "other"}))
+	s.create("orders", 1)
+	s.write(3, 4)
+	s.create("empty", 1) // after the last record
+	second := s.records()
+	s.do(core.NewChanges(catalog.Change{Op: catalog.Delete, Name: "orders"}))
+	s.do(core.NewChanges(catalog.Change{Op: catalog.Delete, Name: "empty"}))
+	s.create("other", 1)
+	s.write(1, 3)
+	s.stop()
+
+	require.Equal(t, second, until(t, disk, Point{DeletionOf: "orders"}), "the last deletion")
+	src, err := openAt(t, disk, Point{DeletionOf: "orders"})
+	require.NoError(t, err)
+	require.Equal(t, []uint64{17}, src.EarlierDeletions)
+	require.False(t, src.Recreated)
+	require.Equal(t, first, until(t, disk, Point{Before: 17}))
+	require.Equal(t, first, until(t, disk, Point{DeletionOf: "other"}), "one entry has deleted both")
+	src, err = openAt(t, disk, Point{DeletionOf: "other"})
+	require.NoError(t, err)
+	require.Empty(t, src.EarlierDeletions)
+	require.True(t, src.Recreated)
+	require.Contains(t, until(t, disk, Point{DeletionOf: "empty"}), "empty 5 0 0")
+
+	refused := func(advice map[string]string) {
+		for topic, want := range advice {
+			_, err := openAt(t, disk, Point{DeletionOf: topic})
+			require.ErrorIs(t, err, ErrNoDeletion)
+			require.ErrorContains(t, err, want)
+		}
+	}
+	refused(map[string]string{"kept": "restore the whole log, or use a later backup", "order": "never had such a topic"})
+	s = start(t, disk, "data")
+	s.write(300, 0)
+	s.clean()
+	s.stop()
+	refused(map[string]string{"orders": "cleaned since the deletion, use an older backup", "other": "to get an earlier one, use an older backup"})
+}
+
+// The entry with the deletion is still there, but the records of the topic are not.
+func TestBeforeDeletionOfCleanedTopic(t *testing.T) {
+	disk := vfs.NewMem()
+	s := start(t, disk, "data")
+	s.create("orders", 1)
+	s.write(100, 1)
+	s.write(200, 0)
+	s.do(core.NewChanges(catalog.Change{Op: catalog.Delete, Name: "orders"}))
+	s.clean()
+	s.stop()
+	_, err := openAt(t, disk, Point{DeletionOf: "orders"})
+	require.ErrorIs(t, err, ErrIncomplete)
+	require.ErrorContains(t, err, "use an older backup")
+}
+
+func TestUntilTimeNamesUndecidedRecords(t *testing.T) {
+	disk := vfs.NewMem()
+	s := start(t, disk, "data")
+	s.create("orders", 1) // a log without topics gets no marks
+	s.write(100, 0)
+	s.tick(12)
+	between := time.Unix(0, int64(now))
+	s.write(10, 0)
+	s.tick(12)
+	s.write(5, 0)
+	s.stop()
+
+	src, err := openAt(t, disk, Point{Time: between})
+	require.NoError(t, err)
+	require.Equal(t, Range{100, 110}, src.Undecided)
+	require.WithinRange(t, src.Mark, between.Add(-12*time.Second), between)
+	src, err = openAt(t, disk, Point{Time: between.Add(time.Hour)})
+	require.NoError(t, err)
+	require.Equal(t, Range{110, 115}, src.Undecided, "no mark follows")
+
+	s = start(t, disk, "data")
+	s.tick(12)
+	s.stop()
+	src, err = openAt(t, disk, Point{Time: between.Add(time.Hour)})
+	require.NoError(t, err)
+	require.Equal(t, Range{115, 115}, src.Undecided)
 }

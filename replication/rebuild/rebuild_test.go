@@ -126,12 +126,18 @@ func (s *server) records() string {
 	return b.String()
 }
 
-// contents returns the names and contents of all files in a directory, except the lock.
+// old is where the tests keep a log that they replace.
+const old = "data/old/before"
+
+// contents returns the names and contents of all files in a directory, without its subdirectories.
 func contents(t *testing.T, fsys vfs.FS, dir string) map[string]string {
 	names, err := fsys.List(dir)
 	require.NoError(t, err)
 	files := map[string]string{}
 	for _, name := range names {
+		if _, err := fsys.List(filepath.Join(dir, name)); err == nil {
+			continue
+		}
 		f, err := fsys.Open(filepath.Join(dir, name), false)
 		require.NoError(t, err)
 		size, err := f.Size()
@@ -186,11 +192,11 @@ func TestReplace(t *testing.T) {
 	require.Less(t, int64(1_000_000), src.Newest.Unix())
 	_, err = storage.Open("data", storage.Options{FS: disk, ManualCommit: true})
 	require.ErrorIs(t, err, vfs.ErrLocked)
-	id, err := src.Replace(context.Background(), "old")
+	id, err := src.Replace(context.Background(), "data", old)
 	require.NoError(t, err)
 	require.NotEqual(t, src.Cluster, id.Cluster)
 	require.NotEqual(t, src.Peer, id.Peer)
-	require.Equal(t, before, contents(t, disk, "old"), "the old log has not changed")
+	require.Equal(t, before, contents(t, disk, old), "the old log has not changed")
 
 	s := start(t, disk, "data")
 	require.Equal(t, want, s.records())
@@ -201,7 +207,7 @@ func TestReplace(t *testing.T) {
 	require.EqualValues(t, 0, s.write(1, 3), "a new partition")
 	want = s.records()
 	s.stop()
-	require.Equal(t, before, contents(t, disk, "old"), "the new log does not write to the files of the old one")
+	require.Equal(t, before, contents(t, disk, old), "the new log does not write to the files of the old one")
 
 	// Two lives that begin with the same log give different ids.
 	ids := map[int64]bool{}
@@ -240,14 +246,14 @@ func TestPowerFailure(t *testing.T) {
 		})
 		src, err := Open(context.Background(), "data", options(disk, 1))
 		require.NoError(t, err)
-		if _, err = src.Replace(context.Background(), "old"); err != nil {
+		if _, err = src.Replace(context.Background(), "data", old); err != nil {
 			require.ErrorIs(t, err, off)
 		}
 		done := err == nil
 		disk = disk.Crash(rng)
 		resumed, err := Resume(disk, "data")
 		require.NoError(t, err)
-		_, err = disk.List("old")
+		_, err = disk.List(old)
 		switch {
 		case resumed:
 			found["resumed"]++
@@ -257,7 +263,7 @@ func TestPowerFailure(t *testing.T) {
 			found["old"]++
 			src, err := Open(context.Background(), "data", options(disk, 1))
 			require.NoError(t, err)
-			_, err = src.Replace(context.Background(), "old")
+			_, err = src.Replace(context.Background(), "data", old)
 			require.NoError(t, err)
 		}
 		require.Contains(t, contents(t, disk, "data"), "marker")

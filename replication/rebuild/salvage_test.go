@@ -47,7 +47,7 @@ func salvaged(t *testing.T, disk vfs.FS) (*Source, *server) {
 	o.Salvage = true
 	src, err := Open(context.Background(), "data", o)
 	require.NoError(t, err)
-	_, err = src.Replace(context.Background(), "damaged")
+	_, err = src.Replace(context.Background(), "data", old)
 	require.NoError(t, err)
 	return src, start(t, disk, "data")
 }
@@ -185,7 +185,7 @@ func TestSalvagePlainEnd(t *testing.T) {
 
 	// Now the first tables are in a cleaned segment. The checkpoint after it is lost.
 	lose(func(e *storage.Entry) bool { return strings.Contains(string(e.Body), "orders") })
-	require.NoError(t, removeDir(disk, "damaged"))
+	require.NoError(t, removeFiles(disk, old))
 	src, s := salvaged(t, disk)
 	defer s.stop()
 	require.NotEmpty(t, src.Unnamed)

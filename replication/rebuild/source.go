@@ -26,6 +26,8 @@ import (
 var (
 	// ErrIncomplete says that a directory does not have all that a log needs to continue.
 	ErrIncomplete = errors.New("the log is incomplete")
+	// ErrNoDeletion says that a log has no entry that deletes the topic Point.DeletionOf.
+	ErrNoDeletion = errors.New("the log has no deletion")
 	// ErrDamaged says that a log has damaged entries.
 	ErrDamaged = errors.New("the log is damaged")
 )
@@ -83,6 +85,8 @@ type Source struct {
 	Damage []*storage.CorruptionError
 	// Losses are the records that are lost, if Options.Salvage is set.
 	Losses
+	// Ending says how the log ends at Options.Until.
+	Ending
 	// Expired are partitions that lack records that they had at Options.Until, because these have expired since.
 	Expired []string
 	// Doubtful are topics with gaps that were deleted after Options.Until. Aborted transactions or the deletion may have caused the gaps.
@@ -115,9 +119,9 @@ type segment struct {
 // Open reads and verifies the whole log in dir, and changes nothing. dir can also be a tar archive of a log. The caller must
 // call Close.
 //
-// The error wraps vfs.ErrLocked if a process uses the directory, core.ErrState if its state is invalid, ErrIncomplete if the
-// log cannot end at Options.Until, and [fs.ErrNotExist] if there is no such directory. Damage is in the result, and is no
-// error.
+// The error wraps vfs.ErrLocked if a process uses the directory, core.ErrState if its state is invalid, ErrIncomplete or
+// ErrNoDeletion if the log cannot end at Options.Until, ErrInterrupted if the directory needs [Resume], and [fs.ErrNotExist] if
+// there is no such directory. Damage is in the result, and is no error.
 func Open(ctx context.Context, dir string, o Options) (*Source, error) {
 	s := &Source{dir: filepath.Clean(dir), o: o.withDefaults(), last: math.MaxUint64}
 	_, err := s.o.FS.List(s.dir)
@@ -127,8 +131,11 @@ func Open(ctx context.Context, dir string, o Options) (*Source, error) {
 	if err != nil {
 		return nil, err
 	}
-	if s.lock, err = s.o.FS.Lock(filepath.Join(s.dir, "lock"), true); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if s.lock, err = s.o.FS.Lock(filepath.Join(s.dir, lockFile), true); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
+	}
+	if err := checkFinished(s.o.FS, s.dir); err != nil {
+		return nil, errors.Join(err, s.Close())
 	}
 	if err = s.load(ctx); err == nil && s.o.Until != (Point{}) {
 		err = s.cut(ctx)

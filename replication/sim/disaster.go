@@ -19,8 +19,11 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// oldDir is where the log of a node is after it became that of a new cluster.
-const oldDir = "old"
+// The log of a node is in one of these directories after it became that of a new cluster.
+const (
+	oldDir      = "old"                                  // the source of a restore
+	replacedDir = dir + "/" + rebuild.OldDir + "/before" // after a recovery
+)
 
 // disaster lets a new cluster begin with the log of one node. All other disks are lost.
 func (w *world) disaster() {
@@ -69,10 +72,10 @@ func (n *node) rebuild() bool {
 		case off:
 			n.disk = n.disk.Crash(n.rng)
 			o.FS = n.disk
-			if _, err := rebuild.Resume(n.disk, dir); err != nil {
+			if _, err := rebuild.Resume(n.disk, dir); err != nil && !errors.Is(err, rebuild.ErrInterrupted) {
 				n.violated("node %d: resume: %v", n.id, err)
 			}
-			if n.has(dir) && n.has(oldDir) {
+			if n.has(replacedDir) || o.Copy && rebuild.CheckVacant(n.disk, dir) != nil {
 				return true
 			}
 		case err == nil:
@@ -106,7 +109,7 @@ func (n *node) tryRebuild(from string, o rebuild.Options) (off bool, err error) 
 	if o.Copy {
 		_, err = src.Install(context.Background(), dir)
 	} else {
-		_, err = src.Replace(context.Background(), oldDir)
+		_, err = src.Replace(context.Background(), dir, replacedDir)
 	}
 	off, n.fault = n.fault.powerOff, fault{}
 	n.disk.Inject(nil)
@@ -200,7 +203,11 @@ func (w *world) restart(n *node) {
 // oldEntries returns all entries of the node's old log up to index last. Entries that the node has cleaned come from the model.
 func (n *node) oldEntries(last uint64) []storage.Entry {
 	var own []storage.Entry // entries that were not committed
-	err := inspect.Walk(n.disk, oldDir, inspect.Options{}, func(item inspect.Item) error {
+	old := oldDir
+	if n.has(replacedDir) {
+		old = replacedDir
+	}
+	err := inspect.Walk(n.disk, old, inspect.Options{}, func(item inspect.Item) error {
 		if e, ok := item.(*inspect.EntryItem); ok && e.Entry.Index <= last && n.places[e.Entry.Index].Chain != e.Entry.Chain {
 			entry := e.Entry
 			entry.Body = bytes.Clone(entry.Body)

@@ -14,7 +14,6 @@ import (
 	"strconv"
 	"strings"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -59,6 +58,8 @@ type newLog struct {
 	Lost      [][2]uint64          `json:"lost,omitempty"` // first and last global offsets
 	LostFrom  *uint64              `json:"lost_from,omitempty"`
 	Aborted   []abortedTransaction `json:"aborted_transactions,omitempty"`
+	Until     *untilReport         `json:"until,omitempty"`
+	Deletion  *deletionReport      `json:"deletion,omitempty"`
 }
 
 // abortedTransaction is a transaction that the new log has aborted.
@@ -104,13 +105,6 @@ func (r *rebuilder) build(src *rebuild.Source, do func() (core.Identity, error))
 	return id, nil
 }
 
-// isMountPoint reports whether dir is on another file system than its parent. Then a new log that is built next to dir cannot
-// take its place.
-func isMountPoint(dir string) bool {
-	var self, parent syscall.Stat_t
-	return syscall.Stat(dir, &self) == nil && syscall.Stat(dir+"/..", &parent) == nil && self.Dev != parent.Dev
-}
-
 // dirCommand returns a command whose arguments are directories.
 func dirCommand(use, short, long, example string, args []string, run func(r *rebuilder, ctx context.Context, dirs []string) error) (*cobra.Command, *rebuilder) {
 	r := &rebuilder{}
@@ -125,9 +119,6 @@ func dirCommand(use, short, long, example string, args []string, run func(r *reb
 			dirs := make([]string, len(given))
 			for i, dir := range given {
 				dirs[i] = filepath.Clean(program.FromCaller(dir))
-				if real, err := filepath.EvalSymlinks(dirs[i]); err == nil {
-					dirs[i] = real // so that the directory is renamed, and not the link
-				}
 			}
 			r.result.Dir, r.report = dirs[len(dirs)-1], &r.result
 			if err := run(r, cmd.Context(), dirs); err != nil || !r.json {
@@ -141,47 +132,21 @@ func dirCommand(use, short, long, example string, args []string, run func(r *reb
 }
 
 func recoverCommand() *cobra.Command {
+	var from string
 	cmd, r := dirCommand("recover <data_dir>", "Continue with one node after a majority of the nodes is lost",
 		`recover makes the log of one surviving node that of a new cluster, whose only member is this node. Use it
 only if a majority of the nodes has lost its disks for good. Choose the survivor with the latest records.
 
-The old directory is kept under another name.`, "  zue-server recover /var/lib/zue", []string{"data_dir"}, (*rebuilder).recover)
+The old log is kept in <data_dir>/old.`, "  zue-server recover /var/lib/zue", []string{"data_dir"},
+		func(r *rebuilder, ctx context.Context, dirs []string) error {
+			if from == "" {
+				return r.recover(ctx, dirs[0], dirs[0])
+			}
+			return r.recover(ctx, program.FromCaller(from), dirs[0])
+		})
+	cmd.Flags().StringVar(&from, "from", "", "take the log in this `directory`, such as a damaged one that the node has moved to <data_dir>/old")
 	cmd.Flags().BoolVar(&r.yes, "yes", false, "do not ask for confirmation")
 	return cmd
-}
-
-func restoreCommand() *cobra.Command {
-	var until string
-	cmd, _ := dirCommand("restore <backup> <data_dir>", "Make a new data directory from a backup",
-		`restore makes a log from the files of a backup, or from another data directory that no server uses. It belongs
-to a new cluster with one member. <data_dir> must not exist, or be empty. The backup does not change. If <backup>
-is a directory with several backups, restore takes the newest one.`,
-		`  zue-server restore /backups/20270115T080000Z /var/lib/zue
-  zue-server restore /backups/20270115T080000Z /var/lib/zue --until 2027-01-15T07:30:00Z`,
-		[]string{"backup", "data_dir"}, func(r *rebuilder, ctx context.Context, dirs []string) error {
-			o := rebuild.Options{Copy: true}
-			if until != "" {
-				var err error
-				if o.Until, err = parsePoint(until); err != nil {
-					return valueError{err}
-				}
-			}
-			return r.restore(ctx, backup.Newest(dirs[0]), dirs[1], o)
-		})
-	cmd.Flags().StringVar(&until, "until", "", "restore only the records before this `point`: a global offset, or a time such as 2027-01-15T07:30:00Z")
-	return cmd
-}
-
-// parsePoint parses the value of --until.
-func parsePoint(s string) (rebuild.Point, error) {
-	if offset, err := strconv.ParseUint(s, 10, 64); err == nil && offset > 0 {
-		return rebuild.Point{Before: offset}, nil
-	}
-	at, err := time.Parse(time.RFC3339, s)
-	if err != nil || at.UnixMilli() <= 0 {
-		return rebuild.Point{}, fmt.Errorf("--until %q: must be a global offset above 0, or a time such as 2027-01-15T07:30:00Z", s)
-	}
-	return rebuild.Point{Time: at}, nil
 }
 
 // explainRebuild adds to an error what to do.
@@ -190,7 +155,7 @@ func explainRebuild(err error) error {
 	case errors.Is(err, vfs.ErrLocked):
 		return fmt.Errorf("%w: stop the server first", err)
 	case storage.IsFull(err):
-		return fmt.Errorf("%w: nothing was changed; free some space, and run the command again", err)
+		return fmt.Errorf("%w: nothing is lost; free some space, and run the command again", err)
 	}
 	return err
 }
@@ -231,7 +196,7 @@ func (r *rebuilder) resume(dir string) (bool, error) {
 	resumed, err := rebuild.Resume(vfs.OS{}, dir)
 	if resumed && err == nil {
 		r.result.Changed = true
-		fmt.Fprintf(r.out, "An earlier run was interrupted at its last step, which is now done.\n")
+		fmt.Fprintf(r.out, "An earlier run had built a new log, and was interrupted. This log is now in place; nothing else was done.\n")
 		r.next(dir)
 	}
 	return resumed, err
@@ -261,28 +226,25 @@ func (r *rebuilder) confirm(ctx context.Context) error {
 	return errors.New("nothing was changed")
 }
 
-// replace puts a new log in the place of the one in dir. explain says what that means, and where the old directory will
-// be. It returns false if there is nothing to do.
-func (r *rebuilder) replace(ctx context.Context, dir, why string, explain func(src *rebuild.Source, old string) (bool, error)) error {
+// replace builds a new log from the one in the directory from, and puts it in the place of the one in dir. explain says what that
+// means, and where the old log will be. It returns false if there is nothing to do.
+func (r *rebuilder) replace(ctx context.Context, from, dir, why string, explain func(src *rebuild.Source, old string) (bool, error)) error {
 	if resumed, err := r.resume(dir); resumed || err != nil {
 		return err
 	}
-	src, err := r.open(ctx, dir, rebuild.Options{Salvage: true})
+	src, err := r.open(ctx, from, rebuild.Options{Salvage: true})
 	if err != nil {
 		return err
 	}
 	defer src.Close()
-	old := server.OldName(dir, why, time.Now())
+	old := rebuild.OldPath(vfs.OS{}, dir, why, time.Now())
 	if replace, err := explain(src, old); !replace || err != nil {
 		return err
-	}
-	if isMountPoint(dir) {
-		return fmt.Errorf("nothing was changed, because %s is a mount point: move its files to %s, and use that as the data directory", dir, filepath.Join(dir, "data"))
 	}
 	if err := r.confirm(ctx); err != nil {
 		return err
 	}
-	id, err := r.build(src, func() (core.Identity, error) { return src.Replace(ctx, old) })
+	id, err := r.build(src, func() (core.Identity, error) { return src.Replace(ctx, dir, old) })
 	if err != nil {
 		return err
 	}
@@ -292,12 +254,11 @@ func (r *rebuilder) replace(ctx context.Context, dir, why string, explain func(s
 	return nil
 }
 
-func (r *rebuilder) recover(ctx context.Context, dirs []string) error {
-	dir := dirs[0]
-	return r.replace(ctx, dir, "before", func(src *rebuild.Source, old string) (bool, error) {
+func (r *rebuilder) recover(ctx context.Context, from, dir string) error {
+	return r.replace(ctx, from, dir, "before", func(src *rebuild.Source, old string) (bool, error) {
 		switch {
 		case src.Backup:
-			return false, fmt.Errorf("%s is a backup: run \"zue-server restore %s <data_dir>\"", dir, dir)
+			return false, fmt.Errorf("%s is a backup: run \"zue-server restore %s <data_dir>\"", from, from)
 		case src.Peer == 0, src.Alone:
 			return false, fmt.Errorf("nothing to recover: no other node has belonged to this log. Start it with: zue-server <port> %s", dir)
 		}
@@ -314,7 +275,7 @@ Node %d becomes the only member of a new cluster.
 - Records that only other nodes had are lost. This node cannot know how many. The others were: %s.
 - Do not start these nodes again with their old data directories. If a majority of them can still run, stop here,
   and start them instead: then nothing is lost.
-- The old directory is kept as %s.
+- The old log is kept in %s.
 `, src.Peer.Node(), list(others), old)
 		return true, nil
 	})
@@ -358,14 +319,14 @@ func salvageCommand() *cobra.Command {
 		`salvage makes a new log with all undamaged records of a damaged one. They keep their offsets. It lists the
 records that are lost. Use it for a single server; a node of a cluster gets its records from the other nodes.
 
-The damaged directory is kept under another name.`, "  zue-server salvage /var/lib/zue", []string{"data_dir"}, (*rebuilder).salvage)
+The damaged log is kept in <data_dir>/old.`, "  zue-server salvage /var/lib/zue", []string{"data_dir"}, (*rebuilder).salvage)
 	cmd.Flags().BoolVar(&r.yes, "yes", false, "do not ask for confirmation")
 	return cmd
 }
 
 func (r *rebuilder) salvage(ctx context.Context, dirs []string) error {
 	dir := dirs[0]
-	return r.replace(ctx, dir, "damaged", func(src *rebuild.Source, old string) (bool, error) {
+	return r.replace(ctx, dir, dir, "damaged", func(src *rebuild.Source, old string) (bool, error) {
 		switch {
 		case len(src.Damage) == 0:
 			fmt.Fprintln(r.out, "Nothing is damaged, and nothing was changed.")
@@ -376,7 +337,7 @@ func (r *rebuilder) salvage(ctx context.Context, dirs []string) error {
 			return false, fmt.Errorf("other nodes have copies of this log: start the node, and it gets its records from them. If a majority of the nodes is lost, run \"zue-server recover %s\", which also salvages", dir)
 		}
 		r.describe(src)
-		fmt.Fprintf(r.out, "\nThe new log has all other records, at the same offsets. The damaged directory is kept as %s.\n", old)
+		fmt.Fprintf(r.out, "\nThe new log has all other records, at the same offsets. The damaged log is kept in %s.\n", old)
 		return true, nil
 	})
 }
@@ -406,36 +367,6 @@ func (r *rebuilder) describe(src *rebuild.Source) {
 	if len(src.Unnamed) > 0 {
 		fmt.Fprintf(r.out, "\nThe names of some topics are lost. They get new ones: %s.\n", strings.Join(src.Unnamed, ", "))
 	}
-}
-
-func (r *rebuilder) restore(ctx context.Context, from, dir string, o rebuild.Options) error {
-	if isMountPoint(dir) {
-		return fmt.Errorf("%s is a mount point: restore to a directory in it, such as %s", dir, filepath.Join(dir, "data"))
-	}
-	if err := rebuild.CheckVacant(vfs.OS{}, dir); err != nil {
-		return err
-	}
-	src, err := r.open(ctx, from, o)
-	if err != nil {
-		return err
-	}
-	defer src.Close()
-	if len(src.Damage) > 0 {
-		return fmt.Errorf("the backup is damaged: %w; use another backup", src.Damage[0])
-	}
-	for _, p := range src.Expired {
-		fmt.Fprintf(r.out, "Some records that %s had at this point have expired since, and are missing.\n", p)
-	}
-	for _, topic := range src.Doubtful {
-		fmt.Fprintf(r.out, "The topic %q has gaps, and may be incomplete. The missing records were aborted, or were removed after the topic was deleted.\n", topic)
-	}
-	id, err := r.build(src, func() (core.Identity, error) { return src.Install(ctx, dir) })
-	if err != nil {
-		return err
-	}
-	fmt.Fprintf(r.out, "Done: %s has all records before global offset %d, as the log of node %d of the new cluster %016x.\n", dir, src.End.Offset, id.Peer.Node(), id.Cluster)
-	r.next(dir)
-	return nil
 }
 
 // list returns the numbers of nodes as text.

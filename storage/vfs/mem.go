@@ -162,7 +162,7 @@ func (op nameOp) apply(names tree) {
 	}
 }
 
-// parent returns the directory that op changes. A rename stays within one directory.
+// parent returns the directory whose sync makes op durable. For a rename, that is the directory of the new name.
 func (op nameOp) parent() string {
 	if op.set != "" {
 		return filepath.Dir(op.set)
@@ -296,8 +296,10 @@ func (m *Mem) Rename(oldName, newName string) error {
 	switch {
 	case !exists:
 		return &fs.PathError{Op: "rename", Path: oldName, Err: fs.ErrNotExist}
-	case filepath.Dir(oldName) != filepath.Dir(newName):
-		return &fs.PathError{Op: "rename", Path: oldName, Err: errors.New("cannot rename to another directory")}
+	case !m.isDir(filepath.Dir(newName)):
+		return &fs.PathError{Op: "rename", Path: newName, Err: fs.ErrNotExist}
+	case n == nil && filepath.Dir(oldName) != filepath.Dir(newName):
+		return &fs.PathError{Op: "rename", Path: oldName, Err: errors.New("cannot move a directory to another one")}
 	case n == nil && taken, m.isDir(newName):
 		return &fs.PathError{Op: "rename", Path: newName, Err: fs.ErrExist}
 	case n == nil && slices.ContainsFunc(m.ops, func(op nameOp) bool { return op.parent() == oldName }):

@@ -29,7 +29,7 @@ type FS interface {
 	// links, and none has them from one file system to another.
 	Link(oldName, newName string) error
 	// Rename renames a file, and replaces an existing file with the new name. It also renames a directory if there is
-	// nothing with the new name. The change is durable after SyncDir of the directory above.
+	// nothing with the new name. The change is atomic, and durable after SyncDir of the directories above both names.
 	Rename(oldName, newName string) error
 	// Remove removes a file or an empty directory. The change is durable after SyncDir.
 	Remove(name string) error

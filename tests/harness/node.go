@@ -111,6 +111,9 @@ func (n *Node) CheckErased(text string) error {
 		return err
 	}
 	for _, f := range files {
+		if f.IsDir() { // former logs
+			continue
+		}
 		b, err := os.ReadFile(filepath.Join(n.Dir, f.Name()))
 		if err != nil {
 			return err

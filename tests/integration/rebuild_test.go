@@ -119,7 +119,7 @@ func TestRebuildIsKilled(t *testing.T) {
 	restored := filepath.Join(t.TempDir(), "restored")
 	testKilled(t, want, restored, "restore", dir, restored)
 	testKilled(t, want, dir, "recover", dir, "--yes")
-	aside, err := filepath.Glob(dir + ".before-*")
+	aside, err := filepath.Glob(dir + "/old/before-*")
 	require.NoError(t, err)
 	require.Len(t, aside, 1)
 	require.Equal(t, want, values(t, aside[0]))
@@ -141,7 +141,7 @@ func TestSalvage(t *testing.T) {
 	require.Error(t, err, "it needs a confirmation")
 	require.Contains(t, string(out), "topic default, partition 0: offsets ")
 	testKilled(t, lacking(t, want, string(out)), dir, "salvage", dir, "--yes")
-	aside, err := filepath.Glob(dir + ".damaged-*")
+	aside, err := filepath.Glob(dir + "/old/damaged-*")
 	require.NoError(t, err)
 	require.Len(t, aside, 1)
 	out, err = exec.Command(harness.Server, "salvage", dir, "--yes").CombinedOutput()
@@ -167,11 +167,7 @@ func TestRebuildForScripts(t *testing.T) {
 		output(harness.Server, "restore", backups, filepath.Join(tmp, "new"), "--json"), "it takes the newest backup")
 	require.Regexp(t, `^{"data_dir":".*/data","changed":false}\n$`, output(harness.Server, "salvage", dir, "--json"))
 	damage(t, dir, "second")
-	require.Regexp(t, `"old_dir":".*/data.damaged-\w+","lost":\[\[1,1]]}\n$`, output(harness.Server, "salvage", dir, "--json", "--yes"))
-
-	out, err := exec.Command(harness.Server, "restore", backups, "/proc").CombinedOutput()
-	require.Error(t, err)
-	require.Contains(t, string(out), "/proc is a mount point")
+	require.Regexp(t, `"old_dir":".*/data/old/damaged-\w+","lost":\[\[1,1]]}\n$`, output(harness.Server, "salvage", dir, "--json", "--yes"))
 }
 
 // damage flips a bit in the only segment with this text.

@@ -218,7 +218,7 @@ func TestConsumersContinueAfterSalvage(t *testing.T) {
 	}
 	require.Equal(t, 1, damaged)
 	r.rebuild(n, []string{"salvage", n.Dir, "--yes"}, "b1", "b2")
-	kept, _ := filepath.Glob(n.Dir + ".damaged-*")
+	kept, _ := filepath.Glob(n.Dir + "/old/damaged-*")
 	require.Len(t, kept, 1)
 	r.expect("b1", "b2")
 }

@@ -145,7 +145,7 @@ func TestDamageAtStart(t *testing.T) {
 			b.waitHealthy()
 			for _, n := range b.nodes {
 				b.requireValues(n)
-				require.NotContains(t, n.Log.String(), "renamed its data directory")
+				require.NotContains(t, n.Log.String(), "has put it aside")
 			}
 		}
 	}
@@ -181,17 +181,19 @@ func TestMajorityCannotOpenLogs(t *testing.T) {
 			for _, n := range c.nodes {
 				n.Kill()
 			}
+			first := c.nodes[2]
+			chosen := first.Dir
 			for _, n := range c.nodes[:damaged] {
-				renamed, err := filepath.Glob(n.Dir + ".damaged-*")
+				aside, err := filepath.Glob(n.Dir + "/old/damaged-*")
 				require.NoError(t, err)
-				n.Wipe()
-				require.NoError(t, os.Rename(renamed[0], n.Dir))
-				out, _ := exec.Command(harness.Server, "recover", n.Dir).CombinedOutput() // it fails without a confirmation
+				out, _ := exec.Command(harness.Server, "recover", n.Dir, "--from", aside[0]).CombinedOutput() // it fails without a confirmation
 				require.Contains(t, string(out), "global offsets 0 to 19")
 				require.Contains(t, string(out), "Lost records:\n- none")
+				if n == first {
+					chosen = aside[0]
+				}
 			}
-			first := c.nodes[2]
-			out, err := exec.Command(harness.Server, "recover", first.Dir, "--yes").CombinedOutput()
+			out, err := exec.Command(harness.Server, "recover", first.Dir, "--from", chosen, "--yes").CombinedOutput()
 			require.NoError(t, err, "%s", out)
 			first.Conf, first.Flags = "", nil
 			first.Start()
@@ -258,7 +260,7 @@ func TestDamageInInternalTopics(t *testing.T) {
 				}
 				return kerr.ErrorForCode(a.ErrorCode)
 			})
-			require.NotContains(t, n.Log.String(), "renamed its data directory")
+			require.NotContains(t, n.Log.String(), "has put it aside")
 		}
 	}
 }

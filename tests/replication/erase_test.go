@@ -234,7 +234,7 @@ func TestDoctorNamesWhatHoldsCleaningBack(t *testing.T) {
 	c := startErasing(t, 3, "--min-deadline=1s")
 	n, down := c.nodes[0], c.nodes[2]
 	down.Stop()
-	require.NoError(t, os.Mkdir(n.Dir+".before-20270115T080000Z", 0o700))
+	require.NoError(t, os.MkdirAll(n.Dir+"/old/before-20270115T080000Z", 0o700))
 	p := topicWith(t, c.dial(), "orders", client.Settings{"segment.ms": "1000"}, keyed("k", "SECRET"))
 	_, err := p.Trim(t.Context(), 1)
 	require.NoError(t, err)

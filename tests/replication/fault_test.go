@@ -287,7 +287,7 @@ func TestDamageThatIsFoundAtStart(t *testing.T) {
 		damaged.Start()
 		l.waitAppends(100)
 		c.waitHealthy()
-		aside, err := filepath.Glob(damaged.Dir + ".damaged-*")
+		aside, err := filepath.Glob(damaged.Dir + "/old/damaged-*")
 		require.NoError(t, err)
 		require.Len(t, aside, 1, "%s", damaged.Log)
 	})

@@ -152,7 +152,7 @@ func TestDamageOnAllNodes(t *testing.T) {
 				}
 				return nil
 			})
-			require.NotContains(t, n.Log.String(), "renamed its data directory")
+			require.NotContains(t, n.Log.String(), "has put it aside")
 		}
 	}
 	b.put("after", "the repairs")

@@ -1,0 +1,241 @@
+package rebuild
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// This file replaces the log inside a data directory. docs/datadir.md has the steps and the invariants.
+
+// Names in a data directory.
+const (
+	// OldDir is the directory that has a directory for each former log.
+	OldDir = "old"
+	// LostAndFound belongs to the file system, if the data directory is a mount point.
+	LostAndFound = "lost+found"
+
+	lockFile = "lock"
+	// The directory with the new log has one of these names.
+	buildingDir   = "new.part"   // the new log is incomplete
+	waitingPrefix = "new.for-"   // the former log moves to the directory in OldDir whose name follows
+	movingDir     = "new.moving" // the new log moves to the data directory
+)
+
+// logFile matches the names of the files of a log: see storage/FORMAT.md.
+var logFile = regexp.MustCompile(`^(state|\d{20}\.\w+|segment-\d+\.tmp)$`)
+
+// ErrInterrupted says that a data directory has no complete log, because a command was interrupted.
+var ErrInterrupted = errors.New("a command that builds a new log was interrupted")
+
+// OldPath returns a free path for the log in dir, for the time after it is replaced: dir/old/<why>-20270115T080000Z.
+func OldPath(fsys vfs.FS, dir, why string, now time.Time) string {
+	taken, _ := fsys.List(filepath.Join(dir, OldDir)) // it may not exist; Swap reports other errors
+	name := why + "-" + now.UTC().Format("20060102T150405Z")
+	free := name
+	for n := 2; slices.Contains(taken, free); n++ {
+		free = fmt.Sprintf("%s-%d", name, n)
+	}
+	return filepath.Join(dir, OldDir, free)
+}
+
+// Swap puts a new log into the data directory dir, and creates dir if necessary. build writes the files of the new log durably to the empty
+// directory that it gets. The former log moves to old, which is a result of [OldPath], and so does each file that the new log
+// replaces. If old is empty, dir must pass [CheckVacant].
+//
+// After a crash, call [Resume], and start again if it had nothing to finish. The error wraps vfs.ErrLocked if a process uses dir.
+func Swap(fsys vfs.FS, dir, old string, build func(dir string) error) error {
+	if err := fsys.MkdirAll(dir); err != nil {
+		return err
+	}
+	lock, err := fsys.Lock(filepath.Join(dir, lockFile), false)
+	if err != nil {
+		return err
+	}
+	defer lock.Close() // it has no data
+	next := waitingPrefix + filepath.Base(old)
+	if old == "" {
+		next, err = movingDir, CheckVacant(fsys, dir)
+	} else {
+		err = checkFinished(fsys, dir)
+	}
+	if err != nil {
+		return err
+	}
+	if err := prepare(fsys, filepath.Join(dir, buildingDir), build); err != nil {
+		return err
+	}
+	if err := fsys.Rename(filepath.Join(dir, buildingDir), filepath.Join(dir, next)); err != nil {
+		return err
+	}
+	return finish(fsys, dir, next)
+}
+
+// prepare lets build write a log to the directory part. If that fails, the directory stays, so that [Resume] notices it.
+func prepare(fsys vfs.FS, part string, build func(dir string) error) error {
+	if err := fsys.MkdirAll(part); err != nil {
+		return err
+	}
+	if err := removeFiles(fsys, part); err != nil {
+		return err
+	}
+	if err := build(part); err != nil {
+		_ = removeFiles(fsys, part) // only to free the space
+		return err
+	}
+	// This file must not replace the one that Swap has locked.
+	if err := fsys.Remove(filepath.Join(part, lockFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return fsys.SyncDir(part)
+}
+
+// Resume deals with a call of [Swap] that was interrupted. If the new log is complete, Resume finishes the work, and returns true.
+// If it is incomplete, Resume deletes it, unless dir has no other log: then the error wraps [ErrInterrupted].
+func Resume(fsys vfs.FS, dir string) (finished bool, err error) {
+	names, err := fsys.List(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	if err != nil || completeLog(names) == "" && !slices.Contains(names, buildingDir) {
+		return false, err
+	}
+	lock, err := fsys.Lock(filepath.Join(dir, lockFile), false)
+	if err != nil {
+		return false, err
+	}
+	defer lock.Close() // it has no data
+	if names, err = fsys.List(dir); err != nil {
+		return false, err
+	}
+	part := filepath.Join(dir, buildingDir)
+	switch complete := completeLog(names); {
+	case complete != "":
+		return true, finish(fsys, dir, complete)
+	case !slices.Contains(names, buildingDir): // another process has finished it
+		return false, nil
+	case !slices.ContainsFunc(names, logFile.MatchString):
+		return false, fmt.Errorf("%s: %w: run it again, or delete %s to start with an empty log", dir, ErrInterrupted, part)
+	}
+	if err := removeFiles(fsys, part); err != nil {
+		return false, err
+	}
+	return false, removeEmpty(fsys, part)
+}
+
+// completeLog returns the name of the directory with a complete new log, among the names in a data directory, or "".
+func completeLog(names []string) string {
+	for _, name := range names {
+		if name == movingDir || strings.HasPrefix(name, waitingPrefix) {
+			return name
+		}
+	}
+	return ""
+}
+
+// checkFinished returns an error if files are on their way into dir, or out of it.
+func checkFinished(fsys vfs.FS, dir string) error {
+	names, err := fsys.List(dir)
+	if err == nil && completeLog(names) != "" {
+		return fmt.Errorf("%s: %w: run it again, or start the server, which finishes it", dir, ErrInterrupted)
+	}
+	return err
+}
+
+// finish moves the former log out of dir, and the complete log in its subdirectory name into it.
+func finish(fsys vfs.FS, dir, name string) error {
+	if old, waiting := strings.CutPrefix(name, waitingPrefix); waiting {
+		if err := moveOut(fsys, dir, filepath.Join(dir, name), filepath.Join(dir, OldDir, old)); err != nil {
+			return err
+		}
+	}
+	moving := filepath.Join(dir, movingDir)
+	if err := fsys.SyncDir(dir); err != nil { // the name of the step
+		return err
+	}
+	if err := moveFiles(fsys, moving, dir, func(string) bool { return true }); err != nil {
+		return err
+	}
+	return removeEmpty(fsys, moving)
+}
+
+// moveOut moves the former log from dir to old, with the files that the log in waiting replaces. It then renames waiting.
+func moveOut(fsys vfs.FS, dir, waiting, old string) error {
+	replaced, err := fsys.List(waiting)
+	if err != nil {
+		return err
+	}
+	if err := fsys.SyncDir(dir); err != nil { // the name of the step
+		return err
+	}
+	if err := fsys.MkdirAll(old); err != nil {
+		return err
+	}
+	// An earlier process may have been killed between creating these directories and syncing their names.
+	if err := errors.Join(fsys.SyncDir(dir), fsys.SyncDir(filepath.Dir(old))); err != nil {
+		return err
+	}
+	former := func(name string) bool { return logFile.MatchString(name) || slices.Contains(replaced, name) }
+	if err := moveFiles(fsys, dir, old, former); err != nil {
+		return err
+	}
+	return fsys.Rename(waiting, filepath.Join(dir, movingDir))
+}
+
+// moveFiles durably moves the selected files to another directory.
+func moveFiles(fsys vfs.FS, from, to string, selected func(name string) bool) error {
+	names, err := fsys.List(from)
+	if err != nil {
+		return err
+	}
+	for _, name := range names {
+		if !selected(name) {
+			continue
+		}
+		if err := fsys.Rename(filepath.Join(from, name), filepath.Join(to, name)); err != nil {
+			return err
+		}
+	}
+	return errors.Join(fsys.SyncDir(to), fsys.SyncDir(from))
+}
+
+// CheckVacant returns an error that wraps [fs.ErrExist] if dir has a log, or a file that is unknown in a data directory without one.
+func CheckVacant(fsys vfs.FS, dir string) error {
+	names, err := fsys.List(dir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	for _, name := range names {
+		if !slices.Contains([]string{lockFile, buildingDir, OldDir, LostAndFound}, name) {
+			return fmt.Errorf("%s: %w: choose another directory, or move the files of this one away", filepath.Join(dir, name), fs.ErrExist)
+		}
+	}
+	return nil
+}
+
+// removeFiles durably removes all files in dir.
+func removeFiles(fsys vfs.FS, dir string) error {
+	names, err := fsys.List(dir)
+	for _, name := range names {
+		err = errors.Join(err, fsys.Remove(filepath.Join(dir, name)))
+	}
+	if err != nil {
+		return err
+	}
+	return fsys.SyncDir(dir)
+}
+
+// removeEmpty durably removes an empty directory.
+func removeEmpty(fsys vfs.FS, dir string) error {
+	if err := fsys.Remove(dir); err != nil {
+		return err
+	}
+	return fsys.SyncDir(filepath.Dir(dir))
+}

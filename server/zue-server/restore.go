@@ -1,0 +1,154 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/client/backup"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/rebuild"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// milliseconds is the format of a time that --until accepts, as exact as the log has it.
+const milliseconds = "2006-01-02T15:04:05.000Z07:00"
+
+func restoreCommand() *cobra.Command {
+	var until, topic string
+	cmd, _ := dirCommand("restore <backup> <data_dir>", "Make a new data directory from a backup",
+		`restore makes a log from the files of a backup, or from another data directory that no server uses. It belongs
+to a new cluster with one member. <data_dir> must not exist, or be empty; it may be a mount point. The backup does
+not change. If <backup> is a directory with several backups, restore takes the newest one.`,
+		`  zue-server restore /backups/20270115T080000Z /var/lib/zue
+  zue-server restore /backups/20270115T080000Z /var/lib/zue --until 2027-01-15T07:30:00Z
+  zue-server restore /backups restored --before-deletion-of orders`,
+		[]string{"backup", "data_dir"}, func(r *rebuilder, ctx context.Context, dirs []string) error {
+			point, err := parsePoint(until, topic)
+			if err != nil {
+				return valueError{err}
+			}
+			return r.restore(ctx, backup.Newest(dirs[0]), dirs[1], point)
+		})
+	cmd.Flags().StringVar(&until, "until", "", "restore only the records before this `point`: a global offset, or a time such as 2027-01-15T07:30:00Z")
+	cmd.Flags().StringVar(&topic, "before-deletion-of", "", "restore the log as it was just before this `topic` was last deleted")
+	return cmd
+}
+
+// parsePoint parses the values of --until and --before-deletion-of.
+func parsePoint(until, topic string) (rebuild.Point, error) {
+	switch {
+	case until == "":
+		return rebuild.Point{DeletionOf: topic}, nil
+	case topic != "":
+		return rebuild.Point{}, errors.New("--until and --before-deletion-of exclude each other: leave one out")
+	}
+	if offset, err := strconv.ParseUint(until, 10, 64); err == nil && offset > 0 {
+		return rebuild.Point{Before: offset}, nil
+	}
+	at, err := time.Parse(time.RFC3339, until)
+	if err != nil || at.UnixMilli() <= 0 {
+		return rebuild.Point{}, fmt.Errorf("--until %q: must be a global offset above 0, or a time such as 2027-01-15T07:30:00Z", until)
+	}
+	return rebuild.Point{Time: at}, nil
+}
+
+func (r *rebuilder) restore(ctx context.Context, from, dir string, point rebuild.Point) error {
+	resumed, err := r.resume(dir)
+	if resumed || err != nil && !errors.Is(err, rebuild.ErrInterrupted) {
+		return err
+	}
+	if err := rebuild.CheckVacant(vfs.OS{}, dir); err != nil {
+		return err
+	}
+	src, err := r.open(ctx, from, rebuild.Options{Copy: true, Until: point})
+	if err != nil {
+		return err
+	}
+	defer src.Close()
+	if len(src.Damage) > 0 {
+		return fmt.Errorf("the backup is damaged: %w; use another backup", src.Damage[0])
+	}
+	for _, p := range src.Expired {
+		fmt.Fprintf(r.out, "Some records that %s had at this point have expired since, and are missing.\n", p)
+	}
+	for _, topic := range src.Doubtful {
+		fmt.Fprintf(r.out, "The topic %q has gaps, and may be incomplete. The missing records were aborted, or were removed after the topic was deleted.\n", topic)
+	}
+	id, err := r.build(src, func() (core.Identity, error) { return src.Install(ctx, dir) })
+	if err != nil {
+		return err
+	}
+	if !point.Time.IsZero() {
+		r.reportTime(src, point.Time)
+	}
+	if point.DeletionOf != "" {
+		if err := r.reportDeletion(src, point.DeletionOf); err != nil {
+			return err
+		}
+	}
+	fmt.Fprintf(r.out, "Done: %s has all records before global offset %d, as the log of node %d of the new cluster %016x.\n", dir, src.End.Offset, id.Peer.Node(), id.Cluster)
+	r.next(dir)
+	return nil
+}
+
+// untilReport says how exactly a log ends at a time.
+type untilReport struct {
+	Exact     bool       `json:"exact"`
+	Mark      *time.Time `json:"mark,omitempty"`      // the log ends at this time; nil if timestamps of records have decided
+	Undecided *[2]uint64 `json:"undecided,omitempty"` // first and last global offset of left-out records that may be old enough
+}
+
+// reportTime says how exactly the new log ends at a time.
+func (r *rebuilder) reportTime(src *rebuild.Source, until time.Time) {
+	undecided := src.Undecided.End - src.Undecided.First
+	report := &untilReport{Exact: !src.Mark.IsZero() && undecided == 0}
+	r.result.Until = report
+	if src.Mark.IsZero() {
+		fmt.Fprintln(r.out, "Not exact: the servers had not written the time into the log yet. The timestamps that clients gave their records have decided.")
+	} else {
+		report.Mark = &src.Mark
+	}
+	switch {
+	case report.Exact:
+		fmt.Fprintf(r.out, "Exact: of the records in the backup, the log has all that were appended until %s, and no later one.\n", until.Format(milliseconds))
+	case report.Mark != nil:
+		fmt.Fprintf(r.out, "Not exact: the log ends at %s, %v before the time that you gave.\n", src.Mark.Format(milliseconds), until.Sub(src.Mark))
+	}
+	if undecided > 0 {
+		report.Undecided = &[2]uint64{src.Undecided.First, src.Undecided.End - 1}
+		fmt.Fprintf(r.out, "It lacks global offsets %d to %d, which were appended shortly before or after that time. To include them, restore with --until %d.\n",
+			src.Undecided.First, src.Undecided.End-1, src.Undecided.End)
+	}
+}
+
+// deletionReport describes the topic before whose deletion a log ends.
+type deletionReport struct {
+	Topic     string   `json:"topic"`
+	Records   uint64   `json:"records"`
+	Recreated bool     `json:"recreated"`
+	Earlier   []uint64 `json:"earlier,omitempty"` // global offsets of the earlier deletions of a topic with this name
+}
+
+// reportDeletion says which topic with this name the new log has, and how to get the others.
+func (r *rebuilder) reportDeletion(src *rebuild.Source, name string) error {
+	topics, err := src.Topics()
+	if err != nil {
+		return err
+	}
+	topic := topics[slices.IndexFunc(topics, func(t rebuild.Topic) bool { return t.Name == name })] // rebuild.Open has checked it
+	r.result.Deletion = &deletionReport{Topic: name, Records: topic.Records, Recreated: src.Recreated, Earlier: src.EarlierDeletions}
+	fmt.Fprintf(r.out, "The log ends just before the deletion of topic %s, which has %d records.\n", name, topic.Records)
+	for _, offset := range src.EarlierDeletions {
+		fmt.Fprintf(r.out, "An earlier topic with this name was deleted at global offset %d. To get that one, restore with --until %[1]d.\n", offset)
+	}
+	if src.Recreated {
+		fmt.Fprintln(r.out, "The backup also has a later topic with this name. To get that one, restore without --before-deletion-of.")
+	}
+	return nil
+}
