@@ -48,14 +48,23 @@ func (a *app) withKafka(cmd *cobra.Command, names []string, do func(ctx context.
 	cmd.Args = wantArgs(names...)
 	cmd.RunE = a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 		ctx := a.limit(cmd.Context())
-		c, err := a.login.dialKafka(ctx, kgo.SeedBrokers(s.addresses()...), kgo.RequestRetries(3), kgo.RetryTimeout(a.timeout))
+		c, err := a.dialKafka(ctx, s)
 		if err != nil {
-			return fmt.Errorf("connect to %s: %w", s.address(), err)
+			return err
 		}
 		defer c.Close()
 		return do(ctx, c, args[2:])
 	})
 	return cmd
+}
+
+// dialKafka connects with Kafka's protocol.
+func (a *app) dialKafka(ctx context.Context, s server) (*kgo.Client, error) {
+	c, err := a.login.dialKafka(ctx, kgo.SeedBrokers(s.addresses()...), kgo.RequestRetries(3), kgo.RetryTimeout(a.timeout))
+	if err != nil {
+		return nil, fmt.Errorf("connect to %s: %w", s.address(), err)
+	}
+	return c, nil
 }
 
 // stableLag returns the lag of these groups, or of all. Like the server's metrics, it counts only up to the stable ends.

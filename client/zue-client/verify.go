@@ -24,7 +24,10 @@ func (a *app) verifyCommand() *cobra.Command {
 		Use:   "verify <host> <port>",
 		Short: "Compare the logs of all nodes",
 		Long: `verify compares the logs of all nodes. The exit code is 1 if they differ, or if a node does not
-answer. It uses global offsets, which count the records of all topics in the order of the log.`,
+answer. It uses global offsets, which count the records of all topics in the order of the log.
+
+For the newest part of the log, verify compares hashes. It reads all older records from all nodes: those in
+segments that were cleaned, restored or copied. To skip them, set --from.`,
 		Example: `  zue-client cluster verify 127.0.0.1 9000
   zue-client cluster verify 127.0.0.1 9000 --from 5000 --to 6000`,
 		Args: wantArgs("host", "port"),
@@ -35,7 +38,7 @@ answer. It uses global offsets, which count the records of all topics in the ord
 			return a.verify(cmd.Context(), s, from, to)
 		}),
 	}
-	cmd.Flags().Uint64Var(&from, "from", 0, "start at this global `offset` (default the first that all nodes have)")
+	cmd.Flags().Uint64Var(&from, "from", 0, "start at this global `offset` (default the first that a node has)")
 	cmd.Flags().Uint64Var(&to, "to", math.MaxUint64, "stop before this global `offset` (default the end of the shortest log)")
 	cmd.Flags().Lookup("to").DefValue = "0" // not shown in the help
 	return cmd
@@ -43,14 +46,19 @@ answer. It uses global offsets, which count the records of all topics in the ord
 
 // verification is the result of comparing nodes.
 type verification struct {
-	Same        bool        `json:"same"`
-	From        uint64      `json:"from"`
-	To          uint64      `json:"to"`
-	Nodes       []uint16    `json:"nodes"`
-	NotCompared []uint16    `json:"not_compared"`
-	Offset      *uint64     `json:"offset,omitempty"` // the first offset at which they differ
-	Places      []nodePlace `json:"places,omitempty"`
+	Same        bool     `json:"same"`
+	From        uint64   `json:"from"`
+	To          uint64   `json:"to"`
+	Nodes       []uint16 `json:"nodes"`
+	NotCompared []uint16 `json:"not_compared"`
+	// Removed is the number of records that were not compared, because some nodes have rightly removed them already.
+	Removed uint64  `json:"removed,omitempty"`
+	Offset  *uint64 `json:"offset,omitempty"` // an offset at which they differ
+	// If the nodes differ, one of these says how.
+	Places  []nodePlace  `json:"places,omitempty"`
+	Records []nodeRecord `json:"records,omitempty"`
 
+	chained uint64           // from this offset on, chains prove what all nodes have
 	clients []*client.Client // one for each of Nodes
 }
 
@@ -95,7 +103,7 @@ func hasLog(n *health.Node) bool {
 }
 
 // compare surveys the cluster, and compares the nodes that have the log from offset from to before to, as far as all of them
-// have these records. It fails if there are fewer than two.
+// have committed these records. It fails if there are fewer than two.
 func (a *app) compare(ctx context.Context, s server, from, to uint64) (*survey, *verification, error) {
 	sv, _, err := a.survey(ctx, s)
 	if err != nil {
@@ -103,6 +111,7 @@ func (a *app) compare(ctx context.Context, s server, from, to uint64) (*survey, 
 	}
 	v := &verification{From: from, To: to, NotCompared: []uint16{}}
 	var ranges []string
+	first := uint64(math.MaxUint64)
 	for _, n := range sv.Nodes {
 		if !hasLog(&n) {
 			v.NotCompared = append(v.NotCompared, n.ID)
@@ -114,17 +123,27 @@ func (a *app) compare(ctx context.Context, s server, from, to uint64) (*survey, 
 		}
 		defer cl.Close()
 		v.Nodes, v.clients = append(v.Nodes, n.ID), append(v.clients, cl)
-		first := max(n.Status.FirstOffset, n.Status.FirstChainOffset)
-		v.From, v.To = max(v.From, first), min(v.To, n.Status.CommittedOffset)
-		ranges = append(ranges, fmt.Sprintf("node %d has global offsets %d to before %d", n.ID, first, n.Status.CommittedOffset))
+		first, v.To = min(first, n.Status.FirstOffset), min(v.To, n.Status.CommittedOffset)
+		v.chained = max(v.chained, n.Status.FirstOffset, n.Status.FirstChainOffset)
+		ranges = append(ranges, fmt.Sprintf("node %d has global offsets %d to before %d", n.ID, n.Status.FirstOffset, n.Status.CommittedOffset))
 	}
+	v.From = max(v.From, first)
+	v.chained = min(max(v.chained, v.From), v.To)
 	switch {
 	case len(v.Nodes) < 2:
 		return nil, nil, fmt.Errorf("cannot compare: only %d of %d nodes have a log and answer", len(v.Nodes), len(sv.Nodes))
 	case v.From >= v.To:
 		return nil, nil, fmt.Errorf("nothing to compare: %s", strings.Join(ranges, ", "))
 	}
-	return sv, v, a.search(ctx, v)
+	// The chains come first, because cleaning may remove their entries while the old records are read.
+	if v.chained < v.To {
+		err = a.search(ctx, v)
+	}
+	if err == nil && v.Offset == nil && v.From < v.chained {
+		err = a.compareRecords(ctx, v)
+	}
+	v.Same = v.Offset == nil
+	return sv, v, err
 }
 
 func isCode(err error, code wire.Code) bool {
@@ -132,7 +151,7 @@ func isCode(err error, code wire.Code) bool {
 	return errors.As(err, &refusal) && refusal.Code == code
 }
 
-// search finds the first offset at which the nodes differ, by binary search: a chain depends on all entries before, so
+// search finds the first offset from v.chained on at which the nodes differ, by binary search: a chain depends on all entries before, so
 // logs that differ at an offset differ at all later ones.
 func (a *app) search(ctx context.Context, v *verification) error {
 	var failed error
@@ -144,12 +163,11 @@ func (a *app) search(ctx context.Context, v *verification) error {
 		return places
 	}
 	if differ(v.To-1) == nil {
-		v.Same = failed == nil
 		return failed
 	}
 	// No log has 2^63 records.
-	span := int(min(v.To-v.From, math.MaxInt))
-	first := v.From + uint64(sort.Search(span-1, func(i int) bool { return failed == nil && differ(v.From+uint64(i)) != nil }))
+	span := int(min(v.To-v.chained, math.MaxInt))
+	first := v.chained + uint64(sort.Search(span-1, func(i int) bool { return failed == nil && differ(v.chained+uint64(i)) != nil }))
 	places := differ(first)
 	if failed != nil {
 		return failed
@@ -179,13 +197,24 @@ func (v *verification) placesAt(ctx context.Context, offset uint64) ([]client.Pl
 // text returns the result as text.
 func (v *verification) text() string {
 	nodes := numberList(v.Nodes)
-	if v.Same {
-		return fmt.Sprintf("the same: nodes %s, at global offsets %d to %d\n", nodes, v.From, v.To-1)
-	}
 	var b strings.Builder
-	fmt.Fprintf(&b, "nodes %s DIFFER from global offset %d on (compared %d to %d)\n", nodes, *v.Offset, v.From, v.To-1)
-	if *v.Offset == v.From && v.From > 0 {
+	if v.Same {
+		fmt.Fprintf(&b, "the same: nodes %s, at global offsets %d to %d", nodes, v.From, v.To-1)
+		if v.Removed > 0 {
+			fmt.Fprintf(&b, ", except for %d deleted or overwritten records that some nodes have already removed", v.Removed)
+		}
+		return b.String() + "\n"
+	}
+	if v.Records != nil {
+		fmt.Fprintf(&b, "nodes %s DIFFER at global offset %d\n", nodes, *v.Offset)
+	} else {
+		fmt.Fprintf(&b, "nodes %s DIFFER from global offset %d on (compared %d to %d)\n", nodes, *v.Offset, v.chained, v.To-1)
+	}
+	if *v.Offset == v.chained && v.chained > 0 {
 		b.WriteString("  this is the first compared offset: they may also differ before it\n")
+	}
+	for _, r := range v.Records {
+		fmt.Fprintf(&b, "  node %d: %s\n", r.Node, r)
 	}
 	for _, group := range v.groups() {
 		p, word := group[0], "node"

@@ -1,0 +1,104 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+)
+
+// commit is the offset that a group has committed in a partition that is copied.
+type commit struct {
+	group string
+	kadm.Offset
+	// translated is the offset in the copy, which has no gaps: the number of copied records that the group has consumed.
+	translated uint64
+}
+
+// groupsOf returns the groups of commits, which are sorted by group.
+func groupsOf(commits []*commit) (groups []string) {
+	for _, c := range commits {
+		groups = append(groups, c.group)
+	}
+	return slices.Compact(groups)
+}
+
+// fetchCommits returns the commits in a topic, sorted by group, of all groups that the user may see and does not skip.
+func (a *app) fetchCommits(ctx context.Context, s server, topic string, skip []string) (commits []*commit, err error) {
+	c, err := a.dialKafka(a.limit(ctx), s)
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+	admin := kadm.NewClient(c)
+	listed, err := admin.ListGroups(a.limit(ctx))
+	if err != nil {
+		return nil, fmt.Errorf("list the groups of %s: %w", s.address(), err)
+	}
+	for _, group := range listed.Groups() {
+		if slices.Contains(skip, group) {
+			continue
+		}
+		offsets, err := admin.FetchOffsets(a.limit(ctx), group)
+		if err != nil {
+			return nil, fmt.Errorf("fetch offsets from %s: %w", s.address(), explainGroup(group, err))
+		}
+		for _, o := range offsets[topic] {
+			if o.Err != nil {
+				return nil, fmt.Errorf("fetch offsets from %s: %w", s.address(), explainGroup(group, o.Err))
+			}
+			if o.At >= 0 {
+				commits = append(commits, &commit{group: group, Offset: o.Offset})
+			}
+		}
+	}
+	return commits, nil
+}
+
+// checkGroupsEmpty returns an error if a group has members, or the user may not see it. Members would begin to read the copy
+// at once, and only they could commit offsets.
+func (a *app) checkGroupsEmpty(ctx context.Context, s server, groups []string) error {
+	c, err := a.dialKafka(a.limit(ctx), s)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	var errs []error
+	for _, group := range groups {
+		described, err := kadm.NewClient(c).DescribeGroups(a.limit(ctx), group)
+		g := described[group]
+		if err = cmp.Or(err, g.Err); err == nil && len(g.Members) > 0 {
+			err = kerr.NonEmptyGroup
+		}
+		if err != nil && !errors.Is(err, kerr.GroupIDNotFound) {
+			errs = append(errs, fmt.Errorf("%w, or add --skip-group %q", explainGroup(group, err), group))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// commitAll commits the translated offsets in a topic.
+func (a *app) commitAll(ctx context.Context, s server, topic string, commits []*commit) error {
+	c, err := a.dialKafka(a.limit(ctx), s)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	byGroup := map[string]kadm.Offsets{}
+	for _, old := range commits {
+		offsets := byGroup[old.group]
+		// The leader epoch belongs to the other cluster.
+		offsets.Add(kadm.Offset{Topic: topic, Partition: old.Partition, At: int64(old.translated), LeaderEpoch: -1, Metadata: old.Metadata})
+		byGroup[old.group] = offsets
+	}
+	for _, group := range groupsOf(commits) {
+		if err := kadm.NewClient(c).CommitAllOffsets(a.limit(ctx), group, byGroup[group]); err != nil {
+			return explainGroup(group, err)
+		}
+	}
+	return nil
+}
