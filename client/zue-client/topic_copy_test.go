@@ -1,9 +1,14 @@
 package main
 
 import (
+	"context"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/storage/batch"
@@ -63,4 +68,72 @@ func TestCopyTopic(t *testing.T) {
 	copied, err := to.Settings(ctx)
 	require.NoError(t, err)
 	require.Equal(t, settings, copied)
+}
+
+// The original has gaps at its start and in between. Each group continues at the same record.
+func TestCopyTopicWithGroups(t *testing.T) {
+	ctx := t.Context()
+	sourcePort, _ := startServer(t)
+	port, _ := startServer(t)
+	dial := func(port string, o ...kgo.Opt) *kgo.Client {
+		c, err := kgo.NewClient(append(o, kgo.SeedBrokers("127.0.0.1:"+port), kgo.RecordPartitioner(kgo.ManualPartitioner()))...)
+		require.NoError(t, err)
+		t.Cleanup(c.Close)
+		return c
+	}
+	producer := dial(sourcePort, kgo.TransactionalID("shop"))
+	source, target := kadm.NewClient(producer), kadm.NewClient(dial(port))
+	_, err := source.CreateTopic(ctx, 2, 1, nil, "orders")
+	require.NoError(t, err)
+	for offset := range 8 { // 3 and 4 are aborted
+		require.NoError(t, producer.BeginTransaction())
+		require.NoError(t, producer.ProduceSync(ctx, &kgo.Record{Topic: "orders", Partition: 1}).FirstErr())
+		require.NoError(t, producer.EndTransaction(ctx, offset != 3 && offset != 4))
+	}
+	var trim kadm.Offsets
+	trim.AddOffset("orders", 1, 2, -1)
+	_, err = source.DeleteRecords(ctx, trim)
+	require.NoError(t, err)
+	want := map[string][2]int64{"trimmed": {1, 0}, "first": {2, 0}, "aborted": {4, 1}, "middle": {6, 2}, "end": {8, 4}, "beyond": {99, 4}, "running": {2, 0}}
+	for group, at := range want {
+		var offsets kadm.Offsets
+		offsets.Add(kadm.Offset{Topic: "orders", Partition: 1, At: at[0], LeaderEpoch: 1, Metadata: group})
+		offsets.AddOffset("default", 0, 7, -1)
+		require.NoError(t, source.CommitAllOffsets(ctx, group, offsets))
+	}
+
+	joined := make(chan struct{})
+	dial(port, kgo.ConsumerGroup("running"), kgo.ConsumeTopics("default"),
+		kgo.OnPartitionsAssigned(func(context.Context, *kgo.Client, map[string][]int32) { close(joined) }))
+	<-joined
+	args := []string{"topic", "copy", "127.0.0.1", port, "orders", "--from", "127.0.0.1:" + sourcePort, "--as", "copy", "--groups"}
+	require.Equal(t, result{exitFailed, "", "zue-client: nothing was copied: group \"running\" has members: stop them first, or add --skip-group \"running\"\n"},
+		runCommand(ctx, nil, args...))
+	require.Equal(t, ok("created topic copy with 4 records\ncopied the offsets of these groups: aborted, beyond, end, first, middle, trimmed\n"),
+		runCommand(ctx, nil, append(args, "--skip-group", "running")...))
+	delete(want, "running")
+	for group, at := range want {
+		offsets, err := target.FetchOffsets(ctx, group)
+		require.NoError(t, err)
+		require.Len(t, offsets.Sorted(), 1, "only the copied topic")
+		got := offsets["copy"][1]
+		require.Equal(t, []any{at[1], int32(-1), group}, []any{got.At, got.LeaderEpoch, got.Metadata})
+	}
+}
+
+// A group must not skip a record that another client has appended to the new topic.
+func TestCopyAfterForeignRecord(t *testing.T) {
+	dial := func(values ...string) *client.Partition {
+		port, _ := startServer(t, values...)
+		c, err := client.Dial(t.Context(), []string{"127.0.0.1:" + port}, client.Options{})
+		require.NoError(t, err)
+		t.Cleanup(func() { c.Close() })
+		return &c.Partition
+	}
+	var stderr strings.Builder
+	a, c := &app{timeout: time.Minute, stderr: &stderr}, &commit{group: "billing", Offset: kadm.Offset{At: 2}}
+	_, err := a.copyPartition(t.Context(), dial("a", "b", "c"), dial("foreign"), 3, []*commit{c})
+	require.NoError(t, err)
+	require.Zero(t, c.translated)
+	require.Contains(t, stderr.String(), "at offset 0: group billing continues there")
 }
