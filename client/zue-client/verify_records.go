@@ -28,7 +28,7 @@ const maxSuspects = 1 << 20
 type nodeRecord struct {
 	Node      uint16 `json:"node"`
 	Missing   bool   `json:"missing,omitempty"`
-	Topic     string `json:"topic,omitempty"` // unless it was deleted
+	Topic     string `json:"topic,omitempty"` // unless it was deleted, or no client may see it
 	Partition int    `json:"partition"`
 	Offset    uint64 `json:"offset"`
 	Hash      string `json:"hash,omitempty"` // of the key, the value, the headers and the timestamp
@@ -40,7 +40,7 @@ func (r nodeRecord) String() string {
 	case r.Missing:
 		return "no record"
 	case r.Topic == "":
-		return fmt.Sprintf("offset %d of a deleted topic, hash %s", r.Offset, r.Hash)
+		return fmt.Sprintf("offset %d of a deleted or hidden topic, hash %s", r.Offset, r.Hash)
 	}
 	return fmt.Sprintf("topic %s, partition %d, offset %d, hash %s", r.Topic, r.Partition, r.Offset, r.Hash)
 }

@@ -251,8 +251,11 @@ func TestBeforeDeletion(t *testing.T) {
 	s = start(t, disk, "data")
 	s.write(300, 0)
 	s.clean()
+	third := s.records()
+	s.do(core.NewChanges(catalog.Change{Op: catalog.Delete, Name: "kept"}))
 	s.stop()
 	refused(map[string]string{"orders": "cleaned since the deletion, use an older backup", "other": "to get an earlier one, use an older backup"})
+	require.Equal(t, third, until(t, disk, Point{DeletionOf: "kept"}), "the log was cleaned before the deletion")
 }
 
 // The entry with the deletion is still there, but the records of the topic are not.

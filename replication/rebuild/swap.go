@@ -213,7 +213,8 @@ func CheckVacant(fsys vfs.FS, dir string) error {
 		return err
 	}
 	for _, name := range names {
-		if !slices.Contains([]string{lockFile, buildingDir, OldDir, LostAndFound}, name) {
+		hidden := strings.HasPrefix(name, ".") // such as the .snapshot of a file server
+		if !hidden && !slices.Contains([]string{lockFile, buildingDir, OldDir, LostAndFound}, name) {
 			return fmt.Errorf("%s: %w: choose another directory, or move the files of this one away", filepath.Join(dir, name), fs.ErrExist)
 		}
 	}

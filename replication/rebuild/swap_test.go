@@ -83,7 +83,7 @@ func TestInterruptedSwap(t *testing.T) {
 // interruptTwice interrupts Swap and Resume on a new disk. The lowest bits of seed choose between kills and power failures.
 func interruptTwice(t *testing.T, aside string, seed uint64, first, second int) (disk *vfs.Mem, swapStopped, resumeStopped bool) {
 	disk = vfs.NewMem()
-	require.NoError(t, disk.MkdirAll("data/"+LostAndFound))
+	require.NoError(t, errors.Join(disk.MkdirAll("data/"+LostAndFound), disk.MkdirAll("data/.snapshot")))
 	if aside != "" {
 		require.NoError(t, errors.Join(writeFiles(disk, "data", formerFiles), disk.SyncDir("data")))
 	}

@@ -189,6 +189,26 @@ func TestMemRenamesDirectories(t *testing.T) {
 	require.NoError(t, m.SyncDir("e"))
 }
 
+// TestMemMovesFiles checks that a crash leaves a file in exactly one of two directories.
+func TestMemMovesFiles(t *testing.T) {
+	m := NewMem()
+	require.NoError(t, m.MkdirAll("d/sub"))
+	f, err := m.Create("d/f")
+	require.NoError(t, err)
+	require.NoError(t, f.Close())
+	require.NoError(t, m.SyncDir("d"))
+	require.ErrorIs(t, m.Rename("d/f", "d/missing/f"), fs.ErrNotExist)
+	require.NoError(t, m.Rename("d/f", "d/sub/f"))
+	names := func(m *Mem) string {
+		above, _ := m.List("d")
+		below, _ := m.List("d/sub")
+		return fmt.Sprint(above, below)
+	}
+	require.Equal(t, "[f sub] []", names(m.Crash(nil)))
+	require.NoError(t, m.SyncDir("d/sub"))
+	require.Equal(t, "[sub] [f]", names(m.Crash(nil)))
+}
+
 // TestMemWriteSync checks that WriteSync makes only its own sectors and the length durable, and that a failed WriteSync
 // has the same effect as a failed Sync.
 func TestMemWriteSync(t *testing.T) {
