@@ -142,7 +142,7 @@ func (a *app) compare(ctx context.Context, s server, from, to uint64) (*survey, 
 	if err == nil && v.Offset == nil && v.From < v.chained {
 		err = a.compareRecords(ctx, v)
 	}
-	v.Same = v.Offset == nil
+	v.Same = err == nil && v.Offset == nil
 	return sv, v, err
 }
 

@@ -90,7 +90,7 @@ func prepare(fsys vfs.FS, part string, build func(dir string) error) error {
 		_ = removeFiles(fsys, part) // only to free the space
 		return err
 	}
-	// This file must not replace the one that Swap has locked.
+	// The new log's lock file must not replace the lock file that Swap holds.
 	if err := fsys.Remove(filepath.Join(part, lockFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -98,7 +98,7 @@ func prepare(fsys vfs.FS, part string, build func(dir string) error) error {
 }
 
 // Resume deals with a call of [Swap] that was interrupted. If the new log is complete, Resume finishes the work, and returns true.
-// If it is incomplete, Resume deletes it, unless dir has no other log: then the error wraps [ErrInterrupted].
+// Resume deletes an incomplete new log, unless dir has no other log: then the error wraps [ErrInterrupted].
 func Resume(fsys vfs.FS, dir string) (finished bool, err error) {
 	names, err := fsys.List(dir)
 	if errors.Is(err, fs.ErrNotExist) {

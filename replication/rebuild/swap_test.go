@@ -105,7 +105,7 @@ func swapFiles(disk vfs.FS, aside string) error {
 	return Swap(disk, "data", aside, func(dir string) error { return writeFiles(disk, dir, newFiles) })
 }
 
-// checkSwap does what the operator does after a crash, checks the result, and returns what was necessary.
+// checkSwap does what the operator does after a crash, checks the result, and returns the outcome.
 func checkSwap(t *testing.T, disk *vfs.Mem, aside, at string) (outcome string) {
 	finished, err := Resume(disk, "data")
 	found := contents(t, disk, "data")

@@ -117,7 +117,7 @@ func TestVerifyAfterRebuild(t *testing.T) {
 	}
 }
 
-// A node may lack a dead record, and no other one.
+// A node may lack only dead records.
 func TestVerifyMissingRecords(t *testing.T) {
 	s := startServer(t, t.TempDir())
 	s.client("topic create", "accounts", "cleanup.policy=compact")
