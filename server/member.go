@@ -40,6 +40,7 @@ type Member struct {
 	opts     MemberOptions
 	logger   *slog.Logger
 	stopping chan context.Context // gets the context of Stop
+	aborting chan func()          // gets the function of Abort
 	// inSyncChanges counts how often a replica got in sync or fell out of sync.
 	inSyncChanges atomic.Uint64
 	metrics       *web.Metrics
@@ -112,8 +113,10 @@ func newMember(o MemberOptions) (*Member, error) {
 	if err != nil {
 		return nil, err
 	}
+	keys.Routes = o.Routes
 	return &Member{
 		opts: o, keys: keys, logger: o.Server.Logger, metrics: web.NewMetrics(Version), stopping: make(chan context.Context), done: make(chan struct{}),
+		aborting: make(chan func()),
 		closeListener: sync.OnceValue(func() error {
 			if err := o.Listener.Close(); err != nil {
 				return fmt.Errorf("close the listener: %w", err)
@@ -229,6 +232,8 @@ func (m *Member) await(in *instance) (*instance, error) {
 			_ = m.closeListener() // run returns the error
 			in.cluster.Resign(grace)
 			return nil, in.stop(grace)
+		case disconnected := <-m.aborting:
+			return nil, in.abort(disconnected)
 		case <-failed:
 			if !in.cluster.Alone() {
 				return m.restart(in)
@@ -316,3 +321,13 @@ func (m *Member) Status() wire.Status {
 
 // Alive returns nil, or the reason why only a restart can help the member. The path /livez answers with the same check.
 func (m *Member) Alive() error { return m.instance().broker.Health(false)[0].Err }
+
+// Ready returns nil if the member knows a leader and has all committed records. The path /readyz answers with the same checks.
+func (m *Member) Ready() error {
+	for _, check := range m.instance().broker.Health(true) {
+		if check.Err != nil {
+			return check.Err
+		}
+	}
+	return nil
+}

@@ -116,6 +116,9 @@ func (c *certificates) betweenNodes(host string) *tls.Config {
 
 // DialNode connects to another node.
 func (k *Keyring) DialNode(ctx context.Context, address string) (net.Conn, error) {
+	if route, ok := k.Routes[address]; ok {
+		address = route
+	}
 	var d net.Dialer
 	conn, err := d.DialContext(ctx, "tcp", address)
 	c := k.tls.Load()

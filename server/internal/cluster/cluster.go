@@ -104,6 +104,9 @@ func (c *Cluster) Close() {
 	c.tasks.Wait()
 }
 
+// HangUp closes the connections to other nodes for good, while the node still runs. Close must follow.
+func (c *Cluster) HangUp() { c.peers.Close() }
+
 // Tick returns the time between two ticks of the node.
 func (c *Cluster) Tick() time.Duration {
 	return max(c.o.Conf.ElectionTimeout/ElectionTicks, time.Millisecond)

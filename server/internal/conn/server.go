@@ -249,11 +249,14 @@ func (s *Server) Shutdown(ctx context.Context) error {
 		return nil
 	case <-ctx.Done():
 	}
-	s.each((*Conn).HangUp) // before Abort, after which a connection may answer out of order
+	s.HangUp() // before Abort, after which a connection may answer out of order
 	s.Limits.Abort()
 	<-done
 	return fmt.Errorf("server stopped with requests unanswered: %w", ctx.Err())
 }
+
+// HangUp closes all connections at once, except for detached ones. It must follow StopAccepting.
+func (s *Server) HangUp() { s.each((*Conn).HangUp) }
 
 func (s *Server) each(do func(*Conn)) {
 	s.mu.Lock()
