@@ -5,7 +5,6 @@ import (
 	"context"
 	"flag"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -21,41 +20,25 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/replication/conf"
-	"github.com/zue-log/zue/replication/core"
-	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/server/zuetest"
 	"github.com/zue-log/zue/tests/harness"
-	"github.com/zue-log/zue/tests/harness/member"
 )
 
 var screenshots = flag.String("screenshots", "", "directory for screenshots")
 
 // cluster has three servers in this process.
 type cluster struct {
-	t       *testing.T
-	members []*server.Member
-	client  *client.Client
+	*zuetest.Cluster
+	client *client.Client
 }
 
 func startCluster(t *testing.T) *cluster {
 	t.Helper()
-	c := &cluster{t: t}
-	var listeners []*net.TCPListener
-	var addresses []string
-	for i := range 3 {
-		listeners = append(listeners, harness.Listen(t).(*net.TCPListener))
-		addresses = append(addresses, listeners[i].Addr().String())
-	}
-	cfg, err := conf.Parse("cluster.conf", []byte(harness.ClusterConf(addresses...)))
-	require.NoError(t, err)
-	for i, l := range listeners {
-		c.members = append(c.members, member.Start(t, server.MemberOptions{Conf: cfg, Self: core.NodeID(i + 1), Listener: l}))
-	}
-	c.client, err = client.Dial(t.Context(), addresses, client.Options{})
+	c := &cluster{Cluster: zuetest.Start(t, zuetest.Nodes(3))}
+	var err error
+	c.client, err = client.Dial(t.Context(), c.Addrs(), client.Options{})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = c.client.Close() })
-	_, err = c.client.Log().Barrier(t.Context())
-	require.NoError(t, err)
 	return c
 }
 
@@ -98,7 +81,7 @@ func shoot(ctx context.Context, t *testing.T, name string) {
 	require.NoError(t, chromedp.Do(ctx, chromedp.EmulateViewport(1400, 900)))
 }
 
-func (c *cluster) url(node int) string { return "http://" + c.members[node-1].Addr().String() }
+func (c *cluster) url(node int) string { return "http://" + c.Addrs()[node-1] }
 
 // An empty cluster, records with hostile contents, load, many topics, and a node that is down.
 func TestPage(t *testing.T) {
@@ -128,7 +111,7 @@ func TestPage(t *testing.T) {
 	title, err := chromedp.Run(ctx, chromedp.Title())
 	require.NoError(t, err)
 	require.Regexp(t, `^(\(\d+\) )?Zue$`, title) // the page warns if the disk of this machine is full
-	kafka, err := kgo.NewClient(kgo.SeedBrokers(c.members[0].Addr().String()))
+	kafka, err := kgo.NewClient(kgo.SeedBrokers(c.Addrs()[0]))
 	require.NoError(t, err)
 	defer kafka.Close()
 	offsets := kadm.Offsets{}
@@ -146,7 +129,7 @@ func TestPage(t *testing.T) {
 		waitFor("#more-topics", "50 more")))
 	shoot(ctx, t, "topics")
 
-	require.NoError(t, c.members[2].Stop(t.Context()))
+	c.Stop(3)
 	require.NoError(t, chromedp.Do(ctx, waitFor("#summary", "2 of 3 nodes answer"), waitFor("#warnings", "node 3 does not answer")))
 	shoot(ctx, t, "down")
 }

@@ -39,6 +39,7 @@ var allowed = map[string]string{
 	"native":      "fault limit auth broker conn coordinator net/wire storage/batch",
 	"kafka":       "fault limit auth broker conn coordinator groups txn net/scram net/wire storage/batch",
 	"web":         "fault limit auth broker conn coordinator net/wire internal/",
+	"local":       "server replication/conf replication/core", // not a layer: it runs several members
 }
 
 // eachFile parses the Go files in a directory and below it, without tests. It passes visit the file's package, such as "net/wire".
