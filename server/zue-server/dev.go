@@ -1,15 +1,19 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"log/slog"
+	"net"
 	"os"
+	"os/signal"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"text/tabwriter"
 	"time"
 
@@ -19,34 +23,32 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/replication/conf"
 	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/server/internal/local"
 	"github.com/zue-log/zue/storage"
 )
 
 const (
-	maxDevNodes = 9
-	devPort     = 9001
+	devPort = 9001
 	// devTimeout limits how long the cluster takes to start.
 	devTimeout = 30 * time.Second
+	// parentInterval is the time between two checks whether the parent process has ended.
+	parentInterval = 100 * time.Millisecond
 )
 
 // dev runs a cluster in one process.
 type dev struct {
-	nodes, port int
-	nodesSet    bool
-	dir         string
-	sync        string
-	logLevel    string
-	useTLS      bool
+	options  local.Options
+	nodesSet bool
+	sync     string
+	logLevel string
+	useTLS   bool
 
-	secretFile string
-	tls        server.TLSOptions
-	client     client.Options
+	tls    server.TLSOptions
+	client client.Options
 
 	policy  storage.SyncPolicy
-	conf    conf.Conf
-	members []*server.Member
+	cluster *local.Cluster
 	stdout  io.Writer
 	logger  *slog.Logger
 }
@@ -57,9 +59,14 @@ func devCommand(stderr io.Writer) *cobra.Command {
 		Use:   "dev",
 		Short: "Run a cluster in one process, to try Zue",
 		Long: `dev runs a cluster in one process, and shows commands to try. It removes the data at the end, unless
-you choose a directory with --dir.`,
+you choose a directory with --dir.
+
+--port 0 is for tests: dev chooses free ports, prints only one line of JSON with the addresses when the
+cluster is ready, and ends when the process that has started it ends. See docs/testing.md.`,
 		Example: `  zue-server dev
-  zue-server dev --nodes 5 --dir ./cluster`,
+  zue-server dev --nodes 5 --dir ./cluster
+  zue-server dev --nodes 1 --port 0
+  zue-server dev --listen 0.0.0.0 --advertise my-laptop.example`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) > 0 {
 				return program.Usagef("dev takes no arguments: %q", args[0])
@@ -76,9 +83,11 @@ you choose a directory with --dir.`,
 	}
 	f := cmd.Flags()
 	f.SortFlags = false
-	f.IntVar(&d.nodes, "nodes", 3, fmt.Sprintf("`number` of nodes, 1 to %d", maxDevNodes))
-	f.IntVar(&d.port, "port", devPort, "`port` of the first node; the others use the next ones")
-	f.StringVar(&d.dir, "dir", "", "`directory` for cluster.conf and the data (default a temporary one)")
+	f.IntVar(&d.options.Nodes, "nodes", 3, fmt.Sprintf("`number` of nodes, 1 to %d", local.MaxNodes))
+	f.IntVar(&d.options.Port, "port", devPort, "`port` of the first node; the others use the next ones. 0: free ports, printed as JSON")
+	f.StringVar(&d.options.Listen, "listen", "", "`address` to listen on; 0.0.0.0 listens on all (default 127.0.0.1)")
+	f.StringVar(&d.options.Advertise, "advertise", "", "`host` at which clients reach the nodes (default 127.0.0.1, or the one address of --listen)")
+	f.StringVar(&d.options.Dir, "dir", "", "`directory` for cluster.conf and the data (default a temporary one)")
 	f.BoolVar(&d.useTLS, "tls", false, "require TLS, with certificates of a throw-away authority")
 	f.StringVar(&d.sync, "sync", "always", "`policy` for syncing appends to disk: always, never, or an interval such as interval=50ms")
 	f.StringVar(&d.logLevel, "log-level", "error", "lowest `level` of log lines: debug, info, warn, error")
@@ -88,11 +97,17 @@ you choose a directory with --dir.`,
 // read checks the flags. The error has a line for each invalid value.
 func (d *dev) read(stderr io.Writer) error {
 	var errs []error
-	if d.nodes < 1 || d.nodes > maxDevNodes {
-		errs = append(errs, fmt.Errorf("--nodes %d: must be between 1 and %d", d.nodes, maxDevNodes))
+	if d.options.Nodes < 1 || d.options.Nodes > local.MaxNodes {
+		errs = append(errs, fmt.Errorf("--nodes %d: must be between 1 and %d", d.options.Nodes, local.MaxNodes))
 	}
-	if d.port < 1 || d.port > 65535-maxDevNodes {
-		errs = append(errs, fmt.Errorf("--port %d: must be between 1 and %d", d.port, 65535-maxDevNodes))
+	if d.options.Port < 0 || d.options.Port > 65535-local.MaxNodes {
+		errs = append(errs, fmt.Errorf("--port %d: must be between 0 and %d", d.options.Port, 65535-local.MaxNodes))
+	}
+	if !isHost(d.options.Listen) {
+		errs = append(errs, fmt.Errorf("--listen %s: must be an address without a port; 0.0.0.0 listens on all", d.options.Listen))
+	}
+	if host := d.options.Advertise; !isHost(host) || net.ParseIP(host).IsUnspecified() {
+		errs = append(errs, fmt.Errorf("--advertise %s: must be a host that clients can reach, without a port", host))
 	}
 	var err error
 	if d.policy, err = storage.ParseSyncPolicy(d.sync); err != nil {
@@ -106,95 +121,138 @@ func (d *dev) read(stderr io.Writer) error {
 	return errors.Join(errs...)
 }
 
-// run runs the cluster until ctx ends.
-func (d *dev) run(ctx context.Context) (err error) {
-	kept := d.dir != ""
-	if kept {
-		d.dir = program.FromCaller(d.dir)
-	} else {
-		if d.dir, err = os.MkdirTemp("", "zue-dev-"); err != nil {
-			return err
-		}
-		defer func() { err = errors.Join(err, os.RemoveAll(d.dir)) }()
-	}
-	if err := d.configure(); err != nil {
-		return err
-	}
-	if err := d.protect(); err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, d.stop()) }()
-	if err := d.start(); err != nil {
-		return err
-	}
-	atEnd := "removed at the end"
-	if kept {
-		atEnd = "kept"
-	}
-	scheme := "http"
-	if d.useTLS {
-		scheme = "https"
-	}
-	fmt.Fprintf(d.stdout, "Open %s://%s in a browser to see the cluster.\n", scheme, d.members[0].Addr())
-	fmt.Fprintf(d.stdout, "Started a cluster. Nodes: %d. Data: %s (%s).\n", len(d.conf.Nodes), d.dir, atEnd)
-	if err := d.tryOut(ctx); err != nil {
-		if ctx.Err() != nil {
-			return nil // stopped by the user
-		}
-		return err
-	}
-	d.printNodes()
-	d.printCommands()
-	return d.serve(ctx)
+// isHost reports whether a value can be a name or an IP address.
+func isHost(value string) bool {
+	return net.ParseIP(value) != nil || !strings.ContainsAny(value, ":/ ")
 }
 
-// configure reads cluster.conf, or writes it if it does not exist.
-func (d *dev) configure() error {
-	if err := os.MkdirAll(d.dir, 0o777); err != nil {
+// run runs the cluster until ctx ends.
+func (d *dev) run(ctx context.Context) (err error) {
+	signal.Ignore(syscall.SIGPIPE) // if the reader of the output has ended, the signal would leave the directory behind
+	forTests := d.options.Port == 0
+	if forTests {
+		var release func()
+		ctx, release = whileParentRuns(ctx)
+		defer release()
+	}
+	dir, atEnd := program.FromCaller(d.options.Dir), "kept"
+	if d.options.Dir == "" {
+		if dir, err = os.MkdirTemp("", "zue-dev-"); err != nil {
+			return err
+		}
+		defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+		atEnd = "removed at the end"
+	}
+	d.options.Dir = dir
+	if err := d.open(); err != nil {
 		return err
 	}
-	path := filepath.Join(d.dir, "cluster.conf")
-	text, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		var b strings.Builder
-		for i := range d.nodes {
-			role := "follower"
-			if i == 0 {
-				role = "leader"
-			}
-			fmt.Fprintf(&b, "node %d 127.0.0.1 %d %s\n", i+1, d.port+i, role)
-		}
-		text = []byte(b.String())
-		err = os.WriteFile(path, text, 0o666)
+	defer func() {
+		grace, cancel := context.WithTimeout(context.Background(), stopTimeout)
+		defer cancel()
+		err = errors.Join(err, d.cluster.Stop(grace))
+	}()
+	switch err = d.start(ctx); {
+	case err != nil:
+	case forTests:
+		err = d.printJSON()
+	default:
+		err = d.introduce(ctx, atEnd)
+	}
+	if ctx.Err() != nil {
+		return nil // stopped by the user
 	}
 	if err != nil {
 		return err
 	}
-	if d.conf, err = conf.Parse(path, text); err != nil {
-		return err
-	}
-	if n := len(d.conf.Nodes); d.nodesSet && n != d.nodes {
-		return fmt.Errorf("--nodes %d: %s has %d nodes: omit --nodes, or choose another --dir", d.nodes, path, n)
-	}
-	return nil
+	return d.serve(ctx)
 }
 
-// start starts the nodes.
-func (d *dev) start() error {
-	for _, n := range d.conf.Nodes {
-		listener, err := listen(config{listen: n.Host, port: n.Port})
-		if err != nil {
-			return fmt.Errorf("start node %d: %w with --port", n.ID, err)
+// whileParentRuns returns a context that ends with ctx or with the parent process, however that ends. The caller must call release.
+//
+// It polls, because macOS has no signal for the end of the parent. Linux's PR_SET_PDEATHSIG comes when the parent's thread ends,
+// which is too early in a program with a pool of threads.
+func whileParentRuns(ctx context.Context) (_ context.Context, release func()) {
+	parent := os.Getppid()
+	ctx, cancel := signal.NotifyContext(ctx, syscall.SIGHUP) // a terminal that closes ends the parent and this process together
+	stop := program.Repeat(parentInterval, func() {
+		if os.Getppid() != parent {
+			cancel()
 		}
-		m, err := server.StartMember(server.MemberOptions{
-			Dir: filepath.Join(d.dir, fmt.Sprintf("node%d", n.ID)), Conf: d.conf, Self: n.ID, Listener: listener, SecretFile: d.secretFile, TLS: d.tls,
-			Storage: storage.Options{Sync: d.policy, Logger: d.logger}, Server: server.Options{Logger: d.logger},
-		})
-		if err != nil {
-			return fmt.Errorf("start node %d: %w", n.ID, err)
-		}
-		d.members = append(d.members, m)
+	})
+	return ctx, func() {
+		stop()
+		cancel()
 	}
+}
+
+// open creates the directory, and opens the ports.
+func (d *dev) open() (err error) {
+	if err := os.MkdirAll(d.options.Dir, 0o777); err != nil {
+		return err
+	}
+	d.cluster, err = local.New(d.options)
+	if failed, ok := errors.AsType[*net.OpError](err); ok && errors.Is(err, syscall.EADDRINUSE) {
+		return fmt.Errorf("%w: stop the program that uses port %d, or choose another port with --port", err, failed.Addr.(*net.TCPAddr).Port)
+	}
+	if errors.Is(err, syscall.EADDRNOTAVAIL) {
+		return fmt.Errorf("%w: set --listen to an address of this machine", err)
+	}
+	return err
+}
+
+// start starts the nodes, and waits until they are ready.
+func (d *dev) start(ctx context.Context) error {
+	if n := len(d.cluster.Nodes); d.nodesSet && n != d.options.Nodes {
+		return fmt.Errorf("--nodes %d: %s has %d nodes: omit --nodes, or choose another --dir", d.options.Nodes, filepath.Join(d.options.Dir, "cluster.conf"), n)
+	}
+	d.client.Dial = func(ctx context.Context, address string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "tcp", cmp.Or(d.cluster.Routes[address], address))
+	}
+	d.client.User, d.client.Password = wire.KeyUser(d.cluster.Secret), d.cluster.Secret
+	if d.useTLS {
+		if err := d.writeCertificates(); err != nil {
+			return err
+		}
+	}
+	for _, n := range d.cluster.Nodes {
+		if err := n.Start(server.MemberOptions{TLS: d.tls, Storage: storage.Options{Sync: d.policy, Logger: d.logger}}); err != nil {
+			return err
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, devTimeout)
+	defer cancel()
+	_, err := d.cluster.AwaitReady(ctx)
+	return err
+}
+
+// printJSON prints the line that docs/testing.md describes. It fails if the parent has ended before whileParentRuns could see it,
+// because then nothing reads the pipe.
+func (d *dev) printJSON() error {
+	var addresses []string
+	for _, n := range d.cluster.Nodes {
+		addresses = append(addresses, n.Address)
+	}
+	return json.NewEncoder(d.stdout).Encode(map[string]any{"address": addresses[0], "addresses": addresses, "dir": d.options.Dir})
+}
+
+// introduce shows a person that the cluster works, and what to try. atEnd says what happens to the data.
+func (d *dev) introduce(ctx context.Context, atEnd string) error {
+	scheme := "http"
+	if d.useTLS {
+		scheme = "https"
+	}
+	first := d.cluster.Nodes[0]
+	fmt.Fprintf(d.stdout, "Open %s://%s in a browser to see the cluster.\n", scheme, first.Address)
+	fmt.Fprintf(d.stdout, "Started a cluster. Nodes: %d. Data: %s (%s).\n", len(d.cluster.Nodes), d.options.Dir, atEnd)
+	if !first.Member.Addr().(*net.TCPAddr).IP.IsLoopback() && !first.Member.Status().Security.LoginRequired {
+		fmt.Fprintln(d.stdout, "It listens beyond loopback and has no users, so anyone who can connect can read and write.")
+	}
+	if err := d.tryOut(ctx); err != nil {
+		return err
+	}
+	d.printNodes()
+	d.printCommands()
 	return nil
 }
 
@@ -203,11 +261,7 @@ func (d *dev) tryOut(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, devTimeout)
 	defer cancel()
 	const value = "hello from zue-server dev"
-	var addresses []string
-	for _, n := range d.conf.Nodes {
-		addresses = append(addresses, n.Address())
-	}
-	all, err := client.Dial(ctx, addresses, d.client)
+	all, err := client.Dial(ctx, []string{d.cluster.Nodes[0].Address}, d.client)
 	if err != nil {
 		return fmt.Errorf("connect to the nodes: %w", err)
 	}
@@ -217,8 +271,8 @@ func (d *dev) tryOut(ctx context.Context) error {
 		return fmt.Errorf("append a record: %w", err)
 	}
 	fmt.Fprintf(d.stdout, "Appended a record at offset %d.\n", offset)
-	for _, n := range d.conf.Nodes {
-		if err := d.readAt(ctx, n.Address(), offset, value); err != nil {
+	for _, n := range d.cluster.Nodes {
+		if err := d.readAt(ctx, n.Address, offset, value); err != nil {
 			return fmt.Errorf("read offset %d from node %d: %w", offset, n.ID, err)
 		}
 	}
@@ -258,9 +312,9 @@ func (d *dev) readAt(ctx context.Context, address string, offset uint64, want st
 func (d *dev) printNodes() {
 	w := tabwriter.NewWriter(d.stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "node\taddress\trole\tterm\tfirst\tcommitted\tend")
-	for i, m := range d.members {
-		st := m.Status()
-		fmt.Fprintf(w, "%d\t%s\t%s\t%d\t%d\t%d\t%d\n", d.conf.Nodes[i].ID, m.Addr(), st.Role, st.Cluster.Term, st.FirstOffset, st.CommittedOffset, st.EndOffset)
+	for _, n := range d.cluster.Nodes {
+		st := n.Member.Status()
+		fmt.Fprintf(w, "%d\t%s\t%s\t%d\t%d\t%d\t%d\n", n.ID, n.Address, st.Role, st.Cluster.Term, st.FirstOffset, st.CommittedOffset, st.EndOffset)
 	}
 	_ = w.Flush() // the cluster runs even if nothing reads standard output
 }
@@ -271,22 +325,27 @@ func (d *dev) printCommands() {
 	if os.Getenv("BUILD_WORKING_DIRECTORY") != "" {
 		program = "tools/bazel run //client:zue-client --"
 	}
-	first, last := d.conf.Nodes[0], d.conf.Nodes[len(d.conf.Nodes)-1]
+	hostAndPort := func(n *local.Node) string {
+		host, port, _ := net.SplitHostPort(n.Address) // the node has checked it
+		return host + " " + port
+	}
+	lastNode := d.cluster.Nodes[len(d.cluster.Nodes)-1]
+	first, last := hostAndPort(d.cluster.Nodes[0]), hostAndPort(lastNode)
 	fmt.Fprintf(d.stdout, "\nTry in another terminal:\n")
 	if d.useTLS {
 		fmt.Fprintf(d.stdout, "  export ZUE_TLS_CA=%s\n", d.tls.CAFile)
 	}
 	for _, args := range []string{
-		fmt.Sprintf("append %s %d user-17 \"logged in\"", first.Host, first.Port),
-		fmt.Sprintf("read %s %d 1", last.Host, last.Port),
-		fmt.Sprintf("tail %s %d", last.Host, last.Port),
-		fmt.Sprintf("status %s %d", first.Host, first.Port),
-		fmt.Sprintf("cluster transfer %s %d %d", first.Host, first.Port, last.ID),
+		fmt.Sprintf("append %s user-17 \"logged in\"", first),
+		fmt.Sprintf("read %s 1", last),
+		fmt.Sprintf("tail %s", last),
+		fmt.Sprintf("status %s", first),
+		fmt.Sprintf("cluster transfer %s %d", first, lastNode.ID),
 	} {
 		fmt.Fprintf(d.stdout, "  %s %s\n", program, args)
 	}
 	if d.useTLS {
-		fmt.Fprintf(d.stdout, "  %s user add %s %d root --key-file %s\n", program, first.Host, first.Port, d.secretFile)
+		fmt.Fprintf(d.stdout, "  %s user add %s root --key-file %s\n", program, first, d.cluster.SecretFile)
 	}
 	fmt.Fprintf(d.stdout, "\nCtrl-C stops the cluster.\n")
 }
@@ -294,33 +353,15 @@ func (d *dev) printCommands() {
 // serve waits until ctx ends or a node stops.
 func (d *dev) serve(ctx context.Context) error {
 	tasks, ctx := errgroup.WithContext(ctx)
-	for i, m := range d.members {
+	for _, n := range d.cluster.Nodes {
 		tasks.Go(func() error {
 			select {
-			case <-m.Done():
-				return fmt.Errorf("node %d stopped: %w", d.conf.Nodes[i].ID, m.Err())
+			case <-n.Member.Done():
+				return fmt.Errorf("node %d stopped: %w", n.ID, n.Member.Err())
 			case <-ctx.Done():
 				return nil
 			}
 		})
 	}
 	return tasks.Wait()
-}
-
-// stop stops the followers first, so that the leader does not hand over to a node that is about to stop.
-func (d *dev) stop() (err error) {
-	grace, cancel := context.WithTimeout(context.Background(), stopTimeout)
-	defer cancel()
-	for _, all := range []bool{false, true} {
-		for i, m := range d.members {
-			if m == nil || !all && m.Status().Role == "leader" {
-				continue
-			}
-			if stopErr := m.Stop(grace); stopErr != nil {
-				err = errors.Join(err, fmt.Errorf("stop node %d: %w", d.conf.Nodes[i].ID, stopErr))
-			}
-			d.members[i] = nil
-		}
-	}
-	return err
 }

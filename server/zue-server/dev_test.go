@@ -8,11 +8,14 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/tests/harness"
@@ -76,11 +79,50 @@ func TestDevKeepsItsDirectory(t *testing.T) {
 	require.Contains(t, stderr.String(), "has 1 nodes: omit --nodes")
 }
 
+// The nodes work although they cannot resolve the host that clients get, as in a container. The image's variables have no effect.
+func TestDevListensOnAllAddresses(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("only Linux has 127.0.0.2")
+	}
+	for name, value := range map[string]string{"ZUE_PORT": "1", "ZUE_DATA_DIR": "/nowhere", "ZUE_LISTEN": "192.0.2.1"} {
+		t.Setenv(name, value)
+	}
+	for host, flags := range map[string][]string{"127.0.0.1": nil, "zue.invalid": {"--advertise", "zue.invalid"}} {
+		ports := harness.FreePorts(t, 3)
+		var want []string
+		for _, port := range ports {
+			want = append(want, net.JoinHostPort(host, strconv.Itoa(port)))
+		}
+		out := runDev(t, func() {
+			for _, port := range ports {
+				require.ElementsMatch(t, want, brokersAt(t, net.JoinHostPort("127.0.0.2", strconv.Itoa(port))))
+			}
+		}, append(flags, "--listen", "0.0.0.0", "--port", strconv.Itoa(ports[0]))...)
+		require.Contains(t, out, "Open http://"+want[0])
+		require.Contains(t, out, "anyone who can connect")
+	}
+	port := strconv.Itoa(harness.FreePorts(t, 3)[0])
+	require.Contains(t, runDev(t, func() {}, "--tls", "--advertise", "zue.invalid", "--port", port), "Read it from every node.")
+}
+
+// brokersAt returns the addresses that a node gives Kafka's clients.
+func brokersAt(t *testing.T, address string) (brokers []string) {
+	kafka, err := kgo.NewClient(kgo.SeedBrokers(address))
+	require.NoError(t, err)
+	defer kafka.Close()
+	metadata, err := kmsg.NewPtrMetadataRequest().RequestWith(t.Context(), kafka.SeedBrokers()[0])
+	require.NoError(t, err)
+	for _, b := range metadata.Brokers {
+		brokers = append(brokers, net.JoinHostPort(b.Host, strconv.Itoa(int(b.Port))))
+	}
+	return brokers
+}
+
 func TestDevFaults(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	var stdout, stderr bytes.Buffer
-	require.Equal(t, exitUsage, run(t.Context(), []string{"dev", "--nodes", "10", "--port", "0", "--sync", "often", "--log-level", "all"}, &stdout, &stderr))
-	for _, flag := range []string{"--nodes 10", "--port 0", "--sync often", "--log-level all"} {
+	require.Equal(t, exitUsage, run(t.Context(), []string{"dev", "--nodes", "10", "--port", "-1", "--listen", "0.0.0.0:9001", "--advertise", "0.0.0.0", "--sync", "often", "--log-level", "all"}, &stdout, &stderr))
+	for _, flag := range []string{"--nodes 10", "--port -1", "--listen 0.0.0.0:9001", "--advertise 0.0.0.0", "--sync often", "--log-level all"} {
 		require.Contains(t, stderr.String(), flag+": ")
 	}
 	stderr.Reset()
@@ -93,6 +135,8 @@ func TestDevFaults(t *testing.T) {
 	port := strconv.Itoa(l.Addr().(*net.TCPAddr).Port)
 	require.Equal(t, exitFailed, run(t.Context(), []string{"dev", "--nodes", "1", "--port", port}, &stdout, &stderr))
 	require.Contains(t, stderr.String(), "stop the program that uses port "+port+", or choose another port with --port")
+	require.Equal(t, exitFailed, run(t.Context(), []string{"dev", "--listen", "192.0.2.1", "--port", "0"}, &stdout, &stderr))
+	require.Contains(t, stderr.String(), "set --listen to an address of this machine")
 	left, err := os.ReadDir(os.Getenv("TMPDIR"))
 	require.NoError(t, err)
 	require.Empty(t, left)

@@ -1,36 +1,33 @@
 package main
 
 import (
-	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"net"
 	"os"
 	"path/filepath"
 	"time"
 
 	"github.com/zue-log/zue/internal/authority"
-	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server"
 )
 
-// protect writes a new secret, so that the cluster can have users. With --tls, it also writes a new certificate, and that
-// of its authority. The authority's key is never written, so it can sign nothing else.
-func (d *dev) protect() error {
+// writeCertificates writes a new certificate, and that of its authority. The authority's key is never written, so it can sign
+// nothing else.
+func (d *dev) writeCertificates() error {
 	var errs []error
 	write := func(name string, b []byte) string {
-		path := filepath.Join(d.dir, name)
+		path := filepath.Join(d.options.Dir, name)
 		errs = append(errs, os.WriteFile(path, b, 0o600))
 		return path
 	}
-	secret := rand.Text() + rand.Text()
-	d.secretFile, d.client.User, d.client.Password = write("secret", []byte(secret+"\n")), wire.KeyUser(secret), secret
-	if !d.useTLS {
-		return errs[0]
-	}
 	r := authority.Request{Hosts: []string{"localhost"}, Node: true, Expires: time.Now().AddDate(1, 0, 0)}
-	for _, n := range d.conf.Nodes {
-		r.Hosts = append(r.Hosts, n.Host)
+	for _, n := range d.cluster.Nodes {
+		for _, address := range []string{n.Address, d.cluster.Routes[n.Address]} {
+			host, _, _ := net.SplitHostPort(address) // JoinHostPort has made it
+			r.Hosts = append(r.Hosts, host)
+		}
 	}
 	ca, err := authority.New(r.Expires)
 	if err != nil {
