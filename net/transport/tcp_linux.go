@@ -1,10 +1,7 @@
 package transport
 
 import (
-	"cmp"
-	"errors"
 	"net"
-	"os"
 	"syscall"
 	"time"
 )
@@ -22,42 +19,6 @@ func SetUserTimeout(c *net.TCPConn, d time.Duration) {
 	_ = raw.Control(func(fd uintptr) { // if this fails, write deadlines still detect a dead peer
 		_ = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, tcpUserTimeout, int(d.Milliseconds()))
 	})
-}
-
-// socketTryWriter is TryWriter for a connection without TLS.
-func socketTryWriter(conn net.Conn) func(b []byte) (n int, err error) {
-	c, ok := conn.(*net.TCPConn)
-	if !ok {
-		return nil
-	}
-	raw, err := c.SyscallConn()
-	if err != nil {
-		return nil // the connection is closed
-	}
-	var ( // the current call's; variables of the closure would be allocated for each call
-		b    []byte
-		n    int
-		fail error
-	)
-	write := func(fd uintptr) bool {
-		for {
-			if n, fail = syscall.Write(int(fd), b); fail != syscall.EINTR {
-				return true // do not wait until the socket is writable
-			}
-		}
-	}
-	return func(p []byte) (int, error) {
-		b, n, fail = p, 0, nil
-		closed := raw.Write(write)
-		b = nil
-		if fail == syscall.EAGAIN {
-			fail = nil
-		}
-		if errors.Is(closed, os.ErrDeadlineExceeded) {
-			closed = nil // it applies only to writes that block
-		}
-		return max(n, 0), cmp.Or(closed, fail)
-	}
 }
 
 // PeerClosed reports whether the other end has closed a TCP connection, or its sending half, even if bytes are still unread.

@@ -3,9 +3,48 @@
 package transport
 
 import (
+	"cmp"
+	"errors"
 	"net"
+	"os"
 	"syscall"
 )
+
+// socketTryWriter is TryWriter for a connection without TLS.
+func socketTryWriter(conn net.Conn) func(b []byte) (n int, err error) {
+	c, ok := conn.(*net.TCPConn)
+	if !ok {
+		return nil
+	}
+	raw, err := c.SyscallConn()
+	if err != nil {
+		return nil // the connection is closed
+	}
+	var ( // the current call's; variables of the closure would be allocated for each call
+		b    []byte
+		n    int
+		fail error
+	)
+	write := func(fd uintptr) bool {
+		for {
+			if n, fail = syscall.Write(int(fd), b); fail != syscall.EINTR {
+				return true // do not wait until the socket is writable
+			}
+		}
+	}
+	return func(p []byte) (int, error) {
+		b, n, fail = p, 0, nil
+		closed := raw.Write(write)
+		b = nil
+		if fail == syscall.EAGAIN {
+			fail = nil
+		}
+		if errors.Is(closed, os.ErrDeadlineExceeded) {
+			closed = nil // it applies only to writes that block
+		}
+		return max(n, 0), cmp.Or(closed, fail)
+	}
+}
 
 // socketHasInput is HasInput for a connection without TLS.
 func socketHasInput(conn net.Conn) bool {

@@ -189,7 +189,7 @@ func WriteBuffers(conn net.Conn, buffers *net.Buffers) (int64, error) {
 }
 
 // TryWriter returns a function that writes as many bytes to a connection as possible without blocking. It returns nil
-// unless conn is a TCP connection or a [TLSConn] on Linux. Writes to the connection must not overlap.
+// unless conn is a TCP connection or a [TLSConn] on Unix. Writes to the connection must not overlap.
 func TryWriter(conn net.Conn) func(b []byte) (n int, err error) {
 	if c, ok := conn.(*TLSConn); ok && c.try != nil {
 		return func(b []byte) (int, error) { return c.write(&net.Buffers{b}, c.try) }
