@@ -8,9 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"os"
 	"path/filepath"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -28,8 +26,6 @@ import (
 const (
 	// failedDrain limits how long a failed node waits for its clients to read their answers.
 	failedDrain = 2 * time.Second
-	// bootIDFile has an id that changes when the machine restarts.
-	bootIDFile = "/proc/sys/kernel/random/boot_id"
 	// noLeaderAdvice is for a node that has renamed its data directory. It cannot join if a majority has done that.
 	noLeaderAdvice = `if the cluster elects no leader, follow "A damaged disk" in docs/operations.md`
 )
@@ -101,10 +97,7 @@ func newMember(o MemberOptions) (*Member, error) {
 		return nil, errors.New("deadlines: each must be at least 1ms, or 0 for its default")
 	}
 	if o.Storage.Sync != storage.SyncAlways() && o.test.bootID == "" {
-		o.test.bootID = rand.Text() // without the file, as if the machine had restarted each time
-		if b, err := os.ReadFile(bootIDFile); err == nil {
-			o.test.bootID = strings.TrimSpace(string(b))
-		}
+		o.test.bootID = cmp.Or(bootID(), rand.Text()) // without an id, as if the machine had restarted each time
 	}
 	if dir, err := filepath.EvalSymlinks(o.Dir); err == nil {
 		o.Dir = dir // so that renameDamaged renames the directory and not the link

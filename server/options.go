@@ -103,7 +103,7 @@ type MemberOptions struct {
 
 // testHooks change a member for tests.
 type testHooks struct {
-	bootID string                              // replaces the contents of bootIDFile
+	bootID string                              // replaces the result of bootID
 	now    func() (unix, uptime time.Duration) // replaces the clocks of the node
 	tune   func(*broker.Options)               // is called before the broker starts
 }
