@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strconv"
 
@@ -71,6 +72,9 @@ func openOS(name string, flag int) (File, error) {
 	f, err := openFile(name, flag)
 	if err != nil {
 		return nil, err
+	}
+	if runtime.GOOS != "linux" {
+		return &msyncFile{File: osFile{f}}, nil
 	}
 	return osFile{f}, nil
 }

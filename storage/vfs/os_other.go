@@ -5,6 +5,7 @@ package vfs
 import "os"
 
 // datasync uses fsync, because there is no fdatasync. On Darwin, Go's Sync uses F_FULLFSYNC, which waits for the disk.
+// On a file system that answers it with ENOTSUP, such as SMB, Go falls back to fsync.
 func datasync(f *os.File) error { return f.Sync() }
 
 func writeSync(f *os.File, p []byte, off int64) error { return writeThenSync(f, p, off) }

@@ -289,6 +289,9 @@ func TestStandardDescriptors(t *testing.T) {
 	name := filepath.Join(t.TempDir(), "f")
 	f, err := OS{}.Create(name)
 	require.NoError(t, err)
+	if wrapper, ok := f.(*msyncFile); ok {
+		f = wrapper.File
+	}
 	require.Greater(t, f.(osFile).Fd(), uintptr(2))
 	_, err = f.WriteAt([]byte("x"), 0)
 	require.NoError(t, err)

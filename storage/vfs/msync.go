@@ -1,0 +1,65 @@
+package vfs
+
+import (
+	"fmt"
+	"slices"
+	"sync"
+
+	"golang.org/x/sys/unix"
+)
+
+// msyncFile is a file whose Sync first writes the pages of its writable mappings. Linux does that in fdatasync, but POSIX
+// promises it only for msync.
+type msyncFile struct {
+	File
+
+	mu       sync.Mutex // is held during msync, so that no mapping is closed under it
+	writable []*msyncMapping
+}
+
+// Map implements [File].
+func (f *msyncFile) Map(length int, writable bool) (Mapping, error) {
+	m, err := f.File.Map(length, writable)
+	if err != nil || !writable {
+		return m, err
+	}
+	tracked := &msyncMapping{m, f}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.writable = append(f.writable, tracked)
+	return tracked, nil
+}
+
+// Sync implements [File].
+func (f *msyncFile) Sync() error {
+	if err := f.msync(); err != nil {
+		return err
+	}
+	return f.File.Sync()
+}
+
+func (f *msyncFile) msync() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, m := range f.writable {
+		if err := retryEINTR(func() error { return unix.Msync(m.Bytes(), unix.MS_SYNC) }); err != nil {
+			return fmt.Errorf("msync: %w", err)
+		}
+	}
+	return nil
+}
+
+// msyncMapping is a writable mapping of an msyncFile.
+type msyncMapping struct {
+	Mapping
+	file *msyncFile
+}
+
+// Close implements [Mapping].
+func (m *msyncMapping) Close() error {
+	f := m.file
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.writable = slices.DeleteFunc(f.writable, func(o *msyncMapping) bool { return o == m })
+	return m.Mapping.Close()
+}
