@@ -1,7 +1,8 @@
 package vfs
 
 import (
-	"fmt"
+	"errors"
+	"os"
 	"slices"
 	"sync"
 
@@ -42,8 +43,8 @@ func (f *msyncFile) msync() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, m := range f.writable {
-		if err := retryEINTR(func() error { return unix.Msync(m.Bytes(), unix.MS_SYNC) }); err != nil {
-			return fmt.Errorf("msync: %w", err)
+		if err := m.msync(); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -55,11 +56,15 @@ type msyncMapping struct {
 	file *msyncFile
 }
 
-// Close implements [Mapping].
+func (m *msyncMapping) msync() error {
+	return os.NewSyscallError("msync", retryEINTR(func() error { return unix.Msync(m.Bytes(), unix.MS_SYNC) }))
+}
+
+// Close implements [Mapping]. It writes the pages first, because a later Sync cannot.
 func (m *msyncMapping) Close() error {
 	f := m.file
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.writable = slices.DeleteFunc(f.writable, func(o *msyncMapping) bool { return o == m })
-	return m.Mapping.Close()
+	return errors.Join(m.msync(), m.Mapping.Close())
 }

@@ -20,7 +20,7 @@ type unalignedMapping struct{ Mapping }
 
 func (m unalignedMapping) Bytes() []byte { return m.Mapping.Bytes()[1:] }
 
-func TestSyncWritesOpenWritableMappings(t *testing.T) {
+func TestSyncAndCloseWriteMappings(t *testing.T) {
 	file, err := OS{}.Create(filepath.Join(t.TempDir(), "f"))
 	require.NoError(t, err)
 	defer file.Close()
@@ -34,7 +34,7 @@ func TestSyncWritesOpenWritableMappings(t *testing.T) {
 		m, err := f.Map(100, c.writable)
 		require.NoError(t, err)
 		require.ErrorIs(t, f.Sync(), c.want)
-		require.NoError(t, m.Close())
+		require.ErrorIs(t, m.Close(), c.want)
 		require.NoError(t, f.Sync())
 	}
 }
