@@ -121,7 +121,7 @@ func (d *dev) read(stderr io.Writer) error {
 	return errors.Join(errs...)
 }
 
-// isHost reports whether a value can be a name or an IP address.
+// isHost reports whether a value is empty, or can be a name or an IP address.
 func isHost(value string) bool {
 	return net.ParseIP(value) != nil || !strings.ContainsAny(value, ":/ ")
 }

@@ -29,7 +29,7 @@ const (
 
 // Keyring has a server's certificate, secrets and keys. Its methods may be called concurrently, except Reload.
 type Keyring struct {
-	// Routes has addresses that DialNode uses in place of those of other nodes. It must not change after the first call.
+	// Routes has addresses that DialNode uses in place of the addresses of other nodes. It must not change after the first call.
 	Routes map[string]string
 
 	files      TLSOptions

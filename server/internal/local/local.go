@@ -42,7 +42,7 @@ type Options struct {
 	Advertise string
 }
 
-// Cluster is a cluster in this process. Its methods and those of its nodes must not be called concurrently.
+// Cluster is a cluster in this process. It must not be used concurrently, and neither must its nodes.
 type Cluster struct {
 	Nodes []*Node
 	// Secret is the cluster's secret, which is also the key of an administrator. SecretFile has it.
