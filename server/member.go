@@ -106,7 +106,7 @@ func newMember(o MemberOptions) (*Member, error) {
 	if err != nil {
 		return nil, err
 	}
-	keys.Routes = o.Routes
+	keys.Routes = o.Server.Routes
 	return &Member{
 		opts: o, keys: keys, logger: o.Server.Logger, metrics: web.NewMetrics(Version), stopping: make(chan context.Context), done: make(chan struct{}),
 		aborting: make(chan func()),

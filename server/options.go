@@ -69,8 +69,6 @@ type MemberOptions struct {
 	// Listener accepts the connections of clients and of other nodes, at the address that Conf has for this node. It is
 	// closed when the member has stopped or could not start.
 	Listener Listener
-	// Routes maps addresses of other nodes to the ones at which this node reaches them. Clients get only the former. Default: none.
-	Routes map[string]string
 	// CatchUpRate limits the bytes per second that are sent to lagging followers while clients are appending. Default:
 	// [replication.DefaultCatchUpRate].
 	CatchUpRate int64
@@ -137,6 +135,8 @@ type Options struct {
 	ScrubInterval time.Duration
 	// ScrubRate limits the bytes per second that a scrub reads. Default: DefaultScrubRate.
 	ScrubRate int64
+	// Routes maps addresses of other nodes to the ones at which this node reaches them. Clients get only the former. Default: none.
+	Routes map[string]string
 }
 
 // Defaults and bounds of [Options] and [MemberOptions]. Sizes are bytes.

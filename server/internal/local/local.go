@@ -171,7 +171,7 @@ func (n *Node) Start(o server.MemberOptions) error {
 	if err := n.open(); err != nil {
 		return err
 	}
-	o.Dir, o.Conf, o.Self, o.Routes, o.SecretFile = n.Dir, n.cluster.conf, n.ID, n.cluster.Routes, n.cluster.SecretFile
+	o.Dir, o.Conf, o.Self, o.Server.Routes, o.SecretFile = n.Dir, n.cluster.conf, n.ID, n.cluster.Routes, n.cluster.SecretFile
 	o.Listener, n.Listener = n.Listener, nil
 	m, err := server.StartMember(o)
 	if err != nil {
