@@ -19,9 +19,9 @@ require (
 	github.com/twmb/franz-go v1.22.4
 	github.com/twmb/franz-go/pkg/kadm v1.20.1
 	github.com/twmb/franz-go/pkg/kmsg v1.15.3
-	github.com/zue-log/zue/net v0.1.0
+	github.com/zue-log/zue/net v0.2.0
 	github.com/zue-log/zue/replication v0.2.0
-	github.com/zue-log/zue/storage v0.1.0
+	github.com/zue-log/zue/storage v0.2.0
 	go.uber.org/goleak v1.3.0
 	golang.org/x/crypto v0.60.0
 	golang.org/x/sync v0.25.0

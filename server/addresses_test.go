@@ -51,7 +51,7 @@ func TestSingleServerAdvertisesAtEachStart(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	for _, advertise := range []string{"first.example:1", "localhost:5555", ""} {
 		l := harness.Listen(t)
-		m, err := StartMember(MemberOptions{Dir: dir, Listener: l.(Listener), Advertise: advertise})
+		m, err := StartMember(MemberOptions{Dir: dir, Listener: l.(Listener), Addresses: Addresses{Advertise: advertise}})
 		require.NoError(t, err)
 		want := advertise
 		if want == "" {

@@ -209,7 +209,7 @@ func TestMetricsOfManyTopics(t *testing.T) {
 func TestNoHTTP(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	m, err := StartMember(MemberOptions{Dir: t.TempDir(), Listener: l.(*net.TCPListener), NoHTTP: true})
+	m, err := StartMember(MemberOptions{Dir: t.TempDir(), Listener: l.(*net.TCPListener), HTTP: HTTPOptions{Off: true}})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, m.Stop(t.Context())) }()
 	c := dial(t, l.Addr().String())
@@ -222,7 +222,7 @@ func TestNoHTTP(t *testing.T) {
 
 // Only pages of this server may read its records.
 func TestOtherPages(t *testing.T) {
-	addr := startCluster(t, 1, func(o *MemberOptions) { o.HTTPHosts = []string{"zue.example"} }).nodes[0].addr
+	addr := startCluster(t, 1, func(o *MemberOptions) { o.HTTP.Hosts = []string{"zue.example"} }).nodes[0].addr
 	status := func(path string, change func(*http.Request)) int {
 		r, err := http.NewRequest(http.MethodGet, "http://"+addr+path, nil)
 		require.NoError(t, err)

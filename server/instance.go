@@ -213,9 +213,9 @@ func (in *instance) serve() {
 		MaxTransactionTimeout: o.Server.MaxTransactionTimeout,
 	})
 	protocols := []conn.Protocol{in.peerProtocol()}
-	if !o.NoHTTP {
+	if !o.HTTP.Off {
 		in.web = web.New(web.Options{
-			Broker: in.broker, Groups: in.groups, Hosts: o.HTTPHosts, Metrics: m.metrics, Pprof: o.Pprof,
+			Broker: in.broker, Groups: in.groups, Hosts: o.HTTP.Hosts, Metrics: m.metrics, Pprof: o.HTTP.Pprof,
 			SentBytes: func() uint64 { return in.conns.Stats().SentBytes },
 		})
 		protocols = append(protocols, in.web.Protocol())

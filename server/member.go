@@ -8,8 +8,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"os"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -28,8 +26,6 @@ import (
 const (
 	// failedDrain limits how long a failed node waits for its clients to read their answers.
 	failedDrain = 2 * time.Second
-	// bootIDFile has an id that changes when the machine restarts.
-	bootIDFile = "/proc/sys/kernel/random/boot_id"
 	// noLeaderAdvice is for a node that has put its log aside. It cannot join if a majority has done that.
 	noLeaderAdvice = `if the cluster elects no leader, follow "A damaged disk" in docs/operations.md`
 )
@@ -40,6 +36,7 @@ type Member struct {
 	opts     MemberOptions
 	logger   *slog.Logger
 	stopping chan context.Context // gets the context of Stop
+	aborting chan func()          // gets the function of Abort
 	// inSyncChanges counts how often a replica got in sync or fell out of sync.
 	inSyncChanges atomic.Uint64
 	metrics       *web.Metrics
@@ -74,7 +71,7 @@ func StartMember(o MemberOptions) (*Member, error) {
 
 // newMember checks the options. It opens nothing.
 func newMember(o MemberOptions) (*Member, error) {
-	if err := errors.Join(o.Storage.Validate(), o.Server.Validate(), o.checkAddresses(), o.Setup.Validate()); err != nil {
+	if err := errors.Join(o.Storage.Validate(), o.Server.Validate(), o.Addresses.check(), o.Setup.Validate()); err != nil {
 		return nil, err
 	}
 	o.setDefaults()
@@ -93,10 +90,7 @@ func newMember(o MemberOptions) (*Member, error) {
 		return nil, errors.New("deadlines: each must be at least 1ms, or 0 for its default")
 	}
 	if o.Storage.Sync != storage.SyncAlways() && o.test.bootID == "" {
-		o.test.bootID = rand.Text() // without the file, as if the machine had restarted each time
-		if b, err := os.ReadFile(bootIDFile); err == nil {
-			o.test.bootID = strings.TrimSpace(string(b))
-		}
+		o.test.bootID = cmp.Or(bootID(), rand.Text()) // without an id, as if the machine had restarted each time
 	}
 	keys, err := auth.NewKeyring(o.TLS, o.SecretFile)
 	if err != nil {
@@ -107,9 +101,10 @@ func newMember(o MemberOptions) (*Member, error) {
 			return nil, fmt.Errorf("first administrator: %w", err)
 		}
 	}
+	keys.Routes = o.Routes
 	return &Member{
 		opts: o, keys: keys, logger: o.Server.Logger, metrics: web.NewMetrics(Version), stopping: make(chan context.Context), done: make(chan struct{}),
-		closeListener: sync.OnceValue(o.closeListeners),
+		aborting: make(chan func()), closeListener: sync.OnceValue(o.closeListeners),
 	}, nil
 }
 
@@ -218,6 +213,8 @@ func (m *Member) await(in *instance) (*instance, error) {
 			_ = m.closeListener() // run returns the error
 			in.cluster.Resign(grace)
 			return nil, in.stop(grace)
+		case disconnected := <-m.aborting:
+			return nil, in.abort(disconnected)
 		case <-failed:
 			if !in.cluster.Alone() {
 				return m.restart(in)
@@ -305,3 +302,13 @@ func (m *Member) Status() wire.Status {
 
 // Alive returns nil, or the reason why only a restart can help the member. The path /livez answers with the same check.
 func (m *Member) Alive() error { return m.instance().broker.Health(false)[0].Err }
+
+// Ready returns nil if the member knows a leader and has all committed records. The path /readyz answers with the same checks.
+func (m *Member) Ready() error {
+	for _, check := range m.instance().broker.Health(true) {
+		if check.Err != nil {
+			return check.Err
+		}
+	}
+	return nil
+}

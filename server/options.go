@@ -48,6 +48,32 @@ type Deadlines struct {
 	Min time.Duration
 }
 
+// Addresses are what a member announces at each start, and its second listener: see docs/addresses.md. Each field may be zero.
+type Addresses struct {
+	// Advertise is the host:port at which other nodes and clients reach this one. Default: the address that it has in
+	// MemberOptions.Conf, or else in the cluster.
+	Advertise string
+	// External is a second listener, for clients in another network; nil: none. Its clients get the external addresses of all
+	// nodes. ExternalAdvertise is the host:port at which they reach this one, and is required with External. The member closes
+	// External together with its first listener.
+	External          Listener
+	ExternalAdvertise string
+	// Rack is the place of the machine, such as its zone. Kafka's consumers with this client.rack read from this node (KIP-392).
+	Rack string
+	// Routes maps addresses of other nodes to the ones at which this node reaches them. Clients get only the former. Default: none.
+	Routes map[string]string
+}
+
+// HTTPOptions configure the HTTP of a [Member]. The zero value turns it on.
+type HTTPOptions struct {
+	// Off turns it off.
+	Off bool
+	// Hosts are names under which browsers reach this server, besides IP addresses, localhost and the hosts of [Addresses].
+	Hosts []string
+	// Pprof adds Go's profiles.
+	Pprof bool
+}
+
 // MemberOptions configure a [Member].
 type MemberOptions struct {
 	// Dir is the data directory. It is created if it does not exist.
@@ -60,16 +86,8 @@ type MemberOptions struct {
 	// Join makes a member with a new data directory wait until a cluster adds it as node Self. Conf has no nodes then.
 	// If the member has joined before, it has no effect.
 	Join bool
-	// Advertise is the host:port at which other nodes and clients reach this one. Default: the address that it has in
-	// Conf, or else in the cluster.
-	Advertise string
-	// External is a second listener, for clients in another network; nil: none. Its clients get the external addresses of all
-	// nodes. ExternalAdvertise is the host:port at which they reach this one, and is required with External. The member closes
-	// External together with Listener.
-	External          Listener
-	ExternalAdvertise string
-	// Rack is the place of the machine, such as its zone. Kafka's consumers with this client.rack read from this node (KIP-392).
-	Rack string
+	// Addresses say where clients and other nodes reach this one.
+	Addresses
 	// Setup has the users and topics that the member creates when it starts.
 	Setup Setup
 	// SecretFile has the cluster's secret, the same on all nodes: see [ReadSecrets]. The member reloads it when it changes.
@@ -101,18 +119,15 @@ type MemberOptions struct {
 	Storage storage.Options
 	// Server configures the sessions.
 	Server Options
-	// NoHTTP turns off the page, the metrics and the health checks, which the listener also serves. HTTPHosts are names under
-	// which browsers reach this server; IP addresses, localhost and Advertise need not be in it. Pprof adds Go's profiles.
-	NoHTTP    bool
-	HTTPHosts []string
-	Pprof     bool
+	// HTTP configures the page, the metrics and the health checks, which the listeners also serve.
+	HTTP HTTPOptions
 
 	test testHooks
 }
 
 // testHooks change a member for tests.
 type testHooks struct {
-	bootID string                              // replaces the contents of bootIDFile
+	bootID string                              // replaces the result of bootID
 	now    func() (unix, uptime time.Duration) // replaces the clocks of the node
 	tune   func(*broker.Options)               // is called before the broker starts
 }
@@ -211,8 +226,8 @@ func (o *MemberOptions) closeListeners() (err error) {
 	return err
 }
 
-// checkAddresses checks what the member announces.
-func (o *MemberOptions) checkAddresses() error {
+// check checks what the member announces.
+func (o *Addresses) check() error {
 	if err := CheckAddress(o.Advertise); err != nil && o.Advertise != "" {
 		return fmt.Errorf("address %q of this node: %w", o.Advertise, err)
 	}

@@ -93,7 +93,7 @@ func startSecure(t testing.TB, nodes int, withTLS bool, tune ...func(*broker.Opt
 		files.ClientCAFile = writeFile(t, filepath.Join(c.files, "users-ca"), string(c.usersCA.Cert))
 	}
 	c.testCluster = startCluster(t, nodes, func(o *MemberOptions) {
-		o.TLS, o.Pprof, o.SecretFile = files, true, writeFile(t, filepath.Join(c.files, fmt.Sprint("secret", o.Self)), testSecret)
+		o.TLS, o.HTTP.Pprof, o.SecretFile = files, true, writeFile(t, filepath.Join(c.files, fmt.Sprint("secret", o.Self)), testSecret)
 		o.test.tune = func(s *broker.Options) {
 			for _, f := range tune {
 				f(s)

@@ -107,8 +107,8 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.StringSliceVar(&c.protocols, "protocols", []string{"zue", "http", "kafka"}, "`protocols` that the port serves: zue, and optionally http and kafka")
 	f.BoolVar(&c.autoCreate, "auto-create-topics", true, "create topics when Kafka clients first use them")
 	f.IntVar(&c.member.Server.DefaultPartitions, "default-partitions", 1, "`number` of partitions of a new topic if the Kafka client names none")
-	f.StringSliceVar(&c.member.HTTPHosts, "http-host", nil, "`name` under which browsers reach this server, besides its IP addresses")
-	f.BoolVar(&c.member.Pprof, "pprof", false, "serve Go's profiles at /debug/pprof/")
+	f.StringSliceVar(&c.member.HTTP.Hosts, "http-host", nil, "`name` under which browsers reach this server, besides its IP addresses")
+	f.BoolVar(&c.member.HTTP.Pprof, "pprof", false, "serve Go's profiles at /debug/pprof/")
 	f.StringVar(&c.member.SecretFile, "cluster-secret-file", "", "`file` with the secret that the nodes of the cluster share")
 	f.StringVar(&c.member.TLS.CertFile, "tls-cert", "", "`file` with this server's certificate; turns TLS on")
 	f.StringVar(&c.member.TLS.KeyFile, "tls-key", "", "`file` with the private key of the certificate")
@@ -248,7 +248,7 @@ func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) err
 	c.readTLS(check, flags)
 	check(slices.Contains(c.protocols, "zue") && !slices.ContainsFunc(c.protocols, func(p string) bool { return !slices.Contains([]string{"zue", "http", "kafka"}, p) }),
 		"protocols", "must be zue, and optionally http and kafka, separated by commas")
-	c.member.NoHTTP = !slices.Contains(c.protocols, "http")
+	c.member.HTTP.Off = !slices.Contains(c.protocols, "http")
 	c.member.Server.NoKafka, c.member.Server.NoAutoCreate = !slices.Contains(c.protocols, "kafka"), !c.autoCreate
 	check(c.join != 0 || !flags.Changed("join"), "join", "must be a number from 1 to %d", core.MaxNodeID)
 	check(c.join <= core.MaxNodeID, "join", "must be a number from 1 to %d", core.MaxNodeID)

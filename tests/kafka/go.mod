@@ -68,9 +68,9 @@ require (
 	github.com/spf13/pflag v1.0.9 // indirect
 	github.com/xdg-go/pbkdf2 v1.0.0 // indirect
 	github.com/xdg-go/stringprep v1.0.4 // indirect
-	github.com/zue-log/zue/net v0.1.0 // indirect
+	github.com/zue-log/zue/net v0.2.0 // indirect
 	github.com/zue-log/zue/replication v0.2.0 // indirect
-	github.com/zue-log/zue/storage v0.1.0 // indirect
+	github.com/zue-log/zue/storage v0.2.0 // indirect
 	go.etcd.io/raft/v3 v3.7.0 // indirect
 	go.yaml.in/yaml/v3 v3.0.5 // indirect
 	golang.org/x/crypto v0.60.0 // indirect
