@@ -99,32 +99,47 @@ func (n *Node) expire(ctx context.Context) error {
 // A node of a cluster fails if a write finds no room, and a cluster without a majority cannot remove records. So the node
 // must notice a full disk before appends have used up the reserve, however fast they are.
 func (n *Node) checkDisk() core.Room {
-	n.nextDiskCheck = n.limiter.appended.Load() + n.opts.Core.SegmentBytes/diskChecks
-	room := n.room()
+	room, bytes := n.room()
+	n.nextDiskCheck = n.limiter.appended.Load() + bytes/diskChecks
 	n.core.SetRoom(room)
 	return room
 }
 
-// room returns for which records the disk has room.
-func (n *Node) room() core.Room {
-	switch free, reserve := n.reserve(); {
+// room returns for which records the disk has room, and the bytes of appends that can change this.
+//
+// The log allocates whole segments in advance, and other programs may fill the disk. So reserved topics may also use what the log
+// has allocated, except for a quarter of a segment, which is for the entries that remove records.
+func (n *Node) room() (room core.Room, bytes int64) {
+	segment := n.opts.Core.SegmentBytes
+	free, reserve := n.Reserve()
+	switch {
 	case free >= reserve:
-		return core.RoomForAll
+		return core.RoomForAll, segment
 	case free >= reserve/3*2:
-		return core.RoomForReserved
+		return core.RoomForReserved, segment
 	}
-	return core.RoomForNone
+	m := n.log.Metrics()
+	allocated := m.UnusedBytes
+	if free < m.PreparedBytes { // otherwise the segment after the prepared one would take the cleaner's room
+		allocated += m.PreparedBytes
+	}
+	segment = min(segment, m.FileBytes) // the first segments are smaller
+	if allocated > segment/4 {
+		return core.RoomForReserved, segment
+	}
+	return core.RoomForNone, segment
 }
 
 // DiskTight reports whether the disk is almost full: it has less than twice the room below which appends are refused. What
 // keeps the disk space of removed records must let go of it then.
 func (n *Node) DiskTight() bool {
-	free, reserve := n.reserve()
+	free, reserve := n.Reserve()
 	return free < 2*reserve
 }
 
-// reserve returns the free bytes of the disk, and how many must stay free. Both are 0 if the disk's size is unknown.
-func (n *Node) reserve() (free, reserve int64) {
+// Reserve returns the free bytes of the disk, and the number below which it has no room for records. Both are 0 if the disk's
+// size is unknown.
+func (n *Node) Reserve() (free, reserve int64) {
 	free, size := n.opts.Free()
 	return free, min(reserveSegments*n.opts.Core.SegmentBytes, size/maxReserve)
 }
@@ -154,7 +169,7 @@ func (n *Node) newCleaner(ctx context.Context) *cleaner.Cleaner {
 		CompactionMemory: int64(n.opts.MemoryBytes) / 8 * 3, ReservedTopics: n.opts.Core.ReservedTopics,
 		Free: func() (free, size int64) {
 			free, size = n.opts.Free()
-			if n.room() != core.RoomForAll {
+			if _, reserve := n.Reserve(); free < reserve {
 				free = 0 // the reserve of a small disk would look like plenty of room to the cleaner
 			}
 			return free, size

@@ -1,17 +1,49 @@
 package server
 
 import (
+	"cmp"
+	"math/bits"
+	"os"
+	"path/filepath"
 	"strconv"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/storage"
 )
 
+// diskSegments is the number of segments that must fit on a disk. Three are the node's reserve, the warning comes three earlier,
+// and only a deadline cleans the newest ones.
+const diskSegments = 16
+
+// fitSegments lowers the size of segments if the disk is small. Otherwise the allocation of one segment could take the whole reserve.
+func (o *MemberOptions) fitSegments() {
+	dir := o.Dir
+	for _, err := os.Stat(dir); err != nil && dir != filepath.Dir(dir); _, err = os.Stat(dir) { // the log creates the directory
+		dir = filepath.Dir(dir)
+	}
+	_, size := diskSpace(dir)
+	if size == 0 || size/diskSegments >= cmp.Or(o.Storage.SegmentBytes, storage.DefaultSegmentBytes) {
+		return
+	}
+	o.Storage.SegmentBytes = 1 << (bits.Len64(uint64(max(size/diskSegments, storage.MinSegmentBytes))) - 1)
+	o.Server.Logger.Info("the disk is small, so segments are smaller than --segment-size", "disk_bytes", size, "segment_bytes", o.Storage.SegmentBytes)
+}
+
+// spaceProblem returns "" unless the disk is almost full.
+func (in *instance) spaceProblem() string {
+	if h := in.hostStatus(); health.DiskAlmostFull(&h) {
+		return health.DiskProblem(&h)
+	}
+	return ""
+}
+
 // hostStatus returns the state of the member's machine.
-func (m *Member) hostStatus() wire.HostStatus {
-	o := &m.opts
+func (in *instance) hostStatus() wire.HostStatus {
+	o := &in.member.opts
 	h := wire.HostStatus{Now: time.Now().UnixMilli(), Settings: map[string]string{
 		"sync": o.Storage.Sync.String(), "retention-age": o.RetentionAge.String(), "retention-size": strconv.FormatInt(o.RetentionBytes, 10),
 		"max-downtime": o.MaxDowntime.String(), "max-partitions": strconv.Itoa(o.Server.MaxPartitions),
@@ -23,6 +55,7 @@ func (m *Member) hostStatus() wire.HostStatus {
 		"election_timeout in cluster.conf": o.Conf.ElectionTimeout.String(), "heartbeat in cluster.conf": o.Conf.Heartbeat.String(),
 	}}
 	h.FreeBytes, h.DiskBytes = diskSpace(o.Dir)
+	_, h.ReserveBytes = in.node.Reserve()
 	h.MaxFiles = maxFiles()
 	return h
 }

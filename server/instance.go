@@ -227,7 +227,7 @@ func (in *instance) serve() {
 // describe adds the connections, the machine and the transactions to a status.
 func (in *instance) describe(st *wire.Status) {
 	stats := in.conns.Stats()
-	st.Version, st.Host = Version, in.member.hostStatus()
+	st.Version, st.Host = Version, in.hostStatus()
 	st.Connections, st.Security.Guests, st.Security.FailedLogins = stats.Connections, stats.Guests, stats.FailedLogins
 	st.Transactions = in.transactionsStatus()
 	st.Erasure.OldDirectories = oldDirectories(in.member.opts.Dir)
@@ -253,10 +253,13 @@ func (in *instance) unprotected() bool {
 	return (!ok || !address.IP.IsLoopback()) && in.users.Open()
 }
 
-// watch reloads the keyring and the users, and notes when the catalog has forgotten producers, until the server stops.
+// watch reloads the keyring and the users, logs a lack of space, and notes when the catalog has forgotten producers, until the
+// server stops.
 func (in *instance) watch() {
 	m, limits := in.member, in.broker.Limits
+	space := broker.Episode{Began: "the disk is almost full", Ended: "the disk has room again"}
 	for warned := false; ; {
+		space.Log(m.logger, in.spaceProblem())
 		_, _ = in.users.Table(limits.Stopping, 5*reloadInterval) // requests get the error
 		if m.keys.Reload(m.logger) {
 			in.cluster.Disconnect()

@@ -108,6 +108,7 @@ func newMember(o MemberOptions) (*Member, error) {
 	if dir, err := filepath.EvalSymlinks(o.Dir); err == nil {
 		o.Dir = dir // so that renameDamaged renames the directory and not the link
 	}
+	o.fitSegments()
 	keys, err := auth.NewKeyring(o.TLS, o.SecretFile)
 	if err != nil {
 		return nil, err

@@ -23,6 +23,9 @@ type Metrics struct {
 	FileBytes      int64 // size of the segments' files, including preallocated space
 	EntryBytes     int64 // size of the entries in these files
 	QueuedBytes    int   // bytes that wait to be written
+	// UnusedBytes is the room that is left in the active segment, and PreparedBytes the size of the next segment's file, or 0.
+	// The disk has allocated both already.
+	UnusedBytes, PreparedBytes int64
 
 	Groups  uint64 // writes; concurrent appends share one
 	Entries uint64 // appended entries
@@ -56,6 +59,12 @@ func (l *Log) Metrics() Metrics {
 	m.FirstOffset, m.EndOffset = l.FirstOffset(), l.EndOffset()
 	m.LastIndex, m.DurableIndex, m.CommittedIndex = l.written.Index, l.durable.Load(), l.visible.committed
 	m.Segments, m.QueuedBytes = len(segments), l.queue.bytes
+	if !l.tail.ending {
+		m.UnusedBytes = max(l.tail.room-l.tail.pos, 0)
+	}
+	if l.next.ready != nil {
+		m.PreparedBytes = l.next.ready.fileSize()
+	}
 	all := l.sizes()
 	m.MappedSegments, m.FileBytes, m.EntryBytes = int(l.mapped.count.Load()), all.files, all.entries
 	m.Syncs, m.SyncTime = uint64(l.stats.syncs.Load()), time.Duration(l.stats.syncTime.Load())

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/internal/health"
@@ -16,9 +17,9 @@ func (a *app) doctorCommand() *cobra.Command {
 		Use:   "doctor <host> <port>",
 		Short: "Look for problems of a cluster, and say what to do",
 		Long: `doctor asks all nodes of a cluster, or a single server, for their state, and looks for problems: nodes that
-do not answer or lag behind, damage, full disks, transactions that hold readers back, limits that clients
-have reached in the last hour, and clocks, settings or versions that differ. It prints the most urgent ones
-first. The exit code is 1 if one is urgent.`,
+do not answer, refuse appends or lag behind, damage, full disks, transactions that hold readers back, limits
+that clients have reached in the last hour, and clocks, settings or versions that differ. It prints the most
+urgent ones first. The exit code is 1 if one is urgent.`,
 		Example: `  zue-client doctor 127.0.0.1 9000`,
 		Args:    wantArgs("host", "port"),
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
@@ -43,7 +44,7 @@ func (a *app) doctor(ctx context.Context, s server) error {
 		fmt.Fprintf(&text, "%s\n", f.Text)
 	}
 	if len(found) == 0 {
-		fmt.Fprintf(&text, "no problems found on %d nodes\n", len(sv.Nodes))
+		fmt.Fprintf(&text, "no problems found on %s\n", english.Plural(len(sv.Nodes), "node", ""))
 	}
 	err = a.print(text.String(), map[string]any{"problems": append([]health.Problem{}, found...)})
 	if err == nil && len(found) > 0 && found[0].Urgent {

@@ -16,7 +16,7 @@ func TestExamine(t *testing.T) {
 	healthy := func(sv *survey) {
 		for i := range sv.Nodes {
 			sv.Nodes[i].Received = now
-			sv.Nodes[i].Status.Host = wire.HostStatus{Now: now.UnixMilli(), FreeBytes: 50, DiskBytes: 100, MaxFiles: 1000, Settings: map[string]string{"sync": "always"}}
+			sv.Nodes[i].Status.Host = wire.HostStatus{Now: now.UnixMilli(), FreeBytes: 50, DiskBytes: 100, ReserveBytes: 1, MaxFiles: 1000, Settings: map[string]string{"sync": "always"}}
 		}
 	}
 	require.Empty(t, fixed(healthy).Problems())
@@ -28,8 +28,9 @@ func TestExamine(t *testing.T) {
 	}{
 		{func(sv *survey) { down(sv, 3) }, true, "node 3 does not answer (connection refused): start it, or check its address"},
 		{func(sv *survey) { sv.Nodes[1].Status.Warnings = []string{"it rains"} }, true, "node 2: it rains"},
-		{func(sv *survey) { sv.Nodes[1].Status.Host.FreeBytes = 8 }, false, "node 2: the disk has only 8 B of 100 B left: shorten the retention of large topics, trim them, or use a larger disk"},
-		{func(sv *survey) { sv.Nodes[1].Status.Host.FreeBytes = 3 }, true, "node 2: the disk has only 3 B of 100 B left: shorten the retention of large topics, trim them, or use a larger disk"},
+		{func(sv *survey) { sv.Nodes[1].Status.Host.FreeBytes = 8 }, false, "node 2: the disk has only 8 B of 100 B left, and is full at 1 B: shorten the retention of large topics, trim them, or use a larger disk"},
+		{func(sv *survey) { sv.Nodes[1].Status.Host.FreeBytes = 3 }, true, "node 2: the disk has only 3 B of 100 B left, and is full at 1 B: shorten the retention of large topics, trim them, or use a larger disk"},
+		{func(sv *survey) { sv.Nodes[1].Status.Host.ReserveBytes = 26 }, true, "node 2: the disk has only 50 B of 100 B left, and is full at 26 B: shorten the retention of large topics, trim them, or use a larger disk"},
 		{func(sv *survey) { sv.Nodes[0].Status.Host.MaxFiles = 50 }, false, "node 1: it may open only 50 files, and needs up to 100: raise the limit (ulimit -n, or LimitNOFILE in its systemd unit)"},
 		{func(sv *survey) {
 			sv.Nodes[0].Status.Limits = []wire.LimitStatus{{Name: "a"}, {Name: "b", Count: 1, SecondsAgo: 4000}, {Name: "c", Count: 3, SecondsAgo: 61.5, Problem: "it is tight"}}

@@ -25,10 +25,21 @@ const (
 	maxClockDifference = 5 * time.Second
 	// recentLimit is how long a limit that has refused or delayed a client is a problem.
 	recentLimit = time.Hour
-	// A disk with less free space than a tenth is a problem. One with less than a twentieth is urgent, as for the alert
-	// ZueDiskAlmostFull.
+	// A disk with less free space than a tenth is a problem. One with less than a twentieth is almost full.
 	lowDisk, urgentDisk = 10, 20
 )
+
+// DiskAlmostFull reports whether a disk is an urgent problem, as for the alert ZueDiskAlmostFull. On a small disk, the reserve
+// at which refusals begin is more than a twentieth.
+func DiskAlmostFull(h *wire.HostStatus) bool {
+	return h.FreeBytes < max(h.DiskBytes/urgentDisk, 2*h.ReserveBytes)
+}
+
+// DiskProblem describes a disk with little free space, and what to do.
+func DiskProblem(h *wire.HostStatus) string {
+	return fmt.Sprintf("the disk has only %s of %s left, and is full at %s: shorten the retention of large topics, trim them, or use a larger disk",
+		humanize.IBytes(uint64(h.FreeBytes)), humanize.IBytes(uint64(h.DiskBytes)), humanize.IBytes(uint64(h.ReserveBytes)))
+}
 
 // Warnings returns the problems that an operator should look at: the warnings of all nodes, with identical ones merged,
 // and problems between nodes.
@@ -96,9 +107,8 @@ func (c *Cluster) Problems() (found []Problem) {
 			continue
 		}
 		h := n.Status.Host
-		if h.DiskBytes > 0 && h.FreeBytes < h.DiskBytes/lowDisk {
-			add(h.FreeBytes < h.DiskBytes/urgentDisk, "node %d: the disk has only %s of %s left: shorten the retention of large topics, trim them, or use a larger disk",
-				n.ID, humanize.IBytes(uint64(h.FreeBytes)), humanize.IBytes(uint64(h.DiskBytes)))
+		if urgent := DiskAlmostFull(&h); urgent || h.FreeBytes < h.DiskBytes/lowDisk {
+			add(urgent, "node %d: %s", n.ID, DiskProblem(&h))
 		}
 		for _, l := range n.Status.Limits {
 			if ago := time.Duration(l.SecondsAgo) * time.Second; l.Count > 0 && ago < recentLimit {

@@ -52,6 +52,9 @@ type Status struct {
 	// Limits says how often the limits of the server have refused or delayed clients.
 	Limits []LimitStatus `json:"limits,omitempty"`
 
+	// Refusals has an element for each reason, other than a client's mistake, for which a server can refuse or fail appends.
+	Refusals []RefusalStatus `json:"refusals,omitempty"`
+
 	// Warnings are problems that need the attention of an operator, with what to do.
 	Warnings []string `json:"warnings,omitempty"`
 
@@ -76,6 +79,15 @@ type LimitStatus struct {
 	// Count is not 0.
 	SecondsAgo float64 `json:"seconds_ago,omitempty"`
 	Problem    string  `json:"problem,omitempty"`
+}
+
+// RefusalStatus says whether a server refuses or fails appends for one reason.
+type RefusalStatus struct {
+	Reason string `json:"reason"`
+	// Count is the number of batches and runs of single records that have failed since the server's start.
+	Count uint64 `json:"count"`
+	// Problem is set while the next append would fail, or appends have just failed. It says what to do.
+	Problem string `json:"problem,omitempty"`
 }
 
 // ErasureStatus says what keeps removed and overwritten records on the disk of a server.
@@ -126,6 +138,8 @@ type HostStatus struct {
 	// FreeBytes and DiskBytes are the free space and the size of the disk with the log; 0: unknown.
 	FreeBytes int64 `json:"free_bytes"`
 	DiskBytes int64 `json:"disk_bytes"`
+	// ReserveBytes is the free space below which the disk has no room for records.
+	ReserveBytes int64 `json:"reserve_bytes"`
 	// MaxFiles is the number of files and connections that the server may open; 0: unknown.
 	MaxFiles uint64 `json:"max_files"`
 	// Settings has flags of the server by their names, and lines of cluster.conf as "<name> in cluster.conf".

@@ -274,13 +274,16 @@ func (c *Core) quorum() int {
 }
 
 // Refusal returns the error with which this node, as the leader, would now refuse each append to a reserved topic, or nil.
-func (c *Core) Refusal() error {
+func (c *Core) Refusal() error { return c.refusalFor(RoomForReserved) }
+
+// refusalFor returns the error with which this node, as the leader, would now refuse each append that needs this room, or nil.
+func (c *Core) refusalFor(room Room) error {
 	switch {
 	case c.err != nil || !c.leads():
 		return nil
 	case c.solo == nil && !c.justElected() && len(c.inSync()) < c.quorum():
 		return ErrInsufficientISR
-	case !c.quorumHas(RoomForReserved):
+	case !c.quorumHas(room):
 		return ErrDiskFull
 	}
 	return c.lostEnds

@@ -45,6 +45,9 @@ type Status struct {
 	Changing bool
 	// Full reports that this node has [RoomForNone], or that it leads and no quorum of the voters has more room.
 	Full bool
+	// Refusal is the error with which this node, as the leader, would now refuse an append to an ordinary topic, or nil. It is
+	// [ErrNotLeader] while the node leads in place of a static leader.
+	Refusal error
 	// Missing has the nodes that the first start of the cluster is waiting for.
 	Missing []NodeID
 	// Writing is the number of ticks since the oldest unfinished write was issued; 0 if there is none.
@@ -140,6 +143,10 @@ func (c *Core) Status() Status {
 		Last: c.tail.last.Index, Committed: c.visible, End: c.tail.last.Offset,
 		Damage: c.Damage(), Repaired: c.repairs.repaired, FailedRepairs: c.repairs.failed,
 		Full: c.retention.Room == RoomForNone || c.leads() && !c.quorumHas(RoomForReserved),
+	}
+	s.Refusal = c.refusalFor(RoomForAll)
+	if c.leads() && c.interim() {
+		s.Refusal = ErrNotLeader
 	}
 	if len(c.tail.writes) > 0 {
 		s.Writing = c.ticks - c.tail.writes[0].issued

@@ -45,6 +45,7 @@ const maxUserChanges = 10_000
 type userChanges struct {
 	Changes []wire.UserChangeRequest
 	By      auth.Identity
+	Origin  Origin
 }
 
 var changeUsers = onLeader("change users", func(b *Broker, request userChanges) (done struct{}, err error) {
@@ -53,6 +54,13 @@ var changeUsers = onLeader("change users", func(b *Broker, request userChanges) 
 		return done, err
 	}
 	err = b.Users.Change(b.Limits.Aborted, request.Changes, request.By)
+	for _, m := range request.Changes {
+		attrs := []any{"user", m.Name}
+		if m.Grant.Right != 0 {
+			attrs = append(attrs, "right", m.Grant.Right.String(), "on", m.Grant.Pattern)
+		}
+		b.LogChange(request.Origin, err, userEvents[m.Op], attrs...)
+	}
 	switch {
 	case errors.Is(err, storage.ErrNotAtEnd):
 		return done, fault.New(fault.Overloaded, "the users have changed in the meantime: retry")
@@ -83,20 +91,13 @@ func (c *Caller) ChangeUsers(changes ...wire.UserChangeRequest) error {
 		return err
 	}
 	defer leave()
-	_, forwarded, err := changeUsers(c, userChanges{changes, c.id.Author()})
+	_, forwarded, err := changeUsers(c, userChanges{changes, c.id.Author(), c.Origin()})
 	if err != nil {
 		return err
 	}
 	if forwarded {
 		_, _ = b.barrier(b.Limits.Stopping) // the change is committed even if this fails
 		_, _ = b.Users.Table(b.Limits.Stopping, auth.CatchUpWait)
-	}
-	for _, m := range changes {
-		attrs := []any{"user", m.Name, "by", c.id.Name}
-		if m.Grant.Right != 0 {
-			attrs = append(attrs, "right", m.Grant.Right.String(), "on", m.Grant.Pattern)
-		}
-		b.Logger.Info(userEvents[m.Op], attrs...)
 	}
 	return nil
 }
@@ -122,6 +123,7 @@ func (c *Caller) Transfer(m wire.TransferRequest) (wire.TransferResponse, error)
 		next, err = c.broker.Cluster.Transfer(ctx, core.NodeID(m.Node))
 		return err
 	})
+	c.broker.LogChange(c.Origin(), err, "leader changed", "to", next)
 	return wire.TransferResponse{Node: uint16(next)}, err
 }
 
@@ -131,19 +133,25 @@ func (c *Caller) RemoveNodes(m wire.RemoveRequest) (wire.RemoveResponse, error) 
 	for i, n := range m.Nodes {
 		ids[i] = core.NodeID(n)
 	}
-	return wire.RemoveResponse{}, c.changeCluster(func(ctx context.Context) error { return c.broker.Cluster.Remove(ctx, ids) })
+	err := c.changeCluster(func(ctx context.Context) error { return c.broker.Cluster.Remove(ctx, ids) })
+	c.broker.LogChange(c.Origin(), err, "nodes removed", "nodes", m.Nodes)
+	return wire.RemoveResponse{}, err
 }
 
 // AddNode lets a new node join, or changes the address of a node.
 func (c *Caller) AddNode(m wire.AddNodeRequest) (wire.AddNodeResponse, error) {
-	return wire.AddNodeResponse{}, c.changeCluster(func(ctx context.Context) error {
+	err := c.changeCluster(func(ctx context.Context) error {
 		return c.broker.Cluster.Add(ctx, core.Node{ID: core.NodeID(m.Node), Address: m.Address}, m.Leader)
 	})
+	c.broker.LogChange(c.Origin(), err, "node added or replaced", "node", m.Node, "address", m.Address)
+	return wire.AddNodeResponse{}, err
 }
 
 // RaiseLevel raises the cluster's format level.
 func (c *Caller) RaiseLevel(m wire.RaiseLevelRequest) (wire.RaiseLevelResponse, error) {
-	return wire.RaiseLevelResponse{}, c.changeCluster(func(ctx context.Context) error { return c.broker.Node.RaiseLevel(ctx, catalog.Level(m.Level)) })
+	err := c.changeCluster(func(ctx context.Context) error { return c.broker.Node.RaiseLevel(ctx, catalog.Level(m.Level)) })
+	c.broker.LogChange(c.Origin(), err, "format level raised", "format_level", m.Level)
+	return wire.RaiseLevelResponse{}, err
 }
 
 // Chain describes the entry with the record at a global offset, in the log of this node. It is for administrators.

@@ -144,11 +144,15 @@ var contentFaults = []fault.Kind{
 	fault.UnknownProducer, fault.ProducerFenced, fault.SequenceGap,
 }
 
-// noteRefusal logs why a batch was refused, because most of Kafka's clients do not show the reason. It logs at most one
-// line per second.
+// noteRefusal counts a batch that has failed. If its contents are the reason, it logs that, because most of Kafka's clients do not
+// show it. It logs at most one line per second.
 func (b *Broker) noteRefusal(client string, to *PartitionRef, err error) {
 	f, isFault := errors.AsType[*fault.Error](err)
-	if !isFault || !slices.Contains(contentFaults, f.Kind) {
+	if !isFault {
+		return
+	}
+	if !slices.Contains(contentFaults, f.Kind) {
+		b.noteFailure(f)
 		return
 	}
 	count, now := b.refusals.count.Add(1), time.Now().Unix()

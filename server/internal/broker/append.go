@@ -10,6 +10,7 @@ import (
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -231,6 +232,9 @@ func (e *entry) batchesDone(done *core.Append) {
 
 func (e *entry) recordsDone(first uint64, leader core.NodeID, err error) {
 	e.of.First, e.of.Err = first, e.broker.faultOf(err, leader)
+	if err != nil {
+		e.broker.noteFailure(fault.Of(e.of.Err))
+	}
 	e.finish()
 }
 
@@ -271,6 +275,7 @@ func (r *Run) Takes(partition uint32, size int) bool {
 func (c *Caller) AddRecord(r *Run, partition uint32, rec batch.Record, size int) error {
 	if len(r.records) == 0 {
 		if _, err := c.ResolveOnLeader(wire.RightWrite, &PartitionRef{number: partition}); err != nil {
+			c.broker.noteRefusal(c.Meter.Owner(), &PartitionRef{number: partition}, err)
 			return err
 		}
 		policy, _ := c.broker.policy(partition)

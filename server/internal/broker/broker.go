@@ -61,13 +61,15 @@ type Broker struct {
 	snapshots   sync.Map // has the *storage.Snapshot of each backup as a key
 	sentRecords atomic.Uint64
 	refusals    refusals
-	tasks       sync.WaitGroup // the scrub, and the watches of backups
+	outages     outages
+	tasks       sync.WaitGroup // the scrub, logOutages, and the watches of backups
 }
 
-// New returns a broker, and starts its scrubs. The caller must call Wait.
+// New returns a broker, and starts its goroutines. The caller must call Wait.
 func New(o Options) *Broker {
 	b := &Broker{Options: o, catalog: o.Node.Catalog(), deadlines: newDeadlines(o.Limits.Stopping)}
 	b.partitions, b.committed = o.Node.Partitions().With(partition.ReadUncommitted), o.Node.Partitions().With(partition.ReadCommitted)
+	b.tasks.Go(b.logOutages)
 	if o.ScrubInterval > 0 {
 		b.tasks.Go(b.scrubRegularly)
 	}

@@ -1,14 +1,12 @@
 package broker
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"time"
 
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server/internal/limit"
@@ -42,11 +40,17 @@ func (c *Caller) Status() (wire.Status, error) {
 			st.Topics.Busiest = append(st.Topics.Busiest, wire.TopicStatus(l))
 		}
 	}
-	if err := cmp.Or(m.Failed, b.Node.Err()); err != nil && !errors.Is(err, replication.ErrStopped) {
+	if err := b.failure(); err != nil {
 		st.Failed = err.Error()
 	}
 	st.LiveBytes, st.DeadBytes = b.Node.Usage()
 	b.Cluster.Describe(&st, b.Sync)
+	st.Refusals = b.refusalStatus()
+	for r, refusal := range st.Refusals {
+		if refusal.Problem != "" && reason(r) != logFailed { // st.Failed says that
+			st.Warnings = append(st.Warnings, refusal.Problem)
+		}
+	}
 	if n := b.badPlaces.Load(); n > 0 && st.Role == wire.RoleAlone { // the node forgets damage that it cannot repair
 		st.Cluster.Damaged = int(n)
 		st.Warnings = append(st.Warnings, "the log is damaged, and a single server cannot repair it: restore a backup, or stop the server and run zue-server salvage")

@@ -264,6 +264,7 @@ func (c *Caller) changeWithinLimits(request topicChanges) (refused []*fault.Erro
 		limits.Reached.Partitions.Add()
 		return nil, errPartitionRate
 	}
+	request.Origin = c.Origin()
 	refused, forwarded, err := changeTopics(c, request)
 	if err == nil && len(refused) != len(request.Changes) {
 		err = fault.New(fault.IO, "the leader has answered %d of %d changes", len(refused), len(request.Changes))
@@ -286,6 +287,7 @@ func (c *Caller) changeWithinLimits(request topicChanges) (refused []*fault.Erro
 type topicChanges struct {
 	Changes               []catalog.Change
 	DryRun, Administrator bool
+	Origin                Origin
 }
 
 // changeTopics returns nil or a fault for each change.
@@ -298,7 +300,7 @@ var changeTopics = onLeader("change topics", func(b *Broker, request topicChange
 	}
 	var errs []error
 	if !request.DryRun {
-		errs, err = b.Node.ChangeTopics(b.Limits.Aborted, request.Changes)
+		errs, err = b.appendChanges(request.Origin, request.Changes)
 	} else if _, err = b.barrier(b.Limits.Stopping); err == nil {
 		errs = b.catalog.Check(request.Changes)
 	}
@@ -313,6 +315,22 @@ var changeTopics = onLeader("change topics", func(b *Broker, request topicChange
 	}
 	return refused, err
 })
+
+// appendChanges is like [replication.Node.ChangeTopics], and logs the changes.
+func (b *Broker) appendChanges(origin Origin, changes []catalog.Change) (refused []error, err error) {
+	a := core.NewChanges(changes...)
+	err = b.Node.Append(b.Limits.Aborted, a)
+	offset := b.offsetOf(a, err)
+	if err == nil {
+		refused = a.ChangeErrors
+	}
+	for i := range changes {
+		if err != nil || refused[i] == nil {
+			b.logChangeAt(offset, origin, err, topicEvents[changes[i].Op], topicAttrs(&changes[i])...)
+		}
+	}
+	return refused, err
+}
 
 // checkRoom returns a fault if the disks have room only for removing records. The node accepts trims and settings even then,
 // and enough of them would fill the disks and stop all nodes. So only administrators may make them.
@@ -344,7 +362,15 @@ func (c *Caller) Trim(p PartitionRef, before uint64) (start uint64, err error) {
 			return 0, err
 		}
 	}
-	if err := b.Node.Append(b.Limits.Aborted, core.NewStarts(0, catalog.Start{Partition: number, Offset: before})); err != nil {
+	a := core.NewStarts(0, catalog.Start{Partition: number, Offset: before})
+	err = b.Node.Append(b.Limits.Aborted, a)
+	if !p.named {
+		p.topic, _ = b.names.lookup(b.catalog, number)
+		t, _ := b.catalog.Lookup(p.topic)
+		p.index = int32(slices.Index(t.Partitions, number))
+	}
+	b.logChangeAt(b.offsetOf(a, err), c.Origin(), err, "partition trimmed", "topic", p.topic, "partition", p.index, "before", before)
+	if err != nil {
 		return 0, b.Fault(err)
 	}
 	bounds, err := b.catalog.Usage(number)

@@ -70,11 +70,13 @@ type Cluster struct {
 	id    uint64               // 0: the node is in no cluster yet
 	nodes []core.Node          // with an address, sorted by ID; never changed in place
 	since map[uint16]time.Time // when links first found a link down
+	last  Observation
 }
 
 // New returns a cluster that connects to no node until SetNodes is called. The caller must close it.
 func New(o Options) (_ *Cluster, err error) {
 	c := &Cluster{o: o, started: make(chan struct{}), since: map[uint16]time.Time{}}
+	c.last.At, c.last.Led = time.Now(), time.Now()
 	c.only.Store(o.Identity.Alone || !o.Identity.Member && !o.Join && len(o.Conf.Nodes) == 1)
 	if o.Identity.Member {
 		c.id = o.Identity.Cluster

@@ -1,20 +1,50 @@
 package cluster
 
 import (
+	"errors"
 	"slices"
 	"time"
 
 	"github.com/zue-log/zue/replication/core"
 )
 
-// monitor reads the status of the node four times per election timeout, and logs what operators should know, until the node or
-// the cluster stops.
+// maxMonitorInterval is the longest time between two readings of the node's status, unless the node is stuck.
+const maxMonitorInterval = 250 * time.Millisecond
+
+// Observation is the latest status that the node has given.
+type Observation struct {
+	core.Status
+	At time.Time
+	// Led is the last time at which the node knew a leader that takes appends, or needed none.
+	Led time.Time
+}
+
+// Observation returns the latest status. It does not call the node, so it also works while the node waits for its disk.
+func (c *Cluster) Observation() Observation {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.last
+}
+
+// keep makes a status the latest one.
+func (c *Cluster) keep(st *core.Status) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.last.Status, c.last.At = *st, time.Now()
+	outside := st.Role == core.RoleRemoved || st.Role == core.RoleWaiting && len(st.Missing) == 0
+	if outside || st.Leader != 0 && !errors.Is(st.Refusal, core.ErrNotLeader) {
+		c.last.Led = c.last.At
+	}
+}
+
+// monitor reads the status of the node at least four times per election timeout, and logs what operators should know, until the
+// node or the cluster stops.
 func (c *Cluster) monitor() {
 	var inSync map[core.PeerID]bool
 	var missing []core.NodeID
 	for {
 		select {
-		case <-time.After(max(c.o.Conf.ElectionTimeout/4, 10*time.Millisecond)):
+		case <-time.After(min(max(c.o.Conf.ElectionTimeout/4, 10*time.Millisecond), maxMonitorInterval)):
 		case <-c.ctx.Done():
 			return
 		}
@@ -23,6 +53,7 @@ func (c *Cluster) monitor() {
 			return
 		}
 		c.observe(&st)
+		c.keep(&st)
 		inSync = c.logInSync(&st, inSync)
 		if len(st.Missing) > 0 && !slices.Equal(st.Missing, missing) {
 			c.o.Logger.Info("the first start of the cluster is waiting for other nodes", "node", c.o.Self, "missing", c.nodeList(st.Missing))

@@ -37,6 +37,7 @@ func (c *Cluster) Describe(st *wire.Status, sync storage.SyncPolicy) {
 		}
 		return
 	}
+	c.keep(&s)
 	st.Role, st.EndOffset = string(s.Role), s.End
 	if s.Cluster != 0 {
 		out.ID, out.Incarnation = fmt.Sprintf("%016x", s.Cluster), incarnation(s.Self)
@@ -61,7 +62,7 @@ func (c *Cluster) Describe(st *wire.Status, sync storage.SyncPolicy) {
 		st.Role, st.SyncMeaning = wire.RoleAlone, meaning(sync)
 		return
 	}
-	st.Warnings = append(st.Warnings, c.warnings(st, &s, links, sync)...)
+	st.Warnings = append(st.Warnings, c.warnings(&s, links, sync)...)
 }
 
 // numbers returns the node numbers of peers in ascending order, without duplicates.
@@ -101,13 +102,12 @@ func (c *Cluster) fillReplicas(out *wire.ClusterStatus, s *core.Status) {
 }
 
 // warnings returns the problems that need the attention of an operator.
-func (c *Cluster) warnings(st *wire.Status, s *core.Status, links map[core.NodeID]peerLink, sync storage.SyncPolicy) (w []string) {
+func (c *Cluster) warnings(s *core.Status, links map[core.NodeID]peerLink, sync storage.SyncPolicy) (w []string) {
 	warn := func(is bool, format string, args ...any) {
 		if is {
 			w = append(w, fmt.Sprintf(format, args...))
 		}
 	}
-	out := st.Cluster
 	warn(s.Role == core.RoleWaiting && len(s.Missing) > 0,
 		"the cluster has not started yet: its first start needs all nodes of cluster.conf; start %s", c.nodeList(s.Missing))
 	warn(s.Role == core.RoleWaiting && len(s.Missing) == 0,
@@ -117,9 +117,6 @@ func (c *Cluster) warnings(st *wire.Status, s *core.Status, links map[core.NodeI
 	warn(s.Role == core.RoleJoining, "this node does not vote yet, and does not count for the quorum: it becomes a voter when it has caught up, "+
 		"and together with another new node if the number of voters would be even")
 	warn(s.Role == core.RoleRemoved, "this node was removed from the cluster and gets no new records: stop it")
-	warn(s.Role != core.RoleWaiting && s.Role != core.RoleRemoved && s.Leader == 0, "no leader is known, so appends are refused: if this lasts, start more nodes")
-	warn(s.Role == core.RoleLeader && out.InSync < out.Quorum,
-		"only %d voters are in sync, and the quorum is %d, so appends are refused: start more nodes", out.InSync, out.Quorum)
 	members := append(numbers(s.Voters), numbers(s.Learners)...)
 	for _, n := range c.list() {
 		warn(s.Role == core.RoleLeader && !slices.Contains(members, uint16(n.ID)),

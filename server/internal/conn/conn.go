@@ -64,6 +64,7 @@ type Conn struct {
 func newConn(s *Server, socket net.Conn) *Conn {
 	c := &Conn{server: s, socket: socket, stream: socket, try: transport.TryWriter(socket), Meter: s.Limits.NewMeter(originOf(socket).String())}
 	c.hangUp, c.Meter.BeforeWait, c.answers.owner = c.HangUp, c.Pause, c.Meter.Owner()
+	c.Meter.Client = socket.RemoteAddr()
 	c.Meter.Gone = func() bool { return transport.PeerClosed(socket) }
 	return c
 }

@@ -3,8 +3,10 @@ package coordinator
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/zue-log/zue/net/wire"
@@ -31,6 +33,9 @@ func (o *Offset) partition() groups.Partition {
 	return groups.Partition{Topic: o.Partition.Topic(), Index: o.Partition.Index(), Number: o.Partition.Number()}
 }
 
+// name returns the topic and the index of a partition that has been resolved.
+func (o *Offset) name() string { return fmt.Sprint(o.Partition.Topic(), "/", o.Partition.Index()) }
+
 // resolve sets Err for each partition that is unknown, or on whose topic the caller lacks a right.
 func (c *Coordinator) resolve(caller *broker.Caller, right wire.Right, offsets []Offset) error {
 	if err := c.runner.Load(c.broker.Limits.Stopping); err != nil { // otherwise a name could still mean a deleted topic
@@ -53,10 +58,50 @@ func concernsNode(err error) bool {
 
 // Commit stores offsets in one entry. It needs the right read on the group, and on each topic. The caller pays for them. r has
 // the sender and the retention. Commit sets Err for each offset, unless it returns an error.
-func (c *Coordinator) Commit(caller *broker.Caller, group string, r groups.CommitRequest, offsets []Offset) error {
-	return c.commit(caller, group, &r, offsets, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+//
+// A commit by no member is logged, because that is how tools reset a group. But consumers that choose their own partitions send
+// the same request all the time. So if repeated says that the connection's last commit was for this group, only a step back is logged.
+func (c *Coordinator) Commit(caller *broker.Caller, group string, r groups.CommitRequest, offsets []Offset, repeated bool) error {
+	reset := false
+	err := c.commit(caller, group, &r, offsets, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+		reset = r.Generation < 0 && (!repeated || stepsBack(m, group, &r))
 		return m.Commit(now, group, &r)
 	})
+	if reset {
+		c.logOffsets(caller, "offsets set", group, offsets, func(o *Offset) string { return fmt.Sprint(o.name(), ":", o.Next) })
+	}
+	return err
+}
+
+// stepsBack reports whether a commit lowers an offset of a group.
+func stepsBack(m *txn.Machine, group string, r *groups.CommitRequest) bool {
+	for p, o := range r.Offsets {
+		if old, ok := m.Offset(group, p); ok && o.Next < old.Next {
+			return true
+		}
+	}
+	return false
+}
+
+// maxLoggedOffsets is the number of offsets that a line of the log names.
+const maxLoggedOffsets = 20
+
+// logOffsets logs a change of the offsets that have no error, unless there are none.
+func (c *Coordinator) logOffsets(caller *broker.Caller, event, group string, offsets []Offset, describe func(*Offset) string) {
+	var named []string
+	count := 0
+	for i := range offsets {
+		if offsets[i].Err != nil {
+			continue
+		}
+		count++
+		if count <= maxLoggedOffsets {
+			named = append(named, describe(&offsets[i]))
+		}
+	}
+	if count > 0 {
+		c.broker.LogChange(caller.Origin(), nil, event, "group", group, "count", count, "offsets", strings.Join(named, " "))
+	}
 }
 
 // commit completes r with the valid offsets, and makes the change that decide returns for it.
@@ -191,8 +236,12 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 			change, partitions = m.Delete(now, group, partitions, false)
 			return change, nil
 		})
-		if err != nil || len(partitions) == 0 {
+		if err != nil {
 			return err
+		}
+		if len(partitions) == 0 {
+			c.broker.LogChange(caller.Origin(), nil, "group deleted", "group", group)
+			return nil
 		}
 	}
 }
@@ -237,8 +286,12 @@ func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets
 				o.Err = fault.Subscribed
 			}
 		}
-		if err != nil || len(partitions) == 0 {
+		if err != nil {
 			return err
+		}
+		if len(partitions) == 0 {
+			c.logOffsets(caller, "offsets deleted", group, offsets, (*Offset).name)
+			return nil
 		}
 	}
 }

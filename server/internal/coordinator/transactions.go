@@ -38,7 +38,7 @@ func (c *Coordinator) InitTransactions(caller *broker.Caller, r txn.Request, tim
 		return m.Init(now, r, timeout, caller.Meter.Owner())
 	})
 	if err == nil && before.State == txn.Ongoing && before.Age >= loggedAge {
-		c.broker.Logger.Info("a new producer or an operator has aborted a transaction", "transactional_id", r.ID, "age", before.Age, "by", caller.Meter.Owner())
+		c.broker.LogChange(caller.Origin(), nil, "a new producer or an operator has aborted a transaction", "transactional_id", r.ID, "age", before.Age)
 	}
 	return next, err
 }

@@ -41,7 +41,10 @@ func offsetCommit(s *session, r *kmsg.OffsetCommitRequest, a *kmsg.OffsetCommitR
 	if r.RetentionTimeMillis != -1 {
 		commit.Retention = &r.RetentionTimeMillis
 	}
-	refused := s.options.Coordinator.Commit(&s.caller, r.Group, commit, offsets)
+	refused := s.options.Coordinator.Commit(&s.caller, r.Group, commit, offsets, s.committedTo == r.Group)
+	if refused == nil && len(offsets) > 0 && offsets[0].Err == nil {
+		s.committedTo = r.Group
+	}
 	for _, t := range r.Topics {
 		if len(t.Partitions) == 0 && refused == nil && s.mayRead(partitionRef(r.Version >= offsetsByID, t.Topic, t.TopicID, 0)) {
 			continue

@@ -60,6 +60,8 @@ type session struct {
 	streaming bool     // the session does not expect a long wait: see run
 	longPoll  longPoll // waits for records; without a fetch, the session waits for a request
 
+	committedTo string // the group of the last commit of offsets
+
 	fetchSession fetchSession
 	prepared     *broker.Prepared // for the next fetch; may be nil
 	slowFetcher  bool             // the last prepared answer has expired

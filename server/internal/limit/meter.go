@@ -2,6 +2,7 @@ package limit
 
 import (
 	"context"
+	"net"
 	"runtime"
 	"time"
 )
@@ -32,6 +33,8 @@ type Meter struct {
 	Gone       func() bool
 	// Account has all memory of the connection, also that of the protocol's buffers.
 	Account *Account
+	// Client is the address of the connection's client, or nil.
+	Client net.Addr
 
 	limits  *Limits
 	request int           // bytes until the current request is answered

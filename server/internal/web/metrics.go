@@ -120,6 +120,7 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	gauge("zue_log_failed", "1 if the log takes no more appends until the server is restarted.", truth(s.Failed != ""))
 	gauge("zue_disk_free_bytes", "Free space on the disk of the log.", float64(s.Host.FreeBytes))
 	gauge("zue_disk_size_bytes", "Size of the disk of the log.", float64(s.Host.DiskBytes))
+	gauge("zue_disk_reserve_bytes", "Free space below which the disk has no room for records.", float64(s.Host.ReserveBytes))
 	total("zue_cold_read_bytes_total", "Bytes that reads of records did not find in the page cache.", float64(s.Log.LoadedBytes))
 	total("zue_cold_read_seconds_total", "Time for which these reads waited for the disk.", s.Log.LoadTime.Seconds())
 	total("zue_damaged_reads_total", "Reads that found damage.", float64(s.Log.Corruptions))
@@ -154,7 +155,7 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	gauge("zue_partitions", "Partitions of all topics.", float64(s.Topics.Partitions))
 	gauge("zue_partitions_limit", "Limit of the partitions of all topics.", float64(s.Topics.MaxPartitions))
 	gauge("zue_format_level", "Format level of the cluster.", float64(s.FormatLevel))
-	gauge("zue_is_leader", "1 if this server accepts appends.", truth(s.Role == wire.RoleLeader || s.Role == wire.RoleAlone))
+	gauge("zue_is_leader", "1 if this server leads.", truth(s.Role == wire.RoleLeader || s.Role == wire.RoleAlone))
 	gauge("zue_has_leader", "1 if this server knows which node leads.", truth(s.Cluster.Leader != 0))
 	total("zue_failed_repairs_total", "Repairs that this node has given up, until it finds the damage again.", float64(s.Cluster.FailedRepairs))
 	gauge("zue_damaged_places", "Damaged places in the log that are not repaired yet.", float64(s.Cluster.Damaged))
@@ -173,6 +174,8 @@ var (
 	partitionLag   = prometheus.NewDesc("zue_group_partition_lag_records", "Like zue_group_lag_records, for the partitions with the largest lag.", []string{"group", "topic", "partition"}, nil)
 	groupMembers   = prometheus.NewDesc("zue_group_members", "Members of a consumer group, as the leader knows it.", []string{"group"}, nil)
 	transactionAge = prometheus.NewDesc("zue_oldest_transaction_age_seconds", "Age of the oldest open transaction on the leader, or 0. After 15 minutes, the label names it.", []string{"transactional_id"}, nil)
+	refusing       = prometheus.NewDesc("zue_refusing_appends", "1 while the next append would fail for a reason that is not the client's, or appends have just failed for it.", []string{"reason"}, nil)
+	failedAppends  = prometheus.NewDesc("zue_failed_appends_total", "Appends that were refused or have failed for a reason that is not the client's.", []string{"reason"}, nil)
 	limitReached   = prometheus.NewDesc("zue_limit_reached_total", "How often a limit has refused or delayed a client; the limit \"panic\" counts panics in requests.", []string{"limit"}, nil)
 )
 
@@ -220,6 +223,10 @@ func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 	}
 	for _, l := range s.Limits {
 		send(limitReached, prometheus.CounterValue, float64(l.Count), l.Name)
+	}
+	for _, r := range s.Refusals {
+		send(refusing, prometheus.GaugeValue, truth(r.Problem != ""), r.Reason)
+		send(failedAppends, prometheus.CounterValue, float64(r.Count), r.Reason)
 	}
 	age, id := s.oldestTransaction()
 	send(transactionAge, prometheus.GaugeValue, age, id)

@@ -1,0 +1,208 @@
+package broker
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/limit"
+)
+
+// An outage is a time in which a node refuses or fails appends for a reason that is not the client's. The state of the node shows
+// most outages, also while no client appends. Failed appends show the others. The status, the metrics and the log all take their
+// outages from refusalStatus.
+
+const (
+	// outageInterval is the time between two looks for outages.
+	outageInterval = 250 * time.Millisecond
+	// leaderlessAfter is how long a node may know no leader. So an ordinary election or transfer is no outage.
+	leaderlessAfter = 3 * time.Second
+	// stuckAfter is how long a node may wait for its disk. It is the default timeout of appends.
+	stuckAfter = 5 * time.Second
+	// failureLasts is how long an outage lasts after a failed append, if the node's state does not explain the failure.
+	failureLasts = 10 * time.Second
+	// stateLag is how long after a look at the node's state that state still explains a failure.
+	stateLag = time.Second
+)
+
+// reason is the cause of an outage.
+type reason int
+
+const (
+	diskFull reason = iota
+	diskStuck
+	logFailed
+	ioError
+	noLeader
+	notInSync
+	timedOut
+	overloaded
+	numReasons
+)
+
+// reasons has the label of each reason, and what to do about it. docs/monitoring.md lists them.
+var reasons = [numReasons]struct{ label, remedy string }{
+	diskFull:   {"disk_full", freeSpace},
+	diskStuck:  {"disk_stuck", "check the disk"},
+	logFailed:  {"log_failed", "correct the cause, and restart the server"},
+	ioError:    {"io_error", "check the disk, and look at the server's log"},
+	noLeader:   {"no_leader", "start more nodes, or check the network between them"},
+	notInSync:  {"not_in_sync", "start more nodes, or check their disks and the network"},
+	timedOut:   {"timeout", "check the disks of all nodes, and the network between them"},
+	overloaded: {"overloaded", `look at the limits that "zue-client doctor" names`},
+}
+
+// outages has what the broker knows about each reason.
+type outages struct {
+	mu sync.Mutex
+	of [numReasons]struct {
+		failures uint64
+		last     *fault.Error // the last failure
+		failedAt time.Time
+		shownAt  time.Time // when the node's state last showed the reason
+	}
+}
+
+// reasonOf returns the reason for a failed append. ok is false if the client is the cause.
+func (b *Broker) reasonOf(f *fault.Error) (r reason, ok bool) {
+	switch f.Kind {
+	case fault.DiskFull:
+		return diskFull, true
+	case fault.IO:
+		if b.Log.Err() != nil {
+			return logFailed, true
+		}
+		return ioError, true
+	case fault.NotLeader, fault.QuorumFailed:
+		return noLeader, true
+	case fault.NotEnoughReplicas:
+		return notInSync, !errors.Is(f, catalog.ErrNoTransaction)
+	case fault.Timeout:
+		return timedOut, true
+	case fault.Overloaded:
+		return overloaded, true
+	}
+	return 0, false
+}
+
+// noteFailure counts a failed append, unless the client is the cause. It does not call the node.
+func (b *Broker) noteFailure(f *fault.Error) {
+	r, ok := b.reasonOf(f)
+	if !ok {
+		return
+	}
+	b.outages.mu.Lock()
+	defer b.outages.mu.Unlock()
+	switch o := &b.outages.of[r]; {
+	case r != noLeader:
+		o.failures, o.last, o.failedAt = o.failures+1, f, time.Now()
+	case f.Leader == "" && time.Since(o.shownAt) < stateLag: // otherwise the client finds the leader at once
+		o.failures++
+	}
+}
+
+// failure returns the error because of which the node takes no appends until it is restarted, or nil.
+func (b *Broker) failure() error {
+	if err := cmp.Or(b.Log.Err(), b.Node.Err()); !errors.Is(err, replication.ErrStopped) {
+		return err
+	}
+	return nil
+}
+
+// obstacles returns why the next append would fail, as far as the node's state shows it. It does not call the node.
+func (b *Broker) obstacles() (found [numReasons]string) {
+	if err := b.failure(); err != nil {
+		found[logFailed] = err.Error()
+		return found
+	}
+	st := b.Cluster.Observation()
+	if b.Node.Err() == nil && time.Since(st.At)+time.Duration(st.Writing)*b.Cluster.Tick() > stuckAfter {
+		found[diskStuck] = fmt.Sprintf("the node has waited for more than %v", stuckAfter)
+	}
+	switch {
+	case st.At.Sub(st.Led) > leaderlessAfter:
+		found[noLeader] = "no leader is known"
+	case errors.Is(st.Refusal, core.ErrDiskFull) && st.Alone:
+		found[diskFull] = "the disk is full"
+	case errors.Is(st.Refusal, core.ErrDiskFull):
+		found[diskFull] = "the disks of too many nodes are full"
+	case errors.Is(st.Refusal, core.ErrInsufficientISR):
+		found[notInSync] = fmt.Sprintf("fewer than %d voters are in sync", st.Quorum)
+	case st.Refusal != nil && !errors.Is(st.Refusal, core.ErrNotLeader):
+		found[ioError] = st.Refusal.Error()
+	}
+	return found
+}
+
+// refusalStatus returns the state of each reason, in their order. It does not call the node.
+func (b *Broker) refusalStatus() []wire.RefusalStatus {
+	obstacles, all := b.obstacles(), make([]wire.RefusalStatus, numReasons)
+	b.outages.mu.Lock()
+	defer b.outages.mu.Unlock()
+	for r, cause := range obstacles {
+		o := &b.outages.of[r]
+		all[r] = wire.RefusalStatus{Reason: reasons[r].label, Count: o.failures}
+		switch {
+		case cause != "":
+			o.shownAt = time.Now()
+			all[r].Problem = fmt.Sprintf("appends are refused (%s): %s", cause, reasons[r].remedy)
+		case time.Since(o.failedAt) < failureLasts && o.failedAt.Sub(o.shownAt) > stateLag:
+			all[r].Problem = fmt.Sprintf("appends have just failed (%s): %s", strings.TrimSuffix(o.last.Message, ": "+freeSpace), reasons[r].remedy)
+		}
+	}
+	return all
+}
+
+// logOutages logs the outages, until the server stops.
+func (b *Broker) logOutages() {
+	var episodes [numReasons]Episode
+	for r := range episodes {
+		episodes[r] = Episode{Began: "appends fail", Ended: "appends no longer fail"}
+	}
+	for limit.Sleep(b.Limits.Stopping, outageInterval) == nil {
+		for r, st := range b.refusalStatus() {
+			episodes[r].Log(b.Logger, st.Problem, "reason", st.Reason, "failed_since_start", st.Count)
+		}
+	}
+}
+
+const (
+	// episodeRepeat is the time between two lines about a problem that lasts.
+	episodeRepeat = time.Minute
+	// episodeQuiet is how long a problem must be gone before it is over. So a problem that comes and goes cannot flood the log.
+	episodeQuiet = 2 * time.Second
+)
+
+// Episode logs a problem when it begins, once a minute while it lasts, and when it is over. Its methods must not be called concurrently.
+type Episode struct {
+	// Began and Ended are the messages of the lines.
+	Began, Ended string
+
+	first, last, logged time.Time // zero while there is no problem
+}
+
+// Log must be called regularly. problem is "" while there is none.
+func (e *Episode) Log(logger *slog.Logger, problem string, attrs ...any) {
+	now := time.Now()
+	if problem == "" {
+		if !e.first.IsZero() && now.Sub(e.last) >= episodeQuiet {
+			logger.Info(e.Ended, append(attrs, "lasted", e.last.Sub(e.first).Round(time.Second))...)
+			*e = Episode{Began: e.Began, Ended: e.Ended}
+		}
+		return
+	}
+	e.first, e.last = cmp.Or(e.first, now), now
+	if now.Sub(e.logged) >= episodeRepeat {
+		logger.Warn(e.Began, append(attrs, "problem", problem)...)
+		e.logged = now
+	}
+}
