@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -377,15 +376,10 @@ func TestFollowerBehindRetention(t *testing.T) {
 // A node whose disk is full stops and logs the reason, while the other nodes continue. It starts again when there is
 // space.
 func TestFullDisk(t *testing.T) {
-	if out, err := exec.Command("unshare", "-rm", "mount", "-t", "tmpfs", "-o", "size=1m", "none", "/mnt").CombinedOutput(); err != nil {
-		harness.Missing(t, "cannot mount a file system: %v: %s", err, out)
-	}
 	withLoad(t, 3, noElections, func(c *cluster, l *load) {
 		full := c.nodes[c.leader().ID%3]
 		full.Kill()
-		full.Wipe()
-		require.NoError(t, os.Mkdir(full.Dir, 0o700))
-		full.Start("unshare", "-rm", "sh", "-c", `mount -t tmpfs -o size=1m none "$1" && shift && exec "$@"`, "sh", full.Dir)
+		full.StartOnDisk("1m")
 		c.waitHealthy()
 		l.appendAll(numbered(strings.Repeat("f", 10_000), 300)...)
 		select {

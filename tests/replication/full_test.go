@@ -3,9 +3,8 @@ package replication
 import (
 	"errors"
 	"fmt"
-	"os"
-	"os/exec"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -13,23 +12,17 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/tests/harness"
 )
 
 // newSmallCluster starts three nodes, each with a disk that has room for 16 segments.
 func newSmallCluster(t *testing.T, flags ...string) *cluster {
 	t.Helper()
-	if out, err := exec.Command("unshare", "-rm", "mount", "-t", "tmpfs", "none", "/mnt").CombinedOutput(); err != nil {
-		harness.Missing(t, "cannot mount a file system: %v: %s", err, out)
-	}
 	c := newCluster(t, 3, "", append(flags, "--segment-size", "1MiB", "--clean-interval", "1s")...)
 	for _, n := range c.nodes {
 		n.Kill()
-		n.Wipe()
-		require.NoError(t, os.Mkdir(n.Dir, 0o700))
 	}
 	for _, n := range c.nodes {
-		n.Start("unshare", "-rm", "sh", "-c", `mount -t tmpfs -o size=16m none "$1" && shift && exec "$@"`, "sh", n.Dir)
+		n.StartOnDisk("16m")
 	}
 	c.waitHealthy()
 	return c
@@ -161,4 +154,25 @@ func TestChangesOnFullDisks(t *testing.T) {
 		return err
 	})
 	s.eventually("an append", appendOne)
+}
+
+// Another program takes the whole disks. The room that the logs have allocated suffices for commits of offsets, and for the abort
+// of a transaction that could not begin.
+func TestDisksFilledByAnotherProgram(t *testing.T) {
+	c := newSmallCluster(t)
+	require.NoError(t, c.dial().CreateTopics(t.Context(), 1, "t-wide"))
+	p := c.newTransactor("idle", time.Hour)
+	c.waitEqual()
+	for _, n := range c.nodes {
+		n.FillDisk(0)
+	}
+	c.eventually("a refusal", func() error {
+		if _, err := c.leader().client().Append(t.Context(), nil, nil); codeOf(err) != wire.CodeLogFull {
+			return fmt.Errorf("the append ends with %v", err)
+		}
+		return nil
+	})
+	require.NoError(t, p.end(false))
+	c.useReserve()
+	c.waitHealthy()
 }

@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. docs/operations.md says what each alert means, and what to do. They expect the label
+# Alert rules for Prometheus. docs/monitoring.md says what each alert means, and what to do. They expect the label
 # job="zue" for all Zue servers, and an instance for each.
 groups:
   - name: zue
@@ -14,14 +14,13 @@ groups:
         labels: {severity: critical}
         annotations: {summary: "no node leads, so appends fail"}
       - alert: ZueRefusesAppends
-        expr: zue_log_failed == 1
+        expr: zue_refusing_appends == 1 or increase(zue_failed_appends_total[2m]) > 0
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.instance }} takes no more appends until it is restarted"}
+        annotations: {summary: "{{ $labels.instance }} refuses or fails appends: {{ $labels.reason }}"}
       - alert: ZueDiskAlmostFull
-        expr: zue_disk_free_bytes < 0.05 * zue_disk_size_bytes
-        for: 1m
+        expr: zue_disk_free_bytes < 0.05 * zue_disk_size_bytes or zue_disk_free_bytes < 2 * zue_disk_reserve_bytes
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.instance }} has less than 5 % of its disk left"}
+        annotations: {summary: "the disk of {{ $labels.instance }} is almost full"}
       - alert: ZueDiskFull24Hours
         expr: predict_linear(zue_disk_free_bytes[6h], 24 * 3600) < 0
         for: 1h

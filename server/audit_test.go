@@ -1,0 +1,117 @@
+package server
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/wire"
+)
+
+// logged returns the lines of all nodes that have a text.
+func (c *testCluster) logged(text string) (lines []string) {
+	for _, n := range c.nodes {
+		for line := range strings.Lines(n.log.String()) {
+			if strings.Contains(line, text) {
+				lines = append(lines, line)
+			}
+		}
+	}
+	return lines
+}
+
+// requireChange checks that root has made a change, and that it was logged once.
+func (c *secureCluster) requireChange(change string) {
+	c.t.Helper()
+	lines := c.logged(change + " by=")
+	require.Len(c.t, lines, 1, change)
+	require.Regexp(c.t, ` by=root client=127\.0\.0\.1:\d+ global_offset=\d+\n`, lines[0])
+}
+
+func TestChangesOfTopicsAndUsersAreLogged(t *testing.T) {
+	ctx, c := t.Context(), startSecure(t, 3, false)
+	follower := c.followers(c.led)[0]
+	p := c.login(follower, "root")
+	p.create("forwarded", 2)
+	want := fmt.Sprintf(`msg="topic created" topic=forwarded partitions=2 by=root client=%s global_offset=%d`+"\n", p.LocalAddr(), c.led.Status().EndOffset)
+	require.Contains(t, c.led.log.String(), want)
+
+	require.NoError(t, c.root.AlterTopics(ctx, client.Settings{"retention.ms": "1000000"}, "mine"))
+	require.NoError(t, c.root.SetPartitions(ctx, "mine", 3))
+	mine, err := c.root.Topic(ctx, "mine")
+	require.NoError(t, err)
+	_, err = mine.Partitions()[0].Trim(ctx, 1)
+	require.NoError(t, err)
+	require.NoError(t, c.root.Revoke(ctx, "reader", wire.Grant{Right: wire.RightRead, Pattern: "mi*"}))
+
+	k := c.kafka("root")
+	_, err = k.Broker(int(follower.id)).Request(ctx, &kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new("first-use")}}})
+	require.NoError(t, err)
+	admin := kadm.NewClient(k)
+	_, err = admin.DeleteTopic(ctx, "theirs")
+	require.NoError(t, err)
+	_, err = admin.CreateACLs(ctx, kadm.NewACLs().Allow("User:reader").Topics("acl").Operations(kadm.OpRead).ResourcePatternType(kadm.ACLPatternLiteral))
+	require.NoError(t, err)
+	_, err = admin.ValidateCreateTopics(ctx, 1, -1, nil, "unchanged")
+	require.NoError(t, err)
+	require.Error(t, c.root.DeleteTopics(ctx, "unchanged"))
+	require.Error(t, connect(t, c.led.addr, c.as("reader")).CreateTopics(ctx, 1, "unchanged"))
+
+	for _, change := range []string{
+		`"settings changed" topic=mine settings="retention.ms=1000000"`, `"partitions added" topic=mine partitions=3`,
+		`"partition trimmed" topic=mine partition=0 before=1`, `"topic created" topic=first-use partitions=1`, `"topic deleted" topic=theirs`,
+		`"user added" user=reader`, `"right revoked" user=reader right=read on=mi*`, `"right granted" user=reader right=read on=acl`,
+	} {
+		c.requireChange(change)
+	}
+	require.Empty(t, c.logged("unchanged"))
+}
+
+func TestChangesOfGroupsAreLogged(t *testing.T) {
+	ctx, c := t.Context(), startSecure(t, 1, false)
+	member := c.kafka("root", kgo.ConsumerGroup("members"), kgo.ConsumeTopics("mine"))
+	require.NoError(t, member.CommitRecords(ctx, member.PollFetches(ctx).Records()...))
+	require.Empty(t, c.logged("group=members"))
+
+	admin := kadm.NewClient(c.kafka("root"))
+	commit := func(topic string, at int64) {
+		var offsets kadm.Offsets
+		offsets.AddOffset(topic, 0, at, -1)
+		require.NoError(t, admin.CommitAllOffsets(ctx, "g", offsets))
+	}
+	for _, at := range []int64{5, 6, 7, 2} {
+		commit("mine", at)
+	}
+	commit("theirs", 1)
+	_, err := admin.DeleteOffsets(ctx, "g", kadm.TopicsSet{"mine": {0: {}}})
+	require.NoError(t, err)
+	_, err = admin.DeleteGroup(ctx, "g")
+	require.NoError(t, err)
+	for _, change := range []string{
+		`"offsets set" group=g count=1 offsets=mine/0:5`, `"offsets set" group=g count=1 offsets=mine/0:2`,
+		`"offsets deleted" group=g count=1 offsets=mine/0`, `"group deleted" group=g`,
+	} {
+		c.requireChange(change)
+	}
+	require.Len(t, c.logged("group=g "), 4)
+}
+
+func TestChangesOfNodesAreLogged(t *testing.T) {
+	ctx, c := t.Context(), startSecure(t, 3, false)
+	next := c.followers(c.led)[0].id
+	_, err := c.root.Transfer(ctx, uint16(next))
+	require.NoError(t, err)
+	c.requireChange(fmt.Sprint(`"leader changed" to=`, next))
+	require.NoError(t, c.root.AddNode(ctx, 4, "127.0.0.1:1"))
+	c.requireChange(`"node added or replaced" node=4 address=127.0.0.1:1`)
+	require.NoError(t, c.root.Remove(ctx, 4))
+	c.requireChange(`"nodes removed" nodes=[4]`)
+	require.Error(t, c.root.RaiseLevel(ctx, 200))
+	require.Empty(t, c.logged("format level raised"))
+}
