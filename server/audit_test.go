@@ -1,7 +1,9 @@
 package server
 
 import (
+	"context"
 	"fmt"
+	"net"
 	"strings"
 	"testing"
 
@@ -37,10 +39,17 @@ func (c *secureCluster) requireChange(change string) {
 func TestChangesOfTopicsAndUsersAreLogged(t *testing.T) {
 	ctx, c := t.Context(), startSecure(t, 3, false)
 	follower := c.followers(c.led)[0]
-	p := c.login(follower, "root")
-	p.create("forwarded", 2)
-	want := fmt.Sprintf(`msg="topic created" topic=forwarded partitions=2 by=root client=%s global_offset=%d`+"\n", p.LocalAddr(), c.led.Status().EndOffset)
-	require.Contains(t, c.led.log.String(), want)
+	var local net.Addr // of the client's last connection, which is the one to the follower
+	k := c.kafka("root", kgo.Dialer(func(_ context.Context, _, address string) (net.Conn, error) {
+		conn := dial(t, address)
+		local = conn.LocalAddr()
+		return conn, nil
+	}))
+	firstUse := kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new("first-use")}}}
+	_, err := k.Broker(int(follower.id)).Request(ctx, &firstUse)
+	require.NoError(t, err)
+	want := `msg="topic created" topic=first-use partitions=1 by=root client=%s global_offset=%d` + "\n"
+	require.Contains(t, c.led.log.String(), fmt.Sprintf(want, local, c.led.Status().EndOffset))
 
 	require.NoError(t, c.root.AlterTopics(ctx, client.Settings{"retention.ms": "1000000"}, "mine"))
 	require.NoError(t, c.root.SetPartitions(ctx, "mine", 3))
@@ -50,10 +59,7 @@ func TestChangesOfTopicsAndUsersAreLogged(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, c.root.Revoke(ctx, "reader", wire.Grant{Right: wire.RightRead, Pattern: "mi*"}))
 
-	k := c.kafka("root")
-	_, err = k.Broker(int(follower.id)).Request(ctx, &kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new("first-use")}}})
-	require.NoError(t, err)
-	admin := kadm.NewClient(k)
+	admin := kadm.NewClient(c.kafka("root"))
 	_, err = admin.DeleteTopic(ctx, "theirs")
 	require.NoError(t, err)
 	_, err = admin.CreateACLs(ctx, kadm.NewACLs().Allow("User:reader").Topics("acl").Operations(kadm.OpRead).ResourcePatternType(kadm.ACLPatternLiteral))
@@ -65,7 +71,7 @@ func TestChangesOfTopicsAndUsersAreLogged(t *testing.T) {
 
 	for _, change := range []string{
 		`"settings changed" topic=mine settings="retention.ms=1000000"`, `"partitions added" topic=mine partitions=3`,
-		`"partition trimmed" topic=mine partition=0 before=1`, `"topic created" topic=first-use partitions=1`, `"topic deleted" topic=theirs`,
+		`"partition trimmed" topic=mine partition=0 before=1`, `"topic created" topic=mine partitions=1`, `"topic deleted" topic=theirs`,
 		`"user added" user=reader`, `"right revoked" user=reader right=read on=mi*`, `"right granted" user=reader right=read on=acl`,
 	} {
 		c.requireChange(change)

@@ -291,6 +291,8 @@ func failSync(s *scene) func() {
 	n.disk.onSync.set(func() error { return syscall.EIO })
 	_, err := c.Append(s.t.Context(), nil, nil)
 	require.Error(s.t, err)
+	_, err = c.Read(s.t.Context(), 0)
+	require.NoError(s.t, err)
 	return nil // only a restart helps
 }
 

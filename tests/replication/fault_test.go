@@ -18,7 +18,6 @@ import (
 
 	"github.com/zue-log/zue/storage/inspect"
 	"github.com/zue-log/zue/storage/vfs"
-	"github.com/zue-log/zue/tests/harness"
 )
 
 // withLoad injects faults into a cluster of n nodes while clients use it. Afterwards it checks all responses that the

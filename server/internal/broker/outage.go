@@ -24,7 +24,7 @@ import (
 const (
 	// outageInterval is the time between two looks for outages.
 	outageInterval = 250 * time.Millisecond
-	// leaderlessAfter is how long a node may know no leader. So an ordinary election or transfer is no outage.
+	// leaderlessAfter is how long a node may be without a leader. So an ordinary election or transfer is no outage.
 	leaderlessAfter = 3 * time.Second
 	// stuckAfter is how long a node may wait for its disk. It is the default timeout of appends.
 	stuckAfter = 5 * time.Second
@@ -105,7 +105,7 @@ func (b *Broker) noteFailure(f *fault.Error) {
 	switch o := &b.outages.of[r]; {
 	case r != noLeader:
 		o.failures, o.last, o.failedAt = o.failures+1, f, time.Now()
-	case f.Leader == "" && time.Since(o.shownAt) < stateLag: // otherwise the client finds the leader at once
+	case time.Since(o.shownAt) < stateLag: // otherwise the client finds the leader at once
 		o.failures++
 	}
 }
@@ -130,7 +130,7 @@ func (b *Broker) obstacles() (found [numReasons]string) {
 	}
 	switch {
 	case st.At.Sub(st.Led) > leaderlessAfter:
-		found[noLeader] = "no leader is known"
+		found[noLeader] = "no leader is known, or it cannot be reached"
 	case errors.Is(st.Refusal, core.ErrDiskFull) && st.Alone:
 		found[diskFull] = "the disk is full"
 	case errors.Is(st.Refusal, core.ErrDiskFull):

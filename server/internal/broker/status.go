@@ -141,6 +141,9 @@ type Check struct {
 // Health checks whether only a restart can help the node. If ready is set, it also checks whether clients should use the node.
 // It needs no rights, and returns within a second.
 func (b *Broker) Health(ready bool) []Check {
+	if ready && b.Cluster.Alone() && b.failure() != nil { // it still answers reads, and no other node could
+		return []Check{{"log", nil}}
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), healthTimeout)
 	defer cancel()
 	st, err := b.Node.Status(ctx)

@@ -76,7 +76,6 @@ type Cluster struct {
 // New returns a cluster that connects to no node until SetNodes is called. The caller must close it.
 func New(o Options) (_ *Cluster, err error) {
 	c := &Cluster{o: o, started: make(chan struct{}), since: map[uint16]time.Time{}}
-	c.last.At, c.last.Led = time.Now(), time.Now()
 	c.only.Store(o.Identity.Alone || !o.Identity.Member && !o.Join && len(o.Conf.Nodes) == 1)
 	if o.Identity.Member {
 		c.id = o.Identity.Cluster
@@ -95,6 +94,7 @@ func New(o Options) (_ *Cluster, err error) {
 // Start tells the cluster its node. Before that, only the methods that the node calls, and Close, may be called.
 func (c *Cluster) Start(node *replication.Node) {
 	c.node = node
+	c.last.At, c.last.Led = time.Now(), time.Now() // nothing reads them yet
 	close(c.started)
 	c.tasks.Go(c.monitor)
 }

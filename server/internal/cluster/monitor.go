@@ -15,7 +15,7 @@ const maxMonitorInterval = 250 * time.Millisecond
 type Observation struct {
 	core.Status
 	At time.Time
-	// Led is the last time at which the node knew a leader that takes appends, or needed none.
+	// Led is the last time at which the node took appends as the leader, was connected to the leader, or needed none.
 	Led time.Time
 }
 
@@ -26,13 +26,16 @@ func (c *Cluster) Observation() Observation {
 	return c.last
 }
 
-// keep makes a status the latest one.
+// keep makes a status the latest one. It also notes since when links are down.
 func (c *Cluster) keep(st *core.Status) {
+	// With static elections, followers go on naming a leader that is down.
+	follows := c.links()[st.Leader.Node()].up
+	leads := st.Role == core.RoleLeader && !errors.Is(st.Refusal, core.ErrNotLeader)
+	outside := st.Role == core.RoleRemoved || st.Role == core.RoleWaiting && len(st.Missing) == 0
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.last.Status, c.last.At = *st, time.Now()
-	outside := st.Role == core.RoleRemoved || st.Role == core.RoleWaiting && len(st.Missing) == 0
-	if outside || st.Leader != 0 && !errors.Is(st.Refusal, core.ErrNotLeader) {
+	if follows || leads || outside {
 		c.last.Led = c.last.At
 	}
 }
@@ -59,7 +62,6 @@ func (c *Cluster) monitor() {
 			c.o.Logger.Info("the first start of the cluster is waiting for other nodes", "node", c.o.Self, "missing", c.nodeList(st.Missing))
 		}
 		missing = st.Missing
-		c.links() // notes since when links are down
 	}
 }
 
