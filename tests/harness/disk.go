@@ -21,7 +21,7 @@ func (n *Node) StartOnDisk(size string) {
 	n.Start("unshare", "-rm", "sh", "-c", `mount -t tmpfs -o size="$1" none "$2" && shift 2 && exec "$@"`, "sh", size, n.Dir)
 }
 
-// FillDisk acts as another program that leaves only so many bytes of the disk from [Node.StartOnDisk]. The node must have
+// FillDisk acts as another program that leaves only this many bytes of the disk from [Node.StartOnDisk]. The node must have
 // answered a request. free gives the space back.
 func (n *Node) FillDisk(leave int64) (free func()) {
 	n.t.Helper()

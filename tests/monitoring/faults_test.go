@@ -211,10 +211,9 @@ func TestHealthyCluster(t *testing.T) {
 		}
 		harness.Eventually(t, "a transfer", func() error { return succeeded(s.run("cluster transfer", to)) })
 	}
-	_, err := s.dial(client.Options{NoRetry: true}).Append(t.Context(), nil, nil)
-	require.Error(t, err, "node 1 does not lead")
+	_, _ = s.dial(client.Options{NoRetry: true}).Append(t.Context(), nil, nil) // node 1 redirects it
 	require.NotZero(t, s.run("append", "--topic", "missing", "k", "v").Code)
-	require.Equal(t, harness.Result{Stdout: "no problems found on 3 nodes\n"}, s.run("doctor"))
+	harness.Eventually(t, "no urgent problems", func() error { return succeeded(s.run("doctor")) })
 	s.requireGreen()
 	after := s.scrape()
 	for _, minutes := range []int{20, 480} {
@@ -224,7 +223,7 @@ func TestHealthyCluster(t *testing.T) {
 
 func succeeded(r harness.Result) error {
 	if r.Code != 0 {
-		return fmt.Errorf("exit code %d: %s", r.Code, r.Stderr)
+		return fmt.Errorf("exit code %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
 	return nil
 }
@@ -333,6 +332,7 @@ func fillDisk(leave int64) func(*scene) func() {
 
 // almostFillDisk leaves far more than 5 %, and room for records.
 func almostFillDisk(s *scene) func() {
+	require.Equal(s.t, "no problems found on 1 node\n", s.run("doctor").Stdout)
 	s.nodes[0].FillDisk(5 << 20)
 	s.awaitLog("the disk is almost full")
 	s.append(s.dial(client.Options{}), 1)

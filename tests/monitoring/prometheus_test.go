@@ -83,7 +83,7 @@ func (s *scene) await(pattern string, least, most float64) (all samples) {
 
 var gradual = regexp.MustCompile(`^(\w+_(total|bucket|count|sum)|zue_disk_free_bytes)\{`)
 
-// stretch returns the series that Prometheus would have if the time between two scrapes had been so many minutes. Counters and the
+// stretch returns the series that Prometheus would have if the time between two scrapes had been this many minutes. Counters and the
 // free space change evenly. Other gauges have their second value at once, and an open transaction gets older.
 func stretch(before, after samples, minutes int) (input []map[string]string) {
 	for series, last := range after {

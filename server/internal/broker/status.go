@@ -141,7 +141,7 @@ type Check struct {
 // Health checks whether only a restart can help the node. If ready is set, it also checks whether clients should use the node.
 // It needs no rights, and returns within a second.
 func (b *Broker) Health(ready bool) []Check {
-	if ready && b.Cluster.Alone() && b.failure() != nil { // it still answers reads, and no other node could
+	if ready && b.Cluster.Alone() && b.failure() != nil { // a single server still answers reads
 		return []Check{{"log", nil}}
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), healthTimeout)
