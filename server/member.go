@@ -92,6 +92,7 @@ func newMember(o MemberOptions) (*Member, error) {
 	if o.Storage.Sync != storage.SyncAlways() && o.test.bootID == "" {
 		o.test.bootID = cmp.Or(bootID(), rand.Text()) // without an id, as if the machine had restarted each time
 	}
+	o.fitSegments()
 	keys, err := auth.NewKeyring(o.TLS, o.SecretFile)
 	if err != nil {
 		return nil, err

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 
 	"github.com/zue-log/zue/net/transport"
@@ -45,6 +46,22 @@ func validAddress(address string) string {
 		return ""
 	}
 	return address
+}
+
+// addressWarnings returns the mistakes in what the connected nodes have announced.
+func (c *Cluster) addressWarnings(links map[core.NodeID]peerLink) (w []string) {
+	self, own := c.o.Self, c.Own()
+	for _, n := range c.list() {
+		a := c.peers.Announcement(uint16(n.ID))
+		switch {
+		case !links[n.ID].up || a.Address == "":
+		case a.Address == own.Address || a.External != "" && a.External == own.External:
+			w = append(w, fmt.Sprintf("nodes %d and %d announce the same address: give each its own --advertise and --external-advertise", min(n.ID, self), max(n.ID, self)))
+		case a.External == "" && own.External != "":
+			w = append(w, fmt.Sprintf("node %d has no external listener, so external clients cannot reach it: set --external-listen and --external-advertise on all nodes", n.ID))
+		}
+	}
+	return w
 }
 
 // Reach returns the host:port at which this node reaches another one, or "" if it knows none.

@@ -72,6 +72,7 @@ type Cluster struct {
 	id    uint64               // 0: the node is in no cluster yet
 	nodes []core.Node          // with an address, sorted by ID; never changed in place
 	since map[uint16]time.Time // when links first found a link down
+	last  Observation
 }
 
 // New returns a cluster that connects to no node until SetNodes is called. The caller must close it.
@@ -96,6 +97,7 @@ func New(o Options) (_ *Cluster, err error) {
 // Start tells the cluster its node. Before that, only the methods that the node calls, and Close, may be called.
 func (c *Cluster) Start(node *replication.Node) {
 	c.node = node
+	c.last.At, c.last.Led = time.Now(), time.Now() // nothing reads them yet
 	close(c.started)
 	c.tasks.Go(c.monitor)
 }
