@@ -1,6 +1,7 @@
 package server
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -8,10 +9,12 @@ import (
 	"net/http"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/wire"
@@ -174,6 +177,36 @@ func TestStuckDisk(t *testing.T) {
 	awaitHTTP(t, "http://"+addr+"/status", http.StatusOK, "check its disk")
 	release()
 	awaitHTTP(t, "http://"+addr+"/livez", http.StatusOK, "ok")
+}
+
+// A single server whose disk has failed a write serves reads, also to Kafka's clients. So Kubernetes must neither restart nor hide it.
+func TestFailedSingleServerStaysUp(t *testing.T) {
+	mem := vfs.NewMem()
+	m, err := StartMember(MemberOptions{Dir: "data", Listener: harness.Listen(t).(Listener), Storage: storage.Options{FS: mem}})
+	require.NoError(t, err)
+	defer func() { require.ErrorIs(t, m.Stop(t.Context()), storage.ErrFailed) }()
+	addr := m.Addr().String()
+	c := connect(t, addr, client.Options{NoRetry: true})
+	_, err = c.Append(t.Context(), nil, []byte("stored"))
+	require.NoError(t, err)
+	require.Equal(t, []string{addr}, brokersOf(t, addr))
+	mem.Inject(func(op vfs.Op, _ string) error {
+		if op == vfs.OpSync {
+			return syscall.EIO
+		}
+		return nil
+	})
+	_, err = c.Append(t.Context(), nil, []byte("refused"))
+	requireCode(t, wire.CodeIOError, err)
+	<-m.instance().node.Done()
+	for _, path := range []string{"/livez", "/readyz"} {
+		awaitHTTP(t, "http://"+addr+path, http.StatusOK, "ok")
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	fetches := kafkaClient(t, addr, kgo.ConsumeTopics("default")).PollRecords(ctx, 1)
+	require.NoError(t, fetches.Err())
+	require.Equal(t, "stored", string(fetches.Records()[0].Value))
 }
 
 // With 10,000 topics, a scrape stays short.

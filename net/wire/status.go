@@ -218,7 +218,7 @@ type ClusterStatus struct {
 	FailedRepairs uint64 `json:"failed_repairs,omitempty"`
 }
 
-// UseExternal replaces the addresses at which clients reach the nodes by those of their external listeners.
+// UseExternal replaces the addresses at which clients reach the nodes by the external addresses.
 func (c *ClusterStatus) UseExternal() {
 	external := map[uint16]string{}
 	for i := range c.Nodes {

@@ -151,9 +151,9 @@ func variable(flag string) string {
 // argumentFlags has the flags that the arguments replace, in their order.
 var argumentFlags = []string{"port", "data-dir", "peers", "node-id"}
 
-// environment sets flags from environment variables, unless the command line has set them, or its arguments replace them. An empty variable counts as
-// not set. settings has each flag with its value, as the user wrote them, for error messages: "--sync bad", or
-// "ZUE_SYNC=bad".
+// environment sets flags from environment variables, unless the command line has set them, or its arguments replace them.
+// An empty variable counts as not set. settings has each flag with its value, as the user wrote them, for error messages:
+// "--sync bad", or "ZUE_SYNC=bad".
 func environment(f *pflag.FlagSet, args []string) (settings map[string]string, err error) {
 	var errs []error
 	settings = map[string]string{}

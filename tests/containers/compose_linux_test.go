@@ -111,7 +111,7 @@ func (p *project) awaitHealth() {
 	}
 }
 
-// startLoad starts clients beside the containers and on the host.
+// startLoad starts clients next to the containers and on the host.
 func (p *project) startLoad() *load {
 	inside := place{name: "inside", command: p.startShell().command, brokers: strings.Join(p.names(), ":9000,") + ":9000"}
 	return startLoad(p.t, client.Options{}, inside, place{name: "outside", command: onHost, brokers: strings.Join(p.published, ",")})

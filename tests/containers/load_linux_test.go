@@ -17,7 +17,7 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// place is where clients run: beside the containers, or on the host.
+// place is where clients run: next to the containers, or on the host.
 type place struct {
 	name    string
 	command func(args ...string) *exec.Cmd

@@ -141,7 +141,8 @@ type Check struct {
 // Health checks whether only a restart can help the node. If ready is set, it also checks whether clients should use the node.
 // It needs no rights, and returns within a second.
 func (b *Broker) Health(ready bool) []Check {
-	if ready && b.Cluster.Alone() && b.failure() != nil { // a single server still answers reads
+	// A single server whose disk has failed still answers reads. After a restart, it might not open the log any more.
+	if b.Cluster.Alone() && b.failure() != nil {
 		return []Check{{"log", nil}}
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), healthTimeout)
@@ -153,8 +154,7 @@ func (b *Broker) Health(ready bool) []Check {
 	if waited := time.Duration(st.Writing) * b.Cluster.Tick(); err == nil && waited > b.Limits.Timeouts.StuckWrite {
 		err = fmt.Errorf("a write has waited for the disk for %v", waited.Round(time.Second))
 	}
-	// A single server whose disk has failed still answers reads. After a restart, it might not open the log any more.
-	if failed := b.Log.Err(); failed != nil && !b.Cluster.Alone() {
+	if failed := b.Log.Err(); failed != nil {
 		err = failed
 	}
 	checks := []Check{{"log", err}}

@@ -23,22 +23,23 @@ func (c *Cluster) Describe(st *wire.Status, sync storage.SyncPolicy) {
 	ctx, cancel := context.WithTimeout(context.Background(), statusTimeout)
 	defer cancel()
 	s, err := c.node.Status(ctx)
-	if err != nil && c.Alone() {
+	switch {
+	case err == nil:
+		c.keep(&s)
+		st.EndOffset = s.End
+	case c.Alone():
 		if ctx.Err() != nil { // any other reason is in st.Failed
 			st.Warnings = append(st.Warnings, fmt.Sprintf("the server has been stuck for %v or longer: check its disk", statusTimeout))
 		}
-		return
-	}
-	st.SyncMeaning = c.meaning(sync)
-	if err != nil {
-		st.Role = "stopped"
+		s = c.Observation().Status // it still serves reads, for which Kafka's clients need a leader
+		s.Alone, s.Writing = true, 0
+	default:
+		st.Role, st.SyncMeaning = "stopped", c.meaning(sync)
 		if ctx.Err() != nil {
 			st.Warnings = append(st.Warnings, fmt.Sprintf("this node is busy: the cluster part of this status is missing, because it took longer than %v", statusTimeout))
 		}
 		return
 	}
-	c.keep(&s)
-	st.Role, st.EndOffset = string(s.Role), s.End
 	if s.Cluster != 0 {
 		out.ID, out.Incarnation = fmt.Sprintf("%016x", s.Cluster), incarnation(s.Self)
 	}
@@ -61,9 +62,9 @@ func (c *Cluster) Describe(st *wire.Status, sync storage.SyncPolicy) {
 		st.Warnings = append(st.Warnings, fmt.Sprintf("the server has waited %v for a write: check its disk", waited.Round(time.Second)))
 	}
 	if s.Alone {
-		st.Role, st.SyncMeaning = wire.RoleAlone, meaning(sync)
 		return
 	}
+	st.Role, st.SyncMeaning = string(s.Role), c.meaning(sync)
 	st.Warnings = append(st.Warnings, c.warnings(&s, links, sync)...)
 }
 
