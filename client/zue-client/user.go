@@ -17,9 +17,6 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-// The lengths of a new password, in bytes.
-const minPassword, maxPassword = 8, 1024
-
 // userAction uses a client, and prints the result.
 type userAction func(context.Context, *client.Client) error
 
@@ -72,8 +69,8 @@ func (a *app) withUsers(cmd *cobra.Command, prepare func(*cobra.Command, []strin
 func (a *app) withNewPassword(done string, set func(*client.Client, context.Context, string, string) error) func(*cobra.Command, []string) (userAction, error) {
 	return func(cmd *cobra.Command, args []string) (userAction, error) {
 		password, err := a.newPassword(cmd.Context(), args[0])
-		if err == nil && (len(password) < minPassword || len(password) > maxPassword) {
-			err = fmt.Errorf("the new password must have %d to %d characters", minPassword, maxPassword)
+		if err == nil {
+			err = program.CheckPassword(password)
 		}
 		return func(ctx context.Context, c *client.Client) error {
 			return a.userChanged(set(c, ctx, args[0], password), done, args[0])
@@ -84,7 +81,7 @@ func (a *app) withNewPassword(done string, set func(*client.Client, context.Cont
 // newPassword asks twice on a terminal. Otherwise it reads a line of standard input.
 func (a *app) newPassword(ctx context.Context, name string) (string, error) {
 	if !progress.IsTerminal(a.stdin) {
-		line, err := bufio.NewReader(io.LimitReader(a.stdin, 2*maxPassword)).ReadString('\n')
+		line, err := bufio.NewReader(io.LimitReader(a.stdin, 2*program.MaxPassword)).ReadString('\n')
 		if err != nil && err != io.EOF {
 			return "", fmt.Errorf("read the new password: %w", err)
 		}

@@ -53,3 +53,14 @@ func FirstLine(path, cutset string) (string, error) {
 	}
 	return "", fmt.Errorf("read the password or key: %s is empty", path)
 }
+
+// The lengths of a new password, in bytes.
+const MinPassword, MaxPassword = 8, 1024
+
+// CheckPassword returns an error if a new password is too short or too long.
+func CheckPassword(password string) error {
+	if len(password) < MinPassword || len(password) > MaxPassword {
+		return fmt.Errorf("the new password must have %d to %d characters", MinPassword, MaxPassword)
+	}
+	return nil
+}

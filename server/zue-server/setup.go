@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -21,6 +22,7 @@ func (c *config) readSetup(check checker) (err error) {
 	if c.adminPasswordFile != "" {
 		setup.Admin = c.adminUser
 		setup.AdminPassword, err = program.FirstLine(c.adminPasswordFile, "\r\n")
+		err = cmp.Or(err, program.CheckPassword(setup.AdminPassword))
 		check(err == nil, "admin-password-file", "%v", err)
 		if err == nil {
 			err = setup.Validate()

@@ -66,7 +66,7 @@ func TestRollingUpdate(t *testing.T) {
 	needs(t, "openssl")
 	k := startKubernetes(t)
 	dir, run := newShell(t)
-	run("umask 077")
+	run("release=")
 	run("cat >values.yaml")
 	k.rollOut("zue")
 

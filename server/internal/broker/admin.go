@@ -74,7 +74,7 @@ var changeUsers = onLeader("change users", func(b *Broker, request userChanges) 
 // ChangeUsers makes all changes, or none. [auth.Rights.CheckChange] has the rights that they need. Any node may be asked, and has
 // the changes afterwards.
 func (c *Caller) ChangeUsers(changes ...wire.UserChangeRequest) error {
-	b, by := c.broker, cmp.Or(c.id, new(auth.Identity)) // the server itself has none
+	b, by := c.broker, cmp.Or(c.id, &auth.Identity{Name: "@server"}) // the server itself counts as a key
 	for _, m := range changes {
 		if err := cmp.Or(c.CheckChange(m, by), auth.Validate(m)); err != nil { // JSON would alter invalid text
 			return err

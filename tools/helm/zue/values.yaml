@@ -1,5 +1,8 @@
 # docs/kubernetes.md explains these values.
 
+# The name of the StatefulSet, the Service and the Secret. Default: the name of the release.
+name: ""
+
 image: localhost/zue-server:latest
 imagePullPolicy: IfNotPresent
 imagePullSecrets: []
@@ -44,6 +47,7 @@ external:
   # The port at which they reach the first pod, a multiple of 10. The other pods have the next ports.
   firstPort: 30090
   annotations: {}
+  loadBalancerSourceRanges: []
 
 # For the Prometheus Operator.
 serviceMonitor:
@@ -56,6 +60,9 @@ serviceMonitor:
 antiAffinity: preferred
 nodeSelector: {}
 tolerations: []
+topologySpreadConstraints: []
+priorityClassName: ""
+podLabels: {}
 podAnnotations: {}
 podSecurityContext:
   runAsNonRoot: true

@@ -1,6 +1,8 @@
 {{/* The name of the StatefulSet and of the Service for clients. The longer names that follow from it must fit into 63 bytes. */}}
 {{- define "zue.name" -}}
-{{ ternary .Release.Name (print .Release.Name "-zue") (contains "zue" .Release.Name) | trunc 50 | trimSuffix "-" }}
+{{- $name := .Values.name | default .Release.Name }}
+{{- if gt (len $name) 50 }}{{ fail "name: set it to at most 50 characters" }}{{ end }}
+{{- $name }}
 {{- end }}
 
 {{/* The end of the DNS names of Services. */}}

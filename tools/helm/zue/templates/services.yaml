@@ -38,6 +38,7 @@ metadata:
   annotations: {{ toJson $external.annotations | replace "$(POD_NAME)" (printf "%s-%d" $name $index) }}
 spec:
   type: {{ $external.type }}
+  loadBalancerSourceRanges: {{ toJson $external.loadBalancerSourceRanges }}
   publishNotReadyAddresses: true
   selector: {{- include "zue.selector" $ | nindent 4 }}
     statefulset.kubernetes.io/pod-name: {{ $name }}-{{ $index }}

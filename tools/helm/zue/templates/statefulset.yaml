@@ -21,6 +21,7 @@ spec:
   template:
     metadata:
       labels: {{- include "zue.labels" . | nindent 8 }}
+        {{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations:
         # Nodes read the topics when they start.
         checksum/topics: {{ toJson .Values.topics | sha256sum }}
@@ -34,6 +35,8 @@ spec:
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       nodeSelector: {{ toJson .Values.nodeSelector }}
       tolerations: {{ toJson .Values.tolerations }}
+      topologySpreadConstraints: {{ toJson .Values.topologySpreadConstraints }}
+      priorityClassName: {{ quote .Values.priorityClassName }}
       affinity:
         podAntiAffinity:
           {{- if eq .Values.antiAffinity "required" }}
