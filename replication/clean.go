@@ -17,22 +17,30 @@ const (
 	// if that is more.
 	cleanRate = 16 << 20
 	// reserveSegments is how many segments must fit on the disk. If there is less room, appends of records are refused. Reserved
-	// topics may use a third of this reserve; the rest is needed to remove old records.
-	reserveSegments = 3
+	// topics may use half of this reserve, so that they can fill a segment while the one before it is compacted. The rest is needed
+	// to remove old records.
+	reserveSegments = 4
 	// maxReserve limits the room that is kept free in this way, as a part of the disk.
 	maxReserve = 4
 	// diskChecks is how often the node checks the free space while it appends one segment. It also checks at each tick.
 	diskChecks = 8
+	// fullInterval is the longest time between two runs of the cleaner while the disk has no room for records.
+	fullInterval = time.Second
 )
 
 // every calls do from time to time, until ctx ends, and logs its errors.
 func (n *Node) every(ctx context.Context, do func() error) {
-	ticks := time.NewTicker(n.opts.CleanInterval)
+	ticks, whileFull := time.NewTicker(n.opts.CleanInterval), time.NewTicker(fullInterval)
 	defer ticks.Stop()
+	defer whileFull.Stop()
 	known := "" // the last problem that was logged
 	for {
 		select {
 		case <-ticks.C:
+		case <-whileFull.C:
+			if free, reserve := n.Reserve(); free >= reserve {
+				continue
+			}
 		case <-ctx.Done():
 			return
 		}
@@ -115,7 +123,7 @@ func (n *Node) room() (room core.Room, bytes int64) {
 	switch {
 	case free >= reserve:
 		return core.RoomForAll, segment
-	case free >= reserve/3*2:
+	case free >= reserve/2:
 		return core.RoomForReserved, segment
 	}
 	m := n.log.Metrics()

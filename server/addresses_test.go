@@ -3,6 +3,7 @@ package server
 import (
 	"encoding/json"
 	"fmt"
+	"io"
 	"net"
 	"path/filepath"
 	"slices"
@@ -224,4 +225,19 @@ func TestConsumersReadInTheirRack(t *testing.T) {
 	led.dial().append("second")
 	require.Equal(t, "second", next())
 	require.EqualValues(t, 1, counts[led.id].Load())
+}
+
+// A node without a leader says so, and then disconnects a consumer of its rack, which would otherwise ask no other node.
+func TestRackWithoutLeader(t *testing.T) {
+	c := startCluster(t, 3, func(o *MemberOptions) { o.Rack = "a" })
+	c.whole(0)
+	c.nodes[0].stop()
+	c.nodes[1].stop()
+	c.awaitWarning(c.nodes[2], "no leader is known")
+	k, r := dial(t, c.nodes[2].addr), idleFetch(0)
+	r.Version, r.Rack, r.SessionEpoch = 12, "a", -1
+	askKafka[*kmsg.FetchResponse](t, k, r)
+	require.EqualValues(t, -1, askKafka[*kmsg.MetadataResponse](t, k, &kmsg.MetadataRequest{}).ControllerID)
+	_, err := k.Read(make([]byte, 1))
+	require.ErrorIs(t, err, io.EOF)
 }

@@ -15,9 +15,9 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// diskSegments is the number of segments that must fit on a disk. Three are the node's reserve, the warning comes three earlier,
+// diskSegments is the number of segments that must fit on a disk. Four are the node's reserve, the warning comes four earlier,
 // and only a deadline cleans the newest ones.
-const diskSegments = 16
+const diskSegments = 32
 
 // fitSegments lowers the size of segments if the disk is small. Otherwise the allocation of one segment could take the whole reserve.
 func (o *MemberOptions) fitSegments() {

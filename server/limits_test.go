@@ -161,6 +161,7 @@ func TestConnectionsOfOneUser(t *testing.T) {
 		last = conn
 		require.Less(t, i, 15)
 	}
+	c.awaitWarning(c.led, "appends are refused (the server has just refused new connections)")
 	connect(t, c.led.addr, client.Options{User: "writer", Password: passwordOf("writer")})
 	require.NoError(t, last.Close())
 	c.eventually("the connection no longer counts", func() error {

@@ -301,6 +301,8 @@ func (a *app) remove(ctx context.Context, s server, nodes []uint16) error {
 		sv, err := a.look(ctx, &s)
 		state := "no node leads"
 		switch {
+		case !requested && isCode(err, wire.CodeUnauthenticated):
+			return err
 		case err != nil:
 			state = err.Error()
 		case sv.Leader != nil:

@@ -20,6 +20,8 @@ type Former struct {
 	// Cluster is the id of the cluster, and Peer the incarnation of the node. Both are 0 if no node has used the log.
 	Cluster uint64
 	Peer    PeerID
+	// Next is the number of the node in the new cluster. Default: that of Peer, or 1.
+	Next NodeID
 	// Voters are the nodes whose majority decided, as far as this node knew, and Nodes are all nodes with their addresses. A
 	// backup does not have them.
 	Voters []PeerID
@@ -100,7 +102,7 @@ func Refound(log *storage.Log, f *Former, topics *catalog.Catalog, rng *rand.Ran
 		}
 		topics.Commit(end)
 	}
-	self := newPeerID(cmp.Or(f.Peer.Node(), 1), rng.Uint64())
+	self := newPeerID(cmp.Or(f.Next, f.Peer.Node(), 1), rng.Uint64())
 	st := state{
 		phase: phaseActive, cluster: rng.Uint64() | 1, self: self, term: term, commit: end, applied: end, list: nodeList{nodes: []Node{{ID: self.Node()}}},
 		level: topics.Level(), compacted: min(f.state.compacted, last.Index), since: f.state.since, purged: topics.Forgotten(),

@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -59,6 +60,9 @@ func readyPage(args []string) (string, error) {
 	c.member.Dir = "." // any will do
 	if err = errors.Join(err, c.readArguments(args, settings["peers"])); err != nil {
 		return "", err
+	}
+	if !slices.Contains(c.protocols, "http") {
+		return "", fmt.Errorf("%s: the health check needs http", settings["protocols"])
 	}
 	own, _ := c.member.Conf.Node(c.member.Self)
 	host := cmp.Or(c.listen, own.Host, defaultListen)

@@ -21,6 +21,7 @@ const milliseconds = "2006-01-02T15:04:05.000Z07:00"
 
 func restoreCommand() *cobra.Command {
 	var until, topic string
+	var node uint16
 	cmd, _ := dirCommand("restore <backup> <data_dir>", "Make a new data directory from a backup",
 		`restore makes a log from the files of a backup, or from another data directory that no server uses. It belongs
 to a new cluster with one member. <data_dir> must not exist, or be empty; it may be a mount point. The backup does
@@ -30,13 +31,17 @@ not change. If <backup> is a directory with several backups, restore takes the n
   zue-server restore /backups restored --before-deletion-of orders`,
 		[]string{"backup", "data_dir"}, func(r *rebuilder, ctx context.Context, dirs []string) error {
 			point, err := parsePoint(until, topic)
+			if node > core.MaxNodeID {
+				err = errors.Join(err, fmt.Errorf("--node-id %d: must be a number from 1 to %d", node, core.MaxNodeID))
+			}
 			if err != nil {
 				return valueError{err}
 			}
-			return r.restore(ctx, backup.Newest(dirs[0]), dirs[1], point)
+			return r.restore(ctx, backup.Newest(dirs[0]), dirs[1], point, core.NodeID(node))
 		})
 	cmd.Flags().StringVar(&until, "until", "", "restore only the records before this `point`: a global offset, or a time such as 2027-01-15T07:30:00Z")
 	cmd.Flags().StringVar(&topic, "before-deletion-of", "", "restore the log as it was just before this `topic` was last deleted")
+	cmd.Flags().Uint16Var(&node, "node-id", 0, "`number` of the node in the new cluster (default that of the node that was backed up)")
 	return cmd
 }
 
@@ -58,7 +63,7 @@ func parsePoint(until, topic string) (rebuild.Point, error) {
 	return rebuild.Point{Time: at}, nil
 }
 
-func (r *rebuilder) restore(ctx context.Context, from, dir string, point rebuild.Point) error {
+func (r *rebuilder) restore(ctx context.Context, from, dir string, point rebuild.Point, node core.NodeID) error {
 	resumed, err := r.resume(dir)
 	if resumed || err != nil && !errors.Is(err, rebuild.ErrInterrupted) {
 		return err
@@ -80,6 +85,7 @@ func (r *rebuilder) restore(ctx context.Context, from, dir string, point rebuild
 	for _, topic := range src.Doubtful {
 		fmt.Fprintf(r.out, "The topic %q has gaps, and may be incomplete. The missing records were aborted, or were removed after the topic was deleted.\n", topic)
 	}
+	src.Next = node
 	id, err := r.build(src, func() (core.Identity, error) { return src.Install(ctx, dir) })
 	if err != nil {
 		return err

@@ -165,6 +165,8 @@ func TestRebuildForScripts(t *testing.T) {
 	require.NoError(t, s.End(syscall.SIGTERM))
 	require.Regexp(t, `^{"data_dir":".*/new","changed":true,"cluster":"\w{16}","node":1,"end_offset":3}\n$`,
 		output(harness.Server, "restore", backups, filepath.Join(tmp, "new"), "--json"), "it takes the newest backup")
+	require.Contains(t, output(harness.Server, "restore", backups, filepath.Join(tmp, "third"), "--node-id", "3", "--json"), `"node":3,`)
+	require.Contains(t, startServer(t, filepath.Join(tmp, "third")).Log.String(), "node=3")
 	require.Regexp(t, `^{"data_dir":".*/data","changed":false}\n$`, output(harness.Server, "salvage", dir, "--json"))
 	damage(t, dir, "second")
 	require.Regexp(t, `"old_dir":".*/data/old/damaged-\w+","lost":\[\[1,1]]}\n$`, output(harness.Server, "salvage", dir, "--json", "--yes"))

@@ -14,7 +14,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-// newSmallCluster starts three nodes, each with a disk that has room for 16 segments.
+// newSmallCluster starts three nodes, each with a disk that has 16 MiB.
 func newSmallCluster(t *testing.T, flags ...string) *cluster {
 	t.Helper()
 	c := newCluster(t, 3, "", append(flags, "--segment-size", "1MiB", "--clean-interval", "1s")...)
@@ -109,6 +109,40 @@ func TestAllDisksFill(t *testing.T) {
 	}
 	c.waitHealthy()
 	c.waitEqual()
+}
+
+// Commits that overwrite each other go on for ever, because the cleaner removes the old ones at once. These are far more than the reserve.
+func TestCommitsOnFullDisks(t *testing.T) {
+	c := newSmallCluster(t)
+	cl := c.dial()
+	require.NoError(t, cl.CreateTopics(t.Context(), 1, "t-wide"))
+	c.eventually("full disks", func() error {
+		for {
+			if _, err := cl.Append(t.Context(), nil, make([]byte, 50_000)); codeOf(err) == wire.CodeLogFull {
+				return nil
+			} else if err != nil {
+				return err // on a slow machine, the leader may change
+			}
+		}
+	})
+	for left := 1500; left > 0; {
+		before := left
+		c.eventually("further commits", func() error {
+			k := dialAnonymous(c.leader())
+			defer k.close()
+			for ; left > 0; left-- {
+				a := k.ask(commit("group", 1, 4000)).(*kmsg.OffsetCommitResponse)
+				if k.err != nil || a.Topics[0].Partitions[0].ErrorCode != 0 {
+					break
+				}
+			}
+			if left == before {
+				return fmt.Errorf("%d are left", left)
+			}
+			return nil
+		})
+	}
+	c.waitHealthy()
 }
 
 // Changes of topics are entries, too. They have used up the room for removing records, and all nodes have failed.

@@ -410,7 +410,8 @@ func (c *Cleaner) request(limit uint64) error {
 		if t.stuck && t.removed.running {
 			next.obstacle = errStuck
 		}
-		isOpen, isDue := i >= len(sealed), earliest(t.pending(), t.release).isDue(c.clock)
+		isOpen := i >= len(sealed)
+		isDue := earliest(t.pending(), t.release).isDue(c.clock) || !isOpen && c.mayFreeSpace(s)
 		if !isOpen && s.Last.Index <= limit || !isDue && s.Before.Index >= required {
 			continue
 		}
@@ -432,6 +433,13 @@ func (c *Cleaner) request(limit uint64) error {
 	next.obstacle = cmp.Or(c.problem, next.obstacle)
 	c.schedule = next
 	return nil
+}
+
+// mayFreeSpace reports whether disk space is short, and compacting a sealed segment at once may free some. So commits of offsets go on
+// with a full disk. Batches must be most of the segment, or the checkpoint that it needs could itself fill the next one.
+func (c *Cleaner) mayFreeSpace(s *storage.Segment) bool {
+	at := c.known[span{s.Before.Index, s.Last.Index}]
+	return c.urgent && at.compact && at.live > s.Bytes/2
 }
 
 // Needs returns what the cleaner needs from the leader.

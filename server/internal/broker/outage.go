@@ -140,6 +140,12 @@ func (b *Broker) obstacles() (found [numReasons]string) {
 	case st.Refusal != nil && !errors.Is(st.Refusal, core.ErrNotLeader):
 		found[ioError] = st.Refusal.Error()
 	}
+	if found[diskFull] != "" && st.Full {
+		found[diskFull] += ", so consumer groups cannot commit offsets or change their members either"
+	}
+	if refused, ago := b.Limits.Reached.Connections.Load(); refused > 0 && ago < failureLasts {
+		found[overloaded] = "the server has just refused new connections"
+	}
 	return found
 }
 

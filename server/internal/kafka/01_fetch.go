@@ -63,6 +63,7 @@ func fetch(s *session, request kmsg.Request) error {
 		return nil
 	}
 	waitAtGap, replica := rewindsAtGap(r.Version, s.client), s.readReplica(r.Rack)
+	s.inRack = r.Rack != ""
 	if replica >= 0 { // the answer needs only the errors and the bounds
 		r.MaxBytes, r.MaxWaitMillis = 1, 0
 	}

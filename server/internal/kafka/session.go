@@ -62,6 +62,8 @@ type session struct {
 
 	committedTo string // the group of the last commit of offsets
 
+	inRack       bool // the client has fetched with a rack
+	last         bool // the connection ends after the current answer
 	fetchSession fetchSession
 	prepared     *broker.Prepared // for the next fetch; may be nil
 	slowFetcher  bool             // the last prepared answer has expired
@@ -88,7 +90,7 @@ func (s *session) run() {
 		if err == nil {
 			err = s.prepareWait()
 		}
-		if err != nil {
+		if err != nil || s.last {
 			s.end(err)
 			return
 		}
