@@ -159,7 +159,7 @@ func TestVerifyCleanedLogs(t *testing.T) {
 	s.client("topic create", "events", "retention.bytes=100000")
 	s.client("append", "--topic", "accounts", "first", "first value")
 	transactor := s.kafka(kgo.TransactionalID("billing"), kgo.ProducerBatchCompression(kgo.NoCompression()))
-	for i := range 20 {
+	for i := range 40 { // 8 segments, because the newest three or four are not cleaned
 		value := []byte(strings.Repeat("v", 100_000))
 		require.NoError(t, transactor.BeginTransaction())
 		require.NoError(t, transactor.ProduceSync(t.Context(), &kgo.Record{Topic: "accounts", Key: []byte{byte(i % 3)}, Value: value},

@@ -60,7 +60,7 @@ var faults = []fault{
 	{name: "appends fill three disks", nodes: 3, disk: "16m", cause: fillLog, reason: "disk_full", ready: true, alerts: []string{"ZueDiskAlmostFull"}},
 	{name: "the disks of the followers are full", nodes: 3, disk: "16m", cause: fillFollowers, reason: "disk_full", ready: true},
 	{name: "the disk of an idle server is full", disk: "16m", cause: fillDisk(0), reason: "disk_full", ready: true},
-	{name: "a small disk is almost full", disk: "16m", cause: almostFillDisk, alerts: []string{"ZueDiskAlmostFull"}, shown: "zue_disk_free", most: 5 << 20},
+	{name: "a small disk is almost full", disk: "16m", cause: almostFillDisk, alerts: []string{"ZueDiskAlmostFull"}, shown: "zue_disk_free", most: 4 << 20},
 	{name: "a disk fills", disk: "16m", cause: fillDisk(8 << 20), alerts: []string{"ZueDiskFull24Hours"}, shown: "zue_disk_free", most: 8 << 20, minutes: 180},
 	{name: "a disk is slow", cause: slowDisk, alerts: []string{"ZueSlowAppends"}, shown: "zue_appended_records", least: 1},
 	{name: "a record is damaged", cause: damageRecord, alerts: []string{"ZueDamaged"}, shown: "zue_damaged_reads", least: 1},
@@ -333,7 +333,7 @@ func fillDisk(leave int64) func(*scene) func() {
 // almostFillDisk leaves far more than 5 %, and room for records.
 func almostFillDisk(s *scene) func() {
 	require.Equal(s.t, "no problems found on 1 node\n", s.run("doctor").Stdout)
-	s.nodes[0].FillDisk(5 << 20)
+	s.nodes[0].FillDisk(3500 << 10)
 	s.awaitLog("the disk is almost full")
 	s.append(s.dial(client.Options{}), 1)
 	doctor := s.run("doctor")
@@ -341,7 +341,7 @@ func almostFillDisk(s *scene) func() {
 	page, err := s.get(s.nodes[0], "/cluster.json")
 	require.NoError(s.t, err)
 	for _, text := range []string{doctor.Stdout, page} {
-		require.Contains(s.t, text, "of 16 MiB left, and is full at 3.0 MiB")
+		require.Contains(s.t, text, "of 16 MiB left, and is full at 2.0 MiB")
 		require.NotRegexp(s.t, refusalText, text)
 	}
 	return nil
