@@ -237,7 +237,7 @@ func TestRestoreOfDeletedTopicWithAborts(t *testing.T) {
 	require.NoError(t, cmp.Or(p.send("orders", 1, "an aborted value"), p.end(false), p.send("orders", 1, "committed"), p.end(true)))
 	c.eventually("the removal of aborted records", func() error { return n.CheckErased("an aborted value") })
 	n.Stop()
-	n.Flags = nil // the deleted topic stays in the files
+	n.Flags = n.Flags[2:] // without --segment-age, the deleted topic stays in the files
 	n.Start()
 	p.transact("before the deletion", true)
 	cl := c.dial()
