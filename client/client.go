@@ -182,10 +182,13 @@ func do[T any](ctx context.Context, l *link, r *request, parse func([]byte) (T, 
 		}
 		stop := ctx.Err()
 		if stop != nil && errors.Is(err, stop) { // the server is not at fault
-			if before == nil || r.op != OpAppend || errors.Is(err, ErrMaybeApplied) {
-				return none, err // this attempt may have been sent, so the earlier failure says nothing about it
+			if r.op == OpAppend && !errors.Is(err, ErrMaybeApplied) {
+				return none, newOpError(r.subject, cn.address, ErrNotApplied, after(cause(err), before))
 			}
-			return none, newOpError(r.subject, cn.address, ErrNotApplied, after(cause(err), before))
+			// This attempt may have been sent, so the earlier failure says nothing about its outcome.
+			failed := newOpError(r.subject, cn.address, ErrMaybeApplied, cause(err))
+			failed.Leader = namedLeader(before)
+			return none, failed
 		}
 		if l == l.client.main && refusedWith(err, wire.CodeNotLeader) {
 			if op := (*OpError)(nil); errors.As(err, &op) && op.Leader == "" && !l.client.opts.NoRetry {

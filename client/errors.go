@@ -105,7 +105,7 @@ type OpError struct {
 	Partition string
 	// Outcome is ErrNotApplied or ErrMaybeApplied for OpAppend, and nil for other operations.
 	Outcome error
-	// Leader is the leader's address, if the server named it when it refused the request. Otherwise it is "".
+	// Leader is the leader's address, if a server named it in the last refusal of the request. Otherwise it is "".
 	Leader string
 	// Err is the cause: a *wire.Error if the server refused the request, otherwise an error of the connection, the
 	// context or the record.
@@ -121,17 +121,22 @@ type subject struct {
 
 // newOpError returns the error of a request. outcome is used for appends only.
 func newOpError(s subject, address string, outcome, err error) *OpError {
-	e := &OpError{Op: s.op, Address: address, Offset: s.offset, Err: err}
+	e := &OpError{Op: s.op, Address: address, Offset: s.offset, Leader: namedLeader(err), Err: err}
 	if s.partition != nil && s.partition.number != 0 {
 		e.Partition = s.partition.String()
 	}
 	if s.op == OpAppend {
 		e.Outcome = outcome
 	}
-	if refusal, ok := errors.AsType[*wire.Error](err); ok {
-		e.Leader = refusal.Leader
-	}
 	return e
+}
+
+// namedLeader returns the leader's address in a refusal, or "".
+func namedLeader(err error) string {
+	if refusal, ok := errors.AsType[*wire.Error](err); ok {
+		return refusal.Leader
+	}
+	return ""
 }
 
 // Error returns the operation, the server's address, the outcome and the cause.

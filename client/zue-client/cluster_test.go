@@ -15,6 +15,7 @@ import (
 	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/tests/harness"
 	"github.com/zue-log/zue/tests/wiretest"
 )
 
@@ -82,6 +83,27 @@ func TestAppendsGoToTheLeader(t *testing.T) {
 	got = at(t, c.Nodes[0], "append", "--stdin --timeout 2s")
 	require.Equal(t, exitFailed, got.code)
 	require.Contains(t, got.stderr, "knows no leader")
+}
+
+// The hint names a leader that this machine cannot reach, also if the timeout ends while a later attempt is in flight.
+func TestHintNamesUnreachableLeader(t *testing.T) {
+	leader := fmt.Sprint("127.0.0.1:", harness.FreePorts(t, 1)[0])
+	for _, command := range [][2]string{{"topic create", "orders"}, {"append", "k v"}} {
+		c, refused := wiretest.StartCluster(t, 1), false
+		c.Hook(func(_ int, f wire.Frame) *wiretest.Action {
+			switch {
+			case f.Type == wire.TypeHelloRequest || f.Type == wire.TypeStatusRequest:
+				return nil
+			case refused:
+				return &wiretest.Action{Ignore: true}
+			}
+			refused = true
+			return wiretest.NotLeader(leader)
+		})
+		got := at(t, c.Nodes[0], command[0], command[1]+" --timeout 2s")
+		require.Contains(t, got.stderr, "hint: this machine cannot reach the leader at "+leader)
+		require.Equal(t, strings.Contains(got.stderr, "may have been appended"), strings.Contains(got.stderr, "before you append again"), got.stderr)
+	}
 }
 
 // TestNodeThatIsDown names a node that is down, with and without others.

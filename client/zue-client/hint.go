@@ -25,7 +25,7 @@ func hint(err error) string {
 		return "the node repairs the damage if another node has a copy; run the command again, or back up another node"
 	}
 	if h := leaderHint(err); h != "" {
-		return h
+		return h + maybeHint(err)
 	}
 	op, known := errors.AsType[*client.OpError](err)
 	if refusal, ok := errors.AsType[*wire.Error](err); ok {
@@ -75,8 +75,8 @@ func leaderHint(err error) string {
 	address := ""
 	if failed, ok := errors.AsType[*leaderError](err); ok {
 		address = failed.address
-	} else if refusal, ok := errors.AsType[*wire.Error](err); ok {
-		address = refusal.Leader
+	} else if op, ok := errors.AsType[*client.OpError](err); ok {
+		address = op.Leader
 	}
 	if address == "" {
 		return ""
