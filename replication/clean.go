@@ -113,7 +113,7 @@ func (n *Node) checkDisk() core.Room {
 	return room
 }
 
-// room returns for which records the disk has room, and the bytes of appends that can change this.
+// room returns for which records the disk has room, and the size of a segment, which determines how often to check again.
 //
 // The log allocates whole segments in advance, and other programs may fill the disk. So reserved topics may also use what the log
 // has allocated, except for a quarter of a segment, which is for the entries that remove records.

@@ -19,7 +19,7 @@ func (m *Member) Abort(disconnected func()) error {
 // abort ends an instance for [Member.Abort].
 func (in *instance) abort(disconnected func()) error {
 	in.conns.StopAccepting()
-	_ = in.member.closeListener() // run returns the error
+	_ = in.member.closeListeners() // run returns the error
 	in.conns.HangUp()
 	in.cluster.HangUp()
 	if in.web != nil {

@@ -63,7 +63,7 @@ func TestSingleServerAdvertisesAtEachStart(t *testing.T) {
 	}
 }
 
-// Clients of all nodes get the new address of a node. The nodes keep using the one that the cluster has, so a wrong one does no harm.
+// Clients of all nodes get the new address of a node. The nodes keep using its listed address, so a wrong announcement does no harm.
 func TestNodeAdvertisesAtEachStart(t *testing.T) {
 	advertise := map[core.NodeID]string{}
 	c := startCluster(t, 3, func(o *MemberOptions) { o.Advertise = advertise[o.Self] })
@@ -227,7 +227,7 @@ func TestConsumersReadInTheirRack(t *testing.T) {
 	require.EqualValues(t, 1, counts[led.id].Load())
 }
 
-// A node without a leader says so, and then disconnects a consumer of its rack, which would otherwise ask no other node.
+// A node without a leader answers a consumer of its rack, and then disconnects it, so that the consumer asks another node.
 func TestRackWithoutLeader(t *testing.T) {
 	c := startCluster(t, 3, func(o *MemberOptions) { o.Rack = "a" })
 	c.whole(0)

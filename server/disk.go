@@ -15,17 +15,13 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// diskSegments is the number of segments that must fit on a disk. Four are the node's reserve, the warning comes four earlier,
-// and only a deadline cleans the newest ones.
+// diskSegments is the number of segments that must fit on a disk. The node's reserve takes four, and the warning begins at eight.
+// The log needs room for several more, because only a deadline cleans the newest segments.
 const diskSegments = 32
 
 // fitSegments lowers the size of segments if the disk is small. Otherwise the allocation of one segment could take the whole reserve.
 func (o *MemberOptions) fitSegments() {
-	dir := o.Dir
-	for _, err := os.Stat(dir); err != nil && dir != filepath.Dir(dir); _, err = os.Stat(dir) { // the log creates the directory
-		dir = filepath.Dir(dir)
-	}
-	_, size := diskSpace(dir)
+	_, size := diskSpace(nearestExisting(o.Dir)) // the log creates the directory later
 	if size == 0 || size/diskSegments >= cmp.Or(o.Storage.SegmentBytes, storage.DefaultSegmentBytes) {
 		return
 	}
@@ -33,9 +29,24 @@ func (o *MemberOptions) fitSegments() {
 	o.Server.Logger.Info("the disk is small, so segments are smaller than --segment-size", "disk_bytes", size, "segment_bytes", o.Storage.SegmentBytes)
 }
 
+// nearestExisting returns dir if it exists, and otherwise its nearest ancestor that exists.
+func nearestExisting(dir string) string {
+	if _, err := os.Stat(dir); err == nil || dir == filepath.Dir(dir) {
+		return dir
+	}
+	return nearestExisting(filepath.Dir(dir))
+}
+
+// diskStatus returns the part of hostStatus that describes the disk.
+func (in *instance) diskStatus() (h wire.HostStatus) {
+	h.FreeBytes, h.DiskBytes = diskSpace(in.member.opts.Dir)
+	_, h.ReserveBytes = in.node.Reserve()
+	return h
+}
+
 // spaceProblem returns "" unless the disk is almost full.
 func (in *instance) spaceProblem() string {
-	if h := in.hostStatus(); health.DiskAlmostFull(&h) {
+	if h := in.diskStatus(); health.DiskAlmostFull(&h) {
 		return health.DiskProblem(&h)
 	}
 	return ""
@@ -43,8 +54,9 @@ func (in *instance) spaceProblem() string {
 
 // hostStatus returns the state of the member's machine.
 func (in *instance) hostStatus() wire.HostStatus {
-	o := &in.member.opts
-	h := wire.HostStatus{Now: time.Now().UnixMilli(), Settings: map[string]string{
+	o, h := &in.member.opts, in.diskStatus()
+	h.Now, h.MaxFiles = time.Now().UnixMilli(), maxFiles()
+	h.Settings = map[string]string{
 		"sync": o.Storage.Sync.String(), "retention-age": o.RetentionAge.String(), "retention-size": strconv.FormatInt(o.RetentionBytes, 10),
 		"max-downtime": o.MaxDowntime.String(), "max-partitions": strconv.Itoa(o.Server.MaxPartitions),
 		"segment-age": o.Deadlines.SegmentAge.String(), "max-compaction-lag": o.Deadlines.MaxCompactionLag.String(),
@@ -53,10 +65,7 @@ func (in *instance) hostStatus() wire.HostStatus {
 		"max-memory":             strconv.FormatInt(o.Server.MaxMemory, 10),
 		"quorum in cluster.conf": strconv.Itoa(o.Conf.Quorum), "election static in cluster.conf": strconv.FormatBool(o.Conf.Static),
 		"election_timeout in cluster.conf": o.Conf.ElectionTimeout.String(), "heartbeat in cluster.conf": o.Conf.Heartbeat.String(),
-	}}
-	h.FreeBytes, h.DiskBytes = diskSpace(o.Dir)
-	_, h.ReserveBytes = in.node.Reserve()
-	h.MaxFiles = maxFiles()
+	}
 	return h
 }
 

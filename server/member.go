@@ -38,12 +38,12 @@ type Member struct {
 	stopping chan context.Context // gets the context of Stop
 	aborting chan func()          // gets the function of Abort
 	// inSyncChanges counts how often a replica got in sync or fell out of sync.
-	inSyncChanges atomic.Uint64
-	metrics       *web.Metrics
-	keys          *auth.Keyring
-	lastLeader    core.PeerID // used only by the node
-	done          chan struct{}
-	closeListener func() error // closes the listeners once, and returns the result to each caller
+	inSyncChanges  atomic.Uint64
+	metrics        *web.Metrics
+	keys           *auth.Keyring
+	lastLeader     core.PeerID // used only by the node
+	done           chan struct{}
+	closeListeners func() error // closes the listeners once, and returns the result to each caller
 
 	mu         sync.Mutex
 	current    *instance // the latest one, which may have ended
@@ -105,7 +105,7 @@ func newMember(o MemberOptions) (*Member, error) {
 	keys.Routes = o.Routes
 	return &Member{
 		opts: o, keys: keys, logger: o.Server.Logger, metrics: web.NewMetrics(Version), stopping: make(chan context.Context), done: make(chan struct{}),
-		aborting: make(chan func()), closeListener: sync.OnceValue(o.closeListeners),
+		aborting: make(chan func()), closeListeners: sync.OnceValue(o.closeListeners),
 	}, nil
 }
 
@@ -196,7 +196,7 @@ func (m *Member) run(in *instance) {
 	for in != nil {
 		in, err = m.await(in)
 	}
-	err = errors.Join(err, m.closeListener())
+	err = errors.Join(err, m.closeListeners())
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.err = err
@@ -211,7 +211,7 @@ func (m *Member) await(in *instance) (*instance, error) {
 		case grace := <-m.stopping:
 			in.conns.StopAccepting()
 			in.conns.AcceptWaiting()
-			_ = m.closeListener() // run returns the error
+			_ = m.closeListeners() // run returns the error
 			in.cluster.Resign(grace)
 			return nil, in.stop(grace)
 		case disconnected := <-m.aborting:

@@ -60,7 +60,7 @@ type Addresses struct {
 	ExternalAdvertise string
 	// Rack is the place of the machine, such as its zone. Kafka's consumers with this client.rack read from this node (KIP-392).
 	Rack string
-	// Routes maps addresses of other nodes to the ones at which this node reaches them. Clients get only the former. Default: none.
+	// Routes maps the address of another node to the address that this node dials instead. Clients do not see routes. Default: none.
 	Routes map[string]string
 }
 

@@ -20,8 +20,8 @@ import (
 // setupPause is the time between two attempts to create the users and topics of a [Setup].
 const setupPause = 50 * time.Millisecond
 
-// Setup is what a member creates at each start, as soon as its cluster has a leader. It changes nothing that exists. Until then, the
-// member is not ready, and creates no topics for Kafka's clients. The zero value creates nothing.
+// Setup is what a member creates at each start, as soon as its cluster has a leader. Existing users and topics stay as they are.
+// Until the setup is done, the member is not ready, and creates no topics for Kafka's clients. The zero value creates nothing.
 type Setup struct {
 	// Admin is the name of the first user, an administrator, and AdminPassword its password. They have no effect on a cluster that
 	// has users. With Admin, clients must log in from the start.
@@ -43,7 +43,7 @@ func (s *Setup) Validate() error {
 	if s.Admin != "" && s.AdminPassword == "" {
 		errs = append(errs, fmt.Errorf("user %q: needs a password", s.Admin))
 	} else if s.Admin != "" {
-		errs = append(errs, auth.Validate(s.addAdmin()))
+		errs = append(errs, auth.CheckNewName(s.Admin))
 	}
 	for _, t := range s.Topics {
 		errs = append(errs, t.Validate())
@@ -75,20 +75,16 @@ func (t *Topic) Validate() error {
 
 func (s *Setup) empty() bool { return s.Admin == "" && len(s.Topics) == 0 }
 
-func (s *Setup) addAdmin() wire.UserChangeRequest {
-	return wire.UserChangeRequest{Op: wire.UserAdd, Name: s.Admin, Credentials: scram.NewCredentials(s.AdminPassword)}
-}
+// transientFaults end when the cluster has a leader and a quorum.
+var transientFaults = []fault.Kind{fault.NotLeader, fault.NotEnoughReplicas, fault.QuorumFailed, fault.Timeout, fault.Overloaded}
 
-// passing has the kinds of faults that end when the cluster has a leader and a quorum.
-var passing = []fault.Kind{fault.NotLeader, fault.NotEnoughReplicas, fault.QuorumFailed, fault.Timeout, fault.Overloaded}
-
-// setUp creates the user and the topics of the member's setup. After a fault that would last, it gives up and leaves a warning, so
+// setUp creates the user and the topics of the member's setup. After a fault that is not transient, it gives up and leaves a warning, so
 // that the node still serves the topics that exist.
 func (in *instance) setUp() {
 	defer in.settingUp.Store(false)
 	for _, step := range []func(*broker.Caller) error{in.createAdmin, in.createTopics} {
 		err := in.trySetup(step)
-		for err != nil && slices.Contains(passing, fault.Of(err).Kind) {
+		for err != nil && slices.Contains(transientFaults, fault.Of(err).Kind) {
 			if limit.Sleep(in.broker.Limits.Stopping, setupPause) != nil {
 				return
 			}
@@ -121,7 +117,7 @@ func (in *instance) createAdmin(system *broker.Caller) error {
 	if users, err := system.AllUsers(); err != nil || len(users) > 0 {
 		return err
 	}
-	err := system.ChangeUsers(setup.addAdmin())
+	err := system.ChangeUsers(wire.UserChangeRequest{Op: wire.UserAdd, Name: setup.Admin, Credentials: scram.NewCredentials(setup.AdminPassword)})
 	if err == nil {
 		return nil
 	}

@@ -69,8 +69,8 @@ func (e *leaderError) Unwrap() error { return e.error }
 // leaderProbe limits how long leaderHint tries to reach the leader.
 const leaderProbe = 2 * time.Second
 
-// leaderHint returns a hint if a node has named the leader, and this machine cannot reach it. It tries that itself, because
-// the client goes on with other nodes, and reports only their last refusal.
+// leaderHint returns a hint if a node has named the leader, and this machine cannot reach it. It dials the leader itself,
+// because the client reports only the last refusal, and not its failure to connect.
 func leaderHint(err error) string {
 	address := ""
 	if failed, ok := errors.AsType[*leaderError](err); ok {

@@ -166,7 +166,7 @@ func (a *app) copyPartition(ctx context.Context, from, to *client.Partition, end
 	}
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	var copied uint64 // the new partition has only copies before this offset
+	var copied uint64 // before this offset, the new partition has no records of other clients
 	done := func(offset uint64, err error) {
 		if err != nil {
 			fail(err)

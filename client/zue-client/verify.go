@@ -51,14 +51,14 @@ type verification struct {
 	To          uint64   `json:"to"`
 	Nodes       []uint16 `json:"nodes"`
 	NotCompared []uint16 `json:"not_compared"`
-	// Removed is the number of records that were not compared, because some nodes have rightly removed them already.
+	// Removed is the number of records that were not compared, because they are dead, and some nodes have removed them.
 	Removed uint64  `json:"removed,omitempty"`
 	Offset  *uint64 `json:"offset,omitempty"` // an offset at which they differ
 	// If the nodes differ, one of these says how.
 	Places  []nodePlace  `json:"places,omitempty"`
 	Records []nodeRecord `json:"records,omitempty"`
 
-	chained uint64           // from this offset on, chains prove what all nodes have
+	chained uint64           // from this offset on, the chain of hashes covers the records of all nodes
 	clients []*client.Client // one for each of Nodes
 }
 

@@ -18,8 +18,8 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// No chain proves the records of a cleaned segment, and restore, recover, salvage and the copy of a log write such segments.
-// So verify reads these records from all nodes. Each node cleans when it suits it, so a node may lack a record, but only a dead one.
+// The chain of hashes does not cover the records of cleaned segments. Restore, recover, salvage and copying a log also write such segments.
+// So verify reads these records from all nodes. The nodes clean at different times, so a node may lack dead records, but no others.
 
 // maxSuspects limits the memory for records that wait for a later record with their key, to about 400 MB with three nodes.
 const maxSuspects = 1 << 20
@@ -109,7 +109,7 @@ type difference struct {
 
 // topicState says which records of a topic are dead.
 type topicState struct {
-	usage     map[uint32]client.Usage // by the numbers of the partitions
+	first     map[uint32]uint64 // the first offset of each partition, by its number
 	compacted bool
 }
 
@@ -197,45 +197,40 @@ func (c *comparison) compare(ctx context.Context, have []*logReader) error {
 
 // removed reports whether the record at an offset has expired, was trimmed, or belongs to a deleted topic.
 func (s topicState) removed(partition uint32, offset uint64) bool {
-	u, exists := s.usage[partition]
-	return !exists || offset < u.First
+	first, exists := s.first[partition]
+	return !exists || offset < first
 }
 
-// topic returns the state of a topic, and keeps it.
-func (c *comparison) topic(ctx context.Context, name string) (state topicState, err error) {
-	state, known := c.topics[name]
-	if !known {
-		if state, err = c.fetchTopic(ctx, name); err == nil {
-			c.topics[name] = state
-		}
+// topic returns the state of a topic from c.topics, and fetches it if it is missing there. A deleted topic has no partitions.
+func (c *comparison) topic(ctx context.Context, name string) (topicState, error) {
+	if state, known := c.topics[name]; known || name == "" {
+		return state, nil
 	}
-	return state, err
+	state, err := fetchTopicState(c.app.limit(ctx), c.clients[0], name)
+	if err != nil && !errors.Is(err, client.ErrUnknownTopic) {
+		return state, err
+	}
+	c.topics[name] = state
+	return state, nil
 }
 
-// fetchTopic returns the present state of a topic. A deleted topic has no partitions.
-func (c *comparison) fetchTopic(ctx context.Context, name string) (state topicState, err error) {
-	if name == "" {
-		return state, nil
-	}
-	ctx = c.app.limit(ctx)
-	var usage []client.Usage
-	var settings []wire.Setting
-	topic, err := c.clients[0].Topic(ctx, name)
-	if err == nil {
-		usage, err = currentUsage(ctx, c.clients[0], topic)
-	}
-	if err == nil {
-		settings, err = topic.Settings(ctx)
-	}
-	if errors.Is(err, client.ErrUnknownTopic) {
-		return state, nil
-	}
+// fetchTopicState returns the present state of a topic.
+func fetchTopicState(ctx context.Context, c *client.Client, name string) (state topicState, err error) {
+	topic, err := c.Topic(ctx, name)
 	if err != nil {
 		return state, err
 	}
-	state.usage = map[uint32]client.Usage{}
+	usage, err := currentUsage(ctx, c, topic)
+	if err != nil {
+		return state, err
+	}
+	settings, err := topic.Settings(ctx)
+	if err != nil {
+		return state, err
+	}
+	state.first = map[uint32]uint64{}
 	for i, u := range usage {
-		state.usage[topic.Partitions()[i].Number()] = u
+		state.first[topic.Partitions()[i].Number()] = u.First
 	}
 	state.compacted = slices.ContainsFunc(settings, func(s wire.Setting) bool { return s.Name == "cleanup.policy" && strings.Contains(s.Value, "compact") })
 	return state, nil
@@ -250,7 +245,7 @@ func (c *comparison) overwrite(t *client.Tail) {
 
 // findOverwrites reads the rest of the logs until no suspect is left. Otherwise the nodes differ at the first one.
 func (c *comparison) findOverwrites(ctx context.Context) error {
-	// A second round finds a record that was appended during the first one, and has made the nodes remove the one before it.
+	// A record that is appended during the first round may overwrite a suspect. The second round finds it.
 	from := c.chained
 	for round := 0; round < 2 && len(c.suspects) > 0; round++ {
 		end, err := c.stableEnd(ctx)

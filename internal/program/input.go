@@ -55,12 +55,12 @@ func FirstLine(path, cutset string) (string, error) {
 }
 
 // The lengths of a new password, in bytes.
-const MinPassword, MaxPassword = 8, 1024
+const minPassword, MaxPassword = 8, 1024
 
 // CheckPassword returns an error if a new password is too short or too long.
 func CheckPassword(password string) error {
-	if len(password) < MinPassword || len(password) > MaxPassword {
-		return fmt.Errorf("the new password must have %d to %d characters", MinPassword, MaxPassword)
+	if len(password) < minPassword || len(password) > MaxPassword {
+		return fmt.Errorf("the new password must have %d to %d characters", minPassword, MaxPassword)
 	}
 	return nil
 }

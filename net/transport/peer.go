@@ -12,7 +12,7 @@ import (
 
 // Announcement is what a node says about itself: see [wire.PeerHello]. Each field may be empty.
 type Announcement struct {
-	// Address is the one at which other nodes reach it. The transport only passes External and Rack on.
+	// The transport dials Address. It does not use External and Rack itself.
 	Address, External, Rack string
 }
 

@@ -98,7 +98,7 @@ func prepare(fsys vfs.FS, part string, build func(dir string) error) error {
 }
 
 // Resume deals with a call of [Swap] that was interrupted. If the new log is complete, Resume finishes the work, and returns true.
-// Resume deletes an incomplete new log, unless dir has no other log: then the error wraps [ErrInterrupted].
+// If the new log is incomplete, Resume deletes it. But if dir has no former log, Resume returns an error that wraps [ErrInterrupted].
 func Resume(fsys vfs.FS, dir string) (finished bool, err error) {
 	names, err := fsys.List(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -140,7 +140,7 @@ func completeLog(names []string) string {
 	return ""
 }
 
-// checkFinished returns an error if files are on their way into dir, or out of it.
+// checkFinished returns an error if a swap has built a new log in dir, but has not moved all files yet.
 func checkFinished(fsys vfs.FS, dir string) error {
 	names, err := fsys.List(dir)
 	if err == nil && completeLog(names) != "" {
@@ -157,7 +157,7 @@ func finish(fsys vfs.FS, dir, name string) error {
 		}
 	}
 	moving := filepath.Join(dir, movingDir)
-	if err := fsys.SyncDir(dir); err != nil { // the name of the step
+	if err := fsys.SyncDir(dir); err != nil { // the rename that ended the previous step must be durable first
 		return err
 	}
 	if err := moveFiles(fsys, moving, dir, func(string) bool { return true }); err != nil {
@@ -172,7 +172,7 @@ func moveOut(fsys vfs.FS, dir, waiting, old string) error {
 	if err != nil {
 		return err
 	}
-	if err := fsys.SyncDir(dir); err != nil { // the name of the step
+	if err := fsys.SyncDir(dir); err != nil { // the rename that ended the previous step must be durable first
 		return err
 	}
 	if err := fsys.MkdirAll(old); err != nil {

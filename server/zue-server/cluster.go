@@ -33,8 +33,8 @@ func (c *config) readCluster(path, id string) error {
 	return errors.Join(errs...)
 }
 
-// checkOwnNode checks that the cluster has this node. Its port there is the default with --peers. Another port is a mistake, unless
-// the user has shown by --listen or --advertise that something forwards it.
+// checkOwnNode checks that the cluster has this node, with the port on which the server listens. With --peers, that port is the default.
+// With --listen or --advertise, the ports may differ, because a router or a container may forward one to the other.
 func (c *config) checkOwnNode() error {
 	m := &c.member
 	node, ok := m.Conf.Node(m.Self)

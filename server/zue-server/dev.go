@@ -229,10 +229,7 @@ func (d *dev) start(ctx context.Context) error {
 // printJSON prints the line that docs/testing.md describes. It fails if the parent has ended before whileParentRuns could see it,
 // because then nothing reads the pipe.
 func (d *dev) printJSON() error {
-	var addresses []string
-	for _, n := range d.cluster.Nodes {
-		addresses = append(addresses, n.Address)
-	}
+	addresses := d.cluster.Addresses()
 	return json.NewEncoder(d.stdout).Encode(map[string]any{"address": addresses[0], "addresses": addresses, "dir": d.options.Dir})
 }
 

@@ -20,7 +20,7 @@ func (c *config) readPeers(origin string) (err error) {
 	if m.Conf, err = parsePeers(c.peers); err != nil {
 		return fmt.Errorf("%s: %w", origin, err)
 	}
-	c.confOrigin, _, _ = strings.Cut(strings.ReplaceAll(origin, "=", " "), " ")
+	c.confOrigin, _, _ = strings.Cut(strings.ReplaceAll(origin, "=", " "), " ") // "--peers" or "ZUE_PEERS", without the value
 	if m.Self = core.NodeID(c.nodeID); m.Self != 0 {
 		return nil
 	}
@@ -36,7 +36,7 @@ func (c *config) readPeers(origin string) (err error) {
 
 // parsePeers returns the configuration of a cluster whose nodes have these addresses, with commas between them. The first is node 1.
 func parsePeers(peers string) (conf.Conf, error) {
-	c := conf.Alone(1)
+	c := conf.Alone(1) // for its default settings
 	c.Nodes = nil
 	for address := range strings.SplitSeq(peers, ",") {
 		address = strings.TrimSpace(address)
@@ -57,8 +57,8 @@ func parsePeers(peers string) (conf.Conf, error) {
 	return c, nil
 }
 
-// findSelf returns the node whose host is the name of this machine. One of the two may lack the end of the other's domain. If several
-// nodes match, the port decides.
+// findSelf returns the node whose host is the name of this machine. Either name may be short: zue-1 matches zue-1.zue.svc.
+// If several nodes match, the port decides.
 func findSelf(nodes []conf.Node, hostname string, port uint16) (core.NodeID, error) {
 	own := strings.ToLower(hostname) + "."
 	found := slices.DeleteFunc(slices.Clone(nodes), func(n conf.Node) bool {

@@ -16,7 +16,7 @@ import (
 // setupFlags say what the server creates when it starts.
 type setupFlags struct{ adminUser, adminPasswordFile, topicsFile string }
 
-// readSetup reads the files of --admin-password-file and --topics-file. It returns the faults of the second one.
+// readSetup reads the files of --admin-password-file and --topics-file. It returns the faults in the lines of the topics file.
 func (c *config) readSetup(check checker) (err error) {
 	setup := &c.member.Setup
 	if c.adminPasswordFile != "" {

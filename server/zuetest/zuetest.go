@@ -150,13 +150,7 @@ func (c *Cluster) populate(cfg config) error {
 }
 
 // Addrs returns the host:port of each node, first that of node 1. They stay the same until the test ends.
-func (c *Cluster) Addrs() []string {
-	addresses := make([]string, len(c.local.Nodes))
-	for i, n := range c.local.Nodes {
-		addresses[i] = n.Address
-	}
-	return addresses
-}
+func (c *Cluster) Addrs() []string { return c.local.Addresses() }
 
 // Leader waits until the running nodes have a leader and have caught up with it, and returns its number. A majority of the nodes
 // must be running. The leader leads all partitions. On a busy machine, it can change at any time.

@@ -42,7 +42,7 @@ type fault struct {
 	// shown is a pattern of series, one of which gets a value from least to most. Default: the gauge of the reason.
 	shown       string
 	least, most float64
-	minutes     int // to which the fault is stretched; default: 20
+	minutes     int // how long the fault lasts for Prometheus: see stretch. Default: 20
 	alerts      []string
 }
 

@@ -71,13 +71,23 @@ var (
 	validPattern = regexp.MustCompile(`^(\*|[a-zA-Z0-9._-]+\*?|(group|transaction):(\*|[^*\pC]+\*?)|cluster:kafka-cluster\*?)$`)
 )
 
+// CheckNewName returns a fault unless [wire.UserAdd] accepts a name.
+func CheckNewName(name string) error {
+	if !plainName.MatchString(name) {
+		return fault.New(fault.InvalidUser,
+			"user name %.100q: must start with a letter or digit, and have up to 64 letters, digits, '.', '_', '@' and '-'", name)
+	}
+	return nil
+}
+
 // Validate returns a fault if no table would accept a change.
 func Validate(m wire.UserChangeRequest) error {
-	switch {
-	case m.Op == wire.UserAdd && !plainName.MatchString(m.Name):
-		return fault.New(fault.InvalidUser,
-			"user name %.100q: must start with a letter or digit, and have up to 64 letters, digits, '.', '_', '@' and '-'", m.Name)
-	case len(m.Credentials) == 0 && (m.Op == wire.UserAdd || m.Op == wire.UserPassword || m.Op == wire.UserSetCredentials):
+	if m.Op == wire.UserAdd {
+		if err := CheckNewName(m.Name); err != nil {
+			return err
+		}
+	}
+	if len(m.Credentials) == 0 && (m.Op == wire.UserAdd || m.Op == wire.UserPassword || m.Op == wire.UserSetCredentials) {
 		return fault.New(fault.InvalidUser, "user %.100q needs a credential", m.Name)
 	}
 	return checkFields(m)

@@ -175,7 +175,7 @@ func (b *Broker) barrier(ctx context.Context) (end uint64, err error) {
 	switch {
 	case err == nil:
 		return end, nil
-	case b.Cluster.Alone() && b.failure() != nil: // it has all that it has acknowledged, and gets no more
+	case b.Cluster.Alone() && b.failure() != nil: // the log has all acknowledged records, and cannot grow
 		return b.Log.EndOffset(), nil
 	case errors.Is(err, core.ErrOverloaded):
 		return 0, fault.New(fault.Overloaded, "too many barriers are in progress: retry")

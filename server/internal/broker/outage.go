@@ -22,7 +22,7 @@ import (
 // outages from refusalStatus.
 
 const (
-	// outageInterval is the time between two looks for outages.
+	// outageInterval is the time between two checks for outages.
 	outageInterval = 250 * time.Millisecond
 	// leaderlessAfter is how long a node may be without a leader. So an ordinary election or transfer is no outage.
 	leaderlessAfter = 3 * time.Second
@@ -30,7 +30,7 @@ const (
 	stuckAfter = 5 * time.Second
 	// failureLasts is how long an outage lasts after a failed append, if the node's state does not explain the failure.
 	failureLasts = 10 * time.Second
-	// stateLag is how long after a look at the node's state that state still explains a failure.
+	// stateLag is how long after an obstacle was last seen a failed append still counts as its result.
 	stateLag = time.Second
 )
 
@@ -68,7 +68,7 @@ type outages struct {
 		failures uint64
 		last     *fault.Error // the last failure
 		failedAt time.Time
-		shownAt  time.Time // when the node's state last showed the reason
+		shownAt  time.Time // when obstacles last returned this reason
 	}
 }
 
@@ -196,7 +196,7 @@ type Episode struct {
 	first, last, logged time.Time // zero while there is no problem
 }
 
-// Log must be called regularly. problem is "" while there is none.
+// Log logs a line if one is due. It must be called regularly, with the current problem or "".
 func (e *Episode) Log(logger *slog.Logger, problem string, attrs ...any) {
 	now := time.Now()
 	if problem == "" {

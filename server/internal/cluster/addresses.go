@@ -9,9 +9,9 @@ import (
 	"github.com/zue-log/zue/replication/core"
 )
 
-// A node has two kinds of addresses. The one in the cluster's list is replicated, changes only at an operator's command, and is where
-// other nodes connect first. Those for clients are not stored: each node announces its own when it connects to another one.
-// So they change with a restart, and a wrong one cannot split the cluster. docs/addresses.md describes them for users.
+// Other nodes first connect to a node's listed address, which is replicated, and changes only at an operator's command.
+// Clients get its announced addresses, which are not stored: the node sends them whenever it connects to another node.
+// So a restart changes them, and a wrong announcement cannot split the cluster. docs/addresses.md describes them for users.
 
 // Own returns the addresses and the rack of this node. Address is empty if a single server has none.
 func (c *Cluster) Own() transport.Announcement { return c.announcement(c.o.Self) }
@@ -26,17 +26,16 @@ func (c *Cluster) announcement(id core.NodeID) transport.Announcement {
 // address returns the host:port at which clients reach a node, or "" if it is unknown.
 func (c *Cluster) address(id core.NodeID) string { return c.announcement(id).Address }
 
-// lookup is like announcement, for callers that hold c.mu. If a node has announced no address, it has the one in the list.
+// lookup is like announcement, for callers that hold c.mu. The listed address replaces a missing announced address.
 func (c *Cluster) lookup(id core.NodeID) transport.Announcement {
-	a, listed := c.o.Announcement, ""
+	a := c.o.Announcement
 	if id != c.o.Self {
 		a = c.peers.Announcement(uint16(id))
 		a.Address, a.External = validAddress(a.Address), validAddress(a.External)
 	}
 	if i := slices.IndexFunc(c.nodes, func(n core.Node) bool { return n.ID == id }); i >= 0 {
-		listed = c.nodes[i].Address
+		a.Address = cmp.Or(a.Address, c.nodes[i].Address)
 	}
-	a.Address = cmp.Or(a.Address, listed)
 	return a
 }
 
@@ -78,7 +77,7 @@ func (c *Cluster) Reach(id uint16) string {
 // It does not call the node.
 func (c *Cluster) ReadReplica(rack string) core.NodeID { return (*c.racks.Load())[rack] }
 
-// followersByRack returns a connected voter in sync for each rack, except for that of this node. Only the leader knows any.
+// followersByRack returns a connected voter in sync for each rack, except for this node's rack. It returns nil unless this node leads.
 func (c *Cluster) followersByRack(st *core.Status) map[string]core.NodeID {
 	if st.Role != core.RoleLeader {
 		return nil

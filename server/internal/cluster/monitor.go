@@ -15,7 +15,7 @@ const maxMonitorInterval = 250 * time.Millisecond
 type Observation struct {
 	core.Status
 	At time.Time
-	// Led is the last time at which the node took appends as the leader, was connected to the leader, or needed none.
+	// Led is the last time at which the node took appends as the leader, was connected to the leader, or was no member of a cluster.
 	Led time.Time
 }
 
@@ -26,10 +26,10 @@ func (c *Cluster) Observation() Observation {
 	return c.last
 }
 
-// keep makes a status the latest one. It also notes since when links are down.
-func (c *Cluster) keep(st *core.Status) {
+// setObservation stores the node's latest status.
+func (c *Cluster) setObservation(st *core.Status, links map[core.NodeID]peerLink) {
 	// With static elections, followers go on naming a leader that is down.
-	follows := c.links()[st.Leader.Node()].up
+	follows := links[st.Leader.Node()].up
 	leads := st.Role == core.RoleLeader && !errors.Is(st.Refusal, core.ErrNotLeader)
 	outside := st.Role == core.RoleRemoved || st.Role == core.RoleWaiting && len(st.Missing) == 0
 	c.mu.Lock()
@@ -56,7 +56,7 @@ func (c *Cluster) monitor() {
 			return
 		}
 		c.observe(&st)
-		c.keep(&st)
+		c.setObservation(&st, c.links()) // links also notes since when links are down
 		inSync = c.logInSync(&st, inSync)
 		if len(st.Missing) > 0 && !slices.Equal(st.Missing, missing) {
 			c.o.Logger.Info("the first start of the cluster is waiting for other nodes", "node", c.o.Self, "missing", c.nodeList(st.Missing))

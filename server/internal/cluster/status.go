@@ -23,9 +23,10 @@ func (c *Cluster) Describe(st *wire.Status, sync storage.SyncPolicy) {
 	ctx, cancel := context.WithTimeout(context.Background(), statusTimeout)
 	defer cancel()
 	s, err := c.node.Status(ctx)
+	links := c.links()
 	switch {
 	case err == nil:
-		c.keep(&s)
+		c.setObservation(&s, links)
 		st.EndOffset = s.End
 	case c.Alone():
 		if ctx.Err() != nil { // any other reason is in st.Failed
@@ -51,7 +52,6 @@ func (c *Cluster) Describe(st *wire.Status, sync storage.SyncPolicy) {
 		out.Missing = append(out.Missing, uint16(n))
 	}
 	c.fillReplicas(out, &s)
-	links := c.links()
 	for _, n := range c.list() {
 		l, a := links[n.ID], c.announcement(n.ID)
 		out.Nodes = append(out.Nodes, wire.NodeStatus{

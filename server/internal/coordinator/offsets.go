@@ -59,8 +59,8 @@ func concernsNode(err error) bool {
 // Commit stores offsets in one entry. It needs the right read on the group, and on each topic. The caller pays for them. r has
 // the sender and the retention. Commit sets Err for each offset, unless it returns an error.
 //
-// A commit by no member is logged, because that is how tools reset a group. But consumers that choose their own partitions send
-// the same request all the time. So if repeated says that the connection's last commit was for this group, only a step back is logged.
+// Commit logs commits from outside the group, because tools reset a group that way. But consumers that choose their own partitions send
+// such commits all the time. repeated says that the connection's last commit was for this group; then Commit logs only a step back.
 func (c *Coordinator) Commit(caller *broker.Caller, group string, r groups.CommitRequest, offsets []Offset, repeated bool) error {
 	reset := false
 	err := c.commit(caller, group, &r, offsets, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
@@ -86,7 +86,7 @@ func stepsBack(m *txn.Machine, group string, r *groups.CommitRequest) bool {
 // maxLoggedOffsets is the number of offsets that a line of the log names.
 const maxLoggedOffsets = 20
 
-// logOffsets logs a change of the offsets that have no error, unless there are none.
+// logOffsets logs the offsets whose change has succeeded. If all have failed, it logs nothing.
 func (c *Coordinator) logOffsets(caller *broker.Caller, event, group string, offsets []Offset, describe func(*Offset) string) {
 	var named []string
 	count := 0

@@ -51,7 +51,7 @@ type longPoll struct {
 	readCommitted bool
 	inSession     bool  // it fetches the partitions of the connection's session
 	waitAtGap     bool  // see rewindsAtGap
-	replica       int32 // from which the client should read instead; -1: none
+	replica       int32 // the node from which the client should read instead; -1: none
 }
 
 func fetch(s *session, request kmsg.Request) error {

@@ -45,7 +45,7 @@ func metadata(s *session, r *kmsg.MetadataRequest, a *kmsg.MetadataResponse) (er
 	}
 	s.catchUp()
 	c, b := &s.caller, s.brokers()
-	// A consumer that the leader has sent here must ask another node next, and librdkafka does so only without this connection.
+	// Without a leader, a consumer that reads in its rack must ask another node. librdkafka does that only after this connection has ended.
 	s.last = s.inRack && b.leader < 0
 	a.ClusterID, a.ControllerID, a.Brokers = &b.id, b.leader, b.nodes
 	if s.librdkafka && r.Version >= 13 && len(r.Topics) > 0 {

@@ -130,17 +130,17 @@ func (c *Cluster) addNewNodes(o Options) (text []byte, err error) {
 	return append(text, o.Settings...), nil
 }
 
-// localHost returns the host at which this process reaches a node whose host in cluster.conf is given.
-func (o *Options) localHost(given string) string {
+// localHost returns the host at which this process reaches a node. confHost is the node's host in cluster.conf.
+func (o *Options) localHost(confHost string) string {
 	if o.Listen == "" || net.ParseIP(o.Listen).IsUnspecified() {
-		return given
+		return confHost
 	}
 	return o.Listen
 }
 
-// addNode opens the port of a node whose host in cluster.conf is given. It returns the port, which the system chooses if it is 0.
-func (c *Cluster) addNode(o Options, id core.NodeID, given string, port int) (int, error) {
-	localHost := o.localHost(given)
+// addNode opens the port of a node, and returns the port. If port is 0, the system chooses it.
+func (c *Cluster) addNode(o Options, id core.NodeID, confHost string, port int) (int, error) {
+	localHost := o.localHost(confHost)
 	at := func(host string) string { return net.JoinHostPort(cmp.Or(host, localHost), strconv.Itoa(port)) }
 	n := &Node{ID: id, Dir: filepath.Join(o.Dir, fmt.Sprint("node", id)), cluster: c, listen: at(o.Listen)}
 	if err := n.open(); err != nil {
@@ -192,6 +192,14 @@ func (n *Node) Running() bool {
 	default:
 		return true
 	}
+}
+
+// Addresses returns the host:port of each node for clients, in the order of Nodes.
+func (c *Cluster) Addresses() (addresses []string) {
+	for _, n := range c.Nodes {
+		addresses = append(addresses, n.Address)
+	}
+	return addresses
 }
 
 // Running returns the nodes that are running.
