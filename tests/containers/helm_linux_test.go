@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -39,7 +40,7 @@ func newShell(t *testing.T) (dir string, run func(beginning string) string) {
 // pod returns the running container of a pod.
 func (k *kubernetes) pod(name string) *container {
 	var p pod
-	k.get(inNamespace+"pods/"+name, &p)
+	k.get(k.path("pods/"+name), &p)
 	return k.pods[p.Metadata.UID]
 }
 
@@ -48,6 +49,7 @@ func TestChart(t *testing.T) {
 	k := startKubernetes(t)
 	dir, run := newShell(t)
 	harness.Command(t, "helm", "lint", "--strict", filepath.Join(dir, "tools/helm/zue"))
+	k.use("default")
 	run("helm install zue tools/helm/zue --set")
 	k.rollOut("zue")
 	out, err := k.pod("zue-0").run("zue-client", "append", "localhost", "9000", "--topic", "orders", "user:1", "a book")
@@ -55,22 +57,44 @@ func TestChart(t *testing.T) {
 	require.Contains(t, out, "0 in partition")
 
 	evict := func(pod string) error {
-		return k.call("POST", inNamespace+"pods/"+pod+"/eviction", `{"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "`+pod+`"}}`, nil)
+		return k.call("POST", k.path("pods/"+pod+"/eviction"), `{"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "`+pod+`"}}`, nil)
 	}
 	harness.Eventually(t, "an eviction", func() error { return evict("zue-0") })
 	require.ErrorContains(t, evict("zue-1"), "disruption budget")
 }
 
-// With TLS, a user and clients outside, an update gives each pod a new address, and loses no append.
+// playExec makes "kubectl -n NAMESPACE exec" in the guide's commands run in a container, because no kubelet does that.
+func playExec(t *testing.T, c *container) {
+	cmd := c.command()
+	var enter strings.Builder
+	for _, word := range slices.Concat([]string{"env", "-i"}, cmd.Env, []string{cmd.Path}, cmd.Args[1:]) {
+		enter.WriteString("'" + word + "' ")
+	}
+	script := `kubectl() {
+		[ "$3" = exec ] || { command kubectl "$@"; return; }
+		while [ "$1" != -- ]; do shift; done
+		` + enter.String() + `"$@"
+	}`
+	path := filepath.Join(t.TempDir(), "functions")
+	require.NoError(t, os.WriteFile(path, []byte(script), 0o600))
+	t.Setenv("BASH_ENV", path)
+}
+
+// The guide for production works with another release and namespace. With TLS, a user and clients outside, an update gives each pod a
+// new address, and loses no append.
 func TestRollingUpdate(t *testing.T) {
 	needs(t, "openssl")
 	k := startKubernetes(t)
 	dir, run := newShell(t)
-	run("release=")
+	t.Setenv("release", "events")
+	t.Setenv("namespace", "shop")
+	run("umask")
+	k.use("shop")
 	run("cat >values.yaml")
-	k.rollOut("zue")
+	k.rollOut("events")
 
-	password, ca := run("kubectl get secret"), filepath.Join(dir, "ca.crt")
+	const getPassword = "kubectl -n $namespace get secret"
+	password, ca := run(getPassword), filepath.Join(dir, "ca.crt")
 	login := strings.Fields("-X security.protocol=SASL_SSL -X ssl.endpoint.identification.algorithm=https -X sasl.mechanism=SCRAM-SHA-256 " +
 		"-X sasl.username=admin -X sasl.password=" + password + " -X ssl.ca.location=" + ca)
 	options := client.Options{User: "admin", Password: password, TLS: &tls.Config{RootCAs: x509.NewCertPool()}}
@@ -78,19 +102,22 @@ func TestRollingUpdate(t *testing.T) {
 	require.NoError(t, err)
 	options.TLS.RootCAs.AppendCertsFromPEM(authority)
 	l := startLoad(t, options,
-		place{"inside", k.startShell().command, "zue.default.svc.cluster.local:9000", login},
+		place{"inside", k.startShell().command, "events.shop.svc.cluster.local:9000", login},
 		place{"outside", onHost, hostAddress + ":30090", login})
 
 	before := k.started
-	harness.Command(t, "helm", "upgrade", "zue", filepath.Join(dir, "tools/helm/zue"), "--reuse-values", "--set", "topics[0]=payments,minReadySeconds=5")
-	k.rollOut("zue")
+	harness.Command(t, "helm", "-n", "shop", "upgrade", "events", filepath.Join(dir, "tools/helm/zue"), "--reuse-values", "--set", "topics[0]=payments,minReadySeconds=5")
+	k.rollOut("events")
 	require.Equal(t, before+3, k.started)
 	l.stop()
 
-	require.Equal(t, password, run("kubectl get secret"))
+	require.Equal(t, password, run(getPassword))
+	playExec(t, k.pod("events-0"))
+	run("kubectl -n $namespace rollout")
+	require.True(t, slices.Contains(strings.Split(run("cat >shop.conf"), "\n"), "a book"), "the new user reads what it has written")
 	for command, want := range map[string]string{"topic list": "payments", "doctor": "no problems found on 3 nodes"} {
 		harness.Eventually(t, command, func() error {
-			out, err := k.pod("zue-1").run(strings.Fields("zue-client " + command + " localhost 9000 --key-file /etc/zue/secret/cluster-secret")...)
+			out, err := k.pod("events-1").run(strings.Fields("zue-client " + command + " localhost 9000 --key-file /etc/zue/secret/cluster-secret")...)
 			if err == nil && !strings.Contains(out, want) {
 				err = fmt.Errorf("%q lacks %q", out, want)
 			}

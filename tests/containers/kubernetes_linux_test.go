@@ -27,8 +27,6 @@ import (
 const (
 	apiServer = "https://127.0.0.1:6443"
 	token     = "token"
-	// inNamespace is the path of the objects of the namespace "default".
-	inNamespace = "/api/v1/namespaces/default/"
 )
 
 // unverified is a client that accepts all certificates, as the probes of Kubernetes do.
@@ -37,6 +35,7 @@ var unverified = &http.Client{Timeout: 10 * time.Second, Transport: &http.Transp
 // kubernetes has the real API server and controllers. The test is the scheduler, the kubelet, the DNS server and the proxy.
 type kubernetes struct {
 	*engine
+	namespace string                // of the release: see use
 	pods      map[string]*container // by the uid of the pod
 	volumes   map[string]string     // by the name of the claim
 	endpoints sync.Map              // has the host:port behind each node port
@@ -68,12 +67,22 @@ func startKubernetes(t *testing.T) *kubernetes {
 		--service-cluster-ip-range=10.96.0.0/16 --disable-admission-plugins=ServiceAccount --service-account-issuer=test
 		--service-account-key-file=signer.pem --service-account-signing-key-file=signer.key`)
 	harness.Eventually(t, "the API server", func() error {
-		return errors.Join(k.call("GET", "/readyz", "", nil),
-			k.call("PATCH", inNamespace, `{"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "restricted"}}}`, nil))
+		return errors.Join(k.call("GET", "/readyz", "", nil), k.call("GET", "/api/v1/namespaces/default", "", nil))
 	})
 	require.NoError(t, k.call("POST", "/api/v1/nodes", `{"metadata": {"name": "machine"}}`, nil))
 	start("kube-controller-manager --kubeconfig=config --leader-elect=false --secure-port=0 --controllers=statefulset,endpointslice,disruption")
 	return k
+}
+
+// use runs the pods of a namespace from now on, and requires the Pod Security Standard "restricted" there.
+func (k *kubernetes) use(namespace string) {
+	k.namespace = namespace
+	require.NoError(k.t, k.call("PATCH", k.path(""), `{"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "restricted"}}}`, nil))
+}
+
+// path returns the path of an object of the core API in the namespace, such as "pods/zue-0".
+func (k *kubernetes) path(object string) string {
+	return "/api/v1/namespaces/" + k.namespace + "/" + object
 }
 
 // call sends a request to the API server, and decodes its answer unless answer is nil.
@@ -165,7 +174,7 @@ func (k *kubernetes) rollOut(name string) {
 				Spec     struct{ Replicas int }
 				Status   struct{ ObservedGeneration, UpdatedReplicas, ReadyReplicas int }
 			}
-			k.get("/apis/apps/v1/namespaces/default/statefulsets/"+name, &set)
+			k.get("/apis/apps/v1/namespaces/"+k.namespace+"/statefulsets/"+name, &set)
 			s, n := set.Status, set.Spec.Replicas
 			done = notReady == nil && s.ObservedGeneration == set.Metadata.Generation && s.UpdatedReplicas == n && s.ReadyReplicas == n
 			if done || k.started != last {
@@ -181,10 +190,10 @@ func (k *kubernetes) rollOut(name string) {
 // syncPods starts, probes and stops containers, and returns why pods are not ready.
 func (k *kubernetes) syncPods() (notReady error) {
 	var list struct{ Items []pod }
-	k.get(inNamespace+"pods", &list)
+	k.get(k.path("pods"), &list)
 	deleted := 0
 	for _, p := range list.Items {
-		path, c := inNamespace+"pods/"+p.Metadata.Name, k.pods[p.Metadata.UID]
+		path, c := k.path("pods/"+p.Metadata.Name), k.pods[p.Metadata.UID]
 		switch {
 		case p.Metadata.DeletionTimestamp != "":
 			deleted++
@@ -265,7 +274,7 @@ func (k *kubernetes) directory(v *volume, group int) string {
 		path, mode = "secrets/"+v.Secret.SecretName, v.Secret.DefaultMode
 	}
 	var object struct{ Data map[string]string }
-	k.get(inNamespace+path, &object)
+	k.get(k.path(path), &object)
 	require.NoError(k.t, os.Chmod(dir, 0o755))
 	for name, text := range object.Data {
 		data, file := []byte(text), filepath.Join(dir, name)
@@ -290,15 +299,15 @@ func (k *kubernetes) syncServices() {
 			}
 		}
 	}
-	k.get("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", &list)
+	k.get("/apis/discovery.k8s.io/v1/namespaces/"+k.namespace+"/endpointslices", &list)
 	names := map[string][]string{}
 	for _, slice := range list.Items {
 		name := slice.Metadata.Labels["kubernetes.io/service-name"]
 		var service struct {
 			Spec struct{ Ports []struct{ NodePort int } }
 		}
-		k.get(inNamespace+"services/"+name, &service)
-		name += ".default.svc.cluster.local"
+		k.get(k.path("services/"+name), &service)
+		name += "." + k.namespace + ".svc.cluster.local"
 		for _, e := range slice.Endpoints {
 			if !e.Conditions.Ready {
 				continue
