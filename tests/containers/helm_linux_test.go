@@ -88,6 +88,7 @@ func TestRollingUpdate(t *testing.T) {
 	dir, run := newShell(t)
 	t.Setenv("release", "events")
 	t.Setenv("namespace", "shop")
+	t.Setenv("image", "localhost/zue-server:latest")
 	run("umask")
 	k.use("shop")
 	run("cat >values.yaml")
@@ -106,7 +107,8 @@ func TestRollingUpdate(t *testing.T) {
 		place{"outside", onHost, hostAddress + ":30090", login})
 
 	before := k.started
-	harness.Command(t, "helm", "-n", "shop", "upgrade", "events", filepath.Join(dir, "tools/helm/zue"), "--reuse-values", "--set", "topics[0]=payments,minReadySeconds=5")
+	harness.Command(t, "sed", "-i", `s/^topics: .*/topics: [payments]\nminReadySeconds: 5/`, filepath.Join(dir, "values.yaml"))
+	run("helm -n $namespace upgrade")
 	k.rollOut("events")
 	require.Equal(t, before+3, k.started)
 	l.stop()
@@ -114,7 +116,7 @@ func TestRollingUpdate(t *testing.T) {
 	require.Equal(t, password, run(getPassword))
 	playExec(t, k.pod("events-0"))
 	run("kubectl -n $namespace rollout")
-	require.True(t, slices.Contains(strings.Split(run("cat >shop.conf"), "\n"), "a book"), "the new user reads what it has written")
+	require.True(t, slices.Contains(strings.Split(run("cat >shop.conf"), "\n"), "a book"), "the new user reads the record")
 	for command, want := range map[string]string{"topic list": "payments", "doctor": "no problems found on 3 nodes"} {
 		harness.Eventually(t, command, func() error {
 			out, err := k.pod("events-1").run(strings.Fields("zue-client " + command + " localhost 9000 --key-file /etc/zue/secret/cluster-secret")...)
