@@ -63,7 +63,7 @@ func TestChart(t *testing.T) {
 	require.ErrorContains(t, evict("zue-1"), "disruption budget")
 }
 
-// playExec makes "kubectl -n NAMESPACE exec" in the guide's commands run in a container, because no kubelet does that.
+// playExec replaces "kubectl -n NAMESPACE exec", which needs a kubelet, with a shell function that runs the command in c.
 func playExec(t *testing.T, c *container) {
 	cmd := c.command()
 	var enter strings.Builder
@@ -116,7 +116,7 @@ func TestRollingUpdate(t *testing.T) {
 	require.Equal(t, password, run(getPassword))
 	playExec(t, k.pod("events-0"))
 	run("kubectl -n $namespace rollout")
-	require.True(t, slices.Contains(strings.Split(run("cat >shop.conf"), "\n"), "a book"), "the new user reads the record")
+	require.Contains(t, strings.Split(run("cat >shop.conf"), "\n"), "a book", "the new user reads the record")
 	for command, want := range map[string]string{"topic list": "payments", "doctor": "no problems found on 3 nodes"} {
 		harness.Eventually(t, command, func() error {
 			out, err := k.pod("events-1").run(strings.Fields("zue-client " + command + " localhost 9000 --key-file /etc/zue/secret/cluster-secret")...)

@@ -74,7 +74,7 @@ func startKubernetes(t *testing.T) *kubernetes {
 	return k
 }
 
-// use runs the pods of a namespace from now on, and requires the Pod Security Standard "restricted" there.
+// use selects the namespace whose pods the test runs, and enforces the Pod Security Standard "restricted" in it.
 func (k *kubernetes) use(namespace string) {
 	k.namespace = namespace
 	require.NoError(k.t, k.call("PATCH", k.path(""), `{"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "restricted"}}}`, nil))
