@@ -180,6 +180,7 @@ func do[T any](ctx context.Context, l *link, r *request, parse func([]byte) (T, 
 		if err == nil {
 			return v, nil
 		}
+		r.repeated = r.repeated || mayHaveChanged(err)
 		stop := ctx.Err()
 		if stop != nil && errors.Is(err, stop) { // the server is not at fault
 			if r.op == OpAppend && !errors.Is(err, ErrMaybeApplied) {
@@ -206,7 +207,6 @@ func do[T any](ctx context.Context, l *link, r *request, parse func([]byte) (T, 
 			}
 			return none, err
 		}
-		r.repeated = r.repeated || mayHaveChanged(err)
 		if soon := l.leave(cn, err); stop == nil {
 			stop = p.wait(ctx, l.client, soon)
 		}
@@ -215,6 +215,18 @@ func do[T any](ctx context.Context, l *link, r *request, parse func([]byte) (T, 
 			return none, newOpError(r.subject, cn.address, ErrNotApplied, after(stop, before))
 		}
 	}
+}
+
+// doChange is like do, for a request that changes something and is not an append. Its error has ErrMaybeApplied if any attempt may
+// have been processed.
+func doChange[T any](ctx context.Context, l *link, r *request, parse func([]byte) (T, error)) (T, error) {
+	v, err := do(ctx, l, r, parse)
+	if op, ok := err.(*OpError); ok && r.repeated {
+		uncertain := *op
+		uncertain.Outcome = ErrMaybeApplied
+		return v, &uncertain
+	}
+	return v, err
 }
 
 // after adds the error of the previous attempt to err, if there was one. So the message also says why the request was

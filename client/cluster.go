@@ -34,7 +34,7 @@ func (c *Client) Chain(ctx context.Context, offset uint64) (Place, error) {
 // is a *wire.Error of code [wire.CodeChangeRefused].
 func (c *Client) Transfer(ctx context.Context, node uint16) (uint16, error) {
 	r := newRequest(subject{op: OpTransfer}, wire.TransferRequest{Node: node}, wire.TypeTransferResponse)
-	m, err := do(ctx, c.lead, r, wire.Parse[wire.TransferResponse])
+	m, err := doChange(ctx, c.lead, r, wire.Parse[wire.TransferResponse])
 	return m.Node, err
 }
 
@@ -46,7 +46,7 @@ func (c *Client) Transfer(ctx context.Context, node uint16) (uint16, error) {
 // *wire.Error of code [wire.CodeChangeRefused].
 func (c *Client) Remove(ctx context.Context, nodes ...uint16) error {
 	r := newRequest(subject{op: OpRemove}, wire.RemoveRequest{Nodes: nodes}, wire.TypeRemoveResponse)
-	_, err := do(ctx, c.lead, r, wire.Parse[wire.RemoveResponse])
+	_, err := doChange(ctx, c.lead, r, wire.Parse[wire.RemoveResponse])
 	return err
 }
 
@@ -58,7 +58,7 @@ func (c *Client) Remove(ctx context.Context, nodes ...uint16) error {
 func (c *Client) AddNode(ctx context.Context, node uint16, address string) error {
 	m := wire.AddNodeRequest{Node: node, Address: address, Leader: c.LeaderAddress()}
 	r := newRequest(subject{op: OpAddNode}, m, wire.TypeAddNodeResponse)
-	_, err := do(ctx, c.lead, r, wire.Parse[wire.AddNodeResponse])
+	_, err := doChange(ctx, c.lead, r, wire.Parse[wire.AddNodeResponse])
 	return err
 }
 
@@ -69,6 +69,6 @@ func (c *Client) AddNode(ctx context.Context, node uint16, address string) error
 // [wire.CodeChangeRefused].
 func (c *Client) RaiseLevel(ctx context.Context, level uint8) error {
 	r := newRequest(subject{op: OpRaiseLevel}, wire.RaiseLevelRequest{Level: level}, wire.TypeRaiseLevelResponse)
-	_, err := do(ctx, c.lead, r, wire.Parse[wire.RaiseLevelResponse])
+	_, err := doChange(ctx, c.lead, r, wire.Parse[wire.RaiseLevelResponse])
 	return err
 }

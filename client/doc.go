@@ -28,8 +28,8 @@
 //
 // [Topic.Append] chooses the partition by the key, as Kafka's clients do. So the records of a key are in one partition,
 // and in order. [Topic.Producer] and [Topic.Tail] transfer the records of all partitions. [Client.AppendAtomic] appends
-// to several partitions, all or nothing. [Client.Log] returns the whole log, with the records of all topics in the
-// order in which they were committed.
+// to several partitions, all or nothing; an [AtomicProducer] also retries that without duplicates. [Client.TailInOrder] reads
+// several topics in the order in which their records were appended, and [Client.Log] returns the whole log.
 //
 // [Client.AlterTopics] changes how long records are kept, and [Partition.Trim] removes the first records of a
 // partition. A tail that has not read records in time goes on after them: see [TailOptions.Skipped].

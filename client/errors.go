@@ -15,7 +15,7 @@ var (
 	ErrNotApplied = errors.New("not appended")
 
 	// ErrMaybeApplied is in the tree of an append's error if the records may be in the log, now or later. Appending
-	// them again may duplicate them.
+	// them again may duplicate them. Errors of other changes, such as of topics or users, have it if the change may be made.
 	ErrMaybeApplied = errors.New("may have been appended")
 
 	// ErrElsewhere is in the tree of an error if another server may accept the request. [OpError.Leader] names it, if
@@ -103,7 +103,7 @@ type OpError struct {
 	// Partition is the partition that the request concerns, such as "orders/2". It is "" for partition 0 of the topic
 	// "default", and for requests that do not concern a single partition.
 	Partition string
-	// Outcome is ErrNotApplied or ErrMaybeApplied for OpAppend, and nil for other operations.
+	// Outcome is ErrNotApplied or ErrMaybeApplied for OpAppend. For other changes, it is ErrMaybeApplied or nil.
 	Outcome error
 	// Leader is the leader's address, if a server named it in the last refusal of the request. Otherwise it is "".
 	Leader string
@@ -152,8 +152,12 @@ func (e *OpError) Error() string {
 	if connect := (*OpError)(nil); !errors.As(e.Err, &connect) { // otherwise the cause names the address
 		text += preposition(e.Op) + e.Address
 	}
-	if e.Outcome != nil {
+	switch {
+	case e.Outcome == nil:
+	case e.Op == OpAppend:
 		text += ": " + e.Outcome.Error()
+	default:
+		text += ": may have been applied"
 	}
 	return text + ": " + e.Err.Error()
 }

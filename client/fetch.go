@@ -22,6 +22,8 @@ type FetchOptions struct {
 	// Wait is how long the server waits for MinBytes; 0 means not at all. The server limits it to 60 s, the client to
 	// half of Options.StallTimeout.
 	Wait time.Duration
+
+	inOrder bool // see wire.FetchRequest
 }
 
 const defaultFetchBytes = 1 << 20
@@ -118,6 +120,7 @@ func (c *Client) fetchRequest(s subject, o FetchOptions, partitions []wire.Fetch
 		MaxBytes:   clampUint32(cmp.Or(o.MaxBytes, defaultFetchBytes)),
 		MinBytes:   clampUint32(cmp.Or(o.MinBytes, 1)),
 		WaitMillis: uint32(wait.Milliseconds()),
+		InOrder:    o.inOrder,
 		Partitions: partitions,
 	}
 	return newRequest(s, m, wire.TypeFetchResponse)

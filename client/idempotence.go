@@ -25,19 +25,32 @@ func (p *Producer) sign(b *outBatch) error {
 	if !p.identity.known {
 		ctx, cancel := context.WithDeadline(p.ctx, b.since.Add(p.opts.Timeout))
 		defer cancel()
-		r := newRequest(subject{op: OpProducerID}, wire.ProducerRequest{}, wire.TypeProducerResponse)
-		m, err := do(ctx, p.client.lead, r, wire.Parse[wire.ProducerResponse]) // it may retry: an unused id does no harm
-		if err != nil {
+		var err error
+		if p.identity, err = p.client.newIdentity(ctx); err != nil {
 			return err
 		}
-		p.identity = identity{known: true, id: m.ID, epoch: int16(m.Epoch)}
 	}
-	i := &p.identity
-	if err := batch.SetProducer(b.body, i.id, i.epoch, i.next); err != nil {
+	return p.identity.sign(b.body)
+}
+
+// newIdentity gets a producer id from the leader.
+func (c *Client) newIdentity(ctx context.Context) (identity, error) {
+	r := newRequest(subject{op: OpProducerID}, wire.ProducerRequest{}, wire.TypeProducerResponse)
+	m, err := do(ctx, c.lead, r, wire.Parse[wire.ProducerResponse]) // it may retry: an unused id does no harm
+	return identity{known: err == nil, id: m.ID, epoch: int16(m.Epoch)}, err
+}
+
+// sign sets the producer and the sequence number in the body of the next batch of a partition.
+func (i *identity) sign(body []byte) error {
+	h, err := batch.ParseHeader(body)
+	if err != nil {
+		return err
+	}
+	if err := batch.SetProducer(body, i.id, i.epoch, i.next); err != nil {
 		return fmt.Errorf("%w: %w", ErrProtocol, err)
 	}
 	// Sequence numbers have 31 bits, and continue with 0.
-	i.next = int32((int64(i.next) + int64(len(b.records))) & math.MaxInt32)
+	i.next = int32((int64(i.next) + int64(h.Count)) & math.MaxInt32)
 	return nil
 }
 

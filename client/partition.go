@@ -38,7 +38,7 @@ func (p *Partition) String() string {
 	case p.number == wire.WholeLog:
 		return "the whole log"
 	case p.topic == "":
-		return fmt.Sprintf("partition %d of a deleted topic", p.number)
+		return "a partition of a deleted topic"
 	}
 	return fmt.Sprintf("%s/%d", p.topic, p.index)
 }
@@ -162,11 +162,11 @@ func (p *Partition) OffsetForTime(ctx context.Context, t time.Time) (uint64, err
 
 // Trim removes the records before an offset, which must be at most the end offset. It returns the first offset that the
 // partition has then. That is above the given one if the records after it had been removed already. All errors are
-// [*OpError]s; after an error, the records may be removed nevertheless.
+// [*OpError]s; with [ErrMaybeApplied], the records may be removed nevertheless.
 func (p *Partition) Trim(ctx context.Context, before uint64) (first uint64, err error) {
 	s := subject{op: OpTrim, partition: p, offset: before}
 	r := newRequest(s, wire.TrimRequest{Partition: p.number, Before: before}, wire.TypeTrimResponse)
-	m, err := do(ctx, p.client.lead, r, wire.Parse[wire.TrimResponse])
+	m, err := doChange(ctx, p.client.lead, r, wire.Parse[wire.TrimResponse])
 	return m.First, err
 }
 

@@ -37,7 +37,8 @@ const defaultTailWait = 10 * time.Second
 // record exactly once. The records of a partition are in order. Offsets are missing if compaction has removed their
 // records, or their transaction was aborted.
 //
-// [Partition.Tail] reads one partition, [Topic.Tail] all partitions of a topic, and [Log.Tail] all topics.
+// [Partition.Tail] reads one partition, [Topic.Tail] all partitions of a topic, [Client.TailInOrder] any partitions in the
+// order of the log, and [Log.Tail] all topics.
 //
 // A Tail is not safe for concurrent use, except that Close may be called at any time.
 type Tail struct {
@@ -45,10 +46,12 @@ type Tail struct {
 	link   *link
 	opts   TailOptions
 
-	topic     *Topic     // nil unless the tail reads all partitions of a topic
-	positions []position // one for each partition, in the order of the topic; Log.Tail has one for the whole log
-	turn      int        // index in positions of the first partition in the last request
-	names     *names     // for Log.Tail, otherwise nil
+	topics    []*Topic       // the tail also reads the partitions that are added to them
+	positions []position     // one for each partition; Log.Tail has one for the whole log
+	indexes   map[uint32]int // in positions, by the number of the partition
+	turn      int            // index in positions of the first partition in the last request
+	inOrder   bool           // see Client.TailInOrder
+	names     *names         // for Log.Tail, otherwise nil
 
 	fetched []fetchedPartition // records that were not read yet
 	cur     *cursor            // records that are being read; nil: all were read
@@ -97,16 +100,44 @@ func (p *Partition) Tail(offset uint64, o TailOptions) *Tail {
 	return p.client.tail(o, position{partition: p, from: offset})
 }
 
+// Position is the offset of a record in a partition.
+type Position struct {
+	Partition *Partition
+	Offset    uint64
+}
+
+// TailInOrder returns an iterator over the records of up to [wire.MaxFetchPartitions] different partitions, of any topics, in the order
+// in which they were appended. [TailOptions.To] has an offset for each position. The tail waits at an open transaction in any
+// partition that it has not finished. The rest is as described for [Partition.Tail].
+//
+// Without TailOptions.To, the tail also reads the partitions that are added to the topics in growing. It finds them within 20 s, so their
+// first records may come late.
+func (c *Client) TailInOrder(from []Position, o TailOptions, growing ...*Topic) *Tail {
+	positions := make([]position, len(from))
+	for i, p := range from {
+		positions[i] = position{partition: p.Partition, from: p.Offset}
+	}
+	t := c.tail(o, positions...)
+	t.inOrder, t.topics = true, growing
+	return t
+}
+
 func (c *Client) tail(o TailOptions, positions ...position) *Tail {
 	o.Wait = cmp.Or(max(o.Wait, 0), defaultTailWait)
-	t := &Tail{client: c, link: c.borrow(), opts: o, positions: positions}
-	for i := range positions {
-		if positions[i].to = math.MaxUint64; i < len(o.To) {
-			positions[i].to = o.To[i]
+	t := &Tail{client: c, link: c.borrow(), opts: o, indexes: map[uint32]int{}}
+	for i, p := range positions {
+		if p.to = math.MaxUint64; i < len(o.To) {
+			p.to = o.To[i]
 		}
+		t.add(p)
 	}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	return t
+}
+
+func (t *Tail) add(p position) {
+	t.indexes[p.partition.number] = len(t.positions)
+	t.positions = append(t.positions, p)
 }
 
 // Next advances to the next record, and waits for it if necessary. It returns false:

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/zue-log/zue/net/wire"
@@ -73,10 +74,8 @@ func (p *position) subject() subject {
 
 // request sends a fetch.
 func (t *Tail) request(ctx context.Context, c *conn) error {
-	if t.topic != nil && t.opts.To == nil {
-		for _, p := range t.topic.current(tailRefresh)[len(t.positions):] { // partitions that were added
-			t.positions = append(t.positions, position{partition: p, to: math.MaxUint64, atStart: true})
-		}
+	if t.opts.To == nil {
+		t.addNewPartitions()
 	}
 	partitions := make([]wire.FetchPartition, 0, len(t.positions))
 	for i := range t.positions {
@@ -84,13 +83,25 @@ func (t *Tail) request(ctx context.Context, c *conn) error {
 			partitions = append(partitions, wire.FetchPartition{Partition: p.partition.number, Offset: p.from})
 		}
 	}
-	o := FetchOptions{MaxBytes: t.opts.MaxBytes, MinBytes: t.opts.MinBytes, Wait: t.opts.Wait}
+	o := FetchOptions{inOrder: t.inOrder, MaxBytes: t.opts.MaxBytes, MinBytes: t.opts.MinBytes, Wait: t.opts.Wait}
 	answer, err := send(ctx, c, t.client.fetchRequest(t.subject(), o, partitions), parseFetches)
 	if err != nil {
 		return err
 	}
 	t.pending = &pendingFetch{c, time.Now(), answer}
 	return nil
+}
+
+// addNewPartitions adds the partitions that the tail's topics have got.
+func (t *Tail) addNewPartitions() {
+	for _, topic := range t.topics {
+		for _, p := range slices.Backward(topic.current(tailRefresh)) {
+			if _, known := t.indexes[p.number]; known {
+				break
+			}
+			t.add(position{partition: p, to: math.MaxUint64, atStart: true})
+		}
+	}
 }
 
 // parseFetches parses a copy of the response to a fetch.
@@ -104,17 +115,16 @@ const minWait = 5 * time.Millisecond
 // take prepares the records of a response for Next, and sends the next fetch. If it returns false, it has set err or
 // ctxErr.
 func (t *Tail) take(ctx context.Context, fetch *pendingFetch, response []wire.FetchedPartition) bool {
-	at, empty := 0, true
+	next, empty := t.turn, true
 	for i := range response {
 		f := &response[i]
-		for at < len(t.positions) && t.position(at).partition.number != f.Partition { // the order is that of the request
-			at++
-		}
-		if at == len(t.positions) {
-			t.err = newOpError(t.subject(), fetch.conn.address, nil, fmt.Errorf("%w: records of partition %d, which was not requested", ErrProtocol, f.Partition))
+		at, requested := t.indexes[f.Partition]
+		if !requested {
+			t.err = newOpError(t.subject(), fetch.conn.address, nil, fmt.Errorf("%w: records of a partition that was not requested", ErrProtocol))
 			return false
 		}
-		p := t.position(at)
+		p := &t.positions[at]
+		next = at + 1
 		if f.Error != nil {
 			if f.Error.Code != wire.CodeInvalidOffset || f.First <= p.from {
 				return t.recover(ctx, fetch.conn, p, newOpError(p.subject(), fetch.conn.address, nil, f.Error))
@@ -132,7 +142,7 @@ func (t *Tail) take(ctx context.Context, fetch *pendingFetch, response []wire.Fe
 		empty = empty && len(f.Data) == 0
 	}
 	t.backoff, t.caughtUp = backoff{}, false
-	t.turn = (t.turn + at + 1) % len(t.positions) // so that the first partitions cannot starve the others
+	t.turn = next % len(t.positions) // so that the first partitions cannot starve the others
 	if empty && time.Since(fetch.since) < minWait {
 		if t.emptySince.IsZero() {
 			t.emptySince = time.Now()

@@ -194,6 +194,6 @@ func (t *Topic) Tail(offsets []uint64, o TailOptions) *Tail {
 		}
 	}
 	tail := t.client.tail(o, positions...)
-	tail.topic = t
+	tail.topics = []*Topic{t}
 	return tail
 }

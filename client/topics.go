@@ -17,15 +17,33 @@ import (
 // that are created in the meantime. The error of a step, an [*OpError], ends the iteration.
 func (c *Client) Topics(ctx context.Context) iter.Seq2[*Topic, error] {
 	return func(yield func(*Topic, error) bool) {
-		after := ""
-		for {
-			found, err := do(ctx, c.main, topicsRequest(wire.TopicsRequest{After: after}), wire.Parse[wire.TopicsResponse])
+		for t, err := range c.listTopics(ctx, false) {
 			if err != nil {
 				yield(nil, err)
+			} else if !yield(c.newTopic(t), nil) {
+				return
+			}
+		}
+	}
+}
+
+// DescribeTopics is like [Client.Topics], but returns the usage of the partitions and the settings of each topic. A topic has no
+// settings if the user may not see them.
+func (c *Client) DescribeTopics(ctx context.Context) iter.Seq2[wire.Topic, error] {
+	return c.listTopics(ctx, true)
+}
+
+func (c *Client) listTopics(ctx context.Context, usage bool) iter.Seq2[wire.Topic, error] {
+	return func(yield func(wire.Topic, error) bool) {
+		after := ""
+		for {
+			found, err := do(ctx, c.main, topicsRequest(wire.TopicsRequest{After: after, Usage: usage}), wire.Parse[wire.TopicsResponse])
+			if err != nil {
+				yield(wire.Topic{}, err)
 				return
 			}
 			for _, t := range found.Topics {
-				if after = t.Name; len(t.Partitions) > 0 && !yield(c.newTopic(t), nil) {
+				if after = t.Name; len(t.Partitions) > 0 && !yield(t, nil) {
 					return
 				}
 			}
@@ -120,7 +138,7 @@ func (c *Client) changeTopics(ctx context.Context, op Op, change wire.TopicChang
 			m.Changes[i].Name = name
 		}
 		r := newRequest(subject{op: op}, m, wire.TypeTopicChangeResponse)
-		errs, err := do(ctx, c.lead, r, func(payload []byte) ([]*wire.Error, error) {
+		errs, err := doChange(ctx, c.lead, r, func(payload []byte) ([]*wire.Error, error) {
 			m, err := wire.Parse[wire.TopicChangeResponse](payload)
 			if err == nil && len(m.Errors) != len(part) {
 				err = fmt.Errorf("response is for %d changes, but the request has %d", len(m.Errors), len(part))

@@ -48,7 +48,7 @@ func (c *Client) Revoke(ctx context.Context, name string, g wire.Grant) error {
 
 func (c *Client) changeUser(ctx context.Context, m wire.UserChangeRequest) error {
 	r := newRequest(subject{op: OpChangeUser}, m, wire.TypeUserChangeResponse)
-	_, err := do(ctx, c.main, r, wire.Parse[wire.UserChangeResponse])
+	_, err := doChange(ctx, c.main, r, wire.Parse[wire.UserChangeResponse])
 	return err
 }
 

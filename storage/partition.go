@@ -53,7 +53,7 @@ func (l *Log) ReadPartition(dst []PartitionBatch, partition uint32, offset, end 
 	})
 	if err != nil && !errors.Is(err, ErrBeyondLimit) {
 		l.report(err)
-		err = fmt.Errorf("read offset %d of partition %d: %w", offset, partition, err)
+		err = fmt.Errorf("read offset %d of the partition: %w", offset, err)
 	}
 	if err != nil || len(out) == len(dst) {
 		Lease{s}.Release()
@@ -73,33 +73,62 @@ type partitionRead struct {
 
 // readPartition implements ReadPartition. It returns the segment that it has read last, which the caller must release.
 func (l *Log) readPartition(r *partitionRead) (s *segment, out []PartitionBatch, err error) {
-	segments := *l.segments.Load()
 	limit := min(1+max(r.limit.Bytes, 0)/batch.HeaderSize, maxRead) // no batch is shorter than its header
-	search := partitionSearch{log: l, segments: segments, partition: r.partition, offset: r.offset, limit: limit}
-	if err := search.run(); err != nil {
-		return search.best, r.dst, err
+	s, rows, err := l.rowsFrom(*l.segments.Load(), r.partition, r.offset, limit)
+	if err != nil || s == nil {
+		return s, r.dst, err
 	}
-	s, rows, first, next := search.best, search.rows, uint64(0), search.next
+	out, err = s.readRows(rows, r, l.disk)
+	return s, out, err
+}
+
+// rowsFrom finds the batch of a partition with the record at offset or, if that was removed, the next batch. It returns the segment
+// and its rows from this batch on, like findRows, or nil if there is no such batch. The caller must release the segment, also after an error.
+func (l *Log) rowsFrom(segments []*segment, partition uint32, offset uint64, limit int) (s *segment, rows partitionRows, err error) {
+	search := partitionSearch{log: l, segments: segments, partition: partition, offset: offset, limit: limit}
+	if err := search.run(); err != nil {
+		return search.best, nil, err
+	}
+	s, rows, next := search.best, search.rows, search.next
 	for {
 		if len(rows) > 0 {
-			out, err = s.readRows(rows, r, l.disk)
-			if err != nil || len(out) > len(r.dst) || r.offset >= r.end || first >= r.end {
-				return s, out, err
+			if rows, err = s.rowsReaching(rows, offset, l.disk); err != nil || len(rows) > 0 {
+				return s, rows, err
 			}
 		}
 		// The batch with the record at offset was removed, with all later ones in this segment.
 		Lease{s}.Release()
-		if next, err = l.nextWith(segments, next, r.partition, layout.NoTime); err != nil || next == len(segments) {
-			return nil, r.dst, err
+		if next, err = l.nextWith(segments, next, partition, layout.NoTime); err != nil || next == len(segments) {
+			return nil, nil, err
 		}
 		s, next = segments[next], next+1
 		if err := s.acquire(); err != nil {
-			return nil, r.dst, err
+			return nil, nil, err
 		}
-		if rows, first, err = l.findRows(s, r.partition, r.offset, limit); err != nil {
-			return s, r.dst, err
+		if rows, _, err = l.findRows(s, partition, offset, limit); err != nil {
+			return s, nil, err
 		}
 	}
+}
+
+// rowsReaching drops the first of the rows of findRows if its batch ends before offset. The result is empty if the partition has no further row.
+func (s *segment) rowsReaching(rows partitionRows, offset uint64, disk *diskReads) (_ partitionRows, err error) {
+	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+	r := rows.row(0)
+	if r.Offset >= offset {
+		return rows, nil
+	}
+	end := s.end.Load()
+	pages := disk.loader(s.m, &s.resident, end)
+	pages.load(int64(r.Position), batch.HeaderSize)
+	if reaches(s.b[min(int64(r.Position), end):end], offset-r.Offset) {
+		return rows, nil
+	}
+	pages.load(int64(r.Position), int64(r.Length))
+	if _, err := s.batchAt(&r, end); err != nil {
+		return nil, s.corruptBatch(&r, err)
+	}
+	return rows[layout.PartitionRowSize:].from(r.Partition, 0), nil
 }
 
 // partitionSearch finds the last segment in which a partition starts at or before offset.
@@ -208,18 +237,6 @@ func (s *segment) readRows(rows partitionRows, read *partitionRead, disk *diskRe
 		end = int64(len(s.b)) // includes truncated entries
 	}
 	pages := disk.loader(s.m, &s.resident, end)
-	// The first batch may end before the offset, if the records in between were removed.
-	if read.wants(rows, 0) && rows.row(0).Offset < read.offset {
-		r := rows.row(0)
-		pages.load(int64(r.Position), batch.HeaderSize)
-		if !reaches(s.b[min(int64(r.Position), end):end], read.offset-r.Offset) {
-			pages.load(int64(r.Position), int64(r.Length))
-			if _, err := s.batchAt(&r, end); err != nil {
-				return read.dst, s.corruptBatch(&r, err)
-			}
-			rows = rows[layout.PartitionRowSize:]
-		}
-	}
 	n := 0
 	for limit := read.limit; read.wants(rows, n); n++ {
 		r := rows.row(n)
@@ -296,7 +313,7 @@ func (s *segment) batchAt(r *layout.PartitionRow, end int64) ([]byte, error) {
 
 // corruptBatch returns the error for a damaged batch, with the place of its entry.
 func (s *segment) corruptBatch(r *layout.PartitionRow, reason error) error {
-	reason = fmt.Errorf("%w in the batch of partition %d at offset %d", reason, r.Partition, r.Offset)
+	reason = fmt.Errorf("%w in the batch at offset %d of its partition", reason, r.Offset)
 	pos, h, err := s.entryAt(r.Position)
 	if err != nil {
 		return err

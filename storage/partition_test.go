@@ -102,6 +102,46 @@ func (m *partitionModel) check(l *Log, partition uint32) {
 	}
 }
 
+// checkMerged reads some partitions in the order of the log, from random offsets on. Some ranges end early.
+func (m *partitionModel) checkMerged(l *Log) {
+	m.t.Helper()
+	var ranges []PartitionRange
+	var want []part
+	for _, p := range m.rng.Perm(31)[:1+m.rng.IntN(31)] {
+		end := m.ends[uint32(p)]
+		r := PartitionRange{Partition: uint32(p), Offset: m.rng.Uint64N(end + 1), End: end}
+		if m.rng.IntN(20) == 0 {
+			r.End = m.rng.Uint64N(end + 1)
+		}
+		ranges = append(ranges, r)
+	}
+	for _, b := range m.batches {
+		i := slices.IndexFunc(ranges, func(r PartitionRange) bool { return r.Partition == b.partition })
+		if i < 0 || b.index <= l.FirstPlace().Index || b.offset+uint64(len(b.values)) <= ranges[i].Offset {
+			continue
+		}
+		if max(b.offset, ranges[i].Offset) >= ranges[i].End {
+			break
+		}
+		want = append(want, b.part)
+	}
+	var got []part
+	for {
+		batches, lease, err := l.ReadMerged(ranges, Limit{Bytes: 1 + m.rng.IntN(20_000)})
+		require.NoError(m.t, err)
+		for _, b := range batches {
+			r := &ranges[b.Range]
+			require.False(m.t, r.Empty)
+			p := decodePart(m.t, r.Partition, b.PartitionBatch)
+			got, r.Offset = append(got, p), p.offset+uint64(len(p.values))
+		}
+		if lease.Release(); len(batches) == 0 {
+			break
+		}
+	}
+	require.Equal(m.t, want, got)
+}
+
 // decodePart decodes a batch of a partition.
 func decodePart(t testing.TB, partition uint32, b PartitionBatch) part {
 	t.Helper()
@@ -143,8 +183,10 @@ func TestPartitions(t *testing.T) {
 			switch n := rng.IntN(200); {
 			case n < 100:
 				require.NoError(t, m.append(l))
-			case n < 170:
+			case n < 160:
 				m.check(l, uint32(rng.IntN(31)))
+			case n < 170:
+				m.checkMerged(l)
 			case n < 180:
 				ex.Step()
 				if rng.IntN(2) == 0 {
@@ -334,6 +376,12 @@ func TestReadPartitionDamage(t *testing.T) {
 	require.ErrorAs(t, err, &damage)
 	require.EqualValues(t, 6, damage.Index)
 	require.EqualValues(t, 15, damage.Offset)
+	merged, lease, err := l.ReadMerged([]PartitionRange{{Partition: 2, End: 80}, {Partition: 1, End: 40}}, Limit{Bytes: 1 << 20})
+	lease.Release()
+	require.NoError(t, err)
+	require.Len(t, merged, 11, "all batches before the damaged one")
+	_, _, err = l.ReadMerged([]PartitionRange{{Partition: 2, Offset: 10, End: 80}, {Partition: 1, Offset: 6, End: 40}}, Limit{})
+	require.Equal(t, damage.Error(), errors.Unwrap(err).Error())
 	ranges, err := l.Damaged(damage)
 	require.NoError(t, err)
 	require.Equal(t, []IndexRange{{6, 6}}, ranges)

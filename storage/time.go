@@ -82,7 +82,7 @@ func (l *Log) FindTimeInPartition(partition uint32, from uint64, ms int64) (offs
 	})
 	if err != nil {
 		l.report(err)
-		return 0, false, fmt.Errorf("find time %d in partition %d: %w", ms, partition, err)
+		return 0, false, fmt.Errorf("find time %d in the partition: %w", ms, err)
 	}
 	return offset, found, nil
 }

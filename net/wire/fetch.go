@@ -21,6 +21,8 @@ type FetchRequest struct {
 	// milliseconds.
 	MinBytes   uint32
 	WaitMillis uint32
+	// InOrder asks for the batches of all partitions in the order of the log. It must be false for [WholeLog].
+	InOrder bool
 	// Partitions has 1 to [MaxFetchPartitions] partitions. If it has [WholeLog], it has nothing else.
 	Partitions []FetchPartition
 }
@@ -32,7 +34,8 @@ type FetchPartition struct {
 }
 
 // FetchResponse has the partitions of the request that have records or an error, in the order of the request, as far as
-// they fit. If no partition has any, it has the first one of the request.
+// they fit. If no partition has any, it has the first one of the request. With [FetchRequest.InOrder], the order is that of the
+// log, and a partition can occur several times.
 type FetchResponse struct {
 	Partitions []FetchedPartition
 }

@@ -45,7 +45,7 @@ var golden = map[string]any{
 	"batch_append_response_again":   BatchAppendResponse{Term: 9, Copies: 2, Batches: []AppendedBatch{{First: 7, Count: 3, Duplicate: true}}},
 	"batch_append_response_several": BatchAppendResponse{Term: 1, Copies: 3, Batches: []AppendedBatch{{First: 7, Count: 3}, {Count: 1}}},
 	"fetch_request":                 FetchRequest{MaxBytes: 1 << 20, MinBytes: 1, WaitMillis: 500, Partitions: []FetchPartition{{Offset: 5}}},
-	"fetch_request_several":         FetchRequest{MaxBytes: 1 << 20, MinBytes: 1, WaitMillis: 500, Partitions: []FetchPartition{{Partition: 4, Offset: 5}, {Partition: 5}}},
+	"fetch_request_several":         FetchRequest{MaxBytes: 1 << 20, MinBytes: 1, WaitMillis: 500, InOrder: true, Partitions: []FetchPartition{{Partition: 4, Offset: 5}, {Partition: 5}}},
 	"fetch_request_whole_log":       FetchRequest{MaxBytes: 1 << 20, Partitions: []FetchPartition{{Partition: WholeLog, Offset: 5}}},
 	"fetch_response":                FetchResponse{[]FetchedPartition{{First: 2, End: 9, Format: FormatEntries, Seed: 0x5eed, Data: []byte("entries!")}}},
 	"fetch_response_none":           FetchResponse{[]FetchedPartition{{First: 2, End: 9, Data: []byte{}}}},

@@ -76,11 +76,15 @@ func (c *codec) message(m any) {
 		c.uint32(&m.MaxBytes, "max bytes")
 		c.uint32(&m.MinBytes, "min bytes")
 		c.uint32(&m.WaitMillis, "wait")
+		c.bool(&m.InOrder, "in order")
 		for i := range list(c, &m.Partitions, "partitions", 1, MaxFetchPartitions, fetchPartitionFixed) {
 			c.uint32(&m.Partitions[i].Partition, "partition")
 			c.uint64(&m.Partitions[i].Offset, "offset")
 			if m.Partitions[i].Partition == WholeLog && len(m.Partitions) > 1 {
 				c.fail("the whole log together with partitions")
+			}
+			if m.Partitions[i].Partition == WholeLog && m.InOrder {
+				c.fail("the whole log with the flag in order")
 			}
 		}
 	case *FetchResponse:

@@ -1,13 +1,11 @@
 package catalog
 
-import "fmt"
-
 // End returns the offset of the next batch in a partition, behind all batches that were added or reserved. The error
 // wraps [ErrUnknown] if the partition does not exist, or if the deletion of its topic is in flight.
 func (c *Catalog) End(partition uint32) (uint64, error) {
 	p := c.topics.get(partition, added)
 	if p == nil {
-		return 0, fmt.Errorf("%w: partition %d", ErrUnknown, partition)
+		return 0, ErrUnknown
 	}
 	if len(c.reserved) > 0 {
 		return max(p.end, c.reserved[partition]), nil

@@ -191,7 +191,7 @@ func (t *producers) pairs() []pair {
 func (c *Catalog) CheckProducer(sender Owner, partition uint32, h *batch.Header) (first, index uint64, duplicate bool, err error) {
 	p := c.producers.latest(pair{h.ProducerID, partition})
 	fail := func(err error, format string, args ...any) (uint64, uint64, bool, error) {
-		return 0, 0, false, fmt.Errorf("producer %d, partition %d, sequence %d: %w%s", h.ProducerID, partition, h.BaseSequence, err, fmt.Sprintf(format, args...))
+		return 0, 0, false, fmt.Errorf("producer %d, sequence %d: %w%s", h.ProducerID, h.BaseSequence, err, fmt.Sprintf(format, args...))
 	}
 	position, issued := c.position(h.ProducerID)
 	// Kafka's clients keep a refused id: they raise the epoch, and start again.

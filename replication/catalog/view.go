@@ -90,9 +90,9 @@ func (c *Catalog) View(partition uint32) (View, error) {
 		}
 		return View{u, max(u.Start, min(u.End, c.transactions.open.firstOpen(partition))), c.outcomes()}, nil
 	case !c.applied.complete:
-		return View{}, fmt.Errorf("partition %d: %w", partition, ErrIncomplete)
+		return View{}, ErrIncomplete
 	}
-	return View{}, fmt.Errorf("%w: partition %d", ErrUnknown, partition)
+	return View{}, ErrUnknown
 }
 
 // LogView describes the whole log at one moment.

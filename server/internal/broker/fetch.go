@@ -43,6 +43,9 @@ type FetchOptions struct {
 	Uncommitted bool
 	// WaitAtGap makes the fetch wait also if the last records of a partition are removed or hidden.
 	WaitAtGap bool
+	// InOrder merges the committed batches of the partitions in the order of the log. So a partition can be in the answer several
+	// times. It excludes the four options above, and the whole log.
+	InOrder bool
 }
 
 // FetchPartition is a partition that a [Fetch] reads.
@@ -161,9 +164,9 @@ func (f *Fetch) Finish() error {
 	return nil
 }
 
-// answerMemory returns the bytes for the partitions that each answer has.
+// answerMemory returns the bytes that each read needs for the partitions, with or without records.
 func (f *Fetch) answerMemory() int {
-	if f.options.AllPartitions {
+	if f.options.AllPartitions || f.options.InOrder {
 		return len(f.Partitions) * answeredMemory
 	}
 	return 0

@@ -65,10 +65,19 @@ func (f *Fetch) dropResult() {
 	f.fetchResult = nil
 }
 
-// read fills the answer in rounds. In each round, each partition gets its batches in one segment. So all partitions have a turn
-// before any has a second one, and a consumer of many partitions moves through the log from front to back.
+// read fills the answer.
 func (f *Fetch) read() {
 	f.fetchResult = fetchResults.Get().(*fetchResult)
+	if f.options.InOrder {
+		f.readInOrder()
+	} else {
+		f.readInRounds()
+	}
+}
+
+// readInRounds gives each partition its batches in one segment in each round. So all partitions have a turn before any has a
+// second one, and a consumer of many partitions moves through the log from front to back.
+func (f *Fetch) readInRounds() {
 	unfinished := f.firstRound()
 	for len(unfinished) > 0 && !f.full {
 		next := unfinished[:0]
@@ -265,12 +274,17 @@ func (f *Fetch) readBatches(p *Fetched) error {
 	f.hold(lease)
 	f.memory += (cap(batches) - cap(p.Batches)) * batchMemory
 	p.Batches, p.Next = batches, next
-	for i := had; i < len(batches); i++ {
+	f.countBatches(p, batches[had:])
+	return nil
+}
+
+// countBatches adds the records and the bytes of batches to a partition.
+func (f *Fetch) countBatches(p *Fetched, batches []storage.PartitionBatch) {
+	for i := range batches {
 		h, _ := batch.ParseHeader(batches[i].Body) // the log has verified the batch
 		p.records += uint64(h.Count)
 		f.count(p, batch.FrameSize+len(batches[i].Body))
 	}
-	return nil
 }
 
 // room returns the limit for further batches of a partition. Only the first batch of the answer may exceed a limit (KIP-74).

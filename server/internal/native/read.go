@@ -42,6 +42,7 @@ func (s *session) readPartition(r wire.PartitionReadRequest) error {
 func (s *session) fetch(m wire.FetchRequest) error {
 	f := s.caller.NewFetch(len(m.Partitions), broker.FetchOptions{
 		MaxBytes: int(min(m.MaxBytes, wire.MaxFetchData)), MinBytes: int(m.MinBytes), Wait: time.Duration(m.WaitMillis) * time.Millisecond,
+		InOrder: m.InOrder,
 	})
 	defer f.Release()
 	for _, p := range m.Partitions {

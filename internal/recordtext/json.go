@@ -1,0 +1,191 @@
+// Package recordtext writes records as lines of JSON or by a template, and reads the JSON back. docs/records.md describes both forms.
+package recordtext
+
+import (
+	"bytes"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// Record is a record with its place.
+type Record struct {
+	batch.Record
+	Topic     string
+	Partition int // the index in the topic, or NoPartition
+}
+
+const (
+	// NoPartition is the partition of a parsed record that names none.
+	NoPartition = -1
+	// noTimestamp is Kafka's timestamp of a record that has none.
+	noTimestamp = -1
+	// TimeLayout is RFC 3339 with milliseconds.
+	TimeLayout = "2006-01-02T15:04:05.000Z07:00"
+)
+
+// AppendJSON appends a record as a JSON object with a line feed.
+func AppendJSON(dst []byte, r *Record) []byte {
+	dst = AppendMember(append(dst, '{'), "topic", []byte(r.Topic))
+	dst = strconv.AppendInt(append(dst, `,"partition":`...), int64(r.Partition), 10)
+	dst = strconv.AppendUint(append(dst, `,"offset":`...), r.Offset, 10)
+	dst = append(dst, `,"timestamp":`...)
+	switch t := time.UnixMilli(r.Timestamp).UTC(); {
+	case r.Timestamp == noTimestamp:
+		dst = append(dst, "null"...)
+	case t.Year() < 0 || t.Year() > 9999: // RFC 3339 has no such years
+		dst = strconv.AppendInt(dst, r.Timestamp, 10)
+	default:
+		dst = append(t.AppendFormat(append(dst, '"'), TimeLayout), '"')
+	}
+	dst = append(appendPair(append(dst, ','), r.Key, r.Value), `,"headers":[`...)
+	for i, h := range r.Headers {
+		if i > 0 {
+			dst = append(dst, ',')
+		}
+		dst = append(appendPair(append(dst, '{'), h.Key, h.Value), '}')
+	}
+	return append(dst, "]}\n"...)
+}
+
+func appendPair(dst, key, value []byte) []byte {
+	return AppendMember(append(AppendMember(dst, "key", key), ','), "value", value)
+}
+
+// AppendMember appends a member of a JSON object. nil is null. If the value is not UTF-8, it appends base64, and adds "_base64" to the name.
+func AppendMember(dst []byte, name string, value []byte) []byte {
+	dst = append(append(dst, '"'), name...)
+	switch {
+	case value == nil:
+		return append(dst, `":null`...)
+	case !utf8.Valid(value):
+		return append(base64.StdEncoding.AppendEncode(append(dst, `_base64":"`...), value), '"')
+	}
+	dst = append(dst, `":"`...)
+	start := 0
+	for i, c := range value {
+		if c >= ' ' && c != '"' && c != '\\' {
+			continue
+		}
+		dst, start = append(dst, value[start:i]...), i+1
+		if k := bytes.IndexByte([]byte("\"\\\n\r\t"), c); k >= 0 {
+			dst = append(dst, '\\', `"\nrt`[k])
+		} else {
+			dst = fmt.Appendf(dst, `\u%04x`, c)
+		}
+	}
+	return append(append(dst, value[start:]...), '"')
+}
+
+// pair is the key and the value of a record or a header in JSON.
+type pair struct {
+	Key         *string         `json:"key"`
+	KeyBase64   []byte          `json:"key_base64"`
+	Value       json.RawMessage `json:"value"` // raw, because a missing value differs from null
+	ValueBase64 []byte          `json:"value_base64"`
+}
+
+// ParseJSON parses a line of [AppendJSON]. Only the value is required; the default of the timestamp is now, in ms. It ignores the topic
+// and the offset, and refuses unknown members, so that a misspelt one loses no data. The result does not refer to line.
+func ParseJSON(line []byte, now int64) (r Record, err error) {
+	var in struct {
+		pair
+		Topic     json.RawMessage `json:"topic"`
+		Partition *uint16         `json:"partition"`
+		Offset    json.RawMessage `json:"offset"`
+		Timestamp json.RawMessage `json:"timestamp"`
+		Headers   []pair          `json:"headers"`
+	}
+	if err := decode(line, &in); err != nil {
+		return r, err
+	}
+	if r.Partition = NoPartition; in.Partition != nil {
+		r.Partition = int(*in.Partition)
+	}
+	if r.Timestamp, err = parseTimestamp(in.Timestamp, now); err != nil {
+		return r, err
+	}
+	if r.Key, r.Value, err = in.bytes(); err != nil {
+		return r, err
+	}
+	r.Headers = slices.Grow(r.Headers, len(in.Headers))
+	for i, h := range in.Headers {
+		key, value, err := h.bytes()
+		if err == nil && key == nil {
+			err = errors.New(`missing: "key"`)
+		}
+		if err != nil {
+			return r, fmt.Errorf("header %d: %w", i+1, err)
+		}
+		r.Headers = append(r.Headers, batch.RecordHeader{Key: key, Value: value})
+	}
+	return r, nil
+}
+
+// decode decodes a line with exactly one object.
+func decode(line []byte, object any) error {
+	if !utf8.Valid(line) { // the decoder would replace these bytes
+		return errors.New(`is not UTF-8: write such bytes as "key_base64" or "value_base64"`)
+	}
+	d := json.NewDecoder(bytes.NewReader(line))
+	d.DisallowUnknownFields()
+	err := d.Decode(object)
+	if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok && wrong.Field != "" {
+		return fmt.Errorf("%q cannot be a JSON %s", strings.TrimPrefix(wrong.Field, "pair."), wrong.Value)
+	} else if ok {
+		return errors.New("must be a JSON object")
+	}
+	if err != nil {
+		return fmt.Errorf("is not a record in JSON: %w", err)
+	}
+	if _, err := d.Token(); err != io.EOF {
+		return errors.New("has text after its JSON object")
+	}
+	return nil
+}
+
+func (p *pair) bytes() (key, value []byte, err error) {
+	var text *string
+	switch {
+	case p.Key != nil && p.KeyBase64 != nil, p.Value != nil && p.ValueBase64 != nil:
+		return nil, nil, errors.New("has a member both as text and as base64")
+	case p.Value == nil && p.ValueBase64 == nil:
+		return nil, nil, errors.New(`missing: "value"; for a tombstone, write "value":null`)
+	case p.Value != nil && json.Unmarshal(p.Value, &text) != nil:
+		return nil, nil, errors.New(`"value" must be a string or null`)
+	}
+	key, value = p.KeyBase64, p.ValueBase64
+	if p.Key != nil {
+		key = []byte(*p.Key)
+	}
+	if text != nil {
+		value = []byte(*text)
+	}
+	return key, value, nil
+}
+
+func parseTimestamp(raw json.RawMessage, now int64) (int64, error) {
+	switch string(raw) {
+	case "":
+		return now, nil
+	case "null":
+		return noTimestamp, nil
+	}
+	if ms, err := strconv.ParseInt(string(raw), 10, 64); err == nil {
+		return ms, nil
+	}
+	var t time.Time
+	if t.UnmarshalJSON(raw) != nil {
+		return 0, fmt.Errorf(`"timestamp":%.50s: must be a time such as "2026-01-05T10:00:00Z", or milliseconds since 1970`, raw)
+	}
+	return t.UnixMilli(), nil
+}

@@ -1,0 +1,100 @@
+package recordtext
+
+import (
+	"encoding/json"
+	"math"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/storage/batch"
+)
+
+var order = Record{Topic: "orders", Partition: 2, Record: batch.Record{
+	Offset: 41, Timestamp: 1767607200005, Key: []byte("17"), Value: []byte("<ä> \"a\"\\\n\x01"),
+	Headers: []batch.RecordHeader{{Key: []byte("a"), Value: []byte{}}, {Key: []byte{0xff}}},
+}}
+
+func TestJSON(t *testing.T) {
+	require.Equal(t, `{"topic":"orders","partition":2,"offset":41,"timestamp":"2026-01-05T10:00:00.005Z","key":"17","value":"<ä> \"a\"\\\n\u0001",`+
+		`"headers":[{"key":"a","value":""},{"key_base64":"/w==","value":null}]}`+"\n", string(AppendJSON(nil, &order)))
+	require.Equal(t, `{"topic":"t","partition":0,"offset":0,"timestamp":null,"key":null,"value_base64":"/gA=","headers":[]}`+"\n",
+		string(AppendJSON(nil, &Record{Topic: "t", Record: batch.Record{Timestamp: -1, Value: []byte{0xfe, 0}}})))
+	got, err := ParseJSON([]byte(`{"value":"v"}`), 7)
+	require.NoError(t, err)
+	require.Equal(t, Record{Partition: NoPartition, Record: batch.Record{Timestamp: 7, Value: []byte("v")}}, got)
+}
+
+func TestInvalidJSON(t *testing.T) {
+	for line, want := range map[string]string{
+		`text`:                                   "is not a record in JSON",
+		`[]`:                                     "must be a JSON object",
+		`null`:                                   `missing: "value"`,
+		`{"key":"k"}`:                            `missing: "value"`,
+		`{"vlaue":"v"}`:                          `unknown field "vlaue"`,
+		`{"value":{}}`:                           `"value" must be a string or null`,
+		`{"key":17,"value":""}`:                  `"key" cannot be a JSON number`,
+		`{"partition":-1,"value":""}`:            `"partition" cannot be a JSON number -1`,
+		`{"value":"","value_base64":""}`:         "both as text and as base64",
+		`{"value_base64":"!"}`:                   "base64",
+		`{"value":""}{"value":""}`:               "has text after",
+		`{"value":"","timestamp":"noon"}`:        `"timestamp":"noon": must be a time`,
+		`{"value":"","headers":[{"value":"v"}]}`: `header 1: missing: "key"`,
+		"{\"value\":\"\xff\"}":                   "is not UTF-8",
+	} {
+		_, err := ParseJSON([]byte(line), 0)
+		require.ErrorContains(t, err, want, line)
+	}
+}
+
+// FuzzRoundTrip checks that ParseJSON loses nothing of AppendJSON. The bits of nulls make the key and the value null.
+func FuzzRoundTrip(f *testing.F) {
+	for i, ms := range []int64{0, -1, -2, 1767607200005, 253402300799999, 253402300800000, -62167219200001, math.MaxInt64, math.MinInt64} {
+		f.Add([]byte("\xff\u2028"[:i%5]), []byte("\x00\"\\\t\x7f\ufffd"[:i]), ms, uint8(i))
+	}
+	f.Fuzz(func(t *testing.T, key, value []byte, ms int64, nulls uint8) {
+		want := Record{Partition: 3, Record: batch.Record{Timestamp: ms}}
+		if nulls&1 == 0 {
+			want.Key = append([]byte{}, key...)
+		}
+		if nulls&2 == 0 {
+			want.Value = append([]byte{}, value...)
+		}
+		want.Headers = []batch.RecordHeader{{Key: append([]byte{}, value...), Value: want.Key}}
+		line := AppendJSON(nil, &want)
+		require.True(t, json.Valid(line), "%s", line)
+		got, err := ParseJSON(line, 5)
+		require.NoError(t, err)
+		require.Equal(t, want, got)
+		_, _ = ParseJSON(value, 0) // these must not panic
+		_, _ = ParseTemplate(string(value))
+	})
+}
+
+func TestTemplate(t *testing.T) {
+	for text, want := range map[string]string{
+		`%t/%p@%o\t%k\n`:   "orders/2@41\t17\n",
+		`%d %T`:            "2026-01-05T10:00:00.005Z 1767607200005",
+		`"%K %V" 100%%\\`:  `"2 11" 100%\`,
+		`%h\x00\xfe\u00e4`: "a=,\xff\x00\xfeä",
+		`%s`:               string(order.Value),
+	} {
+		template, err := ParseTemplate(text)
+		require.NoError(t, err)
+		require.Equal(t, want, string(template.Append(nil, &order)))
+	}
+	for text, want := range map[string]string{"{{.Key}}": "has no placeholder", "%v%": "% is not", "%z": "%z is not", `%v\q`: `\q is not an escape`} {
+		_, err := ParseTemplate(text)
+		require.ErrorContains(t, err, want)
+	}
+}
+
+func BenchmarkAppendJSON(b *testing.B) {
+	b.ReportAllocs()
+	var line []byte
+	r := order
+	r.Value = []byte(`{"customer":17,"item":"a book","price":12.5}`)
+	for b.Loop() {
+		line = AppendJSON(line[:0], &r)
+	}
+}

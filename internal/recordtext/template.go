@@ -1,0 +1,108 @@
+package recordtext
+
+import (
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Template says how to write a record. Its placeholders are those that kcat and rpk have in common, and some of each.
+type Template []func(dst []byte, r *Record) []byte
+
+// Placeholders describes the placeholders of a template, for help texts.
+const Placeholders = `  %t topic    %p partition    %o offset    %d time (RFC 3339)    %T time (milliseconds since 1970)
+  %k key      %v or %s value  %h headers   %K and %V the lengths of key and value; -1 is null    %% a percent sign`
+
+var placeholders = map[byte]func(dst []byte, r *Record) []byte{
+	't': func(dst []byte, r *Record) []byte { return append(dst, r.Topic...) },
+	'p': func(dst []byte, r *Record) []byte { return strconv.AppendInt(dst, int64(r.Partition), 10) },
+	'o': func(dst []byte, r *Record) []byte { return strconv.AppendUint(dst, r.Offset, 10) },
+	'd': func(dst []byte, r *Record) []byte {
+		return time.UnixMilli(r.Timestamp).UTC().AppendFormat(dst, TimeLayout)
+	},
+	'T': func(dst []byte, r *Record) []byte { return strconv.AppendInt(dst, r.Timestamp, 10) },
+	'k': func(dst []byte, r *Record) []byte { return append(dst, r.Key...) },
+	'v': appendValue,
+	's': appendValue,
+	'h': appendHeaders,
+	'K': func(dst []byte, r *Record) []byte { return appendLength(dst, r.Key) },
+	'V': func(dst []byte, r *Record) []byte { return appendLength(dst, r.Value) },
+	'%': func(dst []byte, _ *Record) []byte { return append(dst, '%') },
+}
+
+func appendValue(dst []byte, r *Record) []byte { return append(dst, r.Value...) }
+
+func appendLength(dst, b []byte) []byte {
+	if b == nil {
+		return append(dst, "-1"...)
+	}
+	return strconv.AppendInt(dst, int64(len(b)), 10)
+}
+
+// appendHeaders appends text such as "a=1,b=2". A header with a null value has no "=".
+func appendHeaders(dst []byte, r *Record) []byte {
+	for i, h := range r.Headers {
+		if i > 0 {
+			dst = append(dst, ',')
+		}
+		if dst = append(dst, h.Key...); h.Value != nil {
+			dst = append(append(dst, '='), h.Value...)
+		}
+	}
+	return dst
+}
+
+// ParseTemplate parses text with [Placeholders] and the escapes of [Unescape].
+func ParseTemplate(text string) (t Template, err error) {
+	if !strings.Contains(text, "%") {
+		return nil, errors.New(`has no placeholder, such as %v in '%k %v\n'`)
+	}
+	for text != "" {
+		escaped, rest, found := strings.Cut(text, "%")
+		literal, err := Unescape(escaped)
+		if err != nil {
+			return nil, err
+		}
+		if literal != "" {
+			t = append(t, func(dst []byte, _ *Record) []byte { return append(dst, literal...) })
+		}
+		if !found {
+			break
+		}
+		if rest == "" || placeholders[rest[0]] == nil {
+			return nil, fmt.Errorf("%%%.1s is not a placeholder", rest)
+		}
+		t, text = append(t, placeholders[rest[0]]), rest[1:]
+	}
+	return t, nil
+}
+
+// Append appends a record.
+func (t Template) Append(dst []byte, r *Record) []byte {
+	for _, part := range t {
+		dst = part(dst, r)
+	}
+	return dst
+}
+
+// Unescape replaces the escapes of Go's strings, such as \n, \t, \\ and \x00.
+func Unescape(text string) (string, error) {
+	var out []byte
+	for {
+		plain, _, found := strings.Cut(text, `\`)
+		if out = append(out, plain...); !found {
+			return string(out), nil
+		}
+		r, multibyte, rest, err := strconv.UnquoteChar(text[len(plain):], 0)
+		if err != nil {
+			return "", fmt.Errorf(`%.2s is not an escape, such as \n, \t, \\ or \x00`, text[len(plain):])
+		}
+		if text = rest; multibyte {
+			out = append(out, string(r)...)
+		} else {
+			out = append(out, byte(r))
+		}
+	}
+}
