@@ -19,8 +19,8 @@ type AtomicProducer struct {
 // AtomicProducer creates an atomic producer. It gets its id at the first append.
 func (c *Client) AtomicProducer() *AtomicProducer { return &AtomicProducer{client: c} }
 
-// Append appends batches to one or more partitions, all or none. It writes the producer's id into their bodies, and sets their
-// checksums. It retries until the context ends. The limits and errors are those of [Client.AppendAtomic]. After an error, the
+// Append appends batches to one or more partitions, all or none. It writes the producer's id into their bodies, which must not share
+// memory, and sets their checksums. It retries until the context ends. The limits and errors are those of [Client.AppendAtomic]. After an error, the
 // producer continues with a new id, so batches that have failed with [ErrMaybeApplied] may be appended after later ones.
 func (p *AtomicProducer) Append(ctx context.Context, batches ...PartitionBatch) ([]Receipt, error) {
 	s := subject{op: OpAppend}

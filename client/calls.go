@@ -9,7 +9,7 @@ type request struct {
 	size   int       // of the frame, for MaxInFlightBytes
 	encode func(dst []byte) ([]byte, error)
 
-	repeated bool // set by do if an earlier attempt may have been processed
+	repeated bool // set by do if a failed attempt may have been processed
 }
 
 // message is a request of package wire other than an append.

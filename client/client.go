@@ -221,12 +221,20 @@ func do[T any](ctx context.Context, l *link, r *request, parse func([]byte) (T, 
 // have been processed.
 func doChange[T any](ctx context.Context, l *link, r *request, parse func([]byte) (T, error)) (T, error) {
 	v, err := do(ctx, l, r, parse)
-	if op, ok := err.(*OpError); ok && r.repeated {
-		uncertain := *op
-		uncertain.Outcome = ErrMaybeApplied
-		return v, &uncertain
+	if r.repeated {
+		err = uncertain(err)
 	}
 	return v, err
+}
+
+// uncertain adds ErrMaybeApplied to the error of a request, which may be nil.
+func uncertain(err error) error {
+	if op, ok := err.(*OpError); ok {
+		marked := *op
+		marked.Outcome = ErrMaybeApplied
+		return &marked
+	}
+	return err
 }
 
 // after adds the error of the previous attempt to err, if there was one. So the message also says why the request was

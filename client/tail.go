@@ -3,9 +3,12 @@ package client
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"math"
 	"slices"
 	"time"
+
+	"github.com/zue-log/zue/net/wire"
 )
 
 // TailOptions configures a [Tail]. The zero value selects the defaults.
@@ -107,7 +110,7 @@ type Position struct {
 }
 
 // TailInOrder returns an iterator over the records of up to [wire.MaxFetchPartitions] different partitions, of any topics, in the order
-// in which they were appended. [TailOptions.To] has an offset for each position. The tail waits at an open transaction in any
+// in which they were appended. [TailOptions.To] has an offset for each position, and MinBytes is ignored. The tail waits at an open transaction in any
 // partition that it has not finished. The rest is as described for [Partition.Tail].
 //
 // Without TailOptions.To, the tail also reads the partitions that are added to the topics in growing. It finds them within 20 s, so their
@@ -135,7 +138,13 @@ func (c *Client) tail(o TailOptions, positions ...position) *Tail {
 	return t
 }
 
+// add adds a partition. It sets err if no fetch can have it.
 func (t *Tail) add(p position) {
+	if _, twice := t.indexes[p.partition.number]; twice {
+		t.err = fmt.Errorf("tail: %s is given twice", p.partition)
+	} else if len(t.positions) == wire.MaxFetchPartitions {
+		t.err = fmt.Errorf("tail: must have at most %d partitions", wire.MaxFetchPartitions)
+	}
 	t.indexes[p.partition.number] = len(t.positions)
 	t.positions = append(t.positions, p)
 }

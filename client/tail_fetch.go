@@ -39,7 +39,7 @@ func (t *Tail) refill(ctx context.Context) bool {
 				return false
 			}
 			if err := t.request(ctx, conn); err != nil {
-				if !t.recover(ctx, conn, t.position(0), err) {
+				if t.err != nil || !t.recover(ctx, conn, t.position(0), err) {
 					return false
 				}
 				continue
@@ -75,7 +75,9 @@ func (p *position) subject() subject {
 // request sends a fetch.
 func (t *Tail) request(ctx context.Context, c *conn) error {
 	if t.opts.To == nil {
-		t.addNewPartitions()
+		if t.addNewPartitions(); t.err != nil {
+			return t.err
+		}
 	}
 	partitions := make([]wire.FetchPartition, 0, len(t.positions))
 	for i := range t.positions {

@@ -84,7 +84,7 @@ func topicsRequest(m wire.TopicsRequest) *request {
 // a-z, A-Z, 0-9, ".", "_" and "-". There can be any number of names: the client sends up to 10,000 in a request.
 //
 // If some topics cannot be created, the others are nevertheless, and the error is [TopicErrors]. Other errors are
-// [*OpError]s; the topics of some requests may have been created.
+// [*OpError]s; with [ErrMaybeApplied], some topics may have been created.
 //
 // If the response is lost, the client tries again. Then it cannot know whether it has created a topic itself, so it
 // accepts topics that exist with this number of partitions.
@@ -127,6 +127,7 @@ func (c *Client) SetPartitions(ctx context.Context, name string, partitions int)
 // changeTopics makes the same change to all named topics.
 func (c *Client) changeTopics(ctx context.Context, op Op, change wire.TopicChange, names []string) error {
 	var refused TopicErrors
+	begun := false // an earlier request has succeeded
 	inRequest := wire.MaxTopics
 	if len(change.Settings) > 0 {
 		inRequest /= 20 // so that the request fits in a frame
@@ -146,11 +147,15 @@ func (c *Client) changeTopics(ctx context.Context, op Op, change wire.TopicChang
 			return m.Errors, err
 		})
 		if err == nil && r.repeated {
-			err = c.acceptRepeated(ctx, change, part, errs)
+			err = uncertain(c.acceptRepeated(ctx, change, part, errs))
+		}
+		if err != nil && begun {
+			return uncertain(err)
 		}
 		if err != nil {
 			return err
 		}
+		begun = true
 		for i, e := range errs {
 			if e != nil {
 				refused = append(refused, &TopicError{Op: op, Topic: part[i], Err: e})

@@ -4,21 +4,23 @@ import (
 	"container/heap"
 	"errors"
 	"fmt"
+	"math"
 	"runtime/debug"
+	"slices"
 
 	"github.com/zue-log/zue/storage/internal/layout"
 )
 
-// mergeRows is the number of rows of a partition that ReadMerged looks up at a time.
-const mergeRows = 16
+// mergeRows returns the number of rows that ReadMerged keeps of each range.
+func mergeRows(ranges []PartitionRange) int { return max(4, 2*maxRead/len(ranges)) }
 
 // PartitionRange selects the batches of a partition for [Log.ReadMerged]: from the one with the record at Offset on, those that start
 // before End.
 type PartitionRange struct {
 	Partition   uint32
 	Offset, End uint64
-	// Empty is set by ReadMerged if the log has no batch in the range.
-	Empty bool
+	// ReadMerged sets Empty if the log has no batch in the range, and Failed if its error concerns this partition.
+	Empty, Failed bool
 }
 
 // has reports whether the range has the batch of a head.
@@ -30,7 +32,7 @@ type MergedBatch struct {
 	Range int // the position of its range in the argument
 }
 
-// ReadMerged returns the first batches of several partitions in the order of the log. It stops before the first batch of one of these
+// ReadMerged returns the first batches of different partitions in the order of the log. It stops before the first batch of one of these
 // partitions that is beyond its range, so it skips no batch. The caller must know that the records before each End are committed.
 //
 // The batches come from one segment. The limit, the lease and the errors are those of [Log.ReadPartition].
@@ -38,6 +40,9 @@ func (l *Log) ReadMerged(ranges []PartitionRange, limit Limit) ([]MergedBatch, L
 	var out []MergedBatch
 	s, err := l.consistent(func() (*segment, error) {
 		out = nil
+		for i := range ranges {
+			ranges[i].Failed = false
+		}
 		s, heads, err := l.firstHeads(ranges)
 		if err == nil && s != nil {
 			out, err = l.merge(s, heads, ranges, limit)
@@ -59,7 +64,7 @@ func (l *Log) ReadMerged(ranges []PartitionRange, limit Limit) ([]MergedBatch, L
 // head is the next batch of a range.
 type head struct {
 	layout.PartitionRow
-	rest partitionRows // the rows after it; further ones may be missing
+	rest partitionRows // some of the partition's rows after it
 	of   int           // the position of the range
 }
 
@@ -82,13 +87,14 @@ func (l *Log) firstHeads(ranges []PartitionRange) (first *segment, found heads, 
 	segments := *l.segments.Load()
 	for i := range ranges {
 		r := &ranges[i]
-		s, rows, err := l.rowsFrom(segments, r.Partition, r.Offset, mergeRows)
+		s, rows, err := l.rowsFrom(segments, r.Partition, r.Offset, mergeRows(ranges))
 		h := head{of: i}
 		if err == nil && s != nil {
-			err = h.take(s, rows)
+			err = h.take(s, rows, mergeRows(ranges))
 		}
 		if err != nil {
 			Lease{first}.Release()
+			r.Failed = true
 			return s, nil, err
 		}
 		r.Empty = s == nil || !r.has(&h)
@@ -104,25 +110,28 @@ func (l *Log) firstHeads(ranges []PartitionRange) (first *segment, found heads, 
 	return first, found, nil
 }
 
-// take moves the head to the first of some rows of s.
-func (h *head) take(s *segment, rows partitionRows) (err error) {
+// take moves the head to the first of the rows of findRows. It copies up to n further rows, so that it holds on to no long list.
+func (h *head) take(s *segment, rows partitionRows, n int) (err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	h.PartitionRow, h.rest = rows.row(0), rows[layout.PartitionRowSize:]
+	h.PartitionRow = rows.row(0)
+	end := min(1+n, rows.search(h.Partition, math.MaxUint64))
+	h.rest = slices.Clone(rows[layout.PartitionRowSize : end*layout.PartitionRowSize])
 	return nil
 }
 
 // advance moves a head to the next batch of its partition in s. It reports whether there is one.
-func (l *Log) advance(s *segment, h *head) (bool, error) {
-	partition, offset := h.Partition, h.Offset
+func (l *Log) advance(s *segment, h *head, n int) (bool, error) {
 	if len(h.rest) == 0 {
-		rows, _, err := l.findRows(s, partition, offset, mergeRows)
-		if err != nil || rows.count() < 2 {
+		rows, _, err := l.findRows(s, h.Partition, h.Offset, n)
+		if err == nil && len(rows) > 0 {
+			err = h.take(s, rows, n)
+		}
+		if err != nil || len(h.rest) == 0 {
 			return false, err
 		}
-		h.rest = rows[layout.PartitionRowSize:]
 	}
-	err := h.take(s, h.rest)
-	return h.Partition == partition, err
+	h.PartitionRow, h.rest = h.rest.row(0), h.rest[layout.PartitionRowSize:]
+	return true, nil
 }
 
 // merge returns the batches of s in order, from the heads on.
@@ -141,9 +150,10 @@ func (l *Log) merge(s *segment, next heads, ranges []PartitionRange, limit Limit
 		}
 		chosen = append(chosen, *h)
 		pages.want(int64(h.Position), int64(h.Length))
-		more, err := l.advance(s, h)
+		more, err := l.advance(s, h, mergeRows(ranges))
 		if err != nil {
 			pages.wait()
+			ranges[h.of].Failed = true
 			return nil, err
 		}
 		if more {
@@ -160,6 +170,7 @@ func (l *Log) merge(s *segment, next heads, ranges []PartitionRange, limit Limit
 			break // a read that starts at this batch returns the error
 		}
 		if err != nil {
+			ranges[h.of].Failed = true
 			return nil, s.corruptBatch(&h.PartitionRow, err)
 		}
 		out = append(out, MergedBatch{PartitionBatch{Offset: h.Offset, Checksum: h.Checksum, Body: body}, h.of})

@@ -380,7 +380,9 @@ func TestReadPartitionDamage(t *testing.T) {
 	lease.Release()
 	require.NoError(t, err)
 	require.Len(t, merged, 11, "all batches before the damaged one")
-	_, _, err = l.ReadMerged([]PartitionRange{{Partition: 2, Offset: 10, End: 80}, {Partition: 1, Offset: 6, End: 40}}, Limit{})
+	both := []PartitionRange{{Partition: 1, Offset: 6, End: 40}, {Partition: 2, Offset: 10, End: 80}}
+	_, _, err = l.ReadMerged(both, Limit{})
+	require.True(t, both[1].Failed && !both[0].Failed)
 	require.Equal(t, damage.Error(), errors.Unwrap(err).Error())
 	ranges, err := l.Damaged(damage)
 	require.NoError(t, err)
@@ -480,4 +482,32 @@ func TestReadPartitionWhileAppending(t *testing.T) {
 	}
 	group.Wait()
 	require.NoError(t, l.Close())
+}
+
+// The sorted rows of the active segment may lack the newest batches of a partition.
+func TestReadMergedAcrossSortedRows(t *testing.T) {
+	l := open(t, "d", Options{FS: vfs.NewMem()})
+	defer l.Close()
+	end := uint64(0)
+	grow := func(batches int) {
+		var parts []part
+		for range batches {
+			parts, end = append(parts, part{1, end, []string{"x"}}, part{2, end, []string{"y"}}), end+1
+		}
+		appendParts(t, l, parts...)
+	}
+	for end <= maxRowWalk {
+		grow(100)
+	}
+	_, lease, err := l.ReadPartition(nil, 1, 0, 1, Limit{}) // sorts the rows
+	require.NoError(t, err)
+	lease.Release()
+	grow(3)
+	got, lease, err := l.ReadMerged([]PartitionRange{{Partition: 1, Offset: end - 6, End: end}, {Partition: 2, Offset: end - 6, End: end}}, Limit{Bytes: 1 << 20})
+	require.NoError(t, err)
+	defer lease.Release()
+	require.Len(t, got, 12)
+	for i, b := range got {
+		require.Equal(t, i%2, b.Range)
+	}
 }

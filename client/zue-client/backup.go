@@ -9,7 +9,6 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
@@ -24,7 +23,7 @@ const archiveSuffix = ".tar"
 func (a *app) backupCommand() *cobra.Command {
 	var keep int
 	cmd := &cobra.Command{
-		Use:   "backup <host> <port> <directory|file.tar|->",
+		Use:   "backup <directory|file.tar|->",
 		Short: "Back up all topics",
 		Long: `backup copies the log of one server while it is in use. Any node of a cluster will do. Copied records are
 verified. "zue-server verify" checks a whole backup, and "zue-server restore" makes a new server from it.
@@ -33,20 +32,20 @@ In <directory>, each backup gets a directory with its time. It shares the files 
 backup before it, as hard links, so frequent backups take little time and space. If backup is interrupted, the
 next run goes on with the files that are complete. If the name ends with .tar, or is -, backup writes a whole tar
 archive to that file, or to standard output.`,
-		Example: `  zue-client backup 127.0.0.1 9000 /backups --keep 7
-  zue-client backup 127.0.0.1 9000 - | zstd > zue.tar.zst`,
-		Args: wantArgs("host", "port", "directory"),
+		Example: `  zue-client backup /backups --keep 7
+  zue-client backup - | zstd > zue.tar.zst`,
+		Args: wantArgs("directory"),
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
-			isDirectory := args[2] != "-" && !strings.HasSuffix(args[2], archiveSuffix)
+			isDirectory := args[0] != "-" && !strings.HasSuffix(args[0], archiveSuffix)
 			switch {
-			case args[2] == "":
+			case args[0] == "":
 				return program.Usagef("directory \"\": must not be empty")
 			case cmd.Flags().Changed("keep") && keep < 1:
 				return program.Usagef("--keep %d: must be at least 1", keep)
 			case keep > 0 && !isDirectory:
 				return program.Usagef("--keep is for backups in a directory")
 			}
-			return a.backup(cmd.Context(), s, args[2], isDirectory, keep)
+			return a.backup(cmd.Context(), s, args[0], isDirectory, keep)
 		}),
 	}
 	cmd.Flags().IntVar(&keep, "keep", 0, "then remove all but this `number` of backups from the directory (default all)")
@@ -64,7 +63,7 @@ func (a *app) backup(ctx context.Context, s server, to string, isDirectory bool,
 		if ctx.Err() != nil {
 			return err
 		}
-		fmt.Fprintf(a.stderr, "zue-client: the backup may lack the newest records: %s\n", printable(err.Error()))
+		a.warn("the backup may lack the newest records: %v", err)
 	}
 	from, err := c.Backup(a.limit(ctx))
 	if err != nil {
@@ -139,10 +138,10 @@ func (a *app) readDamage(ctx context.Context, c *client.Client, damage *backup.D
 // reportBackup prints the result. The output of "backup -" is the archive, so the result goes to standard error.
 func (a *app) reportBackup(r backup.Result, to string) error {
 	if to == "-" {
-		fmt.Fprintf(a.stderr, "zue-client: wrote %s, with all records before global offset %d\n", humanize.Bytes(uint64(r.Bytes)), r.EndOffset)
+		a.warn("wrote %s, with all records before global offset %d", formatSize(r.Bytes), r.EndOffset)
 		return nil
 	}
-	text := fmt.Sprintf("%s: %s, of which %s are new, with all records before global offset %d\n", r.Path, humanize.Bytes(uint64(r.Bytes)), humanize.Bytes(uint64(r.Copied)), r.EndOffset)
+	text := fmt.Sprintf("%s: %s, of which %s are new, with all records before global offset %d\n", r.Path, formatSize(r.Bytes), formatSize(r.Copied), r.EndOffset)
 	for _, path := range r.Removed {
 		text += fmt.Sprintf("removed %s\n", path)
 	}

@@ -30,18 +30,18 @@ type bench struct {
 }
 
 func (a *app) benchCommand() *cobra.Command {
-	var b bench
+	b := bench{Size: 100, Duration: 5 * time.Second}
 	cmd := &cobra.Command{
-		Use:   "bench <host> <port>",
+		Use:   "bench",
 		Short: "Measure throughput and latency",
 		Long: `bench measures throughput and latency. It appends to the log, so use a test server.
 
 With --topics, it first creates that many topics, bench-0, bench-1 and so on, and appends each record to a
 random one. With other types of work, each client uses one partition.`,
-		Example: `  zue-client bench 127.0.0.1 9000
-  zue-client bench 127.0.0.1 9000 --topics 1000
-  zue-client bench 127.0.0.1 9000 --work produce --clients 1 --size 1024`,
-		Args: wantArgs("host", "port"),
+		Example: `  zue-client bench
+  zue-client bench --topics 1000
+  zue-client bench --work produce --clients 1 --size 1024`,
+		Args: wantArgs(),
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			if err := b.validate(); err != nil {
 				return program.Usagef("%w", err)
@@ -53,11 +53,12 @@ random one. With other types of work, each client uses one partition.`,
 	flags := cmd.Flags()
 	flags.IntVar(&b.Topics, "topics", 0, "`number` of topics to create and use (default those of --topic)")
 	flags.StringVar(&b.Work, "work", "append", "`type` of requests: append (single records), produce (batches), read")
-	flags.IntVar(&b.Size, "size", 100, "`bytes` in the value of a record")
+	flags.Var(sizeFlag(&b.Size), "size", "size of the value of a record")
 	flags.IntVar(&b.Clients, "clients", 64, "`number` of connections")
 	flags.IntVar(&b.Pipeline, "pipeline", 1, "`number` of requests in flight on each connection")
 	flags.Float64Var(&b.Rate, "rate", 0, "`records` per second to append or read (default as many as possible)")
-	flags.DurationVar(&b.Duration, "duration", 5*time.Second, "length of the benchmark")
+	flags.Var(durationFlag(&b.Duration), "duration", "length of the benchmark")
+	completeFlag(cmd, "topic", a.topicNames())
 	return cmd
 }
 
@@ -179,7 +180,7 @@ func (a *app) bench(ctx context.Context, s server, b bench) error {
 		return err
 	}
 	if all.err != nil {
-		return fmt.Errorf("%d requests failed, the first with: %w", all.failed, all.err)
+		return fmt.Errorf("%s failed, the first with: %w", count(all.failed, "request"), all.err)
 	}
 	return ctx.Err()
 }
@@ -319,11 +320,11 @@ func (a *app) printBench(b bench, m *meter, took time.Duration) error {
 		loop = fmt.Sprintf("open loop, target %.0f records/s", b.Rate)
 	}
 	if b.Topics > 0 {
-		loop += fmt.Sprintf(", %d topics", b.Topics)
+		loop += ", " + count(b.Topics, "topic")
 	}
-	t.add("work\t%s, %d bytes, %d clients, pipeline %d, %s", b.Work, b.Size, b.Clients, b.Pipeline, loop)
-	t.add("records\t%d in %v, %d failed", n, took.Round(time.Millisecond), m.failed)
-	t.add("throughput\t%.0f records/s, %.1f MB/s", rate, rate*float64(b.Size)/1e6)
+	t.add("work\t%s, %s, %s, pipeline %d, %s", b.Work, formatSize(b.Size), count(b.Clients, "client"), b.Pipeline, loop)
+	t.add("records\t%d in %s, %d failed", n, formatDuration(took), m.failed)
+	t.add("throughput\t%.0f records/s, %s/s", rate, formatSize(int64(rate*float64(b.Size))))
 	for _, q := range benchQuantiles {
 		t.add("p%v\t%v", q, time.Duration(m.times.ValueAtQuantile(q)).Round(time.Microsecond))
 	}

@@ -12,12 +12,12 @@ import (
 
 func (a *app) canStopCommand() *cobra.Command {
 	return a.nodeCommand(&cobra.Command{
-		Use:   "can-stop <host> <port> <id>",
+		Use:   "can-stop <id>",
 		Short: "Say whether a node can be stopped without stopping the cluster",
 		Long: `can-stop says whether the other nodes can go on if you stop node <id>. The exit code is 0 for yes and
 1 for no.`,
-		Example: `  zue-client cluster can-stop 127.0.0.1 9000 2
-  until zue-client cluster can-stop 127.0.0.1 9000 2; do sleep 1; done`,
+		Example: `  zue-client cluster can-stop 2
+  until zue-client cluster can-stop 2; do sleep 1; done`,
 	}, 1, a.canStop)
 }
 

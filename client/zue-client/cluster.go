@@ -12,25 +12,22 @@ import (
 )
 
 func (a *app) clusterCommand() *cobra.Command {
-	cmd := &cobra.Command{
+	cmd := parent(&cobra.Command{
 		Use:   "cluster",
 		Short: "Change or check a cluster",
-		Long: `cluster changes or checks a cluster. <host> and <port> name any node. <id> is the number of a node, as
-in "zue-client status".`,
-		Example: `  zue-client cluster can-stop 127.0.0.1 9000 2
-  zue-client cluster transfer 127.0.0.1 9000 1`,
-		Args: cobra.ArbitraryArgs, // RunE reports unknown commands
-		RunE: unknownCommand("add, replace, remove, transfer, raise-level, can-stop or verify"),
-	}
+		Long:  `cluster changes or checks a cluster. <id> is the number of a node, as in "zue-client status".`,
+		Example: `  zue-client cluster can-stop 2
+  zue-client cluster transfer 1`,
+	})
 	cmd.AddCommand(a.addCommand(), a.replaceCommand(), a.removeCommand(), a.transferCommand(), a.raiseLevelCommand(), a.canStopCommand(), a.verifyCommand())
 	return cmd
 }
 
 // nodeCommand completes a command whose last argument is the number of a node, from least on.
 func (a *app) nodeCommand(cmd *cobra.Command, least uint64, do func(ctx context.Context, s server, node uint16) error) *cobra.Command {
-	cmd.Args = wantArgs("host", "port", "id")
+	cmd.Args = wantArgs("id")
 	cmd.RunE = a.onServer(func(cmd *cobra.Command, s server, args []string) error {
-		node, err := parseNode(args[2], least)
+		node, err := parseNode(args[0], least)
 		if err != nil {
 			return err
 		}
@@ -53,11 +50,11 @@ const maxNode = 0xFFFE
 
 func (a *app) transferCommand() *cobra.Command {
 	return a.nodeCommand(&cobra.Command{
-		Use:   "transfer <host> <port> <id>",
+		Use:   "transfer <id>",
 		Short: "Make a node the leader",
 		Long:  "transfer makes node <id> the leader. If <id> is 0, the follower with the longest log becomes the leader.",
-		Example: `  zue-client cluster transfer 127.0.0.1 9000 2
-  zue-client cluster transfer 127.0.0.1 9000 0`,
+		Example: `  zue-client cluster transfer 2
+  zue-client cluster transfer 0`,
 	}, 0, a.transfer)
 }
 
@@ -77,7 +74,7 @@ func (a *app) transfer(ctx context.Context, s server, node uint16) error {
 				break
 			}
 			if pause(ctx, electionPoll) != nil {
-				return fmt.Errorf("timed out after %v waiting for node %d to become leader; according to %s, the leader is %s", a.timeout, to, c.Address(), nodeOrNone(leader))
+				return fmt.Errorf("timed out after %s waiting for node %d to become leader; according to %s, the leader is %s", formatDuration(a.timeout), to, c.Address(), nodeOrNone(leader))
 			}
 		}
 		return a.print(fmt.Sprintf("node %d leads\n", to), map[string]any{"leader": to})
@@ -86,16 +83,16 @@ func (a *app) transfer(ctx context.Context, s server, node uint16) error {
 
 func (a *app) raiseLevelCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:   "raise-level <host> <port> <level>",
+		Use:   "raise-level <level>",
 		Short: "Let the cluster use a newer format; this cannot be undone",
 		Long: `raise-level raises the format level of a cluster or a single server, which new features may need. All nodes must
 run and know the level: see "zue-client status". Afterwards, programs that do not know the level no longer start.`,
-		Example: "  zue-client cluster raise-level 127.0.0.1 9000 2",
-		Args:    wantArgs("host", "port", "level"),
+		Example: "  zue-client cluster raise-level 2",
+		Args:    wantArgs("level"),
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
-			level, err := strconv.ParseUint(args[2], 10, 8)
+			level, err := strconv.ParseUint(args[0], 10, 8)
 			if err != nil || level == 0 {
-				return program.Usagef("level %q: must be a number from 1 to 255", args[2])
+				return program.Usagef("level %q: must be a number from 1 to 255", args[0])
 			}
 			return a.withClient(cmd.Context(), s, client.Options{}, func(ctx context.Context, c *client.Client) error {
 				if err := c.RaiseLevel(ctx, uint8(level)); err != nil {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
@@ -19,10 +21,11 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-// exitPipe is the exit code that shells report for SIGPIPE.
-const exitPipe = 141
-
-const commands = "append, read, tail, status, doctor, topic, group, user, grant, revoke, cluster, backup or bench"
+// Exit codes besides those of package program.
+const (
+	exitMaybeApplied = 3
+	exitPipe         = 141 // shells report it for SIGPIPE
+)
 
 const defaultTimeout = 10 * time.Second
 
@@ -33,7 +36,8 @@ type app struct {
 
 	timeout time.Duration
 	json    bool
-	nodes   []string // values of --node
+	profile string  // the value of --profile
+	given   profile // the settings in flags
 	login   login
 }
 
@@ -51,9 +55,9 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	if errors.Is(err, program.ErrReported) {
 		return program.ExitFailed
 	}
-	fmt.Fprintf(stderr, "zue-client: %s\n", printable(a.explain(ctx, err).Error()))
+	a.warn("%v", a.explain(ctx, err))
 	if partial, ok := errors.AsType[*partialError](err); ok {
-		fmt.Fprintln(stderr, partial.tally.report())
+		fmt.Fprintln(stderr, partial.report)
 	}
 	if errors.As(err, new(program.UsageError)) {
 		fmt.Fprintf(stderr, "\n%s", usageOf(cmd))
@@ -61,6 +65,9 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	}
 	if h := hint(err); h != "" {
 		fmt.Fprintf(stderr, "hint: %s\n", h)
+	}
+	if errors.Is(err, client.ErrMaybeApplied) {
+		return exitMaybeApplied
 	}
 	return program.ExitFailed
 }
@@ -82,69 +89,93 @@ func (a *app) explain(ctx context.Context, err error) error {
 	case ctx.Err() != nil && errors.Is(err, context.Canceled):
 		return fmt.Errorf("interrupted: %w", err)
 	case errors.Is(err, context.DeadlineExceeded) && errors.As(err, new(*wire.Error)): // the server refused, and the client retried
-		return fmt.Errorf("gave up after %v: %w", a.timeout, err)
+		return fmt.Errorf("gave up after %s: %w", formatDuration(a.timeout), err)
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, client.ErrStalled), errors.Is(err, os.ErrDeadlineExceeded):
-		return fmt.Errorf("no answer for %v: %w", a.timeout, err)
+		return fmt.Errorf("no answer for %s: %w", formatDuration(a.timeout), err)
 	}
 	return err
 }
 
 func (a *app) rootCommand() *cobra.Command {
-	root := &cobra.Command{
+	root := parent(&cobra.Command{
 		Use:   "zue-client",
-		Short: "Append records to a Zue log, and read them",
-		Long: `zue-client appends records to a Zue log, reads them, and manages topics and a cluster. <host> and <port> name
-any node of the cluster.`,
-		Example: `  zue-client append 127.0.0.1 9000 user-17 "logged in"
-  zue-client read 127.0.0.1 9000 0`,
+		Short: "Write and read the records of a Zue log, and manage it",
+		Long: `zue-client writes and reads the records of a Zue log, and manages topics, groups, users and a cluster. Any node of the
+cluster will do. The nodes are those of --nodes, $ZUE_NODES, the current profile, or else ` + defaultNode + `.
+
+The exit code is 0 for success, 1 for a failure, 2 for wrong usage, and 3 if a change may have been applied.`,
+		Example: `  zue-client topic create orders --partitions 4
+  echo "a book" | zue-client produce orders --key 17
+  zue-client consume orders --nodes log1:9000,log2:9000`,
 		Version: program.Version(client.Version),
-		Args:    cobra.ArbitraryArgs, // RunE reports unknown commands
-		RunE:    unknownCommand(commands),
-	}
+		PersistentPreRunE: func(*cobra.Command, []string) error {
+			if a.timeout == 0 {
+				return program.Usagef("--timeout 0s: must be more than 0, such as 10s")
+			}
+			return nil
+		},
+	})
 	root.SetVersionTemplate("{{.Name}} {{.Version}}\n")
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		message := flagMessage(err)
-		if strings.HasPrefix(message, "unknown") && cmd.Name() == "append" {
+		if strings.HasPrefix(message, "unknown") && (cmd.Name() == "append" || cmd.Name() == "get") {
 			message += `; if it is the key or the value, write "--" before the key`
 		}
 		return program.Usagef("%s", message)
 	})
 	flags := root.PersistentFlags()
-	flags.DurationVar(&a.timeout, "timeout", defaultTimeout, "longest wait for the server")
-	flags.BoolVar(&a.json, "json", false, "print the result as JSON")
-	flags.StringSliceVar(&a.nodes, "node", nil, "`host:port` of another node to try if the first is down; repeatable (default $"+nodesVariable+")")
-	a.login.flags(flags)
+	a.timeout = defaultTimeout
+	flags.Var(durationFlag(&a.timeout), "timeout", "longest wait for the server")
+	flags.BoolVarP(&a.json, "json", "J", false, "print the result as JSON")
+	flags.StringVar(&a.profile, "profile", "", "use the profile with this `name`")
+	a.given.flags(flags)
+	completeFlag(root, "profile", completeProfiles)
 	root.CompletionOptions.DisableDefaultCmd = true // it accepts any argument
 	root.SetHelpCommand(helpCommand())
-	root.AddCommand(a.appendCommand(), a.readCommand(), a.tailCommand(), a.statusCommand(), a.doctorCommand(), a.topicCommand(), a.groupCommand(), a.clusterCommand(), a.backupCommand(), a.benchCommand(), program.DocsCommand())
-	root.AddCommand(a.transactionCommand(), a.userCommand(),
+	root.AddCommand(a.produceCommand(), a.consumeCommand(), a.getCommand(), a.appendCommand(), a.readCommand(),
+		a.topicCommand(), a.groupCommand(), a.transactionCommand(), a.userCommand(),
 		a.grantCommand("grant", "Give a user a right on topics", "granted %s on %s to", (*client.Client).Grant),
-		a.grantCommand("revoke", "Take a right on topics from a user", "revoked %s on %s from", (*client.Client).Revoke))
+		a.grantCommand("revoke", "Take a right on topics from a user", "revoked %s on %s from", (*client.Client).Revoke),
+		a.statusCommand(), a.doctorCommand(), a.clusterCommand(), a.backupCommand(), a.benchCommand(),
+		a.profileCommand(), completionCommand(), program.DocsCommand())
 	return root
 }
 
-// unknownCommand returns the RunE of a command that has only subcommands. known lists them.
-func unknownCommand(known string) func(*cobra.Command, []string) error {
-	return func(_ *cobra.Command, args []string) error {
+// parent completes a command that has only subcommands.
+func parent(cmd *cobra.Command) *cobra.Command {
+	cmd.Args = cobra.ArbitraryArgs // RunE reports unknown commands
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) == 0 {
 			return program.Usagef("missing: <command>")
 		}
-		return program.Usagef("unknown command %q: must be %s", args[0], known)
+		return unknownCommand(cmd, args[0])
 	}
+	return cmd
+}
+
+func unknownCommand(parent *cobra.Command, name string) error {
+	var known []string
+	for _, c := range parent.Commands() {
+		if c.IsAvailableCommand() {
+			known = append(known, c.Name())
+		}
+	}
+	return program.Usagef("unknown command %q: must be %s", name, english.WordSeries(known, "or"))
 }
 
 // flagMessage returns the message for an error of the command line's parser. For an invalid value, the parser's own
-// message names functions of strconv and time.
+// message names functions of strconv.
 func flagMessage(err error) string {
 	var invalid *pflag.InvalidValueError
 	if !errors.As(err, &invalid) {
 		return err.Error()
 	}
 	must := map[string]string{
-		"bool": "true or false", "duration": "a duration, such as 10s", "float64": "a number", "int": "a whole number",
-		"stringSlice": "host:port", "uint64": "a whole number, 0 or more",
+		"bool": "must be true or false", "float64": "must be a number", "int": "must be a whole number", "int64": "must be a whole number",
+		"intSlice": "must be numbers with commas", "int32Slice": "must be numbers with commas", "stringSlice": "must be host:port",
+		"uint64": "must be a whole number, 0 or more",
 	}[invalid.GetFlag().Value.Type()]
-	return fmt.Sprintf("--%s %s: must be %s", invalid.GetFlag().Name, invalid.GetValue(), must)
+	return fmt.Sprintf("--%s %s: %s", invalid.GetFlag().Name, invalid.GetValue(), cmp.Or(must, invalid.Unwrap().Error()))
 }
 
 // helpCommand replaces cobra's help command, which does not fail for an unknown command.
@@ -156,7 +187,7 @@ func helpCommand() *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			about, rest, err := cmd.Root().Find(args)
 			if err != nil || len(rest) > 0 {
-				return program.Usagef("unknown command %q: must be %s", strings.Join(args, " "), commands)
+				return unknownCommand(cmd.Root(), strings.Join(args, " "))
 			}
 			about.InitDefaultHelpFlag() // so that the help lists it
 			about.InitDefaultVersionFlag()
@@ -168,11 +199,21 @@ func helpCommand() *cobra.Command {
 // wantArgs returns a function that checks the number of arguments. Its errors name the missing ones.
 func wantArgs(names ...string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
-		return checkArgs(cmd, args, names)
+		err := program.CheckArgs(args, names...)
+		if len(names) > 0 && names[0] == "host" {
+			return explainAddress(cmd, args, len(names), err)
+		}
+		if len(args) == len(names)+2 {
+			if address, invalid := parseAddress(args[0], args[1]); invalid == nil {
+				return fmt.Errorf("%w; to name a node, write --nodes %s", err, address)
+			}
+		}
+		return err
 	}
 }
 
-func checkArgs(cmd *cobra.Command, args, names []string) error {
+// explainAddress explains the usual mistakes in the n arguments of a command that begins with <host> <port>. err may be nil.
+func explainAddress(cmd *cobra.Command, args []string, n int, err error) error {
 	if len(args) > 0 {
 		// SplitHostPort fails for an IPv6 address without brackets.
 		host, port, err := net.SplitHostPort(args[0])
@@ -180,9 +221,39 @@ func checkArgs(cmd *cobra.Command, args, names []string) error {
 			return program.Usagef("%q: must be two arguments: %s %s", args[0], host, port)
 		}
 	}
-	err := program.CheckArgs(args, names...)
-	if len(args) > len(names) && cmd.Name() == "append" {
+	if len(args) > n && cmd.Name() == "append" {
 		return fmt.Errorf("%w; write quotes around a key or value with spaces", err)
 	}
 	return err
+}
+
+// atLeast is like wantArgs, but allows further arguments.
+func atLeast(names ...string) cobra.PositionalArgs {
+	return func(_ *cobra.Command, args []string) error {
+		return program.CheckArgs(args[:min(len(args), len(names))], names...)
+	}
+}
+
+// exclusive returns an error if a flag is given together with one of the others.
+func exclusive(cmd *cobra.Command, flag string, others ...string) error {
+	for _, other := range others {
+		if given(cmd, flag) && given(cmd, other) {
+			return program.Usagef("--%s and --%s cannot be combined", flag, other)
+		}
+	}
+	return nil
+}
+
+// needs returns an error if a flag is given without another one.
+func needs(cmd *cobra.Command, flag, other string) error {
+	if given(cmd, flag) && !given(cmd, other) {
+		return program.Usagef("--%s: needs --%s", flag, other)
+	}
+	return nil
+}
+
+// given reports whether the command line sets a flag, and does not turn it off.
+func given(cmd *cobra.Command, flag string) bool {
+	on, notBool := cmd.Flags().GetBool(flag)
+	return cmd.Flags().Changed(flag) && (on || notBool != nil)
 }

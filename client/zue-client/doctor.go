@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/internal/health"
@@ -14,14 +13,14 @@ import (
 
 func (a *app) doctorCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:   "doctor <host> <port>",
+		Use:   "doctor",
 		Short: "Look for problems of a cluster, and say what to do",
 		Long: `doctor asks all nodes of a cluster, or a single server, for their state, and looks for problems: nodes that
 do not answer, refuse appends or lag behind, damage, full disks, transactions that hold readers back, limits
 that clients have reached in the last hour, and clocks, settings or versions that differ. It prints the most
 urgent ones first. The exit code is 1 if one is urgent.`,
-		Example: `  zue-client doctor 127.0.0.1 9000`,
-		Args:    wantArgs("host", "port"),
+		Example: `  zue-client doctor`,
+		Args:    wantArgs(),
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			return a.doctor(cmd.Context(), s)
 		}),
@@ -44,7 +43,7 @@ func (a *app) doctor(ctx context.Context, s server) error {
 		fmt.Fprintf(&text, "%s\n", f.Text)
 	}
 	if len(found) == 0 {
-		fmt.Fprintf(&text, "no problems found on %s\n", english.Plural(len(sv.Nodes), "node", ""))
+		fmt.Fprintf(&text, "no problems found on %s\n", count(len(sv.Nodes), "node"))
 	}
 	err = a.print(text.String(), map[string]any{"problems": append([]health.Problem{}, found...)})
 	if err == nil && len(found) > 0 && found[0].Urgent {

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
-	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -15,52 +14,48 @@ import (
 )
 
 func (a *app) groupCommand() *cobra.Command {
-	cmd := &cobra.Command{
+	cmd := parent(&cobra.Command{
 		Use:   "group",
-		Short: "Show and change consumer groups of Kafka clients",
-		Long: `group shows how far consumer groups have come, and changes that. The members of a group are Kafka clients, which
-share the partitions of their topics. The lag is the number of records that a group has not committed yet.`,
-		Example: `  zue-client group list 127.0.0.1 9000
-  zue-client group describe 127.0.0.1 9000 billing`,
-		Args: cobra.ArbitraryArgs, // RunE reports unknown commands
-		RunE: unknownCommand("list, describe, reset or delete"),
-	}
+		Short: "Show and change consumer groups",
+		Long: `group shows how far consumer groups have come, and changes that. The members of a group are Kafka clients or
+"consume --group". They share the partitions of their topics. The lag is the number of records that a group has not
+committed yet.`,
+		Example: `  zue-client group list
+  zue-client group describe billing`,
+	})
 	list := a.admin(&cobra.Command{
-		Use: "list <host> <port>", Short: "List all groups with their lag", Example: "  zue-client group list 127.0.0.1 9000",
-	}, []string{"host", "port"}, a.listGroups)
+		Use: "list", Aliases: []string{"ls"}, Short: "List all groups with their lag", Example: "  zue-client group list", Args: wantArgs(),
+	}, a.listGroups)
 	describe := a.admin(&cobra.Command{
-		Use: "describe <host> <port> <group>", Short: "Show the offsets, the lag and the members of a group", Example: "  zue-client group describe 127.0.0.1 9000 billing",
-	}, []string{"host", "port", "group"}, a.describeGroup)
-	remove := a.admin(&cobra.Command{
-		Use: "delete <host> <port> <group>", Short: "Delete a group without members, and its offsets", Example: "  zue-client group delete 127.0.0.1 9000 billing",
-	}, []string{"host", "port", "group"}, a.deleteGroup)
-	cmd.AddCommand(list, describe, a.resetGroupCommand(), remove)
+		Use: "describe <group>", Short: "Show the offsets, the lag and the members of a group", Example: "  zue-client group describe billing",
+		Args: wantArgs("group"), ValidArgsFunction: positions(a.groupNames()),
+	}, a.describeGroup)
+	cmd.AddCommand(list, describe, a.resetGroupCommand(), a.deleteGroupCommand())
 	return cmd
 }
 
-// admin completes a command that uses Kafka's admin client. args are the arguments after host and port.
-func (a *app) admin(cmd *cobra.Command, names []string, do func(ctx context.Context, c *kadm.Client, args []string) error) *cobra.Command {
-	return a.withKafka(cmd, names, func(ctx context.Context, c *kgo.Client, args []string) error { return do(ctx, kadm.NewClient(c), args) })
-}
-
-// withKafka completes a command that uses Kafka's protocol. args are the arguments after host and port.
-func (a *app) withKafka(cmd *cobra.Command, names []string, do func(ctx context.Context, c *kgo.Client, args []string) error) *cobra.Command {
-	cmd.Args = wantArgs(names...)
+// admin completes a command that uses Kafka's admin client.
+func (a *app) admin(cmd *cobra.Command, do func(ctx context.Context, c *kadm.Client, args []string) error) *cobra.Command {
 	cmd.RunE = a.onServer(func(cmd *cobra.Command, s server, args []string) error {
-		ctx := a.limit(cmd.Context())
-		c, err := a.dialKafka(ctx, s)
-		if err != nil {
-			return err
-		}
-		defer c.Close()
-		return do(ctx, c, args[2:])
+		return a.withKafka(cmd.Context(), s, func(ctx context.Context, c *kgo.Client) error { return do(ctx, kadm.NewClient(c), args) })
 	})
 	return cmd
 }
 
+// withKafka connects with Kafka's protocol and calls do, whose requests share one timeout.
+func (a *app) withKafka(ctx context.Context, s server, do func(ctx context.Context, c *kgo.Client) error) error {
+	c, err := a.dialKafka(a.limit(ctx), s)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	return do(a.limit(ctx), c)
+}
+
 // dialKafka connects with Kafka's protocol.
-func (a *app) dialKafka(ctx context.Context, s server) (*kgo.Client, error) {
-	c, err := a.login.dialKafka(ctx, kgo.SeedBrokers(s.addresses()...), kgo.RequestRetries(3), kgo.RetryTimeout(a.timeout))
+func (a *app) dialKafka(ctx context.Context, s server, more ...kgo.Opt) (*kgo.Client, error) {
+	o := []kgo.Opt{kgo.SeedBrokers(s.nodes...), kgo.ClientID("zue-client"), kgo.RequestRetries(3), kgo.RetryTimeout(a.timeout)}
+	c, err := a.login.dialKafka(ctx, append(o, more...)...)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", s.address(), err)
 	}
@@ -107,7 +102,7 @@ func (a *app) listGroups(ctx context.Context, c *kadm.Client, _ []string) error 
 	}
 	var t table
 	var items []any
-	t.add("GROUP\tSTATE\tMEMBERS\tLAG")
+	t.add("group\tstate\tmembers\tlag")
 	for _, g := range all.Sorted() {
 		switch err := g.Error(); {
 		case errors.Is(err, kerr.GroupIDNotFound): // it has ended since it was listed
@@ -141,84 +136,88 @@ func (a *app) describeGroup(ctx context.Context, c *kadm.Client, args []string) 
 	}
 	var t table
 	var items []any
-	t.add("%s has %d members, and is in the state %s.\n\nTOPIC\tPARTITION\tCOMMITTED\tEND\tLAG\tMEMBER", printable(g.Group), len(g.Members), g.State)
+	t.add("%s has %s, and is in the state %s\n\ntopic\tpartition\tcommitted\tend\tlag\tmember", printable(g.Group), count(len(g.Members), "member"), g.State)
 	for _, l := range g.Lag.Sorted() {
 		p := groupPartition{Topic: l.Topic, Partition: l.Partition, Committed: l.Commit.At, End: l.End.Offset, Lag: l.Lag}
 		if l.Member != nil {
 			p.Client, p.Host = l.Member.ClientID, l.Member.ClientHost
 		}
 		items = append(items, p)
-		t.add("%s\t%d\t%d\t%d\t%d\t%s", printable(p.Topic), p.Partition, p.Committed, p.End, p.Lag, printable(p.Client+p.Host))
+		t.add("%s\t%d\t%s\t%d\t%d\t%s", printable(p.Topic), p.Partition, offsetOrNone(p.Committed), p.End, p.Lag, cmp.Or(printable(p.Client+p.Host), "-"))
 	}
 	return a.printList(t.String(), items)
 }
 
-func (a *app) deleteGroup(ctx context.Context, c *kadm.Client, args []string) error {
-	if _, err := c.DeleteGroup(ctx, args[0]); err != nil {
-		return explainGroup(args[0], err)
+// offsetOrNone returns a committed offset as text.
+func offsetOrNone(offset int64) string {
+	if offset < 0 {
+		return "-"
 	}
-	return a.print(fmt.Sprintf("deleted group %s\n", printable(args[0])), map[string]any{"group": args[0]})
+	return strconv.FormatInt(offset, 10)
+}
+
+func (a *app) deleteGroupCommand() *cobra.Command {
+	var topic string
+	var yes bool
+	cmd := &cobra.Command{
+		Use: "delete <group>", Aliases: []string{"rm"}, Short: "Delete a group without members, or its offsets in a topic",
+		Example: `  zue-client group delete billing
+  zue-client group delete billing --topic orders`,
+		Args: wantArgs("group"), ValidArgsFunction: positions(a.groupNames()),
+		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
+			group, what := args[0], "group "+args[0]
+			if cmd.Flags().Changed("topic") {
+				what = fmt.Sprintf("the offsets of %s in topic %s", what, topic)
+			}
+			if err := a.confirm(cmd.Context(), s, yes, "delete "+what); err != nil {
+				return err
+			}
+			return a.withKafka(cmd.Context(), s, func(ctx context.Context, c *kgo.Client) (err error) {
+				if cmd.Flags().Changed("topic") {
+					err = deleteOffsets(ctx, kadm.NewClient(c), group, topic)
+				} else if _, err = kadm.NewClient(c).DeleteGroup(ctx, group); err != nil {
+					err = uncertain(err)
+				}
+				if err != nil {
+					return explainGroup(group, err)
+				}
+				return a.print("deleted "+printable(what)+"\n", map[string]any{"group": group})
+			})
+		}),
+	}
+	cmd.Flags().StringVarP(&topic, "topic", "t", "", "delete only the offsets in the topic with this `name`")
+	addYes(cmd, &yes)
+	completeFlag(cmd, "topic", a.topicNames())
+	return cmd
+}
+
+// deleteOffsets deletes the offsets that a group has committed in a topic.
+func deleteOffsets(ctx context.Context, c *kadm.Client, group, topic string) error {
+	offsets, err := committedOffsets(ctx, c, group)
+	if err != nil {
+		return err
+	}
+	if offsets.KeepFunc(func(o kadm.Offset) bool { return o.Topic == topic }); len(offsets) == 0 {
+		return fmt.Errorf("it has no offsets in topic %q", topic)
+	}
+	deleted, err := c.DeleteOffsets(ctx, group, offsets.TopicsSet())
+	if err := cmp.Or(err, deleted.Error()); err != nil {
+		return uncertain(err)
+	}
+	return nil
 }
 
 // explainGroup names the group, and says what to do.
 func explainGroup(name string, err error) error {
 	switch {
-	case errors.Is(err, kerr.NonEmptyGroup), errors.Is(err, kerr.UnknownMemberID):
+	case errors.Is(err, kerr.NonEmptyGroup), errors.Is(err, kerr.UnknownMemberID), errors.Is(err, kerr.GroupSubscribedToTopic):
 		return fmt.Errorf("group %q has members: stop them first", name)
 	case errors.Is(err, kerr.GroupIDNotFound):
 		return fmt.Errorf("group %q does not exist", name)
+	case errors.Is(err, kerr.GroupAuthorizationFailed):
+		return fmt.Errorf("the user may not use group %q: %s", name, hintRights)
+	case errors.Is(err, kerr.InconsistentGroupProtocol):
+		return fmt.Errorf("the other members of group %q use none of the assignors range, roundrobin and sticky", name)
 	}
 	return fmt.Errorf("group %q: %w", name, err)
-}
-
-func (a *app) resetGroupCommand() *cobra.Command {
-	var to string
-	cmd := a.admin(&cobra.Command{
-		Use:   "reset <host> <port> <group> <topic>",
-		Short: "Let a group without members continue at another place",
-		Long: `reset changes the offsets that <group> has committed for all partitions of <topic>. The group must have no members.
-With --to, choose earliest, latest, an offset, or a time such as 2027-01-15T07:30:00Z.`,
-		Example: `  zue-client group reset 127.0.0.1 9000 billing orders --to earliest
-  zue-client group reset 127.0.0.1 9000 billing orders --to 2027-01-15T07:30:00Z`,
-	}, []string{"host", "port", "group", "topic"}, func(ctx context.Context, c *kadm.Client, args []string) error {
-		return a.resetGroup(ctx, c, args[0], args[1], to)
-	})
-	cmd.Flags().StringVar(&to, "to", "", "earliest, latest, an offset, or a time")
-	_ = cmd.MarkFlagRequired("to") // the flag exists
-	return cmd
-}
-
-func (a *app) resetGroup(ctx context.Context, c *kadm.Client, group, topic, to string) error {
-	listed, err := findPlace(ctx, c, topic, to)
-	if err := cmp.Or(err, listed.Error()); err != nil {
-		return fmt.Errorf("find the offsets of topic %q: %w", topic, err)
-	}
-	offsets := listed.Offsets()
-	if at, err := strconv.ParseInt(to, 10, 64); err == nil {
-		offsets = kadm.Offsets{}
-		listed.Each(func(p kadm.ListedOffset) { offsets.AddOffset(topic, p.Partition, at, -1) })
-	}
-	if err := c.CommitAllOffsets(ctx, group, offsets); err != nil {
-		return explainGroup(group, err)
-	}
-	n := len(offsets[topic])
-	return a.print(fmt.Sprintf("reset %d partitions of %s\n", n, printable(topic)), map[string]any{"partitions": n})
-}
-
-// findPlace returns an offset for each partition of a topic.
-func findPlace(ctx context.Context, c *kadm.Client, topic, to string) (kadm.ListedOffsets, error) {
-	switch to {
-	case "earliest":
-		return c.ListStartOffsets(ctx, topic)
-	case "latest":
-		return c.ListCommittedOffsets(ctx, topic) // the end may be within a transaction
-	}
-	if _, err := strconv.ParseUint(to, 10, 63); err == nil {
-		return c.ListEndOffsets(ctx, topic) // resetGroup replaces them
-	}
-	at, err := time.Parse(time.RFC3339, to)
-	if err != nil {
-		return nil, fmt.Errorf("--to %q: must be earliest, latest, an offset, or a time such as 2027-01-15T07:30:00Z", to)
-	}
-	return c.ListOffsetsAfterMilli(ctx, at.UnixMilli(), topic)
 }

@@ -10,6 +10,9 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/backup"
 	"github.com/zue-log/zue/internal/health"
@@ -34,9 +37,6 @@ func hint(err error) string {
 		}
 		return codeHints[refusal.Code]
 	}
-	if !known {
-		return ""
-	}
 	switch {
 	case errors.Is(err, context.Canceled):
 		return ""
@@ -47,7 +47,9 @@ func hint(err error) string {
 	case errors.As(err, new(*net.DNSError)):
 		return "check the name of the host"
 	case errors.Is(err, syscall.ECONNREFUSED):
-		return "check that zue-server is running on this host and port, or name another node with --node"
+		return "check that zue-server is running on this host and port, or name other nodes with --nodes"
+	case !known:
+		return ""
 	case errors.Is(err, client.ErrProtocol):
 		return "check the port: another program may be listening on it"
 	case op.Op == client.OpDial:
@@ -92,8 +94,7 @@ func leaderHint(err error) string {
 // offsetError is an invalid_offset error of a server, with the offsets that its log has.
 type offsetError struct {
 	error
-	server     server
-	flags      string // that select the partition
+	partition  *client.Partition
 	offset     uint64 // the invalid one
 	first, end uint64 // the partition has offsets from first to before end
 }
@@ -105,17 +106,17 @@ func (e *offsetError) hint() string {
 	case e.offset < e.first:
 		return fmt.Sprintf("retention has removed this record; the log starts at offset %d", e.first)
 	case e.offset >= e.end:
-		return fmt.Sprintf("committed records end before offset %d; to wait for more, run \"zue-client tail %s %s%s --from %d\"",
-			e.end, e.server.host, e.server.port, e.flags, e.end)
+		return fmt.Sprintf("committed records end before offset %d; to wait for more, run \"zue-client consume %s --partition %d --from %[1]d --follow\"",
+			e.end, e.partition.Topic(), e.partition.Index())
 	}
 	return "the record has arrived in the meantime; try again"
 }
 
 // addRange asks the server for the offsets of a partition, and adds them to an invalid_offset error. It returns other
-// errors unchanged, and does nothing if p is nil.
-func (a *app) addRange(ctx context.Context, c *client.Client, s server, p *client.Partition, err error) error {
+// errors unchanged.
+func addRange(ctx context.Context, c *client.Client, p *client.Partition, err error) error {
 	var op *client.OpError
-	if p == nil || !isCode(err, wire.CodeInvalidOffset) || !errors.As(err, &op) {
+	if !isCode(err, wire.CodeInvalidOffset) || !errors.As(err, &op) {
 		return err
 	}
 	topic, failed := c.Topic(ctx, p.Topic())
@@ -126,18 +127,29 @@ func (a *app) addRange(ctx context.Context, c *client.Client, s server, p *clien
 	if failed != nil {
 		return err
 	}
-	e := &offsetError{error: err, server: s, offset: op.Offset, first: usage[p.Index()].First, end: usage[p.Index()].End}
-	if p != &c.Partition {
-		e.flags = fmt.Sprintf(" --topic %s --partition %d", p.Topic(), p.Index())
-	}
-	return e
+	return &offsetError{error: err, partition: p, offset: op.Offset, first: usage[p.Index()].First, end: usage[p.Index()].End}
 }
 
 func maybeHint(err error) string {
-	if errors.Is(err, client.ErrMaybeApplied) {
+	if op, ok := errors.AsType[*client.OpError](err); ok && op.Op == client.OpAppend && errors.Is(err, client.ErrMaybeApplied) {
 		return "; before you append again, check the end of the log for the record"
 	}
 	return ""
+}
+
+// maybeApplied is the error of a change in Kafka's protocol that may have been applied.
+type maybeApplied struct{ error }
+
+func (e maybeApplied) Error() string   { return "may have been applied: " + e.error.Error() }
+func (e maybeApplied) Unwrap() []error { return []error{e.error, client.ErrMaybeApplied} }
+
+// uncertain marks the error of a change in Kafka's protocol, unless the server has refused it. A coordinator that loses its
+// leadership after the change returns a retriable error.
+func uncertain(err error) error {
+	if refusal, ok := errors.AsType[*kerr.Error](err); ok && !refusal.Retriable || errors.As(err, new(*kadm.AuthError)) {
+		return err
+	}
+	return maybeApplied{err}
 }
 
 const (
@@ -148,7 +160,7 @@ const (
 // codeHints has the hints for the errors of a server.
 var codeHints = map[wire.Code]string{
 	wire.CodeInvalidOffset:      "start at an offset that the log has; a follower may get the next ones a little later",
-	wire.CodeRecordNotFound:     "\"zue-client read --from\" prints the next records",
+	wire.CodeRecordNotFound:     "\"zue-client consume --from\" prints the next records",
 	wire.CodeNotLeader:          "start more nodes: a leader needs most of them. \"zue-client status\" shows which are up",
 	wire.CodeInsufficientISR:    "start more nodes, and try again; \"zue-client status\" shows which are up",
 	wire.CodeQuorumFailed:       hintCheckLog,

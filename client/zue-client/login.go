@@ -1,13 +1,15 @@
 package main
 
 import (
-	"cmp"
+	"bufio"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"io"
 	"os"
+	"strings"
 
 	"github.com/spf13/pflag"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -18,94 +20,102 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/progress"
 	"github.com/zue-log/zue/net/wire"
 )
 
 // login says how the program encrypts its connections and logs in. No flag takes a password, because other users of the
 // machine can see the arguments.
 type login struct {
-	useTLS                              bool
-	caFile, user, passwordFile, keyFile string
-	certFile, certKeyFile               string
-
-	// Set by readLogin.
-	tls      *tls.Config
-	password string
+	tls            *tls.Config
+	user, password string
 }
 
-func (l *login) flags(f *pflag.FlagSet) {
-	f.BoolVar(&l.useTLS, "tls", false, "use TLS, and trust the authorities of this machine")
-	f.StringVar(&l.caFile, "tls-ca", "", "use TLS, and trust the authorities in this `file` (default $ZUE_TLS_CA)")
-	f.StringVar(&l.certFile, "tls-cert", "", "use TLS, and log in with the certificate in this `file` (default $ZUE_TLS_CERT)")
-	f.StringVar(&l.certKeyFile, "tls-key", "", "`file` with the private key of the certificate (default $ZUE_TLS_KEY)")
-	f.StringVar(&l.user, "user", "", "log in with this `name` (default $ZUE_USER)")
-	f.StringVar(&l.passwordFile, "password-file", "", "`file` with the password (default $ZUE_PASSWORD_FILE, or ask on the terminal)")
-	f.StringVar(&l.keyFile, "key-file", "", "log in as an administrator with this `file`: admin.key in the server's data directory, or the cluster's secret")
+// flags adds the flags for the settings of a profile.
+func (p *profile) flags(f *pflag.FlagSet) {
+	f.StringSliceVarP(&p.Nodes, "nodes", "b", nil, "`host:port,...` of one or more nodes (default $ZUE_NODES, the current profile, or "+defaultNode+")")
+	f.BoolVar(&p.TLS, "tls", false, "use TLS, and trust the authorities of this machine")
+	f.StringVar(&p.CAFile, "tls-ca", "", "use TLS, and trust the authorities in this `file` (default $ZUE_TLS_CA)")
+	f.StringVar(&p.CertFile, "tls-cert", "", "use TLS, and log in with the certificate in this `file` (default $ZUE_TLS_CERT)")
+	f.StringVar(&p.CertKeyFile, "tls-key", "", "`file` with the private key of the certificate (default $ZUE_TLS_KEY)")
+	f.StringVarP(&p.User, "user", "u", "", "log in with this `name` (default $ZUE_USER)")
+	f.StringVar(&p.PasswordFile, "password-file", "", "`file` with the password (default $ZUE_PASSWORD_FILE, or ask on the terminal)")
+	f.StringVar(&p.KeyFile, "key-file", "", "log in as an administrator with this `file`: admin.key in the server's data directory, or the cluster's secret")
 }
 
-// readLogin reads the files that the flags name, and asks for the password if necessary.
-func (a *app) readLogin(ctx context.Context) (err error) {
-	l := &a.login
-	if err := l.readAuthorities(); err != nil {
-		return err
-	}
-	if err := l.readCertificate(); err != nil {
-		return err
-	}
-	if l.keyFile != "" {
-		if l.user != "" || l.passwordFile != "" {
-			return program.Usagef("--key-file replaces --user and --password-file: leave them out")
-		}
-		l.password, err = program.FirstLine(l.keyFile, " \t\r\n")
-		l.user = wire.KeyUser(l.password)
-		return err
-	}
-	l.user = cmp.Or(l.user, os.Getenv("ZUE_USER"))
-	switch file := cmp.Or(l.passwordFile, os.Getenv("ZUE_PASSWORD_FILE")); {
-	case l.user == "" && l.passwordFile != "":
+// check returns an error if the settings for the login do not fit together.
+func (p *profile) check() error {
+	switch {
+	case (p.CertFile == "") != (p.CertKeyFile == ""):
+		return program.Usagef("--tls-cert and --tls-key need each other")
+	case p.KeyFile != "" && (p.User != "" || p.PasswordFile != ""):
+		return program.Usagef("--key-file replaces --user and --password-file: leave them out")
+	case p.User == "" && p.PasswordFile != "":
 		return program.Usagef("--password-file needs --user")
-	case l.user == "":
-	case file != "":
-		l.password, err = program.FirstLine(file, "\r\n")
-	default:
-		l.password, err = askPassword(ctx, "Password of "+l.user)
+	}
+	return nil
+}
+
+// read reads the files of a profile, and asks for the password if necessary.
+func (l *login) read(ctx context.Context, p profile) (err error) {
+	if err := p.check(); err != nil {
+		return err
+	}
+	if l.tls, err = readTLS(p); err != nil {
+		return err
+	}
+	switch l.user = p.User; {
+	case p.KeyFile != "":
+		l.password, err = program.FirstLine(p.KeyFile, " \t\r\n")
+		l.user = wire.KeyUser(l.password)
+	case p.PasswordFile != "":
+		l.password, err = program.FirstLine(p.PasswordFile, "\r\n")
+	case p.User != "":
+		l.password, err = askPassword(ctx, "Password of "+p.User)
 	}
 	return err
 }
 
-func (l *login) readAuthorities() error {
-	file := cmp.Or(l.caFile, os.Getenv("ZUE_TLS_CA"))
-	if file == "" {
-		if l.useTLS {
-			l.tls = &tls.Config{}
+// readTLS returns the configuration of TLS, or nil if the profile has none.
+func readTLS(p profile) (*tls.Config, error) {
+	if !p.usesTLS() {
+		return nil, nil
+	}
+	config := &tls.Config{}
+	if p.CAFile != "" {
+		b, err := os.ReadFile(program.FromCaller(p.CAFile))
+		if err != nil {
+			return nil, fmt.Errorf("--tls-ca: %w", err)
 		}
-		return nil
+		if config.RootCAs = x509.NewCertPool(); !config.RootCAs.AppendCertsFromPEM(b) {
+			return nil, fmt.Errorf("--tls-ca %s: has no certificate in PEM format", p.CAFile)
+		}
 	}
-	b, err := os.ReadFile(program.FromCaller(file))
-	if err != nil {
-		return fmt.Errorf("--tls-ca: %w", err)
+	if p.CertFile != "" {
+		pair, err := tls.LoadX509KeyPair(program.FromCaller(p.CertFile), program.FromCaller(p.CertKeyFile))
+		if err != nil {
+			return nil, fmt.Errorf("--tls-cert %s with --tls-key %s: %w", p.CertFile, p.CertKeyFile, err)
+		}
+		config.Certificates = []tls.Certificate{pair}
 	}
-	if l.tls = (&tls.Config{RootCAs: x509.NewCertPool()}); !l.tls.RootCAs.AppendCertsFromPEM(b) {
-		return fmt.Errorf("--tls-ca %s: has no certificate in PEM format", file)
-	}
-	return nil
+	return config, nil
 }
 
-func (l *login) readCertificate() error {
-	cert, key := cmp.Or(l.certFile, os.Getenv("ZUE_TLS_CERT")), cmp.Or(l.certKeyFile, os.Getenv("ZUE_TLS_KEY"))
-	if (cert == "") != (key == "") {
-		return program.Usagef("--tls-cert and --tls-key need each other")
+func (p *profile) usesTLS() bool { return p.TLS || p.CAFile != "" || p.CertFile != "" }
+
+// inputPassword asks for a password if standard input is a terminal, and otherwise reads its first line.
+func (a *app) inputPassword(ctx context.Context, prompt string) (string, error) {
+	if progress.IsTerminal(a.stdin) {
+		return askPassword(ctx, prompt)
 	}
-	if cert == "" {
-		return nil
+	line, err := bufio.NewReader(io.LimitReader(a.stdin, 2*program.MaxPassword)).ReadString('\n')
+	if err != nil && err != io.EOF {
+		return "", fmt.Errorf("read the password: %w", err)
 	}
-	pair, err := tls.LoadX509KeyPair(program.FromCaller(cert), program.FromCaller(key))
-	if err != nil {
-		return fmt.Errorf("--tls-cert %s with --tls-key %s: %w", cert, key, err)
+	if line = strings.TrimRight(line, "\r\n"); line == "" {
+		return "", errors.New("the password must not be empty")
 	}
-	l.tls = cmp.Or(l.tls, &tls.Config{})
-	l.tls.Certificates = []tls.Certificate{pair}
-	return nil
+	return line, nil
 }
 
 // askPassword reads a password from the terminal without showing it. Standard input may have records.

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,75 +19,119 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-// nodesVariable is the environment variable that replaces --node.
-const nodesVariable = "ZUE_NODES"
+const (
+	// nodesVariable is the environment variable that replaces --nodes.
+	nodesVariable = "ZUE_NODES"
+	// defaultNode is the first node of "zue-server dev".
+	defaultNode = "127.0.0.1:9001"
+)
 
-// server holds the addresses of a command: host and port from the arguments, and other nodes.
+// server is the server or cluster of a command.
 type server struct {
-	host, port string
-	others     []string
+	nodes   []string // at least one, in the order in which the client tries them
+	profile string   // the name of the profile in use, or ""
 }
 
-func (s server) address() string { return net.JoinHostPort(s.host, s.port) }
+func (s server) address() string { return s.nodes[0] }
 
-// addresses returns all addresses in the order in which the client tries them.
-func (s server) addresses() []string { return append([]string{s.address()}, s.others...) }
+// serverCommand runs a command on a server.
+type serverCommand func(cmd *cobra.Command, s server, args []string) error
 
-// onServer returns the RunE of a command whose first arguments are host and port. run gets all arguments.
-func (a *app) onServer(run func(cmd *cobra.Command, s server, args []string) error) func(*cobra.Command, []string) error {
+// onServer returns the RunE of a command that gets its nodes from chooseServer.
+func (a *app) onServer(run serverCommand) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
-		s, err := a.parseServer(cmd.Context(), args[0], args[1])
+		s, p, err := a.chooseServer()
 		if err != nil {
+			return err
+		}
+		if err := a.login.read(cmd.Context(), p); err != nil {
 			return err
 		}
 		return run(cmd, s, args)
 	}
 }
 
-// parseServer checks the settings that all commands share: host, port, other nodes, timeout and login.
-func (a *app) parseServer(ctx context.Context, host, port string) (server, error) {
+// onAddress returns the RunE of a command whose first arguments are host and port. run gets the other ones. ZUE_NODES and the
+// current profile do not count, because they may belong to another cluster.
+func (a *app) onAddress(run serverCommand) func(*cobra.Command, []string) error {
+	return func(cmd *cobra.Command, args []string) error {
+		address, err := parseAddress(args[0], args[1])
+		if err != nil {
+			return err
+		}
+		a.given.Nodes = append([]string{address}, a.given.Nodes...)
+		return a.onServer(run)(cmd, args[2:])
+	}
+}
+
+func parseAddress(host, port string) (string, error) {
 	if host == "" {
-		return server{}, program.Usagef("host \"\": must not be empty")
+		return "", program.Usagef("host \"\": must not be empty")
 	}
 	n, err := strconv.ParseUint(port, 10, 16)
 	if err != nil || n == 0 {
-		return server{}, program.Usagef("port %q: must be a number from 1 to 65535", port)
-	}
-	if a.timeout <= 0 {
-		return server{}, program.Usagef("--timeout %v: must be more than 0, such as 10s", a.timeout)
+		return "", program.Usagef("port %q: must be a number from 1 to 65535", port)
 	}
 	// JoinHostPort adds brackets to an IPv6 address.
 	if strings.HasPrefix(host, "[") && strings.HasSuffix(host, "]") {
 		host = host[1 : len(host)-1]
 	}
-	s := server{host: host, port: strconv.FormatUint(n, 10)}
-	if s.others, err = a.parseNodes(s.address()); err != nil {
-		return s, err
-	}
-	return s, a.readLogin(ctx)
+	return net.JoinHostPort(host, strconv.FormatUint(n, 10)), nil
 }
 
-// parseNodes returns the addresses of --node or, without it, of ZUE_NODES. It omits first, and repeated ones.
-func (a *app) parseNodes(first string) ([]string, error) {
-	given, from := a.nodes, "--node"
-	if len(given) == 0 {
-		given, from = strings.Split(os.Getenv(nodesVariable), ","), nodesVariable
+// chooseServer returns the nodes and the login. Flags come first. The rest is from the profile of --profile, or else from the
+// environment. The current profile comes last, and counts only if nothing else names nodes.
+func (a *app) chooseServer() (s server, p profile, err error) {
+	p, s.profile = a.given, a.profile
+	source := "--nodes"
+	if len(p.Nodes) == 0 {
+		source = nodesVariable
 	}
-	var others []string
+	if s.profile == "" {
+		p = p.or(environment())
+	}
+	if s.profile != "" || len(p.Nodes) == 0 {
+		all, err := readProfiles()
+		if err != nil {
+			return s, p, err
+		}
+		if s.profile = cmp.Or(s.profile, all.Current); s.profile != "" {
+			stored, err := all.get(s.profile)
+			if err != nil {
+				return s, p, err
+			}
+			p = p.or(stored)
+		}
+	}
+	if len(p.Nodes) == 0 {
+		p.Nodes = []string{defaultNode}
+	}
+	s.nodes, err = parseNodes(source, p.Nodes)
+	return s, p, err
+}
+
+// environment returns the settings in environment variables.
+func environment() profile {
+	return profile{
+		Nodes:  strings.FieldsFunc(os.Getenv(nodesVariable), func(r rune) bool { return r == ',' || r == ' ' }),
+		CAFile: os.Getenv("ZUE_TLS_CA"), CertFile: os.Getenv("ZUE_TLS_CERT"), CertKeyFile: os.Getenv("ZUE_TLS_KEY"),
+		User: os.Getenv("ZUE_USER"), PasswordFile: os.Getenv("ZUE_PASSWORD_FILE"),
+	}
+}
+
+// parseNodes checks addresses, and omits repeated ones. source names their flag or variable.
+func parseNodes(source string, given []string) (nodes []string, err error) {
 	for _, node := range given {
-		if node = strings.TrimSpace(node); node == "" {
-			continue
+		host, port, err := net.SplitHostPort(strings.TrimSpace(node))
+		address, invalid := parseAddress(host, port)
+		if err != nil || invalid != nil {
+			return nil, program.Usagef("%s %q: must be host:port, such as 127.0.0.1:9002", source, node)
 		}
-		host, port, err := net.SplitHostPort(node)
-		n, notANumber := strconv.ParseUint(port, 10, 16)
-		if err != nil || host == "" || notANumber != nil || n == 0 {
-			return nil, program.Usagef("%s %q: must be host:port, such as 127.0.0.1:9002", from, node)
-		}
-		if node != first && !slices.Contains(others, node) {
-			others = append(others, node)
+		if !slices.Contains(nodes, address) {
+			nodes = append(nodes, address)
 		}
 	}
-	return others, nil
+	return nodes, nil
 }
 
 // limit returns a context that ends after --timeout. It needs no cancel function, because a run makes few of them.
@@ -108,7 +153,7 @@ func pause(ctx context.Context, d time.Duration) error {
 
 // dial connects within the timeout.
 func (a *app) dial(ctx context.Context, s server, opts client.Options) (*client.Client, error) {
-	return a.dialAddresses(ctx, s.addresses(), opts)
+	return a.dialAddresses(ctx, s.nodes, opts)
 }
 
 func (a *app) dialAddresses(ctx context.Context, addresses []string, opts client.Options) (*client.Client, error) {
@@ -184,4 +229,4 @@ func (a *app) withClient(ctx context.Context, s server, opts client.Options, do 
 }
 
 // reading returns the options for requests that any node can answer. They retry on another node if there is one.
-func (s server) reading() client.Options { return client.Options{NoRetry: len(s.others) == 0} }
+func (s server) reading() client.Options { return client.Options{NoRetry: len(s.nodes) == 1} }

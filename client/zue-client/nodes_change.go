@@ -26,39 +26,39 @@ const (
 
 func (a *app) addCommand() *cobra.Command {
 	return a.joinCommand(&cobra.Command{
-		Use:   "add <host> <port> <id> <address>",
+		Use:   "add <id> <address>",
 		Short: "Add a node to a server or a cluster",
 		Long: `add adds a new node to a single server, or to a cluster, and waits until the node has all records. <id> is
 an unused number, and <address> is the host:port at which clients and other nodes reach the new node. Start
 the node before, with zue-server --join <id>. If add fails, run it again.`,
-		Example: `  zue-client cluster add 127.0.0.1 9000 2 127.0.0.1:9002
-  zue-client cluster add 10.0.0.1 9000 2 10.0.0.2:9000`,
+		Example: `  zue-client cluster add 2 127.0.0.1:9002
+  zue-client cluster add 2 10.0.0.2:9000 --nodes 10.0.0.1:9000`,
 	}, false)
 }
 
 func (a *app) replaceCommand() *cobra.Command {
 	return a.joinCommand(&cobra.Command{
-		Use:   "replace <host> <port> <id> <address>",
+		Use:   "replace <id> <address>",
 		Short: "Replace the machine of a node, or change its address",
 		Long: `replace gives node <id> another address, and waits until the machine there has all records. Use it if the old
 machine is gone for good. Start the new one before, with zue-server --join <id>. If replace fails, run it
 again.`,
-		Example: `  zue-client cluster replace 10.0.0.1 9000 2 10.0.0.7:9000`,
+		Example: `  zue-client cluster replace 2 10.0.0.7:9000 --nodes 10.0.0.1:9000`,
 	}, true)
 }
 
 // joinCommand completes a command that lets a node join.
 func (a *app) joinCommand(cmd *cobra.Command, replace bool) *cobra.Command {
-	cmd.Args = wantArgs("host", "port", "id", "address")
+	cmd.Args = wantArgs("id", "address")
 	cmd.RunE = a.onServer(func(cmd *cobra.Command, s server, args []string) error {
-		node, err := parseNode(args[2], 1)
+		node, err := parseNode(args[0], 1)
 		if err != nil {
 			return err
 		}
-		if host, port, err := net.SplitHostPort(args[3]); err != nil || host == "" || port == "" {
-			return program.Usagef("address %q: must be host:port, such as 10.0.0.2:9001", args[3])
+		if host, port, err := net.SplitHostPort(args[1]); err != nil || host == "" || port == "" {
+			return program.Usagef("address %q: must be host:port, such as 10.0.0.2:9001", args[1])
 		}
-		return a.join(cmd.Context(), s, newcomer{node, args[3]}, replace)
+		return a.join(cmd.Context(), s, newcomer{node, args[1]}, replace)
 	})
 	return cmd
 }
@@ -77,8 +77,8 @@ func (a *app) look(ctx context.Context, s *server) (*survey, error) {
 		return nil, err
 	}
 	for _, n := range sv.Nodes {
-		if n.Address != "" && n.Address != s.address() && !slices.Contains(s.others, n.Address) {
-			s.others = append(s.others, n.Address)
+		if n.Address != "" && !slices.Contains(s.nodes, n.Address) {
+			s.nodes = append(s.nodes, n.Address)
 		}
 	}
 	return sv, nil
@@ -260,18 +260,17 @@ func numberList(nodes []uint16) string {
 
 func (a *app) removeCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:   "remove <host> <port> <id>...",
-		Short: "Remove nodes for good",
+		Use:     "remove <id>...",
+		Aliases: []string{"rm"},
+		Short:   "Remove nodes for good",
 		Long: `remove takes nodes out of the cluster for good, all in one step, and waits until that is done. Stop them
 afterwards. A node that is only down for a while can stay. If remove fails, run it again.`,
-		Example: `  zue-client cluster remove 127.0.0.1 9000 3
-  zue-client cluster remove 127.0.0.1 9000 2 3`,
-		Args: func(cmd *cobra.Command, args []string) error {
-			return checkArgs(cmd, args[:min(len(args), 3)], []string{"host", "port", "id"})
-		},
+		Example: `  zue-client cluster remove 3
+  zue-client cluster remove 2 3`,
+		Args: atLeast("id"),
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			var nodes []uint16
-			for _, text := range args[2:] {
+			for _, text := range args {
 				node, err := parseNode(text, 1)
 				if err != nil {
 					return err
@@ -320,7 +319,7 @@ func (a *app) remove(ctx context.Context, s server, nodes []uint16) error {
 			state = fmt.Sprintf("the leader, node %d, is still changing the membership", sv.Leader.Cluster.Node)
 		}
 		if w.same(state) > w.patience {
-			return fmt.Errorf("remove nodes %s: not complete after %v: %s. Run the command again", numberList(nodes), w.patience, state)
+			return fmt.Errorf("remove nodes %s: not complete after %s: %s. Run the command again", numberList(nodes), formatDuration(w.patience), state)
 		}
 		if err := pause(ctx, changePoll); err != nil {
 			return fmt.Errorf("remove nodes %s: %s: %w", numberList(nodes), state, err)

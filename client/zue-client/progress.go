@@ -3,23 +3,26 @@ package main
 import (
 	"io"
 	"os"
+	"sync/atomic"
 
 	"github.com/zue-log/zue/internal/progress"
 )
 
-// startProgress draws a progress bar for standard input, unless that is a terminal. It shows the stored bytes, or units if
+// startProgress draws a progress bar for standard input, unless that is a terminal. It shows the bytes that are done, or units if
 // the size of the input is unknown.
-func (a *app) startProgress(what, unit string, snapshot func() tally) (stop func()) {
+func (a *app) startProgress(what, unit string, units, bytes *atomic.Uint64) (stop func()) {
 	if progress.IsTerminal(a.stdin) {
 		return func() {}
 	}
-	size := sizeOf(a.stdin)
-	return progress.Start(a.stderr, what, unit, size, func() int64 {
-		if size < 0 {
-			return int64(snapshot().stored)
-		}
-		return int64(snapshot().bytes)
-	})
+	if size := sizeOf(a.stdin); size >= 0 {
+		return progress.Start(a.stderr, what, unit, size, func() int64 { return int64(bytes.Load()) })
+	}
+	return a.startCounter(what, unit, units)
+}
+
+// startCounter draws the progress of work whose size is unknown.
+func (a *app) startCounter(what, unit string, units *atomic.Uint64) (stop func()) {
+	return progress.Start(a.stderr, what, unit, -1, func() int64 { return int64(units.Load()) })
 }
 
 // sizeOf returns the number of unread bytes of a regular file, or -1 for other readers.

@@ -2,11 +2,13 @@ package main
 
 import (
 	"context"
+	"fmt"
 
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/recordtext"
 )
 
 // selection holds the values of --topic and --partition. Without them, a command uses partition 0 of the topic
@@ -23,8 +25,8 @@ const defaultTopic = "default"
 // addSelection adds the flags --topic and --partition. without says what happens without --partition.
 func addSelection(cmd *cobra.Command, without string) *selection {
 	s := &selection{cmd: cmd}
-	cmd.Flags().StringVar(&s.topic, "topic", "", "`name` of the topic (default partition 0 of \"default\")")
-	cmd.Flags().IntVar(&s.partition, "partition", 0, "`number` of the partition in the topic (default "+without+")")
+	cmd.Flags().StringVarP(&s.topic, "topic", "t", "", "`name` of the topic (default partition 0 of \"default\")")
+	cmd.Flags().IntVarP(&s.partition, "partition", "p", 0, "`number` of the partition in the topic (default "+without+")")
 	return s
 }
 
@@ -64,4 +66,13 @@ func (s *selection) one(ctx context.Context, c *client.Client) (*client.Partitio
 		return nil, program.Usagef("missing: --partition, from 0 to %d, because topic %q has %d partitions", n-1, s.topic, n)
 	}
 	return partitions[0], nil
+}
+
+// beginJSON returns an open JSON object with an offset, and with its partition if the user has selected one.
+func (s *selection) beginJSON(p *client.Partition, offset uint64) []byte {
+	out := []byte("{")
+	if s.given() {
+		out = fmt.Appendf(recordtext.AppendMember(out, "topic", []byte(p.Topic())), `,"partition":%d,`, p.Index())
+	}
+	return fmt.Appendf(out, `"offset":%d`, offset)
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/net/wire"
 )
@@ -19,13 +20,13 @@ import (
 func (a *app) statusCommand() *cobra.Command {
 	var check bool
 	cmd := &cobra.Command{
-		Use:   "status <host> <port>",
+		Use:   "status",
 		Short: "Show the nodes of a cluster, or a single server, and warn of problems",
 		Long: `status shows the nodes of a cluster, or a single server, and warns of problems. It also shows the topics
 with the most bytes per second.`,
-		Example: `  zue-client status 127.0.0.1 9000
-  zue-client status 127.0.0.1 9000 --check || echo "look at the log server"`,
-		Args: wantArgs("host", "port"),
+		Example: `  zue-client status
+  zue-client status --check || echo "look at the log server"`,
+		Args: wantArgs(),
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			return a.status(cmd.Context(), s, check)
 		}),
@@ -69,11 +70,11 @@ func (a *app) statusText(st client.Status) []byte {
 	t.add("role\t%s", printable(st.Role))
 	t.add("version\t%s, storage %s, protocol %d", printable(st.Version), printable(st.Storage), st.Protocol)
 	t.add("format level\t%d; the program knows levels up to %d", st.FormatLevel, st.MaxFormatLevel)
-	t.add("up for\t%v", time.Duration(st.Uptime*float64(time.Second)).Round(time.Second))
+	t.add("up for\t%s", formatDuration(time.Duration(st.Uptime)*time.Second))
 	t.add("records\t%d; first offset %d, next offset %d", st.EndOffset-st.FirstOffset, st.FirstOffset, st.EndOffset)
 	t.add("entries\tlast index %d, durable up to %d", st.LastIndex, st.DurableIndex)
-	t.add("files\t%d segments, %d bytes", st.Segments, st.FileBytes)
-	t.add("batches\t%d bytes live, %d bytes removed but still on disk", st.LiveBytes, st.DeadBytes)
+	t.add("files\t%s, %s", count(st.Segments, "segment"), formatSize(st.FileBytes))
+	t.add("batches\t%s live, %s removed but still on disk", formatSize(st.LiveBytes), formatSize(st.DeadBytes))
 	t.add("sync\t%s: %s", printable(st.Sync), printable(st.SyncMeaning))
 	t.add("connections\t%d of at most %d", st.Connections, st.MaxConnections)
 	for _, warning := range st.Warnings {
@@ -96,7 +97,7 @@ func addTransactions(t *table, st *wire.TransactionsStatus) {
 	if st.Oldest.ID != "" {
 		name = fmt.Sprintf(", %q,", printable(st.Oldest.ID))
 	}
-	t.add("open transactions: %d; the oldest%s began %v ago", st.Open, name, time.Duration(st.Oldest.AgeSeconds)*time.Second)
+	t.add("open transactions: %d; the oldest%s began %s ago", st.Open, name, formatDuration(time.Duration(st.Oldest.AgeSeconds)*time.Second))
 }
 
 // addTopics adds the busiest topics, unless there is only the default one.
@@ -111,7 +112,7 @@ func addTopics(t *table, topics *wire.TopicsStatus) {
 	t.add("\n%d topics with %d partitions%s:", topics.Count, topics.Partitions, which)
 	t.add("topic\trecords\tbytes\trecords/s\tbytes/s")
 	for _, topic := range topics.Busiest {
-		t.add("%s\t%d\t%d\t%.1f\t%.0f", printable(topic.Name), topic.Records, topic.Bytes, topic.RecordsPerSecond, topic.BytesPerSecond)
+		t.add("%s\t%d\t%s\t%.1f\t%s", printable(topic.Name), topic.Records, formatSize(topic.Bytes), topic.RecordsPerSecond, formatSize(int64(topic.BytesPerSecond)))
 	}
 }
 
@@ -129,8 +130,8 @@ func (sv *survey) text(warnings []string) []byte {
 	var t table
 	if sv.Leader != nil {
 		c := sv.Leader.Cluster
-		t.add("cluster %s: node %d leads in term %d; %d of %d voters are in sync, appends need %d; format level %d\n",
-			printable(c.ID), c.Node, c.Term, sv.InSync(), len(c.Voters), c.Quorum, sv.Leader.FormatLevel)
+		t.add("cluster %s: node %d leads in term %d; %s, appends need %d; format level %d\n",
+			printable(c.ID), c.Node, c.Term, health.VotersInSync(sv.InSync(), len(c.Voters)), c.Quorum, sv.Leader.FormatLevel)
 	}
 	t.add("node\taddress\trole\tterm\tfirst\tcommitted\tend\tlag\tin sync\tlast contact\tversion\tmax level")
 	for i := range sv.Nodes {
@@ -146,7 +147,7 @@ func (sv *survey) text(warnings []string) []byte {
 			st.FirstOffset, st.CommittedOffset, st.EndOffset, lag, inSync, contact, printable(st.Version), st.MaxFormatLevel)
 	}
 	if st := sv.anyStatus(); st != nil {
-		t.add("\nnode %d has %d bytes live, %d bytes removed but still on disk", st.Cluster.Node, st.LiveBytes, st.DeadBytes)
+		t.add("\nnode %d has %s live, %s removed but still on disk", st.Cluster.Node, formatSize(st.LiveBytes), formatSize(st.DeadBytes))
 		addTransactions(&t, &st.Transactions)
 		addTopics(&t, &st.Topics)
 	}
@@ -177,14 +178,10 @@ func (sv *survey) asReplica(node uint16) (lag, inSync, contact string) {
 	if r == nil {
 		return "-", "-", "-"
 	}
-	lag, inSync = "unknown", "no"
-	if r.Lag != nil {
+	if lag = "unknown"; r.Lag != nil {
 		lag = strconv.FormatUint(*r.Lag, 10)
 	}
-	if r.InSync {
-		inSync = "yes"
-	}
-	return lag, inSync, (time.Duration(r.LastContactMillis) * time.Millisecond).String() + " ago"
+	return lag, yesOrNo(r.InSync), formatDuration(time.Duration(r.LastContactMillis)*time.Millisecond) + " ago"
 }
 
 // json returns the survey as a JSON object.

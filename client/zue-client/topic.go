@@ -1,10 +1,10 @@
 package main
 
 import (
+	"cmp"
 	"context"
-	"errors"
+	"encoding/json"
 	"fmt"
-	"io"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -16,27 +16,25 @@ import (
 )
 
 func (a *app) topicCommand() *cobra.Command {
-	cmd := &cobra.Command{
+	cmd := parent(&cobra.Command{
 		Use:   "topic",
 		Short: "Create, list, change and delete topics",
 		Long: `topic creates, lists, changes and deletes topics. The topic "default" always exists. A name has 1 to 249
 of the characters a-z, A-Z, 0-9, ".", "_" and "-".
 
-Topics have settings with Kafka's names and values:
+Topics have settings with Kafka's names:
 
 ` + settingsHelp + `
 A topic without a setting uses the server's default.`,
-		Example: `  zue-client topic create 127.0.0.1 9000 orders --partitions 4
-  zue-client topic list 127.0.0.1 9000`,
-		Args: cobra.ArbitraryArgs, // RunE reports unknown commands
-		RunE: unknownCommand("create, list, describe, alter, trim, copy or delete"),
-	}
+		Example: `  zue-client topic create orders --partitions 4
+  zue-client topic list`,
+	})
 	cmd.AddCommand(a.createTopicCommand(), a.listTopicsCommand(), a.describeTopicCommand(), a.alterTopicCommand(), a.trimTopicCommand(),
 		a.copyTopicCommand(), a.deleteTopicCommand())
 	return cmd
 }
 
-const settingsHelp = `  retention.ms           remove records that are older than this, in milliseconds; -1: never
+const settingsHelp = `  retention.ms           remove records that are older than this; -1: never
   retention.bytes        remove the oldest records of a partition as long as this much remains; -1: never
   cleanup.policy         delete: remove records as above; compact: keep the last record of each key; or compact,delete
   delete.retention.ms    with compact: how long a record without a value, which deletes its key, can be read
@@ -45,6 +43,7 @@ const settingsHelp = `  retention.ms           remove records that are older tha
   segment.ms             removed records leave the servers' files within this time
   max.message.bytes      longest batch of records
 
+Durations are milliseconds, or have a unit, as in 7d or 1h30m. Sizes are bytes, or have a unit, as in 10GiB.
 A max.compaction.lag.ms or segment.ms below the server's --min-deadline counts as that.
 Topics also have the other settings of Kafka, such as message.timestamp.type: see docs/topics.md.
 `
@@ -60,14 +59,14 @@ func (a *app) namesCommand(cmd *cobra.Command, do func(ctx context.Context, s se
 		switch {
 		case err != nil:
 			return err
-		case fromStdin && len(args) == 3:
+		case fromStdin && len(args) == 1:
 			return program.Usagef("--stdin replaces <name>: omit it")
 		case fromStdin:
-			return checkArgs(cmd, args, []string{"host", "port"})
-		case len(args) == 3:
-			t.name = &args[2]
+			return wantArgs()(cmd, args)
+		case len(args) == 1:
+			t.name = &args[0]
 		}
-		return checkArgs(cmd, args, []string{"host", "port", "name"})
+		return wantArgs("name")(cmd, args)
 	}
 	cmd.RunE = a.onServer(func(cmd *cobra.Command, s server, _ []string) error { return do(cmd.Context(), s, t) })
 	return cmd
@@ -76,13 +75,13 @@ func (a *app) namesCommand(cmd *cobra.Command, do func(ctx context.Context, s se
 func (a *app) createTopicCommand() *cobra.Command {
 	var partitions int
 	cmd := a.namesCommand(&cobra.Command{
-		Use:   "create <host> <port> {<name> | --stdin} [<setting>=<value>...]",
+		Use:   "create {<name> | --stdin} [<setting>=<value>...]",
 		Short: "Create topics",
 		Long: `create creates the topic <name>, or one topic for each line of standard input. A topic can have up to 10000
 partitions. Each partition has its own order of records and its own offsets. "zue-client topic --help" lists the
 settings.`,
-		Example: `  zue-client topic create 127.0.0.1 9000 orders --partitions 4 retention.ms=604800000
-  seq -f device-%g 100000 | zue-client topic create 127.0.0.1 9000 --stdin`,
+		Example: `  zue-client topic create orders --partitions 4 retention.ms=7d
+  seq -f device-%g 100000 | zue-client topic create --stdin`,
 	}, func(ctx context.Context, s server, t topicNames) error {
 		if err := checkPartitions(partitions); err != nil {
 			return err
@@ -91,7 +90,7 @@ settings.`,
 			return c.CreateTopicsWith(ctx, partitions, t.settings, names...)
 		})
 	})
-	cmd.Flags().IntVar(&partitions, "partitions", 1, "`number` of partitions of each topic")
+	cmd.Flags().IntVarP(&partitions, "partitions", "p", 1, "`number` of partitions of each topic")
 	return cmd
 }
 
@@ -106,12 +105,14 @@ func checkPartitions(n int) error {
 func (a *app) deleteTopicCommand() *cobra.Command {
 	var yes bool
 	cmd := a.namesCommand(&cobra.Command{
-		Use:   "delete <host> <port> {<name> | --stdin}",
-		Short: "Delete topics with all their records",
+		Use:               "delete {<name> | --stdin}",
+		Aliases:           []string{"rm"},
+		ValidArgsFunction: positions(a.topicNames()),
+		Short:             "Delete topics with all their records",
 		Long: `delete deletes the topic <name>, or the topics in the lines of standard input, with all their records. It
 asks before it does so, unless you add --yes.`,
-		Example: `  zue-client topic delete 127.0.0.1 9000 orders
-  zue-client topic list 127.0.0.1 9000 | grep '^device-' | zue-client topic delete 127.0.0.1 9000 --stdin --yes`,
+		Example: `  zue-client topic delete orders
+  zue-client topic list --names | grep '^device-' | zue-client topic delete --stdin --yes`,
 	}, func(ctx context.Context, s server, t topicNames) error {
 		for name := range t.settings {
 			return program.Usagef("%s: delete takes no settings", name)
@@ -119,8 +120,8 @@ asks before it does so, unless you add --yes.`,
 		if !yes && (t.name == nil || !progress.IsTerminal(a.stdin)) {
 			return program.Usagef("missing: --yes, because delete can ask only if standard input is a terminal")
 		}
-		if !yes {
-			if err := a.confirm(ctx, fmt.Sprintf("delete topic %q with all its records?", *t.name)); err != nil {
+		if t.name != nil {
+			if err := a.confirm(ctx, s, yes, fmt.Sprintf("delete topic %q with all its records", *t.name)); err != nil {
 				return err
 			}
 		}
@@ -128,78 +129,111 @@ asks before it does so, unless you add --yes.`,
 			return c.DeleteTopics(ctx, names...)
 		})
 	})
-	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
+	addYes(cmd, &yes)
 	return cmd
-}
-
-// confirm asks a question on the terminal, and returns an error unless the answer is yes.
-func (a *app) confirm(ctx context.Context, question string) error {
-	fmt.Fprintf(a.stderr, "%s [y/N] ", question)
-	answer, size, err := newLineReader(program.Interruptible(ctx, a.stdin), maxMessage).next()
-	if size == len(answer) {
-		fmt.Fprintln(a.stderr) // the user has not ended the line
-	}
-	switch {
-	case ctx.Err() != nil:
-		return errors.New("interrupted: nothing was deleted")
-	case err != nil && err != io.EOF:
-		return fmt.Errorf("read the answer: %w", err)
-	}
-	if word := strings.ToLower(strings.TrimSpace(string(answer))); word != "y" && word != "yes" {
-		return errors.New("nothing was deleted")
-	}
-	return nil
 }
 
 func (a *app) listTopicsCommand() *cobra.Command {
-	var all bool
+	var all, names bool
 	cmd := &cobra.Command{
-		Use:   "list <host> <port>",
-		Short: "List the topics",
-		Long:  "list prints the names of the topics, one on each line. With --json, it also prints their numbers of partitions.",
-		Example: `  zue-client topic list 127.0.0.1 9000
-  zue-client topic list 127.0.0.1 9000 --json`,
-		Args: wantArgs("host", "port"),
-		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
-			return a.listTopics(cmd.Context(), s, all)
+		Use:     "list",
+		Aliases: []string{"ls"},
+		Short:   "List the topics",
+		Long: `list shows the topics, with their partitions, records, bytes and retention. It counts the offsets from the first
+record to the end, so a topic has fewer records if compaction has removed some.`,
+		Example: `  zue-client topic list
+  zue-client topic list --names`,
+		Args:    wantArgs(),
+		PreRunE: func(cmd *cobra.Command, _ []string) error { return exclusive(cmd, "names", "json") },
+		RunE: a.onServer(func(cmd *cobra.Command, s server, _ []string) error {
+			return a.withClient(cmd.Context(), s, s.reading(), func(ctx context.Context, c *client.Client) error { return a.listTopics(ctx, c, all, names) })
 		}),
 	}
-	cmd.Flags().BoolVar(&all, "all", false, "also list the server's own topics, such as "+wire.OffsetsTopic)
+	cmd.Flags().BoolVarP(&all, "all", "a", false, "also list the server's own topics, such as "+wire.OffsetsTopic)
+	cmd.Flags().BoolVarP(&names, "names", "q", false, "print only the names")
 	return cmd
 }
 
-func (a *app) listTopics(ctx context.Context, s server, all bool) error {
-	return a.withClient(ctx, s, s.reading(), func(ctx context.Context, c *client.Client) error {
-		type item struct {
-			Topic      string `json:"topic"`
-			Partitions int    `json:"partitions"`
+// topicSummary is a topic in the output of list. The settings are missing if the user may not see them.
+type topicSummary struct {
+	Topic          string      `json:"topic"`
+	Partitions     int         `json:"partitions"`
+	Records        uint64      `json:"records"`
+	Bytes          uint64      `json:"bytes"`
+	Policy         string      `json:"cleanup_policy,omitempty"`
+	RetentionMs    json.Number `json:"retention_ms,omitempty"`
+	RetentionBytes json.Number `json:"retention_bytes,omitempty"`
+}
+
+func summarize(topic wire.Topic) topicSummary {
+	s := topicSummary{Topic: topic.Name, Partitions: len(topic.Partitions)}
+	for _, p := range topic.Partitions {
+		s.Records, s.Bytes = s.Records+p.End-p.First, s.Bytes+p.Bytes
+	}
+	for _, setting := range topic.Settings {
+		switch setting.Name {
+		case "cleanup.policy":
+			s.Policy = setting.Value
+		case "retention.ms":
+			s.RetentionMs = json.Number(setting.Value)
+		case "retention.bytes":
+			s.RetentionBytes = json.Number(setting.Value)
 		}
-		var text strings.Builder
-		var items []any
-		for topic, err := range c.Topics(ctx) {
-			if err != nil {
-				return err
-			}
-			if all || !wire.ReservedTopic(topic.Name()) {
-				fmt.Fprintln(&text, printable(topic.Name()))
-				items = append(items, item{topic.Name(), len(topic.Partitions())})
-			}
+	}
+	return s
+}
+
+// retention returns text such as "forever", "7d" or "compact, 7d, 10GiB".
+func (s *topicSummary) retention() string {
+	if s.RetentionMs == "" {
+		return "-"
+	}
+	var limits []string
+	if strings.Contains(s.Policy, "compact") {
+		limits = append(limits, "compact")
+	}
+	if strings.Contains(s.Policy, "delete") && s.RetentionMs != "-1" {
+		limits = append(limits, withUnit("retention.ms", string(s.RetentionMs)))
+	}
+	if strings.Contains(s.Policy, "delete") && s.RetentionBytes != "-1" {
+		limits = append(limits, withUnit("retention.bytes", string(s.RetentionBytes)))
+	}
+	return cmp.Or(strings.Join(limits, ", "), "forever")
+}
+
+func (a *app) listTopics(ctx context.Context, c *client.Client, all, names bool) error {
+	var t table
+	var items []any
+	if !names {
+		t.add("topic\tpartitions\trecords\tbytes\tretention")
+	}
+	for topic, err := range c.DescribeTopics(ctx) {
+		if err != nil {
+			return err
 		}
-		return a.printList(text.String(), items)
-	})
+		if wire.ReservedTopic(topic.Name) && !all {
+			continue
+		}
+		s := summarize(topic)
+		if items = append(items, s); names {
+			t.add("%s", printable(s.Topic))
+		} else {
+			t.add("%s\t%d\t%d\t%s\t%s", printable(s.Topic), s.Partitions, s.Records, formatSize(s.Bytes), s.retention())
+		}
+	}
+	return a.printList(t.String(), items)
 }
 
 func (a *app) describeTopicCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:   "describe <host> <port> <name>",
+		Use:   "describe <name>",
 		Short: "Show the partitions and the settings of a topic",
 		Long: `describe shows the partitions of the topic <name>, with their first offsets, the offsets of their next records,
-and the size of all records that were ever appended. The last column is the number that zuedump shows. Then it
-shows the settings of the topic, and the server's defaults for those that the topic does not have.`,
-		Example: `  zue-client topic describe 127.0.0.1 9000 orders`,
-		Args:    wantArgs("host", "port", "name"),
+and their sizes. Then it shows the settings of the topic, and the server's defaults for those that the topic does not have.`,
+		Example: `  zue-client topic describe orders`,
+		Args:    wantArgs("name"), ValidArgsFunction: positions(a.topicNames()),
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
-			return a.describeTopic(cmd.Context(), s, args[2])
+			return a.describeTopic(cmd.Context(), s, args[0])
 		}),
 	}
 }
@@ -211,14 +245,13 @@ type partitionUsage struct {
 	End       uint64 `json:"end_offset"`
 	Withheld  uint64 `json:"withheld,omitempty"`
 	Bytes     uint64 `json:"bytes"`
-	Number    uint32 `json:"number"`
 }
 
 // withheldOffsets returns a line for each partition in which readers cannot get the last records yet.
 func withheldOffsets(usage []client.Usage) (lines []string) {
 	for i, u := range usage {
 		if u.Withheld > 0 {
-			lines = append(lines, fmt.Sprintf("an open transaction holds back offsets %d to %d of partition %d", u.End, u.End+u.Withheld-1, i))
+			lines = append(lines, fmt.Sprintf("an open transaction holds back %s of partition %d", span("offset", u.End, u.End+u.Withheld-1), i))
 		}
 	}
 	return lines
@@ -254,12 +287,12 @@ func (a *app) describeTopic(ctx context.Context, s server, name string) error {
 			return err
 		}
 		var t table
-		t.add("partition\tfirst\tnext\tbytes\tnumber")
+		t.add("partition\tfirst\tnext\tbytes")
 		partitions := make([]partitionUsage, len(usage))
 		for i, u := range usage {
-			p := partitionUsage{i, u.First, u.End, u.Withheld, u.Bytes, topic.Partitions()[i].Number()}
+			p := partitionUsage{i, u.First, u.End, u.Withheld, u.Bytes}
 			partitions[i] = p
-			t.add("%d\t%d\t%d\t%d\t%d", p.Partition, p.First, p.End, p.Bytes, p.Number)
+			t.add("%d\t%d\t%d\t%s", p.Partition, p.First, p.End, formatSize(p.Bytes))
 		}
 		for _, line := range withheldOffsets(usage) {
 			t.add("%s", line)
@@ -268,7 +301,7 @@ func (a *app) describeTopic(ctx context.Context, s server, name string) error {
 		shown := make([]topicSetting, len(settings))
 		for i, set := range settings {
 			shown[i] = topicSetting{set.Name, set.Value, !set.Own}
-			value := printable(set.Value)
+			value := withUnit(set.Name, set.Value)
 			if !set.Own {
 				value += " (default)"
 			}

@@ -15,38 +15,38 @@ import (
 
 func (a *app) alterTopicCommand() *cobra.Command {
 	var partitions int
+	var name string
+	var settings client.Settings
 	cmd := &cobra.Command{
-		Use:   "alter <host> <port> <name> [<setting>=<value>...] [--partitions <number>]",
+		Use:   "alter <name> [<setting>=<value>...] [--partitions <number>]",
 		Short: "Change the settings of a topic, or add partitions",
 		Long: `alter changes settings of the topic <name>. Other settings stay as they are. An empty value, as in "retention.ms=",
 means the server's default. "zue-client topic --help" lists the settings.
 
 With --partitions, alter adds partitions until the topic has <number>. A topic cannot lose partitions. Most keys
 move to other partitions. So new records of a key are no longer in order with its old records.`,
-		Example: `  zue-client topic alter 127.0.0.1 9000 orders retention.ms=86400000 cleanup.policy=compact,delete
-  zue-client topic alter 127.0.0.1 9000 orders retention.ms=
-  zue-client topic alter 127.0.0.1 9000 orders --partitions 8`,
-		Args: cobra.ArbitraryArgs, // RunE checks them, without the settings
-		RunE: func(cmd *cobra.Command, args []string) error {
-			args, settings, err := splitSettings(args)
-			if err := cmp.Or(err, checkArgs(cmd, args, []string{"host", "port", "name"})); err != nil {
+		Example: `  zue-client topic alter orders retention.ms=1d cleanup.policy=compact,delete
+  zue-client topic alter orders retention.ms=
+  zue-client topic alter orders --partitions 8`,
+		ValidArgsFunction: positions(a.topicNames()),
+		Args: func(cmd *cobra.Command, args []string) (err error) {
+			args, settings, err = splitSettings(args)
+			if err := cmp.Or(err, wantArgs("name")(cmd, args)); err != nil {
 				return err
 			}
-			s, err := a.parseServer(cmd.Context(), args[0], args[1])
-			if err != nil {
-				return err
+			if name = args[0]; cmd.Flags().Changed("partitions") {
+				return checkPartitions(partitions)
 			}
-			if !cmd.Flags().Changed("partitions") {
-				if len(settings) == 0 {
-					return program.Usagef("missing: <setting>=<value> or --partitions")
-				}
-			} else if err := checkPartitions(partitions); err != nil {
-				return err
+			if len(settings) == 0 {
+				return program.Usagef("missing: <setting>=<value> or --partitions")
 			}
-			return a.alterTopic(cmd.Context(), s, args[2], settings, partitions)
+			return nil
 		},
+		RunE: a.onServer(func(cmd *cobra.Command, s server, _ []string) error {
+			return a.alterTopic(cmd.Context(), s, name, settings, partitions)
+		}),
 	}
-	cmd.Flags().IntVar(&partitions, "partitions", 0, "`number` of partitions that the topic will have")
+	cmd.Flags().IntVarP(&partitions, "partitions", "p", 0, "`number` of partitions that the topic will have")
 	return cmd
 }
 
@@ -72,7 +72,7 @@ func (a *app) alterTopic(ctx context.Context, s server, name string, settings cl
 			}
 			return err
 		}
-		return a.print(fmt.Sprintf("topic %s has %d partitions\n", name, partitions), result)
+		return a.print(fmt.Sprintf("topic %s has %s\n", name, count(partitions, "partition")), result)
 	})
 }
 
@@ -86,7 +86,7 @@ func (a *app) addPartitions(ctx context.Context, c *client.Client, name string, 
 		return err
 	}
 	if partitions > before {
-		fmt.Fprintln(a.stderr, "zue-client: most keys have moved to other partitions: their new records are not in order with the old ones")
+		a.warn("most keys have moved to other partitions: their new records are not in order with the old ones")
 	}
 	return nil
 }
@@ -96,16 +96,16 @@ func (a *app) trimTopicCommand() *cobra.Command {
 	var partition int
 	var yes bool
 	cmd := &cobra.Command{
-		Use:   "trim <host> <port> <name> --before <offset>",
+		Use:   "trim <name> --before <offset>",
 		Short: "Remove the first records of a partition",
 		Long: `trim removes the records before an offset from the topic <name>, and prints the new first offset. "--before end"
 removes all records that the partition has now. If the topic has several partitions, choose one with --partition.
 trim asks before it does so, unless you add --yes.
 
 Offsets do not change: the next record gets the same offset as without trim.`,
-		Example: `  zue-client topic trim 127.0.0.1 9000 orders --before 1000
-  zue-client topic trim 127.0.0.1 9000 orders --partition 2 --before end --yes`,
-		Args: wantArgs("host", "port", "name"),
+		Example: `  zue-client topic trim orders --before 1000
+  zue-client topic trim orders --partition 2 --before end --yes`,
+		Args: wantArgs("name"), ValidArgsFunction: positions(a.topicNames()),
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			_, invalid := strconv.ParseUint(before, 10, 64)
 			switch {
@@ -116,13 +116,13 @@ Offsets do not change: the next record gets the same offset as without trim.`,
 			case !yes && !progress.IsTerminal(a.stdin):
 				return program.Usagef("missing: --yes, because trim can ask only if standard input is a terminal")
 			}
-			of := &selection{cmd: cmd, topic: args[2], partition: partition, argument: true}
+			of := &selection{cmd: cmd, topic: args[0], partition: partition, argument: true}
 			return a.trimTopic(cmd.Context(), s, of, before, yes)
 		}),
 	}
 	cmd.Flags().StringVar(&before, "before", "", "remove the records before this `offset`; end: all records")
-	cmd.Flags().IntVar(&partition, "partition", 0, "`number` of the partition in the topic (default the only one)")
-	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
+	cmd.Flags().IntVarP(&partition, "partition", "p", 0, "`number` of the partition in the topic (default the only one)")
+	addYes(cmd, &yes)
 	return cmd
 }
 
@@ -144,10 +144,8 @@ func (a *app) trimTopic(ctx context.Context, s server, of *selection, before str
 			return err
 		}
 	}
-	if !yes {
-		if err := a.confirm(ctx, fmt.Sprintf("remove all records of %s before offset %d?", p, offset)); err != nil {
-			return err
-		}
+	if err := a.confirm(ctx, s, yes, fmt.Sprintf("remove all records of %s before offset %d", p, offset)); err != nil {
+		return err
 	}
 	first, err := p.Trim(a.limit(ctx), offset)
 	if err != nil {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"net"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -24,28 +23,28 @@ type copyOptions struct {
 func (a *app) copyTopicCommand() *cobra.Command {
 	var o copyOptions
 	cmd := &cobra.Command{
-		Use:   "copy <host> <port> <name> --from <host:port>",
+		Use:   "copy <name> --from <host:port>",
 		Short: "Copy a topic from another server",
 		Long: `copy creates the topic <name>, with the partitions, settings and records that it has now on another server.
 Records keep their partition, order, key, value, headers and timestamp. They get new offsets, from 0 on and
 without gaps, and their retention starts again. The copy ends before an open transaction, with a warning.
 
 With --groups, each consumer group continues in the copy at the record at which it would in the original. These
-groups must have no members on <host>. Only an administrator sees all groups.`,
-		Example: `  zue-client topic copy 127.0.0.1 9000 orders --from 127.0.0.1:9001 --groups
-  zue-client topic copy 127.0.0.1 9000 orders --from 127.0.0.1:9001 --as old-orders`,
-		Args: wantArgs("host", "port", "name"),
+groups must have no members in the cluster of the copy. Only an administrator sees all groups.`,
+		Example: `  zue-client topic copy orders --from 127.0.0.1:9100 --groups
+  zue-client topic copy orders --from 127.0.0.1:9100 --as old-orders`,
+		Args: wantArgs("name"),
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
-			host, port, err := net.SplitHostPort(o.from)
+			source, err := parseNodes("--from", []string{o.from})
 			switch {
 			case o.from == "":
 				return program.Usagef("missing: --from")
 			case err != nil:
-				return program.Usagef("--from %q: must be host:port, such as 127.0.0.1:9001", o.from)
+				return err
 			case len(o.skipGroups) > 0 && !o.groups:
 				return program.Usagef("--skip-group needs --groups")
 			}
-			return a.copyTopic(cmd.Context(), server{host: host, port: port}, s, args[2], o)
+			return a.copyTopic(cmd.Context(), server{nodes: source}, s, args[0], o)
 		}),
 	}
 	cmd.Flags().StringVar(&o.from, "from", "", "`host:port` of the server that has the topic")
@@ -71,7 +70,7 @@ func (a *app) copyTopic(ctx context.Context, source, target server, name string,
 	if err != nil {
 		return err
 	}
-	text, groups := fmt.Sprintf("created topic %s with %d records\n", as, records), groupsOf(commits)
+	text, groups := fmt.Sprintf("created topic %s with %s\n", as, count(records, "record")), groupsOf(commits)
 	if len(groups) > 0 {
 		if err := a.commitAll(ctx, target, as, commits); err != nil {
 			return fmt.Errorf("the copy lacks offsets of groups: delete the new topic %s, and run the command again: %w", as, err)
@@ -133,7 +132,7 @@ func (a *app) copyRecords(ctx context.Context, sourceServer, targetServer server
 		return 0, fmt.Errorf("the copy is incomplete: delete the new topic %s, and run the command again: %w", as, err)
 	}
 	for _, line := range withheldOffsets(usage) {
-		fmt.Fprintf(a.stderr, "zue-client: %s: the copy lacks them\n", line)
+		a.warn("%s: the copy lacks them", line)
 	}
 	return records, nil
 }
@@ -191,8 +190,8 @@ func (a *app) copyPartition(ctx context.Context, from, to *client.Partition, end
 	for _, c := range commits {
 		if c.translated > copied {
 			c.translated = copied
-			fmt.Fprintf(a.stderr, "zue-client: another client has appended to %s at offset %d: group %s continues there, and gets some records again\n",
-				to, copied, printable(c.group))
+			a.warn("another client has appended to %s at offset %d: group %s continues there, and gets some records again",
+				to, copied, c.group)
 		}
 	}
 	return records, nil

@@ -40,17 +40,17 @@ func (a *app) changeTopics(ctx context.Context, s server, t topicNames, doing, d
 		return a.printChanged(fmt.Sprintf("%s topic %s\n", done, *t.name), done, 1, nil)
 	}
 	var lines, bytes atomic.Uint64
-	stopProgress := a.startProgress(doing, "topics", func() tally { return tally{stored: lines.Load(), bytes: bytes.Load()} })
+	stopProgress := a.startProgress(doing, "topics", &lines, &bytes)
 	changed, refused, err := changeLines(newLineReader(program.Interruptible(ctx, a.stdin), wire.MaxTopicName), step, func(l, b int) {
 		lines.Add(uint64(l))
 		bytes.Add(uint64(b))
 	})
 	stopProgress()
-	if printErr := a.printChanged(fmt.Sprintf("%s %d topics\n", done, changed), done, changed, refused); err == nil {
+	if printErr := a.printChanged(fmt.Sprintf("%s %s\n", done, count(changed, "topic")), done, changed, refused); err == nil {
 		err = printErr
 	}
 	switch {
-	case err != nil && ctx.Err() != nil:
+	case err != nil && ctx.Err() != nil && !errors.Is(err, client.ErrMaybeApplied):
 		return errors.New("interrupted")
 	case err != nil:
 		return err

@@ -22,27 +22,34 @@ import (
 const ongoing = "Ongoing"
 
 func (a *app) transactionCommand() *cobra.Command {
-	cmd := &cobra.Command{
+	cmd := parent(&cobra.Command{
 		Use:   "transaction",
 		Short: "Show and abort open transactions of Kafka clients",
 		Long: `transaction shows and aborts the open transactions of Kafka clients. In each of its partitions, an open
 transaction holds back the readers of committed records, until it ends or reaches its timeout.`,
-		Example: `  zue-client transaction list 127.0.0.1 9000
-  zue-client transaction abort 127.0.0.1 9000 billing-1`,
-		Args: cobra.ArbitraryArgs, // RunE reports unknown commands
-		RunE: unknownCommand("list or abort"),
-	}
+		Example: `  zue-client transaction list
+  zue-client transaction abort billing-1`,
+	})
 	list := a.admin(&cobra.Command{
-		Use: "list <host> <port>", Short: "List the open transactions that the user may describe, the oldest first",
-		Example: "  zue-client transaction list 127.0.0.1 9000",
-	}, []string{"host", "port"}, a.listTransactions)
-	abort := a.withKafka(&cobra.Command{
-		Use:   "abort <host> <port> <id>",
+		Use: "list", Aliases: []string{"ls"}, Short: "List the open transactions that the user may describe, the oldest first",
+		Example: "  zue-client transaction list", Args: wantArgs(),
+	}, a.listTransactions)
+	var yes bool
+	abort := &cobra.Command{
+		Use:   "abort <id>",
 		Short: "Abort an open transaction, and fence its producer",
 		Long: `abort aborts the open transaction of a transactional id, and fences its producer. This cannot be undone.
 An application that would commit the transaction after its restart, as Flink does, loses these records.`,
-		Example: "  zue-client transaction abort 127.0.0.1 9000 billing-1",
-	}, []string{"host", "port", "id"}, a.abortTransaction)
+		Example: "  zue-client transaction abort billing-1",
+		Args:    wantArgs("id"),
+		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
+			if err := a.confirm(cmd.Context(), s, yes, "discard the records of transaction "+args[0]); err != nil {
+				return err
+			}
+			return a.withKafka(cmd.Context(), s, func(ctx context.Context, c *kgo.Client) error { return a.abortTransaction(ctx, c, args[0]) })
+		}),
+	}
+	addYes(abort, &yes)
 	cmd.AddCommand(list, abort)
 	return cmd
 }
@@ -62,7 +69,7 @@ func (a *app) listTransactions(ctx context.Context, c *kadm.Client, _ []string) 
 	}
 	var t table
 	var items []any
-	t.add("ID\tAGE\tTIMEOUT\tPARTITIONS")
+	t.add("id\tage\ttimeout\tpartitions")
 	for _, d := range all {
 		age := max(time.Since(time.UnixMilli(d.StartTimestamp)), 0)
 		item := openTransaction{d.TxnID, age.Milliseconds(), d.TimeoutMillis, map[string][]int32{}}
@@ -79,7 +86,7 @@ func (a *app) listTransactions(ctx context.Context, c *kadm.Client, _ []string) 
 		}
 		items = append(items, item)
 		timeout := time.Duration(d.TimeoutMillis) * time.Millisecond
-		t.add("%s\t%v\t%v\t%s", printable(d.TxnID), age.Round(time.Second), timeout, printable(strings.Join(names, " ")))
+		t.add("%s\t%s\t%s\t%s", printable(d.TxnID), formatDuration(age.Round(time.Second)), formatDuration(timeout), printable(strings.Join(names, " ")))
 	}
 	return a.printList(t.String(), items)
 }
@@ -107,8 +114,7 @@ func openTransactions(ctx context.Context, c *kadm.Client) (open []kadm.Describe
 }
 
 // abortTransaction starts a new producer with the id, like Kafka's forceTerminateTransaction.
-func (a *app) abortTransaction(ctx context.Context, c *kgo.Client, args []string) error {
-	id := args[0]
+func (a *app) abortTransaction(ctx context.Context, c *kgo.Client, id string) error {
 	described, err := kadm.NewClient(c).DescribeTransactions(ctx, id)
 	d := described[id]
 	if err := cmp.Or(err, d.Err); err != nil {
@@ -120,11 +126,11 @@ func (a *app) abortTransaction(ctx context.Context, c *kgo.Client, args []string
 	r := kmsg.NewPtrInitProducerIDRequest()
 	r.TransactionalID, r.TransactionTimeoutMillis = &id, 1 // the new producer begins no transaction, and each server allows 1 ms
 	answer, err := r.RequestWith(ctx, c)
-	if err != nil {
-		return explainTransaction(id, err)
+	if err == nil {
+		err = kerr.ErrorForCode(answer.ErrorCode)
 	}
-	if err := kerr.ErrorForCode(answer.ErrorCode); err != nil {
-		return explainTransaction(id, err)
+	if err != nil {
+		return explainTransaction(id, uncertain(err))
 	}
 	return a.print(fmt.Sprintf("aborted the transaction of %s\n", printable(id)), map[string]any{"id": id})
 }

@@ -1,12 +1,10 @@
 package main
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -21,43 +19,44 @@ import (
 type userAction func(context.Context, *client.Client) error
 
 func (a *app) userCommand() *cobra.Command {
-	cmd := &cobra.Command{
+	cmd := parent(&cobra.Command{
 		Use:   "user",
 		Short: "Add, list and delete users, and change passwords",
 		Long: `user manages the users of a cluster. Once there is a user, all clients must log in. Add the first one on a
 server's machine, with --key-file. It becomes an administrator. Later users have no rights until you grant some.
 
 A new password comes from the terminal, or from the first line of standard input.`,
-		Example: `  zue-client user add 127.0.0.1 9000 root --key-file /var/lib/zue/data/admin.key
-  zue-client user add 127.0.0.1 9000 shop --user root`,
-		Args: cobra.ArbitraryArgs,
-		RunE: unknownCommand("add, list, password or delete"),
-	}
+		Example: `  zue-client user add root --key-file /var/lib/zue/data/admin.key
+  zue-client user add shop --user root`,
+	})
 	sub := func(name, short string, prepare func(*cobra.Command, []string) (userAction, error)) *cobra.Command {
-		return a.withUsers(&cobra.Command{Use: name, Short: short, Example: "  zue-client user " + name + " 127.0.0.1 9000 shop --user root"}, prepare, "name")
+		return a.withUsers(&cobra.Command{Use: name, Short: short, Example: "  zue-client user " + name + " shop --user root"}, prepare, "name")
 	}
 	add := sub("add", "Add a user", a.withNewPassword("added user", (*client.Client).AddUser))
 	add.Long, add.Example = cmd.Long, cmd.Example
-	cmd.AddCommand(add,
+	remove := sub("delete", "Delete a user, which ends its logins", func(_ *cobra.Command, args []string) (userAction, error) {
+		return func(ctx context.Context, c *client.Client) error {
+			return a.userChanged(c.DeleteUser(ctx, args[0]), "deleted user", args[0])
+		}, nil
+	})
+	remove.Aliases = []string{"rm"}
+	cmd.AddCommand(add, remove,
 		sub("password", "Change a user's password, which ends its logins", a.withNewPassword("changed the password of", (*client.Client).SetPassword)),
-		sub("delete", "Delete a user, which ends its logins", func(_ *cobra.Command, args []string) (userAction, error) {
-			return func(ctx context.Context, c *client.Client) error {
-				return a.userChanged(c.DeleteUser(ctx, args[0]), "deleted user", args[0])
-			}, nil
-		}),
-		a.withUsers(&cobra.Command{Use: "list", Short: "List the users with their rights", Example: "  zue-client user list 127.0.0.1 9000 --user root"},
+		a.withUsers(&cobra.Command{Use: "list", Aliases: []string{"ls"}, Short: "List the users with their rights", Example: "  zue-client user list --user root"},
 			func(*cobra.Command, []string) (userAction, error) { return a.listUsers, nil }),
 	)
 	return cmd
 }
 
-// withUsers completes a command. names are its arguments after host and port. prepare gets their values before the timeout
+// withUsers completes a command. names are its arguments. prepare gets their values before the timeout
 // starts, so it can ask questions.
 func (a *app) withUsers(cmd *cobra.Command, prepare func(*cobra.Command, []string) (userAction, error), names ...string) *cobra.Command {
-	names = append([]string{"host", "port"}, names...)
-	cmd.Use, cmd.Args = cmd.Use+" <"+strings.Join(names, "> <")+">", wantArgs(names...)
+	for _, name := range names {
+		cmd.Use += " <" + name + ">"
+	}
+	cmd.Args = wantArgs(names...)
 	cmd.RunE = a.onServer(func(cmd *cobra.Command, s server, args []string) error {
-		do, err := prepare(cmd, args[2:])
+		do, err := prepare(cmd, args)
 		if err != nil {
 			return err
 		}
@@ -80,16 +79,9 @@ func (a *app) withNewPassword(done string, set func(*client.Client, context.Cont
 
 // newPassword asks twice on a terminal. Otherwise it reads a line of standard input.
 func (a *app) newPassword(ctx context.Context, name string) (string, error) {
-	if !progress.IsTerminal(a.stdin) {
-		line, err := bufio.NewReader(io.LimitReader(a.stdin, 2*program.MaxPassword)).ReadString('\n')
-		if err != nil && err != io.EOF {
-			return "", fmt.Errorf("read the new password: %w", err)
-		}
-		return strings.TrimRight(line, "\r\n"), nil
-	}
-	password, err := askPassword(ctx, "New password of "+name)
-	if err != nil {
-		return "", err
+	password, err := a.inputPassword(ctx, "New password of "+name)
+	if err != nil || !progress.IsTerminal(a.stdin) {
+		return password, err
 	}
 	again, err := askPassword(ctx, "Repeat it")
 	if err == nil && again != password {
@@ -141,7 +133,7 @@ func (a *app) listUsers(ctx context.Context, c *client.Client) error {
 // grantCommand returns the command grant or revoke. done is the format of its result.
 func (a *app) grantCommand(name, short, done string, change func(*client.Client, context.Context, string, wire.Grant) error) *cobra.Command {
 	return a.withUsers(&cobra.Command{
-		Use: name, Short: short,
+		Use: name, Short: short, ValidArgsFunction: positions(words(), words("read", "write", "admin", "describe"), a.topicNames()),
 		Long: short + `. <topic> is a name, or a prefix followed by *. The rights are:
 
   read      read records, also in a consumer group
@@ -152,7 +144,7 @@ func (a *app) grantCommand(name, short, done string, change func(*client.Client,
 read on group:<name> reserves a consumer group for the users with this grant.
 write on transaction:<id> allows using a transactional id, and describe allows seeing it.
 revoke also removes the ACLs that "user list" shows.`,
-		Example: fmt.Sprintf("  zue-client %s 127.0.0.1 9000 shop write orders --user root\n  zue-client %[1]s 127.0.0.1 9000 billing read 'orders*' --user root", name),
+		Example: fmt.Sprintf("  zue-client %s shop write orders --user root\n  zue-client %[1]s billing read 'orders*' --user root", name),
 	}, func(cmd *cobra.Command, args []string) (userAction, error) {
 		for right := wire.RightDescribe; right <= wire.MaxRight; right++ {
 			if right.String() == args[1] {

@@ -21,16 +21,16 @@ import (
 func (a *app) verifyCommand() *cobra.Command {
 	var from, to uint64
 	cmd := &cobra.Command{
-		Use:   "verify <host> <port>",
+		Use:   "verify",
 		Short: "Compare the logs of all nodes",
 		Long: `verify compares the logs of all nodes. The exit code is 1 if they differ, or if a node does not
 answer. It uses global offsets, which count the records of all topics in the order of the log.
 
 For the newest part of the log, verify compares hashes. It reads all older records from all nodes: those in
 segments that were cleaned, restored or copied. To skip them, set --from.`,
-		Example: `  zue-client cluster verify 127.0.0.1 9000
-  zue-client cluster verify 127.0.0.1 9000 --from 5000 --to 6000`,
-		Args: wantArgs("host", "port"),
+		Example: `  zue-client cluster verify
+  zue-client cluster verify --from 5000 --to 6000`,
+		Args: wantArgs(),
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
 			if to <= from {
 				return program.Usagef("--to %d: must be more than --from %d", to, from)
@@ -83,9 +83,9 @@ func (a *app) verify(ctx context.Context, s server, from, to uint64) error {
 	}
 	for _, n := range sv.Nodes {
 		if n.Err != nil {
-			fmt.Fprintf(a.stderr, "zue-client: node %d not compared: %s\n", n.ID, printable(n.Err.Error()))
+			a.warn("node %d not compared: %v", n.ID, n.Err)
 		} else if !hasLog(&n) {
-			fmt.Fprintf(a.stderr, "zue-client: node %d not compared: it is %s\n", n.ID, printable(n.Status.Role))
+			a.warn("node %d not compared: it is %s", n.ID, n.Status.Role)
 		}
 	}
 	if err := a.print(v.text(), v); err != nil {
@@ -131,7 +131,7 @@ func (a *app) compare(ctx context.Context, s server, from, to uint64) (*survey, 
 	v.chained = min(max(v.chained, v.From), v.To)
 	switch {
 	case len(v.Nodes) < 2:
-		return nil, nil, fmt.Errorf("cannot compare: only %d of %d nodes have a log and answer", len(v.Nodes), len(sv.Nodes))
+		return nil, nil, fmt.Errorf("cannot compare: only %d of %s have a log and answer", len(v.Nodes), count(len(sv.Nodes), "node"))
 	case v.From >= v.To:
 		return nil, nil, fmt.Errorf("nothing to compare: %s", strings.Join(ranges, ", "))
 	}
@@ -201,7 +201,7 @@ func (v *verification) text() string {
 	if v.Same {
 		fmt.Fprintf(&b, "the same: nodes %s, at global offsets %d to %d", nodes, v.From, v.To-1)
 		if v.Removed > 0 {
-			fmt.Fprintf(&b, ", except for %d deleted or overwritten records that some nodes have already removed", v.Removed)
+			fmt.Fprintf(&b, ", except for %s that some nodes have already removed", count(v.Removed, "deleted or overwritten record"))
 		}
 		return b.String() + "\n"
 	}

@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -107,7 +109,7 @@ func (c *Cluster) Unready(ids ...uint16) string {
 	case c.Leader.Role == wire.RoleAlone:
 		return ""
 	case c.InSync() < c.needed():
-		return fmt.Sprintf("%d nodes are in sync, and appends need %d", c.InSync(), c.needed())
+		return fmt.Sprintf("%s in sync, and appends need %d", english.Plural(c.InSync(), "node is", "nodes are"), c.needed())
 	}
 	for _, id := range ids {
 		switch r := c.Replica(id); {
@@ -115,7 +117,7 @@ func (c *Cluster) Unready(ids ...uint16) string {
 		case r == nil || r.Lag == nil || !c.follows(id):
 			return fmt.Sprintf("node %d is not connected to the leader", id)
 		case !r.InSync:
-			return fmt.Sprintf("node %d lacks %d records", id, *r.Lag)
+			return fmt.Sprintf("node %d lacks %s", id, records(*r.Lag))
 		}
 	}
 	return ""
@@ -127,3 +129,10 @@ func (c *Cluster) follows(id uint16) bool {
 	n := c.Node(id)
 	return n != nil && n.Status != nil && n.Status.Cluster.Leader == c.Leader.Cluster.Node
 }
+
+// VotersInSync returns text such as "2 of 3 voters are in sync".
+func VotersInSync(inSync, voters int) string {
+	return fmt.Sprintf("%d of %s %s in sync", inSync, english.Plural(voters, "voter", ""), english.PluralWord(inSync, "is", "are"))
+}
+
+func records(n uint64) string { return english.Plural(int(n), "record", "") }

@@ -154,11 +154,11 @@ func (c *Cluster) Lagging() (found []Problem) {
 		if n := c.Node(r.Node); r.InSync || n == nil || n.Status == nil {
 			continue // a node that does not answer is a problem already
 		}
-		lag := "an unknown number of"
+		lag := "an unknown number of records"
 		if r.Lag != nil {
-			lag = fmt.Sprint(*r.Lag)
+			lag = records(*r.Lag)
 		}
-		found = append(found, Problem{false, fmt.Sprintf("node %d lacks %s records: if this lasts, look at its disk and its network", r.Node, lag)})
+		found = append(found, Problem{false, fmt.Sprintf("node %d lacks %s: if this lasts, look at its disk and its network", r.Node, lag)})
 	}
 	return found
 }

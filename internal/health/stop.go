@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -61,11 +63,11 @@ func (c *Cluster) Obstacles(node uint16) (reasons []string) {
 		case r.Lag == nil:
 			no("node %d is not in sync: its lag is unknown", v)
 		default:
-			no("node %d is not in sync: lag %d records, last contact %d ms ago", v, *r.Lag, r.LastContactMillis)
+			no("node %d is not in sync: lag %s, last contact %dms ago", v, records(*r.Lag), r.LastContactMillis)
 		}
 	}
 	if need := c.needed(); left < need {
-		no("without node %d, %d of %d voters would be in sync, and appends need %d", node, left, len(led.Voters), need)
+		no("without node %d, %d of %s would be in sync, and appends need %d", node, left, english.Plural(len(led.Voters), "voter", ""), need)
 	}
 	return reasons
 }
@@ -90,10 +92,10 @@ func sameNodes(a, b []uint16) bool {
 func (c *Cluster) Remaining(node uint16) string {
 	led := c.Leader.Cluster
 	if !slices.Contains(led.Voters, node) {
-		return fmt.Sprintf("node %d is not a voter; %d of %d voters are in sync, and appends need %d", node, c.InSync(), len(led.Voters), c.needed())
+		return fmt.Sprintf("node %d is not a voter; %s, and appends need %d", node, VotersInSync(c.InSync(), len(led.Voters)), c.needed())
 	}
 	left := len(led.Voters) - 1 // all others are in sync
-	text := fmt.Sprintf("without node %d, %d of %d voters are in sync, and appends need %d", node, left, len(led.Voters), c.needed())
+	text := fmt.Sprintf("without node %d, %s, and appends need %d", node, VotersInSync(left, len(led.Voters)), c.needed())
 	if led.Node == node {
 		text += "; it leads, and hands over to another node when you stop it"
 	}

@@ -2,9 +2,10 @@ package health
 
 import (
 	"fmt"
-	"net"
 	"regexp"
 	"time"
+
+	"github.com/dustin/go-humanize/english"
 
 	"github.com/zue-log/zue/net/wire"
 )
@@ -40,11 +41,9 @@ func (c *Cluster) Transactions() (found []Problem) {
 
 // longTransaction describes a transaction that holds readers back, and what to do.
 func (c *Cluster) longTransaction(t *wire.OpenTransaction) string {
-	server := "<host> <port>"
-	if n := c.Node(c.Leader.Cluster.Node); n != nil {
-		if host, port, err := net.SplitHostPort(n.Dialed); err == nil {
-			server = host + " " + port
-		}
+	nodes := ""
+	if n := c.Node(c.Leader.Cluster.Node); n != nil && n.Dialed != "" {
+		nodes = " --nodes " + n.Dialed
 	}
 	name, argument := fmt.Sprintf("transaction %q", t.ID), "<id>"
 	if t.ID == "" {
@@ -52,7 +51,7 @@ func (c *Cluster) longTransaction(t *wire.OpenTransaction) string {
 	} else if plainID.MatchString(t.ID) {
 		argument = t.ID
 	}
-	return fmt.Sprintf("%s has been open for %v, with a timeout of %v, and holds back the readers of %d partitions: "+
-		`restart its application, or discard its records with "zue-client transaction abort %s %s"`,
-		name, time.Duration(t.AgeSeconds)*time.Second, time.Duration(t.TimeoutSeconds)*time.Second, t.Partitions, server, argument)
+	return fmt.Sprintf("%s has been open for %v, with a timeout of %v, and holds back the readers of %s: "+
+		`restart its application, or discard its records with "zue-client transaction abort %s%s"`,
+		name, time.Duration(t.AgeSeconds)*time.Second, time.Duration(t.TimeoutSeconds)*time.Second, english.Plural(t.Partitions, "partition", ""), argument, nodes)
 }

@@ -21,7 +21,8 @@ type FetchRequest struct {
 	// milliseconds.
 	MinBytes   uint32
 	WaitMillis uint32
-	// InOrder asks for the batches of all partitions in the order of the log. It must be false for [WholeLog].
+	// InOrder asks for the batches of all partitions in the order of the log. MinBytes is ignored then, and Partitions must have
+	// neither [WholeLog] nor a partition twice.
 	InOrder bool
 	// Partitions has 1 to [MaxFetchPartitions] partitions. If it has [WholeLog], it has nothing else.
 	Partitions []FetchPartition
@@ -31,6 +32,18 @@ type FetchRequest struct {
 type FetchPartition struct {
 	Partition uint32 // or [WholeLog]
 	Offset    uint64 // the offset of the first record to return
+}
+
+// mergeable reports whether partitions are valid with [FetchRequest.InOrder].
+func mergeable(partitions []FetchPartition) bool {
+	seen := map[uint32]bool{WholeLog: true}
+	for _, p := range partitions {
+		if seen[p.Partition] {
+			return false
+		}
+		seen[p.Partition] = true
+	}
+	return true
 }
 
 // FetchResponse has the partitions of the request that have records or an error, in the order of the request, as far as

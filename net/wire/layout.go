@@ -83,9 +83,9 @@ func (c *codec) message(m any) {
 			if m.Partitions[i].Partition == WholeLog && len(m.Partitions) > 1 {
 				c.fail("the whole log together with partitions")
 			}
-			if m.Partitions[i].Partition == WholeLog && m.InOrder {
-				c.fail("the whole log with the flag in order")
-			}
+		}
+		if m.InOrder && !mergeable(m.Partitions) {
+			c.fail("the whole log or a repeated partition, with the flag in order")
 		}
 	case *FetchResponse:
 		c.t = TypeFetchResponse

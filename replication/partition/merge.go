@@ -1,6 +1,10 @@
 package partition
 
-import "github.com/zue-log/zue/storage"
+import (
+	"math"
+
+	"github.com/zue-log/zue/storage"
+)
 
 // Run has consecutive batches of one partition.
 type Run struct {
@@ -14,11 +18,17 @@ type Run struct {
 // each of these. The caller must release the lease even without runs.
 func (r Reader) Merged(ranges []storage.PartitionRange, limit storage.Limit) (runs []Run, lease storage.Lease, err error) {
 	for i, p := range ranges {
-		if plain := r.plainEnd(p.Partition, p.End); p.Offset < plain { // these entries come first in the log
-			run := Run{Range: i}
-			run.Batches, run.Next, lease, err = r.Visible(nil, p.Partition, p.Offset, plain, limit)
-			return []Run{run}, lease, err
+		plain := r.plainEnd(p.Partition, math.MaxUint64)
+		if p.Offset >= plain {
+			continue
 		}
+		// Entries without a table come first in the log, so the other ranges must wait for them.
+		run := Run{Range: i}
+		run.Batches, run.Next, lease, err = r.Visible(nil, p.Partition, p.Offset, min(plain, p.End), limit)
+		if ranges[i].Failed = err != nil; run.Next == p.Offset {
+			return nil, lease, err
+		}
+		return []Run{run}, lease, err
 	}
 	outcomes := r.Catalog.LogView().Outcomes
 	merged, lease, err := r.Log.ReadMerged(ranges, limit)
@@ -36,6 +46,7 @@ func (r Reader) Merged(ranges []storage.PartitionRange, limit storage.Limit) (ru
 	for _, b := range merged {
 		hidden, err := r.hides(outcomes, ranges[b.Range].Partition, b.Offset, b.Body)
 		if err != nil {
+			ranges[b.Range].Failed = true
 			return nil, lease, err
 		}
 		// A client learns the offset after a run from its last batch, so hidden batches have runs of their own.

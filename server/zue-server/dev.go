@@ -332,17 +332,20 @@ func (d *dev) printCommands() {
 	if d.useTLS {
 		fmt.Fprintf(d.stdout, "  export ZUE_TLS_CA=%s\n", d.tls.CAFile)
 	}
+	if address := d.cluster.Nodes[0].Address; address != fmt.Sprint("127.0.0.1:", devPort) { // the default of zue-client
+		fmt.Fprintf(d.stdout, "  export ZUE_NODES=%s\n", address)
+	}
 	for _, args := range []string{
 		fmt.Sprintf("append %s user-17 \"logged in\"", first),
 		fmt.Sprintf("read %s 1", last),
-		fmt.Sprintf("tail %s", last),
-		fmt.Sprintf("status %s", first),
-		fmt.Sprintf("cluster transfer %s %d", first, lastNode.ID),
+		"consume default --follow",
+		"status",
+		fmt.Sprintf("cluster transfer %d", lastNode.ID),
 	} {
 		fmt.Fprintf(d.stdout, "  %s %s\n", program, args)
 	}
 	if d.useTLS {
-		fmt.Fprintf(d.stdout, "  %s user add %s root --key-file %s\n", program, first, d.cluster.SecretFile)
+		fmt.Fprintf(d.stdout, "  %s user add root --key-file %s\n", program, d.cluster.SecretFile)
 	}
 	fmt.Fprintf(d.stdout, "\nCtrl-C stops the cluster.\n")
 }

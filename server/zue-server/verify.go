@@ -58,7 +58,7 @@ func (r *rebuilder) verify(ctx context.Context, dirs []string) error {
 	if !src.Newest.IsZero() {
 		c.Newest = &src.Newest
 	}
-	fmt.Fprintf(r.out, "%s is complete and undamaged. It has %s.\n\n", path, humanize.Bytes(uint64(r.size)))
+	fmt.Fprintf(r.out, "%s is complete and undamaged. It has %s.\n\n", path, humanize.IBytes(uint64(r.size)))
 	table := tabwriter.NewWriter(r.out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "TOPIC\tPARTITIONS\tRECORDS")
 	for _, t := range topics {

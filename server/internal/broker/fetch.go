@@ -44,7 +44,7 @@ type FetchOptions struct {
 	// WaitAtGap makes the fetch wait also if the last records of a partition are removed or hidden.
 	WaitAtGap bool
 	// InOrder merges the committed batches of the partitions in the order of the log. So a partition can be in the answer several
-	// times. It excludes the four options above, and the whole log.
+	// times. It excludes the four options above, the whole log and repeated partitions, and waits only for the first batch.
 	InOrder bool
 }
 

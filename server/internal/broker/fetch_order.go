@@ -1,10 +1,16 @@
 package broker
 
 import (
+	"slices"
+
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
+
+// fewRanges is the number of partitions with records above which a merge counts as a scan, because it searches each of them.
+const fewRanges = 100
 
 // readInOrder fills the answer with batches in the order of the log. "Fetches in order" in net/PROTOCOL.md says why no batch is missed.
 func (f *Fetch) readInOrder() {
@@ -51,16 +57,12 @@ func (f *Fetch) readBounds() []Fetched {
 
 // readRuns adds the next batches of the ranges to the answer. ranged has the partition of each range.
 func (f *Fetch) readRuns(ranges []storage.PartitionRange, ranged []*Fetched) {
-	b, limit := f.caller.broker, storage.Limit{Bytes: f.options.MaxBytes}
-	runs, lease, err := b.committed.Merged(ranges, limit)
-	if err != nil && f.caller.retry(err) {
-		lease.Release()
-		runs, lease, err = b.committed.Merged(ranges, limit)
-	}
-	f.hold(lease)
+	b := f.caller.broker
+	runs, err := f.merge(ranges)
 	if err != nil {
-		ranged[0].Err = b.Fault(err)
-		f.answer(*ranged[0])
+		p := ranged[max(0, slices.IndexFunc(ranges, func(r storage.PartitionRange) bool { return r.Failed }))]
+		p.Err = b.Fault(err)
+		f.answer(*p)
 		return
 	}
 	// If retention has removed records in the meantime, the client must learn of it.
@@ -80,19 +82,38 @@ func (f *Fetch) readRuns(ranges []storage.PartitionRange, ranged []*Fetched) {
 	}
 }
 
+// merge returns the next runs, which are valid until the result is dropped.
+func (f *Fetch) merge(ranges []storage.PartitionRange) (runs []partition.Run, err error) {
+	read := func() error {
+		var lease storage.Lease
+		runs, lease, err = f.caller.broker.committed.Merged(ranges, storage.Limit{Bytes: f.options.MaxBytes})
+		f.hold(lease)
+		return err
+	}
+	if len(ranges) > fewRanges {
+		err = f.caller.scan(read)
+	} else if read() != nil && f.caller.retry(err) {
+		err = read()
+	}
+	return runs, err
+}
+
 // answer adds a partition to the answer, unless that is full.
 func (f *Fetch) answer(p Fetched) {
 	if f.full {
 		return
 	}
-	size := headerSize(&p)
-	for _, b := range p.Batches {
-		size += batch.FrameSize + len(b.Body)
+	header, bytes := headerSize(&p), 0
+	if len(p.Batches) == 0 && p.Next > p.Offset {
+		header += batch.FrameSize + batch.HeaderSize // an empty batch stands for the hidden ones
 	}
-	if f.full = len(f.Answer) > 0 && f.size+size > f.options.MaxBytes; f.full {
+	for _, b := range p.Batches {
+		bytes += batch.FrameSize + len(b.Body)
+	}
+	if f.full = len(f.Answer) > 0 && f.size+header+bytes > f.options.MaxBytes; f.full {
 		return
 	}
-	f.size, f.memory = f.size+headerSize(&p), f.memory+answeredMemory+cap(p.Batches)*batchMemory
+	f.size, f.memory = f.size+header, f.memory+answeredMemory+cap(p.Batches)*batchMemory
 	f.countBatches(&p, p.Batches)
 	f.Answer = append(f.Answer, p)
 	f.settle()

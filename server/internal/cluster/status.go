@@ -114,7 +114,7 @@ func (c *Cluster) warnings(s *core.Status, links map[core.NodeID]peerLink, sync 
 	warn(s.Role == core.RoleWaiting && len(s.Missing) > 0,
 		"the cluster has not started yet: its first start needs all nodes of cluster.conf; start %s", c.nodeList(s.Missing))
 	warn(s.Role == core.RoleWaiting && len(s.Missing) == 0,
-		"this node waits until it is added to a cluster: zue-client cluster add <host> <port> %d <address of this node>", c.o.Self)
+		"this node waits until it is added to a cluster: zue-client cluster add %d <address of this node> --nodes <address of a member>", c.o.Self)
 	warn(s.Role == core.RoleJoining && !slices.Contains(s.Learners, s.Self),
 		"this node is joining, and has not heard from a leader that accepts it: if this lasts, add it again (zue-client cluster add)")
 	warn(s.Role == core.RoleJoining, "this node does not vote yet, and does not count for the quorum: it becomes a voter when it has caught up, "+

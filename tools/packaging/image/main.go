@@ -162,7 +162,7 @@ func configuration(architecture string, files []byte) object {
 		"config": object{
 			"User":         fmt.Sprintf("%d:%d", user, user),
 			"Entrypoint":   []string{"/usr/bin/zue-server"},
-			"Env":          []string{"PATH=/usr/bin", "ZUE_LISTEN=0.0.0.0", "ZUE_DATA_DIR=/var/lib/zue"},
+			"Env":          []string{"PATH=/usr/bin", "ZUE_LISTEN=0.0.0.0", "ZUE_DATA_DIR=/var/lib/zue", "ZUE_NODES=localhost:9000"},
 			"ExposedPorts": object{"9000/tcp": object{}},
 			"Volumes":      object{"/var/lib/zue": object{}},
 			// Docker's extension of the format.

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/zue-log/zue/internal/health"
 )
 
@@ -45,7 +47,7 @@ func (c *Cluster) Check(ctx context.Context) error {
 	if err := errors.Join(problems...); err != nil {
 		return err
 	}
-	c.event(nil, "checked", "no problems found on %d machines", len(c.nodes))
+	c.event(nil, "checked", "no problems found on %s", english.Plural(len(c.nodes), "machine", ""))
 	return nil
 }
 

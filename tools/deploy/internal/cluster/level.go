@@ -45,8 +45,8 @@ func (c *Cluster) suggestLevel(ctx context.Context) error {
 	highest := highestLevel(versions)
 	v, err := c.look(ctx)
 	if err == nil && v.level() < highest {
-		c.event(nil, "level", "the format level stays %d, so you can go back; when you trust the new programs, run \"zue-client cluster raise-level %s %s %d\"",
-			v.level(), n.Host(), n.Port(), highest)
+		c.event(nil, "level", "the format level stays %d, so you can go back; when you trust the new programs, run \"zue-client cluster raise-level %d --nodes %s\"",
+			v.level(), highest, n.Address)
 	}
 	return err
 }

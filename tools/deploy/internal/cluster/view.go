@@ -34,7 +34,7 @@ func (c *Cluster) ask(ctx context.Context, last *node, command string, args ...s
 	for i, n := range nodes {
 		line := slices.Clone(args)
 		for _, other := range slices.Concat(nodes[i+1:], nodes[:i]) {
-			line = append(line, "--node", other.Address)
+			line = append(line, "--nodes", other.Address)
 		}
 		var out string
 		out, err = c.runClient(ctx, n, command, line...)
@@ -49,7 +49,7 @@ func (c *Cluster) ask(ctx context.Context, last *node, command string, args ...s
 // runClient runs a command of zue-client on a machine, for the server there. It logs in whenever the secret allows that,
 // also without users: a node can copy the first user at any moment, and other nodes may have it already.
 func (c *Cluster) runClient(ctx context.Context, n *node, command string, args ...string) (string, error) {
-	line := slices.Concat([]string{clientPath}, strings.Fields(command), []string{n.Host(), n.Port()}, args)
+	line := slices.Concat([]string{clientPath}, strings.Fields(command), []string{"--nodes", n.Address}, args)
 	// The client connects to all nodes in the same way, also while the cluster changes over to TLS.
 	plain := func(other *node) bool { return deployed(other) && other.has.tls == tlsOff }
 	if n.has.tls == tlsRequired || n.has.tls == tlsOptional && !slices.ContainsFunc(c.nodes, plain) {
@@ -130,7 +130,7 @@ func (c *Cluster) waitReady(ctx context.Context, nodes []*node) error {
 	if leader.Role == wire.RoleAlone {
 		c.event(nil, "ready", "the server accepts appends")
 	} else {
-		c.event(nil, "ready", "the cluster accepts appends: node %d leads, %d of %d voters are in sync", leader.Cluster.Node, leader.Cluster.InSync, len(leader.Cluster.Voters))
+		c.event(nil, "ready", "the cluster accepts appends: node %d leads, %s", leader.Cluster.Node, health.VotersInSync(leader.Cluster.InSync, len(leader.Cluster.Voters)))
 	}
 	return nil
 }

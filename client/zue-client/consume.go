@@ -1,0 +1,277 @@
+package main
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"sync/atomic"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/recordtext"
+	"github.com/zue-log/zue/net/wire"
+)
+
+// consumeOptions are the flags of consume and get.
+type consumeOptions struct {
+	all        bool  // the whole log
+	partitions []int // nil: all
+
+	from, to     uint64
+	hasFrom      bool
+	since, until time.Time // zero: no limit
+	key          []byte    // nil: any
+	last, count  uint64    // math.MaxUint64: all
+	follow       bool
+	group        string
+
+	format func(dst []byte, r *recordtext.Record) []byte
+}
+
+func everything() consumeOptions {
+	return consumeOptions{to: math.MaxUint64, last: math.MaxUint64, count: math.MaxUint64}
+}
+
+const formatHelp = `Standard output has only the values, each with a line feed. --json prints whole records, which "produce --json" reads.
+--format takes a template with escapes, such as \n, and these placeholders:
+
+` + recordtext.Placeholders
+
+func (a *app) consumeCommand() *cobra.Command {
+	o := everything()
+	cmd := &cobra.Command{
+		Use:   "consume {<topic>... | --all}",
+		Short: "Print the records of topics, in the order of the log",
+		Long: `consume prints the records of all partitions of the topics, in the order in which they were appended, and ends.
+With --follow, it then waits for new records. It prints only committed records, and says if retention has removed
+records before it could read them.
+
+With --group, consume joins a consumer group, reads the partitions that it gets from the group's offsets on, and commits
+what it has printed. A new group starts with the first records.
+
+` + formatHelp,
+		Example: `  zue-client consume orders
+  zue-client consume orders --last 10 --follow
+  zue-client consume orders --since 2h --until 2026-01-05T10:00:00Z --key 17
+  zue-client consume orders payments --format '%t/%p@%o %k %v\n'
+  zue-client consume orders payments --group billing`,
+		Args: func(_ *cobra.Command, args []string) error {
+			if o.all == (len(args) > 0) {
+				return program.Usagef("needs either topics or --all")
+			}
+			return nil
+		},
+		ValidArgsFunction: a.topicNames().complete,
+		PreRunE:           func(cmd *cobra.Command, _ []string) error { return o.read(cmd, a.json) },
+		RunE:              a.onServer(func(cmd *cobra.Command, s server, args []string) error { return a.consume(cmd.Context(), s, args, o) }),
+	}
+	o.addFlags(cmd)
+	flags := cmd.Flags()
+	flags.BoolVar(&o.all, "all", false, "read all topics, as an administrator; --from and --to are global offsets then")
+	flags.Uint64VarP(&o.from, "from", "o", 0, "start at this `offset` of the partition (default the first)")
+	flags.Uint64Var(&o.to, "to", o.to, "stop before this `offset` of the partition")
+	flags.Var(timeFlag(&o.since), "since", "only records with this time or a later one: 2026-01-05T10:00:00Z, 2026-01-05, or 2h for two hours ago")
+	flags.Var(timeFlag(&o.until), "until", "only records with an earlier time")
+	flags.StringP("key", "k", "", "only records with this `key`")
+	flags.Uint64Var(&o.last, "last", o.last, "only the last `number` of records, of all partitions together")
+	flags.Uint64VarP(&o.count, "count", "n", o.count, "stop after this `number` of records")
+	flags.BoolVarP(&o.follow, "follow", "F", false, "wait for new records until Ctrl-C; with --last 0, print only those")
+	flags.StringVarP(&o.group, "group", "g", "", "read as a member of the consumer group with this `name`")
+	for _, flag := range []string{"to", "last", "count"} {
+		flags.Lookup(flag).DefValue = "0" // not shown in the help
+	}
+	completeFlag(cmd, "group", a.groupNames())
+	return cmd
+}
+
+// addFlags adds the flags that consume and get share.
+func (o *consumeOptions) addFlags(cmd *cobra.Command) {
+	cmd.Flags().IntSliceVarP(&o.partitions, "partition", "p", nil, "read only the partitions with these `numbers`, such as 2 or 0,3")
+	cmd.Flags().StringP("format", "f", `%v\n`, "`template` for each record")
+	cmd.Flags().Lookup("format").DefValue = "" // the help would show it with other escapes
+}
+
+// read checks the flags, and sets the options that need parsing.
+func (o *consumeOptions) read(cmd *cobra.Command, json bool) error {
+	flags := cmd.Flags()
+	if err := cmp.Or(
+		exclusive(cmd, "json", "format"), exclusive(cmd, "all", "partition"), exclusive(cmd, "follow", "to", "until"),
+		exclusive(cmd, "group", "all", "partition", "from", "to", "since", "until", "key", "last"),
+	); err != nil {
+		return err
+	}
+	switch {
+	case o.to < o.from:
+		return program.Usagef("--to %d: must not be less than --from %d", o.to, o.from)
+	case !o.until.IsZero() && o.until.Before(o.since):
+		return program.Usagef("--until: must not be before --since")
+	case flags.Changed("group") && o.group == "":
+		return program.Usagef(`--group "": must not be empty`)
+	case flags.Changed("key"):
+		o.key = []byte(flags.Lookup("key").Value.String())
+	}
+	text := flags.Lookup("format").Value.String()
+	template, err := recordtext.ParseTemplate(text)
+	if err != nil {
+		return program.Usagef("--format '%s': %w", text, err)
+	}
+	if o.hasFrom, o.format = flags.Changed("from"), template.Append; json {
+		o.format = recordtext.AppendJSON
+	}
+	return nil
+}
+
+// wants reports whether the current record of a tail passes the filters.
+func (o *consumeOptions) wants(t *client.Tail) bool {
+	r := t.Record()
+	switch {
+	case o.key != nil && (r.Key == nil || !bytes.Equal(r.Key, o.key)):
+		return false
+	case o.all && (t.Partition().Topic() == "" || wire.ReservedTopic(t.Partition().Topic())): // a deleted topic, or the server's own
+		return false
+	case !o.since.IsZero() && time.UnixMilli(r.Timestamp).Before(o.since):
+		return false
+	}
+	return o.until.IsZero() || time.UnixMilli(r.Timestamp).Before(o.until)
+}
+
+const (
+	// outputBuffer is the size of the buffer for records, in bytes.
+	outputBuffer = 256 << 10
+	// fetchBytes is the size of the records in one fetch.
+	fetchBytes = 4 << 20
+)
+
+// consumer is one run of consume or get.
+type consumer struct {
+	app     *app
+	client  *client.Client
+	options consumeOptions
+	out     *bufio.Writer
+	printed uint64
+	read    atomic.Uint64 // records, also those that it does not print
+}
+
+func (a *app) consume(ctx context.Context, s server, names []string, o consumeOptions) error {
+	cl, err := a.dial(ctx, s, client.Options{})
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+	c := &consumer{app: a, client: cl, options: o, out: bufio.NewWriterSize(a.stdout, outputBuffer)}
+	open, release := whileRead(ctx, a.stdout)
+	defer release()
+	if !o.follow && !isRead(a.stdout) { // otherwise the bar would mix with the records
+		defer a.startCounter("consuming", "records", &c.read)()
+	}
+	if o.group != "" {
+		err = c.printForGroup(open, s, names)
+	} else {
+		err = c.printTopics(open, names)
+	}
+	switch cause := context.Cause(open); {
+	case !errors.Is(err, context.Canceled):
+		return err
+	case errors.Is(cause, errOutputClosed):
+		return cause
+	case ctx.Err() != nil && o.follow:
+		return nil // Ctrl-C is the normal end
+	}
+	return err
+}
+
+func (c *consumer) printTopics(ctx context.Context, names []string) error {
+	src, err := c.find(ctx, names)
+	if err != nil {
+		return err
+	}
+	if c.options.last != math.MaxUint64 {
+		if err := c.seekLast(ctx, src); err != nil {
+			return err
+		}
+	}
+	return c.print(ctx, src, nil)
+}
+
+// print prints the records of a source, and moves its ranges behind them. flushed may be nil; it is called before each wait for the
+// server and at the end, if all records before the ranges are written.
+func (c *consumer) print(ctx context.Context, src *source, flushed func() error) error {
+	flush := func() error {
+		if err := c.out.Flush(); err != nil || flushed == nil {
+			return outputError(err)
+		}
+		return flushed()
+	}
+	if c.printed == c.options.count {
+		return nil
+	}
+	var record recordtext.Record
+	err := c.scan(ctx, src, c.options.follow, flush, func(t *client.Tail, _ int, _ uint64) bool {
+		record = recordOf(t)
+		_, err := c.out.Write(c.options.format(c.out.AvailableBuffer(), &record)) // flush returns the error again
+		c.printed++
+		return err == nil && c.printed < c.options.count
+	})
+	return cmp.Or(flush(), err) // the records that arrived before a failure are printed, too
+}
+
+func recordOf(t *client.Tail) recordtext.Record {
+	return recordtext.Record{Record: t.Record(), Topic: t.Partition().Topic(), Partition: t.Partition().Index()}
+}
+
+func (a *app) getCommand() *cobra.Command {
+	o := everything()
+	cmd := &cobra.Command{
+		Use:   "get <topic> <key>",
+		Short: "Print the last value of a key",
+		Long: `get prints the value of the last record with <key>. The exit code is 1 if there is none, or if it is a tombstone.
+
+Producers choose partitions in different ways, so get searches all partitions, from their ends. In a large topic,
+--partition saves time.
+
+` + formatHelp,
+		Example: `  zue-client get customers 17
+  zue-client get invoices 17 --format %v > invoice.pdf`,
+		Args: wantArgs("topic", "key"), ValidArgsFunction: positions(a.topicNames()),
+		PreRunE: func(cmd *cobra.Command, _ []string) error { return o.read(cmd, a.json) },
+		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
+			o.key = []byte(args[1])
+			return a.get(cmd.Context(), s, args[0], o)
+		}),
+	}
+	o.addFlags(cmd)
+	return cmd
+}
+
+func (a *app) get(ctx context.Context, s server, topic string, o consumeOptions) error {
+	cl, err := a.dial(ctx, s, client.Options{})
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+	c := &consumer{app: a, client: cl, options: o}
+	src, err := c.find(ctx, []string{topic})
+	if err != nil {
+		return err
+	}
+	stopProgress := a.startCounter("searching", "records", &c.read)
+	found, err := findLast(ctx, c, src, 1, func(t *client.Tail, _ int, _ uint64) recordtext.Record { return recordOf(t) })
+	stopProgress()
+	switch {
+	case err != nil:
+		return err
+	case len(found) == 0:
+		return fmt.Errorf("topic %q has no record with key %q", topic, o.key)
+	case found[0].Value == nil:
+		return fmt.Errorf("key %q was deleted: offset %d of %s/%d is a tombstone", o.key, found[0].Offset, topic, found[0].Partition)
+	}
+	_, err = a.stdout.Write(o.format(nil, &found[0]))
+	return outputError(err)
+}

@@ -1,0 +1,255 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/net/wire"
+)
+
+// This file finds and reads the records for consume and get.
+
+// source has the offsets to read in each partition.
+type source struct {
+	ranges  []offsetRange
+	growing []*client.Topic // with --follow, also read the partitions that are added to them
+}
+
+// offsetRange has the offsets from from to before to. With --follow, to is only where the partition ended at the start.
+type offsetRange struct {
+	partition *client.Partition // nil: the whole log, with global offsets
+	from, to  uint64
+	end       uint64 // of the partition, with the records of open transactions
+}
+
+// find returns the ranges that the options select in topics, except for --last.
+func (c *consumer) find(ctx context.Context, names []string) (*source, error) {
+	o := &c.options
+	end, err := c.client.Log().Barrier(c.app.limit(ctx)) // so that the node has all acknowledged records
+	if err != nil {
+		return nil, err
+	}
+	src := &source{}
+	if o.all {
+		st, err := c.client.Status(c.app.limit(ctx))
+		if err != nil {
+			return nil, err
+		}
+		src.ranges = []offsetRange{{from: st.FirstOffset, to: end, end: max(end, st.EndOffset)}}
+	}
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
+		if err := c.addTopic(ctx, src, name); err != nil {
+			return nil, err
+		}
+	}
+	switch n := len(src.ranges); {
+	case n > wire.MaxFetchPartitions:
+		return nil, fmt.Errorf("the topics have %d partitions: must be at most %d; --all has no such limit", n, wire.MaxFetchPartitions)
+	case n > 1 && (o.from > 0 || o.to != math.MaxUint64):
+		return nil, program.Usagef("--from and --to: need one topic and one --partition, because each of the %d partitions has offsets of its own", n)
+	case n > 1:
+		o.hasFrom = false // --from 0 is the first record of each
+	}
+	for i := range src.ranges {
+		if err := c.narrow(ctx, &src.ranges[i]); err != nil {
+			return nil, err
+		}
+	}
+	return src, nil
+}
+
+// addTopic adds the selected partitions of a topic with all their records.
+func (c *consumer) addTopic(ctx context.Context, src *source, name string) error {
+	ctx, cancel := context.WithTimeout(ctx, c.app.timeout)
+	defer cancel()
+	topic, err := c.client.Topic(ctx, name)
+	if err != nil {
+		return err
+	}
+	usage, err := topic.Usage(ctx)
+	if err != nil {
+		return err
+	}
+	for _, index := range c.options.partitions {
+		if _, err := topic.Partition(index); err != nil {
+			return err
+		}
+	}
+	for i, u := range usage {
+		if c.options.partitions == nil || slices.Contains(c.options.partitions, i) {
+			src.ranges = append(src.ranges, offsetRange{topic.Partitions()[i], u.First, u.End, u.End + u.Withheld})
+		}
+	}
+	if c.options.partitions == nil {
+		src.growing = append(src.growing, topic)
+	}
+	return nil
+}
+
+// narrow applies --from, --to and --since to a range. Timestamps need not ascend, so --until cannot shorten it.
+func (c *consumer) narrow(ctx context.Context, r *offsetRange) error {
+	o := &c.options
+	if o.from > r.end {
+		return fmt.Errorf("--from %d: %s ends at offset %d", o.from, r, r.end)
+	}
+	if r.to = min(r.to, o.to); o.hasFrom {
+		r.from = o.from
+	}
+	if o.since.IsZero() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.app.timeout)
+	defer cancel()
+	search := c.client.Log().OffsetForTime
+	if r.partition != nil {
+		search = r.partition.OffsetForTime
+	}
+	offset, err := search(ctx, o.since)
+	r.from = max(r.from, offset)
+	return err
+}
+
+func (r *offsetRange) String() string {
+	if r.partition == nil {
+		return "the whole log"
+	}
+	return r.partition.String()
+}
+
+// tail opens a tail for a source.
+func (c *consumer) tail(src *source, follow bool, waiting func() error) *client.Tail {
+	o := client.TailOptions{MaxBytes: fetchBytes, Waiting: waiting, Skipped: func(p *client.Partition, first, next uint64) {
+		c.app.warn("skipped %s of %s: retention has removed them", span("offset", first, next-1), p)
+	}}
+	if c.options.group != "" {
+		o.Wait = commitInterval
+	}
+	var from []client.Position
+	for _, r := range src.ranges {
+		if from = append(from, client.Position{Partition: r.partition, Offset: r.from}); !follow {
+			o.To = append(o.To, r.to)
+		}
+	}
+	if c.options.all {
+		return c.client.Log().Tail(from[0].Offset, o)
+	}
+	return c.client.TailInOrder(from, o, src.growing...)
+}
+
+// visitor gets the current record of a tail, the position of its range in the source, and its offset in this range.
+type visitor[T any] func(t *client.Tail, position int, offset uint64) T
+
+// scan visits the records of a source that pass the filters, until visit returns false. It moves the ranges behind the records that
+// it has read. It calls waiting, which may be nil, before each wait for the server. Unless it follows, it waits only for --timeout.
+func (c *consumer) scan(ctx context.Context, src *source, follow bool, waiting func() error, visit visitor[bool]) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	stalled := time.AfterFunc(math.MaxInt64, func() { cancel(client.ErrStalled) })
+	defer stalled.Stop()
+	timing := false
+	t := c.tail(src, follow, func() (err error) {
+		if stalled.Stop(); waiting != nil {
+			err = waiting()
+		}
+		if timing = !follow; timing {
+			stalled.Reset(c.app.timeout)
+		}
+		return err
+	})
+	defer t.Close()
+	positions := map[*client.Partition]int{}
+	for i, r := range src.ranges {
+		positions[r.partition] = i
+	}
+	for t.Next(ctx) {
+		if timing {
+			stalled.Stop()
+			timing = false
+		}
+		c.read.Add(1)
+		offset := t.Record().Offset
+		position, known := positions[t.Partition()]
+		if c.options.all {
+			offset, known = t.GlobalOffset(), true
+		}
+		if known { // otherwise the partition is new
+			src.ranges[position].from = offset + 1
+		}
+		if c.options.wants(t) && !visit(t, position, offset) {
+			return nil
+		}
+	}
+	if err := t.Err(); errors.Is(context.Cause(ctx), client.ErrStalled) && err != nil {
+		return fmt.Errorf("%w: %v", client.ErrStalled, err) // not wrapped, because the user has not interrupted it
+	} else if err != nil {
+		return err
+	}
+	for i := range src.ranges {
+		r := &src.ranges[i]
+		r.from = max(r.from, r.to) // the last offsets may have no records
+	}
+	return nil
+}
+
+// seekLast moves the ranges to the first of the records that --last selects.
+func (c *consumer) seekLast(ctx context.Context, src *source) error {
+	type place struct {
+		position int
+		offset   uint64
+	}
+	offsets := uint64(0)
+	for _, r := range src.ranges {
+		offsets += r.to - min(r.from, r.to)
+	}
+	if offsets <= c.options.last {
+		return nil
+	}
+	last, err := findLast(ctx, c, src, c.options.last, func(_ *client.Tail, position int, offset uint64) place { return place{position, offset} })
+	for i := range src.ranges {
+		r := &src.ranges[i]
+		r.from = max(r.from, r.to)
+	}
+	for _, p := range slices.Backward(last) {
+		src.ranges[p.position].from = p.offset
+	}
+	return err
+}
+
+// findLast returns what keep makes of the last n records of a source that pass the filters. It reads the last n offsets of each range.
+// Offsets may have no such record, so it tries again with more, until each range has n records or is read completely.
+func findLast[T any](ctx context.Context, c *consumer, src *source, n uint64, keep visitor[T]) (last []T, err error) {
+	const growth = 16
+	windows := slices.Repeat([]uint64{n}, len(src.ranges))
+	for complete := n == 0; !complete; {
+		trial, found := &source{ranges: slices.Clone(src.ranges)}, make([]uint64, len(windows))
+		for i := range trial.ranges {
+			r := &trial.ranges[i]
+			r.from = max(r.from, r.to-min(windows[i], r.to))
+		}
+		last = last[:0]
+		err := c.scan(ctx, trial, false, nil, func(t *client.Tail, position int, offset uint64) bool {
+			if uint64(len(last)) == 2*n {
+				last = slices.Delete(last, 0, int(n))
+			}
+			last = append(last, keep(t, position, offset))
+			found[position]++
+			return true
+		})
+		if err != nil {
+			return nil, err
+		}
+		complete = true
+		for i, r := range src.ranges {
+			if found[i] < n && r.from+windows[i] < r.to {
+				windows[i], complete = min(windows[i], math.MaxInt64/growth)*growth, false
+			}
+		}
+	}
+	return last[uint64(len(last))-min(n, uint64(len(last))):], nil
+}

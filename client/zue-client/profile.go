@@ -1,0 +1,304 @@
+package main
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/zue-log/zue/internal/program"
+)
+
+// profile says how to reach a cluster, and how to log in. It has the paths of secrets, and never a secret.
+type profile struct {
+	Nodes        []string `json:"nodes"`
+	TLS          bool     `json:"tls,omitempty"`
+	CAFile       string   `json:"tls_ca,omitempty"`
+	CertFile     string   `json:"tls_cert,omitempty"`
+	CertKeyFile  string   `json:"tls_key,omitempty"`
+	User         string   `json:"user,omitempty"`
+	PasswordFile string   `json:"password_file,omitempty"`
+	KeyFile      string   `json:"key_file,omitempty"`
+}
+
+// or returns p with the settings of other that p lacks. It never gives the password of one user to another.
+func (p profile) or(other profile) profile {
+	if len(p.Nodes) == 0 {
+		p.Nodes = other.Nodes
+	}
+	p.TLS, p.CAFile = p.TLS || other.TLS, cmp.Or(p.CAFile, other.CAFile)
+	p.CertFile, p.CertKeyFile = cmp.Or(p.CertFile, other.CertFile), cmp.Or(p.CertKeyFile, other.CertKeyFile)
+	if p.KeyFile != "" {
+		return p
+	}
+	if p.User == "" {
+		p.User, p.KeyFile = other.User, other.KeyFile
+	}
+	if p.User != "" && (other.User == "" || other.User == p.User) {
+		p.PasswordFile = cmp.Or(p.PasswordFile, other.PasswordFile)
+	}
+	return p
+}
+
+// profiles is the content of the user's file of profiles.
+type profiles struct {
+	Version  int                `json:"version"`
+	Current  string             `json:"current,omitempty"`
+	Profiles map[string]profile `json:"profiles"`
+
+	dir string
+}
+
+const (
+	profilesFile    = "profiles.json"
+	profilesVersion = 1
+)
+
+// readProfiles reads the user's profiles. A user without the file, or without a home directory, has none.
+func readProfiles() (*profiles, error) {
+	all := &profiles{Version: profilesVersion, Profiles: map[string]profile{}}
+	config, err := os.UserConfigDir()
+	if err != nil {
+		return all, nil
+	}
+	all.dir = filepath.Join(config, "zue")
+	path := filepath.Join(all.dir, profilesFile)
+	b, err := os.ReadFile(path)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return all, nil
+	case err != nil:
+		return nil, fmt.Errorf("read the profiles: %w", err)
+	}
+	if err := json.Unmarshal(b, all); err != nil {
+		return nil, fmt.Errorf("%s: %w; correct or remove this file", path, err)
+	}
+	if all.Version != profilesVersion || all.Profiles == nil {
+		return nil, fmt.Errorf("%s: is not a file of profiles of version %d; correct or remove this file", path, profilesVersion)
+	}
+	return all, nil
+}
+
+func (all *profiles) get(name string) (profile, error) {
+	p, ok := all.Profiles[name]
+	if !ok {
+		return p, fmt.Errorf("profile %q does not exist: \"zue-client profile list\" shows all", name)
+	}
+	return p, nil
+}
+
+// passwordFile returns the name of the file for --save-password.
+func passwordFile(profile string) string { return profile + ".password" }
+
+// write replaces a file in the directory of the profiles, atomically. Only the user can read it.
+func (all *profiles) write(name string, content []byte) error {
+	if all.dir == "" {
+		return errors.New("there is no directory for profiles: set HOME or XDG_CONFIG_HOME")
+	}
+	if err := os.MkdirAll(all.dir, 0o700); err != nil {
+		return err
+	}
+	f, err := os.CreateTemp(all.dir, name+".*")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(f.Name()) // fails after the renaming
+	_, err = f.Write(content)
+	if err := cmp.Or(err, f.Sync(), f.Close()); err != nil {
+		return err
+	}
+	return os.Rename(f.Name(), filepath.Join(all.dir, name))
+}
+
+func (a *app) profileCommand() *cobra.Command {
+	cmd := parent(&cobra.Command{
+		Use:   "profile",
+		Short: "Keep the nodes, TLS and the user of a cluster under a name",
+		Long: `profile keeps the nodes, the TLS settings and the user of a cluster under a name, in zue/profiles.json in your
+configuration directory. Commands use the current profile, unless --profile, --nodes or $ZUE_NODES is set. append and
+read use only the profile that --profile names.`,
+		Example: `  zue-client profile set prod --nodes log1:9000,log2:9000 --tls-ca ca.pem --user ann --save-password
+  zue-client profile use prod`,
+	})
+	use := a.changeProfiles(&cobra.Command{
+		Use: "use <name>", Short: "Make a profile the current one", Example: "  zue-client profile use prod", Args: wantArgs("name"),
+	}, func(all *profiles, args []string) (string, error) {
+		p, err := all.get(args[0])
+		all.Current = args[0]
+		return fmt.Sprintf("the current profile is %s, with %s", args[0], strings.Join(p.Nodes, ",")), err
+	})
+	unuse := a.changeProfiles(&cobra.Command{
+		Use: "clear", Short: "Have no current profile", Example: "  zue-client profile clear", Args: wantArgs(),
+	}, func(all *profiles, _ []string) (string, error) {
+		all.Current = ""
+		return "there is no current profile", nil
+	})
+	remove := a.changeProfiles(&cobra.Command{
+		Use: "delete <name>", Aliases: []string{"rm"}, Short: "Delete a profile, and its saved password", Example: "  zue-client profile delete prod", Args: wantArgs("name"),
+	}, deleteProfile)
+	use.ValidArgsFunction, remove.ValidArgsFunction = positions(completeProfiles), positions(completeProfiles)
+	cmd.AddCommand(a.setProfileCommand(), use, unuse, remove, &cobra.Command{
+		Use: "list", Aliases: []string{"ls"}, Short: "List the profiles", Example: "  zue-client profile list", Args: wantArgs(),
+		RunE: func(*cobra.Command, []string) error { return a.listProfiles() },
+	})
+	return cmd
+}
+
+// changeProfiles completes a command that changes the file of profiles. change returns the text to print.
+func (a *app) changeProfiles(cmd *cobra.Command, change func(all *profiles, args []string) (string, error)) *cobra.Command {
+	cmd.RunE = func(_ *cobra.Command, args []string) error {
+		all, err := readProfiles()
+		if err != nil {
+			return err
+		}
+		text, err := change(all, args)
+		if err != nil {
+			return err
+		}
+		content, _ := json.MarshalIndent(all, "", "  ") // it has only strings, numbers and flags
+		if err := all.write(profilesFile, append(content, '\n')); err != nil {
+			return fmt.Errorf("save the profiles: %w", err)
+		}
+		return a.print(printable(text)+"\n", map[string]string{"current": all.Current})
+	}
+	return cmd
+}
+
+func deleteProfile(all *profiles, args []string) (string, error) {
+	name := args[0]
+	if _, err := all.get(name); err != nil {
+		return "", err
+	}
+	if delete(all.Profiles, name); all.Current == name {
+		all.Current = ""
+	}
+	if err := os.Remove(filepath.Join(all.dir, passwordFile(name))); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return "", err
+	}
+	return "deleted profile " + name, nil
+}
+
+var profileName = regexp.MustCompile(`^\w[\w.-]{0,63}$`)
+
+func (a *app) setProfileCommand() *cobra.Command {
+	var savePassword bool
+	cmd := &cobra.Command{
+		Use:     "set <name> --nodes <host:port,...>",
+		Aliases: []string{"create"},
+		Short:   "Create or change a profile",
+		Long: `set stores --nodes, --tls, --tls-ca, --tls-cert, --tls-key, --user, --password-file and --key-file in a profile. Other
+settings of the profile stay; an empty value removes one. "profile use" makes a profile the current one.
+
+A profile has the paths of passwords and keys, and only their owner may be able to read these files. --save-password reads
+the password from the terminal or from standard input, and writes such a file. Without a file, each command asks.`,
+		Example: `  zue-client profile set prod --nodes log1:9000,log2:9000 --tls-ca ca.pem --user ann --save-password
+  zue-client profile set prod --user ""`,
+		Args: wantArgs("name"), ValidArgsFunction: positions(completeProfiles),
+	}
+	cmd.Flags().BoolVar(&savePassword, "save-password", false, "ask for the user's password, and keep it in a file that only you can read")
+	return a.changeProfiles(cmd, func(all *profiles, args []string) (string, error) {
+		name := args[0]
+		if !profileName.MatchString(name) {
+			return "", program.Usagef(`name %q: must have 1 to 64 of the characters a-z, A-Z, 0-9, "_", "." and "-"`, name)
+		}
+		p, err := changedProfile(cmd, a.given, all.Profiles[name])
+		if err != nil {
+			return "", err
+		}
+		if savePassword {
+			if p.User == "" || a.given.PasswordFile != "" {
+				return "", program.Usagef("--save-password: needs --user, and replaces --password-file")
+			}
+			password, err := a.inputPassword(cmd.Context(), "Password of "+p.User)
+			if err != nil {
+				return "", err
+			}
+			if err := all.write(passwordFile(name), []byte(password+"\n")); err != nil {
+				return "", fmt.Errorf("save the password: %w", err)
+			}
+			p.PasswordFile = filepath.Join(all.dir, passwordFile(name))
+		}
+		if all.Profiles[name] = p; all.Current == name {
+			return "saved profile " + name, nil
+		}
+		return fmt.Sprintf(`saved profile %s; "zue-client profile use %[1]s" makes it the current one`, name), nil
+	})
+}
+
+// changedProfile returns old with the settings of the flags, and with absolute paths.
+func changedProfile(cmd *cobra.Command, given, old profile) (p profile, err error) {
+	for flag, setting := range map[string]*string{
+		"tls-ca": &old.CAFile, "tls-cert": &old.CertFile, "tls-key": &old.CertKeyFile, "password-file": &old.PasswordFile, "key-file": &old.KeyFile,
+	} {
+		if cmd.Flags().Changed(flag) {
+			*setting = ""
+		}
+	}
+	if cmd.Flags().Changed("user") && given.User == "" {
+		old.User, old.PasswordFile = "", ""
+	}
+	old.TLS = old.TLS && !cmd.Flags().Changed("tls")
+	p = given.or(old)
+	if p.Nodes, err = parseNodes("--nodes", p.Nodes); err != nil {
+		return p, err
+	}
+	if len(p.Nodes) == 0 {
+		return p, program.Usagef("missing: --nodes")
+	}
+	if err := p.check(); err != nil {
+		return p, err
+	}
+	for _, path := range []*string{&p.CAFile, &p.CertFile, &p.CertKeyFile, &p.PasswordFile, &p.KeyFile} {
+		if *path == "" {
+			continue
+		}
+		if *path, err = filepath.Abs(program.FromCaller(*path)); err != nil {
+			return p, err
+		}
+		info, err := os.Stat(*path)
+		if err != nil {
+			return p, err
+		}
+		if secret := path != &p.CAFile && path != &p.CertFile; secret && info.Mode()&0o044 != 0 {
+			return p, fmt.Errorf("other users can read %s: run chmod 600 on it first", *path)
+		}
+	}
+	return p, nil
+}
+
+func (a *app) listProfiles() error {
+	all, err := readProfiles()
+	if err != nil {
+		return err
+	}
+	var t table
+	var items []any
+	t.add("profile\tcurrent\tnodes\ttls\tuser")
+	for _, name := range slices.Sorted(maps.Keys(all.Profiles)) {
+		p := all.Profiles[name]
+		items = append(items, struct {
+			Name    string `json:"name"`
+			Current bool   `json:"current"`
+			profile
+		}{name, name == all.Current, p})
+		t.add("%s\t%s\t%s\t%s\t%s", printable(name), yesOrNo(name == all.Current), printable(strings.Join(p.Nodes, ",")),
+			yesOrNo(p.usesTLS()), cmp.Or(printable(p.User), "-"))
+	}
+	return a.printList(t.String(), items)
+}
+
+func yesOrNo(yes bool) string {
+	if yes {
+		return "yes"
+	}
+	return "no"
+}
