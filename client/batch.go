@@ -90,6 +90,23 @@ func (c *Client) AppendAtomic(ctx context.Context, batches ...PartitionBatch) ([
 }
 
 func (c *Client) appendBatches(ctx context.Context, s subject, batches []PartitionBatch) ([]Receipt, error) {
+	r, parse, err := atomicRequest(s, batches)
+	if err != nil {
+		return nil, newOpError(s, c.LeaderAddress(), ErrNotApplied, err)
+	}
+	receipts, err := do(ctx, c.lead, r, parse)
+	learnEnds(batches, receipts)
+	return receipts, err
+}
+
+func learnEnds(batches []PartitionBatch, receipts []Receipt) {
+	for i, r := range receipts {
+		batches[i].Partition.learnEnd(r.First + uint64(r.Count))
+	}
+}
+
+// atomicRequest returns the request that appends batches, and the parser of its response.
+func atomicRequest(s subject, batches []PartitionBatch) (*request, func([]byte) ([]Receipt, error), error) {
 	m := wire.BatchAppendRequest{Batches: make([]wire.AppendBatch, len(batches))}
 	counts := make([]int, len(batches))
 	for i, b := range batches {
@@ -104,14 +121,7 @@ func (c *Client) appendBatches(ctx context.Context, s subject, batches []Partiti
 		}
 	}
 	r, err := batchRequest(s, m)
-	if err != nil {
-		return nil, newOpError(s, c.LeaderAddress(), ErrNotApplied, err)
-	}
-	receipts, err := do(ctx, c.lead, r, parseReceipts(counts))
-	for i, r := range receipts {
-		batches[i].Partition.learnEnd(r.First + uint64(r.Count))
-	}
-	return receipts, err
+	return r, parseReceipts(counts), err
 }
 
 func batchRequest(s subject, m wire.BatchAppendRequest) (*request, error) {

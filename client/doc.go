@@ -28,7 +28,7 @@
 //
 // [Topic.Append] chooses the partition by the key, as Kafka's clients do. So the records of a key are in one partition,
 // and in order. [Topic.Producer] and [Topic.Tail] transfer the records of all partitions. [Client.AppendAtomic] appends
-// to several partitions, all or nothing; an [AtomicProducer] also retries that without duplicates. [Client.TailInOrder] reads
+// to several partitions, all or nothing; an [AtomicProducer] pipelines and retries such appends. [Client.TailInOrder] reads
 // several topics in the order in which their records were appended, and [Client.Log] returns the whole log.
 //
 // [Client.AlterTopics] changes how long records are kept, and [Partition.Trim] removes the first records of a

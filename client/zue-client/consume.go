@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bufio"
 	"bytes"
 	"cmp"
 	"context"
@@ -143,10 +142,10 @@ func (o *consumeOptions) wants(t *client.Tail) bool {
 }
 
 const (
-	// outputBuffer is the size of the buffer for records, in bytes.
-	outputBuffer = 256 << 10
+	// outputBuffer is the size of records, in bytes, from which on they are written.
+	outputBuffer = 64 << 10
 	// fetchBytes is the size of the records in one fetch.
-	fetchBytes = 4 << 20
+	fetchBytes = 2 << 20
 )
 
 // consumer is one run of consume or get.
@@ -154,7 +153,6 @@ type consumer struct {
 	app     *app
 	client  *client.Client
 	options consumeOptions
-	out     *bufio.Writer
 	printed uint64
 	read    atomic.Uint64 // records, also those that it does not print
 }
@@ -165,7 +163,7 @@ func (a *app) consume(ctx context.Context, s server, names []string, o consumeOp
 		return err
 	}
 	defer cl.Close()
-	c := &consumer{app: a, client: cl, options: o, out: bufio.NewWriterSize(a.stdout, outputBuffer)}
+	c := &consumer{app: a, client: cl, options: o}
 	open, release := whileRead(ctx, a.stdout)
 	defer release()
 	if !o.follow && !isRead(a.stdout) { // otherwise the bar would mix with the records
@@ -203,21 +201,31 @@ func (c *consumer) printTopics(ctx context.Context, names []string) error {
 // print prints the records of a source, and moves its ranges behind them. flushed may be nil; it is called before each wait for the
 // server and at the end, if all records before the ranges are written.
 func (c *consumer) print(ctx context.Context, src *source, flushed func() error) error {
-	flush := func() error {
-		if err := c.out.Flush(); err != nil || flushed == nil {
-			return outputError(err)
-		}
-		return flushed()
-	}
 	if c.printed == c.options.count {
 		return nil
+	}
+	var out []byte
+	var failed error // of the output
+	write := func() {
+		if len(out) > 0 && failed == nil {
+			_, failed = c.app.stdout.Write(out)
+		}
+		out = out[:0]
+	}
+	flush := func() error {
+		if write(); failed != nil || flushed == nil {
+			return outputError(failed)
+		}
+		return flushed()
 	}
 	var record recordtext.Record
 	err := c.scan(ctx, src, c.options.follow, flush, func(t *client.Tail, _ int, _ uint64) bool {
 		record = recordOf(t)
-		_, err := c.out.Write(c.options.format(c.out.AvailableBuffer(), &record)) // flush returns the error again
+		if out = c.options.format(out, &record); len(out) >= outputBuffer {
+			write()
+		}
 		c.printed++
-		return err == nil && c.printed < c.options.count
+		return failed == nil && c.printed < c.options.count
 	})
 	return cmp.Or(flush(), err) // the records that arrived before a failure are printed, too
 }

@@ -19,8 +19,8 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// produce appends its input in rounds. A round is one atomic request, with a batch for each of its partitions. One round is in
-// flight while the next is filled. So after a failure, the lines before the round are stored, and those after it are not.
+// produce appends its input in rounds. A round is one atomic request, with a batch for each of its partitions. Some rounds are in
+// flight while the next is filled. The lines before a round that fails are stored, and the lines after it are not.
 
 const (
 	// recordOverhead is at least the size of a record in a batch besides its key and value, and the same for a header.
@@ -50,8 +50,9 @@ func (r *round) keep(b []byte) []byte {
 
 // filler fills rounds, and passes them to the sender. It is the reader of the input, so that it knows when it waits for input.
 type filler struct {
-	input                io.Reader
-	rounds               chan<- *round // unbuffered: when the sender takes a round, it has finished the one before
+	input io.Reader
+	// When the sender takes a round, it has encoded the one before. It takes a partial round only if none is in flight.
+	full, partial        chan *round
 	filling, sent        *round
 	maxBytes, maxRecords int
 	eager                bool // do not wait for a full round
@@ -69,7 +70,7 @@ func (f *filler) Read(p []byte) (n int, err error) {
 	}()
 	if f.eager && len(f.filling.records) > 0 {
 		select {
-		case f.rounds <- f.filling:
+		case f.partial <- f.filling:
 			f.swap()
 		case <-done:
 		}
@@ -82,7 +83,7 @@ func (f *filler) Read(p []byte) (n int, err error) {
 // flush waits until the sender takes the round, unless that is empty.
 func (f *filler) flush() {
 	if len(f.filling.records) > 0 {
-		f.rounds <- f.filling
+		f.full <- f.filling
 		f.swap()
 	}
 }
@@ -126,10 +127,20 @@ type producer struct {
 	appender    *client.AtomicProducer
 	turn        int // the index of the next partition for records without keys
 	sorted      []client.Record
-	bodies      []byte
+	flights     []flight               // the rounds that are not complete, the oldest first
+	spare       [][]byte               // the bodies of complete rounds
+	submitted   uint64                 // records
 	stored      map[int]*storedRecords // by the index of the partition
 	storedLines uint64                 // lines 1 to storedLines are stored
 	unknownLine uint64                 // the lines after storedLines and up to this one may be stored
+}
+
+// flight is a round that was submitted.
+type flight struct {
+	batches             []client.PartitionBatch
+	bodies              []byte
+	records, inputBytes int
+	lastLine            uint64
 }
 
 // storedRecords describes the new records of a partition.
@@ -146,32 +157,27 @@ func (p *producer) run(ctx context.Context) error {
 	p.stored, p.turn = map[int]*storedRecords{}, rand.IntN(partitions)
 	reading, stop := context.WithCancel(ctx)
 	defer stop()
-	rounds, sendErr := make(chan *round), make(chan error)
-	go func() {
-		var err error
-		for r := range rounds {
-			if err == nil {
-				err = p.send(context.WithoutCancel(ctx), r)
-			}
-			if err != nil {
-				stop()
-			}
-		}
-		sendErr <- err
-	}()
 	f := &filler{
-		input: program.Interruptible(reading, p.app.stdin), rounds: rounds, filling: &round{}, sent: &round{},
+		input: program.Interruptible(reading, p.app.stdin), full: make(chan *round), partial: make(chan *round), filling: &round{}, sent: &round{},
 		maxBytes: p.options.batchBytes, maxRecords: math.MaxInt, eager: !p.options.conditional, now: time.Now().UnixMilli(),
 	}
 	if p.only == nil && partitions > wire.MaxAppendBatches {
 		f.maxRecords = wire.MaxAppendBatches
 	}
+	sendErr := make(chan error)
+	go func() {
+		err := p.sendAll(context.WithoutCancel(ctx), f.full, f.partial)
+		stop()
+		for range f.full { // after an error, the filler may still have a round
+		}
+		sendErr <- err
+	}()
 	stopProgress := p.app.startProgress("producing", "records", &p.records, &p.inputBytes)
 	err := p.fill(reading, f)
 	if err == nil || !p.options.conditional { // a conditional input that fits into a round is stored completely or not at all
 		f.flush()
 	}
-	close(rounds)
+	close(f.full)
 	if err != nil && ctx.Err() != nil {
 		err = errors.New("interrupted")
 	}
@@ -180,63 +186,108 @@ func (p *producer) run(ctx context.Context) error {
 	return p.report(err)
 }
 
-// send appends a round.
-func (p *producer) send(ctx context.Context, r *round) error {
+// sendAll appends rounds until full is closed, or one has failed.
+func (p *producer) sendAll(ctx context.Context, full, partial <-chan *round) (err error) {
+	for full != nil && err == nil {
+		takeFull, takePartial := full, partial
+		if len(p.flights) > 0 {
+			takePartial = nil
+		}
+		if len(p.flights) == client.MaxAtomicAppends {
+			takeFull = nil
+		}
+		select {
+		case r, open := <-takeFull:
+			if open {
+				err = p.submit(ctx, r)
+			} else {
+				full = nil
+			}
+		case r := <-takePartial:
+			err = p.submit(ctx, r)
+		case <-p.appender.Ready():
+			err = p.complete(ctx)
+		}
+	}
+	for len(p.flights) > 0 {
+		if failed := p.complete(ctx); err == nil || errors.Is(failed, client.ErrMaybeApplied) && !errors.Is(err, client.ErrMaybeApplied) {
+			err = failed
+		}
+	}
+	return err
+}
+
+func (p *producer) submit(ctx context.Context, r *round) error {
 	ctx, cancel := context.WithTimeout(ctx, p.app.timeout)
 	defer cancel()
-	batches, err := p.encode(r)
-	if err != nil {
+	f := flight{records: len(r.records), inputBytes: r.inputBytes, lastLine: r.lastLine}
+	if err := p.encode(r, &f); err != nil {
 		return err
 	}
-	receipts, err := p.appender.Append(ctx, batches...)
+	if err := p.appender.Submit(ctx, f.batches...); err != nil {
+		return err
+	}
+	p.flights, p.submitted = append(p.flights, f), p.submitted+uint64(f.records)
+	return nil
+}
+
+// complete waits for the oldest round in flight, and counts its records.
+func (p *producer) complete(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, p.app.timeout)
+	defer cancel()
+	f := p.flights[0]
+	p.flights = slices.Delete(p.flights, 0, 1)
+	receipts, err := p.appender.Complete(ctx)
 	if errors.Is(err, client.ErrMaybeApplied) {
-		p.unknownLine = r.lastLine
+		p.unknownLine = f.lastLine
 	}
 	if err != nil {
 		return err
 	}
 	for i, receipt := range receipts {
-		index := batches[i].Partition.Index()
+		index := f.batches[i].Partition.Index()
 		if p.stored[index] == nil {
 			p.stored[index] = &storedRecords{Partition: index, First: receipt.First}
 		}
 		p.stored[index].Records += uint64(receipt.Count)
 		p.stored[index].Last = receipt.First + uint64(receipt.Count) - 1
 	}
-	p.storedLines = r.lastLine
-	p.records.Add(uint64(len(r.records)))
-	p.inputBytes.Add(uint64(r.inputBytes))
+	p.storedLines, p.spare = f.lastLine, append(p.spare, f.bodies)
+	p.records.Add(uint64(f.records))
+	p.inputBytes.Add(uint64(f.inputBytes))
 	return nil
 }
 
-// encode returns a batch for each partition of a round, in the order of their first records.
-func (p *producer) encode(r *round) (batches []client.PartitionBatch, err error) {
+// encode gives a flight a batch for each partition of a round, in the order of their first records.
+func (p *producer) encode(r *round, f *flight) (err error) {
 	p.spread(r)
 	members := map[*client.Partition][]int32{} // the positions of each partition's records in the round
 	for i := 0; i < len(r.partitions); {
 		to := r.partitions[i]
 		positions := members[to]
 		if positions == nil {
-			batches = append(batches, client.PartitionBatch{Partition: to, Conditional: p.options.conditional, End: p.options.end + p.records.Load()})
+			f.batches = append(f.batches, client.PartitionBatch{Partition: to, Conditional: p.options.conditional, End: p.options.end + p.submitted})
 		}
 		for ; i < len(r.partitions) && r.partitions[i] == to; i++ {
 			positions = append(positions, int32(i))
 		}
 		members[to] = positions
 	}
-	p.bodies = p.bodies[:0]
-	for i := range batches {
+	if n := len(p.spare); n > 0 {
+		f.bodies, p.spare = p.spare[n-1][:0], p.spare[:n-1]
+	}
+	for i := range f.batches {
 		p.sorted = p.sorted[:0]
-		for _, position := range members[batches[i].Partition] {
+		for _, position := range members[f.batches[i].Partition] {
 			p.sorted = append(p.sorted, r.records[position])
 		}
-		start := len(p.bodies)
-		if p.bodies, err = batch.AppendCompressed(p.bodies, p.sorted, 0, p.options.codec); err != nil { // 0 keeps a timestamp of 0
-			return nil, err
+		start := len(f.bodies)
+		if f.bodies, err = batch.AppendCompressed(f.bodies, p.sorted, 0, p.options.codec); err != nil { // 0 keeps a timestamp of 0
+			return err
 		}
-		batches[i].Batch.Body = p.bodies[start:]
+		f.batches[i].Batch.Body = f.bodies[start:]
 	}
-	return batches, nil
+	return nil
 }
 
 // spread gives the records without a partition one, in equal and consecutive parts. So the log has them in the order of the input.
@@ -255,7 +306,9 @@ func (p *producer) spread(r *round) {
 			done++
 		}
 	}
-	p.turn += parts
+	if p.turn += parts; parts == maxSpread {
+		p.turn-- // the next round can be in flight together with this one only if they share a partition
+	}
 }
 
 // partialError is the error if not all lines of the input are stored.
