@@ -566,7 +566,7 @@ func TestTailOfTheWholeLog(t *testing.T) {
 		add([]*Topic{orders, users}[i%2], fmt.Sprint(i))
 	}
 	add(lost, "lost")
-	want[len(want)-1] = fmt.Sprintf("partition %d of a deleted topic: lost", lost.Partitions()[0].Number())
+	want[len(want)-1] = "a partition of a deleted topic: lost"
 	require.NoError(t, c.DeleteTopics(t.Context(), "lost"))
 	tail := c.Log().Tail(0, TailOptions{MaxBytes: 500})
 	defer tail.Close()

@@ -15,6 +15,7 @@ import (
 	"github.com/zue-log/zue/client/backup"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/progress"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/storage/vfs"
 )
 
@@ -138,10 +139,10 @@ func (a *app) readDamage(ctx context.Context, c *client.Client, damage *backup.D
 // reportBackup prints the result. The output of "backup -" is the archive, so the result goes to standard error.
 func (a *app) reportBackup(r backup.Result, to string) error {
 	if to == "-" {
-		a.warn("wrote %s, with all records before global offset %d", formatSize(r.Bytes), r.EndOffset)
+		a.warn("wrote %s, with all records before global offset %d", units.Size(r.Bytes), r.EndOffset)
 		return nil
 	}
-	text := fmt.Sprintf("%s: %s, of which %s are new, with all records before global offset %d\n", r.Path, formatSize(r.Bytes), formatSize(r.Copied), r.EndOffset)
+	text := fmt.Sprintf("%s: %s, of which %s are new, with all records before global offset %d\n", r.Path, units.Size(r.Bytes), units.Size(r.Copied), r.EndOffset)
 	for _, path := range r.Removed {
 		text += fmt.Sprintf("removed %s\n", path)
 	}

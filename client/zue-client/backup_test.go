@@ -18,7 +18,7 @@ func TestBackupCommand(t *testing.T) {
 	dir, tmp := filepath.Join(t.TempDir(), "backups"), t.TempDir()
 	var paths []string
 	for range 3 {
-		r := runCommand(t.Context(), nil, "backup", "127.0.0.1", port, dir, "--keep", "2", "--json")
+		r := runCommand(t.Context(), nil, "backup", "--nodes", "127.0.0.1:"+port, dir, "--keep", "2", "--json")
 		require.Equal(t, exitOK, r.code, r.stderr)
 		var result struct {
 			Path      string
@@ -33,10 +33,10 @@ func TestBackupCommand(t *testing.T) {
 	require.NoDirExists(t, paths[0])
 
 	archive := filepath.Join(tmp, "a.tar")
-	r := runCommand(t.Context(), nil, "backup", "127.0.0.1", port, archive)
+	r := runCommand(t.Context(), nil, "backup", "--nodes", "127.0.0.1:"+port, archive)
 	require.Equal(t, exitOK, r.code, r.stderr)
 	require.Contains(t, r.stdout, archive+": ")
-	r = runCommand(t.Context(), nil, "backup", "127.0.0.1", port, "-")
+	r = runCommand(t.Context(), nil, "backup", "--nodes", "127.0.0.1:"+port, "-")
 	require.Equal(t, exitOK, r.code, r.stderr)
 	require.Contains(t, r.stderr, "all records before global offset 3")
 	piped := filepath.Join(tmp, "b.tar")
@@ -55,21 +55,19 @@ func TestBackupCommand(t *testing.T) {
 	require.Equal(t, []string{archive, piped}, left, "no temporary files")
 
 	var stderr bytes.Buffer
-	require.Equal(t, exitFailed, run(t.Context(), []string{"backup", "127.0.0.1", port, "-"}, nil, brokenWriter{}, &stderr))
+	require.Equal(t, exitFailed, run(t.Context(), []string{"backup", "--nodes", "127.0.0.1:" + port, "-"}, nil, brokenWriter{}, &stderr))
 	require.Contains(t, stderr.String(), "disk full")
 }
 
 func TestWrongUsageOfBackup(t *testing.T) {
 	for args, want := range map[string]string{
-		"h 1":                     "missing: <directory>",
-		"h 1 d --keep 0":          "--keep 0: must be at least 1",
-		"h 1 x.tar --keep 2":      "--keep is for backups in a directory",
-		"h 1 - --keep 2":          "--keep is for backups in a directory",
-		"127.0.0.1:9000 d":        "must be two arguments",
-		"h 1 d --keep many":       "--keep many: must be a whole number",
-		"h 99999 d":               "port \"99999\"",
-		"h 1 d e":                 "too many arguments",
-		"h 1 d --keep 2 --bogus ": "unknown flag",
+		"":                    "missing: <directory>",
+		"d --keep 0":          "--keep 0: must be at least 1",
+		"x.tar --keep 2":      "--keep is for backups in a directory",
+		"- --keep 2":          "--keep is for backups in a directory",
+		"d --keep many":       "--keep many: must be a whole number",
+		"d e":                 "too many arguments",
+		"d --keep 2 --bogus ": "unknown flag",
 	} {
 		r := runCommand(t.Context(), nil, append([]string{"backup"}, strings.Fields(args)...)...)
 		require.Equal(t, exitUsage, r.code, args)

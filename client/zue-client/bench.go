@@ -14,6 +14,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -180,7 +181,7 @@ func (a *app) bench(ctx context.Context, s server, b bench) error {
 		return err
 	}
 	if all.err != nil {
-		return fmt.Errorf("%s failed, the first with: %w", count(all.failed, "request"), all.err)
+		return fmt.Errorf("%s failed, the first with: %w", units.Count(all.failed, "request"), all.err)
 	}
 	return ctx.Err()
 }
@@ -320,11 +321,11 @@ func (a *app) printBench(b bench, m *meter, took time.Duration) error {
 		loop = fmt.Sprintf("open loop, target %.0f records/s", b.Rate)
 	}
 	if b.Topics > 0 {
-		loop += ", " + count(b.Topics, "topic")
+		loop += ", " + units.Count(b.Topics, "topic")
 	}
-	t.add("work\t%s, %s, %s, pipeline %d, %s", b.Work, formatSize(b.Size), count(b.Clients, "client"), b.Pipeline, loop)
-	t.add("records\t%d in %s, %d failed", n, formatDuration(took), m.failed)
-	t.add("throughput\t%.0f records/s, %s/s", rate, formatSize(int64(rate*float64(b.Size))))
+	t.add("work\t%s, %s, %s, pipeline %d, %s", b.Work, units.Size(b.Size), units.Count(b.Clients, "client"), b.Pipeline, loop)
+	t.add("records\t%d in %s, %d failed", n, units.Duration(took), m.failed)
+	t.add("throughput\t%.0f records/s, %s/s", rate, units.Size(int64(rate*float64(b.Size))))
 	for _, q := range benchQuantiles {
 		t.add("p%v\t%v", q, time.Duration(m.times.ValueAtQuantile(q)).Round(time.Microsecond))
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
 )
 
 func (a *app) clusterCommand() *cobra.Command {
@@ -74,7 +75,7 @@ func (a *app) transfer(ctx context.Context, s server, node uint16) error {
 				break
 			}
 			if pause(ctx, electionPoll) != nil {
-				return fmt.Errorf("timed out after %s waiting for node %d to become leader; according to %s, the leader is %s", formatDuration(a.timeout), to, c.Address(), nodeOrNone(leader))
+				return fmt.Errorf("timed out after %s waiting for node %d to become leader; according to %s, the leader is %s", units.Duration(a.timeout), to, c.Address(), nodeOrNone(leader))
 			}
 		}
 		return a.print(fmt.Sprintf("node %d leads\n", to), map[string]any{"leader": to})

@@ -19,11 +19,16 @@ import (
 	"github.com/zue-log/zue/tests/wiretest"
 )
 
-// at runs a command against a server: before, its host and port, after.
-func at(t *testing.T, s *wiretest.Server, before, after string) result {
+// at runs a command on a server, with three lines of input.
+func at(t *testing.T, s *wiretest.Server, command, args string) result {
 	t.Helper()
-	args := append(strings.Fields(before), "127.0.0.1", s.Port())
-	return runCommand(t.Context(), strings.NewReader("1\n2\n3\n"), append(args, strings.Fields(after)...)...)
+	return lines(t, s, "1\n2\n3\n", command, strings.Fields(args)...)
+}
+
+// lines runs a command on a server, with standard input.
+func lines(t *testing.T, s *wiretest.Server, stdin, command string, args ...string) result {
+	t.Helper()
+	return runCommand(t.Context(), strings.NewReader(stdin), harness.ClientArgs(command, s.Address(), args...)...)
 }
 
 // fill appends records in entries of four.
@@ -59,8 +64,7 @@ func forge(t *testing.T, c *wiretest.Cluster, direct *client.Client, offset uint
 func TestAppendsGoToTheLeader(t *testing.T) {
 	c := wiretest.StartCluster(t, 3)
 	require.Equal(t, ok("0\n"), at(t, c.Nodes[2], "append", "k v"))
-	require.Equal(t, ok("1 3\n"), at(t, c.Nodes[1], "append", "--stdin"))
-	require.Equal(t, ok("4 6\n"), at(t, c.Nodes[1], "append", "--stdin --idempotent"))
+	require.Equal(t, ok("stored 3 records in default/0, at offsets 1 to 3\n"), at(t, c.Nodes[1], "produce", "default"))
 	got := at(t, c.Nodes[1], "bench", "--work produce --clients 2 --duration 20ms")
 	require.Equal(t, exitOK, got.code, got.stderr)
 	require.Equal(t, ok("1\n"), at(t, c.Nodes[2], "read", "1"))
@@ -68,7 +72,7 @@ func TestAppendsGoToTheLeader(t *testing.T) {
 	c.Lead(0) // an election
 	time.AfterFunc(200*time.Millisecond, func() { c.Lead(2) })
 	before := len(c.Nodes[0].Records())
-	require.Equal(t, ok(fmt.Sprintf("%d %d\n", before, before+2)), at(t, c.Nodes[0], "append", "--stdin"))
+	require.Equal(t, ok(fmt.Sprintf("stored 3 records in default/0, at offsets %d to %d\n", before, before+2)), at(t, c.Nodes[0], "produce", "default"))
 	require.Equal(t, exitOK, at(t, c.Nodes[0], "append", "k v").code)
 
 	c.Lead(0)
@@ -80,9 +84,9 @@ func TestAppendsGoToTheLeader(t *testing.T) {
 	}
 	require.Equal(t, exitFailed, got.code)
 	require.Regexp(t, "^zue-client: gave up after 2s: append to .*: not appended: context deadline exceeded; last error: not_leader: no leader is known\nhint: start more nodes: a leader needs most of them", got.stderr)
-	got = at(t, c.Nodes[0], "append", "--stdin --timeout 2s")
+	got = at(t, c.Nodes[0], "produce", "default --timeout 2s")
 	require.Equal(t, exitFailed, got.code)
-	require.Contains(t, got.stderr, "knows no leader")
+	require.Contains(t, got.stderr, "\nstored: no line\nnot stored: line 1 and later\n")
 }
 
 // The hint names a leader that this machine cannot reach, also if the timeout ends while a later attempt is in flight.
@@ -111,9 +115,9 @@ func TestNodeThatIsDown(t *testing.T) {
 	c := wiretest.StartCluster(t, 3)
 	fill(t, c, 1)
 	c.Nodes[2].Close()
-	others := "--node " + c.Nodes[1].Address() + " --node " + c.Nodes[0].Address()
+	others := "--nodes " + c.Nodes[1].Address() + "," + c.Nodes[0].Address()
 	for _, args := range [][2]string{
-		{"append", "k v"}, {"append", "--stdin"}, {"read", "0"}, {"status", ""},
+		{"append", "k v"}, {"produce", "default"}, {"consume", "default"}, {"read", "0"}, {"status", ""},
 		{"bench", "--work read --clients 1 --duration 5ms"}, {"cluster transfer", "1"}, {"cluster remove", "9"},
 	} {
 		got := at(t, c.Nodes[2], args[0], args[1]+" "+others)
@@ -123,13 +127,14 @@ func TestNodeThatIsDown(t *testing.T) {
 		require.Contains(t, got.stderr, "refused", args)
 	}
 	t.Setenv(nodesVariable, c.Nodes[1].Address()+", "+c.Nodes[0].Address())
-	require.Equal(t, exitOK, at(t, c.Nodes[2], "read", "0").code)
+	require.Equal(t, exitOK, runCommand(t.Context(), nil, "status").code)
+	require.Equal(t, exitFailed, at(t, c.Nodes[2], "append", "k v").code, "the variable may name another cluster")
 	t.Setenv(nodesVariable, "localhost")
-	got := at(t, c.Nodes[0], "read", "0")
+	got := runCommand(t.Context(), nil, "status")
 	require.Equal(t, exitUsage, got.code)
 	require.Contains(t, got.stderr, `ZUE_NODES "localhost": must be host:port`)
-	require.Equal(t, exitUsage, at(t, c.Nodes[0], "read", "0 --node h:0").code)
-	require.Equal(t, exitOK, at(t, c.Nodes[0], "read", "0 --node "+c.Nodes[1].Address()).code, "--node wins over ZUE_NODES")
+	require.Equal(t, exitUsage, at(t, c.Nodes[0], "read", "0 --nodes h:0").code)
+	require.Equal(t, exitOK, at(t, c.Nodes[0], "status", "").code, "--nodes wins over ZUE_NODES")
 }
 
 // fixed returns a survey of three healthy nodes, modified by change.
@@ -173,7 +178,7 @@ node  address        role      term  first  committed  end   lag  in sync  last 
 2     10.0.0.2:9001  follower  7     200    5000       5000  0    yes      240ms ago     0.2.0    1
 3     10.0.0.3:9001  follower  7     300    5000       5000  0    yes      360ms ago     0.2.0    1
 
-node 1 has 9000 bytes live, 700 bytes removed but still on disk
+node 1 has 8.8 KiB live, 700 B removed but still on disk
 `, string(sv.text(nil)))
 
 	sv = fixed(func(sv *survey) {
@@ -279,8 +284,8 @@ func TestStatusOfNodesWithOtherConfigurations(t *testing.T) {
 
 func TestStatusCheckStandalone(t *testing.T) {
 	port, _ := startServer(t)
-	require.Equal(t, exitOK, runCommand(t.Context(), nil, "status", "127.0.0.1", port, "--check").code)
-	for _, command := range []string{"cluster can-stop 127.0.0.1 %s 1", "cluster verify 127.0.0.1 %s"} {
+	require.Equal(t, exitOK, runCommand(t.Context(), nil, "status", "--nodes", "127.0.0.1:"+port, "--check").code)
+	for _, command := range []string{"cluster can-stop --nodes 127.0.0.1:%s 1", "cluster verify --nodes 127.0.0.1:%s"} {
 		got := runCommand(t.Context(), nil, strings.Fields(fmt.Sprintf(command, port))...)
 		require.Equal(t, exitFailed, got.code)
 		require.Contains(t, got.stderr, "this server is not part of a cluster")
@@ -306,10 +311,10 @@ func TestCanStopForEachReason(t *testing.T) {
 		}, nil},
 		{"an unknown node", 9, nil, []string{"node 9 is not in this cluster"}},
 		{"another node is down", 2, func(sv *survey) { down(sv, 3); replica(sv, 3).InSync = false }, []string{
-			"node 3 does not answer (connection refused): start it, or check its address", "node 3 is not in sync: lag 0 records, last contact 360 ms ago",
+			"node 3 does not answer (connection refused): start it, or check its address", "node 3 is not in sync: lag 0 records, last contact 360ms ago",
 			"without node 2, 1 of 3 voters would be in sync, and appends need 2"}},
 		{"another node lags", 2, func(sv *survey) { replica(sv, 3).InSync = false; *replica(sv, 3).Lag = 5000 }, []string{
-			"node 3 is not in sync: lag 5000 records, last contact 360 ms ago", "without node 2, 1 of 3 voters would be in sync, and appends need 2"}},
+			"node 3 is not in sync: lag 5000 records, last contact 360ms ago", "without node 2, 1 of 3 voters would be in sync, and appends need 2"}},
 		{"another node has an unknown lag", 2, func(sv *survey) { replica(sv, 3).InSync = false; replica(sv, 3).Lag = nil }, []string{
 			"node 3 is not in sync: its lag is unknown", "without node 2, 1 of 3 voters would be in sync, and appends need 2"}},
 		{"a large quorum", 2, func(sv *survey) { sv.Leader.Cluster.Quorum = 3 }, []string{"without node 2, 2 of 3 voters would be in sync, and appends need 3"}},
@@ -379,10 +384,10 @@ func TestChangesOfAClusterCommands(t *testing.T) {
 	got = at(t, c.Nodes[1], "cluster transfer", "2 --timeout 2s")
 	require.Equal(t, exitFailed, got.code)
 	require.Contains(t, got.stderr, "timed out after 2s waiting for node 2 to become leader; according to "+c.Nodes[1].Address()+", the leader is node 1")
-	for _, args := range []string{"cluster", "cluster status", "cluster remove 127.0.0.1 9000 0", "cluster add 127.0.0.1 9000 4", "cluster add 127.0.0.1 9000 4 host", "cluster remove 127.0.0.1 9000", "cluster verify 127.0.0.1 9000 --from 5 --to 5"} {
+	for _, args := range []string{"cluster", "cluster status", "cluster remove 0", "cluster add 4", "cluster add 4 host", "cluster remove", "cluster verify --from 5 --to 5"} {
 		got := runCommand(t.Context(), nil, strings.Fields(args)...)
 		require.Equal(t, exitUsage, got.code, args)
-		require.Contains(t, got.stderr, "127.0.0.1 9000", args)
+		require.Contains(t, got.stderr, "Examples:", args)
 	}
 }
 

@@ -18,6 +18,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -89,9 +90,9 @@ func (a *app) explain(ctx context.Context, err error) error {
 	case ctx.Err() != nil && errors.Is(err, context.Canceled):
 		return fmt.Errorf("interrupted: %w", err)
 	case errors.Is(err, context.DeadlineExceeded) && errors.As(err, new(*wire.Error)): // the server refused, and the client retried
-		return fmt.Errorf("gave up after %s: %w", formatDuration(a.timeout), err)
+		return fmt.Errorf("gave up after %s: %w", units.Duration(a.timeout), err)
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, client.ErrStalled), errors.Is(err, os.ErrDeadlineExceeded):
-		return fmt.Errorf("no answer for %s: %w", formatDuration(a.timeout), err)
+		return fmt.Errorf("no answer for %s: %w", units.Duration(a.timeout), err)
 	}
 	return err
 }
@@ -232,28 +233,4 @@ func atLeast(names ...string) cobra.PositionalArgs {
 	return func(_ *cobra.Command, args []string) error {
 		return program.CheckArgs(args[:min(len(args), len(names))], names...)
 	}
-}
-
-// exclusive returns an error if a flag is given together with one of the others.
-func exclusive(cmd *cobra.Command, flag string, others ...string) error {
-	for _, other := range others {
-		if given(cmd, flag) && given(cmd, other) {
-			return program.Usagef("--%s and --%s cannot be combined", flag, other)
-		}
-	}
-	return nil
-}
-
-// needs returns an error if a flag is given without another one.
-func needs(cmd *cobra.Command, flag, other string) error {
-	if given(cmd, flag) && !given(cmd, other) {
-		return program.Usagef("--%s: needs --%s", flag, other)
-	}
-	return nil
-}
-
-// given reports whether the command line sets a flag, and does not turn it off.
-func given(cmd *cobra.Command, flag string) bool {
-	on, notBool := cmd.Flags().GetBool(flag)
-	return cmd.Flags().Changed(flag) && (on || notBool != nil)
 }

@@ -31,6 +31,7 @@ func TestMain(m *testing.M) {
 	if os.Getenv(asCommand) != "" {
 		main()
 	}
+	_ = os.Setenv("XDG_CONFIG_HOME", "/nonexistent") // the tests must not use the profiles of the user
 	goleak.VerifyTestMain(m)
 }
 
@@ -97,12 +98,10 @@ func TestWrongUsageExitsWith2AndShowsAnExample(t *testing.T) {
 		want string
 	}{
 		{[]string{}, "missing: <command>"},
-		{[]string{"delete", "h", "1"}, `unknown command "delete": must be append, read, tail, status, doctor, topic, group, user, grant, revoke, cluster, backup or bench`},
+		{[]string{"delete", "h", "1"}, `unknown command "delete": must be append, backup, bench, cluster, completion, consume, doctor, get, grant, group, produce, profile, read, revoke, status, topic, transaction or user`},
 		{[]string{"append"}, "missing: <host> <port> <key> <value>"},
 		{[]string{"append", "h", "1", "k"}, "missing: <value>"},
 		{[]string{"append", "h", "1", "k", "v", "w"}, `too many arguments, from "w" on`},
-		{[]string{"append", "h", "1", "k", "v", "--stdin"}, "--stdin replaces <key> and <value>"},
-		{[]string{"append", "h", "--stdin"}, "missing: <port>"},
 		{[]string{"append", "", "1", "k", "v"}, `host "": must not be empty`},
 		{[]string{"append", "h", "0", "k", "v"}, `port "0": must be a number from 1 to 65535`},
 		{[]string{"append", "h", "65536", "k", "v"}, `port "65536"`},
@@ -119,16 +118,10 @@ func TestWrongUsageExitsWith2AndShowsAnExample(t *testing.T) {
 		{[]string{"read", "h", "1", "0", "--raw", "--json"}, "--raw and --json cannot be combined"},
 		{[]string{"read", "127.0.0.1:19700", "0"}, `"127.0.0.1:19700": must be two arguments: 127.0.0.1 19700`},
 		{[]string{"append", "[::1]:9000", "k", "v"}, "two arguments: ::1 9000"},
-		{[]string{"tail", "localhost:9000"}, "two arguments: localhost 9000"},
-		{[]string{"tail", "::1"}, "missing: <port>"},
-		{[]string{"read", "h", "1", "0", "--from", "2"}, "--from replaces <offset>"},
-		{[]string{"read", "h", "1", "--to", "2"}, "zue-client: --to: needs --from\n"},
-		{[]string{"read", "h", "1", "2", "--to", "2"}, "zue-client: --to: needs --from\n"},
-		{[]string{"read", "h", "1", "--from", "5", "--to", "3"}, "--to 3: must not be less than --from 5"},
-		{[]string{"append", "h", "1", "k", "v", "--batch-bytes", "5"}, "--batch-bytes: needs --stdin"},
 		{[]string{"append", "h", "1", "k", "v", "w"}, "write quotes around a key or value with spaces"},
-		{[]string{"read", "h", "1", "--from", "-5"}, "--from -5: must be a whole number, 0 or more"},
-		{[]string{"bench", "h", "1", "--rate", "x"}, "--rate x: must be a number"},
+		{[]string{"status", "localhost", "9000"}, "to name a node, write --nodes localhost:9000"},
+		{[]string{"completion", "csh"}, `shell "csh": must be bash, zsh or fish`},
+		{[]string{"bench", "--rate", "x"}, "--rate x: must be a number"},
 		{[]string{"read", "h", "1", "2", "3"}, "zue-client: too many arguments, from \"3\" on\n"},
 		{[]string{"read", "h", "1", "2", "--no-such"}, "zue-client: unknown flag: --no-such\n"},
 	} {
@@ -138,7 +131,7 @@ func TestWrongUsageExitsWith2AndShowsAnExample(t *testing.T) {
 			require.Empty(t, got.stdout)
 			require.Contains(t, got.stderr, "zue-client: ")
 			require.Contains(t, got.stderr, c.want)
-			require.Contains(t, got.stderr, "127.0.0.1 9000", "an example")
+			require.Contains(t, got.stderr, "Examples:\n  ", "an example")
 		})
 	}
 }
@@ -172,7 +165,7 @@ func TestServerRefusals(t *testing.T) {
 func TestRefusedConnection(t *testing.T) {
 	host, port := "127.0.0.1", strconv.Itoa(harness.FreePorts(t, 1)[0])
 	for _, args := range [][]string{
-		{"append", host, port, "k", "v"}, {"read", host, port, "0"}, {"append", host, port, "--stdin"},
+		{"append", host, port, "k", "v"}, {"read", host, port, "0"}, {"produce", "default", "-b", host + ":" + port}, {"group", "list", "-b", host + ":" + port},
 	} {
 		got := runCommand(t.Context(), strings.NewReader("line\n"), args...)
 		require.Equal(t, exitFailed, got.code)
@@ -184,22 +177,25 @@ func TestRefusedConnection(t *testing.T) {
 
 // TestServerThatDoesNotAnswer uses a timeout that suffices to connect on a busy machine.
 func TestServerThatDoesNotAnswer(t *testing.T) {
-	for _, c := range []struct{ args, want string }{
-		{"append k v", "no answer for 5s: append to %s: may have been appended"},
-		{"read 0", "no answer for 5s: read offset 0 from %s: "},
+	for _, c := range []struct {
+		command, args, want string
+		code                int
+	}{
+		{"append", "k v", "no answer for 5s: append to %s: may have been appended", exitMaybeApplied},
+		{"topic create", "orders", "no answer for 5s: create topic via %s: may have been applied", exitMaybeApplied},
+		{"grant", "ann read orders", "no answer for 5s: change user via %s: may have been applied", exitMaybeApplied},
+		{"read", "0", "no answer for 5s: read offset 0 from %s: ", exitFailed},
 	} {
-		t.Run(c.args, func(t *testing.T) {
+		t.Run(c.command, func(t *testing.T) {
 			t.Parallel()
 			s := wiretest.Start(t, wiretest.Options{Script: func(int, wire.Frame) *wiretest.Action {
 				return &wiretest.Action{Ignore: true}
 			}})
-			args := strings.Fields(c.args)
-			args = append([]string{args[0], "127.0.0.1", s.Port(), "--timeout", "5s"}, args[1:]...)
-			got := runCommand(t.Context(), nil, args...)
-			require.Equal(t, exitFailed, got.code)
+			got := at(t, s, c.command, c.args+" --timeout 5s")
+			require.Equal(t, c.code, got.code)
 			require.Empty(t, got.stdout)
 			require.Contains(t, got.stderr, fmt.Sprintf(c.want, s.Address()))
-			require.Equal(t, args[0] == "append", strings.Contains(got.stderr, "before you append again"))
+			require.Equal(t, c.command == "append", strings.Contains(got.stderr, "before you append again"))
 		})
 	}
 }
@@ -209,7 +205,7 @@ func TestServerThatHangsUp(t *testing.T) {
 		return &wiretest.Action{ApplyAndHang: true}
 	}})
 	got := runCommand(t.Context(), nil, "append", "127.0.0.1", s.Port(), "k", "v")
-	require.Equal(t, exitFailed, got.code)
+	require.Equal(t, exitMaybeApplied, got.code)
 	require.Contains(t, got.stderr, "may have been appended")
 	require.Len(t, s.Records(), 1)
 }
@@ -221,7 +217,7 @@ func TestPortOfAnotherProgram(t *testing.T) {
 	for _, args := range []string{"read 0", "append k v"} {
 		command, rest, _ := strings.Cut(args, " ")
 		got := runCommand(t.Context(), nil, append([]string{command, "127.0.0.1", s.Port()}, strings.Fields(rest)...)...)
-		require.Equal(t, exitFailed, got.code)
+		require.NotEqual(t, exitOK, got.code)
 		require.Contains(t, got.stderr, "hint: check the port: another program may be listening on it")
 	}
 }
@@ -238,23 +234,23 @@ func TestFailureToPrintTheResult(t *testing.T) {
 		want    string
 	}{
 		{"append", []string{"k", "v"}, "the record is stored at offset 0, but printing the offset failed: disk full"},
-		{"append", []string{"--stdin"}, "all 1 lines are stored, at offset 1, but printing the offsets failed: disk full"},
+		{"produce", []string{"default"}, "stored 1 record in default/0, at offset 1, but: print the result: disk full"},
+		{"consume", []string{"default"}, "disk full"},
 		{"read", []string{"0"}, "print the record: disk full"},
 	} {
 		var stderr bytes.Buffer
-		args := append([]string{c.command, "127.0.0.1", s.Port()}, c.args...)
+		args := harness.ClientArgs(c.command, s.Address(), c.args...)
 		require.Equal(t, exitFailed, run(t.Context(), args, strings.NewReader("line"), brokenWriter{}, &stderr))
 		require.Contains(t, stderr.String(), c.want)
 	}
 }
 
 func TestIPv6Hosts(t *testing.T) {
-	a := &app{timeout: defaultTimeout}
 	for host, want := range map[string]string{
 		"::1": "[::1]:9001", "[::1]": "[::1]:9001", "localhost": "localhost:9001", "fe80::1%eth0": "[fe80::1%eth0]:9001",
 	} {
-		s, err := a.parseServer(t.Context(), host, "09001")
+		address, err := parseAddress(host, "09001")
 		require.NoError(t, err)
-		require.Equal(t, want, s.address())
+		require.Equal(t, want, address)
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
 )
 
 func (a *app) doctorCommand() *cobra.Command {
@@ -43,7 +44,7 @@ func (a *app) doctor(ctx context.Context, s server) error {
 		fmt.Fprintf(&text, "%s\n", f.Text)
 	}
 	if len(found) == 0 {
-		fmt.Fprintf(&text, "no problems found on %s\n", count(len(sv.Nodes), "node"))
+		fmt.Fprintf(&text, "no problems found on %s\n", units.Count(len(sv.Nodes), "node"))
 	}
 	err = a.print(text.String(), map[string]any{"problems": append([]health.Problem{}, found...)})
 	if err == nil && len(found) > 0 && found[0].Urgent {

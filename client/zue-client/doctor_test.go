@@ -38,7 +38,7 @@ func TestExamine(t *testing.T) {
 		{func(sv *survey) { sv.Nodes[2].Status.Version = "0.1.9" }, false, "the version differs: 0.1.9 on node 3; 0.2.0 on node 1, 2: install the same release on all nodes"},
 		{func(sv *survey) { sv.Nodes[2].Status.Host.Settings = map[string]string{"sync": "never"} }, false, "--sync differs: always on node 1, 2; never on node 3: use the same value on all nodes"},
 		{func(sv *survey) { sv.Nodes[2].Status.Host.Settings["quorum in cluster.conf"] = "3" }, false, "quorum in cluster.conf differs: 3 on node 3; not set on node 1, 2: use the same value on all nodes"},
-		{func(sv *survey) { sv.Nodes[1].Status.Host.Now -= 3600_000 }, false, "the clocks of the nodes differ by 1h0m0s: set up a time service such as chrony on all of them"},
+		{func(sv *survey) { sv.Nodes[1].Status.Host.Now -= 3600_000 }, false, "the clocks of the nodes differ by 1h: set up a time service such as chrony on all of them"},
 		{func(sv *survey) {
 			sv.Leader.Cluster.Replicas[0].InSync, sv.Leader.Cluster.Replicas[0].Lag = false, &lag
 		}, false, "node 2 lacks 5000 records: if this lasts, look at its disk and its network"},
@@ -68,9 +68,9 @@ func TestExamineTransactions(t *testing.T) {
 		return wire.TransactionsStatus{Oldest: &wire.OpenTransaction{ID: id, AgeSeconds: seconds, TimeoutSeconds: 3600, Partitions: 2}}
 	}
 	require.Empty(t, examine(open("flink-0-7", 660)))
-	require.Equal(t, `transaction "flink-0-7" has been open for 16m0s, with a timeout of 1h0m0s, and holds back the readers of 2 partitions: `+
-		`restart its application, or discard its records with "zue-client transaction abort one 9001 flink-0-7"`, examine(open("flink-0-7", 960)))
-	require.Contains(t, examine(open("a; reboot", 960)), `abort one 9001 <id>"`)
+	require.Equal(t, `transaction "flink-0-7" has been open for 16m, with a timeout of 1h, and holds back the readers of 2 partitions: `+
+		`restart its application, or discard its records with "zue-client transaction abort flink-0-7 --nodes one:9001"`, examine(open("flink-0-7", 960)))
+	require.Contains(t, examine(open("a; reboot", 960)), `abort <id> --nodes one:9001"`)
 	require.Contains(t, examine(open("", 960)), "zue-client transaction list")
 
 	require.Empty(t, examine(wire.TransactionsStatus{AbortedRanges: 30, MaxAbortedRanges: 100}))

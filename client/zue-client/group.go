@@ -11,6 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/zue-log/zue/internal/units"
 )
 
 func (a *app) groupCommand() *cobra.Command {
@@ -136,7 +138,7 @@ func (a *app) describeGroup(ctx context.Context, c *kadm.Client, args []string) 
 	}
 	var t table
 	var items []any
-	t.add("%s has %s, and is in the state %s\n\ntopic\tpartition\tcommitted\tend\tlag\tmember", printable(g.Group), count(len(g.Members), "member"), g.State)
+	t.add("%s has %s, and is in the state %s\n\ntopic\tpartition\tcommitted\tend\tlag\tmember", printable(g.Group), units.Count(len(g.Members), "member"), g.State)
 	for _, l := range g.Lag.Sorted() {
 		p := groupPartition{Topic: l.Topic, Partition: l.Partition, Committed: l.Commit.At, End: l.End.Offset, Lag: l.Lag}
 		if l.Member != nil {

@@ -18,6 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
 )
 
 // resetOptions are the flags of "group reset". Exactly one of the first four is set.
@@ -84,7 +85,7 @@ func (o *resetOptions) check(cmd *cobra.Command) error {
 
 // toTime returns the time of --to, if it is one.
 func (o *resetOptions) toTime() (time.Time, bool) {
-	t, err := parseTime(o.to)
+	t, err := units.ParseTime(o.to)
 	return t, err == nil && o.to != "0" // which is also a duration
 }
 

@@ -1,37 +1,135 @@
 package main
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/zue-log/zue/tests/harness"
 )
 
-func TestGroupCommands(t *testing.T) {
-	port, _ := startServer(t, "a", "b", "c")
-	run := func(args ...string) result {
-		return runCommand(t.Context(), nil, append([]string{"group", args[0], "127.0.0.1", port}, args[1:]...)...)
-	}
-	require.Equal(t, ok("GROUP  STATE  MEMBERS  LAG\n"), run("list"))
+// commitOffset commits an offset in the topic default.
+func commitOffset(t *testing.T, port, group string, offset int64) {
 	c, err := kgo.NewClient(kgo.SeedBrokers("127.0.0.1:" + port))
 	require.NoError(t, err)
 	defer c.Close()
 	offsets := kadm.Offsets{}
-	offsets.AddOffset("default", 0, 1, -1)
-	require.NoError(t, kadm.NewClient(c).CommitAllOffsets(t.Context(), "billing", offsets))
+	offsets.AddOffset("default", 0, offset, -1)
+	require.NoError(t, kadm.NewClient(c).CommitAllOffsets(t.Context(), group, offsets))
+}
 
-	require.Equal(t, ok("GROUP    STATE  MEMBERS  LAG\nbilling  Empty  0        2\n"), run("list"))
-	got := run("describe", "billing")
-	require.Equal(t, []string{"default", "0", "1", "3", "2"}, strings.Fields(strings.Split(got.stdout, "\n")[3]), got.stdout)
-	for to, lag := range map[string]string{"earliest": "3", "latest": "0", "2": "1", "2001-01-01T00:00:00Z": "3"} {
-		require.Equal(t, ok("reset 1 partitions of default\n"), run("reset", "billing", "default", "--to", to))
-		require.Equal(t, ok(`{"group":"billing","state":"Empty","members":0,"lag":`+lag+"}\n"), run("list", "--json"), to)
+// runOn returns a function that runs a line of arguments on a server.
+func runOn(t *testing.T, port string) func(stdin, line string) result {
+	return func(stdin, line string) result {
+		return runCommand(t.Context(), strings.NewReader(stdin), append(strings.Fields(line), "--nodes", "127.0.0.1:"+port)...)
 	}
-	got = run("reset", "billing", "default", "--to", "soon")
-	require.Contains(t, got.stderr, `--to "soon": must be earliest, latest, an offset, or a time`)
-	require.Equal(t, ok("deleted group billing\n"), run("delete", "billing"))
-	require.Equal(t, result{exitFailed, "", "zue-client: group \"billing\" does not exist\n"}, run("describe", "billing"))
-	require.Equal(t, exitUsage, run("dance").code)
+}
+
+func TestGroupCommands(t *testing.T) {
+	port, _ := startServer(t, "a", "b", "c")
+	run := runOn(t, port)
+	require.Equal(t, ok("group  state  members  lag\n"), run("", "group list"))
+	commitOffset(t, port, "billing", 1)
+	require.Equal(t, ok("group    state  members  lag\nbilling  Empty  0        2\n"), run("", "group ls"))
+	require.Equal(t, ok(`billing has 0 members, and is in the state Empty
+
+topic    partition  committed  end  lag  member
+default  0          1          3    2    -
+`), run("", "group describe billing"))
+	require.Contains(t, run("", "group delete billing --topic other").stderr, `it has no offsets in topic "other"`)
+	require.Equal(t, ok("deleted the offsets of group billing in topic default\n"), run("", "group delete billing --topic default"))
+	require.Equal(t, ok("a\nb\nc\n"), run("", "consume default --group billing"))
+	require.Equal(t, ok("deleted group billing\n"), run("", "group rm billing"))
+	for _, command := range []string{"describe", "delete"} {
+		require.Equal(t, result{exitFailed, "", "zue-client: group \"billing\" does not exist\n"}, run("", "group "+command+" billing"))
+	}
+	require.Equal(t, exitUsage, run("", "group dance").code)
+}
+
+func TestGroupReset(t *testing.T) {
+	port, _ := startServer(t, "a", "b", "c")
+	run := runOn(t, port)
+	require.Equal(t, exitOK, run("", "topic create orders -p 2").code)
+	require.Equal(t, exitOK, run(strings.Repeat("v\n", 200), "produce orders").code)
+	require.Equal(t, exitOK, run("", "topic trim orders -p 1 --before 10 -y").code)
+	require.Equal(t, result{exitFailed, "", "zue-client: group \"g\" does not exist; --create creates it\n"}, run("", "group reset g orders --to 50"))
+	require.Equal(t, ok("topic   partition  old  new\norders  0          -    50\norders  1          -    50\n"), run("", "group reset g orders --to 50 --create"))
+	commitOffset(t, port, "other", 2)
+
+	// Each case starts where the one before has ended, unless that was a dry run.
+	for _, c := range []struct{ stdin, args, want string }{
+		{"", "--to earliest --dry-run", "orders 0 50 0 orders 1 50 10"},
+		{"", "--to latest -p 1", "orders 1 50 100"},
+		{"", "--shift -60", "orders 0 50 0 orders 1 100 40"},
+		{"", "--shift 9223372036854775807", "orders 0 0 100 orders 1 40 100"},
+		{"", "--to 1h", "orders 0 100 0 orders 1 100 10"},
+		{"", "--to 2100-01-01T00:00:00Z", "orders 0 0 100 orders 1 10 100"},
+		{"", "orders --to 0 -p 0", "orders 0 100 0"},
+		{"", "--to-group other", "default 0 - 2"},
+		{"orders 0 7\n\ndefault,0,3\n", "--to-file -", "default 0 2 3 orders 0 0 7"},
+		{"orders 0 8\ndefault 0 1\n", "orders --to-file -", "orders 0 7 8"},
+	} {
+		got := run(c.stdin, "group reset g "+c.args)
+		require.Equal(t, exitOK, got.code, got.stderr)
+		require.Equal(t, "topic partition old new "+c.want, strings.Join(strings.Fields(got.stdout), " "), c.args)
+	}
+	before := run("", "group describe g")
+	for _, c := range []struct {
+		stdin, args, want string
+		code              int
+	}{
+		{"", "orders --to 500", "nothing was changed: offset 500 of orders/0: must be between its first offset, 0, and its end, 100", exitFailed},
+		{"", "orders --to 5", "offset 5 of orders/1: must be between its first offset, 10,", exitFailed},
+		{"orders 0 1\norders 1 101", "--to-file -", "offset 101 of orders/1", exitFailed},
+		{"orders 2 1", "--to-file -", `topic "orders" has no partition 2`, exitFailed},
+		{"orders 0", "--to-file -", "line 1: must be a topic, a partition and an offset", exitFailed},
+		{"", "orders --to latest -p 2", `topic "orders" has no partition 2`, exitFailed},
+		{"", "lost --to latest", `topic "lost" does not exist`, exitFailed},
+		{"", "--to-group none", `group "none" does not exist`, exitFailed},
+		{"", "orders --to-group other", "there is no offset for these partitions", exitFailed},
+		{"", "--to soon", `--to "soon": must be earliest, latest, an offset`, exitUsage},
+		{"", "--to 1 --shift 1", "needs exactly one of", exitUsage},
+		{"", "orders", "needs exactly one of", exitUsage},
+	} {
+		got := run(c.stdin, "group reset g "+c.args)
+		require.Equal(t, c.code, got.code, c.args)
+		require.Contains(t, got.stderr, c.want)
+	}
+	require.Equal(t, before, run("", "group describe g"))
+}
+
+// Two members share the partitions, and print each record once.
+func TestConsumeInAGroup(t *testing.T) {
+	port, _ := startServer(t)
+	run := runOn(t, port)
+	require.Equal(t, exitOK, run("", "topic create orders -p 2").code)
+	require.Equal(t, exitOK, run("1\n2\n3\n4\n", "produce orders").code)
+	require.Equal(t, ok("1\n"), run("", "consume orders -g g -n 1"))
+	first := follow(t, "127.0.0.1:"+port, "orders -g g")
+	first.await("2\n3\n4\n")
+	require.Contains(t, run("", "group reset g --to earliest").stderr, `group "g" has members: stop them first`)
+	second := follow(t, "127.0.0.1:"+port, "orders -g g")
+	shows := func(text string) {
+		harness.Eventually(t, text, func() error {
+			if out := run("", "group list --json").stdout; !strings.Contains(out, text) {
+				return errors.New(out)
+			}
+			return nil
+		})
+	}
+	shows(`"state":"Stable","members":2`)
+	require.Equal(t, exitOK, run("5\n6\n", "produce orders").code)
+	shows(`"lag":0`)
+	first.stop()
+	second.stop()
+	require.Contains(t, []string{"2\n3\n4\n5\n 6\n", "2\n3\n4\n6\n 5\n"}, first.stdout.String()+" "+second.stdout.String())
+	require.Equal(t, ok(""), run("", "consume orders -g g"))
+
+	commitOffset(t, port, "ahead", 9)
+	require.Contains(t, run("", "consume default -g ahead").stderr, `group "ahead" has committed offset 9, but default/0 ends at offset 0`)
+	require.Contains(t, run("", "consume lost -g g").stderr, `topic "lost" does not exist`)
 }

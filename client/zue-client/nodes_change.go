@@ -14,6 +14,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -319,7 +320,7 @@ func (a *app) remove(ctx context.Context, s server, nodes []uint16) error {
 			state = fmt.Sprintf("the leader, node %d, is still changing the membership", sv.Leader.Cluster.Node)
 		}
 		if w.same(state) > w.patience {
-			return fmt.Errorf("remove nodes %s: not complete after %s: %s. Run the command again", numberList(nodes), formatDuration(w.patience), state)
+			return fmt.Errorf("remove nodes %s: not complete after %s: %s. Run the command again", numberList(nodes), units.Duration(w.patience), state)
 		}
 		if err := pause(ctx, changePoll); err != nil {
 			return fmt.Errorf("remove nodes %s: %s: %w", numberList(nodes), state, err)

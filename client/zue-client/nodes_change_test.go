@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"testing"
@@ -35,7 +34,7 @@ func TestAddReplaceRemove(t *testing.T) {
 	third, gone := startNewNode(t, 3)
 	cluster := func(command string, args ...string) result {
 		t.Helper()
-		return runCommand(t.Context(), nil, append([]string{"cluster", command, "127.0.0.1", port}, args...)...)
+		return runCommand(t.Context(), nil, append([]string{"cluster", command, "--nodes", "127.0.0.1:" + port}, args...)...)
 	}
 	for range 2 {
 		got := cluster("add", "2", second)
@@ -71,13 +70,11 @@ func TestReplaceFirstNode(t *testing.T) {
 	port, first := startServer(t, "a")
 	second, _ := startNewNode(t, 2)
 	third, _ := startNewNode(t, 3)
-	require.Equal(t, exitOK, runCommand(t.Context(), nil, "cluster", "add", "127.0.0.1", port, "2", second).code)
-	require.Equal(t, exitOK, runCommand(t.Context(), nil, "cluster", "add", "127.0.0.1", port, "3", third).code)
+	require.Equal(t, exitOK, runCommand(t.Context(), nil, "cluster", "add", "--nodes", "127.0.0.1:"+port, "2", second).code)
+	require.Equal(t, exitOK, runCommand(t.Context(), nil, "cluster", "add", "--nodes", "127.0.0.1:"+port, "3", third).code)
 	require.NoError(t, first.Stop(t.Context()))
 	fresh, _ := startNewNode(t, 1)
-	host, port, err := net.SplitHostPort(second)
-	require.NoError(t, err)
-	require.Equal(t, ok("node 1 has joined; voters: 1, 2, 3\n"), runCommand(t.Context(), nil, "cluster", "replace", host, port, "1", fresh))
+	require.Equal(t, ok("node 1 has joined; voters: 1, 2, 3\n"), runCommand(t.Context(), nil, "cluster", "replace", "--nodes", second, "1", fresh))
 }
 
 // The commands say why a node cannot join.
@@ -92,14 +89,14 @@ func TestAddFails(t *testing.T) {
 		{"add", "3", second, "the server at " + second + " is node 2: check the address"},
 		{"replace", "2", second, "node 2 is not in the cluster: use \"cluster add\" for a new node"},
 	} {
-		got := runCommand(t.Context(), nil, "cluster", c.command, "127.0.0.1", port, c.id, c.address)
+		got := runCommand(t.Context(), nil, "cluster", c.command, "--nodes", "127.0.0.1:"+port, c.id, c.address)
 		require.Equal(t, exitFailed, got.code, c)
 		require.Contains(t, got.stderr, c.want)
 	}
 	require.Equal(t, "standalone", first.Status().Role, fmt.Sprintf("%+v", first.Status().Cluster))
 
 	secret, _ := startNewNode(t, 2, []byte("secret")...)
-	got := runCommand(t.Context(), nil, "cluster", "add", "127.0.0.1", port, "2", secret, "--timeout", "2s")
+	got := runCommand(t.Context(), nil, "cluster", "add", "--nodes", "127.0.0.1:"+port, "2", secret, "--timeout", "2s")
 	require.Equal(t, exitFailed, got.code)
 	require.Contains(t, got.stderr, "node 2 has not joined: node 1, the leader, cannot connect to it (node 2 has a cluster secret, but node 1 has none: give all nodes the same secret)")
 }
@@ -112,7 +109,7 @@ func TestAddGivesUpWithoutCluster(t *testing.T) {
 	defer cancel()
 	ended := make(chan result, 1)
 	go func() {
-		ended <- runCommand(ctx, nil, "cluster", "add", "127.0.0.1", port, "2", neverJoins, "--timeout", "2s")
+		ended <- runCommand(ctx, nil, "cluster", "add", "--nodes", "127.0.0.1:"+port, "2", neverJoins, "--timeout", "2s")
 	}()
 	require.Eventually(t, func() bool { return len(first.Status().Cluster.Nodes) == 2 }, time.Minute, time.Millisecond)
 	require.NoError(t, first.Stop(t.Context()))

@@ -110,3 +110,11 @@ func whileRead(ctx context.Context, w io.Writer) (_ context.Context, release fun
 		}
 	})
 }
+
+// span returns text such as "line 3" or "lines 3 to 5".
+func span(unit string, from, to uint64) string {
+	if from == to {
+		return fmt.Sprintf("%s %d", unit, from)
+	}
+	return fmt.Sprintf("%ss %d to %d", unit, from, to)
+}

@@ -17,6 +17,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/recordtext"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -126,7 +127,7 @@ func (o *produceOptions) read(cmd *cobra.Command) (err error) {
 	case flags.Changed("file") && o.file == "":
 		return program.Usagef(`--file "": must not be empty`)
 	case flags.Changed("batch-bytes") && (o.batchBytes < 1 || o.batchBytes > maxBatchBytes):
-		return program.Usagef("--batch-bytes %d: must be between 1 and %s", o.batchBytes, exactSize(maxBatchBytes))
+		return program.Usagef("--batch-bytes %d: must be between 1 and %s", o.batchBytes, units.ExactSize(maxBatchBytes))
 	case o.partition < 0:
 		return program.Usagef("--partition %d: must be 0 or more", o.partition)
 	case !flags.Changed("partition"):
@@ -196,7 +197,10 @@ func (p *producer) fill(ctx context.Context, f *filler) error {
 			return err
 		}
 		f.line = 1
-		return f.add(&client.Record{Timestamp: f.now, Key: o.key, Value: value, Headers: o.headers}, p.only, 0)
+		if err := f.add(&client.Record{Timestamp: f.now, Key: o.key, Value: value, Headers: o.headers}, p.only, 0); err != nil {
+			return fmt.Errorf("%s: %w", o.file, err)
+		}
+		return nil
 	}
 	limit := wire.MaxRecord
 	if o.json {
@@ -221,7 +225,7 @@ func (p *producer) fill(ctx context.Context, f *filler) error {
 	return ctx.Err()
 }
 
-var errTooLarge = fmt.Errorf("is too long: a record must be smaller than %s", formatSize(wire.MaxBatchBody))
+var errTooLarge = fmt.Errorf("too long: a record must be smaller than %s", units.Size(wire.MaxBatchBody))
 
 // readValue returns the value for --file, or nil for --tombstone.
 func (o *produceOptions) readValue(stdin io.Reader) ([]byte, error) {
@@ -237,11 +241,7 @@ func (o *produceOptions) readValue(stdin io.Reader) ([]byte, error) {
 		defer file.Close()
 		input = file
 	}
-	value, err := io.ReadAll(io.LimitReader(input, wire.MaxRecord+1))
-	if len(value) > wire.MaxRecord {
-		err = fmt.Errorf("%s %w", o.file, errTooLarge)
-	}
-	return value, err
+	return io.ReadAll(io.LimitReader(input, wire.MaxBatchBody)) // with this length, the record is too long
 }
 
 // addLine adds the record in a line, which has size bytes in the input.

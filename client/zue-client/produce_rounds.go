@@ -15,6 +15,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -338,7 +339,7 @@ func (p *producer) report(failure error) error {
 	} else if n > 1 {
 		where = fmt.Sprintf(" in %d partitions of %s", n, result.Topic)
 	}
-	text := "stored " + count(result.Records, "record") + where
+	text := "stored " + units.Count(result.Records, "record") + where
 	if failure == nil {
 		if err := p.app.print(text+"\n", result); err != nil {
 			return fmt.Errorf("%s, but: %v", text, err) // not wrapped: a closed output must not hide this message

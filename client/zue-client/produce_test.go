@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"testing/iotest"
@@ -15,13 +16,28 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/tests/harness"
 	"github.com/zue-log/zue/tests/wiretest"
 )
 
-// appendLines appends each line in its own request, so that a test can choose its result.
-func appendLines(t *testing.T, s *wiretest.Server, stdin io.Reader, flags ...string) result {
+// produceLines appends each line in its own request, so that a test can choose its result.
+func produceLines(t *testing.T, s *wiretest.Server, stdin io.Reader, flags ...string) result {
 	t.Helper()
-	return runCommand(t.Context(), stdin, append([]string{"append", "127.0.0.1", s.Port(), "--stdin", "--batch-bytes", "1"}, flags...)...)
+	return runCommand(t.Context(), stdin, harness.ClientArgs("produce default --batch-bytes 1", s.Address(), flags...)...)
+}
+
+// onLines starts a server that calls action for each attempt to append a batch, with the number of its first line.
+func onLines(t *testing.T, action func(line int) *wiretest.Action) *wiretest.Server {
+	return wiretest.Start(t, wiretest.Options{Script: func(_ int, f wire.Frame) *wiretest.Action {
+		if f.Type != wire.TypeBatchAppendRequest {
+			return nil
+		}
+		m, err := wire.Parse[wire.BatchAppendRequest](f.Payload)
+		require.NoError(t, err)
+		h, err := batch.ParseHeader(m.Batches[0].Body)
+		require.NoError(t, err)
+		return action(int(h.BaseSequence) + 1)
+	}})
 }
 
 func values(s *wiretest.Server) []string {
@@ -32,197 +48,230 @@ func values(s *wiretest.Server) []string {
 	return values
 }
 
-func TestStdinAppendsEveryLine(t *testing.T) {
+// numbers returns lines with the numbers 1 to n.
+func numbers(n int) string {
+	var b strings.Builder
+	for i := range n {
+		fmt.Fprintln(&b, i+1)
+	}
+	return b.String()
+}
+
+func TestProduceAppendsEveryLine(t *testing.T) {
 	for _, c := range []struct {
-		name, input string
-		want        []string
-		plain, json string
+		input  string
+		want   []string
+		stdout string
 	}{
-		{"empty", "", nil, "", `{"records":0,"first_offset":null,"last_offset":null}`},
-		{"one", "one\n", []string{"one"}, "0 0\n", `{"records":1,"first_offset":0,"last_offset":0}`},
-		{"no line feed at the end", "one\ntwo", []string{"one", "two"}, "0 1\n", `{"records":2,"first_offset":0,"last_offset":1}`},
-		{"empty lines", "\n\none\n\n", []string{"", "", "one", ""}, "0 3\n", `{"records":4,"first_offset":0,"last_offset":3}`},
-		{"carriage returns", "one\r\n\r\n", []string{"one\r", "\r"}, "0 1\n", `{"records":2,"first_offset":0,"last_offset":1}`},
-		{"any bytes", "\xff\x00\n-\n", []string{"\xff\x00", "-"}, "0 1\n", `{"records":2,"first_offset":0,"last_offset":1}`},
+		{"", nil, "stored 0 records in default\n"},
+		{"one\n", []string{"one"}, "stored 1 record in default/0, at offset 0\n"},
+		{"\n\r\n\xff\x00\nlast", []string{"", "\r", "\xff\x00", "last"}, "stored 4 records in default/0, at offsets 0 to 3\n"},
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			s := wiretest.Start(t, wiretest.Options{ReplyChunk: 5})
-			require.Equal(t, ok(c.plain), appendLines(t, s, strings.NewReader(c.input)))
-			require.Equal(t, c.want, values(s))
-			for _, r := range s.Records() {
-				require.Nil(t, r.Key)
-			}
-			s = wiretest.Start(t, wiretest.Options{})
-			require.Equal(t, ok(c.json+"\n"), appendLines(t, s, iotest.OneByteReader(strings.NewReader(c.input)), "--json"))
-			require.Equal(t, c.want, values(s))
-		})
+		s := wiretest.Start(t, wiretest.Options{ReplyChunk: 5})
+		require.Equal(t, ok(c.stdout), produceLines(t, s, iotest.OneByteReader(strings.NewReader(c.input))))
+		require.Equal(t, c.want, values(s))
+		require.Equal(t, ok(strings.Repeat("-1", len(c.want))), at(t, s, "consume", "default -f %K"))
+		require.NotContains(t, at(t, s, "consume", "default -f %V").stdout, "-1", "an empty line is no tombstone")
 	}
 }
 
-func TestStdinFromAFile(t *testing.T) {
-	const records = 10_000
-	var input strings.Builder
-	var want []string
-	for i := range records {
-		want = append(want, fmt.Sprintf("line %d", i))
-		input.WriteString(want[i] + "\n")
+func TestProduceSpreadsLinesWithoutKeys(t *testing.T) {
+	s := wiretest.Start(t, wiretest.Options{})
+	for _, c := range []struct{ partitions, lines int }{{6, 6}, {6, 63_440}, {100, 63_440}, {1500, 30_000}} {
+		name := fmt.Sprint("t", c.partitions, "-", c.lines)
+		require.Equal(t, exitOK, at(t, s, "topic create", fmt.Sprint(name, " -p ", c.partitions)).code)
+		require.Equal(t, ok(fmt.Sprintf("stored %d records in %d partitions of %s\n", c.lines, c.partitions, name)), lines(t, s, numbers(c.lines), "produce", name))
+		require.True(t, ok(numbers(c.lines)) == at(t, s, "consume", name), "the order of the input")
+		if c.partitions == 6 {
+			require.InDelta(t, c.lines/6, len(s.RecordsOf(name, 5)), float64(c.lines/1000))
+		}
 	}
-	path := t.TempDir() + "/input"
-	require.NoError(t, os.WriteFile(path, []byte(input.String()), 0o600))
-	f, err := os.Open(path)
+}
+
+// Lines with keys go to the same partitions as single records, in their order.
+func TestProduceWithKeys(t *testing.T) {
+	s := wiretest.Start(t, wiretest.Options{})
+	require.Equal(t, exitOK, lines(t, s, "lines\nsingle\n", "topic create", "--stdin", "-p", "4").code)
+	var stdin strings.Builder
+	for i := range 60 {
+		fmt.Fprintf(&stdin, "k%d\tv%d\n", i%7, i)
+		require.Equal(t, exitOK, at(t, s, "append", fmt.Sprintf("-t single k%d v%d", i%7, i)).code)
+	}
+	require.Equal(t, exitOK, lines(t, s, stdin.String(), "produce", "lines", "-K", `\t`, "--batch-bytes", "500", "-z", "lz4").code)
+	for p := range 4 {
+		require.Equal(t, s.RecordsOf("single", p), s.RecordsOf("lines", p))
+	}
+	require.Equal(t, exitOK, lines(t, s, "a::1::2\n::3\nnone\n", "produce", "default", "-K", "::", "-H", "x=1=2", "-H", "x=").code)
+	require.Equal(t, ok("1 a 1::2 x=1=2,x=|0  3 x=1=2,x=|-1  none x=1=2,x=|"), lines(t, s, "", "consume", "default", "-f", "%K %k %v %h|"))
+
+	require.Equal(t, exitOK, at(t, s, "topic create", "wide -p 1500").code)
+	require.Equal(t, exitOK, lines(t, s, strings.ReplaceAll(numbers(5000), "\n", ":v\n"), "produce", "wide", "-K", ":").code, "more partitions than a request can have")
+}
+
+func TestProduceFiles(t *testing.T) {
+	s := wiretest.Start(t, wiretest.Options{})
+	path := filepath.Join(t.TempDir(), "file")
+	for _, content := range []string{"", "\xff\n\x00\n", strings.Repeat("x", wire.MaxBatchBody-100)} {
+		require.NoError(t, os.WriteFile(path, []byte(content), 0o600))
+		require.Equal(t, exitOK, at(t, s, "produce", "default -k f --file "+path).code)
+		require.True(t, ok(content) == at(t, s, "get", "default f -f %v"))
+	}
+	require.Equal(t, exitOK, at(t, s, "produce", "default -k f --file -").code)
+	require.Equal(t, ok("1\n2\n3\n"), at(t, s, "get", "default f -f %v"))
+	for _, size := range []int64{wire.MaxRecord, wire.MaxRecord + 1} {
+		require.NoError(t, os.Truncate(path, size))
+		requireFailure(t, s, path+": too long: a record must be smaller than 10 MiB", at(t, s, "produce", "default --file "+path))
+		require.Equal(t, result{exitFailed, "", "zue-client: line 2: too long: a record must be smaller than 10 MiB\n"},
+			firstLineOfError(lines(t, s, "one\n"+strings.Repeat("x", int(size))+"\nafter\n", "produce", "default")))
+	}
+	requireFailure(t, s, "no such file", at(t, s, "produce", "default --file "+path+"-lost"))
+	require.Len(t, s.Records(), 6)
+
+	require.Equal(t, exitOK, at(t, s, "topic create", "small max.message.bytes=1KiB").code)
+	require.Equal(t, exitOK, lines(t, s, numbers(5000), "produce", "small").code)
+}
+
+func firstLineOfError(r result) result {
+	r.stderr = strings.SplitAfter(r.stderr, "\n")[0]
+	return r
+}
+
+func TestJSONRoundTrip(t *testing.T) {
+	s := wiretest.Start(t, wiretest.Options{})
+	require.Equal(t, exitOK, lines(t, s, "orders\ncopy\nmoved\n", "topic create", "--stdin", "-p", "4").code)
+	c, err := client.Dial(t.Context(), []string{s.Address()}, client.Options{})
 	require.NoError(t, err)
-	defer f.Close()
-	require.EqualValues(t, input.Len(), sizeOf(f))
-	s := wiretest.Start(t, wiretest.Options{})
-	s.Append(nil, []byte("before"))
-	require.Equal(t, ok("1 10000\n"), appendLines(t, s, f))
-	require.Equal(t, want, values(s)[1:])
-	require.Zero(t, sizeOf(f))
-	require.EqualValues(t, -1, sizeOf(strings.NewReader("")))
+	defer c.Close()
+	topic, err := c.Topic(t.Context(), "orders")
+	require.NoError(t, err)
+	body := batch.Append(nil, []client.Record{
+		{Key: []byte("abc"), Timestamp: 0}, {Key: []byte{}, Value: []byte{}, Timestamp: -1},
+		{Key: []byte{0xff}, Value: []byte("\x00\n\xfe"), Timestamp: 1767607200005, Headers: []batch.RecordHeader{{Key: []byte("h")}, {Key: []byte("h"), Value: []byte{0x80}}}},
+	}, 0)
+	_, err = topic.Partitions()[1].AppendBatch(t.Context(), client.Batch{Body: body, Checksum: batch.Checksum(body)})
+	require.NoError(t, err)
+	original := at(t, s, "consume", "orders --json").stdout
+	require.Contains(t, original, `{"topic":"orders","partition":1,"offset":0,"timestamp":"1970-01-01T00:00:00.000Z","key":"abc","value":null,"headers":[]}`)
+	require.Equal(t, result{exitOK,
+		`{"topic":"copy","records":3,"partitions":[{"partition":1,"records":3,"first_offset":0,"last_offset":2}],"stored_lines":3,"unknown_lines":0}` + "\n",
+		"zue-client: line 1 keeps partition 1, but new records with its key go to partition 3; --repartition lets the keys choose\n",
+	}, lines(t, s, original, "produce", "copy", "--json"))
+	require.Equal(t, ok(strings.ReplaceAll(original, "orders", "copy")), at(t, s, "consume", "copy --json"))
+	require.Equal(t, exitOK, lines(t, s, original, "produce", "moved", "--json", "--repartition").code)
+	require.Equal(t, ok("3"), at(t, s, "consume", "moved -k abc -f %p"))
+
+	got := lines(t, s, original+"\n{\"key\":\"k\"}\n"+original, "produce", "default", "--json")
+	require.Equal(t, exitFailed, got.code)
+	require.Contains(t, got.stdout, `"stored_lines":3,"unknown_lines":0`)
+	require.Equal(t, "zue-client: line 5: missing: \"value\"; for a tombstone, write \"value\":null\n"+
+		"stored: lines 1 to 3 in default/0, at offsets 0 to 2\nnot stored: line 4 and later\n", got.stderr)
 }
 
-func TestStdinLinesUpToAFrame(t *testing.T) {
-	full := strings.Repeat("x", wire.MaxRecord)
+func TestExpectOffset(t *testing.T) {
 	s := wiretest.Start(t, wiretest.Options{})
-	require.Equal(t, ok("0 2\n"), appendLines(t, s, strings.NewReader(full+"\nshort\n"+full)))
-	require.Len(t, s.Records()[0].Value, wire.MaxRecord)
-	require.Len(t, s.Records()[2].Value, wire.MaxRecord)
-
-	for _, end := range []string{"", "\n", "\nafter\n"} {
-		s = wiretest.Start(t, wiretest.Options{})
-		got := appendLines(t, s, strings.NewReader("one\ntwo\n"+full+"x"+end))
-		require.Equal(t, result{exitFailed, "", "zue-client: line 3 is too long: the largest record has 10485751 bytes\n" +
-			"stored: lines 1 to 2, at offsets 0 to 1\nnot stored: line 3 and later\n"}, got)
-		require.Equal(t, []string{"one", "two"}, values(s))
+	require.Equal(t, exitOK, at(t, s, "topic create", "orders -p 2").code)
+	require.Equal(t, ok("stored 3 records in orders/1, at offsets 0 to 2\n"), at(t, s, "produce", "orders -p 1 --expect-offset 0 --batch-bytes 1"))
+	requireFailure(t, s, "it ends at offset 3, not at 2\nstored: no line\n", at(t, s, "produce", "orders -p 1 --expect-offset 2 --batch-bytes 1"))
+	torn := io.MultiReader(strings.NewReader("4\n5\n"), iotest.ErrReader(errors.New("tape torn")))
+	got := runCommand(t.Context(), torn, harness.ClientArgs("produce orders -p 1 --expect-offset 3", s.Address())...)
+	require.Contains(t, got.stderr, "tape torn\nstored: no line\n")
+	require.Len(t, s.RecordsOf("orders", 1), 3)
+	for args, want := range map[string]string{
+		"--expect-offset 0": "needs --partition or --key", "--tombstone": "--tombstone: needs --key", "--repartition": "needs --json",
+		"--json -k 1": "--json and --key cannot", "--file f -K :": "--key-separator and --file cannot", `-K \n`: "must be a part of a line",
+		"-H a": "must be key=value", "-z zip": "must be none, gzip", "--batch-bytes 0": "must be between 1 and 8MiB", "-p -1": "must be 0 or more",
+	} {
+		got := at(t, s, "produce", "orders "+args)
+		require.Equal(t, exitUsage, got.code, args)
+		require.Contains(t, got.stderr, want)
 	}
 }
 
-func TestStdinServerHangsUpMidway(t *testing.T) {
-	s := wiretest.Start(t, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
-		if n == 3 {
-			return &wiretest.Action{ApplyAndHang: true}
+// Each line is stored once, whichever attempts are lost or refused.
+func TestProduceRetries(t *testing.T) {
+	attempts := 0
+	faults := []*wiretest.Action{{ApplyAndHang: true}, {Hang: true}, wiretest.Refuse(wire.CodeInsufficientISR, ""), wiretest.Refuse(wire.CodeReplicationTimeout, "")}
+	s := onLines(t, func(int) *wiretest.Action {
+		if attempts++; attempts%13 == 0 {
+			return faults[attempts/13%len(faults)]
 		}
 		return nil
-	}})
-	got := appendLines(t, s, strings.NewReader(strings.Repeat("line\n", 100_000)))
-	require.Equal(t, exitFailed, got.code)
-	require.Empty(t, got.stdout)
-	require.Contains(t, got.stderr, "zue-client: line 4: append to "+s.Address()+": may have been appended: ")
-	// How many lines were on their way is a matter of timing.
-	require.Regexp(t, `\nstored: lines 1 to 3, at offsets 0 to 2\nunknown: line(s 4 to \d+| 4)\nnot stored: line \d+ and later\nhint: `, got.stderr)
+	})
+	require.Equal(t, exitOK, at(t, s, "topic create", "orders -p 3").code)
+	got := lines(t, s, numbers(600), "produce", "orders", "--batch-bytes", "200", "--timeout", "1m")
+	require.Equal(t, ok("stored 600 records in 3 partitions of orders\n"), got)
+	require.Equal(t, ok(numbers(600)), at(t, s, "consume", "orders"))
 }
 
-func TestStdinServerRefusesALine(t *testing.T) {
-	s := wiretest.Start(t, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
-		if n >= 2 {
-			return wiretest.Refuse(wire.CodeInsufficientISR, "1 of 2")
+// After a refusal, no later line is stored, also if it is in flight, or is for another partition.
+func TestProduceLeavesNoGap(t *testing.T) {
+	for _, keys := range [][]string{{"21"}, {"21", "abc"}} { // in partitions 0 and 1
+		s := wiretest.Start(t, wiretest.Options{})
+		require.Equal(t, exitOK, at(t, s, "topic create", "orders -p 2 max.message.bytes=1000").code)
+		var stdin strings.Builder
+		for i := range 20 {
+			fmt.Fprintf(&stdin, "%s:%d%s\n", keys[i%len(keys)], i+1, strings.Repeat(" ", 2000*map[int]int{6: 1}[i]))
 		}
-		return nil
-	}})
-	got := appendLines(t, s, strings.NewReader("1\n2\n3\n4\n"))
-	require.Equal(t, result{exitFailed, "", "zue-client: line 3: append to " + s.Address() + ": not appended: insufficient_isr: 1 of 2\n" +
-		"stored: lines 1 to 2, at offsets 0 to 1\nnot stored: line 3 and later\n" +
-		"hint: start more nodes, and try again; \"zue-client status\" shows which are up\n"}, got)
+		got := lines(t, s, stdin.String(), "produce", "orders", "-K", ":", "--batch-bytes", "1")
+		require.Equal(t, exitFailed, got.code)
+		require.Regexp(t, `\nstored: lines 1 to 6 in .*\nnot stored: line 7 and later\n`, got.stderr)
+		require.Equal(t, ok(numbers(6)), at(t, s, "consume", "orders"))
+	}
 }
 
-func TestStdinServerStalls(t *testing.T) {
+func TestProduceReportsUnknownLines(t *testing.T) {
 	t.Parallel() // it waits for the timeout
-	s := wiretest.Start(t, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
-		if n >= 1 {
+	s := onLines(t, func(line int) *wiretest.Action {
+		if line > 1 {
 			return &wiretest.Action{Ignore: true}
 		}
 		return nil
-	}})
-	got := appendLines(t, s, strings.NewReader("1\n2\n3\n"), "--timeout", "5s")
-	require.Equal(t, exitFailed, got.code)
-	require.Contains(t, got.stderr, "no answer for 5s: line 2: append to "+s.Address())
-	require.Contains(t, got.stderr, "\nstored: line 1, at offset 0\nunknown: lines 2 to 3\nnot stored: line 4 and later\n")
+	})
+	got := produceLines(t, s, strings.NewReader(numbers(100)), "--timeout", "5s")
+	require.Equal(t, exitMaybeApplied, got.code)
+	require.Contains(t, got.stderr, "no answer for 5s: append to "+s.Address()+": may have been appended")
+	require.Contains(t, got.stderr, "\nstored: line 1 in default/0, at offset 0\nunknown: lines 2 to 6\nnot stored: line 7 and later\n")
 }
 
-func TestStdinThatCannotBeRead(t *testing.T) {
+func TestInputThatCannotBeRead(t *testing.T) {
 	s := wiretest.Start(t, wiretest.Options{})
 	// The input fails in the middle of the second line, which must not be appended.
 	stdin := io.MultiReader(strings.NewReader("one\nha"), iotest.ErrReader(errors.New("tape torn")))
-	got := appendLines(t, s, stdin)
 	require.Equal(t, result{exitFailed, "", "zue-client: line 2: tape torn\n" +
-		"stored: line 1, at offset 0\nnot stored: line 2 and later\n"}, got)
+		"stored: line 1 in default/0, at offset 0\nnot stored: line 2 and later\n"}, produceLines(t, s, stdin))
 	require.Equal(t, []string{"one"}, values(s))
 }
 
-func TestInterruptStopsReadingAndReports(t *testing.T) {
-	appended := make(chan struct{}, 1)
-	s := wiretest.Start(t, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
-		if n == 1 {
-			appended <- struct{}{}
-		}
-		return nil
-	}})
+// openInput returns standard input that has some text, and does not end.
+func openInput(t *testing.T, text string) *os.File {
 	stdin, source, err := os.Pipe()
 	require.NoError(t, err)
-	defer stdin.Close()
-	defer source.Close() // the program waits for more input
-	ctx, interrupt := context.WithCancel(t.Context())
-	got := make(chan result)
-	go func() {
-		got <- runCommand(ctx, stdin, "append", "127.0.0.1", s.Port(), "--stdin", "--batch-bytes", "1")
-	}()
-	_, err = source.WriteString("one\ntwo\nha")
+	t.Cleanup(func() { _, _ = source.Close(), stdin.Close() })
+	_, err = source.WriteString(text)
 	require.NoError(t, err)
-	<-appended
-	interrupt()
-	require.Equal(t, result{exitFailed, "", "zue-client: interrupted\n" +
-		"stored: lines 1 to 2, at offsets 0 to 1\nnot stored: line 3 and later\n"}, <-got)
+	return stdin
+}
+
+func TestInterruptStopsReadingAndReports(t *testing.T) {
+	ctx, interrupt := context.WithCancel(t.Context())
+	s := onLines(t, func(int) *wiretest.Action {
+		interrupt()
+		return nil
+	})
+	got := runCommand(ctx, openInput(t, "one\ntwo\nha"), harness.ClientArgs("produce default", s.Address())...)
+	require.Equal(t, result{exitFailed, "", "zue-client: interrupted\nstored: lines 1 to 2 in default/0, at offsets 0 to 1\nnot stored: line 3 and later\n"}, got)
+	for _, args := range [][]string{{"produce", "default"}, {"append", "k", "v"}, {"consume", "default"}} {
+		got := runCommand(ctx, strings.NewReader("line\n"), harness.ClientArgs(args[0], s.Address(), args[1:]...)...)
+		require.Equal(t, exitFailed, got.code)
+		require.Contains(t, got.stderr, "interrupted")
+	}
 	require.Equal(t, []string{"one", "two"}, values(s))
 }
 
 // TestRefusalWhileWaitingForInput checks that the program ends although standard input stays open.
 func TestRefusalWhileWaitingForInput(t *testing.T) {
-	s := wiretest.Start(t, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
-		return wiretest.Refuse(wire.CodeLogFull, "")
-	}})
-	stdin, source, err := os.Pipe()
-	require.NoError(t, err)
-	defer stdin.Close()
-	defer source.Close()
-	_, err = source.WriteString("one\n")
-	require.NoError(t, err)
-	got := appendLines(t, s, stdin)
-	require.Equal(t, exitFailed, got.code)
-	require.Contains(t, got.stderr, "line 1: append to "+s.Address()+": not appended: log_full\nstored: no line\nnot stored: line 1 and later\n")
-}
-
-func TestInterruptBeforeAnything(t *testing.T) {
-	s := wiretest.Start(t, wiretest.Options{})
-	ctx, interrupt := context.WithCancel(t.Context())
-	interrupt()
-	for _, args := range [][]string{{"--stdin"}, {"k", "v"}} {
-		got := runCommand(ctx, strings.NewReader("line\n"), append([]string{"append", "127.0.0.1", s.Port()}, args...)...)
-		require.Equal(t, exitFailed, got.code)
-		require.Contains(t, got.stderr, "interrupted")
-	}
-	require.Empty(t, s.Records())
-}
-
-func TestTallyReports(t *testing.T) {
-	stored, not, maybe := error(nil), client.ErrNotApplied, client.ErrMaybeApplied
-	for _, c := range []struct {
-		outcomes []error
-		want     string
-	}{
-		{nil, "stored: no line\nnot stored: line 1 and later"},
-		{[]error{stored}, "stored: line 1, at offset 10\nnot stored: line 2 and later"},
-		{[]error{stored, stored, maybe, maybe, not},
-			"stored: lines 1 to 2, at offsets 10 to 11\nunknown: lines 3 to 4\nnot stored: line 5 and later"},
-		{[]error{maybe}, "stored: no line\nunknown: line 1\nnot stored: line 2 and later"},
-		{[]error{stored, not, stored, maybe, stored, not},
-			"stored: line 1, at offset 10\npartly stored: lines 2 to 5 (stored 2, not stored 1, unknown 1)\nnot stored: line 6 and later"},
-	} {
-		var tally tally
-		for i, err := range c.outcomes {
-			tally.add(uint64(10+i), 5, err)
-		}
-		require.Equal(t, c.want, tally.report())
-	}
+	s := onLines(t, func(int) *wiretest.Action { return wiretest.Refuse(wire.CodeLogFull, "") })
+	requireFailure(t, s, "append to HOST: not appended: log_full\nstored: no line\nnot stored: line 1 and later\n", produceLines(t, s, openInput(t, "one\n")))
 }
 
 func TestLineReader(t *testing.T) {
@@ -238,25 +287,4 @@ func TestLineReader(t *testing.T) {
 	require.Equal(t, 69_999, size)
 	_, _, err = r.next()
 	require.Equal(t, io.EOF, err)
-}
-
-func BenchmarkAppendLines(b *testing.B) {
-	s := wiretest.Start(b, wiretest.Options{Script: func(_ int, f wire.Frame) *wiretest.Action {
-		m, err := wire.Parse[wire.BatchAppendRequest](f.Payload)
-		require.NoError(b, err)
-		h, err := batch.ParseHeader(m.Batches[0].Body)
-		require.NoError(b, err)
-		return &wiretest.Action{Reply: wire.BatchAppendResponse{Batches: []wire.AppendedBatch{{Count: uint32(h.Count)}}}.AppendTo(nil)}
-	}})
-	const records = 100_000
-	input := strings.Repeat(strings.Repeat("x", 127)+"\n", records)
-	b.ReportAllocs()
-	b.SetBytes(int64(len(input)))
-	for b.Loop() {
-		got := runCommand(b.Context(), strings.NewReader(input), "append", "127.0.0.1", s.Port(), "--stdin")
-		if got.code != exitOK {
-			b.Fatal(got.stderr)
-		}
-	}
-	b.ReportMetric(float64(b.N)*records/b.Elapsed().Seconds(), "records/s")
 }

@@ -10,19 +10,19 @@ import (
 
 // startProgress draws a progress bar for standard input, unless that is a terminal. It shows the bytes that are done, or units if
 // the size of the input is unknown.
-func (a *app) startProgress(what, unit string, units, bytes *atomic.Uint64) (stop func()) {
+func (a *app) startProgress(what, unit string, done, bytes *atomic.Uint64) (stop func()) {
 	if progress.IsTerminal(a.stdin) {
 		return func() {}
 	}
 	if size := sizeOf(a.stdin); size >= 0 {
 		return progress.Start(a.stderr, what, unit, size, func() int64 { return int64(bytes.Load()) })
 	}
-	return a.startCounter(what, unit, units)
+	return a.startCounter(what, unit, done)
 }
 
 // startCounter draws the progress of work whose size is unknown.
-func (a *app) startCounter(what, unit string, units *atomic.Uint64) (stop func()) {
-	return progress.Start(a.stderr, what, unit, -1, func() int64 { return int64(units.Load()) })
+func (a *app) startCounter(what, unit string, done *atomic.Uint64) (stop func()) {
+	return progress.Start(a.stderr, what, unit, -1, func() int64 { return int64(done.Load()) })
 }
 
 // sizeOf returns the number of unread bytes of a regular file, or -1 for other readers.

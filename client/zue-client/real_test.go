@@ -2,10 +2,8 @@ package main
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
 	"fmt"
-	"io"
 	"net"
 	"os"
 	"strings"
@@ -48,31 +46,6 @@ func appendValues(t testing.TB, port string, values ...string) {
 	}
 }
 
-func TestReadRange(t *testing.T) {
-	port, _ := startServer(t, "a", "b", "c", "d")
-	for args, want := range map[string]string{
-		"--from 0":                     "a\nb\nc\nd\n",
-		"--from 1 --to 3":              "b\nc\n",
-		"--from 1 --to 99 --raw":       "bcd",
-		"--from 3 --json":              `{"offset":3,"key":null,"value":"d"}` + "\n",
-		"--from 2 --to 2":              "",
-		"--from 4":                     "",
-		"--from 0 --to 0 --timeout 9s": "",
-	} {
-		got := runCommand(t.Context(), nil, append([]string{"read", "127.0.0.1", port}, strings.Fields(args)...)...)
-		require.Equal(t, ok(want), got, args)
-	}
-	got := runCommand(t.Context(), nil, "read", "127.0.0.1", port, "--from", "9")
-	require.Equal(t, exitFailed, got.code)
-	require.Contains(t, got.stderr, "fetch offset 9 from 127.0.0.1:"+port+": invalid_offset")
-	for _, args := range [][]string{{"0", "--to", "3"}, {"0", "--from", "3"}, {"--from", "x"}, {"--from", "0", "--raw", "--json"}} {
-		require.Equal(t, exitUsage, runCommand(t.Context(), nil, append([]string{"read", "h", "1"}, args...)...).code, args)
-	}
-	var stderr bytes.Buffer
-	require.Equal(t, exitFailed, run(t.Context(), []string{"read", "127.0.0.1", port, "--from", "0"}, nil, brokenWriter{}, &stderr))
-	require.Contains(t, stderr.String(), "disk full")
-}
-
 // TestHintsOfOffsets checks the hints for offsets before the start and after the end of the log.
 func TestHintsOfOffsets(t *testing.T) {
 	dir := t.TempDir()
@@ -92,16 +65,14 @@ func TestHintsOfOffsets(t *testing.T) {
 	port, _ := startServerIn(t, dir, "d")
 	empty, _ := startServer(t)
 	removed := fmt.Sprintf("hint: retention has removed this record; the log starts at offset %d\n", first)
-	later := func(port string, end int) string {
-		return fmt.Sprintf("hint: committed records end before offset %d; to wait for more, run \"zue-client tail 127.0.0.1 %s --from %d\"\n", end, port, end)
+	later := func(end int) string {
+		return fmt.Sprintf("hint: committed records end before offset %d; to wait for more, run \"zue-client consume default --partition 0 --from %[1]d --follow\"\n", end)
 	}
 	for _, c := range []struct{ command, port, args, want string }{
 		{"read", port, "0", removed},
-		{"read", port, "4", later(port, 4)},
-		{"read", port, "18446744073709551615", later(port, 4)},
-		{"read", port, "--from 9", later(port, 4)},
-		{"tail", port, "--from 9", later(port, 4)},
-		{"read", empty, "0", later(empty, 0)},
+		{"read", port, "4", later(4)},
+		{"read", port, "18446744073709551615", later(4)},
+		{"read", empty, "0", later(0)},
 	} {
 		t.Run(c.command+" "+c.args, func(t *testing.T) {
 			got := runCommand(t.Context(), nil, append([]string{c.command, "127.0.0.1", c.port}, strings.Fields(c.args)...)...)
@@ -113,7 +84,7 @@ func TestHintsOfOffsets(t *testing.T) {
 	}
 }
 
-// If records were removed, tail and read go on with the first one that is left.
+// If records were removed, consume goes on with the first one that is left.
 func TestRemovedRecordsAreSkipped(t *testing.T) {
 	s := wiretest.Start(t, wiretest.Options{Member: wiretest.StartCompacting(t)})
 	for _, v := range []string{"a", "b", "c", "d"} {
@@ -138,24 +109,20 @@ func TestRemovedRecordsAreSkipped(t *testing.T) {
 		return nil
 	})
 	skipped := "zue-client: skipped offsets 0 to 1 of default/0: retention has removed them\n"
-	require.Equal(t, result{exitOK, "c\n", skipped}, at(t, s, "tail", "--from 0 --count 1"))
-	require.Equal(t, result{exitOK, "c\n", skipped}, at(t, s, "read", "--from 0"))
-	require.Equal(t, result{exitOK, "", "zue-client: skipped offsets 0 to 0 of default/0: retention has removed them\n"}, at(t, s, "read", "--from 0 --to 1"))
-	require.Equal(t, ok(""), at(t, s, "read", "--from 3"))
+	require.Equal(t, result{exitOK, "c\n", skipped}, at(t, s, "consume", "default --follow --from 0 --count 1"))
+	require.Equal(t, result{exitOK, "c\n", skipped}, at(t, s, "consume", "default --from 0"))
+	require.Equal(t, result{exitOK, "", "zue-client: skipped offset 0 of default/0: retention has removed them\n"}, at(t, s, "consume", "default --from 0 --to 1"))
+	require.Equal(t, ok("c\n"), at(t, s, "consume", "default"))
+	require.Equal(t, ok("c\n"), at(t, s, "consume", "default --last 1"))
+	require.Equal(t, ok(""), at(t, s, "consume", "default --from 3"))
 	requireFailure(t, s, "hint: retention has removed this record; the log starts at offset 2\n", at(t, s, "read", "1"))
 	requireFailure(t, s, "record_not_found: ", at(t, s, "read", "3"))
-	requireFailure(t, s, `hint: "zue-client read --from" prints the next records`, at(t, s, "read", "3"))
+	requireFailure(t, s, `hint: "zue-client consume --from" prints the next records`, at(t, s, "read", "3"))
 
-	// tail does not hold back a record until the next one arrives, although the partition ends later.
-	var stdout, stderr harness.Output
-	ctx, interrupt := context.WithCancel(t.Context())
-	ended := make(chan int)
-	go func() {
-		ended <- run(ctx, []string{"tail", "127.0.0.1", s.Port(), "--from", "2"}, nil, &stdout, &stderr)
-	}()
-	require.Eventually(t, func() bool { return stdout.String() == "c\n" }, time.Minute, time.Millisecond)
-	interrupt()
-	require.Equal(t, exitOK, <-ended)
+	// consume does not hold back a record until the next one arrives, although the partition ends later.
+	following := follow(t, s.Address(), "default")
+	following.await("c\n")
+	following.stop()
 }
 
 // closedPipe is standard output whose reader has gone.
@@ -169,80 +136,35 @@ func (closedPipe) Write([]byte) (int, error) {
 func TestClosedOutput(t *testing.T) {
 	port, _ := startServer(t, "a", "b")
 	for _, args := range []string{
-		"read 0", "read --from 0", "tail --from 0", "status", "bench --work read --clients 1 --duration 1ms",
+		"read 0", "consume default", "consume default --follow", "consume default --group g", "status", "bench --work read --clients 1 --duration 1ms",
 	} {
 		words := strings.Fields(args)
-		words = append([]string{words[0], "127.0.0.1", port}, words[1:]...)
+		words = harness.ClientArgs(words[0], "127.0.0.1:"+port, words[1:]...)
 		var stderr bytes.Buffer
 		require.Equal(t, exitPipe, run(t.Context(), words, nil, closedPipe{}, &stderr), "%s: %s", args, &stderr)
 		require.Empty(t, stderr.String(), args)
 	}
-}
-
-func TestTailCommand(t *testing.T) {
-	port, _ := startServer(t, "a", "b")
-	require.Equal(t, ok("a\nb\n"), runCommand(t.Context(), nil, "tail", "127.0.0.1", port, "--from", "0", "--count", "2"))
-
-	ctx, interrupt := context.WithCancel(t.Context())
-	defer interrupt()
-	var stdout, stderr harness.Output
-	code := make(chan int)
-	go func() { code <- run(ctx, []string{"tail", "127.0.0.1", port, "--from", "1"}, nil, &stdout, &stderr) }()
-	shows := func(want string) {
-		require.Eventually(t, func() bool { return stdout.String() == want }, time.Minute, time.Millisecond)
-	}
-	shows("b\n")
-	appendValues(t, port, "c")
-	shows("b\nc\n")
-	interrupt()
-	require.Equal(t, exitOK, <-code)
-	require.Empty(t, stderr.String())
-
-	// Without --from, tail starts at the end of the log. Append until it prints a record.
-	asked := make(chan int)
-	go func() {
-		asked <- run(t.Context(), []string{"tail", "127.0.0.1", port, "--count", "1", "--json"}, nil, &stdout, io.Discard)
-	}()
-	for i := 3; ; i++ {
-		appendValues(t, port, fmt.Sprint("n", i))
-		select {
-		case c := <-asked:
-			require.Equal(t, exitOK, c)
-			require.Contains(t, stdout.String(), `{"offset":`)
-			return
-		case <-time.After(time.Millisecond):
-		}
-	}
+	require.Equal(t, ok("a\nb\n"), runCommand(t.Context(), nil, "consume", "default", "-g", "g", "-b", "127.0.0.1:"+port), "the group has committed no record")
 }
 
 func TestStatusCommand(t *testing.T) {
 	port, _ := startServer(t, "a", "b")
-	got := runCommand(t.Context(), nil, "status", "127.0.0.1", port)
+	got := runCommand(t.Context(), nil, "status", "--nodes", "127.0.0.1:"+port)
 	require.Equal(t, exitOK, got.code, got.stderr)
 	require.Regexp(t, `(?m)^server +127\.0\.0\.1:`+port+`$`, got.stdout)
 	require.Regexp(t, `(?m)^role +standalone$`, got.stdout)
 	require.Regexp(t, `(?m)^records +2; first offset 0, next offset 2$`, got.stdout)
 	require.Regexp(t, `(?m)^sync +never: an acknowledged record survives a crash of the server`, got.stdout)
-	got = runCommand(t.Context(), nil, "status", "127.0.0.1", port, "--json")
+	got = runCommand(t.Context(), nil, "status", "--nodes", "127.0.0.1:"+port, "--json")
 	var members map[string]any
 	require.NoError(t, json.Unmarshal([]byte(got.stdout), &members))
 	require.EqualValues(t, 2, members["end_offset"])
 	require.Equal(t, exitUsage, runCommand(t.Context(), nil, "status", "127.0.0.1").code)
 }
 
-func TestStdinInBatches(t *testing.T) {
-	port, server := startServer(t)
-	input := strings.Repeat("line\n", 10_000)
-	require.Equal(t, ok("0 9999\n"), runCommand(t.Context(), strings.NewReader(input), "append", "127.0.0.1", port, "--stdin"))
-	require.EqualValues(t, 10_000, server.Status().EndOffset)
-	require.Less(t, server.Status().LastIndex, uint64(5000))
-	got := runCommand(t.Context(), nil, "append", "127.0.0.1", port, "--stdin", "--batch-bytes", "0")
-	require.Equal(t, exitUsage, got.code)
-}
-
 func TestBenchCommand(t *testing.T) {
 	port, server := startServer(t)
-	got := runCommand(t.Context(), nil, "bench", "127.0.0.1", port, "--work", "read")
+	got := runCommand(t.Context(), nil, "bench", "--nodes", "127.0.0.1:"+port, "--work", "read")
 	require.Equal(t, exitFailed, got.code)
 	require.Contains(t, got.stderr, "default/0 is empty")
 	for _, args := range []string{
@@ -250,7 +172,7 @@ func TestBenchCommand(t *testing.T) {
 		"--work produce --rate 5000 --clients 1",
 	} {
 		before := server.Status().EndOffset
-		args := append([]string{"bench", "127.0.0.1", port, "--duration", "100ms", "--json"}, strings.Fields(args)...)
+		args := append([]string{"bench", "--nodes", "127.0.0.1:" + port, "--duration", "100ms", "--json"}, strings.Fields(args)...)
 		got := runCommand(t.Context(), nil, args...)
 		require.Equal(t, exitOK, got.code, got.stderr)
 		var result struct {
@@ -266,9 +188,9 @@ func TestBenchCommand(t *testing.T) {
 			require.Equal(t, result.Operations, server.Status().EndOffset-before)
 		}
 	}
-	got = runCommand(t.Context(), nil, "bench", "127.0.0.1", port, "--duration", "50ms", "--clients", "1")
+	got = runCommand(t.Context(), nil, "bench", "--nodes", "127.0.0.1:"+port, "--duration", "50ms", "--clients", "1")
 	require.Regexp(t, `(?m)^throughput +\d+ records/s`, got.stdout)
-	got = runCommand(t.Context(), nil, "bench", "127.0.0.1", port, "--work", "dance", "--clients", "0")
+	got = runCommand(t.Context(), nil, "bench", "--nodes", "127.0.0.1:"+port, "--work", "dance", "--clients", "0")
 	require.Equal(t, exitUsage, got.code)
 	require.Contains(t, got.stderr, "--work dance: must be append, produce or read; --clients 0: must be at least 1\n")
 }

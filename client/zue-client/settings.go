@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"math"
 	"strconv"
 	"strings"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
 )
 
 // splitSettings separates settings, such as "retention.ms=7d", from the other arguments, and converts their units. The server checks the rest.
@@ -36,10 +38,13 @@ func withoutUnit(name, value string) (string, error) {
 	}
 	switch {
 	case strings.HasSuffix(name, ".ms"):
-		d, err := parseDuration(value)
+		d, err := units.ParseDuration(value)
+		if d%time.Millisecond != 0 {
+			return "", errors.New("must be a whole number of milliseconds")
+		}
 		return strconv.FormatInt(d.Milliseconds(), 10), err
 	case strings.HasSuffix(name, ".bytes"):
-		n, err := parseSize(value)
+		n, err := units.ParseSize(value)
 		return strconv.Itoa(n), err
 	}
 	return value, nil
@@ -51,9 +56,9 @@ func withUnit(name, value string) string {
 	switch {
 	case err != nil || n <= 0:
 	case strings.HasSuffix(name, ".ms") && n <= math.MaxInt64/int(time.Millisecond):
-		return formatDuration(time.Duration(n) * time.Millisecond)
+		return units.Duration(time.Duration(n) * time.Millisecond)
 	case strings.HasSuffix(name, ".bytes"):
-		return exactSize(n)
+		return units.ExactSize(n)
 	}
 	return printable(value)
 }

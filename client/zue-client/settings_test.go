@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/tests/wiretest"
 )
 
@@ -13,31 +14,32 @@ func TestTopicSettings(t *testing.T) {
 	s := wiretest.Start(t, wiretest.Options{})
 	require.Equal(t, ok("created topic orders\n"), at(t, s, "topic create", "orders retention.ms=1000"))
 	require.Equal(t, ok("changed topic orders\n"), at(t, s, "topic alter", "orders cleanup.policy=compact,delete retention.ms="))
-	require.Equal(t, ok(`partition  first  next  bytes  number
-0          0      0     0      1
+	require.Equal(t, ok(`partition  first  next  bytes
+0          0      0     0 B
 
 setting                          value
 retention.ms                     -1 (default)
 retention.bytes                  -1 (default)
 cleanup.policy                   compact,delete
-delete.retention.ms              86400000 (default)
+delete.retention.ms              1d (default)
 min.compaction.lag.ms            0 (default)
 max.message.bytes                10485781 (default)
 message.timestamp.type           CreateTime (default)
 message.timestamp.before.max.ms  9223372036854775807 (default)
-message.timestamp.after.max.ms   3600000 (default)
+message.timestamp.after.max.ms   1h (default)
 max.decompressed.message.bytes   2147483639 (default)
-max.compaction.lag.ms            86400000 (default)
-segment.ms                       86400000 (default)
+max.compaction.lag.ms            1d (default)
+segment.ms                       1d (default)
 `), at(t, s, "topic describe", "orders"))
 	require.Equal(t, ok(`{"topic":"orders","partitions":8,"settings":{"retention.ms":"5"}}`+"\n"), ignoreStderr(at(t, s, "topic alter", "orders retention.ms=5 --partitions 8 --json")))
 	require.Contains(t, at(t, s, "topic describe", "orders --json").stdout, `"settings":[{"name":"retention.ms","value":"5","default":false},`)
 
-	requireFailure(t, s, `change topic "orders": retention.ms=x: must be a number from 0 on, or -1 for no limit`, at(t, s, "topic alter", "orders retention.ms=x"))
+	requireFailure(t, s, `change topic "orders": retention.ms=-2: must be a number from 0 on, or -1 for no limit`, at(t, s, "topic alter", "orders retention.ms=-2"))
 	requireFailure(t, s, `create topic "a": unknown setting "retention"`, at(t, s, "topic create", "a retention=5"))
 	requireFailure(t, s, `the settings were changed, but not the number of partitions: add partitions to topic "orders"`, at(t, s, "topic alter", "orders retention.ms=6 --partitions 1"))
-	require.Equal(t, ok("created 2 topics\n"), lines(t, s, "a\nb\n", "topic create", "retention.ms=7"))
-	require.Contains(t, at(t, s, "topic describe", "b").stdout, "retention.ms                     7\n")
+	require.Equal(t, ok("created 2 topics\n"), lines(t, s, "a\nb\n", "topic create", "--stdin", "retention.ms=7d", "retention.bytes=10GiB"))
+	require.Contains(t, at(t, s, "topic describe", "b").stdout, "retention.ms                     7d\nretention.bytes                  10GiB\n")
+	require.Contains(t, at(t, s, "topic list", "--json").stdout, `"retention_ms":604800000,"retention_bytes":10737418240}`)
 }
 
 func ignoreStderr(r result) result {
@@ -45,22 +47,25 @@ func ignoreStderr(r result) result {
 	return r
 }
 
-func TestExplainUnit(t *testing.T) {
-	for setting, want := range map[string]string{
-		"retention.ms=7d":             "must be a number of milliseconds, or -1 for no limit; 7 days are 604800000",
-		"min.compaction.lag.ms=1 min": "must be a number of milliseconds; 1 minute is 60000",
-		"retention.bytes=10GiB":       "must be a number of bytes, or -1 for no limit; 10 gibibytes are 10737418240",
-		"max.message.bytes=2KB":       "must be a number of bytes; 2 kilobytes are 2000",
-		"retention.ms=7":              "",
-		"retention.ms=-1":             "",
-		"retention.ms=":               "",
-		"retention.ms=7y":             "",
-		"retention.ms=99999999999w":   "",
-		"cleanup.policy=7d":           "",
+func TestUnits(t *testing.T) {
+	for setting, want := range map[string][2]string{
+		"retention.ms=7d": {"604800000", "7d"}, "retention.ms=2w1.5d": {"1339200000", "15d12h"}, "segment.ms=1h30m": {"5400000", "1h30m"},
+		"retention.ms=1001": {"1001", "1s1ms"}, "retention.ms=-1": {"-1", "-1"}, "retention.ms=": {"", ""}, "cleanup.policy=7d": {"7d", "7d"},
+		"retention.bytes=10GiB": {"10737418240", "10GiB"}, "max.message.bytes=2kB": {"2000", "2000"},
 	} {
 		name, value, _ := strings.Cut(setting, "=")
-		require.Equal(t, want, explainUnit(name, value), setting)
+		plain, err := withoutUnit(name, value)
+		require.NoError(t, err)
+		require.Equal(t, want, [2]string{plain, withUnit(name, plain)}, setting)
 	}
+	for _, setting := range []string{
+		"retention.ms=7y", "retention.ms=d", "retention.ms=-1d", "retention.ms=1d-1h", "retention.ms=99999w", "retention.ms=15000w2000d", "retention.ms=1.5",
+		"retention.ms=500us", "retention.bytes=-1GiB", "retention.bytes=9EiB", "retention.bytes=much",
+	} {
+		_, _, err := splitSettings([]string{setting})
+		require.ErrorContains(t, err, setting+": must be a ")
+	}
+	require.Equal(t, "1 node, 0 nodes", units.Count(1, "node")+", "+units.Count(0, "node"))
 }
 
 func TestTrim(t *testing.T) {
@@ -73,7 +78,7 @@ func TestTrim(t *testing.T) {
 	require.Equal(t, ok("orders/1 starts at offset 2\n"), at(t, s, "topic trim", "orders --partition 1 --before 0 --yes"), "these records were removed already")
 	requireFailure(t, s, "remove records before offset 6 of orders/1 via HOST: invalid_offset", at(t, s, "topic trim", "orders --partition 1 --before 6 --yes"))
 	require.Equal(t, ok(`{"topic":"orders","partition":1,"first_offset":5}`+"\n"), at(t, s, "topic trim", "orders --partition 1 --before end --yes --json"))
-	require.Contains(t, at(t, s, "topic describe", "orders").stdout, "1          5      5     0      2\n")
+	require.Contains(t, at(t, s, "topic describe", "orders").stdout, "1          5      5     0 B\n")
 	require.Equal(t, ok("default/0 starts at offset 0\n"), at(t, s, "topic trim", "default --before end --yes"))
 	requireFailure(t, s, `topic "lost" does not exist`, at(t, s, "topic trim", "lost --before 1 --yes"))
 

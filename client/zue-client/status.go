@@ -14,6 +14,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -70,11 +71,11 @@ func (a *app) statusText(st client.Status) []byte {
 	t.add("role\t%s", printable(st.Role))
 	t.add("version\t%s, storage %s, protocol %d", printable(st.Version), printable(st.Storage), st.Protocol)
 	t.add("format level\t%d; the program knows levels up to %d", st.FormatLevel, st.MaxFormatLevel)
-	t.add("up for\t%s", formatDuration(time.Duration(st.Uptime)*time.Second))
+	t.add("up for\t%s", units.Duration(time.Duration(st.Uptime)*time.Second))
 	t.add("records\t%d; first offset %d, next offset %d", st.EndOffset-st.FirstOffset, st.FirstOffset, st.EndOffset)
 	t.add("entries\tlast index %d, durable up to %d", st.LastIndex, st.DurableIndex)
-	t.add("files\t%s, %s", count(st.Segments, "segment"), formatSize(st.FileBytes))
-	t.add("batches\t%s live, %s removed but still on disk", formatSize(st.LiveBytes), formatSize(st.DeadBytes))
+	t.add("files\t%s, %s", units.Count(st.Segments, "segment"), units.Size(st.FileBytes))
+	t.add("batches\t%s live, %s removed but still on disk", units.Size(st.LiveBytes), units.Size(st.DeadBytes))
 	t.add("sync\t%s: %s", printable(st.Sync), printable(st.SyncMeaning))
 	t.add("connections\t%d of at most %d", st.Connections, st.MaxConnections)
 	for _, warning := range st.Warnings {
@@ -97,7 +98,7 @@ func addTransactions(t *table, st *wire.TransactionsStatus) {
 	if st.Oldest.ID != "" {
 		name = fmt.Sprintf(", %q,", printable(st.Oldest.ID))
 	}
-	t.add("open transactions: %d; the oldest%s began %s ago", st.Open, name, formatDuration(time.Duration(st.Oldest.AgeSeconds)*time.Second))
+	t.add("open transactions: %d; the oldest%s began %s ago", st.Open, name, units.Duration(time.Duration(st.Oldest.AgeSeconds)*time.Second))
 }
 
 // addTopics adds the busiest topics, unless there is only the default one.
@@ -112,7 +113,7 @@ func addTopics(t *table, topics *wire.TopicsStatus) {
 	t.add("\n%d topics with %d partitions%s:", topics.Count, topics.Partitions, which)
 	t.add("topic\trecords\tbytes\trecords/s\tbytes/s")
 	for _, topic := range topics.Busiest {
-		t.add("%s\t%d\t%s\t%.1f\t%s", printable(topic.Name), topic.Records, formatSize(topic.Bytes), topic.RecordsPerSecond, formatSize(int64(topic.BytesPerSecond)))
+		t.add("%s\t%d\t%s\t%.1f\t%s", printable(topic.Name), topic.Records, units.Size(topic.Bytes), topic.RecordsPerSecond, units.Size(int64(topic.BytesPerSecond)))
 	}
 }
 
@@ -147,7 +148,7 @@ func (sv *survey) text(warnings []string) []byte {
 			st.FirstOffset, st.CommittedOffset, st.EndOffset, lag, inSync, contact, printable(st.Version), st.MaxFormatLevel)
 	}
 	if st := sv.anyStatus(); st != nil {
-		t.add("\nnode %d has %s live, %s removed but still on disk", st.Cluster.Node, formatSize(st.LiveBytes), formatSize(st.DeadBytes))
+		t.add("\nnode %d has %s live, %s removed but still on disk", st.Cluster.Node, units.Size(st.LiveBytes), units.Size(st.DeadBytes))
 		addTransactions(&t, &st.Transactions)
 		addTopics(&t, &st.Topics)
 	}
@@ -181,7 +182,7 @@ func (sv *survey) asReplica(node uint16) (lag, inSync, contact string) {
 	if lag = "unknown"; r.Lag != nil {
 		lag = strconv.FormatUint(*r.Lag, 10)
 	}
-	return lag, yesOrNo(r.InSync), formatDuration(time.Duration(r.LastContactMillis)*time.Millisecond) + " ago"
+	return lag, yesOrNo(r.InSync), units.Duration(time.Duration(r.LastContactMillis)*time.Millisecond) + " ago"
 }
 
 // json returns the survey as a JSON object.

@@ -12,6 +12,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/progress"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -218,7 +219,7 @@ func (a *app) listTopics(ctx context.Context, c *client.Client, all, names bool)
 		if items = append(items, s); names {
 			t.add("%s", printable(s.Topic))
 		} else {
-			t.add("%s\t%d\t%d\t%s\t%s", printable(s.Topic), s.Partitions, s.Records, formatSize(s.Bytes), s.retention())
+			t.add("%s\t%d\t%d\t%s\t%s", printable(s.Topic), s.Partitions, s.Records, units.Size(s.Bytes), s.retention())
 		}
 	}
 	return a.printList(t.String(), items)
@@ -292,7 +293,7 @@ func (a *app) describeTopic(ctx context.Context, s server, name string) error {
 		for i, u := range usage {
 			p := partitionUsage{i, u.First, u.End, u.Withheld, u.Bytes}
 			partitions[i] = p
-			t.add("%d\t%d\t%d\t%s", p.Partition, p.First, p.End, formatSize(p.Bytes))
+			t.add("%d\t%d\t%d\t%s", p.Partition, p.First, p.End, units.Size(p.Bytes))
 		}
 		for _, line := range withheldOffsets(usage) {
 			t.add("%s", line)

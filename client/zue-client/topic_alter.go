@@ -11,6 +11,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/progress"
+	"github.com/zue-log/zue/internal/units"
 )
 
 func (a *app) alterTopicCommand() *cobra.Command {
@@ -72,7 +73,7 @@ func (a *app) alterTopic(ctx context.Context, s server, name string, settings cl
 			}
 			return err
 		}
-		return a.print(fmt.Sprintf("topic %s has %s\n", name, count(partitions, "partition")), result)
+		return a.print(fmt.Sprintf("topic %s has %s\n", name, units.Count(partitions, "partition")), result)
 	})
 }
 

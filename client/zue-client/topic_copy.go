@@ -10,6 +10,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -70,7 +71,7 @@ func (a *app) copyTopic(ctx context.Context, source, target server, name string,
 	if err != nil {
 		return err
 	}
-	text, groups := fmt.Sprintf("created topic %s with %s\n", as, count(records, "record")), groupsOf(commits)
+	text, groups := fmt.Sprintf("created topic %s with %s\n", as, units.Count(records, "record")), groupsOf(commits)
 	if len(groups) > 0 {
 		if err := a.commitAll(ctx, target, as, commits); err != nil {
 			return fmt.Errorf("the copy lacks offsets of groups: delete the new topic %s, and run the command again: %w", as, err)

@@ -45,7 +45,7 @@ func TestCopyTopic(t *testing.T) {
 	rules := client.Settings{"cleanup.policy": "compact", "max.message.bytes": "1000", "message.timestamp.type": "LogAppendTime"}
 	require.NoError(t, source.AlterTopics(ctx, rules, "orders"))
 
-	args := []string{"topic", "copy", "127.0.0.1", port, "orders", "--from", source.Address()}
+	args := []string{"topic", "copy", "--nodes", "127.0.0.1:" + port, "orders", "--from", source.Address()}
 	r := runCommand(ctx, nil, args...)
 	require.Equal(t, "created topic orders with 3 records\n", r.stdout, r.stderr)
 	require.Equal(t, exitFailed, runCommand(ctx, nil, args...).code, "the topic exists")
@@ -106,7 +106,7 @@ func TestCopyTopicWithGroups(t *testing.T) {
 	dial(port, kgo.ConsumerGroup("running"), kgo.ConsumeTopics("default"),
 		kgo.OnPartitionsAssigned(func(context.Context, *kgo.Client, map[string][]int32) { close(joined) }))
 	<-joined
-	args := []string{"topic", "copy", "127.0.0.1", port, "orders", "--from", "127.0.0.1:" + sourcePort, "--as", "copy", "--groups"}
+	args := []string{"topic", "copy", "--nodes", "127.0.0.1:" + port, "orders", "--from", "127.0.0.1:" + sourcePort, "--as", "copy", "--groups"}
 	require.Equal(t, result{exitFailed, "", "zue-client: nothing was copied: group \"running\" has members: stop them first, or add --skip-group \"running\"\n"},
 		runCommand(ctx, nil, args...))
 	require.Equal(t, ok("created topic copy with 4 records\ncopied the offsets of these groups: aborted, beyond, end, first, middle, trimmed\n"),

@@ -11,6 +11,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -46,7 +47,7 @@ func (a *app) changeTopics(ctx context.Context, s server, t topicNames, doing, d
 		bytes.Add(uint64(b))
 	})
 	stopProgress()
-	if printErr := a.printChanged(fmt.Sprintf("%s %s\n", done, count(changed, "topic")), done, changed, refused); err == nil {
+	if printErr := a.printChanged(fmt.Sprintf("%s %s\n", done, units.Count(changed, "topic")), done, changed, refused); err == nil {
 		err = printErr
 	}
 	switch {

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -86,7 +87,7 @@ func (a *app) listTransactions(ctx context.Context, c *kadm.Client, _ []string) 
 		}
 		items = append(items, item)
 		timeout := time.Duration(d.TimeoutMillis) * time.Millisecond
-		t.add("%s\t%s\t%s\t%s", printable(d.TxnID), formatDuration(age.Round(time.Second)), formatDuration(timeout), printable(strings.Join(names, " ")))
+		t.add("%s\t%s\t%s\t%s", printable(d.TxnID), units.Duration(age.Round(time.Second)), units.Duration(timeout), printable(strings.Join(names, " ")))
 	}
 	return a.printList(t.String(), items)
 }

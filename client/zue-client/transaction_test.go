@@ -12,6 +12,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // transactionServer is a server with the topic orders, which has two partitions.
@@ -31,7 +33,7 @@ func startTransactionServer(t *testing.T) transactionServer {
 func (s transactionServer) run(command string, args ...string) result {
 	ctx, cancel := context.WithTimeout(s.t.Context(), 8*time.Second)
 	defer cancel()
-	return runCommand(ctx, nil, slices.Concat(strings.Fields(command), []string{"127.0.0.1", s.port}, args)...)
+	return runCommand(ctx, nil, harness.ClientArgs(command, "127.0.0.1:"+s.port, args...)...)
 }
 
 // begin begins a transaction, and appends each value to partition 0 of a topic, in its own batch. It returns a function that ends it.
@@ -49,11 +51,11 @@ func (s transactionServer) begin(id, topic string, values ...string) (end func(k
 
 func TestTransactionCommands(t *testing.T) {
 	s := startTransactionServer(t)
-	require.Equal(t, ok("ID  AGE  TIMEOUT  PARTITIONS\n"), s.run("transaction list"))
+	require.Equal(t, ok("id  age  timeout  partitions\n"), s.run("transaction list"))
 	endStuck := s.begin("stuck", "orders", "x")
 	time.Sleep(2 * time.Millisecond)
 	endOther := s.begin("other", "default", "a")
-	require.Regexp(t, `\nstuck +\d+s +1h0m0s +orders/0\nother +\d+s +1h0m0s +default/0\n$`, s.run("transaction list").stdout)
+	require.Regexp(t, `\nstuck +\d+s +1h +orders/0\nother +\d+s +1h +default/0\n$`, s.run("transaction list").stdout)
 	require.NoError(t, endOther(kgo.TryCommit))
 	require.Regexp(t, `^{"id":"stuck","age_ms":\d+,"timeout_ms":3600000,"partitions":{"orders":\[0\]}}\n$`, s.run("transaction list", "--json").stdout)
 
@@ -62,7 +64,7 @@ func TestTransactionCommands(t *testing.T) {
 	require.Equal(t, ok("aborted the transaction of stuck\n"), s.run("transaction abort", "stuck"))
 	require.Error(t, endStuck(kgo.TryCommit))
 	require.Equal(t, ok(""), s.run("transaction list", "--json"))
-	require.Equal(t, ok(""), s.run("read", "--topic", "orders", "--partition", "0", "--from", "0"))
+	require.Equal(t, ok(""), s.run("consume", "orders"))
 }
 
 // requireReadable checks that all readers get these values from partition 0 of a topic, and then end.
@@ -99,14 +101,14 @@ func (s transactionServer) requireReadable(topic string, values ...string) {
 			require.NoError(t, tail.Close())
 		}
 	}
-	require.Equal(t, ok(want), s.run("read", "--topic", topic, "--partition", "0", "--from", "0", "--raw"))
+	require.Equal(t, ok(want), s.run("consume", topic, "--format", "%v"))
 	target := startTransactionServer(t)
 	copied := target.run("topic copy", topic, "--from", "127.0.0.1:"+s.port, "--as", "copy")
 	if st.Transactions.Open > 0 {
 		require.Regexp(t, `^(zue-client: an open transaction holds back .*: the copy lacks them\n)+$`, copied.stderr)
 		copied.stderr = ""
 	}
-	require.Equal(t, ok(fmt.Sprintf("created topic copy with %d records\n", len(values))), copied)
+	require.Equal(t, ok("created topic copy with "+units.Count(len(values), "record")+"\n"), copied)
 }
 
 // Commands about a whole topic must not take its stable end for its end.
@@ -131,6 +133,7 @@ func TestReadersSeeOnlyCommittedTransactions(t *testing.T) {
 			run := func(command string, args ...string) result {
 				return s.run(command, append(args, "--topic", topic, "--partition", "0")...)
 			}
+			consume := func(args ...string) result { return s.run("consume", append(args, topic, "--partition", "0")...) }
 			end := s.begin("first", topic, long...)
 			s.requireReadable(topic)
 			require.NoError(t, end(kgo.TryAbort))
@@ -147,12 +150,12 @@ func TestReadersSeeOnlyCommittedTransactions(t *testing.T) {
 			require.Contains(t, run("read", "101").stderr, "a transaction is still open")
 			require.Equal(t, ok("c\n"), run("read", "202"))
 			for _, offset := range []string{"101", "202"} {
-				require.Equal(t, ok(""), run("read", "--from", offset))
+				require.Equal(t, ok(""), consume("--from", offset))
 			}
 
 			tailed := make(chan result, 2)
-			go func() { tailed <- run("tail", "--from", "202", "--count", "1") }()
-			go func() { tailed <- s.run("tail", "--all", "--from", "0", "--count", "3") }()
+			go func() { tailed <- consume("--follow", "--from", "202", "--count", "1") }()
+			go func() { tailed <- s.run("consume", "--all", "--follow", "--format", `%t/%p: %v\n`, "--count", "3") }()
 			time.Sleep(100 * time.Millisecond)
 			require.Empty(t, tailed)
 			require.NoError(t, end(kgo.TryCommit))
@@ -161,8 +164,8 @@ func TestReadersSeeOnlyCommittedTransactions(t *testing.T) {
 
 			require.NoError(t, s.begin("last", topic, long...)(kgo.TryAbort))
 			s.requireReadable(topic, "a", "b", "c")
-			require.Equal(t, ok(""), run("read", "--from", "110", "--to", "120"))
-			require.Equal(t, ok(""), run("read", "--from", "250"))
+			require.Equal(t, ok(""), consume("--from", "110", "--to", "120"))
+			require.Equal(t, ok(""), consume("--from", "250"))
 		})
 	}
 }
@@ -171,8 +174,11 @@ func TestGroupLagWithOpenTransaction(t *testing.T) {
 	s := startTransactionServer(t)
 	appendValues(t, s.port, "a")
 	end := s.begin("open", "default", "b", "c")
+	require.Contains(t, s.run("group reset", "billing", "default", "--to", "2", "--create").stderr, "and its end, 1")
+	commitOffset(t, s.port, "billing", 2) // as a reader of uncommitted records may
+	require.Contains(t, s.run("group describe", "billing", "--json").stdout, `"committed":2,"end":1,"lag":0}`)
 	for _, c := range []struct{ to, want string }{
-		{"earliest", `"committed":0,"end":1,"lag":1}`}, {"2", `"committed":2,"end":1,"lag":0}`}, {"latest", `"committed":1,"end":1,"lag":0}`},
+		{"earliest", `"committed":0,"end":1,"lag":1}`}, {"2100-01-01", `"committed":1,"end":1,"lag":0}`}, {"latest", `"committed":1,"end":1,"lag":0}`},
 	} {
 		require.Equal(t, exitOK, s.run("group reset", "billing", "default", "--to", c.to).code)
 		require.Contains(t, s.run("group describe", "billing", "--json").stdout, c.want)
@@ -180,4 +186,27 @@ func TestGroupLagWithOpenTransaction(t *testing.T) {
 	require.Contains(t, s.run("group list", "--json").stdout, `"lag":0}`)
 	require.NoError(t, end(kgo.TryCommit))
 	require.Contains(t, s.run("group list", "--json").stdout, `"lag":2}`)
+}
+
+// With --follow, an open transaction holds back the later records of all partitions that are read. Without it, only those of its own.
+func TestConsumeInOrderWithTransactions(t *testing.T) {
+	s := startTransactionServer(t)
+	appendValues(t, s.port, "1")
+	require.NoError(t, s.begin("aborted", "orders", "x", "y")(kgo.TryAbort))
+	require.NoError(t, s.begin("committed", "orders", "2")(kgo.TryCommit))
+	require.NoError(t, s.begin("aborted", "orders", "z")(kgo.TryAbort))
+	appendValues(t, s.port, "3")
+	end := s.begin("open", "orders", "4")
+	appendValues(t, s.port, "5")
+	require.Equal(t, ok("1\n2\n3\n5\n"), s.run("consume", "orders", "default"))
+	require.Equal(t, ok("2\n"), s.run("consume", "orders", "--last", "1"))
+	following := follow(t, "127.0.0.1:"+s.port, "orders default")
+	following.await("1\n2\n3\n")
+	require.NoError(t, end(kgo.TryCommit))
+	following.await("1\n2\n3\n4\n5\n")
+	following.stop()
+
+	require.NoError(t, s.begin("aborted", "orders", "last")(kgo.TryAbort))
+	require.Equal(t, ok("2\n4\n"), s.run("consume", "orders", "--group", "g"))
+	require.Contains(t, s.run("group list", "--json").stdout, `"lag":0}`)
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -131,7 +132,7 @@ func (a *app) compare(ctx context.Context, s server, from, to uint64) (*survey, 
 	v.chained = min(max(v.chained, v.From), v.To)
 	switch {
 	case len(v.Nodes) < 2:
-		return nil, nil, fmt.Errorf("cannot compare: only %d of %s have a log and answer", len(v.Nodes), count(len(sv.Nodes), "node"))
+		return nil, nil, fmt.Errorf("cannot compare: only %d of %s have a log and answer", len(v.Nodes), units.Count(len(sv.Nodes), "node"))
 	case v.From >= v.To:
 		return nil, nil, fmt.Errorf("nothing to compare: %s", strings.Join(ranges, ", "))
 	}
@@ -201,7 +202,7 @@ func (v *verification) text() string {
 	if v.Same {
 		fmt.Fprintf(&b, "the same: nodes %s, at global offsets %d to %d", nodes, v.From, v.To-1)
 		if v.Removed > 0 {
-			fmt.Fprintf(&b, ", except for %s that some nodes have already removed", count(v.Removed, "deleted or overwritten record"))
+			fmt.Fprintf(&b, ", except for %s that some nodes have already removed", units.Count(v.Removed, "deleted or overwritten record"))
 		}
 		return b.String() + "\n"
 	}

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/zue-log/zue/internal/units"
 )
 
 // erasure returns what keeps removed records on the disks of the nodes.
@@ -17,12 +19,12 @@ func (c *Cluster) erasure() (found []Problem) {
 		e := &n.Status.Erasure
 		if e.OverdueSeconds > 0 {
 			late := max(time.Duration(e.OverdueSeconds)*time.Second, time.Second)
-			add("node %d: removed or overwritten records are still in its files, %v after their deadline: %s", n.ID, late, c.delayCause(&n))
+			add("node %d: removed or overwritten records are still in its files, %s after their deadline: %s", n.ID, units.Duration(late), c.delayCause(&n))
 		}
 		if e.TombstoneSeconds > 0 {
 			wait := max(time.Duration(e.TombstoneSeconds)*time.Second, time.Second)
-			add("node %d: tombstones, with their keys, have waited for %v until all nodes have compacted all topics: %s",
-				n.ID, wait, c.tombstoneCause(e.TombstoneSeconds))
+			add("node %d: tombstones, with their keys, have waited for %s until all nodes have compacted all topics: %s",
+				n.ID, units.Duration(wait), c.tombstoneCause(e.TombstoneSeconds))
 		}
 		if e.BackupHolds {
 			add("node %d: a backup in progress keeps the files of removed records open: let it finish, or end it", n.ID)

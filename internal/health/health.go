@@ -12,6 +12,7 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -117,7 +118,7 @@ func (c *Cluster) Unready(ids ...uint16) string {
 		case r == nil || r.Lag == nil || !c.follows(id):
 			return fmt.Sprintf("node %d is not connected to the leader", id)
 		case !r.InSync:
-			return fmt.Sprintf("node %d lacks %s", id, records(*r.Lag))
+			return fmt.Sprintf("node %d lacks %s", id, units.Count(*r.Lag, "record"))
 		}
 	}
 	return ""
@@ -132,7 +133,5 @@ func (c *Cluster) follows(id uint16) bool {
 
 // VotersInSync returns text such as "2 of 3 voters are in sync".
 func VotersInSync(inSync, voters int) string {
-	return fmt.Sprintf("%d of %s %s in sync", inSync, english.Plural(voters, "voter", ""), english.PluralWord(inSync, "is", "are"))
+	return fmt.Sprintf("%d of %s %s in sync", inSync, units.Count(voters, "voter"), english.PluralWord(inSync, "is", "are"))
 }
-
-func records(n uint64) string { return english.Plural(int(n), "record", "") }

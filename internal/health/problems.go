@@ -13,6 +13,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -133,7 +134,7 @@ func (c *Cluster) Problems() (found []Problem) {
 		}
 		for _, l := range n.Status.Limits {
 			if ago := time.Duration(l.SecondsAgo) * time.Second; l.Count > 0 && ago < recentLimit {
-				add(false, "node %d: %s (limit %s: %d times since the start, last %v ago)", n.ID, l.Problem, l.Name, l.Count, ago)
+				add(false, "node %d: %s (limit %s: %s since the start, last %s ago)", n.ID, l.Problem, l.Name, units.Count(l.Count, "time"), units.Duration(ago))
 			}
 		}
 		// Only segments that are not sealed, or are being mapped, have descriptors.
@@ -156,7 +157,7 @@ func (c *Cluster) Lagging() (found []Problem) {
 		}
 		lag := "an unknown number of records"
 		if r.Lag != nil {
-			lag = records(*r.Lag)
+			lag = units.Count(*r.Lag, "record")
 		}
 		found = append(found, Problem{false, fmt.Sprintf("node %d lacks %s: if this lasts, look at its disk and its network", r.Node, lag)})
 	}
@@ -212,7 +213,7 @@ func ClockProblem(clocks []time.Duration) string {
 		return ""
 	}
 	if d := slices.Max(clocks) - slices.Min(clocks); d > maxClockDifference {
-		return fmt.Sprintf("the clocks of the nodes differ by %v: set up a time service such as chrony on all of them", d.Round(time.Second))
+		return fmt.Sprintf("the clocks of the nodes differ by %s: set up a time service such as chrony on all of them", units.Duration(d.Round(time.Second)))
 	}
 	return ""
 }

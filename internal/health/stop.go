@@ -3,9 +3,9 @@ package health
 import (
 	"fmt"
 	"slices"
+	"time"
 
-	"github.com/dustin/go-humanize/english"
-
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -63,11 +63,11 @@ func (c *Cluster) Obstacles(node uint16) (reasons []string) {
 		case r.Lag == nil:
 			no("node %d is not in sync: its lag is unknown", v)
 		default:
-			no("node %d is not in sync: lag %s, last contact %dms ago", v, records(*r.Lag), r.LastContactMillis)
+			no("node %d is not in sync: lag %s, last contact %s ago", v, units.Count(*r.Lag, "record"), units.Duration(time.Duration(r.LastContactMillis)*time.Millisecond))
 		}
 	}
 	if need := c.needed(); left < need {
-		no("without node %d, %d of %s would be in sync, and appends need %d", node, left, english.Plural(len(led.Voters), "voter", ""), need)
+		no("without node %d, %d of %s would be in sync, and appends need %d", node, left, units.Count(len(led.Voters), "voter"), need)
 	}
 	return reasons
 }

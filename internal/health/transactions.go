@@ -5,8 +5,7 @@ import (
 	"regexp"
 	"time"
 
-	"github.com/dustin/go-humanize/english"
-
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -51,7 +50,7 @@ func (c *Cluster) longTransaction(t *wire.OpenTransaction) string {
 	} else if plainID.MatchString(t.ID) {
 		argument = t.ID
 	}
-	return fmt.Sprintf("%s has been open for %v, with a timeout of %v, and holds back the readers of %s: "+
+	return fmt.Sprintf("%s has been open for %s, with a timeout of %s, and holds back the readers of %s: "+
 		`restart its application, or discard its records with "zue-client transaction abort %s%s"`,
-		name, time.Duration(t.AgeSeconds)*time.Second, time.Duration(t.TimeoutSeconds)*time.Second, english.Plural(t.Partitions, "partition", ""), argument, nodes)
+		name, units.Duration(time.Duration(t.AgeSeconds)*time.Second), units.Duration(time.Duration(t.TimeoutSeconds)*time.Second), units.Count(t.Partitions, "partition"), argument, nodes)
 }

@@ -39,7 +39,7 @@ func draw(w io.Writer, what, unit string, size int64, done func() int64) (stop f
 		progressbar.OptionSetSpinnerChangeInterval(0),
 	}
 	if size >= 0 {
-		options = append(options, progressbar.OptionShowBytes(true), progressbar.OptionShowTotalBytes(true))
+		options = append(options, progressbar.OptionShowBytes(true), progressbar.OptionShowTotalBytes(true), progressbar.OptionUseIECUnits(true))
 	} else {
 		options = append(options, progressbar.OptionShowCount(), progressbar.OptionShowIts(),
 			progressbar.OptionSetItsString(unit))

@@ -26,7 +26,7 @@ func (w *timedWriter) Write(p []byte) (int, error) {
 func (w *timedWriter) WriteString(s string) (int, error) { return w.Write([]byte(s)) }
 
 func TestFirstProgressBarHasARate(t *testing.T) {
-	for size, want := range map[int64]string{-1: "50 records/s", 1_000_000: "5.0 MB/s"} {
+	for size, want := range map[int64]string{-1: "50 records/s", 1_000_000: "4.8 MiB/s"} {
 		synctest.Test(t, func(t *testing.T) {
 			var out timedWriter
 			started := time.Now()

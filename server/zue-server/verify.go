@@ -60,7 +60,7 @@ func (r *rebuilder) verify(ctx context.Context, dirs []string) error {
 	}
 	fmt.Fprintf(r.out, "%s is complete and undamaged. It has %s.\n\n", path, humanize.IBytes(uint64(r.size)))
 	table := tabwriter.NewWriter(r.out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "TOPIC\tPARTITIONS\tRECORDS")
+	fmt.Fprintln(table, "topic\tpartitions\trecords")
 	for _, t := range topics {
 		c.Topics = append(c.Topics, backupTopic(t))
 		fmt.Fprintf(table, "%s\t%d\t%d\n", t.Name, t.Partitions, t.Records)

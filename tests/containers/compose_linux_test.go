@@ -135,7 +135,7 @@ func TestComposeThree(t *testing.T) {
 	for i, name := range p.names() {
 		id, old := fmt.Sprint(i+1), p.container(name)
 		harness.Eventually(t, "a transfer to "+name, func() error {
-			_, err := old.run("zue-client", "cluster", "transfer", "localhost", "9000", id)
+			_, err := old.run("zue-client", "cluster", "transfer", id)
 			return err
 		})
 		l.goesOn()
@@ -156,11 +156,11 @@ func TestComposeThree(t *testing.T) {
 	l.stop()
 
 	zueClient := filepath.Join(p.image.root, "usr/bin/zue-client")
-	require.Contains(t, harness.Command(t, zueClient, "cluster", "verify", "127.0.0.1", "9093"), "the same: nodes 1, 2, 3")
+	require.Contains(t, harness.Command(t, zueClient, "cluster", "verify", "--nodes", "127.0.0.1:9093"), "the same: nodes 1, 2, 3")
 	// The host reaches the first port of a container, but does not know the names of the others.
-	_, err := p.container("zue1").run("zue-client", "cluster", "transfer", "localhost", "9000", "1")
+	_, err := p.container("zue1").run("zue-client", "cluster", "transfer", "1")
 	require.NoError(t, err)
-	for _, command := range []string{"append %s 9000 key value", "append %s 9000 --stdin", "topic create %s 9000 new", "status %s 9000 --check"} {
+	for _, command := range []string{"append %s 9000 key value", "produce default -b %s:9000", "topic create new -b %s:9000", "status --check -b %s:9000"} {
 		args := strings.Fields(fmt.Sprintf(command, p.container("zue2").Address))
 		_, err := output(exec.Command(zueClient, append(args, "--timeout=2s")...), "a line\n")
 		require.ErrorContains(t, err, "at zue1:9000")

@@ -119,7 +119,7 @@ func TestRollingUpdate(t *testing.T) {
 	require.Contains(t, strings.Split(run("cat >shop.conf"), "\n"), "a book", "the new user reads the record")
 	for command, want := range map[string]string{"topic list": "payments", "doctor": "no problems found on 3 nodes"} {
 		harness.Eventually(t, command, func() error {
-			out, err := k.pod("events-1").run(strings.Fields("zue-client " + command + " localhost 9000 --key-file /etc/zue/secret/cluster-secret")...)
+			out, err := k.pod("events-1").run(strings.Fields("zue-client " + command + " --key-file /etc/zue/secret/cluster-secret")...)
 			if err == nil && !strings.Contains(out, want) {
 				err = fmt.Errorf("%q lacks %q", out, want)
 			}

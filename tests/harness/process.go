@@ -5,8 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"os/exec"
 	"regexp"
+	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -113,4 +116,13 @@ func RunClient(t testing.TB, stdin io.Reader, args ...string) Result {
 		require.NoError(t, err)
 	}
 	return Result{cmd.ProcessState.ExitCode(), stdout.String(), stderr.String()}
+}
+
+// ClientArgs returns the arguments of zue-client for a command, such as "topic list", on the node at an address.
+func ClientArgs(command, address string, args ...string) []string {
+	if command == "append" || command == "read" {
+		host, port, _ := net.SplitHostPort(address)
+		return append([]string{command, host, port}, args...)
+	}
+	return slices.Concat(strings.Fields(command), []string{"--nodes", address}, args)
 }

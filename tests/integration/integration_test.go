@@ -216,7 +216,7 @@ func TestIncompleteFrames(t *testing.T) {
 
 func TestExitCodesOfTheClient(t *testing.T) {
 	port := strconv.Itoa(harness.FreePorts(t, 1)[0])
-	for _, args := range [][]string{{"append", "127.0.0.1", port, "k", "v"}, {"read", "127.0.0.1", port, "0"}, {"append", "127.0.0.1", port, "--stdin"}} {
+	for _, args := range [][]string{{"append", "127.0.0.1", port, "k", "v"}, {"read", "127.0.0.1", port, "0"}, {"produce", "default", "--nodes", "127.0.0.1:" + port}} {
 		r := harness.RunClient(t, strings.NewReader("x\n"), args...)
 		require.Equal(t, 1, r.Code, args)
 		require.Empty(t, r.Stdout)
@@ -363,8 +363,8 @@ func TestTextFile(t *testing.T) {
 	f, err := os.Open(path)
 	require.NoError(t, err)
 	defer f.Close()
-	r := harness.RunClient(t, f, "append", s.Host, s.port, "--stdin")
-	require.Equal(t, harness.Result{Stdout: "0 9999\n"}, r)
+	r := harness.RunClient(t, f, "produce", "default", "--nodes", s.Address())
+	require.Equal(t, harness.Result{Stdout: "stored 10000 records in default/0, at offsets 0 to 9999\n"}, r)
 	check := func(s *server) {
 		c := s.dial()
 		in := make(chan error, 1)
@@ -388,18 +388,18 @@ func TestTextFile(t *testing.T) {
 	s = s.restart()
 	check(s)
 	require.Equal(t, lines[4321], s.read("4321"))
-	r = harness.RunClient(t, strings.NewReader("one more\nand another\n"), "append", s.Host, s.port, "--stdin", "--json")
-	require.JSONEq(t, `{"records":2,"first_offset":10000,"last_offset":10001}`, r.Stdout)
-	r = harness.RunClient(t, strings.NewReader(""), "append", s.Host, s.port, "--stdin")
-	require.Equal(t, harness.Result{}, r)
+	r = harness.RunClient(t, strings.NewReader("one more\nand another\n"), "produce", "default", "--nodes", s.Address(), "--json")
+	require.Contains(t, r.Stdout, `"records":2,"first_offset":10000,"last_offset":10001}`)
+	r = harness.RunClient(t, strings.NewReader(""), "produce", "default", "--nodes", s.Address())
+	require.Equal(t, harness.Result{Stdout: "stored 0 records in default\n"}, r)
 }
 
-// TestKillDuringStdin kills the server during "append --stdin". The client fails, and the lines that were read before
+// TestKillDuringStdin kills the server during produce. The client fails, and the lines that were read before
 // are still in the log.
 func TestKillDuringStdin(t *testing.T) {
 	s := startServer(t, t.TempDir())
 	pr, pw := io.Pipe()
-	cmd := exec.Command(harness.Client, "append", s.Host, s.port, "--stdin", "--json")
+	cmd := exec.Command(harness.Client, "produce", "default", "--nodes", s.Address(), "--timeout", "3s")
 	var stderr bytes.Buffer
 	cmd.Stdin, cmd.Stderr = pr, &stderr
 	require.NoError(t, cmd.Start())
@@ -420,14 +420,14 @@ func TestKillDuringStdin(t *testing.T) {
 	s.Kill()
 	require.Error(t, cmd.Wait())
 	require.NoError(t, pr.Close()) // ends the writer
-	require.Equal(t, 1, cmd.ProcessState.ExitCode(), stderr.String())
+	require.Equal(t, strings.Contains(stderr.String(), "\nunknown: "), cmd.ProcessState.ExitCode() == 3, stderr.String())
 	s = s.restart()
 	for _, i := range []int{0, 1, 4999, 5000} {
 		require.Equal(t, fmt.Sprint("line ", i), s.read(strconv.Itoa(i)))
 	}
 }
 
-// TestIdempotentStdin kills and restarts the server during "append --stdin --idempotent". Each line must be in the log
+// TestIdempotentStdin kills and restarts the server during produce. Each line must be in the log
 // exactly once.
 func TestIdempotentStdin(t *testing.T) {
 	const n = 200_000
@@ -438,7 +438,7 @@ func TestIdempotentStdin(t *testing.T) {
 	}
 	got := make(chan harness.Result, 1)
 	go func() {
-		got <- harness.RunClient(t, &lines, "append", s.Host, s.port, "--stdin", "--idempotent", "--batch-bytes", "5000", "--timeout", "60s")
+		got <- harness.RunClient(t, &lines, "produce", "default", "--nodes", s.Address(), "--batch-bytes", "5000", "--timeout", "60s")
 	}()
 	for _, reached := range []string{"10000", "60000", "100000"} {
 		require.Eventually(t, func() bool {
@@ -447,7 +447,7 @@ func TestIdempotentStdin(t *testing.T) {
 		s.Kill()
 		s = s.restart()
 	}
-	require.Equal(t, harness.Result{Stdout: "0 199999\n"}, <-got)
+	require.Equal(t, harness.Result{Stdout: "stored 200000 records in default/0, at offsets 0 to 199999\n"}, <-got)
 	for _, i := range []int{0, 10_000, 10_001, 150_000, n - 1} {
 		require.Equal(t, fmt.Sprint("line ", i), s.read(strconv.Itoa(i)))
 	}

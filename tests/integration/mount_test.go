@@ -64,7 +64,7 @@ func (v volume) start(flags ...string) *server {
 // client returns the output of a command of zue-client, which must succeed.
 func (s *server) client(command string, args ...string) string {
 	s.t.Helper()
-	r := harness.RunClient(s.t, nil, slices.Concat(strings.Fields(command), []string{s.Host, s.port}, args)...)
+	r := harness.RunClient(s.t, nil, harness.ClientArgs(command, s.Address(), args...)...)
 	require.Zero(s.t, r.Code, r.Stdout+r.Stderr)
 	return r.Stdout
 }
@@ -73,7 +73,7 @@ func (s *server) client(command string, args ...string) string {
 func (s *server) await(pattern, command string, args ...string) (r harness.Result) {
 	s.t.Helper()
 	require.EventuallyWithT(s.t, func(c *assert.CollectT) {
-		r = harness.RunClient(s.t, nil, slices.Concat(strings.Fields(command), []string{s.Host, s.port}, args)...)
+		r = harness.RunClient(s.t, nil, harness.ClientArgs(command, s.Address(), args...)...)
 		assert.Regexp(c, pattern, r.Stdout+r.Stderr)
 	}, time.Minute, 20*time.Millisecond)
 	return r
@@ -100,7 +100,7 @@ func TestMountPoint(t *testing.T) {
 	require.Contains(t, first.run(0, harness.Server, "salvage", first.dir, "--yes"), "- global offsets 1 to 1")
 	s = first.start()
 	s.await(first.dir+`/old/damaged-\w+ is a former data directory`, "doctor")
-	backups.run(0, harness.Client, "backup", s.Host, s.port, backups.dir)
+	backups.run(0, harness.Client, "backup", "--nodes", s.Address(), backups.dir)
 	s.Stop()
 	copied, err := filepath.Glob(backups.files + "/2*/*")
 	require.NoError(t, err)

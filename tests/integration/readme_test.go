@@ -6,6 +6,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -20,10 +21,11 @@ import (
 type shell struct {
 	t   *testing.T
 	dir string
+	env []string // further variables
 }
 
 func newShell(t *testing.T) shell {
-	s := shell{t, t.TempDir()}
+	s := shell{t: t, dir: t.TempDir()}
 	require.NoError(t, os.Symlink(harness.Client, filepath.Join(s.dir, "zue-client")))
 	require.NoError(t, os.Symlink(harness.Server, filepath.Join(s.dir, "zue-server")))
 	return s
@@ -31,7 +33,7 @@ func newShell(t *testing.T) shell {
 
 func (s shell) command(script string) *exec.Cmd {
 	cmd := exec.Command("sh", "-ec", script)
-	cmd.Dir, cmd.Env = s.dir, append(os.Environ(), "PATH="+s.dir+":"+os.Getenv("PATH"))
+	cmd.Dir, cmd.Env = s.dir, slices.Concat(os.Environ(), []string{"PATH=" + s.dir + ":" + os.Getenv("PATH"), "XDG_CONFIG_HOME=" + s.dir}, s.env)
 	return cmd
 }
 
@@ -67,6 +69,7 @@ func document(t *testing.T, path string) string {
 func TestReadme(t *testing.T) {
 	sh, port := newShell(t), harness.FreePorts(t, 3)[0]
 	sh.serve(fmt.Sprint("zue-server dev --port ", port), "Ctrl-C stops")
+	sh.env = []string{fmt.Sprint("ZUE_NODES=127.0.0.1:", port)}
 
 	address := func(text string) string {
 		for i := range 3 {
@@ -76,6 +79,7 @@ func TestReadme(t *testing.T) {
 		}
 		return text
 	}
+	appends := regexp.MustCompile("append|produce")
 	tour := strings.Split(document(t, "README.md"), "```console\n$ ")[1:]
 	require.GreaterOrEqual(t, len(tour), 5)
 	for _, block := range tour {
@@ -91,7 +95,7 @@ func TestReadme(t *testing.T) {
 		}
 		got, err := run()
 		// A follower may get a record shortly after the leader has acknowledged it. Repeat commands that append nothing.
-		for deadline := time.Now().Add(time.Minute); got != want && !strings.Contains(command, "append") && time.Now().Before(deadline); {
+		for deadline := time.Now().Add(time.Minute); got != want && !appends.MatchString(command) && time.Now().Before(deadline); {
 			got, err = run()
 		}
 		require.NoError(t, err, "%s\n%s", command, got)

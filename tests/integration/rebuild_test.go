@@ -29,7 +29,7 @@ func fill(t *testing.T, port string) {
 	for i := range rebuildRecords {
 		fmt.Fprintf(&lines, "value %d %02000d\n", i, 0)
 	}
-	cmd := exec.Command(harness.Client, "append", "127.0.0.1", port, "--stdin")
+	cmd := exec.Command(harness.Client, "produce", "default", "--nodes", "127.0.0.1:"+port, "--batch-bytes", "256KiB")
 	cmd.Stdin = strings.NewReader(lines.String())
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", out)
@@ -160,7 +160,7 @@ func TestRebuildForScripts(t *testing.T) {
 	s := startServer(t, dir)
 	for _, value := range []string{"first", "second", "third"} {
 		output(harness.Client, "append", s.Host, s.port, "-", value)
-		output(harness.Client, "backup", s.Host, s.port, backups)
+		output(harness.Client, "backup", "--nodes", s.Address(), backups)
 	}
 	require.NoError(t, s.End(syscall.SIGTERM))
 	require.Regexp(t, `^{"data_dir":".*/new","changed":true,"cluster":"\w{16}","node":1,"end_offset":3}\n$`,
@@ -229,13 +229,13 @@ func TestUsersSurviveRebuilds(t *testing.T) {
 		return s
 	}
 	dir := survivor(t, func(dir, port string) { // the answer of node 2 says that it has the user
-		run("user", "add", "127.0.0.1", port, "root", "--key-file", filepath.Join(dir, "admin.key"))
+		run("user", "add", "--nodes", "127.0.0.1:"+port, "root", "--key-file", filepath.Join(dir, "admin.key"))
 	})
 	s := rebuilt(dir, "recover", dir, "--yes")
-	asRoot("user", "add", s.Host, s.port, "newest-user")
+	asRoot("user", "add", "--nodes", s.Address(), "newest-user")
 	archive := filepath.Join(files, "backup.tar")
 	for _, to := range []string{archive, filepath.Join(files, "backups")} {
-		asRoot("backup", s.Host, s.port, to)
+		asRoot("backup", "--nodes", s.Address(), to)
 		info, err := os.Stat(backup.Newest(to))
 		require.NoError(t, err)
 		require.Zero(t, info.Mode()&0o007, "other users of the machine can read the hashes in %s", to)
@@ -243,13 +243,13 @@ func TestUsersSurviveRebuilds(t *testing.T) {
 
 	dir = filepath.Join(files, "restored")
 	s = rebuilt(dir, "restore", archive, dir)
-	require.Contains(t, asRoot("user", "list", s.Host, s.port), "newest-user")
+	require.Contains(t, asRoot("user", "list", "--nodes", s.Address()), "newest-user")
 	require.NoError(t, s.End(syscall.SIGTERM))
 	damage(t, dir, "newest-user")
 	s = rebuilt(dir, "salvage", dir, "--yes")
-	require.Equal(t, "user  rights\nroot  admin *\n", asRoot("user", "list", s.Host, s.port), "the table before the lost one")
+	require.Equal(t, "user  rights\nroot  admin *\n", asRoot("user", "list", "--nodes", s.Address()), "the table before the lost one")
 
 	// A new node knows no users before it has joined.
 	joining := startServer(t, filepath.Join(files, "joining"), "--join", "3", "--cluster-secret-file", secret)
-	require.Contains(t, asRoot("cluster", "add", s.Host, s.port, "3", joining.Address()), "node 3 has joined")
+	require.Contains(t, asRoot("cluster", "add", "--nodes", s.Address(), "3", joining.Address()), "node 3 has joined")
 }

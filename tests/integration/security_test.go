@@ -31,7 +31,7 @@ func TestSecurityGuide(t *testing.T) {
 added user shop
 granted write on orders* to shop
 created topic orders
-0
+stored 1 record in orders/0, at offset 0
 user  rights
 root  admin *
 shop  write orders*
@@ -39,14 +39,16 @@ shop  write orders*
 	require.Contains(t, sh.run(0, certified), "user  rights\nshop  write orders*\n")
 
 	as := func(user, command, args string) string {
-		return fmt.Sprintf("zue-client %s 127.0.0.1 %s %s --tls-ca ca.pem --user %s --password-file %[4]s.password", command, port, args, user)
+		return fmt.Sprintf("zue-client %s --nodes 127.0.0.1:%s %s --tls-ca ca.pem --user %s --password-file %[4]s.password", command, port, args, user)
 	}
-	status := "zue-client status 127.0.0.1 " + port
+	status := "zue-client status --nodes 127.0.0.1:" + port
 	require.Contains(t, sh.run(1, status), "hint: set --tls-ca")
 	require.Contains(t, sh.run(1, status+" --tls"), "unknown authority")
 	require.Contains(t, sh.run(1, status+" --tls-ca ca.pem"), "requires a login")
-	require.Contains(t, sh.run(1, as("shop", "read", "--topic orders 0")), `user shop lacks the right read on topic "orders"`)
+	require.Contains(t, sh.run(1, as("shop", "consume", "orders")), `user shop lacks the right read on topic "orders"`)
 	sh.run(0, as("root", "group list", ""))
+	sh.run(0, "zue-client profile set prod --nodes 127.0.0.1:"+port+" --tls-ca ca.pem --user root --save-password <root.password")
+	require.Equal(t, "a book\n", sh.run(0, "cd /; zue-client consume orders --profile prod --group billing"))
 	sh.run(0, as("root", "revoke", "shop write 'orders*'"))
 	require.JSONEq(t, `[{"name": "shop", "grants": []}]`, sh.run(0, as("shop", "user list", "--json")))
 	require.Contains(t, sh.run(1, "echo short | "+as("shop", "user password", "shop")), "must have 8 to")
@@ -64,6 +66,6 @@ func TestDevTLS(t *testing.T) {
 	out := sh.serve(fmt.Sprint("zue-server dev --tls --port ", harness.FreePorts(t, 3)[0]), "Ctrl-C stops").String()
 	require.Contains(t, out, "Open https://")
 	commands := regexp.MustCompile(`(export|zue-client append|zue-client user) .*`).FindAllString(out, -1)
-	require.Contains(t, sh.run(1, commands[1]), "only connections with TLS")
-	require.Equal(t, "1\nadded user root\n", sh.run(0, commands[0]+"\n"+commands[1]+"\necho battery-staple | "+commands[2]))
+	require.Contains(t, sh.run(1, commands[2]), "only connections with TLS")
+	require.Equal(t, "1\nadded user root\n", sh.run(0, strings.Join(commands[:3], "\n")+"\necho battery-staple | "+commands[3]))
 }

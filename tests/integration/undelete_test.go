@@ -33,11 +33,11 @@ func (s *server) commit(group, topic string, offset int64) {
 func TestTopicDeletedByMistake(t *testing.T) {
 	sh, s := newShell(t), startServer(t, t.TempDir())
 	s.client("topic create", "orders")
-	sh.run(0, "seq 0 104 | zue-client append 127.0.0.1 "+s.port+" --topic orders --stdin")
+	sh.run(0, "seq 0 104 | zue-client produce orders --nodes "+s.Address())
 	s.client("topic trim", "orders", "--before", "5", "--yes")
 	s.commit("billing", "orders", 42)
 	restore := func(until time.Time) string {
-		script := fmt.Sprintf("rm -rf b r; zue-client backup 127.0.0.1 %s b; zue-server restore b r --json --until %s", s.port, until.Format(time.RFC3339Nano))
+		script := fmt.Sprintf("rm -rf b r; zue-client backup b --nodes 127.0.0.1:%s; zue-server restore b r --json --until %s", s.port, until.Format(time.RFC3339Nano))
 		out, _ := sh.command(script).CombinedOutput() // it has the error
 		return string(out)
 	}
@@ -45,7 +45,7 @@ func TestTopicDeletedByMistake(t *testing.T) {
 		assert.Regexp(c, `(?s)\nExact: .*"until":{"exact":true,"mark":`, restore(time.Now()))
 	}, time.Minute, 500*time.Millisecond)
 	between := time.Now()
-	sh.run(0, "seq 105 114 | zue-client append 127.0.0.1 "+s.port+" --topic orders --stdin")
+	sh.run(0, "seq 105 114 | zue-client produce orders --nodes "+s.Address())
 	s.client("topic delete", "orders", "--yes")
 	require.Regexp(t, `(?s)Not exact: the log ends at .*It lacks global offsets 106 to 11\d, .*"until":{"exact":false,"mark":"[^"]+","undecided":\[106,11\d]}`, restore(between))
 
@@ -62,7 +62,7 @@ func TestTopicDeletedByMistake(t *testing.T) {
 			require.Contains(t, sh.run(0, command), want)
 		}
 	}
-	require.Equal(t, sh.run(0, "seq 5 114"), sh.run(0, "zue-client tail 127.0.0.1 "+s.port+" --topic orders --from 0 --count 110"))
+	require.Equal(t, sh.run(0, "seq 5 114"), sh.run(0, "zue-client consume orders --nodes "+s.Address()))
 	consumer := s.kafka(kgo.ConsumerGroup("billing"), kgo.ConsumeTopics("orders"))
 	fetched := consumer.PollRecords(t.Context(), 1)
 	require.NoError(t, fetched.Err())

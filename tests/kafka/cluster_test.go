@@ -89,7 +89,7 @@ var root = scram.Auth{User: "root", Pass: "a password"}
 func newClusterWithUsers(t *testing.T) *cluster {
 	secret := writeFile(t, rand.Text()+rand.Text())
 	c := newClusterOf(t, 3, "--cluster-secret-file", secret)
-	r := harness.RunClient(t, strings.NewReader(root.Pass), "user", "add", "127.0.0.1", fmt.Sprint(c.nodes[0].Port), root.User, "--key-file", secret)
+	r := harness.RunClient(t, strings.NewReader(root.Pass), "user", "add", "--nodes", "127.0.0.1:"+fmt.Sprint(c.nodes[0].Port), root.User, "--key-file", secret)
 	require.Zero(t, r.Code, r.Stderr)
 	c.login = []kgo.Opt{kgo.SASL(root.AsSha256Mechanism())}
 	c.client = c.newClient()

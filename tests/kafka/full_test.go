@@ -3,7 +3,6 @@ package kafka
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -21,7 +20,7 @@ func TestConsumersOnFullDisk(t *testing.T) {
 		"by another program": func(n *harness.Node) { n.FillDisk(0) },
 		"by appends": func(n *harness.Node) {
 			lines := strings.Repeat(strings.Repeat("x", 9999)+"\n", 11_000)
-			require.Contains(t, harness.RunClient(t, strings.NewReader(lines), "append", n.Host, fmt.Sprint(n.Port), "--stdin").Stderr, "log_full")
+			require.Contains(t, harness.RunClient(t, strings.NewReader(lines), "produce", "default", "--nodes", n.Address(), "--batch-bytes", "256KiB").Stderr, "log_full")
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -284,7 +284,7 @@ func TestManyGroups(t *testing.T) {
 	groups.Wait()
 	g.nodes[(g.leader()+1)%3].Kill()
 	g.eventually("the list of groups while a node is down", func(ctx context.Context) error {
-		out, err := exec.CommandContext(ctx, harness.Client, "group", "list", "127.0.0.1", fmt.Sprint(g.nodes[g.leader()].Port), "--json").CombinedOutput()
+		out, err := exec.CommandContext(ctx, harness.Client, "group", "list", "--nodes", "127.0.0.1:"+fmt.Sprint(g.nodes[g.leader()].Port), "--json").CombinedOutput()
 		if strings.Count(string(out), `"members":0,"lag":0}`) != 100 {
 			return fmt.Errorf("%v: %s", err, out)
 		}

@@ -58,7 +58,7 @@ func TestLogin(t *testing.T) {
 			if !tested.terse {
 				require.Regexp(t, "(?i)topic.authorization.failed|not authorized", tested.client.produceAs(oneCall(t), &l, "default"))
 			}
-			require.Equal(t, "v\nv\nv\n", admin(t, "read", "--topic", topic, "--from", "0"))
+			require.Equal(t, "v\nv\nv\n", admin(t, "consume", topic))
 		})
 	}
 }
@@ -72,7 +72,7 @@ func startSecured(t *testing.T) (l login, admin func(t *testing.T, command strin
 	require.NoError(t, err)
 	l.tls.RootCAs.AppendCertsFromPEM(ca)
 	admin = func(t *testing.T, command string, args ...string) string {
-		first := append(strings.Fields(command), "127.0.0.1", port, "--tls-ca", l.caFile, "--key-file", filepath.Join(dir, "secret"))
+		first := harness.ClientArgs(command, l.server, "--tls-ca", l.caFile, "--key-file", filepath.Join(dir, "secret"))
 		r := harness.RunClient(t, strings.NewReader(l.password), append(first, args...)...)
 		require.Zero(t, r.Code, r.Stderr)
 		return r.Stdout + r.Stderr

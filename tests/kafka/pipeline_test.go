@@ -162,7 +162,7 @@ func (p *pipeline) inject(f fault, index int, length time.Duration) {
 // moveLeader makes a node the leader.
 func (c *cluster) moveLeader(to *harness.Node) {
 	c.eventually("the new leader", func(context.Context) error {
-		if r := harness.RunClient(c.t, nil, "cluster", "transfer", to.Host, fmt.Sprint(to.Port), fmt.Sprint(to.ID)); r.Code != 0 {
+		if r := harness.RunClient(c.t, nil, "cluster", "transfer", "--nodes", to.Address(), fmt.Sprint(to.ID)); r.Code != 0 {
 			return fmt.Errorf("node %d: %s", to.ID, r.Stderr)
 		}
 		return nil

@@ -9,7 +9,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -113,7 +112,7 @@ func (r *runningConsumers) appendAndExpect(values ...string) {
 // backUp returns the path of a new backup.
 func (c *cluster) backUp() string {
 	path, n := filepath.Join(c.t.TempDir(), "backup.tar"), c.nodes[c.leader()]
-	result := harness.RunClient(c.t, nil, "backup", n.Host, strconv.Itoa(n.Port), path)
+	result := harness.RunClient(c.t, nil, "backup", "--nodes", n.Address(), path)
 	require.Zero(c.t, result.Code, result.Stderr)
 	return path
 }

@@ -175,7 +175,7 @@ func (s *scene) requireRed(ready bool) {
 	running := slices.IndexFunc(s.nodes, func(n *node) bool { return n.member != nil || n.Process != nil })
 	n := s.nodes[running]
 	for _, command := range [][]string{{"doctor"}, {"status", "--check"}} {
-		r := harness.RunClient(s.t, nil, append(command, n.Host, fmt.Sprint(n.Port))...)
+		r := harness.RunClient(s.t, nil, append(command, "--nodes", n.Address())...)
 		require.Equal(s.t, 1, r.Code, r)
 		require.Regexp(s.t, refusalText, r.Stdout, r.Stderr)
 	}

@@ -114,7 +114,7 @@ func (s *scene) append(c *client.Client, size int) {
 // run runs a command of zue-client on the first node.
 func (s *scene) run(command string, args ...string) harness.Result {
 	n := s.nodes[0]
-	return harness.RunClient(s.t, nil, append(append(strings.Fields(command), n.Host, fmt.Sprint(n.Port)), args...)...)
+	return harness.RunClient(s.t, nil, harness.ClientArgs(command, n.Address(), args...)...)
 }
 
 // roles waits until a node leads.

@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"testing"
 	"time"
 
@@ -28,7 +27,7 @@ type backups struct {
 // start starts a backup of a node.
 func (b *backups) start(n *node, to string) (cmd *exec.Cmd, stdout, stderr *harness.Output) {
 	b.t.Helper()
-	cmd = exec.Command(harness.Client, "backup", n.Host, strconv.Itoa(n.Port), to, "--json")
+	cmd = exec.Command(harness.Client, "backup", "--nodes", n.Address(), to, "--json")
 	stdout, stderr = &harness.Output{}, &harness.Output{}
 	cmd.Stdout, cmd.Stderr = stdout, stderr
 	require.NoError(b.t, cmd.Start())

@@ -53,8 +53,7 @@ func (c *cluster) waitErased(text string) {
 
 // command runs zue-client for this node, and returns its output.
 func (n *node) command(name string, args ...string) string {
-	all := append(append(strings.Fields(name), n.Host, strconv.Itoa(n.Port)), args...)
-	r := harness.RunClient(n.t, nil, all...)
+	r := harness.RunClient(n.t, nil, harness.ClientArgs(name, n.Address(), args...)...)
 	return r.Stdout + r.Stderr
 }
 
@@ -203,7 +202,7 @@ func TestEraseUser(t *testing.T) {
 	n := c.nodes[0]
 	key := "--key-file=" + filepath.Join(n.Dir, "admin.key")
 	for _, name := range []string{"root", "SECRET-user"} {
-		r := harness.RunClient(t, strings.NewReader("a long password\n"), "user", "add", n.Host, strconv.Itoa(n.Port), name, key)
+		r := harness.RunClient(t, strings.NewReader("a long password\n"), "user", "add", "--nodes", n.Address(), name, key)
 		require.Zero(t, r.Code, r.Stderr)
 	}
 	require.Error(t, c.find("SECRET-user"))
@@ -289,7 +288,7 @@ func TestEraseTombstoneWithoutNode(t *testing.T) {
 	down.Start()
 	c.waitErased("SECRET")
 	c.eventually("the kept record", func() error {
-		if out := down.command("read", "--from=0", "--topic=table"); !strings.Contains(out, "KEPT") || strings.Contains(out, "SECRET") {
+		if out := down.command("consume", "table"); !strings.Contains(out, "KEPT") || strings.Contains(out, "SECRET") {
 			return fmt.Errorf("the topic has\n%s", out)
 		}
 		return nil

@@ -223,7 +223,7 @@ func TestRemoveAndAdd(t *testing.T) {
 		leader := c.leader()
 		out := c.nodes[leader.ID%3]
 		port, id := strconv.Itoa(leader.Port), strconv.Itoa(out.ID)
-		r := run(t, "cluster", "remove", "127.0.0.1", port, id)
+		r := run(t, "cluster", "remove", "--nodes", "127.0.0.1:"+port, id)
 		require.Zero(t, r.Code, r.Stderr)
 		st, err := leader.status()
 		require.NoError(t, err)
@@ -233,7 +233,7 @@ func TestRemoveAndAdd(t *testing.T) {
 		out.Wipe()
 		out.Start()
 		l.waitAppends(100)
-		r = run(t, "cluster", "add", "127.0.0.1", port, id, c.network.Advertised(out.Node))
+		r = run(t, "cluster", "add", "--nodes", "127.0.0.1:"+port, id, c.network.Advertised(out.Node))
 		require.Zero(t, r.Code, r.Stderr)
 		c.waitHealthy()
 	})

@@ -45,7 +45,7 @@ func (c *cluster) newNode(id int) *node {
 
 // change returns the arguments of a command that changes the nodes of the cluster.
 func (c *cluster) change(command string, args ...string) []string {
-	return append([]string{"cluster", command, "127.0.0.1", strconv.Itoa(c.nodes[0].Port)}, args...)
+	return append([]string{"cluster", command, "--nodes", "127.0.0.1:" + strconv.Itoa(c.nodes[0].Port)}, args...)
 }
 
 // must runs a command that changes the nodes of the cluster.

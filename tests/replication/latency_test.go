@@ -61,7 +61,7 @@ func latencyWith(t *testing.T, settings client.Settings) float64 {
 		s.run(ctx)
 	}()
 	<-time.After(3 * time.Second) // until there is something to clean
-	r := run(t, "bench", "127.0.0.1", strconv.Itoa(c.leader().Port), "--clients", "16", "--rate", "500", "--duration", "4s", "--json")
+	r := run(t, "bench", "--nodes", "127.0.0.1:"+strconv.Itoa(c.leader().Port), "--clients", "16", "--rate", "500", "--duration", "4s", "--json")
 	require.Zero(t, r.Code, r.Stderr)
 	stop()
 	<-done

@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -42,7 +41,7 @@ func (n *node) install(program string) {
 // ask runs a command of zue-client for the node.
 func (n *node) ask(command, subcommand string, args ...string) harness.Result {
 	n.t.Helper()
-	return run(n.t, append([]string{command, subcommand, n.Host, strconv.Itoa(n.Port)}, args...)...)
+	return run(n.t, append([]string{command, subcommand, "--nodes", n.Address()}, args...)...)
 }
 
 // requireTooOld starts the node, and expects that it exits because of the format level.
@@ -107,7 +106,7 @@ func testLevelOfCluster(t *testing.T, newer string) {
 	require.Contains(t, first.ask("topic", "create", "a:b").Stderr, "this name needs level 2, not 1")
 	change(last, harness.Server) // the way back is open
 	raiseUntil("node 3 knows only levels up to 1: upgrade it first")
-	require.Regexp(t, `format level 1\n(?s:.*)\n2 .* 2\n3 .* 1\n`, run(t, "status", first.Host, strconv.Itoa(first.Port)).Stdout)
+	require.Regexp(t, `format level 1\n(?s:.*)\n2 .* 2\n3 .* 1\n`, run(t, "status", "--nodes", first.Address()).Stdout)
 
 	change(last, newer)
 	raiseUntil("the format level is 2")
@@ -150,7 +149,7 @@ func testLevelOfSingleServer(t *testing.T, newer string) {
 	_, err := n.client().Append(t.Context(), nil, []byte("v"))
 	require.NoError(t, err)
 	backup := filepath.Join(t.TempDir(), "backup")
-	require.Zero(t, run(t, "backup", n.Host, strconv.Itoa(n.Port), backup).Code)
+	require.Zero(t, run(t, "backup", "--nodes", n.Address(), backup).Code)
 	n.Kill()
 	n.install(harness.Server)
 	before := filesIn(t, n.Dir)

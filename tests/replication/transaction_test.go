@@ -206,7 +206,7 @@ func TestRebuildWithTransactions(t *testing.T) {
 			idle.transact("aborted", false)
 			require.NoError(t, open.send("default", 1, "first half"))
 			backups := filepath.Join(t.TempDir(), "backups")
-			run(t, "backup", n.Host, fmt.Sprint(n.Port), backups)
+			run(t, "backup", "--nodes", n.Address(), backups)
 			require.NoError(t, cmp.Or(open.send("other", 1, "second half"), open.end(true)))
 			n.Stop()
 			args := []string{command, n.Dir, "--yes"}
@@ -252,7 +252,7 @@ func TestRestoreOfDeletedTopicWithAborts(t *testing.T) {
 	require.Contains(t, string(out), `The topic "orders" has gaps`)
 	n.Start()
 	c.waitHealthy()
-	require.Equal(t, "committed", run(t, "read", n.Host, fmt.Sprint(n.Port), "--topic", "orders", "--from", "0").Stdout)
+	require.Equal(t, "committed", run(t, "consume", "orders", "--nodes", n.Address()).Stdout)
 }
 
 // librdkafka compares positions by their epochs first, so it would not commit an offset after a gap with a later epoch.

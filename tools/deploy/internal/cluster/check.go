@@ -10,9 +10,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/dustin/go-humanize/english"
-
 	"github.com/zue-log/zue/internal/health"
+	"github.com/zue-log/zue/internal/units"
 )
 
 const (
@@ -47,7 +46,7 @@ func (c *Cluster) Check(ctx context.Context) error {
 	if err := errors.Join(problems...); err != nil {
 		return err
 	}
-	c.event(nil, "checked", "no problems found on %s", english.Plural(len(c.nodes), "machine", ""))
+	c.event(nil, "checked", "no problems found on %s", units.Count(len(c.nodes), "machine"))
 	return nil
 }
 

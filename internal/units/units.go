@@ -1,0 +1,111 @@
+// Package units has the one style in which Zue's programs read and write durations, times, sizes and numbers of things. Its errors say
+// what is valid, as in "must be a size, such as 500".
+package units
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"regexp"
+	"strconv"
+	"time"
+
+	"github.com/dustin/go-humanize"
+	"github.com/dustin/go-humanize/english"
+)
+
+const day = 24 * time.Hour
+
+var (
+	errDuration = errors.New("must be a duration, such as 10s, 2h or 7d")
+	errTime     = errors.New("must be a time, such as 2026-01-05T10:00:00Z or 2026-01-05, or a duration before now, such as 2h or 7d")
+	errSize     = errors.New("must be a size, such as 500, 64KiB or 10GB")
+
+	weeksAndDays = regexp.MustCompile(`^(?:([\d.]+)w)?(?:([\d.]+)d)?([\d.].*)?$`)
+)
+
+// ParseDuration is like time.ParseDuration without a sign, and with the units w and d.
+func ParseDuration(text string) (time.Duration, error) {
+	parts := weeksAndDays.FindStringSubmatch(text)
+	if parts == nil || text == "" {
+		return 0, errDuration
+	}
+	var sum time.Duration
+	for i, hours := range []time.Duration{7 * 24, 24, 1} {
+		part := parts[i+1]
+		if part == "" {
+			continue
+		}
+		if hours > 1 {
+			part += "h"
+		}
+		d, err := time.ParseDuration(part)
+		if err != nil || d > (math.MaxInt64-sum)/hours {
+			return 0, errDuration
+		}
+		sum += d * hours
+	}
+	return sum, nil
+}
+
+// Duration returns text such as "7d", "1h30m" or "250ms", which ParseDuration reads. It omits fractions of a millisecond.
+func Duration(d time.Duration) (text string) {
+	for _, unit := range []struct {
+		length time.Duration
+		name   string
+	}{{day, "d"}, {time.Hour, "h"}, {time.Minute, "m"}, {time.Second, "s"}, {time.Millisecond, "ms"}} {
+		if d >= unit.length {
+			text, d = fmt.Sprint(text, int64(d/unit.length), unit.name), d%unit.length
+		}
+	}
+	if text == "" {
+		return "0s"
+	}
+	return text
+}
+
+// ParseTime parses a time, or a duration before now. A time without a zone is local.
+func ParseTime(text string) (time.Time, error) {
+	for _, layout := range []string{time.RFC3339, "2006-01-02T15:04:05", time.DateTime, time.DateOnly} {
+		if t, err := time.ParseInLocation(layout, text, time.Local); err == nil {
+			return t, nil
+		}
+	}
+	ago, err := ParseDuration(text)
+	if err != nil {
+		return time.Time{}, errTime
+	}
+	return time.Now().Add(-ago), nil
+}
+
+// ParseSize parses a number of bytes, which may have a unit.
+func ParseSize(text string) (int, error) {
+	n, err := humanize.ParseBytes(text)
+	if err != nil || n > math.MaxInt {
+		return 0, errSize
+	}
+	return int(n), nil
+}
+
+// Integer is the type of a size or a count.
+type Integer interface {
+	~int | ~int32 | ~int64 | ~uint32 | ~uint64
+}
+
+// Size returns a rounded size, such as "1.5 GiB".
+func Size[N Integer](bytes N) string { return humanize.IBytes(uint64(max(bytes, 0))) }
+
+// ExactSize returns a size such as "10GiB" or "1000", which ParseSize reads.
+func ExactSize(bytes int) string {
+	for i, name := range []string{"TiB", "GiB", "MiB", "KiB"} {
+		if unit := 1 << (40 - 10*i); bytes > 0 && bytes%unit == 0 {
+			return fmt.Sprint(bytes/unit, name)
+		}
+	}
+	return strconv.Itoa(bytes)
+}
+
+// Count returns text such as "1 node" or "3 nodes".
+func Count[N Integer](n N, thing string) string {
+	return fmt.Sprint(n, " ", english.PluralWord(int(n), thing, ""))
+}
