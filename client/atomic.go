@@ -158,7 +158,7 @@ func (p *AtomicProducer) Complete(ctx context.Context) ([]Receipt, error) {
 	return receipts, err
 }
 
-// finish returns the result of an append. If the attempt in flight fails, it gives up those of the later appends, and retries alone.
+// finish returns the result of an append. If the attempt in flight fails, it abandons all later attempts, and retries alone.
 func (p *AtomicProducer) finish(ctx context.Context, a *atomicAppend) (receipts []Receipt, err error) {
 	if a.answered != nil {
 		if a.await(ctx) && a.err == nil {

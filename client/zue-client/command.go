@@ -22,7 +22,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-// Exit codes besides those of package program.
+// Package program has the other exit codes.
 const (
 	exitMaybeApplied = 3
 	exitPipe         = 141 // shells report it for SIGPIPE

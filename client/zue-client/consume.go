@@ -154,7 +154,7 @@ type consumer struct {
 	client  *client.Client
 	options consumeOptions
 	printed uint64
-	read    atomic.Uint64 // records, also those that it does not print
+	read    atomic.Uint64 // records, with the unprinted ones
 }
 
 func (a *app) consume(ctx context.Context, s server, names []string, o consumeOptions) error {

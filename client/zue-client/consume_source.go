@@ -52,7 +52,7 @@ func (c *consumer) find(ctx context.Context, names []string) (*source, error) {
 	case n > wire.MaxFetchPartitions:
 		return nil, fmt.Errorf("the topics have %d partitions: must be at most %d; --all has no such limit", n, wire.MaxFetchPartitions)
 	case n > 1 && (o.from > 0 || o.to != math.MaxUint64):
-		return nil, program.Usagef("--from and --to: need one topic and one --partition, because each of the %d partitions has offsets of its own", n)
+		return nil, program.Usagef("--from and --to: need one topic and one --partition, because each of the %d partitions has its own offsets", n)
 	case n > 1:
 		o.hasFrom = false // --from 0 is the first record of each
 	}

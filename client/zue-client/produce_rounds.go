@@ -320,7 +320,7 @@ type partialError struct {
 
 func (e *partialError) Unwrap() error { return e.error }
 
-// report prints what is stored. failure is why that is not the whole input, or nil.
+// report prints which records are stored. failure is nil if the whole input is.
 func (p *producer) report(failure error) error {
 	result := struct {
 		Topic      string           `json:"topic"`

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Template says how to write a record. Its placeholders are those that kcat and rpk have in common, and some of each.
+// Template says how to write a record. Its placeholders come from kcat and rpk.
 type Template []func(dst []byte, r *Record) []byte
 
 // Placeholders describes the placeholders of a template, for help texts.

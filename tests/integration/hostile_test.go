@@ -77,6 +77,7 @@ var attacks = map[string]attack{
 	"blocking fetches":                  flood(wire.FetchRequest{MaxBytes: 1 << 31, MinBytes: 1 << 31, WaitMillis: 1 << 31, Partitions: make([]wire.FetchPartition, 1)}),
 	"fetches of many small batches":     flood(wire.FetchRequest{MaxBytes: 1 << 31, Partitions: partitions(1, 1000)}),
 	"blocking fetches of small batches": flood(wire.FetchRequest{MaxBytes: 1 << 31, MinBytes: 1 << 31, WaitMillis: 1 << 31, Partitions: partitions(1, 1000)}),
+	"fetches in order":                  flood(wire.FetchRequest{MaxBytes: 1 << 31, InOrder: true, Partitions: partitions(1, 1000)}),
 	"fetches of unknown partitions":     flood(wire.FetchRequest{MaxBytes: 1 << 31, Partitions: partitions(1_000_000, wire.MaxFetchPartitions)}),
 	"refused changes":                   flood(wire.TopicChangeRequest{Changes: slices.Repeat([]wire.TopicChange{{Op: wire.DeleteTopic}}, 7000)}),
 	"descriptions of large topics":      flood(wire.TopicsRequest{Usage: true, Names: slices.Repeat([]string{"large"}, 100)}),
