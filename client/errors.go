@@ -36,6 +36,9 @@ var (
 	// ErrProtocol is the cause if the server sent an invalid response. The port may belong to another program.
 	ErrProtocol = errors.New("invalid response")
 
+	// ErrOtherCluster is the cause if a tail has reached a node that is not in [TailOptions.Cluster].
+	ErrOtherCluster = errors.New("the cluster was restored or replaced, so its offsets may have other records")
+
 	// ErrCorrupt is the cause if fetched records have a wrong checksum, or do not follow each other in the log.
 	ErrCorrupt = errors.New("fetched records are damaged")
 )

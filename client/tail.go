@@ -25,6 +25,9 @@ type TailOptions struct {
 	// When all records before these offsets were read, Next returns false, and Err nil. nil: the tail waits for new
 	// records.
 	To []uint64
+	// Cluster is the id of the cluster, from [Client.Status]. The tail ends with [ErrOtherCluster] if it connects to a node with another
+	// id, as after a restore. "": it continues at its offsets, whichever records they have there.
+	Cluster string
 	// Skipped is called when records were removed before the tail has read them: those from offset first to before
 	// next. The tail continues with next. Next calls Skipped; it must not call methods of the tail. nil: no call.
 	Skipped func(p *Partition, first, next uint64)
@@ -63,6 +66,7 @@ type Tail struct {
 	of      *Partition // of rec
 	end     uint64     // its end offset
 
+	checked    *conn         // belongs to TailOptions.Cluster
 	pending    *pendingFetch // the fetch in flight; nil: none
 	backoff    backoff       // of the retries since the last response
 	caughtUp   bool          // the server has caught up since the last response

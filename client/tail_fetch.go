@@ -74,6 +74,9 @@ func (p *position) subject() subject {
 
 // request sends a fetch.
 func (t *Tail) request(ctx context.Context, c *conn) error {
+	if err := t.checkCluster(ctx, c); err != nil {
+		return err
+	}
 	if t.opts.To == nil {
 		if t.addNewPartitions(); t.err != nil {
 			return t.err
@@ -92,6 +95,22 @@ func (t *Tail) request(ctx context.Context, c *conn) error {
 	}
 	t.pending = &pendingFetch{c, time.Now(), answer}
 	return nil
+}
+
+// checkCluster checks a new connection for [TailOptions.Cluster]. It sets err if the node is in another cluster.
+func (t *Tail) checkCluster(ctx context.Context, c *conn) error {
+	if t.opts.Cluster == "" || c == t.checked {
+		return nil
+	}
+	st, err := roundTrip(ctx, c, statusRequest(), parseStatus)
+	if err != nil {
+		return err
+	}
+	if st.Cluster != nil && st.Cluster.ID != "" && st.Cluster.ID != t.opts.Cluster { // a node that waits to join has no id
+		t.err = newOpError(t.subject(), c.address, nil, ErrOtherCluster)
+	}
+	t.checked = c
+	return t.err
 }
 
 // addNewPartitions adds the partitions that the tail's topics have got.

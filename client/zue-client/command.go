@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,7 +13,6 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
@@ -117,13 +115,7 @@ The exit code is 0 for success, 1 for a failure, 2 for wrong usage, and 3 if a c
 		},
 	})
 	root.SetVersionTemplate("{{.Name}} {{.Version}}\n")
-	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		message := flagMessage(err)
-		if strings.HasPrefix(message, "unknown") && (cmd.Name() == "append" || cmd.Name() == "get") {
-			message += `; if it is the key or the value, write "--" before the key`
-		}
-		return program.Usagef("%s", message)
-	})
+	root.SetFlagErrorFunc(flagError)
 	flags := root.PersistentFlags()
 	a.timeout = defaultTimeout
 	flags.Var(durationFlag(&a.timeout), "timeout", "longest wait for the server")
@@ -155,6 +147,9 @@ func parent(cmd *cobra.Command) *cobra.Command {
 }
 
 func unknownCommand(parent *cobra.Command, name string) error {
+	if name == "tail" && !parent.HasParent() {
+		return program.Usagef(`unknown command "tail": use "consume --follow"`)
+	}
 	var known []string
 	for _, c := range parent.Commands() {
 		if c.IsAvailableCommand() {
@@ -162,21 +157,6 @@ func unknownCommand(parent *cobra.Command, name string) error {
 		}
 	}
 	return program.Usagef("unknown command %q: must be %s", name, english.WordSeries(known, "or"))
-}
-
-// flagMessage returns the message for an error of the command line's parser. For an invalid value, the parser's own
-// message names functions of strconv.
-func flagMessage(err error) string {
-	var invalid *pflag.InvalidValueError
-	if !errors.As(err, &invalid) {
-		return err.Error()
-	}
-	must := map[string]string{
-		"bool": "must be true or false", "float64": "must be a number", "int": "must be a whole number", "int64": "must be a whole number",
-		"intSlice": "must be numbers with commas", "int32Slice": "must be numbers with commas", "stringSlice": "must be host:port",
-		"uint64": "must be a whole number, 0 or more",
-	}[invalid.GetFlag().Value.Type()]
-	return fmt.Sprintf("--%s %s: %s", invalid.GetFlag().Name, invalid.GetValue(), cmp.Or(must, invalid.Unwrap().Error()))
 }
 
 // helpCommand replaces cobra's help command, which does not fail for an unknown command.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/progress"
 	"github.com/zue-log/zue/internal/recordtext"
 	"github.com/zue-log/zue/net/wire"
 )
@@ -153,6 +154,7 @@ type consumer struct {
 	app     *app
 	client  *client.Client
 	options consumeOptions
+	cluster string // with --follow: its id
 	printed uint64
 	read    atomic.Uint64 // records, with the unprinted ones
 }
@@ -164,11 +166,17 @@ func (a *app) consume(ctx context.Context, s server, names []string, o consumeOp
 	}
 	defer cl.Close()
 	c := &consumer{app: a, client: cl, options: o}
+	if o.follow {
+		st, err := cl.Status(a.limit(ctx))
+		if err != nil {
+			return err
+		}
+		if st.Cluster != nil {
+			c.cluster = st.Cluster.ID
+		}
+	}
 	open, release := whileRead(ctx, a.stdout)
 	defer release()
-	if !o.follow && !isRead(a.stdout) { // otherwise the bar would mix with the records
-		defer a.startCounter("consuming", "records", &c.read)()
-	}
 	if o.group != "" {
 		err = c.printForGroup(open, s, names)
 	} else {
@@ -203,6 +211,10 @@ func (c *consumer) printTopics(ctx context.Context, names []string) error {
 func (c *consumer) print(ctx context.Context, src *source, flushed func() error) error {
 	if c.printed == c.options.count {
 		return nil
+	}
+	if !c.options.follow && !isRead(c.app.stdout) { // otherwise the bar would mix with the records
+		before := c.read.Load()
+		defer progress.Start(c.app.stderr, "consuming", "records", int64(src.offsets()), func() int64 { return int64(c.read.Load() - before) })()
 	}
 	var out []byte
 	var failed error // of the output

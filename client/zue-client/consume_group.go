@@ -19,7 +19,7 @@ import (
 const (
 	// commitInterval is the time between two commits while records are printed.
 	commitInterval = time.Second
-	// sessionTimeout is how long a group waits for a consume that was killed.
+	// sessionTimeout is how long a group waits for a consume that was killed, or whose output is blocked.
 	sessionTimeout = 10 * time.Second
 )
 
@@ -47,7 +47,7 @@ func (m *groupMember) options(group string, topics []string) []kgo.Opt {
 	return []kgo.Opt{
 		kgo.ConsumerGroup(group), kgo.ConsumeTopics(topics...), kgo.Balancers(kgo.RangeBalancer(), kgo.RoundRobinBalancer(), kgo.StickyBalancer()),
 		kgo.DisableAutoCommit(), kgo.AdjustFetchOffsetsFn(fetchNothing), kgo.RequestRetries(20), kgo.MetadataMaxAge(10 * time.Second),
-		kgo.SessionTimeout(sessionTimeout), kgo.HeartbeatInterval(time.Second), kgo.WithHooks(m),
+		kgo.SessionTimeout(sessionTimeout), kgo.RebalanceTimeout(sessionTimeout), kgo.HeartbeatInterval(time.Second), kgo.WithHooks(m),
 		kgo.OnPartitionsAssigned(m.onAssigned), kgo.OnPartitionsRevoked(m.onRevoked), kgo.OnPartitionsLost(m.onRevoked),
 	}
 }
@@ -154,13 +154,14 @@ func (c *consumer) printAssigned(a *assignment, kafka *kgo.Client, topics []stri
 			return nil
 		}
 		err := commit()
-		if due = time.Now().Add(commitInterval); mayRejoin(err, c.options.follow) {
-			return nil // the next commit may succeed, or the assignment ends
+		if due = time.Now().Add(commitInterval); err == nil || !mayRejoin(err, true) {
+			return err
 		}
-		return err
+		c.app.warn("%v", err) // the next commit may succeed, or the assignment ends
+		return nil
 	})
 	failed := commit()
-	if failed != nil && err != nil && mayRejoin(failed, c.options.follow) {
+	if failed != nil && err != nil && mayRejoin(failed, true) {
 		c.app.warn("%v", failed)
 		return err
 	}
@@ -177,7 +178,7 @@ func (c *consumer) findAssigned(a *assignment, kafka *kgo.Client, topics []strin
 	if err != nil {
 		return nil, err
 	}
-	src := &source{}
+	src := &source{topics: topics}
 	for _, r := range all.ranges {
 		topic, index := r.partition.Topic(), int32(r.partition.Index())
 		if !slices.Contains(a.partitions[topic], index) {

@@ -18,7 +18,17 @@ import (
 // source has the offsets to read in each partition.
 type source struct {
 	ranges  []offsetRange
+	topics  []string        // the arguments of find
+	fixed   bool            // the ends of the ranges must not move
 	growing []*client.Topic // with --follow, also read the partitions that are added to them
+}
+
+// offsets returns the number of offsets in all ranges.
+func (s *source) offsets() (n uint64) {
+	for _, r := range s.ranges {
+		n += r.to - min(r.from, r.to)
+	}
+	return n
 }
 
 // offsetRange has the offsets from from to before to. With --follow, to is only where the partition ended at the start.
@@ -35,7 +45,7 @@ func (c *consumer) find(ctx context.Context, names []string) (*source, error) {
 	if err != nil {
 		return nil, err
 	}
-	src := &source{}
+	src := &source{topics: names}
 	if o.all {
 		st, err := c.client.Status(c.app.limit(ctx))
 		if err != nil {
@@ -70,7 +80,7 @@ func (c *consumer) addTopic(ctx context.Context, src *source, name string) error
 	defer cancel()
 	topic, err := c.client.Topic(ctx, name)
 	if err != nil {
-		return err
+		return needsRight(wire.RightRead, err)
 	}
 	usage, err := topic.Usage(ctx)
 	if err != nil {
@@ -124,7 +134,7 @@ func (r *offsetRange) String() string {
 
 // tail opens a tail for a source.
 func (c *consumer) tail(src *source, follow bool, waiting func() error) *client.Tail {
-	o := client.TailOptions{MaxBytes: fetchBytes, Waiting: waiting, Skipped: func(p *client.Partition, first, next uint64) {
+	o := client.TailOptions{Cluster: c.cluster, MaxBytes: fetchBytes, Waiting: waiting, Skipped: func(p *client.Partition, first, next uint64) {
 		c.app.warn("skipped %s of %s: retention has removed them", span("offset", first, next-1), p)
 	}}
 	if c.options.group != "" {
@@ -147,7 +157,35 @@ type visitor[T any] func(t *client.Tail, position int, offset uint64) T
 
 // scan visits the records of a source that pass the filters, until visit returns false. It moves the ranges behind the records that
 // it has read. It calls waiting, which may be nil, before each wait for the server. Unless it follows, it waits only for --timeout.
+//
+// If offsets have no record, compaction may have just replaced it by a record after the end. So scan then goes on to the present ends.
 func (c *consumer) scan(ctx context.Context, src *source, follow bool, waiting func() error, visit visitor[bool]) error {
+	for more := true; ; {
+		expected := c.read.Load() + src.offsets()
+		err := c.scanOnce(ctx, src, follow, waiting, func(t *client.Tail, position int, offset uint64) bool {
+			more = visit(t, position, offset)
+			return more
+		})
+		if err != nil || !more || src.fixed || c.read.Load() >= expected {
+			return err
+		}
+		present, err := c.find(ctx, src.topics)
+		if err != nil {
+			return err
+		}
+		ends := map[string]uint64{}
+		for _, r := range present.ranges {
+			ends[r.String()] = r.to
+		}
+		for i := range src.ranges {
+			r := &src.ranges[i]
+			r.to = max(r.to, ends[r.String()])
+		}
+	}
+}
+
+// scanOnce is like scan, but does not move the ends.
+func (c *consumer) scanOnce(ctx context.Context, src *source, follow bool, waiting func() error, visit visitor[bool]) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	stalled := time.AfterFunc(math.MaxInt64, func() { cancel(client.ErrStalled) })
@@ -203,11 +241,8 @@ func (c *consumer) seekLast(ctx context.Context, src *source) error {
 		position int
 		offset   uint64
 	}
-	offsets := uint64(0)
-	for _, r := range src.ranges {
-		offsets += r.to - min(r.from, r.to)
-	}
-	if offsets <= c.options.last {
+	src.fixed = true // otherwise consume could print more records
+	if src.offsets() <= c.options.last {
 		return nil
 	}
 	last, err := findLast(ctx, c, src, c.options.last, func(_ *client.Tail, position int, offset uint64) place { return place{position, offset} })
@@ -227,7 +262,7 @@ func findLast[T any](ctx context.Context, c *consumer, src *source, n uint64, ke
 	const growth = 16
 	windows := slices.Repeat([]uint64{n}, len(src.ranges))
 	for complete := n == 0; !complete; {
-		trial, found := &source{ranges: slices.Clone(src.ranges)}, make([]uint64, len(windows))
+		trial, found := &source{ranges: slices.Clone(src.ranges), topics: src.topics, fixed: src.fixed}, make([]uint64, len(windows))
 		for i := range trial.ranges {
 			r := &trial.ranges[i]
 			r.from = max(r.from, r.to-min(windows[i], r.to))

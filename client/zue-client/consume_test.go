@@ -2,9 +2,11 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"net"
 	"os"
 	"strings"
 	"testing"
@@ -14,7 +16,9 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/wire"
+	zueserver "github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/tests/harness"
+	"github.com/zue-log/zue/tests/harness/member"
 	"github.com/zue-log/zue/tests/wiretest"
 )
 
@@ -203,4 +207,55 @@ func BenchmarkLines(b *testing.B) {
 			}
 		})
 	}
+}
+
+// heldOutput is standard output whose first write calls a function.
+type heldOutput struct {
+	strings.Builder
+	first func()
+}
+
+func (w *heldOutput) Write(b []byte) (int, error) {
+	if first := w.first; first != nil {
+		w.first = nil
+		first()
+	}
+	return w.Builder.Write(b)
+}
+
+// Compaction may replace records that consume has not read yet by records after the end at which it would stop.
+func TestConsumeDuringCompaction(t *testing.T) {
+	s := wiretest.Start(t, wiretest.Options{Member: wiretest.StartCompacting(t)})
+	require.Equal(t, exitOK, lines(t, s, "table\nfiller\n", "topic create", "--stdin", "cleanup.policy=compact").code)
+	const keys = 8 // more than two fetches
+	require.Equal(t, exitOK, lines(t, s, strings.ReplaceAll(numbers(keys), "\n", ":"+strings.Repeat("v", fetchBytes/2)+"\n"), "produce", "table", "-K", ":").code)
+	stdout := &heldOutput{first: func() {
+		require.Equal(t, exitOK, lines(t, s, "new\n", "produce", "table", "--key", fmt.Sprint(keys)).code)
+		harness.Eventually(t, "the removal of the old record", func() error {
+			require.Equal(t, exitOK, at(t, s, "append", "--topic filler key "+strings.Repeat("v", 1<<20)).code) // only segments before a checkpoint are compacted
+			require.Equal(t, exitOK, at(t, s, "topic alter", "table max.compaction.lag.ms=1").code)
+			if got := at(t, s, "read", fmt.Sprint("--topic table ", keys-1)); got.code == exitOK {
+				return errors.New("it is still there")
+			}
+			return nil
+		})
+	}}
+	require.Equal(t, exitOK, run(t.Context(), harness.ClientArgs(`consume table -f %k\n`, s.Address()), nil, stdout, os.Stderr))
+	require.Equal(t, numbers(keys), stdout.String())
+}
+
+// After a restore, the offsets belong to other records.
+func TestFollowNoticesAnotherCluster(t *testing.T) {
+	port, first := startServer(t, "a")
+	following := follow(t, "127.0.0.1:"+port, "default")
+	following.await("a\n")
+	require.NoError(t, first.Stop(t.Context()))
+	l, err := net.Listen("tcp", "127.0.0.1:"+port)
+	require.NoError(t, err)
+	member.Start(t, zueserver.MemberOptions{Listener: l.(zueserver.Listener)})
+	appendValues(t, port, "b", "c")
+	require.Eventually(t, func() bool { return len(following.code) > 0 || following.stdout.String() != "a\n" }, time.Minute, time.Millisecond)
+	require.Equal(t, "a\n", following.stdout.String())
+	require.Equal(t, exitFailed, <-following.code)
+	require.Contains(t, following.stderr.String(), "was restored or replaced")
 }

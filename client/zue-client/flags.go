@@ -1,9 +1,14 @@
 package main
 
 import (
+	"cmp"
+	"errors"
+	"fmt"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/units"
@@ -60,4 +65,47 @@ func needs(cmd *cobra.Command, flag, other string) error {
 func given(cmd *cobra.Command, flag string) bool {
 	on, notBool := cmd.Flags().GetBool(flag)
 	return cmd.Flags().Changed(flag) && (on || notBool != nil)
+}
+
+// flagAdvice says what to use instead of flags that people know from other programs or versions. Each key is a command and the start of
+// an error of the parser.
+var flagAdvice = map[string]string{
+	"append: unknown flag: --stdin":        `"zue-client produce" appends lines`,
+	"read: unknown flag: --from":           `"zue-client consume" prints several records`,
+	"consume: --from":                      "--last 10 starts before the end",
+	"consume: unknown shorthand flag: 't'": "topics are arguments",
+	"consume: unknown shorthand flag: 'e'": "consume ends unless you add --follow",
+	"produce: unknown shorthand flag: 't'": "the topic is an argument",
+}
+
+// flagError converts an error of the command line's parser.
+func flagError(cmd *cobra.Command, err error) error {
+	message := flagMessage(err)
+	for start, advice := range flagAdvice {
+		if strings.HasPrefix(cmd.Name()+": "+message, start) {
+			return program.Usagef("%s; %s", message, advice)
+		}
+	}
+	switch {
+	case message == "unknown flag: --node":
+		message += "; write --nodes"
+	case strings.HasPrefix(message, "unknown") && (cmd.Name() == "append" || cmd.Name() == "get"):
+		message += `; if it is the key or the value, write "--" before the key`
+	}
+	return program.Usagef("%s", message)
+}
+
+// flagMessage returns the message for an error of the command line's parser. For an invalid value, the parser's own
+// message names functions of strconv.
+func flagMessage(err error) string {
+	var invalid *pflag.InvalidValueError
+	if !errors.As(err, &invalid) {
+		return err.Error()
+	}
+	must := map[string]string{
+		"bool": "must be true or false", "float64": "must be a number", "int": "must be a whole number", "int64": "must be a whole number",
+		"intSlice": "must be numbers with commas", "int32Slice": "must be numbers with commas", "stringSlice": "must be host:port",
+		"uint64": "must be a whole number, 0 or more",
+	}[invalid.GetFlag().Value.Type()]
+	return fmt.Sprintf("--%s %s: %s", invalid.GetFlag().Name, invalid.GetValue(), cmp.Or(must, invalid.Unwrap().Error()))
 }

@@ -62,6 +62,7 @@ It refuses an offset that a partition does not have. --shift and --to-group stop
 	flags.StringVar(&o.toGroup, "to-group", "", "take the offsets of this `group`")
 	flags.StringVar(&o.toFile, "to-file", "", "take the offsets from this `file`, whose lines are: topic partition offset; - is standard input")
 	flags.Int32SliceVarP(&o.partitions, "partition", "p", nil, "change only the partitions with these `numbers`, such as 2 or 0,3")
+	flags.Lookup("partition").DefValue = "" // not shown in the help
 	flags.BoolVar(&o.dryRun, "dry-run", false, "only print the offsets")
 	flags.BoolVar(&o.create, "create", false, "create the group if it does not exist")
 	completeFlag(cmd, "to", words("earliest", "latest"))
@@ -74,6 +75,7 @@ func (o *resetOptions) check(cmd *cobra.Command) error {
 	if len(ways) != 1 || cmd.Flags().Lookup(ways[0]).Value.String() == "" {
 		return program.Usagef("needs exactly one of --to, --shift, --to-group and --to-file")
 	}
+	o.to = cmp.Or(map[string]string{"start": "earliest", "end": "latest"}[o.to], o.to) // rpk's words
 	if _, isTime := o.toTime(); o.to == "" || o.to == "earliest" || o.to == "latest" || isTime {
 		return nil
 	}
@@ -122,12 +124,13 @@ func (a *app) resetGroup(ctx context.Context, c *kadm.Client, group string, topi
 	if err != nil {
 		return fmt.Errorf("nothing was changed: %w", err)
 	}
-	if !o.dryRun {
-		if err := c.CommitAllOffsets(ctx, group, offsets); err != nil {
-			return explainGroup(group, uncertain(err))
-		}
-	} else {
+	if o.dryRun {
 		defer a.warn("dry run: nothing was changed")
+		if described, _ := c.DescribeGroups(ctx, group); len(described[group].Members) > 0 { // without an answer, there is no warning
+			a.warn("%v", explainGroup(group, kerr.NonEmptyGroup))
+		}
+	} else if err := c.CommitAllOffsets(ctx, group, offsets); err != nil {
+		return explainGroup(group, uncertain(err))
 	}
 	var t table
 	var items []any

@@ -63,7 +63,7 @@ func TestGroupReset(t *testing.T) {
 	// Each case starts where the one before has ended, unless that was a dry run.
 	for _, c := range []struct{ stdin, args, want string }{
 		{"", "--to earliest --dry-run", "orders 0 50 0 orders 1 50 10"},
-		{"", "--to latest -p 1", "orders 1 50 100"},
+		{"", "--to end -p 1", "orders 1 50 100"},
 		{"", "--shift -60", "orders 0 50 0 orders 1 100 40"},
 		{"", "--shift 9223372036854775807", "orders 0 0 100 orders 1 40 100"},
 		{"", "--to 1h", "orders 0 100 0 orders 1 100 10"},
@@ -112,6 +112,7 @@ func TestConsumeInAGroup(t *testing.T) {
 	first := follow(t, "127.0.0.1:"+port, "orders -g g")
 	first.await("2\n3\n4\n")
 	require.Contains(t, run("", "group reset g --to earliest").stderr, `group "g" has members: stop them first`)
+	require.Contains(t, run("", "group reset g --to earliest --dry-run").stderr, "has members")
 	second := follow(t, "127.0.0.1:"+port, "orders -g g")
 	shows := func(text string) {
 		harness.Eventually(t, text, func() error {

@@ -38,7 +38,7 @@ func hint(err error) string {
 		return codeHints[refusal.Code]
 	}
 	switch {
-	case errors.Is(err, context.Canceled):
+	case errors.Is(err, context.Canceled), errors.Is(err, client.ErrOtherCluster):
 		return ""
 	case errors.As(err, new(tls.RecordHeaderError)):
 		return "the server does not speak TLS: leave out --tls and --tls-ca, and unset ZUE_TLS_CA"
@@ -135,6 +135,14 @@ func maybeHint(err error) string {
 		return "; before you append again, check the end of the log for the record"
 	}
 	return ""
+}
+
+// needsRight names the right that a command needs, if the server has refused to describe its topic. That right alone would not suffice.
+func needsRight(right wire.Right, err error) error {
+	if isCode(err, wire.CodeForbidden) {
+		return fmt.Errorf("this command needs the right %s: %w", right, err)
+	}
+	return err
 }
 
 // maybeApplied is the error of a change in Kafka's protocol that may have been applied.

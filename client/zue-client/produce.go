@@ -146,7 +146,7 @@ func (a *app) produce(ctx context.Context, s server, name string, o produceOptio
 	limited := a.limit(ctx)
 	topic, err := c.Topic(limited, name)
 	if err != nil {
-		return err
+		return needsRight(wire.RightWrite, err)
 	}
 	only, err := o.onlyPartition(topic)
 	if err != nil {

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"maps"
 	"os"
@@ -14,6 +15,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
 
 	"github.com/zue-log/zue/internal/program"
 )
@@ -63,14 +65,37 @@ const (
 	profilesVersion = 1
 )
 
+func profilesDir() (string, error) {
+	config, err := os.UserConfigDir()
+	return filepath.Join(config, "zue"), err
+}
+
+// lockProfiles creates the directory of the profiles, and keeps other processes from changing it until the result is closed.
+func lockProfiles() (io.Closer, error) {
+	path, err := profilesDir()
+	if err != nil {
+		return nil, err
+	}
+	if err := os.MkdirAll(path, 0o700); err != nil {
+		return nil, err
+	}
+	dir, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	if err := unix.Flock(int(dir.Fd()), unix.LOCK_EX); err != nil {
+		return nil, errors.Join(err, dir.Close())
+	}
+	return dir, nil
+}
+
 // readProfiles reads the user's profiles. A user without the file, or without a home directory, has none.
 func readProfiles() (*profiles, error) {
 	all := &profiles{Version: profilesVersion, Profiles: map[string]profile{}}
-	config, err := os.UserConfigDir()
-	if err != nil {
+	var err error
+	if all.dir, err = profilesDir(); err != nil {
 		return all, nil
 	}
-	all.dir = filepath.Join(config, "zue")
 	path := filepath.Join(all.dir, profilesFile)
 	b, err := os.ReadFile(path)
 	switch {
@@ -96,17 +121,26 @@ func (all *profiles) get(name string) (profile, error) {
 	return p, nil
 }
 
-// passwordFile returns the name of the file for --save-password.
-func passwordFile(profile string) string { return profile + ".password" }
+// savedPassword follows the name of a profile in the name of the file for --save-password.
+const savedPassword = ".saved-password"
+
+// removeUnusedPasswords removes the files of --save-password to which no profile refers.
+func (all *profiles) removeUnusedPasswords() error {
+	used := map[string]bool{}
+	for _, p := range all.Profiles {
+		used[filepath.Base(p.PasswordFile)] = true
+	}
+	files, err := os.ReadDir(all.dir)
+	for _, f := range files {
+		if strings.HasSuffix(f.Name(), savedPassword) && !used[f.Name()] {
+			err = errors.Join(err, os.Remove(filepath.Join(all.dir, f.Name())))
+		}
+	}
+	return err
+}
 
 // write replaces a file in the directory of the profiles, atomically. Only the user can read it.
 func (all *profiles) write(name string, content []byte) error {
-	if all.dir == "" {
-		return errors.New("there is no directory for profiles: set HOME or XDG_CONFIG_HOME")
-	}
-	if err := os.MkdirAll(all.dir, 0o700); err != nil {
-		return err
-	}
 	f, err := os.CreateTemp(all.dir, name+".*")
 	if err != nil {
 		return err
@@ -156,6 +190,11 @@ read use only the profile that --profile names.`,
 // changeProfiles completes a command that changes the file of profiles. change returns the text to print.
 func (a *app) changeProfiles(cmd *cobra.Command, change func(all *profiles, args []string) (string, error)) *cobra.Command {
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
+		lock, err := lockProfiles()
+		if err != nil {
+			return fmt.Errorf("change the profiles: %w", err)
+		}
+		defer lock.Close()
 		all, err := readProfiles()
 		if err != nil {
 			return err
@@ -167,6 +206,9 @@ func (a *app) changeProfiles(cmd *cobra.Command, change func(all *profiles, args
 		content, _ := json.MarshalIndent(all, "", "  ") // it has only strings, numbers and flags
 		if err := all.write(profilesFile, append(content, '\n')); err != nil {
 			return fmt.Errorf("save the profiles: %w", err)
+		}
+		if err := all.removeUnusedPasswords(); err != nil {
+			return err
 		}
 		return a.print(printable(text)+"\n", map[string]string{"current": all.Current})
 	}
@@ -180,9 +222,6 @@ func deleteProfile(all *profiles, args []string) (string, error) {
 	}
 	if delete(all.Profiles, name); all.Current == name {
 		all.Current = ""
-	}
-	if err := os.Remove(filepath.Join(all.dir, passwordFile(name))); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return "", err
 	}
 	return "deleted profile " + name, nil
 }
@@ -222,10 +261,10 @@ the password from the terminal or from standard input, and writes such a file. W
 			if err != nil {
 				return "", err
 			}
-			if err := all.write(passwordFile(name), []byte(password+"\n")); err != nil {
+			if err := all.write(name+savedPassword, []byte(password+"\n")); err != nil {
 				return "", fmt.Errorf("save the password: %w", err)
 			}
-			p.PasswordFile = filepath.Join(all.dir, passwordFile(name))
+			p.PasswordFile = filepath.Join(all.dir, name+savedPassword)
 		}
 		if all.Profiles[name] = p; all.Current == name {
 			return "saved profile " + name, nil

@@ -1,9 +1,11 @@
 package main
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -32,7 +34,7 @@ func TestProfiles(t *testing.T) {
 	require.Regexp(t, `^profile +current +nodes +tls +user\none +yes +\S+ +yes +ann\ntwo +no +\S+ +no +-\n$`, run("profile ls").stdout)
 	require.Equal(t, ok("two\n"), run("consume default"), "the current profile does not count")
 	require.Equal(t, ok("one\n"), run("read 127.0.0.1 "+one+" 0"), "the current profile does not count")
-	for _, name := range []string{"zue", "zue/profiles.json", "zue/one.password"} {
+	for _, name := range []string{"zue", "zue/profiles.json", "zue/one.saved-password"} {
 		info, err := os.Stat(name)
 		require.NoError(t, err)
 		require.Zero(t, info.Mode()&0o077, name)
@@ -52,8 +54,18 @@ func TestProfiles(t *testing.T) {
 	require.Equal(t, exitOK, run("profile set two --user=").code)
 	require.Equal(t, ok("two\n"), run("consume default --profile two"))
 
+	require.Equal(t, exitOK, run("profile set two --user dan --save-password").code)
+	require.Equal(t, exitOK, run("profile set two --user eve").code)
+	require.NoFileExists(t, "zue/two.saved-password")
+	var commands sync.WaitGroup
+	for i := range 10 {
+		commands.Go(func() { run(fmt.Sprint("profile set -b h:1 concurrent", i)) })
+	}
+	commands.Wait()
+	require.Equal(t, 10, strings.Count(run("profile list").stdout, "concurrent"))
+
 	require.Equal(t, ok("deleted profile one\n"), run("profile rm one"))
-	require.NoFileExists(t, "zue/one.password")
+	require.NoFileExists(t, "zue/one.saved-password")
 	t.Setenv(nodesVariable, "")
 	s, _, err := new(app).chooseServer()
 	require.NoError(t, err)

@@ -15,7 +15,7 @@ func (a *app) startProgress(what, unit string, done, bytes *atomic.Uint64) (stop
 		return func() {}
 	}
 	if size := sizeOf(a.stdin); size >= 0 {
-		return progress.Start(a.stderr, what, unit, size, func() int64 { return int64(bytes.Load()) })
+		return progress.Start(a.stderr, what, "", size, func() int64 { return int64(bytes.Load()) })
 	}
 	return a.startCounter(what, unit, done)
 }

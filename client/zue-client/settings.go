@@ -37,6 +37,8 @@ func withoutUnit(name, value string) (string, error) {
 		return value, nil
 	}
 	switch {
+	case value == "forever" && strings.HasPrefix(name, "retention."):
+		return "-1", nil
 	case strings.HasSuffix(name, ".ms"):
 		d, err := units.ParseDuration(value)
 		if d%time.Millisecond != 0 {

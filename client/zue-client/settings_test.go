@@ -13,9 +13,9 @@ import (
 func TestTopicSettings(t *testing.T) {
 	s := wiretest.Start(t, wiretest.Options{})
 	require.Equal(t, ok("created topic orders\n"), at(t, s, "topic create", "orders retention.ms=1000"))
-	require.Equal(t, ok("changed topic orders\n"), at(t, s, "topic alter", "orders cleanup.policy=compact,delete retention.ms="))
-	require.Equal(t, ok(`partition  first  next  bytes
-0          0      0     0 B
+	require.Equal(t, ok("changed topic orders: cleanup.policy=compact,delete retention.ms=\n"), at(t, s, "topic alter", "orders cleanup.policy=compact,delete retention.ms="))
+	require.Equal(t, ok(`partition  first  end  bytes
+0          0      0    0 B
 
 setting                          value
 retention.ms                     -1 (default)
@@ -50,7 +50,7 @@ func ignoreStderr(r result) result {
 func TestUnits(t *testing.T) {
 	for setting, want := range map[string][2]string{
 		"retention.ms=7d": {"604800000", "7d"}, "retention.ms=2w1.5d": {"1339200000", "15d12h"}, "segment.ms=1h30m": {"5400000", "1h30m"},
-		"retention.ms=1001": {"1001", "1s1ms"}, "retention.ms=-1": {"-1", "-1"}, "retention.ms=": {"", ""}, "cleanup.policy=7d": {"7d", "7d"},
+		"retention.ms=1001": {"1001", "1s1ms"}, "retention.ms=forever": {"-1", "-1"}, "retention.ms=": {"", ""}, "cleanup.policy=7d": {"7d", "7d"},
 		"retention.bytes=10GiB": {"10737418240", "10GiB"}, "max.message.bytes=2kB": {"2000", "2000"},
 	} {
 		name, value, _ := strings.Cut(setting, "=")
@@ -78,7 +78,7 @@ func TestTrim(t *testing.T) {
 	require.Equal(t, ok("orders/1 starts at offset 2\n"), at(t, s, "topic trim", "orders --partition 1 --before 0 --yes"), "these records were removed already")
 	requireFailure(t, s, "remove records before offset 6 of orders/1 via HOST: invalid_offset", at(t, s, "topic trim", "orders --partition 1 --before 6 --yes"))
 	require.Equal(t, ok(`{"topic":"orders","partition":1,"first_offset":5}`+"\n"), at(t, s, "topic trim", "orders --partition 1 --before end --yes --json"))
-	require.Contains(t, at(t, s, "topic describe", "orders").stdout, "1          5      5     0 B\n")
+	require.Contains(t, at(t, s, "topic describe", "orders").stdout, "1          5      5    0 B\n")
 	require.Equal(t, ok("default/0 starts at offset 0\n"), at(t, s, "topic trim", "default --before end --yes"))
 	requireFailure(t, s, `topic "lost" does not exist`, at(t, s, "topic trim", "lost --before 1 --yes"))
 

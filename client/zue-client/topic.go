@@ -35,8 +35,8 @@ A topic without a setting uses the server's default.`,
 	return cmd
 }
 
-const settingsHelp = `  retention.ms           remove records that are older than this; -1: never
-  retention.bytes        remove the oldest records of a partition as long as this much remains; -1: never
+const settingsHelp = `  retention.ms           remove records that are older than this; forever or -1: never
+  retention.bytes        remove the oldest records of a partition as long as this much remains; forever or -1: never
   cleanup.policy         delete: remove records as above; compact: keep the last record of each key; or compact,delete
   delete.retention.ms    with compact: how long a record without a value, which deletes its key, can be read
   min.compaction.lag.ms  with compact: keep all records that are younger than this
@@ -76,8 +76,9 @@ func (a *app) namesCommand(cmd *cobra.Command, do func(ctx context.Context, s se
 func (a *app) createTopicCommand() *cobra.Command {
 	var partitions int
 	cmd := a.namesCommand(&cobra.Command{
-		Use:   "create {<name> | --stdin} [<setting>=<value>...]",
-		Short: "Create topics",
+		Use:               "create {<name> | --stdin} [<setting>=<value>...]",
+		ValidArgsFunction: cobra.NoFileCompletions,
+		Short:             "Create topics",
 		Long: `create creates the topic <name>, or one topic for each line of standard input. A topic can have up to 10000
 partitions. Each partition has its own order of records and its own offsets. "zue-client topic --help" lists the
 settings.`,
@@ -122,7 +123,7 @@ asks before it does so, unless you add --yes.`,
 			return program.Usagef("missing: --yes, because delete can ask only if standard input is a terminal")
 		}
 		if t.name != nil {
-			if err := a.confirm(ctx, s, yes, fmt.Sprintf("delete topic %q with all its records", *t.name)); err != nil {
+			if err := a.confirm(ctx, s, yes, fmt.Sprintf("delete topic %s with all its records", *t.name)); err != nil {
 				return err
 			}
 		}
@@ -229,7 +230,7 @@ func (a *app) describeTopicCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "describe <name>",
 		Short: "Show the partitions and the settings of a topic",
-		Long: `describe shows the partitions of the topic <name>, with their first offsets, the offsets of their next records,
+		Long: `describe shows the partitions of the topic <name>, with their first offsets, their ends (the offsets of the next records),
 and their sizes. Then it shows the settings of the topic, and the server's defaults for those that the topic does not have.`,
 		Example: `  zue-client topic describe orders`,
 		Args:    wantArgs("name"), ValidArgsFunction: positions(a.topicNames()),
@@ -288,7 +289,7 @@ func (a *app) describeTopic(ctx context.Context, s server, name string) error {
 			return err
 		}
 		var t table
-		t.add("partition\tfirst\tnext\tbytes")
+		t.add("partition\tfirst\tend\tbytes")
 		partitions := make([]partitionUsage, len(usage))
 		for i, u := range usage {
 			p := partitionUsage{i, u.First, u.End, u.Withheld, u.Bytes}

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"strconv"
 
 	"github.com/spf13/cobra"
@@ -64,8 +66,16 @@ func (a *app) alterTopic(ctx context.Context, s server, name string, settings cl
 			Partitions int             `json:"partitions,omitempty"`
 			Settings   client.Settings `json:"settings,omitempty"`
 		}{name, partitions, settings}
+		text := ""
+		if len(settings) > 0 {
+			text = "changed topic " + name + ":"
+			for _, setting := range slices.Sorted(maps.Keys(settings)) {
+				text += " " + setting + "=" + withUnit(setting, settings[setting])
+			}
+			text += "\n"
+		}
 		if partitions == 0 {
-			return a.print(fmt.Sprintf("changed topic %s\n", name), result)
+			return a.print(text, result)
 		}
 		if err := a.addPartitions(ctx, c, name, partitions); err != nil {
 			if len(settings) > 0 {
@@ -73,7 +83,7 @@ func (a *app) alterTopic(ctx context.Context, s server, name string, settings cl
 			}
 			return err
 		}
-		return a.print(fmt.Sprintf("topic %s has %s\n", name, units.Count(partitions, "partition")), result)
+		return a.print(text+fmt.Sprintf("topic %s has %s\n", name, units.Count(partitions, "partition")), result)
 	})
 }
 

@@ -40,11 +40,11 @@ users    1           0        0 B    compact, 7d, 1GiB
 `), at(t, s, "topic list", ""))
 	require.Contains(t, at(t, s, "topic list", "--json").stdout,
 		"\n"+`{"topic":"orders","partitions":4,"records":1,"bytes":51,"cleanup_policy":"delete","retention_ms":-1,"retention_bytes":-1}`+"\n")
-	require.Contains(t, at(t, s, "topic describe", "orders").stdout, `partition  first  next  bytes
-0          0      0     0 B
-1          0      0     0 B
-2          0      0     0 B
-3          0      1     51 B
+	require.Contains(t, at(t, s, "topic describe", "orders").stdout, `partition  first  end  bytes
+0          0      0    0 B
+1          0      0    0 B
+2          0      0    0 B
+3          0      1    51 B
 `)
 	require.Contains(t, at(t, s, "topic describe", "users --json").stdout, `{"topic":"users","partitions":[{"partition":0,"first_offset":0,"end_offset":0,"bytes":0}],`+
 		`"settings":[{"name":"retention.ms","value":"604800000","default":false},{"name":"retention.bytes",`)

@@ -21,7 +21,7 @@ func IsTerminal(stream any) bool {
 }
 
 // Start draws a bar after the text what, if w is a terminal, until stop is called. Another goroutine calls done, which
-// returns how many of size bytes are done. If size is -1, which means unknown, done counts units instead.
+// returns how many of size units are done. A size of -1 means unknown, and the unit "" means bytes.
 func Start(w io.Writer, what, unit string, size int64, done func() int64) (stop func()) {
 	if !IsTerminal(w) {
 		return func() {}
@@ -38,7 +38,7 @@ func draw(w io.Writer, what, unit string, size int64, done func() int64) (stop f
 		// 0, because otherwise the bar starts a goroutine that cannot be waited for.
 		progressbar.OptionSetSpinnerChangeInterval(0),
 	}
-	if size >= 0 {
+	if unit == "" {
 		options = append(options, progressbar.OptionShowBytes(true), progressbar.OptionShowTotalBytes(true), progressbar.OptionUseIECUnits(true))
 	} else {
 		options = append(options, progressbar.OptionShowCount(), progressbar.OptionShowIts(),

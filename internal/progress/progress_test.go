@@ -30,7 +30,7 @@ func TestFirstProgressBarHasARate(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var out timedWriter
 			started := time.Now()
-			stop := draw(&out, "appending", "records", size, func() int64 { return max(5, size/2) })
+			stop := draw(&out, "appending", map[int64]string{-1: "records"}[size], size, func() int64 { return max(5, size/2) })
 			<-time.After(interval * 3 / 2)
 			stop()
 			require.Equal(t, interval, out.first.Sub(started))

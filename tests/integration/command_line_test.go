@@ -33,7 +33,7 @@ var cheatSheet = map[string]string{
 	"write a file as one record":               `stored 1 record in .*\n`,
 	"delete a key":                             `stored 1 record in .*\n`,
 	"list topics":                              `topic +partitions +records +bytes +retention\ndefault +1 +0 +0 B +forever\norders +3 +12 +\d+ B +7d\n`,
-	"show offsets and settings":                `partition +first +next +bytes\n(\d .*\n){3}\nsetting +value\nretention.ms +7d\n(?s:.*)`,
+	"show offsets and settings":                `partition +first +end +bytes\n(\d .*\n){3}\nsetting +value\nretention.ms +7d\n(?s:.*)`,
 	"read a topic, and end":                    `1\n2\n3\n4\n5\n6\na book\na pen\na lamp\nhello\n%PDF\n\n`,
 	"read the last records, and wait for more": `%PDF\n\n`,
 	"read from an offset":                      `[246]\n`,
@@ -47,7 +47,7 @@ var cheatSheet = map[string]string{
 	"let a group start again":                  `topic +partition +old +new\n(orders +\d +\d +0\n){3}`,
 	"give a group the offsets of another":      `topic +partition +old +new\n(orders +\d +- +0\n){3}`,
 	"delete a group":                           `deleted group audit\n`,
-	"change settings, and add partitions":      `zue-client: most keys have moved.*\ntopic orders has 4 partitions\n`,
+	"change settings, and add partitions":      `zue-client: most keys have moved.*\nchanged topic orders: retention.bytes=10GiB\ntopic orders has 4 partitions\n`,
 	"remove the first records":                 `orders/0 starts at offset 2\n`,
 	"delete a topic":                           `deleted topic orders\n`,
 }
