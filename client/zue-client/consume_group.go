@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"time"
 
@@ -12,6 +13,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/client"
 )
 
 // With --group, a Kafka client is the member of the group, and commits. It fetches nothing, because only Zue's protocol has the order of the log.
@@ -86,6 +89,11 @@ func mayRejoin(err error, follow bool) bool {
 	return refusal == kerr.UnknownMemberID || refusal == kerr.IllegalGeneration || refusal == kerr.RebalanceInProgress
 }
 
+// isUnreachable reports whether a node has not answered.
+func isUnreachable(err error) bool {
+	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, client.ErrStalled) || errors.As(err, new(*net.OpError))
+}
+
 // printForGroup joins the group, and prints the records of its assignments until one has reached its end.
 func (c *consumer) printForGroup(ctx context.Context, s server, topics []string) error {
 	o := &c.options
@@ -125,6 +133,12 @@ func (c *consumer) printForGroup(ctx context.Context, s server, topics []string)
 // printAssigned prints the records of an assignment from the group's offsets on, and commits them.
 func (c *consumer) printAssigned(a *assignment, kafka *kgo.Client, topics []string) error {
 	src, err := c.findAssigned(a, kafka, topics)
+	for c.options.follow && isUnreachable(err) {
+		if err := pause(a.ctx, electionPoll); err != nil {
+			return err
+		}
+		src, err = c.findAssigned(a, kafka, topics)
+	}
 	if err != nil {
 		return err
 	}
@@ -199,18 +213,15 @@ func (c *consumer) findAssigned(a *assignment, kafka *kgo.Client, topics []strin
 func (c *consumer) commit(ctx context.Context, kafka *kgo.Client, ranges []offsetRange) (err error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.app.timeout)
 	defer cancel()
-	var offsets kadm.Offsets
+	offsets := map[string]map[int32]kgo.EpochOffset{}
 	for _, r := range ranges {
-		offsets.AddOffset(r.partition.Topic(), int32(r.partition.Index()), int64(r.from), -1)
-	}
-	uncommitted := map[string]map[int32]kgo.EpochOffset{}
-	for topic, partitions := range offsets {
-		uncommitted[topic] = map[int32]kgo.EpochOffset{}
-		for index, o := range partitions {
-			uncommitted[topic][index] = kgo.EpochOffset{Epoch: -1, Offset: o.At}
+		topic := r.partition.Topic()
+		if offsets[topic] == nil {
+			offsets[topic] = map[int32]kgo.EpochOffset{}
 		}
+		offsets[topic][int32(r.partition.Index())] = kgo.EpochOffset{Epoch: -1, Offset: int64(r.from)}
 	}
-	kafka.CommitOffsetsSync(ctx, uncommitted, func(_ *kgo.Client, _ *kmsg.OffsetCommitRequest, answer *kmsg.OffsetCommitResponse, failed error) {
+	kafka.CommitOffsetsSync(ctx, offsets, func(_ *kgo.Client, _ *kmsg.OffsetCommitRequest, answer *kmsg.OffsetCommitResponse, failed error) {
 		if err = failed; err != nil {
 			return
 		}

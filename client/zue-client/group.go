@@ -59,7 +59,7 @@ func (a *app) withKafka(ctx context.Context, s server, do func(ctx context.Conte
 func (a *app) dialKafka(ctx context.Context, s server, more ...kgo.Opt) (*kgo.Client, error) {
 	o := []kgo.Opt{kgo.SeedBrokers(s.nodes...), kgo.ClientID("zue-client"), kgo.RequestRetries(3), kgo.RetryTimeout(a.timeout)}
 	attempt := min(max(a.timeout/4, time.Second), 10*time.Second) // a node that hangs must leave time to ask another one
-	o = append(o, kgo.DialTimeout(attempt), kgo.RequestTimeoutOverhead(attempt))
+	o = append(o, kgo.Dialer(a.login.kafkaDialer(attempt)), kgo.RequestTimeoutOverhead(attempt))
 	c, err := a.login.dialKafka(ctx, append(o, more...)...)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", s.address(), err)
