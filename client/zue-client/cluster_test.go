@@ -198,7 +198,7 @@ node  address        role       term  first  committed  end   lag      in sync  
 3     10.0.0.3:9001  no answer  -     -      -          -     unknown  no       1m1.5s ago    -        -
 4     -              no answer  -     -      -          -     -        -        -             -        -
 
-node 1 has 9000 bytes live, 700 bytes removed but still on disk
+node 1 has 8.8 KiB live, 700 B removed but still on disk
 
 WARNING: node 1: its disk is slow\x1b[2J
 WARNING: nodes 1, 2: no syncs
@@ -214,7 +214,7 @@ WARNING: node 4 does not answer (no address): start it, or check its address
 2     10.0.0.2:9001  follower   7     200    5000       5000  -    -        -             0.2.0    1
 3     10.0.0.3:9001  follower   7     300    5000       5000  -    -        -             0.2.0    1
 
-node 2 has 9000 bytes live, 700 bytes removed but still on disk
+node 2 has 8.8 KiB live, 700 B removed but still on disk
 
 WARNING: node 1 does not answer (connection refused): start it, or check its address
 WARNING: no node leads, so appends fail: an election takes a few seconds; if this lasts longer, start more nodes

@@ -50,16 +50,17 @@ func ParseDuration(text string) (time.Duration, error) {
 
 // Duration returns text such as "7d", "1h30m" or "250ms", which ParseDuration reads. It omits fractions of a millisecond.
 func Duration(d time.Duration) (text string) {
-	for _, unit := range []struct {
-		length time.Duration
-		name   string
-	}{{day, "d"}, {time.Hour, "h"}, {time.Minute, "m"}, {time.Second, "s"}, {time.Millisecond, "ms"}} {
-		if d >= unit.length {
-			text, d = fmt.Sprint(text, int64(d/unit.length), unit.name), d%unit.length
-		}
+	if d >= day {
+		text, d = fmt.Sprint(int64(d/day), "d"), d%day
 	}
-	if text == "" {
-		return "0s"
+	if d >= time.Hour {
+		text, d = fmt.Sprint(text, int64(d/time.Hour), "h"), d%time.Hour
+	}
+	if d >= time.Minute {
+		text, d = fmt.Sprint(text, int64(d/time.Minute), "m"), d%time.Minute
+	}
+	if d = d.Truncate(time.Millisecond); d > 0 || text == "" {
+		text += max(d, 0).String()
 	}
 	return text
 }
