@@ -300,7 +300,7 @@ func TestPartitionErrors(t *testing.T) {
 			wire.BarrierRequest{Partition: partition}, wire.OffsetForTimeRequest{Partition: partition}, singleRecord{partition, ""},
 		} {
 			p.send(m)
-			require.Contains(t, p.refused(wire.CodeUnknownTopic), fmt.Sprint(partition))
+			require.Equal(t, "unknown topic or partition", p.refused(wire.CodeUnknownTopic), "people do not know the numbers of partitions")
 		}
 	}
 	for _, m := range []message{wire.TopicsRequest{Log: 2}, wire.TopicChangeRequest{Log: 2, Changes: make([]wire.TopicChange, 1)}} {

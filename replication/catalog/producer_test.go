@@ -54,7 +54,7 @@ func (p *producerLog) check(want string, partition uint32, h *batch.Header) {
 	first, index, duplicate, err := p.CheckProducer(ownerOfID(h.ProducerID), partition, h)
 	got := "new"
 	if err != nil {
-		got = strings.TrimPrefix(err.Error(), fmt.Sprintf("producer %d, partition %d, sequence %d: ", h.ProducerID, partition, h.BaseSequence))
+		got = strings.TrimPrefix(err.Error(), fmt.Sprintf("producer %d, sequence %d: ", h.ProducerID, h.BaseSequence))
 	} else if duplicate {
 		got = fmt.Sprintf("duplicate of offset %d in entry %d", first, index)
 	}
