@@ -388,7 +388,7 @@ func TestTextFile(t *testing.T) {
 	s = s.restart()
 	check(s)
 	require.Equal(t, lines[4321], s.read("4321"))
-	r = harness.RunClient(t, strings.NewReader("one more\nand another\n"), "produce", "default", "--nodes", s.Address(), "--json")
+	r = harness.RunClient(t, strings.NewReader(`{"value":"one more"}`+"\n"+`{"value":"and another"}`), "produce", "default", "--nodes", s.Address(), "--json")
 	require.Contains(t, r.Stdout, `"records":2,"first_offset":10000,"last_offset":10001}`)
 	r = harness.RunClient(t, strings.NewReader(""), "produce", "default", "--nodes", s.Address())
 	require.Equal(t, harness.Result{Stdout: "stored 0 records in default\n"}, r)

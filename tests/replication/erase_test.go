@@ -215,13 +215,13 @@ func TestSizesFall(t *testing.T) {
 	c := startErasing(t, 1, "--clean-interval=100ms")
 	n, value := c.nodes[0], keyed("k", strings.Repeat(".", 10_000))
 	p := topicWith(t, c.dial(), "orders", nil, value, value, value, value)
-	require.Regexp(t, `\n0 +0 +4 +40\d{3} `, n.command("topic describe", "orders"))
+	require.Regexp(t, `\n0 +0 +4 +39 KiB\n`, n.command("topic describe", "orders"))
 	_, err := p.Trim(t.Context(), 3)
 	require.NoError(t, err)
-	require.Regexp(t, `\n0 +3 +4 +10\d{3} `, n.command("topic describe", "orders"))
+	require.Regexp(t, `\n0 +3 +4 +9\.8 KiB\n`, n.command("topic describe", "orders"))
 	c.eventually("the sizes in the status", func() error {
 		out := n.command("status")
-		if !regexp.MustCompile(`(?s) 1\d{4} bytes live, 3\d{4} bytes removed.*\norders +1 +10\d{3} `).MatchString(out) {
+		if !regexp.MustCompile(`(?s) (9\.[89]|1\d) KiB live, (29|3\d) KiB removed.*\norders +1 +9\.8 KiB `).MatchString(out) {
 			return fmt.Errorf("it is\n%s", out)
 		}
 		return within(n.metric(`zue_topic_size_bytes{topic="orders"}`), 10_000, 11_000)
