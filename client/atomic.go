@@ -29,7 +29,7 @@ type atomicAppend struct {
 	batches []PartitionBatch
 	request *request
 	parse   func([]byte) ([]Receipt, error)
-	// chained says that it has a partition of the append before it. So the server refuses it unless it has that one, and both can be in flight.
+	// chained means that this append shares a partition with the previous one. The server then keeps their order, so both can be in flight.
 	chained bool
 
 	answered     chan struct{} // closed when the attempt in flight has a result; nil: there is no such attempt
@@ -46,7 +46,7 @@ func (c *Client) AtomicProducer() *AtomicProducer {
 // Submit starts an append. It writes the producer's id into the bodies, and ignores the checksums. The bodies must not share memory, and
 // must not change until the append is complete. An append is sent while the one before is in flight only if both have a partition in common.
 //
-// The first call gets the id, which ctx limits. The limits and errors are those of [Client.AppendAtomic]. After an error, the append is
+// ctx limits the wait for the producer id. [Client.AppendAtomic] lists the limits and errors. After an error, the append is
 // not submitted, and the producer accepts no further ones. Submit also fails if [MaxAtomicAppends] are not complete.
 func (p *AtomicProducer) Submit(ctx context.Context, batches ...PartitionBatch) error {
 	s := subject{op: OpAppend}
@@ -135,7 +135,7 @@ func (p *AtomicProducer) Ready() <-chan struct{} {
 	return now
 }
 
-// Complete waits for the oldest pending append, which must exist, and retries it until ctx ends. The results are those of
+// Complete waits for the oldest pending append, which must exist, and retries it until ctx ends. It returns receipts and errors like
 // [Client.AppendAtomic]. After an error, all later appends fail at once.
 func (p *AtomicProducer) Complete(ctx context.Context) ([]Receipt, error) {
 	if len(p.pending) == 0 {

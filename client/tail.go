@@ -66,7 +66,7 @@ type Tail struct {
 	of      *Partition // of rec
 	end     uint64     // its end offset
 
-	checked    *conn         // belongs to TailOptions.Cluster
+	checked    *conn         // the last connection that checkCluster has accepted
 	pending    *pendingFetch // the fetch in flight; nil: none
 	backoff    backoff       // of the retries since the last response
 	caughtUp   bool          // the server has caught up since the last response

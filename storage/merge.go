@@ -14,7 +14,7 @@ import (
 // mergeRows returns the number of rows that ReadMerged keeps of each range.
 func mergeRows(ranges []PartitionRange) int { return max(4, 2*maxRead/len(ranges)) }
 
-// PartitionRange selects the batches of a partition for [Log.ReadMerged]: from the one with the record at Offset on, those that start
+// PartitionRange selects batches of a partition for [Log.ReadMerged]. The first batch has the record at Offset, and the last batch starts
 // before End.
 type PartitionRange struct {
 	Partition   uint32
@@ -35,7 +35,7 @@ type MergedBatch struct {
 // ReadMerged returns the first batches of different partitions in the order of the log. It stops before the first batch of one of these
 // partitions that is beyond its range, so it skips no batch. The caller must know that the records before each End are committed.
 //
-// The batches come from one segment. The limit, the lease and the errors are those of [Log.ReadPartition].
+// The batches come from one segment. [Log.ReadPartition] describes the limit, the lease and the errors.
 func (l *Log) ReadMerged(ranges []PartitionRange, limit Limit) ([]MergedBatch, Lease, error) {
 	var out []MergedBatch
 	s, err := l.consistent(func() (*segment, error) {

@@ -27,7 +27,8 @@ func (a *app) confirm(ctx context.Context, s server, yes bool, action string) er
 	var where string
 	err := a.withClient(ctx, s, s.reading(), func(ctx context.Context, c *client.Client) error {
 		st, err := c.Status(ctx)
-		if where = "at " + st.Address; st.Cluster != nil {
+		where = "at " + st.Address
+		if st.Cluster != nil {
 			where = st.Cluster.ID + " " + where
 		}
 		return err

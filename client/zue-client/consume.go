@@ -35,6 +35,7 @@ type consumeOptions struct {
 	format func(dst []byte, r *recordtext.Record) []byte
 }
 
+// everything returns the options without limits.
 func everything() consumeOptions {
 	return consumeOptions{to: math.MaxUint64, last: math.MaxUint64, count: math.MaxUint64}
 }
@@ -122,7 +123,8 @@ func (o *consumeOptions) read(cmd *cobra.Command, json bool) error {
 	if err != nil {
 		return program.Usagef("--format '%s': %w", text, err)
 	}
-	if o.hasFrom, o.format = flags.Changed("from"), template.Append; json {
+	o.hasFrom, o.format = flags.Changed("from"), template.Append
+	if json {
 		o.format = recordtext.AppendJSON
 	}
 	return nil
@@ -143,7 +145,7 @@ func (o *consumeOptions) wants(t *client.Tail) bool {
 }
 
 const (
-	// outputBuffer is the size of records, in bytes, from which on they are written.
+	// outputBuffer is the number of bytes that consume gathers for one write.
 	outputBuffer = 64 << 10
 	// fetchBytes is the size of the records in one fetch.
 	fetchBytes = 2 << 20
@@ -206,13 +208,13 @@ func (c *consumer) printTopics(ctx context.Context, names []string) error {
 	return c.print(ctx, src, nil)
 }
 
-// print prints the records of a source, and moves its ranges behind them. flushed may be nil; it is called before each wait for the
-// server and at the end, if all records before the ranges are written.
+// print prints the records of a source, and advances its ranges. It flushes the output before each wait for the server, and at the end.
+// After each successful flush, it calls flushed, which may be nil.
 func (c *consumer) print(ctx context.Context, src *source, flushed func() error) error {
 	if c.printed == c.options.count {
 		return nil
 	}
-	if !c.options.follow && !isRead(c.app.stdout) { // otherwise the bar would mix with the records
+	if !c.options.follow && !mayReachScreen(c.app.stdout) { // otherwise the bar would mix with the records
 		before := c.read.Load()
 		defer progress.Start(c.app.stderr, "consuming", "records", int64(src.offsets()), func() int64 { return int64(c.read.Load() - before) })()
 	}
@@ -225,7 +227,8 @@ func (c *consumer) print(ctx context.Context, src *source, flushed func() error)
 		out = out[:0]
 	}
 	flush := func() error {
-		if write(); failed != nil || flushed == nil {
+		write()
+		if failed != nil || flushed == nil {
 			return outputError(failed)
 		}
 		return flushed()
@@ -233,7 +236,8 @@ func (c *consumer) print(ctx context.Context, src *source, flushed func() error)
 	var record recordtext.Record
 	err := c.scan(ctx, src, c.options.follow, flush, func(t *client.Tail, _ int, _ uint64) bool {
 		record = recordOf(t)
-		if out = c.options.format(out, &record); len(out) >= outputBuffer {
+		out = c.options.format(out, &record)
+		if len(out) >= outputBuffer {
 			write()
 		}
 		c.printed++

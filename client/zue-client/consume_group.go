@@ -80,7 +80,7 @@ func (m *groupMember) OnGroupManageError(err error) {
 	}
 }
 
-// mayRejoin reports whether a member can go on after an error. Only one that follows waits for a cluster that is down.
+// mayRejoin reports whether a member can go on after an error. It waits for a cluster that is down only if follow is set.
 func mayRejoin(err error, follow bool) bool {
 	refusal, refused := errors.AsType[*kerr.Error](err)
 	if !refused || refusal.Retriable {
@@ -150,7 +150,7 @@ func (c *consumer) printAssigned(a *assignment, kafka *kgo.Client, topics []stri
 		c.app.warn("the other members of group %q have all partitions", c.options.group)
 		return nil
 	}
-	// The ranges are copied only when their records are written. So a commit has no record that is not printed.
+	// printed follows the ranges only after a flush, so no commit covers an unwritten record.
 	var committed []offsetRange
 	printed, due := slices.Clone(src.ranges), time.Now().Add(commitInterval)
 	commit := func() error {
@@ -164,11 +164,13 @@ func (c *consumer) printAssigned(a *assignment, kafka *kgo.Client, topics []stri
 		return err
 	}
 	err = c.print(a.ctx, src, func() error {
-		if copy(printed, src.ranges); time.Now().Before(due) {
+		copy(printed, src.ranges)
+		if time.Now().Before(due) {
 			return nil
 		}
 		err := commit()
-		if due = time.Now().Add(commitInterval); err == nil || !mayRejoin(err, true) {
+		due = time.Now().Add(commitInterval)
+		if err == nil || !mayRejoin(err, true) {
 			return err
 		}
 		c.app.warn("%v", err) // the next commit may succeed, or the assignment ends

@@ -31,7 +31,15 @@ func (s *source) offsets() (n uint64) {
 	return n
 }
 
-// offsetRange has the offsets from from to before to. With --follow, to is only where the partition ended at the start.
+// skipToEnd makes all ranges empty.
+func (s *source) skipToEnd() {
+	for i := range s.ranges {
+		r := &s.ranges[i]
+		r.from = max(r.from, r.to)
+	}
+}
+
+// offsetRange is the offsets [from, to) of a partition. With --follow, consume also reads beyond to.
 type offsetRange struct {
 	partition *client.Partition // nil: the whole log, with global offsets
 	from, to  uint64
@@ -41,7 +49,7 @@ type offsetRange struct {
 // find returns the ranges that the options select in topics, except for --last.
 func (c *consumer) find(ctx context.Context, names []string) (*source, error) {
 	o := &c.options
-	end, err := c.client.Log().Barrier(c.app.limit(ctx)) // so that the node has all acknowledged records
+	end, err := c.client.Log().Barrier(c.app.limit(ctx)) // a follower may lag
 	if err != nil {
 		return nil, err
 	}
@@ -108,7 +116,8 @@ func (c *consumer) narrow(ctx context.Context, r *offsetRange) error {
 	if o.from > r.end {
 		return fmt.Errorf("--from %d: %s ends at offset %d", o.from, r, r.end)
 	}
-	if r.to = min(r.to, o.to); o.hasFrom {
+	r.to = min(r.to, o.to)
+	if o.hasFrom {
 		r.from = o.from
 	}
 	if o.since.IsZero() {
@@ -142,7 +151,8 @@ func (c *consumer) tail(src *source, follow bool, waiting func() error) *client.
 	}
 	var from []client.Position
 	for _, r := range src.ranges {
-		if from = append(from, client.Position{Partition: r.partition, Offset: r.from}); !follow {
+		from = append(from, client.Position{Partition: r.partition, Offset: r.from})
+		if !follow {
 			o.To = append(o.To, r.to)
 		}
 	}
@@ -158,7 +168,7 @@ type visitor[T any] func(t *client.Tail, position int, offset uint64) T
 // scan visits the records of a source that pass the filters, until visit returns false. It moves the ranges behind the records that
 // it has read. It calls waiting, which may be nil, before each wait for the server. Unless it follows, it waits only for --timeout.
 //
-// If offsets have no record, compaction may have just replaced it by a record after the end. So scan then goes on to the present ends.
+// Compaction may replace an unread record by one after the end of its range. So after a gap in the offsets, scan reads on to the present ends.
 func (c *consumer) scan(ctx context.Context, src *source, follow bool, waiting func() error, visit visitor[bool]) error {
 	for more := true; ; {
 		expected := c.read.Load() + src.offsets()
@@ -192,10 +202,12 @@ func (c *consumer) scanOnce(ctx context.Context, src *source, follow bool, waiti
 	defer stalled.Stop()
 	timing := false
 	t := c.tail(src, follow, func() (err error) {
-		if stalled.Stop(); waiting != nil {
+		stalled.Stop()
+		if waiting != nil {
 			err = waiting()
 		}
-		if timing = !follow; timing {
+		if !follow {
+			timing = true
 			stalled.Reset(c.app.timeout)
 		}
 		return err
@@ -228,10 +240,7 @@ func (c *consumer) scanOnce(ctx context.Context, src *source, follow bool, waiti
 	} else if err != nil {
 		return err
 	}
-	for i := range src.ranges {
-		r := &src.ranges[i]
-		r.from = max(r.from, r.to) // the last offsets may have no records
-	}
+	src.skipToEnd() // the last offsets may have no records
 	return nil
 }
 
@@ -246,18 +255,15 @@ func (c *consumer) seekLast(ctx context.Context, src *source) error {
 		return nil
 	}
 	last, err := findLast(ctx, c, src, c.options.last, func(_ *client.Tail, position int, offset uint64) place { return place{position, offset} })
-	for i := range src.ranges {
-		r := &src.ranges[i]
-		r.from = max(r.from, r.to)
-	}
+	src.skipToEnd()
 	for _, p := range slices.Backward(last) {
 		src.ranges[p.position].from = p.offset
 	}
 	return err
 }
 
-// findLast returns what keep makes of the last n records of a source that pass the filters. It reads the last n offsets of each range.
-// Offsets may have no such record, so it tries again with more, until each range has n records or is read completely.
+// findLast returns the results of keep for the last n records of a source that pass the filters. It reads a window at the end of each range.
+// The window starts with n offsets, and grows until it has n such records or covers the range.
 func findLast[T any](ctx context.Context, c *consumer, src *source, n uint64, keep visitor[T]) (last []T, err error) {
 	const growth = 16
 	windows := slices.Repeat([]uint64{n}, len(src.ranges))

@@ -202,7 +202,8 @@ func deleteOffsets(ctx context.Context, c *kadm.Client, group, topic string) err
 	if err != nil {
 		return err
 	}
-	if offsets.KeepFunc(func(o kadm.Offset) bool { return o.Topic == topic }); len(offsets) == 0 {
+	offsets.KeepFunc(func(o kadm.Offset) bool { return o.Topic == topic })
+	if len(offsets) == 0 {
 		return fmt.Errorf("it has no offsets in topic %q", topic)
 	}
 	deleted, err := c.DeleteOffsets(ctx, group, offsets.TopicsSet())

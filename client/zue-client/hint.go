@@ -137,7 +137,7 @@ func maybeHint(err error) string {
 	return ""
 }
 
-// needsRight names the right that a command needs, if the server has refused to describe its topic. That right alone would not suffice.
+// needsRight names the right that a command needs. The server's refusal names only the right describe, which would not suffice.
 func needsRight(right wire.Right, err error) error {
 	if isCode(err, wire.CodeForbidden) {
 		return fmt.Errorf("this command needs the right %s: %w", right, err)

@@ -164,8 +164,8 @@ func (a *app) dialAddresses(ctx context.Context, addresses []string, opts client
 // electionPoll is the time between two attempts to reach the leader.
 const electionPoll = 100 * time.Millisecond
 
-// dialLeader connects to the leader. Without a leader, it waits for an election. Commands that must not send an append
-// twice need it, because they cannot retry an append that a follower has refused.
+// dialLeader connects to the leader. Without a leader, it waits for an election. bench needs it, because it does not retry an
+// append that a follower has refused.
 func (a *app) dialLeader(ctx context.Context, s server, opts client.Options) (*client.Client, error) {
 	opts.NoRetry = true
 	c, err := a.dial(ctx, s, opts)

@@ -85,8 +85,8 @@ func (a *app) warn(format string, args ...any) {
 	fmt.Fprintf(a.stderr, "zue-client: %s\n", printable(fmt.Sprintf(format, args...)))
 }
 
-// isRead reports whether w is a terminal or a pipe, whose output may appear on the screen.
-func isRead(w io.Writer) bool {
+// mayReachScreen reports whether w is a terminal or a pipe.
+func mayReachScreen(w io.Writer) bool {
 	f, ok := w.(*os.File)
 	if !ok {
 		return false

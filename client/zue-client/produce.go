@@ -275,10 +275,11 @@ func (p *producer) partitionOf(r *recordtext.Record, line uint64) (byKey *client
 	if r.Partition == recordtext.NoPartition || p.options.repartition {
 		return byKey
 	}
-	named, err := p.topic.Partition(r.Partition)
-	if err != nil {
+	all := p.topic.Partitions()
+	if r.Partition >= len(all) {
 		return byKey
 	}
+	named := all[r.Partition]
 	if byKey != nil && byKey != named && !p.warned {
 		p.warned = true
 		p.app.warn("line %d keeps partition %d, but new records with its key go to partition %d; --repartition lets the keys choose", line, named.Index(), byKey.Index())

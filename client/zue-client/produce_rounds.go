@@ -24,7 +24,7 @@ import (
 // flight while the next is filled. The lines before a round that fails are stored, and the lines after it are not.
 
 const (
-	// recordOverhead is at least the size of a record in a batch besides its key and value, and the same for a header.
+	// recordOverhead is an upper limit for the bytes that a record or a header needs besides its key and value.
 	recordOverhead = 32
 	// maxSpread is the number of partitions over which a round spreads its records without keys. More would make the batches small.
 	maxSpread = 64
@@ -35,7 +35,7 @@ type round struct {
 	records    []client.Record     // their keys and values are parts of arena
 	partitions []*client.Partition // of each record; nil: any
 	arena      []byte
-	size       int    // at least that of the encoded records
+	size       int    // an upper limit for the encoded records, in bytes
 	lastLine   uint64 // the number of the line with the last record
 	inputBytes int
 }
@@ -307,7 +307,8 @@ func (p *producer) spread(r *round) {
 			done++
 		}
 	}
-	if p.turn += parts; parts == maxSpread {
+	p.turn += parts
+	if parts == maxSpread {
 		p.turn-- // the next round can be in flight together with this one only if they share a partition
 	}
 }

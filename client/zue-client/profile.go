@@ -121,7 +121,7 @@ func (all *profiles) get(name string) (profile, error) {
 	return p, nil
 }
 
-// savedPassword follows the name of a profile in the name of the file for --save-password.
+// savedPassword is the suffix of the files that --save-password writes.
 const savedPassword = ".saved-password"
 
 // removeUnusedPasswords removes the files of --save-password to which no profile refers.
@@ -220,7 +220,8 @@ func deleteProfile(all *profiles, args []string) (string, error) {
 	if _, err := all.get(name); err != nil {
 		return "", err
 	}
-	if delete(all.Profiles, name); all.Current == name {
+	delete(all.Profiles, name)
+	if all.Current == name {
 		all.Current = ""
 	}
 	return "deleted profile " + name, nil
@@ -237,8 +238,9 @@ func (a *app) setProfileCommand() *cobra.Command {
 		Long: `set stores --nodes, --tls, --tls-ca, --tls-cert, --tls-key, --user, --password-file and --key-file in a profile. Other
 settings of the profile stay; an empty value removes one. "profile use" makes a profile the current one.
 
-A profile has the paths of passwords and keys, and only their owner may be able to read these files. --save-password reads
-the password from the terminal or from standard input, and writes such a file. Without a file, each command asks.`,
+A profile has the paths of passwords and keys, and set refuses such a file if other users can read it. --save-password
+reads the password from the terminal or from standard input, and writes a private file.
+Without a file, each command asks for the password.`,
 		Example: `  zue-client profile set prod --nodes log1:9000,log2:9000 --tls-ca ca.pem --user ann --save-password
   zue-client profile set prod --user ""`,
 		Args: wantArgs("name"), ValidArgsFunction: positions(completeProfiles),
@@ -266,7 +268,8 @@ the password from the terminal or from standard input, and writes such a file. W
 			}
 			p.PasswordFile = filepath.Join(all.dir, name+savedPassword)
 		}
-		if all.Profiles[name] = p; all.Current == name {
+		all.Profiles[name] = p
+		if all.Current == name {
 			return "saved profile " + name, nil
 		}
 		return fmt.Sprintf(`saved profile %s; "zue-client profile use %[1]s" makes it the current one`, name), nil

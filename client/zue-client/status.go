@@ -179,7 +179,8 @@ func (sv *survey) asReplica(node uint16) (lag, inSync, contact string) {
 	if r == nil {
 		return "-", "-", "-"
 	}
-	if lag = "unknown"; r.Lag != nil {
+	lag = "unknown"
+	if r.Lag != nil {
 		lag = strconv.FormatUint(*r.Lag, 10)
 	}
 	return lag, yesOrNo(r.InSync), units.Duration(time.Duration(r.LastContactMillis)*time.Millisecond) + " ago"

@@ -217,7 +217,8 @@ func (a *app) listTopics(ctx context.Context, c *client.Client, all, names bool)
 			continue
 		}
 		s := summarize(topic)
-		if items = append(items, s); names {
+		items = append(items, s)
+		if names {
 			t.add("%s", printable(s.Topic))
 		} else {
 			t.add("%s\t%d\t%d\t%s\t%s", printable(s.Topic), s.Partitions, s.Records, units.Size(s.Bytes), s.retention())

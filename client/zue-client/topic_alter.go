@@ -37,7 +37,8 @@ move to other partitions. So new records of a key are no longer in order with it
 			if err := cmp.Or(err, wantArgs("name")(cmd, args)); err != nil {
 				return err
 			}
-			if name = args[0]; cmd.Flags().Changed("partitions") {
+			name = args[0]
+			if cmd.Flags().Changed("partitions") {
 				return checkPartitions(partitions)
 			}
 			if len(settings) == 0 {

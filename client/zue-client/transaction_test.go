@@ -188,7 +188,7 @@ func TestGroupLagWithOpenTransaction(t *testing.T) {
 	require.Contains(t, s.run("group list", "--json").stdout, `"lag":2}`)
 }
 
-// With --follow, an open transaction holds back the later records of all partitions that are read. Without it, only those of its own.
+// With --follow, an open transaction holds back the later records of all partitions that are read. Without --follow, it holds back only its partitions.
 func TestConsumeInOrderWithTransactions(t *testing.T) {
 	s := startTransactionServer(t)
 	appendValues(t, s.port, "1")

@@ -1,5 +1,5 @@
-// Package units has the one style in which Zue's programs read and write durations, times, sizes and numbers of things. Its errors say
-// what is valid, as in "must be a size, such as 500".
+// Package units has the one style in which Zue's programs read and write durations, times, sizes and numbers of things. Its errors name
+// the valid forms, as in "must be a size, such as 500".
 package units
 
 import (

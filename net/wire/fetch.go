@@ -47,7 +47,7 @@ func mergeable(partitions []FetchPartition) bool {
 }
 
 // FetchResponse has the partitions of the request that have records or an error, in the order of the request, as far as
-// they fit. If no partition has any, it has the first one of the request. With [FetchRequest.InOrder], the order is that of the
+// they fit. If no partition has any, it has the first one of the request. With [FetchRequest.InOrder], the list follows the order of the
 // log, and a partition can occur several times.
 type FetchResponse struct {
 	Partitions []FetchedPartition
