@@ -180,6 +180,10 @@ func (c *Core) applyList(index uint64, body []byte) error {
 	return nil
 }
 
+// listIsCurrent reports whether this leader has applied all lists in its log. Until then, its list may lack a change that it or an
+// earlier leader has accepted, so it can neither refuse another change nor find it unnecessary.
+func (c *Core) listIsCurrent() bool { return c.settled() && c.membership.list <= c.visible }
+
 // changeList appends an entry with a new list. The error is ErrChanging if that is not possible at the moment.
 func (c *Core) changeList(l nodeList) error {
 	if size := len(appendList(nil, &l)); size > maxListBytes {
@@ -189,7 +193,7 @@ func (c *Core) changeList(l nodeList) error {
 	if c.err != nil || !c.leads() {
 		return ErrNotLeader
 	}
-	if !c.settled() || c.membership.list > c.visible {
+	if !c.listIsCurrent() {
 		return ErrChanging
 	}
 	a := c.newControl(appendList([]byte{controlNodes}, &l))
@@ -212,8 +216,8 @@ type growth struct {
 }
 
 // AddNode adds a node to the list, or changes its address. Then the node can join. self is the address of this node, which
-// is used if the list has none. Only the leader can do this. A single server becomes the leader of a cluster, and appends
-// wait in the meantime. The error is ErrChanging if the caller must try again.
+// replaces the listed one unless it is empty. Only the leader can do this. A single server becomes the leader of a cluster,
+// and appends wait in the meantime. The error is ErrChanging if the caller must try again.
 //
 // The change may still fail after AddNode has returned. It is done when [Core.Nodes] has it.
 func (c *Core) AddNode(n Node, self string) error {
@@ -227,7 +231,7 @@ func (c *Core) AddNode(n Node, self string) error {
 		return fmt.Errorf("add node %d: an address must have at most %d bytes", n.ID, maxAddress)
 	case c.lostEnds != nil:
 		return fmt.Errorf("add node %d: %w", n.ID, c.lostEnds)
-	case len(c.st.list.leaving) > 0 || !c.leads() || c.grow != nil:
+	case !c.leads() || c.grow != nil:
 		return fmt.Errorf("add node %d: %w", n.ID, ErrChanging)
 	}
 	if c.solo == nil {
@@ -245,8 +249,19 @@ func (c *Core) AddNode(n Node, self string) error {
 func (c *Core) addNode(n Node, self string) error {
 	c.processReady() // use the latest list
 	l := c.st.list
-	if own, _ := l.get(c.cfg.Self); own.Address == "" && self != "" {
+	if c.err != nil || !c.leads() {
+		return ErrNotLeader
+	}
+	if !c.listIsCurrent() || len(l.leaving) > 0 {
+		return fmt.Errorf("add node %d: %w", n.ID, ErrChanging)
+	}
+	if self != "" {
 		l = l.with(Node{c.cfg.Self, self})
+	}
+	for _, o := range l.nodes {
+		if o.ID != n.ID && o.Address == n.Address && n.Address != "" {
+			return fmt.Errorf("add node %d: %s is the address of node %d", n.ID, n.Address, o.ID)
+		}
 	}
 	l = l.with(n)
 	if slices.Equal(l.nodes, c.st.list.nodes) {
@@ -264,11 +279,11 @@ func (c *Core) Remove(ids ...NodeID) error {
 	defer c.guard()
 	c.processReady() // use the latest list
 	switch {
-	case c.err != nil || !c.leads():
+	case c.err != nil || !c.leads() && c.grow == nil:
 		return ErrNotLeader
-	case c.solo != nil:
+	case c.solo != nil && c.grow == nil:
 		return errSolo
-	case len(c.st.list.leaving) > 0:
+	case c.grow != nil || !c.listIsCurrent() || len(c.st.list.leaving) > 0:
 		return fmt.Errorf("remove nodes %v: %w", ids, ErrChanging)
 	case c.cfg.Static && slices.Contains(ids, c.cfg.Preferred):
 		return fmt.Errorf("remove node %d: elections are static, so only this node accepts appends", c.cfg.Preferred)

@@ -1,10 +1,14 @@
 package core_test
 
 import (
+	"errors"
+	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/raft/v3/raftpb"
 
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/storage/vfs"
@@ -48,12 +52,108 @@ func TestInvalidNodes(t *testing.T) {
 	require.ErrorContains(t, one.Remove(1, 2, 3), "0 voters would remain")
 	var err error
 	for id := core.NodeID(4); err == nil && id < 20; id++ {
-		err = one.AddNode(core.Node{ID: id, Address: strings.Repeat("a", 250)}, "")
+		err = one.AddNode(core.Node{ID: id, Address: fmt.Sprintf("%0250d", id)}, "")
 		s.tick(nil, 2)
 	}
 	require.ErrorContains(t, err, "at most 1536 are possible")
 	require.Greater(t, len(one.Nodes()), 5)
 	require.Equal(t, one.Nodes(), two.Nodes())
+}
+
+// listChange is a call of AddNode or Remove.
+type listChange func(*core.Core) error
+
+func addAt(id core.NodeID, address string) listChange {
+	return func(c *core.Core) error { return c.AddNode(core.Node{ID: id, Address: address}, "") }
+}
+
+func removal(id core.NodeID) listChange {
+	return func(c *core.Core) error { return c.Remove(id) }
+}
+
+// changeList repeats a change while the node asks for that, and lets the cluster complete it.
+func (n *testNode) changeList(change listChange) error {
+	err := change(n.core)
+	for tries := 0; errors.Is(err, core.ErrChanging) && tries < 50; tries++ {
+		n.tick(nil, 1)
+		err = change(n.core)
+	}
+	n.tick(nil, 20)
+	return err
+}
+
+// A change of the list sees the change before it, even if that one is not committed yet, or an earlier leader has accepted it.
+func TestListChangesKeepTheirOrder(t *testing.T) {
+	for name, c := range map[string]struct {
+		first, second listChange
+		refusal       string
+		added         []core.Node
+	}{
+		"add and remove":     {first: addAt(4, "new:1"), second: removal(4)},
+		"remove and add":     {first: removal(3), second: addAt(3, "node3:9000")},
+		"move and move back": {first: addAt(3, "new:1"), second: addAt(3, "node3:9000")},
+		"add twice":          {first: addAt(4, "new:1"), second: addAt(4, "new:1"), added: []core.Node{{ID: 4, Address: "new:1"}}},
+		"one address for two nodes": {
+			first: addAt(4, "new:1"), second: addAt(5, "new:1"),
+			refusal: "new:1 is the address of node 4", added: []core.Node{{ID: 4, Address: "new:1"}},
+		},
+	} {
+		for _, failover := range []bool{false, true} {
+			t.Run(fmt.Sprintf("%s, failover %t", name, failover), func(t *testing.T) {
+				s := startThree(t)
+				leader := s.nodes[0]
+				want := slices.Concat(leader.core.Nodes(), c.added)
+				require.NoError(t, c.first(leader.core))
+				if failover {
+					leader = s.electSecondBeforeCommit()
+				}
+				err := leader.changeList(c.second)
+				if c.refusal == "" {
+					require.NoError(t, err)
+				} else {
+					require.ErrorContains(t, err, c.refusal)
+				}
+				require.Equal(t, want, leader.core.Nodes())
+			})
+		}
+	}
+}
+
+// electSecondBeforeCommit makes node 2 the leader. It has the latest entries of node 1, and has not committed them.
+func (s *cluster) electSecondBeforeCommit() *testNode {
+	one, two := s.nodes[0].core.Status(), s.nodes[1]
+	s.intercept = func(m *core.Message) bool { return m.Raft.GetType() == pb.MsgAppResp }
+	s.settle()
+	campaign := &pb.Message{Type: pb.MsgTimeoutNow.Enum(), From: new(uint64(one.Self)), To: new(uint64(two.core.Status().Self)), Term: &one.Term}
+	s.net = append(s.net, &core.Message{Kind: core.KindRaft, From: 1, To: 2, Cluster: one.Cluster, Peer: one.Self, Raft: campaign})
+	s.settle()
+	s.intercept = nil
+	require.Equal(s.t, core.RoleLeader, two.core.Status().Role)
+	require.Less(s.t, two.core.Status().Committed, one.Last)
+	return two
+}
+
+// A single server needs several steps to add its first node. A removal waits for them.
+func TestRemoveWhileServerGrows(t *testing.T) {
+	for ticks := range 5 {
+		s, n := newSolo(t)
+		n.boot()
+		s.settle()
+		want := n.core.Nodes()
+		require.NoError(t, addAt(2, "new:1")(n.core))
+		s.tick(nil, ticks)
+		require.NoError(t, n.changeList(removal(2)), "after %d ticks", ticks)
+		require.Equal(t, want, n.core.Nodes())
+	}
+}
+
+// The leader's new address and the other node are one change, so two nodes can swap their addresses.
+func TestAddNodeUpdatesLeaderAddress(t *testing.T) {
+	s := startThree(t)
+	one := s.nodes[0].core
+	require.NoError(t, one.AddNode(core.Node{ID: 2, Address: "node1:9000"}, "node2:9000"))
+	s.settle()
+	require.Equal(t, []core.Node{{ID: 1, Address: "node2:9000"}, {ID: 2, Address: "node1:9000"}}, one.Nodes()[:2])
 }
 
 // A change of the address of a single server is saved, and needs no raft.

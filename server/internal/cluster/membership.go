@@ -59,21 +59,7 @@ func (c *Cluster) Add(ctx context.Context, n core.Node, reached string) error {
 	if err = cmp.Or(err, c.o.Trust()); err != nil {
 		return err
 	}
-	return whenStable(ctx, func() error {
-		// The server may have got another address since it was added, or since it was alone.
-		if self := (core.Node{ID: c.o.Self, Address: own}); n.ID != self.ID {
-			nodes, err := c.node.Nodes(ctx)
-			if err != nil {
-				return err
-			}
-			if !slices.Contains(nodes, self) {
-				if err := c.node.AddNode(ctx, self, ""); err != nil {
-					return err
-				}
-			}
-		}
-		return c.node.AddNode(ctx, n, own)
-	})
+	return whenStable(ctx, func() error { return c.node.AddNode(ctx, n, own) })
 }
 
 // changePoll is the time between two attempts to change the nodes while another change is in progress.
@@ -100,11 +86,6 @@ func (c *Cluster) checkNew(n core.Node, reached string) (own string, err error) 
 	loopback, err := CheckAddress(n.Address)
 	if err != nil {
 		return "", fmt.Errorf("address %q of node %d: %w", n.Address, n.ID, err)
-	}
-	for _, o := range c.list() {
-		if o.Address == n.Address && o.ID != n.ID {
-			return "", fmt.Errorf("%s is the address of node %d", n.Address, o.ID)
-		}
 	}
 	if n.ID == c.o.Self {
 		return n.Address, nil
