@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -199,4 +200,22 @@ func TestFetchDoesNotWaitWithoutLeader(t *testing.T) {
 		}
 		return fmt.Errorf("the fetch has returned %v", err)
 	})
+}
+
+// The leader answers before a change of the list is committed. The next change must not bring back the leader's old address.
+func TestAddKeepsNewAddressOfLeader(t *testing.T) {
+	ctx, c := t.Context(), newServers(t, t.TempDir(), 3) // without cluster.conf, so they announce no addresses
+	c.nodes[0].add(c.nodes[1])
+	c.nodes[0].add(c.nodes[2])
+	c.whole(0)
+	led := c.leader()
+	moved := core.Node{ID: led.id, Address: strings.Replace(led.addr, "127.0.0.1", "localhost", 1)}
+	added := core.Node{ID: 4, Address: "127.0.0.1:1"}
+	require.NoError(t, led.current.cluster.Add(ctx, moved, led.addr))
+	for range 2 { // the repetition waits until the change is applied
+		require.NoError(t, led.current.cluster.Add(ctx, added, led.addr))
+	}
+	nodes, err := led.current.node.Nodes(ctx)
+	require.NoError(t, err)
+	require.Subset(t, nodes, []core.Node{moved, added})
 }

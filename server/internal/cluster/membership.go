@@ -80,8 +80,8 @@ func whenStable(ctx context.Context, change func() error) error {
 	}
 }
 
-// checkNew checks the address of a new node. It returns the address at which that node reaches this
-// one. reached is the address at which the client reached this server.
+// checkNew checks the address of a new node. It returns the address at which that node reaches this one, or "" for the listed
+// address: only the core knows whether that is changing. reached is the address at which the client reached this server.
 func (c *Cluster) checkNew(n core.Node, reached string) (own string, err error) {
 	loopback, err := CheckAddress(n.Address)
 	if err != nil {
@@ -90,19 +90,19 @@ func (c *Cluster) checkNew(n core.Node, reached string) (own string, err error) 
 	if n.ID == c.o.Self {
 		return n.Address, nil
 	}
-	own = c.address(c.o.Self)
-	if c.o.Announcement.Address == "" && (own == "" || c.Alone()) {
-		own = reached
+	own, address := c.o.Announcement.Address, c.address(c.o.Self)
+	if own == "" && (address == "" || c.Alone()) {
+		own, address = reached, reached
 	}
-	ownLoopback, err := CheckAddress(own)
+	ownLoopback, err := CheckAddress(address)
 	switch {
 	case err != nil:
-		return "", fmt.Errorf("the address of this server, %q: %w; restart it with --advertise <host:port>", own, err)
+		return "", fmt.Errorf("the address of this server, %q: %w; restart it with --advertise <host:port>", address, err)
 	case own == n.Address:
 		return "", fmt.Errorf("%s is the address of node %d, which is this server: each node needs a different address and a different number", own, c.o.Self)
 	case ownLoopback && !loopback:
 		return "", fmt.Errorf("node %d at %s cannot reach this server at %s: name this server by an address that other machines can reach. "+
-			"If it accepts only local connections, restart it with --listen 0.0.0.0. If its address is another one for other machines, set --advertise", n.ID, n.Address, own)
+			"If it accepts only local connections, restart it with --listen 0.0.0.0. If its address is another one for other machines, set --advertise", n.ID, n.Address, address)
 	case !ownLoopback && loopback:
 		return "", fmt.Errorf("other machines cannot reach node %d at %s: use an address that all nodes and clients can reach", n.ID, n.Address)
 	}
