@@ -33,7 +33,15 @@ func TestStrangerCannotForward(t *testing.T) {
 	frame := append(make([]byte, wire.PeerHeaderSize+8), forgedUser(t)...) // after the number of the request
 	require.NoError(t, wire.SealPeerFrame(wire.TypeForward, [][]byte{frame}))
 	p.send(frameOf(frame))
-	require.Contains(t, p.refused(wire.CodeUnknown), "not in the cluster")
+	answer := p.frame()
+	for answer.Type == wire.TypePeerWelcome { // a keep-alive
+		answer = p.frame()
+	}
+	require.Equal(t, wire.TypeError, answer.Type)
+	refusal, err := wire.ParseError(answer.Payload)
+	require.NoError(t, err)
+	require.Equal(t, wire.CodeUnknown, refusal.Code)
+	require.Contains(t, refusal.Message, "not in the cluster")
 	require.False(t, n.Status().Security.LoginRequired)
 }
 

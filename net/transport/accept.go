@@ -6,6 +6,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"sync"
 	"time"
 
 	"github.com/zue-log/zue/net/wire"
@@ -61,7 +62,10 @@ func (t *Transport) serve(conn net.Conn, dec *wire.Decoder, h wire.PeerHello, se
 		return nil // a newer connection exists already, or the transport is closed
 	}
 	in := &p.in[h.Priority]
+	stopKeepAlives := startKeepAlives(conn)
 	err := t.receiveExclusively(dec, h.From, in, replaced)
+	_ = conn.SetWriteDeadline(time.Now().Add(refusalTimeout)) // for a blocked keep-alive, and for the refusal
+	stopKeepAlives()
 	t.mu.Lock()
 	last := in.conn == conn
 	if last {
@@ -75,10 +79,31 @@ func (t *Transport) serve(conn net.Conn, dec *wire.Decoder, h wire.PeerHello, se
 	case err == io.EOF, !last && isClosed(err):
 		return nil
 	}
-	if conn.SetWriteDeadline(time.Now().Add(refusalTimeout)) == nil {
-		sendRefusal(conn, &refusal{remote: err.Error(), code: wire.CodeUnknown})
-	}
+	sendRefusal(conn, &refusal{remote: err.Error(), code: wire.CodeUnknown})
 	return fmt.Errorf("receive from node %d: %w", h.From, err)
+}
+
+// startKeepAlives sends keep-alives until a write fails or stop is called. stop waits for a write in progress.
+func startKeepAlives(conn net.Conn) (stop func()) {
+	var sender sync.WaitGroup
+	stopped := make(chan struct{})
+	sender.Go(func() {
+		frame, ticks := wire.PeerWelcome{}.AppendTo(nil), time.Tick(keepAliveInterval)
+		for {
+			select {
+			case <-stopped:
+				return
+			case <-ticks:
+			}
+			if _, err := conn.Write(frame); err != nil {
+				return // the reader notices a broken connection, too
+			}
+		}
+	})
+	return func() {
+		close(stopped)
+		sender.Wait()
+	}
 }
 
 // replace makes conn the connection of a node and priority, closes the old connection, and returns the node. It returns

@@ -1,6 +1,6 @@
 // Package transport carries frames between the nodes of a cluster. Each node dials every other node twice, once for
 // each priority: [Urgent] for votes, heartbeats and other small messages, [Bulk] for entries. So a heartbeat never
-// waits behind entries. Frames flow only from the dialer to the acceptor, as in etcd's rafthttp.
+// waits behind entries. Messages flow only from the dialer to the acceptor, as in etcd's rafthttp.
 //
 // Delivery is not guaranteed. Frames of one priority arrive in order while their connection lasts. The transport drops
 // frames if a queue is full, and if a connection is lost or cannot be made; raft sends them again if necessary.
@@ -15,12 +15,11 @@
 //
 // # Dead peers
 //
-// The dialer closes a connection if the acceptor has acknowledged neither data nor TCP's keep-alive probes for 10 s. On
-// Linux the kernel checks this (TCP_USER_TIMEOUT). On other systems a write fails after 10 s without progress, but only
-// once the socket's buffers are full; keep-alive probes work there, too. The dialer also reads from the connection, to
-// notice at once when the acceptor closes it.
+// The acceptor sends a keep-alive every 2 s. The dialer closes a connection if it has received none for 10 s, so it also
+// notices a process that hangs. It does the same if the acceptor has accepted no data for 10 s. On Linux the kernel checks
+// this (TCP_USER_TIMEOUT); on other systems a write fails once the socket's buffers are full.
 //
 // The acceptor has no timeout, because a connection between two followers may be silent for long. If a node dies, its
-// connection costs the acceptor one goroutine and 4 KiB until the keep-alive probes fail, after about 14 s, or until
+// connection costs the acceptor two goroutines and 4 KiB until TCP gives up, on Linux after about 12 s, or until
 // the node connects again. Raft notices that a node is silent.
 package transport

@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"context"
 	"crypto/hmac"
 	"crypto/rand"
 	"errors"
@@ -56,7 +57,7 @@ func unexpectedFrame(f wire.Frame, from uint16) error {
 	return &refusal{local: fmt.Sprintf("node %d closed the connection: %.300q", from, e.Message)}
 }
 
-// expect reads the next message of a handshake, whose type must be want.
+// expect reads the next message, whose type must be want.
 func expect[M any](dec *wire.Decoder, want wire.Type, from uint16) (m M, err error) {
 	f, err := dec.Read()
 	if err != nil {
@@ -87,6 +88,8 @@ func explain(err error, node uint16) string {
 		return fmt.Sprintf("timed out waiting for node %d", node)
 	case errors.As(err, &op) && op.Err != nil:
 		return op.Op + ": " + op.Err.Error()
+	case errors.Is(err, context.DeadlineExceeded): // in the handshake of TLS
+		return explain(os.ErrDeadlineExceeded, node)
 	}
 	return err.Error()
 }

@@ -178,7 +178,7 @@ func (l *link) connect() (up time.Duration, err error) {
 	ended := make(chan struct{})
 	l.t.tasks.Go(func() {
 		defer close(ended)
-		readErr = awaitEnd(dec, l.peer.id)
+		readErr = awaitEnd(conn, dec, l.peer.id)
 		_ = conn.Close() // so that a blocked write returns
 	})
 	writeErr := l.writeFrames(conn, ended)
@@ -250,14 +250,14 @@ func (l *link) leaveUnless(addresses []string) {
 	}
 }
 
-// awaitEnd waits until the acceptor closes the connection. An acceptor sends nothing after the handshake, except a
-// reason for closing.
-func awaitEnd(dec *wire.Decoder, from uint16) error {
-	f, err := dec.Read()
-	if err != nil {
-		return err
+// awaitEnd reads keep-alives until they stop or the acceptor closes the connection, and returns the reason.
+func awaitEnd(conn net.Conn, dec *wire.Decoder, from uint16) error {
+	for {
+		_ = conn.SetReadDeadline(time.Now().Add(stallTimeout)) // if the connection is closed, the read says why
+		if _, err := expect[wire.PeerWelcome](dec, wire.TypePeerWelcome, from); err != nil {
+			return err
+		}
 	}
-	return unexpectedFrame(f, from)
 }
 
 // writeFrames writes queued frames. It returns nil when the connection has ended or the transport is closed, and

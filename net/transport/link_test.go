@@ -6,6 +6,7 @@ import (
 	"net"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -181,6 +182,8 @@ func TestStalledPeer(t *testing.T) {
 				require.NoError(t, err)
 				_, err = y.Write(wire.PeerWelcome{}.AppendTo(nil))
 				require.NoError(t, err)
+				stopKeepAlives := startKeepAlives(y)
+				defer stopKeepAlives()
 				go func() {
 					defer close(ends)
 					b := make([]byte, 1)
@@ -211,6 +214,73 @@ func TestStalledPeer(t *testing.T) {
 			})
 		})
 	}
+}
+
+// mutedConn discards its writes while muted is set. To the other end, it looks like a process that hangs.
+type mutedConn struct {
+	net.Conn
+	muted *atomic.Bool
+}
+
+func (c mutedConn) Write(b []byte) (int, error) {
+	if c.muted.Load() {
+		return len(b), nil
+	}
+	return c.Conn.Write(b)
+}
+
+// An idle link stays up. It is down while the peer hangs, although the peer's kernel accepts connections and data.
+func TestHungPeer(t *testing.T) {
+	inBubble(t, func(t *testing.T, f *fabric) {
+		var hung atomic.Bool
+		a, b := &node{}, &node{}
+		o := f.options(a, 1, 2)
+		o.Dial = func(context.Context, string) (net.Conn, error) {
+			dialer, acceptor := net.Pipe()
+			f.tasks.Go(func() { serve(b.Transport, mutedConn{acceptor, &hung}) })
+			return dialer, nil
+		}
+		f.start(b, f.options(b, 2, 1))
+		f.start(a, o)
+		requireConnected := func(want bool) {
+			t.Helper()
+			require.Equal(t, want, a.Links()[0].Urgent.Connected)
+			require.Equal(t, want, a.Links()[0].Bulk.Connected)
+		}
+		wait(time.Minute)
+		requireConnected(true)
+		require.Zero(t, a.lost(2))
+
+		hung.Store(true)
+		wait(stallTimeout / 2)
+		requireConnected(true)
+		wait(stallTimeout / 2)
+		requireConnected(false)
+		require.Equal(t, "timed out waiting for node 2", a.Links()[0].Urgent.LastError)
+		for range 60 {
+			wait(time.Second)
+			requireConnected(false)
+		}
+
+		hung.Store(false)
+		wait(handshakeTimeout + maxBackoff)
+		requireConnected(true)
+	})
+}
+
+// With TLS, Dial waits for a peer that hangs, and returns the error of its context.
+func TestDialTimesOut(t *testing.T) {
+	inBubble(t, func(t *testing.T, f *fabric) {
+		a := &node{}
+		o := f.options(a, 1, 2)
+		o.Dial = func(ctx context.Context, _ string) (net.Conn, error) {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
+		f.start(a, o)
+		wait(dialTimeout)
+		require.Equal(t, "timed out waiting for node 2", a.Links()[0].Urgent.LastError)
+	})
 }
 
 // While Receive blocks, connections do not accumulate although the sender reconnects. Afterwards frames arrive in

@@ -37,8 +37,10 @@ const (
 	minBackoff, maxBackoff = 20 * time.Millisecond, time.Second
 	// handshakeTimeout limits a handshake, from the dialer's hello on.
 	handshakeTimeout = 5 * time.Second
-	// stallTimeout is how long a peer may accept no data before the connection is closed.
+	// stallTimeout is how long a peer may accept no data, or send no keep-alive, before the connection is closed.
 	stallTimeout = 10 * time.Second
+	// keepAliveInterval is the time between two keep-alives of an acceptor.
+	keepAliveInterval = 2 * time.Second
 	// reportPause is the minimum time between two calls of Unreachable for the same peer.
 	reportPause = 100 * time.Millisecond
 	// urgentShare is the divisor of MaxQueueBytes that gives the limit for urgent frames.

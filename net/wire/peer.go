@@ -86,7 +86,7 @@ type PeerProof struct {
 	Proof []byte
 }
 
-// PeerWelcome accepts a connection. From then on, only the dialer sends.
+// PeerWelcome accepts a connection. The acceptor then repeats it as a keep-alive.
 type PeerWelcome struct{}
 
 // AppendTo appends the frame to dst and returns the longer slice. The nonce must have a valid length.

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/storage/inspect"
 	"github.com/zue-log/zue/storage/vfs"
@@ -127,6 +128,33 @@ func TestPauseLeader(t *testing.T) {
 			c.waitHealthy()
 		}
 	})
+}
+
+// Some calls of Kafka's clients need an answer from each node in the metadata. So no node may go on listing a process that hangs.
+func TestPausedNodeLeavesMetadata(t *testing.T) {
+	c := newCluster(t, 3, fastElections)
+	waitListed := func(want ...int32) {
+		for _, id := range want {
+			c.eventually(fmt.Sprintf("node %d to list nodes %v", id, want), func() error {
+				k := dialAnonymous(c.nodes[id-1])
+				defer k.close()
+				var listed []int32
+				for _, b := range k.ask(&kmsg.MetadataRequest{Version: 1}).(*kmsg.MetadataResponse).Brokers {
+					listed = append(listed, b.NodeID)
+				}
+				if !slices.Equal(want, listed) {
+					return errors.Join(k.err, fmt.Errorf("it lists %v", listed))
+				}
+				return nil
+			})
+		}
+	}
+	c.waitHealthy()
+	waitListed(1, 2, 3)
+	c.nodes[0].Signal(syscall.SIGSTOP)
+	waitListed(2, 3)
+	c.nodes[0].Signal(syscall.SIGCONT)
+	waitListed(1, 2, 3)
 }
 
 func TestCutLinks(t *testing.T) {
