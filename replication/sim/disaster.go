@@ -102,6 +102,7 @@ func (n *node) tryRebuild(from string, o rebuild.Options) (off bool, err error) 
 	if len(src.Doubtful) > 0 { // nothing is promised about their records
 		return false, rebuild.ErrIncomplete
 	}
+	n.oldTail = n.readUncommitted(from) // a power failure can remove them from the old log after they were copied
 	if n.rng.IntN(2) == 0 {
 		n.fault.countdown = 1 + n.rng.IntN(100)
 	}
@@ -200,15 +201,10 @@ func (w *world) restart(n *node) {
 	w.restartTransactors()
 }
 
-// oldEntries returns all entries of the node's old log up to index last. Entries that the node has cleaned come from the model.
-func (n *node) oldEntries(last uint64) []storage.Entry {
-	var own []storage.Entry // entries that were not committed
-	old := oldDir
-	if n.has(replacedDir) {
-		old = replacedDir
-	}
-	err := inspect.Walk(n.disk, old, inspect.Options{}, func(item inspect.Item) error {
-		if e, ok := item.(*inspect.EntryItem); ok && e.Entry.Index <= last && n.places[e.Entry.Index].Chain != e.Entry.Chain {
+// readUncommitted returns the entries of the log in a directory that the model does not have.
+func (n *node) readUncommitted(from string) (own []storage.Entry) {
+	err := inspect.Walk(n.disk, from, inspect.Options{}, func(item inspect.Item) error {
+		if e, ok := item.(*inspect.EntryItem); ok && n.places[e.Entry.Index].Chain != e.Entry.Chain {
 			entry := e.Entry
 			entry.Body = bytes.Clone(entry.Body)
 			own = append(own, entry)
@@ -218,6 +214,12 @@ func (n *node) oldEntries(last uint64) []storage.Entry {
 	if err != nil {
 		n.violated("node %d: %v", n.id, err)
 	}
+	return own
+}
+
+// oldEntries returns all entries of the node's old log up to index last. Entries that the node has cleaned come from the model.
+func (n *node) oldEntries(last uint64) []storage.Entry {
+	own := slices.DeleteFunc(slices.Clone(n.oldTail), func(e storage.Entry) bool { return e.Index > last })
 	if len(own) > 0 {
 		last = own[0].Index - 1
 	}

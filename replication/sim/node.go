@@ -56,6 +56,8 @@ type node struct {
 	known       []core.Node // with which the process may exchange messages
 	off         bool        // must not boot
 
+	oldTail []storage.Entry // the uncommitted entries that the last rebuild has read
+
 	// State of the process. pid is its number, so that events of earlier processes can be ignored.
 	pid     uint64
 	ex      *executor.Manual
