@@ -144,6 +144,12 @@ func (g *group) awaitCommitted(n int) (sum int) {
 	return sum
 }
 
+// awaitNextCommit waits until the group has committed further records.
+func (g *group) awaitNextCommit() {
+	g.t.Helper()
+	g.awaitCommitted(g.awaitCommitted(0) + 1)
+}
+
 // awaitNoLag waits until the group has committed all records. After a rebalance, kafka-go may commit an old offset of a
 // partition that it has lost, with the new generation. Only further records make the owner commit again.
 func (g *group) awaitNoLag() {
@@ -197,62 +203,50 @@ func TestGroups(t *testing.T) {
 	}
 }
 
-// TestCoordinatorKilled kills the leader while a group of each client commits, and the next leader while they rebalance.
+// TestCoordinatorKilled kills the leader while a group commits, and the next leader while the group rebalances. Each client has
+// its own cluster. Otherwise a stalled member would wait until the members of all clients have started, and its session could end.
 func TestCoordinatorKilled(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t)
-	slow, stop, committed := map[*group]*exec.Cmd{}, map[*group]func(){}, map[*group]int{}
 	for _, d := range clients {
-		if d.prepare(t) {
-			g := newGroup(t, c, d.name)
+		t.Run(d.name, func(t *testing.T) {
+			t.Parallel()
+			d.skipIfMissing(t)
+			g := newGroup(t, newCluster(t), d.name)
+			keepsID := d.name != "kafka-go" // it forgets its id after an error
 			g.join(longSession)
-			slow[g], stop[g] = g.join(longSession), g.keepProducing()
-		}
-	}
-	each := func(do func(*group)) {
-		for g := range slow {
-			do(g)
-		}
-	}
-	kill := func() {
-		each(func(g *group) { committed[g] = g.awaitCommitted(1) })
-		c.killLeader()()
-		each(func(g *group) {
-			if g.name != "kafka-go" { // it may go back by itself: see awaitNoLag
-				require.GreaterOrEqual(t, g.awaitCommitted(0), committed[g], g.name)
+			stalling, stop := g.join(longSession), g.keepProducing()
+			members := g.await("Stable", 2)
+			g.awaitNextCommit() // a commit waits until the leader has saved the members
+			g.killCoordinator()
+			g.awaitNextCommit()
+			if now := g.await("Stable", 2); keepsID {
+				require.Equal(t, members, now, "the new leader knows the members")
 			}
+
+			g.signal(stalling, syscall.SIGSTOP) // the rebalance waits for it
+			g.join(longSession)
+			g.await("PreparingRebalance", 3)
+			g.killCoordinator()
+			g.signal(stalling, syscall.SIGCONT)
+			if now := g.await("Stable", 3); keepsID {
+				assert.Subset(t, now, members, "the new leader continues the rebalance")
+			}
+			stop()
+			g.produce()
+			t.Logf("%d records, %d repetitions", g.sent, g.awaitProcessed())
+			g.awaitNoLag()
 		})
 	}
-	members := map[*group][]string{}
-	each(func(g *group) {
-		members[g] = g.await("Stable", 2)
-		g.awaitCommitted(g.awaitCommitted(0) + 1) // a commit waits until the leader has saved the members
-	})
-	kill()
-	each(func(g *group) {
-		g.awaitCommitted(g.awaitCommitted(0) + 1)
-		if now := g.await("Stable", 2); g.name != "kafka-go" { // it forgets its id after an error
-			require.Equal(t, members[g], now, "the new leader knows the members")
-		}
-	})
-	each(func(g *group) {
-		g.signal(slow[g], syscall.SIGSTOP) // the rebalance waits for it
-		g.join(longSession)
-		g.await("PreparingRebalance", 3)
-	})
-	kill()
-	each(func(g *group) { g.signal(slow[g], syscall.SIGCONT) })
-	each(func(g *group) {
-		if now := g.await("Stable", 3); g.name != "kafka-go" {
-			assert.Subset(t, now, members[g], "the new leader continues the rebalance")
-		}
-		stop[g]()
-		g.produce()
-	})
-	each(func(g *group) {
-		t.Logf("%s: %d records, %d repetitions", g.name, g.sent, g.awaitProcessed())
-		g.awaitNoLag()
-	})
+}
+
+// killCoordinator kills and restarts the leader, and checks that the next leader has the group's commits.
+func (g *group) killCoordinator() {
+	g.t.Helper()
+	committed := g.awaitCommitted(1)
+	g.killLeader()()
+	if g.name != "kafka-go" { // it may go back by itself: see awaitNoLag
+		require.GreaterOrEqual(g.t, g.awaitCommitted(0), committed)
+	}
 }
 
 // TestManyGroups lets 100 groups read one topic. Each stops at another record, and continues there with a new member.

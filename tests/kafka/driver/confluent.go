@@ -19,9 +19,12 @@ func (confluent) version() string {
 	return "librdkafka " + strings.TrimSuffix(version, "-dirty")
 }
 
-// config adds the servers to settings.
+// config adds the settings that all commands need.
 func (c confluent) config(settings kafka.ConfigMap) *kafka.ConfigMap {
 	settings["bootstrap.servers"] = strings.Join(c.servers, ",")
+	if version, _ := kafka.LibraryVersion(); version < 0x01070000 {
+		settings["broker.address.ttl"] = 0 // otherwise it can stay with a former coordinator: see docs/clients.md
+	}
 	return &settings
 }
 
