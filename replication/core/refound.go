@@ -103,9 +103,10 @@ func Refound(log *storage.Log, f *Former, topics *catalog.Catalog, rng *rand.Ran
 		topics.Commit(end)
 	}
 	self := newPeerID(cmp.Or(f.Next, f.Peer.Node(), 1), rng.Uint64())
+	// The node compacts the whole log again. Earlier compactions ignored trimmed records, and the new log may end before that trim.
 	st := state{
 		phase: phaseActive, cluster: rng.Uint64() | 1, self: self, term: term, commit: end, applied: end, list: nodeList{nodes: []Node{{ID: self.Node()}}},
-		level: topics.Level(), compacted: min(f.state.compacted, last.Index), since: f.state.since, purged: topics.Forgotten(),
+		level: topics.Level(), purged: topics.Forgotten(),
 		confs: []confAt{{last.Index, pb.EnsureConfState(&pb.ConfState{Voters: []uint64{uint64(self)}})}},
 	}
 	// From here on, only a catalog remembers the skipped producer ids, so the log must not lose its last checkpoint.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -19,12 +20,24 @@ import (
 
 // clean runs the cleaner until it has nothing left to do.
 func (s *server) clean() {
-	c := cleaner.New(cleaner.Options{Log: s.log, Catalog: s.Catalog(), SegmentBytes: storage.MinSegmentBytes})
+	c := s.newCleaner()
 	for range 5 {
 		s.tick(3)
-		require.NoError(s, c.Run())
-		s.Core.Clean(core.Cleaned{Compacted: c.Compacted().Index, Since: c.Compacted().Since})
+		s.run(c)
 	}
+}
+
+// newCleaner returns a cleaner that continues with the saved state.
+func (s *server) newCleaner() *cleaner.Cleaner {
+	done := cleaner.Compacted{Index: s.Compacted().Compacted, Since: s.Compacted().Since}
+	return cleaner.New(cleaner.Options{Log: s.log, Catalog: s.Catalog(), SegmentBytes: storage.MinSegmentBytes, Compacted: done})
+}
+
+// run runs a cleaner once, and saves its result.
+func (s *server) run(c *cleaner.Cleaner) {
+	require.NoError(s, c.Run())
+	s.Core.Clean(core.Cleaned{Compacted: c.Compacted().Index, Since: c.Compacted().Since})
+	s.settle()
 }
 
 // until restores the log in "data" up to a point, and returns the records.
@@ -142,9 +155,16 @@ func TestUntilWithoutLastRecords(t *testing.T) {
 
 // A trim into a batch removes only its first records, so the batch still covers all of its offsets.
 func TestUntilBeforeTrimInBatch(t *testing.T) {
+	for _, policy := range []string{"delete", "compact"} {
+		t.Run(policy, func(t *testing.T) { testUntilBeforeTrimInBatch(t, policy) })
+	}
+}
+
+func testUntilBeforeTrimInBatch(t *testing.T, policy string) {
 	disk := vfs.NewMem()
 	s := start(t, disk, "data")
-	s.create("orders", 1)
+	settings := []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: policy}}
+	s.do(core.NewChanges(catalog.Change{Op: catalog.Create, Name: "orders", Partitions: 1, Settings: settings}))
 	body := batch.Append(nil, make([]batch.Record, 3), 0)
 	a := core.NewAppend([]core.Batch{{Partition: 1, Checksum: batch.Checksum(body)}}, body)
 	s.do(&a)
@@ -174,6 +194,40 @@ func TestUntilBeforeTrimInBatch(t *testing.T) {
 		_, err = src.Install(t.Context(), fmt.Sprint("restored", before))
 		require.NoError(t, err)
 	}
+}
+
+// Compaction ignores trimmed records. A restore to a point before the trim brings them back, so it must compact them again.
+// Otherwise it removes a tombstone, and keeps the value before it.
+func TestUntilBeforeTrimOfCompactedTopic(t *testing.T) {
+	disk := vfs.NewMem()
+	s := start(t, disk, "data")
+	s.do(core.NewChanges(catalog.Change{Op: catalog.Create, Name: "accounts", Partitions: 1, Settings: []catalog.SettingValue{
+		{Setting: catalog.CleanupPolicy, Value: "compact"}, {Setting: catalog.DeleteRetentionMillis, Value: "0"},
+	}}))
+	for _, value := range [][]byte{[]byte("deleted"), nil} {
+		body := batch.Append(nil, []batch.Record{{Key: []byte("k"), Value: value}}, 0)
+		a := core.NewAppend([]core.Batch{{Partition: 1, Checksum: batch.Checksum(body)}}, body)
+		s.do(&a)
+		s.write(150, 0)
+	}
+	s.tick(10)
+	s.write(1, 0)
+	beforeTrim := s.log.EndOffset()
+	s.do(core.NewStarts(0, catalog.Start{Partition: 1, Offset: 1}))
+	s.run(s.newCleaner())
+	s.stop()
+
+	o := options(disk, 1)
+	o.Until.Before = beforeTrim
+	src, err := Open(t.Context(), "data", o)
+	require.NoError(t, err)
+	_, err = src.Install(t.Context(), "restored")
+	require.NoError(t, err)
+	s = start(t, disk, "restored")
+	defer s.stop()
+	require.True(t, strings.HasPrefix(s.records(), "0 deleted\n"), "the restored log has the trimmed record")
+	s.clean()
+	require.False(t, strings.HasPrefix(s.records(), "0 deleted\n"), "the deleted key has a value")
 }
 
 // A batch from which compaction removed records before the point is no reason to refuse it.

@@ -87,7 +87,7 @@ type Source struct {
 	Losses
 	// Ending says how the log ends at Options.Until.
 	Ending
-	// Expired are partitions that lack records that they had at Options.Until, because these have expired since.
+	// Expired are partitions that may lack records that they had at Options.Until: they have gaps, and records have expired since.
 	Expired []string
 	// Doubtful are topics with gaps that were deleted after Options.Until. Aborted transactions or the deletion may have caused the gaps.
 	Doubtful []string

@@ -34,6 +34,7 @@ func TestRareSeeds(t *testing.T) {
 		1226620906: "a duplicate is acknowledged after a node has cleaned its entry and then lost its disk",
 		1228215504: "a learner has copied the log just before the leader forgets aborted ranges, and must start empty",
 		1229112171: "a recovery copies an entry that was never synced, and a power failure then removes it from the old log",
+		1229201773: "a restore undoes a trim, and brings back a value that compaction has ignored",
 	} {
 		if _, err := Run(Options{Seed: seed, Duration: 30 * time.Second}); err != nil {
 			t.Errorf("%s: %.200v", situation, err)

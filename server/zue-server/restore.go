@@ -80,7 +80,7 @@ func (r *rebuilder) restore(ctx context.Context, from, dir string, point rebuild
 		return fmt.Errorf("the backup is damaged: %w; use another backup", src.Damage[0])
 	}
 	for _, p := range src.Expired {
-		fmt.Fprintf(r.out, "Some records that %s had at this point have expired since, and are missing.\n", p)
+		fmt.Fprintf(r.out, "Some records that %s had at this point have expired since, and may be missing.\n", p)
 	}
 	for _, topic := range src.Doubtful {
 		fmt.Fprintf(r.out, "The topic %q has gaps, and may be incomplete. The missing records were aborted, or were removed after the topic was deleted.\n", topic)
