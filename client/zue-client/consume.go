@@ -156,27 +156,35 @@ type consumer struct {
 	app     *app
 	client  *client.Client
 	options consumeOptions
-	cluster string // with --follow: its id
+	cluster string // its id; after a restore, the offsets belong to other records
 	printed uint64
 	read    atomic.Uint64 // records, with the unprinted ones
 }
 
-func (a *app) consume(ctx context.Context, s server, names []string, o consumeOptions) error {
+// dialConsumer connects to the cluster. The caller must close the consumer's client.
+func (a *app) dialConsumer(ctx context.Context, s server, o consumeOptions) (*consumer, error) {
 	cl, err := a.dial(ctx, s, client.Options{})
+	if err != nil {
+		return nil, err
+	}
+	st, err := cl.Status(a.limit(ctx))
+	if err != nil {
+		cl.Close()
+		return nil, err
+	}
+	c := &consumer{app: a, client: cl, options: o}
+	if st.Cluster != nil {
+		c.cluster = st.Cluster.ID
+	}
+	return c, nil
+}
+
+func (a *app) consume(ctx context.Context, s server, names []string, o consumeOptions) error {
+	c, err := a.dialConsumer(ctx, s, o)
 	if err != nil {
 		return err
 	}
-	defer cl.Close()
-	c := &consumer{app: a, client: cl, options: o}
-	if o.follow {
-		st, err := cl.Status(a.limit(ctx))
-		if err != nil {
-			return err
-		}
-		if st.Cluster != nil {
-			c.cluster = st.Cluster.ID
-		}
-	}
+	defer c.client.Close()
 	open, release := whileRead(ctx, a.stdout)
 	defer release()
 	if o.group != "" {
@@ -275,12 +283,11 @@ Producers choose partitions in different ways, so get searches all partitions, f
 }
 
 func (a *app) get(ctx context.Context, s server, topic string, o consumeOptions) error {
-	cl, err := a.dial(ctx, s, client.Options{})
+	c, err := a.dialConsumer(ctx, s, o)
 	if err != nil {
 		return err
 	}
-	defer cl.Close()
-	c := &consumer{app: a, client: cl, options: o}
+	defer c.client.Close()
 	src, err := c.find(ctx, []string{topic})
 	if err != nil {
 		return err

@@ -152,7 +152,7 @@ func (c *consumer) printAssigned(a *assignment, kafka *kgo.Client, topics []stri
 	}
 	// printed follows the ranges only after a flush, so no commit covers an unwritten record.
 	var committed []offsetRange
-	printed, due := slices.Clone(src.ranges), time.Now().Add(commitInterval)
+	first, printed, due := slices.Clone(src.ranges), slices.Clone(src.ranges), time.Now().Add(commitInterval)
 	commit := func() error {
 		if slices.Equal(printed, committed) {
 			return nil
@@ -176,6 +176,9 @@ func (c *consumer) printAssigned(a *assignment, kafka *kgo.Client, topics []stri
 		c.app.warn("%v", err) // the next commit may succeed, or the assignment ends
 		return nil
 	})
+	if err != nil && !errors.Is(err, context.Canceled) && slices.Equal(printed, first) {
+		return err // the commit would save nothing, and its error would hide this one
+	}
 	failed := commit()
 	if failed != nil && err != nil && mayRejoin(failed, true) {
 		c.app.warn("%v", failed)

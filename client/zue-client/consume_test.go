@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -258,4 +259,21 @@ func TestFollowNoticesAnotherCluster(t *testing.T) {
 	require.Equal(t, "a\n", following.stdout.String())
 	require.Equal(t, exitFailed, <-following.code)
 	require.Contains(t, following.stderr.String(), "was restored or replaced")
+}
+
+// The cluster may also be restored while consume waits for a slow reader.
+func TestConsumeNoticesAnotherCluster(t *testing.T) {
+	values := func(text string) []string { return slices.Repeat([]string{strings.Repeat(text, fetchBytes/2)}, 8) } // more than two fetches
+	port, first := startServer(t, values("a")...)
+	stdout := &heldOutput{first: func() {
+		require.NoError(t, first.Stop(t.Context()))
+		l, err := net.Listen("tcp", "127.0.0.1:"+port)
+		require.NoError(t, err)
+		member.Start(t, zueserver.MemberOptions{Listener: l.(zueserver.Listener)})
+		appendValues(t, port, values("b")...)
+	}}
+	var stderr strings.Builder
+	require.Equal(t, exitFailed, run(t.Context(), harness.ClientArgs("consume default", "127.0.0.1:"+port), nil, stdout, &stderr))
+	require.Contains(t, stderr.String(), "was restored or replaced")
+	require.Zero(t, strings.Count(stdout.String(), "b"))
 }

@@ -28,6 +28,8 @@ type resetOptions struct {
 
 	partitions     []int32 // nil: all
 	dryRun, create bool
+
+	fromFile kadm.Offsets // the content of toFile
 }
 
 func (a *app) resetGroupCommand() *cobra.Command {
@@ -45,8 +47,13 @@ It refuses an offset that a partition does not have. --shift and --to-group stop
   zue-client group reset billing orders --partition 2 --to 500
   zue-client group reset billing --shift -100
   zue-client group reset billing-v2 --to-group billing --create`,
-		Args:    atLeast("group"),
-		PreRunE: func(cmd *cobra.Command, _ []string) error { return o.check(cmd) },
+		Args: atLeast("group"),
+		PreRunE: func(cmd *cobra.Command, _ []string) (err error) {
+			if err = o.check(cmd); err == nil && o.toFile != "" {
+				o.fromFile, err = a.readOffsets(cmd.Context(), o.toFile) // before --timeout begins
+			}
+			return err
+		},
 		ValidArgsFunction: func(cmd *cobra.Command, args []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
 			if len(args) == 0 {
 				return a.groupNames().complete(cmd, nil, prefix)
@@ -113,9 +120,7 @@ func (a *app) resetGroup(ctx context.Context, c *kadm.Client, group string, topi
 			return explainGroup(o.toGroup, err)
 		}
 	case o.toFile != "":
-		if given, err = a.readOffsets(ctx, o.toFile); err != nil {
-			return err
-		}
+		given = o.fromFile
 	}
 	if len(topics) == 0 {
 		topics = given.TopicsSet().Topics()
@@ -129,9 +134,36 @@ func (a *app) resetGroup(ctx context.Context, c *kadm.Client, group string, topi
 		if described, _ := c.DescribeGroups(ctx, group); len(described[group].Members) > 0 { // without an answer, there is no warning
 			a.warn("%v", explainGroup(group, kerr.NonEmptyGroup))
 		}
-	} else if err := c.CommitAllOffsets(ctx, group, offsets); err != nil {
-		return explainGroup(group, uncertain(err))
+		return a.printReset(old, offsets)
 	}
+	changed, err := commitOffsets(ctx, c, group, offsets)
+	if len(changed) == 0 {
+		return err
+	}
+	if err != nil {
+		err = fmt.Errorf("changed only the offsets above: %w", err)
+	}
+	return cmp.Or(err, a.printReset(old, changed))
+}
+
+// commitOffsets returns the offsets that the server has accepted, and the first failure. The server judges each partition by itself.
+func commitOffsets(ctx context.Context, c *kadm.Client, group string, offsets kadm.Offsets) (accepted kadm.Offsets, err error) {
+	answers, err := c.CommitOffsets(ctx, group, offsets)
+	for _, answer := range answers.Sorted() {
+		if answer.Err == nil {
+			accepted.Add(answer.Offset)
+		} else if err == nil {
+			err = fmt.Errorf("%s/%d: %w", answer.Topic, answer.Partition, answer.Err)
+		}
+	}
+	if err != nil {
+		return accepted, explainGroup(group, uncertain(err))
+	}
+	return accepted, nil
+}
+
+// printReset prints new offsets next to the old ones.
+func (a *app) printReset(old, offsets kadm.Offsets) error {
 	var t table
 	var items []any
 	t.add("topic\tpartition\told\tnew")

@@ -3,7 +3,10 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -12,6 +15,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/zuetest"
 	"github.com/zue-log/zue/tests/harness"
 )
 
@@ -103,6 +108,39 @@ func TestGroupReset(t *testing.T) {
 		require.Contains(t, got.stderr, c.want)
 	}
 	require.Equal(t, before, run("", "group describe g"))
+}
+
+// --timeout limits the wait for the server, and not that for the user's input.
+func TestGroupResetReadsItsInputFirst(t *testing.T) {
+	got := runOn(t, fmt.Sprint(harness.FreePorts(t, 1)[0]))("orders 0", "group reset g --to-file -")
+	require.Contains(t, got.stderr, "line 1: must be a topic, a partition and an offset")
+}
+
+// The server accepts or refuses each topic of a commit by itself.
+func TestGroupsWithFewRights(t *testing.T) {
+	const password = "a password"
+	c := zuetest.Start(t, zuetest.Topic("open", 1), zuetest.Topic("closed", 1), zuetest.User("root", password),
+		zuetest.User("ann", password, wire.Grant{Right: wire.RightRead, Pattern: "open"}, wire.Grant{Right: wire.RightDescribe, Pattern: "closed"}))
+	file := filepath.Join(t.TempDir(), "password")
+	require.NoError(t, os.WriteFile(file, []byte(password), 0o600))
+	t.Setenv("ZUE_PASSWORD_FILE", file)
+	_, port, err := net.SplitHostPort(c.Addrs()[0])
+	require.NoError(t, err)
+	run := runOn(t, port)
+	require.Equal(t, exitOK, run("a\n", "produce open --user root").code)
+	require.Equal(t, exitOK, run("b\n", "produce closed --user root").code)
+	require.Equal(t, ok("a\nb\n"), run("", "consume open closed -g g --user root"))
+
+	got := run("", "group reset g --to earliest --user ann")
+	require.Equal(t, exitFailed, got.code)
+	require.Equal(t, "topic  partition  old  new\nopen   0          1    0\n", got.stdout)
+	require.Contains(t, got.stderr, `changed only the offsets above: group "g": closed/0: TOPIC_AUTHORIZATION_FAILED`)
+	require.Equal(t, ok("a\n"), run("", "consume open closed -g g --user root"))
+
+	got = run("", "consume closed -g other --user ann")
+	require.Equal(t, exitFailed, got.code)
+	require.Contains(t, got.stderr, "lacks the right read")
+	require.NotContains(t, got.stderr, "again")
 }
 
 // Two members share the partitions, and print each record once.
