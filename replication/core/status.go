@@ -41,7 +41,8 @@ type Status struct {
 	Alone bool
 	// Quorum is the number of voters on which an append must be durable before it is acknowledged.
 	Quorum int
-	// Changing reports that a change of membership may be in progress.
+	// Changing reports that a change of membership may be in progress. That includes the time until this node has saved it,
+	// because after a crash the node would need a majority of the previous voters.
 	Changing bool
 	// Full reports that this node has [RoomForNone], or that it leads and no quorum of the voters has more room.
 	Full bool
@@ -164,7 +165,9 @@ func (c *Core) Status() Status {
 	conf := c.conf()
 	s.Voters, s.Outgoing, s.Learners = peerIDs(conf.GetVoters()), peerIDs(conf.GetVotersOutgoing()), peerIDs(conf.GetLearners())
 	s.Quorum = c.quorum()
-	s.Changing = c.membership.pending > c.raft.applied || len(s.Outgoing) > 0 || c.membership.list > c.visible || len(c.st.list.leaving) > 0
+	membersChange := c.membership.pending > c.raft.applied || len(s.Outgoing) > 0
+	listChanges := c.membership.list > c.visible || len(c.st.list.leaving) > 0
+	s.Changing = membersChange || listChanges || c.membership.unsaved > 0
 	s.Alone = len(c.st.list.nodes) == 1 && c.onlyMember()
 	if s.Role == RoleLeader {
 		matches := map[PeerID]uint64{}

@@ -35,6 +35,7 @@ func TestRareSeeds(t *testing.T) {
 		1228215504: "a learner has copied the log just before the leader forgets aborted ranges, and must start empty",
 		1229112171: "a recovery copies an entry that was never synced, and a power failure then removes it from the old log",
 		1229201773: "a restore undoes a trim, and brings back a value that compaction has ignored",
+		1229307540: "no second disk may be lost until a new voter has saved the end of its joint membership",
 	} {
 		if _, err := Run(Options{Seed: seed, Duration: 30 * time.Second}); err != nil {
 			t.Errorf("%s: %.200v", situation, err)
