@@ -100,7 +100,7 @@ func (g *group) await(state string, n int) (ids []string) {
 		}
 		shared := busy == n && assigned == partitions && len(d.AssignedPartitions()[g.name]) == partitions
 		if d.State != state || len(d.Members) != n || state == "Stable" && !shared {
-			return fmt.Errorf("%s with %d members, of which %d have %d partitions: %v", d.State, len(d.Members), busy, assigned, cmp.Or(err, d.Err))
+			return fmt.Errorf("%s with the members %v, of which %d have %d partitions: %v", d.State, ids, busy, assigned, cmp.Or(err, d.Err))
 		}
 		return nil
 	})

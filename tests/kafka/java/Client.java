@@ -82,6 +82,8 @@ public class Client {
 
     /** See members_test.go. */
     static void member(String topic, String sessionMillis) {
+        // A test that fails shows this log.
+        System.setProperty("org.slf4j.simpleLogger.log.org.apache.kafka.clients.consumer.internals.ConsumerCoordinator", "info");
         settings.putAll(Map.of("group.id", topic, "auto.offset.reset", "earliest", "session.timeout.ms", sessionMillis,
             "heartbeat.interval.ms", "200", "auto.commit.interval.ms", "200", "isolation.level", "read_committed"));
         try (var consumer = newConsumer()) {
