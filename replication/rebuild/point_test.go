@@ -40,15 +40,20 @@ func (s *server) run(c *cleaner.Cleaner) {
 	s.settle()
 }
 
-// until restores the log in "data" up to a point, and returns the records.
-func until(t *testing.T, disk vfs.FS, p Point) string {
+// startRestored restores the log in "data" up to a point, and starts a server with the result, in "restored".
+func startRestored(t *testing.T, disk vfs.FS, p Point) *server {
 	o := options(disk, 1)
 	o.Until = p
 	src, err := Open(context.Background(), "data", o)
 	require.NoError(t, err)
 	_, err = src.Install(context.Background(), "restored")
 	require.NoError(t, err)
-	s := start(t, disk, "restored")
+	return start(t, disk, "restored")
+}
+
+// until restores the log in "data" up to a point, and returns the records.
+func until(t *testing.T, disk vfs.FS, p Point) string {
+	s := startRestored(t, disk, p)
 	defer func() {
 		s.stop()
 		require.NoError(t, removeFiles(disk, "restored"))
@@ -196,8 +201,8 @@ func testUntilBeforeTrimInBatch(t *testing.T, policy string) {
 	}
 }
 
-// Compaction ignores trimmed records. A restore to a point before the trim brings them back, so it must compact them again.
-// Otherwise it removes a tombstone, and keeps the value before it.
+// Compaction ignores trimmed records. A restore to a point before the trim brings them back, so the cleaner must start again.
+// Otherwise the cleaner removes a tombstone, and keeps the older value of its key.
 func TestUntilBeforeTrimOfCompactedTopic(t *testing.T) {
 	disk := vfs.NewMem()
 	s := start(t, disk, "data")
@@ -217,13 +222,7 @@ func TestUntilBeforeTrimOfCompactedTopic(t *testing.T) {
 	s.run(s.newCleaner())
 	s.stop()
 
-	o := options(disk, 1)
-	o.Until.Before = beforeTrim
-	src, err := Open(t.Context(), "data", o)
-	require.NoError(t, err)
-	_, err = src.Install(t.Context(), "restored")
-	require.NoError(t, err)
-	s = start(t, disk, "restored")
+	s = startRestored(t, disk, Point{Before: beforeTrim})
 	defer s.stop()
 	require.True(t, strings.HasPrefix(s.records(), "0 deleted\n"), "the restored log has the trimmed record")
 	s.clean()
