@@ -119,7 +119,14 @@ var golden = map[string]any{
 	"user_change_request_delete_credential": UserChangeRequest{Op: UserDeleteCredential, Name: "al", Mechanism: scram.SHA512},
 	"user_change_response":                  UserChangeResponse{},
 	"users_request":                         UsersRequest{},
-	"users_response":                        UsersResponse{[]User{{"al", []Grant{{Right: RightRead, Pattern: "eu.*"}}}}},
+	"users_response": UsersResponse{[]User{{
+		Name: "al", Grants: []Grant{{Right: RightRead, Pattern: "eu.*"}},
+		Tokens: []Token{{ID: HashToken("zue_example").ID(), Label: "ci", Created: 1000, Expires: 2000}},
+	}}},
+	"user_change_request_create_token": UserChangeRequest{
+		Op: UserCreateToken, Name: "al", TokenHash: HashToken("zue_example"), Token: Token{Label: "ci", Expires: 2000},
+	},
+	"user_change_request_revoke_token": UserChangeRequest{Op: UserRevokeToken, Name: "al", Token: Token{ID: "4d7563d3b599b2ff"}},
 }
 
 func TestGoldenFilesEncodeAndDecode(t *testing.T) {

@@ -251,7 +251,7 @@ func (c *codec) message(m any) {
 		c.t = TypeUsersRequest
 	case *UsersResponse:
 		c.t = TypeUsersResponse
-		for i := range list(c, &m.Users, "users", 0, MaxUsers, lengthSize+countSize) {
+		for i := range list(c, &m.Users, "users", 0, MaxUsers, lengthSize+2*countSize) {
 			c.user(&m.Users[i])
 		}
 

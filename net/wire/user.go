@@ -92,10 +92,11 @@ type Grant struct {
 	ACL bool
 }
 
-// User is a user with its grants.
+// User is a user with its grants and tokens.
 type User struct {
 	Name   string
 	Grants []Grant
+	Tokens []Token // the oldest first
 }
 
 // LoginRequest has one of the client's two messages of SCRAM. The response is a [LoginResponse] or an [Error].
@@ -121,8 +122,13 @@ const (
 	UserRevoke
 	// UserSetCredentials replaces the credentials of some mechanisms, and adds the user if necessary.
 	UserSetCredentials
-	// UserDeleteCredential deletes the credential of one mechanism. The user keeps its grants.
+	// UserDeleteCredential deletes the credential of one mechanism. The user keeps its grants, but loses its tokens with its
+	// last credential.
 	UserDeleteCredential
+	// UserCreateToken adds a token to a user. The server sets the token's ID and Created.
+	UserCreateToken
+	// UserRevokeToken removes the user's token with this ID.
+	UserRevokeToken
 )
 
 // UserChangeRequest changes one user. The response is a [UserChangeResponse] or an [Error].
@@ -132,6 +138,8 @@ type UserChangeRequest struct {
 	Credentials []scram.Credential // only for UserAdd, UserPassword and UserSetCredentials
 	Mechanism   scram.Mechanism    // only for UserDeleteCredential
 	Grant       Grant              // only for UserGrant and UserRevoke
+	Token       Token              // only for UserCreateToken, without the ID, and for UserRevokeToken, with only the ID
+	TokenHash   TokenHash          // only for UserCreateToken
 }
 
 // UserChangeResponse says that the change is committed.
@@ -173,9 +181,14 @@ func (c *codec) userChange(m *UserChangeRequest) {
 		c.mechanism(&m.Mechanism)
 	case UserGrant, UserRevoke:
 		c.grant(&m.Grant)
+	case UserCreateToken:
+		c.array(m.TokenHash[:], "token hash")
+		c.tokenDetails(&m.Token)
+	case UserRevokeToken:
+		c.tokenID(&m.Token)
 	case UserDelete:
 	default:
-		c.fail(fmt.Sprintf("operation %d: must be %d to %d", m.Op, UserAdd, UserDeleteCredential))
+		c.fail(fmt.Sprintf("operation %d: must be %d to %d", m.Op, UserAdd, UserRevokeToken))
 	}
 }
 
@@ -202,6 +215,10 @@ func (c *codec) user(u *User) {
 	c.text(&u.Name, "name", MaxUserName)
 	for i := range list(c, &u.Grants, "grants", 0, MaxGrants, 1+lengthSize) {
 		c.grant(&u.Grants[i])
+	}
+	for i := range list(c, &u.Tokens, "tokens", 0, MaxTokens, 2*lengthSize+2*8) {
+		c.tokenID(&u.Tokens[i])
+		c.tokenDetails(&u.Tokens[i])
 	}
 }
 
