@@ -7,6 +7,7 @@ import (
 	"maps"
 	"regexp"
 	"slices"
+	"time"
 	"unicode/utf8"
 
 	"github.com/zue-log/zue/net/scram"
@@ -15,7 +16,7 @@ import (
 )
 
 // Change returns the encoded table after all changes, or a fault if one of them is impossible. The first user becomes an
-// administrator. Adding a user again with the same credentials succeeds, so that clients can retry.
+// administrator. Adding the same user or token again succeeds, so that clients can retry.
 func (t *Table) Change(changes []wire.UserChangeRequest, by Identity) ([]byte, error) {
 	rights := All
 	if by.IsUser() { // checked again, or a waiting change could undo the lockout of its author
@@ -31,7 +32,7 @@ func (t *Table) Change(changes []wire.UserChangeRequest, by Identity) ([]byte, e
 		if first && len(m.Credentials) == 0 {
 			return nil, fault.New(fault.UnknownUser, "there is no user %s: add an administrator first", m.Name)
 		}
-		if err := next.apply(m); err != nil {
+		if err := next.applyRequest(m); err != nil {
 			return nil, err
 		}
 		u := next.users[m.Name]
@@ -47,9 +48,22 @@ func (t *Table) Change(changes []wire.UserChangeRequest, by Identity) ([]byte, e
 	}
 	b := next.encode()
 	if len(b) > maxBytes || len(next.users) > wire.MaxUsers {
-		return nil, fault.New(fault.InvalidUser, "too many users and grants: the limits are %d users and %d bytes", wire.MaxUsers, maxBytes)
+		return nil, fault.New(fault.InvalidUser, "too many users, grants and tokens: the limits are %d users and %d bytes", wire.MaxUsers, maxBytes)
+	}
+	createsToken := slices.ContainsFunc(changes, func(m wire.UserChangeRequest) bool { return m.Op == wire.UserCreateToken })
+	if createsToken && len(b) > maxTokenBytes && !rights.Administrator() {
+		return nil, fault.New(fault.InvalidUser,
+			"users, grants and tokens would take more than %d bytes: revoke tokens, or ask an administrator to create this one", maxTokenBytes)
 	}
 	return b, nil
+}
+
+// applyRequest is like apply, but adds the rules that hold only for new changes, and not for those of a stored table.
+func (t *Table) applyRequest(m wire.UserChangeRequest) error {
+	if m.Op == wire.UserCreateToken {
+		return t.createToken(m, time.Now())
+	}
+	return t.apply(m)
 }
 
 // canAdminister reports whether u is an administrator with a password.
@@ -93,7 +107,7 @@ func Validate(m wire.UserChangeRequest) error {
 	return checkFields(m)
 }
 
-// checkFields returns a fault if a table cannot have the name, the credentials or the grant of a change.
+// checkFields returns a fault if a table cannot have the name, the credentials, the grant or the token of a change.
 func checkFields(m wire.UserChangeRequest) error {
 	switch {
 	case !validName.MatchString(m.Name) || len(m.Name) > wire.MaxUserName || !utf8.ValidString(m.Name):
@@ -103,6 +117,8 @@ func checkFields(m wire.UserChangeRequest) error {
 		return fault.New(fault.InvalidUser, "the name * means all users, and can have only ACLs")
 	case m.Op == wire.UserGrant:
 		return checkGrant(m.Grant)
+	case m.Op == wire.UserCreateToken:
+		return checkToken(m)
 	}
 	for i, c := range m.Credentials {
 		switch {
@@ -158,15 +174,28 @@ func (t *Table) apply(m wire.UserChangeRequest) error {
 		}
 		slices.SortFunc(u.Credentials, func(a, b scram.Credential) int { return cmp.Compare(a.Mechanism, b.Mechanism) })
 	case wire.UserDeleteCredential:
-		u.Credentials = u.credentialsWithout(m.Mechanism)
+		u.deleteCredential(m.Mechanism)
 	case wire.UserDelete:
-		u.Credentials, u.Grants = nil, nil
+		*u = User{User: wire.User{Name: m.Name}}
 	case wire.UserGrant:
 		return u.grant(m.Grant)
 	case wire.UserRevoke:
 		return u.revoke(m.Grant)
+	case wire.UserCreateToken:
+		return u.addToken(m.Token, m.TokenHash)
+	case wire.UserRevokeToken:
+		return u.revokeToken(m.Token.ID)
 	}
 	return nil
+}
+
+// deleteCredential deletes the tokens with the last credential, because Kafka's tools lock a user out in this way.
+func (u *User) deleteCredential(m scram.Mechanism) {
+	rest := u.credentialsWithout(m)
+	if len(rest) == 0 && len(u.Credentials) > 0 {
+		u.Tokens, u.hashes = nil, nil
+	}
+	u.Credentials = rest
 }
 
 func (u *User) credentialsWithout(m scram.Mechanism) []scram.Credential {

@@ -27,6 +27,7 @@ type Identity struct {
 	Credential scram.Credential // the login ends when the user has another one
 	Exists     bool             // otherwise no password matches Credential
 	Certified  bool             // the client has shown the user's certificate, and has no Credential
+	Token      wire.TokenHash   // unless it is zero, the client has shown this token, and has no Credential
 	Unchecked  bool             // the client has no login, but showed a certificate before the node had seen users
 }
 
@@ -34,6 +35,8 @@ type Identity struct {
 func (id *Identity) IsUser() bool { return id.Name != "" && !id.isKey() }
 
 func (id *Identity) isKey() bool { return strings.HasPrefix(id.Name, "@") }
+
+func (id *Identity) hasToken() bool { return id.Token != wire.TokenHash{} }
 
 // noLogin returns the fault for a client that needs a login, and has none.
 func (id *Identity) noLogin() error {
@@ -138,6 +141,9 @@ func (s *Store) Authorize(ctx context.Context, id *Identity) Rights {
 
 // rights returns the rights of a user, unless its login has ended.
 func (t *Table) rights(id *Identity) Rights {
+	if id.hasToken() {
+		return t.tokenRights(id)
+	}
 	if u := t.users[id.Name]; u != nil {
 		if c := u.Credential(id.Credential.Mechanism); id.Certified || c != nil && bytes.Equal(c.StoredKey, id.Credential.StoredKey) {
 			return Rights{user: u, table: t}
@@ -164,7 +170,7 @@ func (r Rights) has(condition func(wire.Grant) bool) bool {
 	return slices.ContainsFunc(r.user.Grants, condition) || slices.ContainsFunc(r.table.everyone, condition)
 }
 
-// User returns the client's user with its grants, which the caller must not modify.
+// User returns the client's user with its grants and tokens, which the caller must not modify.
 func (r Rights) User() wire.User { return r.user.User }
 
 // Administrator reports whether the client may manage users and nodes, and read the whole log.
@@ -287,16 +293,22 @@ func (r Rights) CheckWriter() error {
 }
 
 // CheckChange checks that a client with this identity may ask for a change of a user. A certificate does not allow setting
-// a password, which would outlast it.
+// a password or creating a token, which would outlast it. A token allows no change, for the same reason.
 func (r Rights) CheckChange(m wire.UserChangeRequest, id *Identity) error {
-	switch {
+	switch own := m.Name == id.Name; {
 	case r.Err != nil:
 		return r.Err
 	case id.Name == "":
 		return fault.New(fault.Unauthenticated,
 			"there are no users yet: add the first one on a server's machine, with --key-file <data_dir>/%s", AdminKeyFile)
-	case m.Op == wire.UserPassword && m.Name == id.Name && !id.Certified:
+	case id.hasToken():
+		return fault.New(fault.ClusterForbidden, "a login by token cannot change users or tokens: log in with a password")
+	case own && m.Op == wire.UserRevokeToken, own && !id.Certified && (m.Op == wire.UserPassword || m.Op == wire.UserCreateToken):
 		return nil
+	case own && m.Op == wire.UserCreateToken && !r.Administrator():
+		return fault.New(fault.ClusterForbidden, "a login by certificate cannot create a token: log in with a password, or ask an administrator")
+	case m.Op == wire.UserCreateToken || m.Op == wire.UserRevokeToken:
+		return r.CheckAdministrator()
 	case m.Op == wire.UserSetCredentials || m.Op == wire.UserDeleteCredential || m.Grant.ACL:
 		return r.CheckCluster(wire.RightAlter)
 	}

@@ -1,6 +1,6 @@
 // Package auth decides who a client is and what it may do. A [Keyring] has the server's certificate, secrets and keys. A [Store]
-// follows the [Table] of users, with their credentials and grants, and returns the [Rights] of an [Identity]. Tables and users
-// never change, so they are safe for concurrent use.
+// follows the [Table] of users, with their credentials, grants and tokens, and returns the [Rights] of an [Identity]. Tables and
+// users never change, so they are safe for concurrent use.
 //
 // A table is stored as the value of one record:
 //
@@ -9,10 +9,11 @@
 //	| 0     | version: 2                                                                                 |
 //	| 1-32  | random seed for the salts of users that do not exist                                       |
 //	| 33-   | frames of net/PROTOCOL.md: for each user, sorted by name, the user change request that adds |
-//	|       | it with its 0 to 2 credentials, and then one for each of its grants                        |
+//	|       | it with its 0 to 2 credentials, and then one for each of its grants and tokens             |
 //
 // Kafka's ACLs can name a user before it has a password, and outlive the password. So a user is in the table as long as it has a
 // credential or a grant. The ACLs for all users belong to the name [wire.Everyone], which cannot log in.
+// Tokens do not keep a user in the table.
 package auth
 
 import (
@@ -40,6 +41,8 @@ const (
 type User struct {
 	wire.User
 	Credentials []scram.Credential
+
+	hashes []wire.TokenHash // of Tokens, in the same order
 }
 
 // Credential returns the credential of a mechanism, or nil. For mechanism 0, it returns the first one.
@@ -75,6 +78,7 @@ func Matches(pattern, name string) bool {
 type Table struct {
 	seed     [32]byte
 	users    map[string]*User
+	tokens   map[wire.TokenHash]ownedToken
 	everyone []wire.Grant // the ACLs for all users
 	reserved []string     // the patterns of all grants that allow using consumer groups
 	version  uint64       // in the log: see [statelog.Follower.Version]
@@ -104,6 +108,9 @@ func (t *Table) encode() []byte {
 		b = wire.UserChangeRequest{Op: wire.UserAdd, Name: u.Name, Credentials: u.Credentials}.AppendTo(b)
 		for _, g := range u.Grants {
 			b = wire.UserChangeRequest{Op: wire.UserGrant, Name: u.Name, Grant: g}.AppendTo(b)
+		}
+		for i, token := range u.Tokens {
+			b = wire.UserChangeRequest{Op: wire.UserCreateToken, Name: u.Name, Token: token, TokenHash: u.hashes[i]}.AppendTo(b)
 		}
 	}
 	return b
@@ -143,7 +150,11 @@ func Parse(b []byte) (*Table, error) {
 
 // index fills in the fields that follow from the users.
 func (t *Table) index() {
+	t.tokens = map[wire.TokenHash]ownedToken{}
 	for name, u := range t.users {
+		for i, hash := range u.hashes {
+			t.tokens[hash] = ownedToken{&u.Tokens[i], u}
+		}
 		if name == wire.Everyone {
 			t.everyone = u.Grants
 		}

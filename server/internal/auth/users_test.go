@@ -165,6 +165,7 @@ func TestUnknownUsersHaveStableSalts(t *testing.T) {
 // A table that can be read can be written and read again. Otherwise one change would lock out all users.
 func FuzzParse(f *testing.F) {
 	f.Add(changed(f, &Table{}, add("root"), grant("root", wire.RightRead, "group:a*")).encode())
+	f.Add(changed(f, &Table{}, add("root"), withDetails(createToken("root", "t"), "ci", 1<<60)).encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if table, err := Parse(b); err == nil {
 			again, err := Parse(table.encode())

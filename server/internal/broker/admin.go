@@ -55,11 +55,7 @@ var changeUsers = onLeader("change users", func(b *Broker, request userChanges) 
 	}
 	err = b.Users.Change(b.Limits.Aborted, request.Changes, request.By)
 	for _, m := range request.Changes {
-		attrs := []any{"user", m.Name}
-		if m.Grant.Right != 0 {
-			attrs = append(attrs, "right", m.Grant.Right.String(), "on", m.Grant.Pattern)
-		}
-		b.LogChange(request.Origin, err, userEvents[m.Op], attrs...)
+		b.LogChange(request.Origin, err, userEvents[m.Op], userAttrs(m)...)
 	}
 	switch {
 	case errors.Is(err, storage.ErrNotAtEnd):
@@ -105,6 +101,20 @@ func (c *Caller) ChangeUsers(changes ...wire.UserChangeRequest) error {
 var userEvents = map[wire.UserOp]string{
 	wire.UserAdd: "user added", wire.UserPassword: "password changed", wire.UserDelete: "user deleted", wire.UserGrant: "right granted",
 	wire.UserRevoke: "right revoked", wire.UserSetCredentials: "credential set", wire.UserDeleteCredential: "credential deleted",
+	wire.UserCreateToken: "token created", wire.UserRevokeToken: "token revoked",
+}
+
+// userAttrs returns the attributes of the log line for a change.
+func userAttrs(m wire.UserChangeRequest) []any {
+	switch m.Op {
+	case wire.UserGrant, wire.UserRevoke:
+		return []any{"user", m.Name, "right", m.Grant.Right.String(), "on", m.Grant.Pattern}
+	case wire.UserCreateToken:
+		return []any{"user", m.Name, "token", m.TokenHash.ID()}
+	case wire.UserRevokeToken:
+		return []any{"user", m.Name, "token", m.Token.ID}
+	}
+	return []any{"user", m.Name}
 }
 
 // changeCluster runs a change of the cluster, if the caller is an administrator and this node leads.

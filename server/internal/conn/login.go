@@ -1,6 +1,8 @@
 package conn
 
 import (
+	"errors"
+
 	"github.com/zue-log/zue/net/scram"
 	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -85,6 +87,22 @@ func (c *Conn) LoginCertificate() error {
 	id, err := c.server.Users.Certify(c.server.Limits.Stopping, certificate)
 	if err != nil {
 		c.Warn("no login by certificate", "err", err)
+		return err
+	}
+	return c.logIn(id)
+}
+
+// LoginToken logs in with the text of a token. The error is a fault, of kind Unauthenticated if the token is unknown, revoked or
+// expired. A failure is not delayed, because 256 random bits cannot be guessed.
+func (c *Conn) LoginToken(token string) error {
+	c.LogOut()
+	c.Restrict()
+	id, err := c.server.Users.IdentifyToken(c.server.Limits.Stopping, token)
+	if errors.Is(err, fault.Unauthenticated) {
+		c.server.guests.failedLogins.Add(1)
+		c.Warn("no login by token", "err", err) // without the id: the text may be a misplaced password
+	}
+	if err != nil {
 		return err
 	}
 	return c.logIn(id)
