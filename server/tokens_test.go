@@ -1,0 +1,84 @@
+package server
+
+import (
+	"log/slog"
+	"net"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/conn"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/limit"
+)
+
+// acceptedConn returns the server's side of a new connection, which logs in with the users of a node.
+func acceptedConn(t *testing.T, n *testNode) (*conn.Conn, *conn.Server) {
+	l, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	require.NoError(t, err)
+	defer l.Close()
+	o, accepted := n.current.conns.Options, make(chan *conn.Conn, 1)
+	o.Logger, o.Protocols = slog.New(slog.DiscardHandler), []conn.Protocol{{Serve: func(c *conn.Conn) { accepted <- c }}}
+	s := conn.NewServer([]Listener{l}, o)
+	s.Start()
+	defer s.StopAccepting()
+	_, err = dial(t, l.Addr().String()).Write([]byte("hello"))
+	require.NoError(t, err)
+	c := <-accepted
+	t.Cleanup(c.Close)
+	return c, s
+}
+
+func TestLoginByToken(t *testing.T) {
+	ctx, c := t.Context(), startSecure(t, 3, false)
+	follower := c.followers(c.led)[0]
+	reader := connect(t, follower.addr, c.as("reader"))
+	token, id, err := reader.CreateToken(ctx, "reader", client.TokenOptions{Label: "ci"})
+	require.NoError(t, err)
+	_, _, err = reader.CreateToken(ctx, "writer", client.TokenOptions{})
+	requireCode(t, wire.CodeForbidden, err)
+	require.NoError(t, c.root.SetPassword(ctx, "reader", "another password"))
+
+	login, server := acceptedConn(t, follower)
+	users := follower.current.users
+	require.NoError(t, login.LoginToken(token))
+	require.False(t, login.Guest())
+	require.True(t, users.Authorize(ctx, &login.Identity).May(wire.RightRead, "mine"))
+	require.False(t, users.Authorize(ctx, &login.Identity).May(wire.RightRead, "theirs"))
+	require.Zero(t, testing.AllocsPerRun(1000, func() { users.Authorize(ctx, &login.Identity) }))
+	caller := follower.current.broker.As(&login.Identity, new(limit.Meter))
+	require.ErrorIs(t, caller.ChangeUsers(wire.UserChangeRequest{Op: wire.UserCreateToken, Name: "reader"}), fault.ClusterForbidden)
+
+	require.NoError(t, c.root.RevokeToken(ctx, "reader", id))
+	requireCode(t, wire.CodeUnknownUser, c.root.RevokeToken(ctx, "reader", id))
+	c.whole(c.led.Status().EndOffset)
+	require.ErrorContains(t, users.Authorize(ctx, &login.Identity).Err, "revoked")
+	for _, wrong := range []string{token, id, ""} {
+		require.ErrorIs(t, login.LoginToken(wrong), fault.Unauthenticated)
+		require.True(t, login.Guest())
+		require.Empty(t, login.Identity.Name)
+	}
+	require.EqualValues(t, 3, server.Stats().FailedLogins)
+
+	require.Len(t, c.logged(`"token created" user=reader token=`+id+" by=reader"), 1)
+	c.requireChange(`"token revoked" user=reader token=` + id)
+	require.Empty(t, c.logged(strings.TrimPrefix(token, wire.TokenPrefix)))
+}
+
+func TestTokenExpires(t *testing.T) {
+	ctx, c := t.Context(), startSecure(t, 1, false)
+	login, _ := acceptedConn(t, c.led)
+	_, _, err := c.root.CreateToken(ctx, "reader", client.TokenOptions{Expires: time.UnixMilli(0)})
+	requireCode(t, wire.CodeInvalidUser, err)
+	expires := time.Now().Add(2 * time.Second)
+	token, _, err := c.root.CreateToken(ctx, "reader", client.TokenOptions{Expires: expires})
+	require.NoError(t, err)
+	require.NoError(t, login.LoginToken(token))
+	time.Sleep(time.Until(expires))
+	require.ErrorContains(t, c.led.current.users.Authorize(ctx, &login.Identity).Err, "expired")
+	require.ErrorIs(t, login.LoginToken(token), fault.Unauthenticated)
+}
