@@ -34,14 +34,14 @@ A new password comes from the terminal, or from the first line of standard input
 	}
 	add := sub("add", "Add a user", a.withNewPassword("added user", (*client.Client).AddUser))
 	add.Long, add.Example = cmd.Long, cmd.Example
-	remove := sub("delete", "Delete a user, which ends its logins", func(_ *cobra.Command, args []string) (userAction, error) {
+	remove := sub("delete", "Delete a user with its tokens, which ends its logins", func(_ *cobra.Command, args []string) (userAction, error) {
 		return func(ctx context.Context, c *client.Client) error {
 			return a.userChanged(c.DeleteUser(ctx, args[0]), "deleted user", args[0])
 		}, nil
 	})
 	remove.Aliases = []string{"rm"}
 	cmd.AddCommand(add, remove,
-		sub("password", "Change a user's password, which ends its logins", a.withNewPassword("changed the password of", (*client.Client).SetPassword)),
+		sub("password", "Change a user's password, which ends its logins but keeps its tokens", a.withNewPassword("changed the password of", (*client.Client).SetPassword)),
 		a.withUsers(&cobra.Command{Use: "list", Aliases: []string{"ls"}, Short: "List the users with their rights", Example: "  zue-client user list --user root"},
 			func(*cobra.Command, []string) (userAction, error) { return a.listUsers, nil }),
 	)
