@@ -12,7 +12,8 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// TestSecurityGuide runs the five steps of docs/security.md, the login of docs/logins.md, and then the other commands for users.
+// TestSecurityGuide runs the five steps and the tokens of docs/security.md, the login of docs/logins.md, and then the other commands
+// for users.
 func TestSecurityGuide(t *testing.T) {
 	if version, _ := exec.Command("openssl", "version").Output(); string(version) < "OpenSSL 3" {
 		harness.Missing(t, "OpenSSL 3 is not installed")
@@ -37,6 +38,8 @@ root  admin *
 shop  write orders*
 `, sh.run(0, steps[3]+steps[4]))
 	require.Contains(t, sh.run(0, certified), "user  rights\nshop  write orders*\n")
+	exports := regexp.MustCompile(`export .*\n`).FindAllString(steps[3]+steps[4], -1)
+	require.Regexp(t, `till 3\nrevoked token \w{16} of shop\n$`, sh.run(0, strings.Join(exports, "")+steps[5]))
 
 	as := func(user, command, args string) string {
 		return fmt.Sprintf("zue-client %s --nodes 127.0.0.1:%s %s --tls-ca ca.pem --user %s --password-file %[4]s.password", command, port, args, user)
