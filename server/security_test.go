@@ -239,6 +239,32 @@ func TestWrongPassword(t *testing.T) {
 	require.NotRegexp(t, "password of|a guess|misplaced", c.led.log.String())
 }
 
+// If a cached password skipped the delay after a wrong one, a guesser would not need to wait for its failures.
+func TestCachedPasswordWaitsForItsTurn(t *testing.T) {
+	c := startSecure(t, 1, false)
+	get := func(password string) int {
+		r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+c.led.addr+"/metrics", nil)
+		require.NoError(t, err)
+		r.SetBasicAuth("reader", password)
+		r.Close = true
+		response, err := http.DefaultClient.Do(r)
+		require.NoError(t, err)
+		defer response.Body.Close()
+		return response.StatusCode
+	}
+	require.Equal(t, http.StatusOK, get(passwordOf("reader")))
+
+	began, guesser, failed := time.Now(), dial(t, c.led.addr), make(chan error, 1)
+	go func() { failed <- wire.Login(guesser, "reader", "a guess") }()
+	require.Eventually(t, func() bool { return c.led.Status().Security.FailedLogins == 1 }, patience, time.Millisecond)
+	require.Equal(t, http.StatusOK, get(passwordOf("reader")))
+	require.GreaterOrEqual(t, time.Since(began), c.led.current.broker.Limits.Timeouts.LoginDelay)
+	require.Error(t, <-failed)
+
+	require.NoError(t, c.root.SetPassword(t.Context(), "reader", "another password"))
+	require.Equal(t, http.StatusUnauthorized, get(passwordOf("reader")))
+}
+
 func TestReplayedLogin(t *testing.T) {
 	c := startSecure(t, 1, false)
 	var overheard bytes.Buffer

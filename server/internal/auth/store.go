@@ -42,11 +42,12 @@ var (
 // Store has the users that a node knows: the table in the last record of [wire.UsersTopic]. Its methods may be called
 // concurrently.
 type Store struct {
-	keys     *Keyring
-	dir      string
-	logger   *slog.Logger
-	node     *replication.Node
-	follower *statelog.Follower
+	keys      *Keyring
+	dir       string
+	logger    *slog.Logger
+	node      *replication.Node
+	follower  *statelog.Follower
+	passwords *passwordCache
 
 	loginRequired atomic.Bool   // is never reset
 	remembered    atomic.Uint64 // the version in LoginRequiredFile
@@ -58,7 +59,7 @@ type Store struct {
 
 // NewStore returns the store of a node with its data directory.
 func NewStore(node *replication.Node, dir string, keys *Keyring, logger *slog.Logger) *Store {
-	s := &Store{keys: keys, dir: dir, logger: logger, node: node}
+	s := &Store{keys: keys, dir: dir, logger: logger, node: node, passwords: newPasswordCache()}
 	s.follower = statelog.NewFollower(node, wire.UsersTopic, func(r *storage.Record) error {
 		s.encoded = append(s.encoded[:0], r.Value...)
 		return nil
@@ -175,6 +176,7 @@ func (s *Store) load() (*Table, error) {
 			s.logger.Warn("cannot record in the data directory that clients must log in", "err", err)
 		}
 	}
+	s.passwords.prune(t)
 	s.loaded.Store(t)
 	return t, nil
 }

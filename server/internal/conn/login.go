@@ -51,7 +51,8 @@ func (c *Conn) LoginPlain(name, password string) error {
 	if err != nil {
 		return err
 	}
-	return c.prove(id, func() bool { return id.Credential.Matches(password) })
+	// A cached password must wait for its turn too, or a guesser could test it without the delay.
+	return c.prove(id, func() bool { return c.server.Users.CheckPassword(&id, password) })
 }
 
 // LoginSCRAM returns the answer to the next message of SCRAM, and whether the client must send another one. With mechanism 0,
