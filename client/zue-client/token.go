@@ -20,7 +20,7 @@ func (a *app) tokenCommand() *cobra.Command {
 		Use:   "token",
 		Short: "Create, list and revoke tokens for logins over HTTP",
 		Long: `token manages tokens. A token logs in over HTTP with the rights of its user, but cannot change users or tokens.
-Users manage their own tokens, and administrators those of all users. A new password does not revoke a token.`,
+Users manage their own tokens, and administrators manage all tokens. A new password does not revoke a token.`,
 		Example: `  TOKEN=$(zue-client token create --expires 720h --user shop)
   zue-client token list --user shop`,
 	})
@@ -78,7 +78,8 @@ stores a hash, so it cannot show the token again.`,
 			return a.createToken(ctx, c, user, o)
 		}, err
 	})
-	cmd.Flags().Var(durationFlag(&lifetime), "expires", "let the token expire after this long, such as 720h (default never)")
+	cmd.Flags().Var(durationFlag(&lifetime), "expires", "let the token expire after this long, such as 720h")
+	cmd.Flags().Lookup("expires").DefValue = "never"
 	cmd.Flags().StringVar(&o.Label, "label", "", "`text` that reminds you of the token's purpose")
 	return cmd
 }

@@ -58,7 +58,7 @@ func (t *Table) Change(changes []wire.UserChangeRequest, by Identity) ([]byte, e
 	return b, nil
 }
 
-// applyRequest is like apply, but adds the rules that hold only for new changes, and not for those of a stored table.
+// applyRequest applies a client's change. A new token must pass more checks than a stored one, which may have expired.
 func (t *Table) applyRequest(m wire.UserChangeRequest) error {
 	if m.Op == wire.UserCreateToken {
 		return t.createToken(m, time.Now())
