@@ -63,6 +63,52 @@ func (l *Log) ReadPartition(dst []PartitionBatch, partition uint32, offset, end 
 	return out, Lease{s}, nil
 }
 
+// Locate finds the batch with which [Log.ReadPartition] would begin, without reading its records. It returns the offset of the batch
+// in the partition, and its global offset. found is false if there is no such batch. The batch may be uncommitted: then its global
+// offset is at least [Log.EndOffset]. Errors are those of ReadPartition.
+func (l *Log) Locate(partition uint32, offset uint64) (first, global uint64, found bool, err error) {
+	s, err := l.consistent(func() (*segment, error) {
+		s, rows, err := l.rowsFrom(*l.segments.Load(), partition, offset, 1)
+		if err == nil && s != nil {
+			first, global, err = s.globalOffset(rows)
+		}
+		return s, err
+	})
+	Lease{s}.Release()
+	if err != nil {
+		l.report(err)
+		return 0, 0, false, fmt.Errorf("locate offset %d of the partition: %w", offset, err)
+	}
+	return first, global, s != nil, nil
+}
+
+// globalOffset returns the offset and the global offset of the batch in the first row. The table of its entry has the latter.
+func (s *segment) globalOffset(rows partitionRows) (first, global uint64, err error) {
+	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+	r := rows.row(0)
+	pos, h, err := s.entryAt(r.Position)
+	if err != nil {
+		return 0, 0, err
+	}
+	from, to := pos+layout.EntryHeaderSize, pos+layout.EntryHeaderSize+int64(h.BodyLen)
+	if to > s.end.Load() {
+		return 0, 0, s.corruptBatch(&r, layout.ErrShortEntry)
+	}
+	table, err := batch.ParseCleaned(s.b[from:to])
+	if err != nil || batch.Checksum(table) != h.BodyCRC {
+		return 0, 0, s.corruptBatch(&r, layout.ErrBodyCRC)
+	}
+	global = h.Offset
+	for i := range table.Len() {
+		row := table.Row(i)
+		if row.Partition == r.Partition && row.Offset == r.Offset {
+			return r.Offset, global, nil
+		}
+		global += uint64(row.Count)
+	}
+	return 0, 0, s.corruptBatch(&r, layout.ErrBodyCRC)
+}
+
 // partitionRead has the arguments of ReadPartition.
 type partitionRead struct {
 	dst         []PartitionBatch

@@ -31,7 +31,8 @@ type partitionModel struct {
 
 type modelBatch struct {
 	part
-	index uint64 // of the entry
+	index  uint64 // of the entry
+	global uint64
 }
 
 // append appends an entry with random batches.
@@ -48,7 +49,8 @@ func (m *partitionModel) append(l *Log) error {
 		if m.rng.IntN(100) == 0 {
 			b.values[0] += strings.Repeat("long", 1500)
 		}
-		m.batches = append(m.batches, modelBatch{b, p.Index + 1})
+		m.batches = append(m.batches, modelBatch{b, p.Index + 1, p.Offset})
+		p.Offset += uint64(len(b.values))
 		parts = append(parts, b)
 	}
 	return l.WriteEntries(NewEntry(p.Index+1, 1, KindBatches, batchesBody(parts...)))
@@ -85,6 +87,12 @@ func (m *partitionModel) check(l *Log, partition uint32) {
 	}
 	for len(want) > 0 && want[0].offset+uint64(len(want[0].values)) <= from {
 		want = want[1:]
+	}
+	first, global, found, err := l.Locate(partition, from)
+	require.NoError(m.t, err)
+	require.Equal(m.t, len(want) > 0, found)
+	if found {
+		require.Equal(m.t, []uint64{want[0].offset, want[0].global}, []uint64{first, global})
 	}
 	for {
 		got, lease, err := l.ReadPartition(nil, partition, from, end, Limit{Bytes: 1 + m.rng.IntN(2000)})
@@ -398,12 +406,15 @@ func TestReadPartitionDamage(t *testing.T) {
 	_, _, err = l.FindTimeInPartition(1, 0, 0)
 	require.ErrorIs(t, err, ErrClosed)
 
-	// A damaged table matters only if the index is missing, too.
+	// A damaged table matters only for Locate, or if the index is missing, too.
 	b = memFile(t, mem, name)
 	writeMem(t, mem, name, []byte{b[layout.SegmentHeaderSize+layout.EntryHeaderSize+5] ^ 1}, layout.SegmentHeaderSize+layout.EntryHeaderSize+5)
 	l = open(t, "d", o)
 	_, err = read(1, 1)
 	require.NoError(t, err)
+	_, _, _, err = l.Locate(2, 0)
+	require.ErrorAs(t, err, &damage)
+	require.EqualValues(t, 1, damage.Index)
 	require.NoError(t, l.Close())
 	require.NoError(t, mem.Remove("d/"+layout.PartitionsName(1)))
 	l = open(t, "d", o)

@@ -27,6 +27,7 @@ type modelBatch struct {
 	partition                uint32
 	offset, end, index, term uint64
 	times                    []int64
+	global                   uint64
 }
 
 func (m *modelLog) append(kind storage.Kind, body []byte) {
@@ -44,7 +45,7 @@ func (m *modelLog) appendBatch(kind storage.Kind, partition uint32) {
 	}
 	u, _ := m.Catalog.Usage(partition)
 	records := make([]batch.Record, 1+m.rng.IntN(4))
-	b := modelBatch{partition, u.End, u.End + uint64(len(records)), m.Catalog.Next(), m.term, nil}
+	b := modelBatch{partition, u.End, u.End + uint64(len(records)), m.Catalog.Next(), m.term, nil, m.Log.EndOffset()}
 	for i := range records {
 		b.times = append(b.times, 1000+int64(b.index/4)+m.rng.Int64N(50))
 		records[i] = batch.Record{Value: make([]byte, 200), Timestamp: b.times[i]}
@@ -101,7 +102,31 @@ func (m *modelLog) check(partition uint32) {
 	require.Equal(m.t, []any{latest, at}, []any{offset, ms})
 	for range 20 {
 		m.checkTime(partition, u, want, 990+m.rng.Int64N(200))
+		m.checkGlobal(partition, u, want)
 	}
+}
+
+// checkGlobal compares the translations of a random offset and a random global offset with the batches of a partition.
+func (m *modelLog) checkGlobal(partition uint32, u catalog.Usage, batches []modelBatch) {
+	offset, global := u.Start+m.rng.Uint64N(u.End-u.Start+1), m.rng.Uint64N(m.Log.EndOffset()+10)
+	wantGlobal, wantStored := m.Log.EndOffset(), false
+	if i := slices.IndexFunc(batches, func(b modelBatch) bool { return b.end > offset }); i >= 0 {
+		b := batches[i]
+		wantGlobal, wantStored = b.global+max(offset, b.offset)-b.offset, b.offset <= offset
+	}
+	got, stored, err := m.GlobalOffset(partition, offset)
+	require.NoError(m.t, err)
+	require.Equal(m.t, []any{wantGlobal, wantStored}, []any{got, stored}, "offset %d", offset)
+
+	wantOffset := u.Start
+	for _, b := range batches {
+		if b.global < global {
+			wantOffset = max(u.Start, min(b.end, b.offset+global-b.global))
+		}
+	}
+	got, err = m.OffsetAt(partition, global, u.Start, u.End)
+	require.NoError(m.t, err)
+	require.Equal(m.t, wantOffset, got, "global offset %d", global)
 }
 
 // checkTime compares a search by time with the batches of a partition.
@@ -149,7 +174,7 @@ func TestSearchByTimeSkipsBatches(t *testing.T) {
 	require.Less(t, decoded, 30)
 }
 
-func TestTermsAndLatestRecord(t *testing.T) {
+func TestSearchesOfPartitions(t *testing.T) {
 	for seed := range uint64(20) {
 		log, err := storage.Open("log", storage.Options{FS: vfs.NewMem(), SegmentBytes: 16 << 10})
 		require.NoError(t, err)
