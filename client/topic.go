@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zue-log/zue/internal/partitioner"
 	"github.com/zue-log/zue/net/wire"
 )
 
@@ -125,7 +126,7 @@ func (t *Topic) PartitionFor(key []byte) *Partition {
 	if key == nil {
 		return partitions[t.turn.Add(1)%uint32(len(partitions))]
 	}
-	return partitions[partitionOf(key, len(partitions))]
+	return partitions[partitioner.Of(key, len(partitions))]
 }
 
 // Append appends a record to [Topic.PartitionFor] its key, like [Partition.Append]. It returns the partition, and the

@@ -1,10 +1,11 @@
-package client
+// Package partitioner chooses the partition for a key. The Go client and the HTTP API share it.
+package partitioner
 
 import "encoding/binary"
 
-// partitionOf returns the index of the partition for a key, among count partitions. It is that of the default
+// Of returns the index of the partition for a key, among count partitions. It is that of the default
 // partitioner of Kafka's Java client, so producers of both systems agree. The key must not be null.
-func partitionOf(key []byte, count int) int {
+func Of(key []byte, count int) int {
 	return int(murmur2(key)&0x7fffffff) % count
 }
 

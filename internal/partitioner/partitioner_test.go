@@ -1,4 +1,4 @@
-package client
+package partitioner
 
 import (
 	"testing"
@@ -21,16 +21,16 @@ func TestPartitionOfAKeyIsThatOfKafka(t *testing.T) {
 		{"abc", 479470107, 107},
 	} {
 		require.Equal(t, c.hash, int32(murmur2([]byte(c.key))), c.key)
-		require.Equal(t, c.partition, partitionOf([]byte(c.key), 1000), c.key)
+		require.Equal(t, c.partition, Of([]byte(c.key), 1000), c.key)
 	}
-	require.Zero(t, partitionOf([]byte("key"), 1))
-	require.Less(t, partitionOf(nil, 7), 7)
+	require.Zero(t, Of([]byte("key"), 1))
+	require.Less(t, Of(nil, 7), 7)
 }
 
-func BenchmarkPartitionOf(b *testing.B) {
+func BenchmarkOf(b *testing.B) {
 	key := []byte("customer-0123456789")
 	b.ReportAllocs()
 	for b.Loop() {
-		partitionOf(key, 12)
+		Of(key, 12)
 	}
 }
