@@ -35,7 +35,18 @@ const (
 
 // AppendJSON appends a record as a JSON object with a line feed.
 func AppendJSON(dst []byte, r *Record) []byte {
-	dst = AppendMember(append(dst, '{'), "topic", []byte(r.Topic))
+	return append(AppendMembers(append(dst, '{'), r, nil), "}\n"...)
+}
+
+// Spill gets the text so far, and returns the slice to which the rest is appended. So it can write the text, and reuse its memory.
+type Spill func([]byte) []byte
+
+// pieceBytes is the length of the pieces of a long key or value. Base64 needs a multiple of 3.
+const pieceBytes = 3 << 10
+
+// AppendMembers appends the members of a record's object, without the braces. Unless spill is nil, it calls it at least once for each 20 KiB.
+func AppendMembers(dst []byte, r *Record, spill Spill) []byte {
+	dst = AppendMember(dst, "topic", []byte(r.Topic))
 	dst = strconv.AppendInt(append(dst, `,"partition":`...), int64(r.Partition), 10)
 	dst = strconv.AppendUint(append(dst, `,"offset":`...), r.Offset, 10)
 	dst = append(dst, `,"timestamp":`...)
@@ -47,67 +58,104 @@ func AppendJSON(dst []byte, r *Record) []byte {
 	default:
 		dst = append(t.AppendFormat(append(dst, '"'), TimeLayout), '"')
 	}
-	dst = append(appendPair(append(dst, ','), r.Key, r.Value), `,"headers":[`...)
+	dst = append(appendPair(append(dst, ','), r.Key, r.Value, spill), `,"headers":[`...)
 	for i, h := range r.Headers {
 		if i > 0 {
 			dst = append(dst, ',')
 		}
-		dst = append(appendPair(append(dst, '{'), h.Key, h.Value), '}')
+		dst = append(appendPair(append(dst, '{'), h.Key, h.Value, spill), '}')
 	}
-	return append(dst, "]}\n"...)
+	return append(dst, ']')
 }
 
-func appendPair(dst, key, value []byte) []byte {
-	return AppendMember(append(AppendMember(dst, "key", key), ','), "value", value)
+func appendPair(dst, key, value []byte, spill Spill) []byte {
+	dst = appendMember(append(appendMember(dst, "key", key, spill), ','), "value", value, spill)
+	return spill.call(dst)
+}
+
+func (s Spill) call(dst []byte) []byte {
+	if s == nil {
+		return dst
+	}
+	return s(dst)
 }
 
 // AppendMember appends a member of a JSON object. nil is null. If the value is not UTF-8, it appends base64, and adds "_base64" to the name.
 func AppendMember(dst []byte, name string, value []byte) []byte {
+	return appendMember(dst, name, value, nil)
+}
+
+func appendMember(dst []byte, name string, value []byte, spill Spill) []byte {
 	dst = append(append(dst, '"'), name...)
-	switch {
-	case value == nil:
+	if value == nil {
 		return append(dst, `":null`...)
-	case !utf8.Valid(value):
-		return append(base64.StdEncoding.AppendEncode(append(dst, `_base64":"`...), value), '"')
+	}
+	encode := appendEscaped
+	if !utf8.Valid(value) {
+		dst, encode = append(dst, "_base64"...), base64.StdEncoding.AppendEncode
 	}
 	dst = append(dst, `":"`...)
+	for piece := range slices.Chunk(value, pieceBytes) {
+		dst = spill.call(encode(dst, piece))
+	}
+	return append(dst, '"')
+}
+
+func appendEscaped(dst, text []byte) []byte {
+	const hex = "0123456789abcdef"
 	start := 0
-	for i, c := range value {
+	for i, c := range text {
 		if c >= ' ' && c != '"' && c != '\\' {
 			continue
 		}
-		dst, start = append(dst, value[start:i]...), i+1
-		if k := bytes.IndexByte([]byte("\"\\\n\r\t"), c); k >= 0 {
+		dst, start = append(dst, text[start:i]...), i+1
+		if k := strings.IndexByte("\"\\\n\r\t", c); k >= 0 {
 			dst = append(dst, '\\', `"\nrt`[k])
 		} else {
-			dst = fmt.Appendf(dst, `\u%04x`, c)
+			dst = append(dst, '\\', 'u', '0', '0', hex[c>>4], hex[c&0xf])
 		}
 	}
-	return append(append(dst, value[start:]...), '"')
+	return append(dst, text[start:]...)
 }
 
 // pair is the key and the value of a record or a header in JSON.
 type pair struct {
 	Key         *string         `json:"key"`
-	KeyBase64   []byte          `json:"key_base64"`
+	KeyBase64   base64Text      `json:"key_base64"`
 	Value       json.RawMessage `json:"value"` // raw, because a missing value differs from null
-	ValueBase64 []byte          `json:"value_base64"`
+	ValueBase64 base64Text      `json:"value_base64"`
 }
 
-// ParseJSON parses a line of [AppendJSON]. Only the value is required; the default of the timestamp is now, in ms. It ignores the topic
-// and the offset, and refuses unknown members, so that a misspelt one loses no data. The result does not refer to line.
+// base64Text is bytes in base64. For a []byte, the decoder would also accept an array of numbers.
+type base64Text []byte
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (b *base64Text) UnmarshalText(text []byte) (err error) {
+	*b, err = base64.StdEncoding.AppendDecode([]byte{}, text)
+	return err
+}
+
+// Object is the JSON of a record, as [Decode] fills it in.
+type Object struct {
+	pair
+	Topic     json.RawMessage `json:"topic"`
+	Partition *uint16         `json:"partition"`
+	Offset    json.RawMessage `json:"offset"`
+	Timestamp json.RawMessage `json:"timestamp"`
+	Headers   []pair          `json:"headers"`
+}
+
+// ParseJSON parses a line of [AppendJSON]: see [Decode] and [Object.Record]. The result does not refer to line.
 func ParseJSON(line []byte, now int64) (r Record, err error) {
-	var in struct {
-		pair
-		Topic     json.RawMessage `json:"topic"`
-		Partition *uint16         `json:"partition"`
-		Offset    json.RawMessage `json:"offset"`
-		Timestamp json.RawMessage `json:"timestamp"`
-		Headers   []pair          `json:"headers"`
-	}
-	if err := decode(line, &in); err != nil {
+	var in Object
+	if err := Decode(line, &in); err != nil {
 		return r, err
 	}
+	return in.Record(now)
+}
+
+// Record returns the record, without topic and offset. Only the value is required; the default of the timestamp is now, in ms.
+func (in *Object) Record(now int64) (r Record, err error) {
 	if r.Partition = NoPartition; in.Partition != nil {
 		r.Partition = int(*in.Partition)
 	}
@@ -131,8 +179,9 @@ func ParseJSON(line []byte, now int64) (r Record, err error) {
 	return r, nil
 }
 
-// decode decodes a line with exactly one object.
-func decode(line []byte, object any) error {
+// Decode decodes text with exactly one JSON object. It refuses unknown members, so that a misspelt one loses no data. Its errors are
+// predicates, such as "is not UTF-8".
+func Decode(line []byte, object any) error {
 	if !utf8.Valid(line) { // the decoder would replace these bytes
 		return errors.New(`is not UTF-8: write such bytes as "key_base64" or "value_base64"`)
 	}
@@ -140,7 +189,7 @@ func decode(line []byte, object any) error {
 	d.DisallowUnknownFields()
 	err := d.Decode(object)
 	if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok && wrong.Field != "" {
-		return fmt.Errorf("%q cannot be a JSON %s", strings.TrimPrefix(wrong.Field, "pair."), wrong.Value)
+		return fmt.Errorf("%q cannot be a JSON %s", strings.ReplaceAll(wrong.Field, "pair.", ""), wrong.Value)
 	} else if ok {
 		return errors.New("must be a JSON object")
 	}
