@@ -217,7 +217,7 @@ var typeNames = map[Type]string{
 // limit returns the maximum of the length field for frames of this type. maxFrame is the limit for all types.
 func (t Type) limit(maxFrame int) int {
 	switch t {
-	case TypeReplicate:
+	case TypeReplicate, TypeForward:
 		return min(maxFrame, MaxPeerFrame)
 	case TypeBatchAppendRequest, TypePartitionAppendRequest, TypeFetchResponse:
 		return min(maxFrame, MaxLargeFrame)

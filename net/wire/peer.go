@@ -12,8 +12,8 @@ const PeerVersion = 1
 
 // Limits and sizes of frames between nodes, in bytes.
 const (
-	// MaxPeerFrame is the maximum of the length field for [TypeReplicate], 64 KiB more than [MaxLargeFrame]. It
-	// carries the largest entry of a log, which has [MaxBatchBody] and 32 KiB, and the headers of a message.
+	// MaxPeerFrame is the maximum of the length field for [TypeReplicate] and [TypeForward], 64 KiB more than [MaxLargeFrame].
+	// It carries the largest entry of a log, which has [MaxBatchBody] and 32 KiB, and the headers of a message.
 	MaxPeerFrame = MaxLargeFrame + 64<<10
 
 	// PeerHeaderSize is the size of the header of a frame between nodes, see [SealPeerFrame].

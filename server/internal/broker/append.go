@@ -73,8 +73,10 @@ type Batch struct {
 	// First is the offset of the first record, and Count the number of records. Duplicate says that an idempotent producer has
 	// sent the batch before. Start is the partition's start at the time of the request.
 	First, Start uint64
-	Count        uint32
-	Duplicate    bool
+	// End is the partition's end, if [Caller.AppendAndWait] has failed with fault.NotAtEnd.
+	End       uint64
+	Count     uint32
+	Duplicate bool
 	// MaxTimestamp is the greatest timestamp in the batch. LogAppendTime says that the broker has given it to all records.
 	LogAppendTime bool
 	MaxTimestamp  int64
@@ -160,7 +162,12 @@ func (a *Append) next() replication.Next {
 }
 
 // sender returns the owner of the caller's producer ids. All keys are one owner, together with clients that have not logged in.
-func (c *Caller) sender() catalog.Owner { return catalog.OwnerOf(c.id.Author().Name) }
+func (c *Caller) sender() catalog.Owner {
+	if c.id == nil {
+		return catalog.OwnerOf("")
+	}
+	return catalog.OwnerOf(c.id.Name)
+}
 
 func (a *Append) finish() {
 	if a.open.Add(-1) == 0 {

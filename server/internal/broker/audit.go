@@ -20,6 +20,9 @@ type Origin struct {
 
 // Origin returns the user and the address of the caller.
 func (c *Caller) Origin() Origin {
+	if c.origin != nil {
+		return *c.origin
+	}
 	if c.id == nil || c.Meter.Client == nil {
 		return Origin{User: "@server"}
 	}

@@ -57,6 +57,7 @@ type Broker struct {
 	committed  partition.Reader
 	names      topicNames
 	deadlines  *deadlines // of long polls
+	delegated  map[string]operation
 
 	badPlaces   atomic.Int64 // places in segment files that the last scrub has found; at least 1 if a reader has found one since
 	backups     atomic.Int64
@@ -69,7 +70,7 @@ type Broker struct {
 
 // New returns a broker, and starts its goroutines. The caller must call Wait.
 func New(o Options) *Broker {
-	b := &Broker{Options: o, catalog: o.Node.Catalog(), deadlines: newDeadlines(o.Limits.Stopping)}
+	b := &Broker{Options: o, catalog: o.Node.Catalog(), deadlines: newDeadlines(o.Limits.Stopping), delegated: map[string]operation{}}
 	b.partitions, b.committed = o.Node.Partitions().With(partition.ReadUncommitted), o.Node.Partitions().With(partition.ReadCommitted)
 	b.tasks.Go(b.logOutages)
 	if o.ScrubInterval > 0 {
@@ -91,6 +92,7 @@ type Caller struct {
 
 	broker   *Broker
 	id       *auth.Identity   // nil: Rights never change
+	origin   *Origin          // nil, unless another node has delegated the request
 	defaults *settingDefaults // nil until the request needs them
 	caughtUp bool             // a barrier has succeeded
 	repaired bool             // the request has waited for a repair, and does not wait again
@@ -165,6 +167,13 @@ func (c *Caller) Barrier(timeout time.Duration) (end uint64, err error) {
 	c.caughtUp = err == nil
 	c.refresh()
 	return end, err
+}
+
+// CatchUp is a barrier that may fail, for reads that should also work without a leader. It waits for a second at most.
+func (c *Caller) CatchUp() {
+	if c.Alone() || c.broker.Cluster.Leader() != 0 {
+		_, _ = c.Barrier(time.Second) // CaughtUp has the result
+	}
 }
 
 // CaughtUp reports whether a barrier of this request has succeeded.

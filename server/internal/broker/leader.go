@@ -3,18 +3,22 @@ package broker
 import (
 	"bytes"
 	"context"
+	"encoding"
 	"encoding/json"
 	"fmt"
 
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/auth"
 	"github.com/zue-log/zue/server/internal/fault"
 )
 
 // Clients may send some requests to any node, although only the leader can fulfil them. Such an operation is one function that
-// onLeader wraps. Its argument and its result pass between the nodes as JSON.
+// onLeader wraps. Its argument and its result pass between the nodes as JSON. An argument with a binary form follows the
+// request's JSON instead, after a line feed.
 
 type forwardedRequest struct {
 	Operation string          `json:"operation"`
-	Argument  json.RawMessage `json:"argument"`
+	Argument  json.RawMessage `json:"argument,omitempty"`
 }
 
 type forwardedAnswer struct {
@@ -22,61 +26,115 @@ type forwardedAnswer struct {
 	Fault  *fault.Error    `json:"fault,omitempty"`
 }
 
+// maxAnswer is the length, in bytes, of the longest answer that surely fits into a frame.
+const maxAnswer = wire.MaxFrame - 1<<10
+
+// operation runs on the leader. It gets an encoded argument.
+type operation func(b *Broker, argument []byte) (result any, err error)
+
 // operations has all functions that onLeader has wrapped. It does not change after the start of the program.
-var operations = map[string]func(b *Broker, argument []byte) (result any, err error){}
+var operations = map[string]operation{}
 
 // onLeader returns a function that calls run on the leader: directly, or by forwarding. The leader trusts the argument, so the
 // function's caller must check rights first. forwarded reports that this node may not have the operation's entries yet.
 func onLeader[A, R any](name string, run func(*Broker, A) (R, error)) func(*Caller, A) (result R, forwarded bool, err error) {
-	operations[name] = func(b *Broker, encoded []byte) (any, error) {
+	operations[name] = newOperation(run)
+	return func(c *Caller, argument A) (result R, forwarded bool, err error) {
+		if forwarded, err = c.forward(name, argument, &result); !forwarded && err == nil {
+			result, err = run(c.broker, argument)
+		}
+		return result, forwarded, c.broker.Fault(err)
+	}
+}
+
+func newOperation[A, R any](run func(*Broker, A) (R, error)) operation {
+	return func(b *Broker, encoded []byte) (_ any, err error) {
 		var argument A
-		if err := decode(encoded, &argument); err != nil {
+		if binary, ok := any(&argument).(encoding.BinaryUnmarshaler); ok {
+			err = binary.UnmarshalBinary(encoded)
+		} else {
+			err = decode(encoded, &argument)
+		}
+		if err != nil {
 			return nil, err
 		}
 		return run(b, argument)
 	}
-	return func(c *Caller, argument A) (result R, forwarded bool, err error) {
-		notLeader := c.CheckLeader()
-		if notLeader == nil {
-			result, err = run(c.broker, argument)
-			return result, false, c.broker.Fault(err)
+}
+
+// delegation is the argument of an operation of [Delegate].
+type delegation[A any] struct {
+	Argument A
+	By       auth.Identity
+	Origin   Origin
+	Owner    string // see [limit.Meter.Owner]
+}
+
+// Delegate returns a function that calls run on the leader, with a caller that has the same client. So run checks the rights. The
+// argument and the result pass between the nodes as JSON. Each node must call Delegate before it accepts connections.
+func Delegate[A, R any](b *Broker, name string, run func(*Caller, A) (R, error)) func(*Caller, A) (R, error) {
+	b.delegated[name] = newOperation(func(b *Broker, d delegation[A]) (R, error) {
+		c := Caller{Rights: auth.All, Meter: b.Limits.NewMeter(d.Owner), broker: b, origin: &d.Origin}
+		defer c.Meter.Close()
+		if d.By.IsUser() || d.By.Name == "" { // a key is valid only on the node that has checked it
+			c.id = &d.By
+			c.refresh()
 		}
-		if fault.Of(notLeader).Leader == "" {
-			return result, false, notLeader
+		return run(&c, d.Argument)
+	})
+	return func(c *Caller, argument A) (result R, err error) {
+		if c.Err != nil {
+			return result, c.Err
 		}
-		return result, true, c.broker.Fault(c.forward(name, argument, &result))
+		forwarded, err := c.forward(name, delegation[A]{argument, c.id.Author(), c.Origin(), c.Meter.Owner()}, &result)
+		if !forwarded && err == nil {
+			return run(c, argument)
+		}
+		return result, b.Fault(err)
 	}
 }
 
-// forward runs an operation on the leader.
-func (c *Caller) forward(name string, argument, result any) error {
+// forward runs an operation on the leader, unless this node leads, or knows no leader.
+func (c *Caller) forward(name string, argument, result any) (forwarded bool, err error) {
+	if notLeader := c.CheckLeader(); notLeader == nil || fault.Of(notLeader).Leader == "" {
+		return false, notLeader
+	}
+	request, err := encodeRequest(name, argument)
+	if err != nil {
+		return false, err
+	}
 	limits := c.broker.Limits
-	encoded, err := json.Marshal(argument)
-	if err != nil {
-		return err
-	}
-	request, err := json.Marshal(forwardedRequest{name, encoded})
-	if err != nil {
-		return err
-	}
 	ctx, cancel := context.WithTimeout(limits.Stopping, limits.Timeouts.Frame)
 	defer cancel()
 	leave, err := limits.Enter(ctx, limits.Forwarded, c.Meter.Owner())
 	if err != nil {
-		return err
+		return false, err
 	}
 	defer leave()
-	if encoded, err = c.broker.Cluster.Forward(limits.Stopping, c.broker.Cluster.Leader(), request); err != nil {
-		return err
+	encoded, err := c.broker.Cluster.Forward(limits.Aborted, c.broker.Cluster.Leader(), request)
+	if err != nil {
+		return true, err
 	}
 	var answer forwardedAnswer
 	if err := decode(encoded, &answer); err != nil {
-		return err
+		return true, err
 	}
 	if answer.Fault != nil {
-		return answer.Fault
+		return true, answer.Fault
 	}
-	return decode(answer.Result, result)
+	return true, decode(answer.Result, result)
+}
+
+func encodeRequest(name string, argument any) (request []byte, err error) {
+	if binary, ok := argument.(encoding.BinaryAppender); ok {
+		request, _ = json.Marshal(forwardedRequest{Operation: name}) // it has only a string
+		return binary.AppendBinary(append(request, '\n'))
+	}
+	encoded, err := json.Marshal(argument)
+	if err != nil {
+		return nil, err
+	}
+	return json.Marshal(forwardedRequest{name, encoded})
 }
 
 // Answer answers a request that another node has forwarded.
@@ -86,8 +144,11 @@ func (b *Broker) Answer(request []byte) []byte {
 	if err == nil {
 		answer.Result, err = json.Marshal(result)
 	}
+	if len(answer.Result) > maxAnswer {
+		err = fault.New(fault.IO, "the leader's answer of %d bytes is too large for another node: ask the leader", len(answer.Result))
+	}
 	if err != nil {
-		answer.Fault = fault.Of(b.Fault(err))
+		answer = forwardedAnswer{Fault: fault.Of(b.Fault(err))}
 	}
 	encoded, _ := json.Marshal(answer) // it has only strings, and valid JSON
 	return encoded
@@ -101,17 +162,24 @@ func (b *Broker) runForwarded(encoded []byte) (result any, err error) {
 		}
 	}()
 	var request forwardedRequest
+	encoded, argument, binary := bytes.Cut(encoded, []byte("\n"))
 	if err := decode(encoded, &request); err != nil {
 		return nil, err
 	}
+	if !binary {
+		argument = request.Argument
+	}
 	run := operations[request.Operation]
+	if run == nil {
+		run = b.delegated[request.Operation]
+	}
 	if run == nil {
 		return nil, fault.New(fault.InvalidRequest, "the leader does not know the operation %q: upgrade all nodes", request.Operation)
 	}
 	if err := b.Cluster.CheckLeader(); err != nil {
 		return nil, err
 	}
-	return run(b, request.Argument)
+	return run(b, argument)
 }
 
 // decode refuses fields that this program does not know, because it would do something else than the other node has asked for.

@@ -3,7 +3,6 @@ package broker
 import (
 	"context"
 	"errors"
-	"iter"
 	"time"
 
 	"github.com/zue-log/zue/net/wire"
@@ -36,30 +35,6 @@ func (c *Caller) Record(p PartitionRef, offset uint64) (batch.Record, storage.Le
 	return rec, lease, nil
 }
 
-// Records returns the committed records of a partition from an offset to its stable end. It needs the right read. A record is valid
-// until the next one. An error is the last value.
-func (c *Caller) Records(ctx context.Context, p PartitionRef, from uint64) iter.Seq2[*batch.Record, error] {
-	return func(yield func(*batch.Record, error) bool) {
-		bounds, err := c.bounds(wire.RightRead, &p)
-		for again := err == nil; again; again = c.retry(err) {
-			err = nil
-			for rec, failed := range c.broker.committed.Records(ctx, p.number, max(from, bounds.Start), bounds.Stable, c.Meter.ReserveBatch) {
-				if failed != nil {
-					err = failed
-					break
-				}
-				from = rec.Offset + 1
-				if !yield(rec, nil) {
-					return
-				}
-			}
-		}
-		if err != nil {
-			yield(nil, c.broker.Fault(err))
-		}
-	}
-}
-
 // OffsetForTime returns the offset and the timestamp of a partition's first record with a timestamp of at least ms, or else the
 // partition's end and NoTime. It needs the right describe. For the whole log, it returns no timestamp.
 func (c *Caller) OffsetForTime(p PartitionRef, ms int64) (offset uint64, at int64, err error) {
@@ -70,11 +45,16 @@ func (c *Caller) OffsetForTime(p PartitionRef, ms int64) (offset uint64, at int6
 		offset, at, err = c.search(&p, ms)
 		return err
 	})
+	return offset, at, searchFault(err, ms, offset)
+}
+
+// searchFault explains the error of a search by time that has got as far as offset.
+func searchFault(err error, ms int64, offset uint64) error {
 	if errors.Is(err, context.DeadlineExceeded) {
-		err = fault.New(fault.SearchTooLong, "search for the first record from %v on: it took too long; it is not before offset %d",
+		return fault.New(fault.SearchTooLong, "search for the first record from %v on: it took too long; it is not before offset %d",
 			time.UnixMilli(ms).UTC(), offset)
 	}
-	return offset, at, err
+	return err
 }
 
 // LatestRecord returns the offset and the timestamp of a partition's first record with the greatest timestamp. Otherwise, it is like

@@ -131,6 +131,15 @@ func (c *Cluster) Status() (core.Status, error) {
 	return st, nil
 }
 
+// ID returns the id of the cluster, or 0 while this node does not know it. A restored cluster has a new one.
+func (c *Cluster) ID() uint64 {
+	if id := c.Observation().Cluster; id != 0 {
+		return id
+	}
+	st, _ := c.Status() // it is zero after an error
+	return st.Cluster
+}
+
 // CheckLeader returns nil if this node leads, and otherwise a fault of kind NotLeader.
 func (c *Cluster) CheckLeader() error {
 	st, err := c.Status()

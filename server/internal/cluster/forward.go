@@ -24,7 +24,7 @@ const (
 	// forwardTimeout limits how long a node waits for the leader's answer.
 	forwardTimeout = 10 * time.Second
 	// maxAnswering is the number of forwarded requests that a node works on at a time. It drops further ones.
-	maxAnswering = 1024
+	maxAnswering = 4096
 	// idSize is the length of the number that begins a request and its answer.
 	idSize = 8
 )

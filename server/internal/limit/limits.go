@@ -22,7 +22,7 @@ const (
 	// order of their arrival.
 	MaxChanges = 2
 	// maxForwarded is the number of an owner's requests that a node passes to the leader at a time.
-	maxForwarded = 16
+	maxForwarded = 64
 	// PartitionsPerSecond is the rate at which a user may create partitions, after the first [Plan.Partitions]. The log has
 	// 2^32 numbers for partitions, and never uses one again. Without a rate, a user could use them up in an hour.
 	PartitionsPerSecond = 10

@@ -1,7 +1,6 @@
 package native
 
 import (
-	"slices"
 	"sync"
 
 	"github.com/zue-log/zue/net/wire"
@@ -105,12 +104,7 @@ func (s *session) takeBatches(m wire.BatchAppendRequest) error {
 		size += len(m.Batches[i].Body) + broker.AppendOverhead
 	}
 	p, _ := s.deferAnswer(size)
-	p.append.Batches = slices.Grow(p.batches[:0], len(m.Batches))
-	for _, b := range m.Batches {
-		p.append.Batches = append(p.append.Batches, broker.Batch{
-			To: broker.Numbered(b.Partition), Body: b.Body, Checksum: b.Checksum, Conditional: b.Conditional, EndOffset: b.EndOffset,
-		})
-	}
+	p.append.Batches = broker.BatchesOf(p.batches[:0], m)
 	s.caller.Append(&p.append)
 	return nil
 }

@@ -1,0 +1,129 @@
+package broker
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/limit"
+)
+
+const (
+	// leaderPatience is how long AppendAndWait waits for a leader. leaderPoll is the time between two attempts.
+	leaderPatience = 3 * time.Second
+	leaderPoll     = 20 * time.Millisecond
+)
+
+// AppendAndWait appends 1 to [wire.MaxAppendBatches] batches of different partitions, all or none, and returns when the outcome is
+// known. It needs the right write. Any node may be asked. It sets First of each batch or, with a fault of kind NotAtEnd, End. The
+// batches must have no producer, and at most [wire.MaxBatchBody] bytes together.
+//
+// It waits up to 3 s for an election. It never repeats an attempt that may have succeeded.
+func (c *Caller) AppendAndWait(batches []Batch) error {
+	for i := range batches {
+		if _, err := c.Resolve(wire.RightWrite, &batches[i].To); err != nil {
+			return err
+		}
+	}
+	outcome, err := c.tryAppend(batches)
+	for began := time.Now(); errors.Is(err, fault.NotLeader) && time.Since(began) < leaderPatience; {
+		if limit.Sleep(c.broker.Limits.Stopping, leaderPoll) != nil {
+			break
+		}
+		outcome, err = c.tryAppend(batches)
+	}
+	if errors.Is(err, fault.NotLeader) {
+		c.broker.noteFailure(fault.Of(err))
+		return fault.New(fault.NotLeader, "this node reaches no leader; nothing was appended: retry, or try another node")
+	}
+	if err != nil {
+		return err
+	}
+	if len(outcome.Offsets) != len(batches) {
+		return fault.New(fault.IO, "the leader has answered %d of %d batches", len(outcome.Offsets), len(batches))
+	}
+	for i, offset := range outcome.Offsets {
+		batches[i].First, batches[i].End = offset, offset
+	}
+	if outcome.NotAtEnd {
+		return fault.NotAtEnd
+	}
+	return nil
+}
+
+// appendOutcome has the first offset of each batch, or else the end of each batch's partition.
+type appendOutcome struct {
+	Offsets  []uint64
+	NotAtEnd bool
+}
+
+func (c *Caller) tryAppend(batches []Batch) (appendOutcome, error) {
+	if c.Leads() {
+		return c.appendHere(batches)
+	}
+	outcome, _, err := appendOnLeader(c, batches)
+	return outcome, err
+}
+
+var appendOnLeader = onLeader("append", func(b *Broker, batches forwardedBatches) (appendOutcome, error) {
+	system := b.System()
+	defer system.Meter.Close()
+	return system.appendHere(batches)
+})
+
+// appendHere appends on this node, and leaves the batches unchanged for another attempt.
+func (c *Caller) appendHere(batches []Batch) (outcome appendOutcome, err error) {
+	done := make(chan struct{})
+	// A single batch may share its entry with other appends.
+	a := Append{Batches: slices.Clone(batches), Independent: len(batches) == 1, Last: true, Alone: true, Done: func() { close(done) }}
+	c.Append(&a)
+	<-done
+	err = cmp.Or(a.Err, a.Batches[0].Err)
+	outcome.NotAtEnd = errors.Is(err, fault.NotAtEnd)
+	if err != nil && !outcome.NotAtEnd {
+		return outcome, err
+	}
+	for i := range a.Batches {
+		offset := a.Batches[i].First
+		if outcome.NotAtEnd { // the node refuses only when the appends in the way are committed
+			u, _ := c.broker.catalog.Usage(a.Batches[i].To.number) // it is empty if the topic was just deleted
+			offset = u.End
+		}
+		outcome.Offsets = append(outcome.Offsets, offset)
+	}
+	return outcome, nil
+}
+
+// forwardedBatches pass between nodes as a request of Zue's protocol.
+type forwardedBatches []Batch
+
+// AppendBinary implements encoding.BinaryAppender.
+func (f forwardedBatches) AppendBinary(dst []byte) ([]byte, error) {
+	var m wire.BatchAppendRequest
+	for i := range f {
+		b := &f[i]
+		m.Batches = append(m.Batches, wire.AppendBatch{
+			Partition: b.To.number, Conditional: b.Conditional, EndOffset: b.EndOffset, Checksum: b.Checksum, Body: b.Body,
+		})
+	}
+	return m.AppendTo(dst)
+}
+
+// UnmarshalBinary implements encoding.BinaryUnmarshaler. The batches point into the frame.
+func (f *forwardedBatches) UnmarshalBinary(frame []byte) error {
+	m, err := wire.Parse[wire.BatchAppendRequest](frame[min(wire.HeaderSize+1, len(frame)):])
+	*f = BatchesOf(nil, m)
+	return err
+}
+
+// BatchesOf appends the batches of a request of Zue's protocol to dst. They point into the request.
+func BatchesOf(dst []Batch, m wire.BatchAppendRequest) []Batch {
+	dst = slices.Grow(dst, len(m.Batches))
+	for _, b := range m.Batches {
+		dst = append(dst, Batch{To: Numbered(b.Partition), Body: b.Body, Checksum: b.Checksum, Conditional: b.Conditional, EndOffset: b.EndOffset})
+	}
+	return dst
+}

@@ -1,0 +1,385 @@
+package broker
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"hash/crc32"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+const (
+	// AllPartitions makes a [Reader] read all partitions of its topics.
+	AllPartitions = -1
+	// maxReaderPartitions is the number of partitions that a Reader can have.
+	maxReaderPartitions = MaxPartitions
+	// Approximate memory, in bytes, for a topic of a Reader besides its name, and for a partition.
+	readerTopicMemory = 96
+	placeMemory       = 32
+)
+
+// Cursor is a point in the log between two records. It is valid on all nodes, for readers of the same partitions.
+// server/HTTP.md has its invariants.
+type Cursor struct {
+	Global uint64 // offset of the point
+	Sum    uint64 // of the partitions' offsets at the point
+	Check  uint32 // identifies the cluster and the partitions
+}
+
+// Reader reads the committed records of several partitions in the order of the log, forwards or backwards from a cursor. It needs
+// the right read, and includes partitions that are added to its topics. It holds no resources, but its caller must stay valid.
+type Reader struct {
+	caller    *Caller
+	partition int // or AllPartitions
+	topics    []Topic
+	places    []place
+	cursor    Cursor
+	sum       uint64 // of the offsets of places
+	// pinned says that the client expects the records after the cursor, so their removal is an error. lost is such an error.
+	pinned bool
+	lost   error
+}
+
+// place is a partition of a [Reader], and its offset at the cursor.
+type place struct {
+	topic, index int32
+	offset       uint64
+}
+
+// Visit gets a record, which is valid until it returns. The reader's cursor has passed the record. Visit returns whether it wants more.
+type Visit func(topic string, partition int, r *batch.Record) (more bool)
+
+// NewReader returns a reader of a partition of each topic, or of AllPartitions. One of its methods Seek must come first.
+func (c *Caller) NewReader(topics []string, partition int) (*Reader, error) {
+	if err := c.CheckMember(); err != nil {
+		return nil, err
+	}
+	c.CatchUp()
+	cluster := c.broker.Cluster.ID()
+	if cluster == 0 || !c.broker.catalog.Complete() {
+		return nil, errBehind
+	}
+	r := &Reader{caller: c, partition: partition}
+	identity := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, cluster), uint64(partition))
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(topics))) {
+		if err := c.CheckTopic(wire.RightRead, name); err != nil {
+			return nil, err
+		}
+		r.topics = append(r.topics, Topic{Name: name})
+	}
+	if _, err := r.addPartitions(); err != nil {
+		return nil, err
+	}
+	for _, t := range r.topics {
+		identity = binary.BigEndian.AppendUint32(identity, t.Partitions[0]) // numbers are never used again
+	}
+	r.cursor.Check = crc32.ChecksumIEEE(identity)
+	return r, c.Meter.Take(r.Memory())
+}
+
+var errBehind = fault.New(fault.Overloaded, "this node has not caught up with its cluster: retry, or try another node")
+
+// Memory returns about the bytes that the reader needs.
+func (r *Reader) Memory() (n int) {
+	for _, t := range r.topics {
+		n += readerTopicMemory + len(t.Name)
+	}
+	return n + len(r.places)*placeMemory
+}
+
+// addPartitions adds the partitions that are new in the reader's topics, and reports whether there were any.
+func (r *Reader) addPartitions() (added bool, err error) {
+	for i, old := range r.topics {
+		t, err := r.caller.Topic(old.Name)
+		switch {
+		case errors.Is(err, fault.UnknownTopic):
+			return false, fault.New(fault.UnknownTopic, "there is no topic %q", old.Name)
+		case err != nil:
+			return false, err
+		case len(old.Partitions) > 0 && old.Partitions[0] != t.Partitions[0]:
+			return false, fault.New(fault.UnknownTopic, "topic %q was deleted, and created again", old.Name)
+		case r.partition >= len(t.Partitions):
+			return false, fault.New(fault.UnknownTopic, "partition %d: %s has only the partitions 0 to %d", r.partition, t.Name, len(t.Partitions)-1)
+		}
+		r.topics[i] = t
+		for index := len(old.Partitions); index < len(t.Partitions); index++ {
+			if r.partition == AllPartitions || r.partition == index {
+				r.places, added = append(r.places, place{topic: int32(i), index: int32(index)}), true
+			}
+		}
+		if len(r.places) > maxReaderPartitions {
+			return false, fault.New(fault.InvalidRequest, "a read can have at most %d partitions: name fewer topics", maxReaderPartitions)
+		}
+	}
+	return added, nil
+}
+
+func (r *Reader) ref(p *place) PartitionRef { return r.topics[p.topic].Partition(int(p.index)) }
+
+// Cursor returns the reader's position.
+func (r *Reader) Cursor() Cursor { return r.cursor }
+
+// Remaining returns the number of offsets before the cursor, and of those from the cursor to the stable ends.
+func (r *Reader) Remaining() (before, after uint64) {
+	for i := range r.places {
+		p := &r.places[i]
+		b, _ := r.caller.broker.catalog.View(r.ref(p).number) // it is empty if the topic was just deleted
+		offset := min(max(p.offset, b.Start), b.Stable)
+		before, after = before+offset-b.Start, after+b.Stable-offset
+	}
+	return before, after
+}
+
+// eachPlace calls do with each partition and its bounds, as a scan. After damage, it begins again.
+func (r *Reader) eachPlace(do func(p *place, number uint32, b Bounds) error) error {
+	c := r.caller
+	return c.scan(func() error {
+		began, topics := time.Now(), resolver{caller: c, right: wire.RightRead}
+		for i := range r.places {
+			if time.Since(began) > c.broker.Limits.Timeouts.Frame {
+				return fault.New(fault.SearchTooLong, "the search in %d partitions has taken too long: retry, or read fewer", len(r.places))
+			}
+			ref := r.ref(&r.places[i])
+			bounds, err := topics.bounds(&ref)
+			if err = cmp.Or(err, c.Meter.Account.Err()); err != nil {
+				return err
+			}
+			if err := do(&r.places[i], ref.number, bounds); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// move sets the offset of a partition.
+func (r *Reader) move(offset *uint64, to uint64) {
+	r.sum += to - *offset
+	*offset = to
+}
+
+// seek moves the reader to a global offset.
+func (r *Reader) seek(global uint64) error {
+	err := r.eachPlace(func(p *place, number uint32, b Bounds) (err error) {
+		offset := b.Start
+		if global > 0 {
+			offset, err = r.caller.broker.committed.OffsetAt(number, global, b.Start, b.End)
+		}
+		r.move(&p.offset, offset)
+		return err
+	})
+	r.cursor.Global, r.cursor.Sum = global, r.sum
+	return err
+}
+
+// SeekStart moves the reader before the first record.
+func (r *Reader) SeekStart() error { return r.seek(0) }
+
+// SeekEnd moves the reader after the last record, or else before the first one of an open transaction.
+func (r *Reader) SeekEnd() error {
+	return r.seekFirst(func(_ *place, b Bounds) (uint64, error) { return b.Stable, nil })
+}
+
+// SeekTime moves the reader before the first record with a timestamp of at least ms, unless SeekEnd moves it to an earlier point.
+func (r *Reader) SeekTime(ms int64) error {
+	return r.seekFirst(func(p *place, b Bounds) (uint64, error) {
+		offset, _, err := r.caller.search(new(r.ref(p)), ms)
+		return min(offset, b.Stable), searchFault(err, ms, offset)
+	})
+}
+
+// seekFirst moves the reader to the earliest of the offsets that choose returns for the partitions.
+func (r *Reader) seekFirst(choose func(*place, Bounds) (uint64, error)) error {
+	first := r.caller.broker.appliedEnd()
+	err := r.eachPlace(func(p *place, number uint32, b Bounds) error {
+		offset, err := choose(p, b)
+		if err != nil || offset == b.End {
+			return err
+		}
+		global, _, err := r.caller.broker.committed.GlobalOffset(number, offset)
+		if err == nil {
+			first = min(first, global)
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return r.seek(first)
+}
+
+// appliedEnd returns the global offset up to which the partitions' bounds include all records. The log can be ahead of the catalog.
+func (b *Broker) appliedEnd() uint64 {
+	if place, err := b.Log.PlaceAfter(b.catalog.Applied()); err == nil {
+		return min(place.Offset, b.Log.EndOffset())
+	}
+	return b.Log.EndOffset()
+}
+
+// SeekOffset moves the reader before an offset of its only partition. With several partitions, the offset must be 0.
+func (r *Reader) SeekOffset(offset uint64) error {
+	if len(r.places) > 1 && offset > 0 {
+		return fault.New(fault.OutOfRange, "offset %d: name one of the %d partitions, which have their own offsets", offset, len(r.places))
+	}
+	r.pinned, r.cursor.Global = true, math.MaxUint64
+	return r.eachPlace(func(p *place, number uint32, b Bounds) error {
+		if offset > b.End && !r.caller.caughtUp {
+			return errBehind
+		}
+		if offset < b.Start || offset > b.End {
+			return &storage.OffsetError{Offset: offset, First: b.Start, End: b.End}
+		}
+		global, _, err := r.caller.broker.committed.GlobalOffset(number, offset)
+		if err == nil {
+			r.move(&p.offset, offset)
+			r.cursor.Global, r.cursor.Sum = min(r.cursor.Global, global), r.sum
+		}
+		return err
+	})
+}
+
+// SeekCursor moves the reader to a cursor of a reader of the same partitions.
+func (r *Reader) SeekCursor(c Cursor) error {
+	ahead := c.Global > r.caller.broker.Log.EndOffset()
+	if c.Check != r.cursor.Check || ahead && r.caller.caughtUp {
+		return fault.New(fault.OutOfRange, "the cursor is not for these partitions, or a topic was created again, or the cluster was restored: begin without it")
+	}
+	if ahead {
+		return errBehind
+	}
+	if err := r.seek(c.Global); err != nil {
+		return err
+	}
+	if r.sum > c.Sum {
+		r.lost = errRemoved
+	}
+	r.pinned, r.cursor = true, c
+	return nil
+}
+
+var errRemoved = fault.New(fault.OutOfRange, "retention or a trim has removed records that were not read yet: begin again at the start")
+
+// Forward visits some of the records after the cursor. If there are none, it waits up to wait for the next ones. It reports whether
+// it has moved, or should be called again at once. The error may be that of the connection.
+func (r *Reader) Forward(wait time.Duration, visit Visit) (moved bool, err error) {
+	if r.lost != nil {
+		return false, r.lost
+	}
+	c := r.caller
+	c.refresh()
+	defer c.Meter.Keep(c.Meter.Taken())
+	f := c.NewFetch(len(r.places), FetchOptions{MaxBytes: longAnswer, MinBytes: 1, Wait: wait, InOrder: true})
+	defer f.Release()
+	for i := range r.places {
+		f.Partitions = append(f.Partitions, FetchPartition{Ref: r.ref(&r.places[i]), Offset: r.places[i].offset})
+	}
+	if err := f.Read(); err != nil {
+		return false, err
+	}
+	if f.Waits() {
+		if err := c.Meter.BeforeWait(); err != nil {
+			return false, err
+		}
+	}
+	if err := f.Finish(); err != nil {
+		return false, err
+	}
+	if added, err := r.addPartitions(); added || err != nil { // a new partition may have earlier records
+		return added, err
+	}
+	before, more := r.sum, true
+	for i := 0; i < len(f.Answer) && more && err == nil; i++ {
+		more, err = r.visitRun(&f.Answer[i], visit)
+	}
+	for i := range f.Partitions {
+		r.places[i].offset = f.Partitions[i].Offset
+	}
+	return r.sum != before || !more, c.broker.Fault(err)
+}
+
+// visitRun visits the records of a partition in the answer to a fetch, and moves its Offset.
+func (r *Reader) visitRun(p *Fetched, visit Visit) (more bool, err error) {
+	switch {
+	case errors.Is(p.Err, fault.OutOfRange) && p.Offset < p.Start && r.pinned:
+		return false, errRemoved
+	case errors.Is(p.Err, fault.OutOfRange) && p.Offset < p.Start:
+		r.pass(p, p.Start, 0)
+		return true, nil
+	case p.Err != nil:
+		return false, p.Err
+	}
+	for i := range p.Batches {
+		if more, err := r.visitBatch(p, &p.Batches[i], visit); !more {
+			return false, err
+		}
+	}
+	if p.Next <= p.Offset {
+		return true, nil
+	}
+	global, stored, err := r.globalOffset(p.Ref.number, p.Next-1) // the last records are hidden, or were removed
+	if err != nil {
+		return false, err
+	}
+	after := uint64(0)
+	if stored {
+		after = global + 1
+	}
+	r.pass(p, p.Next, after)
+	return true, nil
+}
+
+// pass moves a partition forwards to an offset, and the cursor to a global offset, unless it is further already.
+func (r *Reader) pass(p *Fetched, offset, global uint64) {
+	r.move(&p.Offset, offset)
+	r.cursor.Global, r.cursor.Sum = max(r.cursor.Global, global), max(r.cursor.Sum, r.sum)
+}
+
+func (r *Reader) visitBatch(p *Fetched, b *storage.PartitionBatch, visit Visit) (more bool, err error) {
+	first, stored, err := r.globalOffset(p.Ref.number, b.Offset)
+	if !stored { // the next fetch finds out why the batch was just removed
+		return false, err
+	}
+	defer r.caller.Meter.FreeBatch()
+	records, err := r.open(b)
+	if err != nil {
+		return false, err
+	}
+	for rec := new(batch.Record); ; {
+		if ok, err := records.Next(rec); !ok {
+			return err == nil, err
+		}
+		if rec.Offset < p.Offset {
+			continue
+		}
+		global := first + rec.Offset - b.Offset
+		unread := global >= r.cursor.Global // otherwise this node was behind the cursor at the seek
+		r.pass(p, rec.Offset+1, global+1)
+		r.pinned = true
+		if unread && !visit(p.Ref.topic, int(p.Ref.index), rec) {
+			return false, nil
+		}
+	}
+}
+
+func (r *Reader) globalOffset(number uint32, offset uint64) (global uint64, stored bool, err error) {
+	committed := r.caller.broker.committed
+	if global, stored, err = committed.GlobalOffset(number, offset); r.caller.retry(err) {
+		return committed.GlobalOffset(number, offset)
+	}
+	return global, stored, err
+}
+
+// open returns the records of a batch. The caller must call FreeBatch of the meter.
+func (r *Reader) open(b *storage.PartitionBatch) (batch.Reader, error) {
+	if err := r.caller.Meter.ReserveBatch(batch.DecompressedSize(b.Body, storage.MaxDecompressedBytes)); err != nil {
+		return batch.Reader{}, err
+	}
+	return batch.Open(b.Body, b.Offset, storage.MaxDecompressedBytes)
+}
