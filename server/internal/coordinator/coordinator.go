@@ -36,7 +36,9 @@ type Coordinator struct {
 	runner    *statelog.Runner[*txn.Machine]
 	options   Options
 	tasks     sync.WaitGroup
-	measuring sync.Mutex // held by Lags, which copies the offsets of each group
+	measuring sync.Mutex // held while the offsets of all groups are copied, one group at a time
+	history   lagHistory
+	overview  overview
 
 	// The term of the last machine, and the time of that term's first one. The runner makes one machine at a time.
 	term    uint64
@@ -47,7 +49,12 @@ type Coordinator struct {
 func New(b *broker.Broker, o Options) *Coordinator {
 	c := &Coordinator{broker: b, options: o}
 	c.runner = statelog.StartRunner(b.Limits.Stopping, b.Node, wire.OffsetsTopic, c.newMachine, b.Logger)
+	c.overview = overview{
+		list: broker.Delegate(b, "list groups", c.listGroups), describe: broker.Delegate(b, "describe group", c.describeGroup),
+		reset: broker.Delegate(b, "reset group", c.resetGroup),
+	}
 	c.tasks.Go(c.maintain)
+	c.tasks.Go(c.recordLags)
 	c.tasks.Go(c.abortOverdue)
 	return c
 }

@@ -2,15 +2,18 @@ package coordinator
 
 import (
 	"cmp"
+	"hash/maphash"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/groups"
+	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
-// The metrics and the page show maxLags pairs of a group and a topic, and maxPartitionLags partitions of each pair.
+// The metrics show maxLags pairs of a group and a topic, and maxPartitionLags partitions of each pair.
 const (
 	maxLags          = 200
 	maxPartitionLags = 16
@@ -18,18 +21,49 @@ const (
 
 // Lag says how far a consumer group has come with a topic.
 type Lag struct {
-	Group   string `json:"group"`
-	Topic   string `json:"topic"`
-	Members int    `json:"members"` // of the group
-	Lag     uint64 `json:"lag"`     // number of records that the group has not committed, in partitions with commits
+	Group   string
+	Topic   string
+	Members int    // of the group
+	Lag     uint64 // number of records that the group has not committed, in partitions with commits
 	// Partitions has the partitions with the largest lag, in descending order.
-	Partitions []PartitionLag `json:"partitions"`
+	Partitions []PartitionLag
 }
 
 // PartitionLag is the number of records in a partition that a consumer group has not committed.
 type PartitionLag struct {
-	Partition int    `json:"partition"`
+	Partition int
+	Lag       uint64
+}
+
+// GroupOffset is the offset of a consumer group in a partition.
+type GroupOffset struct {
+	Topic     string `json:"topic"`
+	Partition int32  `json:"partition"`
+	Offset    uint64 `json:"offset" doc:"The group continues there."`
+	End       uint64 `json:"end" doc:"The partition's stable end."`
 	Lag       uint64 `json:"lag"`
+}
+
+// progress returns the number of a group's members, and its offsets in the topics that the caller may describe, in no order.
+func (c *Coordinator) progress(caller *broker.Caller, group string) (members int, all []GroupOffset) {
+	offsets := peek(c, func(m *txn.Machine, _ time.Time) map[groups.Partition]groups.Offset {
+		members = m.Size(group).Members
+		return m.Offsets(group)
+	})
+	for p, o := range offsets {
+		if b, err := caller.Bounds(broker.Numbered(p.Number)); err == nil && o.Next >= 0 {
+			next := uint64(o.Next)
+			all = append(all, GroupOffset{p.Topic, p.Index, next, b.Stable, b.Stable - min(max(next, b.Start), b.Stable)})
+		}
+	}
+	return members, all
+}
+
+func totalLag(offsets []GroupOffset) (lag uint64) {
+	for _, o := range offsets {
+		lag += o.Lag
+	}
+	return lag
 }
 
 // Lags returns the largest lags, in descending order, if this node leads. They are a part of the server's state, so it checks
@@ -39,17 +73,10 @@ func (c *Coordinator) Lags() (lags []Lag) {
 	defer c.measuring.Unlock()
 	system := c.broker.System()
 	for _, d := range c.list() {
-		members := 0
-		offsets := peek(c, func(m *txn.Machine, _ time.Time) map[groups.Partition]groups.Offset {
-			members = m.Size(d.Name).Members
-			return m.Offsets(d.Name)
-		})
+		members, offsets := c.progress(&system, d.Name)
 		byTopic := map[string][]PartitionLag{}
-		for p, o := range offsets {
-			if b, err := system.Bounds(broker.Numbered(p.Number)); err == nil && o.Next >= 0 {
-				lag := b.Stable - min(max(uint64(o.Next), b.Start), b.Stable)
-				byTopic[p.Topic] = append(byTopic[p.Topic], PartitionLag{int(p.Index), lag})
-			}
+		for _, o := range offsets {
+			byTopic[o.Topic] = append(byTopic[o.Topic], PartitionLag{int(o.Partition), o.Lag})
 		}
 		for topic, each := range byTopic {
 			slices.SortFunc(each, func(a, b PartitionLag) int { return cmp.Or(cmp.Compare(b.Lag, a.Lag), a.Partition-b.Partition) })
@@ -72,4 +99,68 @@ func largest(lags []Lag) []Lag {
 		return cmp.Or(cmp.Compare(b.Lag, a.Lag), cmp.Compare(a.Group, b.Group), cmp.Compare(a.Topic, b.Topic))
 	})
 	return lags[:min(len(lags), maxLags)]
+}
+
+// The history has the lags of the maxSampled groups with the largest lag, for each sampleInterval of the last hour.
+const (
+	sampleInterval = 10 * time.Second
+	maxSamples     = int(time.Hour / sampleInterval)
+	maxSampled     = 500
+)
+
+// LagSample is the lag of a consumer group at one time.
+type LagSample struct {
+	Time int64  `json:"time" doc:"Unix time in milliseconds."`
+	Lag  uint64 `json:"lag"`
+}
+
+// lagHistory has the lags that this node has seen as the leader. It needs 3 MB at most, because it has hashes instead of names.
+type lagHistory struct {
+	mu      sync.Mutex
+	samples []lagsAt // the oldest first
+}
+
+type lagsAt struct {
+	time time.Time
+	lags []hashedLag
+}
+
+type hashedLag struct{ group, lag uint64 }
+
+var groupSeed = maphash.MakeSeed()
+
+// recordLags adds a sample to the history at each interval, until the server stops.
+func (c *Coordinator) recordLags() {
+	for limit.Sleep(c.broker.Limits.Stopping, sampleInterval) == nil {
+		sample := lagsAt{time.Now(), c.largestLags()}
+		h := &c.history
+		h.mu.Lock()
+		h.samples = append(slices.Delete(h.samples, 0, max(len(h.samples)+1-maxSamples, 0)), sample)
+		h.mu.Unlock()
+	}
+}
+
+func (c *Coordinator) largestLags() (lags []hashedLag) {
+	c.measuring.Lock()
+	defer c.measuring.Unlock()
+	system := c.broker.System()
+	for _, d := range c.list() {
+		_, offsets := c.progress(&system, d.Name)
+		lags = append(lags, hashedLag{maphash.String(groupSeed, d.Name), totalLag(offsets)})
+	}
+	slices.SortFunc(lags, func(a, b hashedLag) int { return cmp.Compare(b.lag, a.lag) })
+	return slices.Clone(lags[:min(len(lags), maxSampled)])
+}
+
+// of returns the samples of a group, the oldest first.
+func (h *lagHistory) of(group string) []LagSample {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	hash, samples := maphash.String(groupSeed, group), []LagSample{}
+	for _, s := range h.samples {
+		if i := slices.IndexFunc(s.lags, func(l hashedLag) bool { return l.group == hash }); i >= 0 {
+			samples = append(samples, LagSample{s.time.UnixMilli(), s.lags[i].lag})
+		}
+	}
+	return samples
 }

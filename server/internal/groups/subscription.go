@@ -23,6 +23,24 @@ func (m *member) visitTopics(protocol string, visit func(topic []byte)) bool {
 	return b.Ok() && topics >= 0
 }
 
+// Assigned calls visit with the partitions that the leader of a group has assigned to a member. It visits none unless the members are
+// consumers, and stops at malformed bytes.
+func (d *Description) Assigned(m *Member, visit func(topic []byte, partition int32)) {
+	if d.Type != consumerType {
+		return
+	}
+	b := kbin.Reader{Src: m.Assignment}
+	b.Int16() // the version; all begin like version 0
+	for range b.ArrayLen() {
+		topic := b.Span(int(b.Int16()))
+		for range b.ArrayLen() {
+			if partition := b.Int32(); b.Ok() {
+				visit(topic, partition)
+			}
+		}
+	}
+}
+
 // sameTopics reports whether two members subscribe to the same topics, in any order. It is true unless both are consumers with
 // well-formed metadata. It compares sums of hashes, because sets could need much more memory than the members have paid for.
 func (g *group) sameTopics(a, b *member) bool {
