@@ -215,8 +215,8 @@ func (in *instance) serve() {
 	protocols := []conn.Protocol{in.peerProtocol()}
 	if !o.HTTP.Off {
 		in.web = web.New(web.Options{
-			Broker: in.broker, Groups: in.groups, Hosts: o.HTTP.Hosts, Metrics: m.metrics, Pprof: o.HTTP.Pprof,
-			SentBytes: func() uint64 { return in.conns.Stats().SentBytes },
+			Broker: in.broker, Groups: in.groups, Metrics: m.metrics, SentBytes: func() uint64 { return in.conns.Stats().SentBytes },
+			Hosts: o.HTTP.Hosts, Origins: o.HTTP.Origins, ReadOnly: o.HTTP.ReadOnly, Pprof: o.HTTP.Pprof,
 		})
 		protocols = append(protocols, in.web.Protocol())
 	}

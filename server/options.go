@@ -70,6 +70,10 @@ type HTTPOptions struct {
 	Off bool
 	// Hosts are names under which browsers reach this server, besides IP addresses, localhost and the hosts of [Addresses].
 	Hosts []string
+	// Origins are the web pages that may use the API, such as "https://app.example". Default: none.
+	Origins []string
+	// ReadOnly refuses all changes over HTTP, so also those of the console.
+	ReadOnly bool
 	// Pprof adds Go's profiles.
 	Pprof bool
 }
@@ -119,7 +123,7 @@ type MemberOptions struct {
 	Storage storage.Options
 	// Server configures the sessions.
 	Server Options
-	// HTTP configures the page, the metrics and the health checks, which the listeners also serve.
+	// HTTP configures the API, the console, the metrics and the health checks, which the listeners also serve.
 	HTTP HTTPOptions
 
 	test testHooks
@@ -285,7 +289,7 @@ const (
 	// reservedFiles is the number of file descriptors that accepted connections never get. The log needs up to 64 for segments that are
 	// not sealed, 32 to map others, and a few to clean and repair. The rest is for connections to other nodes.
 	reservedFiles = 150
-	// otherConnections is the room for HTTP, other nodes, and connections that wait for their refusal.
+	// otherConnections is the room for health checks, other nodes, and connections that wait for their refusal.
 	otherConnections = 350
 )
 

@@ -9,6 +9,7 @@ import (
 	"math"
 	"net"
 	"os"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -38,7 +39,7 @@ type config struct {
 	addressFlags
 	setupFlags
 	sync, compression   string
-	tlsMode             string
+	tlsMode, console    string
 	protocols           []string
 	autoCreate          bool
 	logFormat, logLevel string
@@ -108,6 +109,8 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.BoolVar(&c.autoCreate, "auto-create-topics", true, "create topics when Kafka clients first use them")
 	f.IntVar(&c.member.Server.DefaultPartitions, "default-partitions", 1, "`number` of partitions of a new topic if the Kafka client names none")
 	f.StringSliceVar(&c.member.HTTP.Hosts, "http-host", nil, "`name` under which browsers reach this server, besides its IP addresses")
+	f.StringSliceVar(&c.member.HTTP.Origins, "http-origin", nil, "`origin` of a web page that may use the HTTP API, such as https://app.example")
+	f.StringVar(&c.console, "console", "read-write", "`mode` of the console and the HTTP API: read-write, or read-only")
 	f.BoolVar(&c.member.HTTP.Pprof, "pprof", false, "serve Go's profiles at /debug/pprof/")
 	f.StringVar(&c.member.SecretFile, "cluster-secret-file", "", "`file` with the secret that the nodes of the cluster share")
 	f.StringVar(&c.member.TLS.CertFile, "tls-cert", "", "`file` with this server's certificate; turns TLS on")
@@ -248,7 +251,7 @@ func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) err
 	c.readTLS(check, flags)
 	check(slices.Contains(c.protocols, "zue") && !slices.ContainsFunc(c.protocols, func(p string) bool { return !slices.Contains([]string{"zue", "http", "kafka"}, p) }),
 		"protocols", "must be zue, and optionally http and kafka, separated by commas")
-	c.member.HTTP.Off = !slices.Contains(c.protocols, "http")
+	c.readHTTP(check)
 	c.member.Server.NoKafka, c.member.Server.NoAutoCreate = !slices.Contains(c.protocols, "kafka"), !c.autoCreate
 	check(c.join != 0 || !flags.Changed("join"), "join", "must be a number from 1 to %d", core.MaxNodeID)
 	check(c.join <= core.MaxNodeID, "join", "must be a number from 1 to %d", core.MaxNodeID)
@@ -349,6 +352,18 @@ func (c *config) readTLS(check checker, flags *pflag.FlagSet) {
 	o.CertFile, o.KeyFile, o.CAFile = program.FromCaller(o.CertFile), program.FromCaller(o.KeyFile), program.FromCaller(o.CAFile)
 	o.Optional = c.tlsMode == "optional"
 }
+
+// readHTTP checks the flags for HTTP.
+func (c *config) readHTTP(check checker) {
+	o := &c.member.HTTP
+	o.Off, o.ReadOnly = !slices.Contains(c.protocols, "http"), c.console == "read-only"
+	check(o.ReadOnly || c.console == "read-write", "console", "must be read-write or read-only")
+	check(!slices.ContainsFunc(o.Origins, func(origin string) bool { return !originPattern.MatchString(origin) }), "http-origin",
+		"must be a scheme and a host in lower case, without a path, such as https://app.example or http://localhost:3000")
+}
+
+// originPattern matches what browsers send as the origin of a page.
+var originPattern = regexp.MustCompile(`^https?://([a-z0-9._-]+|\[[0-9a-f:]+\])(:[0-9]+)?$`)
 
 // isNodeCertificate reports whether files have a certificate with which a server can connect to other nodes.
 func isNodeCertificate(certFile, keyFile string) bool {

@@ -57,6 +57,7 @@ type Conn struct {
 	answers answerQueue
 
 	external bool
+	extra    bool // see Extra
 
 	guest         context.Context // nil unless the connection is a guest; ends when its time is up
 	guestRequests int             // since it became a guest
@@ -71,11 +72,11 @@ func newConn(s *Server, socket net.Conn) *Conn {
 	return c
 }
 
-// run finds the protocol of a new connection, and passes the connection to it. extra says that the server is at its limit.
-func (c *Conn) run(extra bool) {
-	p, err := c.choose(extra)
+// run finds the protocol of a new connection, and passes the connection to it.
+func (c *Conn) run() {
+	p, err := c.choose()
 	switch {
-	case extra && (err != nil || !p.Unlimited):
+	case c.extra && (err != nil || !p.Unlimited):
 		c.refuseConnection(p)
 		c.Close()
 	case errors.Is(err, fault.TLSRequired):
@@ -93,14 +94,14 @@ func (c *Conn) run(extra bool) {
 
 // choose reads the first bytes, runs a TLS handshake if the client starts one, and returns the protocol. With an error, it
 // returns the most likely one.
-func (c *Conn) choose(extra bool) (*Protocol, error) {
+func (c *Conn) choose() (*Protocol, error) {
 	protocols := c.server.Protocols
 	last := &protocols[len(protocols)-1]
 	config, required := c.server.Keys.Accepting()
-	err := c.readStart(extra)
+	err := c.readStart()
 	if err == nil && config != nil && c.startsTLS() {
 		if err = c.handshake(config); err == nil {
-			err = c.readStart(extra)
+			err = c.readStart()
 		}
 	}
 	if err != nil {
@@ -118,11 +119,11 @@ func (c *Conn) choose(extra bool) (*Protocol, error) {
 }
 
 // readStart reads the bytes for [Protocol.Starts]. An extra connection has a deadline already.
-func (c *Conn) readStart(extra bool) error {
+func (c *Conn) readStart() error {
 	if err := c.peek(1); err != nil {
 		return err
 	}
-	if !extra {
+	if !c.extra {
 		_ = c.SetReadDeadline(time.Now().Add(c.server.Limits.Timeouts.Frame)) // if it fails, so does Read
 		defer c.stream.SetReadDeadline(time.Time{})
 	}
@@ -176,14 +177,20 @@ func (c *Conn) handshake(config *tls.Config) error {
 
 // refuseConnection tells the client that there are too many connections, without waiting for it, and closes the socket.
 func (c *Conn) refuseConnection(p *Protocol) {
+	refusal := p.Refusal(c.RefuseExtra())
+	// The send buffer of a new connection is empty, so the write does not block.
+	if _, required := c.server.Keys.Accepting(); (c.Encrypted() || !required) && c.stream.SetWriteDeadline(time.Now().Add(time.Second)) == nil {
+		_, _ = c.stream.Write(refusal)
+	}
+	_ = c.stream.Close()
+}
+
+// RefuseExtra counts and logs that the server has no room for the connection, and returns the fault for its client.
+func (c *Conn) RefuseExtra() error {
 	limits := c.server.Limits
 	limits.Reached.Connections.Add()
 	c.Warn("connection refused: too many connections", "max_connections", limits.Plan.Connections)
-	// The send buffer of a new connection is empty, so the write does not block.
-	if _, required := c.server.Keys.Accepting(); (c.Encrypted() || !required) && c.stream.SetWriteDeadline(time.Now().Add(time.Second)) == nil {
-		_, _ = c.stream.Write(p.Refusal(fault.New(fault.Overloaded, "this server has its maximum of %d connections: retry later", limits.Plan.Connections)))
-	}
-	_ = c.stream.Close()
+	return fault.New(fault.Overloaded, "this server has its maximum of %d connections: retry later", limits.Plan.Connections)
 }
 
 // Read implements io.Reader. While the server stops, it fails when the client pauses: see [Conn.Stopped].
@@ -248,6 +255,10 @@ func (c *Conn) Encrypted() bool { return c.stream != c.socket }
 // External reports whether the client has come through the external listener, and so needs the external addresses of the nodes. Any
 // goroutine may call it.
 func (c *Conn) External() bool { return c.external }
+
+// Extra reports whether the server had its maximum of connections when it accepted this one: see [Protocol.Unlimited]. Its read
+// deadline is set.
+func (c *Conn) Extra() bool { return c.extra }
 
 // LocalAddr returns the address at which the client has reached the server.
 func (c *Conn) LocalAddr() net.Addr { return c.socket.LocalAddr() }
@@ -314,9 +325,9 @@ func (c *Conn) leave() {
 	c.server.forget(c)
 }
 
-// Detach passes the connection to HTTP or to the protocol between nodes. The caller must read from in, and close stream. From then on,
+// Detach passes the connection to the protocol between nodes. The caller must read from in, and close stream. From then on,
 // the connection has no deadline, does not count as a client, and stays open at Shutdown. It is still a guest until
-// [Server.Admit] or a login. The methods for logins continue to work.
+// [Server.Admit].
 func (c *Conn) Detach() (stream net.Conn, in io.Reader) {
 	c.leave()
 	_ = c.stream.SetDeadline(time.Time{}) // if it fails, so does the next read

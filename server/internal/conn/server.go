@@ -181,7 +181,8 @@ func (s *Server) open(socket net.Conn, from Listener) {
 	c := newConn(s, socket)
 	c.external = len(s.listeners) > 1 && from == s.listeners[1]
 	excess := s.count() - s.Limits.Plan.Connections
-	if excess >= extraConnections || s.takesReserve(socket) || excess >= 0 && socket.SetReadDeadline(time.Now().Add(extraTime)) != nil {
+	c.extra = excess >= 0
+	if excess >= extraConnections || s.takesReserve(socket) || c.extra && socket.SetReadDeadline(time.Now().Add(extraTime)) != nil {
 		c.refuseConnection(&s.Protocols[len(s.Protocols)-1])
 		return
 	}
@@ -192,7 +193,7 @@ func (s *Server) open(socket net.Conn, from Listener) {
 	s.running.Add(1)
 	s.conns[c] = struct{}{}
 	s.mu.Unlock()
-	go c.run(excess >= 0)
+	go c.run()
 }
 
 // takesReserve reports whether a socket has one of the descriptors that connections must leave free.

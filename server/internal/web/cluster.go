@@ -1,6 +1,7 @@
 package web
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -9,88 +10,111 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
 
 	"github.com/zue-log/zue/internal/health"
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/server/internal/coordinator"
 )
 
 const (
-	// nodeTimeout limits how long the page waits for another node.
+	// nodeTimeout limits how long a request waits for another node.
 	nodeTimeout = time.Second
 	// maxNodeBytes bounds the answer of another node.
 	maxNodeBytes = 4 << 20
+	// Approximate memory, in bytes, for a status and for a sample in an answer.
+	statusMemory = 16 << 10
+	sampleMemory = 300
 )
 
 // node is the state of a node, as it tells the others.
 type node struct {
-	Node    uint16 `json:"node"`
-	Address string `json:"address,omitempty"`
-	// Error is why the node does not answer. Then the following fields are empty.
-	Error   string            `json:"error,omitempty"`
-	Status  *wire.Status      `json:"status,omitempty"`
-	Samples []sample          `json:"samples,omitempty"`
-	Groups  []coordinator.Lag `json:"groups,omitempty"`
+	Node    uint16       `json:"node"`
+	Address string       `json:"address,omitempty"`
+	Error   string       `json:"error,omitempty" doc:"Why the node does not answer. Then it has no status and no samples."`
+	Status  *wire.Status `json:"status,omitempty"`
+	Samples []sample     `json:"samples,omitempty" doc:"The appends that it has acknowledged in each 10 s of the last hour."`
 }
 
 // cluster is the state of all nodes.
 type cluster struct {
-	Now      int64    `json:"now"` // Unix time in milliseconds
+	Now      int64    `json:"now" doc:"Unix time in milliseconds."`
+	User     string   `json:"user" doc:"The user of this request. Empty if the server has no users."`
+	ReadOnly bool     `json:"read_only" doc:"This node refuses all changes over HTTP."`
+	Refusing string   `json:"refusing" doc:"Why appends are refused, or empty."`
 	Nodes    []node   `json:"nodes"`
-	Warnings []string `json:"warnings,omitempty"`
+	Warnings []string `json:"warnings"`
 }
 
-// since returns the time after which the client wants samples.
-func since(r *http.Request) int64 {
-	ms, _ := strconv.ParseInt(r.FormValue("since"), 10, 64) // without it, all samples
+// sinceOf returns the time after which another node wants samples.
+func sinceOf(r *http.Request) int64 {
+	ms, _ := strconv.ParseInt(r.URL.Query().Get("since"), 10, 64) // without it, all samples
 	return ms
 }
 
 // status returns the status of this node, with the addresses at which the client of a request reaches the nodes.
-func status(r *http.Request) (wire.Status, error) {
-	st, err := callerOf(r).Status()
-	if err == nil && connOf(r).External() {
+func status(x *session) (wire.Status, error) {
+	st, err := x.caller.Status()
+	if err == nil && x.External() {
 		st.Cluster.UseExternal()
 	}
 	return st, err
 }
 
-// node returns the state of this node, with the samples that a request wants.
-func (s *Server) node(r *http.Request) (node, error) {
-	st, err := status(r)
+// node returns the state of this node, with the samples after a time.
+func (s *Server) node(x *session, since int64) (node, error) {
+	st, err := status(x)
 	if err != nil {
 		return node{}, err
 	}
-	return node{Node: st.Cluster.Node, Address: st.Cluster.Address, Status: &st, Samples: s.history.after(since(r)), Groups: s.o.Groups.Lags()}, nil
+	return node{Node: st.Cluster.Node, Address: st.Cluster.Address, Status: &st, Samples: s.history.after(since)}, nil
 }
 
-// cluster asks all nodes for their states, at the same time.
-func (s *Server) cluster(r *http.Request) (any, error) {
-	own, err := s.node(r)
+type clusterQuery struct {
+	Since int64 `query:"since" doc:"Only samples after this Unix time in milliseconds."`
+}
+
+func (s *Server) describeCluster(x *session, q *clusterQuery) (c cluster, err error) {
+	err = s.inTurn(x, func() (err error) {
+		c.Nodes, err = s.nodes(x, q.Since)
+		return err
+	})
+	if err != nil {
+		return c, err
+	}
+	c.Now, c.User, c.ReadOnly = time.Now().UnixMilli(), x.Identity.Name, s.o.ReadOnly
+	c.judge()
+	for _, n := range c.Nodes {
+		err = cmp.Or(err, x.Meter.Take(statusMemory+len(n.Samples)*sampleMemory))
+	}
+	return c, err
+}
+
+// nodes asks all nodes for their states, at the same time.
+func (s *Server) nodes(x *session, since int64) ([]node, error) {
+	own, err := s.node(x, since)
 	if err != nil {
 		return nil, err
 	}
-	c := cluster{Now: time.Now().UnixMilli(), Nodes: []node{own}}
+	all := []node{own}
 	for _, n := range own.Status.Cluster.Nodes {
 		if n.Node != own.Node {
-			c.Nodes = append(c.Nodes, node{Node: n.Node, Address: n.Address})
+			all = append(all, node{Node: n.Node, Address: n.Address})
 		}
 	}
 	var tasks sync.WaitGroup
-	for i := 1; i < len(c.Nodes); i++ {
-		tasks.Go(func() { s.ask(r.Context(), &c.Nodes[i], since(r)) })
+	for i := 1; i < len(all); i++ {
+		tasks.Go(func() { s.ask(x.ctx, &all[i], since) })
 	}
 	tasks.Wait()
-	slices.SortFunc(c.Nodes, func(a, b node) int { return int(a.Node) - int(b.Node) })
-	c.warn()
-	return c, nil
+	slices.SortFunc(all, func(a, b node) int { return int(a.Node) - int(b.Node) })
+	return all, nil
 }
 
-// warn collects the urgent problems, the problems of transactions, and the nodes that lag.
-func (c *cluster) warn() {
+// judge says whether appends are refused. It also collects the urgent problems, the problems of transactions, and the nodes that lag.
+func (c *cluster) judge() {
 	nodes := make([]health.Node, len(c.Nodes))
 	for i, n := range c.Nodes {
 		nodes[i] = health.Node{ID: n.Node, Status: n.Status}
@@ -99,18 +123,41 @@ func (c *cluster) warn() {
 		}
 	}
 	all := health.NewCluster(nodes)
+	c.Refusing, c.Warnings = refusal(&all), []string{}
 	urgent := slices.DeleteFunc(all.Problems(), func(p health.Problem) bool { return !p.Urgent })
 	for _, p := range slices.Concat(urgent, all.Transactions(), all.Lagging()) {
 		c.Warnings = append(c.Warnings, p.Text)
 	}
 }
 
+// refusal returns why a cluster refuses appends, or "". A leader that is only too busy to answer HTTP is no reason.
+func refusal(c *health.Cluster) string {
+	if c.Leader == nil {
+		follows := func(n health.Node) bool {
+			return n.Status != nil && slices.ContainsFunc(n.Status.Cluster.Nodes, func(s wire.NodeStatus) bool {
+				return s.Node == n.Status.Cluster.Leader && s.Connected
+			})
+		}
+		if slices.ContainsFunc(c.Nodes, follows) {
+			return ""
+		}
+		return c.Unready()
+	}
+	for _, r := range c.Leader.Refusals {
+		if cause, refused := strings.CutPrefix(r.Problem, "appends are refused ("); refused {
+			cause, _, _ = strings.Cut(cause, "): ")
+			return cause
+		}
+	}
+	return c.Unready()
+}
+
 // ask gets the state of another node.
 func (s *Server) ask(ctx context.Context, n *node, since int64) {
 	address := n.Address
-	err := s.get(ctx, fmt.Sprintf("http://%s/node.json?since=%d", s.o.Broker.Cluster.Reach(n.Node), since), n)
+	err := s.get(ctx, fmt.Sprintf("http://%s%s?since=%d", s.o.Broker.Cluster.Reach(n.Node), nodePath, since), n)
 	if system, ok := errors.AsType[syscall.Errno](err); ok {
-		err = system // without the address, which the page shows
+		err = system // without the address, which the console shows
 	}
 	if err != nil {
 		*n = node{Node: n.Node, Error: err.Error()}

@@ -1,77 +1,113 @@
 package web
 
 import (
-	"context"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 
-	"github.com/zue-log/zue/server/internal/auth"
-	"github.com/zue-log/zue/server/internal/broker"
-	"github.com/zue-log/zue/server/internal/conn"
 	"github.com/zue-log/zue/server/internal/fault"
 )
 
-// The keys of a request's context.
-type (
-	connKey   struct{}
-	callerKey struct{}
-)
-
-func connOf(r *http.Request) *conn.Conn { return r.Context().Value(connKey{}).(*httpConn).client }
-
-// callerOf returns the caller of a request that has passed withLogin.
-func callerOf(r *http.Request) *broker.Caller { return r.Context().Value(callerKey{}).(*broker.Caller) }
-
-// withLogin passes a request to next if it is a health check, or its login succeeds.
-func (s *Server) withLogin(next http.Handler, w http.ResponseWriter, r *http.Request) {
-	if r.URL.Path == "/livez" || r.URL.Path == "/readyz" {
-		w.Header().Set("Connection", "close") // or its time without a login might end during the next check
-		next.ServeHTTP(w, r)
-		return
-	}
-	caller, err := s.login(connOf(r), r)
-	if err == nil && strings.HasPrefix(r.URL.Path, "/debug/") {
-		err = caller.CheckAdministrator()
-	}
-	if err != nil {
-		w.Header().Set("WWW-Authenticate", `Basic realm="Zue", charset="UTF-8"`)
-		w.Header().Set("Connection", "close")
-		refuse(w, err)
-		return
-	}
-	defer caller.Meter.Close()
-	next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), callerKey{}, &caller)))
-}
-
-// login returns the caller of a request. Each request logs in by itself, because a proxy may send the requests of several users
-// on one connection.
-func (s *Server) login(c *conn.Conn, r *http.Request) (broker.Caller, error) {
-	b, origin := s.o.Broker, c.Origin().String()
+// logIn sets the caller of a request. A proxy may send the requests of several users on one connection. So the connection keeps
+// its login only while its requests have the same header Authorization.
+func (x *session) logIn() error {
+	b, r := x.server.o.Broker, x.request
+	header := r.Header.Get("Authorization")
 	if !b.Users.LoginRequired() { // a node that has not caught up shows its status, but no records
-		caller := b.As(new(auth.Identity), b.Limits.NewMeter(origin))
+		x.caller = b.As(&x.Identity, x.Meter)
 		if !b.Users.LoginRequired() {
-			return caller, nil
+			return nil
 		}
 	}
-	c.Restrict()
-	if r.URL.Path == "/node.json" && b.Keys.IsNodeToken(r.Header.Get("Authorization")) {
-		c.Admit()
-		return b.As(nil, b.Limits.NewMeter(origin)), nil
+	if x.Identity.Name != "" && header == x.authorization {
+		if x.caller = b.As(&x.Identity, x.Meter); x.caller.Err == nil {
+			return nil
+		}
 	}
-	if address, ok := c.RemoteAddr().(*net.TCPAddr); !c.Encrypted() && (!ok || !address.IP.IsLoopback()) {
-		return broker.Caller{}, fault.New(fault.TLSRequired, "a login over HTTP needs TLS, because it sends the password: give the server a certificate, and use https")
+	x.LogOut()
+	x.Restrict()
+	if r.URL.Path == nodePath && b.Keys.IsNodeToken(header) {
+		x.Admit()
+		x.caller, x.out.last = b.As(nil, x.Meter), true
+		return nil
 	}
-	var err error
-	if name, password, given := r.BasicAuth(); given {
-		err = c.LoginPlain(name, password)
-	} else {
-		err = c.LoginCertificate()
+	if err := x.prove(header); err != nil {
+		return err
 	}
-	if err != nil {
-		return broker.Caller{}, err
+	x.authorization, x.caller = strings.Clone(header), b.As(&x.Identity, x.Meter)
+	return x.caller.Err
+}
+
+// maxAuthorization is the length, in bytes, of the longest header Authorization. A connection keeps it without paying.
+const maxAuthorization = 2 << 10
+
+// prove logs in with the header Authorization or, without that, with the client's certificate.
+func (x *session) prove(header string) error {
+	if address, ok := x.RemoteAddr().(*net.TCPAddr); !x.Encrypted() && (!ok || !address.IP.IsLoopback()) {
+		return fault.New(fault.TLSRequired, "a login over HTTP needs TLS, because it sends the password or token: give the server a certificate, and use https")
 	}
-	defer c.LogOut()
-	caller := b.As(new(c.Identity), b.Limits.NewMeter(c.Identity.Name))
-	return caller, caller.Err
+	scheme, token, _ := strings.Cut(header, " ")
+	switch name, password, basic := x.request.BasicAuth(); {
+	case header == "":
+		return x.LoginCertificate()
+	case len(header) > maxAuthorization:
+	case basic:
+		return x.LoginPlain(name, password)
+	case strings.EqualFold(scheme, "Bearer"):
+		return x.LoginToken(strings.TrimSpace(token))
+	}
+	return fault.New(fault.Unauthenticated, `the header Authorization must be "Basic" with a name and a password, or "Bearer" with a token`)
+}
+
+// checkOrigin refuses a request that another web page may have sent, unless its origin is listed: see the package comment.
+func (x *session) checkOrigin() error {
+	r, o := x.request, &x.server.o
+	if host := hostName(r.Host); !x.server.known(host) {
+		return fault.New(fault.ClusterForbidden, "this server does not know that it is called %q: use its IP address, or start it with --http-host %s", host, host)
+	}
+	origin, site := r.Header.Get("Origin"), r.Header.Get("Sec-Fetch-Site")
+	if slices.Contains(o.Origins, origin) && strings.HasPrefix(r.URL.Path, apiPrefix) {
+		x.out.header.Set("Access-Control-Allow-Origin", origin)
+		x.out.header.Set("Access-Control-Allow-Credentials", "true")
+		x.out.header.Set("Vary", "Origin")
+		return nil
+	}
+	own := origin == "" || origin == "http://"+r.Host || origin == "https://"+r.Host
+	follows := r.Header.Get("Sec-Fetch-Mode") == "navigate" && !x.changes() // a link
+	if !own || (site == "cross-site" || site == "same-site") && !follows {
+		return fault.New(fault.ClusterForbidden, "another web page may not use this server, unless --http-origin lists it")
+	}
+	return nil
+}
+
+// answerPreflight answers the question of a browser whether a listed origin may send a request, and reports whether it was one.
+// The question has no login.
+func (x *session) answerPreflight() bool {
+	h := x.out.header
+	if x.request.Method != http.MethodOptions || h.Get("Access-Control-Allow-Origin") == "" {
+		return false
+	}
+	h.Set("Access-Control-Allow-Methods", "GET, POST, PATCH, DELETE")
+	h.Set("Access-Control-Allow-Headers", "Authorization, Content-Type, Last-Event-ID")
+	h.Set("Access-Control-Max-Age", "600")
+	x.out.WriteHeader(http.StatusNoContent)
+	return true
+}
+
+// hostName returns a Host without its port and brackets.
+func hostName(host string) string {
+	if name, _, err := net.SplitHostPort(host); err == nil {
+		host = name
+	}
+	return strings.ToLower(strings.Trim(host, "[]"))
+}
+
+func (s *Server) known(host string) bool {
+	if net.ParseIP(host) != nil || host == "localhost" || strings.HasSuffix(host, ".localhost") {
+		return true
+	}
+	is := func(name string) bool { return host != "" && strings.EqualFold(name, host) }
+	own := s.o.Broker.Cluster.Own()
+	return is(hostName(own.Address)) || is(hostName(own.External)) || slices.ContainsFunc(s.o.Hosts, is)
 }

@@ -18,7 +18,7 @@ import (
 // metricTopics is the number of topics with metrics of their own: the busiest ones.
 const metricTopics = 100
 
-// Metrics count what a server does, for Prometheus and for the charts of the page. The methods may be called
+// Metrics count what a server does, for Prometheus and for the charts of the console. The methods may be called
 // concurrently. They take about 20 ns, and allocate nothing.
 type Metrics struct {
 	registry *prometheus.Registry
@@ -28,6 +28,8 @@ type Metrics struct {
 	bytes    prometheus.Counter
 	leaders  prometheus.Counter
 	votes    prometheus.Counter
+	answers  *prometheus.CounterVec
+	streams  prometheus.Gauge
 }
 
 // latencies are the upper bounds of the buckets of durations, in seconds: from 50 µs to 13 s.
@@ -49,8 +51,11 @@ func NewMetrics(version string) *Metrics {
 		bytes:    counter("zue_appended_bytes_total", "Size of the batches that this server has acknowledged as the leader."),
 		leaders:  counter("zue_leader_changes_total", "How often this node has seen another leader."),
 		votes:    counter("zue_elections_total", "Elections that this node has started."),
+		answers:  prometheus.NewCounterVec(prometheus.CounterOpts{Name: "zue_http_answers_total", Help: "Answers to HTTP requests, by their status."}, []string{"code"}),
+		streams:  prometheus.NewGauge(prometheus.GaugeOpts{Name: "zue_http_streams", Help: "HTTP clients that follow topics."}),
 	}
-	m.registry.MustRegister(m.appends, m.syncs, m.records, m.bytes, m.leaders, m.votes,
+	m.answers.WithLabelValues("200") // so that the metric exists from the start
+	m.registry.MustRegister(m.appends, m.syncs, m.records, m.bytes, m.leaders, m.votes, m.answers, m.streams,
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Name: "zue_build_info", Help: "Always 1. The labels have the version, and the commit if it is known.", ConstLabels: prometheus.Labels{"version": version, "commit": program.Commit()},
@@ -73,6 +78,8 @@ func (m *Metrics) LeaderChanged() { m.leaders.Inc() }
 
 // Campaigned counts an election that this node has started.
 func (m *Metrics) Campaigned() { m.votes.Inc() }
+
+func (m *Metrics) answered(status int) { m.answers.WithLabelValues(strconv.Itoa(status)).Inc() }
 
 // state is the state of a server at a scrape.
 type state struct {
@@ -104,7 +111,7 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	total := func(name, help string, value float64) {
 		out <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, nil), prometheus.CounterValue, value)
 	}
-	total("zue_failed_logins_total", "Logins with a wrong name or password.", float64(s.Security.FailedLogins))
+	total("zue_failed_logins_total", "Logins with a wrong name, password or token.", float64(s.Security.FailedLogins))
 	gauge("zue_guest_connections", "Connections before their TLS handshake or login.", float64(s.Security.Guests))
 	gauge("zue_certificate_expiry_timestamp_seconds", "Unix time at which the certificate expires; 0 without TLS.", float64(s.Security.CertificateExpires))
 	gauge("zue_log_first_offset", "Global offset of the oldest record.", float64(s.FirstOffset))
@@ -136,7 +143,7 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	gauge("zue_group_memory_limit_bytes", "Limit of the memory for members. One user gets three quarters of it.", float64(s.limits.Plan.Members))
 	gauge("zue_offset_memory_bytes", "Memory for committed offsets, on the leader.", float64(s.offsets))
 	gauge("zue_offset_memory_limit_bytes", "Limit of the memory for offsets. One user gets three quarters of it.", float64(s.limits.Plan.Offsets))
-	gauge("zue_fetch_session_memory_bytes", "Memory for the fetch sessions of Kafka's clients.", float64(s.limits.Sessions.Taken()))
+	gauge("zue_fetch_session_memory_bytes", "Memory for the fetch sessions of Kafka's clients, and for waiting HTTP reads.", float64(s.limits.Sessions.Taken()))
 	gauge("zue_fetch_session_memory_limit_bytes", "Limit of the memory for fetch sessions.", float64(s.limits.Plan.Sessions))
 	gauge("zue_transactional_ids", "Transactional ids, on the leader.", float64(s.Transactions.IDs))
 	gauge("zue_open_transactions", "Open transactions, on the leader.", float64(s.Transactions.Open))

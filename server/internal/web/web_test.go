@@ -1,7 +1,6 @@
 package web
 
 import (
-	"bytes"
 	"fmt"
 	"io"
 	"net/http"
@@ -31,7 +30,7 @@ func TestWarnings(t *testing.T) {
 	} {
 		st.Role = wire.RoleLeader
 		c := cluster{Nodes: []node{{Node: 1, Status: &st}, {Node: 2, Status: &wire.Status{Cluster: &wire.ClusterStatus{}}}}}
-		c.warn()
+		c.judge()
 		require.Len(t, c.Warnings, 1, want)
 		require.Contains(t, c.Warnings[0], want)
 	}
@@ -125,11 +124,4 @@ func TestHealth(t *testing.T) {
 	require.Equal(t, "200 ok\n", get("/", disk))
 	require.Equal(t, "200 [+] disk: ok\nok\n", get("/?verbose", disk))
 	require.Equal(t, "503 [+] disk: ok\n[-] leader: unexpected EOF\nfailed\n", get("/", disk, broker.Check{Name: "leader", Err: io.ErrUnexpectedEOF}))
-}
-
-// The page needs little memory for large records.
-func TestShowCutsRecords(t *testing.T) {
-	text, _ := show(make([]byte, 1<<20))
-	_, binary := show(bytes.Repeat([]byte{0xff}, 1<<20))
-	require.Less(t, len(*text)+cap(binary), 8<<10)
 }

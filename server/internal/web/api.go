@@ -1,0 +1,202 @@
+package web
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/url"
+	"reflect"
+	"strings"
+	"sync"
+
+	"github.com/danielgtaylor/huma/v2"
+	"github.com/danielgtaylor/huma/v2/adapters/humago"
+
+	"github.com/zue-log/zue/server/internal/fault"
+)
+
+const (
+	jsonType = "application/json"
+	// maxChangeBytes is the length of the longest body, except for appends.
+	maxChangeBytes = 64 << 10
+	// maxViolations is the number of violations of the schema that a problem names.
+	maxViolations = 3
+)
+
+// addAPI adds the operations under /v1, and their description.
+func (s *Server) addAPI() {
+	api := humago.New(s.routes, huma.Config{
+		OpenAPI: describeAPI(), Formats: map[string]huma.Format{jsonType: huma.DefaultJSONFormat, "json": huma.DefaultJSONFormat},
+		RejectUnknownQueryParameters: true, Transformers: []huma.Transformer{keepViolations},
+	})
+	addAppends(api)
+	addReads(api)
+	addTopics(api)
+	addGroups(api)
+	handle(api, "GET /v1/users", "listUsers", "List all users for an administrator, and otherwise the own user", listUsers)
+	handle(api, "GET /v1/cluster", "describeCluster", "Describe the state of all nodes", s.describeCluster)
+
+	description := sync.OnceValue(func() []byte {
+		completeDescription(api.OpenAPI())
+		b, _ := json.Marshal(api.OpenAPI()) // a test reads it
+		return b
+	})
+	s.routes.HandleFunc("GET /v1/openapi.json", func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", jsonType)
+		_, _ = w.Write(description()) // see response
+	})
+}
+
+// describeAPI returns a description without operations.
+func describeAPI() *huma.OpenAPI {
+	return &huma.OpenAPI{
+		Info: &huma.Info{Title: "Zue", Version: "1", Description: "Each node answers all requests. A server without users needs no login."},
+		Components: &huma.Components{
+			Schemas:         huma.NewMapRegistry("#/components/schemas/", huma.DefaultSchemaNamer),
+			SecuritySchemes: map[string]*huma.SecurityScheme{"password": {Type: "http", Scheme: "basic"}, "token": {Type: "http", Scheme: "bearer"}},
+		},
+		Security: []map[string][]string{{"password": {}}, {"token": {}}, {}},
+	}
+}
+
+// completeDescription replaces huma's errors by problems.
+func completeDescription(d *huma.OpenAPI) {
+	failure := &huma.Response{Description: "A problem (RFC 9457)", Content: map[string]*huma.MediaType{"application/problem+json": {Schema: schemaOf[problem](d)}}}
+	for _, p := range d.Paths {
+		for _, op := range []*huma.Operation{p.Get, p.Post, p.Patch, p.Delete} {
+			if op != nil {
+				op.Responses["default"] = failure
+			}
+		}
+	}
+	delete(d.Components.Schemas.Map(), "ErrorModel")
+	delete(d.Components.Schemas.Map(), "ErrorDetail")
+}
+
+// schemaOf returns a reference to the schema of a type.
+func schemaOf[T any](d *huma.OpenAPI) *huma.Schema {
+	return d.Components.Schemas.Schema(reflect.TypeFor[T](), true, "")
+}
+
+// keepViolations turns huma's answer to an invalid request into the failure of its session. Changing huma.NewError instead would affect
+// the other users of huma in a program with zuetest.
+func keepViolations(ctx huma.Context, _ string, answer any) (any, error) {
+	refusal, ok := answer.(*huma.ErrorModel)
+	if !ok {
+		return answer, nil
+	}
+	kind, texts := fault.InvalidRequest, []string{}
+	if refusal.Status == http.StatusRequestEntityTooLarge {
+		kind = fault.TooLarge
+	}
+	for _, e := range refusal.Errors[:min(len(refusal.Errors), maxViolations)] {
+		texts = append(texts, fmt.Sprintf("%s: %s", e.Location, e.Message))
+	}
+	if len(texts) == 0 {
+		texts = append(texts, refusal.Detail)
+	}
+	sessionOf(ctx.Context()).failure = fault.New(kind, "%s", strings.Join(texts, "; "))
+	return nil, nil
+}
+
+// withBody is the output of an operation that answers with JSON.
+type withBody[T any] struct{ Body T }
+
+// handle adds an operation that answers with JSON. route is its method and path. The tags of In and Out describe it to huma.
+func handle[In, Out any](api huma.API, route, id, summary string, answer func(*session, *In) (Out, error)) *huma.Operation {
+	return register(api, route, id, summary, 0, func(x *session, in *In) (*withBody[Out], error) {
+		out, err := answer(x, in)
+		return &withBody[Out]{out}, err
+	})
+}
+
+// handleChange adds an operation that answers with a status, and no body.
+func handleChange[In any](api huma.API, route, id, summary string, status int, change func(*session, *In) error) {
+	register(api, route, id, summary, status, func(x *session, in *In) (*struct{}, error) {
+		if err := x.checkWritable(); err != nil {
+			return nil, err
+		}
+		return nil, change(x, in)
+	})
+}
+
+// register adds an operation, and returns its description.
+func register[In, Out any](api huma.API, route, id, summary string, status int, answer func(*session, *In) (*Out, error)) *huma.Operation {
+	method, path, _ := strings.Cut(route, " ")
+	op := huma.Operation{
+		Method: method, Path: path, OperationID: id, Summary: summary, DefaultStatus: status, MaxBodyBytes: maxChangeBytes,
+		Middlewares: huma.Middlewares{prepare},
+	}
+	var described *huma.Operation
+	api.OpenAPI().OnAddOperation = []huma.AddOpFunc{func(_ *huma.OpenAPI, op *huma.Operation) { described = op }}
+	huma.Register(api, op, func(ctx context.Context, in *In) (*Out, error) {
+		x := sessionOf(ctx)
+		out, err := answer(x, in)
+		if err != nil {
+			x.failure, out = err, nil
+		}
+		return out, nil
+	})
+	return described
+}
+
+// prepare adds rules to huma's. A body is JSON whatever its type, because curl -d sends another one. A parameter must have one value,
+// because an empty one is often a variable that a script has failed to set.
+func prepare(ctx huma.Context, next func(huma.Context)) {
+	x := sessionOf(ctx.Context())
+	delete(x.request.Header, "Content-Type")
+	if x.request.URL.RawQuery == "" {
+		next(ctx)
+		return
+	}
+	if x.failure = checkQuery(x.request.URL.RawQuery); x.failure == nil {
+		next(ctx)
+	}
+}
+
+func checkQuery(raw string) error {
+	query, err := url.ParseQuery(raw)
+	if err != nil {
+		return fault.New(fault.InvalidRequest, "query: %w", err)
+	}
+	for name, values := range query {
+		if len(values) > 1 || values[0] == "" && name != "search" {
+			return fault.New(fault.InvalidRequest, "query.%s: must have one value", name)
+		}
+	}
+	return nil
+}
+
+// checkWritable returns a fault if the server refuses all changes.
+func (x *session) checkWritable() error {
+	if x.server.o.ReadOnly {
+		return fault.New(fault.ClusterForbidden, "this server allows no changes over HTTP, because it runs with --console read-only")
+	}
+	return nil
+}
+
+// optional is a parameter that may be missing.
+type optional[T any] struct {
+	value T
+	set   bool
+}
+
+// Schema implements huma.SchemaProvider.
+func (*optional[T]) Schema(r huma.Registry) *huma.Schema {
+	return huma.SchemaFromType(r, reflect.TypeFor[T]())
+}
+
+// Receiver implements huma.ParamWrapper.
+func (o *optional[T]) Receiver() reflect.Value { return reflect.ValueOf(&o.value).Elem() }
+
+// OnParamSet implements huma.ParamReactor.
+func (o *optional[T]) OnParamSet(set bool, _ any) { o.set = set }
+
+// Listing has the parameters of a list, besides its order. It is exported for huma.
+type Listing struct {
+	Search     string `query:"search" maxLength:"1024" doc:"Only names that contain this text, in any case."`
+	Descending bool   `query:"descending"`
+	Skip       int    `query:"skip" minimum:"0" maximum:"1000000"`
+	Limit      int    `query:"limit" minimum:"1" maximum:"1000" default:"100"`
+}

@@ -1,0 +1,231 @@
+package web
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/zue-log/zue/internal/partitioner"
+	"github.com/zue-log/zue/internal/recordtext"
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+type (
+	newRecord recordtext.Object
+
+	newRecords struct {
+		Records []newRecord `json:"records" minItems:"1" nullable:"false"`
+	}
+
+	newAppends struct {
+		Appends []newAppend `json:"appends" minItems:"1" nullable:"false"`
+	}
+
+	newAppend struct {
+		Topic          string      `json:"topic" pattern:"^[a-zA-Z0-9._-]{1,249}$"`
+		Partition      *uint16     `json:"partition,omitempty" nullable:"true" doc:"Of all records. By default, each record has its own."`
+		ExpectedOffset *uint64     `json:"expected_offset,omitempty" nullable:"true" doc:"The partition must end here. If the topic has several, partition is required."`
+		Records        []newRecord `json:"records" minItems:"1" nullable:"false"`
+	}
+
+	appended struct {
+		Offsets []recordPlace `json:"offsets" doc:"For each record, in the order of the request."`
+	}
+
+	recordPlace struct {
+		Topic     string `json:"topic,omitempty" doc:"Only from /v1/append."`
+		Partition int32  `json:"partition"`
+		Offset    uint64 `json:"offset"`
+	}
+)
+
+// TopicPath is the parameter of the paths of one topic. It is exported for huma.
+type TopicPath struct {
+	Topic string `path:"topic" pattern:"^[a-zA-Z0-9._-]{1,249}$" example:"default"`
+}
+
+// addAppends adds the operations that append. They decode their bodies themselves, because huma would do that twice.
+func addAppends(api huma.API) {
+	describeBody[newRecords](api, handle(api, "POST /v1/topics/{topic}/records", "appendRecords", "Append records to a topic, all or none", appendRecords))
+	describeBody[newAppends](api, handle(api, "POST /v1/append", "append", "Append to several topics, all or none, if partitions end where expected", appendAll))
+}
+
+func describeBody[T any](api huma.API, op *huma.Operation) {
+	op.RequestBody = &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{jsonType: {Schema: schemaOf[T](api.OpenAPI())}}}
+}
+
+func appendRecords(x *session, in *TopicPath) (appended, error) {
+	var body newRecords
+	if err := recordtext.Decode(x.body, &body); err != nil {
+		return appended{}, fault.New(fault.InvalidRequest, "body: %w", err)
+	}
+	offsets, err := x.append([]newAppend{{Topic: in.Topic, Records: body.Records}})
+	for i := range offsets {
+		offsets[i].Topic = ""
+	}
+	return appended{offsets}, err
+}
+
+func appendAll(x *session, _ *struct{}) (appended, error) {
+	var body newAppends
+	if err := recordtext.Decode(x.body, &body); err != nil {
+		return appended{}, fault.New(fault.InvalidRequest, "body: %w", err)
+	}
+	if len(body.Appends) == 0 {
+		return appended{}, fault.New(fault.InvalidRequest, `body: "appends" must have an element`)
+	}
+	offsets, err := x.append(body.Appends)
+	return appended{offsets}, err
+}
+
+// entry collects the records of a request, in one batch for each partition.
+type entry struct {
+	batches []broker.Batch
+	records [][]batch.Record // of each batch
+	batchOf map[uint32]int   // by the number of the partition
+	places  []slot           // for each record
+}
+
+// slot is the place of a record in an [entry].
+type slot struct{ batch, index int }
+
+// append appends all records or none, and returns their places.
+func (x *session) append(appends []newAppend) ([]recordPlace, error) {
+	if err := x.checkWritable(); err != nil {
+		return nil, err
+	}
+	e, now := entry{batchOf: map[uint32]int{}}, time.Now().UnixMilli()
+	for i := range appends {
+		if err := e.add(&x.caller, &appends[i], now); err != nil {
+			return nil, err
+		}
+	}
+	if err := e.encode(); err != nil {
+		return nil, err
+	}
+	if err := x.caller.AppendAndWait(e.batches); err == fault.NotAtEnd {
+		return nil, e.unexpectedEnds()
+	} else if err != nil {
+		return nil, err
+	}
+	places := make([]recordPlace, len(e.places))
+	for i, p := range e.places {
+		b := &e.batches[p.batch]
+		places[i] = recordPlace{b.To.Topic(), b.To.Index(), b.First + uint64(p.index)}
+	}
+	return places, nil
+}
+
+// add adds the records and the condition of an append.
+func (e *entry) add(c *broker.Caller, a *newAppend, now int64) error {
+	if len(a.Records) == 0 || broker.CheckName(a.Topic) != nil {
+		return fault.New(fault.InvalidRequest, `append to %.250q: needs the name of a topic, and "records" with an element`, a.Topic)
+	}
+	if err := c.CheckTopic(wire.RightWrite, a.Topic); err != nil {
+		return err
+	}
+	t, err := findTopic(c, a.Topic)
+	if err != nil {
+		return err
+	}
+	if a.ExpectedOffset != nil {
+		if err := e.expect(t, a); err != nil {
+			return err
+		}
+	}
+	keyless := rand.IntN(len(t.Partitions))
+	for i := range a.Records {
+		r, err := (*recordtext.Object)(&a.Records[i]).Record(now)
+		switch {
+		case err != nil:
+			return fault.New(fault.InvalidRequest, "record %d for %s: %w", i+1, a.Topic, err)
+		case a.Partition != nil:
+			r.Partition = int(*a.Partition)
+		case r.Partition != recordtext.NoPartition:
+		case r.Key != nil:
+			r.Partition = partitioner.Of(r.Key, len(t.Partitions))
+		default:
+			r.Partition = keyless
+		}
+		at, err := e.batchFor(t, r.Partition)
+		if err != nil {
+			return err
+		}
+		e.places = append(e.places, slot{at, len(e.records[at])})
+		e.records[at] = append(e.records[at], r.Record)
+	}
+	return nil
+}
+
+// expect adds the condition of an append, and sets its partition.
+func (e *entry) expect(t broker.Topic, a *newAppend) error {
+	if a.Partition == nil && len(t.Partitions) > 1 {
+		return fault.New(fault.InvalidPartitions, `"expected_offset" needs "partition", because %s has %d partitions`, t.Name, len(t.Partitions))
+	}
+	if a.Partition == nil {
+		a.Partition = new(uint16)
+	}
+	at, err := e.batchFor(t, int(*a.Partition))
+	if err != nil {
+		return err
+	}
+	if len(e.records[at]) > 0 {
+		return fault.New(fault.InvalidPartitions, `only the first append to partition %d of %s can have "expected_offset"`, *a.Partition, t.Name)
+	}
+	e.batches[at].Conditional, e.batches[at].EndOffset = true, *a.ExpectedOffset
+	return nil
+}
+
+// batchFor returns the position of a partition's batch, and adds one if necessary.
+func (e *entry) batchFor(t broker.Topic, partition int) (int, error) {
+	if partition >= len(t.Partitions) {
+		return 0, fault.New(fault.UnknownTopic, "partition %d: %s has only the partitions 0 to %d", partition, t.Name, len(t.Partitions)-1)
+	}
+	if at, ok := e.batchOf[t.Partitions[partition]]; ok {
+		return at, nil
+	}
+	if len(e.batches) == wire.MaxAppendBatches {
+		return 0, fault.New(fault.TooLarge, "a request can append to at most %d partitions", wire.MaxAppendBatches)
+	}
+	e.batchOf[t.Partitions[partition]] = len(e.batches)
+	e.batches, e.records = append(e.batches, broker.Batch{To: t.Partition(partition)}), append(e.records, nil)
+	return len(e.batches) - 1, nil
+}
+
+// encode fills in the bodies of the batches. The records have their timestamps already, and 0 is one of them.
+func (e *entry) encode() error {
+	total := 0
+	for i, records := range e.records {
+		size := batch.Size(records, 0)
+		total += size
+		if total > wire.MaxBatchBody {
+			return fault.New(fault.TooLarge, "the records of a request can have at most %d bytes in the log", wire.MaxBatchBody)
+		}
+		b := &e.batches[i]
+		b.Body = batch.Append(make([]byte, 0, size), records, 0)
+		b.Checksum = batch.Checksum(b.Body)
+	}
+	return nil
+}
+
+// unexpectedEnds returns the error after a condition has failed.
+func (e *entry) unexpectedEnds() error {
+	var ends []partitionEnd
+	detail := "a partition had another end"
+	for i := range e.batches {
+		b := &e.batches[i]
+		if !b.Conditional {
+			continue
+		}
+		ends = append(ends, partitionEnd{b.To.Topic(), b.To.Index(), b.EndOffset, b.End})
+		if b.End != b.EndOffset {
+			detail = fmt.Sprintf("partition %d of %s ends at offset %d, not at %d", b.To.Index(), b.To.Topic(), b.End, b.EndOffset)
+		}
+	}
+	return &endsError{fault.New(fault.NotAtEnd, "%s; nothing was appended", detail), ends}
+}

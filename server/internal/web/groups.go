@@ -1,0 +1,88 @@
+package web
+
+import (
+	"math"
+	"strconv"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/zue-log/zue/server/internal/coordinator"
+	"github.com/zue-log/zue/server/internal/fault"
+)
+
+func addGroups(api huma.API) {
+	handle(api, "GET /v1/groups", "listGroups", "List the consumer groups that the user may describe", listGroups)
+	handle(api, "GET /v1/groups/{group}", "describeGroup", "Describe a consumer group", describeGroup)
+	handle(api, "POST /v1/groups/{group}/reset", "resetGroup", "Let a group without members continue at another place", resetGroup)
+}
+
+type groupQuery struct {
+	Listing
+	Sort  string `query:"sort" enum:"name,members,lag" default:"name"`
+	Topic string `query:"topic" pattern:"^[a-zA-Z0-9._-]{1,249}$" doc:"Only groups with offsets in this topic, and their lag in it."`
+}
+
+func listGroups(x *session, q *groupQuery) (coordinator.GroupList, error) {
+	return x.server.o.Groups.Groups(&x.caller, coordinator.GroupQuery{
+		Search: q.Search, Topic: q.Topic, Sort: q.Sort, Descending: q.Descending, Skip: q.Skip, Limit: q.Limit,
+	})
+}
+
+// GroupPath is the parameter of the paths of one group. It is exported for huma.
+type GroupPath struct {
+	Group string `path:"group" minLength:"1" maxLength:"1024"`
+}
+
+func describeGroup(x *session, in *GroupPath) (coordinator.Group, error) {
+	return x.server.o.Groups.Group(&x.caller, in.Group)
+}
+
+type reset struct {
+	To     resetTarget `json:"to"`
+	Topic  string      `json:"topic,omitempty" pattern:"^[a-zA-Z0-9._-]{1,249}$" doc:"By default, all topics in which the group has offsets."`
+	DryRun bool        `json:"dry_run,omitempty" doc:"Only show the changes."`
+}
+
+// resetTarget is the place at which a group continues.
+type resetTarget string
+
+// Schema implements huma.SchemaProvider.
+func (resetTarget) Schema(huma.Registry) *huma.Schema {
+	return &huma.Schema{
+		Description: "start, end, an offset in digits, or a time. Partitions that lack the offset stop at their start or end.",
+		AnyOf:       []*huma.Schema{{Type: huma.TypeString, Pattern: "^(start|end|[0-9]{1,18})$"}, {Type: huma.TypeString, Format: "date-time"}},
+	}
+}
+
+type resetOfGroup struct {
+	GroupPath
+	Body reset
+}
+
+type resetOffsets struct {
+	Offsets []coordinator.ResetOffset `json:"offsets"`
+}
+
+func resetGroup(x *session, in *resetOfGroup) (out resetOffsets, err error) {
+	r := coordinator.Reset{Group: in.Group, Topic: in.Body.Topic, DryRun: in.Body.DryRun}
+	if err := x.checkWritable(); err != nil && !r.DryRun {
+		return out, err
+	}
+	to := string(in.Body.To)
+	offset, notOffset := strconv.ParseUint(to, 10, 64)
+	at, notTime := time.Parse(time.RFC3339, to)
+	switch {
+	case to == "start":
+	case to == "end":
+		r.Offset = math.MaxUint64
+	case notOffset == nil:
+		r.Offset = offset
+	case notTime == nil:
+		r.Time = new(max(at.UnixMilli(), 0))
+	default:
+		return out, fault.New(fault.InvalidRequest, "body.to: %w", notTime)
+	}
+	out.Offsets, err = x.server.o.Groups.Reset(&x.caller, r)
+	return out, err
+}

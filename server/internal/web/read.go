@@ -1,0 +1,276 @@
+package web
+
+import (
+	"encoding/base64"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/zue-log/zue/internal/recordtext"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+const (
+	streamType = "text/event-stream"
+	// workTime is the time after which a read ends with the records that it has found.
+	workTime = time.Second
+	// maxPageBytes is the length of keys, values and headers at which a read ends.
+	maxPageBytes = 16 << 20
+	// pollTime is the longest time that a waiting read takes to notice new partitions, a lost right, or that its client has gone.
+	pollTime = 5 * time.Second
+	// keepAliveTime is the time after which a stream without records sends its cursor, so that proxies keep it open.
+	keepAliveTime = 10 * time.Second
+	// freeWhileWaiting is the memory, in bytes, that a waiting read may keep without paying.
+	freeWhileWaiting = 4 << 10
+)
+
+// Selection has the parameters of a read. It is exported for huma.
+type Selection struct {
+	Partition   optional[uint16]    `query:"partition" doc:"Only this partition. By default, all are read in the order of the log."`
+	LastEventID string              `header:"Last-Event-ID" pattern:"^[A-Za-z0-9_-]{27}$" doc:"Like cursor. The first of Last-Event-ID, cursor, offset, since and from that is given says where the read begins."`
+	Cursor      string              `query:"cursor" pattern:"^[A-Za-z0-9_-]{27}$" patternDescription:"a cursor of an earlier answer" doc:"From an earlier read of the same topics and partition, on any node."`
+	Offset      optional[int64]     `query:"offset" minimum:"0" doc:"Unless it is 0, it needs partition if there are several."`
+	Since       optional[time.Time] `query:"since" doc:"The first record with at least this timestamp."`
+	From        string              `query:"from" enum:"start,end" doc:"The default is start, or end with order=newest."`
+	Order       string              `query:"order" enum:"oldest,newest" default:"oldest" doc:"newest reads backwards. A stream always reads forwards."`
+	Limit       int                 `query:"limit" minimum:"1" maximum:"10000" default:"100" doc:"An answer also ends after 16 MiB, or a second of work. A stream has no limit."`
+	Wait        string              `query:"wait" pattern:"^[0-9]{1,6}([.][0-9]{1,3})?(ms|s|m)?$" patternDescription:"seconds, or a duration such as 500ms" doc:"How long to wait for the first record, such as 30 or 500ms. At most a minute counts."`
+	Search      string              `query:"search" maxLength:"1024" doc:"Only records whose key, value or headers contain this text. The case of ASCII letters does not matter."`
+	Cut         optional[uint16]    `query:"cut" doc:"Shortens keys, values and headers to this many bytes, and to 20 headers."`
+}
+
+// recordPage is the answer to a read. It only describes it, because the records are written as they are read.
+type recordPage struct {
+	Records   []record `json:"records" nullable:"false"`
+	Cursor    string   `json:"cursor" doc:"Where the read has ended."`
+	Began     string   `json:"began" doc:"The cursor at which it began."`
+	Scanned   int      `json:"scanned" doc:"The number of records that it has looked at."`
+	Remaining uint64   `json:"remaining" doc:"The number of offsets that are left in its direction."`
+}
+
+func addReads(api huma.API) {
+	type oneTopic struct {
+		TopicPath
+		Selection
+	}
+	type someTopics struct {
+		Topics string `query:"topics" required:"true" pattern:"^[a-zA-Z0-9._-]{1,249}(,[a-zA-Z0-9._-]{1,249})*$" patternDescription:"names with commas" example:"default"`
+		Selection
+	}
+	for _, op := range []*huma.Operation{
+		register(api, "GET /v1/topics/{topic}/records", "readTopic", "Read or follow a topic", 200, func(x *session, in *oneTopic) (*struct{}, error) {
+			return nil, x.read([]string{in.Topic}, &in.Selection)
+		}),
+		register(api, "GET /v1/records", "readTopics", "Read or follow topics in the order of the log", 200, func(x *session, in *someTopics) (*struct{}, error) {
+			return nil, x.read(strings.Split(in.Topics, ","), &in.Selection)
+		}),
+	} {
+		op.Responses["200"].Content = map[string]*huma.MediaType{
+			jsonType: {Schema: schemaOf[recordPage](api.OpenAPI())},
+			streamType: {Schema: &huma.Schema{Description: "With this type in the header Accept: an event for each record, with a cursor as its id. " +
+				`After a failure, the last event has the type "problem".`}},
+		}
+	}
+}
+
+// read is a request for records.
+type read struct {
+	*session
+	*Selection
+	reader     *broker.Reader
+	search     *search
+	headMemory int
+
+	scanned, found, bytes int
+}
+
+// read answers with a page of records, or follows the topics.
+func (x *session) read(topics []string, s *Selection) (err error) {
+	r := &read{session: x, Selection: s, search: newSearch(s.Search), headMemory: x.Meter.Taken()}
+	partition := broker.AllPartitions
+	if s.Partition.set {
+		partition = int(s.Partition.value)
+	}
+	if r.reader, err = x.caller.NewReader(topics, partition); err != nil {
+		return err
+	}
+	stream := strings.Contains(x.request.Header.Get("Accept"), streamType) && !x.out.headOnly
+	backward := s.Order == "newest"
+	if err := r.seek(backward); err != nil {
+		return err
+	}
+	if stream {
+		return r.follow()
+	}
+	return r.page(backward)
+}
+
+func (r *read) seek(backward bool) error {
+	switch {
+	case r.LastEventID != "":
+		return r.reader.SeekCursor(parseCursor(r.LastEventID))
+	case r.Cursor != "":
+		return r.reader.SeekCursor(parseCursor(r.Cursor))
+	case r.Offset.set:
+		return r.reader.SeekOffset(uint64(r.Offset.value))
+	case r.Since.set:
+		return r.reader.SeekTime(max(r.Since.value.UnixMilli(), 0))
+	case r.From == "end" || r.From == "" && backward:
+		return r.reader.SeekEnd()
+	}
+	return r.reader.SeekStart()
+}
+
+// appendCursor appends the text of a cursor: see server/HTTP.md.
+func appendCursor(dst []byte, c broker.Cursor) []byte {
+	var b [20]byte
+	binary.BigEndian.PutUint64(b[0:], c.Global)
+	binary.BigEndian.PutUint64(b[8:], c.Sum)
+	binary.BigEndian.PutUint32(b[16:], c.Check)
+	return base64.RawURLEncoding.AppendEncode(dst, b[:])
+}
+
+// parseCursor parses a text that matches the pattern of cursors.
+func parseCursor(text string) broker.Cursor {
+	var b [20]byte
+	_, _ = base64.RawURLEncoding.Decode(b[:], []byte(text))
+	return broker.Cursor{Global: binary.BigEndian.Uint64(b[0:]), Sum: binary.BigEndian.Uint64(b[8:]), Check: binary.BigEndian.Uint32(b[16:])}
+}
+
+// page answers with the next records. After the first record, a failure only ends the page: the next request gets it.
+func (r *read) page(backward bool) (err error) {
+	w, began := &r.out, r.reader.Cursor()
+	w.header.Set("Content-Type", jsonType)
+	visit := r.visitor(func(dst []byte) []byte {
+		if r.found == 1 {
+			return append(dst, `{"records":[`...)
+		}
+		return append(dst, ",\n"...)
+	}, "")
+	limited := func(topic string, partition int, rec *batch.Record) bool {
+		return visit(topic, partition, rec) && !r.full()
+	}
+	if backward {
+		err = r.reader.Backward(time.Now().Add(workTime), limited)
+	} else {
+		err = r.fill(limited)
+	}
+	if r.found == 0 && err != nil {
+		return err
+	}
+	if r.found == 0 {
+		w.body = append(w.buffer(), `{"records":[`...)
+	}
+	before, remaining := r.reader.Remaining()
+	if backward {
+		remaining = before
+	}
+	w.body = fmt.Appendf(w.buffer(), `],"cursor":"%s","began":"%s","scanned":%d,"remaining":%d}`+"\n",
+		appendCursor(nil, r.reader.Cursor()), appendCursor(nil, began), r.scanned, remaining)
+	return nil
+}
+
+func (r *read) full() bool { return r.found == r.Limit || r.bytes >= maxPageBytes }
+
+// fill reads forwards until the page is full or at the end, or the time is up. It waits only for the first record.
+func (r *read) fill(visit broker.Visit) error {
+	began, patience := time.Now(), parseWait(r.Wait)
+	for workBy := began.Add(workTime); ; {
+		wait := time.Duration(0)
+		if r.found == 0 {
+			wait = max(patience-time.Since(began), 0)
+		}
+		moved, err := r.forward(wait, visit)
+		waits := r.found == 0 && time.Since(began) < patience && !r.ended()
+		if err != nil || r.full() || !waits && (!moved || time.Now().After(workBy)) {
+			return err
+		}
+	}
+}
+
+// parseWait parses a text that is empty, or matches the pattern of the parameter wait.
+func parseWait(text string) time.Duration {
+	d, err := time.ParseDuration(text)
+	if err != nil {
+		d, _ = time.ParseDuration(text + "s")
+	}
+	return min(d, time.Minute)
+}
+
+var errManyWaiting = fault.New(fault.Overloaded, "this client has too many waiting reads, or they have too many partitions: close some, or raise --max-memory")
+
+// forward visits the next records. A wait gives back the memory of the request, so the read pays for what it keeps like a fetch session.
+func (r *read) forward(wait time.Duration, visit broker.Visit) (moved bool, err error) {
+	if wait > 0 && !r.Meter.HoldSession(max(r.headMemory+r.reader.Memory()-freeWhileWaiting, 0)) {
+		return false, errManyWaiting
+	}
+	if r.scanned > 0 {
+		r.Meter.TakeTurn()
+	}
+	return r.reader.Forward(min(wait, pollTime), visit)
+}
+
+// ended reports whether the client has gone, or the server stops.
+func (r *read) ended() bool {
+	return r.WriteError() != nil || r.Limits().Stopping.Err() != nil || r.Meter.Gone()
+}
+
+// follow sends records as server-sent events, until the client has gone or a read fails. Only the first read can fail with a status.
+func (r *read) follow() error {
+	w := &r.out
+	w.header.Set("Content-Type", streamType)
+	w.header.Set("X-Accel-Buffering", "no") // for nginx
+	w.last = true
+	appendID := func(dst []byte) []byte { return append(appendCursor(append(dst, "id: "...), r.reader.Cursor()), '\n') }
+	visit := r.visitor(func(dst []byte) []byte { return append(appendID(dst), "data: "...) }, "\n\n")
+	if _, err := r.forward(time.Nanosecond, visit); err != nil && r.found == 0 && !errors.Is(err, fault.NotLeader) {
+		return err
+	}
+	streams := r.server.o.Metrics.streams
+	streams.Inc()
+	defer streams.Dec()
+	w.body = append(w.buffer(), "retry: 1000\n"...)
+	for sent := (time.Time{}); !r.ended(); {
+		if time.Since(sent) >= keepAliveTime { // an event without data only sets the id for the next connection
+			w.body, sent = append(appendID(w.buffer()), '\n'), time.Now()
+		}
+		if _, err := r.forward(pollTime, visit); err != nil {
+			text, _ := json.Marshal(problemOf(err, false)) // the type cannot fail
+			w.body = fmt.Appendf(w.buffer(), "event: problem\ndata: %s\n\n", text)
+			break
+		}
+	}
+	return nil
+}
+
+// visitor returns a function that writes each record that the search finds, between what prefix appends and suffix.
+func (r *read) visitor(prefix func([]byte) []byte, suffix string) broker.Visit {
+	w := &r.out
+	spill := w.spill
+	return func(topic string, partition int, stored *batch.Record) bool {
+		r.scanned++
+		if !r.search.finds(stored) {
+			return true
+		}
+		r.found++
+		rec := recordtext.Record{Record: *stored, Topic: topic, Partition: partition}
+		if r.Cut.set {
+			rec.Record = cut(stored, int(r.Cut.value))
+		}
+		out := recordtext.AppendMembers(append(prefix(w.buffer()), '{'), &rec, spill)
+		if whole := sizeOf(stored); sizeOf(&rec.Record) < whole || len(rec.Headers) < len(stored.Headers) {
+			out = strconv.AppendInt(append(out, `,"size":`...), int64(whole), 10)
+		}
+		w.body = append(append(out, '}'), suffix...)
+		r.bytes += sizeOf(&rec.Record)
+		return r.WriteError() == nil
+	}
+}

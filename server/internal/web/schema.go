@@ -1,0 +1,70 @@
+package web
+
+import "github.com/danielgtaylor/huma/v2"
+
+// The JSON of records is written and read by package recordtext, so it has no Go types from which huma could derive its schemas.
+
+const base64Pattern = `^(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?$`
+
+// recordSchema returns the schema of a record without the members that say where it is. The key may be missing.
+func recordSchema() *huma.Schema {
+	header := pairSchema()
+	header.AnyOf = []*huma.Schema{hasText("key"), hasText("key_base64")}
+	s := pairSchema()
+	s.Properties["headers"] = &huma.Schema{Type: huma.TypeArray, Nullable: true, Items: header}
+	s.Properties["timestamp"] = &huma.Schema{
+		Description: "RFC 3339, or milliseconds since 1970. null: none. The default of a new record is now.",
+		AnyOf:       []*huma.Schema{{Type: huma.TypeString, Format: "date-time"}, {Type: huma.TypeInteger, Format: "int64"}, {Type: "null"}},
+	}
+	return s
+}
+
+// pairSchema returns the schema of a key and a value. Each is text or base64.
+func pairSchema() *huma.Schema {
+	s := &huma.Schema{Type: huma.TypeObject, AdditionalProperties: false, Properties: map[string]*huma.Schema{}}
+	for _, name := range []string{"key", "value"} {
+		s.Properties[name] = &huma.Schema{Type: huma.TypeString, Nullable: true}
+		s.Properties[name+"_base64"] = &huma.Schema{
+			Type: huma.TypeString, Nullable: true, Pattern: base64Pattern, Description: "Instead of " + name + ", for bytes that are not UTF-8.",
+		}
+	}
+	s.Properties["value"].Description = "null is a tombstone."
+	s.OneOf = []*huma.Schema{{Required: []string{"value"}}, hasText("value_base64")}
+	s.Not = &huma.Schema{AllOf: []*huma.Schema{hasText("key"), hasText("key_base64")}}
+	return s
+}
+
+// hasText returns the schema of objects in which a member is a string.
+func hasText(member string) *huma.Schema {
+	return &huma.Schema{Required: []string{member}, Properties: map[string]*huma.Schema{member: {Type: huma.TypeString}}}
+}
+
+// Schema implements huma.SchemaProvider.
+func (*newRecord) Schema(r huma.Registry) *huma.Schema {
+	s := recordSchema()
+	s.Properties["partition"] = &huma.Schema{
+		Type: huma.TypeInteger, Nullable: true, Minimum: new(0.0), Maximum: new(65535.0),
+		Description: "By default, the key chooses it as in Kafka's Java client. All records of a request that have no key share one.",
+	}
+	s.Properties["topic"], s.Properties["offset"] = &huma.Schema{Description: "Ignored."}, &huma.Schema{Description: "Ignored."}
+	return named(r, "NewRecord", s)
+}
+
+// record stands for a record in an answer.
+type record struct{}
+
+// Schema implements huma.SchemaProvider.
+func (*record) Schema(r huma.Registry) *huma.Schema {
+	s := recordSchema()
+	s.Properties["topic"] = &huma.Schema{Type: huma.TypeString}
+	s.Properties["partition"], s.Properties["offset"] = &huma.Schema{Type: huma.TypeInteger}, &huma.Schema{Type: huma.TypeInteger, Format: "int64"}
+	s.Properties["size"] = &huma.Schema{Type: huma.TypeInteger, Description: "Only if cut has shortened the record: the bytes of its key, value and headers."}
+	s.Required = []string{"topic", "partition", "offset", "timestamp", "headers"}
+	return named(r, "Record", s)
+}
+
+// named adds a schema to the registry, and returns a reference to it.
+func named(r huma.Registry, name string, s *huma.Schema) *huma.Schema {
+	r.Map()[name] = s
+	return &huma.Schema{Ref: "#/components/schemas/" + name}
+}

@@ -1,0 +1,236 @@
+package web
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/conn"
+	"github.com/zue-log/zue/server/internal/fault"
+)
+
+const (
+	// idleTimeout limits the wait for the next request, and headTimeout that for the rest of its line and headers.
+	idleTimeout = time.Minute
+	headTimeout = 5 * time.Second
+	// Lengths in bytes: of a connection's input buffer, and the maximum of a request's line and headers, and of its body.
+	inputBytes   = 2 << 10
+	maxHeadBytes = 16 << 10
+	maxBodyBytes = 16 << 20
+	// The memory for a head is headFactor times its length, and headerMemory bytes for each line.
+	headFactor   = 3
+	headerMemory = 100
+	// The memory for a body, its decoded form and its answer is bodyFactor times its length, and elementMemory bytes for each
+	// element of an array or object.
+	bodyFactor    = 5
+	elementMemory = 400
+)
+
+var (
+	errLongHead = fault.New(fault.TooLarge, "the URL and the headers of a request can have at most %d bytes", maxHeadBytes)
+	errLongBody = fault.New(fault.TooLarge, "the body of a request can have at most %d bytes", maxBodyBytes)
+)
+
+// session answers the requests of one connection, one at a time.
+type session struct {
+	*conn.Conn
+	server        *Server
+	ctx           context.Context // of all requests; see sessionOf
+	in            *bufio.Reader   // reads from the session
+	authorization string          // the header with which the connection has logged in
+
+	// The remaining fields are for the current request.
+	phase     phase
+	headBy    time.Time
+	headBytes int // may include the beginning of the body
+	request   *http.Request
+	body      []byte
+	caller    broker.Caller
+	out       response
+	failure   error // replaces the answer by a problem, unless that has begun
+}
+
+// phase is the part of a request that a session reads.
+type phase int
+
+const (
+	idle phase = iota
+	inHead
+	inBody
+)
+
+type sessionKey struct{}
+
+// sessionOf returns the session of a request's context.
+func sessionOf(ctx context.Context) *session { return ctx.Value(sessionKey{}).(*session) }
+
+// serve answers requests until the client or an answer ends the connection.
+func (s *Server) serve(c *conn.Conn) {
+	defer c.CloseAfterPanic()
+	x := &session{Conn: c, server: s, out: response{conn: c, header: http.Header{}}}
+	x.ctx, x.in = context.WithValue(c.Limits().Stopping, sessionKey{}, x), bufio.NewReaderSize(x, inputBytes)
+	c.Meter.BeforeWait = x.out.pause
+	for x.next() {
+	}
+	c.Close()
+}
+
+// next answers a request, and reports whether the connection stays open.
+func (x *session) next() bool {
+	x.phase, x.headBytes = idle, 0
+	if _, err := x.in.Peek(1); err != nil {
+		x.Lost(err)
+		return false
+	}
+	x.Meter.TakeTurn()
+	x.failure = x.readHead()
+	x.out.begin(x.request)
+	if x.failure == nil {
+		x.server.answer(x)
+	}
+	if x.failure != nil {
+		x.refuse(x.failure)
+	}
+	x.out.last = x.out.last || x.Guest() || x.Extra() || x.Limits().Stopping.Err() != nil
+	err := x.out.end()
+	x.server.o.Metrics.answered(x.out.status)
+	x.request, x.body, x.caller = nil, nil, broker.Caller{}
+	x.Meter.FreeRequest()
+	x.Meter.HoldSession(0)
+	if err != nil {
+		x.Lost(err)
+		return false
+	}
+	if x.out.last {
+		x.Linger()
+	}
+	return !x.out.last
+}
+
+// Read implements io.Reader. It sets the deadline of the phase, and pays for a head.
+func (x *session) Read(b []byte) (int, error) {
+	deadline := x.headBy
+	switch x.phase {
+	case idle:
+		deadline = time.Now().Add(idleTimeout)
+	case inBody:
+		deadline = time.Now().Add(x.Limits().Timeouts.Frame)
+	}
+	if !x.Extra() {
+		_ = x.SetReadDeadline(deadline) // if it fails, so does Read
+	}
+	n, err := x.Conn.Read(b)
+	if x.phase == inHead && err == nil {
+		err = x.payForHead(b[:n])
+	}
+	if err != nil {
+		return 0, err
+	}
+	return n, nil
+}
+
+func (x *session) payForHead(b []byte) error {
+	b, _, _ = bytes.Cut(b, []byte("\r\n\r\n"))
+	x.headBytes += len(b)
+	if x.headBytes > maxHeadBytes {
+		return errLongHead
+	}
+	return x.Meter.Take(headFactor*len(b) + headerMemory*bytes.Count(b, []byte("\n")))
+}
+
+// readHead reads the line and the headers of a request, and sets x.request unless it fails.
+func (x *session) readHead() error {
+	x.phase, x.headBy = inHead, time.Now().Add(headTimeout)
+	buffered, _ := x.in.Peek(x.in.Buffered())
+	if err := x.payForHead(buffered); err != nil {
+		return err
+	}
+	r, err := http.ReadRequest(x.in)
+	x.phase = inBody
+	if err != nil {
+		return unreadable(err)
+	}
+	if r.ProtoMajor != 1 {
+		return fault.New(fault.InvalidRequest, "%s: this server speaks HTTP/1.1", r.Proto)
+	}
+	for name := range r.Header {
+		if strings.Contains(name, " ") { // a proxy may read "Content-Length :" in another way
+			return fault.New(fault.InvalidRequest, "header %.100q: its name has a space", name)
+		}
+	}
+	x.request = r.WithContext(x.ctx)
+	return nil
+}
+
+// unreadable returns the fault for an error while a request was read.
+func unreadable(err error) error {
+	if f, ok := errors.AsType[*fault.Error](err); ok {
+		return f
+	}
+	return fault.New(fault.InvalidRequest, "read the request: %w", err)
+}
+
+// readBody reads the whole body. It pays for the bytes as they arrive, and then for decoding them.
+func (x *session) readBody() error {
+	r := x.request
+	if r.ContentLength == 0 {
+		x.out.unread = false
+		return nil
+	}
+	if r.ContentLength > maxBodyBytes {
+		return errLongBody
+	}
+	if strings.EqualFold(r.Header.Get("Expect"), "100-continue") && r.ProtoMinor > 0 {
+		x.Out = append(x.Out, "HTTP/1.1 100 Continue\r\n\r\n"...)
+		if err := x.Flush(); err != nil {
+			return unreadable(err)
+		}
+	}
+	most, head := maxBodyBytes+1, x.Meter.Taken()
+	if r.ContentLength > 0 {
+		most = int(r.ContentLength) + 1 // one more, to read the end
+	}
+	for err := error(nil); err != io.EOF; {
+		if len(x.body) == cap(x.body) {
+			size := min(max(2*len(x.body), inputBytes), most)
+			if err := x.Meter.Take(size); err != nil {
+				return err
+			}
+			x.body = append(make([]byte, 0, size), x.body...)
+			x.Meter.Keep(head + size)
+		}
+		var n int
+		n, err = r.Body.Read(x.body[len(x.body):cap(x.body)])
+		x.body = x.body[:len(x.body)+n]
+		if len(x.body) > maxBodyBytes {
+			return errLongBody
+		}
+		if err != nil && err != io.EOF {
+			return unreadable(err)
+		}
+	}
+	x.out.unread, r.Body = false, io.NopCloser(bytes.NewReader(x.body))
+	return x.Meter.Take((bodyFactor-1)*len(x.body) + elementMemory*countElements(x.body))
+}
+
+// countElements returns at least the number of elements in all arrays and objects of JSON.
+func countElements(json []byte) (n int) {
+	quoted := false
+	for i := 0; i < len(json); i++ {
+		switch c := json[i]; {
+		case c == '"':
+			quoted = !quoted
+		case c == '\\':
+			i++
+		case !quoted && (c == ',' || c == '[' || c == '{'):
+			n++
+		}
+	}
+	return n
+}
