@@ -149,7 +149,7 @@ func TestExternalListener(t *testing.T) {
 	var page struct {
 		Nodes []struct{ Address, Error string }
 	}
-	_, body := fetch(t, "http://"+door+"/cluster.json")
+	_, body := fetch(t, "http://"+door+"/v1/cluster")
 	require.NoError(t, json.Unmarshal([]byte(body), &page))
 	require.Equal(t, "[{outer1:1 } {outer2:2 } {outer3:3 }]", fmt.Sprint(page.Nodes))
 

@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 	"net"
@@ -41,44 +40,17 @@ func TestHTTP(t *testing.T) {
 	c, err := client.Dial(t.Context(), []string{addr}, client.Options{})
 	require.NoError(t, err)
 	defer c.Close()
-	require.NoError(t, c.CreateTopics(t.Context(), 2, "orders"))
-	orders, err := c.Topic(t.Context(), "orders")
-	require.NoError(t, err)
-	for i := range 130 { // one topic in entries with tables, the other in plain ones and in entries with tables
-		_, err := orders.Partitions()[1].Append(t.Context(), nil, fmt.Append(nil, i))
-		require.NoError(t, err)
-		_, err = c.Append(t.Context(), nil, fmt.Append(nil, i))
+	for range 3 {
+		_, err = c.Append(t.Context(), nil, []byte("v"))
 		require.NoError(t, err)
 	}
-	for _, where := range []string{"topic=orders&partition=1", "topic=default&partition=0"} {
-		for query, want := range map[string][2]int{"": {80, 130}, "&offset=7": {7, 57}, "&offset=100": {100, 130}, "&offset=999": {130, 130}, "&time=1": {0, 50}} {
-			code, body := fetch(t, "http://"+addr+"/records.json?"+where+query)
-			require.Equal(t, http.StatusOK, code, body)
-			var got struct {
-				Next    int
-				Records []struct {
-					Offset int
-					Value  string
-				}
-			}
-			require.NoError(t, json.Unmarshal([]byte(body), &got))
-			require.Len(t, got.Records, want[1]-want[0], query)
-			require.Equal(t, want[1], got.Next)
-			for i, r := range got.Records {
-				require.Equal(t, want[0]+i, r.Offset)
-				require.Equal(t, fmt.Sprint(r.Offset), r.Value)
-			}
-		}
-	}
-	code, body := fetch(t, "http://"+addr+"/records.json?topic=none&partition=0")
-	require.Equal(t, http.StatusBadRequest, code)
-	require.JSONEq(t, `{"error":"unknown topic or partition: partition 0 of \"none\""}`, body)
-	code, body = fetch(t, "http://"+addr+"/readyz?verbose")
+	code, body := fetch(t, "http://"+addr+"/readyz?verbose")
 	require.Equal(t, http.StatusOK, code, body)
 	_, body = fetch(t, "http://"+addr+"/metrics")
-	require.Contains(t, body, "zue_appended_records_total 260\n")
+	require.Contains(t, body, "zue_appended_records_total 3\n")
 	require.Contains(t, body, "zue_sent_records_total 0\n")
 	require.Contains(t, body, "zue_append_memory_bytes 0\n")
+	require.Contains(t, body, `zue_http_answers_total{code="200"} 1`+"\n")
 	reader := newPeer(t, addr)
 	reader.send(fetchOne{MaxBytes: 1 << 20})
 	require.Equal(t, wire.TypeFetchResponse, reader.frame().Type)
@@ -115,7 +87,7 @@ func TestHTTPGarbage(t *testing.T) {
 }
 
 // A topic that is not among the busiest must not look idle.
-func TestPageRateOfQuietTopic(t *testing.T) {
+func TestRateOfQuietTopic(t *testing.T) {
 	addr, _, _ := start(t, storage.Options{Sync: storage.SyncNever()})
 	c, err := client.Dial(t.Context(), []string{addr}, client.Options{})
 	require.NoError(t, err)
@@ -128,7 +100,7 @@ func TestPageRateOfQuietTopic(t *testing.T) {
 		_, _, err = topic.Append(t.Context(), nil, make([]byte, i))
 		require.NoError(t, err)
 	}
-	_, body := fetch(t, "http://"+addr+"/topics.json?prefix=t0")
+	_, body := fetch(t, "http://"+addr+"/v1/topics?search=t0")
 	require.Regexp(t, `"records_per_second":(1|0\.)`, body)
 }
 
@@ -270,7 +242,7 @@ func TestOtherPages(t *testing.T) {
 		return func(r *http.Request) { r.Header.Set(key, value) }
 	}
 	host := func(name string) func(*http.Request) { return func(r *http.Request) { r.Host = name } }
-	for _, path := range []string{"/status", "/cluster.json", "/node.json", "/topics.json", "/records.json?topic=default&partition=0"} {
+	for _, path := range []string{"/status", "/v1/cluster", "/node.json", "/v1/topics", "/v1/topics/default/records"} {
 		allowed := status(path, func(*http.Request) {})
 		require.NotEqual(t, http.StatusForbidden, allowed, path)
 		for name, change := range map[string]func(*http.Request){
@@ -282,7 +254,7 @@ func TestOtherPages(t *testing.T) {
 		for name, change := range map[string]func(*http.Request){
 			"a name that points here": host("attacker.example:9000"), "another origin": header("Origin", "http://attacker.example"),
 			"another port": header("Origin", "http://127.0.0.1:8000"), "a sandbox": header("Origin", "null"),
-			"another site": header("Sec-Fetch-Site", "cross-site"),
+			"another site": header("Sec-Fetch-Site", "cross-site"), "a script of another port": header("Sec-Fetch-Site", "same-site"),
 		} {
 			require.Equal(t, http.StatusForbidden, status(path, change), "%s from %s", path, name)
 		}

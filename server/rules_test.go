@@ -79,8 +79,8 @@ func TestPageOfCompactedTopic(t *testing.T) {
 		}
 		return nil
 	})
-	for _, from := range []string{"offset=0", "time=1"} {
-		code, body := fetch(t, "http://"+n.addr+"/records.json?topic=default&partition=0&"+from)
+	for _, from := range []string{"from=start", "since=2001-01-01T00:00:00Z", "order=newest"} {
+		code, body := fetch(t, "http://"+n.addr+"/v1/topics/default/records?"+from)
 		require.Equal(t, http.StatusOK, code, body)
 		var page struct{ Records []struct{ Key string } }
 		require.NoError(t, json.Unmarshal([]byte(body), &page))
@@ -171,8 +171,12 @@ func TestEachReadRepairs(t *testing.T) {
 			}})
 			require.Contains(t, string(a.Topics[0].Partitions[0].RecordBatches), value)
 		},
-		"page": func() {
-			_, body := fetch(t, "http://"+n.addr+"/records.json?topic=default&partition=0")
+		"HTTP": func() {
+			_, body := fetch(t, "http://"+n.addr+"/v1/topics/default/records")
+			require.Contains(t, body, value)
+		},
+		"HTTP backwards": func() {
+			_, body := fetch(t, "http://"+n.addr+"/v1/topics/default/records?order=newest&limit=1000")
 			require.Contains(t, body, value)
 		},
 	} {
@@ -209,11 +213,11 @@ func TestForwardingNeedsNoConnection(t *testing.T) {
 	require.Equal(t, kerr.TopicAlreadyExists.Code, createTopic(t, c, "t").ErrorCode)
 }
 
-// The page lists only the topics that the other protocols would.
-func TestPageListsOnlyDescribableTopics(t *testing.T) {
+// HTTP lists only the topics that the other protocols would.
+func TestHTTPListsOnlyDescribableTopics(t *testing.T) {
 	c := startSecure(t, 1, false)
-	for _, query := range []string{"", "?prefix=_", "?prefix=t"} {
-		_, body := fetch(t, "http://reader:password%20of%20reader@"+c.led.addr+"/topics.json"+query)
+	for _, query := range []string{"", "?search=_", "?search=t"} {
+		_, body := fetch(t, "http://reader:password%20of%20reader@"+c.led.addr+"/v1/topics"+query)
 		require.Equal(t, query == "", strings.Contains(body, `"mine"`), body)
 		require.NotContains(t, body, "theirs")
 		require.NotContains(t, body, wire.UsersTopic)

@@ -356,8 +356,8 @@ func TestHTTPRights(t *testing.T) {
 		require.Equal(t, want, a.StatusCode, "%s as %q: %s", path, user, body)
 		return string(body)
 	}
-	const records = "/records.json?partition=0&topic="
-	for _, path := range []string{"/", "/status", "/metrics", "/node.json", "/cluster.json", "/topics.json", records + "mine"} {
+	const records = "/v1/records?topics="
+	for _, path := range []string{"/", "/status", "/metrics", "/node.json", "/v1/cluster", "/v1/topics", records + "mine"} {
 		get("reader", "", path, http.StatusOK)
 		get("", "", path, http.StatusUnauthorized) // on the same connection
 	}
@@ -372,7 +372,7 @@ func TestHTTPRights(t *testing.T) {
 	get("root", "", "/debug/pprof/", http.StatusOK)
 	get("root", "rebound.example", records+"mine", http.StatusForbidden) // DNS rebinding
 	c.eventually("the status of all nodes", func() error {
-		if body := get("reader", "", "/cluster.json", http.StatusOK); strings.Count(body, `"login_required":true`) != 3 {
+		if body := get("reader", "", "/v1/cluster", http.StatusOK); strings.Count(body, `"login_required":true`) != 3 {
 			return errors.New(body)
 		}
 		return nil
@@ -508,7 +508,7 @@ func TestUnprotectedWarning(t *testing.T) {
 	const warning = "anyone who can connect can read and write"
 	require.Eventually(t, func() bool { return strings.Contains(n.log.String(), warning) }, patience, time.Millisecond)
 	require.Contains(t, n.Status().Warnings, unprotectedWarning)
-	_, page := fetch(t, "http://"+n.addr+"/cluster.json")
+	_, page := fetch(t, "http://"+n.addr+"/v1/cluster")
 	require.Contains(t, page, warning)
 	require.NoError(t, connect(t, n.addr, withKey(t, n.dir, nil)).AddUser(t.Context(), "root", "password"))
 	require.NotContains(t, n.Status().Warnings, unprotectedWarning)

@@ -50,17 +50,17 @@ func TestStatusOfTransactions(t *testing.T) {
 			Oldest: &wire.OpenTransaction{ID: id, AgeSeconds: got.Oldest.AgeSeconds, TimeoutSeconds: 40, Partitions: 1},
 		}, got, user)
 	}
-	for path, want := range map[string]string{"/cluster.json": `"open":1`, "/metrics": "zue_open_transactions 1\n"} {
+	for path, want := range map[string]string{"/v1/cluster": `"open":1`, "/metrics": "zue_open_transactions 1\n"} {
 		_, body := fetch(t, "http://"+url.UserPassword("reader", passwordOf("reader")).String()+"@"+c.led.addr+path)
 		require.Contains(t, body, want)
 		require.NotContains(t, body, "hidden-1")
 	}
 }
 
-func TestPageShowsOnlyCommittedRecords(t *testing.T) {
+func TestHTTPShowsOnlyCommittedRecords(t *testing.T) {
 	addr, _, _ := start(t, storage.Options{})
 	shown := func(query string) (offsets []int) {
-		code, body := fetch(t, "http://"+addr+"/records.json?topic=default&partition=0"+query)
+		code, body := fetch(t, "http://"+addr+"/v1/topics/default/records?"+query)
 		require.Equal(t, http.StatusOK, code, body)
 		var got struct{ Records []struct{ Offset int } }
 		require.NoError(t, json.Unmarshal([]byte(body), &got))
@@ -76,17 +76,19 @@ func TestPageShowsOnlyCommittedRecords(t *testing.T) {
 	}
 	transact(1000, kgo.TryAbort)
 	require.Empty(t, shown(""))
+	require.Empty(t, shown("order=newest"))
 	for range 2 {
 		transact(1, kgo.TryCommit)
 		transact(999, kgo.TryAbort)
 	}
 	beginWithRecords(t, producer, "default", 100)
 	for query, want := range map[string][]int{
-		"": {2000}, "&before=1951": {1000, 2000}, "&offset=0": {1000, 2000}, "&time=1": {1000, 2000}, "&offset=2001": nil, "&offset=3010": nil,
+		"order=newest": {2000, 1000}, "order=newest&offset=1951": {1000}, "order=newest&offset=3050": {2000, 1000}, "offset=0": {1000, 2000},
+		"since=2001-01-01T00:00:00Z": {1000, 2000}, "offset=2001": nil, "offset=3010": nil,
 	} {
 		require.Equal(t, want, shown(query), query)
 	}
-	_, body := fetch(t, "http://"+addr+"/topics.json?prefix=default")
+	_, body := fetch(t, "http://"+addr+"/v1/topics?search=default")
 	require.Contains(t, body, `"records":3000,`)
 }
 

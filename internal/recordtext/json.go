@@ -8,6 +8,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -135,11 +137,28 @@ func (b *base64Text) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
+// Integer is a whole number in JSON. As in JSON Schema, it may be written like 5.0 or 5e3.
+type Integer int64
+
+// UnmarshalJSON implements json.Unmarshaler.
+func (n *Integer) UnmarshalJSON(text []byte) error {
+	if whole, err := strconv.ParseInt(string(text), 10, 64); err == nil || string(text) == "null" {
+		*n = Integer(whole)
+		return nil
+	}
+	f, err := strconv.ParseFloat(string(text), 64)
+	if err != nil || f != math.Trunc(f) || math.Abs(f) >= 1<<63 {
+		return &json.UnmarshalTypeError{Value: fmt.Sprintf("value %.50s", text), Type: reflect.TypeFor[Integer]()}
+	}
+	*n = Integer(f)
+	return nil
+}
+
 // Object is the JSON of a record, as [Decode] fills it in.
 type Object struct {
 	pair
 	Topic     json.RawMessage `json:"topic"`
-	Partition *uint16         `json:"partition"`
+	Partition *Integer        `json:"partition"`
 	Offset    json.RawMessage `json:"offset"`
 	Timestamp json.RawMessage `json:"timestamp"`
 	Headers   []pair          `json:"headers"`
@@ -156,8 +175,8 @@ func ParseJSON(line []byte, now int64) (r Record, err error) {
 
 // Record returns the record, without topic and offset. Only the value is required; the default of the timestamp is now, in ms.
 func (in *Object) Record(now int64) (r Record, err error) {
-	if r.Partition = NoPartition; in.Partition != nil {
-		r.Partition = int(*in.Partition)
+	if r.Partition, err = Partition(in.Partition); err != nil {
+		return r, err
 	}
 	if r.Timestamp, err = parseTimestamp(in.Timestamp, now); err != nil {
 		return r, err
@@ -177,6 +196,17 @@ func (in *Object) Record(now int64) (r Record, err error) {
 		r.Headers = append(r.Headers, batch.RecordHeader{Key: key, Value: value})
 	}
 	return r, nil
+}
+
+// Partition returns the number in the member "partition", or NoPartition for nil.
+func Partition(n *Integer) (int, error) {
+	switch {
+	case n == nil:
+		return NoPartition, nil
+	case *n < 0 || *n > math.MaxUint16:
+		return 0, fmt.Errorf(`"partition":%d: must be 0 to %d`, *n, math.MaxUint16)
+	}
+	return int(*n), nil
 }
 
 // Decode decodes text with exactly one JSON object. It refuses unknown members, so that a misspelt one loses no data. Its errors are
@@ -229,8 +259,8 @@ func parseTimestamp(raw json.RawMessage, now int64) (int64, error) {
 	case "null":
 		return noTimestamp, nil
 	}
-	if ms, err := strconv.ParseInt(string(raw), 10, 64); err == nil {
-		return ms, nil
+	if ms := new(Integer); ms.UnmarshalJSON(raw) == nil {
+		return int64(*ms), nil
 	}
 	var t time.Time
 	if t.UnmarshalJSON(raw) != nil {

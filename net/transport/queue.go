@@ -78,7 +78,7 @@ func frameSize(frame net.Buffers) (int, error) {
 	}
 	length := binary.LittleEndian.Uint32(frame[0])
 	typ := wire.Type(frame[0][wire.HeaderSize])
-	if !typ.IsPeer() || int64(length) != int64(size-wire.HeaderSize) || length > wire.MaxPeerFrame || typ != wire.TypeReplicate && length > wire.MaxFrame {
+	if !typ.IsPeer() || int64(length) != int64(size-wire.HeaderSize) || int64(length) > int64(typ.MaxLength()) {
 		return size, fmt.Errorf("invalid %v frame of %d bytes with length field %d", typ, size-wire.HeaderSize, length)
 	}
 	return size, nil

@@ -214,6 +214,9 @@ var typeNames = map[Type]string{
 	TypeError:                  "error",
 }
 
+// MaxLength returns the maximum of the length field for frames of this type.
+func (t Type) MaxLength() int { return t.limit(MaxPeerFrame) }
+
 // limit returns the maximum of the length field for frames of this type. maxFrame is the limit for all types.
 func (t Type) limit(maxFrame int) int {
 	switch t {

@@ -162,7 +162,7 @@ func SealPeerFrame(t Type, frame [][]byte) error {
 	if len(frame) == 0 || len(frame[0]) < PeerHeaderSize {
 		return fmt.Errorf("frame of %v: its first part has no room for a header", t)
 	}
-	if limit := t.limit(MaxPeerFrame) - typeSize; size > limit {
+	if limit := t.MaxLength() - typeSize; size > limit {
 		return fmt.Errorf("%v with a payload of %d bytes does not fit in a frame: must have at most %d", t, size, limit)
 	}
 	appendHeader(frame[0][:0], t, size)

@@ -209,7 +209,7 @@ func TestConnectionsLeaveDescriptors(t *testing.T) {
 				_, _ = c.Write([]byte(first)) // the server may have refused the connection
 				return c
 			}
-			for range 250 { // these do not count as clients
+			for range 250 {
 				_, err := dial("GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n").Read(make([]byte, 1))
 				require.NoError(t, err)
 			}

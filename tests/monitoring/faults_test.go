@@ -179,7 +179,7 @@ func (s *scene) requireRed(ready bool) {
 		require.Equal(s.t, 1, r.Code, r)
 		require.Regexp(s.t, refusalText, r.Stdout, r.Stderr)
 	}
-	page, err := s.get(n, "/cluster.json")
+	page, err := s.get(n, "/v1/cluster")
 	require.NoError(s.t, err)
 	require.Regexp(s.t, refusalText, page[strings.LastIndex(page, `"warnings":`):])
 	if ready {
@@ -193,7 +193,7 @@ func (s *scene) requireRed(ready bool) {
 // requireGreen waits until status and the page have no warnings.
 func (s *scene) requireGreen() {
 	harness.Eventually(s.t, "no warnings", func() error {
-		page, err := s.get(s.nodes[0], "/cluster.json")
+		page, err := s.get(s.nodes[0], "/v1/cluster")
 		if r := s.run("status", "--check"); err != nil || r.Code != 0 || refusalText.MatchString(page) {
 			return fmt.Errorf("%v\n%s\n%v", r, page, err)
 		}
@@ -338,7 +338,7 @@ func almostFillDisk(s *scene) func() {
 	s.append(s.dial(client.Options{}), 1)
 	doctor := s.run("doctor")
 	require.Equal(s.t, 1, doctor.Code)
-	page, err := s.get(s.nodes[0], "/cluster.json")
+	page, err := s.get(s.nodes[0], "/v1/cluster")
 	require.NoError(s.t, err)
 	for _, text := range []string{doctor.Stdout, page} {
 		require.Contains(s.t, text, "of 16 MiB left, and is full at 2.0 MiB")

@@ -237,15 +237,13 @@ func (r *extremes) zue(t *testing.T, n *node) bool {
 	return err == nil
 }
 
-// http sends a request for the page's data, and reports whether it was answered.
+// http sends a read of the HTTP API, and reports whether it was answered. TestOpenAPI in tests/integration sends the other requests.
 func (r *extremes) http(n *node) bool {
-	query := url.Values{"topic": {r.text("Topic")}, "prefix": {r.text("Topic")}}
-	for _, name := range []string{"partition", oneOf(r, "offset", "time", "since")} {
-		query.Set(name, fmt.Sprint(r.number("", 0)))
-	}
-	u := url.URL{
-		Scheme: "http", User: url.UserPassword(hostileUser, password), Host: n.Address(), RawQuery: query.Encode(),
-		Path: oneOf(r, "/records.json", "/records.json", "/topics.json", "/cluster.json", "/metrics"),
+	query := url.Values{"order": {oneOf(r, "oldest", "newest")}}
+	query.Set(oneOf(r, "partition", "offset", "limit", "cut", "search"), fmt.Sprint(r.number("", 0)))
+	u := url.URL{Scheme: "http", User: url.UserPassword(hostileUser, password), Host: n.Address(), Path: oneOf(r, "/v1/topics", "/v1/groups", "/v1/cluster", "/metrics")}
+	if oneOf(r, true, false) {
+		u.Path, u.RawQuery = "/v1/topics/"+r.text("Topic")+"/records", query.Encode()
 	}
 	a, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: time.Until(r.patience())}).Get(u.String())
 	if err == nil {

@@ -38,7 +38,7 @@ var allowed = map[string]string{
 	"coordinator": "fault limit auth broker groups txn net/wire replication/ storage/batch",
 	"native":      "fault limit auth broker conn coordinator net/wire storage/batch",
 	"kafka":       "fault limit auth broker conn coordinator groups txn net/scram net/wire storage/batch",
-	"web":         "fault limit auth broker conn coordinator net/wire internal/",
+	"web":         "fault limit auth broker conn coordinator net/wire storage/batch internal/",
 	"local":       "server replication/conf replication/core", // not a layer: it runs several members
 }
 

@@ -283,12 +283,13 @@ func (r *Reader) Forward(wait time.Duration, visit Visit) (moved bool, err error
 	if err := f.Read(); err != nil {
 		return false, err
 	}
-	if f.Waits() {
+	waits := f.Waits()
+	if waits {
 		if err := c.Meter.BeforeWait(); err != nil {
 			return false, err
 		}
 	}
-	if err := f.Finish(); err != nil {
+	if err := f.Finish(); err != nil || waits && c.Meter.Gone() { // a client that has gone needs no decompression
 		return false, err
 	}
 	if added, err := r.addPartitions(); added || err != nil { // a new partition may have earlier records

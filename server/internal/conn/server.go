@@ -198,14 +198,19 @@ func (s *Server) open(socket net.Conn, from Listener) {
 
 // takesReserve reports whether a socket has one of the descriptors that connections must leave free.
 func (s *Server) takesReserve(socket net.Conn) (takes bool) {
+	control(socket, func(fd int) { takes = fd >= s.Descriptors })
+	return takes
+}
+
+// control calls do with the file descriptor of a socket, unless it has none, or is closed.
+func control(socket net.Conn, do func(fd int)) {
 	c, ok := socket.(syscall.Conn)
 	if !ok {
-		return false
+		return
 	}
 	if raw, err := c.SyscallConn(); err == nil {
-		_ = raw.Control(func(fd uintptr) { takes = int(fd) >= s.Descriptors }) // it fails only if the socket is closed
+		_ = raw.Control(func(fd uintptr) { do(int(fd)) })
 	}
-	return takes
 }
 
 // forget removes a connection, so that Shutdown neither stops it nor waits for it.

@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/zue-log/zue/net/transport"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage/batch"
@@ -158,6 +160,12 @@ func (c *Conn) SendFile(f *os.File, n int64) (unreadable bool, err error) {
 		return unreadable, c.answers.fail(err)
 	}
 	return unreadable, nil
+}
+
+// LimitUnsent makes writes wait while the kernel has about n bytes that it has not sent yet. Otherwise each client that does not read takes
+// megabytes of the kernel's memory for TCP, and thousands of them slow down all connections of the machine. Bytes in flight do not count.
+func (c *Conn) LimitUnsent(n int) {
+	control(c.socket, func(fd int) { _ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, n) }) // it works without
 }
 
 // tryWrite writes as many bytes as fit in the send buffer of the connection. It does not block.

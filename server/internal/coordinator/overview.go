@@ -207,7 +207,7 @@ func membersOf(d *groups.Description) []GroupMember {
 			last := &all[len(all)-1]
 			last.Partitions = append(last.Partitions, partition)
 		})
-		members = append(members, GroupMember{m.ID, m.Instance, m.ClientID, m.ClientHost, all})
+		members = append(members, GroupMember{m.ID, m.Instance, m.ClientID, strings.TrimPrefix(m.ClientHost, "/"), all})
 	}
 	return members
 }

@@ -34,7 +34,8 @@ func (d *Description) Assigned(m *Member, visit func(topic []byte, partition int
 	for range b.ArrayLen() {
 		topic := b.Span(int(b.Int16()))
 		for range b.ArrayLen() {
-			if partition := b.Int32(); b.Ok() {
+			partition := b.Int32()
+			if b.Ok() {
 				visit(topic, partition)
 			}
 		}

@@ -1,8 +1,10 @@
 package web
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
+	"regexp"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -27,10 +29,10 @@ type (
 	}
 
 	newAppend struct {
-		Topic          string      `json:"topic" pattern:"^[a-zA-Z0-9._-]{1,249}$"`
-		Partition      *uint16     `json:"partition,omitempty" nullable:"true" doc:"Of all records. By default, each record has its own."`
-		ExpectedOffset *uint64     `json:"expected_offset,omitempty" nullable:"true" doc:"The partition must end here. If the topic has several, partition is required."`
-		Records        []newRecord `json:"records" minItems:"1" nullable:"false"`
+		Topic          string              `json:"topic" pattern:"^[a-zA-Z0-9._-]{1,249}$"`
+		Partition      *recordtext.Integer `json:"partition,omitempty" nullable:"true" minimum:"0" maximum:"65535" doc:"Of all records. By default, each record has its own."`
+		ExpectedOffset *recordtext.Integer `json:"expected_offset,omitempty" nullable:"true" minimum:"0" doc:"The partition must end here. If the topic has several, partition is required."`
+		Records        []newRecord         `json:"records" minItems:"1" nullable:"false"`
 	}
 
 	appended struct {
@@ -121,10 +123,26 @@ func (x *session) append(appends []newAppend) ([]recordPlace, error) {
 	return places, nil
 }
 
+// check checks the members of an append except for its records, and returns its partition or [recordtext.NoPartition].
+func (a *newAppend) check() (partition int, err error) {
+	switch {
+	case !topicName.MatchString(a.Topic):
+		return 0, errors.New(`"topic" must be the name of a topic`)
+	case len(a.Records) == 0:
+		return 0, errors.New(`"records" must have an element`)
+	case a.ExpectedOffset != nil && *a.ExpectedOffset < 0:
+		return 0, errors.New(`"expected_offset" cannot be negative`)
+	}
+	return recordtext.Partition(a.Partition)
+}
+
+var topicName = regexp.MustCompile(`^[a-zA-Z0-9._-]{1,249}$`)
+
 // add adds the records and the condition of an append.
 func (e *entry) add(c *broker.Caller, a *newAppend, now int64) error {
-	if len(a.Records) == 0 || broker.CheckName(a.Topic) != nil {
-		return fault.New(fault.InvalidRequest, `append to %.250q: needs the name of a topic, and "records" with an element`, a.Topic)
+	partition, err := a.check()
+	if err != nil {
+		return fault.New(fault.InvalidRequest, "append to %.250q: %w", a.Topic, err)
 	}
 	if err := c.CheckTopic(wire.RightWrite, a.Topic); err != nil {
 		return err
@@ -134,7 +152,7 @@ func (e *entry) add(c *broker.Caller, a *newAppend, now int64) error {
 		return err
 	}
 	if a.ExpectedOffset != nil {
-		if err := e.expect(t, a); err != nil {
+		if partition, err = e.expect(t, partition, uint64(*a.ExpectedOffset)); err != nil {
 			return err
 		}
 	}
@@ -144,8 +162,8 @@ func (e *entry) add(c *broker.Caller, a *newAppend, now int64) error {
 		switch {
 		case err != nil:
 			return fault.New(fault.InvalidRequest, "record %d for %s: %w", i+1, a.Topic, err)
-		case a.Partition != nil:
-			r.Partition = int(*a.Partition)
+		case partition != recordtext.NoPartition:
+			r.Partition = partition
 		case r.Partition != recordtext.NoPartition:
 		case r.Key != nil:
 			r.Partition = partitioner.Of(r.Key, len(t.Partitions))
@@ -162,23 +180,21 @@ func (e *entry) add(c *broker.Caller, a *newAppend, now int64) error {
 	return nil
 }
 
-// expect adds the condition of an append, and sets its partition.
-func (e *entry) expect(t broker.Topic, a *newAppend) error {
-	if a.Partition == nil && len(t.Partitions) > 1 {
-		return fault.New(fault.InvalidPartitions, `"expected_offset" needs "partition", because %s has %d partitions`, t.Name, len(t.Partitions))
+// expect adds the condition that a partition ends at an offset. It returns the partition, which a topic with only one need not name.
+func (e *entry) expect(t broker.Topic, partition int, end uint64) (int, error) {
+	if partition == recordtext.NoPartition && len(t.Partitions) > 1 {
+		return 0, fault.New(fault.InvalidPartitions, `"expected_offset" needs "partition", because %s has %d partitions`, t.Name, len(t.Partitions))
 	}
-	if a.Partition == nil {
-		a.Partition = new(uint16)
-	}
-	at, err := e.batchFor(t, int(*a.Partition))
+	partition = max(partition, 0)
+	at, err := e.batchFor(t, partition)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	if len(e.records[at]) > 0 {
-		return fault.New(fault.InvalidPartitions, `only the first append to partition %d of %s can have "expected_offset"`, *a.Partition, t.Name)
+		return 0, fault.New(fault.InvalidPartitions, `only the first append to partition %d of %s can have "expected_offset"`, partition, t.Name)
 	}
-	e.batches[at].Conditional, e.batches[at].EndOffset = true, *a.ExpectedOffset
-	return nil
+	e.batches[at].Conditional, e.batches[at].EndOffset = true, end
+	return partition, nil
 }
 
 // batchFor returns the position of a partition's batch, and adds one if necessary.

@@ -141,7 +141,8 @@ func refusal(c *health.Cluster) string {
 		if slices.ContainsFunc(c.Nodes, follows) {
 			return ""
 		}
-		return c.Unready()
+		answering := len(slices.DeleteFunc(slices.Clone(c.Nodes), func(n health.Node) bool { return n.Status == nil }))
+		return fmt.Sprintf("%s; %d of %d nodes can be reached", c.Unready(), answering, len(c.Nodes))
 	}
 	for _, r := range c.Leader.Refusals {
 		if cause, refused := strings.CutPrefix(r.Problem, "appends are refused ("); refused {

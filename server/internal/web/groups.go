@@ -40,8 +40,8 @@ func describeGroup(x *session, in *GroupPath) (coordinator.Group, error) {
 
 type reset struct {
 	To     resetTarget `json:"to"`
-	Topic  string      `json:"topic,omitempty" pattern:"^[a-zA-Z0-9._-]{1,249}$" doc:"By default, all topics in which the group has offsets."`
-	DryRun bool        `json:"dry_run,omitempty" doc:"Only show the changes."`
+	Topic  string      `json:"topic,omitempty" nullable:"true" pattern:"^[a-zA-Z0-9._-]{1,249}$" doc:"By default, all topics in which the group has offsets."`
+	DryRun bool        `json:"dry_run,omitempty" nullable:"true" doc:"Only show the changes."`
 }
 
 // resetTarget is the place at which a group continues.

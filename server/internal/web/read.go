@@ -189,7 +189,7 @@ func (r *read) fill(visit broker.Visit) error {
 			wait = max(patience-time.Since(began), 0)
 		}
 		moved, err := r.forward(wait, visit)
-		waits := r.found == 0 && time.Since(began) < patience && !r.ended()
+		waits := r.found == 0 && time.Since(began) < patience && !r.ended(moved)
 		if err != nil || r.full() || !waits && (!moved || time.Now().After(workBy)) {
 			return err
 		}
@@ -218,9 +218,9 @@ func (r *read) forward(wait time.Duration, visit broker.Visit) (moved bool, err 
 	return r.reader.Forward(min(wait, pollTime), visit)
 }
 
-// ended reports whether the client has gone, or the server stops.
-func (r *read) ended() bool {
-	return r.WriteError() != nil || r.Limits().Stopping.Err() != nil || r.Meter.Gone()
+// ended reports whether the client has gone, or the server stops. While the read moves, a write notices the former sooner or later.
+func (r *read) ended(moved bool) bool {
+	return r.WriteError() != nil || r.Limits().Stopping.Err() != nil || !moved && r.Meter.Gone()
 }
 
 // follow sends records as server-sent events, until the client has gone or a read fails. Only the first read can fail with a status.
@@ -238,11 +238,13 @@ func (r *read) follow() error {
 	streams.Inc()
 	defer streams.Dec()
 	w.body = append(w.buffer(), "retry: 1000\n"...)
-	for sent := (time.Time{}); !r.ended(); {
+	var sent time.Time
+	for moved := true; !r.ended(moved); {
 		if time.Since(sent) >= keepAliveTime { // an event without data only sets the id for the next connection
 			w.body, sent = append(appendID(w.buffer()), '\n'), time.Now()
 		}
-		if _, err := r.forward(pollTime, visit); err != nil {
+		var err error
+		if moved, err = r.forward(pollTime, visit); err != nil {
 			text, _ := json.Marshal(problemOf(err, false)) // the type cannot fail
 			w.body = fmt.Appendf(w.buffer(), "event: problem\ndata: %s\n\n", text)
 			break

@@ -76,6 +76,7 @@ func (s *Server) serve(c *conn.Conn) {
 	x := &session{Conn: c, server: s, out: response{conn: c, header: http.Header{}}}
 	x.ctx, x.in = context.WithValue(c.Limits().Stopping, sessionKey{}, x), bufio.NewReaderSize(x, inputBytes)
 	c.Meter.BeforeWait = x.out.pause
+	c.LimitUnsent(2 * chunkBytes)
 	for x.next() {
 	}
 	c.Close()

@@ -10,6 +10,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
+	"github.com/zue-log/zue/internal/recordtext"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -219,8 +220,8 @@ func describeTopic(x *session, in *TopicPath) (out topic, err error) {
 }
 
 type topicChange struct {
-	Partitions uint32             `json:"partitions,omitempty" minimum:"1" maximum:"10000" doc:"The number that the topic will have."`
-	Settings   map[string]*string `json:"settings,omitempty" maxProperties:"64" doc:"Kafka's names, such as retention.ms. null is the default."`
+	Partitions recordtext.Integer `json:"partitions,omitempty" nullable:"true" minimum:"1" maximum:"10000" doc:"The number that the topic will have."`
+	Settings   map[string]*string `json:"settings,omitempty" nullable:"true" maxProperties:"64" doc:"Kafka's names, such as retention.ms. null is the default."`
 }
 
 func (t *topicChange) settings() (changes []broker.SettingChange) {
@@ -235,13 +236,13 @@ func (t *topicChange) settings() (changes []broker.SettingChange) {
 }
 
 type newTopic struct {
-	Name       string            `json:"name" pattern:"^[a-zA-Z0-9._-]{1,249}$"`
-	Partitions uint32            `json:"partitions,omitempty" minimum:"1" maximum:"10000" default:"1"`
-	Settings   map[string]string `json:"settings,omitempty" maxProperties:"64" doc:"Kafka's names, such as retention.ms."`
+	Name       string             `json:"name" pattern:"^[a-zA-Z0-9._-]{1,249}$"`
+	Partitions recordtext.Integer `json:"partitions,omitempty" nullable:"true" minimum:"1" maximum:"10000" default:"1"`
+	Settings   map[string]string  `json:"settings,omitempty" nullable:"true" maxProperties:"64" doc:"Kafka's names, such as retention.ms."`
 }
 
 func createTopic(x *session, in *withBody[newTopic]) error {
-	change := broker.Change{Op: wire.CreateTopic, Name: in.Body.Name, Partitions: in.Body.Partitions}
+	change := broker.Change{Op: wire.CreateTopic, Name: in.Body.Name, Partitions: uint32(in.Body.Partitions)}
 	for _, name := range slices.Sorted(maps.Keys(in.Body.Settings)) {
 		change.Settings = append(change.Settings, broker.SettingChange{Name: name, Value: in.Body.Settings[name]})
 	}
@@ -266,7 +267,7 @@ func changeTopic(x *session, in *changeOfTopic) error {
 	}
 	var changes []broker.Change
 	if n := in.Body.Partitions; n != 0 && int(n) != len(t.Partitions) {
-		changes = append(changes, broker.Change{Op: wire.GrowTopic, Name: t.Name, Partitions: n})
+		changes = append(changes, broker.Change{Op: wire.GrowTopic, Name: t.Name, Partitions: uint32(n)})
 	}
 	if len(in.Body.Settings) > 0 {
 		changes = append(changes, broker.Change{Op: wire.AlterTopic, Name: t.Name, Settings: in.Body.settings()})

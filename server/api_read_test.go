@@ -1,0 +1,228 @@
+package server
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/zue-log/zue/storage"
+)
+
+// pages reads from a cursor to the end of its direction, in pages of random lengths from random nodes.
+func pages(nodes []*api, rng *rand.Rand, path, cursor string) (values []string) {
+	for {
+		p := nodes[rng.IntN(len(nodes))].page(fmt.Sprintf("%s&cursor=%s&limit=%d", path, cursor, 1+rng.IntN(40)))
+		values, cursor = append(values, p.values()...), p.Cursor
+		if p.Remaining == 0 {
+			return values
+		}
+	}
+}
+
+func reversed(values []string) []string {
+	values = slices.Clone(values)
+	slices.Reverse(values)
+	return values
+}
+
+// Pages in both directions, from any cursor and any node, have the committed records in the order of the log. The log has
+// both layouts, compressed batches, aborted transactions, and many segments.
+func TestAPIReadsInOrder(t *testing.T) {
+	c := startCluster(t, 3, func(o *MemberOptions) { o.Storage.SegmentBytes = storage.MinSegmentBytes })
+	c.whole(0)
+	var nodes []*api
+	for _, n := range c.nodes {
+		nodes = append(nodes, newAPI(t, n.addr))
+	}
+	rng, ctx := rand.New(rand.NewPCG(1, 2)), t.Context()
+	want := []string{"plain 1", "plain 2"}
+	for _, value := range want {
+		nodes[0].put("default", 0, value)
+	}
+	for _, topic := range []string{"a", "other"} {
+		nodes[0].want(http.StatusCreated, "POST /v1/topics", `{"name":"`+topic+`","partitions":5}`)
+	}
+	producer := kafkaClient(t, c.nodes[0].addr, kgo.TransactionalID("order"), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.ZstdCompression()))
+	for round := range 120 {
+		topic, partition, commit := []string{"a", "a", "default", "other"}[rng.IntN(4)], rng.Int32N(5), rng.IntN(4) > 0
+		if topic == "default" {
+			partition = 0
+		}
+		var records []*kgo.Record
+		for i := range 1 + rng.IntN(12) {
+			records = append(records, &kgo.Record{Topic: topic, Partition: partition, Value: fmt.Append(nil, "Round ", round, i), Timestamp: time.UnixMilli(int64(1000 * (round + 1)))})
+			if commit && topic != "other" {
+				want = append(want, string(records[i].Value))
+			}
+		}
+		require.NoError(t, producer.BeginTransaction())
+		require.NoError(t, producer.ProduceSync(ctx, records...).FirstErr())
+		require.NoError(t, producer.EndTransaction(ctx, kgo.TransactionEndTry(commit)))
+	}
+	const forward, backward = "/v1/records?topics=a,default", "/v1/records?topics=default,a&order=newest"
+	for _, at := range []int{1, 2, 3, 77, 200, len(want)} {
+		first := nodes[at%3].page(fmt.Sprint(forward, "&limit=", at))
+		require.Equal(t, want[:at], first.values())
+		last := nodes[at%3].page(fmt.Sprint(backward, "&limit=", len(want)-at+1))
+		require.Equal(t, reversed(want[at-1:]), last.values())
+		for cursor, at := range map[string]int{first.Cursor: at, last.Cursor: at - 1, first.Began: 0, last.Began: len(want)} {
+			got := pages(nodes, rng, forward, cursor)
+			require.Equal(t, want[at:], append([]string{}, got...))
+			got = pages(nodes, rng, backward, cursor)
+			require.Equal(t, want[:at], append([]string{}, reversed(got)...))
+		}
+	}
+	matching := slices.DeleteFunc(slices.Clone(want), func(v string) bool { return !strings.HasPrefix(v, "Round 5") })
+	require.Equal(t, matching, nodes[0].page(forward+"&search=rOUND+5").values())
+	require.Equal(t, reversed(matching), nodes[0].page(backward+"&search=rOUND+5").values())
+	require.Equal(t, nodes[0].page("/v1/topics/a/records?since=1970-01-01T00:01:00Z&order=newest&limit=1").Began, nodes[1].page("/v1/topics/a/records?since=1970-01-01T00:01:00Z").Began)
+	require.Regexp(t, `^Round (59|6\d) 0$`, nodes[1].page("/v1/topics/a/records?since=1970-01-01T00:01:00Z").Records[0].Value)
+}
+
+// An open transaction holds back later records of all partitions. A cursor from the end is before it.
+func TestAPIReadsWaitForTransactions(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{})
+	a := newAPI(t, addr)
+	a.want(http.StatusCreated, "POST /v1/topics", `{"name":"t"}`)
+	a.put("t", 0, "before")
+	producer := kafkaClient(t, addr, kgo.TransactionalID("open"))
+	beginWithRecords(t, producer, "default", 1)
+	a.put("t", 0, "after")
+	const path = "/v1/records?topics=t,default"
+	require.Equal(t, []string{"before"}, a.page(path+"&order=newest").values())
+	all, end := a.page(path), a.page(path+"&from=end")
+	require.Equal(t, []string{"before"}, all.values())
+	streams := []*stream{a.follow(path + "&cursor=" + all.Cursor), a.follow(path + "&cursor=" + end.Cursor), a.follow(path + "&from=end")}
+	require.NoError(t, producer.EndTransaction(t.Context(), kgo.TryCommit))
+	for _, s := range streams {
+		s.want(t, `"topic":"default"`)
+		s.want(t, `"after"`)
+	}
+}
+
+// A cursor outlasts compaction. It fails if unread records were trimmed, or its topic is another one.
+func TestAPICursorAfterRemovals(t *testing.T) {
+	c := startCluster(t, 1, func(o *MemberOptions) {
+		o.Storage.SegmentBytes, o.CleanInterval = storage.MinSegmentBytes, 10*time.Millisecond
+	})
+	a, rng := newAPI(t, c.nodes[0].addr), rand.New(rand.NewPCG(1, 2))
+	a.want(http.StatusCreated, "POST /v1/topics", `{"name":"compacted","partitions":2,"settings":{"cleanup.policy":"compact"}}`)
+	a.want(http.StatusCreated, "POST /v1/topics", `{"name":"t","partitions":2}`)
+	for i := range 10 {
+		a.put("compacted", i%2, "old")
+		a.put("t", i%2, fmt.Sprint(i))
+		a.want(http.StatusOK, "POST /v1/topics/compacted/records", fmt.Sprintf(`{"records":[{"key":"%d","value":"%[1]d"}]}`, i))
+	}
+	const compacted, records = "/v1/records?topics=compacted", "/v1/topics/t/records"
+	middle, read := a.page(compacted+"&limit=9").Cursor, a.page(records+"?limit=4").Cursor
+	c.eventually("compaction", func() error {
+		a.put("compacted", rng.IntN(2), strings.Repeat("new", 1000))
+		if p := a.page(compacted + "&search=old"); len(p.Records) > 0 || p.Remaining > 0 {
+			return fmt.Errorf("%d old records", len(p.Records))
+		}
+		return nil
+	})
+	require.Equal(t, strings.Fields("4 5 6 7 8 9"), a.page(compacted+"&limit=6&cursor="+middle).values())
+	require.Equal(t, strings.Fields("3 2 1 0"), a.page(compacted+"&order=newest&cursor="+middle).values())
+
+	trim := func(before int64) {
+		offsets := kadm.Offsets{}
+		offsets.AddOffset("t", 1, before, -1)
+		_, err := kadm.NewClient(kafkaClient(t, a.addr)).DeleteRecords(t.Context(), offsets)
+		require.NoError(t, err)
+	}
+	trim(2) // the values 1 and 3
+	require.Equal(t, strings.Fields("4 5 6 7 8 9"), a.page(records+"?cursor="+read).values())
+	trim(3)
+	require.Contains(t, a.want(http.StatusConflict, "GET "+records+"?cursor="+read, ""), "not read yet")
+	a.with("Accept", "text/event-stream").with("Last-Event-ID", read).want(http.StatusConflict, "GET "+records, "")
+	a.want(http.StatusConflict, "GET "+records+"?partition=1&offset=2", "")
+	require.Equal(t, strings.Fields("2 0"), a.page(records+"?order=newest&cursor="+read).values())
+	require.Equal(t, strings.Fields("0 2 4 6 7 8 9"), a.page(records).values())
+
+	end := a.page(records).Cursor
+	s := a.follow(records + "?cursor=" + end)
+	a.want(http.StatusNoContent, "DELETE /v1/topics/t", "")
+	a.want(http.StatusCreated, "POST /v1/topics", `{"name":"t","partitions":2}`)
+	s.want(t, `"status":404`)
+	require.Contains(t, a.want(http.StatusConflict, "GET "+records+"?cursor="+end, ""), "created again")
+}
+
+// A long poll and a stream get the records of a partition that is added while they wait, before later ones.
+func TestAPIFollowsNewPartitions(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{})
+	a := newAPI(t, addr)
+	a.want(http.StatusCreated, "POST /v1/topics", `{"name":"t"}`)
+	s := a.follow("/v1/topics/t/records")
+	var poll sync.WaitGroup
+	poll.Go(func() { assert.Equal(t, []string{"first"}, a.page("/v1/topics/t/records?wait=1m&limit=1").values()) })
+	a.want(http.StatusNoContent, "PATCH /v1/topics/t", `{"partitions":2}`)
+	a.put("t", 1, "first")
+	a.put("t", 0, "second")
+	s.want(t, "first")
+	s.want(t, "second")
+	poll.Wait()
+}
+
+// A stream that moves from node to node gets each record once and in order, while writers append and the leader restarts.
+func TestAPIStreamReconnects(t *testing.T) {
+	const writers, each = 3, 300
+	c := startCluster(t, 3)
+	c.whole(0)
+	led := c.leader()
+	a := newAPI(t, c.followers(led)[0].addr)
+	a.want(http.StatusCreated, "POST /v1/topics", `{"name":"t","partitions":7}`)
+	const path = "/v1/records?topics=t,default"
+	id := a.page(path).Cursor
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
+	for w := range writers {
+		tasks.Go(func() {
+			for i := range each { // an append during the restart may fail
+				a.call("POST /v1/append", fmt.Sprintf(`{"appends":[{"topic":"t","records":[{"key":"%d","value":"%d %[1]d"},{"value":"%[2]d %[1]d b"}]},
+					{"topic":"default","records":[{"value":"%[2]d %[1]d c"}]}]}`, i, w))
+			}
+			for status := 0; status != http.StatusOK; {
+				status, _ = a.call("POST /v1/topics/t/records", fmt.Sprintf(`{"records":[{"value":"end %d"}]}`, w))
+			}
+		})
+	}
+	var got []string
+	rng, ended := rand.New(rand.NewPCG(1, 2)), map[string]bool{}
+	for round := 0; len(ended) < writers; round++ {
+		if round == 5 {
+			led.stop()
+			led.start()
+		}
+		r, err := newAPI(t, c.nodes[round%3].addr).with("Accept", "text/event-stream").with("Last-Event-ID", id).send("GET "+path, "")
+		require.NoError(t, err)
+		require.Contains(t, []int{http.StatusOK, http.StatusServiceUnavailable}, r.StatusCode)
+		s := newStream(r, id)
+		for n := rng.IntN(100); n > 0 && len(ended) < writers; n-- {
+			data, err := s.next()
+			if err != nil || strings.Contains(data, `"status":503`) {
+				break
+			}
+			value := decoded[apiRecord](t, data).Value
+			got = append(got, value)
+			if strings.HasPrefix(value, "end") {
+				ended[value] = true
+			}
+		}
+		id = s.id
+		require.NoError(t, s.Close())
+	}
+	want := pages([]*api{a}, rng, path, a.page(path).Began)
+	require.Greater(t, len(got), writers*each)
+	require.Equal(t, want[:len(got)], got)
+}
