@@ -141,7 +141,13 @@ type requestBatch struct {
 	end         uint64 // at which the partition must end
 	endBefore   uint64 // at which it ended when the request was sent
 	op          *history.Operation
+	// wasDropping is partition.dropping when the last attempt was sent. After a restore, a new topic can get the number of a
+	// lost partition, and so clear partition.dropping while a refusal is in flight.
+	wasDropping bool
 }
+
+// mayBeUnknown reports whether the partition may have been absent at some time since the last attempt was sent.
+func (b requestBatch) mayBeUnknown() bool { return b.wasDropping || b.partition.dropping }
 
 // add adds a batch of new records to a request, and records the call.
 func (c *client) add(r *request, p *partition) {
@@ -196,6 +202,10 @@ func (c *client) append(conditional bool) {
 // tryAppend sends a request. If it fails, or may have failed, tryAppend calls failed and then after.
 func (c *client) tryAppend(r *request, failed func(error), after func()) {
 	c.stats.Appends++
+	for i := range r.batches {
+		b := &r.batches[i]
+		b.wasDropping = b.partition.dropping
+	}
 	c.ask(func(n *node, answer func(func())) {
 		batches, bodies := make([]core.Batch, len(r.batches)), make([][]byte, len(r.batches))
 		for i, b := range r.batches {
@@ -237,7 +247,7 @@ func (c *client) checkRefusal(batches []requestBatch, err error) {
 	if errors.Is(err, catalog.ErrGap) || errors.Is(err, catalog.ErrForgotten) || errors.Is(err, catalog.ErrFenced) || errors.Is(err, catalog.ErrUnknownProducer) {
 		c.violated("client %d: %v: %v", c.id, err, batches)
 	}
-	if errors.Is(err, catalog.ErrUnknown) && !slices.ContainsFunc(batches, func(b requestBatch) bool { return b.partition.dropping }) {
+	if errors.Is(err, catalog.ErrUnknown) && !slices.ContainsFunc(batches, requestBatch.mayBeUnknown) {
 		c.violated("client %d: %v, but no client has asked to delete a topic of %v", c.id, err, batches)
 	}
 }

@@ -36,6 +36,7 @@ func TestRareSeeds(t *testing.T) {
 		1229112171: "a recovery copies an entry that was never synced, and a power failure then removes it from the old log",
 		1229201773: "a restore undoes a trim, and brings back a value that compaction has ignored",
 		1229307540: "no second disk may be lost until a new voter has saved the end of its joint membership",
+		1229510327: "an append to a partition that a restore has lost is refused, and a new topic gets its number before the response",
 	} {
 		if _, err := Run(Options{Seed: seed, Duration: 30 * time.Second}); err != nil {
 			t.Errorf("%s: %.200v", situation, err)
