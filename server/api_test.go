@@ -209,7 +209,7 @@ func TestAPIRefusals(t *testing.T) {
 		{400, records, `{"records":[{"value":"a"},{"value":{}}]}`, "record 2 for two"},
 		{400, records, `{"records":[{"value":"a","partition":0.5}]}`, "records.partition"},
 		{400, records, "{\"records\":[{\"value\":\"\xff\"}]}", "not UTF-8"},
-		{404, records, `{"records":[{"value":"a"},{"value":"b","partition":2}]}`, "only the partitions 0 to 1"},
+		{422, records, `{"records":[{"value":"a"},{"value":"b","partition":2}]}`, "only the partitions 0 to 1"},
 		{404, "POST /v1/topics/none/records", `{` + one + `}`, "there is no topic"},
 		{413, records, `{"records":[{"value":"a","partition":0},{"partition":1,"value":"` + strings.Repeat("v", 1000) + `"}]}`, "max.message.bytes"},
 		{413, records, `{"records":[` + strings.Repeat("{},", 1<<20) + `{}]}`, "too much memory"},

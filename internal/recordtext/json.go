@@ -41,6 +41,7 @@ func AppendJSON(dst []byte, r *Record) []byte {
 }
 
 // Spill gets the text so far, and returns the slice to which the rest is appended. So it can write the text, and reuse its memory.
+// If nobody reads the text any more, it returns nil: then the rest of a long key or value is left out.
 type Spill func([]byte) []byte
 
 // pieceBytes is the length of the pieces of a long key or value. Base64 needs a multiple of 3.
@@ -98,7 +99,9 @@ func appendMember(dst []byte, name string, value []byte, spill Spill) []byte {
 	}
 	dst = append(dst, `":"`...)
 	for piece := range slices.Chunk(value, pieceBytes) {
-		dst = spill.call(encode(dst, piece))
+		if dst = spill.call(encode(dst, piece)); dst == nil {
+			break
+		}
 	}
 	return append(dst, '"')
 }

@@ -281,7 +281,7 @@ func (c *Coordinator) planReset(caller *broker.Caller, r *Reset) (changes []Rese
 			return nil, nil, err
 		}
 		if len(commit)+len(t.Partitions) > maxShownOffsets {
-			return nil, nil, fault.New(fault.TooLarge, "a reset can have at most %d partitions: name one topic", maxShownOffsets)
+			return nil, nil, fault.New(fault.InvalidPartitions, "a reset can have at most %d partitions: name one topic", maxShownOffsets)
 		}
 		for i := range t.Partitions {
 			to, err := r.target(caller, t.Partition(i))

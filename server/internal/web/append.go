@@ -200,7 +200,7 @@ func (e *entry) expect(t broker.Topic, partition int, end uint64) (int, error) {
 // batchFor returns the position of a partition's batch, and adds one if necessary.
 func (e *entry) batchFor(t broker.Topic, partition int) (int, error) {
 	if partition >= len(t.Partitions) {
-		return 0, fault.New(fault.UnknownTopic, "partition %d: %s has only the partitions 0 to %d", partition, t.Name, len(t.Partitions)-1)
+		return 0, fault.New(fault.InvalidPartitions, "partition %d: %s has only the partitions 0 to %d", partition, t.Name, len(t.Partitions)-1)
 	}
 	if at, ok := e.batchOf[t.Partitions[partition]]; ok {
 		return at, nil

@@ -31,7 +31,7 @@ func listGroups(x *session, q *groupQuery) (coordinator.GroupList, error) {
 
 // GroupPath is the parameter of the paths of one group. It is exported for huma.
 type GroupPath struct {
-	Group string `path:"group" minLength:"1" maxLength:"1024"`
+	Group string `path:"group" minLength:"1" maxLength:"1024" example:"billing"`
 }
 
 func describeGroup(x *session, in *GroupPath) (coordinator.Group, error) {

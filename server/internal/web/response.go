@@ -63,19 +63,23 @@ func (w *response) Write(b []byte) (int, error) {
 
 // buffer returns the unsent part of the body, to which the caller may append.
 func (w *response) buffer() []byte {
-	if w.pooled == nil {
+	if w.pooled == nil && len(w.body) == 0 {
 		w.pooled = bodies.Get().(*[]byte)
 		w.body = (*w.pooled)[:0]
 	}
 	return w.body
 }
 
-// spill takes the result of appending to buffer, sends it if it is long, and returns the buffer.
+// spill takes the result of appending to buffer, sends it if it is long, and returns the buffer. If that write fails, it returns nil.
 func (w *response) spill(body []byte) []byte {
 	w.body = body
-	if len(body) >= chunkBytes {
-		_ = w.pause()
+	if len(body) < chunkBytes {
+		return body
 	}
+	if w.pause() != nil {
+		return nil
+	}
+	w.conn.Meter.Yield() // writes to a fast client never block
 	return w.buffer()
 }
 

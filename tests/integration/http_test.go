@@ -1,0 +1,70 @@
+package integration
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/tests/harness"
+)
+
+// startDev starts three nodes, and returns the port of the first one. The test needs these programs.
+func startDev(t *testing.T, programs ...string) (sh shell, port int) {
+	for _, program := range programs {
+		if _, err := exec.LookPath(program); err != nil {
+			harness.Missing(t, "%s is not installed", program)
+		}
+	}
+	sh, port = newShell(t), harness.FreePorts(t, 3)[0]
+	sh.serve(fmt.Sprint("zue-server dev --port ", port), "Ctrl-C stops")
+	return sh, port
+}
+
+// TestEventStore runs the commands of docs/event-store.md in one shell, and compares their output.
+func TestEventStore(t *testing.T) {
+	sh, port := startDev(t, "curl", "jq")
+	page := strings.NewReplacer(":9001", fmt.Sprint(":", port), ":9002", fmt.Sprint(":", port+1)).Replace(document(t, "docs/event-store.md"))
+	var script, want, block string
+	for line := range strings.Lines(page) {
+		switch {
+		case strings.HasPrefix(line, "```"):
+			block = strings.TrimSpace(line[3:])
+		case block == "sh":
+			script += line
+		case block == "console" && (strings.HasPrefix(line, "$ ") || strings.HasPrefix(line, "> ")):
+			script += line[2:]
+		case block == "console":
+			want += line
+		}
+	}
+	require.Contains(t, want, "409")
+	require.Equal(t, want, sh.run(0, script))
+}
+
+// schemathesisConfig has all checks. It allows the status 422 for requests that match the description, because a schema cannot say what
+// the settings of a topic accept.
+const schemathesisConfig = `
+parameters = { "query.wait" = "10ms" }
+[checks.positive_data_acceptance]
+expected-statuses = ["2xx", "404", "409", "422", "503", "504"]
+[checks.not_a_server_error]
+expected-statuses = ["2xx", "3xx", "4xx", "503", "504"] # an election on a busy machine
+`
+
+// TestOpenAPI lets schemathesis send valid and invalid requests to a follower, and compare the answers with /v1/openapi.json.
+// -schemathesis chooses other seeds, and more examples.
+func TestOpenAPI(t *testing.T) {
+	sh, port := startDev(t, "schemathesis")
+	sh.env = []string{fmt.Sprint("ZUE_NODES=127.0.0.1:", port)}
+	sh.run(0, `printf 'a\n\377\n' | zue-client produce default; zue-client group reset billing default --to earliest --create`)
+	require.NoError(t, os.WriteFile(filepath.Join(sh.dir, "schemathesis.toml"), []byte(schemathesisConfig), 0o600))
+	t.Log(sh.run(0, fmt.Sprintf("schemathesis run http://127.0.0.1:%d/v1/openapi.json --no-color --request-timeout 100 %s", port+1, *schemathesis)))
+}
+
+var schemathesis = flag.String("schemathesis", "--seed 1 --max-examples 20", "arguments of schemathesis in TestOpenAPI")
