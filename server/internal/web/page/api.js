@@ -1,0 +1,92 @@
+// Calls the HTTP API of the node that has served the console.
+
+const readTimeout = 15e3;
+const changeTimeout = 60e3;
+
+// Problem is a failure with a message for the user. Its status is 0 if the node has not answered.
+export class Problem extends Error {
+  constructor({ detail, status = 0, maybe_applied = false }) {
+    super(detail);
+    this.status = status;
+    this.maybeApplied = maybe_applied;
+  }
+
+  get temporary() {
+    return this.status === 0 || this.status === 429 || this.status >= 500;
+  }
+}
+
+// explain returns the message of a Problem. Any other error is a bug, so it throws that again.
+export function explain(error) {
+  if (!(error instanceof Problem)) throw error;
+  if (!error.maybeApplied) return error.message;
+  return `${error.message}\nThe change may have been applied. Check that before you try again.`;
+}
+
+// path joins names to a path of the API or of the console.
+export const path = (...names) => names.map(encodeURIComponent).join("/");
+
+// query returns "?name=value&…", without the parameters that have no value.
+export function query(parameters) {
+  const pairs = Object.entries(parameters).filter(([, value]) => (value ?? "") !== "");
+  return pairs.length ? "?" + new URLSearchParams(pairs) : "";
+}
+
+async function send(resource, options) {
+  // fetch refuses an address that is relative to a page with a password in its address. location omits the password.
+  const response = await fetch(new URL("v1/" + resource, location.href), options);
+  if (response.ok) return response;
+  const body = await response.json().catch(() => ({}));
+  const fromProxy = { detail: `the server answers ${response.status} ${response.statusText}`, maybe_applied: response.status >= 500 && "body" in options };
+  throw new Problem({ ...(body.detail ? body : fromProxy), status: response.status });
+}
+
+function asProblem(error, maybeApplied) {
+  return error instanceof Problem ? error : new Problem({ detail: "this node does not answer", maybe_applied: maybeApplied });
+}
+
+export async function get(resource, parameters, signal) {
+  try {
+    const response = await send(resource + query(parameters), { signal: AbortSignal.any([signal, AbortSignal.timeout(readTimeout)]) });
+    return await response.json();
+  } catch (error) {
+    throw asProblem(error, false);
+  }
+}
+
+export async function change(method, resource, body) {
+  try {
+    const headers = { "Content-Type": "application/json" };
+    const response = await send(resource, { method, headers, body: JSON.stringify(body), signal: AbortSignal.timeout(changeTimeout) });
+    return JSON.parse((await response.text()) || "null");
+  } catch (error) {
+    throw asProblem(error, !body?.dry_run);
+  }
+}
+
+// events yields arrays of server-sent events as they arrive, first an empty one. Unlike EventSource, it reads only as fast as its
+// caller, and reports why a request was refused.
+export async function* events(resource, parameters, signal) {
+  try {
+    const response = await send(resource + query(parameters), { headers: { Accept: "text/event-stream" }, cache: "no-store", signal });
+    const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+    yield [];
+    let incomplete = "";
+    for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
+      const blocks = (incomplete + chunk.value).split("\n\n");
+      incomplete = blocks.pop();
+      yield blocks.map(parseEvent);
+    }
+  } catch (error) {
+    throw asProblem(error, false);
+  }
+}
+
+function parseEvent(block) {
+  const fields = {};
+  for (const line of block.split("\n")) {
+    const colon = line.indexOf(":");
+    fields[line.slice(0, colon)] = line.slice(colon + 1).trimStart();
+  }
+  return fields;
+}

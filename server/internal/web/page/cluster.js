@@ -1,0 +1,89 @@
+// The view of the cluster: warnings, nodes, charts and transactions.
+
+import { chart } from "./chart.js";
+import { el, patch, quiet } from "./dom.js";
+import { bytes, duration, latency, number } from "./format.js";
+import { health } from "./health.js";
+import { table } from "./table.js";
+
+export function clusterView(view) {
+  const content = el("div");
+  const show = () => {
+    if (!health.cluster) return;
+    patch(content, warnings(health.cluster), nodes(health.cluster), charts(), transactions(health.cluster));
+    content.classList.toggle("stale", health.failure !== "");
+  };
+  health.addEventListener("change", show, { signal: view.signal });
+  show();
+  return [el("h1", {}, "Cluster"), content];
+}
+
+const section = (id, title, content) => el("section", { id, "data-key": id }, el("h2", {}, title), content);
+
+function warnings(cluster) {
+  return cluster.warnings?.length > 0 && section("warnings", "Warnings", cluster.warnings.map((text) => el("p", {}, text)));
+}
+
+function nodes(cluster) {
+  const leader = cluster.nodes.find((n) => n.status?.cluster?.leader === n.node);
+  const figure = (title, cell) => ({ title, numeric: true, cell: (n) => n.status && cell(n.status, n) });
+  const columns = [
+    { title: "Node", cell: (n) => [el("b", {}, n.node), " ", quiet(n.address)] },
+    { title: "Role", cell: role },
+    figure("Lag", (_, n) => lag(n, leader)),
+    figure("Records", (s) => number(s.committed_offset)),
+    figure("On disk", (s) => bytes(s.file_bytes)),
+    figure("Free disk", (s) => s.host.free_bytes > 0 && bytes(s.host.free_bytes)),
+    figure("Clients", (s) => number(s.connections)),
+    figure("Version", (s) => s.version),
+    figure("Up", (s) => duration(s.uptime_seconds)),
+  ];
+  return section("nodes", "Nodes", table(columns, cluster.nodes));
+}
+
+function role({ status }) {
+  if (!status) return el("span", { class: "bad" }, "no answer");
+  return status.role === "standalone" ? "single server" : status.role;
+}
+
+function lag(node, leader) {
+  if (!leader || node === leader) return "–";
+  const replica = leader.status.cluster.replicas?.find((r) => r.node === node.node);
+  if (!replica || replica.lag === null) return "unknown";
+  return el("span", { class: !replica.in_sync && "bad" }, number(replica.lag));
+}
+
+// leaderSamples returns the samples of the node that led at each time. The other nodes report 0, each at its own times.
+export function leaderSamples(samplesByNode) {
+  const near = 12e3; // a little more than the time between two samples of a node
+  const all = samplesByNode.flat().sort((a, b) => a.time - b.time);
+  const busy = all.filter((s) => s.records > 0);
+  return all.filter((s) => s.records > 0 || !busy.some((b) => Math.abs(b.time - s.time) < near));
+}
+
+function charts() {
+  const shared = { points: leaderSamples([...health.samples.values()]), now: Date.now() + health.clockOffset };
+  if (health.cluster.refusing) shared.instead = "refused";
+  if (health.failure) shared.instead = "unknown";
+  const quantiles = [{ label: "median", field: "p50" }, { label: "p99", field: "p99" }];
+  return section("charts", "Appends", el("div", { class: "charts" },
+    chart({ ...shared, title: "Records per second", format: number, lines: [{ field: "records" }] }),
+    chart({ ...shared, title: "Bytes per second", format: bytes, lines: [{ field: "bytes" }] }),
+    chart({ ...shared, title: "Latency", format: latency, lines: quantiles })));
+}
+
+const transactionColumns = [
+  { title: "Oldest open one", cell: ({ oldest }) => oldest?.id || quiet(oldest ? "see zue-client transaction list" : "none") },
+  { title: "Its age", numeric: true, cell: ({ oldest }) => (oldest ? duration(oldest.age_seconds) : "–") },
+  { title: "Its timeout", numeric: true, cell: ({ oldest }) => (oldest ? duration(oldest.timeout_seconds) : "–") },
+  { title: "Open", numeric: true, cell: (t) => number(t.open) },
+  { title: "Committed", numeric: true, cell: (t) => number(t.commits) },
+  { title: "Aborted", numeric: true, cell: (t) => number(t.aborts) },
+  { title: "Timed out", numeric: true, cell: (t) => number(t.timeouts) },
+];
+
+// transactions shows the counts of the leader. The other nodes have none.
+function transactions(cluster) {
+  const counts = cluster.nodes.map((n) => n.status?.transactions).find((t) => t?.ids > 0);
+  return counts && section("transactions", "Transactions", table(transactionColumns, [counts]));
+}

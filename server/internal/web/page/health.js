@@ -1,0 +1,85 @@
+// Keeps the state of the cluster, and shows it in the headline of all views.
+
+import { explain, get } from "./api.js";
+import { $, el, link, patch } from "./dom.js";
+import { count } from "./format.js";
+import { forgetRates, repeat } from "./view.js";
+
+const hour = 3600e3;
+
+// health has the last answer of v1/cluster. It sends the event "change" after each request.
+export const health = Object.assign(new EventTarget(), {
+  cluster: null,
+  failure: "", // why the last request has failed
+  samples: new Map(), // of each node, by its number, oldest first
+  clockOffset: 0, // of the node's clock from the browser's, in milliseconds
+});
+
+export const ratesAreCurrent = () => !health.failure && !health.cluster?.refusing;
+
+export function rate(value, format) {
+  return el("span", { class: "rate" }, value !== null && ratesAreCurrent() ? format(value) : "unknown");
+}
+
+export function watchHealth() {
+  repeat(update, new AbortController().signal);
+}
+
+async function update(signal) {
+  try {
+    const cluster = await get("cluster", { since: oldestLastSample() }, signal);
+    Object.assign(health, { cluster, failure: "", clockOffset: cluster.now - Date.now() });
+    addSamples(cluster);
+    showUser(cluster);
+  } catch (error) {
+    if (signal.aborted) return;
+    health.failure = explain(error);
+  }
+  if (!ratesAreCurrent()) forgetRates(document);
+  showHeadline();
+  health.dispatchEvent(new Event("change"));
+}
+
+function oldestLastSample() {
+  const answering = health.cluster?.nodes.filter((n) => n.status) ?? [];
+  const times = answering.map((n) => health.samples.get(n.node).at(-1)?.time ?? 0);
+  return times.length ? Math.min(...times) : 0;
+}
+
+function addSamples(cluster) {
+  for (const { node, samples } of cluster.nodes) {
+    const known = health.samples.get(node) ?? [];
+    const added = (samples ?? []).filter((s) => s.time > (known.at(-1)?.time ?? 0));
+    health.samples.set(node, [...known, ...added].filter((s) => s.time > cluster.now - hour));
+  }
+}
+
+function showUser({ user, read_only }) {
+  patch($("#user"), [user, read_only && "read-only"].filter(Boolean).join(" · "));
+  document.body.classList.toggle("writable", !read_only);
+}
+
+function showHeadline() {
+  const { text, level } = headline();
+  $("#headline").className = level;
+  patch($("#headline"), level === "bad" ? link("#/", text) : text);
+  showTitle();
+}
+
+// showTitle names the view in the browser's tab, with a mark while the cluster needs attention.
+export function showTitle() {
+  const mark = $("#headline").matches(".bad, .alarm") ? "(!) " : "";
+  document.title = `${mark}${$("h1").textContent} · Zue`;
+}
+
+function headline() {
+  if (health.failure) return { level: "alarm", text: `No current data: ${health.failure}` };
+  const { refusing, nodes, warnings } = health.cluster;
+  if (refusing) return { level: "alarm", text: `Appends are refused: ${refusing}` };
+
+  const up = nodes.filter((n) => n.status).length;
+  let text = `${up} of ${nodes.length} nodes answer`;
+  if (up === nodes.length) text = up === 1 ? "One server" : `All ${up} nodes work`;
+  if (warnings?.length) return { level: "bad", text: `${text}, ${count(warnings.length, "warning")}` };
+  return { level: up === nodes.length ? "good" : "bad", text };
+}

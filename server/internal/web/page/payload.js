@@ -1,0 +1,132 @@
+// Shows keys and values as JSON, text or hex. The API has each either as text, or as bytes in a member that ends in _base64.
+
+import { button, el, quiet } from "./dom.js";
+import { bytes } from "./format.js";
+
+// maxColouredLength limits the JSON that gets an element for each token.
+const maxColouredLength = 200e3;
+// maxFormattedBytes limits the JSON that is formatted before the user asks for it.
+const maxFormattedBytes = 2 << 20;
+// maxIndent keeps the size of deeply nested JSON linear.
+const maxIndent = 20;
+
+const hexPairs = Array.from({ length: 256 }, (_, byte) => byte.toString(16).padStart(2, "0"));
+const hex = (data) => Array.from(data, (byte) => hexPairs[byte]).join(" ");
+
+function decode(base64) {
+  const binary = atob(base64);
+  return new Uint8Array(binary.length).map((_, i) => binary.charCodeAt(i));
+}
+
+// preview returns a member of a record or of a header for the cell of a table.
+export function preview(owner, member, whenNull = "null") {
+  const tag = (text) => el("span", { class: "tag" }, text);
+  const base64 = owner[member + "_base64"];
+  if (base64 !== undefined) return [tag("hex"), " ", hex(decode(base64))];
+  if (owner[member] === "") return tag("empty");
+  return owner[member] ?? tag(whenNull);
+}
+
+// payload returns the whole key or value of a record, with buttons for its formats. name starts the name of its download.
+export function payload(record, member, { title, name, whenNull }) {
+  const text = record[member] ?? null;
+  const base64 = record[member + "_base64"];
+  if (text === null && base64 === undefined) return el("div", { id: member }, el("h3", {}, title), el("p", {}, quiet(whenNull)));
+
+  const data = text === null ? decode(base64) : new TextEncoder().encode(text);
+  const formats = {};
+  if (text !== null && isJSON(text)) formats.JSON = () => colour(indent(text));
+  formats.Text = () => blocks(text ?? new TextDecoder().decode(data));
+  formats.Hex = () => blocks(hexDump(data));
+
+  const content = el("pre", { tabindex: 0, role: "region", "aria-label": title });
+  const buttons = Object.keys(formats).map((format) => button(format, () => choose(format), "small"));
+  const choose = (format) => {
+    for (const b of buttons) b.ariaPressed = String(b.textContent === format);
+    content.className = format.toLowerCase();
+    content.replaceChildren(el("code", {}, formats[format]()));
+  };
+  if (text === null) choose("Hex");
+  else choose(formats.JSON && data.length <= maxFormattedBytes ? "JSON" : "Text");
+
+  const copy = text !== null && navigator.clipboard && button("Copy", () => navigator.clipboard.writeText(text), "small");
+  const actions = el("div", { class: "actions" }, buttons, copy, button("Download", () => download(data, `${name}.${member}`), "small"));
+  return el("div", { id: member }, el("div", { class: "title" }, el("h3", {}, title, " ", quiet(bytes(data.length))), actions), content);
+}
+
+function download(data, name) {
+  const href = URL.createObjectURL(new Blob([data], { type: "application/octet-stream" }));
+  el("a", { href, download: name }).click();
+  URL.revokeObjectURL(href);
+}
+
+// blocks splits a text at the ends of lines if it can, so that the browser lays out only the visible part of a large value.
+function blocks(text) {
+  const size = 32 << 10;
+  const parts = [];
+  for (let start = 0; start < text.length;) {
+    let part = text.slice(start, start + size);
+    if (part.length === size) part = part.slice(0, part.lastIndexOf("\n") + 1) || part.replace(/[\ud800-\udbff]$/, "");
+    parts.push(part);
+    start += part.length;
+  }
+  return parts.length > 1 ? parts.map((part) => el("span", { class: "block" }, part)) : parts;
+}
+
+function hexDump(data) {
+  const width = matchMedia("(max-width: 800px)").matches ? 8 : 16;
+  const printable = (byte) => (byte >= 0x20 && byte < 0x7f ? byte : 0x2e);
+  const lines = [];
+  for (let offset = 0; offset < data.length; offset += width) {
+    const row = data.subarray(offset, offset + width);
+    lines.push(`${offset.toString(16).padStart(6, "0")}  ${hex(row).padEnd(3 * width)} ${String.fromCharCode(...row.map(printable))}`);
+  }
+  return lines.join("\n");
+}
+
+function isJSON(text) {
+  if (!/^\s*[[{]/.test(text)) return false;
+  try {
+    JSON.parse(text);
+    return true;
+  } catch {
+    return false;
+  }
+}
+
+// jsonToken matches a string, an empty object or array, a punctuation mark, or a literal of valid JSON.
+const jsonToken = /"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s{}[\],:"]+/g;
+
+// indent returns the tokens of valid JSON, with new white space between them. JSON.stringify would round large numbers, drop duplicate
+// keys, and reorder numeric keys.
+function indent(json) {
+  let depth = 0;
+  const newline = () => "\n" + "  ".repeat(Math.min(depth, maxIndent));
+  return json.match(jsonToken).map((token) => {
+    switch (token) {
+      case "{":
+      case "[":
+        depth++;
+        return token + newline();
+      case "}":
+      case "]":
+        depth--;
+        return newline() + token;
+      case ",":
+        return token + newline();
+      case ":":
+        return ": ";
+      default:
+        return token;
+    }
+  });
+}
+
+function colour(tokens) {
+  const text = tokens.join("");
+  if (text.length > maxColouredLength) return blocks(text);
+  return tokens.map((token, i) => {
+    if (token.startsWith('"')) return el("span", { class: tokens[i + 1] === ": " ? "name" : "string" }, token);
+    return /^[\w-]/.test(token) ? el("span", { class: "literal" }, token) : token;
+  });
+}

@@ -1,0 +1,133 @@
+// Reads one page of records, and follows the topic from there.
+
+import { events, explain, get, path, Problem } from "./api.js";
+
+const pageSize = 50;
+// previewBytes limits each key, value and header in a list.
+const previewBytes = 300;
+// maxFollowed is the number of followed records that a reader keeps.
+const maxFollowed = 100;
+const reconnectDelay = 2000;
+
+// Reader holds the records between two cursors. It calls onChange after each change of its fields.
+export class Reader {
+  scanned = 0;
+  remaining = null; // offsets that are left in the direction of the read; null before the first answer
+  problem = "";
+  // began and cursor are the points where the read began and where it has ended. Following moves both towards the end.
+  began = null;
+  cursor = null;
+  followedCount = 0;
+  connected = false;
+
+  #page = []; // in the order of the read
+  #followed = []; // events, oldest first. Most are dropped before they are shown, so they stay unparsed.
+  #reading = null;
+  #following = null;
+  #firstAnswer = Promise.withResolvers();
+
+  // filter has the parameters partition and search of the API, and position has the order and the point of the first request.
+  constructor(topic, filter, position, onChange) {
+    this.resource = path("topics", topic, "records");
+    this.filter = { ...filter, cut: previewBytes };
+    this.position = position;
+    this.onChange = onChange;
+  }
+
+  get records() {
+    return [...this.#followed.map((event) => JSON.parse(event.data)).reverse(), ...this.#page];
+  }
+
+  get reading() {
+    return this.#reading?.signal.aborted === false;
+  }
+
+  get following() {
+    return this.#following?.signal.aborted === false;
+  }
+
+  // complete is true if the page is full, or has reached the last record in its direction.
+  get complete() {
+    return this.remaining === 0 || this.#page.length === pageSize || this.#followed.length === maxFollowed;
+  }
+
+  // read sends requests until the page is complete. A search can need many.
+  async read() {
+    this.#reading = new AbortController();
+    const { signal } = this.#reading;
+    this.problem = "";
+    try {
+      while (!this.complete) {
+        const position = this.cursor ? { order: this.position.order, cursor: this.cursor } : this.position;
+        const answer = await get(this.resource, { ...this.filter, ...position, limit: pageSize - this.#page.length }, signal);
+        if (signal.aborted) return;
+        this.#page.push(...answer.records);
+        this.began ??= answer.began;
+        this.cursor = answer.cursor;
+        this.scanned += answer.scanned;
+        this.remaining = answer.remaining;
+        this.#firstAnswer.resolve();
+        this.onChange();
+      }
+    } catch (error) {
+      if (signal.aborted) return;
+      this.problem = explain(error);
+    }
+    this.stopReading();
+  }
+
+  stopReading() {
+    this.#reading?.abort();
+    this.onChange();
+  }
+
+  // follow adds the records after began, until pause is called or a problem is permanent. The order of the read must be "newest".
+  async follow() {
+    if (this.following) return;
+    this.#following = new AbortController();
+    const { signal } = this.#following;
+    await this.#firstAnswer.promise;
+    while (!signal.aborted) {
+      try {
+        await this.#stream(signal);
+      } catch (error) {
+        if (signal.aborted) return;
+        this.problem = explain(error);
+        if (!error.temporary) this.pause();
+      }
+      this.connected = false;
+      this.onChange();
+      await new Promise((resolve) => setTimeout(resolve, reconnectDelay));
+    }
+  }
+
+  pause() {
+    this.#following?.abort();
+    this.connected = false;
+  }
+
+  async #stream(signal) {
+    for await (const batch of events(this.resource, { ...this.filter, cursor: this.began }, signal)) {
+      if (signal.aborted) return;
+      this.connected = true;
+      this.problem = "";
+      for (const event of batch) {
+        if (event.event === "problem") throw new Problem(JSON.parse(event.data));
+        if (event.data) this.#add(event);
+        this.began = event.id ?? this.began;
+      }
+      this.onChange();
+    }
+  }
+
+  #add(event) {
+    this.followedCount++;
+    this.#followed.push(event);
+    if (this.#followed.length <= maxFollowed) return;
+    // The dropped records stay reachable: they are the next page from the cursor on.
+    this.#reading.abort();
+    this.cursor = this.#followed.shift().id;
+    this.remaining = Infinity;
+    this.#page = [];
+  }
+}
