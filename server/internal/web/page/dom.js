@@ -78,7 +78,8 @@ export const button = (label, onclick, className) => el("button", { type: "butto
 
 // pageLink returns a link of a pager. Without an address it is disabled, but keeps the focus.
 export function pageLink(label, href) {
-  return el("a", href ? { href } : { role: "link", "aria-disabled": "true", tabindex: -1 }, label);
+  if (!href) return el("a", { role: "link", "aria-disabled": "true", tabindex: -1 }, label);
+  return el("a", { href, onclick: () => scrollTo(0, 0) }, label);
 }
 
 // facts returns a row of labelled values.
