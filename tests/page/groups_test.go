@@ -1,0 +1,83 @@
+package page
+
+import (
+	"testing"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+func TestGroups(t *testing.T) {
+	c := startCluster(t)
+	b := c.browse("root")
+	b.click("Groups")
+	b.see("#list", "No groups")
+	b.checkLayout("empty-groups")
+
+	const odd = "a/b?c#d%2F " + hostile
+	c.produceOrders(0, 29)
+	c.commit("billing", "orders", 1, 2, 3)
+	c.commit(odd, "orders", 10)
+	c.commit("other", "default", 0)
+	b.seeColumn("Group", odd, "billing", "other")
+	b.click("Lag")
+	b.seeColumn("Group", "billing")
+	b.click(odd)
+	b.reload()
+	b.see("h1", odd)
+	b.seeColumn("Offset", "10")
+	b.checkLayout("group-hostile")
+
+	b.open("topics/orders/groups")
+	b.see("#list", "2 groups")
+	b.fill("[type=search]", "bill")
+	b.seeColumn("Lag", "24")
+	b.click("billing")
+	b.seeColumn("Lag", "9", "8", "7")
+	b.click("3")
+	b.seeColumn("Key", "order-11", "order-14")
+	b.back()
+	testReset(b)
+
+	newKafkaClient(t, c.Addrs(), kgo.ConsumerGroup("billing"), kgo.ConsumeTopics("orders"), kgo.ClientID(hostile), kgo.DisableAutoCommit())
+	b.click("Members")
+	b.reload()
+	b.see("tbody tr", hostile, "127.0.0.1", "orders 0–2")
+	b.see("#lag figcaption b", "30")
+	b.checkLayout("group-members")
+	b.click("Reset offsets")
+	b.click("Preview")
+	b.see("#preview", "has members")
+	b.click("Reset")
+	b.see("dialog .problem", "member")
+}
+
+// testReset resets the offsets 1, 2 and 3 of the open group in each way, at last to the start.
+func testReset(b *browser) {
+	b.click("Reset offsets")
+	b.choose("[name=to]", "end")
+	b.click("Preview")
+	b.see("#preview", "read 0 records again and skip 24 records", "orders/2\t3\t10")
+	b.checkLayout("group-reset")
+
+	b.choose("[name=to]", "time")
+	b.see("button:disabled", "Reset")
+	b.choose("[name=time]", "2026-01-05T15:45:00")
+	b.click("Preview")
+	b.see("#preview", "orders/0\t1\t5") // the first preview has changed nothing
+	b.click("Reset")
+	b.seeColumn("Offset", "5", "5", "5")
+
+	b.click("Reset offsets")
+	b.choose("[name=to]", "offset")
+	b.fill("[name=offset]", "7")
+	b.fill("[name=topic]", "orders")
+	b.click("Preview")
+	b.click("Reset")
+	b.seeColumn("Offset", "7", "7", "7")
+
+	b.click("Reset offsets")
+	b.click("Preview")
+	b.see("#preview", "read 21 records again")
+	b.click("Reset")
+	b.seeColumn("Offset", "0", "0", "0")
+}
