@@ -37,8 +37,10 @@ async function send(resource, options) {
   const response = await fetch(new URL("v1/" + resource, location.href), options);
   if (response.ok) return response;
   const body = await response.json().catch(() => ({}));
-  const fromProxy = { detail: `the server answers ${response.status} ${response.statusText}`, maybe_applied: response.status >= 500 && "body" in options };
-  throw new Problem({ ...(body.detail ? body : fromProxy), status: response.status });
+  const { status, statusText } = response;
+  if (body.detail) throw new Problem({ ...body, status });
+  // The answer is from a proxy, which may have passed on a change.
+  throw new Problem({ detail: `the server answers ${status} ${statusText}`, status, maybe_applied: status >= 500 && "method" in options });
 }
 
 function asProblem(error, maybeApplied) {

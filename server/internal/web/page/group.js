@@ -47,11 +47,12 @@ export function groupView(view, name, tab) {
   const actions = el("div", { class: "actions" });
   const summary = el("div");
   const show = (group) => {
-    const history = { title: "Lag over time", points: group.history, now: Date.now() + health.clockOffset };
+    const now = Date.now() + health.clockOffset;
+    const points = [...group.history, { time: now, lag: group.lag }];
     patch(actions, button("Reset offsets", () => openReset(view, group)));
     patch(summary,
       facts({ State: group.state, Protocol: group.protocol || "none", Members: exact(group.members.length), Lag: exact(group.lag) }),
-      el("section", { id: "lag" }, chart({ ...history, format: number, lines: [{ field: "lag" }] })));
+      el("section", { id: "lag" }, chart({ title: "Lag over time", points, now, format: number, lines: [{ field: "lag" }] })));
     list.showAll(tab === "members" ? group.members : group.offsets);
   };
   const links = { Offsets: address(["groups", name]), Members: address(["groups", name, "members"]) };

@@ -35,7 +35,7 @@ function openRecord(view, topic, id) {
   const title = `Offset ${offset} of partition ${partition}`;
   const body = el("div", {}, "Reading …");
   const dialog = openDialog({ id: "record", "aria-label": title },
-    el("div", { class: "title" }, el("h2", {}, title), button("Close", () => dialog.close())),
+    el("div", { class: "title" }, el("h2", { tabindex: -1, autofocus: "" }, title), button("Close", () => dialog.close())),
     body);
   read(topic, partition, offset, view.signal).then(
     (record) => body.replaceChildren(details(record)),

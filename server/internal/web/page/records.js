@@ -6,7 +6,7 @@
 //   live                 "on" or "paused"
 //   record               the open record
 
-import { $, el, pageLink, patch, quiet, template } from "./dom.js";
+import { $, el, pageLink, patch, template } from "./dom.js";
 import { showChoice } from "./form.js";
 import { count, exact, localTime, time } from "./format.js";
 import { preview } from "./payload.js";
@@ -208,9 +208,14 @@ function columns(view) {
     { title: "Partition", numeric: true, cell: (r) => r.partition },
     { title: "Time", cell: (r) => time(r.timestamp) },
     { title: "Key", cell: (r) => clipped(preview(r, "key")) },
-    { title: "Value", cell: (r) => clipped([preview(r, "value", "tombstone"), r.size && quiet(" …")]) },
-    { title: "Headers", numeric: true, cell: (r) => r.headers?.length > 0 && r.headers.length + (r.size && r.headers.length === 20 ? "+" : "") },
+    { title: "Value", cell: (r) => clipped(preview(r, "value", "tombstone")) },
+    { title: "Headers", numeric: true, cell: headerCount },
   ];
+}
+
+function headerCount({ headers = [], size }) {
+  const maybeCut = size && headers.length === 20; // the API cuts a record to 20 headers
+  return maybeCut ? "20+" : headers.length > 0 && headers.length;
 }
 
 function openClickedRow(event) {
