@@ -6,12 +6,14 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	cdpbrowser "github.com/chromedp/cdproto/browser"
 	"github.com/chromedp/cdproto/emulation"
 	"github.com/chromedp/cdproto/input"
 	"github.com/chromedp/chromedp"
@@ -179,6 +181,23 @@ func (b *browser) activate(label string) {
 		b.press(kb.Tab)
 	}
 	b.t.Fatalf("Tab does not reach %q", label)
+}
+
+// download clicks the first button Download, and returns the file that it saves under a name.
+func (b *browser) download(name string) (data []byte) {
+	b.t.Helper()
+	dir := b.t.TempDir()
+	_, err := chromedp.CallBrowser(b.ctx, cdpbrowser.SetDownloadBehavior, cdpbrowser.SetDownloadBehaviorParams{Behavior: "allow", DownloadPath: dir})
+	require.NoError(b.t, err)
+	b.click("Download")
+	harness.Eventually(b.t, "the download", func() error {
+		data, err = os.ReadFile(filepath.Join(dir, name))
+		if err == nil && len(data) == 0 {
+			return io.EOF // the browser reserves the name with an empty file
+		}
+		return err
+	})
+	return data
 }
 
 // checkLayout fails if the page is too wide for a desktop or a phone. With -screenshots, it saves the page in both colour schemes.

@@ -8,6 +8,7 @@ import (
 	"net/http/httputil"
 	"net/url"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -19,6 +20,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/zuetest"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // password is the password of all users.
@@ -79,6 +81,12 @@ func (c *cluster) browseThrough(intercept func(w http.ResponseWriter, r *http.Re
 	return newBrowser(c.t, proxy.Listener.Addr().String(), "root")
 }
 
+// awaitCount waits until a counter of requests in a proxy has a value.
+func awaitCount(t *testing.T, requests *atomic.Int32, want int32) {
+	t.Helper()
+	require.Eventually(t, func() bool { return requests.Load() == want }, harness.Timeout, 10*time.Millisecond, "want %d open requests", want)
+}
+
 // produce appends records, and waits until the follower has them.
 func (c *cluster) produce(records ...*kgo.Record) {
 	c.t.Helper()
@@ -121,7 +129,7 @@ func (c *cluster) load(batch int) (stop func()) {
 	running.Go(func() {
 		for ticks := time.Tick(10 * time.Millisecond); ctx.Err() == nil; <-ticks {
 			for range batch {
-				c.kafka.Produce(ctx, &kgo.Record{Topic: "default", Value: fmt.Appendf(nil, "%-100s", "load")}, nil)
+				c.kafka.TryProduce(c.t.Context(), &kgo.Record{Topic: "default", Value: fmt.Appendf(nil, "%-100s", "load")}, nil)
 			}
 		}
 	})

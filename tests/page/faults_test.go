@@ -27,7 +27,7 @@ func TestOverview(t *testing.T) {
 	producer := newKafkaClient(t, c.Addrs(), kgo.TransactionalID("checkout"))
 	require.NoError(t, producer.BeginTransaction())
 	require.NoError(t, producer.ProduceSync(t.Context(), order(0)).FirstErr())
-	b.see("#transactions", "checkout")
+	b.seeColumn("Open", "1")
 
 	for _, address := range []string{"nowhere", "topics/%E0%A4"} {
 		b.open(address)

@@ -43,6 +43,7 @@ func TestGroups(t *testing.T) {
 	b.reload()
 	b.see("tbody tr", hostile, "127.0.0.1", "orders 0–2")
 	b.see("#lag figcaption b", "30")
+	b.until(`document.querySelector("#lag path").getAttribute("d").match(/L/g).length > 1`) // a point of the history, and the current lag
 	b.checkLayout("group-members")
 	b.click("Reset offsets")
 	b.click("Preview")

@@ -8,8 +8,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
-
-	"github.com/zue-log/zue/tests/harness"
 )
 
 func TestBrowseRecords(t *testing.T) {
@@ -73,16 +71,16 @@ func TestBrowseRecords(t *testing.T) {
 func TestStopSearch(t *testing.T) {
 	c := startCluster(t)
 	c.produceOrders(0, 29)
-	turns, abandoned := make(chan struct{}, 1), make(chan struct{}, 1)
-	waiting := make(chan struct{}, 100)
+	turns := make(chan struct{}, 1)
+	var searches atomic.Int32
 	// Each request of the search waits for its turn, and ends at the first match, as if its time were up.
 	b := c.browseThrough(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		if query := r.URL.Query(); query.Has("search") {
-			waiting <- struct{}{}
+			searches.Add(1)
+			defer searches.Add(-1)
 			select {
 			case <-turns:
 			case <-r.Context().Done():
-				abandoned <- struct{}{}
 				return
 			}
 			query.Set("limit", "1")
@@ -95,10 +93,9 @@ func TestStopSearch(t *testing.T) {
 	b.see("#progress", "1 found", "left to search")
 	b.until(`document.querySelector("progress").value > 0`)
 	b.checkLayout("records-searching")
-	<-waiting
-	<-waiting
+	awaitCount(t, &searches, 1)
 	b.click("Stop")
-	<-abandoned
+	awaitCount(t, &searches, 0)
 
 	close(turns)
 	b.click("Continue")
@@ -140,6 +137,7 @@ func TestRecordContents(t *testing.T) {
 	b.reload()
 	b.see("#record", "fe 41 00", ".A.", "id\thex fd")
 	b.checkLayout("record-binary")
+	require.Equal(t, []byte{0xff, 0}, b.download("orders-0-1.key"))
 	b.click("Close")
 	b.click("Offset 2 of partition 0")
 	b.see("#value", "tombstone")
@@ -171,10 +169,6 @@ func TestLive(t *testing.T) {
 		}
 		next.ServeHTTP(w, r)
 	})
-	awaitNoStream := func() {
-		t.Helper()
-		require.Eventually(t, func() bool { return streams.Load() == 0 }, harness.Timeout, harness.Timeout/6000, "the stream is still open")
-	}
 	b.open("topics/orders")
 	b.click("Live")
 	b.see("#stream", "Live")
@@ -183,7 +177,7 @@ func TestLive(t *testing.T) {
 	b.checkLayout("records-live")
 
 	b.click("Pause")
-	awaitNoStream()
+	awaitCount(t, &streams, 0)
 	c.produceOrders(4, 5)
 	b.seeColumn("Key", "order-3")
 	b.click("Resume")
@@ -215,7 +209,7 @@ func TestLive(t *testing.T) {
 	c.produceOrders(121, 123)
 	b.seeColumn("Key", "order-122")
 	b.click("Groups")
-	awaitNoStream()
+	awaitCount(t, &streams, 0)
 }
 
 // At 10,000 records per second, the live view counts each record once, also across a pause, and keeps only the newest.

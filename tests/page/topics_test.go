@@ -182,7 +182,7 @@ func TestKeyboard(t *testing.T) {
 	b.see(".facts", "Lag\n1")
 
 	b.activate("Topics")
-	b.see("#list", "3 topics")
+	b.see("#list", "orders")
 	b.press("/typ")
 	b.see("#list", "1 topic")
 	b.activate("typed")
