@@ -164,9 +164,18 @@ func (b *browser) choose(selector, value string) {
 	})`, selector, value)
 }
 
+// press types keys. chromedp.KeyEvent would send each character as a further event, which the page cannot prevent.
 func (b *browser) press(keys string) {
 	b.t.Helper()
-	b.do(chromedp.KeyEvent(keys))
+	for _, key := range keys {
+		events := kb.Encode(key)
+		down, up := *events[0], *events[len(events)-1]
+		down.Text = kb.Keys[key].Text
+		for _, event := range []input.DispatchKeyEventParams{down, up} {
+			_, err := chromedp.Call(b.ctx, input.DispatchKeyEvent, event)
+			require.NoError(b.t, err)
+		}
+	}
 }
 
 // activate presses Tab until a link or a button has the focus, and then Enter.
