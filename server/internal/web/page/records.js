@@ -32,7 +32,7 @@ export function recordsTab(view, name) {
   return { element, show, reload: () => browser?.reloadUnlessLive() };
 }
 
-// position translates the parameters of the view to those of the API.
+// position returns the order and the point of the first request for a view.
 function position({ from, offset, time, cursor, back }) {
   const order = Boolean(from) === Boolean(back) ? "newest" : "oldest";
   if (cursor) return { order, cursor };

@@ -22,7 +22,7 @@ const columns = [
 export function usersView(view) {
   const text = (user) => [user.name, ...user.grants.map((g) => `${g.right} on ${g.on}`)].join("\n");
   const list = new List(view, { noun: "user", columns, key: (user) => user.name, text });
-  const hint = el("p", { class: "quiet" }, "Only administrators see other users. To change users and rights, use zue-client user and zue-client grant.");
+  const hint = el("p", { class: "quiet" }, "Only administrators see other users. To change users or rights, use zue-client.");
   return [
     el("h1", {}, "Users"),
     view.poll({ resource: "users", show: ({ users }) => list.showAll(users) }, el("section", { id: "users" }, list.element), hint),
