@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 	"unicode/utf8"
 
@@ -218,8 +219,8 @@ func Decode(line []byte, object any) error {
 	if !utf8.Valid(line) { // the decoder would replace these bytes
 		return errors.New(`is not UTF-8: write such bytes as "key_base64" or "value_base64"`)
 	}
-	d := json.NewDecoder(bytes.NewReader(line))
-	d.DisallowUnknownFields()
+	d := decoders.Get().(*decoder)
+	d.in.Reset(line)
 	err := d.Decode(object)
 	if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok && wrong.Field != "" {
 		return fmt.Errorf("%q cannot be a JSON %s", strings.ReplaceAll(wrong.Field, "pair.", ""), wrong.Value)
@@ -232,27 +233,59 @@ func Decode(line []byte, object any) error {
 	if _, err := d.Token(); err != io.EOF {
 		return errors.New("has text after its JSON object")
 	}
+	if len(line) <= maxReused { // the decoder has consumed all of its input, and has no error
+		d.in.Reset(nil)
+		decoders.Put(d)
+	}
 	return nil
 }
 
+// decoder reads from in. A new one would cause twice the garbage of a small record.
+type decoder struct {
+	*json.Decoder
+	in bytes.Reader
+}
+
+// maxReused is the length, in bytes, of the longest text after which a decoder and its buffer are used again.
+const maxReused = 16 << 10
+
+var decoders = sync.Pool{New: func() any {
+	d := new(decoder)
+	d.Decoder = json.NewDecoder(&d.in)
+	d.DisallowUnknownFields()
+	return d
+}}
+
 func (p *pair) bytes() (key, value []byte, err error) {
-	var text *string
 	switch {
 	case p.Key != nil && p.KeyBase64 != nil, p.Value != nil && p.ValueBase64 != nil:
 		return nil, nil, errors.New("has a member both as text and as base64")
 	case p.Value == nil && p.ValueBase64 == nil:
 		return nil, nil, errors.New(`missing: "value"; for a tombstone, write "value":null`)
-	case p.Value != nil && json.Unmarshal(p.Value, &text) != nil:
-		return nil, nil, errors.New(`"value" must be a string or null`)
 	}
 	key, value = p.KeyBase64, p.ValueBase64
 	if p.Key != nil {
 		key = []byte(*p.Key)
 	}
-	if text != nil {
-		value = []byte(*text)
+	if p.Value != nil {
+		value, err = unquote(p.Value)
 	}
-	return key, value, nil
+	return key, value, err
+}
+
+// unquote returns the bytes of a string in valid JSON, or nil for null. The result may point into raw.
+func unquote(raw json.RawMessage) ([]byte, error) {
+	if raw[0] == '"' && bytes.IndexByte(raw, '\\') < 0 {
+		return raw[1 : len(raw)-1], nil
+	}
+	var text *string
+	if json.Unmarshal(raw, &text) != nil {
+		return nil, errors.New(`"value" must be a string or null`)
+	}
+	if text == nil {
+		return nil, nil
+	}
+	return []byte(*text), nil
 }
 
 func parseTimestamp(raw json.RawMessage, now int64) (int64, error) {

@@ -1,6 +1,7 @@
 package recordtext
 
 import (
+	"bytes"
 	"encoding/json"
 	"math"
 	"testing"
@@ -34,7 +35,7 @@ func TestInvalidJSON(t *testing.T) {
 		`{"vlaue":"v"}`:                          `unknown field "vlaue"`,
 		`{"value":{}}`:                           `"value" must be a string or null`,
 		`{"key":17,"value":""}`:                  `"key" cannot be a JSON number`,
-		`{"partition":-1,"value":""}`:            `"partition" cannot be a JSON number -1`,
+		`{"partition":-1,"value":""}`:            `"partition":-1: must be 0 to 65535`,
 		`{"value":"","value_base64":""}`:         "both as text and as base64",
 		`{"value_base64":"!"}`:                   "base64",
 		`{"value":""}{"value":""}`:               "has text after",
@@ -97,4 +98,18 @@ func BenchmarkAppendJSON(b *testing.B) {
 	for b.Loop() {
 		line = AppendJSON(line[:0], &r)
 	}
+}
+
+// A long record in pieces has the same text, and no piece is long.
+func TestSpill(t *testing.T) {
+	r := &Record{Record: batch.Record{
+		Key: bytes.Repeat([]byte{0xff}, 100_000), Value: bytes.Repeat([]byte("\x00é"), 100_000), Headers: make([]batch.RecordHeader, 5000),
+	}}
+	text := []byte("{")
+	rest := AppendMembers(nil, r, func(piece []byte) []byte {
+		require.Less(t, len(piece), 20<<10)
+		text = append(text, piece...)
+		return piece[:0]
+	})
+	require.True(t, string(AppendJSON(nil, r)) == string(text)+string(rest)+"}\n")
 }

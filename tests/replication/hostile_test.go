@@ -100,7 +100,7 @@ func (s *siege) statusOf(n *node) (wire.Status, error) {
 func (s *siege) leader() (led *node) {
 	s.eventually("a leader", func() error {
 		for _, led = range s.running() {
-			if st, err := s.statusOf(led); err == nil && st.Role == "leader" {
+			if st, err := s.statusOf(led); err == nil && (st.Role == wire.RoleLeader || st.Role == wire.RoleAlone) {
 				return nil
 			}
 		}

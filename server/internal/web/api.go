@@ -1,9 +1,11 @@
 package web
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
+	"io"
 	"net/http"
 	"net/url"
 	"reflect"
@@ -145,7 +147,10 @@ func register[In, Out any](api huma.API, route, id, summary string, status int, 
 // because an empty one is often a variable that a script has failed to set.
 func prepare(ctx huma.Context, next func(huma.Context)) {
 	x := sessionOf(ctx.Context())
-	delete(x.request.Header, "Content-Type")
+	if ctx.Operation().BodyReadTimeout != 0 { // huma reads the body
+		delete(x.request.Header, "Content-Type")
+		x.request.Body = io.NopCloser(bytes.NewReader(x.body))
+	}
 	if x.request.URL.RawQuery == "" {
 		next(ctx)
 		return

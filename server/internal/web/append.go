@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"regexp"
+	"slices"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -89,7 +90,7 @@ func appendAll(x *session, _ *struct{}) (appended, error) {
 type entry struct {
 	batches []broker.Batch
 	records [][]batch.Record // of each batch
-	batchOf map[uint32]int   // by the number of the partition
+	numbers []uint32         // of the partition of each batch
 	places  []slot           // for each record
 }
 
@@ -101,18 +102,13 @@ func (x *session) append(appends []newAppend) ([]recordPlace, error) {
 	if err := x.checkWritable(); err != nil {
 		return nil, err
 	}
-	e, now := entry{batchOf: map[uint32]int{}}, time.Now().UnixMilli()
+	e, now := entry{}, time.Now().UnixMilli()
 	for i := range appends {
 		if err := e.add(&x.caller, &appends[i], now); err != nil {
 			return nil, err
 		}
 	}
-	if err := e.encode(); err != nil {
-		return nil, err
-	}
-	if err := x.caller.AppendAndWait(e.batches); err == fault.NotAtEnd {
-		return nil, e.unexpectedEnds()
-	} else if err != nil {
+	if err := e.submit(&x.caller, appends[0].Records[0].Timestamp == nil); err != nil {
 		return nil, err
 	}
 	places := make([]recordPlace, len(e.places))
@@ -202,15 +198,32 @@ func (e *entry) batchFor(t broker.Topic, partition int) (int, error) {
 	if partition >= len(t.Partitions) {
 		return 0, fault.New(fault.InvalidPartitions, "partition %d: %s has only the partitions 0 to %d", partition, t.Name, len(t.Partitions)-1)
 	}
-	if at, ok := e.batchOf[t.Partitions[partition]]; ok {
+	if at := slices.Index(e.numbers, t.Partitions[partition]); at >= 0 {
 		return at, nil
 	}
 	if len(e.batches) == wire.MaxAppendBatches {
 		return 0, fault.New(fault.TooLarge, "a request can append to at most %d partitions", wire.MaxAppendBatches)
 	}
-	e.batchOf[t.Partitions[partition]] = len(e.batches)
+	e.numbers = append(e.numbers, t.Partitions[partition])
 	e.batches, e.records = append(e.batches, broker.Batch{To: t.Partition(partition)}), append(e.records, nil)
 	return len(e.batches) - 1, nil
+}
+
+// submit appends the entry, and sets First in its batches. untimed says that the client has given the first record no timestamp.
+func (e *entry) submit(c *broker.Caller, untimed bool) (err error) {
+	if b, rec := &e.batches[0], e.records[0][0]; len(e.places) == 1 && untimed && !b.Conditional && c.Leads() {
+		rec.Timestamp = 0
+		if b.First, err = c.AppendRecord(b.To, rec); !errors.Is(err, fault.NotLeader) {
+			return err
+		}
+	}
+	if err := e.encode(); err != nil {
+		return err
+	}
+	if err = c.AppendAndWait(e.batches); errors.Is(err, fault.NotAtEnd) {
+		return e.unexpectedEnds()
+	}
+	return err
 }
 
 // encode fills in the bodies of the batches. The records have their timestamps already, and 0 is one of them.

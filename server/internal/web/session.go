@@ -165,7 +165,8 @@ func (x *session) readHead() error {
 			return fault.New(fault.InvalidRequest, "header %.100q: its name has a space", name)
 		}
 	}
-	x.request = r.WithContext(x.ctx)
+	*r = *r.WithContext(x.ctx) // in place, so that the copy is no garbage
+	x.request = r
 	return nil
 }
 
@@ -216,7 +217,7 @@ func (x *session) readBody() error {
 			return unreadable(err)
 		}
 	}
-	x.out.unread, r.Body = false, io.NopCloser(bytes.NewReader(x.body))
+	x.out.unread = false
 	return x.Meter.Take((bodyFactor-1)*len(x.body) + elementMemory*countElements(x.body))
 }
 
