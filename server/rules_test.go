@@ -62,7 +62,7 @@ func TestReservedTopics(t *testing.T) {
 	}
 }
 
-// The page shows the records of a compacted partition, whichever layout they have in the log.
+// HTTP shows the records of a compacted partition, whichever layout they have in the log.
 func TestPageOfCompactedTopic(t *testing.T) {
 	c := startCluster(t, 1, func(o *MemberOptions) {
 		o.Storage.SegmentBytes, o.CleanInterval = storage.MinSegmentBytes, 10*time.Millisecond

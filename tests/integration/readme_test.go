@@ -79,14 +79,15 @@ func TestReadme(t *testing.T) {
 		}
 		return text
 	}
-	appends := regexp.MustCompile("append|produce")
+	appends := regexp.MustCompile("append|produce|curl")
 	tour := strings.Split(document(t, "README.md"), "```console\n$ ")[1:]
 	require.GreaterOrEqual(t, len(tour), 5)
 	for _, block := range tour {
 		block, _, _ = strings.Cut(block, "```")
 		command, want, _ := strings.Cut(block, "\n")
-		if _, err := exec.LookPath("kcat"); err != nil && strings.HasPrefix(command, "kcat ") {
-			t.Run("kcat", func(t *testing.T) { harness.Missing(t, "kcat is not installed") })
+		program, _, _ := strings.Cut(command, " ")
+		if _, err := exec.LookPath(program); err != nil && (program == "kcat" || program == "curl") {
+			t.Run(program, func(t *testing.T) { harness.Missing(t, "%s is not installed", program) })
 			continue
 		}
 		run := func() (string, error) {

@@ -170,7 +170,7 @@ func (f *fault) test(t *testing.T) {
 
 var refusalText = regexp.MustCompile(`appends (are refused|have just failed)|refuses appends|FAILED`)
 
-// requireRed checks that doctor, status and the page say that appends fail.
+// requireRed checks that doctor, status and the console say that appends fail.
 func (s *scene) requireRed(ready bool) {
 	running := slices.IndexFunc(s.nodes, func(n *node) bool { return n.member != nil || n.Process != nil })
 	n := s.nodes[running]
@@ -190,7 +190,7 @@ func (s *scene) requireRed(ready bool) {
 	}
 }
 
-// requireGreen waits until status and the page have no warnings.
+// requireGreen waits until status and the console have no warnings.
 func (s *scene) requireGreen() {
 	harness.Eventually(s.t, "no warnings", func() error {
 		page, err := s.get(s.nodes[0], "/v1/cluster")

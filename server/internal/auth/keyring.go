@@ -166,7 +166,7 @@ func (k *Keyring) CheckStrong() error {
 	return nil
 }
 
-// NodeToken returns the value of the header Authorization with which the page of one node gets the status of another one, or
+// NodeToken returns the value of the header Authorization with which one node gets the status of another one, or
 // "" without a strong secret. It allows nothing else, because it can be overheard if there is no TLS.
 func (k *Keyring) NodeToken() string {
 	if s := k.secrets.Load(); s.strong {
