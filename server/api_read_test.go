@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -29,6 +30,9 @@ func pages(nodes []*api, rng *rand.Rand, path, cursor string) (values []string) 
 	}
 }
 
+// fullPages keeps a slow machine from ending a page early.
+func fullPages(o *broker.Options) { o.Limits.Timeouts.Page = time.Hour }
+
 func reversed(values []string) []string {
 	values = slices.Clone(values)
 	slices.Reverse(values)
@@ -38,7 +42,7 @@ func reversed(values []string) []string {
 // Pages in both directions, from any cursor and any node, have the committed records in the order of the log. The log has
 // both layouts, compressed batches, aborted transactions, and many segments.
 func TestAPIReadsInOrder(t *testing.T) {
-	c := startCluster(t, 3, func(o *MemberOptions) { o.Storage.SegmentBytes = storage.MinSegmentBytes })
+	c := startCluster(t, 3, func(o *MemberOptions) { o.Storage.SegmentBytes, o.test.tune = storage.MinSegmentBytes, fullPages })
 	c.whole(0)
 	var nodes []*api
 	for _, n := range c.nodes {
@@ -89,6 +93,24 @@ func TestAPIReadsInOrder(t *testing.T) {
 	require.Regexp(t, `^Round (59|6\d) 0$`, nodes[1].page("/v1/topics/a/records?since=1970-01-01T00:01:00Z").Records[0].Value)
 }
 
+// A search that finds nothing ends with its time, and continues at its cursor. So a client sees progress, and can stop.
+func TestAPISearchInSteps(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{Sync: storage.SyncNever()}, func(o *broker.Options) { o.Limits.Timeouts.Page = 0 })
+	a := newAPI(t, addr)
+	for i := range 5 { // the text lies across two windows of the search
+		a.put("default", 0, strings.Repeat("-", 16<<10-3)+fmt.Sprint("Needle", i)+strings.Repeat("-", 300<<10))
+	}
+	for _, order := range []string{"oldest", "newest"} {
+		path := "/v1/topics/default/records?search=nEEDLE2&cut=0&order=" + order
+		var found []apiRecord
+		for p, remaining := a.page(path), 4; remaining >= 0; p, remaining = a.page(path+"&cursor="+p.Cursor), remaining-1 {
+			require.Equal(t, []int{1, remaining}, []int{p.Scanned, p.Remaining})
+			found = append(found, p.Records...)
+		}
+		require.Equal(t, []apiRecord{{Topic: "default", Offset: 2}}, found)
+	}
+}
+
 // An open transaction holds back later records of all partitions. A cursor from the end is before it.
 func TestAPIReadsWaitForTransactions(t *testing.T) {
 	addr, _, _ := start(t, storage.Options{})
@@ -113,7 +135,7 @@ func TestAPIReadsWaitForTransactions(t *testing.T) {
 // A cursor outlasts compaction. It fails if unread records were trimmed, or its topic is another one.
 func TestAPICursorAfterRemovals(t *testing.T) {
 	c := startCluster(t, 1, func(o *MemberOptions) {
-		o.Storage.SegmentBytes, o.CleanInterval = storage.MinSegmentBytes, 10*time.Millisecond
+		o.Storage.SegmentBytes, o.CleanInterval, o.test.tune = storage.MinSegmentBytes, 10*time.Millisecond, fullPages
 	})
 	a, rng := newAPI(t, c.nodes[0].addr), rand.New(rand.NewPCG(1, 2))
 	a.want(http.StatusCreated, "POST /v1/topics", `{"name":"compacted","partitions":2,"settings":{"cleanup.policy":"compact"}}`)
@@ -206,7 +228,7 @@ func TestAPIStreamReconnects(t *testing.T) {
 		}
 		r, err := newAPI(t, c.nodes[round%3].addr).with("Accept", "text/event-stream").with("Last-Event-ID", id).send("GET "+path, "")
 		require.NoError(t, err)
-		require.Contains(t, []int{http.StatusOK, http.StatusServiceUnavailable}, r.StatusCode)
+		require.Equal(t, http.StatusOK, r.StatusCode)
 		s := newStream(r, id)
 		for n := rng.IntN(100); n > 0 && len(ended) < writers; n-- {
 			data, err := s.next()

@@ -240,7 +240,7 @@ func TestAPIRefusals(t *testing.T) {
 // Writers on all nodes race for the same offsets. Exactly one gets each.
 func TestAPIConditionalAppendsRace(t *testing.T) {
 	const writers, events = 9, 60
-	c := startCluster(t, 3)
+	c := startCluster(t, 3, func(o *MemberOptions) { o.test.tune = fullPages })
 	c.whole(0)
 	newAPI(t, c.nodes[0].addr).want(http.StatusCreated, "POST /v1/topics", `{"name":"events"}`)
 	var tasks sync.WaitGroup
@@ -513,6 +513,7 @@ func TestHTTPAtTheLimitOfConnections(t *testing.T) {
 	a.follow("/v1/topics/default/records")
 	open := a.follow("/v1/topics/default/records")
 	require.Contains(t, a.want(http.StatusServiceUnavailable, "GET /v1/topics", ""), "maximum of 2 connections")
+	require.Contains(t, a.with("Accept", "text/event-stream").with("Last-Event-ID", "a").want(http.StatusOK, "GET /v1/topics/default/records", ""), "event: problem")
 	a.want(http.StatusOK, "GET /readyz", "")
 	require.Contains(t, a.want(http.StatusOK, "GET /metrics", ""), "zue_http_streams 2\n")
 	require.NoError(t, open.Close())

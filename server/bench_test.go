@@ -117,7 +117,7 @@ func BenchmarkAppendWithConsumers(b *testing.B) {
 	}
 }
 
-// BenchmarkHTTPAppend appends one record with each request, on 64 connections. The allocations are those of the server.
+// BenchmarkHTTPAppend appends one record with each request, on 64 connections. Only the server allocates.
 func BenchmarkHTTPAppend(b *testing.B) {
 	addr, _, _ := start(b, storage.Options{})
 	newPeer(b, addr).create("t", 1)

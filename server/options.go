@@ -72,7 +72,7 @@ type HTTPOptions struct {
 	Hosts []string
 	// Origins are the web pages that may use the API, such as "https://app.example". Default: none.
 	Origins []string
-	// ReadOnly refuses all changes over HTTP, so also those of the console.
+	// ReadOnly refuses all changes over HTTP, also in the console.
 	ReadOnly bool
 	// Pprof adds Go's profiles.
 	Pprof bool

@@ -42,8 +42,8 @@ func AppendJSON(dst []byte, r *Record) []byte {
 }
 
 // Spill gets the text so far, and returns the slice to which the rest is appended. So it can write the text, and reuse its memory.
-// If nobody reads the text any more, it returns nil: then the rest of a long key or value is left out.
-type Spill func([]byte) []byte
+// It sets failed if the text can no longer be written. Then the rest of a long key or value is left out.
+type Spill func(text []byte) (rest []byte, failed bool)
 
 // pieceBytes is the length of the pieces of a long key or value. Base64 needs a multiple of 3.
 const pieceBytes = 3 << 10
@@ -74,12 +74,13 @@ func AppendMembers(dst []byte, r *Record, spill Spill) []byte {
 
 func appendPair(dst, key, value []byte, spill Spill) []byte {
 	dst = appendMember(append(appendMember(dst, "key", key, spill), ','), "value", value, spill)
-	return spill.call(dst)
+	dst, _ = spill.call(dst)
+	return dst
 }
 
-func (s Spill) call(dst []byte) []byte {
+func (s Spill) call(dst []byte) (rest []byte, failed bool) {
 	if s == nil {
-		return dst
+		return dst, false
 	}
 	return s(dst)
 }
@@ -100,7 +101,8 @@ func appendMember(dst []byte, name string, value []byte, spill Spill) []byte {
 	}
 	dst = append(dst, `":"`...)
 	for piece := range slices.Chunk(value, pieceBytes) {
-		if dst = spill.call(encode(dst, piece)); dst == nil {
+		var failed bool
+		if dst, failed = spill.call(encode(dst, piece)); failed {
 			break
 		}
 	}

@@ -106,10 +106,10 @@ func TestSpill(t *testing.T) {
 		Key: bytes.Repeat([]byte{0xff}, 100_000), Value: bytes.Repeat([]byte("\x00é"), 100_000), Headers: make([]batch.RecordHeader, 5000),
 	}}
 	text := []byte("{")
-	rest := AppendMembers(nil, r, func(piece []byte) []byte {
+	rest := AppendMembers(nil, r, func(piece []byte) ([]byte, bool) {
 		require.Less(t, len(piece), 20<<10)
 		text = append(text, piece...)
-		return piece[:0]
+		return nil, false
 	})
 	require.True(t, string(AppendJSON(nil, r)) == string(text)+string(rest)+"}\n")
 }

@@ -4,41 +4,34 @@ import (
 	"cmp"
 	"errors"
 	"slices"
-	"time"
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/fault"
-	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage/batch"
-)
-
-const (
-	// leaderPatience is how long AppendAndWait waits for a leader. leaderPoll is the time between two attempts.
-	leaderPatience = 3 * time.Second
-	leaderPoll     = 20 * time.Millisecond
 )
 
 // AppendAndWait appends 1 to [wire.MaxAppendBatches] batches of different partitions, all or none, and returns when the outcome is
 // known. It needs the right write. Any node may be asked. It sets First of each batch or, with a fault of kind NotAtEnd, End. The
 // batches must have no producer, and at most [wire.MaxBatchBody] bytes together.
 //
-// It waits up to 3 s for an election. It never repeats an attempt that may have succeeded.
+// It waits for an election like [Caller.AwaitLeader]. It never repeats an attempt that may have succeeded.
 func (c *Caller) AppendAndWait(batches []Batch) error {
 	for i := range batches {
 		if _, err := c.Resolve(wire.RightWrite, &batches[i].To); err != nil {
 			return err
 		}
 	}
-	outcome, err := c.tryAppend(batches)
-	for began := time.Now(); errors.Is(err, fault.NotLeader) && time.Since(began) < leaderPatience; {
-		if limit.Sleep(c.broker.Limits.Stopping, leaderPoll) != nil {
-			break
+	var outcome appendOutcome
+	err := c.AwaitLeader(func() (err error) {
+		if c.Leads() {
+			outcome, err = c.appendHere(batches)
+		} else {
+			outcome, _, err = appendOnLeader(c, batches)
 		}
-		outcome, err = c.tryAppend(batches)
-	}
+		return err
+	})
 	if errors.Is(err, fault.NotLeader) {
 		c.broker.noteFailure(fault.Of(err))
-		return fault.New(fault.NotLeader, "this node reaches no leader; nothing was appended: retry, or try another node")
 	}
 	if err != nil {
 		return err
@@ -77,14 +70,6 @@ func (c *Caller) AppendRecord(p PartitionRef, rec batch.Record) (offset uint64, 
 type appendOutcome struct {
 	Offsets  []uint64
 	NotAtEnd bool
-}
-
-func (c *Caller) tryAppend(batches []Batch) (appendOutcome, error) {
-	if c.Leads() {
-		return c.appendHere(batches)
-	}
-	outcome, _, err := appendOnLeader(c, batches)
-	return outcome, err
 }
 
 var appendOnLeader = onLeader("append", func(b *Broker, batches forwardedBatches) (appendOutcome, error) {

@@ -169,10 +169,29 @@ func (c *Caller) Barrier(timeout time.Duration) (end uint64, err error) {
 	return end, err
 }
 
-// CatchUp is a barrier that may fail, for reads that should also work without a leader. It waits for a second at most.
+// CatchUp is a barrier for reads that should also work without a quorum. It waits up to 3 s, and not at all if the node has been
+// without a leader for longer.
 func (c *Caller) CatchUp() {
-	if c.Alone() || c.broker.Cluster.Leader() != 0 {
-		_, _ = c.Barrier(time.Second) // CaughtUp has the result
+	if st := c.broker.Cluster.Observation(); c.Alone() || st.At.Sub(st.Led) <= leaderlessAfter {
+		_, _ = c.Barrier(leaderlessAfter) // CaughtUp has the result
+	}
+}
+
+// leaderPoll is the time between two attempts of AwaitLeader.
+const leaderPoll = 20 * time.Millisecond
+
+// AwaitLeader calls do, and repeats that for up to 3 s while it fails with a fault of kind NotLeader, after which nothing has changed.
+// So the client of a request that goes to the leader does not notice an election.
+func (c *Caller) AwaitLeader(do func() error) error {
+	taken := c.Meter.Taken()
+	for began := time.Now(); ; c.Meter.Keep(taken) {
+		err := do()
+		if !errors.Is(err, fault.NotLeader) {
+			return err
+		}
+		if time.Since(began) >= leaderlessAfter || limit.Sleep(c.broker.Limits.Stopping, leaderPoll) != nil {
+			return fault.New(fault.NotLeader, "this node reaches no leader: retry, or try another node")
+		}
 	}
 }
 

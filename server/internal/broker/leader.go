@@ -71,7 +71,8 @@ type delegation[A any] struct {
 }
 
 // Delegate returns a function that calls run on the leader, with a caller that has the same client. So run checks the rights. The
-// argument and the result pass between the nodes as JSON. Each node must call Delegate before it accepts connections.
+// argument and the result pass between the nodes as JSON. The function waits like [Caller.AwaitLeader]. Each node must call Delegate before
+// it accepts connections.
 func Delegate[A, R any](b *Broker, name string, run func(*Caller, A) (R, error)) func(*Caller, A) (R, error) {
 	b.delegated[name] = newOperation(func(b *Broker, d delegation[A]) (R, error) {
 		c := Caller{Rights: auth.All, Meter: b.Limits.NewMeter(d.Owner), broker: b, origin: &d.Origin}
@@ -86,11 +87,14 @@ func Delegate[A, R any](b *Broker, name string, run func(*Caller, A) (R, error))
 		if c.Err != nil {
 			return result, c.Err
 		}
-		forwarded, err := c.forward(name, delegation[A]{argument, c.id.Author(), c.Origin(), c.Meter.Owner()}, &result)
-		if !forwarded && err == nil {
-			return run(c, argument)
-		}
-		return result, b.Fault(err)
+		err = c.AwaitLeader(func() error {
+			forwarded, err := c.forward(name, delegation[A]{argument, c.id.Author(), c.Origin(), c.Meter.Owner()}, &result)
+			if !forwarded && err == nil {
+				result, err = run(c, argument)
+			}
+			return b.Fault(err)
+		})
+		return result, err
 	}
 }
 

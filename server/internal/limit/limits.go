@@ -51,6 +51,7 @@ type Timeouts struct {
 	LoginDelay time.Duration // after a wrong password, for its answer and for other logins with the same name and origin
 	Search     time.Duration // for a search by time in a partition
 	Fetch      time.Duration // for reading further records into the answer to a fetch that has some
+	Page       time.Duration // for reading records into a page of the HTTP API
 	BackupIdle time.Duration // between two reads of a snapshot, which keeps the disk space of removed segments
 	StuckWrite time.Duration // for the disk, before the server counts as not alive
 }
@@ -91,7 +92,7 @@ func New(p Plan) *Limits {
 		Plan: p, Started: time.Now(),
 		Timeouts: Timeouts{
 			Frame: 30 * time.Second, Write: 30 * time.Second, Guest: 10 * time.Second, LoginDelay: 500 * time.Millisecond,
-			Search: 5 * time.Second, Fetch: 2 * time.Second, BackupIdle: time.Minute, StuckWrite: 30 * time.Second,
+			Search: 5 * time.Second, Fetch: 2 * time.Second, Page: time.Second, BackupIdle: time.Minute, StuckWrite: 30 * time.Second,
 		},
 		Requests: NewBudget(p.Requests, p.Request), Appends: &Window{size: p.Appends, free: semaphore.NewWeighted(p.Appends)},
 		Turns: NewGate(turnsPerProcessor * runtime.GOMAXPROCS(0)), Scans: NewGate(MaxScans), Changes: NewGate(MaxChanges),

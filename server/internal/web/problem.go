@@ -96,6 +96,13 @@ func (x *session) refuse(err error) {
 	w := &x.out
 	p := problemOf(err, x.request == nil || x.changes())
 	w.status, w.body = p.Status, w.body[:0]
+	reconnects := x.wantsStream() && x.request.Header.Get("Last-Event-ID") != ""
+	if reconnects && p.Status == http.StatusServiceUnavailable { // after any other status than 200, browsers give up
+		w.status = http.StatusOK
+		w.beginStream()
+		w.writeProblemEvent(p)
+		return
+	}
 	w.header.Set("Content-Type", "application/problem+json")
 	switch p.Status {
 	case http.StatusUnauthorized:

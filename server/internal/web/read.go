@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/http"
 	"strconv"
 	"strings"
 	"time"
@@ -20,8 +21,6 @@ import (
 
 const (
 	streamType = "text/event-stream"
-	// workTime is the time after which a read ends with the records that it has found.
-	workTime = time.Second
 	// maxPageBytes is the length of keys, values and headers at which a read ends.
 	maxPageBytes = 16 << 20
 	// pollTime is the longest time that a waiting read takes to notice new partitions, a lost right, or that its client has gone.
@@ -102,15 +101,19 @@ func (x *session) read(topics []string, s *Selection) (err error) {
 	if r.reader, err = x.caller.NewReader(topics, partition); err != nil {
 		return err
 	}
-	stream := strings.Contains(x.request.Header.Get("Accept"), streamType) && !x.out.headOnly
 	backward := s.Order == "newest"
 	if err := r.seek(backward); err != nil {
 		return err
 	}
-	if stream {
+	if x.wantsStream() {
 		return r.follow()
 	}
 	return r.page(backward)
+}
+
+// wantsStream reports whether the request asks for server-sent events.
+func (x *session) wantsStream() bool {
+	return x.request != nil && x.request.Method == http.MethodGet && strings.Contains(x.request.Header.Get("Accept"), streamType)
 }
 
 func (r *read) seek(backward bool) error {
@@ -159,7 +162,7 @@ func (r *read) page(backward bool) (err error) {
 		return visit(topic, partition, rec) && !r.full()
 	}
 	if backward {
-		err = r.reader.Backward(time.Now().Add(workTime), limited)
+		err = r.reader.Backward(time.Now().Add(r.Limits().Timeouts.Page), limited)
 	} else {
 		err = r.fill(limited)
 	}
@@ -183,7 +186,7 @@ func (r *read) full() bool { return r.found == r.Limit || r.bytes >= maxPageByte
 // fill reads forwards until the page is full or at the end, or the time is up. It waits only for the first record.
 func (r *read) fill(visit broker.Visit) error {
 	began, patience := time.Now(), parseWait(r.Wait)
-	for workBy := began.Add(workTime); ; {
+	for workBy := began.Add(r.Limits().Timeouts.Page); ; {
 		wait := time.Duration(0)
 		if r.found == 0 {
 			wait = max(patience-time.Since(began), 0)
@@ -226,9 +229,7 @@ func (r *read) ended(moved bool) bool {
 // follow sends records as server-sent events, until the client has gone or a read fails. Only the first read can fail with a status.
 func (r *read) follow() error {
 	w := &r.out
-	w.header.Set("Content-Type", streamType)
-	w.header.Set("X-Accel-Buffering", "no") // for nginx
-	w.last = true
+	w.beginStream()
 	appendID := func(dst []byte) []byte { return append(appendCursor(append(dst, "id: "...), r.reader.Cursor()), '\n') }
 	visit := r.visitor(func(dst []byte) []byte { return append(appendID(dst), "data: "...) }, "\n\n")
 	if _, err := r.forward(time.Nanosecond, visit); err != nil && r.found == 0 && !errors.Is(err, fault.NotLeader) {
@@ -237,7 +238,7 @@ func (r *read) follow() error {
 	streams := r.server.o.Metrics.streams
 	streams.Inc()
 	defer streams.Dec()
-	w.body = append(w.buffer(), "retry: 1000\n"...)
+	w.body = append(w.buffer(), retryField...)
 	var sent time.Time
 	for moved := true; !r.ended(moved); {
 		if time.Since(sent) >= keepAliveTime { // an event without data only sets the id for the next connection
@@ -245,12 +246,26 @@ func (r *read) follow() error {
 		}
 		var err error
 		if moved, err = r.forward(pollTime, visit); err != nil {
-			text, _ := json.Marshal(problemOf(err, false)) // the type cannot fail
-			w.body = fmt.Appendf(w.buffer(), "event: problem\ndata: %s\n\n", text)
+			w.writeProblemEvent(problemOf(err, false))
 			break
 		}
 	}
 	return nil
+}
+
+// retryField makes browsers connect again a second after the end of a stream.
+const retryField = "retry: 1000\n"
+
+// beginStream sets the headers for server-sent events.
+func (w *response) beginStream() {
+	w.header.Set("Content-Type", streamType)
+	w.header.Set("X-Accel-Buffering", "no") // for nginx
+	w.last = true
+}
+
+func (w *response) writeProblemEvent(p problem) {
+	text, _ := json.Marshal(p) // the type cannot fail
+	w.body = fmt.Appendf(w.buffer(), "%sevent: problem\ndata: %s\n\n", retryField, text)
 }
 
 // visitor returns a function that writes each record that the search finds, between what prefix appends and suffix.

@@ -56,31 +56,29 @@ func (w *response) WriteHeader(status int) { w.status = cmp.Or(w.status, status)
 // Write implements http.ResponseWriter.
 func (w *response) Write(b []byte) (int, error) {
 	for piece := range slices.Chunk(b, chunkBytes) {
-		w.body = w.spill(append(w.buffer(), piece...))
+		w.body, _ = w.spill(append(w.buffer(), piece...))
 	}
 	return len(b), nil
 }
 
 // buffer returns the unsent part of the body, to which the caller may append.
 func (w *response) buffer() []byte {
-	if w.pooled == nil && len(w.body) == 0 {
+	if w.pooled == nil {
 		w.pooled = bodies.Get().(*[]byte)
 		w.body = (*w.pooled)[:0]
 	}
 	return w.body
 }
 
-// spill takes the result of appending to buffer, sends it if it is long, and returns the buffer. If that write fails, it returns nil.
-func (w *response) spill(body []byte) []byte {
+// spill takes the result of appending to buffer, sends it if it is long, and returns the buffer.
+func (w *response) spill(body []byte) (rest []byte, failed bool) {
 	w.body = body
 	if len(body) < chunkBytes {
-		return body
+		return body, false
 	}
-	if w.pause() != nil {
-		return nil
-	}
+	failed = w.pause() != nil
 	w.conn.Meter.Yield() // writes to a fast client never block
-	return w.buffer()
+	return w.buffer(), failed
 }
 
 // pause sends the body so far, and frees all buffers. The connection pays for the bytes that a slow client has not read.

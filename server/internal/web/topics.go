@@ -293,7 +293,9 @@ func deleteTopic(x *session, in *TopicPath) error {
 
 // change makes or checks one change of a topic.
 func (x *session) change(change broker.Change, dryRun bool) error {
-	changes := []broker.Change{change}
-	err := x.caller.ChangeTopics(changes, dryRun)
-	return cmp.Or(err, changes[0].Err)
+	return x.caller.AwaitLeader(func() error {
+		changes := []broker.Change{change}
+		err := x.caller.ChangeTopics(changes, dryRun)
+		return cmp.Or(err, changes[0].Err)
+	})
 }

@@ -106,7 +106,7 @@ func (s *Server) Protocol() conn.Protocol {
 // Close stops the server's goroutine. Its connections must have ended.
 func (s *Server) Close() { s.stopHistory() }
 
-// addRoutes adds all paths except those of the API.
+// addRoutes adds the paths outside of the API.
 func (s *Server) addRoutes() {
 	m := s.routes
 	files, _ := fs.Sub(page, "page") // the directory is embedded
@@ -149,7 +149,7 @@ func (s *Server) answer(x *session) {
 	switch {
 	case r.Pattern != "":
 	case x.out.status == http.StatusNotFound:
-		x.failure = fault.New(unknownPath, "there is no path %q: %sopenapi.json lists those of the API", path, apiPrefix)
+		x.failure = fault.New(unknownPath, "there is no path %q: %sopenapi.json describes the API", path, apiPrefix)
 	case x.out.status == http.StatusMethodNotAllowed:
 		x.failure = fault.New(unknownMethod, "%s %q: the method must be one of %s", r.Method, path, x.out.header.Get("Allow"))
 	}
