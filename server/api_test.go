@@ -204,6 +204,7 @@ func TestAPIRefusals(t *testing.T) {
 		route, body, detail string
 	}{
 		{400, records, ``, "body: "},
+		{400, records, `{"expected_offset":0,` + one + `}`, "/v1/append"},
 		{400, records, `{"records":[]}`, "must have an element"},
 		{400, records, `{"records":[{"value":"a"},{"vaule":"b"}]}`, "vaule"},
 		{400, records, `{"records":[{"value":"a"},{"value":{}}]}`, "record 2 for two"},
@@ -335,7 +336,8 @@ func TestAPIRights(t *testing.T) {
 			{"GET /v1/topics/theirs", "", ""},
 			{"PATCH /v1/topics/mine", `{"settings":{"retention.ms":null}}`, ""},
 			{"GET /v1/groups/secret", "", ""},
-			{"POST /v1/groups/g/reset", `{"to":"start"}`, "reader"},
+			{"POST /v1/groups/g/reset", `{"to":"start","topic":"mine"}`, "reader"},
+			{"POST /v1/groups/g/reset", `{"to":"start"}`, ""},
 			{"POST /v1/groups/g/reset", `{"to":"start","topic":"theirs","dry_run":true}`, ""},
 		} {
 			a.want(http.StatusUnauthorized, r.route, r.body)
@@ -352,6 +354,7 @@ func TestAPIRights(t *testing.T) {
 			require.NotRegexp(t, "theirs|secret|root", a.as("reader").want(http.StatusOK, "GET "+path, ""))
 			require.Regexp(t, "theirs|root", a.as("root").want(http.StatusOK, "GET "+path, ""))
 		}
+		require.Contains(t, a.as("reader").want(http.StatusOK, "GET /v1/groups/g", ""), `"history":[],"hidden_offsets":1`)
 		key := withKey(t, n.dir, nil)
 		_, answer := fetch(t, "http://"+url.UserPassword(key.User, key.Password).String()+"@"+n.addr+"/v1/groups/secret")
 		require.Contains(t, answer, "theirs")

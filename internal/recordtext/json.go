@@ -230,7 +230,7 @@ func Decode(line []byte, object any) error {
 		return errors.New("must be a JSON object")
 	}
 	if err != nil {
-		return fmt.Errorf("is not a record in JSON: %w", err)
+		return fmt.Errorf("is not the expected JSON: %w", err)
 	}
 	if _, err := d.Token(); err != io.EOF {
 		return errors.New("has text after its JSON object")

@@ -28,7 +28,7 @@ func TestJSON(t *testing.T) {
 
 func TestInvalidJSON(t *testing.T) {
 	for line, want := range map[string]string{
-		`text`:                                   "is not a record in JSON",
+		`text`:                                   "is not the expected JSON",
 		`[]`:                                     "must be a JSON object",
 		`null`:                                   `missing: "value"`,
 		`{"key":"k"}`:                            `missing: "value"`,

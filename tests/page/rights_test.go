@@ -45,8 +45,12 @@ func TestRights(t *testing.T) {
 	b.click("orders")
 	b.seeColumn("Key", "order-0")
 	b.click("Settings")
-	b.see("#list", "retention.ms")
+	b.see("#list", "retention.ms", "-1 (no limit)", "86400000 (24 h)")
 	b.seeNo("main button")
+
+	c.commit("auditors", "secrets", 0)
+	b.open("groups/auditors")
+	b.see("main", "leaves out 1 offset")
 
 	b.open("topics/inbox")
 	b.see("main", "no right to read")

@@ -56,7 +56,7 @@ func TestChangeTopic(t *testing.T) {
 
 	b.click("Settings")
 	b.reload()
-	b.see("tbody tr", "retention.ms\t7200000\tthis topic")
+	b.see("tbody tr", "retention.ms\t7200000 (2 h)\tthis topic")
 	b.click("Change cleanup.policy")
 	b.fill("dialog [name=value]", "shred")
 	b.click("Save")

@@ -2,12 +2,14 @@ package coordinator
 
 import (
 	"cmp"
+	"errors"
 	"hash/maphash"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/server/internal/txn"
@@ -44,19 +46,29 @@ type GroupOffset struct {
 	Lag       uint64 `json:"lag"`
 }
 
-// progress returns the number of a group's members, and its offsets in the topics that the caller may describe, in no order.
-func (c *Coordinator) progress(caller *broker.Caller, group string) (members int, all []GroupOffset) {
+// progress is what a caller may see of a group's progress.
+type progress struct {
+	members int
+	offsets []GroupOffset // in no order
+	hidden  int           // number of offsets in topics that the caller may not describe
+}
+
+func (c *Coordinator) progressOf(caller *broker.Caller, group string) (g progress) {
 	offsets := peek(c, func(m *txn.Machine, _ time.Time) map[groups.Partition]groups.Offset {
-		members = m.Size(group).Members
+		g.members = m.Size(group).Members
 		return m.Offsets(group)
 	})
 	for p, o := range offsets {
-		if b, err := caller.Bounds(broker.Numbered(p.Number)); err == nil && o.Next >= 0 {
+		b, err := caller.Bounds(broker.Numbered(p.Number))
+		if errors.Is(err, fault.TopicForbidden) {
+			g.hidden++
+		}
+		if err == nil && o.Next >= 0 {
 			next := uint64(o.Next)
-			all = append(all, GroupOffset{p.Topic, p.Index, next, b.Stable, b.Stable - min(max(next, b.Start), b.Stable)})
+			g.offsets = append(g.offsets, GroupOffset{p.Topic, p.Index, next, b.Stable, b.Stable - min(max(next, b.Start), b.Stable)})
 		}
 	}
-	return members, all
+	return g
 }
 
 func totalLag(offsets []GroupOffset) (lag uint64) {
@@ -73,14 +85,14 @@ func (c *Coordinator) Lags() (lags []Lag) {
 	defer c.measuring.Unlock()
 	system := c.broker.System()
 	for _, d := range c.list() {
-		members, offsets := c.progress(&system, d.Name)
+		g := c.progressOf(&system, d.Name)
 		byTopic := map[string][]PartitionLag{}
-		for _, o := range offsets {
+		for _, o := range g.offsets {
 			byTopic[o.Topic] = append(byTopic[o.Topic], PartitionLag{int(o.Partition), o.Lag})
 		}
 		for topic, each := range byTopic {
 			slices.SortFunc(each, func(a, b PartitionLag) int { return cmp.Or(cmp.Compare(b.Lag, a.Lag), a.Partition-b.Partition) })
-			sum := Lag{Group: d.Name, Topic: topic, Members: members, Partitions: slices.Clone(each[:min(len(each), maxPartitionLags)])}
+			sum := Lag{Group: d.Name, Topic: topic, Members: g.members, Partitions: slices.Clone(each[:min(len(each), maxPartitionLags)])}
 			for _, p := range each {
 				sum.Lag += p.Lag
 			}
@@ -145,8 +157,7 @@ func (c *Coordinator) largestLags() (lags []hashedLag) {
 	defer c.measuring.Unlock()
 	system := c.broker.System()
 	for _, d := range c.list() {
-		_, offsets := c.progress(&system, d.Name)
-		lags = append(lags, hashedLag{maphash.String(groupSeed, d.Name), totalLag(offsets)})
+		lags = append(lags, hashedLag{maphash.String(groupSeed, d.Name), totalLag(c.progressOf(&system, d.Name).offsets)})
 	}
 	slices.SortFunc(lags, func(a, b hashedLag) int { return cmp.Compare(b.lag, a.lag) })
 	return slices.Clone(lags[:min(len(lags), maxSampled)])

@@ -81,11 +81,12 @@ func (c *Coordinator) listGroups(caller *broker.Caller, q GroupQuery) (list Grou
 		if !strings.Contains(strings.ToLower(d.Name), search) {
 			continue
 		}
-		members, offsets := c.progress(caller, d.Name)
-		offsets = slices.DeleteFunc(offsets, func(o GroupOffset) bool { return q.Topic != "" && o.Topic != q.Topic })
+		g := c.progressOf(caller, d.Name)
+		offsets := slices.DeleteFunc(g.offsets, func(o GroupOffset) bool { return q.Topic != "" && o.Topic != q.Topic })
 		if q.Topic == "" || len(offsets) > 0 {
 			topics := topicsOf(offsets)
-			found = append(found, GroupSummary{d.Name, string(d.State), members, totalLag(offsets), append([]string{}, topics[:min(len(topics), maxShownTopics)]...)})
+			topics = append([]string{}, topics[:min(len(topics), maxShownTopics)]...) // a copy, so that the others are garbage
+			found = append(found, GroupSummary{d.Name, string(d.State), g.members, totalLag(offsets), topics})
 		}
 	}
 	slices.SortStableFunc(found, q.compare)
@@ -123,7 +124,8 @@ type Group struct {
 	Lag      uint64        `json:"lag"`
 	Members  []GroupMember `json:"members" doc:"At most 1,000."`
 	Offsets  []GroupOffset `json:"offsets" doc:"At most the 10,000 with the largest lag."`
-	History  []LagSample   `json:"history" doc:"The lag in all topics during the last hour, as far as this leader has seen it."`
+	History  []LagSample   `json:"history" doc:"The lag during the last hour, as far as this leader has seen it. Empty if offsets are hidden."`
+	Hidden   int           `json:"hidden_offsets" doc:"The number of offsets in topics that the user may not describe. The lag does not count them."`
 }
 
 // GroupMember describes a member of a group.
@@ -156,11 +158,15 @@ func (c *Coordinator) describeGroup(caller *broker.Caller, name string) (g Group
 		return g, err
 	}
 	defer leave()
-	d, offsets, err := c.inspect(caller, name)
+	d, seen, err := c.inspect(caller, name)
 	if err != nil {
 		return g, err
 	}
-	g = Group{Name: name, State: string(d.State), Protocol: d.Protocol, Lag: totalLag(offsets), Members: membersOf(&d), History: c.history.of(name)}
+	offsets := seen.offsets
+	g = Group{Name: name, State: string(d.State), Protocol: d.Protocol, Lag: totalLag(offsets), Members: membersOf(&d), Hidden: seen.hidden, History: []LagSample{}}
+	if g.Hidden == 0 {
+		g.History = c.history.of(name)
+	}
 	slices.SortFunc(offsets, func(a, b GroupOffset) int { return cmp.Compare(b.Lag, a.Lag) })
 	g.Offsets = append([]GroupOffset{}, offsets[:min(len(offsets), maxShownOffsets)]...)
 	slices.SortFunc(g.Offsets, func(a, b GroupOffset) int {
@@ -170,23 +176,22 @@ func (c *Coordinator) describeGroup(caller *broker.Caller, name string) (g Group
 }
 
 // inspect returns a group that exists, and its offsets. It needs the right describe.
-func (c *Coordinator) inspect(caller *broker.Caller, name string) (d groups.Description, offsets []GroupOffset, err error) {
+func (c *Coordinator) inspect(caller *broker.Caller, name string) (d groups.Description, g progress, err error) {
 	all, err := c.Describe(caller, name)
 	if err != nil {
-		return d, nil, err
+		return d, g, err
 	}
 	switch d = all[0].Description; {
 	case all[0].Err != nil:
-		return d, nil, all[0].Err
+		return d, g, all[0].Err
 	case d.State == groups.Dead:
-		return d, nil, fault.New(fault.UnknownGroup, "there is no group %.250q", name)
+		return d, g, fault.New(fault.UnknownGroup, "there is no group %.250q", name)
 	}
 	count := c.measure(func(m *txn.Machine) int { return m.Size(name).Offsets })
 	if err := caller.Meter.Take(count * limit.GrowthFactor * offsetMemory); err != nil {
-		return d, nil, err
+		return d, g, err
 	}
-	_, offsets = c.progress(caller, name)
-	return d, offsets, nil
+	return d, c.progressOf(caller, name), nil
 }
 
 // offsetMemory is about the size of an offset, in bytes.
@@ -262,17 +267,20 @@ func (c *Coordinator) resetGroup(caller *broker.Caller, r Reset) ([]ResetOffset,
 
 // planReset returns the changes of a reset, and the same as offsets to commit.
 func (c *Coordinator) planReset(caller *broker.Caller, r *Reset) (changes []ResetOffset, commit []Offset, err error) {
-	_, offsets, err := c.inspect(caller, r.Group)
+	_, g, err := c.inspect(caller, r.Group)
 	if err != nil {
 		return nil, nil, err
 	}
 	old := map[groups.Partition]*uint64{}
-	for _, o := range offsets {
+	for _, o := range g.offsets {
 		old[groups.Partition{Topic: o.Topic, Index: o.Partition}] = &o.Offset
 	}
 	topics := []string{r.Topic}
 	if r.Topic == "" {
-		topics = topicsOf(offsets)
+		topics = topicsOf(g.offsets)
+	}
+	if r.Topic == "" && g.hidden > 0 {
+		return nil, nil, fault.New(fault.TopicForbidden, "the group also has offsets in topics that the user may not read: name a topic")
 	}
 	changes = []ResetOffset{}
 	for _, name := range topics {

@@ -167,7 +167,7 @@ func checkQuery(raw string) error {
 	}
 	for name, values := range query {
 		if len(values) > 1 || values[0] == "" && name != "search" {
-			return fault.New(fault.InvalidRequest, "query.%s: must have one value", name)
+			return fault.New(fault.InvalidRequest, "query.%s: must occur once, and not be empty", name)
 		}
 	}
 	return nil

@@ -30,7 +30,7 @@ type (
 	}
 
 	newAppend struct {
-		Topic          string              `json:"topic" pattern:"^[a-zA-Z0-9._-]{1,249}$"`
+		Topic          string              `json:"topic" pattern:"^[a-zA-Z0-9._-]{1,249}$" patternDescription:"up to 249 letters, digits, dots, _ and -"`
 		Partition      *recordtext.Integer `json:"partition,omitempty" nullable:"true" minimum:"0" maximum:"65535" doc:"Of all records. By default, each record has its own."`
 		ExpectedOffset *recordtext.Integer `json:"expected_offset,omitempty" nullable:"true" minimum:"0" doc:"The partition must end here. If the topic has several, partition is required."`
 		Records        []newRecord         `json:"records" minItems:"1" nullable:"false"`
@@ -49,7 +49,7 @@ type (
 
 // TopicPath is the parameter of the paths of one topic. It is exported for huma.
 type TopicPath struct {
-	Topic string `path:"topic" pattern:"^[a-zA-Z0-9._-]{1,249}$" example:"default"`
+	Topic string `path:"topic" pattern:"^[a-zA-Z0-9._-]{1,249}$" patternDescription:"up to 249 letters, digits, dots, _ and -" example:"default"`
 }
 
 // addAppends adds the operations that append. They decode their bodies themselves, because huma would do that twice.
@@ -65,7 +65,7 @@ func describeBody[T any](api huma.API, op *huma.Operation) {
 func appendRecords(x *session, in *TopicPath) (appended, error) {
 	var body newRecords
 	if err := recordtext.Decode(x.body, &body); err != nil {
-		return appended{}, fault.New(fault.InvalidRequest, "body: %w", err)
+		return appended{}, fault.New(fault.InvalidRequest, `body: %w; send {"records":[{"value":"..."}]}, or use /v1/append for conditions`, err)
 	}
 	offsets, err := x.append([]newAppend{{Topic: in.Topic, Records: body.Records}})
 	for i := range offsets {
@@ -77,7 +77,7 @@ func appendRecords(x *session, in *TopicPath) (appended, error) {
 func appendAll(x *session, _ *struct{}) (appended, error) {
 	var body newAppends
 	if err := recordtext.Decode(x.body, &body); err != nil {
-		return appended{}, fault.New(fault.InvalidRequest, "body: %w", err)
+		return appended{}, fault.New(fault.InvalidRequest, `body: %w; send {"appends":[{"topic":"...","records":[{"value":"..."}]}]}`, err)
 	}
 	if len(body.Appends) == 0 {
 		return appended{}, fault.New(fault.InvalidRequest, `body: "appends" must have an element`)

@@ -20,7 +20,7 @@ func addGroups(api huma.API) {
 type groupQuery struct {
 	Listing
 	Sort  string `query:"sort" enum:"name,members,lag" default:"name"`
-	Topic string `query:"topic" pattern:"^[a-zA-Z0-9._-]{1,249}$" doc:"Only groups with offsets in this topic, and their lag in it."`
+	Topic string `query:"topic" pattern:"^[a-zA-Z0-9._-]{1,249}$" patternDescription:"up to 249 letters, digits, dots, _ and -" doc:"Only groups with offsets in this topic, and their lag in it."`
 }
 
 func listGroups(x *session, q *groupQuery) (coordinator.GroupList, error) {
@@ -40,7 +40,7 @@ func describeGroup(x *session, in *GroupPath) (coordinator.Group, error) {
 
 type reset struct {
 	To     resetTarget `json:"to"`
-	Topic  string      `json:"topic,omitempty" nullable:"true" pattern:"^[a-zA-Z0-9._-]{1,249}$" doc:"By default, all topics in which the group has offsets."`
+	Topic  string      `json:"topic,omitempty" nullable:"true" pattern:"^[a-zA-Z0-9._-]{1,249}$" patternDescription:"up to 249 letters, digits, dots, _ and -" doc:"By default, all topics in which the group has offsets."`
 	DryRun bool        `json:"dry_run,omitempty" nullable:"true" doc:"Only show the changes."`
 }
 

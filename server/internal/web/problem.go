@@ -53,7 +53,7 @@ type problemType struct {
 var problemTypes = []problemType{
 	{"invalid-request", http.StatusBadRequest, "The request is malformed", []fault.Kind{fault.InvalidRequest}},
 	{"unauthenticated", http.StatusUnauthorized, "A valid login is required", []fault.Kind{fault.Unauthenticated}},
-	{"forbidden", http.StatusForbidden, "A right is missing", []fault.Kind{fault.TLSRequired, fault.TopicForbidden, fault.GroupForbidden, fault.ClusterForbidden}},
+	{"forbidden", http.StatusForbidden, "The request is not allowed", []fault.Kind{fault.TLSRequired, fault.TopicForbidden, fault.GroupForbidden, fault.ClusterForbidden}},
 	{"not-found", http.StatusNotFound, "The path, topic, partition or group does not exist", []fault.Kind{unknownPath, fault.UnknownTopic, fault.UnknownGroup}},
 	{"method-not-allowed", http.StatusMethodNotAllowed, "The path does not have this method", []fault.Kind{unknownMethod}},
 	{"unexpected-offset", http.StatusConflict, "A partition does not end at the expected offset", []fault.Kind{fault.NotAtEnd}},

@@ -236,7 +236,7 @@ func (t *topicChange) settings() (changes []broker.SettingChange) {
 }
 
 type newTopic struct {
-	Name       string             `json:"name" pattern:"^[a-zA-Z0-9._-]{1,249}$"`
+	Name       string             `json:"name" pattern:"^[a-zA-Z0-9._-]{1,249}$" patternDescription:"up to 249 letters, digits, dots, _ and -"`
 	Partitions recordtext.Integer `json:"partitions,omitempty" nullable:"true" minimum:"1" maximum:"10000" default:"1"`
 	Settings   map[string]string  `json:"settings,omitempty" nullable:"true" maxProperties:"64" doc:"Kafka's names, such as retention.ms."`
 }

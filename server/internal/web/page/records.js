@@ -168,7 +168,7 @@ class RecordBrowser {
 function drawProgress(root, reader, found) {
   const { scanned, remaining, complete, reading } = reader;
   const searching = !complete && Boolean(reader.filter.search);
-  const interrupted = !complete && !reading;
+  const interrupted = !complete && !reading && reader.remaining !== null;
   patch($("#progress", root), progressText(reader, found));
   $("progress", root).hidden = !searching;
   $("progress", root).value = scanned / (scanned + remaining) || 0;

@@ -3,7 +3,7 @@
 import { change, path, Problem } from "./api.js";
 import { $, button, el, facts, link, patch, quiet, tabs } from "./dom.js";
 import { openForm } from "./form.js";
-import { bytes, count, exact, number } from "./format.js";
+import { bytes, count, duration, exact, number } from "./format.js";
 import { groupList } from "./groups.js";
 import { rate } from "./health.js";
 import { openProduce } from "./produce.js";
@@ -69,7 +69,7 @@ function settingsTab(view, name) {
   };
   const columns = [
     { title: "Setting", field: "rank", cell: (s) => s.name },
-    { title: "Value", cell: (s) => (s.own ? el("b", {}, s.value) : quiet(s.value)) },
+    { title: "Value", cell: (s) => [s.own ? el("b", {}, s.value) : quiet(s.value), " ", quiet(meaning(s))] },
     { title: "Source", cell: (s) => (s.own ? `this topic (default: ${s.default || "empty"})` : quiet("default")) },
     { title: "", numeric: true, cell: (s) => s.changeable && changeButton(s) },
   ];
@@ -84,6 +84,14 @@ function settingsTab(view, name) {
   return { element: [denied, list.element], show };
 }
 
+// meaning explains the number of a setting with a duration or a size.
+function meaning({ name, value }) {
+  const n = Number(value);
+  if (!/\.(ms|bytes)$/.test(name) || (n >= 0 && n < 1000)) return "";
+  if (n < 0 || n > Number.MAX_SAFE_INTEGER) return "(no limit)";
+  return `(${name.endsWith(".ms") ? duration(n / 1000) : bytes(n)})`;
+}
+
 function openSetting(view, name, setting) {
   const form = openForm("setting-form", async (fields, pressed) => {
     const value = pressed === "default" ? null : fields.value.value;
@@ -92,6 +100,7 @@ function openSetting(view, name, setting) {
     view.refresh();
   });
   $(".subject", form).textContent = setting.name;
+  $("#removes", form).hidden = !/^(retention\.|cleanup\.policy)/.test(setting.name);
   form.elements.value.value = setting.value;
   form.elements.value.select();
 }

@@ -2,6 +2,7 @@
 
 import { el, quiet } from "./dom.js";
 import { time } from "./format.js";
+import { health } from "./health.js";
 import { List } from "./table.js";
 
 const lines = (items, line) => (items?.length ? items.map((item) => el("div", {}, line(item))) : quiet("none"));
@@ -9,8 +10,9 @@ const lines = (items, line) => (items?.length ? items.map((item) => el("div", {}
 const grant = ({ right, on, acl }) => [right, " on ", el("code", {}, on), acl && quiet(" (ACL)")];
 
 function token({ id, label, created, expires }) {
+  const expired = expires !== null && new Date(expires) <= Date.now() + health.clockOffset;
   const lifetime = `created ${time(created)}, ${expires ? "expires " + time(expires) : "never expires"}`;
-  return [el("code", {}, id), " ", label, el("div", { class: "quiet" }, lifetime)];
+  return [el("code", {}, id), " ", label, expired && el("b", { class: "bad" }, " expired"), el("div", { class: "quiet" }, lifetime)];
 }
 
 const columns = [
