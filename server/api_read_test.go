@@ -1,6 +1,8 @@
 package server
 
 import (
+	"encoding/base64"
+	"encoding/binary"
 	"fmt"
 	"math/rand/v2"
 	"net/http"
@@ -124,6 +126,7 @@ func TestAPIReadsWaitForTransactions(t *testing.T) {
 	require.Equal(t, []string{"before"}, a.page(path+"&order=newest").values())
 	all, end := a.page(path), a.page(path+"&from=end")
 	require.Equal(t, []string{"before"}, all.values())
+	require.Zero(t, all.Remaining, "a client would ask again at once")
 	streams := []*stream{a.follow(path + "&cursor=" + all.Cursor), a.follow(path + "&cursor=" + end.Cursor), a.follow(path + "&from=end")}
 	require.NoError(t, producer.EndTransaction(t.Context(), kgo.TryCommit))
 	for _, s := range streams {
@@ -146,6 +149,8 @@ func TestAPICursorAfterRemovals(t *testing.T) {
 		a.want(http.StatusOK, "POST /v1/topics/compacted/records", fmt.Sprintf(`{"records":[{"key":"%d","value":"%[1]d"}]}`, i))
 	}
 	const compacted, records = "/v1/records?topics=compacted", "/v1/topics/t/records"
+	const both = "/v1/records?topics=compacted,t"
+	ofBoth := a.page(both + "&limit=11").Cursor
 	middle, read := a.page(compacted+"&limit=9").Cursor, a.page(records+"?limit=4").Cursor
 	c.eventually("compaction", func() error {
 		a.put("compacted", rng.IntN(2), strings.Repeat("new", 1000))
@@ -167,10 +172,14 @@ func TestAPICursorAfterRemovals(t *testing.T) {
 	require.Equal(t, strings.Fields("4 5 6 7 8 9"), a.page(records+"?cursor="+read).values())
 	trim(3)
 	require.Contains(t, a.want(http.StatusConflict, "GET "+records+"?cursor="+read, ""), "not read yet")
+	a.want(http.StatusConflict, "GET "+both+"&cursor="+ofBoth, "") // the gaps of compaction do not hide it
 	a.with("Accept", "text/event-stream").with("Last-Event-ID", read).want(http.StatusConflict, "GET "+records, "")
 	a.want(http.StatusConflict, "GET "+records+"?partition=1&offset=2", "")
 	require.Equal(t, strings.Fields("2 0"), a.page(records+"?order=newest&cursor="+read).values())
 	require.Equal(t, strings.Fields("0 2 4 6 7 8 9"), a.page(records).values())
+
+	a.want(http.StatusNoContent, "PATCH /v1/topics/compacted", `{"settings":{"cleanup.policy":"delete"}}`)
+	require.Equal(t, []string{"4"}, a.page(compacted+"&limit=1&cursor="+middle).values())
 
 	end := a.page(records).Cursor
 	s := a.follow(records + "?cursor=" + end)
@@ -178,6 +187,29 @@ func TestAPICursorAfterRemovals(t *testing.T) {
 	a.want(http.StatusCreated, "POST /v1/topics", `{"name":"t","partitions":2}`)
 	s.want(t, `"status":404`)
 	require.Contains(t, a.want(http.StatusConflict, "GET "+records+"?cursor="+end, ""), "created again")
+}
+
+// A node that has cleaned aborted records away finds lower offsets for a point than another node. Its cursors are valid there, too.
+func TestAPICursorAfterAbortedRecords(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{})
+	a := newAPI(t, addr)
+	a.want(http.StatusCreated, "POST /v1/topics", `{"name":"t"}`)
+	a.put("default", 0, "first")
+	producer := kafkaClient(t, addr, kgo.TransactionalID("aborted"))
+	for range 2 {
+		beginWithRecords(t, producer, "default", 5)
+		require.NoError(t, producer.EndTransaction(t.Context(), kgo.TryAbort))
+	}
+	a.put("t", 0, "second")
+	a.put("default", 0, "third")
+	const path = "/v1/records?topics=t,default"
+	cursor, err := base64.RawURLEncoding.DecodeString(a.page(path + "&limit=2").Cursor)
+	require.NoError(t, err)
+	require.EqualValues(t, 12, binary.BigEndian.Uint64(cursor[8:]), "the sum of the offsets: see HTTP.md")
+	for sum, status := range map[uint64]int{2: http.StatusOK, 1: http.StatusConflict} {
+		binary.BigEndian.PutUint64(cursor[8:], sum)
+		a.want(status, "GET "+path+"&cursor="+base64.RawURLEncoding.EncodeToString(cursor), "")
+	}
 }
 
 // A long poll and a stream get the records of a partition that is added while they wait, before later ones.

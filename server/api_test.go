@@ -238,6 +238,27 @@ func TestAPIRefusals(t *testing.T) {
 	require.Len(t, decoded[struct{ Partitions []any }](t, a.want(http.StatusOK, "GET /v1/topics/two", "")).Partitions, 2)
 }
 
+// A follower has all changes that the leader has acknowledged, also right after its start.
+func TestAPIFollowerIsCurrent(t *testing.T) {
+	c := startCluster(t, 3)
+	c.whole(0)
+	n := c.followers(c.leader())[0]
+	led, a := newAPI(t, c.leader().addr), newAPI(t, n.addr)
+	for i := range 20 {
+		topic := fmt.Sprint("t", i)
+		led.want(http.StatusCreated, "POST /v1/topics", `{"name":"`+topic+`"}`)
+		a.put(topic, 0, "v")
+		led.want(http.StatusNoContent, "PATCH /v1/topics/"+topic, `{"partitions":8}`)
+		require.Contains(t, a.want(http.StatusOK, "POST /v1/topics/"+topic+"/records", `{"records":[{"key":"a","value":""}]}`), `"partition":4`)
+	}
+	n.stop()
+	led.want(http.StatusCreated, "POST /v1/topics", `{"name":"missed"}`)
+	led.put("missed", 0, "v")
+	n.start()
+	status, answer := newAPI(t, n.addr).call("GET /v1/topics/missed/records", "")
+	require.True(t, status == http.StatusServiceUnavailable || strings.Contains(answer, `"value":"v"`), answer)
+}
+
 // Writers on all nodes race for the same offsets. Exactly one gets each.
 func TestAPIConditionalAppendsRace(t *testing.T) {
 	const writers, events = 9, 60
@@ -308,6 +329,7 @@ func TestAPIWithoutQuorum(t *testing.T) {
 	require.NotContains(t, a.want(http.StatusOK, "GET /v1/cluster", ""), `"refusing":""`)
 	a.want(http.StatusOK, "GET /v1/topics", "")
 	a.want(http.StatusServiceUnavailable, "GET /v1/groups", "")
+	a.want(http.StatusServiceUnavailable, "GET /v1/topics/unknown/records", "")
 }
 
 // A follower checks rights as the leader does. Requests of several users share the connection.
@@ -483,12 +505,14 @@ func TestHTTPFraming(t *testing.T) {
 	for requests, want := range map[string][]int{
 		post + sized + post + sized + last: {200, 200, 200},
 		post + fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n5\r\n%s\r\n%x\r\n%s\r\n0\r\n\r\n", body[:5], len(body)-5, body[5:]) + last: {200, 200},
-		post + "Expect: 100-continue\r\n" + sized + last:                                        {100, 200, 200},
-		post + "Origin: null\r\n" + fmt.Sprintf("Content-Length: %d\r\n\r\n", len(last)) + last: {403},
-		fmt.Sprintf("GET /livez HTTP/1.1\r\nContent-Length: %d\r\n\r\n", len(last)) + last:      {200},
-		post + "Transfer-Encoding : chunked\r\n" + sized + last:                                 {400},
-		post + "Content-Length: 1\r\n" + sized + last:                                           {400},
-		post + "Content-Length: 99999999\r\n\r\n" + last:                                        {413},
+		post + "Expect: 100-continue\r\n" + sized + last:                                             {100, 200, 200},
+		post + "Origin: null\r\n" + fmt.Sprintf("Content-Length: %d\r\n\r\n", len(last)) + last:      {403},
+		fmt.Sprintf("GET /livez HTTP/1.1\r\nContent-Length: %d\r\n\r\n", len(last)) + last:           {200},
+		post + "Transfer-Encoding : chunked\r\n" + sized + last:                                      {400},
+		post + "Transfer-Encoding: chunked\r\nContent-Length: 5\r\n\r\n0\r\n\r\n" + last:             {400},
+		"GET /livez HTTP/1.0\r\nConnection: keep-alive\r\nTransfer-Encoding: chunked\r\n\r\n" + last: {400},
+		post + "Content-Length: 1\r\n" + sized + last:                                                {400},
+		post + "Content-Length: 99999999\r\n\r\n" + last:                                             {413},
 	} {
 		c := dial(t, addr)
 		_, err := io.WriteString(c, requests)

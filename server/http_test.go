@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"os"
 	"strings"
 	"sync"
 	"syscall"
@@ -278,4 +279,22 @@ func TestUnfinishedHTTPRequests(t *testing.T) {
 	answer, err := io.ReadAll(request("GET /status HTTP/1.0\r\nHost: localhost\r\n\r\n"))
 	require.NoError(t, err)
 	require.Contains(t, string(answer), `"role":"standalone"`)
+}
+
+// No bytes after a method make the server panic or hang.
+func FuzzHTTP(f *testing.F) {
+	addr, s, _ := start(f, storage.Options{Sync: storage.SyncNever()})
+	f.Add("POST /v1/append", `{"appends":[{"topic":"default","expected_offset":0,"records":[{"key_base64":"/w==","value":"\n","headers":[{"key":"","value":null}]}]}]}`)
+	f.Add("PATCH /v1/topics/default", `{"partitions":2,"settings":{"retention.ms":null}}`)
+	f.Add("GET /v1/records?topics=default&order=newest&cut=1&search=a&since=2026-01-01T00:00:00Z", "")
+	f.Add("GET /v1/topics/default/records?cursor=AAAAAAAAAAEAAAAAAAABAv____8AAAAE", "")
+	f.Add("POST /v1/groups/g/reset HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\nc\r\n{\"to\":\"end\"}\r\n0\r\n\r\nHEAD /", "")
+	f.Fuzz(func(t *testing.T, head, body string) {
+		c := dial(t, addr)
+		_, _ = fmt.Fprintf(c, "%s HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n%s", head, len(body), body) // the server may have refused it
+		_ = c.CloseWrite()
+		_, err := io.Copy(io.Discard, c)
+		require.NotErrorIs(t, err, os.ErrDeadlineExceeded)
+		require.Zero(t, s.reached("panic"))
+	})
 }

@@ -67,7 +67,7 @@ func TestChangeTopic(t *testing.T) {
 	b.checkLayout("topic-settings")
 	b.click("Change retention.ms")
 	b.click("Use the default")
-	b.see("tbody tr", "retention.ms\t-1\tdefault")
+	b.see("tbody tr", "retention.ms\t-1 (no limit)\tdefault")
 
 	b.click("Delete")
 	b.fill("dialog [name=topic]", "orders")

@@ -169,13 +169,21 @@ func (c *Caller) Barrier(timeout time.Duration) (end uint64, err error) {
 	return end, err
 }
 
-// CatchUp is a barrier for reads that should also work without a quorum. It waits up to 3 s, and not at all if the node has been
-// without a leader for longer.
-func (c *Caller) CatchUp() {
-	if st := c.broker.Cluster.Observation(); c.Alone() || st.At.Sub(st.Led) <= leaderlessAfter {
-		_, _ = c.Barrier(leaderlessAfter) // CaughtUp has the result
+// CatchUp is a barrier for requests that should also work without a quorum. It waits up to 3 s, and not at all if the node has been
+// without a leader for longer. It fails only if the node lags behind a leader: then another node has a better answer.
+func (c *Caller) CatchUp() error {
+	cluster := c.broker.Cluster
+	if st := cluster.Observation(); c.caughtUp || !c.Alone() && st.At.Sub(st.Led) > leaderlessAfter {
+		return nil
 	}
+	_, err := c.Barrier(leaderlessAfter)
+	if st := cluster.Observation(); err != nil && st.Led.Equal(st.At) && !c.Leads() {
+		return errBehind
+	}
+	return nil
 }
+
+var errBehind = fault.New(fault.Overloaded, "this node has not caught up with its cluster: retry, or try another node")
 
 // leaderPoll is the time between two attempts of AwaitLeader.
 const leaderPoll = 20 * time.Millisecond

@@ -60,6 +60,8 @@ type FetchPartition struct {
 // Fetched is a partition in the answer to a [Fetch].
 type Fetched struct {
 	*FetchPartition
+	// Position is the index of FetchPartition in Fetch.Partitions. It is set only with InOrder.
+	Position           int
 	Err                error
 	Start, Stable, End uint64
 	// Until is the offset up to which the fetch may read: Stable or End.

@@ -44,7 +44,7 @@ func (f *Fetch) readBounds() []Fetched {
 	all := make([]Fetched, len(f.Partitions))
 	for i := range all {
 		p := &all[i]
-		p.FetchPartition, p.Next = &f.Partitions[i], f.Partitions[i].Offset
+		p.FetchPartition, p.Position, p.Next = &f.Partitions[i], i, f.Partitions[i].Offset
 		bounds, err := topics.bounds(&p.Ref)
 		p.Start, p.Stable, p.End, p.Until = bounds.Start, bounds.Stable, bounds.End, bounds.Stable
 		if err == nil && (p.Offset < p.Start || p.Offset > p.End) {

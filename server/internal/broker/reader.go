@@ -29,22 +29,28 @@ const (
 // server/HTTP.md has its invariants.
 type Cursor struct {
 	Global uint64 // offset of the point
-	Sum    uint64 // of the partitions' offsets at the point
+	Sum    uint64 // of the offsets at the point, in the partitions that are not compacted
 	Check  uint32 // identifies the cluster and the partitions
+	Summed uint32 // identifies the partitions in Sum
 }
 
 // Reader reads the committed records of several partitions in the order of the log, forwards or backwards from a cursor. It needs
 // the right read, and includes partitions that are added to its topics. It holds no resources, but its caller must stay valid.
 type Reader struct {
 	caller    *Caller
-	partition int // or AllPartitions
-	topics    []Topic
+	partition int           // or AllPartitions
+	topics    []readerTopic // sorted by name
 	places    []place
 	cursor    Cursor
-	sum       uint64 // of the offsets of places
+	sum       uint64 // see Cursor.Sum
 	// pinned says that the client expects the records after the cursor, so their removal is an error. lost is such an error.
 	pinned bool
 	lost   error
+}
+
+type readerTopic struct {
+	Topic
+	compacted bool // when the reader was created
 }
 
 // place is a partition of a [Reader], and its offset at the cursor.
@@ -61,30 +67,40 @@ func (c *Caller) NewReader(topics []string, partition int) (*Reader, error) {
 	if err := c.CheckMember(); err != nil {
 		return nil, err
 	}
-	c.CatchUp()
+	if err := c.CatchUp(); err != nil {
+		return nil, err
+	}
 	cluster := c.broker.Cluster.ID()
 	if cluster == 0 || !c.broker.catalog.Complete() {
 		return nil, errBehind
 	}
 	r := &Reader{caller: c, partition: partition}
 	identity := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, cluster), uint64(partition))
+	var summed []byte
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(topics))) {
 		if err := c.CheckTopic(wire.RightRead, name); err != nil {
 			return nil, err
 		}
-		r.topics = append(r.topics, Topic{Name: name})
+		t, err := c.FindTopic(name)
+		if err != nil {
+			return nil, err
+		}
+		if partition >= len(t.Partitions) {
+			return nil, fault.New(fault.UnknownTopic, "partition %d: %s has only the partitions 0 to %d", partition, name, len(t.Partitions)-1)
+		}
+		policy, _ := c.broker.policy(t.Partitions[0])
+		r.topics = append(r.topics, readerTopic{t, policy.Compact})
+		if err := r.addPlaces(len(r.topics)-1, 0); err != nil {
+			return nil, err
+		}
+		identity = binary.BigEndian.AppendUint32(identity, t.Partitions[0]) // a cluster never uses a number again
+		if !policy.Compact {
+			summed = binary.BigEndian.AppendUint32(summed, t.Partitions[0])
+		}
 	}
-	if _, err := r.addPartitions(); err != nil {
-		return nil, err
-	}
-	for _, t := range r.topics {
-		identity = binary.BigEndian.AppendUint32(identity, t.Partitions[0]) // numbers are never used again
-	}
-	r.cursor.Check = crc32.ChecksumIEEE(identity)
+	r.cursor.Check, r.cursor.Summed = crc32.ChecksumIEEE(identity), crc32.ChecksumIEEE(summed)
 	return r, c.Meter.Take(r.Memory())
 }
-
-var errBehind = fault.New(fault.Overloaded, "this node has not caught up with its cluster: retry, or try another node")
 
 // Memory returns about the bytes that the reader needs.
 func (r *Reader) Memory() (n int) {
@@ -94,31 +110,36 @@ func (r *Reader) Memory() (n int) {
 	return n + len(r.places)*placeMemory
 }
 
-// addPartitions adds the partitions that are new in the reader's topics, and reports whether there were any.
-func (r *Reader) addPartitions() (added bool, err error) {
-	for i, old := range r.topics {
-		t, err := r.caller.Topic(old.Name)
-		switch {
-		case errors.Is(err, fault.UnknownTopic):
-			return false, fault.New(fault.UnknownTopic, "there is no topic %q", old.Name)
-		case err != nil:
-			return false, err
-		case len(old.Partitions) > 0 && old.Partitions[0] != t.Partitions[0]:
-			return false, fault.New(fault.UnknownTopic, "topic %q was deleted, and created again", old.Name)
-		case r.partition >= len(t.Partitions):
-			return false, fault.New(fault.UnknownTopic, "partition %d: %s has only the partitions 0 to %d", r.partition, t.Name, len(t.Partitions)-1)
-		}
-		r.topics[i] = t
-		for index := len(old.Partitions); index < len(t.Partitions); index++ {
-			if r.partition == AllPartitions || r.partition == index {
-				r.places, added = append(r.places, place{topic: int32(i), index: int32(index)}), true
-			}
-		}
-		if len(r.places) > maxReaderPartitions {
-			return false, fault.New(fault.InvalidRequest, "a read can have at most %d partitions: name fewer topics", maxReaderPartitions)
+// addPlaces adds the selected partitions of a topic, from an index on.
+func (r *Reader) addPlaces(topic, from int) error {
+	for index := from; index < len(r.topics[topic].Partitions); index++ {
+		if r.partition == AllPartitions || r.partition == index {
+			r.places = append(r.places, place{topic: int32(topic), index: int32(index)})
 		}
 	}
-	return added, nil
+	if len(r.places) > maxReaderPartitions {
+		return fault.New(fault.InvalidPartitions, "a read can have at most %d partitions: name fewer topics", maxReaderPartitions)
+	}
+	return nil
+}
+
+// addNewPartitions adds the partitions that the reader's topics have got, and reports whether there were any.
+func (r *Reader) addNewPartitions() (added bool, err error) {
+	before := len(r.places)
+	for i, old := range r.topics {
+		t, err := r.caller.Topic(old.Name)
+		if errors.Is(err, fault.UnknownTopic) || err == nil && t.Partitions[0] != old.Partitions[0] {
+			return false, fault.New(fault.UnknownTopic, "topic %q was deleted", old.Name)
+		}
+		if err != nil {
+			return false, err
+		}
+		r.topics[i].Topic = t
+		if err := r.addPlaces(i, len(old.Partitions)); err != nil {
+			return false, err
+		}
+	}
+	return len(r.places) > before, nil
 }
 
 func (r *Reader) ref(p *place) PartitionRef { return r.topics[p.topic].Partition(int(p.index)) }
@@ -160,9 +181,11 @@ func (r *Reader) eachPlace(do func(p *place, number uint32, b Bounds) error) err
 }
 
 // move sets the offset of a partition.
-func (r *Reader) move(offset *uint64, to uint64) {
-	r.sum += to - *offset
-	*offset = to
+func (r *Reader) move(p *place, to uint64) {
+	if !r.topics[p.topic].compacted {
+		r.sum += to - p.offset
+	}
+	p.offset = to
 }
 
 // seek moves the reader to a global offset.
@@ -172,7 +195,7 @@ func (r *Reader) seek(global uint64) error {
 		if global > 0 {
 			offset, err = r.caller.broker.committed.OffsetAt(number, global, b.Start, b.End)
 		}
-		r.move(&p.offset, offset)
+		r.move(p, offset)
 		return err
 	})
 	r.cursor.Global, r.cursor.Sum = global, r.sum
@@ -238,7 +261,7 @@ func (r *Reader) SeekOffset(offset uint64) error {
 		}
 		global, _, err := r.caller.broker.committed.GlobalOffset(number, offset)
 		if err == nil {
-			r.move(&p.offset, offset)
+			r.move(p, offset)
 			r.cursor.Global, r.cursor.Sum = min(r.cursor.Global, global), r.sum
 		}
 		return err
@@ -257,11 +280,19 @@ func (r *Reader) SeekCursor(c Cursor) error {
 	if err := r.seek(c.Global); err != nil {
 		return err
 	}
+	r.pinned = true
+	if c.Summed != r.cursor.Summed { // cleanup.policy has changed
+		return nil
+	}
+	r.cursor.Sum = c.Sum
+	if r.sum <= c.Sum {
+		return nil
+	}
+	err := r.eachPlace(r.backOverAborted) // the cursor may be from a node that has removed them
 	if r.sum > c.Sum {
 		r.lost = errRemoved
 	}
-	r.pinned, r.cursor = true, c
-	return nil
+	return err
 }
 
 var errRemoved = fault.New(fault.OutOfRange, "retention or a trim has removed records that were not read yet: begin again at the start")
@@ -292,39 +323,40 @@ func (r *Reader) Forward(wait time.Duration, visit Visit) (moved bool, err error
 	if err := f.Finish(); err != nil || waits && c.Meter.Gone() { // a client that has gone needs no decompression
 		return false, err
 	}
-	if added, err := r.addPartitions(); added || err != nil { // a new partition may have earlier records
+	if added, err := r.addNewPartitions(); added || err != nil { // a new partition may have earlier records
 		return added, err
 	}
-	before, more := r.sum, true
+	more := true
 	for i := 0; i < len(f.Answer) && more && err == nil; i++ {
-		more, err = r.visitRun(&f.Answer[i], visit)
+		p := &r.places[f.Answer[i].Position]
+		before := p.offset
+		more, err = r.visitRun(p, &f.Answer[i], visit)
+		moved = moved || p.offset != before
 	}
-	for i := range f.Partitions {
-		r.places[i].offset = f.Partitions[i].Offset
-	}
-	return r.sum != before || !more, c.broker.Fault(err)
+	return moved || !more, c.broker.Fault(err)
 }
 
-// visitRun visits the records of a partition in the answer to a fetch, and moves its Offset.
-func (r *Reader) visitRun(p *Fetched, visit Visit) (more bool, err error) {
+// visitRun visits the records that the answer to a fetch has for a partition.
+func (r *Reader) visitRun(p *place, run *Fetched, visit Visit) (more bool, err error) {
+	removed := errors.Is(run.Err, fault.OutOfRange) && p.offset < run.Start
 	switch {
-	case errors.Is(p.Err, fault.OutOfRange) && p.Offset < p.Start && r.pinned:
+	case removed && r.pinned && !r.topics[p.topic].compacted:
 		return false, errRemoved
-	case errors.Is(p.Err, fault.OutOfRange) && p.Offset < p.Start:
-		r.pass(p, p.Start, 0)
+	case removed:
+		r.pass(p, run.Start, 0)
 		return true, nil
-	case p.Err != nil:
-		return false, p.Err
+	case run.Err != nil:
+		return false, run.Err
 	}
-	for i := range p.Batches {
-		if more, err := r.visitBatch(p, &p.Batches[i], visit); !more {
+	for i := range run.Batches {
+		if more, err := r.visitBatch(p, &run.Batches[i], visit); !more {
 			return false, err
 		}
 	}
-	if p.Next <= p.Offset {
+	if run.Next <= p.offset {
 		return true, nil
 	}
-	global, stored, err := r.globalOffset(p.Ref.number, p.Next-1) // the last records are hidden, or were removed
+	global, stored, err := r.globalOffset(run.Ref.number, run.Next-1) // the last records are hidden, or were removed
 	if err != nil {
 		return false, err
 	}
@@ -332,18 +364,19 @@ func (r *Reader) visitRun(p *Fetched, visit Visit) (more bool, err error) {
 	if stored {
 		after = global + 1
 	}
-	r.pass(p, p.Next, after)
+	r.pass(p, run.Next, after)
 	return true, nil
 }
 
 // pass moves a partition forwards to an offset, and the cursor to a global offset, unless it is further already.
-func (r *Reader) pass(p *Fetched, offset, global uint64) {
-	r.move(&p.Offset, offset)
+func (r *Reader) pass(p *place, offset, global uint64) {
+	r.move(p, offset)
 	r.cursor.Global, r.cursor.Sum = max(r.cursor.Global, global), max(r.cursor.Sum, r.sum)
 }
 
-func (r *Reader) visitBatch(p *Fetched, b *storage.PartitionBatch, visit Visit) (more bool, err error) {
-	first, stored, err := r.globalOffset(p.Ref.number, b.Offset)
+func (r *Reader) visitBatch(p *place, b *storage.PartitionBatch, visit Visit) (more bool, err error) {
+	ref := r.ref(p)
+	first, stored, err := r.globalOffset(ref.number, b.Offset)
 	if !stored { // the next fetch finds out why the batch was just removed
 		return false, err
 	}
@@ -356,14 +389,14 @@ func (r *Reader) visitBatch(p *Fetched, b *storage.PartitionBatch, visit Visit) 
 		if ok, err := records.Next(rec); !ok {
 			return err == nil, err
 		}
-		if rec.Offset < p.Offset {
+		if rec.Offset < p.offset {
 			continue
 		}
 		global := first + rec.Offset - b.Offset
 		unread := global >= r.cursor.Global // otherwise this node was behind the cursor at the seek
 		r.pass(p, rec.Offset+1, global+1)
 		r.pinned = true
-		if unread && !visit(p.Ref.topic, int(p.Ref.index), rec) {
+		if unread && !visit(ref.topic, int(ref.index), rec) {
 			return false, nil
 		}
 	}

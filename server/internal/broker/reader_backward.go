@@ -73,7 +73,7 @@ func (r *Reader) findLast(p *place) (last lastRecord, found bool, err error) {
 			return last, false, err
 		}
 		if end == bounds.Start {
-			r.move(&p.offset, end)
+			r.move(p, end)
 			return last, false, nil
 		}
 		global, stored, err := r.globalOffset(number, end-1)
@@ -86,24 +86,19 @@ func (r *Reader) findLast(p *place) (last lastRecord, found bool, err error) {
 // visitBackward visits the records of a batch, from last down to the batch's first one or the partition's start.
 func (r *Reader) visitBackward(last lastRecord, visit Visit) (more bool, err error) {
 	c, ref := r.caller, r.ref(last.place)
-	batches, _, lease, err := c.broker.committed.Visible(nil, ref.number, last.offset, last.offset+1, storage.Limit{})
-	hidden := len(batches) == 0
-	if hidden && err == nil {
-		lease.Release()
-		batches, lease, err = c.broker.committed.Batches(nil, ref.number, last.offset, last.offset+1, storage.Limit{})
-	}
+	b, hidden, lease, err := c.broker.batchAt(ref.number, last.offset)
 	defer lease.Release()
 	usage, unknown := c.broker.catalog.Usage(ref.number)
-	if err = cmp.Or(err, unknown); err != nil || len(batches) == 0 || last.offset < usage.Start { // it was just removed
+	if err = cmp.Or(err, unknown); err != nil || b == nil || last.offset < usage.Start { // it was just removed
 		return true, err
 	}
 	moveTo := func(offset uint64) {
-		r.move(&last.place.offset, offset)
+		r.move(last.place, offset)
 		r.cursor.Global = last.global - (last.offset - offset)
 	}
-	from, more := max(batches[0].Offset, usage.Start), true
+	from, more := max(b.Offset, usage.Start), true
 	if !hidden {
-		more, err = r.eachBackward(&batches[0], from, last.offset, func(rec *batch.Record) bool {
+		more, err = r.eachBackward(b, from, last.offset, func(rec *batch.Record) bool {
 			moveTo(rec.Offset)
 			c.broker.sentRecords.Add(1)
 			return visit(ref.topic, int(ref.index), rec)
@@ -113,6 +108,37 @@ func (r *Reader) visitBackward(last lastRecord, visit Visit) (more bool, err err
 		moveTo(from)
 	}
 	return more, err
+}
+
+// batchAt returns the batch that has an offset of a partition, or nil. hidden reports that readers of committed records do not see it.
+// The caller must release the lease.
+func (b *Broker) batchAt(number uint32, offset uint64) (found *storage.PartitionBatch, hidden bool, lease storage.Lease, err error) {
+	batches, _, lease, err := b.committed.Visible(nil, number, offset, offset+1, storage.Limit{})
+	if hidden = len(batches) == 0 && err == nil; hidden {
+		lease.Release()
+		batches, lease, err = b.committed.Batches(nil, number, offset, offset+1, storage.Limit{})
+	}
+	if len(batches) == 0 {
+		return nil, false, lease, err
+	}
+	return &batches[0], hidden, lease, nil
+}
+
+// backOverAborted moves a partition back to the end of its last batch that readers see.
+func (r *Reader) backOverAborted(p *place, number uint32, bounds Bounds) error {
+	for p.offset > bounds.Start {
+		b, hidden, lease, err := r.caller.broker.batchAt(number, p.offset-1)
+		lease.Release()
+		if !hidden {
+			return err
+		}
+		offset, err := r.caller.broker.committed.OffsetAt(number, r.cursor.Global, bounds.Start, b.Offset)
+		if err != nil {
+			return err
+		}
+		r.move(p, offset)
+	}
+	return nil
 }
 
 // eachBackward calls do with the records of a batch from the offset last down to first, as long as it returns true.

@@ -48,6 +48,21 @@ func (c *Caller) Topic(name string) (Topic, error) {
 	return Topic{}, errUnknownTopic
 }
 
+// FindTopic is like Topic, but says that a topic does not exist only after a barrier.
+func (c *Caller) FindTopic(name string) (Topic, error) {
+	t, err := c.Topic(name)
+	if errors.Is(err, fault.UnknownTopic) && c.CatchUp() == nil {
+		t, err = c.Topic(name)
+	}
+	switch {
+	case !errors.Is(err, fault.UnknownTopic):
+		return t, err
+	case !c.caughtUp:
+		return t, fault.New(fault.Overloaded, "this node has no topic %q, but has not caught up with a leader: retry, or try another node", name)
+	}
+	return t, fault.New(fault.UnknownTopic, "there is no topic %q", name)
+}
+
 var errUnknownTopic = fault.New(fault.UnknownTopic, "the topic does not exist")
 
 // TopicID identifies a topic for ever. A topic that is created again, also in another cluster, has another id.

@@ -102,6 +102,11 @@ func (x *session) append(appends []newAppend) ([]recordPlace, error) {
 	if err := x.checkWritable(); err != nil {
 		return nil, err
 	}
+	if !x.caller.Leads() { // the partition of a key depends on the newest number of partitions
+		if err := x.caller.CatchUp(); err != nil {
+			return nil, err
+		}
+	}
 	e, now := entry{}, time.Now().UnixMilli()
 	for i := range appends {
 		if err := e.add(&x.caller, &appends[i], now); err != nil {
@@ -143,7 +148,7 @@ func (e *entry) add(c *broker.Caller, a *newAppend, now int64) error {
 	if err := c.CheckTopic(wire.RightWrite, a.Topic); err != nil {
 		return err
 	}
-	t, err := findTopic(c, a.Topic)
+	t, err := c.FindTopic(a.Topic)
 	if err != nil {
 		return err
 	}

@@ -34,8 +34,8 @@ const (
 // Selection has the parameters of a read. It is exported for huma.
 type Selection struct {
 	Partition   optional[uint16]    `query:"partition" doc:"Only this partition. By default, all are read in the order of the log."`
-	LastEventID string              `header:"Last-Event-ID" pattern:"^[A-Za-z0-9_-]{27}$" doc:"Like cursor. The first of Last-Event-ID, cursor, offset, since and from that is given says where the read begins."`
-	Cursor      string              `query:"cursor" pattern:"^[A-Za-z0-9_-]{27}$" patternDescription:"a cursor of an earlier answer" doc:"From an earlier read of the same topics and partition, on any node."`
+	LastEventID string              `header:"Last-Event-ID" pattern:"^[A-Za-z0-9_-]{32}$" doc:"Like cursor. The first of Last-Event-ID, cursor, offset, since and from that is given says where the read begins."`
+	Cursor      string              `query:"cursor" pattern:"^[A-Za-z0-9_-]{32}$" patternDescription:"a cursor of an earlier answer" doc:"From an earlier read of the same topics and partition, on any node."`
 	Offset      optional[int64]     `query:"offset" minimum:"0" doc:"Unless it is 0, it needs partition if there are several."`
 	Since       optional[time.Time] `query:"since" doc:"The first record with at least this timestamp."`
 	From        string              `query:"from" enum:"start,end" doc:"The default is start, or end with order=newest."`
@@ -134,18 +134,22 @@ func (r *read) seek(backward bool) error {
 
 // appendCursor appends the text of a cursor: see server/HTTP.md.
 func appendCursor(dst []byte, c broker.Cursor) []byte {
-	var b [20]byte
+	var b [24]byte
 	binary.BigEndian.PutUint64(b[0:], c.Global)
 	binary.BigEndian.PutUint64(b[8:], c.Sum)
 	binary.BigEndian.PutUint32(b[16:], c.Check)
+	binary.BigEndian.PutUint32(b[20:], c.Summed)
 	return base64.RawURLEncoding.AppendEncode(dst, b[:])
 }
 
 // parseCursor parses a text that matches the pattern of cursors.
 func parseCursor(text string) broker.Cursor {
-	var b [20]byte
+	var b [24]byte
 	_, _ = base64.RawURLEncoding.Decode(b[:], []byte(text))
-	return broker.Cursor{Global: binary.BigEndian.Uint64(b[0:]), Sum: binary.BigEndian.Uint64(b[8:]), Check: binary.BigEndian.Uint32(b[16:])}
+	return broker.Cursor{
+		Global: binary.BigEndian.Uint64(b[0:]), Sum: binary.BigEndian.Uint64(b[8:]),
+		Check: binary.BigEndian.Uint32(b[16:]), Summed: binary.BigEndian.Uint32(b[20:]),
+	}
 }
 
 // page answers with the next records. After the first record, a failure only ends the page: the next request gets it.
@@ -161,20 +165,18 @@ func (r *read) page(backward bool) (err error) {
 	limited := func(topic string, partition int, rec *batch.Record) bool {
 		return visit(topic, partition, rec) && !r.full()
 	}
+	var remaining uint64
 	if backward {
 		err = r.reader.Backward(time.Now().Add(r.Limits().Timeouts.Page), limited)
+		remaining, _ = r.reader.Remaining()
 	} else {
-		err = r.fill(limited)
+		remaining, err = r.fill(limited)
 	}
 	if r.found == 0 && err != nil {
 		return err
 	}
 	if r.found == 0 {
 		w.body = append(w.buffer(), `{"records":[`...)
-	}
-	before, remaining := r.reader.Remaining()
-	if backward {
-		remaining = before
 	}
 	w.body = fmt.Appendf(w.buffer(), `],"cursor":"%s","began":"%s","scanned":%d,"remaining":%d}`+"\n",
 		appendCursor(nil, r.reader.Cursor()), appendCursor(nil, began), r.scanned, remaining)
@@ -184,7 +186,7 @@ func (r *read) page(backward bool) (err error) {
 func (r *read) full() bool { return r.found == r.Limit || r.bytes >= maxPageBytes }
 
 // fill reads forwards until the page is full or at the end, or the time is up. It waits only for the first record.
-func (r *read) fill(visit broker.Visit) error {
+func (r *read) fill(visit broker.Visit) (remaining uint64, err error) {
 	began, patience := time.Now(), parseWait(r.Wait)
 	for workBy := began.Add(r.Limits().Timeouts.Page); ; {
 		wait := time.Duration(0)
@@ -193,8 +195,12 @@ func (r *read) fill(visit broker.Visit) error {
 		}
 		moved, err := r.forward(wait, visit)
 		waits := r.found == 0 && time.Since(began) < patience && !r.ended(moved)
-		if err != nil || r.full() || !waits && (!moved || time.Now().After(workBy)) {
-			return err
+		switch {
+		case err != nil, r.full(), moved && !waits && time.Now().After(workBy):
+			_, remaining = r.reader.Remaining()
+			return remaining, err
+		case !moved && !waits: // an open transaction may hold back further records, but asking again at once would not help
+			return 0, nil
 		}
 	}
 }

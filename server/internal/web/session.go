@@ -46,14 +46,14 @@ type session struct {
 	authorization string          // the header with which the connection has logged in
 
 	// The remaining fields are for the current request.
-	phase     phase
-	headBy    time.Time
-	headBytes int // may include the beginning of the body
-	request   *http.Request
-	body      []byte
-	caller    broker.Caller
-	out       response
-	failure   error // replaces the answer by a problem, unless that has begun
+	phase   phase
+	headBy  time.Time
+	head    []byte // as it has arrived; may include the beginning of the body
+	request *http.Request
+	body    []byte
+	caller  broker.Caller
+	out     response
+	failure error // replaces the answer by a problem, unless that has begun
 }
 
 // phase is the part of a request that a session reads.
@@ -84,7 +84,7 @@ func (s *Server) serve(c *conn.Conn) {
 
 // next answers a request, and reports whether the connection stays open.
 func (x *session) next() bool {
-	x.phase, x.headBytes = idle, 0
+	x.phase = idle
 	if _, err := x.in.Peek(1); err != nil {
 		x.Lost(err)
 		return false
@@ -101,7 +101,7 @@ func (x *session) next() bool {
 	x.out.last = x.out.last || x.Guest() || x.Extra() || x.Limits().Stopping.Err() != nil
 	err := x.out.end()
 	x.server.o.Metrics.answered(x.out.status)
-	x.request, x.body, x.caller = nil, nil, broker.Caller{}
+	x.head, x.request, x.body, x.caller = nil, nil, nil, broker.Caller{}
 	x.Meter.FreeRequest()
 	x.Meter.HoldSession(0)
 	if err != nil {
@@ -138,11 +138,14 @@ func (x *session) Read(b []byte) (int, error) {
 
 func (x *session) payForHead(b []byte) error {
 	b, _, _ = bytes.Cut(b, []byte("\r\n\r\n"))
-	x.headBytes += len(b)
-	if x.headBytes > maxHeadBytes {
+	if len(x.head)+len(b) > maxHeadBytes {
 		return errLongHead
 	}
-	return x.Meter.Take(headFactor*len(b) + headerMemory*bytes.Count(b, []byte("\n")))
+	if err := x.Meter.Take(headFactor*len(b) + headerMemory*bytes.Count(b, []byte("\n"))); err != nil {
+		return err
+	}
+	x.head = append(x.head, b...)
+	return nil
 }
 
 // readHead reads the line and the headers of a request, and sets x.request unless it fails.
@@ -160,14 +163,24 @@ func (x *session) readHead() error {
 	if r.ProtoMajor != 1 {
 		return fault.New(fault.InvalidRequest, "%s: this server speaks HTTP/1.1", r.Proto)
 	}
-	for name := range r.Header {
-		if strings.Contains(name, " ") { // a proxy may read "Content-Length :" in another way
-			return fault.New(fault.InvalidRequest, "header %.100q: its name has a space", name)
-		}
+	if ambiguous(r, x.head) {
+		return fault.New(fault.InvalidRequest, "the headers leave it open where the body ends")
 	}
 	*r = *r.WithContext(x.ctx) // in place, so that the copy is no garbage
 	x.request = r
 	return nil
+}
+
+// ambiguous reports whether a proxy could take other bytes for the body of a request than this server (RFC 9112, sections 5.1 and 6.1).
+// It needs the head, because net/http removes the headers that it ignores.
+func ambiguous(r *http.Request, head []byte) bool {
+	for name := range r.Header {
+		if strings.Contains(name, " ") {
+			return true
+		}
+	}
+	has := func(header string) bool { return bytes.Contains(lower(nil, head), []byte("\n"+header+":")) }
+	return r.ProtoMinor == 0 && has("transfer-encoding") || len(r.TransferEncoding) > 0 && has("content-length")
 }
 
 // unreadable returns the fault for an error while a request was read.

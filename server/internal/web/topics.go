@@ -2,7 +2,6 @@ package web
 
 import (
 	"cmp"
-	"errors"
 	"maps"
 	"net/http"
 	"slices"
@@ -32,17 +31,12 @@ func addTopics(api huma.API) {
 	handleChange(api, "DELETE /v1/topics/{topic}", "deleteTopic", "Delete a topic with its records", http.StatusNoContent, deleteTopic)
 }
 
-// findTopic returns a topic, also if it was just created through another node.
-func findTopic(c *broker.Caller, name string) (broker.Topic, error) {
-	t, err := c.Topic(name)
-	if errors.Is(err, fault.UnknownTopic) && !c.CaughtUp() {
-		c.CatchUp()
-		t, err = c.Topic(name)
+// currentTopic returns a topic with all changes that were acknowledged through any node.
+func currentTopic(c *broker.Caller, name string) (broker.Topic, error) {
+	if err := c.CatchUp(); err != nil {
+		return broker.Topic{}, err
 	}
-	if errors.Is(err, fault.UnknownTopic) {
-		err = fault.New(fault.UnknownTopic, "there is no topic %q", name)
-	}
-	return t, err
+	return c.FindTopic(name)
 }
 
 // Usage says how much a topic has and gets. It is exported for huma.
@@ -118,8 +112,7 @@ func (q *topicQuery) compare(a, b topicSummary) (order int) {
 
 func listTopics(x *session, q *topicQuery) (list topicList, err error) {
 	c := &x.caller
-	c.CatchUp()
-	if err := c.CheckCatalog(); err != nil {
+	if err := cmp.Or(c.CatchUp(), c.CheckCatalog()); err != nil {
 		return list, err
 	}
 	leave, err := x.Meter.EnterScan()
@@ -184,8 +177,7 @@ type topicRights struct {
 
 func describeTopic(x *session, in *TopicPath) (out topic, err error) {
 	c := &x.caller
-	c.CatchUp()
-	t, err := findTopic(c, in.Topic)
+	t, err := currentTopic(c, in.Topic)
 	if err != nil {
 		return out, err
 	}
@@ -260,8 +252,7 @@ type changeOfTopic struct {
 
 // changeTopic checks both changes before it makes one, because they cannot share an entry.
 func changeTopic(x *session, in *changeOfTopic) error {
-	x.caller.CatchUp()
-	t, err := findTopic(&x.caller, in.Topic)
+	t, err := currentTopic(&x.caller, in.Topic)
 	if err != nil {
 		return err
 	}

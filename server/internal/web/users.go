@@ -26,7 +26,9 @@ type token struct {
 }
 
 func listUsers(x *session, _ *struct{}) (list userList, err error) {
-	x.caller.CatchUp()
+	if err := x.caller.CatchUp(); err != nil {
+		return list, err
+	}
 	all, err := x.caller.Users()
 	if err != nil {
 		return list, err

@@ -17,6 +17,7 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/storage/batch"
 )
 
 func TestWarnings(t *testing.T) {
@@ -124,4 +125,23 @@ func TestHealth(t *testing.T) {
 	require.Equal(t, "200 ok\n", get("/", disk))
 	require.Equal(t, "200 [+] disk: ok\nok\n", get("/?verbose", disk))
 	require.Equal(t, "503 [+] disk: ok\n[-] leader: unexpected EOF\nfailed\n", get("/", disk, broker.Check{Name: "leader", Err: io.ErrUnexpectedEOF}))
+}
+
+// Clients store cursors, so their text must not change.
+func TestCursorText(t *testing.T) {
+	const text = "AAAAAAAAAAEAAAAAAAABAv____8AAAAE"
+	c := broker.Cursor{Global: 1, Sum: 0x102, Check: 0xffffffff, Summed: 4}
+	require.Equal(t, text, string(appendCursor(nil, c)))
+	require.Equal(t, c, parseCursor(text))
+}
+
+func TestCutKeepsCharacters(t *testing.T) {
+	r := &batch.Record{Value: []byte("a€b"), Headers: make([]batch.RecordHeader, 100)}
+	for n, want := range []string{"", "a", "a", "a", "a€", "a€b", "a€b"} {
+		short := cut(r, n)
+		require.Equal(t, want, string(short.Value))
+		require.NotNil(t, short.Value, "it is no tombstone")
+		require.Nil(t, short.Key)
+		require.Len(t, short.Headers, maxCutHeaders)
+	}
 }
