@@ -94,7 +94,7 @@ func TestHTTPFloods(t *testing.T) {
 		{"5,000 streams that are never read", 5000, httpRequest("GET /v1/topics/t/records?offset=5", streamHeader, ""), false},
 		{"batches that expand, and are never read", 200, httpRequest("GET /v1/topics/t/records?order=newest&offset=5", "", ""), false},
 		{"searches in these batches", 200, httpRequest("GET /v1/topics/t/records?search=none", "", ""), true},
-		{"streams of 10,000 partitions", 1000, httpRequest("GET /v1/topics/t-wide/records", streamHeader, ""), true},
+		{"streams of 10,000 partitions", 3000, httpRequest("GET /v1/topics/t-wide/records", streamHeader, ""), true},
 		{"descriptions that are never read", 500, httpRequest("GET /v1/topics/t-wide", "", ""), false},
 		{"the API's description, never read", 2000, httpRequest("GET /v1/openapi.json", "", ""), false},
 		{"long headers", 3000, httpRequest("GET /v1/topics/t/records?from=end&wait=1m", strings.Repeat("a: b\r\n", 2500), ""), true},

@@ -88,6 +88,13 @@ func (c *Caller) NewReader(topics []string, partition int) (*Reader, error) {
 		if partition >= len(t.Partitions) {
 			return nil, fault.New(fault.UnknownTopic, "partition %d: %s has only the partitions 0 to %d", partition, name, len(t.Partitions)-1)
 		}
+		places := len(t.Partitions)
+		if partition != AllPartitions {
+			places = 1
+		}
+		if err := c.Meter.Take(readerTopicMemory + len(name) + places*placeMemory); err != nil {
+			return nil, err
+		}
 		policy, _ := c.broker.policy(t.Partitions[0])
 		r.topics = append(r.topics, readerTopic{t, policy.Compact})
 		if err := r.addPlaces(len(r.topics)-1, 0); err != nil {
@@ -99,7 +106,7 @@ func (c *Caller) NewReader(topics []string, partition int) (*Reader, error) {
 		}
 	}
 	r.cursor.Check, r.cursor.Summed = crc32.ChecksumIEEE(identity), crc32.ChecksumIEEE(summed)
-	return r, c.Meter.Take(r.Memory())
+	return r, nil
 }
 
 // Memory returns about the bytes that the reader needs.
@@ -306,6 +313,10 @@ func (r *Reader) Forward(wait time.Duration, visit Visit) (moved bool, err error
 	c := r.caller
 	c.refresh()
 	defer c.Meter.Keep(c.Meter.Taken())
+	// The fetch would pay only when it has its partitions.
+	if err := c.Meter.Take(len(r.places) * (waitingMemory + answeredMemory)); err != nil {
+		return false, err
+	}
 	f := c.NewFetch(len(r.places), FetchOptions{MaxBytes: longAnswer, MinBytes: 1, Wait: wait, InOrder: true})
 	defer f.Release()
 	for i := range r.places {

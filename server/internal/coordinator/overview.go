@@ -23,7 +23,7 @@ const (
 	maxShownMembers = 1000
 	maxShownOffsets = broker.MaxPartitions
 	// shownMemory is about the memory, in bytes, for a group, an offset or an assigned partition in an answer.
-	shownMemory = 1 << 10
+	shownMemory = 600
 )
 
 // overview has the requests, as [broker.Delegate] returns them.
@@ -149,7 +149,10 @@ func (c *Coordinator) Group(caller *broker.Caller, name string) (Group, error) {
 	if err != nil {
 		return g, err
 	}
-	return g, caller.Meter.Take((len(g.Members) + len(g.Offsets)) * shownMemory)
+	if !caller.Meter.TryTake((len(g.Members) + len(g.Offsets)) * shownMemory) { // a wait would keep the group without paying
+		return Group{}, limit.ErrExhausted
+	}
+	return g, nil
 }
 
 func (c *Coordinator) describeGroup(caller *broker.Caller, name string) (g Group, err error) {

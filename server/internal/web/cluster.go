@@ -1,7 +1,6 @@
 package web
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -86,16 +85,16 @@ func (s *Server) describeCluster(x *session, q *clusterQuery) (c cluster, err er
 	}
 	c.Now, c.User, c.ReadOnly = time.Now().UnixMilli(), x.Identity.Name, s.o.ReadOnly
 	c.judge()
-	for _, n := range c.Nodes {
-		err = cmp.Or(err, x.Meter.Take(statusMemory+len(n.Samples)*sampleMemory))
-	}
-	return c, err
+	return c, nil
 }
 
 // nodes asks all nodes for their states, at the same time.
 func (s *Server) nodes(x *session, since int64) ([]node, error) {
 	own, err := s.node(x, since)
 	if err != nil {
+		return nil, err
+	}
+	if err := x.Meter.Take(len(own.Status.Cluster.Nodes) * (statusMemory + maxSamples*sampleMemory)); err != nil {
 		return nil, err
 	}
 	all := []node{own}
