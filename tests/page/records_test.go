@@ -141,6 +141,14 @@ func TestRecordContents(t *testing.T) {
 	b.click("Close")
 	b.click("Offset 2 of partition 0")
 	b.see("#value", "tombstone")
+	// The browser may report the closing of a dialog after the next click, and before the change of the address.
+	require.True(t, evaluate[bool](b, `((dialog) => {
+		dialog.close();
+		document.querySelector("a[aria-label^='Offset 0']").click();
+		dialog.dispatchEvent(new Event("close"));
+		return location.hash.endsWith("record=0-0");
+	})(document.querySelector("dialog"))`))
+	b.see("#value", "12345678901234567890")
 
 	b.open("topics/orders?record=0-3")
 	b.see("#headers", hostile)

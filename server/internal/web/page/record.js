@@ -24,7 +24,9 @@ export function watchRecord(view, topic) {
     if (!id) return;
     const own = openRecord(view, topic, id);
     own.onclose = () => {
-      if (dialog === own && view.parameters.record === id) go(view.link({ record: null }));
+      // This event comes late, so the address may be newer than view.parameters.
+      const addressed = new URLSearchParams(location.hash.split("?")[1]).get("record");
+      if (dialog === own && addressed === id) go(view.link({ record: null }));
     };
     dialog = own;
   });
