@@ -70,9 +70,9 @@ type delegation[A any] struct {
 	Owner    string // see [limit.Meter.Owner]
 }
 
-// Delegate returns a function that calls run on the leader, with a caller that has the same client. So run checks the rights. The
-// argument and the result pass between the nodes as JSON. The function waits like [Caller.AwaitLeader]. Each node must call Delegate before
-// it accepts connections.
+// Delegate returns a function that calls run on the leader. run gets a caller with the client's identity, and must check the rights.
+// The argument and the result pass between the nodes as JSON. The function waits for an election like [Caller.AwaitLeader].
+// Each node must call Delegate before it accepts connections.
 func Delegate[A, R any](b *Broker, name string, run func(*Caller, A) (R, error)) func(*Caller, A) (R, error) {
 	b.delegated[name] = newOperation(func(b *Broker, d delegation[A]) (R, error) {
 		c := Caller{Rights: auth.All, Meter: b.Limits.NewMeter(d.Owner), broker: b, origin: &d.Origin}

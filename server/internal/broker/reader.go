@@ -304,8 +304,8 @@ func (r *Reader) SeekCursor(c Cursor) error {
 
 var errRemoved = fault.New(fault.OutOfRange, "retention or a trim has removed records that were not read yet: begin again at the start")
 
-// Forward visits some of the records after the cursor. If there are none, it waits up to wait for the next ones. It reports whether
-// it has moved, or should be called again at once. The error may be that of the connection.
+// Forward visits some of the records after the cursor. At the end of the log, it blocks for at most wait. It reports whether
+// the reader has moved, or the caller should try again at once. The error may be that of the connection.
 func (r *Reader) Forward(wait time.Duration, visit Visit) (moved bool, err error) {
 	if r.lost != nil {
 		return false, r.lost

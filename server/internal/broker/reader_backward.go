@@ -60,7 +60,7 @@ func (r *Reader) Backward(deadline time.Time, visit Visit) error {
 	return c.broker.Fault(err)
 }
 
-// findLast returns the last record of a partition before the cursor. If there is none, it moves the partition to its start.
+// findLast returns the last record of a partition before the cursor. Without such a record, it moves the partition to its start.
 func (r *Reader) findLast(p *place) (last lastRecord, found bool, err error) {
 	b, number := r.caller.broker, r.ref(p).number
 	for {

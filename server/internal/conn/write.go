@@ -165,7 +165,7 @@ func (c *Conn) SendFile(f *os.File, n int64) (unreadable bool, err error) {
 // LimitUnsent makes writes wait while the kernel has about n bytes that it has not sent yet. Otherwise each client that does not read takes
 // megabytes of the kernel's memory for TCP, and thousands of them slow down all connections of the machine. Bytes in flight do not count.
 func (c *Conn) LimitUnsent(n int) {
-	control(c.socket, func(fd int) { _ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, n) }) // it works without
+	control(c.socket, func(fd int) { _ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, n) }) // the connection also works without this option
 }
 
 // tryWrite writes as many bytes as fit in the send buffer of the connection. It does not block.

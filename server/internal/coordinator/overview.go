@@ -14,7 +14,7 @@ import (
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
-// People look at groups through any node, so these requests go to the leader by themselves. Their results are the JSON of the HTTP API.
+// Any node accepts these requests, and passes them to the leader. Their results are the JSON of the HTTP API.
 
 const (
 	// maxShownTopics is the number of topics that a [GroupSummary] names.

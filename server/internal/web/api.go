@@ -143,8 +143,8 @@ func register[In, Out any](api huma.API, route, id, summary string, status int, 
 	return described
 }
 
-// prepare adds rules to huma's. A body is JSON whatever its type, because curl -d sends another one. A parameter must have one value,
-// because an empty one is often a variable that a script has failed to set.
+// prepare adds rules to huma's. A body is JSON whatever its type, because curl -d calls it a form. A parameter must have one value,
+// because an empty value is often a variable that a script has failed to set.
 func prepare(ctx huma.Context, next func(huma.Context)) {
 	x := sessionOf(ctx.Context())
 	if ctx.Operation().BodyReadTimeout != 0 { // huma reads the body

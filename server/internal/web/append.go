@@ -231,7 +231,7 @@ func (e *entry) submit(c *broker.Caller, untimed bool) (err error) {
 	return err
 }
 
-// encode fills in the bodies of the batches. The records have their timestamps already, and 0 is one of them.
+// encode fills in the bodies of the batches. It passes 0 as the current time, so that a timestamp of 0 stays 0.
 func (e *entry) encode() error {
 	total := 0
 	for i, records := range e.records {

@@ -129,7 +129,7 @@ func (c *cluster) judge() {
 	}
 }
 
-// refusal returns why a cluster refuses appends, or "". A leader that is only too busy to answer HTTP is no reason.
+// refusal returns why a cluster refuses appends, or "". It returns "" if the leader does not answer HTTP, but has followers.
 func refusal(c *health.Cluster) string {
 	if c.Leader == nil {
 		follows := func(n health.Node) bool {

@@ -52,7 +52,7 @@ func (s *search) finds(r *batch.Record) bool {
 		slices.ContainsFunc(r.Headers, func(h batch.RecordHeader) bool { return s.in(h.Key) || s.in(h.Value) })
 }
 
-// searchWindow is the number of bytes that a search looks at together. It exceeds twice the longest text, in which a character has up to 4.
+// searchWindow is the number of bytes that a search looks at together. It must exceed the longest search text, which has 4 KiB.
 const searchWindow = 16 << 10
 
 var windows = sync.Pool{New: func() any { return new([searchWindow]byte) }}

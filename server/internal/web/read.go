@@ -46,7 +46,7 @@ type Selection struct {
 	Cut         optional[uint16]    `query:"cut" doc:"Shortens keys, values and headers to this many bytes, and to 20 headers."`
 }
 
-// recordPage is the answer to a read. It only describes it, because the records are written as they are read.
+// recordPage is the answer to a read. Only the OpenAPI description uses this type: see read.page.
 type recordPage struct {
 	Records   []record `json:"records" nullable:"false"`
 	Cursor    string   `json:"cursor" doc:"Where the read has ended."`
@@ -216,7 +216,7 @@ func parseWait(text string) time.Duration {
 
 var errManyWaiting = fault.New(fault.Overloaded, "this client has too many waiting reads, or they have too many partitions: close some, or raise --max-memory")
 
-// forward visits the next records. A wait gives back the memory of the request, so the read pays for what it keeps like a fetch session.
+// forward visits the next records. A wait frees the request's memory, so a waiting read pays from the quota of fetch sessions.
 func (r *read) forward(wait time.Duration, visit broker.Visit) (moved bool, err error) {
 	if wait > 0 && !r.Meter.HoldSession(max(r.headMemory+r.reader.Memory()-freeWhileWaiting, 0)) {
 		return false, errManyWaiting
@@ -227,7 +227,7 @@ func (r *read) forward(wait time.Duration, visit broker.Visit) (moved bool, err 
 	return r.reader.Forward(min(wait, pollTime), visit)
 }
 
-// ended reports whether the client has gone, or the server stops. While the read moves, a write notices the former sooner or later.
+// ended reports whether the client has gone, or the server stops. It asks the socket only if the read has not moved, which saves a system call.
 func (r *read) ended(moved bool) bool {
 	return r.WriteError() != nil || r.Limits().Stopping.Err() != nil || !moved && r.Meter.Gone()
 }

@@ -50,8 +50,8 @@ type Usage struct {
 
 // rates has the loads of the busiest topics.
 type rates struct {
-	busy    map[string]*broker.Load
-	another *broker.Load // the load of all others; nil if it is unknown
+	busy   map[string]*broker.Load
+	others *broker.Load // the load of each other topic; nil if it is unknown
 }
 
 func newRates(c *broker.Caller) rates {
@@ -60,7 +60,7 @@ func newRates(c *broker.Caller) rates {
 		r.busy[loads[i].Name] = &loads[i]
 	}
 	if len(loads) >= ratedTopics-1 && loads[len(loads)-1].BytesPerSecond > 0 { // Busiest leaves out the topic of the users
-		r.another = nil
+		r.others = nil
 	}
 	return r
 }
@@ -68,7 +68,7 @@ func newRates(c *broker.Caller) rates {
 func (r rates) usage(c *broker.Caller, topic string) Usage {
 	u := Usage{Name: topic}
 	u.Records, u.Bytes = c.Stored(topic)
-	if l := cmp.Or(r.busy[topic], r.another); l != nil {
+	if l := cmp.Or(r.busy[topic], r.others); l != nil {
 		u.RecordsPerSecond, u.BytesPerSecond = &l.RecordsPerSecond, &l.BytesPerSecond
 	}
 	return u
