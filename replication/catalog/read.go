@@ -51,6 +51,13 @@ func (c *Catalog) Counts() (topics, partitions int) {
 	return s.topics, s.partitions
 }
 
+// TopicsVersion returns a number that grows when partitions are created or deleted. It is not 0.
+func (c *Catalog) TopicsVersion() uint64 {
+	s := c.committed()
+	deleted := uint64(s.nextPartition) - uint64(s.partitions)
+	return uint64(s.nextPartition) + deleted
+}
+
 // Term returns the term of the last committed entry.
 func (c *Catalog) Term() uint64 { return c.committed().term }
 

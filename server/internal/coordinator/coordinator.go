@@ -3,6 +3,8 @@
 package coordinator
 
 import (
+	"cmp"
+	"errors"
 	"sync"
 	"time"
 
@@ -32,13 +34,14 @@ type Options struct {
 
 // Coordinator coordinates all groups and transactions while its node leads. Its methods may be called concurrently.
 type Coordinator struct {
-	broker    *broker.Broker
-	runner    *statelog.Runner[*txn.Machine]
-	options   Options
-	tasks     sync.WaitGroup
-	measuring sync.Mutex // held while the offsets of all groups are copied, one group at a time
-	history   lagHistory
-	overview  overview
+	broker        *broker.Broker
+	runner        *statelog.Runner[*txn.Machine]
+	options       Options
+	tasks         sync.WaitGroup
+	measuring     sync.Mutex // held while the offsets of all groups are copied, one group at a time
+	history       lagHistory
+	overview      overview
+	configuration configuration
 
 	// The term of the last machine, and the time of that term's first one. The runner makes one machine at a time.
 	term    uint64
@@ -52,6 +55,10 @@ func New(b *broker.Broker, o Options) *Coordinator {
 	c.overview = overview{
 		list: broker.Delegate(b, "list groups", c.listGroups), describe: broker.Delegate(b, "describe group", c.describeGroup),
 		reset: broker.Delegate(b, "reset group", c.resetGroup),
+	}
+	c.configuration = configuration{
+		settings: broker.Delegate(b, "settings of a group", c.settings), configure: broker.Delegate(b, "alter group", c.configure),
+		configured: broker.Delegate(b, "groups with settings", c.configured),
 	}
 	c.tasks.Go(c.maintain)
 	c.tasks.Go(c.recordLags)
@@ -109,7 +116,15 @@ func (c *Coordinator) write(
 	if err := caller.CheckGroup(right, group); err != nil {
 		return err
 	}
-	return c.fault(c.runner.Write(c.broker.Limits.Aborted, decide))
+	var refused error
+	err := c.runner.Write(c.broker.Limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
+		change, refused = decide(m, now)
+		return change, nil
+	})
+	if err != nil || errors.Is(refused, fault.Overloaded) {
+		return c.fault(cmp.Or(err, refused))
+	}
+	return refused
 }
 
 // peek returns what look says about the machine, whose state may be out of date. Without a machine, it returns the zero value.

@@ -145,8 +145,8 @@ func (c *Coordinator) payForCommit(caller *broker.Caller, group string, r *group
 }
 
 // Fetch sets the offsets that a group has in these partitions, and leaves the others unchanged. It needs the right describe on
-// the group, and on each topic.
-func (c *Coordinator) Fetch(caller *broker.Caller, group string, offsets []Offset) error {
+// the group, and on each topic. Unless sender is nil, [groups.Machine.CheckFetch] must accept it.
+func (c *Coordinator) Fetch(caller *broker.Caller, group string, sender *groups.Sender, offsets []Offset) error {
 	if err := c.resolve(caller, wire.RightDescribe, offsets); err != nil {
 		return err
 	}
@@ -160,13 +160,13 @@ func (c *Coordinator) Fetch(caller *broker.Caller, group string, offsets []Offse
 				offsets[i].Offset = found
 			}
 		}
-		return nil
+		return m.CheckFetch(group, sender)
 	})
 }
 
 // FetchAll is like Fetch, for all offsets of a group in topics that the caller may describe. They are sorted by topic. failed
 // is an error of the meter.
-func (c *Coordinator) FetchAll(caller *broker.Caller, group string) (offsets []Offset, refused, failed error) {
+func (c *Coordinator) FetchAll(caller *broker.Caller, group string, sender *groups.Sender) (offsets []Offset, refused, failed error) {
 	leave, err := caller.Meter.EnterScan()
 	if err != nil {
 		return nil, nil, err
@@ -184,7 +184,7 @@ func (c *Coordinator) FetchAll(caller *broker.Caller, group string) (offsets []O
 				unstable[p] = true
 			}
 		}
-		return nil
+		return m.CheckFetch(group, sender)
 	})
 	if refused != nil {
 		return nil, refused, nil

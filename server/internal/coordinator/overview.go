@@ -50,6 +50,7 @@ type GroupList struct {
 // GroupSummary describes a group in a list.
 type GroupSummary struct {
 	Name    string   `json:"name"`
+	Type    string   `json:"type" enum:"classic,consumer"`
 	State   string   `json:"state"`
 	Members int      `json:"members"`
 	Lag     uint64   `json:"lag"`
@@ -86,7 +87,7 @@ func (c *Coordinator) listGroups(caller *broker.Caller, q GroupQuery) (list Grou
 		if q.Topic == "" || len(offsets) > 0 {
 			topics := topicsOf(offsets)
 			topics = append([]string{}, topics[:min(len(topics), maxShownTopics)]...) // a copy, so that the others are garbage
-			found = append(found, GroupSummary{d.Name, string(d.State), g.members, totalLag(offsets), topics})
+			found = append(found, GroupSummary{d.Name, d.Kind.String(), string(d.State), g.members, totalLag(offsets), topics})
 		}
 	}
 	slices.SortStableFunc(found, q.compare)
@@ -119,8 +120,9 @@ func topicsOf(offsets []GroupOffset) (topics []string) {
 // Group describes a group.
 type Group struct {
 	Name     string        `json:"name"`
+	Type     string        `json:"type" enum:"classic,consumer"`
 	State    string        `json:"state"`
-	Protocol string        `json:"protocol"`
+	Protocol string        `json:"protocol" doc:"The assignor."`
 	Lag      uint64        `json:"lag"`
 	Members  []GroupMember `json:"members" doc:"At most 1,000."`
 	Offsets  []GroupOffset `json:"offsets" doc:"At most the 10,000 with the largest lag."`
@@ -166,7 +168,10 @@ func (c *Coordinator) describeGroup(caller *broker.Caller, name string) (g Group
 		return g, err
 	}
 	offsets := seen.offsets
-	g = Group{Name: name, State: string(d.State), Protocol: d.Protocol, Lag: totalLag(offsets), Members: membersOf(&d), Hidden: seen.hidden, History: []LagSample{}}
+	g = Group{
+		Name: name, Type: d.Kind.String(), State: string(d.State), Protocol: d.Protocol, Lag: totalLag(offsets), Members: membersOf(caller, &d),
+		Hidden: seen.hidden, History: []LagSample{},
+	}
 	if g.Hidden == 0 {
 		g.History = c.history.of(name)
 	}
@@ -200,10 +205,17 @@ func (c *Coordinator) inspect(caller *broker.Caller, name string) (d groups.Desc
 // offsetMemory is about the size of an offset, in bytes.
 const offsetMemory = 64
 
-func membersOf(d *groups.Description) []GroupMember {
+func membersOf(caller *broker.Caller, d *groups.Description) []GroupMember {
 	members, assigned := []GroupMember{}, 0
 	for _, m := range d.Members[:min(len(d.Members), maxShownMembers)] {
 		all := []Assignment{}
+		if c := m.Consumer; c != nil {
+			named, _ := NamePartitions(caller, c.Assigned[:min(len(c.Assigned), max(maxShownOffsets-assigned, 0))]) // it leaves out hidden topics
+			assigned += len(c.Assigned)
+			for _, t := range named {
+				all = append(all, Assignment{t.Topic, t.Partitions})
+			}
+		}
 		d.Assigned(&m, func(topic []byte, partition int32) {
 			assigned++
 			if assigned > maxShownOffsets || broker.CheckName(string(topic)) != nil {

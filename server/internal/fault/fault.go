@@ -28,6 +28,7 @@ const (
 // Kinds of faults of topics and records.
 const (
 	InvalidRequest     Kind = "invalid request"
+	InvalidPattern     Kind = "invalid regular expression"
 	InvalidRecord      Kind = "invalid record"
 	NoKey              Kind = "record without a key in a compacted topic"
 	InvalidTimestamp   Kind = "invalid timestamp"
@@ -79,6 +80,10 @@ const (
 	InstanceFenced         Kind = "another member has this instance id"
 	IllegalGeneration      Kind = "the group is in another generation"
 	Rebalancing            Kind = "the group is rebalancing"
+	MemberFenced           Kind = "the member has another epoch, and must join again"
+	StaleEpoch             Kind = "the member has another epoch"
+	InstanceInUse          Kind = "another member still has this instance id"
+	UnknownAssignor        Kind = "unknown assignor"
 	MetadataTooLarge       Kind = "the metadata of the offset is too large"
 	CommitTooLarge         Kind = "no room for the offsets"
 )

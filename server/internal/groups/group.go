@@ -24,15 +24,18 @@ type group struct {
 	name    string
 	generationState
 
+	consumers *consumers // nil, unless it has members with the consumer protocol
+
+	// Of the classic protocol.
 	members    map[string]*member
 	static     map[string]*member // by instance
 	expected   map[string]*expectedMember
 	supporters map[string]int // number of members, by protocol
 	joined     int            // number of members whose join waits
 	peak       int            // the most members and expected ones since the maps were made
-	due        time.Time      // nothing expires before
 
-	paid        int64 // bytes of all payments
+	due         time.Time // nothing expires before
+	paid        int64     // bytes of all payments
 	paidAtSave  int64
 	assignments payment
 	saved       State // the phase in the group's record; "" makes the group save itself again
@@ -51,6 +54,7 @@ type generationState struct {
 
 // history is what a group keeps without members.
 type history struct {
+	kind         Kind
 	protocolType string
 	generation   int32
 }
@@ -91,6 +95,9 @@ func (g *group) settle() {
 		g.peak = n
 	}
 	g.peak = max(g.peak, n)
+	if g.consumers != nil {
+		g.consumers.shrink()
+	}
 	switch {
 	case g.unused() && offsets != nil:
 		delete(g.machine.groups, g.name)
@@ -186,6 +193,10 @@ func (g *group) passed(at time.Time) bool {
 // tick removes the members whose time is up, and ends a wait whose deadline has passed.
 func (g *group) tick() {
 	g.due = g.machine.now.Add(maxSession)
+	if g.consumers != nil {
+		g.tickConsumers()
+		return
+	}
 	for _, m := range g.sorted() {
 		waits := m.joined != nil || m.synced != nil
 		if g.members[m.id] == m && (m.fresh || !waits) && g.passed(m.expires) {

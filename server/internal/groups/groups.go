@@ -1,8 +1,8 @@
 // Package groups is the machine of consumer groups: their members, and their committed offsets. It has no goroutines, timers,
 // clock or locks: see package statelog. Its errors are kinds of package fault.
 //
-// Members agree with Kafka's classic protocol on which member reads which partitions. The states and timers follow
-// Kafka's GroupMetadataManager:
+// A group has one of two protocols. With the consumer protocol, the machine assigns the partitions: see server/CONSUMERS.md.
+// With the classic protocol, the members agree on that. The states and timers follow Kafka's GroupMetadataManager:
 //
 //	Empty --join--> Joining --all have joined--> Syncing --the leader has assigned--> Stable
 //	  ^--no member--'  ^------- a member joins, leaves, or is silent for too long -------|
@@ -45,7 +45,23 @@ const (
 	Syncing State = "CompletingRebalance"
 	Stable  State = "Stable"
 	Dead    State = "Dead" // the group does not exist
+
+	// The consumer protocol has these two instead of Joining and Syncing.
+	Assigning   State = "Assigning"   // the targets are out of date
+	Reconciling State = "Reconciling" // a member has not reached its target
 )
+
+// Kind is the protocol of a group. The records have its values.
+type Kind uint8
+
+// The kinds of groups.
+const (
+	Classic  Kind = iota
+	Consumer      // KIP-848
+)
+
+// String returns the name that Kafka calls the type of a group.
+func (k Kind) String() string { return [...]string{"classic", "consumer"}[k] }
 
 // Protocol is a way to assign partitions that a member supports. Metadata is for the leader.
 type Protocol struct {
@@ -111,14 +127,20 @@ type Member struct {
 	Metadata, Assignment     []byte
 	// New reports that the member waits for its first generation.
 	New bool
+	// Consumer is nil with the classic protocol. Otherwise it replaces the three fields before it.
+	Consumer *ConsumerMember
 }
 
 // Description describes a group.
 type Description struct {
-	Name           string
-	State          State
+	Name  string
+	Kind  Kind
+	State State
+	// With the consumer protocol, Protocol is the name of the assignor.
 	Type, Protocol string
-	Members        []Member // sorted by ID
+	// Epoch is the generation or the epoch. AssignedEpoch is that of the members' targets, or else the same.
+	Epoch, AssignedEpoch int32
+	Members              []Member // sorted by ID
 }
 
 // Config configures a [Machine].
@@ -137,8 +159,12 @@ type Machine struct {
 	idle        []*group                     // the oldest first
 	unconfirmed map[string][]*expectedMember // by owner, the oldest first
 	offsets     map[string]*groupOffsets     // by the name of the group
-	unrestored  map[string]savedGroup        // loaded records of groups; nil after the first tick
+	settings    map[string]ownSettings       // by the name of the group
 	clock       majorityClock
+
+	// Loaded records, by the name of their group. Both are nil after the first tick.
+	unrestored          map[string]savedGroup
+	unrestoredConsumers map[string]map[string]savedConsumer // then by the id of their member
 
 	// Of the operation that is running.
 	now    time.Time
@@ -149,7 +175,7 @@ type Machine struct {
 func New(c Config) *Machine {
 	return &Machine{
 		config: c, groups: map[string]*group{}, unconfirmed: map[string][]*expectedMember{}, offsets: map[string]*groupOffsets{},
-		unrestored: map[string]savedGroup{},
+		settings: map[string]ownSettings{}, unrestored: map[string]savedGroup{}, unrestoredConsumers: map[string]map[string]savedConsumer{},
 	}
 }
 
@@ -175,10 +201,14 @@ func (m *Machine) takeChange() statelog.Change {
 // Tick removes silent members, and ends the waits of rebalances. It leaves groups to the next tick if its change gets large.
 func (m *Machine) Tick(now time.Time) statelog.Change {
 	m.now = now
+	for name, members := range m.unrestoredConsumers {
+		m.restoreConsumers(name, m.unrestored[name].decode().generation, members)
+		delete(m.unrestored, name)
+	}
 	for name, saved := range m.unrestored {
 		m.restore(name, saved)
 	}
-	m.unrestored = nil
+	m.unrestored, m.unrestoredConsumers = nil, nil
 	for len(m.idle) > 0 && !now.Before(m.idle[0].deadline) {
 		m.idle[0].end()
 	}
@@ -191,9 +221,10 @@ func (m *Machine) Tick(now time.Time) statelog.Change {
 	slices.Sort(due) // a simulation must be repeatable
 	size := 0
 	for _, name := range due {
-		before := len(m.change.Records)
+		records, control := len(m.change.Records), len(m.change.Control)
 		m.update(name, (*group).tick)
-		if size += batch.Size(m.change.Records[before:], 0); size > maxPart {
+		size += batch.Size(m.change.Records[records:], 0) + batch.Size(m.change.Control[control:], 0)
+		if size > maxPart {
 			break
 		}
 	}
@@ -338,23 +369,44 @@ func (m *Machine) Leave(now time.Time, name string, members []Sender) (c statelo
 // Describe returns a group with its members.
 func (m *Machine) Describe(name string) Description {
 	d := m.Summary(name)
-	if g := m.groups[name]; g != nil {
+	switch g := m.groups[name]; {
+	case g == nil:
+	case g.consumers != nil:
+		d.Members, d.Protocol = g.consumers.describe(), g.consumers.assignor()
+	default:
 		for _, o := range g.sorted() {
-			d.Members = append(d.Members, Member{o.id, o.ClientID, o.ClientHost, o.Instance, o.metadata(g.protocol), o.assignment, o.fresh})
+			d.Members = append(d.Members, Member{o.id, o.ClientID, o.ClientHost, o.Instance, o.metadata(g.protocol), o.assignment, o.fresh, nil})
 		}
+	}
+	if d.Kind == Consumer {
+		d.Protocol = cmp.Or(d.Protocol, uniformAssignor)
 	}
 	return d
 }
 
-// Summary returns a group without its members.
+// Summary returns a group without its members and its assignor. With the consumer protocol, it visits the members.
 func (m *Machine) Summary(name string) Description {
+	h, state := m.history(name)
+	d := Description{Name: name, Kind: h.kind, State: state, Type: h.protocolType, Epoch: h.generation, AssignedEpoch: h.generation}
+	switch g := m.groups[name]; {
+	case g == nil:
+	case g.consumers != nil:
+		d.State, d.AssignedEpoch = g.consumerState(), g.consumers.assignedEpoch
+	default:
+		d.Protocol = g.protocol
+	}
+	return d
+}
+
+// history returns the history and the state of a group. With members of the consumer protocol, that is always Stable.
+func (m *Machine) history(name string) (history, State) {
 	if g := m.groups[name]; g != nil {
-		return Description{Name: name, State: g.state, Type: g.protocolType, Protocol: g.protocol}
+		return g.history, g.state
 	}
 	if o := m.offsets[name]; o != nil {
-		return Description{Name: name, State: Empty, Type: o.protocolType}
+		return o.history, Empty
 	}
-	return Description{Name: name, State: Dead}
+	return history{}, Dead
 }
 
 // List returns all groups, without their members, in no order.
@@ -384,6 +436,12 @@ type Size struct {
 func (m *Machine) Size(name string) (s Size) {
 	if g := m.groups[name]; g != nil {
 		s.Members, s.Bytes = len(g.members), int(g.paid/2)+len(g.protocolType)
+		if all := g.consumers; all != nil {
+			s.Members = len(all.members)
+			for _, shared := range all.subscriptions { // a description repeats it for each member
+				s.Bytes += shared.members * int(shared.paid.bytes)
+			}
+		}
 	}
 	if o := m.offsets[name]; o != nil {
 		s.Offsets = len(o.byPartition)

@@ -124,9 +124,12 @@ func (g *group) find(s Sender) (*member, error) {
 // join handles a join request. It arranges for the answer, unless it returns an error. It sets the id of a new member in r.
 func (g *group) join(r *JoinRequest, answer func(JoinResponse, error)) error {
 	switch {
-	case !g.supports(r):
+	case g.consumers != nil || !g.supports(r):
 		return fault.InconsistentProtocol
 	case r.Member == "":
+		if g.kind != Classic {
+			g.history = history{}
+		}
 		return g.joinNew(r, answer)
 	case g.expected[r.Member] != nil && r.Instance == nil:
 		g.stopExpecting(r.Member)

@@ -155,7 +155,7 @@ type CommitRequest struct {
 	Sender
 	Owner    string // pays for the offsets
 	Offsets  map[Partition]Offset
-	TopicIDs map[string][16]byte // by name; they are only for the readers of the records
+	TopicIDs map[string][16]byte // by name
 	// Retention replaces Config.Retention, unless it is nil. It is in milliseconds, and counts from the commit.
 	Retention *int64
 }
@@ -177,10 +177,12 @@ func (r *CommitRequest) Size(group string) (size int, err error) {
 // Commit stores the offsets of a request that [CommitRequest.Size] has accepted. If the sender claims a generation of a group
 // that does not exist, the error is fault.UnknownGroup.
 func (m *Machine) Commit(now time.Time, group string, r *CommitRequest) (c statelog.Change, err error) {
-	switch state := m.Summary(group).State; {
+	switch h, state := m.history(group); {
 	case r.Generation < 0 && (state == Empty || state == Dead):
 	case state == Dead:
 		err = fault.UnknownGroup
+	case h.kind == Consumer:
+		err = m.groups[group].checkCommit(r)
 	case state == Empty:
 		err = fault.UnknownMember
 	default:
@@ -211,12 +213,19 @@ func (m *Machine) saveHistory(now time.Time, group string) {
 
 // checkGrowth returns an error unless the owner of a commit has the memory for it.
 func (m *Machine) checkGrowth(group string, r *CommitRequest) error {
-	growth := m.growth(group, r)
-	if !m.config.Offsets.Take(r.Owner, growth) {
+	if !m.hasRoom(r.Owner, m.growth(group, r)) {
 		return fault.CommitTooLarge
 	}
-	m.config.Offsets.Add(r.Owner, -growth) // Apply charges for the offsets
 	return nil
+}
+
+// hasRoom reports whether an owner may take further bytes of Config.Offsets. Apply takes them.
+func (m *Machine) hasRoom(owner string, bytes int64) bool {
+	if !m.config.Offsets.Take(owner, bytes) {
+		return false
+	}
+	m.config.Offsets.Add(owner, -bytes)
+	return true
 }
 
 // growth returns how many more bytes the owner of a commit needs. It is 0 for a commit that replaces offsets, so a full quota
@@ -288,7 +297,7 @@ func (m *Machine) Expired(now time.Time, group string, deleted func(partition ui
 			old = append(old, p)
 		}
 	}
-	if len(old) == 0 || state == Joining || state == Syncing {
+	if len(old) == 0 || state != Empty && state != Stable {
 		return expired
 	}
 	subscribed, err := m.Subscribed(group, old)

@@ -18,12 +18,14 @@ type PendingOffset struct{ Key, Value, Header []byte }
 // Prepare is like [Machine.Commit] for a transaction (KIP-447), and changes nothing. position is the offset of the topic's next record.
 // As in Kafka, a sender that claims no membership may commit for any group, and a member may commit during a rebalance.
 func (m *Machine) Prepare(now time.Time, group string, r *CommitRequest, position uint64) (pending []PendingOffset, err error) {
-	switch state := m.Summary(group).State; {
+	switch h, state := m.history(group); {
 	case group == "":
 		err = fault.InvalidGroup
 	case r.Generation < 0 && (state == Empty || state == Dead || r.ID == "" && r.Instance == nil):
 	case state == Dead:
 		err = fault.UnknownGroup
+	case h.kind == Consumer:
+		err = m.groups[group].checkCommit(r)
 	default:
 		_, err = m.find(group, r.Sender)
 	}

@@ -84,7 +84,7 @@ func parseOffset(value, header []byte, position uint64) (o storedOffset, ok bool
 	return o, true
 }
 
-// Apply implements statelog.Machine. The record of a group is a copy of its members, so only a load needs it.
+// Apply implements statelog.Machine. The records of groups and members are copies, so only a load needs them.
 func (m *Machine) Apply(r *batch.Record) error {
 	var header []byte
 	for _, h := range r.Headers {
@@ -101,7 +101,12 @@ func (m *Machine) Apply(r *batch.Record) error {
 		} else {
 			m.removeOffset(group, p)
 		}
-	case kind != groupKind || m.unrestored == nil:
+	case kind == settingsKind:
+		m.applySettings(group, r.Value)
+	case m.unrestored == nil:
+	case kind == profileKind || kind == partitionsKind:
+		m.loadConsumer(kind, group, string(key.Src), r.Value)
+	case kind != groupKind:
 	case r.Value == nil:
 		delete(m.unrestored, group)
 	default:
@@ -116,6 +121,8 @@ type savedGroup struct{ value, header []byte }
 // phase returns Stable, Joining for all steps of a rebalance, or Empty if there are no members to save.
 func (g *group) phase() State {
 	switch {
+	case g.consumers != nil:
+		return Stable
 	case len(g.members) == 0 || g.forming != nil:
 		return Empty
 	case g.state == Stable:
@@ -131,6 +138,8 @@ func (g *group) save() {
 	g.saved, g.paidAtSave = g.phase(), g.paid
 	var s savedGroup
 	switch offsets := m.offsets[g.name]; {
+	case g.consumers != nil:
+		s = g.encode(nil, unknownTime)
 	case g.saved != Empty:
 		s = g.encodeMembers()
 	case offsets != nil:
@@ -162,7 +171,7 @@ func (g *group) encode(members []*member, emptySince int64) savedGroup {
 	if len(members) > 0 {
 		v.Protocol, v.Leader = &g.protocol, &g.leader
 	}
-	header := kbin.AppendBool(kbin.AppendInt64(nil, emptySince), g.saved == Joining)
+	header := kbin.AppendBool(append(kbin.AppendInt64(nil, emptySince), byte(g.kind)), g.saved == Joining)
 	for _, m := range members {
 		v.Members = append(v.Members, kmsg.GroupMetadataValueMember{
 			MemberID: m.id, InstanceID: m.Instance, ClientID: m.ClientID, ClientHost: m.ClientHost,
@@ -196,7 +205,7 @@ func (s savedGroup) decode() decodedGroup {
 	if v.ReadFrom(s.value) != nil {
 		return malformed
 	}
-	d := decodedGroup{history: history{v.ProtocolType, v.Generation}, emptySince: h.Int64(), rebalancing: h.Bool()}
+	d := decodedGroup{emptySince: h.Int64(), history: history{Kind(h.Int8()), v.ProtocolType, v.Generation}, rebalancing: h.Bool()}
 	if v.Protocol != nil && v.Leader != nil {
 		d.protocol, d.leader = *v.Protocol, *v.Leader
 	}
@@ -214,7 +223,7 @@ func (s savedGroup) decode() decodedGroup {
 		}
 		d.members = append(d.members, m)
 	}
-	if !h.Ok() {
+	if !h.Ok() || d.kind > Consumer {
 		return malformed
 	}
 	return d

@@ -24,7 +24,7 @@ func (m *member) visitTopics(protocol string, visit func(topic []byte)) bool {
 }
 
 // Assigned calls visit with the partitions that the leader of a group has assigned to a member. It visits none unless the members are
-// consumers, and stops at malformed bytes.
+// classic consumers, and stops at malformed bytes.
 func (d *Description) Assigned(m *Member, visit func(topic []byte, partition int32)) {
 	if d.Type != consumerType {
 		return
@@ -65,7 +65,9 @@ func (m *Machine) Subscribed(group string, partitions []Partition) (map[string]b
 	}
 	subscribed := map[string]bool{}
 	for _, p := range partitions {
-		subscribed[p.Topic] = false
+		if _, seen := subscribed[p.Topic]; !seen {
+			subscribed[p.Topic] = g.consumers != nil && g.consumers.subscribes(p.Topic)
+		}
 	}
 	note := func(topic []byte) {
 		if already, asked := subscribed[string(topic)]; asked && !already {

@@ -15,7 +15,8 @@ import (
 
 // OffsetCommit stores offsets of a group, in one entry. Right: read on the group, and on each topic.
 //
-//   - While a group has members, only they may commit, in the current generation.
+//   - While a group has members, only they may commit, in the current generation. With the consumer protocol, an earlier epoch
+//     is enough for the partitions that the member has held since then (KIP-1251).
 //   - Version 0 is a commit by no member. Kafka has stored these in ZooKeeper.
 //   - The timestamps of version 1 are ignored.
 func init() {
@@ -52,7 +53,7 @@ func offsetCommit(s *session, r *kmsg.OffsetCommitRequest, a *kmsg.OffsetCommitR
 		topic := kmsg.OffsetCommitResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
 		for i, p := range t.Partitions {
 			err := cmp.Or(refused, offsets[i].Err)
-			if r.Version < 9 && errors.Is(err, fault.UnknownGroup) {
+			if r.Version < 9 && (errors.Is(err, fault.UnknownGroup) || errors.Is(err, fault.StaleEpoch)) {
 				err = fault.IllegalGeneration
 			}
 			topic.Partitions = append(topic.Partitions, kmsg.OffsetCommitResponseTopicPartition{Partition: p.Partition, ErrorCode: code(err)})

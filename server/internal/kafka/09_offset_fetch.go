@@ -15,6 +15,7 @@ import (
 // OffsetFetch returns some or all offsets of groups. Right: describe on each group, and on each topic.
 //
 //   - A partition without an offset, or an unknown one, has the offset -1.
+//   - A member of a group with the consumer protocol must name its current epoch, or none.
 //   - Version 0 is like version 1. Kafka has read its offsets from ZooKeeper.
 func init() {
 	topics := structs(text.until(9), fixed(16).since(10), values(fixed(4)))
@@ -70,12 +71,16 @@ func (s *session) fetchGroup(r *kmsg.OffsetFetchRequest, in *kmsg.OffsetFetchReq
 			offsets = append(offsets, coordinator.Offset{Partition: partitionRef(r.Version >= offsetsByID, t.Topic, t.TopicID, p), Offset: noOffset})
 		}
 	}
+	var sender *groups.Sender
+	if r.Version >= 9 && (in.MemberID != nil || in.MemberEpoch >= 0) {
+		sender = &groups.Sender{ID: orEmpty(in.MemberID), Generation: in.MemberEpoch}
+	}
 	var refused error
 	if in.Topics == nil {
-		offsets, refused, err = s.options.Coordinator.FetchAll(&s.caller, in.Group)
+		offsets, refused, err = s.options.Coordinator.FetchAll(&s.caller, in.Group, sender)
 		in.Topics = s.topicsOf(offsets)
 	} else {
-		refused = s.options.Coordinator.Fetch(&s.caller, in.Group, offsets)
+		refused = s.options.Coordinator.Fetch(&s.caller, in.Group, sender, offsets)
 	}
 	if errors.Is(refused, fault.CoordinatorUnavailable) {
 		refused = fault.NotCoordinator // clients do not expect the other error

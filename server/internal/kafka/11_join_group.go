@@ -25,9 +25,8 @@ func init() {
 }
 
 func joinGroup(s *session, r *kmsg.JoinGroupRequest, a *kmsg.JoinGroupResponse) error {
-	host, _, _ := net.SplitHostPort(s.RemoteAddr().String())
 	p := groups.Profile{
-		Instance: r.InstanceID, ClientID: s.client, ClientHost: "/" + host,
+		Instance: r.InstanceID, ClientID: s.client, ClientHost: s.clientHost(),
 		Session: time.Duration(r.SessionTimeoutMillis) * time.Millisecond, Rebalance: time.Duration(r.RebalanceTimeoutMillis) * time.Millisecond,
 	}
 	if r.Version == 0 {
@@ -59,6 +58,12 @@ func joinGroup(s *session, r *kmsg.JoinGroupRequest, a *kmsg.JoinGroupResponse) 
 		a.MemberID = member // some clients take their id from each answer
 	}
 	return nil
+}
+
+// clientHost returns the client's address as Kafka writes it in a member.
+func (s *session) clientHost() string {
+	host, _, _ := net.SplitHostPort(s.RemoteAddr().String())
+	return "/" + host
 }
 
 // awaitGroup frees the request, and waits for its answer.

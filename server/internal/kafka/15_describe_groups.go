@@ -7,9 +7,9 @@ import (
 	"github.com/zue-log/zue/server/internal/groups"
 )
 
-// DescribeGroups describes groups with their members. Right: describe on each group.
+// DescribeGroups describes classic groups with their members. Right: describe on each group.
 //
-//   - A group that does not exist is Dead. From version 6 on, that is an error.
+//   - A group that does not exist, or has another protocol, is Dead. From version 6 on, that is an error.
 //   - Only a stable group shows its protocol, and the metadata of its members.
 func init() {
 	register(api{key: kmsg.DescribeGroups, min: 0, max: 6, answer: reply(describeGroups), layout: []field{values(text), fixed(1).since(3)}})
@@ -19,10 +19,14 @@ func describeGroups(s *session, r *kmsg.DescribeGroupsRequest, a *kmsg.DescribeG
 	all, err := s.options.Coordinator.Describe(&s.caller, r.Groups...)
 	for _, d := range all {
 		out := kmsg.NewDescribeGroupsResponseGroup()
-		out.Group, out.ErrorCode, out.State, out.ProtocolType = d.Name, code(d.Err), string(d.State), d.Type
-		if d.State == groups.Dead && r.Version >= 6 {
-			out.ErrorCode, out.ErrorMessage = groupNotFound(d.Name)
+		out.ErrorCode = code(d.Err)
+		if d.State == groups.Dead || d.Kind != groups.Classic {
+			if r.Version >= 6 {
+				out.ErrorCode, out.ErrorMessage = groupNotFound(&d.Description, groups.Classic)
+			}
+			d.Description = groups.Description{Name: d.Name, State: groups.Dead}
 		}
+		out.Group, out.State, out.ProtocolType = d.Name, string(d.State), d.Type
 		if r.IncludeAuthorizedOperations && out.ErrorCode == 0 {
 			out.AuthorizedOperations = groupOperations(&s.caller, d.Name)
 		}
@@ -40,7 +44,11 @@ func describeGroups(s *session, r *kmsg.DescribeGroupsRequest, a *kmsg.DescribeG
 	return err
 }
 
-// groupNotFound returns the code and the text for a group that does not exist. Kafka's tools print the text.
-func groupNotFound(name string) (int16, *string) {
-	return code(fault.UnknownGroup), new("Group " + fault.Shorten(name) + " not found.")
+// groupNotFound returns the code and the text for a group that does not exist, or is not of the wanted kind. Kafka's tools print the text.
+func groupNotFound(d *groups.Description, wanted groups.Kind) (int16, *string) {
+	problem := " not found."
+	if d.State != groups.Dead {
+		problem = " is not a " + wanted.String() + " group."
+	}
+	return code(fault.UnknownGroup), new("Group " + fault.Shorten(d.Name) + problem)
 }

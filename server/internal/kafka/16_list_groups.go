@@ -2,7 +2,6 @@ package kafka
 
 import (
 	"errors"
-	"slices"
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -29,20 +28,19 @@ func listGroups(s *session, r *kmsg.ListGroupsRequest, a *kmsg.ListGroupsRespons
 	if err != nil {
 		return err
 	}
-	const classic = "classic" // the type of all groups
-	if len(r.TypesFilter) > 0 && !slices.ContainsFunc(r.TypesFilter, func(t string) bool { return strings.EqualFold(t, classic) }) {
-		return nil
+	types, states := map[string]bool{}, map[string]bool{}
+	for _, t := range r.TypesFilter {
+		types[strings.ToLower(t)] = true
 	}
-	states := map[string]bool{}
 	for _, state := range r.StatesFilter {
 		states[strings.ToLower(strings.TrimSpace(state))] = true
 	}
 	size := 0
 	for _, d := range all {
-		if len(states) == 0 || states[strings.ToLower(string(d.State))] {
+		if (len(types) == 0 || types[d.Kind.String()]) && (len(states) == 0 || states[strings.ToLower(string(d.State))]) {
 			size += len(d.Name) + len(d.Type)
 			a.Groups = append(a.Groups, kmsg.ListGroupsResponseGroup{
-				Group: d.Name, ProtocolType: d.Type, GroupState: string(d.State), GroupType: classic,
+				Group: d.Name, ProtocolType: d.Type, GroupState: string(d.State), GroupType: d.Kind.String(),
 			})
 		}
 	}

@@ -29,7 +29,7 @@ type feature struct {
 
 var features = []feature{
 	{"eligible.leader.replicas.version", 0},
-	{"group.version", 0},
+	{"group.version", 1},
 	{"kraft.version", 0},
 	{"metadata.version", 33}, // 4.4-IV2: tools take it for the version of Kafka
 	{"share.version", 0},
@@ -38,7 +38,7 @@ var features = []feature{
 }
 
 // featuresEpoch must grow with each change of features, because clients keep the levels with the highest epoch.
-const featuresEpoch = 2
+const featuresEpoch = 3
 
 // validSoftware matches the name and the version of a client's library.
 var validSoftware = regexp.MustCompile(`^[a-zA-Z0-9]([a-zA-Z0-9.-]*[a-zA-Z0-9])?$`)

@@ -44,7 +44,7 @@ func txnOffsetCommit(s *session, r *kmsg.TxnOffsetCommitRequest, a *kmsg.TxnOffs
 		topic := kmsg.TxnOffsetCommitResponseTopic{Topic: t.Topic}
 		for i, p := range t.Partitions {
 			err := cmp.Or(refused, offsets[i].Err)
-			if errors.Is(err, fault.UnknownGroup) {
+			if errors.Is(err, fault.UnknownGroup) || errors.Is(err, fault.StaleEpoch) {
 				err = fault.IllegalGeneration
 			}
 			topic.Partitions = append(topic.Partitions,

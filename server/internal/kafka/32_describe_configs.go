@@ -9,10 +9,10 @@ import (
 	"github.com/zue-log/zue/server/internal/fault"
 )
 
-// DescribeConfigs returns the settings of topics and of this node. Right: describe-configs on the topic, group or cluster.
+// DescribeConfigs returns the settings of topics, groups and this node. Right: describe-configs on the topic, group or cluster.
 //
 //   - A node describes only the settings that mean something in Zue. They are read-only.
-//   - Groups, loggers and subscriptions to the metrics of clients have no settings.
+//   - Loggers and subscriptions to the metrics of clients have no settings.
 func init() {
 	register(api{
 		key: kmsg.DescribeConfigs, min: 0, max: 4, answer: reply(describeConfigs),
@@ -77,13 +77,28 @@ func (s *session) resourceConfigs(r configResource, b *brokers, node []config) (
 		}
 		return configs, err
 	}
-	if err := s.checkResource(r, wire.RightDescribeConfigs, b); err != nil || r.kind != kmsg.ConfigResourceTypeBroker {
+	switch err := s.checkResource(r, wire.RightDescribeConfigs, b); {
+	case err != nil:
 		return nil, err
-	}
-	if r.name == "" { // the settings of the whole cluster
+	case r.kind == kmsg.ConfigResourceTypeGroupConfig:
+		return s.groupConfigs(r.name)
+	case r.kind != kmsg.ConfigResourceTypeBroker:
+		return nil, nil
+	case r.name == "": // the settings of the whole cluster
 		return slices.DeleteFunc(slices.Clone(node), func(c config) bool { return c.source != kmsg.ConfigSourceDynamicDefaultBrokerConfig }), nil
 	}
 	return node, nil
+}
+
+func (s *session) groupConfigs(group string) (configs []config, err error) {
+	settings, err := s.options.Coordinator.Settings(&s.caller, group)
+	if err != nil {
+		return nil, err
+	}
+	for i := range settings {
+		configs = append(configs, groupConfig(&settings[i]))
+	}
+	return configs, nil
 }
 
 // configResource is something that has settings.
@@ -118,7 +133,7 @@ func (s *session) checkResource(r configResource, right wire.Right, b *brokers) 
 func (c *config) describe(r *kmsg.DescribeConfigsRequest) kmsg.DescribeConfigsResponseResourceConfig {
 	out := kmsg.DescribeConfigsResponseResourceConfig{
 		Name: c.name, Value: new(c.value), ReadOnly: c.readOnly, Source: c.source, ConfigType: c.kind,
-		IsDefault: c.source != kmsg.ConfigSourceDynamicTopicConfig && (c.source == kmsg.ConfigSourceDefaultConfig || !c.readOnly),
+		IsDefault: !c.own() && (c.source == kmsg.ConfigSourceDefaultConfig || !c.readOnly),
 	}
 	if r.IncludeSynonyms {
 		out.ConfigSynonyms = c.synonyms()

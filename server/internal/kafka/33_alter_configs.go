@@ -4,7 +4,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// AlterConfigs replaces all settings of topics. Right: alter-configs on each resource. See alterConfigs for the rules.
+// AlterConfigs replaces all settings of topics and groups. Right: alter-configs on each resource. See alterConfigs for the rules.
 func init() {
 	register(api{
 		key: kmsg.AlterConfigs, min: 0, max: 2, answer: reply(replaceConfigs),

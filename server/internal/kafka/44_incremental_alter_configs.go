@@ -8,10 +8,12 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/groups"
 )
 
-// IncrementalAlterConfigs changes some settings of topics. Right: alter-configs on each resource. See alterConfigs for the rules.
+// IncrementalAlterConfigs changes some settings of topics and groups. Right: alter-configs on each resource. See alterConfigs for the rules.
 func init() {
 	register(api{
 		key: kmsg.IncrementalAlterConfigs, min: 0, max: 1, answer: reply(incrementalAlterConfigs),
@@ -64,8 +66,8 @@ func (a *alteration) add(name string, kafkaOp kmsg.IncrementalAlterConfigOp, val
 	}
 }
 
-// alterConfigs returns nil or an error for each alteration. All topics share one entry, and a dry run makes the same checks. Other
-// resources have no settings that clients can change: see checkUnchanged.
+// alterConfigs returns nil or an error for each alteration. All topics share one entry, and a dry run makes the same checks. Each group
+// has its own entry. Other resources have no settings that clients can change: see checkUnchanged.
 func (s *session) alterConfigs(all []alteration, dryRun bool) []error {
 	var changes []broker.Change
 	var positions []int // of changes in all
@@ -82,6 +84,8 @@ func (s *session) alterConfigs(all []alteration, dryRun bool) []error {
 			errs[i] = a.invalid
 		case len(different) < len(a.settings):
 			errs[i] = fault.New(fault.InvalidRequest, "the request names a setting of this resource more than once")
+		case a.kind == kmsg.ConfigResourceTypeGroupConfig:
+			errs[i] = s.alterGroup(a, &b, dryRun)
 		case a.kind != kmsg.ConfigResourceTypeTopic:
 			errs[i] = s.checkUnchanged(a, &b)
 		case a.name == "":
@@ -99,6 +103,25 @@ func (s *session) alterConfigs(all []alteration, dryRun bool) []error {
 	return errs
 }
 
+// alterGroup changes the settings of a group.
+func (s *session) alterGroup(a *alteration, b *brokers, dryRun bool) error {
+	if err := s.checkResource(a.configResource, wire.RightAlterConfigs, b); err != nil {
+		return err
+	}
+	change := coordinator.SettingsChange{Group: a.name, Replace: a.replace, DryRun: dryRun}
+	for _, c := range a.settings {
+		switch c.Op {
+		case broker.SetSetting:
+			change.Settings = append(change.Settings, groups.SettingChange{Name: c.Name, Value: &c.Value})
+		case broker.UnsetSetting:
+			change.Settings = append(change.Settings, groups.SettingChange{Name: c.Name})
+		default:
+			return fault.New(fault.InvalidSetting, "%s: no setting of a group is a list", c.Name)
+		}
+	}
+	return s.options.Coordinator.Configure(&s.caller, change)
+}
+
 // removesUnknown reports whether a change removes a setting that does not exist, which Kafka allows.
 func removesUnknown(c broker.SettingChange) bool {
 	return c.Op == broker.UnsetSetting && !broker.IsSetting(c.Name)
@@ -110,7 +133,7 @@ var idleNodeSettings = []string{
 	"sasl.kerberos.",
 }
 
-// checkUnchanged accepts an alteration of a resource other than a topic if nothing needs to happen. Kafka's tool for reassignments,
+// checkUnchanged accepts an alteration of a resource other than a topic or a group if nothing needs to happen. Kafka's tool for reassignments,
 // for example, sets and removes limits for the traffic between nodes.
 func (s *session) checkUnchanged(a *alteration, b *brokers) error {
 	if err := s.checkResource(a.configResource, wire.RightAlterConfigs, b); err != nil {
@@ -126,7 +149,7 @@ func (s *session) checkUnchanged(a *alteration, b *brokers) error {
 		case a.kind == kmsg.ConfigResourceTypeBroker, a.kind == kmsg.ConfigResourceTypeBrokerLogger:
 			return fault.New(fault.InvalidRequest, "%s cannot change while the node runs: set a flag of zue-server, or change a topic", c.Name)
 		default:
-			return fault.New(fault.InvalidSetting, "unknown setting %q: only topics have settings that clients can change", c.Name)
+			return fault.New(fault.InvalidSetting, "unknown setting %q: only topics and groups have settings that clients can change", c.Name)
 		}
 	}
 	return nil

@@ -2,11 +2,8 @@ package kafka
 
 import (
 	"errors"
-	"regexp"
-	"regexp/syntax"
 	"slices"
 
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/server/internal/fault"
@@ -29,9 +26,10 @@ func init() {
 var transactionStates = []string{"Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort", "Dead", "PrepareEpochFence"}
 
 func listTransactions(s *session, r *kmsg.ListTransactionsRequest, a *kmsg.ListTransactionsResponse) error {
-	pattern, cost, valid := compilePattern(orEmpty(r.TransactionalIDPattern))
-	if !valid {
-		a.ErrorCode = kerr.InvalidRegularExpression.Code
+	expression := orEmpty(r.TransactionalIDPattern)
+	pattern, err := limit.NewPattern(expression, patternSteps*s.Limits().Plan.Transactions)
+	if err != nil {
+		a.ErrorCode = code(err)
 		return nil
 	}
 	states := map[string]bool{}
@@ -42,7 +40,6 @@ func listTransactions(s *session, r *kmsg.ListTransactionsRequest, a *kmsg.ListT
 		states[state] = true
 	}
 	slices.Sort(r.ProducerIDFilters)
-	steps := patternSteps * s.Limits().Plan.Transactions
 	all, err := s.options.Coordinator.ListTransactions(&s.caller, func(d *txn.Description) bool {
 		_, producer := slices.BinarySearch(r.ProducerIDFilters, d.Producer.ID)
 		producer = producer || len(r.ProducerIDFilters) == 0
@@ -51,8 +48,7 @@ func listTransactions(s *session, r *kmsg.ListTransactionsRequest, a *kmsg.ListT
 			return false
 		}
 		s.Meter.Yield()
-		steps -= int64(cost * len(d.ID))
-		return pattern == nil || steps >= 0 && pattern.MatchString(d.ID)
+		return expression == "" || pattern.Matches(d.ID)
 	})
 	if errors.Is(err, fault.NotCoordinator) {
 		a.ErrorCode = s.codeWithoutList()
@@ -61,8 +57,8 @@ func listTransactions(s *session, r *kmsg.ListTransactionsRequest, a *kmsg.ListT
 	if err != nil {
 		return err
 	}
-	if steps < 0 {
-		a.ErrorCode = kerr.InvalidRegularExpression.Code
+	if err := pattern.Err(); err != nil {
+		a.ErrorCode = code(err)
 		return nil
 	}
 	size := 0
@@ -74,29 +70,5 @@ func listTransactions(s *session, r *kmsg.ListTransactionsRequest, a *kmsg.ListT
 	return s.Meter.Take(limit.GrowthFactor * size)
 }
 
-// maxPattern bounds the bytes of a pattern, also after its counted repetitions are written out.
-const maxPattern = 2048
-
 // patternSteps bounds the work of a pattern, for each byte of the memory for ids. By default, that is at most about 2 s.
 const patternSteps = 8
-
-// compilePattern returns an expression that matches whole ids, or nil for the empty pattern. A byte of an id takes up to cost steps.
-func compilePattern(pattern string) (_ *regexp.Regexp, cost int, valid bool) {
-	if pattern == "" || len(pattern) > maxPattern {
-		return nil, 0, pattern == ""
-	}
-	parsed, err := syntax.Parse(pattern, syntax.Perl)
-	if err != nil || expandedSize(parsed) > maxPattern {
-		return nil, 0, false
-	}
-	compiled, err := regexp.Compile("^(?:" + pattern + ")$")
-	return compiled, expandedSize(parsed), err == nil
-}
-
-func expandedSize(r *syntax.Regexp) int {
-	size := max(len(r.Rune)/2, 1)
-	for _, sub := range r.Sub {
-		size += expandedSize(sub)
-	}
-	return size * max(r.Min, r.Max, 1)
-}

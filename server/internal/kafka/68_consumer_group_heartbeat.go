@@ -1,12 +1,21 @@
 package kafka
 
 import (
-	"github.com/twmb/franz-go/pkg/kerr"
+	"crypto/rand"
+	"time"
+
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/server/internal/assignor"
+	"github.com/zue-log/zue/server/internal/groups"
+	"github.com/zue-log/zue/server/internal/limit"
 )
 
-// ConsumerGroupHeartbeat refuses the protocol of KIP-848. If the server did not offer the request, librdkafka would look for
-// another coordinator forever, without an error.
+// ConsumerGroupHeartbeat lets a member join a group, stay in it, or leave it, and gives it its partitions (KIP-848). Right: read on the
+// group, and describe on each topic that it names. A pattern matches the topics that the client may describe.
+//
+//   - A group changes its protocol only while it is empty, as with Kafka's group.consumer.migration.policy=disabled.
+//   - The answer repeats the assignment until the member reports it. server/CONSUMERS.md has the other rules.
 func init() {
 	register(api{
 		key: kmsg.ConsumerGroupHeartbeat, min: 0, max: 1, answer: reply(consumerGroupHeartbeat),
@@ -14,7 +23,39 @@ func init() {
 	})
 }
 
-func consumerGroupHeartbeat(_ *session, _ *kmsg.ConsumerGroupHeartbeatRequest, a *kmsg.ConsumerGroupHeartbeatResponse) error {
-	a.ErrorCode, a.ErrorMessage = kerr.UnsupportedVersion.Code, new("Zue has only classic consumer groups: set group.protocol=classic")
-	return nil
+// assignedMemory is the most bytes for a partition in an assignment: with one partition in each topic, its id and two lengths.
+const assignedMemory = 22
+
+func consumerGroupHeartbeat(s *session, r *kmsg.ConsumerGroupHeartbeatRequest, a *kmsg.ConsumerGroupHeartbeatResponse) error {
+	in := groups.ConsumerRequest{
+		Member: r.MemberID, Epoch: r.MemberEpoch, ClientID: s.client, ClientHost: s.clientHost(),
+		Instance: r.InstanceID, Rack: r.RackID, Assignor: r.ServerAssignor, Topics: r.SubscribedTopicNames, Pattern: r.SubscribedTopicRegex,
+	}
+	if r.Version == 0 && r.MemberEpoch == groups.JoinEpoch && r.MemberID == "" { // later versions leave the id to the client
+		in.Member = rand.Text()
+	}
+	if r.RebalanceTimeoutMillis != -1 {
+		in.Rebalance = new(time.Duration(r.RebalanceTimeoutMillis) * time.Millisecond)
+	}
+	if r.Topics != nil {
+		in.Owned = []assignor.Partition{}
+	}
+	for _, t := range r.Topics {
+		for _, index := range t.Partitions {
+			in.Owned = append(in.Owned, assignor.Partition{Topic: t.TopicID, Index: index})
+		}
+	}
+	out, err := s.options.Coordinator.ConsumerHeartbeat(&s.caller, r.Group, &in)
+	if err != nil {
+		a.ErrorCode, a.ErrorMessage = codeAndText(err)
+		return nil
+	}
+	a.MemberID, a.MemberEpoch, a.HeartbeatIntervalMillis = &in.Member, out.Epoch, int32(out.Interval.Milliseconds())
+	if out.Assignment != nil {
+		a.Assignment = new(kmsg.ConsumerGroupHeartbeatResponseAssignment)
+	}
+	for id, indexes := range assignor.ByTopic(out.Assignment) {
+		a.Assignment.Topics = append(a.Assignment.Topics, kmsg.ConsumerGroupHeartbeatResponseAssignmentTopic{TopicID: id, Partitions: indexes})
+	}
+	return s.Meter.Take(limit.GrowthFactor * assignedMemory * len(out.Assignment))
 }

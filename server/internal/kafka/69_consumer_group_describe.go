@@ -1,31 +1,82 @@
 package kafka
 
 import (
+	"cmp"
+
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/assignor"
+	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/groups"
+	"github.com/zue-log/zue/server/internal/limit"
 )
 
-// ConsumerGroupDescribe finds no group, because it describes only groups of KIP-848. Right: describe on each group.
+// ConsumerGroupDescribe describes groups with the consumer protocol, and their members. Right: describe on each group, and on the
+// topics of its members' partitions.
 //
-//   - Clients use it together with DescribeGroups. Without it, franz-go calls the server too old if a group does not exist.
+//   - It does not find a classic group. Clients then use DescribeGroups.
 func init() {
 	register(api{key: kmsg.ConsumerGroupDescribe, min: 0, max: 1, answer: reply(consumerGroupDescribe), layout: []field{values(text), fixed(1)}})
 }
 
+// consumerMemberType is the type of a member with the consumer protocol.
+const consumerMemberType = 1
+
 func consumerGroupDescribe(s *session, r *kmsg.ConsumerGroupDescribeRequest, a *kmsg.ConsumerGroupDescribeResponse) error {
-	for _, name := range r.Groups {
+	all, err := s.options.Coordinator.Describe(&s.caller, r.Groups...)
+	if err != nil {
+		return err
+	}
+	for _, d := range all {
 		out := kmsg.NewConsumerGroupDescribeResponseGroup()
-		out.Group, out.ErrorCode = name, code(s.caller.CheckGroup(wire.RightDescribe, name))
+		out.Group = d.Name
 		switch {
-		case out.ErrorCode != 0:
-		case name == "":
+		case d.Err != nil:
+			out.ErrorCode = code(d.Err)
+		case d.Name == "":
 			out.ErrorCode = code(fault.InvalidGroup)
+		case d.State == groups.Dead || d.Kind != groups.Consumer: // Java shows the text if DescribeGroups finds no group either
+			out.ErrorCode, out.ErrorMessage = groupNotFound(&d.Description, groups.Consumer)
 		default:
-			out.ErrorCode, out.ErrorMessage = groupNotFound(name) // Java shows the text if DescribeGroups finds no group either
+			if err := s.describeConsumers(&d.Description, &out); err != nil {
+				return err
+			}
+		}
+		if r.IncludeAuthorizedOperations && out.ErrorCode == 0 {
+			out.AuthorizedOperations = groupOperations(&s.caller, d.Name)
 		}
 		a.Groups = append(a.Groups, out)
 	}
 	return nil
+}
+
+// describeConsumers fills in the description of a group, or its error. The error that it returns is that of the meter.
+func (s *session) describeConsumers(d *groups.Description, out *kmsg.ConsumerGroupDescribeResponseGroup) error {
+	var members []kmsg.ConsumerGroupDescribeResponseGroupMember
+	var hidden error
+	names := 0 // bytes
+	assignment := func(partitions []assignor.Partition) (a kmsg.Assignment) {
+		named, err := coordinator.NamePartitions(&s.caller, partitions)
+		hidden = cmp.Or(hidden, err)
+		for _, t := range named {
+			a.TopicPartitions = append(a.TopicPartitions, kmsg.AssignmentTopicPartition{TopicID: t.ID, Topic: t.Topic, Partitions: t.Partitions})
+			names += len(t.Topic)
+		}
+		return a
+	}
+	for _, m := range d.Members {
+		c := m.Consumer
+		members = append(members, kmsg.ConsumerGroupDescribeResponseGroupMember{
+			MemberID: m.ID, InstanceID: m.Instance, RackID: c.Rack, MemberEpoch: c.Epoch, ClientID: m.ClientID, ClientHost: m.ClientHost,
+			SubscribedTopics: c.Topics, SubscribedTopicRegex: &c.Pattern, MemberType: consumerMemberType,
+			Assignment: assignment(c.Assigned), TargetAssignment: assignment(c.Target),
+		})
+	}
+	if hidden != nil {
+		out.ErrorCode, out.ErrorMessage = code(hidden), new("The group has described topic(s) that the client is not authorized to describe.")
+		return nil
+	}
+	out.State, out.Epoch, out.AssignmentEpoch, out.AssignorName, out.Members = string(d.State), d.Epoch, d.AssignedEpoch, d.Protocol, members
+	return s.Meter.Take(limit.GrowthFactor * names)
 }

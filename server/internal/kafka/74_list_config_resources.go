@@ -11,9 +11,9 @@ import (
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
-// ListConfigResources lists the topics and nodes. Right: describe-configs on the cluster.
+// ListConfigResources lists the topics, the nodes, and the groups that have set a setting. Right: describe-configs on the cluster.
 //
-//   - No group and no subscription to the metrics of clients has settings. Version 0 lists only the latter.
+//   - No subscription to the metrics of clients has settings. Version 0 lists only these.
 func init() {
 	register(api{key: kmsg.ListConfigResources, min: 0, max: 1, answer: reply(listConfigResources), layout: []field{values(fixed(1)).since(1)}})
 }
@@ -48,15 +48,26 @@ func listConfigResources(s *session, r *kmsg.ListConfigResourcesRequest, a *kmsg
 			add(kind, strconv.Itoa(int(nodes[i].NodeID)))
 		}
 	}
-	if !wanted(kmsg.ConfigResourceTypeTopic) {
-		return nil
-	}
 	leave, err := s.Meter.EnterScan()
 	if err != nil {
 		return err
 	}
 	defer leave()
 	size := 0
+	if wanted(kmsg.ConfigResourceTypeGroupConfig) {
+		names, err := s.options.Coordinator.Configured(&s.caller)
+		if err != nil {
+			a.ErrorCode, a.ConfigResources = code(err), nil
+			return nil
+		}
+		for _, name := range names {
+			add(kmsg.ConfigResourceTypeGroupConfig, name)
+			size += resourceMemory + limit.TextFactor*len(name)
+		}
+	}
+	if !wanted(kmsg.ConfigResourceTypeTopic) {
+		return s.Meter.Take(size)
+	}
 	for t := range inventory.Topics() {
 		size += resourceMemory + limit.TextFactor*len(t.Name)
 	}

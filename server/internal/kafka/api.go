@@ -52,6 +52,7 @@ var codes = map[fault.Kind]*kerr.Error{
 	fault.NotEnoughReplicas:  kerr.NotEnoughReplicas,
 	fault.Overloaded:         kerr.RequestTimedOut,
 	fault.InvalidRequest:     kerr.InvalidRequest,
+	fault.InvalidPattern:     kerr.InvalidRegularExpression,
 	fault.InvalidRecord:      kerr.InvalidRecord,
 	fault.NoKey:              kerr.InvalidRecord,
 	fault.InvalidTimestamp:   kerr.InvalidTimestamp,
@@ -91,6 +92,10 @@ var codes = map[fault.Kind]*kerr.Error{
 	fault.InstanceFenced:         kerr.FencedInstanceID,
 	fault.IllegalGeneration:      kerr.IllegalGeneration,
 	fault.Rebalancing:            kerr.RebalanceInProgress,
+	fault.MemberFenced:           kerr.FencedMemberEpoch,
+	fault.StaleEpoch:             kerr.StaleMemberEpoch,
+	fault.InstanceInUse:          kerr.UnreleasedInstanceID,
+	fault.UnknownAssignor:        kerr.UnsupportedAssignor,
 	fault.MetadataTooLarge:       kerr.OffsetMetadataTooLarge,
 	fault.CommitTooLarge:         kerr.InvalidCommitOffsetSize,
 

@@ -14,14 +14,16 @@ import (
 	"github.com/zue-log/zue/server/internal/groups"
 )
 
-// config is a setting of a topic or a node, as Kafka's clients see it.
+// config is a setting of a topic, a group or a node, as Kafka's clients see it.
 type config struct {
 	name, value string
 	kind        kmsg.ConfigType
 	source      kmsg.ConfigSource
 	readOnly    bool
 	doc         string
-	topic       *broker.Setting // nil for a node
+	// At most one of these is set.
+	topic *broker.Setting
+	group *groups.Setting
 }
 
 var configTypes = map[broker.SettingType]kmsg.ConfigType{
@@ -88,12 +90,28 @@ func topicConfig(s *broker.Setting) config {
 	return c
 }
 
+func groupConfig(s *groups.Setting) config {
+	c := config{name: s.Name, value: s.Value, kind: kmsg.ConfigTypeInt, source: kmsg.ConfigSourceDefaultConfig, doc: s.Doc, group: s}
+	if s.Own {
+		c.source = kmsg.ConfigSourceGroupConfig
+	}
+	return c
+}
+
 type synonym = kmsg.DescribeConfigsResponseResourceConfigConfigSynonym
+
+// own reports whether a topic or a group has set the value.
+func (c *config) own() bool {
+	return c.source == kmsg.ConfigSourceDynamicTopicConfig || c.source == kmsg.ConfigSourceGroupConfig
+}
 
 // synonyms returns the settings from which the value could come. The first one applies.
 func (c *config) synonyms() (all []synonym) {
-	if c.topic == nil || c.topic.Own {
+	if c.topic == nil && c.group == nil || c.own() {
 		all = append(all, synonym{Name: c.name, Value: new(c.value), Source: c.source})
+	}
+	if c.group != nil {
+		return append(all, synonym{Name: "group." + c.name, Value: new(c.group.Default), Source: kmsg.ConfigSourceDefaultConfig})
 	}
 	if c.topic == nil {
 		return all
@@ -152,7 +170,9 @@ func (s *session) nodeConfigs(b *brokers, defaults []broker.Setting) (all []conf
 	add("offsets.topic.num.partitions", integer, 1, nil, "The partitions of "+wire.OffsetsTopic+".")
 	add("offsets.topic.replication.factor", short, len(b.voters), 3, "Each voter has a copy of each partition.")
 	add("offset.metadata.max.bytes", integer, groups.MaxMetadata, 4096, "The longest text of a committed offset.")
-	add("group.coordinator.rebalance.protocols", list, "classic", nil, "The protocols of groups.")
+	add("group.coordinator.rebalance.protocols", list, "classic,consumer", nil, "The protocols of groups.")
+	add("group.consumer.assignors", list, "uniform,range", "uniform,range", "The assignors of the consumer protocol. The first one is the default.")
+	add("group.consumer.migration.policy", kmsg.ConfigTypeString, "disabled", "bidirectional", "A group changes its protocol only while it is empty.")
 	return all
 }
 

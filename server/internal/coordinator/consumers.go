@@ -1,0 +1,159 @@
+package coordinator
+
+import (
+	"cmp"
+	"errors"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/internal/assignor"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/groups"
+	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/txn"
+)
+
+// patternSteps bounds the work of matching a member's pattern with all topics. It is at most about 2 s.
+const patternSteps = 500_000_000
+
+// errGone refuses a heartbeat whose client has closed the connection. The client may have sent a newer one.
+var errGone = fault.New(fault.NotCoordinator, "the client has closed the connection")
+
+// ConsumerHeartbeat serves a heartbeat of the consumer protocol. It needs the right read on the group, and describe on the topics that
+// it names. It sets the owner, the user and the version of the topics in r. It waits for the log only if the heartbeat or its answer
+// has news.
+func (c *Coordinator) ConsumerHeartbeat(caller *broker.Caller, group string, r *groups.ConsumerRequest) (a groups.ConsumerResponse, err error) {
+	if err := checkHeartbeat(caller, group, r); err != nil {
+		return a, err
+	}
+	r.Owner, r.User, r.TopicsVersion = caller.Meter.Owner(), caller.User().Name, c.broker.Node.Catalog().TopicsVersion()
+	leaves := r.Epoch < groups.JoinEpoch
+	outdated := func() bool { return !leaves && r.Owned != nil && caller.Meter.Gone() }
+	listen := func(m *txn.Machine, now time.Time) (step groups.Step) {
+		a, step = m.Listen(now, group, r)
+		return step
+	}
+	if outdated() {
+		return a, errGone
+	}
+	step := peek(c, listen)
+	if step == groups.StepRegister {
+		err := c.write(caller, wire.RightRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+			return m.Register(now, group, r)
+		})
+		if err != nil || leaves {
+			return groups.ConsumerResponse{Epoch: r.Epoch}, err
+		}
+	}
+	if step <= groups.StepAssign {
+		if err := c.assign(caller, group, r); err != nil {
+			return a, err
+		}
+		if outdated() {
+			return a, errGone
+		}
+		step = peek(c, listen)
+	}
+	if step == groups.StepNone {
+		return a, nil
+	}
+	err = c.write(caller, wire.RightRead, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
+		change, a, err = m.Reconcile(now, group, r)
+		return change, err
+	})
+	return a, err
+}
+
+func checkHeartbeat(caller *broker.Caller, group string, r *groups.ConsumerRequest) error {
+	if err := caller.CheckGroup(wire.RightRead, group); err != nil {
+		return err
+	}
+	for _, topic := range r.Topics {
+		if err := caller.CheckTopic(wire.RightDescribe, topic); err != nil {
+			return err
+		}
+	}
+	if err := r.Check(group); err != nil || r.Pattern == nil || *r.Pattern == "" {
+		return err
+	}
+	_, err := limit.NewPattern(*r.Pattern, 0)
+	return err
+}
+
+// assign computes new targets for a group, if it needs them. The machine is not locked in the meantime, so other groups go on.
+// A client that is too busy for that gets no error: its group keeps the old targets, and a later heartbeat tries again.
+func (c *Coordinator) assign(caller *broker.Caller, group string, r *groups.ConsumerRequest) error {
+	leave, err := caller.Meter.EnterScan()
+	if err != nil {
+		return nil
+	}
+	defer leave()
+	plan := peek(c, func(m *txn.Machine, now time.Time) *groups.Plan { return m.Plan(now, group, r) })
+	if plan == nil {
+		return nil
+	}
+	defer caller.Meter.Keep(caller.Meter.Taken())
+	switch err := plan.Run(&plannedTopics{c.broker.System(), caller}, caller.Meter.Take); {
+	case errors.Is(err, fault.InvalidPattern):
+		return err
+	case errors.Is(err, fault.TooLarge):
+		return fault.New(fault.GroupFull, "assign the partitions of the group: %v", err)
+	case err != nil:
+		return nil
+	}
+	return peek(c, func(m *txn.Machine, _ time.Time) error { return m.Install(plan) })
+}
+
+// plannedTopics implements [groups.Topics]. Only a pattern depends on the client's rights: the other topics are those of all members.
+type plannedTopics struct {
+	system broker.Caller
+	client *broker.Caller
+}
+
+func (p *plannedTopics) Lookup(name string) (assignor.Topic, bool) {
+	t, err := p.system.Topic(name)
+	return assignor.Topic{ID: p.system.TopicID(t), Partitions: int32(len(t.Partitions))}, err == nil
+}
+
+func (p *plannedTopics) Name(id [16]byte) (string, bool) {
+	t, err := p.system.TopicByID(id)
+	return t.Name, err == nil
+}
+
+func (p *plannedTopics) Match(expression string) (names []string, err error) {
+	pattern, err := limit.NewPattern(expression, patternSteps)
+	if err != nil {
+		return nil, err
+	}
+	for t := range p.client.Topics("") {
+		p.client.Meter.Yield()
+		if pattern.Matches(t.Name) {
+			names = append(names, t.Name)
+		}
+	}
+	return names, cmp.Or(p.client.Err, pattern.Err())
+}
+
+// NamedPartitions are partitions of a topic.
+type NamedPartitions struct {
+	ID         broker.TopicID
+	Topic      string
+	Partitions []int32
+}
+
+// NamePartitions groups sorted partitions by their topics. It leaves out the topics that are deleted. If the caller may not describe
+// a topic, it leaves that out too, and returns a fault of kind TopicForbidden with the others.
+func NamePartitions(caller *broker.Caller, partitions []assignor.Partition) (named []NamedPartitions, hidden error) {
+	for id, indexes := range assignor.ByTopic(partitions) {
+		t, err := caller.TopicByID(id)
+		if errors.Is(err, fault.TopicForbidden) {
+			hidden = err
+		}
+		if err == nil {
+			named = append(named, NamedPartitions{id, t.Name, indexes})
+		}
+	}
+	return named, hidden
+}

@@ -1,0 +1,86 @@
+package coordinator
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/groups"
+	"github.com/zue-log/zue/server/internal/txn"
+)
+
+// Any node accepts these requests, and passes them to the leader.
+
+// configuration has the requests, as [broker.Delegate] returns them.
+type configuration struct {
+	settings   func(*broker.Caller, string) ([]groups.Setting, error)
+	configure  func(*broker.Caller, SettingsChange) (struct{}, error)
+	configured func(*broker.Caller, struct{}) ([]string, error)
+}
+
+// Settings is [groups.Machine.Settings]. It needs the right describe-configs on the group, and a leader.
+func (c *Coordinator) Settings(caller *broker.Caller, group string) ([]groups.Setting, error) {
+	return c.configuration.settings(caller, group)
+}
+
+func (c *Coordinator) settings(caller *broker.Caller, group string) (all []groups.Setting, err error) {
+	err = c.read(caller, wire.RightDescribeConfigs, group, func(m *txn.Machine, _ time.Time) error {
+		all = m.Settings(group)
+		return nil
+	})
+	return all, err
+}
+
+// SettingsChange changes settings of a group. Replace resets its other settings.
+type SettingsChange struct {
+	Group           string
+	Settings        []groups.SettingChange
+	Replace, DryRun bool
+}
+
+// Configure is [groups.Machine.Configure]. It needs the right alter-configs on the group, and a leader. The caller pays for the settings.
+func (c *Coordinator) Configure(caller *broker.Caller, change SettingsChange) error {
+	_, err := c.configuration.configure(caller, change)
+	return err
+}
+
+func (c *Coordinator) configure(caller *broker.Caller, s SettingsChange) (struct{}, error) {
+	err := c.write(caller, wire.RightAlterConfigs, s.Group, func(m *txn.Machine, _ time.Time) (statelog.Change, error) {
+		change, err := m.Configure(s.Group, caller.Meter.Owner(), s.Settings, s.Replace)
+		if s.DryRun {
+			change = statelog.Change{}
+		}
+		return change, err
+	})
+	if err != nil || s.DryRun {
+		return struct{}{}, err
+	}
+	var described []string
+	for _, setting := range s.Settings {
+		if setting.Value != nil { // so it is valid, and short
+			described = append(described, setting.Name+"="+strings.TrimSpace(*setting.Value))
+		}
+	}
+	c.broker.LogChange(caller.Origin(), nil, "group altered", "group", s.Group, "set", strings.Join(described, " "), "reset", len(s.Settings)-len(described))
+	return struct{}{}, nil
+}
+
+// Configured returns the sorted names of the groups that have set a setting. It needs the right describe-configs on the cluster, and a leader.
+func (c *Coordinator) Configured(caller *broker.Caller) ([]string, error) {
+	return c.configuration.configured(caller, struct{}{})
+}
+
+func (c *Coordinator) configured(caller *broker.Caller, _ struct{}) (names []string, err error) {
+	if err := caller.CheckCluster(wire.RightDescribeConfigs); err != nil {
+		return nil, err
+	}
+	err = c.runner.Read(c.broker.Limits.Stopping, func(m *txn.Machine, _ time.Time) error {
+		names = m.Configured()
+		return nil
+	})
+	slices.Sort(names)
+	return names, c.fault(err)
+}

@@ -1,0 +1,317 @@
+package groups
+
+import (
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/server/internal/assignor"
+	"github.com/zue-log/zue/server/internal/fault"
+)
+
+const (
+	// partitionMemory is the memory, in bytes, for a partition that a member holds, or has in its target.
+	partitionMemory = 128
+	// maxHeld bounds these partitions of a member, so that its record takes less than 8 MiB.
+	maxHeld = 250_000
+)
+
+var errNoMemory = fault.New(fault.GroupFull, "the memory for the members of groups is used up: remove members, or raise --max-memory")
+
+// consumer is a member of a group with the consumer protocol.
+type consumer struct {
+	id string
+	consumerProfile
+	subscription *subscription
+	ownership
+	target []assignor.Partition // sorted; its elements never change
+
+	group     *group
+	paid      payment
+	expires   time.Time // end of its session
+	revokeBy  time.Time // when it must have given up the partitions in revoking
+	takeBy    time.Time // until then, it keeps the partitions that it has not reported
+	claimable int32     // the highest epoch that the last machine may have given it; 0 after its first heartbeat to this machine
+	reported  bool      // it has reported the partitions in assigned since they last changed
+	unpaid    bool      // its owner lacks the memory for its share of the partitions
+}
+
+// consumerProfile is what a member says about itself. An empty string is a value that it has not set.
+type consumerProfile struct {
+	instance, rack, assignor    string
+	clientID, clientHost, owner string
+	rebalance                   time.Duration
+}
+
+// ownership has the epochs of a member, and the partitions that it holds.
+type ownership struct {
+	epoch, previous int32 // previous is the epoch of the request that has got epoch
+	// The member may read the partitions in assigned, and must give up those in revoking. Both are sorted.
+	assigned, revoking []holding
+}
+
+// holding is a partition that a member has held since an epoch.
+type holding struct {
+	assignor.Partition
+	since int32
+	// offered says that the member's reports lack the partition. Its client may still be about to take it, so no report proves
+	// that it has given the partition up. The records do not have this field.
+	offered bool
+}
+
+func findHolding(sorted []holding, p assignor.Partition) (at int, found bool) {
+	return slices.BinarySearchFunc(sorted, p, func(h holding, p assignor.Partition) int { return assignor.Compare(h.Partition, p) })
+}
+
+func contains(sorted []assignor.Partition, p assignor.Partition) bool {
+	_, found := slices.BinarySearchFunc(sorted, p, assignor.Compare)
+	return found
+}
+
+// partitionsOf never returns nil.
+func partitionsOf(held []holding) []assignor.Partition {
+	partitions := make([]assignor.Partition, len(held))
+	for i, h := range held {
+		partitions[i] = h.Partition
+	}
+	return partitions
+}
+
+func samePartitions(held []holding, partitions []assignor.Partition) bool {
+	return slices.EqualFunc(held, partitions, func(h holding, p assignor.Partition) bool { return h.Partition == p })
+}
+
+// holding returns a partition if the member holds it.
+func (o *ownership) holding(p assignor.Partition) (holding, bool) {
+	for _, held := range [][]holding{o.assigned, o.revoking} {
+		if at, found := findHolding(held, p); found {
+			return held[at], true
+		}
+	}
+	return holding{}, false
+}
+
+func (o *ownership) holdsAll(partitions []assignor.Partition) bool { return o.lacks(partitions) == 0 }
+
+// lacks returns the number of partitions that the member does not hold.
+func (o *ownership) lacks(partitions []assignor.Partition) (n int) {
+	for _, p := range partitions {
+		if _, holds := o.holding(p); !holds {
+			n++
+		}
+	}
+	return n
+}
+
+// recognize lets a restored member claim an epoch that the last machine may have given it without a record.
+func (c *consumer) recognize(epoch int32) {
+	if c.epoch > JoinEpoch && epoch > c.epoch && epoch <= c.claimable {
+		c.epoch = epoch
+	}
+}
+
+// hear restarts the member's session, and notes what it reports.
+func (c *consumer) hear(r *ConsumerRequest) {
+	c.restartSession()
+	c.claimable = 0
+	if r.Owned == nil {
+		return
+	}
+	c.reported = samePartitions(c.assigned, r.Owned)
+	for i := range c.assigned {
+		h := &c.assigned[i]
+		lacks := !c.reported && !contains(r.Owned, h.Partition)
+		if lacks && !h.offered {
+			c.takeBy = c.group.machine.now.Add(c.rebalance)
+		}
+		h.offered = lacks
+	}
+}
+
+func (c *consumer) restartSession() {
+	c.expires = c.group.after(c.group.machine.duration(c.group.name, sessionTimeout))
+}
+
+// updatedProfile returns the member's profile after a request. A member that joins starts afresh.
+func (c *consumer) updatedProfile(r *ConsumerRequest) (p consumerProfile) {
+	if r.Epoch != JoinEpoch {
+		p = c.consumerProfile
+	}
+	return consumerProfile{
+		instance: valueOr(r.Instance, p.instance), rack: valueOr(r.Rack, p.rack), assignor: valueOr(r.Assignor, p.assignor),
+		clientID: r.ClientID, clientHost: r.ClientHost, owner: r.Owner, rebalance: valueOr(r.Rebalance, p.rebalance),
+	}
+}
+
+func valueOr[T any](p *T, otherwise T) T {
+	if p == nil {
+		return otherwise
+	}
+	return *p
+}
+
+// memory returns the bytes that a member needs with a profile and a target. Its strings count twice, because an answer copies them.
+func (c *consumer) memory(p *consumerProfile, target []assignor.Partition) int64 {
+	text := len(c.group.name) + len(c.id) + len(p.instance) + len(p.rack) + len(p.clientID) + len(p.clientHost)
+	return int64(memberMemory + 2*text + partitionMemory*c.partitionCount(target))
+}
+
+// partitionCount returns the number of partitions that the member holds, or that are in a target.
+func (c *consumer) partitionCount(target []assignor.Partition) int {
+	return len(c.assigned) + len(c.revoking) + c.lacks(target)
+}
+
+// setProfile sets the profile and the subscription of a member of all. It reports whether the owner has the memory for that.
+func (c *consumer) setProfile(all *consumers, p consumerProfile, s *subscription) bool {
+	g := c.group
+	if s = all.subscribe(g, s, p.owner); s == nil {
+		return false
+	}
+	if !g.pay(&c.paid, p.owner, c.memory(&p, c.target)) {
+		all.unsubscribe(g, s)
+		return false
+	}
+	if c.subscription != nil {
+		all.unsubscribe(g, c.subscription)
+	}
+	c.consumerProfile, c.subscription = p, s
+	return true
+}
+
+// update stores the profile and the subscription in a request, and saves them if they are new.
+func (c *consumer) update(r *ConsumerRequest) error {
+	g, profile, subscription := c.group, c.consumerProfile, c.subscription
+	if !c.setProfile(g.consumers, c.updatedProfile(r), c.updatedSubscription(r)) {
+		return errNoMemory
+	}
+	if c.subscription != subscription {
+		c.target, c.takeBy = partitionsOf(c.assigned), time.Time{} // it will take no further partitions of its former topics
+	}
+	if c.subscription != subscription || c.assignor != profile.assignor {
+		g.raiseEpoch()
+	}
+	if c.subscription != subscription || c.consumerProfile != profile || r.Epoch == JoinEpoch {
+		c.saveProfile()
+	}
+	return nil
+}
+
+// rejoin lets a member start again, perhaps with a new id.
+func (c *consumer) rejoin(r *ConsumerRequest) error {
+	all, old := c.group.consumers, c.id
+	c.id = r.Member
+	c.hear(r)
+	if err := c.update(r); err != nil {
+		c.id = old
+		return err
+	}
+	if old != c.id {
+		c.group.deleteConsumerRecords(old)
+		delete(all.members, old)
+		all.insert(c)
+	}
+	if c.epoch == StaticLeaveEpoch {
+		c.epoch = JoinEpoch
+		c.savePartitions()
+	}
+	return nil
+}
+
+// pause keeps the partitions of a static member that restarts, until its session ends.
+func (c *consumer) pause() {
+	c.group.consumers.release(c.revoking)
+	c.epoch, c.previous, c.revoking = StaticLeaveEpoch, JoinEpoch, nil
+	c.restartSession()
+	c.savePartitions()
+}
+
+// stillReads reports whether a member that reports owned may read one of these partitions. A nil report says nothing.
+func stillReads(owned []assignor.Partition, held []holding) bool {
+	return slices.ContainsFunc(held, func(h holding) bool { return owned == nil || contains(owned, h.Partition) })
+}
+
+// waits reports whether the member has other partitions than its target.
+func (c *consumer) waits() bool { return len(c.revoking) > 0 || !samePartitions(c.assigned, c.target) }
+
+// canStep reports whether step would change the member.
+func (c *consumer) canStep(owned []assignor.Partition) bool {
+	switch {
+	case len(c.revoking) > 0:
+		return !stillReads(owned, c.revoking)
+	case c.epoch != c.group.consumers.assignedEpoch:
+		return true
+	case !c.waits():
+		return false
+	}
+	_, surplus := c.split()
+	return len(surplus) > 0 || slices.ContainsFunc(c.target, c.group.consumers.free)
+}
+
+func (all *consumers) free(p assignor.Partition) bool {
+	_, held := all.held[p]
+	return !held
+}
+
+// split returns the assigned partitions that the member keeps for now, and those that it must give up.
+func (c *consumer) split() (kept, surplus []holding) {
+	for _, h := range c.assigned {
+		if contains(c.target, h.Partition) || h.offered && c.group.machine.now.Before(c.takeBy) {
+			kept = append(kept, h)
+		} else {
+			surplus = append(surplus, h)
+		}
+	}
+	return kept, surplus
+}
+
+// step moves the member towards its target, as Kafka's CurrentAssignmentBuilder does. It gets new partitions and a new epoch only
+// when it has given up all others.
+func (c *consumer) step(r *ConsumerRequest) {
+	if !c.canStep(r.Owned) {
+		return
+	}
+	g, all, before := c.group, c.group.consumers, c.ownership
+	all.release(c.revoking)
+	c.assigned, c.revoking = c.split()
+	changed := len(c.revoking) > 0
+	if stillReads(r.Owned, c.revoking) {
+		c.revokeBy = g.after(c.rebalance)
+	} else {
+		all.release(c.revoking)
+		c.revoking = nil
+		if c.epoch != all.assignedEpoch {
+			c.epoch, c.previous = all.assignedEpoch, r.Epoch
+		}
+		changed = c.gain() || changed
+	}
+	c.reported = c.reported && !changed
+	if changed || len(before.revoking) > 0 || before.epoch == JoinEpoch {
+		g.pay(&c.paid, c.owner, c.memory(&c.consumerProfile, c.target)) // it does not grow
+		c.savePartitions()
+	}
+}
+
+// gain gives the member the free partitions of its target, and reports whether there were any.
+func (c *consumer) gain() bool {
+	all, before := c.group.consumers, len(c.assigned)
+	for _, p := range c.target {
+		if all.free(p) {
+			all.held[p], c.assigned = struct{}{}, append(c.assigned, holding{p, c.epoch, true})
+			c.takeBy = c.group.machine.now.Add(c.rebalance)
+		}
+	}
+	slices.SortFunc(c.assigned, func(a, b holding) int { return assignor.Compare(a.Partition, b.Partition) })
+	return len(c.assigned) > before
+}
+
+// answer returns the answer to a request of the member.
+func (c *consumer) answer(r *ConsumerRequest) ConsumerResponse {
+	g := c.group
+	a := ConsumerResponse{Epoch: c.epoch, Interval: g.machine.duration(g.name, heartbeatInterval)}
+	if len(c.revoking) == 0 && c.waits() || g.generation > g.consumers.assignedEpoch {
+		a.Interval = min(a.Interval, waitingInterval)
+	}
+	if !c.reported || r.full() {
+		a.Assignment = partitionsOf(c.assigned)
+	}
+	return a
+}

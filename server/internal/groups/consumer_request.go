@@ -1,0 +1,92 @@
+package groups
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/zue-log/zue/server/internal/assignor"
+	"github.com/zue-log/zue/server/internal/fault"
+)
+
+// maxTopicNames bounds the bytes of the names in a subscription, with 2 more for each.
+const maxTopicNames = 1 << 20
+
+// ConsumerRequest is a heartbeat of the consumer protocol. The machine accepts it after [ConsumerRequest.Check], and may keep its slices.
+type ConsumerRequest struct {
+	Member string
+	// Epoch is the last one that the member has got, or JoinEpoch, LeaveEpoch or StaticLeaveEpoch.
+	Epoch                int32
+	ClientID, ClientHost string
+	// Owner pays for the member. The rights of User decide which topics match Pattern.
+	Owner, User string
+	// TopicsVersion grows when partitions are created or deleted. It is not 0, and was read before the request's assignment.
+	TopicsVersion uint64
+
+	// These fields are nil if they have not changed since the last request.
+	Instance, Rack, Assignor *string
+	// Rebalance is how long the member may take to give up partitions.
+	Rebalance *time.Duration
+	Topics    []string
+	Pattern   *string
+	// Owned has the partitions that the member reads.
+	Owned []assignor.Partition
+}
+
+// Check sorts the lists of a request, and refuses a request that no group accepts. The caller checks the syntax of the pattern. The
+// messages are Kafka's, as far as it has the same rule.
+func (r *ConsumerRequest) Check(group string) error {
+	slices.Sort(r.Topics)
+	slices.SortFunc(r.Owned, assignor.Compare)
+	r.Topics, r.Owned = slices.Compact(r.Topics), slices.Compact(r.Owned)
+	for _, id := range []struct {
+		name  string
+		value *string
+	}{{"MemberId", &r.Member}, {"GroupId", &group}, {"InstanceId", r.Instance}, {"RackId", r.Rack}} {
+		switch {
+		case id.value == nil:
+		case strings.TrimSpace(*id.value) == "":
+			return fault.New(fault.InvalidRequest, "%s can't be empty.", id.name)
+		case !validName(*id.value):
+			return fault.New(fault.InvalidRequest, "%s can have at most %d bytes of UTF-8.", id.name, maxName)
+		}
+	}
+	if problem := r.problem(); problem != "" {
+		return fault.New(fault.InvalidRequest, "%s", problem)
+	}
+	if r.Assignor != nil && assignors[*r.Assignor] == nil {
+		return fault.New(fault.UnknownAssignor, "ServerAssignor %s is not supported. Supported assignors: uniform, range.", *r.Assignor)
+	}
+	return nil
+}
+
+// problem says why the fields of a request do not suit its epoch, or are too long. It returns "" for a valid request.
+func (r *ConsumerRequest) problem() string {
+	switch joins := r.Epoch == JoinEpoch; {
+	case joins && r.Rebalance == nil:
+		return "RebalanceTimeoutMs must be provided in first request."
+	case joins && (r.Owned == nil || len(r.Owned) > 0):
+		return "TopicPartitions must be empty when (re-)joining."
+	case joins && r.Topics == nil && r.Pattern == nil:
+		return "Either SubscribedTopicNames or SubscribedTopicRegex must be non-null when (re-)joining."
+	case r.Epoch == StaticLeaveEpoch && r.Instance == nil:
+		return "InstanceId can't be null."
+	case r.Epoch < StaticLeaveEpoch:
+		return "MemberEpoch is invalid."
+	case namesBytes(r.Topics) > maxTopicNames:
+		return "SubscribedTopicNames can have at most 1 MiB: subscribe to a pattern."
+	}
+	return ""
+}
+
+func namesBytes(names []string) (n int) {
+	for _, name := range names {
+		n += 2 + len(name)
+	}
+	return n
+}
+
+// full reports whether a request has all fields. Clients send such a request after an error, and expect their assignment.
+func (r *ConsumerRequest) full() bool {
+	return r.Rebalance != nil && (r.Topics != nil || r.Pattern != nil) && r.Owned != nil
+}

@@ -1,0 +1,62 @@
+package limit
+
+import (
+	"regexp"
+	"regexp/syntax"
+
+	"github.com/zue-log/zue/server/internal/fault"
+)
+
+// MaxPattern bounds the bytes of a regular expression, also after its counted repetitions are written out.
+const MaxPattern = 2048
+
+// Pattern is a client's regular expression, with a bound on the work of all its matches. Its methods must not be called concurrently.
+type Pattern struct {
+	compiled *regexp.Regexp
+	cost     int64 // the most steps for a byte of a name
+	steps    int64 // that are left
+}
+
+// NewPattern compiles an expression in the syntax of RE2, which may take a number of steps. 250 million steps take at most about 1 s.
+// The error is a fault of kind InvalidPattern.
+func NewPattern(expression string, steps int64) (*Pattern, error) {
+	tooLong := fault.New(fault.InvalidPattern, "a pattern can have %d bytes, also after its counted repetitions are written out", MaxPattern)
+	if len(expression) > MaxPattern {
+		return nil, tooLong
+	}
+	parsed, err := syntax.Parse(expression, syntax.Perl)
+	if err != nil {
+		return nil, fault.New(fault.InvalidPattern, "%w", err)
+	}
+	cost := expandedSize(parsed)
+	if cost > MaxPattern {
+		return nil, tooLong
+	}
+	compiled, err := regexp.Compile("^(?:" + expression + ")$")
+	if err != nil {
+		return nil, fault.New(fault.InvalidPattern, "%w", err)
+	}
+	return &Pattern{compiled, int64(cost), steps}, nil
+}
+
+func expandedSize(r *syntax.Regexp) int {
+	size := max(len(r.Rune)/2, 1)
+	for _, sub := range r.Sub {
+		size += expandedSize(sub)
+	}
+	return size * max(r.Min, r.Max, 1)
+}
+
+// Matches reports whether the whole name matches. When the steps are used up, no name matches, and Err is set.
+func (p *Pattern) Matches(name string) bool {
+	p.steps -= p.cost * int64(len(name))
+	return p.steps >= 0 && p.compiled.MatchString(name)
+}
+
+// Err returns a fault of kind InvalidPattern if the steps are used up.
+func (p *Pattern) Err() error {
+	if p.steps < 0 {
+		return fault.New(fault.InvalidPattern, "the pattern takes too long for this many names: make it shorter")
+	}
+	return nil
+}
