@@ -161,7 +161,8 @@ func (l *labels) id(of reflect.Value, id [16]byte) string {
 }
 
 func (l *labels) number(of reflect.Value, name string, n int64) string {
-	committed := strings.HasPrefix(of.Type().Name(), "OffsetFetch") // the epoch is the script's
+	// The epoch is the script's, or that of a group.
+	ownEpoch := strings.HasPrefix(of.Type().Name(), "OffsetFetch") || strings.HasPrefix(of.Type().Name(), "ConsumerGroup")
 	switch {
 	case strings.HasSuffix(name, "ErrorCode") && n != 0 && kerr.TypedErrorForCode(int16(n)).Code == int16(n):
 		return kerr.TypedErrorForCode(int16(n)).Message
@@ -169,7 +170,7 @@ func (l *labels) number(of reflect.Value, name string, n int64) string {
 		return "port"
 	case name == "ProducerID" && n >= 0, name == "SessionID" && n != 0:
 		return l.label(name, fmt.Sprint(name, n))
-	case (strings.HasSuffix(name, "LeaderEpoch") || name == "Epoch") && n >= int64(l.epoch) && !committed:
+	case (strings.HasSuffix(name, "LeaderEpoch") || name == "Epoch") && n >= int64(l.epoch) && !ownEpoch:
 		n -= int64(l.epoch)
 	case strings.Contains(name, "Time") && time.Since(time.UnixMilli(n)).Abs() < time.Hour:
 		return "now"

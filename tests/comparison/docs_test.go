@@ -61,7 +61,7 @@ func TestCoverage(t *testing.T) {
 		recorded[key] = slices.AppendSeq(recorded[key], maps.Keys(r))
 	}
 	for key, offered := range newTarget(t, plain, plain.zue(t)).versions {
-		for v := max(offered[0], firstWithBatches[key]); v <= offered[1] && key != kmsg.ConsumerGroupHeartbeat; v++ { // which Zue only refuses
+		for v := max(offered[0], firstWithBatches[key]); v <= offered[1]; v++ {
 			assert.Contains(t, recorded[key], v, "%s has no script", key.Name())
 		}
 	}

@@ -51,8 +51,11 @@ type setup struct {
 	kafkas []*target // the new and the old one, once they run
 }
 
-// sharedSettings give Kafka the timers of Zue's groups, and keep it from deleting records with old timestamps.
-var sharedSettings = []string{"group.initial.rebalance.delay.ms=300", "group.min.session.timeout.ms=100", "log.initial.task.delay.ms=86400000"}
+// sharedSettings give Kafka the timers and the policies of Zue's groups, and keep it from deleting records with old timestamps.
+var sharedSettings = []string{
+	"group.initial.rebalance.delay.ms=300", "group.min.session.timeout.ms=100", "log.initial.task.delay.ms=86400000",
+	"group.consumer.assignment.interval.ms=0", "group.consumer.assignor.offload.enable=false", "group.consumer.migration.policy=disabled",
+}
 
 // plain has the default settings, and no users.
 var plain = &setup{zue: func(t *testing.T) string { return startZue(t, server.MemberOptions{}) }}

@@ -456,15 +456,6 @@ func TestDescribeGroups(t *testing.T) {
 	})
 }
 
-func TestConsumerGroupDescribe(t *testing.T) {
-	compare(t, plain, kmsg.ConsumerGroupDescribe, func(s *script) {
-		classic := stabilize(s.newMember("classic", "a")).request.Group
-		groups := []string{"", classic, s.name("unknown"), s.name("unknown")}
-		s.ask("several", &kmsg.ConsumerGroupDescribeRequest{Groups: groups, IncludeAuthorizedOperations: true})
-		s.ask("none", &kmsg.ConsumerGroupDescribeRequest{})
-	})
-}
-
 // listGroups makes a case of the script's own groups in a list.
 func (s *script) listGroups(name string, r *kmsg.ListGroupsRequest) {
 	a := s.send(r).(*kmsg.ListGroupsResponse)

@@ -152,7 +152,13 @@ var rightsRequests = map[kmsg.Key]func(resources) kmsg.Request{
 	kmsg.DescribeProducers: func(r resources) kmsg.Request {
 		return &kmsg.DescribeProducersRequest{Topics: []kmsg.DescribeProducersRequestTopic{{Topic: r.name, Partitions: []int32{0}}}}
 	},
-	kmsg.ListConfigResources: func(resources) kmsg.Request { return &kmsg.ListConfigResourcesRequest{ResourceTypes: []int8{4}} },
+	kmsg.ConsumerGroupHeartbeat: func(r resources) kmsg.Request {
+		return &kmsg.ConsumerGroupHeartbeatRequest{ // it has the rights if it learns that the assignor is unknown
+			Group: r.group, MemberID: "stranger", MemberEpoch: 1, SubscribedTopicNames: []string{r.name}, ServerAssignor: new("x"),
+		}
+	},
+	kmsg.ConsumerGroupDescribe: func(r resources) kmsg.Request { return &kmsg.ConsumerGroupDescribeRequest{Groups: []string{r.group}} },
+	kmsg.ListConfigResources:   func(resources) kmsg.Request { return &kmsg.ListConfigResourcesRequest{ResourceTypes: []int8{4}} },
 	kmsg.DescribeTopicPartitions: func(r resources) kmsg.Request {
 		return &kmsg.DescribeTopicPartitionsRequest{ResponsePartitionLimit: 10, Topics: []kmsg.DescribeTopicPartitionsRequestTopic{{Topic: r.name}}}
 	},
