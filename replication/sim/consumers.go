@@ -11,15 +11,16 @@ import (
 
 const (
 	groups = 8
-	// GroupSeeds divides the seeds of the runs with consumer groups. Other runs also test logs that are mostly idle.
+	// GroupSeeds divides the seeds of the runs with classic groups. Some other runs also test logs that are mostly idle.
 	GroupSeeds = 4
 )
 
-// Groups is a machine of consumer groups, each of which has one member and one offset. Package server/groupsim plugs in the
-// server's machine, which this module cannot import.
+// Groups is a machine of consumer groups. Each classic group has one member and one offset. Package server/groupsim plugs
+// in the server's machine, which this module cannot import.
 type Groups interface {
 	statelog.Machine
 	Transactions
+	Assignments
 	// Join replaces the member of a group with a new one.
 	Join(now time.Time, group int, answer func(Member, error)) statelog.Change
 	// Sync completes a join.
@@ -38,10 +39,13 @@ type Member struct {
 }
 
 func (w *world) startConsumers() {
-	if w.opts.NewGroups == nil || w.opts.Seed%GroupSeeds != 0 {
+	if w.opts.NewGroups == nil || w.opts.Seed%GroupSeeds != 0 && !HasMembers(w.opts.Seed) {
 		return
 	}
 	w.every(2*w.plan.pauses, w.freezeLeader)
+	if HasMembers(w.opts.Seed) {
+		return
+	}
 	w.every(200*time.Millisecond, func() { w.atEachLeader((*client).fetchOffsets) })
 	w.every(400*time.Millisecond, func() { w.atEachLeader((*client).consume) })
 }

@@ -38,6 +38,8 @@ type Stats struct {
 	// Commits and Fetches count answered requests of consumer groups. Reloads counts the loads of their topic,
 	// and CleanedReloads counts the reloads after a compaction.
 	Commits, Fetches, Reloads, CleanedReloads int
+	// With the consumer protocol: partitions that have changed their owner, members that were fenced, and heartbeats of a stable group.
+	Moves, Fenced, StableHeartbeats int
 
 	TxnCommits, TxnAborts, TxnTimeouts int // transactions, by their ends
 	TxnOffsets                         int // commits with an offset

@@ -126,7 +126,7 @@ func (n stateNode) Append(term, end uint64, change statelog.Change, done func(er
 	c := &client{world: n.world, id: -int(n.id) - 1}
 	op := c.recordCall(p, history.Append, names)
 	a := core.NewAppend(batches, bodies...)
-	a.Independent = n.transacts()
+	a.Independent = n.transacts() || HasMembers(n.opts.Seed)
 	a.Tag = func(a *core.Append) {
 		err := cmp.Or(a.Err, a.Batches[len(a.Batches)-1].Err)
 		if err == nil {

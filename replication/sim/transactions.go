@@ -91,6 +91,9 @@ func (w *world) addTransactional(p Producer, records []*record) {
 // addControl records a committed control batch, which begins with record r.
 func (w *world) addControl(r *record, markers []catalog.Marker) {
 	d := w.decisions[r.name]
+	if d == nil && len(markers) == 0 {
+		return // it has members of a group
+	}
 	w.note("entry %d: %+v: markers %v", r.index, *d, markers)
 	if d.Op == OpTimeout {
 		for _, m := range markers {

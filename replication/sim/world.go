@@ -153,6 +153,7 @@ func (w *world) startClients() {
 		w.clients = append(w.clients, c)
 		w.after(w.between(0, time.Second), c.nextRequest)
 	}
+	w.startMembers()
 }
 
 // maxEvents is far more than a run needs.

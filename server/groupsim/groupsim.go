@@ -17,13 +17,21 @@ import (
 // instance is the id of the static member that each group has.
 const instance = "i"
 
-type machine struct{ *txn.Machine }
+type machine struct {
+	*txn.Machine
+	topics topics
+}
 
 // New returns an empty machine, for [sim.Options.NewGroups].
 func New(c sim.MachineConfig) sim.Groups {
 	memory := limit.NewQuota(1<<30, new(limit.Counter))
 	g := groups.New(groups.Config{Members: memory, Offsets: memory})
-	return machine{txn.New(g, txn.Config{Memory: memory, Retention: time.Hour, Elected: c.Elected, Founding: c.Catalog.Founding, MayBegin: c.Catalog.MayBegin})}
+	config := txn.Config{Memory: memory, Retention: time.Hour, Elected: c.Elected, Founding: c.Catalog.Founding, MayBegin: c.Catalog.MayBegin}
+	m := machine{txn.New(g, config), topics{c.Catalog}}
+	for number, timeout := range sim.Timeouts {
+		m.setSession(number, timeout)
+	}
+	return m
 }
 
 func sender(m sim.Member) groups.Sender {

@@ -30,17 +30,19 @@ func (c *Coordinator) ConsumerHeartbeat(caller *broker.Caller, group string, r *
 	}
 	r.Owner, r.User, r.TopicsVersion = caller.Meter.Owner(), caller.User().Name, c.broker.Node.Catalog().TopicsVersion()
 	leaves := r.Epoch < groups.JoinEpoch
-	outdated := func() bool { return !leaves && r.Owned != nil && caller.Meter.Gone() }
+	outdated := func() bool { return !leaves && r.Owned != nil && caller.Meter.Gone() } // it counts only under the machine's lock
 	listen := func(m *txn.Machine, now time.Time) (step groups.Step) {
-		a, step = m.Listen(now, group, r)
+		if !outdated() {
+			a, step = m.Listen(now, group, r)
+		}
 		return step
-	}
-	if outdated() {
-		return a, errGone
 	}
 	step := peek(c, listen)
 	if step == groups.StepRegister {
 		err := c.write(caller, wire.RightRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+			if outdated() {
+				return statelog.Change{}, errGone
+			}
 			return m.Register(now, group, r)
 		})
 		if err != nil || leaves {
@@ -51,15 +53,15 @@ func (c *Coordinator) ConsumerHeartbeat(caller *broker.Caller, group string, r *
 		if err := c.assign(caller, group, r); err != nil {
 			return a, err
 		}
-		if outdated() {
-			return a, errGone
-		}
 		step = peek(c, listen)
 	}
 	if step == groups.StepNone {
 		return a, nil
 	}
 	err = c.write(caller, wire.RightRead, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
+		if outdated() {
+			return change, errGone
+		}
 		change, a, err = m.Reconcile(now, group, r)
 		return change, err
 	})

@@ -25,14 +25,15 @@ type consumer struct {
 	ownership
 	target []assignor.Partition // sorted; its elements never change
 
-	group     *group
-	paid      payment
-	expires   time.Time // end of its session
-	revokeBy  time.Time // when it must have given up the partitions in revoking
-	takeBy    time.Time // until then, it keeps the partitions that it has not reported
-	claimable int32     // the highest epoch that the last machine may have given it; 0 after its first heartbeat to this machine
-	reported  bool      // it has reported the partitions in assigned since they last changed
-	unpaid    bool      // its owner lacks the memory for its share of the partitions
+	group       *group
+	paid        payment
+	expires     time.Time // end of its session
+	revokeBy    time.Time // when it must have given up the partitions in revoking
+	takeBy      time.Time // until then, it keeps the partitions that it has not reported
+	claimable   int32     // the highest epoch that the last machine may have given it; 0 after its first heartbeat to this machine
+	hasReported bool      // it has sent a report to this machine
+	reported    bool      // it has reported the partitions in assigned since they last changed
+	unpaid      bool      // its owner lacks the memory for its share of the partitions
 }
 
 // consumerProfile is what a member says about itself. An empty string is a value that it has not set.
@@ -53,7 +54,7 @@ type ownership struct {
 type holding struct {
 	assignor.Partition
 	since int32
-	// offered says that the member's reports lack the partition. Its client may still be about to take it, so no report proves
+	// offered says that the member has not reported the partition yet. Its client may be about to take it, so no report proves
 	// that it has given the partition up. The records do not have this field.
 	offered bool
 }
@@ -117,13 +118,13 @@ func (c *consumer) hear(r *ConsumerRequest) {
 		return
 	}
 	c.reported = samePartitions(c.assigned, r.Owned)
+	first := !c.hasReported || r.Epoch == JoinEpoch // earlier reports are unknown, or from before a restart
+	if first {
+		c.hasReported, c.takeBy = true, c.group.machine.now.Add(c.rebalance)
+	}
 	for i := range c.assigned {
 		h := &c.assigned[i]
-		lacks := !c.reported && !contains(r.Owned, h.Partition)
-		if lacks && !h.offered {
-			c.takeBy = c.group.machine.now.Add(c.rebalance)
-		}
-		h.offered = lacks
+		h.offered = (h.offered || first) && !contains(r.Owned, h.Partition)
 	}
 }
 
@@ -184,7 +185,7 @@ func (c *consumer) update(r *ConsumerRequest) error {
 		return errNoMemory
 	}
 	if c.subscription != subscription {
-		c.target, c.takeBy = partitionsOf(c.assigned), time.Time{} // it will take no further partitions of its former topics
+		c.target = partitionsOf(c.assigned) // it must get no further partitions of its former topics
 	}
 	if c.subscription != subscription || c.assignor != profile.assignor {
 		g.raiseEpoch()
@@ -199,7 +200,6 @@ func (c *consumer) update(r *ConsumerRequest) error {
 func (c *consumer) rejoin(r *ConsumerRequest) error {
 	all, old := c.group.consumers, c.id
 	c.id = r.Member
-	c.hear(r)
 	if err := c.update(r); err != nil {
 		c.id = old
 		return err
@@ -213,6 +213,7 @@ func (c *consumer) rejoin(r *ConsumerRequest) error {
 		c.epoch = JoinEpoch
 		c.savePartitions()
 	}
+	c.hear(r)
 	return nil
 }
 
@@ -233,16 +234,16 @@ func stillReads(owned []assignor.Partition, held []holding) bool {
 func (c *consumer) waits() bool { return len(c.revoking) > 0 || !samePartitions(c.assigned, c.target) }
 
 // canStep reports whether step would change the member.
-func (c *consumer) canStep(owned []assignor.Partition) bool {
+func (c *consumer) canStep(r *ConsumerRequest) bool {
 	switch {
 	case len(c.revoking) > 0:
-		return !stillReads(owned, c.revoking)
+		return !stillReads(r.Owned, c.revoking)
 	case c.epoch != c.group.consumers.assignedEpoch:
 		return true
 	case !c.waits():
 		return false
 	}
-	_, surplus := c.split()
+	_, surplus := c.split(r)
 	return len(surplus) > 0 || slices.ContainsFunc(c.target, c.group.consumers.free)
 }
 
@@ -252,9 +253,10 @@ func (all *consumers) free(p assignor.Partition) bool {
 }
 
 // split returns the assigned partitions that the member keeps for now, and those that it must give up.
-func (c *consumer) split() (kept, surplus []holding) {
+func (c *consumer) split(r *ConsumerRequest) (kept, surplus []holding) {
+	mayTake := r.Epoch != JoinEpoch && c.group.machine.now.Before(c.takeBy)
 	for _, h := range c.assigned {
-		if contains(c.target, h.Partition) || h.offered && c.group.machine.now.Before(c.takeBy) {
+		if contains(c.target, h.Partition) || h.offered && mayTake {
 			kept = append(kept, h)
 		} else {
 			surplus = append(surplus, h)
@@ -266,12 +268,12 @@ func (c *consumer) split() (kept, surplus []holding) {
 // step moves the member towards its target, as Kafka's CurrentAssignmentBuilder does. It gets new partitions and a new epoch only
 // when it has given up all others.
 func (c *consumer) step(r *ConsumerRequest) {
-	if !c.canStep(r.Owned) {
+	if !c.canStep(r) {
 		return
 	}
 	g, all, before := c.group, c.group.consumers, c.ownership
 	all.release(c.revoking)
-	c.assigned, c.revoking = c.split()
+	c.assigned, c.revoking = c.split(r)
 	changed := len(c.revoking) > 0
 	if stillReads(r.Owned, c.revoking) {
 		c.revokeBy = g.after(c.rebalance)

@@ -86,7 +86,7 @@ func (m *Machine) Listen(now time.Time, name string, r *ConsumerRequest) (Consum
 		return ConsumerResponse{}, StepRegister
 	case c.needsAssignment(r):
 		return ConsumerResponse{}, StepAssign
-	case !c.reported || r.Epoch != c.epoch || c.canStep(r.Owned):
+	case !c.reported || r.Epoch != c.epoch || c.canStep(r):
 		return ConsumerResponse{}, StepReconcile
 	}
 	return c.answer(r), StepNone
@@ -306,16 +306,18 @@ type ConsumerMember struct {
 	Epoch   int32
 	Topics  []string
 	Pattern string
-	// Assigned has the partitions that the member may read now, and Target those that it should get. Both are sorted.
+	// Assigned has the partitions that the member holds, and Target those that it should get. Both are sorted.
 	Assigned, Target []assignor.Partition
 }
 
 func (all *consumers) describe() (members []Member) {
 	for _, id := range slices.Sorted(maps.Keys(all.members)) {
 		c := all.members[id]
+		held := partitionsOf(slices.Concat(c.assigned, c.revoking))
+		slices.SortFunc(held, assignor.Compare)
 		members = append(members, Member{
 			ID: id, ClientID: c.clientID, ClientHost: c.clientHost, Instance: nonEmpty(c.instance),
-			Consumer: &ConsumerMember{nonEmpty(c.rack), c.epoch, c.subscription.names, c.subscription.pattern, partitionsOf(c.assigned), c.target},
+			Consumer: &ConsumerMember{nonEmpty(c.rack), c.epoch, c.subscription.names, c.subscription.pattern, held, c.target},
 		})
 	}
 	return members

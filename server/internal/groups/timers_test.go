@@ -175,7 +175,7 @@ func TestExpectedMember(t *testing.T) {
 // An empty group keeps its type and generation: while it has offsets, and otherwise for 10 minutes.
 func TestEmptyGroup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, empty := newCoordinator(t), []Description{{Name: "g", State: Empty, Type: "consumer"}}
+		c, empty := newCoordinator(t), []Description{{Name: "g", State: Empty, Type: "consumer", Epoch: 2, AssignedEpoch: 2}}
 		visit := func(c *coordinator) int32 {
 			j := c.form(subscriber(""))[0]
 			require.NoError(t, c.Leave(j.Member, ""))
@@ -195,6 +195,7 @@ func TestEmptyGroup(t *testing.T) {
 		require.Equal(t, empty, c.List())
 		require.EqualValues(t, 3, visit(c))
 		c.Delete(true, partition(1))
+		empty[0].Epoch, empty[0].AssignedEpoch = 4, 4
 		require.Equal(t, empty, c.List())
 		require.Empty(t, c.saved())
 		c.Delete(false)
