@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/internal/units"
 )
 
@@ -29,11 +30,14 @@ committed yet.`,
 	list := a.admin(&cobra.Command{
 		Use: "list", Aliases: []string{"ls"}, Short: "List all groups with their lag", Example: "  zue-client group list", Args: wantArgs(),
 	}, a.listGroups)
-	describe := a.admin(&cobra.Command{
-		Use: "describe <group>", Short: "Show the offsets, the lag and the members of a group", Example: "  zue-client group describe billing",
+	describe := &cobra.Command{
+		Use: "describe <group>", Short: "Show the offsets, the lag, the members and the settings of a group", Example: "  zue-client group describe billing",
 		Args: wantArgs("group"), ValidArgsFunction: positions(a.groupNames()),
-	}, a.describeGroup)
-	cmd.AddCommand(list, describe, a.resetGroupCommand(), a.deleteGroupCommand())
+		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
+			return a.withKafka(cmd.Context(), s, func(ctx context.Context, c *kgo.Client) error { return a.describeGroup(ctx, c, args[0]) })
+		}),
+	}
+	cmd.AddCommand(list, describe, a.alterGroupCommand(), a.resetGroupCommand(), a.deleteGroupCommand())
 	return cmd
 }
 
@@ -67,7 +71,7 @@ func (a *app) dialKafka(ctx context.Context, s server, more ...kgo.Opt) (*kgo.Cl
 	return c, nil
 }
 
-// stableLag returns the lag of these groups, or of all. Like the server's metrics, it counts only up to the stable ends.
+// stableLag returns the lag of groups of both types. Like the server's metrics, it counts only up to the stable ends.
 func stableLag(ctx context.Context, c *kadm.Client, groups ...string) (kadm.DescribedGroupLags, error) {
 	all, err := c.Lag(ctx, groups...)
 	var topics kadm.TopicsSet
@@ -92,22 +96,44 @@ func stableLag(ctx context.Context, c *kadm.Client, groups ...string) (kadm.Desc
 	return all, err
 }
 
+// hasMembers reports whether a group of either type has members. The error is kerr.GroupIDNotFound if it does not exist.
+func hasMembers(ctx context.Context, c *kadm.Client, group string) (bool, error) {
+	classic, err := c.DescribeGroups(ctx, group)
+	err = cmp.Or(err, classic[group].Err)
+	if !errors.Is(err, kerr.GroupIDNotFound) || group == "" { // the next request refuses the empty name
+		return len(classic[group].Members) > 0, err
+	}
+	consumer, err := c.DescribeConsumerGroups(ctx, group)
+	if errors.Is(err, kerr.TopicAuthorizationFailed) { // a member reads a topic that the user may not describe
+		return true, nil
+	}
+	return len(consumer[group].Members) > 0, cmp.Or(err, consumer[group].Err)
+}
+
 // groupSummary is a group in the output of list.
 type groupSummary struct {
 	Group   string `json:"group"`
+	Type    string `json:"type"`
 	State   string `json:"state"`
 	Members int    `json:"members"`
 	Lag     int64  `json:"lag"`
 }
 
 func (a *app) listGroups(ctx context.Context, c *kadm.Client, _ []string) error {
-	all, err := stableLag(ctx, c)
+	listed, err := c.ListGroupsByType(ctx, []string{"classic", "consumer"})
+	if failed, ok := errors.AsType[*kadm.ShardErrors](err); ok && !failed.AllFailed { // a node may be down
+		err = nil
+	}
+	var all kadm.DescribedGroupLags
+	if err == nil && len(listed) > 0 {
+		all, err = stableLag(ctx, c, listed.Groups()...)
+	}
 	if err != nil {
 		return fmt.Errorf("list groups: %w", err)
 	}
 	var t table
 	var items []any
-	t.add("group\tstate\tmembers\tlag")
+	t.add("group\ttype\tstate\tmembers\tlag")
 	for _, g := range all.Sorted() {
 		switch err := g.Error(); {
 		case errors.Is(err, kerr.GroupIDNotFound): // it has ended since it was listed
@@ -115,9 +141,9 @@ func (a *app) listGroups(ctx context.Context, c *kadm.Client, _ []string) error 
 		case err != nil:
 			return explainGroup(g.Group, err)
 		}
-		s := groupSummary{g.Group, g.State, len(g.Members), g.Lag.Total()}
+		s := groupSummary{g.Group, listed[g.Group].GroupType, g.State, len(g.Members), g.Lag.Total()}
 		items = append(items, s)
-		t.add("%s\t%s\t%d\t%d", printable(s.Group), s.State, s.Members, s.Lag)
+		t.add("%s\t%s\t%s\t%d\t%d", printable(s.Group), s.Type, s.State, s.Members, s.Lag)
 	}
 	return a.printList(t.String(), items)
 }
@@ -133,12 +159,25 @@ type groupPartition struct {
 	Host      string `json:"host,omitempty"`
 }
 
-func (a *app) describeGroup(ctx context.Context, c *kadm.Client, args []string) error {
-	all, err := stableLag(ctx, c, args[0])
-	g := all[args[0]]
-	if err := cmp.Or(err, g.Error()); err != nil {
-		return explainGroup(args[0], err)
+func (a *app) describeGroup(ctx context.Context, c *kgo.Client, group string) error {
+	all, err := stableLag(ctx, kadm.NewClient(c), group)
+	g := all[group]
+	if err = cmp.Or(err, g.Error()); err != nil && !errors.Is(err, kerr.GroupIDNotFound) {
+		return explainGroup(group, err)
 	}
+	settings, failed := groupSettings(ctx, c, group)
+	switch {
+	case err != nil && len(settings) > 0:
+		return fmt.Errorf("%w, but its name has settings: %s", explainGroup(group, err), formatSettings(settings))
+	case err != nil:
+		return explainGroup(group, err)
+	case failed != nil: // an ACL may allow only the offsets
+		a.warn("the settings are not shown: %v", failed)
+	}
+	return a.printGroup(&g, settings)
+}
+
+func (a *app) printGroup(g *kadm.DescribedGroupLag, settings client.Settings) error {
 	var t table
 	var items []any
 	t.add("%s has %s, and is in the state %s\n\ntopic\tpartition\tcommitted\tend\tlag\tmember", printable(g.Group), units.Count(len(g.Members), "member"), g.State)
@@ -149,6 +188,10 @@ func (a *app) describeGroup(ctx context.Context, c *kadm.Client, args []string) 
 		}
 		items = append(items, p)
 		t.add("%s\t%d\t%s\t%d\t%d\t%s", printable(p.Topic), p.Partition, offsetOrNone(p.Committed), p.End, p.Lag, cmp.Or(printable(p.Client+p.Host), "-"))
+	}
+	if len(settings) > 0 {
+		items = append(items, map[string]any{"settings": settings})
+		t.add("\nsettings: %s", formatSettings(settings))
 	}
 	return a.printList(t.String(), items)
 }
@@ -223,7 +266,8 @@ func explainGroup(name string, err error) error {
 	case errors.Is(err, kerr.GroupAuthorizationFailed):
 		return fmt.Errorf("the user may not use group %q: %s", name, hintRights)
 	case errors.Is(err, kerr.InconsistentGroupProtocol):
-		return fmt.Errorf("the other members of group %q use none of the assignors range, roundrobin and sticky", name)
+		return fmt.Errorf("cannot join group %q: its members use the consumer protocol, or none of the assignors range, roundrobin and sticky: "+
+			"stop them first, or use another group", name)
 	}
 	return fmt.Errorf("group %q: %w", name, err)
 }

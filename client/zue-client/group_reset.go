@@ -131,7 +131,7 @@ func (a *app) resetGroup(ctx context.Context, c *kadm.Client, group string, topi
 	}
 	if o.dryRun {
 		defer a.warn("dry run: nothing was changed")
-		if described, _ := c.DescribeGroups(ctx, group); len(described[group].Members) > 0 { // without an answer, there is no warning
+		if busy, _ := hasMembers(ctx, c, group); busy { // without an answer, there is no warning
 			a.warn("%v", explainGroup(group, kerr.NonEmptyGroup))
 		}
 		return a.printReset(old, offsets)
@@ -180,8 +180,7 @@ func (a *app) printReset(old, offsets kadm.Offsets) error {
 
 // committedOffsets returns the offsets of a group, or kerr.GroupIDNotFound.
 func committedOffsets(ctx context.Context, c *kadm.Client, group string) (kadm.Offsets, error) {
-	described, err := c.DescribeGroups(ctx, group)
-	if err := cmp.Or(err, described[group].Err); err != nil {
+	if _, err := hasMembers(ctx, c, group); err != nil {
 		return nil, err
 	}
 	fetched, err := c.FetchOffsets(ctx, group)

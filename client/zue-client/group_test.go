@@ -30,6 +30,21 @@ func commitOffset(t *testing.T, port, group string, offset int64) {
 	require.NoError(t, kadm.NewClient(c).CommitAllOffsets(t.Context(), group, offsets))
 }
 
+// joinGroup returns a member of a group when it has the topic default. It commits nothing.
+func joinGroup(t *testing.T, port, group string, more ...kgo.Opt) *kgo.Client {
+	assigned, done := context.WithCancel(t.Context())
+	c, err := kgo.NewClient(append(more, kgo.SeedBrokers("127.0.0.1:"+port), kgo.ConsumerGroup(group), kgo.ConsumeTopics("default"),
+		kgo.ClientID("worker"), kgo.DisableAutoCommit(), kgo.OnPartitionsAssigned(func(_ context.Context, _ *kgo.Client, got map[string][]int32) {
+			if len(got) > 0 {
+				done()
+			}
+		}))...)
+	require.NoError(t, err)
+	t.Cleanup(c.Close)
+	<-assigned.Done()
+	return c
+}
+
 // runOn returns a function that runs a line of arguments on a server.
 func runOn(t *testing.T, port string) func(stdin, line string) result {
 	return func(stdin, line string) result {
@@ -40,9 +55,9 @@ func runOn(t *testing.T, port string) func(stdin, line string) result {
 func TestGroupCommands(t *testing.T) {
 	port, _ := startServer(t, "a", "b", "c")
 	run := runOn(t, port)
-	require.Equal(t, ok("group  state  members  lag\n"), run("", "group list"))
+	require.Equal(t, ok("group  type  state  members  lag\n"), run("", "group list"))
 	commitOffset(t, port, "billing", 1)
-	require.Equal(t, ok("group    state  members  lag\nbilling  Empty  0        2\n"), run("", "group ls"))
+	require.Equal(t, ok("group    type     state  members  lag\nbilling  classic  Empty  0        2\n"), run("", "group ls"))
 	require.Equal(t, ok(`billing has 0 members, and is in the state Empty
 
 topic    partition  committed  end  lag  member
@@ -56,6 +71,59 @@ default  0          1          3    2    -
 		require.Equal(t, result{exitFailed, "", "zue-client: group \"billing\" does not exist\n"}, run("", "group "+command+" billing"))
 	}
 	require.Equal(t, exitUsage, run("", "group dance").code)
+}
+
+func TestGroupWithConsumerProtocol(t *testing.T) {
+	port, _ := startServer(t, "a", "b", "c")
+	run := runOn(t, port)
+	commitOffset(t, port, "audit", 3)
+	commitOffset(t, port, "billing", 1)
+	member := joinGroup(t, port, "billing", kgo.ServerSideBalancer())
+	require.Equal(t, ok(`group    type      state   members  lag
+audit    classic   Empty   0        0
+billing  consumer  Stable  1        2
+`), run("", "group list"))
+	require.Contains(t, run("", "group list --json").stdout, `{"group":"billing","type":"consumer","state":"Stable","members":1,"lag":2}`)
+	require.Equal(t, ok(`billing has 1 member, and is in the state Stable
+
+topic    partition  committed  end  lag  member
+default  0          1          3    2    worker/127.0.0.1
+`), run("", "group describe billing"))
+	require.Contains(t, run("", "group describe billing --json").stdout, `"lag":2,"client":"worker","host":"/127.0.0.1"}`)
+	for _, command := range []string{"reset billing --to 0", "delete billing", "delete billing --topic default"} {
+		require.Equal(t, result{exitFailed, "", "zue-client: group \"billing\" has members: stop them first\n"}, run("", "group "+command), command)
+	}
+	require.Contains(t, run("", "group reset billing --to 0 --dry-run").stderr, "has members")
+	require.Contains(t, run("", "group reset audit --to-group billing --json").stdout, `"old":3,"new":1`)
+	require.Contains(t, run("", "consume default -g billing --follow").stderr, "its members use the consumer protocol")
+
+	require.NoError(t, member.LeaveGroupContext(t.Context()))
+	require.Contains(t, run("", "group reset billing --to 2 --json").stdout, `"old":1,"new":2`)
+	require.Contains(t, run("", "group list --json").stdout, `"type":"consumer","state":"Empty","members":0,"lag":1}`)
+	require.Equal(t, ok("c\n"), run("", "consume default -g billing"))
+	require.NoError(t, joinGroup(t, port, "billing", kgo.ServerSideBalancer()).LeaveGroupContext(t.Context()))
+	require.Equal(t, ok("deleted group billing\n"), run("", "group delete billing"))
+}
+
+func TestGroupAlter(t *testing.T) {
+	const session, heartbeat = "consumer.session.timeout.ms", "consumer.heartbeat.interval.ms"
+	port, _ := startServer(t)
+	run := runOn(t, port)
+	got := run("", "group alter a=b "+session+"=10s")
+	require.Equal(t, "changed group a=b: "+session+"=10s\n", got.stdout)
+	require.Contains(t, got.stderr, `group "a=b" does not exist`)
+	require.Contains(t, run("", "group describe a=b").stderr, "does not exist, but its name has settings: "+session+"=10s")
+
+	commitOffset(t, port, "a=b", 0)
+	require.Equal(t, ok(`{"group":"a=b","settings":{"`+heartbeat+`":"1000"}}`+"\n"), run("", "group alter a=b --json "+heartbeat+"=1s"))
+	require.Contains(t, run("", "group describe a=b").stdout, "\n\nsettings: "+heartbeat+"=1s "+session+"=10s\n")
+	require.Equal(t, exitOK, run("", "group alter a=b "+session+"=").code)
+	require.Equal(t, result{exitFailed, "", `zue-client: group "a=b": ` + session + " must be greater than " + heartbeat + "\n"},
+		run("", "group alter a=b "+session+"=1s"))
+	require.Contains(t, run("", "group describe a=b --json").stdout, "}\n"+`{"settings":{"`+heartbeat+`":"1000"}}`+"\n")
+	for _, args := range []string{"", "g", "g other", "g " + session + "=soon"} {
+		require.Equal(t, exitUsage, run("", "group alter "+args).code, args)
+	}
 }
 
 func TestGroupReset(t *testing.T) {

@@ -2,7 +2,9 @@ package main
 
 import (
 	"errors"
+	"maps"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -29,6 +31,15 @@ func splitSettings(args []string) (others []string, settings client.Settings, er
 		}
 	}
 	return others, settings, nil
+}
+
+// formatSettings returns settings as a user writes them, sorted by name.
+func formatSettings(settings client.Settings) string {
+	var all []string
+	for _, name := range slices.Sorted(maps.Keys(settings)) {
+		all = append(all, printable(name)+"="+withUnit(name, settings[name]))
+	}
+	return strings.Join(all, " ")
 }
 
 // withoutUnit returns the value of a setting as the server needs it: in milliseconds or bytes.

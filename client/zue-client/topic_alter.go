@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
-	"slices"
 	"strconv"
 
 	"github.com/spf13/cobra"
@@ -69,11 +67,7 @@ func (a *app) alterTopic(ctx context.Context, s server, name string, settings cl
 		}{name, partitions, settings}
 		text := ""
 		if len(settings) > 0 {
-			text = "changed topic " + name + ":"
-			for _, setting := range slices.Sorted(maps.Keys(settings)) {
-				text += " " + setting + "=" + withUnit(setting, settings[setting])
-			}
-			text += "\n"
+			text = "changed topic " + name + ": " + formatSettings(settings) + "\n"
 		}
 		if partitions == 0 {
 			return a.print(text, result)

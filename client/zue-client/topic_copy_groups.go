@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -69,9 +68,8 @@ func (a *app) checkGroupsEmpty(ctx context.Context, s server, groups []string) e
 	defer c.Close()
 	var errs []error
 	for _, group := range groups {
-		described, err := kadm.NewClient(c).DescribeGroups(a.limit(ctx), group)
-		g := described[group]
-		if err = cmp.Or(err, g.Err); err == nil && len(g.Members) > 0 {
+		busy, err := hasMembers(a.limit(ctx), kadm.NewClient(c), group)
+		if busy {
 			err = kerr.NonEmptyGroup
 		}
 		if err != nil && !errors.Is(err, kerr.GroupIDNotFound) {

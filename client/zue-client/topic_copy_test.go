@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	"strings"
 	"testing"
 	"time"
@@ -102,13 +101,13 @@ func TestCopyTopicWithGroups(t *testing.T) {
 		require.NoError(t, source.CommitAllOffsets(ctx, group, offsets))
 	}
 
-	joined := make(chan struct{})
-	dial(port, kgo.ConsumerGroup("running"), kgo.ConsumeTopics("default"),
-		kgo.OnPartitionsAssigned(func(context.Context, *kgo.Client, map[string][]int32) { close(joined) }))
-	<-joined
+	classic := joinGroup(t, port, "running")
 	args := []string{"topic", "copy", "--nodes", "127.0.0.1:" + port, "orders", "--from", "127.0.0.1:" + sourcePort, "--as", "copy", "--groups"}
-	require.Equal(t, result{exitFailed, "", "zue-client: nothing was copied: group \"running\" has members: stop them first, or add --skip-group \"running\"\n"},
-		runCommand(ctx, nil, args...))
+	refused := result{exitFailed, "", "zue-client: nothing was copied: group \"running\" has members: stop them first, or add --skip-group \"running\"\n"}
+	require.Equal(t, refused, runCommand(ctx, nil, args...))
+	require.NoError(t, classic.LeaveGroupContext(ctx))
+	joinGroup(t, port, "running", kgo.ServerSideBalancer())
+	require.Equal(t, refused, runCommand(ctx, nil, args...))
 	require.Equal(t, ok("created topic copy with 4 records\ncopied the offsets of these groups: aborted, beyond, end, first, middle, trimmed\n"),
 		runCommand(ctx, nil, append(args, "--skip-group", "running")...))
 	delete(want, "running")

@@ -42,8 +42,9 @@ var cheatSheet = map[string]string{
 	"find the last value of a key":             `a lamp\n`,
 	"copy records through JSON":                `{"topic":"default","records":12,.*\n`,
 	"read in a group":                          `1\n2\n3\n`,
-	"list groups":                              `group +state +members +lag\nbilling +Empty +0 +9\n`,
+	"list groups":                              `group +type +state +members +lag\nbilling +classic +Empty +0 +9\n`,
 	"show the lag of a group":                  `billing has 0 members.*\n\ntopic +partition +committed +end +lag +member\n(orders .*\n){3}`,
+	"change the settings of a group":           `changed group billing: consumer.session.timeout.ms=30s\n`,
 	"let a group start again":                  `topic +partition +old +new\n(orders +\d +\d +0\n){3}`,
 	"give a group the offsets of another":      `topic +partition +old +new\n(orders +\d +- +0\n){3}`,
 	"delete a group":                           `deleted group audit\n`,
@@ -58,7 +59,7 @@ func TestCheatSheet(t *testing.T) {
 	_, sheet, _ := strings.Cut(document(t, "docs/command-line.md"), "## Cheat sheet")
 	sheet, _, _ = strings.Cut(sheet, "\n## ")
 	rows := regexp.MustCompile("(?m)^\\| ([^|]+) \\| `([^`]+)` \\|").FindAllStringSubmatch(sheet, -1)
-	require.Len(t, rows, 25)
+	require.Len(t, rows, 26)
 	for _, row := range rows {
 		job, command := row[1], strings.ReplaceAll(row[2], `\|`, "|")
 		require.Contains(t, cheatSheet, job)
