@@ -113,6 +113,31 @@ func largest(lags []Lag) []Lag {
 	return lags[:min(len(lags), maxLags)]
 }
 
+// GroupClass is a type of groups, and a state.
+type GroupClass struct{ Type, State string }
+
+// statesOf has the states that an existing group of each kind can have.
+var statesOf = map[groups.Kind][]groups.State{
+	groups.Classic:  {groups.Empty, groups.Joining, groups.Syncing, groups.Stable},
+	groups.Consumer: {groups.Empty, groups.Assigning, groups.Reconciling, groups.Stable},
+}
+
+// CountGroups returns the number of groups in each class, even if it is 0. Only the leader has groups. It checks no rights.
+func (c *Coordinator) CountGroups() map[GroupClass]int {
+	counts := map[GroupClass]int{}
+	for kind, states := range statesOf {
+		for _, state := range states {
+			counts[GroupClass{kind.String(), string(state)}] = 0
+		}
+	}
+	c.measuring.Lock()
+	defer c.measuring.Unlock()
+	for _, d := range c.list() {
+		counts[GroupClass{d.Kind.String(), string(d.State)}]++
+	}
+	return counts
+}
+
 // The history has the lags of the maxSampled groups with the largest lag, for each sampleInterval of the last hour.
 const (
 	sampleInterval = 10 * time.Second

@@ -38,6 +38,7 @@ func TestMetricsPage(t *testing.T) {
 	const path = "../../../docs/metrics.md"
 	st := state{limits: limit.New(limit.Plan{}), busiest: []broker.Load{{}}, lags: []coordinator.Lag{{Partitions: []coordinator.PartitionLag{{}}}}}
 	st.Limits, st.Refusals = []wire.LimitStatus{{}}, []wire.RefusalStatus{{}}
+	st.groups = map[coordinator.GroupClass]int{{}: 0}
 	st.Cluster = &wire.ClusterStatus{Nodes: []wire.NodeStatus{{Node: 2}}, Replicas: []wire.ReplicaStatus{{Lag: new(uint64)}}}
 	m := NewMetrics("")
 	m.registry.MustRegister(stateCollector(func() *state { return &st }))

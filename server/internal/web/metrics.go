@@ -92,6 +92,7 @@ type state struct {
 	// Memory in bytes.
 	requests, members, offsets int64
 	lags                       []coordinator.Lag
+	groups                     map[coordinator.GroupClass]int
 	sizes                      map[string]uint64 // of the busiest topics
 	busiest                    []broker.Load
 }
@@ -180,6 +181,7 @@ var (
 	groupLag       = prometheus.NewDesc("zue_group_lag_records", "Records of a topic that a consumer group has not committed, as the leader knows it; only for the groups with the largest lag.", []string{"group", "topic"}, nil)
 	partitionLag   = prometheus.NewDesc("zue_group_partition_lag_records", "Like zue_group_lag_records, for the partitions with the largest lag.", []string{"group", "topic", "partition"}, nil)
 	groupMembers   = prometheus.NewDesc("zue_group_members", "Members of a consumer group, as the leader knows it.", []string{"group"}, nil)
+	groupCount     = prometheus.NewDesc("zue_groups", "Consumer groups of a type in a state, on the leader.", []string{"type", "state"}, nil)
 	transactionAge = prometheus.NewDesc("zue_oldest_transaction_age_seconds", "Age of the oldest open transaction on the leader, or 0. After 15 minutes, the label names it.", []string{"transactional_id"}, nil)
 	refusing       = prometheus.NewDesc("zue_refusing_appends", "1 while the next append would fail for a reason that is not the client's, or appends have just failed for it.", []string{"reason"}, nil)
 	failedAppends  = prometheus.NewDesc("zue_failed_appends_total", "Appends that were refused or have failed for a reason that is not the client's.", []string{"reason"}, nil)
@@ -204,6 +206,7 @@ func (s *Server) state(showIDs bool) *state {
 	}
 	st.refused = b.RefusedBatches()
 	st.requests, _ = b.Limits.Requests.Usage()
+	st.groups = s.o.Groups.CountGroups()
 	st.members, st.offsets = s.o.Groups.Memory()
 	return st
 }
@@ -237,6 +240,9 @@ func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 	}
 	age, id := s.oldestTransaction()
 	send(transactionAge, prometheus.GaugeValue, age, id)
+	for class, n := range s.groups {
+		send(groupCount, prometheus.GaugeValue, float64(n), class.Type, class.State)
+	}
 	seen := map[string]bool{}
 	for _, g := range s.lags {
 		send(groupLag, prometheus.GaugeValue, float64(g.Lag), g.Group, g.Topic)
