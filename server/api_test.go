@@ -481,7 +481,7 @@ func TestAPIGroups(t *testing.T) {
 	offsets := kadm.Offsets{}
 	offsets.AddOffset("t", 0, 1, -1)
 	require.NoError(t, kadm.NewClient(kafkaClient(t, c.nodes[0].addr)).CommitAllOffsets(t.Context(), name, offsets))
-	require.JSONEq(t, `{"count":1,"groups":[{"name":"a/b c","state":"Empty","members":0,"lag":2,"topics":["t"]}]}`, a.want(http.StatusOK, "GET /v1/groups?topic=t&search=B", ""))
+	require.JSONEq(t, `{"count":1,"groups":[{"name":"a/b c","type":"classic","state":"Empty","members":0,"lag":2,"topics":["t"]}]}`, a.want(http.StatusOK, "GET /v1/groups?topic=t&search=B", ""))
 	require.JSONEq(t, `{"count":0,"groups":[]}`, a.want(http.StatusOK, "GET /v1/groups?topic=default", ""))
 	for to, want := range map[string][2]int{"start": {0, 0}, "end": {3, 1}, "2": {2, 1}, "1970-01-01T00:00:02Z": {1, 1}} {
 		require.JSONEq(t, fmt.Sprintf(`{"offsets":[{"topic":"t","partition":0,"from":1,"to":%d},{"topic":"t","partition":1,"from":null,"to":%d}]}`, want[0], want[1]),
@@ -490,10 +490,25 @@ func TestAPIGroups(t *testing.T) {
 	a.want(http.StatusOK, "POST "+path+"/reset", `{"to":"start"}`)
 	require.Contains(t, a.want(http.StatusOK, "GET "+path, ""), `"lag":4,"members":[],"offsets":[{"topic":"t","partition":0,"offset":0,"end":3,"lag":3},`)
 
-	member := kafkaClient(t, c.nodes[0].addr, kgo.ConsumerGroup(name), kgo.ConsumeTopics("t"), kgo.ClientID("worker"), kgo.DisableAutoCommit())
-	require.NoError(t, member.PollRecords(t.Context(), 1).Err())
-	require.Regexp(t, `"client_id":"worker","host":"[^"]+","assignment":\[\{"topic":"t","partitions":\[0,1\]\}\]`, a.want(http.StatusOK, "GET "+path, ""))
-	require.Contains(t, a.want(http.StatusConflict, "POST "+path+"/reset", `{"to":"end"}`), "stop them first")
+	for kind, options := range map[string][]kgo.Opt{"classic": nil, "consumer": {kgo.ServerSideBalancer()}} {
+		options = append(options, kgo.ConsumerGroup(name), kgo.ConsumeTopics("t"), kgo.ClientID("worker"), kgo.DisableAutoCommit())
+		member := kafkaClient(t, c.nodes[0].addr, options...)
+		require.NoError(t, member.PollRecords(t.Context(), 1).Err())
+		require.Contains(t, a.want(http.StatusOK, "GET /v1/groups", ""), `"type":"`+kind+`","state":"Stable","members":1,"lag":4`)
+		described := a.want(http.StatusOK, "GET "+path, "")
+		require.Contains(t, described, `"type":"`+kind+`","state":"Stable"`)
+		require.Regexp(t, `"lag":4,.*"client_id":"worker","host":"[^"]+","assignment":\[\{"topic":"t","partitions":\[0,1\]\}\]`, described)
+		require.Contains(t, a.want(http.StatusConflict, "POST "+path+"/reset", `{"to":"end"}`), "stop them first")
+		metrics := newAPI(t, c.leader().addr).want(http.StatusOK, "GET /metrics", "")
+		for _, line := range []string{
+			`zue_groups{state="Stable",type="` + kind + `"} 1`, `zue_groups{state="Empty",type="` + kind + `"} 0`,
+			`zue_group_members{group="a/b c"} 1`, `zue_group_lag_records{group="a/b c",topic="t"} 4`,
+		} {
+			require.Contains(t, metrics, line+"\n")
+		}
+		require.NoError(t, member.LeaveGroupContext(t.Context()))
+		a.want(http.StatusOK, "POST "+path+"/reset", `{"to":"start"}`)
+	}
 }
 
 // The server reads pipelined requests, chunked bodies and HTTP/1.0, and never takes a body for a request.

@@ -52,6 +52,31 @@ func TestGroups(t *testing.T) {
 	b.see("dialog .problem", "member")
 }
 
+func TestGroupWithConsumerProtocol(t *testing.T) {
+	c := startCluster(t)
+	c.produceOrders(0, 29)
+	c.commit("audit", "orders", 10)
+	c.commit("billing", "orders", 1, 2, 3)
+	newKafkaClient(t, c.Addrs(), kgo.ConsumerGroup("billing"), kgo.ConsumeTopics("orders"), kgo.ClientID("worker"), kgo.DisableAutoCommit(),
+		kgo.ServerSideBalancer())
+	b := c.browse("root")
+	b.click("Groups")
+	b.seeColumn("Type", "classic", "consumer")
+	b.seeColumn("State", "Empty", "Stable")
+	b.checkLayout("groups-types")
+	b.click("billing")
+	b.seeColumn("Lag", "9", "8", "7")
+	b.click("Members")
+	b.see("tbody tr", "worker", "127.0.0.1", "orders 0–2")
+	b.see("main", "consumer", "uniform")
+	b.checkLayout("group-consumer")
+	b.click("Reset offsets")
+	b.click("Preview")
+	b.see("#preview", "has members")
+	b.click("Reset")
+	b.see("dialog .problem", "stop them first")
+}
+
 // testReset resets the offsets 1, 2 and 3 of the open group in each way, at last to the start.
 func testReset(b *browser) {
 	b.click("Reset offsets")

@@ -51,7 +51,7 @@ export function groupView(view, name, tab) {
     const points = [...group.history, { time: now, lag: group.lag }];
     patch(actions, button("Reset offsets", () => openReset(view, group)));
     patch(summary,
-      facts({ State: group.state, Protocol: group.protocol || "none", Members: exact(group.members.length), Lag: exact(group.lag) }),
+      facts({ Type: group.type, State: group.state, Assignor: group.protocol || "none", Members: exact(group.members.length), Lag: exact(group.lag) }),
       group.hidden_offsets > 0 && el("p", {}, `The lag leaves out ${count(group.hidden_offsets, "offset")} in topics that you have no right to see.`),
       el("section", { id: "lag" }, chart({ title: "Lag over time", points, now, format: number, lines: [{ field: "lag" }] })));
     list.showAll(tab === "members" ? group.members : group.offsets);

@@ -7,6 +7,7 @@ import { address } from "./view.js";
 
 const columns = [
   { title: "Group", field: "name", cell: (g) => link(address(["groups", g.name]), g.name) },
+  { title: "Type", cell: (g) => g.type },
   { title: "State", cell: (g) => g.state },
   { title: "Topics", cell: (g) => g.topics.map((name, i) => [i > 0 && ", ", topicLink(name)]) },
   numeric("Members", "members"),
