@@ -3,6 +3,7 @@ package sim
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/zue-log/zue/replication/statelog"
@@ -50,6 +51,9 @@ type TopicPartition struct {
 	Topic [16]byte
 	Index int32
 }
+
+// String returns a part of the topic's id, and the index.
+func (p TopicPartition) String() string { return fmt.Sprintf("%x/%d", p.Topic[4:8], p.Index) }
 
 // Heartbeat is a request of a member.
 type Heartbeat struct {

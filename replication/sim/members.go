@@ -44,8 +44,9 @@ type member struct {
 
 	owned    []TopicPartition
 	reported bool               // the leader has owned
+	idle     bool               // its last heartbeat has left nothing to do
 	pending  [][]TopicPartition // assignments that it has yet to apply
-	// live is the time until which the member is surely in its group. It counts from the last heartbeat that has left nothing to do.
+	// live is the time until which the member is surely in its group. It counts from its join, or when it was last idle.
 	live time.Duration
 }
 
@@ -183,8 +184,8 @@ func (m *member) accept(a Assignment, sent time.Duration, current bool) {
 	if changed && m.group.stable && m.group.allLive() {
 		m.violated("the partitions of member %s of the stable group change from %v to %v", m.request.Member, last, a.Partitions)
 	}
-	idle := !changed && len(m.pending) == 0 && m.reported && m.now <= m.live
-	if m.request.Epoch == 0 || idle && current {
+	m.idle = !changed && len(m.pending) == 0 && m.reported && m.now <= m.live
+	if m.request.Epoch == 0 || m.idle && current {
 		m.live = sent + Timeouts[m.request.Group]
 	}
 	m.request.Epoch, m.request.Full = a.Epoch, false
@@ -193,7 +194,7 @@ func (m *member) accept(a Assignment, sent time.Duration, current bool) {
 		m.applyLater()
 	}
 	if g := m.group; m.request.Group == stableGroup && !g.stable && g.allLive() && m.hasAllOwners() {
-		g.stable = !slices.ContainsFunc(g.members, func(o *member) bool { return o.request.Epoch != a.Epoch || len(o.pending) > 0 })
+		g.stable = !slices.ContainsFunc(g.members, func(o *member) bool { return o.request.Epoch != a.Epoch || !o.idle })
 	}
 	if m.group.stable {
 		m.stats.StableHeartbeats++
@@ -259,13 +260,13 @@ func (m *member) hasAllOwners() bool {
 	if g.members == nil {
 		return true
 	}
-	if !g.allLive() || slices.ContainsFunc(g.members, func(o *member) bool { return len(o.owned) == 0 }) {
+	if m.node().core == nil || !g.allLive() || slices.ContainsFunc(g.members, func(o *member) bool { return len(o.owned) == 0 }) {
 		return false
 	}
 	counts := map[[16]byte]int{{}: FixedPartitions}
 	for _, t := range listTopics(m.catalog) {
 		if strings.HasPrefix(t.Name, "topic-") && slices.ContainsFunc(g.members, func(o *member) bool { return o.request.Pattern }) {
-			counts[m.catalog.TopicID(t)] = len(t.Partitions)
+			counts[m.node().core.Catalog().TopicID(t)] = len(t.Partitions) // the model lacks the id of the cluster
 		}
 	}
 	for _, o := range g.members {

@@ -38,10 +38,23 @@ func TestTransactions(t *testing.T) {
 }
 
 func TestSameSeedGivesTheSameTrace(t *testing.T) {
-	const seed = 4 * sim.GroupSeeds // it has consumers and transactions
-	one, err := run(seed, 3)
-	require.NoError(t, err)
-	two, err := run(seed, 3)
-	require.NoError(t, err)
-	require.Equal(t, one, two)
+	for _, seed := range []uint64{4 * sim.GroupSeeds, 1} { // classic groups with transactions, and the consumer protocol
+		one, err := run(seed, 3)
+		require.NoError(t, err)
+		two, err := run(seed, 3)
+		require.NoError(t, err)
+		require.Equal(t, one, two)
+	}
+}
+
+func TestConsumerProtocol(t *testing.T) {
+	var sum sim.Stats
+	for seed := uint64(1); seed <= 100; seed++ {
+		if sim.HasMembers(seed) {
+			r, err := run(seed, 0)
+			require.NoError(t, err)
+			sum.Add(&r.Stats)
+		}
+	}
+	require.NotContains(t, []int{sum.Moves, sum.Fenced, sum.StableHeartbeats, sum.CleanedReloads}, 0)
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/server/internal/assignor"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -31,12 +32,24 @@ var golden = [][3]string{
 	},
 }
 
-func goldenRecord(t testing.TB, i int) batch.Record {
+// goldenControl has key and value of a member's profile, of its partitions, and of a group's settings.
+var goldenControl = [][3]string{
+	{"676d 000167 6d", "01 00000020 000169 000172 000572616e6765 00016b 000168 00016f 000170 000175 00000001 000174"},
+	{"6770 000167 6d", "01 00000004 00000003 02 09000000000000000000000000000000 0004 810102 00 01 09000000000000000000000000000000 0703 00"},
+	{"6773 000167", "01 00016f 00000001 001b636f6e73756d65722e73657373696f6e2e74696d656f75742e6d73 000436303030"},
+}
+
+func goldenRecord(t testing.TB, i int) batch.Record { return decodeHex(t, golden[i]) }
+
+func decodeHex(t testing.TB, texts [3]string) batch.Record {
 	var parts [3][]byte
-	for k, text := range golden[i] {
+	for k, text := range texts {
 		var err error
 		parts[k], err = hex.DecodeString(strings.ReplaceAll(text, " ", ""))
 		require.NoError(t, err)
+	}
+	if texts[2] == "" {
+		return batch.Record{Key: parts[0], Value: parts[1]}
 	}
 	return batch.Record{Key: parts[0], Value: parts[1], Headers: []batch.RecordHeader{{Key: []byte("zue"), Value: parts[2]}}}
 }
@@ -65,11 +78,36 @@ func TestGoldenRecords(t *testing.T) {
 	require.Equal(t, []batch.Record{goldenRecord(t, 2)}, m.takeChange().Records)
 }
 
+func TestGoldenControlRecords(t *testing.T) {
+	m, records := newMachine(), []batch.Record{}
+	for _, texts := range goldenControl {
+		records = append(records, decodeHex(t, texts))
+		require.NoError(t, m.Apply(new(decodeHex(t, texts))))
+	}
+	m.Tick(time.Time{})
+	c, at := m.groups["g"].consumer("m"), func(index, since int32) holding {
+		return holding{Partition: assignor.Partition{Topic: [16]byte{9}, Index: index}, since: since}
+	}
+	require.Equal(t, consumerProfile{"i", "r", "range", "k", "h", "o", 32 * time.Millisecond}, c.consumerProfile)
+	require.Equal(t, newSubscription([]string{"t"}, "p", "u").key, c.subscription.key)
+	require.Equal(t, ownership{4, 3, []holding{at(0, 4), at(129, 2)}, []holding{at(7, 3)}}, c.ownership)
+	require.Equal(t, 6*time.Second, m.duration("g", sessionTimeout))
+	c.saveProfile()
+	c.savePartitions()
+	change, err := m.Configure("g", "o", nil, false)
+	require.NoError(t, err)
+	require.Equal(t, records, change.Control)
+}
+
 // No record makes a machine panic, or keep memory after its members and offsets have gone.
 func FuzzApply(f *testing.F) {
 	for i := range golden {
 		r := goldenRecord(f, i)
 		f.Add(r.Key, r.Value, r.Headers[0].Value)
+	}
+	for _, texts := range goldenControl {
+		r := decodeHex(f, texts)
+		f.Add(r.Key, r.Value, []byte{})
 	}
 	f.Fuzz(func(t *testing.T, key, value, header []byte) {
 		m := newMachine()
@@ -79,6 +117,6 @@ func FuzzApply(f *testing.F) {
 		}
 		require.NoError(t, m.Apply(&batch.Record{Key: key}))
 		require.Empty(t, m.List())
-		require.Zero(t, m.config.Offsets.Taken())
+		require.Zero(t, m.config.Offsets.Taken()+m.config.Members.Taken())
 	})
 }

@@ -101,7 +101,7 @@ func (m *Machine) Configure(group, owner string, changes []SettingChange, replac
 	case len(next.values) == 0 && exists:
 		m.putControl(controlKey(settingsKind, group, ""), nil)
 	case len(next.values) == 0:
-	case old.owner != owner && !m.hasRoom(owner, groupMemory(group)):
+	case (!exists || old.owner != owner) && !m.hasRoom(owner, groupMemory(group)):
 		return c, fault.New(fault.InvalidSetting, "the memory for offsets and settings of groups is used up: delete groups, or raise --max-memory")
 	default:
 		m.putControl(controlKey(settingsKind, group, ""), next.encode())
