@@ -253,7 +253,7 @@ func TestKafkaLargeRequest(t *testing.T) {
 }
 
 // sendKafka writes a request to a connection.
-func sendKafka(t *testing.T, c io.Writer, r kmsg.Request) {
+func sendKafka(t testing.TB, c io.Writer, r kmsg.Request) {
 	t.Helper()
 	body := binary.BigEndian.AppendUint16(nil, uint16(r.Key()))
 	body = append(binary.BigEndian.AppendUint16(body, uint16(r.GetVersion())), 0, 0, 0, 1, 255, 255)

@@ -29,7 +29,7 @@ func versionsOf(r kmsg.Request) kmsg.ApiVersionsResponseApiKey {
 }
 
 // askKafka sends a request in its newest version that has names, and returns the answer. Unlike a client, it never tries again.
-func askKafka[A kmsg.Response](t *testing.T, c net.Conn, r kmsg.Request) A {
+func askKafka[A kmsg.Response](t testing.TB, c net.Conn, r kmsg.Request) A {
 	t.Helper()
 	require.NoError(t, c.SetDeadline(time.Now().Add(patience)))
 	r.SetVersion(cmp.Or(r.GetVersion(), lastByName[kmsg.Key(r.Key())], versionsOf(r).MaxVersion))

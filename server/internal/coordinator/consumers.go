@@ -87,8 +87,8 @@ func checkHeartbeat(caller *broker.Caller, group string, r *groups.ConsumerReque
 // assign computes new targets for a group, if it needs them. The machine is not locked in the meantime, so other groups go on.
 // A client that is too busy for that gets no error: its group keeps the old targets, and a later heartbeat tries again.
 func (c *Coordinator) assign(caller *broker.Caller, group string, r *groups.ConsumerRequest) error {
-	leave, err := caller.Meter.EnterScan()
-	if err != nil {
+	leave, entered := caller.Meter.TryEnterScan() // a wait could outlast the member's session
+	if !entered {
 		return nil
 	}
 	defer leave()

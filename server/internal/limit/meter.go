@@ -169,6 +169,14 @@ func (m *Meter) Watch(parent context.Context) (context.Context, context.CancelFu
 // like a wait for memory, and if the client has gone.
 func (m *Meter) EnterScan() (leave func(), err error) { return m.enter(m.limits.Scans) }
 
+// TryEnterScan is like EnterScan, but does not wait.
+func (m *Meter) TryEnterScan() (leave func(), entered bool) {
+	ended, cancel := context.WithCancel(context.Background())
+	cancel()
+	leave, err := m.limits.Scans.Enter(ended, m.Account.owner)
+	return leave, err == nil
+}
+
 // EnterChange is like EnterScan, for a change of topics or users.
 func (m *Meter) EnterChange() (leave func(), err error) { return m.enter(m.limits.Changes) }
 
