@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -8,6 +9,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/txn"
 )
@@ -60,11 +62,9 @@ func (c *Coordinator) configure(caller *broker.Caller, s SettingsChange) (struct
 	}
 	var described []string
 	for _, setting := range s.Settings {
-		if setting.Value != nil { // so it is valid, and short
-			described = append(described, setting.Name+"="+strings.TrimSpace(*setting.Value))
-		}
+		described = append(described, setting.Name+"="+*cmp.Or(setting.Value, new("default")))
 	}
-	c.broker.LogChange(caller.Origin(), nil, "group altered", "group", s.Group, "set", strings.Join(described, " "), "reset", len(s.Settings)-len(described))
+	c.broker.LogChange(caller.Origin(), nil, "group altered", "group", s.Group, "settings", fault.Shorten(strings.Join(described, " ")), "replace", s.Replace)
 	return struct{}{}, nil
 }
 

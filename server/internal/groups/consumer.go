@@ -41,6 +41,8 @@ type consumerProfile struct {
 	instance, rack, assignor    string
 	clientID, clientHost, owner string
 	rebalance                   time.Duration
+	// The group's settings at the member's last heartbeat. A shorter session must not apply before it has the shorter interval.
+	session, interval time.Duration
 }
 
 // ownership has the epochs of a member, and the partitions that it holds.
@@ -129,7 +131,7 @@ func (c *consumer) hear(r *ConsumerRequest) {
 }
 
 func (c *consumer) restartSession() {
-	c.expires = c.group.after(c.group.machine.duration(c.group.name, sessionTimeout))
+	c.expires = c.group.after(c.session)
 }
 
 // updatedProfile returns the member's profile after a request. A member that joins starts afresh.
@@ -137,9 +139,11 @@ func (c *consumer) updatedProfile(r *ConsumerRequest) (p consumerProfile) {
 	if r.Epoch != JoinEpoch {
 		p = c.consumerProfile
 	}
+	settings := c.group.machine.settings[c.group.name]
 	return consumerProfile{
 		instance: valueOr(r.Instance, p.instance), rack: valueOr(r.Rack, p.rack), assignor: valueOr(r.Assignor, p.assignor),
 		clientID: r.ClientID, clientHost: r.ClientHost, owner: r.Owner, rebalance: valueOr(r.Rebalance, p.rebalance),
+		session: settings.value(sessionTimeout), interval: settings.value(heartbeatInterval),
 	}
 }
 
@@ -308,7 +312,7 @@ func (c *consumer) gain() bool {
 // answer returns the answer to a request of the member.
 func (c *consumer) answer(r *ConsumerRequest) ConsumerResponse {
 	g := c.group
-	a := ConsumerResponse{Epoch: c.epoch, Interval: g.machine.duration(g.name, heartbeatInterval)}
+	a := ConsumerResponse{Epoch: c.epoch, Interval: c.interval}
 	if len(c.revoking) == 0 && c.waits() || g.generation > g.consumers.assignedEpoch {
 		a.Interval = min(a.Interval, waitingInterval)
 	}

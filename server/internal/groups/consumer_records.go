@@ -36,7 +36,10 @@ func (g *group) deleteConsumerRecords(id string) {
 }
 
 func (c *consumer) saveProfile() {
-	b := kbin.AppendInt32([]byte{controlVersion}, int32(c.rebalance.Milliseconds()))
+	b := []byte{controlVersion}
+	for _, d := range []time.Duration{c.rebalance, c.session, c.interval} {
+		b = kbin.AppendInt32(b, int32(d.Milliseconds()))
+	}
 	for _, s := range []string{c.instance, c.rack, c.assignor, c.clientID, c.clientHost, c.owner} {
 		b = kbin.AppendString(b, s)
 	}
@@ -51,11 +54,12 @@ func (s *subscription) appendTo(b []byte) []byte {
 	return b
 }
 
-// decodeProfile undoes saveProfile. For a malformed value, it returns a member without topics.
+// decodeProfile undoes saveProfile. For a malformed value, it returns a member whose session ends at once.
 func decodeProfile(value []byte) (consumerProfile, *subscription) {
 	b := kbin.Reader{Src: value}
-	version, rebalance := b.Int8(), time.Duration(b.Int32())*time.Millisecond
-	p := consumerProfile{b.String(), b.String(), b.String(), b.String(), b.String(), b.String(), rebalance}
+	duration := func() time.Duration { return time.Duration(b.Int32()) * time.Millisecond }
+	version, rebalance, session, interval := b.Int8(), duration(), duration(), duration()
+	p := consumerProfile{b.String(), b.String(), b.String(), b.String(), b.String(), b.String(), rebalance, session, interval}
 	pattern, user := b.String(), b.String()
 	var names []string
 	for range b.ArrayLen() {

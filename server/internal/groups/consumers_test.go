@@ -198,6 +198,9 @@ func TestTimeoutsOfConsumers(t *testing.T) {
 
 	require.NoError(t, s.commit(s.Configure("g", "", []SettingChange{{sessionTimeout.name, new("6000")}}, false)))
 	s.failOver()
+	s.wait(44 * time.Second) // the member does not know the new settings yet
+	b.beat()
+	s.failOver()
 	s.wait(6*time.Second - 1)
 	require.Equal(t, 1, s.Size("g").Members)
 	s.wait(1)

@@ -59,10 +59,6 @@ func (s ownSettings) value(rule *settingRule) time.Duration {
 	return rule.usual
 }
 
-func (m *Machine) duration(group string, rule *settingRule) time.Duration {
-	return m.settings[group].value(rule)
-}
-
 func millis(d time.Duration) string { return strconv.FormatInt(d.Milliseconds(), 10) }
 
 // Settings returns all settings of a group, which need not exist. They are sorted by name.
@@ -95,7 +91,8 @@ func (m *Machine) Configure(group, owner string, changes []SettingChange, replac
 		}
 	}
 	if session, heartbeat := next.value(sessionTimeout), next.value(heartbeatInterval); session <= heartbeat {
-		return c, fault.New(fault.InvalidSetting, "%s must be greater than %s", sessionTimeout.name, heartbeatInterval.name)
+		return c, fault.New(fault.InvalidSetting, "%s=%s must be greater than %s=%s: change both",
+			sessionTimeout.name, millis(session), heartbeatInterval.name, millis(heartbeat))
 	}
 	switch {
 	case len(next.values) == 0 && exists:
@@ -125,7 +122,7 @@ func (s ownSettings) change(c SettingChange) error {
 	n, err := strconv.ParseInt(strings.TrimSpace(*c.Value), 10, 32)
 	value := time.Duration(n) * time.Millisecond
 	if err != nil || value < rule.min || value > rule.max {
-		return fault.New(fault.InvalidSetting, "%s=%s: must be a number from %s to %s", c.Name, *c.Value, millis(rule.min), millis(rule.max))
+		return fault.New(fault.InvalidSetting, "%s=%s: must be from %s to %s milliseconds", c.Name, *c.Value, millis(rule.min), millis(rule.max))
 	}
 	s.values[rule] = value
 	return nil

@@ -180,7 +180,7 @@ var (
 	topicBytes     = prometheus.NewDesc("zue_topic_bytes_total", "Size of the batches that were appended to a topic; only for the busiest topics.", []string{"topic"}, nil)
 	groupLag       = prometheus.NewDesc("zue_group_lag_records", "Records of a topic that a consumer group has not committed, as the leader knows it; only for the groups with the largest lag.", []string{"group", "topic"}, nil)
 	partitionLag   = prometheus.NewDesc("zue_group_partition_lag_records", "Like zue_group_lag_records, for the partitions with the largest lag.", []string{"group", "topic", "partition"}, nil)
-	groupMembers   = prometheus.NewDesc("zue_group_members", "Members of a consumer group, as the leader knows it.", []string{"group"}, nil)
+	groupMembers   = prometheus.NewDesc("zue_group_members", "Members of a consumer group that has zue_group_lag_records.", []string{"group"}, nil)
 	groupCount     = prometheus.NewDesc("zue_groups", "Consumer groups of a type in a state, on the leader.", []string{"type", "state"}, nil)
 	transactionAge = prometheus.NewDesc("zue_oldest_transaction_age_seconds", "Age of the oldest open transaction on the leader, or 0. After 15 minutes, the label names it.", []string{"transactional_id"}, nil)
 	refusing       = prometheus.NewDesc("zue_refusing_appends", "1 while the next append would fail for a reason that is not the client's, or appends have just failed for it.", []string{"reason"}, nil)
