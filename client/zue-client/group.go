@@ -110,13 +110,31 @@ func hasMembers(ctx context.Context, c *kadm.Client, group string) (bool, error)
 	return len(consumer[group].Members) > 0, cmp.Or(err, consumer[group].Err)
 }
 
-// groupSummary is a group in the output of list.
+// visibleLags is like stableLag, but leaves out the groups whose members read topics that the user may not describe.
+func visibleLags(ctx context.Context, c *kadm.Client, groups []string) (kadm.DescribedGroupLags, error) {
+	all, err := stableLag(ctx, c, groups...)
+	if !errors.Is(err, kerr.TopicAuthorizationFailed) {
+		return all, err
+	}
+	all = kadm.DescribedGroupLags{}
+	for _, group := range groups {
+		switch one, err := stableLag(ctx, c, group); {
+		case err == nil:
+			all[group] = one[group]
+		case !errors.Is(err, kerr.TopicAuthorizationFailed):
+			return nil, err
+		}
+	}
+	return all, nil
+}
+
+// groupSummary is a group in the output of list. Members and Lag are nil if the group reads topics that the user may not describe.
 type groupSummary struct {
 	Group   string `json:"group"`
 	Type    string `json:"type"`
 	State   string `json:"state"`
-	Members int    `json:"members"`
-	Lag     int64  `json:"lag"`
+	Members *int   `json:"members"`
+	Lag     *int64 `json:"lag"`
 }
 
 func (a *app) listGroups(ctx context.Context, c *kadm.Client, _ []string) error {
@@ -126,7 +144,7 @@ func (a *app) listGroups(ctx context.Context, c *kadm.Client, _ []string) error 
 	}
 	var all kadm.DescribedGroupLags
 	if err == nil && len(listed) > 0 {
-		all, err = stableLag(ctx, c, listed.Groups()...)
+		all, err = visibleLags(ctx, c, listed.Groups())
 	}
 	if err != nil {
 		return fmt.Errorf("list groups: %w", err)
@@ -134,16 +152,21 @@ func (a *app) listGroups(ctx context.Context, c *kadm.Client, _ []string) error 
 	var t table
 	var items []any
 	t.add("group\ttype\tstate\tmembers\tlag")
-	for _, g := range all.Sorted() {
+	for _, l := range listed.Sorted() {
+		g, visible := all[l.Group]
 		switch err := g.Error(); {
+		case !visible:
+			items = append(items, groupSummary{Group: l.Group, Type: l.GroupType, State: l.State})
+			t.add("%s\t%s\t%s\t?\t?", printable(l.Group), l.GroupType, l.State)
+			continue
 		case errors.Is(err, kerr.GroupIDNotFound): // it has ended since it was listed
 			continue
 		case err != nil:
 			return explainGroup(g.Group, err)
 		}
-		s := groupSummary{g.Group, listed[g.Group].GroupType, g.State, len(g.Members), g.Lag.Total()}
+		s := groupSummary{g.Group, l.GroupType, g.State, new(len(g.Members)), new(g.Lag.Total())}
 		items = append(items, s)
-		t.add("%s\t%s\t%s\t%d\t%d", printable(s.Group), s.Type, s.State, s.Members, s.Lag)
+		t.add("%s\t%s\t%s\t%d\t%d", printable(s.Group), s.Type, s.State, *s.Members, *s.Lag)
 	}
 	return a.printList(t.String(), items)
 }
@@ -162,7 +185,11 @@ type groupPartition struct {
 func (a *app) describeGroup(ctx context.Context, c *kgo.Client, group string) error {
 	all, err := stableLag(ctx, kadm.NewClient(c), group)
 	g := all[group]
-	if err = cmp.Or(err, g.Error()); err != nil && !errors.Is(err, kerr.GroupIDNotFound) {
+	err = cmp.Or(err, g.Error())
+	if errors.Is(err, kerr.TopicAuthorizationFailed) {
+		return fmt.Errorf("the members of group %q read a topic that the user may not describe: %s", group, hintRights)
+	}
+	if err != nil && !errors.Is(err, kerr.GroupIDNotFound) {
 		return explainGroup(group, err)
 	}
 	settings, failed := groupSettings(ctx, c, group)
@@ -174,10 +201,14 @@ func (a *app) describeGroup(ctx context.Context, c *kgo.Client, group string) er
 	case failed != nil: // an ACL may allow only the offsets
 		a.warn("the settings are not shown: %v", failed)
 	}
-	return a.printGroup(&g, settings)
+	members, err := consumerMembers(ctx, kadm.NewClient(c), group)
+	if err != nil {
+		return explainGroup(group, err)
+	}
+	return a.printGroup(&g, members, settings)
 }
 
-func (a *app) printGroup(g *kadm.DescribedGroupLag, settings client.Settings) error {
+func (a *app) printGroup(g *kadm.DescribedGroupLag, members []describedMember, settings client.Settings) error {
 	var t table
 	var items []any
 	t.add("%s has %s, and is in the state %s\n\ntopic\tpartition\tcommitted\tend\tlag\tmember", printable(g.Group), units.Count(len(g.Members), "member"), g.State)
@@ -189,11 +220,16 @@ func (a *app) printGroup(g *kadm.DescribedGroupLag, settings client.Settings) er
 		items = append(items, p)
 		t.add("%s\t%d\t%s\t%d\t%d\t%s", printable(p.Topic), p.Partition, offsetOrNone(p.Committed), p.End, p.Lag, cmp.Or(printable(p.Client+p.Host), "-"))
 	}
+	text := t.String()
+	if len(members) > 0 {
+		items = append(items, map[string]any{"assignor": g.Protocol, "members": members})
+		text += "\nconsumer protocol, assignor " + g.Protocol + "\n" + formatMembers(members)
+	}
 	if len(settings) > 0 {
 		items = append(items, map[string]any{"settings": settings})
-		t.add("\nsettings: %s", formatSettings(settings))
+		text += "\nsettings: " + formatSettings(settings) + "\n"
 	}
-	return a.printList(t.String(), items)
+	return a.printList(text, items)
 }
 
 // offsetOrNone returns a committed offset as text.
@@ -260,7 +296,7 @@ func deleteOffsets(ctx context.Context, c *kadm.Client, group, topic string) err
 func explainGroup(name string, err error) error {
 	switch {
 	case errors.Is(err, kerr.NonEmptyGroup), errors.Is(err, kerr.UnknownMemberID), errors.Is(err, kerr.GroupSubscribedToTopic):
-		return fmt.Errorf("group %q has members: stop them first", name)
+		return fmt.Errorf("group %q has members: stop them first; static and crashed ones stay until their sessions end", name)
 	case errors.Is(err, kerr.GroupIDNotFound):
 		return fmt.Errorf("group %q does not exist", name)
 	case errors.Is(err, kerr.GroupAuthorizationFailed):

@@ -192,7 +192,7 @@ func committedOffsets(ctx context.Context, c *kadm.Client, group string) (kadm.O
 // newOffsets returns the offsets to commit in topics. given has the offsets of the other group or the file, or else the old ones.
 func (o *resetOptions) newOffsets(ctx context.Context, c *kadm.Client, topics []string, given kadm.Offsets) (kadm.Offsets, error) {
 	if len(topics) == 0 {
-		return nil, errors.New("there are no offsets that say which topics to reset: name a topic")
+		return nil, errors.New("the user sees no offsets that say which topics to reset: name a topic")
 	}
 	starts, err := checkListed(c.ListStartOffsets(ctx, topics...))
 	if err != nil {

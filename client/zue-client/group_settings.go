@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -46,7 +47,10 @@ not exist, and its settings stay when it is deleted. They apply only to members 
 }
 
 func (a *app) alterGroup(ctx context.Context, c *kgo.Client, group string, settings client.Settings) error {
-	if err := setGroupSettings(ctx, c, group, settings); err != nil {
+	switch err := setGroupSettings(ctx, c, group, settings); {
+	case errors.Is(err, kerr.GroupAuthorizationFailed):
+		return fmt.Errorf("changing the settings of group %q needs the right admin on it: %s", group, hintRights)
+	case err != nil:
 		return explainGroup(group, uncertain(err))
 	}
 	if _, err := hasMembers(ctx, kadm.NewClient(c), group); errors.Is(err, kerr.GroupIDNotFound) {

@@ -14,6 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/zuetest"
@@ -88,10 +90,14 @@ billing  consumer  Stable  1        2
 
 topic    partition  committed  end  lag  member
 default  0          1          3    2    worker/127.0.0.1
+
+consumer protocol, assignor uniform
+member            partitions  to give up  to get  subscription
+worker/127.0.0.1  1           0           0       default
 `), run("", "group describe billing"))
 	require.Contains(t, run("", "group describe billing --json").stdout, `"lag":2,"client":"worker","host":"/127.0.0.1"}`)
 	for _, command := range []string{"reset billing --to 0", "delete billing", "delete billing --topic default"} {
-		require.Equal(t, result{exitFailed, "", "zue-client: group \"billing\" has members: stop them first\n"}, run("", "group "+command), command)
+		require.Contains(t, run("", "group "+command).stderr, `zue-client: group "billing" has members: stop them first`, command)
 	}
 	require.Contains(t, run("", "group reset billing --to 0 --dry-run").stderr, "has members")
 	require.Contains(t, run("", "group reset audit --to-group billing --json").stdout, `"old":3,"new":1`)
@@ -103,6 +109,31 @@ default  0          1          3    2    worker/127.0.0.1
 	require.Equal(t, ok("c\n"), run("", "consume default -g billing"))
 	require.NoError(t, joinGroup(t, port, "billing", kgo.ServerSideBalancer()).LeaveGroupContext(t.Context()))
 	require.Equal(t, ok("deleted group billing\n"), run("", "group delete billing"))
+}
+
+func TestGroupDescribeDuringARebalance(t *testing.T) {
+	port, _ := startServer(t)
+	run := runOn(t, port)
+	require.Equal(t, exitOK, run("", "topic create orders -p 4").code)
+	beat := func(id string, epoch int32) {
+		c, err := kgo.NewClient(kgo.SeedBrokers("127.0.0.1:"+port), kgo.ClientID(id))
+		require.NoError(t, err)
+		defer c.Close()
+		r := kmsg.ConsumerGroupHeartbeatRequest{
+			Group: "g", MemberID: id, InstanceID: &id, MemberEpoch: epoch, SubscribedTopicRegex: new("ord.*"), Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{},
+		}
+		a, err := r.RequestWith(t.Context(), c)
+		require.NoError(t, err)
+		require.Zero(t, a.ErrorCode)
+	}
+	beat("a", 0)
+	beat("a", staticLeaveEpoch)
+	beat("b", 0)
+	require.Contains(t, run("", "group describe g").stdout, `
+member                    partitions  to give up  to get  subscription
+a/127.0.0.1 (restarting)  4           2           0       pattern ord.*
+b/127.0.0.1               0           0           2       pattern ord.*
+`)
 }
 
 func TestGroupAlter(t *testing.T) {
@@ -118,8 +149,7 @@ func TestGroupAlter(t *testing.T) {
 	require.Equal(t, ok(`{"group":"a=b","settings":{"`+heartbeat+`":"1000"}}`+"\n"), run("", "group alter a=b --json "+heartbeat+"=1s"))
 	require.Contains(t, run("", "group describe a=b").stdout, "\n\nsettings: "+heartbeat+"=1s "+session+"=10s\n")
 	require.Equal(t, exitOK, run("", "group alter a=b "+session+"=").code)
-	require.Equal(t, result{exitFailed, "", `zue-client: group "a=b": ` + session + " must be greater than " + heartbeat + "\n"},
-		run("", "group alter a=b "+session+"=1s"))
+	require.Contains(t, run("", "group alter a=b "+session+"=1s").stderr, `group "a=b": `+session+"=1000 must be greater than "+heartbeat+"=1000")
 	require.Contains(t, run("", "group describe a=b --json").stdout, "}\n"+`{"settings":{"`+heartbeat+`":"1000"}}`+"\n")
 	for _, args := range []string{"", "g", "g other", "g " + session + "=soon"} {
 		require.Equal(t, exitUsage, run("", "group alter "+args).code, args)
@@ -209,6 +239,11 @@ func TestGroupsWithFewRights(t *testing.T) {
 	require.Equal(t, exitFailed, got.code)
 	require.Contains(t, got.stderr, "lacks the right read")
 	require.NotContains(t, got.stderr, "again")
+
+	joinGroup(t, port, "hidden", kgo.ServerSideBalancer(), kgo.SASL(scram.Auth{User: "root", Pass: password}.AsSha256Mechanism()))
+	require.Regexp(t, `\ng +classic +Empty +0 +0\nhidden +consumer +Stable +\? +\?\n`, run("", "group list --user ann").stdout)
+	require.Contains(t, run("", "group describe hidden --user ann").stderr, "read a topic that the user may not describe")
+	require.Contains(t, run("", "group alter hidden consumer.session.timeout.ms=9s --user ann").stderr, "needs the right admin")
 }
 
 // Two members share the partitions, and print each record once.
