@@ -11,7 +11,6 @@ import (
 	"testing"
 	"time"
 
-	rdkafka "github.com/confluentinc/confluent-kafka-go/v2/kafka"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -48,7 +47,11 @@ func newGroup(t *testing.T, c *cluster, name string) *group {
 
 // join starts a member.
 func (g *group) join(session time.Duration) *exec.Cmd {
-	m, out, log := membership{g.servers, g.name, session}.command(g.name), &harness.Output{}, &harness.Output{}
+	return g.startMember(membership{g.servers, g.name, session}.command(g.name))
+}
+
+func (g *group) startMember(m *exec.Cmd) *exec.Cmd {
+	out, log := &harness.Output{}, &harness.Output{}
 	m.Stdout, m.Stderr, g.outputs = out, log, append(g.outputs, out)
 	require.NoError(g.t, m.Start())
 	g.t.Cleanup(func() {
@@ -284,22 +287,4 @@ func TestManyGroups(t *testing.T) {
 		}
 		return nil
 	})
-}
-
-// TestUnsupported checks that librdkafka reports an error at once for the newer protocol of groups.
-// franz-go falls back to the classic one.
-func TestUnsupported(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t)
-	ctx, cancel := context.WithTimeout(t.Context(), timeout)
-	defer cancel()
-	m, err := rdkafka.NewConsumer(&rdkafka.ConfigMap{"bootstrap.servers": c.servers[0], "group.id": "g", "group.protocol": "consumer"})
-	require.NoError(t, err)
-	require.NoError(t, m.Subscribe("default", nil)) // m stays open, because Close hangs after a fatal error
-	_, err = m.ReadMessage(timeout)
-	require.ErrorContains(t, err, "API version not supported")
-
-	g := newGroup(t, c, "fallback")
-	g.produce()
-	require.NoError(t, c.newClient(kgo.ConsumerGroup(g.name), kgo.ConsumeTopics(g.name), kgo.ServerSideBalancer()).PollFetches(ctx).Err())
 }

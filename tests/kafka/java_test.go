@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -127,12 +128,20 @@ type javaClient struct {
 
 func newJavaClient(version string) javaClient {
 	p := &javaProgram{name: "client-" + version, classes: []string{"Client"}, artifacts: []string{"org.apache.kafka:kafka-clients:" + version, gson}}
+	if version == apache.New {
+		p.classes = append(p.classes, "JournalMember")
+	}
 	// The tests start dozens of JVMs. An archive of the loaded classes halves their processor time.
 	p.warmUp = func(t *testing.T) {
 		server := newClusterOf(t, 1).servers[0]
 		mustRun(t, apache.Java(p.classpath(), "-XX:ArchiveClassesAtExit="+p.path("archive"), "Client", server, "warm-up", "default"))
 	}
 	return javaClient{apache.Java(p.classpath(), "-XX:SharedArchiveFile="+p.path("archive"), "Client").Args, p}
+}
+
+// withClass returns the command line for another main class of the program.
+func (c javaClient) withClass(name string) driver {
+	return append(slices.Clone(c.driver[:len(c.driver)-1]), name)
 }
 
 func (c javaClient) version(t *testing.T) string { return c.program.version(t) }
