@@ -41,22 +41,34 @@ const inputKeys = 50
 
 func inputKey(partition int32, value int) string { return fmt.Sprint(partition, "-", value%inputKeys) }
 
+// newPipeline creates the topics.
+func newPipeline(c *cluster) *pipeline {
+	c.createTopic("input", partitions)
+	c.createTopic("output", partitions)
+	_, err := c.admin.CreateTopic(c.t.Context(), partitions, -1, map[string]*string{"cleanup.policy": new("compact")}, "latest")
+	require.NoError(c.t, err)
+	return &pipeline{cluster: c}
+}
+
 // TestPipeline checks that the output has each input exactly once and in order, while nodes and workers fail. One reader follows
 // the output during the faults. Others read it from each node at the end, when the aborted records have left the files.
+// With -long, further groups have the consumer protocol.
 func TestPipeline(t *testing.T) {
 	java := clientNamed("java")
 	java.skipIfMissing(t)
 	c := newStoppedCluster(t, 3, "--segment-size=64KiB", "--segment-age=3s", "--max-compaction-lag=3s")
 	c.network = network.New(t, c.nodes)
-	p := &pipeline{cluster: c.start()}
-	p.createTopic("input", partitions)
-	p.createTopic("output", partitions)
-	_, err := p.admin.CreateTopic(t.Context(), partitions, -1, map[string]*string{"cleanup.policy": new("compact")}, "latest")
-	require.NoError(t, err)
+	p := newPipeline(c.start())
 	for _, name := range []string{"franz-go-v1", "franz-go-v2", "librdkafka"} {
 		p.startGroup(name, driver{os.Args[0], "worker"})
 	}
 	p.startGroup("java", java.client.(javaClient).driver)
+	if *long {
+		for name, d := range consumerWorkers() {
+			p.setSession(name, shortSession)
+			p.startGroup(name, d)
+		}
+	}
 	stop, live := p.feed(), p.newAudit()
 	live.await(1)
 
@@ -70,10 +82,7 @@ func TestPipeline(t *testing.T) {
 		time.Sleep(rand.N(3 * time.Second))
 	}
 	stop()
-	for _, name := range p.groups {
-		g := group{cluster: *p.cluster, name: name}
-		require.Equal(t, p.sent*partitions, g.awaitCommitted(p.sent*partitions), name)
-	}
+	p.awaitCommits()
 	live.await(p.sent)
 	p.eventually("the removal of aborted records", func(context.Context) error { return p.find(abortedValue) })
 	for _, node := range p.nodes {
@@ -81,6 +90,14 @@ func TestPipeline(t *testing.T) {
 		p.checkOutputs()
 	}
 	t.Logf("each of %d groups has copied %d records", len(p.groups), p.sent*partitions)
+}
+
+// awaitCommits waits until each group has committed the whole input.
+func (p *pipeline) awaitCommits() {
+	for _, name := range p.groups {
+		g := group{cluster: *p.cluster, name: name}
+		require.Equal(p.t, p.sent*partitions, g.awaitCommitted(p.sent*partitions), name)
+	}
 }
 
 // every calls do with pauses, until stop is called or the test ends.
@@ -100,23 +117,27 @@ func every(t *testing.T, pause time.Duration, do func(context.Context)) (stop fu
 	return stop
 }
 
-// startGroup runs two workers, and restarts a worker when it exits.
+// startGroup runs two workers.
 func (p *pipeline) startGroup(name string, d driver) {
 	p.groups = append(p.groups, name)
-	for _, id := range []string{name + "-a", name + "-b"} {
-		var process atomic.Pointer[os.Process]
-		p.workers = append(p.workers, &process)
-		every(p.t, heartbeat, func(ctx context.Context) {
-			cmd, out := d.command(ctx, p.servers, "transform", name, id)
-			if !assert.NoError(p.t, cmd.Start()) {
-				return
-			}
-			process.Store(cmd.Process)
-			err := cmd.Wait()
-			log := out.String()
-			p.t.Logf("%s: %v\n%s", id, err, log[max(0, len(log)-2000):])
-		})
-	}
+	p.startWorker(name, name+"-a", d)
+	p.startWorker(name, name+"-b", d)
+}
+
+// startWorker runs a worker, and restarts it when it exits, until kill is called.
+func (p *pipeline) startWorker(group, id string, d driver) (kill func()) {
+	var process atomic.Pointer[os.Process]
+	p.workers = append(p.workers, &process)
+	return every(p.t, heartbeat, func(ctx context.Context) {
+		cmd, out := d.command(ctx, p.servers, "transform", group, id)
+		if !assert.NoError(p.t, cmd.Start()) {
+			return
+		}
+		process.Store(cmd.Process)
+		err := cmd.Wait()
+		log := out.String()
+		p.t.Logf("%s: %v\n%s", id, err, log[max(0, len(log)-2000):])
+	})
 }
 
 // feed produces the input until stop is called.

@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"maps"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"time"
 
@@ -28,12 +30,17 @@ var outputs = []string{"output", "latest"}
 // which its client cannot recover.
 type worker struct{ servers, group, id string }
 
-// runWorker runs a worker in the test program. It takes the arguments of a driver. The group has the name of the client.
+// runWorker runs a worker in the test program. It takes the arguments of a driver. The group has the name of the client,
+// which ends with -consumer for the consumer protocol.
 func runWorker(args []string) error {
 	w := worker{args[0], args[2], args[3]}
 	switch w.group {
 	case "librdkafka":
-		return w.librdkafka()
+		return w.librdkafka(rdkafka.ConfigMap{"session.timeout.ms": int(shortSession.Milliseconds()), "heartbeat.interval.ms": int(heartbeat.Milliseconds())})
+	case "librdkafka-consumer":
+		return w.librdkafka(rdkafka.ConfigMap{"group.protocol": "consumer"})
+	case "franz-go-consumer":
+		return w.franz(kgo.ServerSideBalancer())
 	case "franz-go-v1":
 		return w.franz(kgo.MaxVersions(kversion.V3_7_0()))
 	}
@@ -77,7 +84,7 @@ func (w worker) franz(opts ...kgo.Opt) error {
 	}
 }
 
-func (w worker) librdkafka() error {
+func (w worker) librdkafka(settings rdkafka.ConfigMap) error {
 	p, err := rdkafka.NewProducer(&rdkafka.ConfigMap{
 		"bootstrap.servers": w.servers, "reconnect.backoff.max.ms": 500, "go.delivery.reports": false,
 		"transactional.id": w.id, "transaction.timeout.ms": int(transactionTimeout.Milliseconds()),
@@ -85,16 +92,19 @@ func (w worker) librdkafka() error {
 	if err != nil {
 		return err
 	}
-	c, err := rdkafka.NewConsumer(&rdkafka.ConfigMap{
-		"bootstrap.servers": w.servers, "reconnect.backoff.max.ms": 500, "auto.offset.reset": "earliest", "enable.auto.commit": false,
-		"group.id": w.group, "session.timeout.ms": int(shortSession.Milliseconds()), "heartbeat.interval.ms": int(heartbeat.Milliseconds()),
+	maps.Copy(settings, rdkafka.ConfigMap{
+		"bootstrap.servers": w.servers, "reconnect.backoff.max.ms": 500, "auto.offset.reset": "earliest", "enable.auto.commit": false, "group.id": w.group,
 	})
+	c, err := rdkafka.NewConsumer(&settings)
 	if err != nil {
 		return err
 	}
 	var batch []*rdkafka.Message
-	rebalanced := func(*rdkafka.Consumer, rdkafka.Event) error {
-		batch = nil // the next owners start at the committed offsets
+	rebalanced := func(_ *rdkafka.Consumer, event rdkafka.Event) error {
+		revoked, _ := event.(rdkafka.RevokedPartitions)
+		for _, gone := range revoked.Partitions { // the next owners start at the committed offsets
+			batch = slices.DeleteFunc(batch, func(m *rdkafka.Message) bool { return m.TopicPartition.Partition == gone.Partition })
+		}
 		return nil
 	}
 	ctx := context.Background()

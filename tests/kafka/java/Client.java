@@ -100,11 +100,18 @@ public class Client {
     /** See workers_test.go. */
     static void transform(String group, String id) {
         settings.putAll(Map.of("group.id", group, "auto.offset.reset", "earliest", "enable.auto.commit", "false", "isolation.level", "read_committed",
-            "session.timeout.ms", "3000", "heartbeat.interval.ms", "200", "transactional.id", id, "transaction.timeout.ms", "5000"));
+            "transactional.id", id, "transaction.timeout.ms", "5000"));
+        settings.putAll(group.endsWith("-consumer") ? Map.of("group.protocol", "consumer")
+            : Map.of("session.timeout.ms", "3000", "heartbeat.interval.ms", "200"));
         var producer = newProducer();
         var consumer = newConsumer();
         producer.initTransactions();
-        consumer.subscribe(List.of("input"));
+        // With the consumer protocol, only a listener keeps a removed member from joining again before its next poll: see docs/clients.md.
+        consumer.subscribe(List.of("input"), new ConsumerRebalanceListener() {
+            public void onPartitionsAssigned(Collection<TopicPartition> partitions) {}
+
+            public void onPartitionsRevoked(Collection<TopicPartition> partitions) {}
+        });
         while (true) {
             var batch = consumer.poll(Duration.ofSeconds(1));
             if (batch.isEmpty()) {
