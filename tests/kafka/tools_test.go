@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/zue-log/zue/tests/harness"
 	"github.com/zue-log/zue/tests/harness/apache"
@@ -122,6 +123,7 @@ func TestTools(t *testing.T) {
 	}{
 		{"topics", (*terminal).topics}, {"configs", (*terminal).configs}, {"records", (*terminal).records}, {"groups", (*terminal).groups},
 		{"nodes", (*terminal).nodes}, {"replicas", (*terminal).replicas}, {"acls", (*terminal).acls}, {"speed", (*terminal).speed},
+		{"consumers", (*terminal).consumers},
 	}
 	for version, p := range kafkaTools {
 		t.Run(version, func(t *testing.T) {
@@ -207,6 +209,56 @@ func (s *terminal) groups() {
 	s.expect(group+"--reset-offsets --topic bills --to-latest --execute", "billing bills 0 3")
 	s.expect(group+"--delete-offsets --topic bills", "bills 0 Successful")
 	s.expect(consume+"1", `\A1\n\z`)
+}
+
+// consumers is for a group with the consumer protocol.
+func (s *terminal) consumers() {
+	if s.version == apache.Old {
+		s.t.Skip("the protocol is only a preview in Kafka 3.9")
+	}
+	s.groupConfigs()
+	s.produce("parcels")
+	const group = "consumer-groups $ --timeout 60000 --group shipping "
+	const consume = "console-consumer $ --command-property group.protocol=consumer --topic parcels --group shipping --from-beginning --max-messages "
+	s.expect(consume+"2", `\A1\n2\n\z`)
+	s.expect("groups $ --list", "^shipping Consumer consumer")
+	s.describeMember(group)
+	s.await(group+"--describe --state", `^shipping 127.0.0.1:\d+ \(\d\) uniform Empty 0`)
+	s.expect(group+"--reset-offsets --topic parcels --shift-by -1 --execute", "shipping parcels 0 1")
+	s.expect(consume+"2", `\A2\n3\n\z`)
+	s.expect(group+"--delete-offsets --topic parcels", "parcels 0 Successful")
+	s.expect(consume+"1", `\A1\n\z`)
+	s.expect(group+"--delete", "was successful")
+	s.expect("groups $ --list --group-type consumer", `\AGROUP TYPE PROTOCOL ?\n\z`)
+}
+
+func (s *terminal) groupConfigs() {
+	const configs = "configs $ --entity-type groups --entity-name shipping "
+	s.expect(configs+"--alter --add-config consumer.heartbeat.interval.ms=200,consumer.session.timeout.ms=50000", "^Completed updating")
+	s.expect(configs+"--alter --delete-config consumer.session.timeout.ms", "^Completed updating")
+	s.expect(configs+"--describe", `are:\n consumer.heartbeat.interval.ms=200 sensitive=false synonyms=\{DYNAMIC_GROUP_CONFIG:.*\n\z`)
+	s.expect(configs+"--describe --all", "^ consumer.session.timeout.ms=45000 ")
+	s.expect("configs $ --entity-type groups --describe", `^Dynamic configs for group shipping are:\n consumer.heartbeat.interval.ms=200 `)
+	require.ErrorContains(s.t, s.check(configs+"--alter --add-config consumer.session.timeout.ms=1"), "InvalidConfigurationException")
+}
+
+// describeMember runs the tools while the group shipping has a member, which commits nothing.
+func (s *terminal) describeMember(group string) {
+	member := s.cluster.newClient(kgo.ConsumerGroup("shipping"), kgo.ConsumeTopics("parcels"), kgo.ServerSideBalancer(), kgo.DisableAutoCommit(),
+		kgo.ClientID("packer"))
+	defer member.Close()
+	s.await(group+"--describe --state --verbose", `^shipping 127.0.0.1:\d+ \(\d\) uniform Stable [1-9]\d* [1-9]\d* 1`)
+	s.expect("consumer-groups $ --timeout 60000 --list --type consumer --state stable", `\AGROUP TYPE STATE ?\nshipping Consumer Stable ?\n\z`)
+	s.expect(group+"--describe --offsets", `^shipping parcels 0 2 3 1 \S+ /127.0.0.1 packer`)
+	s.expect(group+"--describe --members --verbose", `^shipping \S+ /127.0.0.1 packer 1 [1-9]\d* parcels:0 [1-9]\d* parcels:0`)
+	for flags, refusal := range map[string]string{
+		"--delete":                         "GroupNotEmptyException",
+		"--delete-offsets --topic parcels": "actively subscribed",
+		"--reset-offsets --topic parcels --to-latest --execute": "the current state is Stable",
+	} {
+		output, err := s.try(group + flags)
+		require.Contains(s.t, fmt.Sprint(output, err), refusal)
+	}
 }
 
 func (s *terminal) nodes() {
