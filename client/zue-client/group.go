@@ -296,7 +296,7 @@ func deleteOffsets(ctx context.Context, c *kadm.Client, group, topic string) err
 func explainGroup(name string, err error) error {
 	switch {
 	case errors.Is(err, kerr.NonEmptyGroup), errors.Is(err, kerr.UnknownMemberID), errors.Is(err, kerr.GroupSubscribedToTopic):
-		return fmt.Errorf("group %q has members: stop them first; static and crashed ones stay until their sessions end", name)
+		return fmt.Errorf("group %q has members: stop them first (static and crashed ones stay until their sessions end)", name)
 	case errors.Is(err, kerr.GroupIDNotFound):
 		return fmt.Errorf("group %q does not exist", name)
 	case errors.Is(err, kerr.GroupAuthorizationFailed):

@@ -103,7 +103,8 @@ func TestCopyTopicWithGroups(t *testing.T) {
 
 	classic := joinGroup(t, port, "running")
 	args := []string{"topic", "copy", "--nodes", "127.0.0.1:" + port, "orders", "--from", "127.0.0.1:" + sourcePort, "--as", "copy", "--groups"}
-	refused := result{exitFailed, "", "zue-client: nothing was copied: group \"running\" has members: stop them first, or add --skip-group \"running\"\n"}
+	refused := result{exitFailed, "", "zue-client: nothing was copied: group \"running\" has members: stop them first " +
+		"(static and crashed ones stay until their sessions end), or add --skip-group \"running\"\n"}
 	require.Equal(t, refused, runCommand(ctx, nil, args...))
 	require.NoError(t, classic.LeaveGroupContext(ctx))
 	joinGroup(t, port, "running", kgo.ServerSideBalancer())
