@@ -99,7 +99,7 @@ func (h *heartbeat) serve() {
 	}
 }
 
-// listen returns the next step. If there is none, it answers.
+// listen returns the next step. With StepNone, it answers the request.
 func (h *heartbeat) listen() (step Step) {
 	var a Assignment
 	_ = h.node.groups.Peek(func(g Groups, now time.Time) error {

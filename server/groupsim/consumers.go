@@ -87,8 +87,7 @@ func (g machine) Plan(now time.Time, h sim.Heartbeat) (install func(sim.Groups))
 		return func(sim.Groups) {}
 	}
 	_ = plan.Run(g.topics, func(int) error { return nil }) // nothing here fails
-	// The quota has room for each plan.
-	return func(g sim.Groups) { _ = g.(interface{ Install(*groups.Plan) error }).Install(plan) }
+	return func(g sim.Groups) { g.(interface{ Install(*groups.Plan) }).Install(plan) }
 }
 
 func (g machine) Reconcile(now time.Time, h sim.Heartbeat) (statelog.Change, sim.Assignment, error) {

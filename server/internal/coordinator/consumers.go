@@ -105,10 +105,14 @@ func (c *Coordinator) assign(caller *broker.Caller, group string, r *groups.Cons
 	case err != nil:
 		return nil
 	}
-	return peek(c, func(m *txn.Machine, _ time.Time) error { return m.Install(plan) })
+	_ = c.runner.Peek(func(m *txn.Machine, _ time.Time) error { // without a machine, the next step fails
+		m.Install(plan)
+		return nil
+	})
+	return nil
 }
 
-// plannedTopics implements [groups.Topics]. Only a pattern depends on the client's rights: the other topics are those of all members.
+// plannedTopics implements [groups.Topics]. Only a pattern depends on the client's rights: other members may name any topic.
 type plannedTopics struct {
 	system broker.Caller
 	client *broker.Caller
@@ -131,9 +135,13 @@ func (p *plannedTopics) Match(expression string) (names []string, err error) {
 	}
 	for t := range p.client.Topics("") {
 		p.client.Meter.Yield()
-		if pattern.Matches(t.Name) {
-			names = append(names, t.Name)
+		if !pattern.Matches(t.Name) {
+			continue
 		}
+		if err := p.client.Meter.Take(len(t.Name)); err != nil {
+			return nil, err
+		}
+		names = append(names, t.Name)
 	}
 	return names, cmp.Or(p.client.Err, pattern.Err())
 }

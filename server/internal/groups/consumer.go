@@ -93,8 +93,6 @@ func (o *ownership) holding(p assignor.Partition) (holding, bool) {
 	return holding{}, false
 }
 
-func (o *ownership) holdsAll(partitions []assignor.Partition) bool { return o.lacks(partitions) == 0 }
-
 // lacks returns the number of partitions that the member does not hold.
 func (o *ownership) lacks(partitions []assignor.Partition) (n int) {
 	for _, p := range partitions {
@@ -105,19 +103,23 @@ func (o *ownership) lacks(partitions []assignor.Partition) (n int) {
 	return n
 }
 
-// recognize lets a restored member claim an epoch that the last machine may have given it without a record.
-func (c *consumer) recognize(epoch int32) {
-	if c.epoch > JoinEpoch && epoch > c.epoch && epoch <= c.claimable {
-		c.epoch = epoch
-	}
+// hasEpoch reports whether the member has an epoch. A restored member may have got a later one than its record says.
+func (c *consumer) hasEpoch(epoch int32) bool {
+	return epoch == c.epoch || c.epoch > JoinEpoch && epoch > c.epoch && epoch <= c.claimable
 }
 
 // hear restarts the member's session, and notes what it reports.
 func (c *consumer) hear(r *ConsumerRequest) {
 	c.restartSession()
+	if c.hasEpoch(r.Epoch) {
+		c.epoch = r.Epoch
+	}
 	c.claimable = 0
 	if r.Owned == nil {
 		return
+	}
+	if !stillReads(r.Owned, c.revoking) {
+		c.revokeBy = c.expires // it has done its part, even if the cluster cannot store that now
 	}
 	c.reported = samePartitions(c.assigned, r.Owned)
 	first := !c.hasReported || r.Epoch == JoinEpoch // earlier reports are unknown, or from before a restart
@@ -130,9 +132,7 @@ func (c *consumer) hear(r *ConsumerRequest) {
 	}
 }
 
-func (c *consumer) restartSession() {
-	c.expires = c.group.after(c.session)
-}
+func (c *consumer) restartSession() { c.expires = c.group.after(c.session) }
 
 // updatedProfile returns the member's profile after a request. A member that joins starts afresh.
 func (c *consumer) updatedProfile(r *ConsumerRequest) (p consumerProfile) {
@@ -167,18 +167,23 @@ func (c *consumer) partitionCount(target []assignor.Partition) int {
 
 // setProfile sets the profile and the subscription of a member of all. It reports whether the owner has the memory for that.
 func (c *consumer) setProfile(all *consumers, p consumerProfile, s *subscription) bool {
-	g := c.group
-	if s = all.subscribe(g, s, p.owner); s == nil {
+	g, former, unknown := c.group, c.subscription, all.subscriptions[s.key] == nil
+	if unknown && !g.pay(&s.paid, p.owner, s.bytes) {
 		return false
 	}
 	if !g.pay(&c.paid, p.owner, c.memory(&p, c.target)) {
-		all.unsubscribe(g, s)
+		if unknown {
+			g.refund(&s.paid)
+		}
 		return false
 	}
-	if c.subscription != nil {
-		all.unsubscribe(g, c.subscription)
+	if unknown {
+		g.saveSubscription(s)
 	}
-	c.consumerProfile, c.subscription = p, s
+	c.consumerProfile, c.subscription = p, all.subscribe(s)
+	if former != nil {
+		g.unsubscribe(former)
+	}
 	return true
 }
 
@@ -256,7 +261,7 @@ func (all *consumers) free(p assignor.Partition) bool {
 	return !held
 }
 
-// split returns the assigned partitions that the member keeps for now, and those that it must give up.
+// split returns the assigned partitions that the member keeps for now, and the others, which it must give up.
 func (c *consumer) split(r *ConsumerRequest) (kept, surplus []holding) {
 	mayTake := r.Epoch != JoinEpoch && c.group.machine.now.Before(c.takeBy)
 	for _, h := range c.assigned {

@@ -8,7 +8,7 @@ import (
 	"github.com/zue-log/zue/server/internal/assignor"
 )
 
-// The names of the assignors. A group uses the one that most of its members name.
+// The names of the assignors. A group uses the assignor that most of its members name.
 const uniformAssignor, rangeAssignor = "uniform", "range"
 
 var assignors = map[string]assignor.Assignor{uniformAssignor: assignor.Uniform, rangeAssignor: assignor.Range}
@@ -46,7 +46,7 @@ type plannedMember struct {
 	member       *consumer // only its address is used outside of the machine
 	id, instance string
 	subscription *subscription
-	matches      *matches
+	matched      []string // of subscription
 	target       []assignor.Partition
 	changed      bool // Run has replaced target
 }
@@ -85,20 +85,22 @@ func (m *Machine) Plan(now time.Time, name string, r *ConsumerRequest) *Plan {
 		p.unmatched, p.matches = s, matches{topicsVersion: r.TopicsVersion, at: now}
 	}
 	for _, c := range all.members {
-		p.members = append(p.members, plannedMember{c, c.id, c.instance, c.subscription, c.subscription.matches, c.target, false})
+		p.members = append(p.members, plannedMember{c, c.id, c.instance, c.subscription, c.subscription.matches.names, c.target, false})
 	}
 	return p
 }
 
 // Run computes the new targets. It calls take before it needs more memory, in bytes. The error is that of take or topics.
-func (p *Plan) Run(topics Topics, take func(bytes int) error) (err error) {
+func (p *Plan) Run(topics Topics, take func(bytes int) error) error {
 	if err := take(plannedMemberMemory * len(p.members)); err != nil {
 		return err
 	}
 	if p.unmatched != nil {
-		if p.matches.names, err = topics.Match(p.unmatched.pattern); err != nil {
+		names, err := topics.Match(p.unmatched.pattern)
+		if err != nil {
 			return err
 		}
+		p.matches.names = append([]string{}, names...)
 	}
 	slices.SortFunc(p.members, comparePlanned)
 	g, names := p.subscriptions(topics)
@@ -145,7 +147,7 @@ func (p *Plan) subscriptions(topics Topics) (g assignor.Group, names [][]string)
 	for _, m := range p.members {
 		s := m.subscription
 		if s == p.unmatched {
-			m.matches = &p.matches
+			m.matched = p.matches.names
 		}
 		at, known := positions[s]
 		if !known {
@@ -153,10 +155,10 @@ func (p *Plan) subscriptions(topics Topics) (g assignor.Group, names [][]string)
 			positions[s], names = at, append(names, slices.Clip(s.names))
 		}
 		switch {
-		case m.matches == nil && s.pattern != "": // only its own user can match it, so its members keep their topics until then
+		case m.matched == nil && s.pattern != "": // only its own user can match it, so its members keep their topics until then
 			names[at] = append(names[at], topicNames(topics, m.target)...)
-		case m.matches != nil && !known:
-			names[at] = append(names[at], m.matches.names...)
+		case !known:
+			names[at] = append(names[at], m.matched...)
 		}
 		g.Members = append(g.Members, assignor.Member{Subscription: at, Target: m.target})
 	}
@@ -174,24 +176,17 @@ func topicNames(topics Topics, partitions []assignor.Partition) (names []string)
 }
 
 // Install gives the members the targets of a plan that has run, unless the plan is out of date. It changes no durable state: the
-// group's next change saves its epoch, before a member learns of it. The error is a fault of kind GroupFull.
-func (m *Machine) Install(p *Plan) error {
+// group's next change saves its epoch, before a member learns of it.
+func (m *Machine) Install(p *Plan) {
 	g := m.groups[p.group]
 	if g == nil || g.consumers != p.of || g.consumers.installs != p.installs {
-		return nil
+		return
 	}
 	all, epoch := g.consumers, p.epoch
-	needsEpoch := epoch == all.assignedEpoch && slices.ContainsFunc(p.members, func(m plannedMember) bool { return m.changed })
-	if needsEpoch && g.generation > epoch {
-		return nil // the next epoch has other members
-	}
-	if s := p.unmatched; s != nil && s.members > 0 {
-		if !g.pay(&s.paid, s.paid.owner, s.memory(&p.matches)) {
-			return errNoMemory
+	if epoch == all.assignedEpoch && slices.ContainsFunc(p.members, func(m plannedMember) bool { return m.changed }) {
+		if g.generation > epoch {
+			return // the next epoch has other members
 		}
-		s.matches = new(p.matches)
-	}
-	if needsEpoch {
 		g.raiseEpoch()
 		epoch++
 	}
@@ -202,13 +197,26 @@ func (m *Machine) Install(p *Plan) error {
 			c.setTarget(planned.target)
 		}
 	}
-	return nil
+	if epoch == g.generation {
+		g.refund(&all.credit)
+	}
+	if s := p.unmatched; s != nil && s.members > 0 {
+		s.matches = p.matches
+		if !g.pay(&s.paid, s.paid.owner, s.bytes+namesMemory(s.matches.names)) {
+			s.matches.names = nil
+			g.pay(&s.paid, s.paid.owner, s.bytes)
+		}
+	}
 }
 
-// setTarget sets the member's target, if its owner has the memory for that.
+// setTarget sets the member's target, if the group's credit or the member's owner has the memory for that.
 func (c *consumer) setTarget(target []assignor.Partition) {
-	c.unpaid = c.partitionCount(target) > maxHeld || !c.group.pay(&c.paid, c.owner, c.memory(&c.consumerProfile, target))
+	g, bytes := c.group, c.memory(&c.consumerProfile, target)
+	inherited := min(max(bytes-c.paid.bytes, 0), g.consumers.credit.bytes)
+	c.unpaid = c.partitionCount(target) > maxHeld || !g.pay(&c.paid, c.owner, bytes-inherited)
 	if !c.unpaid {
+		g.adjust(&g.consumers.credit, -inherited)
+		g.adjust(&c.paid, inherited)
 		c.target = target
 	}
 }

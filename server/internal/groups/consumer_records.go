@@ -2,7 +2,6 @@ package groups
 
 import (
 	"bytes"
-	"maps"
 	"slices"
 	"time"
 
@@ -12,17 +11,17 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// A member has two control records, so that a rebalance does not write its subscription again. FORMAT.md describes them.
+// A member has two control records, and a subscription has one. So a change writes little. FORMAT.md describes them.
 
 const (
 	// The first two bytes of a key.
-	profileKind, partitionsKind, settingsKind = 'g'<<8 | 'm', 'g'<<8 | 'p', 'g'<<8 | 's'
+	profileKind, partitionsKind, subscriptionKind, settingsKind = 'g'<<8 | 'm', 'g'<<8 | 'p', 'g'<<8 | 't', 'g'<<8 | 's'
 	// controlVersion is the first byte of each value.
 	controlVersion = 1
 )
 
-func controlKey(kind int16, group, member string) []byte {
-	return append(kbin.AppendString(kbin.AppendInt16(nil, kind), group), member...)
+func controlKey(kind int16, group, id string) []byte {
+	return append(kbin.AppendString(kbin.AppendInt16(nil, kind), group), id...)
 }
 
 // putControl adds a control record to the change. A nil value deletes the key.
@@ -43,9 +42,30 @@ func (c *consumer) saveProfile() {
 	for _, s := range []string{c.instance, c.rack, c.assignor, c.clientID, c.clientHost, c.owner} {
 		b = kbin.AppendString(b, s)
 	}
-	c.group.machine.putControl(controlKey(profileKind, c.group.name, c.id), c.subscription.appendTo(b))
+	c.group.machine.putControl(controlKey(profileKind, c.group.name, c.id), append(b, c.subscription.key[:]...))
 }
 
+// decodeProfile undoes saveProfile. For a malformed value, it returns a member whose session ends at once.
+func decodeProfile(value []byte) (p consumerProfile, subscriptionKey []byte) {
+	b := kbin.Reader{Src: value}
+	duration := func() time.Duration { return time.Duration(b.Int32()) * time.Millisecond }
+	version, rebalance, session, interval := b.Int8(), duration(), duration(), duration()
+	p = consumerProfile{b.String(), b.String(), b.String(), b.String(), b.String(), b.String(), rebalance, session, interval}
+	if !b.Ok() || version != controlVersion {
+		return consumerProfile{}, nil
+	}
+	return p, b.Src
+}
+
+func (s *subscription) recordKey(group string) []byte {
+	return controlKey(subscriptionKind, group, string(s.key[:]))
+}
+
+func (g *group) saveSubscription(s *subscription) {
+	g.machine.putControl(s.recordKey(g.name), s.appendTo(kbin.AppendString([]byte{controlVersion}, s.paid.owner)))
+}
+
+// appendTo appends the fields whose hash is the subscription's key.
 func (s *subscription) appendTo(b []byte) []byte {
 	b = kbin.AppendArrayLen(kbin.AppendString(kbin.AppendString(b, s.pattern), s.user), len(s.names))
 	for _, name := range s.names {
@@ -54,21 +74,20 @@ func (s *subscription) appendTo(b []byte) []byte {
 	return b
 }
 
-// decodeProfile undoes saveProfile. For a malformed value, it returns a member whose session ends at once.
-func decodeProfile(value []byte) (consumerProfile, *subscription) {
+// decodeSubscription undoes saveSubscription. For a malformed value, it returns a subscription without topics.
+func decodeSubscription(value []byte) *subscription {
 	b := kbin.Reader{Src: value}
-	duration := func() time.Duration { return time.Duration(b.Int32()) * time.Millisecond }
-	version, rebalance, session, interval := b.Int8(), duration(), duration(), duration()
-	p := consumerProfile{b.String(), b.String(), b.String(), b.String(), b.String(), b.String(), rebalance, session, interval}
-	pattern, user := b.String(), b.String()
-	var names []string
-	for range b.ArrayLen() {
-		names = append(names, b.String())
+	version, owner, pattern, user := b.Int8(), b.String(), b.String(), b.String()
+	names := make([]string, max(b.ArrayLen(), 0))
+	for i := range names {
+		names[i] = b.String()
 	}
 	if !b.Ok() || version != controlVersion {
-		return consumerProfile{}, newSubscription(nil, "", "")
+		names, pattern = nil, ""
 	}
-	return p, newSubscription(names, pattern, user)
+	s := newSubscription(names, pattern, user)
+	s.paid = payment{owner, s.bytes}
+	return s
 }
 
 func (c *consumer) savePartitions() {
@@ -112,43 +131,55 @@ func decodePartitions(value []byte) ownership {
 	return o
 }
 
-// savedConsumer has the values of a member's records. Either may be nil.
-type savedConsumer struct{ profile, partitions []byte }
+// savedConsumers has the values of the records of a group's members and subscriptions.
+type savedConsumers map[savedKey][]byte
 
-// loadConsumer keeps a member's record until the first tick.
-func (m *Machine) loadConsumer(kind int16, group, id string, value []byte) {
-	members := m.unrestoredConsumers[group]
-	if members == nil {
-		members = map[string]savedConsumer{}
-		m.unrestoredConsumers[group] = members
+type savedKey struct {
+	kind int16
+	id   string // of a member, or the key of a subscription
+}
+
+// loadConsumers keeps a record until the first tick.
+func (m *Machine) loadConsumers(group string, key savedKey, value []byte) {
+	saved := m.unrestoredConsumers[group]
+	if saved == nil {
+		saved = savedConsumers{}
+		m.unrestoredConsumers[group] = saved
 	}
-	s := members[id]
-	if kind == profileKind {
-		s.profile = bytes.Clone(value)
-	} else {
-		s.partitions = bytes.Clone(value)
+	saved[key] = bytes.Clone(value)
+	if value == nil {
+		delete(saved, key)
 	}
-	members[id] = s
-	if s.profile == nil && s.partitions == nil {
-		delete(members, id)
-	}
-	if len(members) == 0 {
+	if len(saved) == 0 {
 		delete(m.unrestoredConsumers, group)
 	}
 }
 
-// restoreConsumers continues a group with the records of its members, at least one. Their timeouts begin now.
-func (m *Machine) restoreConsumers(name string, epoch int32, members map[string]savedConsumer) {
+// restoreConsumers continues a group with the records of its members, and reports whether there are any. Their timeouts begin now.
+func (m *Machine) restoreConsumers(name string, epoch int32, saved savedConsumers) bool {
+	var ids []string
+	for key := range saved {
+		if key.kind != subscriptionKind {
+			ids = append(ids, key.id)
+		}
+	}
+	if len(ids) == 0 {
+		return false
+	}
+	slices.Sort(ids)
 	g, all := m.addGroup(name), newConsumers(epoch)
 	g.history, g.state, g.saved, g.consumers = history{Consumer, consumerType, epoch}, Stable, Stable, all
-	for _, id := range slices.Sorted(maps.Keys(members)) {
-		c := &consumer{id: id, group: g, ownership: decodePartitions(members[id].partitions), claimable: epoch}
-		c.consumerProfile, c.subscription = decodeProfile(members[id].profile)
-		if s := c.subscription; all.subscriptions[s.key] == nil {
-			all.subscriptions[s.key], s.paid = s, payment{c.owner, s.memory(nil)}
-			g.charge(s.paid)
+	decoded := map[string]*subscription{}
+	for _, id := range slices.Compact(ids) {
+		profile, key := decodeProfile(saved[savedKey{profileKind, id}])
+		if decoded[string(key)] == nil {
+			decoded[string(key)] = decodeSubscription(saved[savedKey{subscriptionKind, string(key)}])
 		}
-		c.subscription = all.subscribe(g, c.subscription, c.owner)
+		c := &consumer{id: id, consumerProfile: profile, subscription: all.subscribe(decoded[string(key)]), group: g, claimable: epoch}
+		if c.subscription.members == 1 {
+			g.charge(c.subscription.paid)
+		}
+		c.ownership = decodePartitions(saved[savedKey{partitionsKind, id}])
 		c.assigned, c.revoking = all.claim(c.assigned), all.claim(c.revoking)
 		c.target, c.revokeBy = partitionsOf(c.assigned), g.after(c.rebalance)
 		c.paid = payment{c.owner, c.memory(&c.consumerProfile, c.target)}
@@ -156,9 +187,10 @@ func (m *Machine) restoreConsumers(name string, epoch int32, members map[string]
 		all.insert(c)
 		c.restartSession()
 	}
+	return true
 }
 
-// claim marks partitions as held, and returns those that were free. All are, unless the log has lost entries.
+// claim marks partitions as held. It leaves out a partition that another member holds, which needs a log that has lost entries.
 func (all *consumers) claim(partitions []holding) []holding {
 	return slices.DeleteFunc(partitions, func(h holding) bool {
 		taken := !all.free(h.Partition)

@@ -38,7 +38,7 @@ type ConsumerRequest struct {
 func (r *ConsumerRequest) Check(group string) error {
 	slices.Sort(r.Topics)
 	slices.SortFunc(r.Owned, assignor.Compare)
-	r.Topics, r.Owned = slices.Compact(r.Topics), slices.Compact(r.Owned)
+	r.Topics, r.Owned = slices.Clone(slices.Compact(r.Topics)), slices.Compact(r.Owned) // the machine must not keep a longer array
 	for _, id := range []struct {
 		name  string
 		value *string

@@ -1,14 +1,15 @@
 package groups
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"slices"
 	"time"
 )
 
 const (
-	// subscriptionMemory is the memory, in bytes, for a subscription without its strings, and nameMemory for one of these.
-	subscriptionMemory, nameMemory = 400, 16
+	// subscriptionMemory is the memory, in bytes, for a subscription without its strings, including the maps of its group.
+	subscriptionMemory = 1200
 	// matchInterval is the time after which a pattern is matched again, because the rights of its user may have changed.
 	matchInterval = time.Minute
 )
@@ -19,23 +20,25 @@ type subscription struct {
 	names         []string // sorted
 	pattern, user string   // user is empty without a pattern
 	key           subscriptionKey
+	bytes         int64 // its memory without matches
 
 	members int
 	paid    payment
-	matches *matches // nil until the pattern has been matched
+	matches matches
 }
 
 type subscriptionKey [sha256.Size]byte
 
-// matches has the topics that match a pattern. It never changes.
+// matches is the result of matching a pattern with all topics.
 type matches struct {
-	names         []string // sorted
+	// names is sorted, and never changes. It is nil before the first match, and if the owner lacks the memory for it.
+	names         []string
 	topicsVersion uint64
 	at            time.Time
 }
 
 func newSubscription(names []string, pattern, user string) *subscription {
-	s := &subscription{names: names, pattern: pattern}
+	s := &subscription{names: names, pattern: pattern, bytes: int64(subscriptionMemory+len(pattern)+len(user)) + namesMemory(names)}
 	if pattern != "" {
 		s.user = user
 	}
@@ -43,13 +46,10 @@ func newSubscription(names []string, pattern, user string) *subscription {
 	return s
 }
 
-// memory returns the bytes that a subscription needs with some matches, whose names belong to the catalog.
-func (s *subscription) memory(m *matches) int64 {
-	n := subscriptionMemory + len(s.pattern) + len(s.user) + namesBytes(s.names) + nameMemory*len(s.names)
-	if m != nil {
-		n += nameMemory * len(m.names)
-	}
-	return int64(n)
+// namesMemory returns the bytes for a list of names.
+func namesMemory(names []string) int64 {
+	const header = 24 // of a string, and for the rounding of its allocation
+	return int64(namesBytes(names)*9/8 + header*len(names))
 }
 
 // covers reports whether a request leaves the subscription as it is.
@@ -58,19 +58,12 @@ func (s *subscription) covers(r *ConsumerRequest) bool {
 	return sameNames && valueOr(r.Pattern, s.pattern) == s.pattern && (s.pattern == "" || r.User == s.user)
 }
 
-// has reports whether the subscription may have a topic. A pattern that has not been matched may have any.
-func (s *subscription) has(topic string) bool {
-	_, found := slices.BinarySearch(s.names, topic)
-	if found || s.pattern == "" || s.matches == nil {
-		return found || s.pattern != ""
-	}
-	_, found = slices.BinarySearch(s.matches.names, topic)
-	return found
-}
+// unmatched reports whether the subscription has a pattern whose topics are not known.
+func (s *subscription) unmatched() bool { return s.pattern != "" && s.matches.names == nil }
 
 // needsMatch reports whether the subscription has a pattern whose matches may be out of date.
 func (s *subscription) needsMatch(now time.Time, topicsVersion uint64) bool {
-	return s.pattern != "" && (s.matches == nil || s.matches.topicsVersion < topicsVersion || now.Sub(s.matches.at) >= matchInterval)
+	return s.pattern != "" && (s.matches.topicsVersion < topicsVersion || now.Sub(s.matches.at) >= matchInterval)
 }
 
 // updatedSubscription returns the member's subscription after a request. A member that joins starts afresh.
@@ -87,34 +80,37 @@ func (c *consumer) updatedSubscription(r *ConsumerRequest) *subscription {
 	}
 }
 
-// subscribe returns the group's copy of a subscription, and counts a further member for it. It returns nil if the subscription is
-// new, and the owner lacks the memory for it.
-func (all *consumers) subscribe(g *group, s *subscription, owner string) *subscription {
-	if known := all.subscriptions[s.key]; known != nil {
-		s = known
-	} else if !g.pay(&s.paid, owner, s.memory(nil)) {
-		return nil
-	}
+// subscribe returns the group's copy of a subscription, and counts a further member for it. A new one must have been paid for.
+func (all *consumers) subscribe(s *subscription) *subscription {
+	s = cmp.Or(all.subscriptions[s.key], s)
 	all.subscriptions[s.key] = s
 	s.members++
+	all.subscribedBytes += s.bytes
 	return s
 }
 
-// unsubscribe undoes subscribe.
-func (all *consumers) unsubscribe(g *group, s *subscription) {
+// unsubscribe undoes subscribe. A subscription ends with its last member.
+func (g *group) unsubscribe(s *subscription) {
 	s.members--
+	g.consumers.subscribedBytes -= s.bytes
 	if s.members == 0 {
-		delete(all.subscriptions, s.key)
+		delete(g.consumers.subscriptions, s.key)
 		g.refund(&s.paid)
+		g.machine.putControl(s.recordKey(g.name), nil)
 	}
 }
 
-// subscribes reports whether a member may subscribe to a topic.
-func (all *consumers) subscribes(topic string) bool {
+// visitTopics calls visit with the topics of all subscriptions. It reports whether it knows all of them.
+func (all *consumers) visitTopics(visit func(topic string)) bool {
 	for _, s := range all.subscriptions {
-		if s.has(topic) {
-			return true
+		if s.unmatched() {
+			return false
+		}
+		for _, names := range [][]string{s.names, s.matches.names} {
+			for _, name := range names {
+				visit(name)
+			}
 		}
 	}
-	return false
+	return true
 }

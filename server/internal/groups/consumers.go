@@ -23,7 +23,7 @@ const (
 const (
 	// waitingInterval is the longest time between two heartbeats of a member that waits for partitions, which no client reads then.
 	waitingInterval = 500 * time.Millisecond
-	// maxRemovals is the number of members that a group removes in one tick. Their tombstones take less than 1 MiB.
+	// maxRemovals is the number of members that a group removes in one tick. Their tombstones take about 1 MiB at most.
 	maxRemovals = 200
 )
 
@@ -50,11 +50,14 @@ const (
 
 // consumers has the members of a group with the consumer protocol, at least one. The group's generation is its epoch.
 type consumers struct {
-	members       map[string]*consumer
-	static        map[string]*consumer // by instance
-	subscriptions map[subscriptionKey]*subscription
-	held          map[assignor.Partition]struct{} // by any member
-	peak          int                             // the most members and held partitions since the maps were made
+	members         map[string]*consumer
+	static          map[string]*consumer // by instance
+	subscriptions   map[subscriptionKey]*subscription
+	held            map[assignor.Partition]struct{} // by any member
+	subscribedBytes int64                           // sum of the bytes of each member's subscription, which a description repeats
+	// credit keeps the memory for the partitions of removed members until the next assignment. So their heirs need no free memory.
+	credit payment
+	peak   int // the most members and held partitions since the maps were made
 
 	// Of the last assignment.
 	assignedEpoch int32
@@ -155,9 +158,8 @@ func (m *Machine) findConsumer(name string, r *ConsumerRequest) (*consumer, erro
 	if c == nil {
 		return nil, fault.New(fault.UnknownMember, "group %s has no member %s: it must give up its partitions, and join again", name, r.Member)
 	}
-	c.recognize(r.Epoch)
-	// With its previous epoch, the member has missed an answer.
-	if r.Epoch > JoinEpoch && r.Epoch != c.epoch && !(r.Epoch == c.previous && c.holdsAll(r.Owned)) {
+	missedAnswer := r.Epoch == c.previous && c.lacks(r.Owned) == 0
+	if r.Epoch > JoinEpoch && !c.hasEpoch(r.Epoch) && !missedAnswer {
 		return nil, fault.New(fault.MemberFenced, "the member has epoch %d, not %d: it must give up its partitions, and join again", c.epoch, r.Epoch)
 	}
 	return c, nil
@@ -240,13 +242,18 @@ func (g *group) removeConsumer(c *consumer) {
 	all := g.consumers
 	all.release(c.assigned)
 	all.release(c.revoking)
-	all.unsubscribe(g, c.subscription)
+	g.unsubscribe(c.subscription)
 	delete(all.members, c.id)
 	delete(all.static, c.instance)
 	g.refund(&c.paid)
+	if all.credit.bytes == 0 {
+		all.credit.owner = c.owner
+	}
+	g.adjust(&all.credit, int64(partitionMemory*c.partitionCount(c.target)))
 	g.deleteConsumerRecords(c.id)
 	g.raiseEpoch()
 	if len(all.members) == 0 {
+		g.refund(&all.credit)
 		g.consumers, g.state = nil, Empty
 	}
 }
@@ -306,7 +313,7 @@ type ConsumerMember struct {
 	Epoch   int32
 	Topics  []string
 	Pattern string
-	// Assigned has the partitions that the member holds, and Target those that it should get. Both are sorted.
+	// Assigned has the partitions that the member holds, and Target the partitions that it should have. Both are sorted.
 	Assigned, Target []assignor.Partition
 }
 
@@ -338,13 +345,15 @@ func (g *group) checkCommit(r *CommitRequest) error {
 	if c == nil {
 		return fault.UnknownMember
 	}
-	c.recognize(r.Generation)
+	if c.hasEpoch(r.Generation) {
+		return nil
+	}
 	if r.Generation > c.epoch {
 		return fault.StaleEpoch
 	}
 	for p := range r.Offsets {
 		h, holds := c.holding(assignor.Partition{Topic: r.TopicIDs[p.Topic], Index: p.Index})
-		if r.Generation < c.epoch && (!holds || r.Generation < h.since) {
+		if !holds || r.Generation < h.since {
 			return fault.StaleEpoch
 		}
 	}
@@ -361,8 +370,7 @@ func (m *Machine) CheckFetch(group string, s *Sender) error {
 	if c == nil {
 		return fault.UnknownMember
 	}
-	c.recognize(s.Generation)
-	if s.Generation != c.epoch {
+	if !c.hasEpoch(s.Generation) {
 		return fault.StaleEpoch
 	}
 	return nil

@@ -20,7 +20,7 @@ import (
 
 // tests/comparison has the answers that Kafka gives too, and server/groupsim the changes of leader at random moments.
 
-// scene has a machine with the group "g", its log, a clock, and topics whose ids are their names.
+// scene has a machine with the group "g", its log, a clock, and topics whose ids are the ends of their names.
 type scene struct {
 	*Machine
 	t       *testing.T
@@ -64,7 +64,7 @@ func (s *scene) setTopic(name string, partitions int32) {
 }
 
 func idOf(topic string) (id [16]byte) {
-	copy(id[:], topic)
+	copy(id[:], topic[max(len(topic)-len(id), 0):])
 	return id
 }
 
@@ -83,20 +83,25 @@ func (s topicsFor) Name(id [16]byte) (string, bool) {
 }
 
 func (s topicsFor) Match(prefix string) ([]string, error) {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(s.topics)), func(name string) bool {
-		return !strings.HasPrefix(name, prefix) || strings.Contains(name, "secret") && s.user != "boss"
-	}), nil
+	var names []string
+	for _, name := range slices.Sorted(maps.Keys(s.topics)) {
+		if strings.HasPrefix(name, prefix) && (!strings.Contains(name, "secret") || s.user == "boss") {
+			names = append(names, strings.Clone(name)) // as the catalog does
+		}
+	}
+	return names, nil
 }
 
 // reader is a member whose requests have all fields. It takes and gives up partitions at once, unless it is slow.
 type reader struct {
 	*scene
 	ConsumerRequest
-	slow bool
+	group string
+	slow  bool
 }
 
 func (s *scene) reader(id string, changes ...func(*ConsumerRequest)) *reader {
-	c := &reader{scene: s, ConsumerRequest: ConsumerRequest{Member: id, Rebalance: new(20 * time.Second), Topics: []string{"t"}, Owned: []assignor.Partition{}}}
+	c := &reader{scene: s, group: "g", ConsumerRequest: ConsumerRequest{Member: id, Rebalance: new(20 * time.Second), Topics: []string{"t"}, Owned: []assignor.Partition{}}}
 	for _, change := range changes {
 		change(&c.ConsumerRequest)
 	}
@@ -105,7 +110,7 @@ func (s *scene) reader(id string, changes ...func(*ConsumerRequest)) *reader {
 
 // plan runs an assignment, if the group needs one.
 func (c *reader) plan() *Plan {
-	p := c.Plan(c.now, "g", &c.ConsumerRequest)
+	p := c.Plan(c.now, c.group, &c.ConsumerRequest)
 	if p != nil {
 		require.NoError(c.t, p.Run(topicsFor{c.scene, c.User}, func(int) error { return nil }))
 	}
@@ -116,18 +121,18 @@ func (c *reader) plan() *Plan {
 func (c *reader) send() (a ConsumerResponse, err error) {
 	r := &c.ConsumerRequest
 	r.TopicsVersion = c.version
-	if _, step := c.Listen(c.now, "g", r); step == StepRegister {
-		if err := c.commit(c.Register(c.now, "g", r)); err != nil || r.Epoch < 0 {
+	if _, step := c.Listen(c.now, c.group, r); step == StepRegister {
+		if err := c.commit(c.Register(c.now, c.group, r)); err != nil || r.Epoch < 0 {
 			return a, err
 		}
 	}
 	if p := c.plan(); p != nil {
-		require.NoError(c.t, c.Install(p))
+		c.Install(p)
 	}
-	if a, step := c.Listen(c.now, "g", r); step == StepNone {
+	if a, step := c.Listen(c.now, c.group, r); step == StepNone {
 		return a, nil
 	}
-	change, a, err := c.Reconcile(c.now, "g", r)
+	change, a, err := c.Reconcile(c.now, c.group, r)
 	return a, c.commit(change, err)
 }
 
@@ -292,10 +297,10 @@ func TestOutdatedPlans(t *testing.T) {
 	first, second := b.plan(), b.plan()
 	require.NoError(t, s.commit(s.Register(s.now, "g", &c.ConsumerRequest)))
 	b.leave(LeaveEpoch)
-	require.NoError(t, s.Install(first))
+	s.Install(first)
 	require.Equal(t, Assigning, s.Summary("g").State)
 	want := settle(a, c)
-	require.NoError(t, s.Install(second))
+	s.Install(second)
 	require.Equal(t, want, []string{a.beat(), c.beat()})
 
 	s.setTopic("t", 8)
@@ -303,7 +308,7 @@ func TestOutdatedPlans(t *testing.T) {
 	late := a.plan()
 	a.leave(LeaveEpoch)
 	c.leave(LeaveEpoch)
-	require.NoError(t, s.Install(late))
+	s.Install(late)
 	require.Zero(t, s.config.Members.Taken())
 }
 

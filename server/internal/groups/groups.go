@@ -164,7 +164,7 @@ type Machine struct {
 
 	// Loaded records, by the name of their group. Both are nil after the first tick.
 	unrestored          map[string]savedGroup
-	unrestoredConsumers map[string]map[string]savedConsumer // then by the id of their member
+	unrestoredConsumers map[string]savedConsumers
 
 	// Of the operation that is running.
 	now    time.Time
@@ -175,7 +175,7 @@ type Machine struct {
 func New(c Config) *Machine {
 	return &Machine{
 		config: c, groups: map[string]*group{}, unconfirmed: map[string][]*expectedMember{}, offsets: map[string]*groupOffsets{},
-		settings: map[string]ownSettings{}, unrestored: map[string]savedGroup{}, unrestoredConsumers: map[string]map[string]savedConsumer{},
+		settings: map[string]ownSettings{}, unrestored: map[string]savedGroup{}, unrestoredConsumers: map[string]savedConsumers{},
 	}
 }
 
@@ -201,14 +201,10 @@ func (m *Machine) takeChange() statelog.Change {
 // Tick removes silent members, and ends the waits of rebalances. It leaves groups to the next tick if its change gets large.
 func (m *Machine) Tick(now time.Time) statelog.Change {
 	m.now = now
-	for name, members := range m.unrestoredConsumers {
-		m.restoreConsumers(name, m.unrestored[name].decode().generation, members)
-		delete(m.unrestored, name)
+	if m.unrestored != nil {
+		m.restoreAll()
+		return m.takeChange() // it is empty, because the disk may be full
 	}
-	for name, saved := range m.unrestored {
-		m.restore(name, saved)
-	}
-	m.unrestored, m.unrestoredConsumers = nil, nil
 	for len(m.idle) > 0 && !now.Before(m.idle[0].deadline) {
 		m.idle[0].end()
 	}
@@ -437,10 +433,7 @@ func (m *Machine) Size(name string) (s Size) {
 	if g := m.groups[name]; g != nil {
 		s.Members, s.Bytes = len(g.members), int(g.paid/2)+len(g.protocolType)
 		if all := g.consumers; all != nil {
-			s.Members = len(all.members)
-			for _, shared := range all.subscriptions { // a description repeats it for each member
-				s.Bytes += shared.members * int(shared.paid.bytes)
-			}
+			s.Members, s.Bytes = len(all.members), s.Bytes+int(all.subscribedBytes)
 		}
 	}
 	if o := m.offsets[name]; o != nil {

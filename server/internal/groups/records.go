@@ -10,7 +10,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -104,8 +103,8 @@ func (m *Machine) Apply(r *batch.Record) error {
 	case kind == settingsKind:
 		m.applySettings(group, r.Value)
 	case m.unrestored == nil:
-	case kind == profileKind || kind == partitionsKind:
-		m.loadConsumer(kind, group, string(key.Src), r.Value)
+	case kind == profileKind || kind == partitionsKind || kind == subscriptionKind:
+		m.loadConsumers(group, savedKey{kind, string(key.Src)}, r.Value)
 	case kind != groupKind:
 	case r.Value == nil:
 		delete(m.unrestored, group)
@@ -229,6 +228,19 @@ func (s savedGroup) decode() decodedGroup {
 	return d
 }
 
+// restoreAll continues the groups with their loaded records.
+func (m *Machine) restoreAll() {
+	for name, saved := range m.unrestoredConsumers {
+		if m.restoreConsumers(name, m.unrestored[name].decode().generation, saved) {
+			delete(m.unrestored, name)
+		}
+	}
+	for name, saved := range m.unrestored {
+		m.restore(name, saved)
+	}
+	m.unrestored, m.unrestoredConsumers = nil, nil
+}
+
 // restore continues a group with its record. The sessions of its members begin now, and an unfinished rebalance begins again.
 func (m *Machine) restore(name string, saved savedGroup) {
 	s, offsets := saved.decode(), m.offsets[name]
@@ -241,7 +253,7 @@ func (m *Machine) restore(name string, saved savedGroup) {
 	g := m.addGroup(name)
 	g.history = s.history
 	if len(s.members) == 0 {
-		g.saved, g.due = "", m.now.Add(statelog.TickInterval) // the next tick deletes the record; this one may run on a full disk
+		g.saved, g.due = "", m.now // the next tick deletes the record
 		return
 	}
 	g.state, g.skip, g.protocol, g.leader = Stable, lostGenerations, s.protocol, s.leader
@@ -261,6 +273,12 @@ func (m *Machine) restore(name string, saved savedGroup) {
 		g.expect(newID(&Profile{}), g.assignments.owner, returnDelay)
 	}
 	g.saved, g.paidAtSave = g.phase(), g.paid
+}
+
+// adjust adds bytes to a payment, whatever the quota says. They may be negative.
+func (g *group) adjust(p *payment, bytes int64) {
+	p.bytes += bytes
+	g.charge(payment{p.owner, bytes})
 }
 
 // charge makes a payment that the quota cannot refuse.

@@ -32,12 +32,15 @@ var golden = [][3]string{
 	},
 }
 
-// goldenControl has key and value of a member's profile, of its partitions, and of a group's settings.
+// goldenControl has key and value of a member's profile, of its partitions, of its subscription, and of a group's settings.
 var goldenControl = [][3]string{
-	{"676d 000167 6d", "01 00000020 00000030 00000010 000169 000172 000572616e6765 00016b 000168 00016f 000170 000175 00000001 000174"},
+	{"676d 000167 6d", "01 00000020 00000030 00000010 000169 000172 000572616e6765 00016b 000168 00016f " + goldenHash},
 	{"6770 000167 6d", "01 00000004 00000003 02 09000000000000000000000000000000 0004 810102 00 01 09000000000000000000000000000000 0703 00"},
+	{"6774 000167 " + goldenHash, "01 00016f 000170 000175 00000001 000174"},
 	{"6773 000167", "01 00016f 00000001 001b636f6e73756d65722e73657373696f6e2e74696d656f75742e6d73 000436303030"},
 }
+
+const goldenHash = "4562b88ced491afceabf083ea85eb1226b36ac3c01722d9b7bb087cd33f83fcc"
 
 func goldenRecord(t testing.TB, i int) batch.Record { return decodeHex(t, golden[i]) }
 
@@ -94,6 +97,7 @@ func TestGoldenControlRecords(t *testing.T) {
 	require.Equal(t, 6*time.Second, m.settings["g"].value(sessionTimeout))
 	c.saveProfile()
 	c.savePartitions()
+	c.group.saveSubscription(c.subscription)
 	change, err := m.Configure("g", "o", nil, false)
 	require.NoError(t, err)
 	require.Equal(t, records, change.Control)

@@ -65,22 +65,34 @@ func (m *Machine) Subscribed(group string, partitions []Partition) (map[string]b
 	}
 	subscribed := map[string]bool{}
 	for _, p := range partitions {
-		if _, seen := subscribed[p.Topic]; !seen {
-			subscribed[p.Topic] = g.consumers != nil && g.consumers.subscribes(p.Topic)
-		}
+		subscribed[p.Topic] = false
 	}
-	note := func(topic []byte) {
-		if already, asked := subscribed[string(topic)]; asked && !already {
-			subscribed[string(topic)] = true
-		}
-	}
-	for _, o := range g.members {
-		if !o.visitTopics(g.protocol, note) {
-			for topic := range subscribed {
-				subscribed[topic] = true
-			}
-			break
+	if !g.markTopics(subscribed) {
+		for topic := range subscribed {
+			subscribed[topic] = true
 		}
 	}
 	return subscribed, nil
+}
+
+// markTopics sets the topics in a map to true if a member subscribes to them. It reports whether it knows all subscriptions.
+func (g *group) markTopics(topics map[string]bool) bool {
+	if g.consumers != nil {
+		return g.consumers.visitTopics(func(topic string) {
+			if _, asked := topics[topic]; asked {
+				topics[topic] = true
+			}
+		})
+	}
+	mark := func(topic []byte) {
+		if already, asked := topics[string(topic)]; asked && !already {
+			topics[string(topic)] = true
+		}
+	}
+	for _, o := range g.members {
+		if !o.visitTopics(g.protocol, mark) {
+			return false
+		}
+	}
+	return true
 }

@@ -3,6 +3,7 @@ package limit
 import (
 	"regexp"
 	"regexp/syntax"
+	"strings"
 
 	"github.com/zue-log/zue/server/internal/fault"
 )
@@ -24,6 +25,9 @@ func NewPattern(expression string, steps int64) (*Pattern, error) {
 	if len(expression) > MaxPattern {
 		return nil, tooLong
 	}
+	if slowToParse(expression) {
+		return nil, fault.New(fault.InvalidPattern, "a pattern can have %d Unicode classes, and only ASCII if it ignores case", maxUnicodeClasses)
+	}
 	parsed, err := syntax.Parse(expression, syntax.Perl)
 	if err != nil {
 		return nil, fault.New(fault.InvalidPattern, "%w", err)
@@ -37,6 +41,17 @@ func NewPattern(expression string, steps int64) (*Pattern, error) {
 		return nil, fault.New(fault.InvalidPattern, "%w", err)
 	}
 	return &Pattern{compiled, int64(cost), steps}, nil
+}
+
+// maxUnicodeClasses bounds the classes such as \pL, each of which has hundreds of ranges.
+const maxUnicodeClasses = 8
+
+var ignoresCase, beyondASCII = regexp.MustCompile(`\(\?[a-zA-Z]*i`), regexp.MustCompile(`[^[:ascii:]]|\\x\{`)
+
+// slowToParse reports whether an expression may have long ranges. If it ignores case, the parser visits each of their characters.
+func slowToParse(expression string) bool {
+	classes := strings.Count(expression, `\p`) + strings.Count(expression, `\P`)
+	return classes > maxUnicodeClasses || ignoresCase.MatchString(expression) && beyondASCII.MatchString(expression)
 }
 
 func expandedSize(r *syntax.Regexp) int {
