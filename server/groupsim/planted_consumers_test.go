@@ -24,12 +24,12 @@ func TestPlantedBugsOfConsumers(t *testing.T) {
 	}{
 		{"target given at once", 1, "two owners"},
 		{"revocation not awaited", 1, "two owners"},
-		{"offered partition released", 85, "two owners"},
+		{"offered partition released", 109, "two owners"},
 		{"partitions not loaded", 5, "two owners"},
-		{"members not loaded", 1, "live member .* is fenced"},
-		{"session too short", 77, "live member .* is fenced"},
-		{"fenced member commits", 9, "another one has taken"},
-		{"new leader rebalances", 21, "of the stable group change"},
+		{"members not loaded", 9, "live member .* is fenced"},
+		{"session too short", 113, "live member .* is fenced"},
+		{"fenced member commits", 89, "another one has taken"},
+		{"new leader rebalances", 53, "of the stable group change"},
 		{"new topics ignored", 1, "clients idle: false"},
 	} {
 		t.Run(b.bug, func(t *testing.T) {
@@ -60,7 +60,7 @@ type faultyConsumers struct {
 func newFaultyConsumers(c sim.MachineConfig, bug string, number int) sim.Groups {
 	g := faultyConsumers{New(c).(machine), bug, number}
 	if bug == "session too short" {
-		g.setSession(1, sim.Timeouts[1]-2*time.Second)
+		g.setSession(1, sim.Timeouts[1]*2/3)
 	}
 	return g
 }

@@ -201,11 +201,16 @@ func (m *Machine) Install(p *Plan) {
 		g.refund(&all.credit)
 	}
 	if s := p.unmatched; s != nil && s.members > 0 {
-		s.matches = p.matches
-		if !g.pay(&s.paid, s.paid.owner, s.bytes+namesMemory(s.matches.names)) {
-			s.matches.names = nil
-			g.pay(&s.paid, s.paid.owner, s.bytes)
-		}
+		g.setMatches(s, p.matches)
+	}
+}
+
+// setMatches stores the result of a match. It leaves out the names if the owner lacks the memory for them.
+func (g *group) setMatches(s *subscription, m matches) {
+	s.matches = m
+	if !g.pay(&s.paid, s.paid.owner, s.bytes+namesMemory(m.names)) {
+		s.matches.names = nil
+		g.pay(&s.paid, s.paid.owner, s.bytes) // it does not grow
 	}
 }
 

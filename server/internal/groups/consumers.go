@@ -147,7 +147,7 @@ func (m *Machine) Reconcile(now time.Time, name string, r *ConsumerRequest) (_ s
 func (m *Machine) findConsumer(name string, r *ConsumerRequest) (*consumer, error) {
 	g := m.groups[name]
 	if g != nil && g.kind != Consumer && g.state != Empty {
-		return nil, fault.New(fault.UnknownGroup, "Group %s is not a consumer group.", name)
+		return nil, fault.New(fault.UnknownGroup, "group %s has members with the classic protocol", name)
 	}
 	c := g.consumer(r.Member)
 	if r.Instance != nil {
