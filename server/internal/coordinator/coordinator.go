@@ -109,7 +109,8 @@ func (c *Coordinator) read(caller *broker.Caller, right wire.Right, group string
 	return c.fault(c.runner.Read(c.broker.Limits.Stopping, look))
 }
 
-// write changes a group, if the caller has a right on it. It returns when the change is committed.
+// write changes a group, if the caller has a right on it. It returns when the change is committed. The faults of decide keep
+// their kinds and messages, except for an overload.
 func (c *Coordinator) write(
 	caller *broker.Caller, right wire.Right, group string, decide func(*txn.Machine, time.Time) (statelog.Change, error),
 ) error {
