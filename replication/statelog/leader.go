@@ -83,10 +83,10 @@ type Leader[M Machine] struct {
 type instance[M Machine] struct {
 	machine M
 	term    uint64
-	end     atomic.Uint64 // of the topic, after all changes
-	inDoubt bool          // as in Leader, at the load
-	first   *outcome      // of the first append, or nil
-	last    *outcome      // of the last append
+	end     atomic.Uint64           // of the topic, after all changes
+	inDoubt bool                    // as in Leader, at the load
+	first   atomic.Pointer[outcome] // of the first append, or nil
+	last    *outcome                // of the last append
 	dropped atomic.Bool
 }
 
@@ -101,7 +101,7 @@ func (l *Leader[M]) loaded() *instance[M] {
 		i.dropped.Store(true)
 		i.machine.Close()
 		l.current = nil
-		if i.first != nil {
+		if i.first.Load() != nil {
 			l.inDoubt = !i.last.succeeded()
 		}
 	}
@@ -203,7 +203,7 @@ func (l *Leader[M]) write(decide func(m M, now time.Time) Change, ignored error)
 		if err := l.node.Refusal(); err != nil && !errors.Is(err, ignored) {
 			return err
 		}
-		if first := l.current.first; l.inDoubt && first != nil && !first.succeeded() {
+		if first := l.current.first.Load(); l.inDoubt && first != nil && !first.succeeded() {
 			return errInDoubt
 		}
 		l.submit(l.current, decide(m, now))
@@ -218,7 +218,8 @@ func (l *Leader[M]) submit(i *instance[M], c Change) {
 		return
 	}
 	o := &outcome{waiting: c.Answers}
-	i.first, i.last = cmp.Or(i.first, o), o
+	i.first.CompareAndSwap(nil, o)
+	i.last = o
 	done := func(err error) {
 		// If an earlier append has timed out, this one can still succeed, but the next machine may lack both.
 		if i.dropped.Load() {
@@ -247,13 +248,16 @@ func (l *Leader[M]) confirm(i *instance[M], answers []func(error)) {
 	if len(answers) == 0 {
 		return
 	}
-	last := i.last
+	last, unproven := i.last, i.inDoubt && i.first.Load() == nil
 	if planted.Bug("read before commit") {
 		last = &outcome{known: true}
 	}
 	confirmed := func(err error) {
 		if !l.valid(i) {
 			err = errDropped
+		}
+		if unproven { // an append since then hides a missed one from valid, but fails because of it
+			last = cmp.Or(i.first.Load(), last)
 		}
 		for _, answer := range answers {
 			last.await(func(failed error) { answer(cmp.Or(err, failed)) })

@@ -176,3 +176,19 @@ func TestLateAppendDropsAnIdleMachine(t *testing.T) {
 	require.Equal(t, errDropped, *read)
 	require.ErrorIs(t, n.Write((*counter).Tick), core.ErrNotLeader)
 }
+
+// The machine's own append in flight can make it expect just the end that a late append has caused. Seed 1229702226 has found this.
+func TestReadWaitsForTheAppendThatEndsTheDoubt(t *testing.T) {
+	n, _ := load(t)
+	n.write(t)
+	n.appends[0](core.ErrReplicationTimeout)
+	n.Load(func(error) {})
+	n.barriers[0](nil)
+	n.read()
+	read := n.look(t)
+	n.write(t)
+	n.end = 2
+	n.barriers[1](nil)
+	n.appends[1](storage.ErrNotAtEnd)
+	require.ErrorIs(t, *read, storage.ErrNotAtEnd)
+}
