@@ -80,6 +80,7 @@ type heartbeat struct {
 	done func(Assignment, error)
 }
 
+// outdated drops only reports. The server also drops other heartbeats, but must be right without that.
 func (h *heartbeat) outdated() bool { return h.Epoch >= 0 && h.Owned != nil && h.gone() }
 
 func (h *heartbeat) serve() {

@@ -27,8 +27,8 @@ func TestPlantedBugsOfConsumers(t *testing.T) {
 		{"offered partition released", 109, "two owners"},
 		{"partitions not loaded", 5, "two owners"},
 		{"members not loaded", 9, "live member .* is fenced"},
-		{"session too short", 113, "live member .* is fenced"},
-		{"fenced member commits", 89, "another one has taken"},
+		{"session too short", 197, "live member .* is fenced"},
+		{"fenced member commits", 113, "another one has taken"},
 		{"new leader rebalances", 53, "of the stable group change"},
 		{"new topics ignored", 1, "clients idle: false"},
 	} {
@@ -84,15 +84,6 @@ func (g faultyConsumers) member(h sim.Heartbeat) groups.ConsumerMember {
 	return groups.ConsumerMember{}
 }
 
-func (g faultyConsumers) Listen(now time.Time, h sim.Heartbeat) (sim.Assignment, sim.Step) {
-	if g.bug == "offered partition released" {
-		complete := h
-		complete.Owned = assignment(0, g.member(h).Assigned).Partitions
-		g.machine.Listen(now, complete)
-	}
-	return g.machine.Listen(now, h)
-}
-
 func (g faultyConsumers) Register(now time.Time, h sim.Heartbeat) (statelog.Change, error) {
 	if g.bug == "new leader rebalances" && g.number > 1 {
 		h.Assignor = "range"
@@ -112,6 +103,11 @@ func (g faultyConsumers) Reconcile(now time.Time, h sim.Heartbeat) (statelog.Cha
 		h.Owned = []sim.TopicPartition{}
 	}
 	change, a, err := g.machine.Reconcile(now, h)
+	if g.bug == "offered partition released" && err == nil { // it pretends that the member has reported all partitions
+		h.Epoch, h.Owned = a.Epoch, assignment(0, g.member(h).Assigned).Partitions
+		reported, _, _ := g.machine.Reconcile(now, h)
+		change.Control = append(change.Control, reported.Control...)
+	}
 	if g.bug == "target given at once" {
 		a = assignment(a.Epoch, g.member(h).Target)
 	}

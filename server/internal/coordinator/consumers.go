@@ -31,7 +31,7 @@ func (c *Coordinator) ConsumerHeartbeat(caller *broker.Caller, group string, r *
 	r.Owner, r.User, r.TopicsVersion = caller.Meter.Owner(), caller.User().Name, c.broker.Node.Catalog().TopicsVersion()
 	leaves := r.Epoch < groups.JoinEpoch
 	// Each step asks this under the machine's lock, so no newer heartbeat can come between the check and the step.
-	outdated := func() bool { return !leaves && r.Owned != nil && caller.Meter.Gone() }
+	outdated := func() bool { return !leaves && caller.Meter.Gone() }
 	listen := func(m *txn.Machine, now time.Time) (step groups.Step) {
 		if !outdated() {
 			a, step = m.Listen(now, group, r)

@@ -25,15 +25,14 @@ type consumer struct {
 	ownership
 	target []assignor.Partition // sorted; its elements never change
 
-	group       *group
-	paid        payment
-	expires     time.Time // end of its session
-	revokeBy    time.Time // when it must have given up the partitions in revoking
-	takeBy      time.Time // until then, it keeps the partitions that it has not reported
-	claimable   int32     // the highest epoch that the last machine may have given it; 0 after its first heartbeat to this machine
-	hasReported bool      // it has sent a report to this machine
-	reported    bool      // it has reported the partitions in assigned since they last changed
-	unpaid      bool      // its owner lacks the memory for its share of the partitions
+	group     *group
+	paid      payment
+	expires   time.Time // end of its session
+	revokeBy  time.Time // when it must have given up the partitions in revoking
+	takeBy    time.Time // until then, it keeps the partitions that it has not reported
+	claimable int32     // the highest epoch that the last machine may have given it; 0 after its first heartbeat to this machine
+	reported  bool      // it has reported the partitions in assigned since they last changed
+	unpaid    bool      // its owner lacks the memory for its share of the partitions
 }
 
 // consumerProfile is what a member says about itself. An empty string is a value that it has not set.
@@ -47,7 +46,7 @@ type consumerProfile struct {
 
 // ownership has the epochs of a member, and the partitions that it holds.
 type ownership struct {
-	epoch, previous int32 // previous is the epoch of the request that has got epoch
+	epoch, previous int32 // previous is the epoch of the request that has got epoch; the member may claim all between
 	// The member may read the partitions in assigned, and must give up those in revoking. Both are sorted.
 	assigned, revoking []holding
 }
@@ -57,7 +56,7 @@ type holding struct {
 	assignor.Partition
 	since int32
 	// offered says that the member has not reported the partition yet. Its client may be about to take it, so no report proves
-	// that it has given the partition up. The records do not have this field.
+	// that it has given the partition up.
 	offered bool
 }
 
@@ -122,14 +121,6 @@ func (c *consumer) hear(r *ConsumerRequest) {
 		c.revokeBy = c.expires // it has done its part, even if the cluster cannot store that now
 	}
 	c.reported = samePartitions(c.assigned, r.Owned)
-	first := !c.hasReported || r.Epoch == JoinEpoch // earlier reports are unknown, or from before a restart
-	if first {
-		c.hasReported, c.takeBy = true, c.group.machine.now.Add(c.rebalance)
-	}
-	for i := range c.assigned {
-		h := &c.assigned[i]
-		h.offered = (h.offered || first) && !contains(r.Owned, h.Partition)
-	}
 }
 
 func (c *consumer) restartSession() { c.expires = c.group.after(c.session) }
@@ -220,8 +211,12 @@ func (c *consumer) rejoin(r *ConsumerRequest) error {
 	}
 	if c.epoch == StaticLeaveEpoch {
 		c.epoch = JoinEpoch
-		c.savePartitions()
 	}
+	for i := range c.assigned {
+		c.assigned[i].offered = true
+	}
+	c.takeBy = c.group.machine.now.Add(c.rebalance)
+	c.savePartitions()
 	c.hear(r)
 	return nil
 }
@@ -245,6 +240,8 @@ func (c *consumer) waits() bool { return len(c.revoking) > 0 || !samePartitions(
 // canStep reports whether step would change the member.
 func (c *consumer) canStep(r *ConsumerRequest) bool {
 	switch {
+	case slices.ContainsFunc(c.assigned, r.takes):
+		return true
 	case len(c.revoking) > 0:
 		return !stillReads(r.Owned, c.revoking)
 	case c.epoch != c.group.consumers.assignedEpoch:
@@ -280,7 +277,27 @@ func (c *consumer) step(r *ConsumerRequest) {
 	if !c.canStep(r) {
 		return
 	}
-	g, all, before := c.group, c.group.consumers, c.ownership
+	unsaved := c.epoch == JoinEpoch
+	for i, h := range c.assigned {
+		if r.takes(h) {
+			c.assigned[i].offered, unsaved = false, true
+		}
+	}
+	if !stillReads(r.Owned, c.revoking) {
+		unsaved = c.move(r) || unsaved
+	}
+	if unsaved {
+		c.group.pay(&c.paid, c.owner, c.memory(&c.consumerProfile, c.target)) // it does not grow
+		c.savePartitions()
+	}
+}
+
+// takes reports whether a request is the first one that reports a partition.
+func (r *ConsumerRequest) takes(h holding) bool { return h.offered && contains(r.Owned, h.Partition) }
+
+// move frees the partitions that the member has given up, and revokes or gives it further ones. It reports whether any has changed.
+func (c *consumer) move(r *ConsumerRequest) bool {
+	g, all, freed := c.group, c.group.consumers, len(c.revoking) > 0
 	all.release(c.revoking)
 	c.assigned, c.revoking = c.split(r)
 	changed := len(c.revoking) > 0
@@ -295,10 +312,7 @@ func (c *consumer) step(r *ConsumerRequest) {
 		changed = c.gain() || changed
 	}
 	c.reported = c.reported && !changed
-	if changed || len(before.revoking) > 0 || before.epoch == JoinEpoch {
-		g.pay(&c.paid, c.owner, c.memory(&c.consumerProfile, c.target)) // it does not grow
-		c.savePartitions()
-	}
+	return changed || freed
 }
 
 // gain gives the member the free partitions of its target, and reports whether there were any.

@@ -104,7 +104,7 @@ func appendHoldings(b []byte, held []holding) []byte {
 		}
 		b = kbin.AppendUuid(kbin.AppendUvarint(b, uint32(n)), held[0].Topic)
 		for _, h := range held[:n] {
-			b = kbin.AppendUvarint(kbin.AppendUvarint(b, uint32(h.Index)), uint32(h.since))
+			b = kbin.AppendBool(kbin.AppendUvarint(kbin.AppendUvarint(b, uint32(h.Index)), uint32(h.since)), h.offered)
 		}
 		held = held[n:]
 	}
@@ -114,7 +114,7 @@ func appendHoldings(b []byte, held []holding) []byte {
 func readHoldings(b *kbin.Reader) (held []holding) {
 	for n := b.Uvarint(); n > 0; n = b.Uvarint() {
 		for topic := b.Uuid(); n > 0 && b.Ok(); n-- {
-			held = append(held, holding{assignor.Partition{Topic: topic, Index: int32(b.Uvarint())}, int32(b.Uvarint()), false})
+			held = append(held, holding{assignor.Partition{Topic: topic, Index: int32(b.Uvarint())}, int32(b.Uvarint()), b.Bool()})
 		}
 	}
 	return held
@@ -181,7 +181,7 @@ func (m *Machine) restoreConsumers(name string, epoch int32, saved savedConsumer
 		}
 		c.ownership = decodePartitions(saved[savedKey{partitionsKind, id}])
 		c.assigned, c.revoking = all.claim(c.assigned), all.claim(c.revoking)
-		c.target, c.revokeBy = partitionsOf(c.assigned), g.after(c.rebalance)
+		c.target, c.revokeBy, c.takeBy = partitionsOf(c.assigned), g.after(c.rebalance), m.now.Add(c.rebalance)
 		c.paid = payment{c.owner, c.memory(&c.consumerProfile, c.target)}
 		g.charge(c.paid)
 		all.insert(c)

@@ -158,7 +158,7 @@ func (m *Machine) findConsumer(name string, r *ConsumerRequest) (*consumer, erro
 	if c == nil {
 		return nil, fault.New(fault.UnknownMember, "group %s has no member %s: it must give up its partitions, and join again", name, r.Member)
 	}
-	missedAnswer := r.Epoch == c.previous && c.lacks(r.Owned) == 0
+	missedAnswer := r.Epoch >= c.previous && r.Epoch < c.epoch && c.lacks(r.Owned) == 0
 	if r.Epoch > JoinEpoch && !c.hasEpoch(r.Epoch) && !missedAnswer {
 		return nil, fault.New(fault.MemberFenced, "the member has epoch %d, not %d: it must give up its partitions, and join again", c.epoch, r.Epoch)
 	}

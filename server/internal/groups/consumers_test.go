@@ -223,6 +223,9 @@ func TestOfferedPartitionStays(t *testing.T) {
 		a.slow = true
 		require.Equal(t, []string{"t[0 1]", "", "t[0 1]", ""}, []string{a.beat(), b.beat(), a.beat(), b.beat()})
 		s.failOver()
+		a.Owned = nil // it has not noticed the new machine: see seed 1229714717
+		require.Equal(t, []string{"t[0 1]", ""}, []string{a.beat(), b.beat()})
+		a.Owned = []assignor.Partition{}
 		require.Equal(t, []string{"t[0 1]", ""}, []string{a.beat(), b.beat()})
 		if a.slow = !takes; a.slow {
 			s.wait(*a.Rebalance)
@@ -243,6 +246,20 @@ func TestLostAnswers(t *testing.T) {
 	}
 	a.Rebalance, a.Topics, a.Owned = nil, nil, nil
 	require.Equal(t, "t[0 1 2 3]", a.beat())
+}
+
+// A heartbeat that the client has given up arrives after the next one. Seed 1229713773 has found this.
+func TestLateHeartbeatFencesNoMember(t *testing.T) {
+	s := newScene(t, 1<<20, 1)
+	a := s.reader("a")
+	settle(a)
+	late := *a
+	late.Owned = nil
+	s.reader("b").beat()
+	a.beat()
+	s.reader("c").beat()
+	late.beat()
+	require.Equal(t, "t[0]", a.beat())
 }
 
 func TestStaticConsumerRestartsDuringFailover(t *testing.T) {
