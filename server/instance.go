@@ -168,10 +168,14 @@ func (in *instance) nodeOptions() replication.Options {
 	if o.Storage.Sync != storage.SyncAlways() {
 		c.Unsynced, c.BootID = true, o.test.bootID
 	}
+	appended := m.metrics.Appended
+	if o.test.appended != nil {
+		appended = func(int, int, time.Duration) { o.test.appended() }
+	}
 	return replication.Options{
 		Core: c, Tick: tick, MemoryBytes: o.Server.nodeMemory(), Transport: in.cluster, CatchUpRate: o.CatchUpRate, CleanInterval: o.CleanInterval,
 		Free: func() (free, size int64) { return diskSpace(o.Dir) }, Compression: o.Storage.Compression, Logger: m.logger,
-		MinBound: o.Deadlines.Min, NodesChanged: in.cluster.SetNodes, StatusChanged: in.statusChanged, Appended: m.metrics.Appended,
+		MinBound: o.Deadlines.Min, NodesChanged: in.cluster.SetNodes, StatusChanged: in.statusChanged, Appended: appended,
 	}
 }
 

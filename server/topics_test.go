@@ -6,6 +6,7 @@ import (
 	"math"
 	"net"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -573,10 +574,15 @@ func TestPipelinedAppendsToPartitions(t *testing.T) {
 
 // A node that does not know all topics yet refuses requests so that clients try another node.
 func TestIncompleteCatalog(t *testing.T) {
-	addr, s, _ := start(t, storage.Options{})
-	p := newPeer(t, addr)
+	var node atomic.Pointer[instance]
+	reset := func() { node.Load().node.Catalog().Reset(storage.Place{Index: 100, Offset: 100}) } // a tick must not run at the same time
+	l := harness.Listen(t).(Listener)
+	member, err := StartMember(MemberOptions{Dir: t.TempDir(), Listener: l, test: testHooks{appended: reset}})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, member.Stop(context.Background())) })
+	node.Store(member.current)
+	p := newPeer(t, l.Addr().String())
 	p.append("v")
-	s.node.Catalog().Reset(storage.Place{Index: 100, Offset: 100})
 	for _, m := range []message{
 		wire.TopicsRequest{}, wire.TopicsRequest{Names: []string{"a"}}, wire.BarrierRequest{Partition: 1},
 		wire.OffsetForTimeRequest{Partition: 1}, wire.ReadRequest{},
