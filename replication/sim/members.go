@@ -33,6 +33,7 @@ func HasMembers(seed uint64) bool { return seed%GroupSeeds == 1 }
 type memberGroup struct {
 	members []*member
 	takers  map[TopicPartition]*member // the last member that has taken each partition
+	ended   bool                       // all partitions had owners after the faults, so the members stop
 	stable  bool                       // it is stableGroup, and all members have had their share since the last one has joined
 }
 
@@ -73,10 +74,9 @@ func (m *member) next() {
 	_, ready := m.catalog.Lookup(offsetsTopic)
 	changes := m.request.Group != stableGroup
 	switch {
-	case m.gone || m.stopClients && m.hasAllOwners():
-		m.waiting = false
+	case m.gone || m.group.ended || m.stopClients && m.hasAllOwners():
+		m.waiting, m.group.ended = false, true
 		m.dropAll()
-		m.group.members = nil // the others stop, too
 	case !ready:
 		m.ask(func(n *node, answer func(func())) {
 			n.append(core.NewChanges(statelog.Creation(offsetsTopic)), func(*core.Append) { answer(m.retry) })
@@ -257,9 +257,6 @@ func (g *memberGroup) allLive() bool {
 // hasAllOwners reports whether each partition of the subscriptions in the member's group has a live owner, and each member has a partition.
 func (m *member) hasAllOwners() bool {
 	g := m.group
-	if g.members == nil {
-		return true
-	}
 	if m.node().core == nil || !g.allLive() || slices.ContainsFunc(g.members, func(o *member) bool { return len(o.owned) == 0 }) {
 		return false
 	}
