@@ -256,7 +256,8 @@ func (l *Leader[M]) confirm(i *instance[M], answers []func(error)) {
 		if !l.valid(i) {
 			err = errDropped
 		}
-		if unproven { // an append since then hides a missed one from valid, but fails because of it
+		// A first append since the read has raised i.end, so valid may overlook a missed append. But then that first append fails.
+		if unproven {
 			last = cmp.Or(i.first.Load(), last)
 		}
 		for _, answer := range answers {

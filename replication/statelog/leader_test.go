@@ -71,6 +71,13 @@ func load(t *testing.T) (*manualNode, *counter) {
 	return n, m
 }
 
+// reload loads the next machine.
+func (n *manualNode) reload() {
+	n.Load(func(error) {})
+	n.barriers[len(n.barriers)-1](nil)
+	n.read()
+}
+
 func (n *manualNode) write(t *testing.T) *error {
 	result, done := answer()
 	require.NoError(t, n.Write(func(*counter, time.Time) Change {
@@ -133,21 +140,16 @@ func TestKnownRefusalKeepsTheMachine(t *testing.T) {
 // one could require just the end that the log has by then. Seed 1226447700 of the simulator has found this.
 func TestOneAppendInFlightAfterFailure(t *testing.T) {
 	n, _ := load(t)
-	reload := func() {
-		n.Load(func(error) {})
-		n.barriers[len(n.barriers)-1](nil)
-		n.read()
-	}
 	n.write(t)
 	n.appends[0](core.ErrReplicationTimeout)
-	reload()
+	n.reload()
 	n.write(t)
 	require.ErrorIs(t, n.Write((*counter).Tick), core.ErrOverloaded)
 
 	n.appends[1](storage.ErrNotAtEnd)
-	reload()
+	n.reload()
 	n.term++ // a machine without appends proves nothing
-	reload()
+	n.reload()
 	n.write(t)
 	require.ErrorIs(t, n.Write((*counter).Tick), core.ErrOverloaded)
 	n.appends[2](nil)
@@ -157,7 +159,7 @@ func TestOneAppendInFlightAfterFailure(t *testing.T) {
 	n.appends[3](nil)
 	n.appends[4](nil)
 	n.term++
-	reload()
+	n.reload()
 	n.write(t)
 	n.write(t)
 }
@@ -167,9 +169,7 @@ func TestLateAppendDropsAnIdleMachine(t *testing.T) {
 	n, _ := load(t)
 	n.write(t)
 	n.appends[0](core.ErrReplicationTimeout)
-	n.Load(func(error) {})
-	n.barriers[0](nil)
-	n.read()
+	n.reload()
 	read := n.look(t)
 	n.end = 2
 	n.barriers[1](nil)
@@ -182,9 +182,7 @@ func TestReadWaitsForTheAppendThatEndsTheDoubt(t *testing.T) {
 	n, _ := load(t)
 	n.write(t)
 	n.appends[0](core.ErrReplicationTimeout)
-	n.Load(func(error) {})
-	n.barriers[0](nil)
-	n.read()
+	n.reload()
 	read := n.look(t)
 	n.write(t)
 	n.end = 2

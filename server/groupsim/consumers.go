@@ -3,7 +3,6 @@ package groupsim
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -132,6 +131,5 @@ func (c topics) Match(prefix string) ([]string, error) {
 			names = append(names, t.Name)
 		}
 	}
-	slices.Sort(names)
 	return names, nil
 }

@@ -40,13 +40,14 @@ type consumerProfile struct {
 	instance, rack, assignor    string
 	clientID, clientHost, owner string
 	rebalance                   time.Duration
-	// The group's settings at the member's last heartbeat. A shorter session must not apply before it has the shorter interval.
+	// The group's settings at the member's last heartbeat. A new session timeout applies only when the member learns the new interval.
 	session, interval time.Duration
 }
 
 // ownership has the epochs of a member, and the partitions that it holds.
 type ownership struct {
-	epoch, previous int32 // previous is the epoch of the request that has got epoch; the member may claim all between
+	// previous is the epoch that the member had sent when it got epoch. It may have missed answers, so each epoch between them is valid.
+	epoch, previous int32
 	// The member may read the partitions in assigned, and must give up those in revoking. Both are sorted.
 	assigned, revoking []holding
 }
@@ -118,7 +119,7 @@ func (c *consumer) hear(r *ConsumerRequest) {
 		return
 	}
 	if !stillReads(r.Owned, c.revoking) {
-		c.revokeBy = c.expires // it has done its part, even if the cluster cannot store that now
+		c.revokeBy = c.expires // a member that reports in time is not removed while the cluster cannot store the report
 	}
 	c.reported = samePartitions(c.assigned, r.Owned)
 }
@@ -332,7 +333,8 @@ func (c *consumer) gain() bool {
 func (c *consumer) answer(r *ConsumerRequest) ConsumerResponse {
 	g := c.group
 	a := ConsumerResponse{Epoch: c.epoch, Interval: c.interval}
-	if len(c.revoking) == 0 && c.waits() || g.generation > g.consumers.assignedEpoch {
+	awaitsPartitions, awaitsTarget := len(c.revoking) == 0 && c.waits(), g.generation > g.consumers.assignedEpoch
+	if awaitsPartitions || awaitsTarget {
 		a.Interval = min(a.Interval, waitingInterval)
 	}
 	if !c.reported || r.full() {

@@ -22,7 +22,7 @@ type Topics interface {
 	Lookup(name string) (assignor.Topic, bool)
 	// Name returns the name of the topic with an id, if it exists.
 	Name(id [16]byte) (string, bool)
-	// Match returns the sorted names of the topics that match a pattern, and that the user of the request may describe.
+	// Match returns the names of the topics that match a pattern, and that the user of the request may describe.
 	Match(pattern string) ([]string, error)
 }
 

@@ -95,7 +95,7 @@ func (c *consumer) savePartitions() {
 	c.group.machine.putControl(controlKey(partitionsKind, c.group.name, c.id), appendHoldings(appendHoldings(b, c.assigned), c.revoking))
 }
 
-// appendHoldings appends the partitions of each topic after their number and its id, and then the number 0.
+// appendHoldings appends a list of partitions, as FORMAT.md describes it.
 func appendHoldings(b []byte, held []holding) []byte {
 	for len(held) > 0 {
 		n := 1
@@ -190,7 +190,7 @@ func (m *Machine) restoreConsumers(name string, epoch int32, saved savedConsumer
 	return true
 }
 
-// claim marks partitions as held. It leaves out a partition that another member holds, which needs a log that has lost entries.
+// claim marks partitions as held. It leaves out a partition that another member holds. That happens only if the log has lost entries.
 func (all *consumers) claim(partitions []holding) []holding {
 	return slices.DeleteFunc(partitions, func(h holding) bool {
 		taken := !all.free(h.Partition)

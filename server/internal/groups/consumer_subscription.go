@@ -31,7 +31,7 @@ type subscriptionKey [sha256.Size]byte
 
 // matches is the result of matching a pattern with all topics.
 type matches struct {
-	// names is sorted, and never changes. It is nil before the first match, and if the owner lacks the memory for it.
+	// names never changes. It is nil before the first match, and if the owner lacks the memory for it.
 	names         []string
 	topicsVersion uint64
 	at            time.Time

@@ -127,7 +127,7 @@ type Member struct {
 	Metadata, Assignment     []byte
 	// New reports that the member waits for its first generation.
 	New bool
-	// Consumer is nil with the classic protocol. Otherwise it replaces the three fields before it.
+	// Consumer is nil with the classic protocol. Otherwise Metadata, Assignment and New are unset.
 	Consumer *ConsumerMember
 }
 
@@ -138,7 +138,7 @@ type Description struct {
 	State State
 	// With the consumer protocol, Protocol is the name of the assignor.
 	Type, Protocol string
-	// Epoch is the generation or the epoch. AssignedEpoch is that of the members' targets, or else the same.
+	// Epoch is the group's epoch, or the generation of a classic group. AssignedEpoch is the epoch of the last assignment.
 	Epoch, AssignedEpoch int32
 	Members              []Member // sorted by ID
 }
@@ -203,7 +203,7 @@ func (m *Machine) Tick(now time.Time) statelog.Change {
 	m.now = now
 	if m.unrestored != nil {
 		m.restoreAll()
-		return m.takeChange() // it is empty, because the disk may be full
+		return m.takeChange() // it must be empty: on a full disk, a failed append would drop each new machine
 	}
 	for len(m.idle) > 0 && !now.Before(m.idle[0].deadline) {
 		m.idle[0].end()
@@ -394,7 +394,8 @@ func (m *Machine) Summary(name string) Description {
 	return d
 }
 
-// history returns the history and the state of a group. With members of the consumer protocol, that is always Stable.
+// history returns the history and the state of a group. It does not visit members, so with the consumer protocol, Stable
+// means only that the group has some.
 func (m *Machine) history(name string) (history, State) {
 	if g := m.groups[name]; g != nil {
 		return g.history, g.state

@@ -83,7 +83,7 @@ func parseOffset(value, header []byte, position uint64) (o storedOffset, ok bool
 	return o, true
 }
 
-// Apply implements statelog.Machine. The records of groups and members are copies, so only a load needs them.
+// Apply implements statelog.Machine. The machine changes groups and members itself, so it needs their records only during a load.
 func (m *Machine) Apply(r *batch.Record) error {
 	var header []byte
 	for _, h := range r.Headers {
@@ -137,8 +137,6 @@ func (g *group) save() {
 	g.saved, g.paidAtSave = g.phase(), g.paid
 	var s savedGroup
 	switch offsets := m.offsets[g.name]; {
-	case g.consumers != nil:
-		s = g.encode(nil, unknownTime)
 	case g.saved != Empty:
 		s = g.encodeMembers()
 	case offsets != nil:
@@ -151,7 +149,7 @@ func (g *group) save() {
 	m.change.Put(groupKey(g.name), s.value, batch.RecordHeader{Key: headerKey, Value: s.header})
 }
 
-// encodeMembers returns the record of a group with members. It leaves them out if they are too large.
+// encodeMembers returns the record of a group with members. It lists only classic ones, and leaves them out if they are too large.
 func (g *group) encodeMembers() savedGroup {
 	if data := (g.paid - int64(len(g.members)+len(g.expected))*memberMemory) / 2; data <= maxSaved {
 		s := g.encode(slices.DeleteFunc(g.sorted(), func(m *member) bool { return !m.admitted }), unknownTime)

@@ -145,7 +145,7 @@ func (m *Machine) applySettings(group string, value []byte) {
 		delete(m.settings, group)
 	}
 	b := kbin.Reader{Src: value}
-	if b.Int8() != controlVersion { // or it is a tombstone
+	if b.Int8() != controlVersion { // a tombstone, or a malformed value
 		return
 	}
 	s := ownSettings{b.String(), map[*settingRule]time.Duration{}}

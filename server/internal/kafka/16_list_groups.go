@@ -37,7 +37,8 @@ func listGroups(s *session, r *kmsg.ListGroupsRequest, a *kmsg.ListGroupsRespons
 	}
 	size := 0
 	for _, d := range all {
-		if (len(types) == 0 || types[d.Kind.String()]) && (len(states) == 0 || states[strings.ToLower(string(d.State))]) {
+		wantedType, wantedState := len(types) == 0 || types[d.Kind.String()], len(states) == 0 || states[strings.ToLower(string(d.State))]
+		if wantedType && wantedState {
 			size += len(d.Name) + len(d.Type)
 			a.Groups = append(a.Groups, kmsg.ListGroupsResponseGroup{
 				Group: d.Name, ProtocolType: d.Type, GroupState: string(d.State), GroupType: d.Kind.String(),

@@ -23,7 +23,7 @@ func init() {
 	})
 }
 
-// assignedMemory is the most bytes for a partition in an assignment: with one partition in each topic, its id and two lengths.
+// assignedMemory is the length, in bytes, of a topic with one partition in an answer. No partition needs more.
 const assignedMemory = 22
 
 func consumerGroupHeartbeat(s *session, r *kmsg.ConsumerGroupHeartbeatRequest, a *kmsg.ConsumerGroupHeartbeatResponse) error {

@@ -8,8 +8,10 @@ import (
 	"github.com/zue-log/zue/server/internal/fault"
 )
 
-// MaxPattern bounds the bytes of a regular expression, also after its counted repetitions are written out.
-const MaxPattern = 2048
+// maxPattern bounds the bytes of a regular expression, also after its counted repetitions are written out.
+const maxPattern = 2048
+
+var errPatternTooLong = fault.New(fault.InvalidPattern, "a pattern can have %d bytes, also after its counted repetitions are written out", maxPattern)
 
 // Pattern is a client's regular expression, with a bound on the work of all its matches. Its methods must not be called concurrently.
 type Pattern struct {
@@ -18,12 +20,11 @@ type Pattern struct {
 	steps    int64 // that are left
 }
 
-// NewPattern compiles an expression in the syntax of RE2, which may take a number of steps. 250 million steps take at most about 1 s.
-// The error is a fault of kind InvalidPattern.
+// NewPattern compiles an expression in the syntax of RE2. steps bounds the work of all its matches: 250 million take at most
+// about 1 s. The error is a fault of kind InvalidPattern.
 func NewPattern(expression string, steps int64) (*Pattern, error) {
-	tooLong := fault.New(fault.InvalidPattern, "a pattern can have %d bytes, also after its counted repetitions are written out", MaxPattern)
-	if len(expression) > MaxPattern {
-		return nil, tooLong
+	if len(expression) > maxPattern {
+		return nil, errPatternTooLong
 	}
 	if slowToParse(expression) {
 		return nil, fault.New(fault.InvalidPattern, "a pattern can have %d Unicode classes, and only ASCII if it ignores case", maxUnicodeClasses)
@@ -33,8 +34,8 @@ func NewPattern(expression string, steps int64) (*Pattern, error) {
 		return nil, fault.New(fault.InvalidPattern, "%w", err)
 	}
 	cost := expandedSize(parsed)
-	if cost > MaxPattern {
-		return nil, tooLong
+	if cost > maxPattern {
+		return nil, errPatternTooLong
 	}
 	compiled, err := regexp.Compile("^(?:" + expression + ")$")
 	if err != nil {

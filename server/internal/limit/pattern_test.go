@@ -11,7 +11,7 @@ import (
 
 func TestPatternsAreBounded(t *testing.T) {
 	for _, expression := range []string{
-		strings.Repeat("a", MaxPattern+1), "(abc){1000}", "a)(b", "(?i)[B-\U0001E942]", `(?si:[B-\x{1E942}])`, strings.Repeat(`\pL`, maxUnicodeClasses+1),
+		strings.Repeat("a", maxPattern+1), "(abc){1000}", "a)(b", "(?i)[B-\U0001E942]", `(?si:[B-\x{1E942}])`, strings.Repeat(`\pL`, maxUnicodeClasses+1),
 	} {
 		_, err := NewPattern(expression, 0)
 		require.ErrorIs(t, err, fault.InvalidPattern, expression)
