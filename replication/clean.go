@@ -3,6 +3,7 @@ package replication
 import (
 	"context"
 	"errors"
+	"math"
 	"slices"
 	"time"
 
@@ -26,6 +27,10 @@ const (
 	diskChecks = 8
 	// fullInterval is the longest time between two runs of the cleaner while the disk has no room for records.
 	fullInterval = time.Second
+	// maxRoomWait is the longest time that a write waits for the cleaner. One run can take hours, and the cluster may need the write.
+	maxRoomWait = 30 * time.Second
+	// entryOverhead is an upper bound for the bytes that an entry takes in a segment in addition to its body.
+	entryOverhead = 128
 )
 
 // every calls do from time to time, until ctx ends, and logs its errors.
@@ -59,6 +64,7 @@ func (n *Node) every(ctx context.Context, do func() error) {
 // clean runs the cleaner, and reports to the core. Damage that it finds must be repaired soon, because it keeps tombstones on all nodes.
 func (n *Node) clean(ctx context.Context) error {
 	err := n.cleaner.Run()
+	n.cleanerRuns.Add(1)
 	if damage := storage.DamageIn(err); damage != nil {
 		n.Damaged(damage)
 	}
@@ -127,15 +133,57 @@ func (n *Node) room() (room core.Room, bytes int64) {
 		return core.RoomForReserved, segment
 	}
 	m := n.log.Metrics()
-	allocated := m.UnusedBytes
-	if free < m.PreparedBytes { // otherwise the segment after the prepared one would take the cleaner's room
-		allocated += m.PreparedBytes
-	}
 	segment = min(segment, m.FileBytes) // the first segments are smaller
-	if allocated > segment/4 {
+	if allocated(&m, free) > segment/4 {
 		return core.RoomForReserved, segment
 	}
 	return core.RoomForNone, segment
+}
+
+// allocated returns how many bytes the log can append without taking any of the disk's free bytes.
+func allocated(m *storage.Metrics, free int64) int64 {
+	if free < m.PreparedBytes { // otherwise the log would prepare another segment after it
+		return m.UnusedBytes + m.PreparedBytes
+	}
+	return m.UnusedBytes
+}
+
+// entryBytes returns an upper bound for the bytes that the entries of a write take in the log.
+func entryBytes(w *core.Write) int64 { return int64(w.Bytes() + len(w.Entries())*entryOverhead) }
+
+// needsRoom reports whether a write may start a segment, and the node fails if the disk has no room for that.
+func (n *Node) needsRoom(w *core.Write) bool {
+	return !w.MayFail() && entryBytes(w) > n.log.Metrics().UnusedBytes
+}
+
+// awaitRoom delays a write that would use the cleaner's half of the reserve. It returns when the disk has room for records again,
+// when the cleaner has tried in vain, after maxRoomWait, or when the node stops. Earlier writes must be finished: they take space,
+// and their entries say which records the cleaner may remove.
+//
+// The leader accepts appends as soon as a quorum has room again. The cleaners of other nodes may be later, and these nodes must
+// not fail for that.
+func (n *Node) awaitRoom(ctx context.Context, w *core.Write) {
+	m, bytes := n.log.Metrics(), entryBytes(w)
+	free, reserve := n.Reserve()
+	left := free + m.PreparedBytes - n.opts.Core.SegmentBytes - bytes // without a prepared segment, the log allocates two
+	if free >= reserve || left >= reserve/2 || bytes <= allocated(&m, free) {
+		return
+	}
+	n.opts.Logger.Warn("the disk is full, so a write waits for the cleaner", "node", n.opts.Core.Self, "free_bytes", free)
+	ctx, cancel := context.WithTimeout(ctx, maxRoomWait)
+	defer cancel()
+	ticks := time.NewTicker(n.opts.Tick)
+	defer ticks.Stop()
+	// The next run to end may have begun before the node applied the earlier entries.
+	for enough := n.cleanerRuns.Load() + 2; n.cleanerRuns.Load() < enough && free < reserve; free, _ = n.Reserve() {
+		select {
+		case <-ticks.C:
+		case <-n.stop:
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
 }
 
 // DiskTight reports whether the disk is almost full: it has less than twice the room below which appends are refused. What
@@ -175,12 +223,13 @@ func (n *Node) newCleaner(ctx context.Context) *cleaner.Cleaner {
 		Now: now, MinBound: n.opts.MinBound,
 		Log: n.log, Catalog: n.catalog, Compacted: cleaner.Compacted{Index: done.Compacted, Since: done.Since}, SegmentBytes: n.opts.Core.SegmentBytes, Logger: n.opts.Logger,
 		CompactionMemory: int64(n.opts.MemoryBytes) / 8 * 3, ReservedTopics: n.opts.Core.ReservedTopics,
-		Free: func() (free, size int64) {
-			free, size = n.opts.Free()
-			if _, reserve := n.Reserve(); free < reserve {
-				free = 0 // the reserve of a small disk would look like plenty of room to the cleaner
+		Free: func() (bytes int64, little bool) {
+			free, size := n.opts.Free()
+			if size == 0 {
+				return math.MaxInt64, false
 			}
-			return free, size
+			_, reserve := n.Reserve()
+			return free, free < max(size/10, reserve)
 		},
 		Pace: func(bytes int) error {
 			pace.appended.Store(n.limiter.appended.Load())

@@ -2,8 +2,12 @@ package replication
 
 import (
 	"bytes"
+	"log/slog"
 	"math/rand/v2"
 	"runtime/debug"
+	"sync"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -50,4 +54,78 @@ func TestExpiryDoesNotWaitForCleaner(t *testing.T) {
 	close(release)
 	n.Stop()
 	require.NoError(t, log.Close())
+}
+
+// lateCleaner is a follower with a full disk, whose cleaner does not run yet. The other nodes have room.
+type lateCleaner struct {
+	*member
+	full    atomic.Bool
+	waits   atomic.Bool // the node has logged that a write waits
+	release func()      // lets the cleaner run
+	end     uint64      // of the leader's log
+}
+
+// Write takes the node's log messages.
+func (l *lateCleaner) Write(line []byte) (int, error) {
+	if bytes.Contains(line, []byte("waits for the cleaner")) {
+		l.waits.Store(true)
+	}
+	return len(line), nil
+}
+
+// startLateCleaner returns when the follower has got more entries than its disk has room for, and has not failed.
+func startLateCleaner(t *testing.T) *lateCleaner {
+	members := startThree(t)
+	led := leader(t, members)
+	released := make(chan struct{})
+	l := &lateCleaner{member: members[led.id%3], release: sync.OnceFunc(func() { close(released) })}
+	t.Cleanup(l.release)
+	l.stop()
+	l.configure = func(o *Options) {
+		o.CleanInterval, o.Logger = time.Millisecond, slog.New(slog.NewTextHandler(l, nil))
+		o.Free = func() (free, size int64) {
+			if bytes.Contains(debug.Stack(), []byte("(*Cleaner).Run(")) {
+				<-released
+			}
+			if l.full.Load() {
+				return 0, 1 << 30
+			}
+			return 1 << 30, 1 << 30
+		}
+	}
+	l.start()
+	l.full.Store(true)
+	l.disk.Inject(func(op vfs.Op, _ string) error {
+		if op == vfs.OpAllocate && l.full.Load() {
+			return syscall.ENOSPC
+		}
+		return nil
+	})
+	for range 50 {
+		require.NoError(t, led.Append(t.Context(), newAppend(make([]byte, 50_000))))
+	}
+	l.end = led.log.EndOffset()
+	require.Eventually(t, func() bool { return l.waits.Load() || l.Err() != nil }, time.Minute, time.Millisecond)
+	require.NoError(t, l.Err())
+	return l
+}
+
+// All disks were full, and records were removed. Appends go on as soon as a quorum has cleaned, which must not make the last node fail.
+func TestLateCleaner(t *testing.T) {
+	t.Run("frees space", func(t *testing.T) {
+		l := startLateCleaner(t)
+		l.full.Store(false) // its run may go on for long
+		require.Eventually(t, func() bool { return l.log.EndOffset() == l.end }, time.Minute, time.Millisecond)
+	})
+	t.Run("frees nothing", func(t *testing.T) {
+		l := startLateCleaner(t)
+		l.release()
+		<-l.Done()
+		require.ErrorIs(t, l.Err(), syscall.ENOSPC)
+	})
+	t.Run("node stops", func(t *testing.T) {
+		l := startLateCleaner(t)
+		l.once.Do(func() { close(l.Node.stop) })
+		require.Eventually(t, func() bool { return l.Err() != nil }, time.Minute, time.Millisecond)
+	})
 }

@@ -109,6 +109,8 @@ type Node struct {
 	ended chan struct{} // closed when all goroutines have returned
 	tasks sync.WaitGroup
 
+	cleanerRuns atomic.Int64 // finished ones
+
 	damage   atomic.Int64          // see Damage
 	inFlight atomic.Int64          // number of entries and batches that are not complete
 	term     atomic.Uint64         // see Term
@@ -181,7 +183,7 @@ func Start(o Options) (*Node, error) {
 	n.tasks.Go(func() { n.run(endTasks) })
 	n.tasks.Go(func() { n.every(ctx, func() error { return n.clean(ctx) }) })
 	n.tasks.Go(func() { n.every(ctx, func() error { return n.expire(ctx) }) }) // cleaning can take hours
-	n.tasks.Go(func() { n.writer.run(n.runCore, n.wakeRun) })
+	n.tasks.Go(func() { n.write(ctx) })
 	n.tasks.Go(n.runRepairs)
 	go func() {
 		n.tasks.Wait()

@@ -65,7 +65,8 @@ type member struct {
 	log       *storage.Log
 	cancel    context.CancelFunc
 	receivers sync.WaitGroup
-	grown     bool // it begins as a single server, or is added later
+	grown     bool           // it begins as a single server, or is added later
+	configure func(*Options) // may be nil
 }
 
 func (m *member) start() {
@@ -81,6 +82,9 @@ func (m *member) start() {
 	}
 	if m.grown {
 		o.Core.Nodes, o.Core.Join, o.Core.Preferred, o.Core.Quorum = []core.Node{{ID: m.id}}, m.id > 1, m.id, 0
+	}
+	if m.configure != nil {
+		m.configure(&o)
 	}
 	m.Node, err = Start(o)
 	require.NoError(m.t, err)

@@ -1,6 +1,7 @@
 package replication
 
 import (
+	"context"
 	"slices"
 
 	"github.com/zue-log/zue/replication/core"
@@ -46,17 +47,18 @@ func (w *writer) submit(writes []*core.Write) {
 	w.queue = nil
 }
 
-// close ends run. submit must not be called again.
+// close ends Node.write. submit must not be called again.
 func (w *writer) close() {
 	close(w.writes)
-	for range w.done { // so that run does not block
+	for range w.done { // so that it does not block
 	}
 }
 
-// run does the writes. It begins each write as early as possible, so that writes that arrive together share a sync.
+// write does the writes. It begins each write as early as possible, so that writes that arrive together share a sync.
 // After a failed write it begins no more, unless the node leads without raft: then the core goes on, and rejects the
-// appends of the failed write. After each write it calls idle if no more writes are waiting, and busy otherwise.
-func (w *writer) run(idle, busy func()) {
+// appends of the failed write. After each write it runs the core itself, unless more writes are waiting.
+func (n *Node) write(ctx context.Context) {
+	w := &n.writer
 	defer close(w.done)
 	var failed error
 	try := func(write *core.Write, do func(*storage.Log) error) error {
@@ -73,13 +75,16 @@ func (w *writer) run(idle, busy func()) {
 	var next *core.Write // must not begin yet
 	writes := w.writes
 	for writes != nil || next != nil || len(begun) > 0 {
+		if next != nil && len(begun) == 0 && failed == nil && n.needsRoom(next) {
+			n.awaitRoom(ctx, next)
+		}
 		if next != nil && len(begun) == 0 && len(writes) == 0 { // no later write is waiting
 			w.done <- writeResult{next, try(next, next.Do)}
 			next = nil
-			idle()
+			n.runCore()
 			continue
 		}
-		if next != nil && (len(begun) == 0 || !next.Exclusive()) {
+		if next != nil && (len(begun) == 0 || !next.Exclusive() && !n.needsRoom(next)) {
 			_ = try(next, next.Begin) // Finish returns the error again
 			begun, next = append(begun, next), nil
 		}
@@ -102,9 +107,9 @@ func (w *writer) run(idle, busy func()) {
 		begun = slices.Delete(begun, 0, 1)
 		w.done <- writeResult{first, try(first, first.Finish)}
 		if len(begun) == 0 && len(writes) == 0 {
-			idle()
+			n.runCore()
 		} else {
-			busy()
+			n.wakeRun()
 		}
 	}
 }

@@ -205,12 +205,12 @@ func (n *node) bootFailed(err error) {
 	}
 }
 
-// free returns the free bytes and the size of the disk, so that the cleaner hurries without room.
-func (n *node) free() (free, size int64) {
+// free returns the free bytes of the disk, and whether that is little. Then the cleaner hurries, and merges less.
+func (n *node) free() (bytes int64, little bool) {
 	if n.room != core.RoomForAll {
-		return 1 << 30, 1 << 40
+		return storage.MinSegmentBytes, true
 	}
-	return 1 << 40, 1 << 40
+	return 1 << 40, false
 }
 
 func (n *node) period() time.Duration { return time.Duration(float64(tick) / n.rate) }

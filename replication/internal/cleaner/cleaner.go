@@ -31,10 +31,10 @@ type Options struct {
 	// Pace is called with the number of bytes that were read or written since the last call, about once per MiB. It may
 	// wait, to limit the load on the disk. Its error ends Run. It may be nil.
 	Pace func(bytes int) error
-	// Free returns the free space and the size of the log's disk, in bytes. If less than a tenth is free, Run removes
-	// what it can, even if that is little for the work. It may be nil.
-	Free func() (free, size int64)
-	// SegmentBytes is the size up to which segments are merged. Default: storage.DefaultSegmentBytes.
+	// Free returns the free space of the log's disk, in bytes, and whether that is little. Then Run removes what it can, even
+	// if that is little for the work. Default: there is always room.
+	Free func() (bytes int64, little bool)
+	// SegmentBytes is the size up to which segments are merged, if the disk has room for that. Default: storage.DefaultSegmentBytes.
 	SegmentBytes int64
 	// CompactionMemory is the number of bytes of memory for keys while Run compacts topics. A key of any length takes
 	// 48 bytes. If there are more keys, a compaction takes several rounds. Default: DefaultCompactionMemory.
@@ -108,6 +108,9 @@ func New(o Options) *Cleaner {
 	o.CompactionMemory = cmp.Or(o.CompactionMemory, DefaultCompactionMemory)
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
+	}
+	if o.Free == nil {
+		o.Free = func() (int64, bool) { return math.MaxInt64, false }
 	}
 	if o.Now == nil {
 		start := time.Now()
@@ -190,10 +193,7 @@ func (c *Cleaner) run() error {
 
 // lookAround looks at the disk and the clock.
 func (c *Cleaner) lookAround() {
-	if c.o.Free != nil {
-		free, size := c.o.Free()
-		c.urgent = free < size/10
-	}
+	_, c.urgent = c.o.Free()
 	c.tick()
 }
 
@@ -236,7 +236,8 @@ func (c *Cleaner) compactionLimit(limit uint64) uint64 {
 	return min(limit, c.catalog.CompactionLimit())
 }
 
-// rewrite cleans segments up to index limit for as long as that is worth it. It merges them up to size bytes.
+// rewrite cleans segments up to index limit for as long as that is worth it. It merges them up to size bytes, and up to half
+// of the free space, because the old segments stay until the new one is complete.
 func (c *Cleaner) rewrite(limit uint64, size int64) error {
 	for {
 		segments, err := c.segments(limit)
@@ -244,7 +245,8 @@ func (c *Cleaner) rewrite(limit uint64, size int64) error {
 			return err
 		}
 		c.markDue(segments)
-		from, to := choose(segments, size, c.urgent)
+		free, _ := c.o.Free()
+		from, to := choose(segments, min(size, free/2), c.urgent)
 		if from == to {
 			return nil
 		}

@@ -263,17 +263,62 @@ func TestUrgent(t *testing.T) {
 	}
 	n.append(storage.KindControl, catalog.EncodeStarts([]catalog.Start{{Partition: other, Offset: 500}}))
 	n.allow(0)
-	free := int64(500)
-	c := New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes, Free: func() (int64, int64) { return free, 1000 }})
+	little := false
+	c := New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes, Free: func() (int64, bool) { return 1 << 30, little }})
 	require.NoError(t, c.Run())
 	_, dead := c.Usage()
 	require.Positive(t, dead)
 	before := n.sealedBytes()
-	free = 50
+	little = true
 	require.NoError(t, c.Run())
 	_, dead = c.Usage()
 	require.Less(t, dead, before/20)
 	require.Less(t, n.sealedBytes(), before*9/10)
+	require.NoError(t, n.log.Close())
+}
+
+// tightDisk has only free bytes for each new file. 0 means no limit.
+type tightDisk struct {
+	vfs.FS
+	free int64
+}
+
+type tightFile struct {
+	vfs.File
+	limit int64
+}
+
+func (d *tightDisk) Create(name string) (vfs.File, error) {
+	f, err := d.FS.Create(name)
+	if err != nil || d.free == 0 {
+		return f, err
+	}
+	return tightFile{f, d.free}, nil
+}
+
+func (f tightFile) WriteAt(p []byte, off int64) (int, error) {
+	if off+int64(len(p)) > f.limit {
+		return 0, syscall.ENOSPC
+	}
+	return f.File.WriteAt(p, off)
+}
+
+// The disk has room for the live records of one segment, but not for a whole merged segment.
+func TestLessFreeThanASegment(t *testing.T) {
+	disk := &tightDisk{FS: vfs.NewMem()}
+	n := newNode(t, "d", storage.Options{FS: disk, Executor: executor.NewManual(time.Unix(1, 0)), SegmentBytes: storage.MinSegmentBytes})
+	other := n.change(catalog.Create, "t", 1)[0]
+	for range 200 {
+		n.fill(0, 1, 1)
+		n.fill(other, 2, 1)
+	}
+	n.append(storage.KindControl, catalog.EncodeStarts([]catalog.Start{{Partition: other, Offset: 4000}}))
+	n.allow(0)
+	before := n.sealedBytes()
+	disk.free = storage.MinSegmentBytes / 2
+	c := New(Options{Log: n.log, Catalog: n.catalog, SegmentBytes: storage.MinSegmentBytes, Free: func() (int64, bool) { return disk.free, true }})
+	require.NoError(t, c.Run())
+	require.Less(t, n.sealedBytes(), before/2)
 	require.NoError(t, n.log.Close())
 }
 

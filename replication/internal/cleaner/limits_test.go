@@ -204,7 +204,7 @@ func TestEntryCannotGrow(t *testing.T) {
 			n.now++
 			n.fill(0, 50, 1)
 			n.allow(c.Compacted().Index)
-			c.o.Free = func() (int64, int64) { return 0, 100 } // so that little is worth a compaction
+			c.o.Free = func() (int64, bool) { return 1 << 30, true } // so that little is worth a compaction
 			require.NoError(t, c.Run())
 		}
 	}

@@ -61,7 +61,7 @@ func TestReplacedAfterLook(t *testing.T) {
 func TestCatalogResetInRun(t *testing.T) {
 	for name, hook := range map[string]func(o *Options, reset func()){
 		"before it looks at the segments": func(o *Options, reset func()) {
-			o.Free = func() (int64, int64) { reset(); return 1, 1 }
+			o.Free = func() (int64, bool) { reset(); return 1 << 30, false }
 		},
 		"in a compaction": func(o *Options, reset func()) {
 			o.Pace = func(int) error { reset(); return nil }
