@@ -22,6 +22,7 @@ func newSmallCluster(t *testing.T, flags ...string) *cluster {
 		n.Kill()
 	}
 	for _, n := range c.nodes {
+		time.Sleep(time.Second / 3) // so that the cleaners run at different times, as on different machines
 		n.StartOnDisk("16m")
 	}
 	c.waitHealthy()
