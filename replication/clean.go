@@ -156,17 +156,30 @@ func (n *Node) needsRoom(w *core.Write) bool {
 	return !w.MayFail() && entryBytes(w) > n.log.Metrics().UnusedBytes
 }
 
+// hasOrdinaryRecords reports whether a write has records of a topic that is not reserved.
+func (n *Node) hasOrdinaryRecords(w *core.Write) bool {
+	for _, e := range w.Entries() {
+		for row := range e.Batches() {
+			if topic, _ := n.catalog.TopicOf(row.Partition); !slices.Contains(n.opts.Core.ReservedTopics, topic.Name) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // awaitRoom delays a write that would use the cleaner's half of the reserve. It returns when the disk has room for records again,
 // when the cleaner has tried in vain, after maxRoomWait, or when the node stops. Earlier writes must be finished: they take space,
 // and their entries say which records the cleaner may remove.
 //
 // The leader accepts appends as soon as a quorum has room again. The cleaners of other nodes may be later, and these nodes must
-// not fail for that.
+// not fail for that. Only ordinary records wait, because only they show that a quorum has room. The other entries go on while all
+// disks are full, and the cleaner needs the marks among them.
 func (n *Node) awaitRoom(ctx context.Context, w *core.Write) {
 	m, bytes := n.log.Metrics(), entryBytes(w)
 	free, reserve := n.Reserve()
 	left := free + m.PreparedBytes - n.opts.Core.SegmentBytes - bytes // without a prepared segment, the log allocates two
-	if free >= reserve || left >= reserve/2 || bytes <= allocated(&m, free) {
+	if free >= reserve || left >= reserve/2 || bytes <= allocated(&m, free) || !n.hasOrdinaryRecords(w) {
 		return
 	}
 	n.opts.Logger.Warn("the disk is full, so a write waits for the cleaner", "node", n.opts.Core.Self, "free_bytes", free)

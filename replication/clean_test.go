@@ -73,8 +73,8 @@ func (l *lateCleaner) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// startLateCleaner returns when the follower has got more entries than its disk has room for, and has not failed.
-func startLateCleaner(t *testing.T) *lateCleaner {
+// startLateCleaner appends more to the topic "default" than the follower has room for. It returns when the follower waits or has failed.
+func startLateCleaner(t *testing.T, reserved ...string) *lateCleaner {
 	members := startThree(t)
 	led := leader(t, members)
 	released := make(chan struct{})
@@ -83,6 +83,7 @@ func startLateCleaner(t *testing.T) *lateCleaner {
 	l.stop()
 	l.configure = func(o *Options) {
 		o.CleanInterval, o.Logger = time.Millisecond, slog.New(slog.NewTextHandler(l, nil))
+		o.Core.ReservedTopics = reserved
 		o.Free = func() (free, size int64) {
 			if bytes.Contains(debug.Stack(), []byte("(*Cleaner).Run(")) {
 				<-released
@@ -106,7 +107,6 @@ func startLateCleaner(t *testing.T) *lateCleaner {
 	}
 	l.end = led.log.EndOffset()
 	require.Eventually(t, func() bool { return l.waits.Load() || l.Err() != nil }, time.Minute, time.Millisecond)
-	require.NoError(t, l.Err())
 	return l
 }
 
@@ -114,6 +114,7 @@ func startLateCleaner(t *testing.T) *lateCleaner {
 func TestLateCleaner(t *testing.T) {
 	t.Run("frees space", func(t *testing.T) {
 		l := startLateCleaner(t)
+		require.NoError(t, l.Err())
 		l.full.Store(false) // its run may go on for long
 		require.Eventually(t, func() bool { return l.log.EndOffset() == l.end }, time.Minute, time.Millisecond)
 	})
@@ -122,6 +123,11 @@ func TestLateCleaner(t *testing.T) {
 		l.release()
 		<-l.Done()
 		require.ErrorIs(t, l.Err(), syscall.ENOSPC)
+	})
+	// They go on while the disks are full, and the cleaner needs the marks that follow them.
+	t.Run("reserved topics do not wait", func(t *testing.T) {
+		l := startLateCleaner(t, "default")
+		require.False(t, l.waits.Load())
 	})
 	t.Run("node stops", func(t *testing.T) {
 		l := startLateCleaner(t)
