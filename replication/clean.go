@@ -151,7 +151,7 @@ func allocated(m *storage.Metrics, free int64) int64 {
 // entryBytes returns an upper bound for the bytes that the entries of a write take in the log.
 func entryBytes(w *core.Write) int64 { return int64(w.Bytes() + len(w.Entries())*entryOverhead) }
 
-// needsRoom reports whether a write may start a segment, and the node fails if the disk has no room for that.
+// needsRoom reports whether a write may start a segment. It is false on a single server, which survives a failed write.
 func (n *Node) needsRoom(w *core.Write) bool {
 	return !w.MayFail() && entryBytes(w) > n.log.Metrics().UnusedBytes
 }

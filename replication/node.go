@@ -109,7 +109,7 @@ type Node struct {
 	ended chan struct{} // closed when all goroutines have returned
 	tasks sync.WaitGroup
 
-	cleanerRuns atomic.Int64 // finished ones
+	cleanerRuns atomic.Int64 // number of finished runs of the cleaner
 
 	damage   atomic.Int64          // see Damage
 	inFlight atomic.Int64          // number of entries and batches that are not complete

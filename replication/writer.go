@@ -50,7 +50,7 @@ func (w *writer) submit(writes []*core.Write) {
 // close ends Node.write. submit must not be called again.
 func (w *writer) close() {
 	close(w.writes)
-	for range w.done { // so that it does not block
+	for range w.done { // so that Node.write does not block
 	}
 }
 
