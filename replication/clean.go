@@ -133,19 +133,15 @@ func (n *Node) room() (room core.Room, bytes int64) {
 		return core.RoomForReserved, segment
 	}
 	m := n.log.Metrics()
+	allocated := m.UnusedBytes
+	if free < m.PreparedBytes { // otherwise the segment after the prepared one would take the cleaner's room
+		allocated += m.PreparedBytes
+	}
 	segment = min(segment, m.FileBytes) // the first segments are smaller
-	if allocated(&m, free) > segment/4 {
+	if allocated > segment/4 {
 		return core.RoomForReserved, segment
 	}
 	return core.RoomForNone, segment
-}
-
-// allocated returns how many bytes the log can append without taking any of the disk's free bytes.
-func allocated(m *storage.Metrics, free int64) int64 {
-	if free < m.PreparedBytes { // otherwise the log would prepare another segment after it
-		return m.UnusedBytes + m.PreparedBytes
-	}
-	return m.UnusedBytes
 }
 
 // entryBytes returns an upper bound for the bytes that the entries of a write take in the log.
@@ -168,18 +164,34 @@ func (n *Node) hasOrdinaryRecords(w *core.Write) bool {
 	return false
 }
 
-// awaitRoom delays a write that would use the cleaner's half of the reserve. It returns when the disk has room for records again,
-// when the cleaner has tried in vain, after maxRoomWait, or when the node stops. Earlier writes must be finished: they take space,
-// and their entries say which records the cleaner may remove.
+// wantedFree returns the free bytes for which a write that starts a segment should wait, or 0.
 //
-// The leader accepts appends as soon as a quorum has room again. The cleaners of other nodes may be later, and these nodes must
-// not fail for that. Only ordinary records wait, because only they show that a quorum has room. The other entries go on while all
-// disks are full, and the cleaner needs the marks among them.
+// Ordinary records show that a quorum has room, so they wait rather than use the cleaner's half of the reserve. Other entries
+// go on while all disks are full, and the cleaner needs the marks among them. So they wait only if they would fail.
+func (n *Node) wantedFree(w *core.Write, free, reserve int64) int64 {
+	prepared, bytes, segment := n.log.Metrics().PreparedBytes, entryBytes(w), n.opts.Core.SegmentBytes
+	left := free + prepared - segment - bytes // without a prepared segment, the log allocates two
+	switch {
+	case left >= reserve/2:
+		return 0
+	case bytes <= prepared && free < prepared: // the log cannot prepare another segment, so the cleaner keeps its room
+		return 0
+	case n.hasOrdinaryRecords(w):
+		return reserve
+	case bytes > prepared:
+		return min(reserve, segment+segment/4+bytes) // the quarter is for its indexes, and for the cleaner
+	}
+	return 0
+}
+
+// awaitRoom returns when the disk has the room that a write should have, when the cleaner has tried in vain, after maxRoomWait, or
+// when the node stops. Earlier writes must be finished: they take space, and their entries say which records the cleaner may remove.
+//
+// The leader accepts appends as soon as a quorum has room. The cleaners of other nodes may be later, and these nodes must not fail for that.
 func (n *Node) awaitRoom(ctx context.Context, w *core.Write) {
-	m, bytes := n.log.Metrics(), entryBytes(w)
 	free, reserve := n.Reserve()
-	left := free + m.PreparedBytes - n.opts.Core.SegmentBytes - bytes // without a prepared segment, the log allocates two
-	if free >= reserve || left >= reserve/2 || bytes <= allocated(&m, free) || !n.hasOrdinaryRecords(w) {
+	wanted := n.wantedFree(w, free, reserve)
+	if free >= wanted {
 		return
 	}
 	n.opts.Logger.Warn("the disk is full, so a write waits for the cleaner", "node", n.opts.Core.Self, "free_bytes", free)
@@ -188,7 +200,7 @@ func (n *Node) awaitRoom(ctx context.Context, w *core.Write) {
 	ticks := time.NewTicker(n.opts.Tick)
 	defer ticks.Stop()
 	// The next run to end may have begun before the node applied the earlier entries.
-	for enough := n.cleanerRuns.Load() + 2; n.cleanerRuns.Load() < enough && free < reserve; free, _ = n.Reserve() {
+	for enough := n.cleanerRuns.Load() + 2; n.cleanerRuns.Load() < enough && free < wanted; free, _ = n.Reserve() {
 		select {
 		case <-ticks.C:
 		case <-n.stop:

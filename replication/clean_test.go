@@ -74,7 +74,8 @@ func (l *lateCleaner) Write(line []byte) (int, error) {
 }
 
 // startLateCleaner appends more to the topic "default" than the follower has room for. It returns when the follower waits or has failed.
-func startLateCleaner(t *testing.T, reserved ...string) *lateCleaner {
+// The follower's disk reports left free bytes, but allocates none.
+func startLateCleaner(t *testing.T, left int64, reserved ...string) *lateCleaner {
 	members := startThree(t)
 	led := leader(t, members)
 	released := make(chan struct{})
@@ -89,12 +90,14 @@ func startLateCleaner(t *testing.T, reserved ...string) *lateCleaner {
 				<-released
 			}
 			if l.full.Load() {
-				return 0, 1 << 30
+				return left, 1 << 30
 			}
 			return 1 << 30, 1 << 30
 		}
 	}
 	l.start()
+	require.NoError(t, led.Append(t.Context(), newAppend(nil))) // so that the follower has its first segment
+	require.Eventually(t, func() bool { return l.log.EndOffset() == 1 }, time.Minute, time.Millisecond)
 	l.full.Store(true)
 	l.disk.Inject(func(op vfs.Op, _ string) error {
 		if op == vfs.OpAllocate && l.full.Load() {
@@ -113,25 +116,28 @@ func startLateCleaner(t *testing.T, reserved ...string) *lateCleaner {
 // All disks were full, and records were removed. Appends go on as soon as a quorum has cleaned, which must not make the last node fail.
 func TestLateCleaner(t *testing.T) {
 	t.Run("frees space", func(t *testing.T) {
-		l := startLateCleaner(t)
+		l := startLateCleaner(t, 0)
 		require.NoError(t, l.Err())
 		l.full.Store(false) // its run may go on for long
 		require.Eventually(t, func() bool { return l.log.EndOffset() == l.end }, time.Minute, time.Millisecond)
 	})
 	t.Run("frees nothing", func(t *testing.T) {
-		l := startLateCleaner(t)
+		l := startLateCleaner(t, 0)
 		l.release()
 		<-l.Done()
 		require.ErrorIs(t, l.Err(), syscall.ENOSPC)
 	})
-	// They go on while the disks are full, and the cleaner needs the marks that follow them.
-	t.Run("reserved topics do not wait", func(t *testing.T) {
-		l := startLateCleaner(t, "default")
-		require.False(t, l.waits.Load())
-	})
 	t.Run("node stops", func(t *testing.T) {
-		l := startLateCleaner(t)
+		l := startLateCleaner(t, 0)
 		l.once.Do(func() { close(l.Node.stop) })
 		require.Eventually(t, func() bool { return l.Err() != nil }, time.Minute, time.Millisecond)
 	})
+}
+
+// Records of reserved topics go on while all disks are full, so they wait only if they would fail.
+func TestWhichRecordsWait(t *testing.T) {
+	const oneSegment = storage.DefaultSegmentBytes * 3 / 2 // the cleaner's half of the reserve has two
+	require.True(t, startLateCleaner(t, oneSegment).waits.Load())
+	require.False(t, startLateCleaner(t, oneSegment, "default").waits.Load())
+	require.True(t, startLateCleaner(t, 0, "default").waits.Load())
 }
