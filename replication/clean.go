@@ -164,10 +164,10 @@ func (n *Node) hasOrdinaryRecords(w *core.Write) bool {
 	return false
 }
 
-// wantedFree returns the free bytes for which a write that starts a segment should wait, or 0.
+// wantedFree returns how many bytes should be free before a write starts a segment, or 0 if the write need not wait.
 //
-// Ordinary records show that a quorum has room, so they wait rather than use the cleaner's half of the reserve. Other entries
-// go on while all disks are full, and the cleaner needs the marks among them. So they wait only if they would fail.
+// The leader accepts ordinary records only while a quorum has room. So they wait rather than use the cleaner's half of the reserve.
+// Other entries continue while all disks are full, and the cleaner needs the marks among them. So they wait only if they would fail.
 func (n *Node) wantedFree(w *core.Write, free, reserve int64) int64 {
 	prepared, bytes, segment := n.log.Metrics().PreparedBytes, entryBytes(w), n.opts.Core.SegmentBytes
 	left := free + prepared - segment - bytes // without a prepared segment, the log allocates two
@@ -184,10 +184,10 @@ func (n *Node) wantedFree(w *core.Write, free, reserve int64) int64 {
 	return 0
 }
 
-// awaitRoom returns when the disk has the room that a write should have, when the cleaner has tried in vain, after maxRoomWait, or
+// awaitRoom waits until the disk has wantedFree bytes for a write. It gives up after two runs of the cleaner, after maxRoomWait, or
 // when the node stops. Earlier writes must be finished: they take space, and their entries say which records the cleaner may remove.
 //
-// The leader accepts appends as soon as a quorum has room. The cleaners of other nodes may be later, and these nodes must not fail for that.
+// The leader accepts appends as soon as a quorum has room. Without the wait, a node that cleans later than the quorum would fail.
 func (n *Node) awaitRoom(ctx context.Context, w *core.Write) {
 	free, reserve := n.Reserve()
 	wanted := n.wantedFree(w, free, reserve)
@@ -238,6 +238,16 @@ func (n *Node) Usage() (live, dead int64) {
 // It falls at once when the start moves, and after a compaction when the cleaner has looked at the log again.
 func (n *Node) Size(partition uint32, u catalog.Usage) uint64 { return n.cleaner.Size(partition, u) }
 
+// freeForCleaner returns the free bytes of the disk, and whether they are less than a tenth of the disk or less than the reserve.
+func (n *Node) freeForCleaner() (bytes int64, little bool) {
+	free, size := n.opts.Free()
+	if size == 0 { // unknown
+		return math.MaxInt64, false
+	}
+	_, reserve := n.Reserve()
+	return free, free < max(size/10, reserve)
+}
+
 func (n *Node) newCleaner(ctx context.Context) *cleaner.Cleaner {
 	pace, done := limiter{rate: cleanRate}, n.core.Compacted()
 	var now func() time.Duration
@@ -248,14 +258,7 @@ func (n *Node) newCleaner(ctx context.Context) *cleaner.Cleaner {
 		Now: now, MinBound: n.opts.MinBound,
 		Log: n.log, Catalog: n.catalog, Compacted: cleaner.Compacted{Index: done.Compacted, Since: done.Since}, SegmentBytes: n.opts.Core.SegmentBytes, Logger: n.opts.Logger,
 		CompactionMemory: int64(n.opts.MemoryBytes) / 8 * 3, ReservedTopics: n.opts.Core.ReservedTopics,
-		Free: func() (bytes int64, little bool) {
-			free, size := n.opts.Free()
-			if size == 0 {
-				return math.MaxInt64, false
-			}
-			_, reserve := n.Reserve()
-			return free, free < max(size/10, reserve)
-		},
+		Free: n.freeForCleaner,
 		Pace: func(bytes int) error {
 			pace.appended.Store(n.limiter.appended.Load())
 			pace.spend(bytes)

@@ -74,7 +74,7 @@ func (l *lateCleaner) Write(line []byte) (int, error) {
 }
 
 // startLateCleaner appends more to the topic "default" than the follower has room for. It returns when the follower waits or has failed.
-// The follower's disk reports left free bytes, but allocates none.
+// The follower's disk refuses all allocations, but reports that left bytes are free.
 func startLateCleaner(t *testing.T, left int64, reserved ...string) *lateCleaner {
 	members := startThree(t)
 	led := leader(t, members)
@@ -118,7 +118,7 @@ func TestLateCleaner(t *testing.T) {
 	t.Run("frees space", func(t *testing.T) {
 		l := startLateCleaner(t, 0)
 		require.NoError(t, l.Err())
-		l.full.Store(false) // its run may go on for long
+		l.full.Store(false) // the cleaner is still blocked, so only the free space can end the wait
 		require.Eventually(t, func() bool { return l.log.EndOffset() == l.end }, time.Minute, time.Millisecond)
 	})
 	t.Run("frees nothing", func(t *testing.T) {
@@ -140,4 +140,17 @@ func TestWhichRecordsWait(t *testing.T) {
 	require.True(t, startLateCleaner(t, oneSegment).waits.Load())
 	require.False(t, startLateCleaner(t, oneSegment, "default").waits.Load())
 	require.True(t, startLateCleaner(t, 0, "default").waits.Load())
+}
+
+func TestWhenTheCleanerHurries(t *testing.T) {
+	hurries := func(free, size int64) bool {
+		n := &Node{opts: Options{Core: core.Config{SegmentBytes: 10}, Free: func() (int64, int64) { return free, size }}}
+		_, little := n.freeForCleaner()
+		return little
+	}
+	require.False(t, hurries(100, 1000))
+	require.True(t, hurries(99, 1000), "less than a tenth")
+	require.False(t, hurries(40, 200))
+	require.True(t, hurries(39, 200), "less than the reserve")
+	require.False(t, hurries(0, 0), "unknown")
 }

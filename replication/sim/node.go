@@ -205,7 +205,7 @@ func (n *node) bootFailed(err error) {
 	}
 }
 
-// free returns the free bytes of the disk, and whether that is little. Then the cleaner hurries, and merges less.
+// free returns the free bytes of the disk, and whether that is little. Without room, the cleaner hurries, and merges less.
 func (n *node) free() (bytes int64, little bool) {
 	if n.room != core.RoomForAll {
 		return storage.MinSegmentBytes, true

@@ -31,8 +31,8 @@ type Options struct {
 	// Pace is called with the number of bytes that were read or written since the last call, about once per MiB. It may
 	// wait, to limit the load on the disk. Its error ends Run. It may be nil.
 	Pace func(bytes int) error
-	// Free returns the free space of the log's disk, in bytes, and whether that is little. Then Run removes what it can, even
-	// if that is little for the work. Default: there is always room.
+	// Free returns the free space of the log's disk, in bytes, and whether that is little. If it is, Run cleans each
+	// segment that has dead bytes, however few. Default: there is always room.
 	Free func() (bytes int64, little bool)
 	// SegmentBytes is the size up to which segments are merged, if the disk has room for that. Default: storage.DefaultSegmentBytes.
 	SegmentBytes int64

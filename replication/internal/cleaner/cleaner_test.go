@@ -277,7 +277,7 @@ func TestUrgent(t *testing.T) {
 	require.NoError(t, n.log.Close())
 }
 
-// tightDisk has only free bytes for each new file. 0 means no limit.
+// tightDisk refuses writes beyond the first free bytes of a new file. If free is 0, it refuses none.
 type tightDisk struct {
 	vfs.FS
 	free int64
