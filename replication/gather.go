@@ -391,14 +391,7 @@ func (n *Node) gather(term uint64, r *Records, w waiter) (due bool) {
 	size, err := r.check() // before they share an entry, and its fate, with other callers' records
 	g := &n.gathering
 	n.mu.Lock()
-	switch {
-	case err != nil:
-	case n.err != nil:
-		err = n.stoppedError()
-	case term < g.term:
-		err = core.ErrNotLeader
-	}
-	if err != nil {
+	if err = cmp.Or(err, n.checkTerm(term)); err != nil {
 		n.mu.Unlock()
 		w.done(0, 0, err)
 		return false
@@ -455,19 +448,44 @@ func (n *Node) share(a *core.Append, next Next, done func(*core.Append)) bool {
 // AppendAsync appends one entry: see [core.Append]. The node uses a,
 // and sets its Tag, until it calls done, for which the rules of [Done] apply.
 func (n *Node) AppendAsync(a *core.Append, done func(*core.Append)) {
+	if n.enqueue(math.MaxUint64, a, done) {
+		n.runCore()
+	}
+}
+
+// AppendAt is like [Node.AppendAsync], with the rules of [Node.AppendRecordsAt] for the term. It never waits.
+func (n *Node) AppendAt(term uint64, a *core.Append, done func(*core.Append)) {
+	if n.enqueue(term, a, done) {
+		n.wakeRun()
+	}
+}
+
+// enqueue adds an append to the sealed entries, or fails it. It reports whether the core must run.
+func (n *Node) enqueue(term uint64, a *core.Append, done func(*core.Append)) bool {
 	n.mu.Lock()
-	if n.err != nil {
-		a.Err = n.stoppedError()
+	if err := n.checkTerm(term); err != nil {
+		a.Err = err
 		n.mu.Unlock()
 		done(a)
-		return
+		return false
 	}
 	n.seal() // its records were appended earlier
 	a.Tag, a.Started = done, time.Now()
 	n.inFlight.Add(1)
 	n.gathering.sealed = append(n.gathering.sealed, a)
 	n.mu.Unlock()
-	n.runCore()
+	return true
+}
+
+// checkTerm returns an error if the node has stopped, or a term is over. The caller holds n.mu.
+func (n *Node) checkTerm(term uint64) error {
+	switch {
+	case n.err != nil:
+		return n.stoppedError()
+	case term < n.gathering.term:
+		return core.ErrNotLeader
+	}
+	return nil
 }
 
 // propose passes sealed entries and batches to the core, and also the open entry if it is due. It reports whether a

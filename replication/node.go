@@ -111,10 +111,10 @@ type Node struct {
 
 	cleanerRuns atomic.Int64 // number of finished runs of the cleaner
 
-	damage   atomic.Int64          // see Damage
-	inFlight atomic.Int64          // number of entries and batches that are not complete
-	term     atomic.Uint64         // see Term
-	refusal  atomic.Pointer[error] // see Refusal
+	damage   atomic.Int64  // see Damage
+	inFlight atomic.Int64  // number of entries and batches that are not complete
+	term     atomic.Uint64 // see Term
+	refusals atomic.Pointer[refusals]
 
 	mu        sync.Mutex
 	gathering gathering
@@ -173,7 +173,7 @@ func Start(o Options) (*Node, error) {
 		stop: make(chan struct{}), ended: make(chan struct{}),
 		feeds: map[core.NodeID]*feed{}, limiter: limiter{rate: o.CatchUpRate},
 	}
-	n.refusal.Store(new(error))
+	n.refusals.Store(new(refusals))
 	n.gathering.unsynced = o.Core.Unsynced
 	n.gathering.solo = c.Solo()
 	n.gathering.timer = time.NewTimer(0)
@@ -242,7 +242,7 @@ func (n *Node) run(endTasks func()) {
 			event = func() {
 				n.checkDisk()
 				n.core.Tick()
-				n.refusal.Store(new(n.core.Refusal()))
+				n.refusals.Store(&refusals{n.core.Refusal(), n.core.RefusalOfRecords()})
 				n.catalog.AdvanceLoad(time.Now())
 			}
 		case <-stop:
@@ -414,8 +414,14 @@ func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 // Term returns the term in which the node leads, or else 0. It does not block, and is cheap.
 func (n *Node) Term() uint64 { return n.term.Load() }
 
+// refusals has the core's refusals for reserved topics and for all others.
+type refusals struct{ reserved, records error }
+
 // Refusal returns [core.Core.Refusal] as of the last tick. It does not block, and is cheap.
-func (n *Node) Refusal() error { return *n.refusal.Load() }
+func (n *Node) Refusal() error { return n.refusals.Load().reserved }
+
+// RefusalOfRecords is like Refusal, for [core.Core.RefusalOfRecords].
+func (n *Node) RefusalOfRecords() error { return n.refusals.Load().records }
 
 // updateSolo records whether the node leads without raft.
 func (n *Node) updateSolo(solo bool) {

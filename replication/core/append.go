@@ -276,6 +276,9 @@ func (c *Core) quorum() int {
 // Refusal returns the error with which this node, as the leader, would now refuse each append to a reserved topic, or nil.
 func (c *Core) Refusal() error { return c.refusalFor(RoomForReserved) }
 
+// RefusalOfRecords is like Refusal, for appends to all other topics.
+func (c *Core) RefusalOfRecords() error { return c.refusalFor(RoomForAll) }
+
 // refusalFor returns the error with which this node, as the leader, would now refuse each append that needs this room, or nil.
 func (c *Core) refusalFor(room Room) error {
 	switch {

@@ -37,6 +37,9 @@ type Machine interface {
 type Change struct {
 	// Records and then Control go into one entry. Control is a control batch: clients do not see it, and it may have markers.
 	Records, Control []storage.Record
+	// Batches go into the same entry, which the node accepts as a whole or not at all. They must be for distinct partitions of other
+	// topics, and the change must have either Records or Control.
+	Batches []*Batch
 	// Followed says that the caller appends batches at once, which should share the entry.
 	Followed bool
 	// Answers are called when the records and all earlier ones are committed, or with the reason why that is not known.
@@ -44,9 +47,42 @@ type Change struct {
 	Answers []func(error)
 }
 
+// Batch is a valid record batch without a producer, for a partition of another topic than the machine's.
+type Batch struct {
+	Partition uint32
+	Body      []byte // from the attributes on
+	Checksum  uint32
+	// First is the offset of its first record. It is set before the answers of a change that has succeeded.
+	First uint64
+}
+
 // Put adds a record. A nil value deletes the key.
 func (c *Change) Put(key, value []byte, headers ...batch.RecordHeader) {
 	c.Records = append(c.Records, storage.Record{Key: key, Value: value, Headers: headers})
+}
+
+// Entry returns the append of a change with Batches, if the machine's partition has a number and an end. now is in Unix
+// milliseconds. The caller passes the complete append to [Change.Complete].
+func (c *Change) Entry(partition uint32, end uint64, now int64) *core.Append {
+	own := batch.Append(batch.Append(nil, c.Records, now), c.Control, now)
+	if len(c.Control) > 0 {
+		batch.MarkControl(own)
+	}
+	rows, bodies := []core.Batch{{Partition: partition, Checksum: batch.Checksum(own), Conditional: true, EndOffset: end}}, [][]byte{own}
+	for _, b := range c.Batches {
+		rows, bodies = append(rows, core.Batch{Partition: b.Partition, Checksum: b.Checksum}), append(bodies, b.Body)
+	}
+	a := core.NewAppend(rows, bodies...)
+	a.Independent = planted.Bug("batches without their change")
+	return &a
+}
+
+// Complete sets the offsets of the change's batches, and returns the error of its append.
+func (c *Change) Complete(a *core.Append) error {
+	for i, b := range c.Batches {
+		b.First = a.Batches[1+i].First
+	}
+	return cmp.Or(a.Err, a.Batches[0].Err)
 }
 
 // Node is what a [Leader] needs of a node, which may be simulated. No method blocks. Only Append may call done before it returns.

@@ -189,13 +189,17 @@ func (n *topicNode) Append(term, end uint64, c Change, done func(error)) {
 		next = replication.NextAtOnce
 	}
 	n.inFlight.Add(size)
-	records := replication.Records{Partition: t.Partitions[0], End: end, Ordinary: c.Records, Control: c.Control}
-	n.AppendRecordsAt(term, records, next, func(_ uint64, _ core.NodeID, err error) {
+	finish := func(_ uint64, _ core.NodeID, err error) {
 		n.inFlight.Add(-size)
 		select {
 		case n.freed <- struct{}{}:
 		default:
 		}
 		done(err)
-	})
+	}
+	if len(c.Batches) > 0 {
+		n.AppendAt(term, c.Entry(t.Partitions[0], end, time.Now().UnixMilli()), func(a *core.Append) { finish(0, 0, c.Complete(a)) })
+		return
+	}
+	n.AppendRecordsAt(term, replication.Records{Partition: t.Partitions[0], End: end, Ordinary: c.Records, Control: c.Control}, next, finish)
 }
