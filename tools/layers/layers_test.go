@@ -31,15 +31,16 @@ var allowed = map[string]string{
 	"limit":       "fault",
 	"auth":        "fault net/ replication/ storage/ internal/",
 	"assignor":    "",
-	"groups":      "fault limit assignor replication/statelog storage/batch",
+	"share":       "fault limit assignor replication/statelog storage/batch",
+	"groups":      "fault limit assignor share replication/statelog storage/batch",
 	"txn":         "fault limit groups replication/catalog replication/statelog storage/batch",
 	"cluster":     "fault auth net/ replication/ storage/",
 	"conn":        "fault limit auth net/ storage/batch",
 	"broker":      "fault limit auth cluster net/ replication/ storage/",
-	"coordinator": "fault limit auth assignor broker groups txn net/wire replication/ storage/batch",
+	"coordinator": "fault limit auth assignor broker groups share txn net/wire replication/ storage/batch",
 	"native":      "fault limit auth broker conn coordinator net/wire storage/batch",
-	"kafka":       "fault limit auth assignor broker conn coordinator groups txn net/scram net/wire storage/batch",
-	"web":         "fault limit auth broker conn coordinator net/wire storage/batch internal/",
+	"kafka":       "fault limit auth assignor broker conn coordinator groups share txn net/scram net/wire storage/batch",
+	"web":         "fault limit auth broker conn coordinator share net/wire storage/batch internal/",
 	"local":       "server replication/conf replication/core", // not a layer: it runs several members
 }
 

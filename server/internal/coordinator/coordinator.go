@@ -14,6 +14,7 @@ import (
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/share"
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
@@ -42,10 +43,12 @@ type Coordinator struct {
 	history       lagHistory
 	overview      overview
 	configuration configuration
+	queues        queueRequests
 
 	// The term of the last machine, and the time of that term's first one. The runner makes one machine at a time.
 	term    uint64
 	elected time.Time
+	locks   *share.Locks // of that term
 }
 
 // New starts a coordinator. The caller must call Wait.
@@ -60,7 +63,9 @@ func New(b *broker.Broker, o Options) *Coordinator {
 		settings: broker.Delegate(b, "settings of a group", c.settings), configure: broker.Delegate(b, "alter group", c.configure),
 		configured: broker.Delegate(b, "groups with settings", c.configured),
 	}
+	c.queues = queueRequests{receive: broker.Delegate(b, "receive", c.receive), acknowledge: broker.Delegate(b, "acknowledge", c.acknowledge)}
 	c.tasks.Go(c.maintain)
+	c.tasks.Go(c.writeDeadLetters)
 	c.tasks.Go(c.recordLags)
 	c.tasks.Go(c.abortOverdue)
 	return c
@@ -72,11 +77,11 @@ func (c *Coordinator) Options() Options { return c.options }
 func (c *Coordinator) newMachine() *txn.Machine {
 	limits, node := c.broker.Limits, c.broker.Node
 	if term := node.Term(); term != c.term {
-		c.term, c.elected = term, time.Now()
+		c.term, c.elected, c.locks = term, time.Now(), new(share.Locks)
 	}
 	m := groups.New(groups.Config{
 		Members: limit.NewQuota(limits.Plan.Members, &limits.Reached.Members),
-		Offsets: limit.NewQuota(limits.Plan.Offsets, &limits.Reached.Offsets), Retention: c.options.OffsetsRetention,
+		Offsets: limit.NewQuota(limits.Plan.Offsets, &limits.Reached.Offsets), Retention: c.options.OffsetsRetention, Locks: c.locks,
 	})
 	low, high := node.Clocks(limits.Stopping)
 	m.SetClock(time.Now(), low, high)

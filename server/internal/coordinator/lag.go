@@ -120,6 +120,7 @@ type GroupClass struct{ Type, State string }
 var statesOf = map[groups.Kind][]groups.State{
 	groups.Classic:  {groups.Empty, groups.Joining, groups.Syncing, groups.Stable},
 	groups.Consumer: {groups.Empty, groups.Assigning, groups.Reconciling, groups.Stable},
+	groups.Share:    {groups.Empty, groups.Stable},
 }
 
 // CountGroups returns the number of groups in each class, even if it is 0. Only the leader has groups. It checks no rights.

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -211,11 +210,15 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 	}
 	defer leave()
 	var partitions []groups.Partition
+	shares := false
 	err = c.read(caller, wire.RightDelete, group, func(m *txn.Machine, _ time.Time) error {
 		if m.Summary(group).State == groups.Dead {
 			return fault.UnknownGroup
 		}
-		partitions = slices.Collect(maps.Keys(m.Offsets(group)))
+		partitions, shares = slices.Collect(maps.Keys(m.Offsets(group))), m.Shares.Has(group)
+		for _, number := range m.Shares.Partitions(group) {
+			partitions = append(partitions, groups.Partition{Number: number})
+		}
 		return nil
 	})
 	if err != nil {
@@ -228,22 +231,25 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 	if !caller.HasGroupACL(wire.RightDelete, group) && slices.ContainsFunc(partitions, forbidden) {
 		return fault.New(fault.GroupForbidden, "the group has offsets in a topic that the user may not read")
 	}
-	for {
-		err := c.write(caller, wire.RightDelete, group, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
+	for more := true; more; {
+		err := c.write(caller, wire.RightDelete, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
+			if shares {
+				change, more, err = m.Shares.Delete(group)
+				return change, err
+			}
 			if state := m.Summary(group).State; state != groups.Empty && state != groups.Dead {
 				return change, fault.GroupNotEmpty
 			}
 			change, partitions = m.Delete(now, group, partitions, false)
+			more = len(partitions) > 0
 			return change, nil
 		})
 		if err != nil {
 			return err
 		}
-		if len(partitions) == 0 {
-			c.broker.LogChange(caller.Origin(), nil, "group deleted", "group", group)
-			return nil
-		}
 	}
+	c.broker.LogChange(caller.Origin(), nil, "group deleted", "group", group)
+	return nil
 }
 
 // DeleteOffsets deletes a group's offsets in these partitions. It needs the right delete on the group, and read on each topic.
@@ -271,7 +277,7 @@ func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets
 	for {
 		var subscribed map[string]bool
 		err := c.write(caller, wire.RightDelete, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
-			if m.Summary(group).State == groups.Dead {
+			if m.Summary(group).State == groups.Dead || m.Shares.Has(group) {
 				return change, fault.UnknownGroup
 			}
 			if subscribed, err = m.Subscribed(group, partitions); err != nil {
@@ -300,14 +306,13 @@ func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets
 func (c *Coordinator) Expire() {
 	c.readClock()
 	c.expireIDs()
-	deleted := func(partition uint32) bool {
-		_, err := c.broker.Node.Catalog().Usage(partition)
-		return errors.Is(err, catalog.ErrUnknown)
-	}
 	for _, d := range c.list() {
-		for peek(c, func(m *txn.Machine, now time.Time) bool { return len(m.Expired(now, d.Name, deleted)) > 0 }) {
+		if d.Kind == groups.Share {
+			c.forgetQueues(d.Name)
+		}
+		for peek(c, func(m *txn.Machine, now time.Time) bool { return len(m.Expired(now, d.Name, c.deleted)) > 0 }) {
 			err := c.runner.Write(c.broker.Limits.Stopping, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
-				change, _ := m.Delete(now, d.Name, m.Expired(now, d.Name, deleted), false)
+				change, _ := m.Delete(now, d.Name, m.Expired(now, d.Name, c.deleted), false)
 				return change, nil
 			})
 			if err != nil {

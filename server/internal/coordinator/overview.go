@@ -50,7 +50,7 @@ type GroupList struct {
 // GroupSummary describes a group in a list.
 type GroupSummary struct {
 	Name    string   `json:"name"`
-	Type    string   `json:"type" enum:"classic,consumer"`
+	Type    string   `json:"type" enum:"classic,consumer,share"`
 	State   string   `json:"state"`
 	Members int      `json:"members"`
 	Lag     uint64   `json:"lag"`
@@ -120,7 +120,7 @@ func topicsOf(offsets []GroupOffset) (topics []string) {
 // Group describes a group.
 type Group struct {
 	Name     string        `json:"name"`
-	Type     string        `json:"type" enum:"classic,consumer"`
+	Type     string        `json:"type" enum:"classic,consumer,share"`
 	State    string        `json:"state"`
 	Protocol string        `json:"protocol" doc:"The assignor."`
 	Lag      uint64        `json:"lag"`

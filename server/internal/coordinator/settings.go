@@ -43,15 +43,19 @@ type SettingsChange struct {
 	Replace, DryRun bool
 }
 
-// Configure is [groups.Machine.Configure]. It needs the right alter-configs on the group, and a leader. The caller pays for the settings.
+// Configure is [groups.Machine.Configure]. It needs the right alter-configs on the group, and a leader. A topic for dead letters
+// needs the right write. The caller pays for the settings.
 func (c *Coordinator) Configure(caller *broker.Caller, change SettingsChange) error {
 	_, err := c.configuration.configure(caller, change)
 	return err
 }
 
 func (c *Coordinator) configure(caller *broker.Caller, s SettingsChange) (struct{}, error) {
+	by := groups.Author{Owner: caller.Meter.Owner(), User: caller.User().Name, MayWrite: func(topic string) error {
+		return caller.CheckTopic(wire.RightWrite, topic)
+	}}
 	err := c.write(caller, wire.RightAlterConfigs, s.Group, func(m *txn.Machine, _ time.Time) (statelog.Change, error) {
-		change, err := m.Configure(s.Group, caller.Meter.Owner(), s.Settings, s.Replace)
+		change, err := m.Configure(s.Group, by, s.Settings, s.Replace)
 		if s.DryRun {
 			change = statelog.Change{}
 		}

@@ -135,7 +135,7 @@ func (c *consumer) updatedProfile(r *ConsumerRequest) (p consumerProfile) {
 	return consumerProfile{
 		instance: valueOr(r.Instance, p.instance), rack: valueOr(r.Rack, p.rack), assignor: valueOr(r.Assignor, p.assignor),
 		clientID: r.ClientID, clientHost: r.ClientHost, owner: r.Owner, rebalance: valueOr(r.Rebalance, p.rebalance),
-		session: settings.value(sessionTimeout), interval: settings.value(heartbeatInterval),
+		session: settings.duration(sessionTimeout), interval: settings.duration(heartbeatInterval),
 	}
 }
 

@@ -100,6 +100,9 @@ func (m *Machine) Register(now time.Time, name string, r *ConsumerRequest) (stat
 	m.now = now
 	var c *consumer
 	var err error
+	if m.Shares.Has(name) {
+		return statelog.Change{}, fault.New(fault.UnknownGroup, "Group %s is not a consumer group.", name)
+	}
 	if r.Epoch != JoinEpoch {
 		if c, err = m.findConsumer(name, r); err != nil {
 			return statelog.Change{}, err

@@ -126,7 +126,7 @@ func TestReportDuringAnOutageCounts(t *testing.T) {
 	for range 5 {
 		s.Listen(s.now, "g", &a.ConsumerRequest) // it has given up t[1]
 		s.Listen(s.now, "g", &b.ConsumerRequest)
-		s.now = s.now.Add(heartbeatInterval.usual)
+		s.now = s.now.Add(ownSettings{}.duration(heartbeatInterval))
 	}
 	s.wait(0)
 	require.Equal(t, "t[0]", a.beat())

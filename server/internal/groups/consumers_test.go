@@ -201,7 +201,7 @@ func TestTimeoutsOfConsumers(t *testing.T) {
 	require.ErrorIs(t, err, fault.UnknownMember)
 	require.Equal(t, "t[0 1]", b.beat())
 
-	require.NoError(t, s.commit(s.Configure("g", "", []SettingChange{{sessionTimeout.name, new("6000")}}, false)))
+	require.NoError(t, s.commit(s.Configure("g", Author{}, []SettingChange{{sessionTimeout.name, new("6000")}}, false)))
 	s.failOver()
 	s.wait(44 * time.Second) // the member does not know the new settings yet
 	b.beat()
@@ -349,7 +349,7 @@ func TestConsumersPayForPartitions(t *testing.T) {
 	_, err := a.send()
 	require.ErrorIs(t, err, fault.GroupFull)
 	require.Len(t, s.Describe("g").Members[0].Consumer.Assigned, 100, "its client may still read them")
-	s.wait(sessionTimeout.usual)
+	s.wait(ownSettings{}.duration(sessionTimeout))
 	require.Zero(t, s.config.Members.Taken())
 }
 
@@ -359,7 +359,7 @@ func TestRemovalsAreSplit(t *testing.T) {
 		err := s.commit(s.Register(s.now, "g", &s.reader(fmt.Sprint(i)).ConsumerRequest))
 		require.Equal(t, i == maxMembers, err != nil)
 	}
-	s.wait(sessionTimeout.usual)
+	s.wait(ownSettings{}.duration(sessionTimeout))
 	require.Equal(t, maxMembers-maxRemovals, s.Size("g").Members)
 	for range maxMembers / maxRemovals {
 		s.wait(statelog.TickInterval)
@@ -388,7 +388,7 @@ func TestOffsetsOfConsumersExpire(t *testing.T) {
 func TestSettingsArePaidFor(t *testing.T) {
 	s := newScene(t, 10<<10, 1)
 	set := func(group string, value *string) error {
-		return s.commit(s.Configure(group, "", []SettingChange{{heartbeatInterval.name, value}}, false))
+		return s.commit(s.Configure(group, Author{}, []SettingChange{{heartbeatInterval.name, value}}, false))
 	}
 	count := 0
 	for ; set(fmt.Sprint(count), new("50")) == nil; count++ {

@@ -1,7 +1,8 @@
 // Package groups is the machine of consumer groups: their members, and their committed offsets. It has no goroutines, timers,
 // clock or locks: see package statelog. Its errors are kinds of package fault.
 //
-// A group has one of two protocols. With the consumer protocol, the machine assigns the partitions: see server/CONSUMERS.md.
+// Package share has the share groups. Each other group has one of two protocols. With the consumer protocol, the machine assigns
+// the partitions: see server/CONSUMERS.md.
 // With the classic protocol, the members agree on that. The states and timers follow Kafka's GroupMetadataManager:
 //
 //	Empty --join--> Joining --all have joined--> Syncing --the leader has assigned--> Stable
@@ -20,6 +21,7 @@ import (
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/share"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -58,10 +60,11 @@ type Kind uint8
 const (
 	Classic  Kind = iota
 	Consumer      // KIP-848
+	Share         // KIP-932
 )
 
 // String returns the name that Kafka calls the type of a group.
-func (k Kind) String() string { return [...]string{"classic", "consumer"}[k] }
+func (k Kind) String() string { return [...]string{"classic", "consumer", "share"}[k] }
 
 // Protocol is a way to assign partitions that a member supports. Metadata is for the leader.
 type Protocol struct {
@@ -129,6 +132,8 @@ type Member struct {
 	New bool
 	// Consumer is nil with the classic protocol. Otherwise Metadata, Assignment and New are unset.
 	Consumer *ConsumerMember
+	// Share is the same for a share group.
+	Share *share.Member
 }
 
 // Description describes a group.
@@ -150,10 +155,15 @@ type Config struct {
 	Members, Offsets *limit.Quota
 	// Retention is how long an offset stays that no member needs.
 	Retention time.Duration
+	// Locks is [share.Config.Locks].
+	Locks *share.Locks
 }
 
 // Machine has all groups. It implements [statelog.Machine].
 type Machine struct {
+	// Shares has the share groups. No group of another kind has their names.
+	Shares *share.Machine
+
 	config      Config
 	groups      map[string]*group            // lacks the groups that have only offsets
 	idle        []*group                     // the oldest first
@@ -173,10 +183,12 @@ type Machine struct {
 
 // New returns a machine without groups.
 func New(c Config) *Machine {
-	return &Machine{
+	m := &Machine{
 		config: c, groups: map[string]*group{}, unconfirmed: map[string][]*expectedMember{}, offsets: map[string]*groupOffsets{},
 		settings: map[string]ownSettings{}, unrestored: map[string]savedGroup{}, unrestoredConsumers: map[string]savedConsumers{},
 	}
+	m.Shares = share.New(share.Config{Members: c.Members, Queues: c.Offsets, Settings: m.shareSettings, CheckName: m.checkShareName, Locks: c.Locks})
+	return m
 }
 
 // update runs an operation on the members of a group, which it creates if necessary.
@@ -201,6 +213,7 @@ func (m *Machine) takeChange() statelog.Change {
 // Tick removes silent members, and ends the waits of rebalances. It leaves groups to the next tick if its change gets large.
 func (m *Machine) Tick(now time.Time) statelog.Change {
 	m.now = now
+	m.Shares.Tick(now, &m.change)
 	if m.unrestored != nil {
 		m.restoreAll()
 		return m.takeChange() // it must be empty: on a full disk, a failed append would drop each new machine
@@ -229,6 +242,7 @@ func (m *Machine) Tick(now time.Time) statelog.Change {
 
 // Close fails the joins and syncs that wait.
 func (m *Machine) Close() {
+	m.Shares.Close()
 	for _, name := range slices.Sorted(maps.Keys(m.groups)) {
 		for _, member := range m.groups[name].sorted() {
 			member.end(fault.NotCoordinator)
@@ -249,6 +263,9 @@ func (m *Machine) Memory() (members, offsets int64) {
 func (m *Machine) Join(now time.Time, name string, r JoinRequest, answer func(JoinResponse, error)) statelog.Change {
 	m.now = now
 	err := r.check(name)
+	if err == nil && m.Shares.Has(name) {
+		err = fault.InconsistentProtocol
+	}
 	if err == nil && r.Member != "" && m.groups[name] == nil {
 		err = fault.UnknownMember
 	}
@@ -366,12 +383,14 @@ func (m *Machine) Leave(now time.Time, name string, members []Sender) (c statelo
 func (m *Machine) Describe(name string) Description {
 	d := m.Summary(name)
 	switch g := m.groups[name]; {
+	case d.Kind == Share:
+		d.Members, d.Protocol = m.shareMembers(name), shareAssignor
 	case g == nil:
 	case g.consumers != nil:
 		d.Members, d.Protocol = g.consumers.describe(), g.consumers.assignor()
 	default:
 		for _, o := range g.sorted() {
-			d.Members = append(d.Members, Member{o.id, o.ClientID, o.ClientHost, o.Instance, o.metadata(g.protocol), o.assignment, o.fresh, nil})
+			d.Members = append(d.Members, Member{o.id, o.ClientID, o.ClientHost, o.Instance, o.metadata(g.protocol), o.assignment, o.fresh, nil, nil})
 		}
 	}
 	if d.Kind == Consumer {
@@ -385,7 +404,7 @@ func (m *Machine) Summary(name string) Description {
 	h, state := m.history(name)
 	d := Description{Name: name, Kind: h.kind, State: state, Type: h.protocolType, Epoch: h.generation, AssignedEpoch: h.generation}
 	switch g := m.groups[name]; {
-	case g == nil:
+	case g == nil || h.kind == Share:
 	case g.consumers != nil:
 		d.State, d.AssignedEpoch = g.consumerState(), g.consumers.assignedEpoch
 	default:
@@ -397,6 +416,9 @@ func (m *Machine) Summary(name string) Description {
 // history returns the history and the state of a group. It does not visit members, so with the consumer protocol, Stable
 // means only that the group has some.
 func (m *Machine) history(name string) (history, State) {
+	if m.Shares.Has(name) {
+		return m.shareHistory(name)
+	}
 	if g := m.groups[name]; g != nil {
 		return g.history, g.state
 	}
@@ -413,15 +435,18 @@ func (m *Machine) List() []Description {
 		all = append(all, m.Summary(name))
 	}
 	for name := range m.offsets {
-		if m.groups[name] == nil {
+		if m.groups[name] == nil && !m.Shares.Has(name) { // a transaction can commit offsets after a share group has taken their name
 			all = append(all, m.Summary(name))
 		}
+	}
+	for _, name := range m.Shares.Names() {
+		all = append(all, m.Summary(name))
 	}
 	return all
 }
 
 // Count returns at least the number of groups.
-func (m *Machine) Count() int { return len(m.groups) + len(m.offsets) }
+func (m *Machine) Count() int { return len(m.groups) + len(m.offsets) + m.Shares.Count() }
 
 // Size is the size of a group.
 type Size struct {
@@ -431,6 +456,10 @@ type Size struct {
 
 // Size returns the size of a group.
 func (m *Machine) Size(name string) (s Size) {
+	if m.Shares.Has(name) {
+		summary := m.Shares.Summary(name)
+		return Size{summary.Members, summary.Queues, m.Shares.MemberBytes(name)}
+	}
 	if g := m.groups[name]; g != nil {
 		s.Members, s.Bytes = len(g.members), int(g.paid/2)+len(g.protocolType)
 		if all := g.consumers; all != nil {

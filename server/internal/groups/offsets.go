@@ -178,6 +178,8 @@ func (r *CommitRequest) Size(group string) (size int, err error) {
 // that does not exist, the error is fault.UnknownGroup.
 func (m *Machine) Commit(now time.Time, group string, r *CommitRequest) (c statelog.Change, err error) {
 	switch h, state := m.history(group); {
+	case h.kind == Share:
+		err = fault.UnknownGroup
 	case r.Generation < 0 && (state == Empty || state == Dead):
 	case state == Dead:
 		err = fault.UnknownGroup

@@ -21,6 +21,8 @@ func (m *Machine) Prepare(now time.Time, group string, r *CommitRequest, positio
 	switch h, state := m.history(group); {
 	case group == "":
 		err = fault.InvalidGroup
+	case h.kind == Share:
+		err = fault.UnknownGroup
 	case r.Generation < 0 && (state == Empty || state == Dead || r.ID == "" && r.Instance == nil):
 	case state == Dead:
 		err = fault.UnknownGroup

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/server/internal/share"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -85,6 +86,9 @@ func parseOffset(value, header []byte, position uint64) (o storedOffset, ok bool
 
 // Apply implements statelog.Machine. The machine changes groups and members itself, so it needs their records only during a load.
 func (m *Machine) Apply(r *batch.Record) error {
+	if len(r.Key) > 0 && r.Key[0] == share.KeyPrefix {
+		return m.Shares.Apply(r)
+	}
 	var header []byte
 	for _, h := range r.Headers {
 		if bytes.Equal(h.Key, headerKey) {

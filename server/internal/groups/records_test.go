@@ -37,7 +37,7 @@ var goldenControl = [][3]string{
 	{"676d 000167 6d", "01 00000020 00000030 00000010 000169 000172 000572616e6765 00016b 000168 00016f " + goldenHash},
 	{"6770 000167 6d", "01 00000004 00000003 02 09000000000000000000000000000000 000400 81010201 00 01 09000000000000000000000000000000 070300 00"},
 	{"6774 000167 " + goldenHash, "01 00016f 000170 000175 00000001 000174"},
-	{"6773 000167", "01 00016f 00000001 001b636f6e73756d65722e73657373696f6e2e74696d656f75742e6d73 000436303030"},
+	{"6773 000167", "01 00016f 00000001 001b636f6e73756d65722e73657373696f6e2e74696d656f75742e6d73 000436303030 0000"},
 }
 
 const goldenHash = "4562b88ced491afceabf083ea85eb1226b36ac3c01722d9b7bb087cd33f83fcc"
@@ -94,11 +94,11 @@ func TestGoldenControlRecords(t *testing.T) {
 	require.Equal(t, consumerProfile{"i", "r", "range", "k", "h", "o", 32 * time.Millisecond, 48 * time.Millisecond, 16 * time.Millisecond}, c.consumerProfile)
 	require.Equal(t, newSubscription([]string{"t"}, "p", "u").key, c.subscription.key)
 	require.Equal(t, ownership{4, 3, []holding{at(0, 4, false), at(129, 2, true)}, []holding{at(7, 3, false)}}, c.ownership)
-	require.Equal(t, 6*time.Second, m.settings["g"].value(sessionTimeout))
+	require.Equal(t, 6*time.Second, m.settings["g"].duration(sessionTimeout))
 	c.saveProfile()
 	c.savePartitions()
 	c.group.saveSubscription(c.subscription)
-	change, err := m.Configure("g", "o", nil, false)
+	change, err := m.Configure("g", Author{Owner: "o"}, nil, false)
 	require.NoError(t, err)
 	require.Equal(t, records, change.Control)
 }

@@ -1,6 +1,7 @@
 package groups
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"strconv"
@@ -13,29 +14,10 @@ import (
 	"github.com/zue-log/zue/server/internal/fault"
 )
 
-// settingRule describes a setting of groups. Its values are milliseconds.
-type settingRule struct {
-	name            string
-	usual, min, max time.Duration
-	doc             string
-}
-
-// The names and the defaults are Kafka's.
-var (
-	heartbeatInterval = &settingRule{
-		"consumer.heartbeat.interval.ms", 5 * time.Second, 10 * time.Millisecond, maxSession,
-		"The time between two heartbeats of a member with the consumer protocol.",
-	}
-	sessionTimeout = &settingRule{
-		"consumer.session.timeout.ms", 45 * time.Second, minSession, maxSession,
-		"A member with the consumer protocol is removed after this time without a heartbeat.",
-	}
-	settingRules = []*settingRule{heartbeatInterval, sessionTimeout} // sorted by name
-)
-
 // Setting is a setting of a group.
 type Setting struct {
 	Name, Value, Default, Doc string
+	Type                      SettingType
 	// Own reports that the group has set Value.
 	Own bool
 }
@@ -49,24 +31,34 @@ type SettingChange struct {
 // ownSettings has the settings that a group has set. As in Kafka, they belong to its name, and outlive it.
 type ownSettings struct {
 	owner  string // pays for them
-	values map[*settingRule]time.Duration
+	values map[*settingRule]string
+	// writer is the user who has last changed a setting for dead letters.
+	writer string
 }
 
-func (s ownSettings) value(rule *settingRule) time.Duration {
+func (s ownSettings) value(rule *settingRule) string {
 	if value, own := s.values[rule]; own {
 		return value
 	}
 	return rule.usual
 }
 
-func millis(d time.Duration) string { return strconv.FormatInt(d.Milliseconds(), 10) }
+// number returns the value of a setting of the type Number.
+func (s ownSettings) number(rule *settingRule) int {
+	n, _ := strconv.Atoi(s.value(rule)) // the rule has accepted it
+	return n
+}
+
+func (s ownSettings) duration(rule *settingRule) time.Duration {
+	return time.Duration(s.number(rule)) * time.Millisecond
+}
 
 // Settings returns all settings of a group, which need not exist. They are sorted by name.
 func (m *Machine) Settings(group string) (all []Setting) {
 	s := m.settings[group]
 	for _, rule := range settingRules {
 		_, own := s.values[rule]
-		all = append(all, Setting{rule.name, millis(s.value(rule)), millis(rule.usual), rule.doc, own})
+		all = append(all, Setting{rule.name, s.value(rule), rule.usual, rule.doc, rule.kind, own})
 	}
 	return all
 }
@@ -74,14 +66,23 @@ func (m *Machine) Settings(group string) (all []Setting) {
 // Configured returns the names of the groups that have set a setting, in no order.
 func (m *Machine) Configured() []string { return slices.Collect(maps.Keys(m.settings)) }
 
-// Configure changes the settings of a group, all or none. replace resets the other settings. The owner pays for them. Members
-// get the new values with their next heartbeats.
-func (m *Machine) Configure(group, owner string, changes []SettingChange, replace bool) (c statelog.Change, err error) {
+// Author is the client that changes settings.
+type Author struct {
+	// Owner pays for the settings.
+	Owner string
+	// User writes the group's dead letters, if the client sets or changes a setting for them. Then MayWrite must accept their topic.
+	User     string
+	MayWrite func(topic string) error
+}
+
+// Configure changes the settings of a group, all or none. replace resets the other settings. Members get the new values with their next
+// heartbeats.
+func (m *Machine) Configure(group string, by Author, changes []SettingChange, replace bool) (c statelog.Change, err error) {
 	if !validName(group) {
 		return c, fault.InvalidGroup
 	}
 	old, exists := m.settings[group]
-	next := ownSettings{owner, map[*settingRule]time.Duration{}}
+	next := ownSettings{by.Owner, map[*settingRule]string{}, old.writer}
 	if !replace {
 		maps.Copy(next.values, old.values)
 	}
@@ -90,20 +91,36 @@ func (m *Machine) Configure(group, owner string, changes []SettingChange, replac
 			return c, err
 		}
 	}
-	if session, heartbeat := next.value(sessionTimeout), next.value(heartbeatInterval); session <= heartbeat {
-		return c, fault.New(fault.InvalidSetting, "%s=%s must be greater than %s=%s: change both",
-			sessionTimeout.name, millis(session), heartbeatInterval.name, millis(heartbeat))
+	if err := cmp.Or(next.checkSession(sessionTimeout, heartbeatInterval), next.checkSession(shareSession, shareHeartbeat)); err != nil {
+		return c, err
+	}
+	if topic := next.value(deadLetterTopic); topic != "" && slices.ContainsFunc(changes, concernsDeadLetters) {
+		if err := by.MayWrite(topic); err != nil {
+			return c, err
+		}
+		next.writer = by.User
 	}
 	switch {
 	case len(next.values) == 0 && exists:
 		m.putControl(controlKey(settingsKind, group, ""), nil)
 	case len(next.values) == 0:
-	case (!exists || old.owner != owner) && !m.hasRoom(owner, groupMemory(group)):
+	case (!exists || old.owner != by.Owner) && !m.hasRoom(by.Owner, groupMemory(group)):
 		return c, fault.New(fault.InvalidSetting, "the memory for offsets and settings of groups is used up: delete groups, or raise --max-memory")
 	default:
 		m.putControl(controlKey(settingsKind, group, ""), next.encode())
 	}
 	return m.takeChange(), nil
+}
+
+func concernsDeadLetters(c SettingChange) bool {
+	return c.Value != nil && (c.Name == deadLetterTopic.name || c.Name == deadLetterCopy.name)
+}
+
+func (s ownSettings) checkSession(session, heartbeat *settingRule) error {
+	if s.number(session) <= s.number(heartbeat) {
+		return fault.New(fault.InvalidSetting, "%s=%s must be greater than %s=%s: change both", session.name, s.value(session), heartbeat.name, s.value(heartbeat))
+	}
+	return nil
 }
 
 // change makes a change. As in Kafka, it may reset a setting that does not exist.
@@ -113,16 +130,15 @@ func (s ownSettings) change(c SettingChange) error {
 	case i < 0 && c.Value == nil:
 		return nil
 	case i < 0:
-		return fault.New(fault.InvalidSetting, "unknown setting %q: groups have %s and %s", c.Name, heartbeatInterval.name, sessionTimeout.name)
+		return fault.New(fault.InvalidSetting, "unknown setting %q: describe the group's settings to see their names", c.Name)
 	case c.Value == nil:
 		delete(s.values, settingRules[i])
 		return nil
 	}
 	rule := settingRules[i]
-	n, err := strconv.ParseInt(strings.TrimSpace(*c.Value), 10, 32)
-	value := time.Duration(n) * time.Millisecond
-	if err != nil || value < rule.min || value > rule.max {
-		return fault.New(fault.InvalidSetting, "%s=%s: must be from %s to %s milliseconds", c.Name, *c.Value, millis(rule.min), millis(rule.max))
+	value, valid := rule.parse(strings.TrimSpace(*c.Value))
+	if !valid {
+		return fault.New(fault.InvalidSetting, "%s=%s: must be %s", c.Name, *c.Value, rule.want)
 	}
 	s.values[rule] = value
 	return nil
@@ -132,10 +148,10 @@ func (s ownSettings) encode() []byte {
 	b := kbin.AppendArrayLen(kbin.AppendString([]byte{controlVersion}, s.owner), len(s.values))
 	for _, rule := range settingRules {
 		if value, own := s.values[rule]; own {
-			b = kbin.AppendString(kbin.AppendString(b, rule.name), millis(value))
+			b = kbin.AppendString(kbin.AppendString(b, rule.name), value)
 		}
 	}
-	return b
+	return kbin.AppendString(b, s.writer)
 }
 
 // applySettings applies the record of a group's settings. It leaves out invalid ones, so they get their defaults.
@@ -148,10 +164,11 @@ func (m *Machine) applySettings(group string, value []byte) {
 	if b.Int8() != controlVersion { // a tombstone, or a malformed value
 		return
 	}
-	s := ownSettings{b.String(), map[*settingRule]time.Duration{}}
+	s := ownSettings{owner: b.String(), values: map[*settingRule]string{}}
 	for range b.ArrayLen() {
 		_ = s.change(SettingChange{b.String(), new(b.String())})
 	}
+	s.writer = b.String()
 	m.settings[group] = s
 	m.config.Offsets.Add(s.owner, groupMemory(group))
 }

@@ -12,7 +12,7 @@ import (
 
 // FindCoordinator names the leader, which coordinates all groups and transactions. Right: describe on each group or transactional id.
 //
-//   - Coordinators of share groups are refused.
+//   - Coordinators of the state of share groups are refused. Only Kafka's own brokers ask for them.
 //   - librdkafka compresses with lz4 only if there is version 0 of this request.
 func init() {
 	register(api{

@@ -3,7 +3,7 @@ package kafka
 import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/groups"
 )
 
@@ -22,7 +22,7 @@ func describeGroups(s *session, r *kmsg.DescribeGroupsRequest, a *kmsg.DescribeG
 		out.ErrorCode = code(d.Err)
 		if d.State == groups.Dead || d.Kind != groups.Classic {
 			if r.Version >= 6 {
-				out.ErrorCode, out.ErrorMessage = groupNotFound(&d.Description, groups.Classic)
+				out.ErrorCode, out.ErrorMessage = codeAndText(coordinator.NotFound(&d.Description, groups.Classic))
 			}
 			d.Description = groups.Description{Name: d.Name, State: groups.Dead}
 		}
@@ -42,13 +42,4 @@ func describeGroups(s *session, r *kmsg.DescribeGroupsRequest, a *kmsg.DescribeG
 		a.Groups = append(a.Groups, out)
 	}
 	return err
-}
-
-// groupNotFound returns the code and the text for a group that does not exist, or is not of the wanted kind. Kafka's tools print the text.
-func groupNotFound(d *groups.Description, wanted groups.Kind) (int16, *string) {
-	problem := " not found."
-	if d.State != groups.Dead {
-		problem = " is not a " + wanted.String() + " group."
-	}
-	return code(fault.UnknownGroup), new("Group " + fault.Shorten(d.Name) + problem)
 }

@@ -32,13 +32,13 @@ var features = []feature{
 	{"group.version", 1},
 	{"kraft.version", 0},
 	{"metadata.version", 33}, // 4.4-IV2: tools take it for the version of Kafka
-	{"share.version", 0},
+	{"share.version", 2},
 	{"streams.version", 0},
 	{"transaction.version", 2},
 }
 
 // featuresEpoch must grow with each change of features, because clients keep the levels with the highest epoch.
-const featuresEpoch = 3
+const featuresEpoch = 4
 
 // validSoftware matches the name and the version of a client's library.
 var validSoftware = regexp.MustCompile(`^[a-zA-Z0-9]([a-zA-Z0-9.-]*[a-zA-Z0-9])?$`)

@@ -23,6 +23,9 @@ func init() {
 // consumerMemberType is the type of a member with the consumer protocol.
 const consumerMemberType = 1
 
+// hiddenTopics is Kafka's text for a group whose members read a topic that the client may not describe.
+const hiddenTopics = "The group has described topic(s) that the client is not authorized to describe."
+
 func consumerGroupDescribe(s *session, r *kmsg.ConsumerGroupDescribeRequest, a *kmsg.ConsumerGroupDescribeResponse) error {
 	all, err := s.options.Coordinator.Describe(&s.caller, r.Groups...)
 	if err != nil {
@@ -37,7 +40,7 @@ func consumerGroupDescribe(s *session, r *kmsg.ConsumerGroupDescribeRequest, a *
 		case d.Name == "":
 			out.ErrorCode = code(fault.InvalidGroup)
 		case d.State == groups.Dead || d.Kind != groups.Consumer: // Java shows the text if DescribeGroups finds no group either
-			out.ErrorCode, out.ErrorMessage = groupNotFound(&d.Description, groups.Consumer)
+			out.ErrorCode, out.ErrorMessage = codeAndText(coordinator.NotFound(&d.Description, groups.Consumer))
 		default:
 			if err := s.describeConsumers(&d.Description, &out); err != nil {
 				return err
@@ -74,7 +77,7 @@ func (s *session) describeConsumers(d *groups.Description, out *kmsg.ConsumerGro
 		})
 	}
 	if hidden != nil {
-		out.ErrorCode, out.ErrorMessage = code(hidden), new("The group has described topic(s) that the client is not authorized to describe.")
+		out.ErrorCode, out.ErrorMessage = code(hidden), new(hiddenTopics)
 		return nil
 	}
 	out.State, out.Epoch, out.AssignmentEpoch, out.AssignorName, out.Members = string(d.State), d.Epoch, d.AssignedEpoch, d.Protocol, members

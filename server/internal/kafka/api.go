@@ -98,6 +98,7 @@ var codes = map[fault.Kind]*kerr.Error{
 	fault.UnknownAssignor:        kerr.UnsupportedAssignor,
 	fault.MetadataTooLarge:       kerr.OffsetMetadataTooLarge,
 	fault.CommitTooLarge:         kerr.InvalidCommitOffsetSize,
+	fault.NotLocked:              kerr.InvalidRecordState,
 
 	fault.UnknownTransactionalID:    kerr.TransactionalIDNotFound,
 	fault.InvalidTransactionTimeout: kerr.InvalidTransactionTimeout,

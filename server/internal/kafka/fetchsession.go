@@ -73,16 +73,23 @@ func (s *session) updateSession(r *kmsg.FetchRequest) (partitions []sessionParti
 
 // keepSession replaces the connection's session. If the new one finds no memory, it returns false, and leaves none.
 func (s *session) keepSession(next fetchSession) bool {
-	size := cap(next.partitions) * sessionMemory
-	for i := range next.partitions {
-		size += max(len(next.partitions[i].Ref.Topic()), len(next.partitions[i].topic))
-	}
-	if !s.Meter.HoldSession(size) {
-		s.endSession()
+	s.fetchSession = next
+	if !s.holdSessions() {
+		s.fetchSession = fetchSession{}
+		s.holdSessions()
 		return false
 	}
-	s.fetchSession = next
 	return true
+}
+
+// holdSessions pays for the connection's fetch session and share session. If it returns false, the connection holds no memory for them.
+func (s *session) holdSessions() bool {
+	partitions := s.fetchSession.partitions
+	size := s.share.memory() + cap(partitions)*sessionMemory
+	for i := range partitions {
+		size += max(len(partitions[i].Ref.Topic()), len(partitions[i].topic))
+	}
+	return s.Meter.HoldSession(size)
 }
 
 func (s *session) endSession() { s.keepSession(fetchSession{}) }

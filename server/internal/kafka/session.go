@@ -67,6 +67,7 @@ type session struct {
 	fetchSession fetchSession
 	prepared     *broker.Prepared // for the next fetch; may be nil
 	slowFetcher  bool             // the last prepared answer has expired
+	share        *shareSession    // may be nil
 }
 
 // violation is why a request cannot be answered. As with Kafka, the connection ends.
@@ -192,6 +193,7 @@ func (s *session) respond(a kmsg.Response) {
 func (s *session) end(err error) {
 	defer s.Close()
 	s.dropPrepared()
+	s.endShareSession()
 	if s.longPoll.Fetch != nil {
 		s.longPoll.Release()
 	}

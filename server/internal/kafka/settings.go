@@ -90,8 +90,12 @@ func topicConfig(s *broker.Setting) config {
 	return c
 }
 
+var groupConfigTypes = map[groups.SettingType]kmsg.ConfigType{
+	groups.Number: kmsg.ConfigTypeInt, groups.Boolean: kmsg.ConfigTypeBoolean, groups.Text: kmsg.ConfigTypeString,
+}
+
 func groupConfig(s *groups.Setting) config {
-	c := config{name: s.Name, value: s.Value, kind: kmsg.ConfigTypeInt, source: kmsg.ConfigSourceDefaultConfig, doc: s.Doc, group: s}
+	c := config{name: s.Name, value: s.Value, kind: groupConfigTypes[s.Type], source: kmsg.ConfigSourceDefaultConfig, doc: s.Doc, group: s}
 	if s.Own {
 		c.source = kmsg.ConfigSourceGroupConfig
 	}

@@ -99,29 +99,43 @@ type slot struct{ batch, index int }
 
 // append appends all records or none, and returns their places.
 func (x *session) append(appends []newAppend) ([]recordPlace, error) {
+	e, err := x.newEntry(appends)
+	if err != nil {
+		return nil, err
+	}
+	if err := e.submit(&x.caller, appends[0].Records[0].Timestamp == nil); err != nil {
+		return nil, err
+	}
+	return e.recordPlaces(), nil
+}
+
+// newEntry checks appends, and chooses the partitions of their records.
+func (x *session) newEntry(appends []newAppend) (*entry, error) {
 	if err := x.checkWritable(); err != nil {
 		return nil, err
 	}
-	if !x.caller.Leads() { // the partition of a key depends on the newest number of partitions
+	if len(appends) > 0 && !x.caller.Leads() { // the partition of a key depends on the newest number of partitions
 		if err := x.caller.CatchUp(); err != nil {
 			return nil, err
 		}
 	}
-	e, now := entry{}, time.Now().UnixMilli()
+	e, now := new(entry), time.Now().UnixMilli()
 	for i := range appends {
 		if err := e.add(&x.caller, &appends[i], now); err != nil {
 			return nil, err
 		}
 	}
-	if err := e.submit(&x.caller, appends[0].Records[0].Timestamp == nil); err != nil {
-		return nil, err
-	}
+	return e, nil
+}
+
+// recordPlaces returns the places of the records, once the batches have their offsets.
+func (e *entry) recordPlaces() []recordPlace {
 	places := make([]recordPlace, len(e.places))
 	for i, p := range e.places {
 		b := &e.batches[p.batch]
 		places[i] = recordPlace{b.To.Topic(), b.To.Index(), b.First + uint64(p.index)}
 	}
-	return places, nil
+	return places
 }
 
 // check checks the members of an append except for its records, and returns its partition or [recordtext.NoPartition].

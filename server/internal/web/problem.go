@@ -18,6 +18,7 @@ type problem struct {
 	Detail       string         `json:"detail"`
 	MaybeApplied *bool          `json:"maybe_applied,omitempty" doc:"For all methods but GET: whether the change may have been made."`
 	Ends         []partitionEnd `json:"ends,omitempty" doc:"For unexpected-offset: each partition that had an expected_offset."`
+	Receipts     []string       `json:"receipts,omitempty" doc:"For invalid-receipt: the receipts that are not valid."`
 }
 
 type partitionEnd struct {
@@ -60,12 +61,13 @@ var problemTypes = []problemType{
 	{"out-of-range", http.StatusConflict, "The log does not have this position", []fault.Kind{fault.OutOfRange}},
 	{"topic-exists", http.StatusConflict, "The topic exists", []fault.Kind{fault.TopicExists}},
 	{"group-not-empty", http.StatusConflict, "The group has members", []fault.Kind{fault.GroupNotEmpty}},
+	{"invalid-receipt", http.StatusConflict, "The lock of a delivery has ended", []fault.Kind{fault.NotLocked}},
 	{"too-large", http.StatusRequestEntityTooLarge, "The request is too large", []fault.Kind{fault.TooLarge, fault.CommitTooLarge}},
 	{"refused", http.StatusUnprocessableEntity, "The rules for topics refuse this", []fault.Kind{
 		fault.InvalidRecord, fault.NoKey, fault.InvalidTimestamp, fault.InvalidTopic, fault.InvalidPartitions, fault.InvalidSetting, fault.InvalidGroup,
 	}},
 	{"unavailable", http.StatusServiceUnavailable, "The node cannot do this now", []fault.Kind{
-		fault.NotLeader, fault.NotEnoughReplicas, fault.Overloaded, fault.SearchTooLong, fault.NotCoordinator, fault.CoordinatorUnavailable,
+		fault.NotLeader, fault.NotEnoughReplicas, fault.Overloaded, fault.SearchTooLong, fault.NotCoordinator, fault.CoordinatorUnavailable, fault.GroupFull,
 	}},
 	{"no-outcome", http.StatusGatewayTimeout, "The cluster has not confirmed this", []fault.Kind{fault.QuorumFailed, fault.Timeout}},
 	{"disk-full", http.StatusInsufficientStorage, "The disk is full", []fault.Kind{fault.DiskFull}},
@@ -87,6 +89,9 @@ func problemOf(err error, changes bool) problem {
 	}
 	if e, ok := errors.AsType[*endsError](err); ok {
 		p.Ends = e.ends
+	}
+	if e, ok := errors.AsType[*receiptsError](err); ok {
+		p.Receipts = e.receipts
 	}
 	return p
 }

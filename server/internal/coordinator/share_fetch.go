@@ -1,0 +1,285 @@
+package coordinator
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/share"
+	"github.com/zue-log/zue/server/internal/txn"
+)
+
+// This file and its neighbours with "share" in their names serve share groups. server/QUEUES.md has the steps of a delivery.
+
+// ShareFetch is a request that acknowledges records of a share group, and locks and reads further ones.
+type ShareFetch struct {
+	Group  string
+	Holder share.Holder
+	// Acks and Partitions get their results. Each has distinct partitions. The first partitions have precedence.
+	Acks       []ShareAcks
+	Partitions []SharePartition
+	// MaxRecords and MaxBytes limit the answer. If both are positive and there are records, it has at least one.
+	MaxRecords, MaxBytes int
+	// Wait is how long the request waits for a record.
+	Wait time.Duration
+	// Reset replaces the group's setting, unless it is nil.
+	Reset *share.Reset
+
+	// Lock is set to the duration of the group's locks.
+	Lock time.Duration
+}
+
+// ShareAcks are acknowledgements in one partition. The offsets of the list ascend.
+type ShareAcks struct {
+	Partition broker.PartitionRef
+	List      []share.Ack
+	// Err is why they were refused, or why their outcome is unknown. If it is set, the request skips them.
+	Err error
+}
+
+// SharePartition is a partition that a [ShareFetch] reads.
+type SharePartition struct {
+	Ref broker.PartitionRef
+	Err error
+	// Locked has the offsets of the records that the holder has got. Batches has them in Kafka's format, perhaps with other records.
+	Locked  []share.Range
+	Batches []byte
+}
+
+// shareFetch is a [ShareFetch] in progress.
+type shareFetch struct {
+	*ShareFetch
+	coordinator *Coordinator
+	caller      *broker.Caller
+	acks        *share.AckRequest // nil without acknowledgements, and once they are committed
+
+	// The partitions without an error, and their bounds before the last step.
+	readable []*SharePartition
+	bounds   []share.Partition
+}
+
+// ShareFetch needs the right read on the group and on each topic, and this node must lead. After an error, the holder has got no records,
+// and each acknowledgement has an error unless it is committed.
+func (c *Coordinator) ShareFetch(caller *broker.Caller, request *ShareFetch) error {
+	f := shareFetch{ShareFetch: request, coordinator: c, caller: caller}
+	if len(f.Acks) > 0 {
+		f.acks = &share.AckRequest{Group: f.Group}
+	}
+	err := f.run()
+	if f.acks != nil {
+		for i := range f.Acks {
+			f.Acks[i].Err = cmp.Or(f.Acks[i].Err, err)
+		}
+	}
+	return err
+}
+
+func (f *shareFetch) run() error {
+	c, deadline := f.coordinator, time.Now().Add(f.Wait)
+	if err := c.enterShare(f.caller, f.Group); err != nil {
+		return err
+	}
+	if f.acks != nil {
+		f.prepareAcks()
+	}
+	for {
+		if err := cmp.Or(f.caller.CheckGroup(wire.RightRead, f.Group), f.resolve()); err != nil {
+			return err
+		}
+		a, err := f.step()
+		if err != nil {
+			return err
+		}
+		f.Lock = a.Settings.Lock
+		if f.deliver(&a) {
+			return nil
+		}
+		if len(a.Missing) > 0 {
+			if err := f.startQueues(&a); err != nil {
+				return err
+			}
+			continue
+		}
+		// Deliveries without records have moved their queues. They could go on for long, but then the client may ask again.
+		skipped := len(a.Deliveries) > 0 && time.Since(deadline) < c.broker.Limits.Timeouts.Fetch
+		if !skipped && !f.await(&a, time.Until(deadline)) {
+			return nil
+		}
+	}
+}
+
+// enterShare checks that the caller may read a group, and loads the machine. Before that, a name could still mean a deleted topic.
+func (c *Coordinator) enterShare(caller *broker.Caller, group string) error {
+	if err := caller.CheckGroup(wire.RightRead, group); err != nil {
+		return err
+	}
+	return c.broker.Fault(c.runner.Load(c.broker.Limits.Stopping))
+}
+
+var errManyAcks = fault.New(fault.InvalidRequest, "a request can acknowledge records of at most %d partitions", share.MaxQueues)
+
+func (f *shareFetch) prepareAcks() {
+	for i := range f.Acks {
+		a := &f.Acks[i]
+		number, err := f.caller.Resolve(wire.RightRead, &a.Partition)
+		if i >= share.MaxQueues {
+			err = errManyAcks
+		}
+		a.Err = cmp.Or(err, a.Err)
+		f.acks.Acks = append(f.acks.Acks, share.Acks{Partition: number, Holder: f.Holder.Name, List: a.List, Err: a.Err})
+	}
+	f.coordinator.prepareLetters(f.acks, share.MaxBatchBytes)
+}
+
+// resolve finds the partitions that the caller may read, and their bounds.
+func (f *shareFetch) resolve() error {
+	f.readable, f.bounds = f.readable[:0], f.bounds[:0]
+	if f.MaxRecords <= 0 || f.MaxBytes <= 0 {
+		return nil
+	}
+	for i := range f.Partitions {
+		p := &f.Partitions[i]
+		if p.Err != nil {
+			continue
+		}
+		number, err := f.caller.Resolve(wire.RightRead, &p.Ref)
+		if concernsNode(err) {
+			return err
+		}
+		b, deleted := f.caller.Bounds(p.Ref)
+		if p.Err = cmp.Or(err, deleted); p.Err == nil {
+			f.readable = append(f.readable, p)
+			f.bounds = append(f.bounds, share.Partition{Number: number, Start: b.Start, Stable: b.Stable, End: b.End})
+		}
+	}
+	return nil
+}
+
+// step applies the acknowledgements and locks offsets. Unless it has done neither, it waits until its state is committed and the newest.
+func (f *shareFetch) step() (a share.Acquisition, err error) {
+	c := f.coordinator
+	var committed chan error
+	err = c.runner.Begin(c.broker.Limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change) {
+		if f.acks != nil {
+			change = c.acknowledgeIn(m, now, f.acks)
+		}
+		a = m.Shares.Acquire(now, f.Group, f.Holder, f.bounds, f.MaxRecords)
+		if f.acks != nil || len(a.Deliveries) > 0 {
+			committed = make(chan error, 1)
+			change.Answers = append(change.Answers, func(err error) { committed <- err })
+		}
+		return change
+	})
+	if committed != nil {
+		err = <-committed // each append and barrier ends, at the latest with the node's timeout
+	}
+	if err != nil {
+		f.settle(a.Deliveries)
+		return a, c.broker.Fault(err)
+	}
+	for i := 0; f.acks != nil && i < len(f.Acks); i++ {
+		f.Acks[i].Err = f.acks.Acks[i].Err
+	}
+	f.acks = nil
+	return a, nil
+}
+
+// deliver reads the locked offsets, and reports whether the answer has records.
+func (f *shareFetch) deliver(a *share.Acquisition) bool {
+	r, records := shareReader{caller: f.caller, committed: a.Settings.Committed, room: min(f.MaxBytes, maxShareBytes)}, 0
+	for i := range a.Deliveries {
+		d := &a.Deliveries[i]
+		p := f.readable[d.Position]
+		p.Batches, p.Err = r.read(p.Ref, d, f.bounds[d.Position].Until(&a.Settings))
+		if len(d.Found) > 0 {
+			p.Locked, records, p.Err = d.Found, records+share.Count(d.Found), nil // the next request finds the error again
+		}
+	}
+	f.settle(a.Deliveries)
+	f.caller.CountSent(records)
+	return records > 0
+}
+
+// settle tells the machine about the locked offsets that the holder does not get.
+func (f *shareFetch) settle(deliveries []share.Delivery) {
+	if !slices.ContainsFunc(deliveries, func(d share.Delivery) bool { return !d.Complete() }) {
+		return
+	}
+	c := f.coordinator
+	_ = c.runner.Begin(c.broker.Limits.Stopping, func(m *txn.Machine, _ time.Time) statelog.Change { // otherwise the locks run out
+		return m.Shares.Settle(f.Group, f.Holder, deliveries)
+	})
+}
+
+// await waits for records, and reports whether to look for them. It does not wait if a partition has an error to report.
+func (f *shareFetch) await(a *share.Acquisition, wait time.Duration) bool {
+	if a.Freed == nil || len(f.bounds) == 0 || slices.ContainsFunc(f.Partitions, func(p SharePartition) bool { return p.Err != nil }) {
+		return false
+	}
+	positions := make([]catalog.Position, len(f.bounds))
+	for i := range f.bounds {
+		positions[i] = catalog.Position{Partition: f.bounds[i].Number, Offset: f.bounds[i].Until(&a.Settings), Stable: a.Settings.Committed}
+	}
+	return f.caller.Await(a.Freed, wait, positions)
+}
+
+// startQueues begins some of the queues that the group lacks.
+func (f *shareFetch) startQueues(a *share.Acquisition) error {
+	c, reset := f.coordinator, cmp.Or(f.Reset, &a.Settings.Reset)
+	var positions []share.Position
+	var topic broker.Topic
+	var width int32 // of the topic when the group began to read it
+	for _, i := range a.Missing[:min(len(a.Missing), share.MaxQueues)] {
+		p, bounds := f.readable[i], &f.bounds[i]
+		if topic.Name != p.Ref.Topic() {
+			topic, p.Err = f.caller.Topic(p.Ref.Topic())
+			width = peek(c, func(m *txn.Machine, _ time.Time) int32 { return m.Shares.Width(f.Group, topic.Partitions) })
+		}
+		offset := bounds.Until(&a.Settings)
+		switch {
+		case reset.Earliest || p.Ref.Index() >= width:
+			offset = bounds.Start
+		case reset.Age != nil && p.Err == nil:
+			offset, _, p.Err = f.caller.OffsetForTime(p.Ref, max(time.Now().Add(-*reset.Age).UnixMilli(), 0))
+		}
+		if p.Err == nil {
+			positions = append(positions, share.Position{Partition: bounds.Number, Offset: offset, Width: int32(len(topic.Partitions))})
+		}
+	}
+	var refused error
+	err := c.runner.Write(c.broker.Limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
+		change, refused = m.Shares.Start(now, f.Group, f.caller.Meter.Owner(), positions)
+		return change, nil
+	})
+	return cmp.Or(c.broker.Fault(err), refused)
+}
+
+// acknowledgeIn is [share.Machine.Acknowledge]. It leaves out the dead letters for a topic that was deleted since they were prepared,
+// because a refused entry would make the runner load the machine again.
+func (c *Coordinator) acknowledgeIn(m *txn.Machine, now time.Time, r *share.AckRequest) statelog.Change {
+	r.Letters = c.deliverable(m, r.Group, r.Letters)
+	return m.Shares.Acknowledge(now, r)
+}
+
+// EndShareSession is [share.Machine.EndSession]. A server that stops leaves the locks alone, so that their deliveries do not count.
+func (c *Coordinator) EndShareSession(group string, h share.Holder) {
+	if c.broker.Limits.Stopping.Err() != nil {
+		return
+	}
+	_ = c.runner.Peek(func(m *txn.Machine, _ time.Time) error { // without a machine, the locks run out
+		m.Shares.EndSession(group, h)
+		return nil
+	})
+}
+
+// deleted reports whether a partition was deleted.
+func (c *Coordinator) deleted(partition uint32) bool {
+	_, err := c.broker.Node.Catalog().Usage(partition)
+	return errors.Is(err, catalog.ErrUnknown)
+}

@@ -1,0 +1,223 @@
+package coordinator
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/internal/assignor"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/groups"
+	"github.com/zue-log/zue/server/internal/share"
+	"github.com/zue-log/zue/server/internal/txn"
+)
+
+// ShareHeartbeat serves a heartbeat of a member of a share group. It needs the right read on the group, and describe on the topics that
+// it names. It completes h, and does not wait for the log.
+func (c *Coordinator) ShareHeartbeat(caller *broker.Caller, group string, h *share.Heartbeat) (a share.Assignment, err error) {
+	if err := caller.CheckGroup(wire.RightRead, group); err != nil {
+		return a, err
+	}
+	for _, topic := range h.Topics {
+		if err := caller.CheckTopic(wire.RightDescribe, topic); err != nil {
+			return a, err
+		}
+	}
+	if err := cmp.Or(h.Check(group), c.fault(c.runner.Load(c.broker.Limits.Stopping))); err != nil {
+		return a, err
+	}
+	topics := c.broker.Node.Catalog()
+	h.Owner, h.TopicsVersion = caller.Meter.Owner(), topics.TopicsVersion()
+	h.Lookup = func(name string) (assignor.Topic, bool) {
+		t, exists := topics.Lookup(name)
+		return assignor.Topic{ID: caller.TopicID(broker.Topic(t)), Partitions: int32(len(t.Partitions))}, exists
+	}
+	var refused error
+	err = c.runner.Peek(func(m *txn.Machine, now time.Time) error {
+		a, refused = m.Shares.Heartbeat(now, group, h)
+		return nil
+	})
+	return a, cmp.Or(c.fault(err), refused)
+}
+
+// Queue is the progress of a share group in a partition.
+type Queue struct {
+	Partition broker.PartitionRef
+	// Exists reports whether the group has begun to read the partition. The other fields are valid only then.
+	Exists bool
+	share.Progress
+	// End is the offset up to which the group may read. Backlog counts the offsets before it that are not done.
+	End, Backlog uint64
+	// Err is why the request was refused for this partition alone.
+	Err error
+}
+
+// Queues sets the progress of a group in these partitions. It needs the right describe on the group, and on each topic.
+func (c *Coordinator) Queues(caller *broker.Caller, group string, queues []Queue) error {
+	if err := c.runner.Load(c.broker.Limits.Stopping); err != nil {
+		return cmp.Or(caller.CheckGroup(wire.RightDescribe, group), c.fault(err))
+	}
+	for i := range queues {
+		_, queues[i].Err = caller.Resolve(wire.RightDescribe, &queues[i].Partition)
+	}
+	return c.read(caller, wire.RightDescribe, group, func(m *txn.Machine, _ time.Time) error {
+		c.measureQueues(m, group, queues)
+		return nil
+	})
+}
+
+// measureQueues sets the progress in the resolved partitions without an error.
+func (c *Coordinator) measureQueues(m *txn.Machine, group string, queues []Queue) {
+	settings := m.Shares.Settings(group)
+	for i := range queues {
+		q := &queues[i]
+		b, err := c.broker.Node.Catalog().View(q.Partition.Number())
+		if q.Err != nil || err != nil {
+			continue
+		}
+		q.Progress, q.Exists = m.Shares.Progress(group, q.Partition.Number(), b.Start)
+		q.End = (&share.Partition{Stable: b.Stable, End: b.End}).Until(&settings)
+		q.Backlog = q.Progress.Backlog(q.End)
+	}
+}
+
+// AllQueues is like Queues, for all queues of a group in topics that the caller may describe. They are sorted by topic and partition.
+// failed is an error of the meter.
+func (c *Coordinator) AllQueues(caller *broker.Caller, group string) (queues []Queue, refused, failed error) {
+	leave, err := caller.Meter.EnterScan()
+	if err != nil {
+		return nil, nil, err
+	}
+	defer leave()
+	if err := caller.Meter.Take(c.measure(func(m *txn.Machine) int { return m.Size(group).Offsets }) * answeredMemory); err != nil {
+		return nil, nil, err
+	}
+	queues, _ = c.namedQueues(caller, group)
+	refused = c.Queues(caller, group, queues)
+	return slices.DeleteFunc(queues, func(q Queue) bool { return !q.Exists }), refused, nil
+}
+
+// namedQueues returns the resolved partitions of a group's queues, sorted by topic and partition. It counts the ones that the caller may not
+// describe as hidden.
+func (c *Coordinator) namedQueues(caller *broker.Caller, group string) (queues []Queue, hidden int) {
+	for _, number := range peek(c, func(m *txn.Machine, _ time.Time) []uint32 { return m.Shares.Partitions(group) }) {
+		topic, index, _ := caller.PartitionName(number)
+		ref := broker.Named(topic, index)
+		switch found, err := caller.Resolve(wire.RightDescribe, &ref); {
+		case err == nil && found == number:
+			queues = append(queues, Queue{Partition: ref})
+		case topic != "" && errors.Is(err, fault.TopicForbidden):
+			hidden++
+		}
+	}
+	slices.SortStableFunc(queues, func(a, b Queue) int { return cmp.Compare(a.Partition.Topic(), b.Partition.Topic()) })
+	return queues, hidden
+}
+
+// MoveQueues makes a share group without members and locks continue at other offsets, and creates it if necessary. It needs the right
+// read on the group and on each topic, and sets Err for a partition that it refuses. Each entry moves up to [share.MaxQueues] queues.
+func (c *Coordinator) MoveQueues(caller *broker.Caller, group string, offsets []Offset) error {
+	if err := cmp.Or(caller.CheckGroup(wire.RightRead, group), c.resolve(caller, wire.RightRead, offsets)); err != nil {
+		return err
+	}
+	var positions []share.Position
+	for i := range offsets {
+		o := &offsets[i]
+		if o.Err == nil && o.Next < 0 {
+			o.Err = fault.New(fault.InvalidRequest, "start offset %d: must not be negative", o.Next)
+		}
+		if o.Err == nil {
+			t, _ := caller.Topic(o.Partition.Topic()) // it is empty if the topic was just deleted
+			positions = append(positions, share.Position{Partition: o.Partition.Number(), Offset: uint64(o.Next), Width: int32(len(t.Partitions))})
+		}
+	}
+	for more := true; more; more = len(positions) > 0 {
+		part := positions[:min(len(positions), share.MaxQueues)]
+		err := c.write(caller, wire.RightRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+			return m.Shares.Move(now, group, caller.Meter.Owner(), part)
+		})
+		if err != nil {
+			return err
+		}
+		positions = positions[len(part):]
+	}
+	c.logOffsets(caller, "offsets set", group, offsets, func(o *Offset) string { return fmt.Sprint(o.name(), ":", o.Next) })
+	return nil
+}
+
+// RemovedTopic is a topic whose queues a group deletes.
+type RemovedTopic struct {
+	Name string
+	// The request sets ID, or Err.
+	ID  broker.TopicID
+	Err error
+}
+
+// RemoveQueues deletes the queues of a share group without members and locks in some topics. It needs the right delete on the group, and
+// read on each topic.
+func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics []RemovedTopic) error {
+	if err := caller.CheckGroup(wire.RightDelete, group); err != nil {
+		return err
+	}
+	if group == "" {
+		return fault.InvalidGroup
+	}
+	if err := c.runner.Load(c.broker.Limits.Stopping); err != nil {
+		return c.fault(err)
+	}
+	queues := peek(c, func(m *txn.Machine, _ time.Time) []uint32 { return m.Shares.Partitions(group) })
+	removed := map[uint32]bool{}
+	for i := range topics {
+		r := &topics[i]
+		t, err := caller.Topic(r.Name)
+		if r.Err = cmp.Or(caller.CheckTopic(wire.RightRead, r.Name), err); r.Err != nil {
+			continue
+		}
+		r.Err = fault.New(fault.UnknownTopic, "There is no offset information to delete.")
+		for _, number := range t.Partitions {
+			if _, found := slices.BinarySearch(queues, number); found {
+				removed[number], r.ID, r.Err = true, caller.TopicID(t), nil
+			}
+		}
+	}
+	for more := true; more; {
+		err := c.write(caller, wire.RightDelete, group, func(m *txn.Machine, _ time.Time) (change statelog.Change, err error) {
+			if d := m.Summary(group); d.Kind != groups.Share {
+				return change, NotFound(&d, groups.Share)
+			}
+			change, more, err = m.Shares.Remove(group, func(number uint32) bool { return removed[number] })
+			return change, err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if len(removed) > 0 {
+		c.broker.LogChange(caller.Origin(), nil, "offsets deleted", "group", group, "count", len(removed))
+	}
+	return nil
+}
+
+// NotFound returns the fault for a group that does not exist, or is not of the wanted kind. Kafka's tools print its text.
+func NotFound(d *groups.Description, wanted groups.Kind) error {
+	if d.State == groups.Dead {
+		return fault.New(fault.UnknownGroup, "Group %s not found.", d.Name)
+	}
+	return fault.New(fault.UnknownGroup, "Group %s is not a %s group.", d.Name, wanted)
+}
+
+// forgetQueues deletes the queues of a group in deleted partitions. After an error, the next call tries again.
+func (c *Coordinator) forgetQueues(group string) {
+	more := slices.ContainsFunc(peek(c, func(m *txn.Machine, _ time.Time) []uint32 { return m.Shares.Partitions(group) }), c.deleted)
+	for err := error(nil); more && err == nil; {
+		err = c.runner.Write(c.broker.Limits.Stopping, func(m *txn.Machine, _ time.Time) (change statelog.Change, _ error) {
+			change, more = m.Shares.Forget(group, c.deleted)
+			return change, nil
+		})
+	}
+}

@@ -1,0 +1,166 @@
+package coordinator
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/share"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+const (
+	// maxShareBytes bounds the batches of an answer, except for the first one.
+	maxShareBytes = 4 << 20
+	// maxDelegatedBytes bounds that one if the answer goes to another node, as base64 in a frame.
+	maxDelegatedBytes = wire.MaxFrame / 10 * 7
+	// A search for the end of a gap reads gapBytes at a time, and gives up after gapTime.
+	gapBytes, gapTime = 256 << 10, 100 * time.Millisecond
+)
+
+// shareReader reads the records for one answer.
+type shareReader struct {
+	caller    *broker.Caller
+	committed bool
+	room      int  // bytes that the answer still takes
+	began     bool // it has a batch
+	full      bool
+}
+
+// read returns the batches with the locked offsets of a delivery, as far as the answer takes them. It sets Found and Examined. If it finds
+// no record, it looks for the next one before until.
+func (r *shareReader) read(p broker.PartitionRef, d *share.Delivery, until uint64) (framed []byte, err error) {
+	for _, locked := range d.Locked {
+		for d.Examined < locked.End && !r.full && err == nil {
+			span := broker.Span{Partition: p, From: max(d.Examined, locked.First), End: locked.End, Committed: r.committed, Bytes: r.room}
+			var refused error
+			next, failed := r.caller.Batches(span, func(batches []batch.Framed) {
+				for i := 0; i < len(batches) && !r.full && refused == nil; i++ {
+					framed, refused = r.add(framed, &batches[i], d)
+				}
+			})
+			r.full = r.full || failed == nil && next == span.From // the node has lost its log
+			if err = cmp.Or(failed, refused); err == nil && !r.full {
+				d.Examined = max(d.Examined, min(next, locked.End))
+			}
+		}
+	}
+	if len(d.Found) == 0 && !r.full && err == nil {
+		d.Examined = r.skipGap(p, d.Examined, until)
+	}
+	return framed, err
+}
+
+// add appends the locked records of a batch to the answer, unless that is full.
+func (r *shareReader) add(framed []byte, b *batch.Framed, d *share.Delivery) ([]byte, error) {
+	body, found, err := r.cut(b, d.Locked)
+	switch {
+	case err != nil:
+		return framed, err
+	case len(found) == 0:
+		return framed, nil
+	case r.began && len(body) > r.room:
+		r.full = true
+		return framed, nil
+	case len(body) > maxDelegatedBytes && r.caller.Delegated():
+		return framed, fault.New(fault.TooLarge, "the batch at offset %d has %d bytes, which cannot pass between nodes: ask the leader", b.Offset, len(body))
+	}
+	if err := r.caller.Meter.Take((1 + limit.GrowthFactor) * len(body)); err != nil {
+		return framed, err
+	}
+	checksum := b.Checksum
+	if &body[0] != &b.Body[0] {
+		checksum = batch.Checksum(body)
+	}
+	for _, f := range found {
+		d.Found = share.AppendRange(d.Found, f)
+	}
+	d.Examined = min(partition.Next(b), d.Locked[len(d.Locked)-1].End)
+	r.room, r.began = r.room-batch.FrameSize-len(body), true
+	r.full = r.room <= 0
+	return append(batch.AppendFrameInEpoch(framed, b.Offset, broker.BatchEpoch(b), checksum, len(body)), body...), nil
+}
+
+// cut returns the locked offsets that have a record in a batch, and a body with these records. A compressed body stays whole.
+func (r *shareReader) cut(b *batch.Framed, locked []share.Range) (body []byte, found []share.Range, err error) {
+	h, _ := batch.ParseHeader(b.Body) // the log has verified the batch
+	first, _ := slices.BinarySearchFunc(locked, b.Offset+1, func(l share.Range, end uint64) int { return cmp.Compare(l.End, end) })
+	locked = locked[first:]
+	if h.Count != h.LastOffsetDelta+1 {
+		return r.cutCompacted(b, locked)
+	}
+	end := b.Offset + uint64(h.Count)
+	for ; len(locked) > 0 && locked[0].First < end; locked = locked[1:] {
+		l := locked[0]
+		found = append(found, share.Range{First: max(l.First, b.Offset), End: min(l.End, end), Deliveries: l.Deliveries})
+	}
+	if share.Count(found) == int(h.Count) || h.Codec() != batch.CodecNone {
+		return b.Body, found, nil
+	}
+	keep := make([]bool, h.Count)
+	for _, f := range found {
+		for offset := f.First; offset < f.End; offset++ {
+			keep[offset-b.Offset] = true
+		}
+	}
+	body, err = batch.Retain(nil, b.Body, keep)
+	return body, found, err
+}
+
+// cutCompacted is cut for a batch that has lost records. It must read them to learn their offsets.
+func (r *shareReader) cutCompacted(b *batch.Framed, locked []share.Range) (body []byte, found []share.Range, err error) {
+	defer r.caller.Meter.FreeBatch()
+	records, err := r.caller.OpenBatch(b)
+	if err != nil {
+		return nil, nil, err
+	}
+	for len(locked) > 0 {
+		offset, ok, err := records.Skip()
+		if !ok {
+			return b.Body, found, err
+		}
+		for len(locked) > 0 && locked[0].End <= offset {
+			locked = locked[1:]
+		}
+		if len(locked) > 0 && locked[0].First <= offset {
+			found = share.AppendRange(found, share.Range{First: offset, End: offset + 1, Deliveries: locked[0].Deliveries})
+		}
+	}
+	return b.Body, found, nil
+}
+
+// skipGap returns an offset from from to until such that no record is between from and it.
+func (r *shareReader) skipGap(p broker.PartitionRef, from, until uint64) uint64 {
+	defer r.caller.Meter.FreeBatch()
+	for began := time.Now(); from < until && time.Since(began) < gapTime; {
+		record := until
+		next, err := r.caller.Batches(broker.Span{Partition: p, From: from, End: until, Committed: r.committed, Bytes: gapBytes},
+			func(batches []batch.Framed) {
+				for i := 0; i < len(batches) && record == until; i++ {
+					record = r.firstRecord(&batches[i], from, until)
+				}
+			})
+		if record < until || err != nil || next == from {
+			return min(record, next)
+		}
+		from = min(next, until)
+	}
+	return from
+}
+
+// firstRecord returns the offset of a batch's first record from from on, or else until. If it cannot read the batch, it returns from.
+func (r *shareReader) firstRecord(b *batch.Framed, from, until uint64) uint64 {
+	_, found, err := r.cutCompacted(b, []share.Range{{First: from, End: until}})
+	switch {
+	case err != nil:
+		return from
+	case len(found) == 0:
+		return until
+	}
+	return found[0].First
+}

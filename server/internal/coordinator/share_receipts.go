@@ -1,0 +1,268 @@
+package coordinator
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"fmt"
+	mathrand "math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/share"
+	"github.com/zue-log/zue/server/internal/txn"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// These requests serve workers that are no members and have no share session. Any node accepts them, and passes them to the leader.
+
+const (
+	// receivePoll is how long a follower waits for an append before it asks the leader again, because a record may have been released.
+	receivePoll = 250 * time.Millisecond
+	// sharePartitionMemory is the memory, in bytes, for a partition of a request that waits for records.
+	sharePartitionMemory = 256
+)
+
+// queueRequests has the requests, as [broker.Delegate] returns them.
+type queueRequests struct {
+	receive     func(*broker.Caller, Receive) (Received, error)
+	acknowledge func(*broker.Caller, Acknowledgement) (Acknowledged, error)
+}
+
+// Receive is a request for records of all partitions of a topic.
+type Receive struct {
+	Group, Topic string
+	MaxRecords   int
+	// Reset is [ShareFetch.Reset].
+	Reset *share.Reset
+	// Wait is how long the request waits for a record. It does not pass between nodes, so that the leader has no waiting requests of others.
+	Wait time.Duration `json:"-"`
+}
+
+// Received has the records that a worker has got.
+type Received struct {
+	// Holder is random, and a part of each receipt. Lock is the duration of the locks.
+	Holder     string
+	Lock       time.Duration
+	Partitions []ReceivedPartition
+}
+
+// ReceivedPartition is like [SharePartition].
+type ReceivedPartition struct {
+	Number  uint32
+	Index   int32
+	Locked  []share.Range
+	Batches []byte
+}
+
+// Records passes the locked records to visit, each with the number of its deliveries. A record is valid during the call. The caller pays
+// for decompressing them.
+func (p *ReceivedPartition) Records(caller *broker.Caller, visit func(rec *batch.Record, deliveries int)) error {
+	defer caller.Meter.FreeBatch()
+	var rec batch.Record
+	for rest, locked := p.Batches, p.Locked; len(rest) > 0; {
+		b, after, err := batch.ParseFrame(rest)
+		if err != nil {
+			return err
+		}
+		records, err := caller.OpenBatch(&b)
+		for more := err == nil; more && len(locked) > 0; {
+			if more, err = records.Next(&rec); !more || rec.Offset < locked[0].First {
+				continue
+			}
+			visit(&rec, locked[0].Deliveries)
+			if rec.Offset+1 == locked[0].End {
+				locked = locked[1:]
+			}
+		}
+		if err != nil {
+			return err
+		}
+		rest = after
+	}
+	return nil
+}
+
+// Receive locks and returns records of a share group, which it creates if necessary. It needs the right read on the group and on the topic.
+func (c *Coordinator) Receive(caller *broker.Caller, r Receive) (Received, error) {
+	for deadline := time.Now().Add(r.Wait); ; r.Wait = time.Until(deadline) {
+		led, ends := caller.Leads(), c.endsOf(r.Topic)
+		got, err := c.queues.receive(caller, r)
+		if err != nil || len(got.Partitions) > 0 || led || time.Until(deadline) <= 0 {
+			return got, err
+		}
+		poll, cancel := context.WithTimeout(context.Background(), receivePoll)
+		again := caller.Await(poll, time.Until(deadline), ends)
+		cancel()
+		if !again {
+			return got, nil
+		}
+	}
+}
+
+// endsOf returns the ends of a topic's partitions on a follower, or nothing on the leader.
+func (c *Coordinator) endsOf(topic string) (ends []catalog.Position) {
+	if c.broker.Node.Term() != 0 {
+		return nil
+	}
+	t, _ := c.broker.Node.Catalog().Lookup(topic)
+	for _, number := range t.Partitions {
+		u, _ := c.broker.Node.Catalog().Usage(number) // it is empty if the topic was just deleted
+		ends = append(ends, catalog.Position{Partition: number, Offset: u.End})
+	}
+	return ends
+}
+
+func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, err error) {
+	if err := cmp.Or(caller.CheckTopic(wire.RightRead, r.Topic), c.enterShare(caller, r.Group)); err != nil {
+		return got, err
+	}
+	t, err := caller.Topic(r.Topic)
+	if err = cmp.Or(err, caller.Meter.Take(len(t.Partitions)*sharePartitionMemory)); err != nil {
+		return got, err
+	}
+	f := ShareFetch{
+		Group: r.Group, Holder: share.Holder{Name: rand.Text()}, MaxRecords: r.MaxRecords, MaxBytes: maxShareBytes, Wait: r.Wait, Reset: r.Reset,
+	}
+	for i, first := 0, mathrand.IntN(len(t.Partitions)); i < len(t.Partitions); i++ {
+		f.Partitions = append(f.Partitions, SharePartition{Ref: t.Partition((first + i) % len(t.Partitions))})
+	}
+	err = c.ShareFetch(caller, &f)
+	got = Received{Holder: f.Holder.Name, Lock: f.Lock}
+	for _, p := range f.Partitions {
+		err = cmp.Or(err, p.Err)
+		if len(p.Locked) > 0 {
+			got.Partitions = append(got.Partitions, ReceivedPartition{p.Ref.Number(), p.Ref.Index(), p.Locked, p.Batches})
+		}
+	}
+	if len(got.Partitions) > 0 {
+		return got, nil // the next request finds the error again
+	}
+	return got, err
+}
+
+// Receipt names one delivery of a record.
+type Receipt struct {
+	Holder    string
+	Partition uint32 // its number
+	Offset    uint64
+}
+
+// Acknowledgement has the outcomes of up to [share.MaxQueues] deliveries, and batches that are appended with them.
+type Acknowledgement struct {
+	Group    string
+	Outcomes []ReceiptOutcome
+	// Appends are for distinct partitions, and have no producer.
+	Appends []Batch
+}
+
+// Batch is a record batch for the partition with a number.
+type Batch = statelog.Batch
+
+// ReceiptOutcome is the outcome of a delivery.
+type ReceiptOutcome struct {
+	Receipt
+	Outcome share.Outcome
+}
+
+// Acknowledged is the result of an [Acknowledgement].
+type Acknowledged struct {
+	// Invalid has the positions of the receipts whose locks have ended. Unless it is empty, nothing has happened.
+	Invalid []int
+	// Offsets has the first offset of each batch. Lock is the duration of the renewed locks.
+	Offsets []uint64
+	Lock    time.Duration
+}
+
+// Acknowledge applies all outcomes and appends in one entry, or nothing. It needs the right read on the group and on the topics of the
+// receipts, and write on the topics of the appends.
+func (c *Coordinator) Acknowledge(caller *broker.Caller, a Acknowledgement) (Acknowledged, error) {
+	if err := a.check(); err != nil {
+		return Acknowledged{}, err
+	}
+	return c.queues.acknowledge(caller, a)
+}
+
+func (a *Acknowledgement) check() error {
+	seen := map[Receipt]bool{}
+	for _, o := range a.Outcomes {
+		seen[o.Receipt] = true
+	}
+	switch {
+	case len(a.Outcomes) > share.MaxQueues:
+		return fault.New(fault.TooLarge, "a request can have at most %d receipts", share.MaxQueues)
+	case len(seen) < len(a.Outcomes):
+		return fault.New(fault.InvalidRequest, "the request has a receipt twice")
+	case a.appendBytes() > share.MaxBatchBytes:
+		return fault.New(fault.TooLarge, "the appends of an acknowledgement can have at most %d bytes in the log", share.MaxBatchBytes)
+	case len(a.Appends) > 0 && !slices.ContainsFunc(a.Outcomes, func(o ReceiptOutcome) bool { return o.Outcome != share.Renew }):
+		return fault.New(fault.InvalidRequest, "appends need an outcome other than renew, or a repeated request would repeat them")
+	}
+	return nil
+}
+
+func (a *Acknowledgement) appendBytes() (n int) {
+	for _, b := range a.Appends {
+		n += len(b.Body)
+	}
+	return n
+}
+
+func (c *Coordinator) acknowledge(caller *broker.Caller, a Acknowledgement) (result Acknowledged, err error) {
+	if err := c.enterShare(caller, a.Group); err != nil {
+		return result, err
+	}
+	r, err := c.checkAcknowledgement(caller, &a)
+	if err != nil {
+		return result, err
+	}
+	c.prepareLetters(r, share.MaxBatchBytes-a.appendBytes())
+	var refused error
+	err = c.runner.Write(c.broker.Limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
+		if slices.ContainsFunc(r.Appends, func(b *statelog.Batch) bool { return c.deleted(b.Partition) }) {
+			refused = fault.New(fault.UnknownTopic, "a topic of the appends was deleted")
+			return change, nil
+		}
+		result.Lock = m.Shares.Settings(a.Group).Lock
+		return c.acknowledgeIn(m, now, r), nil
+	})
+	if err = cmp.Or(err, refused); err != nil {
+		return result, c.broker.Fault(fmt.Errorf("acknowledge: %w", err))
+	}
+	for i := range r.Acks {
+		if r.Acks[i].Err != nil {
+			result.Invalid = append(result.Invalid, i)
+		}
+	}
+	for _, b := range r.Appends {
+		result.Offsets = append(result.Offsets, b.First)
+	}
+	return result, nil
+}
+
+// checkAcknowledgement checks the rights and the batches, and returns the request for the machine.
+func (c *Coordinator) checkAcknowledgement(caller *broker.Caller, a *Acknowledgement) (*share.AckRequest, error) {
+	r := &share.AckRequest{Group: a.Group, Atomic: true}
+	for _, o := range a.Outcomes {
+		acks := share.Acks{Partition: o.Partition, Holder: o.Holder, List: []share.Ack{{First: o.Offset, End: o.Offset + 1, Outcome: o.Outcome}}}
+		if c.deleted(o.Partition) {
+			acks.Err = fault.NotLocked
+		} else if _, err := caller.Resolve(wire.RightRead, new(broker.Numbered(o.Partition))); err != nil {
+			return nil, err
+		}
+		r.Acks = append(r.Acks, acks)
+	}
+	for _, in := range a.Appends {
+		b := []broker.Batch{{To: broker.Numbered(in.Partition), Body: slices.Clone(in.Body), Checksum: in.Checksum}} // a check may change the body
+		if err := caller.CheckBatches(b); err != nil {
+			return nil, err
+		}
+		r.Appends = append(r.Appends, &statelog.Batch{Partition: in.Partition, Body: b[0].Body, Checksum: b[0].Checksum})
+	}
+	return r, nil
+}

@@ -1,0 +1,115 @@
+package groups
+
+import (
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/zue-log/zue/server/internal/share"
+)
+
+// SettingType is the type of the values of a setting.
+type SettingType int
+
+// The types of settings.
+const (
+	Number SettingType = iota
+	Boolean
+	Text
+)
+
+// settingRule describes a setting of groups.
+type settingRule struct {
+	name, usual, doc string
+	kind             SettingType
+	// parse returns a value in its usual form, and whether it is valid. want describes the valid ones.
+	parse func(string) (string, bool)
+	want  string
+}
+
+// The names and the defaults are Kafka's.
+var (
+	heartbeatInterval = millisRule("consumer.heartbeat.interval.ms", 5*time.Second, minHeartbeat, maxSession,
+		"The time between two heartbeats of a member with the consumer protocol.")
+	sessionTimeout = millisRule("consumer.session.timeout.ms", 45*time.Second, minSession, maxSession,
+		"A member with the consumer protocol is removed after this time without a heartbeat.")
+	deadLetterCopy = booleanRule("errors.deadletterqueue.copy.record.enable", false,
+		"Whether a dead letter has the key, the value and the headers of its record.")
+	deadLetterTopic = &settingRule{
+		"errors.deadletterqueue.topic.name", "", "The topic for the records of a share group that are rejected, or reach the limit of deliveries.",
+		Text, parseDeadLetterTopic, "empty, or the name of a topic that does not begin with __",
+	}
+	shareReset = &settingRule{
+		"share.auto.offset.reset", "latest", "Where a share group begins in a partition: latest, earliest, or by_duration:PnDTnHnMn.nS.",
+		Text, func(s string) (string, bool) { _, ok := parseReset(s); return s, ok }, "latest, earliest, or like by_duration:PT1H",
+	}
+	deliveryLimit  = numberRule("share.delivery.count.limit", 5, 1, 1000, "", "How often a share group delivers a record at most.")
+	shareHeartbeat = millisRule("share.heartbeat.interval.ms", 5*time.Second, minHeartbeat, maxSession,
+		"The time between two heartbeats of a member of a share group.")
+	shareIsolation = &settingRule{
+		"share.isolation.level", "read_uncommitted", "With read_committed, a share group gets no records of open or aborted transactions.",
+		Text, func(s string) (string, bool) { return s, s == "read_committed" || s == "read_uncommitted" }, "read_committed or read_uncommitted",
+	}
+	maxLocks = numberRule("share.partition.max.record.locks", 2000, 1, share.MaxLocks, "",
+		"A share group delivers no new records of a partition while this many wait for their outcome.")
+	lockDuration = millisRule("share.record.lock.duration.ms", 30*time.Second, minSession, 12*time.Hour,
+		"A share group delivers a record again if its consumer has not acknowledged it after this time.")
+	shareRenew   = booleanRule("share.renew.acknowledge.enable", true, "Whether the consumers of a share group can renew their locks.")
+	shareSession = millisRule("share.session.timeout.ms", 45*time.Second, minSession, maxSession,
+		"A member of a share group is removed after this time without a heartbeat.")
+
+	settingRules = []*settingRule{ // sorted by name
+		heartbeatInterval, sessionTimeout, deadLetterCopy, deadLetterTopic, shareReset, deliveryLimit, shareHeartbeat, shareIsolation,
+		maxLocks, lockDuration, shareRenew, shareSession,
+	}
+)
+
+const minHeartbeat = 10 * time.Millisecond
+
+func numberRule(name string, usual, least, most int64, unit, doc string) *settingRule {
+	parse := func(s string) (string, bool) {
+		n, err := strconv.ParseInt(s, 10, 32)
+		return strconv.FormatInt(n, 10), err == nil && n >= least && n <= most
+	}
+	return &settingRule{name, strconv.FormatInt(usual, 10), doc, Number, parse, fmt.Sprintf("from %d to %d%s", least, most, unit)}
+}
+
+func millisRule(name string, usual, least, most time.Duration, doc string) *settingRule {
+	return numberRule(name, usual.Milliseconds(), least.Milliseconds(), most.Milliseconds(), " milliseconds", doc)
+}
+
+func booleanRule(name string, usual bool, doc string) *settingRule {
+	parse := func(s string) (string, bool) {
+		s = strings.ToLower(s)
+		return s, s == "true" || s == "false"
+	}
+	return &settingRule{name, strconv.FormatBool(usual), doc, Boolean, parse, "true or false"}
+}
+
+var (
+	topicName = regexp.MustCompile(`^[a-zA-Z0-9._-]{0,249}$`)
+	// byDuration matches what Java's Duration.parse accepts, without signs.
+	byDuration = regexp.MustCompile(`^by_duration:(?i:P(?:(\d{1,4})D)?(?:T(?:(\d{1,5})H)?(?:(\d{1,7})M)?(?:(\d{1,9}(?:\.\d{0,9})?)S)?)?)$`)
+)
+
+func parseDeadLetterTopic(s string) (string, bool) {
+	return s, topicName.MatchString(s) && !strings.HasPrefix(s, "__")
+}
+
+func parseReset(s string) (r share.Reset, valid bool) {
+	if s == "latest" || s == "earliest" {
+		return share.Reset{Earliest: s == "earliest"}, true
+	}
+	parts := byDuration.FindStringSubmatch(s)
+	if parts == nil || strings.Join(parts[1:], "") == "" {
+		return r, false
+	}
+	r.Age = new(time.Duration)
+	for i, unit := range []time.Duration{24 * time.Hour, time.Hour, time.Minute, time.Second} {
+		n, _ := strconv.ParseFloat(parts[1+i], 64) // it is 0 for a missing part
+		*r.Age += time.Duration(n * float64(unit))
+	}
+	return r, true
+}

@@ -1,0 +1,47 @@
+package groups
+
+import (
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/share"
+)
+
+// This file joins package share with the names, the settings and the descriptions of all groups.
+
+// The protocol type and the assignor of each share group, as Kafka calls them.
+const shareType, shareAssignor = "share", "simple"
+
+func (m *Machine) shareSettings(group string) share.Settings {
+	s := m.settings[group]
+	reset, _ := parseReset(s.value(shareReset)) // the rule has accepted it
+	return share.Settings{
+		Session: s.duration(shareSession), Heartbeat: s.duration(shareHeartbeat), Lock: s.duration(lockDuration),
+		Renew: s.value(shareRenew) == "true", DeliveryLimit: s.number(deliveryLimit), MaxLocks: s.number(maxLocks),
+		Committed: s.value(shareIsolation) == "read_committed", Reset: reset,
+		DeadLetters: share.DeadLetterSettings{Topic: s.value(deadLetterTopic), Copy: s.value(deadLetterCopy) == "true", User: s.writer},
+	}
+}
+
+func (m *Machine) checkShareName(group string) error {
+	if group == "" || !validName(group) {
+		return fault.New(fault.InvalidGroup, "the name of a group must have 1 to %d bytes of UTF-8", maxName)
+	}
+	if _, state := m.history(group); state != Dead {
+		return fault.New(fault.UnknownGroup, "Group %s is not a share group.", group)
+	}
+	return nil
+}
+
+func (m *Machine) shareHistory(group string) (history, State) {
+	s := m.Shares.Summary(group)
+	if s.Members == 0 {
+		return history{Share, shareType, s.Epoch}, Empty
+	}
+	return history{Share, shareType, s.Epoch}, Stable
+}
+
+func (m *Machine) shareMembers(group string) (members []Member) {
+	for _, o := range m.Shares.Members(group) {
+		members = append(members, Member{ID: o.ID, ClientID: o.ClientID, ClientHost: o.ClientHost, Share: &o})
+	}
+	return members
+}

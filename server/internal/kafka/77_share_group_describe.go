@@ -1,0 +1,73 @@
+package kafka
+
+import (
+	"errors"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/server/internal/coordinator"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/groups"
+)
+
+// ShareGroupDescribe describes share groups and their members. Right: describe on each group, and on the topics of its members' partitions.
+func init() {
+	register(api{key: kmsg.ShareGroupDescribe, min: 1, max: 1, answer: reply(shareGroupDescribe), layout: []field{values(text), fixed(1)}})
+}
+
+func shareGroupDescribe(s *session, r *kmsg.ShareGroupDescribeRequest, a *kmsg.ShareGroupDescribeResponse) error {
+	all, err := s.options.Coordinator.Describe(&s.caller, r.GroupIDs...)
+	if err != nil {
+		return err
+	}
+	for _, d := range all {
+		out := kmsg.NewShareGroupDescribeResponseGroup()
+		out.GroupID = d.Name
+		switch {
+		case d.Err != nil:
+			out.ErrorCode = code(d.Err)
+		case d.Name == "":
+			out.ErrorCode = code(fault.InvalidGroup)
+		case d.Kind != groups.Share:
+			out.ErrorCode, out.ErrorMessage = codeAndText(coordinator.NotFound(&d.Description, groups.Share))
+		default:
+			if err := s.describeShares(&d.Description, &out); err != nil {
+				return err
+			}
+		}
+		if r.IncludeAuthorizedOperations && out.ErrorCode == 0 {
+			out.AuthorizedOperations = groupOperations(&s.caller, d.Name)
+		}
+		a.Groups = append(a.Groups, out)
+	}
+	return nil
+}
+
+// describeShares fills in the description of a group, or its error. The error that it returns is that of the meter.
+func (s *session) describeShares(d *groups.Description, out *kmsg.ShareGroupDescribeResponseGroup) error {
+	var members []kmsg.ShareGroupDescribeResponseGroupMember
+	for _, m := range d.Members {
+		member := kmsg.ShareGroupDescribeResponseGroupMember{
+			MemberID: m.ID, RackID: m.Share.Rack, MemberEpoch: m.Share.Epoch, ClientID: m.ClientID, ClientHost: m.ClientHost,
+			SubscribedTopicNames: m.Share.Topics,
+		}
+		for _, assigned := range m.Share.Assigned {
+			t, unknown := s.caller.TopicByID(assigned.ID)
+			if errors.Is(unknown, fault.TopicForbidden) {
+				out.ErrorCode, out.ErrorMessage = code(unknown), new(hiddenTopics)
+				return nil
+			}
+			indexes, err := s.allPartitions(assigned)
+			if err != nil {
+				return err
+			}
+			if unknown == nil {
+				member.Assignment.TopicPartitions = append(member.Assignment.TopicPartitions,
+					kmsg.ShareGroupDescribeResponseGroupMemberAssignmentTopicPartition{TopicID: assigned.ID, Topic: t.Name, Partitions: indexes})
+			}
+		}
+		members = append(members, member)
+	}
+	out.GroupState, out.GroupEpoch, out.AssignmentEpoch, out.Assignor, out.Members = string(d.State), d.Epoch, d.AssignedEpoch, d.Protocol, members
+	return nil
+}

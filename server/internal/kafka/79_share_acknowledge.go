@@ -1,0 +1,53 @@
+package kafka
+
+import (
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/server/internal/coordinator"
+)
+
+// ShareAcknowledge acknowledges records of a share group, and may close the share session. Right: read on the group, and on each topic.
+func init() {
+	register(api{
+		key: kmsg.ShareAcknowledge, min: 1, max: 2, answer: reply(shareAcknowledge), streaming: true,
+		layout: []field{text, text, fixed(4), fixed(1).since(2), structs(fixed(16), structs(fixed(4), structs(fixed(16), values(fixed(1)))))},
+	})
+}
+
+func shareAcknowledge(s *session, r *kmsg.ShareAcknowledgeRequest, a *kmsg.ShareAcknowledgeResponse) error {
+	err := s.checkShareSender(r.GroupID, r.MemberID)
+	if err == nil {
+		err = s.continueShareSession(*r.GroupID, *r.MemberID, r.ShareSessionEpoch)
+	}
+	if err != nil {
+		a.ErrorCode, a.ErrorMessage = codeAndText(err)
+		return nil
+	}
+	acks := shareAcks{mayRenew: r.IsRenewAck}
+	for _, t := range r.Topics {
+		for _, in := range t.Partitions {
+			var batches []ackBatch
+			for _, b := range in.AcknowledgementBatches {
+				batches = append(batches, ackBatch{b.FirstOffset, b.LastOffset, b.AcknowledgeTypes})
+			}
+			acks.add(sharePartition{t.TopicID, in.Partition}, batches)
+		}
+	}
+	f := coordinator.ShareFetch{Group: s.share.group, Holder: s.share.holder, Acks: acks.all}
+	_ = s.options.Coordinator.ShareFetch(&s.caller, &f) // each partition has the error
+	if r.ShareSessionEpoch == closeEpoch {
+		s.endShareSession()
+	}
+	a.AcquisitionLockTimeoutMillis = int32(f.Lock.Milliseconds())
+	for _, t := range sharedTopics(&f, nil, nil) {
+		out := kmsg.ShareAcknowledgeResponseTopic{TopicID: t.TopicID}
+		for _, p := range t.Partitions {
+			out.Partitions = append(out.Partitions, kmsg.ShareAcknowledgeResponseTopicPartition{
+				Partition: p.Partition, ErrorCode: p.AcknowledgeErrorCode, ErrorMessage: p.AcknowledgeErrorMessage,
+				CurrentLeader: kmsg.ShareAcknowledgeResponseTopicPartitionCurrentLeader(p.CurrentLeader),
+			})
+		}
+		a.Topics = append(a.Topics, out)
+	}
+	return nil
+}

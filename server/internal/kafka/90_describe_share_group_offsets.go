@@ -1,0 +1,74 @@
+package kafka
+
+import (
+	"errors"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/coordinator"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/limit"
+)
+
+// DescribeShareGroupOffsets returns the start offsets and the backlogs of share groups: in some partitions, or in all. Right: describe on
+// each group, and on each topic.
+//
+//   - A partition that is unknown, or that the group has not read, has the start offset -1.
+func init() {
+	register(api{
+		key: kmsg.DescribeShareGroupOffsets, min: 0, max: 1, answer: reply(describeShareGroupOffsets),
+		layout: []field{structs(text, structs(text, values(fixed(4))))},
+	})
+}
+
+func describeShareGroupOffsets(s *session, r *kmsg.DescribeShareGroupOffsetsRequest, a *kmsg.DescribeShareGroupOffsetsResponse) (err error) {
+	for _, in := range r.Groups {
+		var queues []coordinator.Queue
+		for _, t := range in.Topics {
+			for _, index := range t.Partitions {
+				queues = append(queues, coordinator.Queue{Partition: broker.Named(t.Topic, index)})
+			}
+		}
+		var refused error
+		if in.Topics != nil {
+			refused = s.options.Coordinator.Queues(&s.caller, in.GroupID, queues)
+		} else {
+			queues, refused, err = s.options.Coordinator.AllQueues(&s.caller, in.GroupID)
+		}
+		if err != nil {
+			return err
+		}
+		out := kmsg.DescribeShareGroupOffsetsResponseGroup{GroupID: in.GroupID}
+		out.ErrorCode, out.ErrorMessage = codeAndText(refused)
+		if refused == nil {
+			if out.Topics, err = s.describeQueues(queues); err != nil {
+				return err
+			}
+		}
+		a.Groups = append(a.Groups, out)
+	}
+	return nil
+}
+
+// describeQueues returns an error of the meter.
+func (s *session) describeQueues(queues []coordinator.Queue) (topics []kmsg.DescribeShareGroupOffsetsResponseGroupTopic, err error) {
+	names := 0 // bytes
+	for _, q := range queues {
+		if name := q.Partition.Topic(); len(topics) == 0 || topics[len(topics)-1].Topic != name {
+			t, _ := s.caller.Topic(name) // an unknown or hidden topic has no id
+			topics = append(topics, kmsg.DescribeShareGroupOffsetsResponseGroupTopic{Topic: name, TopicID: s.caller.TopicID(t)})
+			names += len(name)
+		}
+		p := kmsg.DescribeShareGroupOffsetsResponseGroupTopicPartition{Partition: q.Partition.Index(), StartOffset: -1, Lag: -1}
+		if q.Exists {
+			p.StartOffset, p.LeaderEpoch, p.Lag = int64(q.Start), s.caller.Epoch(), int64(q.Backlog)
+		}
+		if !errors.Is(q.Err, fault.UnknownTopic) {
+			p.ErrorCode, p.ErrorMessage = codeAndText(q.Err)
+		}
+		last := &topics[len(topics)-1]
+		last.Partitions = append(last.Partitions, p)
+	}
+	return topics, s.Meter.Take(limit.GrowthFactor * names)
+}

@@ -1,0 +1,198 @@
+package share
+
+import (
+	"context"
+	"time"
+
+	"github.com/zue-log/zue/replication/statelog"
+)
+
+// Partition is a partition with its bounds, which may be out of date.
+type Partition struct {
+	Number             uint32
+	Start, Stable, End uint64
+}
+
+// Until returns the offset up to which a group with these settings reads the partition.
+func (p *Partition) Until(s *Settings) uint64 {
+	if s.Committed {
+		return p.Stable
+	}
+	return p.End
+}
+
+// Range has the offsets from First to End, without End. Deliveries counts the present delivery.
+type Range struct {
+	First, End uint64
+	Deliveries int
+}
+
+// AppendRange appends a range to sorted ones, or makes the last one longer.
+func AppendRange(sorted []Range, r Range) []Range {
+	if n := len(sorted); n > 0 && sorted[n-1].End == r.First && sorted[n-1].Deliveries == r.Deliveries {
+		sorted[n-1].End = r.End
+		return sorted
+	}
+	return append(sorted, r)
+}
+
+// Delivery has the offsets of a partition that a holder has locked.
+type Delivery struct {
+	// Position is that of the partition in the argument of [Machine.Acquire].
+	Position  int
+	Partition uint32
+	Locked    []Range // sorted
+
+	// The holder sets these fields when it reads the partition. Found has the locked offsets before Examined that have a record, sorted.
+	// If Examined is after the last locked offset, the offsets between them have no record.
+	Found    []Range
+	Examined uint64
+}
+
+// Complete reports whether the holder has found exactly the locked offsets. Otherwise it must call [Machine.Settle].
+func (d *Delivery) Complete() bool {
+	return Count(d.Found) == Count(d.Locked) && d.Examined <= d.Locked[len(d.Locked)-1].End
+}
+
+// Count returns the number of offsets in ranges.
+func Count(ranges []Range) (n int) {
+	for _, r := range ranges {
+		n += int(r.End - r.First)
+	}
+	return n
+}
+
+// Acquisition is the result of [Machine.Acquire].
+type Acquisition struct {
+	Settings   Settings
+	Deliveries []Delivery
+	// Missing has the positions of the partitions in which the group has no queue: see [Machine.Start].
+	Missing []int
+	// Freed is set if the group exists, and there are no deliveries. It ends when offsets may have got available without an append.
+	Freed context.Context
+}
+
+// Acquire locks at most n offsets for a holder, in at most MaxQueues partitions and in their order. It changes no durable state. The
+// holder must not deliver a record before all changes so far are committed, and its node's leadership is confirmed.
+func (m *Machine) Acquire(now time.Time, name string, h Holder, partitions []Partition, n int) Acquisition {
+	a, g := Acquisition{Settings: m.config.Settings(name)}, m.groups[name]
+	taker := taker{settings: &a.Settings, lock: &lock{h, now.Add(a.Settings.Lock)}, left: n}
+	for i := 0; i < len(partitions) && taker.left > 0 && len(a.Deliveries) < MaxQueues; i++ {
+		q := m.queue(name, partitions[i].Number)
+		if q == nil {
+			a.Missing = append(a.Missing, i)
+		} else if locked := taker.take(q, &partitions[i]); len(locked) > 0 {
+			a.Deliveries = append(a.Deliveries, Delivery{Position: i, Partition: q.partition, Locked: locked})
+		}
+	}
+	switch {
+	case g == nil:
+	case len(a.Deliveries) > 0:
+		g.tickAt(taker.lock.until)
+	default:
+		if g.freed == nil {
+			g.freed, g.cancelFreed = context.WithCancel(context.Background())
+		}
+		a.Freed = g.freed
+	}
+	return a
+}
+
+// taker locks offsets for one request.
+type taker struct {
+	settings *Settings
+	lock     *lock
+	left     int  // number of offsets that the request still wants
+	began    bool // it has locked some
+}
+
+// take locks the available offsets of a queue, and then new ones.
+func (t *taker) take(q *queue, p *Partition) (locked []Range) {
+	q.update(0, p.Start, func(r *run) bool { return r.lock != nil }) // retention has removed their records
+	q.next = max(q.next, p.Start)
+	until := p.Until(t.settings)
+	for i := 0; i < len(q.pending) && t.left > 0; i++ {
+		r := q.pending[i]
+		if r.lock != nil || r.first >= until {
+			continue
+		}
+		n, alone := min(uint64(t.left), min(r.end, until)-r.first), t.settings.DeliveryLimit > 2 && r.dies(Release, t.settings)
+		if alone && t.began {
+			continue
+		}
+		if alone {
+			n, t.left = 1, 1
+		}
+		q.split(r.first + n)
+		q.pending[i].lock = t.lock
+		locked = t.add(locked, &q.pending[i])
+	}
+	if n := t.room(q, until); n > 0 {
+		r := run{first: q.next, end: q.next + uint64(n), lock: t.lock}
+		q.extend(r)
+		locked = t.add(locked, &r)
+	}
+	return locked
+}
+
+func (t *taker) add(locked []Range, r *run) []Range {
+	t.left, t.began = t.left-r.length(), true
+	return AppendRange(locked, Range{r.first, r.end, r.failures + 1})
+}
+
+// room returns how many new offsets before until the request gets.
+func (t *taker) room(q *queue, until uint64) int {
+	if t.left == 0 || q.next >= until {
+		return 0
+	}
+	g := q.group
+	n := min(int(min(uint64(t.left), until-q.next)), t.settings.MaxLocks-q.count, MaxLocks-len(q.dead), maxPending-g.offsets)
+	for n > 0 && !hasRoom(g.machine.config.Members, g.owner, int64(n)*offsetMemory) {
+		n /= 2
+	}
+	g.full = g.full || n <= 0
+	return n
+}
+
+// Settle ends the offsets of deliveries that have no record. It frees the locked offsets that the holder has not examined, and does not
+// count their delivery. It leaves the locks of other holders alone.
+func (m *Machine) Settle(name string, h Holder, deliveries []Delivery) (c statelog.Change) {
+	for i := range deliveries {
+		d := &deliveries[i]
+		if q := m.queue(name, d.Partition); q != nil && !d.Complete() {
+			q.settle(h, d)
+			q.save(&c)
+		}
+	}
+	return c
+}
+
+func (q *queue) settle(h Holder, d *Delivery) {
+	held := func(r *run) bool { return r.lock != nil && r.lock.holder == h }
+	drop := func(r *run) (pending bool) {
+		pending = r.lock != nil && !held(r)
+		q.unsaved = q.unsaved || !pending
+		return pending
+	}
+	found, end := d.Found, uint64(0)
+	for _, locked := range d.Locked {
+		first := locked.First
+		for len(found) > 0 && found[0].First < locked.End {
+			q.update(first, found[0].First, drop)
+			first, found = found[0].End, found[1:]
+		}
+		q.update(first, min(locked.End, d.Examined), drop)
+		q.update(max(first, d.Examined), locked.End, func(r *run) bool {
+			if held(r) {
+				r.lock = nil
+				q.group.wake()
+			}
+			return true
+		})
+		end = locked.End
+	}
+	q.update(end, d.Examined, drop)
+	if end <= q.next && q.next < d.Examined {
+		q.next, q.unsaved = d.Examined, true
+	}
+}

@@ -1,0 +1,213 @@
+package share
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/zue-log/zue/server/internal/assignor"
+	"github.com/zue-log/zue/server/internal/fault"
+)
+
+const (
+	// JoinEpoch and LeaveEpoch are the epochs with which a member joins and leaves.
+	JoinEpoch, LeaveEpoch = 0, -1
+	// Bounds for the members of a group, the topics of a member, and the bytes of its id and its rack.
+	maxMembers, maxTopics, maxName = 10_000, 1000, 1024
+	// Memory, in bytes, for a member and for each of its topics, without their strings.
+	memberMemory, topicMemory = 600, 100
+)
+
+// Member describes a member. Do not modify its slices.
+type Member struct {
+	ID, ClientID, ClientHost string
+	Rack                     *string
+	Epoch                    int32
+	Topics                   []string // sorted
+	// Assigned has the topics that exist. The member has all their partitions.
+	Assigned []assignor.Topic
+}
+
+type member struct {
+	Member
+	owner         string
+	paid          int64
+	previous      int32 // the epoch that it had sent when it got Epoch
+	topicsVersion uint64
+	expires       time.Time
+}
+
+// Heartbeat is the request of a member. The machine accepts it after [Heartbeat.Check], and may keep its slice.
+type Heartbeat struct {
+	Member string
+	// Epoch is the last one that the member has got, or JoinEpoch or LeaveEpoch.
+	Epoch                int32
+	ClientID, ClientHost string
+	// Rack and Topics are nil if they have not changed since the last request.
+	Rack   *string
+	Topics []string
+
+	// Owner pays for the member.
+	Owner string
+	// Lookup returns the topic with a name, if it exists. TopicsVersion grows when its results change.
+	Lookup        func(name string) (assignor.Topic, bool)
+	TopicsVersion uint64
+}
+
+// Check sorts the topics of a heartbeat, and refuses a heartbeat that no group accepts. The messages are Kafka's, as far as it has the same rule.
+func (h *Heartbeat) Check(group string) error {
+	slices.Sort(h.Topics)
+	h.Topics = slices.Clone(slices.Compact(h.Topics)) // the machine must not keep a longer array
+	blank := func(s string) bool { return strings.TrimSpace(s) == "" }
+	switch {
+	case blank(h.Member):
+		return fault.New(fault.InvalidRequest, "MemberId can't be empty.")
+	case blank(group):
+		return fault.New(fault.InvalidRequest, "GroupId can't be empty.")
+	case h.Rack != nil && blank(*h.Rack):
+		return fault.New(fault.InvalidRequest, "RackId can't be empty.")
+	case h.Epoch == JoinEpoch && len(h.Topics) == 0:
+		return fault.New(fault.InvalidRequest, "SubscribedTopicNames must be set in first request.")
+	case h.Epoch < LeaveEpoch:
+		return fault.New(fault.InvalidRequest, "MemberEpoch is invalid.")
+	case len(h.Member) > maxName || h.Rack != nil && len(*h.Rack) > maxName:
+		return fault.New(fault.InvalidRequest, "MemberId and RackId can have at most %d bytes.", maxName)
+	case len(h.Topics) > maxTopics:
+		return fault.New(fault.InvalidRequest, "SubscribedTopicNames can have at most %d topics.", maxTopics)
+	}
+	return nil
+}
+
+// Assignment is the answer to a [Heartbeat].
+type Assignment struct {
+	Epoch int32
+	// Interval is the time until the member's next heartbeat.
+	Interval time.Duration
+	// Topics is like [Member.Assigned]. It is nil if the member knows them.
+	Topics []assignor.Topic
+}
+
+// Heartbeat adds, keeps or removes a member. It changes no durable state. Unlike Kafka, it calls the member of a missing group unknown,
+// because clients then join again instead of failing.
+func (m *Machine) Heartbeat(now time.Time, name string, h *Heartbeat) (a Assignment, err error) {
+	g := m.groups[name]
+	if h.Epoch == JoinEpoch {
+		if g, err = m.open(now, name, h.Owner); err != nil {
+			return a, err
+		}
+	}
+	o, err := g.sender(name, h)
+	if err != nil {
+		return a, err
+	}
+	if h.Epoch == LeaveEpoch {
+		g.remove(o)
+		g.usedAt = now
+		return Assignment{Epoch: LeaveEpoch}, nil
+	}
+	moved, err := g.update(o, h)
+	if err != nil {
+		return a, err
+	}
+	settings, missed := g.settings(), h.Epoch != o.Epoch
+	if o.Epoch != g.epoch {
+		o.Epoch, o.previous = g.epoch, h.Epoch
+	}
+	o.expires = g.tickAt(now.Add(settings.Session))
+	a = Assignment{Epoch: o.Epoch, Interval: settings.Heartbeat}
+	if moved || missed || h.Topics != nil { // clients send their topics after an error, and expect their assignment
+		a.Topics = o.Assigned
+	}
+	return a, nil
+}
+
+// sender returns the member that has sent a heartbeat. A new one is not in the group yet. g may be nil.
+func (g *group) sender(name string, h *Heartbeat) (*member, error) {
+	var o *member
+	if g != nil {
+		o = g.members[h.Member]
+	}
+	switch {
+	case o == nil && h.Epoch != JoinEpoch:
+		return nil, fault.New(fault.UnknownMember, "group %s has no member %s: it must join again", name, h.Member)
+	case o == nil && len(g.members) >= maxMembers:
+		return nil, fault.New(fault.GroupFull, "a group can have %d members", maxMembers)
+	case o == nil:
+		return &member{Member: Member{ID: h.Member}, owner: h.Owner}, nil
+	case h.Epoch > JoinEpoch && (h.Epoch < o.previous || h.Epoch > o.Epoch):
+		return nil, fault.New(fault.MemberFenced, "the member has epoch %d, not %d: it must join again", o.Epoch, h.Epoch)
+	}
+	return o, nil
+}
+
+// update stores what a member says about itself, and reports whether its assignment has changed.
+func (g *group) update(o *member, h *Heartbeat) (moved bool, err error) {
+	next := o.Member
+	next.ClientID, next.ClientHost = h.ClientID, h.ClientHost
+	if h.Rack != nil {
+		next.Rack = h.Rack
+	}
+	if h.Topics != nil {
+		next.Topics = h.Topics
+	}
+	bytes, subscribes := next.memory(), !slices.Equal(next.Topics, o.Topics)
+	if !g.machine.config.Members.Take(o.owner, bytes-o.paid) {
+		return false, errNoMemory
+	}
+	if subscribes || h.TopicsVersion > o.topicsVersion {
+		next.Assigned = []assignor.Topic{}
+		for _, name := range next.Topics {
+			if t, exists := h.Lookup(name); exists {
+				next.Assigned = append(next.Assigned, t)
+			}
+		}
+		moved, o.topicsVersion = !slices.Equal(next.Assigned, o.Assigned), h.TopicsVersion
+	}
+	if subscribes || moved {
+		g.epoch++
+	}
+	o.Member, o.paid, g.members[o.ID] = next, bytes, o
+	return moved, nil
+}
+
+// memory returns the bytes that a member needs. Its strings count twice, because an answer copies them.
+func (o *Member) memory() int64 {
+	text := len(o.ID) + len(o.ClientID) + len(o.ClientHost)
+	if o.Rack != nil {
+		text += len(*o.Rack)
+	}
+	for _, name := range o.Topics {
+		text += len(name)
+	}
+	return int64(memberMemory + topicMemory*len(o.Topics) + 2*text)
+}
+
+func (g *group) remove(o *member) {
+	delete(g.members, o.ID)
+	if len(g.members) == 0 {
+		g.members = map[string]*member{} // maps never shrink
+	}
+	g.machine.config.Members.Add(o.owner, -o.paid)
+	g.epoch++
+}
+
+// Members returns the members of a group, sorted by id.
+func (m *Machine) Members(name string) (all []Member) {
+	if g := m.groups[name]; g != nil {
+		for _, id := range slices.Sorted(maps.Keys(g.members)) {
+			all = append(all, g.members[id].Member)
+		}
+	}
+	return all
+}
+
+// MemberBytes returns about the bytes in the description of a group's members, without their partitions.
+func (m *Machine) MemberBytes(name string) (bytes int) {
+	if g := m.groups[name]; g != nil {
+		for _, o := range g.members {
+			bytes += int(o.paid / 2)
+		}
+	}
+	return bytes
+}

@@ -1,0 +1,183 @@
+package share
+
+import (
+	"math"
+	"time"
+
+	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/server/internal/fault"
+)
+
+// Position is the offset at which a queue begins.
+type Position struct {
+	Partition uint32
+	Offset    uint64
+	// Width is the number of partitions of the topic.
+	Width int32
+}
+
+// Start begins at most MaxQueues queues, unless the group has them. It creates the group if necessary, for which the owner pays.
+func (m *Machine) Start(now time.Time, name, owner string, positions []Position) (statelog.Change, error) {
+	return m.place(now, name, owner, positions, false)
+}
+
+// Move is like Start, and also moves the queues that the group has. These forget their pending and dead offsets. The error is of kind
+// GroupNotEmpty if the group has members or locks.
+func (m *Machine) Move(now time.Time, name, owner string, positions []Position) (statelog.Change, error) {
+	if err := m.groups[name].checkUnused(); err != nil {
+		return statelog.Change{}, err
+	}
+	return m.place(now, name, owner, positions, true)
+}
+
+func (m *Machine) place(now time.Time, name, owner string, positions []Position, move bool) (c statelog.Change, err error) {
+	g, err := m.open(now, name, owner)
+	if err != nil {
+		return c, err
+	}
+	missing := int64(0)
+	for _, p := range positions {
+		if g.queues[p.Partition] == nil {
+			missing++
+		}
+	}
+	if !hasRoom(m.config.Queues, g.owner, missing*queueMemory) {
+		return c, errNoMemory
+	}
+	for _, p := range positions {
+		q := g.queues[p.Partition]
+		if q == nil {
+			q = g.addQueue(p.Partition)
+		} else if !move {
+			continue
+		}
+		q.clear()
+		q.next, q.width, q.unsaved = p.Offset, p.Width, true
+		q.save(&c)
+	}
+	return c, nil
+}
+
+// checkUnused returns an error if a group, which may be nil, has members or locks.
+func (g *group) checkUnused() error {
+	if g == nil {
+		return nil
+	}
+	if len(g.members) > 0 {
+		return fault.New(fault.GroupNotEmpty, "group %.250q has members: stop them first", g.name)
+	}
+	for _, q := range g.queues {
+		if q.progress(0).Locked > 0 {
+			return fault.New(fault.GroupNotEmpty, "workers of group %.250q have locked records: stop them, and wait for the end of the locks", g.name)
+		}
+	}
+	return nil
+}
+
+// Width returns the number of partitions that a topic had when the group began to read it, or else math.MaxInt32. partitions has the
+// numbers of the topic's partitions. A queue in a later partition begins at its start, so that the group misses no record.
+func (m *Machine) Width(name string, partitions []uint32) int32 {
+	width := int32(math.MaxInt32)
+	for _, p := range partitions {
+		if q := m.queue(name, p); q != nil {
+			width = min(width, q.width)
+		}
+	}
+	return width
+}
+
+// Remove deletes up to MaxQueues queues of a group, whose partitions match. It reports whether further ones do. The error is like that of
+// [Machine.Move], or of kind UnknownGroup.
+func (m *Machine) Remove(name string, matches func(partition uint32) bool) (c statelog.Change, more bool, err error) {
+	g := m.groups[name]
+	if g == nil {
+		return c, false, fault.UnknownGroup
+	}
+	if err := g.checkUnused(); err != nil {
+		return c, false, err
+	}
+	c, more = m.Forget(name, matches)
+	return c, more, nil
+}
+
+// Forget is like Remove, also for a group that is in use. It is for partitions that were deleted.
+func (m *Machine) Forget(name string, matches func(partition uint32) bool) (c statelog.Change, more bool) {
+	g := m.groups[name]
+	if g == nil {
+		return c, false
+	}
+	removed := 0
+	for _, q := range g.sortedQueues() {
+		if !matches(q.partition) {
+			continue
+		}
+		if removed == MaxQueues {
+			return c, true
+		}
+		q.remove()
+		q.deleteRecords(&c)
+		removed++
+	}
+	return c, false
+}
+
+// Delete is like Remove for all queues. The group ends with the last one.
+func (m *Machine) Delete(name string) (c statelog.Change, more bool, err error) {
+	c, more, err = m.Remove(name, func(uint32) bool { return true })
+	if err == nil && !more {
+		m.groups[name].end()
+	}
+	return c, more, err
+}
+
+// Progress describes a queue.
+type Progress struct {
+	Partition uint32
+	// Start is the first offset that is not done, and Next the first one that was never delivered.
+	Start, Next uint64
+	// Pending is the number of offsets before Next that wait for a delivery or its outcome, and Locked that of the latter. Dead offsets wait
+	// for their dead letters.
+	Pending, Locked, Dead int
+}
+
+// Backlog returns the number of offsets before until that are not done. Some may have no record.
+func (p *Progress) Backlog(until uint64) uint64 {
+	return uint64(p.Pending+p.Dead) + until - min(p.Next, until)
+}
+
+// Progress describes a queue of a group, if it exists. start is the start of the partition: only locked and dead offsets count before it.
+func (m *Machine) Progress(name string, partition uint32, start uint64) (p Progress, exists bool) {
+	q := m.queue(name, partition)
+	if q == nil {
+		return p, false
+	}
+	return q.progress(start), true
+}
+
+func (q *queue) progress(start uint64) Progress {
+	p := Progress{Partition: q.partition, Start: max(q.next, start), Next: max(q.next, start), Dead: len(q.dead)}
+	for _, r := range q.pending {
+		if r.lock != nil {
+			p.Locked += r.length()
+		} else {
+			r.first = max(r.first, start)
+		}
+		if r.first < r.end {
+			p.Start, p.Pending = min(p.Start, r.first), p.Pending+r.length()
+		}
+	}
+	if len(q.dead) > 0 {
+		p.Start = min(p.Start, q.dead[0].Offset)
+	}
+	return p
+}
+
+// Partitions returns the sorted numbers of the partitions in which a group has queues.
+func (m *Machine) Partitions(name string) (numbers []uint32) {
+	if g := m.groups[name]; g != nil {
+		for _, q := range g.sortedQueues() {
+			numbers = append(numbers, q.partition)
+		}
+	}
+	return numbers
+}

@@ -1,0 +1,180 @@
+package web
+
+import (
+	"encoding/base64"
+	"encoding/binary"
+	"fmt"
+	"math"
+	"slices"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/zue-log/zue/internal/recordtext"
+	"github.com/zue-log/zue/server/internal/coordinator"
+	"github.com/zue-log/zue/server/internal/fault"
+	"github.com/zue-log/zue/server/internal/share"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+type (
+	wantedJobs struct {
+		Topic string `json:"topic" pattern:"^[a-zA-Z0-9._-]{1,249}$" patternDescription:"up to 249 letters, digits, dots, _ and -" example:"default"`
+		Limit int    `json:"limit,omitempty" nullable:"true" minimum:"1" maximum:"1000" doc:"The most records that the answer has. The default is 1."`
+		Wait  string `json:"wait,omitempty" nullable:"true" pattern:"^[0-9]{1,6}([.][0-9]{1,3})?(ms|s|m)?$" patternDescription:"a duration such as 30s or 500ms" doc:"How long to wait for the first record, such as 30s or 500ms. At most a minute counts."`
+		From  string `json:"from,omitempty" nullable:"true" enum:"start,end" doc:"Where the group begins if it has never read the topic. The default is its setting share.auto.offset.reset, which is the end unless it was changed."`
+	}
+
+	// received is the answer to a receive. Only the OpenAPI description uses this type: see receive.
+	received struct {
+		Deliveries []delivery `json:"deliveries" nullable:"false"`
+		LockMillis int64      `json:"lock_ms" doc:"How long the locks last."`
+	}
+
+	delivery struct {
+		Receipt string `json:"receipt" doc:"Names this delivery in an acknowledgement."`
+		Count   int    `json:"delivery_count" doc:"1 for the record's first delivery."`
+		Record  record `json:"record"`
+	}
+
+	acknowledgement struct {
+		Accept  []string    `json:"accept,omitempty" doc:"Receipts of records that are done."`
+		Release []string    `json:"release,omitempty" doc:"Receipts of records that the group should deliver again."`
+		Reject  []string    `json:"reject,omitempty" doc:"Receipts of records that cannot be done. They become dead letters."`
+		Renew   []string    `json:"renew,omitempty" doc:"Receipts whose locks begin again."`
+		Appends []newAppend `json:"appends,omitempty" doc:"As for /v1/append, without expected_offset. They happen exactly if all receipts are valid."`
+	}
+
+	acknowledged struct {
+		Offsets    []recordPlace `json:"offsets" nullable:"false" doc:"For each appended record, in the order of the request."`
+		LockMillis int64         `json:"lock_ms" doc:"How long the renewed locks last."`
+	}
+)
+
+type jobsOfGroup struct {
+	GroupPath
+	Body wantedJobs
+}
+
+func addQueues(api huma.API) {
+	op := register(api, "POST /v1/queues/{group}/receive", "receive", "Lock and get records of a share group", 200, receive)
+	op.Responses["200"].Content = map[string]*huma.MediaType{jsonType: {Schema: schemaOf[received](api.OpenAPI())}}
+	describeBody[acknowledgement](api, handle(api, "POST /v1/queues/{group}/acknowledge", "acknowledge",
+		"Accept, release, reject or renew deliveries, and append results, all or nothing", acknowledge))
+}
+
+func receive(x *session, in *jobsOfGroup) (*struct{}, error) {
+	if err := x.checkWritable(); err != nil {
+		return nil, err
+	}
+	r := coordinator.Receive{Group: in.Group, Topic: in.Body.Topic, MaxRecords: max(in.Body.Limit, 1), Wait: parseWait(in.Body.Wait)}
+	if in.Body.From != "" {
+		r.Reset = &share.Reset{Earliest: in.Body.From == "start"}
+	}
+	got, err := x.server.o.Groups.Receive(&x.caller, r)
+	if err != nil {
+		return nil, err
+	}
+	w := &x.out
+	w.header.Set("Content-Type", jsonType)
+	w.body = append(w.buffer(), `{"deliveries":[`...)
+	separator := ""
+	for _, p := range got.Partitions {
+		err := p.Records(&x.caller, func(rec *batch.Record, deliveries int) {
+			receipt := receiptText(coordinator.Receipt{Holder: got.Holder, Partition: p.Number, Offset: rec.Offset})
+			out := fmt.Appendf(w.buffer(), `%s{"receipt":"%s","delivery_count":%d,"record":{`, separator, receipt, deliveries)
+			out = recordtext.AppendMembers(out, &recordtext.Record{Record: *rec, Topic: r.Topic, Partition: int(p.Index)}, w.spill)
+			w.body, separator = append(out, "}}"...), ",\n"
+		})
+		if err != nil && separator == "" { // otherwise the answer has begun, and the other locks run out
+			return nil, err
+		}
+	}
+	w.body = fmt.Appendf(w.buffer(), `],"lock_ms":%d}`+"\n", got.Lock.Milliseconds())
+	return nil, nil
+}
+
+// receiptText returns the text of a receipt: see server/HTTP.md.
+func receiptText(r coordinator.Receipt) string {
+	place := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(nil, r.Partition), r.Offset)
+	return r.Holder + base64.RawURLEncoding.EncodeToString(place)
+}
+
+// parseReceipt undoes receiptText.
+func parseReceipt(text string) (r coordinator.Receipt, err error) {
+	const placeLength, maxLength = 16, 64
+	r.Holder = text[:max(len(text)-placeLength, 0)]
+	place, err := base64.RawURLEncoding.DecodeString(text[len(r.Holder):])
+	if err != nil || len(place) != 12 || r.Holder == "" || len(text) > maxLength || binary.BigEndian.Uint64(place[4:]) >= math.MaxInt64 {
+		return r, fault.New(fault.InvalidRequest, "%.80q is no receipt: send the text that receive has returned", text)
+	}
+	r.Partition, r.Offset = binary.BigEndian.Uint32(place), binary.BigEndian.Uint64(place[4:])
+	return r, nil
+}
+
+func acknowledge(x *session, in *GroupPath) (out acknowledged, err error) {
+	var body acknowledgement
+	if err := recordtext.Decode(x.body, &body); err != nil {
+		return out, fault.New(fault.InvalidRequest, `body: %w; send {"accept":["RECEIPT"]}`, err)
+	}
+	a := coordinator.Acknowledgement{Group: in.Group}
+	if a.Outcomes, err = body.outcomes(); err != nil {
+		return out, err
+	}
+	if slices.ContainsFunc(body.Appends, func(a newAppend) bool { return a.ExpectedOffset != nil }) {
+		return out, fault.New(fault.InvalidRequest, `the appends of an acknowledgement cannot have "expected_offset"`)
+	}
+	e, err := x.newEntry(body.Appends)
+	if err != nil {
+		return out, err
+	}
+	if err := e.encode(); err != nil {
+		return out, err
+	}
+	for i, b := range e.batches {
+		a.Appends = append(a.Appends, coordinator.Batch{Partition: e.numbers[i], Body: b.Body, Checksum: b.Checksum})
+	}
+	result, err := x.server.o.Groups.Acknowledge(&x.caller, a)
+	if err != nil {
+		return out, err
+	}
+	if len(result.Invalid) > 0 {
+		return out, invalidReceipts(&a, result.Invalid)
+	}
+	for i := range min(len(e.batches), len(result.Offsets)) {
+		e.batches[i].First = result.Offsets[i]
+	}
+	return acknowledged{e.recordPlaces(), result.Lock.Milliseconds()}, nil
+}
+
+func (a *acknowledgement) outcomes() (all []coordinator.ReceiptOutcome, err error) {
+	for outcome, texts := range [][]string{share.Accept: a.Accept, share.Release: a.Release, share.Reject: a.Reject, share.Renew: a.Renew} {
+		for _, text := range texts {
+			r, err := parseReceipt(text)
+			if err != nil {
+				return nil, err
+			}
+			all = append(all, coordinator.ReceiptOutcome{Receipt: r, Outcome: share.Outcome(outcome)})
+		}
+	}
+	if len(all) == 0 {
+		return nil, fault.New(fault.InvalidRequest, `body: "accept", "release", "reject" or "renew" must have a receipt`)
+	}
+	return all, nil
+}
+
+// receiptsError is a fault of kind NotLocked with the receipts.
+type receiptsError struct {
+	error
+	receipts []string
+}
+
+func (e *receiptsError) Unwrap() error { return e.error }
+
+func invalidReceipts(a *coordinator.Acknowledgement, positions []int) error {
+	e := &receiptsError{error: fault.New(fault.NotLocked, "%d of %d receipts are not valid, so this request has changed nothing: they were used before, "+
+		"their locks have ended, the leader has changed, or the group allows no renewals", len(positions), len(a.Outcomes))}
+	for _, i := range positions {
+		e.receipts = append(e.receipts, receiptText(a.Outcomes[i].Receipt))
+	}
+	return e
+}
