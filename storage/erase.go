@@ -46,7 +46,7 @@ func (l *Log) Roll() (last uint64, err error) {
 		size := l.nextSize()
 		l.next.preparing = true
 		l.mu.Unlock()
-		s, err := l.makeReady(size, false)
+		s, err := l.makeReady(size, 0, false)
 		l.mu.Lock()
 		l.next.preparing = false
 		if err != nil {

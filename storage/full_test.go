@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/vfs"
 )
 
@@ -298,4 +299,89 @@ func TestNoEarlyRollWithoutPreparedSegment(t *testing.T) {
 	require.NoError(t, err)
 	_, err = b.Wait()
 	require.NoError(t, err, "5 MiB are free in the active segment")
+}
+
+// smallDisk limits the sum of the sizes of the files in directory d. It must not be used concurrently.
+type smallDisk struct {
+	vfs.FS
+	t     *testing.T
+	limit int64
+}
+
+func (d *smallDisk) free() int64 {
+	names, err := d.List("d")
+	require.NoError(d.t, err)
+	free := d.limit
+	for _, name := range names {
+		f, err := d.Open("d/"+name, false)
+		require.NoError(d.t, err)
+		size, err := f.Size()
+		require.NoError(d.t, errors.Join(err, f.Close()))
+		free -= size
+	}
+	return free
+}
+
+func (d *smallDisk) Create(name string) (vfs.File, error) {
+	f, err := d.FS.Create(name)
+	return smallDiskFile{f, d}, err
+}
+
+type smallDiskFile struct {
+	vfs.File
+	disk *smallDisk
+}
+
+// canGrow returns an error unless the disk has room for the file to have size bytes.
+func (f smallDiskFile) canGrow(size int64) error {
+	now, err := f.Size()
+	if err == nil && size-now > f.disk.free() {
+		return syscall.ENOSPC
+	}
+	return err
+}
+
+func (f smallDiskFile) Allocate(size int64) error {
+	if err := f.canGrow(size); err != nil {
+		return err
+	}
+	return f.File.Allocate(size)
+}
+
+func (f smallDiskFile) WriteAt(p []byte, off int64) (int, error) {
+	if err := f.canGrow(off + int64(len(p))); err != nil {
+		return 0, err
+	}
+	return f.File.WriteAt(p, off)
+}
+
+// TestPreparedSegmentLeavesRoomToClean: the next segment's file must not take the last bytes of the disk. Only Clean can
+// free space here, and it needs room for its output.
+func TestPreparedSegmentLeavesRoomToClean(t *testing.T) {
+	const segment = 256 << 10
+	value := strings.Repeat("v", segment/10)
+	keepFirst := func(index uint64, _ batch.Row, body []byte) ([]byte, error) {
+		if index > 1 {
+			return nil, nil
+		}
+		return body, nil
+	}
+	for free := int64(segment / 2); free <= 2*segment; free += segment / 16 {
+		disk, ex := &smallDisk{FS: vfs.NewMem(), t: t, limit: 1 << 30}, manual()
+		l := open(t, "d", Options{FS: disk, Executor: ex, SegmentBytes: segment})
+		for l.Metrics().Rolls < 2 {
+			ex.Advance(0)
+			appendValue(t, l, value)
+		}
+		l.sealRolled()
+		require.Zero(t, l.Metrics().PreparedBytes)
+		disk.limit -= disk.free() - free
+		ex.Advance(0) // prepares the next segment
+		if free >= segment*3/2 {
+			require.EqualValues(t, segment, l.Metrics().PreparedBytes)
+			require.Greater(t, disk.free(), free-segment-segment/16, "the prepared file takes only its own size")
+		}
+		require.NoError(t, l.Clean(0, l.Sealed()[0].Last.Index, keepFirst), "%d bytes were free", free)
+		require.NoError(t, l.Close())
+	}
 }

@@ -333,7 +333,7 @@ func (r *repair) build(old *segment) (*segment, error) {
 		s = l.takeReady(old.fileSize())
 	}
 	if s == nil {
-		if s, err = l.makeReady(old.fileSize(), false); err != nil {
+		if s, err = l.makeReady(old.fileSize(), 0, false); err != nil {
 			return nil, err
 		}
 	}

@@ -81,7 +81,7 @@ func (l *Log) newSegment(g *group) (s *segment, err error) {
 		l.sealRolled()
 	}
 	if s == nil {
-		if s, err = l.makeReady(g.newSize, false); err != nil {
+		if s, err = l.makeReady(g.newSize, 0, false); err != nil {
 			return nil, err
 		}
 	}
@@ -165,7 +165,8 @@ func (l *Log) prepareNext() {
 	// Small writes to the page cache are faster if its pages exist. For SyncAlways, see zeroAhead.
 	fill := !l.opts.Sync.always() && l.next.groups > 0 && l.tail.pos/l.next.groups <= pageSize
 	l.background(0, func() {
-		s, err := l.makeReady(size, fill)
+		// No append needs the file yet, so it must leave room for the output of Clean, which frees space.
+		s, err := l.makeReady(size, size/4, fill)
 		if unused := l.setReady(s, err); unused != nil {
 			_ = l.discard(unused) // Open removes a file that is left
 		}
@@ -224,8 +225,8 @@ func isTemp(name string) bool {
 
 // makeReady creates a segment with allocated blocks and an empty index, both with temporary names. The caller must call
 // begin, and write the header. If fill is true, makeReady fills the file with zeros, which brings its pages into the page
-// cache. After an error no file is left.
-func (l *Log) makeReady(size int64, fill bool) (*segment, error) {
+// cache. It fails unless the disk has spare bytes more than the segment needs. After an error no file is left.
+func (l *Log) makeReady(size, spare int64, fill bool) (*segment, error) {
 	path := l.tempName()
 	f, err := l.fs.Create(path)
 	if err != nil {
@@ -233,7 +234,7 @@ func (l *Log) makeReady(size int64, fill bool) (*segment, error) {
 	}
 	s := l.segmentIn(f, path)
 	s.filled = fill
-	if err = f.Allocate(size); err == nil && fill {
+	if err = allocateLeaving(f, size, spare); err == nil && fill {
 		err = l.fill(f, size)
 	}
 	if err == nil {
@@ -249,6 +250,15 @@ func (l *Log) makeReady(size int64, fill bool) (*segment, error) {
 		return nil, errors.Join(err, l.discard(s))
 	}
 	return s, nil
+}
+
+// allocateLeaving allocates size bytes for the empty file f, and fails unless spare more bytes are free. It allocates
+// those, too, and frees them again, because a vfs.FS does not report its free space.
+func allocateLeaving(f vfs.File, size, spare int64) error {
+	if err := f.Allocate(size + spare); err != nil || spare == 0 {
+		return err
+	}
+	return f.Truncate(size)
 }
 
 // fill writes zeros to the whole file of a new segment.
