@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -134,4 +135,111 @@ func TestQueueWithFranz(t *testing.T) {
 	require.NoError(t, consumer.FlushAcks(t.Context()))
 	consumer.Close()
 	require.Empty(t, newAPI(t, addr).receive("orders", 1, "0s"))
+}
+
+func TestReceiveWaits(t *testing.T) {
+	c := startCluster(t, 3)
+	led := c.leader()
+	direct := newAPI(t, led.addr)
+	require.Empty(t, direct.receive("default", 1, "0s"))
+	for _, n := range []*testNode{led, c.followers(led)[0]} {
+		got := make(chan []job)
+		wait := func() { got <- newAPI(t, n.addr).receive("default", 1, "60s") }
+		go wait()
+		direct.put("default", 0, "new")
+		jobs := <-got
+		require.Equal(t, []string{"new#1"}, shown(jobs))
+		go wait()
+		direct.settle(http.StatusOK, "release", "", jobs...)
+		jobs = <-got
+		require.Equal(t, []string{"new#2"}, shown(jobs))
+		direct.settle(http.StatusOK, "accept", "", jobs...)
+	}
+}
+
+// A worker that takes one record at a time passes long gaps, although an earlier record is locked, and the group has few locks.
+func TestGapsBlockNoQueue(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{})
+	a, k := newAPI(t, addr), kafkaClient(t, addr, kgo.TransactionalID("t"), kgo.DefaultProduceTopic("default"))
+	require.NoError(t, configureGroup(t, k, "share.isolation.level=read_committed", "share.partition.max.record.locks=2"))
+	transact := func(n int, value string) {
+		require.NoError(t, k.BeginTransaction())
+		for range n {
+			k.Produce(t.Context(), kgo.StringRecord(value), nil)
+		}
+		require.NoError(t, k.Flush(t.Context()))
+	}
+	a.put("default", 0, "slow")
+	slow := a.receive("default", 1, "0s")
+	transact(50_000, "aborted")
+	a.put("default", 0, "after the abort")
+	require.Empty(t, a.receive("default", 1, "0s"), "the transaction is open")
+	require.NoError(t, k.EndTransaction(t.Context(), kgo.TryAbort))
+	jobs := a.receive("default", 1, "60s")
+	require.Equal(t, []string{"after the abort#1"}, shown(jobs))
+	a.settle(http.StatusOK, "release", "", jobs...)
+
+	transact(100, "expired")
+	require.NoError(t, k.EndTransaction(t.Context(), kgo.TryCommit))
+	a.put("default", 0, "after the trim")
+	var before kadm.Offsets
+	before.AddOffset("default", 0, 50_102, -1)
+	trimmed, err := kadm.NewClient(k).DeleteRecords(t.Context(), before)
+	require.NoError(t, err)
+	require.NoError(t, trimmed.Error())
+	require.Equal(t, []string{"after the trim#1"}, shown(a.receive("default", 1, "0s")))
+	a.settle(http.StatusOK, "accept", "", slow...)
+}
+
+func TestNewPartitionsOfAQueueBeginAtTheirStart(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{})
+	a, k := newAPI(t, addr), kafkaClient(t, addr)
+	createTopics(t, k, nil, "jobs")
+	a.put("jobs", 0, "old")
+	const fromTheEnd = `{"topic":"jobs","limit":9}`
+	require.Contains(t, a.want(http.StatusOK, "POST /v1/queues/g/receive", fromTheEnd), `"deliveries":[]`)
+	grown, err := kadm.NewClient(k).UpdatePartitions(t.Context(), 2, "jobs")
+	require.NoError(t, err)
+	require.NoError(t, grown.Error())
+	a.put("jobs", 1, "new")
+	require.Equal(t, []string{"new#1"}, shown(decoded[struct{ Deliveries []job }](t, a.want(http.StatusOK, "POST /v1/queues/g/receive", fromTheEnd)).Deliveries))
+}
+
+func TestUnwritableDeadLetterStaysPending(t *testing.T) {
+	c := startCluster(t, 1)
+	n := c.nodes[0]
+	a, k := newAPI(t, n.addr), kafkaClient(t, n.addr)
+	createTopics(t, k, nil, "jobs")
+	require.NoError(t, configureGroup(t, k, "errors.deadletterqueue.topic.name=dead", "errors.deadletterqueue.copy.record.enable=true"))
+	a.want(http.StatusOK, "POST /v1/topics/jobs/records", `{"records":[{"value":"no key"},{"key":"k","value":"key"},{"value":"later"}]}`)
+	a.settle(http.StatusOK, "reject", "", a.receive("jobs", 2, "0s")...)
+	require.Equal(t, []string{"later#1"}, shown(a.receive("jobs", 9, "0s")))
+	require.Equal(t, map[string]int{"g": 2}, n.current.groups.UnwrittenLetters())
+
+	// A compacted topic refuses the first letter, which does not hold back the second one.
+	createTopics(t, k, map[string]*string{"cleanup.policy": new("compact")}, "dead")
+	require.Equal(t, []string{"key"}, a.page("/v1/topics/dead/records?wait=60").values())
+	require.Equal(t, map[string]int{"g": 1}, n.current.groups.UnwrittenLetters())
+	a.want(http.StatusNoContent, "PATCH /v1/topics/dead", `{"settings":{"cleanup.policy":"delete"}}`)
+	require.Equal(t, []string{"no key"}, a.page("/v1/topics/dead/records?offset=1&wait=60").values())
+}
+
+func TestRightsOnQueues(t *testing.T) {
+	c := startSecure(t, 1, false)
+	a, ctx := newAPI(t, c.led.addr), t.Context()
+	a.as("reader").want(http.StatusForbidden, "POST /v1/queues/g/receive", `{"topic":"theirs"}`)
+	jobs := a.as("root").receive("theirs", 1, "0s")
+	a.as("reader").settle(http.StatusForbidden, "accept", "", jobs...)
+	own := a.as("reader").receive("mine", 1, "0s")
+	a.as("reader").settle(http.StatusForbidden, "accept", `,"appends":[{"topic":"mine","records":[{"value":"v"}]}]`, own...)
+
+	// A user who may alter the group must not get the records of another topic as dead letters.
+	require.NoError(t, c.root.AddUser(ctx, "mallory", passwordOf("mallory")))
+	require.NoError(t, c.root.Grant(ctx, "mallory", wire.Grant{Right: wire.RightAdmin, Pattern: "mi*"}))
+	require.ErrorIs(t, configureGroup(t, c.kafka("mallory"), "errors.deadletterqueue.topic.name=theirs"), kerr.TopicAuthorizationFailed)
+	require.NoError(t, configureGroup(t, c.kafka("mallory"), "errors.deadletterqueue.topic.name=mine", "errors.deadletterqueue.copy.record.enable=true"))
+	a.as("root").settle(http.StatusOK, "reject", "", jobs...)
+	require.Equal(t, []string{"record of mine"}, a.as("root").page("/v1/topics/mine/records").values())
+	require.NoError(t, c.root.Grant(ctx, "mallory", wire.Grant{Right: wire.RightRead, Pattern: "theirs"}))
+	require.Equal(t, []string{"record of theirs"}, a.as("root").page("/v1/topics/mine/records?offset=1&wait=60").values())
 }
