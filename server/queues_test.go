@@ -85,7 +85,7 @@ func TestQueueOverHTTP(t *testing.T) {
 
 	require.Contains(t, a.settle(http.StatusOK, "accept", oneResult, first[0]), `{"topic":"results","partition":0,"offset":0}`)
 	require.Contains(t, a.settle(http.StatusConflict, "accept", oneResult, first[0], first[1]), `"receipts":["`+first[0].Receipt+`"]`)
-	a.settle(http.StatusBadRequest, "renew", oneResult, first[1])
+	a.settle(http.StatusUnprocessableEntity, "renew", oneResult, first[1])
 	a.settle(http.StatusOK, "renew", "", first[1])
 	a.settle(http.StatusOK, "reject", "", first[1])
 	a.settle(http.StatusOK, "release", "", first[2])

@@ -26,10 +26,14 @@ func startDev(t *testing.T, programs ...string) (sh shell, port int) {
 	return sh, port
 }
 
-// TestEventStore runs the commands of docs/event-store.md in one shell, and compares their output.
-func TestEventStore(t *testing.T) {
+func TestEventStore(t *testing.T) { runPage(t, "docs/event-store.md") }
+func TestQueuesPage(t *testing.T) { runPage(t, "docs/queues.md") }
+
+// runPage runs the commands of a page in one shell, and compares their output.
+func runPage(t *testing.T, path string) {
 	sh, port := startDev(t, "curl", "jq")
-	page := strings.NewReplacer(":9001", fmt.Sprint(":", port), ":9002", fmt.Sprint(":", port+1)).Replace(document(t, "docs/event-store.md"))
+	sh.env = []string{fmt.Sprint("ZUE_NODES=127.0.0.1:", port)}
+	page := strings.NewReplacer(":9001", fmt.Sprint(":", port), ":9002", fmt.Sprint(":", port+1)).Replace(document(t, path))
 	var script, want, block string
 	for line := range strings.Lines(page) {
 		switch {

@@ -98,6 +98,9 @@ controller.listener.names=CONTROLLER
 log.dirs=%s
 transaction.state.log.replication.factor=%d
 transaction.state.log.min.isr=%d
+offsets.topic.replication.factor=%[6]d
+share.coordinator.state.topic.replication.factor=%[6]d
+share.coordinator.state.topic.min.isr=%[7]d
 `
 
 func (cl *cluster) configureKafka(ctx context.Context, classpath string, addresses, controllers []string) error {

@@ -28,7 +28,8 @@ type job struct {
 	Size       int   // bytes in a value; at least 8
 	Rate       int   // records per second
 	Batch      int   // records per partition and request of a fill
-	Bytes      int64 // of a fill; -bytes is the default and the maximum
+	Take       int   // records that a client of a queue takes at a time
+	Bytes      int64 // of a fill or a queue; -bytes is the default and the maximum
 	Flush      bool  // the topic has flush.messages=1, so that Kafka syncs before it answers
 	Duration   time.Duration
 	Brokers    []string

@@ -23,7 +23,7 @@ import (
 var kinds = map[string]func(*job){
 	"create": (*job).create, "stream": (*job).stream, "single": (*job).single, "native": (*job).native, "latency": (*job).latency,
 	"idle": (*job).idle, "fill": (*job).fill, "consume": (*job).consume, "replay": (*job).replay, "seek": (*job).seek,
-	"disturb": (*job).disturb, "failover": (*job).failover, "transact": (*job).transact,
+	"disturb": (*job).disturb, "failover": (*job).failover, "transact": (*job).transact, "queue": (*job).queue,
 }
 
 // forever is the context of all requests. The parent kills a job that takes too long.
@@ -239,12 +239,19 @@ func (j *job) idle() {
 	j.report("memory, MiB", after.memory/(1<<20))
 }
 
-// fill writes Bytes. Each round gives every partition Batch records, so the partitions are interleaved as in production.
-// The bytes to disk count from the start of the brokers.
+// fill measures write on a new topic. The bytes to disk count from the start of the brokers.
 func (j *job) fill() {
 	j.createTopic()
-	c := j.connect(kgo.ManualFlushing(), kgo.MaxBufferedRecords(j.Partitions*j.Batch+1))
-	value, before, start, n := j.randomValue(), j.used(), time.Now(), int64(0)
+	before, start := j.used(), time.Now()
+	n := j.write()
+	j.reportRate(n, start, before)
+	j.report("bytes to disk/byte", j.used().written/float64(n*int64(j.Size)))
+}
+
+// write writes Bytes, and returns the number of records. Each round gives every partition Batch records, so the partitions are
+// interleaved as in production.
+func (j *job) write() (n int64) {
+	c, value := j.connect(kgo.ManualFlushing(), kgo.MaxBufferedRecords(j.Partitions*j.Batch+1)), j.randomValue()
 	for n*int64(j.Size) < j.Bytes {
 		for i := range j.Partitions * j.Batch {
 			c.Produce(forever, &kgo.Record{Value: value, Partition: int32(i % j.Partitions)}, checkProduced)
@@ -252,8 +259,7 @@ func (j *job) fill() {
 		}
 		check(c.Flush(forever))
 	}
-	j.reportRate(n, start, before)
-	j.report("bytes to disk/byte", j.used().written/float64(n*int64(j.Size)))
+	return n
 }
 
 func (j *job) endOffsets() map[int32]kadm.ListedOffset {

@@ -41,11 +41,14 @@ var (
 	warmSingle   = &job{Kind: "single", Clients: 1, Partitions: 1, Size: 100}
 	warmFetches  = &job{Kind: "latency", Rate: 2000, Partitions: 8, Size: 100}
 	warmCommits  = &job{Kind: "transact", Clients: 8, Partitions: 4, Size: 100}
+	queueOfOne   = &job{Kind: "queue", Clients: 64, Take: 1, Partitions: 1, Size: 100, Batch: 100, Bytes: 10_000_000}
+	queueOfMany  = &job{Kind: "queue", Clients: 4, Take: 500, Partitions: 1, Size: 100, Batch: 500, Bytes: 200_000_000}
 
 	forProducers = []*job{warmStream, warmRequests}
 	forOneClient = []*job{warmStream, warmRequests, warmSingle}
 	forConsumers = []*job{warmStream, warmRequests, warmFetches}
 	forCommits   = []*job{warmStream, warmRequests, warmCommits}
+	forQueues    = []*job{warmStream, warmRequests, queueOfMany, queueOfOne}
 )
 
 var suites = []suite{
@@ -58,6 +61,8 @@ var suites = []suite{
 		{name: "single-64-native", writes: true, job: job{Kind: "native", Clients: 64, Partitions: 100, Size: 100}},
 		{name: "transact-1", writes: true, warmUps: forCommits, job: job{Kind: "transact", Clients: 1, Partitions: 4, Size: 100}},
 		{name: "transact-16", writes: true, warmUps: forCommits, job: job{Kind: "transact", Clients: 16, Partitions: 4, Size: 100}},
+		{name: "queue-1", writes: true, warmUps: forQueues, job: *queueOfOne},
+		{name: "queue-500", writes: true, warmUps: forQueues, job: *queueOfMany},
 		{name: "end-to-end", writes: true, warmUps: forConsumers, job: job{Kind: "latency", Rate: 5000, Partitions: 100, Size: 100}},
 		{
 			name: "consume", warmUps: forConsumers, job: job{Kind: "consume", Topic: "warm"},

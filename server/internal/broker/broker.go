@@ -302,6 +302,7 @@ func (b *Broker) faultOf(err error, leader core.NodeID) error {
 		return b.Cluster.NotLeader(cmp.Or(leader, b.Cluster.Leader()))
 	}
 	kind := fault.IO
+	errors.As(err, &kind)
 	if i := slices.IndexFunc(kinds, func(k kindOf) bool { return errors.Is(err, k.err) }); i >= 0 {
 		kind = kinds[i].kind
 	} else if storage.IsFull(err) {

@@ -194,14 +194,16 @@ func (a *Acknowledgement) check() error {
 		seen[o.Receipt] = true
 	}
 	switch {
+	case len(a.Outcomes) == 0:
+		return fault.New(fault.InvalidAcknowledgement, "the request needs a receipt to accept, release, reject or renew")
 	case len(a.Outcomes) > share.MaxQueues:
 		return fault.New(fault.TooLarge, "a request can have at most %d receipts", share.MaxQueues)
 	case len(seen) < len(a.Outcomes):
-		return fault.New(fault.InvalidRequest, "the request has a receipt twice")
+		return fault.New(fault.InvalidAcknowledgement, "the request has a receipt twice")
 	case a.appendBytes() > share.MaxBatchBytes:
 		return fault.New(fault.TooLarge, "the appends of an acknowledgement can have at most %d bytes in the log", share.MaxBatchBytes)
 	case len(a.Appends) > 0 && !slices.ContainsFunc(a.Outcomes, func(o ReceiptOutcome) bool { return o.Outcome != share.Renew }):
-		return fault.New(fault.InvalidRequest, "appends need an outcome other than renew, or a repeated request would repeat them")
+		return fault.New(fault.InvalidAcknowledgement, "appends need a receipt to accept, release or reject, so that they happen only once")
 	}
 	return nil
 }

@@ -86,6 +86,7 @@ const (
 	UnknownAssignor        Kind = "unknown assignor"
 	MetadataTooLarge       Kind = "the metadata of the offset is too large"
 	CommitTooLarge         Kind = "no room for the offsets"
+	InvalidAcknowledgement Kind = "invalid acknowledgement"
 	NotLocked              Kind = "the consumer has no lock on the record"
 )
 

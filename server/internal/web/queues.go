@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math"
+	"regexp"
 	"slices"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -31,16 +32,16 @@ type (
 	}
 
 	delivery struct {
-		Receipt string `json:"receipt" doc:"Names this delivery in an acknowledgement."`
-		Count   int    `json:"delivery_count" doc:"1 for the record's first delivery."`
-		Record  record `json:"record"`
+		Receipt receipt `json:"receipt" doc:"Names this delivery in an acknowledgement."`
+		Count   int     `json:"delivery_count" doc:"1 for the record's first delivery."`
+		Record  record  `json:"record"`
 	}
 
 	acknowledgement struct {
-		Accept  []string    `json:"accept,omitempty" doc:"Receipts of records that are done."`
-		Release []string    `json:"release,omitempty" doc:"Receipts of records that the group should deliver again."`
-		Reject  []string    `json:"reject,omitempty" doc:"Receipts of records that cannot be done. They become dead letters."`
-		Renew   []string    `json:"renew,omitempty" doc:"Receipts whose locks begin again."`
+		Accept  []receipt   `json:"accept,omitempty" doc:"Receipts of records that are done."`
+		Release []receipt   `json:"release,omitempty" doc:"Receipts of records that the group should deliver again."`
+		Reject  []receipt   `json:"reject,omitempty" doc:"Receipts of records that cannot be done. They become dead letters."`
+		Renew   []receipt   `json:"renew,omitempty" doc:"Receipts whose locks begin again."`
 		Appends []newAppend `json:"appends,omitempty" doc:"As for /v1/append, without expected_offset. They happen exactly if all receipts are valid."`
 	}
 
@@ -99,16 +100,24 @@ func receiptText(r coordinator.Receipt) string {
 	return r.Holder + base64.RawURLEncoding.EncodeToString(place)
 }
 
-// parseReceipt undoes receiptText.
-func parseReceipt(text string) (r coordinator.Receipt, err error) {
-	const placeLength, maxLength = 16, 64
-	r.Holder = text[:max(len(text)-placeLength, 0)]
-	place, err := base64.RawURLEncoding.DecodeString(text[len(r.Holder):])
-	if err != nil || len(place) != 12 || r.Holder == "" || len(text) > maxLength || binary.BigEndian.Uint64(place[4:]) >= math.MaxInt64 {
-		return r, fault.New(fault.InvalidRequest, "%.80q is no receipt: send the text that receive has returned", text)
+// receipt is the text of a [coordinator.Receipt].
+type receipt string
+
+var receiptPattern = regexp.MustCompile(`^([A-Z2-7]{26,48})([A-Za-z0-9_-]{16})$`)
+
+// Schema implements huma.SchemaProvider.
+func (receipt) Schema(huma.Registry) *huma.Schema {
+	return &huma.Schema{Type: huma.TypeString, Pattern: receiptPattern.String()}
+}
+
+// parse undoes receiptText.
+func (text receipt) parse() (coordinator.Receipt, error) {
+	parts := receiptPattern.FindStringSubmatch(string(text))
+	if parts == nil {
+		return coordinator.Receipt{}, fault.New(fault.InvalidRequest, "%.80q is no receipt: send the text that receive has returned", text)
 	}
-	r.Partition, r.Offset = binary.BigEndian.Uint32(place), binary.BigEndian.Uint64(place[4:])
-	return r, nil
+	place, _ := base64.RawURLEncoding.DecodeString(parts[2]) // the pattern has only its digits
+	return coordinator.Receipt{Holder: parts[1], Partition: binary.BigEndian.Uint32(place), Offset: min(binary.BigEndian.Uint64(place[4:]), math.MaxInt64)}, nil
 }
 
 func acknowledge(x *session, in *GroupPath) (out acknowledged, err error) {
@@ -121,7 +130,7 @@ func acknowledge(x *session, in *GroupPath) (out acknowledged, err error) {
 		return out, err
 	}
 	if slices.ContainsFunc(body.Appends, func(a newAppend) bool { return a.ExpectedOffset != nil }) {
-		return out, fault.New(fault.InvalidRequest, `the appends of an acknowledgement cannot have "expected_offset"`)
+		return out, fault.New(fault.InvalidAcknowledgement, `the appends of an acknowledgement cannot have "expected_offset"`)
 	}
 	e, err := x.newEntry(body.Appends)
 	if err != nil {
@@ -147,17 +156,14 @@ func acknowledge(x *session, in *GroupPath) (out acknowledged, err error) {
 }
 
 func (a *acknowledgement) outcomes() (all []coordinator.ReceiptOutcome, err error) {
-	for outcome, texts := range [][]string{share.Accept: a.Accept, share.Release: a.Release, share.Reject: a.Reject, share.Renew: a.Renew} {
+	for outcome, texts := range [][]receipt{share.Accept: a.Accept, share.Release: a.Release, share.Reject: a.Reject, share.Renew: a.Renew} {
 		for _, text := range texts {
-			r, err := parseReceipt(text)
+			r, err := text.parse()
 			if err != nil {
 				return nil, err
 			}
 			all = append(all, coordinator.ReceiptOutcome{Receipt: r, Outcome: share.Outcome(outcome)})
 		}
-	}
-	if len(all) == 0 {
-		return nil, fault.New(fault.InvalidRequest, `body: "accept", "release", "reject" or "renew" must have a receipt`)
 	}
 	return all, nil
 }
