@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/transport"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication"
@@ -253,6 +254,10 @@ func (in *instance) describe(st *wire.Status) {
 	st.Warnings = append(st.Warnings, in.member.warnings()...)
 	if warning := in.setupWarning.Load(); warning != nil {
 		st.Warnings = append(st.Warnings, *warning)
+	}
+	if n := in.groups.FailingLetters(); n > 0 { // all users see warnings, so this one names no group
+		st.Warnings = append(st.Warnings, "cannot write the dead letters of "+units.Count(n, "share group")+
+			", so their records stay pending: this node's log has the groups and the reasons")
 	}
 	if in.unprotected() {
 		st.Warnings = append(st.Warnings, unprotectedWarning)

@@ -3,6 +3,8 @@ package page
 import (
 	"testing"
 
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
@@ -75,6 +77,25 @@ func TestGroupWithConsumerProtocol(t *testing.T) {
 	b.see("#preview", "has members")
 	b.click("Reset")
 	b.see("dialog .problem", "stop them first")
+}
+
+func TestShareGroup(t *testing.T) {
+	c := startCluster(t)
+	c.produceOrders(0, 29)
+	offsets := kadm.Offsets{}
+	offsets.AddOffset("orders", 0, 4, -1)
+	offsets.AddOffset("orders", 1, 10, -1)
+	_, err := kadm.NewClient(c.kafka).AlterShareGroupOffsets(t.Context(), "jobs", offsets)
+	require.NoError(t, err)
+	b := c.browse("root")
+	b.click("Groups")
+	b.seeColumn("Type", "share")
+	b.click("jobs")
+	b.seeColumn("Lag", "6", "0")
+	b.seeColumn("Locked", "0", "0")
+	b.seeColumn("Unwritten dead letters", "0", "0")
+	b.see(".facts", "Oldest record")
+	b.checkLayout("group-share")
 }
 
 // testReset resets the offsets 1, 2 and 3 of the open group in each way, at last to the start.

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/zue-log/zue/net/wire"
@@ -44,6 +45,8 @@ type Coordinator struct {
 	overview      overview
 	configuration configuration
 	queues        queueRequests
+
+	failingLetters atomic.Int64 // number of groups
 
 	// The term of the last machine, and the time of that term's first one. The runner makes one machine at a time.
 	term    uint64

@@ -21,29 +21,51 @@ const (
 	maxPartitionLags = 16
 )
 
-// Lag says how far a consumer group has come with a topic.
+// Lag says how far a group has come with a topic.
 type Lag struct {
 	Group   string
 	Topic   string
 	Members int    // of the group
-	Lag     uint64 // number of records that the group has not committed, in partitions with commits
+	Lag     uint64 // number of records that the group has not committed, in partitions with commits; or the backlog of its queues
+	// Position is the sum of the committed offsets, or the number of offsets that are done in the queues.
+	Position uint64
 	// Partitions has the partitions with the largest lag, in descending order.
 	Partitions []PartitionLag
 }
 
-// PartitionLag is the number of records in a partition that a consumer group has not committed.
+// OldestAge returns the greatest age, in seconds, among the queues in l.Partitions. It is 0 for a share group without a backlog.
+func (l *Lag) OldestAge() (seconds float64, known bool) {
+	for _, p := range l.Partitions {
+		if p.Queue != nil && p.Queue.Age != nil {
+			seconds, known = max(seconds, *p.Queue.Age), true
+		}
+	}
+	return seconds, known || l.Lag == 0 && l.Partitions[0].Queue != nil
+}
+
+// PartitionLag is the number of records in a partition that a group has not finished.
 type PartitionLag struct {
 	Partition int
 	Lag       uint64
+	Queue     *QueueState // nil unless the group is a share group
 }
 
-// GroupOffset is the offset of a consumer group in a partition.
+// GroupOffset is the offset of a group in a partition.
 type GroupOffset struct {
-	Topic     string `json:"topic"`
-	Partition int32  `json:"partition"`
-	Offset    uint64 `json:"offset" doc:"The group continues there."`
-	End       uint64 `json:"end" doc:"The partition's stable end."`
-	Lag       uint64 `json:"lag"`
+	Topic     string      `json:"topic"`
+	Partition int32       `json:"partition"`
+	Offset    uint64      `json:"offset" doc:"The group continues there. For a share group, the first offset that is not done."`
+	End       uint64      `json:"end" doc:"The partition's stable end, or its end for a share group with read_uncommitted."`
+	Lag       uint64      `json:"lag" doc:"For a share group, the offsets that are not done."`
+	Queue     *QueueState `json:"queue,omitempty" doc:"Only for a share group."`
+}
+
+// position returns a number that grows when the group finishes a record. The offset of a queue stays at a slow record.
+func (o *GroupOffset) position() uint64 {
+	if o.Queue != nil {
+		return o.End - min(o.Lag, o.End)
+	}
+	return o.Offset
 }
 
 // progress is what a caller may see of a group's progress.
@@ -53,10 +75,13 @@ type progress struct {
 	hidden  int           // number of offsets in topics that the caller may not describe
 }
 
-func (c *Coordinator) progressOf(caller *broker.Caller, group string) (g progress) {
+func (c *Coordinator) progressOf(caller *broker.Caller, d *groups.Description) (g progress) {
+	if d.Kind == groups.Share {
+		return c.queueProgress(caller, d.Name)
+	}
 	offsets := peek(c, func(m *txn.Machine, _ time.Time) map[groups.Partition]groups.Offset {
-		g.members = m.Size(group).Members
-		return m.Offsets(group)
+		g.members = m.Size(d.Name).Members
+		return m.Offsets(d.Name)
 	})
 	for p, o := range offsets {
 		b, err := caller.Bounds(broker.Numbered(p.Number))
@@ -65,7 +90,7 @@ func (c *Coordinator) progressOf(caller *broker.Caller, group string) (g progres
 		}
 		if err == nil && o.Next >= 0 {
 			next := uint64(o.Next)
-			g.offsets = append(g.offsets, GroupOffset{p.Topic, p.Index, next, b.Stable, b.Stable - min(max(next, b.Start), b.Stable)})
+			g.offsets = append(g.offsets, GroupOffset{p.Topic, p.Index, next, b.Stable, b.Stable - min(max(next, b.Start), b.Stable), nil})
 		}
 	}
 	return g
@@ -80,19 +105,36 @@ func totalLag(offsets []GroupOffset) (lag uint64) {
 
 // Lags returns the largest lags, in descending order, if this node leads. They are a part of the server's state, so it checks
 // no rights.
-func (c *Coordinator) Lags() (lags []Lag) {
+func (c *Coordinator) Lags() []Lag {
+	lags := c.topicLags()
+	var queues []*QueueState
+	for rank := range maxPartitionLags { // so that each pair gets an age before any pair gets a second one
+		for _, l := range lags {
+			if rank < len(l.Partitions) && l.Partitions[rank].Queue != nil {
+				queues = append(queues, l.Partitions[rank].Queue)
+			}
+		}
+	}
+	c.measureAges(queues)
+	return lags
+}
+
+// topicLags returns the largest lags, without ages.
+func (c *Coordinator) topicLags() (lags []Lag) {
 	c.measuring.Lock()
 	defer c.measuring.Unlock()
 	system := c.broker.System()
 	for _, d := range c.list() {
-		g := c.progressOf(&system, d.Name)
-		byTopic := map[string][]PartitionLag{}
+		g := c.progressOf(&system, &d)
+		byTopic, positions := map[string][]PartitionLag{}, map[string]uint64{}
 		for _, o := range g.offsets {
-			byTopic[o.Topic] = append(byTopic[o.Topic], PartitionLag{int(o.Partition), o.Lag})
+			byTopic[o.Topic] = append(byTopic[o.Topic], PartitionLag{int(o.Partition), o.Lag, o.Queue})
+			positions[o.Topic] += o.position()
 		}
 		for topic, each := range byTopic {
 			slices.SortFunc(each, func(a, b PartitionLag) int { return cmp.Or(cmp.Compare(b.Lag, a.Lag), a.Partition-b.Partition) })
-			sum := Lag{Group: d.Name, Topic: topic, Members: g.members, Partitions: slices.Clone(each[:min(len(each), maxPartitionLags)])}
+			sum := Lag{Group: d.Name, Topic: topic, Members: g.members, Position: positions[topic]}
+			sum.Partitions = slices.Clone(each[:min(len(each), maxPartitionLags)])
 			for _, p := range each {
 				sum.Lag += p.Lag
 			}
@@ -146,7 +188,7 @@ const (
 	maxSampled     = 500
 )
 
-// LagSample is the lag of a consumer group at one time.
+// LagSample is the lag of a group at one time.
 type LagSample struct {
 	Time int64  `json:"time" doc:"Unix time in milliseconds."`
 	Lag  uint64 `json:"lag"`
@@ -183,7 +225,7 @@ func (c *Coordinator) largestLags() (lags []hashedLag) {
 	defer c.measuring.Unlock()
 	system := c.broker.System()
 	for _, d := range c.list() {
-		lags = append(lags, hashedLag{maphash.String(groupSeed, d.Name), totalLag(c.progressOf(&system, d.Name).offsets)})
+		lags = append(lags, hashedLag{maphash.String(groupSeed, d.Name), totalLag(c.progressOf(&system, &d).offsets)})
 	}
 	slices.SortFunc(lags, func(a, b hashedLag) int { return cmp.Compare(b.lag, a.lag) })
 	return slices.Clone(lags[:min(len(lags), maxSampled)])

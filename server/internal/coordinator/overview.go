@@ -11,6 +11,7 @@ import (
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/groups"
 	"github.com/zue-log/zue/server/internal/limit"
+	"github.com/zue-log/zue/server/internal/share"
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
@@ -82,7 +83,7 @@ func (c *Coordinator) listGroups(caller *broker.Caller, q GroupQuery) (list Grou
 		if !strings.Contains(strings.ToLower(d.Name), search) {
 			continue
 		}
-		g := c.progressOf(caller, d.Name)
+		g := c.progressOf(caller, &d)
 		offsets := slices.DeleteFunc(g.offsets, func(o GroupOffset) bool { return q.Topic != "" && o.Topic != q.Topic })
 		if q.Topic == "" || len(offsets) > 0 {
 			topics := topicsOf(offsets)
@@ -177,6 +178,13 @@ func (c *Coordinator) describeGroup(caller *broker.Caller, name string) (g Group
 	}
 	slices.SortFunc(offsets, func(a, b GroupOffset) int { return cmp.Compare(b.Lag, a.Lag) })
 	g.Offsets = append([]GroupOffset{}, offsets[:min(len(offsets), maxShownOffsets)]...)
+	var queues []*QueueState
+	for _, o := range g.Offsets {
+		if o.Queue != nil {
+			queues = append(queues, o.Queue)
+		}
+	}
+	c.measureAges(queues)
 	slices.SortFunc(g.Offsets, func(a, b GroupOffset) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	})
@@ -196,10 +204,14 @@ func (c *Coordinator) inspect(caller *broker.Caller, name string) (d groups.Desc
 		return d, g, fault.New(fault.UnknownGroup, "there is no group %.250q", name)
 	}
 	count := c.measure(func(m *txn.Machine) int { return m.Size(name).Offsets })
-	if err := caller.Meter.Take(count * limit.GrowthFactor * offsetMemory); err != nil {
+	each := limit.GrowthFactor * offsetMemory
+	if d.Kind == groups.Share {
+		each = shownMemory
+	}
+	if err := caller.Meter.Take(count * each); err != nil {
 		return d, g, err
 	}
-	return d, c.progressOf(caller, name), nil
+	return d, c.progressOf(caller, &d), nil
 }
 
 // offsetMemory is about the size of an offset, in bytes.
@@ -216,6 +228,9 @@ func membersOf(caller *broker.Caller, d *groups.Description) []GroupMember {
 				all = append(all, Assignment{t.Topic, t.Partitions})
 			}
 		}
+		if s := m.Share; s != nil {
+			all = sharedTopics(caller, s, &assigned)
+		}
 		d.Assigned(&m, func(topic []byte, partition int32) {
 			assigned++
 			if assigned > maxShownOffsets || broker.CheckName(string(topic)) != nil {
@@ -230,6 +245,28 @@ func membersOf(caller *broker.Caller, d *groups.Description) []GroupMember {
 		members = append(members, GroupMember{m.ID, m.Instance, m.ClientID, strings.TrimPrefix(m.ClientHost, "/"), all})
 	}
 	return members
+}
+
+// sharedTopics returns the topics of a share group's member that the caller may describe. It adds their partitions to assigned, and
+// leaves out the topics beyond maxShownOffsets.
+func sharedTopics(caller *broker.Caller, m *share.Member, assigned *int) []Assignment {
+	all := []Assignment{}
+	for _, name := range m.Topics {
+		t, err := caller.Topic(name)
+		if err != nil {
+			continue
+		}
+		*assigned += len(t.Partitions)
+		if *assigned > maxShownOffsets {
+			break
+		}
+		a := Assignment{Topic: name}
+		for i := range t.Partitions {
+			a.Partitions = append(a.Partitions, int32(i))
+		}
+		all = append(all, a)
+	}
+	return all
 }
 
 // Reset moves a group in all partitions of Topic or, if that is "", of the topics in which it has offsets.
@@ -250,7 +287,7 @@ type ResetOffset struct {
 }
 
 // Reset changes all offsets in one entry, or none. It needs the right read on the group and on the topics, and a leader. Unless it is
-// a dry run, the group must have no members.
+// a dry run, the group must have no members and no locks. A share group needs one entry for each [share.MaxQueues] partitions.
 func (c *Coordinator) Reset(caller *broker.Caller, r Reset) ([]ResetOffset, error) {
 	offsets, err := c.overview.reset(caller, r)
 	caller.Meter.TryTake(len(offsets) * shownMemory) // a lack of memory must not hide that the change was made
@@ -266,11 +303,19 @@ func (c *Coordinator) resetGroup(caller *broker.Caller, r Reset) ([]ResetOffset,
 		return nil, err
 	}
 	defer leave()
-	changes, commit, err := c.planReset(caller, &r)
+	d, g, err := c.inspect(caller, r.Group)
+	if err != nil {
+		return nil, err
+	}
+	changes, commit, err := r.plan(caller, g)
 	if err != nil || r.DryRun || len(commit) == 0 {
 		return changes, err
 	}
-	err = c.Commit(caller, r.Group, groups.CommitRequest{Sender: groups.Sender{Generation: -1}}, commit, false)
+	if d.Kind == groups.Share {
+		err = c.MoveQueues(caller, r.Group, commit)
+	} else {
+		err = c.Commit(caller, r.Group, groups.CommitRequest{Sender: groups.Sender{Generation: -1}}, commit, false)
+	}
 	for i := range commit {
 		err = cmp.Or(err, commit[i].Err)
 	}
@@ -280,12 +325,8 @@ func (c *Coordinator) resetGroup(caller *broker.Caller, r Reset) ([]ResetOffset,
 	return changes, err
 }
 
-// planReset returns the changes of a reset, and the same as offsets to commit.
-func (c *Coordinator) planReset(caller *broker.Caller, r *Reset) (changes []ResetOffset, commit []Offset, err error) {
-	_, g, err := c.inspect(caller, r.Group)
-	if err != nil {
-		return nil, nil, err
-	}
+// plan returns the changes of a reset, and the same as offsets to commit.
+func (r *Reset) plan(caller *broker.Caller, g progress) (changes []ResetOffset, commit []Offset, err error) {
 	old := map[groups.Partition]*uint64{}
 	for _, o := range g.offsets {
 		old[groups.Partition{Topic: o.Topic, Index: o.Partition}] = &o.Offset

@@ -65,6 +65,7 @@ func (c *Coordinator) writeDeadLetters() {
 			}
 			err := c.bury(group)
 			if err == nil {
+				delete(failures, group)
 				continue
 			}
 			if err.Error() != failures[group].text {
@@ -72,6 +73,7 @@ func (c *Coordinator) writeDeadLetters() {
 			}
 			failures[group] = failure{err.Error(), time.Now().Add(letterRetry)}
 		}
+		c.failingLetters.Store(int64(len(failures)))
 	}
 }
 

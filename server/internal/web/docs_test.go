@@ -36,7 +36,8 @@ Each server has these metrics at ` + "`/metrics`, besides the usual `go_*` and `
 // docs/metrics.md has each metric with its help text.
 func TestMetricsPage(t *testing.T) {
 	const path = "../../../docs/metrics.md"
-	st := state{limits: limit.New(limit.Plan{}), busiest: []broker.Load{{}}, lags: []coordinator.Lag{{Partitions: []coordinator.PartitionLag{{}}}}}
+	st := state{limits: limit.New(limit.Plan{}), busiest: []broker.Load{{}}, letters: []coordinator.LetterBacklog{{}}}
+	st.lags = []coordinator.Lag{{Partitions: []coordinator.PartitionLag{{Queue: &coordinator.QueueState{}}}}}
 	st.Limits, st.Refusals = []wire.LimitStatus{{}}, []wire.RefusalStatus{{}}
 	st.groups = map[coordinator.GroupClass]int{{}: 0}
 	st.Cluster = &wire.ClusterStatus{Nodes: []wire.NodeStatus{{Node: 2}}, Replicas: []wire.ReplicaStatus{{Lag: new(uint64)}}}

@@ -12,8 +12,8 @@ import (
 )
 
 func addGroups(api huma.API) {
-	handle(api, "GET /v1/groups", "listGroups", "List the consumer groups that the user may describe", listGroups)
-	handle(api, "GET /v1/groups/{group}", "describeGroup", "Describe a consumer group", describeGroup)
+	handle(api, "GET /v1/groups", "listGroups", "List the groups that the user may describe", listGroups)
+	handle(api, "GET /v1/groups/{group}", "describeGroup", "Describe a group", describeGroup)
 	handle(api, "POST /v1/groups/{group}/reset", "resetGroup", "Let a group without members continue at another place", resetGroup)
 }
 

@@ -92,6 +92,7 @@ type state struct {
 	// Memory in bytes.
 	requests, members, offsets int64
 	lags                       []coordinator.Lag
+	letters                    []coordinator.LetterBacklog
 	groups                     map[coordinator.GroupClass]int
 	sizes                      map[string]uint64 // of the busiest topics
 	busiest                    []broker.Load
@@ -178,10 +179,13 @@ var (
 	topicRecords   = prometheus.NewDesc("zue_topic_records_total", "Records that were appended to a topic; only for the busiest topics.", []string{"topic"}, nil)
 	topicSize      = prometheus.NewDesc("zue_topic_size_bytes", "Size of a topic's readable batches; only for the busiest topics.", []string{"topic"}, nil)
 	topicBytes     = prometheus.NewDesc("zue_topic_bytes_total", "Size of the batches that were appended to a topic; only for the busiest topics.", []string{"topic"}, nil)
-	groupLag       = prometheus.NewDesc("zue_group_lag_records", "Records of a topic that a consumer group has not committed, as the leader knows it; only for the groups with the largest lag.", []string{"group", "topic"}, nil)
+	groupLag       = prometheus.NewDesc("zue_group_lag_records", "Records of a topic that a group has not committed, or a share group's backlog, as the leader knows it; only for the groups with the largest lag.", []string{"group", "topic"}, nil)
 	partitionLag   = prometheus.NewDesc("zue_group_partition_lag_records", "Like zue_group_lag_records, for the partitions with the largest lag.", []string{"group", "topic", "partition"}, nil)
-	groupMembers   = prometheus.NewDesc("zue_group_members", "Members of a consumer group that has zue_group_lag_records.", []string{"group"}, nil)
-	groupCount     = prometheus.NewDesc("zue_groups", "Consumer groups of a type in a state, on the leader.", []string{"type", "state"}, nil)
+	groupPosition  = prometheus.NewDesc("zue_group_position_records", "Sum of a group's offsets in a topic that has zue_group_lag_records; for a share group, the offsets that are done. It changes when the group makes progress.", []string{"group", "topic"}, nil)
+	queueAge       = prometheus.NewDesc("zue_queue_oldest_record_age_seconds", "Age of the oldest record that a share group has not finished, by its timestamp, or 0; only of the partitions in zue_group_partition_lag_records.", []string{"group", "topic"}, nil)
+	deadLetters    = prometheus.NewDesc("zue_queue_unwritten_dead_letters", "Records of a share group that wait for their dead letters; only for the 200 groups with the most, and not if it is 0.", []string{"group"}, nil)
+	groupMembers   = prometheus.NewDesc("zue_group_members", "Members of a group that has zue_group_lag_records.", []string{"group"}, nil)
+	groupCount     = prometheus.NewDesc("zue_groups", "Groups of a type in a state, on the leader.", []string{"type", "state"}, nil)
 	transactionAge = prometheus.NewDesc("zue_oldest_transaction_age_seconds", "Age of the oldest open transaction on the leader, or 0. After 15 minutes, the label names it.", []string{"transactional_id"}, nil)
 	refusing       = prometheus.NewDesc("zue_refusing_appends", "1 while the next append would fail for a reason that is not the client's, or appends have just failed for it.", []string{"reason"}, nil)
 	failedAppends  = prometheus.NewDesc("zue_failed_appends_total", "Appends that were refused or have failed for a reason that is not the client's.", []string{"reason"}, nil)
@@ -206,7 +210,7 @@ func (s *Server) state(showIDs bool) *state {
 	}
 	st.refused = b.RefusedBatches()
 	st.requests, _ = b.Limits.Requests.Usage()
-	st.groups = s.o.Groups.CountGroups()
+	st.groups, st.letters = s.o.Groups.CountGroups(), s.o.Groups.LetterBacklogs()
 	st.members, st.offsets = s.o.Groups.Memory()
 	return st
 }
@@ -243,9 +247,16 @@ func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 	for class, n := range s.groups {
 		send(groupCount, prometheus.GaugeValue, float64(n), class.Type, class.State)
 	}
+	for _, l := range s.letters {
+		send(deadLetters, prometheus.GaugeValue, float64(l.Records), l.Group)
+	}
 	seen := map[string]bool{}
 	for _, g := range s.lags {
 		send(groupLag, prometheus.GaugeValue, float64(g.Lag), g.Group, g.Topic)
+		send(groupPosition, prometheus.GaugeValue, float64(g.Position), g.Group, g.Topic)
+		if age, known := g.OldestAge(); known {
+			send(queueAge, prometheus.GaugeValue, age, g.Group, g.Topic)
+		}
 		for _, p := range g.Partitions {
 			send(partitionLag, prometheus.GaugeValue, float64(p.Lag), g.Group, g.Topic, strconv.Itoa(p.Partition))
 		}

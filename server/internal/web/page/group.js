@@ -1,10 +1,10 @@
-// The view of one consumer group.
+// The view of one group.
 
 import { change, path } from "./api.js";
 import { chart } from "./chart.js";
 import { $, button, el, facts, link, patch, quiet, tabs } from "./dom.js";
 import { openForm, showChoice } from "./form.js";
-import { count, exact, number, ranges } from "./format.js";
+import { count, duration, exact, number, ranges } from "./format.js";
 import { health } from "./health.js";
 import { List, numeric, table } from "./table.js";
 import { topicLink } from "./topics.js";
@@ -25,6 +25,23 @@ const offsetList = {
     numeric("Lag", "lag"),
   ],
 };
+
+const age = (seconds) => (seconds < 0 ? "–" : duration(seconds));
+
+// A share group has these columns after the others. Its rows come from queueRow.
+const queueColumns = [
+  numeric("Locked", "locked"),
+  numeric("Unwritten dead letters", "unwritten_dead_letters"),
+  numeric("Oldest record", "age", age),
+];
+
+const queueRow = (offset) => ({ ...offset, ...offset.queue, age: offset.queue?.oldest_age_seconds ?? -1 });
+
+function queueFacts(rows) {
+  const sum = (field) => exact(rows.reduce((total, row) => total + row[field], 0));
+  const oldest = rows.reduce((most, row) => Math.max(most, row.age), -1);
+  return { Locked: sum("locked"), "Unwritten dead letters": sum("unwritten_dead_letters"), "Oldest record": age(oldest) };
+}
 
 function unreadRecords({ topic, partition, offset }) {
   return link(address(["topics", topic], { partition, from: "offset", offset }), exact(offset));
@@ -49,12 +66,18 @@ export function groupView(view, name, tab) {
   const show = (group) => {
     const now = Date.now() + health.clockOffset;
     const points = [...group.history, { time: now, lag: group.lag }];
+    const shares = group.type === "share";
+    const offsets = shares ? group.offsets.map(queueRow) : group.offsets;
+    if (tab !== "members") list.columns = offsetList.columns.concat(shares ? queueColumns : []);
     patch(actions, button("Reset offsets", () => openReset(view, group)));
     patch(summary,
-      facts({ Type: group.type, State: group.state, Assignor: group.protocol || "none", Members: exact(group.members.length), Lag: exact(group.lag) }),
+      facts({
+        Type: group.type, State: group.state, Assignor: group.protocol || "none", Members: exact(group.members.length), Lag: exact(group.lag),
+        ...(shares && queueFacts(offsets)),
+      }),
       group.hidden_offsets > 0 && el("p", {}, `The lag leaves out ${count(group.hidden_offsets, "offset")} in topics that you have no right to see.`),
       el("section", { id: "lag" }, chart({ title: "Lag over time", points, now, format: number, lines: [{ field: "lag" }] })));
-    list.showAll(tab === "members" ? group.members : group.offsets);
+    list.showAll(tab === "members" ? group.members : offsets);
   };
   const links = { Offsets: address(["groups", name]), Members: address(["groups", name, "members"]) };
   return [

@@ -1,4 +1,4 @@
-// The list of consumer groups.
+// The list of groups.
 
 import { el, link } from "./dom.js";
 import { List, numeric } from "./table.js";

@@ -1,0 +1,115 @@
+package coordinator
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/txn"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// One request or scrape reads about ageBytes of batches to find the ages of records. Each read counts as at least minAgeBytes.
+const ageBytes, minAgeBytes = 64 << 20, 16 << 10
+
+// QueueState is the part of a [GroupOffset] that only a share group has.
+type QueueState struct {
+	Locked int      `json:"locked" doc:"Records that workers have now."`
+	Dead   int      `json:"unwritten_dead_letters" doc:"Records that wait for their dead letters."`
+	Age    *float64 `json:"oldest_age_seconds" doc:"Of the first record that is not done. null without one, or after 64 MiB of reads."`
+
+	backlog broker.Span
+}
+
+// queueProgress returns the progress of a share group, without ages.
+func (c *Coordinator) queueProgress(caller *broker.Caller, group string) (g progress) {
+	queues, hidden := c.namedQueues(caller, group)
+	committed := peek(c, func(m *txn.Machine, _ time.Time) bool {
+		g.members = m.Size(group).Members
+		c.measureQueues(m, group, queues)
+		return m.Shares.Settings(group).Committed
+	})
+	g.hidden = hidden
+	for _, q := range queues {
+		if q.Exists {
+			backlog := broker.Span{Partition: broker.Numbered(q.Partition.Number()), From: q.Start, End: q.End, Committed: committed}
+			state := &QueueState{Locked: q.Locked, Dead: q.Dead, backlog: backlog}
+			g.offsets = append(g.offsets, GroupOffset{q.Partition.Topic(), q.Partition.Index(), q.Start, q.End, q.Backlog, state})
+		}
+	}
+	return g
+}
+
+// measureAges sets the ages of queues in their order, until it has read ageBytes. It checks no rights: as for a search by time, the right
+// to describe a topic includes its timestamps. The caller must not hold the machine's lock.
+func (c *Coordinator) measureAges(queues []*QueueState) {
+	r := ageReader{caller: c.broker.System(), budget: ageBytes}
+	defer r.caller.Meter.Close()
+	for _, q := range queues {
+		if ms := r.firstTimestamp(q.backlog); ms >= 0 {
+			q.Age = new(max(time.Since(time.UnixMilli(ms)), 0).Round(time.Millisecond).Seconds())
+		}
+	}
+}
+
+// ageReader reads timestamps until its budget is used up.
+type ageReader struct {
+	caller broker.Caller
+	budget int // bytes
+}
+
+// firstTimestamp returns the timestamp of the first record of a span, or NoTime.
+func (r *ageReader) firstTimestamp(s broker.Span) int64 {
+	ms, found := int64(broker.NoTime), false
+	for err := error(nil); !found && err == nil && s.From < s.End && r.budget > 0; {
+		r.budget -= minAgeBytes
+		from := s.From
+		s.From, err = r.caller.Batches(s, func(batches []batch.Framed) {
+			for i := 0; i < len(batches) && !found; i++ {
+				ms, found = r.search(&batches[i], from)
+			}
+		})
+	}
+	return ms
+}
+
+// search returns the timestamp of a batch's first record from an offset on. If it cannot read the batch, that record has NoTime.
+// It does not wait for memory, because a scrape matters most while the server is overloaded.
+func (r *ageReader) search(b *batch.Framed, from uint64) (ms int64, found bool) {
+	memory := batch.DecompressedSize(b.Body, storage.MaxDecompressedBytes)
+	r.budget -= max(len(b.Body)+memory-minAgeBytes, 0)
+	if !r.caller.Meter.TryTake(memory) {
+		return broker.NoTime, true
+	}
+	defer r.caller.Meter.FreeRequest()
+	records, err := batch.Open(b.Body, b.Offset, storage.MaxDecompressedBytes)
+	var rec batch.Record
+	for more := err == nil; more; {
+		if more, err = records.Next(&rec); more && rec.Offset >= from {
+			return rec.Timestamp, true
+		}
+	}
+	return broker.NoTime, err != nil
+}
+
+// LetterBacklog is the number of records of a share group that wait for their dead letters.
+type LetterBacklog struct {
+	Group   string
+	Records int
+}
+
+// LetterBacklogs returns the maxLags largest values of [Coordinator.UnwrittenLetters].
+func (c *Coordinator) LetterBacklogs() (all []LetterBacklog) {
+	counts := c.UnwrittenLetters()
+	for _, group := range slices.Sorted(maps.Keys(counts)) {
+		all = append(all, LetterBacklog{group, counts[group]})
+	}
+	slices.SortStableFunc(all, func(a, b LetterBacklog) int { return cmp.Compare(b.Records, a.Records) })
+	return all[:min(len(all), maxLags)]
+}
+
+// FailingLetters returns the number of groups whose last attempt to write dead letters has failed.
+func (c *Coordinator) FailingLetters() int { return int(c.failingLetters.Load()) }
