@@ -125,7 +125,7 @@ The exit code is 0 for success, 1 for a failure, 2 for wrong usage, and 3 if a c
 	completeFlag(root, "profile", completeProfiles)
 	root.CompletionOptions.DisableDefaultCmd = true // it accepts any argument
 	root.SetHelpCommand(helpCommand())
-	root.AddCommand(a.produceCommand(), a.consumeCommand(), a.getCommand(), a.appendCommand(), a.readCommand(),
+	root.AddCommand(a.produceCommand(), a.consumeCommand(), a.workCommand(), a.getCommand(), a.appendCommand(), a.readCommand(),
 		a.topicCommand(), a.groupCommand(), a.transactionCommand(), a.userCommand(), a.tokenCommand(),
 		a.grantCommand("grant", "Give a user a right on topics", "granted %s on %s to", (*client.Client).Grant),
 		a.grantCommand("revoke", "Take a right on topics from a user", "revoked %s on %s from", (*client.Client).Revoke),

@@ -141,6 +141,11 @@ func (a *app) limit(ctx context.Context) context.Context {
 	return ctx
 }
 
+// attemptTimeout is the longest wait for one node. A node that hangs must leave time to ask another one.
+func (a *app) attemptTimeout() time.Duration {
+	return min(max(a.timeout/4, time.Second), 10*time.Second)
+}
+
 // pause waits for some time. It fails if ctx ends before.
 func pause(ctx context.Context, d time.Duration) error {
 	select {

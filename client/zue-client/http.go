@@ -1,0 +1,155 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/zue-log/zue/internal/units"
+)
+
+// maxAnswerBytes limits the body of an answer. JSON can make a record six times as long.
+const maxAnswerBytes = 256 << 20
+
+var (
+	// errUnavailable is wrapped by the error of a call that no node has served within --timeout.
+	errUnavailable = errors.New("gave up")
+
+	errNoHTTP        = errors.New("the node does not answer in HTTP: start it with http in --protocols, or check the port")
+	errPlainPassword = errors.New("a login over HTTP needs TLS, because it sends the password: give the server a certificate, and set --tls or --tls-ca")
+)
+
+// httpClient calls the HTTP API of a cluster. It stays with a node until that fails. Its methods may be called concurrently.
+type httpClient struct {
+	app       *app
+	nodes     []string
+	current   atomic.Int64 // index in nodes
+	transport *http.Transport
+}
+
+// newHTTPClient returns a client that the caller must close.
+func (a *app) newHTTPClient(s server) *httpClient {
+	return &httpClient{app: a, nodes: s.nodes, transport: &http.Transport{
+		DialContext: a.dialHTTP, TLSClientConfig: a.login.tls, TLSHandshakeTimeout: a.attemptTimeout(),
+		MaxIdleConnsPerHost: maxParallel, IdleConnTimeout: 30 * time.Second, // the server waits for a minute
+	}}
+}
+
+func (c *httpClient) close() { c.transport.CloseIdleConnections() }
+
+// dialHTTP connects to a node, unless a password would cross the network as plain text.
+func (a *app) dialHTTP(ctx context.Context, network, address string) (net.Conn, error) {
+	conn, err := (&net.Dialer{Timeout: a.attemptTimeout()}).DialContext(ctx, network, address)
+	if err != nil {
+		return nil, err
+	}
+	exposed := a.login.tls == nil && !conn.RemoteAddr().(*net.TCPAddr).IP.IsLoopback()
+	if exposed && a.login.user != "" {
+		_ = conn.Close()
+		return nil, errPlainPassword
+	}
+	return conn, nil
+}
+
+// httpCall is a request that is safe to repeat.
+type httpCall struct {
+	method, path string
+	body, answer any           // JSON; each may be nil
+	wait         time.Duration // how long the server may hold the request
+}
+
+// httpRefusal is an answer with another status than 200.
+type httpRefusal struct {
+	status int
+	Type   string
+	Detail string
+}
+
+func (r *httpRefusal) Error() string { return r.Detail }
+
+// call sends a request to one node after the other, until one serves or refuses it, --timeout has passed, or ctx ends. The end of ctx
+// does not interrupt an attempt, because its answer may have locked records.
+func (c *httpClient) call(ctx context.Context, call httpCall) error {
+	retrying, cancel := context.WithTimeout(ctx, c.app.timeout)
+	defer cancel()
+	for {
+		i := c.current.Load()
+		err := c.attempt(context.WithoutCancel(ctx), c.nodes[i], &call)
+		if err == nil || isFinal(err) {
+			return err
+		}
+		c.current.CompareAndSwap(i, (i+1)%int64(len(c.nodes)))
+		if pause(retrying, electionPoll) != nil {
+			return fmt.Errorf("%w after %s: %s: %w", errUnavailable, units.Duration(c.app.timeout), c.nodes[i], err)
+		}
+	}
+}
+
+// isFinal reports whether a retry would fail in the same way.
+func isFinal(err error) bool {
+	if refusal, ok := errors.AsType[*httpRefusal](err); ok {
+		return refusal.status < http.StatusInternalServerError
+	}
+	badTLS := errors.As(err, new(tls.RecordHeaderError)) || errors.As(err, new(*tls.CertificateVerificationError))
+	return badTLS || errors.Is(err, errNoHTTP) || errors.Is(err, errPlainPassword)
+}
+
+func (c *httpClient) attempt(ctx context.Context, node string, call *httpCall) error {
+	ctx, cancel := context.WithTimeout(ctx, call.wait+c.app.attemptTimeout())
+	defer cancel()
+	request, err := c.newRequest(ctx, node, call)
+	if err != nil {
+		return err
+	}
+	response, err := c.transport.RoundTrip(request)
+	switch {
+	case errors.Is(err, context.DeadlineExceeded):
+		return errors.New("the node does not answer")
+	case err != nil && strings.Contains(err.Error(), "malformed HTTP"): // net/http has no type for it
+		return fmt.Errorf("%s: %w", node, errNoHTTP)
+	case err != nil:
+		return err
+	}
+	defer response.Body.Close()
+	body, err := io.ReadAll(io.LimitReader(response.Body, maxAnswerBytes))
+	switch {
+	case err != nil:
+		return err
+	case response.StatusCode != http.StatusOK:
+		refusal := &httpRefusal{status: response.StatusCode, Detail: fmt.Sprintf("%s: %.200s", response.Status, bytes.TrimSpace(body))}
+		_ = json.Unmarshal(body, refusal) // a body that is not JSON stays in Detail
+		return refusal
+	case call.answer == nil:
+		return nil
+	}
+	return json.Unmarshal(body, call.answer)
+}
+
+func (c *httpClient) newRequest(ctx context.Context, node string, call *httpCall) (*http.Request, error) {
+	login, scheme := &c.app.login, "http://"
+	if login.tls != nil {
+		scheme = "https://"
+	}
+	var body []byte
+	if call.body != nil {
+		body = jsonLine(call.body)
+	}
+	request, err := http.NewRequestWithContext(ctx, call.method, scheme+node+call.path, bytes.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	request.Header.Set("Content-Type", "application/json")
+	if login.user != "" {
+		request.SetBasicAuth(login.user, login.password)
+	}
+	return request, nil
+}

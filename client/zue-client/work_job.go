@@ -1,0 +1,157 @@
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/zue-log/zue/internal/recordtext"
+	"github.com/zue-log/zue/internal/units"
+)
+
+const (
+	// exitReject is EX_DATAERR of sysexits.h.
+	exitReject = 65
+	// maxOutputBytes is the most that an acknowledgement can append.
+	maxOutputBytes = 5 << 20
+	// maxKeyBytes is the length of the longest key in ZUE_KEY. Linux starts no command with a variable of 128 KiB.
+	maxKeyBytes = 64 << 10
+)
+
+// job is one delivery of a record.
+type job struct {
+	recordtext.Record
+	receipt    string
+	deliveries int
+	lock       time.Duration
+}
+
+func (j *job) String() string {
+	return fmt.Sprintf("offset %d of %s/%d", j.Offset, j.Topic, j.Partition)
+}
+
+// run runs the command for a job, and acknowledges it. An error ends the worker, because the next jobs would probably fail alike,
+// and use up their deliveries. The end of ctx interrupts nothing, but limits the retries.
+func (w *queueWorker) run(ctx context.Context, j *job) error {
+	var output limitedBuffer
+	cmd := exec.Command(w.command[0], w.command[1:]...)
+	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.Env = bytes.NewReader(j.Value), w.app.stdout, w.app.stderr, w.environment(j)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // a terminal sends Ctrl-C to the whole process group
+	if w.output != "" {
+		cmd.Stdout = &output
+	}
+	if err := cmd.Start(); err != nil {
+		return w.abandon(ctx, j, fmt.Errorf("start the command: %w", err))
+	}
+	renewing, stopRenewing := context.WithCancel(context.WithoutCancel(ctx))
+	var renewer sync.WaitGroup
+	renewer.Go(func() { w.renew(renewing, j) })
+	err := cmd.Wait()
+	stopRenewing()
+	renewer.Wait()
+
+	switch {
+	case cmd.ProcessState.ExitCode() == exitReject:
+		w.app.warn("%v: %v: rejecting the record", j, err)
+		return w.acknowledge(ctx, j, "reject", nil)
+	case err != nil:
+		w.app.warn("%v: %v in delivery %d: releasing the record", j, err, j.deliveries)
+		return w.acknowledge(ctx, j, "release", nil)
+	case output.exceeded:
+		return w.abandon(ctx, j, fmt.Errorf("%v: the command's output must be at most %s", j, units.ExactSize(maxOutputBytes)))
+	}
+	err = w.acknowledge(ctx, j, "accept", output.bytes)
+	if err != nil && len(output.bytes) > 0 && !errors.Is(err, errUnavailable) {
+		return w.abandon(ctx, j, fmt.Errorf("append to %s: %w", w.output, err))
+	}
+	return err
+}
+
+// abandon releases a record, so that other workers need not wait for its lock. It returns the cause.
+func (w *queueWorker) abandon(ctx context.Context, j *job, cause error) error {
+	return cmp.Or(cause, w.acknowledge(ctx, j, "release", nil))
+}
+
+// environment returns the variables of a job's command.
+func (w *queueWorker) environment(j *job) []string {
+	all := slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "ZUE_KEY=") })
+	all = append(all, "ZUE_TOPIC="+j.Topic, fmt.Sprint("ZUE_PARTITION=", j.Partition), fmt.Sprint("ZUE_OFFSET=", j.Offset),
+		fmt.Sprint("ZUE_DELIVERY_COUNT=", j.deliveries))
+	switch {
+	case len(j.Key) > maxKeyBytes || bytes.IndexByte(j.Key, 0) >= 0:
+		w.app.warn("%v: ZUE_KEY is not set, because the key has a zero byte or more than %s", j, units.ExactSize(maxKeyBytes))
+	case j.Key != nil:
+		all = append(all, "ZUE_KEY="+string(j.Key))
+	}
+	return all
+}
+
+// renew renews the lock of a job until ctx ends, or the server refuses.
+func (w *queueWorker) renew(ctx context.Context, j *job) {
+	for lock := j.lock; pause(ctx, lock/3) == nil; {
+		var answer struct {
+			LockMillis int64 `json:"lock_ms"`
+		}
+		switch err := w.api.call(ctx, w.newCall("acknowledge", map[string]any{"renew": []string{j.receipt}}, &answer)); {
+		case err == nil:
+			lock = time.Duration(answer.LockMillis) * time.Millisecond
+		case isInvalidReceipt(err):
+			w.app.warn("%v: the lock is lost, or the group allows no renewals: another worker may get the record", j)
+			return
+		case ctx.Err() == nil:
+			w.app.warn("%v: renew the lock: %v", j, err)
+		}
+	}
+}
+
+// acknowledge sends the outcome of a job, with its output unless that is empty. A lost lock is no error.
+func (w *queueWorker) acknowledge(ctx context.Context, j *job, outcome string, output []byte) error {
+	body := map[string]any{outcome: []string{j.receipt}}
+	if len(output) > 0 {
+		record := map[string][]byte{"key_base64": j.Key, "value_base64": output}
+		body["appends"] = []any{map[string]any{"topic": w.output, "records": []any{record}}}
+	}
+	call, finishing := w.newCall("acknowledge", body, nil), context.WithoutCancel(ctx)
+	err := w.api.call(finishing, call)
+	for w.retries(ctx, err) {
+		err = w.api.call(finishing, call)
+	}
+	switch {
+	case err == nil:
+		return nil
+	case isInvalidReceipt(err):
+		w.app.warn("%v: the lock is lost: the group delivers the record again, unless an unanswered attempt to %s it has succeeded", j, outcome)
+		return nil
+	case errors.Is(err, errUnavailable):
+		err = maybeApplied{err}
+	}
+	return fmt.Errorf("%s %v: %w", outcome, j, err)
+}
+
+func isInvalidReceipt(err error) bool {
+	refusal, ok := errors.AsType[*httpRefusal](err)
+	return ok && refusal.Type == "urn:zue:problem:invalid-receipt"
+}
+
+// limitedBuffer keeps up to maxOutputBytes. Its writes never fail, so that the command's exit code is its own.
+type limitedBuffer struct {
+	bytes    []byte
+	exceeded bool
+}
+
+func (b *limitedBuffer) Write(p []byte) (int, error) {
+	b.exceeded = b.exceeded || len(b.bytes)+len(p) > maxOutputBytes
+	if !b.exceeded {
+		b.bytes = append(b.bytes, p...)
+	}
+	return len(p), nil
+}
