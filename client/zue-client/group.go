@@ -5,8 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
-	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -20,10 +20,13 @@ import (
 func (a *app) groupCommand() *cobra.Command {
 	cmd := parent(&cobra.Command{
 		Use:   "group",
-		Short: "Show and change consumer groups",
-		Long: `group shows how far consumer groups have come, and changes that. The members of a group are Kafka clients or
-"consume --group". They share the partitions of their topics. The lag is the number of records that a group has not
-committed yet.`,
+		Short: "Show and change consumer groups and share groups",
+		Long: `group shows how far groups have come, and changes that. The members of a group of the type classic or consumer are Kafka
+clients or "consume --group". They share the partitions of their topics. The lag is the number of records that a group
+has not committed yet.
+
+A group of the type share is a work queue for Kafka clients, "work", or the HTTP API. Its lag is the number of records
+that are not done. Only the Kafka clients count as members.`,
 		Example: `  zue-client group list
   zue-client group describe billing`,
 	})
@@ -34,7 +37,7 @@ committed yet.`,
 		Use: "describe <group>", Short: "Show the offsets, the lag, the members and the settings of a group", Example: "  zue-client group describe billing",
 		Args: wantArgs("group"), ValidArgsFunction: positions(a.groupNames()),
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
-			return a.withKafka(cmd.Context(), s, func(ctx context.Context, c *kgo.Client) error { return a.describeGroup(ctx, c, args[0]) })
+			return a.withKafka(cmd.Context(), s, func(ctx context.Context, c *kgo.Client) error { return a.describeGroup(ctx, s, c, args[0]) })
 		}),
 	}
 	cmd.AddCommand(list, describe, a.alterGroupCommand(), a.resetGroupCommand(), a.deleteGroupCommand())
@@ -62,7 +65,7 @@ func (a *app) withKafka(ctx context.Context, s server, do func(ctx context.Conte
 // dialKafka connects with Kafka's protocol.
 func (a *app) dialKafka(ctx context.Context, s server, more ...kgo.Opt) (*kgo.Client, error) {
 	o := []kgo.Opt{kgo.SeedBrokers(s.nodes...), kgo.ClientID("zue-client"), kgo.RequestRetries(3), kgo.RetryTimeout(a.timeout)}
-	attempt := min(max(a.timeout/4, time.Second), 10*time.Second) // a node that hangs must leave time to ask another one
+	attempt := a.attemptTimeout()
 	o = append(o, kgo.Dialer(a.login.kafkaDialer(attempt)), kgo.RequestTimeoutOverhead(attempt))
 	c, err := a.login.dialKafka(ctx, append(o, more...)...)
 	if err != nil {
@@ -71,7 +74,7 @@ func (a *app) dialKafka(ctx context.Context, s server, more ...kgo.Opt) (*kgo.Cl
 	return c, nil
 }
 
-// stableLag returns the lag of groups of both types. Like the server's metrics, it counts only up to the stable ends.
+// stableLag returns the lag of classic and consumer groups. Like the server's metrics, it counts only up to the stable ends.
 func stableLag(ctx context.Context, c *kadm.Client, groups ...string) (kadm.DescribedGroupLags, error) {
 	all, err := c.Lag(ctx, groups...)
 	var topics kadm.TopicsSet
@@ -96,7 +99,7 @@ func stableLag(ctx context.Context, c *kadm.Client, groups ...string) (kadm.Desc
 	return all, err
 }
 
-// hasMembers reports whether a group of either type has members. The error is kerr.GroupIDNotFound if it does not exist.
+// hasMembers reports whether a group of any type has members. The error is kerr.GroupIDNotFound if it does not exist.
 func hasMembers(ctx context.Context, c *kadm.Client, group string) (bool, error) {
 	classic, err := c.DescribeGroups(ctx, group)
 	err = cmp.Or(err, classic[group].Err)
@@ -107,7 +110,14 @@ func hasMembers(ctx context.Context, c *kadm.Client, group string) (bool, error)
 	if errors.Is(err, kerr.TopicAuthorizationFailed) { // a member reads a topic that the user may not describe
 		return true, nil
 	}
-	return len(consumer[group].Members) > 0, cmp.Or(err, consumer[group].Err)
+	if err = cmp.Or(err, consumer[group].Err); !errors.Is(err, kerr.GroupIDNotFound) {
+		return len(consumer[group].Members) > 0, err
+	}
+	share, err := findShareGroup(ctx, c, group)
+	if errors.Is(err, kerr.TopicAuthorizationFailed) {
+		return true, nil
+	}
+	return len(share.Members) > 0, err
 }
 
 // visibleLags is like stableLag, but leaves out the groups whose members read topics that the user may not describe.
@@ -138,13 +148,14 @@ type groupSummary struct {
 }
 
 func (a *app) listGroups(ctx context.Context, c *kadm.Client, _ []string) error {
-	listed, err := c.ListGroupsByType(ctx, []string{"classic", "consumer"})
+	listed, err := c.ListGroups(ctx)
 	if failed, ok := errors.AsType[*kadm.ShardErrors](err); ok && !failed.AllFailed { // a node may be down
 		err = nil
 	}
 	var all kadm.DescribedGroupLags
-	if err == nil && len(listed) > 0 {
-		all, err = visibleLags(ctx, c, listed.Groups())
+	committing := slices.DeleteFunc(listed.Groups(), func(group string) bool { return listed[group].GroupType == shareType })
+	if err == nil && len(committing) > 0 {
+		all, err = visibleLags(ctx, c, committing)
 	}
 	if err != nil {
 		return fmt.Errorf("list groups: %w", err)
@@ -153,22 +164,36 @@ func (a *app) listGroups(ctx context.Context, c *kadm.Client, _ []string) error 
 	var items []any
 	t.add("group\ttype\tstate\tmembers\tlag")
 	for _, l := range listed.Sorted() {
-		g, visible := all[l.Group]
-		switch err := g.Error(); {
-		case !visible:
-			items = append(items, groupSummary{Group: l.Group, Type: l.GroupType, State: l.State})
-			t.add("%s\t%s\t%s\t?\t?", printable(l.Group), l.GroupType, l.State)
-			continue
+		s, err := summarizeGroup(ctx, c, l, all)
+		switch {
 		case errors.Is(err, kerr.GroupIDNotFound): // it has ended since it was listed
 			continue
 		case err != nil:
-			return explainGroup(g.Group, err)
+			return explainGroup(l.Group, err)
 		}
-		s := groupSummary{g.Group, l.GroupType, g.State, new(len(g.Members)), new(g.Lag.Total())}
 		items = append(items, s)
-		t.add("%s\t%s\t%s\t%d\t%d", printable(s.Group), s.Type, s.State, *s.Members, *s.Lag)
+		t.add("%s\t%s\t%s\t%s\t%s", printable(s.Group), s.Type, s.State, numberOrUnknown(s.Members), numberOrUnknown(s.Lag))
 	}
 	return a.printList(t.String(), items)
+}
+
+// summarizeGroup returns the summary of a listed group. lags is the result of visibleLags.
+func summarizeGroup(ctx context.Context, c *kadm.Client, l kadm.ListedGroup, lags kadm.DescribedGroupLags) (groupSummary, error) {
+	if l.GroupType == shareType {
+		return summarizeShareGroup(ctx, c, l)
+	}
+	g, visible := lags[l.Group]
+	if !visible {
+		return groupSummary{Group: l.Group, Type: l.GroupType, State: l.State}, nil
+	}
+	return groupSummary{g.Group, l.GroupType, g.State, new(len(g.Members)), new(g.Lag.Total())}, g.Error()
+}
+
+func numberOrUnknown[T int | int64](n *T) string {
+	if n == nil {
+		return "?"
+	}
+	return fmt.Sprint(*n)
 }
 
 // groupPartition is a partition in the output of describe. Committed is -1 if the group has committed no offset.
@@ -182,10 +207,14 @@ type groupPartition struct {
 	Host      string `json:"host,omitempty"`
 }
 
-func (a *app) describeGroup(ctx context.Context, c *kgo.Client, group string) error {
+func (a *app) describeGroup(ctx context.Context, s server, c *kgo.Client, group string) error {
 	all, err := stableLag(ctx, kadm.NewClient(c), group)
 	g := all[group]
 	err = cmp.Or(err, g.Error())
+	var share kadm.DescribedShareGroup
+	if errors.Is(err, kerr.GroupIDNotFound) && group != "" {
+		share, err = findShareGroup(ctx, kadm.NewClient(c), group)
+	}
 	if errors.Is(err, kerr.TopicAuthorizationFailed) {
 		return fmt.Errorf("the members of group %q read a topic that the user may not describe: %s", group, hintRights)
 	}
@@ -200,6 +229,9 @@ func (a *app) describeGroup(ctx context.Context, c *kgo.Client, group string) er
 		return explainGroup(group, err)
 	case failed != nil: // an ACL may allow only the offsets
 		a.warn("the settings are not shown: %v", failed)
+	}
+	if share.GroupID != "" {
+		return a.describeShareGroup(ctx, s, kadm.NewClient(c), &share, settings)
 	}
 	members, err := consumerMembers(ctx, kadm.NewClient(c), group)
 	if err != nil {
@@ -225,6 +257,11 @@ func (a *app) printGroup(g *kadm.DescribedGroupLag, members []describedMember, s
 		items = append(items, map[string]any{"assignor": g.Protocol, "members": members})
 		text += "\nconsumer protocol, assignor " + g.Protocol + "\n" + formatMembers(members)
 	}
+	return a.printWithSettings(text, items, settings)
+}
+
+// printWithSettings prints the description of a group, and then the settings that it has set.
+func (a *app) printWithSettings(text string, items []any, settings client.Settings) error {
 	if len(settings) > 0 {
 		items = append(items, map[string]any{"settings": settings})
 		text += "\nsettings: " + formatSettings(settings) + "\n"
@@ -262,6 +299,9 @@ func (a *app) deleteGroupCommand() *cobra.Command {
 				} else if _, err = kadm.NewClient(c).DeleteGroup(ctx, group); err != nil {
 					err = uncertain(err)
 				}
+				if errors.Is(err, kerr.NonEmptyGroup) && isShareGroup(ctx, kadm.NewClient(c), group) {
+					return explainShareGroup(group, err)
+				}
 				if err != nil {
 					return explainGroup(group, err)
 				}
@@ -275,7 +315,7 @@ func (a *app) deleteGroupCommand() *cobra.Command {
 	return cmd
 }
 
-// deleteOffsets deletes the offsets that a group has committed in a topic.
+// deleteOffsets deletes the offsets of a group in a topic.
 func deleteOffsets(ctx context.Context, c *kadm.Client, group, topic string) error {
 	offsets, err := committedOffsets(ctx, c, group)
 	if err != nil {
@@ -284,6 +324,9 @@ func deleteOffsets(ctx context.Context, c *kadm.Client, group, topic string) err
 	offsets.KeepFunc(func(o kadm.Offset) bool { return o.Topic == topic })
 	if len(offsets) == 0 {
 		return fmt.Errorf("it has no offsets in topic %q", topic)
+	}
+	if isShareGroup(ctx, c, group) {
+		return deleteQueues(ctx, c, group, topic)
 	}
 	deleted, err := c.DeleteOffsets(ctx, group, offsets.TopicsSet())
 	if err := cmp.Or(err, deleted.Error()); err != nil {

@@ -26,8 +26,8 @@ type resetOptions struct {
 	to, toGroup, toFile string
 	shift               int64
 
-	partitions     []int32 // nil: all
-	dryRun, create bool
+	partitions            []int32 // nil: all
+	dryRun, create, share bool
 
 	fromFile kadm.Offsets // the content of toFile
 }
@@ -41,7 +41,10 @@ func (a *app) resetGroupCommand() *cobra.Command {
 		Long: `reset changes the offsets that <group> has committed, and prints the old and the new ones. The group must have no members.
 Without <topic>, reset changes the topics in which the group has offsets, or those of the other group or the file.
 
-It refuses an offset that a partition does not have. --shift and --to-group stop at the first offset and at the end.`,
+It refuses an offset that a partition does not have. --shift and --to-group stop at the first offset and at the end.
+
+The offset of a share group is its first one that is not done. After a reset, the group delivers all records from the new
+offset on, also those that were done. It must have no locked records.`,
 		Example: `  zue-client group reset billing orders --to earliest
   zue-client group reset billing --to 2h --dry-run
   zue-client group reset billing orders --partition 2 --to 500
@@ -72,6 +75,7 @@ It refuses an offset that a partition does not have. --shift and --to-group stop
 	flags.Lookup("partition").DefValue = "" // not shown in the help
 	flags.BoolVar(&o.dryRun, "dry-run", false, "only print the offsets")
 	flags.BoolVar(&o.create, "create", false, "create the group if it does not exist")
+	flags.BoolVar(&o.share, "share", false, "with --create, create a share group")
 	completeFlag(cmd, "to", words("earliest", "latest"))
 	completeFlag(cmd, "to-group", a.groupNames())
 	return cmd
@@ -81,6 +85,9 @@ func (o *resetOptions) check(cmd *cobra.Command) error {
 	ways := slices.DeleteFunc([]string{"to", "shift", "to-group", "to-file"}, func(flag string) bool { return !cmd.Flags().Changed(flag) })
 	if len(ways) != 1 || cmd.Flags().Lookup(ways[0]).Value.String() == "" {
 		return program.Usagef("needs exactly one of --to, --shift, --to-group and --to-file")
+	}
+	if err := needs(cmd, "share", "create"); err != nil {
+		return err
 	}
 	o.to = cmp.Or(map[string]string{"start": "earliest", "end": "latest"}[o.to], o.to) // rpk's words
 	if _, isTime := o.toTime(); o.to == "" || o.to == "earliest" || o.to == "latest" || isTime {
@@ -113,6 +120,13 @@ func (a *app) resetGroup(ctx context.Context, c *kadm.Client, group string, topi
 	} else if err != nil && !errors.Is(err, kerr.GroupIDNotFound) {
 		return explainGroup(group, err)
 	}
+	commit := commitOffsets
+	switch exists := err == nil; {
+	case !exists && o.share, exists && isShareGroup(ctx, c, group):
+		commit = moveQueues
+	case o.share:
+		return fmt.Errorf("group %q exists, and is not a share group: delete it, or use another name", group)
+	}
 	given := old
 	switch {
 	case o.toGroup != "":
@@ -136,7 +150,7 @@ func (a *app) resetGroup(ctx context.Context, c *kadm.Client, group string, topi
 		}
 		return a.printReset(old, offsets)
 	}
-	changed, err := commitOffsets(ctx, c, group, offsets)
+	changed, err := commit(ctx, c, group, offsets)
 	if len(changed) == 0 {
 		return err
 	}
@@ -182,6 +196,9 @@ func (a *app) printReset(old, offsets kadm.Offsets) error {
 func committedOffsets(ctx context.Context, c *kadm.Client, group string) (kadm.Offsets, error) {
 	if _, err := hasMembers(ctx, c, group); err != nil {
 		return nil, err
+	}
+	if isShareGroup(ctx, c, group) {
+		return queueStarts(ctx, c, group)
 	}
 	fetched, err := c.FetchOffsets(ctx, group)
 	offsets := fetched.Offsets()

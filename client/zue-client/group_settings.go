@@ -22,12 +22,26 @@ func (a *app) alterGroupCommand() *cobra.Command {
 		Use:   "alter <group> <setting>=<value>...",
 		Short: "Change the settings of a group",
 		Long: `alter changes settings of <group>. Other settings stay as they are. An empty value means the default. The group need
-not exist, and its settings stay when it is deleted. They apply only to members with the consumer protocol:
+not exist, and its settings stay when it is deleted. These settings apply to members with the consumer protocol:
 
   consumer.heartbeat.interval.ms  the time between two heartbeats of a member (default 5s)
-  consumer.session.timeout.ms     a member is removed after this time without a heartbeat (default 45s)`,
+  consumer.session.timeout.ms     a member is removed after this time without a heartbeat (default 45s)
+
+These settings apply to share groups:
+
+  share.auto.offset.reset                    where the group begins: latest (default), earliest, or by_duration:PT2H
+  share.record.lock.duration.ms              a record is delivered again after this time (default 30s)
+  share.renew.acknowledge.enable             whether workers can renew their locks (default true)
+  share.delivery.count.limit                 the most deliveries of a record (default 5)
+  share.partition.max.record.locks           the most records of a partition that wait for an outcome (default 2000)
+  share.isolation.level                      read_uncommitted (default) or read_committed
+  share.heartbeat.interval.ms                the time between two heartbeats of a member (default 5s)
+  share.session.timeout.ms                   a member is removed after this time without a heartbeat (default 45s)
+  errors.deadletterqueue.topic.name          the topic for records that are rejected or reach the limit (default none)
+  errors.deadletterqueue.copy.record.enable  whether a dead letter has its record's key and value (default false)`,
 		Example: `  zue-client group alter billing consumer.session.timeout.ms=10s consumer.heartbeat.interval.ms=1s
-  zue-client group alter billing consumer.session.timeout.ms=`,
+  zue-client group alter billing consumer.session.timeout.ms=
+  zue-client group alter resize share.delivery.count.limit=3 errors.deadletterqueue.topic.name=failed`,
 		ValidArgsFunction: positions(a.groupNames()),
 		Args: func(cmd *cobra.Command, args []string) error {
 			if err := atLeast("group", "setting")(cmd, args); err != nil {

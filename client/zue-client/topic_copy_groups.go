@@ -39,7 +39,7 @@ func (a *app) fetchCommits(ctx context.Context, s server, topic string, skip []s
 		return nil, fmt.Errorf("list the groups of %s: %w", s.address(), err)
 	}
 	for _, group := range listed.Groups() {
-		if slices.Contains(skip, group) {
+		if slices.Contains(skip, group) || listed[group].GroupType == shareType { // a share group has no commits
 			continue
 		}
 		offsets, err := admin.FetchOffsets(a.limit(ctx), group)

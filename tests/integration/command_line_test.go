@@ -48,6 +48,7 @@ var cheatSheet = map[string]string{
 	"let a group start again":                  `topic +partition +old +new\n(orders +\d +\d +0\n){3}`,
 	"give a group the offsets of another":      `topic +partition +old +new\n(orders +\d +- +0\n){3}`,
 	"delete a group":                           `deleted group audit\n`,
+	"run a command for each record":            `( *\d+\n){12}`,
 	"change settings, and add partitions":      `zue-client: most keys have moved.*\nchanged topic orders: retention.bytes=10GiB\ntopic orders has 4 partitions\n`,
 	"remove the first records":                 `orders/0 starts at offset 2\n`,
 	"delete a topic":                           `deleted topic orders\n`,
@@ -59,7 +60,7 @@ func TestCheatSheet(t *testing.T) {
 	_, sheet, _ := strings.Cut(document(t, "docs/command-line.md"), "## Cheat sheet")
 	sheet, _, _ = strings.Cut(sheet, "\n## ")
 	rows := regexp.MustCompile("(?m)^\\| ([^|]+) \\| `([^`]+)` \\|").FindAllStringSubmatch(sheet, -1)
-	require.Len(t, rows, 26)
+	require.Len(t, rows, 27)
 	for _, row := range rows {
 		job, command := row[1], strings.ReplaceAll(row[2], `\|`, "|")
 		require.Contains(t, cheatSheet, job)

@@ -1,0 +1,75 @@
+package main
+
+import (
+	"net"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	zueserver "github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/tests/harness/member"
+)
+
+func TestShareGroupCommands(t *testing.T) {
+	port, _ := startServer(t, "a", "b", "c")
+	run := runOn(t, port)
+	commitOffset(t, port, "audit", 2)
+	require.Equal(t, exitUsage, run("", "group reset g default --to 1 --share").code)
+	require.Contains(t, run("", "group reset audit --to 1 --create --share").stderr, "is not a share group")
+	require.Contains(t, run("", "group reset g default --to 1 --create --share --json").stdout, `"old":-1,"new":1`)
+	require.Equal(t, ok("group  type     state  members  lag\naudit  classic  Empty  0        1\ng      share    Empty  0        2\n"), run("", "group list"))
+	require.Equal(t, exitOK, run("", "group alter g share.record.lock.duration.ms=1h share.auto.offset.reset=by_duration:PT2H").code)
+
+	gate, open := newGate(t)
+	w := startWork(t.Context(), "127.0.0.1:"+port, "-n 1", gate)
+	awaitText(t, &w.stderr, "waiting")
+	require.Regexp(t, `^g is a share group, has 0 members, and is in the state Empty
+
+topic    partition  offset  lag  locked  unwritten dead letters  oldest record
+default  0          1       2    1       0                       \d\w+
+
+settings: share.auto.offset.reset=by_duration:PT2H share.record.lock.duration.ms=1h
+$`, run("", "group describe g").stdout)
+	for _, command := range []string{"reset g --to 0", "delete g", "delete g --topic default"} {
+		require.Contains(t, run("", "group "+command).stderr, `group "g" has members or locked records`, command)
+	}
+	open(1)
+	require.Equal(t, exitOK, w.wait().code)
+
+	require.Contains(t, run("", "group reset g --shift -2 --json").stdout, `"old":2,"new":0`)
+	require.Contains(t, run("", "group reset audit --to-group g --json").stdout, `"old":2,"new":0`)
+	require.Equal(t, ok("abc"), drain(t, port, "", "cat"))
+	require.Contains(t, run("", "group describe g --json").stdout, `"offset":3,"lag":0,"queue":{"locked":0,"unwritten_dead_letters":0,"oldest_age_seconds":null}}`)
+	require.Equal(t, ok("deleted the offsets of group g in topic default\n"), run("", "group delete g --topic default"))
+	require.Equal(t, ok("abc"), drain(t, port, "", "cat"))
+	require.Equal(t, ok("deleted group g\n"), run("", "group delete g"))
+	require.Contains(t, run("", "group describe g").stderr, "does not exist")
+}
+
+func TestShareGroupWithAMemberAndWithoutHTTP(t *testing.T) {
+	options := zueserver.MemberOptions{Dir: t.TempDir()}
+	options.HTTP.Off = true
+	address := member.Start(t, options).Addr().String()
+	_, port, err := net.SplitHostPort(address)
+	require.NoError(t, err)
+	run := runOn(t, port)
+	appendValues(t, port, "a")
+	require.Equal(t, exitOK, run("", "group reset g default --to 0 --create --share").code)
+	c, err := kgo.NewClient(kgo.SeedBrokers(address), kgo.ShareGroup("g"), kgo.ConsumeTopics("default"), kgo.ClientID("worker"))
+	require.NoError(t, err)
+	defer c.Close()
+	require.NoError(t, c.PollFetches(t.Context()).Err())
+
+	got := run("", "group describe g")
+	require.Equal(t, `g is a share group, has 1 member, and is in the state Stable
+
+topic    partition  offset  lag  locked  unwritten dead letters  oldest record
+default  0          0       1    ?       ?                       ?
+
+member            subscription
+worker/127.0.0.1  default
+`, got.stdout)
+	require.Contains(t, got.stderr, "locks, dead letters and ages are not shown")
+	require.Contains(t, run("", "group reset g --to 0 --dry-run").stderr, "has members")
+}
