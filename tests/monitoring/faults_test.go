@@ -71,6 +71,9 @@ var faults = []fault{
 	{name: "logins fail", cause: guessPasswords, alerts: []string{"ZueFailedLogins"}, shown: "zue_failed_logins", least: 25, minutes: 10},
 	{name: "a transaction stays open", cause: leaveOpen, alerts: []string{"ZueLongTransaction"}, shown: "zue_oldest_transaction", least: 0.001},
 	{name: "aborts pile up", nodes: 3, cause: abortMany, alerts: []string{"ZueAbortedTransactions"}, shown: `zue_aborted_ranges\{`, least: 100_001},
+	{name: "a group stalls", cause: stallGroup, alerts: []string{"ZueGroupStalled"}, shown: "zue_group_lag", least: 1},
+	{name: "a job is old", cause: leaveJob, alerts: []string{"ZueOldQueueRecord", "ZueGroupStalled"}, shown: "zue_queue_oldest", least: 3601},
+	{name: "a dead letter fails", cause: failDeadLetter, alerts: []string{"ZueUnwrittenDeadLetters"}, shown: "zue_queue_unwritten", least: 1},
 }
 
 // refusalAlert fires for each reason.
@@ -469,4 +472,39 @@ func abortMany(s *scene) func() {
 		require.NoError(s.t, producer.EndTransaction(s.t.Context(), kgo.TryAbort))
 	}
 	return nil
+}
+
+func stallGroup(s *scene) func() {
+	s.append(s.dial(client.Options{}), 1)
+	require.NoError(s.t, succeeded(s.run("group reset", "g", "default", "--to", "earliest", "--create")))
+	return nil
+}
+
+func leaveJob(s *scene) func() {
+	job := &kgo.Record{Topic: "default", Timestamp: time.Now().Add(-2 * time.Hour)}
+	require.NoError(s.t, s.kafka().ProduceSync(s.t.Context(), job).FirstErr())
+	require.NoError(s.t, succeeded(s.run("group reset", "g", "default", "--to", "earliest", "--create", "--share")))
+	return nil
+}
+
+// failDeadLetter rejects a record in a group whose topic for dead letters does not exist.
+func failDeadLetter(s *scene) func() {
+	s.append(s.dial(client.Options{}), 1)
+	require.NoError(s.t, succeeded(s.run("group alter", "g", "errors.deadletterqueue.topic.name=missing")))
+	work := []string{"work", "default", "-b", s.nodes[0].Address(), "-g", "g", "--from", "start", "-n", "1", "--", "sh", "-c", "exit 65"}
+	require.NoError(s.t, succeeded(harness.RunClient(s.t, nil, work...)))
+	harness.Eventually(s.t, "a warning", func() error {
+		if r := s.run("doctor"); r.Code != 1 || !strings.Contains(r.Stdout, "cannot write the dead letters of 1 share group") {
+			return fmt.Errorf("%v", r)
+		}
+		return nil
+	})
+	return nil
+}
+
+// A group that always lags, but makes progress, fires no alert.
+func TestBusyGroup(t *testing.T) {
+	const labels = `{group="g",topic="t"}`
+	after := samples{"zue_is_leader{}": 1, "zue_group_lag_records" + labels: 500, "zue_group_position_records" + labels: 60}
+	requireAlerts(t, samples{}, after, 60)
 }

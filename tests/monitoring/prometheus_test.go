@@ -81,10 +81,10 @@ func (s *scene) await(pattern string, least, most float64) (all samples) {
 	return all
 }
 
-var gradual = regexp.MustCompile(`^(\w+_(total|bucket|count|sum)|zue_disk_free_bytes)\{`)
+var gradual = regexp.MustCompile(`^(\w+_(total|bucket|count|sum)|zue_disk_free_bytes|zue_group_position_records)\{`)
 
-// stretch returns the series that Prometheus would have if the time between two scrapes had been this many minutes. Counters and the
-// free space change evenly. Other gauges have their second value at once, and an open transaction gets older.
+// stretch returns the series that Prometheus would have if the time between two scrapes had been this many minutes. Counters, the
+// free space and the positions of groups change evenly. Other gauges have their second value at once, and an open transaction gets older.
 func stretch(before, after samples, minutes int) (input []map[string]string) {
 	for series, last := range after {
 		first, step := last, 0.0

@@ -72,3 +72,18 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "aborted transactions pile up, so new transactions may soon be refused"}
+      - alert: ZueGroupStalled
+        expr: max by (group, topic) (zue_group_lag_records > 0 and changes(zue_group_position_records[5m]) == 0)
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "group {{ $labels.group }} lags in {{ $labels.topic }}, and has made no progress for 15 minutes"}
+      - alert: ZueOldQueueRecord
+        expr: max by (group, topic) (zue_queue_oldest_record_age_seconds) > 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "a record of {{ $labels.topic }} has waited for share group {{ $labels.group }} for more than an hour"}
+      - alert: ZueUnwrittenDeadLetters
+        expr: max by (group) (zue_queue_unwritten_dead_letters) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "the dead letters of share group {{ $labels.group }} cannot be written"}
