@@ -233,7 +233,7 @@ func TestRightsOnQueues(t *testing.T) {
 	own := a.as("reader").receive("mine", 1, "0s")
 	a.as("reader").settle(http.StatusForbidden, "accept", `,"appends":[{"topic":"mine","records":[{"value":"v"}]}]`, own...)
 
-	// A user who may alter the group must not get the records of another topic as dead letters.
+	// A user that may alter the group must not get the records of another topic as dead letters.
 	require.NoError(t, c.root.AddUser(ctx, "mallory", passwordOf("mallory")))
 	require.NoError(t, c.root.Grant(ctx, "mallory", wire.Grant{Right: wire.RightAdmin, Pattern: "mi*"}))
 	require.ErrorIs(t, configureGroup(t, c.kafka("mallory"), "errors.deadletterqueue.topic.name=theirs"), kerr.TopicAuthorizationFailed)

@@ -112,6 +112,11 @@ func (a *app) work(ctx context.Context, s server, o workOptions) (err error) {
 	}
 	w := &queueWorker{workOptions: o, app: a, api: a.newHTTPClient(s)}
 	defer w.api.close()
+	if o.output != "" {
+		if err := w.checkOutput(ctx); err != nil { // otherwise each restart of the worker would use up a delivery
+			return err
+		}
+	}
 	taking, stopTaking := context.WithCancel(ctx)
 	defer stopTaking()
 	finished, running := make(chan error, o.parallel), 0

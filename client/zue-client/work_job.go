@@ -64,7 +64,7 @@ func (w *queueWorker) run(ctx context.Context, j *job) error {
 		w.app.warn("%v: %v: rejecting the record", j, err)
 		return w.acknowledge(ctx, j, "reject", nil)
 	case err != nil:
-		w.app.warn("%v: %v in delivery %d: releasing the record", j, err, j.deliveries)
+		w.app.warn("%v: %v in delivery %d: releasing the record, which comes again unless it has reached the limit", j, err, j.deliveries)
 		return w.acknowledge(ctx, j, "release", nil)
 	case output.exceeded:
 		return w.abandon(ctx, j, fmt.Errorf("%v: the command's output must be at most %s", j, units.ExactSize(maxOutputBytes)))
@@ -79,6 +79,22 @@ func (w *queueWorker) run(ctx context.Context, j *job) error {
 // abandon releases a record, so that other workers need not wait for its lock. It returns the cause.
 func (w *queueWorker) abandon(ctx context.Context, j *job, cause error) error {
 	return cmp.Or(cause, w.acknowledge(ctx, j, "release", nil))
+}
+
+// checkOutput returns an error if the server would refuse the output of each job. The server checks the appends of an acknowledgement before
+// its receipts, so a receipt for no delivery tests them without an effect.
+func (w *queueWorker) checkOutput(ctx context.Context) error {
+	const noDelivery = "AAAAAAAAAAAAAAAAAAAAAAAAAA________________"
+	body := map[string]any{"accept": []string{noDelivery}, "appends": w.appends([]byte{}, nil)}
+	if err := w.api.call(ctx, w.newCall("acknowledge", body, nil)); err != nil && !isInvalidReceipt(err) {
+		return fmt.Errorf("append to %s: %w", w.output, err)
+	}
+	return nil
+}
+
+// appends returns the appends of an acknowledgement with one result.
+func (w *queueWorker) appends(key, value []byte) []any {
+	return []any{map[string]any{"topic": w.output, "records": []any{map[string][]byte{"key_base64": key, "value_base64": value}}}}
 }
 
 // environment returns the variables of a job's command.
@@ -117,8 +133,7 @@ func (w *queueWorker) renew(ctx context.Context, j *job) {
 func (w *queueWorker) acknowledge(ctx context.Context, j *job, outcome string, output []byte) error {
 	body := map[string]any{outcome: []string{j.receipt}}
 	if len(output) > 0 {
-		record := map[string][]byte{"key_base64": j.Key, "value_base64": output}
-		body["appends"] = []any{map[string]any{"topic": w.output, "records": []any{record}}}
+		body["appends"] = w.appends(j.Key, output)
 	}
 	call, finishing := w.newCall("acknowledge", body, nil), context.WithoutCancel(ctx)
 	err := w.api.call(finishing, call)

@@ -115,7 +115,7 @@ func TestWorkAppendsOutput(t *testing.T) {
 	require.Equal(t, ok("k=k\xff,=nonea,\x00=noneb,"), run("", "consume results --format %k=%v,"))
 }
 
-// Each failure costs one delivery of one record.
+// Each failure costs one delivery of one record at most.
 func TestWorkStopsIfJobsCannotSucceed(t *testing.T) {
 	port, _ := startServer(t, "a", "b")
 	broken := filepath.Join(t.TempDir(), "broken")
@@ -127,14 +127,15 @@ func TestWorkStopsIfJobsCannotSucceed(t *testing.T) {
 	}{
 		{"", []string{"no-such-command"}, "start the command: "}, // takes no record
 		{"", []string{broken}, "start the command: "},
-		{"--output __consumer_offsets", []string{"cat"}, "append to __consumer_offsets: "},
+		{"--output __consumer_offsets", []string{"cat"}, "append to __consumer_offsets: "}, // takes no record
+		{"--output missing", []string{"cat"}, "append to missing: "},                       // the same
 		{"--output default", []string{"head", "-c", "6000000", "/dev/zero"}, "output must be at most 5MiB"},
 	} {
 		got := runCommand(t.Context(), nil, workArgs("127.0.0.1:"+port, "--from start "+c.flags, c.command...)...)
 		require.Equal(t, exitFailed, got.code)
 		require.Contains(t, got.stderr, c.want)
 	}
-	require.Equal(t, ok("4\n1\n"), drain(t, port, "", "echo $ZUE_DELIVERY_COUNT"))
+	require.Equal(t, ok("3\n1\n"), drain(t, port, "", "echo $ZUE_DELIVERY_COUNT"))
 }
 
 // The signal goes to the process group, as from a terminal.

@@ -11,7 +11,7 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// This file has the steps of reads and appends for the coordinator of share groups, which decides itself what is read and appended.
+// This file has the steps of reads and appends for the coordinator of share groups, which chooses the offsets and builds the entries.
 
 // AsUser returns a caller with the present rights of a user, or [Broker.System] for the name "". Close its Meter.
 func (b *Broker) AsUser(name string) Caller {
@@ -35,7 +35,7 @@ type Span struct {
 }
 
 // Batches passes the first batches of a span to visit. They are valid during the call. It returns the offset at which the span continues:
-// it has no other records before. It needs the right read.
+// visit has got all records before it. It needs the right read.
 func (c *Caller) Batches(s Span, visit func([]storage.PartitionBatch)) (next uint64, err error) {
 	bounds, err := c.bounds(wire.RightRead, &s.Partition)
 	if err != nil {

@@ -102,7 +102,7 @@ func (c *Coordinator) AllQueues(caller *broker.Caller, group string) (queues []Q
 	return slices.DeleteFunc(queues, func(q Queue) bool { return !q.Exists }), refused, nil
 }
 
-// namedQueues returns the resolved partitions of a group's queues, sorted by topic and partition. It counts the ones that the caller may not
+// namedQueues returns the resolved partitions of a group's queues, sorted by topic and partition. It counts the queues that the caller may not
 // describe as hidden.
 func (c *Coordinator) namedQueues(caller *broker.Caller, group string) (queues []Queue, hidden int) {
 	for _, number := range peek(c, func(m *txn.Machine, _ time.Time) []uint32 { return m.Shares.Partitions(group) }) {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	mathrand "math/rand/v2"
 	"slices"
@@ -133,6 +134,9 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 		f.Partitions = append(f.Partitions, SharePartition{Ref: t.Partition((first + i) % len(t.Partitions))})
 	}
 	err = c.ShareFetch(caller, &f)
+	if errors.Is(err, fault.UnknownGroup) {
+		return got, fault.New(fault.InvalidGroup, "group %.250q is not a share group: delete it, or use another name", r.Group)
+	}
 	got = Received{Holder: f.Holder.Name, Lock: f.Lock}
 	for _, p := range f.Partitions {
 		err = cmp.Or(err, p.Err)

@@ -32,7 +32,7 @@ type SettingChange struct {
 type ownSettings struct {
 	owner  string // pays for them
 	values map[*settingRule]string
-	// writer is the user who has last changed a setting for dead letters.
+	// writer is the user that last changed a setting for dead letters.
 	writer string
 }
 
@@ -130,7 +130,7 @@ func (s ownSettings) change(c SettingChange) error {
 	case i < 0 && c.Value == nil:
 		return nil
 	case i < 0:
-		return fault.New(fault.InvalidSetting, "unknown setting %q: describe the group's settings to see their names", c.Name)
+		return fault.New(fault.InvalidSetting, "unknown setting %q: zue-client group alter --help lists the settings of groups", c.Name)
 	case c.Value == nil:
 		delete(s.values, settingRules[i])
 		return nil

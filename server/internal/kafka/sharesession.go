@@ -177,7 +177,7 @@ func (b *ackBatch) check(from int64, mayRenew bool) error {
 	return nil
 }
 
-// appendTo appends a valid batch. The type 0 says that an offset has no record, which is as good as its acceptance.
+// appendTo appends a valid batch. The type 0 says that an offset has no record. It counts as an acceptance.
 func (b *ackBatch) appendTo(list []share.Ack) []share.Ack {
 	for i, kind := range b.types {
 		a := share.Ack{First: uint64(b.first) + uint64(i), End: uint64(b.last) + 1, Outcome: max(share.Outcome(kind), share.Accept)}

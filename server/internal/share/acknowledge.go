@@ -47,7 +47,7 @@ type AckRequest struct {
 	Letters []Letters
 }
 
-// Acknowledge applies acknowledgements, and sets Err for the ones that it refuses.
+// Acknowledge applies acknowledgements, and sets Err in each refused element.
 func (m *Machine) Acknowledge(now time.Time, r *AckRequest) (c statelog.Change) {
 	settings, refused := m.config.Settings(r.Group), false
 	for i := range r.Acks {

@@ -61,7 +61,7 @@ var problemTypes = []problemType{
 	{"out-of-range", http.StatusConflict, "The log does not have this position", []fault.Kind{fault.OutOfRange}},
 	{"topic-exists", http.StatusConflict, "The topic exists", []fault.Kind{fault.TopicExists}},
 	{"group-not-empty", http.StatusConflict, "The group has members", []fault.Kind{fault.GroupNotEmpty}},
-	{"invalid-receipt", http.StatusConflict, "The lock of a delivery has ended", []fault.Kind{fault.NotLocked}},
+	{"invalid-receipt", http.StatusConflict, "A receipt is not valid", []fault.Kind{fault.NotLocked}},
 	{"too-large", http.StatusRequestEntityTooLarge, "The request is too large", []fault.Kind{fault.TooLarge, fault.CommitTooLarge}},
 	{"refused", http.StatusUnprocessableEntity, "The rules for topics refuse this", []fault.Kind{
 		fault.InvalidRecord, fault.NoKey, fault.InvalidTimestamp, fault.InvalidTopic, fault.InvalidPartitions, fault.InvalidSetting, fault.InvalidGroup,

@@ -177,7 +177,7 @@ type receiptsError struct {
 func (e *receiptsError) Unwrap() error { return e.error }
 
 func invalidReceipts(a *coordinator.Acknowledgement, positions []int) error {
-	e := &receiptsError{error: fault.New(fault.NotLocked, "%d of %d receipts are not valid, so this request has changed nothing: they were used before, "+
+	e := &receiptsError{error: fault.New(fault.NotLocked, "%d of %d receipts are not valid, so this request has changed nothing: they were used before, are for another group, "+
 		"their locks have ended, the leader has changed, or the group allows no renewals", len(positions), len(a.Outcomes))}
 	for _, i := range positions {
 		e.receipts = append(e.receipts, receiptText(a.Outcomes[i].Receipt))
