@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/server/internal/coordinator"
@@ -44,7 +45,8 @@ func shareFetch(s *session, r *kmsg.ShareFetchRequest, a *kmsg.ShareFetchRespons
 			}
 		}
 	}
-	if err := s.updateShareSession(r, named, len(acks.all) > 0); err != nil {
+	added, err := s.updateShareSession(r, named, len(acks.all) > 0)
+	if err != nil {
 		a.ErrorCode, a.ErrorMessage = codeAndText(err)
 		return nil
 	}
@@ -59,14 +61,14 @@ func shareFetch(s *session, r *kmsg.ShareFetchRequest, a *kmsg.ShareFetchRespons
 	for i := 0; i < len(o.partitions) && r.ShareSessionEpoch != closeEpoch; i++ { // each request begins with another partition
 		f.Partitions = append(f.Partitions, coordinator.SharePartition{Ref: o.partitions[(int(o.epoch)+i)%len(o.partitions)].ref()})
 	}
-	err := s.options.Coordinator.ShareFetch(&s.caller, &f)
+	err = s.options.Coordinator.ShareFetch(&s.caller, &f)
 	if r.ShareSessionEpoch == closeEpoch {
 		s.endShareSession()
 	}
 	if concernsGroup(err) {
 		a.ErrorCode, a.ErrorMessage = codeAndText(err)
 	} else {
-		a.AcquisitionLockTimeoutMillis, a.Topics = int32(f.Lock.Milliseconds()), sharedTopics(&f, named, err)
+		a.AcquisitionLockTimeoutMillis, a.Topics = int32(f.Lock.Milliseconds()), sharedTopics(&f, added, err)
 	}
 	failed := func(p coordinator.SharePartition) bool { return p.Err != nil }
 	delivers := func(p coordinator.SharePartition) bool { return len(p.Locked) > 0 }
@@ -76,22 +78,22 @@ func shareFetch(s *session, r *kmsg.ShareFetchRequest, a *kmsg.ShareFetchRespons
 	return nil
 }
 
-// updateShareSession checks a request, and opens or changes its session.
-func (s *session) updateShareSession(r *kmsg.ShareFetchRequest, named []sharePartition, hasAcks bool) error {
+// updateShareSession checks a request, and opens or changes its session. It returns the partitions that are new in the session.
+func (s *session) updateShareSession(r *kmsg.ShareFetchRequest, named []sharePartition, hasAcks bool) (added []sharePartition, err error) {
 	if err := s.checkShareSender(r.GroupID, r.MemberID); err != nil {
-		return err
+		return nil, err
 	}
 	switch {
 	case r.IsRenewAck && (r.MaxBytes != 0 || r.MinBytes != 0 || r.MaxRecords != 0 || r.MaxWaitMillis != 0):
-		return fault.New(fault.InvalidRequest, "maxBytes, minBytes, maxRecords and maxWaitMs must be set to 0 if isRenewAck is true.")
+		return nil, fault.New(fault.InvalidRequest, "maxBytes, minBytes, maxRecords and maxWaitMs must be set to 0 if isRenewAck is true.")
 	case r.ShareSessionEpoch == openEpoch && hasAcks:
-		return fault.New(fault.InvalidRequest, "the first request of a share session cannot have acknowledgements")
+		return nil, fault.New(fault.InvalidRequest, "the first request of a share session cannot have acknowledgements")
 	case r.ShareSessionEpoch == openEpoch:
 		s.openShareSession(*r.GroupID, *r.MemberID)
 		return s.changeShareSession(named, nil)
 	}
 	if err := s.continueShareSession(*r.GroupID, *r.MemberID, r.ShareSessionEpoch); err != nil {
-		return err
+		return nil, err
 	}
 	var forgotten []sharePartition
 	for _, t := range r.ForgottenTopicsData {
@@ -102,8 +104,8 @@ func (s *session) updateShareSession(r *kmsg.ShareFetchRequest, named []sharePar
 	return s.changeShareSession(named, forgotten)
 }
 
-// sharedTopics returns the partitions that the request has named, and those with records or an error. failed applies to each fetched one.
-func sharedTopics(f *coordinator.ShareFetch, named []sharePartition, failed error) (topics []kmsg.ShareFetchResponseTopic) {
+// sharedTopics returns the added partitions, and the ones with acknowledgements, records or an error. failed applies to each fetched one.
+func sharedTopics(f *coordinator.ShareFetch, added []sharePartition, failed error) (topics []kmsg.ShareFetchResponseTopic) {
 	type place struct{ topic, partition int }
 	topicAt, places := map[[16]byte]int{}, map[sharePartition]place{}
 	answer := func(p sharePartition) *kmsg.ShareFetchResponseTopicPartition {
@@ -113,19 +115,18 @@ func sharedTopics(f *coordinator.ShareFetch, named []sharePartition, failed erro
 				at.topic, topics = len(topics), append(topics, kmsg.ShareFetchResponseTopic{TopicID: p.topic})
 			}
 			t := &topics[at.topic]
-			at.partition, t.Partitions = len(t.Partitions), append(t.Partitions, kmsg.ShareFetchResponseTopicPartition{
-				Partition: p.index, Records: []byte{}, CurrentLeader: kmsg.ShareFetchResponseTopicPartitionCurrentLeader{LeaderID: -1, LeaderEpoch: -1},
-			})
+			at.partition, t.Partitions = len(t.Partitions), append(t.Partitions, kmsg.ShareFetchResponseTopicPartition{Partition: p.index, Records: []byte{}})
 			topicAt[p.topic], places[p] = at.topic, at
 		}
 		return &topics[at.topic].Partitions[at.partition]
 	}
-	for _, p := range named {
+	for _, p := range added {
 		answer(p)
 	}
 	for _, acks := range f.Acks {
 		out := answer(sharePartition{acks.Partition.ID(), acks.Partition.Index()})
 		out.AcknowledgeErrorCode, out.AcknowledgeErrorMessage = shareCode(acks.Err)
+		denyLeader(out, out.AcknowledgeErrorCode)
 	}
 	for _, p := range f.Partitions {
 		if cmp.Or(p.Err, failed) == nil && len(p.Locked) == 0 {
@@ -133,6 +134,7 @@ func sharedTopics(f *coordinator.ShareFetch, named []sharePartition, failed erro
 		}
 		out := answer(sharePartition{p.Ref.ID(), p.Ref.Index()})
 		out.ErrorCode, out.ErrorMessage = shareCode(cmp.Or(p.Err, failed))
+		denyLeader(out, out.ErrorCode)
 		for _, r := range p.Locked {
 			out.Records, out.AcquiredRecords = p.Batches, append(out.AcquiredRecords, kmsg.ShareFetchResponseTopicPartitionAcquiredRecord{
 				FirstOffset: int64(r.First), LastOffset: int64(r.End - 1), DeliveryCount: int16(r.Deliveries),
@@ -140,4 +142,11 @@ func sharedTopics(f *coordinator.ShareFetch, named []sharePartition, failed erro
 		}
 	}
 	return topics
+}
+
+// denyLeader says that the answer names no leader, if a client would look for one after this code. As in Kafka, the field is 0 otherwise.
+func denyLeader(out *kmsg.ShareFetchResponseTopicPartition, code int16) {
+	if code == kerr.NotLeaderForPartition.Code {
+		out.CurrentLeader.LeaderID, out.CurrentLeader.LeaderEpoch = -1, -1
+	}
 }

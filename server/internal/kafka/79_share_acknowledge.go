@@ -30,7 +30,9 @@ func shareAcknowledge(s *session, r *kmsg.ShareAcknowledgeRequest, a *kmsg.Share
 			for _, b := range in.AcknowledgementBatches {
 				batches = append(batches, ackBatch{b.FirstOffset, b.LastOffset, b.AcknowledgeTypes})
 			}
-			acks.add(sharePartition{t.TopicID, in.Partition}, batches)
+			if len(batches) > 0 {
+				acks.add(sharePartition{t.TopicID, in.Partition}, batches)
+			}
 		}
 	}
 	f := coordinator.ShareFetch{Group: s.share.group, Holder: s.share.holder, Acks: acks.all}

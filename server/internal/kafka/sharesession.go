@@ -95,26 +95,30 @@ func (s *session) continueShareSession(group, member string, epoch int32) error 
 	return nil
 }
 
-// changeShareSession adds and removes partitions. Without the memory for them, the session ends.
-func (s *session) changeShareSession(added, forgotten []sharePartition) error {
+// changeShareSession adds and removes partitions, and returns the new ones. Without the memory for them, the session ends.
+func (s *session) changeShareSession(named, forgotten []sharePartition) (added []sharePartition, err error) {
 	o, skip := s.share, map[sharePartition]bool{}
 	for _, p := range forgotten {
 		skip[p] = true
 	}
-	o.partitions = slices.DeleteFunc(slices.Concat(o.partitions, added), func(p sharePartition) bool {
+	skips := func(p sharePartition) bool {
 		skipped := skip[p]
 		skip[p] = true
 		return skipped
-	})
+	}
+	kept := slices.DeleteFunc(o.partitions, skips)
+	added = slices.DeleteFunc(named, skips)
+	o.partitions = append(kept, added...)
 	if cap(o.partitions) > 2*len(o.partitions) {
 		o.partitions = slices.Clone(o.partitions)
 	}
 	if len(o.partitions) <= broker.MaxPartitions && s.holdSessions() {
-		return nil
+		return added, nil
 	}
 	s.fetchSession = fetchSession{}
 	s.endShareSession()
-	return fmt.Errorf("%w: a session can have %d partitions, and needs memory: raise --max-memory", kerr.ShareSessionLimitReached, broker.MaxPartitions)
+	return nil, fmt.Errorf("%w: a session can have %d partitions, and needs memory: raise --max-memory",
+		kerr.ShareSessionLimitReached, broker.MaxPartitions)
 }
 
 // endShareSession ends the connection's session, if it has one, and its locks.
