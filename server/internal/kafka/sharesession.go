@@ -85,11 +85,11 @@ func (s *session) openShareSession(group, member string) {
 func (s *session) continueShareSession(group, member string, epoch int32) error {
 	switch {
 	case epoch == openEpoch:
-		return kerr.InvalidShareSessionEpoch
+		return fmt.Errorf("%w: only ShareFetch can open a share session", kerr.InvalidShareSessionEpoch)
 	case !s.share.belongsTo(group, member):
-		return kerr.ShareSessionNotFound
+		return fmt.Errorf("%w: the member has no share session on this connection: open one", kerr.ShareSessionNotFound)
 	case epoch != closeEpoch && epoch != s.share.epoch:
-		return kerr.InvalidShareSessionEpoch
+		return fmt.Errorf("%w: the share session has epoch %d, not %d: open it again", kerr.InvalidShareSessionEpoch, s.share.epoch, epoch)
 	}
 	s.share.epoch = s.share.epoch%math.MaxInt32 + 1
 	return nil
