@@ -23,8 +23,6 @@ import (
 const (
 	// The epochs with which a request opens and closes a share session.
 	openEpoch, closeEpoch = 0, -1
-	// maxShareMember is the length of the longest id of a member, as in Kafka.
-	maxShareMember = 36
 	// Memory, in bytes, for a share session without the name of its group, and for each of its partitions.
 	shareSessionMemory, sharePartitionMemory = 200, 40
 )
@@ -62,7 +60,7 @@ func (s *session) checkShareSender(group, member *string) error {
 	if err := s.caller.CheckGroup(wire.RightRead, *group); err != nil {
 		return err
 	}
-	if id := orEmpty(member); id == "" || len(id) > maxShareMember {
+	if id := orEmpty(member); id == "" || len(id) > share.MaxMemberID {
 		return fault.New(fault.InvalidRequest, "Invalid member id in the request.")
 	}
 	return nil

@@ -13,8 +13,10 @@ import (
 const (
 	// JoinEpoch and LeaveEpoch are the epochs with which a member joins and leaves.
 	JoinEpoch, LeaveEpoch = 0, -1
-	// Bounds for the members of a group, the topics of a member, and the bytes of its id and its rack.
-	maxMembers, maxTopics, maxName = 10_000, 1000, 1024
+	// MaxMemberID is the length of the longest id of a member, as in Kafka.
+	MaxMemberID = 36
+	// Bounds for the members of a group, the topics of a member, and the bytes of its rack.
+	maxMembers, maxTopics, maxRack = 10_000, 1000, 1024
 	// Memory, in bytes, for a member and for each of its topics, without their strings.
 	memberMemory, topicMemory = 600, 100
 )
@@ -71,8 +73,8 @@ func (h *Heartbeat) Check(group string) error {
 		return fault.New(fault.InvalidRequest, "SubscribedTopicNames must be set in first request.")
 	case h.Epoch < LeaveEpoch:
 		return fault.New(fault.InvalidRequest, "MemberEpoch is invalid.")
-	case len(h.Member) > maxName || h.Rack != nil && len(*h.Rack) > maxName:
-		return fault.New(fault.InvalidRequest, "MemberId and RackId can have at most %d bytes.", maxName)
+	case len(h.Member) > MaxMemberID || h.Rack != nil && len(*h.Rack) > maxRack:
+		return fault.New(fault.InvalidRequest, "MemberId can have at most %d bytes, and RackId %d.", MaxMemberID, maxRack)
 	case len(h.Topics) > maxTopics:
 		return fault.New(fault.InvalidRequest, "SubscribedTopicNames can have at most %d topics.", maxTopics)
 	}
