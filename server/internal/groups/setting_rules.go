@@ -103,7 +103,7 @@ func parseReset(s string) (r share.Reset, valid bool) {
 		return share.Reset{Earliest: s == "earliest"}, true
 	}
 	parts := byDuration.FindStringSubmatch(s)
-	if parts == nil || strings.Join(parts[1:], "") == "" {
+	if parts == nil || strings.ContainsAny(s[len(s)-1:], "PTpt") { // a number must follow these letters
 		return r, false
 	}
 	r.Age = new(time.Duration)
