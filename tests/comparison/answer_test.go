@@ -26,7 +26,7 @@ const root = "."
 
 // keys are the fields that name an element of a list. The first one that is set counts. Other elements have their position.
 var keys = []string{
-	"Topic", "TopicID", "Partition", "Group", "Key", "Name", "ResourceName", "MemberID", "ApiKey", "NodeID", "User", "TransactionalID",
+	"Topic", "TopicID", "Partition", "Group", "GroupID", "Key", "Name", "ResourceName", "MemberID", "ApiKey", "NodeID", "User", "TransactionalID",
 }
 
 // labels replace the values that a server chooses.
@@ -69,12 +69,13 @@ func (l *labels) addStruct(a answer, path string, v reflect.Value) {
 		if !v.Type().Field(i).IsExported() || name == "Version" && path == root || reflect.DeepEqual(f.Interface(), usual.Interface()) {
 			continue
 		}
+		hasBatches := name == "RecordBatches" || name == "Records" && v.Type() == reflect.TypeFor[kmsg.ShareFetchResponseTopicPartition]()
 		switch tags, isTags := f.Interface().(kmsg.Tags); {
 		case isTags:
 			tags.Each(func(key uint32, value []byte) { fields[fmt.Sprint("Tag", key)] = l.text(string(value)) })
 		case reflect.Indirect(f).Kind() == reflect.Struct:
 			l.addStruct(a, below, reflect.Indirect(f))
-		case name == "RecordBatches" && f.Len() > 0:
+		case hasBatches && f.Len() > 0:
 			l.addList(a, below, reflect.ValueOf(decodeBatches(f.Bytes())))
 		case f.Kind() == reflect.Slice && f.Type().Elem().Kind() == reflect.Struct && f.Len() > 0:
 			l.addList(a, below, f)

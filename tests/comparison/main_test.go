@@ -55,6 +55,8 @@ type setup struct {
 var sharedSettings = []string{
 	"group.initial.rebalance.delay.ms=300", "group.min.session.timeout.ms=100", "log.initial.task.delay.ms=86400000",
 	"group.consumer.assignment.interval.ms=0", "group.consumer.assignor.offload.enable=false", "group.consumer.migration.policy=disabled",
+	"group.share.assignment.interval.ms=0", "group.share.assignor.offload.enable=false", "group.share.min.record.lock.duration.ms=1000",
+	"share.coordinator.state.topic.num.partitions=1",
 }
 
 // plain has the default settings, and no users.

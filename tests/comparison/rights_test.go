@@ -158,7 +158,20 @@ var rightsRequests = map[kmsg.Key]func(resources) kmsg.Request{
 		}
 	},
 	kmsg.ConsumerGroupDescribe: func(r resources) kmsg.Request { return &kmsg.ConsumerGroupDescribeRequest{Groups: []string{r.group}} },
-	kmsg.ListConfigResources:   func(resources) kmsg.Request { return &kmsg.ListConfigResourcesRequest{ResourceTypes: []int8{4}} },
+	kmsg.ShareGroupHeartbeat: func(r resources) kmsg.Request { // a user with the rights gets GROUP_ID_NOT_FOUND
+		return &shareBeat{GroupID: r.group, MemberID: memberOf("stranger"), SubscribedTopicNames: []string{r.name}}
+	},
+	kmsg.ShareGroupDescribe: func(r resources) kmsg.Request { return &kmsg.ShareGroupDescribeRequest{GroupIDs: []string{r.group}} },
+	kmsg.ShareFetch: func(r resources) kmsg.Request { // TestShareRights names topics
+		return &shareFetch{GroupID: &r.group, MemberID: new(memberOf("stranger"))}
+	},
+	kmsg.ShareAcknowledge: func(r resources) kmsg.Request {
+		return &shareAck{GroupID: &r.group, MemberID: new(memberOf("unknown")), ShareSessionEpoch: 1}
+	},
+	kmsg.DescribeShareGroupOffsets: func(r resources) kmsg.Request { return describeQueues(r.group, r.topic, 0) },
+	kmsg.AlterShareGroupOffsets:    func(r resources) kmsg.Request { return moveQueue(r.group+"-share", r.topic, 0, 0) },
+	kmsg.DeleteShareGroupOffsets:   func(r resources) kmsg.Request { return deleteQueues(r.group, r.topic) },
+	kmsg.ListConfigResources:       func(resources) kmsg.Request { return &kmsg.ListConfigResourcesRequest{ResourceTypes: []int8{4}} },
 	kmsg.DescribeTopicPartitions: func(r resources) kmsg.Request {
 		return &kmsg.DescribeTopicPartitionsRequest{ResponsePartitionLimit: 10, Topics: []kmsg.DescribeTopicPartitionsRequestTopic{{Topic: r.name}}}
 	},
@@ -240,6 +253,27 @@ func TestRightsOnMissingTopics(t *testing.T) {
 			ask("Metadata by id", &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{TopicID: existing.id}}})
 			ask("DeleteTopics", rightsRequests[kmsg.DeleteTopics](missing))
 			ask("DeleteTopics by id", &kmsg.DeleteTopicsRequest{TimeoutMillis: 60_000, Topics: []kmsg.DeleteTopicsRequestTopic{{TopicID: existing.id}}})
+		}
+	})
+}
+
+// TestShareRights sends requests that need an existing share group. The users have all rights on the group, and one or none on the topic.
+func TestShareRights(t *testing.T) {
+	compare(t, withUsers, kmsg.ShareGroupHeartbeat, func(s *script) { // it has only one version
+		for _, operation := range []kmsg.ACLOperation{kmsg.ACLOperationAlterConfigs, kmsg.ACLOperationDescribe, kmsg.ACLOperationRead} {
+			name := operation.String()
+			user, w := s.name(name), s.newWorker(name, "a", s.queue(name, 1))
+			s.setCredentials(credential(user, 1))
+			s.createACLs(allow(user, kmsg.ACLResourceTypeTopic, w.topic.name, operation), allow(user, kmsg.ACLResourceTypeGroup, user, kmsg.ACLOperationAll))
+			w.client = s.as(user)
+			ask := func(what string, r kmsg.Request) { s.add(name+": "+what, outcome(s.labels.describe(w.send(r)))) }
+			ask("fetch", w.fetch(1))
+			ask("acknowledge", w.acknowledge(acks(0, 0, accept)))
+			ask("acknowledge in a fetch", w.poll(acks(0, 0, gap)))
+			ask("describe", &kmsg.ShareGroupDescribeRequest{GroupIDs: []string{user}})
+			ask("all offsets", describeQueues(user, w.topic))
+			w.finish()
+			ask("delete offsets", deleteQueues(user, w.topic))
 		}
 	})
 }
