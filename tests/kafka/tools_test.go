@@ -44,6 +44,7 @@ var toolClasses = map[string]string{
 	"get-offsets": "GetOffsetShell", "groups": "GroupsCommand", "leader-election": "LeaderElectionCommand", "log-dirs": "LogDirsCommand",
 	"metadata-quorum": "MetadataQuorumCommand", "producer-perf-test": "ProducerPerformance",
 	"reassign-partitions": "reassign.ReassignPartitionsCommand", "topics": "TopicCommand",
+	"console-share-consumer": "consumer.ConsoleShareConsumer", "share-groups": "consumer.group.ShareGroupCommand",
 }
 
 // oldTools says what differs in Kafka 3.9: the class, and pairs of a new and an old flag.
@@ -123,7 +124,7 @@ func TestTools(t *testing.T) {
 	}{
 		{"topics", (*terminal).topics}, {"configs", (*terminal).configs}, {"records", (*terminal).records}, {"groups", (*terminal).groups},
 		{"nodes", (*terminal).nodes}, {"replicas", (*terminal).replicas}, {"acls", (*terminal).acls}, {"speed", (*terminal).speed},
-		{"consumers", (*terminal).consumers},
+		{"consumers", (*terminal).consumers}, {"shares", (*terminal).shares},
 	}
 	for version, p := range kafkaTools {
 		t.Run(version, func(t *testing.T) {
@@ -255,6 +256,61 @@ func (s *terminal) describeMember(group string) {
 		"--delete":                         "GroupNotEmptyException",
 		"--delete-offsets --topic parcels": "actively subscribed",
 		"--reset-offsets --topic parcels --to-latest --execute": "the current state is Stable",
+	} {
+		output, err := s.try(group + flags)
+		require.Contains(s.t, fmt.Sprint(output, err), refusal)
+	}
+}
+
+// shares is for a share group.
+func (s *terminal) shares() {
+	if s.version == apache.Old {
+		s.t.Skip("Kafka 3.9 has no share groups")
+	}
+	s.shareConfigs()
+	s.produce("tasks")
+	const group = "share-groups $ --timeout 60000 --group crew "
+	const consume = "console-share-consumer $ --command-property max.poll.records=1 --topic tasks --group crew --max-messages "
+	s.expect(consume+"1 --formatter-property print.delivery=true", `\ADelivery:1 1\n\z`)
+	s.expect(consume+"1 --reject", `\A2\n\z`)
+	s.expect("console-consumer $ --topic failed-tasks --partition 0 --offset 0 --max-messages 1 --formatter-property print.headers=true",
+		`__dlq.errors.offset:1,__dlq.errors.group:crew,.* 2$`)
+	s.expect("groups $ --list --share", `\AGROUP TYPE PROTOCOL ?\ncrew Share share ?\n\z`)
+	s.expect("share-groups $ --timeout 60000 --list", `\Acrew\n\z`)
+	s.expect(group+"--describe --offsets", `^crew tasks 0 2 1 ?$`)
+	s.describeSharer(group)
+	s.await(group+"--describe --state", `^crew 127.0.0.1:\d+ \(\d\) Empty 0`)
+	s.expect(group+"--reset-offsets --topic tasks --to-latest --execute", "crew tasks 0 3")
+	s.expect(group+"--describe", `^crew tasks 0 3 0 ?$`)
+	s.expect(group+"--reset-offsets --all-topics --to-datetime 2020-01-01T00:00:00.000 --execute", "crew tasks 0 0")
+	s.expect(consume+"3", `\A1\n2\n3\n\z`)
+	s.expect(group+"--delete-offsets --topic tasks", "tasks Successful")
+	s.expect(consume+"1", `\A1\n\z`)
+	s.expect(group+"--delete", "was successful")
+	s.expect("groups $ --list --group-type share", `\AGROUP TYPE PROTOCOL ?\n\z`)
+}
+
+func (s *terminal) shareConfigs() {
+	const configs = "configs $ --entity-type groups --entity-name crew "
+	s.expect("topics $ --create --topic failed-tasks")
+	s.expect(configs+"--alter --add-config share.auto.offset.reset=earliest,share.heartbeat.interval.ms=200,"+
+		"errors.deadletterqueue.topic.name=failed-tasks,errors.deadletterqueue.copy.record.enable=true", "^Completed updating")
+	s.expect(configs+"--describe", "^ share.auto.offset.reset=earliest ", "^ errors.deadletterqueue.topic.name=failed-tasks ")
+	s.expect(configs+"--describe --all", "^ share.delivery.count.limit=5 ", "^ share.record.lock.duration.ms=30000 ")
+	require.ErrorContains(s.t, s.check(configs+"--alter --add-config share.isolation.level=x"), "InvalidConfigurationException")
+}
+
+// describeSharer runs the tools while the group crew has a member, which never polls.
+func (s *terminal) describeSharer(group string) {
+	member := s.cluster.newClient(kgo.ShareGroup("crew"), kgo.ConsumeTopics("tasks"), kgo.ShareMaxRecordsStrict(), kgo.ClientID("digger"))
+	defer member.Close()
+	s.await(group+"--describe --state --verbose", `^crew 127.0.0.1:\d+ \(\d\) Stable [1-9]\d* [1-9]\d* 1`)
+	s.expect("share-groups $ --timeout 60000 --list --state stable", `\AGROUP STATE ?\ncrew Stable ?\n\z`)
+	s.expect(group+"--describe --members --verbose", `^crew \S+ /127.0.0.1 digger 1 [1-9]\d* tasks:0`)
+	for flags, refusal := range map[string]string{
+		"--delete":                       "not EMPTY",
+		"--delete-offsets --topic tasks": "has members",
+		"--reset-offsets --topic tasks --to-latest --execute": "is not empty",
 	} {
 		output, err := s.try(group + flags)
 		require.Contains(s.t, fmt.Sprint(output, err), refusal)
