@@ -29,7 +29,7 @@ const timeout = 4 * time.Minute
 
 // TestMain builds the programs and runs the tests, unless this process is a member of a group or a worker of a pipeline.
 func TestMain(m *testing.M) {
-	roles := map[string]func([]string) error{"member": runMember, "journal": runJournalMember, "worker": runWorker}
+	roles := map[string]func([]string) error{"member": runMember, "journal": runJournalMember, "share": runShareMember, "worker": runWorker}
 	if len(os.Args) < 2 || roles[os.Args[1]] == nil {
 		os.Exit(harness.With(func() int {
 			if err := buildDrivers(); err != nil {

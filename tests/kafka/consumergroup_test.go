@@ -55,9 +55,13 @@ func newConsumerGroup(t *testing.T, c *cluster, name string) *consumerGroup {
 
 // setSession sets the session timeout of a group with the consumer protocol, and a short heartbeat interval.
 func (c *cluster) setSession(group string, session time.Duration) {
+	c.configureGroup(group, map[string]any{"consumer.session.timeout.ms": session.Milliseconds(), "consumer.heartbeat.interval.ms": heartbeat.Milliseconds()})
+}
+
+func (c *cluster) configureGroup(group string, settings map[string]any) {
 	resource := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: group}
-	for name, value := range map[string]time.Duration{"consumer.session.timeout.ms": session, "consumer.heartbeat.interval.ms": heartbeat} {
-		resource.Configs = append(resource.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: name, Value: new(fmt.Sprint(value.Milliseconds()))})
+	for name, value := range settings {
+		resource.Configs = append(resource.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: name, Value: new(fmt.Sprint(value))})
 	}
 	r := kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{resource}}
 	c.eventually("the settings of "+group, func(ctx context.Context) error {

@@ -9,5 +9,8 @@ for version in 2.0.2 2.3.3 3.0.13; do
     dir=installed/kafka-python-$version
     [ -d "$dir" ] || python3 -m pip install --quiet --target "$dir" "kafka-python==$version" lz4==4.4.4 python-snappy==0.7.3 zstandard==0.23.0
 done
+# Only Python's binding of librdkafka has a share consumer.
+dir=installed/confluent-kafka-2.16.2
+[ -d "$dir" ] || python3 -m pip install --quiet --target "$dir" confluent-kafka==2.16.2
 # For the directory examples.
 [ -d installed/pytest ] || python3 -m pip install --quiet --target installed/pytest pytest==8.4.2 kafka-python==3.0.13

@@ -129,7 +129,7 @@ type javaClient struct {
 func newJavaClient(version string) javaClient {
 	p := &javaProgram{name: "client-" + version, classes: []string{"Client"}, artifacts: []string{"org.apache.kafka:kafka-clients:" + version, gson}}
 	if version == apache.New {
-		p.classes = append(p.classes, "JournalMember")
+		p.classes = append(p.classes, "JournalMember", "ShareMember")
 	}
 	// The tests start dozens of JVMs. An archive of the loaded classes halves their processor time.
 	p.warmUp = func(t *testing.T) {
