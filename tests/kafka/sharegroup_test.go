@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -86,17 +87,52 @@ func TestShareGroup(t *testing.T) {
 	g.checkOutcomes()
 }
 
+// TestShareGroupWithGaps gives all clients compressed batches with more records than they want, between aborted ones.
+func TestShareGroupWithGaps(t *testing.T) {
+	t.Parallel()
+	clientNamed("java").skipIfMissing(t)
+	skipWithoutConfluentPython(t)
+	g := newShareGroup(t, newClusterOf(t, 1), "gaps")
+	g.configureGroup(g.name, map[string]any{"share.isolation.level": "read_committed"})
+	g.producer = g.newClient(kgo.DefaultProduceTopic(g.name), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.TransactionalID(g.name),
+		kgo.ProducerBatchCompression(kgo.GzipCompression()))
+	stop := every(t, heartbeat, func(context.Context) {
+		g.transact(kgo.TryCommit)
+		g.transact(kgo.TryAbort)
+	})
+	g.joinAll()
+	stop()
+	g.awaitNoBacklog()
+	g.stopAll()
+	g.checkAcceptances()
+	g.checkOutcomes()
+}
+
+// transact appends 25 records to each partition in a transaction. Their keys make compression worthwhile.
+func (g *shareGroup) transact(end kgo.TransactionEndTry) {
+	var records []*kgo.Record
+	for i := range int32(25 * partitions) {
+		records = append(records, &kgo.Record{Partition: i % partitions, Key: make([]byte, 100), Value: fmt.Append(nil, g.sent)})
+		g.aborted[g.sent] = end == kgo.TryAbort
+		g.sent++
+	}
+	assert.NoError(g.t, g.producer.BeginTransaction())
+	assert.NoError(g.t, g.producer.ProduceSync(context.Background(), records...).FirstErr())
+	assert.NoError(g.t, g.producer.EndTransaction(context.Background(), end))
+}
+
 // shareGroup is a share group (KIP-932) whose members are of type shareMember. The field partition of an event names a record.
 type shareGroup struct {
 	consumerGroup
-	members []consumer // the live ones
+	members []consumer   // the live ones
+	aborted map[int]bool // by the number of a record
 }
 
 func newShareGroup(t *testing.T, c *cluster, name string) *shareGroup {
 	journal, err := os.OpenFile(writeFile(t, ""), os.O_WRONLY|os.O_APPEND, 0)
 	require.NoError(t, err)
 	t.Cleanup(func() { journal.Close() })
-	g := &shareGroup{consumerGroup: consumerGroup{group: newGroup(t, c, name), journal: journal}}
+	g := &shareGroup{consumerGroup: consumerGroup{group: newGroup(t, c, name), journal: journal}, aborted: map[int]bool{}}
 	g.createTopic(g.letterTopic(), 1)
 	g.configureGroup(name, map[string]any{
 		"share.auto.offset.reset": "earliest", "share.heartbeat.interval.ms": heartbeat.Milliseconds(),
@@ -223,7 +259,7 @@ func (g *shareGroup) checkAcceptances() {
 	}
 }
 
-// checkOutcomes checks that a member has processed each record that has no dead letter.
+// checkOutcomes checks that a member has processed each record that has no dead letter. An aborted record must have neither outcome.
 func (g *shareGroup) checkOutcomes() {
 	processed, letters := map[int]int{}, g.deadLetters()
 	for _, e := range g.events() {
@@ -233,7 +269,7 @@ func (g *shareGroup) checkOutcomes() {
 	}
 	repeated, kinds := 0, map[int]int{}
 	for n := range g.sent {
-		require.True(g.t, processed[n] > 0 || letters[n], "record %d@%d is lost", n%partitions, n/partitions)
+		require.Equal(g.t, !g.aborted[n], processed[n] > 0 || letters[n], "whether record %d@%d has an outcome", n%partitions, n/partitions)
 		repeated += max(processed[n]-1, 0)
 		if letters[n] {
 			kinds[n/partitions%jobKinds]++
