@@ -29,6 +29,8 @@ type checker struct {
 	entries []storage.Entry
 	// groupOffsets are the highest offsets that were acknowledged or fetched. A disaster may lose them.
 	groupOffsets [groups]uint64
+	// jobs has the records of share groups that are done.
+	jobs map[job]jobState
 
 	topics
 	transactions
@@ -37,7 +39,7 @@ type checker struct {
 func newChecker() checker {
 	return checker{
 		places: map[uint64]storage.Place{}, leaders: map[uint64]core.PeerID{}, unread: map[uint64]bool{}, sent: map[string]time.Duration{}, topics: newTopics(),
-		transactions: newTransactions(),
+		transactions: newTransactions(), jobs: map[job]jobState{},
 	}
 }
 

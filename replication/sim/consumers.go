@@ -21,6 +21,7 @@ type Groups interface {
 	statelog.Machine
 	Transactions
 	Assignments
+	Queues
 	// Join replaces the member of a group with a new one.
 	Join(now time.Time, group int, answer func(Member, error)) statelog.Change
 	// Sync completes a join.
@@ -39,21 +40,25 @@ type Member struct {
 }
 
 func (w *world) startConsumers() {
-	if w.opts.NewGroups == nil || w.opts.Seed%GroupSeeds != 0 && !HasMembers(w.opts.Seed) {
+	classic := w.opts.Seed%GroupSeeds == 0
+	if w.opts.NewGroups == nil || !classic && !HasMembers(w.opts.Seed) && !HasQueues(w.opts.Seed) {
 		return
 	}
 	w.every(2*w.plan.pauses, w.freezeLeader)
-	if HasMembers(w.opts.Seed) {
-		return
+	if classic {
+		w.every(200*time.Millisecond, func() { w.atEachLeader((*client).fetchOffsets) })
+		w.every(400*time.Millisecond, func() { w.atEachLeader((*client).consume) })
 	}
-	w.every(200*time.Millisecond, func() { w.atEachLeader((*client).fetchOffsets) })
-	w.every(400*time.Millisecond, func() { w.atEachLeader((*client).consume) })
 }
 
 // freezeLeader pauses the leader and drops the messages to it. So it wakes up without knowing that it was deposed.
 func (w *world) freezeLeader() {
 	if n, _, ok := w.leader(); ok {
 		n.pausedUntil = w.now + w.between(0, 5*time.Second)
+		if w.hasQueues() {
+			n.pausedUntil += clientTimeout // the workers must reach the next leader
+			n.later(n.pausedUntil-w.now, n.fetchAtOnce)
+		}
 		w.note("%d: frozen until %v", n.id, n.pausedUntil)
 		for _, from := range w.nodes {
 			w.blocked[[2]core.NodeID{from.id, n.id}] = true

@@ -29,6 +29,8 @@ type Transactions interface {
 type MachineConfig struct {
 	Catalog *catalog.Catalog
 	Elected time.Time
+	// TermState is a variable that all machines of one term on the node share. It is nil at first.
+	TermState *any
 }
 
 // Producer is one incarnation of a transactional id.
@@ -78,18 +80,25 @@ type decision struct {
 	at, elected time.Duration
 }
 
-// coordinator is the state of a process that concerns transactions.
+// coordinator is the state of a process that concerns transactions and share groups.
 type coordinator struct {
 	term     uint64        // of the last machine
 	elected  time.Duration // when the first machine of that term was made
 	deciding *decision     // for which stateNode.Append is called, or nil
+
+	termState     *any            // see MachineConfig
+	locks         map[job][]*lock // of the term; they may have expired
+	acknowledging *verdict        // like deciding
 }
 
 func (n *node) newMachine() Groups {
-	if term := (stateNode{n}).Term(); term != n.term {
-		n.term, n.elected = term, n.now
+	if term := (stateNode{n}).Term(); term != n.term || n.termState == nil {
+		n.term, n.elected, n.termState, n.locks = term, n.now, new(any), map[job][]*lock{}
 	}
-	return n.opts.NewGroups(MachineConfig{n.core.Catalog(), time.Unix(0, 0).Add(n.elected)})
+	if len(n.locks) > 0 {
+		n.stats.LockedReloads++
+	}
+	return n.opts.NewGroups(MachineConfig{n.core.Catalog(), time.Unix(0, 0).Add(n.elected), n.termState})
 }
 
 // decide passes a request to the machine. The result is not committed yet: committed reports that, unless it is nil.

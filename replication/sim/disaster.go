@@ -184,6 +184,9 @@ func (w *world) restart(n *node) {
 			p.operations = []*history.Operation{{Client: -1, Kind: history.Append, Values: names, Called: w.now - 1, Returned: w.now}}
 		}
 	}
+	if n.last < old.lastCommitted { // compaction may have removed the last record of a queue, as above
+		w.firstShareGroup = activeShareGroups
+	}
 	for _, c := range w.clients {
 		c.gone, c.waiting = true, false
 		c.requestID++

@@ -5,4 +5,7 @@
 // With [Options.NewGroups], some seeds also run consumer groups ([GroupSeeds]) or transactions ([HasTransactions]) on the server's
 // machine. For transactions, producers.go has the clients, coordinator.go the server, transactions.go the model, and isolation.go the
 // checks of readers and files. These runs do not cover salvage, exhausted epochs, the expiry of ids, or the limits of memory.
+//
+// Other seeds run share groups ([HasQueues]): workers.go has the clients, fetch.go the server, and queues.go the model. These runs do not
+// cover members, changes of settings, or queues that an administrator moves.
 package sim

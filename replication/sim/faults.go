@@ -41,6 +41,15 @@ type Stats struct {
 	// With the consumer protocol: partitions that have changed their owner, members that were fenced, and heartbeats of a stable group.
 	Moves, Fenced, StableHeartbeats int
 
+	// Share groups count records, except in the last two fields.
+	Deliveries, Acceptances, Rejections, Renewals int
+	Results, DeadLetters                          int
+	Exhausted                                     int // have reached the limit of deliveries
+	Gaps, GivenBack                               int // locked offsets without a record, and locked offsets that were not examined
+	SkippedAborts                                 int // aborted, and never delivered
+	RefusedAcks                                   int // partitions whose acknowledgements were refused
+	LockedReloads                                 int // loads of a machine that must inherit locks
+
 	TxnCommits, TxnAborts, TxnTimeouts int // transactions, by their ends
 	TxnOffsets                         int // commits with an offset
 	TxnRefusals                        int // mostly of fenced producers

@@ -186,6 +186,9 @@ func (n *node) boot() {
 		n.later(0, n.abortOverdue)
 		n.later(0, n.checkCompacted) // before later records hide what a restore has lost
 	}
+	if n.hasQueues() {
+		n.later(0, n.writeDeadLetters)
+	}
 	n.handleReady()
 }
 

@@ -18,10 +18,10 @@ const (
 	transactionalIDs = 3
 )
 
-// HasTransactions reports whether the run of a seed has transactions, if it has [Options.NewGroups]. A quarter of the seeds
-// have them, and a quarter of these also have consumers.
+// HasTransactions reports whether the run of a seed has transactions, if it has [Options.NewGroups]. Of 16 seeds, 5 have them.
+// One of these also has consumers, and another one has share groups.
 func HasTransactions(seed uint64) bool {
-	return slices.Contains([]uint64{0, 2, 6, 10}, seed%(4*GroupSeeds))
+	return slices.Contains([]uint64{0, 2, 6, 10, 15}, seed%(4*GroupSeeds))
 }
 
 func (w *world) transacts() bool { return w.opts.NewGroups != nil && HasTransactions(w.opts.Seed) }

@@ -125,8 +125,15 @@ func (n stateNode) Append(term, end uint64, change statelog.Change, done func(er
 	}
 	c := &client{world: n.world, id: -int(n.id) - 1}
 	op := c.recordCall(p, history.Append, names)
+	if n.acknowledging != nil {
+		n.verdicts[names[0]] = n.acknowledging
+	}
+	if len(change.Batches) > 0 {
+		n.appendEntry(c, op, change.Entry(p.number, end, 1+n.now.Milliseconds()), &change, done)
+		return
+	}
 	a := core.NewAppend(batches, bodies...)
-	a.Independent = n.transacts() || HasMembers(n.opts.Seed)
+	a.Independent = n.transacts() || HasMembers(n.opts.Seed) || HasQueues(n.opts.Seed)
 	a.Tag = func(a *core.Append) {
 		err := cmp.Or(a.Err, a.Batches[len(a.Batches)-1].Err)
 		if err == nil {
@@ -139,6 +146,40 @@ func (n stateNode) Append(term, end uint64, change statelog.Change, done func(er
 	if e := n.shared; e != nil && a.Independent {
 		e.term = cmp.Or(e.term, term)
 	}
+}
+
+// appendEntry appends the entry of a change with batches, after all earlier appends. own is the call for the machine's records.
+func (n stateNode) appendEntry(c *client, own *history.Operation, a *core.Append, change *statelog.Change, done func(error)) {
+	ops := []*history.Operation{own}
+	for _, b := range change.Batches {
+		p := &partition{number: b.Partition} // it may not exist
+		if int(b.Partition) < len(n.partitions) {
+			p = n.partitions[b.Partition]
+		}
+		records, _ := p.decode(b.Body, 0) // the simulator has made the batch
+		var names []string
+		for _, r := range records {
+			names = append(names, r.name)
+		}
+		ops = append(ops, c.recordCall(p, history.Append, names))
+	}
+	if n.shared != nil && n.shared.pid == n.pid {
+		n.proposeShared()
+	}
+	n.append(a, func(a *core.Append) {
+		err := change.Complete(a)
+		offsets := []uint64{a.Batches[0].EndOffset}
+		for _, b := range change.Batches {
+			offsets = append(offsets, b.First)
+		}
+		for i, op := range ops {
+			if err == nil {
+				op.Returned, op.Offset = n.now, offsets[i]
+			}
+			op.Rejected = err != nil && !maybeApplied(err)
+		}
+		done(err)
+	})
 }
 
 func (n stateNode) giveName(r *storage.Record) string {

@@ -136,6 +136,9 @@ func (w *world) addEntry(e *storage.Entry) error {
 			return err
 		}
 	}
+	if w.hasQueues() {
+		w.addJobs(w.records[len(w.records)-int(global-e.Offset):])
+	}
 	return nil
 }
 
@@ -226,7 +229,9 @@ func (c *client) trim() {
 // changeTopics creates, extends or deletes a topic.
 func (c *client) changeTopics() {
 	change := catalog.Change{Op: catalog.Create, Partitions: uint32(1 + c.rng.IntN(3)), Settings: c.someSettings()}
-	existing := slices.DeleteFunc(listTopics(c.world.catalog), func(t catalog.Topic) bool { return t.Name == offsetsTopic || t.Name == tableTopic })
+	existing := slices.DeleteFunc(listTopics(c.world.catalog), func(t catalog.Topic) bool {
+		return t.Name == offsetsTopic || t.Name == tableTopic || t.Name == OutputTopic
+	})
 	var topic catalog.Topic
 	if len(existing) > 0 {
 		topic = existing[c.rng.IntN(len(existing))]

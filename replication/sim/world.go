@@ -24,7 +24,7 @@ type Options struct {
 	Duration time.Duration
 	// Log gets a line for each event. Default: no log.
 	Log io.Writer
-	// NewGroups returns an empty machine of consumer groups and transactions. Default: the runs have neither.
+	// NewGroups returns an empty machine of groups and transactions. Default: the runs have neither.
 	NewGroups func(MachineConfig) Groups
 }
 
@@ -59,6 +59,7 @@ type world struct {
 	producers   map[int64]bool // all producer ids that were ever given
 
 	checker
+	queueHistory
 }
 
 // event is a function call at a simulated time.
@@ -110,7 +111,7 @@ func Run(o Options) (r Result, err error) {
 	rand.Reader = mathrand.NewChaCha8(key) // raft draws its election timeouts from it
 	defer func() { rand.Reader = before }()
 	w := &world{opts: o, rng: mathrand.New(mathrand.NewPCG(o.Seed, 1)), blocked: map[[2]core.NodeID]bool{}, producers: map[int64]bool{}}
-	w.checker = newChecker()
+	w.checker, w.queueHistory = newChecker(), newQueueHistory()
 	defer func() {
 		r = Result{w.trace, w.stats}
 		switch v := recover().(type) {
@@ -154,6 +155,7 @@ func (w *world) startClients() {
 		w.after(w.between(0, time.Second), c.nextRequest)
 	}
 	w.startMembers()
+	w.startWorkers()
 }
 
 // maxEvents is far more than a run needs.

@@ -21,11 +21,7 @@ func consumerGroup(number int) string { return "c" + strconv.Itoa(number) }
 // setSession sets the session timeout of a group, in this machine only.
 func (g machine) setSession(number int, timeout time.Duration) {
 	session := groups.SettingChange{Name: "consumer.session.timeout.ms", Value: new(fmt.Sprint(timeout.Milliseconds()))}
-	change, err := g.Configure(consumerGroup(number), groups.Author{}, []groups.SettingChange{session}, false)
-	if err != nil {
-		panic(err)
-	}
-	_ = g.Apply(&change.Control[0]) // it is well-formed
+	g.configure(consumerGroup(number), session)
 }
 
 func (g machine) heartbeat(h sim.Heartbeat) (group string, r *groups.ConsumerRequest) {

@@ -1,4 +1,4 @@
-// Package groupsim plugs the server's machine of consumer groups and transactions into the simulator.
+// Package groupsim plugs the server's machine of groups and transactions into the simulator.
 package groupsim
 
 import (
@@ -25,13 +25,25 @@ type machine struct {
 // New returns an empty machine, for [sim.Options.NewGroups].
 func New(c sim.MachineConfig) sim.Groups {
 	memory := limit.NewQuota(1<<30, new(limit.Counter))
-	g := groups.New(groups.Config{Members: memory, Offsets: memory})
+	g := groups.New(groups.Config{Members: memory, Offsets: memory, Locks: locksOf(c)})
 	config := txn.Config{Memory: memory, Retention: time.Hour, Elected: c.Elected, Founding: c.Catalog.Founding, MayBegin: c.Catalog.MayBegin}
 	m := machine{txn.New(g, config), topics{c.Catalog}}
 	for number, timeout := range sim.Timeouts {
 		m.setSession(number, timeout)
 	}
+	for number, settings := range sim.ShareGroups {
+		m.configureQueue(number, settings)
+	}
 	return m
+}
+
+// configure changes the settings of a group, in this machine only.
+func (g machine) configure(group string, changes ...groups.SettingChange) {
+	change, err := g.Configure(group, groups.Author{MayWrite: func(string) error { return nil }}, changes, false)
+	if err != nil {
+		panic(err)
+	}
+	_ = g.Apply(&change.Control[0]) // it is well-formed
 }
 
 func sender(m sim.Member) groups.Sender {

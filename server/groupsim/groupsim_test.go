@@ -38,7 +38,7 @@ func TestTransactions(t *testing.T) {
 }
 
 func TestSameSeedGivesTheSameTrace(t *testing.T) {
-	for _, seed := range []uint64{4 * sim.GroupSeeds, 1} { // classic groups with transactions, and the consumer protocol
+	for _, seed := range []uint64{4 * sim.GroupSeeds, 1, 15} { // classic groups with transactions, the consumer protocol, and share groups
 		one, err := run(seed, 3)
 		require.NoError(t, err)
 		two, err := run(seed, 3)
@@ -57,4 +57,19 @@ func TestConsumerProtocol(t *testing.T) {
 		}
 	}
 	require.NotContains(t, []int{sum.Moves, sum.Fenced, sum.StableHeartbeats, sum.CleanedReloads}, 0)
+}
+
+func TestShareGroups(t *testing.T) {
+	var sum sim.Stats
+	for seed := uint64(1); seed <= 100; seed++ {
+		if sim.HasQueues(seed) {
+			r, err := run(seed, 0)
+			require.NoError(t, err)
+			sum.Add(&r.Stats)
+		}
+	}
+	require.NotContains(t, []int{
+		sum.Acceptances, sum.Rejections, sum.Renewals, sum.Results, sum.DeadLetters, sum.Exhausted, sum.Gaps, sum.GivenBack, sum.SkippedAborts,
+		sum.RefusedAcks, sum.LockedReloads, sum.CleanedReloads, sum.Recovered,
+	}, 0)
 }
