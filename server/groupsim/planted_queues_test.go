@@ -1,0 +1,118 @@
+//go:build planted
+
+package groupsim
+
+import (
+	"bytes"
+	"regexp"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/zue-log/zue/replication/sim"
+	"github.com/zue-log/zue/replication/statelog"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// TestPlantedBugsOfQueues requires that each bug of share groups is found by a check of the promise that it breaks.
+func TestPlantedBugsOfQueues(t *testing.T) {
+	for _, b := range []struct {
+		bug       string
+		first     uint64 // this seed finds the bug
+		violation string
+	}{
+		{"unread offsets dropped", 3, "is lost"},
+		{"gap ends too late", 15, "is lost"},
+		{"locks never expire", 15, "clients idle: false"},
+		{"queues not loaded", 3, "was done before the request"},
+		{"locks not inherited", 3, "two holders"},
+		{"renewal too short", 43, "two holders"},
+		{"acknowledgement not saved", 3, "is not in the log"},
+		{"results left out", 3, "without its result"},
+		{"dead offsets not loaded", 31, "without its dead letter"},
+		{"buried offsets not saved", 3, "dead letter after a dead letter"},
+		// The bugs of package statelog.
+		{"read without barrier", 1083, "was done before the request"},
+		{"read before commit", 31, "is lost"},
+		{"batches without their change", 3, "without its (result|acknowledgement)"},
+	} {
+		t.Run(b.bug, func(t *testing.T) {
+			t.Setenv("ZUE_PLANTED", b.bug)
+			const within = 400 // in case a change of the core makes the seed useless
+			for n := range uint64(within) {
+				_, err := sim.Run(sim.Options{Seed: b.first + n*sim.GroupSeeds, Duration: 30 * time.Second, NewGroups: withQueueBug(b.bug)})
+				if err != nil && regexp.MustCompile(b.violation).MatchString(err.Error()) {
+					t.Logf("%.250v", err)
+					return
+				}
+			}
+			t.Errorf("not found by %d runs from seed %d", within, b.first)
+		})
+	}
+}
+
+// faultyQueues plants the bugs of package share, which cannot import package planted.
+type faultyQueues struct {
+	machine
+	bug string
+}
+
+func withQueueBug(bug string) func(sim.MachineConfig) sim.Groups {
+	return func(c sim.MachineConfig) sim.Groups {
+		if bug == "locks not inherited" {
+			c.TermState = new(any)
+		}
+		return faultyQueues{New(c).(machine), bug}
+	}
+}
+
+func hasDeadOffsets(r batch.Record) bool { return bytes.HasPrefix(r.Key, []byte("qd")) }
+
+func (g faultyQueues) Apply(r *batch.Record) error {
+	if g.bug == "queues not loaded" && bytes.HasPrefix(r.Key, []byte("q")) || g.bug == "dead offsets not loaded" && hasDeadOffsets(*r) {
+		return nil
+	}
+	return g.machine.Apply(r)
+}
+
+func (g faultyQueues) Tick(now time.Time) statelog.Change {
+	if g.bug == "locks never expire" {
+		now = time.Unix(0, 0)
+	}
+	return g.machine.Tick(now)
+}
+
+func (g faultyQueues) Acknowledge(now time.Time, r *sim.AckRequest) statelog.Change {
+	if g.bug == "renewal too short" {
+		now = now.Add(-time.Second)
+	}
+	change := g.machine.Acknowledge(now, r)
+	if g.bug == "acknowledgement not saved" && len(change.Batches) == 0 {
+		change.Control = nil
+	}
+	if g.bug == "results left out" && len(change.Batches) > 0 {
+		change.Batches = change.Batches[len(r.Appends):]
+	}
+	return change
+}
+
+func (g faultyQueues) Settle(group int, h sim.Holder, deliveries []sim.Delivery) statelog.Change {
+	return g.machine.Settle(group, h, convert(deliveries, func(d sim.Delivery) sim.Delivery {
+		end := d.Locked[len(d.Locked)-1].End
+		if g.bug == "unread offsets dropped" {
+			d.Examined = max(d.Examined, end)
+		}
+		if g.bug == "gap ends too late" && d.Examined > end {
+			d.Examined++
+		}
+		return d
+	}))
+}
+
+func (g faultyQueues) Bury(group int, all []sim.Letters) statelog.Change {
+	change := g.machine.Bury(group, all)
+	if i := slices.IndexFunc(change.Control, hasDeadOffsets); i >= 0 && g.bug == "buried offsets not saved" {
+		change.Control[i] = batch.Record{Key: append(change.Control[i].Key[:2:2], 0, 0, 0, 0, 0, 0)} // the tombstone of an unknown queue
+	}
+	return change
+}
