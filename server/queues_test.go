@@ -13,6 +13,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/broker"
+	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/storage"
 )
 
@@ -242,4 +244,22 @@ func TestRightsOnQueues(t *testing.T) {
 	require.Equal(t, []string{"record of mine"}, a.as("root").page("/v1/topics/mine/records").values())
 	require.NoError(t, c.root.Grant(ctx, "mallory", wire.Grant{Right: wire.RightRead, Pattern: "theirs"}))
 	require.Equal(t, []string{"record of theirs"}, a.as("root").page("/v1/topics/mine/records?offset=1&wait=60").values())
+}
+
+// A group that began a partition only when it found nothing else would skip the records that arrive until then.
+func TestBusyWorkerBeginsNewQueues(t *testing.T) {
+	addr, s, _ := start(t, storage.Options{})
+	a, k := newAPI(t, addr), kafkaClient(t, addr)
+	createTopics(t, k, nil, "busy", "calm")
+	require.Empty(t, a.receive("busy", 1, "0s"))
+	a.put("busy", 0, "first")
+	caller := s.broker.System()
+	defer caller.Meter.Close()
+	f := coordinator.ShareFetch{Group: "g", MaxRecords: 1, MaxBytes: 1, Partitions: []coordinator.SharePartition{
+		{Ref: broker.Named("busy", 0)}, {Ref: broker.Named("calm", 0)},
+	}}
+	require.NoError(t, s.groups.ShareFetch(&caller, &f))
+	require.Len(t, f.Partitions[0].Locked, 1)
+	a.put("calm", 0, "second")
+	require.Contains(t, a.want(http.StatusOK, "POST /v1/queues/g/receive", `{"topic":"calm"}`), "second")
 }

@@ -64,7 +64,7 @@ func (w *queueWorker) run(ctx context.Context, j *job) error {
 		w.app.warn("%v: %v: rejecting the record", j, err)
 		return w.acknowledge(ctx, j, "reject", nil)
 	case err != nil:
-		w.app.warn("%v: %v in delivery %d: releasing the record, which comes again unless it has reached the limit", j, err, j.deliveries)
+		w.app.warn("%v: %v in delivery %d: releasing the record", j, err, j.deliveries)
 		return w.acknowledge(ctx, j, "release", nil)
 	case output.exceeded:
 		return w.abandon(ctx, j, fmt.Errorf("%v: the command's output must be at most %s", j, units.ExactSize(maxOutputBytes)))
@@ -85,7 +85,7 @@ func (w *queueWorker) abandon(ctx context.Context, j *job, cause error) error {
 // its receipts, so a receipt for no delivery tests them without an effect.
 func (w *queueWorker) checkOutput(ctx context.Context) error {
 	const noDelivery = "AAAAAAAAAAAAAAAAAAAAAAAAAA________________"
-	body := map[string]any{"accept": []string{noDelivery}, "appends": w.appends([]byte{}, nil)}
+	body := map[string]any{"accept": []string{noDelivery}, "appends": w.appends([]byte{}, []byte{})}
 	if err := w.api.call(ctx, w.newCall("acknowledge", body, nil)); err != nil && !isInvalidReceipt(err) {
 		return fmt.Errorf("append to %s: %w", w.output, err)
 	}

@@ -41,6 +41,7 @@ func (c *Caller) Batches(s Span, visit func([]storage.PartitionBatch)) (next uin
 	if err != nil {
 		return s.From, err
 	}
+	s.End = min(s.End, bounds.End)
 	if s.From < bounds.Start {
 		return min(bounds.Start, s.End), nil
 	}

@@ -97,13 +97,16 @@ func (f *shareFetch) run() error {
 			return err
 		}
 		f.Lock = a.Settings.Lock
-		if f.deliver(&a) {
-			return nil
+		delivered := f.deliver(&a)
+		if len(a.Missing) > 0 { // also for a busy holder, or the group would skip the records that arrive in the meantime
+			err = f.startQueues(&a)
 		}
-		if len(a.Missing) > 0 {
-			if err := f.startQueues(&a); err != nil {
-				return err
-			}
+		switch {
+		case delivered:
+			return nil // the next request finds the error again
+		case err != nil:
+			return err
+		case len(a.Missing) > 0:
 			continue
 		}
 		// Deliveries without records have moved their queues. They could go on for long, but then the client may ask again.

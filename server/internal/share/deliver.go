@@ -77,11 +77,15 @@ type Acquisition struct {
 func (m *Machine) Acquire(now time.Time, name string, h Holder, partitions []Partition, n int) Acquisition {
 	a, g := Acquisition{Settings: m.config.Settings(name)}, m.groups[name]
 	taker := taker{settings: &a.Settings, lock: &lock{h, now.Add(a.Settings.Lock)}, left: n}
-	for i := 0; i < len(partitions) && taker.left > 0 && len(a.Deliveries) < MaxQueues; i++ {
+	for i := range partitions {
 		q := m.queue(name, partitions[i].Number)
 		if q == nil {
 			a.Missing = append(a.Missing, i)
-		} else if locked := taker.take(q, &partitions[i]); len(locked) > 0 {
+		}
+		if q == nil || taker.left <= 0 || len(a.Deliveries) == MaxQueues {
+			continue
+		}
+		if locked := taker.take(q, &partitions[i]); len(locked) > 0 {
 			a.Deliveries = append(a.Deliveries, Delivery{Position: i, Partition: q.partition, Locked: locked})
 		}
 	}
