@@ -1,0 +1,363 @@
+package server
+
+import (
+	"context"
+	"encoding/base64"
+	"encoding/binary"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+)
+
+// jobsOf sends a receive for any group.
+func (a *api) jobsOf(group, body string) []job {
+	a.t.Helper()
+	return decoded[struct{ Deliveries []job }](a.t, a.want(http.StatusOK, "POST /v1/queues/"+group+"/receive", body)).Deliveries
+}
+
+func receiptList(jobs []job) string {
+	var all []string
+	for _, j := range jobs {
+		all = append(all, `"`+j.Receipt+`"`)
+	}
+	return "[" + strings.Join(all, ",") + "]"
+}
+
+// compressedJobs returns a batch of records without keys.
+func compressedJobs(t *testing.T, count, size int) []byte {
+	records, value := make([]storage.Record, count), []byte(strings.Repeat("x", size))
+	for i := range records {
+		records[i].Value = value
+	}
+	body, err := batch.AppendCompressed(nil, records, time.Now().UnixMilli(), batch.CodecZstd)
+	require.NoError(t, err)
+	return body
+}
+
+// fillPartitions appends one record to each partition of a topic.
+func (a *api) fillPartitions(topic string, partitions int) {
+	for first := 0; first < partitions; first += 1000 {
+		var records []string
+		for i := first; i < min(first+1000, partitions); i++ {
+			records = append(records, fmt.Sprintf(`{"partition":%d,"value":"v"}`, i))
+		}
+		a.want(http.StatusOK, "POST /v1/topics/"+topic+"/records", `{"records":[`+strings.Join(records, ",")+`]}`)
+	}
+}
+
+// "from" counts for the whole topic, also if one entry cannot begin all its queues.
+func TestFirstReceiveBeginsAllPartitions(t *testing.T) {
+	const partitions = 1500
+	n := startCluster(t, 1).nodes[0]
+	a := newAPI(t, n.addr)
+	n.dial().create("jobs", partitions)
+	a.fillPartitions("jobs", partitions)
+	got := 0
+	for jobs := a.receive("jobs", 1, "0s"); len(jobs) > 0; jobs = a.jobsOf("g", `{"topic":"jobs","limit":1000}`) {
+		got += len(jobs)
+	}
+	require.Equal(t, partitions, got)
+}
+
+// The records that a queue writes about itself must not keep it busy.
+func TestQueueOnTheOffsetsTopicComesToRest(t *testing.T) {
+	n := startCluster(t, 1).nodes[0]
+	a := newAPI(t, n.addr)
+	a.receive("default", 1, "0s")
+	before := n.Status().EndOffset
+	a.call("POST /v1/queues/g/receive", fmt.Sprintf(`{"topic":%q,"wait":"2s","from":"start"}`, wire.OffsetsTopic))
+	require.Less(t, n.Status().EndOffset-before, uint64(20), "records that one idle receive has written")
+}
+
+func TestForgedReceiptNamesNoHiddenTopic(t *testing.T) {
+	c := startSecure(t, 1, false)
+	place := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(nil, c.partitions["theirs"]), 0)
+	receipt := strings.Repeat("A", 26) + base64.RawURLEncoding.EncodeToString(place)
+	_, answer := newAPI(t, c.led.addr).as("reader").call("POST /v1/queues/g/acknowledge", `{"accept":["`+receipt+`"]}`)
+	require.NotContains(t, answer, "theirs")
+}
+
+// A user with rights only on its own topic must not write to a hidden topic through the group of another user.
+func TestStrangerWritesNoDeadLetters(t *testing.T) {
+	c := startSecure(t, 1, false)
+	a := newAPI(t, c.led.addr)
+	require.NoError(t, configureGroup(t, c.kafka("root"), "errors.deadletterqueue.topic.name=theirs", "errors.deadletterqueue.copy.record.enable=true"))
+	a.as("root").receive("default", 1, "0s")
+	a.as("reader").call("POST /v1/queues/g/acknowledge", `{"reject":`+receiptList(a.as("reader").receive("mine", 1, "0s"))+`}`)
+	require.Equal(t, []string{"record of theirs"}, a.as("root").page("/v1/topics/theirs/records").values())
+}
+
+// A rejection must not decompress a batch once for each of its records. Otherwise it outlasts its own locks.
+func TestRejectionOfALargeBatch(t *testing.T) {
+	n := startCluster(t, 1).nodes[0]
+	a, k := newAPI(t, n.addr), kafkaClient(t, n.addr)
+	createTopics(t, k, nil, "dead")
+	require.NoError(t, configureGroup(t, k, "errors.deadletterqueue.topic.name=dead", "errors.deadletterqueue.copy.record.enable=true",
+		"share.record.lock.duration.ms=3000"))
+	n.appendBatch(0, compressedJobs(t, 100_000, 200))
+	jobs, began := a.receive("default", 1000, "0s"), time.Now()
+	status, _ := a.call("POST /v1/queues/g/acknowledge", `{"reject":`+receiptList(jobs)+`}`)
+	require.Equal(t, http.StatusOK, status, "after %v", time.Since(began))
+}
+
+// Letters that cannot be written hold back neither those of another group, nor the end of the server.
+func TestUnwritableLettersHoldNothingBack(t *testing.T) {
+	n := startCluster(t, 1).nodes[0]
+	a, k := newAPI(t, n.addr), kafkaClient(t, n.addr)
+	createTopics(t, k, nil, "other", "otherdead")
+	require.NoError(t, configureGroup(t, k, "errors.deadletterqueue.topic.name=dead", "errors.deadletterqueue.copy.record.enable=true"))
+	n.appendBatch(0, compressedJobs(t, 100_000, 200))
+	for range 2 {
+		a.settle(http.StatusOK, "reject", "", a.receive("default", 1000, "0s")...)
+	}
+	createTopics(t, k, map[string]*string{"cleanup.policy": new("compact")}, "dead") // it refuses letters without keys
+	<-time.After(3 * time.Second)                                                    // the next attempt has begun
+
+	r := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: "h"}
+	for name, value := range map[string]string{
+		"errors.deadletterqueue.topic.name": "otherdead", "share.delivery.count.limit": "1", "share.record.lock.duration.ms": "100",
+	} {
+		r.Configs = append(r.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: name, Value: &value})
+	}
+	_, err := (&kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{r}}).RequestWith(t.Context(), k)
+	require.NoError(t, err)
+	a.put("other", 0, "times out")
+	require.Len(t, a.jobsOf("h", `{"topic":"other","from":"start"}`), 1)
+	if len(a.page("/v1/topics/otherdead/records?wait=5").Records) == 0 {
+		t.Error("the other group has no letter after 5 s")
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	m, began := n.Member, time.Now()
+	n.Member = nil
+	_ = m.Stop(ctx)
+	require.Less(t, time.Since(began), 5*time.Second, "Stop with a limit of 1 s")
+}
+
+// docs/queues.md: an answer has 4 MiB unless its first batch is larger. zue-client work relies on a bound.
+func TestReceiveBoundsCompressedRecords(t *testing.T) {
+	n := startCluster(t, 1).nodes[0]
+	body := compressedJobs(t, 1, 900_000)
+	for range 300 {
+		n.appendBatch(0, body)
+	}
+	r, err := newAPI(t, n.addr).send("POST /v1/queues/g/receive", `{"topic":"default","limit":300,"from":"start"}`)
+	require.NoError(t, err)
+	defer r.Body.Close()
+	size, err := io.Copy(io.Discard, r.Body)
+	require.NoError(t, err)
+	require.Less(t, size, int64(32<<20))
+}
+
+// Queues without workers must not take all memory for members, which they would keep after a restart.
+func TestAbandonedQueuesLeaveRoomForMembers(t *testing.T) {
+	n := startCluster(t, 1).nodes[0]
+	a, k := newAPI(t, n.addr), kafkaClient(t, n.addr)
+	for _, partition := range n.dial().create("jobs", 50) {
+		n.appendBatch(partition, compressedJobs(t, 2000, 1))
+	}
+	topics, err := kadm.NewClient(k).ListTopics(t.Context(), "jobs")
+	require.NoError(t, err)
+	wanted := kmsg.ShareFetchRequestTopic{TopicID: topics["jobs"].ID}
+	for i := range int32(50) {
+		wanted.Partitions = append(wanted.Partitions, kmsg.ShareFetchRequestTopicPartition{Partition: i})
+	}
+	for i := 0; i < 10; i++ {
+		c, group := dial(t, n.addr), fmt.Sprint("abandoned", i)
+		if len(a.jobsOf(group, `{"topic":"jobs","from":"start"}`)) == 0 {
+			t.Logf("%d groups have used up the memory", i)
+			break
+		}
+		for epoch := range int32(20) {
+			askKafka[*kmsg.ShareFetchResponse](t, c, &kmsg.ShareFetchRequest{
+				GroupID: &group, MemberID: new("m"), ShareSessionEpoch: epoch, MaxBytes: 1 << 22, MaxRecords: 100_000, Topics: []kmsg.ShareFetchRequestTopic{wanted},
+			})
+		}
+		a.put("jobs", 0, "saves the queue")
+		askKafka[*kmsg.ShareAcknowledgeResponse](t, c, &kmsg.ShareAcknowledgeRequest{GroupID: &group, MemberID: new("m"), ShareSessionEpoch: -1})
+		require.NoError(t, c.Close())
+	}
+	<-time.After(time.Second) // ticks save the queues
+	n.stop()
+	n.start()
+	joined := askKafka[*kmsg.ConsumerGroupHeartbeatResponse](t, dial(t, n.addr), &kmsg.ConsumerGroupHeartbeatRequest{
+		Group: "consumers", MemberID: "m", RebalanceTimeoutMillis: 1000, SubscribedTopicNames: []string{"default"}, Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{},
+	})
+	require.NoError(t, kerr.ErrorForCode(joined.ErrorCode))
+}
+
+// A queue passes the holes of a compressed batch, and keeps its state through the compaction of the offsets and a restart.
+func TestQueueSurvivesCompaction(t *testing.T) {
+	n := startCluster(t, 1, func(o *MemberOptions) { o.CleanInterval = 20 * time.Millisecond }).nodes[0]
+	settings := []wire.SettingChange{{Name: "cleanup.policy", Value: "compact"}, {Name: "delete.retention.ms", Value: "0"}}
+	require.Equal(t, []string{""}, n.dial().change(wire.TopicChange{Op: wire.CreateTopic, Name: "t", Partitions: 1, Settings: settings}))
+	require.Equal(t, []string{""}, n.dial().change(wire.TopicChange{Op: wire.CreateTopic, Name: "filler", Partitions: 1, Settings: settings}))
+	const partition, filler = 1, 2
+	var records, tombstones []storage.Record
+	for i := range 12 {
+		records = append(records, storage.Record{Key: fmt.Append(nil, i), Value: fmt.Append(nil, i)})
+		if i%3 != 1 {
+			tombstones = append(tombstones, storage.Record{Key: records[i].Key})
+		}
+	}
+	body, err := batch.AppendCompressed(nil, records, 1, batch.CodecZstd)
+	require.NoError(t, err)
+	n.appendBatch(partition, body)
+	a := newAPI(t, n.addr)
+	require.NoError(t, configureGroup(t, kafkaClient(t, n.addr), "errors.deadletterqueue.topic.name=dead", "errors.deadletterqueue.copy.record.enable=true"))
+	jobs := a.receive("t", 6, "0s")
+	a.settle(http.StatusOK, "accept", "", jobs[1])
+	a.settle(http.StatusOK, "reject", "", jobs[2])
+	a.settle(http.StatusOK, "release", "", jobs[3:]...)
+	n.awaitCompacted(filler, n.appendBatch(partition, batch.Append(nil, tombstones, 1)))
+	n.stop()
+	n.start()
+
+	a, jobs = newAPI(t, n.addr), nil
+	for got := a.receive("t", 2, "0s"); len(got) > 0; got = a.receive("t", 2, "0s") {
+		for _, j := range got {
+			if j.Record.Value != "" { // a tombstone may be left
+				jobs = append(jobs, j)
+			}
+		}
+	}
+	require.Equal(t, []string{"4#2", "7#1", "10#1"}, shown(jobs))
+	createTopics(t, kafkaClient(t, n.addr), nil, "dead")
+	require.Len(t, a.page("/v1/topics/dead/records?wait=60").Records, 1)
+}
+
+// The largest acknowledgement fits into an entry.
+func TestLargestAcknowledgement(t *testing.T) {
+	c := startCluster(t, 3)
+	led := c.leader()
+	a := newAPI(t, c.followers(led)[0].addr)
+	for _, name := range []string{"jobs", "results", "dead"} {
+		led.dial().create(name, 1000)
+	}
+	require.NoError(t, configureGroup(t, kafkaClient(t, led.addr), "errors.deadletterqueue.topic.name=dead"))
+	a.fillPartitions("jobs", 1000)
+	var results []string
+	for i := range 1000 {
+		results = append(results, fmt.Sprintf(`{"partition":%d,"value":%q}`, i, strings.Repeat("x", 4800)))
+	}
+	jobs := a.receive("jobs", 1000, "0s")
+	require.Len(t, jobs, 1000)
+	a.settle(http.StatusOK, "reject", `,"appends":[{"topic":"results","records":[`+strings.Join(results, ",")+`]}]`, jobs...)
+	require.Empty(t, led.current.groups.UnwrittenLetters())
+}
+
+func TestRevocationEndsAReceive(t *testing.T) {
+	c := startSecure(t, 1, false)
+	a := newAPI(t, c.led.addr).as("reader")
+	a.receive("mine", 1, "0s")
+	status := make(chan int)
+	go func() {
+		got, _ := a.call("POST /v1/queues/g/receive", `{"topic":"mine","wait":"60s"}`)
+		status <- got
+	}()
+	a.receive("mine", 1, "100ms") // the other request probably waits by now
+	require.NoError(t, c.root.Revoke(t.Context(), "reader", wire.Grant{Right: wire.RightRead, Pattern: "mi*"}))
+	a.as("root").put("mine", 0, "secret")
+	require.Equal(t, http.StatusForbidden, <-status)
+}
+
+// Each job has one result or one dead letter, although leaders stop, and the topic for further results is deleted again and again.
+func TestResultsAreWrittenOnce(t *testing.T) {
+	const count = 900
+	c := startCluster(t, 3)
+	led := c.leader()
+	k := kafkaClient(t, led.addr)
+	createTopics(t, k, nil, "jobs", "results", "dead", "churn")
+	require.NoError(t, configureGroup(t, k, "errors.deadletterqueue.topic.name=dead", "errors.deadletterqueue.copy.record.enable=true",
+		"share.record.lock.duration.ms=500", "share.delivery.count.limit=1000"))
+	newAPI(t, led.addr).want(http.StatusOK, "POST /v1/topics/jobs/records", `{"records":[`+strings.Repeat(`{"value":"v"},`, count-1)+`{"value":"v"}]}`)
+	var apis []*api
+	for _, n := range c.nodes {
+		apis = append(apis, newAPI(t, n.addr))
+	}
+	try := func(i int, route, body string) (answer string) {
+		if r, err := apis[i%3].send(route, body); err == nil {
+			defer r.Body.Close()
+			if b, err := io.ReadAll(r.Body); err == nil && r.StatusCode == http.StatusOK {
+				return string(b)
+			}
+		}
+		return ""
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	var workers sync.WaitGroup
+	defer workers.Wait()
+	defer cancel()
+	var done, allowed atomic.Int64
+	for w := range 6 {
+		workers.Go(func() {
+			for i := w; ctx.Err() == nil; i++ {
+				answer := try(i, "POST /v1/queues/g/receive", `{"topic":"jobs","from":"start","wait":"100ms"}`)
+				if answer == "" {
+					continue
+				}
+				for _, j := range decoded[struct{ Deliveries []job }](t, answer).Deliveries {
+					body := fmt.Sprintf(`{"accept":[%q],"appends":[{"topic":"results","records":[{"value":"%d"}]}`, j.Receipt, j.Record.Offset)
+					if j.Count == 1 && j.Record.Offset%4 == 1 {
+						body += `,{"topic":"churn","records":[{"value":"v"}]}`
+					}
+					if body += "]}"; j.Record.Offset%10 == 0 {
+						body = fmt.Sprintf(`{"reject":[%q]}`, j.Receipt)
+					}
+					try(i, "POST /v1/queues/g/acknowledge", body)
+					try(i+1, "POST /v1/queues/g/acknowledge", body)
+					done.Add(1)
+				}
+			}
+		})
+	}
+	workers.Go(func() {
+		for i := 0; ctx.Err() == nil; i++ {
+			try(i, "POST /v1/queues/g/receive", `{"topic":"churn","from":"start"}`)
+			try(i, "DELETE /v1/topics/churn", "")
+			if try(i, "POST /v1/topics", `{"name":"churn"}`); ctx.Err() == nil {
+				allowed.Add(1)
+			}
+		}
+	})
+	for _, share := range []int64{count / 4, count / 2} {
+		c.eventually("progress", func() error { return errorUnless(done.Load() >= share) })
+		led = c.leader()
+		led.stop()
+		led.start()
+	}
+	a := newAPI(t, c.leader().addr)
+	read := func(topic string) []string { return a.page("/v1/topics/" + topic + "/records?limit=1000").values() }
+	c.eventually("all jobs", func() error { return errorUnless(len(read("results"))+len(read("dead")) >= count) })
+	cancel()
+	workers.Wait()
+	seen := map[string]bool{}
+	for _, v := range read("results") {
+		require.False(t, seen[v], v)
+		seen[v] = true
+	}
+	require.Len(t, seen, count*9/10)
+	require.Len(t, read("dead"), count/10)
+	require.Empty(t, a.receive("jobs", 1, "0s"))
+}
+
+func errorUnless(holds bool) error {
+	if holds {
+		return nil
+	}
+	return io.ErrNoProgress
+}
