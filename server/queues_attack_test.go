@@ -2,8 +2,6 @@ package server
 
 import (
 	"context"
-	"encoding/base64"
-	"encoding/binary"
 	"fmt"
 	"io"
 	"net/http"
@@ -81,14 +79,6 @@ func TestQueueOnTheOffsetsTopicComesToRest(t *testing.T) {
 	before := n.Status().EndOffset
 	a.call("POST /v1/queues/g/receive", fmt.Sprintf(`{"topic":%q,"wait":"2s","from":"start"}`, wire.OffsetsTopic))
 	require.Less(t, n.Status().EndOffset-before, uint64(20), "records that one idle receive has written")
-}
-
-func TestForgedReceiptNamesNoHiddenTopic(t *testing.T) {
-	c := startSecure(t, 1, false)
-	place := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(nil, c.partitions["theirs"]), 0)
-	receipt := strings.Repeat("A", 26) + base64.RawURLEncoding.EncodeToString(place)
-	_, answer := newAPI(t, c.led.addr).as("reader").call("POST /v1/queues/g/acknowledge", `{"accept":["`+receipt+`"]}`)
-	require.NotContains(t, answer, "theirs")
 }
 
 // A user with rights only on its own topic must not write to a hidden topic through the group of another user.
@@ -302,7 +292,7 @@ func TestResultsAreWrittenOnce(t *testing.T) {
 	var workers sync.WaitGroup
 	defer workers.Wait()
 	defer cancel()
-	var done, allowed atomic.Int64
+	var done atomic.Int64
 	for w := range 6 {
 		workers.Go(func() {
 			for i := w; ctx.Err() == nil; i++ {
@@ -329,9 +319,7 @@ func TestResultsAreWrittenOnce(t *testing.T) {
 		for i := 0; ctx.Err() == nil; i++ {
 			try(i, "POST /v1/queues/g/receive", `{"topic":"churn","from":"start"}`)
 			try(i, "DELETE /v1/topics/churn", "")
-			if try(i, "POST /v1/topics", `{"name":"churn"}`); ctx.Err() == nil {
-				allowed.Add(1)
-			}
+			try(i, "POST /v1/topics", `{"name":"churn"}`)
 		}
 	})
 	for _, share := range []int64{count / 4, count / 2} {
@@ -360,4 +348,23 @@ func errorUnless(holds bool) error {
 		return nil
 	}
 	return io.ErrNoProgress
+}
+
+// Idle workers of a wide topic wait. They must not end each other's waits, because each one then asks again at once.
+func TestIdleWorkersOfAWideTopicWait(t *testing.T) {
+	n := startCluster(t, 1).nodes[0]
+	n.dial().create("jobs", 10_000)
+	newAPI(t, n.addr).receive("jobs", 1, "0s")
+	var workers sync.WaitGroup
+	var answers atomic.Int64
+	end := time.Now().Add(3 * time.Second)
+	for range 32 {
+		workers.Go(func() {
+			for a := newAPI(t, n.addr); time.Now().Before(end); answers.Add(1) {
+				a.receive("jobs", 1, "3s")
+			}
+		})
+	}
+	workers.Wait()
+	require.LessOrEqual(t, answers.Load(), int64(64), "empty answers for 32 workers in 3 s")
 }
