@@ -368,3 +368,24 @@ func TestIdleWorkersOfAWideTopicWait(t *testing.T) {
 	workers.Wait()
 	require.LessOrEqual(t, answers.Load(), int64(64), "empty answers for 32 workers in 3 s")
 }
+
+// A result for a topic that is being deleted must not make the leader load its machine again, which forgets the members of all share groups.
+func TestDeletedResultTopicKeepsTheMachine(t *testing.T) {
+	led := startCluster(t, 3).leader()
+	a, c := newAPI(t, led.addr), dial(t, led.addr)
+	beat := &kmsg.ShareGroupHeartbeatRequest{GroupID: "bystander", MemberID: "m", SubscribedTopicNames: []string{"default"}}
+	beat.MemberEpoch = askKafka[*kmsg.ShareGroupHeartbeatResponse](t, c, beat).MemberEpoch
+	for round := range 50 {
+		a.want(http.StatusCreated, "POST /v1/topics", `{"name":"results"}`)
+		a.put("default", 0, "job")
+		jobs := a.receive("default", 1, "0s")
+		var deleter sync.WaitGroup
+		deleter.Go(func() { a.call("DELETE /v1/topics/results", "") })
+		a.page("/v1/topics/default/records") // the deletion gets a lead
+		status, answer := a.call("POST /v1/queues/g/acknowledge", `{"accept":`+receiptList(jobs)+oneResult+`}`)
+		deleter.Wait()
+		a.receive("default", 1, "0s")
+		err := kerr.ErrorForCode(askKafka[*kmsg.ShareGroupHeartbeatResponse](t, c, beat).ErrorCode)
+		require.NoError(t, err, "round %d: %d %s", round, status, answer)
+	}
+}
