@@ -130,7 +130,11 @@ func (a *app) work(ctx context.Context, s server, o workOptions) (err error) {
 			continue
 		}
 		var jobs []job
+		began := time.Now()
 		jobs, err = w.receive(taking, min(left, uint64(o.parallel-running)))
+		if len(jobs) == 0 && err == nil && !o.untilEmpty { // a server that lacks memory ends a wait early
+			_ = pause(taking, receiveWait/2-time.Since(began))
+		}
 		for _, j := range jobs {
 			left, running = left-1, running+1
 			go func() {

@@ -65,6 +65,7 @@ type Broker struct {
 	sentRecords atomic.Uint64
 	refusals    refusals
 	outages     outages
+	deleting    sync.RWMutex   // see KeepTopics
 	tasks       sync.WaitGroup // the scrub, logOutages, and the watches of backups
 }
 

@@ -21,6 +21,13 @@ func (b *Broker) AsUser(name string) Caller {
 	return b.As(&auth.Identity{Name: name, Certified: true}, b.Limits.NewMeter(name))
 }
 
+// KeepTopics waits for the deletions of topics that are in flight, and delays further ones until release is called. So a partition that
+// the catalog has in the meantime still exists when the node gets an append for it.
+func (b *Broker) KeepTopics() (release func()) {
+	b.deleting.RLock()
+	return b.deleting.RUnlock
+}
+
 // Delegated reports whether another node has passed the request to this one.
 func (c *Caller) Delegated() bool { return c.origin != nil }
 
@@ -68,9 +75,14 @@ func (c *Caller) Batches(s Span, visit func([]storage.PartitionBatch)) (next uin
 	return next, nil
 }
 
+// DecompressedSize is [batch.DecompressedSize] for a batch of the log.
+func DecompressedSize(body []byte) int {
+	return batch.DecompressedSize(body, storage.MaxDecompressedBytes)
+}
+
 // OpenBatch returns a reader of a batch. The request pays for its decompression until the next one, or [limit.Meter.FreeBatch].
 func (c *Caller) OpenBatch(b *batch.Framed) (batch.Reader, error) {
-	if err := c.Meter.ReserveBatch(batch.DecompressedSize(b.Body, storage.MaxDecompressedBytes)); err != nil {
+	if err := c.Meter.ReserveBatch(DecompressedSize(b.Body)); err != nil {
 		return batch.Reader{}, err
 	}
 	return batch.Open(b.Body, b.Offset, storage.MaxDecompressedBytes)

@@ -333,6 +333,10 @@ var changeTopics = onLeader("change topics", func(b *Broker, request topicChange
 
 // appendChanges is like [replication.Node.ChangeTopics], and logs the changes.
 func (b *Broker) appendChanges(origin Origin, changes []catalog.Change) (refused []error, err error) {
+	if slices.ContainsFunc(changes, func(ch catalog.Change) bool { return ch.Op == catalog.Delete }) {
+		b.deleting.Lock()
+		defer b.deleting.Unlock()
+	}
 	a := core.NewChanges(changes...)
 	err = b.Node.Append(b.Limits.Aborted, a)
 	offset := b.offsetOf(a, err)

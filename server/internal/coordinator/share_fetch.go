@@ -30,6 +30,8 @@ type ShareFetch struct {
 	Wait time.Duration
 	// Reset replaces the group's setting, unless it is nil.
 	Reset *share.Reset
+	// Decompressed makes batches count for MaxBytes with their length after decompression.
+	Decompressed bool
 
 	// Lock is set to the duration of the group's locks.
 	Lock time.Duration
@@ -98,8 +100,10 @@ func (f *shareFetch) run() error {
 		}
 		f.Lock = a.Settings.Lock
 		delivered := f.deliver(&a)
-		if len(a.Missing) > 0 { // also for a busy holder, or the group would skip the records that arrive in the meantime
-			err = f.startQueues(&a)
+		for missing := range slices.Chunk(a.Missing, share.MaxQueues) { // a later request would skip the records that arrive until then
+			if err = f.startQueues(missing, &a.Settings); err != nil {
+				break
+			}
 		}
 		switch {
 		case delivered:
@@ -155,6 +159,9 @@ func (f *shareFetch) resolve() error {
 		if concernsNode(err) {
 			return err
 		}
+		if err == nil && wire.ReservedTopic(p.Ref.Topic()) { // the group would find its own records there, and never come to rest
+			err = fault.New(fault.TopicForbidden, "the internal topic %s cannot be a queue", p.Ref.Topic())
+		}
 		b, deleted := f.caller.Bounds(p.Ref)
 		if p.Err = cmp.Or(err, deleted); p.Err == nil {
 			f.readable = append(f.readable, p)
@@ -168,6 +175,9 @@ func (f *shareFetch) resolve() error {
 func (f *shareFetch) step() (a share.Acquisition, err error) {
 	c := f.coordinator
 	var committed chan error
+	if f.acks != nil && len(f.acks.Letters) > 0 {
+		defer c.broker.KeepTopics()()
+	}
 	err = c.runner.Begin(c.broker.Limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change) {
 		if f.acks != nil {
 			change = c.acknowledgeIn(m, now, f.acks)
@@ -195,7 +205,7 @@ func (f *shareFetch) step() (a share.Acquisition, err error) {
 
 // deliver reads the locked offsets, and reports whether the answer has records.
 func (f *shareFetch) deliver(a *share.Acquisition) bool {
-	r, records := shareReader{caller: f.caller, committed: a.Settings.Committed, room: min(f.MaxBytes, maxShareBytes)}, 0
+	r, records := shareReader{caller: f.caller, committed: a.Settings.Committed, decompressed: f.Decompressed, room: min(f.MaxBytes, maxShareBytes)}, 0
 	for i := range a.Deliveries {
 		d := &a.Deliveries[i]
 		p := f.readable[d.Position]
@@ -232,19 +242,19 @@ func (f *shareFetch) await(a *share.Acquisition, wait time.Duration) bool {
 	return f.caller.Await(a.Freed, wait, positions)
 }
 
-// startQueues begins some of the queues that the group lacks.
-func (f *shareFetch) startQueues(a *share.Acquisition) error {
-	c, reset := f.coordinator, cmp.Or(f.Reset, &a.Settings.Reset)
+// startQueues begins the queues in these positions of f.readable.
+func (f *shareFetch) startQueues(missing []int, settings *share.Settings) error {
+	c, reset := f.coordinator, cmp.Or(f.Reset, &settings.Reset)
 	var positions []share.Position
 	var topic broker.Topic
 	var width int32 // of the topic when the group began to read it
-	for _, i := range a.Missing[:min(len(a.Missing), share.MaxQueues)] {
+	for _, i := range missing {
 		p, bounds := f.readable[i], &f.bounds[i]
 		if topic.Name != p.Ref.Topic() {
 			topic, p.Err = f.caller.Topic(p.Ref.Topic())
 			width = peek(c, func(m *txn.Machine, _ time.Time) int32 { return m.Shares.Width(f.Group, topic.Partitions) })
 		}
-		offset := bounds.Until(&a.Settings)
+		offset := bounds.Until(settings)
 		switch {
 		case reset.Earliest || p.Ref.Index() >= width:
 			offset = bounds.Start
@@ -264,7 +274,7 @@ func (f *shareFetch) startQueues(a *share.Acquisition) error {
 }
 
 // acknowledgeIn is [share.Machine.Acknowledge]. It leaves out the dead letters for a topic that was deleted since they were prepared,
-// because a refused entry would make the runner load the machine again.
+// because a refused entry would make the runner load the machine again. The caller keeps the topics if there are letters or appends.
 func (c *Coordinator) acknowledgeIn(m *txn.Machine, now time.Time, r *share.AckRequest) statelog.Change {
 	r.Letters = c.deliverable(m, r.Group, r.Letters)
 	return m.Shares.Acknowledge(now, r)

@@ -8,7 +8,6 @@ import (
 
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/txn"
-	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
 
@@ -79,13 +78,13 @@ func (r *ageReader) firstTimestamp(s broker.Span) int64 {
 // search returns the timestamp of a batch's first record from an offset on. If it cannot read the batch, that record has NoTime.
 // It does not wait for memory, because a scrape matters most while the server is overloaded.
 func (r *ageReader) search(b *batch.Framed, from uint64) (ms int64, found bool) {
-	memory := batch.DecompressedSize(b.Body, storage.MaxDecompressedBytes)
+	memory := broker.DecompressedSize(b.Body)
 	r.budget -= max(len(b.Body)+memory-minAgeBytes, 0)
 	if !r.caller.Meter.TryTake(memory) {
 		return broker.NoTime, true
 	}
 	defer r.caller.Meter.FreeRequest()
-	records, err := batch.Open(b.Body, b.Offset, storage.MaxDecompressedBytes)
+	records, err := batch.Open(b.Body, b.Offset, memory)
 	var rec batch.Record
 	for more := err == nil; more; {
 		if more, err = records.Next(&rec); more && rec.Offset >= from {

@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"strconv"
 	"time"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
@@ -21,6 +23,8 @@ import (
 const (
 	// letterInterval is the time between two searches for dead offsets, and letterRetry that between two attempts for a group that has failed.
 	letterInterval, letterRetry = 100 * time.Millisecond, 2 * time.Second
+	// letterTime is how long the letters for one entry may take. Each may need another batch to be read and decompressed.
+	letterTime = time.Second
 	// letterHeader begins the keys of the headers that Kafka gives a dead letter.
 	letterHeader = "__dlq.errors."
 )
@@ -49,10 +53,10 @@ func (c *Coordinator) deliverable(m *txn.Machine, group string, all []share.Lett
 	})
 }
 
-// writeDeadLetters writes the dead letters that no request has written, until the server stops. It logs why a group's letters fail.
+// writeDeadLetters writes the dead letters that no request has written, until the server stops. It logs each new kind of failure.
 func (c *Coordinator) writeDeadLetters() {
 	type failure struct {
-		text    string
+		kind    fault.Kind
 		retryAt time.Time
 	}
 	failures := map[string]failure{}
@@ -60,18 +64,20 @@ func (c *Coordinator) writeDeadLetters() {
 		waiting := c.UnwrittenLetters()
 		maps.DeleteFunc(failures, func(group string, _ failure) bool { return waiting[group] == 0 })
 		for group, count := range waiting {
-			if time.Now().Before(failures[group].retryAt) {
+			last, failed := failures[group]
+			if time.Now().Before(last.retryAt) || c.broker.Limits.Stopping.Err() != nil {
 				continue
 			}
-			err := c.bury(group)
+			err := c.bury(group, failed)
 			if err == nil {
 				delete(failures, group)
 				continue
 			}
-			if err.Error() != failures[group].text {
+			kind := fault.Of(err).Kind
+			if kind != last.kind {
 				c.broker.Logger.Warn("cannot write dead letters; their records stay pending", "group", group, "records", count, "err", err)
 			}
-			failures[group] = failure{err.Error(), time.Now().Add(letterRetry)}
+			failures[group] = failure{kind, time.Now().Add(letterRetry)}
 		}
 		c.failingLetters.Store(int64(len(failures)))
 	}
@@ -82,13 +88,19 @@ func (c *Coordinator) UnwrittenLetters() map[string]int {
 	return peek(c, func(m *txn.Machine, _ time.Time) map[string]int { return m.Shares.Unburied() })
 }
 
-// bury writes one entry with dead letters of a group. It returns the first reason why it has left one out.
-func (c *Coordinator) bury(group string) error {
+// bury writes one entry with dead letters of a group. It returns the first reason why it has left one out. A retry begins at a random
+// letter, because the first ones could use up letterTime again and again.
+func (c *Coordinator) bury(group string, retry bool) error {
 	dead := peek(c, func(m *txn.Machine, _ time.Time) []share.DeadLetter { return m.Shares.DeadLetters(group) })
+	if retry && len(dead) > 0 {
+		first := rand.IntN(len(dead))
+		dead = slices.Concat(dead[first:], dead[:first])
+	}
 	letters, refused := c.composeLetters(group, dead, share.MaxBatchBytes)
 	if len(letters) == 0 {
 		return refused
 	}
+	defer c.broker.KeepTopics()()
 	err := c.runner.Write(c.broker.Limits.Stopping, func(m *txn.Machine, _ time.Time) (statelog.Change, error) {
 		return m.Shares.Bury(group, c.deliverable(m, group, letters)), nil
 	})
@@ -106,13 +118,17 @@ func (c *Coordinator) composeLetters(group string, dead []share.DeadLetter, room
 	}
 	writer := c.broker.AsUser(settings.User)
 	defer writer.Meter.Close()
-	o := composer{writer: &writer, group: group, copies: settings.Copy, room: room, drafts: map[uint32]*draft{}}
+	o := composer{writer: &writer, group: group, copies: settings.Copy, originals: recordFinder{caller: &writer}, room: room, drafts: map[uint32]*draft{}}
 	o.topic, refused = writer.Topic(settings.Topic)
 	if refused = cmp.Or(writer.CheckTopic(wire.RightWrite, settings.Topic), refused, c.broker.Node.RefusalOfRecords()); refused != nil {
 		return nil, fmt.Errorf("write to %s: %w", settings.Topic, refused)
 	}
-	for i := 0; i < len(dead) && o.count < share.MaxQueues && !o.full; i++ {
-		refused = cmp.Or(refused, o.add(dead[i]))
+	began := time.Now()
+	for _, l := range dead {
+		refused = cmp.Or(refused, o.add(l))
+		if o.full || o.count == share.MaxQueues || time.Since(began) > letterTime {
+			break
+		}
 	}
 	for _, number := range slices.Sorted(maps.Keys(o.drafts)) {
 		d := o.drafts[number]
@@ -129,10 +145,11 @@ func (c *Coordinator) composeLetters(group string, dead []share.DeadLetter, room
 
 // composer makes one batch of dead letters for each partition of their topic.
 type composer struct {
-	writer *broker.Caller
-	group  string
-	topic  broker.Topic
-	copies bool
+	writer    *broker.Caller
+	group     string
+	topic     broker.Topic
+	copies    bool
+	originals recordFinder
 
 	drafts map[uint32]*draft // by the number of their partition
 	count  int
@@ -155,19 +172,16 @@ func (o *composer) add(l share.DeadLetter) error {
 	if topic == o.topic.Name {
 		return fault.New(fault.InvalidSetting, "the record is from %s itself, so the group would get its dead letter: name another topic", topic)
 	}
-	var refused error
-	write := func(letter batch.Record) {
-		letter.Timestamp, letter.Headers = 0, append(slices.Clip(letter.Headers), o.headers(l, topic, index)...)
-		refused = o.write(l, int(index)%len(o.topic.Partitions), letter)
-	}
-	found, err := false, error(nil)
+	var letter batch.Record
+	var err error
 	if o.copies {
-		found, err = visitRecord(o.writer, source, l.Offset, write)
+		letter, err = o.originals.find(l.Partition, l.Offset)
 	}
-	if err == nil && !found {
-		write(batch.Record{})
+	if err == nil {
+		letter.Timestamp, letter.Headers = 0, append(slices.Clip(letter.Headers), o.headers(l, topic, index)...)
+		err = o.write(l, int(index)%len(o.topic.Partitions), letter)
 	}
-	if err = cmp.Or(err, refused); err != nil {
+	if err != nil {
 		return fmt.Errorf("offset %d in partition %d of %s: %w", l.Offset, index, topic, err)
 	}
 	return nil
@@ -209,23 +223,56 @@ func (o *composer) write(l share.DeadLetter, index int, letter batch.Record) err
 	return nil
 }
 
-// visitRecord passes the record at an offset to visit, and reports whether there is one. It is valid during the call.
-func visitRecord(caller *broker.Caller, p broker.PartitionRef, offset uint64, visit func(batch.Record)) (found bool, err error) {
-	defer caller.Meter.FreeBatch()
-	_, failed := caller.Batches(broker.Span{Partition: p, From: offset, End: offset + 1}, func(batches []batch.Framed) {
-		if len(batches) == 0 {
-			return
-		}
-		var records batch.Reader
-		var rec batch.Record
-		records, err = caller.OpenBatch(&batches[0])
-		for more := err == nil; more && !found; {
-			more, err = records.Next(&rec)
-			found = more && rec.Offset == offset
-		}
-		if found {
-			visit(rec)
+// recordFinder finds records by their offsets. It reads each batch once if they ascend.
+type recordFinder struct {
+	caller *broker.Caller
+
+	// The last batch, which covers the offsets up to end. No record is between from and record.
+	partition uint32
+	from, end uint64
+	records   batch.Reader
+	record    batch.Record // valid if there is one
+	has       bool
+}
+
+// find returns the record at an offset, or the zero record if there is none. It is valid until the next call.
+func (f *recordFinder) find(number uint32, offset uint64) (_ batch.Record, err error) {
+	if number != f.partition || offset < f.from || offset >= f.end {
+		err = f.open(number, offset)
+	}
+	for err == nil && f.has && f.record.Offset < offset {
+		f.has, err = f.records.Next(&f.record)
+	}
+	f.from = offset
+	if err != nil {
+		f.end = 0
+	}
+	if err != nil || !f.has || f.record.Offset != offset {
+		return batch.Record{}, err
+	}
+	return f.record, nil
+}
+
+// open copies the batch with an offset, and reads its first record.
+func (f *recordFinder) open(number uint32, offset uint64) (err error) {
+	f.caller.Meter.FreeRequest()
+	*f = recordFinder{caller: f.caller, partition: number}
+	var b batch.Framed
+	_, err = f.caller.Batches(broker.Span{Partition: broker.Numbered(number), From: offset, End: offset + 1}, func(batches []batch.Framed) {
+		if len(batches) > 0 {
+			b = batch.Framed{Offset: batches[0].Offset, Body: slices.Clone(batches[0].Body)}
 		}
 	})
-	return found, cmp.Or(failed, err)
+	if err != nil || b.Body == nil {
+		return err
+	}
+	if err := f.caller.Meter.Take(len(b.Body)); err != nil {
+		return err
+	}
+	if f.records, err = f.caller.OpenBatch(&b); err != nil {
+		return err
+	}
+	f.end = partition.Next(&b)
+	f.has, err = f.records.Next(&f.record)
+	return err
 }

@@ -25,11 +25,12 @@ const (
 
 // shareReader reads the records for one answer.
 type shareReader struct {
-	caller    *broker.Caller
-	committed bool
-	room      int  // bytes that the answer still takes
-	began     bool // it has a batch
-	full      bool
+	caller       *broker.Caller
+	committed    bool
+	decompressed bool // see ShareFetch
+	room         int  // bytes that the answer still takes
+	began        bool // it has a batch
+	full         bool
 }
 
 // read returns the batches with the locked offsets of a delivery, as far as the answer takes them. It sets Found and Examined. If it finds
@@ -59,16 +60,20 @@ func (r *shareReader) read(p broker.PartitionRef, d *share.Delivery, until uint6
 // add appends the locked records of a batch to the answer, unless that is full.
 func (r *shareReader) add(framed []byte, b *batch.Framed, d *share.Delivery) ([]byte, error) {
 	body, found, err := r.cut(b, d.Locked)
+	size := len(body)
+	if r.decompressed {
+		size = max(size, broker.DecompressedSize(body))
+	}
 	switch {
 	case err != nil:
 		return framed, err
 	case len(found) == 0:
 		return framed, nil
-	case r.began && len(body) > r.room:
+	case r.began && size > r.room:
 		r.full = true
 		return framed, nil
 	case len(body) > maxDelegatedBytes && r.caller.Delegated():
-		return framed, fault.New(fault.TooLarge, "the batch at offset %d has %d bytes, which cannot pass between nodes: ask the leader", b.Offset, len(body))
+		return framed, fault.New(fault.Overloaded, "the batch at offset %d has %d bytes, which cannot pass between nodes: ask the leader", b.Offset, len(body))
 	}
 	if err := r.caller.Meter.Take((1 + limit.GrowthFactor) * len(body)); err != nil {
 		return framed, err
@@ -81,7 +86,7 @@ func (r *shareReader) add(framed []byte, b *batch.Framed, d *share.Delivery) ([]
 		d.Found = share.AppendRange(d.Found, f)
 	}
 	d.Examined = min(partition.Next(b), d.Locked[len(d.Locked)-1].End)
-	r.room, r.began = r.room-batch.FrameSize-len(body), true
+	r.room, r.began = r.room-batch.FrameSize-size, true
 	r.full = r.room <= 0
 	return append(batch.AppendFrameInEpoch(framed, b.Offset, broker.BatchEpoch(b), checksum, len(body)), body...), nil
 }

@@ -129,6 +129,7 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 	}
 	f := ShareFetch{
 		Group: r.Group, Holder: share.Holder{Name: rand.Text()}, MaxRecords: r.MaxRecords, MaxBytes: maxShareBytes, Wait: r.Wait, Reset: r.Reset,
+		Decompressed: true,
 	}
 	for i, first := 0, mathrand.IntN(len(t.Partitions)); i < len(t.Partitions); i++ {
 		f.Partitions = append(f.Partitions, SharePartition{Ref: t.Partition((first + i) % len(t.Partitions))})
@@ -228,6 +229,9 @@ func (c *Coordinator) acknowledge(caller *broker.Caller, a Acknowledgement) (res
 		return result, err
 	}
 	c.prepareLetters(r, share.MaxBatchBytes-a.appendBytes())
+	if len(r.Appends)+len(r.Letters) > 0 {
+		defer c.broker.KeepTopics()()
+	}
 	var refused error
 	err = c.runner.Write(c.broker.Limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
 		if slices.ContainsFunc(r.Appends, func(b *statelog.Batch) bool { return c.deleted(b.Partition) }) {

@@ -151,7 +151,8 @@ func (t *taker) room(q *queue, until uint64) int {
 	}
 	g := q.group
 	n := min(int(min(uint64(t.left), until-q.next)), t.settings.MaxLocks-q.count, MaxLocks-len(q.dead), maxPending-g.offsets)
-	for n > 0 && !hasRoom(g.machine.config.Members, g.owner, int64(n)*offsetMemory) {
+	// The offsets of all queues leave as much room as they take, so that groups of all kinds can still commit and begin.
+	for n > 0 && !hasRoom(g.machine.config.Queues, g.owner, int64(g.machine.offsets+2*n)*offsetMemory) {
 		n /= 2
 	}
 	g.full = g.full || n <= 0

@@ -78,7 +78,8 @@ func (g *group) addOffsets(n int) {
 		return
 	}
 	g.offsets += n
-	g.machine.config.Members.Add(g.owner, int64(n)*offsetMemory)
+	g.machine.offsets += n
+	g.machine.config.Queues.Add(g.owner, int64(n)*offsetMemory)
 	if n < 0 && g.full {
 		g.wake()
 	}

@@ -65,7 +65,7 @@ type DeadLetterSettings struct {
 
 // Config configures a [Machine]. All fields but Locks are required.
 type Config struct {
-	// Members provides the memory for members and pending offsets, and Queues that for groups and queues, in bytes.
+	// Members provides the memory for members, and Queues that for groups, queues and their offsets, in bytes.
 	Members, Queues *limit.Quota
 	// Settings returns the settings for the name of a group.
 	Settings func(group string) Settings
@@ -80,6 +80,7 @@ type Machine struct {
 	config  Config
 	groups  map[string]*group
 	unsaved []*queue // for the next ticks; may have queues that were saved or deleted since
+	offsets int      // number of pending and dead ones in all groups
 	loaded  bool     // the first tick has run
 }
 

@@ -265,11 +265,13 @@ func TestHeartbeats(t *testing.T) {
 
 func TestMemoryBoundsLocks(t *testing.T) {
 	s := newStory(t, 1000)
-	s.memory = 100 * offsetMemory
+	s.memory = 200 * offsetMemory
 	s.load(nil)
 	for s.take("a", 1000) != "" {
 	}
-	require.Equal(t, 75, s.progress().Locked)
+	require.Equal(t, 69, s.progress().Locked)
+	require.True(t, s.config.Queues.Take("o", 69*offsetMemory), "the owner has room for other groups")
+	require.Zero(t, s.config.Members.Taken())
 }
 
 // The largest change has the longest names, the most queues, and the most runs with long distances.
@@ -337,7 +339,7 @@ func TestAgainstModel(t *testing.T) {
 			}
 			p := s.progress()
 			require.Len(t, slices.DeleteFunc(slices.Clone(model), func(m modelled) bool { return m.done }), int(p.Backlog(60)), "seed %d", seed)
-			require.EqualValues(t, p.Pending*offsetMemory, s.config.Members.Taken(), "seed %d", seed)
+			require.EqualValues(t, p.Pending*offsetMemory+queueMemory, s.config.Queues.Taken()-groupBytes("g"), "seed %d", seed)
 		}
 	}
 }

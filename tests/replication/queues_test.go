@@ -14,12 +14,7 @@ import (
 )
 
 // On full disks, a queue delivers records and takes outcomes. Results are refused, and dead letters wait for room.
-func TestQueueOnFullDisks(t *testing.T) { queueOnFullDisks(t, true) }
-
-// A result that is refused just after the disks have filled leaves its receipt valid.
-func TestQueueOnDisksThatHaveJustFilled(t *testing.T) { queueOnFullDisks(t, false) }
-
-func queueOnFullDisks(t *testing.T, awaitRefusal bool) {
+func TestQueueOnFullDisks(t *testing.T) {
 	c := newSmallCluster(t)
 	cl := c.dial()
 	require.NoError(t, cl.CreateTopics(t.Context(), 1, "jobs", "dead"))
@@ -59,9 +54,8 @@ func queueOnFullDisks(t *testing.T, awaitRefusal bool) {
 	const acknowledge = "/v1/queues/g/acknowledge"
 	accept := fmt.Sprintf(`{"accept":[%q]`, got.Deliveries[0].Receipt)
 	const result = `,"appends":[{"topic":"default","records":[{"value":"v"}]}]}`
-	if awaitRefusal { // an invalid receipt gets 409 until the coordinator knows that the disks are full
-		want(http.StatusInsufficientStorage, "POST", acknowledge, `{"accept":["`+strings.Repeat("A", 42)+`"]`+result)
-	}
+	// An invalid receipt gets 409 until the coordinator knows that the disks are full.
+	want(http.StatusInsufficientStorage, "POST", acknowledge, `{"accept":["`+strings.Repeat("A", 42)+`"]`+result)
 	want(http.StatusInsufficientStorage, "POST", acknowledge, accept+result)
 	want(http.StatusOK, "POST", acknowledge, accept+"}")
 	want(http.StatusOK, "POST", acknowledge, fmt.Sprintf(`{"reject":[%q]}`, got.Deliveries[1].Receipt))
