@@ -235,7 +235,7 @@ type recordFinder struct {
 	has       bool
 }
 
-// find returns the record at an offset, or the zero record if there is none. It is valid until the next call.
+// find returns the record at an offset, or the zero record if it was removed. It is valid until the next call.
 func (f *recordFinder) find(number uint32, offset uint64) (_ batch.Record, err error) {
 	if number != f.partition || offset < f.from || offset >= f.end {
 		err = f.open(number, offset)

@@ -113,7 +113,7 @@ type taker struct {
 // take locks the available offsets of a queue, and then new ones.
 func (t *taker) take(q *queue, p *Partition) (locked []Range) {
 	q.update(0, p.Start, func(r *run) bool { return r.lock != nil }) // retention has removed their records
-	q.next = max(q.next, p.Start)
+	q.next, q.removed = max(q.next, p.Start), max(q.removed, p.Start)
 	until := p.Until(t.settings)
 	for i := 0; i < len(q.pending) && t.left > 0; i++ {
 		r := q.pending[i]

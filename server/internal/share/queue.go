@@ -12,6 +12,7 @@ type queue struct {
 	partition uint32
 	width     int32 // number of partitions that the topic had when the queue began
 	next      uint64
+	removed   uint64 // the highest start of the partition that a request has seen
 	pending   []run  // sorted
 	count     int    // of the offsets in pending
 	dead      []Dead // sorted

@@ -258,6 +258,7 @@ type Locks struct{ held []heldRun }
 type heldRun struct {
 	group     string
 	partition uint32
+	removed   uint64 // as in its queue
 	run
 }
 
@@ -268,7 +269,7 @@ func (m *Machine) Close() {
 		for _, q := range g.queues {
 			for _, r := range q.pending {
 				if r.lock != nil {
-					m.config.Locks.held = append(m.config.Locks.held, heldRun{g.name, q.partition, r})
+					m.config.Locks.held = append(m.config.Locks.held, heldRun{g.name, q.partition, q.removed, r})
 				}
 			}
 		}
@@ -279,7 +280,14 @@ func (m *Machine) Close() {
 func (m *Machine) inheritLocks() {
 	for _, h := range m.config.Locks.held {
 		q := m.queue(h.group, h.partition)
-		if q == nil || h.end > q.next+MaxLocks { // the lock follows a change that has failed, so its records were not delivered
+		if q == nil {
+			continue
+		}
+		q.removed = h.removed
+		if q.next < h.removed && h.end > h.removed { // no record says that the queue has followed the start
+			q.next = h.removed
+		}
+		if h.end > q.next+MaxLocks { // the lock follows a change that has failed, so its records were not delivered
 			continue
 		}
 		if h.end > q.next {

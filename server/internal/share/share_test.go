@@ -187,6 +187,15 @@ func TestInheritedLocks(t *testing.T) {
 	require.Equal(t, "1-3#2 5-6#2", s.take("d", 3))
 }
 
+// No record says that a queue has followed the start of its partition.
+func TestLocksAreInheritedAfterATrim(t *testing.T) {
+	s := newStory(t, 1_000_001)
+	s.partition.Start = 1_000_000
+	require.Equal(t, "1000000-1000001#1", s.take("a", 1))
+	s.load(s.config.Locks)
+	require.Empty(t, s.take("b", 1))
+}
+
 func TestDeadLetters(t *testing.T) {
 	s := newStory(t, 4)
 	s.settings.DeadLetters.Topic, s.settings.DeliveryLimit = "dead", 1
