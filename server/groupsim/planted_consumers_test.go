@@ -15,6 +15,19 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
+// requireFound requires a violation in one of the runs from a seed on. forRun returns [sim.Options.NewGroups] for each run.
+func requireFound(t *testing.T, first uint64, violation string, forRun func() func(sim.MachineConfig) sim.Groups) {
+	const within = 400 // in case a change of the core makes the seed useless
+	for n := range uint64(within) {
+		_, err := sim.Run(sim.Options{Seed: first + n*sim.GroupSeeds, Duration: 30 * time.Second, NewGroups: forRun()})
+		if err != nil && regexp.MustCompile(violation).MatchString(err.Error()) {
+			t.Logf("%.250v", err)
+			return
+		}
+	}
+	t.Errorf("not found by %d runs from seed %d", within, first)
+}
+
 // TestPlantedBugsOfConsumers requires that each bug of the consumer protocol is found by a check of the promise that it breaks.
 func TestPlantedBugsOfConsumers(t *testing.T) {
 	for _, b := range []struct {
@@ -33,19 +46,13 @@ func TestPlantedBugsOfConsumers(t *testing.T) {
 		{"new topics ignored", 1, "clients idle: false"},
 	} {
 		t.Run(b.bug, func(t *testing.T) {
-			const within = 400 // in case a change of the core makes the seed useless
-			for n := range uint64(within) {
-				seed, machines := b.first+n*sim.GroupSeeds, 0
-				_, err := sim.Run(sim.Options{Seed: seed, Duration: 30 * time.Second, NewGroups: func(c sim.MachineConfig) sim.Groups {
+			requireFound(t, b.first, b.violation, func() func(sim.MachineConfig) sim.Groups {
+				machines := 0
+				return func(c sim.MachineConfig) sim.Groups {
 					machines++
 					return newFaultyConsumers(c, b.bug, machines)
-				}})
-				if err != nil && regexp.MustCompile(b.violation).MatchString(err.Error()) {
-					t.Logf("%.250v", err)
-					return
 				}
-			}
-			t.Errorf("not found by %d runs from seed %d", within, b.first)
+			})
 		})
 	}
 }

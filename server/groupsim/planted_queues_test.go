@@ -4,7 +4,6 @@ package groupsim
 
 import (
 	"bytes"
-	"regexp"
 	"slices"
 	"testing"
 	"time"
@@ -38,15 +37,7 @@ func TestPlantedBugsOfQueues(t *testing.T) {
 	} {
 		t.Run(b.bug, func(t *testing.T) {
 			t.Setenv("ZUE_PLANTED", b.bug)
-			const within = 400 // in case a change of the core makes the seed useless
-			for n := range uint64(within) {
-				_, err := sim.Run(sim.Options{Seed: b.first + n*sim.GroupSeeds, Duration: 30 * time.Second, NewGroups: withQueueBug(b.bug)})
-				if err != nil && regexp.MustCompile(b.violation).MatchString(err.Error()) {
-					t.Logf("%.250v", err)
-					return
-				}
-			}
-			t.Errorf("not found by %d runs from seed %d", within, b.first)
+			requireFound(t, b.first, b.violation, func() func(sim.MachineConfig) sim.Groups { return withQueueBug(b.bug) })
 		})
 	}
 }

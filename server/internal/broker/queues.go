@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -110,17 +111,12 @@ func (c *Caller) Await(ctx context.Context, wait time.Duration, positions []cata
 	return watched.Err() == nil && !m.Gone()
 }
 
-// CheckBatches checks batches like [Caller.Append], and appends nothing. It also refuses them if the node would do so now.
-func (c *Caller) CheckBatches(batches []Batch) error {
+// CheckBatch checks a batch like [Caller.Append], and appends nothing. It also refuses the batch if the node would do so now.
+func (c *Caller) CheckBatch(b *Batch) error {
 	defer c.Meter.FreeBatch()
-	a, checks := Append{}, batchChecks{}
-	for i := range batches {
-		c.admit(&a, &batches[i], &checks)
-		if a.Err != nil {
-			return a.Err
-		}
-	}
-	return c.broker.Fault(c.broker.Node.RefusalOfRecords())
+	var a Append
+	c.admit(&a, b, new(batchChecks))
+	return cmp.Or(a.Err, c.broker.Fault(c.broker.Node.RefusalOfRecords()))
 }
 
 // CheckRecord returns an error unless the caller may append a record without a timestamp to a partition. It returns the length of the

@@ -69,14 +69,22 @@ func (c *Coordinator) ConsumerHeartbeat(caller *broker.Caller, group string, r *
 	return a, err
 }
 
-func checkHeartbeat(caller *broker.Caller, group string, r *groups.ConsumerRequest) error {
+// checkSubscriber checks the rights that a member needs to subscribe to topics.
+func checkSubscriber(caller *broker.Caller, group string, topics []string) error {
 	if err := caller.CheckGroup(wire.RightRead, group); err != nil {
 		return err
 	}
-	for _, topic := range r.Topics {
+	for _, topic := range topics {
 		if err := caller.CheckTopic(wire.RightDescribe, topic); err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+func checkHeartbeat(caller *broker.Caller, group string, r *groups.ConsumerRequest) error {
+	if err := checkSubscriber(caller, group, r.Topics); err != nil {
+		return err
 	}
 	if err := r.Check(group); err != nil || r.Pattern == nil || *r.Pattern == "" {
 		return err

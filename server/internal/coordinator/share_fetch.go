@@ -113,7 +113,7 @@ func (f *shareFetch) run() error {
 		case len(a.Missing) > 0:
 			continue
 		}
-		// Deliveries without records have moved their queues. They could go on for long, but then the client may ask again.
+		// Locked offsets without a record were a gap, and records may follow it. A very long gap takes several requests.
 		skipped := len(a.Deliveries) > 0 && time.Since(deadline) < c.broker.Limits.Timeouts.Fetch
 		if !skipped && !f.await(&a, time.Until(deadline)) {
 			return nil
@@ -171,7 +171,7 @@ func (f *shareFetch) resolve() error {
 	return nil
 }
 
-// step applies the acknowledgements and locks offsets. Unless it has done neither, it waits until its state is committed and the newest.
+// step applies the acknowledgements and locks offsets. If it has done either, it waits until its state is committed and the newest.
 func (f *shareFetch) step() (a share.Acquisition, err error) {
 	c := f.coordinator
 	var committed chan error
@@ -230,7 +230,7 @@ func (f *shareFetch) settle(deliveries []share.Delivery) {
 	})
 }
 
-// await waits for records, and reports whether to look for them. It does not wait if a partition has an error to report.
+// await waits for records, and reports whether to look for them. It does not wait if a partition has an error.
 func (f *shareFetch) await(a *share.Acquisition, wait time.Duration) bool {
 	if a.Freed == nil || len(f.bounds) == 0 || slices.ContainsFunc(f.Partitions, func(p SharePartition) bool { return p.Err != nil }) {
 		return false

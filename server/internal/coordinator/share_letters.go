@@ -132,13 +132,13 @@ func (c *Coordinator) composeLetters(group string, dead []share.DeadLetter, room
 	}
 	for _, number := range slices.Sorted(maps.Keys(o.drafts)) {
 		d := o.drafts[number]
-		b := []broker.Batch{{To: broker.Numbered(number), Body: d.batch.Body()}}
-		b[0].Checksum = batch.Checksum(b[0].Body)
-		if err := writer.CheckBatches(b); err != nil {
+		b := broker.Batch{To: broker.Numbered(number), Body: d.batch.Body()}
+		b.Checksum = batch.Checksum(b.Body)
+		if err := writer.CheckBatch(&b); err != nil {
 			refused = cmp.Or(refused, err)
 			continue
 		}
-		all = append(all, share.Letters{Of: d.of, Batch: &statelog.Batch{Partition: number, Body: b[0].Body, Checksum: b[0].Checksum}})
+		all = append(all, share.Letters{Of: d.of, Batch: &statelog.Batch{Partition: number, Body: b.Body, Checksum: b.Checksum}})
 	}
 	return all, refused
 }
@@ -227,11 +227,11 @@ func (o *composer) write(l share.DeadLetter, index int, letter batch.Record) err
 type recordFinder struct {
 	caller *broker.Caller
 
-	// The last batch, which covers the offsets up to end. No record is between from and record.
+	// The last batch. The finder needs no new read for the offsets in [from, end).
 	partition uint32
 	from, end uint64
 	records   batch.Reader
-	record    batch.Record // valid if there is one
+	record    batch.Record // the next one in the batch, if has is set
 	has       bool
 }
 

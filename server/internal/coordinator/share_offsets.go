@@ -9,7 +9,6 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/statelog"
-	"github.com/zue-log/zue/server/internal/assignor"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/groups"
@@ -20,23 +19,14 @@ import (
 // ShareHeartbeat serves a heartbeat of a member of a share group. It needs the right read on the group, and describe on the topics that
 // it names. It completes h, and does not wait for the log.
 func (c *Coordinator) ShareHeartbeat(caller *broker.Caller, group string, h *share.Heartbeat) (a share.Assignment, err error) {
-	if err := caller.CheckGroup(wire.RightRead, group); err != nil {
+	if err := checkSubscriber(caller, group, h.Topics); err != nil {
 		return a, err
-	}
-	for _, topic := range h.Topics {
-		if err := caller.CheckTopic(wire.RightDescribe, topic); err != nil {
-			return a, err
-		}
 	}
 	if err := cmp.Or(h.Check(group), c.fault(c.runner.Load(c.broker.Limits.Stopping))); err != nil {
 		return a, err
 	}
-	topics := c.broker.Node.Catalog()
-	h.Owner, h.TopicsVersion = caller.Meter.Owner(), topics.TopicsVersion()
-	h.Lookup = func(name string) (assignor.Topic, bool) {
-		t, exists := topics.Lookup(name)
-		return assignor.Topic{ID: caller.TopicID(broker.Topic(t)), Partitions: int32(len(t.Partitions))}, exists
-	}
+	topics := plannedTopics{c.broker.System(), caller}
+	h.Owner, h.Lookup, h.TopicsVersion = caller.Meter.Owner(), topics.Lookup, c.broker.Node.Catalog().TopicsVersion()
 	var refused error
 	err = c.runner.Peek(func(m *txn.Machine, now time.Time) error {
 		a, refused = m.Shares.Heartbeat(now, group, h)
@@ -188,7 +178,7 @@ func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics [
 	for more := true; more; {
 		err := c.write(caller, wire.RightDelete, group, func(m *txn.Machine, _ time.Time) (change statelog.Change, err error) {
 			if d := m.Summary(group); d.Kind != groups.Share {
-				return change, NotFound(&d, groups.Share)
+				return change, d.NotFound(groups.Share)
 			}
 			change, more, err = m.Shares.Remove(group, func(number uint32) bool { return removed[number] })
 			return change, err
@@ -201,14 +191,6 @@ func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics [
 		c.broker.LogChange(caller.Origin(), nil, "offsets deleted", "group", group, "count", len(removed))
 	}
 	return nil
-}
-
-// NotFound returns the fault for a group that does not exist, or is not of the wanted kind. Kafka's tools print its text.
-func NotFound(d *groups.Description, wanted groups.Kind) error {
-	if d.State == groups.Dead {
-		return fault.New(fault.UnknownGroup, "Group %s not found.", d.Name)
-	}
-	return fault.New(fault.UnknownGroup, "Group %s is not a %s group.", d.Name, wanted)
 }
 
 // forgetQueues deletes the queues of a group in deleted partitions. After an error, the next call tries again.

@@ -17,7 +17,7 @@ import (
 const (
 	// maxShareBytes bounds the batches of an answer, except for the first one.
 	maxShareBytes = 4 << 20
-	// maxDelegatedBytes bounds that one if the answer goes to another node, as base64 in a frame.
+	// maxDelegatedBytes bounds the first batch if the answer goes to another node, as base64 in a frame.
 	maxDelegatedBytes = wire.MaxFrame / 10 * 7
 	// A search for the end of a gap reads gapBytes at a time, and gives up after gapTime.
 	gapBytes, gapTime = 256 << 10, 100 * time.Millisecond
@@ -91,7 +91,7 @@ func (r *shareReader) add(framed []byte, b *batch.Framed, d *share.Delivery) ([]
 	return append(batch.AppendFrameInEpoch(framed, b.Offset, broker.BatchEpoch(b), checksum, len(body)), body...), nil
 }
 
-// cut returns the locked offsets that have a record in a batch, and a body with these records. A compressed body stays whole.
+// cut returns the locked offsets that have a record in a batch, and a body with these records. A compressed or compacted body stays whole.
 func (r *shareReader) cut(b *batch.Framed, locked []share.Range) (body []byte, found []share.Range, err error) {
 	h, _ := batch.ParseHeader(b.Body) // the log has verified the batch
 	first, _ := slices.BinarySearchFunc(locked, b.Offset+1, func(l share.Range, end uint64) int { return cmp.Compare(l.End, end) })
@@ -139,9 +139,8 @@ func (r *shareReader) cutCompacted(b *batch.Framed, locked []share.Range) (body 
 	return b.Body, found, nil
 }
 
-// skipGap returns an offset from from to until such that no record is between from and it.
+// skipGap returns the offset of the first record in [from, until), or else until. After gapTime or an error, it returns how far it has come.
 func (r *shareReader) skipGap(p broker.PartitionRef, from, until uint64) uint64 {
-	defer r.caller.Meter.FreeBatch()
 	for began := time.Now(); from < until && time.Since(began) < gapTime; {
 		record := until
 		next, err := r.caller.Batches(broker.Span{Partition: p, From: from, End: until, Committed: r.committed, Bytes: gapBytes},
@@ -158,7 +157,7 @@ func (r *shareReader) skipGap(p broker.PartitionRef, from, until uint64) uint64 
 	return from
 }
 
-// firstRecord returns the offset of a batch's first record from from on, or else until. If it cannot read the batch, it returns from.
+// firstRecord returns the offset of a batch's first record in [from, until), or else until. If it cannot read the batch, it returns from.
 func (r *shareReader) firstRecord(b *batch.Framed, from, until uint64) uint64 {
 	_, found, err := r.cutCompacted(b, []share.Range{{First: from, End: until}})
 	switch {

@@ -41,7 +41,7 @@ type Receive struct {
 	MaxRecords   int
 	// Reset is [ShareFetch.Reset].
 	Reset *share.Reset
-	// Wait is how long the request waits for a record. It does not pass between nodes, so that the leader has no waiting requests of others.
+	// Wait is how long the request waits for a record. A follower does not send it to the leader, but waits itself.
 	Wait time.Duration `json:"-"`
 }
 
@@ -268,11 +268,11 @@ func (c *Coordinator) checkAcknowledgement(caller *broker.Caller, a *Acknowledge
 		r.Acks = append(r.Acks, acks)
 	}
 	for _, in := range a.Appends {
-		b := []broker.Batch{{To: broker.Numbered(in.Partition), Body: slices.Clone(in.Body), Checksum: in.Checksum}} // a check may change the body
-		if err := caller.CheckBatches(b); err != nil {
+		b := broker.Batch{To: broker.Numbered(in.Partition), Body: slices.Clone(in.Body), Checksum: in.Checksum} // a check may change the body
+		if err := caller.CheckBatch(&b); err != nil {
 			return nil, err
 		}
-		r.Appends = append(r.Appends, &statelog.Batch{Partition: in.Partition, Body: b[0].Body, Checksum: b[0].Checksum})
+		r.Appends = append(r.Appends, &statelog.Batch{Partition: in.Partition, Body: b.Body, Checksum: b.Checksum})
 	}
 	return r, nil
 }

@@ -148,6 +148,14 @@ type Description struct {
 	Members              []Member // sorted by ID
 }
 
+// NotFound returns the fault for a group that does not exist, or is not of the wanted kind. Kafka's tools print its text.
+func (d *Description) NotFound(wanted Kind) error {
+	if d.State == Dead {
+		return fault.New(fault.UnknownGroup, "Group %s not found.", d.Name)
+	}
+	return fault.New(fault.UnknownGroup, "Group %s is not a %s group.", d.Name, wanted)
+}
+
 // Config configures a [Machine].
 type Config struct {
 	// Members and Offsets provide the memory for them, in bytes. Each machine needs new quotas. Loaded state counts for its

@@ -215,19 +215,10 @@ func (m *Machine) saveHistory(now time.Time, group string) {
 
 // checkGrowth returns an error unless the owner of a commit has the memory for it.
 func (m *Machine) checkGrowth(group string, r *CommitRequest) error {
-	if !m.hasRoom(r.Owner, m.growth(group, r)) {
+	if !m.config.Offsets.HasRoom(r.Owner, m.growth(group, r)) {
 		return fault.CommitTooLarge
 	}
 	return nil
-}
-
-// hasRoom reports whether an owner may take further bytes of Config.Offsets. Apply takes them.
-func (m *Machine) hasRoom(owner string, bytes int64) bool {
-	if !m.config.Offsets.Take(owner, bytes) {
-		return false
-	}
-	m.config.Offsets.Add(owner, -bytes)
-	return true
 }
 
 // growth returns how many more bytes the owner of a commit needs. It is 0 for a commit that replaces offsets, so a full quota

@@ -104,7 +104,7 @@ func (m *Machine) Configure(group string, by Author, changes []SettingChange, re
 	case len(next.values) == 0 && exists:
 		m.putControl(controlKey(settingsKind, group, ""), nil)
 	case len(next.values) == 0:
-	case (!exists || old.owner != by.Owner) && !m.hasRoom(by.Owner, groupMemory(group)):
+	case (!exists || old.owner != by.Owner) && !m.config.Offsets.HasRoom(by.Owner, groupMemory(group)):
 		return c, fault.New(fault.InvalidSetting, "the memory for offsets and settings of groups is used up: delete groups, or raise --max-memory")
 	default:
 		m.putControl(controlKey(settingsKind, group, ""), next.encode())

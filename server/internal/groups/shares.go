@@ -25,8 +25,8 @@ func (m *Machine) checkShareName(group string) error {
 	if group == "" || !validName(group) {
 		return fault.New(fault.InvalidGroup, "the name of a group must have 1 to %d bytes of UTF-8", maxName)
 	}
-	if _, state := m.history(group); state != Dead {
-		return fault.New(fault.UnknownGroup, "Group %s is not a share group.", group)
+	if d := m.Summary(group); d.State != Dead {
+		return d.NotFound(Share)
 	}
 	return nil
 }

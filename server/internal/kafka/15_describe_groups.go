@@ -3,7 +3,6 @@ package kafka
 import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/groups"
 )
 
@@ -22,7 +21,7 @@ func describeGroups(s *session, r *kmsg.DescribeGroupsRequest, a *kmsg.DescribeG
 		out.ErrorCode = code(d.Err)
 		if d.State == groups.Dead || d.Kind != groups.Classic {
 			if r.Version >= 6 {
-				out.ErrorCode, out.ErrorMessage = codeAndText(coordinator.NotFound(&d.Description, groups.Classic))
+				out.ErrorCode, out.ErrorMessage = codeAndText(d.NotFound(groups.Classic))
 			}
 			d.Description = groups.Description{Name: d.Name, State: groups.Dead}
 		}

@@ -40,7 +40,7 @@ func consumerGroupDescribe(s *session, r *kmsg.ConsumerGroupDescribeRequest, a *
 		case d.Name == "":
 			out.ErrorCode = code(fault.InvalidGroup)
 		case d.State == groups.Dead || d.Kind != groups.Consumer: // Java shows the text if DescribeGroups finds no group either
-			out.ErrorCode, out.ErrorMessage = codeAndText(coordinator.NotFound(&d.Description, groups.Consumer))
+			out.ErrorCode, out.ErrorMessage = codeAndText(d.NotFound(groups.Consumer))
 		default:
 			if err := s.describeConsumers(&d.Description, &out); err != nil {
 				return err

@@ -5,7 +5,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/zue-log/zue/server/internal/coordinator"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/groups"
 )
@@ -29,7 +28,7 @@ func shareGroupDescribe(s *session, r *kmsg.ShareGroupDescribeRequest, a *kmsg.S
 		case d.Name == "":
 			out.ErrorCode = code(fault.InvalidGroup)
 		case d.Kind != groups.Share:
-			out.ErrorCode, out.ErrorMessage = codeAndText(coordinator.NotFound(&d.Description, groups.Share))
+			out.ErrorCode, out.ErrorMessage = codeAndText(d.NotFound(groups.Share))
 		default:
 			if err := s.describeShares(&d.Description, &out); err != nil {
 				return err

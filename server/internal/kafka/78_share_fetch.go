@@ -17,7 +17,8 @@ import (
 //
 //   - Only the leader answers. sharesession.go has the sessions.
 //   - The answer never has more than MaxRecords, also in the mode batch_optimized. It does not wait for MinBytes.
-//   - A batch without compression has only the locked records. Offsets without a record are not locked, so clients acknowledge no gaps.
+//   - A batch has only the locked records, unless it is compressed or compacted.
+//     Offsets without a record are not locked, so clients acknowledge no gaps.
 func init() {
 	register(api{
 		key: kmsg.ShareFetch, min: 1, max: 2, answer: reply(shareFetch), streaming: true,
@@ -104,7 +105,7 @@ func (s *session) updateShareSession(r *kmsg.ShareFetchRequest, named []sharePar
 	return s.changeShareSession(named, forgotten)
 }
 
-// sharedTopics returns the added partitions, and the ones with acknowledgements, records or an error. failed applies to each fetched one.
+// sharedTopics returns the added partitions, and the partitions with acknowledgements, records or an error. failed applies to each fetched one.
 func sharedTopics(f *coordinator.ShareFetch, added []sharePartition, failed error) (topics []kmsg.ShareFetchResponseTopic) {
 	type place struct{ topic, partition int }
 	topicAt, places := map[[16]byte]int{}, map[sharePartition]place{}

@@ -129,7 +129,7 @@ func (s *session) endShareSession() {
 	s.holdSessions()
 }
 
-// ackBatch has the outcomes of the offsets from FirstOffset to LastOffset: one for all, or one for each.
+// ackBatch has the outcomes of the offsets from first to last: one for all, or one for each.
 type ackBatch struct {
 	first, last int64
 	types       []int8
@@ -139,7 +139,6 @@ type ackBatch struct {
 type shareAcks struct {
 	mayRenew bool
 	all      []coordinator.ShareAcks
-	ends     []int64                // of the last batch of each of them
 	at       map[sharePartition]int // position in all
 }
 
@@ -151,20 +150,23 @@ func (a *shareAcks) add(p sharePartition, batches []ackBatch) {
 			a.at = map[sharePartition]int{}
 		}
 		at = len(a.all)
-		a.at[p], a.all, a.ends = at, append(a.all, coordinator.ShareAcks{Partition: p.ref()}), append(a.ends, 0)
+		a.at[p], a.all = at, append(a.all, coordinator.ShareAcks{Partition: p.ref()})
 	}
 	acks := &a.all[at]
 	for _, b := range batches {
-		if acks.Err = cmp.Or(acks.Err, b.check(a.ends[at], a.mayRenew)); acks.Err != nil {
+		if acks.Err = cmp.Or(acks.Err, b.check(acks.List, a.mayRenew)); acks.Err != nil {
 			return
 		}
-		acks.List, a.ends[at] = b.appendTo(acks.List), b.last+1
+		acks.List = b.appendTo(acks.List)
 	}
 }
 
-// check returns an error unless the batch is valid, and begins at from or later.
-func (b *ackBatch) check(from int64, mayRenew bool) error {
-	highest := int8(share.Reject)
+// check returns an error unless the batch is valid, and follows the earlier acknowledgements.
+func (b *ackBatch) check(earlier []share.Ack, mayRenew bool) error {
+	from, highest := int64(0), int8(share.Reject)
+	if len(earlier) > 0 {
+		from = int64(earlier[len(earlier)-1].End)
+	}
 	if mayRenew {
 		highest = int8(share.Renew)
 	}

@@ -84,11 +84,25 @@ func NewQuota(size int64, refused *Counter) *Quota {
 func (q *Quota) Take(owner string, n int64) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+	allowed := q.allows(owner, n)
+	if allowed {
+		q.shares.add(owner, n)
+	}
+	return allowed
+}
+
+// HasRoom is like Take, but adds nothing. It also counts a refusal.
+func (q *Quota) HasRoom(owner string, n int64) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.allows(owner, n)
+}
+
+func (q *Quota) allows(owner string, n int64) bool {
 	if n > 0 && !q.shares.fits(owner, n, 0) {
 		q.refused.Add()
 		return false
 	}
-	q.shares.add(owner, n)
 	return true
 }
 

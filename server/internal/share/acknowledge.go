@@ -40,10 +40,10 @@ type AckRequest struct {
 	Acks  []Acks
 	// Atomic applies the whole request or nothing. Otherwise, as in Kafka, offsets before the start of their queue are ignored.
 	Atomic bool
-	// Appends are for distinct partitions, and need Atomic. They join the change if that has all acknowledgements, of which one must
-	// end a lock.
+	// Appends are for distinct partitions, and need Atomic. The change has them unless the request is refused. At least one outcome
+	// must differ from Renew.
 	Appends []*statelog.Batch
-	// Letters are prepared for the result of [Machine.Doomed]: see [Machine.Bury].
+	// Letters are the dead letters for the offsets that [Machine.Doomed] has returned. The rules of [Machine.Bury] apply.
 	Letters []Letters
 }
 

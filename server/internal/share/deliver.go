@@ -151,15 +151,15 @@ func (t *taker) room(q *queue, until uint64) int {
 	}
 	g := q.group
 	n := min(int(min(uint64(t.left), until-q.next)), t.settings.MaxLocks-q.count, MaxLocks-len(q.dead), maxPending-g.offsets)
-	// The offsets of all queues leave as much room as they take, so that groups of all kinds can still commit and begin.
-	for n > 0 && !hasRoom(g.machine.config.Queues, g.owner, int64(g.machine.offsets+2*n)*offsetMemory) {
+	// The owner must have room to pay for the offsets of all queues a second time. That room stays for commits and new groups.
+	for n > 0 && !g.machine.config.Queues.HasRoom(g.owner, int64(g.machine.offsets+2*n)*offsetMemory) {
 		n /= 2
 	}
 	g.full = g.full || n <= 0
 	return n
 }
 
-// Settle ends the offsets of deliveries that have no record. It frees the locked offsets that the holder has not examined, and does not
+// Settle marks the locked offsets without a record as done. It frees the locked offsets that the holder has not examined, and does not
 // count their delivery. It leaves the locks of other holders alone.
 func (m *Machine) Settle(name string, h Holder, deliveries []Delivery) (c statelog.Change) {
 	for i := range deliveries {

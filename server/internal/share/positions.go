@@ -41,7 +41,7 @@ func (m *Machine) place(now time.Time, name, owner string, positions []Position,
 			missing++
 		}
 	}
-	if !hasRoom(m.config.Queues, g.owner, missing*queueMemory) {
+	if !m.config.Queues.HasRoom(g.owner, missing*queueMemory) {
 		return c, errNoMemory
 	}
 	for _, p := range positions {
@@ -86,7 +86,7 @@ func (m *Machine) Width(name string, partitions []uint32) int32 {
 	return width
 }
 
-// Remove deletes up to MaxQueues queues of a group, whose partitions match. It reports whether further ones do. The error is like that of
+// Remove deletes up to MaxQueues queues of a group, whose partitions match. It reports whether further queues match. The error is like that of
 // [Machine.Move], or of kind UnknownGroup.
 func (m *Machine) Remove(name string, matches func(partition uint32) bool) (c statelog.Change, more bool, err error) {
 	g := m.groups[name]
@@ -135,8 +135,8 @@ type Progress struct {
 	Partition uint32
 	// Start is the first offset that is not done, and Next the first one that was never delivered.
 	Start, Next uint64
-	// Pending is the number of offsets before Next that wait for a delivery or its outcome, and Locked that of the latter. Dead offsets wait
-	// for their dead letters.
+	// Pending is the number of offsets before Next that wait for a delivery or its outcome. Locked of them have a lock. Dead counts the
+	// offsets that wait for their dead letters.
 	Pending, Locked, Dead int
 }
 

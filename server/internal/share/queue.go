@@ -24,7 +24,7 @@ type queue struct {
 type run struct {
 	first, end uint64
 	failures   int   // deliveries that have ended
-	lock       *lock // nil: the offsets are available; it never changes, so runs can share it
+	lock       *lock // nil: the offsets are available. A lock never changes, so runs can share it
 }
 
 func (r *run) length() int { return int(r.end - r.first) }
@@ -60,7 +60,6 @@ func (g *group) addQueue(partition uint32) *queue {
 // remove undoes addQueue.
 func (q *queue) remove() {
 	q.clear()
-	q.unsaved = false
 	delete(q.group.queues, q.partition)
 	q.group.machine.config.Queues.Add(q.group.owner, -queueMemory)
 }
@@ -130,8 +129,8 @@ func (q *queue) split(offset uint64) int {
 	return at + 1
 }
 
-// update calls change for the pending offsets from first to end, in order. change may set a run's failures and lock. It reports whether
-// the offsets stay pending.
+// update calls change for the pending offsets from first to end, in order. change may set a run's failures and lock, and reports whether
+// the run stays pending.
 func (q *queue) update(first, end uint64, change func(*run) (pending bool)) {
 	if first >= end {
 		return
@@ -190,7 +189,7 @@ func (q *queue) conclude(r *run, o Outcome, s *Settings) (pending bool) {
 	return false
 }
 
-// deadOffsets returns the run's offsets from first to end, as they are when an outcome has killed them.
+// deadOffsets returns the run's offsets from first to end, with the reason and the count for their dead letters.
 func (r *run) deadOffsets(first, end uint64, o Outcome) (dead []Dead) {
 	for offset := max(first, r.first); offset < min(end, r.end); offset++ {
 		dead = append(dead, Dead{offset, r.failures + 1, o == Reject})

@@ -163,10 +163,10 @@ func (b *decoder) more() bool { return b.Ok() && len(b.Src) > 0 }
 
 func (b *decoder) fail() { b.Span(len(b.Src) + 1) }
 
-// number reads an unsigned varint that is at most most.
-func (b *decoder) number(most uint64) uint64 {
+// number reads an unsigned varint. A value above bound is an error.
+func (b *decoder) number(bound uint64) uint64 {
 	n, size := binary.Uvarint(b.Src)
-	if size <= 0 || n > most {
+	if size <= 0 || n > bound {
 		b.fail()
 		return 0
 	}

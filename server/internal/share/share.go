@@ -119,7 +119,7 @@ func (m *Machine) open(now time.Time, name, owner string) (*group, error) {
 	if err := m.config.CheckName(name); err != nil {
 		return nil, err
 	}
-	if !hasRoom(m.config.Queues, owner, groupBytes(name)) {
+	if !m.config.Queues.HasRoom(owner, groupBytes(name)) {
 		return nil, errNoMemory
 	}
 	g := m.addGroup(name, owner)
@@ -128,15 +128,6 @@ func (m *Machine) open(now time.Time, name, owner string) (*group, error) {
 }
 
 func groupBytes(name string) int64 { return int64(groupMemory + limit.GrowthFactor*len(name)) }
-
-// hasRoom reports whether an owner may take further bytes of a quota.
-func hasRoom(q *limit.Quota, owner string, bytes int64) bool {
-	if !q.Take(owner, bytes) {
-		return false
-	}
-	q.Add(owner, -bytes)
-	return true
-}
 
 // addGroup adds a group, whatever the quota says.
 func (m *Machine) addGroup(name, owner string) *group {
@@ -284,7 +275,7 @@ func (m *Machine) inheritLocks() {
 			continue
 		}
 		q.removed = h.removed
-		if q.next < h.removed && h.end > h.removed { // no record says that the queue has followed the start
+		if q.next < h.removed && h.end > h.removed { // the last machine has skipped removed records without saving that
 			q.next = h.removed
 		}
 		if h.end > q.next+MaxLocks { // the lock follows a change that has failed, so its records were not delivered
