@@ -255,6 +255,18 @@ func (snap *Snapshot) Read(file int, offset, n int64) (mapped, rest []byte, leas
 	return b[min(offset, size):min(end, size):size], rest, Lease{f.s}, nil
 }
 
+// ReadAt is like Read, but copies the bytes to p, which it fills.
+func (snap *Snapshot) ReadAt(file int, p []byte, offset int64) error {
+	mapped, rest, lease, err := snap.Read(file, offset, int64(len(p)))
+	if err != nil {
+		return err
+	}
+	defer lease.Release()
+	copy(p[len(mapped):], rest)
+	_, err = lease.Append(p[:0], mapped)
+	return err
+}
+
 // Release ends the snapshot. Further calls have no effect.
 func (snap *Snapshot) Release() {
 	snap.mu.Lock()
@@ -271,17 +283,26 @@ func (snap *Snapshot) Release() {
 // SegmentID returns the ID that a file has in a snapshot: see [SnapshotFile]. f is a sealed segment of size bytes. The
 // error is that of f, or says that the file is too short.
 func SegmentID(f io.ReaderAt, size int64) (uint64, error) {
-	if size < layout.SegmentHeaderSize+layout.FooterSize {
-		return 0, fmt.Errorf("%w: it has %d bytes", layout.ErrNoSegment, size)
-	}
-	header, footer := make([]byte, layout.SegmentHeaderSize), make([]byte, layout.FooterSize)
-	if _, err := f.ReadAt(header, 0); err != nil {
-		return 0, err
-	}
-	if _, err := f.ReadAt(footer, size-layout.FooterSize); err != nil && !errors.Is(err, io.EOF) {
+	header, footer, err := readEnds(f, size)
+	if err != nil {
 		return 0, err
 	}
 	return segmentID(header, footer), nil
+}
+
+// readEnds returns the header and the footer of a sealed segment of size bytes.
+func readEnds(f io.ReaderAt, size int64) (header, footer []byte, err error) {
+	if size < layout.SegmentHeaderSize+layout.FooterSize {
+		return nil, nil, fmt.Errorf("%w: %w: it has %d bytes", ErrCorrupt, layout.ErrNoSegment, size)
+	}
+	header, footer = make([]byte, layout.SegmentHeaderSize), make([]byte, layout.FooterSize)
+	if _, err := f.ReadAt(header, 0); err != nil {
+		return nil, nil, err
+	}
+	if _, err := f.ReadAt(footer, size-layout.FooterSize); err != nil && !errors.Is(err, io.EOF) {
+		return nil, nil, err
+	}
+	return header, footer, nil
 }
 
 func segmentID(header, footer []byte) uint64 {

@@ -1,0 +1,146 @@
+package bucket
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// Unfinished follows the key in the name of a file that [Dir.Put] is writing, and a random text follows it. After a crash, such a file
+// is listed like an object.
+const Unfinished = ".unfinished-"
+
+// Dir is a [Bucket] in a directory, with a file for each object.
+type Dir struct {
+	// Path is the directory. Put creates it if necessary.
+	Path string
+	// Private lets only their owner read new files.
+	Private bool
+}
+
+// String implements [Bucket].
+func (d Dir) String() string { return d.Path }
+
+func (d Dir) file(key string) string { return filepath.Join(d.Path, filepath.FromSlash(key)) }
+
+// Put implements [Bucket].
+func (d Dir) Put(ctx context.Context, key string, _ int64, write func(io.Writer) error) error {
+	path, mode := d.file(key), fs.FileMode(0o644)
+	if d.Private {
+		mode = 0o600
+	}
+	if err := cmp.Or(ctx.Err(), vfs.OS{}.MkdirAll(filepath.Dir(path))); err != nil {
+		return denied(err)
+	}
+	f, err := os.OpenFile(path+Unfinished+rand.Text(), os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
+	if err != nil {
+		return denied(err)
+	}
+	err = write(fileWriter{ctx, f})
+	if err == nil {
+		err = f.Sync()
+	}
+	if err = cmp.Or(err, f.Close()); err == nil {
+		err = os.Rename(f.Name(), path)
+	}
+	if err != nil {
+		_ = os.Remove(f.Name()) // the first error counts
+		return err
+	}
+	return vfs.OS{}.SyncDir(filepath.Dir(path))
+}
+
+// fileWriter writes to a file until ctx ends.
+type fileWriter struct {
+	ctx  context.Context
+	file *os.File
+}
+
+// Write implements io.Writer.
+func (w fileWriter) Write(data []byte) (int, error) {
+	n, err := w.file.Write(data)
+	return n, cmp.Or(err, w.ctx.Err())
+}
+
+// Get implements [Bucket].
+func (d Dir) Get(ctx context.Context, key string, offset, length int64) (io.ReadCloser, error) {
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
+	f, err := os.Open(d.file(key))
+	if err != nil {
+		return nil, denied(err)
+	}
+	if length < 0 {
+		length = math.MaxInt64
+	}
+	return struct {
+		io.Reader
+		io.Closer
+	}{io.NewSectionReader(f, offset, length), f}, nil
+}
+
+// List implements [Bucket].
+func (d Dir) List(ctx context.Context, dir, after string) (objects []Object, err error) {
+	err = fs.WalkDir(os.DirFS(d.Path), dir, func(key string, e fs.DirEntry, err error) error {
+		var info fs.FileInfo
+		if err == nil && !e.IsDir() && key > after && key != dir {
+			info, err = e.Info()
+		}
+		if info != nil {
+			objects = append(objects, Object{key, info.Size(), info.ModTime()})
+		}
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		return cmp.Or(err, ctx.Err())
+	})
+	if err != nil {
+		return nil, fmt.Errorf("list %s: %w", d.Path, denied(err))
+	}
+	slices.SortFunc(objects, func(a, b Object) int { return cmp.Compare(a.Key, b.Key) })
+	return objects, nil
+}
+
+// Delete implements [Bucket]. It also removes directories that become empty, except those right below Path.
+func (d Dir) Delete(ctx context.Context, keys []string) error {
+	dirs := map[string]bool{}
+	for _, key := range keys {
+		err := os.Remove(d.file(key))
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err = cmp.Or(err, ctx.Err()); err != nil {
+			return denied(err)
+		}
+		dirs[filepath.Dir(d.file(key))] = true
+	}
+	for dir := range dirs {
+		if err := (vfs.OS{}).SyncDir(dir); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		if filepath.Dir(filepath.Dir(dir)) == filepath.Clean(d.Path) {
+			_ = os.Remove(dir) // it fails unless the directory is empty
+		}
+	}
+	return nil
+}
+
+// denied wraps an error with ErrDenied if a retry cannot help.
+func denied(err error) error {
+	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.ENOTDIR) || errors.Is(err, syscall.EROFS) {
+		return fmt.Errorf("%w: %w", ErrDenied, err)
+	}
+	return err
+}

@@ -1,0 +1,211 @@
+package storage
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"runtime/debug"
+
+	"github.com/zue-log/zue/storage/internal/layout"
+)
+
+const (
+	// maxExcerptSegments is the number of segments that an excerpt may keep mapped.
+	maxExcerptSegments = 16
+	// excerptBuffer is how much of an excerpt is written at a time, in bytes.
+	excerptBuffer = 128 << 10
+)
+
+// Excerpt has consecutive entries of a log, including control entries, and writes them as a sealed segment. Its methods must not be
+// called concurrently.
+type Excerpt struct {
+	// Before is the place before the first entry, and Last the place after the last one.
+	Before, Last Place
+
+	created int64 // Unix milliseconds
+	runs    []run
+	bytes   int64 // of all runs
+}
+
+// run has verified entries of one segment.
+type run struct {
+	entries []byte
+	seed    uint32
+	lease   Lease
+}
+
+// Excerpt returns the committed entries after index after, up to index last, until they would exceed maxBytes. It has at least one
+// entry, and may end early. It keeps the entries' segments on the disk until Release.
+//
+// Errors: *IndexError if the first entry is not committed, or is before the base (see [Log.FirstPlace]); *CorruptionError if it is
+// damaged; *FaultError; ErrBusy; ErrClosed.
+func (l *Log) Excerpt(after, last uint64, maxBytes int) (*Excerpt, error) {
+	before, err := l.PlaceAfter(after)
+	if err != nil {
+		return nil, err
+	}
+	e := &Excerpt{Before: before, Last: before, created: l.opts.Executor.Now().UnixMilli()}
+	for e.bytes < int64(maxBytes) && len(e.runs) < maxExcerptSegments {
+		stored, lease, err := l.ReadStored(e.Last.Index, last, maxBytes-int(e.bytes))
+		if err == nil && (len(stored.Bytes) == 0 || stored.Format == FormatCleaned) {
+			err = &IndexError{Index: e.Last.Index + 1, First: l.FirstPlace().Index + 1, Last: last}
+		}
+		if err != nil && len(e.runs) == 0 {
+			lease.Release()
+			return nil, err
+		}
+		if err != nil || len(e.runs) > 0 && e.bytes+int64(len(stored.Bytes)) > int64(maxBytes) {
+			lease.Release()
+			break
+		}
+		e.runs = append(e.runs, run{stored.Bytes, stored.Seed, lease})
+		e.Last, e.bytes = stored.Upto, e.bytes+int64(len(stored.Bytes))
+	}
+	return e, nil
+}
+
+// DescribeSegment reads the header and the footer of a sealed segment of size bytes. The result has no Age. The error is that of f, or
+// wraps ErrCorrupt or ErrVersion.
+func DescribeSegment(f io.ReaderAt, size int64) (Segment, error) {
+	h, footer, err := parseEnds(f, size)
+	return Segment{Before: h.Before, Last: footer.Last, Bytes: footer.End - layout.SegmentHeaderSize, Cleaned: h.Flags&layout.FlagCleaned != 0}, err
+}
+
+func parseEnds(f io.ReaderAt, size int64) (h layout.SegmentHeader, footer layout.Footer, err error) {
+	head, foot, err := readEnds(f, size)
+	if err != nil {
+		return h, footer, err
+	}
+	h, err = layout.ParseSegmentHeader(head)
+	if err == nil {
+		footer, err = layout.ParseFooter(foot, size-layout.FooterSize)
+	}
+	if err != nil && !errors.Is(err, ErrVersion) {
+		err = fmt.Errorf("%w: %w", ErrCorrupt, err)
+	}
+	return h, footer, err
+}
+
+// ExcerptOf returns the entries after a place, from a sealed segment of size bytes. It does not read the first skip bytes of entries,
+// and keeps the others in memory. The error is that of f, or wraps ErrVersion or ErrCorrupt. ErrCorrupt also means that no entry follows
+// the place.
+func ExcerptOf(f io.ReaderAt, size, skip int64, after Place) (*Excerpt, error) {
+	header, footer, err := parseEnds(f, size)
+	if err != nil {
+		return nil, err
+	}
+	from := min(layout.SegmentHeaderSize+max(skip, 0), footer.End)
+	b := make([]byte, footer.End-from)
+	if _, err := io.ReadFull(io.NewSectionReader(f, from, int64(len(b))), b); err != nil {
+		return nil, err
+	}
+	at, seed, entries := after, layout.NewSeed(header.Seed), b
+	for len(b) > 0 {
+		h, _, err := layout.ParseEntry(b, seed)
+		earlier := at == after && h.Index <= after.Index
+		if err == nil && !earlier {
+			err, at = h.Follows(at), h.After()
+		}
+		if err == nil && layout.EntrySize(h.BodyLen) > int64(len(b)) {
+			err = layout.ErrShortEntry
+		}
+		if err != nil {
+			return nil, fmt.Errorf("entries after %d: %w: %w", after.Index, ErrCorrupt, err)
+		}
+		b = b[layout.EntrySize(h.BodyLen):]
+		if earlier {
+			entries = b
+		}
+	}
+	if at == after || at != footer.Last {
+		return nil, fmt.Errorf("entries after %d: %w: they end at %d, and the segment at %d", after.Index, ErrCorrupt, at.Index, footer.Last.Index)
+	}
+	return &Excerpt{Before: after, Last: at, created: header.Created, runs: []run{{entries: entries, seed: header.Seed}}, bytes: int64(len(entries))}, nil
+}
+
+// Name returns the name of the segment's file.
+func (e *Excerpt) Name() string { return layout.SegmentName(e.Before.Index + 1) }
+
+// Size returns the length of the segment's file, in bytes.
+func (e *Excerpt) Size() int64 {
+	return layout.FooterAt(layout.SegmentHeaderSize+e.bytes) + layout.FooterSize
+}
+
+// VisitControl calls visit for each control entry. body is valid during the call. The error is a *FaultError or a *CorruptionError.
+func (e *Excerpt) VisitControl(visit func(index uint64, body []byte)) error {
+	return e.each(func(h layout.EntryHeader, body []byte) error {
+		if h.Kind == layout.KindControl {
+			visit(h.Index, body)
+		}
+		return nil
+	})
+}
+
+// Write writes the segment's file. The error is that of w, a *FaultError or a *CorruptionError.
+func (e *Excerpt) Write(w io.Writer) error {
+	out := bufio.NewWriterSize(w, excerptBuffer)
+	// write always copies, because w may read its argument on another goroutine, which would not survive a fault.
+	write := func(b []byte) (err error) {
+		for len(b) > 0 && err == nil {
+			n := min(len(b), max(out.Available(), 1))
+			_, err = out.Write(b[:n])
+			b = b[n:]
+		}
+		return err
+	}
+	header := layout.SegmentHeader{Before: e.Before, Created: e.created, Seed: e.runs[0].seed}
+	footer := layout.Footer{End: layout.SegmentHeaderSize + e.bytes, Last: e.Last, MaxTime: layout.NoTime}
+	_ = write(header.Encode()) // out keeps its first error
+	seed := layout.NewSeed(header.Seed)
+	var head [layout.EntryHeaderSize]byte
+	var zeros [layout.FooterSize]byte
+	err := e.each(func(h layout.EntryHeader, body []byte) error {
+		h.Put(head[:], seed)
+		footer.MaxTime = max(footer.MaxTime, layout.MaxTime(h.Kind, body))
+		_, _ = write(head[:]), write(body)
+		return write(zeros[:layout.EntrySize(h.BodyLen)-layout.EntryHeaderSize-int64(len(body))])
+	})
+	if err != nil {
+		return err
+	}
+	_, _ = write(zeros[:layout.FooterAt(footer.End)-footer.End]), write(footer.Encode())
+	return out.Flush()
+}
+
+// each calls visit for each entry, until it returns an error.
+func (e *Excerpt) each(visit func(h layout.EntryHeader, body []byte) error) error {
+	for _, r := range e.runs {
+		if err := r.each(visit); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *run) each(visit func(h layout.EntryHeader, body []byte) error) (err error) {
+	path := ""
+	if r.lease.s != nil {
+		path = r.lease.s.path
+	}
+	defer catchFault(path, &err, debug.SetPanicOnFault(true))
+	seed := layout.NewSeed(r.seed)
+	for b := r.entries; len(b) > 0; {
+		h, body, err := layout.SplitEntry(b, seed)
+		if err != nil {
+			return &CorruptionError{Path: path, Reason: err.Error()}
+		}
+		if err := visit(h, body); err != nil {
+			return err
+		}
+		b = b[layout.EntrySize(h.BodyLen):]
+	}
+	return nil
+}
+
+// Release ends the use of the excerpt. It must be called once for a result of [Log.Excerpt].
+func (e *Excerpt) Release() {
+	for _, r := range e.runs {
+		r.lease.Release()
+	}
+}

@@ -1,0 +1,390 @@
+package repository
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"path"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/storage/inspect"
+	"github.com/zue-log/zue/storage/internal/layout"
+)
+
+const (
+	// timeFormat is the time in the name of a base, in UTC.
+	timeFormat = "20060102T150405.000Z"
+	// maxParts is the number of objects that the open segment may have. maxPartBytes bounds each one but the first, because it is read
+	// into memory. Beyond these limits, the segment is sent whole again.
+	maxParts     = 64
+	maxPartBytes = 16 << 20
+)
+
+var (
+	baseName   = regexp.MustCompile(`^(\d{6,15})-(\d{8}T\d{6}\.\d{3}Z)$`)
+	segmentKey = regexp.MustCompile(`^` + segmentDir + `/([^/]+)/(\d{20}\.log)-[0-9a-f]{16}$`)
+)
+
+// Base is a snapshot of a log.
+type Base struct {
+	// Name has a number that grows from base to base, and Time.
+	Name string
+	// Time is just after the snapshot was taken.
+	Time time.Time
+	// Cluster has written the base, and End is the place after its last entry. Both are zero if the manifest is damaged.
+	Cluster Cluster
+	End     storage.Place
+	// Err says why the base cannot be restored, as far as a listing shows that. It wraps ErrMissing or ErrChanged.
+	Err error
+
+	number   int64
+	manifest manifest // zero if it is damaged
+}
+
+// manifest is the object that makes a base complete.
+type manifest struct {
+	document
+	Cluster   Cluster `json:"cluster"`
+	End       place   `json:"end"`
+	Confirmed uint64  `json:"confirmed"`
+	Files     []file  `json:"files"`
+	Open      open    `json:"open,omitzero"`
+	State     []byte  `json:"state"`
+}
+
+// file is an object with a sealed segment.
+type file struct {
+	Key  string `json:"key"`
+	Size int64  `json:"size"`
+}
+
+// name returns the name of the segment in a data directory.
+func (f file) name() string { return segmentKey.FindStringSubmatch(f.Key)[2] }
+
+// open describes the last segment of a snapshot, unless that is cleaned.
+type open struct {
+	Parts int   `json:"parts"` // it consists of the last Parts files
+	Bytes int64 `json:"bytes"` // of its entries
+}
+
+// Key returns the key of the manifest.
+func (b *Base) Key() string { return baseDir + "/" + b.Name }
+
+// Size returns the bytes of the base's segments.
+func (b *Base) Size() (bytes int64) {
+	for _, f := range b.manifest.Files {
+		bytes += f.Size
+	}
+	return bytes
+}
+
+func (b *Base) readable() bool { return b.manifest.Version != 0 }
+
+// CutBase splits the location of a manifest into the location of its repository and the name of its base. For other locations, name is empty.
+func CutBase(location string) (repository, name string) {
+	dir, name := path.Split(location)
+	repository, found := strings.CutSuffix("/"+dir, "/"+baseDir+"/")
+	if !found || !baseName.MatchString(name) {
+		return location, ""
+	}
+	if repository == "" {
+		return ".", name
+	}
+	return cmp.Or(repository[1:], "/"), name
+}
+
+// parseBaseKey returns a base without its manifest, or false if the key is not that of a manifest.
+func parseBaseKey(key string) (*Base, bool) {
+	name, found := strings.CutPrefix(key, baseDir+"/")
+	match := baseName.FindStringSubmatch(name)
+	if !found || match == nil {
+		return nil, false
+	}
+	number, _ := strconv.ParseInt(match[1], 10, 64) // it has at most 15 digits
+	at, err := time.Parse(timeFormat, match[2])
+	return &Base{Name: name, Time: at, number: number}, err == nil
+}
+
+// senderOf returns the base that has sent a segment, without its manifest, or false if the key is not that of a segment.
+func senderOf(key string) (*Base, bool) {
+	match := segmentKey.FindStringSubmatch(key)
+	if match == nil {
+		return nil, false
+	}
+	return parseBaseKey(baseDir + "/" + match[1])
+}
+
+// read reads the manifest. It records damage in b.Err.
+func (b *Base) read(ctx context.Context, from bucket.Bucket) error {
+	var m manifest
+	err := getJSON(ctx, from, b.Key(), &m)
+	invalid := func(f file) bool { return !segmentKey.MatchString(f.Key) || !fs.ValidPath(f.Key) || !validSize(f.Size) }
+	if err == nil && (slices.ContainsFunc(m.Files, invalid) || m.Open.Parts < 0 || m.Open.Parts > len(m.Files)) {
+		err = changed(b.Key(), "its list of files is invalid")
+	}
+	if isDamage(err) {
+		b.Err = err
+		return nil
+	}
+	b.manifest, b.Cluster, b.End = m, m.Cluster, storage.Place(m.End)
+	return err
+}
+
+// Source is a snapshot of a log, here or on another machine.
+type Source struct {
+	// Files are as in [storage.Snapshot.Files]. They may come from an untrusted source.
+	Files []storage.SnapshotFile
+	// ReadAt fills p from a file, by its position in Files. It may be called concurrently.
+	ReadAt func(file int, p []byte, offset int64) error
+}
+
+// sourceFile is a file of a Source.
+type sourceFile struct {
+	source   *Source
+	position int
+}
+
+// ReadAt implements io.ReaderAt, within the file.
+func (f sourceFile) ReadAt(p []byte, offset int64) (int, error) {
+	if err := f.source.ReadAt(f.position, p, offset); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}
+
+func (s *Source) open(i int) *io.SectionReader {
+	return io.NewSectionReader(sourceFile{s, i}, 0, s.Files[i].Size)
+}
+
+// Check returns an error unless the files have the names of a log's files, so that they are safe to use as paths.
+func (s *Source) Check() error {
+	seen := map[string]bool{}
+	for _, f := range s.Files {
+		_, ext, ok := layout.ParseName(f.Name)
+		isState := f.Name == layout.StateName && f.Size <= layout.StateFileSize
+		if !isState && (!ok || ext != ".log" && ext != ".index") || !validSize(f.Size) {
+			return fmt.Errorf("a file of the backup has the name %q, and %d bytes", f.Name, f.Size)
+		}
+		if seen[f.Name] {
+			return fmt.Errorf("two files of the backup have the name %q", f.Name)
+		}
+		seen[f.Name] = true
+	}
+	if !seen[layout.StateName] {
+		return errors.New("the backup has no state")
+	}
+	return nil
+}
+
+// Copy writes a file to w, by its position in Files. If the file is a damaged segment, the error is a [*storage.CorruptionError].
+func (s *Source) Copy(w io.Writer, i int) error {
+	if f := s.Files[i]; isSegment(f.Name) {
+		return inspect.CheckSegment(f.Name, f.Size, io.TeeReader(s.open(i), smallWrites{w}))
+	}
+	_, err := io.CopyBuffer(w, s.open(i), make([]byte, min(s.Files[i].Size, copyBytes)))
+	return err
+}
+
+// smallWrites writes at most copyBytes at a time.
+type smallWrites struct{ to io.Writer }
+
+// Write implements io.Writer.
+func (w smallWrites) Write(data []byte) (int, error) {
+	for part := range slices.Chunk(data, copyBytes) {
+		if _, err := w.to.Write(part); err != nil {
+			return 0, err
+		}
+	}
+	return len(data), nil
+}
+
+func isSegment(name string) bool { return strings.HasSuffix(name, ".log") }
+
+// BaseOptions describe a new base.
+type BaseOptions struct {
+	Transfer
+	// Cluster and Time become those of the base. Time must not be before the snapshot.
+	Cluster Cluster
+	Time    time.Time
+	// Confirmed is an index up to which the repository could restore before the snapshot, or 0.
+	Confirmed uint64
+	// IfChanged writes no manifest if the newest base has the same files.
+	IfChanged bool
+	// Sending, if set, is called with the number of bytes to send, before the first one.
+	Sending func(bytes int64)
+	// Confirm, if set, is called before the manifest is written. Its error prevents that.
+	Confirm func() error
+}
+
+// WriteBase stores a snapshot as the newest base, and adds it to c. It returns the base, and the bytes of the segments that it has sent. It
+// verifies these, but not the segments that the repository has already. After an error, c is out of date; the next call, with a new survey,
+// does not send complete objects again.
+//
+// Errors: those of the source; a [*storage.CorruptionError] if it is damaged; [ErrForeign].
+func (c *Contents) WriteBase(ctx context.Context, source Source, o BaseOptions) (base *Base, sent int64, err error) {
+	if err := errors.Join(c.CheckOwner(o.Cluster), source.Check()); err != nil {
+		return nil, 0, err
+	}
+	at := o.Time.UTC().Truncate(time.Millisecond)
+	base = &Base{Name: fmt.Sprintf("%06d-%s", c.lastNumber+1, at.Format(timeFormat)), Time: at, Cluster: o.Cluster, number: c.lastNumber + 1}
+	w := baseWriter{contents: c, source: &source, base: base, reusable: c.reusable()}
+	base.manifest = manifest{document: document{version}, Cluster: o.Cluster, Confirmed: o.Confirmed}
+	if err := w.plan(); err != nil {
+		return nil, 0, err
+	}
+	if newest := c.newest(); o.IfChanged && newest != nil && slices.Equal(newest.manifest.Files, base.manifest.Files) {
+		return newest, 0, nil
+	}
+	for _, f := range w.missing {
+		sent += f.Size
+	}
+	if o.Sending != nil {
+		o.Sending(sent)
+	}
+	err = o.each(ctx, len(w.missing), func(ctx context.Context, i int) error {
+		return o.put(ctx, c.bucket, w.missing[i].Key, w.missing[i].Size, w.missing[i].write)
+	})
+	if err == nil && o.Confirm != nil {
+		err = o.Confirm()
+	}
+	if err == nil {
+		err = putJSON(ctx, c.bucket, base.Key(), base.manifest)
+	}
+	if err != nil {
+		return nil, 0, err
+	}
+	for _, f := range w.missing {
+		c.segments[f.Key] = bucket.Object{Key: f.Key, Size: f.Size + trailerBytes, Modified: at}
+	}
+	c.Bases, c.lastNumber = append(c.Bases, base), base.number
+	return base, sent, nil
+}
+
+// reusable returns the segments that no deletion can be under way for, by the last part of their keys. They belong to the newest base, or
+// to later ones that were interrupted.
+func (c *Contents) reusable() map[string]file {
+	found := map[string]file{}
+	for _, key := range c.interrupted() {
+		found[path.Base(key)] = file{key, c.segments[key].Size - trailerBytes}
+	}
+	if newest := c.newest(); newest != nil {
+		for _, f := range newest.manifest.Files {
+			if c.check(f) == nil {
+				found[path.Base(f.Key)] = f
+			}
+		}
+	}
+	return found
+}
+
+// baseWriter makes the manifest of a new base.
+type baseWriter struct {
+	contents *Contents
+	source   *Source
+	base     *Base
+	reusable map[string]file
+	missing  []missingFile
+}
+
+// missingFile is a file that must be sent.
+type missingFile struct {
+	file
+	write func(io.Writer) error
+}
+
+// plan fills in the manifest, and finds the missing files. Indexes are left out, because a log builds them again.
+func (w *baseWriter) plan() error {
+	var segments []int
+	for i, f := range w.source.Files {
+		if isSegment(f.Name) {
+			segments = append(segments, i)
+		}
+		if f.Name == layout.StateName {
+			w.base.manifest.State = make([]byte, f.Size)
+			if err := w.source.ReadAt(i, w.base.manifest.State, 0); err != nil {
+				return err
+			}
+		}
+	}
+	if len(segments) == 0 {
+		return nil
+	}
+	for _, i := range segments[:len(segments)-1] {
+		w.addWhole(i)
+	}
+	return w.addLast(segments[len(segments)-1])
+}
+
+func (w *baseWriter) addWhole(i int) {
+	f := w.source.Files[i]
+	w.add(f.Name, f.ID, f.Size, func(to io.Writer) error { return w.source.Copy(to, i) })
+}
+
+// add adds a file, and sends it unless the repository has it.
+func (w *baseWriter) add(name string, id uint64, size int64, write func(io.Writer) error) {
+	name = fmt.Sprintf("%s-%016x", name, id)
+	f, found := w.reusable[name]
+	if !found || f.Size != size {
+		f = file{path.Join(segmentDir, w.base.Name, name), size}
+		w.missing = append(w.missing, missingFile{f, write})
+	}
+	w.base.manifest.Files = append(w.base.manifest.Files, f)
+}
+
+// addLast adds the last segment. If the newest base has its beginning, only the other entries are sent.
+func (w *baseWriter) addLast(i int) error {
+	f, m := w.source.Files[i], &w.base.manifest
+	segment, err := storage.DescribeSegment(w.source.open(i), f.Size)
+	if err != nil {
+		return fmt.Errorf("%s: %w", f.Name, err)
+	}
+	w.base.End, m.End = segment.Last, place(segment.Last)
+	parts, rest, err := w.split(i, segment)
+	if err != nil {
+		return err
+	}
+	before := len(m.Files)
+	m.Files = append(m.Files, parts...)
+	switch {
+	case parts == nil:
+		w.addWhole(i)
+	case rest != nil:
+		w.add(rest.Name(), f.ID, rest.Size(), rest.Write)
+	}
+	if !segment.Cleaned {
+		m.Open = open{Parts: len(m.Files) - before, Bytes: segment.Bytes}
+	}
+	return nil
+}
+
+// split returns the files of the newest base with the beginning of a segment, and its other entries. Each result may be nil.
+func (w *baseWriter) split(i int, segment storage.Segment) (parts []file, rest *storage.Excerpt, err error) {
+	newest, f := w.contents.newest(), w.source.Files[i]
+	if newest == nil || newest.Err != nil || newest.manifest.Open.Parts == 0 || segment.Cleaned {
+		return nil, nil, nil
+	}
+	m := &newest.manifest
+	parts = m.Files[len(m.Files)-m.Open.Parts:]
+	switch {
+	case parts[0].name() != f.Name:
+		return nil, nil, nil
+	case segment.Last == newest.End:
+		return parts, nil, nil
+	case len(parts) >= maxParts || segment.Bytes-m.Open.Bytes > maxPartBytes:
+		return nil, nil, nil
+	}
+	rest, err = storage.ExcerptOf(w.source.open(i), f.Size, m.Open.Bytes, newest.End)
+	if errors.Is(err, storage.ErrCorrupt) { // it is another log, or damage that the copy of the whole segment reports
+		return nil, nil, nil
+	}
+	return parts, rest, err
+}

@@ -1,0 +1,241 @@
+// Package repository keeps backups of a log in a [bucket.Bucket]: bases, which are snapshots, and pieces, which have the entries after
+// them. FORMAT.md describes the objects, and replication/BUCKET.md the invariants.
+//
+//	contents, err := repository.Survey(ctx, b, repository.Transfer{})
+//	written, err := contents.WriteBase(ctx, source, repository.BaseOptions{Time: time.Now()})
+//	plan, err := contents.Plan(repository.Point{})
+//	err = plan.Fetch(ctx, vfs.OS{}, "dir", repository.Transfer{Parallel: 8})
+//
+// Besides the errors that they name, all functions with a context return its error, and those of the bucket.
+package repository
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash"
+	"hash/crc32"
+	"io"
+	"io/fs"
+	"sync"
+
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/bucket"
+)
+
+// The directories of a repository.
+const (
+	headDir    = "head"
+	baseDir    = "base"
+	segmentDir = "segments"
+	logDir     = "log"
+	checkDir   = "check"
+)
+
+const (
+	// version is the version of manifests and heads.
+	version = 1
+	// trailerBytes is the length of the checksum at the end of each object.
+	trailerBytes = 9
+	// maxDocumentBytes bounds a manifest. It suffices for a million segments.
+	maxDocumentBytes = 256 << 20
+)
+
+var (
+	// ErrEmpty says that a repository has no base.
+	ErrEmpty = errors.New("there is no backup")
+	// ErrMissing says that an object was deleted by another program.
+	ErrMissing = errors.New("an object is missing")
+	// ErrChanged says that an object does not have the contents with which it was written.
+	ErrChanged = errors.New("an object is damaged")
+)
+
+// Transfer says how many objects are read or written.
+type Transfer struct {
+	// Parallel is the number of concurrent requests. Below 2, the caller's goroutine makes them, in order.
+	Parallel int
+	// Progress, if set, is called with the bytes that were transferred since its last call. Calls may be concurrent.
+	Progress func(bytes int)
+}
+
+// each calls do for the numbers from 0 to n-1. After the first error, it cancels the other calls.
+func (t Transfer) each(ctx context.Context, n int, do func(ctx context.Context, i int) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	var running sync.WaitGroup
+	slots := make(chan struct{}, max(t.Parallel, 1))
+	for i := 0; i < n && ctx.Err() == nil; i++ {
+		slots <- struct{}{}
+		call := func() {
+			if err := do(ctx, i); err != nil {
+				cancel(err)
+			}
+			<-slots
+		}
+		if t.Parallel > 1 {
+			running.Go(call)
+		} else {
+			call()
+		}
+	}
+	running.Wait()
+	return context.Cause(ctx)
+}
+
+// checksum computes the trailer of an object, and reports progress.
+type checksum struct {
+	crc      hash.Hash32
+	bytes    int64
+	progress func(int) // may be nil
+}
+
+func (t Transfer) newChecksum(key string) *checksum {
+	c := &checksum{crc: crc32.New(crc32.MakeTable(crc32.Castagnoli)), progress: t.Progress}
+	c.crc.Write([]byte(key))
+	return c
+}
+
+// Write implements io.Writer.
+func (c *checksum) Write(p []byte) (int, error) {
+	c.bytes += int64(len(p))
+	if c.progress != nil {
+		c.progress(len(p))
+	}
+	return c.crc.Write(p)
+}
+
+func (c *checksum) trailer() []byte { return fmt.Appendf(nil, "%08x\n", c.crc.Sum32()) }
+
+// put stores the size bytes that write writes, and their checksum.
+func (t Transfer) put(ctx context.Context, b bucket.Bucket, key string, size int64, write func(io.Writer) error) error {
+	return b.Put(ctx, key, size+trailerBytes, func(w io.Writer) error {
+		sum := t.newChecksum(key)
+		if err := write(io.MultiWriter(sum, w)); err != nil {
+			return err
+		}
+		if sum.bytes != size {
+			return fmt.Errorf("write %s: it has %d bytes instead of %d", key, sum.bytes, size)
+		}
+		_, err := w.Write(sum.trailer())
+		return err
+	})
+}
+
+// get passes the contents of an object to read, which must read all of them, and then verifies the checksum. The error wraps ErrMissing
+// or ErrChanged.
+func (t Transfer) get(ctx context.Context, b bucket.Bucket, key string, size int64, read func(io.Reader) error) error {
+	body, err := b.Get(ctx, key, 0, size+trailerBytes)
+	if errors.Is(err, fs.ErrNotExist) {
+		return missing(key)
+	}
+	if err != nil {
+		return err
+	}
+	defer body.Close() // only read
+	sum := t.newChecksum(key)
+	err = read(io.TeeReader(io.LimitReader(body, size), sum))
+	if damage := storage.DamageIn(err); damage != nil {
+		return changed(key, damage.Reason)
+	}
+	if err != nil {
+		return err
+	}
+	trailer, err := io.ReadAll(body)
+	if err == nil && !bytes.Equal(trailer, sum.trailer()) {
+		return changed(key, "its checksum is wrong")
+	}
+	return err
+}
+
+// load returns the verified contents of an object.
+func (t Transfer) load(ctx context.Context, b bucket.Bucket, key string, size int64) ([]byte, error) {
+	var data bytes.Buffer
+	data.Grow(int(size) + bytes.MinRead)
+	err := t.get(ctx, b, key, size, func(r io.Reader) error {
+		_, err := data.ReadFrom(r)
+		return err
+	})
+	return data.Bytes(), err
+}
+
+func missing(key string) error         { return fmt.Errorf("%w: %s", ErrMissing, key) }
+func changed(key, reason string) error { return fmt.Errorf("%w: %s: %s", ErrChanged, key, reason) }
+
+// isDamage reports whether an error is about the contents of the repository, and not about reaching it.
+func isDamage(err error) bool { return errors.Is(err, ErrMissing) || errors.Is(err, ErrChanged) }
+
+// document is the beginning of a manifest and of a head.
+type document struct {
+	Version int `json:"version"`
+}
+
+// putJSON stores a document.
+func putJSON(ctx context.Context, b bucket.Bucket, key string, v any) error {
+	data, err := json.Marshal(v)
+	if err != nil {
+		return err
+	}
+	data = append(data, '\n')
+	return Transfer{}.put(ctx, b, key, int64(len(data)), func(w io.Writer) error {
+		_, err := w.Write(data)
+		return err
+	})
+}
+
+// getJSON reads a document. The error wraps ErrMissing, ErrChanged or storage.ErrVersion.
+func getJSON(ctx context.Context, b bucket.Bucket, key string, v any) error {
+	body, err := b.Get(ctx, key, 0, -1) // a head can change its size at any time
+	if errors.Is(err, fs.ErrNotExist) {
+		return missing(key)
+	}
+	if err != nil {
+		return err
+	}
+	defer body.Close() // only read
+	data, err := io.ReadAll(io.LimitReader(body, maxDocumentBytes))
+	if err != nil {
+		return err
+	}
+	end, sum := max(len(data)-trailerBytes, 0), Transfer{}.newChecksum(key)
+	sum.Write(data[:end])
+	if !bytes.Equal(data[end:], sum.trailer()) {
+		return changed(key, "its checksum is wrong")
+	}
+	var d document
+	err = json.Unmarshal(data[:end], &d)
+	if err == nil && d.Version != version {
+		return fmt.Errorf("%s: %w %d: upgrade this program", key, storage.ErrVersion, d.Version)
+	}
+	if err = cmp.Or(err, json.Unmarshal(data[:end], v)); err != nil {
+		return changed(key, err.Error())
+	}
+	return nil
+}
+
+// place is a storage.Place in a document. Many readers of JSON round large numbers, so the chain is a string.
+type place struct {
+	Index  uint64 `json:"index"`
+	Term   uint64 `json:"term"`
+	Offset uint64 `json:"offset"`
+	Chain  uint64 `json:"chain,string"`
+}
+
+// Cluster is the id of a cluster. The bases of zue-client have 0, and no pieces follow them.
+type Cluster uint64
+
+// String returns 16 hexadecimal digits.
+func (c Cluster) String() string { return fmt.Sprintf("%016x", uint64(c)) }
+
+// MarshalText implements encoding.TextMarshaler.
+func (c Cluster) MarshalText() ([]byte, error) { return []byte(c.String()), nil }
+
+// UnmarshalText implements encoding.TextUnmarshaler. It accepts only the results of String.
+func (c *Cluster) UnmarshalText(text []byte) error {
+	if _, err := fmt.Sscanf(string(text), "%x", (*uint64)(c)); err != nil || c.String() != string(text) {
+		return fmt.Errorf("cluster %q: must have 16 hexadecimal digits", text)
+	}
+	return nil
+}

@@ -1,0 +1,135 @@
+package repository
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"path"
+	"slices"
+
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/bucket"
+)
+
+// ErrForeign says that a repository belongs to another cluster, or has backups that zue-client has written.
+var ErrForeign = errors.New("it is already in use")
+
+// head claims a repository for a cluster.
+type head struct {
+	document
+	Confirmed place `json:"confirmed"`
+}
+
+func headKey(c Cluster) string { return headDir + "/" + c.String() }
+
+// WriteHead writes the head of a cluster. The repository must be able to restore up to confirmed, which may be zero.
+func WriteHead(ctx context.Context, b bucket.Bucket, c Cluster, confirmed storage.Place) error {
+	return putJSON(ctx, b, headKey(c), head{document{version}, place(confirmed)})
+}
+
+// claimants returns the clusters whose heads are among objects.
+func claimants(objects []bucket.Object) (clusters []Cluster) {
+	for _, o := range objects {
+		var c Cluster
+		if c.UnmarshalText([]byte(path.Base(o.Key))) == nil && o.Key == headKey(c) {
+			clusters = append(clusters, c)
+		}
+	}
+	return clusters
+}
+
+// ownership says to whom a repository belongs.
+type ownership struct {
+	newest *Base // with a readable manifest; may be nil
+	heads  []Cluster
+}
+
+// check returns an error unless the repository belongs to c, or to no cluster.
+func (o ownership) check(c Cluster) error {
+	owners := o.heads
+	if o.newest != nil {
+		owners = []Cluster{o.newest.Cluster}
+	}
+	for _, owner := range owners {
+		switch {
+		case owner == c:
+		case owner == 0:
+			return fmt.Errorf("%w: it has backups that zue-client has made; choose another prefix", ErrForeign)
+		default:
+			return fmt.Errorf("%w: it belongs to cluster %s; choose another prefix, or restore that cluster with \"zue-server restore\"", ErrForeign, owner)
+		}
+	}
+	return nil
+}
+
+func readOwnership(ctx context.Context, b bucket.Bucket) (o ownership, err error) {
+	heads, err := b.List(ctx, headDir, "")
+	if err != nil {
+		return o, err
+	}
+	o.heads = claimants(heads)
+	manifests, err := b.List(ctx, baseDir, "")
+	for _, m := range slices.Backward(manifests) {
+		base, ok := parseBaseKey(m.Key)
+		if !ok {
+			continue
+		}
+		if err := base.read(ctx, b); err != nil || base.Err == nil {
+			return ownership{base, o.heads}, err
+		}
+	}
+	return o, err
+}
+
+// CheckOwner returns an error that wraps [ErrForeign] unless the repository is unused, or belongs to c. It changes nothing.
+func CheckOwner(ctx context.Context, b bucket.Bucket, c Cluster) error {
+	o, err := readOwnership(ctx, b)
+	if err != nil {
+		return err
+	}
+	if o.newest == nil && slices.Contains(o.heads, c) {
+		return nil // Claim decides between several heads
+	}
+	return o.check(c)
+}
+
+// Claim makes a cluster the owner of a repository, unless it is already. Of several clusters, at most one succeeds. The others get an
+// error that wraps [ErrForeign].
+func Claim(ctx context.Context, b bucket.Bucket, c Cluster) error {
+	o, err := readOwnership(ctx, b)
+	if err == nil && o.check(c) == nil && !slices.Contains(o.heads, c) {
+		if err = WriteHead(ctx, b, c, storage.Place{}); err == nil {
+			o, err = readOwnership(ctx, b)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	refusal := o.check(c)
+	if refusal != nil && slices.Contains(o.heads, c) {
+		return cmp.Or(b.Delete(ctx, []string{headKey(c)}), refusal)
+	}
+	return refusal
+}
+
+// CheckAccess writes, reads and deletes an object.
+func CheckAccess(ctx context.Context, b bucket.Bucket) error {
+	text := rand.Text()
+	key := checkDir + "/" + text
+	err := Transfer{}.put(ctx, b, key, int64(len(text)), func(w io.Writer) error {
+		_, err := io.WriteString(w, text)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	got, err := Transfer{}.load(ctx, b, key, int64(len(text)))
+	if err == nil && !bytes.Equal(got, []byte(text)) {
+		err = changed(key, "it has other contents")
+	}
+	return cmp.Or(err, b.Delete(ctx, []string{key}))
+}

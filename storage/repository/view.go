@@ -1,0 +1,118 @@
+package repository
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"io/fs"
+	"maps"
+	"path/filepath"
+	"slices"
+
+	"github.com/zue-log/zue/storage/internal/layout"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// View is a file system in which every directory has the log of a plan, without a copy on a disk. It supports only List, Lock, and Open for
+// reading, and must not be used concurrently. An open file takes as much memory as it has bytes.
+type View struct {
+	vfs.FS // nil
+
+	ctx   context.Context
+	plan  *Plan
+	files map[string]*planFile
+	err   error
+}
+
+// View returns a view of the plan's log. ctx limits all reads.
+func (p *Plan) View(ctx context.Context) *View {
+	v := &View{ctx: ctx, plan: p, files: map[string]*planFile{}}
+	for _, f := range p.files() {
+		v.files[f.name] = &f
+	}
+	return v
+}
+
+// Err returns the first error of a read. A reader of the log may have taken it for damage.
+func (v *View) Err() error { return v.err }
+
+// List implements [vfs.FS].
+func (v *View) List(string) ([]string, error) {
+	return append(slices.Sorted(maps.Keys(v.files)), layout.StateName), nil
+}
+
+// Lock implements [vfs.FS]. The log has no lock file.
+func (v *View) Lock(name string, _ bool) (io.Closer, error) {
+	return nil, &fs.PathError{Op: "lock", Path: name, Err: fs.ErrNotExist}
+}
+
+// Open implements [vfs.FS].
+func (v *View) Open(name string, _ bool) (vfs.File, error) {
+	if filepath.Base(name) == layout.StateName {
+		return &viewFile{view: v, data: bytes.NewReader(v.plan.Base.manifest.State)}, nil
+	}
+	source := v.files[filepath.Base(name)]
+	if source == nil {
+		return nil, &fs.PathError{Op: "open", Path: name, Err: fs.ErrNotExist}
+	}
+	f := &viewFile{view: v, source: source}
+	if source.overlap != nil || source.Size <= copyBytes {
+		return f, f.load()
+	}
+	return f, nil
+}
+
+// viewFile is an open file of a View.
+type viewFile struct {
+	vfs.File // nil
+
+	view   *View
+	source *planFile
+	data   *bytes.Reader // nil until it is loaded
+}
+
+func (f *viewFile) load() error {
+	data := bytes.NewBuffer(make([]byte, 0, f.source.Size))
+	f.view.err = cmp.Or(f.view.err, f.view.plan.copy(f.view.ctx, data, f.source, Transfer{}))
+	f.data = bytes.NewReader(data.Bytes())
+	return f.view.err
+}
+
+// ReadAt implements io.ReaderAt. It loads the file, unless only its header or its footer is wanted.
+func (f *viewFile) ReadAt(p []byte, offset int64) (int, error) {
+	switch {
+	case f.view.err != nil:
+		return 0, f.view.err
+	case f.data == nil && len(p) <= layout.FooterSize:
+		return f.peek(p, offset)
+	case f.data == nil && f.load() != nil:
+		return 0, f.view.err
+	}
+	return f.data.ReadAt(p, offset)
+}
+
+func (f *viewFile) peek(p []byte, offset int64) (n int, err error) {
+	body, err := f.view.plan.bucket.Get(f.view.ctx, f.source.Key, offset, int64(len(p)))
+	if err == nil {
+		n, err = io.ReadFull(body, p)
+		_ = body.Close() // only read
+	}
+	if errors.Is(err, fs.ErrNotExist) {
+		err = missing(f.source.Key)
+	}
+	f.view.err = err
+	return n, err
+}
+
+// Size implements [vfs.File].
+func (f *viewFile) Size() (int64, error) {
+	if f.data != nil {
+		return f.data.Size(), nil
+	}
+	return f.source.Size, nil
+}
+
+// Close implements [vfs.File].
+func (f *viewFile) Close() error { return nil }
