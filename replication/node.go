@@ -14,6 +14,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/internal/cleaner"
+	"github.com/zue-log/zue/replication/internal/upload"
 	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -66,6 +67,8 @@ type Options struct {
 	// NodesChanged, if set, is called with the nodes with which this one may exchange messages: when the node starts, and
 	// when they change. See [core.Output.Nodes]. It must return quickly, and must not call the node.
 	NodesChanged func([]core.Node)
+	// Backup, if it has a bucket, makes the node keep a continuous backup there while it leads.
+	Backup Backup
 	// Logger logs changes of the node's role, leader and membership, repairs, and failures. Default: no logging.
 	Logger *slog.Logger
 }
@@ -103,6 +106,8 @@ type Node struct {
 	repaired chan *core.Repair // finished steps of repairs
 	limiter  limiter
 	cleaner  *cleaner.Cleaner
+	uploader *upload.Uploader // nil without a bucket
+	shipping chan struct{}    // has a token during a call of uploader.Ship
 
 	stop  chan struct{} // closed by Stop
 	once  sync.Once     // for stop
@@ -161,11 +166,15 @@ func Start(o Options) (*Node, error) {
 	if o.MemoryBytes < MinMemoryBytes {
 		return nil, fmt.Errorf("replication: MemoryBytes %d: must be at least %d", o.MemoryBytes, MinMemoryBytes)
 	}
+	var n *Node
+	if o.Backup.Bucket != nil {
+		o.Core.Hold = func() uint64 { return n.uploader.Hold() }
+	}
 	c, err := core.New(o.Core)
 	if err != nil {
 		return nil, err
 	}
-	n := &Node{
+	n = &Node{
 		opts: o, log: o.Core.Log, catalog: c.Catalog(), core: c, inputs: make(chan func(*core.Core), maxInputs), wake: make(chan struct{}, 1), coreLock: make(chan struct{}, 1),
 		writer:  writer{log: o.Core.Log, writes: make(chan *core.Write, maxWrites), done: make(chan writeResult, maxWrites+maxBegun+1)},
 		delayed: delayed{messages: map[core.NodeID]*core.Message{}, timer: time.NewTimer(0)},
@@ -180,6 +189,7 @@ func Start(o Options) (*Node, error) {
 	ctx, endTasks := context.WithCancel(context.Background())
 	n.feedContext = ctx
 	n.cleaner = n.newCleaner(ctx)
+	n.startBackup(ctx)
 	n.tasks.Go(func() { n.run(endTasks) })
 	n.tasks.Go(func() { n.every(ctx, func() error { return n.clean(ctx) }) })
 	n.tasks.Go(func() { n.every(ctx, func() error { return n.expire(ctx) }) }) // cleaning can take hours

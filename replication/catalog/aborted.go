@@ -3,7 +3,6 @@ package catalog
 import (
 	"encoding/binary"
 	"fmt"
-	"slices"
 	"sort"
 
 	"github.com/zue-log/zue/replication/internal/field"
@@ -49,10 +48,25 @@ func (s *abortedSet) has(k pair, offset uint64) bool {
 	return i < len(list) && s.all[list[i]].first <= offset
 }
 
-// after returns a set with the ranges that end after an index.
-func (s *abortedSet) after(index uint64) *abortedSet {
-	return newAbortedSet(slices.DeleteFunc(slices.Clone(s.all), func(r batchRange) bool { return r.lastIndex <= index }))
+// forget forgets the ranges that end at an index, or before.
+func (t *transactions) forget(index uint64) {
+	left := newAbortedSet(nil)
+	for _, r := range t.aborted.all {
+		if r.lastIndex > index {
+			left.add(r)
+		} else if t.forgotten != nil {
+			t.forgotten.add(r)
+		}
+	}
+	t.aborted = left
 }
+
+// KeepForgotten makes the catalog collect the ranges that later entries forget, without a limit. It is for a log whose aborted batches no
+// node has removed.
+func (c *Catalog) KeepForgotten() { c.transactions.forgotten = newAbortedSet(nil) }
+
+// ForgottenOutcomes returns the ranges that were forgotten since [Catalog.KeepForgotten].
+func (c *Catalog) ForgottenOutcomes() Outcomes { return Outcomes{c, c.transactions.forgotten} }
 
 // AbortedRanges returns the number of aborted ranges that are not forgotten. It is for readers.
 func (c *Catalog) AbortedRanges() int {

@@ -313,13 +313,13 @@ func appendChange(dst []byte, op Op, name string, more int, change settings) []b
 	return change.appendTo(binary.LittleEndian.AppendUint16(dst, uint16(more)))
 }
 
-// Deletes reports whether the control entry with this body deletes a topic with this name.
+// Deletes reports whether the control entry with this body deletes a topic with this name, or any topic if the name is empty.
 func Deletes(body []byte, topic string) bool {
 	if len(body) == 0 || body[0] != controlChange {
 		return false
 	}
 	_, changes, err := parseChanges(body)
-	return err == nil && slices.ContainsFunc(changes, func(ch loggedChange) bool { return ch.Op == Delete && ch.Name == topic })
+	return err == nil && slices.ContainsFunc(changes, func(ch loggedChange) bool { return ch.Op == Delete && (ch.Name == topic || topic == "") })
 }
 
 // loggedChange is a change in a control entry.

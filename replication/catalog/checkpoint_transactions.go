@@ -116,7 +116,7 @@ func (t *transactions) commitControl(op *control, before *summary) {
 		t.finishLoading()
 	}
 	if loaded || op.after.forgotten > before.forgotten {
-		t.aborted = t.aborted.after(op.after.forgotten)
+		t.forget(op.after.forgotten)
 	}
 }
 

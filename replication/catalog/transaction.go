@@ -165,6 +165,8 @@ type transactions struct {
 	open    openSet
 	aborted *abortedSet
 
+	forgotten *abortedSet // nil unless [Catalog.KeepForgotten] was called
+
 	events queue[event]    // added, and not committed
 	epochs map[int64]int16 // of the producers with an open transaction after all added entries
 

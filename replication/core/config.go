@@ -65,6 +65,9 @@ type Config struct {
 	// AwayTicks is how long the others keep the entries that a member lacks if it gets none. After that, it must copy what
 	// is left of them. 0 means 864,000: a day with 10 ticks per second.
 	AwayTicks int
+	// Hold, if set, returns an index after which the leader lets no member clean, unless a disk is full or aborted ranges pile up. The log
+	// then also gets marks without any topic that expires. Only Tick calls Hold.
+	Hold func() uint64
 	// SegmentBytes is the size of the log's segments. It should be the same on all nodes. 0 means
 	// storage.DefaultSegmentBytes.
 	SegmentBytes int64

@@ -250,11 +250,14 @@ func (c *Core) tickRetention() {
 	}
 	expires := func(p catalog.Policy) bool { return p.RetentionMillis >= 0 || p.RetentionBytes >= 0 || p.Compact }
 	now, high, ok := c.Clocks()
-	if !ok || !c.saved.topics && wanted == 0 && !c.catalog.AnyPolicy(expires) || !c.markTopics() {
+	if !ok || !c.saved.topics && wanted == 0 && c.cfg.Hold == nil && !c.catalog.AnyPolicy(expires) || !c.markTopics() {
 		return
 	}
 	old := c.catalog.Limits()
 	clean, tombstones := c.limits()
+	if c.cfg.Hold != nil && !c.mustClean() {
+		clean = min(clean, c.cfg.Hold())
+	}
 	// A node that meets a limit must meet all earlier ones.
 	if tombstones < old.Highest || !c.catalog.AnyPolicy(func(p catalog.Policy) bool { return p.Compact }) {
 		tombstones = 0
@@ -265,6 +268,16 @@ func (c *Core) tickRetention() {
 	}
 	r.marked, r.end = c.ticks, c.tail.last.Offset
 	c.propose(c.newControl(catalog.EncodeMark(catalog.Limits{Now: now, Time: high, Clean: clean, Tombstones: tombstones, CompactSince: old.CompactSince})))
+}
+
+// mustClean reports whether clients are refused, or soon will be, unless the members clean.
+func (c *Core) mustClean() bool {
+	for id, p := range c.membership.peers {
+		if p.report.Room != RoomForAll && c.heardRecently(id) {
+			return true
+		}
+	}
+	return c.retention.Room != RoomForAll || c.catalog.AbortedRanges() >= catalog.MaxAborted/2
 }
 
 // wanted returns the highest index up to which a member must clean. It ignores entries that are not committed, because the leader may

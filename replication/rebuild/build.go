@@ -38,6 +38,9 @@ func (s *Source) build(ctx context.Context, dir string) (id core.Identity, err e
 	if err == nil {
 		err = s.rewrite(ctx, log, s.segments[shared:])
 	}
+	if err == nil {
+		err = s.purge(ctx, log)
+	}
 	if err == nil && !s.library() {
 		id, err = core.Refound(log, &s.Former, s.catalog, s.o.Rand, s.o.Now())
 	}

@@ -51,6 +51,12 @@ func (s *Source) cut(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if p := s.plan; p != nil && p.Base.Cluster != 0 && !p.Inside && s.o.Until.DeletionOf == "" && index < p.Base.End.Index {
+		index = p.Base.End.Index // the base is before the point, but after the last mark or record
+		if !s.o.Until.Time.IsZero() {
+			s.Mark = p.Base.Time
+		}
+	}
 	base, clean := s.First, s.catalog.Limits().Clean
 	for i := range s.segments {
 		if s.segments[i].cleaned {
@@ -72,6 +78,9 @@ func (s *Source) cut(ctx context.Context) error {
 	s.Undecided.End = max(s.Undecided.End, s.End.Offset)
 	if _, found := s.catalog.Lookup(s.o.Until.DeletionOf); s.o.Until.DeletionOf != "" && !(found && s.catalog.Complete()) {
 		return fmt.Errorf("%w: it has lost the list of topics from before the deletion; use an older backup", ErrIncomplete)
+	}
+	if index >= s.baseEnd() || s.plan != nil && planted.Bug("base cut freely") {
+		return nil
 	}
 	return s.compare(end, clean)
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/executor"
 	"github.com/zue-log/zue/storage/inspect"
+	"github.com/zue-log/zue/storage/repository"
 	"github.com/zue-log/zue/storage/vfs"
 )
 
@@ -106,6 +107,10 @@ type Source struct {
 	// uncut has the offset from which on no batch has lost records, if the partition is not compacted.
 	ends, whole, uncut map[uint32]uint64
 	markerKeys         map[int64]string // by producer: see MarkerKey
+
+	plan *repository.Plan // from which the files come; may be nil
+	// inPieces says that the catalog has entries after the plan's base. baseOutdated is what Outdated was before them.
+	inPieces, baseOutdated bool
 }
 
 // segment is a segment of the old log.
@@ -122,8 +127,10 @@ type segment struct {
 // The error wraps vfs.ErrLocked if a process uses the directory, core.ErrState if its state is invalid, ErrIncomplete or
 // ErrNoDeletion if the log cannot end at Options.Until, ErrInterrupted if the directory needs [Resume], and [fs.ErrNotExist] if
 // there is no such directory. Damage is in the result, and is no error.
-func Open(ctx context.Context, dir string, o Options) (*Source, error) {
-	s := &Source{dir: filepath.Clean(dir), o: o.withDefaults(), last: math.MaxUint64}
+func Open(ctx context.Context, dir string, o Options) (*Source, error) { return open(ctx, dir, nil, o) }
+
+func open(ctx context.Context, dir string, plan *repository.Plan, o Options) (*Source, error) {
+	s := &Source{dir: filepath.Clean(dir), o: o.withDefaults(), last: math.MaxUint64, plan: plan}
 	_, err := s.o.FS.List(s.dir)
 	if errors.Is(err, syscall.ENOTDIR) {
 		s.o.FS, err = openArchive(s.o.FS, s.dir)
@@ -144,9 +151,17 @@ func Open(ctx context.Context, dir string, o Options) (*Source, error) {
 		s.finishSalvage()
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("read the log in %s: %w", s.dir, err), s.Close())
+		return nil, errors.Join(fmt.Errorf("read %s: %w", s.name(), err), s.Close())
 	}
 	return s, nil
+}
+
+// name returns a description of the old log for errors.
+func (s *Source) name() string {
+	if s.plan != nil {
+		return "the backup " + s.plan.Base.Name
+	}
+	return "the log in " + s.dir
 }
 
 // Close lets other processes use the directory again.
@@ -167,7 +182,7 @@ func (s *Source) load(ctx context.Context) error {
 	s.catalog = catalog.New(core.DefaultMaxPartitions, catalog.DefaultPolicy)
 	s.segments, s.Damage, s.Newest = nil, nil, time.Time{}
 	s.ends, s.whole, s.uncut = map[uint32]uint64{}, map[uint32]uint64{}, map[uint32]uint64{}
-	s.markerKeys = map[int64]string{}
+	s.markerKeys, s.inPieces = map[int64]string{}, false
 	return s.walk(ctx, s.visit)
 }
 
@@ -298,6 +313,9 @@ func (s *Source) entry(seg *segment, e *storage.Entry) error {
 	if seg.cleaned || len(s.Damage) > 0 {
 		return nil
 	}
+	if e.Index > s.baseEnd() && !s.inPieces {
+		s.beginPieces()
+	}
 	if err := s.catalog.Add(e, e.Offset); err != nil {
 		return fmt.Errorf("list of topics: %w", err)
 	}
@@ -320,7 +338,7 @@ func (s *Source) check() error {
 		return fmt.Errorf("%s: %w: no server has used it", s.dir, ErrIncomplete)
 	case s.Incomplete:
 		return fmt.Errorf("%s: %w: its node was still copying it from another node", s.dir, ErrIncomplete)
-	case s.Outdated(s.catalog):
+	case s.outdated():
 		return fmt.Errorf("%s: %w: its node has missed the removal of aborted transactions; use another node's log", s.dir, ErrIncomplete)
 	case s.End == s.First:
 		return fmt.Errorf("%s: %w: it has no entries", s.dir, ErrIncomplete)

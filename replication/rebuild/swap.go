@@ -221,10 +221,13 @@ func CheckVacant(fsys vfs.FS, dir string) error {
 	return nil
 }
 
-// removeFiles durably removes all files in dir.
+// removeFiles durably removes all files in dir, and a download in it.
 func removeFiles(fsys vfs.FS, dir string) error {
 	names, err := fsys.List(dir)
 	for _, name := range names {
+		if name == downloadDir {
+			err = errors.Join(err, removeFiles(fsys, filepath.Join(dir, name)))
+		}
 		err = errors.Join(err, fsys.Remove(filepath.Join(dir, name)))
 	}
 	if err != nil {

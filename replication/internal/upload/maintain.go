@@ -1,0 +1,244 @@
+package upload
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/internal/planted"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/repository"
+)
+
+const (
+	// The bucket is surveyed surveysPerKeep times within Config.Keep, and at least every maxSurveyPause.
+	surveysPerKeep = 8
+	maxSurveyPause = 6 * time.Hour
+	// A survey makes a base if the newest one is older than surveysPerBase pauses. So there is one within a day.
+	surveysPerBase = 3
+	// basesPerSurvey bounds the bases that are made because the log has grown.
+	basesPerSurvey = 6
+)
+
+var (
+	errNoTime = errors.New("no majority of the nodes knows the time")
+	errTight  = errors.New("the disk is almost full, and the base kept the space of removed records; the next attempt continues it")
+)
+
+// maintainer is the state of [Uploader.Maintain].
+type maintainer struct {
+	term     uint64
+	contents *repository.Contents // nil: the next attempt begins with a survey
+	surveyed time.Duration
+	based    time.Duration // when the newest base was made
+	appended uint64        // the log's Metrics.Bytes then, or at the election
+	retry    time.Duration // no attempt before this time
+	pause    time.Duration // before the last retry
+}
+
+// Maintain makes a base, and deletes unneeded objects, if it is time to.
+func (u *Uploader) Maintain(ctx context.Context) {
+	m, p := &u.maintainer, u.load()
+	if !p.resumed || p.term != u.o.Node.Term() {
+		m.contents = nil
+		return
+	}
+	if m.term != p.term {
+		*m = maintainer{term: p.term, based: u.o.Now(), appended: u.o.Log.Metrics().Bytes}
+	}
+	if u.o.Now() < m.retry {
+		return
+	}
+	err := u.maintain(ctx, p)
+	u.report(ctx, maintaining, err)
+	if err == nil {
+		m.pause = 0
+		return
+	}
+	m.pause = min(max(2*m.pause, u.o.Interval/retriesPerInterval), refusalIntervals*u.o.Interval)
+	m.contents, m.retry = nil, u.o.Now()+m.pause
+}
+
+func (u *Uploader) maintain(ctx context.Context, p progress) error {
+	m, log := &u.maintainer, u.o.Log.Metrics()
+	pause := min(u.o.Keep/surveysPerKeep, maxSurveyPause)
+	if m.contents != nil && p.gap == 0 && u.o.Now()-m.surveyed < pause {
+		if u.o.Now()-m.based < pause/basesPerSurvey || log.Bytes-m.appended <= uint64(log.EntryBytes) {
+			return nil
+		}
+		return u.writeBase(ctx, p, false)
+	}
+	if err := u.survey(ctx, p); err != nil {
+		return err
+	}
+	low, _ := u.o.Node.Clocks(ctx)
+	if low == 0 {
+		return errNoTime
+	}
+	now, c := time.UnixMilli(low), m.contents
+	pruned := c.Prune(ctx, firstNeeded(c, now.Add(-u.o.Keep)), now) // a bucket that refuses deletions still gets bases
+	u.describe(c)
+	return cmp.Or(u.writeBaseIfDue(ctx, now, pause), pruned)
+}
+
+func (u *Uploader) writeBaseIfDue(ctx context.Context, now time.Time, pause time.Duration) error {
+	c, p := u.maintainer.contents, u.load()
+	switch {
+	case p.term != u.maintainer.term:
+		return core.ErrNotLeader
+	case p.gap != 0, len(c.Bases) == 0, c.Interrupted(), c.Bases[len(c.Bases)-1].Err != nil:
+		return u.writeBase(ctx, p, false)
+	case now.Sub(c.Bases[len(c.Bases)-1].Time).Abs() >= surveysPerBase*pause: // its time may be from a wrong clock
+		return u.writeBase(ctx, p, true)
+	}
+	return nil
+}
+
+// survey reads the contents of the bucket, and checks that they are what the uploader expects.
+func (u *Uploader) survey(ctx context.Context, p progress) error {
+	c, err := repository.Survey(ctx, u.o.Bucket, repository.Transfer{Parallel: u.o.Parallel})
+	if err != nil {
+		return err
+	}
+	if !planted.Bug("deposed leader prunes") {
+		if err := u.confirm(ctx, p.term); err != nil {
+			return err
+		}
+	}
+	end := endOf(c)
+	err = c.CheckOwner(p.cluster)
+	if err == nil {
+		_, err = u.has(end)
+	}
+	if isRefusal(err) {
+		u.inTerm(p.term, func(p *progress) { p.resumed = false }) // Ship checks again, and stops
+	}
+	if err != nil {
+		return err
+	}
+	if _, err := c.Plan(repository.Point{}); p.gap == 0 && (err != nil || end.Index < p.confirmed.Index) {
+		u.o.Logger.Error("the bucket has lost objects, so it needs a new base", "bucket", u.o.Bucket.String(), "err", errors.Join(c.Problems()...))
+		u.inTerm(p.term, (*progress).beginGap)
+	}
+	u.maintainer.contents, u.maintainer.surveyed = c, u.o.Now()
+	if !c.HasHead() {
+		return repository.WriteHead(ctx, u.o.Bucket, p.cluster, p.confirmed)
+	}
+	return nil
+}
+
+// inTerm changes the progress, unless it is that of another term.
+func (u *Uploader) inTerm(term uint64, change func(p *progress)) {
+	u.update(func(p *progress) {
+		if p.term == term {
+			change(p)
+		}
+	})
+}
+
+// firstNeeded returns the position of the oldest base that a restore to a time, or a later one, can need.
+func firstNeeded(c *repository.Contents, since time.Time) (first int) {
+	for i, base := range c.Bases {
+		if base.Err == nil && !base.Time.After(since) {
+			first = i
+		}
+	}
+	if planted.Bug("base before window deleted") {
+		first = min(first+1, max(len(c.Bases)-1, 0))
+	}
+	return first
+}
+
+// describe copies figures about the contents to the status.
+func (u *Uploader) describe(c *repository.Contents) {
+	var st Status
+	if ranges := c.Ranges(); len(ranges) > 0 {
+		st.OldestBase, st.NewestBase = ranges[0].Bases[0].Time, c.Bases[len(c.Bases)-1].Time
+	}
+	if problems := c.Problems(); len(problems) > 0 {
+		st.Damage = problems[0]
+	}
+	st.Stored = c.Size()
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	st.Failures = u.status.Failures
+	u.status = st
+}
+
+// writeBase makes a base, which ends the gap in p, if there is one.
+func (u *Uploader) writeBase(ctx context.Context, p progress, ifChanged bool) error {
+	m, node := &u.maintainer, u.o.Node
+	if !node.Catalog().KnowsOutcomes() { // the snapshot might lack the checkpoint with the topics, or with the aborted ranges
+		return catalog.ErrIncomplete
+	}
+	began, appended := u.o.Now(), u.o.Log.Metrics().Bytes
+	snap, err := u.o.Log.Snapshot(core.BackupState)
+	if err != nil {
+		return err
+	}
+	u.setSnapshot(snap)
+	defer snap.Release()
+	defer u.setSnapshot(nil)
+	_, high := node.Clocks(ctx)
+	if high == 0 {
+		return errNoTime
+	}
+	if err := u.sync(); err != nil {
+		return err
+	}
+	source := repository.Source{Files: snap.Files(), ReadAt: func(file int, to []byte, offset int64) error {
+		if err := u.mayRead(ctx, p.term, snap, len(to)); err != nil {
+			return err
+		}
+		return snap.ReadAt(file, to, offset)
+	}}
+	base, sent, err := m.contents.WriteBase(ctx, source, repository.BaseOptions{
+		Transfer: u.transfer(u.o.Parallel / 2), Cluster: p.cluster, Time: time.UnixMilli(high), Confirmed: p.confirmed.Index, IfChanged: ifChanged,
+		Confirm: func() error { return u.confirm(ctx, p.term) },
+	})
+	if err != nil {
+		return err
+	}
+	m.based, m.appended = began, appended
+	if sent > 0 || !ifChanged {
+		u.o.Logger.Info("uploaded a base", "bucket", u.o.Bucket.String(), "name", base.Name, "end_offset", base.End.Offset, "bytes", base.Size(), "new_bytes", sent)
+	}
+	u.inTerm(p.term, func(now *progress) {
+		if now.gap == 0 || now.gap != p.gap {
+			return
+		}
+		now.gap, now.confirmed = 0, base.End
+		if now.next.Index > base.End.Index {
+			now.confirmed = now.next
+		}
+	})
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.status.NewestBase, u.status.Stored = base.Time, m.contents.Size()
+	if u.status.OldestBase.IsZero() {
+		u.status.OldestBase = base.Time
+	}
+	return nil
+}
+
+// mayRead returns when a base may read more bytes of its snapshot, or an error if it must end.
+func (u *Uploader) mayRead(ctx context.Context, term uint64, snap *storage.Snapshot, bytes int) error {
+	switch {
+	case u.o.Node.Term() != term:
+		return core.ErrNotLeader
+	case u.o.Node.DiskTight() && u.o.Log.HoldsRemoved(snap):
+		return errTight
+	case u.o.Pace != nil:
+		return u.o.Pace(ctx, bytes)
+	}
+	return nil
+}
+
+func (u *Uploader) setSnapshot(snap *storage.Snapshot) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.snapshot = snap
+}

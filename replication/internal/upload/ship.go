@@ -1,0 +1,260 @@
+package upload
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/internal/planted"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/repository"
+)
+
+const (
+	headIntervals      = 20 // between two heads while the log grows
+	refusalIntervals   = 4  // between two attempts after a refusal
+	retriesPerInterval = 15 // after other errors
+)
+
+// shipper is the state of [Uploader.Ship].
+type shipper struct {
+	retry     time.Duration // no attempt before this time
+	failed    bool          // the last attempt has failed
+	appended  uint64        // the log's Metrics.Bytes at progress.shipped
+	pieceTime time.Duration // when the last pieces were cut
+	head      storage.Place // that the last head of this term confirms
+	headTime  time.Duration // when it was written
+	// The bucket has ended at divergedAt, which the log never had. The log cannot show that any more after it has cleaned this index.
+	divergedAt storage.Place
+	diverged   error
+}
+
+// Ship uploads new entries if it is time to. flush makes it upload all committed entries and the head now, for a node that stops.
+func (u *Uploader) Ship(ctx context.Context, flush bool) {
+	term := u.o.Node.Term()
+	if p := u.load(); p.term != term {
+		if p.resumed && !u.shipper.failed { // perhaps no other node can lead
+			u.attempt(ctx, true)
+		}
+		u.begin(term)
+	}
+	switch {
+	case term == 0:
+		u.update(func(p *progress) { p.shipped = u.o.Now() })
+	case flush && !u.shipper.failed, u.o.Now() >= u.shipper.retry:
+		u.attempt(ctx, flush)
+	}
+}
+
+// begin forgets what the uploader knew in its last term.
+func (u *Uploader) begin(term uint64) {
+	u.shipper = shipper{diverged: u.shipper.diverged, divergedAt: u.shipper.divergedAt}
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.progress = progress{term: term, shipped: u.o.Now(), gaps: u.progress.gaps}
+	u.status, u.failures = Status{Failures: u.status.Failures}, [2]error{}
+}
+
+func (u *Uploader) attempt(ctx context.Context, flush bool) {
+	var err error
+	if p := u.load(); !p.resumed {
+		flush, err = true, u.resume(ctx, p.term)
+	}
+	if err == nil {
+		err = u.ship(ctx, flush || u.shipper.failed)
+	}
+	u.report(ctx, shipping, err)
+	u.shipper.failed = err != nil
+	switch {
+	case isRefusal(err):
+		u.shipper.retry = u.o.Now() + refusalIntervals*u.o.Interval
+	case err != nil:
+		u.shipper.retry = u.o.Now() + u.o.Interval/retriesPerInterval
+	}
+}
+
+// resume claims the bucket, and finds out where to continue.
+func (u *Uploader) resume(ctx context.Context, term uint64) error {
+	if err := u.confirm(ctx, term); err != nil {
+		return err
+	}
+	id, err := core.ReadIdentity(u.o.Log.State().Data)
+	if err != nil || id.Cluster == 0 {
+		return errors.Join(err, core.ErrNotLeader) // a new server has not saved its state yet
+	}
+	cluster := repository.Cluster(id.Cluster)
+	if err := repository.Claim(ctx, u.o.Bucket, cluster); err != nil {
+		return err
+	}
+	end, err := repository.Tail(ctx, u.o.Bucket, cluster)
+	if err != nil {
+		return err
+	}
+	continues, err := u.continues(ctx, term, end)
+	if err == nil && !continues { // an earlier leader may have completed a base, but not the head
+		if end, err = u.surveyEnd(ctx); err == nil {
+			continues, err = u.continues(ctx, term, end)
+		}
+	}
+	next := end
+	if err == nil && !continues {
+		next, err = u.o.Log.PlaceAfter(u.committed())
+	}
+	if err != nil {
+		return err
+	}
+	u.update(func(p *progress) {
+		p.resumed, p.cluster, p.next, p.confirmed, p.gap = true, cluster, next, end, 0
+		if !continues {
+			p.beginGap()
+		}
+	})
+	return nil
+}
+
+// continues reports whether pieces can follow the end of the bucket, which is zero if it has none.
+func (u *Uploader) continues(ctx context.Context, term uint64, end storage.Place) (bool, error) {
+	s := &u.shipper
+	if end.Index == 0 {
+		return false, nil
+	}
+	if end == s.divergedAt {
+		return false, s.diverged
+	}
+	if err := u.confirm(ctx, term); err != nil { // or else the end could be from a later leader
+		return false, err
+	}
+	has, err := u.has(end)
+	if errors.Is(err, ErrDiverged) {
+		s.diverged, s.divergedAt = err, end
+	}
+	return has, err
+}
+
+// surveyEnd returns the place at which the newest range of the bucket ends, or the zero place.
+func (u *Uploader) surveyEnd(ctx context.Context) (storage.Place, error) {
+	c, err := repository.Survey(ctx, u.o.Bucket, repository.Transfer{Parallel: u.o.Parallel})
+	if err != nil {
+		return storage.Place{}, err
+	}
+	return endOf(c), nil
+}
+
+func endOf(c *repository.Contents) storage.Place {
+	ranges := c.Ranges()
+	if len(ranges) == 0 {
+		return storage.Place{}
+	}
+	return ranges[len(ranges)-1].End
+}
+
+// ship uploads the committed entries if they are due, or if flush is set. It then writes the head if that is due.
+func (u *Uploader) ship(ctx context.Context, flush bool) error {
+	s, p := &u.shipper, u.load()
+	now, appended, end := u.o.Now(), u.o.Log.Metrics().Bytes, u.committed()
+	pause := u.o.Interval * 2 / 3 // the rest is for the upload, or for an election
+	resting := p.next.Index >= end
+	due := flush || now-p.shipped >= pause || appended-s.appended >= uint64(u.o.PieceBytes)
+	if !resting && !due {
+		return nil
+	}
+	if !resting {
+		if err := u.shipUpTo(ctx, end); err != nil {
+			return err
+		}
+		s.pieceTime = now
+	}
+	s.appended = appended
+	u.update(func(p *progress) { p.shipped = now })
+	p = u.load()
+	headDue := flush || s.head.Index == 0 || now-s.pieceTime >= 2*pause || now-s.headTime >= headIntervals*u.o.Interval
+	if p.confirmed == s.head || !headDue {
+		return nil
+	}
+	if err := repository.WriteHead(ctx, u.o.Bucket, p.cluster, p.confirmed); err != nil {
+		return err
+	}
+	s.head, s.headTime = p.confirmed, now
+	return nil
+}
+
+// shipUpTo uploads the entries up to index end. If the log no longer has some of them, it skips all of them.
+func (u *Uploader) shipUpTo(ctx context.Context, end uint64) error {
+	if err := u.sync(); err != nil {
+		return err
+	}
+	parallel := u.o.Parallel
+	if u.shipper.failed { // each piece is read before its request can fail
+		parallel = 1
+	}
+	for ; u.load().next.Index < end; parallel = u.o.Parallel {
+		err := u.shipRound(ctx, end, parallel)
+		if errors.Is(err, storage.ErrNoEntry) {
+			return u.skip(end)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// skip continues after index end, and asks for a new base.
+func (u *Uploader) skip(end uint64) error {
+	if u.o.Node.Term() != u.load().term {
+		return core.ErrNotLeader
+	}
+	next, err := u.o.Log.PlaceAfter(end)
+	if err != nil {
+		return err
+	}
+	u.o.Logger.Warn("the log was cleaned before it was uploaded, so the bucket needs a new base", "bucket", u.o.Bucket.String(),
+		"from_offset", u.load().next.Offset, "to_offset", next.Offset)
+	u.update(func(p *progress) {
+		p.next = next
+		p.beginGap()
+	})
+	return nil
+}
+
+// shipRound uploads up to count pieces at the same time.
+func (u *Uploader) shipRound(ctx context.Context, end uint64, count int) error {
+	p := u.load()
+	var uploads []repository.Upload
+	for after := p.next.Index; after < end && len(uploads) < count; {
+		entries, err := u.o.Log.Excerpt(after, end, u.o.PieceBytes)
+		if err != nil && len(uploads) > 0 {
+			break // the next round gets the error
+		}
+		if err != nil {
+			return err
+		}
+		defer entries.Release()
+		piece := repository.Piece{Cluster: p.cluster, Confirmed: p.confirmed.Index}
+		err = entries.VisitControl(func(_ uint64, body []byte) {
+			if earliest, _, isMark := catalog.MarkTime(body); isMark {
+				piece.Passed = max(earliest, 0)
+			}
+			piece.Deletes = piece.Deletes || catalog.Deletes(body, "")
+		})
+		if err != nil {
+			return err
+		}
+		uploads, after = append(uploads, repository.Upload{Piece: piece, Entries: entries}), entries.Last.Index
+	}
+	stored, err := repository.WritePieces(ctx, u.o.Bucket, uploads, u.transfer(count))
+	if planted.Bug("failed piece counts") {
+		stored = len(uploads)
+	}
+	if stored > 0 {
+		u.update(func(p *progress) {
+			p.next = uploads[stored-1].Entries.Last
+			if p.gap == 0 && p.next.Index > p.confirmed.Index {
+				p.confirmed = p.next
+			}
+		})
+	}
+	return err
+}

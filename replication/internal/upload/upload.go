@@ -1,0 +1,283 @@
+// Package upload keeps a continuous backup of the log in a bucket, while its node leads. BUCKET.md in package replication has the design.
+//
+// An [Uploader] has no goroutines, timers or clock of its own, so the simulator runs it. Its owner calls [Uploader.Ship] and
+// [Uploader.Maintain] many times within each interval, on one goroutine each. Both wait for the bucket.
+package upload
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/internal/planted"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/storage/repository"
+)
+
+// Defaults of [Config].
+const (
+	DefaultInterval = 15 * time.Second
+	DefaultKeep     = 7 * 24 * time.Hour
+)
+
+const (
+	// maxHold is the longest time that cleaning waits for an upload.
+	maxHold = 6 * time.Hour
+	// defaultPieceBytes is the default of Options.PieceBytes.
+	defaultPieceBytes = 64 << 20
+)
+
+// ErrDiverged says that the bucket has entries that the cluster's log lacks.
+var ErrDiverged = errors.New("the bucket has another history of this cluster")
+
+// Config says where a backup is, and how it is kept.
+type Config struct {
+	Bucket bucket.Bucket
+	// Interval is the time within which a committed entry is in the bucket. Default: DefaultInterval.
+	Interval time.Duration
+	// Keep is how far back a restore can go. Default: DefaultKeep.
+	Keep time.Duration
+}
+
+// Node has the methods of replication.Node that an uploader needs.
+type Node interface {
+	Term() uint64
+	Barrier(ctx context.Context) (uint64, error)
+	Clocks(ctx context.Context) (low, high int64)
+	Catalog() *catalog.Catalog
+	DiskTight() bool
+	Damaged(*storage.CorruptionError)
+}
+
+// Options configure an [Uploader]. Bucket, Log, Node, Now and Logger are required.
+type Options struct {
+	Config
+	Log *storage.Log
+	// Unsynced says that committed entries may not be durable.
+	Unsynced bool
+	Node     Node
+	// Now returns the time of a clock that never jumps.
+	Now func() time.Duration
+	// Parallel is the number of pieces that are uploaded at a time. A base uploads half as many segments. Default: 1.
+	Parallel int
+	// PieceBytes is the size of entries at which a piece is full. Default: 64 MiB.
+	PieceBytes int
+	// Pace, if set, is called with the bytes that a base has read. It may wait, to limit the load on the disk.
+	Pace   func(ctx context.Context, bytes int) error
+	Logger *slog.Logger
+}
+
+// Uploader uploads one node's log. Its methods may be called concurrently, but only one call of Ship at a time, and one of Maintain.
+type Uploader struct {
+	o Options
+
+	mu       sync.Mutex
+	progress progress
+	status   Status // without the fields that follow from progress
+	failures [2]error
+	snapshot *storage.Snapshot // of the base that is being uploaded; may be nil
+
+	sent atomic.Int64
+
+	shipper    shipper    // belongs to Ship
+	maintainer maintainer // belongs to Maintain
+}
+
+// progress says how far the log is in the bucket.
+type progress struct {
+	// term is the term in which the node leads, or 0. resumed says that the uploader knows its cluster, and where to continue.
+	term    uint64
+	resumed bool
+	cluster repository.Cluster
+	// Pieces have the entries up to next. All entries that were committed at the time shipped come before it.
+	next    storage.Place
+	shipped time.Duration
+	// A restore reaches confirmed. While no base leads to the newest pieces, gap is not 0: it counts such events. gapSince is then
+	// the time at which the oldest entry that cannot be restored may have been committed.
+	confirmed storage.Place
+	gap       uint64
+	gapSince  time.Duration
+	gaps      uint64 // the last value of gap
+}
+
+// beginGap notes that the next pieces cannot be restored until there is a new base.
+func (p *progress) beginGap() {
+	if planted.Bug("gap without base") {
+		return
+	}
+	if p.gap == 0 {
+		p.gapSince = p.shipped
+	}
+	p.gaps++
+	p.gap = p.gaps
+}
+
+// The positions in Uploader.failures.
+const (
+	shipping = iota
+	maintaining
+)
+
+// New returns an uploader.
+func New(o Options) *Uploader {
+	o.Interval, o.Keep = cmp.Or(o.Interval, DefaultInterval), cmp.Or(o.Keep, DefaultKeep)
+	o.Parallel, o.PieceBytes = max(o.Parallel, 1), cmp.Or(o.PieceBytes, defaultPieceBytes)
+	return &Uploader{o: o, progress: progress{shipped: o.Now()}}
+}
+
+// Period returns the time between two calls of Ship, and between two calls of Maintain.
+func (u *Uploader) Period() time.Duration {
+	return min(max(u.o.Interval/30, time.Millisecond), 250*time.Millisecond)
+}
+
+// Status describes the upload.
+type Status struct {
+	// Sent counts the uploaded bytes, and Failures the failed attempts, since the start of the node.
+	Sent     int64
+	Failures uint64
+	// Leading says that this node uploads. Otherwise the other fields are zero.
+	Leading bool
+	// Lag is an upper bound for the age of the oldest committed entry that cannot be restored, or 0. It counts at most from the election.
+	Lag time.Duration
+	// Confirmed is the place up to which a restore reaches. It is zero while that is unknown.
+	Confirmed storage.Place
+	// NeedsBase says that a restore cannot reach the newest entries before a new base is complete.
+	NeedsBase bool
+	// HoldsCleaning says that a late upload keeps the members from cleaning. HoldsRemoved says that a base keeps removed files on the disk.
+	HoldsCleaning, HoldsRemoved bool
+	// Err is the error of the last attempt to upload pieces, or else to maintain the bases.
+	Err error
+
+	// OldestBase and NewestBase are times of bases; zero if none is known. Stored is the size of all objects at the last survey, in bytes.
+	OldestBase, NewestBase time.Time
+	Stored                 int64
+	// Damage is the first problem that the last survey has found in the bucket.
+	Damage error
+}
+
+// Status returns the present status. It does not wait for the bucket.
+func (u *Uploader) Status() Status {
+	u.mu.Lock()
+	p, st, snapshot, err := u.progress, u.status, u.snapshot, cmp.Or(u.failures[shipping], u.failures[maintaining])
+	u.mu.Unlock()
+	st.Sent = u.sent.Load()
+	if u.o.Node.Term() == 0 {
+		return Status{Sent: st.Sent, Failures: st.Failures}
+	}
+	st.Leading, st.Confirmed, st.NeedsBase, st.Err = true, p.confirmed, p.gap != 0, err
+	switch {
+	case p.gap != 0:
+		st.Lag = u.o.Now() - p.gapSince
+	case !p.resumed || p.next.Index < u.committed():
+		st.Lag = u.o.Now() - p.shipped
+	}
+	st.HoldsCleaning = u.o.Now()-p.shipped > u.o.Interval && u.Hold() != math.MaxUint64
+	st.HoldsRemoved = snapshot != nil && u.o.Log.HoldsRemoved(snapshot)
+	return st
+}
+
+// Hold returns the index after which the members must not clean, or math.MaxUint64. It is for [core.Config.Hold].
+func (u *Uploader) Hold() uint64 {
+	p := u.load()
+	late := u.o.Now() - p.shipped - u.o.Interval
+	if late > min(maxHold, u.o.Keep) || late > 0 && u.o.Node.DiskTight() || planted.Bug("cleaning ignores upload") {
+		return math.MaxUint64
+	}
+	return p.next.Index
+}
+
+func (u *Uploader) load() progress {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return u.progress
+}
+
+func (u *Uploader) update(change func(p *progress)) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	change(&u.progress)
+}
+
+// committed returns the index of the last committed entry that the log has.
+func (u *Uploader) committed() uint64 {
+	m := u.o.Log.Metrics()
+	if planted.Bug("uncommitted upload") {
+		return m.LastIndex
+	}
+	return min(m.CommittedIndex, m.LastIndex)
+}
+
+// sync makes the committed entries durable, so that a power failure cannot leave the bucket ahead of the log.
+func (u *Uploader) sync() error {
+	if !u.o.Unsynced {
+		return nil
+	}
+	return u.o.Log.Sync()
+}
+
+// confirm returns nil if the node has led in a term at some time during the call. Its log then has all entries that were committed before.
+func (u *Uploader) confirm(ctx context.Context, term uint64) error {
+	if _, err := u.o.Node.Barrier(ctx); err != nil {
+		return fmt.Errorf("%w: %w", core.ErrNotLeader, err)
+	}
+	if u.o.Node.Term() != term {
+		return core.ErrNotLeader
+	}
+	return nil
+}
+
+// has reports whether the log can continue after a place of the bucket. The node must have confirmed since it read the place. The error wraps
+// ErrDiverged if the log has never had the place.
+func (u *Uploader) has(p storage.Place) (bool, error) {
+	own, err := u.o.Log.PlaceAfter(p.Index)
+	switch ahead := p.Index > u.committed(); {
+	case ahead || err == nil && own != p:
+		return false, fmt.Errorf("%w: it ends at global offset %d, with entries that the log has lost or never had; restore it, or choose another prefix",
+			ErrDiverged, p.Offset)
+	case errors.Is(err, storage.ErrNoEntry):
+		return false, nil
+	}
+	return err == nil, err
+}
+
+func (u *Uploader) transfer(parallel int) repository.Transfer {
+	return repository.Transfer{Parallel: parallel, Progress: func(bytes int) { u.sent.Add(int64(bytes)) }}
+}
+
+// isRefusal reports whether an error lasts until an operator acts.
+func isRefusal(err error) bool {
+	return errors.Is(err, ErrDiverged) || errors.Is(err, repository.ErrForeign) || errors.Is(err, storage.ErrVersion)
+}
+
+// report records the result of an attempt, and logs the beginning and the end of a series of failures.
+func (u *Uploader) report(ctx context.Context, work int, err error) {
+	if ctx.Err() != nil || errors.Is(err, core.ErrNotLeader) {
+		return
+	}
+	if damage := storage.DamageIn(err); damage != nil {
+		u.o.Node.Damaged(damage)
+	}
+	u.mu.Lock()
+	earlier := u.failures[work]
+	u.failures[work] = err
+	if err != nil {
+		u.status.Failures++
+	}
+	u.mu.Unlock()
+	what := [...]string{shipping: "upload the log to", maintaining: "maintain the bases in"}[work]
+	switch {
+	case err != nil && (earlier == nil || isRefusal(err) != isRefusal(earlier)):
+		u.o.Logger.Warn("cannot "+what+" the bucket", "bucket", u.o.Bucket.String(), "err", err)
+	case err == nil && earlier != nil:
+		u.o.Logger.Info("can "+what+" the bucket again", "bucket", u.o.Bucket.String())
+	}
+}
