@@ -8,6 +8,7 @@ import (
 	"io"
 	"math"
 	"net"
+	"sync"
 	"time"
 
 	"github.com/zue-log/zue/net/wire"
@@ -25,13 +26,16 @@ const (
 // servers and clients can change in the meantime. The server keeps them until Close. It ends the backup early if
 // nothing is read for a minute, or if its disk is almost full.
 //
-// A Backup has its own connection. It is not safe for concurrent use.
+// A Backup has its own connection. Its methods may be called concurrently.
 type Backup struct {
 	address string
 	conn    net.Conn
 	stall   time.Duration
 	files   []storage.SnapshotFile
 	end     uint64
+
+	mu  sync.Mutex // held during a read
+	err error      // of the first read that has failed
 }
 
 // Backup starts a backup of the server to which the client is connected. ctx limits this call only.
@@ -103,68 +107,43 @@ func (b *Backup) Close() {
 	_ = b.conn.Close() // nothing that matters is on its way
 }
 
-// Contents returns a reader of files, one after the other. files are their positions in Files. The contents have not been
-// verified. ctx limits all reads.
-//
-// The errors of the reader are [*OpError]s. Unless it was read to its end, the backup can only be closed.
-func (b *Backup) Contents(ctx context.Context, files []int) io.Reader {
-	return &backupReader{backup: b, ctx: ctx, files: files}
-}
-
-// backupReader requests files in parts, and reads the responses straight into the caller's memory.
-type backupReader struct {
-	backup *Backup
-	ctx    context.Context
-	files  []int // that were not requested completely
-	at     int64 // position of the next request in the first of them
-	ahead  []int // lengths of the requests in flight
-	left   int   // unread bytes of the current response
-}
-
-// Read implements io.Reader.
-func (r *backupReader) Read(p []byte) (int, error) {
-	if len(r.files) == 0 && len(r.ahead) == 0 && r.left == 0 {
-		return 0, io.EOF
+// ReadAt fills p from a file, by its position in Files. The contents have not been verified. The error is an [*OpError]; all later calls
+// return it, too.
+func (b *Backup) ReadAt(ctx context.Context, file int, p []byte, offset int64) error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.err == nil {
+		b.err = b.during(ctx, func() error { return b.readAt(file, p, offset) })
 	}
-	err := r.backup.during(r.ctx, func() error {
-		if r.left == 0 {
-			if err := r.nextPart(); err != nil {
-				return err
-			}
+	return b.err
+}
+
+// readAt requests p in parts, and reads the responses straight into it.
+func (b *Backup) readAt(file int, p []byte, offset int64) error {
+	requested := 0
+	for done := 0; done < len(p); {
+		var requests []byte
+		for requested < min(len(p), done+backupAhead*backupPart) {
+			n := min(len(p)-requested, backupPart)
+			requests = wire.SnapshotReadRequest{File: uint32(file), Offset: uint64(offset) + uint64(requested), Length: uint32(n)}.AppendTo(requests)
+			requested += n
 		}
-		p = p[:min(len(p), r.left)]
-		r.left -= len(p)
-		return r.backup.read(p)
-	})
-	if err != nil {
-		return 0, err
-	}
-	return len(p), nil
-}
-
-// nextPart sends more requests, and reads up to the payload of the next response.
-func (r *backupReader) nextPart() (err error) {
-	var requests []byte
-	for len(r.files) > 0 && len(r.ahead) < backupAhead {
-		file := r.files[0]
-		n := min(r.backup.files[file].Size-r.at, backupPart)
-		requests = wire.SnapshotReadRequest{File: uint32(file), Offset: uint64(r.at), Length: uint32(n)}.AppendTo(requests)
-		r.ahead = append(r.ahead, int(n))
-		r.at += n
-		if r.at == r.backup.files[file].Size {
-			r.files, r.at = r.files[1:], 0
+		if err := b.send(requests); err != nil {
+			return err
 		}
+		size, err := b.expect(wire.TypeSnapshotReadResponse)
+		if err != nil {
+			return err
+		}
+		part := p[done:min(len(p), done+backupPart)]
+		if size != len(part) {
+			return fmt.Errorf("%w: %d bytes instead of %d", ErrProtocol, size, len(part))
+		}
+		if err := b.read(part); err != nil {
+			return err
+		}
+		done += size
 	}
-	if err := r.backup.send(requests); err != nil {
-		return err
-	}
-	if r.left, err = r.backup.expect(wire.TypeSnapshotReadResponse); err != nil {
-		return err
-	}
-	if r.left != r.ahead[0] {
-		return fmt.Errorf("%w: %d bytes instead of %d", ErrProtocol, r.left, r.ahead[0])
-	}
-	r.ahead = r.ahead[1:]
 	return nil
 }
 

@@ -3,7 +3,6 @@ package client
 import (
 	"bytes"
 	"context"
-	"io"
 	"math"
 	"slices"
 	"testing"
@@ -45,10 +44,11 @@ func TestBackup(t *testing.T) {
 	require.EqualValues(t, 7, b.EndOffset())
 	require.Equal(t, []storage.SnapshotFile{{Name: "a", Size: 9 << 20, ID: 3}, {Name: "b", Size: 1}}, b.Files())
 	for range 2 {
-		got, err := io.ReadAll(b.Contents(t.Context(), []int{1, 0}))
-		require.NoError(t, err)
-		require.Len(t, got, 1+9<<20)
-		require.EqualValues(t, 1, got[0], "in order")
+		got := bytes.Repeat([]byte{9}, 9<<20)
+		require.NoError(t, b.ReadAt(t.Context(), 1, got[:1], 0))
+		require.NoError(t, b.ReadAt(t.Context(), 0, got[1:], 1))
+		require.EqualValues(t, 1, got[0])
+		require.Equal(t, 9<<20-1, bytes.Count(got, []byte{0}))
 	}
 }
 
@@ -92,7 +92,7 @@ func TestBackupFails(t *testing.T) {
 			b, err := backupServer(t, stall, func(r wire.SnapshotReadRequest) *wiretest.Action { return later(r, c.answer) }).Backup(t.Context())
 			require.NoError(t, err)
 			defer b.Close()
-			_, err = io.Copy(io.Discard, b.Contents(t.Context(), []int{0}))
+			err = b.ReadAt(t.Context(), 0, make([]byte, 9<<20), 0)
 			var op *OpError
 			require.ErrorAs(t, err, &op)
 			require.Equal(t, OpBackup, op.Op)
@@ -105,12 +105,9 @@ func TestBackupFails(t *testing.T) {
 	require.NoError(t, err)
 	defer b.Close()
 	ctx, cancel := context.WithCancel(t.Context())
-	contents := b.Contents(ctx, []int{0})
-	_, err = contents.Read(make([]byte, 10))
-	require.NoError(t, err)
+	require.NoError(t, b.ReadAt(ctx, 0, make([]byte, 10), 0))
 	cancel()
-	_, err = contents.Read(make([]byte, 10))
-	require.ErrorIs(t, err, context.Canceled)
+	require.ErrorIs(t, b.ReadAt(ctx, 0, make([]byte, 10), 10), context.Canceled)
 }
 
 func TestBackupIsRefused(t *testing.T) {

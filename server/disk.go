@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/zue-log/zue/internal/health"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage"
 )
@@ -65,6 +66,11 @@ func (in *instance) hostStatus() wire.HostStatus {
 		"max-memory":             strconv.FormatInt(o.Server.MaxMemory, 10),
 		"quorum in cluster.conf": strconv.Itoa(o.Conf.Quorum), "election static in cluster.conf": strconv.FormatBool(o.Conf.Static),
 		"election_timeout in cluster.conf": o.Conf.ElectionTimeout.String(), "heartbeat in cluster.conf": o.Conf.Heartbeat.String(),
+	}
+	if b := o.Backup; b.Bucket != nil {
+		h.Settings["bucket"], h.Settings["bucket-interval"], h.Settings["bucket-keep"] = b.Bucket.String(), units.Duration(b.Interval), units.Duration(b.Keep)
+	} else {
+		h.Settings["bucket"] = "none"
 	}
 	return h
 }

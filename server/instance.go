@@ -176,7 +176,7 @@ func (in *instance) nodeOptions() replication.Options {
 	return replication.Options{
 		Core: c, Tick: tick, MemoryBytes: o.Server.nodeMemory(), Transport: in.cluster, CatchUpRate: o.CatchUpRate, CleanInterval: o.CleanInterval,
 		Free: func() (free, size int64) { return diskSpace(o.Dir) }, Compression: o.Storage.Compression, Logger: m.logger,
-		MinBound: o.Deadlines.Min, NodesChanged: in.cluster.SetNodes, StatusChanged: in.statusChanged, Appended: appended,
+		Backup: o.Backup, MinBound: o.Deadlines.Min, NodesChanged: in.cluster.SetNodes, StatusChanged: in.statusChanged, Appended: appended,
 	}
 }
 
@@ -250,6 +250,7 @@ func (in *instance) describe(st *wire.Status) {
 	st.Version, st.Host = Version, in.hostStatus()
 	st.Connections, st.Security.Guests, st.Security.FailedLogins = stats.Connections, stats.Guests, stats.FailedLogins
 	st.Transactions = in.transactionsStatus()
+	in.describeBucket(st)
 	st.Erasure.OldDirectories = oldDirectories(in.member.opts.Dir)
 	st.Warnings = append(st.Warnings, in.member.warnings()...)
 	if warning := in.setupWarning.Load(); warning != nil {
@@ -318,6 +319,7 @@ func (in *instance) stop(ctx context.Context) error {
 	}
 	in.groups.Wait()
 	in.broker.Wait()
+	in.node.FlushBackup(ctx)
 	in.node.Stop()
 	in.cluster.Close()
 	in.peers.Wait()

@@ -86,6 +86,9 @@ func newMember(o MemberOptions) (*Member, error) {
 	if o.Storage.RetentionAge != 0 || o.Storage.RetentionBytes != 0 || o.RetentionAge < 0 || o.RetentionBytes < 0 {
 		return nil, errors.New("retention: set RetentionAge and RetentionBytes of MemberOptions, not of Storage, to 0 or more")
 	}
+	if o.Backup.Interval < 0 || o.Backup.Keep < 0 {
+		return nil, errors.New("backup: Interval and Keep must be positive, or 0 for their defaults")
+	}
 	if o.Deadlines.Min < time.Millisecond {
 		return nil, errors.New("deadlines: each must be at least 1ms, or 0 for its default")
 	}
@@ -115,6 +118,9 @@ func (m *Member) start() (*instance, error) {
 		return nil, fmt.Errorf("prepare the data directory: %w", err)
 	}
 	if err := m.checkDir(); err != nil {
+		return nil, err
+	}
+	if err := m.checkBucket(); err != nil {
 		return nil, err
 	}
 	in, err := m.open()

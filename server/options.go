@@ -109,6 +109,8 @@ type MemberOptions struct {
 	// settings. 0: no limit.
 	RetentionAge   time.Duration
 	RetentionBytes int64
+	// Backup, if it has a bucket, turns on the continuous backup: see docs/bucket.md. Use the same values on all nodes.
+	Backup replication.Backup
 	// Deadlines say how long removed and overwritten records may stay in the files.
 	Deadlines Deadlines
 	// CleanInterval is the time between two decisions on which records to remove. Deadlines hold only if it is at most a sixth
@@ -259,6 +261,7 @@ func (o *MemberOptions) setDefaults() {
 	s := &o.Server
 	o.Storage.Logger = cmp.Or(o.Storage.Logger, slog.New(slog.DiscardHandler))
 	o.MaxDowntime = cmp.Or(o.MaxDowntime, DefaultMaxDowntime)
+	o.Backup.Interval, o.Backup.Keep = cmp.Or(o.Backup.Interval, replication.DefaultBackupInterval), cmp.Or(o.Backup.Keep, replication.DefaultBackupKeep)
 	d := &o.Deadlines
 	d.SegmentAge, d.MaxCompactionLag = cmp.Or(d.SegmentAge, DefaultDeadline), cmp.Or(d.MaxCompactionLag, DefaultDeadline)
 	d.Min = min(cmp.Or(d.Min, DefaultMinDeadline), d.SegmentAge, d.MaxCompactionLag)

@@ -135,9 +135,9 @@ func TestLargeRecordAndBackupWithTLS(t *testing.T) {
 	require.NoError(t, err)
 	defer b.Close()
 	var all []byte
-	for i := range b.Files() {
-		data, err := io.ReadAll(b.Contents(t.Context(), []int{i}))
-		require.NoError(t, err)
+	for i, f := range b.Files() {
+		data := make([]byte, f.Size)
+		require.NoError(t, b.ReadAt(t.Context(), i, data, 0))
 		all = append(all, data...)
 	}
 	require.True(t, bytes.Contains(all, value))

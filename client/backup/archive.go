@@ -8,38 +8,44 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/storage"
 )
 
-// ToArchive writes a backup to w, as a tar archive with one directory. The caller makes it durable. Options.Keep has no
-// effect.
+// nameFormat is the name of the directory in an archive, which is the time in UTC at which the backup began.
+const nameFormat = "20060102T150405Z"
+
+// ToArchive writes a backup to w, as a tar archive with the files of a log: see storage/FORMAT.md. The caller makes it durable. Options.Keep
+// has no effect.
 //
-// Errors: *DamageError, errors of w, and errors of [client.Backup.Contents]. Without the end of the archive, the backup is
+// Errors: *DamageError, errors of w, and errors of [client.Backup.ReadAt]. Without the end of the archive, the backup is
 // incomplete.
 func ToArchive(ctx context.Context, from *client.Backup, w io.Writer, o Options) (Result, error) {
-	files := from.Files()
-	if err := checkNames(files); err != nil {
+	source, err := sourceOf(ctx, from)
+	if err != nil {
 		return Result{}, err
 	}
+	r := Result{EndOffset: from.EndOffset()}
+	for _, f := range source.Files {
+		r.Bytes += f.Size
+	}
+	count := &counter{report: o.Progress}
+	count.begin(r.Bytes)
 	now := time.Now().UTC().Truncate(time.Second)
 	archive := tar.NewWriter(w)
-	store := func(f storage.SnapshotFile, fill func(io.Writer) error) error {
-		h := &tar.Header{Typeflag: tar.TypeReg, Name: now.Format(nameFormat) + "/" + f.Name, Size: f.Size, Mode: 0o644, ModTime: now}
-		if err := archive.WriteHeader(h); err != nil {
-			return err
+	for i, f := range source.Files {
+		err = archive.WriteHeader(&tar.Header{Typeflag: tar.TypeReg, Name: now.Format(nameFormat) + "/" + f.Name, Size: f.Size, Mode: 0o644, ModTime: now})
+		if err == nil {
+			err = source.Copy(io.MultiWriter(archive, count), i)
 		}
-		return fill(archive)
+		if err != nil {
+			break
+		}
 	}
-	all := make([]int, len(files))
-	for i := range all {
-		all[i] = i
-	}
-	copied, err := copyFiles(ctx, from, all, store, o)
 	if err == nil {
 		err = archive.Close()
 	}
 	if err != nil {
-		return Result{}, fmt.Errorf("write the archive: %w", err)
+		return Result{}, blame(from, fmt.Errorf("write the archive: %w", err))
 	}
-	return Result{EndOffset: from.EndOffset(), Bytes: sizeOf(files), Copied: copied}, nil
+	r.Copied = r.Bytes
+	return r, nil
 }

@@ -1,10 +1,10 @@
-// Package backup writes backups of a server's log to a directory, or to a tar archive:
+// Package backup writes backups of a server's log to a directory, a bucket or a tar archive:
 //
 //	from, err := c.Backup(ctx) // c is a *client.Client
 //	defer from.Close()
-//	result, err := backup.ToDirectory(ctx, from, "/backups", backup.Options{Keep: 7})
+//	result, err := backup.ToBucket(ctx, from, bucket.Dir{Path: "/backups"}, backup.Options{Keep: 7})
 //
-// A backup is a directory with the files of a log, which storage/FORMAT.md describes. All records are verified while they
+// A directory or a bucket has the format of a continuous backup: see package storage/repository. All records are verified while they
 // are written.
 package backup
 
@@ -12,41 +12,45 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"path/filepath"
-	"slices"
-	"strings"
+	"sync/atomic"
+	"time"
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/storage"
-	"github.com/zue-log/zue/storage/inspect"
+	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/storage/repository"
+	"github.com/zue-log/zue/storage/vfs"
 )
 
-// writeBytes is how much is written to a file at a time. For longer writes, Linux looks for large pages, which can take five
-// times as long.
-const writeBytes = 128 << 10
+const (
+	// lockName is the file that a backup to a directory locks.
+	lockName = ".lock"
+	// parallel is the number of segments that are written at a time.
+	parallel = 4
+)
+
+var errInUse = errors.New("another backup to this directory is running")
 
 // Options configure a backup.
 type Options struct {
-	// Keep is the number of backups to keep in the directory, with the new one. Older ones are removed after it is
+	// Keep is the number of backups to keep in the bucket, with the new one. Older ones are removed after it is
 	// complete. 0 keeps all.
 	Keep int
-	// Private lets only the owner read the new directory. Set it if the cluster has users: the log has their credentials.
-	Private bool
-	// Progress is called after each part, if it is not nil. done and total are bytes that the server sends.
+	// Progress, if it is not nil, is called before the first byte and after each part. done and total are bytes that the server sends. The
+	// first call returns before all others; these may be concurrent.
 	Progress func(done, total int64)
 }
 
 // Result describes a backup.
 type Result struct {
-	// Path is the directory of the backup, or "" for an archive.
+	// Path is the location of the backup's manifest, which "zue-server restore" accepts, or "" for an archive.
 	Path string
 	// EndOffset is the global offset after its last record.
 	EndOffset uint64
-	// Bytes is the size of its files. Copied is how much of it the server has sent; the rest are links to the files of an
-	// earlier backup.
+	// Bytes is the size of its files. Copied is how much of it the server has sent; earlier backups have the rest.
 	Bytes, Copied int64
-	// Removed are the directories of the older backups that were removed.
+	// Removed are the locations of the older backups that were removed.
 	Removed []string
 }
 
@@ -64,84 +68,116 @@ func (e *DamageError) Error() string {
 // Unwrap returns Err.
 func (e *DamageError) Unwrap() error { return e.Err }
 
-// sink stores a file of a backup. It calls fill, which writes the contents and verifies them.
-type sink func(f storage.SnapshotFile, fill func(io.Writer) error) error
-
-// copyFiles copies the files with these positions in from.Files, and returns their size.
-func copyFiles(ctx context.Context, from *client.Backup, files []int, store sink, o Options) (copied int64, err error) {
-	out := &output{progress: o.Progress}
-	for _, i := range files {
-		out.total += from.Files()[i].Size
+// blame makes damage that was found in the files of a backup a *DamageError.
+func blame(from *client.Backup, err error) error {
+	if damage := storage.DamageIn(err); damage != nil {
+		return &DamageError{from.Address(), damage}
 	}
-	contents := from.Contents(ctx, files)
-	for _, i := range files {
-		f := from.Files()[i]
-		err := store(f, func(w io.Writer) error {
-			out.file = w
-			if isSegment(f.Name) {
-				return inspect.CheckSegment(f.Name, f.Size, io.TeeReader(io.LimitReader(contents, f.Size), out))
-			}
-			_, err := io.CopyN(out, contents, f.Size)
-			return err
-		})
-		if damage := storage.DamageIn(err); damage != nil {
-			return 0, &DamageError{from.Address(), damage}
-		}
-		if err != nil {
-			return 0, err
-		}
-	}
-	return out.total, nil
+	return err
 }
 
-// output writes to the current file, and reports the progress of all files.
-type output struct {
-	file        io.Writer
-	done, total int64
-	progress    func(done, total int64) // may be nil
+// sourceOf returns the files of a backup. It checks their names, which come from the server.
+func sourceOf(ctx context.Context, from *client.Backup) (repository.Source, error) {
+	source := repository.Source{
+		Files:  from.Files(),
+		ReadAt: func(file int, p []byte, offset int64) error { return from.ReadAt(ctx, file, p, offset) },
+	}
+	if err := source.Check(); err != nil {
+		return source, fmt.Errorf("%w: %w", client.ErrProtocol, err)
+	}
+	return source, nil
+}
+
+// counter reports progress.
+type counter struct {
+	report func(done, total int64) // may be nil
+	done   atomic.Int64
+	total  int64
+}
+
+func (c *counter) begin(total int64) {
+	c.total = total
+	c.add(0)
+}
+
+func (c *counter) add(bytes int) {
+	if done := c.done.Add(int64(bytes)); c.report != nil {
+		c.report(done, c.total)
+	}
 }
 
 // Write implements io.Writer.
-func (o *output) Write(data []byte) (int, error) {
-	for part := range slices.Chunk(data, writeBytes) {
-		if _, err := o.file.Write(part); err != nil {
-			return 0, err
-		}
-	}
-	o.done += int64(len(data))
-	if o.progress != nil {
-		o.progress(o.done, o.total)
-	}
-	return len(data), nil
+func (c *counter) Write(p []byte) (int, error) {
+	c.add(len(p))
+	return len(p), nil
 }
 
-func isSegment(name string) bool { return strings.HasSuffix(name, ".log") }
-
-// checkNames checks the names of the files, which come from the server, before they are used as paths.
-func checkNames(files []storage.SnapshotFile) error {
-	seen := map[string]bool{}
-	for i := range files {
-		name := files[i].Name
-		if ext := filepath.Ext(name); name != "state" && (ext != ".log" && ext != ".index" || strings.Trim(strings.TrimSuffix(name, ext), "0123456789") != "") {
-			return fmt.Errorf("%w: a file of the backup has the name %q", client.ErrProtocol, name)
-		}
-		if seen[name] {
-			return fmt.Errorf("%w: two files of the backup have the name %q", client.ErrProtocol, name)
-		}
-		seen[name] = true
+// ToBucket adds a backup to a bucket or a directory. It sends only what the newest backup there lacks. The backup exists when it is complete
+// and durable. If ToBucket fails, or the process is killed, the next call uses the segments that are complete.
+//
+// A directory is locked during the call. In other buckets, calls must not overlap: one of them may fail, or leave a backup that lacks objects.
+//
+// Errors: *DamageError, [repository.ErrForeign] if a server uploads to the bucket, and those of the bucket and of [client.Backup.ReadAt].
+func ToBucket(ctx context.Context, from *client.Backup, to bucket.Bucket, o Options) (Result, error) {
+	began := time.Now()
+	source, err := sourceOf(ctx, from)
+	if err != nil {
+		return Result{}, err
 	}
-	if !seen["state"] {
-		return fmt.Errorf("%w: the backup has no state", client.ErrProtocol)
+	if dir, isDir := to.(bucket.Dir); isDir {
+		unlock, err := lock(dir.Path)
+		if err != nil {
+			return Result{}, err
+		}
+		defer unlock()
 	}
-	return nil
+	contents, err := repository.Survey(ctx, to, repository.Transfer{Parallel: parallel})
+	if err != nil {
+		return Result{}, err
+	}
+	count := &counter{report: o.Progress}
+	base, sent, err := contents.WriteBase(ctx, source, repository.BaseOptions{
+		Transfer: repository.Transfer{Parallel: parallel, Progress: count.add}, Time: began, Sending: count.begin,
+	})
+	if err != nil {
+		return Result{}, blame(from, fmt.Errorf("write to %s: %w", to, err))
+	}
+	r := Result{Path: pathOf(to, base), EndOffset: from.EndOffset(), Bytes: base.Size(), Copied: sent}
+	first := firstKept(contents.Bases, o.Keep)
+	for _, old := range contents.Bases[:first] {
+		r.Removed = append(r.Removed, pathOf(to, old))
+	}
+	if _, isDir := to.(bucket.Dir); isDir {
+		began = began.Add(repository.StrayAge + time.Since(began)) // no other process writes here
+	}
+	if err := contents.Prune(ctx, first, began); err != nil {
+		return r, fmt.Errorf("remove old backups: %w", err)
+	}
+	return r, nil
 }
 
-// sizeOf returns the size of all files.
-func sizeOf(files []storage.SnapshotFile) (size int64) {
-	for i := range files {
-		size += files[i].Size
+func pathOf(b bucket.Bucket, base *repository.Base) string { return b.String() + "/" + base.Key() }
+
+// firstKept returns the position of the oldest of the last keep undamaged bases. If keep is 0, that is the oldest of all.
+func firstKept(bases []*repository.Base, keep int) int {
+	for i := len(bases) - 1; i > 0; i-- {
+		if bases[i].Err == nil {
+			if keep--; keep == 0 {
+				return i
+			}
+		}
 	}
-	return size
+	return 0
 }
 
-var errInUse = errors.New("another backup to this directory is running")
+// lock creates a directory if necessary, and locks it.
+func lock(dir string) (unlock func(), err error) {
+	if err := (vfs.OS{}).MkdirAll(dir); err != nil {
+		return nil, err
+	}
+	held, err := vfs.OS{}.Lock(filepath.Join(dir, lockName), false)
+	if errors.Is(err, vfs.ErrLocked) {
+		return nil, fmt.Errorf("%s: %w", dir, errInUse)
+	}
+	return func() { _ = held.Close() }, err // the file has no data
+}

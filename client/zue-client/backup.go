@@ -13,9 +13,11 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/client/backup"
+	"github.com/zue-log/zue/internal/location"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/progress"
 	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/vfs"
 )
 
@@ -24,37 +26,58 @@ const archiveSuffix = ".tar"
 func (a *app) backupCommand() *cobra.Command {
 	var keep int
 	cmd := &cobra.Command{
-		Use:   "backup <directory|file.tar|->",
-		Short: "Back up all topics",
+		Use:   "backup <directory|s3://name/prefix|file.tar|->",
+		Short: "Back up all topics, or list and verify backups",
 		Long: `backup copies the log of one server while it is in use. Any node of a cluster will do. Copied records are
-verified. "zue-server verify" checks a whole backup, and "zue-server restore" makes a new server from it.
+verified. "zue-server restore" makes a new server from a backup. For a continuous backup, start the servers with
+--bucket instead.
 
-In <directory>, each backup gets a directory with its time. It shares the files that have not changed with the
-backup before it, as hard links, so frequent backups take little time and space. If backup is interrupted, the
-next run goes on with the files that are complete. If the name ends with .tar, or is -, backup writes a whole tar
-archive to that file, or to standard output.`,
+A directory or a bucket can have many backups. Each one adds only what the backup before it lacks, so frequent
+backups take little time and space. If backup is interrupted, the next run goes on with the files that are
+complete. If the name ends with .tar, or is -, backup writes a whole tar archive to that file, or to standard output.`,
 		Example: `  zue-client backup /backups --keep 7
-  zue-client backup - | zstd > zue.tar.zst`,
+  zue-client backup - | zstd > zue.tar.zst
+  zue-client backup list s3://backups/zue`,
 		Args: wantArgs("directory"),
 		RunE: a.onServer(func(cmd *cobra.Command, s server, args []string) error {
-			isDirectory := args[0] != "-" && !strings.HasSuffix(args[0], archiveSuffix)
+			isDirectory := args[0] != "-" && !strings.HasSuffix(args[0], archiveSuffix) || location.IsURL(args[0])
 			switch {
 			case args[0] == "":
 				return program.Usagef("directory \"\": must not be empty")
 			case cmd.Flags().Changed("keep") && keep < 1:
 				return program.Usagef("--keep %d: must be at least 1", keep)
 			case keep > 0 && !isDirectory:
-				return program.Usagef("--keep is for backups in a directory")
+				return program.Usagef("--keep is for backups in a directory or a bucket")
 			}
-			return a.backup(cmd.Context(), s, args[0], isDirectory, keep)
+			var to bucket.Bucket
+			if isDirectory {
+				var err error
+				if to, err = a.openBackups(cmd.Context(), args[0]); err != nil {
+					return err
+				}
+			}
+			return a.backup(cmd.Context(), s, args[0], to, keep)
 		}),
 	}
-	cmd.Flags().IntVar(&keep, "keep", 0, "then remove all but this `number` of backups from the directory (default all)")
+	cmd.Flags().IntVar(&keep, "keep", 0, "then remove all but this `number` of backups (default all)")
+	cmd.AddCommand(a.backupListCommand(), a.backupVerifyCommand())
 	return cmd
 }
 
-// backup writes a backup to a directory, a file or standard output.
-func (a *app) backup(ctx context.Context, s server, to string, isDirectory bool, keep int) error {
+// openBackups returns the bucket or the directory with this name. The log of a cluster with users has their credentials.
+func (a *app) openBackups(ctx context.Context, name string) (bucket.Bucket, error) {
+	if !location.IsURL(name) {
+		name = filepath.Clean(name)
+	}
+	b, err := location.Open(ctx, name, a.login.user != "")
+	if err != nil {
+		return nil, program.Usagef("location: %w", err)
+	}
+	return b, nil
+}
+
+// backup writes a backup to a bucket or, if that is nil, to the file with the name to, or to standard output.
+func (a *app) backup(ctx context.Context, s server, to string, into bucket.Bucket, keep int) error {
 	c, err := a.dial(ctx, s, client.Options{})
 	if err != nil {
 		return err
@@ -73,7 +96,7 @@ func (a *app) backup(ctx context.Context, s server, to string, isDirectory bool,
 	defer from.Close()
 	var copied atomic.Int64
 	var stopProgress func() // the bar is started when the size is known
-	o := backup.Options{Keep: keep, Private: a.login.user != "", Progress: func(done, total int64) {
+	o := backup.Options{Keep: keep, Progress: func(done, total int64) {
 		copied.Store(done)
 		if stopProgress == nil {
 			stopProgress = progress.Start(a.stderr, "backing up", "", total, copied.Load)
@@ -81,14 +104,14 @@ func (a *app) backup(ctx context.Context, s server, to string, isDirectory bool,
 	}}
 	var r backup.Result
 	switch {
-	case isDirectory:
-		r, err = backup.ToDirectory(ctx, from, to, o)
+	case into != nil:
+		r, err = backup.ToBucket(ctx, from, into, o)
 	case to == "-":
 		if r, err = backup.ToArchive(ctx, from, a.stdout, o); err != nil {
 			err = outputError(err)
 		}
 	default:
-		r, err = archiveTo(ctx, from, to, o)
+		r, err = a.archiveTo(ctx, from, to, o)
 	}
 	if stopProgress != nil {
 		stopProgress()
@@ -103,7 +126,7 @@ func (a *app) backup(ctx context.Context, s server, to string, isDirectory bool,
 }
 
 // archiveTo writes an archive to a file, which gets its name when it is complete and durable.
-func archiveTo(ctx context.Context, from *client.Backup, path string, o backup.Options) (r backup.Result, err error) {
+func (a *app) archiveTo(ctx context.Context, from *client.Backup, path string, o backup.Options) (r backup.Result, err error) {
 	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*.partial")
 	if err != nil {
 		return r, err
@@ -115,7 +138,7 @@ func archiveTo(ctx context.Context, from *client.Backup, path string, o backup.O
 	if failed := f.Close(); err == nil {
 		err = failed
 	}
-	if err == nil && !o.Private {
+	if err == nil && a.login.user == "" {
 		err = os.Chmod(f.Name(), 0o644) // CreateTemp lets only the owner read it
 	}
 	if err == nil {

@@ -45,6 +45,8 @@ type Status struct {
 	Security SecurityStatus `json:"security"`
 
 	Transactions TransactionsStatus `json:"transactions"`
+	// Bucket is nil if the server has no bucket.
+	Bucket *BucketStatus `json:"bucket,omitempty"`
 
 	Connections    int `json:"connections"`
 	MaxConnections int `json:"max_connections"`
@@ -104,6 +106,34 @@ type ErasureStatus struct {
 	BackupHolds bool `json:"backup_holds,omitempty"`
 	// OldDirectories are former data directories that a restore, a salvage or damage has put aside.
 	OldDirectories []string `json:"old_directories,omitempty"`
+}
+
+// BucketStatus describes the continuous backup.
+type BucketStatus struct {
+	// Location, IntervalSeconds and KeepSeconds are the server's settings.
+	Location        string  `json:"location"`
+	IntervalSeconds float64 `json:"interval_seconds"`
+	KeepSeconds     float64 `json:"keep_seconds"`
+	// SentBytes and Failures count since the server's start.
+	SentBytes int64  `json:"sent_bytes"`
+	Failures  uint64 `json:"failures"`
+	// Uploading says that this node leads. Otherwise the later fields are zero.
+	Uploading bool `json:"uploading"`
+	// LagSeconds is an upper bound for the age of the oldest acknowledged change that a restore would lack, or 0. It counts at most from this
+	// leader's election. EndOffset is the global offset before which a restore has all records; 0 while that is unknown.
+	LagSeconds float64 `json:"lag_seconds"`
+	EndOffset  uint64  `json:"end_offset"`
+	// NeedsBase says that the lag ends only when a new base is complete.
+	NeedsBase bool `json:"needs_base,omitempty"`
+	// HoldsCleaning says that the nodes keep removed records, because these are not uploaded yet.
+	HoldsCleaning bool `json:"holds_cleaning,omitempty"`
+	// Problem is the error of the last attempt. Damage describes a missing or damaged object.
+	Problem string `json:"problem,omitempty"`
+	Damage  string `json:"damage,omitempty"`
+	// OldestBase and NewestBase are Unix times in milliseconds; 0: none is known. StoredBytes is the size of all objects, when they were last listed.
+	OldestBase  int64 `json:"oldest_base,omitempty"`
+	NewestBase  int64 `json:"newest_base,omitempty"`
+	StoredBytes int64 `json:"stored_bytes"`
 }
 
 // TransactionsStatus describes the transactions of Kafka's clients. Followers report only the aborted ranges.

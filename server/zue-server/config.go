@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -20,7 +21,9 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/zue-log/zue/internal/authority"
+	"github.com/zue-log/zue/internal/location"
 	"github.com/zue-log/zue/internal/program"
+	"github.com/zue-log/zue/internal/units"
 	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/server"
@@ -40,6 +43,7 @@ type config struct {
 	setupFlags
 	sync, compression   string
 	tlsMode, console    string
+	bucket              string
 	protocols           []string
 	autoCreate          bool
 	logFormat, logLevel string
@@ -88,6 +92,19 @@ func (s *size) Set(text string) error {
 	return nil
 }
 
+// longDuration is the value of a flag that may have days and weeks: "7d".
+type longDuration time.Duration
+
+func (d longDuration) String() string { return units.Duration(time.Duration(d)) }
+
+func (*longDuration) Type() string { return "duration" }
+
+func (d *longDuration) Set(text string) error {
+	parsed, err := units.ParseDuration(text)
+	*d = longDuration(parsed)
+	return err
+}
+
 // flags declares the flags in the order of docs/operations.md, which describes them in detail.
 func (c *config) flags(f *pflag.FlagSet) {
 	f.SortFlags = false
@@ -133,6 +150,10 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.DurationVar(&c.member.Server.OffsetsRetention, "offsets-retention", server.DefaultOffsetsRetention, "keep the committed offsets of a consumer group without members this long")
 	f.DurationVar(&c.member.Server.TransactionalIDRetention, "transactional-id-retention", server.DefaultTransactionalIDRetention, "keep an unused transactional id this long")
 	f.DurationVar(&c.member.Server.MaxTransactionTimeout, "max-transaction-timeout", server.DefaultMaxTransactionTimeout, "refuse producers with a longer transaction.timeout.ms")
+	f.StringVar(&c.bucket, "bucket", "", "keep a continuous backup at this `location`: s3://name/prefix or file:///directory")
+	c.member.Backup = replication.Backup{Interval: replication.DefaultBackupInterval, Keep: replication.DefaultBackupKeep}
+	f.Var((*longDuration)(&c.member.Backup.Interval), "bucket-interval", "each acknowledged record is in the bucket within this time")
+	f.Var((*longDuration)(&c.member.Backup.Keep), "bucket-keep", "a restore from the bucket can go back this far")
 	f.StringVar(&c.compression, "compression", "none", "`codec` for records that clients send one by one: none, gzip, snappy, lz4, zstd")
 	f.IntVar(&c.member.Storage.IndexInterval, "index-interval", storage.DefaultIndexInterval, "add an index entry after this many `bytes` of log, 64 to 1048576")
 	f.IntVar(&c.member.Server.MaxConnections, "max-connections", 0, "maximum `number` of client connections (default 20000, or 5000 with TLS; fewer with less than 512MiB of --max-memory, or a low ulimit -n)")
@@ -252,6 +273,7 @@ func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) err
 	check(slices.Contains(c.protocols, "zue") && !slices.ContainsFunc(c.protocols, func(p string) bool { return !slices.Contains([]string{"zue", "http", "kafka"}, p) }),
 		"protocols", "must be zue, and optionally http and kafka, separated by commas")
 	c.readHTTP(check)
+	errs = append(errs, c.readBucket(check, flags))
 	c.member.Server.NoKafka, c.member.Server.NoAutoCreate = !slices.Contains(c.protocols, "kafka"), !c.autoCreate
 	check(c.join != 0 || !flags.Changed("join"), "join", "must be a number from 1 to %d", core.MaxNodeID)
 	check(c.join <= core.MaxNodeID, "join", "must be a number from 1 to %d", core.MaxNodeID)
@@ -361,6 +383,28 @@ func (c *config) readHTTP(check checker) {
 	check(!slices.ContainsFunc(o.Origins, func(origin string) bool { return !originPattern.MatchString(origin) }), "http-origin",
 		"must be a scheme and a host in lower case, without a path, such as https://app.example or http://localhost:3000")
 }
+
+// readBucket checks the flags for the bucket. Its error does not repeat the location, which may have a secret.
+func (c *config) readBucket(check checker, flags *pflag.FlagSet) (err error) {
+	o := &c.member.Backup
+	check(o.Interval >= minBucketInterval && o.Interval <= time.Hour, "bucket-interval", "must be between %v and 1h", minBucketInterval)
+	check(o.Keep >= time.Second, "bucket-keep", "must be at least 1s")
+	for _, flag := range []string{"bucket-interval", "bucket-keep"} {
+		check(c.bucket != "" || !flags.Changed(flag), flag, "needs --bucket")
+	}
+	if c.bucket == "" && !flags.Changed("bucket") {
+		return nil
+	}
+	if !location.IsURL(c.bucket) {
+		return errors.New("--bucket: must be s3://name/prefix or file:///directory")
+	}
+	if o.Bucket, err = location.Open(context.Background(), c.bucket, true); err != nil {
+		return fmt.Errorf("--bucket: %w", err)
+	}
+	return nil
+}
+
+const minBucketInterval = 100 * time.Millisecond
 
 // originPattern matches what browsers send as the origin of a page.
 var originPattern = regexp.MustCompile(`^https?://([a-z0-9._-]+|\[[0-9a-f:]+\])(:[0-9]+)?$`)

@@ -19,7 +19,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/client/backup"
+	"github.com/zue-log/zue/internal/location"
 	"github.com/zue-log/zue/internal/program"
 	"github.com/zue-log/zue/internal/progress"
 	"github.com/zue-log/zue/net/wire"
@@ -44,9 +44,10 @@ type rebuilder struct {
 
 // rebuilt is the result of a command that builds a log.
 type rebuilt struct {
-	Dir     string `json:"data_dir"`
-	Changed bool   `json:"changed"`
-	*newLog        // nil if this run has built none
+	Dir      string   `json:"data_dir"`
+	Changed  bool     `json:"changed"`
+	Warnings []string `json:"warnings,omitempty"`
+	*newLog           // nil if this run has built none
 }
 
 // newLog describes a log that was built.
@@ -88,9 +89,14 @@ func (r *rebuilder) build(src *rebuild.Source, do func() (core.Identity, error))
 	stopProgress := progress.Start(r.stderr, "writing", "", r.size, r.read.Load)
 	id, err := do()
 	stopProgress()
-	if err != nil {
-		return id, err
+	if err == nil {
+		r.built(src, id, aborted)
 	}
+	return id, err
+}
+
+// built reports the transactions that a new log has aborted, and sets the result.
+func (r *rebuilder) built(src *rebuild.Source, id core.Identity, aborted []abortedTransaction) {
 	for _, t := range aborted {
 		fmt.Fprintf(r.out, "Aborted the transaction %q of producer %d: %s.\n", t.ID, t.Producer, cmp.Or(strings.Join(t.From, "; "), "no records"))
 	}
@@ -102,7 +108,6 @@ func (r *rebuilder) build(src *rebuild.Source, do func() (core.Identity, error))
 		log.Lost = append(log.Lost, [2]uint64{l.First, l.End - 1})
 	}
 	r.result.Changed, r.result.newLog = true, log
-	return id, nil
 }
 
 // dirCommand returns a command whose arguments are directories.
@@ -118,7 +123,12 @@ func dirCommand(use, short, long, example string, args []string, run func(r *reb
 			}
 			dirs := make([]string, len(given))
 			for i, dir := range given {
-				dirs[i] = filepath.Clean(program.FromCaller(dir))
+				dirs[i] = dir
+				if !location.IsURL(dir) {
+					dirs[i] = filepath.Clean(program.FromCaller(dir))
+				} else if args[i] != "backup" {
+					return program.Usagef("<%s>: must be a directory", args[i])
+				}
 			}
 			r.result.Dir, r.report = dirs[len(dirs)-1], &r.result
 			if err := run(r, cmd.Context(), dirs); err != nil || !r.json {
@@ -163,21 +173,45 @@ func explainRebuild(err error) error {
 // open reads the log in dir, and prints which records it has.
 func (r *rebuilder) open(ctx context.Context, dir string, o rebuild.Options) (*rebuild.Source, error) {
 	fmt.Fprintf(r.out, "Reading %s ...\n", dir)
-	r.size, _ = backup.Size(dir) // Open reports errors
-	passes := int64(1)
-	if o.Until != (rebuild.Point{}) {
-		passes = 3
-	}
+	r.size = sizeOf(dir)
 	if _, err := os.Stat(filepath.Join(dir, server.LoginRequiredFile)); err == nil {
 		o.Marker = server.LoginRequiredFile // the new log may lack the users
 	}
 	o.Progress = func(bytes int) { r.read.Add(int64(bytes)) }
-	stopProgress := progress.Start(r.stderr, "reading", "", passes*r.size, r.read.Load)
+	stopProgress := progress.Start(r.stderr, "reading", "", passes(o.Until)*r.size, r.read.Load)
 	src, err := rebuild.Open(ctx, dir, o)
 	stopProgress()
 	if err != nil {
 		return nil, err
 	}
+	r.found(src)
+	return src, nil
+}
+
+// passes returns how often a log is read to end it at a point.
+func passes(until rebuild.Point) int64 {
+	if until == (rebuild.Point{}) {
+		return 1
+	}
+	return 3
+}
+
+// sizeOf returns the size of an archive, or of the files in a directory without its subdirectories. It ignores errors.
+func sizeOf(path string) (size int64) {
+	if info, err := os.Stat(path); err == nil && !info.IsDir() {
+		return info.Size()
+	}
+	entries, _ := os.ReadDir(path)
+	for _, e := range entries {
+		if info, err := e.Info(); err == nil && !info.IsDir() {
+			size += info.Size()
+		}
+	}
+	return size
+}
+
+// found prints which records a log has.
+func (r *rebuilder) found(src *rebuild.Source) {
 	whose := "a log that no server has used"
 	if src.Peer != 0 {
 		whose = fmt.Sprintf("the log of node %d of cluster %016x", src.Peer.Node(), src.Cluster)
@@ -185,10 +219,9 @@ func (r *rebuilder) open(ctx context.Context, dir string, o rebuild.Options) (*r
 	fmt.Fprintf(r.out, "Found %s.\n", whose)
 	if src.End.Offset == src.First.Offset {
 		fmt.Fprintln(r.out, "It has no records.")
-		return src, nil
+		return
 	}
 	fmt.Fprintf(r.out, "It has the global offsets %d to %d. Its newest record is of %s.\n", src.First.Offset, src.End.Offset-1, src.Newest.Format(time.RFC3339))
-	return src, nil
 }
 
 // resume finishes an earlier run that was interrupted. It reports whether there was one.

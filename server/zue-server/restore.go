@@ -10,7 +10,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/zue-log/zue/client/backup"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/storage/vfs"
@@ -23,11 +22,14 @@ func restoreCommand() *cobra.Command {
 	var until, topic string
 	var node uint16
 	cmd, _ := dirCommand("restore <backup> <data_dir>", "Make a new data directory from a backup",
-		`restore makes a log from the files of a backup, or from another data directory that no server uses. It belongs
-to a new cluster with one member. <data_dir> must not exist, or be empty; it may be a mount point. The backup does
-not change. If <backup> is a directory with several backups, restore takes the newest one.`,
-		`  zue-server restore /backups/20270115T080000Z /var/lib/zue
-  zue-server restore /backups/20270115T080000Z /var/lib/zue --until 2027-01-15T07:30:00Z
+		`restore makes the log of a new cluster with one member. <backup> is the location of a bucket, a directory that
+"zue-client backup" has written, a tar archive, or a data directory that no server uses. It does not change.
+<data_dir> must not exist, or be empty; it may be a mount point.
+
+In a bucket or a directory with several backups, restore chooses the one that it needs. To choose one yourself,
+append base/ and its name, as "zue-client backup list" prints it.`,
+		`  zue-server restore s3://backups/zue /var/lib/zue
+  zue-server restore s3://backups/zue /var/lib/zue --until 2027-01-15T07:30:00Z
   zue-server restore /backups restored --before-deletion-of orders`,
 		[]string{"backup", "data_dir"}, func(r *rebuilder, ctx context.Context, dirs []string) error {
 			point, err := parsePoint(until, topic)
@@ -37,7 +39,7 @@ not change. If <backup> is a directory with several backups, restore takes the n
 			if err != nil {
 				return valueError{err}
 			}
-			return r.restore(ctx, backup.Newest(dirs[0]), dirs[1], point, core.NodeID(node))
+			return r.restore(ctx, dirs[0], dirs[1], point, core.NodeID(node))
 		})
 	cmd.Flags().StringVar(&until, "until", "", "restore only the records before this `point`: a global offset, or a time such as 2027-01-15T07:30:00Z")
 	cmd.Flags().StringVar(&topic, "before-deletion-of", "", "restore the log as it was just before this `topic` was last deleted")
@@ -71,24 +73,19 @@ func (r *rebuilder) restore(ctx context.Context, from, dir string, point rebuild
 	if err := rebuild.CheckVacant(vfs.OS{}, dir); err != nil {
 		return err
 	}
-	src, err := r.open(ctx, from, rebuild.Options{Copy: true, Until: point})
+	restore := r.restoreFiles
+	if isRepository(from) {
+		restore = r.restoreRepository
+	}
+	src, id, err := restore(ctx, from, dir, point, node)
 	if err != nil {
 		return err
-	}
-	defer src.Close()
-	if len(src.Damage) > 0 {
-		return fmt.Errorf("the backup is damaged: %w; use another backup", src.Damage[0])
 	}
 	for _, p := range src.Expired {
 		fmt.Fprintf(r.out, "Some records that %s had at this point have expired since, and may be missing.\n", p)
 	}
 	for _, topic := range src.Doubtful {
 		fmt.Fprintf(r.out, "The topic %q has gaps, and may be incomplete. The missing records were aborted, or were removed after the topic was deleted.\n", topic)
-	}
-	src.Next = node
-	id, err := r.build(src, func() (core.Identity, error) { return src.Install(ctx, dir) })
-	if err != nil {
-		return err
 	}
 	if !point.Time.IsZero() {
 		r.reportTime(src, point.Time)
@@ -101,6 +98,21 @@ func (r *rebuilder) restore(ctx context.Context, from, dir string, point rebuild
 	fmt.Fprintf(r.out, "Done: %s has all records before global offset %d, as the log of node %d of the new cluster %016x.\n", dir, src.End.Offset, id.Peer.Node(), id.Cluster)
 	r.next(dir)
 	return nil
+}
+
+// restoreFiles restores an archive or a data directory.
+func (r *rebuilder) restoreFiles(ctx context.Context, from, dir string, point rebuild.Point, node core.NodeID) (*rebuild.Source, core.Identity, error) {
+	src, err := r.open(ctx, from, rebuild.Options{Copy: true, Until: point})
+	if err != nil {
+		return nil, core.Identity{}, err
+	}
+	defer src.Close()
+	if len(src.Damage) > 0 {
+		return nil, core.Identity{}, fmt.Errorf("the backup is damaged: %w; use another backup", src.Damage[0])
+	}
+	src.Next = node
+	id, err := r.build(src, func() (core.Identity, error) { return src.Install(ctx, dir) })
+	return src, id, err
 }
 
 // untilReport says how exactly a log ends at a time.

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"text/tabwriter"
 	"time"
@@ -10,16 +9,16 @@ import (
 	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 
-	"github.com/zue-log/zue/client/backup"
 	"github.com/zue-log/zue/replication/rebuild"
 )
 
 func verifyCommand() *cobra.Command {
 	cmd, _ := dirCommand("verify <backup>", "Check a backup, and list its topics",
-		`verify reads all records of a backup, which is a directory or a tar archive, and checks that a server can be
-restored from it. It needs no running server. The exit code is 1 if the backup is damaged. In a directory with
-several backups, verify checks the newest one.`,
-		`  zue-server verify /backups/20270115T080000Z
+		`verify reads all records that "zue-server restore" would restore from <backup>, and checks that they make a log. It
+needs no running server, and no room on the disk. The exit code is 1 if the backup is damaged. "zue-client backup
+verify" also checks the older backups in a bucket or a directory.`,
+		`  zue-server verify s3://backups/zue
+  zue-server verify /backups
   zue-server verify zue.tar --json`, []string{"backup"}, (*rebuilder).verify)
 	return cmd
 }
@@ -41,16 +40,19 @@ type backupTopic struct {
 }
 
 func (r *rebuilder) verify(ctx context.Context, dirs []string) error {
-	path := backup.Newest(dirs[0])
-	src, err := r.open(ctx, path, rebuild.Options{})
+	path := dirs[0]
+	open := r.inspectRepository
+	if !isRepository(path) {
+		open = func(ctx context.Context, path string) (*rebuild.Source, error) {
+			return r.open(ctx, path, rebuild.Options{})
+		}
+	}
+	src, err := open(ctx, path)
 	if err != nil {
 		return err
 	}
 	defer src.Close() // only read, so the error does not matter
 	topics, err := src.Topics()
-	if errors.Is(err, rebuild.ErrDamaged) {
-		return fmt.Errorf("%w; back up to a new directory: backups in the same directory share files, so the next one there may be damaged, too", err)
-	}
 	if err != nil {
 		return err
 	}

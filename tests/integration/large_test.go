@@ -138,13 +138,11 @@ func (n *largeNode) measureCopies() {
 		backup, err := n.c.Backup(ctx)
 		require.NoError(t, err)
 		defer backup.Close()
-		all := make([]int, len(backup.Files()))
-		for i := range all {
-			all[i] = i
+		var data []byte
+		for i, f := range backup.Files() {
+			data = slices.Grow(data[:0], int(f.Size))[:f.Size]
+			require.NoError(t, backup.ReadAt(ctx, i, data, 0))
 		}
-		require.Equal(t, "state", backup.Files()[len(all)-1].Name)
-		_, err = io.Copy(io.Discard, backup.Contents(ctx, all))
-		require.NoError(t, err)
 	}), n.usage())
 	n.Stop()
 	log, err := storage.Open(n.Dir, storage.Options{ReadOnly: true, ManualCommit: true})
