@@ -7,8 +7,12 @@ import (
 	"github.com/zue-log/zue/replication/internal/upload"
 )
 
-// parallelUploads is the number of pieces that the leader uploads at a time. S3 takes about 80 MB/s for each request.
-const parallelUploads = 4
+const (
+	// parallelUploads is the number of pieces that the leader uploads at a time.
+	parallelUploads = 4
+	// minPieceBytes bounds the number of requests if segments are small.
+	minPieceBytes = 1 << 20
+)
 
 // Backup configures a continuous backup: see BUCKET.md.
 type Backup = upload.Config
@@ -30,7 +34,8 @@ func (n *Node) startBackup(ctx context.Context) {
 	start, pace := time.Now(), limiter{rate: n.opts.CatchUpRate}
 	n.uploader = upload.New(upload.Options{
 		Config: n.opts.Backup, Log: n.log, Unsynced: n.opts.Core.Unsynced, Node: n, Parallel: parallelUploads, Logger: n.opts.Logger,
-		Now: func() time.Duration { return time.Since(start) },
+		PieceBytes: int(min(max(n.opts.Core.SegmentBytes, minPieceBytes), upload.MaxPieceBytes)), // a small disk cannot hold back more
+		Now:        func() time.Duration { return time.Since(start) },
 		Pace: func(ctx context.Context, bytes int) error {
 			pace.appended.Store(n.limiter.appended.Load())
 			defer pace.spend(bytes)

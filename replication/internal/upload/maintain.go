@@ -21,6 +21,8 @@ const (
 	surveysPerBase = 3
 	// basesPerSurvey bounds the bases that are made because the log has grown.
 	basesPerSurvey = 6
+	// clockWait is how long a new leader may have to wait for the clocks of its followers.
+	clockWait = 10 * time.Second
 )
 
 var (
@@ -31,6 +33,7 @@ var (
 // maintainer is the state of [Uploader.Maintain].
 type maintainer struct {
 	term     uint64
+	elected  time.Duration
 	contents *repository.Contents // nil: the next attempt begins with a survey
 	surveyed time.Duration
 	based    time.Duration // when the newest base was made
@@ -47,12 +50,16 @@ func (u *Uploader) Maintain(ctx context.Context) {
 		return
 	}
 	if m.term != p.term {
-		*m = maintainer{term: p.term, based: u.o.Now(), appended: u.o.Log.Metrics().Bytes}
+		*m = maintainer{term: p.term, elected: u.o.Now(), based: u.o.Now(), appended: u.o.Log.Metrics().Bytes}
 	}
 	if u.o.Now() < m.retry {
 		return
 	}
 	err := u.maintain(ctx, p)
+	if errors.Is(err, errNoTime) && u.o.Now()-m.elected < clockWait {
+		m.contents = nil
+		return
+	}
 	u.report(ctx, maintaining, err)
 	if err == nil {
 		m.pause = 0
@@ -71,12 +78,12 @@ func (u *Uploader) maintain(ctx context.Context, p progress) error {
 		}
 		return u.writeBase(ctx, p, false)
 	}
-	if err := u.survey(ctx, p); err != nil {
-		return err
-	}
 	low, _ := u.o.Node.Clocks(ctx)
 	if low == 0 {
 		return errNoTime
+	}
+	if err := u.survey(ctx, p); err != nil {
+		return err
 	}
 	now, c := time.UnixMilli(low), m.contents
 	pruned := c.Prune(ctx, firstNeeded(c, now.Add(-u.o.Keep)), now) // a bucket that refuses deletions still gets bases

@@ -32,8 +32,8 @@ const (
 const (
 	// maxHold is the longest time that cleaning waits for an upload.
 	maxHold = 6 * time.Hour
-	// defaultPieceBytes is the default of Options.PieceBytes.
-	defaultPieceBytes = 64 << 20
+	// MaxPieceBytes is the default of Options.PieceBytes, and the most that is useful.
+	MaxPieceBytes = 64 << 20
 )
 
 // ErrDiverged says that the bucket has entries that the cluster's log lacks.
@@ -130,7 +130,7 @@ const (
 // New returns an uploader.
 func New(o Options) *Uploader {
 	o.Interval, o.Keep = cmp.Or(o.Interval, DefaultInterval), cmp.Or(o.Keep, DefaultKeep)
-	o.Parallel, o.PieceBytes = max(o.Parallel, 1), cmp.Or(o.PieceBytes, defaultPieceBytes)
+	o.Parallel, o.PieceBytes = max(o.Parallel, 1), cmp.Or(o.PieceBytes, MaxPieceBytes)
 	return &Uploader{o: o, progress: progress{shipped: o.Now()}}
 }
 
@@ -187,9 +187,11 @@ func (u *Uploader) Status() Status {
 
 // Hold returns the index after which the members must not clean, or math.MaxUint64. It is for [core.Config.Hold].
 func (u *Uploader) Hold() uint64 {
-	p := u.load()
+	u.mu.Lock()
+	p, failing := u.progress, u.failures[shipping] != nil
+	u.mu.Unlock()
 	late := u.o.Now() - p.shipped - u.o.Interval
-	if late > min(maxHold, u.o.Keep) || late > 0 && u.o.Node.DiskTight() || planted.Bug("cleaning ignores upload") {
+	if late > min(maxHold, u.o.Keep) || (late > 0 || failing) && u.o.Node.DiskTight() || planted.Bug("cleaning ignores upload") {
 		return math.MaxUint64
 	}
 	return p.next.Index

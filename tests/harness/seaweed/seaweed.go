@@ -1,0 +1,196 @@
+// Package seaweed runs SeaweedFS as an S3 server for tests, behind a proxy that adds delay and faults.
+package seaweed
+
+import (
+	"cmp"
+	"context"
+	"encoding/pem"
+	"fmt"
+	"io"
+	"log"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/internal/location"
+	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/storage/repository"
+	"github.com/zue-log/zue/tests/harness"
+)
+
+// The credentials of the only user.
+const (
+	AccessKey = "AKIAZUETESTACCESSKEY"
+	SecretKey = "the-secret-key-of-the-tests"
+)
+
+// Fault is what the proxy does with a request. The zero Fault passes it on.
+type Fault struct {
+	// Delay is the time before anything else.
+	Delay time.Duration
+	// Status, if set, is the answer. Its message repeats the credentials, as some servers do. The server gets the request only if Stored is set.
+	Status int
+	Stored bool
+	// Cut closes the connection in the middle of the answer's body.
+	Cut bool
+	// Before and After, if set, are called before the server gets the request, and after it has answered.
+	Before, After func()
+}
+
+// Server is a running SeaweedFS. Its methods may be called concurrently, except those that set the environment.
+type Server struct {
+	// Requests counts the requests that the proxy has got.
+	Requests atomic.Int64
+
+	t      testing.TB
+	direct *url.URL
+	proxy  *httptest.Server
+	faults atomic.Pointer[func(*http.Request) Fault]
+}
+
+// Start starts a server that ends with the test, with its data in dir. It sets the environment, so that the AWS SDK uses the proxy.
+func Start(t testing.TB, dir string) *Server {
+	t.Helper()
+	if _, err := exec.LookPath("weed"); err != nil {
+		harness.Missing(t, "SeaweedFS is not installed: micromamba install --channel conda-forge seaweedfs")
+	}
+	users := filepath.Join(dir, "users.json")
+	const format = `{"identities": [{"name": "zue", "credentials": [{"accessKey": %q, "secretKey": %q}], "actions": ["Admin"]}]}`
+	require.NoError(t, os.WriteFile(users, fmt.Appendf(nil, format, AccessKey, SecretKey), 0o600))
+	args := []string{"server", "-dir=" + dir, "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3", "-s3.config=" + users, "-s3.port.iceberg=0",
+		"-volume.max=100", "-master.volumeSizeLimitMB=1024", "-master.raftHashicorp", "-master.electionTimeout=500ms",
+		"-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"}
+	ports := harness.FreePorts(t, 8)
+	for i, part := range []string{"s3", "filer", "volume", "master"} {
+		args = append(args, fmt.Sprintf("-%s.port=%d", part, ports[2*i]), fmt.Sprintf("-%s.port.grpc=%d", part, ports[2*i+1]))
+	}
+	cmd := exec.Command("weed", args...)
+	cmd.Dir = dir
+	harness.Start(t, cmd)
+	s := &Server{t: t, direct: &url.URL{Scheme: "http", Host: "127.0.0.1:" + strconv.Itoa(ports[0])}}
+	s.SetFaults(nil)
+	s.proxy = s.newProxy()
+	s.proxy.Start()
+	for name, value := range map[string]string{
+		"AWS_ACCESS_KEY_ID": AccessKey, "AWS_SECRET_ACCESS_KEY": SecretKey, "AWS_SESSION_TOKEN": "", "AWS_PROFILE": "", "AWS_CA_BUNDLE": "",
+		"AWS_CONFIG_FILE": os.DevNull, "AWS_SHARED_CREDENTIALS_FILE": os.DevNull, "AWS_ENDPOINT_URL": s.proxy.URL,
+	} {
+		t.Setenv(name, value)
+	}
+	harness.Eventually(t, "SeaweedFS", s.warmUp)
+	return s
+}
+
+// warmUp creates the bucket, and makes each kind of request once. The first ones can take many seconds.
+func (s *Server) warmUp() error {
+	ctx, b := s.t.Context(), s.Direct("start")
+	if err := repository.CheckAccess(ctx, b); err != nil {
+		return err
+	}
+	_, err := repository.Survey(ctx, b, repository.Transfer{})
+	return cmp.Or(err, repository.Claim(ctx, b, 1), repository.CheckAccess(ctx, b))
+}
+
+// Location returns the location of a prefix.
+func (s *Server) Location(prefix string) string { return "s3://tests/" + prefix }
+
+// Open returns a prefix, behind the endpoint in the environment.
+func (s *Server) Open(prefix string) bucket.Bucket {
+	b, err := location.Open(context.Background(), s.Location(prefix), false)
+	require.NoError(s.t, err)
+	return b
+}
+
+// Direct returns a prefix without the proxy. It sets the environment for a moment.
+func (s *Server) Direct(prefix string) bucket.Bucket {
+	defer s.t.Setenv("AWS_ENDPOINT_URL", os.Getenv("AWS_ENDPOINT_URL"))
+	s.Bypass()
+	return s.Open(prefix)
+}
+
+// Bypass sets the environment, so that the AWS SDK does not use the proxy.
+func (s *Server) Bypass() { s.t.Setenv("AWS_ENDPOINT_URL", s.direct.String()) }
+
+// UseTLS sets the environment, so that the AWS SDK uses a proxy with TLS.
+func (s *Server) UseTLS() {
+	proxy := s.newProxy()
+	proxy.StartTLS()
+	file := filepath.Join(s.t.TempDir(), "ca.pem")
+	require.NoError(s.t, os.WriteFile(file, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: proxy.Certificate().Raw}), 0o600))
+	s.t.Setenv("AWS_CA_BUNDLE", file)
+	s.t.Setenv("AWS_ENDPOINT_URL", proxy.URL)
+}
+
+// SetFaults makes the proxy ask choose about each request, concurrently. nil ends the faults.
+func (s *Server) SetFaults(choose func(*http.Request) Fault) {
+	if choose == nil {
+		choose = func(*http.Request) Fault { return Fault{} }
+	}
+	s.faults.Store(&choose)
+}
+
+func (s *Server) newProxy() *httptest.Server {
+	transport := &http.Transport{MaxIdleConnsPerHost: 64}
+	proxy := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { s.serve(w, r, transport) }))
+	s.t.Cleanup(func() {
+		proxy.CloseClientConnections()
+		proxy.Close()
+		transport.CloseIdleConnections()
+	})
+	return proxy
+}
+
+func (s *Server) serve(w http.ResponseWriter, r *http.Request, transport http.RoundTripper) {
+	s.Requests.Add(1)
+	f := (*s.faults.Load())(r)
+	select {
+	case <-time.After(f.Delay):
+	case <-r.Context().Done():
+		return
+	}
+	if f.Before != nil {
+		f.Before()
+	}
+	forward := &httputil.ReverseProxy{
+		Transport: transport, ErrorLog: log.New(io.Discard, "", 0), FlushInterval: -1,
+		Rewrite: func(p *httputil.ProxyRequest) {
+			p.SetURL(s.direct)
+			p.Out.Host = p.In.Host // it is signed
+		},
+		ModifyResponse: func(answer *http.Response) error {
+			if f.After != nil {
+				f.After()
+			}
+			if f.Cut && answer.ContentLength > 1 {
+				answer.Body = cutBody{io.LimitReader(answer.Body, answer.ContentLength/2), answer.Body}
+			}
+			return nil
+		},
+	}
+	if f.Status == 0 {
+		forward.ServeHTTP(w, r)
+		return
+	}
+	if f.Stored {
+		forward.ServeHTTP(httptest.NewRecorder(), r)
+	}
+	code := map[int]string{http.StatusForbidden: "AccessDenied", http.StatusServiceUnavailable: "SlowDown"}[f.Status]
+	w.WriteHeader(f.Status)
+	fmt.Fprintf(w, "<Error><Code>%s</Code><Message>not now, %s with %s</Message></Error>", code, AccessKey, SecretKey)
+}
+
+// cutBody is a body that ends before its announced length.
+type cutBody struct {
+	io.Reader
+	io.Closer
+}

@@ -1,0 +1,217 @@
+package replication
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/storage/repository"
+	"github.com/zue-log/zue/tests/harness"
+	"github.com/zue-log/zue/tests/harness/seaweed"
+)
+
+// startRemote starts an S3 server that keeps its data in memory, because a real one does not share the node's disk. It still shares
+// the processors.
+func startRemote(t *testing.T) *seaweed.Server {
+	harness.SkipUnlessMeasuring(t)
+	dir, err := os.MkdirTemp("/dev/shm", "zue")
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	return seaweed.Start(t, dir)
+}
+
+// startSingle starts a server with a topic "load" of 100 partitions.
+func startSingle(t *testing.T, flags ...string) *cluster {
+	c := &cluster{t: t}
+	c.connect = c.connectPastDoors
+	c.add(flags).Start()
+	c.waitHealthy()
+	require.NoError(t, c.dial().CreateTopics(t.Context(), 100, "load"))
+	return c
+}
+
+// produceAt appends records of 1,000 random bytes to all partitions at a rate, whether or not the server keeps up. It returns the sorted times
+// from when each record was due to its acknowledgement.
+func produceAt(t *testing.T, n *node, megabytesPerSecond int, duration time.Duration) (latencies []time.Duration) {
+	k, err := kgo.NewClient(kgo.SeedBrokers(n.Address()), kgo.DefaultProduceTopic("load"), kgo.ProducerLinger(0),
+		kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	require.NoError(t, err)
+	defer k.Close()
+	value := make([]byte, 1000)
+	rand.Read(value)
+	require.NoError(t, k.ProduceSync(t.Context(), &kgo.Record{Value: value}).FirstErr())
+	start := time.Now()
+	for tick := range int(duration / time.Millisecond) {
+		due := start.Add(time.Duration(tick) * time.Millisecond)
+		<-time.After(time.Until(due))
+		for range megabytesPerSecond {
+			k.Produce(t.Context(), &kgo.Record{Value: value, Partition: int32(tick % 100)}, func(_ *kgo.Record, err error) { // one at a time
+				assert.NoError(t, err)
+				latencies = append(latencies, time.Since(due))
+			})
+		}
+	}
+	require.NoError(t, k.Flush(t.Context()))
+	slices.Sort(latencies)
+	return latencies
+}
+
+func middleOf[T cmp.Ordered](values []T) T {
+	return slices.Sorted(slices.Values(values))[len(values)/2]
+}
+
+// TestCostOfUpload compares appends at 20 MB/s with and without a bucket.
+func TestCostOfUpload(t *testing.T) {
+	s3 := startRemote(t)
+	s3.Bypass()
+	var cpu, p99 [2][]float64
+	for round := range 5 {
+		for i, flags := range [][]string{nil, {"--bucket", s3.Location(strconv.Itoa(round))}} {
+			t.Run("", func(t *testing.T) {
+				n := startSingle(t, flags...).nodes[0]
+				latencies := produceAt(t, n, 20, 20*time.Second)
+				process := n.Cmd
+				n.Stop() // it uploads the rest
+				cpu[i] = append(cpu[i], (process.ProcessState.UserTime() + process.ProcessState.SystemTime()).Seconds())
+				p99[i] = append(p99[i], latencies[len(latencies)*99/100].Seconds()*1000)
+			})
+		}
+	}
+	t.Logf("processor time in s: %.2f without a bucket, %.2f with one: ratio %.2f", cpu[0], cpu[1], middleOf(cpu[1])/middleOf(cpu[0]))
+	t.Logf("p99 in ms: %.2f without a bucket, %.2f with one: ratio %.2f", p99[0], p99[1], middleOf(p99[1])/middleOf(p99[0]))
+	assert.LessOrEqual(t, middleOf(cpu[1]), 1.5*middleOf(cpu[0]))
+	assert.LessOrEqual(t, middleOf(p99[1]), 1.5*middleOf(p99[0]))
+}
+
+// TestSpeedOfRestore compares a restore of 2 GB with a download of the same objects to durable files.
+func TestSpeedOfRestore(t *testing.T) {
+	s3 := startRemote(t)
+	s3.Bypass()
+	n := startSingle(t, "--bucket", s3.Location("zue")).nodes[0]
+	produceAt(t, n, 100, 20*time.Second)
+	n.Stop()
+	n.Wipe()
+	var plain, restore []float64
+	for range 5 {
+		start := time.Now()
+		download(t, s3.Open("zue"), n.Dir)
+		plain = append(plain, time.Since(start).Seconds())
+		n.Wipe()
+		start = time.Now()
+		out, err := exec.Command(harness.Server, "restore", s3.Location("zue"), n.Dir).CombinedOutput()
+		require.NoError(t, err, "%s", out)
+		require.Contains(t, string(out), "before global offset 2000001")
+		restore = append(restore, time.Since(start).Seconds())
+		n.Wipe()
+	}
+	t.Logf("seconds: download %.2f, restore %.2f: ratio of the rates %.2f", plain, restore, middleOf(plain)/middleOf(restore))
+	assert.GreaterOrEqual(t, middleOf(plain)/middleOf(restore), 0.5)
+}
+
+// download copies the pieces of a bucket to a new directory, 16 at a time.
+func download(t *testing.T, b bucket.Bucket, dir string) {
+	require.NoError(t, os.Mkdir(dir, 0o700))
+	objects, err := b.List(t.Context(), "log", "")
+	require.NoError(t, err)
+	var group errgroup.Group
+	group.SetLimit(16)
+	for i, o := range objects {
+		group.Go(func() error {
+			body, err := b.Get(t.Context(), o.Key, 0, -1)
+			if err != nil {
+				return err
+			}
+			defer body.Close()
+			f, err := os.Create(filepath.Join(dir, strconv.Itoa(i)))
+			if err != nil {
+				return err
+			}
+			_, err = io.Copy(f, body)
+			return cmp.Or(err, f.Sync(), f.Close())
+		})
+	}
+	require.NoError(t, group.Wait())
+}
+
+// TestRequestsToBucket counts the requests at 1 MB/s, and then those of an idle server. Bases and surveys are too rare to be seen, so it adds them.
+func TestRequestsToBucket(t *testing.T) {
+	const (
+		month    = 30 * 24 * time.Hour
+		duration = 5 * time.Minute
+		segments = 1e6 * 30 * 86400 / (64 << 20) // each one is sent for a base, and again if cleaning has changed it
+		// Four surveys a day list and delete a week's pieces and a month's segments, a thousand at a time, and read up to 170 manifests.
+		surveys = 120 * ((7*8640+segments)/1000 + 170 + 10)
+	)
+	s3 := startRemote(t)
+	c := startSingle(t, "--bucket", s3.Location("zue"))
+	u := &uploading{c, s3, "zue"}
+	u.awaitBucket("the first base", func(b *wire.BucketStatus) bool { return b.NewestBase > 0 })
+	before := s3.Requests.Load()
+	produceAt(t, c.nodes[0], 1, duration)
+	seen := s3.Requests.Load() - before
+	total := float64(seen*int64(month/duration)) + 2*segments + surveys
+	t.Logf("%d requests in %v; %.0f a month, with %.0f for bases and %.0f for surveys", seen, duration, total, 2*segments, surveys)
+	assert.Less(t, total, 400_000.0)
+
+	<-time.After(time.Minute)
+	before = s3.Requests.Load()
+	<-time.After(time.Minute)
+	assert.Equal(t, before, s3.Requests.Load(), "in an idle minute")
+}
+
+// TestAgeOfUpload measures how long acknowledged records are not in the bucket, with 30 ms for each request, while leaders are killed
+// just before they would upload.
+func TestAgeOfUpload(t *testing.T) {
+	s3 := startRemote(t)
+	c := newDirectCluster(t, "--bucket", s3.Location("zue"))
+	c.waitHealthy()
+	u, direct := &uploading{c, s3, "zue"}, s3.Direct("zue")
+	u.awaitBucket("the first base", func(b *wire.BucketStatus) bool { return b.NewestBase > 0 })
+	s3.SetFaults(func(*http.Request) seaweed.Fault { return seaweed.Fault{Delay: 30 * time.Millisecond} })
+	ctx, stop := context.WithCancel(t.Context())
+	var watcher sync.WaitGroup
+	var oldest time.Duration
+	cl := c.dial()
+	watcher.Go(func() {
+		var acknowledged []time.Time // by offset
+		for stored := uint64(0); ctx.Err() == nil; <-time.After(100 * time.Millisecond) {
+			if offset, err := cl.Append(ctx, nil, []byte("a")); err == nil {
+				acknowledged = append(acknowledged, slices.Repeat([]time.Time{time.Now()}, int(offset)+1-len(acknowledged))...)
+			}
+			if contents, err := repository.Survey(ctx, direct, repository.Transfer{}); err == nil && stored < uint64(len(acknowledged)) {
+				oldest, stored = max(oldest, time.Since(acknowledged[stored])), contents.Ranges()[0].End.Offset
+			}
+		}
+	})
+	for range 5 {
+		u.awaitBucket("a piece", func(b *wire.BucketStatus) bool { return b.LagSeconds < 5 })
+		u.awaitBucket("the next piece", func(b *wire.BucketStatus) bool { return b.LagSeconds > 9.7 })
+		leader := c.leader()
+		leader.Kill()
+		c.leader()
+		leader.Start()
+		c.waitHealthy()
+	}
+	u.awaitUpload()
+	stop()
+	watcher.Wait()
+	t.Logf("the oldest record that the bucket lacked: %v", oldest)
+	assert.Less(t, oldest, 15*time.Second)
+}
