@@ -166,6 +166,9 @@ func (in *instance) nodeOptions() replication.Options {
 		c.Defaults.RetentionBytes = o.RetentionBytes
 		c.CheckpointBytes = int(min(o.RetentionBytes/4, int64(c.CheckpointBytes))) // retention must not wait long for one
 	}
+	if o.Backup.Bucket != nil { // a restore to a time ends at a mark
+		c.RetentionTicks = min(c.RetentionTicks, ticks(time.Second))
+	}
 	if o.Storage.Sync != storage.SyncAlways() {
 		c.Unsynced, c.BootID = true, o.test.bootID
 	}
