@@ -55,7 +55,7 @@ func (in *instance) describeBucket(st *wire.Status) {
 	st.Bucket = &wire.BucketStatus{
 		Location: o.Bucket.String(), IntervalSeconds: o.Interval.Seconds(), KeepSeconds: o.Keep.Seconds(), SentBytes: up.Sent, Failures: up.Failures,
 		Uploading: up.Leading, LagSeconds: up.Lag.Seconds(), EndOffset: up.Confirmed.Offset, NeedsBase: up.NeedsBase, HoldsCleaning: up.HoldsCleaning,
-		StoredBytes: up.Stored,
+		Refused: up.Refused, StoredBytes: up.Stored,
 	}
 	if up.Err != nil {
 		st.Bucket.Problem = up.Err.Error()

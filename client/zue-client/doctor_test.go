@@ -90,3 +90,19 @@ func TestExamineCleaningBesideTransactions(t *testing.T) {
 	require.Contains(t, examine(open, wire.ErasureStatus{TombstoneSeconds: 10}), "zue-client transaction list")
 	require.Contains(t, examine(open, wire.ErasureStatus{OverdueSeconds: 30}), "faster disk", "the delay is older than the transaction")
 }
+
+// tests/monitoring has the faults that a real server can show quickly.
+func TestExamineBucket(t *testing.T) {
+	examine := func(b wire.BucketStatus) []health.Problem {
+		b.Location, b.IntervalSeconds, b.Uploading, b.NewestBase = "s3://b", 15, true, 1
+		return fixed(func(sv *survey) { sv.Leader.Bucket, sv.Nodes[1].Status.Bucket = &b, &wire.BucketStatus{} }).Problems()
+	}
+	require.Empty(t, examine(wire.BucketStatus{LagSeconds: 14, NeedsBase: true}))
+	require.Equal(t, []health.Problem{{
+		Urgent: true, Text: "the upload to the bucket s3://b lags by 20s: if this lasts, check the speed of the bucket and the network, or raise --bucket-interval",
+	}}, examine(wire.BucketStatus{LagSeconds: 20}))
+	require.Equal(t, []health.Problem{{Text: "a restore from the bucket s3://b lacks the last 20s, until a new base is uploaded: let it finish"}},
+		examine(wire.BucketStatus{LagSeconds: 20, NeedsBase: true}))
+	require.Equal(t, []health.Problem{{Urgent: true, Text: "the leader uploads nothing to the bucket s3://b: another history"}},
+		examine(wire.BucketStatus{Refused: true, Problem: "another history"}))
+}

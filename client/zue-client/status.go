@@ -42,6 +42,9 @@ func (a *app) status(ctx context.Context, s server, check bool) error {
 	var healthy bool
 	switch {
 	case errors.Is(err, errNoCluster):
+		if warning := health.UploadWarning(asked.Bucket); warning != "" {
+			asked.Warnings = append(asked.Warnings, warning)
+		}
 		text, healthy = a.statusText(asked), asked.Failed == "" && len(asked.Warnings) == 0
 	case err != nil:
 		return err
@@ -84,9 +87,34 @@ func (a *app) statusText(st client.Status) []byte {
 	if st.Failed != "" {
 		t.add("FAILED\t%s", printable(st.Failed))
 	}
+	addBucket(&t, st.Bucket)
 	addTransactions(&t, &st.Transactions)
 	addTopics(&t, &st.Topics)
 	return []byte(t.String())
+}
+
+// addBucket adds the state of the continuous backup, if the server has one.
+func addBucket(t *table, b *wire.BucketStatus) {
+	if b == nil {
+		return
+	}
+	name, lag := printable(b.Location), units.Duration(time.Duration(b.LagSeconds)*time.Second)
+	switch {
+	case !b.Uploading:
+		t.add("bucket %s: only a leader uploads", name)
+	case b.NeedsBase:
+		t.add("bucket %s waits for a base; lag %s", name, lag)
+	case b.EndOffset == 0: // the log is empty, or the leader has not read the bucket
+		t.add("bucket %s: lag %s", name, lag)
+	default:
+		t.add("bucket %s has all records before global offset %d; lag %s", name, b.EndOffset, lag)
+	}
+	if b.Problem != "" {
+		t.add("the last attempt to use the bucket has failed: %s", printable(b.Problem))
+	}
+	if b.Damage != "" {
+		t.add("the bucket is damaged: %s", printable(b.Damage))
+	}
 }
 
 // addTransactions adds a line if a transaction is open.
@@ -149,6 +177,7 @@ func (sv *survey) text(warnings []string) []byte {
 	}
 	if st := sv.anyStatus(); st != nil {
 		t.add("\nnode %d has %s live, %s removed but still on disk", st.Cluster.Node, units.Size(st.LiveBytes), units.Size(st.DeadBytes))
+		addBucket(&t, st.Bucket)
 		addTransactions(&t, &st.Transactions)
 		addTopics(&t, &st.Topics)
 	}

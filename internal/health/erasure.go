@@ -52,6 +52,8 @@ func (c *Cluster) delayCause(n *Node) string {
 		return "cleaning needs a leader: start more nodes"
 	case c.Leader.Failed != "":
 		return "cleaning needs a leader that can append: restart it"
+	case c.upload() != nil && c.upload().HoldsCleaning:
+		return "cleaning waits for the upload to the bucket, for up to 6 hours: repair the upload"
 	}
 	absent := c.absent()
 	if absent == "" {

@@ -130,6 +130,8 @@ type BucketStatus struct {
 	// Problem is the error of the last attempt. Damage describes a missing or damaged object.
 	Problem string `json:"problem,omitempty"`
 	Damage  string `json:"damage,omitempty"`
+	// Refused says that the leader uploads nothing, because the bucket has another cluster, history or version. Problem says which.
+	Refused bool `json:"refused,omitempty"`
 	// OldestBase and NewestBase are Unix times in milliseconds; 0: none is known. StoredBytes is the size of all objects, when they were last listed.
 	OldestBase  int64 `json:"oldest_base,omitempty"`
 	NewestBase  int64 `json:"newest_base,omitempty"`

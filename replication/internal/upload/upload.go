@@ -156,6 +156,8 @@ type Status struct {
 	HoldsCleaning, HoldsRemoved bool
 	// Err is the error of the last attempt to upload pieces, or else to maintain the bases.
 	Err error
+	// Refused says that Err lasts until an operator acts: the bucket has another cluster, history or version.
+	Refused bool
 
 	// OldestBase and NewestBase are times of bases; zero if none is known. Stored is the size of all objects at the last survey, in bytes.
 	OldestBase, NewestBase time.Time
@@ -174,6 +176,7 @@ func (u *Uploader) Status() Status {
 		return Status{Sent: st.Sent, Failures: st.Failures}
 	}
 	st.Leading, st.Confirmed, st.NeedsBase, st.Err = true, p.confirmed, p.gap != 0, err
+	st.Refused = isRefusal(err)
 	switch {
 	case p.gap != 0:
 		st.Lag = u.o.Now() - p.gapSince

@@ -112,7 +112,7 @@ func (s *Server) nodes(x *session, since int64) ([]node, error) {
 	return all, nil
 }
 
-// judge says whether appends are refused. It also collects the urgent problems, the problems of transactions, and the nodes that lag.
+// judge says whether appends are refused. It also collects the urgent problems, the problems of the bucket and of transactions, and the nodes that lag.
 func (c *cluster) judge() {
 	nodes := make([]health.Node, len(c.Nodes))
 	for i, n := range c.Nodes {
@@ -124,7 +124,7 @@ func (c *cluster) judge() {
 	all := health.NewCluster(nodes)
 	c.Refusing, c.Warnings = refusal(&all), []string{}
 	urgent := slices.DeleteFunc(all.Problems(), func(p health.Problem) bool { return !p.Urgent })
-	for _, p := range slices.Concat(urgent, all.Transactions(), all.Lagging()) {
+	for _, p := range slices.Concat(urgent, all.Bucket(), all.Transactions(), all.Lagging()) {
 		c.Warnings = append(c.Warnings, p.Text)
 	}
 }

@@ -1,4 +1,4 @@
-// The view of the cluster: warnings, nodes, charts and transactions.
+// The view of the cluster: warnings, nodes, charts, the bucket and transactions.
 
 import { chart } from "./chart.js";
 import { el, patch, quiet } from "./dom.js";
@@ -10,7 +10,7 @@ export function clusterView(view) {
   const content = el("div");
   const show = () => {
     if (!health.cluster) return;
-    patch(content, warnings(health.cluster), nodes(health.cluster), charts(), transactions(health.cluster));
+    patch(content, warnings(health.cluster), nodes(health.cluster), charts(), bucket(health.cluster), transactions(health.cluster));
     content.classList.toggle("stale", health.failure !== "");
   };
   health.addEventListener("change", show, { signal: view.signal });
@@ -70,6 +70,20 @@ function charts() {
     chart({ ...shared, title: "Records per second", format: number, lines: [{ field: "records" }] }),
     chart({ ...shared, title: "Bytes per second", format: bytes, lines: [{ field: "bytes" }] }),
     chart({ ...shared, title: "Latency", format: latency, lines: quantiles })));
+}
+
+// bucket shows the upload of the leader. The other nodes do not upload.
+function bucket(cluster) {
+  const upload = cluster.nodes.map((n) => n.status?.bucket).find((b) => b?.uploading);
+  const age = (time) => (time ? `${duration(Math.max(cluster.now - time, 0) / 1000)} ago` : "–");
+  const columns = [
+    { title: "Location", cell: (b) => b.location },
+    { title: "Upload lag", numeric: true, cell: (b) => el("span", { class: b.lag_seconds > b.interval_seconds && "bad" }, duration(b.lag_seconds)) },
+    { title: "Oldest base", numeric: true, cell: (b) => age(b.oldest_base) },
+    { title: "Newest base", numeric: true, cell: (b) => age(b.newest_base) },
+    { title: "Stored", numeric: true, cell: (b) => (b.newest_base ? bytes(b.stored_bytes) : "–") },
+  ];
+  return upload && section("bucket", "Bucket", table(columns, [upload]));
 }
 
 const transactionColumns = [

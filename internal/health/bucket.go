@@ -1,0 +1,69 @@
+package health
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/wire"
+)
+
+// Bucket returns the problems of the continuous backup that are not urgent. [Cluster.Warnings] returns an urgent problem.
+func (c *Cluster) Bucket() (found []Problem) {
+	b := c.upload()
+	if b == nil {
+		return nil
+	}
+	add := func(format string, args ...any) { found = append(found, Problem{false, fmt.Sprintf(format, args...)}) }
+	switch {
+	case UploadWarning(b) != "":
+	case b.Problem != "":
+		add("a request to the bucket %s has failed (%s): if this lasts, check the bucket, and the rights to write, list and delete", b.Location, b.Problem)
+	case isLate(b) && b.NewestBase == 0:
+		add("the first base for the bucket %s is still being uploaded after %s, so no restore is possible yet: let it finish", b.Location, lag(b))
+	case isLate(b):
+		add("a restore from the bucket %s lacks the last %s, until a new base is uploaded: let it finish", b.Location, lag(b))
+	}
+	if b.Damage != "" {
+		add(`the bucket %s is damaged (%s): run "zue-client backup verify", and find out what else deletes or changes its objects`, b.Location, b.Damage)
+	}
+	return found
+}
+
+// bucketWarning returns the urgent problem of the continuous backup, or "".
+func (c *Cluster) bucketWarning() string {
+	hasBucket := func(n Node) bool { return n.Status != nil && n.Status.Bucket != nil }
+	if c.Leader != nil && c.Leader.Bucket == nil && slices.ContainsFunc(c.Nodes, hasBucket) {
+		return fmt.Sprintf("node %d leads without --bucket, so no node uploads the log: use the same --bucket on all nodes", c.Leader.Cluster.Node)
+	}
+	return UploadWarning(c.upload())
+}
+
+// UploadWarning returns why acknowledged records do not reach the bucket in time, or "". A long base is no warning. b may be nil.
+func UploadWarning(b *wire.BucketStatus) string {
+	switch {
+	case b == nil:
+	case b.Refused:
+		return fmt.Sprintf("the leader uploads nothing to the bucket %s: %s", b.Location, b.Problem)
+	case isLate(b) && b.Problem != "":
+		return fmt.Sprintf("the upload to the bucket %s lags by %s (%s): check the bucket, the credentials and the network", b.Location, lag(b), b.Problem)
+	case isLate(b) && !b.NeedsBase:
+		return fmt.Sprintf("the upload to the bucket %s lags by %s: if this lasts, check the speed of the bucket and the network, or raise --bucket-interval", b.Location, lag(b))
+	}
+	return ""
+}
+
+// upload returns the status of the leader's upload, or nil.
+func (c *Cluster) upload() *wire.BucketStatus {
+	if c.Leader == nil || c.Leader.Bucket == nil || !c.Leader.Bucket.Uploading {
+		return nil
+	}
+	return c.Leader.Bucket
+}
+
+func isLate(b *wire.BucketStatus) bool { return b.LagSeconds > b.IntervalSeconds }
+
+func lag(b *wire.BucketStatus) string {
+	return units.Duration(max(time.Duration(b.LagSeconds)*time.Second, time.Second))
+}

@@ -1,0 +1,52 @@
+package page
+
+import (
+	"context"
+	"errors"
+	"io"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/replication"
+	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/tests/harness"
+	"github.com/zue-log/zue/tests/harness/member"
+)
+
+// failingBucket is a directory whose writes fail while down is set.
+type failingBucket struct {
+	bucket.Dir
+	down atomic.Bool
+}
+
+func (b *failingBucket) Put(ctx context.Context, key string, size int64, write func(io.Writer) error) error {
+	if b.down.Load() {
+		return errors.New(hostile)
+	}
+	return b.Dir.Put(ctx, key, size, write)
+}
+
+func TestBucket(t *testing.T) {
+	store, listener := &failingBucket{Dir: bucket.Dir{Path: t.TempDir()}}, harness.Listen(t)
+	member.Start(t, server.MemberOptions{Listener: listener.(server.Listener), Backup: replication.Backup{Bucket: store, Interval: time.Second}})
+	b := newBrowser(t, listener.Addr().String(), "")
+	b.see("#bucket", store.Path, "ago")
+
+	store.down.Store(true)
+	c, err := client.Dial(t.Context(), []string{listener.Addr().String()}, client.Options{})
+	require.NoError(t, err)
+	defer c.Close()
+	_, err = c.Append(t.Context(), nil, []byte("a"))
+	require.NoError(t, err)
+	b.see("#warnings", "lags by", hostile)
+	b.see("#bucket .bad")
+	b.checkLayout("fault-bucket")
+
+	store.down.Store(false)
+	b.seeNo("#warnings, #bucket .bad")
+}
