@@ -33,7 +33,10 @@ type fault struct {
 	nodes int    // default: 1
 	conf  string // lines of cluster.conf; default: calm
 	disk  string // size of each node's disk; without it, the nodes run in the test's process
-	tune  func(*testing.T, *server.MemberOptions)
+	// bucket gives the nodes a bucket. text is what doctor, status and the console then say.
+	bucket bool
+	text   string
+	tune   func(*testing.T, *server.MemberOptions)
 	// cause returns nil, or a function that ends the fault.
 	cause func(*scene) (end func())
 	// reason is the label with which appends fail, if they do. ready says that the nodes serve reads then.
@@ -65,6 +68,17 @@ var faults = []fault{
 	{name: "a disk is slow", cause: slowDisk, alerts: []string{"ZueSlowAppends"}, shown: "zue_appended_records", least: 1},
 	{name: "a record is damaged", cause: damageRecord, alerts: []string{"ZueDamaged"}, shown: "zue_damaged_reads", least: 1},
 	{name: "a deadline is missed", nodes: 3, tune: shortDeadlines, cause: holdErasure, alerts: []string{"ZueErasureOverdue"}, shown: "zue_erasure", least: 0.001},
+	{
+		name: "uploads fail", nodes: 3, bucket: true, cause: failUploads, text: "503 SlowDown",
+		alerts: []string{"ZueBucketLag", "ZueBucketFails"}, shown: "zue_bucket_lag", least: 1,
+	},
+	{name: "deletions fail", bucket: true, cause: refuseDeletions, text: "has refused the request", alerts: []string{"ZueBucketFails"}, shown: "zue_bucket_failures", least: 1},
+	{name: "the bucket is damaged", bucket: true, tune: keepLong, cause: damageBucket, text: "is damaged", alerts: []string{"ZueBucketDamaged"}, shown: "zue_bucket_damaged", least: 1},
+	{name: "the bucket has another owner", bucket: true, cause: replaceOwner, text: "uploads nothing", alerts: []string{"ZueBucketLag"}, shown: "zue_bucket_lag", least: 1},
+	{
+		name: "the leader has no bucket", nodes: 3, bucket: true, cause: leadWithoutBucket, text: "leads without --bucket",
+		alerts: []string{"ZueLeaderWithoutBucket"}, shown: `zue_is_leader.*instance="1"`, least: 1,
+	},
 	{name: "the leader changes", nodes: 3, cause: changeLeaders, alerts: []string{"ZueLeaderChanges"}, shown: "zue_leader_changes", least: 7},
 	{name: "many connections", tune: fewConnections, cause: connect, alerts: []string{"ZueConnections"}, shown: `zue_connections\{`, least: 19},
 	{name: "a certificate expires", tune: shortCertificate, alerts: []string{"ZueCertificateExpires"}, shown: "zue_certificate", least: 1},
@@ -97,6 +111,9 @@ func TestEachAlertIsCovered(t *testing.T) {
 // begin starts the nodes of a fault, and waits until they are healthy.
 func (f *fault) begin(t *testing.T) *scene {
 	s := newScene(t, cmp.Or(f.nodes, 1), cmp.Or(f.conf, calm))
+	if f.bucket {
+		s.useBucket()
+	}
 	for _, n := range s.nodes {
 		if f.tune != nil {
 			f.tune(t, &n.options)
@@ -145,6 +162,9 @@ func (f *fault) test(t *testing.T) {
 	var end func()
 	if f.cause != nil {
 		end = f.cause(s)
+	}
+	if f.text != "" {
+		s.awaitText(f.text)
 	}
 	var alerts []string
 	for _, name := range f.alerts {

@@ -32,9 +32,10 @@ const calm = "election_timeout 2000\nheartbeat 500\n"
 
 // scene is a cluster or a single server.
 type scene struct {
-	t     *testing.T
-	nodes []*node
-	login string // "user:password@", or empty
+	t      *testing.T
+	nodes  []*node
+	login  string // "user:password@", or empty
+	bucket faultyBucket
 }
 
 // node is a process with a small disk, or else a member in the test's process, whose disk can fail.

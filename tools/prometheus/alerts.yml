@@ -41,6 +41,26 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} keeps removed records after their deadline"}
+      - alert: ZueBucketLag
+        expr: max(zue_bucket_lag_seconds) > max(zue_bucket_interval_seconds)
+        for: 5m
+        labels: {severity: critical}
+        annotations: {summary: "a restore from the bucket would lack the last {{ $value | humanizeDuration }}"}
+      # The lag restarts at each election, but the counters do not.
+      - alert: ZueBucketFails
+        expr: sum(increase(zue_bucket_failures_total[5m])) > 0 or max(zue_bucket_failing) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "requests to the bucket have failed for 15 minutes"}
+      - alert: ZueBucketDamaged
+        expr: max(zue_bucket_damaged) == 1
+        labels: {severity: warning}
+        annotations: {summary: "an object in the bucket is missing or damaged"}
+      - alert: ZueLeaderWithoutBucket
+        expr: (zue_is_leader == 1 unless on (instance) zue_bucket_interval_seconds) and on () zue_bucket_interval_seconds
+        for: 5m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} leads without --bucket, so no node uploads the log"}
       - alert: ZueSlowAppends
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(zue_append_duration_seconds_bucket[5m]))) > 0.5
         for: 10m

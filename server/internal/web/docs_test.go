@@ -39,6 +39,7 @@ func TestMetricsPage(t *testing.T) {
 	st := state{limits: limit.New(limit.Plan{}), busiest: []broker.Load{{}}, letters: []coordinator.LetterBacklog{{}}}
 	st.lags = []coordinator.Lag{{Partitions: []coordinator.PartitionLag{{Queue: &coordinator.QueueState{}}}}}
 	st.Limits, st.Refusals = []wire.LimitStatus{{}}, []wire.RefusalStatus{{}}
+	st.Bucket = &wire.BucketStatus{Uploading: true, NewestBase: 1}
 	st.groups = map[coordinator.GroupClass]int{{}: 0}
 	st.Cluster = &wire.ClusterStatus{Nodes: []wire.NodeStatus{{Node: 2}}, Replicas: []wire.ReplicaStatus{{Lag: new(uint64)}}}
 	m := NewMetrics("")

@@ -168,6 +168,24 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	gauge("zue_has_leader", "1 if this server knows which node leads.", truth(s.Cluster.Leader != 0))
 	total("zue_failed_repairs_total", "Repairs that this node has given up, until it finds the damage again.", float64(s.Cluster.FailedRepairs))
 	gauge("zue_damaged_places", "Damaged places in the log that are not repaired yet.", float64(s.Cluster.Damaged))
+	b := s.Bucket
+	if b == nil {
+		return
+	}
+	gauge("zue_bucket_interval_seconds", "The server's --bucket-interval. Only servers with --bucket have the metrics of the bucket.", b.IntervalSeconds)
+	total("zue_bucket_sent_bytes_total", "Bytes that this server has uploaded to the bucket.", float64(b.SentBytes))
+	total("zue_bucket_failures_total", "Failed attempts to upload to the bucket, or to delete its old objects.", float64(b.Failures))
+	if !b.Uploading { // a lag of 0 would look healthy
+		return
+	}
+	gauge("zue_bucket_lag_seconds", "Age of the oldest acknowledged change that a restore would lack, or 0; only on the leader. It counts at most from the election.", b.LagSeconds)
+	gauge("zue_bucket_failing", "1 if the last attempt to upload or to delete has failed; only on the leader.", truth(b.Problem != ""))
+	gauge("zue_bucket_needs_base", "1 if the lag ends only when a new base is complete; only on the leader.", truth(b.NeedsBase))
+	gauge("zue_bucket_damaged", "1 if the last listing of the bucket has shown a missing or damaged object; only on the leader.", truth(b.Damage != ""))
+	if b.NewestBase != 0 {
+		gauge("zue_bucket_newest_base_timestamp_seconds", "Unix time of the newest base; only on a leader that knows a base.", float64(b.NewestBase)/1000)
+		gauge("zue_bucket_stored_bytes", "Size of the bucket's objects at the last listing or base; only on a leader that knows a base.", float64(b.StoredBytes))
+	}
 }
 
 // Metrics with labels.
