@@ -142,8 +142,9 @@ func TestValues(t *testing.T) {
 		_, err := render(values)
 		require.ErrorContains(t, err, want)
 	}
-	out, err := render("serviceMonitor.enabled=true,env.ZUE_RETENTION_SIZE=1000000000")
+	out, err := render("serviceMonitor.enabled=true,env.ZUE_RETENTION_SIZE=1000000000,bucketSecret=s3")
 	require.NoError(t, err)
+	require.Contains(t, out, `secretName: "s3"`)
 	require.Contains(t, out, "kind: ServiceMonitor")
 	require.Equal(t, 2, strings.Count(out, "app.kubernetes.io/component: nodes"))
 	require.Contains(t, out, `value: "1000000000"`)

@@ -77,6 +77,10 @@ spec:
             - {name: ZUE_TLS_KEY, value: /etc/zue/tls/tls.key}
             - {name: ZUE_TLS_CA, value: /etc/zue/tls/ca.crt}
             {{- end }}
+            {{- if .Values.bucketSecret }}
+            - {name: AWS_SHARED_CREDENTIALS_FILE, value: /etc/zue/bucket/credentials}
+            - {name: SSL_CERT_FILE, value: /etc/zue/bucket/ca.crt}
+            {{- end }}
             {{- if .Values.external.enabled }}
             - name: HOST_IP
               valueFrom: {fieldRef: {fieldPath: status.hostIP}}
@@ -122,6 +126,9 @@ spec:
             {{- if .Values.tlsSecret }}
             - {name: tls, mountPath: /etc/zue/tls, readOnly: true}
             {{- end }}
+            {{- if .Values.bucketSecret }}
+            - {name: bucket, mountPath: /etc/zue/bucket, readOnly: true}
+            {{- end }}
       volumes:
         - name: secret
           secret: {secretName: {{ include "zue.secret" . | quote }}, defaultMode: 288} # 0440
@@ -129,6 +136,10 @@ spec:
           configMap: {name: {{ $name }}-topics}
         {{- with .Values.tlsSecret }}
         - name: tls
+          secret: {secretName: {{ quote . }}, defaultMode: 288}
+        {{- end }}
+        {{- with .Values.bucketSecret }}
+        - name: bucket
           secret: {secretName: {{ quote . }}, defaultMode: 288}
         {{- end }}
   volumeClaimTemplates:
