@@ -1,0 +1,41 @@
+package integration
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/tests/harness"
+)
+
+// varying matches what differs between two runs: numbers, times, ids, the widths of columns, and the plural of pieces.
+var varying = regexp.MustCompile(`(\S*\d\S*|\s|pieces?)+`)
+
+// TestBucketPage runs the commands of docs/bucket.md. It repeats a command until the upload lets it print what the page shows.
+func TestBucketPage(t *testing.T) {
+	sh, port := newShell(t), harness.FreePorts(t, 2)[0]
+	sh.env = []string{fmt.Sprint("ZUE_NODES=127.0.0.1:", port)}
+	page := strings.NewReplacer("9001", fmt.Sprint(port), "9002", fmt.Sprint(port+1), "/home/me", sh.dir, "$PWD", sh.dir).Replace(document(t, "docs/bucket.md"))
+	for _, block := range strings.Split(page, "```console")[1:] {
+		block, _, _ = strings.Cut(block, "\n```")
+		for _, step := range strings.Split(block, "\n$ ")[1:] {
+			command, want, _ := strings.Cut(step, "\n")
+			if command, background := strings.CutSuffix(command, " &"); background {
+				sh.serve(command, "listening")
+				continue
+			}
+			harness.Eventually(t, command, func() error {
+				out, err := sh.command(command).CombinedOutput()
+				if err != nil || varying.ReplaceAllString(string(out), " ") != varying.ReplaceAllString(want+"\n", " ") {
+					return fmt.Errorf("it prints %q (%v)", out, err)
+				}
+				return nil
+			})
+		}
+	}
+	require.Equal(t, sh.run(0, "seq 100"), sh.run(0, fmt.Sprint("zue-client consume orders --nodes 127.0.0.1:", port+1)))
+	require.Regexp(t, `orders +1 +100\n`, sh.run(0, "zue-server verify rescued"))
+}
