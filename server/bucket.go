@@ -4,18 +4,24 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"time"
 
 	"github.com/zue-log/zue/net/wire"
-	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
+	"github.com/zue-log/zue/storage/vfs"
 )
 
-// bucketCheckTimeout limits how long the bucket can delay the start.
-const bucketCheckTimeout = 10 * time.Second
+const (
+	// bucketCheckTimeout limits how long the bucket can delay the start.
+	bucketCheckTimeout = 10 * time.Second
+	// bucketFile is the file in the data directory with the location of the last bucket that has passed the check.
+	bucketFile = "bucket-checked"
+)
 
-// checkBucket checks that the member can use its bucket. A bucket that does not answer stops only a new data directory from starting,
-// because appends never wait for the bucket.
+// checkBucket checks that the member can use its bucket. Once a bucket has passed, its later failures do not prevent a start, because
+// appends never wait for the bucket.
 func (m *Member) checkBucket() error {
 	o := &m.opts
 	b := o.Backup.Bucket
@@ -23,7 +29,6 @@ func (m *Member) checkBucket() error {
 		return nil
 	}
 	held, unreadable := inspectDir(o.Dir) // opening the log reports the error
-	isNew := unreadable == nil && held.member.Cluster == 0 && !held.entries
 	founds := unreadable == nil && len(o.Conf.Nodes) == 1 && !o.Join
 	ctx, cancel := context.WithTimeout(context.Background(), bucketCheckTimeout)
 	defer cancel()
@@ -31,17 +36,37 @@ func (m *Member) checkBucket() error {
 	if err == nil && (held.member.Cluster != 0 || founds) { // other nodes learn their cluster later
 		err = repository.CheckOwner(ctx, b, repository.Cluster(held.member.Cluster))
 	}
+	if err == nil {
+		return nil
+	}
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = fmt.Errorf("no answer within %v", bucketCheckTimeout)
 	}
-	switch {
-	case err == nil:
-		return nil
-	case isNew, errors.Is(err, bucket.ErrDenied), errors.Is(err, repository.ErrForeign):
+	if !m.bucketHasPassed() || errors.Is(err, repository.ErrForeign) {
 		return fmt.Errorf("cannot use the bucket %s: %w", b, err)
 	}
-	m.logger.Warn("cannot reach the bucket; the server starts, and uploads when it can", "bucket", b.String(), "err", err)
+	m.logger.Warn("cannot use the bucket; the server starts, and uploads when it can", "bucket", b.String(), "err", err)
 	return nil
+}
+
+func (m *Member) bucketHasPassed() bool {
+	text, err := os.ReadFile(filepath.Join(m.opts.Dir, bucketFile))
+	return err == nil && string(text) == m.opts.Backup.Bucket.String()
+}
+
+// noteBucket records that the bucket has passed the check. The log must be open, so that no other process uses the directory.
+func (m *Member) noteBucket() {
+	if m.opts.Backup.Bucket == nil || m.bucketHasPassed() {
+		return
+	}
+	f, err := os.Create(filepath.Join(m.opts.Dir, bucketFile))
+	if err == nil {
+		_, err = f.WriteString(m.opts.Backup.Bucket.String())
+		err = errors.Join(err, f.Sync(), f.Close(), vfs.OS{}.SyncDir(m.opts.Dir))
+	}
+	if err != nil {
+		m.logger.Warn("cannot note that the bucket works, so the next start needs the bucket", "err", err)
+	}
 }
 
 // describeBucket adds the continuous backup to a status.

@@ -65,6 +65,7 @@ func (m *Member) open() (*instance, error) {
 	if err != nil {
 		return nil, err
 	}
+	m.noteBucket()
 	in := &instance{member: m, log: log}
 	if err := in.startNode(); err != nil {
 		return nil, errors.Join(err, log.Close())
@@ -79,7 +80,7 @@ func (m *Member) open() (*instance, error) {
 
 func (m *Member) openLog() (*storage.Log, error) {
 	o := m.opts.Storage
-	o.ManualCommit, o.OtherFiles = true, []string{AdminKeyFile, LoginRequiredFile, rebuild.OldDir, rebuild.LostAndFound}
+	o.ManualCommit, o.OtherFiles = true, []string{AdminKeyFile, LoginRequiredFile, bucketFile, rebuild.OldDir, rebuild.LostAndFound}
 	o.Events.Synced = func(e storage.SyncEvent) {
 		m.metrics.Synced(e.Duration)
 		if synced := m.opts.Storage.Events.Synced; synced != nil {

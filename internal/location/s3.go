@@ -27,6 +27,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/s3/types"
 	"github.com/aws/smithy-go"
 	"github.com/aws/smithy-go/logging"
+	_ "golang.org/x/crypto/x509roots/fallback" // for machines without authorities, such as the container image
 
 	"github.com/zue-log/zue/storage/bucket"
 )

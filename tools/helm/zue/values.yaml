@@ -38,7 +38,7 @@ existingSecret: ""
 # A Secret with the keys tls.crt, tls.key and ca.crt. With it, all connections need TLS.
 tlsSecret: ""
 
-# For env.ZUE_BUCKET: a Secret with the keys credentials (a credentials file of AWS) and ca.crt (the authorities for HTTPS, which the image lacks).
+# For env.ZUE_BUCKET: a Secret with the keys credentials (a credentials file of AWS) and, for a private authority of HTTPS, ca.crt.
 bucketSecret: ""
 
 # A second listener and a Service for each pod, for clients outside of Kubernetes.
