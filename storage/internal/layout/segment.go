@@ -98,7 +98,7 @@ func ParseFooter(b []byte, at int64) (f Footer, err error) {
 		return f, errFooter
 	}
 	err = f.check(b[:FooterUsed], FooterMagic, "footer", errFooter)
-	if err == nil && (f.End < SegmentHeaderSize || at%FooterSize != 0 || FooterAt(f.End) > at) {
+	if err == nil && (f.End < SegmentHeaderSize || at%FooterSize != 0 || f.End > at) {
 		err = errFooter
 	}
 	return f, err
