@@ -95,7 +95,7 @@ func ExcerptOf(f io.ReaderAt, size, skip int64, after Place) (*Excerpt, error) {
 	if err != nil {
 		return nil, err
 	}
-	from := min(layout.SegmentHeaderSize+max(skip, 0), footer.End)
+	from := layout.SegmentHeaderSize + min(max(skip, 0), footer.End-layout.SegmentHeaderSize)
 	b := make([]byte, footer.End-from)
 	if _, err := io.ReadFull(io.NewSectionReader(f, from, int64(len(b))), b); err != nil {
 		return nil, err
