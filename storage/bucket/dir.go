@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 
 	"github.com/zue-log/zue/storage/vfs"
@@ -115,7 +116,7 @@ func (d Dir) List(ctx context.Context, dir, after string) (objects []Object, err
 
 // Delete implements [Bucket]. It also removes directories that become empty, except those right below Path.
 func (d Dir) Delete(ctx context.Context, keys []string) error {
-	dirs := map[string]bool{}
+	dirs := map[string]bool{} // true if it is not right below Path
 	for _, key := range keys {
 		err := os.Remove(d.file(key))
 		if errors.Is(err, fs.ErrNotExist) {
@@ -124,13 +125,13 @@ func (d Dir) Delete(ctx context.Context, keys []string) error {
 		if err = cmp.Or(err, ctx.Err()); err != nil {
 			return denied(err)
 		}
-		dirs[filepath.Dir(d.file(key))] = true
+		dirs[filepath.Dir(d.file(key))] = strings.Count(key, "/") > 1
 	}
-	for dir := range dirs {
+	for dir, nested := range dirs {
 		if err := (vfs.OS{}).SyncDir(dir); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
-		if filepath.Dir(filepath.Dir(dir)) == filepath.Clean(d.Path) {
+		if nested {
 			_ = os.Remove(dir) // it fails unless the directory is empty
 		}
 	}
