@@ -134,6 +134,9 @@ func Tail(ctx context.Context, b bucket.Bucket, c Cluster) (storage.Place, error
 
 // excerpt returns the entries of a piece that come after a place, or all entries if the place is zero.
 func (p *Piece) excerpt(ctx context.Context, b bucket.Bucket, after storage.Place, t Transfer) (*storage.Excerpt, error) {
+	if p.Err != nil { // load would allocate the size in the key
+		return nil, p.Err
+	}
 	data, err := t.load(ctx, b, p.Key(), p.Size)
 	if err != nil {
 		return nil, err
