@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/zue-log/zue/internal/location"
 	"github.com/zue-log/zue/internal/progress"
@@ -60,6 +61,9 @@ func explainRepository(err error) error {
 	if gap, ok := errors.AsType[*repository.GapError](err); ok && gap.After.Offset > 0 {
 		return fmt.Errorf("%w; to get the records before it, restore with --until %d", err, gap.After.Offset)
 	}
+	if errors.Is(err, repository.ErrChanged) {
+		err = fmt.Errorf("%w; if it is in segments/, delete it, or later backups will use it, too", err)
+	}
 	if errors.Is(err, repository.ErrMissing) || errors.Is(err, repository.ErrChanged) {
 		return fmt.Errorf("%w; \"zue-client backup verify\" finds all damage, and \"zue-client backup list\" shows other bases to restore", err)
 	}
@@ -96,21 +100,23 @@ func (r *rebuilder) restoreRepository(ctx context.Context, from, dir string, poi
 	return src, id, nil
 }
 
-// inspectRepository reads the log that a restore from a repository would download.
-func (r *rebuilder) inspectRepository(ctx context.Context, from string) (*rebuild.Source, error) {
+// inspectRepository reads the log that a restore from a repository would download. It also returns the location of the log's base, because
+// it has not read the other bases.
+func (r *rebuilder) inspectRepository(ctx context.Context, from string) (src *rebuild.Source, verified string, err error) {
 	plan, problems, err := r.plan(ctx, from, rebuild.Point{})
 	if err != nil {
-		return nil, err
+		return nil, "", err
 	}
-	if _, base := repository.CutBase(from); base == "" && len(problems) > 0 {
-		return nil, explainRepository(errors.Join(problems...))
+	from, base := repository.CutBase(from)
+	if base == "" && len(problems) > 0 {
+		return nil, "", explainRepository(errors.Join(problems...))
 	}
 	stopProgress := progress.Start(r.stderr, "reading", "", r.size, r.read.Load)
-	src, err := rebuild.Inspect(ctx, plan, rebuild.Options{Progress: func(bytes int) { r.read.Add(int64(bytes)) }})
+	src, err = rebuild.Inspect(ctx, plan, rebuild.Options{Progress: func(bytes int) { r.read.Add(int64(bytes)) }})
 	stopProgress()
 	if err != nil {
-		return nil, explainRepository(err)
+		return nil, "", explainRepository(err)
 	}
 	r.found(src)
-	return src, nil
+	return src, strings.TrimSuffix(from, "/") + "/" + plan.Base.Key(), nil
 }

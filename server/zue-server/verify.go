@@ -41,13 +41,13 @@ type backupTopic struct {
 
 func (r *rebuilder) verify(ctx context.Context, dirs []string) error {
 	path := dirs[0]
-	open := r.inspectRepository
-	if !isRepository(path) {
-		open = func(ctx context.Context, path string) (*rebuild.Source, error) {
-			return r.open(ctx, path, rebuild.Options{})
-		}
+	var src *rebuild.Source
+	var err error
+	if isRepository(path) {
+		src, path, err = r.inspectRepository(ctx, path)
+	} else {
+		src, err = r.open(ctx, path, rebuild.Options{})
 	}
-	src, err := open(ctx, path)
 	if err != nil {
 		return err
 	}
