@@ -1,0 +1,261 @@
+package repository
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/storage/executor"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// memory is a bucket in memory.
+type memory struct {
+	mu      sync.Mutex
+	objects map[string][]byte
+}
+
+func (m *memory) String() string { return "memory" }
+
+func (m *memory) keys(prefix string) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(m.objects)), func(key string) bool { return !strings.HasPrefix(key, prefix) })
+}
+
+func (m *memory) Put(_ context.Context, key string, _ int64, write func(io.Writer) error) error {
+	var b bytes.Buffer
+	if err := write(&b); err != nil {
+		return err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.objects[key] = b.Bytes()
+	return nil
+}
+
+func (m *memory) Get(_ context.Context, key string, offset, length int64) (io.ReadCloser, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	data, found := m.objects[key]
+	if !found {
+		return nil, fs.ErrNotExist
+	}
+	if length < 0 {
+		length = math.MaxInt64
+	}
+	return io.NopCloser(io.NewSectionReader(bytes.NewReader(data), offset, length)), nil
+}
+
+func (m *memory) List(_ context.Context, dir, after string) (objects []bucket.Object, err error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, key := range m.keys(dir + "/") {
+		if key > after {
+			objects = append(objects, bucket.Object{Key: key, Size: int64(len(m.objects[key])), Modified: minute(0)})
+		}
+	}
+	return objects, nil
+}
+
+func (m *memory) Delete(_ context.Context, keys []string) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, key := range keys {
+		delete(m.objects, key)
+	}
+	return nil
+}
+
+// hooked calls before ahead of each request other than Get. Its error fails the request.
+type hooked struct {
+	bucket.Bucket
+	before func() error
+}
+
+func (h hooked) Put(ctx context.Context, key string, size int64, write func(io.Writer) error) error {
+	if err := h.before(); err != nil {
+		return err
+	}
+	return h.Bucket.Put(ctx, key, size, write)
+}
+
+func (h hooked) List(ctx context.Context, dir, after string) ([]bucket.Object, error) {
+	if err := h.before(); err != nil {
+		return nil, err
+	}
+	return h.Bucket.List(ctx, dir, after)
+}
+
+func (h hooked) Delete(ctx context.Context, keys []string) error {
+	if err := h.before(); err != nil {
+		return err
+	}
+	return h.Bucket.Delete(ctx, keys)
+}
+
+// failAfter returns a bucket whose requests fail after the first n.
+func failAfter(b bucket.Bucket, n int) bucket.Bucket {
+	return hooked{b, func() error {
+		if n--; n < 0 {
+			return io.ErrClosedPipe
+		}
+		return nil
+	}}
+}
+
+// minute returns the time of the entry with this index.
+func minute(index uint64) time.Time { return time.Date(2027, 1, 15, 8, int(index), 0, 0, time.UTC) }
+
+// fixture is a log and its repository. Each entry has one record, so the index and the offset of a place are equal.
+type fixture struct {
+	testing.TB
+	*memory
+	log        *storage.Log
+	disk       *vfs.Mem
+	background *executor.Manual
+	cluster    Cluster
+	padding    int // bytes in each record
+}
+
+func newFixture(t testing.TB, cluster Cluster, segmentBytes int64) *fixture {
+	disk, background := vfs.NewMem(), executor.NewManual(minute(0))
+	log, err := storage.Open("d", storage.Options{FS: disk, Executor: background, ManualCommit: true, SegmentBytes: segmentBytes})
+	require.NoError(t, err)
+	t.Cleanup(func() { log.Close() })
+	return &fixture{TB: t, memory: &memory{objects: map[string][]byte{}}, log: log, disk: disk, background: background, cluster: cluster}
+}
+
+// example has bases at 10 and 22, overlapping pieces from 8 to 35, and a head at 30. The last piece is unconfirmed.
+func example(t testing.TB) *fixture {
+	f := newFixture(t, 0xc1, storage.MinSegmentBytes)
+	f.base(10, 0)
+	f.piece(8, 15, 10)
+	f.piece(15, 20, 15)
+	f.base(22, 20)
+	f.piece(18, 25, 20)
+	f.piece(25, 30, 25)
+	f.head(30)
+	f.piece(30, 35, 30)
+	return f
+}
+
+// place appends entries up to an index if necessary, and returns the place after it.
+func (f *fixture) place(index uint64) storage.Place {
+	for i := f.log.LastPlace().Index + 1; i <= index; i++ {
+		value := append(fmt.Append(nil, "record ", i), make([]byte, f.padding)...)
+		body := batch.Append(nil, []batch.Record{{Timestamp: minute(i).UnixMilli(), Value: value}}, 0)
+		require.NoError(f, cmp.Or(f.log.WriteEntries(storage.NewEntry(i, 1, storage.KindData, body)), f.log.Sync(), f.log.Commit(i)))
+	}
+	p, err := f.log.PlaceAfter(index)
+	require.NoError(f, err)
+	return p
+}
+
+func (f *fixture) survey() *Contents {
+	c, err := Survey(f.Context(), f.memory, Transfer{})
+	require.NoError(f, err)
+	return c
+}
+
+// writeBase writes a base of the whole log.
+func (f *fixture) writeBase(c *Contents, o BaseOptions) (*Base, int64, error) {
+	snap, err := f.log.Snapshot(func(saved []byte) ([]byte, error) { return saved, nil })
+	require.NoError(f, err)
+	defer snap.Release()
+	o.Cluster, o.Time = f.cluster, minute(f.log.LastPlace().Index)
+	return c.WriteBase(f.Context(), Source{Files: snap.Files(), ReadAt: snap.ReadAt}, o)
+}
+
+func (f *fixture) base(end, confirmed uint64) (base *Base, sent int64) {
+	f.place(end)
+	base, sent, err := f.writeBase(f.survey(), BaseOptions{Confirmed: confirmed})
+	require.NoError(f, err)
+	return base, sent
+}
+
+func (f *fixture) upload(after, last, confirmed uint64) Upload {
+	f.place(last)
+	entries, err := f.log.Excerpt(after, last, math.MaxInt)
+	require.NoError(f, err)
+	f.Cleanup(entries.Release)
+	return Upload{Piece{Cluster: f.cluster, Confirmed: confirmed, Passed: minute(last).UnixMilli()}, entries}
+}
+
+func (f *fixture) piece(after, last, confirmed uint64) {
+	_, err := WritePieces(f.Context(), f.memory, []Upload{f.upload(after, last, confirmed)}, Transfer{})
+	require.NoError(f, err)
+}
+
+func (f *fixture) head(confirmed uint64) {
+	require.NoError(f, WriteHead(f.Context(), f.memory, f.cluster, f.place(confirmed)))
+}
+
+// pieceKey returns the key of the piece with this last index.
+func (f *fixture) pieceKey(last uint64) string {
+	return f.keys(fmt.Sprintf("log/%s/%020d", f.cluster, last))[0]
+}
+
+// plan returns a plan, after it has checked that its files are the log up to its end.
+func (f *fixture) plan(p Point) (*Plan, error) {
+	plan, err := f.survey().Plan(p)
+	if err != nil {
+		return nil, err
+	}
+	disk := vfs.NewMem()
+	require.NoError(f, disk.MkdirAll("copy"))
+	if err := plan.Fetch(f.Context(), disk, "copy", Transfer{Parallel: 2}); err != nil {
+		return nil, err
+	}
+	disk = disk.Crash(nil)
+	log, err := storage.Open("copy", storage.Options{FS: disk, ManualCommit: true, ReadOnly: true})
+	require.NoError(f, err)
+	defer log.Close()
+	require.NoError(f, log.Commit(log.LastPlace().Index))
+	_, err = log.Verify(f.Context(), func(damage *storage.CorruptionError) {
+		require.True(f, strings.HasSuffix(damage.Path, ".index"), "%v", damage)
+	})
+	require.NoError(f, err)
+	require.Equal(f, plan.End, log.LastPlace())
+	require.Equal(f, f.place(plan.End.Index), plan.End)
+	return plan, nil
+}
+
+// describe describes the plan for a point: the end of its base, and the ends of its pieces.
+func (f *fixture) describe(p Point) string {
+	plan, err := f.plan(p)
+	if err != nil {
+		return err.Error()
+	}
+	text := fmt.Sprint(plan.Base.End.Index)
+	for _, piece := range plan.Pieces {
+		text += fmt.Sprint(" ", piece.Last.Index)
+	}
+	if plan.Inside {
+		text += " inside"
+	}
+	if plan.Unreachable > 0 {
+		text += fmt.Sprint(" not ", plan.Unreachable)
+	}
+	return text
+}
+
+// sealed returns an object with its checksum.
+func sealed(key string, contents []byte) []byte {
+	sum := Transfer{}.newChecksum(key)
+	sum.Write(contents)
+	return slices.Concat(contents, sum.trailer())
+}

@@ -1,0 +1,208 @@
+package repository
+
+import (
+	"io"
+	"io/fs"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/internal/layout"
+)
+
+const firstBase, secondBase = "000001-20270115T081000.000Z", "000002-20270115T082200.000Z"
+
+func TestPlan(t *testing.T) {
+	f := example(t)
+	for p, want := range map[Point]string{
+		{}:                             "22 25 30 35",
+		{Offset: 5}:                    "10 inside",
+		{Offset: 10}:                   "10 inside",
+		{Offset: 15}:                   "10 15",
+		{Offset: 22}:                   "10 15 20 25",
+		{Offset: 23}:                   "22 25",
+		{Offset: 99}:                   "22 25 30 35",
+		{Index: 16}:                    "10 15 20",
+		{Index: 26}:                    "22 25 30",
+		{Time: minute(9)}:              "10 inside",
+		{Time: minute(10)}:             "10 15",
+		{Time: minute(15)}:             "10 15 20",
+		{Time: minute(22)}:             "22 25",
+		{Time: minute(99)}:             "22 25 30 35",
+		{Base: firstBase}:              "10 15 20 25 30 35",
+		{Base: firstBase, Offset: 27}:  "10 15 20 25 30",
+		{Base: secondBase, Offset: 12}: "22 inside",
+		{Base: "other"}:                "there is no backup other in memory",
+	} {
+		require.Equal(t, want, f.describe(p), "%+v", p)
+	}
+	c := f.survey()
+	require.Equal(t, []Range{{c.Bases, f.place(35), minute(22)}}, c.Ranges())
+}
+
+func TestPlanWithLostPiece(t *testing.T) {
+	f := example(t)
+	delete(f.objects, f.pieceKey(20))
+	require.Equal(t, "22 25 30 35", f.describe(Point{}))
+	require.Equal(t, "10 15", f.describe(Point{Offset: 15}))
+	for _, p := range []Point{{Offset: 16}, {Time: minute(17)}, {Base: firstBase}} {
+		_, err := f.plan(p)
+		require.Equal(t, &GapError{f.place(15)}, err)
+	}
+	require.Len(t, f.survey().Ranges(), 2)
+	delete(f.objects, f.pieceKey(30))
+	require.Equal(t, []error{&GapError{f.place(15)}, &GapError{f.place(25)}}, f.survey().Problems())
+	delete(f.objects, f.pieceKey(35))
+	_, err := f.plan(Point{})
+	require.Equal(t, &GapError{f.place(25)}, err, "only the head confirms it")
+}
+
+// Parallel uploads leave gaps after the confirmed index.
+func TestGapIsNoLoss(t *testing.T) {
+	f := example(t)
+	f.piece(40, 45, 35)
+	require.Empty(t, f.survey().Problems())
+	require.Equal(t, "22 25 30 35 not 45", f.describe(Point{}))
+	tail, err := Tail(t.Context(), f.memory, f.cluster)
+	require.NoError(t, err)
+	require.Equal(t, f.place(35), tail)
+
+	f.base(47, 35)
+	f.piece(45, 50, 47)
+	f.head(50)
+	require.Empty(t, f.survey().Problems())
+	require.Equal(t, "47 50", f.describe(Point{}))
+	require.Equal(t, "47 inside", f.describe(Point{Offset: 38}))
+	require.Len(t, f.survey().Ranges(), 2)
+}
+
+func TestPlanReplacesDamagedBase(t *testing.T) {
+	for _, prefix := range []string{"base/", "segments/"} {
+		f := example(t)
+		key := f.keys(prefix + secondBase)[0]
+		f.objects[key] = f.objects[key][1:]
+		require.Equal(t, "10 15 20 25 30 35", f.describe(Point{}))
+		require.Contains(t, f.describe(Point{Base: secondBase}), "an object is damaged: "+key)
+		delete(f.objects, f.pieceKey(20))
+		_, err := f.plan(Point{})
+		require.True(t, isDamage(err), "%v", err)
+	}
+
+	f := newFixture(t, 0, storage.MinSegmentBytes) // without pieces, an earlier base has fewer records
+	f.base(10, 0)
+	f.base(22, 0)
+	f.objects["base/"+secondBase] = nil
+	require.Contains(t, f.describe(Point{}), "damaged")
+	require.Equal(t, "10", f.describe(Point{Base: firstBase}))
+}
+
+func TestPlanWithoutBase(t *testing.T) {
+	f := newFixture(t, 1, storage.MinSegmentBytes)
+	require.Equal(t, "there is no backup in memory", f.describe(Point{}))
+	f.head(0)
+	require.Contains(t, f.describe(Point{}), "the cluster has not finished its first base")
+	f.head(3)
+	require.Contains(t, f.describe(Point{}), "all bases are gone")
+}
+
+func TestWritePiecesCountsUpToTheFirstFailure(t *testing.T) {
+	f, requests := example(t), 0
+	second := hooked{f.memory, func() error {
+		if requests++; requests == 2 {
+			return io.ErrClosedPipe
+		}
+		return nil
+	}}
+	stored, err := WritePieces(t.Context(), second, []Upload{f.upload(35, 36, 35), f.upload(36, 37, 35), f.upload(37, 38, 35)}, Transfer{})
+	require.ErrorIs(t, err, io.ErrClosedPipe)
+	require.Equal(t, 1, stored)
+	require.Equal(t, "22 25 30 35 36 not 38", f.describe(Point{}))
+}
+
+func TestView(t *testing.T) {
+	f := newFixture(t, 1, 1<<20)
+	f.padding = copyBytes / 2
+	f.base(3, 0)
+	f.piece(2, 5, 3)
+	plan, err := f.plan(Point{})
+	require.NoError(t, err)
+	v := plan.View(t.Context())
+	names, err := v.List("any")
+	require.NoError(t, err)
+	require.Equal(t, []string{layout.SegmentName(1), layout.SegmentName(4), "state"}, names)
+	_, err = v.Open("any/other", false)
+	require.ErrorIs(t, err, fs.ErrNotExist)
+	describe := func(name string) (storage.Segment, error) {
+		file, err := v.Open(name, false)
+		require.NoError(t, err)
+		size, _ := file.Size()
+		return storage.DescribeSegment(file, size)
+	}
+	s, err := describe(names[1])
+	require.NoError(t, err)
+	require.Equal(t, f.place(3), s.Before, "without the overlap")
+
+	key := f.keys("segments/")[0]
+	f.objects[key][1000] ^= 1
+	_, err = describe(names[0])
+	require.NoError(t, err, "it reads only the ends")
+	file, err := v.Open(names[0], false)
+	require.NoError(t, err)
+	_, err = file.ReadAt(make([]byte, 4096), 0)
+	require.ErrorIs(t, err, ErrChanged)
+	require.ErrorIs(t, v.Err(), ErrChanged)
+
+	delete(f.objects, key)
+	v = plan.View(t.Context())
+	_, err = describe(names[0])
+	require.ErrorIs(t, err, ErrMissing)
+}
+
+func TestPrune(t *testing.T) {
+	unknown := []string{"README", "base/notes", "check/mine", "head/1", "log/00000000000000c1/1-2", "segments/x/00000000000000000001.log-0000000000000000", "tiered/x"}
+	strays := []string{"check/ABCDEFGHIJKLMNOPQRSTUVWXYZ", "base/" + firstBase + ".unfinished-A"}
+	for requests, done := 0, false; !done; requests++ {
+		f := example(t)
+		_, err := f.log.Roll()
+		require.NoError(t, err)
+		newest, _ := f.base(37, 35)
+		f.piece(35, 40, 37)
+		f.place(41)
+		_, _, err = f.writeBase(f.survey(), BaseOptions{Confirm: func() error { return io.EOF }})
+		require.ErrorIs(t, err, io.EOF)
+		want := slices.Concat(unknown, f.keys("head/"), f.keys("segments/000004"), []string{newest.Key(), f.pieceKey(40)})
+		for _, file := range newest.manifest.Files {
+			want = append(want, file.Key)
+		}
+		for _, key := range slices.Concat(unknown, strays) {
+			f.objects[key] = []byte("x")
+		}
+		all := f.keys("")
+		require.NoError(t, f.survey().Prune(t.Context(), 0, minute(0).Add(StrayAge-time.Second)))
+		require.Equal(t, all, f.keys(""))
+
+		f.cluster++ // a cluster that has lost the race for the repository
+		f.head(0)
+		f.piece(0, 40, 0)
+		c := f.survey()
+		c.bucket = failAfter(f.memory, requests)
+		done = c.Prune(t.Context(), 2, minute(0).Add(StrayAge)) == nil
+		require.Empty(t, f.survey().Problems())
+		require.Equal(t, "37 40", f.describe(Point{}))
+		if done {
+			require.ElementsMatch(t, want, f.keys(""))
+			require.Equal(t, f.survey().Size(), c.Size())
+		}
+	}
+}
+
+func TestPruneKeepsSharedSegments(t *testing.T) {
+	f := example(t)
+	require.NoError(t, f.survey().Prune(t.Context(), 1, minute(0)))
+	require.Len(t, f.keys("segments/"+firstBase), 1)
+	require.Len(t, f.keys("log/"), 3)
+	require.Equal(t, "22 25 30 35", f.describe(Point{}))
+}
