@@ -4,9 +4,11 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"io"
 	"os"
 	"path/filepath"
-	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -16,6 +18,8 @@ import (
 	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/storage/repository"
 	"github.com/zue-log/zue/tests/harness/member"
 )
 
@@ -46,13 +50,35 @@ func toDirectory(t *testing.T, c *client.Client, dir string, o Options) (Result,
 	from, err := c.Backup(t.Context())
 	require.NoError(t, err)
 	defer from.Close()
-	return ToDirectory(t.Context(), from, dir, o)
+	return ToBucket(t.Context(), from, bucket.Dir{Path: dir}, o)
+}
+
+// survey returns the contents of a directory, and the paths of its backups.
+func survey(t *testing.T, dir string) (c *repository.Contents, paths []string) {
+	c, err := repository.Survey(t.Context(), bucket.Dir{Path: dir}, repository.Transfer{})
+	require.NoError(t, err)
+	for _, base := range c.Bases {
+		paths = append(paths, filepath.Join(dir, base.Key()))
+	}
+	return c, paths
+}
+
+// open reads an archive, or a backup in a directory.
+func open(t *testing.T, path string) (*rebuild.Source, error) {
+	dir, base := repository.CutBase(path)
+	if base == "" {
+		return rebuild.Open(t.Context(), path, rebuild.Options{})
+	}
+	c, _ := survey(t, dir)
+	plan, err := c.Plan(repository.Point{Base: base})
+	require.NoError(t, err)
+	return rebuild.Inspect(t.Context(), plan, rebuild.Options{})
 }
 
 // verify checks a backup, and that it ends at this offset.
 func verify(t *testing.T, path string, end uint64) {
 	t.Helper()
-	src, err := rebuild.Open(t.Context(), path, rebuild.Options{})
+	src, err := open(t, path)
 	require.NoError(t, err)
 	defer src.Close()
 	_, err = src.Topics()
@@ -60,44 +86,25 @@ func verify(t *testing.T, path string, end uint64) {
 	require.Equal(t, end, src.End.Offset)
 }
 
-// shared returns how many segments two backups share, and how many the second one has.
-func shared(t *testing.T, a, b string) (same, all int) {
-	paths, err := filepath.Glob(filepath.Join(b, "*.log"))
-	require.NoError(t, err)
-	for _, path := range paths {
-		old, err := os.Stat(filepath.Join(a, filepath.Base(path)))
-		if errors.Is(err, os.ErrNotExist) {
-			continue
-		}
-		require.NoError(t, err)
-		now, err := os.Stat(path)
-		require.NoError(t, err)
-		if os.SameFile(old, now) {
-			same++
-		}
-	}
-	return same, len(paths)
-}
-
-func TestToDirectory(t *testing.T) {
+func TestToBucket(t *testing.T) {
 	c, _ := start(t)
 	dir := filepath.Join(t.TempDir(), "new", "backups")
 	var paths []string
 	for i := range 4 {
 		appendRecords(t, c, 300)
+		var mu sync.Mutex
 		var done, total int64
-		r, err := toDirectory(t, c, dir, Options{Keep: 3, Progress: func(d, t int64) { done, total = d, t }})
+		r, err := toDirectory(t, c, dir, Options{Keep: 3, Progress: func(d, t int64) {
+			mu.Lock()
+			defer mu.Unlock()
+			done, total = max(done, d), t
+		}})
 		require.NoError(t, err)
 		require.Equal(t, total, done)
 		require.Equal(t, r.Copied, done)
 		require.EqualValues(t, 300*(i+1), r.EndOffset)
 		verify(t, r.Path, r.EndOffset)
-		if i > 0 {
-			same, all := shared(t, paths[i-1], r.Path)
-			require.GreaterOrEqual(t, same, 4*i, "of %d segments", all)
-			require.Less(t, same, all, "the last segment is not shared")
-			require.Less(t, r.Copied, r.Bytes)
-		}
+		require.Less(t, r.Copied, int64(450_000), "the new records, and at most one segment again")
 		paths = append(paths, r.Path)
 		if i < 3 {
 			require.Empty(t, r.Removed)
@@ -105,40 +112,77 @@ func TestToDirectory(t *testing.T) {
 			require.Equal(t, paths[:1], r.Removed)
 		}
 	}
-	left, _, err := list(dir)
-	require.NoError(t, err)
+	_, left := survey(t, dir)
 	require.Equal(t, paths[1:], left)
 	verify(t, paths[1], 600)
+	r, err := toDirectory(t, c, dir, Options{})
+	require.NoError(t, err)
+	require.Less(t, r.Copied, int64(2000), "at most a mark of the time")
+}
+
+func TestKeepDoesNotCountDamagedBackups(t *testing.T) {
+	c, _ := start(t)
+	appendRecords(t, c, 1)
+	dir := t.TempDir()
+	for range 3 {
+		_, err := toDirectory(t, c, dir, Options{})
+		require.NoError(t, err)
+	}
+	_, paths := survey(t, dir)
+	require.NoError(t, os.Truncate(paths[2], 10))
+	r, err := toDirectory(t, c, dir, Options{Keep: 2})
+	require.NoError(t, err)
+	require.Equal(t, paths[:1], r.Removed)
+	verify(t, paths[1], 1)
+}
+
+// failingBucket stores some objects, and then fails.
+type failingBucket struct {
+	bucket.Dir
+	left atomic.Int64
+}
+
+func (b *failingBucket) Put(ctx context.Context, key string, size int64, write func(io.Writer) error) error {
+	if b.left.Add(-1) < 0 {
+		return io.ErrClosedPipe
+	}
+	return b.Dir.Put(ctx, key, size, write)
 }
 
 // TestInterrupted interrupts backups at different points. The next one uses the complete files.
 func TestInterrupted(t *testing.T) {
 	c, _ := start(t)
 	dir := t.TempDir()
-	appendRecords(t, c, 600)
-	for _, stop := range []int64{1, 200_000, 200_000} {
+	appendRecords(t, c, 1200)
+	interrupt := func(ctx context.Context, to bucket.Bucket, o Options) error {
 		from, err := c.Backup(t.Context())
 		require.NoError(t, err)
-		ctx, cancel := context.WithCancel(t.Context())
-		_, err = ToDirectory(ctx, from, dir, Options{Progress: func(done, _ int64) {
-			if done >= stop {
-				cancel()
-			}
-		}})
-		from.Close()
-		require.ErrorIs(t, err, context.Canceled)
-		complete, others, err := list(dir)
-		require.NoError(t, err)
+		defer from.Close()
+		_, err = ToBucket(ctx, from, to, o)
+		_, complete := survey(t, dir)
 		require.Empty(t, complete)
-		require.NotEmpty(t, others)
+		return err
 	}
+	ctx, cancel := context.WithCancel(t.Context())
+	require.ErrorIs(t, interrupt(ctx, bucket.Dir{Path: dir}, Options{Progress: func(done, _ int64) {
+		if done > 0 {
+			cancel()
+		}
+	}}), context.Canceled)
+	for range 2 {
+		to := &failingBucket{Dir: bucket.Dir{Path: dir}}
+		to.left.Store(parallel + 3) // the failure may cancel parallel-1 of them
+		require.ErrorIs(t, interrupt(t.Context(), to, Options{}), io.ErrClosedPipe)
+	}
+	killed := filepath.Join(dir, "segments", "x"+bucket.Unfinished+"A")
+	require.NoError(t, os.WriteFile(killed, nil, 0o600))
 	r, err := toDirectory(t, c, dir, Options{})
 	require.NoError(t, err)
-	require.Less(t, r.Copied, r.Bytes/2)
-	verify(t, r.Path, 600)
-	_, others, err := list(dir)
-	require.NoError(t, err)
-	require.Empty(t, others)
+	require.Less(t, r.Copied, r.Bytes-8*60_000)
+	verify(t, r.Path, 1200)
+	require.NoFileExists(t, killed)
+	contents, _ := survey(t, dir)
+	require.InDelta(t, r.Bytes, contents.Size(), 1000, "only the objects of the backup are left")
 }
 
 func TestOneBackupAtATime(t *testing.T) {
@@ -171,8 +215,7 @@ func TestDamageEndsABackup(t *testing.T) {
 	require.ErrorAs(t, err, &damage)
 	require.ErrorIs(t, err, storage.ErrCorrupt)
 	require.Equal(t, filepath.Base(paths[2]), damage.Err.Path)
-	complete, _, err := list(dir)
-	require.NoError(t, err)
+	_, complete := survey(t, dir)
 	require.Empty(t, complete)
 
 	from, err := c.Backup(t.Context())
@@ -206,17 +249,3 @@ func TestToArchive(t *testing.T) {
 type failingWriter struct{ err error }
 
 func (w failingWriter) Write([]byte) (int, error) { return 0, w.err }
-
-func TestCheckNames(t *testing.T) {
-	for names, valid := range map[string]bool{
-		"state": true, "00000000000000000001.log state": true, "00000000000000000001.log 00000000000000000001.index state": true,
-		"": false, "00000000000000000001.log": false, "state state": false, "../x.log state": false, "/etc/1.log state": false, "lock state": false,
-		"1.log/../../2.log state": false,
-	} {
-		var files []storage.SnapshotFile
-		for name := range strings.FieldsSeq(names) {
-			files = append(files, storage.SnapshotFile{Name: name})
-		}
-		require.Equal(t, valid, checkNames(files) == nil, names)
-	}
-}

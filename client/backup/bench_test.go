@@ -9,6 +9,7 @@ import (
 
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/bucket"
 )
 
 // BenchmarkToArchive and BenchmarkToDirectory read 256 MiB from a server in the same process.
@@ -21,7 +22,7 @@ func BenchmarkToArchive(b *testing.B) {
 func BenchmarkToDirectory(b *testing.B) {
 	benchmark(b, func(b *testing.B, from *client.Backup) (Result, error) {
 		dir := b.TempDir()
-		r, err := ToDirectory(b.Context(), from, dir, Options{})
+		r, err := ToBucket(b.Context(), from, bucket.Dir{Path: dir}, Options{})
 		b.StopTimer()
 		require.NoError(b, os.RemoveAll(dir))
 		b.StartTimer()

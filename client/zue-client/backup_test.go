@@ -3,15 +3,33 @@ package main
 import (
 	"bytes"
 	"encoding/json"
+	"math"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/replication/rebuild"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/storage/repository"
 )
+
+// openBackup reads an archive, or a backup in a directory.
+func openBackup(t *testing.T, path string) (*rebuild.Source, error) {
+	dir, base := repository.CutBase(path)
+	if base == "" {
+		return rebuild.Open(t.Context(), path, rebuild.Options{})
+	}
+	c, err := repository.Survey(t.Context(), bucket.Dir{Path: dir}, repository.Transfer{})
+	require.NoError(t, err)
+	plan, err := c.Plan(repository.Point{Base: base})
+	require.NoError(t, err)
+	return rebuild.Inspect(t.Context(), plan, rebuild.Options{})
+}
 
 func TestBackupCommand(t *testing.T) {
 	port, _ := startServer(t, "a", "b", "c")
@@ -30,7 +48,7 @@ func TestBackupCommand(t *testing.T) {
 		paths = append(paths, result.Path)
 		require.Len(t, result.Removed, max(0, len(paths)-2))
 	}
-	require.NoDirExists(t, paths[0])
+	require.NoFileExists(t, paths[0])
 
 	archive := filepath.Join(tmp, "a.tar")
 	r := runCommand(t.Context(), nil, "backup", "--nodes", "127.0.0.1:"+port, archive)
@@ -43,7 +61,7 @@ func TestBackupCommand(t *testing.T) {
 	require.NoError(t, os.WriteFile(piped, []byte(r.stdout), 0o600))
 
 	for _, path := range []string{paths[1], paths[2], archive, piped} {
-		src, err := rebuild.Open(t.Context(), path, rebuild.Options{})
+		src, err := openBackup(t, path)
 		require.NoError(t, err)
 		topics, err := src.Topics()
 		require.NoError(t, err)
@@ -61,16 +79,87 @@ func TestBackupCommand(t *testing.T) {
 
 func TestWrongUsageOfBackup(t *testing.T) {
 	for args, want := range map[string]string{
-		"":                    "missing: <directory>",
-		"d --keep 0":          "--keep 0: must be at least 1",
-		"x.tar --keep 2":      "--keep is for backups in a directory",
-		"- --keep 2":          "--keep is for backups in a directory",
-		"d --keep many":       "--keep many: must be a whole number",
-		"d e":                 "too many arguments",
-		"d --keep 2 --bogus ": "unknown flag",
+		"":                     "missing: <directory>",
+		"d --keep 0":           "--keep 0: must be at least 1",
+		"x.tar --keep 2":       "--keep is for backups in a directory",
+		"- --keep 2":           "--keep is for backups in a directory",
+		"d --keep many":        "--keep many: must be a whole number",
+		"list":                 "missing: <location>",
+		"verify d e":           "too many arguments",
+		"list ftp://d":         "location: must be s3://name/prefix or file:///directory",
+		"s3://k:hidden@b":      "must not have credentials",
+		"verify s3://b?hidden": "must not have credentials",
+		"d e":                  "too many arguments",
+		"d --keep 2 --bogus ":  "unknown flag",
 	} {
 		r := runCommand(t.Context(), nil, append([]string{"backup"}, strings.Fields(args)...)...)
 		require.Equal(t, exitUsage, r.code, args)
 		require.Contains(t, r.stderr, want, args)
+		require.NotContains(t, r.stderr, "hidden")
 	}
+}
+
+func TestListAndVerifyBackups(t *testing.T) {
+	port, _ := startServer(t, "first", "second")
+	dir := t.TempDir()
+	backup := func(code int, args ...string) string {
+		t.Helper()
+		r := runCommand(t.Context(), nil, append([]string{"backup"}, args...)...)
+		require.Equal(t, code, r.code, r.stderr)
+		return r.stdout + r.stderr
+	}
+	require.Contains(t, backup(exitFailed, "list", dir), "there is no backup in "+dir)
+	backup(exitOK, "--nodes", "127.0.0.1:"+port, dir)
+	path, _, _ := strings.Cut(backup(exitOK, "--nodes", "127.0.0.1:"+port, "file://"+dir), ": ")
+	for _, location := range []string{dir + "/", "file://" + dir, path} {
+		require.Regexp(t, "^"+dir+` has 2 backups, in .*\n\nbase +time +end offset +size\n(00000[12]-\S+ +\S+Z +2 +.*B\n){2}$`, backup(exitOK, "list", location))
+	}
+	require.Contains(t, backup(exitOK, "verify", dir), "\nverified: no object is missing or damaged\n")
+	require.Regexp(t, `^{"location":"[^"]+","bytes":\d+,"bases":\[{"name":"000001-[^"]+","time":"[^"]+","end_offset":2,"bytes":\d+},.*"verified":true,"problems":\[]}\n$`,
+		backup(exitOK, "verify", dir, "--json"))
+
+	segments, err := filepath.Glob(dir + "/segments/000001*/*")
+	require.NoError(t, err)
+	good, err := os.ReadFile(segments[0])
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(segments[0], bytes.Replace(good, []byte("first"), []byte("other"), 1), 0o600))
+	backup(exitOK, "list", dir)
+	require.Regexp(t, `\nproblem: an object is damaged: segments/000001.*\n.* has 1 problem\n$`, backup(exitFailed, "verify", dir))
+
+	require.NoError(t, os.Remove(segments[0])) // as the help says
+	require.Contains(t, backup(exitFailed, "list", dir, "--json"), `"damaged":true}],"restorable":[],"verified":false,"problems":["an object is missing: `)
+	backup(exitOK, "--nodes", "127.0.0.1:"+port, dir, "--keep", "1")
+	backup(exitOK, "verify", dir)
+}
+
+func TestListContinuousBackup(t *testing.T) {
+	b := bucket.Dir{Path: t.TempDir()}
+	log, err := storage.Open(t.TempDir(), storage.Options{Sync: storage.SyncNever(), SegmentBytes: storage.MinSegmentBytes})
+	require.NoError(t, err)
+	defer log.Close()
+	_, err = log.Append(storage.Record{})
+	require.NoError(t, err)
+	snap, err := log.Snapshot(func(saved []byte) ([]byte, error) { return saved, nil })
+	require.NoError(t, err)
+	defer snap.Release()
+	c, err := repository.Survey(t.Context(), b, repository.Transfer{})
+	require.NoError(t, err)
+	base, _, err := c.WriteBase(t.Context(), repository.Source{Files: snap.Files(), ReadAt: snap.ReadAt},
+		repository.BaseOptions{Cluster: 7, Time: time.Date(2020, 1, 15, 8, 0, 0, 5e8, time.UTC)})
+	require.NoError(t, err)
+	_, err = log.Append(storage.Record{}, storage.Record{})
+	require.NoError(t, err)
+	entries, err := log.Excerpt(base.End.Index, math.MaxUint64, math.MaxInt)
+	require.NoError(t, err)
+	defer entries.Release()
+	_, err = repository.WritePieces(t.Context(), b, []repository.Upload{{Piece: repository.Piece{Cluster: 7}, Entries: entries}}, repository.Transfer{})
+	require.NoError(t, err)
+	require.NoError(t, repository.WriteHead(t.Context(), b, 7, entries.Last))
+
+	r := runCommand(t.Context(), nil, "backup", "verify", b.Path)
+	require.Regexp(t, `(?s)continuous backup of cluster 0000000000000007, .*\nrestorable: from 2020-01-15T08:00:01Z to \S+Z, global offsets 1 to 3\nverified`, r.stdout)
+	require.NoError(t, os.RemoveAll(b.Path+"/log"))
+	r = runCommand(t.Context(), nil, "backup", "list", b.Path, "--json")
+	require.Equal(t, exitFailed, r.code)
+	require.Regexp(t, `"cluster":"0000000000000007",.*"from_offset":1,"end_offset":1}].*from global offset 1 on"]}`, r.stdout)
 }

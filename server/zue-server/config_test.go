@@ -12,7 +12,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/internal/authority"
+	"github.com/zue-log/zue/replication"
 	"github.com/zue-log/zue/server"
+	"github.com/zue-log/zue/storage/bucket"
 )
 
 // configured returns the configuration of a command line, whose words of the form NAME=value are the environment.
@@ -117,4 +119,27 @@ func TestAuthorityOfTheClient(t *testing.T) {
 	}
 	_, err = configured(t, "9000 data --tls-ca ca.pem")
 	require.ErrorContains(t, err, "needs --tls-cert")
+}
+
+func TestBucketFlags(t *testing.T) {
+	c, err := configured(t, "ZUE_BUCKET=file:///a/b/ ZUE_BUCKET_KEEP=2d 0 d --bucket-interval 1m")
+	require.NoError(t, err)
+	require.Equal(t, replication.Backup{Bucket: bucket.Dir{Path: "/a/b", Private: true}, Interval: time.Minute, Keep: 48 * time.Hour}, c.member.Backup)
+	for flags, want := range map[string]string{
+		"--bucket=":                                "--bucket: must be s3://name/prefix or file:///directory",
+		"--bucket /dir":                            "--bucket: must be s3://",
+		"--bucket file://dir":                      "--bucket: must be s3://",
+		"--bucket s3://":                           "--bucket: must be s3://",
+		"--bucket s3://name/a/../b":                "--bucket: must be s3://",
+		"ZUE_BUCKET=s3://key:hidden@name":          "must not have credentials",
+		"--bucket file:///d --bucket-interval 1ms": "--bucket-interval 1ms: must be between 100ms and 1h",
+		"--bucket file:///d --bucket-interval 2h":  "--bucket-interval 2h: must be between",
+		"--bucket file:///d --bucket-keep 1ms":     "--bucket-keep 1ms: must be at least 1s",
+		"--bucket-keep 1d":                         "--bucket-keep 1d: needs --bucket",
+	} {
+		_, err := configured(t, "0 d "+flags)
+		require.ErrorContains(t, err, want, flags)
+		require.NotContains(t, err.Error(), "hidden")
+	}
+	require.Contains(t, refused(t, exitUsage, "0", "d", "--bucket-keep", "long"), "--bucket-keep")
 }

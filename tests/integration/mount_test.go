@@ -102,10 +102,11 @@ func TestMountPoint(t *testing.T) {
 	s.await(first.dir+`/old/damaged-\w+ is a former data directory`, "doctor")
 	backups.run(0, harness.Client, "backup", "--nodes", s.Address(), backups.dir)
 	s.Stop()
-	copied, err := filepath.Glob(backups.files + "/2*/*")
+	copied, err := filepath.Glob(backups.files + "/segments/*/*")
 	require.NoError(t, err)
+	require.NotEmpty(t, copied)
 	for _, path := range copied {
-		require.Regexp(t, `^(state|\d+\.\w+)$`, filepath.Base(path), "a backup has only the present log")
+		require.Regexp(t, `^\d+\.log-\w+$`, filepath.Base(path), "a backup has only the present log")
 	}
 	require.Contains(t, backups.run(0, harness.Server, "verify", backups.dir), "is complete and undamaged")
 

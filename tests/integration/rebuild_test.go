@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -15,7 +16,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/zue-log/zue/client/backup"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/tests/harness"
 )
@@ -236,9 +236,12 @@ func TestUsersSurviveRebuilds(t *testing.T) {
 	archive := filepath.Join(files, "backup.tar")
 	for _, to := range []string{archive, filepath.Join(files, "backups")} {
 		asRoot("backup", "--nodes", s.Address(), to)
-		info, err := os.Stat(backup.Newest(to))
-		require.NoError(t, err)
-		require.Zero(t, info.Mode()&0o007, "other users of the machine can read the hashes in %s", to)
+		require.NoError(t, filepath.Walk(to, func(path string, info fs.FileInfo, err error) error {
+			if err == nil && !info.IsDir() && info.Name() != ".lock" {
+				require.Zero(t, info.Mode()&0o077, "other users of the machine can read the hashes in %s", path)
+			}
+			return err
+		}))
 	}
 
 	dir = filepath.Join(files, "restored")

@@ -15,6 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/storage/repository"
 	"github.com/zue-log/zue/tests/harness"
 )
 
@@ -34,21 +36,30 @@ func (b *backups) start(n *node, to string) (cmd *exec.Cmd, stdout, stderr *harn
 	return cmd, stdout, stderr
 }
 
-// partial returns the unfinished backups.
-func (b *backups) partial() []string {
-	paths, err := filepath.Glob(filepath.Join(b.dir, "*.partial"))
+// begun returns the number of backups that have begun to write segments.
+func (b *backups) begun() int {
+	paths, err := filepath.Glob(filepath.Join(b.dir, "segments", "*"))
 	require.NoError(b.t, err)
-	return paths
+	return len(paths)
+}
+
+// interrupted reports whether the directory has files of an unfinished backup.
+func (b *backups) interrupted() bool {
+	unfinished, err := filepath.Glob(filepath.Join(b.dir, "segments", "*", "*"+bucket.Unfinished+"*"))
+	require.NoError(b.t, err)
+	c, err := repository.Survey(b.t.Context(), bucket.Dir{Path: b.dir}, repository.Transfer{})
+	require.NoError(b.t, err)
+	return len(unfinished) > 0 || c.Interrupted()
 }
 
 // during starts a backup of a node, calls do as soon as files are being written, and returns the path of the backup, or "" if
 // it has failed.
 func (b *backups) during(n *node, do func(cmd *exec.Cmd)) string {
 	b.t.Helper()
-	before := len(b.partial())
+	before := b.begun()
 	cmd, stdout, stderr := b.start(n, b.dir)
 	b.eventually("a backup", func() error {
-		if len(b.partial()) > before || stdout.String() != "" {
+		if b.begun() > before || stdout.String() != "" {
 			return nil
 		}
 		return errors.New("it does not begin")
@@ -148,18 +159,17 @@ func TestBackupUnderLoad(t *testing.T) {
 
 	killed := false
 	for range 20 { // kill the client before the first backup is complete
-		if b.during(follower(), func(cmd *exec.Cmd) { _ = cmd.Process.Kill() }) == "" {
+		if b.during(follower(), func(cmd *exec.Cmd) { _ = cmd.Process.Kill() }) == "" && b.interrupted() {
 			killed = true
 			break
 		}
 	}
 	require.True(t, killed)
-	require.NotEmpty(t, b.partial())
 
 	ends := now()
 	path := b.during(follower(), func(*exec.Cmd) {})
 	require.NotEmpty(t, path)
-	require.Empty(t, b.partial(), "the killed one was removed")
+	require.False(t, b.interrupted(), "the killed one was removed")
 	least[path] = ends
 
 	<-time.After(retentionAge + time.Second) // so that records expire
