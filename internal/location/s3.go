@@ -166,9 +166,7 @@ func (b *s3Bucket) explain(verb, key string, err error) error {
 	case status == http.StatusRequestedRangeNotSatisfiable:
 		return io.EOF
 	case status == http.StatusMovedPermanently:
-		return fmt.Errorf("%s: %w: it is in another region: set AWS_REGION", where, bucket.ErrDenied)
-	case slices.Contains([]int{400, 401, 403, 404}, status) && code != "RequestTimeout":
-		return fmt.Errorf("%s: %w: %.300s", where, bucket.ErrDenied, text)
+		return fmt.Errorf("%s: the bucket is in another region: set AWS_REGION", where)
 	}
 	return fmt.Errorf("%s: %.500s", where, text)
 }
@@ -323,11 +321,7 @@ func (b *s3Bucket) Delete(ctx context.Context, keys []string) error {
 			return err
 		}
 		for _, e := range out.Errors {
-			switch code := aws.ToString(e.Code); code {
-			case "NoSuchKey":
-			case "AccessDenied":
-				return fmt.Errorf("delete s3://%s/%s: %w: %s", b.name, aws.ToString(e.Key), bucket.ErrDenied, code)
-			default:
+			if code := aws.ToString(e.Code); code != "NoSuchKey" {
 				return fmt.Errorf("delete s3://%s/%s: %s", b.name, aws.ToString(e.Key), code)
 			}
 		}

@@ -114,16 +114,15 @@ func TestS3(t *testing.T) {
 }
 
 func checkErrors(t *testing.T, s *seaweed.Server) {
-	for status, denied := range map[int]bool{403: true, 503: false} {
+	for _, status := range []int{403, 503} {
 		s.SetFaults(func(*http.Request) seaweed.Fault { return seaweed.Fault{Status: status} })
 		err := put(t, s.Open("errors"), "a/b", []byte{1})
 		require.ErrorContains(t, err, "write s3://tests/errors/a/b: ")
 		require.ErrorContains(t, err, "not now, *** with ***")
-		require.Equal(t, denied, errors.Is(err, bucket.ErrDenied))
 	}
 	s.SetFaults(nil)
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "wrong")
-	require.ErrorIs(t, put(t, s.Open("errors"), "a/b", []byte{1}), bucket.ErrDenied)
+	require.ErrorContains(t, put(t, s.Open("errors"), "a/b", []byte{1}), "403 SignatureDoesNotMatch")
 
 	config := filepath.Join(t.TempDir(), "config")
 	require.NoError(t, os.WriteFile(config, []byte("[default]\ncredential_process = echo "+seaweed.SecretKey+"\n"), 0o600))

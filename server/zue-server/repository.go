@@ -43,6 +43,9 @@ func (r *rebuilder) plan(ctx context.Context, from string, point rebuild.Point) 
 	if plan.Unreachable > 0 {
 		r.warn(fmt.Sprintf("the cluster had not finished an upload, so the global offsets %d to %d cannot be restored", plan.End.Offset, plan.Unreachable-1))
 	}
+	if plan.Base.Cluster == 0 && base == "" && contents.Interrupted() {
+		r.warn("a later backup is running or was interrupted, or its manifest is missing")
+	}
 	ranges := contents.Ranges()
 	if last := ranges[len(ranges)-1].Bases[0]; point.DeletionOf != "" && last.Cluster != 0 && last.End.Index > plan.End.Index {
 		r.warn(fmt.Sprintf("the log before base %s has a gap, in which the topic may have been deleted again", last.Name))

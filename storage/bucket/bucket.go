@@ -3,17 +3,13 @@ package bucket
 
 import (
 	"context"
-	"errors"
 	"io"
 	"time"
 )
 
-// ErrDenied says that a request cannot succeed until an operator acts: the bucket does not exist, or the credentials do not permit it.
-var ErrDenied = errors.New("the bucket has refused the request")
-
 // Bucket is an object store, such as a prefix in a bucket of S3. Keys are paths with slashes. A request that has failed may still take
 // effect, also later. A request that has succeeded is visible to all later ones. The methods may be called concurrently. Their errors
-// contain no credentials, and may wrap [ErrDenied].
+// contain no credentials.
 type Bucket interface {
 	// Put stores an object of size bytes atomically and durably, and replaces an object with the same key. write must write the contents. Put
 	// may call it again to retry, and returns its error.

@@ -13,7 +13,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 
 	"github.com/zue-log/zue/storage/vfs"
 )
@@ -42,11 +41,11 @@ func (d Dir) Put(ctx context.Context, key string, _ int64, write func(io.Writer)
 		mode = 0o600
 	}
 	if err := cmp.Or(ctx.Err(), vfs.OS{}.MkdirAll(filepath.Dir(path))); err != nil {
-		return denied(err)
+		return err
 	}
 	f, err := os.OpenFile(path+Unfinished+rand.Text(), os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
 	if err != nil {
-		return denied(err)
+		return err
 	}
 	err = write(fileWriter{ctx, f})
 	if err == nil {
@@ -81,7 +80,7 @@ func (d Dir) Get(ctx context.Context, key string, offset, length int64) (io.Read
 	}
 	f, err := os.Open(d.file(key))
 	if err != nil {
-		return nil, denied(err)
+		return nil, err
 	}
 	if length < 0 {
 		length = math.MaxInt64
@@ -108,7 +107,7 @@ func (d Dir) List(ctx context.Context, dir, after string) (objects []Object, err
 		return cmp.Or(err, ctx.Err())
 	})
 	if err != nil {
-		return nil, fmt.Errorf("list %s: %w", d.Path, denied(err))
+		return nil, fmt.Errorf("list %s: %w", d.Path, err)
 	}
 	slices.SortFunc(objects, func(a, b Object) int { return cmp.Compare(a.Key, b.Key) })
 	return objects, nil
@@ -123,7 +122,7 @@ func (d Dir) Delete(ctx context.Context, keys []string) error {
 			continue
 		}
 		if err = cmp.Or(err, ctx.Err()); err != nil {
-			return denied(err)
+			return err
 		}
 		dirs[filepath.Dir(d.file(key))] = strings.Count(key, "/") > 1
 	}
@@ -136,12 +135,4 @@ func (d Dir) Delete(ctx context.Context, keys []string) error {
 		}
 	}
 	return nil
-}
-
-// denied wraps an error with ErrDenied if a retry cannot help.
-func denied(err error) error {
-	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.ENOTDIR) || errors.Is(err, syscall.EROFS) {
-		return fmt.Errorf("%w: %w", ErrDenied, err)
-	}
-	return err
 }

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -102,10 +103,10 @@ func TestDelete(t *testing.T) {
 func TestFileInsteadOfDirectoryIsDenied(t *testing.T) {
 	d := Dir{Path: filepath.Join(t.TempDir(), "file")}
 	require.NoError(t, os.WriteFile(d.Path, nil, 0o600))
-	require.ErrorIs(t, put(t.Context(), d, "a/b", ""), ErrDenied)
+	require.ErrorIs(t, put(t.Context(), d, "a/b", ""), syscall.ENOTDIR)
 	_, err := d.Get(t.Context(), "a/b", 0, -1)
-	require.ErrorIs(t, err, ErrDenied)
+	require.ErrorIs(t, err, syscall.ENOTDIR)
 	_, err = d.List(t.Context(), "a", "")
-	require.ErrorIs(t, err, ErrDenied)
-	require.ErrorIs(t, d.Delete(t.Context(), []string{"a/b"}), ErrDenied)
+	require.ErrorIs(t, err, syscall.ENOTDIR)
+	require.ErrorIs(t, d.Delete(t.Context(), []string{"a/b"}), syscall.ENOTDIR)
 }

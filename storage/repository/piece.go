@@ -33,7 +33,7 @@ type Piece struct {
 
 	// Modified is the time of the upload, by the bucket's clock.
 	Modified time.Time
-	// Err wraps ErrChanged if the object has the wrong size.
+	// Err says why the object is damaged, as far as that is known. It wraps ErrChanged or ErrMissing.
 	Err error
 }
 

@@ -7,7 +7,6 @@ import (
 	"io"
 	"path/filepath"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/zue-log/zue/storage"
@@ -227,10 +226,42 @@ func (p *Plan) Fetch(ctx context.Context, fsys vfs.FS, dir string, t Transfer) e
 	return cmp.Or(err, fsys.SyncDir(dir))
 }
 
-// Verify reads all segments of the bases and all pieces, and checks them and their entries. It returns [Contents.Problems], and an error for
-// each further object that is missing or damaged.
+// Verify reads all segments of the bases and all pieces, and checks them and their entries. It returns [Contents.Problems], and an error
+// for each further object that is damaged. It marks these in c, so that later ranges and plans avoid them.
 func (c *Contents) Verify(ctx context.Context, t Transfer) (problems []error, err error) {
-	var files []planFile
+	files := c.undamaged()
+	found := make([]error, len(files))
+	err = t.each(ctx, len(files), func(ctx context.Context, i int) error {
+		f := &files[i]
+		found[i] = t.get(ctx, c.bucket, f.Key, f.Size, func(r io.Reader) error { return inspect.CheckSegment(f.name, f.Size, r) })
+		if isDamage(found[i]) {
+			return nil
+		}
+		return found[i]
+	})
+	if err != nil {
+		return nil, err
+	}
+	problems = c.Problems()
+	damage := map[string]error{}
+	for i, err := range found {
+		if err != nil {
+			problems, damage[files[i].Key] = append(problems, err), err
+		}
+	}
+	for _, base := range c.Bases {
+		for _, f := range base.manifest.Files {
+			base.Err = cmp.Or(base.Err, damage[f.Key])
+		}
+	}
+	for i := range c.pieces {
+		c.pieces[i].Err = cmp.Or(c.pieces[i].Err, damage[c.pieces[i].Key()])
+	}
+	return problems, nil
+}
+
+// undamaged returns the segments and the pieces that look right in the listing.
+func (c *Contents) undamaged() (files []planFile) {
 	seen := map[string]bool{}
 	for _, base := range c.Bases {
 		for _, f := range base.manifest.Files {
@@ -245,18 +276,5 @@ func (c *Contents) Verify(ctx context.Context, t Transfer) (problems []error, er
 			files = append(files, planFile{name: layout.SegmentName(p.Before + 1), file: file{p.Key(), p.Size}})
 		}
 	}
-	var mu sync.Mutex
-	problems = c.Problems()
-	err = t.each(ctx, len(files), func(ctx context.Context, i int) error {
-		f := &files[i]
-		err := t.get(ctx, c.bucket, f.Key, f.Size, func(r io.Reader) error { return inspect.CheckSegment(f.name, f.Size, r) })
-		if !isDamage(err) {
-			return err
-		}
-		mu.Lock()
-		defer mu.Unlock()
-		problems = append(problems, err)
-		return nil
-	})
-	return problems, err
+	return files
 }

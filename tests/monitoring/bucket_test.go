@@ -62,7 +62,7 @@ func failUploads(s *scene) func() {
 }
 
 func refuseDeletions(s *scene) func() {
-	s.bucket.onDelete.set(func() error { return bucket.ErrDenied })
+	s.bucket.onDelete.set(func() error { return errors.New("403 AccessDenied") })
 	s.keepAppending(1)
 	return nil
 }

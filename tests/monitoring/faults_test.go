@@ -72,7 +72,7 @@ var faults = []fault{
 		name: "uploads fail", nodes: 3, bucket: true, cause: failUploads, text: "503 SlowDown",
 		alerts: []string{"ZueBucketLag", "ZueBucketFails"}, shown: "zue_bucket_lag", least: 1,
 	},
-	{name: "deletions fail", bucket: true, cause: refuseDeletions, text: "has refused the request", alerts: []string{"ZueBucketFails"}, shown: "zue_bucket_failures", least: 1},
+	{name: "deletions fail", bucket: true, cause: refuseDeletions, text: "403 AccessDenied", alerts: []string{"ZueBucketFails"}, shown: "zue_bucket_failures", least: 1},
 	{name: "the bucket is damaged", bucket: true, tune: keepLong, cause: damageBucket, text: "is damaged", alerts: []string{"ZueBucketDamaged"}, shown: "zue_bucket_damaged", least: 1},
 	{name: "the bucket has another owner", bucket: true, cause: replaceOwner, text: "uploads nothing", alerts: []string{"ZueBucketLag"}, shown: "zue_bucket_lag", least: 1},
 	{
