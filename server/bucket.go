@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage/repository"
 	"github.com/zue-log/zue/storage/vfs"
 )
@@ -46,7 +47,18 @@ func (m *Member) checkBucket() error {
 		return fmt.Errorf("cannot use the bucket %s: %w", b, err)
 	}
 	m.logger.Warn("cannot use the bucket; the server starts, and uploads when it can", "bucket", b.String(), "err", err)
+	m.bucketProblem.Store(new(err.Error()))
 	return nil
+}
+
+// recheckBucket repeats a failed check until it passes, or the server stops. A follower makes no other requests that would show the problem.
+func (in *instance) recheckBucket() {
+	m, stopping := in.member, in.broker.Limits.Stopping
+	for m.bucketProblem.Load() != nil && limit.Sleep(stopping, m.opts.Backup.Interval) == nil {
+		if repository.CheckAccess(stopping, m.opts.Backup.Bucket) == nil {
+			m.bucketProblem.Store(nil)
+		}
+	}
 }
 
 func (m *Member) bucketHasPassed() bool {
@@ -76,6 +88,9 @@ func (in *instance) describeBucket(st *wire.Status) {
 		return
 	}
 	up := in.node.BackupStatus()
+	if problem := in.member.bucketProblem.Load(); problem != nil && !up.Leading {
+		st.Warnings = append(st.Warnings, "this node has not been able to use the bucket since its start, so it could not upload as the leader: "+*problem)
+	}
 	st.Erasure.BackupHolds = st.Erasure.BackupHolds || up.HoldsRemoved
 	st.Bucket = &wire.BucketStatus{
 		Location: o.Bucket.String(), IntervalSeconds: o.Interval.Seconds(), KeepSeconds: o.Keep.Seconds(), SentBytes: up.Sent, Failures: up.Failures,

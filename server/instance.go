@@ -54,7 +54,7 @@ type instance struct {
 	settingUp    atomic.Bool
 	setupWarning atomic.Pointer[string] // why the setup has failed; nil: it has not
 
-	watching  sync.WaitGroup // watch and setUp
+	watching  sync.WaitGroup // watch, recheckBucket and setUp
 	peers     sync.WaitGroup // connections of other nodes
 	peerCount atomic.Int32
 }
@@ -243,6 +243,7 @@ func (in *instance) serve() {
 	})
 	in.conns.Start()
 	in.watching.Go(in.watch)
+	in.watching.Go(in.recheckBucket)
 	if !o.Setup.empty() {
 		in.watching.Go(in.setUp)
 	}

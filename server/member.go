@@ -41,7 +41,8 @@ type Member struct {
 	inSyncChanges  atomic.Uint64
 	metrics        *web.Metrics
 	keys           *auth.Keyring
-	lastLeader     core.PeerID // used only by the node
+	bucketProblem  atomic.Pointer[string] // why the check of the bucket has failed; nil: it has passed since
+	lastLeader     core.PeerID            // used only by the node
 	done           chan struct{}
 	closeListeners func() error // closes the listeners once, and returns the result to each caller
 

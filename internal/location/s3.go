@@ -89,15 +89,22 @@ func (b *s3Bucket) configure(o *s3.Options) {
 		o.Credentials = aws.CredentialsProviderFunc(func(ctx context.Context) (aws.Credentials, error) {
 			c, err := provider.Retrieve(ctx)
 			if errors.As(err, new(*processcreds.ProviderError)) { // its text can have the output of the process
-				return c, errors.New("credential_process has failed, or has printed something else than credentials")
+				return c, &credentialsError{"credential_process has failed, or has printed something else than credentials"}
 			}
-			if err == nil {
-				b.credentials.Store(&c)
+			if err != nil {
+				return c, &credentialsError{"no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give the machine a role: " + err.Error()}
 			}
-			return c, err
+			b.credentials.Store(&c)
+			return c, nil
 		})
 	}
 }
+
+// credentialsError says why there are no credentials.
+type credentialsError struct{ text string }
+
+// Error implements error.
+func (e *credentialsError) Error() string { return e.text }
 
 // stallConn is a connection that fails after stallTimeout without a read or a write.
 type stallConn struct{ net.Conn }
@@ -144,6 +151,9 @@ func (b *s3Bucket) explain(verb, key string, err error) error {
 	text, status, code := err.Error(), 0, ""
 	if op, ok := errors.AsType[*net.OpError](err); ok {
 		text = op.Error()
+	}
+	if missing, ok := errors.AsType[*credentialsError](err); ok {
+		text = missing.text
 	}
 	if response, ok := errors.AsType[*awshttp.ResponseError](err); ok {
 		status = response.HTTPStatusCode()

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/zue-log/zue/internal/location"
 	"github.com/zue-log/zue/internal/progress"
@@ -47,6 +48,9 @@ func (r *rebuilder) plan(ctx context.Context, from string, point rebuild.Point) 
 		r.warn("a later backup is running or was interrupted, or its manifest is missing")
 	}
 	ranges := contents.Ranges()
+	if last := ranges[len(ranges)-1].Until; point.Time.After(last) {
+		fmt.Fprintf(r.out, "The backup was last written at %s, before the time that you gave.\n", last.UTC().Format(time.RFC3339))
+	}
 	if last := ranges[len(ranges)-1].Bases[0]; point.DeletionOf != "" && last.Cluster != 0 && last.End.Index > plan.End.Index {
 		r.warn(fmt.Sprintf("the log before base %s has a gap, in which the topic may have been deleted again", last.Name))
 	}
@@ -73,6 +77,19 @@ func explainRepository(err error) error {
 	return err
 }
 
+// explainPoint explains why a continuous backup cannot end at a point.
+func explainPoint(plan *repository.Plan, point rebuild.Point, err error) error {
+	const list = `"zue-client backup list" shows what is restorable`
+	switch {
+	case point.DeletionOf != "" && len(plan.Pieces) == 0:
+		return fmt.Errorf("the restorable part of the bucket has no deletion of topic %q: check the name, or wait for --bucket-interval if it was just deleted; %s",
+			point.DeletionOf, list)
+	case plan.Inside:
+		return fmt.Errorf("the bucket cannot restore this point, which is before base %s: %s", plan.Base.Name, list)
+	}
+	return err
+}
+
 // restoreRepository restores from a repository.
 func (r *rebuilder) restoreRepository(ctx context.Context, from, dir string, point rebuild.Point, node core.NodeID) (*rebuild.Source, core.Identity, error) {
 	plan, problems, err := r.plan(ctx, from, point)
@@ -92,6 +109,9 @@ func (r *rebuilder) restoreRepository(ctx context.Context, from, dir string, poi
 		return nil
 	})
 	stopProgress()
+	if plan.Base.Cluster != 0 && (errors.Is(err, rebuild.ErrNoDeletion) || errors.Is(err, rebuild.ErrIncomplete)) {
+		return nil, id, explainPoint(plan, point, err)
+	}
 	if err != nil {
 		return nil, id, explainRepository(err)
 	}

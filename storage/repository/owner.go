@@ -18,6 +18,8 @@ import (
 // ErrForeign says that a repository belongs to another cluster, or has backups that zue-client has written.
 var ErrForeign = errors.New("it is already in use")
 
+var errManual = fmt.Errorf("%w: it has backups that zue-client has made; choose another prefix", ErrForeign)
+
 // head claims a repository for a cluster.
 type head struct {
 	document
@@ -58,7 +60,7 @@ func (o ownership) check(c Cluster) error {
 		switch {
 		case owner == c:
 		case owner == 0:
-			return fmt.Errorf("%w: it has backups that zue-client has made; choose another prefix", ErrForeign)
+			return errManual
 		default:
 			return fmt.Errorf("%w: it belongs to cluster %s; choose another prefix, or restore that cluster with \"zue-server restore\"", ErrForeign, owner)
 		}
@@ -85,14 +87,18 @@ func readOwnership(ctx context.Context, b bucket.Bucket) (o ownership, err error
 	return o, err
 }
 
-// CheckOwner returns an error that wraps [ErrForeign] unless the repository is unused, or belongs to c. It changes nothing.
+// CheckOwner returns an error that wraps [ErrForeign] unless the repository is unused, or belongs to c, which is 0 for a cluster that
+// does not exist yet. It changes nothing.
 func CheckOwner(ctx context.Context, b bucket.Bucket, c Cluster) error {
 	o, err := readOwnership(ctx, b)
 	if err != nil {
 		return err
 	}
-	if o.newest == nil && slices.Contains(o.heads, c) {
+	switch {
+	case o.newest == nil && slices.Contains(o.heads, c):
 		return nil // Claim decides between several heads
+	case o.newest != nil && o.newest.Cluster == 0:
+		return errManual
 	}
 	return o.check(c)
 }

@@ -195,6 +195,12 @@ func testAllDisksLost(t *testing.T, s3 *seaweed.Server, prefix string) {
 	}
 	began := time.Now().UnixMilli()
 	u.awaitBucket("a new base", func(b *wire.BucketStatus) bool { return b.NewestBase > began })
+	s3.SetFaults(func(r *http.Request) seaweed.Fault {
+		if r.Method == http.MethodPost { // without deletions, the next moment stays restorable on a slow machine
+			return seaweed.Fault{Status: 403}
+		}
+		return flaky(r)
+	})
 	awaitCommits()
 	middle := time.Now()
 	awaitCommits()
@@ -268,13 +274,21 @@ func testBucketFaults(t *testing.T, s3 *seaweed.Server, prefix string) {
 			}
 			u.waitHealthy()
 			l.waitAppends(100)
+			require.Contains(t, u.followerWarnings(), "has not been able to use the bucket")
 		}
 		s3.SetFaults(nil)
 		u.awaitUpload()
 	}
+	u.eventually("a later check", func() error { return errorUnless(!strings.Contains(u.followerWarnings(), "bucket"), u.followerWarnings()) })
 	s3.SetFaults(flaky)
 	u.checkLoad(l)
 	require.Len(t, u.listing().Restorable, 1, "cleaning has waited, so there is no gap")
+}
+
+func (u *uploading) followerWarnings() string {
+	st, err := u.nodes[u.leader().ID%len(u.nodes)].status()
+	require.NoError(u.t, err)
+	return strings.Join(st.Warnings, "\n")
 }
 
 // listing is the output of "zue-client backup list".
@@ -361,11 +375,16 @@ func testTwoClusters(t *testing.T, s3 *seaweed.Server, prefix string) {
 	l := first.startLoad(1)
 	first.awaitUpload()
 
-	single := harness.NewNode(t, 1, "--bucket", s3.Location(prefix))
-	single.Start()
-	<-single.Done
-	require.Contains(t, single.Log.String(), "it belongs to cluster")
-	require.NoDirExists(t, single.Dir)
+	manual := s3.Location(prefix + "-manual")
+	require.Zero(t, run(t, "backup", manual, "--nodes", first.nodes[0].Address()).Code)
+	require.Contains(t, run(t, "backup", s3.Location(prefix), "--nodes", first.nodes[0].Address()).Stderr, "it belongs to cluster")
+	require.Contains(t, run(t, "backup", "s3:/typo", "--nodes", first.nodes[0].Address()).Stderr, "must be s3://name/prefix")
+	for location, refusal := range map[string]string{s3.Location(prefix): "it belongs to cluster", manual: "backups that zue-client has made"} {
+		single := harness.NewNode(t, 1, "--bucket", location)
+		single.Start()
+		first.eventually("a refusal", func() error { return errorUnless(strings.Contains(single.Log.String(), refusal), single.Log.String()) })
+		require.NoDirExists(t, single.Dir)
+	}
 
 	second := newUploading(t, s3, prefix, 3) // its nodes do not know their cluster when they start
 	second.awaitBucket("a refusal", func(b *wire.BucketStatus) bool {
@@ -374,6 +393,10 @@ func testTwoClusters(t *testing.T, s3 *seaweed.Server, prefix string) {
 	_, err := second.dial().Append(t.Context(), nil, []byte("of the second cluster"))
 	require.NoError(t, err)
 	first.checkLoad(l)
+
+	out, err := exec.Command(harness.Server, "restore", s3.Location(prefix), t.TempDir(), "--before-deletion-of", "mistyped").CombinedOutput()
+	require.Error(t, err)
+	require.Contains(t, string(out), "wait for --bucket-interval")
 }
 
 // An idle cluster ends with one base, and then writes nothing.
