@@ -106,7 +106,7 @@ func (u *Uploader) writeBaseIfDue(ctx context.Context, now time.Time, pause time
 
 // survey reads the contents of the bucket, and checks that they are what the uploader expects.
 func (u *Uploader) survey(ctx context.Context, p progress) error {
-	c, err := repository.Survey(ctx, u.o.Bucket, repository.Transfer{Parallel: u.o.Parallel})
+	c, err := repository.Survey(ctx, u.o.Bucket, repository.Transfer{Parallel: u.concurrent(u.o.Parallel)})
 	if err != nil {
 		return err
 	}

@@ -135,7 +135,7 @@ func (u *Uploader) continues(ctx context.Context, term uint64, end storage.Place
 
 // surveyEnd returns the place at which the newest range of the bucket ends, or the zero place.
 func (u *Uploader) surveyEnd(ctx context.Context) (storage.Place, error) {
-	c, err := repository.Survey(ctx, u.o.Bucket, repository.Transfer{Parallel: u.o.Parallel})
+	c, err := repository.Survey(ctx, u.o.Bucket, repository.Transfer{Parallel: u.concurrent(u.o.Parallel)})
 	if err != nil {
 		return storage.Place{}, err
 	}

@@ -69,6 +69,8 @@ type Options struct {
 	Now func() time.Duration
 	// Parallel is the number of pieces that are uploaded at a time. A base uploads half as many segments. Default: 1.
 	Parallel int
+	// Serial makes the requests of parallel uploads one after the other, without goroutines. It is for simulations.
+	Serial bool
 	// PieceBytes is the size of entries at which a piece is full. Default: 64 MiB.
 	PieceBytes int
 	// Pace, if set, is called with the bytes that a base has read. It may wait, to limit the load on the disk.
@@ -254,8 +256,16 @@ func (u *Uploader) has(p storage.Place) (bool, error) {
 	return err == nil, err
 }
 
+// concurrent returns how many of count parallel requests may be in flight.
+func (u *Uploader) concurrent(count int) int {
+	if u.o.Serial {
+		return 1
+	}
+	return count
+}
+
 func (u *Uploader) transfer(parallel int) repository.Transfer {
-	return repository.Transfer{Parallel: parallel, Progress: func(bytes int) { u.sent.Add(int64(bytes)) }}
+	return repository.Transfer{Parallel: u.concurrent(parallel), Progress: func(bytes int) { u.sent.Add(int64(bytes)) }}
 }
 
 // isRefusal reports whether an error lasts until an operator acts.
