@@ -393,6 +393,9 @@ func (c *client) barrier() {
 // probe appends after the end of all faults, with retries until an append succeeds.
 func (w *world) probe() {
 	c := &client{world: w, id: len(w.clients), producer: -1}
+	if w.probed { // the names of its records must differ from those of the first probe
+		c.sent, w.probed = len(w.sent), false
+	}
 	var try func()
 	try = func() {
 		r := &request{}

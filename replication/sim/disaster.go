@@ -25,7 +25,7 @@ const (
 	replacedDir = dir + "/" + rebuild.OldDir + "/before" // after a recovery
 )
 
-// disaster lets a new cluster begin with the log of one node. All other disks are lost.
+// disaster lets a new cluster begin with the log of one node, or with the bucket. All other disks are lost.
 func (w *world) disaster() {
 	if w.plan.disaster == 0 {
 		return // it has happened earlier
@@ -35,6 +35,10 @@ func (w *world) disaster() {
 		if n.off = true; n.core != nil {
 			n.crash()
 		}
+	}
+	if n := w.restoreCluster(); n != nil {
+		w.restart(n)
+		return
 	}
 	for _, i := range w.rng.Perm(len(w.nodes)) {
 		if n := w.nodes[i]; !n.damaged && n.rebuild() {
@@ -146,6 +150,7 @@ func (w *world) restart(n *node) {
 	entries := n.oldEntries(end.Index)
 	w.stats.Recovered++
 	w.correctClocks()
+	w.newPrefix()
 	w.stats.LostEntries += max(0, int(old.lastCommitted)-int(end.Index))
 	w.checker = newChecker()
 	w.sent, w.created, w.topics.dropping, w.decisions = old.sent, old.created, old.topics.dropping, old.decisions

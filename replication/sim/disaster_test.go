@@ -12,7 +12,7 @@ func TestDisaster(t *testing.T) {
 		if drawDisaster(seed) == 0 {
 			continue
 		}
-		r, err := Run(Options{Seed: seed, Duration: 30 * time.Second})
+		r, err := Run(Options{Seed: seed, Duration: 30 * time.Second, Buckets: true})
 		if err != nil {
 			t.Error(err)
 			return

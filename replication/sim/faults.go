@@ -61,6 +61,20 @@ type Stats struct {
 	Forgets                            int // entries that forget aborted ranges
 	UnpurgedCopies                     int // answers to a copying node, from entries with batches of aborted or open transactions
 	Outdated                           int // nodes that started empty because they had missed the removal of aborted batches
+
+	BucketRequests, BucketErrors, BucketOutages int
+	LateRequests                                int // have taken effect after their error
+	UploaderDeaths                              int // processes that were ended during a request
+	Claims, WonClaims                           int // of another cluster
+	Pieces, Bases, Pruned                       int // objects
+	ExpiredHolds, BucketGaps                    int // prefixes that have had one
+	// Restores counts the restores that were compared with the model. The next four are among them.
+	Restores, TimeRestores, OffsetRestores, DeletionRestores int
+	PurgedRestores                                           int // whose pieces forget aborted ranges
+	RefusedRestores                                          int // to a point inside a base
+	DamagedCopies, RefusedCopies                             int // copies of the bucket with a missing or changed object
+	HealedBuckets, IdleBuckets                               int
+	BucketRecoveries, InterruptedRestores                    int // after a disaster
 }
 
 // every calls do again and again until the faults are over, with random pauses whose mean is given.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/internal/cleaner"
+	"github.com/zue-log/zue/replication/internal/upload"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/executor"
@@ -59,16 +60,17 @@ type node struct {
 	oldTail []storage.Entry // the uncommitted entries that the last rebuild has read
 
 	// State of the process. pid is its number, so that events of earlier processes can be ignored.
-	pid     uint64
-	ex      *executor.Manual
-	log     *storage.Log
-	core    *core.Core
-	cleaner *cleaner.Cleaner
-	groups  *statelog.Leader[Groups]
-	feeds   map[core.NodeID]*feed
-	writes  []*core.Write
-	started int          // number of writes that have started
-	shared  *sharedEntry // nil if no append waits
+	pid      uint64
+	ex       *executor.Manual
+	log      *storage.Log
+	core     *core.Core
+	cleaner  *cleaner.Cleaner
+	uploader *upload.Uploader // nil without a bucket
+	groups   *statelog.Leader[Groups]
+	feeds    map[core.NodeID]*feed
+	writes   []*core.Write
+	started  int          // number of writes that have started
+	shared   *sharedEntry // nil if no append waits
 	coordinator
 
 	durableState
@@ -161,7 +163,7 @@ func (n *node) boot() {
 		Self: n.id, Nodes: nodes, Join: n.joins, Preferred: preferred, Static: n.plan.static && !n.joins, Quorum: n.plan.quorum,
 		MaxLag: maxLag, RecentBytes: n.plan.recentBytes, CheckpointBytes: n.plan.checkpoint, ElectionTicks: electionTicks, ReportTicks: reportTicks, TimeoutTicks: timeoutTicks,
 		Log: log, Rand: rand.New(rand.NewPCG(n.rng.Uint64(), 2)), ReservedTopics: reserved,
-		Defaults: n.plan.defaults(), RetentionTicks: 10, AwayTicks: n.plan.away, SegmentBytes: storage.MinSegmentBytes,
+		Defaults: n.plan.defaults(), RetentionTicks: 10, AwayTicks: n.plan.away, Hold: n.hold(), SegmentBytes: storage.MinSegmentBytes,
 		Now: func() (unix, uptime time.Duration) { return epoch + n.now + n.clockError, n.now + 1 },
 	})
 	if err != nil {
@@ -176,6 +178,7 @@ func (n *node) boot() {
 	n.cleaner = cleaner.New(cleaner.Options{Log: log, Catalog: n.core.Catalog(), SegmentBytes: storage.MinSegmentBytes, CompactionMemory: 10_000,
 		Now: func() time.Duration { return n.now + time.Millisecond }, MinBound: minBound, Free: n.free,
 		Compacted: cleaner.Compacted{Index: n.core.Compacted().Compacted, Since: n.core.Compacted().Since}})
+	n.startUploader()
 	n.later(n.period(), n.tick)
 	n.later(n.between(0, time.Second), n.clean)
 	if n.plan.bitFlips > 0 {
@@ -509,6 +512,7 @@ func (n *node) finishWrite() {
 
 // endProcess ends the process and schedules the next boot.
 func (n *node) endProcess() {
+	n.stopUploader()
 	n.pid++
 	n.core, n.log, n.cleaner, n.ex, n.writes, n.started = nil, nil, nil, nil, nil, 0
 	n.groups = nil
@@ -520,6 +524,7 @@ func (n *node) endProcess() {
 func (n *node) shutDown() {
 	n.note("%d: stops", n.id)
 	n.stats.Stops++
+	n.stopUploader()
 	n.core.Close()
 	n.handleReady()
 	for n.core != nil && n.started > 0 {

@@ -60,6 +60,9 @@ func (w *world) startTransactions() {
 func (w *world) setRoom(room core.Room) {
 	w.note("room %d", room)
 	w.room = room
+	if w.bucket != nil && room != core.RoomForAll {
+		w.bucket.expired = true
+	}
 	for _, n := range w.running() {
 		n.later(0, func() {
 			n.core.SetRoom(w.room)

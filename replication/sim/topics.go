@@ -59,6 +59,7 @@ type topics struct {
 	live       []*partition
 	created    int             // number of topics that clients have tried to create
 	dropping   map[string]bool // topics that a client has asked to delete
+	versions   []topicsVersion // after each control entry, if the run has a bucket
 }
 
 func newTopics() topics {
@@ -107,6 +108,7 @@ func (w *world) addEntry(e *storage.Entry) error {
 				w.live = append(w.live, p)
 			}
 		}
+		w.addVersion(e.Index)
 		return nil
 	}
 	global := e.Offset
@@ -323,11 +325,15 @@ func (w *world) isOld(r *record) bool {
 	if r.txn == nil {
 		return w.now-w.sent[r.name] > r.partition.tombstones-clockTolerance
 	}
-	tolerance := clockTolerance
+	return r.txn.ended > 0 && w.now-r.txn.endedAt > r.partition.tombstones-w.clockTolerance()
+}
+
+// clockTolerance returns by how much the leader's time may be wrong in this run.
+func (w *world) clockTolerance() time.Duration {
 	if p := &w.plan; p.nodes == 1 || p.pauses == 0 && p.late == 0 && p.wrongClocks == 0 {
-		tolerance = 200 * time.Millisecond
+		return 200 * time.Millisecond
 	}
-	return r.txn.ended > 0 && w.now-r.txn.endedAt > r.partition.tombstones-tolerance
+	return clockTolerance
 }
 
 func (n *node) reader() readpath.Reader {

@@ -26,6 +26,8 @@ type Options struct {
 	Log io.Writer
 	// NewGroups returns an empty machine of groups and transactions. Default: the runs have neither.
 	NewGroups func(MachineConfig) Groups
+	// Buckets gives some seeds a continuous backup: see [HasBucket]. That changes their runs.
+	Buckets bool
 }
 
 // violation is a broken promise that a run has found.
@@ -57,6 +59,7 @@ type world struct {
 	faultsOver  bool
 	stopClients bool           // clients send no new requests
 	producers   map[int64]bool // all producer ids that were ever given
+	bucket      *bucketService // nil if the run has no continuous backup
 
 	checker
 	queueHistory
@@ -114,6 +117,7 @@ func Run(o Options) (r Result, err error) {
 	w.checker, w.queueHistory = newChecker(), newQueueHistory()
 	defer func() {
 		r = Result{w.trace, w.stats}
+		w.endTasks()
 		switch v := recover().(type) {
 		case nil:
 		case violation:
@@ -130,6 +134,7 @@ func Run(o Options) (r Result, err error) {
 func (w *world) run() {
 	w.plan = w.drawPlan()
 	w.note("plan %+v", w.plan)
+	w.startBucket()
 	for id := range w.plan.nodes {
 		w.nodes = append(w.nodes, w.newNode(core.NodeID(id+1)))
 	}
@@ -200,7 +205,9 @@ func (w *world) converge() {
 			w.stats.Settled += w.now - (deadline - timeout)
 			w.stats.Simulated += w.now
 			w.checkEnd()
+			w.checkUploaded()
 			w.checkErased()
+			w.checkIdleBucket()
 			w.damageAll()
 			return
 		}

@@ -1,0 +1,337 @@
+package sim
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"maps"
+	"math/rand/v2"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/zue-log/zue/replication/internal/upload"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/inspect"
+	"github.com/zue-log/zue/storage/repository"
+)
+
+// HasBucket reports whether the run of a seed has a continuous backup, if it has [Options.Buckets].
+func HasBucket(seed uint64) bool { return seed%3 == 0 }
+
+// bucketPlan is what a seed draws for its bucket. A frequency of 0 means never.
+type bucketPlan struct {
+	interval, keep       time.Duration
+	parallel, pieceBytes int
+	errors, slow, deaths int           // one in so many requests fails, takes seconds, or ends the process of its sender
+	outages              time.Duration // mean time between them
+}
+
+// bucketService is the object store of a run, with the tasks that use it.
+type bucketService struct {
+	*world
+	bucketPlan
+	*prefix              // of the present cluster
+	rng       *rand.Rand // hides that of the world
+	downUntil time.Duration
+	pending   int // requests that may still take effect
+	tasks     []*task
+	running   *task
+	spawned   int
+}
+
+// prefix is the repository of one cluster, and what the simulator knows about it.
+type prefix struct {
+	objects store
+	changed time.Duration // when an object was last stored or deleted
+	// firstConfirmed and confirmed are the first and the highest index that a leader has reported as restorable.
+	firstConfirmed, confirmed uint64
+	// restorable has the last index of each range that a survey has found, by its first index. Ranges may overlap.
+	restorable map[uint64]uint64
+	baseTimes  map[uint64]time.Time // the earliest time of a base, by its last index
+	expired    bool                 // a hold has expired, or the disks were full
+	gap        bool
+	foreign    bool // the other cluster owns it
+	damaged    bool // an object was deleted or changed on purpose
+}
+
+func (b *bucketService) chance(n int) bool { return n > 0 && !b.faultsOver && b.rng.IntN(n) == 0 }
+
+func (b *bucketService) between(least, most time.Duration) time.Duration {
+	return least + time.Duration(b.rng.Int64N(int64(most-least+1)))
+}
+
+// every is like [world.every].
+func (b *bucketService) every(mean time.Duration, do func()) {
+	if mean == 0 {
+		return
+	}
+	b.after(b.between(0, 2*mean), func() {
+		if !b.faultsOver {
+			do()
+			b.every(mean, do)
+		}
+	})
+}
+
+func pick[T any](r *rand.Rand, values ...T) T { return values[r.IntN(len(values))] }
+
+// startBucket gives the run a bucket, if its seed has one.
+func (w *world) startBucket() {
+	if !w.opts.Buckets || !HasBucket(w.opts.Seed) {
+		return
+	}
+	r := rand.New(rand.NewPCG(w.opts.Seed, 6))
+	b := &bucketService{world: w, rng: r, bucketPlan: bucketPlan{
+		interval: pick(r, 1500*time.Millisecond, 3*time.Second), keep: pick(r, 4*time.Second, 8*time.Second, 16*time.Second),
+		parallel: pick(r, 1, 4), pieceBytes: pick(r, 3000, 20_000, 1<<20),
+		errors: pick(r, 0, 15, 50, 200), slow: pick(r, 0, 0, 50, 300), deaths: pick(r, 0, 0, 50, 300), outages: pick(r, 0, 15*time.Second),
+	}}
+	w.bucket = b
+	w.note("bucket %+v", b.bucketPlan)
+	w.newPrefix()
+	b.every(b.outages, func() {
+		b.downUntil = w.now + b.between(0, 20*time.Second)
+		w.stats.BucketOutages++
+		w.note("bucket: down until %v", b.downUntil)
+	})
+	b.every(time.Second, func() { b.checkContents() })
+	b.every(8*time.Second, b.checkSomeRestore)
+	b.every(20*time.Second, b.checkDamagedCopy)
+}
+
+// newPrefix gives a new cluster an empty prefix. Another cluster may try to claim it.
+func (w *world) newPrefix() {
+	b := w.bucket
+	if b == nil {
+		return
+	}
+	b.stopTasks(nil)
+	b.prefix = &prefix{objects: store{}, restorable: map[uint64]uint64{}, baseTimes: map[uint64]time.Time{}}
+	if b.chance(3) {
+		b.spawn(nil, b.between(0, 6*time.Second), (*task).intrude)
+	}
+}
+
+// checkObject checks an object that a node sends. A segment must be undamaged, and end with a committed entry, whose chain covers the others.
+func (b *bucketService) checkObject(key string, data []byte) {
+	switch dir, _, _ := strings.Cut(key, "/"); {
+	case dir == "head":
+		return
+	case b.foreign:
+		b.violated("%s is sent to a prefix that another cluster has claimed", key)
+	case dir == "base":
+		b.stats.Bases++
+		return
+	case dir == "log":
+		b.stats.Pieces++
+	}
+	const checksumBytes = 9
+	size := int64(len(data) - checksumBytes)
+	s, err := storage.DescribeSegment(bytes.NewReader(data), size)
+	if err == nil {
+		err = inspect.CheckSegment(segmentName(s.Before.Index+1), size, bytes.NewReader(data[:size]))
+	}
+	if err != nil {
+		b.violated("%s is sent with damage: %v", key, err)
+	}
+	p, known := b.places[s.Last.Index]
+	if known && p != s.Last || s.Last.Index > b.lastCommitted && b.running.node.modelled() {
+		b.violated("%s ends at %+v, which is not committed", key, s.Last)
+	}
+}
+
+func segmentName(first uint64) string {
+	return (&storage.Excerpt{Before: storage.Place{Index: first - 1}}).Name()
+}
+
+// checkStatus records what the newest leader reports as restorable.
+func (n *node) checkStatus() {
+	b, s := n.bucket, n.uploader.Status()
+	if errors.Is(s.Err, upload.ErrDiverged) {
+		n.violated("node %d: %v", n.id, s.Err)
+	}
+	if !s.Leading || n.leaders[n.core.BasicStatus().Term+1] != 0 || n.core.BasicStatus().Term < n.places[n.lastCommitted].Term {
+		return
+	}
+	if b.firstConfirmed == 0 {
+		b.firstConfirmed = s.Confirmed.Index
+	}
+	b.confirmed = max(b.confirmed, s.Confirmed.Index)
+	if m := n.log.Metrics(); s.Lag == 0 && s.Confirmed.Index > 0 && s.Confirmed.Index < min(m.CommittedIndex, m.LastIndex) && !b.damaged {
+		n.violated("node %d reports no lag, but has committed entry %d: %+v", n.id, m.CommittedIndex, s)
+	}
+}
+
+func (b *bucketService) survey(objects store) *repository.Contents {
+	c, err := repository.Survey(context.Background(), objects, repository.Transfer{})
+	if err != nil {
+		b.violated("survey: %v", err)
+	}
+	return c
+}
+
+// reach returns the index at which a restore to the end would end, or 0.
+func reach(c *repository.Contents) (uint64, error) {
+	plan, err := c.Plan(repository.Point{})
+	if err != nil {
+		return 0, err
+	}
+	return plan.End.Index, nil
+}
+
+// checkContents checks that the bucket can restore all confirmed entries, and has no gap without a reason.
+func (b *bucketService) checkContents() *repository.Contents {
+	c := b.survey(b.objects)
+	if b.damaged {
+		return c
+	}
+	if end, err := reach(c); end < b.confirmed || err != nil && len(c.Bases) > 0 {
+		b.violated("entry %d was confirmed, but a restore reaches entry %d: %v", b.confirmed, end, err)
+	}
+	ranges := c.Ranges()
+	b.checkWindow(ranges)
+	if b.confirmed == 0 || b.gap {
+		return c
+	}
+	// Before the first confirmation, each leader may begin at its own end. After the last one, a base may be ahead of the pieces.
+	first := max(b.firstConfirmed, ranges[0].Bases[0].End.Index)
+	if first < b.confirmed && !covers(ranges, first, b.confirmed) {
+		if !b.expired {
+			b.violated("the bucket has a gap between the entries %d and %d, although no hold has expired", first, b.confirmed)
+		}
+		b.gap = true
+		b.stats.BucketGaps++
+	}
+	return c
+}
+
+// checkWindow checks that all entries that were restorable still are, from the newest base before the window on.
+func (b *bucketService) checkWindow(ranges []repository.Range) {
+	for _, r := range ranges {
+		first := r.Bases[0].End.Index
+		b.restorable[first] = max(b.restorable[first], r.End.Index)
+		for _, base := range r.Bases {
+			if at, seen := b.baseTimes[base.End.Index]; !seen || base.Time.Before(at) {
+				b.baseTimes[base.End.Index] = base.Time
+			}
+		}
+	}
+	var window uint64
+	for index, at := range b.baseTimes {
+		if !at.After(wallTime(b.now - b.keep)) {
+			window = max(window, index)
+		}
+	}
+	for _, first := range slices.Sorted(maps.Keys(b.restorable)) {
+		from, last := max(first, window), b.restorable[first]
+		if from <= last && !covers(ranges, from, last) {
+			b.violated("entries %d to %d are inside the window, but no longer restorable", from, last)
+		}
+	}
+}
+
+// covers reports whether a restore can end after each entry from first to last.
+func covers(ranges []repository.Range, first, last uint64) bool {
+	return slices.ContainsFunc(ranges, func(r repository.Range) bool { return r.Bases[0].End.Index <= first && last <= r.End.Index })
+}
+
+// wallTime returns the time that a correct clock shows.
+func wallTime(at time.Duration) time.Time { return time.Unix(0, 0).Add(epoch + at) }
+
+// await runs until done returns true.
+func (b *bucketService) await(what string, done func(c *repository.Contents, s upload.Status) bool) {
+	const timeout = 3 * time.Minute
+	for deadline := b.now + timeout; ; b.runUntil(b.now + time.Second) {
+		var s upload.Status
+		if leader, _, ok := b.leader(); ok {
+			s = leader.uploader.Status()
+		}
+		c := b.checkContents()
+		if len(c.Bases) == 0 { // a late request may have left its head
+			b.evict()
+		}
+		if s.Leading && done(c, s) {
+			return
+		}
+		if b.now > deadline {
+			b.noteNodes()
+			b.violated("%s after %v: status %+v, problems %v, objects %v", what, timeout, s, c.Problems(), b.objects.keys())
+		}
+	}
+}
+
+// caughtUp reports whether the bucket has all committed entries, and the leader says so.
+func (b *bucketService) caughtUp(c *repository.Contents, s upload.Status) bool {
+	end, _ := reach(c)
+	return end == b.lastCommitted && s.Lag == 0 && s.Err == nil
+}
+
+// checkUploaded checks that the upload catches up after the faults, and then keeps its interval. In some runs, it then damages an object.
+func (w *world) checkUploaded() {
+	b := w.bucket
+	if b == nil {
+		return
+	}
+	b.await("the upload has not caught up", b.caughtUp)
+	w.probe()
+	for deadline := w.now + time.Minute; !w.probed && w.now < deadline; {
+		w.runUntil(w.now + 10*time.Millisecond)
+	}
+	acknowledged := w.lastAcked.Index
+	w.runUntil(w.now + b.interval)
+	if end, err := reach(b.checkContents()); end < acknowledged {
+		w.violated("entry %d was acknowledged %v ago, but a restore reaches entry %d: %v", acknowledged, b.interval, end, err)
+	}
+	if b.rng.IntN(2) == 0 {
+		b.damage(b.objects, false)
+		b.damaged = true
+	}
+}
+
+// checkIdleBucket checks that the bucket of an idle cluster comes to rest with one base, which restores the whole log.
+func (w *world) checkIdleBucket() {
+	b := w.bucket
+	if b == nil {
+		return
+	}
+	if b.damaged {
+		b.await("the bucket has not healed", b.caughtUp)
+		w.stats.HealedBuckets++
+	}
+	if !slices.ContainsFunc(w.nodes, func(n *node) bool { return n.clockError != 0 }) && b.rng.IntN(2) == 0 {
+		b.await("the bucket of an idle cluster has not come to rest", func(c *repository.Contents, s upload.Status) bool {
+			atRest := b.now-b.changed > b.keep/2 && b.caughtUp(c, s)
+			return atRest && s.Damage == nil && len(c.Problems()) == 0 && b.minimal(c)
+		})
+		w.stats.IdleBuckets++
+	}
+	b.checkRestore(b.objects, target{})
+}
+
+// minimal reports whether the bucket has only the cluster's head, one base, and the segments of that base.
+func (b *bucketService) minimal(c *repository.Contents) bool {
+	manifest := c.Bases[0].Key()
+	return !slices.ContainsFunc(b.objects.keys(), func(key string) bool {
+		return key != manifest && key != path.Join("head", c.Owner().String()) && !bytes.Contains(b.objects[manifest], []byte(key))
+	})
+}
+
+// damage deletes a random object, cuts it short, or flips one of its bits. Unless hidden is set, the leader's survey can notice that.
+func (b *bucketService) damage(objects store, hidden bool) (deleted bool) {
+	key := pick(b.rng, objects.keys()...)
+	data, how := bytes.Clone(objects[key]), pick(b.rng, "delete", "delete", "cut", "flip")
+	at := b.rng.IntN(len(data))
+	switch surveyed := strings.HasPrefix(key, "head/") || strings.HasPrefix(key, "base/"); {
+	case how == "delete":
+		delete(objects, key)
+	case how == "flip" && (hidden || surveyed):
+		data[at] ^= 1 << b.rng.IntN(8)
+		objects[key] = data
+	default:
+		objects[key] = data[:at]
+	}
+	b.note("damage of %s: %s at byte %d", key, how, at)
+	return how == "delete"
+}

@@ -1,0 +1,337 @@
+package sim
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"sort"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	readpath "github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/replication/rebuild"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/executor"
+	"github.com/zue-log/zue/storage/repository"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// This file restores from the bucket, and compares the result with the model at the index at which it ends.
+
+// topicsVersion has the topics after a control entry.
+type topicsVersion struct {
+	index     uint64
+	topics    []catalog.Topic
+	extents   map[*partition]extent
+	forgotten uint64
+}
+
+func (w *world) addVersion(index uint64) {
+	if w.bucket != nil {
+		w.versions = append(w.versions, topicsVersion{index, listTopics(w.catalog), w.extents(), w.catalog.Forgotten()})
+	}
+}
+
+// versionAt returns the topics after the entry with an index.
+func (w *world) versionAt(index uint64) topicsVersion {
+	if i := sort.Search(len(w.versions), func(i int) bool { return w.versions[i].index > index }); i > 0 {
+		return w.versions[i-1]
+	}
+	return topicsVersion{}
+}
+
+// target is the point of a restore. index is that of the entry before the deletion, for Point.DeletionOf.
+type target struct {
+	rebuild.Point
+	index uint64
+}
+
+// someTarget returns a random point, which is mostly recent.
+func (b *bucketService) someTarget() (t target) {
+	switch b.rng.IntN(4) {
+	case 0:
+		t.Time = wallTime(b.now - b.between(0, b.keep+b.interval)).Truncate(time.Millisecond)
+	case 1:
+		t.Before = uint64(1 + max(b.rng.IntN(len(b.records)+1), b.rng.IntN(len(b.records)+1)))
+	case 2:
+		for _, p := range b.partitions {
+			if p.deleted <= t.index {
+				continue
+			}
+			for _, topic := range b.versionAt(p.deleted - 1).topics {
+				if slices.Contains(topic.Partitions, p.number) {
+					t.DeletionOf, t.index = topic.Name, p.deleted-1
+				}
+			}
+		}
+	}
+	return t
+}
+
+// restored is the result of a restore.
+type restored struct {
+	*rebuild.Source // nil unless the log was verified
+	plan            *repository.Plan
+	id              core.Identity
+}
+
+func (b *bucketService) restore(objects store, disk *vfs.Mem, until rebuild.Point) (r restored, err error) {
+	ctx := context.Background()
+	if r.plan, err = rebuild.PlanFor(ctx, b.survey(objects), "", until); err != nil {
+		return r, err
+	}
+	o := rebuild.Options{
+		Until: until, FS: disk, SegmentBytes: storage.MinSegmentBytes, Rand: rand.New(rand.NewPCG(b.rng.Uint64(), 3)),
+		Now: func() time.Time { return wallTime(b.now) }, Executor: executor.NewManual(time.Unix(1, 0).Add(b.now)),
+	}
+	r.id, err = rebuild.Restore(ctx, r.plan, repository.Transfer{}, dir, o, func(s *rebuild.Source) error {
+		r.Source = s
+		return nil
+	})
+	b.note("restore until %+v from %s and %d pieces: %v", until, r.plan.Base.Name, len(r.plan.Pieces), err)
+	return r, err
+}
+
+func (b *bucketService) checkSomeRestore() {
+	if len(b.checkContents().Bases) > 0 {
+		b.checkRestore(b.objects, b.someTarget())
+	}
+}
+
+// checkRestore restores to a point. Only a point outside of the ranges may be refused.
+func (b *bucketService) checkRestore(objects store, t target) {
+	disk := vfs.NewMem()
+	r, err := b.restore(objects, disk, t.Point)
+	outside := r.plan != nil && r.plan.Inside
+	if t.DeletionOf != "" {
+		outside = !covers(b.survey(objects).Ranges(), t.index, t.index+1)
+	}
+	if outside && (errors.Is(err, rebuild.ErrIncomplete) || errors.Is(err, rebuild.ErrNoDeletion)) {
+		b.stats.RefusedRestores++
+		return
+	}
+	if err == nil {
+		err = errors.Join(b.checkPoint(r, t), b.compare(disk, r))
+	}
+	if err != nil {
+		b.violated("restore until %+v: %v", t.Point, err)
+	}
+}
+
+// checkPoint checks where a restore has ended.
+func (b *bucketService) checkPoint(r restored, t target) error {
+	early := false
+	switch end := r.End; {
+	case end.Index > b.lastCommitted: // only a damaged node has shown the entry
+	case t.DeletionOf != "":
+		b.stats.DeletionRestores++
+		if end.Index != t.index {
+			return fmt.Errorf("it ends after entry %d instead of %d", end.Index, t.index)
+		}
+	case t.Before > 0:
+		b.stats.OffsetRestores++
+		if end.Offset > t.Before {
+			return fmt.Errorf("it ends at offset %d", end.Offset)
+		}
+		early = end.Offset < r.plan.End.Offset && b.places[b.records[end.Offset].index].Offset <= t.Before && b.stats.Recovered == 0
+	case !r.Mark.IsZero(): // otherwise timestamps decide, and those of the simulator's records are from 1970
+		b.stats.TimeRestores++
+		for _, record := range b.records[:end.Offset] {
+			if sent := b.sent[record.name]; wallTime(sent - b.clockTolerance()).After(t.Time) {
+				return fmt.Errorf("it has %v, which was sent at %v", record, sent)
+			}
+		}
+	}
+	if early {
+		return fmt.Errorf("it ends early, at offset %d", r.End.Offset)
+	}
+	return nil
+}
+
+// compare checks the topics and the committed records of a restored log.
+func (b *bucketService) compare(disk *vfs.Mem, r restored) error {
+	if r.End.Index > b.lastCommitted {
+		return nil
+	}
+	if p, known := b.places[r.End.Index]; known && p != r.End {
+		return fmt.Errorf("it ends at %+v instead of %+v", r.End, p)
+	}
+	log, err := storage.Open(dir, storage.Options{FS: disk, Executor: executor.NewManual(time.Unix(1, 0)), ManualCommit: true, SegmentBytes: storage.MinSegmentBytes})
+	if err != nil {
+		return err
+	}
+	defer log.Close() // the disk is not used again
+	self := r.id.Peer.Node()
+	c, err := core.New(core.Config{
+		Self: self, Nodes: []core.Node{{ID: self}}, Preferred: self, Log: log, Rand: rand.New(rand.NewPCG(1, 1)),
+		ElectionTicks: electionTicks, ReportTicks: reportTicks, TimeoutTicks: timeoutTicks,
+	})
+	if err != nil {
+		return err
+	}
+	want := b.versionAt(r.End.Index)
+	same := func(a, b catalog.Topic) bool { return a.Name == b.Name && slices.Equal(a.Partitions, b.Partitions) }
+	if got := listTopics(c.Catalog()); !slices.EqualFunc(got, want.topics, same) {
+		return fmt.Errorf("it has the topics %v after entry %d, not %v", got, r.End.Index, want.topics)
+	}
+	b.stats.Restores++
+	if want.forgotten > b.versionAt(r.plan.Base.End.Index).forgotten {
+		b.stats.PurgedRestores++
+	}
+	for _, p := range b.partitions {
+		e, exists := want.extents[p]
+		if !exists {
+			continue
+		}
+		end := sort.Search(len(p.records), func(i int) bool { return p.records[i].index > r.End.Index })
+		if u, err := c.Catalog().Usage(p.number); err != nil || u.Start != e.start || u.End != uint64(end) {
+			return fmt.Errorf("partition %d has %+v instead of the offsets from %d to %d: %v", p.number, u, e.start, end, err)
+		}
+		found, err := readVisible(readpath.Reader{Log: log, Catalog: c.Catalog()}, p, e.start, uint64(end))
+		if err == nil {
+			err = b.compareRecords(r, p.records[e.start:end], found)
+		}
+		if err != nil {
+			return fmt.Errorf("after entry %d: %w", r.End.Index, err)
+		}
+	}
+	return nil
+}
+
+// readVisible returns the names of the records that a reader of committed records gets, by offset.
+func readVisible(reader readpath.Reader, p *partition, offset, end uint64) (map[uint64]string, error) {
+	found := map[uint64]string{}
+	for {
+		batches, next, lease, err := reader.With(readpath.ReadCommitted).Visible(nil, p.number, offset, end, storage.Limit{Bytes: 1 << 20})
+		for _, b := range batches {
+			records, failed := p.decode(b.Body, b.Offset)
+			err = errors.Join(err, failed)
+			for _, r := range records {
+				found[r.offset] = r.name
+			}
+		}
+		lease.Release()
+		if err != nil || next == offset {
+			return found, err
+		}
+		offset = next
+	}
+}
+
+// compareRecords checks what a reader has found of the records of a partition.
+func (b *bucketService) compareRecords(r restored, records []*record, found map[uint64]string) error {
+	warned := len(r.Expired) > 0 || len(r.Doubtful) > 0
+	latest := map[string]*record{}
+	for _, want := range slices.Backward(records) {
+		p, later := want.partition, latest[want.key]
+		got, has := found[want.offset]
+		if want.control || want.aborted() || want.openAt(r.End.Index) {
+			if has {
+				return fmt.Errorf("a reader gets %v", want)
+			}
+			continue
+		}
+		latest[want.key] = cmp.Or(later, want)
+		overwritten := later != nil || p.lost[want.key] > want.offset
+		compacted := p.compacted && want.key != "" && (overwritten || want.tombstone && b.isOld(want))
+		switch {
+		case has && got != want.name:
+			return fmt.Errorf("a reader gets %.20q instead of %v", got, want)
+		case warned || want.offset < p.expired:
+		case !has && !compacted:
+			return fmt.Errorf("a reader lacks %v", want)
+		case has && !want.tombstone && later != nil && later.tombstone && found[later.offset] == "":
+			return fmt.Errorf("a reader gets %v, but not its tombstone", want)
+		}
+	}
+	return nil
+}
+
+// checkDamagedCopy damages an object in a copy of the bucket. A restore must fail or be complete, unless the object is unconfirmed and gone.
+func (b *bucketService) checkDamagedCopy() {
+	least, _ := reach(b.checkContents())
+	if least == 0 {
+		return
+	}
+	objects, disk := maps.Clone(b.objects), vfs.NewMem()
+	if b.damage(objects, true) {
+		least = confirmedIn(objects)
+	}
+	b.stats.DamagedCopies++
+	r, err := b.restore(objects, disk, rebuild.Point{})
+	switch {
+	case errors.Is(err, repository.ErrMissing), errors.Is(err, repository.ErrChanged), errors.Is(err, repository.ErrEmpty):
+		b.stats.RefusedCopies++
+		return
+	case err == nil && r.End.Index < least:
+		err = fmt.Errorf("it silently ends after entry %d instead of %d", r.End.Index, least)
+	case err == nil:
+		err = b.compare(disk, r)
+	}
+	if err != nil {
+		b.violated("restore from a damaged bucket: %v", err)
+	}
+}
+
+// confirmedIn returns the highest index that a head or a piece confirms: see storage/repository/FORMAT.md.
+func confirmedIn(objects store) (index uint64) {
+	for key, data := range objects {
+		var head struct{ Confirmed struct{ Index uint64 } }
+		if strings.HasPrefix(key, "head/") {
+			_ = json.NewDecoder(bytes.NewReader(data)).Decode(&head)
+		}
+		if strings.HasPrefix(key, "log/") {
+			head.Confirmed.Index, _ = strconv.ParseUint(strings.Split(key, "-")[6], 10, 64)
+		}
+		index = max(index, head.Confirmed.Index)
+	}
+	return index
+}
+
+// restoreCluster restores the bucket to an empty disk after a disaster, while the power may fail. It returns the node with that disk, or
+// nil if the new cluster must begin with an old disk.
+func (w *world) restoreCluster() *node {
+	b := w.bucket
+	if b == nil || b.rng.IntN(4) == 0 {
+		return nil
+	}
+	c, until := b.checkContents(), b.someTarget().Point
+	if end, _ := reach(c); end == 0 || end > w.lastCommitted {
+		return nil
+	}
+	if plan, err := rebuild.PlanFor(context.Background(), c, "", until); err != nil || plan.Inside || until.DeletionOf != "" {
+		until = rebuild.Point{}
+	}
+	machine := &node{world: w, disk: vfs.NewMem()}
+	var r restored
+	for done := false; !done; {
+		machine.fault = fault{countdown: pick(b.rng, 0, 1+b.rng.IntN(300))}
+		machine.disk.Inject(machine.inject)
+		var err error
+		r, err = b.restore(b.objects, machine.disk, until)
+		machine.disk.Inject(nil)
+		if done = !machine.fault.powerOff; !done {
+			w.stats.InterruptedRestores++
+			machine.disk = machine.disk.Crash(b.rng)
+			_, err = rebuild.Resume(machine.disk, dir)
+			done = rebuild.CheckVacant(machine.disk, dir) != nil
+		}
+		if err != nil && !errors.Is(err, rebuild.ErrInterrupted) {
+			w.violated("restore after a disaster: %v", err)
+		}
+	}
+	w.stats.BucketRecoveries++
+	n := w.nodes[cmp.Or(r.Peer.Node(), 1)-1]
+	n.disk, n.fault, n.oldTail = machine.disk, fault{}, nil
+	n.last = w.lastCommitted // no entry after the restored ones was the reason for any cleaning
+	return n
+}

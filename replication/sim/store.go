@@ -1,0 +1,166 @@
+package sim
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"io/fs"
+	"maps"
+	"slices"
+	"strings"
+	"testing/iotest"
+	"time"
+
+	"github.com/zue-log/zue/storage/bucket"
+)
+
+// store has the objects of a prefix, by key. It is a [bucket.Bucket] without delays and faults. The bytes of an object never change.
+type store map[string][]byte
+
+func (s store) Put(_ context.Context, key string, _ int64, write func(io.Writer) error) error {
+	var data bytes.Buffer
+	if err := write(&data); err != nil {
+		return err
+	}
+	s[key] = data.Bytes()
+	return nil
+}
+
+func (s store) Get(_ context.Context, key string, offset, length int64) (io.ReadCloser, error) {
+	data, found := s[key]
+	if !found {
+		return nil, fs.ErrNotExist
+	}
+	if length < 0 {
+		length = int64(len(data))
+	}
+	return io.NopCloser(io.NewSectionReader(bytes.NewReader(data), offset, length)), nil
+}
+
+func (s store) List(_ context.Context, dir, after string) (objects []bucket.Object, _ error) {
+	for key, data := range s {
+		if strings.HasPrefix(key, dir+"/") && key > after {
+			objects = append(objects, bucket.Object{Key: key, Size: int64(len(data))})
+		}
+	}
+	slices.SortFunc(objects, func(a, b bucket.Object) int { return strings.Compare(a.Key, b.Key) })
+	return objects, nil
+}
+
+func (s store) Delete(_ context.Context, keys []string) error {
+	for _, key := range keys {
+		delete(s, key)
+	}
+	return nil
+}
+
+func (s store) String() string { return "the simulated bucket" }
+
+func (s store) keys() []string { return slices.Sorted(maps.Keys(s)) }
+
+var errBucket = errors.New("the request has failed")
+
+// remote is a prefix as tasks reach it, with delays and faults.
+type remote struct {
+	*bucketService
+	prefix *prefix
+}
+
+// request suspends the running task during a request. effect may be called although the request fails, also much later.
+func (r remote) request(what string, effect func()) error {
+	t := r.running
+	r.stats.BucketRequests++
+	r.pending++
+	fails := r.now < r.downUntil && !r.faultsOver || r.chance(r.errors)
+	delay, answer := r.latency(), r.latency()
+	r.note("task %d: %s, fails: %t", t.id, what, fails)
+	if t.node != nil && r.chance(r.deaths) {
+		r.after(r.between(0, delay+answer), t.killNode)
+	}
+	answer += delay
+	if fails {
+		r.stats.BucketErrors++
+		switch k := r.rng.IntN(4); {
+		case k == 0:
+			delay = answer + r.between(0, 15*time.Second)
+			r.stats.LateRequests++
+		case k > 1:
+			effect = func() {}
+		}
+	}
+	r.after(delay, func() {
+		r.pending--
+		effect()
+	})
+	t.sleep(answer)
+	if fails {
+		return errBucket
+	}
+	return nil
+}
+
+// latency returns the time that a request or its answer takes.
+func (r remote) latency() time.Duration {
+	if r.chance(r.slow) {
+		return r.between(0, 4*time.Second)
+	}
+	return r.between(0, 10*time.Millisecond)
+}
+
+func (r remote) Put(_ context.Context, key string, size int64, write func(io.Writer) error) error {
+	r.running.sleep(r.latency()) // the log can change before write reads it
+	data := bytes.NewBuffer(make([]byte, 0, size))
+	if err := write(data); err != nil {
+		return err
+	}
+	r.checkObject(key, data.Bytes())
+	return r.request("put "+key, func() {
+		r.note("bucket: stores %s", key)
+		r.prefix.objects[key], r.prefix.changed = data.Bytes(), r.now
+	})
+}
+
+func (r remote) Get(ctx context.Context, key string, offset, length int64) (io.ReadCloser, error) {
+	var body io.ReadCloser
+	var missing error
+	if err := r.request("get "+key, func() { body, missing = r.prefix.objects.Get(ctx, key, offset, length) }); err != nil {
+		return nil, err
+	}
+	if missing == nil && r.chance(r.errors) {
+		body = io.NopCloser(io.MultiReader(io.LimitReader(body, r.rng.Int64N(200)), iotest.ErrReader(io.ErrUnexpectedEOF)))
+	}
+	return body, missing
+}
+
+func (r remote) List(ctx context.Context, dir, after string) ([]bucket.Object, error) {
+	var objects []bucket.Object
+	var term uint64
+	err := r.request("list "+dir, func() {
+		objects, _ = r.prefix.objects.List(ctx, dir, after)
+		term = r.places[r.lastCommitted].Term
+	})
+	if err != nil {
+		return nil, err
+	}
+	r.running.listed = term
+	return objects, nil
+}
+
+func (r remote) Delete(ctx context.Context, keys []string) error {
+	if t := r.running; t.listed > t.term && !strings.HasPrefix(keys[0], "head/") {
+		r.violated("the leader of term %d deletes %s after a listing in term %d", t.term, keys[0], t.listed)
+	}
+	if r.chance(r.errors) { // only some of the objects are deleted
+		_ = r.Delete(ctx, keys[r.rng.IntN(len(keys)):])
+		return errBucket
+	}
+	return r.request("delete "+strings.Join(keys, " "), func() {
+		r.note("bucket: deletes %v", keys)
+		r.stats.Pruned += len(keys)
+		_ = r.prefix.objects.Delete(ctx, keys)
+		r.prefix.changed = r.now
+	})
+}
+
+func (r remote) String() string { return r.prefix.objects.String() }

@@ -1,0 +1,215 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"log/slog"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/internal/upload"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/repository"
+)
+
+// task is a coroutine for code that blocks. It runs only while an event waits for it, so runs stay deterministic.
+type task struct {
+	*bucketService
+	id    int
+	node  *node // whose process it belongs to; nil for the other cluster
+	next  func() (struct{}, bool)
+	stop  func()
+	yield func(struct{}) bool
+	// term is the term in which the node led when the present call began. listed is the cluster's term at the task's last listing.
+	term, listed uint64
+}
+
+// taskEnded is the panic that unwinds a stopped task.
+type taskEnded struct{}
+
+// spawn starts a task after a delay.
+func (b *bucketService) spawn(n *node, delay time.Duration, run func(*task)) {
+	b.spawned++
+	t := &task{bucketService: b, id: b.spawned, node: n}
+	t.next, t.stop = iter.Pull(func(yield func(struct{}) bool) {
+		defer func() {
+			if v := recover(); v != nil && v != (taskEnded{}) {
+				panic(v)
+			}
+		}()
+		t.yield = yield
+		run(t)
+	})
+	b.tasks = append(b.tasks, t)
+	t.wakeAfter(delay)
+}
+
+// wakeAfter continues the task when d has passed, and its process is not paused.
+func (t *task) wakeAfter(d time.Duration) {
+	after := t.after
+	if t.node != nil {
+		after = t.node.later
+	}
+	after(d, func() {
+		t.running = t
+		t.next()
+	})
+}
+
+// suspend returns when the task is woken.
+func (t *task) suspend() {
+	if !t.yield(struct{}{}) {
+		panic(taskEnded{})
+	}
+}
+
+func (t *task) sleep(d time.Duration) {
+	t.wakeAfter(d)
+	t.suspend()
+}
+
+// killNode ends the task's process, unless it has ended.
+func (t *task) killNode() {
+	if t.faultsOver || !slices.Contains(t.tasks, t) {
+		return
+	}
+	t.stats.UploaderDeaths++
+	if t.rng.IntN(2) == 0 {
+		t.node.kill()
+	} else {
+		t.node.crash()
+	}
+}
+
+// stopTasks ends the tasks of a node, or those of the other cluster.
+func (b *bucketService) stopTasks(n *node) {
+	b.tasks = slices.DeleteFunc(b.tasks, func(t *task) bool {
+		if t.node == n {
+			t.stop()
+		}
+		return t.node == n
+	})
+}
+
+// endTasks ends all tasks, at the end of a run.
+func (w *world) endTasks() {
+	if w.bucket == nil {
+		return
+	}
+	for _, t := range w.bucket.tasks {
+		t.stop()
+	}
+}
+
+// uploadNode implements upload.Node.
+type uploadNode struct{ *node }
+
+func (n uploadNode) Term() uint64              { return stateNode(n).Term() }
+func (n uploadNode) Catalog() *catalog.Catalog { return n.core.Catalog() }
+func (n uploadNode) DiskTight() bool           { return n.room != core.RoomForAll }
+
+func (n uploadNode) Damaged(e *storage.CorruptionError) {
+	n.later(0, func() {
+		n.core.Damaged(e)
+		n.handleReady()
+	})
+}
+
+func (n uploadNode) Barrier(context.Context) (uint64, error) {
+	t := n.bucket.running
+	b := &core.Barrier{Tag: func(*core.Barrier) { t.wakeAfter(0) }}
+	n.later(0, func() {
+		n.core.Barrier(b)
+		n.handleReady()
+	})
+	t.suspend()
+	return b.End, b.Err
+}
+
+func (n uploadNode) Clocks(context.Context) (low, high int64) {
+	n.bucket.running.sleep(n.bucket.between(0, 10*time.Millisecond))
+	low, high, _ = n.core.Clocks()
+	return low, high
+}
+
+// startUploader starts the uploader of a new process, if the run has a bucket.
+func (n *node) startUploader() {
+	b := n.bucket
+	if b == nil {
+		return
+	}
+	u := upload.New(upload.Options{
+		Config: upload.Config{Bucket: remote{b, b.prefix}, Interval: b.interval, Keep: b.keep},
+		Log:    n.log, Node: uploadNode{n}, Now: func() time.Duration { return n.now },
+		Parallel: b.parallel, Serial: true, PieceBytes: b.pieceBytes, Logger: slog.New(slog.DiscardHandler),
+	})
+	n.uploader = u
+	ship := func(ctx context.Context) { u.Ship(ctx, b.chance(100)) }
+	for _, work := range []func(context.Context){ship, u.Maintain} {
+		b.spawn(n, b.between(0, u.Period()), func(t *task) {
+			for {
+				t.term = uploadNode{n}.Term()
+				work(context.Background())
+				if t.term != 0 {
+					n.checkStatus()
+				}
+				t.sleep(u.Period())
+			}
+		})
+	}
+}
+
+func (n *node) stopUploader() {
+	if n.uploader != nil {
+		n.bucket.stopTasks(n)
+		n.uploader = nil
+	}
+}
+
+// hold returns core.Config.Hold. It notes when the leader has a reason to permit a gap.
+func (n *node) hold() func() uint64 {
+	b := n.bucket
+	if b == nil {
+		return nil
+	}
+	return func() uint64 {
+		index := n.uploader.Hold()
+		if index == math.MaxUint64 && !b.expired && n.uploader.Status().Lag > b.keep {
+			n.note("%d: its hold has expired", n.id)
+			n.stats.ExpiredHolds++
+			b.expired = true
+		}
+		return index
+	}
+}
+
+// otherCluster is the id of a cluster that is configured with the same prefix.
+const otherCluster repository.Cluster = 2
+
+// intrude tries to claim the prefix for another cluster, until it gets an answer. If it wins, an operator soon deletes its head.
+func (t *task) intrude() {
+	r := remote{t.bucketService, t.prefix}
+	err := errBucket
+	for ; err != nil && !errors.Is(err, repository.ErrForeign); err = repository.Claim(context.Background(), r, otherCluster) {
+		t.sleep(10 * time.Millisecond)
+	}
+	t.note("another cluster claims the prefix: %v", err)
+	t.stats.Claims++
+	if err != nil {
+		return
+	}
+	t.stats.WonClaims++
+	t.foreign = true
+	t.sleep(2 * time.Second)
+	t.evict()
+}
+
+// evict deletes the head of the other cluster.
+func (p *prefix) evict() {
+	p.foreign = false
+	delete(p.objects, "head/"+otherCluster.String())
+}
