@@ -52,6 +52,9 @@ func (c *Core) Clocks() (low, high int64, ok bool) {
 	if planted.Bug("one wrong clock") {
 		return own, own, own > 0
 	}
+	if c.solo == nil && c.raft == nil { // the node has no membership, for example after it has given up its log
+		return 0, 0, false
+	}
 	voters := c.conf().GetVoters()
 	var known []int64
 	for _, id := range voters {
