@@ -94,9 +94,7 @@ func (u *Uploader) resume(ctx context.Context, term uint64) error {
 	}
 	continues, err := u.continues(ctx, term, end)
 	if err == nil && !continues { // an earlier leader may have completed a base, but not the head
-		if end, err = u.surveyEnd(ctx); err == nil {
-			continues, err = u.continues(ctx, term, end)
-		}
+		end, continues, err = u.surveyEnd(ctx, term)
 	}
 	next := end
 	if err == nil && !continues {
@@ -133,13 +131,23 @@ func (u *Uploader) continues(ctx context.Context, term uint64, end storage.Place
 	return has, err
 }
 
-// surveyEnd returns the place at which the newest range of the bucket ends, or the zero place.
-func (u *Uploader) surveyEnd(ctx context.Context) (storage.Place, error) {
+// surveyEnd returns the end of the oldest range that pieces can follow, because a base may be ahead of the pieces. If they cannot
+// follow the newest range, it returns the end of that range, or the zero place.
+func (u *Uploader) surveyEnd(ctx context.Context, term uint64) (end storage.Place, continues bool, err error) {
 	c, err := repository.Survey(ctx, u.o.Bucket, repository.Transfer{Parallel: u.concurrent(u.o.Parallel)})
 	if err != nil {
-		return storage.Place{}, err
+		return end, false, err
 	}
-	return endOf(c), nil
+	end = endOf(c)
+	if continues, err = u.continues(ctx, term, end); !continues {
+		return end, false, err
+	}
+	for _, r := range c.Ranges() {
+		if has, _ := u.has(r.End); has {
+			return r.End, true, nil
+		}
+	}
+	return end, true, nil
 }
 
 func endOf(c *repository.Contents) storage.Place {
