@@ -268,10 +268,17 @@ func (b *bucketService) caughtUp(c *repository.Contents, s upload.Status) bool {
 	return end == b.lastCommitted && s.Lag == 0 && s.Err == nil
 }
 
+// knowsTime reports whether a majority of the voters has a clock that the core accepts. Otherwise the leader makes no base, and says so.
+func (w *world) knowsTime() bool {
+	unset := slices.DeleteFunc(w.running(), func(n *node) bool { return n.clockError > -3*year })
+	_, leader, _ := w.leader()
+	return 2*len(unset) < len(leader.Voters)
+}
+
 // checkUploaded checks that the upload catches up after the faults, and then keeps its interval. In some runs, it then damages an object.
 func (w *world) checkUploaded() {
 	b := w.bucket
-	if b == nil {
+	if b == nil || !w.knowsTime() {
 		return
 	}
 	b.await("the upload has not caught up", b.caughtUp)
@@ -293,7 +300,7 @@ func (w *world) checkUploaded() {
 // checkIdleBucket checks that the bucket of an idle cluster comes to rest with one base, which restores the whole log.
 func (w *world) checkIdleBucket() {
 	b := w.bucket
-	if b == nil {
+	if b == nil || !w.knowsTime() {
 		return
 	}
 	if b.damaged {

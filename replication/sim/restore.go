@@ -256,14 +256,15 @@ func (b *bucketService) compareRecords(r restored, records []*record, found map[
 	return nil
 }
 
-// checkDamagedCopy damages an object in a copy of the bucket. A restore must fail or be complete, unless the object is unconfirmed and gone.
+// checkDamagedCopy damages an object in a copy of the bucket. A restore must fail or be complete. It may lack unconfirmed entries if the
+// object is gone, or if there is a warning.
 func (b *bucketService) checkDamagedCopy() {
 	least, _ := reach(b.checkContents())
 	if least == 0 {
 		return
 	}
 	objects, disk := maps.Clone(b.objects), vfs.NewMem()
-	if b.damage(objects, true) {
+	if deleted := b.damage(objects, true); deleted || len(b.survey(objects).Problems()) > 0 {
 		least = confirmedIn(objects)
 	}
 	b.stats.DamagedCopies++

@@ -3,9 +3,11 @@ package sim
 import (
 	"context"
 	"errors"
+	"fmt"
 	"iter"
 	"log/slog"
 	"math"
+	"runtime/debug"
 	"slices"
 	"time"
 
@@ -37,8 +39,12 @@ func (b *bucketService) spawn(n *node, delay time.Duration, run func(*task)) {
 	t := &task{bucketService: b, id: b.spawned, node: n}
 	t.next, t.stop = iter.Pull(func(yield func(struct{}) bool) {
 		defer func() {
-			if v := recover(); v != nil && v != (taskEnded{}) {
+			switch v := recover().(type) {
+			case nil, taskEnded:
+			case violation:
 				panic(v)
+			default:
+				panic(fmt.Sprintf("%v\n%s", v, debug.Stack())) // iter.Pull drops the task's stack
 			}
 		}()
 		t.yield = yield
