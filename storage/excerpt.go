@@ -191,7 +191,7 @@ func (r *run) each(visit func(h layout.EntryHeader, body []byte) error) (err err
 	defer catchFault(path, &err, debug.SetPanicOnFault(true))
 	seed := layout.NewSeed(r.seed)
 	for b := r.entries; len(b) > 0; {
-		h, body, err := layout.SplitEntry(b, seed)
+		h, body, err := layout.ParseEntry(b, seed) // a mapped file can change after it was verified
 		if err != nil {
 			return &CorruptionError{Path: path, Reason: err.Error()}
 		}
