@@ -24,7 +24,7 @@ func HasBucket(seed uint64) bool { return seed%3 == 0 }
 type bucketPlan struct {
 	interval, keep       time.Duration
 	parallel, pieceBytes int
-	errors, slow, deaths int           // one in so many requests fails, takes seconds, or ends the process of its sender
+	errors, slow, deaths int           // one in n requests fails, takes seconds, or ends the process of its sender
 	outages              time.Duration // mean time between them
 }
 
@@ -262,7 +262,7 @@ func (b *bucketService) await(what string, done func(c *repository.Contents, s u
 	}
 }
 
-// caughtUp reports whether the bucket has all committed entries, and the leader says so.
+// caughtUp reports whether the bucket has all committed entries, and the leader reports no lag.
 func (b *bucketService) caughtUp(c *repository.Contents, s upload.Status) bool {
 	end, _ := reach(c)
 	return end == b.lastCommitted && s.Lag == 0 && s.Err == nil
@@ -326,8 +326,8 @@ func (b *bucketService) minimal(c *repository.Contents) bool {
 }
 
 // damage deletes a random object, cuts it short, or flips one of its bits. Unless hidden is set, the leader's survey can notice that.
-func (b *bucketService) damage(objects store, hidden bool) (deleted bool) {
-	key := pick(b.rng, objects.keys()...)
+func (b *bucketService) damage(objects store, hidden bool) (key string) {
+	key = pick(b.rng, objects.keys()...)
 	data, how := bytes.Clone(objects[key]), pick(b.rng, "delete", "delete", "cut", "flip")
 	at := b.rng.IntN(len(data))
 	switch surveyed := strings.HasPrefix(key, "head/") || strings.HasPrefix(key, "base/"); {
@@ -340,5 +340,5 @@ func (b *bucketService) damage(objects store, hidden bool) (deleted bool) {
 		objects[key] = data[:at]
 	}
 	b.note("damage of %s: %s at byte %d", key, how, at)
-	return how == "delete"
+	return key
 }

@@ -393,7 +393,7 @@ func (c *client) barrier() {
 // probe appends after the end of all faults, with retries until an append succeeds.
 func (w *world) probe() {
 	c := &client{world: w, id: len(w.clients), producer: -1}
-	if w.probed { // the names of its records must differ from those of the first probe
+	if w.probed { // a second probe needs new names for its records
 		c.sent, w.probed = len(w.sent), false
 	}
 	var try func()

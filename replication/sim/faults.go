@@ -139,11 +139,7 @@ func (w *world) scheduleFaults() {
 			n.wipe()
 		}
 	})
-	w.every(p.bitFlips, func() {
-		if n := w.randomNode(); w.mayLose(n) && !n.mayCompleteQuorum() {
-			n.flip()
-		}
-	})
+	w.every(p.bitFlips, func() { w.randomNode().flipIfSpare() })
 	w.everyRandomNode(p.transfers, func(n *node) {
 		if to, err := n.core.Transfer(core.NodeID(w.rng.IntN(len(w.nodes) + 1))); err == nil {
 			w.stats.Transfers++
@@ -172,6 +168,13 @@ func (w *world) scheduleFaults() {
 				n.crash()
 			}
 		})
+	}
+}
+
+// flipIfSpare flips a bit on the node's disk, unless the cluster needs that disk.
+func (n *node) flipIfSpare() {
+	if n.mayLose(n) && !n.mayCompleteQuorum() {
+		n.flip()
 	}
 }
 

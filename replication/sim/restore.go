@@ -143,7 +143,7 @@ func (b *bucketService) checkPoint(r restored, t target) error {
 			return fmt.Errorf("it ends at offset %d", end.Offset)
 		}
 		early = end.Offset < r.plan.End.Offset && b.places[b.records[end.Offset].index].Offset <= t.Before && b.stats.Recovered == 0
-	case !r.Mark.IsZero(): // otherwise timestamps decide, and those of the simulator's records are from 1970
+	case !r.Mark.IsZero(): // otherwise timestamps decide, and the simulator's timestamps are from 1970
 		b.stats.TimeRestores++
 		for _, record := range b.records[:end.Offset] {
 			if sent := b.sent[record.name]; wallTime(sent - b.clockTolerance()).After(t.Time) {
@@ -264,8 +264,9 @@ func (b *bucketService) checkDamagedCopy() {
 		return
 	}
 	objects, disk := maps.Clone(b.objects), vfs.NewMem()
-	if deleted := b.damage(objects, true); deleted || len(b.survey(objects).Problems()) > 0 {
-		least = confirmedIn(objects)
+	key := b.damage(objects, true)
+	if _, exists := objects[key]; !exists || len(b.survey(objects).Problems()) > 0 {
+		least = confirmedIn(objects, key)
 	}
 	b.stats.DamagedCopies++
 	r, err := b.restore(objects, disk, rebuild.Point{})
@@ -283,11 +284,11 @@ func (b *bucketService) checkDamagedCopy() {
 	}
 }
 
-// confirmedIn returns the highest index that a head or a piece confirms: see storage/repository/FORMAT.md.
-func confirmedIn(objects store) (index uint64) {
+// confirmedIn returns the highest index that an undamaged head or the key of a piece confirms: see storage/repository/FORMAT.md.
+func confirmedIn(objects store, damaged string) (index uint64) {
 	for key, data := range objects {
 		var head struct{ Confirmed struct{ Index uint64 } }
-		if strings.HasPrefix(key, "head/") {
+		if strings.HasPrefix(key, "head/") && key != damaged {
 			_ = json.NewDecoder(bytes.NewReader(data)).Decode(&head)
 		}
 		if strings.HasPrefix(key, "log/") {

@@ -109,6 +109,9 @@ func (r remote) latency() time.Duration {
 }
 
 func (r remote) Put(_ context.Context, key string, size int64, write func(io.Writer) error) error {
+	if n := r.running.node; n != nil && r.plan.bitFlips > 0 && r.chance(30) {
+		r.after(0, n.flipIfSpare)
+	}
 	r.running.sleep(r.latency()) // the log can change before write reads it
 	data := bytes.NewBuffer(make([]byte, 0, size))
 	if err := write(data); err != nil {

@@ -91,7 +91,7 @@ func (t *task) killNode() {
 	}
 }
 
-// stopTasks ends the tasks of a node, or those of the other cluster.
+// stopTasks ends a node's tasks, or the other cluster's task if n is nil.
 func (b *bucketService) stopTasks(n *node) {
 	b.tasks = slices.DeleteFunc(b.tasks, func(t *task) bool {
 		if t.node == n {
