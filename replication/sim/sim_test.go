@@ -41,7 +41,7 @@ func TestSeeds(t *testing.T) {
 }
 
 func TestSameSeedGivesTheSameTrace(t *testing.T) {
-	for seed := uint64(1); seed <= 3; seed++ {
+	for seed := uint64(1); seed <= 6; seed++ {
 		one, err1 := Run(Options{Seed: seed, Duration: 20 * time.Second, Buckets: true})
 		two, err2 := Run(Options{Seed: seed, Duration: 20 * time.Second, Buckets: true})
 		require.Equal(t, err1, err2)

@@ -37,6 +37,27 @@ func TestTransactions(t *testing.T) {
 	require.NotContains(t, paths, 0)
 }
 
+// TestBucket runs the continuous backup with groups, transactions and queues, and the seeds that have found bugs in it.
+func TestBucket(t *testing.T) {
+	seeds := []uint64{4080, 4305, 6117}
+	for seed := uint64(1); seed <= 90; seed++ {
+		if sim.HasBucket(seed) {
+			seeds = append(seeds, seed)
+		}
+	}
+	var sum sim.Stats
+	for _, seed := range seeds {
+		r, err := sim.Run(sim.Options{Seed: seed, Duration: 30 * time.Second, NewGroups: New, Buckets: true})
+		require.NoError(t, err)
+		sum.Add(&r.Stats)
+	}
+	paths := []int{
+		sum.LateRequests, sum.UploaderDeaths, sum.WonClaims, sum.Pruned, sum.BucketGaps, sum.TimeRestores, sum.OffsetRestores, sum.PurgedRestores,
+		sum.RefusedCopies, sum.HealedBuckets, sum.IdleBuckets, sum.BucketRecoveries,
+	}
+	require.NotContains(t, paths, 0)
+}
+
 func TestSameSeedGivesTheSameTrace(t *testing.T) {
 	for _, seed := range []uint64{4 * sim.GroupSeeds, 1, 15} { // classic groups with transactions, the consumer protocol, and share groups
 		one, err := run(seed, 3)

@@ -87,6 +87,40 @@ func TestPlantedBugsOfTransactions(t *testing.T) {
 	}
 }
 
+// TestPlantedBugsOfBucket requires that each bug of the continuous backup is found by a check of the promise that it breaks.
+func TestPlantedBugsOfBucket(t *testing.T) {
+	for _, b := range []struct {
+		bug       string
+		first     uint64 // this seed finds the bug
+		violation string
+	}{
+		{"cleaning ignores upload", 21, "no hold has expired"},
+		{"uncommitted upload", 6, "was confirmed, but|is not committed"},
+		{"gap without base", 30, "was confirmed, but"},
+		{"failed piece counts", 9, "was confirmed, but"},
+		{"deposed leader prunes", 843, "after a listing in term"},
+		{"base before window deleted", 6, "inside the window"},
+		{"forgotten batches restored", 54, "restore .* gets .* aborted"},
+		{"base cut freely", 246, "restore .* lacks"},
+	} {
+		t.Run(b.bug, func(t *testing.T) {
+			t.Setenv("ZUE_PLANTED", b.bug)
+			const within = 3000 // in case a change of the core makes the seed useless
+			for seed := b.first; seed < b.first+within; seed++ {
+				if !sim.HasBucket(seed) {
+					continue
+				}
+				_, err := sim.Run(sim.Options{Seed: seed, Duration: 30 * time.Second, NewGroups: New, Buckets: true})
+				if err != nil && regexp.MustCompile(b.violation).MatchString(err.Error()) {
+					t.Logf("%.250v", err)
+					return
+				}
+			}
+			t.Errorf("not found by the seeds from %d to %d", b.first, b.first+within)
+		})
+	}
+}
+
 // faultyMachine plants the bugs of package txn, which cannot import package planted.
 type faultyMachine struct {
 	machine
