@@ -150,7 +150,8 @@ func (n *node) startUploader() {
 	}
 	u := upload.New(upload.Options{
 		Config: upload.Config{Bucket: remote{b, b.prefix}, Interval: b.interval, Keep: b.keep},
-		Log:    n.log, Node: uploadNode{n}, Now: func() time.Duration { return n.now },
+		Log:    n.log, Node: uploadNode{n},
+		Now:      func() time.Duration { return n.now + time.Duration(n.count) }, // it advances with each event, so a lag of 0 means none
 		Parallel: b.parallel, Serial: true, PieceBytes: b.pieceBytes, Logger: slog.New(slog.DiscardHandler),
 	})
 	n.uploader = u
