@@ -18,7 +18,7 @@ import (
 // ErrForeign says that a repository belongs to another cluster, or has backups that zue-client has written.
 var ErrForeign = errors.New("it is already in use")
 
-var errManual = fmt.Errorf("%w: it has backups that zue-client has made; choose another prefix", ErrForeign)
+var errClientBackups = fmt.Errorf("%w: it has backups that zue-client has made; choose another prefix", ErrForeign)
 
 // head claims a repository for a cluster.
 type head struct {
@@ -60,7 +60,7 @@ func (o ownership) check(c Cluster) error {
 		switch {
 		case owner == c:
 		case owner == 0:
-			return errManual
+			return errClientBackups
 		default:
 			return fmt.Errorf("%w: it belongs to cluster %s; choose another prefix, or restore that cluster with \"zue-server restore\"", ErrForeign, owner)
 		}
@@ -87,18 +87,18 @@ func readOwnership(ctx context.Context, b bucket.Bucket) (o ownership, err error
 	return o, err
 }
 
-// CheckOwner returns an error that wraps [ErrForeign] unless the repository is unused, or belongs to c, which is 0 for a cluster that
-// does not exist yet. It changes nothing.
+// CheckOwner returns an error that wraps [ErrForeign] unless the repository is unused, or belongs to c. It changes nothing.
+// c is 0 for a cluster that has no id yet, and so owns no repository.
 func CheckOwner(ctx context.Context, b bucket.Bucket, c Cluster) error {
 	o, err := readOwnership(ctx, b)
 	if err != nil {
 		return err
 	}
-	switch {
-	case o.newest == nil && slices.Contains(o.heads, c):
+	if o.newest != nil && o.newest.Cluster == 0 {
+		return errClientBackups
+	}
+	if o.newest == nil && slices.Contains(o.heads, c) {
 		return nil // Claim decides between several heads
-	case o.newest != nil && o.newest.Cluster == 0:
-		return errManual
 	}
 	return o.check(c)
 }
