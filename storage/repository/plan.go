@@ -1,8 +1,10 @@
 package repository
 
 import (
+	"bufio"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"path/filepath"
@@ -226,14 +228,18 @@ func (p *Plan) Fetch(ctx context.Context, fsys vfs.FS, dir string, t Transfer) e
 	return cmp.Or(err, fsys.SyncDir(dir))
 }
 
-// Verify reads all segments of the bases and all pieces, and checks them and their entries. It returns [Contents.Problems], and an error
-// for each further object that is damaged. It marks these in c, so that later ranges and plans avoid them.
+// Verify reads all segments of the bases and all pieces, and checks them, their entries, and that the pieces continue the log. It returns
+// [Contents.Problems], and an error for each further object that is damaged. It marks these in c, so that later ranges and plans avoid them.
 func (c *Contents) Verify(ctx context.Context, t Transfer) (problems []error, err error) {
 	files := c.undamaged()
-	found := make([]error, len(files))
+	found, starts := make([]error, len(files)), make([]storage.Place, len(files))
 	err = t.each(ctx, len(files), func(ctx context.Context, i int) error {
 		f := &files[i]
-		found[i] = t.get(ctx, c.bucket, f.Key, f.Size, func(r io.Reader) error { return inspect.CheckSegment(f.name, f.Size, r) })
+		found[i] = t.get(ctx, c.bucket, f.Key, f.Size, func(r io.Reader) error {
+			segment := bufio.NewReader(r)
+			starts[i] = peekStart(segment)
+			return inspect.CheckSegment(f.name, f.Size, segment)
+		})
 		if isDamage(found[i]) {
 			return nil
 		}
@@ -243,8 +249,9 @@ func (c *Contents) Verify(ctx context.Context, t Transfer) (problems []error, er
 		return nil, err
 	}
 	problems = c.Problems()
-	damage := map[string]error{}
+	damage, startOf := map[string]error{}, map[string]storage.Place{}
 	for i, err := range found {
+		startOf[files[i].Key] = starts[i]
 		if err != nil {
 			problems, damage[files[i].Key] = append(problems, err), err
 		}
@@ -257,7 +264,51 @@ func (c *Contents) Verify(ctx context.Context, t Transfer) (problems []error, er
 	for i := range c.pieces {
 		c.pieces[i].Err = cmp.Or(c.pieces[i].Err, damage[c.pieces[i].Key()])
 	}
-	return problems, nil
+	forks, err := c.findForks(ctx, startOf)
+	if err != nil {
+		return nil, err
+	}
+	return append(problems, forks...), nil
+}
+
+// peekStart returns the place before the first entry of a segment, or the zero place after an error. The next reader gets that error, too.
+func peekStart(segment *bufio.Reader) storage.Place {
+	data, err := segment.Peek(layout.SegmentHeaderSize)
+	if err != nil {
+		return storage.Place{}
+	}
+	header, _ := layout.ParseSegmentHeader(data)
+	return header.Before
+}
+
+// findForks marks the first piece after each base that belongs to another history, and returns the errors of these pieces. startOf has the
+// place before each piece, by its key.
+func (c *Contents) findForks(ctx context.Context, startOf map[string]storage.Place) (forks []error, err error) {
+	checked := map[storage.Place]bool{}
+	for _, base := range c.Bases {
+		if base.Err != nil {
+			continue
+		}
+		run, _ := c.pieces.follow(base.End)
+		for at := base.End; len(run) > 0 && !checked[at]; at, run = run[0].Last, run[1:] {
+			checked[at] = true
+			p := run[0]
+			continues := startOf[p.Key()] == at
+			if p.Before < at.Index {
+				_, err := p.excerpt(ctx, c.bucket, at, Transfer{})
+				if err != nil && !errors.Is(err, storage.ErrCorrupt) {
+					return nil, err
+				}
+				continues = err == nil
+			}
+			if !continues {
+				p.Err = changed(p.Key(), "it does not continue the log; if two copies of a data directory have used this prefix, choose another one")
+				forks = append(forks, p.Err)
+				break
+			}
+		}
+	}
+	return forks, nil
 }
 
 // undamaged returns the segments and the pieces that look right in the listing.

@@ -206,3 +206,20 @@ func TestPruneKeepsSharedSegments(t *testing.T) {
 	require.Len(t, f.keys("log/"), 3)
 	require.Equal(t, "22 25 30 35", f.describe(Point{}))
 }
+
+// Two copies of a data directory have one cluster id, so both upload.
+func TestVerifyFindsPiecesOfAnotherHistory(t *testing.T) {
+	for _, after := range []uint64{33, 35} { // with and without an overlap
+		f := example(t)
+		twin := newFixture(t, f.cluster, storage.MinSegmentBytes)
+		twin.memory, twin.padding = f.memory, 1
+		twin.piece(after, 40, after)
+		c := f.survey()
+		problems, err := c.Verify(t.Context(), Transfer{})
+		require.NoError(t, err)
+		require.Len(t, problems, 1)
+		require.ErrorIs(t, problems[0], ErrChanged)
+		require.ErrorContains(t, problems[0], f.pieceKey(40))
+		require.Equal(t, f.place(35), c.Ranges()[0].End)
+	}
+}
