@@ -33,9 +33,19 @@ func (m *Member) checkBucket() error {
 	founds := unreadable == nil && len(o.Conf.Nodes) == 1 && !o.Join
 	ctx, cancel := context.WithTimeout(context.Background(), bucketCheckTimeout)
 	defer cancel()
-	err := repository.CheckAccess(ctx, b)
-	if err == nil && (held.member.Cluster != 0 || founds) { // other nodes learn their cluster later
-		err = repository.CheckOwner(ctx, b, repository.Cluster(held.member.Cluster))
+	checked := make(chan error, 1)
+	go func() { // ctx cannot interrupt a call to a stuck file system
+		err := repository.CheckAccess(ctx, b)
+		if err == nil && (held.member.Cluster != 0 || founds) { // other nodes learn their cluster later
+			err = repository.CheckOwner(ctx, b, repository.Cluster(held.member.Cluster))
+		}
+		checked <- err
+	}()
+	var err error
+	select {
+	case err = <-checked:
+	case <-ctx.Done():
+		err = ctx.Err()
 	}
 	if err == nil {
 		return nil

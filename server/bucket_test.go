@@ -2,8 +2,10 @@ package server
 
 import (
 	"context"
+	"io"
 	"net"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -38,4 +40,25 @@ func TestNewServerRefusesBucketWithBackupsOfClient(t *testing.T) {
 	require.NoError(t, err)
 
 	require.ErrorIs(t, startWithBucket(t, b), repository.ErrForeign)
+}
+
+// stuckBucket is like a directory on a file server that is down: Put ignores its context until released is closed.
+type stuckBucket struct {
+	bucket.Dir
+	released chan struct{}
+}
+
+// Put implements [bucket.Bucket].
+func (b stuckBucket) Put(context.Context, string, int64, func(io.Writer) error) error {
+	<-b.released
+	return io.ErrClosedPipe
+}
+
+func TestStuckBucketDoesNotBlockTheStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := stuckBucket{released: make(chan struct{})}
+		defer close(b.released)
+		m := &Member{opts: MemberOptions{Dir: t.TempDir(), Backup: replication.Backup{Bucket: b}}}
+		require.ErrorContains(t, m.checkBucket(), "no answer within 10s")
+	})
 }
