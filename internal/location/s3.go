@@ -162,6 +162,9 @@ func (b *s3Bucket) explain(verb, key string, err error) error {
 		code = api.ErrorCode()
 		text = fmt.Sprintf("%d %s: %s", status, code, api.ErrorMessage())
 	}
+	if endpoint := aws.ToString(b.client.Options().BaseEndpoint); strings.ContainsAny(endpoint, "@?") { // the SDK repeats an invalid one
+		text = strings.ReplaceAll(text, endpoint, "***")
+	}
 	if c := b.credentials.Load(); c != nil {
 		for _, secret := range []string{c.SessionToken, c.SecretAccessKey, c.AccessKeyID} {
 			if secret != "" {

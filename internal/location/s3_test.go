@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/zue-log/zue/internal/location"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/tests/harness/seaweed"
 )
@@ -131,4 +132,17 @@ func checkErrors(t *testing.T, s *seaweed.Server) {
 	err := put(t, s.Open("errors"), "a/b", []byte{1})
 	require.ErrorContains(t, err, "credential_process has failed")
 	require.NotContains(t, err.Error(), seaweed.SecretKey)
+}
+
+func TestErrorsHideCredentialsInTheEndpoint(t *testing.T) {
+	t.Setenv("AWS_ACCESS_KEY_ID", "key")
+	t.Setenv("AWS_SECRET_ACCESS_KEY", "secret")
+	for _, endpoint := range []string{"user:hidden@127.0.0.1", "http://127.0.0.1:1/?token=hidden"} {
+		t.Setenv("AWS_ENDPOINT_URL", endpoint)
+		b, err := location.Open(t.Context(), "s3://name/prefix", false)
+		require.NoError(t, err)
+		_, err = b.List(t.Context(), "a", "")
+		require.ErrorContains(t, err, "not a valid URI")
+		require.NotContains(t, err.Error(), "hidden")
+	}
 }
