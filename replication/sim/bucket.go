@@ -307,8 +307,7 @@ func (w *world) checkIdleBucket() {
 		b.await("the bucket has not healed", b.caughtUp)
 		w.stats.HealedBuckets++
 	}
-	// Without a bound, min.compaction.lag.ms can make the cleaner ask for marks until the open segment ends, which takes a day.
-	if w.plan.bound > 0 && !slices.ContainsFunc(w.nodes, func(n *node) bool { return n.clockError != 0 }) {
+	if !slices.ContainsFunc(w.nodes, func(n *node) bool { return n.clockError != 0 }) {
 		b.await("the bucket of an idle cluster has not come to rest", func(c *repository.Contents, s upload.Status) bool {
 			atRest := b.now-b.changed > b.keep/2 && b.caughtUp(c, s)
 			return atRest && s.Damage == nil && len(c.Problems()) == 0 && b.minimal(c)

@@ -138,6 +138,8 @@ func (c *cluster) runPipeline(ctx context.Context, commits *atomic.Int64) {
 		if err != nil {
 			panic(err)
 		}
+		closeOnce := sync.OnceFunc(s.Close)
+		context.AfterFunc(ctx, closeOnce) // only that ends the wait for records that are in flight
 		for round := 0; err == nil && ctx.Err() == nil; round++ {
 			records := s.PollRecords(ctx, 20).Records()
 			if err = s.Begin(); err != nil {
@@ -155,7 +157,7 @@ func (c *cluster) runPipeline(ctx context.Context, commits *atomic.Int64) {
 				commits.Add(1)
 			}
 		}
-		s.Close()
+		closeOnce()
 	}
 }
 

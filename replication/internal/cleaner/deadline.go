@@ -141,7 +141,7 @@ func (c *Cleaner) noteCompacted(b *bounds, s *storage.Segment, p *catalog.Policy
 		seen, last = min(seen, c.catalog.OlderThan(c.covered[class].now, lag)), min(last, c.olderThan(lag))
 	}
 	seen = max(seen, c.Compacted().Index, s.Before.Index)
-	if lag > 0 && max(seen, last) < s.Last.Index {
+	if lag > 0 && c.hasRecordsAfter(s, max(seen, last)) {
 		c.wakeAt(c.catalog.OldAt(max(seen, last)+1, lag))
 	}
 	if last <= seen {
@@ -151,6 +151,15 @@ func (c *Cleaner) noteCompacted(b *bounds, s *storage.Segment, p *catalog.Policy
 		b.compaction = map[int]int64{}
 	}
 	b.compaction[class], b.release = shorter(b.compaction[class], bound), shorter(b.release, c.bound(p.SegmentMillis))
+}
+
+// hasRecordsAfter reports whether a segment may have records after an entry. Marks do not count: each one would ask for another one.
+func (c *Cleaner) hasRecordsAfter(s *storage.Segment, index uint64) bool {
+	if index >= s.Last.Index {
+		return false
+	}
+	p, err := c.log.PlaceAfter(index)
+	return err != nil || p.Offset < s.Last.Offset
 }
 
 // wakeAt records that the cleaner needs a mark at this time.

@@ -236,6 +236,18 @@ func TestDeadlineAfterMinimumLag(t *testing.T) {
 	d.rests()
 }
 
+// The marks for which a minimum lag has asked must not need further marks.
+func TestMinimumLagComesToRest(t *testing.T) {
+	d := newTimed(t)
+	p := d.change(catalog.Alter, catalog.Default, 0, compact, setting(catalog.MinCompactionLagMillis, time.Minute))[0]
+	d.put(p, "alice", "a")
+	d.mark(0, 0)
+	require.NoError(t, d.pass(12*time.Minute))
+	last := d.log.LastPlace()
+	require.NoError(t, d.pass(time.Hour))
+	require.Equal(t, last, d.log.LastPlace())
+}
+
 func TestRestartsDoNotPostpone(t *testing.T) {
 	d := newTimed(t)
 	d.fill(0, 5, 1)

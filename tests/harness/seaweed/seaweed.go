@@ -74,6 +74,7 @@ func Start(t testing.TB, dir string) *Server {
 	for i, part := range []string{"s3", "filer", "volume", "master"} {
 		args = append(args, fmt.Sprintf("-%s.port=%d", part, ports[2*i]), fmt.Sprintf("-%s.port.grpc=%d", part, ports[2*i+1]))
 	}
+	t.Cleanup(func() { removeSockets(ports) })
 	cmd := exec.Command("weed", args...)
 	cmd.Dir = dir
 	harness.Start(t, cmd)
@@ -89,6 +90,16 @@ func Start(t testing.TB, dir string) *Server {
 	}
 	harness.Eventually(t, "SeaweedFS", s.warmUp)
 	return s
+}
+
+// removeSockets removes the files that SeaweedFS creates for its ports. No flag moves them.
+func removeSockets(ports []int) {
+	for _, port := range ports {
+		sockets, _ := filepath.Glob(fmt.Sprintf("/tmp/seaweedfs-*-%d.sock", port)) // the pattern is valid
+		for _, path := range sockets {
+			_ = os.Remove(path)
+		}
+	}
 }
 
 // warmUp creates the bucket, and makes each kind of request once. The first ones can take many seconds.
