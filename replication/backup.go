@@ -36,10 +36,10 @@ func (n *Node) startBackup(ctx context.Context) {
 		Config: n.opts.Backup, Log: n.log, Unsynced: n.opts.Core.Unsynced, Node: n, Parallel: parallelUploads, Logger: n.opts.Logger,
 		PieceBytes: int(min(max(n.opts.Core.SegmentBytes, minPieceBytes), upload.MaxPieceBytes)), // a small disk cannot hold back more
 		Now:        func() time.Duration { return time.Since(start) },
-		Pace: func(ctx context.Context, bytes int) error {
+		Pace: func(ctx context.Context, bytes int) {
 			pace.appended.Store(n.limiter.appended.Load())
-			defer pace.spend(bytes)
-			return pace.wait(ctx)
+			pace.spend(bytes)
+			_ = pace.wait(ctx) // the request ends with ctx, too
 		},
 	})
 	n.shipping = make(chan struct{}, 1)

@@ -13,7 +13,7 @@ import (
 const (
 	// maxExcerptSegments is the number of segments that an excerpt may keep mapped.
 	maxExcerptSegments = 16
-	// excerptBuffer is how much of an excerpt is written at a time, in bytes.
+	// excerptBuffer is how much of an excerpt is verified or written at a time, in bytes.
 	excerptBuffer = 128 << 10
 )
 
@@ -36,18 +36,19 @@ type run struct {
 }
 
 // Excerpt returns the committed entries after index after, up to index last, until they would exceed maxBytes. It has at least one
-// entry, and may end early. It keeps the entries' segments on the disk until Release.
+// entry, and may end early. It keeps the entries' segments on the disk until Release. pace, if set, is called with the number
+// of bytes that were verified since its last call, and may wait.
 //
 // Errors: *IndexError if the first entry is not committed, or is before the base (see [Log.FirstPlace]); *CorruptionError if it is
 // damaged; *FaultError; ErrBusy; ErrClosed.
-func (l *Log) Excerpt(after, last uint64, maxBytes int) (*Excerpt, error) {
+func (l *Log) Excerpt(after, last uint64, maxBytes int, pace func(bytes int)) (*Excerpt, error) {
 	before, err := l.PlaceAfter(after)
 	if err != nil {
 		return nil, err
 	}
 	e := &Excerpt{Before: before, Last: before, created: l.opts.Executor.Now().UnixMilli()}
-	for e.bytes < int64(maxBytes) && len(e.runs) < maxExcerptSegments {
-		stored, lease, err := l.ReadStored(e.Last.Index, last, maxBytes-int(e.bytes))
+	for segments := 0; e.bytes < int64(maxBytes); {
+		stored, lease, err := l.ReadStored(e.Last.Index, last, min(maxBytes-int(e.bytes), excerptBuffer))
 		if err == nil && (len(stored.Bytes) == 0 || stored.Format == FormatCleaned) {
 			err = &IndexError{Index: e.Last.Index + 1, First: l.FirstPlace().Index + 1, Last: last}
 		}
@@ -55,12 +56,19 @@ func (l *Log) Excerpt(after, last uint64, maxBytes int) (*Excerpt, error) {
 			lease.Release()
 			return nil, err
 		}
-		if err != nil || len(e.runs) > 0 && e.bytes+int64(len(stored.Bytes)) > int64(maxBytes) {
+		if len(e.runs) == 0 || e.runs[len(e.runs)-1].lease != lease {
+			segments++
+		}
+		full := len(e.runs) > 0 && e.bytes+int64(len(stored.Bytes)) > int64(maxBytes)
+		if err != nil || full || segments > maxExcerptSegments {
 			lease.Release()
 			break
 		}
 		e.runs = append(e.runs, run{stored.Bytes, stored.Seed, lease})
 		e.Last, e.bytes = stored.Upto, e.bytes+int64(len(stored.Bytes))
+		if pace != nil {
+			pace(len(stored.Bytes))
+		}
 	}
 	return e, nil
 }
@@ -134,7 +142,7 @@ func (e *Excerpt) Size() int64 {
 
 // VisitControl calls visit for each control entry. body is valid during the call. The error is a *FaultError or a *CorruptionError.
 func (e *Excerpt) VisitControl(visit func(index uint64, body []byte)) error {
-	return e.each(func(h layout.EntryHeader, body []byte) error {
+	return e.each(false, func(h layout.EntryHeader, body []byte) error {
 		if h.Kind == layout.KindControl {
 			visit(h.Index, body)
 		}
@@ -160,7 +168,7 @@ func (e *Excerpt) Write(w io.Writer) error {
 	seed := layout.NewSeed(header.Seed)
 	var head [layout.EntryHeaderSize]byte
 	var zeros [layout.FooterSize]byte
-	err := e.each(func(h layout.EntryHeader, body []byte) error {
+	err := e.each(true, func(h layout.EntryHeader, body []byte) error {
 		h.Put(head[:], seed)
 		footer.MaxTime = max(footer.MaxTime, layout.MaxTime(h.Kind, body))
 		_, _ = write(head[:]), write(body)
@@ -173,17 +181,18 @@ func (e *Excerpt) Write(w io.Writer) error {
 	return out.Flush()
 }
 
-// each calls visit for each entry, until it returns an error.
-func (e *Excerpt) each(visit func(h layout.EntryHeader, body []byte) error) error {
+// each calls visit for each entry, until it returns an error. A mapped file can change at any time, so each verifies control entries again,
+// and the others if verifyAll is set.
+func (e *Excerpt) each(verifyAll bool, visit func(h layout.EntryHeader, body []byte) error) error {
 	for _, r := range e.runs {
-		if err := r.each(visit); err != nil {
+		if err := r.each(verifyAll, visit); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (r *run) each(visit func(h layout.EntryHeader, body []byte) error) (err error) {
+func (r *run) each(verifyAll bool, visit func(h layout.EntryHeader, body []byte) error) (err error) {
 	path := ""
 	if r.lease.s != nil {
 		path = r.lease.s.path
@@ -191,7 +200,10 @@ func (r *run) each(visit func(h layout.EntryHeader, body []byte) error) (err err
 	defer catchFault(path, &err, debug.SetPanicOnFault(true))
 	seed := layout.NewSeed(r.seed)
 	for b := r.entries; len(b) > 0; {
-		h, body, err := layout.ParseEntry(b, seed) // a mapped file can change after it was verified
+		h, body, err := layout.SplitEntry(b, seed)
+		if err == nil && (verifyAll || h.Kind == layout.KindControl) {
+			err = layout.CheckBody(h.Kind, body, h.BodyCRC)
+		}
 		if err != nil {
 			return &CorruptionError{Path: path, Reason: err.Error()}
 		}

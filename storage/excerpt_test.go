@@ -40,7 +40,7 @@ func excerptFile(t testing.TB, e *Excerpt) []byte {
 }
 
 func excerpt(t testing.TB, l *Log, after, last uint64, maxBytes int) *Excerpt {
-	e, err := l.Excerpt(after, last, maxBytes)
+	e, err := l.Excerpt(after, last, maxBytes, nil)
 	require.NoError(t, err)
 	return e
 }
@@ -96,7 +96,7 @@ func TestExcerptLimits(t *testing.T) {
 	excerptFile(t, held) // although its segment was removed
 	require.NoError(t, l.Clean(starts[1].Index, starts[2].Index, keepBatch))
 	for _, c := range [][2]uint64{{3000, 4000}, {3001, 4000}, {5000, 6000}, {2900, 2900}, {0, 3000}, {starts[1].Index, 3000}, {starts[2].Index - 1, 3000}} {
-		_, err := l.Excerpt(c[0], c[1], math.MaxInt)
+		_, err := l.Excerpt(c[0], c[1], math.MaxInt, nil)
 		require.ErrorAs(t, err, new(*IndexError), c)
 	}
 	excerptFile(t, excerpt(t, l, starts[2].Index, 3000, 1))
@@ -120,7 +120,7 @@ func TestExcerptEndsBeforeDamage(t *testing.T) {
 	e := excerpt(t, l, 0, 9, math.MaxInt)
 	require.EqualValues(t, 4, e.Last.Index)
 	excerptFile(t, e)
-	_, err := l.Excerpt(4, 9, math.MaxInt)
+	_, err := l.Excerpt(4, 9, math.MaxInt, nil)
 	require.ErrorAs(t, err, new(*CorruptionError))
 }
 

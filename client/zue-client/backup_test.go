@@ -149,7 +149,7 @@ func TestListContinuousBackup(t *testing.T) {
 	require.NoError(t, err)
 	_, err = log.Append(storage.Record{}, storage.Record{})
 	require.NoError(t, err)
-	entries, err := log.Excerpt(base.End.Index, math.MaxUint64, math.MaxInt)
+	entries, err := log.Excerpt(base.End.Index, math.MaxUint64, math.MaxInt, nil)
 	require.NoError(t, err)
 	defer entries.Release()
 	_, err = repository.WritePieces(t.Context(), b, []repository.Upload{{Piece: repository.Piece{Cluster: 7}, Entries: entries}}, repository.Transfer{})

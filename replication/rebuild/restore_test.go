@@ -80,7 +80,7 @@ func newHistory(t *testing.T) *history {
 		confirmed = max(confirmed, s.log.LastPlace().Index)
 	}
 	piece := func(after uint64) {
-		entries, err := s.log.Excerpt(after, math.MaxUint64, math.MaxInt)
+		entries, err := s.log.Excerpt(after, math.MaxUint64, math.MaxInt, nil)
 		require.NoError(t, err)
 		defer entries.Release()
 		upload := repository.Upload{Piece: repository.Piece{Cluster: cluster, Confirmed: confirmed, Deletes: true}, Entries: entries}

@@ -189,7 +189,7 @@ func (f *fixture) base(end, confirmed uint64) (base *Base, sent int64) {
 
 func (f *fixture) upload(after, last, confirmed uint64) Upload {
 	f.place(last)
-	entries, err := f.log.Excerpt(after, last, math.MaxInt)
+	entries, err := f.log.Excerpt(after, last, math.MaxInt, nil)
 	require.NoError(f, err)
 	f.Cleanup(entries.Release)
 	return Upload{Piece{Cluster: f.cluster, Confirmed: confirmed, Passed: minute(last).UnixMilli()}, entries}

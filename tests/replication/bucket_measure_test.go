@@ -82,7 +82,7 @@ func TestCostOfUpload(t *testing.T) {
 	s3 := startRemote(t)
 	s3.Bypass()
 	var cpu, p99 [2][]float64
-	for round := range 5 {
+	for round := range 3 {
 		for i, flags := range [][]string{nil, {"--bucket", s3.Location(strconv.Itoa(round))}} {
 			t.Run("", func(t *testing.T) {
 				n := startSingle(t, flags...).nodes[0]

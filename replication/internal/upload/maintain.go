@@ -197,13 +197,14 @@ func (u *Uploader) writeBase(ctx context.Context, p progress, ifChanged bool) er
 		return err
 	}
 	source := repository.Source{Files: snap.Files(), ReadAt: func(file int, to []byte, offset int64) error {
-		if err := u.mayRead(ctx, p.term, snap, len(to)); err != nil {
+		if err := u.mayRead(p.term, snap); err != nil {
 			return err
 		}
 		return snap.ReadAt(file, to, offset)
 	}}
 	base, sent, err := m.contents.WriteBase(ctx, source, repository.BaseOptions{
-		Transfer: u.transfer(u.o.Parallel / 2), Cluster: p.cluster, Time: time.UnixMilli(high), Confirmed: p.confirmed.Index, IfChanged: ifChanged,
+		Transfer: u.transfer(u.o.Parallel/2, func(bytes int) { u.o.Pace(ctx, bytes) }),
+		Cluster:  p.cluster, Time: time.UnixMilli(high), Confirmed: p.confirmed.Index, IfChanged: ifChanged,
 		Confirm: func() error { return u.confirm(ctx, p.term) },
 	})
 	if err != nil {
@@ -231,15 +232,13 @@ func (u *Uploader) writeBase(ctx context.Context, p progress, ifChanged bool) er
 	return nil
 }
 
-// mayRead returns when a base may read more bytes of its snapshot, or an error if it must end.
-func (u *Uploader) mayRead(ctx context.Context, term uint64, snap *storage.Snapshot, bytes int) error {
+// mayRead returns an error if a base must not read more of its snapshot.
+func (u *Uploader) mayRead(term uint64, snap *storage.Snapshot) error {
 	switch {
 	case u.o.Node.Term() != term:
 		return core.ErrNotLeader
 	case u.o.Node.DiskTight() && u.o.Log.HoldsRemoved(snap):
 		return errTight
-	case u.o.Pace != nil:
-		return u.o.Pace(ctx, bytes)
 	}
 	return nil
 }

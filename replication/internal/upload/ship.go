@@ -16,16 +16,18 @@ const (
 	headIntervals      = 20 // between two heads while the log grows
 	refusalIntervals   = 4  // between two attempts after a refusal
 	retriesPerInterval = 15 // after other errors
+	verifyShare        = 4  // verifying this many bytes counts as sending one
 )
 
 // shipper is the state of [Uploader.Ship].
 type shipper struct {
-	retry     time.Duration // no attempt before this time
-	failed    bool          // the last attempt has failed
-	appended  uint64        // the log's Metrics.Bytes at progress.shipped
-	pieceTime time.Duration // when the last pieces were cut
-	head      storage.Place // that the last head of this term confirms
-	headTime  time.Duration // when it was written
+	retry      time.Duration // no attempt before this time
+	failed     bool          // the last attempt has failed
+	appended   uint64        // the log's Metrics.Bytes at progress.shipped
+	pieceTime  time.Duration // when the last pieces were cut
+	pacedUntil time.Duration // the upload in progress hurries from then on
+	head       storage.Place // that the last head of this term confirms
+	headTime   time.Duration // when it was written
 	// The bucket has ended at divergedAt, which the log never had. The log cannot show that any more after it has cleaned this index.
 	divergedAt storage.Place
 	diverged   error
@@ -169,6 +171,10 @@ func (u *Uploader) ship(ctx context.Context, flush bool) error {
 		return nil
 	}
 	if !resting {
+		s.pacedUntil = p.shipped + u.o.Interval*3/4
+		if flush {
+			s.pacedUntil = now
+		}
 		if err := u.shipUpTo(ctx, end); err != nil {
 			return err
 		}
@@ -230,9 +236,14 @@ func (u *Uploader) skip(end uint64) error {
 // shipRound uploads up to count pieces at the same time.
 func (u *Uploader) shipRound(ctx context.Context, end uint64, count int) error {
 	p := u.load()
+	pace := func(bytes int) { // a burst would delay appends, but the interval comes first
+		if u.o.Now() < u.shipper.pacedUntil {
+			u.o.Pace(ctx, bytes)
+		}
+	}
 	var uploads []repository.Upload
 	for after := p.next.Index; after < end && len(uploads) < count; {
-		entries, err := u.o.Log.Excerpt(after, end, u.o.PieceBytes)
+		entries, err := u.o.Log.Excerpt(after, end, u.o.PieceBytes, func(bytes int) { pace(bytes / verifyShare) })
 		if err != nil && len(uploads) > 0 {
 			break // the next round gets the error
 		}
@@ -252,7 +263,7 @@ func (u *Uploader) shipRound(ctx context.Context, end uint64, count int) error {
 		}
 		uploads, after = append(uploads, repository.Upload{Piece: piece, Entries: entries}), entries.Last.Index
 	}
-	stored, err := repository.WritePieces(ctx, u.o.Bucket, uploads, u.transfer(count))
+	stored, err := repository.WritePieces(ctx, u.o.Bucket, uploads, u.transfer(count, pace))
 	if planted.Bug("failed piece counts") {
 		stored = len(uploads)
 	}

@@ -73,8 +73,8 @@ type Options struct {
 	Serial bool
 	// PieceBytes is the size of entries at which a piece is full. Default: 64 MiB.
 	PieceBytes int
-	// Pace, if set, is called with the bytes that a base has read. It may wait, to limit the load on the disk.
-	Pace   func(ctx context.Context, bytes int) error
+	// Pace, if set, is called with the bytes that were sent, except for pieces that are late. It may wait until ctx ends, to spread the load.
+	Pace   func(ctx context.Context, bytes int)
 	Logger *slog.Logger
 }
 
@@ -133,6 +133,9 @@ const (
 func New(o Options) *Uploader {
 	o.Interval, o.Keep = cmp.Or(o.Interval, DefaultInterval), cmp.Or(o.Keep, DefaultKeep)
 	o.Parallel, o.PieceBytes = max(o.Parallel, 1), cmp.Or(o.PieceBytes, MaxPieceBytes)
+	if o.Pace == nil {
+		o.Pace = func(context.Context, int) {}
+	}
 	return &Uploader{o: o, progress: progress{shipped: o.Now()}}
 }
 
@@ -264,8 +267,11 @@ func (u *Uploader) concurrent(count int) int {
 	return count
 }
 
-func (u *Uploader) transfer(parallel int) repository.Transfer {
-	return repository.Transfer{Parallel: u.concurrent(parallel), Progress: func(bytes int) { u.sent.Add(int64(bytes)) }}
+func (u *Uploader) transfer(parallel int, pace func(bytes int)) repository.Transfer {
+	return repository.Transfer{Parallel: u.concurrent(parallel), Progress: func(bytes int) {
+		u.sent.Add(int64(bytes))
+		pace(bytes)
+	}}
 }
 
 // isRefusal reports whether an error lasts until an operator acts.
