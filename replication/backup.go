@@ -12,6 +12,8 @@ const (
 	parallelUploads = 4
 	// minPieceBytes bounds the number of requests if segments are small.
 	minPieceBytes = 1 << 20
+	// uploadPause is the time between two writes of a paced upload. It is shorter than most appends take.
+	uploadPause = 2 * time.Millisecond
 )
 
 // Backup configures a continuous backup: see BUCKET.md.
@@ -31,7 +33,7 @@ func (n *Node) startBackup(ctx context.Context) {
 	if n.opts.Backup.Bucket == nil {
 		return
 	}
-	start, pace := time.Now(), limiter{rate: n.opts.CatchUpRate}
+	start, pace := time.Now(), limiter{rate: n.opts.CatchUpRate, interval: uploadPause}
 	n.uploader = upload.New(upload.Options{
 		Config: n.opts.Backup, Log: n.log, Unsynced: n.opts.Core.Unsynced, Node: n, Parallel: parallelUploads, Logger: n.opts.Logger,
 		PieceBytes: int(min(max(n.opts.Core.SegmentBytes, minPieceBytes), upload.MaxPieceBytes)), // a small disk cannot hold back more

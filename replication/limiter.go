@@ -1,6 +1,7 @@
 package replication
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"sync/atomic"
@@ -8,7 +9,7 @@ import (
 )
 
 const (
-	// limiterInterval is the interval at which the budget grows.
+	// limiterInterval is the default of limiter.interval.
 	limiterInterval = 20 * time.Millisecond
 	// idleAfter is the time without appends after which there is no limit.
 	idleAfter = time.Second
@@ -21,7 +22,8 @@ const (
 // share disk, network and processors. The limit is rate, or appendShare times the appended bytes if that is more. So
 // appends keep most of the capacity, and followers always catch up.
 type limiter struct {
-	rate     int64 // bytes per second
+	rate     int64         // bytes per second
+	interval time.Duration // at which the budget grows; 0: limiterInterval
 	appended atomic.Int64
 
 	mu         sync.Mutex
@@ -57,14 +59,14 @@ func (l *limiter) wait(ctx context.Context) error {
 func (l *limiter) pause(now time.Time) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	since := now.Sub(l.updated)
-	if since >= limiterInterval {
+	since, interval := now.Sub(l.updated), cmp.Or(l.interval, limiterInterval)
+	if since >= interval {
 		appended := l.appended.Load()
 		if appended > l.counted {
 			l.lastAppend = now
 		}
 		if since > idleAfter { // no follower was lagging
-			l.counted, since = appended, limiterInterval
+			l.counted, since = appended, interval
 		}
 		more := max(int64(float64(l.rate)*since.Seconds()), (appended-l.counted)*appendShare)
 		// An unused budget expires. Otherwise followers could take too much from appends later.
@@ -78,5 +80,5 @@ func (l *limiter) pause(now time.Time) time.Duration {
 	if l.budget > 0 {
 		return 0
 	}
-	return limiterInterval - since
+	return interval - since
 }

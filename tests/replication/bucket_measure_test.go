@@ -27,14 +27,14 @@ import (
 	"github.com/zue-log/zue/tests/harness/seaweed"
 )
 
-// startRemote starts an S3 server that keeps its data in memory, because a real one does not share the node's disk. It still shares
-// the processors.
-func startRemote(t *testing.T) *seaweed.Server {
+// startRemote starts an S3 server that keeps its data in memory, because a real one does not share the node's disk. wrapper is as in
+// [seaweed.Start].
+func startRemote(t *testing.T, wrapper ...string) *seaweed.Server {
 	harness.SkipUnlessMeasuring(t)
 	dir, err := os.MkdirTemp("/dev/shm", "zue")
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	return seaweed.Start(t, dir)
+	return seaweed.Start(t, dir, wrapper...)
 }
 
 // startSingle starts a server with a topic "load" of 100 partitions.
@@ -77,9 +77,10 @@ func middleOf[T cmp.Ordered](values []T) T {
 	return slices.Sorted(slices.Values(values))[len(values)/2]
 }
 
-// TestCostOfUpload compares appends at 20 MB/s with and without a bucket.
+// TestCostOfUpload compares appends at 20 MB/s with and without a bucket. The S3 server gets only idle processors, because a real one has
+// its own.
 func TestCostOfUpload(t *testing.T) {
-	s3 := startRemote(t)
+	s3 := startRemote(t, "chrt", "--idle", "0")
 	s3.Bypass()
 	var cpu, p99 [2][]float64
 	for round := range 3 {

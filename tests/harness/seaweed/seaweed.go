@@ -58,8 +58,9 @@ type Server struct {
 	faults atomic.Pointer[func(*http.Request) Fault]
 }
 
-// Start starts a server that ends with the test, with its data in dir. It sets the environment, so that the AWS SDK uses the proxy.
-func Start(t testing.TB, dir string) *Server {
+// Start starts a server that ends with the test, with its data in dir. It sets the environment, so that the AWS SDK uses the proxy. A wrapper
+// is a command that runs its last arguments.
+func Start(t testing.TB, dir string, wrapper ...string) *Server {
 	t.Helper()
 	if _, err := exec.LookPath("weed"); err != nil {
 		harness.Missing(t, "SeaweedFS is not installed: micromamba install --channel conda-forge seaweedfs")
@@ -67,15 +68,15 @@ func Start(t testing.TB, dir string) *Server {
 	users := filepath.Join(dir, "users.json")
 	const format = `{"identities": [{"name": "zue", "credentials": [{"accessKey": %q, "secretKey": %q}], "actions": ["Admin"]}]}`
 	require.NoError(t, os.WriteFile(users, fmt.Appendf(nil, format, AccessKey, SecretKey), 0o600))
-	args := []string{"server", "-dir=" + dir, "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3", "-s3.config=" + users, "-s3.port.iceberg=0",
+	args := append(wrapper, "weed", "server", "-dir=" + dir, "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3", "-s3.config=" + users, "-s3.port.iceberg=0",
 		"-volume.max=100", "-master.volumeSizeLimitMB=1024", "-master.raftHashicorp", "-master.electionTimeout=500ms",
-		"-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"}
+		"-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock")
 	ports := harness.FreePorts(t, 8)
 	for i, part := range []string{"s3", "filer", "volume", "master"} {
 		args = append(args, fmt.Sprintf("-%s.port=%d", part, ports[2*i]), fmt.Sprintf("-%s.port.grpc=%d", part, ports[2*i+1]))
 	}
 	t.Cleanup(func() { removeSockets(ports) })
-	cmd := exec.Command("weed", args...)
+	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Dir = dir
 	harness.Start(t, cmd)
 	s := &Server{t: t, direct: &url.URL{Scheme: "http", Host: "127.0.0.1:" + strconv.Itoa(ports[0])}}
