@@ -117,7 +117,7 @@ func (c *counter) Write(p []byte) (int, error) {
 //
 // A directory is locked during the call. In other buckets, calls must not overlap: one of them may fail, or leave a backup that lacks objects.
 //
-// Errors: *DamageError, [repository.ErrForeign] if a server uploads to the bucket, and those of the bucket and of [client.Backup.ReadAt].
+// Errors: *DamageError, [repository.ErrForeign] if a server uploads to the bucket, and errors of the bucket and of [client.Backup.ReadAt].
 func ToBucket(ctx context.Context, from *client.Backup, to bucket.Bucket, o Options) (Result, error) {
 	began := time.Now()
 	source, err := sourceOf(ctx, from)
@@ -147,10 +147,11 @@ func ToBucket(ctx context.Context, from *client.Backup, to bucket.Bucket, o Opti
 	for _, old := range contents.Bases[:first] {
 		r.Removed = append(r.Removed, pathOf(to, old))
 	}
-	if _, isDir := to.(bucket.Dir); isDir {
-		began = began.Add(repository.StrayAge + time.Since(began)) // no other process writes here
+	now := time.Now()
+	if _, isDir := to.(bucket.Dir); isDir { // it is locked, so all unfinished files are from interrupted backups
+		now = now.Add(repository.StrayAge)
 	}
-	if err := contents.Prune(ctx, first, began); err != nil {
+	if err := contents.Prune(ctx, first, now); err != nil {
 		return r, fmt.Errorf("remove old backups: %w", err)
 	}
 	return r, nil

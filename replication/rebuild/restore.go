@@ -18,8 +18,8 @@ import (
 // downloadDir is in the directory of the new log while that is built. It has the files of a backup.
 const downloadDir = "download"
 
-// PlanFor chooses the objects of a repository for a restore to a point. base is the name of the base to begin with, or "". The errors are
-// those of [repository.Contents.Plan].
+// PlanFor chooses the objects of a repository for a restore to a point. base is the name of the base to begin with, or "". Errors: see
+// [repository.Contents.Plan].
 func PlanFor(ctx context.Context, c *repository.Contents, base string, until Point) (*repository.Plan, error) {
 	point := repository.Point{Base: base, Time: until.Time}
 	if until.Time.IsZero() {
@@ -40,7 +40,7 @@ func PlanFor(ctx context.Context, c *repository.Contents, base string, until Poi
 	return plan, err
 }
 
-// Inspect is like [Open], for the log of a plan. It needs no disk. The source cannot be installed. Further errors are those of the repository.
+// Inspect is like [Open], for the log of a plan. It needs no disk. The source cannot be installed. It also returns errors of the repository.
 func Inspect(ctx context.Context, plan *repository.Plan, o Options) (*Source, error) {
 	view := plan.View(ctx)
 	o.FS = view
@@ -53,7 +53,7 @@ func Inspect(ctx context.Context, plan *repository.Plan, o Options) (*Source, er
 
 // Restore downloads the log of a plan, and builds the log of a new cluster from it in dir, which must pass [CheckVacant]. It needs little more
 // room than the download if the file system has hard links, and otherwise twice as much. Before it builds, it calls opened with the verified
-// log. The errors are those of opened, of [repository.Plan.Fetch], [Open] and [Source.Install]. After an error or a crash, no server starts in dir.
+// log. It returns errors of opened, [repository.Plan.Fetch], [Open] and [Source.Install]. After an error or a crash, no server starts in dir.
 func Restore(ctx context.Context, plan *repository.Plan, t repository.Transfer, dir string, o Options, opened func(*Source) error) (id core.Identity, err error) {
 	o = o.withDefaults()
 	o.Copy = false

@@ -212,7 +212,7 @@ func isSegment(name string) bool { return strings.HasSuffix(name, ".log") }
 // BaseOptions describe a new base.
 type BaseOptions struct {
 	Transfer
-	// Cluster and Time become those of the base. Time must not be before the snapshot.
+	// Cluster and Time describe the base. Time must not be before the snapshot.
 	Cluster Cluster
 	Time    time.Time
 	// Confirmed is an index up to which the repository could restore before the snapshot, or 0.
@@ -229,7 +229,7 @@ type BaseOptions struct {
 // verifies these, but not the segments that the repository has already. After an error, c is out of date; the next call, with a new survey,
 // does not send complete objects again.
 //
-// Errors: those of the source; a [*storage.CorruptionError] if it is damaged; [ErrForeign].
+// Errors: an error of the source; a [*storage.CorruptionError] if it is damaged; [ErrForeign].
 func (c *Contents) WriteBase(ctx context.Context, source Source, o BaseOptions) (base *Base, sent int64, err error) {
 	if err := errors.Join(c.CheckOwner(o.Cluster), source.Check()); err != nil {
 		return nil, 0, err

@@ -113,7 +113,7 @@ func (c *Contents) readBases(ctx context.Context, t Transfer) error {
 		}
 	}
 	err = t.each(ctx, len(c.Bases), func(ctx context.Context, i int) error { return c.Bases[i].read(ctx, c.bucket) })
-	// Two leaders can use the same number, and their clocks do not say who was later.
+	// Two leaders can use the same number, and their clocks do not say which base is later.
 	slices.SortStableFunc(c.Bases, func(a, b *Base) int {
 		return cmp.Or(cmp.Compare(a.number, b.number), cmp.Compare(a.End.Index, b.End.Index))
 	})

@@ -6,7 +6,7 @@
 //	plan, err := contents.Plan(repository.Point{})
 //	err = plan.Fetch(ctx, vfs.OS{}, "dir", repository.Transfer{Parallel: 8})
 //
-// Besides the errors that they name, all functions with a context return its error, and those of the bucket.
+// Besides the errors that they name, all functions with a context return errors of the context and of the bucket.
 package repository
 
 import (

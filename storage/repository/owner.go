@@ -44,7 +44,7 @@ func claimants(objects []bucket.Object) (clusters []Cluster) {
 	return clusters
 }
 
-// ownership says to whom a repository belongs.
+// ownership has the objects that decide which cluster owns a repository.
 type ownership struct {
 	newest *Base // with a readable manifest; may be nil
 	heads  []Cluster

@@ -202,7 +202,7 @@ func (p *Plan) copy(ctx context.Context, w io.Writer, f *planFile, t Transfer) e
 }
 
 // Fetch writes the files of the log durably to an empty directory. It verifies the checksums of the objects, but not that the entries form
-// a log. Errors: [ErrMissing], [ErrChanged], and those of the file system.
+// a log. Errors: [ErrMissing], [ErrChanged], and errors of the file system.
 func (p *Plan) Fetch(ctx context.Context, fsys vfs.FS, dir string, t Transfer) error {
 	create := func(name string, write func(io.Writer) error) error {
 		f, err := fsys.Create(filepath.Join(dir, name))

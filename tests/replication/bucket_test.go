@@ -281,7 +281,9 @@ func testBucketFaults(t *testing.T, s3 *seaweed.Server, prefix string) {
 		s3.SetFaults(nil)
 		u.awaitUpload()
 	}
-	u.eventually("a later check", func() error { return errorUnless(!strings.Contains(u.followerWarnings(), "bucket"), u.followerWarnings()) })
+	u.eventually("a later check", func() error {
+		return errorUnless(!strings.Contains(u.followerWarnings(), "bucket"), u.followerWarnings())
+	})
 	s3.SetFaults(flaky)
 	u.checkLoad(l)
 	require.Len(t, u.listing().Restorable, 1, "cleaning has waited, so there is no gap")

@@ -68,7 +68,7 @@ func Start(t testing.TB, dir string, wrapper ...string) *Server {
 	users := filepath.Join(dir, "users.json")
 	const format = `{"identities": [{"name": "zue", "credentials": [{"accessKey": %q, "secretKey": %q}], "actions": ["Admin"]}]}`
 	require.NoError(t, os.WriteFile(users, fmt.Appendf(nil, format, AccessKey, SecretKey), 0o600))
-	args := append(wrapper, "weed", "server", "-dir=" + dir, "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3", "-s3.config=" + users, "-s3.port.iceberg=0",
+	args := append(wrapper, "weed", "server", "-dir="+dir, "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3", "-s3.config="+users, "-s3.port.iceberg=0",
 		"-volume.max=100", "-master.volumeSizeLimitMB=1024", "-master.raftHashicorp", "-master.electionTimeout=500ms",
 		"-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock")
 	ports := harness.FreePorts(t, 8)
