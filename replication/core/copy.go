@@ -217,7 +217,8 @@ func (c *Core) helps(m *Message) bool {
 	if t := &c.st.target; t.Index > 0 {
 		// A sender with an earlier limit is the last resort, because the copy then begins again. Waiting could deadlock: the
 		// sender learns the later limit only from a leader, and the election may need this node's vote.
-		return m.Source.Moved >= t.moved || p.exhausted(p.members)
+		// So is a sender whose log begins after the target: the leader may send the same target again and again.
+		return m.Source.Moved >= t.moved && m.Source.Origin.Index <= t.Index || p.exhausted(p.members)
 	}
 	return c.fitsLimits(&m.Source)
 }

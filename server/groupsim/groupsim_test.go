@@ -58,6 +58,12 @@ func TestBucket(t *testing.T) {
 	require.NotContains(t, paths, 0)
 }
 
+// A follower has removed more of the log than the leader, while an empty node copies it.
+func TestCopyAvoidsSenderAfterTarget(t *testing.T) {
+	_, err := run(1230604342, 0)
+	require.NoError(t, err)
+}
+
 func TestSameSeedGivesTheSameTrace(t *testing.T) {
 	for _, seed := range []uint64{4 * sim.GroupSeeds, 1, 15} { // classic groups with transactions, the consumer protocol, and share groups
 		one, err := run(seed, 3)
