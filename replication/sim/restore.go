@@ -115,7 +115,9 @@ func (b *bucketService) checkRestore(objects store, t target) {
 	if t.DeletionOf != "" {
 		outside = !covers(b.survey(objects).Ranges(), t.index, t.index+1)
 	}
-	if outside && (errors.Is(err, rebuild.ErrIncomplete) || errors.Is(err, rebuild.ErrNoDeletion)) {
+	// A late manifest can arrive after its segments were deleted. checkWindow notices if a base that was complete loses any.
+	late := errors.Is(err, repository.ErrMissing) && t.precedes(b.survey(objects).Ranges())
+	if late || outside && (errors.Is(err, rebuild.ErrIncomplete) || errors.Is(err, rebuild.ErrNoDeletion)) {
 		b.stats.RefusedRestores++
 		return
 	}
@@ -125,6 +127,15 @@ func (b *bucketService) checkRestore(objects store, t target) {
 	if err != nil {
 		b.violated("restore until %+v: %v", t.Point, err)
 	}
+}
+
+// precedes reports whether the point comes before all ranges.
+func (t target) precedes(ranges []repository.Range) bool {
+	if len(ranges) == 0 {
+		return false
+	}
+	first := ranges[0].Bases[0]
+	return !t.Time.IsZero() && t.Time.Before(first.Time) || t.Before > 0 && t.Before <= first.End.Offset || t.index > 0 && t.index < first.End.Index
 }
 
 // checkPoint checks where a restore has ended.
