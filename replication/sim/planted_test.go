@@ -31,7 +31,7 @@ func TestPlantedBugs(t *testing.T) {
 		{"barrier before commit", 1, 300, 1},
 		{"loss not noticed", 11500, 100, 3},
 		{"unfinished copy", 90001, 100, 0},
-		{"one wrong clock", 250, 100, 0},
+		{"one wrong clock", 805, 100, 0},
 		{"uncommitted value kills", 5001, 100, 0},
 		{"tombstone goes early", 5001, 100, 0},
 		{"removed node joins", 1, 200, 0},
