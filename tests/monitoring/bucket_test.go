@@ -86,10 +86,9 @@ func damageBucket(s *scene) func() {
 // replaceOwner gives the bucket to another cluster.
 func replaceOwner(s *scene) func() {
 	s.awaitBase()
-	other := s.t.TempDir()
-	require.NoError(s.t, repository.Claim(s.t.Context(), bucket.Dir{Path: other}, 1))
 	restart := s.stopNodes(s.nodes...)
-	s.bucket.Path = other
+	require.NoError(s.t, os.RemoveAll(s.bucket.Path))
+	require.NoError(s.t, repository.Claim(s.t.Context(), s.bucket.Dir, 1))
 	s.bucket.onPut.set(unavailable) // so the check at the start cannot see the owner
 	restart()
 	return nil
