@@ -77,7 +77,7 @@ func (n *Node) FlushBackup(ctx context.Context) {
 	}
 }
 
-// BackupStatus returns the status of the continuous backup, or the zero value if there is none. It does not wait for the bucket.
+// BackupStatus returns the status of the continuous backup, or the zero value without a bucket. It does not wait for the bucket.
 func (n *Node) BackupStatus() BackupStatus {
 	if n.uploader == nil {
 		return BackupStatus{}

@@ -61,7 +61,7 @@ func (m *Member) checkBucket() error {
 	return nil
 }
 
-// recheckBucket repeats a failed check until it passes, or the server stops. A follower makes no other requests that would show the problem.
+// recheckBucket repeats a failed check until it passes, or the server stops. Only this check shows whether a follower can use the bucket.
 func (in *instance) recheckBucket() {
 	m, stopping := in.member, in.broker.Limits.Stopping
 	for m.bucketProblem.Load() != nil && limit.Sleep(stopping, m.opts.Backup.Interval) == nil {
@@ -76,7 +76,7 @@ func (m *Member) bucketHasPassed() bool {
 	return err == nil && string(text) == m.opts.Backup.Bucket.String()
 }
 
-// noteBucket records that the bucket has passed the check. The log must be open, so that no other process uses the directory.
+// noteBucket records that the bucket has passed the check. The log must be open, because its lock protects the directory.
 func (m *Member) noteBucket() {
 	if m.opts.Backup.Bucket == nil || m.bucketHasPassed() {
 		return

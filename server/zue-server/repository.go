@@ -79,7 +79,7 @@ func explainRepository(err error) error {
 
 // explainPoint explains why a continuous backup cannot end at a point.
 func explainPoint(plan *repository.Plan, point rebuild.Point, err error) error {
-	const list = `"zue-client backup list" shows what is restorable`
+	const list = `"zue-client backup list" shows the restorable times`
 	switch {
 	case point.DeletionOf != "" && len(plan.Pieces) == 0:
 		return fmt.Errorf("the restorable part of the bucket has no deletion of topic %q: check the name, or wait for --bucket-interval if it was just deleted; %s",

@@ -223,7 +223,7 @@ func (c *Contents) Size() (bytes int64) {
 type Range struct {
 	// Bases has at least one base. The range begins with the first one.
 	Bases []*Base
-	// End is the place at which the range ends, and Until about the time: that of the last upload.
+	// End is the place at which the range ends, and Until the time of its last upload.
 	End   storage.Place
 	Until time.Time
 }
@@ -289,7 +289,7 @@ func (c *Contents) after(i int, end storage.Place) *Base {
 	return nil
 }
 
-// checkReach returns an error if the pieces after the base at position i once went beyond the place at which they end now.
+// checkReach returns an error if an object confirms entries after end, the last place that the base at position i and its pieces reach.
 func (c *Contents) checkReach(i int, end storage.Place) error {
 	next := c.after(i, end)
 	beyond := func(confirmed uint64) bool {
@@ -318,7 +318,8 @@ func (e *GapError) Error() string {
 func (e *GapError) Unwrap() error { return ErrMissing }
 
 // Prune deletes the bases before position first in c.Bases, and all objects that the other bases do not need. Unless first is 0,
-// that base must be undamaged. No other process may have begun a base before the survey ended. now is for the age of unfinished files.
+// that base must be undamaged. The survey must not have seen a base that is still being written. Prune also deletes unfinished files
+// that are [StrayAge] older than now.
 func (c *Contents) Prune(ctx context.Context, first int, now time.Time) error {
 	if len(c.Bases) == 0 {
 		return nil

@@ -1,7 +1,6 @@
 package repository
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
@@ -133,9 +132,6 @@ func CheckAccess(ctx context.Context, b bucket.Bucket) error {
 	if err != nil {
 		return err
 	}
-	got, err := Transfer{}.load(ctx, b, key, int64(len(text)))
-	if err == nil && !bytes.Equal(got, []byte(text)) {
-		err = changed(key, "it has other contents")
-	}
+	_, err = Transfer{}.load(ctx, b, key, int64(len(text))) // it verifies the checksum
 	return cmp.Or(err, b.Delete(ctx, []string{key}))
 }

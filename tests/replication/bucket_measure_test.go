@@ -151,7 +151,7 @@ func download(t *testing.T, b bucket.Bucket, dir string) {
 	require.NoError(t, group.Wait())
 }
 
-// TestRequestsToBucket counts the requests at 1 MB/s, and then those of an idle server. Bases and surveys are too rare to be seen, so it adds them.
+// TestRequestsToBucket counts the requests at 1 MB/s, and then while the server is idle. It computes the requests of bases and surveys, which are rare.
 func TestRequestsToBucket(t *testing.T) {
 	const (
 		month    = 30 * 24 * time.Hour

@@ -37,7 +37,7 @@ type shipper struct {
 func (u *Uploader) Ship(ctx context.Context, flush bool) {
 	term := u.o.Node.Term()
 	if p := u.load(); p.term != term {
-		if p.resumed && !u.shipper.failed { // perhaps no other node can lead
+		if p.resumed && !u.shipper.failed { // the cluster may have lost its majority
 			u.attempt(ctx, true)
 		}
 		u.begin(term)

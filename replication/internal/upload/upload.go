@@ -1,6 +1,6 @@
 // Package upload keeps a continuous backup of the log in a bucket, while its node leads. BUCKET.md in package replication has the design.
 //
-// An [Uploader] has no goroutines, timers or clock of its own, so the simulator runs it. Its owner calls [Uploader.Ship] and
+// An [Uploader] gets its time from Options.Now, so the simulator can run it. Its owner calls [Uploader.Ship] and
 // [Uploader.Maintain] many times within each interval, on one goroutine each. Both wait for the bucket.
 package upload
 

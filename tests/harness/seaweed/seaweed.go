@@ -47,7 +47,7 @@ type Fault struct {
 	Before, After func()
 }
 
-// Server is a running SeaweedFS. Its methods may be called concurrently, except those that set the environment.
+// Server is a running SeaweedFS. Its methods may be called concurrently, except Direct, Bypass and UseTLS.
 type Server struct {
 	// Requests counts the requests that the proxy has got.
 	Requests atomic.Int64
