@@ -2,9 +2,13 @@ package replication
 
 import (
 	"context"
+	"math/rand/v2"
 	"time"
 
 	"github.com/zue-log/zue/replication/internal/upload"
+	"github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/storage/repository"
 )
 
 const (
@@ -14,9 +18,11 @@ const (
 	minPieceBytes = 1 << 20
 	// uploadPause is the time between two writes of a paced upload. It is shorter than most appends take.
 	uploadPause = 2 * time.Millisecond
+	// tierInterval is the longest time between two looks for records that should move to the bucket.
+	tierInterval = time.Second
 )
 
-// Backup configures a continuous backup: see BUCKET.md.
+// Backup configures a continuous backup, and the place of tiered records: see BUCKET.md and TIERING.md.
 type Backup = upload.Config
 
 // BackupStatus describes the upload of a continuous backup.
@@ -38,6 +44,10 @@ func (n *Node) startBackup(ctx context.Context) {
 		Config: n.opts.Backup, Log: n.log, Unsynced: n.opts.Core.Unsynced, Node: n, Parallel: parallelUploads, Logger: n.opts.Logger,
 		PieceBytes: int(min(max(n.opts.Core.SegmentBytes, minPieceBytes), upload.MaxPieceBytes)), // a small disk cannot hold back more
 		Now:        func() time.Duration { return time.Since(start) },
+		Tier: upload.TierOptions{
+			Leaving: n.cleaner.Leaving, MinWait: n.opts.MinBound, FirstSerial: rand.Uint32(),
+			DiskBytes: func() int64 { _, size := n.opts.Free(); return size },
+		},
 		Pace: func(ctx context.Context, bytes int) {
 			pace.appended.Store(n.limiter.appended.Load())
 			pace.spend(bytes)
@@ -45,19 +55,35 @@ func (n *Node) startBackup(ctx context.Context) {
 		},
 	})
 	n.shipping = make(chan struct{}, 1)
-	for _, work := range []func(){func() { n.ship(ctx, false) }, func() { n.uploader.Maintain(ctx) }} {
-		n.tasks.Go(func() {
-			ticks := time.NewTicker(n.uploader.Period())
-			defer ticks.Stop()
-			for ctx.Err() == nil {
-				work()
-				select {
-				case <-ticks.C:
-				case <-ctx.Done():
-				}
+	n.cache = partition.NewCache(partition.CacheOptions{
+		Bucket: repository.Either(append([]bucket.Bucket{n.opts.Backup.Bucket}, n.opts.Backup.Former...)...),
+		Bytes:  n.opts.MemoryBytes / 2, Logger: n.opts.Logger,
+	})
+	n.repeat(ctx, n.uploader.Period(), func() { n.ship(ctx, false) })
+	n.repeat(ctx, n.uploader.Period(), func() { n.uploader.Maintain(ctx) })
+	n.repeat(ctx, min(tierInterval, n.opts.CleanInterval), func() {
+		for n.uploader.Tier(ctx) && ctx.Err() == nil {
+		}
+	})
+	n.tasks.Go(func() {
+		<-ctx.Done()
+		n.cache.Close()
+	})
+}
+
+// repeat starts a goroutine that calls work once in each period, until ctx ends.
+func (n *Node) repeat(ctx context.Context, period time.Duration, work func()) {
+	n.tasks.Go(func() {
+		ticks := time.NewTicker(period)
+		defer ticks.Stop()
+		for ctx.Err() == nil {
+			work()
+			select {
+			case <-ticks.C:
+			case <-ctx.Done():
 			}
-		})
-	}
+		}
+	})
 }
 
 func (n *Node) ship(ctx context.Context, flush bool) {
@@ -83,4 +109,15 @@ func (n *Node) BackupStatus() BackupStatus {
 		return BackupStatus{}
 	}
 	return n.uploader.Status()
+}
+
+// HasBucket reports whether the node has a bucket, so that topics can be tiered.
+func (n *Node) HasBucket() bool { return n.uploader != nil }
+
+// Downloads describes the node's reads of tiered records, or returns the zero value without a bucket. It does not wait for the bucket.
+func (n *Node) Downloads() partition.CacheStatus {
+	if n.cache == nil {
+		return partition.CacheStatus{}
+	}
+	return n.cache.Status()
 }

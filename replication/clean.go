@@ -234,7 +234,7 @@ func (n *Node) Usage() (live, dead int64) {
 	return all - dead, dead
 }
 
-// Size estimates the length of the batches that readers of a partition see, from its present usage. It does not block, and is cheap.
+// Size estimates the length of the batches that readers of a partition get from the disk, from its present usage. It does not block, and is cheap.
 // It falls at once when the start moves, and after a compaction when the cleaner has looked at the log again.
 func (n *Node) Size(partition uint32, u catalog.Usage) uint64 { return n.cleaner.Size(partition, u) }
 

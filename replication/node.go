@@ -52,7 +52,7 @@ type Options struct {
 	CatchUpRate int64
 	// MemoryBytes is about how much memory the node needs under load, at least MinMemoryBytes. [MaxInFlightBytes], the recent
 	// entries, the entries on their way to followers, and the cleaner's table of keys follow from it; README.md has the shares.
-	// Default: DefaultMemoryBytes.
+	// Readers of tiered records use half as much again. Default: DefaultMemoryBytes.
 	MemoryBytes int
 	// CleanInterval is the time between two attempts to remove old records. Default: 10 s.
 	CleanInterval time.Duration
@@ -107,6 +107,7 @@ type Node struct {
 	limiter  limiter
 	cleaner  *cleaner.Cleaner
 	uploader *upload.Uploader // nil without a bucket
+	cache    *partition.Cache // nil without a bucket
 	shipping chan struct{}    // has a token during a call of uploader.Ship
 
 	stop  chan struct{} // closed by Stop
@@ -657,7 +658,9 @@ func (n *Node) ChangeTopics(ctx context.Context, changes []catalog.Change) (refu
 }
 
 // Partitions returns the reader of the partitions in the node's log.
-func (n *Node) Partitions() partition.Reader { return partition.Reader{Log: n.log, Catalog: n.catalog} }
+func (n *Node) Partitions() partition.Reader {
+	return partition.Reader{Log: n.log, Catalog: n.catalog, Cache: n.cache}
+}
 
 // Barrier returns an up-to-date end offset: all records that were acknowledged to any client before the call are below
 // it. The error is the context's, ErrStopped, or one of the core's, such as core.ErrNoLeader.

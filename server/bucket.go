@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/limit"
 	"github.com/zue-log/zue/storage/repository"
 	"github.com/zue-log/zue/storage/vfs"
@@ -91,10 +92,14 @@ func (m *Member) noteBucket() {
 	}
 }
 
-// describeBucket adds the continuous backup to a status.
+// describeBucket adds the continuous backup and the tiered records to a status.
 func (in *instance) describeBucket(st *wire.Status) {
-	o := in.member.opts.Backup
+	o, topics := in.member.opts.Backup, in.node.Catalog()
+	tiered, _ := topics.AllObjects() // the node may not know them yet
 	if o.Bucket == nil {
+		if len(tiered) > 0 || topics.AnyPolicy(func(p catalog.Policy) bool { return p.Tiering.Uploads }) {
+			st.Warnings = append(st.Warnings, "topics are tiered, but this node can neither read nor upload their older records: start it with --bucket")
+		}
 		return
 	}
 	up := in.node.BackupStatus()
@@ -105,15 +110,26 @@ func (in *instance) describeBucket(st *wire.Status) {
 	st.Bucket = &wire.BucketStatus{
 		Location: o.Bucket.String(), IntervalSeconds: o.Interval.Seconds(), KeepSeconds: o.Keep.Seconds(), SentBytes: up.Sent, Failures: up.Failures,
 		Uploading: up.Leading, LagSeconds: up.Lag.Seconds(), EndOffset: up.Confirmed.Offset, NeedsBase: up.NeedsBase, HoldsCleaning: up.HoldsCleaning,
-		Refused: up.Refused, StoredBytes: up.Stored,
+		Refused: up.Refused, StoredBytes: up.Stored, Problem: textOf(up.Err), Damage: textOf(up.Damage),
 	}
-	if up.Err != nil {
-		st.Bucket.Problem = up.Err.Error()
+	down := in.node.Downloads()
+	st.Bucket.Tier = wire.TierStatus{
+		ReadBytes: down.Bytes, ReadFailures: down.Failures, ReadProblem: textOf(down.Err), BacklogBytes: up.Tier.Backlog, LagSeconds: up.Tier.Lag.Seconds(),
+		Problem: textOf(up.Tier.Err), Copying: up.Tier.Copying, Missing: up.Tier.Missing, Damage: textOf(up.Tier.Damage),
 	}
-	if up.Damage != nil {
-		st.Bucket.Damage = up.Damage.Error()
+	for _, objects := range tiered {
+		st.Bucket.Tier.Objects += len(objects)
+		st.Bucket.Tier.Bytes += objects.Bytes()
 	}
 	if !up.OldestBase.IsZero() {
 		st.Bucket.OldestBase, st.Bucket.NewestBase = up.OldestBase.UnixMilli(), up.NewestBase.UnixMilli()
 	}
+}
+
+// textOf returns the text of an error, or "" for nil.
+func textOf(err error) string {
+	if err == nil {
+		return ""
+	}
+	return err.Error()
 }

@@ -136,6 +136,31 @@ type BucketStatus struct {
 	OldestBase  int64 `json:"oldest_base,omitempty"`
 	NewestBase  int64 `json:"newest_base,omitempty"`
 	StoredBytes int64 `json:"stored_bytes"`
+	// Tier is set on followers, too.
+	Tier TierStatus `json:"tier,omitzero"`
+}
+
+// TierStatus describes the records of tiered topics.
+type TierStatus struct {
+	// Objects and Bytes count the objects that have records.
+	Objects int   `json:"objects"`
+	Bytes   int64 `json:"bytes"`
+	// ReadBytes and ReadFailures count this node's downloads since its start. ReadProblem is the error of the last one.
+	ReadBytes    int64  `json:"read_bytes"`
+	ReadFailures uint64 `json:"read_failures"`
+	ReadProblem  string `json:"read_problem,omitempty"`
+
+	// The later fields are zero on followers. BacklogBytes have outlived their local retention, and are not in an object yet. LagSeconds is
+	// how long a partition has had enough of them for an upload, without a break.
+	BacklogBytes int64   `json:"backlog_bytes"`
+	LagSeconds   float64 `json:"lag_seconds"`
+	// Problem is the error of the last attempt to upload, copy or delete objects.
+	Problem string `json:"problem,omitempty"`
+	// Copying is the number of objects that must still be copied from a former bucket.
+	Copying int `json:"copying,omitempty"`
+	// Missing is the number of objects that no bucket has, as far as the leader knows. Damage describes the first one.
+	Missing int    `json:"missing,omitempty"`
+	Damage  string `json:"damage,omitempty"`
 }
 
 // TransactionsStatus describes the transactions of Kafka's clients. Followers report only the aborted ranges.

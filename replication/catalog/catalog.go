@@ -31,6 +31,8 @@ const (
 	controlLevel        = 0x15 // raises the format level
 	controlForget       = 0x16 // forgets aborted ranges
 	controlTransactions = 0x17 // transactions of a checkpoint
+	controlObjects      = 0x18 // records objects in the bucket
+	controlSweep        = 0x19 // stamps and forgets objects
 )
 
 // lastCoreControl is the last type of the control entries that package core defines. The first one is 1.
@@ -38,7 +40,7 @@ const lastCoreControl = 0x04
 
 // IsControl reports whether this package defines the control entry with this body.
 func IsControl(body []byte) bool {
-	return len(body) > 0 && controlID <= body[0] && body[0] <= controlTransactions
+	return len(body) > 0 && controlID <= body[0] && body[0] <= controlSweep
 }
 
 // Default is the name of the topic that always exists. Its first partition has number 0.
@@ -73,6 +75,7 @@ type Catalog struct {
 	saved        uint64 // see SetSaved
 	purged       uint64 // see SetPurged
 	cluster      uint64 // see SetCluster
+	tiered       uint64 // see SetTiered
 	applied      summary
 	topics       topics
 	policies     policies
@@ -81,6 +84,7 @@ type Catalog struct {
 	waiters      map[uint32]*Position // the first one of each partition
 	load         load
 	transactions transactions
+	tier         tier
 
 	// The state after all added entries, and the changes that are not committed yet.
 	next      uint64 // index of the next entry
@@ -141,6 +145,8 @@ type control struct {
 	marks     marks      // from a checkpoint; otherwise nil
 	producers []producer // from a checkpoint
 	floors    []floor    // from a checkpoint
+	objects   []Object
+	sweep     *uint64 // the argument of EncodeSweep; nil in other entries
 
 	firstPart    bool             // the entry begins a checkpoint
 	transactions transactionState // from a checkpoint
@@ -174,7 +180,7 @@ func (c *Catalog) reset(p storage.Place, complete bool, start uint64) {
 	c.added = summary{complete: complete, keep: c.next, nextPartition: 1, plainEnd: math.MaxUint64, term: p.Term}
 	c.topics = topics{grown: map[uint32][]uint32{}}
 	c.policies, c.marks = newPolicies(c.policies.defaults), nil
-	c.hurried = map[uint32]int64{}
+	c.hurried, c.tier = map[uint32]int64{}, tier{objects: map[uint32]Objects{}}
 	c.batches, c.controls = queue[addedBatch]{}, queue[control]{}
 	c.producers, c.transactions = newProducers(), newTransactions()
 	if complete {
@@ -249,6 +255,10 @@ func (c *Catalog) addControlEntry(e *storage.Entry) error {
 		return c.addForget(e)
 	case controlTransactions:
 		return c.addTransactions(e)
+	case controlObjects:
+		return c.addObjects(e)
+	case controlSweep:
+		return c.addSweep(e)
 	}
 	if e.Body[0] > lastCoreControl {
 		return fmt.Errorf("control entry of unknown type 0x%02x: %w", e.Body[0], ErrNewerFormat)
@@ -503,6 +513,12 @@ func (c *Catalog) commitControl(op *control) {
 	for _, s := range op.starts {
 		start := c.topics.start(s.Partition)
 		*start = max(*start, s.Offset)
+	}
+	for _, o := range op.objects {
+		c.tier.record(o, c.applied.complete)
+	}
+	if op.sweep != nil {
+		c.sweep(op.index, *op.sweep)
 	}
 	op.updateMarks(&c.marks)
 	for _, p := range op.producers {

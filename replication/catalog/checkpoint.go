@@ -157,6 +157,7 @@ type cursor struct {
 	floors    []floor // that are missing; nil until all producers were written
 
 	transactions *transactionState // that are missing; nil if none is
+	objects      []Objects         // that are missing
 }
 
 // Part returns the body of the next control entry of a checkpoint, and whether it is the last one. first starts a new
@@ -169,10 +170,13 @@ func (c *Catalog) Part(first bool, maxBytes int) (body []byte, last bool) {
 		return nil, false
 	}
 	if first {
-		c.cursor = cursor{}
+		c.cursor = cursor{objects: c.snapshotObjects()}
 		if s := c.transactions.state(); !s.empty() || c.added.forgotten > 0 {
 			c.cursor.transactions = s
 		}
+	}
+	if !first && len(c.cursor.objects) > 0 {
+		return c.cursor.takeObjects(maxBytes), false
 	}
 	s := c.cursor.transactions
 	if first || s == nil {
@@ -229,7 +233,7 @@ func (c *Catalog) nextPart(maxBytes int) (body []byte, last bool) {
 		}
 		n := min(len(at.floors), 1+max(maxBytes-len(topics)-len(producers), 0)/floorBytes)
 		p.floors, at.floors = at.floors[:n], at.floors[n:]
-		p.last = len(at.floors) == 0 && at.transactions == nil
+		p.last = len(at.floors) == 0 && at.transactions == nil && len(at.objects) == 0
 	}
 	at.parts++
 	return slices.Concat(p.appendHeader(nil), topics, []byte{0}, appendFloors(nil, p.floors), producers), p.last
@@ -240,6 +244,7 @@ type notCommitted struct {
 	settings map[uint32]settings // of topics that were altered, by their first partitions
 	starts   map[uint32]uint64
 	marks    marks // all marks after the added entries
+	objects  Objects
 }
 
 // notCommitted returns what Part cannot find elsewhere. A leader has few entries that are not committed.
@@ -258,6 +263,7 @@ func (c *Catalog) notCommitted() notCommitted {
 			later.starts[s.Partition] = max(later.starts[s.Partition], s.Offset)
 		}
 		op.updateMarks(&later.marks)
+		later.objects = append(later.objects, op.objects...)
 	}
 	return later
 }
@@ -266,7 +272,7 @@ func (c *Catalog) notCommitted() notCommitted {
 func (c *Catalog) Size() int {
 	topics := len(c.topics.names) + 14*c.added.partitions + c.policies.bytes
 	ranges := c.transactions.open.ranges + len(c.transactions.aborted.all)
-	return topics + rangeBytes*ranges + 12*len(c.marks) + 80*len(c.producers.all) + floorBytes*len(c.producers.floors)
+	return topics + objectBytes*c.tier.count + rangeBytes*ranges + 12*len(c.marks) + 80*len(c.producers.all) + floorBytes*len(c.producers.floors)
 }
 
 // Grown returns how many bytes of entries were added after the newest complete checkpoint. It is very large after

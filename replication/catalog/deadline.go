@@ -51,13 +51,13 @@ func (c *Catalog) timeAfter(age int64, matches func(*mark) bool) int64 {
 	return math.MaxInt64
 }
 
-// Shrinking returns the partitions that have records, and may have lost others: their start has moved, or they are compacted.
+// Shrinking returns the partitions that have records, and may have lost others: their start has moved, or they are compacted or tiered.
 func (c *Catalog) Shrinking() (found []uint32) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	c.topics.visit(func(n uint32, p *partition) {
 		compact, start := c.policies.policy(n).Compact, *c.topics.start(n)
-		if p.exists&applied != 0 && start < p.applied.end && (start > 0 || compact) {
+		if p.exists&applied != 0 && start < p.applied.end && (start > 0 || compact || c.tier.objects[n] != nil) {
 			found = append(found, n)
 		}
 	})

@@ -120,18 +120,18 @@ func (c *Catalog) AnyPolicy(matches func(Policy) bool) bool {
 	return matches(c.policies.defaults)
 }
 
-// Oversized returns the partitions to which more bytes were ever appended than RetentionBytes of their policy, in
-// ascending order. Their starts may have moved since, so compare Usage with that of the last time.
-func (c *Catalog) Oversized() []uint32 {
+// Oversized returns the partitions to which more bytes were ever appended than a limit of their policy, in ascending order. A negative
+// limit means none. Their starts may have moved since, so compare Usage with that of the last time. limitOf must not call the catalog.
+func (c *Catalog) Oversized(limitOf func(*Policy) int64) []uint32 {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	var found []uint32
 	for n, t := range c.policies.of {
-		if t.RetentionBytes >= 0 && c.topics.get(n, applied).applied.bytes > uint64(t.RetentionBytes) {
+		if limit := limitOf(&t.Policy); limit >= 0 && c.topics.get(n, applied).applied.bytes > uint64(limit) {
 			found = append(found, n)
 		}
 	}
-	if limit := c.policies.defaults.RetentionBytes; limit >= 0 {
+	if limit := limitOf(&c.policies.defaults); limit >= 0 {
 		c.topics.visit(func(n uint32, p *partition) {
 			if p.exists&applied != 0 && p.applied.bytes > uint64(limit) && c.policies.of[n] == nil {
 				found = append(found, n)

@@ -27,7 +27,13 @@ const (
 	MaxDecompressedMessageBytes
 	MinInSyncReplicas
 	MaxCompactionLagMillis
-	SegmentMillis Setting = 19
+	RemoteStorage
+	SegmentBytes          Setting = 18
+	SegmentMillis         Setting = 19
+	LocalRetentionMillis  Setting = 31
+	LocalRetentionBytes   Setting = 32
+	RemoteCopyDisable     Setting = 33
+	RemoteDeleteOnDisable Setting = 34
 )
 
 // NumSettings is the number of settings. The first one is 1.
@@ -56,8 +62,6 @@ type settingInfo struct {
 	initial  string   // Kafka's default
 	min, max int64    // of an integer
 	words    []string // of a word, or of a list; a list without words has replicas
-	// missing names the feature that Zue needs for any value other than initial.
-	missing string
 }
 
 const forever = "9223372036854775807"
@@ -88,13 +92,17 @@ var settingInfos = [NumSettings + 1]settingInfo{
 	MinInSyncReplicas:           int32Setting("min.insync.replicas", "1", 1, math.MaxInt32),
 	MaxCompactionLagMillis:      int64Setting("max.compaction.lag.ms", forever, 1),
 	SegmentMillis:               int64Setting("segment.ms", "604800000", 1),
+	RemoteStorage:               booleanSetting("remote.storage.enable"),
+	SegmentBytes:                int32Setting("segment.bytes", "1073741824", 1<<20, math.MaxInt32),
+	LocalRetentionMillis:        int64Setting("local.retention.ms", "-2", -2),
+	LocalRetentionBytes:         int64Setting("local.retention.bytes", "-2", -2),
+	RemoteCopyDisable:           booleanSetting("remote.log.copy.disable"),
+	RemoteDeleteOnDisable:       booleanSetting("remote.log.delete.on.disable"),
 
-	13: {name: "remote.storage.enable", kind: Boolean, initial: "false", missing: "remote storage"},
 	14: {name: "compression.type", kind: Word, initial: "producer", words: []string{"producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"}},
 	15: int32Setting("compression.gzip.level", "-1", 1, 9),
 	16: int32Setting("compression.lz4.level", "9", 1, 17),
 	17: int32Setting("compression.zstd.level", "3", -131072, 22),
-	18: int32Setting("segment.bytes", "1073741824", 1<<20, math.MaxInt32),
 	20: int64Setting("segment.jitter.ms", "0", 0),
 	21: int32Setting("segment.index.bytes", "10485760", 4, math.MaxInt32),
 	22: int32Setting("index.interval.bytes", "4096", 0, math.MaxInt32),
@@ -106,10 +114,6 @@ var settingInfos = [NumSettings + 1]settingInfo{
 	28: booleanSetting("unclean.leader.election.enable"),
 	29: {name: "leader.replication.throttled.replicas", kind: List},
 	30: {name: "follower.replication.throttled.replicas", kind: List},
-	31: int64Setting("local.retention.ms", "-2", -2),
-	32: int64Setting("local.retention.bytes", "-2", -2),
-	33: booleanSetting("remote.log.copy.disable"),
-	34: booleanSetting("remote.log.delete.on.disable"),
 	35: int64Setting("remote.copy.lag.ms", "0", -1),
 	36: int64Setting("remote.copy.lag.bytes", "-1", -1),
 	37: booleanSetting("errors.deadletterqueue.group.enable"),
@@ -147,7 +151,8 @@ func (s Setting) KafkaDefault() string { return settingInfos[s].initial }
 
 // InPolicy reports whether the setting is a part of a [Policy]. Other settings are only stored.
 func (s Setting) InPolicy() bool {
-	return s >= 1 && s <= MaxDecompressedMessageBytes || s == MaxCompactionLagMillis || s == SegmentMillis
+	return s >= 1 && s <= RemoteStorage && s != MinInSyncReplicas || s == SegmentBytes || s == SegmentMillis ||
+		s >= LocalRetentionMillis && s <= RemoteDeleteOnDisable
 }
 
 // settingError is an error about a setting. It wraps [ErrSetting].
@@ -165,8 +170,6 @@ func (s Setting) normalize(value string) (string, error) {
 		return "", settingError(fmt.Sprintf("%s=%.100s: must be %s", s, value, info.allowed()))
 	case len(normal) > MaxValue:
 		return "", settingError(fmt.Sprintf("%s has %d bytes: must have at most %d", s, len(normal), MaxValue))
-	case info.missing != "" && normal != info.initial:
-		return "", settingError(fmt.Sprintf("%s=%s: must be %s, because Zue has no %s", s, normal, info.initial, info.missing))
 	}
 	return normal, nil
 }

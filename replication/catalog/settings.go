@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"cmp"
 	"fmt"
 	"iter"
 	"math"
@@ -85,7 +86,8 @@ func (s settings) resolve(ch *Change, defaults Policy) (settings, error) {
 			change[v.Setting] = SettingValue{Setting: v.Setting, Op: Unset}
 		}
 	}
-	return change.settings(), s.with(change.settings()).checkLags()
+	result := s.with(change.settings())
+	return change.settings(), cmp.Or(result.checkLags(), result.checkTiering(s, defaults))
 }
 
 // checkLags refuses a max.compaction.lag.ms below min.compaction.lag.ms, as Kafka does. The default does not count, because
@@ -171,6 +173,8 @@ type Policy struct {
 	MaxDecompressedMessageBytes     int64 // maximum length of a record in a compressed batch
 	// How far a producer's timestamps may be before and after the leader's clock.
 	TimestampBeforeMillis, TimestampAfterMillis int64
+	// Tiering has no default: it follows from the settings of a topic alone.
+	Tiering Tiering
 }
 
 // DefaultPolicy keeps all records forever.
@@ -234,6 +238,7 @@ func (p Policy) Default(s Setting) string {
 // policy returns the policy of a topic with these settings.
 func (s settings) policy(defaults Policy) Policy {
 	p := defaults
+	p.Tiering = s.tiering()
 	for v := range s.all() {
 		switch number := p.number(v.Setting); {
 		case number != nil:

@@ -122,7 +122,7 @@ func TestViewOutlivesForgetting(t *testing.T) {
 	c.SetPurged(0)
 	_, err = c.LogView().Aborted(inA, 0, body)
 	require.ErrorIs(t, err, ErrIncomplete, "the log of this node still has the batch")
-	require.False(t, c.KnowsOutcomes())
+	require.False(t, c.CoversLog())
 }
 
 func TestOpenTransactionKeepsItsSequence(t *testing.T) {

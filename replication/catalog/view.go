@@ -23,11 +23,12 @@ func (c *Catalog) outcomes() Outcomes {
 	return Outcomes{c, c.transactions.aborted}
 }
 
-// KnowsOutcomes reports whether the catalog is complete, and knows each aborted batch in the node's log. It is for readers.
-func (c *Catalog) KnowsOutcomes() bool {
+// CoversLog reports whether the catalog is complete, knows each aborted batch in the node's log, and the object of each batch that has left
+// it. Only then can a snapshot of the log be restored. It is for readers.
+func (c *Catalog) CoversLog() bool {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
-	return c.outcomes().aborted != nil
+	return c.outcomes().aborted != nil && !c.lacksObjects()
 }
 
 // Aborted reports whether the batch that begins at an offset of a partition belongs to an aborted transaction. The error wraps

@@ -45,10 +45,12 @@ const (
 	appendStarts                       // NewStarts
 	appendProducerID                   // NewProducerID
 	appendLevel                        // NewLevel
+	appendObject                       // NewObject
+	appendSweep                        // NewSweep
 	appendControl                      // newControl
 )
 
-// Append is a request for one entry, and its result. [NewAppend], [NewChanges], [NewStarts], [NewProducerID] and [NewLevel]
+// Append is a request for one entry, and its result. [NewAppend], [NewChanges] and the other constructors
 // each return one kind of request. The zero value is a request for batches. The core uses it until it is in [Output.Appends].
 type Append struct {
 	// Data begins with Headroom(len(Batches)) bytes, which the core fills in. The batches follow in their order. The
@@ -81,7 +83,8 @@ type Append struct {
 	starts   []catalog.Start  // of appendStarts
 	settings uint64           // of appendStarts
 	level    catalog.Level    // of appendLevel
-	control  []byte           // of appendControl: the body of the entry
+	object   *catalog.Object  // of appendObject
+	control  []byte           // of appendSweep and appendControl: the body of the entry
 
 	size      int    // bytes of MaxInFlightBytes that it uses
 	term      uint64 // in which it was proposed to raft
@@ -167,7 +170,7 @@ func (a *Append) Check() error {
 	switch {
 	case a.kind != appendBatches && len(a.Batches) > 0:
 		return fmt.Errorf("%w: a control entry cannot have batches", ErrInvalidAppend)
-	case a.kind != appendProducerID && a.kind != appendLevel && len(a.Batches)+len(a.changes)+len(a.starts) == 0:
+	case a.kind <= appendStarts && len(a.Batches)+len(a.changes)+len(a.starts) == 0:
 		return fmt.Errorf("%w: it is empty", ErrInvalidAppend)
 	}
 	return a.parse()
@@ -377,8 +380,10 @@ func (c *Core) queue(a *Append) {
 // encode returns the data of the entry for an append. It returns nil if the append needs no entry, or must wait.
 func (c *Core) encode(a *Append) []byte {
 	switch a.kind {
-	case appendControl:
+	case appendSweep, appendControl:
 		return control(a.control)
+	case appendObject:
+		return c.encodeObject(a)
 	case appendChanges:
 		return c.encodeChanges(a)
 	case appendStarts:

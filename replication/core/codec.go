@@ -481,7 +481,7 @@ func (m *Message) appendStored(b []byte) [][]byte {
 		return [][]byte{append(b, 0)}
 	}
 	s, from := m.Stored, &m.Source
-	b = field.AppendUvarints(append(b, 1), from.Compacted, from.Since, from.Moved, from.Decided, from.Forgotten, s.Through)
+	b = field.AppendUvarints(append(b, 1), from.Compacted, from.Since, from.Moved, from.Decided, from.Forgotten, from.Tiered, s.Through)
 	b = appendPlace(appendPlace(b, &from.Origin), &s.Upto)
 	b = append(b, s.Format)
 	b = binary.LittleEndian.AppendUint32(b, s.Seed)
@@ -498,7 +498,7 @@ func (r *messageReader) stored(m *Message) {
 	}
 	s, from := &storage.Stored{}, &m.Source
 	from.Compacted, from.Since, from.Moved = r.Uvarint(), r.Uvarint(), r.Uvarint()
-	from.Decided, from.Forgotten = r.Uvarint(), r.Uvarint()
+	from.Decided, from.Forgotten, from.Tiered = r.Uvarint(), r.Uvarint(), r.Uvarint()
 	m.Stored, s.Through = s, r.Uvarint()
 	from.Origin, s.Upto = r.place(), r.place()
 	s.Format, s.Seed = r.Byte(), r.Uint32()

@@ -236,6 +236,9 @@ func (c *Core) useStored() {
 		c.issueCopy(nil)
 	case !c.helps(m):
 		c.askNext()
+	case m.Source.Tiered > c.catalog.Tiered() && !planted.Bug("tiered not copied"):
+		c.st.tiered, p.next = max(c.st.tiered, m.Source.Tiered), m
+		c.saveBeforeCopy(c.useStored)
 	case t.Index > 0 && (m.Source.Moved != t.moved || m.Source.Origin.Index > p.after || m.Source.Forgotten > c.st.purged):
 		c.restartCopy(&m.Source)
 	case t.Index > 0 || c.admit(m):

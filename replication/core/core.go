@@ -115,6 +115,7 @@ func New(cfg Config) (*Core, error) {
 	topics.KeepRoomFor(cfg.ReservedTopics)
 	topics.SetSaved(st.moved)
 	topics.SetPurged(st.purged)
+	topics.SetTiered(st.tiered)
 	topics.SetCluster(st.cluster)
 	cleaned := Cleaned{Compacted: st.compacted, Since: st.since, Purged: st.purged}
 	c := &Core{
@@ -224,6 +225,7 @@ func (c *Core) Written(w *Write, err error) {
 		c.retention.durable = w.cleaned
 		c.catalog.SetSaved(w.moved)
 		c.catalog.SetPurged(w.cleaned.Purged)
+		c.catalog.SetTiered(w.tiered)
 	}
 	c.deliverResponses(w)
 	if w.then != nil {
@@ -358,10 +360,10 @@ func (c *Core) Tick() {
 }
 
 // saveLazily saves the state if nothing else has saved it for a while. A new commit index can wait until the disk is idle,
-// but retention waits for State.Keep, Cleaned.Compacted, Cleaned.Purged and the limit for tombstones.
+// but retention waits for State.Keep, Cleaned.Compacted, Cleaned.Purged, the limit for tombstones, and state.tiered.
 func (c *Core) saveLazily() {
 	compacted := c.st.compacted != c.retention.Compacted || c.st.since != c.retention.Since || c.st.purged != c.saved.purged
-	limit := c.st.moved < c.catalog.Limits().Moved || c.meetsNewLimit()
+	limit := c.st.moved < c.catalog.Limits().Moved || c.meetsNewLimit() || c.st.tiered < c.durablyRecorded()
 	commit := c.st.commit > c.saved.commit && c.ticks-c.saved.tick >= lazyTicks && len(c.tail.writes) == 0
 	if c.keep() > c.saved.keep || compacted || limit || commit {
 		c.saveState(nil)

@@ -119,6 +119,7 @@ func (m *Message) loadStored(log *storage.Log) (loaded *Message, release func(),
 	}
 	if m.topics.Limits().Moved == m.Source.Moved { // otherwise the entries may lack later tombstones
 		whole.Stored, whole.Source.Origin = &stored, log.Origin()
+		whole.Source.Tiered = m.topics.Tiered()
 	}
 	return &whole, lease.Release, nil
 }

@@ -92,6 +92,8 @@ type Source struct {
 	Moved uint64
 	// Up to index Decided, the answer has no batch of an aborted or an open transaction. Forgotten is that of the sender's catalog.
 	Decided, Forgotten uint64
+	// Tiered is what the sender had saved after it read the entries: see TIERING.md.
+	Tiered uint64
 }
 
 // Report is what a follower reports to the leader.

@@ -172,7 +172,7 @@ func (r *raftLog) Snapshot() (*pb.Snapshot, error) {
 		return nil, raft.ErrSnapshotTemporarilyUnavailable // no entries were removed, or boundConfs has dropped the membership
 	}
 	data := []byte{byte(r.st.level)}
-	for _, v := range []uint64{p.Offset, p.Chain, r.log.FirstOffset(), r.st.met} {
+	for _, v := range []uint64{p.Offset, p.Chain, r.log.FirstOffset(), r.st.met, r.st.tiered} {
 		data = binary.LittleEndian.AppendUint64(data, v)
 	}
 	return &pb.Snapshot{
@@ -188,8 +188,8 @@ type snapshot struct {
 	storage.Place               // at which it restarts a log
 	conf          *pb.ConfState // the membership there
 	first         uint64        // offset of the first record that the sender still has
-	level         catalog.Level // level, met and list are from the sender's state
-	met           uint64
+	level         catalog.Level // this field and the later ones are from the sender's state
+	met, tiered   uint64
 	list          nodeList // empty if it is invalid
 }
 
@@ -198,7 +198,7 @@ func parseSnapshot(from *pb.Snapshot) (s snapshot, err error) {
 	meta, r := from.GetMetadata(), field.NewReader(from.GetData())
 	s.Index, s.Term, s.conf = meta.GetIndex(), meta.GetTerm(), meta.GetConfState()
 	s.level = catalog.Level(r.Byte())
-	s.Offset, s.Chain, s.first, s.met = r.Uint64(), r.Uint64(), r.Uint64(), r.Uint64()
+	s.Offset, s.Chain, s.first, s.met, s.tiered = r.Uint64(), r.Uint64(), r.Uint64(), r.Uint64(), r.Uint64()
 	if r.Failed() {
 		return s, fmt.Errorf("snapshot of %d bytes: %w", len(from.GetData()), ErrMessage)
 	}

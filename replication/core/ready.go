@@ -165,13 +165,16 @@ func (c *Core) restore(s *snapshot) {
 	c.learnSnapshot(s)
 }
 
-// learnSnapshot empties the catalog, and takes the phase, the list of nodes and the format level from a snapshot. The caller
-// saves the state.
+// learnSnapshot empties the catalog, and takes the phase, the list of nodes, the format level and state.tiered from a snapshot. The
+// caller saves the state.
 func (c *Core) learnSnapshot(s *snapshot) {
 	c.resetCatalog(s.Place)
 	c.updatePhase(s.conf)
 	c.learnList(s.list)
 	c.st.level = max(c.st.level, s.level)
+	if !planted.Bug("tiered not copied") {
+		c.st.tiered = max(c.st.tiered, s.tiered)
+	}
 }
 
 // updatePhase ends the joining phase if the node is a voter in this membership.
@@ -229,7 +232,8 @@ func (c *Core) attachState(w *Write, commit uint64) {
 	c.st.compacted, c.st.since = c.retention.Compacted, c.retention.Since
 	c.st.moved = max(c.st.moved, c.catalog.Limits().Moved)
 	c.st.level = max(c.st.level, c.catalog.Level()) // the state file may have been lost
-	w.cleaned, w.moved = c.retention.Cleaned, c.st.moved
+	c.st.tiered = max(c.st.tiered, c.durablyRecorded())
+	w.cleaned, w.moved, w.tiered = c.retention.Cleaned, c.st.moved, c.st.tiered
 	w.cleaned.Purged, c.saved.purged = c.st.purged, c.st.purged
 	keep := c.keep() // changes c.st
 	st := c.st

@@ -34,6 +34,8 @@ type Former struct {
 	Incomplete bool
 	// Committed is an index up to which the entries were surely committed.
 	Committed uint64
+	// Tiered is the index of an entry. A log that ends before it may lack records, and not know their objects.
+	Tiered uint64
 	// Level is the highest format level that the log may have.
 	Level catalog.Level
 
@@ -46,7 +48,7 @@ func ReadFormer(data []byte) (Former, error) {
 	if err != nil {
 		return Former{}, err
 	}
-	f := Former{Cluster: st.cluster, Peer: st.self, Nodes: st.list.nodes, Backup: st.phase == phaseBackup, Committed: st.commit, Level: st.level, state: st}
+	f := Former{Cluster: st.cluster, Peer: st.self, Nodes: st.list.nodes, Backup: st.phase == phaseBackup, Committed: st.commit, Tiered: st.tiered, Level: st.level, state: st}
 	f.Incomplete = st.target.Index > 0 || st.phase == phasePromised
 	f.Alone = st.phase == phaseActive && st.alone()
 	f.Voters = peerIDs(slices.Concat(st.latest().GetVoters(), st.latest().GetVotersOutgoing()))
@@ -106,7 +108,7 @@ func Refound(log *storage.Log, f *Former, topics *catalog.Catalog, rng *rand.Ran
 	// The node compacts the whole log again. Earlier compactions ignored trimmed records, and the new log may end before that trim.
 	st := state{
 		phase: phaseActive, cluster: rng.Uint64() | 1, self: self, term: term, commit: end, applied: end, list: nodeList{nodes: []Node{{ID: self.Node()}}},
-		level: topics.Level(), purged: topics.Forgotten(),
+		level: topics.Level(), purged: topics.Forgotten(), tiered: topics.Recorded(),
 		confs: []confAt{{last.Index, pb.EnsureConfState(&pb.ConfState{Voters: []uint64{uint64(self)}})}},
 	}
 	// From here on, only a catalog remembers the skipped producer ids, so the log must not lose its last checkpoint.

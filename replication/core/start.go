@@ -50,6 +50,9 @@ func (c *Core) start() error {
 	}
 	first, last := c.log.FirstPlace(), c.log.LastPlace()
 	if c.st.alone() {
+		if last.Index < c.st.tiered {
+			return fmt.Errorf("%w: the log ends after entry %d, and has lost later entries that name tiered records: restore it from the bucket", ErrState, last.Index)
+		}
 		if err := c.adoptLogTerm(last.Term); err != nil {
 			return err
 		}

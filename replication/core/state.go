@@ -54,6 +54,8 @@ type state struct {
 	met uint64
 	// purged is an index up to which the log has no aborted batch, and never gets one. It falls only with a new incarnation.
 	purged uint64
+	// tiered is the index of the last entry with objects whose batches the log may lack: see TIERING.md.
+	tiered uint64
 	// confs has the memberships that are still needed: see neededConfs. The last one is the membership at applied.
 	confs []confAt
 	// list is the newest committed list of nodes that this node knows. It may be from an entry after applied.
@@ -121,7 +123,7 @@ func (s *state) encode() []byte {
 		b = binary.LittleEndian.AppendUint64(b, t.Chain)
 	}
 	b = appendIndexedList(b, &s.list)
-	b = field.AppendUvarints(b, s.compacted, s.since, s.moved, s.met, s.purged)
+	b = field.AppendUvarints(b, s.compacted, s.since, s.moved, s.met, s.purged, s.tiered)
 	b = appendBool(b, s.plain)
 	b = appendBool(b, s.clean)
 	return appendLong(b, []byte(s.boot))
@@ -166,7 +168,7 @@ func decodeAnyState(b []byte) (s state, err error) {
 	}
 	s.list = readIndexedList(&d)
 	s.compacted, s.since, s.moved, s.met, s.purged = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()
-	s.plain = d.Bool()
+	s.tiered, s.plain = d.Uvarint(), d.Bool()
 	s.clean = d.Bool()
 	s.boot = string(d.Bytes(d.UvarintUpTo(maxBoot)))
 	if s.phase == phaseBlank || s.phase > lastPhase || s.self == 0 || s.cluster == 0 {

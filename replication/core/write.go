@@ -24,6 +24,7 @@ type Write struct {
 	clean    bool           // the state records a clean stop
 	cleaned  Cleaned        // the cleaner's report that the state records
 	moved    uint64         // as in the state
+	tiered   uint64         // as in the state
 
 	solo      bool          // the node leads without raft: see MayFail
 	responses []*pb.Message // raft's responses, which the core delivers when the write is durable

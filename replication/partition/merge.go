@@ -2,9 +2,14 @@ package partition
 
 import (
 	"math"
+	"slices"
 
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
 )
+
+// maxRuns bounds the runs of a merge with tiered records.
+const maxRuns = 1000
 
 // Run has consecutive batches of one partition.
 type Run struct {
@@ -15,8 +20,68 @@ type Run struct {
 
 // Merged is like [storage.Log.ReadMerged], without the batches that the isolation hides. With ReadCommitted, no range may end after
 // the stable end of its partition. If the remaining records of some ranges were removed, Merged returns only a run without batches for
-// each of these. The caller must release the lease even without runs.
+// each of these. The caller must release the lease even without runs. Without a lease, the batches are on the heap.
 func (r Reader) Merged(ranges []storage.PartitionRange, limit storage.Limit) (runs []Run, lease storage.Lease, err error) {
+	tiered := func(p storage.PartitionRange) bool { return !r.isLocal(p.Partition, p.Offset) }
+	if !slices.ContainsFunc(ranges, tiered) {
+		if runs, lease, err = r.localMerged(ranges, limit); !slices.ContainsFunc(ranges, tiered) {
+			return runs, lease, err
+		}
+		lease.Release()
+	}
+	runs, err = r.mergeCopies(ranges, limit.Bytes)
+	return runs, storage.Lease{}, err
+}
+
+// mergeCopies implements Merged if some ranges begin in the bucket. It copies one batch after the other, until they have this many bytes.
+func (r Reader) mergeCopies(ranges []storage.PartitionRange, bytes int) (runs []Run, err error) {
+	offsets, globals := make([]uint64, len(ranges)), make([]uint64, len(ranges)) // of the next batch of each range
+	for i, p := range ranges {
+		ranges[i].Failed, offsets[i] = false, p.Offset
+		if objects, _ := r.objectsFrom(p.Partition, p.Offset); len(objects) > 0 { // all downloads should run at the same time
+			_, _ = r.tieredBatches(nil, objects, p.Offset, p.End, storage.Limit{Strict: true})
+		}
+	}
+	for i, p := range ranges {
+		if globals[i], _, err = r.GlobalOffset(p.Partition, p.Offset); err != nil {
+			ranges[i].Failed = true
+			return nil, err
+		}
+	}
+	for len(runs) < maxRuns {
+		i := slices.Index(globals, slices.Min(globals))
+		p := &ranges[i]
+		run, err := r.copyNext(p.Partition, offsets[i], p.End)
+		if err == nil && run.Next > offsets[i] {
+			globals[i], _, err = r.GlobalOffset(p.Partition, run.Next)
+		}
+		if p.Failed = err != nil && len(runs) == 0; p.Failed { // otherwise the next call gets the error
+			return nil, err
+		}
+		for _, b := range run.Batches {
+			bytes -= batch.FrameSize + len(b.Body)
+		}
+		if err != nil || run.Next == offsets[i] || bytes < 0 && len(runs) > 0 {
+			break
+		}
+		run.Range, offsets[i] = i, run.Next
+		runs = append(runs, run)
+	}
+	return runs, nil
+}
+
+// copyNext returns a run with a copy of the next batch of a partition, or without batches if that is hidden.
+func (r Reader) copyNext(partition uint32, offset, end uint64) (run Run, err error) {
+	var lease storage.Lease
+	run.Batches, run.Next, lease, err = r.Visible(nil, partition, offset, end, storage.Limit{Bytes: 1})
+	defer lease.Release()
+	if len(run.Batches) > 0 && lease != (storage.Lease{}) {
+		run.Batches[0].Body, err = lease.Append(nil, run.Batches[0].Body)
+	}
+	return run, err
+}
+
+func (r Reader) localMerged(ranges []storage.PartitionRange, limit storage.Limit) (runs []Run, lease storage.Lease, err error) {
 	for i, p := range ranges {
 		plain := r.plainEnd(p.Partition, math.MaxUint64)
 		if p.Offset >= plain {

@@ -2,7 +2,7 @@
 //
 // The log has two layouts. Until a second partition gets records, and in a log that the storage library has written, each
 // entry is one batch of partition 0, and offsets equal global offsets. Later entries have a table of batches. Only this
-// package reads both, so its callers treat all partitions alike.
+// package reads both, and the tiered records in the bucket, so its callers treat all partitions alike.
 package partition
 
 import (
@@ -16,16 +16,18 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/repository"
 )
 
 // scanBytes is how much of a partition is read at a time by the methods that visit many records.
 const scanBytes = 256 << 10
 
 // Reader reads the partitions of a log. Its methods may be called concurrently. Their errors wrap those of
-// [catalog.Catalog.Usage] and [storage.Log.ReadPartition], or that of a Reserve function.
+// [catalog.Catalog.Usage] and [storage.Log.ReadPartition], [ErrBucket], or that of a Reserve function. A method may wait for the bucket.
 type Reader struct {
 	Log     *storage.Log
 	Catalog *catalog.Catalog
+	Cache   *Cache // nil without a bucket
 
 	isolation Isolation
 }
@@ -40,7 +42,28 @@ func Unreserved(int) error { return nil }
 // Batches appends to dst the batches of a partition from the one with the record at offset on, as
 // [storage.Log.ReadPartition] does. end must not exceed the partition's end. If there are no batches, the records from offset
 // to end were removed.
+//
+// Tiered batches are on the heap, and have no lease. With a strict limit, Batches does not wait for their download, and returns
+// storage.ErrBeyondLimit.
 func (r Reader) Batches(dst []storage.PartitionBatch, partition uint32, offset, end uint64,
+	limit storage.Limit) ([]storage.PartitionBatch, storage.Lease, error) {
+	for {
+		objects, err := r.objectsFrom(partition, offset)
+		if len(objects) > 0 {
+			dst, err = r.tieredBatches(dst, objects, offset, end, limit)
+		}
+		if len(objects) > 0 || err != nil {
+			return dst, storage.Lease{}, err
+		}
+		batches, lease, err := r.localBatches(dst, partition, offset, end, limit)
+		if r.stillLocal(partition, offset) {
+			return batches, lease, err
+		}
+		lease.Release()
+	}
+}
+
+func (r Reader) localBatches(dst []storage.PartitionBatch, partition uint32, offset, end uint64,
 	limit storage.Limit) ([]storage.PartitionBatch, storage.Lease, error) {
 	if plain := r.plainEnd(partition, end); offset < plain {
 		batches, lease, err := r.Log.ReadData(dst, offset, plain, limit)
@@ -67,9 +90,11 @@ func (r Reader) Record(partition uint32, offset uint64, reserve Reserve) (rec st
 	if err != nil {
 		return rec, lease, err
 	}
-	if offset < r.plainEnd(partition, end) {
+	plain := offset < r.plainEnd(partition, end)
+	if plain {
 		rec, lease, err = r.Log.ReadReserving(offset, reserve) // the log has an index of these records
-	} else {
+	}
+	if !plain || err != nil && !r.isLocal(partition, offset) {
 		rec, lease, err = r.recordInBatch(partition, offset, end, reserve)
 	}
 	if errors.Is(err, errUndecided) {
@@ -94,13 +119,13 @@ func (r Reader) Check(partition uint32, offset uint64) (end uint64, err error) {
 	return u.End, err
 }
 
-// recordInBatch returns a record from an entry with a table.
+// recordInBatch returns a record from an entry with a table, or from the bucket.
 func (r Reader) recordInBatch(partition uint32, offset, end uint64, reserve Reserve) (storage.Record, storage.Lease, error) {
 	view, err := r.Catalog.View(partition)
 	if err != nil {
 		return storage.Record{}, storage.Lease{}, err
 	}
-	batches, lease, err := r.Log.ReadPartition(nil, partition, offset, end, storage.Limit{})
+	batches, lease, err := r.Batches(nil, partition, offset, end, storage.Limit{})
 	if err != nil {
 		return storage.Record{}, lease, err
 	}
@@ -148,9 +173,15 @@ func open(b *storage.PartitionBatch, reserve Reserve) (batch.Reader, error) {
 	return batch.Open(b.Body, b.Offset, storage.MaxDecompressedBytes)
 }
 
+// leased is a batch with the lease of its body.
+type leased struct {
+	*storage.PartitionBatch
+	lease storage.Lease
+}
+
 // scan returns the batches of a partition from offset to end. A batch is valid until the next one. An error is the last value.
-func (r Reader) scan(ctx context.Context, partition uint32, offset, end uint64) iter.Seq2[*storage.PartitionBatch, error] {
-	return func(yield func(*storage.PartitionBatch, error) bool) {
+func (r Reader) scan(ctx context.Context, partition uint32, offset, end uint64) iter.Seq2[leased, error] {
+	return func(yield func(leased, error) bool) {
 		var batches []storage.PartitionBatch
 		var lease storage.Lease
 		defer func() { lease.Release() }()
@@ -160,14 +191,14 @@ func (r Reader) scan(ctx context.Context, partition uint32, offset, end uint64) 
 			var err error
 			batches, next, lease, err = r.Visible(batches[:0], partition, offset, end, storage.Limit{Bytes: scanBytes})
 			if err = cmp.Or(err, ctx.Err()); err != nil {
-				yield(nil, err)
+				yield(leased{}, err)
 				return
 			}
 			if next == offset {
 				return
 			}
 			for i := range batches {
-				if !yield(&batches[i], nil) {
+				if !yield(leased{&batches[i], lease}, nil) {
 					return
 				}
 			}
@@ -190,7 +221,7 @@ func (r Reader) Records(ctx context.Context, partition uint32, offset, end uint6
 		for b, err := range r.scan(ctx, partition, offset, end) {
 			var records batch.Reader
 			if err == nil {
-				records, err = open(b, reserve)
+				records, err = open(b.PartitionBatch, reserve)
 			}
 			for more := err == nil; more; {
 				more, err = records.Next(&rec)
@@ -277,10 +308,10 @@ func (s *timeSearch) first(from uint64, ms int64) (offset uint64, at int64, foun
 			if err != nil {
 				return from, NoTime, false, err
 			}
-			if offset, at, found, err := findTime(b, from, ms, s.reserve); found || err != nil {
+			if offset, at, found, err := findTime(b.PartitionBatch, from, ms, s.reserve); found || err != nil {
 				return offset, at, found, err
 			}
-			from = Next(b)
+			from = Next(b.PartitionBatch)
 		}
 		from = max(from, until)
 	}
@@ -288,8 +319,27 @@ func (s *timeSearch) first(from uint64, ms int64) (offset uint64, at int64, foun
 }
 
 // nextRange returns the next offsets from this one on that may have a record with a timestamp of at least ms. Without such offsets, both
-// results are s.end. After an error, first is from.
+// results are s.end. If both are another offset, the search must continue there. After an error, first is from.
 func (s *timeSearch) nextRange(from uint64, ms int64) (first, until uint64, err error) {
+	objects, err := s.objectsFrom(s.partition, from)
+	if len(objects) == 0 && err == nil {
+		if first, until, err = s.nextLocalRange(from, ms); !s.stillLocal(s.partition, from) {
+			return from, from, nil
+		}
+		return first, until, err
+	}
+	h, failed := s.search(objects, from, func(r repository.Reach) bool { return r.MaxTime >= ms })
+	if err = cmp.Or(err, failed); err != nil {
+		return from, 0, err
+	}
+	if h.TieredBatch == nil {
+		return min(objects.End(), s.end), min(objects.End(), s.end), nil
+	}
+	first = min(max(h.Offset, from), s.end)
+	return first, min(first+1, s.end), nil
+}
+
+func (s *timeSearch) nextLocalRange(from uint64, ms int64) (first, until uint64, err error) {
 	if plain := s.plainEnd(s.partition, s.end); from < plain {
 		global, err := s.Log.OffsetForTimeReserving(ms, s.reserve) // these entries come first in the log
 		if err != nil || global < plain {

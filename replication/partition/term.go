@@ -1,10 +1,20 @@
 package partition
 
-import "github.com/zue-log/zue/storage"
+import (
+	"cmp"
+
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/repository"
+)
 
 // TermAt returns the term of the batch with the record at offset or, if it was removed, of the next batch. found is false if no such
 // batch begins before end. end must not exceed the partition's end.
 func (r Reader) TermAt(partition uint32, offset, end uint64) (term uint64, found bool, err error) {
+	if objects, _ := r.objectsFrom(partition, offset); len(objects) > 0 && objects[0].End <= end { // firstBatch returns the error
+		if o := &objects[0]; offset <= o.First || o.FirstTerm == o.LastTerm { // so clients find the start without the bucket
+			return o.FirstTerm, true, nil
+		}
+	}
 	b, found, err := r.firstBatch(partition, offset, end)
 	return b.Term, found, err
 }
@@ -31,8 +41,16 @@ func (r Reader) EndOfTerm(partition uint32, term uint64) (offset uint64, err err
 	if err != nil {
 		return 0, err
 	}
+	objects, err := r.objectsFrom(partition, u.Start)
+	h, failed := r.search(objects, u.Start, func(r repository.Reach) bool { return r.LastTerm > term })
+	if err = cmp.Or(err, failed); err != nil {
+		return 0, err
+	}
+	if h.TieredBatch != nil {
+		return max(h.Offset, u.Start), nil
+	}
 	// No batch before low is from a later term. The first batch from high on is, and it begins at offset.
-	low, high, offset := u.Start, u.End, u.End
+	low, high, offset := max(u.Start, objects.End()), u.End, u.End
 	for step := uint64(1); low < high; step = min(2*step, u.End) {
 		probe := high - min(step, (high-low+1)/2)
 		b, found, err := r.firstBatch(partition, probe, u.End)

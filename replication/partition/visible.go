@@ -84,8 +84,18 @@ func (r Reader) checkVisible(view *catalog.View, partition uint32, offset uint64
 var errUndecided = errors.New("a transaction is still open")
 
 // Entries is like [storage.Log.ReadRaw], with the isolation ReadCommitted. It stops before the first entry with a batch that is not
-// decided in the view. If it returns no entries, their Next is end, or the offset of that entry.
+// decided in the view. If it returns no entries, their Next is end, or the offset of that entry. The error wraps [ErrTiered] if
+// a record from offset on is tiered.
 func (r Reader) Entries(view catalog.LogView, offset, end uint64, maxBytes int) (storage.RawEntries, storage.Lease, error) {
+	entries, lease, err := r.localEntries(view, offset, end, maxBytes)
+	if tiered := r.checkEntries(offset); tiered != nil {
+		lease.Release()
+		return storage.RawEntries{}, storage.Lease{}, tiered
+	}
+	return entries, lease, err
+}
+
+func (r Reader) localEntries(view catalog.LogView, offset, end uint64, maxBytes int) (storage.RawEntries, storage.Lease, error) {
 	keep := func(index uint64, row batch.Row, body []byte) ([]byte, error) {
 		if index > view.Decided && batch.Transactional(body) {
 			return nil, errUndecided

@@ -206,13 +206,15 @@ func (s *Source) compareTopic(t catalog.Topic, end *catalog.Catalog, clean uint6
 		if policy.Compact && s.End.Index < clean && !planted.Bug("later records ignored") {
 			return fmt.Errorf("%w: topic %q was compacted since, so the log cannot end before entry %d; use an older backup", ErrIncomplete, t.Name, clean)
 		}
+		objects, _ := s.catalog.Objects(n) // this catalog has no SetTiered
+		u.Start = max(u.Start, objects.End())
 		hasBatches := s.whole[n] <= u.Start && s.ends[n] >= u.End
 		if hasBatches && s.uncut[n] <= u.Start || u.Start == u.End {
 			continue
 		}
 		later, err := end.Usage(n)
 		switch {
-		case err == nil && later.Start == u.Start: // the gaps are overwritten or aborted records
+		case err == nil && later.Start <= u.Start: // the gaps are overwritten or aborted records
 		case err == nil:
 			s.Expired = append(s.Expired, fmt.Sprintf("topic %s, partition %d", t.Name, i))
 		case hasBatches && policy.Compact: // the topic was deleted, but only compaction has removed records

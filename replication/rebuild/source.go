@@ -340,6 +340,8 @@ func (s *Source) check() error {
 		return fmt.Errorf("%s: %w: its node was still copying it from another node", s.dir, ErrIncomplete)
 	case s.outdated():
 		return fmt.Errorf("%s: %w: its node has missed the removal of aborted transactions; use another node's log", s.dir, ErrIncomplete)
+	case s.End.Index < s.Tiered && !salvaged:
+		return fmt.Errorf("%s: %w: records that it had at this point have moved to the bucket since; use an older backup, or another node's log", s.dir, ErrIncomplete)
 	case s.End == s.First:
 		return fmt.Errorf("%s: %w: it has no entries", s.dir, ErrIncomplete)
 	}

@@ -1,10 +1,12 @@
 package rebuild
 
 import (
+	"fmt"
 	"math"
 	"slices"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/storage/repository"
 )
 
 // Topic is a topic of a log.
@@ -50,4 +52,25 @@ func (s *Source) noteMarker(m catalog.Marker, key []byte) {
 	} else if len(s.Damage) == 0 { // otherwise it may count as aborted
 		delete(s.markerKeys, m.Producer)
 	}
+}
+
+// Objects returns the number and the bytes of the objects that have the tiered records of the log. It also returns an error for each one
+// that no listing has.
+func (s *Source) Objects(listings ...repository.TieredSizes) (count int, bytes int64, absent []error) {
+	all, _ := s.catalog.AllObjects() // this catalog has no SetTiered
+	for _, objects := range all {
+		count, bytes = count+len(objects), bytes+objects.Bytes()
+		for i := range objects {
+			var err error
+			for _, listed := range listings {
+				if err = listed.Check(&objects[i].Tiered); err == nil {
+					break
+				}
+			}
+			if err != nil {
+				absent = append(absent, fmt.Errorf("%s: %w", s.catalog.Describe(&objects[i]), err))
+			}
+		}
+	}
+	return count, bytes, absent
 }

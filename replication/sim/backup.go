@@ -33,7 +33,7 @@ func (w *world) scheduleBackups(rng *rand.Rand) {
 // backup takes a snapshot of the node's log, and checks that a new cluster can begin with it, and that it has committed
 // entries only.
 func (n *node) backup() error {
-	if !n.core.Catalog().KnowsOutcomes() {
+	if !n.core.Catalog().CoversLog() {
 		return nil
 	}
 	snap, err := n.log.Snapshot(core.BackupState)

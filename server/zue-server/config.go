@@ -29,6 +29,7 @@ import (
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/bucket"
 )
 
 // envPrefix starts the names of the environment variables that set flags.
@@ -44,6 +45,7 @@ type config struct {
 	sync, compression   string
 	tlsMode, console    string
 	bucket              string
+	formerBuckets       []string
 	protocols           []string
 	autoCreate          bool
 	logFormat, logLevel string
@@ -150,7 +152,8 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.DurationVar(&c.member.Server.OffsetsRetention, "offsets-retention", server.DefaultOffsetsRetention, "keep the committed offsets of a consumer group without members this long")
 	f.DurationVar(&c.member.Server.TransactionalIDRetention, "transactional-id-retention", server.DefaultTransactionalIDRetention, "keep an unused transactional id this long")
 	f.DurationVar(&c.member.Server.MaxTransactionTimeout, "max-transaction-timeout", server.DefaultMaxTransactionTimeout, "refuse producers with a longer transaction.timeout.ms")
-	f.StringVar(&c.bucket, "bucket", "", "keep a continuous backup at this `location`: s3://name/prefix or file:///directory")
+	f.StringVar(&c.bucket, "bucket", "", "keep a continuous backup and tiered records at this `location`: s3://name/prefix or file:///directory")
+	f.StringSliceVar(&c.formerBuckets, "former-bucket", nil, "copy the tiered records that --bucket lacks from these `locations`")
 	c.member.Backup = replication.Backup{Interval: replication.DefaultBackupInterval, Keep: replication.DefaultBackupKeep}
 	f.Var((*longDuration)(&c.member.Backup.Interval), "bucket-interval", "each acknowledged record is in the bucket within this time")
 	f.Var((*longDuration)(&c.member.Backup.Keep), "bucket-keep", "a restore from the bucket can go back this far")
@@ -389,19 +392,33 @@ func (c *config) readBucket(check checker, flags *pflag.FlagSet) (err error) {
 	o := &c.member.Backup
 	check(o.Interval >= minBucketInterval && o.Interval <= time.Hour, "bucket-interval", "must be between %v and 1h", minBucketInterval)
 	check(o.Keep >= time.Second, "bucket-keep", "must be at least 1s")
-	for _, flag := range []string{"bucket-interval", "bucket-keep"} {
+	for _, flag := range []string{"bucket-interval", "bucket-keep", "former-bucket"} {
 		check(c.bucket != "" || !flags.Changed(flag), flag, "needs --bucket")
 	}
 	if c.bucket == "" && !flags.Changed("bucket") {
 		return nil
 	}
-	if !location.IsURL(c.bucket) {
-		return errors.New("--bucket: must be s3://name/prefix or file:///directory")
+	for _, former := range c.formerBuckets {
+		b, err := openBucket("former-bucket", former, false)
+		if err != nil {
+			return err
+		}
+		o.Former = append(o.Former, b)
 	}
-	if o.Bucket, err = location.Open(context.Background(), c.bucket, true); err != nil {
-		return fmt.Errorf("--bucket: %w", err)
+	o.Bucket, err = openBucket("bucket", c.bucket, true)
+	return err
+}
+
+// openBucket opens the location in a flag.
+func openBucket(flag, url string, create bool) (bucket.Bucket, error) {
+	if !location.IsURL(url) {
+		return nil, fmt.Errorf("--%s: must be s3://name/prefix or file:///directory", flag)
 	}
-	return nil
+	b, err := location.Open(context.Background(), url, create)
+	if err != nil {
+		return nil, fmt.Errorf("--%s: %w", flag, err)
+	}
+	return b, nil
 }
 
 const minBucketInterval = 100 * time.Millisecond

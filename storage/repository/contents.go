@@ -42,6 +42,7 @@ type Contents struct {
 	headErr    error         // why that is unknown
 	pieces     pieces        // of the owner
 	segments   map[string]bucket.Object
+	tiered     TieredSizes
 	lastNumber int64           // of all bases, also interrupted ones
 	foreign    []string        // keys of heads and pieces of other clusters
 	strays     []bucket.Object // unfinished files, and objects of CheckAccess
@@ -86,6 +87,11 @@ func survey(ctx context.Context, b bucket.Bucket, t Transfer) (*Contents, error)
 	if err := cmp.Or(c.listPieces(ctx), c.listSegments(ctx)); err != nil {
 		return nil, err
 	}
+	tiered, err := c.list(ctx, tierDir)
+	if err != nil {
+		return nil, err
+	}
+	c.tiered = tieredIn(tiered)
 	_, err = c.list(ctx, checkDir)
 	return c, err
 }
@@ -208,8 +214,9 @@ func (c *Contents) Interrupted() bool { return len(c.interrupted()) > 0 }
 // HasHead reports whether the owner's head is undamaged.
 func (c *Contents) HasHead() bool { return c.headErr == nil }
 
-// Size returns the bytes of all segments and pieces.
-func (c *Contents) Size() (bytes int64) {
+// Size returns the bytes of all segments, pieces and tiered objects.
+func (c *Contents) Size() int64 {
+	bytes := c.tiered.Bytes() + int64(len(c.tiered))*trailerBytes
 	for _, o := range c.segments {
 		bytes += o.Size
 	}

@@ -32,11 +32,12 @@ const (
 	baseDir    = "base"
 	segmentDir = "segments"
 	logDir     = "log"
+	tierDir    = "tier"
 	checkDir   = "check"
 )
 
 const (
-	// version is the version of manifests and heads.
+	// version is the version of manifests, heads and tiered objects.
 	version = 1
 	// trailerBytes is the length of the checksum at the end of each object.
 	trailerBytes = 9
@@ -93,7 +94,7 @@ type checksum struct {
 }
 
 func (t Transfer) newChecksum(key string) *checksum {
-	c := &checksum{crc: crc32.New(crc32.MakeTable(crc32.Castagnoli)), progress: t.Progress}
+	c := &checksum{crc: crc32.New(castagnoli), progress: t.Progress}
 	c.crc.Write([]byte(key))
 	return c
 }

@@ -228,7 +228,7 @@ func (p *Plan) Fetch(ctx context.Context, fsys vfs.FS, dir string, t Transfer) e
 	return cmp.Or(err, fsys.SyncDir(dir))
 }
 
-// Verify reads all segments of the bases and all pieces, and checks them, their entries, and that the pieces continue the log. It returns
+// Verify reads all segments, pieces and tiered objects, and checks them, their entries, and that the pieces continue the log. It returns
 // [Contents.Problems], and an error for each further object that is damaged. It marks these in c, so that later ranges and plans avoid them.
 func (c *Contents) Verify(ctx context.Context, t Transfer) (problems []error, err error) {
 	files := c.undamaged()
@@ -268,7 +268,11 @@ func (c *Contents) Verify(ctx context.Context, t Transfer) (problems []error, er
 	if err != nil {
 		return nil, err
 	}
-	return append(problems, forks...), nil
+	changed, err := c.verifyTiered(ctx, t)
+	if err != nil {
+		return nil, err
+	}
+	return slices.Concat(problems, forks, changed), nil
 }
 
 // peekStart returns the place before the first entry of a segment, or the zero place after an error. The next reader gets that error, too.

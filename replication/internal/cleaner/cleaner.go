@@ -1,5 +1,5 @@
 // Package cleaner removes from a node's log what readers do not need any more: records before the start of their
-// partition, records of deleted topics and aborted transactions, and, in compacted topics, records for whose key there is a later one.
+// partition, records in the bucket, records of deleted topics and aborted transactions, and, in compacted topics, records for whose key there is a later one.
 //
 // Entries of the log say what may go: see package catalog. Each node decides when to remove it. The cleaner rewrites
 // sealed segments without it. Offsets do not change.
@@ -60,8 +60,8 @@ type Compacted struct {
 	Since uint64
 }
 
-// Cleaner cleans one log. Only one call of Run at a time is allowed, and only one of Expired. The other methods may be
-// called at any time.
+// Cleaner cleans one log. Only one call of Run at a time is allowed, one of Expired, and one of Leaving. The other methods may
+// be called at any time.
 type Cleaner struct {
 	log     *storage.Log
 	catalog *catalog.Catalog
@@ -99,7 +99,7 @@ type Cleaner struct {
 	// values after the last pause, and after the last quick round.
 	work, paused, quickened int64
 
-	expiry expiry
+	expired, leaving expiry
 }
 
 // New returns the cleaner of a log.
@@ -152,6 +152,11 @@ func (c *Cleaner) runOnce() error {
 	replaying := c.catalog.Applied() < c.since && c.since <= c.log.LastPlace().Index
 	if !c.catalog.Complete() || replaying {
 		return nil // the catalog lacks limits that the cleaner has seen, and they would look new when they arrive
+	}
+	if c.catalog.Recorded() > c.log.DurableIndex() { // the batches of an object stay until its entry is durable
+		if err := c.log.Sync(); err != nil {
+			return err
+		}
 	}
 	c.failed, c.problem, c.stopped = map[uint64]bool{}, nil, nil
 	c.work, c.paused, c.quickened = 0, 0, 0

@@ -6,78 +6,137 @@ import (
 	"slices"
 
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/internal/planted"
 )
 
-// expiry is what Expired remembers between calls.
+// retention selects two limits of a policy. A negative value means no limit.
+type retention struct{ millis, bytes func(*catalog.Policy) int64 }
+
+var (
+	wholeRetention = retention{
+		millis: func(p *catalog.Policy) int64 { return p.RetentionMillis },
+		bytes:  func(p *catalog.Policy) int64 { return p.RetentionBytes },
+	}
+	localRetention = retention{
+		millis: func(p *catalog.Policy) int64 { return ifUploads(p, p.Tiering.LocalMillis) },
+		bytes:  func(p *catalog.Policy) int64 { return ifUploads(p, p.Tiering.LocalBytes) },
+	}
+)
+
+func ifUploads(p *catalog.Policy, limit int64) int64 {
+	if p.Tiering.Uploads {
+		return limit
+	}
+	return -1
+}
+
+// expiry is what Expired or Leaving remembers between calls.
 type expiry struct {
+	retention
 	settings uint64            // the settings that the rest follows from
-	old      map[int64]uint64  // by retention.ms: Expired has looked at the entries up to this index
-	sizes    map[uint32]uint64 // by partition: Usage.Bytes when Expired applied retention.bytes
+	old      map[int64]uint64  // by the limit of age: the entries up to this index were looked at
+	sizes    map[uint32]uint64 // by partition: Usage.Bytes when the limit of bytes was applied
 	starts   map[uint32]uint64 // results that the catalog does not have yet
 }
 
 // Expired returns the new starts of partitions that follow from retention.ms and retention.bytes at time now, a lower
 // estimate in milliseconds since 1970. Only the leader needs it, and proposes the result. Expired returns a start again
-// until the catalog has it, so the result may get lost.
+// until the catalog has it, so the result may get lost. Tiered records expire in whole objects.
 //
 // The result follows from the settings that the catalog has applied when Expired begins. It must not be proposed if
 // there are later ones: if catalog.SettingsIndex is then greater than catalog.AppliedSettings was before the call.
 //
-// Errors: as of storage.Log.PartitionEnds. The next call tries again.
+// Errors: as of storage.Log.PartitionEnds and catalog.Catalog.Objects. The next call tries again.
 func (c *Cleaner) Expired(now int64) ([]catalog.Start, error) {
-	e := &c.expiry
-	if settings := c.catalog.AppliedSettings(); e.starts == nil || e.settings != settings {
-		*e = expiry{settings, map[int64]uint64{}, map[uint32]uint64{}, map[uint32]uint64{}}
+	e := &c.expired
+	if err := c.expire(e, wholeRetention, now); err != nil {
+		return nil, err
 	}
-	expired := c.expiredEntries(now)
-	for _, entries := range slices.SortedFunc(maps.Keys(expired), compareSpans) { // in a fixed order, for the simulator
-		if err := c.expireOld(entries, expired[entries]); err != nil {
-			return nil, err
+	all, err := c.catalog.AllObjects()
+	if err != nil {
+		return nil, err
+	}
+	for _, objects := range all {
+		partition := objects[0].Partition
+		p, _, _ := c.catalog.Policy(partition)
+		for i := 0; i < len(objects) && (objects[i].Index <= e.old[p.RetentionMillis] || p.DropsObjects()); i++ {
+			e.starts[partition] = max(e.starts[partition], objects[i].End)
 		}
 	}
-	for _, partition := range c.catalog.Oversized() {
-		if err := c.expireOversized(partition); err != nil {
-			return nil, err
+	return e.after(func(partition uint32) (uint64, bool) {
+		_, start, exists := c.catalog.Policy(partition)
+		return start, exists
+	}), nil
+}
+
+// Leaving is like [Cleaner.Expired] for the local retention. The records before each start may move to the bucket.
+func (c *Cleaner) Leaving(now int64) ([]catalog.Start, error) {
+	if err := c.expire(&c.leaving, localRetention, now); err != nil {
+		return nil, err
+	}
+	return c.leaving.after(func(partition uint32) (uint64, bool) {
+		_, first, exists := c.catalog.Stored(partition)
+		return first, exists
+	}), nil
+}
+
+// expire adds the starts to e that follow from a retention.
+func (c *Cleaner) expire(e *expiry, r retention, now int64) error {
+	if settings := c.catalog.AppliedSettings(); e.starts == nil || e.settings != settings {
+		*e = expiry{r, settings, map[int64]uint64{}, map[uint32]uint64{}, map[uint32]uint64{}}
+	}
+	expired := c.expiredEntries(e, now)
+	for _, entries := range slices.SortedFunc(maps.Keys(expired), compareSpans) { // in a fixed order, for the simulator
+		if err := c.expireOld(e, entries, expired[entries]); err != nil {
+			return err
+		}
+	}
+	for _, partition := range c.catalog.Oversized(e.bytes) {
+		if err := c.expireOversized(e, partition); err != nil {
+			return err
 		}
 	}
 	maps.DeleteFunc(e.sizes, func(partition uint32, _ uint64) bool { return c.unknown(partition) })
-	var starts []catalog.Start
+	return nil
+}
+
+// after returns the starts that are greater than the present ones, in the order of their partitions. It forgets the others.
+func (e *expiry) after(present func(partition uint32) (start uint64, exists bool)) (starts []catalog.Start) {
 	for partition, start := range e.starts {
-		if _, now, exists := c.catalog.Policy(partition); !exists || now >= start {
+		if now, exists := present(partition); !exists || now >= start {
 			delete(e.starts, partition)
 			continue
 		}
 		starts = append(starts, catalog.Start{Partition: partition, Offset: start})
 	}
 	slices.SortFunc(starts, func(a, b catalog.Start) int { return cmp.Compare(a.Partition, b.Partition) })
-	return starts, nil
+	return starts
 }
 
-// expiredEntries returns the entries that have expired since the last call, and for which values of retention.ms. Each topic may
+// expiredEntries returns the entries that have expired since the last call, and for which limits of age. Each topic may
 // have another value, but the catalog knows at most 1,000 times, so values share their entries.
-func (c *Cleaner) expiredEntries(now int64) map[span][]int64 {
+func (c *Cleaner) expiredEntries(e *expiry, now int64) map[span][]int64 {
 	expired, old := map[span][]int64{}, map[int64]uint64{}
 	for _, p := range c.catalog.Policies() {
-		age := p.RetentionMillis
+		age := e.millis(&p)
 		if age < 0 {
 			continue
 		}
-		old[age] = c.expiry.old[age]
+		old[age] = e.old[age]
 		if entries := (span{old[age], c.catalog.OlderThan(now, age)}); entries.last > entries.before {
 			expired[entries] = append(expired[entries], age)
 		}
 	}
-	c.expiry.old = old // without the values of deleted topics
+	e.old = old // without the values of deleted topics
 	return expired
 }
 
-// expireOld finds the new starts of the partitions whose retention.ms is one of ages, for which these entries have expired.
-func (c *Cleaner) expireOld(entries span, ages []int64) error {
-	e := &c.expiry
+// expireOld finds the new starts of the partitions whose limit is one of ages, for which these entries have expired.
+func (c *Cleaner) expireOld(e *expiry, entries span, ages []int64) error {
 	slices.Sort(ages)
 	wanted := func(partition uint32) bool {
 		p, _, exists := c.catalog.Policy(partition)
-		_, found := slices.BinarySearch(ages, p.RetentionMillis)
+		_, found := slices.BinarySearch(ages, e.millis(&p))
 		return exists && found
 	}
 	err := c.log.PartitionEnds(entries.before, entries.last, wanted, func(partition uint32, end uint64) {
@@ -92,22 +151,45 @@ func (c *Cleaner) expireOld(entries span, ages []int64) error {
 	return nil
 }
 
-// expireOversized finds the new start of a partition that may have more than retention.bytes.
-func (c *Cleaner) expireOversized(partition uint32) error {
-	e := &c.expiry
+// expireOversized finds the new start of a partition that may have more bytes than its limit.
+func (c *Cleaner) expireOversized(e *expiry, partition uint32) error {
 	p, _, exists := c.catalog.Policy(partition)
 	u, err := c.catalog.Usage(partition)
-	if err != nil || !exists || p.RetentionBytes < 0 {
+	limit := e.bytes(&p)
+	if err != nil || !exists || limit < 0 {
 		return nil // it was just deleted, or its settings were changed
 	}
 	// Look again only after 3 % of the limit were appended.
-	if last, ok := e.sizes[partition]; ok && u.Bytes-last <= uint64(p.RetentionBytes/32) {
+	if last, ok := e.sizes[partition]; ok && u.Bytes-last <= uint64(limit/32) {
 		return nil
 	}
-	start, err := c.log.StartForSize(partition, u.End, p.RetentionBytes)
+	start, err := c.startForSize(partition, u, limit)
 	if err == nil {
 		e.starts[partition] = max(e.starts[partition], start)
 		e.sizes[partition] = u.Bytes
 	}
 	return err
+}
+
+// startForSize is like storage.Log.StartForSize, and also counts the objects of a partition.
+func (c *Cleaner) startForSize(partition uint32, u catalog.Usage, bytes int64) (uint64, error) {
+	start, err := c.log.StartForSize(partition, u.End, bytes)
+	if err != nil {
+		return 0, err
+	}
+	objects, err := c.catalog.Objects(partition) // after the search, so that it has all batches that the log lacked
+	if len(objects) == 0 || planted.Bug("retention ignores objects") {
+		return start, err
+	}
+	if before, err := c.log.StartForSize(partition, start, 1); err != nil || objects.End() <= before && before < start {
+		return start, err // the log has enough
+	}
+	local, err := c.log.PartitionBytes(partition, objects.End(), u.End)
+	start, bytes = min(objects.End(), u.End), bytes-local
+	for i := len(objects) - 1; i >= 0 && bytes > 0; i-- {
+		if objects[i].First < u.End { // otherwise it is newer than u
+			start, bytes = objects[i].First, bytes-objects[i].Size
+		}
+	}
+	return start, err
 }

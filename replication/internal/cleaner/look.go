@@ -39,16 +39,16 @@ type fate uint8
 const (
 	undecided fate = iota // it is not before the stable end
 	needed
-	unneeded // it is before the start of its partition, of a deleted topic, or aborted
+	unneeded // it is before the start of its partition, of a deleted topic, aborted, or in the bucket
 )
 
 // judge returns the policy of a batch's topic, and the batch's fate. The error wraps catalog.ErrIncomplete if the catalog cannot tell,
 // because the node has emptied it to copy the log.
 func (v *view) judge(row batch.Row, body []byte) (catalog.Policy, fate, error) {
-	p, _, exists := v.catalog.Policy(row.Partition)
+	p, first, exists := v.catalog.Stored(row.Partition)
 	partition, err := v.catalog.View(row.Partition)
 	switch end := row.Offset + uint64(row.Count); {
-	case errors.Is(err, catalog.ErrUnknown), err == nil && end <= partition.Start:
+	case errors.Is(err, catalog.ErrUnknown), err == nil && end <= max(first, partition.Start):
 		return p, unneeded, nil
 	case err != nil || !exists:
 		return p, undecided, catalog.ErrIncomplete
@@ -271,7 +271,7 @@ func (t *tally) hasRecords() bool { return t.segment.Last.Offset > t.segment.Bef
 
 // begin is called before the first batch of a partition.
 func (t *tally) begin(partition uint32) {
-	p, start, exists := t.c.catalog.Policy(partition)
+	p, start, exists := t.c.catalog.Stored(partition)
 	if !exists {
 		if millis, deleted := t.c.catalog.Deleted(partition); deleted {
 			start, p.SegmentMillis = math.MaxUint64, cmp.Or(millis, t.c.catalog.Defaults().SegmentMillis)

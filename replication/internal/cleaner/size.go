@@ -44,6 +44,7 @@ func (c *Cleaner) beginPass() {
 	c.counts = map[uint32]*partitionCount{}
 	for _, partition := range c.catalog.Shrinking() {
 		if u, err := c.catalog.Usage(partition); err == nil {
+			u = c.stored(partition, u)
 			c.counts[partition] = &partitionCount{size: size{Usage: u}}
 		}
 	}
@@ -63,10 +64,18 @@ func (c *Cleaner) endPass() {
 	c.sizes.Store(&sizes)
 }
 
-// Size estimates the length of the batches that readers of a partition see. u is its present usage. The result is exact if the
+// stored returns the usage of a partition without its tiered records.
+func (c *Cleaner) stored(partition uint32, u catalog.Usage) catalog.Usage {
+	objects, _ := c.catalog.Objects(partition) // an estimate can do without them
+	u.Start = min(max(u.Start, objects.End()), u.End)
+	return u
+}
+
+// Size estimates the length of the batches that readers of a partition get from the log. u is its present usage. The result is exact if the
 // partition has never lost records. Otherwise it follows from the last pass of Run through the log, and assumes that the records
 // that were removed since then had the average size.
 func (c *Cleaner) Size(partition uint32, u catalog.Usage) uint64 {
+	u = c.stored(partition, u)
 	average := prorate(u.Bytes, u.End-u.Start, u.End)
 	sizes := c.sizes.Load()
 	if sizes == nil {

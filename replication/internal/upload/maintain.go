@@ -88,6 +88,7 @@ func (u *Uploader) maintain(ctx context.Context, p progress) error {
 	now, c := time.UnixMilli(low), m.contents
 	pruned := c.Prune(ctx, firstNeeded(c, now.Add(-u.o.Keep)), now) // a bucket that refuses deletions still gets bases
 	u.describe(c)
+	u.inTerm(p.term, func(p *progress) { p.surveys, p.oldest = p.surveys+1, oldestEnd(c) })
 	return cmp.Or(u.writeBaseIfDue(ctx, now, pause), pruned)
 }
 
@@ -159,6 +160,16 @@ func firstNeeded(c *repository.Contents, since time.Time) (first int) {
 	return first
 }
 
+// oldestEnd returns the index at which the oldest base ends, or 0. A base with a damaged manifest does not count.
+func oldestEnd(c *repository.Contents) (index uint64) {
+	for _, base := range c.Bases {
+		if end := base.End.Index; end > 0 {
+			index = min(cmp.Or(index, end), end)
+		}
+	}
+	return index
+}
+
 // describe copies figures about the contents to the status.
 func (u *Uploader) describe(c *repository.Contents) {
 	var st Status
@@ -178,7 +189,7 @@ func (u *Uploader) describe(c *repository.Contents) {
 // writeBase makes a base, which ends the gap in p, if there is one.
 func (u *Uploader) writeBase(ctx context.Context, p progress, ifChanged bool) error {
 	m, node := &u.maintainer, u.o.Node
-	if !node.Catalog().KnowsOutcomes() { // the snapshot might lack the checkpoint with the topics, or with the aborted ranges
+	if !node.Catalog().CoversLog() {
 		return catalog.ErrIncomplete
 	}
 	began, appended := u.o.Now(), u.o.Log.Metrics().Bytes

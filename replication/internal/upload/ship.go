@@ -56,7 +56,7 @@ func (u *Uploader) begin(term uint64) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.progress = progress{term: term, shipped: u.o.Now(), gaps: u.progress.gaps}
-	u.status, u.failures = Status{Failures: u.status.Failures}, [2]error{}
+	u.status, u.failures = Status{Failures: u.status.Failures}, [kindsOfWork]error{}
 }
 
 func (u *Uploader) attempt(ctx context.Context, flush bool) {

@@ -1,7 +1,8 @@
-// Package upload keeps a continuous backup of the log in a bucket, while its node leads. BUCKET.md in package replication has the design.
+// Package upload keeps a continuous backup of the log in a bucket, and moves tiered records there, while its node leads. BUCKET.md and
+// TIERING.md in package replication have the design.
 //
-// An [Uploader] gets its time from Options.Now, so the simulator can run it. Its owner calls [Uploader.Ship] and
-// [Uploader.Maintain] many times within each interval, on one goroutine each. Both wait for the bucket.
+// An [Uploader] gets its time from Options.Now, so the simulator can run it. Its owner calls [Uploader.Ship], [Uploader.Maintain] and
+// [Uploader.Tier] many times within each interval, on one goroutine each. They wait for the bucket.
 package upload
 
 import (
@@ -18,6 +19,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/internal/planted"
+	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
@@ -46,6 +48,8 @@ type Config struct {
 	Interval time.Duration
 	// Keep is how far back a restore can go. Default: DefaultKeep.
 	Keep time.Duration
+	// Former are buckets from which the tiered objects come that Bucket lacks. They never change.
+	Former []bucket.Bucket
 }
 
 // Node has the methods of replication.Node that an uploader needs.
@@ -56,6 +60,8 @@ type Node interface {
 	Catalog() *catalog.Catalog
 	DiskTight() bool
 	Damaged(*storage.CorruptionError)
+	Partitions() partition.Reader
+	Append(ctx context.Context, a *core.Append) error
 }
 
 // Options configure an [Uploader]. Bucket, Log, Node, Now and Logger are required.
@@ -67,7 +73,7 @@ type Options struct {
 	Node     Node
 	// Now returns the time of a clock that never jumps.
 	Now func() time.Duration
-	// Parallel is the number of pieces that are uploaded at a time. A base uploads half as many segments. Default: 1.
+	// Parallel is the number of pieces, and of tiered objects, that are uploaded at a time. A base uploads half as many segments. Default: 1.
 	Parallel int
 	// Serial makes the requests of parallel uploads one after the other, without goroutines. It is for simulations.
 	Serial bool
@@ -75,23 +81,25 @@ type Options struct {
 	PieceBytes int
 	// Pace, if set, is called with the bytes that were sent, except for pieces that are late. It may wait until ctx ends, to spread the load.
 	Pace   func(ctx context.Context, bytes int)
+	Tier   TierOptions
 	Logger *slog.Logger
 }
 
-// Uploader uploads one node's log. Its methods may be called concurrently, but only one call of Ship at a time, and one of Maintain.
+// Uploader uploads one node's log. Its methods may be called concurrently, but only one call each of Ship, Maintain and Tier at a time.
 type Uploader struct {
 	o Options
 
 	mu       sync.Mutex
 	progress progress
 	status   Status // without the fields that follow from progress
-	failures [2]error
+	failures [kindsOfWork]error
 	snapshot *storage.Snapshot // of the base that is being uploaded; may be nil
 
 	sent atomic.Int64
 
 	shipper    shipper    // belongs to Ship
 	maintainer maintainer // belongs to Maintain
+	tierer     tierer     // belongs to Tier
 }
 
 // progress says how far the log is in the bucket.
@@ -109,6 +117,11 @@ type progress struct {
 	gap       uint64
 	gapSince  time.Duration
 	gaps      uint64 // the last value of gap
+	// surveys counts the surveys that have found the bucket to be the cluster's. Since the last one, no restore can end before index oldest.
+	surveys, oldest uint64
+	// tier lacks Lag and Err. tierDue is the time from which on the lag counts, or nil.
+	tier    TierStatus
+	tierDue *time.Duration
 }
 
 // beginGap notes that the next pieces cannot be restored until there is a new base.
@@ -127,6 +140,10 @@ func (p *progress) beginGap() {
 const (
 	shipping = iota
 	maintaining
+	moving
+	sweeping
+	copying
+	kindsOfWork
 )
 
 // New returns an uploader.
@@ -136,6 +153,10 @@ func New(o Options) *Uploader {
 	if o.Pace == nil {
 		o.Pace = func(context.Context, int) {}
 	}
+	if o.Tier.DiskBytes == nil {
+		o.Tier.DiskBytes = func() int64 { return 0 }
+	}
+	o.Tier.ObjectBytes, o.Tier.BlockBytes = cmp.Or(o.Tier.ObjectBytes, defaultObjectBytes), cmp.Or(o.Tier.BlockBytes, defaultBlockBytes)
 	return &Uploader{o: o, progress: progress{shipped: o.Now()}}
 }
 
@@ -169,19 +190,25 @@ type Status struct {
 	Stored                 int64
 	// Damage is the first problem that the last survey has found in the bucket.
 	Damage error
+
+	Tier TierStatus
 }
 
 // Status returns the present status. It does not wait for the bucket.
 func (u *Uploader) Status() Status {
 	u.mu.Lock()
 	p, st, snapshot, err := u.progress, u.status, u.snapshot, cmp.Or(u.failures[shipping], u.failures[maintaining])
+	p.tier.Err = cmp.Or(u.failures[moving:]...)
 	u.mu.Unlock()
 	st.Sent = u.sent.Load()
 	if u.o.Node.Term() == 0 {
 		return Status{Sent: st.Sent, Failures: st.Failures}
 	}
 	st.Leading, st.Confirmed, st.NeedsBase, st.Err = true, p.confirmed, p.gap != 0, err
-	st.Refused = isRefusal(err)
+	st.Refused, st.Tier = isRefusal(err), p.tier
+	if p.tierDue != nil {
+		st.Tier.Lag = u.o.Now() - *p.tierDue
+	}
 	switch {
 	case p.gap != 0:
 		st.Lag = u.o.Now() - p.gapSince
@@ -294,7 +321,10 @@ func (u *Uploader) report(ctx context.Context, work int, err error) {
 		u.status.Failures++
 	}
 	u.mu.Unlock()
-	what := [...]string{shipping: "upload the log to", maintaining: "maintain the bases in"}[work]
+	what := [...]string{
+		shipping: "upload the log to", maintaining: "maintain the bases in",
+		moving: "move tiered records to", sweeping: "delete tiered objects in", copying: "copy tiered objects to",
+	}[work]
 	switch {
 	case err != nil && (earlier == nil || isRefusal(err) != isRefusal(earlier)):
 		u.o.Logger.Warn("cannot "+what+" the bucket", "bucket", u.o.Bucket.String(), "err", err)

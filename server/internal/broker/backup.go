@@ -48,7 +48,7 @@ func (c *Caller) StartBackup() (*Backup, error) {
 	if b.DiskTight() {
 		return nil, fault.New(fault.DiskFull, "the disk of this node is almost full: back up another node, or free some space")
 	}
-	if !b.catalog.KnowsOutcomes() { // the snapshot might lack the checkpoint with the topics, or with the aborted ranges
+	if !b.catalog.CoversLog() {
 		return nil, b.Fault(catalog.ErrIncomplete)
 	}
 	if b.backups.Add(1) > MaxBackups {

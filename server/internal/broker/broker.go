@@ -249,6 +249,8 @@ var kinds = []kindOf{
 	// These two come before the errors that they may wrap. After the first, the record may be in the log, whatever the cause.
 	{storage.ErrFailed, fault.IO},
 	{storage.ErrCorrupt, fault.IO},
+	{partition.ErrBucket, fault.BucketUnavailable},
+	{partition.ErrTiered, fault.InvalidRequest},
 	{storage.ErrBusy, fault.Overloaded},
 	{storage.ErrOutdated, fault.Overloaded},
 	{catalog.ErrUnknownProducer, fault.UnknownProducer},

@@ -87,12 +87,16 @@ func (f *Fetch) merge(ranges []storage.PartitionRange) (runs []partition.Run, er
 	read := func() error {
 		var lease storage.Lease
 		runs, lease, err = f.caller.broker.committed.Merged(ranges, storage.Limit{Bytes: f.options.MaxBytes})
-		f.hold(lease)
+		var batches []storage.PartitionBatch
+		for i := 0; i < len(runs) && lease == (storage.Lease{}); i++ {
+			batches = append(batches, runs[i].Batches...)
+		}
+		f.hold(lease, batches)
 		return err
 	}
 	if len(ranges) > fewRanges {
 		err = f.caller.scan(read)
-	} else if read() != nil && f.caller.retry(err) {
+	} else if f.caller.retry(read()) {
 		err = read()
 	}
 	return runs, err

@@ -240,7 +240,7 @@ func (f *Fetch) readRecords(p *Fetched) error {
 	if entries.Format == storage.FormatCleaned { // they may be a copy
 		f.memory += len(entries.Bytes)
 	}
-	f.hold(lease)
+	f.hold(lease, nil)
 	f.Entries, p.Next, p.records = entries, entries.Next, entries.Next-p.Offset
 	f.count(p, len(entries.Bytes))
 	return nil
@@ -271,7 +271,7 @@ func (f *Fetch) readBatches(p *Fetched) error {
 		p.Next = next // the records were removed, or are hidden
 		return nil
 	}
-	f.hold(lease)
+	f.hold(lease, batches[had:])
 	f.memory += (cap(batches) - cap(p.Batches)) * batchMemory
 	p.Batches, p.Next = batches, next
 	f.countBatches(p, batches[had:])
@@ -304,8 +304,14 @@ func (f *Fetch) count(p *Fetched, n int) {
 	p.Bytes, f.size, f.records = p.Bytes+n, f.size+n, f.records+n
 }
 
-// hold keeps a segment mapped until the result is dropped.
-func (f *Fetch) hold(lease storage.Lease) {
+// hold keeps a segment mapped until the result is dropped. Without a lease, it counts the memory of the batches, which are from the bucket.
+func (f *Fetch) hold(lease storage.Lease, batches []storage.PartitionBatch) {
+	if lease == (storage.Lease{}) {
+		for i := range batches {
+			f.memory += len(batches[i].Body)
+		}
+		return
+	}
 	if _, held := f.leases[lease]; held {
 		lease.Release()
 		return

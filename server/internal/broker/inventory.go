@@ -55,6 +55,7 @@ func (v *Inventory) Size(t Topic, index int) (bytes int64, err error) {
 	b, number := v.broker, t.Partitions[index]
 	u, err := b.catalog.Usage(number)
 	policy, _, _ := b.catalog.Policy(number)
+	u.Start = min(max(u.Start, b.localStart(number)), u.End)
 	unindexed := number == 0 && u.Start < min(u.End, b.catalog.PlainEnd()) // no index has the lengths of these entries
 	switch {
 	case err != nil:

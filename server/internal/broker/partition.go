@@ -216,7 +216,31 @@ func (c *Caller) Stored(topic string) (records, bytes uint64) {
 }
 
 // Size returns about the length of the batches that readers see of the partition with this number and these bounds. It is cheap.
-func (c *Caller) Size(number uint32, b Bounds) uint64 { return c.broker.Node.Size(number, b.Usage) }
+func (c *Caller) Size(number uint32, b Bounds) uint64 {
+	return c.broker.Node.Size(number, b.Usage) + c.TieredSize(number)
+}
+
+// TieredSize returns the part of [Caller.Size] that is in the bucket.
+func (c *Caller) TieredSize(number uint32) uint64 {
+	objects, _ := c.broker.catalog.Objects(number) // an estimate can do without them
+	return uint64(objects.Bytes())
+}
+
+// LocalStart returns the offset before which the records of a partition are in the bucket, or 0 if none is. It needs the right describe.
+func (c *Caller) LocalStart(p PartitionRef) (uint64, error) {
+	number, err := c.Resolve(wire.RightDescribe, &p)
+	if err != nil {
+		return 0, err
+	}
+	objects, err := c.broker.catalog.Objects(number)
+	return objects.End(), c.broker.Fault(err)
+}
+
+// localStart is like [Caller.LocalStart], and returns 0 if the node cannot tell.
+func (b *Broker) localStart(number uint32) uint64 {
+	objects, _ := b.catalog.Objects(number)
+	return objects.End()
+}
 
 // topicNames caches the topics of partitions. Numbers ascend, and are never used again, so the names never become wrong.
 type topicNames struct {

@@ -13,7 +13,7 @@ const producerMemory = 200
 // Producer describes the last batch of an idempotent producer in a partition.
 type Producer struct {
 	catalog.ProducerState
-	// LastTimestamp is the greatest one in the batch, or NoTime if the batch was removed or is damaged.
+	// LastTimestamp is the greatest one in the batch, or NoTime if the batch was removed, is tiered, or is damaged.
 	LastTimestamp int64
 }
 
@@ -60,6 +60,9 @@ func (c *Caller) Producers(partitions []PartitionRef) ([]PartitionProducers, err
 
 // batchTime returns the greatest timestamp of the committed batch that begins at an offset, or NoTime.
 func (b *Broker) batchTime(partition uint32, offset uint64) int64 {
+	if offset < b.localStart(partition) { // a download for each producer would take too long
+		return NoTime
+	}
 	u, _ := b.catalog.Usage(partition)
 	batches, lease, _ := b.partitions.Batches(nil, partition, offset, u.End, storage.Limit{})
 	defer lease.Release()

@@ -134,7 +134,10 @@ func (c *Caller) parseSettings(changes []SettingChange) (values []catalog.Settin
 		}
 		if ch.Op == SetSetting && setting == catalog.MinInSyncReplicas {
 			copies, _ := strconv.Atoi(v.Value) // it was checked
-			unkept = c.checkMinInSync(copies)
+			unkept = cmp.Or(unkept, c.checkMinInSync(copies))
+		}
+		if v.Setting == catalog.RemoteStorage && v.Value == "true" && !c.broker.Node.HasBucket() {
+			return nil, nil, fault.New(fault.InvalidSetting, "%s=true: the server has no bucket: start each node with --bucket", setting)
 		}
 		values = append(values, v)
 	}

@@ -36,6 +36,7 @@ const (
 	TooLarge           Kind = "too large"
 	OutOfRange         Kind = "offset out of range"
 	SearchTooLong      Kind = "the search has taken too long"
+	BucketUnavailable  Kind = "the records are in the bucket, which cannot be read"
 	NoRecord           Kind = "no record at this offset"
 	NotAtEnd           Kind = "the partition has another end"
 	UnknownTopic       Kind = "unknown topic or partition"

@@ -271,6 +271,9 @@ func (e *fetchEncoder) topic(ref *broker.PartitionRef) {
 // partition appends a partition up to its batches.
 func (e *fetchEncoder) partition(p *broker.Fetched) {
 	errorCode, start, end, aborted := code(p.Err), int64(p.Start), int64(p.End), -1
+	if errorCode == kerr.RequestTimedOut.Code {
+		errorCode = kerr.KafkaStorageError.Code // Java's consumer would throw an exception
+	}
 	if errorCode == kerr.KafkaStorageError.Code && e.version <= 5 {
 		errorCode = kerr.NotLeaderForPartition.Code // these clients would not retry the other one
 	}

@@ -14,6 +14,7 @@ import (
 //
 //   - Any node answers, after a barrier.
 //   - For a time, version 0 returns the exact offset, and not the starts of segments.
+//   - No record is both tiered and local, so the first local offset follows the last tiered one.
 func init() {
 	register(api{
 		key: kmsg.ListOffsets, min: 0, max: 11, answer: reply(listOffsets),
@@ -91,9 +92,15 @@ func findOffset(c *broker.Caller, ref broker.PartitionRef, p offsetQuery, r *kms
 	}
 	offset, at := bounds.Start, int64(broker.NoTime)
 	switch p.Timestamp {
-	case latestTieredOffset, earliestPendingOffset: // all records are local
-		return nil
-	case earliestOffset, earliestLocalOffset:
+	case earliestLocalOffset, latestTieredOffset, earliestPendingOffset:
+		local, err := c.LocalStart(ref)
+		if err != nil || local == 0 && p.Timestamp != earliestLocalOffset {
+			return err
+		}
+		if offset = max(offset, local); p.Timestamp == latestTieredOffset {
+			offset = local - 1
+		}
+	case earliestOffset:
 	case latestOffset:
 		out.Offset, out.LeaderEpoch = int64(end), c.Epoch()
 		return nil

@@ -51,7 +51,7 @@ var topicSettings = map[string]struct{ ofNode, doc string }{
 	minInSync:                         {minInSync, "Each record is on the quorum of the cluster before it is acknowledged."},
 	"compression.type":                {"compression.type", "No effect: each batch keeps the codec of its producer."},
 	"unclean.leader.election.enable":  {"unclean.leader.election.enable", "No effect: a node that lacks committed records never leads."},
-	"remote.storage.enable":           {doc: "There is no remote storage, so only false is accepted."},
+	"remote.storage.enable":           {doc: "Records move to the bucket when they have outlived the local retention."},
 	"compression.gzip.level":          {ofNode: "compression.gzip.level"},
 	"compression.lz4.level":           {ofNode: "compression.lz4.level"},
 	"compression.zstd.level":          {ofNode: "compression.zstd.level"},

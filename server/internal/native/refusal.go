@@ -13,6 +13,7 @@ var codes = map[fault.Kind]wire.Code{
 	fault.Timeout:            wire.CodeReplicationTimeout,
 	fault.NotLeader:          wire.CodeNotLeader,
 	fault.NotEnoughReplicas:  wire.CodeInsufficientISR,
+	fault.BucketUnavailable:  wire.CodeOverloaded,
 	fault.Overloaded:         wire.CodeOverloaded,
 	fault.DiskFull:           wire.CodeLogFull,
 	fault.ChangeRefused:      wire.CodeChangeRefused,

@@ -69,6 +69,7 @@ var problemTypes = []problemType{
 	}},
 	{"unavailable", http.StatusServiceUnavailable, "The node cannot do this now", []fault.Kind{
 		fault.NotLeader, fault.NotEnoughReplicas, fault.Overloaded, fault.SearchTooLong, fault.NotCoordinator, fault.CoordinatorUnavailable, fault.GroupFull,
+		fault.BucketUnavailable,
 	}},
 	{"no-outcome", http.StatusGatewayTimeout, "The cluster has not confirmed this", []fault.Kind{fault.QuorumFailed, fault.Timeout}},
 	{"disk-full", http.StatusInsufficientStorage, "The disk is full", []fault.Kind{fault.DiskFull}},

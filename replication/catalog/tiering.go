@@ -1,0 +1,81 @@
+package catalog
+
+import (
+	"fmt"
+	"strconv"
+)
+
+// Tiering says which records of a partition move to the bucket. Its settings are those of KIP-405 and KIP-950.
+type Tiering struct {
+	// Enabled is remote.storage.enable. Uploads says that records leave the disks. Otherwise only DeleteOnDisable has a value.
+	Enabled, Uploads bool
+	DeleteOnDisable  bool
+	// LocalMillis and LocalBytes are the local retention; -1: no limit.
+	LocalMillis, LocalBytes int64
+	// ObjectBytes is segment.bytes, which limits the size of an object.
+	ObjectBytes int64
+}
+
+// sameAsRetention is the default of the local retention.
+const sameAsRetention = -2
+
+// value returns the value of a setting, or Kafka's default.
+func (t *settingTable) value(s Setting) string {
+	if t[s].Setting == 0 {
+		return s.KafkaDefault()
+	}
+	return t[s].Value
+}
+
+func (t *settingTable) isTrue(s Setting) bool { return t.value(s) == "true" }
+
+func (t *settingTable) number(s Setting) int64 {
+	n, _ := strconv.ParseInt(t.value(s), 10, 64) // it was checked
+	return n
+}
+
+// tiering returns the tiering of a topic with these settings.
+func (s settings) tiering() Tiering {
+	t := s.table()
+	out := Tiering{Enabled: t.isTrue(RemoteStorage), DeleteOnDisable: t.isTrue(RemoteDeleteOnDisable)}
+	millis, bytes := max(t.number(LocalRetentionMillis), -1), max(t.number(LocalRetentionBytes), -1)
+	if out.Enabled && !t.isTrue(RemoteCopyDisable) && max(millis, bytes) >= 0 {
+		out.Uploads, out.LocalMillis, out.LocalBytes, out.ObjectBytes = true, millis, bytes, t.number(SegmentBytes)
+	}
+	return out
+}
+
+// DropsObjects reports whether a partition must lose its records in the bucket, because tiering was turned off.
+func (p *Policy) DropsObjects() bool {
+	return !p.Tiering.Enabled && (p.Tiering.DeleteOnDisable || p.Compact)
+}
+
+// checkTiering refuses what Kafka refuses, for a topic that had the settings old.
+func (s settings) checkTiering(old settings, defaults Policy) error {
+	t, p := s.table(), s.policy(defaults)
+	switch {
+	case !p.Tiering.Enabled && old.tiering().Enabled && !p.Tiering.DeleteOnDisable:
+		return settingError(fmt.Sprintf("%s=false deletes the records in the bucket, so it needs %s=true; to keep them and upload no others, set %s=true",
+			RemoteStorage, RemoteDeleteOnDisable, RemoteCopyDisable))
+	case !p.Tiering.Enabled:
+		return nil
+	case p.Compact:
+		return settingError(fmt.Sprintf("%s=true: compacted topics stay local, so it needs %s=delete", RemoteStorage, CleanupPolicy))
+	}
+	if err := t.checkLocal(LocalRetentionBytes, RetentionBytes, p.RetentionBytes); err != nil {
+		return err
+	}
+	return t.checkLocal(LocalRetentionMillis, RetentionMillis, p.RetentionMillis)
+}
+
+// checkLocal checks a setting of the local retention against the setting for the whole partition, which has the value limit.
+func (t *settingTable) checkLocal(local, whole Setting, limit int64) error {
+	switch n := t.number(local); {
+	case n == sameAsRetention || n == limit:
+	case t.isTrue(RemoteCopyDisable):
+		return settingError(fmt.Sprintf("%s=%d: with %s=true, it must be -2 or equal %s", local, n, RemoteCopyDisable, whole))
+	case limit >= 0 && (n < 0 || n > limit):
+		return settingError(fmt.Sprintf("%s=%d: must not exceed %s, which is %d", local, n, whole, limit))
+	}
+	return nil
+}

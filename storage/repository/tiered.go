@@ -1,0 +1,399 @@
+package repository
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"io/fs"
+	"iter"
+	"maps"
+	"math"
+	"slices"
+
+	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/storage/bucket"
+)
+
+// Tiered objects have the batches that nodes have removed from their disks. A repository only stores them: the cluster's log says which
+// ones exist. replication/TIERING.md has the design.
+
+// Lengths of the parts of a tiered object, in bytes: see FORMAT.md.
+const (
+	tieredFrameBytes = 32
+	blockRowBytes    = 44
+	indexEndBytes    = 5
+)
+
+// MaxTieredBytes bounds the size of a tiered object.
+const MaxTieredBytes = 1 << 30
+
+// ErrNoBatch says that an object would be empty.
+var ErrNoBatch = errors.New("there is no batch")
+
+// TieredID identifies a tiered object: it is the Serial-th one that the leader of Term has begun.
+type TieredID struct {
+	Partition    uint32
+	First        uint64 // offset from which on the object has the partition's records
+	Term, Serial uint64
+}
+
+const tieredKeyFormat = tierDir + "/%d/%020d-%d-%d"
+
+// Key returns the key of the object.
+func (id TieredID) Key() string {
+	return fmt.Sprintf(tieredKeyFormat, id.Partition, id.First, id.Term, id.Serial)
+}
+
+// Compare orders objects by partition, and then by the time of their upload.
+func (id TieredID) Compare(other TieredID) int {
+	return cmp.Or(cmp.Compare(id.Partition, other.Partition), cmp.Compare(id.Term, other.Term), cmp.Compare(id.Serial, other.Serial))
+}
+
+func parseTieredKey(key string) (id TieredID, ok bool) {
+	_, err := fmt.Sscanf(key, tieredKeyFormat, &id.Partition, &id.First, &id.Term, &id.Serial)
+	return id, err == nil && id.Key() == key
+}
+
+// Reach summarizes consecutive batches of a partition, so that a search can skip them.
+type Reach struct {
+	End, GlobalEnd uint64 // after the last batch
+	LastTerm       uint64
+	MaxTime        int64 // the greatest timestamp
+}
+
+// then returns the reach of r's batches, and of those that follow them. The zero Reach has no batches.
+func (r Reach) then(next Reach) Reach {
+	if r.End > 0 {
+		next.MaxTime = max(next.MaxTime, r.MaxTime)
+	}
+	return next
+}
+
+// Tiered describes a tiered object. A reader needs it to find and to verify the object's index.
+type Tiered struct {
+	TieredID
+	Reach
+	FirstTerm uint64 // of its first batch
+	Size      int64  // of its contents
+	Blocks    uint32 // their number
+	Checksum  uint32 // of its index
+}
+
+func (o *Tiered) indexBytes() int64 { return int64(o.Blocks)*blockRowBytes + indexEndBytes }
+
+// Valid reports whether an object can have this description.
+func (o *Tiered) Valid() bool {
+	return o.First < o.End && o.Blocks > 0 && o.indexBytes() < o.Size && o.Size <= MaxTieredBytes
+}
+
+// Block is a row of the index of a tiered object.
+type Block struct {
+	Reach
+	Bytes, Batches int
+
+	position int64
+	checksum uint32
+}
+
+// TieredBatch is a batch with the global offset of its first record.
+type TieredBatch struct {
+	batch.Framed
+	Global uint64
+}
+
+// Reach returns the reach of a valid batch.
+func (b *TieredBatch) Reach() Reach {
+	h, _ := batch.ParseHeader(b.Body)
+	count := uint64(h.LastOffsetDelta) + 1
+	return Reach{End: b.Offset + count, GlobalEnd: b.Global + count, LastTerm: b.Term, MaxTime: h.MaxTimestamp}
+}
+
+// TieredSource has the contents of a new object.
+type TieredSource struct {
+	TieredID
+	// Batches yields valid batches in order, and the same ones each time. A batch need only be valid until the next one.
+	Batches iter.Seq2[*TieredBatch, error]
+	// BlockBytes is the size at which a block is full.
+	BlockBytes int
+}
+
+// WriteTiered stores an object, and reads it back. Errors: those of s.Batches; [ErrNoBatch]; [ErrMissing] or [ErrChanged] if the bucket
+// does not return what it was sent.
+func WriteTiered(ctx context.Context, b bucket.Bucket, s TieredSource, t Transfer) (Tiered, error) {
+	o, err := s.encode(io.Discard) // a request begins with the size
+	if err != nil {
+		return o, err
+	}
+	return o, t.putVerified(ctx, b, &o, func(w io.Writer) error {
+		buffered := bufio.NewWriterSize(w, 64<<10)
+		again, err := s.encode(buffered)
+		if err == nil && again != o {
+			err = fmt.Errorf("write %s: records were removed in the meantime", o.Key())
+		}
+		return cmp.Or(err, buffered.Flush())
+	})
+}
+
+// CopyTiered copies an object to another bucket, and reads it back. Errors: [ErrMissing], [ErrChanged].
+func CopyTiered(ctx context.Context, from, to bucket.Bucket, o *Tiered, t Transfer) error {
+	return t.putVerified(ctx, to, o, func(w io.Writer) error {
+		return Transfer{}.get(ctx, from, o.Key(), o.Size, func(r io.Reader) error {
+			_, err := io.Copy(w, r)
+			return err
+		})
+	})
+}
+
+func (t Transfer) putVerified(ctx context.Context, b bucket.Bucket, o *Tiered, write func(io.Writer) error) error {
+	if err := t.put(ctx, b, o.Key(), o.Size, write); err != nil {
+		return err
+	}
+	return Transfer{}.get(ctx, b, o.Key(), o.Size, discard)
+}
+
+func discard(r io.Reader) error {
+	_, err := io.Copy(struct{ io.Writer }{io.Discard}, r) // io.Discard itself would read 8 KiB at a time
+	return err
+}
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+// encode writes the contents of the object.
+func (s *TieredSource) encode(w io.Writer) (Tiered, error) {
+	o, le := Tiered{TieredID: s.TieredID}, binary.LittleEndian
+	var blocks []Block
+	var frame []byte
+	for b, err := range s.Batches {
+		if err != nil {
+			return o, err
+		}
+		if len(blocks) == 0 {
+			o.FirstTerm = b.Term
+		}
+		if len(blocks) == 0 || blocks[len(blocks)-1].Bytes >= s.BlockBytes {
+			blocks = append(blocks, Block{})
+		}
+		frame = le.AppendUint64(le.AppendUint64(le.AppendUint64(frame[:0], b.Offset), b.Global), b.Term)
+		frame = append(le.AppendUint32(le.AppendUint32(frame, b.Checksum), uint32(len(b.Body))), b.Body...)
+		if _, err := w.Write(frame); err != nil {
+			return o, err
+		}
+		k, reach := &blocks[len(blocks)-1], b.Reach()
+		k.Reach, k.Bytes, k.Batches, k.checksum = k.then(reach), k.Bytes+len(frame), k.Batches+1, crc32.Update(k.checksum, castagnoli, frame)
+		o.Reach, o.Size = o.then(reach), o.Size+int64(len(frame))
+	}
+	if len(blocks) == 0 {
+		return o, ErrNoBatch
+	}
+	index := encodeIndex(blocks)
+	o.Size, o.Blocks, o.Checksum = o.Size+int64(len(index)), uint32(len(blocks)), crc32.Checksum(index, castagnoli)
+	if !o.Valid() {
+		return o, fmt.Errorf("write %s: an object cannot have %d bytes, and end at offset %d", o.Key(), o.Size, o.End)
+	}
+	_, err := w.Write(index)
+	return o, err
+}
+
+func encodeIndex(blocks []Block) (index []byte) {
+	le := binary.LittleEndian
+	for _, k := range blocks {
+		index = le.AppendUint64(le.AppendUint64(le.AppendUint64(le.AppendUint64(index, k.End), k.GlobalEnd), k.LastTerm), uint64(k.MaxTime))
+		index = le.AppendUint32(le.AppendUint32(le.AppendUint32(index, uint32(k.Bytes)), uint32(k.Batches)), k.checksum)
+	}
+	return append(le.AppendUint32(index, uint32(len(blocks))), version)
+}
+
+// readRange passes the bytes of a range to visit, in parts of the given lengths. visit may keep them.
+func (o *Tiered) readRange(ctx context.Context, b bucket.Bucket, position int64, lengths []int, visit func(i int, data []byte) error) error {
+	var total int64
+	for _, n := range lengths {
+		total += int64(n)
+	}
+	body, err := b.Get(ctx, o.Key(), position, total)
+	if errors.Is(err, fs.ErrNotExist) {
+		return missing(o.Key())
+	}
+	if err != nil {
+		return err
+	}
+	defer body.Close() // only read
+	for i, n := range lengths {
+		data := make([]byte, n)
+		if _, err = io.ReadFull(body, data); err == io.EOF || err == io.ErrUnexpectedEOF {
+			return changed(o.Key(), "it is too short")
+		}
+		if err != nil {
+			return err
+		}
+		if err := visit(i, data); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// ReadIndex returns the verified index of an object, whose description must be valid. Errors: [ErrMissing], [ErrChanged].
+func (o *Tiered) ReadIndex(ctx context.Context, b bucket.Bucket) (blocks []Block, err error) {
+	err = o.readRange(ctx, b, o.Size-o.indexBytes(), []int{int(o.indexBytes())}, func(_ int, data []byte) error {
+		if blocks = o.parseIndex(data); blocks == nil {
+			return changed(o.Key(), "its index is wrong")
+		}
+		return nil
+	})
+	return blocks, err
+}
+
+// parseIndex returns nil unless the index is that of o.
+func (o *Tiered) parseIndex(index []byte) []Block {
+	if crc32.Checksum(index, castagnoli) != o.Checksum || index[len(index)-1] != version {
+		return nil
+	}
+	blocks, le := make([]Block, o.Blocks), binary.LittleEndian
+	var all Reach
+	var position int64
+	for i := range blocks {
+		row := index[i*blockRowBytes:]
+		k := Block{
+			Reach: Reach{le.Uint64(row), le.Uint64(row[8:]), le.Uint64(row[16:]), int64(le.Uint64(row[24:]))},
+			Bytes: int(le.Uint32(row[32:])), Batches: int(le.Uint32(row[36:])), checksum: le.Uint32(row[40:]), position: position,
+		}
+		if k.End <= all.End || k.Batches < 1 || k.Batches > k.Bytes/tieredFrameBytes {
+			return nil
+		}
+		blocks[i], all, position = k, all.then(k.Reach), position+int64(k.Bytes)
+	}
+	if all != o.Reach || position != o.Size-o.indexBytes() {
+		return nil
+	}
+	return blocks
+}
+
+// ReadBlocks reads consecutive blocks of [Tiered.ReadIndex] with one request. It passes the verified batches of each block to visit, which may
+// keep them. Errors: [ErrMissing], [ErrChanged].
+func (o *Tiered) ReadBlocks(ctx context.Context, b bucket.Bucket, blocks []Block, visit func(batches []TieredBatch)) error {
+	lengths := make([]int, len(blocks))
+	for i := range blocks {
+		lengths[i] = blocks[i].Bytes
+	}
+	return o.readRange(ctx, b, blocks[0].position, lengths, func(i int, data []byte) error {
+		batches := blocks[i].parse(data)
+		if batches == nil {
+			return changed(o.Key(), fmt.Sprintf("the block before offset %d is wrong", blocks[i].End))
+		}
+		visit(batches)
+		return nil
+	})
+}
+
+// parse returns nil unless data is that of the block.
+func (k *Block) parse(data []byte) []TieredBatch {
+	if crc32.Checksum(data, castagnoli) != k.checksum {
+		return nil
+	}
+	batches, le := make([]TieredBatch, k.Batches), binary.LittleEndian
+	var all Reach
+	for i := range batches {
+		if len(data) < tieredFrameBytes || int64(le.Uint32(data[28:])) > int64(len(data)-tieredFrameBytes) {
+			return nil
+		}
+		end := tieredFrameBytes + int(le.Uint32(data[28:]))
+		b := TieredBatch{batch.Framed{Offset: le.Uint64(data), Term: le.Uint64(data[16:]), Checksum: le.Uint32(data[24:]), Body: data[tieredFrameBytes:end:end]}, le.Uint64(data[8:])}
+		if _, err := batch.ParseHeader(b.Body); err != nil || b.Offset < all.End || b.Offset > math.MaxInt64 {
+			return nil
+		}
+		batches[i], all, data = b, all.then(b.Reach()), data[end:]
+	}
+	if len(data) > 0 || all != k.Reach {
+		return nil
+	}
+	return batches
+}
+
+// TieredSizes has the sizes of the contents of tiered objects, as a listing shows them.
+type TieredSizes map[TieredID]int64
+
+// Tiered returns the tiered objects of the survey. The caller must not modify the result.
+func (c *Contents) Tiered() TieredSizes { return c.tiered }
+
+// ListTiered lists the tiered objects of a repository.
+func ListTiered(ctx context.Context, b bucket.Bucket) (TieredSizes, error) {
+	objects, err := b.List(ctx, tierDir, "")
+	return tieredIn(objects), err
+}
+
+// DeleteTiered deletes objects.
+func DeleteTiered(ctx context.Context, b bucket.Bucket, ids []TieredID) error {
+	keys := make([]string, len(ids))
+	for i, id := range ids {
+		keys[i] = id.Key()
+	}
+	return b.Delete(ctx, keys)
+}
+
+// Either returns a bucket that is like the first one, but reads an object that this lacks from the next one that has it.
+func Either(buckets ...bucket.Bucket) bucket.Bucket { return either{buckets[0], buckets[1:]} }
+
+type either struct {
+	bucket.Bucket
+	others []bucket.Bucket
+}
+
+// Get implements [bucket.Bucket].
+func (e either) Get(ctx context.Context, key string, offset, length int64) (io.ReadCloser, error) {
+	body, err := e.Bucket.Get(ctx, key, offset, length)
+	if errors.Is(err, fs.ErrNotExist) && len(e.others) > 0 {
+		return Either(e.others...).Get(ctx, key, offset, length)
+	}
+	return body, err
+}
+
+func tieredIn(objects []bucket.Object) TieredSizes {
+	sizes := TieredSizes{}
+	for _, o := range objects {
+		if id, ok := parseTieredKey(o.Key); ok {
+			sizes[id] = max(o.Size-trailerBytes, 0)
+		}
+	}
+	return sizes
+}
+
+// Check returns an error that wraps [ErrMissing] or [ErrChanged] unless the listing has an object.
+func (s TieredSizes) Check(o *Tiered) error {
+	switch size, found := s[o.TieredID]; {
+	case !found:
+		return missing(o.Key())
+	case size != o.Size:
+		return changed(o.Key(), fmt.Sprintf("it has %d bytes instead of %d", size, o.Size))
+	}
+	return nil
+}
+
+// Bytes returns the sum of the sizes.
+func (s TieredSizes) Bytes() (bytes int64) {
+	for _, size := range s {
+		bytes += size
+	}
+	return bytes
+}
+
+// verifyTiered reads all tiered objects, and returns an error for each changed one. Only the log knows whether one is missing.
+func (c *Contents) verifyTiered(ctx context.Context, t Transfer) (problems []error, err error) {
+	ids := slices.SortedFunc(maps.Keys(c.tiered), TieredID.Compare)
+	problems = make([]error, len(ids))
+	err = t.each(ctx, len(ids), func(ctx context.Context, i int) error {
+		err := t.get(ctx, c.bucket, ids[i].Key(), c.tiered[ids[i]], discard)
+		if errors.Is(err, ErrChanged) {
+			problems[i] = err
+		}
+		if isDamage(err) { // the leader may have deleted it since the survey
+			return nil
+		}
+		return err
+	})
+	return slices.DeleteFunc(problems, func(err error) bool { return err == nil }), err
+}
