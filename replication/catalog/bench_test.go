@@ -235,7 +235,7 @@ func BenchmarkOversized(b *testing.B) {
 	c := withTopics(b, 100_000)
 	c.policies.defaults.RetentionBytes = 1000
 	for b.Loop() {
-		c.Oversized()
+		c.Oversized(retentionBytes)
 	}
 }
 

@@ -265,7 +265,7 @@ func TestReaders(t *testing.T) {
 				c.Policy(uint32(i))
 				c.Settings("a")
 				c.Policies()
-				c.Oversized()
+				c.Oversized(retentionBytes)
 				c.OlderThan(c.Limits().Time, 10)
 				_ = c.Wait(ctx, at(uint32(i), uint64(i)), at(uint32(i/2), math.MaxUint64))
 			}

@@ -470,7 +470,7 @@ func (h *history) compareSettings(c *Catalog, m *model, name string) {
 		require.Equal(h, m.policy(name), p)
 		require.Equal(h, m.usage[n].Start, start)
 		require.Contains(h, c.Policies(), p)
-		require.Equal(h, p.RetentionBytes >= 0 && m.usage[n].Bytes > uint64(p.RetentionBytes), slices.Contains(c.Oversized(), n))
+		require.Equal(h, p.RetentionBytes >= 0 && m.usage[n].Bytes > uint64(p.RetentionBytes), slices.Contains(c.Oversized(retentionBytes), n))
 	}
 }
 

@@ -11,6 +11,8 @@ import (
 func set(s Setting, value string) SettingValue { return SettingValue{Setting: s, Value: value} }
 func unset(s Setting) SettingValue             { return SettingValue{Setting: s, Op: Unset} }
 
+func retentionBytes(p *Policy) int64 { return p.RetentionBytes }
+
 func settingsOf(values ...SettingValue) settings {
 	var t settingTable
 	for _, v := range values {
@@ -40,7 +42,7 @@ func TestNormalize(t *testing.T) {
 		{"max.message.bytes", "2147483648", "", "max.message.bytes=2147483648: must be a number from 0 to 2147483647"},
 		{"compression.gzip.level", "0", "", "compression.gzip.level=0: must be a number from 1 to 9"},
 		{"max.compaction.lag.ms", "0", "", "max.compaction.lag.ms=0: must be a number from 1 on"},
-		{"remote.storage.enable", "true", "", "remote.storage.enable=true: must be false, because Zue has no remote storage"},
+		{"remote.storage.enable", "TRUE", "true", ""},
 		{replicas, "*,0:1", "", replicas + "=*,0:1: must be *, or a list such as 0:1,0:2 of partitions and nodes"},
 		{replicas, strings.Repeat("0:1,", 30), "", replicas + " has 120 bytes: must have at most 100"},
 	} {
@@ -150,9 +152,9 @@ func TestAlter(t *testing.T) {
 	}
 	e := appendTo(t, c, 0, 0, 1, 1, 2)
 	c.Commit(e.Index)
-	require.Equal(t, []uint32{0, 1}, c.Oversized(), "they have two batches")
+	require.Equal(t, []uint32{0, 1}, c.Oversized(retentionBytes), "they have two batches")
 	change(t, c, changeOf(Alter, "a", 0, []SettingValue{set(CleanupPolicy, "compact")}), changeOf(Alter, "b", 0, []SettingValue{set(RetentionBytes, "10")}))
-	require.Equal(t, []uint32{0, 2}, c.Oversized(), "compaction alone has no limit")
+	require.Equal(t, []uint32{0, 2}, c.Oversized(retentionBytes), "compaction alone has no limit")
 	p, _, _ := c.Policy(1)
 	want := DefaultPolicy
 	want.Delete, want.Compact = false, true

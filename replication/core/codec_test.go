@@ -78,7 +78,7 @@ func goldenMessages() map[string]*Message {
 	copyRequest.FirstIndex, copyRequest.LastIndex = 101, 205
 	stored := message(KindStored)
 	stored.FirstIndex, stored.LastIndex = 101, 205
-	stored.Source = Source{Origin: storage.Place{Index: 1, Term: 1, Chain: 0x1122334455667788}, Compacted: 150, Since: 30, Moved: 180, Decided: 190, Forgotten: 90}
+	stored.Source = Source{Origin: storage.Place{Index: 1, Term: 1, Chain: 0x1122334455667788}, Compacted: 150, Since: 30, Moved: 180, Decided: 190, Forgotten: 90, Tiered: 80}
 	stored.Stored = &storage.Stored{
 		RawEntries: storage.RawEntries{Format: 3, Seed: 0x5eed, Bytes: []byte("entries!")}, Through: 160,
 		Upto: storage.Place{Index: 155, Term: 6, Offset: 300, Chain: 0x1234},
@@ -159,7 +159,7 @@ func TestMessageFields(t *testing.T) {
 		return n
 	}
 	require.Equal(t, 15, count(reflect.TypeFor[Message]()))
-	require.Equal(t, 6, count(reflect.TypeFor[Source]()))
+	require.Equal(t, 7, count(reflect.TypeFor[Source]()))
 	require.Equal(t, 12, count(reflect.TypeFor[Report]())+count(reflect.TypeFor[Cleaned]())-2)
 	require.Equal(t, 14, count(reflect.TypeFor[pb.Message]()))
 	require.Equal(t, 4, count(reflect.TypeFor[pb.Entry]()))
@@ -270,7 +270,7 @@ func someMessage(rng *rand.Rand) *Message {
 			place := func() storage.Place {
 				return storage.Place{Index: random(rng), Term: random(rng), Offset: random(rng), Chain: random(rng)}
 			}
-			m.Source = Source{place(), random(rng), random(rng), random(rng), random(rng), random(rng)}
+			m.Source = Source{place(), random(rng), random(rng), random(rng), random(rng), random(rng), random(rng)}
 			m.Stored = &storage.Stored{RawEntries: storage.RawEntries{Format: byte(random(rng)), Seed: uint32(random(rng)), Bytes: make([]byte, rng.IntN(9))}, Through: random(rng), Upto: place()}
 		}
 	case KindFetch, KindCopy:

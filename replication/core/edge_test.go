@@ -140,7 +140,7 @@ func TestPendingResetShowsNoEntries(t *testing.T) {
 	pending := out.Writes
 	// a leader of the next term whose log begins at last+20
 	step(&pb.Message{Type: pb.MsgSnap.Enum(), Term: new(term + 1), Snapshot: &pb.Snapshot{
-		Data:     []byte{1, 100, 0, 0, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8, 100, 32: 0},
+		Data:     []byte{1, 100, 0, 0, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8, 100, 40: 0},
 		Metadata: &pb.SnapshotMetadata{Index: new(last + 20), Term: new(term + 1), ConfState: &pb.ConfState{Voters: []uint64{uint64(one.Self), uint64(st.Self)}}},
 	}})
 	out = n.core.Ready()

@@ -25,7 +25,7 @@ func someState() state {
 		level: 1, phase: phaseActive, cluster: 0x1122334455667788, self: newPeerID(3, 0xa1b2c3d4e5f6),
 		founders: []PeerID{newPeerID(1, 1), newPeerID(2, 2)},
 		term:     7, vote: uint64(newPeerID(1, 1)), commit: 300, applied: 299, boot: "boot", clean: true, plain: true,
-		compacted: 290, since: 180, moved: 295, met: 270, purged: 260,
+		compacted: 290, since: 180, moved: 295, met: 270, purged: 260, tiered: 250,
 		list:   nodeList{250, []Node{{1, "a.example:9001"}, {3, "b.example:9001"}, {4, ""}}, []NodeID{4}},
 		target: target{storage.Place{Index: 400, Term: 6, Offset: 900, Chain: 0x1234}, 180, 170},
 		confs: []confAt{
@@ -201,4 +201,14 @@ func TestBackupStateGolden(t *testing.T) {
 	want, err := os.ReadFile(path)
 	require.NoError(t, err)
 	require.Equal(t, string(want), hex.EncodeToString(b)+"\n")
+}
+
+// TestSnapshotData pins the bytes that FORMAT.md describes.
+func TestSnapshotData(t *testing.T) {
+	data := []byte{0: 1, 1: 10, 9: 20, 17: 5, 25: 30, 33: 40, 40: 0}
+	s, err := parseSnapshot(&pb.Snapshot{Data: data})
+	require.NoError(t, err)
+	require.Equal(t, snapshot{Place: storage.Place{Offset: 10, Chain: 20}, first: 5, level: 1, met: 30, tiered: 40}, s)
+	_, err = parseSnapshot(&pb.Snapshot{Data: data[:40]})
+	require.ErrorIs(t, err, ErrMessage)
 }

@@ -245,7 +245,7 @@ func TestManyRetentions(t *testing.T) {
 	}
 	n.allow(0)
 	c := n.smallCleaner(nil)
-	require.Len(t, c.expiredEntries(n.now+1150), 1)
+	require.Len(t, c.expiredEntries(&expiry{retention: wholeRetention}, n.now+1150), 1)
 	starts, err := c.Expired(n.now + 1150)
 	require.NoError(t, err)
 	require.Equal(t, want, starts)
@@ -255,7 +255,7 @@ func TestManyRetentions(t *testing.T) {
 	}
 	_, err = c.Expired(n.now)
 	require.NoError(t, err)
-	require.Zero(t, len(c.expiry.old)+len(c.expiry.sizes)+len(c.expiry.starts), "state of deleted topics")
+	require.Zero(t, len(c.expired.old)+len(c.expired.sizes)+len(c.expired.starts), "state of deleted topics")
 	require.NoError(t, n.log.Close())
 }
 
