@@ -84,11 +84,12 @@ type Tiered struct {
 	Checksum  uint32 // of its index
 }
 
-func (o *Tiered) indexBytes() int64 { return int64(o.Blocks)*blockRowBytes + indexEndBytes }
+// IndexBytes returns the length of the index.
+func (o *Tiered) IndexBytes() int64 { return int64(o.Blocks)*blockRowBytes + indexEndBytes }
 
 // Valid reports whether an object can have this description.
 func (o *Tiered) Valid() bool {
-	return o.First < o.End && o.Blocks > 0 && o.indexBytes() < o.Size && o.Size <= MaxTieredBytes
+	return o.First < o.End && o.Blocks > 0 && o.IndexBytes() < o.Size && o.Size <= MaxTieredBytes
 }
 
 // Block is a row of the index of a tiered object.
@@ -239,7 +240,7 @@ func (o *Tiered) readRange(ctx context.Context, b bucket.Bucket, position int64,
 
 // ReadIndex returns the verified index of an object, whose description must be valid. Errors: [ErrMissing], [ErrChanged].
 func (o *Tiered) ReadIndex(ctx context.Context, b bucket.Bucket) (blocks []Block, err error) {
-	err = o.readRange(ctx, b, o.Size-o.indexBytes(), []int{int(o.indexBytes())}, func(_ int, data []byte) error {
+	err = o.readRange(ctx, b, o.Size-o.IndexBytes(), []int{int(o.IndexBytes())}, func(_ int, data []byte) error {
 		if blocks = o.parseIndex(data); blocks == nil {
 			return changed(o.Key(), "its index is wrong")
 		}
@@ -267,7 +268,7 @@ func (o *Tiered) parseIndex(index []byte) []Block {
 		}
 		blocks[i], all, position = k, all.then(k.Reach), position+int64(k.Bytes)
 	}
-	if all != o.Reach || position != o.Size-o.indexBytes() {
+	if all != o.Reach || position != o.Size-o.IndexBytes() {
 		return nil
 	}
 	return blocks
