@@ -63,7 +63,7 @@ func TestGolden(t *testing.T) {
 	aborted := New(1, DefaultPolicy)
 	aborted.transactions.restore(goldenTransactions())
 	for name, body := range map[string][]byte{"changes": changes, "first_part": first.encode(), "last_part": last.encode(),
-		"transactions": goldenTransactions().take(2, 1000), "forget": aborted.EncodeForget(200),
+		"transactions": goldenTransactions().take(2, 1000), "forget": aborted.EncodeForget(200), "objects": goldenObjects(), "sweep": EncodeSweep(150),
 		"level": EncodeLevel(2), "id": New(1, DefaultPolicy).EncodeID(300), "mark": EncodeMark(goldenLimits), "starts": EncodeStarts([]Start{{7, 200}, {0, 400}, {7, 250}})} {
 		require.True(t, IsControl(body))
 		path := filepath.Join("testdata", "golden", name+".hex")
@@ -167,6 +167,7 @@ func FuzzAdd(f *testing.F) {
 	e := appendTo(f, whole, 2, 3)
 	f.Add(body, e.Body)
 	f.Add(goldenTransactions().take(2, 1000), body)
+	f.Add(appendObject([]byte{controlObjects}, objectOf(2, 0, 1)), EncodeSweep(2))
 	f.Add([]byte{controlForget, 1}, tableOf(whole, placed{2, markerBatch(Marker{Begin, 3, 1})}))
 	f.Add(EncodeMark(Limits{Now: 2000, Time: 2000, Clean: 2, Tombstones: 1}), EncodeStarts([]Start{{1, 1}, {2, 9}}))
 	f.Fuzz(func(t *testing.T, one, two []byte) {
