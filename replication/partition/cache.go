@@ -258,13 +258,13 @@ func (c *Cache) download(r request, parts []*part) {
 	var err error
 	if r.first == indexBlock {
 		if parts[0].index, err = r.object.ReadIndex(c.ctx, c.o.Bucket); err == nil {
-			c.loaded(parts[0])
+			c.loaded(parts[0], r.object.IndexBytes())
 			parts = nil
 		}
 	} else {
 		err = r.object.ReadBlocks(c.ctx, c.o.Bucket, r.blocks, func(batches []repository.TieredBatch) {
 			parts[0].batches = batches
-			c.loaded(parts[0])
+			c.loaded(parts[0], int64(r.blocks[parts[0].key.block-r.first].Bytes))
 			parts = parts[1:]
 		})
 	}
@@ -280,11 +280,12 @@ func (c *Cache) download(r request, parts []*part) {
 	c.end(parts, err)
 }
 
-func (c *Cache) loaded(p *part) {
+// loaded hands a part to its readers, after a download of this many bytes.
+func (c *Cache) loaded(p *part, bytes int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	p.at, c.stalled = c.order.PushFront(p), time.Time{}
-	c.loading, c.status.Bytes = c.loading-p.memory, c.status.Bytes+int64(p.memory)
+	c.loading, c.status.Bytes = c.loading-p.memory, c.status.Bytes+bytes
 	close(p.done)
 }
 

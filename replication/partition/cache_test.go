@@ -226,6 +226,12 @@ func TestCloseEndsDownloads(t *testing.T) {
 	})
 }
 
+func TestStatusCountsDownloadedBytes(t *testing.T) {
+	c := newCached(t, 1, 8<<20)
+	c.readAll(t)
+	require.Equal(t, c.bucket.bytes.Load(), c.Cache.Status().Bytes)
+}
+
 // BenchmarkTieredRead reads a partition that is larger than the cache.
 func BenchmarkTieredRead(b *testing.B) {
 	c := newCached(b, 1, 2<<20)
