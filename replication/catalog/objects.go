@@ -240,6 +240,9 @@ func (c *Catalog) addObjects(e *storage.Entry) error {
 func (t *tier) record(o Object, complete bool) {
 	l := t.objects[o.Partition]
 	at := len(l) - len(l.From(o.First))
+	if at < len(l) && !complete && l[at].TieredID == o.TieredID { // the catalog has ignored sweeps, and no reader has the list
+		l[at].stamp = cmp.Or(l[at].stamp, o.stamp)
+	}
 	if at < len(l) && (complete || l[at].First < o.End) {
 		return
 	}

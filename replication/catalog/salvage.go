@@ -167,6 +167,7 @@ func (s *Salvager) Finish(next uint64, ends map[uint32]uint64) (unnamed []string
 			s.unknown[n] = &Usage{End: end}
 		}
 	}
+	s.adoptObjects()
 	if _, found := c.topics.find(Default, added); !found && s.unknown[0] == nil {
 		s.unknown[0] = &Usage{}
 	}
@@ -196,4 +197,43 @@ func (s *Salvager) Finish(next uint64, ends map[uint32]uint64) (unnamed []string
 	c.next = next
 	c.Commit(next)
 	return unnamed, s.holes
+}
+
+// adoptObjects lets each partition whose topic is unknown start at its first object. It skips the objects that a sweep has found dead.
+func (s *Salvager) adoptObjects() {
+	c := s.c
+	for _, n := range slices.Sorted(maps.Keys(c.tier.objects)) {
+		l, u := c.tier.objects[n], s.unknown[n]
+		first := len(l)
+		for first > 0 && l[first-1].stamp == 0 {
+			first--
+		}
+		deleted := s.complete && u == nil
+		if c.topics.get(n, added) != nil || first == len(l) || deleted {
+			continue
+		}
+		if u == nil {
+			u = &Usage{}
+		}
+		if _, hasBatches := s.known[n]; hasBatches && u.Start < l[first].First {
+			s.holes = append(s.holes, Hole{n, u.Start, l[first].First})
+		}
+		u.Start, u.End = l[first].First, max(u.End, l.End())
+		s.unknown[n], c.added.nextPartition = u, max(c.added.nextPartition, n+1)
+	}
+}
+
+// ObjectHoles returns the ranges before the local starts that no live object has. Only a catalog that has lost entries can have any.
+func (c *Catalog) ObjectHoles() (holes []Hole) {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	for _, n := range slices.Sorted(maps.Keys(c.tier.objects)) {
+		live := c.liveObjects(n)
+		for i, o := range live {
+			if end := max(*c.topics.start(n), live[:i].End()); end < o.First {
+				holes = append(holes, Hole{n, end, o.First})
+			}
+		}
+	}
+	return holes
 }

@@ -18,11 +18,15 @@ type Losses struct {
 	// there are none.
 	LostEnd *uint64
 	// Holes are the lost ranges of partitions, as far as they are known. A partition whose last records are lost has none.
+	// They include tiered records whose objects are unknown, and these are not in Lost.
 	Holes []catalog.Hole
 	// Unnamed are new topics with the records of partitions whose topics are unknown.
 	Unnamed []string
 	// UnknownOutcomes says that transactions may have been aborted in cleaned segments, and no checkpoint says which.
 	UnknownOutcomes bool
+	// UnknownObjects says that lost entries may have recorded objects, and no checkpoint repeats them. Holes lacks the newest objects
+	// of a partition.
+	UnknownObjects bool
 }
 
 // Range is a range of offsets. End comes after the last one.
@@ -135,9 +139,16 @@ func (s *Source) finishSalvage() {
 		s.salvage.salvager.SetPlainEnd(s.salvage.plainEnd)
 	}
 	unnamed, holes := s.salvage.salvager.Finish(s.End.Index+1, s.ends)
-	s.Holes = holes
+	s.UnknownObjects = s.End.Index < s.Tiered
 	if !s.catalog.Complete() {
 		s.catalog, s.Unnamed, s.salvage.torn = s.salvage.guess, unnamed, s.salvage.salvager.Torn()
 		s.UnknownOutcomes = s.Transactional && !s.salvage.outcomes
+		s.UnknownObjects = s.mayHaveObjects()
 	}
+	s.Holes = append(holes, s.catalog.ObjectHoles()...)
+}
+
+// mayHaveObjects reports whether the log shows any sign of tiering. The damage may have hit the state, or any entry.
+func (s *Source) mayHaveObjects() bool {
+	return s.Tiered > 0 || s.catalog.ObjectCount() > 0 || s.catalog.AnyPolicy(func(p catalog.Policy) bool { return p.Tiering.Enabled })
 }

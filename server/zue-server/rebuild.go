@@ -388,7 +388,7 @@ func (r *rebuilder) describe(src *rebuild.Source) {
 	if src.LostEnd != nil {
 		fmt.Fprintf(r.out, "- all records from global offset %d on. Their number is unknown, so new records get much higher offsets\n", *src.LostEnd)
 	}
-	if len(src.Lost) == 0 && src.LostEnd == nil {
+	if len(src.Lost) == 0 && src.LostEnd == nil && len(src.Holes) == 0 {
 		fmt.Fprintln(r.out, "- none")
 	}
 	for _, h := range src.Holes {
@@ -396,6 +396,9 @@ func (r *rebuilder) describe(src *rebuild.Source) {
 	}
 	if src.UnknownOutcomes {
 		fmt.Fprintln(r.out, "\nThe list of aborted transactions is lost. Old aborted records that were not removed yet will count as committed.")
+	}
+	if src.UnknownObjects {
+		fmt.Fprintln(r.out, "\nThe list of tiered objects may be incomplete. Tiered topics may lack further records, although the old bucket has them.")
 	}
 	if len(src.Unnamed) > 0 {
 		fmt.Fprintf(r.out, "\nThe names of some topics are lost. They get new ones: %s.\n", strings.Join(src.Unnamed, ", "))
