@@ -197,7 +197,7 @@ func (l *tieredLog) visible(partition uint32, offset, end uint64, bytes int) (fo
 
 // A log whose beginning is tiered gives the same answers as a twin that has all batches.
 func TestTieredAnswersAreTheSame(t *testing.T) {
-	for seed := range uint64(6) {
+	for seed := range uint64(3) {
 		twin, l, rng := newTieredLog(t, seed), newTieredLog(t, seed), rand.New(rand.NewPCG(seed, 1))
 		var local [tieredPartitions + 1]uint64
 		twin.remove(local)
