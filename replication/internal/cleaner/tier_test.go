@@ -8,6 +8,7 @@ import (
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/repository"
 )
 
@@ -119,4 +120,19 @@ func TestLeaving(t *testing.T) {
 		}
 		require.Zero(t, n.startOf(c.Expired(n.now)), "the local retention removes no records")
 	}
+}
+
+// If aborted batches have left a gap at the local start, the batch before it must count only as a part of its object.
+func TestGapAtLocalStart(t *testing.T) {
+	n, c, batchBytes := tieredNode(t)
+	for _, s := range n.log.Sealed()[:7] {
+		require.NoError(t, n.log.Clean(s.Before.Index, s.Last.Index, func(_ uint64, row batch.Row, body []byte) ([]byte, error) {
+			if row.Offset == 600 {
+				return nil, nil
+			}
+			return body, nil
+		}))
+	}
+	n.change(catalog.Alter, "a", 0, valueOf(catalog.RetentionBytes, 40*batchBytes))
+	require.EqualValues(t, 400, n.startOf(c.Expired(n.now)), "the log has only 39 batches after the objects")
 }
