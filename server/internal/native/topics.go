@@ -117,11 +117,13 @@ func describe(c *broker.Caller, name string, usage bool) (out wire.Topic, err er
 	}
 	out = wire.Topic{Name: name, Partitions: make([]wire.TopicPartition, len(t.Partitions))}
 	for i, number := range t.Partitions {
-		var bounds broker.Bounds
-		if usage {
-			if bounds, err = c.Bounds(t.Partition(i)); err != nil {
-				return out, err
-			}
+		if !usage {
+			out.Partitions[i].Number = number
+			continue
+		}
+		bounds, err := c.Bounds(t.Partition(i))
+		if err != nil {
+			return out, err
 		}
 		out.Partitions[i] = wire.TopicPartition{
 			Number: number, First: bounds.Start, End: bounds.Stable, Withheld: bounds.End - bounds.Stable, Bytes: c.Size(number, bounds),
