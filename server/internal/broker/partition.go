@@ -220,6 +220,9 @@ func (c *Caller) Size(number uint32, b Bounds) uint64 {
 	return c.broker.Node.Size(number, b.Usage) + c.TieredSize(number)
 }
 
+// HasBucket reports whether topics can be tiered.
+func (c *Caller) HasBucket() bool { return c.broker.Node.HasBucket() }
+
 // TieredSize returns the part of [Caller.Size] that is in the bucket.
 func (c *Caller) TieredSize(number uint32) uint64 {
 	objects, _ := c.broker.catalog.Objects(number) // an estimate can do without them

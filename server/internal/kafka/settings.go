@@ -55,15 +55,17 @@ var topicSettings = map[string]struct{ ofNode, doc string }{
 	"compression.gzip.level":          {ofNode: "compression.gzip.level"},
 	"compression.lz4.level":           {ofNode: "compression.lz4.level"},
 	"compression.zstd.level":          {ofNode: "compression.zstd.level"},
-	"segment.bytes":                   {ofNode: "log.segment.bytes"},
+	"segment.bytes":                   {"log.segment.bytes", "Limits the size of the objects of a tiered topic."},
 	"segment.index.bytes":             {ofNode: "log.index.size.max.bytes"},
 	"index.interval.bytes":            {ofNode: "log.index.interval.bytes"},
 	"preallocate":                     {ofNode: "log.preallocate"},
 	"file.delete.delay.ms":            {ofNode: "log.segment.delete.delay.ms"},
 	"flush.messages":                  {ofNode: "log.flush.interval.messages"},
 	"min.cleanable.dirty.ratio":       {ofNode: "log.cleaner.min.cleanable.ratio"},
-	"local.retention.ms":              {ofNode: "log.local.retention.ms"},
-	"local.retention.bytes":           {ofNode: "log.local.retention.bytes"},
+	"local.retention.ms":              {"log.local.retention.ms", "Records of a tiered topic move to the bucket this long after their append. -2: never."},
+	"local.retention.bytes":           {"log.local.retention.bytes", "Records of a tiered topic move to the bucket as long as this much remains local. -2: never."},
+	"remote.log.copy.disable":         {doc: "No further records move to the bucket."},
+	"remote.log.delete.on.disable":    {doc: "Permits remote.storage.enable=false, which deletes the records in the bucket."},
 	"remote.copy.lag.ms":              {ofNode: "log.remote.copy.lag.ms"},
 	"remote.copy.lag.bytes":           {ofNode: "log.remote.copy.lag.bytes"},
 }
@@ -136,7 +138,7 @@ func (c *config) synonyms() (all []synonym) {
 func (s *session) nodeConfigs(b *brokers, defaults []broker.Setting) (all []config) {
 	for i := range defaults {
 		d := &defaults[i]
-		if t := topicSettings[d.Name]; t.ofNode != "" && t.doc != "" {
+		if t := topicSettings[d.Name]; t.ofNode != "" && t.doc != "" && d.Name != "segment.bytes" { // the node has its own, from --segment-size
 			all = append(all, config{
 				name: t.ofNode, value: d.Value, kind: configTypes[d.Type], source: defaultSource(d), readOnly: true, doc: t.doc,
 			})
@@ -164,7 +166,7 @@ func (s *session) nodeConfigs(b *brokers, defaults []broker.Setting) (all []conf
 	add("log.segment.bytes", integer, o.SegmentBytes, 1<<30, "--segment-size. All topics share the segments.")
 	add("log.retention.check.interval.ms", long, o.CleanInterval.Milliseconds(), 300_000, "--clean-interval")
 	add("log.cleaner.enable", boolean, true, true, "Compaction is always on.")
-	add("remote.log.storage.system.enable", boolean, false, false, "There is no remote storage.")
+	add("remote.log.storage.system.enable", boolean, s.caller.HasBucket(), false, "Whether the node has --bucket.")
 	add("socket.request.max.bytes", integer, s.longestRequest(), maxRequest, "The longest request. It follows from --max-memory.")
 	add("max.connections", integer, s.Limits().Plan.Connections, nil, "--max-connections")
 	times := o.Coordinator.Options()
