@@ -18,8 +18,8 @@ import (
 const (
 	// bucketCheckTimeout limits how long the bucket can delay the start.
 	bucketCheckTimeout = 10 * time.Second
-	// bucketFile is the file in the data directory with the location of the last bucket that has passed the check.
-	bucketFile = "bucket-checked"
+	// BucketFile is the file in the data directory with the location of the last bucket that has passed the check.
+	BucketFile = "bucket-checked"
 )
 
 // checkBucket checks that the member can use its bucket. Once a bucket has passed, its later failures do not prevent a start, because
@@ -54,7 +54,10 @@ func (m *Member) checkBucket() error {
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = fmt.Errorf("no answer within %v", bucketCheckTimeout)
 	}
-	if !m.bucketHasPassed() || errors.Is(err, repository.ErrForeign) {
+	if errors.Is(err, repository.ErrForeign) {
+		return fmt.Errorf("cannot use the bucket %s: %w; if it has tiered records of a restored log, name it in --former-bucket", b, err)
+	}
+	if !m.bucketHasPassed() {
 		return fmt.Errorf("cannot use the bucket %s: %w", b, err)
 	}
 	m.logger.Warn("cannot use the bucket; the server starts, and uploads when it can", "bucket", b.String(), "err", err)
@@ -73,7 +76,7 @@ func (in *instance) recheckBucket() {
 }
 
 func (m *Member) bucketHasPassed() bool {
-	text, err := os.ReadFile(filepath.Join(m.opts.Dir, bucketFile))
+	text, err := os.ReadFile(filepath.Join(m.opts.Dir, BucketFile))
 	return err == nil && string(text) == m.opts.Backup.Bucket.String()
 }
 
@@ -82,7 +85,7 @@ func (m *Member) noteBucket() {
 	if m.opts.Backup.Bucket == nil || m.bucketHasPassed() {
 		return
 	}
-	f, err := os.Create(filepath.Join(m.opts.Dir, bucketFile))
+	f, err := os.Create(filepath.Join(m.opts.Dir, BucketFile))
 	if err == nil {
 		_, err = f.WriteString(m.opts.Backup.Bucket.String())
 		err = errors.Join(err, f.Sync(), f.Close(), vfs.OS{}.SyncDir(m.opts.Dir))

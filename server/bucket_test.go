@@ -39,7 +39,9 @@ func TestNewServerRefusesBucketWithBackupsOfClient(t *testing.T) {
 	_, _, err = contents.WriteBase(t.Context(), repository.Source{Files: snap.Files(), ReadAt: snap.ReadAt}, repository.BaseOptions{Time: time.Now()})
 	require.NoError(t, err)
 
-	require.ErrorIs(t, startWithBucket(t, b), repository.ErrForeign)
+	err = startWithBucket(t, b)
+	require.ErrorIs(t, err, repository.ErrForeign)
+	require.ErrorContains(t, err, "--former-bucket")
 }
 
 // stuckBucket is like a directory on a file server that is down: Put ignores its context until released is closed.

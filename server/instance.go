@@ -80,7 +80,7 @@ func (m *Member) open() (*instance, error) {
 
 func (m *Member) openLog() (*storage.Log, error) {
 	o := m.opts.Storage
-	o.ManualCommit, o.OtherFiles = true, []string{AdminKeyFile, LoginRequiredFile, bucketFile, rebuild.OldDir, rebuild.LostAndFound}
+	o.ManualCommit, o.OtherFiles = true, []string{AdminKeyFile, LoginRequiredFile, BucketFile, rebuild.OldDir, rebuild.LostAndFound}
 	o.Events.Synced = func(e storage.SyncEvent) {
 		m.metrics.Synced(e.Duration)
 		if synced := m.opts.Storage.Events.Synced; synced != nil {

@@ -28,6 +28,7 @@ import (
 	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/server/internal/txn"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/repository"
 	"github.com/zue-log/zue/storage/vfs"
 )
 
@@ -36,18 +37,21 @@ type rebuilder struct {
 	out, stderr io.Writer // with --json, out is standard error, too
 	in          io.Reader
 	yes, json   bool
-	read        atomic.Int64 // bytes, for the progress bar
-	size        int64        // of the old log, in bytes
+	read        atomic.Int64             // bytes, for the progress bar
+	size        int64                    // of the old log, in bytes
+	bucket      string                   // of the old cluster, if it is known
+	listings    []repository.TieredSizes // of that bucket, if the log is from there
 	result      rebuilt
 	report      any // what --json prints; default: result
 }
 
 // rebuilt is the result of a command that builds a log.
 type rebuilt struct {
-	Dir      string   `json:"data_dir"`
-	Changed  bool     `json:"changed"`
-	Warnings []string `json:"warnings,omitempty"`
-	*newLog           // nil if this run has built none
+	Dir      string        `json:"data_dir"`
+	Changed  bool          `json:"changed"`
+	Warnings []string      `json:"warnings,omitempty"`
+	Tiered   *tieredReport `json:"tiered,omitempty"`
+	*newLog                // nil if this run has built none
 }
 
 // newLog describes a log that was built.
@@ -177,6 +181,8 @@ func (r *rebuilder) open(ctx context.Context, dir string, o rebuild.Options) (*r
 	if _, err := os.Stat(filepath.Join(dir, server.LoginRequiredFile)); err == nil {
 		o.Marker = server.LoginRequiredFile // the new log may lack the users
 	}
+	name, _ := os.ReadFile(filepath.Join(dir, server.BucketFile)) // only a data directory has it
+	r.bucket = string(name)
 	o.Progress = func(bytes int) { r.read.Add(int64(bytes)) }
 	stopProgress := progress.Start(r.stderr, "reading", "", passes(o.Until)*r.size, r.read.Load)
 	src, err := rebuild.Open(ctx, dir, o)
@@ -222,6 +228,7 @@ func (r *rebuilder) found(src *rebuild.Source) {
 		return
 	}
 	fmt.Fprintf(r.out, "It has the global offsets %d to %d. Its newest record is of %s.\n", src.First.Offset, src.End.Offset-1, src.Newest.Format(time.RFC3339))
+	r.foundTiered(src)
 }
 
 // resume finishes an earlier run that was interrupted. It reports whether there was one.
@@ -239,6 +246,10 @@ func (r *rebuilder) resume(dir string) (bool, error) {
 func (r *rebuilder) next(dir string) {
 	if _, err := os.Stat(filepath.Join(dir, server.LoginRequiredFile)); err == nil {
 		fmt.Fprintln(r.out, "Users, passwords and rights may be out of date: check them with \"zue-client user list\".")
+	}
+	if r.result.Tiered != nil {
+		r.nextTiered(dir)
+		return
 	}
 	fmt.Fprintf(r.out, "Start the server with: zue-server <port> %s\n", dir)
 }

@@ -40,6 +40,9 @@ func (r *rebuilder) plan(ctx context.Context, from string, point rebuild.Point) 
 		return nil, nil, explainRepository(err)
 	}
 	r.size = plan.Size()
+	if plan.Base.Cluster != 0 {
+		r.bucket, r.listings = b.String(), []repository.TieredSizes{contents.Tiered()}
+	}
 	fmt.Fprintf(r.out, "Using base %s and %s of the log after it: %s.\n", plan.Base.Name, units.Count(len(plan.Pieces), "piece"), units.Size(r.size))
 	if plan.Unreachable > 0 {
 		r.warn(fmt.Sprintf("the cluster had not finished an upload, so the global offsets %d to %d cannot be restored", plan.End.Offset, plan.Unreachable-1))

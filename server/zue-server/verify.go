@@ -15,8 +15,8 @@ import (
 func verifyCommand() *cobra.Command {
 	cmd, _ := dirCommand("verify <backup>", "Check a backup, and list its topics",
 		`verify reads all records that "zue-server restore" would restore from <backup>, and checks that they make a log. It
-needs no running server, and no room on the disk. The exit code is 1 if the backup is damaged. "zue-client backup
-verify" also checks the older backups in a bucket or a directory.`,
+needs no running server, and no room on the disk. The exit code is 1 if the backup is damaged, or if a bucket lacks a
+tiered object. "zue-client backup verify" also checks the older backups, and the contents of tiered objects.`,
 		`  zue-server verify s3://backups/zue
   zue-server verify /backups
   zue-server verify zue.tar --json`, []string{"backup"}, (*rebuilder).verify)
@@ -31,6 +31,7 @@ type backupContents struct {
 	Newest      *time.Time    `json:"newest_record"`
 	Bytes       int64         `json:"bytes"`
 	Topics      []backupTopic `json:"topics"`
+	Tiered      *tieredReport `json:"tiered,omitempty"`
 }
 
 type backupTopic struct {
@@ -52,11 +53,14 @@ func (r *rebuilder) verify(ctx context.Context, dirs []string) error {
 		return err
 	}
 	defer src.Close() // only read, so the error does not matter
+	if err := r.result.Tiered.check(); err != nil {
+		return err
+	}
 	topics, err := src.Topics()
 	if err != nil {
 		return err
 	}
-	c := backupContents{Cluster: fmt.Sprintf("%016x", src.Cluster), FirstOffset: src.First.Offset, EndOffset: src.End.Offset, Bytes: r.size}
+	c := backupContents{Cluster: fmt.Sprintf("%016x", src.Cluster), FirstOffset: src.First.Offset, EndOffset: src.End.Offset, Bytes: r.size, Tiered: r.result.Tiered}
 	if !src.Newest.IsZero() {
 		c.Newest = &src.Newest
 	}

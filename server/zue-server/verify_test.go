@@ -116,6 +116,7 @@ func TestSecretInLocationIsNotPrinted(t *testing.T) {
 		for _, args := range [][]string{
 			{"verify", location}, {"restore", location, t.TempDir()}, {"restore", "backup", location}, {"0", t.TempDir(), "--bucket", location},
 			{"0", t.TempDir(), "--bucket", location, "--bucket-keep", "0s"},
+			{"0", t.TempDir(), "--bucket", "file://" + t.TempDir(), "--former-bucket", location},
 		} {
 			var output bytes.Buffer
 			require.Equal(t, exitUsage, run(t.Context(), args, &output, &output), "%s", &output)
