@@ -30,7 +30,7 @@ func (a *app) backupCommand() *cobra.Command {
 		Short: "Back up all topics, or list and verify backups",
 		Long: `backup copies the log of one server while it is in use. Any node of a cluster will do. Copied records are
 verified. "zue-server restore" makes a new server from a backup. For a continuous backup, start the servers with
---bucket instead.
+--bucket instead. The records that a tiered topic has moved to that bucket are not in the backup.
 
 A directory or a bucket can have many backups. Each one adds only what the backup before it lacks, so frequent
 backups take little time and space. If backup is interrupted, the next run goes on with the files that are
@@ -122,7 +122,18 @@ func (a *app) backup(ctx context.Context, s server, to string, into bucket.Bucke
 	if err != nil {
 		return err
 	}
+	a.warnOfTiered(ctx, c)
 	return a.reportBackup(r, to)
+}
+
+// warnOfTiered says which records a backup lacks because they are tiered.
+func (a *app) warnOfTiered(ctx context.Context, c *client.Client) {
+	st, err := c.Status(a.limit(ctx))
+	if err != nil {
+		a.warn("cannot tell whether the backup lacks tiered records: %v", err)
+	} else if b := st.Bucket; b != nil && b.Tier.Objects > 0 {
+		a.warn("the backup does not include %s of tiered records, which are only in %s", units.Size(b.Tier.Bytes), printable(b.Location))
+	}
 }
 
 // archiveTo writes an archive to a file, which gets its name when it is complete and durable.

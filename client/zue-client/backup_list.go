@@ -49,8 +49,11 @@ type backupListing struct {
 	Bytes    int64         `json:"bytes"`
 	Bases    []listedBase  `json:"bases"`
 	Ranges   []listedRange `json:"restorable"`
-	Verified bool          `json:"verified"`
-	Problems []string      `json:"problems"`
+	// Tiered counts the objects with tiered records, also those that only a restore to an earlier time needs. Bytes includes them.
+	Tiered      int      `json:"tiered_objects,omitempty"`
+	TieredBytes int64    `json:"tiered_bytes,omitempty"`
+	Verified    bool     `json:"verified"`
+	Problems    []string `json:"problems"`
 }
 
 type listedBase struct {
@@ -102,7 +105,7 @@ func (a *app) listBackups(ctx context.Context, name string, verify bool) error {
 }
 
 func newBackupListing(c *repository.Contents, problems []error) *backupListing {
-	l := &backupListing{Bytes: c.Size(), Ranges: []listedRange{}, Problems: []string{}}
+	l := &backupListing{Bytes: c.Size(), Tiered: len(c.Tiered()), TieredBytes: c.Tiered().Bytes(), Ranges: []listedRange{}, Problems: []string{}}
 	if owner := c.Owner(); owner != 0 {
 		l.Cluster = owner.String()
 	}
@@ -142,6 +145,9 @@ func (l *backupListing) String() string {
 			text += fmt.Sprintf("restorable: from %s to %s, global offsets %d to %d\n", from.Format(time.RFC3339),
 				slices.MaxFunc([]time.Time{from, r.Until}, time.Time.Compare).Format(time.RFC3339), r.FromOffset, r.EndOffset)
 		}
+	}
+	if l.Tiered > 0 {
+		text += fmt.Sprintf("tiered: %s in %s; only \"zue-server verify\" notices a missing one\n", units.Size(l.TieredBytes), units.Count(l.Tiered, "object"))
 	}
 	for _, p := range l.Problems {
 		text += "problem: " + printable(p) + "\n"

@@ -13,9 +13,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/replication/rebuild"
+	zueserver "github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
+	"github.com/zue-log/zue/tests/harness/member"
+	"github.com/zue-log/zue/tests/harness/tiered"
 )
 
 // openBackup reads an archive, or a backup in a directory.
@@ -162,4 +165,19 @@ func TestListContinuousBackup(t *testing.T) {
 	r = runCommand(t.Context(), nil, "backup", "list", b.Path, "--json")
 	require.Equal(t, exitFailed, r.code)
 	require.Regexp(t, `"cluster":"0000000000000007",.*"from_offset":1,"end_offset":1}].*from global offset 1 on"]}`, r.stdout)
+}
+
+func TestBackupWithTieredRecords(t *testing.T) {
+	var o zueserver.MemberOptions
+	o.Backup.Bucket = bucket.Dir{Path: t.TempDir()}
+	m := tiered.Start(t, o, 1)
+	for _, to := range []string{t.TempDir(), filepath.Join(t.TempDir(), "zue.tar"), "-"} {
+		r := runCommand(t.Context(), nil, "backup", "--nodes", m.Addr().String(), to)
+		require.Equal(t, exitOK, r.code, r.stderr)
+		require.Regexp(t, `does not include \d+ B of tiered records, which are only in `+o.Backup.Bucket.String(), r.stderr)
+	}
+	member.Stop(t, m)
+	for _, command := range []string{"list", "verify"} {
+		require.Regexp(t, `\ntiered: \d+ B in 1 object;`, runCommand(t.Context(), nil, "backup", command, o.Backup.Bucket.String()).stdout)
+	}
 }
