@@ -129,7 +129,7 @@ func TestTopicChanges(t *testing.T) {
 func (p *peer) settings(name string) map[string]string {
 	p.t.Helper()
 	all := p.topics(wire.TopicsRequest{Usage: true, Names: []string{name}}).Topics[0].Settings
-	require.Len(p.t, all, 12)
+	require.Len(p.t, all, 18)
 	own := map[string]string{}
 	for _, set := range all {
 		if set.Own {

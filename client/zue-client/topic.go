@@ -43,6 +43,9 @@ const settingsHelp = `  retention.ms           remove records that are older tha
   max.compaction.lag.ms  with compact: overwritten records leave the servers' files within this time
   segment.ms             removed records leave the servers' files within this time
   max.message.bytes      longest batch of records
+  remote.storage.enable  true: move older records to the servers' --bucket, as one of the next two settings says
+  local.retention.ms     move records that are older than this
+  local.retention.bytes  move the oldest records of a partition as long as this much remains on the disks
 
 Durations are milliseconds, or have a unit, as in 7d or 1h30m. Sizes are bytes, or have a unit, as in 10GiB.
 A max.compaction.lag.ms or segment.ms below the server's --min-deadline counts as that.
