@@ -2,10 +2,12 @@ package server
 
 import (
 	"cmp"
+	"fmt"
 	"math/bits"
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -69,6 +71,9 @@ func (in *instance) hostStatus() wire.HostStatus {
 	}
 	if b := o.Backup; b.Bucket != nil {
 		h.Settings["bucket"], h.Settings["bucket-interval"], h.Settings["bucket-keep"] = b.Bucket.String(), units.Duration(b.Interval), units.Duration(b.Keep)
+		if len(b.Former) > 0 {
+			h.Settings["former-bucket"] = strings.Trim(fmt.Sprint(b.Former), "[]")
+		}
 	} else {
 		h.Settings["bucket"] = "none"
 	}

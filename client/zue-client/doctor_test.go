@@ -105,4 +105,7 @@ func TestExamineBucket(t *testing.T) {
 		examine(wire.BucketStatus{LagSeconds: 20, NeedsBase: true}))
 	require.Equal(t, []health.Problem{{Urgent: true, Text: "the leader uploads nothing to the bucket s3://b: another history"}},
 		examine(wire.BucketStatus{Refused: true, Problem: "another history"}))
+	require.Empty(t, examine(wire.BucketStatus{Tier: wire.TierStatus{LagSeconds: 299, BacklogBytes: 1 << 30}}))
+	require.Equal(t, []health.Problem{{Text: "tiering has lagged for 5m, and 1.0 GiB wait on the disks: check the speed of the bucket and the network"}},
+		examine(wire.BucketStatus{Tier: wire.TierStatus{LagSeconds: 300, BacklogBytes: 1 << 30}}))
 }

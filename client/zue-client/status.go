@@ -42,9 +42,7 @@ func (a *app) status(ctx context.Context, s server, check bool) error {
 	var healthy bool
 	switch {
 	case errors.Is(err, errNoCluster):
-		if warning := health.UploadWarning(asked.Bucket); warning != "" {
-			asked.Warnings = append(asked.Warnings, warning)
-		}
+		asked.Warnings = append(asked.Warnings, health.BucketWarnings(asked.Bucket)...)
 		text, healthy = a.statusText(asked), asked.Failed == "" && len(asked.Warnings) == 0
 	case err != nil:
 		return err
@@ -114,6 +112,24 @@ func addBucket(t *table, b *wire.BucketStatus) {
 	}
 	if b.Damage != "" {
 		t.add("the bucket is damaged: %s", printable(b.Damage))
+	}
+	addTier(t, &b.Tier)
+}
+
+// addTier adds the state of the tiered topics, if there are any.
+func addTier(t *table, st *wire.TierStatus) {
+	if st.Objects > 0 || st.BacklogBytes > 0 {
+		t.add("tiered: %s in %s; %s wait for an upload; lag %s", units.Size(st.Bytes), units.Count(st.Objects, "object"),
+			units.Size(st.BacklogBytes), units.Duration(time.Duration(st.LagSeconds)*time.Second))
+	}
+	if st.Copying > 0 {
+		t.add("the former bucket is still needed, with %s left to copy", units.Count(st.Copying, "object"))
+	}
+	if st.Problem != "" {
+		t.add("tiering has failed: %s", printable(st.Problem))
+	}
+	if st.ReadProblem != "" {
+		t.add("the last read of tiered records has failed: %s", printable(st.ReadProblem))
 	}
 }
 

@@ -17,7 +17,7 @@ func (c *Cluster) Bucket() (found []Problem) {
 	}
 	add := func(format string, args ...any) { found = append(found, Problem{false, fmt.Sprintf(format, args...)}) }
 	switch {
-	case UploadWarning(b) != "":
+	case uploadWarning(b) != "":
 	case b.Problem != "":
 		add("a request to the bucket %s has failed (%s): if this lasts, check the bucket, and the rights to write, list and delete", b.Location, b.Problem)
 	case isLate(b) && b.NewestBase == 0:
@@ -31,17 +31,22 @@ func (c *Cluster) Bucket() (found []Problem) {
 	return found
 }
 
-// bucketWarning returns the urgent problem of the continuous backup, or "".
-func (c *Cluster) bucketWarning() string {
+// bucketWarnings returns the urgent problems of the bucket.
+func (c *Cluster) bucketWarnings() []string {
 	hasBucket := func(n Node) bool { return n.Status != nil && n.Status.Bucket != nil }
 	if c.Leader != nil && c.Leader.Bucket == nil && slices.ContainsFunc(c.Nodes, hasBucket) {
-		return fmt.Sprintf("node %d leads without --bucket, so no node uploads the log: use the same --bucket on all nodes", c.Leader.Cluster.Node)
+		return []string{fmt.Sprintf("node %d leads without --bucket, so no node uploads the log: use the same --bucket on all nodes", c.Leader.Cluster.Node)}
 	}
-	return UploadWarning(c.upload())
+	return BucketWarnings(c.upload())
 }
 
-// UploadWarning returns why acknowledged records do not reach the bucket in time, or "". A long base is no warning. b may be nil.
-func UploadWarning(b *wire.BucketStatus) string {
+// BucketWarnings returns the urgent problems in the status of a leader. b may be nil.
+func BucketWarnings(b *wire.BucketStatus) []string {
+	return slices.DeleteFunc([]string{uploadWarning(b), tierWarning(b)}, func(text string) bool { return text == "" })
+}
+
+// uploadWarning returns why acknowledged records do not reach the bucket in time, or "". A long base is no warning. b may be nil.
+func uploadWarning(b *wire.BucketStatus) string {
 	switch {
 	case b == nil:
 	case b.Refused:

@@ -24,13 +24,15 @@ import (
 // faultyBucket is a directory, with functions that can delay or fail its requests.
 type faultyBucket struct {
 	bucket.Dir
-	onPut, onManifest, onDelete diskFault
+	onPut, onManifest, onTier, onDelete diskFault
 }
 
 func (b *faultyBucket) Put(ctx context.Context, key string, size int64, write func(io.Writer) error) error {
 	fault := &b.onPut
 	if strings.HasPrefix(key, "base/") {
 		fault = &b.onManifest
+	} else if strings.HasPrefix(key, "tier/") {
+		fault = &b.onTier
 	}
 	return fault.before(func() error { return b.Dir.Put(ctx, key, size, write) })
 }

@@ -79,6 +79,14 @@ var faults = []fault{
 		name: "the leader has no bucket", nodes: 3, bucket: true, cause: leadWithoutBucket, text: "leads without --bucket",
 		alerts: []string{"ZueLeaderWithoutBucket"}, shown: `zue_is_leader.*instance="1"`, least: 1,
 	},
+	{
+		name: "tiering fails", bucket: true, tune: tierSoon, cause: failTiering, text: "tiering has failed",
+		alerts: []string{"ZueTierLag", "ZueBucketFails"}, shown: "zue_tier_lag", least: 0.001,
+	},
+	{
+		name: "a tiered object is missing", bucket: true, tune: tierSoon, cause: readLostObject, text: "lacks 1 tiered object",
+		alerts: []string{"ZueTierMissing", "ZueTierReadsFail"}, shown: "zue_tier_missing", least: 1,
+	},
 	{name: "the leader changes", nodes: 3, cause: changeLeaders, alerts: []string{"ZueLeaderChanges"}, shown: "zue_leader_changes", least: 7},
 	{name: "many connections", tune: fewConnections, cause: connect, alerts: []string{"ZueConnections"}, shown: `zue_connections\{`, least: 19},
 	{name: "a certificate expires", tune: shortCertificate, alerts: []string{"ZueCertificateExpires"}, shown: "zue_certificate", least: 1},

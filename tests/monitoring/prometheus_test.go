@@ -83,15 +83,17 @@ func (s *scene) await(pattern string, least, most float64) (all samples) {
 
 var gradual = regexp.MustCompile(`^(\w+_(total|bucket|count|sum)|zue_disk_free_bytes|zue_group_position_records)\{`)
 
+var aging = regexp.MustCompile(`^zue_(oldest_transaction_age|tier_lag)_seconds`)
+
 // stretch returns the series that Prometheus would have if the time between two scrapes had been this many minutes. Counters, the
-// free space and the positions of groups change evenly. Other gauges have their second value at once, and an open transaction gets older.
+// free space and the positions of groups change evenly. Other gauges have their second value at once, and ages grow.
 func stretch(before, after samples, minutes int) (input []map[string]string) {
 	for series, last := range after {
 		first, step := last, 0.0
 		switch {
 		case gradual.MatchString(series):
 			first, step = before[series], (last-before[series])/float64(minutes)
-		case strings.HasPrefix(series, "zue_oldest_transaction_age_seconds") && last > 0:
+		case aging.MatchString(series) && last > 0:
 			step = 60
 		case strings.HasPrefix(series, "zue_certificate_expiry_timestamp_seconds") && last > 0:
 			first -= float64(time.Now().Unix()) // promtool's clock begins at 0

@@ -16,6 +16,7 @@ import (
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/tests/harness"
 	"github.com/zue-log/zue/tests/harness/member"
+	"github.com/zue-log/zue/tests/harness/tiered"
 )
 
 // failingBucket is a directory whose writes fail while down is set.
@@ -49,4 +50,11 @@ func TestBucket(t *testing.T) {
 
 	store.down.Store(false)
 	b.seeNo("#warnings, #bucket .bad")
+}
+
+func TestTieredRecords(t *testing.T) {
+	m := tiered.Start(t, server.MemberOptions{Backup: replication.Backup{Bucket: bucket.Dir{Path: t.TempDir()}}}, 1)
+	b := newBrowser(t, m.Addr().String(), "")
+	b.see("#bucket", "Tiered", "Waits for tiering")
+	b.checkLayout("tiered")
 }

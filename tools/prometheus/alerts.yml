@@ -61,6 +61,19 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.instance }} leads without --bucket, so no node uploads the log"}
+      - alert: ZueTierLag
+        expr: max(zue_tier_lag_seconds) > 900
+        labels: {severity: warning}
+        annotations: {summary: "tiering has lagged for 15 minutes, so the disks keep more than the local retention"}
+      - alert: ZueTierReadsFail
+        expr: increase(zue_tier_read_failures_total[2m]) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} cannot read tiered records"}
+      - alert: ZueTierMissing
+        expr: max(zue_tier_missing_objects) > 0
+        labels: {severity: critical}
+        annotations: {summary: "the bucket lacks {{ $value }} tiered objects, so their records are unreadable"}
       - alert: ZueSlowAppends
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(zue_append_duration_seconds_bucket[5m]))) > 0.5
         for: 10m

@@ -124,7 +124,7 @@ func (c *cluster) judge() {
 	all := health.NewCluster(nodes)
 	c.Refusing, c.Warnings = refusal(&all), []string{}
 	urgent := slices.DeleteFunc(all.Problems(), func(p health.Problem) bool { return !p.Urgent })
-	for _, p := range slices.Concat(urgent, all.Bucket(), all.Transactions(), all.Lagging()) {
+	for _, p := range slices.Concat(urgent, all.Bucket(), all.Tier(), all.Transactions(), all.Lagging()) {
 		c.Warnings = append(c.Warnings, p.Text)
 	}
 }

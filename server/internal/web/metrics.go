@@ -175,6 +175,10 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	gauge("zue_bucket_interval_seconds", "The server's --bucket-interval. Only servers with --bucket have the metrics of the bucket.", b.IntervalSeconds)
 	total("zue_bucket_sent_bytes_total", "Bytes that this server has uploaded to the bucket.", float64(b.SentBytes))
 	total("zue_bucket_failures_total", "Failed attempts to upload to the bucket, or to delete its old objects.", float64(b.Failures))
+	gauge("zue_tier_objects", "Objects in the bucket that have the records of tiered topics.", float64(b.Tier.Objects))
+	gauge("zue_tier_bytes", "Size of the tiered objects.", float64(b.Tier.Bytes))
+	total("zue_tier_read_bytes_total", "Bytes of tiered objects that this server has downloaded for readers.", float64(b.Tier.ReadBytes))
+	total("zue_tier_read_failures_total", "Failed downloads of tiered records.", float64(b.Tier.ReadFailures))
 	if !b.Uploading { // a lag of 0 would look healthy
 		return
 	}
@@ -182,6 +186,11 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	gauge("zue_bucket_failing", "1 if the last attempt to upload or to delete has failed; only on the leader.", truth(b.Problem != ""))
 	gauge("zue_bucket_needs_base", "1 if the lag ends only when a new base is complete; only on the leader.", truth(b.NeedsBase))
 	gauge("zue_bucket_damaged", "1 if the last listing of the bucket has shown a missing or damaged object; only on the leader.", truth(b.Damage != ""))
+	gauge("zue_tier_backlog_bytes", "Bytes that have outlived their local retention, and are not in an object yet; only on the leader.", float64(b.Tier.BacklogBytes))
+	gauge("zue_tier_lag_seconds", "How long a partition has had an upload due, without a break; only on the leader.", b.Tier.LagSeconds)
+	gauge("zue_tier_failing", "1 if the last attempt to upload, copy or delete tiered objects has failed; only on the leader.", truth(b.Tier.Problem != ""))
+	gauge("zue_tier_copying_objects", "Objects that are left to copy from a former bucket; only on the leader.", float64(b.Tier.Copying))
+	gauge("zue_tier_missing_objects", "Tiered objects that no bucket had at the last listing; only on the leader.", float64(b.Tier.Missing))
 	if b.NewestBase != 0 {
 		gauge("zue_bucket_newest_base_timestamp_seconds", "Unix time of the newest base; only on a leader that knows a base.", float64(b.NewestBase)/1000)
 		gauge("zue_bucket_stored_bytes", "Size of the bucket's objects at the last listing or base; only on a leader that knows a base.", float64(b.StoredBytes))
@@ -195,7 +204,7 @@ var (
 	replicaContact = prometheus.NewDesc("zue_replica_last_contact_seconds", "Time since the leader has heard from a replica.", []string{"replica"}, nil)
 	nodeConnected  = prometheus.NewDesc("zue_node_connected", "1 if this node is connected to another one.", []string{"peer"}, nil)
 	topicRecords   = prometheus.NewDesc("zue_topic_records_total", "Records that were appended to a topic; only for the busiest topics.", []string{"topic"}, nil)
-	topicSize      = prometheus.NewDesc("zue_topic_size_bytes", "Size of a topic's readable batches; only for the busiest topics.", []string{"topic"}, nil)
+	topicSize      = prometheus.NewDesc("zue_topic_size_bytes", "Size of a topic's readable batches, also the tiered ones; only for the busiest topics.", []string{"topic"}, nil)
 	topicBytes     = prometheus.NewDesc("zue_topic_bytes_total", "Size of the batches that were appended to a topic; only for the busiest topics.", []string{"topic"}, nil)
 	groupLag       = prometheus.NewDesc("zue_group_lag_records", "Records of a topic that a group has not committed, or a share group's backlog, as the leader knows it; only for the groups with the largest lag.", []string{"group", "topic"}, nil)
 	partitionLag   = prometheus.NewDesc("zue_group_partition_lag_records", "Like zue_group_lag_records, for the partitions with the largest lag.", []string{"group", "topic", "partition"}, nil)

@@ -158,6 +158,7 @@ type partition struct {
 	End       uint64 `json:"end" doc:"The offset of the next record, and so the next expected_offset."`
 	StableEnd uint64 `json:"stable_end" doc:"Reads stop here, at the first record of an open transaction."`
 	Bytes     uint64 `json:"bytes"`
+	Tiered    uint64 `json:"tiered_bytes,omitempty" doc:"The part of bytes that is in the bucket, and takes no disk space."`
 }
 
 type setting struct {
@@ -197,7 +198,7 @@ func describeTopic(x *session, in *TopicPath) (out topic, err error) {
 		if err != nil {
 			return out, err
 		}
-		out.Partitions = append(out.Partitions, partition{i, b.Start, b.End, b.Stable, c.Size(number, b)})
+		out.Partitions = append(out.Partitions, partition{i, b.Start, b.End, b.Stable, c.Size(number, b), c.TieredSize(number)})
 	}
 	if !may(wire.RightDescribeConfigs) {
 		return out, nil

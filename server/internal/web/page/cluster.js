@@ -83,6 +83,11 @@ function bucket(cluster) {
     { title: "Newest base", numeric: true, cell: (b) => age(b.newest_base) },
     { title: "Stored", numeric: true, cell: (b) => (b.newest_base ? bytes(b.stored_bytes) : "–") },
   ];
+  if (upload?.tier?.objects || upload?.tier?.backlog_bytes) {
+    columns.push(
+      { title: "Tiered", numeric: true, cell: (b) => bytes(b.tier.bytes) },
+      { title: "Waits for tiering", numeric: true, cell: (b) => bytes(b.tier.backlog_bytes) });
+  }
   return upload && section("bucket", "Bucket", table(columns, [upload]));
 }
 
