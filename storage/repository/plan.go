@@ -306,7 +306,7 @@ func (c *Contents) findForks(ctx context.Context, startOf map[string]storage.Pla
 				continues = err == nil
 			}
 			if !continues {
-				p.Err = changed(p.Key(), "it does not continue the log; if two copies of a data directory have used this prefix, choose another one")
+				p.Err = changed(p.Key(), "it does not continue the log; if two copies of a data directory have used this prefix, choose another one, with this one in --former-bucket if topics are tiered")
 				forks = append(forks, p.Err)
 				break
 			}

@@ -278,7 +278,7 @@ func (u *Uploader) has(p storage.Place) (bool, error) {
 	own, err := u.o.Log.PlaceAfter(p.Index)
 	switch ahead := p.Index > u.committed(); {
 	case ahead || err == nil && own != p:
-		return false, fmt.Errorf("%w: it ends at global offset %d, with entries that the log has lost or never had; restore it, or choose another prefix",
+		return false, fmt.Errorf("%w: it ends at global offset %d, with entries that the log has lost or never had; restore it, or choose another prefix, with this one in --former-bucket if topics are tiered",
 			ErrDiverged, p.Offset)
 	case errors.Is(err, storage.ErrNoEntry):
 		return false, nil
