@@ -14,11 +14,19 @@ import (
 // varying matches what differs between two runs: numbers, times, ids, the widths of columns, and the plural of pieces.
 var varying = regexp.MustCompile(`(\S*\d\S*|\s|pieces?)+`)
 
-// TestBucketPage runs the commands of docs/bucket.md. It repeats a command until the upload lets it print what the page shows.
 func TestBucketPage(t *testing.T) {
+	sh := runBucketPage(t, "docs/bucket.md")
+	require.Regexp(t, `orders +1 +100\n`, sh.run(0, "zue-server verify rescued"))
+}
+
+func TestTieringPage(t *testing.T) { runBucketPage(t, "docs/tiering.md") }
+
+// runBucketPage runs the commands of a page that restores a topic to a second server. It repeats a command until the upload lets it print
+// what the page shows.
+func runBucketPage(t *testing.T, path string) shell {
 	sh, port := newShell(t), harness.FreePorts(t, 2)[0]
 	sh.env = []string{fmt.Sprint("ZUE_NODES=127.0.0.1:", port)}
-	page := strings.NewReplacer("9001", fmt.Sprint(port), "9002", fmt.Sprint(port+1), "/home/me", sh.dir, "$PWD", sh.dir).Replace(document(t, "docs/bucket.md"))
+	page := strings.NewReplacer("9001", fmt.Sprint(port), "9002", fmt.Sprint(port+1), "/home/me", sh.dir, "$PWD", sh.dir).Replace(document(t, path))
 	for _, block := range strings.Split(page, "```console")[1:] {
 		block, _, _ = strings.Cut(block, "\n```")
 		for _, step := range strings.Split(block, "\n$ ")[1:] {
@@ -37,5 +45,5 @@ func TestBucketPage(t *testing.T) {
 		}
 	}
 	require.Equal(t, sh.run(0, "seq 100"), sh.run(0, fmt.Sprint("zue-client consume orders --nodes 127.0.0.1:", port+1)))
-	require.Regexp(t, `orders +1 +100\n`, sh.run(0, "zue-server verify rescued"))
+	return sh
 }
