@@ -49,7 +49,7 @@ type backupListing struct {
 	Bytes    int64         `json:"bytes"`
 	Bases    []listedBase  `json:"bases"`
 	Ranges   []listedRange `json:"restorable"`
-	// Tiered counts the objects with tiered records, also those that only a restore to an earlier time needs. Bytes includes them.
+	// Tiered counts the objects with tiered records, even if only a restore to an earlier time needs them. Bytes includes them.
 	Tiered      int      `json:"tiered_objects,omitempty"`
 	TieredBytes int64    `json:"tiered_bytes,omitempty"`
 	Verified    bool     `json:"verified"`
