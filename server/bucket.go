@@ -124,6 +124,9 @@ func (in *instance) describeBucket(st *wire.Status) {
 		st.Bucket.Tier.Objects += len(objects)
 		st.Bucket.Tier.Bytes += objects.Bytes()
 	}
+	if up.Leading && !up.Tier.Listed && len(o.Former) > 0 { // an operator must not take the former bucket for unneeded
+		st.Bucket.Tier.Copying = st.Bucket.Tier.Objects
+	}
 	if !up.OldestBase.IsZero() {
 		st.Bucket.OldestBase, st.Bucket.NewestBase = up.OldestBase.UnixMilli(), up.NewestBase.UnixMilli()
 	}

@@ -156,7 +156,7 @@ type TierStatus struct {
 	LagSeconds   float64 `json:"lag_seconds"`
 	// Problem is the error of the last attempt to upload, copy or delete objects.
 	Problem string `json:"problem,omitempty"`
-	// Copying is the number of objects that must still be copied from a former bucket.
+	// Copying is the number of objects that must still be copied from a former bucket. All count until the leader has listed the bucket.
 	Copying int `json:"copying,omitempty"`
 	// Missing is the number of objects that no bucket has, as far as the leader knows. Damage describes the first one.
 	Missing int    `json:"missing,omitempty"`

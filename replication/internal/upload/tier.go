@@ -51,6 +51,8 @@ type TierStatus struct {
 	Backlog int64
 	// Lag is how long a partition has had enough of them for an upload, without a break.
 	Lag time.Duration
+	// Listed says that the leader has compared the bucket with its catalog. Until then, Copying and Missing are 0.
+	Listed bool
 	// Copying is the number of objects that must still be copied from a former bucket.
 	Copying int
 	// Missing is the number of live objects that no bucket has, as far as the leader knows. Damage describes the first one.
@@ -66,8 +68,9 @@ type tierer struct {
 	backlogs     map[uint32]*backlog // by partition
 	turns        uint64              // number of uploads that have begun
 	swept        uint64              // progress.surveys at the last sweep
-	absent       []catalog.Object    // that the last sweep has not found in the bucket, and that a former one may have
-	missing      []error             // for the other objects that it has not found
+	listed       bool
+	absent       []catalog.Object // that the last sweep has not found in the bucket, and that a former one may have
+	missing      []error          // for the other objects that it has not found
 	retry        [kindsOfWork]time.Duration
 }
 
@@ -113,7 +116,7 @@ func (u *Uploader) Tier(ctx context.Context) (more bool) {
 // describeTier copies the state of the tierer to the status.
 func (u *Uploader) describeTier() {
 	t := &u.tierer
-	st := TierStatus{Copying: len(t.absent), Missing: len(t.missing)}
+	st := TierStatus{Listed: t.listed, Copying: len(t.absent), Missing: len(t.missing)}
 	if len(t.missing) > 0 {
 		st.Damage = t.missing[0]
 	}
@@ -319,7 +322,7 @@ func (u *Uploader) findAbsent(listed repository.TieredSizes) error {
 	if err != nil {
 		return err
 	}
-	t.absent, t.missing = nil, nil
+	t.listed, t.absent, t.missing = true, nil, nil
 	for _, objects := range all {
 		for _, o := range objects {
 			if err := listed.Check(&o.Tiered); err != nil && len(u.o.Former) > 0 {
