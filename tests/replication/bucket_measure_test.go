@@ -20,6 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/repository"
@@ -38,12 +39,12 @@ func startRemote(t *testing.T, wrapper ...string) *seaweed.Server {
 }
 
 // startSingle starts a server with a topic "load" of 100 partitions.
-func startSingle(t *testing.T, flags ...string) *cluster {
+func startSingle(t *testing.T, s client.Settings, flags ...string) *cluster {
 	c := &cluster{t: t}
 	c.connect = c.connectPastDoors
 	c.add(flags).Start()
 	c.waitHealthy()
-	require.NoError(t, c.dial().CreateTopics(t.Context(), 100, "load"))
+	require.NoError(t, c.dial().CreateTopicsWith(t.Context(), 100, s, "load"))
 	return c
 }
 
@@ -77,17 +78,19 @@ func middleOf[T cmp.Ordered](values []T) T {
 	return slices.Sorted(slices.Values(values))[len(values)/2]
 }
 
-// TestCostOfUpload compares appends at 20 MB/s with and without a bucket. The S3 server gets only idle processors, because a real one has
-// its own.
+// TestCostOfUpload compares appends at 20 MB/s without a bucket, with one, and with a topic whose records all move there in objects of 2 MiB.
+// The S3 server gets only idle processors, because a real one has its own.
 func TestCostOfUpload(t *testing.T) {
 	s3 := startRemote(t, "chrt", "--idle", "0")
 	s3.Bypass()
-	var cpu, p99 [2][]float64
+	tiered := client.Settings{"remote.storage.enable": "true", "local.retention.ms": "0", "segment.bytes": "2097152"}
+	var cpu, p99 [3][]float64
 	for round := range 3 {
-		for i, flags := range [][]string{nil, {"--bucket", s3.Location(strconv.Itoa(round))}} {
+		for i, settings := range []client.Settings{nil, nil, tiered} {
 			t.Run("", func(t *testing.T) {
-				n := startSingle(t, flags...).nodes[0]
-				latencies := produceAt(t, n, 20, 20*time.Second)
+				flags := []string{"--bucket", s3.Location(strconv.Itoa(3*round + i))}
+				n := startSingle(t, settings, flags[:2*min(i, 1)]...).nodes[0]
+				latencies := produceAt(t, n, 20, 40*time.Second)
 				process := n.Cmd
 				n.Stop() // it uploads the rest
 				cpu[i] = append(cpu[i], (process.ProcessState.UserTime() + process.ProcessState.SystemTime()).Seconds())
@@ -95,17 +98,18 @@ func TestCostOfUpload(t *testing.T) {
 			})
 		}
 	}
-	t.Logf("processor time in s: %.2f without a bucket, %.2f with one: ratio %.2f", cpu[0], cpu[1], middleOf(cpu[1])/middleOf(cpu[0]))
-	t.Logf("p99 in ms: %.2f without a bucket, %.2f with one: ratio %.2f", p99[0], p99[1], middleOf(p99[1])/middleOf(p99[0]))
-	assert.LessOrEqual(t, middleOf(cpu[1]), 1.5*middleOf(cpu[0]))
-	assert.LessOrEqual(t, middleOf(p99[1]), 1.5*middleOf(p99[0]))
+	for i, name := range []string{"without a bucket", "with a bucket", "tiered"} {
+		t.Logf("%s: processor time %.2f s, ratio %.2f; p99 %.2f ms, ratio %.2f", name, cpu[i], middleOf(cpu[i])/middleOf(cpu[0]), p99[i], middleOf(p99[i])/middleOf(p99[0]))
+		assert.LessOrEqual(t, middleOf(cpu[i]), 1.5*middleOf(cpu[0]))
+		assert.LessOrEqual(t, middleOf(p99[i]), 1.5*middleOf(p99[0]))
+	}
 }
 
 // TestSpeedOfRestore compares a restore of 2 GB with a download of the same objects to durable files.
 func TestSpeedOfRestore(t *testing.T) {
 	s3 := startRemote(t)
 	s3.Bypass()
-	n := startSingle(t, "--bucket", s3.Location("zue")).nodes[0]
+	n := startSingle(t, nil, "--bucket", s3.Location("zue")).nodes[0]
 	produceAt(t, n, 100, 20*time.Second)
 	n.Stop()
 	n.Wipe()
@@ -161,7 +165,7 @@ func TestRequestsToBucket(t *testing.T) {
 		surveys = 120 * ((7*8640+segments)/1000 + 170 + 10)
 	)
 	s3 := startRemote(t)
-	c := startSingle(t, "--bucket", s3.Location("zue"))
+	c := startSingle(t, nil, "--bucket", s3.Location("zue"))
 	u := &uploading{c, s3, "zue"}
 	u.awaitBucket("the first base", func(b *wire.BucketStatus) bool { return b.NewestBase > 0 })
 	before := s3.Requests.Load()
