@@ -143,6 +143,8 @@ type Usage struct {
 	End      uint64 // the offset of the next record, or of the first record of the oldest open transaction
 	Withheld uint64 // the number of offsets from End on, which an open transaction holds back
 	Bytes    uint64 // size of the records that readers see; an estimate if the partition has lost records
+	// TieredBytes is the part of Bytes that is only in the bucket.
+	TieredBytes uint64
 }
 
 // Usage returns the usage of all partitions, in the order of their indexes. If the client's server is a lagging
@@ -154,7 +156,7 @@ func (t *Topic) Usage(ctx context.Context) ([]Usage, error) {
 	}
 	usage := make([]Usage, len(found.Partitions))
 	for i, p := range found.Partitions {
-		usage[i] = Usage{First: p.First, End: p.End, Withheld: p.Withheld, Bytes: p.Bytes}
+		usage[i] = Usage{First: p.First, End: p.End, Withheld: p.Withheld, Bytes: p.Bytes, TieredBytes: p.TieredBytes}
 	}
 	t.learn(found)
 	return usage, nil

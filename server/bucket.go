@@ -120,6 +120,7 @@ func (in *instance) describeBucket(st *wire.Status) {
 		ReadBytes: down.Bytes, ReadFailures: down.Failures, ReadProblem: textOf(down.Err), BacklogBytes: up.Tier.Backlog, LagSeconds: up.Tier.Lag.Seconds(),
 		Problem: textOf(up.Tier.Err), Copying: up.Tier.Copying, Missing: up.Tier.Missing, Damage: textOf(up.Tier.Damage),
 	}
+	st.Bucket.Tier.EndOffset, _ = topics.TieredEnd()
 	for _, objects := range tiered {
 		st.Bucket.Tier.Objects += len(objects)
 		st.Bucket.Tier.Bytes += objects.Bytes()

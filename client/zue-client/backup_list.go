@@ -152,7 +152,9 @@ func (l *backupListing) String() string {
 	for _, p := range l.Problems {
 		text += "problem: " + printable(p) + "\n"
 	}
-	if l.Verified && len(l.Problems) == 0 {
+	if l.Verified && len(l.Problems) == 0 && l.Tiered > 0 {
+		text += "verified: no object is damaged, and no base or piece is missing\n"
+	} else if l.Verified && len(l.Problems) == 0 {
 		text += "verified: no object is missing or damaged\n"
 	}
 	return text

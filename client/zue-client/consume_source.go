@@ -144,7 +144,11 @@ func (r *offsetRange) String() string {
 // tail opens a tail for a source.
 func (c *consumer) tail(src *source, follow bool, waiting func() error) *client.Tail {
 	o := client.TailOptions{Cluster: c.cluster, MaxBytes: fetchBytes, Waiting: waiting, Skipped: func(p *client.Partition, first, next uint64) {
-		c.app.warn("skipped %s of %s: retention has removed them", span("offset", first, next-1), p)
+		why := "retention has removed them"
+		if c.options.all {
+			why += ", or some are tiered, which only a read of their topic returns"
+		}
+		c.app.warn("skipped %s of %s: %s", span("offset", first, next-1), p, why)
 	}}
 	if c.options.group != "" {
 		o.Wait = commitInterval

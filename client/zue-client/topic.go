@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -46,6 +47,7 @@ const settingsHelp = `  retention.ms           remove records that are older tha
   remote.storage.enable  true: move older records to the servers' --bucket, as one of the next two settings says
   local.retention.ms     move records that are older than this
   local.retention.bytes  move the oldest records of a partition as long as this much remains on the disks
+  segment.bytes          moved records first wait until they fill an object of at most this size, or for segment.ms
 
 Durations are milliseconds, or have a unit, as in 7d or 1h30m. Sizes are bytes, or have a unit, as in 10GiB.
 A max.compaction.lag.ms or segment.ms below the server's --min-deadline counts as that.
@@ -251,6 +253,7 @@ type partitionUsage struct {
 	End       uint64 `json:"end_offset"`
 	Withheld  uint64 `json:"withheld,omitempty"`
 	Bytes     uint64 `json:"bytes"`
+	Tiered    uint64 `json:"tiered_bytes,omitempty"`
 }
 
 // withheldOffsets returns a line for each partition in which readers cannot get the last records yet.
@@ -293,12 +296,16 @@ func (a *app) describeTopic(ctx context.Context, s server, name string) error {
 			return err
 		}
 		var t table
-		t.add("partition\tfirst\tend\tbytes")
+		tiered := func(string) string { return "" } // the column is there only if a partition needs it
+		if slices.ContainsFunc(usage, func(u client.Usage) bool { return u.TieredBytes > 0 }) {
+			tiered = func(cell string) string { return "\t" + cell }
+		}
+		t.add("partition\tfirst\tend\tbytes%s", tiered("tiered"))
 		partitions := make([]partitionUsage, len(usage))
 		for i, u := range usage {
-			p := partitionUsage{i, u.First, u.End, u.Withheld, u.Bytes}
+			p := partitionUsage{i, u.First, u.End, u.Withheld, u.Bytes, u.TieredBytes}
 			partitions[i] = p
-			t.add("%d\t%d\t%d\t%s", p.Partition, p.First, p.End, units.Size(p.Bytes))
+			t.add("%d\t%d\t%d\t%s%s", p.Partition, p.First, p.End, units.Size(p.Bytes), tiered(units.Size(p.Tiered)))
 		}
 		for _, line := range withheldOffsets(usage) {
 			t.add("%s", line)

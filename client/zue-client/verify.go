@@ -28,7 +28,8 @@ func (a *app) verifyCommand() *cobra.Command {
 answer. It uses global offsets, which count the records of all topics in the order of the log.
 
 For the newest part of the log, verify compares hashes. It reads all older records from all nodes: those in
-segments that were cleaned, restored or copied. To skip them, set --from.`,
+segments that were cleaned, restored or copied. To skip them, set --from. It always skips those before the last
+tiered record.`,
 		Example: `  zue-client cluster verify
   zue-client cluster verify --from 5000 --to 6000`,
 		Args: wantArgs(),
@@ -112,7 +113,7 @@ func (a *app) compare(ctx context.Context, s server, from, to uint64) (*survey, 
 	}
 	v := &verification{From: from, To: to, NotCompared: []uint16{}}
 	var ranges []string
-	first := uint64(math.MaxUint64)
+	first, tiered := uint64(math.MaxUint64), uint64(0)
 	for _, n := range sv.Nodes {
 		if !hasLog(&n) {
 			v.NotCompared = append(v.NotCompared, n.ID)
@@ -126,9 +127,12 @@ func (a *app) compare(ctx context.Context, s server, from, to uint64) (*survey, 
 		v.Nodes, v.clients = append(v.Nodes, n.ID), append(v.clients, cl)
 		first, v.To = min(first, n.Status.FirstOffset), min(v.To, n.Status.CommittedOffset)
 		v.chained = max(v.chained, n.Status.FirstOffset, n.Status.FirstChainOffset)
+		if b := n.Status.Bucket; b != nil {
+			tiered = max(tiered, b.Tier.EndOffset)
+		}
 		ranges = append(ranges, fmt.Sprintf("node %d has global offsets %d to before %d", n.ID, n.Status.FirstOffset, n.Status.CommittedOffset))
 	}
-	v.From = max(v.From, first)
+	v.From = max(v.From, first, min(tiered, v.chained)) // fetches of the whole log begin after the tiered records
 	v.chained = min(max(v.chained, v.From), v.To)
 	switch {
 	case len(v.Nodes) < 2:

@@ -74,7 +74,7 @@ var golden = map[string]any{
 	"topics_request":        TopicsRequest{Usage: true, Names: []string{"orders", "lost"}},
 	"topics_request_after":  TopicsRequest{After: "events"},
 	"topics_response": TopicsResponse{Topics: []Topic{
-		{Name: "orders", Partitions: []TopicPartition{{Number: 4, First: 2, End: 9, Withheld: 3, Bytes: 700}, {Number: 5}},
+		{Name: "orders", Partitions: []TopicPartition{{Number: 4, First: 2, End: 9, Withheld: 3, Bytes: 700, TieredBytes: 500}, {Number: 5}},
 			Settings: []Setting{{"retention.ms", "60000", true}, {"retention.bytes", "-1", false}}},
 		{Name: "lost"},
 	}},

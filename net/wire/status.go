@@ -145,7 +145,9 @@ type TierStatus struct {
 	// Objects and Bytes count the objects that have records.
 	Objects int   `json:"objects"`
 	Bytes   int64 `json:"bytes"`
-	// ReadBytes and ReadFailures count this node's downloads since its start. ReadProblem is the error of the last one.
+	// EndOffset is the global offset after the last tiered record. Fetches of the whole log begin there.
+	EndOffset uint64 `json:"end_offset"`
+	// ReadBytes and ReadFailures count this node's downloads since its start. ReadProblem is the error of the last one, for five minutes.
 	ReadBytes    int64  `json:"read_bytes"`
 	ReadFailures uint64 `json:"read_failures"`
 	ReadProblem  string `json:"read_problem,omitempty"`

@@ -112,6 +112,8 @@ type TopicPartition struct {
 	First, End uint64 // its first offset, and the end offset of its committed records
 	Withheld   uint64 // number of offsets from End on, which an open transaction holds back
 	Bytes      uint64 // length of the batches that readers see
+	// TieredBytes is the part of Bytes that is only in the bucket.
+	TieredBytes uint64
 }
 
 // TrimRequest removes the records of a partition before an offset. The response is a [TrimResponse] or an [Error].
@@ -132,7 +134,7 @@ const (
 	settingChangeFixed  = 2 * lengthSize
 	topicFixed          = lengthSize + 2*countSize
 	settingFixed        = 2*lengthSize + 1
-	topicPartitionFixed = 4 + 8 + 8 + 8 + 8
+	topicPartitionFixed = 4 + 8 + 8 + 8 + 8 + 8
 	partErrorFixed      = codeSize + lengthSize
 )
 
@@ -202,6 +204,7 @@ func (c *codec) topic(t *Topic) {
 		c.uint64(&t.Partitions[i].End, "end offset")
 		c.uint64(&t.Partitions[i].Withheld, "withheld")
 		c.uint64(&t.Partitions[i].Bytes, "bytes")
+		c.uint64(&t.Partitions[i].TieredBytes, "tiered bytes")
 	}
 	for i := range list(c, &t.Settings, "settings", 0, MaxFrame, settingFixed) {
 		c.truncated(&t.Settings[i].Name, "name of the setting", MaxSettingText)

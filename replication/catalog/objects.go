@@ -115,6 +115,21 @@ func (c *Catalog) AllObjects() ([]Objects, error) {
 	return all, nil
 }
 
+// TieredEnd returns the global offset after the last record in a live object, or 0. It is like [Catalog.AllObjects], but allocates nothing.
+func (c *Catalog) TieredEnd() (end uint64, err error) {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	if c.lacksObjects() {
+		return 0, errLacksObjects
+	}
+	for partition := range c.tier.objects {
+		if live := c.liveObjects(partition); len(live) > 0 {
+			end = max(end, live[len(live)-1].GlobalEnd)
+		}
+	}
+	return end, nil
+}
+
 // ObjectCount returns the number of objects that count for [MaxObjects]: the live ones, and those that restores may need. It is for readers.
 func (c *Catalog) ObjectCount() int {
 	c.mu.RLock()

@@ -24,6 +24,8 @@ const (
 	stallMemory   = 5 * time.Second
 	// errorPause delays the error of a download, because clients repeat their request at once.
 	errorPause = 200 * time.Millisecond
+	// errorMemory is how long the status has the error of the last download.
+	errorMemory = 5 * time.Minute
 
 	// maxRequests bounds the requests in flight. Reading ahead uses at most maxRequestsAhead of them.
 	maxRequests      = 32
@@ -68,7 +70,7 @@ type Cache struct {
 	requests int
 	freed    chan struct{}      // closed when a request ends
 	streams  map[partKey]stream // by the block that they read next
-	stalled  time.Time          // when a reader last gave up; zero if a download has succeeded since
+	stalled  time.Time          // when a reader last gave up, or a download failed; zero if a download has succeeded since
 	status   CacheStatus
 }
 
@@ -76,7 +78,7 @@ type Cache struct {
 type CacheStatus struct {
 	Bytes    int64
 	Failures uint64
-	// Err is the error of the last download, unless that has succeeded.
+	// Err is the error of the last download, unless that has succeeded, or was more than five minutes ago.
 	Err error
 }
 
@@ -148,6 +150,9 @@ func (c *Cache) Close() {
 func (c *Cache) Status() CacheStatus {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if time.Since(c.stalled) > errorMemory {
+		c.status.Err = nil
+	}
 	return c.status
 }
 

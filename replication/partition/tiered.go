@@ -3,8 +3,6 @@ package partition
 import (
 	"bytes"
 	"context"
-	"errors"
-	"fmt"
 	"iter"
 	"sort"
 
@@ -17,9 +15,6 @@ import (
 
 // Before its local start, a partition is in the bucket: see TIERING.md in package replication. The local start can move during a read
 // of the log, and the cleaner can then remove the batches. So each such read is followed by a call of objectsFrom.
-
-// ErrTiered is wrapped by the error for a read of whole entries that would lack tiered records.
-var ErrTiered = errors.New("records of this part of the log are in the bucket")
 
 // objectsFrom returns the live objects of a partition that end after an offset. Without any, the log has the records from there on.
 func (r Reader) objectsFrom(partition uint32, offset uint64) (catalog.Objects, error) {
@@ -144,17 +139,4 @@ func (r Reader) Copies(ctx context.Context, partition uint32, offset, end uint64
 			}
 		}
 	}
-}
-
-// checkEntries returns an error if the entries from a global offset on may lack tiered records.
-func (r Reader) checkEntries(global uint64) error {
-	all, err := r.Catalog.AllObjects()
-	var end uint64
-	for _, objects := range all {
-		end = max(end, objects[len(objects)-1].GlobalEnd)
-	}
-	if global < end {
-		return fmt.Errorf("%w: read the topics instead, or begin at global offset %d", ErrTiered, end)
-	}
-	return err
 }

@@ -234,7 +234,7 @@ func TestEntriesRefuseTieredRecords(t *testing.T) {
 	l := newTieredLog(t, 1)
 	end, _, err := l.GlobalOffset(1, l.tier(1, 20)-1)
 	require.NoError(t, err)
-	for offset, want := range map[uint64]error{0: ErrTiered, end: ErrTiered, end + 1: nil} {
+	for offset, want := range map[uint64]error{0: storage.ErrOutOfRange, end: storage.ErrOutOfRange, end + 1: nil} {
 		_, lease, err := l.Entries(l.Catalog.LogView(), offset, l.Log.EndOffset(), 1000)
 		require.ErrorIs(t, err, want)
 		lease.Release()

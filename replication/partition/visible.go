@@ -84,13 +84,17 @@ func (r Reader) checkVisible(view *catalog.View, partition uint32, offset uint64
 var errUndecided = errors.New("a transaction is still open")
 
 // Entries is like [storage.Log.ReadRaw], with the isolation ReadCommitted. It stops before the first entry with a batch that is not
-// decided in the view. If it returns no entries, their Next is end, or the offset of that entry. The error wraps [ErrTiered] if
-// a record from offset on is tiered.
+// decided in the view. If it returns no entries, their Next is end, or the offset of that entry. Entries before
+// [catalog.Catalog.TieredEnd] are out of range, because they may lack records.
 func (r Reader) Entries(view catalog.LogView, offset, end uint64, maxBytes int) (storage.RawEntries, storage.Lease, error) {
 	entries, lease, err := r.localEntries(view, offset, end, maxBytes)
-	if tiered := r.checkEntries(offset); tiered != nil {
+	first, refusal := r.Catalog.TieredEnd()
+	if offset < first {
+		refusal = &storage.OffsetError{Offset: offset, First: first, End: r.Log.EndOffset()}
+	}
+	if refusal != nil {
 		lease.Release()
-		return storage.RawEntries{}, storage.Lease{}, tiered
+		return storage.RawEntries{}, storage.Lease{}, refusal
 	}
 	return entries, lease, err
 }

@@ -224,10 +224,10 @@ func (r *rebuilder) found(src *rebuild.Source) {
 	}
 	fmt.Fprintf(r.out, "Found %s.\n", whose)
 	if src.End.Offset == src.First.Offset {
-		fmt.Fprintln(r.out, "It has no records.")
-		return
+		fmt.Fprintln(r.out, "Its files have no records.")
+	} else {
+		fmt.Fprintf(r.out, "It has the global offsets %d to %d. Its newest record is of %s.\n", src.First.Offset, src.End.Offset-1, src.Newest.Format(time.RFC3339))
 	}
-	fmt.Fprintf(r.out, "It has the global offsets %d to %d. Its newest record is of %s.\n", src.First.Offset, src.End.Offset-1, src.Newest.Format(time.RFC3339))
 	r.foundTiered(src)
 }
 

@@ -62,6 +62,6 @@ func (t *tieredReport) check() error {
 
 // nextTiered says how to start a server with tiered records.
 func (r *rebuilder) nextTiered(dir string) {
-	fmt.Fprintln(r.out, `Keep the old prefix until "zue-client status" shows nothing left to copy, and "zue-server verify <new prefix>" succeeds.`)
+	fmt.Fprintln(r.out, `Keep the old prefix until "zue-client status" no longer says that it is needed, and "zue-server verify <new prefix>" succeeds.`)
 	fmt.Fprintf(r.out, "Start the server with: zue-server <port> %s --bucket <new prefix> --former-bucket %s\n", dir, cmp.Or(r.result.Tiered.Bucket, "<old prefix>"))
 }

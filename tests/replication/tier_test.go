@@ -279,6 +279,14 @@ func testTieredLikeLocal(t *testing.T, s3 *seaweed.Server, prefix string) {
 	u.waitHealthy()
 	u.waitEqual()
 	u.eventually("a copy without tiered records", func() error { return wiped.CheckErased("in tiere,") })
+	for _, command := range [][]string{{"cluster", "verify"}, {"consume", "--all"}, {"topic", "describe", "tiered"}} {
+		_, err := u.dial().Append(t.Context(), nil, []byte("local"))
+		require.NoError(t, err)
+		u.waitEqual()
+		r := run(t, append(command, "--nodes", wiped.Address())...)
+		require.Zero(t, r.Code, r.Stderr)
+		require.Regexp(t, `the same: |some are tiered|bytes +tiered`, r.Stdout+r.Stderr)
+	}
 
 	times := []int64{0, began + 215, began + 333, began + 10*rounds + 20}
 	want := u.readEverywhere(wiped, "local", committed, times)
@@ -486,6 +494,10 @@ func testDamagedObjects(t *testing.T, s3 *seaweed.Server, prefix string) {
 	require.NoError(t, direct.Delete(t.Context(), []string{first.Key}))
 	u.awaitBucket("the missing object", func(b *wire.BucketStatus) bool { return strings.Contains(b.Tier.Damage, "offsets 0 to") })
 	require.Equal(t, kerr.KafkaStorageError.Code, u.fetchCode("tiered", 0))
+	u.eventually("a base without records", func() error {
+		out, _ := exec.Command(harness.Server, "verify", s3.Location(prefix)).CombinedOutput()
+		return errorUnless(strings.Contains(string(out), "Its files have no records"), string(out))
+	})
 	out, err := exec.Command(harness.Server, "verify", s3.Location(prefix)).CombinedOutput()
 	require.Error(t, err)
 	require.Contains(t, string(out), first.Key)

@@ -250,7 +250,6 @@ var kinds = []kindOf{
 	{storage.ErrFailed, fault.IO},
 	{storage.ErrCorrupt, fault.IO},
 	{partition.ErrBucket, fault.BucketUnavailable},
-	{partition.ErrTiered, fault.InvalidRequest},
 	{storage.ErrBusy, fault.Overloaded},
 	{storage.ErrOutdated, fault.Overloaded},
 	{catalog.ErrUnknownProducer, fault.UnknownProducer},

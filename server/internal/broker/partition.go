@@ -188,9 +188,10 @@ func (r *resolver) bounds(p *PartitionRef) (Bounds, error) {
 	return bounds, c.broker.Fault(err)
 }
 
-// logBounds returns the bounds of the whole log, in global offsets.
+// logBounds returns the bounds of the whole log, in global offsets. It begins after its last tiered record.
 func (b *Broker) logBounds() Bounds {
-	u := catalog.Usage{Start: b.Log.FirstOffset(), End: b.Log.EndOffset()}
+	tiered, _ := b.catalog.TieredEnd() // a read gets the error
+	u := catalog.Usage{Start: max(b.Log.FirstOffset(), tiered), End: b.Log.EndOffset()}
 	return Bounds{Usage: u, Stable: max(u.Start, min(u.End, b.catalog.LogView().FirstOpen))}
 }
 

@@ -127,6 +127,7 @@ func describe(c *broker.Caller, name string, usage bool) (out wire.Topic, err er
 		}
 		out.Partitions[i] = wire.TopicPartition{
 			Number: number, First: bounds.Start, End: bounds.Stable, Withheld: bounds.End - bounds.Stable, Bytes: c.Size(number, bounds),
+			TieredBytes: c.TieredSize(number),
 		}
 	}
 	if !usage || !c.May(wire.RightDescribeConfigs, name) {
