@@ -138,12 +138,20 @@ func NewCache(o CacheOptions) *Cache {
 	return c
 }
 
-// Close ends the downloads. Later ones fail.
+// Close ends the downloads. Later ones fail. It does not wait long, because nothing can interrupt the read of a file on a hung mount.
 func (c *Cache) Close() {
 	c.mu.Lock()
 	c.cancel()
 	c.mu.Unlock()
-	c.downloads.Wait()
+	ended := make(chan struct{})
+	go func() {
+		c.downloads.Wait()
+		close(ended)
+	}()
+	select {
+	case <-ended:
+	case <-time.After(patience):
+	}
 }
 
 // Status returns the present status.
@@ -219,10 +227,15 @@ func (c *Cache) giveUp() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.stalled = time.Now()
-	if c.status.Err != nil {
+	if c.status.Err != nil && !ofOneObject(c.status.Err) {
 		return c.status.Err
 	}
 	return fmt.Errorf("%w: %w", ErrBucket, errSlow)
+}
+
+// ofOneObject reports whether the error of a download says nothing about other objects.
+func ofOneObject(err error) bool {
+	return errors.Is(err, repository.ErrMissing) || errors.Is(err, repository.ErrChanged)
 }
 
 // touch returns a part, or nil, and counts that as its use. The caller holds c.mu.
@@ -307,7 +320,9 @@ func (c *Cache) end(failed []*part, err error) {
 		if c.status.Err == nil {
 			c.o.Logger.Warn("cannot read tiered records", "bucket", c.o.Bucket.String(), "err", err)
 		}
-		c.status.Failures, c.stalled = c.status.Failures+1, time.Now()
+		if c.status.Failures++; !ofOneObject(err) {
+			c.stalled = time.Now()
+		}
 	}
 	close(c.freed)
 	c.requests, c.freed, c.status.Err = c.requests-1, make(chan struct{}), err

@@ -241,3 +241,42 @@ func BenchmarkTieredRead(b *testing.B) {
 		c.readAll(b)
 	}
 }
+
+// A client that repeats its read of a missing object must not make the readers of other objects impatient.
+func TestMissingObjectFailsOnlyItsReaders(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCached(t, 2, 1<<20)
+		c.bucket.before = latency
+		c.bucket.objects.Delete(c.objects[0][0].Key())
+		_, err := c.read(0, 0, storage.Limit{})
+		require.ErrorIs(t, err, repository.ErrMissing)
+		_, err = c.read(1, 0, storage.Limit{})
+		require.NoError(t, err)
+	})
+}
+
+func TestImpatientReaderDoesNotWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCached(t, 1, 1<<20)
+		c.bucket.before, c.Reader = latency, c.Impatient()
+		for range 2 { // the index, and the block
+			_, err := c.read(0, 0, storage.Limit{})
+			require.ErrorIs(t, err, storage.ErrBeyondLimit)
+			<-time.After(time.Second)
+		}
+		batches, err := c.read(0, 0, storage.Limit{})
+		require.NoError(t, err)
+		require.Len(t, batches, 1)
+	})
+}
+
+func TestCloseLeavesAHungDownload(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, hung := newCached(t, 1, 1<<20), make(chan struct{})
+		defer close(hung)
+		c.bucket.before = func(context.Context) error { <-hung; return nil }
+		_, err := c.read(0, 0, storage.Limit{})
+		require.ErrorIs(t, err, ErrBucket)
+		c.Cache.Close()
+	})
+}

@@ -22,6 +22,9 @@ import (
 // scanBytes is how much of a partition is read at a time by the methods that visit many records.
 const scanBytes = 256 << 10
 
+// unreservedBytes is the length of a tiered batch up to which [Reader.Record] reserves no memory for it.
+const unreservedBytes = 16 << 10
+
 // Reader reads the partitions of a log. Its methods may be called concurrently. Their errors wrap those of
 // [catalog.Catalog.Usage] and [storage.Log.ReadPartition], [ErrBucket], or that of a Reserve function. A method may wait for the bucket.
 type Reader struct {
@@ -30,9 +33,10 @@ type Reader struct {
 	Cache   *Cache // nil without a bucket
 
 	isolation Isolation
+	impatient bool
 }
 
-// Reserve is called before a batch is decompressed, with the bytes that this takes. The memory for the previous batch is
+// Reserve is called before a batch is decompressed, or [Reader.Record] keeps a tiered one, with the bytes that this takes. The memory for the previous batch is
 // free then. An error ends the read.
 type Reserve func(bytes int) error
 
@@ -126,6 +130,16 @@ func (r Reader) recordInBatch(partition uint32, offset, end uint64, reserve Rese
 		return storage.Record{}, storage.Lease{}, err
 	}
 	batches, lease, err := r.Batches(nil, partition, offset, end, storage.Limit{})
+	if len(batches) > 0 && lease == (storage.Lease{}) && len(batches[0].Body) > unreservedBytes &&
+		batch.DecompressedSize(batches[0].Body, storage.MaxDecompressedBytes) == 0 {
+		// The record keeps a tiered batch on the heap. The wait for that memory must not keep it, too.
+		bytes := len(batches[0].Body)
+		batches = nil
+		if err = reserve(bytes); err == nil {
+			batches, lease, err = r.Batches(nil, partition, offset, end, storage.Limit{})
+		}
+		reserve = Unreserved
+	}
 	if err != nil {
 		return storage.Record{}, lease, err
 	}

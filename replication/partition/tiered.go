@@ -33,18 +33,24 @@ func (r Reader) stillLocal(partition uint32, offset uint64) bool {
 	return r.isLocal(partition, offset) || planted.Bug("local start read once")
 }
 
+// Impatient returns a reader whose [Reader.Batches] never waits for a download, as with a strict limit.
+func (r Reader) Impatient() Reader {
+	r.impatient = true
+	return r
+}
+
 // tieredBatches implements [Reader.Batches] for objects that end after offset.
 func (r Reader) tieredBatches(dst []storage.PartitionBatch, objects catalog.Objects, offset, end uint64, limit storage.Limit) ([]storage.PartitionBatch, error) {
 	if offset >= end {
 		return dst, nil
 	}
-	o := &objects[0]
-	head, err := r.Cache.get(request{object: o, first: indexBlock}, !limit.Strict)
+	o, wait := &objects[0], !limit.Strict && !r.impatient
+	head, err := r.Cache.get(request{object: o, first: indexBlock}, wait)
 	if err != nil {
 		return dst, err
 	}
 	k := sort.Search(len(head.index), func(k int) bool { return head.index[k].End > offset })
-	block, err := r.Cache.get(request{o, k, head.index[k : k+1]}, !limit.Strict)
+	block, err := r.Cache.get(request{o, k, head.index[k : k+1]}, wait)
 	if err != nil {
 		return dst, err
 	}

@@ -295,3 +295,21 @@ func TestLocalReadDoesNotAllocate(t *testing.T) {
 	}
 	require.Equal(t, allocations(l.Log.ReadPartition), allocations(l.Batches))
 }
+
+func TestRecordReservesATieredBatch(t *testing.T) {
+	l := newTieredLog(t, 1)
+	u, _ := l.Catalog.Usage(1)
+	body := batch.Append(nil, []batch.Record{{Value: make([]byte, unreservedBytes)}}, 1)
+	row := batch.Row{Partition: 1, Count: 1, Offset: u.End, Length: uint32(len(body)), Checksum: batch.Checksum(body)}
+	l.append(storage.KindBatches, append(batch.AppendTable(nil, []batch.Row{row}), body...))
+	reserved := func() (bytes int) {
+		rec, lease, err := l.Record(1, u.End, func(n int) error { bytes = n; return nil })
+		defer lease.Release()
+		require.NoError(t, err)
+		require.Len(t, rec.Value, unreservedBytes)
+		return bytes
+	}
+	require.Zero(t, reserved())
+	l.tier(1, u.End+1)
+	require.Equal(t, len(body), reserved())
+}

@@ -239,8 +239,11 @@ func (f *Fetch) payForAnswer() error {
 	if f.caller.Meter.TryTake(min(f.size, buffer) + max(f.memory-f.paid, 0)) {
 		return nil
 	}
+	// A result exceeds its memory by one read at most. If that is from the bucket, its batches are on the heap.
+	const least = buffer + 2*basicMemory
+	heap := min(f.heap, f.memory-f.paid)
 	f.dropResult()
-	if err := f.caller.Meter.Take(buffer + 2*basicMemory); err != nil { // a result exceeds its memory by one read at most
+	if err := f.caller.Meter.Take(least + max(min(heap, f.caller.Meter.Room()-least), 0)); err != nil {
 		return err
 	}
 	f.prepaid = true

@@ -7,6 +7,7 @@ import (
 
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 )
@@ -37,8 +38,10 @@ type fetchResult struct {
 	size    int                        // of the answer
 	records int                        // bytes of the records in it
 	memory  int                        // bytes that the result needs, besides Fetch.answerMemory
+	heap    int                        // the part of memory for tiered batches
 	paid    int                        // bytes that it has taken from the account
 	misfits int                        // see maxMisfits
+	stalled bool                       // a read from the bucket has failed, so it waits for no further one
 	full    bool                       // it gets no more records
 	final   bool                       // waiting is useless: there is an error, or there are records that do not fit in the answer
 }
@@ -253,7 +256,11 @@ func (f *Fetch) readBatches(p *Fetched) error {
 	if f.options.Uncommitted {
 		reader = b.partitions
 	}
+	if f.stalled {
+		reader = reader.Impatient()
+	}
 	batches, next, lease, err := reader.Visible(p.Batches, p.Ref.number, p.Next, p.Until, f.room(p))
+	f.stalled = f.stalled || errors.Is(err, partition.ErrBucket)
 	if err == nil && (len(batches) == had || batches[had].Offset > p.Next) {
 		// Compaction may have made this gap. But if retention has, in the meantime, the client must learn of it.
 		_, err = b.partitions.Check(p.Ref.number, p.Next)
@@ -308,7 +315,7 @@ func (f *Fetch) count(p *Fetched, n int) {
 func (f *Fetch) hold(lease storage.Lease, batches []storage.PartitionBatch) {
 	if lease == (storage.Lease{}) {
 		for i := range batches {
-			f.memory += len(batches[i].Body)
+			f.memory, f.heap = f.memory+len(batches[i].Body), f.heap+len(batches[i].Body)
 		}
 		return
 	}
