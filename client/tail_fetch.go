@@ -50,9 +50,11 @@ func (t *Tail) refill(ctx context.Context) bool {
 			fetch := t.pending
 			t.pending = nil
 			if a.err == nil {
-				return t.take(ctx, fetch, a.value.Partitions)
-			}
-			if !t.recover(ctx, fetch.conn, t.position(0), a.err) {
+				ok := t.take(ctx, fetch, a.value.Partitions)
+				if retry := ok && len(t.fetched) == 0 && t.backoff != (backoff{}); !retry { // a retry is no new wait
+					return ok
+				}
+			} else if !t.recover(ctx, fetch.conn, t.position(0), a.err) {
 				return false
 			}
 		case <-ctx.Done():

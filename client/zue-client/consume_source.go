@@ -59,6 +59,10 @@ func (c *consumer) find(ctx context.Context, names []string) (*source, error) {
 		if err != nil {
 			return nil, err
 		}
+		if st.Bucket != nil && st.Bucket.Tier.Objects > 0 {
+			c.app.warn("--all omits tiered records, and all others before global offset %d: name the topics instead", st.Bucket.Tier.EndOffset)
+			st.FirstOffset = max(st.FirstOffset, min(st.Bucket.Tier.EndOffset, end))
+		}
 		src.ranges = []offsetRange{{from: st.FirstOffset, to: end, end: max(end, st.EndOffset)}}
 	}
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
@@ -146,7 +150,7 @@ func (c *consumer) tail(src *source, follow bool, waiting func() error) *client.
 	o := client.TailOptions{Cluster: c.cluster, MaxBytes: fetchBytes, Waiting: waiting, Skipped: func(p *client.Partition, first, next uint64) {
 		why := "retention has removed them"
 		if c.options.all {
-			why += ", or some are tiered, which only a read of their topic returns"
+			why += ", or some are tiered"
 		}
 		c.app.warn("skipped %s of %s: %s", span("offset", first, next-1), p, why)
 	}}

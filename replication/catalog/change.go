@@ -119,7 +119,7 @@ func (c *Catalog) encodeChanges(changes []Change, in views, state *summary) (bod
 			old = c.policies.settings(first)
 		}
 		if err == nil && ch.Op != Delete && ch.Op != Grow {
-			change, err = old.resolve(ch, c.policies.defaults)
+			change, err = old.resolve(ch, ch.Op != Create && c.hasObjects(c.topics.numbers(first, in)), c.policies.defaults)
 		}
 		if err == nil && last != nil && last.Name == ch.Name {
 			err = fmt.Errorf("%w: %q: only one change of a topic is possible at a time", ErrInvalid, ch.Name)

@@ -97,6 +97,11 @@ func (c *Catalog) liveObjects(partition uint32) Objects {
 	return slices.Clip(l.From(*c.topics.start(partition)))
 }
 
+// hasObjects reports whether any of the partitions has a live object.
+func (c *Catalog) hasObjects(partitions []uint32) bool {
+	return slices.ContainsFunc(partitions, func(n uint32) bool { return len(c.liveObjects(n)) > 0 })
+}
+
 // AllObjects returns the live objects of each partition that has some, in the order of the partitions. It is for readers. The error is as of
 // [Catalog.Objects].
 func (c *Catalog) AllObjects() ([]Objects, error) {

@@ -58,7 +58,7 @@ func (t *settingTable) settings() settings {
 }
 
 // resolve checks the settings of a change of a topic that has s, and returns them as the log stores them.
-func (s settings) resolve(ch *Change, defaults Policy) (settings, error) {
+func (s settings) resolve(ch *Change, hasObjects bool, defaults Policy) (settings, error) {
 	if len(ch.Settings) == 0 && ch.Op != Replace {
 		return settings{}, nil
 	}
@@ -87,7 +87,7 @@ func (s settings) resolve(ch *Change, defaults Policy) (settings, error) {
 		}
 	}
 	result := s.with(change.settings())
-	return change.settings(), cmp.Or(result.checkLags(), result.checkTiering(s, defaults))
+	return change.settings(), cmp.Or(result.checkLags(), result.checkTiering(hasObjects || s.tiering().Enabled, defaults))
 }
 
 // checkLags refuses a max.compaction.lag.ms below min.compaction.lag.ms, as Kafka does. The default does not count, because

@@ -46,15 +46,14 @@ func (s settings) tiering() Tiering {
 }
 
 // DropsObjects reports whether a partition must lose its records in the bucket, because tiering was turned off.
-func (p *Policy) DropsObjects() bool {
-	return !p.Tiering.Enabled && (p.Tiering.DeleteOnDisable || p.Compact)
-}
+func (p *Policy) DropsObjects() bool { return !p.Tiering.Enabled && p.Tiering.DeleteOnDisable }
 
-// checkTiering refuses what Kafka refuses, for a topic that had the settings old.
-func (s settings) checkTiering(old settings, defaults Policy) error {
+// checkTiering refuses what Kafka refuses, for a topic that gets these settings. A topic was tiered as long as it has objects, so no
+// change can interrupt their removal.
+func (s settings) checkTiering(wasTiered bool, defaults Policy) error {
 	t, p := s.table(), s.policy(defaults)
 	switch {
-	case !p.Tiering.Enabled && old.tiering().Enabled && !p.Tiering.DeleteOnDisable:
+	case !p.Tiering.Enabled && wasTiered && !p.Tiering.DeleteOnDisable:
 		return settingError(fmt.Sprintf("%s=false deletes the records in the bucket, so it needs %s=true; to keep them and upload no others, set %s=true",
 			RemoteStorage, RemoteDeleteOnDisable, RemoteCopyDisable))
 	case !p.Tiering.Enabled:

@@ -70,7 +70,8 @@ type Cache struct {
 	requests int
 	freed    chan struct{}      // closed when a request ends
 	streams  map[partKey]stream // by the block that they read next
-	stalled  time.Time          // when a reader last gave up, or a download failed; zero if a download has succeeded since
+	stalled  time.Time          // when a reader last gave up, or the bucket failed; zero if a download has succeeded since
+	failed   time.Time          // when status.Err was set
 	status   CacheStatus
 }
 
@@ -138,27 +139,19 @@ func NewCache(o CacheOptions) *Cache {
 	return c
 }
 
-// Close ends the downloads. Later ones fail. It does not wait long, because nothing can interrupt the read of a file on a hung mount.
+// Close ends the downloads. Later ones fail.
 func (c *Cache) Close() {
 	c.mu.Lock()
 	c.cancel()
 	c.mu.Unlock()
-	ended := make(chan struct{})
-	go func() {
-		c.downloads.Wait()
-		close(ended)
-	}()
-	select {
-	case <-ended:
-	case <-time.After(patience):
-	}
+	c.downloads.Wait()
 }
 
 // Status returns the present status.
 func (c *Cache) Status() CacheStatus {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if time.Since(c.stalled) > errorMemory {
+	if time.Since(c.failed) > errorMemory {
 		c.status.Err = nil
 	}
 	return c.status
@@ -320,8 +313,9 @@ func (c *Cache) end(failed []*part, err error) {
 		if c.status.Err == nil {
 			c.o.Logger.Warn("cannot read tiered records", "bucket", c.o.Bucket.String(), "err", err)
 		}
-		if c.status.Failures++; !ofOneObject(err) {
-			c.stalled = time.Now()
+		c.status.Failures, c.failed = c.status.Failures+1, time.Now()
+		if !ofOneObject(err) {
+			c.stalled = c.failed
 		}
 	}
 	close(c.freed)

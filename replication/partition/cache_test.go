@@ -250,8 +250,13 @@ func TestMissingObjectFailsOnlyItsReaders(t *testing.T) {
 		c.bucket.objects.Delete(c.objects[0][0].Key())
 		_, err := c.read(0, 0, storage.Limit{})
 		require.ErrorIs(t, err, repository.ErrMissing)
+		require.ErrorIs(t, c.Cache.Status().Err, repository.ErrMissing)
 		_, err = c.read(1, 0, storage.Limit{})
 		require.NoError(t, err)
+
+		_, _ = c.read(0, 0, storage.Limit{})
+		<-time.After(errorMemory + time.Second)
+		require.NoError(t, c.Cache.Status().Err)
 	})
 }
 
@@ -267,16 +272,5 @@ func TestImpatientReaderDoesNotWait(t *testing.T) {
 		batches, err := c.read(0, 0, storage.Limit{})
 		require.NoError(t, err)
 		require.Len(t, batches, 1)
-	})
-}
-
-func TestCloseLeavesAHungDownload(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c, hung := newCached(t, 1, 1<<20), make(chan struct{})
-		defer close(hung)
-		c.bucket.before = func(context.Context) error { <-hung; return nil }
-		_, err := c.read(0, 0, storage.Limit{})
-		require.ErrorIs(t, err, ErrBucket)
-		c.Cache.Close()
 	})
 }

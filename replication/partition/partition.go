@@ -36,8 +36,8 @@ type Reader struct {
 	impatient bool
 }
 
-// Reserve is called before a batch is decompressed, or [Reader.Record] keeps a tiered one, with the bytes that this takes. The memory for the previous batch is
-// free then. An error ends the read.
+// Reserve is called before a batch is decompressed, or [Reader.Record] keeps a tiered one, with the bytes that this takes. The memory for
+// the previous batch is free then. An error ends the read.
 type Reserve func(bytes int) error
 
 // Unreserved is the [Reserve] of readers whose number is bounded otherwise.

@@ -149,6 +149,7 @@ func TestTiering(t *testing.T) {
 	}{
 		{"clients see no difference", testTieredLikeLocal}, {"faults", testTierFaults}, {"the leader dies at each step", testLeaderDiesInTiering},
 		{"objects are deleted", testObjectsAreDeleted}, {"restore", testRestoreOfTiered}, {"damage", testDamagedObjects},
+		{"slow readers", testSlowReadersOfTiered},
 	} {
 		t.Run(test.name, func(t *testing.T) { test.run(t, s3, "test"+strconv.Itoa(i)) })
 	}
@@ -285,7 +286,7 @@ func testTieredLikeLocal(t *testing.T, s3 *seaweed.Server, prefix string) {
 		u.waitEqual()
 		r := run(t, append(command, "--nodes", wiped.Address())...)
 		require.Zero(t, r.Code, r.Stderr)
-		require.Regexp(t, `the same: |some are tiered|bytes +tiered`, r.Stdout+r.Stderr)
+		require.Regexp(t, `the same: |omits tiered|bytes +tiered`, r.Stdout+r.Stderr)
 	}
 
 	times := []int64{0, began + 215, began + 333, began + 10*rounds + 20}
@@ -401,6 +402,7 @@ func testObjectsAreDeleted(t *testing.T, s3 *seaweed.Server, prefix string) {
 	require.ErrorContains(t, alter("disabled", client.Settings{"remote.storage.enable": "false"}), "remote.log.delete.on.disable=true")
 	require.NoError(t, alter("disabled", client.Settings{"remote.storage.enable": "false", "remote.log.delete.on.disable": "true"}))
 	require.NoError(t, cl.DeleteTopics(t.Context(), "deleted"))
+	_ = alter("disabled", client.Settings{"remote.log.delete.on.disable": "false"}) // it is refused unless the records are gone
 	admin, trim := kadm.NewClient(u.kafka()), kadm.Offsets{}
 	trim.AddOffset("trimmed", 0, 3333, -1)
 	_, err := admin.DeleteRecords(t.Context(), trim)
@@ -487,6 +489,7 @@ func testDamagedObjects(t *testing.T, s3 *seaweed.Server, prefix string) {
 
 	flip()
 	require.Equal(t, kerr.KafkaStorageError.Code, u.fetchCode("tiered", 0))
+	require.Contains(t, run(t, "consume", "tiered", "--timeout", "1s", "--nodes", u.nodes[0].Address()).Stderr, "an object is damaged")
 	verified := run(t, "backup", "verify", s3.Location(prefix))
 	require.Equal(t, 1, verified.Code)
 	require.Contains(t, verified.Stdout+verified.Stderr, first.Key)
@@ -506,6 +509,32 @@ func testDamagedObjects(t *testing.T, s3 *seaweed.Server, prefix string) {
 	flip()
 	n.consume(0)
 	u.awaitNoOrphans()
+}
+
+// Clients that never read their answers must not keep more tiered batches on the heap than the server's memory permits.
+func testSlowReadersOfTiered(t *testing.T, s3 *seaweed.Server, prefix string) {
+	const batches, batchBytes, readers = 16, 5 << 20, 96
+	u := newUploading(t, s3, prefix, 1, "--max-memory", "64MiB")
+	n, node := u.newCounted("tiered", 1, tierAtOnce), u.nodes[0]
+	k := u.kafka(kgo.ProducerBatchMaxBytes(2 * batchBytes))
+	for ; n.ends[0] < batches; n.ends[0]++ {
+		require.NoError(t, k.ProduceSync(t.Context(), &kgo.Record{Topic: "tiered", Value: make([]byte, batchBytes)}).FirstErr())
+	}
+	n.awaitTiered()
+	var most int64
+	for i := range int64(readers) {
+		c, r := dialAnonymous(node), kmsg.FetchRequest{Version: 4, ReplicaID: -1, MaxBytes: batchBytes}
+		t.Cleanup(c.close)
+		r.Topics = []kmsg.FetchRequestTopic{{Topic: "tiered", Partitions: []kmsg.FetchRequestTopicPartition{{FetchOffset: i % batches}}}}
+		c.send(new(kmsg.RequestFormatter).AppendRequest(nil, &r, 1))
+		require.NoError(t, c.SetDeadline(time.Now().Add(100*time.Millisecond)))
+		_, _ = c.in.Peek(1) // the answer may wait for memory
+		bytes, err := node.memory()
+		require.NoError(t, err)
+		most = max(most, bytes)
+	}
+	t.Logf("%d MiB", most>>20)
+	require.Less(t, most, int64(readers*batchBytes/2))
 }
 
 // TestSmallDisk appends ten times the size of a server's disk to 20 partitions, and reads it. With -measure, the disk has 1 GiB, and the

@@ -58,7 +58,7 @@ func (f *Fetch) readBounds() []Fetched {
 // readRuns adds the next batches of the ranges to the answer. ranged has the partition of each range.
 func (f *Fetch) readRuns(ranges []storage.PartitionRange, ranged []*Fetched) {
 	b := f.caller.broker
-	runs, err := f.merge(ranges)
+	runs, onHeap, err := f.merge(ranges)
 	if err != nil {
 		p := ranged[max(0, slices.IndexFunc(ranges, func(r storage.PartitionRange) bool { return r.Failed }))]
 		p.Err = b.Fault(err)
@@ -78,20 +78,20 @@ func (f *Fetch) readRuns(ranges []storage.PartitionRange, ranged []*Fetched) {
 	for _, run := range runs {
 		p := *ranged[run.Range]
 		p.Batches, p.Next = run.Batches, run.Next
+		if onHeap && !f.full {
+			f.countHeap(p.Batches)
+		}
 		f.answer(p)
 	}
 }
 
-// merge returns the next runs, which are valid until the result is dropped.
-func (f *Fetch) merge(ranges []storage.PartitionRange) (runs []partition.Run, err error) {
+// merge returns the next runs, which are valid until the result is dropped. onHeap says that their batches take memory.
+func (f *Fetch) merge(ranges []storage.PartitionRange) (runs []partition.Run, onHeap bool, err error) {
 	read := func() error {
 		var lease storage.Lease
 		runs, lease, err = f.caller.broker.committed.Merged(ranges, storage.Limit{Bytes: f.options.MaxBytes})
-		var batches []storage.PartitionBatch
-		for i := 0; i < len(runs) && lease == (storage.Lease{}); i++ {
-			batches = append(batches, runs[i].Batches...)
-		}
-		f.hold(lease, batches)
+		f.hold(lease)
+		onHeap = lease == storage.Lease{}
 		return err
 	}
 	if len(ranges) > fewRanges {
@@ -99,7 +99,7 @@ func (f *Fetch) merge(ranges []storage.PartitionRange) (runs []partition.Run, er
 	} else if f.caller.retry(read()) {
 		err = read()
 	}
-	return runs, err
+	return runs, onHeap, err
 }
 
 // answer adds a partition to the answer, unless that is full.

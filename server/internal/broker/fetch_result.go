@@ -243,7 +243,7 @@ func (f *Fetch) readRecords(p *Fetched) error {
 	if entries.Format == storage.FormatCleaned { // they may be a copy
 		f.memory += len(entries.Bytes)
 	}
-	f.hold(lease, nil)
+	f.hold(lease)
 	f.Entries, p.Next, p.records = entries, entries.Next, entries.Next-p.Offset
 	f.count(p, len(entries.Bytes))
 	return nil
@@ -278,7 +278,11 @@ func (f *Fetch) readBatches(p *Fetched) error {
 		p.Next = next // the records were removed, or are hidden
 		return nil
 	}
-	f.hold(lease, batches[had:])
+	if lease == (storage.Lease{}) {
+		f.countHeap(batches[had:])
+	} else {
+		f.hold(lease)
+	}
 	f.memory += (cap(batches) - cap(p.Batches)) * batchMemory
 	p.Batches, p.Next = batches, next
 	f.countBatches(p, batches[had:])
@@ -311,14 +315,15 @@ func (f *Fetch) count(p *Fetched, n int) {
 	p.Bytes, f.size, f.records = p.Bytes+n, f.size+n, f.records+n
 }
 
-// hold keeps a segment mapped until the result is dropped. Without a lease, it counts the memory of the batches, which are from the bucket.
-func (f *Fetch) hold(lease storage.Lease, batches []storage.PartitionBatch) {
-	if lease == (storage.Lease{}) {
-		for i := range batches {
-			f.memory, f.heap = f.memory+len(batches[i].Body), f.heap+len(batches[i].Body)
-		}
-		return
+// countHeap adds the memory of batches from the bucket.
+func (f *Fetch) countHeap(batches []storage.PartitionBatch) {
+	for i := range batches {
+		f.memory, f.heap = f.memory+len(batches[i].Body), f.heap+len(batches[i].Body)
 	}
+}
+
+// hold keeps a segment mapped until the result is dropped.
+func (f *Fetch) hold(lease storage.Lease) {
 	if _, held := f.leases[lease]; held {
 		lease.Release()
 		return
