@@ -14,6 +14,7 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/internal/upload"
+	readpath "github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/repository"
 )
@@ -134,6 +135,18 @@ func (n uploadNode) Barrier(context.Context) (uint64, error) {
 	})
 	t.suspend()
 	return b.End, b.Err
+}
+
+func (n uploadNode) Partitions() readpath.Reader { return n.reader() }
+
+func (n uploadNode) Append(_ context.Context, a *core.Append) error {
+	t := n.bucket.running
+	n.later(0, func() {
+		n.append(a, func(*core.Append) { t.wakeAfter(0) })
+		n.handleReady()
+	})
+	t.suspend()
+	return a.Err
 }
 
 func (n uploadNode) Clocks(context.Context) (low, high int64) {
