@@ -13,6 +13,7 @@ import (
 
 	"github.com/zue-log/zue/replication/internal/upload"
 	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/bucket"
 	"github.com/zue-log/zue/storage/inspect"
 	"github.com/zue-log/zue/storage/repository"
 )
@@ -26,6 +27,7 @@ type bucketPlan struct {
 	parallel, pieceBytes int
 	errors, slow, deaths int           // one in n requests fails, takes seconds, or ends the process of its sender
 	outages              time.Duration // mean time between them
+	tierPlan
 }
 
 // bucketService is the object store of a run, with the tasks that use it.
@@ -47,6 +49,11 @@ type prefix struct {
 	changed time.Duration // when an object was last stored or deleted
 	// firstConfirmed and confirmed are the first and the highest index that a leader has reported as restorable.
 	firstConfirmed, confirmed uint64
+	// window is the last index of the newest base before the window.
+	window uint64
+	// uploaded has all tiered objects that were ever stored. inherited is that of the former cluster, and former has it as a bucket.
+	uploaded, inherited store
+	former              []bucket.Bucket
 	// restorable has the last index of each range that a survey has found, by its first index. Ranges may overlap.
 	restorable map[uint64]uint64
 	baseTimes  map[uint64]time.Time // the earliest time of a base, by its last index
@@ -57,6 +64,8 @@ type prefix struct {
 }
 
 func (b *bucketService) chance(n int) bool { return n > 0 && !b.faultsOver && b.rng.IntN(n) == 0 }
+
+func (b *bucketService) down() bool { return b.now < b.downUntil && !b.faultsOver }
 
 func (b *bucketService) between(least, most time.Duration) time.Duration {
 	return least + time.Duration(b.rng.Int64N(int64(most-least+1)))
@@ -89,6 +98,9 @@ func (w *world) startBucket() {
 		errors: pick(r, 0, 15, 50, 200), slow: pick(r, 0, 0, 50, 300), deaths: pick(r, 0, 0, 50, 300), outages: pick(r, 0, 15*time.Second),
 	}}
 	w.bucket = b
+	if HasTiering(w.opts.Seed) {
+		b.startTiering()
+	}
 	w.note("bucket %+v", b.bucketPlan)
 	w.newPrefix()
 	b.every(b.outages, func() {
@@ -108,7 +120,11 @@ func (w *world) newPrefix() {
 		return
 	}
 	b.stopTasks(nil)
-	b.prefix = &prefix{objects: store{}, restorable: map[uint64]uint64{}, baseTimes: map[uint64]time.Time{}}
+	old := b.prefix
+	b.prefix = &prefix{objects: store{}, uploaded: store{}, restorable: map[uint64]uint64{}, baseTimes: map[uint64]time.Time{}}
+	if old != nil { // The log of a lagging node can name deleted objects. The model has no lost records, so the operator recovers them.
+		b.inherited, b.former = old.uploaded, []bucket.Bucket{old.uploaded}
+	}
 	if b.chance(3) {
 		b.spawn(nil, b.between(0, 6*time.Second), (*task).intrude)
 	}
@@ -121,6 +137,8 @@ func (b *bucketService) checkObject(key string, data []byte) {
 		return
 	case b.foreign:
 		b.violated("%s is sent to a prefix that another cluster has claimed", key)
+	case isTiered(key):
+		return
 	case dir == "base":
 		b.stats.Bases++
 		return
@@ -183,6 +201,7 @@ func reach(c *repository.Contents) (uint64, error) {
 
 // checkContents checks that the bucket can restore all confirmed entries, and has no gap without a reason.
 func (b *bucketService) checkContents() *repository.Contents {
+	b.checkLive()
 	c := b.survey(b.objects)
 	if b.damaged {
 		return c
@@ -218,14 +237,13 @@ func (b *bucketService) checkWindow(ranges []repository.Range) {
 			}
 		}
 	}
-	var window uint64
 	for index, at := range b.baseTimes {
 		if !at.After(wallTime(b.now - b.keep)) {
-			window = max(window, index)
+			b.window = max(b.window, index)
 		}
 	}
 	for _, first := range slices.Sorted(maps.Keys(b.restorable)) {
-		from, last := max(first, window), b.restorable[first]
+		from, last := max(first, b.window), b.restorable[first]
 		if from <= last && !covers(ranges, from, last) {
 			b.violated("entries %d to %d are inside the window, but no longer restorable", from, last)
 		}
@@ -310,24 +328,25 @@ func (w *world) checkIdleBucket() {
 	if !slices.ContainsFunc(w.nodes, func(n *node) bool { return n.clockError != 0 }) {
 		b.await("the bucket of an idle cluster has not come to rest", func(c *repository.Contents, s upload.Status) bool {
 			atRest := b.now-b.changed > b.keep/2 && b.caughtUp(c, s)
-			return atRest && s.Damage == nil && len(c.Problems()) == 0 && b.minimal(c)
+			return atRest && s.Damage == nil && len(c.Problems()) == 0 && b.minimal(c) && b.tierAtRest(c, s.Tier)
 		})
 		w.stats.IdleBuckets++
 	}
 	b.checkRestore(b.objects, target{})
 }
 
-// minimal reports whether the bucket has only the cluster's head, one base, and the segments of that base.
+// minimal reports whether the bucket has only the cluster's head, one base, the segments of that base, and tiered objects.
 func (b *bucketService) minimal(c *repository.Contents) bool {
 	manifest := c.Bases[0].Key()
 	return !slices.ContainsFunc(b.objects.keys(), func(key string) bool {
-		return key != manifest && key != path.Join("head", c.Owner().String()) && !bytes.Contains(b.objects[manifest], []byte(key))
+		return !isTiered(key) && key != manifest && key != path.Join("head", c.Owner().String()) && !bytes.Contains(b.objects[manifest], []byte(key))
 	})
 }
 
-// damage deletes a random object, cuts it short, or flips one of its bits. Unless hidden is set, the leader's survey can notice that.
+// damage deletes a random object, cuts it short, or flips one of its bits. Unless hidden is set, the leader's survey can notice that,
+// and the object is not a tiered one, which has no other copy.
 func (b *bucketService) damage(objects store, hidden bool) (key string) {
-	key = pick(b.rng, objects.keys()...)
+	key = pick(b.rng, slices.DeleteFunc(objects.keys(), func(key string) bool { return isTiered(key) && !hidden })...)
 	data, how := bytes.Clone(objects[key]), pick(b.rng, "delete", "delete", "cut", "flip")
 	at := b.rng.IntN(len(data))
 	switch surveyed := strings.HasPrefix(key, "head/") || strings.HasPrefix(key, "base/"); {

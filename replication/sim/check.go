@@ -424,7 +424,7 @@ func (w *world) checkEnd() {
 		for o := first; o < end; o++ {
 			rec, lease, err := n.log.Read(o)
 			r := w.records[o]
-			if errors.Is(err, storage.ErrNoRecord) && n.mayLack(r) {
+			if errors.Is(err, storage.ErrNoRecord) && (n.mayLack(r) || r.offset < w.localStart(r.partition)) {
 				continue
 			}
 			if err != nil {

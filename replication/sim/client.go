@@ -355,7 +355,7 @@ func (c *client) read() {
 		known := err == nil && offset >= u.Start && offset < u.End
 		if known {
 			found, next, err := n.readPartition(p, u, offset, 1+n.rng.IntN(1000))
-			if err != nil && !n.damaged {
+			if err != nil && !n.damaged && !n.mayFail(err) {
 				c.violated("node %d: read offset %d of partition %d: %v", n.id, offset, p.number, err)
 			}
 			if known = err == nil; known {

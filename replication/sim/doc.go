@@ -12,4 +12,7 @@
 // With [Options.Buckets], some seeds have a continuous backup ([HasBucket]): uploader.go runs the real uploader as coroutines, store.go has
 // the bucket and its faults, bucket.go checks its contents, and restore.go compares restores with the model. These runs do not cover
 // Config.Unsynced, the last upload of a server that stops, a diverged cluster, or a restore by the timestamps of records.
+//
+// Most of those seeds have tiered topics ([HasTiering]): tier.go checks the objects, and lookups.go the reads and searches. These runs do not
+// cover concurrent downloads, reading ahead, a local start that moves during a read, or a cluster that has lost an object.
 package sim

@@ -31,7 +31,7 @@ func (w *world) checkErased() {
 	dead := map[*record]bool{}
 	for _, r := range w.records {
 		policy, start, exists := w.catalog.Policy(r.partition.number)
-		if !exists || r.offset < start || policy.Compact && r.key != "" && r.partition.latest[r.key] > r.offset {
+		if !exists || r.offset < max(start, w.localStart(r.partition)) || policy.Compact && r.key != "" && r.partition.latest[r.key] > r.offset {
 			dead[r] = true
 		}
 	}

@@ -75,6 +75,11 @@ type Stats struct {
 	DamagedCopies, RefusedCopies                             int // copies of the bucket with a missing or changed object
 	HealedBuckets, IdleBuckets                               int
 	BucketRecoveries, InterruptedRestores                    int // after a disaster
+
+	Objects, Downloads int // tiered objects that were recorded, and requests of readers for their parts
+	RefusedReads       int // while the bucket was down, or the node's catalog was behind
+	Lookups            int // searches in tiered partitions
+	TieredRestores     int // among Restores
 }
 
 // every calls do again and again until the faults are over, with random pauses whose mean is given.

@@ -25,7 +25,7 @@ func (n *node) readCommitted() {
 	} else if u, unknown := n.core.Catalog().Usage(p.number); unknown == nil {
 		err = n.checkVisible(p, u, max(u.Start, n.rng.Uint64N(u.End+1)))
 	}
-	if err != nil && !n.damaged && !errors.Is(err, catalog.ErrIncomplete) {
+	if err != nil && !n.damaged && !errors.Is(err, catalog.ErrIncomplete) && !n.mayFail(err) {
 		n.violated("node %d: read committed records: %v", n.id, err)
 	}
 }
@@ -112,6 +112,9 @@ func (n *node) checkEntries(from uint64) error {
 			err = n.seeEntries(s, raw)
 		}
 		lease.Release()
+		if end := tieredEnd(n.core.Catalog()); errors.Is(err, readpath.ErrTiered) && from < end {
+			return n.checkEntries(end)
+		}
 		if err != nil {
 			return err
 		}

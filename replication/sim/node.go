@@ -14,6 +14,7 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/internal/cleaner"
 	"github.com/zue-log/zue/replication/internal/upload"
+	readpath "github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/executor"
@@ -66,6 +67,7 @@ type node struct {
 	core     *core.Core
 	cleaner  *cleaner.Cleaner
 	uploader *upload.Uploader // nil without a bucket
+	cache    *readpath.Cache  // nil without tiering
 	groups   *statelog.Leader[Groups]
 	feeds    map[core.NodeID]*feed
 	writes   []*core.Write
@@ -381,7 +383,7 @@ func (n *node) clean() {
 	})
 	if e.Now > 0 {
 		starts, err := n.cleaner.Expired(e.Now)
-		if err != nil && !n.diskFailed && !n.damaged {
+		if err != nil && !n.diskFailed && !n.damaged && !n.mayFail(err) {
 			n.violated("node %d: find expired records: %v", n.id, err)
 		}
 		if len(starts) > 0 {
@@ -413,6 +415,7 @@ func (n *node) repair(r *core.Repair) {
 	}
 	n.core.Repaired(r)
 	n.handleReady()
+	n.probeTiered()
 }
 
 // scrub checks the log for damage and reports it to the core, every second.

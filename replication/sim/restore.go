@@ -82,10 +82,12 @@ type restored struct {
 	*rebuild.Source // nil unless the log was verified
 	plan            *repository.Plan
 	id              core.Identity
+	objects         store
 }
 
 func (b *bucketService) restore(objects store, disk *vfs.Mem, until rebuild.Point) (r restored, err error) {
 	ctx := context.Background()
+	r.objects = objects
 	if r.plan, err = rebuild.PlanFor(ctx, b.survey(objects), "", until); err != nil {
 		return r, err
 	}
@@ -198,6 +200,10 @@ func (b *bucketService) compare(disk *vfs.Mem, r restored) error {
 	if want.forgotten > b.versionAt(r.plan.Base.End.Index).forgotten {
 		b.stats.PurgedRestores++
 	}
+	reader := readpath.Reader{Log: log, Catalog: c.Catalog(), Cache: b.newCache(r.objects)}
+	if len(liveObjects(c.Catalog())) > 0 {
+		b.stats.TieredRestores++
+	}
 	for _, p := range b.partitions {
 		e, exists := want.extents[p]
 		if !exists {
@@ -207,7 +213,10 @@ func (b *bucketService) compare(disk *vfs.Mem, r restored) error {
 		if u, err := c.Catalog().Usage(p.number); err != nil || u.Start != e.start || u.End != uint64(end) {
 			return fmt.Errorf("partition %d has %+v instead of the offsets from %d to %d: %v", p.number, u, e.start, end, err)
 		}
-		found, err := readVisible(readpath.Reader{Log: log, Catalog: c.Catalog()}, p, e.start, uint64(end))
+		found, err := readVisible(reader, p, e.start, uint64(end))
+		if errors.Is(err, repository.ErrMissing) && r.End.Index < b.window { // a late manifest has brought its base back
+			continue
+		}
 		if err == nil {
 			err = b.compareRecords(r, p.records[e.start:end], found)
 		}
@@ -290,7 +299,7 @@ func (b *bucketService) checkDamagedCopy() {
 	case err == nil:
 		err = b.compare(disk, r)
 	}
-	if err != nil {
+	if err != nil && !(isTiered(key) && errors.Is(err, readpath.ErrBucket)) {
 		b.violated("restore from a damaged bucket: %v", err)
 	}
 }

@@ -72,7 +72,7 @@ func (r remote) request(what string, effect func()) error {
 	t := r.running
 	r.stats.BucketRequests++
 	r.pending++
-	fails := r.now < r.downUntil && !r.faultsOver || r.chance(r.errors)
+	fails := r.down() || r.chance(r.errors)
 	delay, answer := r.latency(), r.latency()
 	r.note("task %d: %s, fails: %t", t.id, what, fails)
 	if t.node != nil && r.chance(r.deaths) {
@@ -121,6 +121,9 @@ func (r remote) Put(_ context.Context, key string, size int64, write func(io.Wri
 	return r.request("put "+key, func() {
 		r.note("bucket: stores %s", key)
 		r.prefix.objects[key], r.prefix.changed = data.Bytes(), r.now
+		if isTiered(key) {
+			r.prefix.uploaded[key] = data.Bytes()
+		}
 	})
 }
 
@@ -151,7 +154,7 @@ func (r remote) List(ctx context.Context, dir, after string) ([]bucket.Object, e
 }
 
 func (r remote) Delete(ctx context.Context, keys []string) error {
-	if t := r.running; t.listed > t.term && !strings.HasPrefix(keys[0], "head/") {
+	if t := r.running; t.listed > t.term && !strings.HasPrefix(keys[0], "head/") && !isTiered(keys[0]) {
 		r.violated("the leader of term %d deletes %s after a listing in term %d", t.term, keys[0], t.listed)
 	}
 	if r.chance(r.errors) { // only some of the objects are deleted

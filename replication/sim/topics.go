@@ -25,6 +25,10 @@ type record struct {
 	control   bool
 	index     uint64       // of its entry
 	txn       *transaction // nil if it is not transactional
+
+	global, term uint64
+	millis       int64 // its timestamp
+	batchBytes   int   // the length of its batch; 0 unless it is the first record there
 }
 
 // name returns the unique name of a record: its header or, if it has none, its value.
@@ -46,6 +50,7 @@ type partition struct {
 	tombstones time.Duration     // shortest delete.retention.ms that its topic has had
 	trimmed    uint64            // clients have asked to remove the records before this offset
 	expired    uint64            // earlier records had expired in an old log that was restored up to an earlier point
+	tiered     uint64            // the records before this offset have been in objects
 	deleted    uint64            // index of the entry that has deleted its topic; 0: none
 	operations []*history.Operation
 	dropping   bool // a client has asked to delete its topic, perhaps before the partition was added
@@ -109,6 +114,7 @@ func (w *world) addEntry(e *storage.Entry) error {
 			}
 		}
 		w.addVersion(e.Index)
+		w.checkRecorded(e)
 		return nil
 	}
 	global := e.Offset
@@ -121,11 +127,12 @@ func (w *world) addEntry(e *storage.Entry) error {
 		if err != nil {
 			return err
 		}
+		records[0].batchBytes = len(body)
 		for _, r := range records {
 			if at, ok := p.offsets[r.name]; ok {
 				return fmt.Errorf("%s is at offset %d and at offset %d of partition %d", r.name, at, r.offset, p.number)
 			}
-			r.index, r.control = e.Index, batch.Control(body)
+			r.index, r.term, r.global, r.control = e.Index, e.Term, global, batch.Control(body)
 			p.records, p.offsets[r.name] = append(p.records, r), r.offset
 			if uint64(len(w.records)) != global {
 				return fmt.Errorf("global offset %d follows %d records", global, len(w.records))
@@ -168,7 +175,9 @@ func (p *partition) decode(body []byte, offset uint64) (records []*record, err e
 	for more := err == nil; more; {
 		var rec storage.Record
 		if more, err = r.Next(&rec); more {
-			records = append(records, &record{partition: p, offset: rec.Offset, name: name(&rec), key: string(rec.Key), tombstone: rec.Value == nil})
+			records = append(records, &record{
+				partition: p, offset: rec.Offset, name: name(&rec), key: string(rec.Key), tombstone: rec.Value == nil, millis: rec.Timestamp,
+			})
 		}
 	}
 	return records, err
@@ -267,6 +276,7 @@ func (c *client) changed(change catalog.Change, err error) {
 		c.violated("client %d: create %s: %v", c.id, change.Name, err) // no other client uses this name
 	case change.Op == catalog.Delete && err == nil && exists:
 		c.violated("client %d has deleted %s, which still exists", c.id, change.Name)
+	case errors.Is(err, catalog.ErrSetting) && c.tiers(): // it contradicts the topic's tiering
 	case err != nil && !errors.Is(err, catalog.ErrUnknown) && !errors.Is(err, catalog.ErrInvalid):
 		c.violated("client %d: %v: %v", c.id, change, err)
 	}
@@ -302,7 +312,9 @@ func (w *world) checkExpiry(before map[*partition]extent) {
 			r := p.records[offset]
 			w.stats.Expired++
 			age, limit := w.now-w.sent[r.name], time.Duration(old.policy.RetentionMillis)*time.Millisecond
-			if offset >= p.trimmed && old.policy.RetentionBytes < 0 && (limit < 0 || age < limit-clockTolerance) {
+			dropped := offset < p.tiered && old.policy.DropsObjects()
+			oversized := old.policy.RetentionBytes >= 0 && (p.tiered == 0 || p.keepsBytes(start, old.policy.RetentionBytes))
+			if offset >= p.trimmed && !dropped && !oversized && (limit < 0 || age < limit-clockTolerance) {
 				w.violated("%s at offset %d of partition %d has expired after %v, but the policy is %+v", r.name, offset, p.number, age, old.policy)
 			}
 		}
@@ -337,7 +349,7 @@ func (w *world) clockTolerance() time.Duration {
 }
 
 func (n *node) reader() readpath.Reader {
-	return readpath.Reader{Log: n.log, Catalog: n.core.Catalog()}
+	return readpath.Reader{Log: n.log, Catalog: n.core.Catalog(), Cache: n.cache}
 }
 
 // readPartition reads the records of a partition from an offset on, which must be within the partition's usage u. It returns
@@ -348,6 +360,11 @@ func (n *node) readPartition(p *partition, u catalog.Usage, offset uint64, maxBy
 		return nil, u.End, err
 	}
 	defer lease.Release()
+	return p.decodeFrom(batches, offset)
+}
+
+// decodeFrom returns the records of batches from an offset on, and the offset after them.
+func (p *partition) decodeFrom(batches []storage.PartitionBatch, offset uint64) (found []*record, next uint64, err error) {
 	next = offset
 	for _, b := range batches {
 		if b.Offset < next && b.Offset >= offset {
@@ -389,6 +406,7 @@ func (n *node) checkTopics() {
 	}) {
 		n.violated("node %d has the topics %v, not %v", n.id, got, want)
 	}
+	n.checkObjects()
 	for _, p := range n.live {
 		got, err := topics.Usage(p.number)
 		want, _ := n.world.catalog.Usage(p.number)
@@ -429,7 +447,7 @@ func (n *node) checkRecords(p *partition, u catalog.Usage) (last map[string]stri
 	last = map[string]string{}
 	for offset := u.Start; offset < u.End; {
 		found, next, err := n.readPartition(p, u, offset, 1<<20)
-		if err != nil && n.damaged {
+		if err != nil && (n.damaged || n.mayFail(err)) {
 			return nil, false
 		}
 		if err != nil {

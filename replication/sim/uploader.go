@@ -141,7 +141,11 @@ func (n uploadNode) Partitions() readpath.Reader { return n.reader() }
 
 func (n uploadNode) Append(_ context.Context, a *core.Append) error {
 	t := n.bucket.running
-	n.later(0, func() {
+	var delay time.Duration
+	if t.chance(10) { // other nodes may lead in the meantime
+		delay = t.between(0, 4*time.Second)
+	}
+	n.later(delay, func() {
 		n.append(a, func(*core.Append) { t.wakeAfter(0) })
 		n.handleReady()
 	})
@@ -162,8 +166,8 @@ func (n *node) startUploader() {
 		return
 	}
 	u := upload.New(upload.Options{
-		Config: upload.Config{Bucket: remote{b, b.prefix}, Interval: b.interval, Keep: b.keep},
-		Log:    n.log, Node: uploadNode{n},
+		Config: upload.Config{Bucket: remote{b, b.prefix}, Interval: b.interval, Keep: b.keep, Former: b.former},
+		Log:    n.log, Node: uploadNode{n}, Tier: n.tierOptions(),
 		Now:      func() time.Duration { return n.now + time.Duration(n.count) }, // it advances with each event, so a lag of 0 means none
 		Parallel: b.parallel, Serial: true, PieceBytes: b.pieceBytes, Logger: slog.New(slog.DiscardHandler),
 	})
@@ -180,6 +184,9 @@ func (n *node) startUploader() {
 				t.sleep(u.Period())
 			}
 		})
+	}
+	if n.tiers() {
+		n.startTierer()
 	}
 }
 

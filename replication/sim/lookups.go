@@ -1,0 +1,147 @@
+package sim
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/zue-log/zue/replication/catalog"
+	readpath "github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/storage"
+)
+
+// This file compares a node's reads and searches in tiered partitions with the model.
+
+// span is a partition with the offsets that a node has.
+type span struct {
+	*partition
+	catalog.Usage
+}
+
+// tieredSpans returns the partitions that have had objects, and that are not empty on the node.
+func (n *node) tieredSpans() (spans []span) {
+	if !n.tiers() || !n.modelled() || n.fault.powerOff {
+		return nil
+	}
+	for _, p := range n.live {
+		if u, err := n.core.Catalog().Usage(p.number); err == nil && u.Start < min(u.End, p.tiered) {
+			spans = append(spans, span{p, u})
+		}
+	}
+	return spans
+}
+
+// probeTiered reads the last tiered batch of each partition. The node's files may lack it before its catalog has the object.
+func (n *node) probeTiered() {
+	for _, s := range n.tieredSpans() {
+		offset := min(s.End, s.tiered) - 1
+		found, next, err := n.readPartition(s.partition, s.Usage, offset, 1)
+		if err == nil {
+			n.checkRead(s.partition, offset, next, found)
+		} else if !n.damaged && !n.mayFail(err) {
+			n.violated("node %d: read offset %d of partition %d: %v", n.id, offset, s.number, err)
+		}
+	}
+}
+
+// checkLookups makes a random search for a random record.
+func (n *node) checkLookups() {
+	spans, rng := n.tieredSpans(), n.bucket.rng
+	if len(spans) == 0 || n.damaged {
+		return
+	}
+	s := pick(rng, spans...)
+	r := s.records[s.Start+rng.Uint64N(s.End-s.Start)]
+	check := pick(rng, n.checkGlobal, n.checkTime, n.checkTerm, n.checkMerged)
+	if err := check(s, r); err != nil && !n.mayFail(err) {
+		n.violated("node %d: search for %v: %v", n.id, r, err)
+	}
+	n.stats.Lookups++
+}
+
+// checkSkipped returns an error if a search has passed a record that matches, and that the node must have.
+func (n *node) checkSkipped(search string, passed []*record, matches func(*record) bool) error {
+	if i := slices.IndexFunc(passed, func(r *record) bool { return matches(r) && !n.mayLack(r) }); i >= 0 {
+		return fmt.Errorf("%s skips %v", search, passed[i])
+	}
+	return nil
+}
+
+// checkFirst checks the result of a search for the first record that matches.
+func (n *node) checkFirst(search string, s span, offset uint64, matches func(*record) bool) error {
+	if offset < s.Start || offset > s.End || offset < s.End && !matches(s.records[offset]) {
+		return fmt.Errorf("%s returns offset %d of %+v", search, offset, s.Usage)
+	}
+	return n.checkSkipped(search, s.records[s.Start:offset], matches)
+}
+
+func (n *node) checkGlobal(s span, r *record) error {
+	global, stored, err := n.reader().GlobalOffset(s.number, r.offset)
+	if err != nil {
+		return err
+	}
+	if stored && global != r.global || !stored && (global < r.global || !n.mayLack(r)) {
+		return fmt.Errorf("GlobalOffset returns %d (stored: %t), not %d", global, stored, r.global)
+	}
+	offset, err := n.reader().OffsetAt(s.number, r.global, s.Start, s.End)
+	if err != nil {
+		return err
+	}
+	if offset < s.Start || offset > r.offset {
+		return fmt.Errorf("OffsetAt returns %d", offset)
+	}
+	return n.checkSkipped("OffsetAt", s.records[offset:r.offset], func(*record) bool { return true })
+}
+
+func (n *node) checkTime(s span, r *record) error {
+	offset, _, err := n.reader().OffsetForTime(context.Background(), s.number, r.millis, readpath.Unreserved)
+	if err != nil {
+		return err
+	}
+	return n.checkFirst("OffsetForTime", s, offset, func(o *record) bool { return o.millis >= r.millis })
+}
+
+func (n *node) checkTerm(s span, r *record) error {
+	offset, err := n.reader().EndOfTerm(s.number, r.term)
+	if err != nil {
+		return err
+	}
+	return n.checkFirst("EndOfTerm", s, offset, func(o *record) bool { return o.term > r.term })
+}
+
+// checkMerged merges a partition from a record on with another tiered one, if there is any.
+func (n *node) checkMerged(s span, r *record) error {
+	ranges := []storage.PartitionRange{{Partition: s.number, Offset: r.offset, End: s.End}}
+	if other := pick(n.bucket.rng, n.tieredSpans()...); other.partition != s.partition {
+		ranges = append(ranges, storage.PartitionRange{Partition: other.number, Offset: other.Start, End: other.End})
+	}
+	runs, lease, err := n.reader().Merged(slices.Clone(ranges), storage.Limit{Bytes: 8000})
+	defer lease.Release()
+	if err != nil {
+		return err
+	}
+	var last uint64 // the greatest global offset so far
+	for _, run := range runs {
+		at := &ranges[run.Range]
+		p := n.world.known(at.Partition)
+		found, _, err := p.decodeFrom(run.Batches, at.Offset)
+		if err != nil {
+			return err
+		}
+		n.checkRead(p, at.Offset, run.Next, found)
+		at.Offset = run.Next
+		for _, got := range found {
+			if p.records[got.offset].global < last {
+				return fmt.Errorf("Merged returns %v after global offset %d", p.records[got.offset], last)
+			}
+			last = p.records[got.offset].global
+		}
+	}
+	for _, at := range ranges {
+		rest := n.world.known(at.Partition).records[at.Offset:at.End]
+		if err := n.checkSkipped("Merged", rest, func(o *record) bool { return o.global < last }); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,215 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/internal/upload"
+	readpath "github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/bucket"
+	"github.com/zue-log/zue/storage/repository"
+)
+
+// This file tiers topics, and compares the objects in the bucket with the model. See replication/TIERING.md.
+
+// HasTiering reports whether the run of a seed has tiered topics, if it has [Options.Buckets].
+func HasTiering(seed uint64) bool {
+	return HasBucket(seed) && rand.New(rand.NewPCG(seed, 7)).IntN(4) > 0
+}
+
+// tierPlan is what a seed draws for its tiered topics. It is zero without them.
+type tierPlan struct{ objectBytes, blockBytes, cacheBytes int }
+
+func (w *world) tiers() bool { return w.bucket != nil && w.bucket.objectBytes > 0 }
+
+func isTiered(key string) bool { return strings.HasPrefix(key, "tier/") }
+
+// startTiering draws the plan, and starts the client that tiers topics.
+func (b *bucketService) startTiering() {
+	b.tierPlan = tierPlan{pick(b.rng, 500, 4000, 20_000), pick(b.rng, 1, 1000, 8000), pick(b.rng, 1, 10_000, 100_000)}
+	b.every(1500*time.Millisecond, b.alterTiering)
+	b.every(500*time.Millisecond, func() {
+		if n := pick(b.rng, b.nodes...); n.core != nil {
+			n.probeTiered()
+			n.checkLookups()
+		}
+	})
+}
+
+// alterTiering changes the tiering of a random topic. Mostly, it turns tiering on.
+func (b *bucketService) alterTiering() {
+	topics := slices.DeleteFunc(listTopics(b.catalog), func(t catalog.Topic) bool { return t.Name == offsetsTopic || t.Name == tableTopic })
+	leader, _, ok := b.leader()
+	if !ok || len(topics) == 0 {
+		return
+	}
+	topic := pick(b.rng, topics[0], pick(b.rng, topics...))
+	values := map[catalog.Setting]string{
+		catalog.RemoteStorage: "true", catalog.RemoteCopyDisable: "false", catalog.CleanupPolicy: "delete",
+		catalog.LocalRetentionMillis: pick(b.rng, "0", "0", "2000", "-2"), catalog.LocalRetentionBytes: pick(b.rng, "0", "2000", "-2"),
+	}
+	switch b.rng.IntN(12) {
+	case 0:
+		values = map[catalog.Setting]string{catalog.RemoteStorage: "false", catalog.RemoteDeleteOnDisable: "true"}
+	case 1:
+		values = map[catalog.Setting]string{catalog.RemoteCopyDisable: "true", catalog.LocalRetentionMillis: "-2", catalog.LocalRetentionBytes: "-2"}
+	case 2:
+		values[catalog.RetentionBytes] = "20000"
+	}
+	change := catalog.Change{Op: catalog.Alter, Name: topic.Name}
+	for _, s := range slices.Sorted(maps.Keys(values)) {
+		change.Settings = append(change.Settings, catalog.SettingValue{Setting: s, Value: values[s]})
+	}
+	leader.later(0, func() {
+		leader.append(core.NewChanges(change), func(a *core.Append) { b.note("tiering: %v: %v %v", change, a.Err, a.ChangeErrors) })
+		leader.handleReady()
+	})
+}
+
+// tierOptions returns the options of a new process's uploader.
+func (n *node) tierOptions() upload.TierOptions {
+	b := n.bucket
+	return upload.TierOptions{Leaving: n.cleaner.Leaving, MinWait: minBound, ObjectBytes: b.objectBytes, BlockBytes: b.blockBytes, FirstSerial: b.rng.Uint32()}
+}
+
+// startTierer gives a new process its cache, and the task that moves records.
+func (n *node) startTierer() {
+	const period = 500 * time.Millisecond
+	b, u := n.bucket, n.uploader
+	n.cache = b.newCache(nodeView{b.objects, b})
+	b.spawn(n, b.between(0, period), func(t *task) {
+		for {
+			if !u.Tier(context.Background()) {
+				t.sleep(period)
+			}
+		}
+	})
+	n.later(0, n.probeTiered)
+}
+
+// newCache returns a cache that reads from a bucket, and from the former ones. It has no goroutines, so it need not be closed.
+func (b *bucketService) newCache(first bucket.Bucket) *readpath.Cache {
+	from := repository.Either(append([]bucket.Bucket{first}, b.former...)...)
+	return readpath.NewCache(readpath.CacheOptions{Bucket: from, Bytes: b.cacheBytes, Serial: true, Logger: slog.New(slog.DiscardHandler)})
+}
+
+// nodeView is a prefix as readers reach it: without delay, unless the bucket is down.
+type nodeView struct {
+	store
+	service *bucketService
+}
+
+func (v nodeView) Get(ctx context.Context, key string, offset, length int64) (io.ReadCloser, error) {
+	if v.service.down() {
+		return nil, errBucket
+	}
+	v.service.stats.Downloads++
+	return v.store.Get(ctx, key, offset, length)
+}
+
+// mayFail reports whether a read may fail with this error, because of tiering. A lagging node may ask for a deleted object.
+func (n *node) mayFail(err error) bool {
+	topics := n.core.Catalog()
+	deleted := errors.Is(err, repository.ErrMissing) && topics.Applied() < n.lastCommitted
+	if errors.Is(err, errBucket) || deleted || errors.Is(err, catalog.ErrIncomplete) && n.tiers() && !topics.CoversLog() {
+		n.stats.RefusedReads++
+		return true
+	}
+	return false
+}
+
+// liveObjects returns the live objects of all partitions.
+func liveObjects(c *catalog.Catalog) catalog.Objects {
+	all, _ := c.AllObjects() // without them, the caller's comparison fails
+	return slices.Concat(all...)
+}
+
+// tieredEnd returns the global offset after the last record in a live object, or 0.
+func tieredEnd(c *catalog.Catalog) (end uint64) {
+	for _, o := range liveObjects(c) {
+		end = max(end, o.GlobalEnd)
+	}
+	return end
+}
+
+// localStart returns the end of a partition's live objects, or 0.
+func (w *world) localStart(p *partition) uint64 {
+	objects, _ := w.catalog.Objects(p.number) // the model has no SetTiered
+	return objects.End()
+}
+
+// checkRecorded checks the objects that a committed entry has added.
+func (w *world) checkRecorded(e *storage.Entry) {
+	if !w.tiers() || w.catalog.Recorded() != e.Index {
+		return
+	}
+	w.stats.Objects++
+	for _, p := range w.live {
+		objects, _ := w.catalog.Objects(p.number) // the model has no SetTiered
+		for _, o := range objects.From(p.tiered) {
+			if p.tiered = o.End; o.Term != e.Term {
+				w.violated("entry %d of term %d records the object %s of another term", e.Index, e.Term, o.Key())
+			}
+		}
+	}
+	w.bucket.checkLive()
+}
+
+// checkLive checks that each live object is in the bucket, or in the former one.
+func (b *bucketService) checkLive() {
+	for _, o := range liveObjects(b.catalog) {
+		if b.objects[o.Key()] == nil && b.inherited[o.Key()] == nil {
+			b.violated("the bucket lacks the live object %s", o.Key())
+		}
+	}
+}
+
+// checkObjects checks that a node has the live objects of the model.
+func (n *node) checkObjects() {
+	got, want := liveObjects(n.core.Catalog()), liveObjects(n.world.catalog)
+	if !slices.EqualFunc(got, want, func(a, b catalog.Object) bool { return a.Tiered == b.Tiered }) {
+		n.violated("node %d has the objects %v, not %v", n.id, got, want)
+	}
+}
+
+// batchOverhead is more than a log or an object needs for a batch, in addition to its body.
+const batchOverhead = 100
+
+// keepsBytes reports whether the records from an offset on can count as this many bytes.
+func (p *partition) keepsBytes(from uint64, bytes int64) bool {
+	for _, r := range p.records[from:] {
+		if r.batchBytes > 0 {
+			bytes -= int64(r.batchBytes + batchOverhead)
+		}
+	}
+	return bytes <= 0
+}
+
+// tierAtRest reports whether the leader has no work left, the bucket has exactly the live objects, and retention.bytes needs all of them.
+func (b *bucketService) tierAtRest(c *repository.Contents, s upload.TierStatus) bool {
+	live := liveObjects(b.catalog)
+	if s.Lag > 0 || s.Err != nil || s.Copying+s.Missing > 0 || len(c.Tiered()) != len(live) || b.catalog.ObjectCount() != len(live) {
+		return false
+	}
+	for _, p := range b.live {
+		policy, _, _ := b.catalog.Policy(p.number)
+		objects, _ := b.catalog.Objects(p.number) // the model has no SetTiered
+		if len(objects) == 0 {
+			continue
+		}
+		if limit := policy.RetentionBytes; policy.DropsObjects() || limit >= 0 && objects[1:].Bytes() > 2*limit {
+			return false
+		}
+	}
+	return !slices.ContainsFunc(live, func(o catalog.Object) bool { return c.Tiered().Check(&o.Tiered) != nil })
+}
