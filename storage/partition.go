@@ -393,7 +393,10 @@ func (l *Log) eachRow(s *segment, partition uint32, offset uint64, visit func(la
 		more = false
 		for ; len(rows) > 0; rows = rows[layout.PartitionRowSize:] {
 			r := layout.ParsePartitionRow(rows)
-			if r.Partition != partition || r.Offset >= next && !visit(r) {
+			if r.Partition != partition {
+				break // a live segment may have newer rows that are not sorted yet
+			}
+			if r.Offset >= next && !visit(r) {
 				return nil
 			}
 			if r.Offset >= next {
