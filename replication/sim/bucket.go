@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"math"
 	"math/rand/v2"
 	"path"
 	"slices"
@@ -201,7 +202,7 @@ func reach(c *repository.Contents) (uint64, error) {
 
 // checkContents checks that the bucket can restore all confirmed entries, and has no gap without a reason.
 func (b *bucketService) checkContents() *repository.Contents {
-	b.checkLive()
+	b.checkKept(math.MaxUint64)
 	c := b.survey(b.objects)
 	if b.damaged {
 		return c
@@ -211,6 +212,9 @@ func (b *bucketService) checkContents() *repository.Contents {
 	}
 	ranges := c.Ranges()
 	b.checkWindow(ranges)
+	if len(ranges) > 0 {
+		b.checkKept(max(b.window, ranges[0].Bases[0].End.Index))
+	}
 	if b.confirmed == 0 || b.gap {
 		return c
 	}

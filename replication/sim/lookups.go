@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -20,7 +21,7 @@ type span struct {
 
 // tieredSpans returns the partitions that have had objects, and that are not empty on the node.
 func (n *node) tieredSpans() (spans []span) {
-	if !n.tiers() || !n.modelled() || n.fault.powerOff {
+	if !n.modelled() || n.fault.powerOff {
 		return nil
 	}
 	for _, p := range n.live {
@@ -31,17 +32,39 @@ func (n *node) tieredSpans() (spans []span) {
 	return spans
 }
 
-// probeTiered reads the last tiered batch of each partition. The node's files may lack it before its catalog has the object.
-func (n *node) probeTiered() {
-	for _, s := range n.tieredSpans() {
-		offset := min(s.End, s.tiered) - 1
-		found, next, err := n.readPartition(s.partition, s.Usage, offset, 1)
-		if err == nil {
-			n.checkRead(s.partition, offset, next, found)
-		} else if !n.damaged && !n.mayFail(err) {
-			n.violated("node %d: read offset %d of partition %d: %v", n.id, offset, s.number, err)
+// checkGaps checks the records whose objects the node has not saved as tiered. Its files must have them. It also reads the records whose
+// objects the node has not applied.
+func (n *node) checkGaps() {
+	if !n.tiers() || !n.modelled() || n.damaged || n.fault.powerOff {
+		return
+	}
+	topics := n.core.Catalog()
+	for _, o := range slices.Backward(n.recordings) {
+		r, unsaved, unknown := o.first, o.index > topics.Tiered(), o.index > topics.Applied()
+		if !unsaved && !unknown {
+			return
+		}
+		if unsaved && r.global < n.log.EndOffset() && !n.mayLack(r) {
+			_, lease, err := n.log.Read(r.global)
+			if lease.Release(); errors.Is(err, storage.ErrNoRecord) || errors.Is(err, storage.ErrOutOfRange) {
+				n.violated("node %d has saved entry %d as tiered, but lacks %v, whose object is in entry %d", n.id, topics.Tiered(), r, o.index)
+			}
+		}
+		if u, err := topics.Usage(r.partition.number); unknown && err == nil && u.Start <= r.offset && r.offset < u.End {
+			if err := n.checkBatch(span{r.partition, u}, r); err != nil && !n.mayFail(err) {
+				n.violated("node %d: read %v: %v", n.id, r, err)
+			}
 		}
 	}
+}
+
+// checkBatch reads the batch of a record.
+func (n *node) checkBatch(s span, r *record) error {
+	found, next, err := n.readPartition(s.partition, s.Usage, r.offset, 1)
+	if err == nil {
+		n.checkRead(s.partition, r.offset, next, found)
+	}
+	return err
 }
 
 // checkLookups makes a random search for a random record.
@@ -52,7 +75,7 @@ func (n *node) checkLookups() {
 	}
 	s := pick(rng, spans...)
 	r := s.records[s.Start+rng.Uint64N(s.End-s.Start)]
-	check := pick(rng, n.checkGlobal, n.checkTime, n.checkTerm, n.checkMerged)
+	check := pick(rng, n.checkBatch, n.checkGlobal, n.checkTime, n.checkTerm, n.checkMerged)
 	if err := check(s, r); err != nil && !n.mayFail(err) {
 		n.violated("node %d: search for %v: %v", n.id, r, err)
 	}

@@ -232,6 +232,7 @@ func (n *node) tick() {
 	_ = n.groups.Write(Groups.Tick) // the next tick tries again
 	n.later(n.period(), n.tick)
 	n.handleReady()
+	n.checkGaps()
 }
 
 // outdated reports whether the log may have batches of forgotten ranges.
@@ -394,6 +395,7 @@ func (n *node) clean() {
 	if n.transacts() && n.chance(15) && n.now < n.opts.Duration-5*pause { // the node keeps aborted batches longer than the others
 		pause *= 5
 	}
+	n.checkGaps()
 	n.later(n.between(0, pause), n.clean)
 	n.handleReady()
 }
@@ -415,7 +417,7 @@ func (n *node) repair(r *core.Repair) {
 	}
 	n.core.Repaired(r)
 	n.handleReady()
-	n.probeTiered()
+	n.checkGaps()
 }
 
 // scrub checks the log for damage and reports it to the core, every second.

@@ -6,6 +6,7 @@ import (
 	"io"
 	"log/slog"
 	"maps"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -38,9 +39,9 @@ func isTiered(key string) bool { return strings.HasPrefix(key, "tier/") }
 func (b *bucketService) startTiering() {
 	b.tierPlan = tierPlan{pick(b.rng, 500, 4000, 20_000), pick(b.rng, 1, 1000, 8000), pick(b.rng, 1, 10_000, 100_000)}
 	b.every(1500*time.Millisecond, b.alterTiering)
-	b.every(500*time.Millisecond, func() {
+	b.every(200*time.Millisecond, func() {
 		if n := pick(b.rng, b.nodes...); n.core != nil {
-			n.probeTiered()
+			n.checkObjects()
 			n.checkLookups()
 		}
 	})
@@ -94,7 +95,7 @@ func (n *node) startTierer() {
 			}
 		}
 	})
-	n.later(0, n.probeTiered)
+	n.later(0, n.checkGaps)
 }
 
 // newCache returns a cache that reads from a bucket, and from the former ones. It has no goroutines, so it need not be closed.
@@ -148,34 +149,55 @@ func (w *world) localStart(p *partition) uint64 {
 	return objects.End()
 }
 
-// checkRecorded checks the objects that a committed entry has added.
-func (w *world) checkRecorded(e *storage.Entry) {
-	if !w.tiers() || w.catalog.Recorded() != e.Index {
+// recording is an object that the log has recorded.
+type recording struct {
+	key         string
+	first       *record
+	end         uint64
+	index, dead uint64 // of the entry that has recorded it, and of the first one after which it is not live, or 0
+}
+
+// addObjects records and checks what a committed control entry means for objects.
+func (w *world) addObjects(e *storage.Entry) {
+	for i, o := range w.recordings {
+		if _, start, exists := w.catalog.Policy(o.first.partition.number); o.dead == 0 && (!exists || start >= o.end) {
+			w.recordings[i].dead = e.Index
+		}
+	}
+	if w.catalog.Recorded() != e.Index {
 		return
 	}
-	w.stats.Objects++
 	for _, p := range w.live {
 		objects, _ := w.catalog.Objects(p.number) // the model has no SetTiered
 		for _, o := range objects.From(p.tiered) {
-			if p.tiered = o.End; o.Term != e.Term {
+			w.stats.Objects++
+			p.tiered, w.recordings = o.End, append(w.recordings, recording{key: o.Key(), first: p.records[o.First], end: o.End, index: e.Index})
+			if o.Term != e.Term {
 				w.violated("entry %d of term %d records the object %s of another term", e.Index, e.Term, o.Key())
 			}
 		}
 	}
-	w.bucket.checkLive()
+	w.bucket.checkKept(math.MaxUint64)
 }
 
-// checkLive checks that each live object is in the bucket, or in the former one.
-func (b *bucketService) checkLive() {
-	for _, o := range liveObjects(b.catalog) {
-		if b.objects[o.Key()] == nil && b.inherited[o.Key()] == nil {
-			b.violated("the bucket lacks the live object %s", o.Key())
+// checkKept checks that the bucket, or the former one, has each object that is live, or was after an entry from this index on.
+func (b *bucketService) checkKept(index uint64) {
+	for _, o := range b.recordings {
+		switch {
+		case b.objects[o.key] != nil || b.inherited[o.key] != nil:
+		case o.dead == 0:
+			b.violated("the bucket lacks the live object %s", o.key)
+		case o.dead > index:
+			b.violated("the bucket lacks the object %s, which a restore before entry %d needs", o.key, o.dead)
 		}
 	}
 }
 
-// checkObjects checks that a node has the live objects of the model.
+// checkObjects checks that a node has the live objects of the model, unless it is behind.
 func (n *node) checkObjects() {
+	if topics := n.core.Catalog(); topics.Applied() != n.lastCommitted || !topics.CoversLog() {
+		return
+	}
 	got, want := liveObjects(n.core.Catalog()), liveObjects(n.world.catalog)
 	if !slices.EqualFunc(got, want, func(a, b catalog.Object) bool { return a.Tiered == b.Tiered }) {
 		n.violated("node %d has the objects %v, not %v", n.id, got, want)

@@ -65,6 +65,7 @@ type topics struct {
 	created    int             // number of topics that clients have tried to create
 	dropping   map[string]bool // topics that a client has asked to delete
 	versions   []topicsVersion // after each control entry, if the run has a bucket
+	recordings []recording
 }
 
 func newTopics() topics {
@@ -114,7 +115,7 @@ func (w *world) addEntry(e *storage.Entry) error {
 			}
 		}
 		w.addVersion(e.Index)
-		w.checkRecorded(e)
+		w.addObjects(e)
 		return nil
 	}
 	global := e.Offset
@@ -315,7 +316,7 @@ func (w *world) checkExpiry(before map[*partition]extent) {
 			dropped := offset < p.tiered && old.policy.DropsObjects()
 			oversized := old.policy.RetentionBytes >= 0 && (p.tiered == 0 || p.keepsBytes(start, old.policy.RetentionBytes))
 			if offset >= p.trimmed && !dropped && !oversized && (limit < 0 || age < limit-clockTolerance) {
-				w.violated("%s at offset %d of partition %d has expired after %v, but the policy is %+v", r.name, offset, p.number, age, old.policy)
+				w.violated("%.20q at offset %d of partition %d has expired after %v, but the policy is %+v", r.name, offset, p.number, age, old.policy)
 			}
 		}
 	}
