@@ -20,7 +20,7 @@ func (r Reader) GlobalOffset(partition uint32, offset uint64) (global uint64, st
 			}
 			return h.Global + max(offset, h.Offset) - h.Offset, h.Offset <= offset, nil
 		}
-		if global, stored, err = r.localGlobalOffset(partition, offset); r.stillLocal(partition, offset) {
+		if global, stored, err = r.localGlobalOffset(partition, offset); r.isLocal(partition, offset) {
 			return global, stored, err
 		}
 	}

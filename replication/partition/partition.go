@@ -60,7 +60,7 @@ func (r Reader) Batches(dst []storage.PartitionBatch, partition uint32, offset, 
 			return dst, storage.Lease{}, err
 		}
 		batches, lease, err := r.localBatches(dst, partition, offset, end, limit)
-		if r.stillLocal(partition, offset) {
+		if r.isLocal(partition, offset) {
 			return batches, lease, err
 		}
 		lease.Release()
@@ -337,7 +337,7 @@ func (s *timeSearch) first(from uint64, ms int64) (offset uint64, at int64, foun
 func (s *timeSearch) nextRange(from uint64, ms int64) (first, until uint64, err error) {
 	objects, err := s.objectsFrom(s.partition, from)
 	if len(objects) == 0 && err == nil {
-		if first, until, err = s.nextLocalRange(from, ms); !s.stillLocal(s.partition, from) {
+		if first, until, err = s.nextLocalRange(from, ms); !s.isLocal(s.partition, from) {
 			return from, from, nil
 		}
 		return first, until, err

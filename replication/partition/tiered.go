@@ -7,7 +7,6 @@ import (
 	"sort"
 
 	"github.com/zue-log/zue/replication/catalog"
-	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/storage/repository"
@@ -26,11 +25,6 @@ func (r Reader) objectsFrom(partition uint32, offset uint64) (catalog.Objects, e
 func (r Reader) isLocal(partition uint32, offset uint64) bool {
 	objects, err := r.objectsFrom(partition, offset)
 	return len(objects) == 0 && err == nil
-}
-
-// stillLocal is isLocal after a read of the log.
-func (r Reader) stillLocal(partition uint32, offset uint64) bool {
-	return r.isLocal(partition, offset) || planted.Bug("local start read once")
 }
 
 // Impatient returns a reader whose [Reader.Batches] never waits for a download, as with a strict limit.

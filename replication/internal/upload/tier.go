@@ -297,7 +297,7 @@ func (u *Uploader) sweep(ctx context.Context, p progress) error {
 		return err
 	}
 	ids := slices.SortedFunc(maps.Keys(listed), repository.TieredID.Compare)
-	ids = slices.DeleteFunc(ids, func(id repository.TieredID) bool { return id.Term > t.term && !planted.Bug("later objects swept") })
+	ids = slices.DeleteFunc(ids, func(id repository.TieredID) bool { return id.Term > t.term })
 	unknown, err := topics.Unknown(ids, 0)
 	if err == nil && (len(unknown) > 0 || topics.NeedsSweep(p.oldest)) {
 		// After this entry, no earlier request can still record an object.
