@@ -314,7 +314,8 @@ func (w *world) checkExpiry(before map[*partition]extent) {
 			w.stats.Expired++
 			age, limit := w.now-w.sent[r.name], time.Duration(old.policy.RetentionMillis)*time.Millisecond
 			dropped := offset < p.tiered && old.policy.DropsObjects()
-			oversized := old.policy.RetentionBytes >= 0 && (p.tiered == 0 || p.keepsBytes(start, old.policy.RetentionBytes))
+			cleaned := r.aborted() || p.compacted // the start skips batches that the leader's files lack
+			oversized := old.policy.RetentionBytes >= 0 && (p.tiered == 0 || cleaned || p.keepsBytes(start, old.policy.RetentionBytes))
 			if offset >= p.trimmed && !dropped && !oversized && (limit < 0 || age < limit-clockTolerance) {
 				w.violated("%.20q at offset %d of partition %d has expired after %v, but the policy is %+v", r.name, offset, p.number, age, old.policy)
 			}
