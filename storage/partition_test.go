@@ -522,3 +522,21 @@ func TestReadMergedAcrossSortedRows(t *testing.T) {
 		require.Equal(t, i%2, b.Range)
 	}
 }
+
+// A search sorts the rows of a live segment. Later rows of a partition do not follow the sorted ones.
+func TestRowsAfterTheSortedOnes(t *testing.T) {
+	l := open(t, "log", Options{FS: vfs.NewMem(), ManualCommit: true})
+	defer l.Close()
+	add := func(offset uint64) {
+		body := batchesBody(part{1, offset, []string{"one"}}, part{2, offset, []string{"two"}})
+		require.NoError(t, l.WriteEntries(NewEntry(offset+1, 1, KindBatches, body)))
+	}
+	add(0)
+	add(1)
+	segments := *l.segments.Load()
+	segments[len(segments)-1].partitions.live.Load().sort()
+	add(2)
+	start, err := l.StartForSize(1, 3, 1)
+	require.NoError(t, err)
+	require.EqualValues(t, 2, start)
+}
