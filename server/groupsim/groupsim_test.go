@@ -37,7 +37,7 @@ func TestTransactions(t *testing.T) {
 	require.NotContains(t, paths, 0)
 }
 
-// TestBucket runs the continuous backup with groups, transactions and queues, and the seeds that have found bugs in it.
+// TestBucket runs the continuous backup and tiering with groups, transactions and queues, and the seeds that have found bugs in it.
 func TestBucket(t *testing.T) {
 	seeds := []uint64{4080, 4305, 6117, 1230702984}
 	for seed := uint64(1); seed <= 90; seed++ {
@@ -54,6 +54,7 @@ func TestBucket(t *testing.T) {
 	paths := []int{
 		sum.LateRequests, sum.UploaderDeaths, sum.WonClaims, sum.Pruned, sum.BucketGaps, sum.TimeRestores, sum.OffsetRestores, sum.PurgedRestores,
 		sum.RefusedCopies, sum.HealedBuckets, sum.IdleBuckets, sum.BucketRecoveries,
+		sum.Objects, sum.Downloads, sum.RefusedReads, sum.Lookups, sum.TieredRestores,
 	}
 	require.NotContains(t, paths, 0)
 }

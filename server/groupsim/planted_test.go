@@ -87,21 +87,31 @@ func TestPlantedBugsOfTransactions(t *testing.T) {
 	}
 }
 
-// TestPlantedBugsOfBucket requires that each bug of the continuous backup is found by a check of the promise that it breaks.
+// TestPlantedBugsOfBucket requires that each bug of the continuous backup and of tiering is found by a check of the promise that it breaks.
 func TestPlantedBugsOfBucket(t *testing.T) {
 	for _, b := range []struct {
 		bug       string
 		first     uint64 // this seed finds the bug
 		violation string
 	}{
-		{"cleaning ignores upload", 21, "no hold has expired"},
+		{"cleaning ignores upload", 75, "no hold has expired"},
 		{"uncommitted upload", 6, "was confirmed, but|is not committed"},
-		{"gap without base", 30, "was confirmed, but"},
+		{"gap without base", 45, "was confirmed, but"},
 		{"failed piece counts", 9, "was confirmed, but"},
 		{"deposed leader prunes", 843, "after a listing in term"},
 		{"base before window deleted", 6, "inside the window"},
-		{"forgotten batches restored", 54, "restore .* gets .* aborted"},
-		{"base cut freely", 246, "restore .* lacks"},
+		{"forgotten batches restored", 114, "restore .* gets .* aborted"},
+		{"base cut freely", 612, "restore .* lacks"},
+		// The bugs of tiering.
+		{"gap before objects are known", 123, `node \d lacks`},
+		{"cleaned before tiered is saved", 3, "as tiered, but lacks"},
+		{"tiered not copied", 6, "as tiered, but lacks"},
+		{"checkpoint lacks objects in flight", 189, "has the objects"},
+		{"object forgotten at once", 6, "which a restore before entry"},
+		{"object of an old term", 6, "of another term"},
+		{"failed object counts", 9, "lacks the live object"},
+		{"aborted batches tiered", 6, "gets .* aborted"},
+		{"retention ignores objects", 9, "has expired after"},
 	} {
 		t.Run(b.bug, func(t *testing.T) {
 			t.Setenv("ZUE_PLANTED", b.bug)
