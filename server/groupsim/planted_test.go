@@ -108,7 +108,7 @@ func TestPlantedBugsOfBucket(t *testing.T) {
 		{"tiered not copied", 6, "as tiered, but lacks"},
 		{"checkpoint lacks objects in flight", 189, "has the objects"},
 		{"object forgotten at once", 6, "which a restore before entry"},
-		{"object of an old term", 6, "of another term"},
+		{"object of an old term", 9405, "of another term"},
 		{"failed object counts", 9, "lacks the live object"},
 		{"aborted batches tiered", 6, "gets .* aborted"},
 		{"retention ignores objects", 9, "has expired after"},
