@@ -38,6 +38,9 @@ func (n *node) checkGaps() {
 	if !n.tiers() || !n.modelled() || n.damaged || n.fault.powerOff {
 		return
 	}
+	if n.started > 0 && n.writes[0].Reset() != nil {
+		return // the write has saved the state, and the catalog gets it afterwards
+	}
 	topics := n.core.Catalog()
 	for _, o := range slices.Backward(n.recordings) {
 		r, unsaved, unknown := o.first, o.index > topics.Tiered(), o.index > topics.Applied()

@@ -314,8 +314,9 @@ func (w *world) checkExpiry(before map[*partition]extent) {
 			w.stats.Expired++
 			age, limit := w.now-w.sent[r.name], time.Duration(old.policy.RetentionMillis)*time.Millisecond
 			dropped := offset < p.tiered && old.policy.DropsObjects()
-			cleaned := r.aborted() || p.compacted // the start skips batches that the leader's files lack
-			oversized := old.policy.RetentionBytes >= 0 && (p.tiered == 0 || cleaned || p.keepsBytes(start, old.policy.RetentionBytes))
+			cleaned := r.aborted() || p.compacted                   // the start skips batches that the leader's files lack
+			plain := p.number == 0 && start <= w.catalog.PlainEnd() // then control entries count, too
+			oversized := old.policy.RetentionBytes >= 0 && (p.tiered == 0 || cleaned || plain || p.keepsBytes(start, old.policy.RetentionBytes))
 			if offset >= p.trimmed && !dropped && !oversized && (limit < 0 || age < limit-clockTolerance) {
 				w.violated("%.20q at offset %d of partition %d has expired after %v, but the policy is %+v", r.name, offset, p.number, age, old.policy)
 			}
