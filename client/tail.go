@@ -69,6 +69,7 @@ type Tail struct {
 	checked    *conn         // the last connection that checkCluster has accepted
 	pending    *pendingFetch // the fetch in flight; nil: none
 	backoff    backoff       // of the retries since the last response
+	retried    error         // the last error since then, or nil
 	caughtUp   bool          // the server has caught up since the last response
 	emptySince time.Time     // since when the server has sent only empty responses, without waiting for records; zero: it has not
 	err        error         // final

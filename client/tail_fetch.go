@@ -51,14 +51,14 @@ func (t *Tail) refill(ctx context.Context) bool {
 			t.pending = nil
 			if a.err == nil {
 				ok := t.take(ctx, fetch, a.value.Partitions)
-				if retry := ok && len(t.fetched) == 0 && t.backoff != (backoff{}); !retry { // a retry is no new wait
+				if retry := ok && len(t.fetched) == 0 && t.retried != nil; !retry { // a retry is no new wait
 					return ok
 				}
 			} else if !t.recover(ctx, fetch.conn, t.position(0), a.err) {
 				return false
 			}
 		case <-ctx.Done():
-			t.fail(ctx, ctx.Err())
+			t.fail(ctx, after(ctx.Err(), t.retried))
 			return false
 		}
 	}
@@ -164,7 +164,7 @@ func (t *Tail) take(ctx context.Context, fetch *pendingFetch, response []wire.Fe
 		p.partition.learnEnd(f.End)
 		empty = empty && len(f.Data) == 0
 	}
-	t.backoff, t.caughtUp = backoff{}, false
+	t.backoff, t.retried, t.caughtUp = backoff{}, nil, false
 	t.turn = next % len(t.positions) // so that the first partitions cannot starve the others
 	if empty && time.Since(fetch.since) < minWait {
 		if t.emptySince.IsZero() {
@@ -198,8 +198,9 @@ func (t *Tail) recover(ctx context.Context, c *conn, p *position, err error) boo
 		t.fail(ctx, err)
 		return false
 	}
+	t.retried = cause(err)
 	if stop := t.backoff.wait(ctx, t.client, t.link.leave(c, err)); stop != nil {
-		t.fail(ctx, newOpError(p.subject(), c.address, nil, after(stop, cause(err))))
+		t.fail(ctx, newOpError(p.subject(), c.address, nil, after(stop, t.retried)))
 		return false
 	}
 	return true

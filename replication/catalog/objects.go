@@ -35,6 +35,7 @@ type Object struct {
 
 	stamp    uint64 // index of a sweep at which it was not live, or 0
 	recorded uint64 // index of the entry from which this catalog has it
+	repeated bool   // that entry may be a part of a checkpoint
 }
 
 // Objects are objects of one partition, in the order of their offsets. They never change.
@@ -266,7 +267,24 @@ func (t *tier) record(o Object, complete bool) {
 	if at < len(l) && (complete || l[at].First < o.End) {
 		return
 	}
+	o.repeated = !complete
 	t.objects[o.Partition], t.count, t.newest = slices.Insert(l, at, o), t.count+1, o.recorded
+}
+
+// Unrecord forgets the objects that entries after an index have first recorded. It is for a log without readers, whose later entries may never
+// have been committed: the next leader may have deleted these objects. The log must still have their batches.
+func (c *Catalog) Unrecord(index uint64) {
+	for partition, old := range c.tier.objects {
+		c.tier.replace(partition, slices.DeleteFunc(old, func(o Object) bool { return o.recorded > index && !o.repeated }))
+	}
+}
+
+// replace replaces the objects of a partition.
+func (t *tier) replace(partition uint32, l Objects) {
+	t.objects[partition], t.count = l, t.count-len(t.objects[partition])+len(l)
+	if len(l) == 0 {
+		delete(t.objects, partition)
+	}
 }
 
 // snapshotObjects returns all objects after the added entries, for a checkpoint.
@@ -340,10 +358,6 @@ func (c *Catalog) sweep(index, oldest uint64) {
 				l = append(l, o)
 			}
 		}
-		l = append(l, old[len(dead):]...)
-		c.tier.objects[partition], c.tier.count = l, c.tier.count-len(old)+len(l)
-		if len(l) == 0 {
-			delete(c.tier.objects, partition)
-		}
+		c.tier.replace(partition, append(l, old[len(dead):]...))
 	}
 }

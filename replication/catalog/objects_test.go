@@ -247,3 +247,25 @@ func FuzzAddObjects(f *testing.F) {
 		}
 	})
 }
+
+// The new cluster of a recover must not rely on an object that was never committed, but a checkpoint may be all that it has of another one.
+func TestUnrecord(t *testing.T) {
+	c := tieredCatalog(t)
+	committed := proposeObject(t, c, 1, 0, 5).Index
+	proposeObject(t, c, 1, 5, 10)
+	c.Commit(proposeObject(t, c, 2, 0, 5).Index)
+	c.Unrecord(committed)
+	kept := []repository.TieredID{objectOf(1, 0, 5).TieredID}
+	require.Equal(t, kept, liveIDs(t, c))
+	require.Equal(t, 1, c.ObjectCount())
+
+	later := New(10, DefaultPolicy)
+	later.Reset(storage.Place{Index: c.Next() - 1, Offset: 30})
+	for first, last := true, false; !last; first = false {
+		var body []byte
+		body, last = c.Part(first, 1000)
+		later.Commit(propose(t, later, body).Index)
+	}
+	later.Unrecord(0)
+	require.Equal(t, kept, liveIDs(t, later))
+}

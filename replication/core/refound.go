@@ -85,6 +85,9 @@ func Refound(log *storage.Log, f *Former, topics *catalog.Catalog, rng *rand.Ran
 			last.Index, log.FirstPlace().Index+1, topics.Next(), topics.Complete())
 	}
 	topics.SetCluster(f.Cluster)
+	if f.Peer != 0 && !f.Alone && !f.Backup {
+		topics.Unrecord(max(f.Committed, f.Tiered))
+	}
 	if !planted.Bug("same producer ids") {
 		topics.Refound(rng.Uint32(), f.Level)
 	}

@@ -174,7 +174,7 @@ func (n *node) checkStatus() {
 	if !s.Leading || n.leaders[n.core.BasicStatus().Term+1] != 0 || n.core.BasicStatus().Term < n.places[n.lastCommitted].Term {
 		return
 	}
-	if b.firstConfirmed == 0 {
+	if b.firstConfirmed == 0 && !s.NeedsBase { // the first base can arrive after the next leader has begun without it
 		b.firstConfirmed = s.Confirmed.Index
 	}
 	b.confirmed = max(b.confirmed, s.Confirmed.Index)

@@ -112,7 +112,7 @@ func (n *node) checkEntries(from uint64) error {
 			err = n.seeEntries(s, raw)
 		}
 		lease.Release()
-		if end := tieredEnd(n.core.Catalog()); errors.Is(err, readpath.ErrTiered) && from < end {
+		if end, _ := n.core.Catalog().TieredEnd(); errors.Is(err, storage.ErrOutOfRange) && from < end {
 			return n.checkEntries(end)
 		}
 		if err != nil {

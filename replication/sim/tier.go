@@ -135,14 +135,6 @@ func liveObjects(c *catalog.Catalog) catalog.Objects {
 	return slices.Concat(all...)
 }
 
-// tieredEnd returns the global offset after the last record in a live object, or 0.
-func tieredEnd(c *catalog.Catalog) (end uint64) {
-	for _, o := range liveObjects(c) {
-		end = max(end, o.GlobalEnd)
-	}
-	return end
-}
-
 // localStart returns the end of a partition's live objects, or 0.
 func (w *world) localStart(p *partition) uint64 {
 	objects, _ := w.catalog.Objects(p.number) // the model has no SetTiered
