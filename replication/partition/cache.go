@@ -32,7 +32,7 @@ const (
 	maxRequestsAhead = 24
 	// A stream reads at least minAhead bytes ahead, in about requestsAhead requests. It ends after streamMemory without a read.
 	minAhead      = 1 << 20
-	requestsAhead = 4
+	requestsAhead = 16
 	streamMemory  = 10 * time.Second
 
 	// Approximate memory, in bytes, for a part, and for each of its blocks or batches.

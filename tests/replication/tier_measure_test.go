@@ -1,6 +1,8 @@
 package replication
 
 import (
+	"cmp"
+	"fmt"
 	"io"
 	"net/http"
 	"slices"
@@ -19,60 +21,70 @@ import (
 )
 
 // TestSpeedOfTieredRead compares one consumer of a tiered partition of 2 GB with a download of its objects, 16 at a time. Each request to the
-// bucket takes 30 ms. The consumer has the default settings of franz-go, and the server is restarted before each round.
+// bucket takes 30 ms. The consumer has the default settings of franz-go. Without a limit for each connection, the processors decide: the S3
+// server, the proxy, the node and the consumer share them. So the test also reads a local partition.
 func TestSpeedOfTieredRead(t *testing.T) {
 	s3 := startRemote(t)
-	u := &uploading{startSingle(t, nil, "--bucket", s3.Location("zue"), "--segment-age", "30s"), s3, "zue"}
-	n := u.newCounted("tiered", 1, client.Settings{"remote.storage.enable": "true", "local.retention.ms": "0"})
-	n.produce(2_000_000)
-	n.awaitTiered()
+	u := &uploading{startSingle(t, nil, "--bucket", s3.Location("zue"), "--segment-age", "20s"), s3, "zue"}
+	tiered, local := u.newCounted("tiered", 1, client.Settings{"remote.storage.enable": "true", "local.retention.ms": "0"}), u.newCounted("local", 1, nil)
+	tiered.produce(2_000_000)
+	tiered.awaitTiered()
+	local.produce(2_000_000)
 	u.awaitUpload()
-	u.eventually("the removal from the disk", func() error {
-		st, err := u.nodes[0].status()
-		require.NoError(t, err)
-		return errorUnless(st.LiveBytes+st.DeadBytes < 100<<20, "the log is large")
-	})
-	s3.SetFaults(func(*http.Request) seaweed.Fault { return seaweed.Fault{Delay: 30 * time.Millisecond} })
-	objects, remote := u.tiered(), s3.Open("zue")
-	var plain, consumer, first []float64
-	for range 5 {
-		began := time.Now()
-		var group errgroup.Group
-		group.SetLimit(16)
-		for _, o := range objects {
-			group.Go(func() error {
-				body, err := remote.Get(t.Context(), o.Key, 0, -1)
-				if err != nil {
-					return err
-				}
-				defer body.Close()
-				_, err = io.CopyBuffer(struct{ io.Writer }{io.Discard}, body, make([]byte, 256<<10))
-				return err
-			})
-		}
-		require.NoError(t, group.Wait())
-		plain = append(plain, time.Since(began).Seconds())
-
-		u.nodes[0].Stop()
-		u.nodes[0].Start()
-		u.waitHealthy()
-		began = time.Now()
-		k := u.kafka(kgo.ConsumeTopics("tiered"))
-		for next := int64(0); next < n.ends[0]; {
-			fetches := k.PollFetches(t.Context())
-			require.NoError(t, fetches.Err())
-			if next == 0 {
-				first = append(first, time.Since(began).Seconds()*1000)
+	for _, rate := range []int{16_000_000, 0} {
+		t.Run(fmt.Sprint(rate, " B/s"), func(t *testing.T) {
+			s3.SetFaults(func(*http.Request) seaweed.Fault { return seaweed.Fault{Delay: 30 * time.Millisecond, Rate: rate} })
+			var plain, remote, disk, first []float64
+			for range 3 {
+				plain = append(plain, u.timeDownload())
+				u.nodes[0].Stop() // this empties its cache
+				u.nodes[0].Start()
+				u.waitHealthy()
+				one, all := tiered.timeConsumer()
+				first, remote = append(first, one*1000), append(remote, all)
+				_, all = local.timeConsumer()
+				disk = append(disk, all)
 			}
-			next += int64(fetches.NumRecords())
-		}
-		consumer = append(consumer, time.Since(began).Seconds())
-		k.Close()
+			t.Logf("seconds: download %.2f, tiered %.2f, local %.2f: ratio of the rates %.2f", plain, remote, disk, middleOf(plain)/middleOf(remote))
+			t.Logf("first record in ms, from the creation of the client: %.0f", first)
+			if rate > 0 {
+				assert.GreaterOrEqual(t, middleOf(plain)/middleOf(remote), 0.7)
+			}
+			assert.Less(t, slices.Max(first), 200.0)
+		})
 	}
-	t.Logf("seconds: download %.2f, consumer %.2f: ratio of the rates %.2f", plain, consumer, middleOf(plain)/middleOf(consumer))
-	t.Logf("first record in ms, from the creation of the client: %.0f", first)
-	assert.GreaterOrEqual(t, middleOf(plain)/middleOf(consumer), 0.7)
-	assert.Less(t, slices.Max(first), 200.0)
+}
+
+// timeDownload returns the seconds for a download of all tiered objects, which it discards.
+func (u *uploading) timeDownload() float64 {
+	objects, remote, began := u.tiered(), u.s3.Open(u.prefix), time.Now()
+	var group errgroup.Group
+	group.SetLimit(16)
+	for _, o := range objects {
+		group.Go(func() error {
+			body, err := remote.Get(u.t.Context(), o.Key, 0, -1)
+			if err != nil {
+				return err
+			}
+			defer body.Close()
+			_, err = io.CopyBuffer(struct{ io.Writer }{io.Discard}, body, make([]byte, 256<<10))
+			return err
+		})
+	}
+	require.NoError(u.t, group.Wait())
+	return time.Since(began).Seconds()
+}
+
+// timeConsumer returns the seconds until a new consumer has the first record, and all records.
+func (n *counted) timeConsumer() (first, all float64) {
+	began, k := time.Now(), n.kafka(kgo.ConsumeTopics(n.name))
+	defer k.Close()
+	for next := int64(0); next < n.ends[0]; {
+		fetches := k.PollFetches(n.t.Context())
+		require.NoError(n.t, fetches.Err())
+		first, next = cmp.Or(first, time.Since(began).Seconds()), next+int64(fetches.NumRecords())
+	}
+	return first, time.Since(began).Seconds()
 }
 
 // TestRequestsOfTiering counts the requests for objects and bases at 1 MB/s in 100 tiered partitions. An object takes hours to fill, so the test

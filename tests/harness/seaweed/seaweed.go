@@ -43,6 +43,8 @@ type Fault struct {
 	Stored bool
 	// Cut closes the connection in the middle of the answer's body.
 	Cut bool
+	// Rate, if set, limits the bytes per second of the answer's body.
+	Rate int
 	// Before and After, if set, are called before the server gets the request, and after it has answered.
 	Before, After func()
 }
@@ -183,6 +185,9 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, transport http.Ro
 			if f.After != nil {
 				f.After()
 			}
+			if f.Rate > 0 {
+				answer.Body = &slowBody{answer.Body, f.Rate, time.Now()}
+			}
 			if f.Cut && answer.ContentLength > 1 {
 				answer.Body = cutBody{io.LimitReader(answer.Body, answer.ContentLength/2), answer.Body}
 			}
@@ -205,4 +210,19 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, transport http.Ro
 type cutBody struct {
 	io.Reader
 	io.Closer
+}
+
+// slowBody is a body that arrives at a rate.
+type slowBody struct {
+	io.ReadCloser
+	rate int
+	next time.Time // of the next read
+}
+
+// Read implements io.Reader.
+func (b *slowBody) Read(p []byte) (int, error) {
+	<-time.After(time.Until(b.next))
+	n, err := b.ReadCloser.Read(p)
+	b.next = b.next.Add(time.Duration(n) * time.Second / time.Duration(b.rate))
+	return n, err
 }
