@@ -39,20 +39,16 @@ func (n *Node) startBackup(ctx context.Context) {
 	if n.opts.Backup.Bucket == nil {
 		return
 	}
-	start, pace := time.Now(), limiter{rate: n.opts.CatchUpRate, interval: uploadPause}
+	start := time.Now()
 	n.uploader = upload.New(upload.Options{
 		Config: n.opts.Backup, Log: n.log, Unsynced: n.opts.Core.Unsynced, Node: n, Parallel: parallelUploads, Logger: n.opts.Logger,
 		PieceBytes: int(min(max(n.opts.Core.SegmentBytes, minPieceBytes), upload.MaxPieceBytes)), // a small disk cannot hold back more
 		Now:        func() time.Duration { return time.Since(start) },
 		Tier: upload.TierOptions{
-			Leaving: n.cleaner.Leaving, MinWait: n.opts.MinBound, FirstSerial: rand.Uint32(),
+			Leaving: n.cleaner.Leaving, MinWait: n.opts.MinBound, FirstSerial: rand.Uint32(), Pace: n.newUploadPace(),
 			DiskBytes: func() int64 { _, size := n.opts.Free(); return size },
 		},
-		Pace: func(ctx context.Context, bytes int) {
-			pace.appended.Store(n.limiter.appended.Load())
-			pace.spend(bytes)
-			_ = pace.wait(ctx) // the request ends with ctx, too
-		},
+		Pace: n.newUploadPace(),
 	})
 	n.shipping = make(chan struct{}, 1)
 	n.cache = partition.NewCache(partition.CacheOptions{
@@ -69,6 +65,16 @@ func (n *Node) startBackup(ctx context.Context) {
 		<-ctx.Done()
 		n.cache.Close()
 	})
+}
+
+// newUploadPace returns a function that paces uploads like a lagging follower.
+func (n *Node) newUploadPace() func(ctx context.Context, bytes int) {
+	pace := limiter{rate: n.opts.CatchUpRate, interval: uploadPause}
+	return func(ctx context.Context, bytes int) {
+		pace.appended.Store(n.limiter.appended.Load())
+		pace.spend(bytes)
+		_ = pace.wait(ctx) // the request ends with ctx, too
+	}
 }
 
 // repeat starts a goroutine that calls work once in each period, until ctx ends.

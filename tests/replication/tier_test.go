@@ -537,22 +537,22 @@ func testSlowReadersOfTiered(t *testing.T, s3 *seaweed.Server, prefix string) {
 	require.Less(t, most, int64(readers*batchBytes/2))
 }
 
-// TestSmallDisk appends ten times the size of a server's disk to 20 partitions, and reads it. With -measure, the disk has 1 GiB, and the
-// server has no other flag than the bucket.
+// TestSmallDisk appends ten times the size of a server's disk to a topic, and reads it. With -measure, the disk has 1 GiB, and the
+// server has no other flag than the bucket, which takes 25 GB.
 func TestSmallDisk(t *testing.T) {
 	s3 := seaweed.Start(t, t.TempDir())
 	s3.Bypass()
-	disk, flags := 1<<30, []string{"--bucket", s3.Location("zue")}
+	disk, partitions, flags := 1<<30, 20, []string{"--bucket", s3.Location("zue")}
 	if !*harness.Measure {
-		disk, flags = 96<<20, append(flags, "--segment-size", "4MiB", "--clean-interval", "1s")
+		disk, partitions, flags = 48<<20, 5, append(flags, "--segment-size", "2MiB", "--clean-interval", "200ms")
 	}
 	c := &cluster{t: t}
 	c.connect = c.connectPastDoors
 	c.add(flags).StartOnDisk(strconv.Itoa(disk))
 	c.waitHealthy()
-	n := c.newCounted("large", 20, client.Settings{"remote.storage.enable": "true", "local.retention.bytes": strconv.Itoa(disk / 200)})
+	n := c.newCounted("large", partitions, client.Settings{"remote.storage.enable": "true", "local.retention.bytes": strconv.Itoa(disk / 200)})
 	began := time.Now()
-	n.produce(10*disk/20/1000 + 1)
+	n.produce(10*disk/partitions/1000 + 1)
 	appended := time.Now()
 	n.consume(0)
 	t.Logf("%d MiB: appended in %v, read in %v", 10*disk>>20, appended.Sub(began), time.Since(appended))

@@ -37,6 +37,8 @@ type TierOptions struct {
 	Leaving func(now int64) ([]catalog.Start, error)
 	// DiskBytes, if set, returns the size of the log's disk, or 0.
 	DiskBytes func() int64
+	// Pace is like Options.Pace. Objects need a rate of their own, or they could not keep up with the appends.
+	Pace func(ctx context.Context, bytes int)
 	// MinWait is the least value of segment.ms that has an effect.
 	MinWait time.Duration
 	// ObjectBytes and BlockBytes are the sizes at which an object and a block are full. Default: 128 MiB and 256 KiB.
@@ -236,7 +238,7 @@ func (u *Uploader) measure(b *backlog, end uint64, size int64) error {
 // moveObject uploads the first batches of a backlog, and records their object.
 func (u *Uploader) moveObject(ctx context.Context, id repository.TieredID, b *backlog) error {
 	source := repository.TieredSource{TieredID: id, Batches: u.batches(ctx, id.Term, b), BlockBytes: u.o.Tier.BlockBytes}
-	tiered, err := repository.WriteTiered(ctx, u.o.Bucket, source, u.transfer(1, func(bytes int) { u.o.Pace(ctx, bytes) }))
+	tiered, err := repository.WriteTiered(ctx, u.o.Bucket, source, u.transfer(1, func(int) {}))
 	if errors.Is(err, repository.ErrNoBatch) { // all are aborted
 		b.bytes, b.since, b.due = 0, u.o.Now(), false
 		return nil
@@ -268,13 +270,16 @@ func (u *Uploader) batches(ctx context.Context, term uint64, b *backlog) iter.Se
 		reader = reader.With(partition.ReadUncommitted)
 	}
 	return func(yield func(*repository.TieredBatch, error) bool) {
-		room := b.size
+		room, paced := b.size, !u.o.Node.DiskTight()
 		for next, err := range reader.Copies(ctx, b.partition, b.from, b.end) {
 			if err == nil && u.o.Node.Term() != term {
 				err = core.ErrNotLeader
 			}
 			if !yield(next, err) || err != nil {
 				return
+			}
+			if paced {
+				u.o.Tier.Pace(ctx, len(next.Body)/2) // each batch is read twice
 			}
 			if room -= int64(len(next.Body)); room <= 0 {
 				return
@@ -348,7 +353,7 @@ func (u *Uploader) copyAbsent(ctx context.Context) (bool, error) {
 	t := &u.tierer
 	next := t.absent[:min(len(t.absent), u.o.Parallel)]
 	errs := u.each(len(next), func(i int) error {
-		pace := func(bytes int) { u.o.Pace(ctx, bytes) }
+		pace := func(bytes int) { u.o.Tier.Pace(ctx, bytes) }
 		return repository.CopyTiered(ctx, repository.Either(u.o.Former...), u.o.Bucket, &next[i].Tiered, u.transfer(1, pace))
 	})
 	t.absent = t.absent[len(next):]

@@ -153,6 +153,9 @@ func New(o Options) *Uploader {
 	if o.Pace == nil {
 		o.Pace = func(context.Context, int) {}
 	}
+	if o.Tier.Pace == nil {
+		o.Tier.Pace = o.Pace
+	}
 	if o.Tier.DiskBytes == nil {
 		o.Tier.DiskBytes = func() int64 { return 0 }
 	}

@@ -97,7 +97,8 @@ func findOffset(c *broker.Caller, ref broker.PartitionRef, p offsetQuery, r *kms
 		if err != nil || local == 0 && p.Timestamp != earliestLocalOffset {
 			return err
 		}
-		if offset = max(offset, local); p.Timestamp == latestTieredOffset {
+		offset = max(offset, local)
+		if p.Timestamp == latestTieredOffset {
 			offset = local - 1
 		}
 	case earliestOffset:
