@@ -32,6 +32,7 @@ func (w *world) disaster() {
 	}
 	w.plan.disaster = 0
 	for _, n := range w.nodes {
+		n.oldCommit = math.MaxUint64
 		if n.off = true; n.core != nil {
 			n.crash()
 		}
@@ -107,6 +108,9 @@ func (n *node) tryRebuild(from string, o rebuild.Options) (off bool, err error) 
 		return false, rebuild.ErrIncomplete
 	}
 	n.oldTail = n.readUncommitted(from) // a power failure can remove them from the old log after they were copied
+	if !src.Alone {
+		n.oldCommit = max(src.Committed, src.Tiered)
+	}
 	if n.rng.IntN(2) == 0 {
 		n.fault.countdown = 1 + n.rng.IntN(100)
 	}
@@ -142,7 +146,7 @@ func (w *world) restart(n *node) {
 	if err != nil {
 		w.violated("node %d: open the new log: %v", n.id, err)
 	}
-	end := log.FirstPlace()
+	end, kept := log.FirstPlace(), w.objectsOfNewLog(log)
 	if err := log.Close(); err != nil {
 		w.violated("node %d: %v", n.id, err)
 	}
@@ -165,6 +169,7 @@ func (w *world) restart(n *node) {
 	if uint64(len(w.records)) != end.Offset {
 		w.violated("node %d: the new log begins at offset %d, after %d records", n.id, end.Offset, len(w.records))
 	}
+	w.unrecord(kept, n.oldCommit)
 	w.lastCommitted, w.places[end.Index] = end.Index, end
 	w.fenceAll(end.Index)
 	for i, p := range old.partitions {

@@ -58,7 +58,8 @@ type node struct {
 	known       []core.Node // with which the process may exchange messages
 	off         bool        // must not boot
 
-	oldTail []storage.Entry // the uncommitted entries that the last rebuild has read
+	oldTail   []storage.Entry // the uncommitted entries that the last rebuild has read
+	oldCommit uint64          // the same log may lose the objects of later entries
 
 	// State of the process. pid is its number, so that events of earlier processes can be ignored.
 	pid      uint64

@@ -172,6 +172,42 @@ func (w *world) addObjects(e *storage.Entry) {
 	w.bucket.checkKept(math.MaxUint64)
 }
 
+// objectsOfNewLog returns the live objects in the checkpoint with which a rebuilt log begins.
+func (w *world) objectsOfNewLog(log *storage.Log) catalog.Objects {
+	c, first := catalog.New(0, catalog.DefaultPolicy), log.FirstPlace()
+	c.Reset(first)
+	for c.Next() <= log.LastPlace().Index {
+		e, lease, err := log.ReadEntry(c.Next())
+		if err == nil {
+			err = c.Add(&e, first.Offset)
+		}
+		lease.Release()
+		if err != nil {
+			w.violated("the checkpoint of the new log: %v", err)
+		}
+		c.Commit(e.Index)
+	}
+	return liveObjects(c)
+}
+
+// unrecord makes the model forget the objects that a rebuilt log has not kept. Only entries after index committed may have recorded them.
+func (w *world) unrecord(kept catalog.Objects, committed uint64) {
+	first := slices.IndexFunc(w.recordings, func(r recording) bool {
+		return r.dead == 0 && !slices.ContainsFunc(kept, func(o catalog.Object) bool { return o.Key() == r.key })
+	})
+	if first < 0 {
+		return
+	}
+	if r := w.recordings[first]; r.index <= committed {
+		w.violated("the new log lacks the object %s of entry %d", r.key, r.index)
+	}
+	w.catalog.Unrecord(w.recordings[first].index - 1)
+	w.recordings = w.recordings[:first]
+	for _, p := range w.live {
+		p.tiered = w.localStart(p)
+	}
+}
+
 // checkKept checks that the bucket, or the former one, has each object that is live, or was after an entry from this index on.
 func (b *bucketService) checkKept(index uint64) {
 	for _, o := range b.recordings {
