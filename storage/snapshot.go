@@ -255,7 +255,8 @@ func (snap *Snapshot) Read(file int, offset, n int64) (mapped, rest []byte, leas
 	return b[min(offset, size):min(end, size):size], rest, Lease{f.s}, nil
 }
 
-// ReadAt is like Read, but copies the bytes to p, which it fills.
+// ReadAt is like Read, but copies the bytes to p, which it fills. It takes the header of a segment from memory, because an open log does not
+// repair the one in the file.
 func (snap *Snapshot) ReadAt(file int, p []byte, offset int64) error {
 	mapped, rest, lease, err := snap.Read(file, offset, int64(len(p)))
 	if err != nil {
@@ -264,6 +265,9 @@ func (snap *Snapshot) ReadAt(file int, p []byte, offset int64) error {
 	defer lease.Release()
 	copy(p[len(mapped):], rest)
 	_, err = lease.Append(p[:0], mapped)
+	if f := &snap.files[file]; f.s != nil && !f.index && offset < layout.SegmentHeaderSize {
+		copy(p, f.s.ownHeader().Encode()[offset:])
+	}
 	return err
 }
 

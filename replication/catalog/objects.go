@@ -62,7 +62,7 @@ func (l Objects) Bytes() (bytes int64) {
 	return bytes
 }
 
-// tier has the applied objects that are not forgotten, also those of deleted partitions.
+// tier has the applied objects that are not forgotten, even if their partition was deleted.
 type tier struct {
 	objects map[uint32]Objects // no list is empty
 	count   int
@@ -136,14 +136,14 @@ func (c *Catalog) TieredEnd() (end uint64, err error) {
 	return end, nil
 }
 
-// ObjectCount returns the number of objects that count for [MaxObjects]: the live ones, and those that restores may need. It is for readers.
+// ObjectCount returns the number of objects that count for [MaxObjects]: the live ones, and dead ones that restores may need. It is for readers.
 func (c *Catalog) ObjectCount() int {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	return c.tier.count
 }
 
-// Unknown returns those of ids whose objects were never recorded, or are forgotten. It is for readers. The error wraps [ErrIncomplete] unless
+// Unknown returns the ids whose objects were never recorded, or are forgotten. It is for readers. The error wraps [ErrIncomplete] unless
 // the catalog is complete, and has applied the entry with this index.
 func (c *Catalog) Unknown(ids []repository.TieredID, index uint64) ([]repository.TieredID, error) {
 	c.mu.RLock()

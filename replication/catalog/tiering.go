@@ -5,7 +5,7 @@ import (
 	"strconv"
 )
 
-// Tiering says which records of a partition move to the bucket. Its settings are those of KIP-405 and KIP-950.
+// Tiering says which records of a partition move to the bucket. KIP-405 and KIP-950 define its settings.
 type Tiering struct {
 	// Enabled is remote.storage.enable. Uploads says that records leave the disks. Otherwise only DeleteOnDisable has a value.
 	Enabled, Uploads bool

@@ -55,7 +55,7 @@ type CacheOptions struct {
 	Logger *slog.Logger
 }
 
-// Cache downloads the indexes and blocks of tiered objects, and keeps those that were used last. It may be used concurrently.
+// Cache downloads the indexes and blocks of tiered objects, and keeps the ones that were used last. It may be used concurrently.
 type Cache struct {
 	o         CacheOptions
 	ctx       context.Context
@@ -363,7 +363,7 @@ func (c *Cache) advance(objects catalog.Objects, index []repository.Block, k int
 	return min(max(2*bytes, minAhead), c.o.Bytes/2/len(c.streams))
 }
 
-// loadBlocks starts requests for the missing blocks among those that fit into left bytes, from block k on. It returns the remaining bytes
+// loadBlocks starts requests for the missing blocks within left bytes from block k on. It returns the remaining bytes
 // if it has reached the end of the object, and otherwise 0. The caller holds c.mu.
 func (c *Cache) loadBlocks(o *catalog.Object, index []repository.Block, k, left, requestBytes int) int {
 	for first, bytes := k, 0; k < len(index); k++ {

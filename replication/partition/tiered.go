@@ -72,7 +72,7 @@ func (r Reader) tieredBatches(dst []storage.PartitionBatch, objects catalog.Obje
 
 // hit is the result of a search in objects.
 type hit struct {
-	*repository.TieredBatch        // nil: there is none
+	*repository.TieredBatch        // nil: no batch matches
 	after                   uint64 // the end of the batch before it; 0 if that is not in the objects
 }
 

@@ -39,7 +39,7 @@ func TestTransactions(t *testing.T) {
 
 // TestBucket runs the continuous backup and tiering with groups, transactions and queues, and the seeds that have found bugs in it. Seed 114 has a gap.
 func TestBucket(t *testing.T) {
-	seeds := []uint64{114, 4080, 4305, 6117, 12216, 12384, 1230702984}
+	seeds := []uint64{114, 4080, 4305, 6117, 12216, 12384, 1230702984, 1231000188, 1231001529}
 	for seed := uint64(1); seed <= 90; seed++ {
 		if sim.HasBucket(seed) {
 			seeds = append(seeds, seed)

@@ -66,7 +66,7 @@ type Reach struct {
 	MaxTime        int64 // the greatest timestamp
 }
 
-// then returns the reach of r's batches, and of those that follow them. The zero Reach has no batches.
+// then returns the reach of r's batches and the following ones. The zero Reach has no batches.
 func (r Reach) then(next Reach) Reach {
 	if r.End > 0 {
 		next.MaxTime = max(next.MaxTime, r.MaxTime)
@@ -123,7 +123,7 @@ type TieredSource struct {
 	BlockBytes int
 }
 
-// WriteTiered stores an object, and reads it back. Errors: those of s.Batches; [ErrNoBatch]; [ErrMissing] or [ErrChanged] if the bucket
+// WriteTiered stores an object, and reads it back. Errors: an error of s.Batches; [ErrNoBatch]; [ErrMissing] or [ErrChanged] if the bucket
 // does not return what it was sent.
 func WriteTiered(ctx context.Context, b bucket.Bucket, s TieredSource, t Transfer) (Tiered, error) {
 	o, err := s.encode(io.Discard) // a request begins with the size

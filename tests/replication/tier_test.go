@@ -174,7 +174,7 @@ func (c *cluster) askJSON(n *node, path, body string, answer any) {
 	})
 }
 
-// readEverywhere reads a topic with each protocol, and returns what it has got, without the name of the topic.
+// readEverywhere reads a topic with each protocol, and returns the results, without the name of the topic.
 func (c *cluster) readEverywhere(n *node, topic string, committed int, times []int64) map[string][]string {
 	t, got := c.t, map[string][]string{}
 	type record struct {

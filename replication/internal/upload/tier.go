@@ -172,7 +172,7 @@ func (u *Uploader) each(n int, do func(i int) error) []error {
 	return errs
 }
 
-// findDue updates the backlogs, and returns those that are due, in turns. An error concerns only some partitions.
+// findDue updates the backlogs, and returns the due ones, in turns. An error concerns only some partitions.
 func (u *Uploader) findDue(now int64) (due []*backlog, err error) {
 	t := &u.tierer
 	leaving, err := u.o.Tier.Leaving(now)
