@@ -243,14 +243,20 @@ func (u *Uploader) moveObject(ctx context.Context, id repository.TieredID, b *ba
 		b.bytes, b.since, b.due = 0, u.o.Now(), false
 		return nil
 	}
-	o := catalog.Object{Tiered: tiered}
-	if err == nil || planted.Bug("failed object counts") && o.Valid() {
-		o.Index, err = u.o.Log.FindEntry(o.GlobalEnd - 1)
+	if errors.Is(err, catalog.ErrUnknown) { // its topic was deleted
+		return nil
 	}
+	o := catalog.Object{Tiered: tiered}
+	if err != nil && !(planted.Bug("failed object counts") && o.Valid()) {
+		// The bucket may store each attempt. The next sweep deletes what this request leaves.
+		_ = repository.DeleteTiered(ctx, u.o.Bucket, []repository.TieredID{id})
+		return err
+	}
+	o.Index, err = u.o.Log.FindEntry(o.GlobalEnd - 1)
 	if err == nil {
 		err = u.o.Node.Append(ctx, core.NewObject(o))
 	}
-	if errors.Is(err, catalog.ErrOrphan) || errors.Is(err, catalog.ErrUnknown) {
+	if errors.Is(err, catalog.ErrOrphan) {
 		return nil // a client has changed the topic
 	}
 	if err != nil {
