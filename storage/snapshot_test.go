@@ -267,3 +267,20 @@ func TestSnapshotOfNewlyCleanedSegment(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, report.Damage)
 }
+
+// An open log does not repair the header of a segment, so a copy must not depend on it.
+func TestSnapshotIgnoresDamagedHeader(t *testing.T) {
+	disk := vfs.NewMem()
+	l := open(t, "d", Options{FS: disk})
+	_, err := l.Append(Record{Value: []byte("a")})
+	require.NoError(t, err)
+	snap, err := l.Snapshot(sameData)
+	require.NoError(t, err)
+	defer snap.Release()
+	want, got := make([]byte, snap.Files()[0].Size), make([]byte, snap.Files()[0].Size)
+	require.NoError(t, snap.ReadAt(0, want, 0))
+	flipByte(t, disk, snap.Path(0), 3)
+	require.NoError(t, snap.ReadAt(0, got[:2], 0))
+	require.NoError(t, snap.ReadAt(0, got[2:], 2))
+	require.Equal(t, want, got)
+}
