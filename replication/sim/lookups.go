@@ -158,7 +158,7 @@ func (n *node) checkMerged(s span, r *record) error {
 		at.Offset = run.Next
 		for _, got := range found {
 			if p.records[got.offset].global < last {
-				return fmt.Errorf("Merged returns %v after global offset %d", p.records[got.offset], last)
+				return fmt.Errorf("the merge returns %v after global offset %d", p.records[got.offset], last)
 			}
 			last = p.records[got.offset].global
 		}

@@ -94,8 +94,8 @@ func TestRequestsOfTiering(t *testing.T) {
 		speed, rate = 384, 3 // MB/s
 		month       = 30 * 24 * time.Hour
 		pieces      = float64(month/(10*time.Second) + month/(5*time.Minute)) // and heads
-		// Four surveys a day list a week's pieces, and a month's objects twice, a thousand at a time. They read up to 170 manifests.
-		surveys = 120 * ((7*8640+2*1e6*30*86400/(128<<20))/1000 + 170 + 10)
+		// A survey lists a week's pieces and segments, and a month's objects twice, a thousand at a time.
+		listings = (7*8640+7*2200+2*1e6*30*86400/(128<<20))/1000 + 10
 	)
 	s3 := startRemote(t)
 	scaled := func(d time.Duration) string { return (d / speed).Round(time.Millisecond).String() }
@@ -103,17 +103,22 @@ func TestRequestsOfTiering(t *testing.T) {
 	n := startSingle(t, settings, "--bucket", s3.Location("zue"), "--bucket-interval", "100ms", "--segment-size", "512KiB",
 		"--bucket-keep", scaled(48*time.Hour), "--segment-age", scaled(24*time.Hour), "--clean-interval", scaled(10*time.Second)).nodes[0]
 	produceAt(t, n, rate, 6*time.Hour/speed)
-	var objects, bases atomic.Int64
+	var objects, segments, bases atomic.Int64
 	s3.SetFaults(func(r *http.Request) seaweed.Fault {
-		if strings.Contains(r.URL.Path, "/tier/") {
+		switch put := r.Method == http.MethodPut; {
+		case strings.Contains(r.URL.Path, "/tier/"):
 			objects.Add(1)
-		} else if r.Method == http.MethodPut && (strings.Contains(r.URL.Path, "/segments/") || strings.Contains(r.URL.Path, "/base/")) {
+		case put && strings.Contains(r.URL.Path, "/segments/"):
+			segments.Add(1)
+		case put && strings.Contains(r.URL.Path, "/base/"):
 			bases.Add(1)
 		}
 		return seaweed.Fault{}
 	})
 	produceAt(t, n, rate, 24*time.Hour/speed)
-	total := float64(30*(objects.Load()+bases.Load())) + pieces + surveys
-	t.Logf("%.0f requests a month: %d for objects, %d for bases, %.0f for pieces, %.0f for surveys", total, 30*objects.Load(), 30*bases.Load(), pieces, surveys)
+	surveys := 4 * 30 * (listings + float64(7*bases.Load())) // each one reads a week's manifests
+	total := float64(30*(objects.Load()+segments.Load()+bases.Load())) + pieces + surveys
+	t.Logf("%.0f requests a month: %d for objects, %d for segments, %d for manifests, %.0f for pieces, %.0f for surveys",
+		total, 30*objects.Load(), 30*segments.Load(), 30*bases.Load(), pieces, surveys)
 	assert.Less(t, total, 400_000.0)
 }
