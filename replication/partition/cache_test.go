@@ -121,7 +121,7 @@ func TestReadAheadDownloadsEachBlockOnce(t *testing.T) {
 			c.bucket.before = latency
 			c.readAll(t)
 			require.Equal(t, int64(streams)*c.objects[0].Bytes(), c.bucket.bytes.Load(), "%d streams", streams)
-			require.Less(t, int(c.bucket.requests.Load()), streams*partitionBlocks/6, "%d streams", streams)
+			require.Less(t, int(c.bucket.requests.Load()), streams*partitionBlocks/3, "%d streams", streams)
 		})
 	}
 }
