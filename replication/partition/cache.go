@@ -55,7 +55,7 @@ type CacheOptions struct {
 	Logger *slog.Logger
 }
 
-// Cache downloads the indexes and blocks of tiered objects, and keeps the ones that were used last. It may be used concurrently.
+// Cache downloads the indexes and blocks of tiered objects, and evicts the least recently used. It may be used concurrently.
 type Cache struct {
 	o         CacheOptions
 	ctx       context.Context

@@ -52,7 +52,7 @@ type prefix struct {
 	firstConfirmed, confirmed uint64
 	// window is the last index of the newest base before the window.
 	window uint64
-	// uploaded has all tiered objects that were ever stored. inherited is that of the former cluster, and former has it as a bucket.
+	// uploaded has all tiered objects that were ever stored. inherited has the objects of the former cluster, and former serves them.
 	uploaded, inherited store
 	former              []bucket.Bucket
 	// restorable has the last index of each range that a survey has found, by its first index. Ranges may overlap.

@@ -538,7 +538,7 @@ func testSlowReadersOfTiered(t *testing.T, s3 *seaweed.Server, prefix string) {
 }
 
 // TestSmallDisk appends ten times the size of a server's disk to a topic, and reads it. With -measure, the disk has 1 GiB, and the
-// server has no other flag than the bucket, which takes 25 GB.
+// server has only the flag --bucket. The bucket then needs up to 25 GB.
 func TestSmallDisk(t *testing.T) {
 	s3 := seaweed.Start(t, t.TempDir())
 	s3.Bypass()
