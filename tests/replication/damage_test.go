@@ -108,7 +108,8 @@ var places = []struct {
 		return e.Path, e.Position + inBody
 	}},
 	{"checkpoint, and the entries after it", func(f files, node int) (string, int64) {
-		e := f.entries[slices.IndexFunc(f.entries, func(e inspect.EntryItem) bool { return e.Entry.Index == f.keep })+node-1]
+		first := slices.IndexFunc(f.entries, func(e inspect.EntryItem) bool { return e.Entry.Index == f.keep })
+		e := f.entries[min(first+node-1, len(f.entries)-1)] // the checkpoint may be the last entry
 		return e.Path, e.Position + inBody
 	}},
 }
