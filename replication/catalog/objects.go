@@ -30,7 +30,7 @@ var ErrOrphan = errors.New("the object is not needed")
 // Object is an object with batches of a partition.
 type Object struct {
 	repository.Tiered
-	// Index is that of the entry that had its last batch.
+	// Index is the index of the entry from which its last batch comes.
 	Index uint64
 
 	stamp    uint64 // index of a sweep at which it was not live, or 0
@@ -103,7 +103,7 @@ func (c *Catalog) hasObjects(partitions []uint32) bool {
 	return slices.ContainsFunc(partitions, func(n uint32) bool { return len(c.liveObjects(n)) > 0 })
 }
 
-// AllObjects returns the live objects of each partition that has some, in the order of the partitions. It is for readers. The error is as of
+// AllObjects returns the live objects of each partition that has some, in the order of the partitions. It is for readers. It fails like
 // [Catalog.Objects].
 func (c *Catalog) AllObjects() ([]Objects, error) {
 	c.mu.RLock()
@@ -121,7 +121,7 @@ func (c *Catalog) AllObjects() ([]Objects, error) {
 	return all, nil
 }
 
-// TieredEnd returns the global offset after the last record in a live object, or 0. It is like [Catalog.AllObjects], but allocates nothing.
+// TieredEnd returns the global offset after the last record in a live object, or 0. It is for readers, and fails like [Catalog.Objects].
 func (c *Catalog) TieredEnd() (end uint64, err error) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
@@ -201,8 +201,8 @@ func (c *Catalog) Tiered() uint64 {
 	return c.tiered
 }
 
-// EncodeObject returns the body of a control entry that records an object. The catalog must be complete, and have all proposed entries. The
-// error wraps [ErrOrphan] unless the object continues a tiered partition.
+// EncodeObject returns the body of a control entry that records an object. Only the leader calls it, after it has added all proposed
+// entries. The error wraps [ErrOrphan] unless the object continues a tiered partition.
 func (c *Catalog) EncodeObject(o *Object) ([]byte, error) {
 	if c.topics.get(o.Partition, added) == nil || c.topics.get(o.Partition, applied) == nil {
 		return nil, fmt.Errorf("%w: its topic was deleted", ErrOrphan)
@@ -257,7 +257,7 @@ func (c *Catalog) addObjects(e *storage.Entry) error {
 	return nil
 }
 
-// record applies an object. A checkpoint repeats objects, and only an incomplete catalog can lack earlier ones than its last.
+// record adds an object unless it is known, because checkpoints repeat objects. A complete catalog adds objects only at the end of a list.
 func (t *tier) record(o Object, complete bool) {
 	l := t.objects[o.Partition]
 	at := len(l) - len(l.From(o.First))

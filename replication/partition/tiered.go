@@ -13,7 +13,7 @@ import (
 )
 
 // Before its local start, a partition is in the bucket: see TIERING.md in package replication. The local start can move during a read
-// of the log, and the cleaner can then remove the batches. So each such read is followed by a call of objectsFrom.
+// of the log, and the cleaner can then remove the batches. So each such read is followed by a call of isLocal.
 
 // objectsFrom returns the live objects of a partition that end after an offset. Without any, the log has the records from there on.
 func (r Reader) objectsFrom(partition uint32, offset uint64) (catalog.Objects, error) {
@@ -103,7 +103,7 @@ func (r Reader) search(objects catalog.Objects, from uint64, matches func(reposi
 			if err != nil {
 				return h, err
 			}
-			// A reader of many short batches looks up each one.
+			// Skip the early batches, because an ordered read searches for each batch. One before offset from stays, to set h.after.
 			n := max(sort.Search(len(block.batches), func(n int) bool { return block.batches[n].Offset > from })-2, 0)
 			for ; n < len(block.batches); n++ {
 				if wanted(block.batches[n].Reach()) {

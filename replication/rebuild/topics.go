@@ -57,7 +57,7 @@ func (s *Source) noteMarker(m catalog.Marker, key []byte) {
 // Objects returns the number and the bytes of the objects that have the tiered records of the log. It also returns an error for each one
 // that no listing has.
 func (s *Source) Objects(listings ...repository.TieredSizes) (count int, bytes int64, absent []error) {
-	all, _ := s.catalog.AllObjects() // this catalog has no SetTiered
+	all, _ := s.catalog.AllObjects() // it fails only in a node's catalog
 	for _, objects := range all {
 		count, bytes = count+len(objects), bytes+objects.Bytes()
 		for i := range objects {

@@ -52,7 +52,8 @@ type prefix struct {
 	firstConfirmed, confirmed uint64
 	// window is the last index of the newest base before the window.
 	window uint64
-	// uploaded has all tiered objects that were ever stored. inherited has the objects of the former cluster, and former serves them.
+	// This cluster copies each tiered object that it stores to uploaded. After a disaster, the next cluster gets these copies as inherited,
+	// and reads them through former.
 	uploaded, inherited store
 	former              []bucket.Bucket
 	// restorable has the last index of each range that a survey has found, by its first index. Ranges may overlap.
@@ -347,8 +348,8 @@ func (b *bucketService) minimal(c *repository.Contents) bool {
 	})
 }
 
-// damage deletes a random object, cuts it short, or flips one of its bits. Unless hidden is set, the leader's survey can notice that,
-// and the object is not a tiered one, which has no other copy.
+// damage deletes a random object, cuts it short, or flips one of its bits. Unless hidden is set, the leader's survey can notice the damage,
+// and tiered objects are spared, because they have no other copy.
 func (b *bucketService) damage(objects store, hidden bool) (key string) {
 	key = pick(b.rng, slices.DeleteFunc(objects.keys(), func(key string) bool { return isTiered(key) && !hidden })...)
 	data, how := bytes.Clone(objects[key]), pick(b.rng, "delete", "delete", "cut", "flip")
