@@ -155,8 +155,8 @@ func (l *Log) StartForSize(partition uint32, end uint64, minBytes int64) (start 
 	return start, nil
 }
 
-// PartitionBytes returns the length of the batches of a partition from the one with offset start up to offset end. It reads
-// indexes, and no batches. Entries of KindData count with their headers, and with the control entries between them.
+// PartitionBytes returns the length of a partition's batches that begin at or after offset start, and before offset end. So the results for
+// adjacent ranges add up. It reads indexes, and no batches. Entries of KindData count with their headers, and with the control entries between them.
 //
 // Errors: *CorruptionError, *FaultError, ErrClosed.
 func (l *Log) PartitionBytes(partition uint32, start, end uint64) (bytes int64, err error) {
@@ -169,9 +169,12 @@ func (l *Log) PartitionBytes(partition uint32, start, end uint64) (bytes int64, 
 		if len(rows) == 0 {
 			break
 		}
-		for i := len(rows) - 1; i >= 0 && end > start; i-- {
-			bytes, end = bytes+int64(rows[i].Length), rows[i].Offset
+		for _, r := range rows {
+			if r.Offset >= start {
+				bytes += int64(r.Length)
+			}
 		}
+		end = rows[0].Offset
 	}
 	if partition != 0 || end <= start {
 		return bytes, nil

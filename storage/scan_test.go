@@ -100,15 +100,17 @@ func (m *partitionModel) checkScans(l *Log, plain uint64) {
 		got, err := l.StartForSize(partition, end, limit)
 		require.NoError(m.t, err)
 		require.Equal(m.t, want, got, "%d bytes of partition %d before %d", limit, partition, end)
-		var size int64
-		for _, b := range all {
-			if b.Partition == partition && b.Offset >= got && b.Offset < end {
-				size += b.size
+		for _, start := range []uint64{got, m.rng.Uint64N(end + 1)} { // the second one may be in a batch, or in a gap
+			var size int64
+			for _, b := range all {
+				if b.Partition == partition && b.Offset >= start && b.Offset < end {
+					size += b.size
+				}
 			}
+			measured, err := l.PartitionBytes(partition, start, end)
+			require.NoError(m.t, err)
+			require.Equal(m.t, size, measured, "partition %d from %d to %d", partition, start, end)
 		}
-		measured, err := l.PartitionBytes(partition, got, end)
-		require.NoError(m.t, err)
-		require.Equal(m.t, size, measured, "partition %d from %d to %d", partition, got, end)
 	}
 }
 

@@ -190,17 +190,7 @@ func (c *Cleaner) startForSize(partition uint32, u catalog.Usage, bytes int64) (
 	if before, err := c.log.StartForSize(partition, start, 1); err != nil || objects.End() <= before && before < start {
 		return start, err // the log has enough
 	}
-	first, _, found, err := c.log.Locate(partition, objects.End()) // from a gap, PartitionBytes would count the tiered batch before it
-	if err != nil {
-		return 0, err
-	}
-	switch {
-	case partition == 0 && objects.End() < c.catalog.PlainEnd(): // Locate finds only batches in tables
-		first = objects.End()
-	case !found:
-		first = u.End
-	}
-	local, err := c.log.PartitionBytes(partition, first, u.End)
+	local, err := c.log.PartitionBytes(partition, objects.End(), u.End)
 	start, bytes = min(objects.End(), u.End), bytes-local
 	for i := len(objects) - 1; i >= 0 && bytes > 0; i-- {
 		if objects[i].First < u.End { // otherwise it is newer than u

@@ -15,7 +15,6 @@ import (
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/replication/partition"
-	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/repository"
 )
 
@@ -213,7 +212,7 @@ func (u *Uploader) measure(b *backlog, end uint64, size int64) error {
 		b.from, b.end, b.bytes = from, from, 0
 	}
 	if end = min(end, view.Stable); end > b.end {
-		bytes, err := bytesBetween(log, &policy, b.partition, b.end, end)
+		bytes, err := log.PartitionBytes(b.partition, b.end, end)
 		if err != nil {
 			return err
 		}
@@ -227,19 +226,6 @@ func (u *Uploader) measure(b *backlog, end uint64, size int64) error {
 	}
 	b.due = policy.Tiering.Uploads && b.from < b.end && (full || waited)
 	return nil
-}
-
-// bytesBetween is like storage.Log.PartitionBytes, which counts the batch before a gap if start is in that gap. In an imported partition,
-// each batch may follow a gap.
-func bytesBetween(log *storage.Log, p *catalog.Policy, partition uint32, start, end uint64) (int64, error) {
-	if p.Importing || p.ImportEnd > 0 {
-		first, _, found, err := log.Locate(partition, start)
-		if err != nil || !found {
-			return 0, err
-		}
-		start = first
-	}
-	return log.PartitionBytes(partition, start, end)
 }
 
 // moveObject uploads the first batches of a backlog, and records their object.

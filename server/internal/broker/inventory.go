@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"github.com/zue-log/zue/net/wire"
+	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/server/internal/fault"
 	"github.com/zue-log/zue/server/internal/limit"
 )
@@ -66,9 +67,18 @@ func (v *Inventory) Size(t Topic, index int) (bytes int64, err error) {
 	case v.meter.Gone() || v.meter.Account.Err() != nil || b.Limits.Stopping.Err() != nil: // reading all indexes can take minutes
 		err = fault.New(fault.Overloaded, "the server has stopped measuring partitions: retry with fewer ones")
 	default:
-		bytes, err = b.Log.PartitionBytes(number, u.Start, u.End)
+		bytes, err = b.measure(number, u)
 	}
 	return bytes, b.Fault(err)
+}
+
+// measure returns the length of a partition's batches, including one that a trim has cut.
+func (b *Broker) measure(number uint32, u catalog.Usage) (int64, error) {
+	first, _, found, err := b.Log.Locate(number, u.Start)
+	if !found || u.Start == u.End {
+		return 0, err
+	}
+	return b.Log.PartitionBytes(number, first, u.End)
 }
 
 // Disk returns the data directory, and the state of its machine.
