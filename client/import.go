@@ -3,6 +3,8 @@ package client
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 
 	"github.com/zue-log/zue/net/wire"
 )
@@ -22,9 +24,14 @@ func (c *Client) BeginImport(ctx context.Context, name, source string, partition
 }
 
 // FinishImports turns imported topics into ordinary ones, up to [wire.MaxTopics] at the same instant. It can be repeated.
-// [Client.CreateTopics] lists the errors.
-func (c *Client) FinishImports(ctx context.Context, names ...string) error {
-	return c.changeTopics(ctx, OpAlterTopics, wire.TopicChange{Op: wire.AlterTopic, Import: true}, names)
+// topics has the number of each topic's first partition, by name: a topic that was created again has another one, and is refused with
+// [ErrUnknownTopic]. [Client.CreateTopics] lists the errors.
+func (c *Client) FinishImports(ctx context.Context, topics map[string]uint32) error {
+	var changes []wire.TopicChange
+	for _, name := range slices.Sorted(maps.Keys(topics)) {
+		changes = append(changes, wire.TopicChange{Op: wire.AlterTopic, Name: name, Import: true, First: topics[name]})
+	}
+	return c.sendChanges(ctx, OpAlterTopics, changes)
 }
 
 // AbortImports is like [Client.DeleteTopics], but refuses topics that are not being imported.

@@ -126,19 +126,24 @@ func (c *Client) SetPartitions(ctx context.Context, name string, partitions int)
 
 // changeTopics makes the same change to all named topics.
 func (c *Client) changeTopics(ctx context.Context, op Op, change wire.TopicChange, names []string) error {
+	changes := make([]wire.TopicChange, len(names))
+	for i, name := range names {
+		changes[i] = change
+		changes[i].Name = name
+	}
+	return c.sendChanges(ctx, op, changes)
+}
+
+// sendChanges sends changes with the same settings, in as few requests as possible.
+func (c *Client) sendChanges(ctx context.Context, op Op, changes []wire.TopicChange) error {
 	var refused TopicErrors
 	begun := false // an earlier request has succeeded
 	inRequest := wire.MaxTopics
-	if len(change.Settings) > 0 {
+	if len(changes) > 0 && len(changes[0].Settings) > 0 {
 		inRequest /= 20 // so that the request fits in a frame
 	}
-	for part := range slices.Chunk(names, inRequest) {
-		m := wire.TopicChangeRequest{Changes: make([]wire.TopicChange, len(part))}
-		for i, name := range part {
-			m.Changes[i] = change
-			m.Changes[i].Name = name
-		}
-		r := newRequest(subject{op: op}, m, wire.TypeTopicChangeResponse)
+	for part := range slices.Chunk(changes, inRequest) {
+		r := newRequest(subject{op: op}, wire.TopicChangeRequest{Changes: part}, wire.TypeTopicChangeResponse)
 		errs, err := doChange(ctx, c.lead, r, func(payload []byte) ([]*wire.Error, error) {
 			m, err := wire.Parse[wire.TopicChangeResponse](payload)
 			if err == nil && len(m.Errors) != len(part) {
@@ -147,7 +152,7 @@ func (c *Client) changeTopics(ctx context.Context, op Op, change wire.TopicChang
 			return m.Errors, err
 		})
 		if err == nil && r.repeated {
-			err = uncertain(c.acceptRepeated(ctx, change, part, errs))
+			err = uncertain(c.acceptRepeated(ctx, part, errs))
 		}
 		if err != nil && begun {
 			return uncertain(err)
@@ -158,7 +163,7 @@ func (c *Client) changeTopics(ctx context.Context, op Op, change wire.TopicChang
 		begun = true
 		for i, e := range errs {
 			if e != nil {
-				refused = append(refused, &TopicError{Op: op, Topic: part[i], Err: e})
+				refused = append(refused, &TopicError{Op: op, Topic: part[i].Name, Err: e})
 			}
 		}
 	}
@@ -170,21 +175,21 @@ func (c *Client) changeTopics(ctx context.Context, op Op, change wire.TopicChang
 
 // acceptRepeated removes the errors of changes that an earlier attempt may have made: topics that are gone, or that
 // exist with the wanted number of partitions, settings and import.
-func (c *Client) acceptRepeated(ctx context.Context, change wire.TopicChange, names []string, errs []*wire.Error) error {
-	var exist []int // indexes in names
+func (c *Client) acceptRepeated(ctx context.Context, changes []wire.TopicChange, errs []*wire.Error) error {
+	var exist []int // indexes in changes
 	for i, e := range errs {
 		switch {
 		case e == nil:
-		case change.Op == wire.DeleteTopic && e.Code == wire.CodeUnknownTopic:
+		case changes[i].Op == wire.DeleteTopic && e.Code == wire.CodeUnknownTopic:
 			errs[i] = nil
-		case change.Op == wire.CreateTopic && e.Code == wire.CodeTopicExists:
+		case changes[i].Op == wire.CreateTopic && e.Code == wire.CodeTopicExists:
 			exist = append(exist, i)
 		}
 	}
 	for len(exist) > 0 {
 		m := wire.TopicsRequest{Usage: true}
 		for _, i := range exist {
-			m.Names = append(m.Names, names[i])
+			m.Names = append(m.Names, changes[i].Name)
 		}
 		topics, err := do(ctx, c.lead, topicsRequest(m), func(payload []byte) ([]wire.Topic, error) {
 			found, err := wire.Parse[wire.TopicsResponse](payload)
@@ -197,6 +202,7 @@ func (c *Client) acceptRepeated(ctx context.Context, change wire.TopicChange, na
 			return err
 		}
 		for k, t := range topics {
+			change := &changes[exist[k]]
 			sameImport := t.Source == change.Source && t.Importing == change.Import
 			if sameImport && len(t.Partitions) == int(change.Partitions) && !slices.ContainsFunc(change.Settings, func(s wire.SettingChange) bool {
 				return s.Value != "" && !slices.Contains(t.Settings, wire.Setting{Name: s.Name, Value: strings.ReplaceAll(s.Value, " ", ""), Own: true})

@@ -40,6 +40,11 @@ func beginImport(t *testing.T, c *client.Client, name string, settings client.Se
 	return topic.Partitions()[0]
 }
 
+// finishImport finishes the import of the topic with this first partition.
+func finishImport(t *testing.T, c *client.Client, p *client.Partition) error {
+	return c.FinishImports(t.Context(), map[string]uint32{p.Topic(): p.Number()})
+}
+
 // withBody returns a request's batch for an empty partition.
 func withBody(p *client.Partition, offset uint64, body []byte) wire.ImportBatch {
 	return wire.ImportBatch{Partition: p.Number(), Offset: offset, Checksum: batch.Checksum(body), Body: body}
@@ -61,7 +66,7 @@ func TestOnlyAdministratorsImport(t *testing.T) {
 
 	requireCode(t, wire.CodeForbidden, owner.BeginImport(ctx, "mirror", "source", 1, nil))
 	requireCode(t, wire.CodeForbidden, owner.Import(ctx, b))
-	requireCode(t, wire.CodeForbidden, owner.FinishImports(ctx, "migrated"))
+	requireCode(t, wire.CodeForbidden, finishImport(t, owner, p))
 	requireCode(t, wire.CodeForbidden, owner.AbortImports(ctx, "migrated"))
 	requireEnd(t, p, 0)
 
@@ -69,7 +74,7 @@ func TestOnlyAdministratorsImport(t *testing.T) {
 	requireCode(t, wire.CodeOffsetMismatch, c.root.Import(ctx, b))
 	for _, topic := range []string{"default", "mine", wire.UsersTopic} {
 		require.Error(t, c.root.Import(ctx, sparse.Batch(c.partitions[topic], 1, 5)), topic)
-		require.Error(t, c.root.FinishImports(ctx, topic), topic)
+		require.Error(t, c.root.FinishImports(ctx, map[string]uint32{topic: c.partitions[topic]}), topic)
 		require.Error(t, c.root.AbortImports(ctx, topic), topic)
 	}
 	require.Error(t, c.root.BeginImport(ctx, wire.OffsetsTopic, "source", 1, nil))
@@ -77,7 +82,7 @@ func TestOnlyAdministratorsImport(t *testing.T) {
 	requireCode(t, wire.CodeInvalidTopic, c.root.BeginImport(ctx, "other", "", 1, nil))
 
 	for range 2 {
-		require.NoError(t, c.root.FinishImports(ctx, "migrated"))
+		require.NoError(t, finishImport(t, c.root, p))
 	}
 	requireCode(t, wire.CodeInvalidTopic, c.root.Import(ctx, sparse.Batch(p.Number(), 6, 7)))
 	requireCode(t, wire.CodeInvalidTopic, c.root.AbortImports(ctx, "migrated"))
@@ -87,6 +92,37 @@ func TestOnlyAdministratorsImport(t *testing.T) {
 	require.NoError(t, c.root.AbortImports(ctx, "aborted"))
 	_, err := c.root.Topic(ctx, "aborted")
 	require.ErrorIs(t, err, client.ErrUnknownTopic)
+}
+
+func TestSizeAfterTrim(t *testing.T) {
+	addr, s, _ := start(t, storage.Options{})
+	c := connect(t, addr, client.Options{})
+	p := beginImport(t, c, "orders", nil)
+	first, second := sparse.Batch(p.Number(), 0, 0, 1), sparse.Batch(p.Number(), 2, 10, 11)
+	require.NoError(t, c.Import(t.Context(), first, second))
+	caller := s.broker.System()
+	inventory, err := caller.Inventory(wire.RightDescribe)
+	require.NoError(t, err)
+	topic, _ := inventory.Topic("orders")
+	for _, step := range []struct{ before, bytes int }{
+		{1, len(first.Body) + len(second.Body)}, {5, len(second.Body)}, {11, len(second.Body)}, {12, 0},
+	} {
+		_, err := p.Trim(t.Context(), uint64(step.before))
+		require.NoError(t, err)
+		bytes, err := inventory.Size(topic, 0)
+		require.NoError(t, err)
+		require.EqualValues(t, step.bytes, bytes, "from offset %d on", step.before)
+	}
+}
+
+func TestFinishRefusesLaterCopy(t *testing.T) {
+	addr, _, _ := start(t, storage.Options{})
+	c := connect(t, addr, client.Options{})
+	compared := beginImport(t, c, "orders", nil)
+	require.NoError(t, c.AbortImports(t.Context(), "orders"))
+	partial := beginImport(t, c, "orders", nil)
+	require.ErrorIs(t, finishImport(t, c, compared), client.ErrUnknownTopic)
+	require.NoError(t, c.Import(t.Context(), sparse.Batch(partial.Number(), 0, 5)))
 }
 
 func TestImportingTopicRefusesOtherAppends(t *testing.T) {
@@ -152,7 +188,7 @@ func TestImportingTopicRefusesOtherAppends(t *testing.T) {
 	requireEnd(t, p, 10)
 	requireEnd(t, jobs.Partitions()[0], 1)
 
-	require.NoError(t, c.FinishImports(ctx, "orders"))
+	require.NoError(t, finishImport(t, c, p))
 	for name, path := range paths {
 		require.NoError(t, path(), name)
 	}
@@ -175,14 +211,14 @@ func TestDeadLettersWaitForTheImport(t *testing.T) {
 	a.settle(http.StatusOK, "reject", "", a.receive("jobs", 1, "0s")...)
 	require.Equal(t, map[string]int{"g": 1}, s.groups.UnwrittenLetters())
 	require.NoError(t, c.Import(t.Context(), sparse.Batch(p.Number(), 0, 4)))
-	require.NoError(t, c.FinishImports(t.Context(), "dead"))
+	require.NoError(t, finishImport(t, c, p))
 	require.Equal(t, []string{"job"}, a.page("/v1/topics/dead/records?offset=5&wait=60").values())
 }
 
 func TestImportStateIsVisibleButNoSetting(t *testing.T) {
 	addr, _, _ := start(t, storage.Options{})
 	c, a, ctx := connect(t, addr, client.Options{}), newAPI(t, addr), t.Context()
-	beginImport(t, c, "orders", client.Settings{"retention.ms": "60000"})
+	p := beginImport(t, c, "orders", client.Settings{"retention.ms": "60000"})
 	require.NoError(t, c.BeginImport(ctx, "wide", "cluster/orders", 3, nil))
 	require.NoError(t, c.CreateTopics(ctx, 1, "plain"))
 	settings := func(topic string) (names []string) {
@@ -220,7 +256,7 @@ func TestImportStateIsVisibleButNoSetting(t *testing.T) {
 	require.NoError(t, c.SetPartitions(ctx, "orders", 2))
 	check(true, 2)
 	require.Contains(t, a.want(http.StatusUnprocessableEntity, "POST /v1/topics/orders/records", `{"records":[{"partition":1,"value":"v"}]}`), beingImported)
-	require.NoError(t, c.FinishImports(ctx, "orders"))
+	require.NoError(t, finishImport(t, c, p))
 	check(false, 1)
 	require.NoError(t, c.AbortImports(ctx, "wide"))
 	check(false, 0)
@@ -362,7 +398,7 @@ func TestReadersSkipImportedGaps(t *testing.T) {
 		}
 		require.Equal(t, want, got)
 		require.Empty(t, a.receive("orders", 2, "0s"))
-		require.NoError(t, c.FinishImports(ctx, "orders"))
+		require.NoError(t, finishImport(t, c, p))
 		a.put("orders", 0, "new")
 		require.Equal(t, []string{"new#1"}, shown(a.receive("orders", 2, "5s")))
 	})
@@ -377,7 +413,7 @@ func TestImportDropsProducers(t *testing.T) {
 	batch.MarkTransactional(body)
 	require.NoError(t, c.Import(t.Context(), withBody(p, 3, body)))
 	requireEnd(t, p, 4) // no transaction holds it back
-	require.NoError(t, c.FinishImports(t.Context(), "orders"))
+	require.NoError(t, finishImport(t, c, p))
 	offsets, errs := answers(t, kafkaClient(t, addr), produceRequest("orders", producedBy(t, id, 0)))
 	require.Equal(t, []error{nil}, errs)
 	require.Equal(t, []int64{4}, offsets)

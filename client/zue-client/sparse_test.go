@@ -52,7 +52,9 @@ func TestTopicCommandsShowImports(t *testing.T) {
 	require.Equal(t, exitFailed, r.code)
 	require.Contains(t, r.stderr, "the topic is being imported")
 
-	require.NoError(t, c.FinishImports(t.Context(), "orders"))
+	topic, err := c.Topic(t.Context(), "orders")
+	require.NoError(t, err)
+	require.NoError(t, c.FinishImports(t.Context(), map[string]uint32{"orders": topic.Partitions()[0].Number()}))
 	require.NotContains(t, output("topic list")+output("topic list --json")+output("topic describe orders"), "import")
 	require.Contains(t, output("topic describe orders --json"), `"import_source":"c1/t1"}`)
 }

@@ -72,7 +72,7 @@ var golden = map[string]any{
 	}},
 	"topic_change_request_import": TopicChangeRequest{Changes: []TopicChange{
 		{Op: CreateTopic, Partitions: 4, Name: "orders", Import: true, Source: "c1/t1"}, {Op: DeleteTopic, Name: "old", Import: true},
-		{Op: AlterTopic, Name: "logs", Import: true},
+		{Op: AlterTopic, Name: "logs", Import: true, First: 7},
 	}},
 	"import_request":        ImportRequest{Batches: []ImportBatch{{Partition: 4, EndOffset: 7, Offset: 9, Checksum: aBatch.Checksum, Body: aBatch.Body}}},
 	"topic_change_response": TopicChangeResponse{[]*Error{nil, {Code: CodeTopicExists, Message: "topic exists"}}},

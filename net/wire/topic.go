@@ -44,6 +44,9 @@ type TopicChange struct {
 	Import bool
 	// Source names the original of a new import, with 1 to [MaxSettingText] printable ASCII characters and no space. Otherwise it is ignored.
 	Source string
+	// First is the number of the first partition of the topic whose import is finished. So a topic that was created again is not
+	// finished by mistake. Other changes ignore it.
+	First uint32
 }
 
 // SettingChange is a change of one setting of a topic.
@@ -189,6 +192,9 @@ func (c *codec) topicChange(t *TopicChange) {
 	}
 	if t.Import && t.Op == CreateTopic {
 		c.truncated(&t.Source, "source", MaxSettingText)
+	}
+	if t.Import && t.Op == AlterTopic {
+		c.partition(&t.First)
 	}
 	switch {
 	case t.Import && t.Op == GrowTopic:

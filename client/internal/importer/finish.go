@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/zue-log/zue/net/wire"
 )
 
 // FinishOptions configures [Importer.Finish].
@@ -212,7 +214,20 @@ func (im *Importer) handOver(ctx context.Context, s *survey, groups []group) (do
 	if done.ACLs, err = im.copyACLs(ctx, s); err != nil {
 		return nil, err
 	}
+	return done, im.finishTopics(ctx, s)
+}
+
+// finishTopics finishes the copies that a survey has seen, and no later ones.
+func (im *Importer) finishTopics(ctx context.Context, s *survey) error {
 	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
 	defer cancel()
-	return done, im.o.Zue.FinishImports(ctx, done.Topics...)
+	topics := map[string]uint32{}
+	for _, t := range s.topics {
+		topics[t.name] = t.zue.Partitions[0].Number
+	}
+	err := im.o.Zue.FinishImports(ctx, topics)
+	if refusedWith(err, wire.CodeUnknownTopic) {
+		return fmt.Errorf("another command has removed a copy; run the command again: %w", err)
+	}
+	return err
 }

@@ -157,9 +157,10 @@ type Change struct {
 	Settings   []SettingChange
 	// Replace makes [wire.AlterTopic] remove all other settings.
 	Replace bool
-	// Import makes the change begin an import from Source, or finish or abort it: see [wire.TopicChange].
+	// Import makes the change begin an import from Source, finish that of the topic with partition First, or abort one: see [wire.TopicChange].
 	Import bool
 	Source string
+	First  uint32
 	// Objection is a reason of the protocol to refuse the change. As in Kafka, reasons in the name and the settings come first.
 	Objection error
 
@@ -230,6 +231,9 @@ func (c *Caller) checkChange(ch *Change) (checked catalog.Change, err error) {
 	checked = catalog.Change{Op: catalog.Op(ch.Op), Name: ch.Name, ID: ch.ID, Partitions: ch.Partitions, Import: ch.Import, Source: ch.Source}
 	if ch.Replace {
 		checked.Op = catalog.Replace
+	}
+	if ch.Import && ch.Op == wire.AlterTopic {
+		checked.ID = c.broker.catalog.TopicID(catalog.Topic{Partitions: []uint32{ch.First}})
 	}
 	settings, unkept, err := c.parseSettings(ch.Settings)
 	checked.Settings = settings

@@ -28,6 +28,7 @@ var codes = map[fault.Kind]wire.Code{
 	fault.NoRecord:           wire.CodeRecordNotFound,
 	fault.NotAtEnd:           wire.CodeOffsetMismatch,
 	fault.UnknownTopic:       wire.CodeUnknownTopic,
+	fault.UnknownTopicID:     wire.CodeUnknownTopic,
 	fault.TopicExists:        wire.CodeTopicExists,
 	fault.Importing:          wire.CodeInvalidTopic,
 	fault.InvalidTopic:       wire.CodeInvalidTopic,

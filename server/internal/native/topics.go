@@ -42,7 +42,7 @@ func (s *session) changeTopics(m wire.TopicChangeRequest) error {
 }
 
 func changeOf(in *wire.TopicChange) broker.Change {
-	change := broker.Change{Op: in.Op, Name: in.Name, Partitions: in.Partitions, Import: in.Import, Source: in.Source}
+	change := broker.Change{Op: in.Op, Name: in.Name, Partitions: in.Partitions, Import: in.Import, Source: in.Source, First: in.First}
 	for _, s := range in.Settings {
 		setting := broker.SettingChange{Name: s.Name, Value: s.Value}
 		if s.Value == "" {
