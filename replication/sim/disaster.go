@@ -178,6 +178,7 @@ func (w *world) restart(n *node) {
 		now.trimmed, now.dropping = p.trimmed, p.dropping || !slices.Contains(w.live, now) // the new log may not have it yet
 		// The node may have copied segments that others had compacted because of later entries, which are lost.
 		now.compacted, now.tombstones = now.compacted || p.compacted, min(now.tombstones, p.tombstones)
+		now.finishedAt = cmp.Or(p.finishedAt, now.finishedAt)
 		if n.last < old.lastCommitted || !w.transacts() {
 			now.lost = p.latest
 		}

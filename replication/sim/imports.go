@@ -2,6 +2,7 @@ package sim
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -146,6 +147,11 @@ func (m importer) begin() {
 	if m.rng.IntN(2) == 0 { // no run is so long, so only timestamps can expire the records
 		settings = []catalog.SettingValue{{Setting: catalog.RetentionMillis, Value: "600000"}}
 	}
+	if m.rng.IntN(4) == 0 {
+		settings = []catalog.SettingValue{
+			{Setting: catalog.CleanupPolicy, Value: "compact"}, {Setting: catalog.DeleteRetentionMillis, Value: pick(m.rng, "0", "0", "5000")},
+		}
+	}
 	if m.tiers() && m.rng.IntN(2) == 0 {
 		settings = []catalog.SettingValue{
 			{Setting: catalog.RemoteStorage, Value: "true"}, {Setting: catalog.LocalRetentionMillis, Value: pick(m.rng, "0", "10000")},
@@ -256,6 +262,9 @@ func (w *world) addImport(p *partition, t catalog.Topic, i int) {
 	name, importing := w.catalog.ImportSource(t.Name)
 	if p.importing && !importing {
 		w.stats.FinishedImports++
+	}
+	if name != "" && !importing {
+		p.finishedAt = cmp.Or(p.finishedAt, w.now)
 	}
 	p.imported, p.importing, p.source = name != "", importing, w.originals[name].from(i, p.end())
 }

@@ -66,6 +66,7 @@ func TestPlantedImportBugs(t *testing.T) {
 		{"import end ignored", "has expired after"},
 		{"retention while importing", "has expired after .* Importing:true"},
 		{"timestamps ignored", "have not expired"},
+		{"tombstone goes while importing", "imported-"},
 	} {
 		t.Run(b.bug, func(t *testing.T) {
 			t.Setenv("ZUE_PLANTED", b.bug)

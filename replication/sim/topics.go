@@ -59,6 +59,7 @@ type partition struct {
 	dropping   bool // a client has asked to delete its topic, perhaps before the partition was added
 
 	imported, importing bool
+	finishedAt          time.Duration // of its import; 0: not yet
 	source              []sourceBatch // the batches that are not imported yet
 }
 
@@ -394,8 +395,12 @@ func (w *world) mayLack(r *record) bool {
 	return p.compacted && r.key != "" && (old || max(p.latest[r.key], p.lost[r.key]) > r.offset)
 }
 
-// isOld reports whether a tombstone may have reached delete.retention.ms. In a transaction, its age counts from the commit.
+// isOld reports whether a tombstone may have reached delete.retention.ms. In a transaction, its age counts from the commit, and in an
+// import, from the finish.
 func (w *world) isOld(r *record) bool {
+	if p := r.partition; r.imported {
+		return p.finishedAt > 0 && w.now-p.finishedAt > p.tombstones-w.clockTolerance()
+	}
 	if r.txn == nil {
 		return w.now-w.sent[r.name] > r.partition.tombstones-clockTolerance
 	}

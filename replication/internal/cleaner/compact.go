@@ -275,14 +275,14 @@ func (r *round) examine(index uint64, row batch.Row, p *catalog.Policy, body []b
 	expanded := max(size-len(body), 0)
 	r.cleaner.work += int64(expanded)
 	r.quotas[row.Partition].expand(int64(expanded), r.cleaner.o.SegmentBytes)
-	gone := min(r.gone, r.cleaner.deletable(p.DeleteRetentionMillis))
+	gone := min(r.gone, r.cleaner.deletable(tombstoneMillis(p)))
 	if planted.Bug("tombstone goes early") {
 		gone = r.gone
 	}
 	if r.segment.Last.Index > r.unique {
 		r.partitions[row.Partition] = true
 	}
-	remaining := tombstone{index, p.DeleteRetentionMillis, r.cleaner.compactionBound(p)}
+	remaining := tombstone{index, tombstoneMillis(p), r.cleaner.compactionBound(p)}
 	err = r.eachGroup(&b, row.Partition, r.add(index, row, b.Header().Count), func() {
 		r.lookUp(index, row.Partition)
 		r.bury(remaining, gone)

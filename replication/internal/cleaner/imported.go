@@ -23,6 +23,15 @@ func unlessImporting(p *catalog.Policy, limit int64) int64 {
 	return limit
 }
 
+// tombstoneMillis returns the delete.retention.ms of a partition. Until its import is finished, all tombstones stay, because no group reads
+// them here yet.
+func tombstoneMillis(p *catalog.Policy) int64 {
+	if p.Importing && !planted.Bug("tombstone goes while importing") {
+		return math.MaxInt64
+	}
+	return p.DeleteRetentionMillis
+}
+
 // importedExpired reports whether an object has only imported records, whose timestamps are older than age.
 func importedExpired(o *catalog.Object, p *catalog.Policy, now, age int64) bool {
 	imported := p.ImportEnd > 0 && o.GlobalEnd <= p.ImportEnd

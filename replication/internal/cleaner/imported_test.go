@@ -88,6 +88,27 @@ func TestRetentionWaitsForTheImport(t *testing.T) {
 	require.EqualValues(t, 11, n.startOf(c.Expired(n.now+1e9)))
 }
 
+// A group that moves in with the topic may not have read its tombstones yet.
+func TestTombstonesWaitForTheImport(t *testing.T) {
+	n, c := importingNode(t, 0, nil, compact, valueOf(catalog.DeleteRetentionMillis, 100_000))
+	n.append(storage.KindBatches, n.body(part{partition: 1, records: []storage.Record{{Timestamp: 1, Key: []byte("k")}}}))
+	keptAfter := func(millis int64) bool {
+		for range 3 { // compact, raise the limit for tombstones, and remove them
+			n.fill(0, 20, 1)
+			n.allow(c.Compacted().Index)
+			require.NoError(t, c.Run())
+			n.now += millis / 3
+		}
+		_, _, found, err := n.log.Locate(1, 0)
+		require.NoError(t, err)
+		return found
+	}
+	require.True(t, keptAfter(1e6), "while importing")
+	n.finishImport()
+	require.True(t, keptAfter(30_000), "soon after the finish")
+	require.False(t, keptAfter(1e6))
+}
+
 func TestImportedObjectsExpireByTimestamp(t *testing.T) {
 	for stamp, want := range map[int64]int{oldStamp: 1, youngStamp: 0, noStamp: 0} {
 		n, c := importingNode(t, 0, []int64{stamp, oldStamp}, valueOf(catalog.RemoteStorage, true), valueOf(catalog.LocalRetentionMillis, 100_000))
