@@ -63,20 +63,24 @@ func (im *Importer) Finish(ctx context.Context, o FinishOptions) (*Finished, err
 	if err := pause(ctx, time.Until(quiet)); err != nil {
 		return nil, err
 	}
-	if !o.SkipComparison {
-		s, _, err := im.finalState(ctx, first, o) // the comparison can take long, so the other reasons to refuse come first
-		if err != nil {
-			return nil, err
-		}
-		if err := im.compareAll(ctx, s); err != nil {
-			return nil, err
-		}
-	}
-	s, groups, err := im.finalState(ctx, first, o)
+	checked, groups, err := im.finalState(ctx, first, o) // the comparison can take long, so the other reasons to refuse come first
 	if err != nil {
 		return nil, err
 	}
-	return im.handOver(ctx, s, groups)
+	s := checked
+	if !o.SkipComparison {
+		if err := im.compareAll(ctx, checked); err != nil {
+			return nil, err
+		}
+		if s, groups, err = im.finalState(ctx, first, o); err != nil {
+			return nil, err
+		}
+	}
+	done, err := im.handOver(ctx, s, groups)
+	if err != nil {
+		return nil, err
+	}
+	return done, im.finishTopics(ctx, checked)
 }
 
 // inheritSelection limits an importer without a selection to the topics that are being imported, unless their import has selected all.
@@ -138,7 +142,7 @@ func (im *Importer) finalState(ctx context.Context, first *survey, o FinishOptio
 	for _, t := range s.topics {
 		incomplete := func(p *partition) bool { return p.zueEnd != p.end }
 		if len(t.zue.Partitions) != len(t.partitions) || slices.ContainsFunc(t.pairs(), incomplete) {
-			return nil, nil, fmt.Errorf("another command has changed the copy of topic %s; run the command again", t.name)
+			return nil, nil, errChangedCopy(t)
 		}
 	}
 	if o.AllowMembers {
@@ -192,9 +196,14 @@ func (im *Importer) warnOfGrowth(ctx context.Context, finished []*topic) {
 	}
 }
 
-// handOver copies the offsets of groups and the ACLs, and then finishes the topics.
-func (im *Importer) handOver(ctx context.Context, s *survey, groups []group) (done *Finished, err error) {
-	done = &Finished{Topics: namesOf(s.topics), Others: s.others}
+// handOver copies the latest settings of the topics, the offsets of groups, and the ACLs.
+func (im *Importer) handOver(ctx context.Context, s *survey, groups []group) (*Finished, error) {
+	clear(im.configured)
+	_, err := im.adjust(ctx, s)
+	if err := cmp.Or(err, im.reportConflicts(s)); err != nil {
+		return nil, err
+	}
+	done := &Finished{Topics: namesOf(s.topics), Others: s.others}
 	expiring, err := im.expiring(ctx, s, groups)
 	if err != nil {
 		return nil, err
@@ -211,23 +220,33 @@ func (im *Importer) handOver(ctx context.Context, s *survey, groups []group) (do
 			im.warn(fmt.Sprintf("group %q still has members in the source: restart them with Zue's address", g.name))
 		}
 	}
-	if done.ACLs, err = im.copyACLs(ctx, s); err != nil {
-		return nil, err
-	}
-	return done, im.finishTopics(ctx, s)
+	done.ACLs, err = im.copyACLs(ctx, s)
+	return done, err
 }
 
-// finishTopics finishes the copies that a survey has seen, and no later ones.
+// finishTopics finishes the copies that a survey has seen, unless an abort or a restore has replaced one of them.
 func (im *Importer) finishTopics(ctx context.Context, s *survey) error {
-	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
-	defer cancel()
+	copies, err := im.zueTopics(ctx)
+	if err != nil {
+		return err
+	}
+	intact := func(then, now wire.TopicPartition) bool { return now.Number == then.Number && now.End >= then.End }
 	topics := map[string]uint32{}
 	for _, t := range s.topics {
+		if !slices.EqualFunc(t.zue.Partitions, copies[t.name].Partitions, intact) {
+			return errChangedCopy(t)
+		}
 		topics[t.name] = t.zue.Partitions[0].Number
 	}
-	err := im.o.Zue.FinishImports(ctx, topics)
+	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
+	defer cancel()
+	err = im.o.Zue.FinishImports(ctx, topics)
 	if refusedWith(err, wire.CodeUnknownTopic) {
-		return fmt.Errorf("another command has removed a copy; run the command again: %w", err)
+		return fmt.Errorf(`%w: another command has just removed it, but the other topics are finished; begin again with "import run"`, err)
 	}
 	return err
+}
+
+func errChangedCopy(t *topic) error {
+	return fmt.Errorf(`another command has changed the copy of topic %s; run "import run" and this command again`, t.name)
 }

@@ -25,7 +25,7 @@ const (
 	roundTime = 30 * time.Second
 	// roundPause is the time before the next round, if a round has failed or has copied all records.
 	roundPause = time.Second
-	// settingsTime is the time after which the settings of topics are copied again.
+	// settingsTime is the time after which the settings of topics are copied again, and stopped topics are tried again.
 	settingsTime = time.Minute
 )
 
@@ -39,6 +39,7 @@ func (im *Importer) Run(ctx context.Context, follow bool) error {
 		if time.Since(configured) > settingsTime {
 			configured = time.Now()
 			clear(im.configured)
+			clear(im.stopped) // no lane is running
 		}
 		copied := im.bytes.Load()
 		s, complete, err := im.round(ctx)

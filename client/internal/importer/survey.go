@@ -128,8 +128,10 @@ func (t *topic) conflict(cluster string) *conflict {
 		return &conflict{t.name, "Zue has another topic with this name: leave it out with --exclude, or delete Zue's topic"}
 	case !strings.HasPrefix(t.zue.Source, cluster):
 		return restart(t.name, "it is being imported from another cluster")
-	case strings.TrimSuffix(t.zue.Source, allSuffix) != t.identity, len(t.zue.Partitions) > len(t.partitions):
+	case strings.TrimSuffix(t.zue.Source, allSuffix) != t.identity:
 		return restart(t.name, "the source has deleted it, and created it again")
+	case len(t.zue.Partitions) > len(t.partitions):
+		return restart(t.name, "it has more partitions in Zue than in the source")
 	}
 	return nil
 }

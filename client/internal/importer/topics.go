@@ -28,7 +28,7 @@ var inherited = []string{
 
 // ofTiering reports whether a setting says which records leave the disks. The user may change these in Zue during the import.
 func ofTiering(name string) bool {
-	return strings.HasPrefix(name, "remote.") || strings.HasPrefix(name, "local.retention.") || name == "segment.bytes"
+	return strings.HasPrefix(name, "remote.") || strings.HasPrefix(name, "local.retention.") || name == "segment.bytes" || name == "segment.ms"
 }
 
 // topicSettings are the settings for the copy of a topic.
