@@ -131,7 +131,9 @@ func TestListAndVerifyBackups(t *testing.T) {
 
 	require.NoError(t, os.Remove(segments[0])) // as the help says
 	require.Contains(t, backup(exitFailed, "list", dir, "--json"), `"damaged":true}],"restorable":[],"verified":false,"problems":["an object is missing: `)
-	backup(exitOK, "--nodes", "127.0.0.1:"+port, dir, "--keep", "1")
+	backup(exitOK, "--nodes", "127.0.0.1:"+port, dir)
+	require.Regexp(t, `has 1 problem\n$`, backup(exitFailed, "verify", dir))
+	backup(exitOK, "--nodes", "127.0.0.1:"+port, dir, "--keep", "2")
 	backup(exitOK, "verify", dir)
 }
 

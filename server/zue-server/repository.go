@@ -134,8 +134,9 @@ func (r *rebuilder) inspectRepository(ctx context.Context, from string) (src *re
 		return nil, "", err
 	}
 	from, base := repository.CutBase(from)
+	verified = strings.TrimSuffix(from, "/") + "/" + plan.Base.Key()
 	if base == "" && len(problems) > 0 {
-		return nil, "", explainRepository(errors.Join(problems...))
+		return nil, "", fmt.Errorf("%w; to check only one base, name it, such as %s", explainRepository(errors.Join(problems...)), verified)
 	}
 	stopProgress := progress.Start(r.stderr, "reading", "", r.size, r.read.Load)
 	src, err = rebuild.Inspect(ctx, plan, rebuild.Options{Progress: func(bytes int) { r.read.Add(int64(bytes)) }})
@@ -144,5 +145,5 @@ func (r *rebuilder) inspectRepository(ctx context.Context, from string) (src *re
 		return nil, "", explainRepository(err)
 	}
 	r.found(src)
-	return src, strings.TrimSuffix(from, "/") + "/" + plan.Base.Key(), nil
+	return src, verified, nil
 }

@@ -109,6 +109,11 @@ func TestRestoreFromDirectory(t *testing.T) {
 	fails("an object is missing: segments/"+filepath.Base(second), dir)
 	succeeds(t, "verify", first)
 	require.Contains(t, succeeds(t, "restore", first, t.TempDir(), "--json"), `"warnings":["an object is missing: `)
+
+	third := backUp(t, dir, filepath.Join(t.TempDir(), "zue.tar"))
+	require.Contains(t, refused(t, exitFailed, "verify", dir, "--json"), "to check only one base, name it, such as "+third)
+	require.NoError(t, os.Remove(second)) // as the guide says
+	succeeds(t, "verify", dir)
 }
 
 func TestSecretInLocationIsNotPrinted(t *testing.T) {

@@ -264,7 +264,7 @@ func (c *Contents) Problems() (problems []error) {
 	}
 	var reached uint64
 	for i, base := range c.Bases {
-		if base.Err != nil {
+		if base.Err != nil && !slices.ContainsFunc(problems, func(p error) bool { return p.Error() == base.Err.Error() }) { // bases share files
 			problems = append(problems, base.Err)
 		}
 		if base.readable() && (i == 0 || base.End.Index > reached) {
