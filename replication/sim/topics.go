@@ -377,7 +377,8 @@ func (w *world) checkExpiry(before map[*partition]extent) {
 			plain := p.number == 0 && start <= w.catalog.PlainEnd() // then control entries count, too
 			oversized := old.policy.RetentionBytes >= 0 && (p.tiered == 0 || cleaned || plain || p.keepsBytes(start, old.policy.RetentionBytes))
 			due := !old.policy.Importing && (oversized || limit >= 0 && age >= limit-clockTolerance)
-			if offset >= p.trimmed && !dropped && !due && !r.hole {
+			gone := r.hole || r.imported && !old.policy.Importing && w.mayBeCompacted(r) // then its timestamp holds no start back
+			if offset >= p.trimmed && !dropped && !due && !gone {
 				w.violated("%.20q at offset %d of partition %d has expired after %v, but the policy is %+v", r.name, offset, p.number, age, old.policy)
 			}
 		}
@@ -391,7 +392,12 @@ func (w *world) mayLack(r *record) bool {
 	if _, start, exists := w.catalog.Policy(p.number); !exists || r.offset < max(start, p.expired) || r.aborted() || r.hole {
 		return true
 	}
-	old := r.tombstone && w.isOld(r)
+	return w.mayBeCompacted(r)
+}
+
+// mayBeCompacted reports whether compaction may have removed a record.
+func (w *world) mayBeCompacted(r *record) bool {
+	p, old := r.partition, r.tombstone && w.isOld(r)
 	return p.compacted && r.key != "" && (old || max(p.latest[r.key], p.lost[r.key]) > r.offset)
 }
 
