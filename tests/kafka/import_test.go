@@ -133,7 +133,8 @@ func (c *cluster) bounds(topic string) (bounds [][2]int64) {
 func (c *cluster) contents(topic string) map[int32][]string {
 	c.t.Helper()
 	unread, records := map[int32]int64{}, map[int32][]string{}
-	for partition, b := range c.bounds(topic) {
+	bounds := c.bounds(topic)
+	for partition, b := range bounds {
 		if b[0] < b[1] {
 			unread[int32(partition)] = b[1] - 1
 		}
@@ -144,9 +145,13 @@ func (c *cluster) contents(topic string) map[int32][]string {
 		fetches := consumer.PollFetches(ctx)
 		require.NoError(c.t, ctx.Err(), "%s lacks the last offsets %v", topic, unread)
 		for r := range fetches.RecordsAll() {
+			codec := r.Attrs.CompressionType()
+			if bounds[r.Partition][0] > 0 { // the rest of a batch that a trim has cut is compressed again only if that makes it smaller
+				codec = 0
+			}
 			if !r.Attrs.IsControl() {
 				records[r.Partition] = append(records[r.Partition], fmt.Sprintf("codec %d; offset %d, time %d of type %d: %#v",
-					r.Attrs.CompressionType(), r.Offset, r.Timestamp.UnixMilli(), r.Attrs.TimestampType(), []any{r.Key, r.Value, r.Headers}))
+					codec, r.Offset, r.Timestamp.UnixMilli(), r.Attrs.TimestampType(), []any{r.Key, r.Value, r.Headers}))
 			}
 			if r.Offset >= unread[r.Partition] {
 				delete(unread, r.Partition)

@@ -65,7 +65,11 @@ def member(topic, session_ms):
                                    session_timeout_ms=int(session_ms), heartbeat_interval_ms=200, auto_commit_interval_ms=200, **settings)
     consumer.topics()  # version 3.0 can hang if it joins before it has metadata: see docs/reference/clients.md
     while not signals:
-        for records in consumer.poll(timeout_ms=200).values():
+        try:
+            polled = consumer.poll(timeout_ms=200)
+        except kafka.errors.KafkaConnectionError:  # version 3.0 has asked a dead node for the coordinator: see docs/reference/clients.md
+            continue
+        for records in polled.values():
             sys.stdout.write(''.join(record.value.decode() + '\n' for record in records))
             sys.stdout.flush()
     consumer.close()
