@@ -377,7 +377,8 @@ func (w *world) checkExpiry(before map[*partition]extent) {
 			plain := p.number == 0 && start <= w.catalog.PlainEnd() // then control entries count, too
 			oversized := old.policy.RetentionBytes >= 0 && (p.tiered == 0 || cleaned || plain || p.keepsBytes(start, old.policy.RetentionBytes))
 			due := !old.policy.Importing && (oversized || limit >= 0 && age >= limit-clockTolerance)
-			gone := r.hole || r.imported && !old.policy.Importing && w.mayBeCompacted(r) // then its timestamp holds no start back
+			// Imported records expire by their timestamps. Retention cannot see the timestamp of one that compaction has removed.
+			gone := r.hole || r.imported && !old.policy.Importing && w.mayBeCompacted(r)
 			if offset >= p.trimmed && !dropped && !due && !gone {
 				w.violated("%.20q at offset %d of partition %d has expired after %v, but the policy is %+v", r.name, offset, p.number, age, old.policy)
 			}

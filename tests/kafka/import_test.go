@@ -130,6 +130,7 @@ func (c *cluster) bounds(topic string) (bounds [][2]int64) {
 }
 
 // contents describes the committed records of a topic, by partition. Its consumer must reach the end of each one.
+// It shows codec 0 for all records of a trimmed partition.
 func (c *cluster) contents(topic string) map[int32][]string {
 	c.t.Helper()
 	unread, records := map[int32]int64{}, map[int32][]string{}
@@ -146,7 +147,7 @@ func (c *cluster) contents(topic string) map[int32][]string {
 		require.NoError(c.t, ctx.Err(), "%s lacks the last offsets %v", topic, unread)
 		for r := range fetches.RecordsAll() {
 			codec := r.Attrs.CompressionType()
-			if bounds[r.Partition][0] > 0 { // the rest of a batch that a trim has cut is compressed again only if that makes it smaller
+			if bounds[r.Partition][0] > 0 { // if a trim has cut a batch, the import may store the rest uncompressed
 				codec = 0
 			}
 			if !r.Attrs.IsControl() {
