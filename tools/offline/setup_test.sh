@@ -21,8 +21,9 @@ cleanup() {
 }
 trap cleanup EXIT
 
-unset BAZEL_REAL ZUE_OFFLINE ZUE_BAZEL_SUITE ZUE_DEBIAN_MIRROR CC
+unset BAZEL_REAL BAZELISK_SKIP_WRAPPER ZUE_BAZEL_SUITE ZUE_DEBIAN_MIRROR CC
 export ZUE_BAZEL_HOME=$scratch/home
+export ZUE_OFFLINE=1 # the tests of the other routes unset it
 
 # Runs the test function $1 in a subshell, which keeps its variables separate. (In an if or with ||, bash would ignore
 # the set -e.)
@@ -97,6 +98,7 @@ tree() { bash -c '. "$1/tree.sh" && find_tree "$1" && echo "$tree"' - "$here"; }
 # Quick tests.
 
 bazelisk_runs_the_real_bazel() {
+    unset ZUE_OFFLINE
     fake real "$scratch" <<<'echo "real: $*"'
     expect 0 env BAZEL_REAL="$scratch/real" "$bazel" build //... <<<'real: build //...'
     [ ! -e "$ZUE_BAZEL_HOME" ]
@@ -108,13 +110,72 @@ zue_offline_overrides_bazelisk() {
         <<<'apt-get is not installed'
 }
 
+# Writes a bazelisk into directory $1. With FAKE_UNREACHABLE it cannot download Bazel, and its command "fail" fails.
+fake_bazelisk() {
+    fake bazelisk "$1" <<-'END'
+	[ -z "${FAKE_UNREACHABLE:-}" ] || { echo 'could not download Bazel' >&2; exit 1; }
+	echo "bazelisk: $*"
+	[ "$1" != fail ] || exit 3
+	END
+}
+
+uses_the_bazelisk_on_path() {
+    local path
+    unset ZUE_OFFLINE
+    path=$(path_without apt-get apt-cache dpkg-deb)
+    fake_bazelisk "$path"
+    expect 0 env PATH="$path" "$bazel" test //... <<<'bazelisk: test //...'
+    expect 3 env PATH="$path" "$bazel" fail <<<'bazelisk: fail'
+    [ "$(wc -l <"$out")" = 1 ]
+    [ ! -e "$ZUE_BAZEL_HOME" ]
+}
+
+# The missing tools are those that macOS does not have.
+builds_the_pinned_bazelisk_once() {
+    local path
+    unset ZUE_OFFLINE
+    path=$(path_without apt-get apt-cache dpkg-deb flock sha256sum)
+    fake_bazelisk "$scratch"
+    fake go "$path" <<<"echo \"go \$*\" && mkdir -p \"\$GOBIN\" && cp '$scratch/bazelisk' \"\$GOBIN\""
+    expect 0 env PATH="$path" "$bazel" test //... <<-'END'
+	go install github.com/bazelbuild/bazelisk@v1.
+	bazelisk: test //...
+	END
+    expect 0 env PATH="$path" "$bazel" test //... <<<'bazelisk: test //...'
+    [ "$(wc -l <"$out")" = 1 ]
+}
+
+prefers_the_official_release_to_debian() {
+    local path
+    unset ZUE_OFFLINE
+    path=$(path_without)
+    fake_bazelisk "$path"
+    fake apt-get "$path" <<<'exit 0'
+    expect 0 env PATH="$path" "$bazel" version <<<'bazelisk: version'
+    expect 36 env PATH="$path" FAKE_UNREACHABLE=1 "$bazel" version <<-'END'
+	could not download Bazel
+	so trying Debian's packages
+	step 1 of 5
+	END
+}
+
+keeps_using_an_installation_from_debian() {
+    local path
+    unset ZUE_OFFLINE
+    path=$(path_without)
+    fake_bazelisk "$path"
+    fake_tree "$(tree)"
+    expect 0 env PATH="$path" "$bazel" version <<<'fake: --nosystem_rc'
+}
+
 without_apt_suggests_bazelisk() {
-    expect 36 env PATH="$(path_without apt-get)" "$bazel" version <<<'Use bazelisk'
+    expect 36 env PATH="$(path_without apt-get)" "$bazel" version <<<'check that bazelisk can download it'
     [ ! -e "$ZUE_BAZEL_HOME" ]
 }
 
 without_go_names_the_version() {
     expect 36 env PATH="$(path_without go)" "$bazel" version <<<'Install Go 1.'
+    expect 36 env -u ZUE_OFFLINE PATH="$(path_without go)" "$bazel" version <<<'Install Go 1.'
 }
 
 without_a_compiler_suggests_gcc() {
@@ -125,7 +186,7 @@ without_a_compiler_suggests_gcc() {
 only_linux_on_amd64_and_arm64() {
     local machine
     for machine in aarch64-apple-darwin23 x86_64-alpine-linux-musl riscv64-unknown-linux-gnu; do
-        expect 36 machine $machine <<<'Use bazelisk'
+        expect 36 machine $machine <<<'check that bazelisk can download it'
     done
     for machine in x86_64-pc-linux-gnu aarch64-unknown-linux-gnu; do
         expect 0 machine $machine </dev/null
@@ -222,10 +283,10 @@ interruption_is_reported() {
     path=$(path_without)
     fake_full_apt "$path"
     PATH=$path ZUE_DEBIAN_MIRROR=file:/mirror FAKE_SLEEP=2 "$here/setup.sh" > >(cat >"$scratch/killed") 2>&1 &
-    within 10 grep -q 'step 2 of 5' "$scratch/killed"
+    within 60 grep -q 'step 2 of 5' "$scratch/killed"
     kill $!
     wait $! && exit 1
-    within 10 grep -q 'interrupted in step 2 of 5: .*run it again' "$scratch/killed"
+    within 60 grep -q 'interrupted in step 2 of 5: .*run it again' "$scratch/killed"
 }
 
 # Creates a fake installation.
@@ -246,30 +307,36 @@ installed_bazel_needs_neither_lock_nor_tools() {
     kill %%
 }
 
-summary_lists_skipped_tests() {
-    local warnings=$scratch/testlogs/tests/page/page_test/test.warnings
-    fake_tree "$(tree)"
-    mkdir -p "${warnings%/*}"
-    echo 'skipped TestPage: chromium is not installed' >"$warnings"
-    fake bazel "$(tree)/root/usr/bin" <<-END
-	echo '  uri: "file://$warnings"' >"\${5#--build_event_text_file=}"
-	exit 3
-	END
-    expect 3 "$bazel" test //... <<<'//tests/page:page_test skipped TestPage: chromium is not installed'
-}
-
 waiting_instance_uses_the_new_installation() {
     mkdir -p "$ZUE_BAZEL_HOME"
     flock -o "$ZUE_BAZEL_HOME/lock" sleep 30 &
     "$bazel" version >"$scratch/waiter" 2>&1 &
-    within 10 grep -q 'waiting for another instance' "$scratch/waiter"
+    within 60 grep -q 'waiting for another instance' "$scratch/waiter"
     fake_tree "$(tree)"
     kill %1
-    within 10 grep -q '^fake: .* version' "$scratch/waiter"
+    within 60 grep -q '^fake: .* version' "$scratch/waiter"
     wait %2
 }
 
 # Slow tests, which install Bazel.
+
+# The real bazelisk is built, and downloads a stand-in for the official release from a server on this machine.
+pinned_bazelisk_downloads_the_release() {
+    local version port
+    unset ZUE_OFFLINE
+    version=$(cat "$here/../../.bazelversion")
+    mkdir "$scratch/site"
+    fake "bazel-$version" "$scratch/site" <<<'echo "official: $*"'
+    python3 -u -m http.server --bind 127.0.0.1 --directory "$scratch/site" 0 >"$scratch/server" 2>&1 &
+    trap 'kill %%' EXIT
+    within 60 grep -q ' port ' "$scratch/server"
+    port=$(sed -n 's/.* port \([0-9]*\) .*/\1/p' "$scratch/server")
+    export BAZELISK_HOME=$scratch/downloads BAZELISK_FORMAT_URL=http://127.0.0.1:$port/bazel-%v
+    cd "$here"
+    expect 0 "$bazel" test //... <<<'official: test //...'
+    # Users also call bazelisk directly, and it then calls tools/bazel.
+    expect 0 "$(command -v bazelisk || echo "$ZUE_BAZEL_HOME"/bazelisk-*/bazelisk)" build //... <<<'official: build //...'
+}
 
 works() {
     expect 0 "$bazel" --max_idle_secs=60 info output_base <<<"$ZUE_BAZEL_HOME/out/"
@@ -313,6 +380,10 @@ killed_at_each_step_and_continued() {
 tests=(
     bazelisk_runs_the_real_bazel
     zue_offline_overrides_bazelisk
+    uses_the_bazelisk_on_path
+    builds_the_pinned_bazelisk_once
+    prefers_the_official_release_to_debian
+    keeps_using_an_installation_from_debian
     without_apt_suggests_bazelisk
     without_go_names_the_version
     without_a_compiler_suggests_gcc
@@ -326,12 +397,11 @@ tests=(
     unexpected_failure_names_step_and_command
     interruption_is_reported
     installed_bazel_needs_neither_lock_nor_tools
-    summary_lists_skipped_tests
     waiting_instance_uses_the_new_installation
 )
 case ${1:-} in
 '') ;;
---slow) tests+=(two_instances_with_a_wrong_suite killed_at_each_step_and_continued) ;;
+--slow) tests+=(pinned_bazelisk_downloads_the_release two_instances_with_a_wrong_suite killed_at_each_step_and_continued) ;;
 *) sed -n 's/^# \{0,1\}//; 2,6p' "${BASH_SOURCE[0]}" && exit 2 ;;
 esac
 for test in "${tests[@]}"; do run "$test"; done

@@ -10,12 +10,22 @@
 
 failed_status=36 # Bazel's exit status for problems of the local environment
 
+official_release_hint="This machine needs Bazel's official release: check that bazelisk can download it, and unset ZUE_OFFLINE."
+
+say() { printf 'tools/bazel: %s\n' "$*" >&2; }
+
 # Prints the error $1 and the hints that follow it, and exits.
 die() {
     printf 'tools/bazel: setup failed (%s): %s\n' "${now:=starting}" "$1" >&2
     shift
     [ $# = 0 ] || printf '%s\n' "$@" | sed 's/^/    /' >&2
     exit $failed_status
+}
+
+# $1 is the root of the checkout.
+require_go() {
+    command -v go >/dev/null || die 'go is not on PATH' \
+        "Install Go $(sed -n 's/^go //p' "$1/go.work") or later, or add it to PATH."
 }
 
 find_home() {
@@ -34,7 +44,7 @@ find_machine() {
     case $1 in
     x86_64-*-linux-gnu*) triplet=x86_64-linux-gnu loader=ld-linux-x86-64.so.2 ;;
     aarch64-*-linux-gnu*) triplet=aarch64-linux-gnu loader=ld-linux-aarch64.so.1 ;;
-    *) die "tools/bazel supports only Linux on amd64 and arm64; this is $1" 'Use bazelisk instead.' ;;
+    *) die "Debian's packages run only on Linux on amd64 and arm64; this is $1" "$official_release_hint" ;;
     esac
 }
 
