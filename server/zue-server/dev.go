@@ -316,12 +316,20 @@ func (d *dev) printNodes() {
 	_ = w.Flush() // the cluster runs even if nothing reads standard output
 }
 
+// clientCommand returns the command that runs zue-client in the same way as the user has run the server at serverPath.
+func clientCommand(serverPath string) string {
+	switch {
+	case os.Getenv("BUILD_WORKING_DIRECTORY") != "":
+		return "tools/bazel run //client:zue-client --"
+	case strings.Contains(serverPath, "/go-build") && filepath.Base(serverPath) == "zue-server":
+		return "go run ./client/zue-client" // "go run" starts programs in its cache or in a temporary directory
+	}
+	return "zue-client"
+}
+
 // printCommands prints commands to try.
 func (d *dev) printCommands() {
-	program := "zue-client"
-	if os.Getenv("BUILD_WORKING_DIRECTORY") != "" {
-		program = "tools/bazel run //client:zue-client --"
-	}
+	program := clientCommand(os.Args[0])
 	hostAndPort := func(n *local.Node) string {
 		host, port, _ := net.SplitHostPort(n.Address) // the node has checked it
 		return host + " " + port

@@ -68,6 +68,15 @@ func TestDev(t *testing.T) {
 	require.Empty(t, left, "dev must remove its data")
 }
 
+func TestDevSuggestsAClientThatTheUserHas(t *testing.T) {
+	t.Setenv("BUILD_WORKING_DIRECTORY", "")
+	require.Equal(t, "zue-client", clientCommand("/usr/bin/zue-server"))
+	require.Equal(t, "go run ./client/zue-client", clientCommand("/tmp/go-build123/b001/exe/zue-server"))
+	require.Equal(t, "go run ./client/zue-client", clientCommand("/home/ann/.cache/go-build/3f/3f12-d/zue-server"))
+	t.Setenv("BUILD_WORKING_DIRECTORY", "/home/ann/zue")
+	require.Equal(t, "tools/bazel run //client:zue-client --", clientCommand("zue-server"))
+}
+
 func TestDevKeepsItsDirectory(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "cluster")
 	port := strconv.Itoa(harness.FreePorts(t, 1)[0])
