@@ -11,6 +11,7 @@ import (
 
 // The tests of produce and consume in zue-client add faults and many records.
 func TestAtomicProducerAndTailInOrder(t *testing.T) {
+	t.Parallel()
 	c := dialClient(t, Options{}, wiretest.Start(t, wiretest.Options{}).Address())
 	orders := topicOf(t, c, "orders", 2)
 	partitions := orders.Partitions()

@@ -38,6 +38,7 @@ func backupServer(t *testing.T, stall time.Duration, read func(wire.SnapshotRead
 func right(wire.SnapshotReadRequest) *wiretest.Action { return nil }
 
 func TestBackup(t *testing.T) {
+	t.Parallel()
 	b, err := backupServer(t, 0, right).Backup(t.Context())
 	require.NoError(t, err)
 	defer b.Close()
@@ -53,6 +54,7 @@ func TestBackup(t *testing.T) {
 }
 
 func TestBackupOfManyFiles(t *testing.T) {
+	t.Parallel()
 	full := wire.SnapshotResponse{Files: slices.Repeat([]wire.SnapshotFile{{Name: "a", Size: 1}}, wire.MaxSnapshotFiles)}
 	first := full.AppendTo(nil)
 	full.Files[wire.MaxSnapshotFiles-1].Name = "state"
@@ -66,6 +68,7 @@ func TestBackupOfManyFiles(t *testing.T) {
 }
 
 func TestBackupFails(t *testing.T) {
+	t.Parallel()
 	later := func(r wire.SnapshotReadRequest, a *wiretest.Action) *wiretest.Action {
 		if r.Offset < 8<<20 {
 			return nil
@@ -111,6 +114,7 @@ func TestBackupFails(t *testing.T) {
 }
 
 func TestBackupIsRefused(t *testing.T) {
+	t.Parallel()
 	for want, answer := range map[error]*wiretest.Action{
 		ErrElsewhere: wiretest.Refuse(wire.CodeOverloaded, "too many backups"),
 		ErrProtocol:  {Reply: wire.SnapshotResponse{Files: []wire.SnapshotFile{{Name: "a", Size: math.MaxUint64}}}.AppendTo(nil)},

@@ -104,6 +104,7 @@ func within(t testing.TB, d time.Duration) context.Context {
 }
 
 func TestAllRequests(t *testing.T) {
+	t.Parallel()
 	s := startReal(t)
 	c := dialClient(t, Options{}, s.address)
 	ctx := within(t, time.Minute)
@@ -181,6 +182,7 @@ func testFetch(t *testing.T, c *Client, day time.Time) {
 }
 
 func TestDialTriesAllAddresses(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	dead := nowhere(t)
 	c := dialClient(t, Options{}, dead, s.Address())
@@ -194,6 +196,7 @@ func TestDialTriesAllAddresses(t *testing.T) {
 
 // Requests wait while the server restarts.
 func TestServerRestarts(t *testing.T) {
+	t.Parallel()
 	s := startReal(t)
 	c := dialClient(t, quick, s.address)
 	_, err := c.Append(t.Context(), nil, []byte("before"))
@@ -216,6 +219,7 @@ func TestServerRestarts(t *testing.T) {
 }
 
 func TestAppendsGoToTheLeader(t *testing.T) {
+	t.Parallel()
 	leader := wiretest.Start(t, wiretest.Options{})
 	var asked atomic.Int32
 	follower := func(leader string) *wiretest.Server {
@@ -256,6 +260,7 @@ func TestAppendsGoToTheLeader(t *testing.T) {
 
 // If a server refuses the connection, the client connects to another one.
 func TestServerWithTooManyConnections(t *testing.T) {
+	t.Parallel()
 	l := harness.Listen(t)
 	defer l.Close()
 	go func() {
@@ -281,6 +286,7 @@ func TestServerWithTooManyConnections(t *testing.T) {
 
 // The client respects its deadline even if two servers name each other as the leader.
 func TestServersThatNameEachOtherAsLeader(t *testing.T) {
+	t.Parallel()
 	other := make(chan string, 1)
 	var once sync.Once
 	var second string
@@ -301,6 +307,7 @@ func TestServersThatNameEachOtherAsLeader(t *testing.T) {
 }
 
 func TestTemporaryRefusalsAreRetried(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
 		switch n {
 		case 0, 1:
@@ -326,6 +333,7 @@ func TestTemporaryRefusalsAreRetried(t *testing.T) {
 
 // The client retries reads, but not appends that may have been applied.
 func TestLostResponses(t *testing.T) {
+	t.Parallel()
 	var hang atomic.Bool
 	s := wiretest.Start(t, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
 		if hang.Swap(false) {
@@ -418,6 +426,7 @@ const endless = 1 << 40
 
 // The client retries a request that was not sent completely.
 func TestConnectionBreaksInARequest(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	opts := quick
 	opts.Dial = cutter(func(n int) (int, int) {
@@ -434,6 +443,7 @@ func TestConnectionBreaksInARequest(t *testing.T) {
 }
 
 func TestConnectionBreaksInAResponse(t *testing.T) {
+	t.Parallel()
 	s := startReal(t)
 	opts := quick
 	opts.Dial = cutter(func(n int) (int, int) { return 40 + 200*n, endless })
@@ -451,6 +461,7 @@ func TestConnectionBreaksInAResponse(t *testing.T) {
 
 // The client leaves a server that does not respond.
 func TestClientLeavesStalledServer(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{Script: func(int, wire.Frame) *wiretest.Action { return &wiretest.Action{Ignore: true} }})
 	good := wiretest.Start(t, wiretest.Options{})
 	good.Append(nil, []byte("v"))
@@ -461,6 +472,7 @@ func TestClientLeavesStalledServer(t *testing.T) {
 }
 
 func TestNoRetry(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
 		if n == 0 {
 			return &wiretest.Action{Hang: true}
@@ -478,6 +490,7 @@ func TestNoRetry(t *testing.T) {
 }
 
 func TestCloseEndsWaitingRequests(t *testing.T) {
+	t.Parallel()
 	s := startReal(t)
 	c, err := Dial(t.Context(), []string{s.address}, Options{})
 	require.NoError(t, err)
@@ -517,6 +530,7 @@ func TestCloseEndsWaitingRequests(t *testing.T) {
 
 // Close also ends a request that waits for a server that is down.
 func TestCloseWhileConnecting(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	c, err := Dial(t.Context(), []string{s.Address()}, Options{})
 	require.NoError(t, err)
@@ -536,6 +550,7 @@ func TestCloseWhileConnecting(t *testing.T) {
 
 // After Close the error is ErrClosed, even if the connection was lost at the same time.
 func TestCloseWhileAConnectionIsLost(t *testing.T) {
+	t.Parallel()
 	var c *Client
 	s := wiretest.Start(t, wiretest.Options{Script: func(int, wire.Frame) *wiretest.Action {
 		c.cancel() // the first step of Close
@@ -583,6 +598,7 @@ func TestPausesGrow(t *testing.T) {
 // Connections break at random. Acknowledged records are in the log exactly once, rejected ones are not in it, and the
 // others are in it at most once.
 func TestAppendsOverBreakingConnections(t *testing.T) {
+	t.Parallel()
 	s := startReal(t)
 	opts := quick
 	var mu sync.Mutex

@@ -46,6 +46,7 @@ func (k *counted) of(node int, t wire.Type) int {
 
 // Reads go to the given node, and appends to the leader.
 func TestReadsStayAndAppendsGoToTheLeader(t *testing.T) {
+	t.Parallel()
 	cluster := wiretest.StartCluster(t, 3)
 	k := count(cluster)
 	c := dialClient(t, quick, cluster.Addresses()[1])
@@ -77,6 +78,7 @@ func TestReadsStayAndAppendsGoToTheLeader(t *testing.T) {
 
 // If the client's server leads, all requests share one connection.
 func TestOneConnectionToTheLeader(t *testing.T) {
+	t.Parallel()
 	var dials atomic.Int32
 	s := startReal(t)
 	opts := quick
@@ -102,6 +104,7 @@ func TestOneConnectionToTheLeader(t *testing.T) {
 
 // A client can read what it has appended, even if its server is a lagging follower.
 func TestReadsWhatItHasAppended(t *testing.T) {
+	t.Parallel()
 	cluster := wiretest.StartCluster(t, 2)
 	cluster.Hook(func(node int, f wire.Frame) *wiretest.Action {
 		if node == 2 && (f.Type == wire.TypeReadRequest || f.Type == wire.TypeFetchRequest) {
@@ -129,6 +132,7 @@ func TestReadsWhatItHasAppended(t *testing.T) {
 
 // If a follower refuses a request because it does not lead, the client sends this request to the leader, and no others.
 func TestBarrierThatNeedsTheLeader(t *testing.T) {
+	t.Parallel()
 	cluster := wiretest.StartCluster(t, 2)
 	cluster.Nodes[0].Append(nil, nil)
 	cluster.Hook(func(node int, f wire.Frame) *wiretest.Action {
@@ -146,6 +150,7 @@ func TestBarrierThatNeedsTheLeader(t *testing.T) {
 
 // With NoRetry, the next append goes to the leader that the last refusal has named.
 func TestNoRetryGoesToTheLeaderNextTime(t *testing.T) {
+	t.Parallel()
 	cluster := wiretest.StartCluster(t, 2)
 	c := dialClient(t, Options{NoRetry: true}, cluster.Addresses()[1])
 	_, err := c.Append(t.Context(), nil, nil)
@@ -157,6 +162,7 @@ func TestNoRetryGoesToTheLeaderNextTime(t *testing.T) {
 
 // An append waits for an election, and continues soon after it, even if a node still names the old leader.
 func TestAppendWaitsForAnElection(t *testing.T) {
+	t.Parallel()
 	for name, stale := range map[string]bool{"no leader is known": false, "the old one is named": true} {
 		t.Run(name, func(t *testing.T) {
 			cluster := wiretest.StartCluster(t, 3)
@@ -205,6 +211,7 @@ func TestPausesDuringAnElection(t *testing.T) {
 
 // A node that does not respond at all does not delay the connection to the next one.
 func TestUnresponsiveNodeDoesNotDelayConnecting(t *testing.T) {
+	t.Parallel()
 	cluster := wiretest.StartCluster(t, 2)
 	opts := Options{Dial: func(ctx context.Context, address string) (net.Conn, error) {
 		if address == "dead:1" {
@@ -221,6 +228,7 @@ func TestUnresponsiveNodeDoesNotDelayConnecting(t *testing.T) {
 
 // If two attempts to connect succeed, the slower connection is closed.
 func TestSlowConnectionIsClosed(t *testing.T) {
+	t.Parallel()
 	slow, fast := wiretest.Start(t, wiretest.Options{}), wiretest.Start(t, wiretest.Options{})
 	slowConn := make(chan net.Conn, 1)
 	opts := Options{Dial: func(ctx context.Context, address string) (net.Conn, error) {
@@ -240,6 +248,7 @@ func TestSlowConnectionIsClosed(t *testing.T) {
 
 // The leader dies with an append in flight. The append fails as maybe applied, and the next one goes to the new leader.
 func TestLeaderDies(t *testing.T) {
+	t.Parallel()
 	cluster := wiretest.StartCluster(t, 3)
 	c := dialClient(t, quick, cluster.Addresses()[0], cluster.Addresses()[1])
 	cluster.Hook(func(node int, f wire.Frame) *wiretest.Action {
@@ -259,6 +268,7 @@ func TestLeaderDies(t *testing.T) {
 
 // When leaders fail, an idempotent producer neither loses, duplicates nor reorders records.
 func TestIdempotentProducerThroughFailovers(t *testing.T) {
+	t.Parallel()
 	cluster := wiretest.StartCluster(t, 3)
 	var batches atomic.Int32
 	cluster.Hook(func(node int, f wire.Frame) *wiretest.Action {
@@ -299,6 +309,7 @@ func TestIdempotentProducerThroughFailovers(t *testing.T) {
 }
 
 func TestClusterRequests(t *testing.T) {
+	t.Parallel()
 	cluster := wiretest.StartCluster(t, 3)
 	for i := range 10 {
 		cluster.Nodes[0].Append(nil, fmt.Append(nil, i))
@@ -327,6 +338,7 @@ func TestClusterRequests(t *testing.T) {
 // A removed node may still name the former leader, which knows no leader. The client does not go back and forth between
 // these two.
 func TestClientLeavesRemovedNodes(t *testing.T) {
+	t.Parallel()
 	for name, named := range map[string]map[int]int{"3 names 2": {3: 2}, "2 names 3": {2: 3}} {
 		t.Run(name, func(t *testing.T) {
 			cluster := wiretest.StartCluster(t, 3)

@@ -44,6 +44,7 @@ func requireOutcome(t testing.TB, want, err error) *OpError {
 }
 
 func TestAppendAndReadKeepKeysAndValues(t *testing.T) {
+	t.Parallel()
 	for _, chunk := range []int{0, 1, 7} {
 		s := wiretest.Start(t, wiretest.Options{ReplyChunk: chunk})
 		c := dial(t, s, Options{StallTimeout: time.Minute})
@@ -68,6 +69,7 @@ func TestAppendAndReadKeepKeysAndValues(t *testing.T) {
 }
 
 func TestRecordThatFillsAFrame(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	c := dial(t, s, Options{})
 	value := bytes.Repeat([]byte("0123456789abcde"), wire.MaxRecord/15+1)
@@ -88,6 +90,7 @@ func TestRecordThatFillsAFrame(t *testing.T) {
 }
 
 func TestServerErrorsComeThrough(t *testing.T) {
+	t.Parallel()
 	refusals := []*wire.Error{
 		{Code: wire.CodeNotLeader, Message: "node 2 leads"},
 		{Code: wire.CodeReplicationTimeout, Message: "5s"},
@@ -121,6 +124,7 @@ func TestServerErrorsComeThrough(t *testing.T) {
 }
 
 func TestPipelinedAppendsAreAnsweredInOrder(t *testing.T) {
+	t.Parallel()
 	const records = 20_000
 	s := wiretest.Start(t, wiretest.Options{})
 	c := dial(t, s, Options{StallTimeout: time.Minute, MaxInFlight: 100, MaxInFlightBytes: 3000})
@@ -147,6 +151,7 @@ func TestPipelinedAppendsAreAnsweredInOrder(t *testing.T) {
 }
 
 func TestManyGoroutinesShareAClient(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	c := dial(t, s, Options{StallTimeout: time.Minute, MaxInFlight: 5})
 	var wg sync.WaitGroup
@@ -171,6 +176,7 @@ func TestManyGoroutinesShareAClient(t *testing.T) {
 }
 
 func TestDialErrorsNameTheAddress(t *testing.T) {
+	t.Parallel()
 	address := nowhere(t)
 	_, err := dialConn(t.Context(), address, Options{})
 	var op *OpError
@@ -186,6 +192,7 @@ func TestDialErrorsNameTheAddress(t *testing.T) {
 }
 
 func TestContexts(t *testing.T) {
+	t.Parallel()
 	arrived := make(chan struct{}, 10)
 	s := wiretest.Start(t, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
 		arrived <- struct{}{}
@@ -233,6 +240,7 @@ func TestContexts(t *testing.T) {
 }
 
 func TestServerClosesConnectionWithRequestsInFlight(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
 		if n == 3 {
 			return &wiretest.Action{ApplyAndHang: true}
@@ -301,6 +309,7 @@ func TestIdleClientDoesNotStall(t *testing.T) {
 }
 
 func TestCloseFailsRequestsInFlight(t *testing.T) {
+	t.Parallel()
 	arrived := make(chan struct{}, 1)
 	s := wiretest.Start(t, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
 		arrived <- struct{}{}
@@ -325,6 +334,7 @@ func TestCloseFailsRequestsInFlight(t *testing.T) {
 }
 
 func TestInvalidResponsesCloseTheConnection(t *testing.T) {
+	t.Parallel()
 	unknown := []byte{1, 0, 0, 0, 0x7e}
 	for name, reply := range map[string][]byte{
 		"wrong type":          wire.ReadRequest{}.AppendTo(nil),

@@ -103,6 +103,7 @@ func TestShortWriteIsAnError(t *testing.T) {
 // A server may send an error without a request, for example if it has too many connections. The next request reports
 // it.
 func TestResponsesWithoutARequest(t *testing.T) {
+	t.Parallel()
 	for _, f := range []struct {
 		frame []byte
 		check func(error)
@@ -128,6 +129,7 @@ func TestResponsesWithoutARequest(t *testing.T) {
 }
 
 func TestServerClosesConnectionInAResponse(t *testing.T) {
+	t.Parallel()
 	near, far := net.Pipe()
 	c := newConn(near, "pipe", Options{})
 	_, err := far.Write([]byte{9, 0, 0, 0, 2, 1})
@@ -141,6 +143,7 @@ func TestServerClosesConnectionInAResponse(t *testing.T) {
 
 // A request larger than the window is sent alone, and small requests do not starve it.
 func TestRequestLargerThanTheWindow(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	c := dial(t, s, Options{StallTimeout: time.Minute, MaxInFlightBytes: 1000})
 	stop := make(chan struct{})

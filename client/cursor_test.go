@@ -44,6 +44,7 @@ func decode(f *Fetched) (values []string, err error) {
 }
 
 func TestFramedBatches(t *testing.T) {
+	t.Parallel()
 	raw := func(data []byte) storage.RawEntries {
 		return storage.RawEntries{Bytes: data, Format: uint8(wire.FormatBatches)}
 	}
@@ -136,6 +137,7 @@ func BenchmarkFramedBatches(b *testing.B) {
 
 // TestFetchedFromCleanedSegment decodes entries from which records were removed, from each offset on.
 func TestFetchedFromCleanedSegment(t *testing.T) {
+	t.Parallel()
 	l, err := storage.Open("d", storage.Options{FS: vfs.NewMem()})
 	require.NoError(t, err)
 	defer l.Close()

@@ -45,6 +45,7 @@ func dialMute(t *testing.T) (*mute, *Client) {
 
 // A client that was given one address uses the other nodes when that node is down.
 func TestOneAddress(t *testing.T) {
+	t.Parallel()
 	m, c := dialMute(t)
 	m.Nodes[0].Close()
 	m.Lead(3)
@@ -89,6 +90,7 @@ func TestClientFollowsTheNodes(t *testing.T) {
 
 // If the leader has not responded for a while, and another node leads, the client closes the connection.
 func TestSilentLeaderThatWasReplaced(t *testing.T) {
+	t.Parallel()
 	m, c := dialMute(t)
 	m.silent.Store(true)
 	m.Lead(3)
@@ -108,6 +110,7 @@ func TestSilentLeaderThatWasReplaced(t *testing.T) {
 }
 
 func TestIdempotentProducerWithASilentLeader(t *testing.T) {
+	t.Parallel()
 	m, c := dialMute(t)
 	p := newProducer(t, c, ProducerOptions{Idempotent: true})
 	m.silent.Store(true)
@@ -125,6 +128,7 @@ func TestIdempotentProducerWithASilentLeader(t *testing.T) {
 
 // A slow leader keeps its clients, even if another node has not heard of it yet.
 func TestSlowLeaderKeepsItsClients(t *testing.T) {
+	t.Parallel()
 	for name, change := range map[string]func(node int, s *wire.Status){
 		"all nodes name it":  nil,
 		"nodes know of none": func(_ int, s *wire.Status) { s.Cluster.Leader, s.Cluster.LeaderAddress = 0, "" },

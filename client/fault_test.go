@@ -148,10 +148,10 @@ func TestResponseBeforeItsRequest(t *testing.T) {
 	}
 }
 
-// heldMemory returns the heap size as soon as it is at most limit, or after 5 s.
+// heldMemory returns the heap size as soon as it is at most limit, or after a minute.
 func heldMemory(limit uint64) uint64 {
 	var m runtime.MemStats
-	for deadline := time.Now().Add(5 * time.Second); ; {
+	for deadline := time.Now().Add(time.Minute); ; {
 		runtime.GC()
 		runtime.ReadMemStats(&m)
 		if m.HeapAlloc <= limit || time.Now().After(deadline) {

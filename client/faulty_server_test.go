@@ -27,6 +27,7 @@ func fetched(partitions ...wire.FetchedPartition) *wiretest.Action {
 
 // If entries have correct checksums, but wrong offsets, a tail neither skips nor repeats records.
 func TestTailOfForgedEntries(t *testing.T) {
+	t.Parallel()
 	five := batch.Append(nil, make([]Record, 5), 1)
 	for name, answers := range map[string]map[uint64][]byte{
 		"a control entry that jumps": {0: append(encodeEntry(1, 0, 5, storage.KindData, five), encodeEntry(2, 20, 0, storage.KindControl, []byte{1})...), 20: encodeEntry(3, 20, 5, storage.KindData, five)},
@@ -53,6 +54,7 @@ func TestTailOfForgedEntries(t *testing.T) {
 
 // A receipt for a different number of records is an error.
 func TestReceiptForOtherRecords(t *testing.T) {
+	t.Parallel()
 	for _, b := range []wire.AppendedBatch{{First: 5, Count: 1}, {First: math.MaxUint64, Count: 3}} {
 		m := wire.BatchAppendResponse{Batches: []wire.AppendedBatch{b}}
 		s := wiretest.Start(t, wiretest.Options{Script: func(int, wire.Frame) *wiretest.Action { return &wiretest.Action{Reply: m.AppendTo(nil)} }})
@@ -67,6 +69,7 @@ func TestReceiptForOtherRecords(t *testing.T) {
 
 // A batch does not overtake another one that has failed in the meantime on the old connection.
 func TestBatchIsQueuedAgainAfterAFailure(t *testing.T) {
+	t.Parallel()
 	p := &Producer{wake: make(chan struct{}, 1), inFlight: 1, queue: []*outBatch{{sequence: 1}, {sequence: 3}}}
 	c := &conn{}
 	p.failed = &failure{}
@@ -90,6 +93,7 @@ func (late) Deadline() (time.Time, bool) { return time.Unix(1, 0), true }
 
 // If the context ends while dialling, the error says so, whatever the dialler returns.
 func TestContextEndsWhileDialling(t *testing.T) {
+	t.Parallel()
 	cut := &net.OpError{Op: "dial", Net: "tcp", Err: os.ErrDeadlineExceeded}
 	cancelable, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -125,6 +129,7 @@ func TestContextEndsWhileDialling(t *testing.T) {
 
 // If the context ends during a retry, the error contains the last refusal.
 func TestContextEndsAfterARefusal(t *testing.T) {
+	t.Parallel()
 	for name, connects := range map[string]bool{"while connecting": false, "before it is sent": true} {
 		t.Run(name, func(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
@@ -155,6 +160,7 @@ func TestContextEndsAfterARefusal(t *testing.T) {
 
 // A fetch whose context has ended leaves no connection open.
 func TestCanceledFetchesCloseTheirConnections(t *testing.T) {
+	t.Parallel()
 	s := startReal(t)
 	c := dialClient(t, Options{}, s.address)
 	for range 20 {
@@ -178,6 +184,7 @@ func TestCanceledFetchesCloseTheirConnections(t *testing.T) {
 
 // A record with an invalid timestamp is refused, and the others of its batch are appended.
 func TestProducerRefusesAnExtremeTimestamp(t *testing.T) {
+	t.Parallel()
 	c := dialClient(t, Options{}, startReal(t).address)
 	require.NoError(t, c.AlterTopics(t.Context(), Settings{"message.timestamp.after.max.ms": "9223372036854775807"}, "default"))
 	p := newProducer(t, c, ProducerOptions{Linger: 5 * time.Millisecond})

@@ -19,6 +19,7 @@ import (
 
 // Like TestProducersOverBreakingConnections, but no record fails, and each one is in the log exactly once, in the order of Send.
 func TestIdempotentProducersOverBreakingConnections(t *testing.T) {
+	t.Parallel()
 	s, c := withBreakingConnections(t, 6)
 	const workers, each = 3, 5000
 	offsets := make([][]uint64, workers)
@@ -144,6 +145,7 @@ func TestIdempotentProducerRetriesAfterAGap(t *testing.T) {
 
 // A server with an empty log takes over the address. It knows neither the producer's id nor its sequence numbers.
 func TestIdempotentProducerContinuesInANewLog(t *testing.T) {
+	t.Parallel()
 	s := startReal(t)
 	p := newProducer(t, dialClient(t, Options{}, s.address), ProducerOptions{Idempotent: true, MaxBytes: 1})
 	for range 3 {
@@ -179,6 +181,7 @@ func TestSequenceNumbersWrapToZero(t *testing.T) {
 }
 
 func TestIdempotentProducerLimits(t *testing.T) {
+	t.Parallel()
 	s := startReal(t)
 	c := dialClient(t, Options{}, s.address)
 	_, err := c.Producer(ProducerOptions{Idempotent: true, MaxInFlight: 6})

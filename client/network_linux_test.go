@@ -12,6 +12,7 @@ import (
 )
 
 func TestDeadPeerTimeouts(t *testing.T) {
+	t.Parallel()
 	nc, err := dialTCP(t.Context(), wiretest.Start(t, wiretest.Options{}).Address())
 	require.NoError(t, err)
 	defer nc.Close()

@@ -31,6 +31,7 @@ func newProducer(t testing.TB, c *Client, o ProducerOptions) *Producer {
 }
 
 func TestProducer(t *testing.T) {
+	t.Parallel()
 	const records = 20_000
 	for _, o := range []ProducerOptions{
 		{}, {Linger: time.Millisecond, Codec: batch.CodecZstd}, {MaxBytes: 1, MaxInFlight: 1}, {MaxBuffered: 500}, {MaxBytes: 1000, MaxInFlight: 100},
@@ -58,6 +59,7 @@ func TestProducer(t *testing.T) {
 }
 
 func TestProducerKeepsWholeRecords(t *testing.T) {
+	t.Parallel()
 	s := startReal(t)
 	c := dialClient(t, Options{}, s.address)
 	p := newProducer(t, c, ProducerOptions{MaxBytes: 1000})
@@ -304,6 +306,7 @@ func withBreakingConnections(t *testing.T, seed uint64) (*realServer, *Client) {
 
 // Like TestAppendsOverBreakingConnections, with producers, and with restarts of the server.
 func TestProducersOverBreakingConnections(t *testing.T) {
+	t.Parallel()
 	s, c := withBreakingConnections(t, 5)
 	const workers, each = 3, 5000
 	acked := make([]map[string]uint64, workers)

@@ -49,6 +49,7 @@ func expect(t testing.TB, tail *Tail, n, m int) {
 }
 
 func TestTail(t *testing.T) {
+	t.Parallel()
 	s := startReal(t)
 	s.fill(0, 5000)
 	c := dialClient(t, Options{}, s.address)
@@ -79,6 +80,7 @@ func TestTail(t *testing.T) {
 }
 
 func TestTailCloseDuringNext(t *testing.T) {
+	t.Parallel()
 	s := startReal(t)
 	s.fill(0, 1)
 	c := dialClient(t, Options{}, s.address)
@@ -108,6 +110,7 @@ func TestTailCloseDuringNext(t *testing.T) {
 
 // A tail survives restarts of the server, and connections that break anywhere.
 func TestTailReconnects(t *testing.T) {
+	t.Parallel()
 	s := startReal(t)
 	opts := quick
 	var mu sync.Mutex
@@ -133,6 +136,7 @@ func TestTailReconnects(t *testing.T) {
 
 // A tail retries at a lagging follower, and at other nodes, for a limited time.
 func TestTailAtALaggingServer(t *testing.T) {
+	t.Parallel()
 	s, behind := startReal(t), startReal(t)
 	s.fill(0, 100)
 	behind.fill(0, 10)
@@ -174,6 +178,7 @@ func (c *flipConn) Read(b []byte) (int, error) {
 
 // A tail notices each changed byte of a response.
 func TestTailDetectsChangedBytes(t *testing.T) {
+	t.Parallel()
 	s := startReal(t)
 	s.fill(0, 50)
 	const before = wire.HeaderSize + 1 + 8 + 8 // bytes of a fetch response that no checksum covers
@@ -210,6 +215,7 @@ func TestTailDetectsChangedBytes(t *testing.T) {
 
 // Records returns an error if the entries do not continue at its offset.
 func TestEntriesAtWrongOffsets(t *testing.T) {
+	t.Parallel()
 	s := startReal(t)
 	s.fill(0, 20)
 	c := dialClient(t, Options{}, s.address)
@@ -235,6 +241,7 @@ func TestEntriesAtWrongOffsets(t *testing.T) {
 }
 
 func TestTailWithoutRetries(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{Script: func(int, wire.Frame) *wiretest.Action { return &wiretest.Action{Hang: true} }})
 	c := dialClient(t, Options{NoRetry: true}, s.Address())
 	tail := c.Tail(0, TailOptions{})

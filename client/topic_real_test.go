@@ -15,6 +15,7 @@ import (
 // TestTopicsOnARealServer writes to a topic and to the default one in all ways, and reads both and the whole log before
 // and after a restart.
 func TestTopicsOnARealServer(t *testing.T) {
+	t.Parallel()
 	s := startReal(t)
 	c := dialClient(t, quick, s.address)
 	ctx := within(t, time.Minute)
@@ -62,6 +63,7 @@ func TestTopicsOnARealServer(t *testing.T) {
 
 // Records are trimmed while a tail reads them. The tail reports each missing one.
 func TestTrimOnARealServer(t *testing.T) {
+	t.Parallel()
 	s := startReal(t)
 	c := dialClient(t, quick, s.address)
 	ctx := within(t, time.Minute)

@@ -50,6 +50,7 @@ func requireCode(t testing.TB, code wire.Code, err error) {
 }
 
 func TestTopic(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	c := dialClient(t, Options{}, s.Address())
 	ctx := within(t, time.Minute)
@@ -105,6 +106,7 @@ func TestTopic(t *testing.T) {
 
 // The default topic and the client itself are the same partition.
 func TestDefaultTopic(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	c := dialClient(t, Options{}, s.Address())
 	topic, err := c.Topic(t.Context(), "default")
@@ -121,6 +123,7 @@ func TestDefaultTopic(t *testing.T) {
 
 // A topic never forgets partitions, even if an older response is processed last.
 func TestTopicLearnsConcurrently(t *testing.T) {
+	t.Parallel()
 	found := wire.Topic{Name: "t", Partitions: make([]wire.TopicPartition, 1000)}
 	for i := range found.Partitions {
 		found.Partitions[i].Number = uint32(i + 1)
@@ -141,6 +144,7 @@ func TestTopicLearnsConcurrently(t *testing.T) {
 // If the response to a change is lost, or the leader cannot tell the outcome, the client tries again. Then it accepts the
 // result of its first attempt.
 func TestChangeOfTopicsIsRepeated(t *testing.T) {
+	t.Parallel()
 	var action *wiretest.Action
 	s := wiretest.Start(t, wiretest.Options{Script: func(_ int, f wire.Frame) (a *wiretest.Action) {
 		if f.Type == wire.TypeTopicChangeRequest {
@@ -170,6 +174,7 @@ func TestChangeOfTopicsIsRepeated(t *testing.T) {
 
 // A retry accepts an existing topic only if its source and its state match the request.
 func TestBeginImportIsRepeated(t *testing.T) {
+	t.Parallel()
 	var lose atomic.Bool
 	s := wiretest.Start(t, wiretest.Options{Script: func(_ int, f wire.Frame) *wiretest.Action {
 		if f.Type == wire.TypeTopicChangeRequest && lose.Swap(false) {
@@ -190,6 +195,7 @@ func TestBeginImportIsRepeated(t *testing.T) {
 }
 
 func TestBeginImportRefusesLongSource(t *testing.T) {
+	t.Parallel()
 	c := dialClient(t, Options{}, wiretest.Start(t, wiretest.Options{}).Address())
 	err := c.BeginImport(within(t, time.Minute), "orders", strings.Repeat("s", wire.MaxSettingText+1), 1, nil)
 	require.NotErrorIs(t, err, ErrMaybeApplied)
@@ -197,6 +203,7 @@ func TestBeginImportRefusesLongSource(t *testing.T) {
 }
 
 func TestErrorsOfTopics(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	c := dialClient(t, Options{}, s.Address())
 	ctx := within(t, time.Minute)
@@ -246,6 +253,7 @@ func TestErrorsOfTopics(t *testing.T) {
 
 // A follower that has not heard of a topic asks the leader, by a barrier, before the client gives up.
 func TestTopicAtALaggingFollower(t *testing.T) {
+	t.Parallel()
 	cluster := wiretest.StartCluster(t, 2)
 	c := dialClient(t, Options{}, cluster.Nodes[1].Address())
 	require.NoError(t, c.CreateTopics(t.Context(), 1, "new"))
@@ -281,6 +289,7 @@ func TestTopicAtALaggingFollower(t *testing.T) {
 }
 
 func TestManyTopics(t *testing.T) {
+	t.Parallel()
 	var requests atomic.Int32
 	s := wiretest.Start(t, wiretest.Options{Script: func(_ int, f wire.Frame) *wiretest.Action {
 		if f.Type == wire.TypeTopicChangeRequest {
@@ -320,6 +329,7 @@ func TestManyTopics(t *testing.T) {
 }
 
 func TestAppendAtomic(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	c := dialClient(t, Options{}, s.Address())
 	topic := topicOf(t, c, "accounts", 2)
@@ -357,6 +367,7 @@ func collect(t testing.TB, tail *Tail, n int) (got []string) {
 }
 
 func TestTailOfATopic(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	c := dialClient(t, Options{}, s.Address())
 	topic := topicOf(t, c, "orders", 3)
@@ -405,6 +416,7 @@ func TestTailOfATopic(t *testing.T) {
 
 // If a response has room for few records, each partition gets its turn.
 func TestTailIsFairToPartitions(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	c := dialClient(t, Options{}, s.Address())
 	topic := topicOf(t, c, "t", 4)
@@ -423,6 +435,7 @@ func TestTailIsFairToPartitions(t *testing.T) {
 
 // A tail that starts with the first records does not need to know their offsets. It learns them from one response.
 func TestTailStartsAfterRetention(t *testing.T) {
+	t.Parallel()
 	var fetches atomic.Int32
 	s := wiretest.Start(t, wiretest.Options{Script: func(_ int, f wire.Frame) *wiretest.Action {
 		if f.Type != wire.TypeFetchRequest {
@@ -471,6 +484,7 @@ func TestTailStartsAfterRetention(t *testing.T) {
 
 // A tail ends at the offsets of TailOptions.To, also if the last records before them were removed.
 func TestTailEnds(t *testing.T) {
+	t.Parallel()
 	m := wiretest.StartCompacting(t)
 	c := dialClient(t, Options{}, m.Addr().String())
 	topic := topicOf(t, c, "t", 2)
@@ -522,6 +536,7 @@ func TestTailEnds(t *testing.T) {
 }
 
 func TestSettingsAndTrim(t *testing.T) {
+	t.Parallel()
 	var action *wiretest.Action
 	s := wiretest.Start(t, wiretest.Options{Script: func(_ int, f wire.Frame) (a *wiretest.Action) {
 		if f.Type == wire.TypeTopicChangeRequest || f.Type == wire.TypeTrimRequest {
@@ -578,6 +593,7 @@ func TestSettingsAndTrim(t *testing.T) {
 }
 
 func TestTailOfTheWholeLog(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	c := dialClient(t, Options{}, s.Address())
 	orders, users, lost := topicOf(t, c, "orders", 2), topicOf(t, c, "users", 1), topicOf(t, c, "lost", 1)
@@ -615,6 +631,7 @@ func TestTailOfTheWholeLog(t *testing.T) {
 }
 
 func TestTopicProducer(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	c := dialClient(t, Options{}, s.Address())
 	topic := topicOf(t, c, "events", 5)

@@ -149,7 +149,7 @@ func leader(t *testing.T, members []*member) (led *member) {
 			}
 		}
 		return false
-	}, 30*time.Second, 5*time.Millisecond)
+	}, time.Minute, 5*time.Millisecond)
 	return led
 }
 
@@ -212,12 +212,12 @@ func TestClusterKeepsAcknowledgedRecords(t *testing.T) {
 
 	_, err = led.Transfer(t.Context(), follower.id)
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { s, err := follower.Status(t.Context()); return err == nil && s.Role == core.RoleLeader }, 30*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { s, err := follower.Status(t.Context()); return err == nil && s.Role == core.RoleLeader }, time.Minute, time.Millisecond)
 	led.stop()
 	appendSome(leader(t, members), "second")
 	led.start()
 	for _, m := range members {
-		require.Eventually(t, func() bool { return m.log.EndOffset() == 1600 }, 30*time.Second, time.Millisecond)
+		require.Eventually(t, func() bool { return m.log.EndOffset() == 1600 }, time.Minute, time.Millisecond)
 		for offset, value := range acked {
 			rec, lease, err := m.log.Read(offset)
 			require.NoError(t, err)
@@ -307,7 +307,7 @@ func startSoloOn(t *testing.T, fs vfs.FS, tick time.Duration) *Node {
 	require.Eventually(t, func() bool {
 		s, err := n.Status(t.Context())
 		return err == nil && s.Role == core.RoleLeader
-	}, 30*time.Second, time.Millisecond)
+	}, time.Minute, time.Millisecond)
 	return n
 }
 
@@ -438,7 +438,7 @@ func TestTicksAndStopUnderLoad(t *testing.T) {
 		n.coreLock <- struct{}{}
 		defer func() { <-n.coreLock }()
 		return rounds.Load() > 10_000
-	}, 20*time.Second, time.Millisecond)
+	}, time.Minute, time.Millisecond)
 	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)
@@ -446,7 +446,7 @@ func TestTicksAndStopUnderLoad(t *testing.T) {
 	}()
 	select {
 	case <-stopped:
-	case <-time.After(20 * time.Second):
+	case <-time.After(time.Minute):
 		t.Fatal("the node does not stop")
 	}
 }

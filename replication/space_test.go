@@ -71,7 +71,7 @@ func startDay(t *testing.T, topics ...*dayTopic) *day {
 		require.Eventually(t, func() bool {
 			refused, err := d.ChangeTopics(t.Context(), []catalog.Change{change})
 			return err == nil && refused[0] == nil
-		}, 30*time.Second, time.Millisecond)
+		}, time.Minute, time.Millisecond)
 		found, _ := d.Catalog().Lookup(topic.name)
 		topic.partition = found.Partitions[0]
 	}
@@ -100,7 +100,7 @@ func (d *day) step() {
 		last = a.Index
 	}
 	d.now.Add(int64(dayStep))
-	require.Eventually(d.t, func() bool { return d.Catalog().OlderThan(d.Catalog().Limits().Now, 0) > last }, 30*time.Second, time.Millisecond)
+	require.Eventually(d.t, func() bool { return d.Catalog().OlderThan(d.Catalog().Limits().Now, 0) > last }, time.Minute, time.Millisecond)
 	for range 2 { // the second time, the limit for cleaning has moved
 		require.NoError(d.t, d.expire(d.t.Context()))
 		require.NoError(d.t, d.cleaner.Run())

@@ -49,6 +49,7 @@ func listenLazily(t *testing.T) *lazyListener {
 // Clients that have connected but were not accepted yet get their answers when the server stops. If their connections
 // were reset, they could not know whether their records were appended.
 func TestStopAnswersWaitingConnections(t *testing.T) {
+	t.Parallel()
 	l := listenLazily(t)
 	m := startSingle(t, l, t.TempDir(), storage.Options{})
 	gone := dial(t, l.Addr().String()) // disconnects before it is accepted
@@ -73,6 +74,7 @@ func TestStopAnswersWaitingConnections(t *testing.T) {
 
 // Connections that are waiting when an instance ends wait for the next instance.
 func TestWaitingConnectionsOutliveAnInstance(t *testing.T) {
+	t.Parallel()
 	l := listenLazily(t)
 	defer l.Close()
 	s := conn.NewServer([]Listener{l}, conn.Options{Limits: limit.New(limit.Plan{}), Descriptors: filesExcept(0)})
@@ -89,6 +91,7 @@ func TestWaitingConnectionsOutliveAnInstance(t *testing.T) {
 
 // The same for a node of a cluster.
 func TestNodeStopAnswersWaitingConnections(t *testing.T) {
+	t.Parallel()
 	parsed, err := conf.Parse("cluster.conf", []byte("node 1 127.0.0.1 1 leader"))
 	require.NoError(t, err)
 	l := listenLazily(t)
@@ -107,6 +110,7 @@ func TestNodeStopAnswersWaitingConnections(t *testing.T) {
 // When the time to stop is up, the server closes all connections. No client gets an answer that belongs to another
 // request, and Stop returns.
 func TestStopTimeoutKeepsAnswersInOrder(t *testing.T) {
+	t.Parallel()
 	for range 20 {
 		m := startSingle(t, harness.Listen(t).(*net.TCPListener), t.TempDir(), storage.Options{})
 		var clients sync.WaitGroup
@@ -164,6 +168,7 @@ func (fullDisk) Create(string) (vfs.File, error) { return nil, syscall.ENOSPC }
 // A server that starts for the first time on a full disk answers reads. It is in no cluster yet, but if its log is damaged,
 // it does not start with an empty one.
 func TestFirstStartOnAFullDisk(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	log, err := storage.Open(dir, storage.Options{SegmentBytes: storage.MinSegmentBytes})
 	require.NoError(t, err)

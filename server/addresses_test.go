@@ -49,6 +49,7 @@ func (c *testCluster) awaitBrokers(t *testing.T, addr string, want ...string) {
 }
 
 func TestSingleServerAdvertisesAtEachStart(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
 	for _, advertise := range []string{"first.example:1", "localhost:5555", ""} {
 		l := harness.Listen(t)
@@ -65,6 +66,7 @@ func TestSingleServerAdvertisesAtEachStart(t *testing.T) {
 
 // Clients of all nodes get the new address of a node. The nodes keep using its listed address, so a wrong announcement does no harm.
 func TestNodeAdvertisesAtEachStart(t *testing.T) {
+	t.Parallel()
 	advertise := map[core.NodeID]string{}
 	c := startCluster(t, 3, func(o *MemberOptions) { o.Advertise = advertise[o.Self] })
 	c.whole(0)
@@ -120,6 +122,7 @@ func outer(id core.NodeID) string { return fmt.Sprintf("outer%d:%[1]d", id) }
 
 // In no protocol does a client of an external listener get an inner address, or any other client an external one.
 func TestExternalListener(t *testing.T) {
+	t.Parallel()
 	c := startExternal(t)
 	led := c.leader()
 	follower := c.followers(led)[0]
@@ -159,6 +162,7 @@ func TestExternalListener(t *testing.T) {
 }
 
 func TestNodeWithoutExternalListener(t *testing.T) {
+	t.Parallel()
 	c := startExternal(t)
 	c.nodes[2].stop()
 	c.external[2] = ""
@@ -176,6 +180,7 @@ func (f *fetchCounts) OnFetchBatchRead(from kgo.BrokerMetadata, _ string, _ int3
 
 // KIP-392.
 func TestConsumersReadInTheirRack(t *testing.T) {
+	t.Parallel()
 	rack := func(id core.NodeID) string { return fmt.Sprint("rack", id) }
 	c := startCluster(t, 3, func(o *MemberOptions) { o.Rack = rack(o.Self) })
 	led := c.leader()
@@ -229,6 +234,7 @@ func TestConsumersReadInTheirRack(t *testing.T) {
 
 // A node without a leader answers a consumer of its rack, and then disconnects it, so that the consumer asks another node.
 func TestRackWithoutLeader(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3, func(o *MemberOptions) { o.Rack = "a" })
 	c.whole(0)
 	c.nodes[0].stop()

@@ -44,6 +44,7 @@ func reversed(values []string) []string {
 // Pages in both directions, from any cursor and any node, have the committed records in the order of the log. The log has
 // both layouts, compressed batches, aborted transactions, and many segments.
 func TestAPIReadsInOrder(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3, func(o *MemberOptions) { o.Storage.SegmentBytes, o.test.tune = storage.MinSegmentBytes, fullPages })
 	c.whole(0)
 	var nodes []*api
@@ -97,6 +98,7 @@ func TestAPIReadsInOrder(t *testing.T) {
 
 // A search that finds nothing ends with its time, and continues at its cursor. So a client sees progress, and can stop.
 func TestAPISearchInSteps(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{Sync: storage.SyncNever()}, func(o *broker.Options) { o.Limits.Timeouts.Page = 0 })
 	a := newAPI(t, addr)
 	for i := range 5 { // the text lies across two windows of the search
@@ -115,6 +117,7 @@ func TestAPISearchInSteps(t *testing.T) {
 
 // An open transaction holds back later records of all partitions. A cursor from the end is before it.
 func TestAPIReadsWaitForTransactions(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	a := newAPI(t, addr)
 	a.want(http.StatusCreated, "POST /v1/topics", `{"name":"t"}`)
@@ -137,6 +140,7 @@ func TestAPIReadsWaitForTransactions(t *testing.T) {
 
 // A cursor outlasts compaction. It fails if unread records were trimmed, or its topic is another one.
 func TestAPICursorAfterRemovals(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 1, func(o *MemberOptions) {
 		o.Storage.SegmentBytes, o.CleanInterval, o.test.tune = storage.MinSegmentBytes, 10*time.Millisecond, fullPages
 	})
@@ -191,6 +195,7 @@ func TestAPICursorAfterRemovals(t *testing.T) {
 
 // A node that has cleaned aborted records away finds lower offsets for a point than another node. Its cursors are valid there, too.
 func TestAPICursorAfterAbortedRecords(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	a := newAPI(t, addr)
 	a.want(http.StatusCreated, "POST /v1/topics", `{"name":"t"}`)
@@ -214,6 +219,7 @@ func TestAPICursorAfterAbortedRecords(t *testing.T) {
 
 // A long poll and a stream get the records of a partition that is added while they wait, before later ones.
 func TestAPIFollowsNewPartitions(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	a := newAPI(t, addr)
 	a.want(http.StatusCreated, "POST /v1/topics", `{"name":"t"}`)
@@ -230,6 +236,7 @@ func TestAPIFollowsNewPartitions(t *testing.T) {
 
 // A stream that moves from node to node gets each record once and in order, while writers append and the leader restarts.
 func TestAPIStreamReconnects(t *testing.T) {
+	t.Parallel()
 	const writers, each = 3, 300
 	c := startCluster(t, 3)
 	c.whole(0)

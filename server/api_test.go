@@ -169,6 +169,7 @@ func (s *stream) want(t testing.TB, text string) {
 
 // Each node appends, all or none, and says where.
 func TestAPIAppend(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3)
 	c.whole(0)
 	for i, n := range c.nodes {
@@ -195,6 +196,7 @@ func TestAPIAppend(t *testing.T) {
 }
 
 func TestAPIRefusals(t *testing.T) {
+	t.Parallel()
 	addr, _, log := start(t, storage.Options{})
 	a := newAPI(t, addr)
 	a.want(http.StatusCreated, "POST /v1/topics", `{"name":"two","partitions":2,"settings":{"max.message.bytes":"1000"}}`)
@@ -240,6 +242,7 @@ func TestAPIRefusals(t *testing.T) {
 
 // A follower has all changes that the leader has acknowledged, also right after its start.
 func TestAPIFollowerIsCurrent(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3)
 	c.whole(0)
 	n := c.followers(c.leader())[0]
@@ -261,6 +264,7 @@ func TestAPIFollowerIsCurrent(t *testing.T) {
 
 // Writers on all nodes race for the same offsets. Exactly one gets each.
 func TestAPIConditionalAppendsRace(t *testing.T) {
+	t.Parallel()
 	const writers, events = 9, 60
 	c := startCluster(t, 3, func(o *MemberOptions) { o.test.tune = fullPages })
 	c.whole(0)
@@ -291,6 +295,7 @@ func TestAPIConditionalAppendsRace(t *testing.T) {
 
 // The largest record passes through a follower. Its JSON is six times as long, and more than a request may have of memory.
 func TestAPILargestRecord(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3, func(o *MemberOptions) { o.Server.MaxMemory = 320 << 20 })
 	c.whole(0)
 	a := newAPI(t, c.followers(c.leader())[0].addr)
@@ -308,6 +313,7 @@ func TestAPILargestRecord(t *testing.T) {
 
 // Without a quorum, an append says that it was not applied, reads work, and the cluster's state says why.
 func TestAPIWithoutQuorum(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3)
 	c.whole(0)
 	led := c.leader()
@@ -334,6 +340,7 @@ func TestAPIWithoutQuorum(t *testing.T) {
 
 // A follower checks rights as the leader does. Requests of several users share the connection.
 func TestAPIRights(t *testing.T) {
+	t.Parallel()
 	c := startSecure(t, 3, false)
 	offsets := kadm.Offsets{}
 	offsets.AddOffset("mine", 0, 0, -1)
@@ -386,6 +393,7 @@ func TestAPIRights(t *testing.T) {
 
 // A stream ends with its token or its right, before it sends a further record.
 func TestAPIStreamEndsWithItsLogin(t *testing.T) {
+	t.Parallel()
 	c := startSecure(t, 1, false)
 	a, ctx := newAPI(t, c.led.addr), t.Context()
 	token, id, err := c.root.CreateToken(ctx, "reader", client.TokenOptions{Label: "till"})
@@ -409,6 +417,7 @@ func TestAPIStreamEndsWithItsLogin(t *testing.T) {
 }
 
 func TestAPIOrigins(t *testing.T) {
+	t.Parallel()
 	const listed = "https://app.example"
 	n := startCluster(t, 1, func(o *MemberOptions) { o.HTTP.Origins = []string{listed} }).nodes[0]
 	for origin, want := range map[string][2]int{listed: {204, 200}, "https://app.example.evil": {403, 403}, "null": {403, 403}} {
@@ -424,6 +433,7 @@ func TestAPIOrigins(t *testing.T) {
 }
 
 func TestAPIReadOnly(t *testing.T) {
+	t.Parallel()
 	n := startCluster(t, 1, func(o *MemberOptions) { o.HTTP.ReadOnly = true }).nodes[0]
 	offsets := kadm.Offsets{}
 	offsets.AddOffset("default", 0, 0, -1)
@@ -445,6 +455,7 @@ func TestAPIReadOnly(t *testing.T) {
 }
 
 func TestAPIListsTopics(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{Sync: storage.SyncNever()})
 	var names []string
 	for i := range 5000 {
@@ -472,6 +483,7 @@ func TestAPIListsTopics(t *testing.T) {
 
 // A follower describes and resets groups.
 func TestAPIGroups(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3)
 	c.whole(0)
 	a := newAPI(t, c.followers(c.leader())[0].addr)
@@ -514,6 +526,7 @@ func TestAPIGroups(t *testing.T) {
 
 // The server reads pipelined requests, chunked bodies and HTTP/1.0, and never takes a body for a request.
 func TestHTTPFraming(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	const body, post = `{"records":[{"value":"v"}]}`, "POST /v1/topics/default/records HTTP/1.1\r\nHost: localhost\r\n"
 	sized := fmt.Sprintf("Content-Length: %d\r\n\r\n%s", len(body), body)
@@ -551,6 +564,7 @@ func TestHTTPFraming(t *testing.T) {
 
 // At the limit of connections, health checks and metrics work, and the API does not.
 func TestHTTPAtTheLimitOfConnections(t *testing.T) {
+	t.Parallel()
 	n := startCluster(t, 1, func(o *MemberOptions) { o.Server.MaxConnections = 2 }).nodes[0]
 	a := newAPI(t, n.addr)
 	a.follow("/v1/topics/default/records")
@@ -565,6 +579,7 @@ func TestHTTPAtTheLimitOfConnections(t *testing.T) {
 
 // A server that stops ends its streams and long polls.
 func TestAPIStop(t *testing.T) {
+	t.Parallel()
 	n := startCluster(t, 1).nodes[0]
 	s := newAPI(t, n.addr).follow("/v1/topics/default/records")
 	poll := dial(t, n.addr)

@@ -29,6 +29,7 @@ import (
 
 // A thief repeats a change on several connections, so that one is always waiting behind the administrator's.
 func TestThiefCannotUndoLockout(t *testing.T) {
+	t.Parallel()
 	c, all := startSecure(t, 3, false), wire.Grant{Right: wire.RightAdmin, Pattern: "*"}
 	race := func(n *testNode, repeated, lockout wire.UserChangeRequest) {
 		change := func(conn net.Conn, m wire.UserChangeRequest) error {
@@ -68,6 +69,7 @@ func TestThiefCannotUndoLockout(t *testing.T) {
 }
 
 func TestGuestsGetFewAnswers(t *testing.T) {
+	t.Parallel()
 	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Timeouts.Guest = time.Hour })
 	for _, request := range [][]byte{
 		wire.HelloRequest{Version: 1}.AppendTo(nil),
@@ -83,6 +85,7 @@ func TestGuestsGetFewAnswers(t *testing.T) {
 }
 
 func TestHTTPFloodClosesOnlyItsOwnConnections(t *testing.T) {
+	t.Parallel()
 	addr := startCluster(t, 1).nodes[0].addr
 	get := func(conn net.Conn) {
 		_, err := io.WriteString(conn, "HEAD / HTTP/1.1\r\nHost: localhost\r\n\r\n")
@@ -106,6 +109,7 @@ func TestHTTPFloodClosesOnlyItsOwnConnections(t *testing.T) {
 
 // Retention must not remove the users, and a node that copies a cleaned log must get them.
 func TestUsersSurviveCleaning(t *testing.T) {
+	t.Parallel()
 	secret := writeFile(t, filepath.Join(t.TempDir(), "secret"), testSecret)
 	c := &secureCluster{testCluster: startCluster(t, 3, func(o *MemberOptions) {
 		o.SecretFile, o.Storage.SegmentBytes = secret, storage.MinSegmentBytes

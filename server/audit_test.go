@@ -37,6 +37,7 @@ func (c *secureCluster) requireChange(change string) {
 }
 
 func TestChangesOfTopicsAndUsersAreLogged(t *testing.T) {
+	t.Parallel()
 	ctx, c := t.Context(), startSecure(t, 3, false)
 	follower := c.followers(c.led)[0]
 	var local net.Addr // of the client's last connection, which is the one to the follower
@@ -80,6 +81,7 @@ func TestChangesOfTopicsAndUsersAreLogged(t *testing.T) {
 }
 
 func TestChangesOfGroupsAreLogged(t *testing.T) {
+	t.Parallel()
 	ctx, c := t.Context(), startSecure(t, 1, false)
 	member := c.kafka("root", kgo.ConsumerGroup("members"), kgo.ConsumeTopics("mine"))
 	require.NoError(t, member.CommitRecords(ctx, member.PollFetches(ctx).Records()...))
@@ -109,6 +111,7 @@ func TestChangesOfGroupsAreLogged(t *testing.T) {
 }
 
 func TestChangesOfNodesAreLogged(t *testing.T) {
+	t.Parallel()
 	ctx, c := t.Context(), startSecure(t, 3, false)
 	next := c.followers(c.led)[0].id
 	_, err := c.root.Transfer(ctx, uint16(next))

@@ -31,6 +31,7 @@ func (p *peer) snapshot() wire.SnapshotResponse {
 }
 
 func TestSnapshotOverTheWire(t *testing.T) {
+	t.Parallel()
 	addr, s, log := start(t, storage.Options{SegmentBytes: storage.MinSegmentBytes})
 	value := make([]byte, 5000)
 	for range 20 {
@@ -80,6 +81,7 @@ func TestSnapshotOverTheWire(t *testing.T) {
 
 // If the disk cannot read a part of a segment, the client gets zeros, and the session goes on.
 func TestBackupOfAFileThatCannotBeRead(t *testing.T) {
+	t.Parallel()
 	addr, s, log := start(t, storage.Options{SegmentBytes: 64 << 10})
 	for range 40 {
 		s.append(t, storage.Record{Value: make([]byte, 5000)}) // compressed
@@ -107,6 +109,7 @@ func TestBackupOfAFileThatCannotBeRead(t *testing.T) {
 }
 
 func TestServerEndsBackups(t *testing.T) {
+	t.Parallel()
 	var tight atomic.Bool
 	addr, s, _ := start(t, storage.Options{}, func(s *broker.Options) { s.Limits.Timeouts.BackupIdle, s.DiskTight = 200*time.Millisecond, tight.Load })
 	s.append(t, storage.Record{Value: []byte("v")})
@@ -133,6 +136,7 @@ func TestServerEndsBackups(t *testing.T) {
 }
 
 func TestBackupsAreBounded(t *testing.T) {
+	t.Parallel()
 	addr, s, _ := start(t, storage.Options{})
 	var peers []*peer
 	for range broker.MaxBackups {

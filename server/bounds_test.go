@@ -42,6 +42,7 @@ func (s *instance) awaitMemory(t *testing.T, least, most int64) {
 
 // A frame takes memory as its bytes arrive, and not that of the frame before it.
 func TestEachLargeFrameTakesMemory(t *testing.T) {
+	t.Parallel()
 	addr, s, _ := start(t, storage.Options{})
 	c := dial(t, addr)
 	one, ten := large(70_000), large(10<<20-100)
@@ -65,6 +66,7 @@ func TestEachLargeFrameTakesMemory(t *testing.T) {
 
 // While a fetch waits, the session does not hold the memory of the large request before it.
 func TestWaitingFetchHoldsNoMemory(t *testing.T) {
+	t.Parallel()
 	addr, s, _ := start(t, storage.Options{})
 	c := dial(t, addr)
 	b := large(7 << 20)
@@ -80,6 +82,7 @@ func TestWaitingFetchHoldsNoMemory(t *testing.T) {
 
 // A stopping server answers a large request that has arrived.
 func TestStopAnswersLargeRequest(t *testing.T) {
+	t.Parallel()
 	m := startSingle(t, harness.Listen(t).(*net.TCPListener), t.TempDir(), storage.Options{})
 	p := newPeer(t, m.Addr().String())
 	p.send(wire.BarrierRequest{})
@@ -111,6 +114,7 @@ func (l *oneConnListener) Accept() (net.Conn, error) {
 
 // After a failed write, the server writes nothing more, because it is unknown how much was written.
 func TestNoWriteAfterFailedWrite(t *testing.T) {
+	t.Parallel()
 	near, far := net.Pipe()
 	l := &oneConnListener{Listener: harness.Listen(t).(Listener), conn: far}
 	m := startSingle(t, l, t.TempDir(), storage.Options{}, func(s *broker.Options) { s.Limits.Timeouts.Write = time.Second })
@@ -132,6 +136,7 @@ func TestNoWriteAfterFailedWrite(t *testing.T) {
 
 // An answer that is not sent from a mapped file takes memory until the client has read it.
 func TestUnreadAnswersTakeMemory(t *testing.T) {
+	t.Parallel()
 	addr, s, _ := start(t, storage.Options{})
 	const size = 9 << 20
 	s.append(t, storage.Record{Key: make([]byte, size), Value: []byte("v")})
@@ -150,6 +155,7 @@ func TestUnreadAnswersTakeMemory(t *testing.T) {
 
 // A fetch with MaxBytes 0 waits, too, and returns an entry.
 func TestFetchWithoutMaxBytes(t *testing.T) {
+	t.Parallel()
 	addr, s, _ := start(t, storage.Options{})
 	p := newPeer(t, addr)
 	p.send(fetchOne{MinBytes: 1, WaitMillis: 20_000})

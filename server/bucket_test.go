@@ -28,6 +28,7 @@ func startWithBucket(t *testing.T, b bucket.Bucket) error {
 }
 
 func TestNewServerRefusesBucketWithBackupsOfClient(t *testing.T) {
+	t.Parallel()
 	_, s, log := start(t, storage.Options{})
 	s.append(t, storage.Record{Value: []byte("a")})
 	snap, err := log.Snapshot(core.BackupState)

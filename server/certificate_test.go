@@ -36,6 +36,7 @@ func named(name string, organization ...string) authority.Request {
 }
 
 func TestLoginByCertificate(t *testing.T) {
+	t.Parallel()
 	ctx, c := t.Context(), startSecure(t, 1, true)
 	whoami := func(o client.Options) (string, error) {
 		o.NoRetry = true
@@ -93,6 +94,7 @@ func TestLoginByCertificate(t *testing.T) {
 
 // The authority of the users cannot make nodes.
 func TestUserAuthorityMakesNoNodes(t *testing.T) {
+	t.Parallel()
 	c := startSecure(t, 1, true)
 	p := peerOn(t, tls.Client(dial(t, c.led.addr), c.certified(c.usersCA, authority.Request{Node: true})))
 	p.send(peerHelloTo(1))
@@ -101,6 +103,7 @@ func TestUserAuthorityMakesNoNodes(t *testing.T) {
 
 // A node cannot check a certificate before it has copied the users. Afterwards, it must not answer that a login is missing.
 func TestCertificateBeforeUsers(t *testing.T) {
+	t.Parallel()
 	c := startSecure(t, 3, true)
 	for _, n := range c.nodes {
 		n.stop()

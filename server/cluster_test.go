@@ -24,7 +24,7 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-const patience = 30 * time.Second
+const patience = harness.Timeout
 
 // testCluster is a cluster in this process, on real files.
 type testCluster struct {
@@ -243,6 +243,7 @@ func (p *peer) barrier() uint64 {
 }
 
 func TestCluster(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3)
 	led := c.leader()
 	p := led.dial()
@@ -296,6 +297,7 @@ func upToTwoCopies(m receipt) receipt {
 }
 
 func TestClusterProducers(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3)
 	led := c.leader()
 	p := led.dial()
@@ -325,6 +327,7 @@ func TestClusterProducers(t *testing.T) {
 
 // Several sessions pipeline records and batches. Each append is answered in order, and is in the log once.
 func TestClusterPipelines(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3, func(o *MemberOptions) {
 		o.Storage.SegmentBytes, o.Conf.ElectionTimeout = 16<<20, 5*time.Second // so that the load causes no election
 	})
@@ -381,6 +384,7 @@ func TestClusterPipelines(t *testing.T) {
 
 // When the leader is stopped, another node becomes the leader, and appends succeed there.
 func TestClusterStop(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3)
 	led := c.leader()
 	p := led.dial()
@@ -401,6 +405,7 @@ func TestClusterStop(t *testing.T) {
 
 // A node whose data directory was deleted joins again and gets all records.
 func TestClusterWiped(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3)
 	led := c.leader()
 	p := led.dial()
@@ -419,6 +424,7 @@ func TestClusterWiped(t *testing.T) {
 
 // If a node's log is too damaged to open, the node renames its data directory and joins again.
 func TestClusterDamaged(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3)
 	led := c.leader()
 	p := led.dial()
@@ -471,6 +477,7 @@ func damageHeader(t *testing.T, dir string) {
 
 // A record is damaged on one node after another. Each node repairs it before readers get it.
 func TestClusterRepairs(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3)
 	p := c.leader().dial()
 	for range 100 {
@@ -491,6 +498,7 @@ func TestClusterRepairs(t *testing.T) {
 
 // The only member of a cluster keeps its damaged log.
 func TestOnlyMemberKeepsDamagedLog(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 1)
 	n := c.leader()
 	p := n.dial()
@@ -509,6 +517,7 @@ func TestOnlyMemberKeepsDamagedLog(t *testing.T) {
 
 // A node does not start with the data directory of another server.
 func TestDataDirs(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 2)
 	n := c.leader()
 	n.dial().append("a")
@@ -536,6 +545,7 @@ func TestDataDirs(t *testing.T) {
 }
 
 func TestClusterStatus(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3)
 	led := c.leader()
 	led.dial().append("a")
@@ -590,6 +600,7 @@ func TestClusterStatus(t *testing.T) {
 
 // A node that waits for the first start of its cluster names the missing nodes.
 func TestWaitingCluster(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3)
 	for _, n := range c.nodes {
 		n.stop()
@@ -618,6 +629,7 @@ func TestWaitingCluster(t *testing.T) {
 
 // The leader and the membership can be changed, and invalid changes are refused.
 func TestManage(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3)
 	led := c.leader()
 	p := led.dial()
@@ -673,6 +685,7 @@ func TestManage(t *testing.T) {
 
 // A single server refuses to transfer leadership.
 func TestSingleServerRefusesTransfer(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	p := newPeer(t, addr)
 	p.send(wire.TransferRequest{})

@@ -51,6 +51,7 @@ func (h *heartbeater) accept(t testing.TB, a *kmsg.ConsumerGroupHeartbeatRespons
 
 // While a user's assignments are busy, its heartbeats neither wait nor fail.
 func TestConsumerOfABusyUser(t *testing.T) {
+	t.Parallel()
 	addr, s, _ := start(t, storage.Options{}, func(o *broker.Options) { o.Limits.Timeouts.Frame = time.Hour })
 	c, old, next := dial(t, addr), newHeartbeater("old", "a", "default"), newHeartbeater("next", "b", "default")
 	require.Equal(t, 1, old.beat(t, c))
@@ -70,6 +71,7 @@ func TestConsumerOfABusyUser(t *testing.T) {
 
 // A heartbeat that arrives after its client has given it up may be older than the client's partitions.
 func TestHeartbeatOfAClosedConnection(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	c, a, b := dial(t, addr), newHeartbeater("g", "a", "t"), newHeartbeater("g", "b", "t")
 	createTopic(t, c, "t")
@@ -86,6 +88,7 @@ func TestHeartbeatOfAClosedConnection(t *testing.T) {
 }
 
 func TestRightsOfConsumers(t *testing.T) {
+	t.Parallel()
 	ctx, c := t.Context(), startSecure(t, 1, false)
 	join := func(user string) int {
 		h := newHeartbeater(user, "a")
@@ -117,6 +120,7 @@ func setHeartbeat(group, millis string) *kmsg.IncrementalAlterConfigsRequest {
 
 // Clients send requests about settings to any node.
 func TestSettingsOfGroupsOnFollowers(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3)
 	led := c.leader()
 	followers := c.followers(led)

@@ -11,6 +11,7 @@ import (
 )
 
 func TestFetchInOrder(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	p := newPeer(t, addr)
 	a := p.create("a", 3)

@@ -69,6 +69,7 @@ func (b *backlog) fetch() (counts []int, total int) {
 }
 
 func TestFetchHasOnlyTheClientsLimits(t *testing.T) {
+	t.Parallel()
 	b := newBacklog(t, 400, 30, 1000)
 	counts, _ := b.fetch()
 	require.Equal(t, slices.Repeat([]int{30}, 400), counts, "more than a frame of Zue's protocol")
@@ -89,6 +90,7 @@ func TestFetchHasOnlyTheClientsLimits(t *testing.T) {
 }
 
 func TestFetchInOwnProtocolHasOnlyTheClientsLimits(t *testing.T) {
+	t.Parallel()
 	b := newBacklog(t, 400, 30, 1000)
 	p := newPeer(t, b.addr)
 	m := wire.FetchRequest{}
@@ -107,6 +109,7 @@ func TestFetchInOwnProtocolHasOnlyTheClientsLimits(t *testing.T) {
 }
 
 func TestLongFetchTakesTurns(t *testing.T) {
+	t.Parallel()
 	b := newBacklog(t, 1, 100, 10_000)
 	number := newPeer(t, b.addr).topics(wire.TopicsRequest{Names: []string{"wide"}}).Topics[0].Partitions[0].Number
 	turns := func(maxBytes int) (n int) {
@@ -138,6 +141,7 @@ func TestLongFetchTakesTurns(t *testing.T) {
 
 // Without spare memory, answers get shorter, and the client still gets all records.
 func TestFetchWithLittleMemory(t *testing.T) {
+	t.Parallel()
 	b := newBacklog(t, 10, 1500, 1, func(o *broker.Options) { o.Limits.Requests = limit.NewBudget(1<<10, minRequestMemory) })
 	fetches := 0
 	for left := 10 * 1500; left > 0; fetches++ {
@@ -154,6 +158,7 @@ func TestFetchWithLittleMemory(t *testing.T) {
 
 // Clients that do not read their long answers leave most memory to other requests.
 func TestUnreadFetchesTakeOnlySpareMemory(t *testing.T) {
+	t.Parallel()
 	const budget, clients = 16 << 20, 20
 	b := newBacklog(t, 100, 200, 1000, func(o *broker.Options) { o.Limits.Requests = limit.NewBudget(budget, minRequestMemory) })
 	for range clients {
@@ -168,6 +173,7 @@ func TestUnreadFetchesTakeOnlySpareMemory(t *testing.T) {
 
 // A client that does not read its answer must not hold all segments that the log can map.
 func TestUnreadFetchLeavesMappings(t *testing.T) {
+	t.Parallel()
 	const mapped = 8
 	b := newMappedBacklog(t, mapped, 2, 100, 100<<10)
 	sendKafka(t, b.c, b.request)
@@ -178,6 +184,7 @@ func TestUnreadFetchLeavesMappings(t *testing.T) {
 
 // If the disk is slow, the client gets the records that were read so far.
 func TestFetchFromSlowDisk(t *testing.T) {
+	t.Parallel()
 	b := newBacklog(t, 10, 100, 1000, func(o *broker.Options) { o.Limits.Timeouts.Fetch = -1 })
 	counts, total := b.fetch()
 	require.Positive(t, total)
@@ -185,6 +192,7 @@ func TestFetchFromSlowDisk(t *testing.T) {
 }
 
 func TestFetchManyErrors(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	list := make([]wire.FetchPartition, wire.MaxFetchPartitions)
 	for i := range list {
@@ -197,6 +205,7 @@ func TestFetchManyErrors(t *testing.T) {
 
 // The batches that the server reads between two fetches of a session change no answer, and do not stay.
 func TestPreparedFetch(t *testing.T) {
+	t.Parallel()
 	const partitions, batches = 20, 400
 	b := newBacklog(t, partitions, batches, 1000)
 	wanted := b.request.Topics[0].Partitions

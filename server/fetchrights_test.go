@@ -16,6 +16,7 @@ import (
 
 // A fetch checks a right once for consecutive partitions of a topic. The result must not apply to another topic, or outlast a wait.
 func TestFetchMixesRights(t *testing.T) {
+	t.Parallel()
 	ctx, c := t.Context(), startSecure(t, 1, true)
 	root, system, ids := c.login(c.led, "root"), c.led.current.broker.System(), map[string][16]byte{}
 	root.create("mild", 2)

@@ -18,6 +18,7 @@ import (
 
 // Beyond the memory for sessions, clients fetch without one. The memory of a session is free when its connection has closed.
 func TestFetchSessionLimit(t *testing.T) {
+	t.Parallel()
 	var sessions *limit.Quota
 	addr, s, _ := start(t, storage.Options{}, func(o *broker.Options) {
 		sessions = limit.NewQuota(20*128, &o.Limits.Reached.Sessions) // an owner gets 15 partitions
@@ -50,6 +51,7 @@ func TestFetchSessionLimit(t *testing.T) {
 
 // After a change of leader, a session's fetch is fenced, and its answer names the new leader.
 func TestFetchNamesNewLeader(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3)
 	old := k.leader()
 	follower := k.nodes[slices.IndexFunc(k.nodes, func(n *testNode) bool { return n != old })]

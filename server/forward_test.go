@@ -24,6 +24,7 @@ func forgedUser(t *testing.T) []byte {
 
 // Without users and a secret, any host passes the handshake between nodes. It must not become the first administrator.
 func TestStrangerCannotForward(t *testing.T) {
+	t.Parallel()
 	n := startCluster(t, 1).nodes[0]
 	p := n.dial()
 	p.send(peerHelloTo(1))
@@ -47,6 +48,7 @@ func TestStrangerCannotForward(t *testing.T) {
 
 // Without a secret, a host can pose as a node of the cluster. So the leader itself refuses users then.
 func TestForwardedUserNeedsSecret(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3)
 	k.whole(0)
 	require.Contains(t, string(k.leader().current.broker.Answer(forgedUser(t))), "needs a secret")
@@ -54,6 +56,7 @@ func TestForwardedUserNeedsSecret(t *testing.T) {
 
 // A follower does not pass on names that no topic can have. As JSON, they need six times the memory that the request has paid for.
 func TestLongNamesAreNotForwarded(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3)
 	k.whole(0)
 	r := createTopicsRequest(100, 1, false)
@@ -67,6 +70,7 @@ func TestLongNamesAreNotForwarded(t *testing.T) {
 
 // The leader's refusals repeat the names, and JSON needs six bytes for each "<". They would not fit into a frame.
 func TestInvalidNamesAreNotForwarded(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3)
 	k.whole(0)
 	r := createTopicsRequest(wire.MaxTopics, 1, false)
@@ -80,6 +84,7 @@ func TestInvalidNamesAreNotForwarded(t *testing.T) {
 
 // A panic in a forwarded request fails that request, and the leader goes on.
 func TestPanicInForwardedRequest(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3)
 	k.whole(0)
 	led := k.leader()

@@ -32,6 +32,7 @@ func (s *instance) occupy(t *testing.T, owner string) {
 
 // A user's scans and changes do not delay another user.
 func TestSlowRequestsOfOneUser(t *testing.T) {
+	t.Parallel()
 	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Timeouts.Frame = 500 * time.Millisecond })
 	require.NoError(t, c.root.Grant(t.Context(), "writer", wire.Grant{Right: wire.RightAdmin, Pattern: "mi*"}))
 	c.led.current.occupy(t, "writer")
@@ -50,6 +51,7 @@ func TestSlowRequestsOfOneUser(t *testing.T) {
 }
 
 func TestSlowKafkaRequests(t *testing.T) {
+	t.Parallel()
 	addr, s, _ := start(t, storage.Options{}, func(s *broker.Options) { s.Limits.Timeouts.Frame = 500 * time.Millisecond })
 	c := dial(t, addr)
 	require.NoError(t, commitOffset(t, c, "g", 1))
@@ -74,6 +76,7 @@ func TestSlowKafkaRequests(t *testing.T) {
 
 // One user's requests for the metrics do not take the places of another user.
 func TestScrapesOfOneUser(t *testing.T) {
+	t.Parallel()
 	var blocked atomic.Bool
 	resume := make(chan struct{})
 	c := startSecure(t, 1, false, func(s *broker.Options) {
@@ -110,6 +113,7 @@ func TestScrapesOfOneUser(t *testing.T) {
 
 // A user that creates and deletes topics cannot use up the numbers of partitions.
 func TestPartitionRate(t *testing.T) {
+	t.Parallel()
 	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Created = limit.NewRate(1, 15_000) })
 	require.NoError(t, c.root.Grant(t.Context(), "writer", wire.Grant{Right: wire.RightAdmin, Pattern: "mi*"}))
 	writer := connect(t, c.led.addr, c.as("writer"))

@@ -59,6 +59,7 @@ func (n *testNode) add(other *testNode) {
 // A log of the storage library becomes that of a single server, which then becomes a cluster of three nodes without a
 // restart. The nodes restart without a cluster.conf. In the end, one node is left.
 func TestGrowAndShrink(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
 	log, err := storage.Open(dir, storage.Options{})
 	require.NoError(t, err)
@@ -129,6 +130,7 @@ func TestGrowAndShrink(t *testing.T) {
 
 // A single server that was not started with Join cannot be added, and the reason says what to do.
 func TestAddServerOfAnotherCluster(t *testing.T) {
+	t.Parallel()
 	c := newServers(t, t.TempDir(), 1)
 	first := c.nodes[0]
 	stranger := newServers(t, t.TempDir(), 1).nodes[0]
@@ -148,6 +150,7 @@ func TestAddServerOfAnotherCluster(t *testing.T) {
 
 // A removed node gets no new records, users or topics. So it sends its clients to the other nodes.
 func TestRemovedNodeSendsClientsAway(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3)
 	c.whole(0)
 	led := c.leader()
@@ -186,6 +189,7 @@ func TestRemovedNodeSendsClientsAway(t *testing.T) {
 
 // A node that was down during its removal does not know of it. It has no leader, so it lets no reader wait for records.
 func TestFetchDoesNotWaitWithoutLeader(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3)
 	c.whole(0)
 	c.nodes[0].stop()
@@ -204,6 +208,7 @@ func TestFetchDoesNotWaitWithoutLeader(t *testing.T) {
 
 // The leader answers before a change of the list is committed. The next change must not bring back the leader's old address.
 func TestAddKeepsNewAddressOfLeader(t *testing.T) {
+	t.Parallel()
 	ctx, c := t.Context(), newServers(t, t.TempDir(), 3) // without cluster.conf, so they announce no addresses
 	c.nodes[0].add(c.nodes[1])
 	c.nodes[0].add(c.nodes[2])

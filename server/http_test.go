@@ -37,6 +37,7 @@ func fetch(t *testing.T, url string) (code int, body string) {
 
 // One port serves clients and browsers.
 func TestHTTP(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	c, err := client.Dial(t.Context(), []string{addr}, client.Options{})
 	require.NoError(t, err)
@@ -61,6 +62,7 @@ func TestHTTP(t *testing.T) {
 
 // HTTP after a request of a client, and garbage, end only their own connection.
 func TestHTTPGarbage(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	for _, text := range []string{"GET \x00\xff\r\n\r\n", "GET / HTTP/9.9\r\n\r\n", "POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: -1\r\n\r\n"} {
 		c := dial(t, addr)
@@ -89,6 +91,7 @@ func TestHTTPGarbage(t *testing.T) {
 
 // A topic that is not among the busiest must not look idle.
 func TestRateOfQuietTopic(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{Sync: storage.SyncNever()})
 	c, err := client.Dial(t.Context(), []string{addr}, client.Options{})
 	require.NoError(t, err)
@@ -118,6 +121,7 @@ func awaitHTTP(t *testing.T, url string, code int, want string) {
 
 // A node without a majority is alive, but not ready.
 func TestReadyNeedsMajority(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3)
 	awaitHTTP(t, "http://"+c.leader().addr+"/metrics", http.StatusOK, "zue_is_leader 1\n")
 	url := "http://" + c.nodes[2].addr
@@ -130,6 +134,7 @@ func TestReadyNeedsMajority(t *testing.T) {
 
 // A single server says that its disk is stuck.
 func TestStuckDisk(t *testing.T) {
+	t.Parallel()
 	mem, stuck := vfs.NewMem(), make(chan struct{})
 	addr, _, _ := start(t, storage.Options{FS: mem}, func(s *broker.Options) { s.Limits.Timeouts.StuckWrite = 100 * time.Millisecond })
 	p := newPeer(t, addr)
@@ -154,6 +159,7 @@ func TestStuckDisk(t *testing.T) {
 
 // A single server whose disk has failed a write serves reads, also to Kafka's clients. So Kubernetes must neither restart nor hide it.
 func TestFailedSingleServerStaysUp(t *testing.T) {
+	t.Parallel()
 	mem := vfs.NewMem()
 	m, err := StartMember(MemberOptions{Dir: "data", Listener: harness.Listen(t).(Listener), Storage: storage.Options{FS: mem}})
 	require.NoError(t, err)
@@ -184,6 +190,7 @@ func TestFailedSingleServerStaysUp(t *testing.T) {
 
 // With 10,000 topics, a scrape stays short.
 func TestMetricsOfManyTopics(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{Sync: storage.SyncNever()})
 	c, err := client.Dial(t.Context(), []string{addr}, client.Options{})
 	require.NoError(t, err)
@@ -213,6 +220,7 @@ func TestMetricsOfManyTopics(t *testing.T) {
 }
 
 func TestNoHTTP(t *testing.T) {
+	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	m, err := StartMember(MemberOptions{Dir: t.TempDir(), Listener: l.(*net.TCPListener), HTTP: HTTPOptions{Off: true}})
@@ -228,6 +236,7 @@ func TestNoHTTP(t *testing.T) {
 
 // Only pages of this server may read its records.
 func TestOtherPages(t *testing.T) {
+	t.Parallel()
 	addr := startCluster(t, 1, func(o *MemberOptions) { o.HTTP.Hosts = []string{"zue.example"} }).nodes[0].addr
 	status := func(path string, change func(*http.Request)) int {
 		r, err := http.NewRequest(http.MethodGet, "http://"+addr+path, nil)
@@ -266,6 +275,7 @@ func TestOtherPages(t *testing.T) {
 
 // Clients that never finish their requests cannot lock out a new client.
 func TestUnfinishedHTTPRequests(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	request := func(text string) net.Conn {
 		c := dial(t, addr)

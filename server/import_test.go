@@ -58,6 +58,7 @@ func requireEnd(t *testing.T, p *client.Partition, want uint64) {
 }
 
 func TestOnlyAdministratorsImport(t *testing.T) {
+	t.Parallel()
 	c, ctx := startSecure(t, 1, false), t.Context()
 	require.NoError(t, c.root.Grant(ctx, "writer", wire.Grant{Right: wire.RightAdmin, Pattern: "mi*"}))
 	owner := connect(t, c.led.addr, c.as("writer"))
@@ -95,6 +96,7 @@ func TestOnlyAdministratorsImport(t *testing.T) {
 }
 
 func TestSizeAfterTrim(t *testing.T) {
+	t.Parallel()
 	addr, s, _ := start(t, storage.Options{})
 	c := connect(t, addr, client.Options{})
 	p := beginImport(t, c, "orders", nil)
@@ -116,6 +118,7 @@ func TestSizeAfterTrim(t *testing.T) {
 }
 
 func TestFinishRefusesLaterCopy(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	c := connect(t, addr, client.Options{})
 	compared := beginImport(t, c, "orders", nil)
@@ -126,6 +129,7 @@ func TestFinishRefusesLaterCopy(t *testing.T) {
 }
 
 func TestImportingTopicRefusesOtherAppends(t *testing.T) {
+	t.Parallel()
 	cluster, ctx := startCluster(t, 3), t.Context()
 	led := cluster.leader()
 	c := connect(t, led.addr, client.Options{})
@@ -202,6 +206,7 @@ func errImportingOf(t *testing.T, addr string) error {
 }
 
 func TestDeadLettersWaitForTheImport(t *testing.T) {
+	t.Parallel()
 	addr, s, _ := start(t, storage.Options{})
 	c, a, k := connect(t, addr, client.Options{}), newAPI(t, addr), kafkaClient(t, addr)
 	p := beginImport(t, c, "dead", nil)
@@ -216,6 +221,7 @@ func TestDeadLettersWaitForTheImport(t *testing.T) {
 }
 
 func TestImportStateIsVisibleButNoSetting(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	c, a, ctx := connect(t, addr, client.Options{}), newAPI(t, addr), t.Context()
 	p := beginImport(t, c, "orders", client.Settings{"retention.ms": "60000"})
@@ -264,6 +270,7 @@ func TestImportStateIsVisibleButNoSetting(t *testing.T) {
 
 // The import has gaps at its start, inside batches, between them, and at its end.
 func TestReadersSkipImportedGaps(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	c, a := connect(t, addr, client.Options{}), newAPI(t, addr)
 	ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
@@ -406,6 +413,7 @@ func TestReadersSkipImportedGaps(t *testing.T) {
 
 // The producer ids of the source mean nothing here, even if they equal one of this cluster.
 func TestImportDropsProducers(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	c, id := connect(t, addr, client.Options{}), newPeer(t, addr).producer()
 	p := beginImport(t, c, "orders", nil)
@@ -420,6 +428,7 @@ func TestImportDropsProducers(t *testing.T) {
 }
 
 func TestInvalidImportAppendsNothing(t *testing.T) {
+	t.Parallel()
 	mem := vfs.NewMem()
 	m := startSingle(t, harness.Listen(t).(*net.TCPListener), "d", storage.Options{FS: mem, SegmentBytes: storage.MinSegmentBytes})
 	defer func() { require.NoError(t, m.Stop(context.Background())) }()

@@ -36,6 +36,7 @@ func kafkaClient(t testing.TB, addr string, opts ...kgo.Opt) *kgo.Client {
 
 // Kafka's clients and others share topics.
 func TestKafka(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	own := newPeer(t, addr)
 	for range 50 { // entries without tables
@@ -116,6 +117,7 @@ func answers(t *testing.T, c *kgo.Client, r *kmsg.ProduceRequest) (offsets []int
 
 // A client may send a batch again together with a new one for another partition.
 func TestKafkaRetries(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	newPeer(t, addr).create("orders", 3)
 	c := kafkaClient(t, addr)
@@ -135,6 +137,7 @@ func TestKafkaRetries(t *testing.T) {
 }
 
 func TestKafkaRefusals(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	newPeer(t, addr).create("orders", 1)
 	c := kafkaClient(t, addr)
@@ -161,6 +164,7 @@ func TestKafkaRefusals(t *testing.T) {
 
 // A client of a newer version learns which versions it can use.
 func TestKafkaVersions(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	c := dial(t, addr)
 	request := []byte{0, 0, 0, 10, 0, 18, 0, 99, 0, 0, 0, 7, 255, 255}
@@ -237,6 +241,7 @@ func populate(v reflect.Value) {
 
 // Clients combine batches of up to 100 MiB.
 func TestKafkaLargeRequest(t *testing.T) {
+	t.Parallel()
 	addr, _, log := start(t, storage.Options{Sync: storage.SyncNever()})
 	newPeer(t, addr).create("orders", 120)
 	c := kafkaClient(t, addr, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchMaxBytes(1_000_000), kgo.ProducerBatchCompression(kgo.NoCompression()))
@@ -267,6 +272,7 @@ func sendKafka(t testing.TB, c io.Writer, r kmsg.Request) {
 
 // A client that wants no answers learns from the end of the connection that its records were refused.
 func TestKafkaRefusalWithoutAnswer(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3)
 	led := k.leader()
 	led.dial().create("orders", 1)
@@ -290,6 +296,7 @@ func TestKafkaRefusalWithoutAnswer(t *testing.T) {
 
 // A batch that is longer than the client's limit comes alone, also after partitions without records.
 func TestKafkaSmallLimit(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	newPeer(t, addr).create("orders", 2)
 	c := kafkaClient(t, addr, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
@@ -301,6 +308,7 @@ func TestKafkaSmallLimit(t *testing.T) {
 
 // The topic with the offsets of consumer groups belongs to the server. A monitor can ask for it, but no client changes it.
 func TestKafkaInternalTopic(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	c := kafkaClient(t, addr)
 	m := kmsg.NewPtrMetadataRequest()
@@ -330,6 +338,7 @@ func TestKafkaInternalTopic(t *testing.T) {
 
 // Requests are answered in order, however the network splits them, also around a fetch that waits.
 func TestKafkaSplitRequests(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	var stream []byte
 	const requests = 12
@@ -368,6 +377,7 @@ func idleFetch(wait time.Duration) *kmsg.FetchRequest {
 
 // A consumer that keeps asking does not keep the server from stopping.
 func TestKafkaShutdownWhilePolling(t *testing.T) {
+	t.Parallel()
 	l := harness.Listen(t).(Listener)
 	m := startSingle(t, l, t.TempDir(), storage.Options{})
 	c := dial(t, l.Addr().String())

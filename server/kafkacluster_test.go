@@ -68,6 +68,7 @@ func fetchOffset(t *testing.T, c net.Conn, group string) (int64, error) {
 
 // To list groups, clients ask each node in the metadata, and fail if one of them fails.
 func TestKafkaListGroups(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3)
 	led := k.leader()
 	c := dial(t, led.addr)
@@ -100,6 +101,7 @@ func TestKafkaListGroups(t *testing.T) {
 
 // Clients send changes of settings to any node.
 func TestKafkaSettingsOnFollower(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3)
 	k.whole(0)
 	follower := k.followers(k.leader())[0]
@@ -114,6 +116,7 @@ func TestKafkaSettingsOnFollower(t *testing.T) {
 
 // A client creates a topic on the leader, and asks any node for its metadata.
 func TestKafkaMetadataOnFollower(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3)
 	k.whole(0)
 	led := k.leader()
@@ -130,6 +133,7 @@ func TestKafkaMetadataOnFollower(t *testing.T) {
 }
 
 func TestKafkaProduceInCluster(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3, func(o *MemberOptions) { o.Conf.Quorum = 3 })
 	led := k.leader()
 	follower := k.followers(led)[0]
@@ -149,6 +153,7 @@ func TestKafkaProduceInCluster(t *testing.T) {
 
 // A new leader reports the lag although no client asks it for a group: the alert matters most when all members are dead.
 func TestKafkaLagAfterFailover(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3)
 	k.whole(0)
 	led := k.leader()
@@ -167,6 +172,7 @@ func TestKafkaLagAfterFailover(t *testing.T) {
 
 // A new leader continues a stable group: its member commits without joining again.
 func TestKafkaGroupAfterFailover(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3)
 	k.whole(0)
 	led := k.leader()
@@ -198,6 +204,7 @@ func TestKafkaGroupAfterFailover(t *testing.T) {
 
 // A new leader repairs its damaged copy of the offsets.
 func TestKafkaDamagedOffsets(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3)
 	k.whole(0)
 	led, group := k.leader(), strings.Repeat("a", 100)
@@ -222,6 +229,7 @@ func TestKafkaDamagedOffsets(t *testing.T) {
 }
 
 func TestKafkaOffsetsCannotBeTrimmed(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	c := dial(t, addr)
 	require.NoError(t, commitOffset(t, c, "g", 1))
@@ -252,6 +260,7 @@ func TestKafkaHostileCounts(t *testing.T) {
 
 // Each record of a commit repeats the name of the group, so a long name would multiply the memory for the request.
 func TestKafkaLongGroupName(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	c := dial(t, addr)
 	require.NoError(t, commitOffset(t, c, strings.Repeat("g", 1024), 1))

@@ -26,6 +26,7 @@ func describeDefault(t *testing.T, addr string) kmsg.MetadataResponseTopic {
 
 // A single server begins its term without an entry. Its first append must not fence its clients.
 func TestKafkaFirstEpoch(t *testing.T) {
+	t.Parallel()
 	addr, s, _ := start(t, storage.Options{})
 	require.Zero(t, describeDefault(t, addr).Partitions[0].LeaderEpoch)
 	s.append(t, storage.Record{})
@@ -34,6 +35,7 @@ func TestKafkaFirstEpoch(t *testing.T) {
 
 // After a failover, the leader and the follower give the same answers.
 func TestKafkaEpochsAfterFailover(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3)
 	k.whole(0)
 	old := k.leader()
@@ -78,6 +80,7 @@ func fetchAfterEpoch(offset int64, epoch int32) *kmsg.FetchRequest {
 
 // A session reports a diverging epoch, although the partition has not changed since the last answer.
 func TestKafkaDivergenceInSession(t *testing.T) {
+	t.Parallel()
 	addr, s, _ := start(t, storage.Options{})
 	s.append(t, storage.Record{})
 	c, r := dial(t, addr), fetchAfterEpoch(5, 0)
@@ -89,6 +92,7 @@ func TestKafkaDivergenceInSession(t *testing.T) {
 
 // A node that is cut off may have missed an election. If it took the client's epoch for out of range, the client would reset its offset.
 func TestKafkaLaterEpochOnLonelyNode(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3)
 	k.whole(0)
 	led := k.leader()
@@ -103,6 +107,7 @@ func TestKafkaLaterEpochOnLonelyNode(t *testing.T) {
 // A node with an empty log has the topic "default", but does not know its id. If the id changed later, clients would assume
 // that the topic was created again.
 func TestKafkaTopicIDOnNewNode(t *testing.T) {
+	t.Parallel()
 	k := newServers(t, t.TempDir(), 2)
 	first, second := k.nodes[0], k.nodes[1]
 	require.Zero(t, describeDefault(t, second.addr).TopicID)

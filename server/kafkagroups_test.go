@@ -67,6 +67,7 @@ func (c *consumer) leave() {
 
 // Members join and leave in order, and the leader changes. Together, they read each record.
 func TestKafkaGroup(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3)
 	led := k.leader()
 	led.dial().create("orders", 6)
@@ -109,6 +110,7 @@ func TestKafkaGroup(t *testing.T) {
 
 // Offsets belong to a topic, not to its name, and only members may commit while there are any.
 func TestKafkaOffsets(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	own := newPeer(t, addr)
 	own.create("orders", 2)
@@ -156,6 +158,7 @@ func TestKafkaOffsets(t *testing.T) {
 
 // A committed offset never goes back when the leader changes.
 func TestKafkaOffsetsAndLeaders(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3)
 	led := k.leader()
 	led.dial().create("orders", 1)
@@ -243,6 +246,7 @@ func BenchmarkOffsetCommits(b *testing.B) {
 
 // A new leader loads the longest metadata in full.
 func TestKafkaOffsetMetadata(t *testing.T) {
+	t.Parallel()
 	n := startCluster(t, 1).nodes[0]
 	n.dial().create("orders", 1)
 	want := kadm.Offset{Topic: "orders", At: 1, Metadata: strings.Repeat("m", 4096)}

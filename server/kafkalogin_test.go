@@ -30,6 +30,7 @@ func (c *secureCluster) kafka(user string, opts ...kgo.Opt) *kgo.Client {
 }
 
 func TestKafkaLogin(t *testing.T) {
+	t.Parallel()
 	ctx, c := t.Context(), startSecure(t, 1, true)
 	withPlain := func(password string) kgo.Opt {
 		return kgo.SASL(plain.Auth{User: "reader", Pass: password}.AsMechanism())
@@ -48,6 +49,7 @@ func TestKafkaLogin(t *testing.T) {
 }
 
 func TestKafkaRights(t *testing.T) {
+	t.Parallel()
 	ctx, c := t.Context(), startSecure(t, 3, true)
 	require.NoError(t, c.kafka("writer").ProduceSync(ctx, &kgo.Record{Topic: "mine"}).FirstErr())
 	member := c.kafka("reader", kgo.ConsumerGroup("g"), kgo.ConsumeTopics("mine"))
@@ -125,6 +127,7 @@ func TestKafkaRights(t *testing.T) {
 }
 
 func TestKafkaACLs(t *testing.T) {
+	t.Parallel()
 	ctx, c := t.Context(), startSecure(t, 3, false)
 	admin := kadm.NewClient(c.kafka("root"))
 	acls := func(pattern kadm.ACLPattern, topic string) *kadm.ACLBuilder {
@@ -161,6 +164,7 @@ func TestKafkaACLs(t *testing.T) {
 }
 
 func TestKafkaACLsOnTransactionalIDs(t *testing.T) {
+	t.Parallel()
 	ctx, c := t.Context(), startSecure(t, 1, false)
 	admin := kadm.NewClient(c.kafka("root"))
 	acls := func(pattern kadm.ACLPattern, id string) *kadm.ACLBuilder {
@@ -180,6 +184,7 @@ func TestKafkaACLsOnTransactionalIDs(t *testing.T) {
 
 // A user of Kafka's tools has only the mechanism that was set, and the ACLs that were created before it. Any node makes the changes.
 func TestKafkaUsers(t *testing.T) {
+	t.Parallel()
 	ctx, c := t.Context(), startSecure(t, 3, false)
 	for _, n := range c.nodes {
 		user := fmt.Sprint("user ", n.addr)

@@ -18,6 +18,7 @@ import (
 
 // Each node answers the requests about the cluster, also while another one is down.
 func TestKafkaDescribesCluster(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3)
 	led := k.leader()
 	p := led.dial()
@@ -98,6 +99,7 @@ func TestKafkaDescribesCluster(t *testing.T) {
 // The size of a compacted or trimmed partition needs its whole index. A monitor that gives up and asks again must not pile up such
 // scans, for which its user's joins would wait.
 func TestSizesForClientThatHasGone(t *testing.T) {
+	t.Parallel()
 	addr, s, _ := start(t, storage.Options{})
 	require.NoError(t, commitOffset(t, dial(t, addr), "g", 1))
 	caller := s.broker.System()
@@ -114,6 +116,7 @@ func TestSizesForClientThatHasGone(t *testing.T) {
 
 // In a large log, DescribeLogDirs estimates the size of a partition that has lost records, and maps no segment.
 func TestLogDirsOfLargeLog(t *testing.T) {
+	t.Parallel()
 	const batches = 1100
 	disk := vfs.NewMem()
 	addr, _, _ := start(t, storage.Options{FS: disk, Sync: storage.SyncNever(), SegmentBytes: storage.MinSegmentBytes, MappedSegments: 1})

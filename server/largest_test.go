@@ -23,6 +23,7 @@ import (
 
 // Modules net and storage do not know each other, so only the server can compare their limits.
 func TestLimitsOfLogAndFramesAgree(t *testing.T) {
+	t.Parallel()
 	require.Equal(t, wire.MaxRecord, batch.MaxRecordBytes)
 	require.LessOrEqual(t, wire.MaxBatchBody+batch.TableBytes(wire.MaxAppendBatches), storage.MaxEntryBytes)
 }
@@ -40,6 +41,7 @@ func appendOfSize(partition uint32, size int) *core.Append {
 
 // The largest entry reaches followers, a wiped node and clients. A larger one is refused, and appends go on.
 func TestLargestEntry(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3)
 	led := c.leader()
 	partition := led.dial().create("large", 1)[0]
@@ -62,6 +64,7 @@ func TestLargestEntry(t *testing.T) {
 
 // A compressed batch is refused if one of its records would not fit into the answer to a read.
 func TestLargestCompressedRecord(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	p := newPeer(t, addr)
 	largest := string(make([]byte, wire.MaxRecord))
@@ -117,6 +120,7 @@ func (n *testNode) awaitCompacted(partition uint32, index uint64) {
 // A key in a well compressed batch is deleted. The other records stay readable, and a wiped node can join, also if the cleaner
 // cannot compress the batch well enough to remove the record.
 func TestCompactWellCompressedBatch(t *testing.T) {
+	t.Parallel()
 	tests := map[string]struct {
 		count, size int
 		pending     uint64  // 1 if the tombstone's entry never counts as compacted
@@ -164,6 +168,7 @@ func TestCompactWellCompressedBatch(t *testing.T) {
 
 // Several Kafka clients send a wrong maximum timestamp in the header of a batch. The server corrects it.
 func TestKafkaWrongMaxTimestamp(t *testing.T) {
+	t.Parallel()
 	for codec := batch.CodecNone; codec <= batch.CodecZstd; codec++ {
 		for _, claimed := range []int64{-1, 2000, 9000} {
 			addr, _, _ := start(t, storage.Options{})

@@ -37,6 +37,7 @@ func (s *instance) reached(name string) uint64 {
 
 // A flexible version can have a longer string than any answer can repeat.
 func TestKafkaLongestString(t *testing.T) {
+	t.Parallel()
 	addr, s, _ := start(t, storage.Options{})
 	body := binary.AppendUvarint([]byte{0, byte(kmsg.DeleteGroups), 0, 2, 0, 0, 0, 1, 255, 255, 0, 2}, math.MaxInt16+2)
 	body = append(append(body, make([]byte, math.MaxInt16+1)...), 0)
@@ -59,6 +60,7 @@ func createTopic(t *testing.T, c net.Conn, name string, settings ...string) kmsg
 
 // Java's client needs the settings in the answer, and Kafka Streams sets the size of segments.
 func TestKafkaCreateTopicsAnswer(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	c := dial(t, addr)
 	a := createTopic(t, c, "t", "segment.bytes", "52428800", "retention.ms", "5000")
@@ -74,6 +76,7 @@ func TestKafkaCreateTopicsAnswer(t *testing.T) {
 
 // An error that repeats a long value has a short message, on the leader and through a follower.
 func TestKafkaLongValues(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3)
 	k.whole(0)
 	long := strings.Repeat("\xff", math.MaxInt16)
@@ -103,6 +106,7 @@ func commitRange(group string, first, count, metadata int) *kmsg.OffsetCommitReq
 
 // A commit that no entry can hold is refused. A group with more offsets than one entry can hold can be deleted.
 func TestKafkaLargeCommit(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3)
 	k.whole(0)
 	led, group := k.leader(), strings.Repeat("g", 1024)
@@ -123,6 +127,7 @@ func TestKafkaLargeCommit(t *testing.T) {
 
 // One user cannot take the memory for all offsets, also not on the next leader. Its consumers can still commit.
 func TestKafkaOffsetQuota(t *testing.T) {
+	t.Parallel()
 	c := startSecure(t, 3, false, func(s *broker.Options) { s.Limits.Plan.Offsets = 1 << 20 })
 	commit := func(user, group string) error {
 		a, err := commitRange(group, 0, 1, 4000).RequestWith(t.Context(), c.kafka(user))
@@ -150,6 +155,7 @@ func TestKafkaOffsetQuota(t *testing.T) {
 
 // One user cannot take all connections.
 func TestConnectionsOfOneUser(t *testing.T) {
+	t.Parallel()
 	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Logins = limit.NewQuota(20, &s.Limits.Reached.Connections) })
 	var last net.Conn
 	for i := 0; ; i++ {
@@ -174,6 +180,7 @@ func TestConnectionsOfOneUser(t *testing.T) {
 
 // The default of the connections follows from the memory, from TLS, and from the limit on open files.
 func TestDefaultConnections(t *testing.T) {
+	t.Parallel()
 	small := startCluster(t, 1, func(o *MemberOptions) { o.Server.MaxMemory = 128 << 20 })
 	require.Equal(t, 5000, small.nodes[0].Status().MaxConnections)
 	require.EqualValues(t, min(20_000, maxFiles()-500), startSecure(t, 1, false).led.Status().MaxConnections)
@@ -182,6 +189,7 @@ func TestDefaultConnections(t *testing.T) {
 
 // A length costs no memory until the bytes arrive, so it delays no other client.
 func TestAnnouncedLengthsAreFree(t *testing.T) {
+	t.Parallel()
 	addr, s, _ := start(t, storage.Options{})
 	for _, length := range []uint32{100 << 20, 100 << 20, 56 << 20} {
 		c := dial(t, addr)
@@ -198,6 +206,7 @@ func TestAnnouncedLengthsAreFree(t *testing.T) {
 
 // Clients that stop in the middle of large requests lose their memory when another request needs it.
 func TestStalledRequestsAreEvicted(t *testing.T) {
+	t.Parallel()
 	addr, s, _ := start(t, storage.Options{}, func(s *broker.Options) {
 		s.Limits.Requests, s.Limits.Timeouts.Frame = limit.NewBudget(8<<20, minRequestMemory), time.Hour
 	})
@@ -226,6 +235,7 @@ func wideFetch(t *testing.T, c net.Conn, partitions int32) *kmsg.FetchRequest {
 
 // Requests that wait hold little memory, and end when their connections close.
 func TestWaitsEndWithTheirConnections(t *testing.T) {
+	t.Parallel()
 	addr, s, _ := start(t, storage.Options{})
 	join := func(member string) *kmsg.JoinGroupRequest {
 		return &kmsg.JoinGroupRequest{
@@ -251,6 +261,7 @@ func TestWaitsEndWithTheirConnections(t *testing.T) {
 
 // Only a request that more memory would help counts as too large.
 func TestKafkaRequestLengths(t *testing.T) {
+	t.Parallel()
 	addr, s, _ := start(t, storage.Options{})
 	for want, length := range []uint32{9, 100<<20 + 1} {
 		c := dial(t, addr)
@@ -264,6 +275,7 @@ func TestKafkaRequestLengths(t *testing.T) {
 
 // Each reader pays for the batch that it decompresses, in entries with a table and without.
 func TestReadsPayForDecompression(t *testing.T) {
+	t.Parallel()
 	addr, s, _ := start(t, storage.Options{}, func(s *broker.Options) { s.Limits.Requests = limit.NewBudget(1<<20, 1<<20) })
 	p := newPeer(t, addr)
 	body, err := batch.AppendCompressed(nil, []storage.Record{{Timestamp: 1}, {Timestamp: 5, Value: make([]byte, 2<<20)}}, 1, batch.CodecZstd)
@@ -284,6 +296,7 @@ func TestReadsPayForDecompression(t *testing.T) {
 
 // A list of all topics is never too large.
 func TestMetadataOfMostTopics(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{}, func(s *broker.Options) {
 		s.Limits.Requests, s.Limits.Plan.Request = limit.NewBudget(1<<20, 1<<20), 1<<20
 	})
@@ -293,6 +306,7 @@ func TestMetadataOfMostTopics(t *testing.T) {
 
 // A reader needs 24 times the bytes of an empty header.
 func TestTooManyHeaders(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	for count, want := range map[int]error{batch.MaxHeaders: nil, batch.MaxHeaders + 1: kerr.InvalidRecord} {
 		body := batch.Append(nil, []storage.Record{{Headers: slices.Repeat([]batch.RecordHeader{{Key: []byte{}}}, count)}}, 1)
@@ -303,6 +317,7 @@ func TestTooManyHeaders(t *testing.T) {
 
 // A panic in a request ends its connection, also in HTTP. The server goes on. Package kafka has the test for its protocol.
 func TestPanicEndsOneConnection(t *testing.T) {
+	t.Parallel()
 	var log harness.Output
 	var broken atomic.Bool
 	addr, s, _ := start(t, storage.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}, func(s *broker.Options) {
@@ -330,6 +345,7 @@ func TestPanicEndsOneConnection(t *testing.T) {
 
 // Users that take all partitions do not keep others from committing offsets.
 func TestCommitWithoutFreePartitions(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 1, func(o *MemberOptions) { o.Server.MaxPartitions = 5 })
 	p := k.nodes[0].dial()
 	p.create("all", 4)
@@ -339,6 +355,7 @@ func TestCommitWithoutFreePartitions(t *testing.T) {
 
 // A long poll ends at once if it would keep the overdraft from others. Otherwise each would stop all large requests for a second.
 func TestLongPollsPassTheOverdraftOn(t *testing.T) {
+	t.Parallel()
 	addr, s, _ := start(t, storage.Options{}, func(s *broker.Options) { s.Limits.Requests = limit.NewBudget(1<<10, minRequestMemory) })
 	poll := wideFetch(t, dial(t, addr), 120)
 	s.awaitMemory(t, 0, 0)
@@ -358,6 +375,7 @@ func TestLongPollsPassTheOverdraftOn(t *testing.T) {
 
 // HTTP requests whose clients have gone do not pile up.
 func TestAbandonedHTTPRequests(t *testing.T) {
+	t.Parallel()
 	var blocked atomic.Bool
 	resume := make(chan struct{})
 	addr, _, _ := start(t, storage.Options{}, func(s *broker.Options) {

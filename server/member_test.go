@@ -100,6 +100,7 @@ func (n *testNode) ended() error {
 // The leader's disk fails: its node ends with the error, and another node becomes the leader. Only the append in flight
 // may or may not be in the log.
 func TestClusterDiskFails(t *testing.T) {
+	t.Parallel()
 	disks := map[int]*failing{}
 	c := startCluster(t, 3, func(o *MemberOptions) {
 		if disks[int(o.Self)] == nil {
@@ -133,6 +134,7 @@ func TestClusterDiskFails(t *testing.T) {
 // A running node finds damage that it cannot repair. It renames its data directory, and starts with an empty one on the
 // same port.
 func TestClusterDamagedWhileRunning(t *testing.T) {
+	t.Parallel()
 	disks := map[int]*failing{}
 	c := startCluster(t, 3, func(o *MemberOptions) {
 		disks[int(o.Self)] = &failing{at: "damaged value"}
@@ -165,6 +167,7 @@ func TestClusterDamagedWhileRunning(t *testing.T) {
 
 // A node with a wrong secret cannot connect to the others.
 func TestClusterSecret(t *testing.T) {
+	t.Parallel()
 	secret := "one"
 	c := startCluster(t, 3, func(o *MemberOptions) { o.SecretFile = writeFile(t, filepath.Join(t.TempDir(), "secret"), secret) })
 	led := c.leader()
@@ -188,6 +191,7 @@ func TestClusterSecret(t *testing.T) {
 
 // If appends are not synced, a node whose machine was restarted keeps its incarnation if it was stopped in order.
 func TestClusterUnsynced(t *testing.T) {
+	t.Parallel()
 	boots := map[int]string{1: "a", 2: "a", 3: "a"}
 	c := startCluster(t, 3, func(o *MemberOptions) {
 		o.Storage.Sync, o.test.bootID = storage.SyncInterval(10*time.Millisecond), boots[int(o.Self)]
@@ -210,6 +214,7 @@ func TestClusterUnsynced(t *testing.T) {
 
 // The server compresses single records.
 func TestClusterCompression(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 1, func(o *MemberOptions) { o.Storage.Compression = batch.CodecZstd })
 	n := c.leader()
 	p := n.dial()
@@ -221,6 +226,7 @@ func TestClusterCompression(t *testing.T) {
 
 // A leader that stops does not wait for an append longer than its context allows.
 func TestClusterStopDoesNotWait(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3, func(o *MemberOptions) {
 		o.Conf.Quorum, o.Conf.Timeout, o.Conf.Heartbeat = 3, time.Hour, time.Minute
 	})
@@ -246,12 +252,13 @@ func TestClusterStopDoesNotWait(t *testing.T) {
 	began := time.Now()
 	require.NoError(t, m.Stop(ctx))
 	if *harness.Measure {
-		require.Less(t, time.Since(began), patience/2)
+		require.Less(t, time.Since(began), 15*time.Second)
 	}
 }
 
 // Nodes can connect even if clients use all connections.
 func TestNodesConnectDespiteMaxConnections(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3, func(o *MemberOptions) { o.Server.MaxConnections = 2 })
 	led := c.leader()
 	a, b := led.dial(), led.dial()
@@ -277,6 +284,7 @@ func TestNodesConnectDespiteMaxConnections(t *testing.T) {
 
 // A peer hello is refused unless it is the first frame.
 func TestPeerHelloMustBeFirst(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 1)
 	n := c.leader()
 	p := n.dial()
@@ -292,6 +300,7 @@ func TestPeerHelloMustBeFirst(t *testing.T) {
 
 // Invalid options and data directories are rejected, and the listener is closed.
 func TestStartMemberFails(t *testing.T) {
+	t.Parallel()
 	parsed, err := conf.Parse("cluster.conf", []byte("node 1 127.0.0.1 1 leader"))
 	require.NoError(t, err)
 	listen := func() Listener {
@@ -315,6 +324,7 @@ func TestStartMemberFails(t *testing.T) {
 // The logs of all nodes are damaged. The nodes must not found a new, empty cluster; they wait for a node that has the
 // records.
 func TestAllLogsDamaged(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3)
 	led := c.leader()
 	p := led.dial()

@@ -11,6 +11,7 @@ import (
 )
 
 func TestKafkaOffsetDelete(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	c := dial(t, addr)
 	// remove names the partition 0 of the topic "default" twice, and then a partition that does not exist.

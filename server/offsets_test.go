@@ -61,6 +61,7 @@ func (c *testClocks) pass(k *testCluster, d time.Duration) (names []string) {
 
 // The clock of the leader alone expires no offsets, even after its jump has lasted for hours.
 func TestKafkaOffsetsAndOneClock(t *testing.T) {
+	t.Parallel()
 	const day = 24 * time.Hour
 	k, clocks := startWithClocks(t, 7*day)
 	clocks.pass(k, 0)
@@ -74,6 +75,7 @@ func TestKafkaOffsetsAndOneClock(t *testing.T) {
 
 // The retention counts from when the last member has left, also across a change of leader.
 func TestKafkaOffsetsOfVisitedGroup(t *testing.T) {
+	t.Parallel()
 	k, clocks := startWithClocks(t, 5*time.Minute)
 	clocks.pass(k, 0)
 	c := dial(t, k.leader().addr)
@@ -97,6 +99,7 @@ func TestKafkaOffsetsOfVisitedGroup(t *testing.T) {
 
 // The offsets in a deleted topic expire at once, and the log has their deletion.
 func TestKafkaOffsetsOfDeletedTopic(t *testing.T) {
+	t.Parallel()
 	n := startCluster(t, 1).nodes[0]
 	n.dial().create("other", 1)
 	require.NoError(t, commitOffset(t, dial(t, n.addr), "g", 1))
@@ -117,6 +120,7 @@ func TestKafkaOffsetsOfDeletedTopic(t *testing.T) {
 
 // A node that was deposed and elected again has the commits of the leader in between.
 func TestKafkaOffsetsOfOldTerm(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3)
 	k.whole(0)
 	first := k.leader()
@@ -142,6 +146,7 @@ func TestKafkaOffsetsOfOldTerm(t *testing.T) {
 
 // While too few nodes are in sync, commits are refused beforehand, so the leader need not load the offsets again.
 func TestKafkaCommitWithoutQuorum(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3, func(o *MemberOptions) { o.Conf.Quorum = 3 })
 	k.whole(0)
 	led := k.leader()
@@ -156,6 +161,7 @@ func TestKafkaCommitWithoutQuorum(t *testing.T) {
 
 // A panic that has passed through code with shared state is not survived.
 func TestPanicInSharedState(t *testing.T) {
+	t.Parallel()
 	m := groups.New(groups.Config{Members: limit.NewQuota(1<<20, new(limit.Counter))})
 	m.Join(time.Now(), "g", groups.JoinRequest{Type: "t", Profile: groups.Profile{Session: time.Second, Protocols: make([]groups.Protocol, 1)}},
 		func(groups.JoinResponse, error) { panic("planted") })
@@ -167,6 +173,7 @@ func TestPanicInSharedState(t *testing.T) {
 
 // A monitor of lag reads Kafka's records. It can start before the first group, and needs a grant that names the topic.
 func TestKafkaMonitor(t *testing.T) {
+	t.Parallel()
 	ctx, c := t.Context(), startSecure(t, 3, false)
 	require.NoError(t, c.root.Grant(ctx, "reader", wire.Grant{Right: wire.RightRead, Pattern: "__*"}))
 	ask := func() error {

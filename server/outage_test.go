@@ -14,6 +14,7 @@ import (
 
 // Only failures of the server count. tests/monitoring causes the other reasons.
 func TestReasonsOfFailedAppends(t *testing.T) {
+	t.Parallel()
 	_, in, _ := start(t, storage.Options{})
 	fail := func(err error) (counts map[string]uint64, warnings string) {
 		caller := in.broker.System()

@@ -15,6 +15,7 @@ import (
 
 // Small requests share entries. They keep their order, also around large and refused ones.
 func TestKafkaRequestsShareEntries(t *testing.T) {
+	t.Parallel()
 	addr, _, log := start(t, storage.Options{})
 	newPeer(t, addr).create("orders", 1)
 	const requests = 300
@@ -56,6 +57,7 @@ func TestKafkaRequestsShareEntries(t *testing.T) {
 
 // A large request becomes several entries. Each batch keeps its outcome, wherever an entry ends.
 func TestKafkaRequestInSeveralEntries(t *testing.T) {
+	t.Parallel()
 	addr, _, log := start(t, storage.Options{})
 	newPeer(t, addr).create("orders", 10)
 	good := batch.Append(nil, []storage.Record{{Value: make([]byte, 500_000)}}, 1)

@@ -46,6 +46,7 @@ func produced(id int64, epoch int16, sequence int32, values ...string) oneBatch 
 }
 
 func TestIdempotentAppend(t *testing.T) {
+	t.Parallel()
 	addr, _, log := start(t, storage.Options{})
 	p := newPeer(t, addr)
 	a, b := p.producer(), p.producer()
@@ -69,6 +70,7 @@ func TestIdempotentAppend(t *testing.T) {
 }
 
 func TestIdempotentAppendAfterRestart(t *testing.T) {
+	t.Parallel()
 	mem := vfs.NewMem()
 	o := storage.Options{FS: mem, SegmentBytes: storage.MinSegmentBytes}
 	serve := func(f func(p *peer)) {
@@ -102,6 +104,7 @@ func TestIdempotentAppendAfterRestart(t *testing.T) {
 
 // A producer id works only for the user that requested it, in both protocols, even if a follower has passed the request on.
 func TestProducerIDsBelongToUsers(t *testing.T) {
+	t.Parallel()
 	c := startSecure(t, 3, false)
 	follower := c.followers(c.led)[0]
 	issued, err := kmsg.NewPtrInitProducerIDRequest().RequestWith(t.Context(), c.kafka("writer", kgo.SeedBrokers(follower.addr)).SeedBrokers()[0])
@@ -153,6 +156,7 @@ func (p *peer) isDuplicate(m firstBatches) bool {
 
 // A user fills the table of producers with issued ids, in the topic of another user's producer.
 func TestOneUserCannotEvictAnother(t *testing.T) {
+	t.Parallel()
 	c := startSecure(t, 1, false)
 	victim, writer := c.login(c.led, "root"), c.login(c.led, "writer")
 	partitions := victim.create("mixed", 1000)
@@ -174,6 +178,7 @@ func TestOneUserCannotEvictAnother(t *testing.T) {
 
 // Several connections send the same batches concurrently, as after retries. Each batch is in the log once.
 func TestConcurrentIdempotentAppends(t *testing.T) {
+	t.Parallel()
 	addr, _, log := start(t, storage.Options{Sync: storage.SyncNever()})
 	id := newPeer(t, addr).producer()
 	const n = 200
@@ -213,6 +218,7 @@ func TestConcurrentIdempotentAppends(t *testing.T) {
 
 // If the first batch of a producer fails, the second one must not be appended.
 func TestFirstBatchOfAProducerFails(t *testing.T) {
+	t.Parallel()
 	addr, _, log := start(t, storage.Options{})
 	p := newPeer(t, addr)
 	id := p.producer()
@@ -229,6 +235,7 @@ func TestFirstBatchOfAProducerFails(t *testing.T) {
 
 // A batch with a damaged header is rejected, even if its sequence number is that of a batch in the log.
 func TestDamagedBatchIsNotADuplicate(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	p := newPeer(t, addr)
 	id := p.producer()
@@ -241,6 +248,7 @@ func TestDamagedBatchIsNotADuplicate(t *testing.T) {
 
 // No two producers get the same id, even after a crash that loses unsynced appends.
 func TestProducerIDsAreUniqueAfterACrash(t *testing.T) {
+	t.Parallel()
 	mem := vfs.NewMem()
 	o := storage.Options{FS: mem, Sync: storage.SyncNever()}
 	producer := func() int64 {
@@ -256,6 +264,7 @@ func TestProducerIDsAreUniqueAfterACrash(t *testing.T) {
 
 // If the leader changes while it answers a request, the refusal names the new leader.
 func TestRefusalAfterAChangeOfLeader(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3)
 	led := c.leader()
 	n := c.followers(led)[0]

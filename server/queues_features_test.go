@@ -20,6 +20,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // jobsOf sends a receive for any group.
@@ -52,6 +53,7 @@ func (a *api) fillPartitions(topic string, partitions int) {
 
 // "from" counts for the whole topic, also if one entry cannot begin all its queues.
 func TestFirstReceiveBeginsAllPartitions(t *testing.T) {
+	t.Parallel()
 	const partitions = 1500
 	n := startCluster(t, 1).nodes[0]
 	a := newAPI(t, n.addr)
@@ -66,6 +68,7 @@ func TestFirstReceiveBeginsAllPartitions(t *testing.T) {
 
 // A queue would find the records that it writes about itself, and never come to rest.
 func TestOffsetsTopicIsNoQueue(t *testing.T) {
+	t.Parallel()
 	a := newAPI(t, startCluster(t, 1).nodes[0].addr)
 	a.receive("default", 1, "0s")
 	require.Contains(t, a.want(http.StatusForbidden, "POST /v1/queues/g/receive", `{"topic":"__consumer_offsets"}`), "cannot be a queue")
@@ -89,6 +92,7 @@ func TestRejectionOfALargeBatch(t *testing.T) {
 
 // docs/guides/queues.md: an answer has 4 MiB unless its first batch is larger. zue-client work relies on a bound.
 func TestReceiveBoundsCompressedRecords(t *testing.T) {
+	t.Parallel()
 	n := startCluster(t, 1).nodes[0]
 	body := compressedJobs(t, 1, 900_000)
 	for range 300 {
@@ -104,6 +108,7 @@ func TestReceiveBoundsCompressedRecords(t *testing.T) {
 
 // Queues without workers must not take the memory that other groups need.
 func TestAbandonedQueuesLeaveRoomForGroups(t *testing.T) {
+	t.Parallel()
 	n := startCluster(t, 1).nodes[0]
 	a, k := newAPI(t, n.addr), kafkaClient(t, n.addr)
 	for _, partition := range n.dial().create("jobs", 50) {
@@ -138,6 +143,7 @@ func TestAbandonedQueuesLeaveRoomForGroups(t *testing.T) {
 
 // A queue passes the holes of a compressed batch, and keeps its state through the compaction of the offsets and a restart.
 func TestQueueSurvivesCompaction(t *testing.T) {
+	t.Parallel()
 	n := startCluster(t, 1, func(o *MemberOptions) { o.CleanInterval = 20 * time.Millisecond }).nodes[0]
 	settings := []wire.SettingChange{{Name: "cleanup.policy", Value: "compact"}, {Name: "delete.retention.ms", Value: "0"}}
 	require.Equal(t, []string{""}, n.dial().change(wire.TopicChange{Op: wire.CreateTopic, Name: "t", Partitions: 1, Settings: settings}))
@@ -178,6 +184,7 @@ func TestQueueSurvivesCompaction(t *testing.T) {
 
 // The largest acknowledgement fits into an entry.
 func TestLargestAcknowledgement(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3)
 	led := c.leader()
 	a := newAPI(t, c.followers(led)[0].addr)
@@ -197,6 +204,7 @@ func TestLargestAcknowledgement(t *testing.T) {
 }
 
 func TestRevocationEndsAReceive(t *testing.T) {
+	t.Parallel()
 	c := startSecure(t, 1, false)
 	a := newAPI(t, c.led.addr).as("reader")
 	a.receive("mine", 1, "0s")
@@ -213,6 +221,7 @@ func TestRevocationEndsAReceive(t *testing.T) {
 
 // Each job has one result or one dead letter, although leaders stop, and the topic for further results is deleted again and again.
 func TestResultsAreWrittenOnce(t *testing.T) {
+	t.Parallel()
 	const count = 300
 	c := startCluster(t, 3)
 	led := c.leader()
@@ -269,14 +278,14 @@ func TestResultsAreWrittenOnce(t *testing.T) {
 		}
 	})
 	for _, share := range []int64{count / 4, count / 2} {
-		c.eventually("progress", func() error { return errorUnless(done.Load() >= share) })
+		harness.AwaitCount(t, "finished jobs", share, done.Load)
 		led = c.leader()
 		led.stop()
 		led.start()
 	}
 	a := newAPI(t, c.leader().addr)
 	read := func(topic string) []string { return a.page("/v1/topics/" + topic + "/records?limit=1000").values() }
-	c.eventually("all jobs", func() error { return errorUnless(len(read("results"))+len(read("dead")) >= count) })
+	harness.AwaitCount(t, "results and dead letters", count, func() int { return len(read("results")) + len(read("dead")) })
 	cancel()
 	workers.Wait()
 	seen := map[string]bool{}
@@ -298,6 +307,7 @@ func errorUnless(holds bool) error {
 
 // A result for a topic that is being deleted must not make the leader load its machine again, which forgets the members of all share groups.
 func TestDeletedResultTopicKeepsTheMachine(t *testing.T) {
+	t.Parallel()
 	led := startCluster(t, 1).nodes[0]
 	a, c := newAPI(t, led.addr), dial(t, led.addr)
 	beat := &kmsg.ShareGroupHeartbeatRequest{GroupID: "bystander", MemberID: "m", SubscribedTopicNames: []string{"default"}}

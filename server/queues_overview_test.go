@@ -18,6 +18,7 @@ import (
 )
 
 func TestQueueOverview(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3)
 	led := c.leader()
 	a, k := newAPI(t, c.followers(led)[0].addr), kafkaClient(t, led.addr)
@@ -64,6 +65,7 @@ func TestQueueOverview(t *testing.T) {
 }
 
 func TestAgesHaveABudget(t *testing.T) {
+	t.Parallel()
 	const partitions, reads = 4100, 4096
 	addr, _, _ := start(t, storage.Options{})
 	a := newAPI(t, addr)
@@ -84,6 +86,7 @@ func TestAgesHaveABudget(t *testing.T) {
 }
 
 func TestShareMemberInOverview(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	producer := kafkaClient(t, addr)
 	require.NoError(t, configureGroup(t, producer, "share.auto.offset.reset=earliest"))
@@ -96,6 +99,7 @@ func TestShareMemberInOverview(t *testing.T) {
 }
 
 func TestQueueOverviewHidesTopics(t *testing.T) {
+	t.Parallel()
 	c := startSecure(t, 1, false)
 	offsets := kadm.Offsets{}
 	offsets.AddOffset("mine", 0, 0, -1)

@@ -73,6 +73,7 @@ func createTopics(t *testing.T, c *kgo.Client, settings map[string]*string, name
 const oneResult = `,"appends":[{"topic":"results","records":[{"value":"result"}]}]`
 
 func TestQueueOverHTTP(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3)
 	led := c.leader()
 	a, k := newAPI(t, c.followers(led)[0].addr), kafkaClient(t, led.addr)
@@ -109,6 +110,7 @@ func TestQueueOverHTTP(t *testing.T) {
 }
 
 func TestQueueWithFranz(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	producer := kafkaClient(t, addr, kgo.ProducerBatchCompression(kgo.NoCompression()))
 	require.NoError(t, configureGroup(t, producer, "share.auto.offset.reset=earliest"))
@@ -140,6 +142,7 @@ func TestQueueWithFranz(t *testing.T) {
 }
 
 func TestReceiveWaits(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3)
 	led := c.leader()
 	direct := newAPI(t, led.addr)
@@ -161,6 +164,7 @@ func TestReceiveWaits(t *testing.T) {
 
 // A worker that takes one record at a time passes long gaps, although an earlier record is locked, and the group has few locks.
 func TestGapsBlockNoQueue(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	a, k := newAPI(t, addr), kafkaClient(t, addr, kgo.TransactionalID("t"), kgo.DefaultProduceTopic("default"))
 	require.NoError(t, configureGroup(t, k, "share.isolation.level=read_committed", "share.partition.max.record.locks=2"))
@@ -194,6 +198,7 @@ func TestGapsBlockNoQueue(t *testing.T) {
 }
 
 func TestNewPartitionsOfAQueueBeginAtTheirStart(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	a, k := newAPI(t, addr), kafkaClient(t, addr)
 	createTopics(t, k, nil, "jobs")
@@ -208,6 +213,7 @@ func TestNewPartitionsOfAQueueBeginAtTheirStart(t *testing.T) {
 }
 
 func TestUnwritableDeadLetterStaysPending(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 1)
 	n := c.nodes[0]
 	a, k := newAPI(t, n.addr), kafkaClient(t, n.addr)
@@ -227,6 +233,7 @@ func TestUnwritableDeadLetterStaysPending(t *testing.T) {
 }
 
 func TestRightsOnQueues(t *testing.T) {
+	t.Parallel()
 	c := startSecure(t, 1, false)
 	a, ctx := newAPI(t, c.led.addr), t.Context()
 	a.as("reader").want(http.StatusForbidden, "POST /v1/queues/g/receive", `{"topic":"theirs"}`)
@@ -248,6 +255,7 @@ func TestRightsOnQueues(t *testing.T) {
 
 // A group that began a partition only when it found nothing else would skip the records that arrive until then.
 func TestBusyWorkerBeginsNewQueues(t *testing.T) {
+	t.Parallel()
 	addr, s, _ := start(t, storage.Options{})
 	a, k := newAPI(t, addr), kafkaClient(t, addr)
 	createTopics(t, k, nil, "busy", "calm")

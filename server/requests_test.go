@@ -225,6 +225,7 @@ func valuesOf(t testing.TB, a wire.FetchedPartition, offset uint64) (values []st
 }
 
 func TestBatchAppend(t *testing.T) {
+	t.Parallel()
 	addr, _, log := start(t, storage.Options{})
 	p := newPeer(t, addr)
 	require.Equal(t, receipt{wire.AppendedBatch{First: 0, Count: 2}, 2, 1}, p.batch(encoded(batch.CodecNone, "a", "b")))
@@ -260,6 +261,7 @@ func TestBatchAppend(t *testing.T) {
 // A client sends records, batches and reads in one write, some of them invalid. The answers come in order, and each
 // read sees the appends before it.
 func TestOrder(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	p := newPeer(t, addr)
 	var out []byte
@@ -290,6 +292,7 @@ func TestOrder(t *testing.T) {
 }
 
 func TestFetch(t *testing.T) {
+	t.Parallel()
 	addr, _, log := start(t, storage.Options{SegmentBytes: 1 << 20})
 	p := newPeer(t, addr)
 	rng := rand.New(rand.NewPCG(1, 1))
@@ -327,6 +330,7 @@ func TestFetch(t *testing.T) {
 
 // A fetch waits until there are enough entries, its time is up, or the server stops.
 func TestFetchWaits(t *testing.T) {
+	t.Parallel()
 	// Without syncs, the log starts no new segment early, which would end an answer.
 	addr, s, _ := start(t, storage.Options{Sync: storage.SyncNever()})
 	p, q := newPeer(t, addr), newPeer(t, addr)
@@ -337,7 +341,9 @@ func TestFetchWaits(t *testing.T) {
 
 	// The request before the fetch is answered while the fetch waits.
 	out := wire.BarrierRequest{}.AppendTo(nil)
-	out = fetchOne{Offset: 0, MaxBytes: 1 << 20, MinBytes: 300, WaitMillis: 60_000}.AppendTo(out)
+	threeBatches := 3 * uint32(len(encoded(batch.CodecNone, "b").Body))
+	out = fetchOne{Offset: 0, MaxBytes: 1 << 20, MinBytes: threeBatches, WaitMillis: 60_000}.AppendTo(out)
+	begin = time.Now()
 	_, err := p.c.Write(out)
 	require.NoError(t, err)
 	require.Equal(t, wire.TypeBarrierResponse, p.frame().Type)
@@ -346,7 +352,8 @@ func TestFetchWaits(t *testing.T) {
 	}
 	got := valuesOf(t, p.fetched(), 0)
 	require.Equal(t, []string{"a", "b", "b", "b"}[:len(got)], got)
-	require.GreaterOrEqual(t, len(got), 3, "entries of 104 bytes, and MinBytes is 300")
+	require.GreaterOrEqual(t, len(got), 3, "the fetch must wait for MinBytes")
+	require.Less(t, time.Since(begin), time.Minute, "the records must end the wait, not WaitMillis")
 
 	p.send(fetchOne{Offset: 4, MaxBytes: 1000, MinBytes: 1, WaitMillis: 60_000})
 	require.Eventually(t, func() bool { return s.member.Status().Connections == 2 }, time.Minute, time.Millisecond)
@@ -357,6 +364,7 @@ func TestFetchWaits(t *testing.T) {
 }
 
 func TestOffsetForTime(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	p := newPeer(t, addr)
 	p.batch(encoded(batch.CodecNone, "a", "b")) // at 1000
@@ -371,6 +379,7 @@ func TestOffsetForTime(t *testing.T) {
 }
 
 func TestStatusAndHello(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{Sync: storage.SyncInterval(time.Second)})
 	p := newPeer(t, addr)
 	p.send(wire.HelloRequest{Version: 9, Client: "test"})
@@ -400,6 +409,7 @@ func TestStatusAndHello(t *testing.T) {
 
 // The server refuses connections beyond the limit, and accepts new ones when others are closed.
 func TestTooManyConnections(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{}, func(s *broker.Options) { s.Limits.Plan.Connections = 2 })
 	p, q := newPeer(t, addr), newPeer(t, addr)
 	p.batch(encoded(batch.CodecNone, "a"))
@@ -420,6 +430,7 @@ func TestTooManyConnections(t *testing.T) {
 
 // The server refuses frames that are longer than the limit of their type.
 func TestFrameLimits(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	p := newPeer(t, addr)
 	m := oneBatch{AppendBatch: wire.AppendBatch{Body: make([]byte, wire.MaxBatchBody)}}

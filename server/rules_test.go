@@ -23,6 +23,7 @@ import (
 
 // No client may create or change a reserved topic, or append to it. A forged offset has ended each leader in turn.
 func TestReservedTopics(t *testing.T) {
+	t.Parallel()
 	addr, s, _ := start(t, storage.Options{})
 	p, c := newPeer(t, addr), dial(t, addr)
 	for _, name := range wire.ReservedTopics() {
@@ -64,6 +65,7 @@ func TestReservedTopics(t *testing.T) {
 
 // HTTP shows the records of a compacted partition, whichever layout they have in the log.
 func TestPageOfCompactedTopic(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 1, func(o *MemberOptions) {
 		o.Storage.SegmentBytes, o.CleanInterval = storage.MinSegmentBytes, 10*time.Millisecond
 	})
@@ -98,6 +100,7 @@ func createTopicsRequest(count int, partitions int32, validateOnly bool) *kmsg.C
 
 // The changes of a request share one entry, also through a follower.
 func TestKafkaChangesShareAnEntry(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3)
 	k.whole(0)
 	led := k.leader()
@@ -125,6 +128,7 @@ func TestKafkaChangesShareAnEntry(t *testing.T) {
 
 // validate_only refuses what the change would refuse, and changes nothing.
 func TestKafkaValidateOnly(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3, func(o *MemberOptions) { o.Server.MaxPartitions = 10 })
 	k.whole(0)
 	for _, n := range k.nodes {
@@ -144,6 +148,7 @@ func TestKafkaValidateOnly(t *testing.T) {
 
 // Each way to read reports damage, waits for the repair, and tries again.
 func TestEachReadRepairs(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3)
 	value := strings.Repeat("a", 100)
 	k.leader().dial().append(value)
@@ -189,6 +194,7 @@ func TestEachReadRepairs(t *testing.T) {
 
 // A fetch finds damage also in a long entry that was read before.
 func TestFetchVerifiesEachTime(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3)
 	p, value := k.leader().dial(), strings.Repeat("a", 10_000)
 	p.append(value)
@@ -201,6 +207,7 @@ func TestFetchVerifiesEachTime(t *testing.T) {
 
 // Forwarded requests use the connections between the nodes, so they need no place among the leader's clients.
 func TestForwardingNeedsNoConnection(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3, func(o *MemberOptions) { o.Server.MaxConnections = 3 })
 	k.whole(0)
 	led := k.leader()
@@ -215,6 +222,7 @@ func TestForwardingNeedsNoConnection(t *testing.T) {
 
 // HTTP lists only the topics that the other protocols would.
 func TestHTTPListsOnlyDescribableTopics(t *testing.T) {
+	t.Parallel()
 	c := startSecure(t, 1, false)
 	for _, query := range []string{"", "?search=_", "?search=t"} {
 		_, body := fetch(t, "http://reader:password%20of%20reader@"+c.led.addr+"/v1/topics"+query)

@@ -18,6 +18,7 @@ import (
 
 // A single server logs the damage that its scrub finds, and warns of it.
 func TestScrubLogsDamage(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	log, err := storage.Open(dir, storage.Options{SegmentBytes: 1 << 20}) // all records fit in one segment
 	require.NoError(t, err)
@@ -40,7 +41,7 @@ func TestScrubLogsDamage(t *testing.T) {
 		Server: Options{ScrubInterval: time.Millisecond, Logger: slog.New(slog.NewTextHandler(&out, nil))},
 	})
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { return bytes.Contains([]byte(out.String()), []byte("damaged=1")) }, 30*time.Second, time.Millisecond, "%s", &out)
+	require.Eventually(t, func() bool { return bytes.Contains([]byte(out.String()), []byte("damaged=1")) }, time.Minute, time.Millisecond, "%s", &out)
 	require.Contains(t, out.String(), "scrub found damage")
 	require.Contains(t, strings.Join(m.Status().Warnings, "\n"), "zue-server salvage")
 	require.Equal(t, 1, m.Status().Cluster.Damaged)
@@ -49,6 +50,7 @@ func TestScrubLogsDamage(t *testing.T) {
 
 // A node of a cluster repairs the damage that its scrub finds.
 func TestScrubRepairsDamage(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3, func(o *MemberOptions) { o.Server.ScrubInterval = 10 * time.Millisecond })
 	p := c.leader().dial()
 	for range 100 {
@@ -57,11 +59,12 @@ func TestScrubRepairsDamage(t *testing.T) {
 	c.whole(100)
 	n := c.followers(c.leader())[0]
 	damage(t, n.dir)
-	require.Eventually(t, func() bool { st := n.Status(); return st.Cluster.Repaired > 0 && st.Cluster.Damaged == 0 }, 30*time.Second, 5*time.Millisecond)
+	require.Eventually(t, func() bool { st := n.Status(); return st.Cluster.Repaired > 0 && st.Cluster.Damaged == 0 }, time.Minute, 5*time.Millisecond)
 }
 
 // The status reports damage of which no running node has a good copy.
 func TestFailedRepairIsReported(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3, func(o *MemberOptions) { o.Conf.ElectionTimeout = time.Second })
 	led := c.leader()
 	led.dial().append(strings.Repeat("a", 1000))

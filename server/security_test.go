@@ -166,6 +166,7 @@ type frameOf []byte
 func (f frameOf) AppendTo(dst []byte) []byte { return append(dst, f...) }
 
 func TestFirstAdministrator(t *testing.T) {
+	t.Parallel()
 	n := startCluster(t, 1).nodes[0]
 	stranger, waiting := connect(t, n.addr, client.Options{}), n.dial()
 	requireCode(t, wire.CodeUnauthenticated, stranger.AddUser(t.Context(), "first", "password"))
@@ -199,6 +200,7 @@ func peerHelloTo(node uint16) wire.PeerHello {
 }
 
 func TestNothingWithoutLogin(t *testing.T) {
+	t.Parallel()
 	c := startSecure(t, 1, false)
 	p := c.login(c.led, "")
 	for i := range 256 {
@@ -221,6 +223,7 @@ func TestNothingWithoutLogin(t *testing.T) {
 }
 
 func TestWrongPassword(t *testing.T) {
+	t.Parallel()
 	const delay, guesses = 50 * time.Millisecond, 8
 	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Timeouts.LoginDelay = delay })
 	for _, user := range []string{"reader", "misplaced-password"} {
@@ -241,6 +244,7 @@ func TestWrongPassword(t *testing.T) {
 
 // If a cached password skipped the delay after a wrong one, a guesser would not need to wait for its failures.
 func TestCachedPasswordWaitsForItsTurn(t *testing.T) {
+	t.Parallel()
 	c := startSecure(t, 1, false)
 	get := func(password string) int {
 		r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+c.led.addr+"/metrics", nil)
@@ -266,6 +270,7 @@ func TestCachedPasswordWaitsForItsTurn(t *testing.T) {
 }
 
 func TestReplayedLogin(t *testing.T) {
+	t.Parallel()
 	c := startSecure(t, 1, false)
 	var overheard bytes.Buffer
 	conn := dial(t, c.led.addr)
@@ -281,6 +286,7 @@ func TestReplayedLogin(t *testing.T) {
 }
 
 func TestRights(t *testing.T) {
+	t.Parallel()
 	c := startSecure(t, 1, true)
 	mine, reader, writer, root := c.partitions["mine"], c.login(c.led, "reader"), c.login(c.led, "writer"), c.login(c.led, "root")
 	forbidden := func(p *peer, requests ...message) {
@@ -338,6 +344,7 @@ func TestRights(t *testing.T) {
 }
 
 func TestHTTPRights(t *testing.T) {
+	t.Parallel()
 	c := startSecure(t, 3, true)
 	browser := &http.Client{Transport: &http.Transport{TLSClientConfig: c.tls}}
 	defer browser.CloseIdleConnections()
@@ -381,6 +388,7 @@ func TestHTTPRights(t *testing.T) {
 
 // A node that has lost its users is not open to everyone.
 func TestLostUsers(t *testing.T) {
+	t.Parallel()
 	c := startSecure(t, 3, false)
 	for _, n := range c.nodes {
 		n.stop()
@@ -412,6 +420,7 @@ func TestLostUsers(t *testing.T) {
 
 // A node that has missed the first user must not answer a login with "no users", because clients do not retry that.
 func TestLoginOnNodeThatMissedFirstUser(t *testing.T) {
+	t.Parallel()
 	secretFile := writeFile(t, filepath.Join(t.TempDir(), "secret"), testSecret)
 	c := startCluster(t, 3, func(o *MemberOptions) { o.SecretFile = secretFile })
 	c.whole(c.leader().Status().EndOffset)
@@ -430,6 +439,7 @@ func TestLoginOnNodeThatMissedFirstUser(t *testing.T) {
 }
 
 func TestChangeSecret(t *testing.T) {
+	t.Parallel()
 	const next = "the next secret of the running cluster"
 	c := startSecure(t, 3, false)
 	old := connect(t, c.led.addr, client.Options{User: wire.KeyUser(testSecret), Password: testSecret})
@@ -453,6 +463,7 @@ func TestChangeSecret(t *testing.T) {
 }
 
 func TestConnectionsThatNeverLogIn(t *testing.T) {
+	t.Parallel()
 	c := startSecure(t, 3, true, func(s *broker.Options) { s.Limits.Timeouts.Guest = time.Hour })
 	term, slow := c.led.Status().Cluster.Term, dial(t, c.led.addr)
 	require.NoError(t, slow.SetDeadline(time.Time{}))
@@ -489,6 +500,7 @@ func TestConnectionsThatNeverLogIn(t *testing.T) {
 }
 
 func TestGuestTimeout(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	writeFile(t, filepath.Join(dir, LoginRequiredFile), "")
 	m := startSingle(t, harness.Listen(t).(Listener), dir, storage.Options{}, func(s *broker.Options) { s.Limits.Timeouts.Guest = 10 * time.Millisecond })
@@ -504,6 +516,7 @@ type exposedListener struct{ Listener }
 func (exposedListener) Addr() net.Addr { return &net.TCPAddr{IP: net.IPv4zero} }
 
 func TestUnprotectedWarning(t *testing.T) {
+	t.Parallel()
 	n := startCluster(t, 1, func(o *MemberOptions) { o.Listener = exposedListener{o.Listener} }).nodes[0]
 	const warning = "anyone who can connect can read and write"
 	require.Eventually(t, func() bool { return strings.Contains(n.log.String(), warning) }, patience, time.Millisecond)

@@ -116,6 +116,7 @@ func expectError(t testing.TB, c net.Conn, code wire.Code) string {
 
 // A single server serves all records of its log as soon as it has started.
 func TestRecordsAreVisibleAfterStart(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	l, err := storage.Open(dir, storage.Options{})
 	require.NoError(t, err)
@@ -130,6 +131,7 @@ func TestRecordsAreVisibleAfterStart(t *testing.T) {
 
 // If its state file is damaged, a server cannot know whether it is the only node, and changes nothing.
 func TestSingleServerWithDamagedState(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	require.NoError(t, startSingle(t, harness.Listen(t).(*net.TCPListener), dir, storage.Options{}).Stop(t.Context()))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "state"), bytes.Repeat([]byte{1}, 8704), 0o666))
@@ -141,6 +143,7 @@ func TestSingleServerWithDamagedState(t *testing.T) {
 
 // The bytes of the original messages never change.
 func TestBytes(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	c := dial(t, addr)
 	// key "k", value "val" -> offset 0
@@ -168,6 +171,7 @@ func TestBytes(t *testing.T) {
 
 // Each malformed payload gets an error response, and the connection stays open.
 func TestBadFrames(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	c := dial(t, addr)
 	for _, bad := range []string{
@@ -191,6 +195,7 @@ func TestBadFrames(t *testing.T) {
 // After an impossible length field, the server answers the requests before it, sends one error response, and closes the
 // connection.
 func TestLostFraming(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	for i, bad := range []string{"00000000", "ffffffff", "0100a000 01"} {
 		c := dial(t, addr)
@@ -204,6 +209,7 @@ func TestLostFraming(t *testing.T) {
 
 // A client sends many requests before it reads an answer. Its writes are cut at every possible position.
 func TestPipelining(t *testing.T) {
+	t.Parallel()
 	addr, _, log := start(t, storage.Options{})
 	c := dial(t, addr)
 	var in []byte
@@ -239,6 +245,7 @@ func TestPipelining(t *testing.T) {
 }
 
 func TestLargestRecord(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	c := dial(t, addr)
 	value := bytes.Repeat([]byte{7}, wire.MaxRecord-1)
@@ -260,6 +267,7 @@ func TestLargestRecord(t *testing.T) {
 }
 
 func TestHalfFrameAndAway(t *testing.T) {
+	t.Parallel()
 	addr, s, _ := start(t, storage.Options{})
 	for range 20 {
 		c := dial(t, addr)
@@ -273,6 +281,7 @@ func TestHalfFrameAndAway(t *testing.T) {
 }
 
 func TestShutdownEndsIdleAndHalfSentConnections(t *testing.T) {
+	t.Parallel()
 	addr, s, _ := start(t, storage.Options{})
 	idle, half := dial(t, addr), dial(t, addr)
 	send(t, half, "0a000000 01 ffffffff 01000000 76 0a0000")
@@ -288,6 +297,7 @@ func TestShutdownEndsIdleAndHalfSentConnections(t *testing.T) {
 
 // Shutdown does not wait longer than its context for a client that reads no answers.
 func TestShutdownWithSlowClient(t *testing.T) {
+	t.Parallel()
 	var log harness.Output
 	addr, s, _ := start(t, storage.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	s.append(t, storage.Record{Value: make([]byte, 8<<20)})
@@ -307,6 +317,7 @@ func TestShutdownWithSlowClient(t *testing.T) {
 }
 
 func TestKindsOfErrors(t *testing.T) {
+	t.Parallel()
 	_, s, _ := start(t, storage.Options{})
 	for err, want := range map[error]fault.Kind{
 		&storage.OffsetError{}: fault.OutOfRange, errors.New("x"): fault.IO, storage.ErrTooLarge: fault.TooLarge,
@@ -365,6 +376,7 @@ func appendMany(b *testing.B, c net.Conn, inFlight int, left *atomic.Int64) {
 // The server stops while many requests are on their way. It answers each request that it has carried out, and the
 // connection ends with EOF, not with a reset.
 func TestShutdownAnswersArrivedRequests(t *testing.T) {
+	t.Parallel()
 	addr, s, log := start(t, storage.Options{})
 	c := dial(t, addr)
 	send(t, c, "0a000000 01 ffffffff 01000000 76")
@@ -386,6 +398,7 @@ func TestShutdownAnswersArrivedRequests(t *testing.T) {
 
 // A client that pauses within a frame is disconnected. A client that pauses between frames is not.
 func TestFrameTimeout(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{}, func(s *broker.Options) { s.Limits.Timeouts.Frame = 2 * time.Second })
 	idle, half := dial(t, addr), dial(t, addr)
 	for i, c := range []net.Conn{idle, half} {

@@ -39,6 +39,7 @@ func sendBatch(t *testing.T, to *client.Partition, r client.Record) (refused err
 
 // The comparison with Kafka checks the same rules in Kafka's protocol.
 func TestRulesForRecords(t *testing.T) {
+	t.Parallel()
 	n := startCluster(t, 1).leader()
 	refused := func(reason string, err error) {
 		t.Helper()
@@ -60,6 +61,7 @@ func TestRulesForRecords(t *testing.T) {
 }
 
 func TestRefusalsAreLogged(t *testing.T) {
+	t.Parallel()
 	n := startCluster(t, 1).leader()
 	partitionWith(t, n.addr, "users", client.Settings{"cleanup.policy": "compact"})
 	c, began := dial(t, n.addr), time.Now().Unix()
@@ -71,6 +73,7 @@ func TestRefusalsAreLogged(t *testing.T) {
 }
 
 func TestLogAppendTime(t *testing.T) {
+	t.Parallel()
 	n, began := startCluster(t, 1).leader(), time.Now().Truncate(time.Millisecond)
 	p := partitionWith(t, n.addr, "orders", client.Settings{"message.timestamp.type": "LogAppendTime"})
 	_, err := p.Append(t.Context(), nil, []byte("single"))
@@ -89,6 +92,7 @@ func TestLogAppendTime(t *testing.T) {
 }
 
 func TestRetentionBytesIsALowerBound(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 1, func(o *MemberOptions) { o.CleanInterval = 10 * time.Millisecond })
 	n := k.leader()
 	p := partitionWith(t, n.addr, "orders", client.Settings{"retention.bytes": "100000"})
@@ -110,6 +114,7 @@ func TestRetentionBytesIsALowerBound(t *testing.T) {
 }
 
 func TestDefaultPartitions(t *testing.T) {
+	t.Parallel()
 	c := dial(t, startCluster(t, 1, func(o *MemberOptions) { o.Server.DefaultPartitions = 3 }).leader().addr)
 	require.EqualValues(t, 3, askKafka[*kmsg.CreateTopicsResponse](t, c, createTopicsRequest(1, -1, false)).Topics[0].NumPartitions)
 	used := &kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new("used")}}}
@@ -122,6 +127,7 @@ func TestDefaultPartitions(t *testing.T) {
 
 // The comparison has only one node.
 func TestKafkaTopicsInCluster(t *testing.T) {
+	t.Parallel()
 	k := startCluster(t, 3)
 	k.whole(0)
 	led := k.leader()
@@ -152,6 +158,7 @@ func TestKafkaTopicsInCluster(t *testing.T) {
 
 // A short deadline shortens the default interval of cleaning. An operator's interval applies, because it keeps a restored log whole.
 func TestCleanIntervalFollowsDeadlines(t *testing.T) {
+	t.Parallel()
 	for _, test := range []struct {
 		o    MemberOptions
 		want time.Duration

@@ -14,6 +14,7 @@ import (
 )
 
 func TestSetup(t *testing.T) {
+	t.Parallel()
 	secret := writeFile(t, filepath.Join(t.TempDir(), "secret"), testSecret)
 	setup := Setup{Admin: "root", AdminPassword: "first password", Topics: []Topic{
 		{Name: "orders", Partitions: 4, Settings: map[string]string{"retention.ms": "86400000"}}, {Name: "plain"},
@@ -52,6 +53,7 @@ func TestSetup(t *testing.T) {
 }
 
 func TestInvalidSetup(t *testing.T) {
+	t.Parallel()
 	three, err := conf.Parse("cluster.conf", []byte(harness.ClusterConf("127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3")))
 	require.NoError(t, err)
 	for want, setup := range map[string]Setup{

@@ -24,6 +24,7 @@ import (
 
 // Both ends of a connection between nodes need a valid certificate of a node.
 func TestNodeCertificates(t *testing.T) {
+	t.Parallel()
 	c := startSecure(t, 1, true)
 	for name, test := range map[string]struct {
 		authority.Pair
@@ -68,6 +69,7 @@ func TestNodeCertificates(t *testing.T) {
 }
 
 func TestServerCertificateAndReload(t *testing.T) {
+	t.Parallel()
 	ca, next, dir := newAuthority(t), newAuthority(t), t.TempDir()
 	files := ca.files(dir, ca.issue(false, -time.Minute))
 	files.CAFile = ""
@@ -90,6 +92,7 @@ func TestServerCertificateAndReload(t *testing.T) {
 }
 
 func TestPlainTextBesideTLS(t *testing.T) {
+	t.Parallel()
 	ca := newAuthority(t)
 	var files TLSOptions
 	c := startCluster(t, 3, func(o *MemberOptions) { o.TLS = files })
@@ -121,6 +124,7 @@ func TestPlainTextBesideTLS(t *testing.T) {
 }
 
 func TestLargeRecordAndBackupWithTLS(t *testing.T) {
+	t.Parallel()
 	c := startSecure(t, 3, true)
 	value := make([]byte, 5<<20)
 	_, _ = rand.Read(value)

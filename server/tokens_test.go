@@ -70,6 +70,7 @@ func TestLoginByToken(t *testing.T) {
 }
 
 func TestTokenExpires(t *testing.T) {
+	t.Parallel()
 	ctx, c := t.Context(), startSecure(t, 1, false)
 	login, _ := acceptedConn(t, c.led)
 	_, _, err := c.root.CreateToken(ctx, "reader", client.TokenOptions{Expires: time.UnixMilli(0)})

@@ -85,6 +85,7 @@ func (p *peer) fetchSeveral(m wire.FetchRequest) []wire.FetchedPartition {
 }
 
 func TestTopicChanges(t *testing.T) {
+	t.Parallel()
 	addr, s, _ := start(t, storage.Options{})
 	p := newPeer(t, addr)
 	create := func(name string, partitions uint32) wire.TopicChange {
@@ -140,6 +141,7 @@ func (p *peer) settings(name string) map[string]string {
 }
 
 func TestSettings(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	p := newPeer(t, addr)
 	set := func(op wire.TopicOp, name string, settings ...wire.SettingChange) wire.TopicChange {
@@ -166,6 +168,7 @@ func TestSettings(t *testing.T) {
 
 // Topics without settings have the server's defaults.
 func TestDefaultSettings(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 1, func(o *MemberOptions) { o.RetentionAge, o.RetentionBytes = time.Hour, 1<<30 })
 	all := c.leader().dial().topics(wire.TopicsRequest{Usage: true, Names: []string{"default"}}).Topics[0].Settings
 	require.Equal(t, []wire.Setting{{Name: "retention.ms", Value: "3600000"}, {Name: "retention.bytes", Value: "1073741824"}}, all[:2])
@@ -178,6 +181,7 @@ func TestDefaultSettings(t *testing.T) {
 
 // The limit of a topic applies to batches, and to records that are appended one by one.
 func TestMaxMessageBytes(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	p := newPeer(t, addr)
 	a := p.create("a", 1)[0]
@@ -197,6 +201,7 @@ func TestMaxMessageBytes(t *testing.T) {
 
 // A response has as many topics as fit, and the client asks for the others.
 func TestManyTopics(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{Sync: storage.SyncNever()})
 	p := newPeer(t, addr)
 	changes := make([]wire.TopicChange, 10_000)
@@ -229,6 +234,7 @@ func TestManyTopics(t *testing.T) {
 }
 
 func TestMaxPartitions(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 1, func(o *MemberOptions) { o.Server.MaxPartitions = 5 })
 	p := c.leader().dial()
 	p.create("a", 3)
@@ -242,6 +248,7 @@ func TestMaxPartitions(t *testing.T) {
 
 // Each partition has its own offsets. The original messages mean partition 0.
 func TestPartitions(t *testing.T) {
+	t.Parallel()
 	// Without syncs, the log starts no new segment early, which would end an answer.
 	addr, _, _ := start(t, storage.Options{Sync: storage.SyncNever()})
 	p := newPeer(t, addr)
@@ -285,6 +292,7 @@ func TestPartitions(t *testing.T) {
 
 // Errors that concern a partition.
 func TestPartitionErrors(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	p := newPeer(t, addr)
 	a := p.create("a", 1)[0]
@@ -324,6 +332,7 @@ func (m singleRecord) AppendTo(dst []byte) []byte {
 
 // Batches for several partitions are appended all or none.
 func TestAtomicAppend(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	p := newPeer(t, addr)
 	a := p.create("a", 2)
@@ -361,6 +370,7 @@ func TestAtomicAppend(t *testing.T) {
 }
 
 func TestFetchSeveralPartitions(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	p := newPeer(t, addr)
 	a := p.create("a", 3)
@@ -404,6 +414,7 @@ func TestFetchSeveralPartitions(t *testing.T) {
 }
 
 func TestFetchWaitsForPartitions(t *testing.T) {
+	t.Parallel()
 	addr, s, _ := start(t, storage.Options{})
 	p, q := newPeer(t, addr), newPeer(t, addr)
 	a := p.create("a", 1000)
@@ -441,6 +452,7 @@ func TestFetchWaitsForPartitions(t *testing.T) {
 
 // The server does not read a partition forever to find a record by its timestamp.
 func TestOffsetForTimeTakesTooLong(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{}, func(s *broker.Options) { s.Limits.Timeouts.Search = -1 })
 	p := newPeer(t, addr)
 	a := p.create("a", 1)[0]
@@ -451,6 +463,7 @@ func TestOffsetForTimeTakesTooLong(t *testing.T) {
 }
 
 func TestOffsetForTimeInPartition(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	p := newPeer(t, addr)
 	at := func(partition uint32, times ...int64) {
@@ -488,6 +501,7 @@ func TestOffsetForTimeInPartition(t *testing.T) {
 
 // The largest record of a partition can be appended, fetched, and read.
 func TestLargestPartitionRecord(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{Sync: storage.SyncNever()})
 	p := newPeer(t, addr)
 	a := p.create("a", 1)[0]
@@ -501,6 +515,7 @@ func TestLargestPartitionRecord(t *testing.T) {
 
 // Any node of a cluster answers requests about topics. Only the leader changes them.
 func TestClusterTopics(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 3)
 	led := c.leader()
 	p := led.dial()
@@ -526,6 +541,7 @@ func TestClusterTopics(t *testing.T) {
 
 // Answers are in the order of the requests, also if they concern different partitions, and some are refused.
 func TestPipelinedAppendsToPartitions(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	p := newPeer(t, addr)
 	a := append(p.create("a", 3), 0, 99)
@@ -574,6 +590,7 @@ func TestPipelinedAppendsToPartitions(t *testing.T) {
 
 // A node that does not know all topics yet refuses requests so that clients try another node.
 func TestIncompleteCatalog(t *testing.T) {
+	t.Parallel()
 	var node atomic.Pointer[instance]
 	reset := func() { node.Load().node.Catalog().Reset(storage.Place{Index: 100, Offset: 100}) } // a tick must not run at the same time
 	l := harness.Listen(t).(Listener)
@@ -607,6 +624,7 @@ func (p *peer) trim(partition uint32, before uint64) uint64 {
 
 // Readers do not see trimmed records, although they are still on the disk.
 func TestTrim(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	p := newPeer(t, addr)
 	for range 5 {
@@ -648,6 +666,7 @@ func TestTrim(t *testing.T) {
 
 // Compaction leaves gaps. A read of a removed record says so, and a fetch skips it.
 func TestCompactedPartitions(t *testing.T) {
+	t.Parallel()
 	c := startCluster(t, 1, func(o *MemberOptions) {
 		o.Storage.SegmentBytes = storage.MinSegmentBytes
 		o.RetentionBytes = 1 << 20 // more than a partition has, but the log gets more checkpoints
@@ -742,6 +761,7 @@ func TestCompactedPartitions(t *testing.T) {
 
 // A read request returns a record of any partition, also if its batch is compressed.
 func TestPartitionRead(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	p := newPeer(t, addr)
 	orders := p.create("orders", 1)[0]

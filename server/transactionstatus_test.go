@@ -32,6 +32,7 @@ func beginWithRecords(t *testing.T, producer *kgo.Client, topic string, n int) {
 }
 
 func TestStatusOfTransactions(t *testing.T) {
+	t.Parallel()
 	ctx, c := t.Context(), startSecure(t, 1, false)
 	require.NoError(t, c.root.Grant(ctx, "writer", wire.Grant{Right: wire.RightWrite, Pattern: "transaction:hidden-*"}))
 	producer := c.kafka("writer", kgo.TransactionalID("hidden-1"))
@@ -58,6 +59,7 @@ func TestStatusOfTransactions(t *testing.T) {
 }
 
 func TestHTTPShowsOnlyCommittedRecords(t *testing.T) {
+	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	shown := func(query string) (offsets []int) {
 		code, body := fetch(t, "http://"+addr+"/v1/topics/default/records?"+query)
@@ -94,6 +96,7 @@ func TestHTTPShowsOnlyCommittedRecords(t *testing.T) {
 
 // Concurrent transactions share entries. Tails on all nodes get each committed record once, and no aborted record.
 func TestTailsDuringTransactions(t *testing.T) {
+	t.Parallel()
 	const producers, rounds, partitions = 4, 40, 3
 	c := startCluster(t, 3)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -216,7 +216,7 @@ func (f *slowRemoveFS) syncs(t *testing.T, l *Log) {
 	select {
 	case err := <-done:
 		assert.NoError(t, err)
-	case <-time.After(10 * time.Second):
+	case <-time.After(time.Minute):
 		t.Error("Sync waits for the removal")
 	}
 }

@@ -35,6 +35,7 @@ func openBackup(t *testing.T, path string) (*rebuild.Source, error) {
 }
 
 func TestBackupCommand(t *testing.T) {
+	t.Parallel()
 	port, _ := startServer(t, "a", "b", "c")
 	dir, tmp := filepath.Join(t.TempDir(), "backups"), t.TempDir()
 	var paths []string
@@ -81,6 +82,7 @@ func TestBackupCommand(t *testing.T) {
 }
 
 func TestWrongUsageOfBackup(t *testing.T) {
+	t.Parallel()
 	for args, want := range map[string]string{
 		"":                     "missing: <directory>",
 		"d --keep 0":           "--keep 0: must be at least 1",
@@ -103,6 +105,7 @@ func TestWrongUsageOfBackup(t *testing.T) {
 }
 
 func TestListAndVerifyBackups(t *testing.T) {
+	t.Parallel()
 	port, _ := startServer(t, "first", "second")
 	dir := t.TempDir()
 	backup := func(code int, args ...string) string {
@@ -138,6 +141,7 @@ func TestListAndVerifyBackups(t *testing.T) {
 }
 
 func TestListContinuousBackup(t *testing.T) {
+	t.Parallel()
 	b := bucket.Dir{Path: t.TempDir()}
 	log, err := storage.Open(t.TempDir(), storage.Options{Sync: storage.SyncNever(), SegmentBytes: storage.MinSegmentBytes})
 	require.NoError(t, err)
@@ -170,6 +174,7 @@ func TestListContinuousBackup(t *testing.T) {
 }
 
 func TestBackupWithTieredRecords(t *testing.T) {
+	t.Parallel()
 	var o zueserver.MemberOptions
 	o.Backup.Bucket = bucket.Dir{Path: t.TempDir()}
 	m := tiered.Start(t, o, 1)

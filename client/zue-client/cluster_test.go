@@ -62,6 +62,7 @@ func forge(t *testing.T, c *wiretest.Cluster, direct *client.Client, offset uint
 }
 
 func TestAppendsGoToTheLeader(t *testing.T) {
+	t.Parallel()
 	c := wiretest.StartCluster(t, 3)
 	require.Equal(t, ok("0\n"), at(t, c.Nodes[2], "append", "k v"))
 	require.Equal(t, ok("stored 3 records in default/0, at offsets 1 to 3\n"), at(t, c.Nodes[1], "produce", "default"))
@@ -91,6 +92,7 @@ func TestAppendsGoToTheLeader(t *testing.T) {
 
 // The hint names a leader that this machine cannot reach, also if the timeout ends while a later attempt is in flight.
 func TestHintNamesUnreachableLeader(t *testing.T) {
+	t.Parallel()
 	leader := fmt.Sprint("127.0.0.1:", harness.FreePorts(t, 1)[0])
 	for _, command := range [][2]string{{"topic create", "orders"}, {"append", "k v"}} {
 		c, refused := wiretest.StartCluster(t, 1), false
@@ -169,6 +171,7 @@ func down(sv *survey, node int) {
 }
 
 func TestStatusTable(t *testing.T) {
+	t.Parallel()
 	sv := fixed(nil)
 	require.Empty(t, sv.Warnings())
 	require.Equal(t, `cluster 00000000000000c1: node 1 leads in term 7; 3 of 3 voters are in sync, appends need 2; format level 1
@@ -222,6 +225,7 @@ WARNING: no node leads, so appends fail: an election takes a few seconds; if thi
 }
 
 func TestStatusOfACluster(t *testing.T) {
+	t.Parallel()
 	c := wiretest.StartCluster(t, 3)
 	fill(t, c, 7)
 	got := at(t, c.Nodes[1], "status", "--check")
@@ -264,6 +268,7 @@ func TestStatusOfACluster(t *testing.T) {
 // TestStatusOfNodesWithOtherConfigurations checks that status finds nodes through the cluster.conf of other nodes, and
 // reports wrong and missing addresses.
 func TestStatusOfNodesWithOtherConfigurations(t *testing.T) {
+	t.Parallel()
 	c := wiretest.StartCluster(t, 4)
 	c.ChangeStatus(func(node int, s *wire.Status) {
 		switch s.Cluster.Voters = []uint16{1, 2, 3, 4, 5}; node {
@@ -283,6 +288,7 @@ func TestStatusOfNodesWithOtherConfigurations(t *testing.T) {
 }
 
 func TestStatusCheckStandalone(t *testing.T) {
+	t.Parallel()
 	port, _ := startServer(t)
 	require.Equal(t, exitOK, runCommand(t.Context(), nil, "status", "--nodes", "127.0.0.1:"+port, "--check").code)
 	for _, command := range []string{"cluster can-stop --nodes 127.0.0.1:%s 1", "cluster verify --nodes 127.0.0.1:%s"} {
@@ -293,6 +299,7 @@ func TestStatusCheckStandalone(t *testing.T) {
 }
 
 func TestCanStopForEachReason(t *testing.T) {
+	t.Parallel()
 	replica := func(sv *survey, node uint16) *wire.ReplicaStatus { return sv.Replica(node) }
 	for _, c := range []struct {
 		name   string
@@ -349,6 +356,7 @@ func TestCanStopForEachReason(t *testing.T) {
 }
 
 func TestCanStopCommand(t *testing.T) {
+	t.Parallel()
 	c := wiretest.StartCluster(t, 3)
 	require.Equal(t, ok("yes: without node 2, 2 of 3 voters are in sync, and appends need 2\n"), at(t, c.Nodes[1], "cluster can-stop", "2"))
 	require.Equal(t, ok("yes: without node 1, 2 of 3 voters are in sync, and appends need 2; it leads, and hands over to another node when you stop it\n"),
@@ -365,6 +373,7 @@ func TestCanStopCommand(t *testing.T) {
 }
 
 func TestChangesOfAClusterCommands(t *testing.T) {
+	t.Parallel()
 	c := wiretest.StartCluster(t, 3)
 	require.Equal(t, ok("node 3 leads\n"), at(t, c.Nodes[1], "cluster transfer", "3"))
 	require.Equal(t, ok("{\"leader\":1}\n"), at(t, c.Nodes[1], "cluster transfer", "0 --json"))
@@ -392,6 +401,7 @@ func TestChangesOfAClusterCommands(t *testing.T) {
 }
 
 func TestVerifyFindsADifference(t *testing.T) {
+	t.Parallel()
 	c := wiretest.StartCluster(t, 3)
 	fill(t, c, 1000)
 	direct, err := client.Dial(t.Context(), []string{c.Member.Addr().String()}, client.Options{})
@@ -425,6 +435,7 @@ func TestVerifyFindsADifference(t *testing.T) {
 
 // TestVerifyChoosesOffsets gives each node other first and last offsets.
 func TestVerifyChoosesOffsets(t *testing.T) {
+	t.Parallel()
 	c := wiretest.StartCluster(t, 4)
 	fill(t, c, 100)
 	c.ChangeStatus(func(node int, s *wire.Status) {

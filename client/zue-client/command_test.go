@@ -50,6 +50,7 @@ func runCommand(ctx context.Context, stdin io.Reader, args ...string) result {
 func ok(stdout string) result { return result{code: exitOK, stdout: stdout} }
 
 func TestAppendPrintsTheOffsetAlone(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{ReplyChunk: 3})
 	for i, c := range []struct {
 		args   []string
@@ -72,6 +73,7 @@ func TestAppendPrintsTheOffsetAlone(t *testing.T) {
 }
 
 func TestReadPrintsTheValue(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	s.Append([]byte("k"), []byte("v"))
 	s.Append(nil, []byte("line\n"))
@@ -93,6 +95,7 @@ func TestReadPrintsTheValue(t *testing.T) {
 }
 
 func TestWrongUsageExitsWith2AndShowsAnExample(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		args []string
 		want string
@@ -142,6 +145,7 @@ func TestWrongUsageExitsWith2AndShowsAnExample(t *testing.T) {
 }
 
 func TestVersionAndHelpGoToStdout(t *testing.T) {
+	t.Parallel()
 	require.Equal(t, ok("zue-client 0.2.0\n"), runCommand(t.Context(), nil, "--version"))
 	for _, args := range [][]string{{"--help"}, {"append", "--help"}, {"read", "--help"}} {
 		got := runCommand(t.Context(), nil, args...)
@@ -152,6 +156,7 @@ func TestVersionAndHelpGoToStdout(t *testing.T) {
 }
 
 func TestServerRefusals(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
 		if f.Type == wire.TypeAppendRequest {
 			return wiretest.Refuse(wire.CodeLogFull, "no space left")
@@ -168,6 +173,7 @@ func TestServerRefusals(t *testing.T) {
 }
 
 func TestRefusedConnection(t *testing.T) {
+	t.Parallel()
 	host, port := "127.0.0.1", strconv.Itoa(harness.FreePorts(t, 1)[0])
 	for _, args := range [][]string{
 		{"append", host, port, "k", "v"}, {"read", host, port, "0"}, {"produce", "default", "-b", host + ":" + port}, {"group", "list", "-b", host + ":" + port},
@@ -182,6 +188,7 @@ func TestRefusedConnection(t *testing.T) {
 
 // TestServerThatDoesNotAnswer uses a timeout that suffices to connect on a busy machine.
 func TestServerThatDoesNotAnswer(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		command, args, want string
 		code                int
@@ -206,6 +213,7 @@ func TestServerThatDoesNotAnswer(t *testing.T) {
 }
 
 func TestServerThatHangsUp(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{Script: func(int, wire.Frame) *wiretest.Action {
 		return &wiretest.Action{ApplyAndHang: true}
 	}})
@@ -216,6 +224,7 @@ func TestServerThatHangsUp(t *testing.T) {
 }
 
 func TestPortOfAnotherProgram(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{Script: func(int, wire.Frame) *wiretest.Action {
 		return &wiretest.Action{Reply: []byte("HTTP/1.1 400 Bad Request\r\n\r\n")}
 	}})
@@ -232,6 +241,7 @@ type brokenWriter struct{}
 func (brokenWriter) Write([]byte) (int, error) { return 0, errors.New("disk full") }
 
 func TestFailureToPrintTheResult(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	for _, c := range []struct {
 		command string
@@ -251,6 +261,7 @@ func TestFailureToPrintTheResult(t *testing.T) {
 }
 
 func TestIPv6Hosts(t *testing.T) {
+	t.Parallel()
 	for host, want := range map[string]string{
 		"::1": "[::1]:9001", "[::1]": "[::1]:9001", "localhost": "localhost:9001", "fe80::1%eth0": "[fe80::1%eth0]:9001",
 	} {

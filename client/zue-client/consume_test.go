@@ -55,6 +55,7 @@ func (f *follower) stop() {
 }
 
 func TestConsumeSelectsRecords(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	require.Equal(t, exitOK, at(t, s, "append", "k plain").code) // in an entry without a table
 	require.Equal(t, exitOK, at(t, s, "topic create", "orders -p 3").code)
@@ -120,6 +121,7 @@ func TestConsumeSelectsRecords(t *testing.T) {
 
 // The order holds across segments and fetches, also for a consumer that follows while the records arrive.
 func TestConsumeKeepsTheOrderOfAppends(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	require.Equal(t, exitOK, lines(t, s, "a\nb\nother\n", "topic create", "--stdin", "-p", "60").code)
 	c, err := client.Dial(t.Context(), []string{s.Address()}, client.Options{})
@@ -178,6 +180,7 @@ func TestConsumeGivesUp(t *testing.T) {
 
 // After "consume --follow | head", the shell waits for consume, which must not wait for another record.
 func TestFollowEndsWithItsReader(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	s.Append(nil, []byte("v"))
 	out, stdout, err := os.Pipe()
@@ -226,6 +229,7 @@ func (w *heldOutput) Write(b []byte) (int, error) {
 
 // Compaction may replace records that consume has not read yet by records after the end at which it would stop.
 func TestConsumeDuringCompaction(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{Member: wiretest.StartCompacting(t)})
 	require.Equal(t, exitOK, lines(t, s, "table\nfiller\n", "topic create", "--stdin", "cleanup.policy=compact").code)
 	const keys = 8 // more than two fetches
@@ -247,6 +251,7 @@ func TestConsumeDuringCompaction(t *testing.T) {
 
 // After a restore, the offsets belong to other records.
 func TestFollowNoticesAnotherCluster(t *testing.T) {
+	t.Parallel()
 	port, first := startServer(t, "a")
 	following := follow(t, "127.0.0.1:"+port, "default")
 	following.await("a\n")
@@ -263,6 +268,7 @@ func TestFollowNoticesAnotherCluster(t *testing.T) {
 
 // The cluster may also be restored while consume waits for a slow reader.
 func TestConsumeNoticesAnotherCluster(t *testing.T) {
+	t.Parallel()
 	values := func(text string) []string { return slices.Repeat([]string{strings.Repeat(text, fetchBytes/2)}, 8) } // more than two fetches
 	port, first := startServer(t, values("a")...)
 	stdout := &heldOutput{first: func() {

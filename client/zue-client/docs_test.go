@@ -20,6 +20,7 @@ All commands also have [the common flags](flags-client.md#zue-client).
 `
 
 func TestFlagsReferencePage(t *testing.T) {
+	t.Parallel()
 	root := new(app).rootCommand()
 	records, admin := flagsHead+reference.Command(root), adminFlagsHead
 	for _, cmd := range root.Commands() {

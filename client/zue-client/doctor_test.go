@@ -12,6 +12,7 @@ import (
 
 // Each problem is found, and nothing else.
 func TestExamine(t *testing.T) {
+	t.Parallel()
 	now := time.Now()
 	healthy := func(sv *survey) {
 		for i := range sv.Nodes {
@@ -52,6 +53,7 @@ func TestExamine(t *testing.T) {
 }
 
 func TestExamineTransactions(t *testing.T) {
+	t.Parallel()
 	examine := func(st wire.TransactionsStatus, absent ...int) (text string) {
 		sv := fixed(func(sv *survey) {
 			sv.Leader.Transactions, sv.Nodes[0].Dialed = st, "one:9001"
@@ -80,6 +82,7 @@ func TestExamineTransactions(t *testing.T) {
 }
 
 func TestExamineCleaningBesideTransactions(t *testing.T) {
+	t.Parallel()
 	examine := func(st wire.TransactionsStatus, erasure wire.ErasureStatus) string {
 		found := fixed(func(sv *survey) { sv.Leader.Transactions, sv.Nodes[1].Status.Erasure = st, erasure }).Problems()
 		require.Len(t, found, 1)
@@ -93,6 +96,7 @@ func TestExamineCleaningBesideTransactions(t *testing.T) {
 
 // tests/monitoring has the faults that a real server can show quickly.
 func TestExamineBucket(t *testing.T) {
+	t.Parallel()
 	examine := func(b wire.BucketStatus) []health.Problem {
 		b.Location, b.IntervalSeconds, b.Uploading, b.NewestBase = "s3://b", 15, true, 1
 		return fixed(func(sv *survey) { sv.Leader.Bucket, sv.Nodes[1].Status.Bucket = &b, &wire.BucketStatus{} }).Problems()

@@ -20,6 +20,7 @@ const asCommand = "ZUE_CLIENT_TEST_AS_COMMAND"
 
 // TestBrokenPipeIsReported runs a separate process, because SIGPIPE acts on the whole process.
 func TestBrokenPipeIsReported(t *testing.T) {
+	t.Parallel()
 	program, err := os.Executable()
 	require.NoError(t, err)
 	s := wiretest.Start(t, wiretest.Options{})
@@ -50,6 +51,7 @@ func TestBrokenPipeIsReported(t *testing.T) {
 // TestServerTextIsMadePrintable checks that a server's text cannot control the terminal, imitate the program's own
 // messages or flood the screen.
 func TestServerTextIsMadePrintable(t *testing.T) {
+	t.Parallel()
 	text := "\x1b[2J\x1b]0;owned\x07\nstored: lines 1 to 5\r\x00\u009b\u202e\u2028ä\""
 	s := wiretest.Start(t, wiretest.Options{Script: func(n int, f wire.Frame) *wiretest.Action {
 		if f.Type == wire.TypeTopicsRequest {
@@ -87,6 +89,7 @@ func (r *terminal) Read(b []byte) (int, error) {
 }
 
 func TestEndOfInputIsRemembered(t *testing.T) {
+	t.Parallel()
 	r := newLineReader(&terminal{[]string{"typed\n", "half", "", "never read\n"}}, 100)
 	for _, want := range []string{"typed", "half"} {
 		line, _, err := r.next()
@@ -100,6 +103,7 @@ func TestEndOfInputIsRemembered(t *testing.T) {
 }
 
 func TestHelpForAnUnknownCommandIsWrongUsage(t *testing.T) {
+	t.Parallel()
 	for _, args := range [][]string{{"help", "nosuch"}, {"help", "append", "more"}} {
 		got := runCommand(t.Context(), nil, args...)
 		require.Equal(t, exitUsage, got.code, args)

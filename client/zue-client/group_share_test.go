@@ -12,6 +12,7 @@ import (
 )
 
 func TestShareGroupCommands(t *testing.T) {
+	t.Parallel()
 	port, _ := startServer(t, "a", "b", "c")
 	run := runOn(t, port)
 	commitOffset(t, port, "audit", 2)
@@ -48,6 +49,7 @@ $`, run("", "group describe g").stdout)
 }
 
 func TestShareGroupWithAMemberAndWithoutHTTP(t *testing.T) {
+	t.Parallel()
 	options := zueserver.MemberOptions{Dir: t.TempDir()}
 	options.HTTP.Off = true
 	address := member.Start(t, options).Addr().String()

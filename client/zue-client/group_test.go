@@ -55,6 +55,7 @@ func runOn(t *testing.T, port string) func(stdin, line string) result {
 }
 
 func TestGroupCommands(t *testing.T) {
+	t.Parallel()
 	port, _ := startServer(t, "a", "b", "c")
 	run := runOn(t, port)
 	require.Equal(t, ok("group  type  state  members  lag\n"), run("", "group list"))
@@ -76,6 +77,7 @@ default  0          1          3    2    -
 }
 
 func TestGroupWithConsumerProtocol(t *testing.T) {
+	t.Parallel()
 	port, _ := startServer(t, "a", "b", "c")
 	run := runOn(t, port)
 	commitOffset(t, port, "audit", 3)
@@ -112,6 +114,7 @@ worker/127.0.0.1  1           0           0       default
 }
 
 func TestGroupDescribeDuringARebalance(t *testing.T) {
+	t.Parallel()
 	port, _ := startServer(t)
 	run := runOn(t, port)
 	require.Equal(t, exitOK, run("", "topic create orders -p 4").code)
@@ -137,6 +140,7 @@ b/127.0.0.1               0           0           2       pattern ord.*
 }
 
 func TestGroupAlter(t *testing.T) {
+	t.Parallel()
 	const session, heartbeat = "consumer.session.timeout.ms", "consumer.heartbeat.interval.ms"
 	port, _ := startServer(t)
 	run := runOn(t, port)
@@ -157,6 +161,7 @@ func TestGroupAlter(t *testing.T) {
 }
 
 func TestGroupReset(t *testing.T) {
+	t.Parallel()
 	port, _ := startServer(t, "a", "b", "c")
 	run := runOn(t, port)
 	require.Equal(t, exitOK, run("", "topic create orders -p 2").code)
@@ -210,6 +215,7 @@ func TestGroupReset(t *testing.T) {
 
 // --timeout limits the wait for the server, and not that for the user's input.
 func TestGroupResetReadsItsInputFirst(t *testing.T) {
+	t.Parallel()
 	got := runOn(t, fmt.Sprint(harness.FreePorts(t, 1)[0]))("orders 0", "group reset g --to-file -")
 	require.Contains(t, got.stderr, "line 1: must be a topic, a partition and an offset")
 }
@@ -248,6 +254,7 @@ func TestGroupsWithFewRights(t *testing.T) {
 
 // Two members share the partitions, and print each record once.
 func TestConsumeInAGroup(t *testing.T) {
+	t.Parallel()
 	port, _ := startServer(t)
 	run := runOn(t, port)
 	require.Equal(t, exitOK, run("", "topic create orders -p 2").code)
@@ -281,6 +288,7 @@ func TestConsumeInAGroup(t *testing.T) {
 
 // The Kafka client must learn from its dialler that a process hangs. Otherwise it keeps that node as its coordinator.
 func TestDiallerNoticesANodeThatHangs(t *testing.T) {
+	t.Parallel()
 	l := harness.Listen(t) // it accepts nothing
 	defer l.Close()
 	_, err := new(login).kafkaDialer(50*time.Millisecond)(t.Context(), "tcp", l.Addr().String())

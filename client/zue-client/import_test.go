@@ -12,6 +12,7 @@ import (
 
 // The source is another Zue, so this test needs no Java. tests/kafka imports from Kafka.
 func TestImportCommands(t *testing.T) {
+	t.Parallel()
 	ctx := t.Context()
 	sourcePort, _ := startServer(t)
 	port, _ := startServer(t)

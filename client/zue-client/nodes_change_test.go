@@ -29,6 +29,7 @@ func startNewNode(t *testing.T, id core.NodeID, secret ...byte) (address string,
 
 // A single server gets two nodes, one of them is replaced, and both are removed. Each command can be repeated.
 func TestAddReplaceRemove(t *testing.T) {
+	t.Parallel()
 	port, first := startServer(t, "a", "b")
 	second, _ := startNewNode(t, 2)
 	third, gone := startNewNode(t, 3)
@@ -67,6 +68,7 @@ func TestAddReplaceRemove(t *testing.T) {
 
 // The node with the lowest number is replaced while it does not answer.
 func TestReplaceFirstNode(t *testing.T) {
+	t.Parallel()
 	port, first := startServer(t, "a")
 	second, _ := startNewNode(t, 2)
 	third, _ := startNewNode(t, 3)
@@ -79,6 +81,7 @@ func TestReplaceFirstNode(t *testing.T) {
 
 // The commands say why a node cannot join.
 func TestAddFails(t *testing.T) {
+	t.Parallel()
 	port, first := startServer(t, "a")
 	other, _ := startServer(t, "b")
 	second, _ := startNewNode(t, 2)
@@ -103,6 +106,7 @@ func TestAddFails(t *testing.T) {
 
 // The command gives up if the cluster stops while it waits for the new node.
 func TestAddGivesUpWithoutCluster(t *testing.T) {
+	t.Parallel()
 	port, first := startServer(t, "a")
 	neverJoins, _ := startNewNode(t, 2, []byte("secret")...)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

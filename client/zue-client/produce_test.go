@@ -58,6 +58,7 @@ func numbers(n int) string {
 }
 
 func TestProduceAppendsEveryLine(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		input  string
 		want   []string
@@ -76,6 +77,7 @@ func TestProduceAppendsEveryLine(t *testing.T) {
 }
 
 func TestProduceSpreadsLinesWithoutKeys(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	for _, c := range []struct{ partitions, lines int }{{6, 6}, {6, 63_440}, {100, 63_440}, {1500, 30_000}} {
 		name := fmt.Sprint("t", c.partitions, "-", c.lines)
@@ -90,6 +92,7 @@ func TestProduceSpreadsLinesWithoutKeys(t *testing.T) {
 
 // Lines with keys go to the same partitions as single records, in their order.
 func TestProduceWithKeys(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	require.Equal(t, exitOK, lines(t, s, "lines\nsingle\n", "topic create", "--stdin", "-p", "4").code)
 	var stdin strings.Builder
@@ -109,6 +112,7 @@ func TestProduceWithKeys(t *testing.T) {
 }
 
 func TestProduceFiles(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	path := filepath.Join(t.TempDir(), "file")
 	for _, content := range []string{"", "\xff\n\x00\n", strings.Repeat("x", wire.MaxBatchBody-100)} {
@@ -137,6 +141,7 @@ func firstLineOfError(r result) result {
 }
 
 func TestJSONRoundTrip(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	require.Equal(t, exitOK, lines(t, s, "orders\ncopy\nmoved\n", "topic create", "--stdin", "-p", "4").code)
 	c, err := client.Dial(t.Context(), []string{s.Address()}, client.Options{})
@@ -168,6 +173,7 @@ func TestJSONRoundTrip(t *testing.T) {
 }
 
 func TestExpectOffset(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	require.Equal(t, exitOK, at(t, s, "topic create", "orders -p 2").code)
 	require.Equal(t, ok("stored 3 records in orders/1, at offsets 0 to 2\n"), at(t, s, "produce", "orders -p 1 --expect-offset 0 --batch-bytes 1"))
@@ -189,6 +195,7 @@ func TestExpectOffset(t *testing.T) {
 
 // Each line is stored once, whichever attempts are lost or refused.
 func TestProduceRetries(t *testing.T) {
+	t.Parallel()
 	attempts := 0
 	faults := []*wiretest.Action{{ApplyAndHang: true}, {Hang: true}, wiretest.Refuse(wire.CodeInsufficientISR, ""), wiretest.Refuse(wire.CodeReplicationTimeout, "")}
 	s := onLines(t, func(int) *wiretest.Action {
@@ -205,6 +212,7 @@ func TestProduceRetries(t *testing.T) {
 
 // After a refusal, no later line is stored, also if it is in flight, or is for another partition.
 func TestProduceLeavesNoGap(t *testing.T) {
+	t.Parallel()
 	for _, keys := range [][]string{{"21"}, {"21", "abc"}} { // in partitions 0 and 1
 		s := wiretest.Start(t, wiretest.Options{})
 		require.Equal(t, exitOK, at(t, s, "topic create", "orders -p 2 max.message.bytes=1000").code)
@@ -234,6 +242,7 @@ func TestProduceReportsUnknownLines(t *testing.T) {
 }
 
 func TestInputThatCannotBeRead(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	// The input fails in the middle of the second line, which must not be appended.
 	stdin := io.MultiReader(strings.NewReader("one\nha"), iotest.ErrReader(errors.New("tape torn")))
@@ -253,6 +262,7 @@ func openInput(t *testing.T, text string) *os.File {
 }
 
 func TestInterruptStopsReadingAndReports(t *testing.T) {
+	t.Parallel()
 	ctx, interrupt := context.WithCancel(t.Context())
 	s := onLines(t, func(int) *wiretest.Action {
 		interrupt()
@@ -270,11 +280,13 @@ func TestInterruptStopsReadingAndReports(t *testing.T) {
 
 // TestRefusalWhileWaitingForInput checks that the program ends although standard input stays open.
 func TestRefusalWhileWaitingForInput(t *testing.T) {
+	t.Parallel()
 	s := onLines(t, func(int) *wiretest.Action { return wiretest.Refuse(wire.CodeLogFull, "") })
 	requireFailure(t, s, "append to HOST: not appended: log_full\nstored: no line\nnot stored: line 1 and later\n", produceLines(t, s, openInput(t, "one\n")))
 }
 
 func TestLineReader(t *testing.T) {
+	t.Parallel()
 	long := strings.Repeat("x", 70_000) // longer than the reader's buffer
 	r := newLineReader(strings.NewReader(long+"\n"+long[1:]), 70_000)
 	line, size, err := r.next()

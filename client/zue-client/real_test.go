@@ -48,6 +48,7 @@ func appendValues(t testing.TB, port string, values ...string) {
 
 // TestHintsOfOffsets checks the hints for offsets before the start and after the end of the log.
 func TestHintsOfOffsets(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	log, err := storage.Open(dir, storage.Options{SegmentBytes: storage.MinSegmentBytes})
 	require.NoError(t, err)
@@ -86,6 +87,7 @@ func TestHintsOfOffsets(t *testing.T) {
 
 // If records were removed, consume goes on with the first one that is left.
 func TestRemovedRecordsAreSkipped(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{Member: wiretest.StartCompacting(t)})
 	for _, v := range []string{"a", "b", "c", "d"} {
 		s.Append([]byte(v), []byte(v))
@@ -134,6 +136,7 @@ func (closedPipe) Write([]byte) (int, error) {
 
 // TestClosedOutput checks that commands whose output goes to head end without a message.
 func TestClosedOutput(t *testing.T) {
+	t.Parallel()
 	port, _ := startServer(t, "a", "b")
 	for _, args := range []string{
 		"read 0", "consume default", "consume default --follow", "consume default --group g", "status", "bench --work read --clients 1 --duration 1ms",
@@ -148,6 +151,7 @@ func TestClosedOutput(t *testing.T) {
 }
 
 func TestStatusCommand(t *testing.T) {
+	t.Parallel()
 	port, _ := startServer(t, "a", "b")
 	got := runCommand(t.Context(), nil, "status", "--nodes", "127.0.0.1:"+port)
 	require.Equal(t, exitOK, got.code, got.stderr)
@@ -163,6 +167,7 @@ func TestStatusCommand(t *testing.T) {
 }
 
 func TestBenchCommand(t *testing.T) {
+	t.Parallel()
 	port, server := startServer(t)
 	got := runCommand(t.Context(), nil, "bench", "--nodes", "127.0.0.1:"+port, "--work", "read")
 	require.Equal(t, exitFailed, got.code)

@@ -11,6 +11,7 @@ import (
 )
 
 func TestTopicSettings(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	require.Equal(t, ok("created topic orders\n"), at(t, s, "topic create", "orders retention.ms=1000"))
 	require.Equal(t, ok("changed topic orders: cleanup.policy=compact,delete retention.ms=\n"), at(t, s, "topic alter", "orders cleanup.policy=compact,delete retention.ms="))
@@ -55,6 +56,7 @@ func ignoreStderr(r result) result {
 }
 
 func TestUnits(t *testing.T) {
+	t.Parallel()
 	for setting, want := range map[string][2]string{
 		"retention.ms=7d": {"604800000", "7d"}, "retention.ms=2w1.5d": {"1339200000", "15d12h"}, "segment.ms=1h30m": {"5400000", "1h30m"},
 		"retention.ms=1001": {"1001", "1.001s"}, "retention.ms=forever": {"-1", "-1"}, "retention.ms=": {"", ""}, "cleanup.policy=7d": {"7d", "7d"},
@@ -76,6 +78,7 @@ func TestUnits(t *testing.T) {
 }
 
 func TestTrim(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	require.Equal(t, exitOK, at(t, s, "topic create", "orders --partitions 2").code)
 	for range 5 {

@@ -40,6 +40,7 @@ func outputOn(t *testing.T, port string) func(line string) string {
 }
 
 func TestTopicCommandsShowImports(t *testing.T) {
+	t.Parallel()
 	port, _ := startServer(t)
 	c, _ := importSparse(t, "127.0.0.1:"+port)
 	output := outputOn(t, port)
@@ -60,6 +61,7 @@ func TestTopicCommandsShowImports(t *testing.T) {
 }
 
 func TestCommandsReadImportedGaps(t *testing.T) {
+	t.Parallel()
 	port, _ := startServer(t)
 	_, lines := importSparse(t, "127.0.0.1:"+port)
 	output, all := outputOn(t, port), strings.Join(lines, "")
@@ -79,6 +81,7 @@ func TestCommandsReadImportedGaps(t *testing.T) {
 }
 
 func TestRestoreKeepsImport(t *testing.T) {
+	t.Parallel()
 	port, _ := startServer(t)
 	_, lines := importSparse(t, "127.0.0.1:"+port)
 	archive, dir := filepath.Join(t.TempDir(), "a.tar"), filepath.Join(t.TempDir(), "restored")
@@ -97,6 +100,7 @@ func TestRestoreKeepsImport(t *testing.T) {
 }
 
 func TestVerifyAcceptsImportedGaps(t *testing.T) {
+	t.Parallel()
 	c := wiretest.StartCluster(t, 3)
 	importSparse(t, c.Addresses()[0])
 	r := runCommand(t.Context(), nil, "cluster", "verify", "--nodes", strings.Join(c.Addresses(), ","))

@@ -55,6 +55,7 @@ func TestTokenCommands(t *testing.T) {
 }
 
 func TestTokenListMarksExpiredTokens(t *testing.T) {
+	t.Parallel()
 	var out strings.Builder
 	a := &app{stdout: &out}
 	require.NoError(t, a.printTokens([]wire.User{{Name: "al", Tokens: []wire.Token{{ID: "1", Created: 1000, Expires: 2000}}}}))

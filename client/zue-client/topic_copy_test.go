@@ -14,6 +14,7 @@ import (
 )
 
 func TestCopyTopic(t *testing.T) {
+	t.Parallel()
 	ctx := t.Context()
 	start := func() (string, *client.Client) {
 		port, _ := startServer(t)
@@ -71,6 +72,7 @@ func TestCopyTopic(t *testing.T) {
 
 // The original has gaps at its start and in between. Each group continues at the same record.
 func TestCopyTopicWithGroups(t *testing.T) {
+	t.Parallel()
 	ctx := t.Context()
 	sourcePort, _ := startServer(t)
 	port, _ := startServer(t)
@@ -123,6 +125,7 @@ func TestCopyTopicWithGroups(t *testing.T) {
 
 // A group must not skip a record that another client has appended to the new topic.
 func TestCopyAfterForeignRecord(t *testing.T) {
+	t.Parallel()
 	dial := func(values ...string) *client.Partition {
 		port, _ := startServer(t, values...)
 		c, err := client.Dial(t.Context(), []string{"127.0.0.1:" + port}, client.Options{})

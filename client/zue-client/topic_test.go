@@ -26,6 +26,7 @@ func requireFailure(t *testing.T, s *wiretest.Server, want string, got result) {
 }
 
 func TestTopicCommands(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	require.Equal(t, ok("created topic orders\n"), at(t, s, "topic create", "orders --partitions 4"))
 	require.Equal(t, ok(`{"created":1,"refused":[]}`+"\n"), at(t, s, "topic create", "users --json"))
@@ -75,6 +76,7 @@ users    1           0        0 B    compact, 7d, 1GiB
 }
 
 func TestWrongUsageOfTopicCommands(t *testing.T) {
+	t.Parallel()
 	for args, want := range map[string]string{
 		"topic":                         "missing: <command>",
 		"topic drop":                    `unknown command "drop": must be alter, copy, create, delete, describe, list or trim`,
@@ -100,6 +102,7 @@ func TestWrongUsageOfTopicCommands(t *testing.T) {
 }
 
 func TestTopicsFromStdin(t *testing.T) {
+	t.Parallel()
 	requests := 0
 	s := wiretest.Start(t, wiretest.Options{Script: func(_ int, f wire.Frame) *wiretest.Action {
 		if f.Type == wire.TypeTopicChangeRequest {
@@ -133,6 +136,7 @@ $`, got.stderr)
 }
 
 func TestInterruptedCreationOfTopics(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	stdin, source, err := os.Pipe()
 	require.NoError(t, err)
@@ -145,6 +149,7 @@ func TestInterruptedCreationOfTopics(t *testing.T) {
 }
 
 func TestConfirm(t *testing.T) {
+	t.Parallel()
 	for answer, want := range map[string]bool{"y\n": true, "YES": true, "n\n": false, "\n": false, "": false, "yellow\n": false} {
 		var stderr strings.Builder
 		a := &app{stdin: strings.NewReader(answer), stderr: &stderr}
@@ -162,6 +167,7 @@ func TestConfirm(t *testing.T) {
 }
 
 func TestRecordsOfATopic(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	require.Equal(t, exitOK, at(t, s, "topic create", "orders --partitions 4").code)
 	require.Equal(t, exitOK, at(t, s, "topic create", "one").code)
@@ -187,6 +193,7 @@ func TestRecordsOfATopic(t *testing.T) {
 }
 
 func TestBenchWithTopics(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	runs := 0
 	harness.Eventually(t, "records in most topics", func() error {
@@ -215,6 +222,7 @@ func TestBenchWithTopics(t *testing.T) {
 }
 
 func TestStatusShowsTopics(t *testing.T) {
+	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	require.NotContains(t, at(t, s, "status", "").stdout, "topics")
 	require.Equal(t, exitOK, at(t, s, "topic create", "orders --partitions 2").code)
@@ -234,6 +242,7 @@ $`, got.stdout)
 }
 
 func TestListHidesReservedTopics(t *testing.T) {
+	t.Parallel()
 	m := wiretest.StartMember(t)
 	s := wiretest.Start(t, wiretest.Options{Member: m})
 	kafka, err := kgo.NewClient(kgo.SeedBrokers(m.Addr().String()))

@@ -50,6 +50,7 @@ func (s transactionServer) begin(id, topic string, values ...string) (end func(k
 }
 
 func TestTransactionCommands(t *testing.T) {
+	t.Parallel()
 	s := startTransactionServer(t)
 	require.Equal(t, ok("id  age  timeout  partitions\n"), s.run("transaction list"))
 	endStuck := s.begin("stuck", "orders", "x")
@@ -113,6 +114,7 @@ func (s transactionServer) requireReadable(topic string, values ...string) {
 
 // Commands about a whole topic must not take its stable end for its end.
 func TestCommandsBehindAnOpenTransaction(t *testing.T) {
+	t.Parallel()
 	s := startTransactionServer(t)
 	require.NotContains(t, s.run("status").stdout, "transaction")
 	end := s.begin("stuck", "orders", "open")
@@ -126,6 +128,7 @@ func TestCommandsBehindAnOpenTransaction(t *testing.T) {
 }
 
 func TestReadersSeeOnlyCommittedTransactions(t *testing.T) {
+	t.Parallel()
 	long := slices.Repeat([]string{strings.Repeat("x", 30_000)}, 100) // longer than a fetch
 	for _, topic := range []string{"default", "orders"} {
 		t.Run(topic, func(t *testing.T) {
@@ -171,6 +174,7 @@ func TestReadersSeeOnlyCommittedTransactions(t *testing.T) {
 }
 
 func TestGroupLagWithOpenTransaction(t *testing.T) {
+	t.Parallel()
 	s := startTransactionServer(t)
 	appendValues(t, s.port, "a")
 	end := s.begin("open", "default", "b", "c")
@@ -190,6 +194,7 @@ func TestGroupLagWithOpenTransaction(t *testing.T) {
 
 // With --follow, an open transaction holds back the later records of all partitions that are read. Without --follow, it holds back only its partitions.
 func TestConsumeInOrderWithTransactions(t *testing.T) {
+	t.Parallel()
 	s := startTransactionServer(t)
 	appendValues(t, s.port, "1")
 	require.NoError(t, s.begin("aborted", "orders", "x", "y")(kgo.TryAbort))

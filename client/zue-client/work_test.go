@@ -5,13 +5,11 @@ import (
 	"encoding/pem"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -75,6 +73,7 @@ func newGate(t *testing.T) (script string, open func(n int)) {
 }
 
 func TestWorkAcknowledgesByExitCode(t *testing.T) {
+	t.Parallel()
 	port, _ := startServer(t, "exit 0", "exit 65", "exit 1", "kill -9 $$")
 	run := runOn(t, port)
 	require.Equal(t, exitOK, run("", "topic create dead").code)
@@ -90,6 +89,7 @@ func TestWorkAcknowledgesByExitCode(t *testing.T) {
 }
 
 func TestWorkBeginsAtTheEnd(t *testing.T) {
+	t.Parallel()
 	port, _ := startServer(t, "old")
 	require.Equal(t, ok(""), startWork(t.Context(), "127.0.0.1:"+port, "--until-empty", "cat").wait())
 	appendValues(t, port, "a", "b", "c")
@@ -117,6 +117,7 @@ func TestWorkAppendsOutput(t *testing.T) {
 
 // Each failure costs one delivery of one record at most.
 func TestWorkStopsIfJobsCannotSucceed(t *testing.T) {
+	t.Parallel()
 	port, _ := startServer(t, "a", "b")
 	broken := filepath.Join(t.TempDir(), "broken")
 	require.NoError(t, os.WriteFile(broken, []byte("#!/no/such/shell\n"), 0o700))
@@ -140,6 +141,7 @@ func TestWorkStopsIfJobsCannotSucceed(t *testing.T) {
 
 // The signal goes to the process group, as from a terminal.
 func TestWorkFinishesItsCommandsAfterASignal(t *testing.T) {
+	t.Parallel()
 	port, _ := startServer(t, "a", "a")
 	program, err := os.Executable()
 	require.NoError(t, err)
@@ -158,6 +160,7 @@ func TestWorkFinishesItsCommandsAfterASignal(t *testing.T) {
 }
 
 func TestWorkOutlivesTheLeader(t *testing.T) {
+	t.Parallel()
 	c := zuetest.Start(t, zuetest.Nodes(3), zuetest.Topic("results", 1))
 	leader := c.Leader()
 	nodes := c.Addrs()[leader-1] + "," + strings.Join(c.Addrs(), ",")
@@ -176,6 +179,7 @@ func TestWorkOutlivesTheLeader(t *testing.T) {
 
 // The fake server has TLS, fails the first renewal, accepts the second, and refuses the third.
 func TestWorkRenewsItsLock(t *testing.T) {
+	t.Parallel()
 	var requests harness.Output
 	var renewals atomic.Int32
 	s := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -206,22 +210,8 @@ ann:secret {"accept":["r"]}
 `, requests.String())
 }
 
-func TestWorkSendsNoPlainPassword(t *testing.T) {
-	addresses, err := net.InterfaceAddrs()
-	require.NoError(t, err)
-	i := slices.IndexFunc(addresses, func(a net.Addr) bool { return a.(*net.IPNet).IP.IsGlobalUnicast() })
-	if i < 0 {
-		t.Skip("this machine has only local addresses")
-	}
-	l, err := net.ListenTCP("tcp", &net.TCPAddr{IP: addresses[i].(*net.IPNet).IP})
-	require.NoError(t, err)
-	defer l.Close()
-	password := filepath.Join(t.TempDir(), "password")
-	require.NoError(t, os.WriteFile(password, []byte("secret"), 0o600))
-	require.Contains(t, startWork(t.Context(), l.Addr().String(), "--user ann --password-file "+password, "true").wait().stderr, errPlainPassword.Error())
-}
-
 func TestWorkExplainsRefusals(t *testing.T) {
+	t.Parallel()
 	for want, o := range map[string]zueserver.HTTPOptions{
 		"--console read-only": {ReadOnly: true}, "http in --protocols": {Off: true}, "is not a share group": {},
 	} {

@@ -390,7 +390,7 @@ func TestFramesOfAllSizesOverTCP(t *testing.T) {
 			case r := <-received:
 				require.Equal(t, fmt.Sprintf("1 replicate %d", size), r)
 				sent = true
-			case <-time.After(10 * time.Second):
+			case <-time.After(time.Minute):
 				require.Equal(t, sizes[0], size)
 			}
 		}
@@ -429,7 +429,7 @@ func TestWriteDirectIgnoresExpiredDeadline(t *testing.T) {
 			got = <-received // sent earlier
 		}
 		require.Equal(t, "short", got)
-	case <-time.After(20 * time.Second):
+	case <-time.After(time.Minute):
 		t.Fatal("the short frame was dropped")
 	}
 	require.Equal(t, dropped, l.t.Links()[0].Bulk.Dropped)
@@ -459,7 +459,7 @@ func TestCallersAndLinkWriteInOrder(t *testing.T) {
 	require.Eventually(t, func() bool {
 		nodes[0].Send(2, Bulk, frame(wire.TypeReplicate, "probe"), nil)
 		return open.Load()
-	}, 20*time.Second, 10*time.Millisecond)
+	}, time.Minute, 10*time.Millisecond)
 	var done atomic.Int64
 	for i := range n {
 		size := 10 + i%700 // times 5 bytes; some frames are too large for writeDirect

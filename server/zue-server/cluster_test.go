@@ -167,7 +167,7 @@ func TestClusterProgram(t *testing.T) {
 	for i := range 3 {
 		running.Go(func() { codes[i] = run(ctx, args(i), &bytes.Buffer{}, &logs[i]) })
 	}
-	for deadline := time.Now().Add(30 * time.Second); !strings.Contains(logs[0].String(), "role=leader"); <-time.After(5 * time.Millisecond) {
+	for deadline := time.Now().Add(time.Minute); !strings.Contains(logs[0].String(), "role=leader"); <-time.After(5 * time.Millisecond) {
 		require.True(t, time.Now().Before(deadline), "%s", &logs[0])
 	}
 	require.Contains(t, logs[0].String(), fmt.Sprintf("msg=listening address=127.0.0.1:%d node=1", ports[0]))

@@ -31,7 +31,7 @@ func systemd(t *testing.T, watchdog time.Duration) (next func() string) {
 	t.Setenv("WATCHDOG_PID", strconv.Itoa(os.Getpid()))
 	t.Setenv("WATCHDOG_USEC", strconv.FormatInt(watchdog.Microseconds(), 10))
 	return func() string {
-		require.NoError(t, socket.SetReadDeadline(time.Now().Add(30*time.Second)))
+		require.NoError(t, socket.SetReadDeadline(time.Now().Add(time.Minute)))
 		b := make([]byte, 100)
 		n, err := socket.Read(b)
 		require.NoError(t, err)

@@ -1,3 +1,5 @@
+//go:build packaging
+
 package containers
 
 import (
@@ -112,13 +114,7 @@ func (l *load) write(ctx context.Context, name string, send func(line string) er
 
 // goesOn waits until further appends are acknowledged.
 func (l *load) goesOn() {
-	want := l.acknowledged.Load() + 50
-	harness.Eventually(l.t, "appends", func() error {
-		if got := l.acknowledged.Load(); got < want {
-			return fmt.Errorf("%d of %d are acknowledged", got, want)
-		}
-		return nil
-	})
+	harness.AwaitCount(l.t, "acknowledged appends", l.acknowledged.Load()+50, l.acknowledged.Load)
 }
 
 // stop ends the load, and checks that kcat reads each line exactly once, in each place.

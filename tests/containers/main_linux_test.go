@@ -1,3 +1,5 @@
+//go:build packaging
+
 // Package containers runs the container image as the Compose files and the Helm chart say, without a container engine. The tests
 // take its place: they start the image's files in namespaces, give out addresses and names, and forward ports.
 package containers
@@ -22,7 +24,7 @@ import (
 const (
 	// startCommand, as the first argument, makes this program the start of a container.
 	startCommand = "start-container"
-	// imageVariable has the path of the image's archive. Bazel sets it.
+	// imageVariable has the absolute path of the image's archive. .ci/run sets it to the archive that Bazel has built.
 	imageVariable = "TEST_IMAGE"
 	// repository is the top of the repository.
 	repository = "../.."
@@ -33,6 +35,7 @@ func TestMain(m *testing.M) {
 		fmt.Fprintln(os.Stderr, "start the container:", enterContainer())
 		os.Exit(1)
 	}
+	harness.UseEmptyDisk()
 	os.Exit(withImage(m))
 }
 
@@ -47,8 +50,6 @@ func withImage(m *testing.M) int {
 		if build.Run() != nil {
 			return 1
 		}
-	} else if !filepath.IsAbs(archive) {
-		archive = filepath.Join(os.Getenv("TEST_SRCDIR"), archive)
 	}
 	return harness.InNamespaces(m, imageVariable+"="+archive)
 }

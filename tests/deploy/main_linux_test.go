@@ -1,3 +1,5 @@
+//go:build packaging
+
 // Package deploy tests zue-deploy with real ssh servers, on machines that are namespaces: each one has its own address,
 // root directory and processes.
 package deploy
@@ -29,6 +31,7 @@ func TestMain(m *testing.M) {
 		fmt.Fprintf(os.Stderr, "%s: %v\n", os.Args[3], err)
 		os.Exit(1)
 	}
+	harness.UseEmptyDisk()
 	os.Exit(harness.With(func() int {
 		deploy, err := findDeploy()
 		if err != nil {
@@ -39,11 +42,11 @@ func TestMain(m *testing.M) {
 	}))
 }
 
-// findDeploy returns the path of zue-deploy. Bazel passes it in a variable; otherwise, findDeploy builds the program
-// next to zue-server.
+// findDeploy returns the path of zue-deploy. The first process builds the program next to zue-server, and passes
+// the path to the process in the namespaces.
 func findDeploy() (string, error) {
 	if path := os.Getenv(deployVariable); path != "" {
-		return filepath.Join(os.Getenv("TEST_SRCDIR"), path), nil
+		return path, nil
 	}
 	path := filepath.Join(filepath.Dir(harness.Server), "zue-deploy")
 	out, err := exec.Command("go", "build", "-o", path, "github.com/zue-log/zue/tools/deploy").CombinedOutput()

@@ -9,8 +9,8 @@ import (
 )
 
 // Listen listens on a port of 127.0.0.1 that stays free after the listener is closed, so that a server can restart on
-// it. The port is outside Linux's default range for automatic ports, and this process does not use it twice. Another
-// test process picks the same port with a probability of 1 in 20,000.
+// it. The port is outside Linux's default range for automatic ports, and this process does not use it twice. Until the test
+// ends, the tests of other processes do not use it either.
 func Listen(t testing.TB) net.Listener {
 	t.Helper()
 	return listenInRow(t, 1)[0]
@@ -40,7 +40,7 @@ func listenInRow(t testing.TB, n int) []net.Listener {
 	for range 10_000 {
 		var listeners []net.Listener
 		for port := 10_000 + rand.IntN(20_000); len(listeners) < n && !used[port]; port++ {
-			l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port)))
+			l, err := reserveAndListen(t, port)
 			if err != nil {
 				break
 			}
@@ -56,4 +56,16 @@ func listenInRow(t testing.TB, n int) []net.Listener {
 	}
 	t.Fatalf("found no %d consecutive free ports", n)
 	return nil
+}
+
+// reserveAndListen listens on a TCP port. The UDP port with the same number serves as a lock between test processes, because it
+// can stay open while a server restarts on the TCP port.
+func reserveAndListen(t testing.TB, port int) (net.Listener, error) {
+	address := net.JoinHostPort("127.0.0.1", strconv.Itoa(port))
+	lock, err := net.ListenPacket("udp", address)
+	if err != nil {
+		return nil, err
+	}
+	t.Cleanup(func() { _ = lock.Close() })
+	return net.Listen("tcp", address)
 }

@@ -20,7 +20,8 @@ import (
 // Timeout is how long tests wait for a condition.
 const Timeout = time.Minute
 
-// Eventually waits until holds returns nil. what names the condition in the error.
+// Eventually waits until holds returns nil. what names the condition in the error. To wait for an amount of work, such as
+// a number of appends, use [AwaitCount].
 func Eventually(t testing.TB, what string, holds func() error) {
 	t.Helper()
 	deadline := time.Now().Add(Timeout)
@@ -29,6 +30,22 @@ func Eventually(t testing.TB, what string, holds func() error) {
 			t.Fatalf("timed out after %v waiting for %s: %v", Timeout, what, err)
 		}
 		<-time.After(20 * time.Millisecond)
+	}
+}
+
+// AwaitCount waits until count returns at least want. It fails only if the count has not risen for [Timeout], so the speed of
+// the machine does not matter. what names the counted things in the error, for example "acknowledged appends".
+func AwaitCount[N int | int64 | uint64](t testing.TB, what string, want N, count func() N) {
+	t.Helper()
+	for reached := count(); reached < want; {
+		Eventually(t, "more "+what, func() error {
+			now := count()
+			if now <= reached {
+				return fmt.Errorf("the count has stopped at %d of %d", now, want)
+			}
+			reached = now
+			return nil
+		})
 	}
 }
 

@@ -8,6 +8,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime/debug"
+	"slices"
 	"sync"
 	"testing"
 )
@@ -19,7 +21,8 @@ var Server, Client string
 // programs in ZUE_SERVER and ZUE_CLIENT. Without these variables, Main builds the programs.
 func Main(m *testing.M) int { return With(m.Run) }
 
-// With finds the programs, and returns the result of run. The programs exist until then.
+// With finds the programs, and returns the result of run. The programs exist until then. If the race detector has found a
+// data race in one of them, the result is 1.
 func With(run func() int) int {
 	dir, err := os.MkdirTemp("", "zue-bin-")
 	if err != nil {
@@ -31,7 +34,33 @@ func With(run func() int) int {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
-	return run()
+	// Tests kill servers and ignore their exit codes, so the reports of the race detector go to files. Its pause at the exit would
+	// add a second to each command.
+	os.Setenv("GORACE", "atexit_sleep_ms=0 log_path="+filepath.Join(dir, "race"))
+	code := run()
+	if printRaceReports(dir) {
+		return 1
+	}
+	return code
+}
+
+// printRaceReports prints the race detector's reports in a directory, and returns whether there are any.
+func printRaceReports(dir string) bool {
+	paths, _ := filepath.Glob(filepath.Join(dir, "race.*")) // the pattern is valid
+	for _, path := range paths {
+		report, err := os.ReadFile(path)
+		if err != nil {
+			report = []byte(err.Error())
+		}
+		fmt.Fprintf(os.Stderr, "FAIL: a program that the tests have started has a data race:\n%s\n", report)
+	}
+	return len(paths) > 0
+}
+
+// HasRaceDetector reports whether "go test -race" has built the test. [Server] and [Client] then have the race detector too.
+func HasRaceDetector() bool {
+	info, ok := debug.ReadBuildInfo()
+	return ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
 }
 
 func find(dir string) error {
@@ -42,7 +71,7 @@ func find(dir string) error {
 	}
 	Server, Client = filepath.Join(dir, "zue-server"), filepath.Join(dir, "zue-client")
 	for path, pkg := range map[string]string{Server: "server/zue-server", Client: "client/zue-client"} {
-		build := exec.Command("go", "build", "-o", path, "github.com/zue-log/zue/"+pkg)
+		build := exec.Command("go", "build", fmt.Sprint("-race=", HasRaceDetector()), "-o", path, "github.com/zue-log/zue/"+pkg)
 		if out, err := build.CombinedOutput(); err != nil {
 			return fmt.Errorf("go build %s: %w\n%s", pkg, err, out)
 		}

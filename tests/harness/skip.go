@@ -18,23 +18,13 @@ func SkipUnlessMeasuring(t testing.TB) {
 	}
 }
 
-// Missing skips a test because the machine lacks a tool or a permission, and adds the reason to the summary of tools/bazel.
-// If TEST_NO_SKIPS is set, as in .ci/run, the test fails instead. missing.sh does the same for scripts.
+// Missing skips a test of a slow suite because the machine does not have a program or a permission that the test needs.
+// If TEST_NO_SKIPS is set, as in .ci/run, the test fails instead.
 func Missing(t testing.TB, format string, args ...any) {
 	t.Helper()
 	reason := fmt.Sprintf(format, args...)
 	if os.Getenv("TEST_NO_SKIPS") != "" {
 		t.Fatalf("%s, and TEST_NO_SKIPS is set", reason)
-	}
-	if path := os.Getenv("TEST_WARNINGS_OUTPUT_FILE"); path != "" {
-		f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer f.Close()
-		if _, err := fmt.Fprintf(f, "skipped %s: %s\n", t.Name(), reason); err != nil {
-			t.Fatal(err)
-		}
 	}
 	t.Skip(reason)
 }

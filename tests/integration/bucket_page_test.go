@@ -15,11 +15,15 @@ import (
 var varying = regexp.MustCompile(`(\S*\d\S*|\s|pieces?)+`)
 
 func TestBucketPage(t *testing.T) {
+	t.Parallel()
 	sh := runBucketPage(t, "docs/guides/bucket.md")
 	require.Regexp(t, `orders +1 +100\n`, sh.run(0, "zue-server verify rescued"))
 }
 
-func TestTieringPage(t *testing.T) { runBucketPage(t, "docs/guides/tiering.md") }
+func TestTieringPage(t *testing.T) {
+	t.Parallel()
+	runBucketPage(t, "docs/guides/tiering.md")
+}
 
 // runBucketPage runs the commands of a page that restores a topic to a second server. It repeats a command until the upload lets it print
 // what the page shows.

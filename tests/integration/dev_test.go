@@ -4,10 +4,13 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
+	"fmt"
 	"io"
 	"os"
 	"os/exec"
+	"regexp"
 	"strconv"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -49,6 +52,7 @@ func readDevLine(t *testing.T, out *bufio.Reader) (line devLine) {
 }
 
 func TestDevEndsWithItsParent(t *testing.T) {
+	t.Parallel()
 	for _, nodes := range []int{1, 3} {
 		parent := newShell(t).command("zue-server dev --port 0 --nodes " + strconv.Itoa(nodes) + " & wait")
 		out := startPiped(t, parent)
@@ -74,6 +78,7 @@ func TestDevEndsWithItsParent(t *testing.T) {
 
 // If the parent ends first, dev never sees it. It finds only that the pipe has no reader.
 func TestDevEndsWithoutAReader(t *testing.T) {
+	t.Parallel()
 	r, w, err := os.Pipe()
 	require.NoError(t, err)
 	defer w.Close()
@@ -86,4 +91,15 @@ func TestDevEndsWithoutAReader(t *testing.T) {
 	left, err := os.ReadDir(temporary)
 	require.NoError(t, err)
 	require.Empty(t, left)
+}
+
+// The commands that "zue-server dev --tls" suggests work.
+func TestDevTLS(t *testing.T) {
+	t.Parallel()
+	sh := newShell(t)
+	out := sh.serve(fmt.Sprint("zue-server dev --tls --port ", harness.FreePorts(t, 3)[0]), "Ctrl-C stops").String()
+	require.Contains(t, out, "Open https://")
+	commands := regexp.MustCompile(`(export|zue-client append|zue-client user) .*`).FindAllString(out, -1)
+	require.Contains(t, sh.run(1, commands[2]), "only connections with TLS")
+	require.Equal(t, "1\nadded user root\n", sh.run(0, strings.Join(commands[:3], "\n")+"\necho battery-staple | "+commands[3]))
 }

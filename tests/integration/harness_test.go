@@ -14,6 +14,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/zue-log/zue/tests/harness"
 )
 
@@ -159,4 +161,28 @@ func (c socket) read(offset uint64) (key, value []byte) {
 	}
 	require.Len(c.t, p[4:], int(le.Uint32(p)))
 	return key, p[4:]
+}
+
+// client returns the output of a command of zue-client, which must succeed.
+func (s *server) client(command string, args ...string) string {
+	s.t.Helper()
+	r := harness.RunClient(s.t, nil, harness.ClientArgs(command, s.Address(), args...)...)
+	require.Zero(s.t, r.Code, r.Stdout+r.Stderr)
+	return r.Stdout
+}
+
+// await runs a command of zue-client until its output matches a pattern, and returns this run.
+func (s *server) await(pattern, command string, args ...string) (r harness.Result) {
+	s.t.Helper()
+	require.EventuallyWithT(s.t, func(c *assert.CollectT) {
+		r = harness.RunClient(s.t, nil, harness.ClientArgs(command, s.Address(), args...)...)
+		assert.Regexp(c, pattern, r.Stdout+r.Stderr)
+	}, time.Minute, 20*time.Millisecond)
+	return r
+}
+
+// add adds the server other to the cluster of s.
+func (s *server) add(id int, other *server) {
+	s.t.Helper()
+	s.client("cluster add", fmt.Sprint(id), other.Address())
 }

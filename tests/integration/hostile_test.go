@@ -131,6 +131,7 @@ func fillTopic(t *testing.T, addr string) {
 // TestHostileClients runs 325 hostile clients next to a well-behaved one. The server's memory must stay below the
 // bound: its --max-memory. Without a limit for large requests, it would be twice as much.
 func TestHostileClients(t *testing.T) {
+	t.Parallel()
 	const each, bound = 25, 250 << 20
 	s := startServer(t, t.TempDir(), "--sync", "never", "--max-memory", "256MiB")
 	good := s.dial()
@@ -174,6 +175,7 @@ func TestHostileClients(t *testing.T) {
 
 // TestIdleConnections opens 10,000 connections, or as many as the limit on open files allows.
 func TestIdleConnections(t *testing.T) {
+	t.Parallel()
 	var limit syscall.Rlimit
 	require.NoError(t, syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit))
 	// At startup Go raises the soft limit to the hard limit, here and in the server.
@@ -197,6 +199,7 @@ func TestIdleConnections(t *testing.T) {
 
 // TestConnectionsLeaveDescriptors opens more connections than the server has file descriptors. It needs some to start segments, and to map them.
 func TestConnectionsLeaveDescriptors(t *testing.T) {
+	t.Parallel()
 	for name, flags := range map[string][]string{"default": nil, "limit above ulimit": {"--max-connections", "5000"}} {
 		t.Run(name, func(t *testing.T) {
 			n := newLargeNode(t, t.TempDir(), flags...)

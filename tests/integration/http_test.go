@@ -1,3 +1,5 @@
+//go:build console
+
 package integration
 
 import (
@@ -26,8 +28,14 @@ func startDev(t *testing.T, programs ...string) (sh shell, port int) {
 	return sh, port
 }
 
-func TestEventStore(t *testing.T) { runPage(t, "docs/guides/event-store.md") }
-func TestQueuesPage(t *testing.T) { runPage(t, "docs/guides/queues.md") }
+func TestEventStore(t *testing.T) {
+	t.Parallel()
+	runPage(t, "docs/guides/event-store.md")
+}
+func TestQueuesPage(t *testing.T) {
+	t.Parallel()
+	runPage(t, "docs/guides/queues.md")
+}
 
 // runPage runs the commands of a page in one shell, and compares their output.
 func runPage(t *testing.T, path string) {
@@ -64,6 +72,7 @@ expected-statuses = ["2xx", "3xx", "4xx", "503", "504"] # an election on a busy 
 // TestOpenAPI lets schemathesis send valid and invalid requests to a follower, and compare the answers with /v1/openapi.json.
 // -schemathesis chooses other seeds, and more examples.
 func TestOpenAPI(t *testing.T) {
+	t.Parallel()
 	sh, port := startDev(t, "schemathesis")
 	sh.env = []string{fmt.Sprint("ZUE_NODES=127.0.0.1:", port)}
 	sh.run(0, `printf 'a\n\377\n' | zue-client produce default; zue-client group reset billing default --to earliest --create`)

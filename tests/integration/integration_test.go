@@ -23,6 +23,7 @@ import (
 )
 
 func TestAppendAndRead(t *testing.T) {
+	t.Parallel()
 	s := startServer(t, t.TempDir())
 	require.Equal(t, "0", s.append("user:1", "hello"))
 	require.Equal(t, "1", s.append("user:2", "two words"))
@@ -37,6 +38,7 @@ func TestAppendAndRead(t *testing.T) {
 }
 
 func TestNullAndEmptyKeys(t *testing.T) {
+	t.Parallel()
 	s := startServer(t, t.TempDir())
 	s.append("-", "null key")
 	s.append("", "empty key")
@@ -55,6 +57,7 @@ func TestNullAndEmptyKeys(t *testing.T) {
 }
 
 func TestValueSizes(t *testing.T) {
+	t.Parallel()
 	s := startServer(t, t.TempDir())
 	c := s.dial()
 	var values [][]byte
@@ -84,6 +87,7 @@ func TestValueSizes(t *testing.T) {
 }
 
 func TestReadPastTheEnd(t *testing.T) {
+	t.Parallel()
 	s := startServer(t, t.TempDir())
 	s.append("-", "only")
 	for _, offset := range []string{"1", "18446744073709551615"} {
@@ -95,6 +99,7 @@ func TestReadPastTheEnd(t *testing.T) {
 }
 
 func TestCleanStopAndRestart(t *testing.T) {
+	t.Parallel()
 	for _, sig := range []syscall.Signal{syscall.SIGINT, syscall.SIGTERM} {
 		s := startServer(t, t.TempDir())
 		for i := range 20 {
@@ -116,6 +121,7 @@ func TestCleanStopAndRestart(t *testing.T) {
 
 // TestKill kills the server repeatedly during appends. Afterwards every acknowledged record must be in the log.
 func TestKill(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	acked := map[uint64]string{}
 	for round := range 5 {
@@ -160,6 +166,7 @@ func TestKill(t *testing.T) {
 }
 
 func TestManyClients(t *testing.T) {
+	t.Parallel()
 	s := startServer(t, t.TempDir())
 	const clients, each = 64, 50
 	var wg sync.WaitGroup
@@ -194,6 +201,7 @@ func TestManyClients(t *testing.T) {
 }
 
 func TestRapidConnects(t *testing.T) {
+	t.Parallel()
 	s := startServer(t, t.TempDir())
 	for range 500 {
 		c, err := net.Dial("tcp", s.Address())
@@ -204,6 +212,7 @@ func TestRapidConnects(t *testing.T) {
 }
 
 func TestIncompleteFrames(t *testing.T) {
+	t.Parallel()
 	s := startServer(t, t.TempDir())
 	for n := range appendFrame([]byte("key"), []byte("value")) {
 		c := s.dial()
@@ -215,6 +224,7 @@ func TestIncompleteFrames(t *testing.T) {
 }
 
 func TestExitCodesOfTheClient(t *testing.T) {
+	t.Parallel()
 	port := strconv.Itoa(harness.FreePorts(t, 1)[0])
 	for _, args := range [][]string{{"append", "127.0.0.1", port, "k", "v"}, {"read", "127.0.0.1", port, "0"}, {"produce", "default", "--nodes", "127.0.0.1:" + port}} {
 		r := harness.RunClient(t, strings.NewReader("x\n"), args...)
@@ -231,6 +241,7 @@ func TestExitCodesOfTheClient(t *testing.T) {
 }
 
 func TestExitCodesOfTheServer(t *testing.T) {
+	t.Parallel()
 	s := startServer(t, t.TempDir())
 	file, fresh := filepath.Join(t.TempDir(), "file"), filepath.Join(t.TempDir(), "fresh")
 	require.NoError(t, os.WriteFile(file, nil, 0o644))
@@ -258,6 +269,7 @@ func TestExitCodesOfTheServer(t *testing.T) {
 
 // An error about a setting names the flag or environment variable that set it.
 func TestInvalidSettings(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		env, flag string
 		want      string
@@ -306,6 +318,7 @@ func TestEmptyEnvironmentVariables(t *testing.T) {
 // A server waits up to 10 s for clients that do not read their responses. A second signal ends it at once, even if the
 // shell started it with SIGINT ignored, as shells do with "&" in scripts.
 func TestSecondSignalEndsTheServer(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		sig  syscall.Signal
 		code int
@@ -355,6 +368,7 @@ func textFile(n int) []string {
 
 // TestTextFile appends 10,000 lines and reads them back, before and after kill -9.
 func TestTextFile(t *testing.T) {
+	t.Parallel()
 	const n = 10_000
 	lines := textFile(n)
 	path := filepath.Join(t.TempDir(), "text")
@@ -397,6 +411,7 @@ func TestTextFile(t *testing.T) {
 // TestKillDuringStdin kills the server during produce. The client fails, and the lines that were read before
 // are still in the log.
 func TestKillDuringStdin(t *testing.T) {
+	t.Parallel()
 	s := startServer(t, t.TempDir())
 	pr, pw := io.Pipe()
 	cmd := exec.Command(harness.Client, "produce", "default", "--nodes", s.Address(), "--timeout", "3s")
@@ -430,6 +445,7 @@ func TestKillDuringStdin(t *testing.T) {
 // TestIdempotentStdin kills and restarts the server during produce. Each line must be in the log
 // exactly once.
 func TestIdempotentStdin(t *testing.T) {
+	t.Parallel()
 	const n = 200_000
 	s := startServer(t, t.TempDir())
 	var lines bytes.Buffer

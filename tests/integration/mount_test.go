@@ -1,16 +1,15 @@
+//go:build faults
+
 package integration
 
 import (
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/zue-log/zue/tests/harness"
@@ -61,32 +60,9 @@ func (v volume) start(flags ...string) *server {
 	return s
 }
 
-// client returns the output of a command of zue-client, which must succeed.
-func (s *server) client(command string, args ...string) string {
-	s.t.Helper()
-	r := harness.RunClient(s.t, nil, harness.ClientArgs(command, s.Address(), args...)...)
-	require.Zero(s.t, r.Code, r.Stdout+r.Stderr)
-	return r.Stdout
-}
-
-// await runs a command of zue-client until its output matches a pattern, and returns this run.
-func (s *server) await(pattern, command string, args ...string) (r harness.Result) {
-	s.t.Helper()
-	require.EventuallyWithT(s.t, func(c *assert.CollectT) {
-		r = harness.RunClient(s.t, nil, harness.ClientArgs(command, s.Address(), args...)...)
-		assert.Regexp(c, pattern, r.Stdout+r.Stderr)
-	}, time.Minute, 20*time.Millisecond)
-	return r
-}
-
-// add adds the server other to the cluster of s.
-func (s *server) add(id int, other *server) {
-	s.t.Helper()
-	s.client("cluster add", fmt.Sprint(id), other.Address())
-}
-
 // TestMountPoint takes one log through all commands, on volumes.
 func TestMountPoint(t *testing.T) {
+	t.Parallel()
 	first, backups, second := newVolume(t), newVolume(t), newVolume(t)
 	s := first.start()
 	s.append("-", "kept")
@@ -137,24 +113,4 @@ func TestMountPoint(t *testing.T) {
 	s = second.start()
 	require.Equal(t, []string{"kept", "newest"}, []string{s.read("0"), s.read("2")})
 	s.await(`(?s)/old/before-\w+ is a former.*/old/damaged-\w+ is a former`, "doctor")
-}
-
-// A server finishes a replacement of its log that was interrupted while the files were moved.
-func TestServerFinishesSwap(t *testing.T) {
-	built, dir := t.TempDir(), t.TempDir()
-	for value, dir := range map[string]string{"former": dir, "new": built} {
-		s := startServer(t, dir)
-		s.append("-", value)
-		s.Stop()
-	}
-	require.NoError(t, os.Remove(built+"/lock"))
-	require.NoError(t, os.Rename(built, dir+"/new.for-before"))
-	require.NoError(t, os.MkdirAll(dir+"/old/before", 0o755))
-	require.NoError(t, os.Rename(dir+"/state", dir+"/old/before/state"))
-	out, err := exec.Command(harness.Server, "verify", dir).CombinedOutput()
-	require.Error(t, err)
-	require.Contains(t, string(out), "was interrupted")
-
-	require.Equal(t, "new", startServer(t, dir).read("0"))
-	require.Equal(t, "former", startServer(t, dir+"/old/before").read("0"))
 }

@@ -109,6 +109,7 @@ func testKilled(t *testing.T, want map[int]uint64, result string, args ...string
 }
 
 func TestRebuildIsKilled(t *testing.T) {
+	t.Parallel()
 	dir := survivor(t, func(dir, _ string) {
 		out, err := exec.Command(harness.Server, "recover", dir, "--yes").CombinedOutput()
 		require.Error(t, err)
@@ -127,6 +128,7 @@ func TestRebuildIsKilled(t *testing.T) {
 
 // TestSalvage damages one record in the newest segment of a single server.
 func TestSalvage(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
 	s := startServer(t, dir)
 	fill(t, s.port)
@@ -150,6 +152,7 @@ func TestSalvage(t *testing.T) {
 }
 
 func TestRebuildForScripts(t *testing.T) {
+	t.Parallel()
 	tmp := t.TempDir()
 	dir, backups := filepath.Join(tmp, "data"), filepath.Join(tmp, "backups")
 	output := func(program string, args ...string) string {
@@ -209,6 +212,7 @@ func lacking(t *testing.T, records map[int]uint64, output string) map[int]uint64
 
 // TestUsersSurviveRebuilds passes one log through recover, backup, restore and salvage, and then adds a node.
 func TestUsersSurviveRebuilds(t *testing.T) {
+	t.Parallel()
 	files := t.TempDir()
 	password, secret := filepath.Join(files, "password"), filepath.Join(files, "secret")
 	require.NoError(t, os.WriteFile(secret, []byte("a secret with 32 or more characters"), 0o600))
@@ -255,4 +259,25 @@ func TestUsersSurviveRebuilds(t *testing.T) {
 	// A new node knows no users before it has joined.
 	joining := startServer(t, filepath.Join(files, "joining"), "--join", "3", "--cluster-secret-file", secret)
 	require.Contains(t, asRoot("cluster", "add", "--nodes", s.Address(), "3", joining.Address()), "node 3 has joined")
+}
+
+// A server finishes a replacement of its log that was interrupted while the files were moved.
+func TestServerFinishesSwap(t *testing.T) {
+	t.Parallel()
+	built, dir := t.TempDir(), t.TempDir()
+	for value, dir := range map[string]string{"former": dir, "new": built} {
+		s := startServer(t, dir)
+		s.append("-", value)
+		s.Stop()
+	}
+	require.NoError(t, os.Remove(built+"/lock"))
+	require.NoError(t, os.Rename(built, dir+"/new.for-before"))
+	require.NoError(t, os.MkdirAll(dir+"/old/before", 0o755))
+	require.NoError(t, os.Rename(dir+"/state", dir+"/old/before/state"))
+	out, err := exec.Command(harness.Server, "verify", dir).CombinedOutput()
+	require.Error(t, err)
+	require.Contains(t, string(out), "was interrupted")
+
+	require.Equal(t, "new", startServer(t, dir).read("0"))
+	require.Equal(t, "former", startServer(t, dir+"/old/before").read("0"))
 }

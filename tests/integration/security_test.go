@@ -1,3 +1,5 @@
+//go:build console
+
 package integration
 
 import (
@@ -15,6 +17,7 @@ import (
 // TestSecurityGuide runs the five steps and the tokens of docs/guides/security.md, the login of docs/guides/logins.md, and then the other commands
 // for users.
 func TestSecurityGuide(t *testing.T) {
+	t.Parallel()
 	if version, _ := exec.Command("openssl", "version").Output(); string(version) < "OpenSSL 3" {
 		harness.Missing(t, "OpenSSL 3 is not installed")
 	}
@@ -61,14 +64,4 @@ shop  write orders*
 	sh.run(0, as("root", "user delete", "shop"))
 	sh.run(1, as("shop", "status", ""))
 	require.NotContains(t, log.String(), "battery-staple")
-}
-
-// The commands that "zue-server dev --tls" suggests work.
-func TestDevTLS(t *testing.T) {
-	sh := newShell(t)
-	out := sh.serve(fmt.Sprint("zue-server dev --tls --port ", harness.FreePorts(t, 3)[0]), "Ctrl-C stops").String()
-	require.Contains(t, out, "Open https://")
-	commands := regexp.MustCompile(`(export|zue-client append|zue-client user) .*`).FindAllString(out, -1)
-	require.Contains(t, sh.run(1, commands[2]), "only connections with TLS")
-	require.Equal(t, "1\nadded user root\n", sh.run(0, strings.Join(commands[:3], "\n")+"\necho battery-staple | "+commands[3]))
 }

@@ -74,6 +74,7 @@ func (s *soak) produce(name int) (acked int) {
 // TestSoak kills the server repeatedly under load. Afterwards each acknowledged record must be in the log exactly once,
 // and the records of each producer must be in order.
 func TestSoak(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	s := &soak{t: t, stop: make(chan struct{})}
 	const producers = 4

@@ -31,6 +31,7 @@ func (s *server) commit(group, topic string, offset int64) {
 
 // TestTopicDeletedByMistake runs the recipe in docs/guides/undo.md. The last 10 records come after the last mark of the time.
 func TestTopicDeletedByMistake(t *testing.T) {
+	t.Parallel()
 	sh, s := newShell(t), startServer(t, t.TempDir())
 	s.client("topic create", "orders")
 	sh.run(0, "seq 0 104 | zue-client produce orders --nodes "+s.Address())

@@ -77,6 +77,7 @@ func runServer(t *testing.T, args ...string) {
 
 // After each command that builds a log, verify compares the old records, and finds a node on which one differs.
 func TestVerifyAfterRebuild(t *testing.T) {
+	t.Parallel()
 	single := func(t *testing.T) string {
 		s := startServer(t, t.TempDir())
 		for i := range 3 {
@@ -119,6 +120,7 @@ func TestVerifyAfterRebuild(t *testing.T) {
 
 // A node may lack only dead records.
 func TestVerifyMissingRecords(t *testing.T) {
+	t.Parallel()
 	s := startServer(t, t.TempDir())
 	s.client("topic create", "accounts", "cleanup.policy=compact")
 	s.client("topic create", "events")
@@ -150,6 +152,7 @@ func TestVerifyMissingRecords(t *testing.T) {
 
 // The nodes compact, expire and abort records at different times, and one copies a cleaned log.
 func TestVerifyCleanedLogs(t *testing.T) {
+	t.Parallel()
 	nodes := grow(t, t.TempDir(), "--segment-size", "1MiB", "--clean-interval", "100ms")
 	s, lazy := nodes[0], nodes[2]
 	lazy.Stop()

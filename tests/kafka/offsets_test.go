@@ -2,7 +2,6 @@ package kafka
 
 import (
 	"context"
-	"fmt"
 	"io"
 	"net"
 	"sync"
@@ -14,6 +13,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // TestOffsetsNeverGoBack commits rising offsets, and reads them from all nodes, while a leader stalls, a leader is killed,
@@ -49,12 +50,7 @@ func TestOffsetsNeverGoBack(t *testing.T) {
 	})
 	tasks.Go(func() { repeat(ctx, c.servers, check) })
 	awaitRead := func(n int64) {
-		c.eventually("commits", func(context.Context) error {
-			if read.Load() < n {
-				return fmt.Errorf("%d of %d", read.Load(), n)
-			}
-			return nil
-		})
+		harness.AwaitCount(t, "commits", n, read.Load)
 	}
 	awaitRead(50)
 	leader := c.leader()

@@ -388,13 +388,8 @@ func TestVerifiable(t *testing.T) {
 	}
 	producer, consumer := start("VerifiableProducer", "--throughput", "200"), start("VerifiableConsumer", "--group-id", "g", "--verbose")
 	for kills := 0; ; kills++ {
-		want := len(verifiedRecords(producer, "producer_send_success")) + 500
-		harness.Eventually(t, "acknowledgements", func() error {
-			if n := len(verifiedRecords(producer, "producer_send_success")); n < want {
-				return fmt.Errorf("%d of %d records", n, want)
-			}
-			return nil
-		})
+		acknowledged := func() int { return len(verifiedRecords(producer, "producer_send_success")) }
+		harness.AwaitCount(t, "acknowledgements", acknowledged()+500, acknowledged)
 		if kills == 2 {
 			break
 		}

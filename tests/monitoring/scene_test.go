@@ -1,3 +1,5 @@
+//go:build console
+
 // Package monitoring causes faults in real servers, and looks at what an operator sees.
 package monitoring
 
@@ -25,7 +27,10 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
+func TestMain(m *testing.M) {
+	harness.UseEmptyDisk()
+	os.Exit(harness.Main(m))
+}
 
 // calm has lines of cluster.conf with which a busy machine causes no elections.
 const calm = "election_timeout 2000\nheartbeat 500\n"

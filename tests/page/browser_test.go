@@ -1,3 +1,5 @@
+//go:build console
+
 // Package page tests the console of zue-server in Chromium.
 package page
 
@@ -22,6 +24,11 @@ import (
 
 	"github.com/zue-log/zue/tests/harness"
 )
+
+func TestMain(m *testing.M) {
+	harness.UseEmptyDisk()
+	m.Run()
+}
 
 var screenshots = flag.String("screenshots", "", "directory for screenshots")
 

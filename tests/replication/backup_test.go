@@ -1,3 +1,5 @@
+//go:build faults
+
 package replication
 
 import (
@@ -5,7 +7,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -136,15 +137,11 @@ func (s *stream) checkRestored(n *node, least uint64) {
 // TestBackupUnderLoad backs up a follower while clients append, and records expire and are compacted. It kills the leader
 // during a backup, and the client, and restores all backups.
 func TestBackupUnderLoad(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3, "heartbeat 200\ntimeout 20000\n", "--segment-size", "1MiB", "--clean-interval", "300ms", "--max-downtime", "2s")
 	c.waitHealthy()
 	f := c.startFlood(t, "much", client.Settings{})
-	c.eventually("100 MB", func() error {
-		if n := f.acked.Load(); n < 100_000 {
-			return fmt.Errorf("%d records", n)
-		}
-		return nil
-	})
+	harness.AwaitCount(t, "records of 1 KB", 100_000, f.acked.Load)
 	f.end()
 	b := &backups{c.startStreams(), filepath.Join(t.TempDir(), "backups")}
 	least := map[string]map[*stream]uint64{} // by the path of a backup

@@ -1,3 +1,5 @@
+//go:build faults
+
 package replication
 
 import (
@@ -101,6 +103,7 @@ func (u *uploading) checkLoad(l *load) {
 }
 
 func TestBucket(t *testing.T) {
+	t.Parallel()
 	s3 := seaweed.Start(t, t.TempDir())
 	for i, test := range []struct {
 		name string
@@ -183,8 +186,7 @@ func testAllDisksLost(t *testing.T, s3 *seaweed.Server, prefix string) {
 	var commits atomic.Int64
 	clients.Go(func() { u.runPipeline(ctx, &commits) })
 	awaitCommits := func() {
-		want := commits.Load() + 40
-		u.eventually("commits", func() error { return errorUnless(commits.Load() >= want, "too few") })
+		harness.AwaitCount(t, "commits", commits.Load()+40, commits.Load)
 	}
 	s3.SetFaults(flaky)
 	for range 2 {

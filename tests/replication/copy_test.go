@@ -1,9 +1,10 @@
+//go:build faults
+
 package replication
 
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -86,12 +87,7 @@ func TestCopyRate(t *testing.T) {
 	c.waitHealthy()
 	forever := client.Settings{"retention.bytes": "-1"}
 	f := c.startFlood(t, "history", forever)
-	c.eventually("1 GiB", func() error {
-		if f.acked.Load() < 1<<20 {
-			return errors.New("not yet")
-		}
-		return nil
-	})
+	harness.AwaitCount(t, "records of 1 KB", 1<<20, f.acked.Load)
 	f.end()
 	end := c.waitEqual()
 	f = c.startFlood(t, "expired", client.Settings{"retention.ms": "1000", "retention.bytes": "-1"})

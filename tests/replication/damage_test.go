@@ -1,10 +1,10 @@
+//go:build faults
+
 package replication
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -21,40 +21,6 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 	"github.com/zue-log/zue/tests/harness"
 )
-
-// files describes the data directory of a node that is not running.
-type files struct {
-	segments []inspect.SegmentItem
-	entries  []inspect.EntryItem
-	keep     uint64 // index of the first entry of the newest checkpoint
-}
-
-func (n *node) files() (f files) {
-	n.t.Helper()
-	require.NoError(n.t, inspect.Walk(vfs.OS{}, n.Dir, inspect.Options{}, func(i inspect.Item) error {
-		switch item := i.(type) {
-		case *inspect.StateItem:
-			f.keep = item.Keep
-		case *inspect.SegmentItem:
-			f.segments = append(f.segments, *item)
-		case *inspect.EntryItem:
-			e := *item
-			e.Entry.Body = bytes.Clone(e.Entry.Body)
-			f.entries = append(f.entries, e)
-		}
-		return nil
-	}))
-	return f
-}
-
-// flip flips bits of the byte at a position of a file.
-func (n *node) flip(path string, at int64, bits byte) {
-	n.t.Helper()
-	b, err := os.ReadFile(path)
-	require.NoError(n.t, err)
-	b[at] ^= bits
-	require.NoError(n.t, os.WriteFile(path, b, 0o600))
-}
 
 // The positions of a byte in an entry's header, and of one in its body.
 const inHeader, inBody = 20, 65
@@ -116,6 +82,7 @@ var places = []struct {
 
 // One bit flips on each node, in each kind of place, after a stop and after a kill. No node gives up its log.
 func TestDamageAtStart(t *testing.T) {
+	t.Parallel()
 	b := startTable(t)
 	cl := b.dial()
 	require.NoError(t, cl.CreateTopics(t.Context(), 1, "other"))
@@ -154,6 +121,7 @@ func TestDamageAtStart(t *testing.T) {
 
 // No log of a majority can be opened. The operator follows "A damaged disk" in docs/guides/failures.md, and loses no record.
 func TestMajorityCannotOpenLogs(t *testing.T) {
+	t.Parallel()
 	for _, damaged := range []int{2, 3} {
 		t.Run(fmt.Sprint(damaged, " nodes"), func(t *testing.T) {
 			c := newCluster(t, 3, "")
@@ -215,6 +183,7 @@ func TestMajorityCannotOpenLogs(t *testing.T) {
 
 // Each node has damage in the users and in the offsets of groups. Logins and offsets work again without an operator.
 func TestDamageInInternalTopics(t *testing.T) {
+	t.Parallel()
 	s := newSiege(t, "--segment-size", "1MiB", "--clean-interval", "100ms")
 	ask := func(what string, r kmsg.Request, check func(kmsg.Response) error) {
 		s.eventually(what, func() error {
@@ -296,16 +265,4 @@ func (s *siege) settle(cleaned bool) {
 		}
 		return nil
 	})
-}
-
-// flipLast flips a bit in the last occurrence of text in the node's entries.
-func (n *node) flipLast(text string) {
-	n.t.Helper()
-	for _, e := range slices.Backward(n.files().entries) {
-		if at := bytes.LastIndex(e.Entry.Body, []byte(text)); at >= 0 {
-			n.flip(e.Path, e.Position+64+int64(at), 0x10)
-			return
-		}
-	}
-	n.t.Fatalf("node %d has no entry with %q", n.ID, text)
 }

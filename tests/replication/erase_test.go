@@ -118,6 +118,7 @@ func removeSecrets(t *testing.T, c *client.Client) {
 }
 
 func TestErase(t *testing.T) {
+	t.Parallel()
 	for _, nodes := range []int{1, 3} {
 		for _, event := range []string{"quiet", "busy", "crash"} {
 			t.Run(fmt.Sprint(nodes, " nodes, ", event), func(t *testing.T) {
@@ -164,6 +165,7 @@ func TestErase(t *testing.T) {
 
 // The log has only the default topic, so its entries have no tables. The server's defaults apply.
 func TestEraseDefaultTopic(t *testing.T) {
+	t.Parallel()
 	for _, nodes := range []int{1, 3} {
 		t.Run(fmt.Sprint(nodes), func(t *testing.T) {
 			t.Parallel()

@@ -1,3 +1,5 @@
+//go:build faults
+
 package replication
 
 import (
@@ -267,6 +269,7 @@ func (r *extremes) http(n *node) bool {
 // TestExtremeRequests sends well-formed requests of all protocols with the longest strings, the most elements, duplicates and
 // extreme numbers. -extreme-seed and -extreme-requests choose others, and more.
 func TestExtremeRequests(t *testing.T) {
+	t.Parallel()
 	const attackerCount = 16
 	s := newSiege(t)
 	led := s.leader()

@@ -3,9 +3,7 @@ package replication
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -43,6 +41,7 @@ func sizes(t *testing.T, do func(t *testing.T, n int)) {
 }
 
 func TestKillLeader(t *testing.T) {
+	t.Parallel()
 	sizes(t, func(t *testing.T, n int) {
 		withLoad(t, n, fastElections, func(c *cluster, l *load) {
 			for range 3 {
@@ -67,6 +66,7 @@ func TestFailover(t *testing.T) {
 }
 
 func TestKillFollower(t *testing.T) {
+	t.Parallel()
 	sizes(t, func(t *testing.T, n int) {
 		withLoad(t, n, fastElections, func(c *cluster, l *load) {
 			for range 3 {
@@ -81,6 +81,7 @@ func TestKillFollower(t *testing.T) {
 }
 
 func TestKillMajorityAndBack(t *testing.T) {
+	t.Parallel()
 	sizes(t, func(t *testing.T, n int) {
 		withLoad(t, n, fastElections, func(c *cluster, l *load) {
 			leader, probe := c.leader(), c.dial()
@@ -102,6 +103,7 @@ func TestKillMajorityAndBack(t *testing.T) {
 }
 
 func TestKillAllAtOnce(t *testing.T) {
+	t.Parallel()
 	withLoad(t, 3, fastElections, func(c *cluster, l *load) {
 		for range 3 {
 			for _, n := range c.nodes {
@@ -117,6 +119,7 @@ func TestKillAllAtOnce(t *testing.T) {
 
 // While the leader is paused, another node becomes leader. The old leader must acknowledge nothing when it continues.
 func TestPauseLeader(t *testing.T) {
+	t.Parallel()
 	withLoad(t, 3, fastElections, func(c *cluster, l *load) {
 		for range 3 {
 			leader := c.leader()
@@ -137,6 +140,7 @@ func TestPauseLeader(t *testing.T) {
 
 // Some calls of Kafka's clients need an answer from each node in the metadata. So no node may go on listing a process that hangs.
 func TestPausedNodeLeavesMetadata(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3, fastElections)
 	waitListed := func(want ...int32) {
 		for _, id := range want {
@@ -163,6 +167,7 @@ func TestPausedNodeLeavesMetadata(t *testing.T) {
 }
 
 func TestCutLinks(t *testing.T) {
+	t.Parallel()
 	for name, cut := range map[string]func(c *cluster, leader, other int){
 		"leader isolated":         func(c *cluster, leader, other int) { c.network.Isolate(leader) },
 		"follower isolated":       func(c *cluster, leader, other int) { c.network.Isolate(other) },
@@ -189,6 +194,7 @@ func TestCutLinks(t *testing.T) {
 
 // Nodes are stopped gracefully and restarted, one after the other. No request of a client fails.
 func TestRollingRestart(t *testing.T) {
+	t.Parallel()
 	sizes(t, func(t *testing.T, n int) {
 		withLoad(t, n, noElections, func(c *cluster, l *load) {
 			for _, n := range c.nodes {
@@ -203,6 +209,7 @@ func TestRollingRestart(t *testing.T) {
 }
 
 func TestWipedNode(t *testing.T) {
+	t.Parallel()
 	sizes(t, func(t *testing.T, n int) {
 		withLoad(t, n, fastElections, func(c *cluster, l *load) {
 			for _, leads := range []bool{true, false} {
@@ -252,6 +259,7 @@ func (n *node) flipBit(offset uint64) {
 
 // A node is removed from the membership and joins again as a new member, while clients use the cluster.
 func TestRemoveAndAdd(t *testing.T) {
+	t.Parallel()
 	withLoad(t, 3, fastElections, func(c *cluster, l *load) {
 		leader := c.leader()
 		out := c.nodes[leader.ID%3]
@@ -275,6 +283,7 @@ func TestRemoveAndAdd(t *testing.T) {
 // A bit flips in a committed entry on one node after the other. The node never returns the damaged record, and repairs
 // it while it runs, without an operator.
 func TestBitFlipInACommittedSegment(t *testing.T) {
+	t.Parallel()
 	withLoad(t, 3, noElections, func(c *cluster, l *load) {
 		big := strings.Repeat("x", 1000)
 		l.appendAll(numbered(big, 100)...)
@@ -305,6 +314,7 @@ func TestBitFlipInACommittedSegment(t *testing.T) {
 
 // A node finds damage that it cannot correct when it starts. It moves its data directory aside and joins again with an empty log.
 func TestDamageThatIsFoundAtStart(t *testing.T) {
+	t.Parallel()
 	withLoad(t, 3, fastElections, func(c *cluster, l *load) {
 		damaged := c.nodes[c.leader().ID%3]
 		damaged.Kill()
@@ -324,48 +334,10 @@ func TestDamageThatIsFoundAtStart(t *testing.T) {
 	})
 }
 
-var partition = flag.Duration("partition", 0, "minimum time that TestLongPartition isolates a minority")
-
-// A minority that was isolated for long, with or without the leader, catches up with the leader.
-func TestLongPartition(t *testing.T) {
-	for _, n := range []int{3, 5} {
-		for first, name := range []string{"the leader", "followers"} {
-			t.Run(fmt.Sprintf("%d nodes, %s", n, name), func(t *testing.T) {
-				withLoad(t, n, fastElections, func(c *cluster, l *load) {
-					leader := c.leader()
-					var away []*node
-					for i := range (n - 1) / 2 {
-						away = append(away, c.nodes[(leader.ID-1+first+i)%n])
-						c.network.Isolate(away[i].ID)
-					}
-					start := time.Now()
-					// Until an isolated leader notices, it accepts appends whose outcome stays unknown, and isolated
-					// followers send clients to it. So wait.
-					for _, a := range away {
-						c.eventually(fmt.Sprintf("node %d without a leader", a.ID), func() error {
-							if st, err := a.status(); err != nil || st.Cluster.Leader != 0 {
-								return fmt.Errorf("status %+v, %v", st, err)
-							}
-							return nil
-						})
-					}
-					big := strings.Repeat("y", 10_000)
-					l.appendAll(numbered(big, 1000)...)
-					l.waitAppends(500)
-					for time.Since(start) < *partition {
-						l.waitAppends(100)
-					}
-					c.network.Heal()
-					c.waitHealthy()
-				}, "--segment-size", "1MiB")
-			})
-		}
-	}
-}
-
 // Retention removes records while a follower is down. The other nodes keep their entries for the follower, which then
 // sees the same first offset.
 func TestFollowerBehindRetention(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3, noElections, "--segment-size", "64KiB", "--retention-size", "256KiB")
 	leader := c.leader()
 	away := c.nodes[leader.ID%3]
@@ -403,112 +375,4 @@ func TestFollowerBehindRetention(t *testing.T) {
 	rec, err := away.client().Read(t.Context(), end-1)
 	require.NoError(t, err)
 	require.True(t, strings.HasSuffix(string(rec.Value), "z99"))
-}
-
-// A node whose disk is full stops and logs the reason, while the other nodes continue. It starts again when there is
-// space.
-func TestFullDisk(t *testing.T) {
-	withLoad(t, 3, noElections, func(c *cluster, l *load) {
-		full := c.nodes[c.leader().ID%3]
-		full.Kill()
-		full.StartOnDisk("1m")
-		c.waitHealthy()
-		l.appendAll(numbered(strings.Repeat("f", 10_000), 300)...)
-		select {
-		case <-full.Done:
-		case <-time.After(clusterTimeout):
-			t.Fatal("the node is still running although its disk is full")
-		}
-		require.Equal(t, 1, full.Cmd.ProcessState.ExitCode())
-		require.Contains(t, full.Log.String(), "no space left on device")
-		full.Process = nil
-		l.waitAppends(200)
-		full.Start()
-		c.waitHealthy()
-	}, "--segment-size", "64KiB")
-}
-
-var soak = flag.Duration("soak", 0, "duration of TestRandomFaults; 0: 20 s")
-
-// TestRandomFaults injects random faults into a cluster under load.
-func TestRandomFaults(t *testing.T) {
-	length := *soak
-	if length == 0 {
-		length = 20 * time.Second
-	}
-	seed := uint64(time.Now().UnixNano())
-	t.Logf("seed %d", seed)
-	rng := rand.New(rand.NewPCG(seed, 1))
-	c := newCluster(t, 3+2*rng.IntN(2), fastElections, "--segment-size", "256KiB")
-	c.leader()
-	l := c.startLoad(8)
-	counts := map[string]int{}
-	for end := time.Now().Add(length); time.Now().Before(end); {
-		counts[c.fault(rng, l)]++
-		c.network.Heal()
-		for _, n := range c.nodes {
-			n.Start()
-			n.Signal(syscall.SIGCONT)
-		}
-		c.waitHealthy()
-		l.waitAppends(50)
-	}
-	l.check()
-	var kinds []string
-	for k, n := range counts {
-		kinds = append(kinds, fmt.Sprintf("%s %d", k, n))
-	}
-	slices.Sort(kinds)
-	t.Logf("faults: %s", strings.Join(kinds, ", "))
-}
-
-// fault injects a random fault for up to 2 s, and returns its name.
-func (c *cluster) fault(rng *rand.Rand, l *load) string {
-	pause := func() { <-time.After(time.Duration(rng.IntN(2000)) * time.Millisecond) }
-	n := c.nodes[rng.IntN(len(c.nodes))]
-	switch rng.IntN(9) {
-	case 0:
-		n.Kill()
-		pause()
-		return "killed"
-	case 1:
-		c.leader().Kill()
-		pause()
-		return "leader killed"
-	case 2:
-		for _, n := range c.nodes {
-			if rng.IntN(2) == 0 {
-				n.Kill()
-			}
-		}
-		pause()
-		return "several killed"
-	case 3:
-		n.Signal(syscall.SIGSTOP)
-		pause()
-		n.Signal(syscall.SIGCONT)
-		return "paused"
-	case 4:
-		c.network.Isolate(n.ID)
-		pause()
-		return "isolated"
-	case 5:
-		c.network.OneWay(n.ID, rng.IntN(2) == 0)
-		pause()
-		return "isolated in one direction"
-	case 6:
-		n.Kill()
-		n.Wipe()
-		return "wiped"
-	case 7:
-		n.Stop()
-		pause()
-		return "stopped"
-	}
-	if end := uint64(l.acknowledged()); end > 10 {
-		n.Kill()
-		n.flipBit(rng.Uint64N(end / 2))
-		return "bit flipped"
-	}
-	return "nothing"
 }

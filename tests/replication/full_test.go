@@ -1,8 +1,11 @@
+//go:build faults
+
 package replication
 
 import (
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -31,6 +34,7 @@ func newSmallCluster(t *testing.T, flags ...string) *cluster {
 
 // The files of a node with one record take less than 4 MB.
 func TestNewNodesAreSmall(t *testing.T) {
+	t.Parallel()
 	for _, c := range []*cluster{newCluster(t, 1, ""), newCluster(t, 3, "", "--segment-age", "1h")} {
 		for _, n := range c.nodes {
 			n.Start()
@@ -75,6 +79,7 @@ func (c *cluster) useReserve() {
 // Disks of the same size fill at the same time, here faster than the cleaner runs. No node may fail, because only a working
 // cluster can remove records. Trimming one topic frees space, although each segment also has records of another one.
 func TestAllDisksFill(t *testing.T) {
+	t.Parallel()
 	c := newSmallCluster(t)
 	cl := c.dial()
 	require.NoError(t, cl.CreateTopics(t.Context(), 1, "large", "t-wide"))
@@ -114,6 +119,7 @@ func TestAllDisksFill(t *testing.T) {
 
 // Commits that overwrite each other go on for ever, because the cleaner removes the old ones at once. These are far more than the reserve.
 func TestCommitsOnFullDisks(t *testing.T) {
+	t.Parallel()
 	c := newSmallCluster(t)
 	cl := c.dial()
 	require.NoError(t, cl.CreateTopics(t.Context(), 1, "t-wide"))
@@ -148,6 +154,7 @@ func TestCommitsOnFullDisks(t *testing.T) {
 
 // Changes of topics are entries, too. They have used up the room for removing records, and all nodes have failed.
 func TestChangesOnFullDisks(t *testing.T) {
+	t.Parallel()
 	s, ctx := besiege(t, newSmallCluster), t.Context()
 	untilFull := func(what string, do func() error) {
 		s.eventually("a refusal of "+what, func() error {
@@ -194,6 +201,7 @@ func TestChangesOnFullDisks(t *testing.T) {
 // Another program takes the whole disks. The room that the logs have allocated suffices for commits of offsets, and for the abort
 // of a transaction that could not begin.
 func TestDisksFilledByAnotherProgram(t *testing.T) {
+	t.Parallel()
 	c := newSmallCluster(t)
 	require.NoError(t, c.dial().CreateTopics(t.Context(), 1, "t-wide"))
 	p := c.newTransactor("idle", time.Hour)
@@ -210,4 +218,61 @@ func TestDisksFilledByAnotherProgram(t *testing.T) {
 	require.NoError(t, p.end(false))
 	c.useReserve()
 	c.waitHealthy()
+}
+
+// A node whose disk is full stops and logs the reason, while the other nodes continue. It starts again when there is
+// space.
+func TestFullDisk(t *testing.T) {
+	t.Parallel()
+	withLoad(t, 3, noElections, func(c *cluster, l *load) {
+		full := c.nodes[c.leader().ID%3]
+		full.Kill()
+		full.StartOnDisk("1m")
+		c.waitHealthy()
+		l.appendAll(numbered(strings.Repeat("f", 10_000), 300)...)
+		select {
+		case <-full.Done:
+		case <-time.After(clusterTimeout):
+			t.Fatal("the node is still running although its disk is full")
+		}
+		require.Equal(t, 1, full.Cmd.ProcessState.ExitCode())
+		require.Contains(t, full.Log.String(), "no space left on device")
+		full.Process = nil
+		l.waitAppends(200)
+		full.Start()
+		c.waitHealthy()
+	}, "--segment-size", "64KiB")
+}
+
+func TestTransactionsOnFullDisks(t *testing.T) {
+	t.Parallel()
+	c := newSmallCluster(t)
+	cl := c.dial()
+	require.NoError(t, cl.CreateTopics(t.Context(), 1, "large", "t-wide"))
+	large, err := cl.Topic(t.Context(), "large")
+	require.NoError(t, err)
+	abandoned, fenced, committed := c.newTransactor("a", 10*time.Second), c.newTransactor("f", time.Hour), c.newTransactor("c", time.Hour)
+	for _, p := range []*transactor{abandoned, fenced, committed} {
+		require.NoError(t, p.send("default", 1, p.name))
+	}
+	c.eventually("full disks", func() error {
+		for {
+			if _, err := large.Partitions()[0].Append(t.Context(), nil, make([]byte, 50_000)); err != nil && codeOf(err) == wire.CodeLogFull {
+				return nil
+			} else if err != nil {
+				return err
+			}
+		}
+	})
+	c.useReserve()
+	k := dialAnonymous(c.leader())
+	defer k.close()
+	for i := range 10_000 { // cleaning frees some room at first
+		k.ask(commit(fmt.Sprint("late", i), 1, 4000))
+	}
+	require.NoError(t, committed.end(true))
+	committed.epoch--
+	require.NoError(t, committed.end(true), "a retry")
+	c.newTransactor("f", time.Hour)
+	c.requireCommitted("c")
 }

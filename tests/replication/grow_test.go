@@ -69,6 +69,7 @@ func (l *load) checkOnly(nodes ...*node) {
 
 // A single server grows to three nodes and to five, and shrinks back to one. No append fails.
 func TestGrowAndShrink(t *testing.T) {
+	t.Parallel()
 	c := newServers(t, 5)
 	l := c.startLoad(8)
 	term := func() uint64 {
@@ -100,6 +101,7 @@ func TestGrowAndShrink(t *testing.T) {
 
 // A machine is gone for good. Another one takes its place, with the same number and another address.
 func TestReplaceMachine(t *testing.T) {
+	t.Parallel()
 	c := newServers(t, 3)
 	c.addNode(2)
 	c.addNode(3)
@@ -114,6 +116,7 @@ func TestReplaceMachine(t *testing.T) {
 
 // Nodes that have lost their disks join again without a command, the first server included.
 func TestLostDisksAfterGrowth(t *testing.T) {
+	t.Parallel()
 	c := newServers(t, 3)
 	c.addNode(2)
 	c.addNode(3)
@@ -132,6 +135,7 @@ func TestLostDisksAfterGrowth(t *testing.T) {
 // The leader or the new node is killed while the nodes change. Afterwards, the same command completes the change, and
 // no acknowledged record is lost.
 func TestKillWhileNodesChange(t *testing.T) {
+	t.Parallel()
 	for name, leader := range map[string]bool{"leader": true, "new node": false} {
 		t.Run(name, func(t *testing.T) {
 			c := newServers(t, 3)

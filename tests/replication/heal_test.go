@@ -1,3 +1,5 @@
+//go:build faults
+
 package replication
 
 import (
@@ -113,6 +115,7 @@ func (b *table) requireValues(n *node) {
 
 // All nodes have damage in cleaned segments. Each record has a good copy, so all are repaired, and no deleted key comes back.
 func TestDamageOnAllNodes(t *testing.T) {
+	t.Parallel()
 	b := startTable(t)
 	for _, damage := range []struct {
 		name  string

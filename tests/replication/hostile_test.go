@@ -1,13 +1,11 @@
+//go:build faults
+
 package replication
 
 import (
-	"bufio"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
-	"net"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -173,25 +171,6 @@ func (s *siege) withstand(t *testing.T, attack func()) {
 	}
 }
 
-// kafkaConn is a connection of the hostile user. After an error, its methods do nothing.
-type kafkaConn struct {
-	net.Conn
-	in       *bufio.Reader
-	clientID string
-	err      error
-}
-
-// dialAnonymous connects without a login.
-func dialAnonymous(n *node) *kafkaConn {
-	c := &kafkaConn{}
-	if c.Conn, c.err = net.Dial("tcp", n.Address()); c.err != nil {
-		return c
-	}
-	c.in = bufio.NewReader(c.Conn)
-	c.err = c.SetDeadline(time.Now().Add(clusterTimeout))
-	return c
-}
-
 func dialKafka(n *node) *kafkaConn {
 	c := dialAnonymous(n)
 	c.ask(&kmsg.SASLHandshakeRequest{Version: 1, Mechanism: "SCRAM-SHA-256"})
@@ -204,52 +183,11 @@ func dialKafka(n *node) *kafkaConn {
 	return c
 }
 
-func (c *kafkaConn) close() {
-	if c.Conn != nil {
-		_ = c.Close()
-	}
-}
-
-// encode returns the frame of a request.
-func (c *kafkaConn) encode(r kmsg.Request) []byte {
-	return kmsg.NewRequestFormatter(kmsg.FormatterClientID(c.clientID)).AppendRequest(nil, r, 1)
-}
-
-func (c *kafkaConn) send(b []byte) {
-	if c.err == nil {
-		_, c.err = c.Write(b)
-	}
-}
-
 // skip reads an answer without keeping it.
 func (c *kafkaConn) skip() {
 	if size := c.size(); c.err == nil {
 		_, c.err = c.in.Discard(size)
 	}
-}
-
-func (c *kafkaConn) size() int {
-	var size uint32
-	if c.err == nil {
-		c.err = binary.Read(c.in, binary.BigEndian, &size)
-	}
-	return int(size)
-}
-
-// ask sends a request, and returns its answer, which is empty after an error.
-func (c *kafkaConn) ask(r kmsg.Request) kmsg.Response {
-	c.send(c.encode(r))
-	a, b := r.ResponseKind(), make([]byte, c.size())
-	if c.err == nil {
-		_, c.err = io.ReadFull(c.in, b)
-	}
-	if header := 4; c.err == nil {
-		if a.IsFlexible() && a.Key() != int16(kmsg.ApiVersions) {
-			header++
-		}
-		c.err = a.ReadFrom(b[header:])
-	}
-	return a
 }
 
 // onMany runs do on many connections at once. They stay open until all calls have returned.
@@ -384,6 +322,7 @@ var floods = []struct {
 }
 
 // TestFloods runs the attacks of one user one after the other. Then the next leader loads the remaining groups and offsets.
+// It is not parallel, because the floods take all processors.
 func TestFloods(t *testing.T) {
 	s := newSiege(t)
 	for _, f := range floods {
@@ -407,6 +346,7 @@ func (s *siege) failOver(t *testing.T) {
 
 // A request for all topics takes long before it needs memory. A thousand at a time have cost the leader its majority.
 func TestListsOfManyTopics(t *testing.T) {
+	t.Parallel()
 	s, names := newSiege(t), make([]string, 120_000)
 	for i := range names {
 		names[i] = fmt.Sprintf("own%0246d", i)

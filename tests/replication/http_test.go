@@ -1,3 +1,5 @@
+//go:build faults
+
 package replication
 
 import (
@@ -76,6 +78,7 @@ func floodHTTP(t *testing.T, n *node, connections int, request []byte, read bool
 }
 
 // TestHTTPFloods is like TestFloods, on a follower, which also passes the appends on.
+// It is not parallel, because the floods take all processors.
 func TestHTTPFloods(t *testing.T) {
 	s := newSiege(t)
 	led := s.leader()

@@ -1,3 +1,5 @@
+//go:build faults
+
 package replication
 
 import (
@@ -19,11 +21,8 @@ import (
 // tooOld is what a program of level 1 says about a log of level 2.
 const tooOld = "format level 2, but this program knows only levels up to 1: install a newer program"
 
-// level2Server returns the path of a zue-server that knows format level 2. Without Bazel, it builds one.
+// level2Server builds a zue-server that knows format level 2, and returns its path.
 func level2Server(t *testing.T) string {
-	if path := os.Getenv("ZUE_SERVER_LEVEL2"); path != "" {
-		return filepath.Join(os.Getenv("TEST_SRCDIR"), path)
-	}
 	path := filepath.Join(t.TempDir(), "zue-server")
 	out, err := exec.Command("go", "build", "-tags", "level2", "-o", path, "github.com/zue-log/zue/server/zue-server").CombinedOutput()
 	require.NoError(t, err, "%s", out)
@@ -74,6 +73,7 @@ func filesIn(t *testing.T, dir string) map[string]string {
 }
 
 func TestFormatLevel(t *testing.T) {
+	t.Parallel()
 	newer := level2Server(t)
 	t.Run("cluster", func(t *testing.T) { testLevelOfCluster(t, newer) })
 	t.Run("single server", func(t *testing.T) { testLevelOfSingleServer(t, newer) })

@@ -13,6 +13,7 @@ import (
 	"github.com/zue-log/zue/client"
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/replication/history"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // load is a group of clients. Each client sends one request at a time: appends, reads and barriers. All responses are
@@ -163,13 +164,7 @@ func (l *load) acknowledged() int {
 // waitAppends waits until n more appends are acknowledged.
 func (l *load) waitAppends(n int) {
 	l.t.Helper()
-	want := l.acknowledged() + n
-	l.eventually(fmt.Sprintf("%d more appends", n), func() error {
-		if got := l.acknowledged(); got < want {
-			return fmt.Errorf("%d of %d", got, want)
-		}
-		return nil
-	})
+	harness.AwaitCount(l.t, "acknowledged appends", l.acknowledged()+n, l.acknowledged)
 }
 
 // check stops the clients and restores the cluster. It checks that all nodes have the same records, and that all

@@ -1,3 +1,5 @@
+//go:build faults
+
 package replication
 
 import (
@@ -15,6 +17,7 @@ import (
 
 // On full disks, a queue delivers records and takes outcomes. Results are refused, and dead letters wait for room.
 func TestQueueOnFullDisks(t *testing.T) {
+	t.Parallel()
 	c := newSmallCluster(t)
 	cl := c.dial()
 	require.NoError(t, cl.CreateTopics(t.Context(), 1, "jobs", "dead"))

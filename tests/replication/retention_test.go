@@ -1,3 +1,5 @@
+//go:build faults
+
 package replication
 
 import (
@@ -21,6 +23,7 @@ import (
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/inspect"
 	"github.com/zue-log/zue/storage/vfs"
+	"github.com/zue-log/zue/tests/harness"
 )
 
 // stream appends numbered records to partition 0 of a topic, and remembers them. The number of a record is its offset.
@@ -254,6 +257,7 @@ func (c *cluster) startStreams() *streams {
 // TestKillWhileRemoving kills nodes while they clean their logs, copy what is left of a cleaned log, and write checkpoints.
 // In the end, readers of all nodes find the records that must be left, and the disk space is free again.
 func TestKillWhileRemoving(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3, "heartbeat 200\ntimeout 20000\n", "--segment-size", "1MiB", "--retention-size", "4MiB", "--clean-interval", "300ms",
 		"--max-downtime", "2s", "--catch-up-rate", "16MiB")
 	c.waitHealthy()
@@ -343,12 +347,8 @@ func (s *stream) watch(ctx context.Context) {
 func (s *streams) check() {
 	s.t.Helper()
 	for _, one := range []*stream{s.all, s.recent, s.trimmed, s.compacted} {
-		s.eventually("the last record of "+one.topic.Name(), func() error {
-			if next := one.followed.Load(); next != uint64(len(one.sent)) {
-				return fmt.Errorf("got records up to %d of %d", next, len(one.sent))
-			}
-			return nil
-		})
+		harness.AwaitCount(s.t, "records of "+one.topic.Name(), uint64(len(one.sent)), one.followed.Load)
+		require.EqualValues(s.t, len(one.sent), one.followed.Load(), one.topic.Name())
 	}
 	for _, n := range s.nodes {
 		require.Len(s.t, s.all.records(n), len(s.all.sent), "node %d", n.ID)

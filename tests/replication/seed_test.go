@@ -55,6 +55,7 @@ func (c *cluster) requireValues(want []string) {
 
 // zue-client appends a record, and reads it from each node.
 func TestBasic(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3, noElections)
 	leader := c.leader()
 	require.Equal(t, 1, leader.ID, "the first leader is the one in cluster.conf")
@@ -70,6 +71,7 @@ func TestBasic(t *testing.T) {
 }
 
 func TestOneFollowerDown(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3, noElections)
 	leader := c.leader()
 	c.nodes[leader.ID%3].Kill()
@@ -90,6 +92,7 @@ func TestOneFollowerDown(t *testing.T) {
 
 // Without a quorum no append is acknowledged, and the error says whether the append may have been applied.
 func TestQuorumFailure(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3, fastElections)
 	leader := c.leader()
 	c.appendAll("before")
@@ -125,6 +128,7 @@ func TestQuorumFailure(t *testing.T) {
 }
 
 func TestCatchUpAfterRestart(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3, noElections)
 	leader := c.leader()
 	down := c.nodes[leader.ID%3]
@@ -140,6 +144,7 @@ func TestCatchUpAfterRestart(t *testing.T) {
 // An isolated leader has entries that no other node has. When it is connected again, it replaces them with the entries
 // of the new leader.
 func TestRecoveryOnOffsetMismatch(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3, fastElections)
 	old := c.leader()
 	c.appendAll("common")
@@ -174,6 +179,7 @@ func TestRecoveryOnOffsetMismatch(t *testing.T) {
 
 // The leader reports a silent follower as not in sync.
 func TestHeartbeatAndInSyncStatus(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3, fastElections)
 	leader := c.leader()
 	c.waitEqual()
@@ -213,6 +219,7 @@ func TestHeartbeatAndInSyncStatus(t *testing.T) {
 
 // A follower that lags by more than max_lag records is not in sync, even if it sends heartbeats.
 func TestLagDetection(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3, noElections)
 	leader := c.leader()
 	c.waitEqual()
@@ -237,6 +244,7 @@ func TestLagDetection(t *testing.T) {
 }
 
 func TestConcurrentWriters(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3, noElections)
 	c.leader()
 	var mu sync.Mutex
@@ -267,6 +275,7 @@ func TestConcurrentWriters(t *testing.T) {
 }
 
 func TestNotLeader(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3, noElections)
 	leader := c.leader()
 	for _, n := range c.nodes {
@@ -289,6 +298,7 @@ func TestNotLeader(t *testing.T) {
 // An isolated leader acknowledges nothing, but serves committed records. The majority continues. Afterwards all nodes
 // are equal.
 func TestPartitionAndHealing(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3, fastElections)
 	for round := range 3 {
 		leader := c.leader()

@@ -2,14 +2,12 @@ package replication
 
 import (
 	"cmp"
-	"flag"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -18,7 +16,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/zue-log/zue/client"
-	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/storage/batch"
 	"github.com/zue-log/zue/tests/harness"
 )
@@ -139,6 +136,7 @@ func (c *cluster) requireCommitted(want ...string) {
 }
 
 func TestTransactionsOnAllNodes(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3, "", "--segment-age", "2s")
 	p := c.newTransactor("p", time.Hour)
 	p.transact("first", true)
@@ -164,39 +162,8 @@ func TestTransactionsOnAllNodes(t *testing.T) {
 	c.requireCommitted("first", "across an election", "successor")
 }
 
-func TestTransactionsOnFullDisks(t *testing.T) {
-	c := newSmallCluster(t)
-	cl := c.dial()
-	require.NoError(t, cl.CreateTopics(t.Context(), 1, "large", "t-wide"))
-	large, err := cl.Topic(t.Context(), "large")
-	require.NoError(t, err)
-	abandoned, fenced, committed := c.newTransactor("a", 10*time.Second), c.newTransactor("f", time.Hour), c.newTransactor("c", time.Hour)
-	for _, p := range []*transactor{abandoned, fenced, committed} {
-		require.NoError(t, p.send("default", 1, p.name))
-	}
-	c.eventually("full disks", func() error {
-		for {
-			if _, err := large.Partitions()[0].Append(t.Context(), nil, make([]byte, 50_000)); err != nil && codeOf(err) == wire.CodeLogFull {
-				return nil
-			} else if err != nil {
-				return err
-			}
-		}
-	})
-	c.useReserve()
-	k := dialAnonymous(c.leader())
-	defer k.close()
-	for i := range 10_000 { // cleaning frees some room at first
-		k.ask(commit(fmt.Sprint("late", i), 1, 4000))
-	}
-	require.NoError(t, committed.end(true))
-	committed.epoch--
-	require.NoError(t, committed.end(true), "a retry")
-	c.newTransactor("f", time.Hour)
-	c.requireCommitted("c")
-}
-
 func TestRebuildWithTransactions(t *testing.T) {
+	t.Parallel()
 	for _, command := range []string{"restore", "salvage"} {
 		t.Run(command, func(t *testing.T) {
 			c := newCluster(t, 1, "")
@@ -231,6 +198,7 @@ func TestRebuildWithTransactions(t *testing.T) {
 
 // The gap that an aborted transaction has left looks like the first work of the cleaner on a deleted topic.
 func TestRestoreOfDeletedTopicWithAborts(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1, "", "--segment-age", "2s")
 	n, p := c.nodes[0], c.newTransactor("p", time.Hour)
 	require.NoError(t, c.dial().CreateTopics(t.Context(), 1, "orders"))
@@ -257,6 +225,7 @@ func TestRestoreOfDeletedTopicWithAborts(t *testing.T) {
 
 // librdkafka compares positions by their epochs first, so it would not commit an offset after a gap with a later epoch.
 func TestGapHasNoLaterEpochThanTheNextBatch(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1, "")
 	p := c.newTransactor("p", time.Hour)
 	p.transact("aborted", false)
@@ -282,6 +251,7 @@ func TestGapHasNoLaterEpochThanTheNextBatch(t *testing.T) {
 }
 
 func TestDamageBesideATransaction(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1, "")
 	n, p, cl := c.nodes[0], c.newTransactor("p", time.Hour), c.dial()
 	require.NoError(t, cl.CreateTopics(t.Context(), 1, "other"))
@@ -298,71 +268,4 @@ func TestDamageBesideATransaction(t *testing.T) {
 	require.NoError(t, err, "%s", out)
 	n.Start()
 	c.requireCommitted("during", "after")
-}
-
-var transactions = flag.Int("transactions", 2000, "number of ids in TestMillionTransactions")
-
-// Each id aborts one transaction.
-func TestMillionTransactions(t *testing.T) {
-	const clients = 100
-	c := newCluster(t, 1, "")
-	n := c.nodes[0]
-	var all sync.WaitGroup
-	for first := range clients {
-		p := c.newTransactor(fmt.Sprint("client ", first), time.Hour)
-		all.Go(func() {
-			for i := first; i < *transactions; i += clients {
-				require.NoError(t, p.start(fmt.Sprint("id ", i), time.Hour))
-				p.transact("aborted", false)
-				if i%(*transactions/10) == 0 {
-					memory, err := n.memory()
-					require.NoError(t, err)
-					t.Logf("%d ids: %d MiB", i, memory>>20)
-					require.Less(t, memory, int64(400<<20))
-				}
-			}
-		})
-	}
-	all.Wait()
-	n.Kill()
-	n.Start()
-	c.newTransactor("last", time.Hour).transact("committed", true)
-	c.requireCommitted("committed")
-}
-
-// Each timed commit follows an append to 1,000 partitions, because any request is slower after such an append, or after a pause.
-func TestCommitOfManyPartitions(t *testing.T) {
-	harness.SkipUnlessMeasuring(t)
-	const rounds = 301
-	c := newCluster(t, 1, "")
-	narrow, wide := c.newTransactor("narrow", time.Hour), c.newTransactor("wide", time.Hour)
-	require.NoError(t, c.dial().CreateTopics(t.Context(), 1000, "t"))
-	took := map[*transactor][]time.Duration{}
-	commit := func(timed, other *transactor) {
-		require.NoError(t, cmp.Or(narrow.send("t", 1, "v"), wide.send("t", 1000, "v")))
-		began := time.Now()
-		require.NoError(t, timed.end(true))
-		took[timed] = append(took[timed], time.Since(began))
-		require.NoError(t, other.end(true))
-	}
-	for range rounds {
-		commit(narrow, wide)
-		commit(wide, narrow)
-	}
-	one, many := slices.Sorted(slices.Values(took[narrow]))[rounds/2], slices.Sorted(slices.Values(took[wide]))[rounds/2]
-	t.Logf("median of EndTxn: %v with one partition, %v with 1,000", one, many)
-	require.LessOrEqual(t, many, 2*one)
-}
-
-func TestSlowPatternOfTransactions(t *testing.T) {
-	p := newCluster(t, 1, "").newTransactor("p", time.Hour)
-	for i := range 200 {
-		require.NoError(t, p.start(fmt.Sprint(strings.Repeat("a", 1000), i), time.Hour))
-	}
-	list := func(pattern string) error {
-		r := &kmsg.ListTransactionsRequest{Version: 2, TransactionalIDPattern: &pattern}
-		return p.ask(r, func(a kmsg.Response) int16 { return a.(*kmsg.ListTransactionsResponse).ErrorCode })
-	}
-	require.NoError(t, list("a.*7"))
-	require.ErrorIs(t, list("(?:.*a){400}b"), kerr.InvalidRegularExpression)
 }

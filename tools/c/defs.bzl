@@ -19,7 +19,7 @@ C = [
 SANITIZE_ENV = {"ASAN_OPTIONS": "detect_leaks=1:detect_stack_use_after_return=1"}
 
 def c_test(name, sanitize, deps, deps_asan, **kwargs):
-    """Builds <name>_test.c as <name>_test, and with sanitizers as <name>_asan.
+    """Builds <name>_test.c as <name>_test, and with sanitizers as <name>_asan, which is manual because it needs libasan.
 
     Args:
       name: the name of the source file without _test.c.
@@ -36,6 +36,7 @@ def c_test(name, sanitize, deps, deps_asan, **kwargs):
             copts = C + (sanitize if asan else []),
             env = SANITIZE_ENV if asan else {},
             linkopts = sanitize if asan else [],
+            tags = ["manual"] if asan else [],
             deps = deps_asan if asan else deps,
             **kwargs
         )
@@ -57,5 +58,6 @@ def header_tests(library):
                 "-std=" + std,
                 "-pedantic",
             ] + WARNINGS,
+            tags = ["manual"] if "+" in std else [],  # //... needs no C++ compiler
             deps = [library],
         )

@@ -30,7 +30,6 @@ func TestMain(m *testing.M) {
 func tinyOptions(t *testing.T, args ...string) (options, string) {
 	dir := t.TempDir()
 	t.Setenv("TMPDIR", dir)
-	t.Setenv("GORACE", "atexit_sleep_ms=0") // otherwise each job takes a second
 	port := strconv.Itoa(harness.FreePorts(t, 6)[0])
 	common := []string{"-server", harness.Server, "-port", port, "-systems", "zue", "-passes", "1", "-duration", "20ms", "-bytes", "2MB"}
 	o, err := parseFlags(append(common, args...))

@@ -1,3 +1,5 @@
+//go:build packaging
+
 package packaging
 
 import (
@@ -33,11 +35,11 @@ func TestUnit(t *testing.T) {
 	output(t, "systemd-analyze", "security", "--offline=yes", "--threshold=15", file)
 }
 
-// deb returns the path of a package. Bazel builds the packages, and runs the test in their directory.
+// deb returns the path of a package that Bazel has built.
 func deb(t *testing.T, name string) string {
-	file := name + ".deb"
+	file := filepath.Join("../../bazel-bin/tools/packaging", name+".deb")
 	if _, err := os.Stat(file); err != nil {
-		t.Skip("only Bazel builds the packages")
+		harness.Missing(t, "%v: run tools/bazel build //tools/packaging:debs", err)
 	}
 	return file
 }

@@ -1,12 +1,10 @@
 #!/bin/bash
-# Installs the library as README.md describes, and links a program outside of the repository with the machine's gcc:
-# with the archive, with the shared library, and with pkg-config.
+# Installs the library as README.md describes, and links a program outside of the repository with the machine's cc:
+# with the archive, with the shared library, and, if WITH_PKG_CONFIG is set, with pkg-config.
 #
 #     install_test.sh <example.c> <what //:libzue builds> <libzue.a> <libzue.so.1> <zue.h> <zue.pc>
 set -euo pipefail
 
-# shellcheck source=tests/harness/missing.sh
-. tests/harness/missing.sh
 example=$(readlink -f "$1")
 built=$(readlink -f "$2")
 shift 2
@@ -41,16 +39,16 @@ run() {
     fi
 }
 
-gcc -o as-built program.c -I"$prefix/include" "$built" -pthread
+cc -o as-built program.c -I"$prefix/include" "$built" -pthread
 run as-built
 
-gcc -o by-archive program.c -I"$prefix/include" "$prefix/lib/libzue.a" -pthread
+cc -o by-archive program.c -I"$prefix/include" "$prefix/lib/libzue.a" -pthread
 run by-archive
 
-gcc -no-pie -o no-pie program.c -I"$prefix/include" "$prefix/lib/libzue.a" -pthread
+cc -no-pie -o no-pie program.c -I"$prefix/include" "$prefix/lib/libzue.a" -pthread
 run no-pie
 
-gcc -o by-shared program.c -I"$prefix/include" -L"$prefix/lib" -Wl,-rpath,"$prefix/lib" -lzue
+cc -o by-shared program.c -I"$prefix/include" -L"$prefix/lib" -Wl,-rpath,"$prefix/lib" -lzue
 run by-shared
 # The program must not contain the archive.
 if [[ $(ldd by-archive) == *libzue* || $(ldd by-shared) != *"$prefix/lib/libzue.so.1"* ]]; then
@@ -58,8 +56,8 @@ if [[ $(ldd by-archive) == *libzue* || $(ldd by-shared) != *"$prefix/lib/libzue.
     exit 1
 fi
 
-command -v pkg-config >/dev/null || missing 'pkg-config is not installed'
+[ -n "${WITH_PKG_CONFIG:-}" ] || exit 0
 export PKG_CONFIG_PATH=$prefix/lib/pkgconfig
 # shellcheck disable=SC2046 # the output must be split into words
-gcc -o by-pkg-config program.c $(pkg-config --cflags --libs zue) -Wl,-rpath,"$prefix/lib"
+cc -o by-pkg-config program.c $(pkg-config --cflags --libs zue) -Wl,-rpath,"$prefix/lib"
 run by-pkg-config
