@@ -1,0 +1,101 @@
+# shellcheck shell=bash
+# The parts of .ci/run that each change must pass.
+
+packages=(./... ./net/... ./replication/... ./storage/...)
+# The build tags of test files that belong to a slow suite.
+suite_tags=console,faults,packaging
+
+part_lint() {
+    step formatted
+    step modules_are_tidy
+    step go vet -tags $suite_tags "${packages[@]}"
+    step go vet -tags level2,planted ./replication/... ./server/groupsim
+    step go run honnef.co/go/tools/cmd/staticcheck@v0.8.2 -tags $suite_tags "${packages[@]}"
+    step go test -count=1 ./tools/docs ./tools/layers
+    step shell_scripts
+    step copyright_is_current
+    step build_files_are_current
+    step each_target_is_in_one_group
+}
+
+part_tests() {
+    step tools/bazel build --keep_going --noshow_progress //...
+    step bazel_test
+    step print_target_times
+    step no_test_was_skipped
+}
+
+part_seeds() {
+    step go run ./tools/sim --seed "$ZUE_FIRST_SEED" --seeds 150
+}
+
+# Prints the files that match the patterns, including new ones that git does not track yet.
+source_files() { git -c safe.directory='*' ls-files --cached --others --exclude-standard "$@"; }
+
+# Fails with the message $1 unless the list $2 is empty.
+require_none() {
+    [ -z "$2" ] || { printf '%s:\n%s\n' "$1" "$2" && return 1; }
+}
+
+formatted() {
+    local files
+    files=$(gofmt -l .)
+    require_none 'run gofmt -w on these files' "$files"
+}
+
+# Works without go.work, like a program that requires only one of the modules.
+modules_are_tidy() {
+    local module
+    export GOWORK=off
+    for module in . net replication storage tests/kafka tests/release; do go -C $module mod tidy -diff; done
+    for module in . net replication storage; do go -C $module build ./...; done
+}
+
+shell_scripts() {
+    install_debian shellcheck
+    source_files '*.sh' .ci/run tools/bazel 'tools/packaging/debian/zue-server.p*' | xargs shellcheck -x
+    .ci/steps_test.sh
+    tools/offline/setup_test.sh
+}
+
+copyright_is_current() {
+    tools/packaging/copyright.sh | diff tools/packaging/debian/copyright - ||
+        { echo 'the modules have changed: run tools/packaging/copyright.sh >tools/packaging/debian/copyright' && return 1; }
+}
+
+build_files_are_current() {
+    tools/bazel run --noshow_progress //:gazelle -- -mode=diff ||
+        { echo 'BUILD files are stale: run tools/bazel run //:gazelle' && return 1; }
+}
+
+query() { tools/bazel query --noshow_progress --ui_event_filters=-info "$1"; }
+
+each_target_is_in_one_group() {
+    local unit='tests(//tests/unit/...)' integration='tests(//tests/integration/...)' replication='tests(//tests/replication/...)'
+    local targets
+    targets=$(query "tests(//...) - $unit - $integration - $replication")
+    require_none 'add these targets to a test_suite in tests/unit, tests/integration or tests/replication' "$targets"
+    targets=$(query "($unit ^ $integration) + ($unit ^ $replication) + ($integration ^ $replication)")
+    require_none 'these targets are in more than one of tests/unit, tests/integration and tests/replication' "$targets"
+}
+
+# This is README's test command. The flags add the times and the result of each test function to the logs.
+bazel_test() {
+    tools/bazel test --keep_going --noshow_progress --test_summary=terse \
+        --run_under=//tests/harness:timed --test_env=GO_TEST_WRAP_TESTV=1 //...
+}
+
+# Prints the path of the log of each test in //....
+test_logs() { query 'tests(//...) - attr(tags, manual, //...)' | sed 's|^/|bazel-testlogs|; s|:|/|; s|$|/test.log|'; }
+
+# tests/harness/timed.sh writes the times. A cached result has the times of its original run.
+print_target_times() {
+    test_logs | xargs grep -Ha '^seconds: wall' | sed 's|^bazel-testlogs/||; s|/test.log:seconds:||' |
+        awk '{ printf "%6.1f s wall %6.1f s processor  %s\n", $3, $5 + $7, $1 }' | sort -rn
+}
+
+no_test_was_skipped() {
+    local skipped
+    skipped=$(test_logs | xargs sed -n '/--- SKIP: /p')
+    require_none 'the tests of //... must run on any machine, so move these to a slow suite' "$skipped"
+}

@@ -1,0 +1,72 @@
+# shellcheck shell=bash
+# Installs the programs that the slow suites need. Debian's packages are installed on the machine, in the versions of its
+# Debian release. All other programs have pinned versions, and go into a cache.
+
+programs=${XDG_CACHE_HOME:-$HOME/.cache}/zue-ci
+mkdir -p "$programs/bin"
+export PATH=$programs/bin:$PATH:/usr/sbin
+
+# Each argument is a program, or PROGRAM:PACKAGE if its package has another name. An absolute path stands for a file.
+install_debian() {
+    local argument missing=() policy=/usr/sbin/policy-rc.d
+    for argument; do
+        case $argument in
+        /*) [ -e "${argument%:*}" ] ;;
+        *) command -v "${argument%:*}" >/dev/null ;;
+        esac || missing+=("${argument#*:}")
+    done
+    [ ${#missing[@]} != 0 ] || return 0
+    if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then
+        echo "cannot install packages without root and apt: install ${missing[*]} yourself"
+        return 1
+    fi
+    if [ ! -e $policy ]; then # otherwise the packages would start servers
+        printf '#!/bin/sh\nexit 101\n' >$policy
+        chmod +x $policy
+        trap 'rm -f /usr/sbin/policy-rc.d' EXIT # each step is a subshell
+    fi
+    apt-get -qq update
+    DEBIAN_FRONTEND=noninteractive apt-get -qq install -y --no-install-recommends "${missing[@]}" >/dev/null
+}
+
+# Installs the package $1 (NAME=VERSION) from conda-forge, and puts the programs that follow on PATH.
+install_conda() {
+    local dir=$programs/${1/=/-} program
+    if [ ! -e "$dir/complete" ]; then
+        rm -rf "$dir"
+        micromamba create --yes --quiet --prefix "$dir" --channel conda-forge "$1"
+        touch "$dir/complete"
+    fi
+    for program in "${@:2}"; do ln -sf "$dir/bin/$program" "$programs/bin/"; done
+}
+
+install_kubernetes() {
+    install_conda docker-compose=5.5.1 docker-compose
+    install_conda etcd=3.4.16 etcd
+    install_conda kubernetes-client=1.34.3 kubectl
+    install_conda kubernetes-helm=4.2.0 helm
+    install_conda kubernetes-server=1.34.3 kube-apiserver kube-controller-manager
+}
+
+# Only unpacks Debian's package, because installing it would add a Prometheus service to the machine.
+install_promtool() {
+    local dir
+    ! command -v promtool >/dev/null || return 0
+    dir=$(mktemp -d)
+    apt-get -qq update
+    (cd "$dir" && apt-get -qq download prometheus && dpkg -x prometheus_*.deb . && install usr/bin/promtool "$programs/bin")
+    rm -rf "$dir"
+}
+
+install_schemathesis() {
+    local version=4.32.5
+    local dir=$programs/schemathesis-$version
+    [ -x "$dir/bin/schemathesis" ] || python3 -m pip install --quiet --upgrade --target "$dir" schemathesis==$version
+    printf '#!/bin/bash\nPYTHONPATH=%q exec %q "$@"\n' "$dir" "$dir/bin/schemathesis" >"$programs/bin/schemathesis"
+    chmod +x "$programs/bin/schemathesis"
+}
+
+install_kafka_clients() {
+    install_debian kcat npm pip3:python3-pip javac:default-jdk-headless mvn:maven
+    tests/kafka/install.sh
+}

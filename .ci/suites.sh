@@ -1,0 +1,79 @@
+# shellcheck shell=bash
+# shellcheck disable=SC2154 # checks.sh sets packages
+# The slow suites. Each one installs the programs that it needs, and should then take about 8 minutes on two cores.
+
+# Runs only the tests in the files with the build tag $1. The other arguments are flags for "go test".
+tagged_tests() {
+    local files dirs names
+    mapfile -t files < <(source_files '*_test.go' | xargs grep -lE "^//go:build (.* )?$1( |\$)")
+    [ ${#files[@]} != 0 ] || { echo "no test file has the build tag $1" && return 1; }
+    mapfile -t dirs < <(dirname "${files[@]/#/./}" | sort -u)
+    names=$(sed -nE 's/^func (Test\w+)\(.*/\1/p' "${files[@]}" | paste -sd '|')
+    go test -count=1 -timeout 40m -tags "$1" -run "^($names)\$" "${@:2}" "${dirs[@]}"
+}
+
+suite_race() {
+    step race_tests
+}
+
+# The harness builds the real servers and clients with the race detector too, and collects their reports.
+race_tests() {
+    go test -race -count=1 -timeout 40m -parallel 4 "${packages[@]}"
+}
+
+suite_faults() {
+    step install_debian ip:iproute2
+    step install_conda seaweedfs=4.18 weed
+    step tagged_tests faults -parallel 3
+    step tagged_tests level2
+}
+
+# tests/kafka is a module of its own, because no other code needs its dependencies.
+in_kafka_module() { GOWORK=off go -C tests/kafka "$@"; }
+
+suite_clients() {
+    step install_kafka_clients
+    step in_kafka_module vet . ./driver
+    step in_kafka_module test -count=1 -timeout 40m -parallel 8 .
+}
+
+suite_streams() {
+    step install_kafka_clients
+    step in_kafka_module test -count=1 -timeout 40m -parallel 3 -run 'Streams|Connect|Flink|Verifiable|DocumentedPrograms' . -long
+}
+
+suite_planted() {
+    step tagged_tests planted
+}
+
+suite_packaging() {
+    step install_debian g++ pkg-config curl jq kcat openssl sudo sshd:openssh-server ip:iproute2 systemd-analyze:systemd
+    step install_kubernetes
+    step tools/bazel build --noshow_progress //tools/packaging:debs //tools/packaging:container
+    step packaging_tests
+    step tools/bazel test --keep_going --noshow_progress //tests/integration:c_toolchains
+    step env GOWORK=off go -C tests/release test -count=1 -vet=all .
+    step compiles_for_macos
+}
+
+packaging_tests() {
+    TEST_IMAGE=$PWD/bazel-bin/tools/packaging/zue-server.oci.tar tagged_tests packaging
+}
+
+compiles_for_macos() {
+    export GOOS=darwin GOARCH=arm64 CGO_ENABLED=0
+    go vet -tags "$suite_tags" "${packages[@]}"
+    go build ./server/... ./client/...
+}
+
+suite_console() {
+    step install_debian chromium curl jq kcat openssl zsh fish script:bsdutils pip3:python3-pip \
+        /usr/share/bash-completion/bash_completion:bash-completion
+    step install_promtool
+    step install_schemathesis
+    step tagged_tests console
+}
+
+suite_fuzz() {
+    step .ci/fuzz.sh
+}
