@@ -179,8 +179,12 @@ func (x *liveRows) hash(partition uint32) int {
 
 func (x *liveRows) row(i uint32) *liveRow { return &x.chunks[i/rowChunk][i%rowChunk] }
 
+// unknownTime is the timestamp in the row of a batch that was damaged when the row was made. It is the greatest possible one, so that
+// searches by time do not skip the batch.
+const unknownTime = math.MaxInt64
+
 // add adds the rows of the entry at position pos, whose body starts with the table t. If verify is set, a batch may be damaged,
-// and then has the greatest possible timestamp.
+// and its row then has unknownTime.
 func (x *liveRows) add(pos int64, term uint64, t batch.Table, body []byte, verify bool) {
 	if terms := *x.terms.Load(); len(terms) == 0 || terms[len(terms)-1].Term != term {
 		x.terms.Store(new(append(terms, layout.TermStart{Position: uint32(pos), Term: term})))
@@ -195,7 +199,7 @@ func (x *liveRows) add(pos int64, term uint64, t batch.Table, body []byte, verif
 		if r.IsGap() {
 			continue
 		}
-		maxTime := int64(math.MaxInt64)
+		maxTime := int64(unknownTime)
 		if len(b) >= batch.HeaderSize && (!verify || batch.Checksum(b) == r.Checksum) {
 			maxTime = batch.MaxTimestamp(b)
 		}

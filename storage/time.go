@@ -59,8 +59,9 @@ func (l *Log) offsetForTime(ms int64, z unzipper) (offset uint64, err error) {
 
 // FindTimeInPartition returns the first offset of a partition's first batch that may have a record at or after offset from, with a
 // timestamp of at least ms. Earlier batches have no such record. The batch may be written but not yet visible to readers. Without
-// such a batch, found is false. FindTimeInPartition finds only batches in entries of KindBatches. It reads no batches, and only the
-// partition's parts of summaries and indexes.
+// such a batch, found is false. FindTimeInPartition finds only batches in entries of KindBatches. It reads only the partition's parts
+// of summaries and indexes, and the batches that were damaged when they were indexed. If such a batch is still damaged, it may be the
+// result whatever its timestamps are.
 //
 // Errors: *CorruptionError, *FaultError, ErrBusy, ErrClosed.
 func (l *Log) FindTimeInPartition(partition uint32, from uint64, ms int64) (offset uint64, found bool, err error) {
@@ -74,7 +75,7 @@ func (l *Log) FindTimeInPartition(partition uint32, from uint64, ms int64) (offs
 		found = false
 		return nil, l.eachSegment(search.segments, max(search.next-1, 0), partition, ms, func(s *segment) (bool, error) {
 			err := l.eachRow(s, partition, from, func(r layout.PartitionRow) bool {
-				offset, found = r.Offset, r.MaxTime >= ms
+				offset, found = r.Offset, s.maxTimeOf(&r) >= ms
 				return !found
 			})
 			return found, err
@@ -85,6 +86,19 @@ func (l *Log) FindTimeInPartition(partition uint32, from uint64, ms int64) (offs
 		return 0, false, fmt.Errorf("find time %d in the partition: %w", ms, err)
 	}
 	return offset, found, nil
+}
+
+// maxTimeOf returns the greatest timestamp of a row's batch, or unknownTime. A repair does not update the rows, so a batch whose row has
+// no timestamp may be readable by now. The caller must catch faults of the mapped file.
+func (s *segment) maxTimeOf(r *layout.PartitionRow) int64 {
+	if r.MaxTime != unknownTime {
+		return r.MaxTime
+	}
+	body, err := s.batchAt(r, s.end.Load())
+	if err != nil || len(body) < batch.HeaderSize {
+		return unknownTime
+	}
+	return batch.MaxTimestamp(body)
 }
 
 // offsetForTime finds the segment's first record before offset end with a timestamp of at least ms.

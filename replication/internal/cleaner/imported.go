@@ -7,6 +7,8 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/replication/partition"
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/batch"
 )
 
 // Imported records were old when they were appended. So they also expire by their timestamps, as in Kafka.
@@ -92,15 +94,37 @@ func (c *Cleaner) startForImported(number uint32, u catalog.Usage, p *catalog.Po
 func (c *Cleaner) endOfStamped(number uint32, low, high uint64) (uint64, error) {
 	end := high
 	for probe := high - 1; low < high; probe = low + (high-low)/2 { // mostly, the last batch has one
-		at, found, err := c.log.FindTimeInPartition(number, probe, 0)
+		stamped, err := c.hasStamped(number, probe, end)
 		switch {
 		case err != nil:
 			return 0, err
-		case found && at < end:
+		case stamped:
 			low = probe + 1
 		default:
 			high = probe
 		}
 	}
 	return low, nil
+}
+
+// hasStamped reports whether a partition is known to have a batch with a timestamp between two offsets.
+func (c *Cleaner) hasStamped(number uint32, from, end uint64) (bool, error) {
+	at, found, err := c.log.FindTimeInPartition(number, from, 0)
+	if err != nil || !found || at >= end {
+		return false, err
+	}
+	// The search also finds a damaged batch, which may have no timestamp, so only the batch itself is proof.
+	batches, lease, err := c.log.ReadPartition(nil, number, at, at+1, storage.Limit{})
+	defer lease.Release()
+	if storage.DamageIn(err) != nil {
+		return false, nil // an error would stop the retention of all other partitions, too
+	}
+	if err != nil || len(batches) == 0 {
+		return false, err
+	}
+	header, err := lease.Append(nil, batches[0].Body[:batch.HeaderSize]) // a copy, because reading the mapped file can fail
+	if err != nil {
+		return false, err
+	}
+	return batch.MaxTimestamp(header) >= 0, nil
 }
