@@ -102,7 +102,7 @@ type Report struct {
 	Last               uint64 // index of the last entry
 	Clock              int64  // in Unix milliseconds; 0: the node does not know the time
 	Cleaned
-	Checkpoint uint64        // a repair needs a checkpoint that begins after this index; 0: none does
+	Checkpoint uint64        // a repair needs a checkpoint that begins after this index, and permission to clean up to it; 0: none does
 	MaxLevel   catalog.Level // the highest format level that its program knows
 }
 

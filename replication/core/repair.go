@@ -117,8 +117,11 @@ type repairs struct {
 	repaired  uint64     // number of entries repaired so far
 	failed    uint64     // number of repairs that were postponed so far
 	postponed []postponed
-	// checkpoint is the end of a damaged segment that can be replaced only when a checkpoint begins after it, or 0.
+	// checkpoint is the end of a damaged segment that can be replaced only when a checkpoint begins after it, and its entries are
+	// uploaded if the cluster has a bucket; or 0.
 	checkpoint uint64
+	// held has one damaged place of each segment whose replacement waits for the upload.
+	held []*storage.CorruptionError
 }
 
 // add adds damage that was found at this tick, unless it is known.
@@ -277,8 +280,9 @@ func (c *Core) repairSources() (nodes []NodeID) {
 	return nodes
 }
 
-// tickRepair asks another member if one does not answer.
+// tickRepair asks another member if one does not answer, and resumes the repairs that have waited for the upload.
 func (c *Core) tickRepair() {
+	c.resumeHeldRepairs()
 	if job := c.repairs.current; job != nil && job.step == nil && c.copier == nil && c.ticks-job.asked >= uint64(c.cfg.ElectionTicks) {
 		c.retryRepair()
 	}
@@ -314,7 +318,7 @@ func (c *Core) takeEntries(msg *Message) error {
 		return nil
 	}
 	if cleaned {
-		c.replaceCleaned(next, msg.FirstIndex)
+		c.replaceCleaned(msg.From, next, msg.FirstIndex)
 		return nil
 	}
 	if len(msg.Entries) == 0 {

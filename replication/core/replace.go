@@ -20,8 +20,9 @@ func (c *Core) replaceDamaged(index uint64) {
 
 // replaceCleaned replaces the segment with a damaged entry, after a member has answered that it has cleaned the entry,
 // and that a checkpoint begins at index keep or later. A segment with the newest checkpoint cannot be replaced. The node then
-// asks the leader for a newer checkpoint, and asks another member for the entry.
-func (c *Core) replaceCleaned(index, keep uint64) {
+// asks the leader for a newer checkpoint, and asks another member for the entry. It does the same if the segment has entries that may
+// not be uploaded yet.
+func (c *Core) replaceCleaned(member NodeID, index, keep uint64) {
 	s, sealed := c.log.SealedFrom(index)
 	after, err := c.log.PlaceAfter(keep - 1)
 	if sealed && s.Last.Index < keep {
@@ -31,7 +32,7 @@ func (c *Core) replaceCleaned(index, keep uint64) {
 		// The catalog cannot read the damaged entries. It continues after them, and is complete again at the checkpoint.
 		c.resetCatalog(after)
 	}
-	if sealed && s.Last.Index < c.catalog.Keep() {
+	if sealed && s.Last.Index < c.catalog.Keep() && !c.heldForUpload(s.Last.Index) {
 		c.replaceDamaged(index)
 		return
 	}
@@ -40,7 +41,56 @@ func (c *Core) replaceCleaned(index, keep uint64) {
 		last, _ = c.log.Roll() // after an error, the next attempt comes here again
 	}
 	c.repairs.checkpoint = max(c.repairs.checkpoint, last)
+	if c.heldForUpload(last) {
+		c.awaitUpload(member)
+	}
 	c.retryRepair()
+}
+
+// heldForUpload reports whether the continuous backup may still need entries up to an index. The replacement of a segment is a cleaned
+// segment, from which no entries can be uploaded, so a repair obeys the same limit as the cleaner. That includes followers, because
+// each of them may be the next leader.
+func (c *Core) heldForUpload(index uint64) bool {
+	return c.cfg.Hold != nil && index > c.catalog.Limits().Clean
+}
+
+// awaitUpload makes the node repeat the current repair after the upload. member has cleaned the damaged entry.
+func (c *Core) awaitUpload(member NodeID) {
+	r := &c.repairs
+	damage := r.current.damage
+	if !slices.ContainsFunc(r.held, func(d *storage.CorruptionError) bool { return d.Path == damage.Path }) {
+		r.held = append(r.held, damage)
+	}
+	// The damage may block a leader's own upload, so the member takes over. It has cleaned more than this node, so it will not hand
+	// the leadership back for the same reason.
+	if c.rn == nil || !c.leads() || c.static() || c.rn.BasicStatus().LeadTransferee != 0 {
+		return
+	}
+	for _, p := range c.inSync() {
+		if p.Node() == member {
+			c.rn.TransferLeader(uint64(p))
+		}
+	}
+}
+
+// resumeHeldRepairs repeats the repairs that have waited for the upload, as soon as their segments may be replaced.
+func (c *Core) resumeHeldRepairs() {
+	r := &c.repairs
+	if len(r.held) == 0 || c.closing || c.heldForUpload(r.checkpoint) {
+		return
+	}
+	r.waiting = append(r.waiting, r.held...)
+	r.held = nil
+	c.startRepair()
+}
+
+// awaitedByRepairs returns the highest index at which a damaged segment ends that a member could not replace at once, or 0.
+func (c *Core) awaitedByRepairs() uint64 {
+	last := c.repairs.checkpoint
+	for _, p := range c.membership.peers {
+		last = max(last, p.report.Checkpoint)
+	}
+	return last
 }
 
 // replaceSegment replaces the segment with an entry, and then the following ones up to the damaged one.

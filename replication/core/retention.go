@@ -3,6 +3,7 @@ package core
 import (
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 
 	"go.etcd.io/raft/v3"
@@ -250,11 +251,15 @@ func (c *Core) tickRetention() {
 	}
 	expires := func(p catalog.Policy) bool { return p.RetentionMillis >= 0 || p.RetentionBytes >= 0 || p.Compact }
 	now, high, ok := c.Clocks()
+	old := c.catalog.Limits()
+	if !ok && c.cleanForRepairs() > old.Clean && c.cfg.Hold() >= c.cleanForRepairs() {
+		now, high, ok = old.Now, unknownTime, true // a repair must not wait until the clocks are set
+	}
 	if !ok || !c.saved.topics && wanted == 0 && c.cfg.Hold == nil && !c.catalog.AnyPolicy(expires) || !c.markTopics() {
 		return
 	}
-	old := c.catalog.Limits()
 	clean, tombstones := c.limits()
+	clean = max(clean, c.cleanForRepairs())
 	if c.cfg.Hold != nil && !c.mustClean() {
 		clean = min(clean, c.cfg.Hold())
 	}
@@ -263,11 +268,26 @@ func (c *Core) tickRetention() {
 		tombstones = 0
 	}
 	r.checked, r.granted = c.ticks, wanted
-	if c.tail.last.Offset == r.end && clean <= old.Clean && tombstones <= old.Tombstones && !c.wakes(old.Now, now) {
+	needsTime := old.Time == unknownTime || c.wakes(old.Now, now)
+	if c.tail.last.Offset == r.end && clean <= old.Clean && tombstones <= old.Tombstones && !needsTime {
 		return
 	}
 	r.marked, r.end = c.ticks, c.tail.last.Offset
 	c.propose(c.newControl(catalog.EncodeMark(catalog.Limits{Now: now, Time: high, Clean: clean, Tombstones: tombstones, CompactSince: old.CompactSince})))
+}
+
+// unknownTime is the upper bound for the time of a mark whose leader did not know the time. Like any time in the future, it makes no
+// record expire.
+const unknownTime = math.MaxInt64
+
+// cleanForRepairs returns the limit for cleaning that repairs wait for, or 0. They wait only in a cluster with a bucket, and should wait
+// only for the upload, so the leader grants this limit even if a member that is down does not have the entries.
+func (c *Core) cleanForRepairs() uint64 {
+	last := c.awaitedByRepairs()
+	if c.cfg.Hold == nil || last >= c.catalog.Keep() {
+		return 0
+	}
+	return last
 }
 
 // mustClean reports whether clients are refused, or soon will be, unless the members clean.

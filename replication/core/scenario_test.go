@@ -73,6 +73,7 @@ type testNode struct {
 	checkpoint int           // core.Config.CheckpointBytes
 	segment    int64         // storage.Options.SegmentBytes
 	wrong      time.Duration // how far the node's clock is ahead
+	uploadHold func() uint64 // core.Config.Hold
 
 	unsynced bool
 	bootID   string
@@ -333,7 +334,7 @@ func (n *testNode) boot() {
 	n.core, err = core.New(core.Config{
 		Self: n.id, Nodes: nodes, Join: n.joins, Preferred: preferred, Static: n.static, Quorum: n.quorum,
 		MaxLag: 100, ElectionTicks: 10, ReportTicks: 5, TimeoutTicks: 30, RecentBytes: 1 + n.recent, CheckpointBytes: n.checkpoint,
-		Unsynced: n.unsynced, BootID: n.bootID,
+		Unsynced: n.unsynced, BootID: n.bootID, Hold: n.uploadHold,
 		RetentionTicks: 5, AwayTicks: 50, SegmentBytes: storage.MinSegmentBytes, ReservedTopics: []string{reservedTopic},
 		Now: func() (time.Duration, time.Duration) {
 			d := time.Duration(n.cluster.now.Unix()) * time.Second

@@ -284,10 +284,7 @@ func (c *Core) tickCheckpoint() {
 
 // repairNeedsCheckpoint reports whether the newest checkpoint keeps a member from replacing a damaged segment.
 func (c *Core) repairNeedsCheckpoint() bool {
-	after := c.repairs.checkpoint
-	for _, p := range c.membership.peers {
-		after = max(after, p.report.Checkpoint)
-	}
+	after := c.awaitedByRepairs()
 	return after > 0 && after >= c.catalog.Keep() && c.visible == c.tail.last.Index // otherwise a newer one may be in flight
 }
 

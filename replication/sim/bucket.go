@@ -59,7 +59,7 @@ type prefix struct {
 	// restorable has the last index of each range that a survey has found, by its first index. Ranges may overlap.
 	restorable map[uint64]uint64
 	baseTimes  map[uint64]time.Time // the earliest time of a base, by its last index
-	expired    bool                 // a hold has expired, the disks were full, or a repair has cleaned entries before their upload
+	expired    bool                 // a hold has expired, or the disks were full
 	gap        bool
 	foreign    bool // the other cluster owns it
 	damaged    bool // an object was deleted or changed on purpose

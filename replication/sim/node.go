@@ -403,15 +403,11 @@ func (n *node) clean() {
 
 // repair runs a repair and reports it to the core.
 func (n *node) repair(r *core.Repair) {
-	size, base := n.log.Metrics().EntryBytes, n.log.FirstPlace().Index
+	size := n.log.Metrics().EntryBytes
 	if r.Copies() {
 		n.copy(r)
 	} else {
 		r.Do(n.log)
-	}
-	if b := n.bucket; b != nil && n.log.FirstPlace().Index > max(base, b.confirmed) {
-		n.note("%d: a cleaned segment has replaced entries that the bucket lacks: entries %d to %d", n.id, b.confirmed+1, n.log.FirstPlace().Index)
-		b.expired = true
 	}
 	n.note("%d: repair of %v: %d entries, %v", n.id, r.Damage(), r.Replaced(), r.Err())
 	if r.Err() == nil {
