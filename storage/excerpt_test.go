@@ -195,3 +195,14 @@ func BenchmarkExcerpt(b *testing.B) {
 		b.SetBytes(e.Size())
 	}
 }
+
+// An excerpt is mapped, and an upload may read it long after it was verified. Damage in between must not get into the bucket, where
+// the object's checksum would hide it. (Found by the simulator, seed 6117.)
+func TestExcerptDamagedBeforeWrite(t *testing.T) {
+	disk := vfs.NewMem()
+	l, name := excerptLog(t, disk, 9), "d/"+layout.SegmentName(1)
+	e := excerpt(t, l, 0, 9, math.MaxInt)
+	defer e.Release()
+	flipByte(t, disk, name, int64(bytes.Index(memFile(t, disk, name), []byte("record 5"))))
+	require.ErrorIs(t, e.Write(io.Discard), ErrCorrupt)
+}
