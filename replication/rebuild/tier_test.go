@@ -152,3 +152,22 @@ func TestSalvageUnnamedObjects(t *testing.T) {
 	require.Len(t, h.offsets(s, 2), 10)
 	require.GreaterOrEqual(t, s.write(1, 2), uint64(10))
 }
+
+// If the entry that records an object was never committed, a later leader may have deleted the object. A cluster that is recovered from
+// a log with such an entry must read the records from the log instead.
+func TestRecoverForgetsUncommittedObjects(t *testing.T) {
+	h := newTieredHistory(t, func(*server) {})
+	src, err := Open(t.Context(), "data", options(h.disk, 1))
+	require.NoError(t, err)
+	// Pretend that the log is from a member of a cluster, which knew only the first object to be committed.
+	src.Former.Alone = false
+	src.Former.Committed = h.entries[0]
+	src.Former.Tiered = h.entries[0]
+	_, err = src.Install(t.Context(), "recovered")
+	require.NoError(t, err)
+
+	s := start(t, h.disk, "recovered")
+	defer s.stop()
+	require.Equal(t, 1, s.Catalog().ObjectCount())
+	require.Len(t, h.offsets(s, 1), 40)
+}

@@ -190,3 +190,17 @@ func TestReadWaitsForTheAppendThatEndsTheDoubt(t *testing.T) {
 	n.appends[1](storage.ErrNotAtEnd)
 	require.ErrorIs(t, *read, storage.ErrNotAtEnd)
 }
+
+// A single server that grows into a cluster leads again at once, so an append from its last term can be committed after the next machine
+// was loaded. That machine must not respond without the append. (Found by the simulator, seed 1229004008.)
+func TestAppendCommittedInTheNextTerm(t *testing.T) {
+	n, _ := load(t)
+	n.write(t)
+	n.term++
+	n.reload()
+	read := n.look(t)
+	n.end = 2
+	n.appends[0](nil)
+	n.barriers[1](nil)
+	require.Equal(t, errDropped, *read)
+}
