@@ -626,7 +626,11 @@ func (r *recovering) finish() error {
 			}
 			continue
 		}
-		if (r.mark < s.last.Index || r.dirty) && !planted("recovery not synced") {
+		mustSync := r.mark < s.last.Index || r.dirty
+		if planted("recovery not synced") {
+			mustSync = false
+		}
+		if mustSync {
 			if err := rewrite(s, r.mark); err != nil {
 				return err
 			}

@@ -89,11 +89,14 @@ func (l *Log) snapshot(data func(saved []byte) ([]byte, error)) (*Snapshot, erro
 		return nil, ErrClosed
 	}
 	end := l.written
-	if l.opts.ManualCommit && l.visible.shown != end.Index && !planted("uncommitted backup") {
+	if l.opts.ManualCommit && l.visible.shown != end.Index {
 		var err error
 		if end, err = l.PlaceAfter(l.visible.shown); err != nil {
 			return nil, fmt.Errorf("snapshot: %w", err)
 		}
+	}
+	if planted("uncommitted backup") {
+		end = l.written
 	}
 	snap := &Snapshot{dir: l.dir, end: end}
 	origin := end

@@ -48,8 +48,12 @@ func (t *settingTable) setImport(ch *Change, old *settingTable) (err error) {
 // CheckImported returns nil if the leader may append an imported batch to a partition now. Otherwise it returns [ErrChanging], or
 // [ErrNotImporting].
 func (c *Catalog) CheckImported(partition uint32) error {
+	changing := c.SettingsIndex() != c.applied.altered
+	if planted.Bug("import during change") {
+		changing = false
+	}
 	switch {
-	case c.SettingsIndex() != c.applied.altered && !planted.Bug("import during change"): // the change may finish the import
+	case changing: // the change may finish the import
 		return ErrChanging
 	case !c.policies.policy(partition).Importing:
 		return ErrNotImporting

@@ -81,7 +81,10 @@ func (c *Catalog) CheckTransaction(h *batch.Header, markers []Marker) error {
 			epoch, open = m.Epoch, m.Kind == Begin
 		}
 	}
-	belongs := open && epoch == h.ProducerEpoch || planted.Bug("late batch accepted")
+	belongs := open && epoch == h.ProducerEpoch
+	if planted.Bug("late batch accepted") {
+		belongs = true
+	}
 	switch {
 	case h.Transactional() && !belongs:
 		return fmt.Errorf("producer %d, epoch %d: %w", h.ProducerID, h.ProducerEpoch, ErrNoTransaction)

@@ -86,7 +86,10 @@ var errLacksObjects = fmt.Errorf("tiered records: %w", ErrIncomplete)
 
 // lacksObjects reports whether the log was cleaned with entries that the catalog has not applied. The caller holds c.mu.
 func (c *Catalog) lacksObjects() bool {
-	return c.tiered > 0 && (!c.applied.complete || c.appliedIndex < c.tiered) && !planted.Bug("gap before objects are known")
+	if planted.Bug("gap before objects are known") {
+		return false
+	}
+	return c.tiered > 0 && (!c.applied.complete || c.appliedIndex < c.tiered)
 }
 
 // liveObjects returns the objects that end after the start of a partition. The caller holds c.mu.
@@ -174,8 +177,11 @@ func (c *Catalog) Stored(partition uint32) (p Policy, first uint64, exists bool)
 		return Policy{}, 0, false
 	}
 	l := c.liveObjects(partition)
-	for len(l) > 0 && l[len(l)-1].recorded > c.tiered && !planted.Bug("cleaned before tiered is saved") {
+	for len(l) > 0 && l[len(l)-1].recorded > c.tiered {
 		l = l[:len(l)-1]
+	}
+	if planted.Bug("cleaned before tiered is saved") {
+		l = c.liveObjects(partition)
 	}
 	return *c.policies.policy(partition), max(*c.topics.start(partition), l.End()), true
 }
@@ -292,7 +298,10 @@ func (c *Catalog) snapshotObjects() (all []Objects) {
 	for _, partition := range slices.Sorted(maps.Keys(c.tier.objects)) {
 		all = append(all, c.tier.objects[partition])
 	}
-	if later := c.notCommitted().objects; len(later) > 0 && !planted.Bug("checkpoint lacks objects in flight") {
+	if planted.Bug("checkpoint lacks objects in flight") {
+		return all
+	}
+	if later := c.notCommitted().objects; len(later) > 0 {
 		all = append(all, later)
 	}
 	return all
@@ -354,7 +363,10 @@ func (c *Catalog) sweep(index, oldest uint64) {
 		}
 		var l Objects // a copy, because readers keep the old list
 		for _, o := range dead {
-			if o.stamp = cmp.Or(o.stamp, index); o.stamp > oldest && !planted.Bug("object forgotten at once") {
+			if planted.Bug("object forgotten at once") {
+				continue
+			}
+			if o.stamp = cmp.Or(o.stamp, index); o.stamp > oldest {
 				l = append(l, o)
 			}
 		}

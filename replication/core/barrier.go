@@ -123,7 +123,10 @@ func (c *Core) mayAnswerReadIndex() bool {
 	if c.err != nil || c.rn == nil {
 		return false
 	}
-	if c.role != raft.StateLeader || planted.Bug("barrier before commit") {
+	if planted.Bug("barrier before commit") {
+		return true
+	}
+	if c.role != raft.StateLeader {
 		return true
 	}
 	p, err := c.tail.placeAfter(c.visible)

@@ -231,12 +231,16 @@ func (c *Core) useStored() {
 		return
 	}
 	p.next = nil
+	senderTieredMore := m.Source.Tiered > c.catalog.Tiered()
+	if planted.Bug("tiered not copied") {
+		senderTieredMore = false
+	}
 	switch {
 	case m.From == c.cfg.Self:
 		c.issueCopy(nil)
 	case !c.helps(m):
 		c.askNext()
-	case m.Source.Tiered > c.catalog.Tiered() && !planted.Bug("tiered not copied"):
+	case senderTieredMore:
 		c.st.tiered, p.next = max(c.st.tiered, m.Source.Tiered), m
 		c.saveBeforeCopy(c.useStored)
 	case t.Index > 0 && (m.Source.Moved != t.moved || m.Source.Origin.Index > p.after || m.Source.Forgotten > c.st.purged):

@@ -110,8 +110,10 @@ func (m *Message) loadStored(log *storage.Log) (loaded *Message, release func(),
 	whole.topics = nil
 	view := m.topics.LogView()
 	stored, lease, err := log.ReadStored(m.FirstIndex-1, m.LastIndex, maxCopyBytes)
-	if err == nil && !planted.Bug("aborted batches copied") {
-		stored.RawEntries, err = stored.Filter(view.WithoutAborted)
+	if err == nil {
+		if !planted.Bug("aborted batches copied") {
+			stored.RawEntries, err = stored.Filter(view.WithoutAborted)
+		}
 	}
 	whole.Source.Decided = max(m.Source.Decided, view.Decided)
 	if err != nil {

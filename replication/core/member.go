@@ -101,8 +101,12 @@ func (c *Core) stepRaft(m *pb.Message) error {
 	if m.GetType() == pb.MsgHeartbeat && m.GetTerm() >= c.rn.BasicStatus().GetTerm() {
 		c.processReady()
 		// A leader never sends a commit index beyond the entries that this node has acknowledged.
-		if m.GetCommit() > c.tail.last.Index && !planted.Bug("loss not noticed") {
-			c.reincarnate() // it has lost some
+		lostEntries := m.GetCommit() > c.tail.last.Index
+		if planted.Bug("loss not noticed") {
+			lostEntries = false
+		}
+		if lostEntries {
+			c.reincarnate()
 			return nil
 		}
 	}
@@ -320,7 +324,10 @@ func (c *Core) promotable(learners []PeerID) []PeerID {
 		return learners[i : i+1]
 	}
 	add := 1 + len(voters)%2
-	if c.cfg.Quorum > len(voters) || planted.Bug("second voter alone") {
+	if planted.Bug("second voter alone") {
+		add = 1
+	}
+	if c.cfg.Quorum > len(voters) {
 		add = 1
 	}
 	if i := slices.IndexFunc(learners, func(p PeerID) bool { return p.Node() == c.cfg.Preferred }); i >= 0 && c.cfg.Static {

@@ -52,8 +52,11 @@ func (l *nodeList) get(id NodeID) (Node, bool) {
 
 // mayJoin reports whether a node may become a member.
 func (l *nodeList) mayJoin(id NodeID) bool {
+	if planted.Bug("removed node joins") {
+		return true
+	}
 	_, listed := l.get(id)
-	return listed && !slices.Contains(l.leaving, id) || planted.Bug("removed node joins")
+	return listed && !slices.Contains(l.leaving, id)
 }
 
 // with returns the list with this node added or replaced.

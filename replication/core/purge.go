@@ -22,7 +22,11 @@ func (c *Core) tickForget() {
 		return
 	}
 	purged := c.retention.durable.Purged
-	if c.solo == nil && !planted.Bug("range forgotten early") {
+	replicated := c.solo == nil
+	if planted.Bug("range forgotten early") {
+		replicated = false
+	}
+	if replicated {
 		if c.membership.pending > c.raft.applied {
 			return // a new member may be getting entries
 		}

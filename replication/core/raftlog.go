@@ -118,8 +118,10 @@ func (r *raftLog) Entries(lo, hi, maxSize uint64) ([]*pb.Entry, error) {
 
 // Term implements raft.Storage.
 func (r *raftLog) Term(i uint64) (uint64, error) {
-	if planted.Bug("boundary term lost") && i == r.log.FirstPlace().Index && i > 1 {
-		return 0, raft.ErrCompacted
+	if planted.Bug("boundary term lost") {
+		if i == r.log.FirstPlace().Index && i > 1 {
+			return 0, raft.ErrCompacted
+		}
 	}
 	p, err := r.log.PlaceAfter(i)
 	if err != nil {

@@ -123,7 +123,10 @@ func (c *Core) write(m *pb.Message) {
 			return
 		}
 	}
-	if mustSave && !planted.Bug("vote not saved") {
+	if planted.Bug("vote not saved") {
+		mustSave = false
+	}
+	if mustSave {
 		c.attachState(w, c.st.commit)
 	}
 	w.responses = m.GetResponses()
@@ -295,7 +298,10 @@ func (c *Core) apply(m *pb.Message) {
 		var err error
 		if list := listIn(e); list != nil {
 			err = c.applyList(e.GetIndex(), list)
-		} else if e.GetType() != pb.EntryNormal && !planted.Bug("membership at append") {
+		} else if e.GetType() != pb.EntryNormal {
+			if planted.Bug("membership at append") {
+				continue
+			}
 			err = c.applyConf(e)
 		}
 		if err != nil {

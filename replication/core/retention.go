@@ -169,7 +169,10 @@ func (c *Core) roomFor(a *Append) Room {
 // roomForBatch returns the least room that a batch needs. A control batch needs none, because it may abort a transaction.
 func (c *Core) roomForBatch(b *Batch) Room {
 	switch {
-	case b.control && !planted.Bug("abort needs room"):
+	case b.control:
+		if planted.Bug("abort needs room") {
+			return RoomForReserved
+		}
 		return RoomForNone
 	case c.reserved(b.Partition):
 		return RoomForReserved

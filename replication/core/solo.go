@@ -29,7 +29,11 @@ func (c *Core) single() bool {
 	if c.st.phase < phaseActive {
 		return len(c.cfg.Nodes) == 1 && !c.cfg.Join
 	}
-	return c.st.alone() && c.grow == nil && (!c.saved.shared && len(c.st.list.nodes) == 1 || planted.Bug("grown server stays solo"))
+	neverShared := !c.saved.shared && len(c.st.list.nodes) == 1
+	if planted.Bug("grown server stays solo") {
+		neverShared = true
+	}
+	return c.st.alone() && c.grow == nil && neverShared
 }
 
 // Solo reports whether this node leads without raft. Then it sends no messages, so its caller may wait for its writes.

@@ -22,7 +22,11 @@ func (c *Core) encodeObject(a *Append) []byte {
 		return nil
 	}
 	body, err := c.catalog.EncodeObject(a.object)
-	if a.object.Term != c.term && !planted.Bug("object of an old term") { // a later leader may have deleted it
+	fromOtherTerm := a.object.Term != c.term
+	if planted.Bug("object of an old term") {
+		fromOtherTerm = false
+	}
+	if fromOtherTerm { // a later leader may have deleted it
 		err = fmt.Errorf("%w: it is of term %d", catalog.ErrOrphan, a.object.Term)
 	}
 	if err != nil {

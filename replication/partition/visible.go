@@ -62,7 +62,10 @@ func (r Reader) hides(outcomes catalog.Outcomes, partition uint32, offset uint64
 	switch {
 	case batch.Control(body), batch.IsEmpty(body):
 		return r.isolation != ReadAll, nil
-	case r.isolation != ReadCommitted || planted.Bug("aborted records visible"):
+	case r.isolation != ReadCommitted:
+		return false, nil
+	}
+	if planted.Bug("aborted records visible") {
 		return false, nil
 	}
 	return outcomes.Aborted(partition, offset, body)

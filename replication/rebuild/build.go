@@ -176,10 +176,13 @@ func (s *Source) rewrite(ctx context.Context, log *storage.Log, segments []segme
 		return err
 	}
 	r := &rewriter{log, w, log.LastPlace(), s.o.SegmentBytes}
-	first := r.at.Index
+	first, last := r.at.Index, s.End.Index
+	if planted.Bug("end not recovered") {
+		last = min(last, s.Committed)
+	}
 	visit := func(item inspect.Item) error {
 		s.progress(item)
-		if e, ok := item.(*inspect.EntryItem); ok && (e.Entry.Index > s.End.Index || planted.Bug("end not recovered") && e.Entry.Index > s.Committed) {
+		if e, ok := item.(*inspect.EntryItem); ok && e.Entry.Index > last {
 			return errEnd
 		} else if ok && e.Entry.Index > first {
 			return errors.Join(r.add(&e.Entry), ctx.Err())

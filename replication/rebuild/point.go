@@ -79,7 +79,12 @@ func (s *Source) cut(ctx context.Context) error {
 	if _, found := s.catalog.Lookup(s.o.Until.DeletionOf); s.o.Until.DeletionOf != "" && !(found && s.catalog.Complete()) {
 		return fmt.Errorf("%w: it has lost the list of topics from before the deletion; use an older backup", ErrIncomplete)
 	}
-	if index >= s.baseEnd() || s.plan != nil && planted.Bug("base cut freely") {
+	if planted.Bug("base cut freely") {
+		if s.plan != nil {
+			return nil
+		}
+	}
+	if index >= s.baseEnd() {
 		return nil
 	}
 	return s.compare(end, clean)
@@ -180,10 +185,14 @@ func (s *Source) has(r *batch.Row, records uint32) {
 // compare checks that the log still has the records that it had at Options.Until. Later entries may be the reason why
 // earlier records were removed. end is the catalog at the end of the log. Segments up to index clean may have been cleaned.
 func (s *Source) compare(end *catalog.Catalog, clean uint64) error {
-	if clean > 0 && end.Limits().CompactSince > s.End.Index && !planted.Bug("later records ignored") {
+	if clean > 0 && end.Limits().CompactSince > s.End.Index {
 		return fmt.Errorf("%w: a topic was compacted since, and may have lost records; use an older backup", ErrIncomplete)
 	}
-	if first := s.catalog.CompactionLimit(); first < clean && first < end.CompactionLimit() && !planted.Bug("later commit ignored") {
+	first := s.catalog.CompactionLimit()
+	if planted.Bug("later commit ignored") {
+		first = clean
+	}
+	if first < clean && first < end.CompactionLimit() {
 		return fmt.Errorf("%w: a transaction was open, and compaction may have removed the values before it; choose a later point, or use an older backup",
 			ErrIncomplete)
 	}
@@ -203,7 +212,10 @@ func (s *Source) compareTopic(t catalog.Topic, end *catalog.Catalog, clean uint6
 		if err != nil {
 			return err
 		}
-		if policy.Compact && s.End.Index < clean && !planted.Bug("later records ignored") {
+		if planted.Bug("later records ignored") {
+			policy.Compact = false
+		}
+		if policy.Compact && s.End.Index < clean {
 			return fmt.Errorf("%w: topic %q was compacted since, so the log cannot end before entry %d; use an older backup", ErrIncomplete, t.Name, clean)
 		}
 		objects, _ := s.catalog.Objects(n) // this catalog has no SetTiered

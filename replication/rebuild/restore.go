@@ -116,7 +116,10 @@ func (s *Source) outdated() bool {
 
 // purge removes the batches whose ranges the pieces have forgotten from the new log.
 func (s *Source) purge(ctx context.Context, log *storage.Log) error {
-	if !s.inPieces || planted.Bug("forgotten batches restored") {
+	if planted.Bug("forgotten batches restored") {
+		return nil
+	}
+	if !s.inPieces {
 		return nil
 	}
 	forgotten := s.catalog.ForgottenOutcomes()

@@ -8,6 +8,7 @@ import (
 
 	"github.com/zue-log/zue/replication/core"
 	"github.com/zue-log/zue/replication/history"
+	"github.com/zue-log/zue/replication/internal/planted"
 	readpath "github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/replication/statelog"
 	"github.com/zue-log/zue/storage"
@@ -150,6 +151,9 @@ func (n stateNode) Append(term, end uint64, change statelog.Change, done func(er
 
 // appendEntry appends the entry of a change with batches, after all earlier appends. own is the call for the machine's records.
 func (n stateNode) appendEntry(c *client, own *history.Operation, a *core.Append, change *statelog.Change, done func(error)) {
+	if planted.Bug("batches without their change") {
+		a.Independent = true
+	}
 	ops := []*history.Operation{own}
 	for _, b := range change.Batches {
 		p := &partition{number: b.Partition} // it may not exist

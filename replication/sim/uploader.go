@@ -13,6 +13,7 @@ import (
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/internal/planted"
 	"github.com/zue-log/zue/replication/internal/upload"
 	readpath "github.com/zue-log/zue/replication/partition"
 	"github.com/zue-log/zue/storage"
@@ -205,6 +206,9 @@ func (n *node) hold() func() uint64 {
 	}
 	return func() uint64 {
 		index := n.uploader.Hold()
+		if planted.Bug("cleaning ignores upload") {
+			index = math.MaxUint64
+		}
 		if index == math.MaxUint64 && !b.expired && n.uploader.Status().Lag > b.keep {
 			n.note("%d: its hold has expired", n.id)
 			n.stats.ExpiredHolds++

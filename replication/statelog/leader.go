@@ -73,7 +73,6 @@ func (c *Change) Entry(partition uint32, end uint64, now int64) *core.Append {
 		rows, bodies = append(rows, core.Batch{Partition: b.Partition, Checksum: b.Checksum}), append(bodies, b.Body)
 	}
 	a := core.NewAppend(rows, bodies...)
-	a.Independent = planted.Bug("batches without their change")
 	return &a
 }
 
@@ -149,7 +148,10 @@ func (l *Leader[M]) valid(i *instance[M]) bool {
 	if i.inDoubt && l.node.End() > i.end.Load() {
 		return false
 	}
-	return !i.dropped.Load() && (l.node.Term() == i.term || planted.Bug("machine of an old term"))
+	if planted.Bug("machine of an old term") {
+		return !i.dropped.Load()
+	}
+	return !i.dropped.Load() && l.node.Term() == i.term
 }
 
 // Load loads a machine unless there is one, and then calls done, for which the rules of [Change.Answers] apply.
@@ -166,13 +168,14 @@ func (l *Leader[M]) Load(done func(error)) {
 		return
 	}
 	l.loading = append(l.loading, done)
-	switch {
-	case len(l.loading) > 1: // the load has begun
-	case planted.Bug("load without barrier"):
-		l.read(term, nil)
-	default:
-		l.node.Barrier(func(err error) { l.read(term, err) })
+	if len(l.loading) > 1 {
+		return // the load has begun
 	}
+	if planted.Bug("load without barrier") {
+		l.read(term, nil)
+		return
+	}
+	l.node.Barrier(func(err error) { l.read(term, err) })
 }
 
 // read reads the topic into a new machine, unless the barrier has failed. If the term ends in the meantime, the machine may

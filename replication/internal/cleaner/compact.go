@@ -223,8 +223,13 @@ func (r *round) read(s storage.Segment) error {
 		if err != nil || fate == unneeded || !r.includes(&p) {
 			return err
 		}
-		ignored := planted.Bug("open record kills") || planted.Bug("uncommitted value kills")
-		if fate == undecided && !ignored { // the topic has become compacted, or this is a quick round
+		if planted.Bug("open record kills") {
+			fate = needed
+		}
+		if planted.Bug("uncommitted value kills") {
+			fate = needed
+		}
+		if fate == undecided { // the topic has become compacted, or this is a quick round
 			r.exclude(max(index, r.unique+1), 0)
 			return nil
 		}

@@ -204,7 +204,10 @@ func (c *Cleaner) isStale(s *storage.Segment, at *content) bool {
 // markDue marks the segments that must lose their removed records now. The shortest bounds come first. But each call of runOnce
 // begins with the segment that has been due for the longest time, so that one topic cannot keep the others waiting for ever.
 func (c *Cleaner) markDue(segments []segment) {
-	if c.forced >= maxRun*c.o.SegmentBytes || planted.Bug("deadline ignored") {
+	if planted.Bug("deadline ignored") {
+		return
+	}
+	if c.forced >= maxRun*c.o.SegmentBytes {
 		return
 	}
 	rank := func(s *segment) int64 {

@@ -184,7 +184,10 @@ func (c *Cleaner) startForSize(partition uint32, u catalog.Usage, bytes int64) (
 		return 0, err
 	}
 	objects, err := c.catalog.Objects(partition) // after the search, so that it has all batches that the log lacked
-	if len(objects) == 0 || planted.Bug("retention ignores objects") {
+	if planted.Bug("retention ignores objects") {
+		objects = nil
+	}
+	if len(objects) == 0 {
 		return start, err
 	}
 	if before, err := c.log.StartForSize(partition, start, 1); err != nil || objects.End() <= before && before < start {

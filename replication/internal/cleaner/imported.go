@@ -19,7 +19,10 @@ const maxImportedPause = 5 * 60_000
 
 // unlessImporting suspends a limit until the import is finished. Until then, the source decides which records expire.
 func unlessImporting(p *catalog.Policy, limit int64) int64 {
-	if p.Importing && !planted.Bug("retention while importing") {
+	if planted.Bug("retention while importing") {
+		return limit
+	}
+	if p.Importing {
 		return -1
 	}
 	return limit
@@ -28,7 +31,10 @@ func unlessImporting(p *catalog.Policy, limit int64) int64 {
 // tombstoneMillis returns the delete.retention.ms of a partition. Until its import is finished, all tombstones stay, because no group reads
 // them here yet.
 func tombstoneMillis(p *catalog.Policy) int64 {
-	if p.Importing && !planted.Bug("tombstone goes while importing") {
+	if planted.Bug("tombstone goes while importing") {
+		return p.DeleteRetentionMillis
+	}
+	if p.Importing {
 		return math.MaxInt64
 	}
 	return p.DeleteRetentionMillis
@@ -42,9 +48,12 @@ func importedExpired(o *catalog.Object, p *catalog.Policy, now, age int64) bool 
 
 // expireImported finds the new starts of partitions whose imported records in the log are too old.
 func (c *Cleaner) expireImported(e *expiry, now int64) error {
+	if planted.Bug("timestamps ignored") {
+		return nil
+	}
 	maps.DeleteFunc(e.imported, func(number uint32, _ int64) bool { return c.unknown(number) })
 	for _, number := range c.catalog.Imported() {
-		if now < e.imported[number] || planted.Bug("timestamps ignored") {
+		if now < e.imported[number] {
 			continue
 		}
 		p, _, _ := c.catalog.Policy(number)
@@ -73,10 +82,13 @@ func (c *Cleaner) expireImported(e *expiry, now int64) error {
 // the local records. rest reports that imported batches remain. A batch without a timestamp expires only with a later one.
 func (c *Cleaner) startForImported(number uint32, u catalog.Usage, p *catalog.Policy, oldest int64) (start uint64, rest bool, err error) {
 	reader, end := partition.Reader{Log: c.log, Catalog: c.catalog}, u.End
-	if !p.Importing && !planted.Bug("import end ignored") {
+	if !p.Importing {
 		if end, err = reader.OffsetAt(number, p.ImportEnd, u.Start, u.End); err != nil {
 			return 0, false, err
 		}
+	}
+	if planted.Bug("import end ignored") {
+		end = u.End
 	}
 	young, found, err := c.log.FindTimeInPartition(number, u.Start, oldest)
 	if err != nil {

@@ -53,8 +53,12 @@ func (v *view) judge(row batch.Row, body []byte) (catalog.Policy, fate, error) {
 	case err != nil || !exists:
 		return p, undecided, catalog.ErrIncomplete
 	}
-	switch aborted, err := partition.Aborted(row.Partition, row.Offset, body); {
-	case aborted && !planted.Bug("aborted record kills"), len(body) >= batch.HeaderSize && batch.IsEmpty(body):
+	aborted, err := partition.Aborted(row.Partition, row.Offset, body)
+	if planted.Bug("aborted record kills") {
+		aborted = false
+	}
+	switch {
+	case aborted, len(body) >= batch.HeaderSize && batch.IsEmpty(body):
 		return p, unneeded, nil
 	case err != nil, row.Offset+uint64(row.Count) > partition.Stable:
 		return p, undecided, err

@@ -240,7 +240,12 @@ func (u *Uploader) moveObject(ctx context.Context, id repository.TieredID, b *ba
 		return nil
 	}
 	o := catalog.Object{Tiered: tiered}
-	if err != nil && !(planted.Bug("failed object counts") && o.Valid()) {
+	if planted.Bug("failed object counts") {
+		if o.Valid() {
+			err = nil
+		}
+	}
+	if err != nil {
 		// The bucket may store each attempt. The next sweep deletes what this request leaves.
 		_ = repository.DeleteTiered(ctx, u.o.Bucket, []repository.TieredID{id})
 		return err

@@ -229,7 +229,7 @@ func (u *Uploader) Hold() uint64 {
 	p, failing := u.progress, u.failures[shipping] != nil
 	u.mu.Unlock()
 	late := u.o.Now() - p.shipped - u.o.Interval
-	if late > min(maxHold, u.o.Keep) || (late > 0 || failing) && u.o.Node.DiskTight() || planted.Bug("cleaning ignores upload") {
+	if late > min(maxHold, u.o.Keep) || (late > 0 || failing) && u.o.Node.DiskTight() {
 		return math.MaxUint64
 	}
 	return p.next.Index
