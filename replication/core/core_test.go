@@ -62,6 +62,7 @@ func TestHeartbeatRevealsLostEntries(t *testing.T) {
 	require.Equal(t, two.Self, s.nodes[1].core.Status().Self)
 	beat(two.Last + 1)
 	s.settle()
+	require.NotNil(t, s.nodes[1].core, "the node has failed instead of joining again")
 	now := s.nodes[1].core.Status()
 	require.NotEqual(t, two.Self, now.Self)
 	require.Equal(t, core.RoleJoining, now.Role)

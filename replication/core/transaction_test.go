@@ -177,3 +177,21 @@ func TestOutdatedLearnerGetsNoVote(t *testing.T) {
 	p.tick(nil, 20)
 	require.Contains(t, p.led.core.Status().Voters, p.away.core.Status().Self)
 }
+
+// The receiver of a state transfer reports that it has no aborted batches, so a sender that still has some must leave them out.
+func TestStateTransferOmitsAbortedBatches(t *testing.T) {
+	p := startTransactor(t)
+	p.put(1, "kept", []byte("v"))
+	p.begin([]byte("aborted"))
+	p.end(catalog.Abort)
+	aborted := p.led.log.LastPlace().Index
+	p.until(func() bool { return p.led.log.FirstPlace().Index > aborted }, func() {
+		p.fill(20)
+		p.led.reportCleaned()
+		p.led.rewrite(math.MaxUint64)
+	})
+	require.Contains(t, p.led.records(), "k:7")
+	p.wipe(p.away)
+	p.requireSame()
+	require.NotContains(t, p.away.records(), "k:7", "the aborted batch was transferred")
+}

@@ -162,7 +162,7 @@ func options(fsys vfs.FS, seed uint64) Options {
 // requireSkipped checks that the log has skipped the ids of the former log, which has issued this id.
 func (s *server) requireSkipped(former int64) {
 	for index := range uint64(1000) {
-		require.NotEqual(s.T, former, s.Catalog().ProducerID(index))
+		require.NotEqual(s.T, former, s.Catalog().ProducerID(index), "a producer id is issued again")
 	}
 }
 

@@ -162,6 +162,27 @@ func TestRestore(t *testing.T) {
 	require.NoError(t, h.restore(t, disk, Point{}))
 }
 
+// Compaction may have removed values that were current at a point inside a base backup, so a restore must refuse that point.
+func TestRestoreInsideCompactedBase(t *testing.T) {
+	s := start(t, vfs.NewMem(), "data")
+	defer s.stop()
+	s.create("accounts", 1)
+	compact := []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: "compact"}}
+	s.do(core.NewChanges(catalog.Change{Op: catalog.Alter, Name: "accounts", Settings: compact}))
+	s.write(100, 1)
+	s.tick(10)
+	snap, err := s.log.Snapshot(core.BackupState)
+	require.NoError(t, err)
+	defer snap.Release()
+	backup := objects{}
+	_, _, err = backup.survey(t).WriteBase(t.Context(), repository.Source{Files: snap.Files(), ReadAt: snap.ReadAt},
+		repository.BaseOptions{Cluster: 7, Time: time.Unix(0, int64(now))})
+	require.NoError(t, err)
+
+	require.ErrorContains(t, backup.restore(t, vfs.NewMem(), Point{Before: 5}), "was compacted since")
+	require.NoError(t, backup.restore(t, vfs.NewMem(), Point{}))
+}
+
 func TestInspect(t *testing.T) {
 	h := newHistory(t)
 	plan, err := PlanFor(t.Context(), h.survey(t), "", Point{})
